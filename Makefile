@@ -9,8 +9,10 @@ FUZZTIME    ?= 20s
 ARGS        ?=
 
 SERVERS     ?= redis-6.0 redis-8.0 valkey-8.0 valkey-8.1
+# Where tests of mixed server versions find Redis 8.0. All clones share this directory.
+export CODIS_TEST_SERVERS ?= $(HOME)/.cache/codis/servers
 
-.PHONY: build package package-test demo test race compat fuzz bench bench-migrate clients chaos suite lint fmt deps test-deps generate
+.PHONY: build package package-test demo test race compat fuzz bench bench-migrate clients chaos suite lint fmt deps test-deps newer-server generate
 
 build: ## bin/codis
 	CGO_ENABLED=0 go build -ldflags "-X main.version=$(VERSION)" -o bin/codis .
@@ -70,8 +72,12 @@ fmt:
 deps: ## what the demo needs beside Go
 	testdata/install.sh redis-server redis-cli redis-benchmark
 
-test-deps: deps ## and what the tests need: a browser is large
+test-deps: deps newer-server ## and what the tests need: a browser is large
 	testdata/install.sh promtool chromium
+
+newer-server: ## download Redis 8.0 for the tests of mixed server versions
+	@testdata/servers.sh "$(CODIS_TEST_SERVERS)" redis-8.0 || \
+		echo "WARNING: cannot download Redis 8.0; the tests of mixed server versions will be skipped" >&2
 
 generate: deps ## the command table, from a real server
 	go generate ./...

@@ -57,14 +57,14 @@ func StartRedis(tb testing.TB, args ...string) *Server {
 	if err != nil {
 		tb.Fatalf("redis-server is not installed; `make deps` installs it: %v", err)
 	}
-	return startAt(tb, path, args)
+	return startAt(tb, path, ServerVersion(tb).known(args))
 }
 
 // startAt starts the redis-server in the file path.
 func startAt(tb testing.TB, path string, args []string) *Server {
 	tb.Helper()
 	var err error
-	s := &Server{Dir: tb.TempDir(), path: path, args: ServerVersion(tb).known(args)}
+	s := &Server{Dir: tb.TempDir(), path: path, args: args}
 	s.takeFile(tb)
 	tb.Cleanup(s.Kill)
 	for range 5 { // another process may take the port first
