@@ -218,6 +218,9 @@ func spare(st raftstore.Status) int {
 // nodes warns about members that do not answer, and about different versions.
 func (w *warner) nodes(obs Observation) {
 	for _, id := range sorted(obs.Status.Unreachable) {
+		if reportsDisk(obs, id) {
+			continue // a stalled disk also fails heartbeats
+		}
 		why := ""
 		for _, l := range obs.Status.Laggards {
 			if l.ID == id && l.Silent {
@@ -291,7 +294,7 @@ func (w *warner) unconfirmed(obs Observation) {
 		return
 	}
 	for _, l := range st.Laggards {
-		if !l.Silent && l.Why != "" && l.ID != st.ID {
+		if !l.Silent && l.Why != "" && l.ID != st.ID && !reportsDisk(obs, l.ID) {
 			w.disk(l.ID, l.Why)
 		}
 	}
@@ -300,7 +303,13 @@ func (w *warner) unconfirmed(obs Observation) {
 // disk warns about the disk of a node. The node itself and the leader use the same text,
 // so that Overview.merge shows the warning once.
 func (w *warner) disk(id, why string) {
-	w.add(LevelDegraded, "disk", "the disk of node %s refuses the log of the table, so it can't lead or follow: %s; free some space, it goes on by itself", id, why)
+	w.add(LevelDegraded, "disk", "node %s cannot write its Raft log and gets no lease: %s; free some space or repair the disk, and the node recovers automatically", id, why)
+}
+
+// reportsDisk says whether another running node has reported a disk failure to this one, the leader.
+func reportsDisk(obs Observation, id string) bool {
+	n := obs.Status.Nodes[id]
+	return id != obs.Status.ID && n.Disk != "" && n.Age <= obs.State.Settings.Duration("lease")
 }
 
 // laggard says what is wrong with a voter.
@@ -336,6 +345,13 @@ func (w *warner) leases(obs Observation) {
 		n := obs.Status.Nodes[id]
 		away := slices.Contains(obs.Status.Unreachable, id)
 		switch {
+		case reportsDisk(obs, id):
+			w.disk(id, n.Disk)
+			continue
+		case n.Fenced && n.Age <= limit && !away:
+			w.add(LevelDegraded, "node-behind", "node %s (%s) lost its lease because it has not adopted the current slot table; check its log and disk, or restart it",
+				id, obs.State.Nodes[id].Addr)
+			continue
 		case obs.State.Nodes[id].ID == "", away && loss != "serve": // w.nodes has warned of it
 			continue
 		case n.Age <= limit:
@@ -356,6 +372,9 @@ func (w *warner) leases(obs Observation) {
 
 // leaseNeeds says what a node without a lease waits for.
 func leaseNeeds(st raftstore.Status) string {
+	if st.DiskError != nil {
+		return "it can write its Raft log again"
+	}
 	if st.LeaderID == st.ID {
 		return "a majority of the voters stores what it writes as the leader"
 	}

@@ -82,7 +82,7 @@ func TestWarnings(t *testing.T) {
 	}
 	tests := []warningTest{
 		{"the disk is full", func(o *Observation) { o.Status.DiskError = errors.New("no space left on device") }, "degraded",
-			[]string{"disk"}, "node n1 refuses the log of the table"},
+			[]string{"disk"}, "node n1 cannot write its Raft log"},
 		{"nothing is confirmed", func(o *Observation) {
 			o.Status.Voters, o.Status.Unconfirmed = []string{"n1", "n2"}, 12*time.Second
 			o.Status.Laggards = []raftstore.Laggard{{ID: "n2", Why: "no space left on device"}}
@@ -101,7 +101,7 @@ func TestWarnings(t *testing.T) {
 		{"another node's disk is full", func(o *Observation) {
 			o.Status.Laggards = []raftstore.Laggard{{ID: "n2", Why: "no space left on device"}}
 		}, "degraded",
-			[]string{"disk"}, "the disk of node n2 refuses the log of the table, so it can't lead or follow: no space left on device; free some space"},
+			[]string{"disk"}, "node n2 cannot write its Raft log and gets no lease: no space left on device; free some space"},
 		{"no leader, who is missing", func(o *Observation) {
 			o.Status.LeaderID, o.Status.Laggards = "", []raftstore.Laggard{{ID: "n2", Silent: true, Why: "connection refused"}}
 		}, "degraded", []string{"no-leader"}, "node n2 does not answer (connection refused); when they are gone for good"},

@@ -13,6 +13,7 @@ import (
 // Barrier returns when every node that may serve has acknowledged the table of this
 // epoch (see Acked). It waits for a silent node only as long as that node's lease
 // can live. Such a node gets no new lease before it has acknowledged the table.
+// A node that is reachable but does not adopt the table in time counts as silent.
 // Barrier returns the silent nodes, including removed ones. What they have sent may
 // still be on its way, so the caller must end their connections at the servers
 // concerned before it goes on.
@@ -66,7 +67,7 @@ func (b *leases) decide(began int64, epoch uint64) (lease.Verdict, int64) {
 	defer b.mu.Unlock()
 	q := lease.Question{
 		Now: b.store.now(), Epoch: epoch, Began: began, Members: state.Nodes,
-		SilentAfter: times.SilentAfter(), ServesBelow: below,
+		SilentAfter: times.SilentAfter(), DrainFor: state.Settings.Duration("backend-timeout"), ServesBelow: below,
 	}
 	return b.ledger.Decide(q), q.Now
 }

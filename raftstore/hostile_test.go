@@ -207,7 +207,7 @@ func TestHangingDiskAlone(t *testing.T) {
 	for range 2 {
 		select {
 		case err := <-answers:
-			if !errors.Is(err, ErrUnconfirmed) || !strings.Contains(err.Error(), "hangs") {
+			if !errors.Is(err, ErrUnconfirmed) || !strings.Contains(err.Error(), "is stalled") {
 				t.Errorf("a change: %v", err)
 			}
 		case <-time.After(patience):

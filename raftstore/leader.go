@@ -76,6 +76,9 @@ func (s *Store) lead(ctx context.Context) {
 		if err != nil && ctx.Err() == nil && !errors.Is(err, raft.ErrNotLeader) && !errors.Is(err, raft.ErrLeadershipLost) {
 			s.log.Warn("membership is not settled yet", "error", err)
 		}
+		if s.logs.slow() { // every lease renewal waits for the leader's disk
+			s.Resign(ctx, "", errDiskSlow)
+		}
 		select {
 		case <-ctx.Done():
 			return
@@ -255,6 +258,27 @@ func (s *Store) TransferLeadership(ctx context.Context, id string) error {
 		return fmt.Errorf("transfer leadership: %w", err)
 	}
 	return nil
+}
+
+// errDiskSlow is why a leader with a working but slow disk resigns.
+var errDiskSlow = errors.New("writes to its Raft log are slow")
+
+// resignEvery keeps leadership from circulating when all nodes have the same problem.
+const resignEvery = time.Minute
+
+// Resign tries to transfer leadership, as TransferLeadership does, because this node is
+// unfit to lead. A node resigns at most once a minute. The outcome is logged.
+func (s *Store) Resign(ctx context.Context, to string, why error) {
+	if last := s.resigned.Load(); last != 0 && s.now()-last < int64(resignEvery) {
+		return
+	}
+	// A successful transfer ends the leader's context, and may return that error.
+	if err := s.TransferLeadership(ctx, to); err != nil && s.IsLeader() {
+		s.log.Debug("this node could not resign as leader", "reason", why, "error", err)
+		return
+	}
+	s.resigned.Store(s.now())
+	s.log.Warn("this node resigned as leader", "reason", why)
 }
 
 func (s *Store) handOver(ctx context.Context, id string) error {

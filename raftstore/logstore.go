@@ -26,9 +26,12 @@ type logStore struct {
 	// began is when the current write began, in Unix nanoseconds; 0 when there is
 	// none. Raft writes from one goroutine at a time.
 	began atomic.Int64
-	// termless is since when the disk has refused to store a new term, in Unix
-	// nanoseconds; 0 when it has not.
+	// termless is since when a new term has been waiting to be stored, in Unix
+	// nanoseconds; 0 when none is.
 	termless atomic.Int64
+	// slowWrites counts consecutive writes that took longer than slowAfter.
+	slowWrites atomic.Int64
+	slowAfter  time.Duration
 	// refused is when a write was last refused, in Unix nanoseconds.
 	refused atomic.Int64
 	// before, if set, is called in each write. Tests use it to make a write hang or
@@ -63,7 +66,10 @@ func openLogs(cfg Config, name string, closing <-chan struct{}) (*logStore, erro
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", path, err)
 	}
-	return &logStore{BoltStore: store, limit: cfg.DiskTimeout, rest: restAfterRefusal * cfg.ElectionTimeout, closing: closing, log: cfg.Logger}, nil
+	return &logStore{
+		BoltStore: store, slowAfter: cfg.ElectionTimeout / 2, limit: cfg.DiskTimeout, rest: restAfterRefusal * cfg.ElectionTimeout,
+		closing: closing, log: cfg.Logger,
+	}, nil
 }
 
 // restAfterRefusal is for how many election timeouts a node does not stand for
@@ -75,11 +81,29 @@ const restAfterRefusal = 5
 
 // stalled says whether a write has been under way for too long. For a term, all
 // attempts count as one write.
-func (l *logStore) stalled() bool {
+func (l *logStore) stalled() bool { return l.stalledFor(l.limit) }
+
+func (l *logStore) stalledFor(limit time.Duration) bool {
 	now := time.Now().UnixNano()
 	began, termless := l.began.Load(), l.termless.Load()
-	return began != 0 && now-began > int64(l.limit) || termless != 0 && now-termless > int64(l.limit)
+	return began != 0 && now-began > int64(limit) || termless != 0 && now-termless > int64(limit)
 }
+
+// failedAfter is the number of disk timeouts after which a stalled write counts as a disk
+// failure. One slow fsync on shared storage must not make every node unready.
+const failedAfter = 3
+
+// failure returns why the log cannot be written, or nil.
+func (l *logStore) failure() error {
+	err := l.refusal()
+	if err == nil && l.stalledFor(failedAfter*l.limit) {
+		return errDiskStalled
+	}
+	return err
+}
+
+// slow reports whether the last few writes were all slow.
+func (l *logStore) slow() bool { return l.slowWrites.Load() >= 3 }
 
 // unfit says whether the last write was refused, and not long ago.
 func (l *logStore) unfit() bool {
@@ -99,6 +123,9 @@ const termRetry = 100 * time.Millisecond
 // node closes, the calling goroutine ends here: it has promised nothing, and Raft
 // counts it as stopped.
 func (l *logStore) SetUint64(key []byte, value uint64) error {
+	if bytes.Equal(key, termKey) {
+		l.termless.CompareAndSwap(0, time.Now().UnixNano())
+	}
 	for {
 		err := l.setUint64(key, value)
 		if err == nil {
@@ -109,7 +136,6 @@ func (l *logStore) SetUint64(key []byte, value uint64) error {
 		if !bytes.Equal(key, termKey) {
 			return err
 		}
-		l.termless.CompareAndSwap(0, time.Now().UnixNano())
 		select {
 		case <-time.After(termRetry): // nothing tells when the disk has room again
 		case <-l.closing:
@@ -132,9 +158,15 @@ func (l *logStore) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.
 
 // StoreLogs implements raft.LogStore.
 func (l *logStore) StoreLogs(entries []*raft.Log) error {
-	l.began.Store(time.Now().UnixNano())
+	began := time.Now()
+	l.began.Store(began.UnixNano())
 	defer l.began.Store(0)
 	err := l.write(entries)
+	if time.Since(began) > l.slowAfter {
+		l.slowWrites.Add(1)
+	} else {
+		l.slowWrites.Store(0)
+	}
 	l.note(err)
 	return err
 }

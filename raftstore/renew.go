@@ -36,13 +36,14 @@ func (s *Store) now() int64 {
 
 func (s *Store) renewal() lease.Renewal {
 	disk := ""
-	if refusal := s.logs.refusal(); refusal != nil {
-		disk = refusal.Error()
+	if err := s.DiskError(); err != nil {
+		disk = err.Error()
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return lease.Renewal{
-		ID: s.self.ID, Incarnation: s.self.Incarnation, Starts: s.identity.Starts, Run: s.run, Acked: s.lease.Acked(), Format: int(s.format()), Disk: disk,
+		ID: s.self.ID, Incarnation: s.self.Incarnation, Starts: s.identity.Starts, Run: s.run,
+		Acked: s.lease.Acked(), Applied: s.State().Epoch, Format: int(s.format()), Disk: disk,
 	}
 }
 

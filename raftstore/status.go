@@ -60,8 +60,7 @@ type Status struct {
 	Nodes map[string]NodeLease
 	// Joined says whether this node has been in the table.
 	Joined bool
-	// DiskError is why this node's disk refuses writes of the log; nil when it takes
-	// them.
+	// DiskError is the result of Store.DiskError.
 	DiskError error
 	// Removed says whether this node was removed from its cluster.
 	Removed bool
@@ -79,11 +78,15 @@ type NodeLease struct {
 	// Left is how long a lease of the node may still live. The leader adds a margin,
 	// so this is longer than what the node itself counts.
 	Left time.Duration
+	// Disk is the DiskError that the node last reported; empty for none.
+	Disk string
+	// Fenced reports that the node lost its lease because it did not adopt a table in time.
+	Fenced bool
 }
 
-// DiskError returns why this node's disk refuses writes of the log; nil when it
-// takes them. It does not block.
-func (s *Store) DiskError() error { return s.logs.refusal() }
+// DiskError returns why this node cannot write its log: the last write failed, or the
+// current one is stalled. It returns nil for a working disk, and does not block.
+func (s *Store) DiskError() error { return s.logs.failure() }
 
 // Status returns how this node sees its cluster.
 func (s *Store) Status() Status {

@@ -65,6 +65,8 @@ type Store struct {
 	contacts contacts
 	leaders  atomic.Uint64 // how often this node has learned of a leader
 
+	resigned atomic.Int64 // Boottime of the last successful Resign; 0 for none
+
 	seen    atomic.Bool // this node has been in the published table
 	removed atomic.Bool
 	copied  atomic.Bool // the leader has said that another process has a copy of the directory

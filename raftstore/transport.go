@@ -26,7 +26,7 @@ var errDiskRefuses = errors.New("its disk refuses writes")
 
 // errDiskStalled is why a node whose disk hangs neither sends nor accepts
 // heartbeats.
-var errDiskStalled = errors.New("a write of the log hangs")
+var errDiskStalled = errors.New("a disk write is stalled")
 
 // dial connects to a node by ID, wherever it is. It also names the incarnation that
 // it wants: messages for a node must never reach another data directory that has

@@ -37,10 +37,10 @@ func mountArgs(t *testing.T) []string {
 type smallDisk struct{ *process }
 
 // startOnSmallDisk starts a node with so much room, in bytes.
-func startOnSmallDisk(t *testing.T, id string, size int) smallDisk {
+func startOnSmallDisk(t *testing.T, id string, size int, more ...string) smallDisk {
 	t.Helper()
 	flags := mountArgs(t)
-	p := newProcess(t, binary(t), id)
+	p := newProcess(t, binary(t), id, more...)
 	mount := fmt.Sprintf(`mkdir -p "$1" && mount -t tmpfs -o size=%d codis "$1" && shift && exec "$@"`, size)
 	command := append(flags, "sh", "-c", mount, "sh", p.dir(), p.spec.Path)
 	p.spec.Path, p.spec.Args = "unshare", append(command, p.spec.Args...)

@@ -197,16 +197,15 @@ func (n *Node) Close(ctx context.Context) error {
 	return n.closed
 }
 
-// ready says whether clients should use this node, and if not, why. A node whose disk
-// refuses the log of the table is not ready. It may still serve while its table is recent
-// enough for a lease, but the next change of the table may end that.
+// ready says whether clients should use this node, and if not, why. A node that cannot
+// write its Raft log turns unready immediately, so that clients leave before its lease expires.
 func (n *Node) ready() (bool, string) {
 	r := n.serving.Load()
 	if r == nil {
 		return false, "the node is starting"
 	}
 	if err := n.store.DiskError(); err != nil {
-		return false, fmt.Sprintf("the disk of this node refuses the log of the table: %v", err)
+		return false, fmt.Sprintf("this node cannot write its Raft log: %v", err)
 	}
 	ok, why := r.Ready()
 	if st := n.store.Status(); !ok && st.LeaderID == "" && len(st.Voters) > 0 {

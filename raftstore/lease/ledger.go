@@ -29,12 +29,15 @@ type Renewal struct {
 	Run string `json:"run,omitempty"`
 	// Acked is the epoch of the table that the router of that process has adopted.
 	Acked uint64 `json:"acked"`
+	// Applied is the epoch of the table that the node has published. It is ahead of Acked
+	// while the router drains. Older versions send 0.
+	Applied uint64 `json:"applied,omitempty"`
 	// Report is what the process has observed. The ledger does not look at it.
 	Report []byte `json:"report,omitempty"`
 	// Format is the newest topology.Format that the node knows. The leader may not
 	// know that one.
 	Format int `json:"format,omitempty"`
-	// Disk is why the node's disk refuses its log; empty if it doesn't.
+	// Disk is why the node cannot write its log; empty if it can.
 	Disk string `json:"disk,omitempty"`
 }
 
@@ -53,6 +56,14 @@ type Account struct {
 	// Format is the newest format that the last process heard knows; 0 when none has
 	// been heard in this term.
 	Format topology.Format
+	// Disk is the last Renewal.Disk.
+	Disk string
+
+	applied uint64 // the last Renewal.Applied
+	// awaited is the epoch that a barrier has waited for since awaitedAt. Both outlive that
+	// barrier, so a retry does not give a stuck node more time.
+	awaited   uint64
+	awaitedAt int64
 
 	node   topology.Node
 	starts uint64 // of the last process that was heard
@@ -64,6 +75,22 @@ type Account struct {
 	need uint64
 	over bool  // that process has given its lease back
 	left int64 // when a barrier first found it gone from the table; 0: it is a member
+}
+
+// Fenced reports whether the holder's lease has expired because it missed a barrier.
+func (a Account) Fenced(now int64) bool { return !a.over && a.Until <= now && a.Acked < a.need }
+
+// deadline returns when a member that has not acknowledged a barrier's table stops getting
+// leases. Renewals alone must not postpone that, or one stuck node would block every failover.
+func (a Account) deadline(q Question) int64 {
+	if a.Disk != "" {
+		return q.Now
+	}
+	since := a.awaitedAt
+	if draining := a.applied == 0 || a.applied >= a.awaited; draining {
+		since += int64(q.DrainFor)
+	}
+	return min(a.Heard, since) + int64(q.SilentAfter)
 }
 
 // Ledger is what the leader knows of all leases in one term. Times are the leader's
@@ -133,6 +160,8 @@ var (
 	ErrCopy = fmt.Errorf("%w: another process speaks for a copy of its directory", ErrOldRun)
 	// ErrBehind is returned when a node must adopt a newer table before it serves.
 	ErrBehind = errors.New("the router has to adopt a newer table first")
+	// ErrDisk is returned when a node cannot write its log, and so cannot follow the table.
+	ErrDisk = errors.New("the node cannot write its Raft log")
 )
 
 // Record notes that a holder was heard, and what it has acknowledged. member is the
@@ -155,6 +184,7 @@ func (l *Ledger) Record(now int64, r Renewal, member topology.Node) error {
 		a.starts, a.run, a.over, a.Acked = r.Starts, r.Run, false, 0
 	}
 	a.node, a.Heard, a.Acked, a.Format = member, now, max(a.Acked, r.Acked), topology.Format(r.Format)
+	a.applied, a.Disk = r.Applied, r.Disk
 	return nil
 }
 
@@ -198,6 +228,9 @@ func (l *Ledger) Grant(arrived int64, length time.Duration, r Renewal, member to
 	if a == nil || a.starts != r.Starts || a.over {
 		return ErrOldRun
 	}
+	if r.Disk != "" {
+		return fmt.Errorf("%w: %s", ErrDisk, r.Disk)
+	}
 	if need := max(a.need, l.floor); a.Acked < need {
 		return fmt.Errorf("%w: that of epoch %d, it has acknowledged %d", ErrBehind, need, a.Acked)
 	}
@@ -236,8 +269,10 @@ type Question struct {
 	Began int64 // when the barrier began
 	// Members are the nodes of the table.
 	Members map[string]topology.Node
-	// SilentAfter is the time without a sign of life after which a member is refused.
+	// SilentAfter is how long a member may be unreachable, or lack the table, before it is refused.
 	SilentAfter time.Duration
+	// DrainFor is the additional time for a member that has the table and is finishing requests.
+	DrainFor time.Duration
 	// ServesBelow is an epoch: a node that has only acknowledged an earlier table may
 	// serve without a lease. 0 means that no node does. See the setting
 	// on-quorum-loss.
@@ -263,7 +298,7 @@ func (v *Verdict) waitUntil(at int64) {
 	}
 }
 
-// Decide says whether a barrier may go on. Silent members that hold the barrier up
+// Decide says whether a barrier may go on. Members that miss their deadline
 // get no further lease. Once the barrier is done, nobody gets one who has not
 // acknowledged the epoch.
 func (l *Ledger) Decide(q Question) Verdict {
@@ -296,9 +331,12 @@ func (l *Ledger) weigh(v *Verdict, q Question, h Holder, a *Account) {
 	// A node that has no lease and can't get one serves nothing, even if it is
 	// heard.
 	idle := a.over || a.Until <= q.Now && a.Acked < max(a.need, l.floor)
-	if heardUntil := a.Heard + int64(q.SilentAfter); !left && !idle && a.need < q.Epoch && q.Now < heardUntil {
+	if a.Acked >= a.awaited {
+		a.awaited, a.awaitedAt = q.Epoch, q.Now
+	}
+	if deadline := a.deadline(q); !left && !idle && a.need < q.Epoch && q.Now < deadline {
 		v.Waiting = append(v.Waiting, fmt.Sprintf("%s has acknowledged only the table of epoch %d", h.ID, a.Acked))
-		v.waitUntil(heardUntil)
+		v.waitUntil(deadline)
 		return
 	}
 	a.need = max(a.need, q.Epoch)

@@ -91,7 +91,7 @@ func (s *scene) join(name string) {
 // barrier asks for the barrier of an epoch that began at 0.
 func (s *scene) barrier(now float64, epoch uint64) string {
 	v := s.ledger.Decide(Question{
-		Now: at(now), Epoch: epoch, Members: s.members, SilentAfter: testLease / 2, ServesBelow: s.served,
+		Now: at(now), Epoch: epoch, Members: s.members, SilentAfter: testLease / 2, DrainFor: 10 * testLease, ServesBelow: s.served,
 	})
 	if !v.Done {
 		return fmt.Sprintf("waits for %s, next %g", strings.Join(v.Waiting, "; "), float64(v.Next)/1e9)
