@@ -1,7 +1,7 @@
 # Everything that people and CI run. Arguments: make demo ARGS="--port 7000", make bench ARGS="--only get-p1".
 VERSION     ?= $(shell git describe --tags --always --dirty 2>/dev/null)
 STATICCHECK := go run honnef.co/go/tools/cmd/staticcheck@v0.8.2
-TOOLS       := ./testdata/lab ./testdata/bench ./testdata/suite ./testdata/benchmigrate ./testdata/chaos ./testdata/chaos/trial ./testdata/chaos/wire
+TOOLS       := ./testdata/lab ./testdata/bench ./testdata/suite ./testdata/benchmigrate ./testdata/chaos ./testdata/chaos/outage ./testdata/chaos/trial ./testdata/chaos/wire
 PACKAGES    := ./... $(TOOLS)
 # All but the tests of whole clusters.
 PARTS        = $(shell go list ./... | grep -v /admin/node) $(TOOLS)
@@ -54,7 +54,8 @@ bench-migrate: build deps ## moving 200,000 keys, beside a plain loop of MIGRATE
 clients: build deps ## real client libraries, a minute each, while slots move and a master dies: ONLY="celery ioredis"
 	testdata/clients/run.sh $(ONLY)
 
-chaos: build deps ## slots move and masters change while everything fails, under a recorded load: ARGS="-duration 10m -seed 7 -v"
+chaos: build deps newer-server ## inject faults under a recorded load: ARGS="-scenario outage -seeds 20", ARGS="-duration 10m -seed 7 -v"
+	testdata/install.sh strace
 	go run ./testdata/chaos -codis bin/codis $(ARGS)
 
 suite: build deps ## the test suite of Redis 7.0 through a node, from its source: ARGS="--source redis-7.0.15 unit/multi"

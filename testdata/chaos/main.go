@@ -1,19 +1,17 @@
-// Command chaos runs a cluster of real codis nodes and real redis-servers under a
-// recorded load. It keeps moving slots, and kills, stops and cuts off every process in
-// promotion. Then it checks what clients saw and what is left at the end. Masters write each
-// change to disk before they acknowledge it (appendfsync always), so an acknowledged
-// write has to survive kill -9 of its server.
+// Command chaos injects faults into a cluster of real nodes and servers under a recorded load,
+// and checks that no guarantee was broken. It has two scenarios: trial (crashes and partitions
+// during migrations) and outage (power loss, restarts and failing disks).
 //
-//	go run ./testdata/chaos [-seed 1] [-duration 1m] [-faults kill,cut-peers] [-v]
+//	go run ./testdata/chaos [-scenario outage] [-seed 1] [-seeds 20] [-v]
 //
-// It ends with one line of figures, and with exit code 1 when it has found a violation.
+// It prints one summary line per run. The exit code is 1 for a violation, and 2 if a run could
+// not be carried out.
 package main
 
 import (
 	"context"
 	"flag"
 	"fmt"
-	"io"
 	"maps"
 	"os"
 	"os/signal"
@@ -21,12 +19,17 @@ import (
 	"strings"
 	"syscall"
 
+	"codis/testdata/chaos/outage"
 	"codis/testdata/chaos/trial"
 )
 
 func main() {
 	o := trial.DefaultOptions()
 	flag.Uint64Var(&o.Seed, "seed", o.Seed, "decides the plan of moves and faults")
+	seeds := flag.Uint64("seeds", 1, "number of consecutive seeds to run")
+	scenario := flag.String("scenario", "all", "trial, outage or all; flags for the cluster, load and faults apply to trial only")
+	parallel := flag.Int("parallel", 3, "number of outage seeds to run at the same time")
+	newer := flag.String("newer-server", "", "Redis 8 binary for mixed-version groups (default: the one from make newer-server)")
 	flag.DurationVar(&o.Duration, "duration", o.Duration, "how long moves and faults go on")
 	faults := flag.String("faults", "", "comma list of faults, or beginnings of their names; none; all when empty: "+strings.Join(trial.Faults(), " "))
 	flag.IntVar(&o.Nodes, "nodes", o.Nodes, "codis nodes")
@@ -51,22 +54,34 @@ func main() {
 	if *faults != "" {
 		o.Faults = strings.Split(*faults, ",")
 	}
+	if !slices.Contains([]string{"all", "trial", "outage"}, *scenario) || *seeds < 1 || *parallel < 1 {
+		fmt.Fprintln(os.Stderr, "chaos: -scenario must be trial, outage or all; -seeds and -parallel must be at least 1")
+		os.Exit(2)
+	}
+	if *verbose {
+		o.Out = os.Stderr
+	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	code := run(ctx, o, *verbose, *plan)
+	code := 0
+	if *scenario != "trial" {
+		first := outage.Options{Seed: o.Seed, Codis: o.Codis, RedisServer: o.RedisServer, NewerServer: *newer, Keep: o.Keep, Out: o.Out}
+		code = outages{first: first, seeds: *seeds, parallel: *parallel, planOnly: *plan}.run(ctx)
+	}
+	if *scenario != "outage" {
+		for end := o.Seed + *seeds; o.Seed != end && ctx.Err() == nil; o.Seed++ {
+			code = max(code, runTrial(ctx, o, *verbose, *plan))
+		}
+	}
 	stop()
 	os.Exit(code)
 }
 
-func run(ctx context.Context, o trial.Options, verbose, plan bool) int {
+func runTrial(ctx context.Context, o trial.Options, verbose, plan bool) int {
 	if plan {
 		for _, line := range o.Plan() {
 			fmt.Println(line)
 		}
 		return 0
-	}
-	o.Out = io.Discard
-	if verbose {
-		o.Out = os.Stderr
 	}
 	report, err := trial.Run(ctx, o)
 	if cause := context.Cause(ctx); cause != nil {

@@ -1,0 +1,186 @@
+package outage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"codis/admin/demo"
+	"codis/router/resp"
+	"codis/router/resp/resptest"
+	"codis/testdata/lab"
+)
+
+const requestTimeout = 10 * time.Second
+
+// cluster is the system under test.
+type cluster struct {
+	plan   plan
+	lab    *lab.Lab
+	log    *log.Logger
+	nodes  []*lab.Node
+	groups []*group
+	// epoch is that of the last history entry before the outage.
+	epoch int64
+
+	mu     sync.Mutex
+	alerts map[string]time.Time // when each "severity code text" was last seen
+}
+
+func (c *cluster) start(ctx context.Context, o Options) error {
+	c.alerts = map[string]time.Time{}
+	for i, p := range c.plan.groups {
+		c.groups = append(c.groups, &group{id: i + 1, plan: p, cluster: c})
+	}
+	if err := each(c.groups, func(g *group) error { return g.start(ctx, o) }); err != nil {
+		return err
+	}
+	for i := range nodeCount {
+		spec := lab.NodeSpec{ID: fmt.Sprint("n", i+1), Path: o.Codis, More: []string{"--loops", "1"}}
+		if i > 0 {
+			spec.Join = c.nodes[0].Addr
+		}
+		n, err := c.lab.StartNode(ctx, spec)
+		if err != nil {
+			return err
+		}
+		c.nodes = append(c.nodes, n)
+	}
+	return c.form(ctx)
+}
+
+// form creates the groups and gives each a ledger in one of its slots.
+func (c *cluster) form(ctx context.Context) error {
+	var groups []demo.Group
+	for _, g := range c.groups {
+		groups = append(groups, demo.Group{ID: g.id, Servers: g.addrs()})
+	}
+	if err := lab.Form(ctx, c.addrs(), groups); err != nil {
+		return err
+	}
+	for name, value := range map[string]string{"failover-interval": "0", "durability-replicas": strconv.Itoa(c.plan.durability)} {
+		if _, err := c.ask(ctx, "CODIS.CONFIG", "SET", name, value); err != nil {
+			return err
+		}
+	}
+	slots, err := c.ask(ctx, "CODIS.SLOTS")
+	for _, row := range slots.Array { // start end phase group ...
+		g := c.groups[row.Array[3].Int-1]
+		g.ledger = &ledger{prefix: "ledger{" + resptest.Tag(int(row.Array[0].Int)) + "}", oneKey: g.plan.oneKey, acked: writes{}}
+	}
+	return err
+}
+
+func (c *cluster) addrs() (addrs []string) {
+	for _, n := range c.nodes {
+		addrs = append(addrs, n.Addr)
+	}
+	return addrs
+}
+
+func (c *cluster) servers() (all []*server) {
+	for _, g := range c.groups {
+		all = append(all, g.servers...)
+	}
+	return all
+}
+
+func (c *cluster) leader(ctx context.Context) (*lab.Node, error) {
+	for _, n := range c.nodes {
+		if info, err := ask(ctx, n.Addr, "CODIS.INFO"); err == nil && resp.ParseInfo(info.Text())["codis_role"] == "leader" {
+			return n, nil
+		}
+	}
+	return nil, errors.New("the cluster has no leader")
+}
+
+// ask sends a command to the first node that executes it.
+func (c *cluster) ask(ctx context.Context, command ...string) (reply resp.Reply, err error) {
+	for _, n := range c.nodes {
+		if reply, err = ask(ctx, n.Addr, command...); err == nil {
+			break
+		}
+	}
+	return reply, err
+}
+
+// watchAlerts records the alerts of all nodes until ctx is cancelled.
+func (c *cluster) watchAlerts(ctx context.Context) {
+	for i := 0; sleep(ctx, 200*time.Millisecond); i++ {
+		info, _ := ask(ctx, c.nodes[i%nodeCount].Addr, "CODIS.INFO") // a node that is down has no alerts
+		for name, alert := range resp.ParseInfo(info.Text()) {
+			if !strings.HasPrefix(name, "codis_warning_") {
+				continue
+			}
+			c.mu.Lock()
+			_, known := c.alerts[alert]
+			c.alerts[alert] = time.Now()
+			c.mu.Unlock()
+			if !known {
+				c.log.Print("alert: ", alert)
+			}
+		}
+	}
+}
+
+// alertsSince returns the alerts that were active at any time after t.
+func (c *cluster) alertsSince(t time.Time) (alerts []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for alert, seen := range c.alerts {
+		if seen.After(t) {
+			alerts = append(alerts, alert)
+		}
+	}
+	slices.Sort(alerts)
+	return alerts
+}
+
+// history returns CODIS.HISTORY, oldest entry first.
+func (c *cluster) history(ctx context.Context) (entries []entry, err error) {
+	reply, err := c.ask(ctx, "CODIS.HISTORY", "200")
+	for _, row := range slices.Backward(reply.Array) { // epoch at who what
+		entries = append(entries, entry{epoch: row.Array[0].Int, at: time.UnixMilli(row.Array[1].Int), text: row.Array[3].Text()})
+	}
+	return entries, err
+}
+
+func (c *cluster) logHistory(ctx context.Context) {
+	entries, err := c.history(ctx)
+	if err != nil {
+		c.log.Print("history: ", err)
+	}
+	for _, e := range entries {
+		c.log.Printf("history: %d %s %s", e.epoch, e.at.Format("15:04:05.000"), e.text)
+	}
+}
+
+func dial(ctx context.Context, addr string) (*resp.Client, error) {
+	return resp.Dial(ctx, resp.ClientOptions{Addr: addr, Timeout: requestTimeout})
+}
+
+// ask sends one command on a new connection.
+func ask(ctx context.Context, addr string, command ...string) (resp.Reply, error) {
+	conn, err := dial(ctx, addr)
+	if err != nil {
+		return resp.Reply{}, err
+	}
+	defer conn.Close()
+	return conn.Do(ctx, command...)
+}
+
+// field returns a value from a reply of alternating names and values.
+func field(row resp.Reply, name string) resp.Reply {
+	for i := 0; i+1 < len(row.Array); i += 2 {
+		if row.Array[i].Text() == name {
+			return row.Array[i+1]
+		}
+	}
+	return resp.Reply{}
+}

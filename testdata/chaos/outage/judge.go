@@ -1,0 +1,132 @@
+package outage
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+// Kind is a class of violations.
+type Kind string
+
+const (
+	// Lost means that an acknowledged write is missing although the cluster could have kept it.
+	Lost Kind = "lost"
+	// Underreported means that more writes were lost than CODIS.HISTORY says.
+	Underreported Kind = "underreported"
+	// Unreported means that the cluster does not mention a loss or a rollback at all.
+	Unreported Kind = "unreported"
+	// Stuck means that a group did not recover.
+	Stuck Kind = "stuck"
+	// NoWarning means that a risk was not shown before the outage.
+	NoWarning Kind = "no-warning"
+	// BadPromotion means that a diverged replica became the master without FORCE.
+	BadPromotion Kind = "bad-promotion"
+)
+
+// Finding is one violation.
+type Finding struct {
+	Kind Kind
+	Text string
+}
+
+// survivor is a copy of a group's data as it was immediately after the crash.
+type survivor struct {
+	name     string
+	has      writes
+	live     bool // the server stayed up
+	diverged bool // it rejected replicated commands
+	// selfSyncing marks a server that restarts with --replicaof. Redis may overwrite its data
+	// before any node can act.
+	selfSyncing bool
+}
+
+// evidence is everything that is needed to judge one group.
+type evidence struct {
+	durable      bool
+	crashedAt    time.Time
+	survivors    []survivor
+	acknowledged writes
+
+	forced  bool   // the operator chose the master
+	givenUp writes // what that choice discarded
+
+	master        string
+	final         writes // what the master has at the end
+	reported      int    // see reportedLoss
+	rollbackAlert bool
+}
+
+func (e *evidence) lost() writes { return e.acknowledged.without(e.final) }
+
+// judge returns the violations of a group that has recovered.
+func (e *evidence) judge() (findings []Finding) {
+	found := func(kind Kind, format string, args ...any) {
+		findings = append(findings, Finding{kind, fmt.Sprintf(format, args...)})
+	}
+	lost := e.lost()
+	if late := lost.sentAfter(e.crashedAt); len(late) > 0 {
+		found(Lost, "master %s lacks %v acknowledged after the crash", e.master, late)
+	}
+	if e.durable && len(lost) > 0 && e.onlyMasterCrashed() {
+		found(Lost, "master %s lacks %v despite durability-replicas", e.master, lost)
+	}
+	for _, s := range e.survivors {
+		switch discarded := lost.within(s.has).without(e.givenUp); {
+		case len(discarded) == 0:
+		case (!s.live || s.diverged) && e.hasLiveReplica() && !e.durable:
+			// An ordinary failover: asynchronous replication loses what the healthy replicas lack.
+		case !s.selfSyncing:
+			found(Lost, "master %s lacks %v that survived on %s", e.master, discarded, s.name)
+		case !e.rollbackAlert:
+			found(Unreported, "%s restarted with --replicaof and dropped %v, but there is no data-rollback alert", s.name, discarded)
+		}
+		if s.diverged && s.live && s.name == e.master && !e.forced {
+			found(BadPromotion, "diverged replica %s was promoted without FORCE", s.name)
+		}
+	}
+	switch {
+	case len(lost) == 0:
+	case e.reported == notMentioned:
+		found(Unreported, "%v were lost, but CODIS.HISTORY mentions no loss", lost)
+	case e.reported < len(lost):
+		found(Underreported, "%v were lost, but CODIS.HISTORY reports at most %d", lost, e.reported)
+	}
+	return findings
+}
+
+func (e *evidence) hasLiveReplica() bool {
+	return slices.ContainsFunc(e.survivors, func(s survivor) bool { return s.live && !s.diverged })
+}
+
+func (e *evidence) onlyMasterCrashed() bool {
+	return len(slices.DeleteFunc(slices.Clone(e.survivors), func(s survivor) bool { return s.live })) == 1
+}
+
+// resolution is the smallest difference in age by which the cluster must be able to order two
+// copies. The leader stores a position about once per second.
+const resolution = 2 * time.Second
+
+// ambiguity returns why the cluster may leave the choice of the master to the operator, or ""
+// if it must recover unattended.
+func (e *evidence) ambiguity() string {
+	if e.hasLiveReplica() {
+		return ""
+	}
+	best := slices.MaxFunc(e.survivors, func(a, b survivor) int { return len(a.has) - len(b.has) })
+	if best.diverged {
+		return fmt.Sprintf("%s has the most writes but has diverged", best.name)
+	}
+	for _, s := range e.survivors {
+		switch behind := best.has.without(s.has); {
+		case len(s.has.without(best.has)) > 0:
+			return fmt.Sprintf("%s and %s each have writes that the other lacks", best.name, s.name)
+		case len(behind) == 0:
+		case best.selfSyncing:
+			return fmt.Sprintf("%s may have overwritten the newest copy at startup", best.name)
+		case behind.span() < resolution:
+			return fmt.Sprintf("%s and %s differ by less than %v of writes", best.name, s.name, resolution)
+		}
+	}
+	return ""
+}

@@ -1,0 +1,140 @@
+package outage
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"codis/router/resp"
+)
+
+const writeInterval = 25 * time.Millisecond
+
+// writes is a set of writes: their sequence numbers and the times at which they were sent.
+type writes map[int]time.Time
+
+func (w writes) without(other writes) writes {
+	return w.filter(func(n int) bool { _, has := other[n]; return !has })
+}
+
+func (w writes) within(other writes) writes { return w.without(w.without(other)) }
+
+func (w writes) sentAfter(t time.Time) writes {
+	return w.filter(func(n int) bool { return w[n].After(t) })
+}
+
+func (w writes) filter(keep func(n int) bool) writes {
+	kept := maps.Clone(w)
+	maps.DeleteFunc(kept, func(n int, _ time.Time) bool { return !keep(n) })
+	return kept
+}
+
+// span returns the time between the first and the last write. The set must not be empty.
+func (w writes) span() time.Duration {
+	numbers := slices.Sorted(maps.Keys(w))
+	return w[numbers[len(w)-1]].Sub(w[numbers[0]])
+}
+
+func (w writes) String() string {
+	if len(w) == 0 {
+		return "no writes"
+	}
+	numbers := slices.Sorted(maps.Keys(w))
+	return fmt.Sprintf("%d writes (#%d to #%d)", len(w), numbers[0], numbers[len(w)-1])
+}
+
+// ledger is the client of one group. Write n adds the field n to a hash, so any copy of the
+// data shows exactly which writes it contains.
+type ledger struct {
+	prefix string
+	oneKey bool
+	// newCommands makes every other write an HSETEX, which servers before Redis 8 reject.
+	newCommands atomic.Bool
+	// writing is held during each write. Locking it pauses the client.
+	writing sync.Mutex
+
+	mu    sync.Mutex
+	sent  []time.Time // by sequence number
+	acked writes
+}
+
+// run writes through each node in turn until ctx is cancelled.
+func (l *ledger) run(ctx context.Context, nodes []string) {
+	for i := 0; sleep(ctx, writeInterval); i++ {
+		conn, err := dial(ctx, nodes[i%len(nodes)])
+		if err != nil {
+			continue
+		}
+		for range 20 {
+			if l.write(ctx, conn) != nil || !sleep(ctx, writeInterval) {
+				break
+			}
+		}
+		conn.Close()
+	}
+}
+
+func (l *ledger) write(ctx context.Context, conn *resp.Client) error {
+	l.writing.Lock()
+	defer l.writing.Unlock()
+	l.mu.Lock()
+	n := len(l.sent)
+	l.sent = append(l.sent, time.Now())
+	l.mu.Unlock()
+	key, name := l.prefix, strconv.Itoa(n)
+	if !l.oneKey {
+		key += name
+	}
+	command := []string{"HSET", key, name, "x"}
+	if l.newCommands.Load() && n%2 == 0 {
+		command = []string{"HSETEX", key, "FIELDS", "1", name, "x"}
+	}
+	if _, err := conn.Do(ctx, command...); err != nil {
+		return err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.acked[n] = l.sent[n]
+	return nil
+}
+
+func (l *ledger) acknowledged() writes {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return maps.Clone(l.acked)
+}
+
+// await waits until n more writes have been acknowledged.
+func (l *ledger) await(ctx context.Context, n int) error {
+	began := time.Now()
+	return eventually(ctx, func() error {
+		if got := len(l.acknowledged().sentAfter(began)); got < n {
+			return fmt.Errorf("only %d of %d writes were acknowledged", got, n)
+		}
+		return nil
+	})
+}
+
+// listFields is a script so that it reads one consistent state.
+const listFields = `local all = {}
+for _, key in ipairs(redis.call('KEYS', ARGV[1])) do
+	for _, name in ipairs(redis.call('HKEYS', key)) do all[#all+1] = tonumber(name) end
+end
+return all`
+
+// read returns the writes that a server has, acknowledged or not.
+func (l *ledger) read(ctx context.Context, addr string) (writes, error) {
+	reply, err := ask(ctx, addr, "EVAL", listFields, "0", l.prefix+"*")
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	found := writes{}
+	for _, n := range reply.Array {
+		found[int(n.Int)] = l.sent[n.Int]
+	}
+	return found, err
+}
