@@ -13,6 +13,7 @@ import (
 //
 //	4  the first release: groups and their promotions, nodes, settings, jobs that move slots
 //	5  slots are copied, and then switched
+//	6  diverged replicas, rollbacks, and a heartbeat key at the servers
 //
 // Everything newer than oldestFormat says so: a body by its method since, a setting
 // by its field Since. A new field is left out of JSON while it is zero. What an
@@ -22,7 +23,7 @@ type Format int
 
 const (
 	// StateFormat is the newest format that this version knows.
-	StateFormat Format = 5
+	StateFormat Format = 6
 	// oldestFormat is that of the first release. Clusters that it founded and that were
 	// never raised go by it.
 	oldestFormat Format = 4

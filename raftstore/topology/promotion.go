@@ -139,6 +139,11 @@ func (s *State) checkPromotion(g Group, bad func(string, ...any)) {
 	if err := g.Origin.check(); err != nil {
 		bad("group %d: %w", g.ID, err)
 	}
+	for _, addr := range g.Diverged {
+		if g.serverAt(addr) < 0 || addr == g.Master {
+			bad("group %d: %s has diverged but is not one of its replicas", g.ID, addr)
+		}
+	}
 	if len(g.Forks) > MaxForks {
 		bad("group %d has %d forks", g.ID, len(g.Forks))
 	}
@@ -283,6 +288,7 @@ func (b PromotionAbandon) apply(s *State, c Command, index uint64) *Error {
 	if group.Promotion.Joined {
 		at := group.serverAt(group.Promotion.To)
 		group.Servers = slices.Delete(slices.Clone(group.Servers), at, at+1)
+		group.Diverged = group.divergedWithout(group.Promotion.To)
 	}
 	group.Promotion, group.Epoch = nil, index
 	s.Groups[group.ID] = group
@@ -358,7 +364,7 @@ func (b PromotionDone) apply(s *State, c Command, index uint64) *Error {
 	if promotion.Kind == PromotionFailover && !promotion.Force {
 		group.FailoverAt = c.At
 	}
-	group.Origin = promotion.from(b.Origin, c.At)
+	group.Origin, group.Diverged = promotion.from(b.Origin, c.At), group.divergedWithout(promotion.To)
 	group.Master, group.Promotion, group.Promoted, group.Epoch = promotion.To, nil, promotion.Epoch, index
 	s.Groups[group.ID] = group
 	return nil

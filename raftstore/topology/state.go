@@ -92,6 +92,10 @@ type Group struct {
 	Forks []Fork `json:"forks,omitempty"`
 	// Losses are the losses that were measured last, oldest first.
 	Losses []Loss `json:"losses,omitempty"`
+	// Diverged are the addresses of the replicas that need a full resynchronization.
+	Diverged []string `json:"diverged,omitempty"`
+	// Rollback is the last rollback, until an operator acknowledges it.
+	Rollback *Rollback `json:"rollback,omitempty"`
 }
 
 // Server is one redis-server, as it was seen when it was attached.
