@@ -94,7 +94,7 @@ func serve(ctx context.Context, cfg config.Config, c *urfave.Context) error {
 	if err != nil {
 		return err
 	}
-	log := cfg.Logger(out)
+	log := cfg.Logger(config.NewLogQueue(out))
 	hangUps, changes := make(chan os.Signal, 1), make(chan config.Config, 1)
 	signal.Notify(hangUps, syscall.SIGHUP)
 	go func() { // ends with the process
