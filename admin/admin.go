@@ -47,6 +47,8 @@ type Config struct {
 	// reported to this one, by ID, and nil when it does not lead. None of them may block.
 	Figures func() Figures
 	Reports func() map[string]Figures
+	// TLSErrors returns Observation.TLSErrors without blocking. It may be nil.
+	TLSErrors func() map[string]string
 	// Usage returns what clients ask for. It asks the other nodes.
 	Usage func(context.Context) router.Usage
 	// PeerSecret says that the peer port is protected by a cluster secret; a

@@ -83,7 +83,7 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 			SlotsAssigned: topology.SlotCount - state.Unassigned()},
 		Warnings: Warnings(Observation{
 			State: state, Status: status, Servers: health, Prospects: o.prospects(state, health), PeerSecret: o.cfg.PeerSecret,
-			Held: o.holds.look(state, now), Alarms: o.cfg.Promoter.Alarms(), Errors: o.errors(status.ID),
+			Held: o.holds.look(state, now), Alarms: o.cfg.Promoter.Alarms(), Errors: o.errors(status.ID), TLSErrors: o.tlsErrors(),
 		}),
 	}
 	*v.LeaseLeftMS = status.LeaseLeft.Milliseconds()
@@ -155,6 +155,13 @@ func (o *Ops) errors(self string) List[ErrorRate] {
 		}
 	}
 	return SumErrors(lists...)
+}
+
+func (o *Ops) tlsErrors() map[string]string {
+	if o.cfg.TLSErrors == nil {
+		return nil
+	}
+	return o.cfg.TLSErrors()
 }
 
 // merge adds warnings that only the leader has, and sorts all of them again.

@@ -104,6 +104,8 @@ type Observation struct {
 	Alarms []failover.Alarm
 	// Errors are what clients get, as far as this node knows: the leader knows of all nodes.
 	Errors []ErrorRate
+	// TLSErrors says by node ID why its backend TLS files are unusable; empty if they are valid.
+	TLSErrors map[string]string
 	// Held is for how long batches have been seen on hold, by epoch.
 	Held map[uint64]time.Duration
 }
@@ -117,6 +119,7 @@ func Warnings(obs Observation) []Warning {
 	w.raft(obs)
 	w.nodes(obs)
 	w.leases(obs)
+	w.backendTLS(obs)
 	w.jobs(obs)
 	w.slots(obs.State)
 	w.groups(obs)
@@ -243,6 +246,15 @@ func (w *warner) nodes(obs Observation) {
 	}
 	if len(versions) > 1 {
 		w.add(LevelNotice, "versions", "the nodes run different versions: %s; finish the upgrade", strings.Join(sortedKeys(versions), ", "))
+	}
+}
+
+// backendTLS warns about nodes whose files for connections to the servers are unusable.
+func (w *warner) backendTLS(obs Observation) {
+	for _, id := range sortedKeys(obs.TLSErrors) {
+		if why := obs.TLSErrors[id]; why != "" {
+			w.add(LevelDegraded, "backend-tls-files", "node %s cannot use its backend TLS files (%s); it keeps the last valid ones only until it restarts; fix the files on that node", id, oneLine(why))
+		}
 	}
 }
 

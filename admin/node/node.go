@@ -120,6 +120,7 @@ type Node struct {
 	serving  atomic.Pointer[router.Router] // set once router runs
 	// certificate is nil without one.
 	certificate *secure.Certificate
+	badTLS      atomic.Pointer[error] // see checkTLS
 	http        *api.API
 	api         lateHandler // passes requests to http
 	ops         atomic.Pointer[admin.Ops]
@@ -169,7 +170,7 @@ func Start(ctx context.Context, cfg config.Config, log *slog.Logger) (node *Node
 			_ = n.Close(closing) // the first error counts
 		}
 	}()
-	for _, step := range []func(context.Context, *config.Ports) error{n.startHTTP, n.startStore, n.startProber, n.startMover, n.startFailover, n.startRouter} {
+	for _, step := range []func(context.Context, *config.Ports) error{n.startHTTP, n.startStore, n.startProber, n.startMover, n.startFailover, n.startTLSCheck, n.startRouter} {
 		if err := step(ctx, p); err != nil {
 			return nil, err
 		}
@@ -278,7 +279,7 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	a := admin.DefaultConfig()
 	a.Store, a.Mover, a.Promoter = n.store, n.mover, n.promoter
 	a.Health, a.Figures, a.Reports, a.Usage = n.health, n.figures, n.reports, n.usage
-	a.PeerSecret, a.Logger = n.store.HasSecret(), n.log
+	a.PeerSecret, a.TLSErrors, a.Logger = n.store.HasSecret(), n.tlsErrors, n.log
 	ops, err := admin.New(a)
 	if err != nil {
 		return err

@@ -26,6 +26,9 @@ type report struct {
 	// Accounts is nil unless there was a failover for which the most that it can have lost
 	// is not known yet.
 	Accounts *failover.Accounts `json:"accounts,omitempty"`
+	// TLSError and LastReply are the results of tlsError and lastReply.
+	TLSError  string         `json:"tls_error,omitempty"`
+	LastReply *time.Duration `json:"last_reply,omitempty"`
 }
 
 // received keeps the reports that the leader has read, since it asks for them several times a second, and each changes
@@ -62,7 +65,7 @@ func (r *received) read(texts map[string][]byte) map[string]report {
 // report returns this node's report as JSON.
 func (n *Node) report() []byte {
 	figures := n.figures()
-	text, err := json.Marshal(report{Stats: &figures, Down: n.silent(), Accounts: n.accounts()})
+	text, err := json.Marshal(report{Stats: &figures, Down: n.silent(), Accounts: n.accounts(), TLSError: n.tlsError(), LastReply: n.lastReply()})
 	if err != nil {
 		n.log.Error("the report has no JSON form", "error", err) // numbers always have one
 		return nil
@@ -206,6 +209,7 @@ func (n *Node) startFailover(context.Context, *config.Ports) error {
 		var both sync.WaitGroup
 		both.Go(func() { n.mover.Run(ctx) })
 		both.Go(func() { promoter.Run(ctx) })
+		n.resignIfIsolated(ctx)
 		both.Wait()
 	})
 	// The leader must learn at once that this node finds a server down, and not only with

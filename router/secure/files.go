@@ -115,7 +115,7 @@ type Client struct {
 	// kind one is.
 	Optional bool
 	// Files has the authorities for the server's certificate, and the certificate for servers
-	// that ask for one. They are read for each connection.
+	// that ask for one. They are read for each connection; see Check.
 	Files
 	// Name is the server's name where that is not the host of its address.
 	Name string
@@ -150,15 +150,11 @@ func (c Client) config(addr string) (*tls.Config, error) {
 		cfg.ServerName = host
 	}
 	var err error
-	if cfg.RootCAs, err = c.authorities(); err != nil {
+	if cfg.RootCAs, err = c.roots(); err != nil && cfg.RootCAs == nil {
 		return nil, err
 	}
-	if c.Cert != "" {
-		pair, err := c.pair()
-		if err != nil {
-			return nil, err
-		}
-		cfg.Certificates = []tls.Certificate{pair}
+	if cfg.Certificates, err = c.certificates(); err != nil && cfg.Certificates == nil {
+		return nil, err
 	}
 	return cfg, nil
 }

@@ -1,0 +1,57 @@
+package secure
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"sync"
+	"time"
+)
+
+// A certificate and its key cannot be replaced in one step, so outgoing connections fall back
+// to what the files last held. The caches belong to the process because a Client is a plain
+// value that callers derive from the settings for each connection.
+var (
+	lastPairs sync.Map // Files without CA -> tls.Certificate
+	lastRoots sync.Map // path -> *x509.CertPool
+)
+
+// Check reads the client's files and returns what is wrong with them. Connections keep using
+// the last valid contents of these paths, if this process has read any.
+func (c Client) Check() error {
+	if !c.On {
+		return nil
+	}
+	_, rootsErr := c.roots()
+	_, pairErr := c.certificates()
+	return errors.Join(rootsErr, pairErr)
+}
+
+// roots reads the CA file. With an error it returns the last valid pool, or nil.
+func (f Files) roots() (*x509.CertPool, error) {
+	pool, err := f.authorities()
+	if err == nil {
+		lastRoots.Store(f.CA, pool)
+	} else if last, ok := lastRoots.Load(f.CA); ok {
+		pool = last.(*x509.CertPool)
+	}
+	return pool, err
+}
+
+// certificates reads the key pair. With an error it returns the best substitute, or nil.
+func (f Files) certificates() (found []tls.Certificate, err error) {
+	if f.Cert == "" {
+		return nil, nil
+	}
+	pair, err := f.pair()
+	if err == nil { // an expired pair is better than none: the server may not ask for it
+		found, err = []tls.Certificate{pair}, checkDates(f.Cert, pair.Leaf, time.Now())
+	}
+	paths := Files{Cert: f.Cert, Key: f.Key}
+	if err == nil {
+		lastPairs.Store(paths, pair)
+	} else if last, ok := lastPairs.Load(paths); ok {
+		found = []tls.Certificate{last.(tls.Certificate)}
+	}
+	return found, err
+}
