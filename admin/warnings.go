@@ -22,7 +22,7 @@ const (
 	// LevelDegraded: everything is served, but redundancy that was configured is gone, or
 	// nothing can be changed.
 	LevelDegraded Level = "degraded"
-	// LevelCritical: a part of the keys is not served.
+	// LevelCritical: a part of the keys is not served, or data is at risk.
 	LevelCritical Level = "critical"
 	// LevelDown: no key is served.
 	LevelDown Level = "down"
@@ -120,6 +120,7 @@ func Warnings(obs Observation) []Warning {
 	w.nodes(obs)
 	w.leases(obs)
 	w.backendTLS(obs)
+	w.protection(obs.State)
 	w.jobs(obs)
 	w.slots(obs.State)
 	w.groups(obs)
@@ -234,6 +235,9 @@ func (w *warner) nodes(obs Observation) {
 		if strings.Contains(why, "secret") {
 			hint = "it runs, but with another secret: start it with the one of the others"
 		}
+		if strings.Contains(why, "another cluster") {
+			hint = "if it has lost its directory, start it with an empty one, --join and --bootstrap-expect"
+		}
 		if slices.Contains(obs.Status.Voters, id) && spare(obs.Status) == 0 {
 			hint = "if another voter stops, there is no majority any more; " + hint
 		}
@@ -246,6 +250,21 @@ func (w *warner) nodes(obs Observation) {
 	}
 	if len(versions) > 1 {
 		w.add(LevelNotice, "versions", "the nodes run different versions: %s; finish the upgrade", strings.Join(sortedKeys(versions), ", "))
+	}
+}
+
+// protection warns about members through which clients can bypass authentication.
+func (w *warner) protection(s *topology.State) {
+	required := s.Protection()
+	for _, id := range sortedKeys(s.Nodes) {
+		n := s.Nodes[id]
+		switch missing := strings.Join(n.Protection.Lacks(required), " and "); {
+		case missing == "":
+		case n.Protection.Waived:
+			w.add(LevelNotice, "node-unprotected", "node %s (%s) lacks %s, which --allow-unprotected permits; make sure that only trusted clients reach it", id, n.Addr, missing)
+		default:
+			w.add(LevelCritical, "node-unprotected", "node %s (%s) lacks %s, so clients can bypass the authentication of the other nodes; configure it like them, or start it with --allow-unprotected", id, n.Addr, missing)
+		}
 	}
 }
 

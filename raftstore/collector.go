@@ -79,6 +79,7 @@ var metrics = []metric{
 	gauge("applied_index", "Index of the last entry applied, or that has nothing to apply.", func(l look) float64 { return float64(l.AppliedIndex) }),
 	gauge("table_epoch", "Epoch of the table that this node serves.", func(l look) float64 { return float64(l.State().Epoch) }),
 	gauge("nodes", "Nodes of the table.", func(l look) float64 { return float64(len(l.State().Nodes)) }),
+	gauge("unprotected_nodes", "Nodes that lack client authentication that other nodes have, without --allow-unprotected.", func(l look) float64 { return float64(unprotected(l.State())) }),
 	gauge("voters", "Nodes that count for the quorum.", func(l look) float64 { return float64(len(l.Voters)) }),
 	gauge("nonvoters", "Nodes that only learn.", func(l look) float64 { return float64(len(l.Nonvoters)) }),
 	gauge("lease_seconds", "How long this node may serve unless its lease is renewed.", func(l look) float64 { return l.LeaseLeft.Seconds() }),

@@ -36,7 +36,12 @@ type Config struct {
 	// Join lists client addresses of any nodes of the cluster to join. A directory
 	// that is already a member needs none.
 	Join []string
-	// ClientTLS is for those of Join that take nothing but TLS.
+	// BootstrapExpect, if not 0, lets a new node create the cluster once this many new nodes,
+	// itself included, have found each other at Join and none has found a member.
+	BootstrapExpect int
+	// Protection is how this node authenticates clients. It does not join a better protected cluster.
+	Protection topology.Protection
+	// ClientTLS has the certificate for join addresses that require one.
 	ClientTLS secure.Client
 	// ClientPassword is the password for AUTH at the addresses of Join. It is only
 	// sent where a node asks for it.

@@ -83,7 +83,7 @@ func (s *Store) announceOnce() bool {
 	}
 	ctx, cancel := context.WithTimeout(s.ctx, s.cfg.PeerTimeout)
 	defer cancel()
-	outcome, err := s.Propose(ctx, topology.Command{Who: "node " + s.self.ID, Body: topology.NodeAnnounce{Node: s.self}})
+	outcome, err := s.Propose(ctx, topology.Command{Who: "node " + s.self.ID, Body: topology.NodeAnnounce{Node: s.described(s.State().Format)}})
 	if err == nil {
 		err = outcome.Err()
 	}
@@ -97,9 +97,10 @@ func (s *Store) announceOnce() bool {
 
 // differs says whether the table is wrong about this node.
 func (s *Store) differs() bool {
-	known, ok := s.State().Nodes[s.self.ID]
+	state := s.State()
+	known, ok := state.Nodes[s.self.ID]
 	known.Voter, known.JoinedAt = false, 0
-	return ok && known != s.self
+	return ok && known != s.described(state.Format)
 }
 
 // greetAll greets every peer. If one of them does not answer, it also greets the

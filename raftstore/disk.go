@@ -22,7 +22,7 @@ import (
 // phase says how far a directory has got.
 //
 //	(empty) --no Join--> bootstrapping --> member --> removed
-//	(empty) --Join-----> joining ---------> member
+//	(empty) --Join-----> joining ---------> member, or bootstrapping with BootstrapExpect
 type phase string
 
 const (

@@ -14,25 +14,37 @@ import (
 	"codis/raftstore/peer"
 	"codis/raftstore/topology"
 	"codis/router/resp"
+	"codis/router/secure"
 )
 
 // contact is what a node answers to CODIS.PEER.
-type contact struct{ cluster, node, peerAddr string }
+type contact struct {
+	cluster, node, peerAddr string
+	client                  resp.ClientOptions // how its client port was reached, without a password
+}
+
+// errNewNode is returned, with a contact, when the node at an address has no cluster.
+var errNewNode = errors.New("is not a member of a cluster itself yet")
 
 // lookUp asks the node at a client address which cluster it is in and where its peer
-// port is. The answer is not authenticated.
+// port is. The answer is only a hint: the peer port's challenge authenticates the node. So a
+// TLS certificate need not be verified here, unless a password is sent.
 func (s *Store) lookUp(ctx context.Context, addr string) (contact, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.PeerTimeout)
 	defer cancel()
 	options := resp.ClientOptions{Addr: addr}
-	answer, err := askPeer(ctx, options)
-	if reached := !errors.As(err, new(*resp.DialError)); err != nil && reached && !errors.As(err, new(*resp.ServerError)) && s.cfg.ClientTLS.On {
+	answer, err := askClientPort(ctx, options, "CODIS.PEER")
+	if err != nil && ctx.Err() == nil && !errors.As(err, new(*resp.DialError)) && !errors.As(err, new(*resp.ServerError)) {
 		options.TLS = s.cfg.ClientTLS
-		answer, err = askPeer(ctx, options)
+		options.TLS.On, options.TLS.Unverified = true, true
+		if answer, err = askClientPort(ctx, options, "CODIS.PEER"); secure.Refused(err) {
+			return contact{}, fmt.Errorf("%s requires a client certificate from its CA: check --tls-cert-file and --tls-key-file (%w)", addr, err)
+		}
 	}
 	if errors.Is(err, resp.ErrAuth) && s.cfg.ClientPassword != "" {
-		options.Password = s.cfg.ClientPassword
-		answer, err = askPeer(ctx, options)
+		login := options
+		login.Password, login.TLS.Unverified = s.cfg.ClientPassword, false
+		answer, err = askClientPort(ctx, login, "CODIS.PEER")
 	}
 	if server := (*resp.ServerError)(nil); errors.As(err, &server) && server.UnknownCommand() {
 		return contact{}, fmt.Errorf("%s does not know commands of codis: is it the address of a redis-server instead of a node's? (%w)", addr, err)
@@ -44,33 +56,42 @@ func (s *Store) lookUp(ctx context.Context, addr string) (contact, error) {
 	if len(words) != 3 || topology.CheckAddr(words[2]) != nil {
 		return contact{}, fmt.Errorf("%s: the answer to CODIS.PEER is not one of a codis node", addr)
 	}
-	if words[0] == "" {
-		return contact{}, fmt.Errorf("%s: node %s is not a member of a cluster itself yet", addr, words[1])
+	found := contact{cluster: words[0], node: words[1], peerAddr: words[2], client: options}
+	if found.cluster == "" {
+		return found, fmt.Errorf("%s: node %s %w", addr, found.node, errNewNode)
 	}
-	return contact{cluster: words[0], node: words[1], peerAddr: words[2]}, nil
+	return found, nil
 }
 
-func askPeer(ctx context.Context, options resp.ClientOptions) (resp.Reply, error) {
+func askClientPort(ctx context.Context, options resp.ClientOptions, command string) (resp.Reply, error) {
 	c, err := resp.Dial(ctx, options)
 	if err != nil {
 		return resp.Reply{}, err
 	}
 	defer c.Close()
-	return c.Do(ctx, "CODIS.PEER")
+	return c.Do(ctx, command)
 }
 
-// checkJoin is for a member that was started with join addresses, although it needs
-// none. It returns an error if they lead to another cluster: the node must not start
-// then. It ignores addresses that do not answer.
+// checkJoin is for a member that was started with join addresses. Its directory decides which
+// cluster it is in, so another cluster at these addresses is only logged. The exception is a
+// recovery of its own cluster: the old members must not run beside that.
 func (s *Store) checkJoin(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.HeartbeatTimeout)
 	defer cancel()
 	errs := make([]error, len(s.cfg.Join))
 	var asked sync.WaitGroup
 	for i, addr := range s.cfg.Join {
+		if addr == s.cfg.ClientAdvertise {
+			continue // this node does not answer yet
+		}
 		asked.Go(func() {
-			if found, err := s.lookUp(ctx, addr); err == nil {
+			switch found, err := s.lookUp(ctx, addr); {
+			case err != nil, found.cluster == s.identity.ClusterID:
+			case peer.RecoveredFrom(found.cluster, s.identity.ClusterID):
 				errs[i] = s.checkCluster(addr, found.cluster)
+			default:
+				s.log.Warn("ignoring a join address that leads to another cluster; that node may have lost its directory",
+					"address", addr, "its_cluster", found.cluster, "cluster", s.identity.ClusterID)
 			}
 		})
 	}
@@ -96,11 +117,22 @@ func (s *Store) checkCluster(addr, cluster string) error {
 // beginJoin tries every address once, so that Open can return a refusal, and leaves
 // further attempts to a goroutine.
 func (s *Store) beginJoin(ctx context.Context) error {
+	if s.cfg.BootstrapExpect > 0 {
+		// The first attempt cannot be awaited: new nodes answer each other only after Open.
+		s.forming.found, s.forming.exists = map[string]string{}, s.identity.ClusterID != "" || s.cfg.Token != ""
+		if !s.forming.exists {
+			s.port.SetCluster(formingCluster)
+		}
+		s.log.Info("looking for a cluster to join, or for nodes to bootstrap one with", "addresses", s.cfg.Join, "expect", s.cfg.BootstrapExpect)
+		s.spawn(func() { s.keepJoining(s.joinOrBootstrap, 2*s.cfg.RetryMin) })
+		return nil
+	}
+	try := func(ctx context.Context) error { return s.joinAny(ctx, s.cfg.Join) }
 	// The leader needs this long to find out whether the node that has the same ID is
 	// running.
 	ctx, cancel := context.WithTimeout(ctx, 2*s.cfg.PeerTimeout)
 	defer cancel()
-	err := s.tryJoin(ctx)
+	err := try(ctx)
 	if err == nil {
 		return nil
 	}
@@ -108,21 +140,22 @@ func (s *Store) beginJoin(ctx context.Context) error {
 		return err
 	}
 	s.log.Warn("waiting to join a cluster", "addresses", s.cfg.Join, "reason", err)
-	s.spawn(s.keepJoining)
+	s.spawn(func() { s.keepJoining(try, s.cfg.RetryMax) })
 	return nil
 }
 
 // keepJoining is a goroutine. It tries until the node is a member or is refused for
 // good.
-func (s *Store) keepJoining() {
+func (s *Store) keepJoining(try func(context.Context) error, maxPause time.Duration) {
 	logged := time.Now()
-	for pause := s.cfg.RetryMin; ; pause = min(2*pause, s.cfg.RetryMax) {
+	for pause := s.cfg.RetryMin; ; pause = min(2*pause, maxPause) {
 		select {
 		case <-time.After(pause):
 		case <-s.ctx.Done():
 			return
 		}
-		err := s.tryJoin(s.ctx)
+		err := try(s.ctx)
+		s.joinError.Store(&err)
 		switch {
 		case err == nil:
 			return
@@ -143,11 +176,11 @@ func final(err error) bool {
 	return errors.Is(err, ErrJoinRefused) || errors.Is(err, ErrOtherCluster)
 }
 
-// tryJoin asks at each address until one of them lets this node in or refuses it for
+// joinAny asks at each address until one of them lets this node in or refuses it for
 // good.
-func (s *Store) tryJoin(ctx context.Context) error {
+func (s *Store) joinAny(ctx context.Context, addrs []string) error {
 	var errs []error
-	for _, addr := range s.cfg.Join {
+	for _, addr := range addrs {
 		err := s.joinAt(ctx, addr)
 		if err == nil || final(err) {
 			return err
@@ -196,31 +229,35 @@ func (s *Store) askToJoin(ctx context.Context, through contact) ([]topology.Node
 		return nil, err
 	}
 	defer c.Close()
-	if err := s.setCluster(through.cluster); err != nil {
-		return nil, err
-	}
-	text, err := json.Marshal(newcomer{s.self, int(s.format())})
+	required, err := requiredBy(ctx, c, through)
 	if err != nil {
 		return nil, err
 	}
-	answer, err := peer.Call(ctx, c, "JOIN", string(text))
+	if err := s.checkProtection(required); err != nil {
+		return nil, err
+	}
+	if err := s.setCluster(through.cluster, phaseJoining); err != nil {
+		return nil, err
+	}
+	text, err := json.Marshal(newcomer{Node: s.described(s.format()), Format: int(s.format()), Rejoins: s.cfg.BootstrapExpect > 0, Unnamed: s.cfg.ID == ""})
 	if err != nil {
 		return nil, err
 	}
 	var nodes []topology.Node
-	if err := json.Unmarshal(answer, &nodes); err != nil {
-		return nil, fmt.Errorf("reply of JOIN: %w", err)
-	}
-	return nodes, nil
+	err = callOn(ctx, c, &nodes, "JOIN", string(text))
+	return nodes, err
 }
 
 // setCluster binds a joining directory to the cluster that has proven that it knows
-// the secret.
-func (s *Store) setCluster(id string) error {
+// the secret, or to the one that it bootstraps.
+func (s *Store) setCluster(id string, p phase) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	next := s.identity
 	next.ClusterID = id
+	if next.Phase == phaseJoining { // an earlier attempt may have succeeded meanwhile
+		next.Phase = p
+	}
 	if err := s.disk.setIdentity(next); err != nil {
 		return err
 	}
@@ -241,6 +278,10 @@ type newcomer struct {
 	// Format is the newest topology.Format that the node knows. It may be unknown
 	// here.
 	Format int `json:"format,omitempty"`
+	// Rejoins asks to replace the member with this node's ID and peer address. Unnamed says
+	// that the ID was generated, so only the address can match.
+	Rejoins bool `json:"rejoins,omitempty"`
+	Unnamed bool `json:"unnamed,omitempty"`
 }
 
 // check refuses a node whose version could not read the cluster's log.
@@ -294,6 +335,14 @@ func (s *Store) admit(ctx context.Context, node newcomer) ([]topology.Node, erro
 	}
 	if err := node.check(s.State().Format); err != nil {
 		return nil, permanent{err}
+	}
+	if s.State().Format < topology.ProtectionFormat {
+		node.Protection = topology.Protection{} // it is announced after the upgrade
+	}
+	if node.Rejoins {
+		if err := s.removePredecessor(ctx, node); err != nil {
+			return nil, err
+		}
 	}
 	old, member := s.State().Nodes[node.ID]
 	if member && old.Incarnation != node.Incarnation {

@@ -30,22 +30,15 @@ func TestDirectoryOfAnother(t *testing.T) {
 	a, b := newNode(t, "a1").open(), newNode(t, "b1").open()
 	resptest.WaitFor(t, "two clusters", func() bool { return settled(a) && settled(b) })
 	b.kill()
-	for name, c := range map[string]struct {
-		change func(*Config)
-		want   error
-		hint   string
-	}{
-		"another node":    {func(cfg *Config) { cfg.ID = "b2" }, ErrDirectory, "belongs to node b1"},
-		"another cluster": {func(cfg *Config) { cfg.Join = []string{a.client.Addr().String()} }, ErrOtherCluster, a.State().ClusterID},
-	} {
-		n := newNode(t, "b1")
-		n.cfg.Dir = b.cfg.Dir
-		c.change(&n.cfg)
-		if err := n.tryOpen(); !errors.Is(err, c.want) || !strings.Contains(err.Error(), c.hint) {
-			t.Errorf("%s: error %v, want %v with %q", name, err, c.want, c.hint)
-		}
+	n := newNode(t, "b2")
+	n.cfg.Dir = b.cfg.Dir
+	if err := n.tryOpen(); !errors.Is(err, ErrDirectory) || !strings.Contains(err.Error(), "belongs to node b1") {
+		t.Errorf("another node's directory: %v", err)
 	}
-	b.open() // unharmed
+	b.cfg.Join = []string{a.client.Addr().String()} // a member ignores it
+	if b.open().State().ClusterID == a.State().ClusterID {
+		t.Error("the member has changed clusters")
+	}
 	mustPropose(t, b, group(1))
 }
 

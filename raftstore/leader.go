@@ -97,7 +97,7 @@ func (s *Store) catchUp(ctx context.Context) error {
 	if s.State().ClusterID != "" {
 		return nil
 	}
-	return s.settle(ctx, topology.ClusterInit{ClusterID: s.identity.ClusterID, Node: s.self, Format: s.format()})
+	return s.settle(ctx, topology.ClusterInit{ClusterID: s.identity.ClusterID, Node: s.described(s.format()), Format: s.format()})
 }
 
 // settle commits a command on the leader's own behalf.

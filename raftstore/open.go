@@ -33,6 +33,7 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 		nudge: make(chan struct{}, 1), ackNow: make(chan struct{}, 1), renewNow: make(chan struct{}, 1), failed: make(chan struct{}), closed: make(chan struct{}),
 		run: rand.Text(), contacts: contacts{met: map[string]lastMet{}}, unreachable: map[string]struct{}{}, raftLines: &repeats{last: map[string]time.Time{}},
 	}
+	s.SetProtection(cfg.Protection)
 	s.ctx, s.cancel = context.WithCancelCause(context.Background())
 	if err := s.open(ctx); err != nil {
 		s.stop(ctx)
@@ -128,7 +129,7 @@ func (s *Store) identify(hasLog bool) error {
 	case id.Phase == phaseJoining && len(s.cfg.Join) == 0:
 		return fmt.Errorf("%w: %s belongs to node %s, which has not finished joining; give the join address again",
 			ErrDirectory, s.cfg.Dir, id.NodeID)
-	case id.Phase == phaseBootstrapping && len(s.cfg.Join) > 0:
+	case id.Phase == phaseBootstrapping && len(s.cfg.Join) > 0 && s.cfg.BootstrapExpect == 0:
 		return fmt.Errorf("%w: %s belongs to node %s, which began a cluster of its own; delete it to join another one",
 			ErrDirectory, s.cfg.Dir, id.NodeID)
 	}
@@ -141,7 +142,7 @@ func (s *Store) newIdentity() *identity {
 		id.NodeID = "n-" + strings.ToLower(rand.Text()[:8])
 	}
 	if len(s.cfg.Join) == 0 {
-		id.ClusterID, id.Phase = strings.ToLower(rand.Text()), phaseBootstrapping
+		id.ClusterID, id.Phase = newClusterID(), phaseBootstrapping
 	}
 	return id
 }
@@ -228,9 +229,8 @@ func (s *Store) startRaft(hasLog bool) error {
 	s.stopRaft = sync.OnceValue(s.raft.Shutdown)
 	s.saver.progress = func() logMark { return logMark{Term: s.raft.CurrentTerm(), Committed: s.raft.CommitIndex()} }
 	if s.phase() == phaseBootstrapping && !hasLog {
-		first := raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(s.self.ID), Address: raft.ServerAddress(s.self.ID)}
-		if err := s.raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{first}}).Error(); err != nil {
-			return fmt.Errorf("bootstrap in %s: %w", s.cfg.Dir, err)
+		if err := s.bootstrap(); err != nil {
+			return err
 		}
 		s.log.Warn("this directory is new, and no join address was given: this node begins a new cluster; if it should be a member of one, stop it, and look at its directory or give a join address",
 			"directory", s.cfg.Dir, "cluster", s.identity.ClusterID, "id", s.self.ID)

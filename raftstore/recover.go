@@ -153,10 +153,10 @@ func (r *Recovery) Running(ctx context.Context) []topology.Node {
 		}
 		asked.Go(func() {
 			options := resp.ClientOptions{Addr: node.Addr}
-			answer, err := askPeer(ctx, options)
+			answer, err := askClientPort(ctx, options, "CODIS.PEER")
 			if err != nil && !errors.As(err, new(*resp.DialError)) && !errors.As(err, new(*resp.ServerError)) {
 				options.TLS.On = true
-				answer, err = askPeer(ctx, options)
+				answer, err = askClientPort(ctx, options, "CODIS.PEER")
 			}
 			words := answer.Strings()
 			// Who has TLS is there, though this program may not know its authority.

@@ -22,6 +22,8 @@ type peerStatus struct {
 	Leader  string        `json:"leader"`
 	Applied uint64        `json:"applied"` // by its FSM
 	Epoch   uint64        `json:"epoch"`   // of the table that it serves
+	// Required is the protection that it expects of a new node.
+	Required topology.Protection `json:"required,omitzero"`
 }
 
 // startRPC serves what nodes ask each other, on connections of the peer port that
@@ -29,6 +31,7 @@ type peerStatus struct {
 //
 //	STATUS                       -> peerStatus
 //	JOIN node [FORWARDED]        -> the nodes of the cluster
+//	ROSTER                       -> roster; between new nodes
 //	ANNOUNCE greeting            -> greeting
 //	PROPOSE command              -> applied; by the leader only
 //	ADMIN caller arg [arg ...]   -> the raw reply; by the leader only
@@ -45,7 +48,7 @@ func (s *Store) startRPC() {
 	s.serveRPC(s.port.RPC(), handlers{
 		"status": s.serveStatus, "join": s.serveJoin, "announce": s.serveAnnounce, "propose": s.servePropose, "admin": s.serveAdmin,
 		"renew": s.serveLease("RENEW"), "ack": s.serveLease("ACK"), "giveback": s.serveLease("GIVEBACK"), "presence": s.servePresence,
-		"ask": s.serveAsk,
+		"ask": s.serveAsk, "roster": s.serveRoster,
 	})
 	s.serveRPC(s.port.Newcomers(), handlers{"redeem": s.serveRedeem})
 }
@@ -98,7 +101,10 @@ func reply(conn redcon.Conn, answer any, err error) {
 }
 
 func (s *Store) serveStatus(context.Context, redcon.Conn, [][]byte) (any, error) {
-	return peerStatus{Node: s.self, Leader: s.leaderID(), Applied: s.table.applied.Load(), Epoch: s.State().Epoch}, nil
+	return peerStatus{
+		Node: s.self, Leader: s.leaderID(), Applied: s.table.applied.Load(), Epoch: s.State().Epoch,
+		Required: s.State().Protection().Union(*s.protection.Load()),
+	}, nil
 }
 
 // ask asks a node for its status.
@@ -176,6 +182,18 @@ func (s *Store) callJSON(ctx context.Context, into any, id string, args ...strin
 	}
 	if err := json.Unmarshal(text, into); err != nil {
 		return fmt.Errorf("node %s: reply of %s: %w", id, args[0], err)
+	}
+	return nil
+}
+
+// callOn is callJSON on an open connection.
+func callOn(ctx context.Context, c net.Conn, into any, args ...string) error {
+	text, err := peer.Call(ctx, c, args...)
+	if err != nil {
+		return err
+	}
+	if err := json.Unmarshal(text, into); err != nil {
+		return fmt.Errorf("reply of %s: %w", args[0], err)
 	}
 	return nil
 }

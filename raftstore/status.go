@@ -60,6 +60,8 @@ type Status struct {
 	Nodes map[string]NodeLease
 	// Joined says whether this node has been in the table.
 	Joined bool
+	// JoinError is what a node that has not joined is waiting for; nil if unknown.
+	JoinError error
 	// DiskError is the result of Store.DiskError.
 	DiskError error
 	// Removed says whether this node was removed from its cluster.
@@ -96,6 +98,9 @@ func (s *Store) Status() Status {
 		Term:     s.raft.CurrentTerm(),
 		LeaderID: s.leaderID(), LastContact: -1, LeaseLeft: s.lease.Left(s.now()), Joined: s.seen.Load(), Removed: s.removed.Load(),
 		DiskError: s.DiskError(),
+	}
+	if err := s.joinError.Load(); err != nil && !status.Joined {
+		status.JoinError = *err
 	}
 	status.CommitIndex, status.AppliedIndex = s.progress()
 	if leases := s.leases.Load(); leases != nil {

@@ -65,6 +65,10 @@ type Store struct {
 	contacts contacts
 	leaders  atomic.Uint64 // how often this node has learned of a leader
 
+	protection atomic.Pointer[topology.Protection] // see SetProtection
+	forming    formation
+	joinError  atomic.Pointer[error] // why the last attempt to join failed
+
 	resigned atomic.Int64 // Boottime of the last successful Resign; 0 for none
 
 	seen    atomic.Bool // this node has been in the published table

@@ -27,9 +27,9 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has no lease and serves nobody"
-          description: The node can't reach a leader that has a majority of the voters behind it. Its clients get -CLUSTERDOWN.
+          description: The node can't reach a leader that has a majority of the voters behind it, or can't write its Raft log. Its clients get -CLUSTERDOWN.
           runbook: >-
-            "codis nodes" at another node: if all are without a lease, see CodisNoLeader. If it is this one only, it is cut off: look at
+            "codis nodes" at another node: if all are without a lease, see CodisNoLeader. If it is this one only, check its /readyz and its disk, then look at
             its network to the peer ports of the others and at its clock, then at its log. Clients should use another node meanwhile.
       - alert: CodisNoLeader
         expr: sum by (job) (codis_raft_is_leader) == 0
@@ -41,6 +41,14 @@ groups:
           runbook: >-
             A majority of the voters has to run and reach each other. Start the nodes that are down ("codis nodes" names them and the voters).
             If a majority of the voters is gone for good, "codis docs operating" tells how to go on.
+      - alert: CodisNodeUnprotected
+        expr: max by (job) (codis_raft_unprotected_nodes) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} nodes of cluster {{ $labels.job }} lack authentication that other nodes have"
+          description: Anyone who reaches such a node can access the data or change the cluster.
+          runbook: '"codis info" names the nodes and the missing flags. Add them and restart the node, or accept the risk with --allow-unprotected.'
       - alert: CodisNodeDown
         expr: up == 0 and on (job) count by (job) (codis_build_info) > 0
         for: 1m

@@ -27,6 +27,16 @@ tests:
         expr: ALERTS{alertname="CodisNodeWithoutLease", alertstate="firing"}
         exp_samples:
           - {labels: 'ALERTS{alertname="CodisNodeWithoutLease",alertstate="firing",job="c",instance="n1",severity="critical"}', value: 1}
+  - name: CodisNodeUnprotected
+    interval: 15s
+    input_series:
+      - {series: 'codis_raft_unprotected_nodes{job="c",instance="n1"}', values: '0 0 1x20'}
+      - {series: 'codis_raft_unprotected_nodes{job="d",instance="m1"}', values: '0x22'}
+    promql_expr_test:
+      - eval_time: 3m
+        expr: ALERTS{alertname="CodisNodeUnprotected", alertstate="firing"}
+        exp_samples:
+          - {labels: 'ALERTS{alertname="CodisNodeUnprotected",alertstate="firing",job="c",severity="critical"}', value: 1}
   - name: CodisNoLeader
     interval: 15s
     input_series:

@@ -46,6 +46,10 @@ type Config struct {
 	// Join lists client addresses of members of the cluster to join. A node that was a
 	// member before needs none.
 	Join []string
+	// BootstrapExpect is the number of new nodes at Join that create a cluster if they find none; 0 means never.
+	BootstrapExpect int
+	// AllowUnprotected accepts that this node lacks client authentication that other nodes have.
+	AllowUnprotected bool
 	// Secret is shared by all nodes; without it a node listens on loopback only.
 	Secret string
 	// SecretFile is the file from which Complete reads Secret.
@@ -88,7 +92,7 @@ var idPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,63}$`)
 
 // Validate checks a complete Config and changes nothing.
 func (c Config) Validate() error {
-	return errors.Join(c.validateNames(), c.validateAddresses(), c.validateToken(), c.validateExposure(), c.TLS.validate(), c.OTLP.validate())
+	return errors.Join(c.validateNames(), c.validateAddresses(), c.validateToken(), c.validateBootstrap(), c.validateExposure(), c.TLS.validate(), c.OTLP.validate())
 }
 
 func (c Config) validateToken() error {
@@ -97,6 +101,20 @@ func (c Config) validateToken() error {
 		return fmt.Errorf("%w: --token and --secret are both given: a new node needs one of them", ErrInvalid)
 	case c.Token != "" && len(c.Join) == 0:
 		return fmt.Errorf("%w: --token needs --join, the address of a node of the cluster", ErrInvalid)
+	}
+	return nil
+}
+
+func (c Config) validateBootstrap() error {
+	nodes := map[string]bool{c.AdvertiseAddr: true}
+	for _, addr := range c.Join {
+		nodes[addr] = true
+	}
+	switch value := strconv.Itoa(c.BootstrapExpect); {
+	case c.BootstrapExpect < 0:
+		return invalid("bootstrap-expect", value, "want the number of initial nodes, such as 3")
+	case c.BootstrapExpect > len(nodes):
+		return invalid("bootstrap-expect", value, "--join must list the client address of each of these nodes")
 	}
 	return nil
 }

@@ -71,13 +71,18 @@ func Command(run func(ctx context.Context, cfg Config, c *cli.Context) error) *c
 	}
 }
 
-const startText = `The first node of a cluster founds it; the others join by way of any member:
+const startText = `A new node without --join bootstraps a cluster; others join through any member:
 
    codis start --id n1 --dir n1 --addr 127.0.0.1:19000
    codis start --id n2 --dir n2 --addr 127.0.0.1:19001 --join 127.0.0.1:19000
    codis start --id n3 --dir n3 --addr 127.0.0.1:19002 --join 127.0.0.1:19000,127.0.0.1:19001
 
 A node that was a member before finds the others by itself: codis start --dir n2 --addr 127.0.0.1:19001
+
+In production, give all nodes the same list. They can then start in any order,
+and a node that has lost its directory rejoins instead of bootstrapping:
+
+   codis start --bootstrap-expect 3 --join 10.0.0.1:19000,10.0.0.2:19000,10.0.0.3:19000 ...
 
 To listen beyond this machine, give all nodes the same secret:
 
@@ -127,8 +132,9 @@ func fields() []field {
 		text("advertise-addr", "address by which clients and other nodes reach --addr", "--addr", func(c *Config) *string { return &c.AdvertiseAddr }),
 		text("advertise-peer-addr", "address by which other nodes reach --peer-addr", "--peer-addr", func(c *Config) *string { return &c.AdvertisePeerAddr }),
 		text("advertise-http-addr", "address by which others reach --http-addr", "--http-addr", func(c *Config) *string { return &c.AdvertiseHTTPAddr }),
-		{name: "join", usage: "client address of any node of the cluster to join; a comma list is tried in order. Not needed after the first start", fallback: "found a new cluster",
+		{name: "join", usage: "client address of any node of the cluster to join; a comma list is tried in order. Ignored once the node is a member", fallback: "bootstrap a new cluster",
 			set: func(c *Config, v string) error { c.Join = splitList(v); return nil }},
+		{name: "bootstrap-expect", usage: "bootstrap a cluster once this many new nodes of --join are running, unless one exists; lets all nodes share one configuration and rejoin after losing their directory", fallback: "none", set: setBootstrapExpect},
 		text("secret", "secret that all nodes share; needed to listen beyond loopback. Others can see a flag's value: prefer --secret-file", "none", func(c *Config) *string { return &c.Secret }),
 		text("secret-file", "file that holds the secret", "none", func(c *Config) *string { return &c.SecretFile }),
 		text("token", "lets a new node join without the secret, which it gets and keeps in its directory: see codis node token. Others can see a flag's value: prefer --token-file", "none", func(c *Config) *string { return &c.Token }),
@@ -136,6 +142,7 @@ func fields() []field {
 		text("password", "password that clients give with AUTH", "none", func(c *Config) *string { return &c.Password }),
 		text("admin-password", "password for who changes the cluster: AUTH admin, the web page, the HTTP API. Others can see a flag's value: prefer --admin-password-file", "--password", func(c *Config) *string { return &c.AdminPassword }),
 		text("admin-password-file", "file that holds the admin password", "none", func(c *Config) *string { return &c.AdminPasswordFile }),
+		{name: "allow-unprotected", usage: "allow this node to lack the passwords or client certificates that other nodes require; anyone who reaches it bypasses them", fallback: "no", boolean: true, set: func(c *Config, v string) (err error) { c.AllowUnprotected, err = yesNo(v); return err }},
 		text("zone", "where the node runs, for reads from the nearest replica", "none", func(c *Config) *string { return &c.Zone }),
 		text("tls-cert-file", "certificate of this node, in PEM, for clients and HTTP; it is read again when the file changes", "none", func(c *Config) *string { return &c.TLS.Files.Cert }),
 		text("tls-key-file", "its private key", "none", func(c *Config) *string { return &c.TLS.Files.Key }),
@@ -162,6 +169,13 @@ func text(name, usage, fallback string, at func(*Config) *string) field {
 
 func setLoops(c *Config, v string) (err error) {
 	if c.Loops, err = strconv.Atoi(v); err != nil {
+		return fmt.Errorf("%q is not a number", v)
+	}
+	return nil
+}
+
+func setBootstrapExpect(c *Config, v string) (err error) {
+	if c.BootstrapExpect, err = strconv.Atoi(v); err != nil {
 		return fmt.Errorf("%q is not a number", v)
 	}
 	return nil

@@ -240,8 +240,6 @@ func TestStartRefuses(t *testing.T) {
 			[]string{"--peer-addr " + busy.Addr().String(), "in use"}},
 		{"directory in use", 1, append([]string{"--dir", running.dir()}, free...),
 			[]string{running.dir(), "another process owns this directory"}},
-		{"directory of another cluster", 1, append([]string{"--dir", other.dir(), "--join", running.addr}, free...),
-			[]string{"another cluster", running.addr}},
 		{"directory of another node", 1, append([]string{"--dir", other.dir(), "--id", "n8"}, free...),
 			[]string{"n9", "n8"}},
 		{"id of a living node", 1, append([]string{"--dir", t.TempDir(), "--id", "n1", "--join", running.addr}, free...),

@@ -97,6 +97,15 @@ func Run(ctx context.Context, cfg config.Config, changes <-chan config.Config, l
 func (n *Node) SetPasswords(cfg config.Config) {
 	n.router.SetPasswords(router.Passwords{Client: cfg.Password, Admin: cfg.AdminPassword})
 	n.http.SetPassword(pagePassword(cfg))
+	n.store.SetProtection(n.protection(cfg))
+}
+
+// protection describes this node's listeners with the passwords of cfg.
+func (n *Node) protection(cfg config.Config) topology.Protection {
+	return topology.Protection{
+		Known: true, Password: cfg.Password != "", AdminPassword: cfg.AdminPassword != "", Waived: cfg.AllowUnprotected,
+		Certificates: n.Config.OnlyTLS() && n.Config.TLS.Clients() == secure.ClientsNeeded,
+	}
 }
 
 // pagePassword opens the page and the HTTP API.
@@ -209,7 +218,11 @@ func (n *Node) ready() (bool, string) {
 		return false, fmt.Sprintf("this node cannot write its Raft log: %v", err)
 	}
 	ok, why := r.Ready()
-	if st := n.store.Status(); !ok && st.LeaderID == "" && len(st.Voters) > 0 {
+	st := n.store.Status()
+	if st.JoinError != nil {
+		return false, fmt.Sprintf("the node has not joined a cluster: %v", st.JoinError)
+	}
+	if !ok && st.LeaderID == "" && len(st.Voters) > 0 {
 		why += fmt.Sprintf("; there is none before %d of the %d voters run and reach each other", len(st.Voters)/2+1, len(st.Voters))
 		for _, l := range st.Laggards {
 			if l.Silent {
@@ -228,7 +241,8 @@ func (n *Node) startStore(ctx context.Context, p *config.Ports) error {
 	c.ClientAdvertise, c.HTTPAdvertise = n.Config.AdvertiseAddr, n.Config.AdvertiseHTTPAddr
 	c.Secret, c.ClientPassword, c.Join = n.Config.Secret, n.Config.Password, n.Config.Join
 	c.Token, c.SecretFile = n.Config.Token, n.Config.OwnSecret()
-	c.ClientTLS = secure.Client{On: n.Config.TLS.Files != secure.Files{}, Files: n.Config.TLS.Files}
+	c.ClientTLS = secure.Client{Files: n.Config.TLS.Files}
+	c.BootstrapExpect, c.Protection = n.Config.BootstrapExpect, n.protection(n.Config)
 	c.Logger, c.Report = n.log, n.report
 	p.Peer.Close() // raftstore listens on this address from here on
 	store, err := raftstore.Open(ctx, c)

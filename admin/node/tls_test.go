@@ -57,7 +57,9 @@ func TestTLSForClients(t *testing.T) {
 		c.start(len(c.nodes) - 1)
 	}
 	add(func(cfg *config.Config) { cfg.TLS.Addr = cfg.Addr })
-	add(func(cfg *config.Config) { cfg.Join, cfg.TLS.Addr = []string{c.cfgs[0].Addr}, "0" })
+	add(func(cfg *config.Config) {
+		cfg.Join, cfg.TLS.Addr, cfg.AllowUnprotected = []string{c.cfgs[0].Addr}, "0", true
+	})
 	only, both := c.nodes[0].Config, c.nodes[1].Config
 	if only.Addr != only.TLS.Addr || both.Addr == both.TLS.Addr {
 		t.Fatalf("addresses %s and %s, %s and %s", only.Addr, only.TLS.Addr, both.Addr, both.TLS.Addr)

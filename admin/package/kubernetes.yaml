@@ -70,17 +70,12 @@ spec:
           image: codis
           command: [sh, -c]
           args:
-            # The first pod founds the cluster, unless another one is in it: then it has lost its volume.
             - |
-              join=codis-0.codis-nodes:19000
-              if [ "$HOSTNAME" = codis-0 ]; then
-                join=
-                for node in codis-1 codis-2; do
-                  wget -q -T 2 -O /dev/null "http://$node.codis-nodes:39000/readyz" && join="$node.codis-nodes:19000"
-                done
-              fi
-              CODIS_JOIN=$join exec codis start --id "$HOSTNAME" --addr "$(hostname -f):19000"
+              exec codis start --id "$HOSTNAME" --addr "$(hostname -f):19000"
           env:
+            # The first three pods bootstrap the cluster together. A pod that loses its volume rejoins.
+            - {name: CODIS_BOOTSTRAP_EXPECT, value: "3"}
+            - {name: CODIS_JOIN, value: "codis-0.codis-nodes:19000,codis-1.codis-nodes:19000,codis-2.codis-nodes:19000"}
             - {name: CODIS_DIR, value: /data}
             - {name: CODIS_SECRET_FILE, value: /secret/secret}
           ports:

@@ -10,6 +10,7 @@ import (
 // bodies is one of each, with every field set.
 func bodies() []Body {
 	node := Node{ID: "n1", Incarnation: "i1", Addr: "127.0.0.1:1", PeerAddr: "127.0.0.1:2", HTTPAddr: "127.0.0.1:3", Zone: "z", Version: "1", Voter: true, JoinedAt: 5}
+	node.Protection = Protection{Known: true, Password: true, AdminPassword: true, Certificates: true, Waived: true}
 	server := Server{Addr: "127.0.0.1:7001", Zone: "z", Version: "7.0.15", RunID: "aa", ReplID: "bb", Databases: 32}
 	auth := &Credentials{User: "u", Password: "p<&>\u2028\ufffd"}
 	moves := []SlotMove{{Start: 1, End: 2, From: 7, To: 8}}

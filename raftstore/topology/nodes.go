@@ -75,7 +75,7 @@ func (b NodeJoin) apply(s *State, c Command, index uint64) *Error {
 	return nil
 }
 
-// NodeAnnounce brings a node's addresses, zone and version up to date.
+// NodeAnnounce brings a node's addresses, zone, version and protection up to date.
 type NodeAnnounce struct {
 	Node Node `json:"node"`
 }

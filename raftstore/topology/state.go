@@ -163,6 +163,8 @@ type Node struct {
 	Voter bool `json:"voter"`
 	// JoinedAt is in Unix milliseconds, by the clock of the leader of that time.
 	JoinedAt int64 `json:"joined_at"`
+	// Protection is how the node authenticates clients, from ProtectionFormat on.
+	Protection Protection `json:"protection,omitzero"`
 }
 
 // Change is one line of the history: who changed what, when.

@@ -119,6 +119,8 @@ type Client struct {
 	Files
 	// Name is the server's name where that is not the host of its address.
 	Name string
+	// Unverified accepts any server certificate. It is only for exchanges that would be safe in plain text.
+	Unverified bool
 }
 
 // ToServers is how nodes connect to redis-servers, by the cluster's settings. Each node reads the
@@ -145,7 +147,7 @@ func (c Client) Shake(ctx context.Context, conn net.Conn, addr string) (net.Conn
 }
 
 func (c Client) config(addr string) (*tls.Config, error) {
-	cfg := &tls.Config{ServerName: c.Name, DynamicRecordSizingDisabled: true}
+	cfg := &tls.Config{ServerName: c.Name, InsecureSkipVerify: c.Unverified, DynamicRecordSizingDisabled: true}
 	if host, _, err := net.SplitHostPort(addr); err == nil && cfg.ServerName == "" {
 		cfg.ServerName = host
 	}

@@ -1,0 +1,62 @@
+package raftstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"strings"
+
+	"codis/raftstore/topology"
+	"codis/router/resp"
+)
+
+// SetProtection replaces Config.Protection after a reload. The table follows within RetryMax.
+func (s *Store) SetProtection(p topology.Protection) { s.protection.Store(&p) }
+
+// described returns this node as a table of the given format records it.
+func (s *Store) described(format topology.Format) topology.Node {
+	node := s.self
+	if format >= topology.ProtectionFormat {
+		node.Protection = *s.protection.Load()
+	}
+	return node
+}
+
+// requiredBy returns the protection that a member expects of a new node. c is a connection
+// to that member's peer port.
+func requiredBy(ctx context.Context, c net.Conn, member contact) (topology.Protection, error) {
+	var status peerStatus
+	if err := callOn(ctx, c, &status, "STATUS"); err != nil || status.Required.Known {
+		return status.Required, err
+	}
+	// Older versions do not report it, but their client port shows whether it needs a password.
+	_, err := askClientPort(ctx, member.client, "PING")
+	if errors.As(err, new(*resp.ServerError)) {
+		return topology.Protection{Password: errors.Is(err, resp.ErrAuth)}, nil
+	}
+	return topology.Protection{}, err
+}
+
+// checkProtection keeps this node from joining if it would open a protected cluster. The new
+// node checks itself, so the leader's version does not matter: this guards against a mistake,
+// and a node with the cluster secret is trusted.
+func (s *Store) checkProtection(required topology.Protection) error {
+	own := s.protection.Load()
+	if missing := own.Lacks(required); len(missing) > 0 && !own.Waived {
+		return fmt.Errorf("%w: node %s lacks %s, so clients could bypass the authentication of the other nodes; configure it like them, or pass --allow-unprotected",
+			ErrJoinRefused, s.self.ID, strings.Join(missing, " and "))
+	}
+	return nil
+}
+
+// unprotected counts the members that are weaker than the others without a waiver.
+func unprotected(state *topology.State) (count int) {
+	required := state.Protection()
+	for _, node := range state.Nodes {
+		if len(node.Protection.Lacks(required)) > 0 && !node.Protection.Waived {
+			count++
+		}
+	}
+	return count
+}

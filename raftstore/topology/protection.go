@@ -1,0 +1,62 @@
+package topology
+
+// ProtectionFormat is the first format that records Node.Protection.
+const ProtectionFormat Format = 6
+
+// Protection describes how a node authenticates clients. Every node gives access to all data,
+// so a cluster is only as protected as its weakest node. It holds no secrets.
+type Protection struct {
+	// Known is false until the node has announced its protection.
+	Known bool `json:"known,omitempty"`
+	// Password and AdminPassword report that --password and --admin-password are set.
+	Password      bool `json:"password,omitempty"`
+	AdminPassword bool `json:"admin_password,omitempty"`
+	// Certificates reports that all TCP client ports require a client certificate.
+	Certificates bool `json:"certificates,omitempty"`
+	// Waived reports that the operator allows this node to be weaker than the others.
+	Waived bool `json:"waived,omitempty"`
+}
+
+// Union returns the protection that p or other has.
+func (p Protection) Union(other Protection) Protection {
+	return Protection{
+		Known: p.Known || other.Known, Password: p.Password || other.Password,
+		AdminPassword: p.AdminPassword || other.AdminPassword, Certificates: p.Certificates || other.Certificates,
+	}
+}
+
+// Lacks names what a node needs to match the required protection, whether waived or not.
+// A password substitutes for client certificates but not the reverse, because certificates
+// do not protect the HTTP port.
+func (p Protection) Lacks(required Protection) (flags []string) {
+	switch {
+	case !p.Known:
+		return nil
+	case required.Password && !p.Password:
+		flags = append(flags, "--password")
+	case required.Certificates && !p.Certificates && !p.Password:
+		flags = append(flags, "client authentication (--password, or --tls-auth-clients yes with --tls-addr equal to --addr)")
+	}
+	if required.AdminPassword && !p.AdminPassword {
+		flags = append(flags, "--admin-password")
+	}
+	return flags
+}
+
+// Protection returns the union of all members' protection.
+func (s *State) Protection() (all Protection) {
+	for _, node := range s.Nodes {
+		all = all.Union(node.Protection)
+	}
+	return all
+}
+
+func (p Protection) since() Format {
+	if p == (Protection{}) {
+		return oldestFormat
+	}
+	return ProtectionFormat
+}
+
+func (b NodeJoin) since() Format     { return b.Node.Protection.since() }
+func (b NodeAnnounce) since() Format { return b.Node.Protection.since() }
