@@ -235,6 +235,9 @@ func (w *warner) nodes(obs Observation) {
 		if strings.Contains(why, "secret") {
 			hint = "it runs, but with another secret: start it with the one of the others"
 		}
+		if strings.Contains(why, "disk write") {
+			hint = "check its disk"
+		}
 		if strings.Contains(why, "another cluster") {
 			hint = "if it has lost its directory, start it with an empty one, --join and --bootstrap-expect"
 		}

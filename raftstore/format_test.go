@@ -18,14 +18,18 @@ func ofFormat(f topology.Format) func(*Config) {
 }
 
 // newest is a change that only the newest format knows.
-var newest = settingOf("busy-after", "20s")
+func newest(n *node) topology.Body {
+	node := n.self
+	node.Protection.Known = true
+	return topology.NodeAnnounce{Node: node}
+}
 
 // refusalOf is the answer to that change through a node, which must refuse it.
 func refusalOf(t *testing.T, n *node) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	outcome, err := n.Propose(ctx, topology.Command{Who: "test", Body: newest})
+	outcome, err := n.Propose(ctx, topology.Command{Who: "test", Body: newest(n)})
 	if err == nil {
 		err = outcome.Err()
 	}
@@ -60,7 +64,8 @@ func TestFormatFollowsTheNodes(t *testing.T) {
 		})
 	}
 	resptest.WaitFor(t, "the cluster to follow", func() bool { return nodes[0].State().Format == topology.StateFormat })
-	mustPropose(t, nodes[1], newest)
+	nodes[1].SetProtection(topology.Protection{Known: true})
+	mustPropose(t, nodes[1], newest(nodes[1]))
 	sameTables(t, nodes...)
 
 	late := newNode(t, "n9", nodes[0])

@@ -126,3 +126,11 @@ func TestWipedFirstNode(t *testing.T) {
 		t.Fatal(err)
 	}
 }
+
+func TestJoinProtectedOlderVersion(t *testing.T) {
+	t.Parallel()
+	old := startProcessOf(t, releasedBinary(t), "n1", "--password", "client")
+	old.waitReady(t)
+	startProcess(t, "n2", "--join", old.addr).waitLog(t, "lacks --password")
+	startProcess(t, "n3", "--join", old.addr, "--password", "client").waitReady(t)
+}
