@@ -59,6 +59,11 @@ func groupOperations() []Operation {
 			"old master when that comes back.",
 		Examples: []string{"codis group replace 1 10.0.0.5:6379 --force"},
 	}, {
+		Name: "CODIS.GROUP", Sub: "ACK", HTTP: "acknowledge POST /groups/{id}/ack", Do: change((*Ops).groupAck),
+		Help:     "acknowledge a group's data-rollback alert",
+		About:    "Clears the alert. No data is changed, and CODIS.HISTORY keeps the event.",
+		Examples: []string{"codis group ack 1"},
+	}, {
 		Name: "CODIS.GROUP", Sub: "AUTH", Admin: true, HTTP: "setAuth PUT /groups/{id}/auth", Takes: TakesServers, Do: change((*Ops).groupAuth),
 		Help: "set what AUTH takes at a group's servers",
 		About: "The password - is read from the standard input, so that nobody sees it in ps.\n" +
@@ -137,7 +142,7 @@ type Server struct {
 	RunID   string `json:"run_id"`
 	ReplID  string `json:"replid"`
 	// RESP has nil for a state that is not known, and the link as a number.
-	State     string  `json:"state" resp:"-" enum:"unknown,up,loading,syncing,busy,denied,suspect,down" doc:"as the node that answers sees it"`
+	State     string  `json:"state" resp:"-" enum:"unknown,up,loading,syncing,busy,denied,suspect,down,diverged" doc:"as the node that answers sees it"`
 	Seen      *string `json:"-" resp:"state"`
 	Link      Text    `json:"link" resp:"-" enum:"up,down" doc:"a replica's link to its master"`
 	LinkUp    *bool   `json:"-" resp:"link"`
@@ -219,6 +224,9 @@ func serverOf(srv topology.Server, g topology.Group, h probe.Health, seen bool) 
 		return s
 	}
 	s.State, s.Seen = h.State.String(), new(string)
+	if h.State == probe.StateUp && h.Diverged(g) {
+		s.State, s.Error, h.LagBytes = "diverged", "it has rejected replicated commands", probe.LagUnknown
+	}
 	*s.Seen = s.State
 	if h.Err != nil {
 		s.Error = Text(h.Err.Error())
@@ -232,7 +240,7 @@ func serverOf(srv topology.Server, g topology.Group, h probe.Health, seen bool) 
 			s.Link = "up"
 		}
 	}
-	s.LagBytes, s.Offset, s.Keys, s.Memory, s.Priority = known(h.LagBytes), known(h.Offset), known(h.ClientKeys(g)), known(h.Memory), known(h.Priority)
+	s.LagBytes, s.Offset, s.Keys, s.Memory, s.Priority = known(h.LagBytes), known(h.Offset), known(h.Keys), known(h.Memory), known(h.Priority)
 	if h.Memory >= 0 {
 		s.MaxMemory, s.Policy, s.Evicted = &h.MaxMemory, Text(h.Policy), &h.Evicted
 	}
@@ -312,6 +320,11 @@ func (o *Ops) groupDetach(ctx context.Context, who Caller, r detachment) (done N
 	if err != nil {
 		return done, err
 	}
+	if state := o.cfg.Store.State(); state.Settings.Int("durability-replicas") > 0 {
+		if _, err := o.cfg.Store.Barrier(ctx, state.Epoch); err != nil {
+			done.notef("warning: a node that has not applied this change may still count %s for durability-replicas (%v)", addr, err)
+		}
+	}
 	done.notef("server %s was left as it is, a replica that goes on following its master", addr)
 	o.release(ctx, &done, redis.TargetFor(before, group, addr))
 	return done, nil
@@ -380,6 +393,14 @@ func (o *Ops) turned(group int, do func() (failover.Result, error)) (Turned, err
 		return t, err
 	}
 	return t, serverError(err, "")
+}
+
+type acknowledgement struct {
+	ID GroupID `words:"gid" json:"id" doc:"group"`
+}
+
+func (o *Ops) groupAck(ctx context.Context, who Caller, r acknowledgement) (Notes, error) {
+	return Notes{}, o.propose(ctx, who, topology.GroupRollback{Group: int(r.ID)})
 }
 
 type groupAuth struct {

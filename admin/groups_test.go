@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -13,7 +12,6 @@ import (
 	"codis/admin/admintest"
 	"codis/migrate/failover"
 	"codis/migrate/keyspace"
-	"codis/migrate/probe"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
 	"codis/router/resp"
@@ -305,21 +303,5 @@ func TestForeignKeysOfAllGroups(t *testing.T) {
 	}
 	if !slices.Equal([]string(done.Notes), want) {
 		t.Errorf("got %q", done.Notes)
-	}
-}
-
-// TestGroupsCountKeysOfClients: a group without keys has none, also once it keeps its epoch in one.
-func TestGroupsCountKeysOfClients(t *testing.T) {
-	servers := admintest.NewServers()
-	h := &servers.List["127.0.0.1:7000"].Health
-	h.Keys, h.Promoted = 1, probe.Promoted{Known: true, Epoch: 5}
-	c := newCluster(t, servers)
-	c.mustAsk(t, "CODIS.GROUP", "ADD", "1", "127.0.0.1:7000")
-	var groups []Group
-	if err := json.Unmarshal(c.mustAsk(t, "CODIS.JSON", "CODIS.GROUPS").Str, &groups); err != nil {
-		t.Fatal(err)
-	}
-	if g := groups[0]; *g.Keys != 0 || *g.Servers[0].Keys != 0 {
-		t.Errorf("%d keys, %d at its master", *g.Keys, *g.Servers[0].Keys)
 	}
 }

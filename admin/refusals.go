@@ -71,7 +71,7 @@ var refusals = map[string]struct {
 
 // refusals warns about requests that redis-servers refuse because of their own state.
 func (w *warner) refusals(obs Observation) {
-	full := map[int]float64{}
+	full, reported := map[int]float64{}, map[int]bool{}
 	for _, e := range obs.Errors {
 		if e.Code == "OOM" && e.Group != nil {
 			full[int(*e.Group)] = e.PerSecond
@@ -81,12 +81,26 @@ func (w *warner) refusals(obs Observation) {
 			if e.Group != nil {
 				who, text = fmt.Sprint("group ", *e.Group), strings.Replace(text, "its master", "its master "+obs.State.Groups[int(*e.Group)].Master, 1)
 			}
+			if e.Code == "MISCONF" && e.Group != nil {
+				reported[int(*e.Group)], text = true, text+switchoverHint(obs, int(*e.Group))
+			}
 			w.add(r.level, "refused", "%s %s (-%s %s a second)", who, text, e.Code, perSecond(e.PerSecond))
 		}
 	}
 	for _, id := range sortedKeys(obs.State.Groups) {
 		w.memory(obs.State.Groups[id], obs.Servers[obs.State.Groups[id].Master], full[id])
+		if master := obs.State.Groups[id].Master; obs.Servers[master].CannotPersist && !reported[id] {
+			w.add(LevelCritical, "refused", "group %d %s%s (-MISCONF)", id, strings.Replace(refusals["MISCONF"].text, "its master", "its master "+master, 1), switchoverHint(obs, id))
+		}
 	}
+}
+
+// switchoverHint offers a replica in place of a master that refuses writes. A switchover loses nothing.
+func switchoverHint(obs Observation, group int) string {
+	if addr := bestReplica(obs, obs.State.Groups[group]); addr != "" {
+		return fmt.Sprintf(", or switch over with CODIS.GROUP PROMOTE %d %s", group, addr)
+	}
+	return ""
 }
 
 // nearlyFull is the share of maxmemory from which there is a notice.

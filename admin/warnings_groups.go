@@ -47,6 +47,10 @@ func (w *warner) groups(obs Observation) {
 		if len(g.Servers) < 2 {
 			w.add(LevelNotice, "no-replica", "group %d has no replica: its data is lost with %s; add one with CODIS.GROUP ATTACH %d host:port", id, g.Master, id)
 		}
+		if r := g.Rollback; r != nil {
+			w.add(LevelCritical, "data-rollback", "group %d was rolled back by a restart at %s (%s); recent writes may be lost; check the data or restore a backup, then clear this alert with CODIS.GROUP ACK %d",
+				id, time.UnixMilli(r.At).UTC().Format(time.RFC3339), r.Evidence, id)
+		}
 		for _, srv := range g.Servers {
 			if w.server(obs, g, srv.Addr, owned[id]) && owned[id] > 0 {
 				mastersDown++
@@ -103,6 +107,10 @@ func (w *warner) server(obs Observation, g topology.Group, addr string, slots in
 	case !master && !h.LinkUp && obs.Servers[g.Master].State == probe.StateUp:
 		w.add(LevelDegraded, "replica-link", "the replica %s of group %d is not connected to its master; check its log", addr, g.ID)
 	}
+	if !master && h.Diverged(g) {
+		w.add(LevelDegraded, "replica-diverged", "the replica %s of group %d has diverged (it rejected replicated commands, see its log); it is not promoted, read from, backed up or counted for durability; "+
+			"give it its master's version and modules, then restart it or run CONFIG RESETSTAT on it to start a full resynchronization", addr, g.ID)
+	}
 	if master && h.Durable == redis.DurableNo {
 		w.add(LevelNotice, "no-persistence", "the master of group %d, %s, writes nothing to its disk: started again after a crash it is empty; set appendonly yes, or see that nothing starts it by itself", g.ID, addr)
 	}
@@ -151,7 +159,10 @@ func masterHint(obs Observation, g topology.Group, state probe.State) string {
 	case probe.StateHung:
 		return fmt.Sprintf("it has a long command to finish, or hangs: after %s a replica takes over, if one can (setting busy-after)", obs.State.Settings.Duration("busy-after"))
 	case probe.StateBusy:
-		return "a script blocks it: wait, or SCRIPT KILL or FUNCTION KILL there"
+		if addr := bestReplica(obs, g); addr != "" {
+			return fmt.Sprintf("a script blocks it, and cannot be killed once it has written; if it does not finish, fail over with CODIS.GROUP PROMOTE %d %s FORCE", g.ID, addr)
+		}
+		return "a script blocks it, and no replica can take over; wait, or run SCRIPT KILL or FUNCTION KILL on it, or SHUTDOWN NOSAVE if the script has written"
 	case probe.StateDenied:
 		return fmt.Sprintf("it lives, so no replica takes over; CODIS.GROUP AUTH %d [user] password tells the nodes how to log in", g.ID)
 	}
@@ -175,6 +186,20 @@ func masterHint(obs Observation, g topology.Group, state probe.State) string {
 		return text + fmt.Sprintf("CODIS.GROUP PROMOTE %d %s FORCE goes on with what that replica has", g.ID, live[0].Addr)
 	}
 	return text + fmt.Sprintf("CODIS.GROUP PROMOTE %d addr FORCE goes on with what one of the replicas has", g.ID)
+}
+
+// bestReplica returns the replica to suggest in place of a master that is alive but unusable; empty if there is none.
+func bestReplica(obs Observation, g topology.Group) (addr string) {
+	if candidate := obs.Prospects[g.ID].Candidate; candidate != "" {
+		return candidate
+	}
+	for _, srv := range g.Servers { // a blocked master sends nothing, so its replicas soon look out of date
+		h := obs.Servers[srv.Addr]
+		if srv.Addr != g.Master && h.State == probe.StateUp && h.Follows == g.Master && !h.Diverged(g) && (addr == "" || h.Offset > obs.Servers[addr].Offset) {
+			addr = srv.Addr
+		}
+	}
+	return addr
 }
 
 // uncovered says that a group's master has nobody to take over from it.

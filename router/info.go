@@ -289,7 +289,7 @@ func (r *Router) askKeyspace(ctx context.Context, at target) (text string, own i
 		return "", 0
 	}
 	defer client.Close()
-	replies, err := client.Pipeline(ctx, []string{"INFO", "keyspace"}, []string{"EXISTS", fence.GroupKey})
+	replies, err := client.Pipeline(ctx, []string{"INFO", "keyspace"}, fence.CountPermanent())
 	if err != nil {
 		return "", 0
 	}

@@ -371,10 +371,14 @@ func (s *session) randomKey(cmd *command.Command) {
 		total := int64(0)
 		for _, index := range t.owners {
 			client, err := r.dialTool(ctx, t.targets[index], db)
-			var size resp.Reply
+			var size, own resp.Reply
 			if err == nil {
 				defer client.Close()
 				size, err = client.Do(ctx, "DBSIZE")
+			}
+			if err == nil {
+				own, _ = client.Do(ctx, fence.CountPermanent()...)
+				size.Int = max(0, size.Int-own.Int)
 			}
 			if err != nil {
 				return resp.AppendError(nil, "ERR RANDOMKEY: "+err.Error())

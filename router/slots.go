@@ -182,7 +182,7 @@ func (r *Router) dbsize(ctx context.Context, t *table, at keysAt, total *int64) 
 	if err != nil {
 		return err
 	}
-	own, err := client.Do(ctx, "EXISTS", fence.GroupKey)
+	own, err := client.Do(ctx, fence.CountPermanent()...)
 	*total += size.Int - own.Int
 	return err
 }

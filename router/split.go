@@ -268,7 +268,7 @@ func (s *session) broadcast(cmd *command.Command, args [][]byte, frame []byte) (
 }
 
 // ownKeysFrame counts the keys that stay at a master and are not of clients.
-var ownKeysFrame = resp.AppendCommandStrings(nil, "EXISTS", fence.GroupKey)
+var ownKeysFrame = resp.AppendCommandStrings(nil, fence.CountPermanent()...)
 
 // newJoined queues the request that stands for all parts.
 func (s *session) newJoined(cmd *command.Command, parts int) *request {

@@ -155,6 +155,22 @@ groups:
           summary: "{{ $labels.server }} has another role than the table of cluster {{ $labels.job }} says"
           description: Somebody has sent it REPLICAOF, or it came back from the dead with its old role.
           runbook: '"codis groups" shows both. "codis history" says whether the cluster puts it back by itself.'
+      - alert: CodisReplicaDiverged
+        expr: max by (job, group, server) (codis_server_diverged) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replica {{ $labels.server }} of cluster {{ $labels.job }} has diverged from its master"
+          description: It rejected replicated commands, so it lacks data and cannot be promoted.
+          runbook: 'Give it the version and modules of its master, then restart it. "codis groups" shows the resynchronization.'
+      - alert: CodisDataRollback
+        expr: max by (job, group) (codis_group_rollback) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Group {{ $labels.group }} of cluster {{ $labels.job }} was rolled back by a restart"
+          description: Its servers came back with older data than they had.
+          runbook: '"codis info" shows the evidence. Check the data or restore a backup, then run "codis group ack".'
       - alert: CodisServerMemory
         expr: >-
           max by (job, group, server) (codis_server_memory_bytes) / max by (job, group, server) (codis_server_memory_limit_bytes) > 0.9

@@ -333,7 +333,7 @@ func TestRestartEmptyIsNotServed(t *testing.T) {
 		do(t, c.addr(i%3), "SET", fmt.Sprint("key", i), "v")
 	}
 	waitFor(t, "the keys at the replica", func() error {
-		if n := do(t, replica.Addr, "DBSIZE").Int; n != 50 {
+		if n := clientKeys(t, replica); n != 50 {
 			return fmt.Errorf("%d keys", n)
 		}
 		return nil

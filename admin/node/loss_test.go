@@ -27,7 +27,7 @@ func TestLossIsCounted(t *testing.T) {
 		set(i, fmt.Sprint("kept", i))
 	}
 	waitFor(t, "the writes at the replica", func() error {
-		if n := do(t, servers[1].Addr, "DBSIZE").Int; n != 10 {
+		if n := clientKeys(t, servers[1]); n != 10 {
 			return fmt.Errorf("%d keys", n)
 		}
 		return nil

@@ -1,7 +1,9 @@
 package failover
 
 import (
+	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -57,6 +59,10 @@ type rule struct {
 	// durable is durability-replicas: this many replicas have each write that was
 	// answered.
 	durable int
+	// diverged are the replicas that are recorded as diverged.
+	diverged []string
+	// volatile says that the master is known to write nothing to its disk.
+	volatile bool
 	// force says that a person accepts a candidate that is behind, or of another
 	// history.
 	force bool
@@ -80,14 +86,8 @@ func (m member) fit(r rule) error {
 		return notYet("it is copying its master's data: what it has is not whole")
 	case r.force:
 		return nil
-	case r.caps[m.addr].Lacks(redis.UseFailover) != "":
-		return fmt.Errorf("it does not give its user the rights %s, without which it can't be promoted", r.caps[m.addr].Lacks(redis.UseFailover))
-	case m.refusesOrders(r):
-		return fmt.Errorf("it refuses orders while it has no master (replica-serve-stale-data no), and does not give its user the rights %s to change that", r.caps[m.addr].Lacks(redis.UseConfig))
-	case m.full() && r.caps[m.addr].Evicts() && r.caps[m.addr].Lacks(redis.UseConfig) != "":
-		return fmt.Errorf("it would delete keys once it is the master: it uses %s, and its maxmemory is %s (%s)", sizeText(m.memory), sizeText(m.limit), r.caps[m.addr].Policy)
-	case m.Role == redis.RoleReplica && m.Priority == 0:
-		return fmt.Errorf("its replica-priority is 0: its operator does not want it to be a master")
+	case m.able(r) != nil:
+		return m.able(r)
 	case m.precedes(r) && m.restarted(r):
 		return fmt.Errorf("it has restarted, and its data is of the time before the last promotion at best")
 	case !m.shares(r.replID) && !m.precedes(r) && r.runs[m.addr] != "" && m.restarted(r):
@@ -96,12 +96,43 @@ func (m member) fit(r rule) error {
 		return notYet(fmt.Sprintf("not yet: its history (%s) is not that of the group's master (%s), it attaches; if this lasts, look at its log", short(m.ReplID), short(r.replID)))
 	case m.restarted(r) && !m.LinkUp && (r.seen < 0 || m.common(r)+slack < r.seen):
 		return fmt.Errorf("it has restarted and has not been in step with its master since: %s", m.missing(r))
+	case m.fromDisk(r) && !r.volatile:
+		return notYet("it has restarted, and the master's disk may have newer data")
 	case m.Role == redis.RoleReplica && !m.LinkUp && m.LinkDownFor > r.age:
 		return fmt.Errorf("it has had no link to its master for %v", m.LinkDownFor)
 	case m.Role == redis.RoleReplica && m.LinkUp && m.IdleFor > r.age+idleByNature:
 		return fmt.Errorf("it has heard nothing of its master for %v", m.IdleFor)
 	}
 	return nil
+}
+
+// able returns why a server is no safe master, however new its data is.
+func (m member) able(r rule) error {
+	switch {
+	case m.diverged(r):
+		return errDiverged
+	case m.Emptied:
+		return notYet("it has dropped its data for a full resynchronization that has not succeeded")
+	case r.caps[m.addr].Lacks(redis.UseFailover) != "":
+		return fmt.Errorf("it does not give its user the rights %s, without which it can't be promoted", r.caps[m.addr].Lacks(redis.UseFailover))
+	case m.refusesOrders(r):
+		return fmt.Errorf("it refuses orders while it has no master (replica-serve-stale-data no), and does not give its user the rights %s to change that", r.caps[m.addr].Lacks(redis.UseConfig))
+	case m.full() && r.caps[m.addr].Evicts() && r.caps[m.addr].Lacks(redis.UseConfig) != "":
+		return fmt.Errorf("it would delete keys once it is the master: it uses %s, and its maxmemory is %s (%s)", sizeText(m.memory), sizeText(m.limit), r.caps[m.addr].Policy)
+	case m.Role == redis.RoleReplica && m.Priority == 0:
+		return fmt.Errorf("its replica-priority is 0: its operator does not want it to be a master")
+	}
+	return nil
+}
+
+// errDiverged is returned for a replica whose offset says nothing about its data (SAFETY F8).
+var errDiverged = errors.New("it has diverged: it rejected replicated commands, so it lacks data")
+
+func (m member) diverged(r rule) bool { return m.Rejected > 0 || slices.Contains(r.diverged, m.addr) }
+
+// fromDisk reports whether a server has restarted and has not been connected to a master since.
+func (m member) fromDisk(r rule) bool {
+	return m.restarted(r) && r.runs[m.addr] != "" && !synced(m.Replication)
 }
 
 // full says whether a server uses more than its maxmemory. A replica does if its master may hold more. Once it is the
@@ -247,8 +278,9 @@ func (c choice) undurable(g topology.Group, members []member, r rule) string {
 	for _, m := range members {
 		switch {
 		case m.addr == g.Master:
-		case m.err != nil || m.loading:
+		case m.err != nil || m.loading || m.fromDisk(r) && !m.shares(r.replID):
 			away++
+		case m.diverged(r): // its acknowledgements do not count
 		case m.shares(r.replID) && m.common(r) > c.common(r):
 			return fmt.Sprintf("%s has writes that %s lacks, and durability-replicas promises them", m.addr, c.addr)
 		case c.precedes(r) && !m.shares(r.replID) && (!m.precedes(r) || m.restarted(r)):

@@ -44,6 +44,12 @@ func (t *promoting) checkChoice(ctx context.Context) error {
 	silence := now.Sub(time.UnixMilli(t.At)) + t.s.Settings.Duration("down-after")
 	r := ruleOf(t.s, t.g, t.run.c.cfg.Watcher.Snapshot(), since{now, silence})
 	r.force = t.Force
+	if t.Kind == topology.PromotionFailover && !t.Force && hasRestarted(t.run.c.cfg.Watcher.Snapshot()[t.From], t.from) {
+		if v := t.run.gather(ctx, t.s, t.g).judge(); v.winner != t.To {
+			return fmt.Errorf("%w: %s", tasks.ErrStale, v.why)
+		}
+		return nil
+	}
 	if t.Kind != topology.PromotionFailover {
 		r.origin = nil // nothing may be lost
 	}
@@ -97,12 +103,14 @@ func (t *promoting) catchUp(ctx context.Context) error {
 	poll := time.NewTicker(2 * time.Millisecond)
 	defer poll.Stop()
 	for {
-		now, err := redis.AskReplication(ctx, t.candidate)
+		now, err := redis.Ask(ctx, t.candidate)
 		switch {
 		case err != nil:
-			return redis.Explain(t.To, err)
+			return err
+		case now.Rejected > 0:
+			return fmt.Errorf("server %s can't be promoted: %w", t.To, errDiverged)
 		case now.Role == redis.RoleReplica && now.ReplID == master.ReplID && now.Offset >= master.Offset:
-			t.before.Replication = now
+			t.before.Replication = now.Replication
 			return nil
 		}
 		select {

@@ -39,6 +39,7 @@ var (
 	missesDesc       = describe("server_keyspace_misses_total", "Reads that did not find their key, since the server's start.", ofServer)
 	cpuDesc          = describe("server_cpu_seconds_total", "CPU time of the server, since its start.", ofServer)
 	persistentDesc   = describe("server_persistent", "1 when the server writes a log or snapshots to its disk, 0 when it starts empty after a crash; none while not known.", ofServer)
+	divergedDesc     = describe("server_diverged", "1 when the replica has rejected replicated commands and needs a full resynchronization.", ofServer)
 	lagDesc          = describe("server_lag_bytes", "How far the replica is behind its master, in bytes of the replication stream; none while that can't be told.", ofServer)
 )
 
@@ -51,6 +52,7 @@ var (
 	groupPromotionDesc = describe("group_turn_seconds", "How long a change of the group's master has been under way; 0 when there is none.", ofGroup)
 	groupPromotedDesc  = describe("group_turned_epoch", "Epoch of the last change of the group's master; 0 for never.", ofGroup)
 	groupFailedDesc    = describe("group_last_failover_timestamp_seconds", "When the group's last failover ended that nobody asked for; 0 for never.", ofGroup)
+	groupRollbackDesc  = describe("group_rollback", "1 while a detected rollback of the group's data has not been acknowledged.", ofGroup)
 	groupForksDesc     = describe("group_unmeasured_losses", "Former masters whose write loss is not known yet: they have not come back.", ofGroup)
 )
 
@@ -86,10 +88,11 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 			}
 			isMaster := server.Addr == g.Master
 			out.server(h, isMaster, now, server.Addr, label)
-			if keys := h.ClientKeys(g); keys >= 0 {
+			if keys := h.Keys; keys >= 0 {
 				out.gauge(keysDesc, float64(keys), server.Addr, label)
 			}
-			if !isMaster && h.State == probe.StateUp && h.LinkUp && h.Follows == g.Master {
+			out.gauge(divergedDesc, number(h.Diverged(g)), server.Addr, label)
+			if !isMaster && !h.Diverged(g) && h.State == probe.StateUp && h.LinkUp && h.Follows == g.Master {
 				inSync++
 			}
 		}
@@ -97,6 +100,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 		out.gauge(groupReplicasDesc, float64(inSync), label)
 		out.gauge(groupPossibleDesc, number(prospects[id].Possible), label)
 		out.gauge(groupSlotsDesc, float64(owned[id]), label)
+		out.gauge(groupRollbackDesc, number(g.Rollback != nil), label)
 		out.promotion(g, now, label)
 	}
 }

@@ -58,14 +58,10 @@ func differences(addr string, c redis.Capabilities, masterAddr string, m redis.C
 	if c.Version == "" || m.Version == "" {
 		return nil
 	}
-	cv, _ := redis.ParseVersion(c.Version)
-	mv, _ := redis.ParseVersion(m.Version)
-	cp, _ := redis.ParseVersion(c.ProductVersion)
-	mp, _ := redis.ParseVersion(m.ProductVersion)
 	switch {
 	case c.Product != m.Product:
 		add("%s is %s and its master %s is %s: they may not read each other's data", addr, c.VersionText(), masterAddr, m.VersionText())
-	case cv.OlderSeries(mv), cp.OlderSeries(mp):
+	case c.OlderThan(m):
 		add("%s (%s) is older than its master %s (%s): it may not be able to read its data", addr, c.VersionText(), masterAddr, m.VersionText())
 	}
 	if lacks := slices.DeleteFunc(slices.Clone(m.Modules), func(name string) bool { return slices.Contains(c.Modules, name) }); len(lacks) > 0 {

@@ -41,7 +41,7 @@ func TestPromoteSmaller(t *testing.T) {
 	}
 	c.first.Kill()
 	c.wait("the failover", func(g topology.Group) bool { return g.Master == small.Addr && g.Promotion == nil })
-	if keys := small.Do(t, "DBSIZE"); keys != "151" { // and the group's key
+	if keys := small.Do(t, "EVAL", "return #redis.call('KEYS','[a-z]*')", "0"); keys != "150" {
 		t.Errorf("%s keys are left; history:\n%s", keys, c.history())
 	}
 	if !strings.Contains(c.history(), "its maxmemory was 4 MB, and is now 0 (no limit)") {

@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"codis/migrate/position"
 	"codis/migrate/probe"
 	"codis/migrate/tasks"
 	"codis/raftstore/topology"
@@ -145,7 +146,9 @@ func (c *Controller) Run(ctx context.Context) {
 	votes.Go(func() { r.watchVotes(ctx) })
 	r.tasks.Run(ctx, r.start, changed, seen)
 	votes.Wait()
-	r.keys.forget(func(int) bool { return true })
+	for _, m := range r.markers {
+		m.close()
+	}
 }
 
 // watchVotes has everything checked again while a voter gets no answer from a server.
@@ -208,7 +211,14 @@ type run struct {
 	failed map[int]string
 	// noted is when a line was last written into the history; see noteOnce.
 	noted map[string]time.Time
-	keys  keepers
+	// markers write the heartbeats. written has the last one that followed writes.
+	markers map[int]*marker
+	written map[int]position.Heartbeat
+	// waiting says why a restarted master is not used.
+	waiting map[int]waiting
+	// rewrites and resynced are by server address. resynced has the process that was told to resynchronize.
+	rewrites map[string]rewrite
+	resynced map[string]string
 	// guards are what has been done for the replicas of each group.
 	guards map[int]guard
 }
@@ -228,7 +238,8 @@ type firstSeen struct {
 func newRun(c *Controller) *run {
 	return &run{
 		c: c, tasks: tasks.New[key](tasks.Config{Tick: c.cfg.Tick, Backoff: c.cfg.Backoff, MaxBackoff: c.cfg.MaxBackoff}), since: map[int]firstSeen{},
-		results: map[uint64]Result{}, noted: map[string]time.Time{}, failed: map[int]string{}, keys: keepers{}, guards: map[int]guard{},
+		results: map[uint64]Result{}, noted: map[string]time.Time{}, failed: map[int]string{}, guards: map[int]guard{},
+		markers: map[int]*marker{}, written: map[int]position.Heartbeat{}, waiting: map[int]waiting{}, rewrites: map[string]rewrite{}, resynced: map[string]string{},
 	}
 }
 
@@ -245,6 +256,7 @@ func (r *run) start(ctx context.Context) {
 			r.since[id] = firstSeen{g.Epoch, o.now}
 		}
 		o.since, o.unguarded = r.since[id].at, r.guards[id].whyNot(g)
+		o.waiting, o.rewrites = r.waiting[id], r.rewrites
 		actions, found := decide(s, g, o)
 		for _, a := range actions {
 			if text := r.failed[id]; text != "" && a.key() == (key{group: id}) {
@@ -274,7 +286,14 @@ func (r *run) startAction(ctx context.Context, a action) {
 func (r *run) forgetLocked(s *topology.State) {
 	gone := func(id int) bool { _, ok := s.Groups[id]; return !ok }
 	maps.DeleteFunc(r.since, func(id int, _ firstSeen) bool { return gone(id) })
-	r.keys.forget(func(id int) bool { return gone(id) })
+	for id, m := range r.markers {
+		if gone(id) && !r.tasks.Active()[action{step: stepKey, group: id}.key()] {
+			m.close()
+			delete(r.markers, id)
+			delete(r.written, id)
+		}
+	}
+	maps.DeleteFunc(r.waiting, func(id int, _ waiting) bool { return gone(id) })
 	maps.DeleteFunc(r.guards, func(id int, _ guard) bool { return gone(id) })
 }
 
@@ -321,9 +340,23 @@ func (r *run) do(ctx context.Context, a action) error {
 		_, err := r.c.propose(ctx, topology.Command{Body: topology.ForkMeasured{Group: a.group, Epoch: a.fork.Epoch, LostBytes: -1, Note: a.reason}})
 		return stale(err)
 	case stepGuard:
-		return r.keepGuard(ctx, a)
+		err := r.keepGuard(ctx, a)
+		if err == nil {
+			r.persistRoles(ctx, a)
+		}
+		return err
+	case stepRecover:
+		return r.recoverGroup(ctx, a)
+	case stepSuspend:
+		r.suspend(ctx, a)
+		return nil
+	case stepDiverged:
+		_, err := r.c.propose(ctx, topology.Command{Body: topology.ReplicaDiverged{Group: a.group, Addr: a.addr}})
+		return stale(err)
+	case stepRepair:
+		return r.resync(ctx, a)
 	}
-	return r.keepKey(ctx, a)
+	return r.mark(ctx, a)
 }
 
 // stale adds tasks.ErrStale to a refusal that says that the state has changed.

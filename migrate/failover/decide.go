@@ -31,10 +31,18 @@ const (
 	stepNote
 	// stepBound: record how much a failover has lost at most.
 	stepBound
-	// stepKey: make sure that the master has the group's key.
+	// stepKey: make sure that the master has the group key and a recent heartbeat.
 	stepKey
 	// stepGuard: make sure that the replicas follow the process that is the master.
 	stepGuard
+	// stepRecover: find the newest copy after the master has restarted.
+	stepRecover
+	// stepSuspend: keep a restarted replica from copying whatever comes back as its master.
+	stepSuspend
+	// stepDiverged: record that a replica has rejected replicated commands.
+	stepDiverged
+	// stepRepair: resynchronize a diverged replica.
+	stepRepair
 )
 
 func (s step) String() string {
@@ -59,6 +67,14 @@ func (s step) String() string {
 		return "keep the group's key"
 	case stepGuard:
 		return "keep the replicas at their master's process"
+	case stepRecover:
+		return "find the newest copy"
+	case stepSuspend:
+		return "suspend replication"
+	case stepDiverged:
+		return "record a diverged replica"
+	case stepRepair:
+		return "resynchronize a replica"
 	}
 	return "unknown"
 }
@@ -74,12 +90,10 @@ type action struct {
 	// reason is why, for people.
 	reason string
 	kind   topology.PromotionKind // of stepBegin
-	// guard says that the master has come back with less data.
-	guard  bool
-	server topology.Server // of stepRecord
-	fork   *topology.Fork  // of stepFollow, stepForget, stepBound
-	bound  topology.Bound  // of stepBound
-	level  slog.Level      // of stepNote
+	server topology.Server        // of stepRecord
+	fork   *topology.Fork         // of stepFollow, stepForget, stepBound
+	bound  topology.Bound         // of stepBound
+	level  slog.Level             // of stepNote
 }
 
 func (a action) key() key {
@@ -94,6 +108,8 @@ func (a action) key() key {
 		return key{group: a.group, addr: "guard"}
 	case stepRecord: // nodes wait for it, so it must not wait for the care of that server
 		return key{group: a.group, addr: "record " + a.addr}
+	case stepRecover, stepSuspend, stepDiverged, stepRepair:
+		return key{group: a.group, addr: a.step.String() + " " + a.addr}
 	case stepNote:
 		return key{group: a.group, addr: "note " + a.addr}
 	}
@@ -105,8 +121,10 @@ func (a action) pause(c Config) time.Duration {
 	switch a.step {
 	case stepMaster, stepFollow:
 		return c.CareEvery
-	case stepKey, stepNote, stepGuard:
+	case stepKey, stepNote, stepGuard, stepSuspend, stepRepair:
 		return time.Second
+	case stepRecover:
+		return recoverEvery
 	}
 	return 0
 }
@@ -125,6 +143,10 @@ type view struct {
 	since time.Time
 	// unguarded is why the group's replicas follow an address; see guard.whyNot.
 	unguarded string
+	// waiting is the outcome of the group's last stepRecover.
+	waiting waiting
+	// rewrites is by server address.
+	rewrites map[string]rewrite
 }
 
 // decide returns what there is to do for a group, and the alarms about it. It is
@@ -133,12 +155,15 @@ func decide(s *topology.State, g topology.Group, o view) ([]action, []Alarm) {
 	d := &decision{s: s, g: g, o: o, master: o.seen[g.Master]}
 	d.recorded = g.Servers[indexOf(g, g.Master)]
 	d.bound()
+	d.diverged()
+	d.protect()
+	d.unpersisted()
 	switch judgment := o.poll.Judge(g.Master, o.masters, probe.PatienceOf(s.Settings)); {
 	case g.Promotion != nil:
 		d.add(action{step: stepPromote, addr: g.Promotion.To})
+	case d.restarted():
 	case judgment.Down:
 		d.down(judgment)
-	case d.restarted():
 	default:
 		if len(judgment.Suspect) > 0 {
 			d.alarm("observer-suspect", "its master %s is silent, but nothing is done: %s", g.Master, judgment)
@@ -228,7 +253,7 @@ func ruleOf(s *topology.State, g topology.Group, seen map[string]probe.Health, g
 	master, recorded := seen[g.Master], g.Servers[indexOf(g, g.Master)]
 	gone.silence = max(gone.silence, absence(master, recorded, gone.now))
 	r := rule{replID: recorded.ReplID, age: gone.silence + s.Settings.Duration("failover-max-link-down"), seen: -1, runs: map[string]string{}, caps: map[string]redis.Capabilities{},
-		durable: s.Settings.Int("durability-replicas")}
+		durable: s.Settings.Int("durability-replicas"), diverged: g.Diverged, volatile: master.Durable == redis.DurableNo}
 	for _, server := range g.Servers {
 		r.runs[server.Addr], r.caps[server.Addr] = server.RunID, seen[server.Addr].Capabilities
 	}
@@ -278,126 +303,12 @@ func indexOf(g topology.Group, addr string) int {
 	return -1
 }
 
-// linkPatience is how long a replica may be without a link before it is ordered again
-// who its master is, and how to log in.
-const linkPatience = 10 * time.Second
-
-// syncedNews is for how long it is reported that a replica has copied all of its
-// master's data, or what has blocked a server.
-const syncedNews = 5 * time.Second
-
-// care keeps the servers in the roles that the table gives them. It ignores what was
-// seen before the group got its present epoch.
-func (d *decision) care() {
-	m := d.master
-	if m.State.Alive() && m.Role == redis.RoleMaster && m.RunID == d.recorded.RunID {
-		d.guarded() // this may come first: the action itself asks the servers who they are
+// absence returns how long the recorded process of a master has not been heard.
+// Either the server is silent, or another process is in its place.
+func absence(master probe.Health, recorded topology.Server, now time.Time) time.Duration {
+	silence := master.Silence(now)
+	if run, ok := master.Run(recorded.RunID); ok && master.RunID != recorded.RunID && !run.At.IsZero() {
+		return max(silence, now.Sub(run.At))
 	}
-	if !m.At.After(d.o.since) || !m.State.Alive() || m.State == probe.StateDenied || m.State == probe.StateBusy || m.State == probe.StateLoading {
-		return
-	}
-	switch {
-	case m.Role == redis.RoleReplica:
-		d.masterFollows()
-		return
-	case m.Role != redis.RoleMaster:
-		return
-	case m.RunID != d.recorded.RunID || m.ReplID != d.recorded.ReplID:
-		d.record(m)
-		return // replicas are compared with what is recorded
-	}
-	if d.g.Promoted != 0 {
-		d.add(action{step: stepKey, addr: d.g.Master})
-	}
-	d.compare()
-	for _, server := range d.g.Servers {
-		if h := d.o.seen[server.Addr]; server.Addr != d.g.Master && h.At.After(d.o.since) &&
-			(h.State == probe.StateUp || h.State == probe.StateSyncing) && h.RunID != "" {
-			d.careFor(h)
-		}
-	}
-}
-
-// blocked notes which command kept a server from answering.
-func (d *decision) blocked(h probe.Health) {
-	if d.o.now.Sub(h.Blocked.Seen) < syncedNews {
-		d.add(action{step: stepNote, addr: h.Addr + " blocked", level: slog.LevelWarn, reason: fmt.Sprintf("server %s gave no answer because of %s", h.Addr, h.Blocked)})
-	}
-}
-
-// compare shows what the group's servers forbid, and what they have set otherwise than the master.
-func (d *decision) compare() {
-	for _, server := range d.g.Servers {
-		h := d.o.seen[server.Addr]
-		d.blocked(h)
-		for _, text := range doubts(server.Addr, h.Capabilities) {
-			d.notice("server-limits", "%s", text)
-		}
-		for _, text := range watched(server.Addr, h.Capabilities) {
-			d.notice("sentinel", "%s", text)
-		}
-		if server.Addr != d.g.Master {
-			for _, text := range differences(server.Addr, h.Capabilities, d.g.Master, d.master.Capabilities) {
-				d.notice("replica-differs", "%s", text)
-			}
-		}
-	}
-}
-
-// careFor looks after a server that should be a replica.
-func (d *decision) careFor(h probe.Health) {
-	fork := d.forkOf(h.Addr)
-	switch {
-	case h.RunID == d.master.RunID:
-		d.alarm("server-twice", "%s and its master %s are the same server; detach one of them", h.Addr, d.g.Master)
-	case d.boundFirst(fork, h):
-	case h.Role == redis.RoleMaster:
-		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "it says that it is a master"})
-	case !d.follows(h):
-		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "it follows " + h.MasterAddr})
-	case !h.LinkUp && !h.Syncing && h.LinkDownFor > linkPatience:
-		d.add(action{step: stepFollow, addr: h.Addr, reason: fmt.Sprintf("it has had no link for %v", h.LinkDownFor)})
-	case fork != nil:
-		d.add(action{step: stepForget, addr: h.Addr, fork: fork, reason: h.Addr + " was made a replica before it was looked at"})
-	case h.LinkUp:
-		d.record(h) // in step with the master: see rule.runs
-		if d.o.now.Sub(h.Synced) < syncedNews {
-			d.add(action{step: stepNote, addr: h.Addr, reason: fmt.Sprintf("server %s has copied the data of its master %s and is in sync", h.Addr, d.g.Master)})
-		}
-	}
-}
-
-// follows says whether a replica follows the group's master, by whatever address the
-// replica knows it.
-func (d *decision) follows(h probe.Health) bool {
-	if h.LinkUp {
-		return h.Follows == d.g.Master || h.ReplID == d.master.ReplID
-	}
-	return h.MasterAddr == d.g.Master
-}
-
-func (d *decision) forkOf(addr string) *topology.Fork {
-	for i := len(d.g.Forks) - 1; i >= 0; i-- {
-		if d.g.Forks[i].Addr == addr {
-			return &d.g.Forks[i]
-		}
-	}
-	return nil
-}
-
-// masterFollows handles a master that someone has made a replica. It becomes the master
-// again if its data is still the group's.
-func (d *decision) masterFollows() {
-	m := d.master
-	if d.ofGroup(m) && (!m.Syncing || m.ReplID == d.recorded.ReplID) {
-		d.add(action{step: stepMaster, addr: d.g.Master, reason: "someone made it a replica of " + m.MasterAddr})
-		return
-	}
-	if p := prospect(d.s, d.g, d.o); p.Possible {
-		d.add(action{step: stepBegin, kind: topology.PromotionFailover, addr: p.Candidate,
-			reason: fmt.Sprintf("someone made the master a replica of %s, and its data is not the group's any more", m.MasterAddr)})
-		return
-	}
-	d.alarm("master-role", "someone made its master %s a replica of %s, so that it takes no writes, and its data may not be the group's any more. %s, "+
-		"or REPLICAOF NO ONE at %s goes on with what it has", d.g.Master, m.MasterAddr, d.promoteByHand(), d.g.Master)
+	return silence
 }

@@ -142,7 +142,7 @@ func (t *promoting) fork(ctx context.Context, now redis.Facts) (*topology.Fork, 
 	run, ok := last.Run(t.FromRunID)
 	switch {
 	case !known:
-		return f, "it has another history than the old master, so what is lost can't be told"
+		return f, "its offset is not comparable with the old master's, so what is lost can't be told"
 	case !ok || run.ReplID != t.from.ReplID:
 		return f, "how far the old master was is not known"
 	}
@@ -154,11 +154,13 @@ func (t *promoting) fork(ctx context.Context, now redis.Facts) (*topology.Fork, 
 }
 
 // parted returns up to which offset the promoted candidate has the old master's
-// history. That is not known for a candidate of another history, which only a forced
-// promotion promotes.
+// history. That is not known for a candidate of another history, one that was restored
+// from an AOF, or one that has diverged.
 func (t *promoting) parted(now redis.Facts) (offset int64, known bool) {
 	o := t.g.Origin
 	switch {
+	case t.before.diverged(rule{diverged: t.g.Diverged}), t.before.Emptied:
+		return 0, false
 	case now.ReplID2 == t.from.ReplID:
 		return now.Offset2, true
 	case o != nil && now.ReplID2 == o.ReplID:
@@ -169,7 +171,7 @@ func (t *promoting) parted(now redis.Facts) (offset int64, known bool) {
 	if t.before.ReplID2 == t.from.ReplID { // it followed a server that had been promoted
 		return min(t.before.Offset, t.before.Offset2), true
 	}
-	return t.before.Offset, false
+	return 0, false
 }
 
 // lost returns Result.LostBytes, as far as the fork tells it.

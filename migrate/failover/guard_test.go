@@ -178,6 +178,7 @@ func TestGuardMasterWithData(t *testing.T) {
 	followsProcesses(t)
 	c := newCluster(t, clusterSpec{replicas: 2, args: []string{"--appendonly", "yes", "--appendfsync", "always"}, settings: patiently})
 	c.write(20)
+	c.waitHeartbeat(nil)
 	gd := c.waitGuarded()
 	began := time.Now()
 	c.first.Restart(t)

@@ -261,7 +261,6 @@ func (r *run) begin(ctx context.Context, a action) error {
 	to := a.addr
 	if a.kind == topology.PromotionFailover {
 		rule := ruleOf(s, g, r.c.cfg.Watcher.Snapshot(), since{now: time.Now()})
-		rule.midSync = a.guard
 		best, ok := choose(g, r.askMembers(ctx, s, g), rule)
 		if !ok {
 			return fmt.Errorf("no replica can be promoted: %s", best)

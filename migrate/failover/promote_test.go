@@ -122,7 +122,7 @@ func TestSafetyF4StartedAsReplica(t *testing.T) {
 		t.Errorf("group %+v, history:\n%s", g, c.history())
 	}
 	c.waitFollows(c.first.Addr)
-	if got := c.first.Do(t, "GET", "later"); got != "x" || !strings.Contains(c.history(), "is the master again") {
+	if got := c.first.Do(t, "GET", "later"); got != "x" || !strings.Contains(c.history(), "no other server has newer data") {
 		t.Errorf("the old master has %q, history:\n%s", got, c.history())
 	}
 }
@@ -159,12 +159,10 @@ func TestSafetyF4StartedAsReplicaCopied(t *testing.T) {
 	to.RestartWith(t, "--replicaof", "127.0.0.1", fmt.Sprint(c.first.Port))
 	probetest.Wait(t, c.prober, to.Addr, "the copy", func(h probe.Health) bool { return h.LinkUp && h.RunID != run })
 	c.wake()
-	g := c.wait("the old master to be it again", func(g topology.Group) bool { return g.Master == c.first.Addr && g.Promotion == nil })
-	c.waitFollows(to.Addr)
-	if got := to.Do(t, "GET", "key7"); got != "v" || len(g.Forks)+len(g.Losses) != 1 {
-		t.Errorf("the key is %q, group %+v", got, g)
+	if got := c.waitRecovered().Do(t, "GET", "key7"); got != "v" {
+		t.Errorf("the key is %q", got)
 	}
-	if !strings.Contains(c.history(), "was started as a replica, and has the data of another server ("+c.first.Addr+")") {
+	if r := c.group().Rollback; r == nil || !strings.Contains(r.Evidence, "predates the promotion of "+to.Addr) {
 		t.Errorf("history:\n%s", c.history())
 	}
 }
@@ -190,7 +188,7 @@ func TestSafetyF4AllStarted(t *testing.T) {
 			t.Errorf("%s has %q", addr, got)
 		}
 	}
-	if !strings.Contains(c.history(), "no other server of the group has more") {
+	if !strings.Contains(c.history(), "no other server has newer data") {
 		t.Errorf("group %+v, history:\n%s", g, c.history())
 	}
 }

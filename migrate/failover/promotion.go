@@ -279,7 +279,8 @@ func (t *promoting) isDone(ctx context.Context) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	t.before, t.keys = memberFrom(f, nil), f.TotalKeys()
+	redis.AskReserved(ctx, t.candidate, &f)
+	t.before, t.keys = memberFrom(f, nil), f.ClientKeys()
 	if f.Role != redis.RoleMaster {
 		return false, nil
 	}
@@ -324,11 +325,11 @@ func (t *promoting) origin(now redis.Facts) *topology.Origin {
 // use the new master only after that. Otherwise a master that is killed now, and
 // started from its old file, would follow the old master and drop what had been written
 // to it. A server without a file, or one that forbids CONFIG, is promoted all the same;
-// see decision.restarted.
+// see decision.unpersisted.
 func (t *promoting) keepRole(ctx context.Context) error {
 	_, err := t.candidate.Do(ctx, "CONFIG", "REWRITE")
 	if se := (*resp.ServerError)(nil); errors.As(err, &se) {
-		t.run.c.log.Info("a master's role is not kept in a file", "group", t.g.ID, "server", t.To, "reason", err)
+		t.run.c.log.Warn("cannot persist the master's role", "group", t.g.ID, "server", t.To, "reason", err)
 		return nil
 	}
 	return err

@@ -214,13 +214,8 @@ func TestSafetyF4RestartEmptyNewLeader(t *testing.T) {
 	if g := c.group(); g.Servers[0].RunID != run || g.Promotion != nil {
 		t.Errorf("the empty process is used: %+v", g)
 	}
-	// How old its data is nobody knows: a person decides.
 	replica.Restart(t)
-	want := fmt.Sprintf("PROMOTE 1 %s FORCE", replica.Addr)
-	c.wait("the way out", func(topology.Group) bool { return strings.Contains(c.waitAlarm("master-empty").Text, want) })
-	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: replica.Addr, Force: true}); err != nil {
-		t.Fatal(err)
-	}
+	c.wait("the replica to be promoted", func(g topology.Group) bool { return g.Master == replica.Addr && g.Promotion == nil })
 	if got := replica.Do(t, "GET", "key7"); got != "v" {
 		t.Errorf("the key is %q", got)
 	}
@@ -300,7 +295,7 @@ func TestRestartBeforePromotion(t *testing.T) {
 		}
 	}
 	// One that is seen while it loads is replaced before it can tell what it has.
-	if h := c.history(); !strings.Contains(h, "with data of before it was made the master") && !strings.Contains(h, "is loading its data") {
+	if h := c.history(); !strings.Contains(h, "its data is older") && !strings.Contains(h, "is loading its data") {
 		t.Errorf("history:\n%s", h)
 	}
 }

@@ -24,6 +24,8 @@ type order struct {
 	epoch uint64
 	// follow is the server to follow; nil: be a master, and set the key.
 	follow *redis.Target
+	// full forces a full resynchronization.
+	full bool
 	// confirm proves, after the key is watched, that this node still leads. Whoever
 	// leads after that changes the key of the server that it promotes, so the
 	// transaction fails. This is needed where data may be wiped.
@@ -142,6 +144,9 @@ func (o order) commands() ([][]string, error) {
 	if err != nil {
 		return nil, err
 	}
+	if o.full { // a master takes a new replication ID, which no other server can continue
+		return [][]string{{"MULTI"}, {"REPLICAOF", "NO", "ONE"}, {"REPLICAOF", host, port}, {"EXEC"}}, nil
+	}
 	return [][]string{{"MULTI"}, {"REPLICAOF", host, port}, {"EXEC"}}, nil
 }
 
@@ -189,18 +194,20 @@ func (r *run) order(ctx context.Context, c *resp.Client, group int, master redis
 		}
 		return nil
 	}
-	o := order{epoch: epoch, follow: &master, confirm: confirm}
-	err := o.run(ctx, c)
-	if se := (*resp.ServerError)(nil); errors.As(err, &se) && (se.Code == "OOM" || se.Code == "EXECABORT") {
-		// A server that is out of memory takes no transaction. Its data is to be
-		// replaced anyway.
-		err = r.orderFull(ctx, c, o)
-	}
-	if err != nil {
+	if err := r.send(ctx, c, order{epoch: epoch, follow: &master, confirm: confirm}); err != nil {
 		return err
 	}
-	_, _ = c.Do(ctx, "CONFIG", "REWRITE")
+	_, _ = c.Do(ctx, "CONFIG", "REWRITE") // persistRoles retries and reports a failure
 	return nil
+}
+
+// send orders a server to replicate, even if it is out of memory and so takes no transaction.
+func (r *run) send(ctx context.Context, c *resp.Client, o order) error {
+	err := o.run(ctx, c)
+	if se := (*resp.ServerError)(nil); errors.As(err, &se) && (se.Code == "OOM" || se.Code == "EXECABORT") {
+		return r.orderFull(ctx, c, o)
+	}
+	return err
 }
 
 // orderFull gives an order to a server that is out of memory. It lifts the server's
@@ -256,6 +263,11 @@ func (r *run) makeFollow(ctx context.Context, a action) error {
 	if err != nil {
 		return err
 	}
+	// The probes may not have noticed yet that the master has died or restarted. Then this server may have the newest copy.
+	if master := askMember(ctx, redis.TargetFor(s, g.ID, g.Master)); master.runID != masterProcess(g).runID {
+		r.c.cfg.Watcher.Look(g.Master)
+		return tasks.ErrStale
+	}
 	if a.fork != nil {
 		if err := r.measure(ctx, redis.TargetFor(s, g.ID, a.addr), replaced{g.ID, *a.fork, now}); err != nil {
 			return err
@@ -292,6 +304,8 @@ func (r *run) measure(ctx context.Context, t redis.Target, old replaced) error {
 	if m.LostBytes >= 0 && old.now.ReplID == old.fork.ReplID {
 		if lost, writes, err := countLost(ctx, t, old.fork); err != nil {
 			m.Note += fmt.Sprintf("; the writes can't be counted: %v", err)
+		} else if writes.Writes+writes.Deletions == 0 { // only heartbeats and PINGs
+			m.LostBytes, m.Lost = 0, writes
 		} else {
 			m.LostBytes, m.Lost = lost.to-lost.from, writes
 		}
@@ -315,11 +329,11 @@ func (old replaced) lostBytes() (int64, string) {
 		least = fmt.Sprintf("; it was seen at offset %d, so it is %d bytes at least", f.Seen, f.Seen-f.Offset)
 	}
 	switch {
-	case now.ReplID == f.ReplID:
+	case now.ReplID == f.ReplID && (now.RunID == f.RunID || now.Role == redis.RoleMaster):
 		return max(0, now.Offset-f.Offset), fmt.Sprintf("%s was at offset %d, the new master had %d", f.Addr, now.Offset, f.Offset)
 	case now.ReplID2 == f.ReplID:
-		// It was restarted, and has found its data up to this offset on its disk.
-		return max(0, now.Offset2-f.Offset),
+		// It was restarted, and has found its data up to this offset on its disk. It may have acknowledged more.
+		return -1,
 			fmt.Sprintf("%s has come back with what it had saved, up to offset %d, the new master had %d%s", f.Addr, now.Offset2, f.Offset, least)
 	}
 	return -1, fmt.Sprintf("%s has come back as another process, which does not know how far it was%s", f.Addr, least)
@@ -343,68 +357,6 @@ func (r *run) putBackMaster(ctx context.Context, a action) error {
 	r.noteOnce(ctx, a.key(), slog.LevelWarn, fmt.Sprintf("server %s is the master again: %s", a.addr, a.reason))
 	r.c.cfg.Watcher.Look(a.addr)
 	return nil
-}
-
-// keepers are the connections to masters that keepKey uses each second, by group.
-type keepers map[int]*resp.Client
-
-func (k keepers) forget(gone func(group int) bool) {
-	for id, c := range k {
-		if gone(id) {
-			c.Close()
-			delete(k, id)
-		}
-	}
-}
-
-// keepKey sets the group's key at the master if it is missing: FLUSHALL deletes it,
-// and min-replicas-to-write may have prevented it.
-func (r *run) keepKey(ctx context.Context, a action) error {
-	s := r.c.store.State()
-	g, ok := s.Groups[a.group]
-	if !ok || g.Epoch != a.epoch || g.Promotion != nil {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
-	defer cancel()
-	c, err := r.keeper(ctx, s, g)
-	if err != nil {
-		return err
-	}
-	if _, err = c.Do(ctx, "EVAL", setKey, "1", fence.GroupKey, strconv.FormatUint(g.Promoted, 10)); err != nil {
-		r.dropKeeper(g.ID)
-		return fmt.Errorf("set the group's key: %w", redis.Explain(g.Master, err))
-	}
-	return nil
-}
-
-// keeper returns the connection to a group's master. keepKey runs only once at a
-// time for each group.
-func (r *run) keeper(ctx context.Context, s *topology.State, g topology.Group) (*resp.Client, error) {
-	r.mu.Lock()
-	c := r.keys[g.ID]
-	r.mu.Unlock()
-	if c != nil && c.Addr() == g.Master {
-		return c, nil
-	}
-	r.dropKeeper(g.ID)
-	c, err := redis.Dial(ctx, redis.TargetFor(s, g.ID, g.Master))
-	if err != nil {
-		return nil, err
-	}
-	r.mu.Lock()
-	r.keys[g.ID] = c
-	r.mu.Unlock()
-	return c, nil
-}
-
-func (r *run) dropKeeper(group int) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if c := r.keys[group]; c != nil {
-		c.Close()
-		delete(r.keys, group)
-	}
 }
 
 // beyond says whether an epoch that was read at a server is one that this cluster

@@ -26,6 +26,9 @@ const (
 	// GroupKey has the epoch of the last change of the group's master. It is in database 0 of every
 	// server of a group that has had one. Role commands are fenced with it.
 	GroupKey = Prefix + "group"
+	// HeartbeatKey records how new a server's data is, see package position. It is in database 0 of every server of a
+	// group with replicas.
+	HeartbeatKey = Prefix + "heartbeat"
 	// TicketKey is in database 0 of a master whose orphans are being taken home. Its value
 	// is a name for them, and goes with the master's data. BroughtPrefix with that value
 	// behind it names a hash in each database of the masters that the orphans go to. It has
@@ -33,6 +36,9 @@ const (
 	TicketKey     = Prefix + "ticket"
 	BroughtPrefix = Prefix + "brought:"
 )
+
+// CountPermanent returns the command that counts the reserved keys that stay at a server. Key counts leave them out.
+func CountPermanent() []string { return []string{"EXISTS", GroupKey, HeartbeatKey} }
 
 // IsReserved says whether a key is one of ours, which clients may neither see nor
 // use.
@@ -66,6 +72,8 @@ const (
 	// when all orphans are at home that can go there.
 	KindTicket
 	KindBrought
+	// KindHeartbeat is HeartbeatKey; it stays.
+	KindHeartbeat
 )
 
 // Expires says whether keys of that kind expire by themselves.
@@ -99,6 +107,8 @@ func (k Kind) String() string {
 		return "ticket"
 	case KindBrought:
 		return "brought"
+	case KindHeartbeat:
+		return "heartbeat"
 	}
 	return "unknown"
 }
@@ -108,7 +118,7 @@ type Reserved struct {
 	Kind Kind
 	// Slot is that of moved sets and copies, else -1.
 	Slot int
-	// Epoch is 0 for KindProbe, KindGroup, KindTicket and KindBrought.
+	// Epoch is 0 for KindProbe, KindGroup, KindHeartbeat, KindTicket and KindBrought.
 	Epoch uint64
 }
 
@@ -135,6 +145,8 @@ func ParseKey(key []byte) (r Reserved, ok bool) {
 		return r, err == nil
 	case "group":
 		return Reserved{Kind: KindGroup, Slot: -1}, rest == "" && string(key) == GroupKey
+	case "heartbeat":
+		return Reserved{Kind: KindHeartbeat, Slot: -1}, string(key) == HeartbeatKey
 	case "probe":
 		return Reserved{Kind: KindProbe, Slot: -1}, rest == ""
 	case "ticket":

@@ -159,7 +159,7 @@ func (f *Findings) addReserved(r Reserved, q Question) {
 		f.Ticket = true
 	case strings.HasPrefix(r.Name, fence.BroughtPrefix):
 		f.Brought = append(f.Brought, r)
-	case r.Epoch == going:
+	case r.Epoch == going, r.Name == fence.HeartbeatKey:
 	case q.Beyond(r.Epoch):
 		f.Others = append(f.Others, r)
 	case r.Name != fence.GroupKey && q.Over(r.Epoch): // the group's key stays

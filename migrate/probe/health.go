@@ -87,9 +87,6 @@ type Health struct {
 	RunID string
 	// Capabilities are not older than the process, either, and zero until they are known.
 	redis.Capabilities
-	// Promoted is what the process said about the group's key, as of the last
-	// connection.
-	Promoted Promoted
 	// Runs are the processes that were seen there before the present one, oldest
 	// first. It is never modified.
 	Runs []Run
@@ -121,6 +118,8 @@ type Health struct {
 	// the replication stream. It is LagUnknown when that is not known, and 0 on a
 	// master.
 	LagBytes int64
+	// CannotPersist says that it refuses writes with MISCONF.
+	CannotPersist bool
 	// Blocked is the last command that kept it from answering, as far as it is known.
 	Blocked Blocked
 	// Contact is how far the last probe came, if there was no answer.
@@ -131,7 +130,7 @@ type Health struct {
 
 // Load is what a server holds and does. Evicted, Hits, Misses and CPU are counted since its start.
 type Load struct {
-	// Keys is the number of keys in all databases, Memory what the server uses, in
+	// Keys is the number of clients' keys in all databases, Memory what the server uses, in
 	// bytes; -1 while not known.
 	Keys, Memory int64
 	// Counted is the part of Memory that maxmemory limits, which is not that of buffers for
@@ -142,24 +141,15 @@ type Load struct {
 	// Misses are those of reads.
 	OpsPerSecond, Clients, Hits, Misses int64
 	CPU                                 time.Duration
+	// AOF says that it writes an append-only file.
+	AOF bool
 	// Told is when it was asked for this.
 	Told time.Time
 }
 
-// ClientKeys returns how many keys the server has for the clients of its group: all but the group's key, which is there since the
-// first change of masters. It is -1 while not known.
-func (h Health) ClientKeys(g topology.Group) int64 {
-	if h.Keys > 0 && (g.Promoted != 0 || h.Promoted.Epoch != 0) {
-		return h.Keys - 1
-	}
-	return h.Keys
-}
-
-// Promoted is the epoch in the group's key of a server; 0 when there is no key. The
-// server's data is not older than the end of that promotion.
-type Promoted struct {
-	Known bool
-	Epoch uint64
+// Diverged reports whether a replica of a group lacks data although its offset may be current.
+func (h Health) Diverged(g topology.Group) bool {
+	return h.Addr != g.Master && h.Rejected > 0 || g.HasDiverged(h.Addr)
 }
 
 // Run is one process of a server, as it was last seen.
@@ -206,7 +196,7 @@ func (h Health) Silence(now time.Time) time.Duration {
 // FreshReplica says whether reads of keys of the given master may be sent here:
 // a replica of just this master, in sync, at most maxLag bytes behind it.
 func (h Health) FreshReplica(master string, maxLag int64) bool {
-	return h.State == StateUp && h.Role == redis.RoleReplica && h.LinkUp && !h.Syncing &&
+	return h.State == StateUp && h.Role == redis.RoleReplica && h.LinkUp && !h.Syncing && h.Rejected == 0 &&
 		master != "" && h.Follows == master &&
 		h.LagBytes != LagUnknown && h.LagBytes <= maxLag
 }
@@ -243,11 +233,11 @@ type observation struct {
 	maxMemory int64
 	policy    string
 	sentinels *int
+	// cannotPersist is nil unless this probe sent a PING.
+	cannotPersist *bool
 	// runID is empty unless this probe asked for it, and capabilities nil.
 	runID        string
 	capabilities *redis.Capabilities
-	// promoted is not known unless this probe asked for it.
-	promoted Promoted
 }
 
 // counted says whether the probe has found the number of keys. While a server loads, keys are still to come.
@@ -260,14 +250,14 @@ func (o observation) sent() time.Time { return o.at.Add(-o.rtt) }
 func (h Health) restarted(before Health) Health {
 	run, _ := before.Run(before.RunID)
 	h.Runs = append(slices.Clone(h.Runs[max(0, len(h.Runs)+1-maxRuns):]), run)
-	h.Load, h.Promoted, h.Capabilities = Load{Keys: -1, Memory: -1}, Promoted{}, redis.Capabilities{}
+	h.Load, h.Capabilities = Load{Keys: -1, Memory: -1}, redis.Capabilities{}
 	return h
 }
 
 // differs says whether others have to know soon what has changed. Offsets and other figures change with each probe.
 func (h Health) differs(before Health) bool {
 	a, b := h.Replication, before.Replication
-	return h.State != before.State || h.RunID != before.RunID || h.Contact != before.Contact || h.Version != before.Version || h.Promoted != before.Promoted ||
+	return h.State != before.State || h.RunID != before.RunID || h.Contact != before.Contact || h.Version != before.Version || (a.Rejected > 0) != (b.Rejected > 0) ||
 		h.Keys < 0 != (before.Keys < 0) || h.Copying != before.Copying || !slices.Equal(h.Followers, before.Followers) ||
 		a.Role != b.Role || a.ReplID != b.ReplID || a.ReplID2 != b.ReplID2 || a.LinkUp != b.LinkUp || a.Syncing != b.Syncing || a.MasterAddr != b.MasterAddr
 }
@@ -295,6 +285,7 @@ func (h Health) after(o observation, downFailures int, patience Patience) Health
 			next.asked = o.asked
 		}
 		next.Failures++
+		next.CannotPersist = false
 		next.still += o.still
 		next.Contact = o.contact
 		next.State = StateSuspect
@@ -326,14 +317,14 @@ func (h Health) after(o observation, downFailures int, patience Patience) Health
 	if o.capabilities != nil {
 		next.Capabilities = *o.capabilities
 	}
+	if o.cannotPersist != nil {
+		next.CannotPersist = *o.cannotPersist
+	}
 	if o.sentinels != nil {
 		next.Sentinels = *o.sentinels
 	}
 	if !o.blocked.Seen.IsZero() {
 		next.Blocked = o.blocked
-	}
-	if o.promoted.Known {
-		next.Promoted = o.promoted
 	}
 	if o.load != nil {
 		keys := next.Keys

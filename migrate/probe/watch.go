@@ -34,8 +34,8 @@ type watch struct {
 	probes  int // on conn
 	// uncounted says that the number of keys was not read on conn yet.
 	uncounted bool
-	// unpromoted says that the group's key was not read on conn yet.
-	unpromoted bool
+	// master says that the last probe found a master.
+	master bool
 	// steady says that the last probe found the server up.
 	steady  bool
 	backoff time.Duration
@@ -66,7 +66,7 @@ func (w *watch) run(ctx context.Context) {
 			return
 		}
 		h := w.prober.report(w, o)
-		w.steady = h.State == StateUp
+		w.steady, w.master = h.State == StateUp, h.Role == redis.RoleMaster
 		if h.State != state {
 			w.log(ctx, h, state)
 			state = h.State
@@ -195,7 +195,7 @@ func (w *watch) try(ctx context.Context) observation {
 		o.blocked, w.stuck = w.askBlocked(ctx, w.stuck), time.Time{}
 	}
 	w.probes++
-	w.fresh, w.uncounted, w.unpromoted = w.fresh && o.runID == "", w.uncounted && !o.counted(), w.unpromoted && !o.promoted.Known
+	w.fresh, w.uncounted = w.fresh && o.runID == "", w.uncounted && !o.counted()
 	if o.answer == StateDenied {
 		w.hangUp()
 	}
@@ -216,7 +216,7 @@ func (w *watch) dial(ctx context.Context) (observation, bool) {
 		o.answer, o.err = answerOf(w.target.Addr, err)
 		return o, false
 	}
-	w.conn, w.fresh, w.capable, w.uncounted, w.unpromoted, w.probes = c, true, false, true, true, 0
+	w.conn, w.fresh, w.capable, w.uncounted, w.probes = c, true, false, true, 0
 	return observation{}, true
 }
 
@@ -286,16 +286,15 @@ func (w *watch) questions() []question {
 	full := w.fresh || w.uncounted || w.probes%figuresEvery == 0 || w.prober.intervalOf(w) > interval
 	q := []question{{[]string{"INFO", "replication"}, (*observation).readReplication}}
 	if full {
-		q[0] = question{[]string{"INFO"}, (*observation).readAll}
+		q = []question{{[]string{"INFO"}, (*observation).readAll}, {fence.CountPermanent(), (*observation).readReserved}}
+	} else if !w.master {
+		q[0].args = []string{"INFO"} // for Replication.Rejected
 	}
 	if !w.steady || w.probes%figuresEvery == 0 {
 		q = append(q, question{[]string{"PING"}, (*observation).readPing})
 	}
 	if w.probes%figuresEvery == 0 {
 		q = append(q, question{redis.AskSentinels, (*observation).readSentinels})
-	}
-	if w.unpromoted {
-		q = append(q, question{[]string{"GET", fence.GroupKey}, (*observation).readPromoted})
 	}
 	return q
 }
@@ -324,6 +323,7 @@ func (o *observation) readAll(addr string, r resp.Reply) {
 	}
 	o.runID = info["run_id"]
 	load := Load{
+		AOF:    info["aof_enabled"] == "1",
 		Memory: info.Int("used_memory"), Counted: info.Int("used_memory") - info.Int("mem_not_counted_for_evict"), Evicted: info.Int("evicted_keys"),
 		OpsPerSecond: info.Int("instantaneous_ops_per_sec"), Clients: info.Int("connected_clients"),
 		Hits: info.Int("keyspace_hits"), Misses: info.Int("keyspace_misses"), CPU: seconds(info["used_cpu_sys"]) + seconds(info["used_cpu_user"]),
@@ -344,6 +344,8 @@ func seconds(text string) time.Duration {
 }
 
 func (o *observation) readPing(addr string, r resp.Reply) {
+	se := (*resp.ServerError)(nil)
+	o.cannotPersist = new(errors.As(r.Err(), &se) && se.Code == "MISCONF")
 	if err := r.Err(); err != nil && o.replication != nil {
 		// Only an error that stops other commands, too, counts. LinkUp covers
 		// -MASTERDOWN, and a PING that is forbidden or renamed means nothing.
@@ -358,11 +360,9 @@ func (o *observation) readSentinels(_ string, r resp.Reply) {
 	o.sentinels = &n
 }
 
-// readPromoted reads the group's key. A server that is loading its data does not
-// return it.
-func (o *observation) readPromoted(_ string, r resp.Reply) {
-	if r.Err() == nil {
-		epoch, err := redis.ReadEpoch(r)
-		o.promoted = Promoted{Known: err == nil, Epoch: epoch}
+// readReserved subtracts the cluster's own keys from the key count.
+func (o *observation) readReserved(_ string, r resp.Reply) {
+	if o.load != nil {
+		o.load.Keys = max(0, o.load.Keys-r.Int)
 	}
 }

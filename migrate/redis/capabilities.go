@@ -22,6 +22,8 @@ type Capabilities struct {
 	Version, ProductVersion string
 	// Port is the one that it listens on itself.
 	Port int
+	// NoConfigFile says that it was started without one, so CONFIG REWRITE fails.
+	NoConfigFile bool
 	// Modules are the names of its modules, sorted.
 	Modules []string
 	Settings
@@ -275,6 +277,9 @@ func (c Capabilities) Lacks(use Use) string {
 // capabilitiesOf reads what INFO says of the version.
 func capabilitiesOf(info resp.Info) Capabilities {
 	c := Capabilities{Product: "redis", Version: info["redis_version"], Port: int(info.Int("tcp_port"))}
+	if file, ok := info["config_file"]; ok {
+		c.NoConfigFile = file == ""
+	}
 	for _, product := range []string{"valkey", "dragonfly", "kvrocks"} {
 		if v := info[product+"_version"]; v != "" {
 			c.Product, c.ProductVersion = product, v
@@ -308,4 +313,15 @@ func (c Capabilities) VersionText() string {
 		return c.Version
 	}
 	return c.Product + " " + c.ProductVersion + " (redis " + c.Version + ")"
+}
+
+// OlderThan reports whether a server is of an older release series than another one, and so may not read its data.
+func (c Capabilities) OlderThan(other Capabilities) bool {
+	own, theirs := c.Version, other.Version
+	if c.Product == other.Product && c.ProductVersion != "" {
+		own, theirs = c.ProductVersion, other.ProductVersion
+	}
+	v, _ := ParseVersion(own)
+	w, _ := ParseVersion(theirs)
+	return v.OlderSeries(w)
 }

@@ -33,7 +33,7 @@ func Inspect(ctx context.Context, t Target) (Facts, error) {
 	if f.Role == RoleReplica {
 		askMaster(ctx, t, &f)
 	} else {
-		askPromoted(ctx, c, &f)
+		AskReserved(ctx, c, &f)
 	}
 	if f.Capabilities, err = AskCapabilities(ctx, c); err != nil {
 		return f, Explain(t.Addr, err)
@@ -79,7 +79,7 @@ func Ask(ctx context.Context, c *resp.Client) (Facts, error) {
 		return Facts{Addr: addr}, e
 	}
 	fields := resp.ParseInfo(info.Text())
-	f := parseFacts(addr, fields)
+	f := ParseFacts(addr, fields)
 	if usec := fields.Int("server_time_usec"); usec > 0 {
 		f.ClockSkew, f.ClockKnown = time.UnixMicro(usec).Sub(sent.Add(rtt/2)), true
 	}
@@ -149,7 +149,7 @@ func askMaster(ctx context.Context, t Target, f *Facts) {
 	if err != nil {
 		return
 	}
-	master := parseFacts(f.MasterAddr, resp.ParseInfo(reply.Text()))
+	master := ParseFacts(f.MasterAddr, resp.ParseInfo(reply.Text()))
 	f.MasterRunID, f.MasterRole = master.RunID, master.Role
 }
 
@@ -168,11 +168,12 @@ func ReadEpoch(r resp.Reply) (uint64, error) {
 	return strconv.ParseUint(r.Text(), 10, 64)
 }
 
-// askPromoted reads the group's key of a master. If the key can't be read, that counts
-// as no key: the first promotion will report the problem.
-func askPromoted(ctx context.Context, c *resp.Client, f *Facts) {
-	if r, err := c.Do(ctx, "GET", fence.GroupKey); err == nil {
-		f.Promoted, _ = ReadEpoch(r)
+// AskReserved adds the permanent reserved keys to a server's facts. A key that cannot be read counts as absent: the first
+// promotion will report the problem.
+func AskReserved(ctx context.Context, c *resp.Client, f *Facts) {
+	if r, err := c.Pipeline(ctx, []string{"GET", fence.GroupKey}, []string{"EXISTS", fence.HeartbeatKey}); err == nil {
+		f.Promoted, _ = ReadEpoch(r[0])
+		f.HasHeartbeat = r[1].Int == 1
 	}
 }
 
@@ -213,6 +214,8 @@ type Facts struct {
 	// the master or its predecessor has obeyed, in this cluster or another one. It is
 	// 0 when there is no key.
 	Promoted uint64
+	// HasHeartbeat says that a master has fence.HeartbeatKey.
+	HasHeartbeat bool
 }
 
 // TotalKeys is the number of keys in all databases.
@@ -224,17 +227,21 @@ func (f Facts) TotalKeys() int64 {
 	return n
 }
 
-// ClientKeys leaves out the group's key, which a server keeps that was a group's master before.
+// ClientKeys leaves out the reserved keys that a server keeps after it has been in a group.
 func (f Facts) ClientKeys() int64 {
-	if n := f.TotalKeys(); f.Promoted == 0 || n == 0 {
-		return n
+	n := f.TotalKeys()
+	if f.Promoted != 0 {
+		n--
 	}
-	return f.TotalKeys() - 1
+	if f.HasHeartbeat {
+		n--
+	}
+	return max(0, n)
 }
 
-// parseFacts reads the fields of INFO. They come from a socket, so nothing in them
+// ParseFacts reads the fields of INFO. They come from a socket, so nothing in them
 // is trusted. Missing fields stay zero.
-func parseFacts(addr string, info resp.Info) Facts {
+func ParseFacts(addr string, info resp.Info) Facts {
 	f := Facts{
 		Addr: addr, RunID: info["run_id"], Capabilities: capabilitiesOf(info), Memory: info.Int("used_memory"),
 		Replication:    ParseReplication(info),

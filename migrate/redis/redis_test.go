@@ -76,7 +76,7 @@ func TestParseReplication(t *testing.T) {
 }
 
 func TestParseFacts(t *testing.T) {
-	f := parseFacts("a:1", resp.ParseInfo("redis_version:7.2.4\r\nvalkey_version:8.0.1\r\nserver_name:valkey\r\nrun_id:r1\r\nrole:master\r\n"+
+	f := ParseFacts("a:1", resp.ParseInfo("redis_version:7.2.4\r\nvalkey_version:8.0.1\r\nserver_name:valkey\r\nrun_id:r1\r\nrole:master\r\n"+
 		"loading:1\r\ncluster_enabled:1\r\ndb0:keys=3,expires=1,avg_ttl=0\r\ndb12:keys=4,expires=0\r\ndb3:keys=0\r\ndbx:keys=9\r\ndb-1:keys=9\r\n"))
 	if f.Product != "valkey" || f.Version != "7.2.4" || f.ProductVersion != "8.0.1" || f.VersionText() != "valkey 8.0.1 (redis 7.2.4)" {
 		t.Errorf("got product %q %q %q (%s)", f.Product, f.Version, f.ProductVersion, f.VersionText())
@@ -92,7 +92,7 @@ func TestParseFacts(t *testing.T) {
 func FuzzParseFacts(f *testing.F) {
 	f.Add("redis_version:7.0.0\r\nrole:slave\r\nmaster_host:x\r\nmaster_port:1\r\ndb0:keys=3,expires=1\r\n")
 	f.Fuzz(func(t *testing.T, text string) {
-		facts := parseFacts("a:1", resp.ParseInfo(text))
+		facts := ParseFacts("a:1", resp.ParseInfo(text))
 		for db, keys := range facts.Keys {
 			if db < 0 || keys <= 0 {
 				t.Fatalf("database %d with %d keys", db, keys)

@@ -45,6 +45,10 @@ type Replication struct {
 	SyncRead, SyncTotal int64
 	// Replicas is the number of servers that follow this one.
 	Replicas int
+	// Rejected counts the replicated commands that a replica has answered with an error. Emptied says that it has dropped
+	// its data for a full resynchronization that failed, but still reports its old replication ID. Both need all of INFO.
+	Rejected int64
+	Emptied  bool
 }
 
 // ParseReplication reads the fields of INFO replication. Missing or strange
@@ -70,6 +74,8 @@ func ParseReplication(info resp.Info) Replication {
 		r.MasterAddr = net.JoinHostPort(info["master_host"], info["master_port"])
 		r.LinkUp = info["master_link_status"] == "up"
 		r.Syncing = info["master_sync_in_progress"] == "1"
+		r.Rejected = info.Int("unexpected_error_replies")
+		r.Emptied = !r.LinkUp && r.Offset <= 1 && info.Int("master_repl_offset") > 1 && info["run_id"] != "" && len(ParseKeyspace(info)) == 0
 		r.Priority = 100 // Redis's default, for a server that does not say
 		if text, ok := info["slave_priority"]; ok {
 			r.Priority, _ = strconv.Atoi(text)

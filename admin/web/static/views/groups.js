@@ -118,7 +118,7 @@ function failover(g) {
 
 const states = {
   up: ["ok", "Up"], syncing: ["warning", "Copying"], busy: ["warning", "Busy with a script"], suspect: ["warning", "Suspect"], loading: ["warning", "Loading"], down: ["alarm", "Down"],
-  denied: ["alarm", "Password refused"], unknown: ["idle", "Not seen yet"],
+  diverged: ["alarm", "Diverged"], denied: ["alarm", "Password refused"], unknown: ["idle", "Not seen yet"],
 };
 
 function servers(g) {

@@ -1,0 +1,185 @@
+package failover
+
+import (
+	"cmp"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"codis/migrate/probe"
+	"codis/migrate/redis"
+	"codis/raftstore/topology"
+)
+
+// linkPatience is how long a replica may be without a link before it is ordered again
+// who its master is, and how to log in.
+const linkPatience = 10 * time.Second
+
+// syncedNews is for how long it is reported that a replica has copied all of its
+// master's data, or what has blocked a server.
+const syncedNews = 5 * time.Second
+
+// care keeps the servers in the roles that the table gives them. It ignores what was
+// seen before the group got its present epoch.
+func (d *decision) care() {
+	m := d.master
+	if m.State.Alive() && m.Role == redis.RoleMaster && m.RunID == d.recorded.RunID {
+		d.guarded() // this may come first: the action itself asks the servers who they are
+	}
+	if m.Failures == 0 && (d.g.Promoted != 0 || hasHeartbeat(d.s, d.g)) {
+		d.add(action{step: stepKey, addr: d.g.Master}) // this one, too
+	}
+	if !m.At.After(d.o.since) || !m.State.Alive() || m.State == probe.StateDenied || m.State == probe.StateBusy || m.State == probe.StateLoading {
+		return
+	}
+	switch {
+	case m.Role == redis.RoleReplica:
+		d.masterFollows()
+		return
+	case m.Role != redis.RoleMaster:
+		return
+	case m.RunID != d.recorded.RunID || m.ReplID != d.recorded.ReplID:
+		d.record(m)
+		return // replicas are compared with what is recorded
+	}
+	d.compare()
+	for _, server := range d.g.Servers {
+		if h := d.o.seen[server.Addr]; server.Addr != d.g.Master && h.At.After(d.o.since) &&
+			(h.State == probe.StateUp || h.State == probe.StateSyncing) && h.RunID != "" {
+			d.careFor(h)
+		}
+	}
+}
+
+// blocked notes which command kept a server from answering.
+func (d *decision) blocked(h probe.Health) {
+	if d.o.now.Sub(h.Blocked.Seen) < syncedNews {
+		d.add(action{step: stepNote, addr: h.Addr + " blocked", level: slog.LevelWarn, reason: fmt.Sprintf("server %s gave no answer because of %s", h.Addr, h.Blocked)})
+	}
+}
+
+// compare shows what the group's servers forbid, and what they have set otherwise than the master.
+func (d *decision) compare() {
+	for _, server := range d.g.Servers {
+		h := d.o.seen[server.Addr]
+		d.blocked(h)
+		for _, text := range doubts(server.Addr, h.Capabilities) {
+			d.notice("server-limits", "%s", text)
+		}
+		for _, text := range watched(server.Addr, h.Capabilities) {
+			d.notice("sentinel", "%s", text)
+		}
+		if server.Addr != d.g.Master {
+			for _, text := range differences(server.Addr, h.Capabilities, d.g.Master, d.master.Capabilities) {
+				d.notice("replica-differs", "%s", text)
+			}
+		}
+	}
+}
+
+// careFor looks after a server that should be a replica.
+func (d *decision) careFor(h probe.Health) {
+	fork := d.forkOf(h.Addr)
+	switch {
+	case h.RunID == d.master.RunID:
+		d.alarm("server-twice", "%s and its master %s are the same server; detach one of them", h.Addr, d.g.Master)
+	case d.boundFirst(fork, h):
+	case h.Role == redis.RoleMaster:
+		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "it says that it is a master"})
+	case h.MasterAddr == nowhere:
+		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "its replication was suspended"})
+	case !d.follows(h):
+		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "it follows " + h.MasterAddr})
+	case !h.LinkUp && !h.Syncing && h.LinkDownFor > linkPatience:
+		d.add(action{step: stepFollow, addr: h.Addr, reason: fmt.Sprintf("it has had no link for %v", h.LinkDownFor)})
+	case fork != nil:
+		d.add(action{step: stepForget, addr: h.Addr, fork: fork, reason: h.Addr + " was made a replica before it was looked at"})
+	case h.LinkUp:
+		d.record(h) // in step with the master: see rule.runs
+		d.repair(h)
+		if d.o.now.Sub(h.Synced) < syncedNews {
+			d.add(action{step: stepNote, addr: h.Addr, reason: fmt.Sprintf("server %s has copied the data of its master %s and is in sync", h.Addr, d.g.Master)})
+		}
+	}
+}
+
+// follows says whether a replica follows the group's master, by whatever address the
+// replica knows it.
+func (d *decision) follows(h probe.Health) bool {
+	if h.LinkUp && indexOf(d.g, h.MasterAddr) < 0 { // a replica of a replica has the master's replication ID, too
+		return h.Follows == d.g.Master || h.ReplID == d.master.ReplID
+	}
+	return h.MasterAddr == d.g.Master
+}
+
+func (d *decision) forkOf(addr string) *topology.Fork {
+	for i := len(d.g.Forks) - 1; i >= 0; i-- {
+		if d.g.Forks[i].Addr == addr {
+			return &d.g.Forks[i]
+		}
+	}
+	return nil
+}
+
+// masterFollows handles a master that someone has made a replica. It becomes the master
+// again if its data is still the group's.
+func (d *decision) masterFollows() {
+	m := d.master
+	if d.ofGroup(m) && (!m.Syncing || m.ReplID == d.recorded.ReplID) {
+		d.add(action{step: stepMaster, addr: d.g.Master, reason: "someone made it a replica of " + m.MasterAddr})
+		return
+	}
+	if p := prospect(d.s, d.g, d.o); p.Possible {
+		d.add(action{step: stepBegin, kind: topology.PromotionFailover, addr: p.Candidate,
+			reason: fmt.Sprintf("someone made the master a replica of %s, and its data is not the group's any more", m.MasterAddr)})
+		return
+	}
+	d.alarm("master-role", "someone made its master %s a replica of %s, so that it takes no writes, and its data may not be the group's any more. %s, "+
+		"or REPLICAOF NO ONE at %s goes on with what it has", d.g.Master, m.MasterAddr, d.promoteByHand(), d.g.Master)
+}
+
+// record puts the present process of a server into the state, if that has changed.
+func (d *decision) record(h probe.Health) {
+	at := indexOf(d.g, h.Addr)
+	was := d.g.Servers[at]
+	server := was
+	server.RunID, server.ReplID, server.Version = h.RunID, h.ReplID, cmp.Or(h.Version, was.Version)
+	if d.s.Format >= 5 && h.Known {
+		server.Databases = h.Databases
+	}
+	if server == was {
+		return
+	}
+	news := ""
+	if was.RunID != "" && was.RunID != h.RunID {
+		news = fmt.Sprintf("its replica %s has restarted, and follows the master", h.Addr)
+	}
+	d.add(action{step: stepRecord, addr: h.Addr, server: server, reason: news})
+}
+
+// ofGroup says whether a server's data belongs to the group's history. Either it
+// still has the recorded history, or it has followed a server of the group that was
+// promoted by hand.
+func (d *decision) ofGroup(h probe.Health) bool {
+	return h.ReplID == d.recorded.ReplID || h.ReplID2 == d.recorded.ReplID ||
+		slices.ContainsFunc(membersOf(d.g, d.o.seen), func(other member) bool {
+			return other.ReplID == h.ReplID && other.ReplID2 == d.recorded.ReplID
+		})
+}
+
+// promoteByHand says what a person can do about a master that can't go on, as a
+// command that can be typed. It suggests the server with the most keys.
+func (d *decision) promoteByHand() string {
+	var able []probe.Health
+	for _, other := range membersOf(d.g, d.o.seen) {
+		if other.addr != d.g.Master && other.fit(rule{force: true}) == nil {
+			able = append(able, d.o.seen[other.addr])
+		}
+	}
+	if len(able) == 0 {
+		return "No other server of the group can be promoted now: start one"
+	}
+	most := slices.MaxFunc(able, func(a, b probe.Health) int { return cmp.Compare(a.Keys, b.Keys) })
+	return fmt.Sprintf("CODIS.GROUP PROMOTE %d %s FORCE makes the one with the most keys the master (%d)", d.g.ID, most.Addr, most.Keys)
+}

@@ -1,0 +1,66 @@
+package failover
+
+import (
+	"context"
+	"fmt"
+
+	"codis/migrate/probe"
+	"codis/migrate/redis"
+	"codis/raftstore/topology"
+)
+
+// A replica that rejects a replicated command still advances its offset (SAFETY F8):
+//
+//	in sync ──rejects a command──► diverged ──restart or CONFIG RESETSTAT──► full resynchronization ──► in sync
+//
+// The resynchronization waits for the operator, because it would repeat for as long as the cause remains.
+
+// diverged records the replicas that have rejected commands, whatever the state of their master.
+func (d *decision) diverged() {
+	for _, server := range d.g.Servers {
+		h := d.o.seen[server.Addr]
+		if d.s.Format >= 6 && server.Addr != d.g.Master && h.Rejected > 0 && !d.g.HasDiverged(server.Addr) {
+			d.add(action{step: stepDiverged, addr: server.Addr})
+		}
+	}
+}
+
+// repair resynchronizes a connected, diverged replica once its error counter has been reset. A replica that may be
+// unable to load the master's snapshot keeps the data that it has.
+func (d *decision) repair(h probe.Health) {
+	if d.g.HasDiverged(h.Addr) && h.Rejected == 0 && h.Version != "" && !h.OlderThan(d.master.Capabilities) {
+		d.add(action{step: stepRepair, addr: h.Addr})
+	}
+}
+
+// resync forces a full resynchronization, and clears the record when it has finished.
+func (r *run) resync(ctx context.Context, a action) error {
+	step, cancel := context.WithTimeout(ctx, 2*r.c.cfg.StepTimeout)
+	defer cancel()
+	s, c, err := r.open(step, a)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	g := s.Groups[a.group]
+	now, err := redis.Ask(step, c)
+	if err != nil || !now.LinkUp || now.Rejected > 0 || !g.HasDiverged(a.addr) {
+		return err
+	}
+	r.mu.Lock()
+	ordered := r.resynced[a.addr] == now.RunID
+	delete(r.resynced, a.addr)
+	r.mu.Unlock()
+	if ordered {
+		_, err := r.c.propose(ctx, topology.Command{Body: topology.ReplicaDiverged{Group: g.ID, Addr: a.addr, Repaired: true}})
+		return stale(err)
+	}
+	master := redis.TargetFor(s, g.ID, g.Master)
+	if err := r.send(step, c, order{epoch: g.Epoch, follow: &master, full: true, confirm: r.unchanged(a)}); err != nil {
+		return fmt.Errorf("resynchronize %s: %w", a.addr, err)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.resynced[a.addr] = now.RunID
+	return nil
+}

@@ -1,0 +1,223 @@
+package failover
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"codis/migrate/fence"
+	"codis/migrate/position"
+	"codis/migrate/probe"
+	"codis/migrate/redis"
+	"codis/migrate/tasks"
+	"codis/raftstore/topology"
+	"codis/router/resp"
+)
+
+// setHeartbeat is a script that replaces the value ARGV[1] with ARGV[2], so that a delayed heartbeat cannot overwrite a
+// later one. See setKey for PERSIST.
+const setHeartbeat = `redis.call('PERSIST',KEYS[1])
+if (redis.call('GET',KEYS[1]) or '')~=ARGV[1] then return 0 end
+redis.call('SET',KEYS[1],ARGV[2])
+return 1`
+
+const (
+	// sampleTimeout bounds how long a replica can delay a heartbeat.
+	sampleTimeout = 500 * time.Millisecond
+	// While an AOF is new or being rewritten, heartbeats follow each other at settleInterval, up to settleTries in a row.
+	settleInterval = 50 * time.Millisecond
+	settleTries    = 10
+)
+
+// hasHeartbeat reports whether a group has copies to order. Nodes that do not know format 6 would count the key as a
+// client's.
+func hasHeartbeat(s *topology.State, g topology.Group) bool {
+	return len(g.Servers) > 1 && s.Format >= 6
+}
+
+func originOf(s *topology.State, g topology.Group) string {
+	return s.ClusterID + "/" + strconv.Itoa(g.ID)
+}
+
+// marker maintains the reserved keys of one group. One action uses it at a time.
+type marker struct {
+	conns map[string]*resp.Client
+	// last is the last heartbeat, and end the master's offset after it.
+	last position.Heartbeat
+	end  int64
+}
+
+// mark writes the group key and the heartbeat at a group's master. FLUSHALL and eviction delete both, and
+// min-replicas-to-write may have refused them. Only the recorded process gets them: at a restarted one they would make
+// old data look current.
+func (r *run) mark(ctx context.Context, a action) error {
+	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
+	defer cancel()
+	for range settleTries {
+		s := r.c.store.State()
+		g, ok := s.Groups[a.group]
+		if !ok || g.Epoch != a.epoch || g.Promotion != nil {
+			return tasks.ErrStale
+		}
+		m := r.markerOf(g.ID)
+		m.keepOnly(g)
+		settled, err := r.markOnce(ctx, m, s, g)
+		if err != nil {
+			// No backoff: heartbeats must resume as soon as the master accepts writes. Its state has its own warnings.
+			r.c.log.Debug("cannot write the reserved keys", "group", g.ID, "server", g.Master, "error", err)
+		}
+		if settled || err != nil {
+			break
+		}
+		select {
+		case <-time.After(settleInterval):
+		case <-ctx.Done():
+		}
+	}
+	return nil
+}
+
+// markOnce reports whether the heartbeat describes the same AOFs as the one before.
+func (r *run) markOnce(ctx context.Context, m *marker, s *topology.State, g topology.Group) (settled bool, err error) {
+	seen := r.c.cfg.Watcher.Snapshot()
+	infos := m.sampleReplicas(ctx, s, g, seen) // first, so that no replica is ahead of the master's sample
+	master, recorded := redis.TargetFor(s, g.ID, g.Master), g.Servers[indexOf(g, g.Master)]
+	replies, err := m.send(ctx, master, []string{"INFO"}, []string{"GET", fence.HeartbeatKey})
+	if err != nil {
+		return false, err
+	}
+	info, stored := resp.ParseInfo(replies[0].Text()), replies[1].Text()
+	if info["run_id"] != recorded.RunID || info["role"] != "master" || info["master_replid"] != recorded.ReplID {
+		return false, nil
+	}
+	if g.Promoted != 0 {
+		if _, err := m.send(ctx, master, []string{"EVAL", setKey, "1", fence.GroupKey, strconv.FormatUint(g.Promoted, 10)}); err != nil {
+			return false, err
+		}
+	}
+	if !hasHeartbeat(s, g) {
+		return true, nil
+	}
+	infos[g.Master] = info
+	h, rewriting := newHeartbeat(s, g, infos)
+	h.Down = disconnected(g, seen, info)
+	if later := position.ParseHeartbeat(stored); later != nil && later.Origin == h.Origin && later.Epoch > h.Epoch {
+		return true, nil // another node leads
+	}
+	sameFiles := maps.EqualFunc(h.AOFs, m.last.AOFs, func(a, b position.AOF) bool { return a.Base == b.Base })
+	if h.Offset == m.end && h.Epoch == m.last.Epoch && sameFiles && slices.Equal(h.Down, m.last.Down) && stored == m.last.String() {
+		return !rewriting, nil // an idle group needs no disk writes
+	}
+	replies, err = m.send(ctx, master, []string{"EVAL", setHeartbeat, "1", fence.HeartbeatKey, stored, h.String()}, []string{"INFO", "replication"})
+	if err != nil || replies[0].Int != 1 {
+		return false, err
+	}
+	if h.ReplID == m.last.ReplID && m.end > 0 && h.Offset-m.end > position.PingSize {
+		r.mu.Lock()
+		r.written[g.ID] = h
+		r.mu.Unlock()
+	}
+	m.last, m.end = h, resp.ParseInfo(replies[1].Text()).Int("master_repl_offset")
+	if !sameFiles {
+		m.end = 0 // the first write to a new file adds a SELECT, so the sizes are sampled once more
+	}
+	return sameFiles && !rewriting, nil
+}
+
+// newHeartbeat builds a heartbeat from the servers' INFO, by address. It leaves out an AOF whose rewrite has just
+// begun, since a short rewrite ends before the next heartbeat.
+func newHeartbeat(s *topology.State, g topology.Group, infos map[string]resp.Info) (h position.Heartbeat, rewriting bool) {
+	master := infos[g.Master]
+	h = position.Heartbeat{Origin: originOf(s, g), Epoch: g.Epoch, ReplID: master["master_replid"], Offset: master.Int("master_repl_offset"), AOFs: map[string]position.AOF{}}
+	for addr, info := range infos {
+		switch file := position.AOFOf(info); {
+		case file == nil || info["master_replid"] != h.ReplID:
+		case info["aof_rewrite_in_progress"] == "1" && info.Int("aof_current_rewrite_time_sec") <= 1 || info["aof_rewrite_scheduled"] == "1":
+			rewriting = true
+		default:
+			h.AOFs[addr] = *file
+		}
+	}
+	return h, rewriting
+}
+
+// disconnected returns the replicas that are down, if the others account for all of the master's connections. A replica
+// that only this node cannot reach may still be replicating.
+func disconnected(g topology.Group, seen map[string]probe.Health, master resp.Info) (down []string) {
+	unexplained := len(redis.Followers(master))
+	for _, server := range g.Servers {
+		switch h := seen[server.Addr]; {
+		case server.Addr == g.Master:
+		case h.State == probe.StateDown:
+			down = append(down, server.Addr)
+		case h.State == probe.StateUp && h.LinkUp:
+			unexplained--
+		}
+	}
+	if unexplained > 0 {
+		return nil
+	}
+	return down
+}
+
+// sampleReplicas returns the INFO of the reachable replicas that have an AOF, by address.
+func (m *marker) sampleReplicas(ctx context.Context, s *topology.State, g topology.Group, seen map[string]probe.Health) map[string]resp.Info {
+	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
+	defer cancel()
+	infos := map[string]resp.Info{}
+	for _, server := range g.Servers {
+		if h := seen[server.Addr]; server.Addr == g.Master || h.Failures > 0 || h.State == probe.StateUp && !h.AOF {
+			continue
+		}
+		if replies, err := m.send(ctx, redis.TargetFor(s, g.ID, server.Addr), []string{"INFO"}); err == nil {
+			infos[server.Addr] = resp.ParseInfo(replies[0].Text())
+		}
+	}
+	return infos
+}
+
+// send runs commands on the kept connection to a server. Until it fails, its calls reach the same process.
+func (m *marker) send(ctx context.Context, t redis.Target, cmds ...[]string) (replies []resp.Reply, err error) {
+	c := m.conns[t.Addr]
+	if c == nil {
+		if c, err = redis.Dial(ctx, t); err != nil {
+			return nil, err
+		}
+		m.conns[t.Addr] = c
+	}
+	if replies, err = c.Pipeline(ctx, cmds...); err != nil {
+		c.Close()
+		delete(m.conns, t.Addr)
+		return nil, err
+	}
+	for i, reply := range replies {
+		if err := reply.Err(); err != nil {
+			return nil, fmt.Errorf("%s: %w", cmds[i][0], err)
+		}
+	}
+	return replies, nil
+}
+
+// keepOnly closes the connections to servers that are not in the group.
+func (m *marker) keepOnly(g topology.Group) {
+	for addr, c := range m.conns {
+		if indexOf(g, addr) < 0 {
+			c.Close()
+			delete(m.conns, addr)
+		}
+	}
+}
+
+func (m *marker) close() { m.keepOnly(topology.Group{}) }
+
+func (r *run) markerOf(group int) *marker {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.markers[group] == nil {
+		r.markers[group] = &marker{conns: map[string]*resp.Client{}}
+	}
+	return r.markers[group]
+}

@@ -1,0 +1,216 @@
+package failover
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"codis/migrate/position"
+	"codis/migrate/redis"
+)
+
+// verdict says how a group continues after its master has restarted.
+type verdict struct {
+	// winner is the next master. If it is empty, the group waits, and code is that of the alarm.
+	winner, code string
+	why          string
+	// rollback is the evidence that even the winner lacks writes; empty if there is none.
+	rollback string
+}
+
+// judge picks the server with the newest data (SAFETY F4). It is pure.
+func (e evidence) judge() verdict {
+	master, automatic := e.master(), e.s.Settings.Bool("failover")
+	survivor, survived := e.survivor()
+	if !master.readable() {
+		if master.loading && survived && automatic && e.rule.seen >= 0 && survivor.common(e.rule) >= e.rule.seen {
+			return verdict{winner: survivor.addr, why: "the master has restarted and is loading its data"}
+		}
+		return verdict{code: "master-restarted", why: fmt.Sprintf("its master %s has restarted and is not used until its data can be checked: %v", master.addr, master.unreadable())}
+	}
+	best, found := e.newest()
+	if survived && automatic && !e.outranked(survivor) {
+		best, found = survivor, true
+	}
+	switch absent := e.absent(best); {
+	case e.foreign(master) && (!found || best.addr == master.addr):
+		return e.wait("master-role", "it has copied the data of %s, which is not in this group", master.MasterAddr)
+	case !survived && absent != nil && (master.at.Keys == 0 || master.at.ReplID == e.rule.replID && master.at.Offset < e.rule.seen || e.rollback(master) != ""):
+		return e.wait("master-empty", "it has older data than before, and %s may have newer data but is down or loading; recovery continues when it is up", absent.addr)
+	case !survived && absent != nil:
+		return e.wait("master-restarted", "%s may have newer data but is down or loading; recovery continues when it is up", absent.addr)
+	case !found:
+		return e.wait("master-restarted", "it is unknown which server has the newest data, so nothing is overwritten")
+	case best.addr == master.addr:
+		return verdict{winner: master.addr, rollback: e.rollback(master), why: fmt.Sprintf(
+			"its master %s has restarted%s, and no other server has newer data; any writes that it had not saved are lost", master.addr, e.keysText(master))}
+	case e.eligible(best) != nil:
+		return e.wait("master-empty", "%s has newer data but cannot be promoted automatically (%v)", best.addr, e.eligible(best))
+	case !automatic:
+		return e.wait("master-empty", "%s may have newer data, but the setting failover is no", best.addr)
+	}
+	v := verdict{winner: best.addr, why: fmt.Sprintf("the master has restarted%s, and its data is older than that of %s", e.keysText(master), best.addr)}
+	if order, _ := compareCopies(master, best); order != position.Older {
+		v.why = fmt.Sprintf("the master has restarted%s, while %s stayed up and in sync", e.keysText(master), best.addr)
+	}
+	if !survived { // otherwise this is an ordinary failover, which accounts for its own loss
+		v.rollback = e.rollback(best)
+	}
+	return v
+}
+
+// survivor returns the replica that an ordinary failover would promote, if it stayed up and replicated from the master.
+func (e evidence) survivor() (dataCopy, bool) {
+	members := make([]member, len(e.copies))
+	for i, c := range e.copies {
+		members[i] = c.member
+	}
+	best, found := choose(e.g, members, e.rule)
+	if !found || best.fromDisk(e.rule) || best.precedes(e.rule) {
+		return dataCopy{}, false
+	}
+	return e.copies[indexOf(e.g, best.addr)], true
+}
+
+// outranked reports whether there is proof that another server is a better master than the survivor.
+func (e evidence) outranked(survivor dataCopy) bool {
+	return slices.ContainsFunc(e.copies, func(c dataCopy) bool {
+		order, proven := compareCopies(c, survivor)
+		if c.addr == e.g.Master {
+			return proven && order.Covers() && !e.foreign(c)
+		}
+		return proven && order == position.Newer && e.eligible(c) == nil
+	})
+}
+
+// newest returns a readable copy that has the writes of all others. Among equals it prefers the master, then replicas
+// that can be promoted.
+func (e evidence) newest() (dataCopy, bool) {
+	readable := slices.DeleteFunc(slices.Clone(e.copies), func(c dataCopy) bool { return !c.readable() || e.foreign(c) })
+	rank := func(c dataCopy) int {
+		switch {
+		case c.addr == e.g.Master:
+			return 0
+		case e.eligible(c) == nil:
+			return 1
+		}
+		return 2
+	}
+	slices.SortStableFunc(readable, func(a, b dataCopy) int { return cmp.Or(rank(a)-rank(b), a.Priority-b.Priority) })
+	for _, c := range readable {
+		if !slices.ContainsFunc(readable, func(other dataCopy) bool { order, _ := compareCopies(c, other); return !order.Covers() }) {
+			return c, true
+		}
+	}
+	return dataCopy{}, false
+}
+
+func compareCopies(a, b dataCopy) (order position.Order, proven bool) {
+	if a.addr == b.addr || a.mirrors(b) || b.mirrors(a) {
+		return position.Same, true
+	}
+	return position.Compare(a.at, b.at)
+}
+
+// mirrors reports whether c is a connected replica of another server.
+func (c dataCopy) mirrors(source dataCopy) bool {
+	return c.LinkUp && source.Role == redis.RoleMaster && c.ReplID == source.ReplID
+}
+
+// foreign reports whether a server has copied a master outside the group.
+func (e evidence) foreign(c dataCopy) bool {
+	if h := c.at.Heartbeat; !synced(c.Replication) || h != nil && h.Origin == originOf(e.s, e.g) {
+		return false
+	}
+	return c.MasterAddr != nowhere && indexOf(e.g, c.MasterAddr) < 0 && !c.shares(e.rule.replID) && !slices.ContainsFunc(e.copies, c.mirrors)
+}
+
+// eligible returns why a replica cannot be promoted automatically, however new its data is.
+func (e evidence) eligible(c dataCopy) error {
+	switch {
+	case !c.readable():
+		return c.unreadable()
+	case e.rule.runs[c.addr] == "" && c.at.Heartbeat == nil && !c.shares(e.rule.replID):
+		return errors.New("it has never been in sync with the master")
+	}
+	return c.able(e.rule)
+}
+
+// absent returns a server that cannot be queried and may have newer data than best; nil if there is none.
+func (e evidence) absent(best dataCopy) *dataCopy {
+	// A replica that was down at the last heartbeat is older. A snapshot's heartbeat may be far from the last. A promotion
+	// has raised the epoch itself, after this was checked.
+	h := best.at.Heartbeat
+	recent := h != nil && (h.Epoch == e.g.Epoch || e.g.Promotion != nil) && (best.at.AOF != nil || e.written.Epoch != 0) && e.rollback(best) == ""
+	for _, c := range e.copies {
+		if !c.readable() && !(recent && slices.Contains(h.Down, c.addr)) {
+			return &c
+		}
+	}
+	return nil
+}
+
+// rollback returns the evidence that a copy lacks writes that the group once had; empty if there is none.
+func (e evidence) rollback(c dataCopy) string {
+	had := e.hadKeys()
+	switch h := c.at.Heartbeat; {
+	case c.at.Promoted < e.g.Promoted && (h == nil || h.Epoch < e.g.Promoted):
+		return fmt.Sprintf("the newest copy, at %s, predates the promotion of %s", c.addr, e.g.Master)
+	case e.written.ReplID == e.rule.replID && e.written.Epoch != 0 && c.at.Lacks(e.written):
+		return fmt.Sprintf("the newest copy, at %s, ends before offset %d, which the master had reached", c.addr, e.written.Offset)
+	case h == nil && 2*c.loaded < had: // the count is seconds old, so a small difference proves nothing
+		return fmt.Sprintf("the newest copy, at %s, has %d keys where the master had %d", c.addr, c.at.Keys, had)
+	}
+	for _, other := range e.copies {
+		// A partial resynchronization, which sets ReplID2, overwrites nothing. The master's AOF is ahead of its replicas.
+		source := slices.IndexFunc(e.copies, other.mirrors)
+		if source >= 0 && other.ReplID2 == "" && (e.copies[source].addr != e.g.Master || e.copies[source].at.AOF == nil || e.rule.durable > 0) {
+			return fmt.Sprintf("%s replaced its data with that of %s before the two could be compared", other.addr, e.copies[source].addr)
+		}
+	}
+	return ""
+}
+
+// hadKeys returns how many keys the recorded master process was last seen with; -1 if this node never saw it.
+func (e evidence) hadKeys() int64 {
+	if run, ok := e.seen[e.g.Master].Run(e.rule.runs[e.g.Master]); ok {
+		return run.Keys
+	}
+	return -1
+}
+
+func (e evidence) keysText(master dataCopy) string {
+	if had := e.hadKeys(); had > master.at.Keys {
+		return fmt.Sprintf(" with %d keys where it had %d", master.at.Keys, had)
+	}
+	return ""
+}
+
+func (e evidence) wait(code, format string, args ...any) verdict {
+	return verdict{code: code, why: fmt.Sprintf("its master %s has restarted and is not used: %s; %s", e.g.Master, fmt.Sprintf(format, args...), e.choices())}
+}
+
+// choices lists the commands with which an operator picks a copy.
+func (e evidence) choices() string {
+	var list []string
+	for _, c := range e.copies {
+		format := "CODIS.GROUP PROMOTE %d %s FORCE (%d keys)"
+		if c.addr == e.g.Master {
+			format = "CODIS.GROUP REPLACE %d %s FORCE (%d keys)"
+		}
+		if c.readable() {
+			list = append(list, fmt.Sprintf(format, e.g.ID, c.addr, c.at.Keys))
+		}
+	}
+	return "to keep one copy and overwrite the others, run " + strings.Join(list, " or ")
+}
+
+// unreadable returns why a server cannot report what it has.
+func (m member) unreadable() error {
+	if m.err == nil {
+		return errors.New("it is loading its data")
+	}
+	return m.err
+}

@@ -1,0 +1,256 @@
+package failover
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"codis/migrate/fence"
+	"codis/migrate/position"
+	"codis/migrate/probe"
+	"codis/migrate/probe/probetest"
+	"codis/raftstore/topology"
+	"codis/router/resp/resptest"
+)
+
+// waitHeartbeat waits for a heartbeat that follows all writes so far, describes every AOF, and satisfies want.
+func (c *cluster) waitHeartbeat(want func(h *position.Heartbeat) bool) {
+	c.tb.Helper()
+	master := c.servers[c.group().Master]
+	offset := MustInspect(c.tb, Target(master)).Offset
+	master.Do(c.tb, "PUBLISH", "tick", "")
+	c.wait("a heartbeat", func(g topology.Group) bool {
+		h := position.ParseHeartbeat(master.Do(c.tb, "GET", fence.HeartbeatKey))
+		if h == nil || h.Offset < offset || h.Epoch != g.Epoch {
+			return false
+		}
+		for addr, seen := range c.prober.Snapshot() {
+			if _, ok := h.AOFs[addr]; !ok && seen.AOF && seen.LinkUp && seen.State == probe.StateUp {
+				return false
+			}
+		}
+		return want == nil || want(h)
+	})
+}
+
+// disk saves a server's files as a power loss would leave them now. The result kills the server and puts them back.
+func disk(tb testing.TB, s *resptest.Server) (powerLoss func()) {
+	tb.Helper()
+	if s.Setting(tb, "appendonly") == "no" {
+		save(tb, s)
+	}
+	kept := tb.TempDir()
+	if err := os.CopyFS(kept, os.DirFS(s.Dir)); err != nil {
+		tb.Fatal(err)
+	}
+	return func() {
+		s.Kill()
+		if err := os.RemoveAll(s.Dir); err != nil {
+			tb.Fatal(err)
+		}
+		if err := os.CopyFS(s.Dir, os.DirFS(kept)); err != nil {
+			tb.Fatal(err)
+		}
+	}
+}
+
+// waitRecovered waits until the recorded master is a running process, and returns it.
+func (c *cluster) waitRecovered() *resptest.Server {
+	c.tb.Helper()
+	return c.servers[c.wait("the group to recover", func(g topology.Group) bool {
+		return g.Promotion == nil && askMember(c.tb.Context(), c.target(g.Master)).runID == masterProcess(g).runID
+	}).Master]
+}
+
+// TestSafetyF4NewestWins: the newest copy wins unattended after everything has restarted, for each mix of persistence.
+// The last writes only overwrite a value, so key counts say nothing, and no heartbeat need separate the copies.
+func TestSafetyF4NewestWins(t *testing.T) {
+	t.Parallel()
+	knowsItsPast(t)
+	modes := map[string][]string{"rdb": nil, "aof": kept}
+	for _, masterMode := range []string{"rdb", "aof"} {
+		for _, replicaMode := range []string{"rdb", "aof"} {
+			for _, scenario := range []string{"master newer", "replica newer", "replica newer by a heartbeat", "replica newer and alive", "replica newer after FLUSHALL"} {
+				t.Run(masterMode+" "+replicaMode+" "+scenario, func(t *testing.T) {
+					t.Parallel()
+					newestWins(t, newCluster(t, clusterSpec{replicas: 1, each: map[int][]string{0: modes[masterMode], 1: modes[replicaMode]}}), scenario)
+				})
+			}
+		}
+	}
+}
+
+func newestWins(t *testing.T, c *cluster, scenario string) {
+	replica := c.others()[0]
+	older, newer := c.first, replica
+	if scenario == "master newer" {
+		older, newer = newer, older
+	}
+	c.write(20)
+	c.waitGuarded()
+	c.waitHeartbeat(nil)
+	c.stop()
+	c.caughtUp()
+	loseOlder := disk(t, older)
+	if strings.HasSuffix(scenario, "FLUSHALL") {
+		c.first.Do(t, "FLUSHALL")
+		c.write(20)
+	}
+	for i := range 5 {
+		c.first.Do(t, "SET", "key7", fmt.Sprint("newer", i))
+	}
+	if strings.HasSuffix(scenario, "heartbeat") {
+		c.wake()
+		c.waitHeartbeat(nil)
+		c.stop()
+	}
+	c.caughtUp()
+	loseNewer := disk(t, newer)
+	loseOlder()
+	if !strings.HasSuffix(scenario, "alive") {
+		loseNewer()
+		c.forget(t)
+		newer.Restart(t)
+	}
+	older.Restart(t)
+	c.wake()
+	if got := c.waitRecovered(); got != newer {
+		t.Fatalf("%s is the master, want %s; history:\n%s", got.Addr, newer.Addr, c.history())
+	}
+	c.waitFollows(older.Addr)
+	if got, r := older.Do(t, "GET", "key7"), c.group().Rollback; got != "newer4" || r != nil {
+		t.Errorf("the key is %q, rollback %v; history:\n%s", got, r, c.history())
+	}
+}
+
+// TestRestartedMasterBeatsLaggingReplica: a replica that stayed up but missed writes does not overwrite them.
+func TestRestartedMasterBeatsLaggingReplica(t *testing.T) {
+	t.Parallel()
+	followsProcesses(t)
+	c := newCluster(t, clusterSpec{replicas: 1, args: kept})
+	replica := c.others()[0]
+	c.write(20)
+	c.waitGuarded()
+	c.waitHeartbeat(nil)
+	c.stop()
+	c.first.Do(t, "ACL", "SETUSER", guardUser, "off")
+	c.first.Do(t, "CLIENT", "KILL", "TYPE", "replica")
+	c.first.Do(t, "DEL", "key7", strings.Repeat("x", 200))
+	c.first.Restart(t)
+	c.wake()
+	if c.waitRecovered() != c.first {
+		t.Fatalf("history:\n%s", c.history())
+	}
+	c.waitFollows(replica.Addr)
+	if got := replica.Do(t, "EXISTS", "key7"); got != "0" {
+		t.Error("the deleted key is back")
+	}
+}
+
+// TestUnknownOrderOverwritesNothing: copies without a position are left to the operator, and a replica without the
+// restart guard is kept from copying the master meanwhile.
+func TestUnknownOrderOverwritesNothing(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, clusterSpec{replicas: 1, args: kept, asleep: true})
+	replica := c.others()[0]
+	c.write(20)
+	waitKept(t, replica)
+	lose := disk(t, c.first)
+	c.overwrite(20)
+	lose()
+	replica.RestartWith(t, "--replicaof", "127.0.0.1", fmt.Sprint(c.first.Port))
+	c.wake()
+	probetest.Wait(t, c.prober, replica.Addr, "replication to be suspended", func(h probe.Health) bool { return h.MasterAddr == nowhere })
+	c.first.Restart(t)
+	c.wait("the operator's choices", func(topology.Group) bool {
+		text := c.waitAlarm("master-restarted").Text
+		return strings.Contains(text, "PROMOTE 1 "+replica.Addr+" FORCE") && strings.Contains(text, "REPLACE 1 "+c.first.Addr+" FORCE")
+	})
+	if a, b := c.first.Do(t, "GET", "key7"), replica.Do(t, "GET", "key7"); a != "v" || b != "newer" {
+		t.Fatalf("the servers have %q and %q", a, b)
+	}
+	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: replica.Addr, Force: true}); err != nil {
+		t.Fatal(err)
+	}
+	c.waitFollows(c.first.Addr)
+}
+
+// TestRestartWithAReplicaLongDown: a replica that was down before the master's last heartbeat is not waited for.
+func TestRestartWithAReplicaLongDown(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, clusterSpec{replicas: 1, args: kept})
+	c.write(20)
+	c.others()[0].Kill()
+	c.waitHeartbeat(func(h *position.Heartbeat) bool { return len(h.Down) == 1 })
+	c.first.Restart(t)
+	if c.waitRecovered() != c.first || c.group().Rollback != nil {
+		t.Errorf("history:\n%s", c.history())
+	}
+}
+
+// TestRollbackOfAllCopies: if every copy lacks writes that the leader has seen, the group recovers with an alert.
+func TestRollbackOfAllCopies(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, clusterSpec{replicas: 1, args: []string{"--save", "3600 1"}, settings: patiently})
+	replica := c.others()[0]
+	c.write(20)
+	c.waitHeartbeat(nil)
+	loseReplica, loseMaster := disk(t, replica), disk(t, c.first)
+	c.overwrite(20)
+	c.waitHeartbeat(nil)
+	loseReplica()
+	loseMaster()
+	c.first.Restart(t)
+	replica.Restart(t)
+	c.waitRecovered()
+	if r := c.group().Rollback; r == nil || !strings.Contains(r.Evidence, "which the master had reached") {
+		t.Errorf("rollback %v, history:\n%s", r, c.history())
+	}
+}
+
+// TestRoleNotPersisted: the warning stands while CONFIG REWRITE fails, also under a new leader, and ends with its cause.
+func TestRoleNotPersisted(t *testing.T) {
+	t.Parallel()
+	followsProcesses(t)
+	c := newCluster(t, clusterSpec{replicas: 1, args: []string{resptest.WithFile}, asleep: true})
+	replica := c.others()[0]
+	file := filepath.Join(replica.Dir, "redis.conf")
+	if err := os.Remove(file); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Symlink(file, file); err != nil { // a loop, since permissions do not stop root
+		t.Fatal(err)
+	}
+	c.wake()
+	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: replica.Addr}); err != nil {
+		t.Fatal(err)
+	}
+	c.stop()
+	c.wake()
+	if a := c.waitAlarm("role-not-persisted"); a.Notice || !strings.Contains(a.Text, replica.Addr) {
+		t.Errorf("alarm %+v", a)
+	}
+	if err := os.Remove(file); err != nil {
+		t.Fatal(err)
+	}
+	c.wait("the warning to end", func(topology.Group) bool {
+		return !slices.ContainsFunc(c.control.Alarms(), func(a Alarm) bool { return a.Code == "role-not-persisted" })
+	})
+	if text, err := os.ReadFile(file); err != nil || strings.Contains(string(text), hashOf(c.waitGuarded().password)) {
+		t.Errorf("the master's file must exist without the guard's password: %v\n%s", err, text)
+	}
+}
+
+// TestChainedReplicaIsRepointed: an old command line makes a replica copy the former master, where WAIT does not count it.
+func TestChainedReplicaIsRepointed(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, clusterSpec{replicas: 2, asleep: true})
+	chained, middle := c.others()[0], c.others()[1]
+	chained.Do(t, "REPLICAOF", "127.0.0.1", fmt.Sprint(middle.Port))
+	probetest.Wait(t, c.prober, chained.Addr, "the chain", func(h probe.Health) bool { return h.LinkUp && h.MasterAddr == middle.Addr })
+	c.wake()
+	probetest.Wait(t, c.prober, chained.Addr, "a direct link", func(h probe.Health) bool { return h.LinkUp && h.MasterAddr == c.first.Addr })
+}

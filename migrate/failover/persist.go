@@ -1,0 +1,90 @@
+package failover
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"codis/migrate/probe"
+	"codis/migrate/redis"
+	"codis/raftstore/topology"
+)
+
+// rewrite is the outcome of this leader's last CONFIG REWRITE at a server.
+type rewrite struct {
+	process
+	at  time.Time
+	err error
+}
+
+// unpersisted warns about servers that would restart in an old role, or without the restart guard. Such a server can
+// overwrite the newest copy before any node sees it.
+func (d *decision) unpersisted() {
+	const risk = "after a restart, replication can overwrite newer data with older data"
+	if len(d.g.Servers) < 2 {
+		return
+	}
+	var fileless []string
+	for _, server := range d.g.Servers {
+		switch h, last := d.o.seen[server.Addr], d.o.rewrites[server.Addr]; {
+		case h.NoConfigFile:
+			fileless = append(fileless, server.Addr)
+		case last.err != nil && last.runID == h.RunID:
+			d.alarms = append(d.alarms, Alarm{Group: d.g.ID, Code: "role-not-persisted", Notice: d.g.Promoted == 0, Text: fmt.Sprintf(
+				"the role of %s cannot be persisted (CONFIG REWRITE: %v); %s; allow CONFIG REWRITE, and make the config file and its directory writable for the server", server.Addr, last.err, risk)})
+		}
+	}
+	if fileless != nil {
+		d.notice("role-not-persisted", "the role of %s cannot be persisted (CONFIG REWRITE needs a config file); %s; start each server with a writable config file and without --replicaof",
+			strings.Join(fileless, ", "), risk)
+	}
+}
+
+// persistRoles verifies that each server's role is in its config file: once per process, promotion and leader, and
+// again every CareEvery while it fails. It runs after keepGuard, so that the guard's password does not change meanwhile.
+func (r *run) persistRoles(ctx context.Context, a action) {
+	g, seen := r.c.store.State().Groups[a.group], r.c.cfg.Watcher.Snapshot()
+	for _, server := range g.Servers {
+		h, now := seen[server.Addr], process{addr: server.Addr, runID: server.RunID, promoted: g.Promoted}
+		r.mu.Lock()
+		last := r.rewrites[server.Addr]
+		r.mu.Unlock()
+		// A master that was never promoted still has the role that it was started with.
+		inRole := server.Addr == g.Master && g.Promoted != 0 && h.Role == redis.RoleMaster || h.LinkUp && h.Follows == g.Master
+		if !inRole || h.State != probe.StateUp || h.RunID != server.RunID || h.NoConfigFile ||
+			last.process == now && (last.err == nil || time.Since(last.at) < r.c.cfg.CareEvery) {
+			continue
+		}
+		a.addr = server.Addr
+		if refusal, err := r.rewriteConfig(ctx, a, server); err == nil {
+			r.mu.Lock()
+			r.rewrites[server.Addr] = rewrite{process: now, at: time.Now(), err: refusal}
+			r.mu.Unlock()
+		}
+	}
+}
+
+// rewriteConfig returns the server's refusal, or an error if the outcome is unknown.
+func (r *run) rewriteConfig(ctx context.Context, a action, server topology.Server) (refusal, err error) {
+	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
+	defer cancel()
+	s, c, err := r.open(ctx, a)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	if runID, err := redis.AskRunID(ctx, c); err != nil || runID != server.RunID {
+		return nil, fmt.Errorf("server %s is not the recorded process", a.addr)
+	}
+	g, cmds := s.Groups[a.group], [][]string{{"CONFIG", "REWRITE"}}
+	if gd := r.guardOf(s, g); a.addr == g.Master && gd.known {
+		// The password must not reach the file: a restarted process would accept its replicas.
+		cmds = [][]string{{"ACL", "SETUSER", guardUser, "resetpass"}, cmds[0], {"ACL", "SETUSER", guardUser, hashOf(gd.password)}}
+	}
+	replies, err := c.Pipeline(ctx, cmds...)
+	if err != nil {
+		return nil, err
+	}
+	return replies[len(cmds)/2].Err(), nil
+}

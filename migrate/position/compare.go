@@ -1,0 +1,163 @@
+package position
+
+import "cmp"
+
+// Copy is the evidence about one server's data.
+type Copy struct {
+	Addr string
+	// ReplID and Offset are its exact position, as a running replica or a snapshot knows it. ReplID is empty if unknown.
+	ReplID string
+	Offset int64
+	// Promoted is the epoch of the last promotion that the data is known to include.
+	Promoted uint64
+	// Heartbeat and AOF are nil if it has none.
+	Heartbeat *Heartbeat
+	AOF       *AOF
+	// Expired counts the keys that expired since the restart. Each has made the AOF longer.
+	Expired int64
+	// Keys counts the keys of clients, and Persistent those among them without a TTL.
+	Keys, Persistent int64
+}
+
+// Order is the result of a comparison.
+type Order uint8
+
+const (
+	// Unknown means that the evidence is missing or contradictory.
+	Unknown Order = iota
+	// Older means that the first copy lacks writes of the second.
+	Older
+	// Same means that both have the same writes.
+	Same
+	// Newer means that the first copy has writes that the second lacks.
+	Newer
+)
+
+func (o Order) String() string { return [...]string{"unknown", "older", "same", "newer"}[o] }
+
+// Covers reports whether the first copy has every write of the second.
+func (o Order) Covers() bool { return o == Same || o == Newer }
+
+func orderOf(comparison int) Order { return Order(int(Same) + comparison) }
+
+// Sizes of commands in the replication stream and the AOF, in bytes.
+const (
+	// PingSize is that of a master's periodic PING. Every write is longer.
+	PingSize = int64(len("*1\r\n$4\r\nPING\r\n"))
+	// selectSize is that of a SELECT, which a file may contain without the stream, and the reverse.
+	selectSize = int64(len("*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n"))
+	leastDel   = int64(len("*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n"))
+)
+
+// Compare orders two copies. Unless proven is true, they end within the same heartbeat interval and their order within
+// it is an estimate that the key counts do not contradict.
+func Compare(a, b Copy) (order Order, proven bool) {
+	if a.ReplID != "" && a.ReplID == b.ReplID {
+		return orderOf(cmp.Compare(a.Offset, b.Offset)), true
+	}
+	x, y := a.Heartbeat, b.Heartbeat
+	switch {
+	case x == nil && y == nil:
+		return compareUnmarked(a, b)
+	case x == nil || y == nil:
+		// A copy without a heartbeat predates the first one, unless FLUSHALL or eviction has just removed it.
+		h := cmp.Or(x, y)
+		if (x == nil && a.end(h).known || y == nil && b.end(h).known) && max(a.Promoted, b.Promoted) <= h.Epoch {
+			return compareEnds(a, b, h)
+		}
+		x, y = cmp.Or(x, &Heartbeat{}), cmp.Or(y, &Heartbeat{})
+	case x.Origin != y.Origin:
+		return Unknown, false
+	}
+	if c := cmp.Or(cmp.Compare(max(a.Promoted, x.Epoch), max(b.Promoted, y.Epoch)), cmp.Compare(x.Epoch, y.Epoch), cmp.Compare(x.Offset, y.Offset)); c != 0 {
+		return orderOf(c), true
+	}
+	return compareEnds(a, b, x)
+}
+
+// compareUnmarked orders copies that have neither heartbeats nor a common replication ID.
+func compareUnmarked(a, b Copy) (order Order, proven bool) {
+	switch {
+	case a.Promoted != b.Promoted:
+		return orderOf(cmp.Compare(a.Promoted, b.Promoted)), true
+	case a.Keys == 0 || b.Keys == 0: // overwriting an empty copy destroys nothing
+		return orderOf(cmp.Compare(a.Keys, b.Keys)), a.Keys == b.Keys
+	}
+	return Unknown, false
+}
+
+// span bounds the offset at which a copy's writes end. It counts only commands that change data.
+type span struct {
+	least, most, estimate int64
+	known                 bool
+}
+
+// end measures how far a copy extends beyond a heartbeat.
+func (c Copy) end(h *Heartbeat) span {
+	then, sampled := h.AOFs[c.Addr]
+	if growth, ok := c.AOF.since(then); sampled && ok {
+		at := then.Offset + growth - c.Expired*leastDel
+		// What the server had not yet received when it was sampled may include commands that no AOF stores.
+		s := span{least: at - selectSize, most: at + max(0, h.Offset-then.Offset), estimate: at, known: true}
+		if c.Expired > 0 {
+			s.least = h.Offset
+		}
+		return s
+	}
+	if c.ReplID == h.ReplID {
+		// An offset also counts PING, PUBLISH and REPLCONF.
+		return span{least: min(h.Offset, c.Offset), most: c.Offset, estimate: c.Offset, known: true}
+	}
+	return span{}
+}
+
+// compareEnds orders copies by how far they extend beyond the same heartbeat.
+func compareEnds(a, b Copy, h *Heartbeat) (order Order, proven bool) {
+	x, y := a.end(h), b.end(h)
+	estimate, keys := 0, cmp.Compare(a.Persistent, b.Persistent)
+	switch {
+	case a.Heartbeat == nil && x.most <= h.Offset:
+		return Older, true
+	case b.Heartbeat == nil && y.most <= h.Offset:
+		return Newer, true
+	case x.known && !y.known && b.AOF != nil:
+		return x.againstRewritten(h, Older), false
+	case y.known && !x.known && a.AOF != nil:
+		return y.againstRewritten(h, Newer), false
+	case !x.known || !y.known: // such as a master's snapshot before Redis 7
+	case x.least > y.most:
+		return Newer, true
+	case y.least > x.most:
+		return Older, true
+	case max(x.estimate, y.estimate)-min(x.estimate, y.estimate) > PingSize:
+		estimate = cmp.Compare(x.estimate, y.estimate)
+	}
+	if keys != 0 && keys != estimate {
+		return Unknown, false
+	}
+	return orderOf(estimate), false
+}
+
+// againstRewritten compares with an AOF that was rewritten after the heartbeat, and so cannot be measured. That copy is
+// safe to prefer only if the other ends with the heartbeat itself.
+func (s span) againstRewritten(h *Heartbeat, preferred Order) Order {
+	if s.estimate <= h.Offset+h.size()+PingSize {
+		return preferred
+	}
+	return Unknown
+}
+
+// Lacks reports whether a copy ends before the writes that preceded a heartbeat.
+func (c Copy) Lacks(h Heartbeat) bool {
+	const overhead = 64 // a PING and a REPLCONF GETACK may follow the last write
+	own := c.Heartbeat
+	switch {
+	case c.ReplID == h.ReplID:
+		return c.Offset+overhead < h.Offset
+	case own == nil:
+		return !c.end(&h).known
+	case own.ReplID != h.ReplID:
+		return own.Epoch < h.Epoch
+	}
+	return max(own.Offset, c.end(own).most)+overhead < h.Offset
+}

@@ -1,0 +1,81 @@
+package position
+
+import (
+	"math/rand/v2"
+	"testing"
+)
+
+// TestCompareNeverProvesTheWrongOrder cuts generated replication streams at two points and stores each prefix as a
+// snapshot or as an AOF.
+func TestCompareNeverProvesTheWrongOrder(t *testing.T) {
+	type point struct {
+		offset, size, writes int64
+		heartbeat            *Heartbeat
+	}
+	random, proofs := rand.New(rand.NewPCG(1, 2)), 0
+	const rounds = 20000
+	for range rounds {
+		stream := []point{{}}
+		for i := range 30 {
+			p, n := stream[i], 21+random.Int64N(100)
+			switch kind := random.IntN(10); {
+			case kind == 0 || i == 0:
+				lagging := stream[max(0, i-random.IntN(3))]
+				p.heartbeat = &Heartbeat{Epoch: 1, ReplID: "h", Offset: p.offset,
+					AOFs: map[string]AOF{"a": {Size: p.size, Offset: p.offset}, "b": {Size: lagging.size, Offset: lagging.offset}}}
+				p.size += n
+			case kind > 3: // the others are PUBLISH
+				p.size, p.writes = p.size+n, p.writes+1
+			}
+			p.offset += n
+			stream = append(stream, p)
+		}
+		cut := func(addr string) (Copy, int64) {
+			p := stream[1+random.IntN(len(stream)-1)]
+			c := Copy{Addr: addr, Heartbeat: p.heartbeat, Keys: 1, Persistent: 1, ReplID: "h", Offset: p.offset}
+			if random.IntN(3) > 0 {
+				c.ReplID, c.Offset, c.Expired = "", 0, max(0, random.Int64N(12)-8)
+				c.AOF = &AOF{Size: p.size + c.Expired*60}
+			}
+			return c, p.writes
+		}
+		a, aWrites := cut("a")
+		b, bWrites := cut("b")
+		order, proven := Compare(a, b)
+		if reverse, _ := Compare(b, a); int(order)+int(reverse) != 2*int(Same) {
+			t.Fatalf("%v, reversed %v: %+v, %+v", order, reverse, a, b)
+		}
+		if proven {
+			proofs++
+			if order != Older && aWrites < bWrites || order != Newer && aWrites > bWrites {
+				t.Fatalf("%v with %d and %d writes: %+v, %+v", order, aWrites, bWrites, a, b)
+			}
+		}
+	}
+	if proofs < rounds*3/4 {
+		t.Errorf("only %d of %d orders were proven", proofs, rounds)
+	}
+}
+
+func TestCompareWithoutOffsets(t *testing.T) {
+	h := &Heartbeat{Origin: "c/1", Epoch: 5, ReplID: "h", Offset: 900}
+	for name, tc := range map[string]struct {
+		a, b Copy
+		want Order
+	}{
+		"no evidence, more keys":        {Copy{Keys: 9}, Copy{Keys: 1}, Unknown},
+		"no evidence, as many keys":     {Copy{Keys: 9}, Copy{Keys: 9}, Unknown},
+		"empty":                         {Copy{}, Copy{Keys: 1}, Older},
+		"before the first heartbeat":    {Copy{Keys: 9}, Copy{Keys: 1, Heartbeat: h}, Older},
+		"promoted after the heartbeat":  {Copy{Promoted: 6}, Copy{Keys: 1, Heartbeat: h}, Newer},
+		"later epoch, lower offset":     {Copy{Heartbeat: &Heartbeat{Origin: "c/1", Epoch: 6}}, Copy{Heartbeat: h}, Newer},
+		"another group":                 {Copy{Heartbeat: &Heartbeat{Origin: "c/2", Epoch: 6}}, Copy{Heartbeat: h}, Unknown},
+		"rewritten AOF, the other idle": {Copy{Heartbeat: h, AOF: &AOF{}}, Copy{Heartbeat: h, ReplID: "h", Offset: 900 + h.size()}, Newer},
+		"rewritten AOF, the other busy": {Copy{Heartbeat: h, AOF: &AOF{}}, Copy{Heartbeat: h, ReplID: "h", Offset: 2000}, Unknown},
+		"same heartbeat, other keys":    {Copy{Heartbeat: h, Persistent: 2}, Copy{Heartbeat: h, Persistent: 1}, Unknown},
+	} {
+		if got, _ := Compare(tc.a, tc.b); got != tc.want {
+			t.Errorf("%s: got %v, want %v", name, got, tc.want)
+		}
+	}
+}

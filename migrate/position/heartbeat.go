@@ -1,0 +1,79 @@
+// Package position orders the copies of a group's data by evidence that is stored with the data, and so survives a
+// restart. It is pure: package failover writes the heartbeats, queries the servers and acts on the order.
+package position
+
+import (
+	"encoding/json"
+
+	"codis/migrate/fence"
+	"codis/router/resp"
+)
+
+// Heartbeat is the value of fence.HeartbeatKey. The leader writes it at a group's master, and it reaches replicas,
+// snapshots and append-only files like any other write. A copy with a later heartbeat has everything that a copy with an
+// earlier one has.
+type Heartbeat struct {
+	// Origin names the cluster and the group. Heartbeats of different origins have no order.
+	Origin string `json:"origin"`
+	// Epoch is the group's epoch. It increases whenever the master's process or replication ID changes.
+	Epoch uint64 `json:"epoch"`
+	// ReplID and Offset are the master's position just before the heartbeat.
+	ReplID string `json:"replid"`
+	Offset int64  `json:"offset"`
+	// AOFs has the servers' append-only files just before the heartbeat, by address. An AOF stores no offset, but grows
+	// by the same commands as the replication stream, so its size shows how much follows the heartbeat.
+	AOFs map[string]AOF `json:"aofs,omitempty"`
+	// Down lists the replicas that were down and disconnected from the master.
+	Down []string `json:"down,omitempty"`
+}
+
+// AOF describes a server's append-only file at one moment. Sizes are in bytes.
+type AOF struct {
+	Size int64 `json:"size"`
+	// Base changes when the file is rewritten.
+	Base int64 `json:"base"`
+	// Offset is the server's replication offset at that moment.
+	Offset int64 `json:"offset"`
+}
+
+// AOFOf reads a server's INFO. It returns nil if the server has no append-only file.
+func AOFOf(info resp.Info) *AOF {
+	if info["aof_enabled"] != "1" {
+		return nil
+	}
+	return &AOF{Size: info.Int("aof_current_size") + info.Int("aof_buffer_length"), Base: info.Int("aof_base_size"), Offset: info.Int("master_repl_offset")}
+}
+
+// emptyBase is larger than a base file without keys, and smaller than one with a heartbeat.
+const emptyBase = 128
+
+// since returns how much the file has grown. ok is false if there is no file, or if it was rewritten.
+func (f *AOF) since(then AOF) (growth int64, ok bool) {
+	if f == nil {
+		return 0, false
+	}
+	if then.Base == 0 && f.Base <= emptyBase { // a new server counts its empty base file only after a restart
+		then.Size, then.Base = then.Size+f.Base, f.Base
+	}
+	return f.Size - then.Size, f.Size >= then.Size && f.Base <= then.Base
+}
+
+// ParseHeartbeat returns nil if the value is not a heartbeat.
+func ParseHeartbeat(value string) *Heartbeat {
+	var h Heartbeat
+	if err := json.Unmarshal([]byte(value), &h); err != nil || h.Epoch == 0 {
+		return nil
+	}
+	return &h
+}
+
+// String returns the value to store.
+func (h Heartbeat) String() string {
+	text, _ := json.Marshal(h) // strings and integers always have a JSON form
+	return string(text)
+}
+
+// size returns the length of the command that stores the heartbeat.
+func (h Heartbeat) size() int64 {
+	return int64(len(resp.AppendCommandStrings(nil, "SET", fence.HeartbeatKey, h.String())))
+}
