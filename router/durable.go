@@ -21,8 +21,10 @@ import (
 // writes that gather meanwhile share the next one.
 type durable struct {
 	// want is how many of the group's replicas must have the writes of the WAIT under way; 0
-	// when there is none. strangers is how many others it may count, and so asks for, too.
-	want, strangers int
+	// when there is none. others is how many more it asks for, since other replicas satisfied the last one.
+	want, others int64
+	// counted is the reply to that WAIT, until the INFO after it is answered (see acks.go).
+	counted []byte
 	// writes says that a write is among the commands that have gathered.
 	writes bool
 	// held are the writes whose replies have come.
@@ -98,12 +100,14 @@ func (b *backend) seal() bool {
 		d.writes = false
 		return true
 	}
-	d.want, d.strangers, d.writes = limits.durableReplicas, b.srv.health.Strangers, false
-	q := b.l.newRequest(nil, 0)
-	q.isWait = true
-	b.fifo.push(q)
-	b.out = b.l.pool.append(b.out, resp.AppendCommandStrings(nil, "WAIT",
-		strconv.Itoa(d.want+d.strangers), strconv.FormatInt(max(limits.durableTimeout.Milliseconds(), 1), 10)))
+	d.want, d.writes = int64(limits.durableReplicas), false
+	wait := resp.AppendCommandStrings(nil, "WAIT", strconv.FormatInt(d.want+d.others, 10), strconv.FormatInt(max(limits.durableTimeout.Milliseconds(), 1), 10))
+	for _, frame := range [][]byte{wait, followersFrame} {
+		q := b.l.newRequest(nil, 0)
+		q.isWait = true
+		b.fifo.push(q)
+		b.out = b.l.pool.append(b.out, frame)
+	}
 	return true
 }
 
@@ -112,8 +116,12 @@ func (b *backend) seal() bool {
 func (b *backend) take(q *request, reply []byte) {
 	d := b.durable
 	switch {
+	case q.isWait && len(d.counted) == 0:
+		b.l.freeRequest(q)
+		d.counted = append(d.counted, reply...)
 	case q.isWait:
-		b.waited(q, reply)
+		b.l.freeRequest(q)
+		b.waited(reply)
 	case d.want == 0 || q.whole().readonly:
 		b.l.complete(q, reply)
 	default:
@@ -124,20 +132,25 @@ func (b *backend) take(q *request, reply []byte) {
 
 // waited passes on the replies of a batch when its WAIT has been answered. If too few
 // replicas have the writes, the clients get an error instead. The writes are not undone.
-func (b *backend) waited(q *request, reply []byte) {
+func (b *backend) waited(info []byte) {
 	d := b.durable
-	want, strangers := int64(d.want), int64(d.strangers)
-	d.want = 0
-	b.l.freeRequest(q)
-	n, ok := resp.Int(reply)
+	want, asked, reply := d.want, d.want+d.others, d.counted
+	d.want, d.others, d.counted = 0, 0, d.counted[:0]
+	counted, ok := resp.Int(reply)
+	own := b.l.table.counted[b.srv.group].among(parseFollowers(info), counted)
 	var shortage []byte
 	switch {
 	case !ok:
 		shortage = resp.AppendError(nil, fmt.Sprintf("NOREPLICAS the write is done at group %d's master, but WAIT failed there: %.200q; a failover may lose it", b.srv.group, reply))
-	case n >= want+strangers:
-	case n-int64(b.srv.health.Strangers) < want: // a stranger may have left meanwhile
-		n = max(0, n-int64(b.srv.health.Strangers))
-		shortage = resp.AppendError(nil, fmt.Sprintf("NOREPLICAS the write is done at group %d's master, but only %d of %d replicas had it in time (durability-replicas, durability-timeout); a failover may lose it", b.srv.group, n, want))
+	case own >= want:
+	case counted >= asked && b.l.table.limits.durableReplicas > 0:
+		// Other replicas were faster. The held writes join the next batch, whose WAIT asks for more.
+		d.others, d.writes = counted-own, true
+		b.seal()
+		b.writeNow(nil)
+		return
+	default:
+		shortage = resp.AppendError(nil, fmt.Sprintf("NOREPLICAS the write is done at group %d's master, but only %d of %d replicas had it in time (durability-replicas, durability-timeout); a failover may lose it", b.srv.group, own, want))
 	}
 	b.giveHeld(shortage)
 	b.markDirty()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -63,21 +62,41 @@ func TestDurableWrites(t *testing.T) {
 	n.replica.Continue(t)
 }
 
-// TestDurableStrangers: a replica that is not of the group makes no write durable.
-func TestDurableStrangers(t *testing.T) {
+// TestDurableCountsOwnReplicas: a replica that is external, detached or diverged makes no write durable, from the first
+// write on and without any probe.
+func TestDurableCountsOwnReplicas(t *testing.T) {
 	t.Parallel()
-	n := newPromoter(t, Config{}, "durability-replicas", "1", "durability-timeout", "100ms")
-	key := keysOf(n.r, 1, 1, "k")[0]
-	n.master.StartReplica(t)
-	n.r.SetHealth(map[string]Health{n.master.Addr: {Usable: true, Strangers: 1}})
-	w := dialWire(t, n.r)
-	resptest.WaitFor(t, "both replicas answer in time", func() bool { return w.do("SET", key, "1") == okText })
-	n.replica.Pause(t)
-	if got := w.do("SET", key, "2"); !strings.HasPrefix(got, "-NOREPLICAS the write is done at group 1's master, but only 0 of 1 ") {
-		t.Errorf("only a stranger has it: got %q", got)
+	for name, exclude := range map[string]func(n *promoter, addr string){
+		"external": nil,
+		"detached": func(n *promoter, addr string) { n.apply(topology.ServerDetach{Group: 1, Addr: addr}) },
+		"diverged": func(n *promoter, addr string) { n.apply(topology.ReplicaDiverged{Group: 1, Addr: addr}) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := newPromoter(t, Config{}, "durability-replicas", "1", "durability-timeout", "100ms")
+			key, other, w := keysOf(n.r, 1, 1, "k")[0], n.master.StartReplica(t), dialWire(t, n.r)
+			resptest.WaitFor(t, "a durable write", func() bool { return w.do("SET", key, "1") == okText })
+			n.replica.Pause(t)
+			if exclude != nil {
+				n.apply(topology.ServerAttach{Group: 1, Server: topology.Server{Addr: other.Addr, Version: "7.0.15"}})
+				resptest.WaitFor(t, "the second replica to count", func() bool { return w.do("SET", key, "1") == okText })
+				exclude(n, other.Addr)
+				n.waitAcked()
+			}
+			if got := w.do("SET", key, "2"); !strings.HasPrefix(got, "-NOREPLICAS the write is done at group 1's master, but only 0 of 1 ") {
+				t.Errorf("got %q", got)
+			}
+			w.wantReply(":0\r\n", "WAIT", "1", "50")
+			n.replica.Continue(t)
+			n.set("durability-timeout", "20s")
+			for range 200 { // either replica may acknowledge first
+				w.wantReply(okText, "SET", key, "3")
+			}
+			other.Pause(t)
+			w.wantReply(okText, "SET", key, "4")
+			w.wantReply(":1\r\n", "WAIT", "1", "0")
+		})
 	}
-	n.replica.Continue(t)
-	resptest.WaitFor(t, "the replica answers again", func() bool { return w.do("SET", key, "3") == okText })
 }
 
 // TestDurableShortage: what has not reached enough replicas in time is told so, and
@@ -110,7 +129,7 @@ func TestDurableShortage(t *testing.T) {
 func TestDurableOrder(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2})
-	n.waitSynced(resptest.StartRedis(t, "--replicaof", "127.0.0.1", strconv.Itoa(n.other.Port)))
+	n.apply(topology.ServerAttach{Group: 2, Server: topology.Server{Addr: n.other.StartReplica(t).Addr, Version: "7.0.15"}})
 	var wg sync.WaitGroup
 	done := make(chan struct{})
 	for i := range 6 {

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"net"
@@ -17,8 +18,14 @@ type Health struct {
 	// Usable says that the server answers, is not loading and, when it is a
 	// replica, that it is in step with its master, no more than replica-max-lag behind.
 	Usable bool
-	// Strangers is how many replicas follow a master that are not of its group. WAIT counts
-	// them, too.
+	// Diverged says that a replica has rejected replicated commands. It is not read from, and WAIT does not count it.
+	Diverged bool
+	// Announced is the host:port under which its master lists a replica, or ":port" if the host is unknown. Empty means
+	// its address in the table.
+	Announced string
+	// Strangers is ignored.
+	//
+	// Deprecated: the router checks after each WAIT which replicas it has counted.
 	Strangers int
 	// OutputLimit is how many bytes of replies may wait for a connection before the server
 	// closes it; 0 for no limit.
@@ -75,6 +82,8 @@ type table struct {
 	roles   []role
 	runIDs  []string // empty where none is recorded
 	health  []Health
+	// counted has the replicas that count for WAIT, by group.
+	counted map[int]ownReplicas
 	// masters are the masters of all groups, owners those of the groups that own slots.
 	masters, owners []int
 	readFrom        readFrom
@@ -145,6 +154,7 @@ func newTable(s *topology.State, health map[string]Health, here place) *table {
 		epoch:    s.Epoch,
 		readFrom: parseReadFrom(s.Settings.Text("read-from")),
 		users:    new(users),
+		counted:  map[int]ownReplicas{},
 		limits:   newLimits(s.Settings),
 	}
 	t.stamps = s.Stamps
@@ -288,6 +298,10 @@ func (t *table) addGroup(g topology.Group, at target, health map[string]Health, 
 			r.master = index
 			t.masters = append(t.masters, index)
 		} else {
+			if seen.Diverged || g.HasDiverged(server.Addr) {
+				continue
+			}
+			t.counted[g.ID] = append(t.counted[g.ID], cmp.Or(seen.Announced, server.Addr))
 			if !seen.Usable {
 				continue
 			}

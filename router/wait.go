@@ -109,7 +109,7 @@ func (s *session) waitReplicas(cmd *command.Command, args [][]byte) (taken bool)
 			l.freeRequest(q)
 		}
 		b.send(mark, markFrame)
-		w.ask(b)
+		w.ask(b, 0)
 	}
 	return true
 }
@@ -139,35 +139,37 @@ func (w *wait) parse(args [][]byte, now int64) (refusal string) {
 	return ""
 }
 
-// ask sends the WAIT to one master.
-func (w *wait) ask(b *backend) {
+// ask sends the WAIT to one master. others is how many replicas outside the group it is expected to count.
+func (w *wait) ask(b *backend, others int64) {
 	l := b.l
 	step := min(waitStep, l.table.limits.backendTimeout/2)
 	if w.until > 0 {
 		step = min(step, time.Duration(w.until-l.now))
 	}
-	words, strangers := []string{"WAITAOF"}, int64(0)
-	if len(w.wanted) == 1 {
-		words, strangers = []string{"WAIT"}, int64(b.srv.health.Strangers)
+	args, replicas := []string{"WAIT"}, w.wanted[len(w.wanted)-1]
+	if len(w.wanted) > 1 {
+		args = []string{"WAITAOF", strconv.FormatInt(w.wanted[0], 10)}
 	}
-	for _, n := range w.wanted {
-		words = append(words, strconv.FormatInt(n+strangers, 10))
+	args = append(args, strconv.FormatInt(min(replicas, math.MaxInt32)+others, 10), strconv.FormatInt(max(step.Milliseconds(), 1), 10))
+	var counted []byte
+	q, info := l.newRequest(nil, 0), l.newRequest(nil, 0)
+	q.readonly, q.then = true, func(l *loop, q *request, reply []byte) {
+		counted = bytes.Clone(reply)
+		l.freeRequest(q)
 	}
-	words = append(words, strconv.FormatInt(max(step.Milliseconds(), 1), 10))
-	q := l.newRequest(nil, 0)
-	q.readonly = true
-	q.then = func(l *loop, q *request, reply []byte) {
-		if q.lost || isPassing(reply) || b.srv.role != roleMaster {
-			reply = w.none() // nobody knows any more who has the writes
+	info.readonly, info.then = true, func(l *loop, q *request, reply []byte) {
+		if q.lost || isPassing(counted) || b.srv.role != roleMaster {
+			counted = w.none() // nobody knows any more who has the writes
 		}
 		l.freeRequest(q)
-		w.answered(b, reply, strangers)
+		w.answered(b, counted, parseFollowers(reply))
 	}
-	b.send(q, resp.AppendCommandStrings(nil, words...))
+	b.send(q, resp.AppendCommandStrings(nil, args...))
+	b.send(info, followersFrame)
 }
 
-// answered takes what a master has said. strangers are replicas that are not of its group.
-func (w *wait) answered(b *backend, reply []byte, strangers int64) {
+// answered takes a master's reply, and counts only the group's own replicas.
+func (w *wait) answered(b *backend, reply []byte, followers []follower) {
 	l := b.l
 	r, _, err := resp.ParseReply(reply)
 	counts := []resp.Reply{r}
@@ -181,13 +183,17 @@ func (w *wait) answered(b *backend, reply []byte, strangers int64) {
 	case r.Err() != nil:
 		w.refusal = bytes.Clone(reply)
 	default:
+		replicas, own := &counts[len(counts)-1].Int, l.table.counted[b.srv.group]
+		all := *replicas
+		if *replicas = own.among(followers, all); len(counts) > 1 {
+			*replicas = own.amongAny(followers, all)
+		}
 		for i := range counts {
-			counts[i].Int = max(0, counts[i].Int-strangers)
 			enough = enough && counts[i].Int >= w.wanted[i]
 		}
 		over := w.until > 0 && l.now >= w.until || w.q.sess == nil || l.parting
 		if !enough && !over && b.state == backendReady {
-			w.ask(b)
+			w.ask(b, all-*replicas)
 			return
 		}
 		for i := range counts {

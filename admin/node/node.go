@@ -425,21 +425,22 @@ func asksOften(s *topology.State, id string, leads bool) func(addr string) bool 
 	return func(addr string) bool { return masters[addr] }
 }
 
-// healthForRouter says which servers can be read from, and who else follows the masters. A replica is usable only while it
+// healthForRouter says which servers can be read from, and which count for durability. A replica is usable only while it
 // follows the master that the table names.
 func healthForRouter(s *topology.State, seen map[string]probe.Health) map[string]router.Health {
 	maxLag := s.Settings.Bytes("replica-max-lag")
 	health := make(map[string]router.Health, len(seen))
 	for _, g := range s.Groups {
+		announced := probe.Announced(g, seen)
 		for _, server := range g.Servers {
 			h, ok := seen[server.Addr]
 			if !ok {
 				continue
 			}
 			if server.Addr == g.Master {
-				health[server.Addr] = router.Health{Usable: h.State == probe.StateUp, Strangers: probe.Strangers(g, seen), OutputLimit: h.OutputLimit}
+				health[server.Addr] = router.Health{Usable: h.State == probe.StateUp, OutputLimit: h.OutputLimit}
 			} else {
-				health[server.Addr] = router.Health{Usable: h.FreshReplica(g.Master, maxLag), OutputLimit: h.OutputLimit}
+				health[server.Addr] = router.Health{Usable: h.FreshReplica(g.Master, maxLag), Diverged: h.Diverged(g), Announced: announced[server.Addr], OutputLimit: h.OutputLimit}
 			}
 		}
 	}
