@@ -59,6 +59,8 @@ type Moved struct {
 // JobMade names a job.
 type JobMade struct {
 	Job *uint64 `json:"job" doc:"null when there is nothing to do"`
+	// The RESP reply is the job's ID alone.
+	Warnings List[Check] `json:"warnings,omitempty" doc:"the checks that did not pass, as a dry run reports them"`
 }
 
 func (m Moved) reply() any {
@@ -269,26 +271,35 @@ func (o *Ops) move(ctx context.Context, who Caller, p Preview, r MoveOptions, jo
 		checks = append(checks, o.preflight(ctx, job)...)
 		plan := &Plan{Slots: slotsOf(job.Moves), Ready: refusal(checks) == nil, Moves: job.Moves, Groups: shares}
 		for _, c := range checks {
-			plan.Checks = append(plan.Checks, Check{From: orNull(GroupID(c.From)), To: orNull(GroupID(c.To)), Name: c.Name, Result: string(c.Result), Text: c.Text})
+			plan.Checks = append(plan.Checks, checkOf(c))
 		}
 		return Moved{Plan: plan}, nil
 	}
-	if len(job.Moves) == 0 {
-		return Moved{JobMade: &JobMade{}}, nil
+	look, done := context.WithTimeout(ctx, o.cfg.PreflightTimeout)
+	checks = append(checks, o.preflight(look, job)...)
+	done()
+	if err := refusal(checks); err != nil && !r.Force {
+		return Moved{}, err
 	}
-	if !r.Force {
-		look, done := context.WithTimeout(ctx, o.cfg.PreflightTimeout)
-		checks = append(checks, o.preflight(look, job)...)
-		done()
-		if err := refusal(checks); err != nil {
-			return Moved{}, err
+	made := &JobMade{}
+	for _, c := range checks {
+		if c.Result != migrate.ResultOK {
+			made.Warnings = append(made.Warnings, checkOf(c))
 		}
+	}
+	if len(job.Moves) == 0 {
+		return Moved{JobMade: made}, nil
 	}
 	out, err := o.cfg.Store.Propose(ctx, topology.Command{Who: who.Name, Body: job})
 	if err == nil {
 		err = out.Err()
 	}
-	return Moved{JobMade: &JobMade{Job: &out.Epoch}}, err
+	made.Job = &out.Epoch
+	return Moved{JobMade: made}, err
+}
+
+func checkOf(c migrate.Check) Check {
+	return Check{From: orNull(GroupID(c.From)), To: orNull(GroupID(c.To)), Name: c.Name, Result: string(c.Result), Text: c.Text}
 }
 
 // preflight returns the Mover's checks. If they could not be made, that is one more

@@ -22,6 +22,8 @@ type inspection struct {
 	state    *topology.State
 	pair     pairMoves
 	from, to redis.Facts
+	// replicas are the reachable replicas of the target.
+	replicas []redis.Facts
 	report   Report
 	// unfollowed says that the source does not let us follow its writes.
 	unfollowed bool
@@ -40,7 +42,7 @@ func (c *Controller) checkPair(ctx context.Context, s *topology.State, p pairMov
 			return nil, false, fmt.Errorf("there is no group %d", id)
 		}
 	}
-	if !c.inspect(ctx, i) {
+	if !c.inspect(ctx, i) || !i.checkReplicas(ctx) {
 		return i.report, false, ctx.Err()
 	}
 	from, err := c.open(ctx, s, p.from)
@@ -96,6 +98,9 @@ func (c *Controller) inspect(ctx context.Context, i *inspection) bool {
 		for _, server := range g.Servers {
 			f, err := seen[0].Facts, seen[0].Err
 			seen = seen[1:]
+			if id == i.pair.to && server.Addr != g.Master && err == nil {
+				i.replicas = append(i.replicas, f)
+			}
 			switch {
 			case server.Addr != g.Master && (err != nil || f.Role != redis.RoleReplica || !f.LinkUp):
 				lazy = append(lazy, server.Addr)
@@ -211,10 +216,7 @@ func (i *inspection) modules(ctx context.Context, from, to *pipeline.Conn) error
 }
 
 func (i *inspection) databases(_ context.Context, _, to *pipeline.Conn) error {
-	highest := 0
-	for db := range i.from.Keys {
-		highest = max(highest, db)
-	}
+	highest := i.highestDatabase()
 	switch {
 	case i.to.Databases == 0:
 		i.add("databases", ResultWarn, "%s does not tell how many it has; the source uses %d", to.Addr(), highest+1)

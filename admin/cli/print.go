@@ -173,14 +173,23 @@ func (s *session) printRows(rows [][]string, heads bool) error {
 	return err
 }
 
+// printJobMade writes the new job and the warnings of its checks.
+func (s *session) printJobMade(m *admin.JobMade) error {
+	lines := []string{"nothing needs to move"}
+	if m.Job != nil {
+		lines[0] = fmt.Sprintf("job %d: codis jobs --watch shows how it gets on", *m.Job)
+	}
+	for _, c := range m.Warnings {
+		lines = append(lines, fmt.Sprintf("warning: %s: %s", c.Name, c.Text))
+	}
+	return s.printLines(lines...)
+}
+
 // printMoved writes the job that was made, or the tables of a dry run. by says what is
 // shared out: slots, keys or memory.
 func (s *session) printMoved(m admin.Moved, by string) error {
-	switch p := m.Plan; {
-	case p == nil && m.JobMade != nil && m.Job != nil:
-		return s.printLines(fmt.Sprintf("job %d: codis jobs --watch shows how it gets on", *m.Job))
-	case p == nil || p.Slots == 0:
-		return s.printLines("nothing needs to move")
+	if m.Plan == nil || m.Slots == 0 {
+		return s.printJobMade(cmp.Or(m.JobMade, &admin.JobMade{}))
 	}
 	moves := [][]string{{"SLOTS", "COUNT", "FROM", "TO"}}
 	for _, move := range m.Moves {

@@ -63,6 +63,13 @@ func (m *Mover) onReplicas(ctx context.Context, until time.Time) error {
 				return err
 			}
 		}
+		stats, err := c.Info(ctx, "stats")
+		if err != nil {
+			return err
+		}
+		if n := resp.Info(stats).Int("unexpected_error_replies"); n > 0 {
+			return fmt.Errorf("replica %s of the target has diverged: it rejected %d replicated commands; see its log", c.Addr(), n)
+		}
 	}
 	return nil
 }
