@@ -90,8 +90,8 @@ func (t *trial) reserved(ctx context.Context, c *resp.Client, g *group, db int, 
 	if ok && err == nil && r.Kind.Expires() && ttl.Int != -1 {
 		return
 	}
-	if ok && r.Kind == fence.KindGroup && db == 0 {
-		return // the epoch of the group's last change of master is meant to stay
+	if ok && (r.Kind == fence.KindGroup || r.Kind == fence.KindHeartbeat) && db == 0 {
+		return // the group's epoch and heartbeat are permanent
 	}
 	if ok && r.Kind == fence.KindFence && slices.ContainsFunc(t.promotions, func(p promotion) bool {
 		return p.group == g.id && p.epoch > r.Epoch && p.lossy()
