@@ -361,7 +361,7 @@ func (r *Router) Ready() (ok bool, reason string) {
 	case r.Addr() == "":
 		return false, "the node is starting"
 	case r.cfg.Clock() >= r.cfg.LeaseUntil() && (r.table.Load().limits.quorumLoss == lossStop || !r.hadLease.Load()):
-		return false, "the node has no lease: it can't reach the leader of its cluster"
+		return false, "the node has no lease: it cannot reach the leader, or cannot apply the slot table"
 	case r.table.Load().epoch == 0:
 		return false, "the node has no slot table yet: it has not joined a cluster"
 	}

@@ -186,6 +186,24 @@ tests:
         expr: ALERTS{alertname="CodisServerRoleWrong", alertstate="firing"}
         exp_samples:
           - {labels: 'ALERTS{alertname="CodisServerRoleWrong",alertstate="firing",job="c",group="1",server="r:1",severity="warning"}', value: 1}
+  - name: CodisReplicaDiverged
+    interval: 15s
+    input_series:
+      - {series: 'codis_server_diverged{job="c",instance="n1",group="1",server="r:1"}', values: '1x40'}
+    promql_expr_test:
+      - eval_time: 4m
+        expr: ALERTS{alertname="CodisReplicaDiverged", alertstate="firing"}
+        exp_samples:
+          - {labels: 'ALERTS{alertname="CodisReplicaDiverged",alertstate="firing",job="c",group="1",server="r:1",severity="warning"}', value: 1}
+  - name: CodisDataRollback
+    interval: 15s
+    input_series:
+      - {series: 'codis_group_rollback{job="c",instance="n1",group="1"}', values: '1x40'}
+    promql_expr_test:
+      - eval_time: 4m
+        expr: ALERTS{alertname="CodisDataRollback", alertstate="firing"}
+        exp_samples:
+          - {labels: 'ALERTS{alertname="CodisDataRollback",alertstate="firing",job="c",group="1",severity="critical"}', value: 1}
   - name: CodisServerMemory
     interval: 15s
     input_series:

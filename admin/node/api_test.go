@@ -194,6 +194,7 @@ func TestAPI(t *testing.T) {
 	apiNodes(a, c)
 	apiSession(a)
 	a.answered["events"], a.answered["makeToken"] = true, true // see TestAPIEvents and TestToken
+	a.answered["acknowledge"] = true                           // it needs a rollback, see TestRollbackAlert
 	doc := mustRead[struct {
 		Paths map[string]map[string]struct {
 			OperationID string `json:"operationId"`
@@ -330,6 +331,7 @@ func apiGroups(a *apiClient, first, second *resptest.Server) {
 		a.tb.Errorf("promoted: %+v, %v", promoted, err)
 	}
 	a.promote(master)
+	a.ask(400, "POST /groups/3/ack", "")
 	a.ask(400, "POST /groups/3/replace", fmt.Sprintf(`{"addr":%q}`, replica))
 	a.ask(200, "POST /slots/assign", `{"auto":true}`)
 	groups := mustRead[[]struct {

@@ -92,9 +92,9 @@ func (r *run) remember(epoch uint64, result Result) {
 }
 
 // barrierLimit is long enough for a barrier that has to wait for a node's lease to
-// end.
+// end, after that node has failed to drain.
 func barrierLimit(s *topology.State) time.Duration {
-	return 2*s.Settings.Duration("lease") + time.Second
+	return 2*s.Settings.Duration("lease") + s.Settings.Duration("backend-timeout") + time.Second
 }
 
 // promoting is the working state of a promotion.
