@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"strconv"
-	"strings"
 	"time"
 
 	"codis/router/command"
@@ -135,15 +134,15 @@ func (s *session) changeProtocol(cmd *command.Command, args [][]byte) {
 	}
 	name := s.name
 	for len(rest) > 0 {
-		switch option := string(rest[0]); {
-		case strings.EqualFold(option, "AUTH") && len(rest) >= 3:
+		switch option := rest[0]; {
+		case command.OptionIs(option, "AUTH") && len(rest) >= 3:
 			if refusal := s.checkPassword(string(rest[1]), rest[2]); refusal != nil {
 				s.answer(cmd, refusal)
 				s.delay()
 				return
 			}
 			rest = rest[3:]
-		case strings.EqualFold(option, "SETNAME") && len(rest) >= 2:
+		case command.OptionIs(option, "SETNAME") && len(rest) >= 2:
 			if !validName(rest[1]) {
 				s.answer(cmd, []byte(badNameText))
 				return

@@ -160,17 +160,12 @@ func (w *blocked) parse(args [][]byte, keys []int) (timeout time.Duration, refus
 		take(name[1:], args[2:]...)
 		return parseTimeout(args[1])
 	}
-	at := command.BlockOption(args)
-	rest := append(append([][]byte{}, args[1:at]...), args[at+2:]...)
-	take(w.cmd.Name, rest...)
-	ms, err := strconv.ParseInt(string(args[at+1]), 10, 64)
-	switch {
-	case err != nil || ms > math.MaxInt64/int64(time.Millisecond):
-		return 0, []byte(notIntTimeoutText)
-	case ms < 0:
-		return 0, []byte(negativeText)
+	read, err := w.cmd.ParseStreamRead(args)
+	if err != nil {
+		return 0, resp.AppendError(nil, err.Error())
 	}
-	return time.Duration(ms) * time.Millisecond, nil
+	take(w.cmd.Name, read.Args[1:]...)
+	return read.Timeout, nil
 }
 
 // parseTimeout reads seconds; 0 is to wait for ever.
@@ -219,9 +214,9 @@ func (w *blocked) askLastIDs(args [][]byte, keys []int) {
 				ids[i] = bytes.Clone(r.Array[0].Array[0].Str)
 			}
 			if missing--; missing == 0 {
-				w.again = true // they are streams, or were none yet
-				at := command.BlockOption(args)
-				w.takes[0] = resp.AppendCommand(nil, append(append([][]byte{}, args[:at]...), args[at+2:]...)...)
+				w.again = true                         // they are streams, or were none yet
+				read, _ := w.cmd.ParseStreamRead(args) // parse has accepted it
+				w.takes[0] = resp.AppendCommand(nil, read.Args...)
 				w.look()
 			}
 		})

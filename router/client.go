@@ -38,8 +38,8 @@ func (s *session) client(cmd *command.Command, args [][]byte) {
 	case command.LocalClientInfo:
 		s.answerAs(cmd, resp.AppendVerbatim(nil, s.describe()+"\n"))
 	case command.LocalClientNoEvict, command.LocalClientNoTouch:
-		on := strings.EqualFold(string(args[2]), "ON")
-		if !on && !strings.EqualFold(string(args[2]), "OFF") {
+		on := command.OptionIs(args[2], "ON")
+		if !on && !command.OptionIs(args[2], "OFF") {
 			s.answer(cmd, []byte(syntaxText))
 			return
 		}
@@ -83,9 +83,9 @@ func (s *session) setInfo(attribute, value []byte) []byte {
 		return resp.AppendError(nil, fmt.Sprintf("ERR %s cannot contain spaces, newlines or special characters.", strings.ToLower(string(attribute))))
 	}
 	switch {
-	case strings.EqualFold(string(attribute), "LIB-NAME"):
+	case command.OptionIs(attribute, "LIB-NAME"):
 		s.libName = string(value)
-	case strings.EqualFold(string(attribute), "LIB-VER"):
+	case command.OptionIs(attribute, "LIB-VER"):
 		s.libVersion = string(value)
 	default:
 		return resp.AppendError(nil, fmt.Sprintf("ERR Unrecognized option '%.64s'", attribute))
@@ -95,12 +95,12 @@ func (s *session) setInfo(attribute, value []byte) []byte {
 
 func (s *session) setReply(cmd *command.Command, mode []byte) {
 	switch {
-	case strings.EqualFold(string(mode), "ON"):
+	case command.OptionIs(mode, "ON"):
 		s.reply = replyOn
 		s.answer(cmd, []byte(okText))
-	case strings.EqualFold(string(mode), "OFF"):
+	case command.OptionIs(mode, "OFF"):
 		s.reply = replyOff
-	case strings.EqualFold(string(mode), "SKIP"):
+	case command.OptionIs(mode, "SKIP"):
 		if s.reply != replyOff {
 			s.reply = replySkipNext
 		}
@@ -191,10 +191,10 @@ func (f *clientFilter) parse(args [][]byte, all *users) []byte {
 		if len(args) < 2 {
 			return []byte(syntaxText)
 		}
-		name, value := strings.ToUpper(string(args[0])), string(args[1])
+		name, value := command.OptionName(args[0]), string(args[1])
 		args = args[2:]
 		switch name {
-		case "ID":
+		case "id":
 			if f.ids == nil {
 				f.ids = make(map[int64]bool)
 			}
@@ -209,12 +209,12 @@ func (f *clientFilter) parse(args [][]byte, all *users) []byte {
 				}
 				value, args = string(args[0]), args[1:]
 			}
-		case "ADDR":
+		case "addr":
 			f.addr = value
-		case "LADDR":
+		case "laddr":
 			f.laddr = value
-		case "TYPE":
-			switch strings.ToLower(value) {
+		case "type":
+			switch command.OptionName([]byte(value)) {
 			case "normal":
 				f.clients = func(s *session) bool { return len(s.subs) == 0 }
 			case "pubsub":
@@ -224,17 +224,17 @@ func (f *clientFilter) parse(args [][]byte, all *users) []byte {
 			default:
 				return resp.AppendError(nil, fmt.Sprintf("ERR Unknown client type '%.64s'", value))
 			}
-		case "USER":
+		case "user":
 			if _, known := all.byName[value]; !known && value != defaultUser && value != adminUser {
 				return resp.AppendError(nil, fmt.Sprintf("ERR No such user '%.64s'", value))
 			}
 			f.user = value
-		case "SKIPME":
-			f.skipMe = strings.EqualFold(value, "yes")
-			if !f.skipMe && !strings.EqualFold(value, "no") {
+		case "skipme":
+			f.skipMe = command.OptionIs([]byte(value), "yes")
+			if !f.skipMe && !command.OptionIs([]byte(value), "no") {
 				return []byte(syntaxText)
 			}
-		case "MAXAGE":
+		case "maxage":
 			age, err := strconv.ParseInt(value, 10, 64)
 			if err != nil || age < 1 {
 				return []byte(notIntText)
@@ -331,8 +331,8 @@ func (s *session) clientUnblock(cmd *command.Command, args [][]byte) {
 		s.answer(cmd, []byte(notIntText))
 		return
 	}
-	withError := len(args) == 4 && strings.EqualFold(string(args[3]), "ERROR")
-	if len(args) > 4 || len(args) == 4 && !withError && !strings.EqualFold(string(args[3]), "TIMEOUT") {
+	withError := len(args) == 4 && command.OptionIs(args[3], "ERROR")
+	if len(args) > 4 || len(args) == 4 && !withError && !command.OptionIs(args[3], "TIMEOUT") {
 		s.answer(cmd, []byte("-ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR\r\n"))
 		return
 	}

@@ -44,7 +44,7 @@ var infoSections = []struct {
 func (s *session) info(cmd *command.Command, args [][]byte) {
 	wanted := make([]string, 0, len(args))
 	for _, arg := range args[1:] {
-		wanted = append(wanted, strings.ToLower(string(arg)))
+		wanted = append(wanted, command.OptionName(arg))
 	}
 	r, protocol, at := s.l.r, s.protocol, s.entrance
 	s.inBackground(cmd, func(ctx context.Context) []byte {

@@ -207,7 +207,7 @@ const (
 func (s *session) configSet(cmd *command.Command, args [][]byte) {
 	r := s.l.r
 	switch {
-	case len(args) != 4 || !strings.EqualFold(string(args[2]), eventsParameter):
+	case len(args) != 4 || !command.OptionIs(args[2], eventsParameter):
 		s.answer(cmd, []byte(configSetText))
 		return
 	case string(args[3]) == s.l.table.limits.events:

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 
 	"codis/migrate/fence"
 	"codis/migrate/keyspace"
@@ -235,7 +234,7 @@ func (s *session) slotsScan(cmd *command.Command, args [][]byte) {
 	}
 	count := "10"
 	switch {
-	case len(args) == 5 && strings.EqualFold(string(args[3]), "COUNT"):
+	case len(args) == 5 && command.OptionIs(args[3], "COUNT"):
 		count = string(args[4])
 		if n, err := strconv.Atoi(count); err != nil || n < 1 {
 			s.answer(cmd, []byte(notIntText))

@@ -134,7 +134,7 @@ func (s *session) refusal(cmd *command.Command, args [][]byte) string {
 }
 
 func isPatternOption(arg []byte) bool {
-	return strings.EqualFold(string(arg), "BY") || strings.EqualFold(string(arg), "GET")
+	return command.OptionIs(arg, "BY") || command.OptionIs(arg, "GET")
 }
 
 // listUsers returns the cluster's users, and before them those who have their passwords from the
@@ -270,7 +270,7 @@ func (s *session) listCategories(cmd *command.Command, args [][]byte) {
 			switch {
 			case len(args) == 2:
 				found[strings.TrimPrefix(category, "@")] = true
-			case strings.EqualFold(category, "@"+string(args[2])):
+			case category == "@"+command.OptionName(args[2]):
 				found[c.Name] = true
 			}
 		}

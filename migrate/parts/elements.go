@@ -1,13 +1,13 @@
 package parts
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"strconv"
 
 	"codis/migrate/pipeline"
 	"codis/migrate/stream"
+	"codis/router/command"
 	"codis/router/resp"
 )
 
@@ -52,21 +52,21 @@ func (e *elements) written(w stream.Write) bool {
 	case "smove", "zincrby":
 		named = named[1:2]
 	case "zadd":
-		for len(named) > 0 && !isNumber(named[0]) {
-			named = named[1:]
+		for at, option := range command.Lookup([]byte(w.Command)).Options(w.Args) {
+			if named = w.Args[at:]; option == "" { // the first score
+				break
+			}
 		}
 		if len(named) < 2 {
 			return false
 		}
 		named, step = named[1:], 2
 	case "hexpire", "hpexpire", "hexpireat", "hpexpireat", "hpersist", "hgetdel", "hgetex", "hsetex":
-		for len(named) > 0 && !bytes.EqualFold(named[0], []byte("fields")) {
-			named = named[1:]
-		}
-		if len(named) < 2 {
+		at := command.Lookup([]byte(w.Command)).Option(w.Args, "fields")
+		if at == 0 {
 			return false
 		}
-		if named = named[2:]; w.Command == "hsetex" {
+		if named = w.Args[at+2:]; w.Command == "hsetex" {
 			step = 2
 		}
 	case "zpopmin", "zpopmax", "zremrangebyscore", "zremrangebyrank", "zremrangebylex":
@@ -82,12 +82,6 @@ func (e *elements) written(w stream.Write) bool {
 		e.dirty[string(named[i])] = struct{}{}
 	}
 	return true
-}
-
-// isNumber tells a score from an option of ZADD.
-func isNumber(word []byte) bool {
-	_, err := strconv.ParseFloat(string(word), 64)
-	return err == nil
 }
 
 func (e *elements) round(ctx context.Context, c *Copy, s Servers) (int, error) {

@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"codis/migrate/stream"
+	"codis/router/command"
 	"codis/router/resp"
 )
 
@@ -58,10 +59,10 @@ func (l *list) written(w stream.Write) bool {
 			return true // it was named twice, as source and as target
 		}
 		pop, push := change{offset: w.Offset, right: -1}, change{offset: w.Offset, left: 1}
-		if w.Command == "lmove" && bytes.EqualFold(w.Args[3], []byte("left")) {
+		if w.Command == "lmove" && command.OptionIs(w.Args[3], "left") {
 			pop.left, pop.right = -1, 0
 		}
-		if w.Command == "lmove" && bytes.EqualFold(w.Args[4], []byte("right")) {
+		if w.Command == "lmove" && command.OptionIs(w.Args[4], "right") {
 			push.left, push.right = 0, 1
 		}
 		if bytes.Equal(w.Args[1], w.Key) {

@@ -104,7 +104,7 @@ func (p *parser) command(args [][]byte) error {
 	for _, i := range p.at {
 		w.DB, w.Key = p.db, args[i]
 		p.written(w)
-		if db, ok := otherDatabase(c.Name, args); ok {
+		if db, ok := otherDatabase(c, args); ok {
 			w.DB = db
 			p.written(w)
 		}
@@ -113,16 +113,14 @@ func (p *parser) command(args [][]byte) error {
 }
 
 // otherDatabase returns the database that a command writes to beside the selected one.
-func otherDatabase(name string, args [][]byte) (db int, ok bool) {
+func otherDatabase(c *command.Command, args [][]byte) (db int, ok bool) {
 	at := -1
-	switch name {
+	switch c.Name {
 	case "move":
 		at = 2
 	case "copy":
-		for i := 3; i+1 < len(args) && at < 0; i++ {
-			if bytes.EqualFold(args[i], []byte("db")) {
-				at = i + 1
-			}
+		if option := c.Option(args, "db"); option > 0 {
+			at = option + 1
 		}
 	}
 	if at < 0 {

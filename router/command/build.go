@@ -106,7 +106,7 @@ func newCommand(r *row) *Command {
 		First: r.first, Last: r.last, Step: r.step,
 		specs: r.specs, info: &r.info,
 	}
-	c.extract = extractors[r.name]
+	c.grammar, c.extract = grammars[r.name], extractors[r.name]
 	c.numkeys = numkeysErrorsOf(c)
 	c.Key = onlyKey(c)
 	for i := range r.subs {

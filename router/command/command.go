@@ -107,6 +107,7 @@ type Command struct {
 	Subs []*Command
 
 	specs   []keySpec
+	grammar grammar
 	extract extractor
 	numkeys numkeysErrors
 	check   checker

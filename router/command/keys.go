@@ -8,7 +8,7 @@ import (
 // agree with the server's own parser of that command.
 type extractor func(c *Command, dst []int, args [][]byte) ([]int, error)
 
-// extractors maps names of commands to their extractors, which are in options.go.
+// extractors maps names of commands to their extractors, which are in extract.go.
 var extractors = map[string]extractor{
 	"sort":              sortKeys,
 	"sort_ro":           sortKeys,
@@ -180,14 +180,14 @@ func (s *keySpec) appendKeys(c *Command, dst []int, args [][]byte) ([]int, error
 func (s *keySpec) afterKeyword(args [][]byte) int {
 	if s.from >= 0 {
 		for i := s.from; i < len(args)-1; i++ {
-			if tokenIs(args[i], s.keyword) {
+			if OptionIs(args[i], s.keyword) {
 				return i + 1
 			}
 		}
 		return 0
 	}
 	for i := len(args) + s.from; i > 1; i-- {
-		if tokenIs(args[i], s.keyword) {
+		if OptionIs(args[i], s.keyword) {
 			return i + 1
 		}
 	}

@@ -1,7 +1,6 @@
 package command
 
 import (
-	"bytes"
 	"encoding/binary"
 	"math/bits"
 )
@@ -117,19 +116,6 @@ func equalFold(b []byte, want string) bool {
 		}
 	}
 	return true
-}
-
-// tokenIs reports whether the server would take b for the option want. It
-// compares options as C strings: what follows a zero byte does not count, so
-// "store\x00" is STORE to it, and must be to us.
-func tokenIs(b []byte, want string) bool {
-	if len(b) < len(want) {
-		return false
-	}
-	if i := bytes.IndexByte(b, 0); i >= 0 {
-		b = b[:i]
-	}
-	return equalFold(b, want)
 }
 
 func lower(c byte) byte {

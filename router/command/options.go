@@ -2,182 +2,157 @@ package command
 
 import (
 	"bytes"
+	"iter"
+	"math"
+	"time"
 )
 
-const (
-	errSortBy = Error("ERR BY option of SORT denied: keys formed by the pattern may be in another slot; " +
-		"put the hash tag of the sorted key before the *, or use BY nosort")
-	errSortGet = Error("ERR GET option of SORT denied: keys formed by the pattern may be in another slot; " +
-		"put the hash tag of the sorted key before the *")
+// This file is the option parser of the router, the ACL checks and the replication stream.
+// It follows the server's rules: names are compared as C strings in any ASCII case, an
+// option's value is never taken for an option, and the last of a repeated option counts.
+
+// OptionIs reports whether the server would take arg for the option name. Anything after a
+// zero byte is ignored, so "store\x00x" is STORE.
+func OptionIs(arg []byte, name string) bool {
+	if len(arg) > len(name) && arg[len(name)] == 0 {
+		arg = arg[:len(name)]
+	}
+	return equalFold(arg, name)
+}
+
+// OptionName returns the lower-case name of the option that the server would take arg for.
+func OptionName(arg []byte) string {
+	name := bytes.Clone(cString(arg))
+	for i, c := range name {
+		name[i] = lower(c)
+	}
+	return string(name)
+}
+
+func cString(arg []byte) []byte {
+	before, _, _ := bytes.Cut(arg, []byte{0})
+	return before
+}
+
+// grammar describes the options of a command. They start at the argument first.
+type grammar struct {
+	first   int
+	options []option
+}
+
+// option is a name followed by a fixed number of values, or by allValues.
+type option struct {
+	name   string
+	values int
+}
+
+// allValues marks an option whose values are the rest of the request, at least one.
+const allValues = -1
+
+var (
+	sortGrammar  = grammar{2, []option{{"asc", 0}, {"desc", 0}, {"alpha", 0}, {"limit", 2}, {"store", 1}, {"by", 1}, {"get", 1}}}
+	xreadGrammar = grammar{1, []option{{"block", 1}, {"count", 1}, {"claim", 1}, {"group", 2}, {"noack", 0}, {"streams", allValues}}}
+	geoOptions   = []option{{"count", 1}, {"store", 1}, {"storedist", 1}}
+	// The other options of the hash field commands take numbers, which cannot be mistaken for FIELDS.
+	fieldsGrammar = grammar{2, []option{{"fields", allValues}}}
 )
 
-// sortOptions calls see for each option of SORT that names keys, with the
-// index of its argument. It reads the request as the server's own parser
-// does, up to the first thing that the server refuses: COMMAND GETKEYS takes
-// `SORT k STORE limit STORE a` for a store to "limit", the server stores to a.
-func sortOptions(args [][]byte, see func(option string, at int)) {
-	for i := 2; i < len(args); i++ {
-		left := len(args) - i - 1
-		switch arg := args[i]; {
-		case tokenIs(arg, "asc"), tokenIs(arg, "desc"), tokenIs(arg, "alpha"):
-		case tokenIs(arg, "limit") && left >= 2:
-			i += 2
-		case tokenIs(arg, "store") && left >= 1:
-			see("store", i+1)
-			i++
-		case tokenIs(arg, "by") && left >= 1:
-			see("by", i+1)
-			i++
-		case tokenIs(arg, "get") && left >= 1:
-			see("get", i+1)
-			i++
-		default:
+// grammars has the commands whose options matter to the proxy.
+var grammars = map[string]grammar{
+	"sort": sortGrammar, "sort_ro": sortGrammar,
+	"xread": xreadGrammar, "xreadgroup": xreadGrammar,
+	"georadius": {6, geoOptions}, "georadiusbymember": {5, geoOptions},
+	"hexpire": fieldsGrammar, "hpexpire": fieldsGrammar, "hexpireat": fieldsGrammar, "hpexpireat": fieldsGrammar,
+	"hpersist": fieldsGrammar, "hgetdel": fieldsGrammar, "hgetex": fieldsGrammar, "hsetex": fieldsGrammar,
+
+	"bitfield": {2, []option{{"get", 2}, {"overflow", 1}, {"set", 3}, {"incrby", 3}}},
+	"copy":     {3, []option{{"db", 1}, {"replace", 0}}},
+	"migrate":  {6, []option{{"auth", 1}, {"auth2", 2}, {"keys", allValues}}},
+	"zadd":     {2, []option{{"nx", 0}, {"xx", 0}, {"gt", 0}, {"lt", 0}, {"ch", 0}, {"incr", 0}}},
+}
+
+// Options yields the index in args and the lower-case name of each option of a request. The
+// name is empty for an argument that is not a known option or lacks its values. Commands
+// without an entry in grammars yield nothing.
+func (c *Command) Options(args [][]byte) iter.Seq2[int, string] {
+	return func(yield func(int, string) bool) { c.grammar.parse(args, yield) }
+}
+
+func (g grammar) parse(args [][]byte, yield func(int, string) bool) {
+	for at := g.first; g.options != nil && at < len(args); at++ {
+		o := g.match(args[at:])
+		if !yield(at, o.name) || o.values == allValues {
 			return
 		}
+		at += o.values
 	}
 }
 
-// sortKeys finds the sorted key, and the key of the last STORE, which is the one that the
-// server uses. SORT_RO refuses STORE.
-func sortKeys(c *Command, dst []int, args [][]byte) ([]int, error) {
-	if len(args) < 2 {
-		return dst, c.arityError()
-	}
-	dst = append(dst, 1)
-	store := 0
-	sortOptions(args, func(option string, at int) {
-		if option == "store" {
-			store = at
-		}
-	})
-	if store == 0 || c.Flags.Has(FlagReadonly) {
-		return dst, nil
-	}
-	return append(dst, store), nil
-}
-
-// checkSort refuses patterns that may name keys of other slots. The server that sorts
-// does not have those keys: it would treat them as missing, without an error.
-func checkSort(_ *Command, args [][]byte, slotOf func(key []byte) int) (err error) {
-	if len(args) < 2 {
-		return nil
-	}
-	sorted := slotOf(args[1])
-	sortOptions(args, func(option string, at int) {
-		if option == "store" || err != nil || patternStays(args[at], slotOf, sorted) {
-			return
-		}
-		if err = errSortGet; option == "by" {
-			err = errSortBy
-		}
-	})
-	return err
-}
-
-// patternStays reports whether every key that pattern can name is in slot. Without a '*'
-// it names none: BY then means not to sort, GET # is the element itself, and any other
-// GET is nil. With a '*', each element is put in its place. Then the slot is certain only
-// if a complete hash tag stands before it.
-func patternStays(pattern []byte, slotOf func(key []byte) int, slot int) bool {
-	star := bytes.IndexByte(pattern, '*')
-	if star < 0 {
-		return true
-	}
-	open := bytes.IndexByte(pattern[:star], '{')
-	if open < 0 || bytes.IndexByte(pattern[open:star], '}') < 0 {
-		return false
-	}
-	return slotOf(pattern) == slot
-}
-
-// xreadOptions reads XREAD and XREADGROUP as the server's own parser does. It returns the
-// index of the first key, 0 without STREAMS, and that of the last BLOCK before it, 0 for none.
-// A consumer may be called STREAMS: looking for that word anywhere, as the key spec says, would
-// take the wrong keys.
-func xreadOptions(args [][]byte) (first, block int) {
-	for i := 1; i < len(args); i++ {
-		switch arg := args[i]; {
-		case tokenIs(arg, "streams"):
-			return i + 1, block
-		case tokenIs(arg, "block"):
-			block = i
-			i++
-		case tokenIs(arg, "count"), tokenIs(arg, "claim"):
-			i++
-		case tokenIs(arg, "group"):
-			i += 2
+func (g grammar) match(args [][]byte) option {
+	for _, o := range g.options {
+		if len(args) > max(o.values, -o.values) && OptionIs(args[0], o.name) {
+			return o
 		}
 	}
-	return 0, 0
+	return option{}
 }
 
-// BlockOption returns the index of BLOCK in an XREAD or XREADGROUP, 0 when it has none.
+// Option returns the index in args of the last occurrence of an option, or 0 if there is none.
+func (c *Command) Option(args [][]byte, name string) (index int) {
+	for at, option := range c.Options(args) {
+		if option == name {
+			index = at
+		}
+	}
+	return index
+}
+
+// BlockOption returns the index of the last BLOCK in an XREAD or XREADGROUP, or 0 if there is none.
 func BlockOption(args [][]byte) int {
-	_, block := xreadOptions(args)
-	return block
+	xread := Command{grammar: xreadGrammar}
+	if xread.Option(args, "streams") == 0 {
+		return 0
+	}
+	return xread.Option(args, "block")
 }
 
-// xreadKeys finds the keys: the first half of what follows STREAMS. The other half are
-// IDs. If the number is odd, the server refuses the request, and any of the keys leads to
-// a server.
-func xreadKeys(_ *Command, dst []int, args [][]byte) ([]int, error) {
-	first, _ := xreadOptions(args)
-	if first == 0 || first >= len(args) {
-		return dst, ErrSyntax
-	}
-	count := max((len(args)-first)/2, 1)
-	for i := first; i < first+count; i++ {
-		dst = append(dst, i)
-	}
-	return dst, nil
+// StreamRead is a parsed XREAD or XREADGROUP.
+type StreamRead struct {
+	// Args is the request without any BLOCK option, so that a server never blocks on it.
+	Args [][]byte
+	// Timeout is the value of BLOCK; 0 waits forever.
+	Timeout time.Duration
+	// Claims is set by CLAIM: pending entries become readable after MinIdle, without any write to the key.
+	Claims  bool
+	MinIdle time.Duration
 }
 
-// georadiusKeys finds the key, and the key of every STORE and STOREDIST. The server uses
-// the last of these, COMMAND GETKEYS tells the first of each. Here all of them count: a
-// request that names several must have them all in one slot, so it is right whichever the
-// server uses.
-func georadiusKeys(c *Command, dst []int, args [][]byte) ([]int, error) {
-	if len(args) < 2 {
-		return dst, c.arityError()
-	}
-	dst = append(dst, 1)
-	options := 6 // key, longitude, latitude, radius, unit
-	if c.Name == "georadiusbymember" {
-		options = 5
-	}
-	for i := options; i < len(args); i++ {
-		switch arg := args[i]; {
-		case tokenIs(arg, "count"):
-			i++
-		case (tokenIs(arg, "store") || tokenIs(arg, "storedist")) && i+1 < len(args):
-			i++
-			dst = append(dst, i)
+// ParseStreamRead parses an XREAD or XREADGROUP. It validates every BLOCK, with the server's
+// error texts, and leaves the other options for the server to validate.
+func (c *Command) ParseStreamRead(args [][]byte) (StreamRead, error) {
+	read, copied := StreamRead{Args: make([][]byte, 0, len(args))}, 0
+	for at, option := range c.Options(args) {
+		switch option {
+		case "block":
+			ms, ok := parseInt(args[at+1])
+			switch {
+			case !ok:
+				return StreamRead{}, Error("ERR timeout is not an integer or out of range")
+			case ms < 0:
+				return StreamRead{}, Error("ERR timeout is negative")
+			}
+			read.Timeout = milliseconds(ms)
+			read.Args, copied = append(read.Args, args[copied:at]...), at+2
+		case "claim":
+			ms, _ := parseInt(args[at+1])
+			read.Claims, read.MinIdle = true, milliseconds(ms)
 		}
 	}
-	return dst, nil
+	read.Args = append(read.Args, args[copied:]...)
+	return read, nil
 }
 
-// migrateKeys serves COMMAND GETKEYS only: the proxy refuses MIGRATE. The key is args[3].
-// If that is empty, the keys follow KEYS.
-func migrateKeys(_ *Command, dst []int, args [][]byte) ([]int, error) {
-	if len(args) < 6 {
-		return dst, ErrNoKeys
-	}
-	for i := 6; i < len(args); i++ {
-		switch arg := args[i]; {
-		case tokenIs(arg, "auth"):
-			i++
-		case tokenIs(arg, "auth2"):
-			i += 2
-		case tokenIs(arg, "keys") && i+1 < len(args):
-			if len(args[3]) > 0 {
-				return dst, ErrNoKeys
-			}
-			for i++; i < len(args); i++ {
-				dst = append(dst, i)
-			}
-			return dst, nil
-		}
-	}
-	return append(dst, 3), nil
+// milliseconds clamps to about a century, so that adding the result to a time cannot overflow.
+func milliseconds(ms int64) time.Duration {
+	return min(time.Duration(max(ms, 0)), math.MaxInt64/3/time.Millisecond) * time.Millisecond
 }

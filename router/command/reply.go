@@ -298,16 +298,16 @@ func appendTexts(dst []byte, texts [][2]string) []byte {
 func appendList(dst []byte, filter [][]byte) []byte {
 	keep := func(*Command) bool { return true }
 	if len(filter) > 0 {
-		if len(filter) != 3 || !equalFold(filter[0], "filterby") {
+		if len(filter) != 3 || !OptionIs(filter[0], "filterby") {
 			return resp.AppendError(dst, string(ErrSyntax))
 		}
 		switch value := filter[2]; {
-		case equalFold(filter[1], "module"):
+		case OptionIs(filter[1], "module"):
 			keep = func(*Command) bool { return false } // nothing here says which module
-		case equalFold(filter[1], "aclcat"):
-			category := "@" + strings.ToLower(string(value))
+		case OptionIs(filter[1], "aclcat"):
+			category := "@" + OptionName(value)
 			keep = func(c *Command) bool { return hasWord(c.info.acl, category) }
-		case equalFold(filter[1], "pattern"):
+		case OptionIs(filter[1], "pattern"):
 			keep = func(c *Command) bool { return globFold(string(value), c.Name) }
 		default:
 			return resp.AppendError(dst, string(ErrSyntax))
@@ -408,7 +408,7 @@ func (c *Command) specOf(request [][]byte, nth int) *keySpec {
 // setKeyFlags: SET reads its key only with GET.
 func setKeyFlags(request [][]byte) keyFlags {
 	for _, arg := range request[3:] {
-		if tokenIs(arg, "get") {
+		if OptionIs(arg, "get") {
 			return keyRW | keyAccess | keyUpdate
 		}
 	}
@@ -420,9 +420,9 @@ func bitfieldKeyFlags(request [][]byte) keyFlags {
 	for i := 2; i < len(request); i++ {
 		left := len(request) - i - 1
 		switch arg := request[i]; {
-		case tokenIs(arg, "get") && left >= 2:
+		case OptionIs(arg, "get") && left >= 2:
 			i += 2
-		case tokenIs(arg, "overflow") && left >= 1:
+		case OptionIs(arg, "overflow") && left >= 1:
 			i++
 		default:
 			return keyRW | keyAccess | keyUpdate
