@@ -24,10 +24,12 @@ import (
 	"unicode"
 
 	"codis/migrate"
+	"codis/migrate/audit"
 	"codis/migrate/failover"
 	"codis/migrate/keyspace"
 	"codis/migrate/probe"
 	"codis/migrate/redis"
+	"codis/migrate/writefence"
 	"codis/raftstore"
 	"codis/raftstore/topology"
 	"codis/router"
@@ -76,6 +78,7 @@ func DefaultConfig() Config {
 		Redis: Redis{
 			Inspect: redis.Inspect, BeginFollow: failover.BeginFollow, AwaitCopy: failover.AwaitCopy, Release: failover.Release,
 			Stand: failover.Stand, Succeed: failover.Succeed, Users: redis.AskUsers,
+			Sample: audit.Take, CheckReplica: audit.CheckReplica, PrepareFence: writefence.Prepare,
 			ForgetPromotion: failover.ForgetPromotion, GiveFunctions: failover.GiveFunctions,
 			Measure: keyspace.Measure, InspectKeys: keyspace.Inspect, DropReserved: keyspace.DropReserved, DropOthers: keyspace.DropOthers,
 			DeleteForeign: keyspace.DeleteForeign, Bring: keyspace.Bring,
@@ -151,6 +154,9 @@ type Redis struct {
 	Stand                  func(context.Context, failover.Succession) (failover.Standing, error)
 	Succeed                func(context.Context, failover.Succession) error
 	Users                  func(context.Context, redis.Target) ([]string, error)
+	Sample                 func(context.Context, redis.Target) (audit.Sample, error)
+	CheckReplica           func(context.Context, audit.Link) error
+	PrepareFence           func(context.Context, redis.Target) (*writefence.Fence, error)
 	ForgetPromotion        func(context.Context, failover.Forget) error
 	GiveFunctions          func(context.Context, *topology.State, int) (failover.Functions, error)
 	Measure                func(context.Context, keyspace.Survey) (keyspace.Load, error)

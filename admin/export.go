@@ -24,7 +24,8 @@ func importOperations() []Operation {
 			"in an export: set backend-password before, or add them to the text (\"password\" of a group,\n" +
 			"\"backend-password\" in the settings).\n" +
 			"A master that is a replica of a server outside, or has a replica because it is too old itself,\n" +
-			"needs CUTOVER: see codis docs codis3.",
+			"needs CUTOVER: see codis docs codis3. Interrupting codis import cancels a waiting cutover.\n" +
+			"Disconnecting another client does not, so scripts should retry with NOWAIT instead.",
 		Examples: []string{"codis import cluster.json --dry-run", "codis import dump.json --cut-over", "codis export --addr old:19000 | codis import - --addr new:19000"},
 	}}
 }

@@ -24,6 +24,8 @@ type importRequest struct {
 	DryRun bool     `words:"[DRYRUN]" json:"dry_run" doc:"only look whether it can be done"`
 	// CutOver is for masters of the text that are replicas of others, or have replicas in the place of which they are too old.
 	CutOver bool `words:"[CUTOVER]" json:"cut_over" doc:"replicas take the place of masters that stay outside, once these have no clients any more"`
+	// NoWait lets the caller do the waiting, so that a cutover cannot outlive the caller.
+	NoWait bool `words:"[NOWAIT]" json:"no_wait" doc:"fail instead of waiting if the cutover is blocked; in a dry run, list only what blocks it"`
 }
 
 func (r importRequest) dry() bool { return r.DryRun }
@@ -75,6 +77,10 @@ func (o *Ops) importCluster(ctx context.Context, who Caller, q importRequest) (d
 	if err != nil {
 		return done, err
 	}
+	if r.Dry && q.NoWait {
+		done.Notes, err = o.cutOverBlockers(ctx, r.heirs)
+		return done, err
+	}
 	if r.Dry {
 		r.tell(&done, groups)
 		if err := o.tellHeirs(ctx, &done, r.heirs); err != nil {
@@ -90,6 +96,17 @@ func (o *Ops) importCluster(ctx context.Context, who Caller, q importRequest) (d
 		if !q.CutOver {
 			return done, refuse(topology.CodeBusy, "DRYRUN says how far that is; CUTOVER does it, once the old servers have no clients any more", "%s first", &r.heirs[0])
 		}
+		ready := o.awaitHeirs
+		if q.NoWait {
+			ready = o.checkHeirs
+		}
+		if err := ready(ctx, r.heirs); err != nil {
+			return done, err
+		}
+		// Stopping halfway would leave the old masters fenced and the cluster without groups.
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), o.cfg.ScanTimeout/2)
+		defer cancel()
 		if err := o.cutOver(ctx, &done, r.heirs); err != nil {
 			return done, err
 		}

@@ -1,10 +1,10 @@
 package admin
 
 import (
-	"encoding/json"
 	"fmt"
 	"strings"
 
+	"codis/admin/textfile"
 	"codis/raftstore/topology"
 )
 
@@ -43,7 +43,7 @@ type codis3Group struct {
 // their keys. What has no place here is noted.
 func readCodis3(text []byte) (Import, error) {
 	var config codis3
-	if err := json.Unmarshal(text, &config); err != nil {
+	if err := textfile.UnmarshalJSON(text, &config); err != nil {
 		return Import{}, badArg("the configuration of Codis can't be read: %v", err)
 	}
 	r := Import{Export: Export{Format: ExportFormat, Settings: map[string]string{}}}

@@ -7,8 +7,10 @@ import (
 	"sync"
 	"time"
 
+	"codis/migrate/audit"
 	"codis/migrate/failover"
 	"codis/migrate/redis"
+	"codis/migrate/writefence"
 	"codis/raftstore/topology"
 )
 
@@ -20,6 +22,9 @@ type heir struct {
 	old, facts redis.Facts
 	// others follow the old master, too, and are to follow the heir.
 	others []redis.Target
+	// fence and promoted record how far the cutover has progressed.
+	fence    *writefence.Fence
+	promoted bool
 }
 
 // follows says whether a server is a replica of the old master.
@@ -60,7 +65,7 @@ const (
 // tellHeirs notes how far each heir is.
 func (o *Ops) tellHeirs(ctx context.Context, done *Notes, heirs []heir) error {
 	return o.eachHeir(heirs, func(h *heir) (string, error) {
-		now, err := o.cfg.Redis.Stand(ctx, h.Succession)
+		now, err := o.standing(ctx, h)
 		if err != nil {
 			return "", err
 		}
@@ -91,21 +96,10 @@ func (o *Ops) eachHeir(heirs []heir, ask func(*heir) (string, error), tell func(
 	return nil
 }
 
-// cutOver waits until nobody uses the old masters any more and the heirs have all of their data. Then it makes the heirs
-// masters, and the other replicas follow them. Until then nothing is changed.
+// cutOver promotes the heirs, and points the other replicas at them.
 func (o *Ops) cutOver(ctx context.Context, done *Notes, heirs []heir) error {
-	if err := o.awaitHeirs(ctx, heirs); err != nil {
+	if err := o.promoteHeirs(ctx, done, heirs); err != nil {
 		return err
-	}
-	var made []string
-	err := o.eachHeir(heirs, func(h *heir) (string, error) {
-		return h.facts.Addr, o.cfg.Redis.Succeed(ctx, h.Succession)
-	}, func(addr string) { made = append(made, addr) })
-	if err != nil {
-		return succeeded(err, heirs)
-	}
-	for i := range heirs {
-		done.notef("%s; writes that still come to that one are refused (min-slaves-to-write)", &heirs[i])
 	}
 	// Nobody is served by now, so a replica that can't follow is left behind.
 	ctx, cancel := share(ctx, cutOverShare)
@@ -124,31 +118,69 @@ func (o *Ops) cutOver(ctx context.Context, done *Notes, heirs []heir) error {
 	}, func(text string) { done.notef("%s", text) })
 }
 
-// succeeded adds to an error who the masters are by then: the text can't be imported again as it is.
+// succeeded adds the promoted servers to an error, because a retry must name them as the masters.
 func succeeded(err error, heirs []heir) error {
-	if len(heirs) == 0 {
-		return err
-	}
 	var list []string
 	for _, h := range heirs {
-		list = append(list, fmt.Sprintf("%s for %s", h.facts.Addr, h.old.Addr))
+		if h.promoted {
+			list = append(list, fmt.Sprintf("%s for %s", h.facts.Addr, h.old.Addr))
+		}
 	}
-	return fmt.Errorf("%w (the old masters refuse writes, and the new ones have all data: put their addresses into the text, and import it again: %s)", err, strings.Join(list, ", "))
+	if list == nil {
+		return err
+	}
+	return fmt.Errorf("%w (these servers are already masters with all data; put their addresses into the file and import it again: %s)", err, strings.Join(list, ", "))
 }
 
+// standing returns the heir's progress. It fails if promoting the heir would lose data.
+func (o *Ops) standing(ctx context.Context, h *heir) (failover.Standing, error) {
+	now, err := o.cfg.Redis.Stand(ctx, h.Succession)
+	if err != nil {
+		return now, err
+	}
+	if err := o.cfg.Redis.CheckReplica(ctx, audit.Link{Replica: h.Heir, Master: h.Old}); err != nil {
+		return now, err
+	}
+	s, err := o.cfg.Redis.Sample(ctx, h.Heir)
+	if err == nil && s.Evicts() && s.Used > s.MaxMemory { // only a replica ignores the limit
+		err = fmt.Errorf("%w: %s uses %s and would evict keys once promoted (%s); raise its maxmemory", audit.ErrEvicts, s.Addr, audit.Size(s.Used), s.Limit())
+	}
+	return now, err
+}
+
+// cutOverBlockers lists what the cutover has to wait for.
+func (o *Ops) cutOverBlockers(ctx context.Context, heirs []heir) (blockers []string, err error) {
+	err = o.eachHeir(heirs, func(h *heir) (string, error) {
+		now, err := o.standing(ctx, h)
+		if err != nil || now.Waits() == "" {
+			return "", err
+		}
+		return fmt.Sprintf("%s, but %s", h, now.Waits()), nil
+	}, func(text string) { blockers = append(blockers, text) })
+	return blockers, err
+}
+
+func cutOverBlocked(blockers []string) error {
+	return refuse(topology.CodeBusy, "stop the clients of the old servers, such as the proxies of Codis 3, and repeat the command; nothing has been changed", "%s", strings.Join(blockers, "; "))
+}
+
+// checkHeirs fails unless the cutover can start now.
+func (o *Ops) checkHeirs(ctx context.Context, heirs []heir) error {
+	blockers, err := o.cutOverBlockers(ctx, heirs)
+	if err == nil && blockers != nil {
+		return cutOverBlocked(blockers)
+	}
+	return err
+}
+
+// awaitHeirs waits until the old masters have no clients and the heirs have all of their data.
 func (o *Ops) awaitHeirs(ctx context.Context, heirs []heir) error {
 	ctx, cancel := share(ctx, cutOverShare)
 	defer cancel()
 	told := time.Now()
 	for last := []string(nil); ; {
-		var waits []string
-		if err := o.eachHeir(heirs, func(h *heir) (string, error) {
-			now, err := o.cfg.Redis.Stand(ctx, h.Succession)
-			if err != nil || now.Waits() == "" {
-				return "", err
-			}
-			return fmt.Sprintf("%s, but %s", h, now.Waits()), nil
-		}, func(text string) { waits = append(waits, text) }); err != nil {
+		waits, err := o.cutOverBlockers(ctx, heirs)
+		if err != nil {
 			if ctx.Err() == nil || last == nil {
 				return err
 			}
@@ -164,7 +196,7 @@ func (o *Ops) awaitHeirs(ctx context.Context, heirs []heir) error {
 		select {
 		case <-time.After(cutOverPoll): // the servers do not notify
 		case <-ctx.Done():
-			return refuse(topology.CodeBusy, "stop the clients of the old servers, such as the proxies of Codis 3, and repeat the command; nothing has been changed", "%s", strings.Join(waits, "; "))
+			return cutOverBlocked(waits)
 		}
 	}
 }

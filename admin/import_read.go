@@ -3,11 +3,24 @@ package admin
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"slices"
 
 	"codis/admin/textfile"
 	"codis/raftstore/topology"
 )
+
+// ParseExport parses and validates the output of CODIS.EXPORT, as an import would.
+func ParseExport(data []byte) (Export, error) {
+	r, err := readImport(data)
+	if err == nil {
+		err = r.check()
+	}
+	if err != nil {
+		return Export{}, errors.New(refusalOf(err).Message)
+	}
+	return r.Export, nil
+}
 
 // readImport reads the text of an export, or of a Codis 3 dashboard.
 func readImport(data []byte) (Import, error) {
@@ -21,7 +34,7 @@ func readImport(data []byte) (Import, error) {
 		Group  json.RawMessage `json:"group"`
 	}
 	if err := json.Unmarshal(text, &head); err != nil {
-		return Import{}, badArg("the text is not JSON: %v", err)
+		return Import{}, badArg("the text is not JSON: %v", textfile.Locate(decoded, err))
 	}
 	switch {
 	case head.Format == nil && head.Group != nil:
@@ -35,7 +48,7 @@ func readImport(data []byte) (Import, error) {
 	d := json.NewDecoder(bytes.NewReader(text))
 	d.DisallowUnknownFields() // a misspelt field must not be ignored silently
 	if err := d.Decode(&r.Export); err != nil {
-		return Import{}, badArg("the text can't be read: %v", err)
+		return Import{}, badArg("the text can't be read: %v", textfile.Locate(decoded, err))
 	}
 	return r, nil
 }

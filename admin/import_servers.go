@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"codis/migrate/audit"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
 )
@@ -65,6 +66,9 @@ func (r *Import) inspectGroup(ctx context.Context, a *attacher, g *exportGroup) 
 			continue
 		}
 		facts, err := a.ops.cfg.Redis.Inspect(ctx, a.target(server.Addr))
+		if err == nil {
+			err = a.ops.cfg.Redis.CheckReplica(ctx, audit.Link{Replica: a.target(server.Addr), Master: a.target(g.Master)})
+		}
 		switch {
 		case err != nil && ctx.Err() != nil:
 			return serverError(err, "")

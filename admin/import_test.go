@@ -260,6 +260,7 @@ func TestAwaitHeirs(t *testing.T) {
 	t.Parallel()
 	asked := 0
 	o := &Ops{log: slog.New(slog.DiscardHandler)}
+	admintest.NewServers().Fill(&o.cfg.Redis)
 	o.cfg.Redis.Stand = func(ctx context.Context, _ failover.Succession) (failover.Standing, error) {
 		if asked++; asked > 1 {
 			<-ctx.Done()
