@@ -56,14 +56,14 @@ func TestBusyServer(t *testing.T) {
 	t.Parallel()
 	server := resptest.StartRedis(t)
 	server.Do(t, "EVAL", "for i = 1, 2000 do redis.call('SET', i, i) end", "0")
-	s := &copying{group: 1}
+	s := &snapshot{group: group{ID: 1, Master: server.Addr}}
 	defer s.close()
-	if err := s.open(t.Context(), Config{}, server.Addr, nil); err != nil {
+	if err := s.open(t.Context(), Config{}); err != nil {
 		t.Fatal(err)
 	}
 	server.Do(t, "CONFIG", "SET", "rdb-key-save-delay", "30000")
 	server.Do(t, "BGREWRITEAOF")
-	if err := atOnce(t.Context(), []*copying{s}); !errors.Is(err, errAgain) {
+	if err := beginAll(t.Context(), []*snapshot{s}); !errors.Is(err, errAgain) {
 		t.Errorf("got %v", err)
 	}
 	_, _ = server.Client(t).Do(t.Context(), "SHUTDOWN", "NOSAVE") // ends the rewriting, too, and gives no answer
@@ -86,7 +86,7 @@ func TestTLS(t *testing.T) {
 	}
 	table := fmt.Sprintf(`{"codis_export":1,"settings":%s,"groups":[{"id":1,"master":%q,"servers":[{"addr":%[2]q}]}]}`, settings, from)
 	c := Config{Dir: filepath.Join(t.TempDir(), "backup"), Ask: func(_ context.Context, command ...string) ([]byte, error) {
-		return []byte(map[string]string{"CODIS.JOBS": "[]", "CODIS.EXPORT": table, "CODIS.IMPORT": "{}"}[command[0]]), nil
+		return []byte(map[string]string{"CODIS.JOBS": "[]", "CODIS.GROUPS": "[]", "CODIS.EXPORT": table, "CODIS.IMPORT": "{}"}[command[0]]), nil
 	}}
 	if _, err := Save(t.Context(), c); err != nil {
 		t.Fatal(err)

@@ -1,336 +1,187 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"log/slog"
-	"net"
-	"os"
+	"slices"
 	"strings"
-	"sync"
-	"time"
 
-	"codis/migrate/failover"
-	"codis/migrate/redis"
+	"codis/admin"
 	"codis/router/resp"
-	"codis/router/secure"
 )
 
-// gift is the data of one group, for its servers. Each loads the file itself, since a master would wait for some seconds, and
-// then copy all to its replicas.
-type gift struct {
-	master   *giving
-	replicas []*giving
+// Restore loads a backup onto the empty servers that its cluster.json names, and creates its
+// groups, slots, settings and users on a cluster without groups. It checks all files and servers
+// first. If it fails or is cancelled before the groups are created, it empties the servers again.
+func Restore(ctx context.Context, c Config) ([]string, error) {
+	b, err := c.open(ctx)
+	if err != nil {
+		return nil, err
+	}
+	c.tls = tlsOf(b.table)
+	r := &restorer{Config: c, backup: b}
+	defer r.close()
+	if err := r.step("checking the servers", func(*meter) error { return r.prepare(ctx) }); err != nil {
+		return nil, err
+	}
+	r.reportUndo()
+	if err := r.load(ctx); err != nil {
+		if ctx.Err() != nil {
+			err = fmt.Errorf("interrupted: %w", context.Cause(ctx))
+		}
+		return nil, r.rollBack(ctx, err)
+	}
+	// The leader would finish an abandoned import, so from here on the result is awaited.
+	return r.commit(context.WithoutCancel(ctx))
 }
 
-// openGift looks at a group's servers. Replicas that are not empty masters yet are left to the import, which says what it does
-// with them.
-func openGift(ctx context.Context, c Config, g group) (*gift, error) {
-	all, history := &gift{}, make([]byte, 20)
-	_, _ = rand.Read(history) // never fails
-	var err error
-	if all.master, err = openEmpty(ctx, c.target(g.Master), c.file(g.ID)); err != nil {
-		return all, err
-	}
-	all.master.history = history
-	for _, addr := range g.Servers {
-		if addr == g.Master {
-			continue
-		}
-		r, err := openEmpty(ctx, c.target(addr), c.file(g.ID))
-		if err == nil {
-			_, err = failover.CheckAttach(failover.Attach{Candidate: r.facts, Master: &all.master.facts, Databases: all.master.facts.Databases})
-		}
-		if err != nil {
-			r.close()
-			continue
-		}
-		r.history = history
-		all.replicas = append(all.replicas, r)
-	}
-	return all, nil
+// restorer is one run of Restore.
+type restorer struct {
+	Config
+	backup *contents
+	// document is the argument of CODIS.IMPORT.
+	document string
+	// servers are all servers of cluster.json, and loaded those that receive a file. Replicas
+	// load the file themselves, which saves a full sync from their master.
+	servers, loaded []*server
 }
 
-func (g *gift) close() {
-	if g == nil {
-		return
-	}
-	g.master.close()
-	for _, r := range g.replicas {
-		r.close()
+func (r *restorer) close() {
+	for _, s := range r.loaded {
+		s.feed.close()
 	}
 }
 
-// give returns once the master has the data, and its replicas follow it. A replica that could not load the file, or can't
-// follow, is a master again: the import says so.
-func (g *gift) give(ctx context.Context) error {
-	loaded := make([]error, len(g.replicas))
-	var all sync.WaitGroup
-	for i, r := range g.replicas {
-		all.Go(func() { loaded[i] = r.load(ctx) })
+// prepare checks the cluster and the servers. It changes only servers that a killed restore left behind.
+func (r *restorer) prepare(ctx context.Context) (err error) {
+	if r.document, err = r.importDocument(); err != nil {
+		return err
 	}
-	err := g.master.load(ctx)
-	all.Wait()
-	err = errors.Join(err, g.master.release(ctx))
-	_ = eachOf(g.replicas, func(i int) error {
-		if err == nil && loaded[i] == nil && g.replicas[i].follow(ctx, g.master.target) == nil {
-			return nil
+	var masters, replicas []*server
+	for i, g := range groupsOf(r.backup.table) {
+		c, replID := r.Config, make([]byte, 20)
+		c.Auth = cmp.Or(g.Auth, c.Auth)
+		_, _ = rand.Read(replID) // never fails
+		master := &server{target: c.target(g.Master), file: r.backup.files[i], replID: replID}
+		masters = append(masters, master)
+		for _, addr := range g.Replicas {
+			replicas = append(replicas, &server{target: c.target(addr), file: master.file, replID: replID, master: master})
 		}
-		return g.replicas[i].release(ctx)
+	}
+	r.servers = slices.Concat(masters, replicas)
+	if err := each(r.servers, func(s *server) error { return s.recoverStranded(ctx) }); err != nil {
+		return err
+	}
+	if _, err := r.Ask(ctx, "CODIS.IMPORT", r.document, "DRYRUN"); err != nil {
+		return err
+	}
+	for _, list := range [][]*server{masters, replicas} {
+		if err := each(list, func(s *server) error { return s.check(ctx) }); err != nil {
+			return fmt.Errorf("%w; nothing was restored", err)
+		}
+	}
+	for _, s := range r.servers {
+		if s.empty {
+			if s.feed, err = newFeed(s.target.Addr); err != nil {
+				return err
+			}
+			r.loaded = append(r.loaded, s)
+		}
+	}
+	return nil
+}
+
+// importDocument returns the table with the servers' credentials added.
+func (r *restorer) importDocument() (string, error) {
+	e := r.backup.table
+	if e.Settings == nil {
+		e.Settings = map[string]string{}
+	}
+	for name, value := range map[string]string{"backend-user": r.Auth.User, "backend-password": r.Auth.Password} {
+		if value != "" {
+			e.Settings[name] = value
+		}
+	}
+	e.SecretsLeftOut = slices.DeleteFunc(slices.Clone(e.SecretsLeftOut), func(secret string) bool {
+		return slices.ContainsFunc(r.backup.users, func(u admin.User) bool { return secret == "user "+string(u.Name) })
 	})
-	return err
+	text, err := json.Marshal(e)
+	return string(text), err
 }
 
-// giving is a server that gets the data of a file, from a master that is there only for that.
-type giving struct {
-	server *resp.Client
-	facts  redis.Facts
-	target redis.Target
-	file   *os.File
-	size   int64
-	listen net.Listener
-	// certificate is for servers that are reached with TLS, nil for none. before is their setting tls-replication.
-	certificate *secure.Certificate
-	before      string
-	// secret is what the server says as its masterauth, so that nobody else gets the data.
-	secret string
-	// history is the replication ID of the data. Servers that got it under the same one can follow each other without a copy.
-	history []byte
+func (r *restorer) reportUndo() {
+	lines := []string{"Loading the servers. If this process is killed, run it again. To undo the load manually (deletes all keys; only while `codis groups` lists no group):"}
+	for _, s := range r.loaded {
+		lines = append(lines, "  "+s.undoCommand())
+	}
+	r.reportf("%s", strings.Join(lines, "\n"))
 }
 
-// openEmpty looks whether a server can take a file, and changes nothing there.
-func openEmpty(ctx context.Context, t redis.Target, path string) (g *giving, err error) {
-	g = &giving{target: t, secret: rand.Text()}
-	if g.file, err = os.Open(path); err != nil {
-		return g, err
-	}
-	info, err := g.file.Stat()
-	if err != nil {
-		return g, err
-	}
-	g.size = info.Size()
-	if g.facts, err = redis.Inspect(ctx, t); err != nil {
-		return g, err
-	}
-	if keys := g.facts.ClientKeys(); keys > 0 || g.facts.Role != redis.RoleMaster {
-		return g, fmt.Errorf("server %s: %w: it is a %v with %d keys, and a backup goes to an empty master", t.Addr, ErrNotEmpty, g.facts.Role, keys)
-	}
-	if g.server, err = redis.Dial(ctx, t); err != nil {
-		return g, err
-	}
-	// The address by which we reach the server is the one by which it reaches us. Nothing is sent.
-	way, err := net.Dial("udp", t.Addr)
-	if err != nil {
-		return g, err
-	}
-	defer way.Close()
-	host, _, err := net.SplitHostPort(way.LocalAddr().String())
-	if err != nil {
-		return g, err
-	}
-	g.listen, err = net.Listen("tcp", net.JoinHostPort(host, "0"))
-	return g, err
-}
-
-func (g *giving) close() {
-	if g == nil {
-		return
-	}
-	if g.file != nil {
-		g.file.Close()
-	}
-	if g.server != nil {
-		g.server.Close()
-	}
-	if g.listen != nil {
-		g.listen.Close()
-	}
-}
-
-// comeLimit is how long a server may take to connect.
-const comeLimit = 10 * time.Second
-
-// load makes the server our replica until it has the data.
-func (g *giving) load(ctx context.Context) error {
-	host, port, err := net.SplitHostPort(g.listen.Addr().String())
-	if err != nil {
+// load fills and verifies all servers before it promotes any. Until then they are read-only
+// replicas, which a later run can safely recognize and empty.
+func (r *restorer) load(ctx context.Context) error {
+	if err := r.step("loading the servers", func(m *meter) error {
+		return eachUntilError(ctx, r.loaded, func(ctx context.Context, s *server) error { return s.load(ctx, r.path(rdbName(s.file.Group)), m) })
+	}); err != nil {
 		return err
 	}
-	if _, err := g.server.Do(ctx, "CONFIG", "SET", "masterauth", g.secret); err != nil {
-		return err
-	}
-	if g.server.Secured() {
-		if err := g.chooseTLS(ctx); err != nil {
+	return r.step("starting replication", func(*meter) error {
+		if err := each(r.loaded, func(s *server) error { return s.promote(ctx) }); err != nil {
 			return err
 		}
-	}
-	if _, err := g.server.Do(ctx, "REPLICAOF", host, port); err != nil {
-		return err
-	}
-	return g.serve(ctx)
-}
-
-// chooseTLS makes the server come with TLS, if there is a certificate that we can show it, and without it else.
-func (g *giving) chooseTLS(ctx context.Context) (err error) {
-	r, err := g.server.Do(ctx, "CONFIG", "GET", "tls-replication")
-	if err != nil || len(r.Array) != 2 {
-		return err
-	}
-	g.before = r.Array[1].Text()
-	wanted := "no"
-	if g.target.TLS.Cert != "" {
-		wanted = "yes"
-		if g.certificate, err = secure.Open(g.target.TLS.Files, slog.New(slog.DiscardHandler)); err != nil {
+		if err := eachUntilError(ctx, r.loaded, func(ctx context.Context, s *server) error { return s.follow(ctx) }); err != nil {
 			return err
 		}
-	}
-	_, err = g.server.Do(ctx, "CONFIG", "SET", "tls-replication", wanted)
-	return err
+		if err := r.audit(ctx); err != nil {
+			return err
+		}
+		return cmp.Or(r.restoreUsers(ctx, r.backup.users), ctx.Err())
+	})
 }
 
-// follow makes a server that has the data a replica of its master.
-func (g *giving) follow(ctx context.Context, master redis.Target) error {
-	ctx, cancel := context.WithTimeout(ctx, idleLimit)
-	defer cancel()
-	_, err := failover.BeginFollow(ctx, failover.FollowRequest{Replica: g.target, Master: master})
-	return err
+func (r *restorer) audit(ctx context.Context) error {
+	return each(r.loaded, func(s *server) error { return s.audit(ctx) })
 }
 
-// release makes the server a master, with the masterauth that a replica of its group needs.
-func (g *giving) release(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), comeLimit)
-	defer cancel()
-	c, err := redis.Dial(ctx, g.target) // the first connection may have been idle for long
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	_, err = c.Do(ctx, "REPLICAOF", "NO", "ONE")
-	_, auth := c.Do(ctx, "CONFIG", "SET", "masterauth", g.target.Auth.Password)
-	if g.before != "" {
-		_, before := c.Do(ctx, "CONFIG", "SET", "tls-replication", g.before)
-		err = errors.Join(err, before)
-	}
-	return errors.Join(err, auth)
-}
-
-// serve waits for the server and speaks with it as a master does.
-func (g *giving) serve(ctx context.Context) error {
-	tcp := g.listen.(*net.TCPListener)
-	if err := tcp.SetDeadline(time.Now().Add(comeLimit)); err != nil {
-		return err
-	}
-	for {
-		conn, err := tcp.Accept()
+// commit creates the groups, which makes the data visible to clients.
+func (r *restorer) commit(ctx context.Context) ([]string, error) {
+	var done admin.Notes
+	if err := r.step("creating the groups (cannot be interrupted)", func(*meter) error {
+		answer, err := r.Ask(ctx, "CODIS.IMPORT", r.document)
 		if err != nil {
-			return fmt.Errorf("server %s has not come for its data: it must be able to connect to %s, where this program runs", g.target.Addr, g.listen.Addr())
-		}
-		if g.certificate != nil {
-			shaking, cancel := context.WithTimeout(ctx, comeLimit)
-			conn, err = secure.Accept(shaking, conn, g.certificate.Config(secure.ClientsUnasked))
-			cancel()
-			if err != nil {
-				continue
-			}
-		}
-		if err = g.speak(ctx, conn); !errors.Is(err, errStranger) {
 			return err
 		}
+		return json.Unmarshal(answer, &done)
+	}); err != nil {
+		if refusal := (*resp.ServerError)(nil); errors.As(err, &refusal) && refusal.Code != string(admin.CodeUnknown) {
+			if _, _, state := r.export(ctx); errors.Is(state, errNoGroups) {
+				return nil, r.rollBack(ctx, err)
+			}
+		}
+		return nil, fmt.Errorf("the servers hold the verified data, but creating the groups failed: %v; check `codis groups`, and if it lists none, finish with: codis import %s", err, r.path(tableFile))
 	}
+	if err := r.audit(ctx); err != nil {
+		return nil, fmt.Errorf("the groups were created, but the final check failed: %w", err)
+	}
+	notes := []string(done.Notes)
+	for _, s := range r.servers {
+		notes = append(notes, s.notes...)
+	}
+	return append(notes, r.backup.warnings...), nil
 }
 
-// errStranger is returned for a connection that does not know the secret.
-var errStranger = errors.New("a stranger")
-
-// speak gives the data to a server that knows the secret. It returns once the server has loaded it.
-func (g *giving) speak(ctx context.Context, conn net.Conn) error {
-	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	from := &requests{conn: conn, buf: make([]byte, 0, 4096)}
-	known := false
-	for {
-		words, err := from.next()
-		if err != nil {
-			return errStranger
-		}
-		answer := "+OK\r\n"
-		switch name := strings.ToUpper(words[0]); {
-		case name == "PING":
-			answer = "+PONG\r\n"
-		case name == "AUTH":
-			known = words[len(words)-1] == g.secret
-		case !known:
-			return errStranger
-		case name == "PSYNC":
-			if err := g.send(conn); err != nil {
-				return fmt.Errorf("send the data to server %s: %w", g.target.Addr, err)
-			}
-			if _, err := from.next(); err != nil { // REPLCONF ACK: it follows us
-				return fmt.Errorf("server %s has not loaded the file: its log says why; it may be older than the server that wrote it (%w)", g.target.Addr, err)
-			}
-			return nil
-		}
-		if _, err := io.WriteString(conn, answer); err != nil {
-			return errStranger
-		}
+// rollBack empties the servers and adds the outcome to the error that caused it.
+func (r *restorer) rollBack(ctx context.Context, cause error) error {
+	r.close()
+	r.reportf("Rolling back.")
+	if err := r.step("rolling back; servers must finish loading first", func(*meter) error {
+		return each(r.loaded, func(s *server) error { return s.reset(context.WithoutCancel(ctx)) })
+	}); err != nil {
+		return fmt.Errorf("%v; the rollback is incomplete: %v", cause, err)
 	}
-}
-
-// send sends the file as the full copy of its history.
-func (g *giving) send(conn net.Conn) error {
-	if _, err := fmt.Fprintf(conn, "+FULLRESYNC %x 0\r\n$%d\r\n", g.history, g.size); err != nil {
-		return err
-	}
-	for {
-		if err := conn.SetDeadline(time.Now().Add(idleLimit)); err != nil {
-			return err
-		}
-		if _, err := io.CopyN(conn, g.file, 16<<20); errors.Is(err, io.EOF) {
-			return nil
-		} else if err != nil {
-			return err
-		}
-	}
-}
-
-// requests reads what a server asks its master.
-type requests struct {
-	conn net.Conn
-	scan resp.Scanner
-	buf  []byte
-}
-
-// next returns the words of the next request. A server that loads data sends empty lines
-// meanwhile.
-func (r *requests) next() ([]string, error) {
-	for {
-		n, err := r.scan.Next(r.buf)
-		if err != nil {
-			return nil, err
-		}
-		if n > 0 {
-			var words []string
-			for _, arg := range r.scan.Args() {
-				words = append(words, string(arg))
-			}
-			r.buf = r.buf[:copy(r.buf, r.buf[n:])]
-			if words != nil {
-				return words, nil
-			}
-			continue
-		}
-		if len(r.buf) == cap(r.buf) {
-			return nil, errStranger
-		}
-		if err := r.conn.SetDeadline(time.Now().Add(idleLimit)); err != nil {
-			return nil, err
-		}
-		if n, err = r.conn.Read(r.buf[len(r.buf):cap(r.buf)]); err != nil {
-			return nil, err
-		}
-		r.buf = r.buf[:len(r.buf)+n]
-	}
+	return fmt.Errorf("%w; rolled back: the servers are empty, and the restore can be run again", cause)
 }

@@ -1,272 +1,200 @@
 package backup
 
 import (
-	"bufio"
+	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"net"
-	"os"
-	"strconv"
-	"strings"
+	"maps"
 	"time"
 
-	"codis/migrate/redis"
-	"codis/router/resp"
+	"codis/admin"
 )
 
-const (
-	// stillFor is how long masters take no writes at most, while all copies begin. Requests wait
-	// meanwhile. It ends earlier: a server answers once it has forked.
-	stillFor = time.Second
-	// idleLimit is how long a server may be silent. While it saves it says something each second.
-	idleLimit = time.Minute
-	poll      = 2 * time.Millisecond
-)
+// tries limits how often Save starts over because the table changed or a server was busy.
+const tries = 5
 
-// copying is the copy of one group's data.
-type copying struct {
-	group  int
-	master *resp.Client
-	// source gives the data: a replica, so that the master need not fork, else the master.
-	source *resp.Client
-	// stream is a connection to source that speaks as a replica.
-	stream net.Conn
-	r      *bufio.Reader
+// errAgain is returned when another attempt may succeed.
+var errAgain = errors.New("try again")
 
-	still error // why the master could not be told to take no writes
-	bytes int64
+// Save writes a backup, reads it back, and returns a line about each file. After an error the
+// directory is empty again.
+func Save(ctx context.Context, c Config) ([]string, error) {
+	release, err := c.claim()
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	s := &saver{Config: c, excluded: map[string]error{}}
+	defer s.close()
+	if err := s.run(ctx); err != nil {
+		if ctx.Err() != nil {
+			err = fmt.Errorf("interrupted, no backup was written: %w", context.Cause(ctx))
+		}
+		return nil, errors.Join(err, c.discard())
+	}
+	var notes []string
+	for _, snap := range s.snapshots {
+		notes = append(notes, snap.note())
+		for _, addr := range snap.group.Replicas {
+			if why := s.excluded[addr]; why != nil {
+				notes = append(notes, fmt.Sprintf("warning: group %d: skipped a replica: %v", snap.group.ID, why))
+			}
+		}
+	}
+	return notes, nil
 }
 
-// open connects to the servers and waits until source can begin at once.
-func (s *copying) open(ctx context.Context, c Config, master string, servers []string) (err error) {
-	if s.master, err = redis.Dial(ctx, c.target(master)); err != nil {
-		return err
+// saver is one run of Save.
+type saver struct {
+	Config
+	// excluded holds the replicas that must not be used, with the reason.
+	excluded     map[string]error
+	snapshots    []*snapshot
+	manifest     manifest
+	table, users []byte
+}
+
+func (s *saver) close() {
+	for _, snap := range s.snapshots {
+		snap.close()
 	}
-	s.source = s.master
-	lead, err := redis.AskReplication(ctx, s.master)
-	if err != nil {
-		return err
-	}
-	for _, addr := range servers {
-		if addr == master || s.source != s.master {
-			continue
+	s.snapshots = nil
+}
+
+func (s *saver) run(ctx context.Context) error {
+	if err := s.step("waiting for the servers to finish running saves and start their snapshots", func(*meter) error {
+		err := s.begin(ctx)
+		for try := 1; errors.Is(err, errAgain) && try < tries+len(s.excluded); try++ {
+			s.close()
+			err = s.begin(ctx)
 		}
-		replica, err := redis.Dial(ctx, c.target(addr))
+		return err
+	}); err != nil {
+		return err
+	}
+	if err := s.step("receiving snapshots", func(m *meter) error {
+		return eachUntilError(ctx, s.snapshots, func(ctx context.Context, snap *snapshot) error { return snap.write(ctx, s.Config, m) })
+	}); err != nil {
+		return err
+	}
+	for _, snap := range s.snapshots {
+		s.manifest.Files = append(s.manifest.Files, &snap.file)
+	}
+	if err := s.checkFiles(ctx, s.manifest.Files); err != nil {
+		return err
+	}
+	if s.users != nil {
+		users, err := parseUsers(s.users)
 		if err != nil {
-			continue // the master will do
+			return err
 		}
-		now, err := redis.AskReplication(ctx, replica)
-		if err == nil && now.LinkUp && !now.Syncing && now.ReplID == lead.ReplID {
-			s.source = replica
-		} else {
-			replica.Close()
+		s.manifest.UsersDigest = digestOf(users)
+		if err := s.writeFile(usersFile, bytes.NewReader(s.users)); err != nil {
+			return err
 		}
 	}
-	if err := s.awaitIdle(ctx); err != nil {
+	if err := s.writeJSON(manifestFile, s.manifest); err != nil {
 		return err
 	}
-	stream, err := redis.Dial(ctx, c.target(s.source.Addr()))
+	return s.writeJSON(tableFile, json.RawMessage(s.table))
+}
+
+func (s *saver) writeJSON(name string, v any) error {
+	text, err := json.MarshalIndent(v, "", "  ")
 	if err != nil {
 		return err
 	}
-	// Servers that know this (Redis 7) keep nothing for us of what is written while we copy.
-	_, err = stream.Do(ctx, "REPLCONF", "rdb-only", "1")
-	if refused := (*resp.ServerError)(nil); err != nil && !errors.As(err, &refused) {
+	return s.writeFile(name, bytes.NewReader(append(text, '\n')))
+}
+
+// begin starts a snapshot of every group at the same instant, and reads the table and the users
+// of that instant. An equal table before and after proves that nothing changed: every step of a
+// failover or a migration waits until all nodes have applied it.
+func (s *saver) begin(ctx context.Context) error {
+	before, e, err := s.export(ctx)
+	if err != nil {
 		return err
 	}
-	s.stream, err = stream.Detach()
-	s.r = bufio.NewReaderSize(s.stream, 1<<20)
+	s.tls = tlsOf(e)
+	for _, g := range groupsOf(e) {
+		s.snapshots = append(s.snapshots, &snapshot{group: g, excluded: maps.Clone(s.excluded)})
+	}
+	err = eachUntilError(ctx, s.snapshots, func(ctx context.Context, snap *snapshot) error { return snap.open(ctx, s.Config) })
+	if err == nil {
+		err = beginAll(ctx, s.snapshots)
+	}
+	for _, snap := range s.snapshots {
+		maps.Copy(s.excluded, snap.excluded)
+	}
+	if err != nil {
+		return err
+	}
+	if err := s.checkRestarts(ctx); err != nil {
+		return err
+	}
+	s.manifest = manifest{Format: manifestFormat, Created: time.Now().UTC().Truncate(time.Second), Slots: e.Slots}
+	if s.users = nil; hasUsers(e) {
+		if s.users, err = s.Ask(ctx, "CODIS.USERS"); err != nil {
+			return fmt.Errorf("read the users: %w", err)
+		}
+	}
+	if s.table, _, err = s.export(ctx); err == nil && !bytes.Equal(before, s.table) {
+		err = fmt.Errorf("%w: the table changed while the snapshots were starting", errAgain)
+	}
 	return err
 }
 
-// awaitIdle waits until the source does not save: a server has one child at a time.
-func (s *copying) awaitIdle(ctx context.Context) error {
-	for {
-		r, err := s.source.Do(ctx, "INFO", "persistence")
-		if err != nil {
-			return err
-		}
-		info := resp.ParseInfo(r.Text())
-		if info["rdb_bgsave_in_progress"] != "1" && info["aof_rewrite_in_progress"] != "1" {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("server %s is still saving or rewriting its append-only file: %w", s.source.Addr(), context.Cause(ctx))
-		case <-time.After(100 * time.Millisecond):
-		}
-	}
-}
-
-func (s *copying) close() {
-	if s.source != nil && s.source != s.master {
-		s.source.Close()
-	}
-	if s.master != nil {
-		s.master.Close()
-	}
-	if s.stream != nil {
-		s.stream.Close()
-	}
-}
-
-func closeAll(copies []*copying) {
-	for _, s := range copies {
-		s.close()
-	}
-}
-
-// atOnce begins all copies while no master takes a write. The data of all is then of one moment:
-// the pauses are asked for after ctx has begun, and last longer than it.
-func atOnce(ctx context.Context, copies []*copying) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, stillFor, fmt.Errorf("%w: the servers took more than %v to begin", errAgain, stillFor))
-	defer cancel()
-	defer func() {
-		_ = each(copies, func(s *copying) error { // it ends by itself, too
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stillFor)
-			defer cancel()
-			_, err := s.master.Do(ctx, "CLIENT", "UNPAUSE")
-			return err
-		})
-	}()
-	err := each(copies, func(s *copying) error {
-		_, err := s.master.Do(ctx, "CLIENT", "PAUSE", strconv.FormatInt(stillFor.Milliseconds(), 10), "WRITE") // from 6.2 on
-		if refused := (*resp.ServerError)(nil); errors.As(err, &refused) {
-			s.still, err = err, nil
-		}
-		return err
-	})
+// checkRestarts fails if a master has restarted and the cluster has not accepted it yet. Such a
+// master may be empty while its replicas still have the data.
+func (s *saver) checkRestarts(ctx context.Context) error {
+	text, err := s.Ask(ctx, "CODIS.GROUPS")
 	if err != nil {
 		return err
 	}
-	return each(copies, func(s *copying) error { return s.begin(ctx) })
-}
-
-// begin makes the source begin its copy, with everything that the master has now.
-func (s *copying) begin(ctx context.Context) error {
-	master, err := redis.AskReplication(ctx, s.master)
-	if err != nil {
+	var groups []admin.Group
+	if err := json.Unmarshal(text, &groups); err != nil {
 		return err
 	}
-	for s.source != s.master {
-		if now, err := redis.AskReplication(ctx, s.source); err != nil || now.Offset >= master.Offset {
-			if err != nil {
-				return err
-			}
-			break
-		}
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-time.After(poll):
+	recorded := map[string]string{}
+	for _, g := range groups {
+		for _, server := range g.Servers {
+			recorded[server.Addr] = server.RunID
 		}
 	}
-	deadline, _ := ctx.Deadline()
-	if err := s.stream.SetDeadline(deadline); err != nil {
-		return err
-	}
-	// We do not say that we could read a copy of unknown size. So the server does not wait for
-	// further replicas before it begins, as repl-diskless-sync-delay has it.
-	if _, err := s.stream.Write(resp.AppendCommandStrings(nil, "PSYNC", "?", "-1")); err != nil {
-		return s.explain(err)
-	}
-	line, err := s.line(0)
-	if errors.Is(err, os.ErrDeadlineExceeded) {
-		<-ctx.Done() // it has the same deadline, and may notice a moment later
-		return context.Cause(ctx)
-	}
-	if err != nil {
-		return err
-	}
-	words := strings.Fields(line)
-	if len(words) != 3 || words[0] != "+FULLRESYNC" {
-		return fmt.Errorf("server %s gives no copy of its data: %s", s.source.Addr(), line)
-	}
-	if offset, err := strconv.ParseInt(words[2], 10, 64); err != nil || offset < master.Offset {
-		// It was saving already, for another replica.
-		return fmt.Errorf("%w: server %s gives an older copy", errAgain, s.source.Addr())
+	for _, snap := range s.snapshots {
+		if id := recorded[snap.group.Master]; id != "" && id != snap.masterRunID && len(snap.group.Replicas) > 0 {
+			return fmt.Errorf("master %s of group %d has restarted and may have older data than its replicas; see codis health, and retry when the group has recovered", snap.group.Master, snap.group.ID)
+		}
 	}
 	return nil
 }
 
-// line returns the next line that says something. A server that saves, or can't begin yet, sends empty ones; each gives it as
-// much time as patience, if that is not 0.
-func (s *copying) line(patience time.Duration) (string, error) {
-	for {
-		line, err := s.r.ReadString('\n')
-		if err != nil {
-			return "", s.explain(err)
-		}
-		if line = strings.TrimSpace(line); line != "" {
-			return line, nil
-		}
-		if patience == 0 {
-			continue
-		}
-		if err := s.stream.SetDeadline(time.Now().Add(patience)); err != nil {
-			return "", err
+// export returns the cluster's table, raw and parsed. It fails during a migration.
+func (c Config) export(ctx context.Context) (text []byte, e admin.Export, err error) {
+	if text, err = c.Ask(ctx, "CODIS.JOBS"); err != nil {
+		return nil, e, err
+	}
+	var jobs []admin.Job
+	if err := json.Unmarshal(text, &jobs); err != nil {
+		return nil, e, err
+	}
+	for _, job := range jobs {
+		if len(job.Batches) > 0 {
+			return nil, e, fmt.Errorf("%w: wait for job %d (codis job %d wait), or cancel it", ErrMoving, job.ID, job.ID)
 		}
 	}
+	if text, err = c.Ask(ctx, "CODIS.EXPORT"); err != nil {
+		return nil, e, err
+	}
+	if err := json.Unmarshal(text, &e); err != nil {
+		return nil, e, err
+	}
+	if len(e.Groups) == 0 {
+		return nil, e, errNoGroups
+	}
+	return text, e, nil
 }
 
-func (s *copying) explain(err error) error {
-	if errors.Is(err, io.EOF) {
-		err = errors.New("it has ended the connection: its log says why")
-	}
-	return fmt.Errorf("copy the data of server %s: %w", s.source.Addr(), err)
-}
-
-// write writes the copy to a file.
-func (s *copying) write(ctx context.Context, path string) error {
-	defer context.AfterFunc(ctx, func() { s.stream.Close() })()
-	if err := s.stream.SetDeadline(time.Now().Add(idleLimit)); err != nil {
-		return err
-	}
-	line, err := s.line(idleLimit)
-	if err != nil {
-		return err
-	}
-	if s.bytes, err = strconv.ParseInt(strings.TrimPrefix(line, "$"), 10, 64); err != nil {
-		return s.explain(fmt.Errorf("it says %.100q", line))
-	}
-	if err := writeFile(path, io.LimitReader(alive{s}, s.bytes)); err != nil {
-		return s.explain(err)
-	}
-	if info, err := os.Stat(path); err != nil || info.Size() != s.bytes {
-		return errors.Join(err, s.explain(io.EOF))
-	}
-	return nil
-}
-
-// alive reads from the stream for as long as something comes.
-type alive struct{ *copying }
-
-func (a alive) Read(p []byte) (int, error) {
-	if err := a.stream.SetDeadline(time.Now().Add(idleLimit)); err != nil {
-		return 0, err
-	}
-	return a.r.Read(p)
-}
-
-func (s *copying) note() string {
-	text := fmt.Sprintf("group %d: %d bytes from %s", s.group, s.bytes, s.source.Addr())
-	if s.still != nil {
-		text += ", of a moment of its own: the master can't hold writes back (" + s.still.Error() + ")"
-	}
-	return text
-}
-
-// writeFile writes a file that is there whole, on disk, or not at all.
-func writeFile(path string, from io.Reader) error {
-	file, err := os.OpenFile(path+".part", os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = io.Copy(file, from)
-	if err := errors.Join(err, file.Sync(), file.Close()); err != nil {
-		return errors.Join(err, os.Remove(path+".part"))
-	}
-	return os.Rename(path+".part", path)
-}
+var errNoGroups = errors.New("the cluster has no groups")

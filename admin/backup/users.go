@@ -2,40 +2,62 @@ package backup
 
 import (
 	"context"
-	"encoding/json"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
 	"codis/admin"
+	"codis/admin/textfile"
 )
 
-// hasUsers says whether the cluster has users of its own. Who may not see them can make a backup of
-// a cluster without any.
+// hasUsers reports whether the cluster has users. Only then does a backup need the admin role.
 func hasUsers(e admin.Export) bool {
 	return slices.ContainsFunc(e.SecretsLeftOut, func(name string) bool { return strings.HasPrefix(name, "user ") })
 }
 
-// restoreUsers makes the users of a backup, with their passwords.
-func (c Config) restoreUsers(ctx context.Context) error {
-	text, err := os.ReadFile(filepath.Join(c.Dir, usersFile))
-	if errors.Is(err, os.ErrNotExist) {
+func parseUsers(text []byte) (users []admin.User, err error) {
+	if err := textfile.UnmarshalJSON(text, &users); err != nil {
+		return nil, fmt.Errorf("%s: %w", usersFile, err)
+	}
+	return users, nil
+}
+
+// digestOf hashes names and rules, so that the file's encoding and layout do not matter.
+func digestOf(users []admin.User) string {
+	sum := sha256.New()
+	for _, user := range users {
+		fmt.Fprintf(sum, "%s %s\n", user.Name, user.Rules)
+	}
+	return hex.EncodeToString(sum.Sum(nil))
+}
+
+// readUsers adds the users to b. The manifest may be nil.
+func (c Config) readUsers(b *contents, m *manifest) error {
+	text, err := os.ReadFile(c.path(usersFile))
+	if errors.Is(err, os.ErrNotExist) && (m == nil || m.UsersDigest == "") {
+		if hasUsers(b.table) {
+			b.warnf("%s is missing, so users cannot be restored", usersFile)
+		}
 		return nil
+	} else if err != nil {
+		return err
 	}
-	var users []admin.User
-	if err == nil {
-		err = json.Unmarshal(text, &users)
+	if b.users, err = parseUsers(text); err == nil && m != nil && digestOf(b.users) != m.UsersDigest {
+		return fmt.Errorf("%s %w: it is corrupt or was edited; change users after the restore", usersFile, ErrMismatch)
 	}
-	if err != nil {
-		return fmt.Errorf("all is restored but the users: %s: %w", usersFile, err)
-	}
+	return err
+}
+
+// restoreUsers creates users with their passwords. It can be repeated.
+func (c Config) restoreUsers(ctx context.Context, users []admin.User) error {
 	for _, user := range users {
 		command := append([]string{"CODIS.USER", "SET", user.Name, "reset"}, strings.Fields(user.Rules)...)
 		if _, err := c.Ask(ctx, command...); err != nil {
-			return fmt.Errorf("all is restored but the users from %s on: %w", user.Name, err)
+			return fmt.Errorf("restore user %s: %w", user.Name, err)
 		}
 	}
 	return nil

@@ -25,7 +25,7 @@ func backupCommands() []*ucli.Command {
 			Name: name, Category: "operations", Usage: usage, ArgsUsage: "DIR", Description: about, Flags: flags,
 			SkipFlagParsing: true, HideHelpCommand: true,
 			Action: func(c *ucli.Context) error {
-				words, help, err := parseWords(c)
+				words, help, err := ParseArgs(c)
 				if help {
 					ucli.HelpPrinter(c.App.Writer, ucli.CommandHelpTemplate, c.Command)
 					return nil
@@ -45,35 +45,38 @@ func backupCommands() []*ucli.Command {
 			},
 		}
 	}
-	return []*ucli.Command{
-		command("backup", "write the table and the data of all groups, as they are at one moment, to a new directory",
-			"DIR is made, or is empty; its parent must be there. It gets cluster.json, which is what codis\n"+
-				"export prints, users.json if there are users, and an RDB file for each group. Writes wait while\n"+
-				"all groups begin their copies, for a fraction of a second; a group's replica makes the copy, where\n"+
-				"there is one. This program connects to the servers itself, so run it on one of the nodes' machines.\n\n"+
-				"With Redis before 6.2 each group's data is of a moment of its own. Of passwords there are only\n"+
-				"those of users, as SHA-256.", backup.Save),
-		command("restore", "build the cluster of a backup on empty redis-servers and new nodes",
-			"The nodes must have no groups yet, and the servers no keys. DIR/cluster.json has the addresses of\n"+
-				"the servers: change them there if they are others now. The servers connect to this program for\n"+
-				"their data, so run it on one of the nodes' machines.", backup.Restore),
-	}
+	save := command("backup", "save a point-in-time snapshot of the whole cluster to a directory, or verify one",
+		"DIR must be new or empty, and its parent must exist. It receives one RDB file per group,\n"+
+			"cluster.json, manifest.json (sizes, checksums, key counts) and, if there are users, users.json.\n"+
+			"Writes pause for a fraction of a second. This command connects to the redis-servers directly,\n"+
+			"so run it on a node's host. See codis docs backup.", backup.Save)
+	save.Flags = append([]ucli.Flag{&ucli.BoolFlag{Name: "verify", Usage: "check the existing backup in DIR offline instead of creating one"}}, flags...)
+	return []*ucli.Command{save, command("restore", "restore a backup onto empty redis-servers and a cluster without groups",
+		"Edit DIR/cluster.json if the server addresses have changed. Files and servers are checked first,\n"+
+			"and key counts are compared afterwards. A failed or interrupted restore rolls back. The servers\n"+
+			"connect to this process, so run it on a node's host. See codis docs backup.", backup.Restore)}
 }
 
-// backup carries out one of the two and prints its notes.
+// backup runs a backup, a verification or a restore, and prints its notes.
 func (s *session) backup(dir string, do func(context.Context, backup.Config) ([]string, error)) error {
 	password, err := s.secret(s.c.String("server-password"))
 	if err != nil {
 		return err
 	}
-	notes, err := do(s.c.Context, backup.Config{
-		Dir: dir, Auth: topology.Credentials{User: s.c.String("server-user"), Password: password},
-		Ask: func(_ context.Context, command ...string) ([]byte, error) {
+	if s.c.Bool("verify") {
+		do = backup.Verify
+	}
+	ctx, stop := Interruptible(s.c.Context)
+	defer stop()
+	notes, err := do(ctx, backup.Config{
+		Report: s.progress,
+		Dir:    dir, Auth: topology.Credentials{User: s.c.String("server-user"), Password: password},
+		Ask: func(ctx context.Context, command ...string) ([]byte, error) {
 			op, _, err := admin.Find(operations(), command)
 			if err != nil {
 				return nil, err
 			}
-			reply, err := s.ask(op, append([]string{"CODIS.JSON"}, command...)...)
+			reply, err := s.askContext(ctx, op, append([]string{"CODIS.JSON"}, command...)...)
 			return reply.Str, err
 		},
 	})

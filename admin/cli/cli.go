@@ -135,7 +135,7 @@ func (v *verb) command() *ucli.Command {
 	return &ucli.Command{
 		Name: v.names[len(v.names)-1], Usage: usage, ArgsUsage: v.usage(), Description: strings.Join(description, "\n\n"),
 		Flags: append(v.flags(), commonFlags(timeout)...),
-		// parseWords reads the flags: the library's own parser allows none among the words, and
+		// ParseArgs reads the flags: the library's own parser allows none among the words, and
 		// would take the key "help" for a command.
 		SkipFlagParsing: true, HideHelpCommand: true,
 		Action: v.action,
@@ -238,7 +238,7 @@ func flagOf(a admin.Arg) string {
 
 // action reads the words, runs the verb, and turns its error into an *Error for Report.
 func (v *verb) action(c *ucli.Context) error {
-	words, help, err := parseWords(c)
+	words, help, err := ParseArgs(c)
 	if help {
 		ucli.HelpPrinter(c.App.Writer, ucli.CommandHelpTemplate, c.Command)
 		return nil
@@ -263,6 +263,10 @@ func (v *verb) run(s *session, words []string) error {
 	switch {
 	case watch && isOne[admin.List[admin.Job]](v):
 		return s.watch(op)
+	case op.Name == "CODIS.IMPORT" && s.c.Bool("cut-over") && !s.c.Bool("dry-run") && !s.c.Bool("no-wait"):
+		return s.cutOver(op, args)
+	case op.Name == "CODIS.IMPORT":
+		return s.showImport(op, args)
 	case op.Sub == "WAIT":
 		return s.waitFor(op, args, len(words) > 2)
 	case watch:

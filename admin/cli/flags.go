@@ -41,9 +41,9 @@ func commonFlags(timeout time.Duration) []ucli.Flag {
 	}
 }
 
-// parseWords separates flags from words, which may come in any order. Everything after
+// ParseArgs separates flags from words, which may come in any order. Everything after
 // "--" is a word. "-" and negative numbers are words, too.
-func parseWords(c *ucli.Context) (words []string, help bool, err error) {
+func ParseArgs(c *ucli.Context) (words []string, help bool, err error) {
 	args := c.Args().Slice()
 	for i := 0; i < len(args); i++ {
 		arg := args[i]

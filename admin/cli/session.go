@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"reflect"
+	"slices"
 	"strings"
 	"time"
 
@@ -36,7 +37,11 @@ type session struct {
 // ask sends a command. One that changes something is sent only once: when the answer is
 // lost, nobody knows here whether the change was made.
 func (s *session) ask(op *admin.Operation, args ...string) (resp.Reply, error) {
-	ctx, cancel := context.WithTimeout(s.c.Context, s.c.Duration("timeout"))
+	return s.askContext(s.c.Context, op, args...)
+}
+
+func (s *session) askContext(ctx context.Context, op *admin.Operation, args ...string) (resp.Reply, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.c.Duration("timeout"))
 	defer cancel()
 	if s.client == nil {
 		client, err := s.dial(ctx)
@@ -46,7 +51,7 @@ func (s *session) ask(op *admin.Operation, args ...string) (resp.Reply, error) {
 		s.client = client
 	}
 	reply, err := s.client.Do(ctx, args...)
-	if server := (*resp.ServerError)(nil); err != nil && op.Do.Change && !errors.As(err, &server) {
+	if server := (*resp.ServerError)(nil); err != nil && op.Do.Change && !slices.Contains(args, "DRYRUN") && !errors.As(err, &server) {
 		err = fmt.Errorf("%w; the change may have been made: see codis history before you try again", err)
 	}
 	return reply, err
@@ -82,6 +87,15 @@ func (s *session) show(op *admin.Operation, args []string) error {
 		err = s.print(answer.Elem().Interface(), args)
 	}
 	return errors.Join(err, verdict(answer.Elem().Interface()))
+}
+
+// progress writes a message to standard error: with --json, as one JSON object per line.
+func (s *session) progress(text string) {
+	if s.json {
+		_ = json.NewEncoder(s.c.App.ErrWriter).Encode(map[string]string{"progress": text})
+		return
+	}
+	fmt.Fprintln(s.c.App.ErrWriter, text)
 }
 
 // dial connects to the first address that can be reached. When a node answers but refuses

@@ -34,7 +34,7 @@ type Page struct {
 }
 
 // order is the one in which people need the pages.
-var order = []string{"operating", "commands", "clients", "guarantees", "restarts", "figures", "codis3"}
+var order = []string{"operating", "backup", "commands", "clients", "guarantees", "restarts", "figures", "codis3"}
 
 // Pages returns the manual.
 func Pages() []Page {

@@ -1,0 +1,96 @@
+package backup
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"regexp"
+	"slices"
+
+	"golang.org/x/sys/unix"
+)
+
+var (
+	rdbFile = regexp.MustCompile(`^group-\d+\.rdb$`)
+	// partialFile matches the files that an incomplete backup can contain.
+	partialFile = regexp.MustCompile(`^((group-\d+\.rdb|users\.json|manifest\.json)(\.part)?|cluster\.json\.part)$`)
+)
+
+// claim creates and locks the backup directory. The directory must be empty, or hold only the
+// files of a backup that was killed. Those are deleted.
+func (c Config) claim() (release func(), err error) {
+	// Parents are not created: an unmounted disk would send the data to the wrong file system.
+	if err := os.Mkdir(c.Dir, 0o700); errors.Is(err, os.ErrNotExist) {
+		return nil, fmt.Errorf("%w: create the parent directory, or mount its disk", err)
+	} else if err != nil && !errors.Is(err, os.ErrExist) {
+		return nil, err
+	}
+	lock, err := os.OpenFile(c.path(lockFile), os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
+	leftover := errors.Is(err, os.ErrExist)
+	if leftover {
+		lock, err = os.OpenFile(c.path(lockFile), os.O_RDWR, 0)
+	}
+	if err != nil {
+		return nil, err
+	}
+	// A file system without locks can take a new backup, but cannot show that an old one has died.
+	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil && (leftover || errors.Is(err, unix.EWOULDBLOCK)) {
+		lock.Close()
+		return nil, fmt.Errorf("%s: %w: another backup is writing to it (lock: %v)", c.Dir, ErrNotEmpty, err)
+	}
+	release = func() {
+		_ = os.Remove(lock.Name())
+		lock.Close()
+	}
+	entries, err := os.ReadDir(c.Dir)
+	if slices.ContainsFunc(entries, func(e os.DirEntry) bool {
+		return e.Name() != lockFile && !(leftover && partialFile.MatchString(e.Name()))
+	}) {
+		err = fmt.Errorf("%s: %w: each backup needs its own directory", c.Dir, ErrNotEmpty)
+	}
+	if err == nil {
+		err = c.discard()
+	}
+	if err != nil {
+		release()
+		return nil, err
+	}
+	return release, nil
+}
+
+// discard deletes the files of an incomplete backup from a claimed directory.
+func (c Config) discard() error {
+	entries, err := os.ReadDir(c.Dir)
+	for _, e := range entries {
+		if e.Name() == tableFile || partialFile.MatchString(e.Name()) {
+			err = errors.Join(err, os.Remove(c.path(e.Name())))
+		}
+	}
+	return err
+}
+
+// writeFile writes a file atomically and durably.
+func (c Config) writeFile(name string, from io.Reader) error {
+	file, err := os.OpenFile(c.path(name+".part"), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(file, from)
+	if err := errors.Join(err, file.Sync(), file.Close()); err != nil {
+		return err
+	}
+	if err := os.Rename(file.Name(), c.path(name)); err != nil {
+		return err
+	}
+	dir, err := os.Open(c.Dir)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	// Some network file systems cannot sync a directory.
+	if err := dir.Sync(); !errors.Is(err, unix.EINVAL) && !errors.Is(err, errors.ErrUnsupported) {
+		return err
+	}
+	return nil
+}

@@ -1,0 +1,56 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"sync/atomic"
+	"time"
+
+	"codis/migrate/audit"
+)
+
+func (c Config) reportf(format string, args ...any) {
+	if c.Report != nil {
+		c.Report(fmt.Sprintf(format, args...))
+	}
+}
+
+// step runs work and reports its progress if it takes longer than a moment.
+func (c Config) step(name string, work func(*meter) error) error {
+	var m meter
+	done, start := make(chan error), time.Now()
+	go func() { done <- work(&m) }()
+	for every := 2 * time.Second; ; every = min(2*every, 10*time.Second) {
+		select {
+		case err := <-done:
+			return err
+		case <-time.After(every):
+		}
+		amount := ""
+		if total := m.total.Load(); total > 0 {
+			amount = fmt.Sprintf(": %s of %s", audit.Size(m.done.Load()), audit.Size(total))
+		}
+		c.reportf("%s%s (%v)", name, amount, time.Since(start).Round(time.Second))
+	}
+}
+
+// meter counts the bytes of a step.
+type meter struct{ done, total atomic.Int64 }
+
+// reader returns the next size bytes of r. It counts them, and fails once ctx is cancelled.
+func (m *meter) reader(ctx context.Context, r io.Reader, size int64) io.Reader {
+	m.total.Add(size)
+	return io.LimitReader(readFunc(func(p []byte) (int, error) {
+		if ctx.Err() != nil {
+			return 0, context.Cause(ctx)
+		}
+		n, err := r.Read(p)
+		m.done.Add(int64(n))
+		return n, err
+	}), size)
+}
+
+type readFunc func([]byte) (int, error)
+
+func (f readFunc) Read(p []byte) (int, error) { return f(p) }

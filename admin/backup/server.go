@@ -1,0 +1,317 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"os"
+	"strings"
+	"time"
+
+	"codis/migrate/audit"
+	"codis/migrate/failover"
+	"codis/migrate/rdb"
+	"codis/migrate/redis"
+	"codis/router/resp"
+	"codis/router/secure"
+)
+
+// server is a redis-server that a backup is restored onto.
+type server struct {
+	target redis.Target
+	file   *dataFile
+	// master is nil for the group's master.
+	master *server
+	// replID is shared within a group, so that replicas need only a partial resync.
+	replID []byte
+
+	// The following fields are set by check.
+	facts      redis.Facts
+	before     audit.Sample
+	rdbVersion int
+	empty      bool
+	// settings holds the original values of the settings that the restore changes.
+	settings map[string]string
+
+	feed *feed
+	// filled means that the server may hold restored data. rewritten means that its config file
+	// may name its master.
+	filled, rewritten bool
+	notes             []string
+}
+
+func (s *server) notef(format string, args ...any) {
+	s.notes = append(s.notes, fmt.Sprintf(format, args...))
+}
+
+// do sends one command on a new connection: a server may close idle ones during a long load.
+func (s *server) do(ctx context.Context, command ...string) (resp.Reply, error) {
+	c, err := redis.Dial(ctx, s.target)
+	if err != nil {
+		return resp.Reply{}, err
+	}
+	defer c.Close()
+	// An abandoned command could arrive after the rollback, so cancellation waits for the reply.
+	return c.Do(context.WithoutCancel(ctx), command...)
+}
+
+// doWhenLoaded retries a command while the server is loading, or too busy to reply.
+func (s *server) doWhenLoaded(ctx context.Context, command ...string) (resp.Reply, error) {
+	for replied := time.Now(); ; {
+		reply, err := s.do(ctx, command...)
+		var refusal *resp.ServerError
+		switch timeout := errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, context.DeadlineExceeded); {
+		case errors.As(err, &refusal) && refusal.Code == "LOADING":
+			replied = time.Now()
+		case !timeout || time.Since(replied) > idleLimit:
+			return reply, err
+		}
+		if err := sleep(ctx, slowPoll); err != nil {
+			return reply, err
+		}
+	}
+}
+
+// recoverStranded empties a server that still replicates from a killed restore. Its masterauth
+// proves that it was empty before, and it has been a replica since.
+func (s *server) recoverStranded(ctx context.Context) error {
+	now, err := audit.Take(ctx, s.target)
+	if err != nil || now.Role != redis.RoleReplica {
+		return nil // check reports unreachable servers
+	}
+	auth, err := s.doWhenLoaded(ctx, "CONFIG", "GET", "masterauth")
+	if err != nil || len(auth.Array) != 2 || !strings.HasPrefix(auth.Array[1].Text(), secretPrefix) {
+		return nil
+	}
+	if conn, err := (&net.Dialer{Timeout: time.Second}).DialContext(ctx, "tcp", now.MasterAddr); err == nil {
+		conn.Close()
+		return fmt.Errorf("server %s: %w: another restore, at %s, is loading it", now.Addr, ErrNotEmpty, now.MasterAddr)
+	}
+	s.filled, s.settings = true, map[string]string{"masterauth": s.target.Auth.Password}
+	s.notef("group %d: discarded the data that an interrupted restore had left on %s", s.file.Group, now.Addr)
+	return s.reset(ctx)
+}
+
+// check verifies that the server can hold the file, without changing it. Replicas that cannot be
+// attached are left to the import, which reports them.
+func (s *server) check(ctx context.Context) (err error) {
+	s.facts, err = redis.Inspect(ctx, s.target)
+	if err == nil && s.master != nil {
+		_, err = failover.CheckAttach(failover.Attach{Candidate: s.facts, Master: &s.master.facts, Databases: s.master.facts.Databases})
+	}
+	s.empty = err == nil && s.facts.ClientKeys() == 0 && s.facts.Role == redis.RoleMaster
+	switch {
+	case err != nil && s.master != nil:
+		return nil
+	case err != nil:
+		return err
+	case s.master == nil && !s.empty:
+		return fmt.Errorf("server %s: %w: it is a %v with %d keys, and a restore needs an empty master (REPLICAOF NO ONE and FLUSHALL make it one, deleting its keys)",
+			s.target.Addr, ErrNotEmpty, s.facts.Role, s.facts.ClientKeys())
+	}
+	c, err := redis.Dial(ctx, s.target)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	if s.before, err = audit.Read(ctx, c); err != nil {
+		return err
+	}
+	if s.rdbVersion, err = rdb.VersionOf(ctx, c); err != nil {
+		return err
+	}
+	if err := s.checkFits(ctx, c); err != nil {
+		return fmt.Errorf("%s: %w", rdbName(s.file.Group), err)
+	}
+	if !s.empty {
+		s.notef("group %d: %s was already a replica and syncs from its master; `codis groups` shows its progress", s.file.Group, s.target.Addr)
+		return nil
+	}
+	return s.saveSettings(ctx, c)
+}
+
+func (s *server) checkFits(ctx context.Context, c *resp.Client) error {
+	if err := rdb.CheckVersion(ctx, c, s.file.format.Version); err != nil {
+		return err
+	}
+	if s.master != nil && s.master.rdbVersion != 0 {
+		if err := rdb.CheckVersion(ctx, c, s.master.rdbVersion); err != nil {
+			return fmt.Errorf("replicate from %s: %w", s.master.target.Addr, err)
+		}
+	}
+	for db := range s.file.Keyspace {
+		if s.facts.Known && db >= s.facts.Databases {
+			return fmt.Errorf("it has keys in database %d, but server %s has only %d databases; restart the server with more", db, s.target.Addr, s.facts.Databases)
+		}
+	}
+	if s.before.Evicts() && audit.MinMemory(s.file.Memory) > s.before.MaxMemory {
+		return s.tooSmall(s.before, s.file.Memory)
+	}
+	return nil
+}
+
+func (s *server) tooSmall(now audit.Sample, need int64) error {
+	return fmt.Errorf("%w: it needs at least %s, so server %s would evict keys (%s); raise its maxmemory", audit.ErrEvicts, audit.Size(need), s.target.Addr, now.Limit())
+}
+
+func (s *server) saveSettings(ctx context.Context, c *resp.Client) error {
+	names := []string{"masterauth", "masteruser"}
+	if c.Secured() {
+		names = append(names, "tls-replication")
+	}
+	s.settings = map[string]string{}
+	for _, name := range names {
+		r, err := c.Do(ctx, "CONFIG", "GET", name)
+		if err != nil {
+			return fmt.Errorf("a restore needs the CONFIG command: %w", err)
+		}
+		if len(r.Array) == 2 {
+			s.settings[name] = r.Array[1].Text()
+		}
+	}
+	return nil
+}
+
+func (s *server) configure(ctx context.Context, settings map[string]string) error {
+	for name, value := range settings {
+		if _, err := s.doWhenLoaded(ctx, "CONFIG", "SET", name, value); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// load makes the server replicate the file from this process, and verifies the result.
+func (s *server) load(ctx context.Context, path string, m *meter) error {
+	file, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	settings := map[string]string{"masterauth": s.feed.secret}
+	if _, secured := s.settings["tls-replication"]; secured {
+		settings["tls-replication"] = "no"
+		if s.target.TLS.Cert != "" {
+			settings["tls-replication"] = "yes"
+			if s.feed.certificate, err = secure.Open(s.target.TLS.Files, slog.New(slog.DiscardHandler)); err != nil {
+				return err
+			}
+		}
+	}
+	if err := s.configure(ctx, settings); err != nil {
+		return err
+	}
+	host, port, _ := net.SplitHostPort(s.feed.listener.Addr().String())
+	_, err = s.do(ctx, "REPLICAOF", host, port)
+	if s.filled = !isRefusal(err); err != nil {
+		return err
+	}
+	if err := s.feed.serve(ctx, payload{replID: s.replID, size: s.file.Bytes, data: m.reader(ctx, file, s.file.Bytes)}); err != nil {
+		return fmt.Errorf("load %s onto server %s: %w", rdbName(s.file.Group), s.target.Addr, err)
+	}
+	return s.compare(ctx)
+}
+
+// compare runs while the server is still a replica. A replica does not expire keys, so its counts
+// equal the manifest's however old the backup is.
+func (s *server) compare(ctx context.Context) error {
+	now, err := audit.Take(ctx, s.target)
+	if err != nil {
+		return err
+	}
+	if err := now.LostSince(s.before); err != nil {
+		return err
+	}
+	if now.MaxMemory > 0 && now.Used > now.MaxMemory {
+		if now.Evicts() {
+			return s.tooSmall(now, now.Used)
+		}
+		s.notef("warning: group %d: %s uses %s (%s) and rejects writes as a master until you raise the limit", s.file.Group, now.Addr, audit.Size(now.Used), now.Limit())
+	}
+	switch keys := now.Keyspace.Total().Keys - s.file.Reserved; {
+	case s.file.unlisted || s.file.Approximate:
+		s.notef("group %d: %s loaded %d keys; the backup has no exact count to compare", s.file.Group, now.Addr, keys)
+	case maps.Equal(now.Keyspace, s.file.Keyspace):
+		s.notef("group %d: %s loaded all %d keys", s.file.Group, now.Addr, keys)
+	default:
+		return fmt.Errorf("server %s %w: it loaded %d keys, and %s records %d (by database: %+v and %+v)", now.Addr, ErrMismatch, keys, manifestFile, s.file.Keys, now.Keyspace, s.file.Keyspace)
+	}
+	return nil
+}
+
+// promote makes a group's master writable, with the masterauth that it needs after a failover.
+func (s *server) promote(ctx context.Context) error {
+	if s.master != nil {
+		return nil
+	}
+	if _, err := s.doWhenLoaded(ctx, "REPLICAOF", "NO", "ONE"); err != nil {
+		return err
+	}
+	settings := maps.Clone(s.settings)
+	settings["masterauth"] = s.target.Auth.Password
+	return s.configure(ctx, settings)
+}
+
+// follow points a replica at its master.
+func (s *server) follow(ctx context.Context) error {
+	if s.master == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, idleLimit)
+	defer cancel()
+	s.rewritten = true
+	_, err := failover.BeginFollow(ctx, failover.FollowRequest{Replica: s.target, Master: s.master.target})
+	return err
+}
+
+// audit fails if the server may have lost data since the restore started.
+func (s *server) audit(ctx context.Context) error {
+	now, err := audit.Take(ctx, s.target)
+	if err != nil {
+		return err
+	}
+	if now.RunID != s.before.RunID {
+		return fmt.Errorf("server %s restarted during the restore", now.Addr)
+	}
+	return now.LostSince(s.before)
+}
+
+// reset makes the server an empty master with its original settings.
+func (s *server) reset(ctx context.Context) error {
+	if err := errors.Join(s.flush(ctx), s.configure(ctx, s.settings)); err != nil {
+		return fmt.Errorf("reset server %s: %w; run: %s", s.target.Addr, err, s.undoCommand())
+	}
+	if s.rewritten {
+		_, _ = s.do(ctx, "CONFIG", "REWRITE") // fails without a config file
+	}
+	return nil
+}
+
+func (s *server) flush(ctx context.Context) error {
+	if !s.filled {
+		return nil
+	}
+	for _, command := range [][]string{{"REPLICAOF", "NO", "ONE"}, {"FLUSHALL"}} {
+		if _, err := s.doWhenLoaded(ctx, command...); err != nil {
+			return err
+		}
+	}
+	s.filled = false
+	_, _ = s.do(ctx, "FUNCTION", "FLUSH") // unknown before Redis 7
+	_, _ = s.do(ctx, "SAVE")              // replaces the received file, which a restart would load
+	return nil
+}
+
+// undoCommand returns a shell command that makes the server an empty master.
+func (s *server) undoCommand() string {
+	host, port, _ := net.SplitHostPort(s.target.Addr)
+	cli := fmt.Sprintf("redis-cli -h %s -p %s", host, port)
+	text := fmt.Sprintf(`%s REPLICAOF NO ONE; %[1]s FLUSHALL; %[1]s CONFIG SET masterauth "$REDISCLI_AUTH"`, cli)
+	if value, ok := s.settings["tls-replication"]; ok {
+		text += fmt.Sprintf("; %s CONFIG SET tls-replication %s", cli, value)
+	}
+	return text
+}

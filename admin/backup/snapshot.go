@@ -1,0 +1,309 @@
+package backup
+
+import (
+	"bufio"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"codis/migrate/audit"
+	"codis/migrate/fence"
+	"codis/migrate/redis"
+	"codis/router/resp"
+)
+
+const (
+	// maxPause limits how long writes are paused. The pause ends as soon as all servers have forked.
+	maxPause = time.Second
+	// idleLimit is how long a server may send nothing. It sends newlines while it saves or loads.
+	idleLimit = time.Minute
+	// fastPoll is the polling interval while writes are paused, and slowPoll the usual one.
+	fastPoll = 2 * time.Millisecond
+	slowPoll = 100 * time.Millisecond
+)
+
+// snapshot transfers one group's data to a file.
+type snapshot struct {
+	group group
+	// excluded holds the replicas that must not be used, with the reason.
+	excluded map[string]error
+	master   *resp.Client
+	// source is a healthy replica, so that the master need not fork, or else the master.
+	source *resp.Client
+	// stream is a replication connection to source.
+	stream net.Conn
+	r      *bufio.Reader
+
+	masterRunID string
+	pauseErr    error // why the master could not pause writes
+	file        dataFile
+}
+
+// open chooses the source and waits until it can fork immediately.
+func (s *snapshot) open(ctx context.Context, c Config) (err error) {
+	if s.master, err = redis.Dial(ctx, c.target(s.group.Master)); err != nil {
+		return err
+	}
+	s.source = s.master
+	master, err := redis.AskReplication(ctx, s.master)
+	if err != nil {
+		return err
+	}
+	for _, addr := range s.group.Replicas {
+		if s.excluded[addr] != nil {
+			continue
+		}
+		replica, err := openReplica(ctx, c.target(addr), master.ReplID)
+		if err == nil {
+			s.source = replica
+			break
+		}
+		s.excluded[addr] = err
+	}
+	if err := s.awaitIdle(ctx); err != nil {
+		return err
+	}
+	stream, err := redis.Dial(ctx, c.target(s.source.Addr()))
+	if err != nil {
+		return err
+	}
+	// With this option, Redis 7 does not buffer the writes that follow the snapshot.
+	if _, err = stream.Do(ctx, "REPLCONF", "rdb-only", "1"); err != nil && !isRefusal(err) {
+		stream.Close()
+		return err
+	}
+	s.stream, err = stream.Detach()
+	s.r = bufio.NewReaderSize(s.stream, 1<<20)
+	return err
+}
+
+func isRefusal(err error) bool { return errors.As(err, new(*resp.ServerError)) }
+
+func openReplica(ctx context.Context, t redis.Target, replID string) (*resp.Client, error) {
+	replica, err := redis.Dial(ctx, t)
+	if err != nil {
+		return nil, err
+	}
+	now, err := audit.Read(ctx, replica)
+	if err == nil {
+		err = checkReplica(now, replID)
+	}
+	if err != nil {
+		replica.Close()
+		return nil, err
+	}
+	return replica, nil
+}
+
+func checkReplica(now audit.Sample, replID string) error {
+	if !now.LinkUp || now.Syncing || now.ReplID != replID {
+		return fmt.Errorf("%s is not in sync with its master", now.Addr)
+	}
+	return now.Diverged()
+}
+
+// awaitIdle waits until the source has no child process: it runs only one at a time.
+func (s *snapshot) awaitIdle(ctx context.Context) error {
+	for {
+		r, err := s.source.Do(ctx, "INFO", "persistence")
+		if err != nil {
+			return err
+		}
+		info := resp.ParseInfo(r.Text())
+		if info["rdb_bgsave_in_progress"] != "1" && info["aof_rewrite_in_progress"] != "1" {
+			return nil
+		}
+		if err := sleep(ctx, slowPoll); err != nil {
+			return err
+		}
+	}
+}
+
+func (s *snapshot) close() {
+	if s.source != nil && s.source != s.master {
+		s.source.Close()
+	}
+	if s.master != nil {
+		s.master.Close()
+	}
+	if s.stream != nil {
+		s.stream.Close()
+	}
+}
+
+// beginAll starts all snapshots while every master has paused writes. The pauses start after the
+// timeout does and are equally long, so they outlast it.
+func beginAll(ctx context.Context, snapshots []*snapshot) error {
+	tooSlow := fmt.Errorf("%w: the servers took more than %v to start their snapshots", errAgain, maxPause)
+	ctx, cancel := context.WithTimeout(ctx, maxPause)
+	defer cancel()
+	defer func() {
+		_ = each(snapshots, func(s *snapshot) error { // the pause also expires on its own
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxPause)
+			defer cancel()
+			_, err := s.master.Do(ctx, "CLIENT", "UNPAUSE")
+			return err
+		})
+	}()
+	err := each(snapshots, func(s *snapshot) error {
+		_, err := s.master.Do(ctx, "CLIENT", "PAUSE", strconv.FormatInt(maxPause.Milliseconds(), 10), "WRITE") // Redis 6.2 and later
+		if isRefusal(err) {
+			s.pauseErr, err = err, nil
+		}
+		return err
+	})
+	if err == nil {
+		err = each(snapshots, func(s *snapshot) error { return s.begin(ctx) })
+	}
+	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) {
+		return tooSlow
+	}
+	return err
+}
+
+// begin makes the source fork with everything that the master has now, and records its key counts.
+func (s *snapshot) begin(ctx context.Context) error {
+	master, err := audit.Read(ctx, s.master)
+	if err != nil {
+		return err
+	}
+	if s.masterRunID = master.RunID; master.Role != redis.RoleMaster {
+		return fmt.Errorf("%w: the master of group %d, %s, is currently a replica; see codis health", errAgain, s.group.ID, master.Addr)
+	}
+	before, err := audit.Read(ctx, s.source)
+	for err == nil && before.Offset < master.Offset {
+		if err = sleep(ctx, fastPoll); err == nil {
+			before, err = audit.Read(ctx, s.source)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	offset, err := s.fork(ctx)
+	if err != nil {
+		return err
+	}
+	if offset < master.Offset {
+		return fmt.Errorf("%w: server %s offered an older snapshot that it was saving for another replica", errAgain, s.source.Addr())
+	}
+	after, err := audit.Read(ctx, s.source)
+	if err != nil {
+		return err
+	}
+	if s.source != s.master {
+		err := checkReplica(after, master.ReplID)
+		// Key counts reveal a divergence even after a restart has reset the error counter.
+		if err == nil && before.Offset == master.Offset && !maps.Equal(before.Keyspace, master.Keyspace) {
+			err = fmt.Errorf("%w: the key counts of %s differ from its master's at the same offset; restart it empty", audit.ErrDiverged, before.Addr)
+		}
+		if err != nil {
+			s.excluded[after.Addr] = err
+			return fmt.Errorf("%w: %w", errAgain, err)
+		}
+	}
+	s.file = dataFile{Group: s.group.ID, Source: after.Addr, Memory: after.Dataset, Keyspace: after.Keyspace}
+	s.file.Approximate = !maps.Equal(before.Keyspace, after.Keyspace) || s.pauseErr != nil && after.Offset != offset
+	reserved, err := s.source.Do(ctx, "EXISTS", fence.GroupKey, fence.Prefix+"heartbeat")
+	if err != nil && !isRefusal(err) {
+		return err
+	}
+	s.file.Keys, s.file.Reserved = after.Keyspace.Total().Keys-reserved.Int, reserved.Int
+	return nil
+}
+
+// fork requests a full sync and returns the snapshot's replication offset.
+func (s *snapshot) fork(ctx context.Context) (offset int64, err error) {
+	deadline, _ := ctx.Deadline()
+	if err := s.stream.SetDeadline(deadline); err != nil {
+		return 0, err
+	}
+	// Without "capa eof" the server cannot sync disklessly, so it skips repl-diskless-sync-delay.
+	if _, err := s.stream.Write(resp.AppendCommandStrings(nil, "PSYNC", "?", "-1")); err != nil {
+		return 0, s.explain(err)
+	}
+	line, err := s.line(0)
+	if err != nil {
+		return 0, err
+	}
+	words := strings.Fields(line)
+	if len(words) != 3 || words[0] != "+FULLRESYNC" {
+		return 0, fmt.Errorf("server %s refused to send a snapshot: %s", s.source.Addr(), line)
+	}
+	return strconv.ParseInt(words[2], 10, 64)
+}
+
+// line returns the next non-empty line. If timeout is not 0, it applies anew to every line.
+func (s *snapshot) line(timeout time.Duration) (string, error) {
+	for {
+		if timeout > 0 {
+			if err := s.stream.SetDeadline(time.Now().Add(timeout)); err != nil {
+				return "", err
+			}
+		}
+		line, err := s.r.ReadString('\n')
+		if err != nil {
+			return "", s.explain(err)
+		}
+		if line = strings.TrimSpace(line); line != "" {
+			return line, nil
+		}
+	}
+}
+
+var errClosed = errors.New("the server closed the connection; see its log")
+
+func (s *snapshot) explain(err error) error {
+	if errors.Is(err, io.EOF) {
+		err = errClosed
+	}
+	return fmt.Errorf("save the snapshot of server %s: %w", s.source.Addr(), err)
+}
+
+// write stores the snapshot and records its size and checksum.
+func (s *snapshot) write(ctx context.Context, c Config, m *meter) error {
+	defer context.AfterFunc(ctx, func() { s.stream.Close() })()
+	line, err := s.line(idleLimit)
+	if err != nil {
+		return err
+	}
+	if s.file.Bytes, err = strconv.ParseInt(strings.TrimPrefix(line, "$"), 10, 64); err != nil {
+		return s.explain(fmt.Errorf("unexpected reply %.100q", line))
+	}
+	sum := sha256.New()
+	if err := c.writeFile(rdbName(s.group.ID), io.TeeReader(m.reader(ctx, readFunc(s.read), s.file.Bytes), sum)); err != nil {
+		return s.explain(err)
+	}
+	s.file.SHA256 = hex.EncodeToString(sum.Sum(nil))
+	return nil
+}
+
+// read reads snapshot data. The size is known, so an end of the stream is an error.
+func (s *snapshot) read(p []byte) (int, error) {
+	if err := s.stream.SetDeadline(time.Now().Add(idleLimit)); err != nil {
+		return 0, err
+	}
+	n, err := s.r.Read(p)
+	if errors.Is(err, io.EOF) {
+		if err = errClosed; n > 0 {
+			err = nil // TLS can return the last bytes together with the end
+		}
+	}
+	return n, err
+}
+
+func (s *snapshot) note() string {
+	text := fmt.Sprintf("%s from %s", &s.file, s.source.Addr())
+	if s.pauseErr != nil {
+		text += "; not consistent with other groups, because its master cannot pause writes (" + s.pauseErr.Error() + ")"
+	}
+	return text
+}
