@@ -33,7 +33,7 @@ func TestCopyInAndOut(t *testing.T) {
 
 	w := writeTo(t, source.Client(t))
 	code, out := runBinary(t, "copy", "--from-password", "of the source", "--from-tls", "--cacert", files.CA, "--cert", files.Cert, "--key", files.Key, "--switch-over", secured, c.addr(0))
-	if code != 0 || !strings.Contains(out, "all is copied, and "+secured+" has refused writes for") {
+	if code != 0 || !strings.Contains(out, secured+" has rejected writes for") {
 		t.Fatalf("exit code %d: %s", code, out)
 	}
 	t.Log(out)

@@ -13,42 +13,57 @@ import (
 	"sync/atomic"
 	"time"
 
-	"codis/migrate/fence"
 	"codis/migrate/mover"
 	"codis/migrate/pipeline"
 	"codis/migrate/redis"
 	"codis/migrate/stream"
+	"codis/migrate/writefence"
 	"codis/raftstore/topology"
-	"codis/router/resp"
 )
 
-// ErrNotEmpty is returned, wrapped, for a target that has keys.
-var ErrNotEmpty = errors.New("it has keys already")
+// ErrNotEmpty is returned when the target has keys, or a conflicting function library.
+var ErrNotEmpty = errors.New("the target is not empty")
 
 // Config says what is copied.
 type Config struct {
 	From, To Access
 	// Replace allows a target that has keys. Those of the same names are replaced.
 	Replace bool
+	// Report, if set, receives warnings and undo instructions from Open and Run.
+	Report func(text string)
 }
 
 // Copier copies the keys. One goroutine calls its methods, Progress excepted.
 type Copier struct {
+	cfg       Config
 	from, to  *Place
 	followers map[string]*stream.Follower
 	workers   [4]pair
 	dirty     dirty
 	looked    time.Time // when both places were last looked at
+	monitor   monitor
+	functions libraries // as last copied
+	warned    map[string]bool
+	// recopied means that all keys were copied again after a restart or failover of the target.
+	recopied bool
 
-	copied, total atomic.Int64
-	inStep        atomic.Bool
-	waits         atomic.Value // string
+	fences []*writefence.Fence
+	// fenced is set once all writes from before the fence are known. leak describes a later one.
+	fenced atomic.Bool
+	leak   atomic.Value // string
+
+	verifying      atomic.Bool
+	scanned, total atomic.Int64
+	inStep         atomic.Bool
+	waits          atomic.Value // string
 }
 
 // Progress is how far a Copier is.
 type Progress struct {
-	// Copied counts keys of the first pass; Total is how many there were then.
+	// Copied counts the keys of the latest full scan, and Total those that existed at its start.
 	Copied, Total int64
+	// Verifying means that the scan compares keys instead of copying them.
+	Verifying bool
 	// InStep says that the first pass is over. Behind is how many keys have been written since they were copied.
 	InStep bool
 	Behind int
@@ -58,7 +73,10 @@ type Progress struct {
 
 // Open finds both places and follows the source. Close ends everything.
 func Open(ctx context.Context, cfg Config) (_ *Copier, err error) {
-	c := &Copier{followers: map[string]*stream.Follower{}}
+	if cfg.Report == nil {
+		cfg.Report = func(string) {}
+	}
+	c := &Copier{cfg: cfg, warned: map[string]bool{}, followers: map[string]*stream.Follower{}}
 	c.waits.Store("")
 	defer func() {
 		if err != nil {
@@ -86,16 +104,28 @@ func Open(ctx context.Context, cfg Config) (_ *Copier, err error) {
 	if has && !cfg.Replace {
 		return nil, fmt.Errorf("%s: %w", cfg.To.Entry.Addr, ErrNotEmpty)
 	}
+	c.monitor = monitor{place: c.to, warnf: c.warnf, servers: map[string]*monitored{}}
+	if err := c.preflight(ctx); err != nil {
+		return nil, fmt.Errorf("%w; nothing was copied", err)
+	}
 	for i := range c.workers {
 		c.workers[i] = pair{from: lane{place: c.from}, to: lane{place: c.to}}
 	}
 	for _, addr := range c.from.Masters {
-		if c.followers[addr], err = stream.Open(ctx, options(c.from.master(addr)), c.dirty.written); err != nil {
+		if c.followers[addr], err = stream.Open(ctx, options(c.from.master(addr)), c.written); err != nil {
 			delete(c.followers, addr)
 			return nil, redis.Explain(addr, err)
 		}
 	}
 	return c, nil
+}
+
+// warnf reports each distinct warning once.
+func (c *Copier) warnf(format string, args ...any) {
+	if text := fmt.Sprintf(format, args...); !c.warned[text] {
+		c.warned[text] = true
+		c.cfg.Report("warning: " + text)
+	}
 }
 
 // From and To are the places.
@@ -114,7 +144,7 @@ func (c *Copier) Close() {
 
 // Progress may be called at any time.
 func (c *Copier) Progress() Progress {
-	return Progress{Copied: c.copied.Load(), Total: c.total.Load(), InStep: c.inStep.Load(), Behind: c.dirty.count(), Waits: c.waits.Load().(string)}
+	return Progress{Verifying: c.verifying.Load(), Copied: c.scanned.Load(), Total: c.total.Load(), InStep: c.inStep.Load(), Behind: c.dirty.count(), Waits: c.waits.Load().(string)}
 }
 
 const (
@@ -123,38 +153,76 @@ const (
 	retry = 200 * time.Millisecond
 	// lookEvery is how often it looks whether the places have changed.
 	lookEvery = 10 * time.Second
-	// few are so few keys that writes may be refused while they are copied, and finishWithin is how long that may take.
-	few          = 1000
-	finishWithin = 30 * time.Second
+	// few are so few keys that writes may be refused while they are copied.
+	few = 1000
 )
 
-// Run copies everything, and then what is written, until switchOver is closed. Then it makes the source refuse writes, copies
-// what is left, and returns for how long writes have been refused.
-func (c *Copier) Run(ctx context.Context, switchOver <-chan struct{}) (refused time.Duration, err error) {
-	if err := c.pass(ctx, c.scanAll); err != nil {
+// Run copies all data and then follows the writes until switchOver is closed. It then verifies the
+// target, fences the source and copies the last writes. It returns how long the source has been fenced.
+func (c *Copier) Run(ctx context.Context, switchOver <-chan struct{}) (fenced time.Duration, err error) {
+	if err := c.copyFunctions(ctx); err != nil {
 		return 0, err
 	}
-	c.inStep.Store(true)
-	for {
+	if err := c.copyAll(ctx); err != nil {
+		return 0, err
+	}
+	for verified := false; ; {
 		n, err := c.step(ctx)
+		switch {
+		case err != nil:
+		case c.waits.Load() != "":
+			err = sleep(ctx, retry)
+		case c.monitor.restarted != "":
+			verified, err = false, c.recopy(ctx)
+		case n > few:
+		case verified:
+			return c.finish(ctx)
+		default:
+			select {
+			case <-switchOver:
+				verified, err = c.prepareSwitchover(ctx)
+			default:
+				err = sleep(ctx, idle)
+			}
+		}
 		if err != nil {
 			return 0, err
 		}
-		waits := c.waits.Load() != ""
-		if n > few && !waits {
-			continue
-		}
-		next, rest := switchOver, idle
-		if waits {
-			next, rest = nil, retry
-		}
-		select {
-		case <-next:
-			return c.finish(ctx)
-		case <-time.After(rest):
-		case <-ctx.Done():
-			return 0, context.Cause(ctx)
-		}
+	}
+}
+
+// prepareSwitchover verifies the target, unless it is unavailable or has restarted.
+func (c *Copier) prepareSwitchover(ctx context.Context) (verified bool, err error) {
+	c.looked = time.Time{}
+	if _, err := c.step(ctx); err != nil || c.waits.Load() != "" || c.monitor.restarted != "" {
+		return false, err
+	}
+	return true, c.verify(ctx)
+}
+
+func (c *Copier) copyAll(ctx context.Context) error {
+	c.inStep.Store(false)
+	err := c.pass(ctx, c.scan(c.from.masters()), (*pair).copy)
+	c.inStep.Store(err == nil)
+	return err
+}
+
+// recopy repairs a target that may have gone back to older values.
+func (c *Copier) recopy(ctx context.Context) error {
+	c.cfg.Report(fmt.Sprintf("target master %s restarted or failed over; copying all keys again", c.monitor.restarted))
+	if c.cfg.Replace {
+		c.warnf("keys that were deleted during the copy may have reappeared on the target; --replace prevents checking that")
+	}
+	c.monitor.restarted, c.recopied = "", true
+	return c.copyAll(ctx)
+}
+
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	case <-time.After(d):
+		return nil
 	}
 }
 
@@ -185,71 +253,8 @@ func (c *Copier) lookAgain(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.to.slots, c.to.Masters = to.slots, to.Masters
-	return nil
-}
-
-// finish makes the source refuse writes, and copies all that it has answered before. After an error it takes writes again.
-func (c *Copier) finish(ctx context.Context) (refused time.Duration, err error) {
-	began := time.Now()
-	ctx, cancel := context.WithTimeout(ctx, finishWithin)
-	defer cancel()
-	restore, err := c.refuseWrites(ctx)
-	if err != nil {
-		return 0, err
-	}
-	defer func() {
-		if err != nil {
-			restore()
-		}
-		if why := c.waits.Load(); errors.Is(err, context.DeadlineExceeded) && why != "" {
-			err = fmt.Errorf("%w: %s", err, why)
-		}
-	}()
-	for {
-		if err := c.reach(ctx); err != nil {
-			return 0, err
-		}
-		n, err := c.step(ctx)
-		if err != nil {
-			return 0, err
-		}
-		if c.waits.Load() != "" {
-			select {
-			case <-time.After(retry):
-			case <-ctx.Done():
-				return 0, context.Cause(ctx)
-			}
-		} else if n == 0 {
-			break
-		}
-	}
-	_, err = c.from.again(ctx)
-	return time.Since(began), err
-}
-
-// refuseWrites makes all masters of the source refuse writes, or none.
-func (c *Copier) refuseWrites(ctx context.Context) (restore func(), err error) {
-	var undo []func()
-	restore = func() {
-		for _, f := range undo {
-			f()
-		}
-	}
-	for _, addr := range c.from.Masters {
-		client, err := resp.Dial(ctx, options(c.from.master(addr)))
-		if err == nil {
-			defer client.Close()
-			var takeBack func()
-			takeBack, err = redis.RefuseWrites(ctx, client)
-			undo = append(undo, takeBack)
-		}
-		if err != nil {
-			restore()
-			return nil, fmt.Errorf("%s can't be made to refuse writes: stop its clients, wait until nothing is behind, and end the copying: %w", addr, err)
-		}
-	}
-	return restore, nil
+	c.to.slots, c.to.Masters, c.to.runIDs = to.slots, to.Masters, to.runIDs
+	return c.monitor.check(ctx)
 }
 
 // reach waits until all that the source has written is known.
@@ -303,7 +308,7 @@ func (c *Copier) round(ctx context.Context) (n int, err error) {
 			}
 		}
 		return nil
-	})
+	}, (*pair).copy)
 }
 
 // pageKeys is how many keys a worker takes at a time.
@@ -315,15 +320,27 @@ type page struct {
 	keys [][]byte
 }
 
-// scanAll emits all keys.
-func (c *Copier) scanAll(ctx context.Context, emit func(page) error) error {
+// keySource emits the keys of a pass.
+type keySource func(ctx context.Context, emit func(page) error) error
+
+// task processes keys of one database. It returns those that must be copied later, and why.
+type task func(p *pair, ctx context.Context, db int, keys [][]byte) (later [][]byte, why string, err error)
+
+// scan returns a source of all client keys on some servers.
+func (c *Copier) scan(servers []redis.Target) keySource {
+	return func(ctx context.Context, emit func(page) error) error { return c.scanAll(ctx, servers, emit) }
+}
+
+func (c *Copier) scanAll(ctx context.Context, servers []redis.Target, emit func(page) error) error {
+	c.scanned.Store(0)
+	c.total.Store(0)
 	var every [topology.SlotCount]bool
 	for i := range every {
 		every[i] = true
 	}
 	var conns []*pipeline.Conn
-	for _, addr := range c.from.Masters {
-		conn, err := dial(ctx, c.from.master(addr))
+	for _, t := range servers {
+		conn, err := dial(ctx, t)
 		if err != nil {
 			return err
 		}
@@ -350,7 +367,7 @@ func (c *Copier) scanAll(ctx context.Context, emit func(page) error) error {
 					if err := emit(p); err != nil {
 						return err
 					}
-					c.copied.Add(int64(len(part)))
+					c.scanned.Add(int64(len(part)))
 				}
 				return nil
 			})
@@ -360,9 +377,9 @@ func (c *Copier) scanAll(ctx context.Context, emit func(page) error) error {
 	return errors.Join(errs...)
 }
 
-// pass copies the keys that look emits. In one pass a worker may write an older value of a key over a newer one of another
+// pass runs a task on the keys that look emits. In one pass a worker may write an older value of a key over a newer one of another
 // worker; then the key is dirty, and comes again in the next pass.
-func (c *Copier) pass(ctx context.Context, look func(ctx context.Context, emit func(page) error) error) error {
+func (c *Copier) pass(ctx context.Context, look keySource, do task) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	c.waits.Store("")
@@ -372,7 +389,7 @@ func (c *Copier) pass(ctx context.Context, look func(ctx context.Context, emit f
 		running.Go(func() {
 			p := &c.workers[i]
 			for next := range pages {
-				later, why, err := p.copy(ctx, next.db, next.keys)
+				later, why, err := do(p, ctx, next.db, next.keys)
 				if err != nil {
 					p.close()
 					if !passing(err) || ctx.Err() != nil {
@@ -410,6 +427,8 @@ type place struct {
 	key string
 }
 
+func (p place) String() string { return fmt.Sprintf("%s in database %d", show([]byte(p.key)), p.db) }
+
 // dirty are the keys that have been written since they were last taken.
 type dirty struct {
 	mu       sync.Mutex
@@ -417,11 +436,11 @@ type dirty struct {
 	onTheWay int // keys that were taken, and have not all arrived
 }
 
-// written is called by the followers.
-func (d *dirty) written(w stream.Write) {
-	if !fence.IsReserved(w.Key) {
-		d.add(w.DB, [][]byte{w.Key})
-	}
+func (d *dirty) has(key place) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	_, ok := d.keys[key]
+	return ok
 }
 
 func (d *dirty) add(db int, keys [][]byte) {

@@ -9,6 +9,7 @@ import (
 	"strconv"
 
 	"codis/migrate/pipeline"
+	"codis/migrate/rdb"
 	"codis/migrate/redis"
 	"codis/router/door"
 	"codis/router/resp"
@@ -206,6 +207,9 @@ func (p *pair) copySome(ctx context.Context, keys [][]byte) (later [][]byte, why
 		if !resp.IsError(reply) {
 			continue
 		}
+		if rdb.RejectsPayload(text(reply)) {
+			return nil, "", hopeless{fmt.Errorf("%w: %s rejects the source's values (%s); upgrade its servers", rdb.ErrVersion, p.to.place.entry.Addr, text(reply))}
+		}
 		if !passes(reply) {
 			return nil, "", hopeless{fmt.Errorf("%s: write key %s: %s", p.to.place.entry.Addr, show(written[i]), text(reply))}
 		}
@@ -224,6 +228,8 @@ func lifetime(ms int64) int64 {
 
 // hopeless is an error that comes again however often it is tried.
 type hopeless struct{ error }
+
+func (h hopeless) Unwrap() error { return h.error }
 
 // passing says whether an error will end by itself: a node restarts, or a group gets another master.
 func passing(err error) bool {

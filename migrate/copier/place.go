@@ -30,6 +30,8 @@ type Place struct {
 	servers redis.Target // how the masters are reached; the address is not used
 	// proxied says that a node is in front of the masters. It may answer reads from replicas, which are behind.
 	proxied bool
+	// runIDs holds the run ID that a Codis cluster has recorded for each server.
+	runIDs map[string]string
 	// old is the version of a server that does not name its history, so that nobody can follow it.
 	old string
 	// slots are the masters by slot where clients have to know them; else the entry takes every key.
@@ -62,7 +64,7 @@ func Find(ctx context.Context, a Access) (*Place, error) {
 	case redis.IsCodis(info):
 		p.Kind, p.servers, p.proxied = "a cluster of Codis", a.Servers, true
 		err = p.askGroups(ctx, c)
-	case info["redis_mode"] == "sentinel":
+	case info["redis_mode"] == "sentinel", info["server_mode"] == "sentinel": // Valkey renamed the field
 		return watched(ctx, c, a.Servers)
 	case info["cluster_enabled"] == "1":
 		p.Kind = "a Redis Cluster"
@@ -91,10 +93,7 @@ func watched(ctx context.Context, c *resp.Client, servers redis.Target) (*Place,
 	}
 	var addrs []string
 	for _, master := range list.Array {
-		fields := map[string]string{}
-		for i := 0; i+1 < len(master.Array); i += 2 {
-			fields[master.Array[i].Text()] = master.Array[i+1].Text()
-		}
+		fields := fieldsOf(master)
 		addrs = append(addrs, net.JoinHostPort(fields["ip"], fields["port"]))
 	}
 	if len(addrs) != 1 {
@@ -111,13 +110,20 @@ func (p *Place) askGroups(ctx context.Context, c *resp.Client) error {
 		return err
 	}
 	var groups []struct {
-		Master string `json:"master"`
-		Slots  int    `json:"slots"`
+		Master  string `json:"master"`
+		Servers []struct {
+			Addr  string `json:"addr"`
+			RunID string `json:"run_id"`
+		} `json:"servers"`
 	}
 	if err := json.Unmarshal([]byte(reply.Text()), &groups); err != nil {
 		return err
 	}
+	p.runIDs = map[string]string{}
 	for _, g := range groups {
+		for _, s := range g.Servers {
+			p.runIDs[s.Addr] = s.RunID
+		}
 		p.Masters = append(p.Masters, g.Master)
 	}
 	return nil
@@ -173,6 +179,10 @@ func (p *Place) doors() []redis.Target {
 	if p.slots == nil {
 		return []redis.Target{p.entry}
 	}
+	return p.masters()
+}
+
+func (p *Place) masters() []redis.Target {
 	var list []redis.Target
 	for _, addr := range p.Masters {
 		list = append(list, p.master(addr))
@@ -215,9 +225,28 @@ func dial(ctx context.Context, t redis.Target) (*pipeline.Conn, error) {
 	return c, nil
 }
 
+// command sends one command on a new connection.
+func command(ctx context.Context, t redis.Target, args ...string) (resp.Reply, error) {
+	c, err := dial(ctx, t)
+	if err != nil {
+		return resp.Reply{}, err
+	}
+	defer c.Close()
+	return c.One(ctx, args...)
+}
+
+// fieldsOf reads an array of alternating names and values.
+func fieldsOf(r resp.Reply) map[string]string {
+	fields := map[string]string{}
+	for i := 0; i+1 < len(r.Array); i += 2 {
+		fields[r.Array[i].Text()] = r.Array[i+1].Text()
+	}
+	return fields
+}
+
 func options(t redis.Target) resp.ClientOptions {
 	return resp.ClientOptions{Addr: t.Addr, User: t.Auth.User, Password: t.Auth.Password, TLS: t.TLS, DialTimeout: 5 * time.Second, Timeout: exchange}
 }
 
 // ErrAgain is returned, wrapped, when the copying has to begin again.
-var ErrAgain = errors.New("the copying has to begin again")
+var ErrAgain = errors.New("the copy must be restarted")

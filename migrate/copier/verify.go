@@ -1,0 +1,182 @@
+package copier
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"codis/migrate/audit"
+	"codis/migrate/rdb"
+	"codis/migrate/redis"
+	"codis/migrate/writefence"
+	"codis/router/resp"
+)
+
+// ErrIncomplete is returned when the target has lost data that was copied to it.
+var ErrIncomplete = errors.New("the target is incomplete")
+
+// preflight checks, without writing, that the target can hold the source's data.
+func (c *Copier) preflight(ctx context.Context) error {
+	if err := c.monitor.check(ctx); err != nil {
+		return err
+	}
+	var dataset int64
+	checked := map[int]bool{0: true}
+	for _, addr := range c.from.Masters {
+		source, version, err := inspectSource(ctx, c.from.master(addr))
+		if err != nil {
+			return err
+		}
+		dataset += source.Dataset
+		if !checked[version] {
+			if err := c.monitor.checkVersion(ctx, version); err != nil {
+				return err
+			}
+			checked[version] = true
+		}
+		switch fence, err := writefence.Prepare(ctx, c.from.master(addr)); {
+		case errors.Is(err, writefence.ErrUnsupported):
+			c.warnf("%v, so a switchover will fail; %s", err, manualSwitchover)
+		case err != nil:
+			return err
+		case fence.WasRaised():
+			c.warnf("%s still rejects writes after an earlier switchover; to undo: %s", addr, fence.UndoCommand())
+		}
+	}
+	if err := c.monitor.checkMemory(dataset); err != nil {
+		return err
+	}
+	return c.checkFunctions(ctx)
+}
+
+func inspectSource(ctx context.Context, t redis.Target) (s audit.Sample, rdbVersion int, err error) {
+	client, err := redis.Dial(ctx, t)
+	if err != nil {
+		return s, 0, err
+	}
+	defer client.Close()
+	if s, err = audit.Read(ctx, client); err == nil {
+		rdbVersion, err = rdb.VersionOf(ctx, client)
+	}
+	return s, rdbVersion, err
+}
+
+// verify checks that the target has every key of the source. It can run while clients write.
+func (c *Copier) verify(ctx context.Context) error {
+	c.verifying.Store(true)
+	defer c.verifying.Store(false)
+	if c.recopied && !c.cfg.Replace { // a restart can bring back deleted keys
+		n, example, err := c.difference(ctx, c.to.doors(), func(p *pair) comparison { return comparison{has: &p.to, lacks: &p.from} })
+		if err != nil {
+			return err
+		}
+		if n > 0 {
+			return fmt.Errorf("%w: after its restart or failover, the target has %d keys that the source does not, such as %v", ErrAgain, n, example)
+		}
+	}
+	n, example, err := c.difference(ctx, c.from.masters(), func(p *pair) comparison { return comparison{has: &p.from, lacks: &p.to} })
+	if err == nil && n > 0 {
+		return fmt.Errorf("%w: it lacks %d of %d keys, such as %v; they were evicted (check maxmemory) or deleted there", ErrIncomplete, n, c.scanned.Load(), example)
+	}
+	return err
+}
+
+// difference counts the keys of some servers that exist on one side only. It ignores dirty keys,
+// which are copied again anyway.
+func (c *Copier) difference(ctx context.Context, servers []redis.Target, sides func(*pair) comparison) (n int, example place, err error) {
+	var suspects dirty
+	if err := c.pass(ctx, c.scan(servers), func(p *pair, ctx context.Context, db int, keys [][]byte) ([][]byte, string, error) {
+		missing, unknown, err := sides(p).run(ctx, db, keys)
+		suspects.add(db, missing)
+		return unknown, "", err
+	}); err != nil {
+		return 0, example, err
+	}
+	// Every write that the comparison has seen is in the dirty set after this.
+	if err := c.reach(ctx); err != nil {
+		return 0, example, err
+	}
+	for key := range suspects.take() {
+		if !c.dirty.has(key) {
+			n, example = n+1, key
+		}
+	}
+	return n, example, nil
+}
+
+// comparison finds keys that one side has and the other lacks.
+type comparison struct{ has, lacks *lane }
+
+// expiryMargin allows for a key that expires slightly earlier on one side.
+const expiryMargin = time.Second
+
+// run returns the missing keys, and those for which the answer is inconclusive.
+func (c comparison) run(ctx context.Context, db int, keys [][]byte) (missing, unknown [][]byte, err error) {
+	const absent, persistent = -2, -1 // replies to PTTL
+	replies, err := c.lacks.ttls(ctx, db, keys)
+	if err != nil {
+		return nil, nil, err
+	}
+	var suspects [][]byte
+	for i, reply := range replies {
+		if ttl, ok := resp.Int(reply); !ok {
+			unknown = append(unknown, keys[i])
+		} else if ttl == absent {
+			suspects = append(suspects, keys[i])
+		}
+	}
+	if replies, err = c.has.ttls(ctx, db, suspects); err != nil {
+		return nil, nil, err
+	}
+	for i, reply := range replies {
+		if ttl, ok := resp.Int(reply); ok && (ttl == persistent || ttl > expiryMargin.Milliseconds()) {
+			missing = append(missing, suspects[i])
+		} else if !ok || ttl != absent {
+			unknown = append(unknown, suspects[i])
+		}
+	}
+	return missing, unknown, nil
+}
+
+// ttls returns the reply to PTTL for each key.
+func (l *lane) ttls(ctx context.Context, db int, keys [][]byte) ([][]byte, error) {
+	if err := l.choose(ctx, db); err != nil {
+		return nil, err
+	}
+	for _, key := range keys {
+		c, err := l.to(ctx, key)
+		if err != nil {
+			return nil, err
+		}
+		c.AddKey("PTTL", key)
+	}
+	return l.do(ctx)
+}
+
+// countsAgree reports whether counters show that the target has lost nothing since verify. They
+// take constant time, which matters while the source is fenced. A false result proves no loss:
+// counts also include reserved keys, orphans and expired keys.
+func (c *Copier) countsAgree(ctx context.Context) (bool, error) {
+	from, err := c.from.count(ctx)
+	if err != nil {
+		return false, err
+	}
+	to, err := c.to.count(ctx)
+	if err != nil || to.Persistent() < from.Persistent() || to.Keys == 0 && from.Keys > 0 {
+		return false, err
+	}
+	return c.monitor.complete() || !c.cfg.Replace && to.Keys >= from.Keys, nil
+}
+
+func (p *Place) count(ctx context.Context) (audit.Count, error) {
+	byServer := audit.Keyspace{}
+	for i, t := range p.doors() {
+		s, err := audit.Take(ctx, t)
+		if err != nil {
+			return audit.Count{}, err
+		}
+		byServer[i] = s.Keyspace.Total()
+	}
+	return byServer.Total(), nil
+}
