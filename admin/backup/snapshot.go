@@ -212,7 +212,7 @@ func (s *snapshot) begin(ctx context.Context) error {
 	}
 	s.file = dataFile{Group: s.group.ID, Source: after.Addr, Memory: after.Dataset, Keyspace: after.Keyspace}
 	s.file.Approximate = !maps.Equal(before.Keyspace, after.Keyspace) || s.pauseErr != nil && after.Offset != offset
-	reserved, err := s.source.Do(ctx, "EXISTS", fence.GroupKey, fence.Prefix+"heartbeat")
+	reserved, err := s.source.Do(ctx, fence.CountPermanent()...)
 	if err != nil && !isRefusal(err) {
 		return err
 	}
