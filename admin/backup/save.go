@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"codis/admin"
+	"codis/migrate/audit"
 )
 
 // tries limits how often Save starts over because the table changed or a server was busy.
@@ -131,7 +132,7 @@ func (s *saver) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := s.checkRestarts(ctx); err != nil {
+	if err := s.checkSources(ctx); err != nil {
 		return err
 	}
 	s.manifest = manifest{Format: manifestFormat, Created: time.Now().UTC().Truncate(time.Second), Slots: e.Slots}
@@ -146,9 +147,9 @@ func (s *saver) begin(ctx context.Context) error {
 	return err
 }
 
-// checkRestarts fails if a master has restarted and the cluster has not accepted it yet. Such a
-// master may be empty while its replicas still have the data.
-func (s *saver) checkRestarts(ctx context.Context) error {
+// checkSources compares the servers with the cluster's records. A master whose restart the cluster
+// has not accepted may be empty, and a diverged replica may have reset its error counter.
+func (s *saver) checkSources(ctx context.Context) error {
 	text, err := s.Ask(ctx, "CODIS.GROUPS")
 	if err != nil {
 		return err
@@ -157,14 +158,18 @@ func (s *saver) checkRestarts(ctx context.Context) error {
 	if err := json.Unmarshal(text, &groups); err != nil {
 		return err
 	}
-	recorded := map[string]string{}
+	recorded := map[string]admin.Server{}
 	for _, g := range groups {
 		for _, server := range g.Servers {
-			recorded[server.Addr] = server.RunID
+			recorded[server.Addr] = server
 		}
 	}
 	for _, snap := range s.snapshots {
-		if id := recorded[snap.group.Master]; id != "" && id != snap.masterRunID && len(snap.group.Replicas) > 0 {
+		if addr := snap.source.Addr(); snap.source != snap.master && recorded[addr].State == "diverged" {
+			s.excluded[addr] = fmt.Errorf("%w: %s; see codis health", audit.ErrDiverged, addr)
+			return fmt.Errorf("%w: %w", errAgain, s.excluded[addr])
+		}
+		if id := recorded[snap.group.Master].RunID; id != "" && id != snap.masterRunID && len(snap.group.Replicas) > 0 {
 			return fmt.Errorf("master %s of group %d has restarted and may have older data than its replicas; see codis health, and retry when the group has recovered", snap.group.Master, snap.group.ID)
 		}
 	}

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"context"
 	"os"
 	"strings"
 	"testing"
@@ -40,6 +41,18 @@ func TestSaveSkipsDivergedReplica(t *testing.T) {
 	wantSource(master, master, bad)
 
 	bad.Do(t, "CONFIG", "RESETSTAT")
+	c := newConfig(t, servers{master, bad})
+	ask := c.Ask
+	c.Ask = func(ctx context.Context, command ...string) ([]byte, error) {
+		if command[0] == "CODIS.GROUPS" { // only the cluster's record shows it now
+			return []byte(`[{"servers":[{"addr":"` + bad.Addr + `","state":"diverged"}]}]`), nil
+		}
+		return ask(ctx, command...)
+	}
+	if notes, err := Save(t.Context(), c); err != nil || !strings.Contains(notes[0], "from "+master.Addr) {
+		t.Errorf("got %q and %v, want a snapshot from the master", notes, err)
+	}
+
 	diverge(t, master, bad, "new")
 	bad.Do(t, "CONFIG", "RESETSTAT") // only the key count shows it now
 	wantSource(master, master, bad)
