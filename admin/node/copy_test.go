@@ -56,9 +56,7 @@ func TestCopyInAndOut(t *testing.T) {
 	do(t, c.addr(0), "CODIS.GROUP", "ATTACH", "1", replica.Addr)
 	do(t, c.addr(0), "CODIS.CONFIG", "SET", "read-from", "replica")
 	resptest.WaitFor(t, "the replica to answer reads", func() bool {
-		for i := range 10 {
-			do(t, c.addr(0), "GET", fmt.Sprint("live", i))
-		}
+		do(t, c.addr(0), "GET", "{"+resptest.Tag(0)+"}")
 		return strings.Contains(replica.Do(t, "INFO", "commandstats"), "cmdstat_get:")
 	})
 	awaitRedisCluster(t, cluster)
