@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"codis/router/resp/resptest"
+	"codis/testdata/chaos/outage"
 	"codis/testdata/chaos/trial"
 )
 
@@ -33,6 +34,22 @@ func TestChaos(t *testing.T) {
 			change(&o)
 			chaos(t, o)
 		})
+	}
+}
+
+// TestOutage runs one seed of the outage scenario: a power loss after which several masters
+// have older data than their replicas.
+func TestOutage(t *testing.T) {
+	resptest.Needs(t, 7, 0)
+	if testing.Short() {
+		t.Skip("takes half a minute")
+	}
+	report, err := outage.Run(t.Context(), outage.Options{Seed: 4, Codis: binary(t), RedisServer: "redis-server", Out: testWriter{t}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(report.Findings) > 0 {
+		t.Error(report)
 	}
 }
 
