@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"iter"
 	"slices"
 	"strings"
@@ -56,7 +57,7 @@ func build() []*Command {
 		decide(c)
 	}
 	for c := range rows(commands) {
-		if c.keyOnly() {
+		if hasWord(cacheable, c.Name) {
 			c.Flags |= FlagKeyOnly
 		}
 	}
@@ -102,7 +103,7 @@ func All() iter.Seq[*Command] { return rows(all) }
 
 func newCommand(r *row) *Command {
 	c := &Command{
-		Name: r.name, Arity: r.arity, Flags: r.flags, Family: familyOf(r.info.group),
+		Name: r.name, Arity: cmp.Or(newerArities[r.name], r.arity), Flags: r.flags, Family: familyOf(r.info.group),
 		First: r.first, Last: r.last, Step: r.step,
 		specs: r.specs, info: &r.info,
 	}

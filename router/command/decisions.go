@@ -1,7 +1,6 @@
 package command
 
 import (
-	"slices"
 	"strings"
 )
 
@@ -266,8 +265,14 @@ func (c *Command) apply(d decision) {
 	}
 }
 
-// keyOnly says whether the command's reply depends on its one key alone.
-func (c *Command) keyOnly() bool {
-	return c.Policy == PolicyRoute && c.Key != 0 && c.check == nil && c.Flags&(FlagReadonly|FlagScript|FlagScriptText|FlagCursor|FlagMayBlock) == FlagReadonly &&
-		c.Family != FamilyServer && c.Family != FamilyScripting && !slices.Contains(c.info.tips, "nondeterministic_output")
-}
+// cacheable lists the commands that get FlagKeyOnly. Each reads one key, is deterministic, and
+// depends only on data whose every change invalidates the key. The server's flags cannot tell:
+// XINFO is read-only, but changes to consumer groups send no invalidation.
+const cacheable = `get getrange substr strlen digest getbit bitcount bitpos bitfield_ro
+	hget hmget hgetall hkeys hvals hlen hexists hstrlen
+	lindex llen lpos lrange
+	scard sismember smismember smembers
+	zcard zcount zlexcount zscore zmscore zrank zrevrank
+	zrange zrangebylex zrangebyscore zrevrange zrevrangebylex zrevrangebyscore
+	geodist geohash geopos geosearch georadius_ro georadiusbymember_ro
+	xlen xrange xrevrange`

@@ -77,6 +77,10 @@ var newerSubs = []row{
 	},
 }
 
+// newerArities are the arities that newer servers have relaxed. An older server rejects the
+// additional arguments itself.
+var newerArities = map[string]int{"zrank": -3, "zrevrank": -3, "command|getkeys": -3, "command|getkeysandflags": -3}
+
 const expiresFields = FlagWrite | FlagDenyOOM | FlagFast
 
 // newerInfo is what differs among newer commands whose only key is the first argument.
@@ -98,6 +102,10 @@ func newerOne(name string, arity int, i newerInfo) row {
 	access, speed, use := "@write", "@slow", keyRW|keyUpdate
 	if i.flags.Has(FlagReadonly) {
 		access, use = "@read", keyRO|keyAccess
+	}
+	// These writes return data. For vector sets, Redis requires both permissions even to read.
+	if name == "hgetdel" || name == "hgetex" || i.flags.Has(FlagModule) {
+		use = keyRW | keyAccess | keyUpdate
 	}
 	if i.flags.Has(FlagFast) {
 		speed = "@fast"

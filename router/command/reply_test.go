@@ -50,6 +50,11 @@ func TestCommandInfoAsServer(t *testing.T) {
 	for _, element := range ask(t, newServer(t)).Array {
 		name := element.Array[0].Text()
 		element.Array[9] = supportedOnly(element.Array[9], 1)
+		for _, row := range append([]resp.Reply{element}, element.Array[9].Array...) {
+			if arity, ok := newerArities[row.Array[0].Text()]; ok {
+				row.Array[1] = mustParse(t, resp.AppendInt(nil, int64(arity)))
+			}
+		}
 		want[name] = element
 	}
 	compared := 0
@@ -159,10 +164,10 @@ func TestCommandRepliesAsServer(t *testing.T) {
 		"LIST FILTERBY PATTERN CONFIG|?ET* x", "LIST FILTERBY PATTERN *|encoding", "LIST FILTERBY PATTERN zrangebys*e",
 		"INFO get nosuch GET", "INFO nosuch", "INFO object|encoding OBJECT|NOSUCH get|x |", "INFO config|get|x",
 		"DOCS nosuch", "DOCS nosuch nosuch",
-		"GETKEYS", "GETKEYS nosuch", "GETKEYS get", "GETKEYS get a b", "GETKEYS ping", "GETKEYS ping x", "GETKEYS object nosuch k",
-		"GETKEYS memory", "GETKEYS memory usage", "GETKEYS spublish a b", "GETKEYS eval a x", "GETKEYS eval a 5 b",
+		"GETKEYS", "GETKEYS get a b", "GETKEYS ping x", "GETKEYS object nosuch k",
+		"GETKEYS memory usage", "GETKEYS spublish a b", "GETKEYS eval a x", "GETKEYS eval a 5 b",
 		"GETKEYS zunion 5 a", "GETKEYS zunion x a", "GETKEYS xread a b c d", "GETKEYS migrate h 1 k 0 10 KEYS a",
-		"GETKEYS migrate h 1  0 10 KEYS", "GETKEYSANDFLAGS", "GETKEYSANDFLAGS get", "GETKEYSANDFLAGS ping",
+		"GETKEYS migrate h 1  0 10 KEYS", "GETKEYSANDFLAGS",
 		"GETKEYSANDFLAGS bitop and d a b",
 	} {
 		args := strings.Split(line, " ")
