@@ -81,7 +81,7 @@ func (o *Ops) userSet(ctx context.Context, who Caller, r userSet) (Notes, error)
 	if user.Text() == was {
 		return Notes{}, nil
 	}
-	return Notes{}, o.propose(ctx, who, topology.UserSet{Name: r.Name, Rules: user.Text(), Was: was})
+	return Notes{}, o.propose(ctx, who, topology.UserSet{Name: r.Name, Rules: user.Text(), Was: was, Extended: user.Extended()})
 }
 
 type userDelete struct {

@@ -83,60 +83,6 @@ func (s *session) role() acl.Role {
 // asCaller is how the operations see the session.
 func (s *session) asCaller() acl.Caller { return acl.Caller{Name: s.caller(), Role: s.role()} }
 
-// mayUse says whether the session's user may run a command with these arguments, and answers if
-// not.
-func (s *session) mayUse(cmd *command.Command, args [][]byte) bool {
-	if s.who == nil || cmd.Flags.Has(command.FlagNoAuth) || !cmd.CheckArity(len(args)) {
-		return true
-	}
-	refusal := s.refusal(cmd, args)
-	if refusal != "" {
-		s.answer(cmd, resp.AppendError(nil, "NOPERM "+refusal))
-	}
-	return refusal == ""
-}
-
-func (s *session) refusal(cmd *command.Command, args [][]byte) string {
-	who := s.who
-	if !who.MayRun(cmd) {
-		return fmt.Sprintf("User %s has no permissions to run the '%s' command", who.Name, cmd.Name)
-	}
-	var channels [][]byte
-	switch cmd.Name {
-	case "publish", "spublish":
-		channels = args[1:2]
-	case "subscribe", "ssubscribe", "psubscribe":
-		channels = args[1:]
-	case "sort", "sort_ro": // BY and GET read keys that are not among the arguments
-		if len(args) > 2 && !who.MayTouchAll() && slices.ContainsFunc(args[2:], isPatternOption) {
-			return "No permissions to access a key"
-		}
-	}
-	for _, channel := range channels {
-		if !who.MayHear(channel, cmd.Name == "psubscribe") {
-			return "No permissions to access a channel"
-		}
-	}
-	if channels != nil || who.MayTouchAll() {
-		return ""
-	}
-	keys, err := cmd.AppendKeys(s.l.keys[:0], args)
-	s.l.keys = keys[:0]
-	if err != nil {
-		return "" // the command fails for it
-	}
-	for _, at := range keys {
-		if !who.MayTouch(args[at]) {
-			return "No permissions to access a key"
-		}
-	}
-	return ""
-}
-
-func isPatternOption(arg []byte) bool {
-	return command.OptionIs(arg, "BY") || command.OptionIs(arg, "GET")
-}
-
 // listUsers returns the cluster's users, and before them those who have their passwords from the
 // flags of this node.
 func (s *session) listUsers() []*acl.User {

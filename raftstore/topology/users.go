@@ -20,10 +20,18 @@ type UserSet struct {
 	Rules string `json:"rules,omitempty"`
 	// Was is what the user had. Else of two changes at a time one would be lost.
 	Was string `json:"was,omitempty"`
+	// Extended marks rules that need format 6. An older node would lock the user out.
+	Extended bool `json:"extended,omitempty"`
 }
 
-func (b UserSet) word() string  { return "user-set" }
-func (b UserSet) since() Format { return 5 }
+func (b UserSet) word() string { return "user-set" }
+
+func (b UserSet) since() Format {
+	if b.Extended {
+		return 6
+	}
+	return 5
+}
 
 func (b UserSet) describe(*State) string {
 	switch {

@@ -11,6 +11,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"codis/router/command"
 )
@@ -47,49 +49,64 @@ type User struct {
 	// On says whether the user can log in.
 	On       bool
 	noPass   bool
-	hashes   []string // SHA-256 of the passwords, in hex
-	keys     []string // patterns; "*" stands alone
-	channels []string
+	hashes   []string     // SHA-256 of the passwords, in hex
+	keys     []keyPattern // allKeys stands alone
+	channels []string     // patterns; "*" stands alone
 	// rules are those for commands, in their order. The first is +@all or -@all. allowed is what
 	// they come to, by Command.ID.
 	rules   []string
 	allowed [(command.MaxID + 64) / 64]uint64
+	// firstArgs holds rules such as +select|0, by Command.ID.
+	firstArgs map[uint16][]string
 }
+
+// keyPattern is a ~, %R~ or %W~ rule.
+type keyPattern struct {
+	glob   string
+	access command.Access
+}
+
+const readWrite = command.AccessRead | command.AccessWrite
+
+var allKeys = keyPattern{"*", readWrite}
+
+func (p keyPattern) String() string {
+	return [...]string{command.AccessRead: "%R~", command.AccessWrite: "%W~", readWrite: "~"}[p.access] + p.glob
+}
+
+var (
+	errAfterAll = errors.New("a pattern after * has no effect, reset them first")
+	errUnknown  = errors.New("there is no such command or category")
+)
 
 // ErrRule is returned, wrapped, for a word that can't be a rule.
 var ErrRule = errors.New("error in ACL SETUSER modifier")
 
-// Parse returns the user whom the words describe, from nothing on, as in Redis.
-func Parse(name, text string) (*User, error) {
+// Parse returns the user that a text of space-separated rules describes.
+func Parse(name, text string) (*User, error) { return Change(name, text, nil) }
+
+// Change returns the user that was describes, after further rules. Each of those is one argument
+// of ACL SETUSER and is never split, so a password may contain any bytes.
+func Change(name, was string, rules []string) (*User, error) {
 	u := &User{Name: name, rules: []string{"-@all"}}
-	for _, word := range strings.Fields(text) {
-		if err := u.apply(word); err != nil {
-			return nil, fmt.Errorf("%w '%s': %w", ErrRule, shown(word), err)
+	for _, rule := range append(strings.Fields(was), rules...) {
+		if err := u.apply(rule); err != nil {
+			return nil, fmt.Errorf("%w '%s': %w", ErrRule, shown(rule), err)
 		}
 	}
 	return u, nil
 }
 
-// Change returns the user whom was describes, after more words.
-func Change(name, was string, rules []string) (*User, error) {
-	for _, rule := range rules {
-		if rule == "" || strings.ContainsAny(rule, " \t\r\n\v\f") {
-			return nil, fmt.Errorf("%w: a rule is one word, without spaces", ErrRule)
-		}
+// shown hides passwords, also where several rules were passed as one argument.
+func shown(rule string) string {
+	if at := strings.IndexAny(rule, "><"); at >= 0 {
+		return rule[:at+1] + "***"
 	}
-	return Parse(name, strings.Join(append([]string{was}, rules...), " "))
-}
-
-// shown hides the passwords in a word.
-func shown(word string) string {
-	if word[0] == '>' || word[0] == '<' {
-		return word[:1] + "***"
-	}
-	return word
+	return rule
 }
 
 func (u *User) apply(word string) error {
-	switch word = alias(word); word {
+	switch command.OptionName([]byte(word)) {
 	case "on":
 		u.On = true
 	case "off":
@@ -104,30 +121,28 @@ func (u *User) apply(word string) error {
 		u.channels = nil
 	case "reset":
 		*u = User{Name: u.Name, rules: []string{"-@all"}}
-	case "sanitize-payload", "clearselectors": // always so
+	case "allkeys":
+		return u.addKeys(allKeys)
+	case "allchannels":
+		return u.addChannels("*")
+	case "allcommands":
+		return u.addRule(true, "@all")
+	case "nocommands":
+		return u.addRule(false, "@all")
+	case "sanitize-payload", "clearselectors", "alldbs": // always in effect
 	default:
-		return u.applyValue(word[0], word[1:])
+		if word != "" {
+			return u.applyValue(word[0], word[1:])
+		}
 	}
 	return nil
 }
 
-func alias(word string) string {
-	switch lower := strings.ToLower(word); lower {
-	case "allkeys":
-		return "~*"
-	case "allchannels":
-		return "&*"
-	case "allcommands":
-		return "+@all"
-	case "nocommands":
-		return "-@all"
-	case "on", "off", "nopass", "resetpass", "resetkeys", "resetchannels", "reset", "sanitize-payload", "clearselectors":
-		return lower
-	}
-	return word
-}
-
 func (u *User) applyValue(kind byte, value string) error {
+	// Everything but a password is stored as it is, in space-separated text inside JSON.
+	if kind != '>' && kind != '<' && kind != '(' && (!utf8.ValidString(value) || strings.ContainsFunc(value, unicode.IsSpace)) {
+		return errors.New("a rule must be valid UTF-8 without white space; pass each rule as its own argument")
+	}
 	switch kind {
 	case '>':
 		return u.addHash(Hash(value))
@@ -144,13 +159,15 @@ func (u *User) applyValue(kind byte, value string) error {
 		}
 		u.hashes = slices.Delete(u.hashes, at, at+1)
 	case '~':
-		return addPattern(&u.keys, value)
+		return u.addKeys(keyPattern{value, readWrite})
+	case '%':
+		return u.addKeyPermissions(value)
 	case '&':
-		return addPattern(&u.channels, value)
+		return u.addChannels(value)
 	case '+', '-':
-		return u.addRule(kind == '+', strings.ToLower(value))
-	case '%', '(':
-		return errors.New("not supported: keys are for reading and writing alike, and there are no selectors")
+		return u.addRule(kind == '+', command.OptionName([]byte(value)))
+	case '(':
+		return errors.New("selectors are not supported")
 	default:
 		if role, ok := strings.CutPrefix(string(kind)+value, "role:"); ok && slices.Contains(roles[:], role) {
 			u.Role = Role(slices.Index(roles[:], role))
@@ -177,24 +194,66 @@ func (u *User) addHash(hash string) error {
 	return nil
 }
 
-func addPattern(to *[]string, pattern string) error {
-	switch {
-	case pattern == "*":
-		*to = []string{"*"}
-	case slices.Contains(*to, "*"):
-		return errors.New("a pattern after * has no effect, reset them first")
-	case !slices.Contains(*to, pattern):
-		*to = append(*to, pattern)
+// addKeyPermissions applies what follows the % of %R~pattern, %W~pattern or %RW~pattern.
+func (u *User) addKeyPermissions(rule string) error {
+	letters, glob, found := strings.Cut(rule, "~")
+	if !found || letters == "" || strings.Trim(letters, "RrWw") != "" {
+		return errors.New("syntax error; use %R~pattern, %W~pattern or %RW~pattern")
+	}
+	p := keyPattern{glob: glob}
+	if strings.ContainsAny(letters, "Rr") {
+		p.access |= command.AccessRead
+	}
+	if strings.ContainsAny(letters, "Ww") {
+		p.access |= command.AccessWrite
+	}
+	return u.addKeys(p)
+}
+
+func (u *User) addKeys(p keyPattern) error {
+	if u.MayTouchAll() && p != allKeys {
+		return errAfterAll
+	}
+	if at := slices.IndexFunc(u.keys, func(old keyPattern) bool { return old.glob == p.glob }); at >= 0 {
+		u.keys[at].access |= p.access
+	} else {
+		u.keys = append(u.keys, p)
+	}
+	if slices.Contains(u.keys, allKeys) {
+		u.keys = []keyPattern{allKeys}
 	}
 	return nil
 }
 
-// addRule allows or forbids a command, one of its sub-commands, or a category.
-func (u *User) addRule(allow bool, what string) error {
-	found := false
+func (u *User) addChannels(pattern string) error {
+	switch {
+	case pattern == "*":
+		u.channels = []string{"*"}
+	case slices.Contains(u.channels, "*"):
+		return errAfterAll
+	case !slices.Contains(u.channels, pattern):
+		u.channels = append(u.channels, pattern)
+	}
+	return nil
+}
+
+// firstArgRule splits a rule such as select|0. It returns nil for any other kind of rule.
+func firstArgRule(what string) (c *command.Command, arg string) {
+	name, arg, _ := strings.Cut(what, "|")
+	if c = command.Lookup([]byte(name)); c == nil || c.Subs != nil || arg == "" || strings.Contains(arg, "|") {
+		return nil, ""
+	}
+	return c, arg
+}
+
+// setCommands allows or denies a command, a subcommand or a category, and reports whether it exists.
+func (u *User) setCommands(allow bool, what string) (found bool) {
 	for c := range command.Every() {
-		if what == "@all" || strings.HasPrefix(what, "@") && c.In(what) || what == c.Name || strings.HasPrefix(c.Name, what+"|") {
+		covered := what == "@all" || c.In(what) || what == c.Name || strings.HasPrefix(c.Name, what+"|")
+		// WAIT is in @blocking on newer servers only. Follow whichever version is stricter.
+		if covered || !allow && what == "@blocking" && c.Name == "wait" {
 			found = true
+			delete(u.firstArgs, c.ID)
 			if bit := uint64(1) << (c.ID % 64); allow {
 				u.allowed[c.ID/64] |= bit
 			} else {
@@ -202,8 +261,18 @@ func (u *User) addRule(allow bool, what string) error {
 			}
 		}
 	}
-	if !found {
-		return errors.New("there is no such command or category")
+	return found
+}
+
+// addRule applies and records a + or - rule.
+func (u *User) addRule(allow bool, what string) error {
+	if c, arg := firstArgRule(what); c != nil && allow {
+		if u.firstArgs == nil {
+			u.firstArgs = map[uint16][]string{}
+		}
+		u.firstArgs[c.ID] = append(u.firstArgs[c.ID], arg)
+	} else if !u.setCommands(allow, what) {
+		return errUnknown
 	}
 	if what == "@all" {
 		u.rules = nil
@@ -229,7 +298,7 @@ func (u *User) Text() string {
 	for _, list := range []struct {
 		sign   string
 		values []string
-	}{{"#", u.hashes}, {"~", u.keys}, {"&", u.channels}, {"", u.rules}} {
+	}{{"#", u.hashes}, {"", u.keyRules()}, {"&", u.channels}, {"", u.rules}} {
 		for _, value := range list.values {
 			words = append(words, list.sign+value)
 		}
@@ -250,36 +319,22 @@ func (u *User) Knows(password []byte) bool {
 	return u.On && (u.noPass || same == 1)
 }
 
-// Free says that the user may use all commands on all keys and channels.
-func (u *User) Free() bool {
-	return slices.Equal(u.rules, []string{"+@all"}) && u.MayTouchAll() && slices.Equal(u.channels, []string{"*"})
-}
-
-// MayRun says whether the user may use a command. Scripts can do everything, so they are only for
-// users who may, too.
-func (u *User) MayRun(c *command.Command) bool {
-	if c.Family == command.FamilyScripting && !u.Free() {
-		return false
+func (u *User) keyRules() []string {
+	rules := make([]string, len(u.keys))
+	for i, p := range u.keys {
+		rules[i] = p.String()
 	}
-	return u.allowed[c.ID/64]&(1<<(c.ID%64)) != 0
+	return rules
 }
 
-// MayTouch says whether the user may use a key.
-func (u *User) MayTouch(key []byte) bool { return anyMatches(u.keys, key) }
-
-// MayTouchAll says whether the user may use all keys.
-func (u *User) MayTouchAll() bool { return slices.Equal(u.keys, []string{"*"}) }
-
-// MayHear says whether the user may use a channel. A pattern must be one of the user's own.
-func (u *User) MayHear(channel []byte, pattern bool) bool {
-	if pattern {
-		return slices.Contains(u.channels, "*") || slices.Contains(u.channels, string(channel))
-	}
-	return anyMatches(u.channels, channel)
-}
-
-func anyMatches(patterns []string, text []byte) bool {
-	return slices.ContainsFunc(patterns, func(p string) bool { return p == "*" || command.Glob(p, string(text)) })
+// Extended reports whether Text has rules that nodes of state format 5 cannot parse: %R~, %W~ or
+// a first argument.
+func (u *User) Extended() bool {
+	return slices.ContainsFunc(u.keys, func(p keyPattern) bool { return p.access != readWrite }) ||
+		slices.ContainsFunc(u.rules, func(rule string) bool {
+			c, _ := firstArgRule(rule[1:])
+			return c != nil
+		})
 }
 
 // Fields returns what ACL GETUSER tells, names and values in turn.
@@ -295,5 +350,5 @@ func (u *User) Fields() (flags, passwords []string, rest [][2]string) {
 		}
 		return strings.Join(words, " ")
 	}
-	return flags, u.hashes, [][2]string{{"commands", strings.Join(u.rules, " ")}, {"keys", prefixed("~", u.keys)}, {"channels", prefixed("&", u.channels)}, {"role", u.Role.String()}}
+	return flags, u.hashes, [][2]string{{"commands", strings.Join(u.rules, " ")}, {"keys", strings.Join(u.keyRules(), " ")}, {"channels", prefixed("&", u.channels)}, {"role", u.Role.String()}}
 }

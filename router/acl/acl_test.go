@@ -26,7 +26,8 @@ func TestText(t *testing.T) {
 		"+nothing":                            "no such command",
 		"+@nothing":                           "no such command",
 		"#abc":                                "64 lower-case",
-		"%R~a":                                "not supported",
+		"(~a)":                                "not supported",
+		"%R~a %w~b %W~a +SELECT|0":            "off ~a %W~b -@all +select|0",
 		"role:chief":                          "role:operate",
 	} {
 		u, err := Parse("ann", words)
