@@ -223,6 +223,9 @@ func serverOf(srv topology.Server, g topology.Group, h probe.Health, seen bool) 
 	if !seen {
 		return s
 	}
+	if h.ProductVersion != "" { // Valkey's redis_version is always 7.2.4
+		s.Version = h.Product + "-" + h.ProductVersion
+	}
 	s.State, s.Seen = h.State.String(), new(string)
 	if h.State == probe.StateUp && h.Diverged(g) {
 		s.State, s.Error, h.LagBytes = "diverged", "it has rejected replicated commands", probe.LagUnknown

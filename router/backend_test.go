@@ -366,7 +366,7 @@ func TestMasterLost(t *testing.T) {
 		return waiting
 	}
 	server.Kill()
-	waiting := send("SET "+key+" 2", "EXISTS "+theirs+" "+key, "SCRIPT LOAD x=1", "PUBLISH "+key+" x", "SUBSCRIBE x")
+	waiting := send("SET "+key+" 2", "EXISTS "+theirs+" "+key, "SCRIPT FLUSH", "PUBLISH "+key+" x", "SUBSCRIBE x")
 	server.Restart(t)
 	for _, w := range waiting {
 		if got := w.read(); strings.HasPrefix(got, "-") {

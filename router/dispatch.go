@@ -71,6 +71,8 @@ func (s *session) dispatch(args [][]byte, frame []byte) (taken bool) {
 		return s.route(cmd, args, frame)
 	case cmd.Policy == command.PolicySplit:
 		return s.split(cmd, args, frame)
+	case cmd.Policy == command.PolicyBroadcast && toleratesOutage(cmd, args):
+		return s.broadcastAvailable(cmd, args, frame)
 	case cmd.Policy == command.PolicyBroadcast:
 		return s.broadcast(cmd, args, frame)
 	case cmd.Policy == command.PolicyBlock:

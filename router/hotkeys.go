@@ -198,7 +198,7 @@ func (s *session) readHot(cmd *command.Command, key []byte, slot int, r *route, 
 		return true
 	}
 	read, until := hotRead{s.lane(), string(frame)}, int64(math.MaxInt64)
-	if cmd.Family == command.FamilyHash { // its fields may expire, of which servers tell late
+	if cmd.Family == command.FamilyHash || cmd.Name == "type" { // servers report expired hash fields late, even the last one
 		until = l.now + int64(freshTime)
 	}
 	if q := s.forward(cmd, srv, slot, frame); q != nil {

@@ -243,7 +243,7 @@ func TestKeyOnly(t *testing.T) {
 	for line, want := range map[string]bool{
 		"GET k": true, "HGETALL k": true, "ZRANGE k 0 -1": true, "SMEMBERS k": true, "XRANGE k - +": true, "GETBIT k 1": true,
 		"SRANDMEMBER k": false, "TTL k": false, "OBJECT IDLETIME k": false, "SORT_RO k BY x*": false, "SSCAN k 0": false, "GETEX k": false,
-		"XINFO GROUPS k": false, "XINFO STREAM k": false, "HTTL k FIELDS 1 f": false, "VRANDMEMBER k": false, "TYPE k": false,
+		"XINFO GROUPS k": false, "XINFO STREAM k": false, "HTTL k FIELDS 1 f": false, "VRANDMEMBER k": false,
 		"SINTER k l": false, "XPENDING k g": false, "MEMORY USAGE k": false, "EVAL_RO x 1 k": false, "XREAD STREAMS k 0": false,
 	} {
 		args := [][]byte{}

@@ -13,31 +13,39 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"codis/migrate/fence"
 	"codis/router/command"
 	"codis/router/resp"
 )
 
-// infoTimeout bounds how long INFO waits for servers.
+// infoTimeout bounds how long INFO waits for the event loops.
 const infoTimeout = 2 * time.Second
 
 // infoSections are the sections of INFO, in Redis's order. The last one, which describes
 // the cluster, is the text of CODIS.INFO. As with Redis, commandstats has to be asked for.
 var infoSections = []struct {
 	name  string
-	write func(r *Router, ctx context.Context, b *strings.Builder)
+	write func(r *infoReport, ctx context.Context, b *strings.Builder)
 }{
-	{"server", (*Router).infoServer},
-	{"clients", (*Router).infoClients},
-	{"memory", (*Router).infoMemory},
-	{"stats", (*Router).infoStats},
-	{"replication", (*Router).infoReplication},
-	{"cpu", (*Router).infoCPU},
-	{"commandstats", (*Router).infoCommands},
-	{"errorstats", (*Router).infoErrors},
-	{"cluster", (*Router).infoCluster},
-	{"keyspace", (*Router).infoKeyspace},
-	{"codis", (*Router).infoCodis},
+	{"server", (*infoReport).infoServer},
+	{"clients", (*infoReport).infoClients},
+	{"memory", (*infoReport).infoMemory},
+	{"stats", (*infoReport).infoStats},
+	{"replication", (*infoReport).infoReplication},
+	{"cpu", (*infoReport).infoCPU},
+	{"commandstats", (*infoReport).infoCommands},
+	{"errorstats", (*infoReport).infoErrors},
+	{"cluster", (*infoReport).infoCluster},
+	{"keyspace", (*infoReport).infoKeyspace},
+	{"codis", (*infoReport).infoCodis},
+}
+
+// infoReport writes one reply to INFO.
+type infoReport struct {
+	*Router
+	// masters queries the masters on its first call.
+	masters func() masterTotals
+	// topology says whether the client may see the Codis section, which names servers.
+	topology bool
 }
 
 // info answers INFO [section ...].
@@ -46,10 +54,12 @@ func (s *session) info(cmd *command.Command, args [][]byte) {
 	for _, arg := range args[1:] {
 		wanted = append(wanted, command.OptionName(arg))
 	}
-	r, protocol, at := s.l.r, s.protocol, s.entrance
+	r := &infoReport{Router: s.l.r, topology: s.who == nil || s.who.MaySeeServers()}
+	protocol, at := s.protocol, s.entrance
 	s.inBackground(cmd, func(ctx context.Context) []byte {
 		ctx, cancel := context.WithTimeout(ctx, infoTimeout)
 		defer cancel()
+		r.masters = sync.OnceValue(func() masterTotals { return r.sampleMasters(ctx) })
 		text := r.infoText(ctx, wanted)
 		if at != fromClients {
 			text = strings.Replace(text, "redis_mode:standalone", "redis_mode:"+at.mode(), 1)
@@ -61,7 +71,7 @@ func (s *session) info(cmd *command.Command, args [][]byte) {
 	})
 }
 
-func (r *Router) infoText(ctx context.Context, wanted []string) string {
+func (r *infoReport) infoText(ctx context.Context, wanted []string) string {
 	all := slices.Contains(wanted, "all") || slices.Contains(wanted, "everything")
 	usual := all || len(wanted) == 0 || slices.Contains(wanted, "default")
 	var b strings.Builder
@@ -81,7 +91,19 @@ func put(b *strings.Builder, name string, value any) {
 	fmt.Fprintf(b, "%s:%v\r\n", name, value)
 }
 
-func (r *Router) infoServer(_ context.Context, b *strings.Builder) {
+// putBytes writes a size, and its _human form with Redis's units.
+func putBytes(b *strings.Builder, name string, size int64) {
+	human := fmt.Sprintf("%dB", size)
+	for i, letter := range "KMGTP" {
+		if unit := int64(1024) << (10 * i); size >= unit {
+			human = fmt.Sprintf("%.2f%c", float64(size)/float64(unit), letter)
+		}
+	}
+	put(b, name, size)
+	put(b, name+"_human", human)
+}
+
+func (r *infoReport) infoServer(_ context.Context, b *strings.Builder) {
 	b.WriteString("# Server\r\n")
 	put(b, "redis_version", r.redisVersion())
 	put(b, "redis_mode", "standalone")
@@ -104,7 +126,7 @@ func (r *Router) port() string {
 	return addr[strings.LastIndexByte(addr, ':')+1:]
 }
 
-func (r *Router) infoClients(ctx context.Context, b *strings.Builder) {
+func (r *infoReport) infoClients(ctx context.Context, b *strings.Builder) {
 	blocked, tracking := 0, 0
 	_ = r.eachLoop(ctx, func(l *loop) {
 		tracking += l.trackers
@@ -121,7 +143,7 @@ func (r *Router) infoClients(ctx context.Context, b *strings.Builder) {
 	put(b, "tracking_clients", tracking)
 }
 
-func (r *Router) infoMemory(_ context.Context, b *strings.Builder) {
+func (r *infoReport) infoMemory(_ context.Context, b *strings.Builder) {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	var buffers int64
@@ -129,12 +151,17 @@ func (r *Router) infoMemory(_ context.Context, b *strings.Builder) {
 		buffers += r.buffered[i].Load()
 	}
 	b.WriteString("# Memory\r\n")
-	put(b, "used_memory", m.HeapInuse)
-	put(b, "used_memory_human", fmt.Sprintf("%.2fM", float64(m.HeapInuse)/(1<<20)))
-	put(b, "used_memory_rss", residentBytes())
+	masters := r.masters()
+	for _, field := range []string{"used_memory", "used_memory_rss", "used_memory_peak", "used_memory_dataset"} {
+		putBytes(b, field, masters.sum(field))
+	}
+	putBytes(b, "maxmemory", masters.maxMemory())
+	put(b, "maxmemory_policy", masters.policy())
+	put(b, "stale_masters", masters.stale)
+	putBytes(b, "proxy_used_memory", int64(m.HeapInuse))
+	putBytes(b, "proxy_used_memory_rss", residentBytes())
 	put(b, "client_buffers", buffers)
-	put(b, "maxmemory", r.table.Load().limits.nodeMemory)
-	put(b, "maxmemory_policy", "noeviction")
+	put(b, "proxy_maxmemory", r.table.Load().limits.nodeMemory)
 }
 
 // residentBytes is the process's resident set; 0 where /proc does not tell.
@@ -151,7 +178,7 @@ func residentBytes() int64 {
 	return pages * int64(os.Getpagesize())
 }
 
-func (r *Router) infoStats(ctx context.Context, b *strings.Builder) {
+func (r *infoReport) infoStats(ctx context.Context, b *strings.Builder) {
 	v, err := r.gather(ctx)
 	if err != nil {
 		return
@@ -170,6 +197,9 @@ func (r *Router) infoStats(ctx context.Context, b *strings.Builder) {
 	put(b, "total_net_input_bytes", total.bytesIn)
 	put(b, "total_net_output_bytes", total.bytesOut)
 	put(b, "protocol_errors", total.protocolErrors)
+	for _, field := range []string{"keyspace_hits", "keyspace_misses", "evicted_keys", "expired_keys"} {
+		put(b, field, r.masters().sum(field))
+	}
 	var servers serverStats
 	for _, s := range v.servers {
 		servers.add(&s.serverStats)
@@ -183,13 +213,13 @@ func (r *Router) infoStats(ctx context.Context, b *strings.Builder) {
 	put(b, "backend_lost_requests", lost)
 }
 
-func (r *Router) infoReplication(_ context.Context, b *strings.Builder) {
+func (r *infoReport) infoReplication(_ context.Context, b *strings.Builder) {
 	b.WriteString("# Replication\r\n")
 	put(b, "role", "master")
 	put(b, "connected_slaves", 0)
 }
 
-func (r *Router) infoCPU(_ context.Context, b *strings.Builder) {
+func (r *infoReport) infoCPU(_ context.Context, b *strings.Builder) {
 	var use unix.Rusage
 	if unix.Getrusage(unix.RUSAGE_SELF, &use) != nil {
 		return
@@ -200,7 +230,7 @@ func (r *Router) infoCPU(_ context.Context, b *strings.Builder) {
 }
 
 // infoCommands shows how often each command was called, as Redis does.
-func (r *Router) infoCommands(ctx context.Context, b *strings.Builder) {
+func (r *infoReport) infoCommands(ctx context.Context, b *strings.Builder) {
 	v, err := r.gather(ctx)
 	if err != nil {
 		return
@@ -216,7 +246,7 @@ func (r *Router) infoCommands(ctx context.Context, b *strings.Builder) {
 }
 
 // infoErrors shows how often clients got each error, as Redis does.
-func (r *Router) infoErrors(ctx context.Context, b *strings.Builder) {
+func (r *infoReport) infoErrors(ctx context.Context, b *strings.Builder) {
 	v, err := r.gather(ctx)
 	if err != nil {
 		return
@@ -233,12 +263,15 @@ func (r *Router) infoErrors(ctx context.Context, b *strings.Builder) {
 	}
 }
 
-func (r *Router) infoCluster(_ context.Context, b *strings.Builder) {
+func (r *infoReport) infoCluster(_ context.Context, b *strings.Builder) {
 	b.WriteString("# Cluster\r\n")
 	put(b, "cluster_enabled", 0)
 }
 
-func (r *Router) infoCodis(ctx context.Context, b *strings.Builder) {
+func (r *infoReport) infoCodis(ctx context.Context, b *strings.Builder) {
+	if !r.topology {
+		return
+	}
 	reply, _, err := resp.ParseReply(r.admin.ServeRESP(ctx, "info", [][]byte{[]byte("CODIS.INFO"), []byte("LOCAL")}))
 	if err == nil && reply.Err() == nil {
 		b.Write(reply.Str)
@@ -249,18 +282,11 @@ func (r *Router) infoCodis(ctx context.Context, b *strings.Builder) {
 type databaseSize struct{ keys, expires, ttl int64 }
 
 // infoKeyspace adds up the databases of the masters that own slots.
-func (r *Router) infoKeyspace(ctx context.Context, b *strings.Builder) {
-	t := r.table.Load()
-	texts, own := make([]string, len(t.owners)), make([]int64, len(t.owners))
-	var wg sync.WaitGroup
-	for i, index := range t.owners {
-		wg.Go(func() { texts[i], own[i] = r.askKeyspace(ctx, t.targets[index]) })
-	}
-	wg.Wait()
+func (r *infoReport) infoKeyspace(_ context.Context, b *strings.Builder) {
 	var dbs [maxDatabases]databaseSize
-	for i, text := range texts {
-		dbs[0].keys -= own[i]
-		for name, value := range resp.ParseInfo(text) {
+	for _, sample := range r.masters().samples {
+		dbs[0].keys -= sample.ownKeys
+		for name, value := range sample.info {
 			db, err := strconv.Atoi(strings.TrimPrefix(name, "db"))
 			if err != nil || db < 0 || db >= maxDatabases {
 				continue
@@ -279,21 +305,6 @@ func (r *Router) infoKeyspace(ctx context.Context, b *strings.Builder) {
 			put(b, "db"+strconv.Itoa(db), fmt.Sprintf("keys=%d,expires=%d,avg_ttl=%d", k.keys, k.expires, k.ttl/max(k.expires, 1)))
 		}
 	}
-}
-
-// askKeyspace asks one server on a connection of its own. A server that can't be reached
-// adds no keys. own counts the keys in database 0 that are not of clients.
-func (r *Router) askKeyspace(ctx context.Context, at target) (text string, own int64) {
-	client, err := r.dialTool(ctx, at, 0)
-	if err != nil {
-		return "", 0
-	}
-	defer client.Close()
-	replies, err := client.Pipeline(ctx, []string{"INFO", "keyspace"}, fence.CountPermanent())
-	if err != nil {
-		return "", 0
-	}
-	return replies[0].Text(), replies[1].Int
 }
 
 // dialTool opens a blocking connection to a server, for work on a goroutine.

@@ -85,7 +85,7 @@ func TestInfoSections(t *testing.T) {
 	r := newRouterFor(t, Config{Version: "1.2.3"}, newState(t, one.Addr, two.Addr), infoAdmin{})
 	w := dialWire(t, r)
 	w.wantReply("+OK\r\n", "MSET", "a", "1", "b", "2", "c", "3", "d", "4")
-	all := parseSections(t, textOf(t, w.do("INFO")))
+	all := freshInfo(t, w)
 	for title, names := range infoKeys {
 		for _, name := range names {
 			if all[title][name] == "" {
@@ -146,7 +146,7 @@ func TestInfoKeyspace(t *testing.T) {
 			w.wantReply("+OK\r\n", words...)
 		}
 	}
-	got := parseSections(t, textOf(t, w.do("INFO", "KEYSPACE")))["Keyspace"]
+	got := freshInfo(t, w)["Keyspace"]
 	if len(got) != len(want) {
 		t.Errorf("got %v", got)
 	}
@@ -179,6 +179,7 @@ func TestInfoOfTools(t *testing.T) {
 	if err := c.Set(ctx, "a", "1", 0).Err(); err != nil {
 		t.Fatal(err)
 	}
+	freshInfo(t, dialWire(t, r))
 	info, err := c.InfoMap(ctx).Result()
 	if err != nil || info["Server"]["redis_version"] != "7.0.15" || info["Keyspace"]["db0"] == "" {
 		t.Errorf("InfoMap: %v, %v", info, err)

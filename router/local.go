@@ -3,9 +3,8 @@ package router
 import (
 	"bytes"
 	"context"
-	"path"
+	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"codis/raftstore/topology"
@@ -119,7 +118,7 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 	case command.LocalInfo:
 		s.info(cmd, args)
 	case command.LocalConfigGet:
-		s.answerAs(cmd, s.l.r.configGet(args[2:]))
+		s.configGet(cmd, args[2:])
 	case command.LocalConfigSet:
 		s.configSet(cmd, args)
 	case command.LocalSlotsHashKey:
@@ -158,19 +157,47 @@ func (s *session) selectDB(arg []byte) []byte {
 
 // configGet answers CONFIG GET pattern [pattern ...] with those of Redis's
 // parameters that mean something here; clients and tools ask for them.
-func (r *Router) configGet(patterns [][]byte) []byte {
+func (s *session) configGet(cmd *command.Command, patterns [][]byte) {
+	r, protocol, patterns := s.l.r, s.protocol, cloneArgs(patterns)
+	s.inBackground(cmd, func(ctx context.Context) []byte {
+		found := matchParameters(r.parameters(), patterns)
+		if len(matchParameters(masterTotals{}.parameters(), patterns)) > 0 {
+			found = append(found, matchParameters(r.sampleMasters(ctx).parameters(), patterns)...)
+		}
+		b := resp.AppendMap(nil, len(found))
+		for _, p := range found {
+			b = resp.AppendBulkString(resp.AppendBulkString(b, p[0]), p[1])
+		}
+		return protocol.AppendAs(nil, b)
+	})
+}
+
+func matchParameters(parameters [][2]string, patterns [][]byte) [][2]string {
+	return slices.DeleteFunc(parameters, func(p [2]string) bool {
+		return !slices.ContainsFunc(patterns, func(pattern []byte) bool { return command.Glob(command.OptionName(pattern), p[0]) })
+	})
+}
+
+// parameters returns the names and values that describe the masters.
+func (m masterTotals) parameters() [][2]string {
+	appendOnly := "no"
+	if m.all("aof_enabled") {
+		appendOnly = "yes"
+	}
+	return [][2]string{{"appendonly", appendOnly}, {"maxmemory", strconv.FormatInt(m.maxMemory(), 10)}, {"maxmemory-policy", m.policy()}}
+}
+
+// parameters returns the names and values that describe the node.
+func (r *Router) parameters() [][2]string {
 	limits := &r.table.Load().limits
 	output := strconv.FormatInt(limits.outputBuffer, 10)
-	parameters := [][2]string{
-		{"appendonly", "no"},
+	return [][2]string{
 		{"bind", r.cfg.Addr},
 		{"client-output-buffer-limit", "normal " + output + " 0 0"},
 		{"client-query-buffer-limit", strconv.FormatInt(limits.queryBuffer, 10)},
 		{"cluster-enabled", "no"},
 		{"databases", strconv.Itoa(r.table.Load().databases)},
 		{"maxclients", strconv.Itoa(r.maxClients())},
-		{"maxmemory", strconv.FormatInt(limits.nodeMemory, 10)},
-		{"maxmemory-policy", "noeviction"},
 		{eventsParameter, limits.events},
 		{"port", r.port()},
 		{"proto-max-bulk-len", strconv.Itoa(limits.maxBulk)},
@@ -181,20 +208,6 @@ func (r *Router) configGet(patterns [][]byte) []byte {
 		{"timeout", strconv.Itoa(int(limits.idleTimeout.Seconds()))},
 		{"unixsocket", r.cfg.Unix},
 	}
-	var found []string
-	for _, p := range parameters {
-		for _, pattern := range patterns {
-			if ok, err := path.Match(strings.ToLower(string(pattern)), p[0]); err == nil && ok {
-				found = append(found, p[0], p[1])
-				break
-			}
-		}
-	}
-	b := resp.AppendMap(nil, len(found)/2)
-	for _, text := range found {
-		b = resp.AppendBulkString(b, text)
-	}
-	return b
 }
 
 const (

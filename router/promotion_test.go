@@ -130,7 +130,7 @@ func TestF3_PromotionHolds(t *testing.T) {
 		{command: "MSET " + key + " 0 " + other + " 0", want: "+OK\r\n"},
 		{command: "EVAL return(redis.call('get',KEYS[1])) 1 " + key, want: "$1\r\n0\r\n"},
 		{command: "DBSIZE", want: ":2\r\n"},
-		{command: "SCRIPT LOAD return(1)", want: "$40\r\n930269f31393d0be681588b6ab08dccee7d6bb67\r\n"},
+		{command: "SCRIPT FLUSH", want: "+OK\r\n"},
 		{command: fmt.Sprintf("SLOTSINFO %d 1", slot), want: fmt.Sprintf("*1\r\n*2\r\n:%d\r\n:1\r\n", slot)},
 		{command: fmt.Sprintf("SLOTSSCAN %d 0", slot), want: fmt.Sprintf("*2\r\n$1\r\n0\r\n*1\r\n$%d\r\n%s\r\n", len(key), key)},
 	}

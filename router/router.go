@@ -137,6 +137,7 @@ type Router struct {
 	clients atomic.Int64
 	nextID  atomic.Int64
 	scripts scripts
+	samples masterSamples
 	// files is how many clients the process has file descriptors for. warnedOf is the
 	// value of maxclients that was above files when a warning was last logged.
 	files, warnedOf int

@@ -268,7 +268,7 @@ func (c *Command) apply(d decision) {
 // cacheable lists the commands that get FlagKeyOnly. Each reads one key, is deterministic, and
 // depends only on data whose every change invalidates the key. The server's flags cannot tell:
 // XINFO is read-only, but changes to consumer groups send no invalidation.
-const cacheable = `get getrange substr strlen digest getbit bitcount bitpos bitfield_ro
+const cacheable = `type get getrange substr strlen digest getbit bitcount bitpos bitfield_ro
 	hget hmget hgetall hkeys hvals hlen hexists hstrlen
 	lindex llen lpos lrange
 	scard sismember smismember smembers
