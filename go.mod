@@ -3,6 +3,7 @@ module codis
 go 1.26.0
 
 require (
+	github.com/KimMachineGun/automemlimit v1.0.2 // reads the cgroup memory limit and the size of RAM
 	github.com/anishathalye/porcupine v1.3.1 // tests: checks recorded histories for linearizability
 	github.com/chromedp/cdproto v0.159.0 // tests: the words of chromedp
 	github.com/chromedp/chromedp v0.23.0 // tests: drives a real browser over the page
@@ -57,6 +58,7 @@ require (
 	github.com/oasdiff/yaml v0.1.1 // indirect
 	github.com/oasdiff/yaml3 v0.0.14 // indirect
 	github.com/pandatix/go-abnf v0.5.5 // indirect
+	github.com/pbnjay/memory v0.0.0-20210728143218-7b4eea64cf58 // indirect
 	github.com/prometheus/common v0.74.0 // indirect
 	github.com/prometheus/procfs v0.23.0 // indirect
 	github.com/russross/blackfriday/v2 v2.1.0 // indirect

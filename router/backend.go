@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"time"
 
 	"codis/router/poll"
@@ -138,6 +139,8 @@ type backend struct {
 	passes bool
 	scan   resp.ReplyScanner
 	dirty  bool
+	// skipped is set while a reply is discarded, see gatherHuge.
+	skipped *skipped
 	// durable is set on connections for writes that wait for replicas, else nil.
 	durable *durable
 	// window is for servers with an output limit.
@@ -256,6 +259,11 @@ func (b *backend) failed(err error) {
 // send queues one command for this connection.
 func (b *backend) send(q *request, raw []byte) {
 	b.fifo.push(q)
+	if b.out == nil && len(raw) > maxPooled {
+		b.out = b.l.pool.hold(raw)
+		b.markDirty()
+		return
+	}
 	if len(raw) >= directRequest && b.state == backendReady && b.durable == nil && b.srv.health.OutputLimit == 0 {
 		if s := b.l.giver; s != nil && &raw[0] == &s.in[:1][0] {
 			b.writeWhole(s, raw)
@@ -273,8 +281,20 @@ func (b *backend) send(q *request, raw []byte) {
 
 // busy says whether too much waits already to take another request.
 func (b *backend) busy() bool {
-	return len(b.out)+b.unsent > backendQueueLimit
+	queued := len(b.out) + b.unsent
+	if queued <= outputHighWater {
+		return false
+	}
+	queued = len(b.out)
+	if b.conn != nil {
+		queued += b.conn.Unsent()
+	}
+	return queued > backendQueueLimit || len(b.l.current) > smallRequest && (queued > b.l.queueLimit() || b.l.freeMemory() < -b.l.overdraft())
 }
+
+// queueLimit is the queue size from which a shared connection takes only small requests, so that a server that hangs
+// leaves half of the memory budget to the others.
+func (l *loop) queueLimit() int { return l.share(int(min(l.table.limits.nodeMemory/2, math.MaxInt))) }
 
 func (b *backend) markDirty() {
 	if !b.dirty {
@@ -303,7 +323,12 @@ func (b *backend) flush() {
 // connection keeps a copy of what the kernel does not take.
 func (b *backend) writeNow(raw []byte) {
 	b.srv.stats.bytesOut += uint64(len(b.out) + len(raw))
-	b.conn.WriteBoth(b.out, raw)
+	if len(b.out) > maxPooled {
+		b.l.writeHuge(b.conn, b.out)
+		b.conn.WriteBoth(raw, nil)
+	} else {
+		b.conn.WriteBoth(b.out, raw)
+	}
 	b.l.pool.put(b.out)
 	b.out = nil
 	b.unsent = b.conn.Unsent()
@@ -324,7 +349,7 @@ func (b *backend) writeWhole(s *session, raw []byte) {
 }
 
 // Drained is called by the loop when the kernel has taken all that waited.
-func (b *backend) Drained() { b.unsent = 0 }
+func (b *backend) Drained() { b.unsent, b.progress = 0, b.l.now }
 
 // Closed is called by the loop when the connection is gone.
 func (b *backend) Closed(error) {
@@ -372,6 +397,12 @@ func (b *backend) Room() (space []byte, more bool) {
 func (b *backend) Readable(data []byte) {
 	b.progress = b.l.now
 	b.srv.stats.bytesIn += uint64(len(data))
+	defer b.l.checkMemory()
+	if len(b.in) > 0 || b.skipped != nil {
+		if data = b.gatherHuge(data); len(data) == 0 {
+			return
+		}
+	}
 	if b.in != nil {
 		b.in = b.l.pool.gather(b.in, data, b.scan.Need())
 		data = b.in
@@ -409,6 +440,10 @@ func (b *backend) Readable(data []byte) {
 		if !b.proven { // only now: a server may accept connections and fail every request
 			b.proven = true
 			b.srv.failures, b.srv.lastErr = 0, nil
+		}
+		if n > maxPooled && b.in != nil {
+			b.l.pool.retire(b.in)
+			b.in = nil
 		}
 		q, reply := b.fifo.pop(), data[used:used+n]
 		took := b.l.now - q.start
@@ -458,6 +493,9 @@ func (b *backend) keep(data []byte, used int) {
 	case len(rest) == 0:
 		b.l.pool.put(b.in)
 		b.in = nil
+	case used > 0 && cap(b.in) > maxPooled:
+		b.l.pool.put(b.in)
+		b.in = b.l.pool.append(nil, rest)
 	case used > 0:
 		b.in = b.in[:copy(b.in, rest)]
 	}

@@ -65,7 +65,7 @@ func (r *Router) addSinkLoop(index int, s *session) (*loop, *session) {
 		lease: math.MaxInt64,
 		r:     r, index: index, log: r.log, table: &table{epoch: 1}, scan: new(resp.Scanner),
 		byTarget: make(map[target]*server), sessions: make(map[int64]*session), picked: make(map[int]picked),
-		writes: new(writeCounts),
+		writes: new(writeCounts), poll: new(poll.Loop),
 	}
 	l.adopt(r.table.Load())
 	for _, srv := range l.servers {

@@ -1,12 +1,17 @@
 package router
 
-import "math/bits"
+import (
+	"math/bits"
+
+	"codis/router/memory"
+)
 
 // Buffer classes are powers of two from 512 bytes to 4 MB; what is larger is
 // made for one use and left to the garbage collector.
 const (
 	minBufferBits = 9
 	maxBufferBits = 22
+	maxPooled     = 1 << maxBufferBits
 	// maxFree bounds what a pool keeps, in bytes.
 	maxFree = 48 << 20
 )
@@ -23,6 +28,10 @@ type bufferPool struct {
 	kept int
 	// lent is the capacity in bytes of all buffers that are out.
 	lent int64
+	// withheld lowers maxFree under a small memory budget.
+	withheld int
+	// retired is the last buffer passed to retire, until the end of the round.
+	retired []byte
 }
 
 // get lends an empty buffer with room for at least n bytes.
@@ -30,7 +39,7 @@ func (p *bufferPool) get(n int) []byte {
 	class := max(bits.Len(uint(max(n, 1)-1)), minBufferBits)
 	if class > maxBufferBits {
 		p.lent += int64(n)
-		return make([]byte, 0, n)
+		return memory.Allocate(n)
 	}
 	p.lent += 1 << class
 	free := p.free[class]
@@ -54,11 +63,34 @@ func (p *bufferPool) put(b []byte) {
 	}
 	p.lent -= int64(size)
 	class := bits.Len(uint(size - 1))
-	if class > maxBufferBits || p.kept+1<<class > maxFree {
+	if class > maxBufferBits || p.kept+1<<class > maxFree-p.withheld {
 		return
 	}
 	p.kept += 1 << class
 	p.free[class] = append(p.free[class], b[:0])
+}
+
+// retire is put for a huge buffer whose content is still being processed. Huge buffers are never reused, so the next
+// holder of the content can keep the buffer instead of a copy.
+func (p *bufferPool) retire(b []byte) {
+	p.put(b)
+	p.retired = b
+}
+
+// isRetired reports whether data is a huge part of the retired buffer.
+func (p *bufferPool) isRetired(data []byte) bool {
+	r := p.retired
+	return len(data) > maxPooled && r != nil && &data[:cap(data)][cap(data)-1] == &r[:cap(r)][cap(r)-1]
+}
+
+// hold returns a buffer with the content of data: the retired buffer if data is in it, else a copy.
+func (p *bufferPool) hold(data []byte) []byte {
+	if !p.isRetired(data) {
+		return p.append(nil, data)
+	}
+	p.retired = nil
+	p.lent += int64(cap(data))
+	return data
 }
 
 // append is Go's append with room from the pool. The returned buffer replaces b, which
@@ -75,7 +107,7 @@ func (p *bufferPool) gather(b, data []byte, need int) []byte {
 		data = nil
 	}
 	got := len(b) + len(data)
-	if got >= directWrite && need > cap(b) {
+	if got >= directWrite && need > cap(b) && need <= maxPooled {
 		b = p.grow(b, min(need, aheadFactor*got)-len(b))
 	}
 	return p.append(b, data)
@@ -92,24 +124,28 @@ func room(b []byte, most int) []byte {
 	return nil
 }
 
-// expect returns how large the next request or reply on a connection may be, after one of size bytes. It is 0 for a small one:
-// many of those are read at once, to the loop's own buffer. A large one is read to a buffer of its own, and nothing behind it, so
+// expect returns how large the next request or reply on a connection may be, after one of size bytes. It is 0 for a huge or small one:
+// many small ones are read at once, to the loop's own buffer. A large one is read to a buffer of its own, and nothing behind it, so
 // that neither it nor the next is copied.
 func expect(size int) int {
-	if size < readAlone {
+	if size < readAlone || size > maxPooled {
 		return 0
 	}
 	return size
 }
 
-// grow makes room for n more bytes. Beyond the classes it doubles, so that a
+// grow makes room for n more bytes. Beyond the classes it adds half, so that a
 // value that arrives in pieces costs its own size in copies, not its square.
 func (p *bufferPool) grow(b []byte, n int) []byte {
 	if len(b)+n <= cap(b) {
 		return b
 	}
-	bigger := p.get(max(len(b)+n, 2*cap(b)))
-	bigger = append(bigger, b...)
+	return p.resize(b, max(len(b)+n, cap(b)+cap(b)/2))
+}
+
+// resize moves the content of b to a buffer of at least size bytes.
+func (p *bufferPool) resize(b []byte, size int) []byte {
+	bigger := append(p.get(size), b...)
 	p.put(b)
 	return bigger
 }

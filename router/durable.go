@@ -125,7 +125,7 @@ func (b *backend) take(q *request, reply []byte) {
 	case d.want == 0 || q.whole().readonly:
 		b.l.complete(q, reply)
 	default:
-		q.reply = b.l.pool.append(nil, reply)
+		q.reply = b.l.pool.hold(reply)
 		d.held = append(d.held, q)
 	}
 }

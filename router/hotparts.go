@@ -28,6 +28,9 @@ type wantedPart struct {
 func (s *session) readHotPart(key []byte, slot, at int) (kept bool) {
 	l := s.l
 	parts := &l.hot.parts
+	if len(parts.values) > outputHighWater { // the rest comes from the server, within the memory budget
+		return false
+	}
 	k := l.hot.fresh(l.servers[l.table.slots[slot].master], s.db, key, slot)
 	if k == nil {
 		return false

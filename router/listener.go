@@ -56,14 +56,43 @@ func (b *backend) deliver(message []byte) {
 	if c == nil || fence.IsReserved(channel) || !b.speaks(channel, text) {
 		return
 	}
-	array := append([]byte(nil), message...)
-	array[0] = '*'
-	for i := len(c.sessions) - 1; i >= 0; i-- { // backwards: one that does not read is closed, and parts
-		if s := c.sessions[i]; s.protocol == resp.RESP3 {
-			s.write(message)
-		} else {
-			s.write(array)
+	l.fanOut(c, message, true)
+	message[0] = '*'
+	l.fanOut(c, message, false)
+}
+
+// fanOut sends a message to a channel's RESP3 or RESP2 subscribers. Those that can't take it immediately share one copy.
+func (l *loop) fanOut(c *channel, message []byte, resp3 bool) {
+	last := &c.shared2
+	if resp3 {
+		last = &c.shared3
+	}
+	var part []byte
+	for i := len(c.sessions) - 1; i >= 0; i-- { // backwards: a subscriber over its limit is removed
+		s := c.sessions[i]
+		if (s.protocol == resp.RESP3) != resp3 {
+			continue
 		}
+		if len(c.sessions) == 1 || s.unsent == 0 && len(s.out)+len(message) < directWrite {
+			s.write(message)
+			continue
+		}
+		if s.unsent == 0 && len(message) < directWrite {
+			s.writeNow(message)
+			continue
+		}
+		if part == nil {
+			*last, part = l.poll.Extend(*last, message)
+		}
+		if len(s.out) > 0 {
+			s.writeNow(nil)
+		}
+		l.stats.bytesOut += uint64(len(part))
+		s.conn.WriteShared(*last, part)
+		s.checkOutput()
+	}
+	if part != nil {
+		(*last).Release()
 	}
 }
 

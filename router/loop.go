@@ -10,10 +10,6 @@ import (
 	"codis/router/secured"
 )
 
-// fairShare is how many buffered bytes a client may hold while the node is over
-// its memory limit.
-const fairShare = 64 << 10
-
 // maxComplaints is how many lines about clients one loop logs in a second.
 const maxComplaints = 10
 
@@ -73,10 +69,11 @@ type loop struct {
 	pool         bufferPool
 	secured      secured.Buffers
 	freeRequests *request
+	numFree      int // the length of freeRequests
 	freeJoins    *join
 	scan         *resp.Scanner
 	scanners     []*resp.Scanner
-	unsent       int64 // bytes that clients have not taken yet
+	memory       account
 	nextReplica  uint64
 	ticks        uint64
 	rounds       uint64
@@ -98,12 +95,14 @@ type loop struct {
 	// trackers counts the clients with CLIENT TRACKING. reads are the clients that keep a key, in order of their IDs, by
 	// slot and key; numReads counts them.
 	trackers, numReads int
+	readBytes          int // the memory of reads
 	reads              map[int]map[string][]int64
 	// hot are the keys whose replies are kept, nil without hot-key-cache. writes are counted for them.
 	hot    *hotKeys
 	writes *writeCounts
 	// channels are what the loop's clients subscribe to.
 	channels map[subscription]*channel
+	unused   []subscription // see flushUnused
 	// successions are the switchovers under way, by group, while anybody is subscribed.
 	successions map[int]*succession
 	// noted are hashes of the scripts that this loop has remembered, see noteScript.
@@ -180,7 +179,12 @@ func (l *loop) Free(b []byte) { l.pool.put(b) }
 
 // EndRound is called by the poller after the events of a round.
 func (l *loop) EndRound() {
+	l.checkMemory()
 	l.flush()
+	l.pool.retired, l.current, l.sha = nil, nil, nil // they would keep huge buffers alive
+	if cap(l.frame) > maxPooled {
+		l.frame = nil
+	}
 	if len(l.tracer.done) > 0 {
 		l.tracer.hand(l.r)
 	}
@@ -201,6 +205,7 @@ func (l *loop) EndRound() {
 func (l *loop) flush() {
 	for len(l.resumable)+len(l.dirtyBackends)+len(l.dirtySessions) > 0 {
 		for i := 0; i < len(l.resumable); i++ {
+			l.checkMemory()
 			if s := l.resumable[i]; s.pause == 0 && s.inPos < len(s.in) {
 				s.resume()
 			}
@@ -269,6 +274,7 @@ func (l *loop) adopt(t *table) {
 		}
 	}
 	clear(l.picked)
+	l.pool.withheld = maxFree - int(min(maxFree, t.limits.nodeMemory/8/int64(max(len(l.r.loops), 1))))
 	l.slowerThan = t.limits.slowerThan
 	if first && l.index == 0 {
 		l.unsettleFormer()
@@ -304,9 +310,6 @@ func (l *loop) tick(posted time.Time) {
 	l.pingTracked()
 	l.checkHotKeys()
 	l.checkListeners()
-	if l.overMemory() {
-		l.closeLargest()
-	}
 	if l.ticks%figuresTicks == 0 {
 		l.r.served[l.index].Store(l.served())
 	}
@@ -316,7 +319,7 @@ func (l *loop) tick(posted time.Time) {
 		l.trimScratch()
 		l.closeIdleClients()
 	}
-	l.r.buffered[l.index].Store(l.pool.lent + l.unsent)
+	l.tickMemory()
 }
 
 func (s *server) check(timeout time.Duration) {
@@ -357,43 +360,8 @@ func (l *loop) trimScratch() {
 	}
 }
 
-// closeLargest closes the client that holds the most memory, one a tick. Clients that
-// just do not read are checked nowhere else, since their connections cause no events.
-func (l *loop) closeLargest() {
-	var largest *session
-	most := fairShare
-	for _, s := range l.sessions {
-		held := s.unsent + s.shelved + cap(s.in) + cap(s.out)
-		if s.tx != nil {
-			held += cap(s.tx.frames)
-		}
-		if held > most && !s.closed {
-			largest, most = s, held
-		}
-	}
-	if largest != nil {
-		l.complain("client closed: this node's memory for buffers is used up (node-memory-limit)", "client", largest.addr, "bytes", most)
-		largest.discard()
-	}
-}
-
 // share is this loop's part of a limit of the node.
-func (l *loop) share(limit int) int { return max(limit/len(l.r.loops), 1) }
-
-// overMemory says whether the buffers of all loops are over node-memory-limit.
-func (l *loop) overMemory() bool {
-	limit := l.table.limits.nodeMemory
-	if limit <= 0 {
-		return false
-	}
-	total := l.pool.lent + l.unsent
-	for i := range l.r.buffered {
-		if i != l.index {
-			total += l.r.buffered[i].Load()
-		}
-	}
-	return total > limit
-}
+func (l *loop) share(limit int) int { return max(limit/max(len(l.r.loops), 1), 1) }
 
 // complain logs why a client is closed. Clients can cause this often, so only some lines
 // a second are written; the last of them says that more follow.

@@ -91,7 +91,7 @@ var (
 	readyDesc       = describe("ready", "1 when /readyz says that this node serves.")
 	leaseDesc       = describe("lease_seconds", "How long this node may still serve, 0 without a lease.")
 	buffersDesc     = describe("buffer_bytes", "Bytes held in buffers for clients and servers.")
-	memoryLimitDesc = describe("buffer_limit_bytes", "The setting node-memory-limit; 0 without a limit.")
+	memoryLimitDesc = describe("buffer_limit_bytes", "The memory budget in effect, see node-memory-limit.")
 	delayDesc       = describe("loop_delay_seconds", "How late the ticks of an event loop ran, ten a second.", "loop")
 	roundDesc       = describe("loop_round_seconds", "How long rounds of an event loop took; one in seven is measured.", "loop")
 	epochDesc       = describe("table_epoch", "Epoch of the slot table that is served.")

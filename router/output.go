@@ -10,8 +10,13 @@ import (
 func (s *session) release() {
 	for q := s.head; q != nil && q.state == requestDone; q = s.head {
 		s.pop()
+		reply := q.reply
+		if len(reply) > maxPooled {
+			s.l.pool.retire(reply)
+			q.reply = nil
+		}
 		if !q.silent {
-			s.write(q.reply)
+			s.write(reply)
 		}
 		s.l.freeRequest(q)
 	}
@@ -66,7 +71,7 @@ func (s *session) shelve(q *request) {
 
 // write appends a reply to what the round sends.
 func (s *session) write(reply []byte) {
-	if len(reply) >= directWrite {
+	if len(reply) >= directWrite || len(s.out) >= outputHighWater/2 {
 		s.writeNow(reply)
 		return
 	}
@@ -103,7 +108,12 @@ func (s *session) flush() {
 // connection keeps a copy of what the kernel does not take.
 func (s *session) writeNow(reply []byte) {
 	s.l.stats.bytesOut += uint64(len(s.out) + len(reply))
-	s.conn.WriteBoth(s.out, reply)
+	if s.l.pool.isRetired(reply) {
+		s.conn.WriteBoth(s.out, nil)
+		s.l.writeHuge(s.conn, reply)
+	} else {
+		s.conn.WriteBoth(s.out, reply)
+	}
 	s.l.pool.put(s.out)
 	s.out = nil
 	s.checkOutput()
@@ -113,12 +123,14 @@ func (s *session) writeNow(reply []byte) {
 // and takes no further request from one that does not read.
 func (s *session) checkOutput() {
 	unsent := s.conn.Unsent()
-	s.l.unsent += int64(unsent - s.unsent)
 	s.unsent = unsent
 	if unsent > 0 || s.stuckSince != 0 {
 		s.noteReader()
 	}
 	waiting, limit := unsent+s.shelved, s.l.table.limits.outputBuffer
+	if waiting > fairShare {
+		s.l.noteHolder(waiting)
+	}
 	switch {
 	case s.user == userNone && waiting > fairShare: // CVE-2025-21605: no memory without authentication
 		s.l.complain("client closed: it does not read and has not authenticated", "client", s.addr, "bytes", waiting)
@@ -129,8 +141,8 @@ func (s *session) checkOutput() {
 	case limit > 0 && int64(waiting) > limit:
 		s.l.complain("client closed: output buffer limit reached", "client", s.addr, "bytes", waiting)
 		s.discard()
-	case waiting > fairShare && s.l.overMemory():
-		s.l.complain("client closed: this node's memory for buffers is used up (node-memory-limit)", "client", s.addr, "bytes", waiting)
+	case waiting > fairShare && s.l.freeMemory() < -s.l.overdraft() && int64(waiting) >= s.l.memory.largest.Load()/2:
+		s.logEviction(waiting) // too urgent to wait for checkMemory
 		s.discard()
 	case waiting > outputHighWater && s.pause&pauseOutput == 0:
 		s.pause |= pauseOutput
@@ -168,6 +180,9 @@ func (s *session) forget() {
 		next := q.next
 		q.next = nil
 		q.sess = nil
+		if q.join != nil {
+			s.l.dropReplies(q.join)
+		}
 		if q.state == requestDone {
 			s.l.freeRequest(q)
 		}
@@ -183,6 +198,8 @@ func (s *session) forget() {
 	s.l.pool.put(s.out)
 	s.l.pool.put(s.in)
 	s.out, s.in, s.inPos = nil, nil, 0
+	s.joining, s.sent = 0, 0
+	s.charge()
 }
 
 // Closed is called by the loop when the connection is gone.
@@ -190,7 +207,6 @@ func (s *session) Closed(error) {
 	s.closed = true
 	s.pause |= pauseClosing
 	s.forget()
-	s.l.unsent -= int64(s.unsent)
 	s.unsent = 0
 	if s.scan != nil {
 		s.l.returnScanner(s.scan)

@@ -12,6 +12,7 @@ import (
 	"codis/migrate/fence"
 	"codis/raftstore/topology"
 	"codis/router/command"
+	"codis/router/poll"
 	"codis/router/resp"
 )
 
@@ -77,6 +78,9 @@ func (s *session) subscribe(cmd *command.Command, args [][]byte) (taken bool) {
 	case slices.ContainsFunc(args[1:], fence.IsReserved):
 		s.fail(cmd, errReserved)
 		return true
+	case slices.ContainsFunc(args[1:], func(name []byte) bool { return len(name) > maxChannelName }):
+		s.fail(cmd, fmt.Errorf("ERR a channel name or pattern may have at most %d bytes", maxChannelName))
+		return true
 	case len(l.table.masters) == 0:
 		s.fail(cmd, l.noOwner(0))
 		return true
@@ -87,7 +91,7 @@ func (s *session) subscribe(cmd *command.Command, args [][]byte) (taken bool) {
 	if slices.ContainsFunc(l.table.masters, func(index int) bool { return s.awaits(l.servers[index]) }) {
 		return false
 	}
-	p := &subscribing{s: s, missing: len(l.table.masters)}
+	p := &subscribing{s: s, subs: make([]subscription, 0, len(args)-1), missing: len(l.table.masters)}
 	for _, name := range args[1:] {
 		p.subs = append(p.subs, subscription{kindOf(cmd.Name), string(name)})
 	}
@@ -97,7 +101,7 @@ func (s *session) subscribe(cmd *command.Command, args [][]byte) (taken bool) {
 	p.q = s.newRequest(cmd)
 	p.q.state = requestBackground
 	s.pause |= pauseBackground
-	frame := resp.AppendCommand(nil, append([][]byte{[]byte(cmd.Name)}, args[1:]...)...)
+	frame := appendBatches(nil, "subscribe", p.subs)
 	for _, index := range l.table.masters {
 		srv := l.servers[index]
 		b, err := srv.listener()
@@ -108,6 +112,28 @@ func (s *session) subscribe(cmd *command.Command, args [][]byte) (taken bool) {
 		b.ask(frame, p.answered)
 	}
 	return true
+}
+
+// A server closes the shared listener if a request or its confirmations exceed its limits, which are at least 1 MB.
+const (
+	maxChannelName = 512 << 10
+	batchBytes     = 16 << 10
+)
+
+// appendBatches encodes SUBSCRIBE or UNSUBSCRIBE for any number of subscriptions as commands of moderate size.
+func appendBatches(dst []byte, verb string, subs []subscription) []byte {
+	for len(subs) > 0 {
+		n, kind := 0, subs[0].kind
+		for size := 0; n < len(subs) && subs[n].kind == kind && size < batchBytes; n++ {
+			size += len(subs[n].name) + bulkOverhead
+		}
+		dst = resp.AppendBulkString(resp.AppendArray(dst, 1+n), kind.prefix()+verb)
+		for _, sub := range subs[:n] {
+			dst = resp.AppendBulkString(dst, sub.name)
+		}
+		subs = subs[n:]
+	}
+	return dst
 }
 
 // overSubscribed refuses what would be more subscriptions than one client may have.
@@ -142,6 +168,7 @@ func (p *subscribing) answered(reply []byte) {
 		}
 		l.unregister(sub)
 	}
+	l.flushUnused()
 	if p.failed != nil {
 		out = p.failed
 	} else {
@@ -161,6 +188,8 @@ func (p *subscribing) answered(reply []byte) {
 type channel struct {
 	sessions []*session
 	pending  int
+	// shared2 and shared3 hold the latest messages for slow RESP2 and RESP3 subscribers.
+	shared2, shared3 *poll.Shared
 }
 
 func (l *loop) register(sub subscription) *channel {
@@ -198,6 +227,7 @@ func (s *session) addSub(sub subscription) bool {
 	}
 	s.subs[sub] = struct{}{}
 	s.subsOf[sub.kind]++
+	s.subBytes += subscriptionCost + len(sub.name)
 	return true
 }
 
@@ -208,7 +238,19 @@ func (l *loop) dropUnused(sub subscription) {
 		return
 	}
 	delete(l.channels, sub)
-	frame := resp.AppendCommandStrings(nil, sub.kind.prefix()+"unsubscribe", sub.name)
+	l.unused = append(l.unused, sub)
+}
+
+// flushUnused unsubscribes the listeners from what dropUnused has collected.
+func (l *loop) flushUnused() {
+	if len(l.unused) == 0 {
+		return
+	}
+	frame := appendBatches(nil, "unsubscribe", l.unused)
+	l.unused = nil
+	if len(l.channels) == 0 {
+		l.channels = nil // a map never shrinks
+	}
 	for _, srv := range l.servers {
 		if b := srv.currentListener(); b != nil {
 			b.ask(frame, func([]byte) {})
@@ -223,6 +265,10 @@ func (s *session) part(sub subscription) {
 	}
 	delete(s.subs, sub)
 	s.subsOf[sub.kind]--
+	s.subBytes -= subscriptionCost + len(sub.name)
+	if len(s.subs) == 0 {
+		s.subs = nil
+	}
 	if s.entrance == fromSentinelClients {
 		return // see awaitSwitches
 	}
@@ -236,6 +282,7 @@ func (s *session) partAll() {
 	for sub := range s.subs {
 		s.part(sub)
 	}
+	s.l.flushUnused()
 }
 
 // unsubscribe answers UNSUBSCRIBE, PUNSUBSCRIBE and SUNSUBSCRIBE.
@@ -257,6 +304,7 @@ func (s *session) unsubscribe(cmd *command.Command, args [][]byte) {
 		s.part(sub)
 		out = s.appendEvent(out, kind.prefix()+"unsubscribe", sub)
 	}
+	s.l.flushUnused()
 	if len(subs) == 0 {
 		out = s.appendEvent(nil, kind.prefix()+"unsubscribe", subscription{kind: kind})
 	}
@@ -272,14 +320,18 @@ func (s *session) appendEvent(dst []byte, word string, sub subscription) []byte 
 	if sub.kind != toShard {
 		left = len(s.subs) - left
 	}
-	event := resp.AppendPush(nil, 3)
-	event = resp.AppendBulkString(event, word)
-	if sub.name == "" {
-		event = resp.AppendNull(event)
+	if s.protocol == resp.RESP3 {
+		dst = resp.AppendPush(dst, 3)
 	} else {
-		event = resp.AppendBulkString(event, sub.name)
+		dst = resp.AppendArray(dst, 3)
 	}
-	return s.protocol.AppendAs(dst, resp.AppendInt(event, int64(left)))
+	dst = resp.AppendBulkString(dst, word)
+	if sub.name == "" {
+		dst = s.protocol.AppendAs(dst, resp.AppendNull(nil))
+	} else {
+		dst = resp.AppendBulkString(dst, sub.name)
+	}
+	return resp.AppendInt(dst, int64(left))
 }
 
 // publish sends PUBLISH or SPUBLISH to the master of the channel's slot.

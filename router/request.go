@@ -54,6 +54,8 @@ type request struct {
 	// reply holds the answer from the time it is known until it may be sent, in a
 	// buffer of the loop's pool.
 	reply []byte
+	// size is its contribution to session.sent.
+	size int
 	// start is when the request was dispatched, in the loop's time.
 	start int64
 	state requestState
@@ -101,6 +103,9 @@ func (q *request) whole() *request {
 // maxKeptSlots bounds what a request on the free list keeps of a huge MGET.
 const maxKeptSlots = 64
 
+// maxFreeRequests bounds the free list, which is outside the memory budget.
+const maxFreeRequests = 1 << 15
+
 // newRequest takes a request from the loop's free list.
 func (l *loop) newRequest(s *session, family uint8) *request {
 	q := l.freeRequests
@@ -108,8 +113,10 @@ func (l *loop) newRequest(s *session, family uint8) *request {
 		q = &request{head: new([headSize]byte)}
 	} else {
 		l.freeRequests = q.next
+		l.numFree--
 		q.next = nil
 	}
+	l.memory.state += requestCost
 	q.sess = s
 	q.family = family
 	q.start = l.now
@@ -132,8 +139,12 @@ func (l *loop) freeRequest(q *request) {
 	if cap(slots) > maxKeptSlots {
 		slots = nil
 	}
-	*q = request{next: l.freeRequests, slots: slots, head: q.head}
-	l.freeRequests = q
+	l.memory.state -= requestCost
+	*q = request{slots: slots, head: q.head}
+	if l.numFree < maxFreeRequests {
+		q.next, l.freeRequests = l.freeRequests, q
+		l.numFree++
+	}
 }
 
 // complete takes the reply of a request, which may point into a read buffer, and
@@ -169,7 +180,7 @@ func (l *loop) complete(q *request, reply []byte) {
 	default:
 		s.replySize += (len(reply) - s.replySize) / 8
 		if !q.silent {
-			q.reply = l.pool.append(nil, reply)
+			q.reply = l.pool.hold(reply)
 		}
 		s.shelve(q)
 	}

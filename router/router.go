@@ -145,6 +145,7 @@ type Router struct {
 	rejected atomic.Int64
 	// buffered[i] is how many bytes loop i holds in buffers, as of its last tick.
 	buffered []atomic.Int64
+	budget   budget
 	// served[i] is what loop i has served, as of its last sample; see Figures.
 	served   []atomic.Pointer[served]
 	figures  figureLog

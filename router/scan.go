@@ -26,13 +26,12 @@ import (
 // The stamp (topology.Stamps) is that of the table when the round began. The round looks at the
 // slots whose stamps are newer than that less "how far back"; allSlots stands for every slot.
 const (
-	groupBits    = 14
-	scanBits     = 19
-	stampBits    = 14
-	backBits     = 6
-	allSlots     = 1<<backBits - 1
-	laterCount   = 1000 // the least COUNT of a round that looks at some slots only
-	maxKeysBytes = 64 << 20
+	groupBits  = 14
+	scanBits   = 19
+	stampBits  = 14
+	backBits   = 6
+	allSlots   = 1<<backBits - 1
+	laterCount = 1000 // the least COUNT of a round that looks at some slots only
 )
 
 // walk is the state of a SCAN between two calls.
@@ -157,8 +156,9 @@ type page struct {
 	from    uint64
 	options [][]byte
 	count   int
-	countAt int // in options; 0 for none
-	found   [][]byte
+	countAt int    // in options; 0 for none
+	found   []byte // encoded keys
+	keys    int    // their number
 	q       *request
 }
 
@@ -203,21 +203,32 @@ func (p *page) ask(cursor uint64) {
 }
 
 func (p *page) answered(l *loop, q *request, reply []byte) {
-	r, _, err := resp.ParseReply(reply)
-	if err != nil || r.Err() != nil || len(r.Array) != 2 {
+	fields, header, ok := resp.ArrayLen(reply)
+	if !ok || fields != 2 {
 		l.complete(q, reply)
 		return
 	}
-	next, err := strconv.ParseUint(r.Array[0].Text(), 10, 64)
-	if err != nil {
+	position, rest := cutBulk(reply[header:])
+	next, err := strconv.ParseUint(string(position), 10, 64)
+	keys, header, ok := resp.ArrayLen(rest)
+	if err != nil || !ok {
 		l.complete(q, appendBadPart(nil))
 		return
 	}
 	t := l.table
-	for _, key := range r.Array[1].Array {
-		slot := topology.SlotOf(key.Str)
-		if !fence.IsReserved(key.Str) && t.ownerOf(slot) == p.walk.group && p.walk.wants(t, slot) {
-			p.found = append(p.found, bytes.Clone(key.Str))
+	rest = rest[header:]
+	if size := 2 * (len(p.found) + len(rest)); size > maxPooled && !l.makeRoom(size, size, q.sess) {
+		l.complete(q, []byte(droppedText))
+		return
+	}
+	p.found = slices.Grow(p.found, len(rest))
+	for range keys {
+		var key []byte
+		key, rest = cutBulk(rest)
+		slot := topology.SlotOf(key)
+		if !fence.IsReserved(key) && t.ownerOf(slot) == p.walk.group && p.walk.wants(t, slot) {
+			p.found = resp.AppendBulk(p.found, key)
+			p.keys++
 		}
 	}
 	if next != 0 && !isAhead(next, p.from) {
@@ -234,11 +245,7 @@ func (p *page) answered(l *loop, q *request, reply []byte) {
 		cursor = w.cursor()
 	}
 	out := resp.AppendBulkString(resp.AppendArray(nil, 2), strconv.FormatUint(cursor, 10))
-	out = resp.AppendArray(out, len(p.found))
-	for _, key := range p.found {
-		out = resp.AppendBulk(out, key)
-	}
-	l.complete(q, out)
+	l.complete(q, append(resp.AppendArray(out, p.keys), p.found...))
 }
 
 // ownerOf returns the group that owns a slot, on hold or not; 0 for none.
@@ -250,34 +257,6 @@ func (t *table) ownerOf(slot int) int {
 		return h.from.group
 	}
 	return 0
-}
-
-// allKeys answers KEYS: a SCAN that the node does to the end, through its own client port, so
-// that no server stops for it (COMMANDS S10).
-func (s *session) allKeys(cmd *command.Command, args [][]byte) {
-	r, db, pattern := s.l.r, s.db, string(args[1])
-	s.inBackground(cmd, func(ctx context.Context) []byte {
-		seen := make(map[string]struct{})
-		size := 0
-		err := r.walkKeys(ctx, walkOptions{db: db, pattern: pattern}, func(key string) bool {
-			if _, twice := seen[key]; !twice {
-				seen[key] = struct{}{}
-				size += len(key) + 16
-			}
-			return size <= maxKeysBytes
-		})
-		switch {
-		case err != nil:
-			return resp.AppendError(nil, "ERR KEYS: "+err.Error())
-		case size > maxKeysBytes:
-			return []byte("-ERR KEYS has more than 64 MB, use SCAN\r\n")
-		}
-		b := resp.AppendArray(make([]byte, 0, size), len(seen))
-		for key := range seen {
-			b = resp.AppendBulkString(b, key)
-		}
-		return b
-	})
 }
 
 type walkOptions struct {

@@ -29,6 +29,8 @@ const (
 	// readAhead.
 	inputHighWater = 1 << 20
 	maxReadAhead   = 64 << 20
+	// smallRequest is the size up to which a request is limited only by maxPipeline.
+	smallRequest = 1 << 10
 )
 
 // pause is the set of reasons for which a session takes no further request.
@@ -109,6 +111,11 @@ type session struct {
 	// shelved is the size of the replies that are known but wait for those to earlier
 	// requests, in bytes.
 	shelved int
+	// joining is the size of the replies to parts of its split commands, sent that of its requests in flight.
+	joining, sent int
+	// charged is its contribution to account.state. It includes subBytes for subscriptions, and parked for the
+	// arguments of a blocked or background command.
+	charged, subBytes, parked int
 
 	sessionState
 	// waitsSince is when the request at the head of its input, which could not be taken yet, was first found to have to
@@ -206,6 +213,7 @@ func (s *session) need() int {
 func (s *session) Readable(data []byte) {
 	s.active = s.l.now
 	s.l.stats.bytesIn += uint64(len(data))
+	defer s.l.checkMemory()
 	if s.pause&pauseClosing != 0 {
 		return
 	}
@@ -223,6 +231,12 @@ func (s *session) Readable(data []byte) {
 		default:
 			s.in = s.l.pool.gather(s.in, rest, s.need())
 		}
+		return
+	}
+	var ok bool
+	if s.in, ok = s.l.reserve(s.in, len(data), s.inPos+s.need(), s); !ok {
+		s.refuseMemory(max(len(s.in), s.need()))
+		s.giveBack(0)
 		return
 	}
 	s.in = s.l.pool.gather(s.in, data, s.inPos+s.need())
@@ -256,10 +270,18 @@ func (s *session) read() {
 // resume dispatches the requests that have waited in the session's input.
 func (s *session) resume() {
 	s.read()
-	s.inPos += s.consume(s.in[s.inPos:])
+	used := s.consume(s.in[s.inPos:])
+	for used == inputReplaced {
+		used = s.consume(s.in)
+	}
+	s.inPos += used
 	switch {
 	case s.in == nil || s.inPos == len(s.in) || s.pause&pauseClosing != 0:
 		s.giveBack(s.inPos)
+	case cap(s.in) > maxPooled && max(len(s.in)-s.inPos, s.need()) < cap(s.in)/aheadFactor:
+		rest := s.l.pool.append(nil, s.in[s.inPos:])
+		s.giveBack(0)
+		s.in = rest
 	case s.inPos > len(s.in)/2:
 		s.in = s.in[:copy(s.in, s.in[s.inPos:])]
 		s.inPos = 0
@@ -268,6 +290,9 @@ func (s *session) resume() {
 		s.markDirty()
 	}
 }
+
+// inputReplaced is returned by consume when a huge request has taken the input buffer, see dispatchHuge.
+const inputReplaced = -1
 
 // consume dispatches the requests in buf until it ends, holds only part of a
 // frame, or the session pauses. It returns how many bytes it took.
@@ -279,7 +304,8 @@ func (s *session) consume(buf []byte) (used int) {
 	}
 	user := s.user
 	scan.Limits = l.scanLimits(user != userNone)
-	for used < len(buf) && s.pause == 0 {
+	defer s.charge()
+	for used != inputReplaced && used < len(buf) && s.pause == 0 {
 		if l.hot != nil && scan.Need() == 0 {
 			if n := s.again(buf[used:]); n > 0 {
 				used += n
@@ -311,17 +337,30 @@ func (s *session) consume(buf []byte) (used int) {
 		if l.sampler.wait--; l.sampler.wait <= 0 {
 			l.sample(args)
 		}
-		if n > poll.ReadSize && n == len(buf) && s.in != nil && &frame[0] == &s.in[:1][0] {
-			l.giver = s
+		if (n > readAlone || s.tx != nil) && !s.admit(args, n) {
+			break
 		}
-		taken := s.dispatch(args, frame)
-		l.giver = nil
+		var taken bool
+		if n > maxPooled && n > len(s.in)/2 {
+			if taken = s.dispatchHuge(args, frame, buf[used:]); taken {
+				used = inputReplaced
+			}
+		} else {
+			if n > poll.ReadSize && n == len(buf) && s.in != nil && &frame[0] == &s.in[:1][0] {
+				l.giver = s
+			}
+			taken = s.dispatch(args, frame)
+			l.giver = nil
+		}
 		if !taken {
 			used -= n // it is dispatched again when the session goes on
 			if s.waitsSince == 0 {
 				s.waitsSince = l.now
 			}
 			break
+		}
+		if n > smallRequest {
+			s.noteSize(n, len(args))
 		}
 		if s.waitsSince != 0 {
 			l.stats.waits.observe(l.now - s.waitsSince)
@@ -348,16 +387,27 @@ func (s *session) consume(buf []byte) (used int) {
 	return used
 }
 
+// noteSize accounts for the request that was just dispatched. It pauses a session with too many bytes in flight, so that
+// one client can't fill the queue of a shared connection.
+func (s *session) noteSize(n, args int) {
+	s.parked = 2 * (n + args*argumentCost)
+	if s.tail == nil {
+		return
+	}
+	s.tail.size += n
+	if s.sent += n; s.sent > s.sendWindow() {
+		s.pause |= pausePipeline
+	}
+}
+
+func (s *session) sendWindow() int { return min(windowBytes, s.l.queueLimit()/8) }
+
 // overQueryLimit says whether more bytes of the client wait to be dispatched than the
 // limits allow. It logs why.
 func (s *session) overQueryLimit() bool {
 	waiting := int64(len(s.in) - s.inPos)
 	if waiting > s.l.table.limits.queryBuffer {
 		s.l.complain("client closed: query buffer limit reached", "client", s.addr, "bytes", waiting)
-		return true
-	}
-	if waiting > fairShare && s.l.overMemory() {
-		s.l.complain("client closed: this node's memory for buffers is used up (node-memory-limit)", "client", s.addr, "bytes", waiting)
 		return true
 	}
 	return false
@@ -415,7 +465,8 @@ func (s *session) pop() {
 		s.unpause(pauseReplies)
 	}
 	s.shelved -= len(q.reply)
-	if s.pause&pausePipeline != 0 && s.pending <= s.window()/2 {
+	s.sent -= q.size
+	if s.pause&pausePipeline != 0 && s.pending <= s.window()/2 && s.sent <= s.sendWindow() {
 		s.unpause(pausePipeline)
 	}
 }
@@ -431,6 +482,7 @@ func (s *session) awaitReplies() (taken bool) {
 // work.
 func (s *session) unpause(reason pause) {
 	s.pause &^= reason
+	s.charge()
 	switch {
 	case s.pause != 0 || s.closed:
 	case s.inPos < len(s.in):
@@ -445,6 +497,7 @@ func (s *session) unpause(reason pause) {
 // between two system calls.
 type socket interface {
 	WriteBoth(a, b []byte)
+	WriteShared(s *poll.Shared, part []byte)
 	Give(b []byte) (kept bool)
 	Unsent() int
 	Missing() int

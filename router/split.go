@@ -20,11 +20,15 @@ type join struct {
 	// of its own at one backend. waiting counts the parts without a reply.
 	replies [][]byte
 	waiting int
+	// held is its contribution to session.joining.
+	held int
 	// order[k] is the part that has the k-th key, whose slot is request.slots[k]. It is
 	// empty when every part is the same whole command.
 	order []uint16
 	// cursor[i] is how far replies[i] has been read while joining.
 	cursor []int
+	// dropped is set when the replies are not kept, because the client is gone or the memory budget is exhausted.
+	dropped bool
 }
 
 func (l *loop) newJoin(kind command.Join) *join {
@@ -42,11 +46,17 @@ func (l *loop) newJoin(kind command.Join) *join {
 // maxKeptOrder bounds what a join on the free list keeps of a huge MGET.
 const maxKeptOrder = 4096
 
-func (l *loop) freeJoin(j *join) {
+func (l *loop) dropReplies(j *join) {
 	for _, reply := range j.replies {
 		l.pool.put(reply)
 	}
 	clear(j.replies)
+	j.dropped = true
+}
+
+func (l *loop) freeJoin(j *join) {
+	l.dropReplies(j)
+	j.dropped, j.held = false, 0
 	j.replies = j.replies[:0]
 	j.cursor = j.cursor[:0]
 	j.order = j.order[:0]
@@ -58,11 +68,15 @@ func (l *loop) freeJoin(j *join) {
 	l.freeJoins = j
 }
 
+// bulkOverhead is the most that encoding adds to an argument.
+const bulkOverhead = 16
+
 // piece is one part of a split command while it is built: the backend that gets it, and
 // how many keys it has. That with the keys whose values hotKeys keeps has no backend.
 type piece struct {
 	b    *backend
 	keys int
+	size int // an upper bound for its encoded arguments
 }
 
 // split divides a command with keys in several slots over their groups' servers: one
@@ -121,6 +135,9 @@ func (s *session) split(cmd *command.Command, args [][]byte, frame []byte) (take
 			pieces = append(pieces, piece{b: b})
 		}
 		pieces[srv.part].keys++
+		for _, arg := range args[i : i+cmd.Step] {
+			pieces[srv.part].size += len(arg) + bulkOverhead
+		}
 		order = append(order, uint16(srv.part))
 	}
 	if len(pieces) == 1 {
@@ -186,7 +203,7 @@ func (s *session) sendPieces(cmd *command.Command, args [][]byte, pieces []piece
 		part := l.newPart(q, i)
 		b.fifo.push(part)
 		s.followPart(part, b, cmd, args, func(k int) bool { return int(order[k]) == i })
-		b.out = l.pool.grow(b.out, 32+len(args[0]))
+		b.out = l.pool.grow(b.out, 64+len(args[0])+pieces[i].size)
 		b.out = resp.AppendArray(b.out, 1+pieces[i].keys*cmd.Step)
 		b.out = resp.AppendBulk(b.out, args[0])
 		b.markDirty()
@@ -198,7 +215,6 @@ func (s *session) sendPieces(cmd *command.Command, args [][]byte, pieces []piece
 		}
 		first := cmd.First + k*cmd.Step
 		for _, arg := range args[first : first+cmd.Step] {
-			b.out = l.pool.grow(b.out, len(arg)+32)
 			b.out = resp.AppendBulk(b.out, arg)
 		}
 	}
@@ -297,12 +313,32 @@ func (l *loop) completePart(q *request, reply []byte) {
 	l.freeRequest(q)
 	j := whole.join
 	if j.waiting--; j.waiting > 0 {
-		j.replies[part] = l.pool.append(nil, reply)
+		if !j.dropped {
+			j.replies[part] = l.pool.hold(reply)
+		}
+		if whole.sess != nil {
+			j.held += len(reply)
+			whole.sess.joining += len(reply)
+		}
+		return
+	}
+	if whole.sess != nil {
+		whole.sess.joining -= j.held
+	}
+	if size := j.held + len(reply); j.dropped || size > maxPooled && !l.makeRoom(size, size+j.held, whole.sess) {
+		l.dropReplies(j)
+		l.complete(whole, []byte(droppedText))
 		return
 	}
 	j.replies[part] = reply // the last reply needs no copy
 	joined := j.appendTo(l.pool.get(joinSize(j)), whole.readonly)
 	j.replies[part] = nil
+	l.dropReplies(j)
+	if len(joined) > maxPooled {
+		l.pool.retire(joined)
+		l.complete(whole, joined)
+		return
+	}
 	l.complete(whole, joined)
 	l.pool.put(joined)
 }
@@ -350,7 +386,7 @@ const partlyText = "; other keys of the command may have been written, outcome u
 
 // mayBeDone says whether the part that got this reply may have been carried out.
 func mayBeDone(reply []byte) bool {
-	return !resp.IsError(reply) || bytes.Contains(reply, []byte("outcome unknown"))
+	return !resp.IsError(reply) || bytes.Contains(reply, []byte("outcome unknown")) || string(reply) == droppedText
 }
 
 // appendArray puts the elements of the parts' arrays into the order of the keys.

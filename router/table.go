@@ -382,7 +382,7 @@ func newLimits(s topology.Settings) limits {
 		maxArgs:      s.Int("max-args"),
 		queryBuffer:  s.Bytes("client-query-buffer-limit"),
 		outputBuffer: s.Bytes("client-output-buffer-limit"),
-		nodeMemory:   s.Bytes("node-memory-limit"),
+		nodeMemory:   nodeBudget(s.Bytes("node-memory-limit")),
 		slowerThan:   slowerThan(s.Duration("slowlog-log-slower-than")),
 		slowLogLen:   s.Int("slowlog-max-len"),
 		events:       s.Text(eventsParameter),

@@ -107,7 +107,7 @@ func (s *session) endTracking() {
 	}
 	s.tracking = nil
 	if s.l.trackers--; s.l.trackers == 0 {
-		s.l.reads, s.l.numReads = nil, 0
+		s.l.reads, s.l.numReads, s.l.readBytes = nil, 0, 0
 	}
 }
 
@@ -243,12 +243,13 @@ func (s *session) remember(keys []string, from *server) {
 		if i, known := slices.BinarySearch(readers, s.id); !known {
 			l.reads[slot][key] = slices.Insert(readers, i, s.id)
 			l.numReads++
+			l.readBytes += trackedKeyCost + len(key)
 		}
 	}
 	if len(untold) > 0 {
 		s.tell(untold)
 	}
-	for l.numReads > l.share(l.table.limits.trackedKeys) {
+	for l.numReads > l.share(l.table.limits.trackedKeys) || l.readBytes > l.queueLimit()/2 {
 		l.forgetAny()
 	}
 }
@@ -271,6 +272,7 @@ func (l *loop) forgetRead(key string) {
 		return
 	}
 	l.numReads -= len(readers)
+	l.readBytes -= len(readers) * (trackedKeyCost + len(key))
 	if delete(l.reads[slot], key); len(l.reads[slot]) == 0 {
 		delete(l.reads, slot)
 	}
@@ -291,6 +293,7 @@ func (l *loop) forgetReads(in func(slot int) bool) map[*session][]string {
 		delete(l.reads, slot)
 		for key, readers := range keys {
 			l.numReads -= len(readers)
+			l.readBytes -= len(readers) * (trackedKeyCost + len(key))
 			for _, id := range readers {
 				if s := l.sessions[id]; s != nil && s.tracking != nil {
 					kept[s] = append(kept[s], key)

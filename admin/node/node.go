@@ -37,6 +37,7 @@ import (
 	"codis/raftstore"
 	"codis/raftstore/topology"
 	"codis/router"
+	"codis/router/memory"
 	"codis/router/secure"
 )
 
@@ -59,6 +60,7 @@ func Run(ctx context.Context, cfg config.Config, changes <-chan config.Config, l
 	}
 	leaveProcessors(node.Config.Loops)
 	defer runtime.KeepAlive(leaveGarbage())
+	go memory.Govern(ctx, node.router.MemoryBudget)
 	log.Info("serving", "id", node.store.Status().ID, "addr", node.Config.Addr, "peer-addr", node.Config.PeerAddr,
 		"http-addr", node.Config.HTTPAddr, "version", cfg.Version)
 	manager := newService()
@@ -538,10 +540,10 @@ const garbage = 32 << 20
 // some milliseconds on every core, and clients wait for that.
 //
 // The ballast is never touched, so it takes no physical memory. But it counts towards a
-// memory limit (GOMEMLIMIT): where it would be a good part of that limit, leaveGarbage
+// memory limit: where it would be a good part of that limit, leaveGarbage
 // returns nil. It also does so when the environment sets GOGC.
 func leaveGarbage() []byte {
-	if os.Getenv("GOGC") != "" || debug.SetMemoryLimit(-1) < 16*garbage {
+	if os.Getenv("GOGC") != "" || min(debug.SetMemoryLimit(-1), memory.Available()) < 16*garbage {
 		return nil
 	}
 	return make([]byte, garbage)

@@ -132,7 +132,7 @@ var definitions = []Setting{
 	{Name: "move-cache", Kind: KindInt, Default: "65536", Min: 0, Max: 1 << 24,
 		Help: "without effect; the first release remembered which keys had moved"},
 	{Name: "node-memory-limit", Kind: KindBytes, Default: "0", Min: 0, Max: 1 << 50,
-		Help: "bytes that one node may buffer for all clients together; 0: no limit"},
+		Help: "memory that one node may use for all clients together; 0: a quarter of its RAM, cgroup limit or rlimit"},
 	{Name: "node-replace-after", Kind: KindDuration, Default: "0", Min: 0, Max: int64(365 * 24 * time.Hour),
 		Help: "a voter that was not heard for so long loses its vote to another node, while three voters are there; 0: never"},
 	{Name: "notify-keyspace-events", Since: 5, Kind: KindText, Letters: "KEg$lshzxetdmnA",

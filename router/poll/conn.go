@@ -1,7 +1,6 @@
 package poll
 
 import (
-	"slices"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -84,13 +83,16 @@ func (c *Conn) keep(b []byte) {
 	c.unsent += len(b)
 	for len(b) > 0 {
 		last := len(c.out) - 1
-		if last < 0 || c.out[last].given || c.out[last].pipe != nil || len(c.out[last].b) >= chunkSize {
+		if last < 0 || c.out[last].given || c.out[last].shared != nil || c.out[last].pipe != nil || len(c.out[last].b) >= chunkSize {
 			c.out = append(c.out, chunk{b: c.l.newChunk(len(b))})
 			last++
+			c.l.held += cap(c.out[last].b)
 		}
 		to := &c.out[last].b
 		n := min(len(b), chunkSize-len(*to))
+		c.l.held -= cap(*to)
 		*to = append(*to, b[:n]...)
+		c.l.held += cap(*to)
 		b = b[n:]
 	}
 	c.awaitRoom()
@@ -126,9 +128,10 @@ func (c *Conn) awaitRoom() {
 
 // chunk is a part of what a connection has to send: bytes, or those of a pipe. given says that it came from Give.
 type chunk struct {
-	b     []byte
-	given bool
-	pipe  *Pipe
+	b      []byte
+	given  bool
+	pipe   *Pipe
+	shared *Shared // the buffer that b is a part of, or nil
 }
 
 const (
@@ -161,11 +164,17 @@ func (c *Conn) drop(n int) {
 			c.l.putPipe(sent.pipe)
 		case sent.given:
 			c.l.rounds.Free(sent.b)
-		case cap(sent.b) == chunkSize && len(c.l.chunks) < freeChunks:
-			c.l.chunks = append(c.l.chunks, sent.b[:0])
+		case sent.shared != nil:
+			sent.shared.dequeued()
+		default:
+			c.l.held -= cap(sent.b)
+			if cap(sent.b) == chunkSize && len(c.l.chunks) < freeChunks {
+				c.l.chunks = append(c.l.chunks, sent.b[:0])
+			}
 		}
 	}
-	if c.out = slices.Delete(c.out, 0, n); len(c.out) == 0 {
+	clear(c.out[:n])
+	if c.out = c.out[n:]; len(c.out) == 0 {
 		c.out = nil
 	}
 }
@@ -191,20 +200,39 @@ func (c *Conn) drain() {
 			if c.unsent -= c.check(p.drain(c.fd)); p.held > 0 {
 				return
 			}
-		} else {
-			rest := first.b[c.sent:]
-			n := c.check(write(c.fd, rest))
-			if c.unsent -= n; n < len(rest) {
-				c.sent += n
-				return
-			}
+			c.drop(1)
+			continue
 		}
-		c.drop(1)
-		c.sent = 0
+		next := c.nextBytes()
+		n := c.check(write(c.fd, next))
+		c.unsent -= n
+		for c.sent += n; c.sent > 0 && c.sent >= len(c.out[0].b); c.drop(1) {
+			c.sent -= len(c.out[0].b)
+		}
+		if n < len(next) {
+			return
+		}
 	}
 	c.armed = false
 	c.watch()
 	c.handler.Drained()
+}
+
+// nextBytes returns the start of the queue. It joins small chunks in the loop's read buffer to save system calls.
+func (c *Conn) nextBytes() []byte {
+	const most = 64 << 10
+	first := c.out[0].b[c.sent:]
+	if len(c.out) == 1 || len(first) > most/4 {
+		return first
+	}
+	joined := append(c.l.buf[:0], first...)
+	for _, next := range c.out[1:] {
+		if next.pipe != nil || len(joined) == most {
+			break
+		}
+		joined = append(joined, next.b[:min(len(next.b), most-len(joined))]...)
+	}
+	return joined
 }
 
 // read takes what has come in and gives it to the handler.
@@ -276,6 +304,8 @@ func (c *Conn) CloseWrite() {
 // Close ends the connection in this round. What the kernel has taken is still
 // delivered, what Unsent counts is not.
 func (c *Conn) Close() {
+	c.drop(len(c.out))
+	c.sent, c.unsent = 0, 0
 	if !c.closed {
 		c.closing()
 	}

@@ -61,6 +61,8 @@ type Rounds interface {
 // Loop is one event loop. Its methods may be called from any goroutine unless
 // they say otherwise.
 type Loop struct {
+	// held is the memory in output queues, see Held.
+	held   int
 	poller poller
 	rounds Rounds
 	buf    []byte

@@ -172,12 +172,19 @@ func (s *Scanner) resume(buf []byte) (n int, err error) {
 	n, err = s.walk(buf)
 	if n == 0 && err == nil {
 		s.need = max(s.need, len(buf)+1)
+		if cap(s.args) > keptArgs {
+			s.args = nil
+		}
+		clear(s.args[:min(cap(s.args), 64)]) // an incomplete frame must not keep earlier buffers alive
 		return 0, nil
 	}
 	counted := s.left == 0 && s.pos > 0 // a multibulk request that is whole now
 	s.forget()
 	if err != nil {
 		return 0, err
+	}
+	if count, _ := lengthLine(buf, 0, '*'); counted && count > keptArgs {
+		s.args = make([][]byte, 0, count)
 	}
 	if counted && s.fill(buf[:n]) == 0 {
 		s.forget()

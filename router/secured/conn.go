@@ -32,6 +32,11 @@ type Conn struct {
 	buffers *Buffers
 	handler poll.Handler
 	ended   bool
+	loop    *poll.Loop
+	// backlog is shared output, and any output after it. It is encrypted only when the socket has room.
+	backlog poll.Backlog
+	// copied is the buffer for the backlog's output that is not shared.
+	copied *poll.Shared
 }
 
 // Take hands a connection whose handshake is done over to a loop, as Loop.Take does.
@@ -42,7 +47,7 @@ func Take(l *poll.Loop, conn *tls.Conn, buffers *Buffers, register func(*Conn) p
 	}
 	return l.Take(under.Conn, func(raw *poll.Conn) poll.Handler {
 		under.Taken = true
-		c := &Conn{Conn: raw, tls: conn, under: under, buffers: buffers}
+		c := &Conn{Conn: raw, loop: l, tls: conn, under: under, buffers: buffers}
 		c.handler = register(c)
 		c.Readable(nil) // what came together with the end of the handshake causes no event
 		return c
@@ -85,7 +90,30 @@ func (c *Conn) Readable(data []byte) {
 func (c *Conn) Room() ([]byte, bool) { return nil, false }
 
 // Drained implements poll.Handler.
-func (c *Conn) Drained() { c.handler.Drained() }
+func (c *Conn) Drained() {
+	if c.sendBacklog(); c.Unsent() == 0 {
+		c.handler.Drained()
+	}
+}
+
+// Unsent is that of poll.Conn.
+func (c *Conn) Unsent() int { return c.Conn.Unsent() + c.backlog.Len() }
+
+// WriteShared is that of poll.Conn.
+func (c *Conn) WriteShared(s *poll.Shared, part []byte) {
+	c.backlog.Push(s, part)
+	c.sendBacklog()
+}
+
+func (c *Conn) sendBacklog() {
+	const step = 64 << 10
+	for c.backlog.Len() > 0 && c.Conn.Unsent() == 0 {
+		if c.encrypt(c.backlog.Pop(step)); len(c.under.Out) >= step {
+			c.flush()
+		}
+	}
+	c.flush()
+}
 
 // Ended implements poll.Handler. The socket may end after TLS has.
 func (c *Conn) Ended() {
@@ -96,7 +124,10 @@ func (c *Conn) Ended() {
 }
 
 // Closed implements poll.Handler.
-func (c *Conn) Closed(err error) { c.handler.Closed(err) }
+func (c *Conn) Closed(err error) {
+	c.backlog.Clear()
+	c.handler.Closed(err)
+}
 
 // ResumeReading is that of poll.Conn.
 func (c *Conn) ResumeReading() {
@@ -110,8 +141,15 @@ func (c *Conn) Write(b []byte) { c.WriteBoth(b, nil) }
 
 // WriteBoth sends a and then b, as poll.Conn does.
 func (c *Conn) WriteBoth(a, b []byte) {
-	c.encrypt(a)
-	c.encrypt(b)
+	for _, part := range [...][]byte{a, b} {
+		if c.backlog.Len() == 0 || len(part) == 0 {
+			c.encrypt(part)
+			continue
+		}
+		c.copied, part = c.loop.Extend(c.copied, part)
+		c.backlog.Push(c.copied, part)
+		c.copied.Release()
+	}
 	c.flush()
 }
 
@@ -161,6 +199,7 @@ func (c *Conn) Close() {
 	if c.Unsent() == 0 { // else it would not be delivered
 		c.sayEnd()
 	}
+	c.backlog.Clear()
 	c.Conn.Close()
 }
 

@@ -1,0 +1,164 @@
+package router
+
+import (
+	"bytes"
+	"fmt"
+
+	"codis/router/command"
+	"codis/router/poll"
+	"codis/router/resp"
+)
+
+// A huge request or reply is larger than the pool's largest buffer. It needs room in the budget before it is read, and
+// its buffer is passed on instead of copied.
+
+// hugeSlack is room for what arrives together with the end of a huge value.
+const hugeSlack = 2 * poll.ReadSize
+
+// reserve makes room for n more bytes in b, the start of a request or reply of at least need bytes. It returns false if
+// the budget has no room. Buffers that are not huge are left to gather.
+func (l *loop) reserve(b []byte, n, need int, owner *session) (_ []byte, ok bool) {
+	got := len(b) + n
+	if got <= cap(b) || max(got, need) <= maxPooled {
+		return b, true
+	}
+	if int64(need) > l.table.limits.nodeMemory {
+		return b, false
+	}
+	size := need + hugeSlack
+	for size > 2*aheadFactor*got { // announcing a size must not be enough to occupy memory
+		size /= aheadFactor
+	}
+	size = max(size, got+got/2)
+	if !l.makeRoom(size-cap(b), max(size, need), owner) {
+		return b, false
+	}
+	l.noteHolder(size)
+	return l.pool.resize(b, size), true
+}
+
+// workingMemory estimates what a request of n bytes needs in addition to its input buffer.
+func (s *session) workingMemory(args [][]byte, n int) int {
+	cmd, perArgument := command.Lookup(args[0]), argumentCost
+	switch {
+	case s.tx != nil:
+		n = 2 * (n + len(s.tx.frames))
+	case cmd == nil || s.tracking != nil || cmd.Flags&(command.FlagCursor|command.FlagMayBlock) != 0:
+		n *= 2
+	case cmd.Policy == command.PolicyRoute || cmd.Policy == command.PolicyPublish:
+		n = 0
+	case cmd.Policy == command.PolicySplit:
+	case cmd.Family == command.FamilyPubSub:
+		n, perArgument = n*(2+len(s.l.table.masters)), subscriptionCost
+	case cmd.Policy == command.PolicyBroadcast || cmd.Subs != nil:
+		n *= 1 + len(s.l.table.masters)
+	default:
+		n *= 2
+	}
+	return n + len(args)*perArgument
+}
+
+// admit reports whether the budget has room to process a request. If not, it closes the session with an error.
+func (s *session) admit(args [][]byte, n int) bool {
+	extra := s.workingMemory(args, n)
+	if extra < outputHighWater || s.l.makeRoom(extra, extra+s.heldMemory(), s) {
+		return true
+	}
+	s.refuseMemory(extra + s.heldMemory())
+	return false
+}
+
+// dispatchHuge dispatches a request that fills most of the input buffer, and lets the backend keep that buffer. If the
+// request is taken, a copy of rest becomes the session's input.
+func (s *session) dispatchHuge(args [][]byte, frame, rest []byte) (taken bool) {
+	pool, in, pos := &s.l.pool, s.in, s.inPos
+	s.in, s.inPos = pool.append(nil, rest), 0
+	pool.retire(in)
+	if taken = s.dispatch(args, frame); !taken {
+		pool.put(s.in)
+		pool.lent += int64(cap(in))
+		s.in, s.inPos = in, pos
+	}
+	pool.retired = nil
+	return taken
+}
+
+// writeHuge sends a buffer that is never modified again, without copying it.
+func (l *loop) writeHuge(to socket, b []byte) {
+	shared := l.poll.Share(b)
+	to.WriteShared(shared, b)
+	shared.Release()
+}
+
+// droppedText replaces a reply that does not fit into the budget.
+const droppedText = "-ERR the command was executed, but its reply needs more memory than the proxy has left (node-memory-limit)\r\n"
+
+// skipped is a reply or push message that is being read and discarded, so that the connection stays usable for others.
+type skipped struct {
+	resp.ReplySkipper
+	push bool
+}
+
+// gatherHuge makes room for data in b.in, or else discards the reply that data belongs to. It returns the bytes to
+// process, in which an error replaces a discarded reply.
+func (b *backend) gatherHuge(data []byte) []byte {
+	if b.skipped == nil {
+		in, ok := b.l.reserve(b.in, len(data), b.scan.Need(), nil)
+		if b.in = in; ok {
+			return data
+		}
+		b.startSkipping()
+	}
+	rest, done, err := b.skipped.Skip(data)
+	if err != nil {
+		b.giveUp(fmt.Errorf("%w: %v", errBackendGarbage, err))
+	}
+	if !done {
+		return nil
+	}
+	if !b.skipped.push {
+		rest = append([]byte(droppedText), rest...)
+	}
+	b.skipped = nil
+	return rest
+}
+
+func (b *backend) startSkipping() {
+	head := b.in
+	b.l.complain("reply dropped: the node's memory budget is exhausted (node-memory-limit)",
+		"server", b.srv.addr, "bytes", max(len(head), b.scan.Need()), "budget", b.l.table.limits.nodeMemory)
+	b.in, b.expected, b.passes = nil, 0, false
+	b.scan.Reset()
+	b.skipped = &skipped{push: head[0] == '>'}
+	_, _, _ = b.skipped.Skip(head) // the scanner has found these bytes valid and incomplete
+	switch {
+	case b.skipped.push && b.lane == listenerLane:
+		b.l.evictRecipients(head)
+	case b.skipped.push:
+		b.untold()
+	}
+	b.l.pool.put(head)
+}
+
+// evictRecipients closes the subscribers that miss the message which starts with head.
+func (l *loop) evictRecipients(head []byte) {
+	_, head, _ = bytes.Cut(head, []byte("\n"))
+	kind, head := cutBulk(head)
+	name, _ := cutBulk(head)
+	for k := range numSubscriptionKinds {
+		if c := l.channels[subscription{k, string(name)}]; c != nil && string(kind) == k.prefix()+"message" {
+			for len(c.sessions) > 0 {
+				c.sessions[0].evict()
+			}
+		}
+	}
+}
+
+// cutBulk returns the content of the bulk string at the start of buf and what follows it, or nil if there is none.
+func cutBulk(buf []byte) (content, rest []byte) {
+	size := bulkSize(buf)
+	if size < len("$0\r\n\r\n") {
+		return nil, nil
+	}
+	return buf[bytes.IndexByte(buf, '\n')+1 : size-2], buf[size:]
+}

@@ -1,0 +1,75 @@
+// Package memory finds out how much memory the process may use, and keeps the Go heap within a budget.
+package memory
+
+import (
+	"context"
+	"math"
+	"runtime"
+	"runtime/debug"
+	"runtime/metrics"
+	"sync"
+	"time"
+
+	"github.com/KimMachineGun/automemlimit/memlimit"
+	"golang.org/x/sys/unix"
+)
+
+// configured is GOMEMLIMIT, read before Govern changes the runtime's limit.
+var configured = debug.SetMemoryLimit(-1)
+
+// Available returns the lowest of the machine's RAM, the cgroup limit, the resource limits and GOMEMLIMIT, in bytes.
+// It reads them once.
+var Available = sync.OnceValue(func() int64 {
+	least := uint64(configured)
+	for _, source := range []memlimit.Provider{memlimit.FromSystem, memlimit.FromCgroup} {
+		if limit, err := source(); err == nil && limit > 0 {
+			least = min(least, limit)
+		}
+	}
+	// The runtime reserves more than 1 GB of address space that it can't use for the heap.
+	space := rlimit(unix.RLIMIT_AS)
+	space -= min(space/8*7, 3<<29)
+	return int64(min(least, rlimit(unix.RLIMIT_DATA), space))
+})
+
+func rlimit(resource int) uint64 {
+	var limit unix.Rlimit
+	if unix.Getrlimit(resource, &limit) != nil || limit.Cur == 0 {
+		return math.MaxUint64
+	}
+	return uint64(limit.Cur)
+}
+
+// Govern adjusts the runtime's soft memory limit until ctx ends, so that garbage adds at most half of the budget. The
+// limit stays above the live heap: memory outside the budget, such as a migration's, must not cause constant collection.
+func Govern(ctx context.Context, budget func() int64) {
+	const headroom = 16 << 20
+	idle := read("/memory/classes/total:bytes") - read("/memory/classes/heap/released:bytes")
+	for ticks, last := time.Tick(100*time.Millisecond), configured; ; {
+		live := read("/gc/heap/live:bytes")
+		if limit := min(max(idle+budget()/2*3, live+live/8+headroom), configured); limit != last {
+			debug.SetMemoryLimit(limit) // stops the world
+			last = limit
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticks:
+		}
+	}
+}
+
+// Allocate returns an empty buffer with a capacity of n bytes. If that would exceed the soft limit, it collects garbage
+// first. The runtime would collect afterwards, which is too late for a very large buffer.
+func Allocate(n int) []byte {
+	if read("/memory/classes/heap/objects:bytes")+int64(n) > read("/gc/gomemlimit:bytes") {
+		runtime.GC()
+	}
+	return make([]byte, 0, n)
+}
+
+func read(metric string) int64 {
+	sample := []metrics.Sample{{Name: metric}}
+	metrics.Read(sample)
+	return int64(sample[0].Value.Uint64())
+}
