@@ -185,6 +185,9 @@ func (s *session) heldMemory() int {
 	if s.tx != nil {
 		held += cap(s.tx.frames)
 	}
+	if s.tail != nil {
+		held += s.tail.kept
+	}
 	return held
 }
 
@@ -192,10 +195,7 @@ func (s *session) heldMemory() int {
 func (s *session) charge() {
 	n := 0
 	if s.pause&pauseClosing == 0 {
-		if s.pause&(pauseBlocked|pauseBackground) == 0 {
-			s.parked = 0
-		}
-		n = s.parked + s.subBytes
+		n = s.subBytes
 		if names := len(s.name) + len(s.libName) + len(s.libVersion); names > requestCost {
 			n += names
 		}
@@ -223,6 +223,7 @@ func (s *session) evict() {
 func (s *session) refuseMemory(wanted int) {
 	s.logEviction(wanted)
 	s.inTurn([]byte(evictedText))
+	s.refused = true
 	s.close()
 	s.read() // the client may not read the error before it has sent everything
 	s.charge()

@@ -128,15 +128,24 @@ func (s *session) atBoundary() bool {
 func (s *session) hangUp() {
 	switch {
 	case s.lingers:
+	case s.refused && !s.ended && !s.aborted && !s.l.parting:
+		s.linger(refusalTime)
 	case !s.l.parting || s.aborted || !s.conn.HasUnread():
 		s.conn.Close()
 	default:
-		s.lingers = true
-		s.pause |= pauseClosing // what still comes is dropped
-		s.l.lingering = append(s.l.lingering, lingering{s, s.l.now + int64(lingerTime)})
-		s.conn.CloseWrite()
-		s.conn.ResumeReading()
+		s.linger(lingerTime)
 	}
+}
+
+// refusalTime is how long a refused client may take to send the rest of its request and read the error.
+const refusalTime = 5 * time.Second
+
+func (s *session) linger(d time.Duration) {
+	s.lingers = true
+	s.pause |= pauseClosing // what still comes is dropped
+	s.l.lingering = append(s.l.lingering, lingering{s, s.l.now + int64(d)})
+	s.conn.CloseWrite()
+	s.conn.ResumeReading()
 }
 
 // lingering is a session that waits for its client to close the connection.

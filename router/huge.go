@@ -48,10 +48,10 @@ func (s *session) workingMemory(args [][]byte, n int) int {
 	case cmd.Policy == command.PolicyRoute || cmd.Policy == command.PolicyPublish:
 		n = 0
 	case cmd.Policy == command.PolicySplit:
-	case cmd.Family == command.FamilyPubSub:
+	case cmd.Family == command.FamilyPubSub && cmd.Subs == nil, cmd.Policy == command.PolicyBlock:
 		n, perArgument = n*(2+len(s.l.table.masters)), subscriptionCost
 	case cmd.Policy == command.PolicyBroadcast || cmd.Subs != nil:
-		n *= 1 + len(s.l.table.masters)
+		n, perArgument = n*(1+len(s.l.table.masters)), 2*argumentCost
 	default:
 		n *= 2
 	}

@@ -3,6 +3,7 @@ package router
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -358,6 +359,8 @@ const (
 	answerChannel = fence.Prefix + "answer:"
 	// pubsubTimeout bounds how long PUBSUB waits for them. Who does not answer is left out.
 	pubsubTimeout = time.Second
+	// maxPubSubQueries bounds concurrent queries, since each answer lists all subscriptions of a loop.
+	maxPubSubQueries = 4
 )
 
 // pubsub answers PUBSUB CHANNELS, NUMSUB, NUMPAT, SHARDCHANNELS and SHARDNUMSUB.
@@ -365,6 +368,8 @@ func (s *session) pubsub(cmd *command.Command, args [][]byte) {
 	args = cloneArgs(args)
 	r := s.l.r
 	s.inBackground(cmd, func(ctx context.Context) []byte {
+		r.pubsubQueries <- struct{}{}
+		defer func() { <-r.pubsubQueries }()
 		ctx, cancel := context.WithTimeout(ctx, pubsubTimeout)
 		defer cancel()
 		clients, err := r.countSubscribers(ctx)
@@ -415,6 +420,14 @@ func (r *Router) countSubscribers(ctx context.Context) (map[subscription]int64, 
 		}
 		if len(message.Array) != 3 {
 			continue
+		}
+		fields, _, _ := resp.ArrayLen(message.Array[2].Str)
+		size := int64(2*len(message.Array[2].Str) + max(fields, 0)/3*subscriptionCost)
+		if size > fairShare {
+			if !r.budget.reserve(size, r.MemoryBudget()) {
+				return nil, errors.New("counting the subscriptions needs more memory than the proxy has left (node-memory-limit)")
+			}
+			defer r.budget.used.Add(-size)
 		}
 		counts, _, err := resp.ParseReply(message.Array[2].Str)
 		if err != nil {

@@ -54,8 +54,8 @@ type request struct {
 	// reply holds the answer from the time it is known until it may be sent, in a
 	// buffer of the loop's pool.
 	reply []byte
-	// size is its contribution to session.sent.
-	size int
+	// size is its contribution to session.sent. kept is the memory that a blocked or background command holds.
+	size, kept int
 	// start is when the request was dispatched, in the loop's time.
 	start int64
 	state requestState
@@ -139,7 +139,7 @@ func (l *loop) freeRequest(q *request) {
 	if cap(slots) > maxKeptSlots {
 		slots = nil
 	}
-	l.memory.state -= requestCost
+	l.memory.state -= requestCost + int64(q.kept)
 	*q = request{slots: slots, head: q.head}
 	if l.numFree < maxFreeRequests {
 		q.next, l.freeRequests = l.freeRequests, q

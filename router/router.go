@@ -146,6 +146,8 @@ type Router struct {
 	// buffered[i] is how many bytes loop i holds in buffers, as of its last tick.
 	buffered []atomic.Int64
 	budget   budget
+	// pubsubQueries is a semaphore, see maxPubSubQueries.
+	pubsubQueries chan struct{}
 	// served[i] is what loop i has served, as of its last sample; see Figures.
 	served   []atomic.Pointer[served]
 	figures  figureLog
@@ -199,7 +201,7 @@ func New(cfg Config, admin Admin) (*Router, error) {
 	}
 	r := &Router{
 		cfg: cfg, admin: admin, log: cfg.Logger.With("component", "router"),
-		started: time.Now(), state: new(topology.State),
+		started: time.Now(), state: new(topology.State), pubsubQueries: make(chan struct{}, maxPubSubQueries),
 		buffered: make([]atomic.Int64, cfg.Loops), files: clientFiles(), served: make([]atomic.Pointer[served], cfg.Loops),
 	}
 	r.SetPasswords(Passwords{Client: cfg.Password, Admin: cfg.AdminPassword})

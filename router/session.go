@@ -94,6 +94,8 @@ type session struct {
 	// replies. lingers says that it has closed its own side of the connection and waits
 	// for the client to do the same, see hangUp.
 	aborted, lingers bool
+	// refused is set by refuseMemory.
+	refused bool
 	// in[inPos:] are the bytes that are not dispatched yet. scan is the loop's scanner
 	// that the session keeps while a frame is incomplete, else nil.
 	in    []byte
@@ -113,9 +115,8 @@ type session struct {
 	shelved int
 	// joining is the size of the replies to parts of its split commands, sent that of its requests in flight.
 	joining, sent int
-	// charged is its contribution to account.state. It includes subBytes for subscriptions, and parked for the
-	// arguments of a blocked or background command.
-	charged, subBytes, parked int
+	// charged is its contribution to account.state. It includes subBytes for subscriptions.
+	charged, subBytes int
 
 	sessionState
 	// waitsSince is when the request at the head of its input, which could not be taken yet, was first found to have to
@@ -360,7 +361,7 @@ func (s *session) consume(buf []byte) (used int) {
 			break
 		}
 		if n > smallRequest {
-			s.noteSize(n, len(args))
+			s.noteSize(args, n)
 		}
 		if s.waitsSince != 0 {
 			l.stats.waits.observe(l.now - s.waitsSince)
@@ -389,10 +390,14 @@ func (s *session) consume(buf []byte) (used int) {
 
 // noteSize accounts for the request that was just dispatched. It pauses a session with too many bytes in flight, so that
 // one client can't fill the queue of a shared connection.
-func (s *session) noteSize(n, args int) {
-	s.parked = 2 * (n + args*argumentCost)
+func (s *session) noteSize(args [][]byte, n int) {
 	if s.tail == nil {
 		return
+	}
+	if s.tail.state == requestBlocked || s.tail.state == requestBackground {
+		kept := s.workingMemory(args, n)
+		s.tail.kept += kept
+		s.l.memory.state += int64(kept)
 	}
 	s.tail.size += n
 	if s.sent += n; s.sent > s.sendWindow() {

@@ -26,18 +26,26 @@ var Available = sync.OnceValue(func() int64 {
 			least = min(least, limit)
 		}
 	}
-	// The runtime reserves more than 1 GB of address space that it can't use for the heap.
-	space := rlimit(unix.RLIMIT_AS)
-	space -= min(space/8*7, 3<<29)
-	return int64(min(least, rlimit(unix.RLIMIT_DATA), space))
+	return int64(min(least, rlimit(unix.RLIMIT_DATA, idleData), rlimit(unix.RLIMIT_AS, idleAddressSpace)))
 })
 
-func rlimit(resource int) uint64 {
+// Resource limits count mappings, not resident pages. These are about the sizes of an idle node.
+const (
+	idleData         = 192 << 20
+	idleAddressSpace = 2 << 30
+)
+
+// rlimit returns a resource limit, reduced if the idle process takes more than a quarter of it.
+func rlimit(resource int, idle uint64) uint64 {
 	var limit unix.Rlimit
 	if unix.Getrlimit(resource, &limit) != nil || limit.Cur == 0 {
 		return math.MaxUint64
 	}
-	return uint64(limit.Cur)
+	size := uint64(limit.Cur)
+	if size/4 >= idle {
+		return size
+	}
+	return max(size/8, (size-min(size, idle))/3*4)
 }
 
 // Govern adjusts the runtime's soft memory limit until ctx ends, so that garbage adds at most half of the budget. The

@@ -161,6 +161,7 @@ func (c *Conn) drop(n int) {
 	for _, sent := range c.out[:n] {
 		switch {
 		case sent.pipe != nil:
+			c.l.held -= sent.pipe.held
 			c.l.putPipe(sent.pipe)
 		case sent.given:
 			c.l.rounds.Free(sent.b)
@@ -197,7 +198,9 @@ func (c *Conn) drain() {
 	for c.unsent > 0 {
 		first := &c.out[0]
 		if p := first.pipe; p != nil {
-			if c.unsent -= c.check(p.drain(c.fd)); p.held > 0 {
+			n := c.check(p.drain(c.fd))
+			c.l.held -= n
+			if c.unsent -= n; p.held > 0 {
 				return
 			}
 			c.drop(1)

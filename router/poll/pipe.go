@@ -158,5 +158,6 @@ func (c *Conn) Pass(p *Pipe) {
 	}
 	c.out = append(c.out, chunk{pipe: p})
 	c.unsent += p.held
+	c.l.held += p.held
 	c.awaitRoom()
 }
