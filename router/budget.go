@@ -93,7 +93,7 @@ func (l *loop) freeMemory() int64 {
 }
 
 // overdraft is how far the node may exceed the budget while another loop evicts a larger client.
-func (l *loop) overdraft() int64 { return l.table.limits.nodeMemory / 4 }
+func (l *loop) overdraft() int64 { return l.table.limits.nodeMemory / 3 }
 
 // claim reserves n bytes that the caller is about to allocate, until the loop next publishes its usage.
 func (l *loop) claim(n int, overdraft int64) bool {
@@ -122,24 +122,41 @@ func (l *loop) makeRoom(n, total int, spared *session) bool {
 	if l.claim(n, 0) {
 		return true
 	}
-	elsewhere := 0
+	elsewhere, holder := 0, l
 	for _, other := range l.r.loops {
-		if other != l {
-			elsewhere = max(elsewhere, int(other.memory.largest.Load()))
+		if held := int(other.memory.largest.Load()); other != l && held > elsewhere {
+			elsewhere, holder = held, other
 		}
 	}
 	for _, c := range l.consumers() {
 		if c.held <= total || c.s == spared {
 			continue
 		}
-		if c.held < elsewhere && l.claim(n, l.overdraft()) {
+		if c.held < elsewhere && l.claimFrom(holder, n, total) {
 			return true
 		}
 		if c.s.evict(); l.claim(n, 0) {
 			return true
 		}
 	}
-	return total < elsewhere && l.claim(n, l.overdraft())
+	return total < elsewhere && l.claimFrom(holder, n, total)
+}
+
+// claimFrom claims n bytes on credit, and has another loop pay by evicting its largest client. Loops never wait for each other.
+func (l *loop) claimFrom(holder *loop, n, total int) bool {
+	if !l.claim(n, l.overdraft()) {
+		return false
+	}
+	if n == 0 {
+		holder.post(holder.checkMemory)
+		return true
+	}
+	holder.post(func() {
+		if all := holder.consumers(); len(all) > 0 && all[0].held > total && holder.freeMemory() < int64(n) {
+			all[0].s.evict()
+		}
+	})
+	return true
 }
 
 type consumer struct {
@@ -209,6 +226,7 @@ func (s *session) charge() {
 
 // evict closes the session to free its memory. The client gets an error unless replies are outstanding.
 func (s *session) evict() {
+	defer s.l.memory.largest.Store(0) // until the next search
 	if s.head == nil && s.conn.Unsent() == 0 && len(s.out) == 0 && s.pause&pauseClosing == 0 {
 		held := s.heldMemory()
 		s.forget()

@@ -103,7 +103,11 @@ type skipped struct {
 // process, in which an error replaces a discarded reply.
 func (b *backend) gatherHuge(data []byte) []byte {
 	if b.skipped == nil {
-		in, ok := b.l.reserve(b.in, len(data), b.scan.Need(), nil)
+		var owner *session
+		if q := b.fifo.peek(); q != nil {
+			owner = q.whole().sess
+		}
+		in, ok := b.l.reserve(b.in, len(data), b.scan.Need(), owner)
 		if b.in = in; ok {
 			return data
 		}

@@ -20,7 +20,7 @@ const (
 func (s *session) allKeys(cmd *command.Command, args [][]byte) {
 	r, db, pattern := s.l.r, s.db, string(args[1])
 	s.inBackground(cmd, func(ctx context.Context) []byte {
-		keys := keySet{encoded: make([]byte, keysHeader), offsets: make(map[uint32]uint32), seed: maphash.MakeSeed()}
+		keys := newKeySet()
 		reserved, refusal := int64(0), ""
 		defer func() { r.budget.used.Add(-reserved) }()
 		err := r.walkKeys(ctx, walkOptions{db: db, pattern: pattern}, func(key string) bool {
@@ -52,6 +52,10 @@ type keySet struct {
 	// offsets maps a key's hash to its position in encoded. Colliding keys take the next free hash.
 	offsets map[uint32]uint32
 	seed    maphash.Seed
+}
+
+func newKeySet() *keySet {
+	return &keySet{encoded: make([]byte, keysHeader), offsets: make(map[uint32]uint32), seed: maphash.MakeSeed()}
 }
 
 func (k *keySet) add(key string) {

@@ -141,7 +141,7 @@ func (s *session) checkOutput() {
 	case limit > 0 && int64(waiting) > limit:
 		s.l.complain("client closed: output buffer limit reached", "client", s.addr, "bytes", waiting)
 		s.discard()
-	case waiting > fairShare && s.l.freeMemory() < -s.l.overdraft() && int64(waiting) >= s.l.memory.largest.Load()/2:
+	case waiting > fairShare && s.l.freeMemory() < -s.l.overdraft() && int64(waiting) > s.l.overdraft():
 		s.logEviction(waiting) // too urgent to wait for checkMemory
 		s.discard()
 	case waiting > outputHighWater && s.pause&pauseOutput == 0:

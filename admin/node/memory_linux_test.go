@@ -28,6 +28,7 @@ var far = resptest.Keys(1, "k", func(slot int) bool { return slot == 0 })[0]
 func TestMemoryCap(t *testing.T) {
 	t.Parallel()
 	k := *memoryScale
+	limit := max(k*32, 64) << 20
 	value := func(n int) string { return strings.Repeat("v", n) }
 	for _, tt := range []struct {
 		name  string
@@ -36,11 +37,11 @@ func TestMemoryCap(t *testing.T) {
 	}{
 		{"stalled subscribers", 0, func(n *cappedNode) {
 			var last net.Conn
-			for range 150 {
+			for range min(k*25, 150) {
 				last = n.send(encode("SUBSCRIBE", "c"))
 				n.read(last)
 			}
-			count := 600 + 100*k
+			count := 1400
 			publisher := n.send(bytes.Repeat(encode("PUBLISH", "c", value(10_000)), count))
 			n.skip(publisher, count*len(":1\r\n"))
 			n.skip(last, count*len(encode("message", "c", value(10_000))))
@@ -58,23 +59,23 @@ func TestMemoryCap(t *testing.T) {
 			n.all(1, encode("GET", "a"), "$")
 			n.all(3, encode("GET", "a"), "$", "-ERR the command was executed", "closed")
 		}},
-		{"amplified replies", k * 32 << 20, func(n *cappedNode) {
+		{"amplified replies", limit, func(n *cappedNode) {
 			n.all(1, encode("MSET", "a", value(k<<17), far, value(k<<17)), "+OK")
 			n.all(1, encode(append([]string{"MGET"}, slices.Repeat([]string{"a"}, 900)...)...), "-ERR the command was executed")
-			n.all(1, encode(append([]string{"MGET"}, slices.Repeat([]string{"a", far}, 150)...)...), "-ERR the command was executed")
-			for range 10 {
-				n.send(bytes.Repeat(encode("GET", "a"), 200))
+			n.all(1, encode(append([]string{"MGET"}, slices.Repeat([]string{"a", far}, 300)...)...), "-ERR the command was executed")
+			for range 20 {
+				n.send(bytes.Repeat(encode("MGET", "a", far), 200))
 			}
 			n.waitLog(n.t, "client closed")
 		}},
-		{"KEYS", k * 32 << 20, func(n *cappedNode) {
+		{"KEYS", limit, func(n *cappedNode) {
 			for _, s := range n.servers {
 				s.Do(n.t, "EVAL", "for i = 1, ARGV[1] do redis.call('SET', 'key:' .. i, '') end", "0", strconv.Itoa(k*250_000))
 			}
 			n.all(12, encode("KEYS", "*"), "*", "-OOM")
 			n.all(1, encode("SCAN", "0", "COUNT", "100000000"), "*2")
 		}},
-		{"retained state", k * 32 << 20, func(n *cappedNode) {
+		{"retained state", limit, func(n *cappedNode) {
 			n.all(30, encode("CLIENT", "SETNAME", value(k*3<<20)), "+OK", "-OOM", "closed")
 			n.all(8, encode("ECHO", value(k*9<<20)), "$", "-OOM", "closed")
 			transaction := slices.Concat(encode("MULTI"), bytes.Repeat(encode("SET", "a", value(k*20_000)), 400), encode("EXEC"), encode("QUIT"))

@@ -48,14 +48,14 @@ func rlimit(resource int, idle uint64) uint64 {
 	return max(size/8, (size-min(size, idle))/3*4)
 }
 
-// Govern adjusts the runtime's soft memory limit until ctx ends, so that garbage adds at most half of the budget. The
+// Govern adjusts the runtime's soft memory limit until ctx ends, so that garbage adds about a quarter of the budget. The
 // limit stays above the live heap: memory outside the budget, such as a migration's, must not cause constant collection.
 func Govern(ctx context.Context, budget func() int64) {
 	const headroom = 16 << 20
 	idle := read("/memory/classes/total:bytes") - read("/memory/classes/heap/released:bytes")
 	for ticks, last := time.Tick(100*time.Millisecond), configured; ; {
 		live := read("/gc/heap/live:bytes")
-		if limit := min(max(idle+budget()/2*3, live+live/8+headroom), configured); limit != last {
+		if limit := min(max(idle+budget()/4*5, live+live/8+headroom), configured); limit != last {
 			debug.SetMemoryLimit(limit) // stops the world
 			last = limit
 		}
