@@ -63,6 +63,9 @@ type blocked struct {
 
 // block answers the commands that wait.
 func (s *session) block(cmd *command.Command, args [][]byte) (taken bool) {
+	if !s.enterExclusive() {
+		return false
+	}
 	keys, err := cmd.AppendKeys(s.l.keys[:0], args)
 	s.l.keys = keys[:0]
 	w := &blocked{s: s, cmd: cmd}

@@ -65,7 +65,7 @@ func (s *session) dispatch(args [][]byte, frame []byte) (taken bool) {
 		s.answer(cmd, cmd.AppendText(nil))
 	case !s.l.leased() && s.l.bound(cmd):
 		return s.withoutLease(cmd)
-	case s.l.table.limits.durableReplicas > 0 && s.mustOrder(cmd):
+	case !s.enterPath(s.pathOf(cmd)):
 		return false
 	case cmd.Policy == command.PolicyRoute:
 		return s.route(cmd, args, frame)
@@ -357,7 +357,6 @@ func (s *session) forward(cmd *command.Command, srv *server, slot int, frame []b
 		s.l.offerScript(b, s.l.sha)
 	}
 	q := s.newRequest(cmd)
-	s.queued(q, b)
 	if slot != noSlot {
 		s.l.enter(q, slot)
 	}

@@ -37,45 +37,6 @@ func isWrite(cmd *command.Command) bool {
 	return !cmd.Flags.Has(command.FlagReadonly) && cmd.Flags&writes != 0
 }
 
-// mustOrder says whether a command has to wait for the replies to earlier ones, and
-// pauses the session then. Durable writes use another connection than reads, and must not
-// overtake them. Reads need not wait: while a session has a durable write under way, its
-// reads use the same connection.
-func (s *session) mustOrder(cmd *command.Command) bool {
-	if s.pending == s.durable || !isWrite(cmd) {
-		return false
-	}
-	s.pause |= pauseOrder
-	return true
-}
-
-// connection returns the connection to a server that a request of the session has to use.
-func (s *session) connection(srv *server, cmd *command.Command) (*backend, error) {
-	replicas, write := s.l.table.limits.durableReplicas, isWrite(cmd)
-	if write {
-		s.wrote |= setOf(srv.group)
-	}
-	if replicas == 0 && s.durable == 0 || srv.role == roleReplica {
-		return srv.ready(s.lane())
-	}
-	if s.durable == 0 && !write {
-		return srv.ready(s.lane())
-	}
-	b, err := srv.readyDurable(s.lane())
-	if err == nil && write && replicas > 0 {
-		b.durable.writes = true
-	}
-	return b, err
-}
-
-// queued counts a request that uses a connection for durable writes.
-func (s *session) queued(q *request, b *backend) {
-	if b.durable != nil && !q.durable {
-		q.durable = true
-		s.durable++
-	}
-}
-
 // readyDurable does what ready does, for the connection that takes durable writes.
 func (s *server) readyDurable(at lane) (*backend, error) {
 	b, err := s.connect(&s.durables, at)

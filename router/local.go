@@ -144,15 +144,23 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 }
 
 func (s *session) selectDB(arg []byte) []byte {
-	db, err := strconv.Atoi(string(arg))
-	switch {
-	case err != nil:
-		return []byte(notIntText)
-	case db < 0 || db >= s.l.table.databases:
-		return []byte(dbRangeText)
+	db, refusal := s.parseDB(arg)
+	if refusal != "" {
+		return []byte(refusal)
 	}
 	s.db = db
 	return []byte(okText)
+}
+
+func (s *session) parseDB(arg []byte) (db int, refusal string) {
+	db, err := strconv.Atoi(string(arg))
+	switch {
+	case err != nil || strconv.Itoa(db) != string(arg): // Redis accepts neither "+1" nor "01"
+		return 0, notIntText
+	case db < 0 || db >= s.l.table.databases:
+		return 0, dbRangeText
+	}
+	return db, ""
 }
 
 // configGet answers CONFIG GET pattern [pattern ...] with those of Redis's

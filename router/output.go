@@ -188,7 +188,7 @@ func (s *session) forget() {
 		}
 		q = next
 	}
-	s.head, s.tail, s.pending, s.durable, s.shelved, s.work = nil, nil, 0, 0, 0, nil
+	s.head, s.tail, s.pending, s.shelved, s.work = nil, nil, 0, 0, nil
 	if s.blocked != nil {
 		s.blocked.leave()
 	}

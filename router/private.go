@@ -1,11 +1,13 @@
 package router
 
 import (
+	"bytes"
 	"errors"
 	"slices"
 	"time"
 
 	"codis/router/command"
+	"codis/router/resp"
 )
 
 // A private connection is one that a single session has for a while, since the server
@@ -64,12 +66,12 @@ type watch struct {
 // holds says whether srv still notes every change since WATCH. If not, EXEC answers that a
 // key may have changed, which is always right. To send it to another master would lose
 // updates: nobody has noted what was written before.
-func (w *watch) holds(srv *server) bool {
-	return w.b != nil && w.b.state == backendReady && w.b.srv == srv && w.b.l.leased() && w.lapses == w.b.l.lapses
+// A connection of another protocol than the session's by now would give EXEC's reply in the wrong one.
+func (w *watch) holds(srv *server, protocol resp.Protocol) bool {
+	return w.b != nil && w.b.lane.protocol() == protocol && w.b.state == backendReady && w.b.srv == srv && w.b.l.leased() && w.lapses == w.b.l.lapses
 }
 
-// watchKeys answers WATCH. The next request of the session waits for the reply: over another
-// connection it could run first, and the update that it is about would be lost.
+// watchKeys answers WATCH.
 func (s *session) watchKeys(cmd *command.Command, args [][]byte, frame []byte) (taken bool) {
 	l := s.l
 	if s.tx != nil {
@@ -114,9 +116,38 @@ func (s *session) watchKeys(cmd *command.Command, args [][]byte, frame []byte) (
 	}
 	q := s.newRequest(cmd)
 	l.enter(q, slot)
-	s.watch.b.send(q, frame)
-	s.pause |= pauseReplies
+	s.watch.send(q, s.db, frame)
 	return true
+}
+
+// send sends a WATCH for keys of a database, which need not be the connection's.
+func (w *watch) send(q *request, db int, frame []byte) {
+	b := w.b
+	if db == b.lane.db() {
+		b.send(q, frame)
+		return
+	}
+	var refusal []byte
+	note := func(reply []byte) {
+		if resp.IsError(reply) {
+			refusal = bytes.Clone(reply)
+		}
+	}
+	b.request(appendSelect(nil, db), note)
+	b.request(frame, note)
+	w.b = nil // nobody else gets the connection before it is known to be back in its database
+	q.then = func(l *loop, q *request, reply []byte) {
+		if note(reply); refusal == nil && b.owner.watch == w {
+			w.b = b
+		} else {
+			l.post(func() { b.giveUp(errBackendClosed) })
+		}
+		if refusal != nil {
+			reply = refusal
+		}
+		l.complete(q, reply)
+	}
+	b.send(q, appendSelect(nil, b.lane.db()))
 }
 
 // awaitPrivate makes a request wait until another session gives a private connection back.

@@ -74,6 +74,8 @@ func (s *session) subscribe(cmd *command.Command, args [][]byte) (taken bool) {
 	case !l.table.resp3:
 		s.answer(cmd, []byte("-ERR subscriptions need servers of version 6.0 or newer, see CODIS.GROUPS\r\n"))
 		return true
+	case !s.enterExclusive():
+		return false
 	case s.overSubscribed(cmd, args):
 		return true
 	case slices.ContainsFunc(args[1:], fence.IsReserved):

@@ -69,10 +69,9 @@ type request struct {
 	lost bool
 	// takes says that the reply is all that is left of what the request has taken away.
 	takes bool
-	// readonly requests change nothing, however late they run. durable requests went over
-	// a connection for durable writes. isWait marks the router's own WAIT on such a
-	// connection.
-	readonly, durable, isWait bool
+	// readonly requests change nothing, however late they run. isWait marks the router's own
+	// requests after a batch of durable writes.
+	readonly, isWait bool
 	// transaction marks MULTI, EXEC and what is between them. also is how many more writes
 	// than one the reply speaks for.
 	transaction bool

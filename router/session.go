@@ -48,8 +48,6 @@ const (
 	// pauseHeld: its next request waits for the end of a hold, a newer table, or the first
 	// lease.
 	pauseHeld
-	// pauseOrder: a durable write must not overtake earlier requests.
-	pauseOrder
 	// pauseReplies: all earlier requests have to be answered first.
 	pauseReplies
 	// pauseBlocked: its last request waits for an element.
@@ -77,8 +75,9 @@ type session struct {
 	id   int64
 	// head and tail are the requests that are not answered yet, in request order.
 	head, tail *request
-	// pending counts them, durable those on connections for durable writes.
-	pending, durable int
+	// pending counts them, and path is the one that they all use.
+	pending int
+	path    connPath
 	// work starts what its last request does in the background, see inBackground; nil when
 	// there is none to start.
 	work func()
@@ -459,13 +458,7 @@ func (s *session) pop() {
 		s.tail = nil
 	}
 	s.pending--
-	if q.durable {
-		s.durable--
-	}
 	s.startWork()
-	if s.pause&pauseOrder != 0 && s.pending == s.durable {
-		s.unpause(pauseOrder)
-	}
 	if s.pause&pauseReplies != 0 && s.pending == 0 {
 		s.unpause(pauseReplies)
 	}

@@ -148,7 +148,6 @@ func (s *session) split(cmd *command.Command, args [][]byte, frame []byte) (take
 			return true
 		}
 		q := s.newRequest(cmd)
-		s.queued(q, pieces[0].b)
 		s.keepParts(q)
 		l.enterAll(q, slots)
 		pieces[0].b.send(q, frame)
@@ -199,7 +198,6 @@ func (s *session) sendPieces(cmd *command.Command, args [][]byte, pieces []piece
 			q.join.waiting--
 			continue
 		}
-		s.queued(q, b)
 		part := l.newPart(q, i)
 		b.fifo.push(part)
 		s.followPart(part, b, cmd, args, func(k int) bool { return int(order[k]) == i })
@@ -274,7 +272,6 @@ func (s *session) broadcast(cmd *command.Command, args [][]byte, frame []byte) (
 		l.enter(q, everySlot)
 	}
 	for i := range pieces {
-		s.queued(q, pieces[i].b)
 		pieces[i].b.send(l.newPart(q, i), frame)
 		if cmd.Join == command.JoinCount {
 			pieces[i].b.send(l.newPart(q, len(pieces)+i), ownKeysFrame)

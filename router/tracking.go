@@ -202,7 +202,7 @@ func (s *session) follow(q *request, from *server, keys []string) {
 	}
 	id, at, then := s.id, s.lane(), q.then
 	q.then = func(l *loop, q *request, reply []byte) {
-		if q.whole().durable || from != nil && !from.tells(at) {
+		if s.path.durable || from != nil && !from.tells(at) {
 			from = nil
 		}
 		failed := resp.IsError(reply)

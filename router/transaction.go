@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"codis/raftstore/topology"
@@ -37,6 +38,8 @@ type transaction struct {
 	// of the latest keys once split says that there are several.
 	slot  int
 	split bool
+	// db is the database that the commands so far have selected.
+	db int
 	// commands are what was queued, frames their bytes.
 	commands []queued
 	frames   []byte
@@ -48,6 +51,8 @@ type transaction struct {
 type queued struct {
 	slot int // noSlot if it has no key
 	end  int // of its bytes in frames
+	// db is the database that it runs in, or that it selects.
+	db int
 	// scan is set if its reply has a cursor, script is the SHA1 of the script that it runs.
 	scan   *scan
 	script []byte
@@ -68,7 +73,7 @@ func (s *session) multi(cmd *command.Command) {
 		s.answer(cmd, []byte(nestedText))
 		return
 	}
-	s.tx = &transaction{slot: noSlot}
+	s.tx = &transaction{slot: noSlot, db: s.db}
 	if s.watch != nil {
 		s.tx.slot = s.watch.slot
 	}
@@ -123,7 +128,14 @@ func (s *session) queue(args [][]byte, frame []byte) (taken bool) {
 		s.answer(cmd, refusal)
 		return true
 	}
-	c := queued{slot: slot}
+	if cmd.Local == command.LocalSelect {
+		if db, refusal := s.parseDB(args[1]); refusal == "" {
+			tx.db = db
+		} else if refusal == dbRangeText { // this server may have more databases than the others
+			frame = appendSelect(nil, -1)
+		}
+	}
+	c := queued{slot: slot, db: tx.db}
 	if cmd.Flags.Has(command.FlagCursor) {
 		var at *server
 		if r := s.l.table.slots[slot]; r != nil {
@@ -210,8 +222,6 @@ func (s *session) exec(cmd *command.Command) (taken bool) {
 		s.endTransaction()
 		s.answer(cmd, []byte(abortedText))
 		return true
-	case s.watch != nil && s.pending > 0:
-		return s.awaitReplies() // the reads that the client has decided by (COMMANDS T9)
 	case tx.split:
 		return s.execSplit(cmd)
 	}
@@ -222,7 +232,7 @@ func (s *session) exec(cmd *command.Command) (taken bool) {
 		return true
 	case srv == nil:
 		return false
-	case s.watch != nil && !s.watch.holds(srv):
+	case s.watch != nil && !s.watch.holds(srv, s.path.lane.protocol()):
 		s.endTransaction()
 		s.answer(cmd, s.nullArray())
 		return true
@@ -250,8 +260,8 @@ func (s *session) exec(cmd *command.Command) (taken bool) {
 		all[i] = i
 	}
 	q := s.newRequest(cmd)
-	s.queued(q, b)
-	tx.send(b, q, all, func(l *loop, reply []byte) { l.complete(q, reply) })
+	finish := s.finishExec(q)
+	tx.send(b, q, all, func(_ *loop, reply []byte) { finish(reply) })
 	if s.watch != nil { // EXEC ends it at the server
 		s.watch.b.owner, s.watch = nil, nil
 		srv = nil // its connection goes to others
@@ -261,167 +271,19 @@ func (s *session) exec(cmd *command.Command) (taken bool) {
 	return true
 }
 
-// txPart is what one server gets of a transaction that is split.
-type txPart struct {
-	b        *backend
-	commands []int
-	// reply is what is left of EXEC's, or the error that all its commands get.
-	reply  []byte
-	failed bool
-}
-
-// execSplit makes one transaction for each server, for clients that put MULTI around any
-// pipeline (setting transactions). They are sent when all connections are there. A part that
-// fails gives its error in the places of its commands.
-func (s *session) execSplit(cmd *command.Command) (taken bool) {
-	l, tx := s.l, s.tx
-	parts, places, taken := s.txParts(cmd)
-	if parts == nil {
-		return taken
+// finishExec returns the function that answers EXEC. A SELECT in the transaction takes effect only if the transaction
+// ran, so the session takes no request until that is known.
+func (s *session) finishExec(q *request) func(reply []byte) {
+	db, selects := s.tx.db, s.tx.db != s.db
+	if selects {
+		s.pause |= pauseReplies
 	}
-	whole := s.newRequest(cmd)
-	whole.state = requestJoining
-	for _, p := range parts {
-		s.queued(whole, p.b)
+	return func(reply []byte) {
+		if n, _, ok := resp.ArrayLen(reply); selects && ok && n >= 0 {
+			s.db = db
+		}
+		s.l.complete(q, reply)
 	}
-	missing := len(parts)
-	answered := func(p *txPart, reply []byte) {
-		p.reply = bytes.Clone(reply)
-		if missing--; missing == 0 {
-			l.complete(whole, joinParts(parts, places))
-		}
-	}
-	if s.watch != nil {
-		tx.sendWatched(whole, parts, answered)
-		s.watch.b.owner, s.watch = nil, nil // EXEC ends it at the server
-	} else {
-		for _, p := range parts {
-			tx.sendPart(whole, p, answered)
-		}
-	}
-	s.follow(whole, nil, tx.reads)
-	s.endTransaction()
-	return true
-}
-
-// txParts finds the parts of the transaction, and which part each command is in. Behind WATCH the
-// first part is that of the watched keys. Without parts the request was answered, or waits.
-func (s *session) txParts(cmd *command.Command) (parts []*txPart, places []int, taken bool) {
-	tx := s.tx
-	if s.watch != nil {
-		srv, taken := s.masterOf(cmd, s.watch.slot)
-		switch {
-		case srv == nil && taken:
-			s.endTransaction()
-			return nil, nil, true
-		case srv == nil:
-			return nil, nil, false
-		case !s.watch.holds(srv):
-			s.endTransaction()
-			s.answer(cmd, s.nullArray())
-			return nil, nil, true
-		}
-		b, _ := s.transactionConn(srv, cmd)
-		parts = append(parts, &txPart{b: b})
-	}
-	places = make([]int, len(tx.commands))
-	for i, c := range tx.commands {
-		slot := c.slot
-		if slot == noSlot {
-			slot = tx.slot
-		}
-		srv, taken := s.masterOf(cmd, slot)
-		if srv == nil {
-			if taken {
-				s.endTransaction()
-			}
-			return nil, nil, taken
-		}
-		if c.script != nil && !s.findScript(srv, cmd, c.script) {
-			return nil, nil, false
-		}
-		at := slices.IndexFunc(parts, func(p *txPart) bool { return p.b.srv == srv })
-		if at < 0 {
-			b, err := s.connection(srv, cmd)
-			if err == nil && b.state == backendReady && !b.transacts {
-				err = errNoTransactions
-			}
-			if err != nil {
-				s.unserved(cmd, srv, err)
-				s.endTransaction()
-				return nil, nil, true
-			}
-			at, parts = len(parts), append(parts, &txPart{b: b})
-		}
-		parts[at].commands = append(parts[at].commands, i)
-		places[i] = at
-	}
-	return parts, places, true
-}
-
-// sendWatched sends the part with the watched keys, and the others when it was done. If one of the
-// keys has changed, that is the answer to all.
-func (tx *transaction) sendWatched(whole *request, parts []*txPart, answered func(p *txPart, reply []byte)) {
-	l, kept := parts[0].b.l, *tx
-	kept.frames = bytes.Clone(tx.frames)
-	for _, c := range tx.commands { // no slot may leave between the parts
-		if c.slot != noSlot && !slices.Contains(whole.slots, uint16(c.slot)) {
-			l.enter(whole, c.slot)
-		}
-	}
-	lapses := l.lapses
-	kept.sendPart(whole, parts[0], func(p *txPart, reply []byte) {
-		if n, _, ok := resp.ArrayLen(reply); !ok || n < 0 {
-			l.complete(whole, reply)
-			return
-		}
-		answered(p, reply)
-		for _, p := range parts[1:] {
-			switch {
-			case p.b.state == backendClosed:
-				answered(p, p.b.srv.appendError(nil, errBackendClosed))
-			case whole.bound && (!l.leased() || l.lapses != lapses): // the slots may have left meanwhile
-				answered(p, p.b.srv.appendError(nil, errBackendNoLease))
-			default:
-				kept.sendPart(whole, p, answered)
-			}
-		}
-	})
-}
-
-// sendPart sends one part, and passes on what EXEC is answered.
-func (tx *transaction) sendPart(whole *request, p *txPart, answered func(p *txPart, reply []byte)) {
-	q := p.b.l.newRequest(nil, uint8(command.FamilyTransactions))
-	q.takes, q.bound, q.traced = true, whole.bound, whole.traced
-	tx.send(p.b, q, p.commands, func(l *loop, reply []byte) {
-		whole.lost = whole.lost || q.lost
-		answered(p, reply)
-		l.freeRequest(q)
-	})
-}
-
-// joinParts puts the replies of the parts into the order of the commands.
-func joinParts(parts []*txPart, places []int) []byte {
-	out := resp.AppendArray(nil, len(places))
-	for _, p := range parts {
-		_, header, ok := resp.ArrayLen(p.reply)
-		p.reply, p.failed = p.reply[header:], !ok
-	}
-	for _, at := range places {
-		p := parts[at]
-		if p.failed {
-			out = append(out, p.reply...)
-			continue
-		}
-		var scan resp.ReplyScanner
-		n, err := scan.Next(p.reply)
-		if n == 0 || err != nil {
-			return appendBadPart(nil)
-		}
-		out = append(out, p.reply[:n]...)
-		p.reply = p.reply[n:]
-	}
-	return out
 }
 
 // send puts commands of the transaction into the queue of a connection: MULTI, the commands and
@@ -442,17 +304,9 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 			l.offerScript(b, sha)
 		}
 	}
-	frame := append(l.frame[:0], multiFrame...)
-	scans := make(map[int]*scan)
-	for k, i := range commands {
-		frame = append(frame, tx.frame(i)...)
-		if scan := tx.commands[i].scan; scan != nil {
-			scan.at = b.srv
-			scans[k] = scan
-		}
-	}
-	l.frame = append(frame, execFrame...)
-	for range 1 + len(commands) {
+	var edits replyEdits
+	l.frame, edits = tx.appendFrames(l.frame[:0], b, commands)
+	for range 1 + len(commands) + len(edits.hidden) {
 		part := l.newRequest(nil, 0)
 		part.readonly, part.transaction, part.then = true, true, queuedReply
 		b.fifo.push(part)
@@ -466,8 +320,8 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 		switch {
 		case refusal != nil && resp.IsError(reply):
 			reply = append([]byte("-EXECABORT Transaction discarded because of: "), refusal...)
-		case len(scans) > 0:
-			reply = appendScans(nil, reply, scans)
+		case len(edits.scans)+len(edits.hidden) > 0:
+			reply = edits.apply(reply)
 		}
 		done(l, reply)
 	}
@@ -479,22 +333,60 @@ const (
 	execFrame  = "*1\r\n$4\r\nEXEC\r\n"
 )
 
-// appendScans writes the reply to EXEC with the cursors for the client.
-func appendScans(dst, reply []byte, scans map[int]*scan) []byte {
-	_, at, ok := resp.ArrayLen(reply)
-	if !ok {
-		return append(dst, reply...)
+func appendSelect(dst []byte, db int) []byte {
+	return resp.AppendCommandStrings(dst, "SELECT", strconv.Itoa(db))
+}
+
+// appendFrames writes MULTI, the commands and EXEC for a connection. It selects each command's database, and the
+// connection's own again at the end. That is inside the transaction, so that it cannot fail alone.
+func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]byte, replyEdits) {
+	var edits replyEdits
+	db := b.lane.db()
+	use := func(next, written int) {
+		if next != db {
+			db, dst, edits.hidden = next, appendSelect(dst, next), append(edits.hidden, written+len(edits.hidden))
+		}
 	}
-	dst = append(dst, reply[:at]...)
+	dst = append(dst, multiFrame...)
+	for k, i := range commands {
+		use(tx.commands[i].db, k)
+		dst = append(dst, tx.frame(i)...)
+		if c := tx.commands[i].scan; c != nil {
+			if edits.scans == nil {
+				edits.scans = map[int]*scan{}
+			}
+			c.at, edits.scans[k+len(edits.hidden)] = b.srv, c
+		}
+	}
+	use(b.lane.db(), len(commands))
+	return append(dst, execFrame...), edits
+}
+
+// replyEdits turns a server's reply to EXEC into the client's. Positions are those in the server's reply.
+type replyEdits struct {
+	// scans have cursors to translate.
+	scans map[int]*scan
+	// hidden are the positions of the router's own SELECTs, in order.
+	hidden []int
+}
+
+func (e replyEdits) apply(reply []byte) []byte {
+	count, at, ok := resp.ArrayLen(reply)
+	if !ok || count < 0 {
+		return reply
+	}
+	dst := resp.AppendArray(nil, count-len(e.hidden))
 	for i := 0; at < len(reply); i++ {
 		var element resp.ReplyScanner
 		n, _ := element.Next(reply[at:])
-		if n == 0 {
+		switch scan := e.scans[i]; {
+		case n == 0:
 			return appendBadPart(dst[:0])
-		}
-		if scan := scans[i]; scan != nil {
+		case len(e.hidden) > 0 && e.hidden[0] == i:
+			e.hidden = e.hidden[1:]
+		case scan != nil:
 			dst = scan.appendReply(dst, reply[at:at+n])
-		} else {
+		default:
 			dst = append(dst, reply[at:at+n]...)
 		}
 		at += n

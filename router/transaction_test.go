@@ -47,7 +47,6 @@ func TestT4_NotInATransaction(t *testing.T) {
 	one, two := keysOf(r, 1, 1, "a")[0], keysOf(r, 2, 1, "b")[0]
 	w := dialWire(t, r)
 	for _, c := range []struct{ line, want string }{
-		{"SELECT 1", "-ERR SELECT is not supported in a transaction by this proxy\r\n"},
 		{"CLIENT REPLY OFF", "-ERR CLIENT REPLY is not supported in a transaction by this proxy\r\n"},
 		{"CODIS.SLOTS", "-ERR CODIS.SLOTS is not supported in a transaction by this proxy\r\n"},
 		{"FLUSHALL", "-ERR FLUSHALL is not supported in a transaction by this proxy\r\n"},

@@ -55,9 +55,6 @@ func (s *session) waitReplicas(cmd *command.Command, args [][]byte) (taken bool)
 		s.answer(cmd, []byte(refusal))
 		return true
 	}
-	if s.pending > 0 { // it speaks for them, too
-		return s.awaitReplies()
-	}
 	if free, answered := s.onPromotion(cmd); !free {
 		return answered
 	}

@@ -47,7 +47,7 @@ var decisions = map[string]decision{
 	"reset":           {policy: PolicyLocal, local: LocalReset, flags: FlagActsInMulti | FlagWhileSubscribed},
 	"info":            {policy: PolicyLocal, local: LocalInfo},
 	"role":            {policy: PolicyLocal, local: LocalRole},
-	"select":          {policy: PolicyLocal, local: LocalSelect},
+	"select":          {policy: PolicyLocal, local: LocalSelect, flags: FlagQueued},
 	"auth":            {policy: PolicyLocal, local: LocalAuth},
 	"hello":           {policy: PolicyLocal, local: LocalHello},
 	"readonly":        {policy: PolicyLocal, local: LocalReadonly},

@@ -1,0 +1,170 @@
+package router
+
+import (
+	"bytes"
+	"slices"
+
+	"codis/router/command"
+	"codis/router/resp"
+)
+
+// txPart is what one server gets of a transaction that is split.
+type txPart struct {
+	b        *backend
+	commands []int
+	// reply is what is left of EXEC's, or the error that all its commands get.
+	reply  []byte
+	failed bool
+}
+
+// execSplit makes one transaction for each server, for clients that put MULTI around any
+// pipeline (setting transactions). They are sent when all connections are there. A part that
+// fails gives its error in the places of its commands.
+func (s *session) execSplit(cmd *command.Command) (taken bool) {
+	tx := s.tx
+	parts, places, taken := s.txParts(cmd)
+	if parts == nil {
+		return taken
+	}
+	whole := s.newRequest(cmd)
+	whole.state = requestJoining
+	finish := s.finishExec(whole)
+	missing := len(parts)
+	answered := func(p *txPart, reply []byte) {
+		p.reply = bytes.Clone(reply)
+		if missing--; missing == 0 {
+			finish(joinParts(parts, places))
+		}
+	}
+	if s.watch != nil {
+		tx.sendWatched(whole, parts, answered)
+		s.watch.b.owner, s.watch = nil, nil // EXEC ends it at the server
+	} else {
+		for _, p := range parts {
+			tx.sendPart(whole, p, answered)
+		}
+	}
+	s.follow(whole, nil, tx.reads)
+	s.endTransaction()
+	return true
+}
+
+// txParts finds the parts of the transaction, and which part each command is in. Behind WATCH the
+// first part is that of the watched keys. Without parts the request was answered, or waits.
+func (s *session) txParts(cmd *command.Command) (parts []*txPart, places []int, taken bool) {
+	tx := s.tx
+	if s.watch != nil {
+		srv, taken := s.masterOf(cmd, s.watch.slot)
+		switch {
+		case srv == nil && taken:
+			s.endTransaction()
+			return nil, nil, true
+		case srv == nil:
+			return nil, nil, false
+		case !s.watch.holds(srv, s.path.lane.protocol()):
+			s.endTransaction()
+			s.answer(cmd, s.nullArray())
+			return nil, nil, true
+		}
+		b, _ := s.transactionConn(srv, cmd)
+		parts = append(parts, &txPart{b: b})
+	}
+	places = make([]int, len(tx.commands))
+	for i, c := range tx.commands {
+		slot := c.slot
+		if slot == noSlot {
+			slot = tx.slot
+		}
+		srv, taken := s.masterOf(cmd, slot)
+		if srv == nil {
+			if taken {
+				s.endTransaction()
+			}
+			return nil, nil, taken
+		}
+		if c.script != nil && !s.findScript(srv, cmd, c.script) {
+			return nil, nil, false
+		}
+		at := slices.IndexFunc(parts, func(p *txPart) bool { return p.b.srv == srv })
+		if at < 0 {
+			b, err := s.connection(srv, cmd)
+			if err == nil && b.state == backendReady && !b.transacts {
+				err = errNoTransactions
+			}
+			if err != nil {
+				s.unserved(cmd, srv, err)
+				s.endTransaction()
+				return nil, nil, true
+			}
+			at, parts = len(parts), append(parts, &txPart{b: b})
+		}
+		parts[at].commands = append(parts[at].commands, i)
+		places[i] = at
+	}
+	return parts, places, true
+}
+
+// sendWatched sends the part with the watched keys, and the others when it was done. If one of the
+// keys has changed, that is the answer to all.
+func (tx *transaction) sendWatched(whole *request, parts []*txPart, answered func(p *txPart, reply []byte)) {
+	l, kept := parts[0].b.l, *tx
+	kept.frames = bytes.Clone(tx.frames)
+	for _, c := range tx.commands { // no slot may leave between the parts
+		if c.slot != noSlot && !slices.Contains(whole.slots, uint16(c.slot)) {
+			l.enter(whole, c.slot)
+		}
+	}
+	lapses := l.lapses
+	kept.sendPart(whole, parts[0], func(p *txPart, reply []byte) {
+		if n, _, ok := resp.ArrayLen(reply); !ok || n < 0 {
+			l.complete(whole, reply)
+			return
+		}
+		answered(p, reply)
+		for _, p := range parts[1:] {
+			switch {
+			case p.b.state == backendClosed:
+				answered(p, p.b.srv.appendError(nil, errBackendClosed))
+			case whole.bound && (!l.leased() || l.lapses != lapses): // the slots may have left meanwhile
+				answered(p, p.b.srv.appendError(nil, errBackendNoLease))
+			default:
+				kept.sendPart(whole, p, answered)
+			}
+		}
+	})
+}
+
+// sendPart sends one part, and passes on what EXEC is answered.
+func (tx *transaction) sendPart(whole *request, p *txPart, answered func(p *txPart, reply []byte)) {
+	q := p.b.l.newRequest(nil, uint8(command.FamilyTransactions))
+	q.takes, q.bound, q.traced = true, whole.bound, whole.traced
+	tx.send(p.b, q, p.commands, func(l *loop, reply []byte) {
+		whole.lost = whole.lost || q.lost
+		answered(p, reply)
+		l.freeRequest(q)
+	})
+}
+
+// joinParts puts the replies of the parts into the order of the commands.
+func joinParts(parts []*txPart, places []int) []byte {
+	out := resp.AppendArray(nil, len(places))
+	for _, p := range parts {
+		_, header, ok := resp.ArrayLen(p.reply)
+		p.reply, p.failed = p.reply[header:], !ok
+	}
+	for _, at := range places {
+		p := parts[at]
+		if p.failed {
+			out = append(out, p.reply...)
+			continue
+		}
+		var scan resp.ReplyScanner
+		n, err := scan.Next(p.reply)
+		if n == 0 || err != nil {
+			return appendBadPart(nil)
+		}
+		out = append(out, p.reply[:n]...)
+		p.reply = p.reply[n:]
+	}
+	return out
+}
