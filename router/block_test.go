@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"net"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -48,6 +47,7 @@ func TestWokenAsPlain(t *testing.T) {
 		{"BLPOP {a}l 0", "MULTI;LPUSH {a}l x;DEL {a}l;SET {a}l x;EXEC;DEL {a}l;LPUSH {a}l y"},
 		{"BLPOP {a}l 0", "MULTI;LPUSH {a}l a;LPUSH {a}l b c;EXEC"},
 		{"BRPOPLPUSH {a}m {a}wrong 0", "SET {a}wrong x;RPUSH {a}m y"},
+		{"BLMOVE {a}src {a}dst LEFT LEFT 0", "SET {a}src x;PING;DEL {a}src;RPUSH {a}src y"},
 		{"BZPOPMIN {a}z 0", "ZADD {a}q 1 a;RENAME {a}q {a}z"},
 	} {
 		for i, w := range []*wire{p.routed, p.plain} {
@@ -105,12 +105,12 @@ func waitBlocked(tb testing.TB, r *Router, n int) {
 		waiting := 0
 		_ = r.eachLoop(context.Background(), func(l *loop) {
 			for _, s := range l.sessions {
-				if s.blocked != nil && !s.blocked.passing {
+				if s.blocked != nil && !s.blocked.taking {
 					waiting++
 				}
 			}
-			for _, q := range l.waiters {
-				if q.changed {
+			for q := range l.allWaiters {
+				if q.changed || q.looking || q.retry {
 					waiting = -1
 				}
 			}
@@ -163,43 +163,69 @@ func TestB8_NobodyIsToldOfAHold(t *testing.T) {
 	w.wantNext("*2\r\n" + bulk(key) + bulk("again"))
 }
 
-// TestB5_WrongTypeMeanwhile: a key that has another type now ends neither the waiting for others nor
-// the timeout.
-func TestB5_WrongTypeMeanwhile(t *testing.T) {
+// TestB5_TimeoutDuringATake: the element of a take in flight is delivered although the timeout has passed.
+func TestB5_TimeoutDuringATake(t *testing.T) {
 	t.Parallel()
-	asked := make(chan net.Conn, 1)
-	fake := startFake(t, fakeScript{command: func(conn net.Conn, args []string) bool {
-		switch strings.Join(args, " ") {
-		case "lpop empty":
-			return say(conn, "$-1\r\n")
-		case "lpop list":
-			return say(conn, "$1\r\nx\r\n")
-		case "lpop string":
-			return say(conn, "-WRONGTYPE\r\n")
-		case "lpop slow":
-			asked <- conn
-			return true
-		}
-		return say(conn, ":1\r\n")
-	}})
-	r := newRouter(t, Config{Loops: 1}, newState(t, fake.Addr))
+	r, servers := newCluster(t, 1, Config{})
 	w := dialWire(t, r)
-	w.wantReply("*2\r\n$4\r\nlist\r\n$1\r\nx\r\n", "BLPOP", "empty", "string", "list", "0")
-	w.send("BLPOP empty slow 0\r\n")
-	conn := <-asked
-	if err := r.eachLoop(t.Context(), func(l *loop) {
-		for _, s := range l.sessions {
-			waiting := s.blocked
-			waiting.end(s.nullArray()) // as its timer does: a short one could end before "slow" is asked
-			if !waiting.expired {
-				t.Error("answered while a server is asked")
-			}
-		}
-	}); err != nil {
-		t.Fatal(err)
+	for _, line := range []string{"BLPOP k 0.001\r\n", "BLPOP none k 0.001\r\n"} {
+		w.wantReply(":1\r\n", "RPUSH", "k", "x")
+		servers[0].Pause(t)
+		w.send(line)
+		w.wantSilent()
+		servers[0].Continue(t)
+		w.wantNext("*2\r\n" + bulk("k") + bulk("x"))
 	}
-	say(conn, "-WRONGTYPE\r\n")
-	w.wantNext("*-1\r\n")
+}
+
+// TestB3_HungGroupDelaysNobodyElse: the first waiter of a key is stuck at another group's server.
+func TestB3_HungGroupDelaysNobodyElse(t *testing.T) {
+	t.Parallel()
+	n := newPromoter(t, Config{Loops: 1}, "backend-timeout", "10m")
+	healthy, hung := keysOf(n.r, 1, 1, "a")[0], keysOf(n.r, 2, 1, "b")[0]
+	first, second := dialWire(t, n.r), dialWire(t, n.r)
+	first.do("GET", hung)
+	n.other.Pause(t)
+	defer n.other.Continue(t)
+	first.send("BLPOP " + hung + " " + healthy + " 0\r\n")
+	first.wantSilent()
+	second.send("BLPOP " + healthy + " 0\r\n")
+	second.wantSilent()
+	n.ask(n.master, "RPUSH", healthy, "x")
+	second.wantNext("*2\r\n" + bulk(healthy) + bulk("x"))
+}
+
+// TestB13_UnreportedChanges: servers send no invalidation for these.
+func TestB13_UnreportedChanges(t *testing.T) {
+	t.Parallel()
+	r, _ := newCluster(t, 1, Config{})
+	w, other := dialWire(t, r), dialWire(t, r)
+	other.do("XGROUP", "CREATE", "s", "g", "$", "MKSTREAM")
+	t.Run("CLAIM", func(t *testing.T) {
+		if v := resptest.ServerVersion(t); v.Product != "Redis" || !v.AtLeast(8, 4) {
+			t.Skipf("needs Redis 8.4, found %s", v)
+		}
+		other.do("XADD", "s", "1-1", "f", "v")
+		other.do("XREADGROUP", "GROUP", "g", "dead", "STREAMS", "s", ">")
+		if got := w.do("XREADGROUP", "GROUP", "g", "c", "BLOCK", "9000", "CLAIM", "300", "STREAMS", "s", ">"); !strings.Contains(got, "1-1") {
+			t.Errorf("got %q", got)
+		}
+	})
+	w.send("XREADGROUP GROUP g c BLOCK 9000 STREAMS s >\r\n")
+	waitBlocked(t, r, 1)
+	other.do("XGROUP", "DESTROY", "s", "g")
+	w.wantNext(noGroupText)
+}
+
+// TestRepeatedKeyWaitsOnce: the cost of a blocked client does not grow with repetitions of its key.
+func TestRepeatedKeyWaitsOnce(t *testing.T) {
+	t.Parallel()
+	r, servers := newCluster(t, 1, Config{Loops: 1})
+	args := append(append([]string{"BLPOP"}, strings.Fields(strings.Repeat("k ", 200_000))...), "0.001")
+	dialWire(t, r).wantReply("*-1\r\n", args...)
+	if stats := servers[0].Do(t, "INFO", "commandstats"); !strings.Contains(stats, "cmdstat_exists:calls=1,") {
+		t.Errorf("the key was not checked exactly once:\n%s", stats)
+	}
 }
 
 // TestB10_DuringAHold: who reads a stream from now on waits for the end of a hold, too.

@@ -131,7 +131,7 @@ func (r *infoReport) infoClients(ctx context.Context, b *strings.Builder) {
 	_ = r.eachLoop(ctx, func(l *loop) {
 		tracking += l.trackers
 		for _, s := range l.sessions {
-			if s.blocked != nil && s.blocked.again { // one that still looks is not blocked yet
+			if s.blocked != nil && s.blocked.waiting { // one that still looks is not blocked yet
 				blocked++
 			}
 		}

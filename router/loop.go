@@ -90,7 +90,7 @@ type loop struct {
 	slowerThan int64
 
 	// waiters are the clients that wait for elements, by key; numBlocked counts them, once for each key.
-	waiters    map[waitKey]*waiters
+	waiters    map[waitKey][]*waiters
 	numBlocked int
 	// trackers counts the clients with CLIENT TRACKING. reads are the clients that keep a key, in order of their IDs, by
 	// slot and key; numReads counts them.

@@ -39,7 +39,9 @@ func (s *session) enterPath(p connPath) bool {
 }
 
 // enterExclusive is enterPath for a request whose command alone does not show that it needs an exclusive path.
-func (s *session) enterExclusive() bool { return s.enterPath(connPath{lane: s.lane(), exclusive: true}) }
+func (s *session) enterExclusive() bool {
+	return s.enterPath(connPath{lane: s.lane(), exclusive: true})
+}
 
 // connection returns the shared connection to a server on the session's path.
 func (s *session) connection(srv *server, cmd *command.Command) (*backend, error) {

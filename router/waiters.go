@@ -1,11 +1,11 @@
 package router
 
 import (
+	"container/list"
 	"slices"
 	"time"
 
 	"codis/raftstore/topology"
-	"codis/router/command"
 	"codis/router/resp"
 )
 
@@ -17,119 +17,177 @@ const (
 	pingTicks = 10
 )
 
-// waitKey is what clients wait for: a key with elements of a type. One that is woken by a list
-// can do nothing for those that wait for a stream of the same name.
+// waitKey is a key that clients wait for.
 type waitKey struct {
 	db   int
-	kind command.Family
-	key  string
+	name string
 }
 
-// waitKinds are the kinds that there are; FamilyOther is for XREAD.
-var waitKinds = [...]command.Family{command.FamilyList, command.FamilySortedSet, command.FamilyStream, command.FamilyOther}
+// waitClass separates the clients of one key into queues. Within a class, if one client finds nothing, so would all.
+type waitClass struct {
+	// keyType is the reply to TYPE for a key that can serve them.
+	keyType string
+	// shared is the exception, for XREAD: each client has its own position, so each is tried.
+	shared bool
+	// grouped is set for XREADGROUP, claims if it has CLAIM.
+	grouped, claims bool
+	group           string
+	minIdle         time.Duration
+}
 
-// waiters are the clients of a loop that wait for one key, the first of them first.
+// waiters is the queue of a loop's clients that wait for one key, in order of arrival.
 type waiters struct {
-	l    *loop
-	key  waitKey
-	slot int
-	list []*blocked
-	// passing counts those whose pass is under way. changed says that the key may have
-	// changed since it was last looked at, or that no server tells of changes: then one of
-	// them has to make a pass, unless one is under way.
-	passing int
-	changed bool
-	// at is the server that was last looked at, lookedAt when.
+	l       *loop
+	key     waitKey
+	class   waitClass
+	slot    int
+	entries list.List // of *waitEntry
+	// ready says that the key may have something that no take has been sent for.
+	ready bool
+	// changed says that no server is going to report the key's next change, so it needs a look. retry postpones that to the
+	// next tick. looking says that a look is in flight, and typed that the last one found the right type and still holds.
+	changed, retry, looking, typed bool
+	// at is the server of the last look, and lookedAt its time.
 	at       *server
 	lookedAt int64
 }
 
-func (l *loop) waitersOf(key waitKey) *waiters {
-	q := l.waiters[key]
-	if q == nil {
-		if l.waiters == nil {
-			l.waiters = make(map[waitKey]*waiters)
-		}
-		q = &waiters{l: l, key: key, slot: topology.SlotOf([]byte(key.key)), changed: true, lookedAt: l.now}
-		l.waiters[key] = q
+// waitEntry is one client in one queue.
+type waitEntry struct {
+	w       *blocked
+	queue   *waiters
+	element *list.Element
+	take    []byte
+	// offered says that the take in flight has cleared queue.ready. missed is its counterpart in a shared queue: the key
+	// has changed since the client's last take was sent. deferred says that the entry is in w.deferred.
+	offered, missed, deferred bool
+}
+
+func (l *loop) waitersOf(key waitKey, class waitClass) *waiters {
+	if at := slices.IndexFunc(l.waiters[key], func(q *waiters) bool { return q.class == class }); at >= 0 {
+		return l.waiters[key][at]
 	}
+	if l.waiters == nil {
+		l.waiters = make(map[waitKey][]*waiters)
+	}
+	q := &waiters{l: l, key: key, class: class, slot: topology.SlotOf([]byte(key.name)), changed: true, lookedAt: l.now}
+	l.waiters[key] = append(l.waiters[key], q)
 	return q
 }
 
-func (q *waiters) remove(w *blocked) {
-	if i := slices.Index(q.list, w); i >= 0 {
-		q.list = slices.Delete(q.list, i, i+1)
-	}
-	if len(q.list) == 0 && q.l.waiters[q.key] == q {
-		delete(q.l.waiters, q.key)
+// allWaiters yields every queue. The caller must not add or remove any meanwhile.
+func (l *loop) allWaiters(yield func(*waiters) bool) {
+	for _, queues := range l.waiters {
+		for _, q := range queues {
+			if !yield(q) {
+				return
+			}
+		}
 	}
 }
 
-// settle lets the client that has waited longest make a pass if there may be something for
-// it. The next one follows when it has taken something: a push of many elements is told once.
-// XREAD takes nothing away, so all get a pass.
+// add appends a client, once however often it names the key. The queue is settled after the client's first attempt.
+func (q *waiters) add(w *blocked, take []byte) {
+	if last := q.entries.Back(); last != nil && last.Value.(*waitEntry).w == w {
+		return
+	}
+	e := &waitEntry{w: w, queue: q, take: take}
+	e.element, w.entries = q.entries.PushBack(e), append(w.entries, e)
+	e.postpone()
+	q.l.numBlocked++
+}
+
+// remove takes a client out of its queue. If it was offered something, more may be left: a push of many elements is
+// reported once.
+func (e *waitEntry) remove() {
+	q, l := e.queue, e.queue.l
+	q.entries.Remove(e.element)
+	q.ready = q.ready || e.offered
+	l.numBlocked--
+	if q.entries.Len() > 0 {
+		return
+	}
+	if l.waiters[q.key] = slices.DeleteFunc(l.waiters[q.key], func(other *waiters) bool { return other == q }); len(l.waiters[q.key]) == 0 {
+		delete(l.waiters, q.key)
+	}
+}
+
+// begin notes that a take for the entry's key is being sent.
+func (e *waitEntry) begin() {
+	if e.missed = false; !e.queue.class.shared {
+		e.offered, e.queue.ready = e.queue.ready, false
+	}
+}
+
+func (e *waitEntry) postpone() {
+	if !e.deferred {
+		e.deferred, e.w.deferred = true, append(e.w.deferred, e)
+	}
+}
+
+func (e *waitEntry) offer() { e.w.take(e, e.w.rest) }
+
+// settle sends the take and the look that are due.
 func (q *waiters) settle() {
-	if !q.changed || q.passing > 0 || len(q.list) == 0 || q.l.table.slots[q.slot] == nil {
+	r := q.l.table.slots[q.slot]
+	if r == nil || q.entries.Len() == 0 {
 		return
 	}
-	if q.key.kind != command.FamilyOther {
-		q.list[0].pass(q)
-		return
+	if q.ready && q.class.shared {
+		q.offerAll()
+	} else if q.ready {
+		q.offerFirst(r)
 	}
-	for _, w := range slices.Clone(q.list) {
-		if !w.passing && w.s.blocked == w {
-			w.pass(q)
+	if q.changed && !q.looking {
+		q.look(q.l.servers[r.master])
+	}
+}
+
+// offerFirst lets the client that has waited longest take. One that is busy with another group, which may hang, is skipped.
+func (q *waiters) offerFirst(r *route) {
+	for element := q.entries.Front(); element != nil; element = element.Next() {
+		e := element.Value.(*waitEntry)
+		if !e.w.taking {
+			e.offer()
+			return
+		}
+		if e.postpone(); e.w.slot != noSlot && q.l.table.slots[e.w.slot] == r {
+			return
 		}
 	}
 }
 
-// look asks at all keys of the client which of them are there, and has the servers tell of
-// their next change.
-func (w *blocked) look() {
-	l := w.s.l
-	w.missing = len(w.queues)
-	failed := false
-	for i, queue := range w.queues {
-		w.there[i] = false
-		answered := func(reply []byte, told bool) {
-			failed = failed || !told
-			n, _ := resp.Int(reply)
-			if w.s.blocked != w { // it is for the next one to look
-				queue.changed = true
-				queue.settle()
-				return
-			}
-			w.there[i] = n > 0
-			if w.missing--; w.missing > 0 {
-				return
-			}
-			switch {
-			case slices.Contains(w.there, true):
-				w.take(!failed)
-			default:
-				w.rest(!failed)
-			}
+func (q *waiters) offerAll() {
+	q.ready = false
+	for element := q.entries.Front(); element != nil; {
+		e := element.Value.(*waitEntry)
+		if element = element.Next(); e.w.taking {
+			e.missed = true
+			e.postpone()
+		} else {
+			e.offer()
 		}
-		r := l.table.slots[queue.slot]
-		if r == nil {
-			answered(nil, false)
-			continue
-		}
-		srv := l.servers[r.master]
-		b, err := srv.ready(lane(queue.key.db + trackedLanes))
-		if err != nil {
-			answered(nil, false)
-			continue
-		}
-		queue.changed, queue.at, queue.lookedAt = false, srv, l.now
-		q := l.newRequest(nil, uint8(command.FamilyGeneric))
-		q.readonly = true
-		q.then = func(l *loop, q *request, reply []byte) {
-			answered(reply, b.tracks && !resp.IsError(reply))
-			l.freeRequest(q)
-		}
-		b.send(q, resp.AppendCommandStrings(nil, "EXISTS", queue.key.key))
 	}
+}
+
+// look reads the key's type over a tracked connection, which makes the server report its next change. A take follows if
+// the key exists, so nothing changes unnoticed (COMMANDS B2).
+func (q *waiters) look(srv *server) {
+	q.changed, q.at, q.lookedAt = false, srv, q.l.now
+	b, err := srv.ready(lane(q.key.db + trackedLanes))
+	if err != nil {
+		q.ready, q.retry = true, true // a server without RESP3 is polled
+		return
+	}
+	q.looking = true
+	b.request(resp.AppendCommandStrings(nil, "TYPE", q.key.name), func(reply []byte) {
+		failed := resp.IsError(reply)
+		q.looking, q.typed = false, string(reply) == "+"+q.class.keyType+"\r\n"
+		q.ready = q.ready || q.typed || q.class.grouped || failed // a deleted stream ends the wait of its groups
+		if q.retry = q.retry || failed || !b.tracks; !failed {
+			q.settle()
+		}
+	})
 }
 
 // toldOf takes a message of a tracked connection: some keys have changed, or all.
@@ -143,11 +201,9 @@ func (b *backend) toldOf(message []byte) {
 		return
 	}
 	for _, key := range r.Array[1].Array {
-		for _, kind := range waitKinds {
-			if q := b.l.waiters[waitKey{b.lane.db(), kind, string(key.Str)}]; q != nil {
-				q.changed = true
-				q.settle()
-			}
+		for _, q := range slices.Clone(b.l.waiters[waitKey{b.lane.db(), string(key.Str)}]) {
+			q.changed, q.ready, q.typed = true, true, false
+			q.settle()
 		}
 		b.l.forgetRead(string(key.Str))
 		b.l.toldOfHot(b.lane.db(), key.Str)
@@ -161,7 +217,7 @@ func (b *backend) untold() {
 		return
 	}
 	b.l.forgetAll(b.srv.group)
-	for _, q := range b.l.waiters {
+	for q := range b.l.allWaiters {
 		if q.at == b.srv && q.key.db == b.lane.db() {
 			q.changed = true
 		}
@@ -171,7 +227,7 @@ func (b *backend) untold() {
 // adoptWaiters has the keys looked at again whose slots have another master: what the old one
 // has said, or will say, is about its own data.
 func (l *loop) adoptWaiters() {
-	for _, q := range l.waiters {
+	for q := range l.allWaiters {
 		r := l.table.slots[q.slot]
 		if r == nil || l.servers[r.master] != q.at {
 			q.changed = true
@@ -185,11 +241,13 @@ func (l *loop) settleWaiters() {
 		return
 	}
 	var changed []*waiters
-	for _, q := range l.waiters {
-		if l.now-q.lookedAt > int64(lookAgain) {
-			q.changed = true
+	for q := range l.allWaiters {
+		if q.retry || l.now-q.lookedAt > int64(lookAgain) {
+			q.changed, q.retry = true, false
 		}
-		if q.changed {
+		// No server reports that an entry has become claimable, or that a consumer group was destroyed.
+		q.ready = q.ready || q.class.claims || q.class.grouped && l.ticks%pingTicks == 0
+		if q.changed || q.ready {
 			changed = append(changed, q)
 		}
 	}
