@@ -51,6 +51,7 @@ func TestW1_AfterAFailover(t *testing.T) {
 	n.begin(topology.PromotionFailover)
 	n.waitAcked()
 	n.done()
+	n.apply(topology.ServerAttach{Group: 1, Server: topology.Server{Addr: last.Addr, Version: "7.0.15"}})
 	w.wantReply(":0\r\n", "WAIT", "1", "0")
 	w.wantReply("+OK\r\n", "SET", key, "2")
 	w.wantReply(":1\r\n", "WAIT", "1", "0")
