@@ -164,9 +164,9 @@ func (e evidence) rollback(c dataCopy) string {
 		return fmt.Sprintf("the newest copy, at %s, has %d keys where the master had %d", c.addr, c.at.Keys, had)
 	}
 	for _, other := range e.copies {
-		// A partial resynchronization, which sets ReplID2, overwrites nothing. The master's AOF is ahead of its replicas.
+		// A partial resynchronization, which sets ReplID2, overwrites nothing.
 		source := slices.IndexFunc(e.copies, other.mirrors)
-		if source >= 0 && other.ReplID2 == "" && (e.copies[source].addr != e.g.Master || e.copies[source].at.AOF == nil || e.rule.durable > 0) {
+		if source >= 0 && other.ReplID2 == "" {
 			return fmt.Sprintf("%s replaced its data with that of %s before the two could be compared", other.addr, e.copies[source].addr)
 		}
 	}

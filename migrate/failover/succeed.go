@@ -110,9 +110,7 @@ func askCopy(ctx context.Context, c *resp.Client) (redis.Replication, int64, err
 // lastBytes is how long the heir may take for what was written just before.
 const lastBytes = 2 * time.Second
 
-// Succeed makes the heir a master. Before that the old master is made to refuse writes, so that a client that comes back to
-// it gets an error, and loses nothing; CONFIG SET min-slaves-to-write 0 ends that. After an error all is as it was, except
-// when the heir does not tell whether it has become a master.
+// Succeed promotes the replacement once it has all of the old master's writes. The caller fences the old master first.
 func Succeed(ctx context.Context, s Succession) error {
 	old, heir, err := s.dial(ctx)
 	if err != nil {
@@ -120,12 +118,7 @@ func Succeed(ctx context.Context, s Succession) error {
 	}
 	defer old.Close()
 	defer heir.Close()
-	// A server without CONFIG goes on taking writes: then only the clients' absence protects them.
-	takeBack, _ := redis.RefuseWrites(ctx, old)
-	if err = promoteHeir(ctx, old, heir); err != nil {
-		takeBack()
-	}
-	return err
+	return promoteHeir(ctx, old, heir)
 }
 
 func promoteHeir(ctx context.Context, old, heir *resp.Client) error {

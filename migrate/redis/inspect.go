@@ -90,7 +90,7 @@ func Ask(ctx context.Context, c *resp.Client) (Facts, error) {
 // it can.
 func usable(f Facts, info resp.Info, ping error) error {
 	switch version, ok := ParseVersion(f.Version); {
-	case info["redis_mode"] == "sentinel":
+	case info["redis_mode"] == "sentinel", info["server_mode"] == "sentinel":
 		return &Error{Addr: f.Addr, Kind: ErrSentinel, Text: "a Sentinel answers there, not a server with data",
 			Hint: "give the address of the redis-server that it watches"}
 	case IsCodis(info):

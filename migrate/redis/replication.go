@@ -158,3 +158,6 @@ func (r Role) String() string {
 		return "unknown"
 	}
 }
+
+// WritesNeed is the setting for how many replicas a master needs to accept writes. Every version since 2.8 knows this name.
+const WritesNeed = "min-slaves-to-write"

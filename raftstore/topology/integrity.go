@@ -78,7 +78,7 @@ func (b GroupRollback) describe(*State) string {
 	if b.Evidence == "" {
 		return fmt.Sprintf("group %d: the rollback is acknowledged", b.Group)
 	}
-	return fmt.Sprintf("group %d: data was rolled back, an unknown number of writes is lost: %s", b.Group, b.Evidence)
+	return fmt.Sprintf("group %d: data was rolled back, an unknown number of writes may be lost: %s", b.Group, b.Evidence)
 }
 
 func (b GroupRollback) apply(s *State, c Command, _ uint64) *Error {
