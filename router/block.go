@@ -37,6 +37,8 @@ const (
 type blocked struct {
 	s   *session
 	cmd *command.Command
+	// args is the request, kept for users whose permissions can be revoked.
+	args [][]byte
 	// q is the request that waits for its reply.
 	q *request
 	// entries are its places in the queues of its keys, in the client's order.
@@ -100,6 +102,9 @@ func (s *session) block(cmd *command.Command, args [][]byte) (taken bool) {
 	}
 	w.q = s.newRequest(cmd)
 	w.q.state = requestBlocked
+	if s.who != nil {
+		w.args = cloneArgs(args)
+	}
 	s.blocked = w
 	s.pause |= pauseBlocked
 	if timeout > 0 {

@@ -2,6 +2,7 @@ package router
 
 import (
 	"fmt"
+	"math"
 
 	"codis/router/acl"
 	"codis/router/command"
@@ -40,4 +41,51 @@ func (s *session) refusal(cmd *command.Command, args [][]byte) string {
 		return "NOPERM No permissions to access a channel"
 	}
 	return ""
+}
+
+// recheckBlocked unblocks the session with an error if its user may no longer run the command.
+func (s *session) recheckBlocked() {
+	if w := s.blocked; w != nil && s.who != nil {
+		if refusal := s.refusal(w.cmd, w.args); refusal != "" {
+			w.end(resp.AppendError(nil, refusal))
+		}
+	}
+}
+
+// revokedText and revokedReasons make up Redis's error for a revoked command in a transaction.
+const revokedText = "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. " +
+	"This command is no longer allowed for the following reason: no permission to "
+
+var revokedReasons = [...]string{
+	acl.DeniedCommand: "execute the command or subcommand",
+	acl.DeniedKey:     "touch the specified keys",
+	acl.DeniedChannel: "access one of the channels used as arguments",
+}
+
+// recheckTransaction marks the queued commands that the session's user may no longer run. It
+// also recomputes each command's database, since a revoked SELECT has no effect.
+func (s *session) recheckTransaction() {
+	tx := s.tx
+	if tx == nil || s.who == nil || tx.user == s.who {
+		return
+	}
+	tx.user, tx.db = s.who, s.db
+	scanner := resp.Scanner{Limits: resp.Limits{MaxBulk: math.MaxInt, MaxInline: 1 << 20, MaxArgs: math.MaxInt}}
+	for i := range tx.commands {
+		if n, err := scanner.Next(tx.frame(i)); n == 0 || err != nil {
+			tx.failed = true
+			return
+		}
+		c, args := &tx.commands[i], scanner.Args()
+		cmd := command.Lookup(args[0]).Resolve(args)
+		c.denied = nil
+		if verdict := s.who.Check(cmd, args); verdict != acl.Allowed {
+			c.denied = resp.AppendError(nil, revokedText+revokedReasons[verdict])
+		} else if cmd.Local == command.LocalSelect {
+			if db, refusal := s.parseDB(args[1]); refusal == "" {
+				tx.db = db
+			}
+		}
+		c.db = tx.db
+	}
 }

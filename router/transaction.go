@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"codis/raftstore/topology"
+	"codis/router/acl"
 	"codis/router/command"
 	"codis/router/resp"
 )
@@ -43,6 +44,8 @@ type transaction struct {
 	// commands are what was queued, frames their bytes.
 	commands []queued
 	frames   []byte
+	// user is the version of the user that the commands were last checked against.
+	user *acl.User
 	// reads are the keys that the client may keep, see tracking.
 	reads []string
 }
@@ -56,6 +59,8 @@ type queued struct {
 	// scan is set if its reply has a cursor, script is the SHA1 of the script that it runs.
 	scan   *scan
 	script []byte
+	// denied is its reply if its permission was revoked after it was queued. It is not sent then.
+	denied []byte
 }
 
 // frame returns the bytes of a command.
@@ -73,7 +78,7 @@ func (s *session) multi(cmd *command.Command) {
 		s.answer(cmd, []byte(nestedText))
 		return
 	}
-	s.tx = &transaction{slot: noSlot, db: s.db}
+	s.tx = &transaction{slot: noSlot, db: s.db, user: s.who}
 	if s.watch != nil {
 		s.tx.slot = s.watch.slot
 	}
@@ -214,6 +219,7 @@ func notInTransaction(name string) []byte {
 // do, and goes on as a whole (COMMANDS T3).
 func (s *session) exec(cmd *command.Command) (taken bool) {
 	tx := s.tx
+	s.recheckTransaction()
 	switch {
 	case tx == nil:
 		s.answer(cmd, []byte(noMultiText))
@@ -320,7 +326,7 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 		switch {
 		case refusal != nil && resp.IsError(reply):
 			reply = append([]byte("-EXECABORT Transaction discarded because of: "), refusal...)
-		case len(edits.scans)+len(edits.hidden) > 0:
+		case len(edits.scans)+len(edits.hidden)+len(edits.denied) > 0:
 			reply = edits.apply(reply)
 		}
 		done(l, reply)
@@ -349,6 +355,13 @@ func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]b
 	}
 	dst = append(dst, multiFrame...)
 	for k, i := range commands {
+		if denied := tx.commands[i].denied; denied != nil { // a PING keeps its place
+			if edits.denied == nil {
+				edits.denied = map[int][]byte{}
+			}
+			dst, edits.denied[k+len(edits.hidden)] = append(dst, pingFrame...), denied
+			continue
+		}
 		use(tx.commands[i].db, k)
 		dst = append(dst, tx.frame(i)...)
 		if c := tx.commands[i].scan; c != nil {
@@ -368,6 +381,8 @@ type replyEdits struct {
 	scans map[int]*scan
 	// hidden are the positions of the router's own SELECTs, in order.
 	hidden []int
+	// denied are the errors that replace placeholders.
+	denied map[int][]byte
 }
 
 func (e replyEdits) apply(reply []byte) []byte {
@@ -384,6 +399,8 @@ func (e replyEdits) apply(reply []byte) []byte {
 			return appendBadPart(dst[:0])
 		case len(e.hidden) > 0 && e.hidden[0] == i:
 			e.hidden = e.hidden[1:]
+		case e.denied[i] != nil:
+			dst = append(dst, e.denied[i]...)
 		case scan != nil:
 			dst = scan.appendReply(dst, reply[at:at+n])
 		default:

@@ -55,6 +55,9 @@ func (l *loop) adoptUsers() {
 			}
 		}
 		s.limit()
+		if s.blocked != nil { // unblocking can send requests, so the loop must finish adopting the table first
+			l.post(s.recheckBlocked)
+		}
 	}
 }
 
