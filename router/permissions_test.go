@@ -25,7 +25,7 @@ func newUserNode(t *testing.T) (r *Router, setUser func(rules string)) {
 }
 
 func TestA2_ExecRechecksPermissions(t *testing.T) {
-	resptest.Needs(t, 7, 0)
+	resptest.Reference(t) // Redis 8.8 does not recheck keys at EXEC
 	t.Parallel()
 	r, setUser := newUserNode(t)
 	server := resptest.StartRedis(t)
