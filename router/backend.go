@@ -157,6 +157,10 @@ type backend struct {
 	// nil for none.
 	private bool
 	owner   *session
+	// largeFor is the client that last used a connection for large requests, and 0 on other connections. sentLarge is set
+	// on any connection once it has carried one.
+	largeFor  int64
+	sentLarge bool
 	// proven says that a reply has come. Only then does the back-off of the server end.
 	proven bool
 	// progress is when bytes last went in either direction. unsent is how many the kernel
@@ -259,6 +263,9 @@ func (b *backend) failed(err error) {
 // send queues one command for this connection.
 func (b *backend) send(q *request, raw []byte) {
 	b.fifo.push(q)
+	if len(raw) >= largeRequest/2 { // see isLarge
+		b.sentLarge = true
+	}
 	if b.out == nil && len(raw) > maxPooled {
 		b.out = b.l.pool.hold(raw)
 		b.markDirty()
@@ -360,6 +367,10 @@ func (b *backend) Closed(error) {
 
 // Ended is called by the loop when the server sends no more.
 func (b *backend) Ended() {
+	if b.mayBeRejected() {
+		b.giveUp(errLargeClosed)
+		return
+	}
 	if b.proven {
 		b.srv.lose()
 	}
@@ -465,6 +476,11 @@ func (b *backend) Readable(data []byte) {
 		}
 		used += n
 		last = n
+		if b.mayBeRejected() && isProtocolError(reply) {
+			b.srv.countWrites(writes)
+			b.giveUp(errLargeClosed)
+			return
+		}
 	}
 	b.srv.countWrites(writes)
 	if b.srv.health.OutputLimit > 0 && len(b.out) > 0 {
@@ -508,7 +524,7 @@ func (b *backend) drop(err error) {
 		return
 	}
 	sent := b.state == backendReady && err != errBackendNoLease
-	if sent && !b.proven && !b.srv.retired && b.srv.role != roleAbandoned {
+	if sent && !b.proven && err != errLargeClosed && !b.srv.retired && b.srv.role != roleAbandoned {
 		b.srv.backOff(errBackendUnproven)
 	}
 	b.state = backendClosed
@@ -517,6 +533,7 @@ func (b *backend) drop(err error) {
 			conns[b.lane] = nil
 		}
 	}
+	b.srv.removeLarge(b)
 	if b.private {
 		b.srv.removePrivate(b)
 	}
@@ -533,6 +550,7 @@ func (b *backend) drop(err error) {
 	why := lossOf(err, sent)
 	for q := b.fifo.pop(); q != nil; q = b.fifo.pop() {
 		q.lost = true
+		q.large = err == errLargeClosed
 		b.srv.stats.lost[why]++
 		if b.l.now-q.start+q.waited >= b.l.slowerThan {
 			b.srv.noteSlow(q)
@@ -572,7 +590,7 @@ func (b *backend) check(timeout time.Duration) {
 		b.refuse()
 	}
 	if b.state != backendReady || b.fifo.len() == 0 {
-		if b.private && b.owner == nil && b.state == backendReady && b.l.now-b.progress > int64(privateIdle) {
+		if (b.private || b.largeFor != 0) && b.owner == nil && b.state == backendReady && b.l.now-b.progress > int64(privateIdle) {
 			b.giveUp(errBackendClosed)
 		}
 		return

@@ -11,13 +11,15 @@ type connPath struct {
 	lane lane
 	// durable selects the connection on which writes wait for replicas.
 	durable bool
+	// large selects the session's connection for large requests.
+	large bool
 	// exclusive is for a request that uses a dedicated connection or takes several steps. Nothing else is in flight with it.
 	exclusive bool
 }
 
 // pathOf returns the path that a command needs.
 func (s *session) pathOf(cmd *command.Command) connPath {
-	p := connPath{lane: s.lane()}
+	p := connPath{lane: s.lane(), large: s.isLarge()}
 	switch cmd.Policy {
 	case command.PolicyBlock, command.PolicyScan, command.PolicyWatch, command.PolicyWait:
 		p.exclusive = true
@@ -40,21 +42,28 @@ func (s *session) enterPath(p connPath) bool {
 
 // enterExclusive is enterPath for a request whose command alone does not show that it needs an exclusive path.
 func (s *session) enterExclusive() bool {
-	return s.enterPath(connPath{lane: s.lane(), exclusive: true})
+	return s.enterPath(connPath{lane: s.lane(), large: s.isLarge(), exclusive: true})
 }
 
-// connection returns the shared connection to a server on the session's path.
+// connection returns the connection to a server on the session's path.
 func (s *session) connection(srv *server, cmd *command.Command) (*backend, error) {
 	durable := false
 	if isWrite(cmd) {
 		s.wrote |= setOf(srv.group)
 		durable = s.l.table.limits.durableReplicas > 0
 	}
-	if !durable && !s.path.durable || srv.role == roleReplica {
+	var b *backend
+	var err error
+	waits := (durable || s.path.durable) && srv.role != roleReplica
+	switch {
+	case s.path.large:
+		b, err = srv.readyLarge(s.id, s.path.lane, waits)
+	case waits:
+		b, err = srv.readyDurable(s.path.lane)
+	default:
 		return srv.ready(s.path.lane)
 	}
-	b, err := srv.readyDurable(s.path.lane)
-	if err == nil && durable {
+	if err == nil && durable && waits {
 		b.durable.writes = true
 	}
 	return b, err

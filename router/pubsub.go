@@ -453,7 +453,7 @@ func (b *backend) answerCount(channel []byte) {
 		counts = resp.AppendBulkString(counts, sub.name)
 		counts = resp.AppendInt(counts, int64(len(c.sessions)))
 	}
-	if to, err := b.srv.ready(0); err == nil && bytes.HasPrefix(channel, []byte(answerChannel)) {
+	if to, err := b.srv.readyFor(0, len(counts)); err == nil && bytes.HasPrefix(channel, []byte(answerChannel)) {
 		to.sendOwn(string(resp.AppendCommand(nil, []byte("PUBLISH"), channel, counts)))
 	}
 }

@@ -67,6 +67,8 @@ type request struct {
 	silent, bound bool
 	// lost says that the reply is not the server's: there was none.
 	lost bool
+	// large is set if its size may be the reason.
+	large bool
 	// takes says that the reply is all that is left of what the request has taken away.
 	takes bool
 	// readonly requests change nothing, however late they run. isWait marks the router's own
@@ -159,7 +161,7 @@ func (l *loop) complete(q *request, reply []byte) {
 		l.loseLease(q)
 		return
 	}
-	if q.lost && q.sess != nil {
+	if q.lost && !q.large && q.sess != nil {
 		reply = q.sess.answerLost(q, reply)
 	}
 	l.leave(q)

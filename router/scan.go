@@ -188,7 +188,7 @@ func (p *page) ask(cursor uint64) {
 		}
 		return
 	}
-	b, err := srv.ready(p.lane)
+	b, err := srv.readyFor(p.lane, len(frame))
 	if err != nil {
 		l.complete(p.q, srv.appendError(nil, err))
 		return

@@ -20,6 +20,8 @@ type server struct {
 	conns, durables []*backend
 	// privates are those that one session at a time has, see private.
 	privates []*backend
+	// larges are the connections for large requests, see readyLarge.
+	larges []*backend
 	// failures counts the failed attempts to connect in a row, retryAt is the time of the
 	// next one, and lastErr says why the last one failed.
 	failures int
@@ -99,7 +101,7 @@ func (s *server) backOff(err error) {
 // allConns returns the connections that the server has now; some may be opening.
 func (s *server) allConns() []*backend {
 	var all []*backend
-	for _, conns := range [][]*backend{s.conns, s.durables, s.privates} {
+	for _, conns := range [][]*backend{s.conns, s.durables, s.privates, s.larges} {
 		for _, b := range conns {
 			if b != nil {
 				all = append(all, b)

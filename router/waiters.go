@@ -174,7 +174,7 @@ func (q *waiters) offerAll() {
 // the key exists, so nothing changes unnoticed (COMMANDS B2).
 func (q *waiters) look(srv *server) {
 	q.changed, q.at, q.lookedAt = false, srv, q.l.now
-	b, err := srv.ready(lane(q.key.db + trackedLanes))
+	b, err := srv.readyFor(lane(q.key.db+trackedLanes), len(q.key.name))
 	if err != nil {
 		q.ready, q.retry = true, true // a server without RESP3 is polled
 		return
