@@ -524,7 +524,8 @@ func (b *backend) drop(err error) {
 		return
 	}
 	sent := b.state == backendReady && err != errBackendNoLease
-	if sent && !b.proven && err != errLargeClosed && !b.srv.retired && b.srv.role != roleAbandoned {
+	large := err == errLargeClosed || err == errLargeEvicted
+	if sent && !b.proven && !large && !b.srv.retired && b.srv.role != roleAbandoned {
 		b.srv.backOff(errBackendUnproven)
 	}
 	b.state = backendClosed
@@ -550,7 +551,7 @@ func (b *backend) drop(err error) {
 	why := lossOf(err, sent)
 	for q := b.fifo.pop(); q != nil; q = b.fifo.pop() {
 		q.lost = true
-		q.large = err == errLargeClosed
+		q.large = large
 		b.srv.stats.lost[why]++
 		if b.l.now-q.start+q.waited >= b.l.slowerThan {
 			b.srv.noteSlow(q)

@@ -166,7 +166,7 @@ func (w *blocked) send(slot int, frame []byte, done func(reply []byte, lost bool
 	t := l.newRequest(nil, uint8(w.cmd.Family))
 	t.takes, t.bound = true, l.bound(w.cmd)
 	t.then = func(l *loop, t *request, reply []byte) {
-		lost := t.lost
+		lost := t.lost && !t.large  // a retry would be rejected too
 		if t.bound && !l.leased() { // the slot may have been given away meanwhile
 			if w.s.blocked == w {
 				w.s.abort()

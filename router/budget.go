@@ -129,13 +129,14 @@ func (l *loop) makeRoom(n, total int, spared *session) bool {
 		}
 	}
 	for _, c := range l.consumers() {
-		if c.held <= total || c.s == spared {
+		if c.held <= total || c.s != nil && c.s == spared {
 			continue
 		}
 		if c.held < elsewhere && l.claimFrom(holder, n, total) {
 			return true
 		}
-		if c.s.evict(); l.claim(n, 0) {
+		l.memory.largest.Store(0) // until the next search
+		if c.evict(); l.claim(n, 0) {
 			return true
 		}
 	}
@@ -153,28 +154,39 @@ func (l *loop) claimFrom(holder *loop, n, total int) bool {
 	}
 	holder.post(func() {
 		if all := holder.consumers(); len(all) > 0 && all[0].held > total && holder.freeMemory() < int64(n) {
-			all[0].s.evict()
+			all[0].evict()
+			holder.memory.largest.Store(0)
 		}
 	})
 	return true
 }
 
+// consumer is a client, or a backend with a large request or reply in transit.
 type consumer struct {
-	s    *session
-	held int
+	s     *session // the client that it belongs to, if known
+	held  int
+	evict func()
 }
 
-// consumers returns the loop's clients that hold more than their fair share, largest first.
+// consumers returns the loop's consumers that hold more than their fair share, largest first.
 func (l *loop) consumers() (all []consumer) {
 	share := int(min(fairShare, l.table.limits.nodeMemory/2/max(l.r.clients.Load(), 1)))
-	largest := 0
 	for _, s := range l.sessions {
 		if held := s.heldMemory(); held > share {
-			all, largest = append(all, consumer{s, held}), max(largest, held)
+			all = append(all, consumer{s, held, s.evict})
 		}
 	}
-	l.memory.largest.Store(int64(largest))
+	for _, srv := range l.servers {
+		for _, b := range srv.allConns() {
+			all = b.appendConsumers(all)
+		}
+	}
 	slices.SortFunc(all, func(a, b consumer) int { return cmp.Compare(b.held, a.held) })
+	largest := 0
+	if len(all) > 0 {
+		largest = all[0].held
+	}
+	l.memory.largest.Store(int64(largest))
 	return all
 }
 
@@ -226,7 +238,6 @@ func (s *session) charge() {
 
 // evict closes the session to free its memory. The client gets an error unless replies are outstanding.
 func (s *session) evict() {
-	defer s.l.memory.largest.Store(0) // until the next search
 	if s.head == nil && s.conn.Unsent() == 0 && len(s.out) == 0 && s.pause&pauseClosing == 0 {
 		held := s.heldMemory()
 		s.forget()

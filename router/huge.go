@@ -127,6 +127,22 @@ func (b *backend) gatherHuge(data []byte) []byte {
 	return rest
 }
 
+// appendConsumers adds what the backend can give up at the expense of a single client.
+func (b *backend) appendConsumers(all []consumer) []consumer {
+	q := b.fifo.peek()
+	if q == nil {
+		return all
+	}
+	owner := q.whole().sess
+	if cap(b.in) > maxPooled && b.scan.Need() > 0 && b.in[0] != '>' {
+		return append(all, consumer{owner, cap(b.in), b.startSkipping})
+	}
+	if b.largeFor != 0 && owner != nil && len(b.out)+b.unsent > maxPooled {
+		return append(all, consumer{owner, len(b.out) + b.unsent, func() { b.giveUp(errLargeEvicted) }})
+	}
+	return all
+}
+
 func (b *backend) startSkipping() {
 	head := b.in
 	b.l.complain("reply dropped: the node's memory budget is exhausted (node-memory-limit)",

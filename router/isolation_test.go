@@ -28,7 +28,7 @@ func TestServerLimitsFailOnlyTheSender(t *testing.T) {
 			{{"SET", a, value}},
 			{{"MSET", a, value, b, "1"}},
 			{{"GET", "{" + a + "}" + value}},
-			{{"BLPOP", "{" + a + "}" + value, "1"}},
+			{{"BLPOP", "{" + a + "}" + value, "30"}},
 			{{"PUBLISH", a, value}},
 			{{"SUBSCRIBE", value}},
 			{{"SCAN", "0", "MATCH", value}},
@@ -40,7 +40,7 @@ func TestServerLimitsFailOnlyTheSender(t *testing.T) {
 			for _, args := range commands {
 				reply = w.do(args...)
 			}
-			if reply[0] != '-' && name != "SCRIPT" { // which one group has accepted
+			if reply[0] != '-' {
 				t.Errorf("%s, %s: got %.100q", limit, name, reply)
 			}
 			_ = r.eachLoop(t.Context(), func(*loop) {
@@ -51,6 +51,47 @@ func TestServerLimitsFailOnlyTheSender(t *testing.T) {
 			other.wantReply(okText, "SELECT", strconv.Itoa(db+1)) // needs a new connection
 			other.wantReply(okText, "SET", a, "1")
 			w.wantReply(bulk("old"), "GET", a)
+		}
+	}
+}
+
+// TestTransfersAreEvicted: a large request or reply that is stuck at one server makes way for a smaller request to another.
+func TestTransfersAreEvicted(t *testing.T) {
+	t.Parallel()
+	value := strings.Repeat("x", 30<<20)
+	for _, verb := range []string{"GET", "SET"} {
+		resume, want := make(chan struct{}), droppedText
+		stuck := startFake(t, fakeScript{command: func(conn net.Conn, _ []string) bool {
+			say(conn, bulk(value)[:20<<20])
+			select {
+			case <-resume:
+			case <-t.Context().Done():
+			}
+			return say(conn, bulk(value)[20<<20:])
+		}}).Addr
+		servers := []*resptest.Server{resptest.StartRedis(t), resptest.StartRedis(t)}
+		r := newRouter(t, Config{Loops: 1}, withSettings(t, newState(t, stuck, servers[0].Addr, servers[1].Addr), "node-memory-limit", "32mb"))
+		w := dialWire(t, r)
+		if verb == "GET" {
+			w.send(frameOf("GET", keysOf(r, 1, 1, "k")[0]))
+		} else {
+			servers[0].Pause(t)
+			defer servers[0].Continue(t)
+			w.send(frameOf("SET", keysOf(r, 2, 1, "k")[0], value))
+			want = errLargeEvicted.Error()
+		}
+		resptest.WaitFor(t, "the transfer is stuck", func() (ok bool) {
+			_ = r.eachLoop(t.Context(), func(l *loop) {
+				ok = l.usedMemory() > 29<<20 && (verb == "GET" || len(l.servers[1].larges) > 0)
+			})
+			return ok
+		})
+		if got := dialWire(t, r).do("SET", keysOf(r, 3, 1, "k")[0], value[:5<<20]); got != okText {
+			t.Errorf("%s: the smaller request got %q", verb, got)
+		}
+		close(resume)
+		if got := w.read(); !strings.Contains(got, want) {
+			t.Errorf("%s: got %.200q", verb, got)
 		}
 	}
 }

@@ -17,6 +17,8 @@ const largeRequest = 1<<20 - 64<<10
 
 var errLargeClosed = errors.New("connection lost during a large request (check the server's proto-max-bulk-len and client-query-buffer-limit), outcome unknown")
 
+var errLargeEvicted = errors.New("large request aborted because the proxy's memory is exhausted (node-memory-limit), outcome unknown")
+
 // isLarge reports whether the request that is being dispatched is large.
 func (s *session) isLarge() bool {
 	size := len(s.l.current)

@@ -220,6 +220,9 @@ func (s *session) transactionConn(srv *server, cmd *command.Command) (*backend, 
 
 // sendOwn sends a command of the router's own, whose reply does not matter.
 func (b *backend) sendOwn(frame string) {
+	if len(frame) >= largeRequest && b.largeFor == 0 {
+		return // the server might close the connection
+	}
 	q := b.l.newRequest(nil, 0)
 	q.readonly, q.then = true, func(l *loop, q *request, _ []byte) { l.freeRequest(q) }
 	b.send(q, []byte(frame))

@@ -50,7 +50,7 @@ func TestMemoryCap(t *testing.T) {
 			}
 		}},
 		{"concurrent SETs", 0, func(n *cappedNode) {
-			if !slices.Contains(n.all(6, encode("SET", "a", value(k*300<<17)), "+OK", "-OOM"), "+OK") {
+			if !slices.Contains(n.all(6, encode("SET", "a", value(k*300<<17)), "+OK", "-OOM", "-ERR group"), "+OK") {
 				n.t.Error("no SET succeeded")
 			}
 		}},
