@@ -1,13 +1,11 @@
 package router
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"math"
 	"time"
 
-	"codis/router/poll"
 	"codis/router/resp"
 )
 
@@ -168,56 +166,6 @@ type backend struct {
 	// missing is how much was to come of a reply that is passed on, see pass.
 	progress        int64
 	unsent, missing int
-}
-
-// dial runs on a goroutine: it connects, authenticates, names the connection and
-// selects the database, and hands the socket to the loop, which calls opened.
-func (b *backend) dial(ctx context.Context) {
-	limits := &b.l.r.table.Load().limits
-	opts := resp.ClientOptions{
-		Addr: b.srv.addr, User: b.srv.user, Password: b.srv.password, TLS: b.srv.tls,
-		Name: b.l.r.connName(), DB: b.lane.db(), Protocol: b.lane.protocol(),
-		DialTimeout: limits.dialTimeout, Timeout: limits.dialTimeout,
-	}
-	if b.lane == listenerLane {
-		opts.Name = b.l.r.listenerName()
-	}
-	if err := b.connect(ctx, opts); err != nil {
-		b.l.post(func() { b.failed(err) })
-	}
-}
-
-func (b *backend) connect(ctx context.Context, opts resp.ClientOptions) error {
-	client, err := resp.Dial(ctx, opts)
-	if err != nil {
-		return err
-	}
-	replies, err := client.Pipeline(ctx, []string{"CLIENT", "ID"}, []string{"MULTI"}, []string{"EXEC"})
-	if err != nil {
-		return err
-	}
-	b.clientID = replies[0].Int
-	b.transacts = replies[1].Err() == nil && replies[2].Err() == nil
-	if b.runID, err = askRunID(ctx, client); err == nil {
-		err = b.l.r.scripts.load(ctx, client, b.runID)
-	}
-	if err != nil {
-		_ = client.Close()
-		return err
-	}
-	if b.lane.tracked() {
-		_, err := client.Do(ctx, "CLIENT", "TRACKING", "ON")
-		b.tracks = err == nil // older servers, and some users, can't: then keys are asked for at each tick
-	}
-	conn, err := client.Detach()
-	if err != nil {
-		_ = client.Close()
-		return err
-	}
-	return b.l.take(conn, func(c socket) poll.Handler {
-		b.opened(c)
-		return b
-	})
 }
 
 // opened is called by the loop once the connection is registered.

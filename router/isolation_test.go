@@ -40,7 +40,7 @@ func TestServerLimitsFailOnlyTheSender(t *testing.T) {
 			for _, args := range commands {
 				reply = w.do(args...)
 			}
-			if reply[0] != '-' {
+			if reply[0] != '-' && name != "SCRIPT" { // the other group accepts the script
 				t.Errorf("%s, %s: got %.100q", limit, name, reply)
 			}
 			_ = r.eachLoop(t.Context(), func(*loop) {

@@ -260,7 +260,7 @@ func (s *session) broadcast(cmd *command.Command, args [][]byte, frame []byte) (
 		}
 		pieces = append(pieces, piece{b: b})
 	}
-	if !s.path.large && !s.shareScript(cmd, args, frame) { // a large script would be reloaded over shared connections
+	if !s.shareScript(cmd, args, frame) {
 		return false
 	}
 	parts := len(pieces)
