@@ -26,14 +26,11 @@ var Available = sync.OnceValue(func() int64 {
 			least = min(least, limit)
 		}
 	}
-	return int64(min(least, rlimit(unix.RLIMIT_DATA, idleData), rlimit(unix.RLIMIT_AS, idleAddressSpace)))
+	return int64(min(least, rlimit(unix.RLIMIT_DATA, idleData), addressSpace()))
 })
 
-// Resource limits count mappings, not resident pages. These are about the sizes of an idle node.
-const (
-	idleData         = 192 << 20
-	idleAddressSpace = 2 << 30
-)
+// idleData is about what an idle node has mapped. Resource limits count mappings, not resident pages.
+const idleData = 192 << 20
 
 // rlimit returns a resource limit, reduced if the idle process takes more than a quarter of it.
 func rlimit(resource int, idle uint64) uint64 {
