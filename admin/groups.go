@@ -228,7 +228,7 @@ func serverOf(srv topology.Server, g topology.Group, h probe.Health, seen bool) 
 	}
 	s.State, s.Seen = h.State.String(), new(string)
 	if h.State == probe.StateUp && h.Diverged(g) {
-		s.State, s.Error, h.LagBytes = "diverged", "it has rejected replicated commands", probe.LagUnknown
+		s.State, s.Error, h.LagBytes = "diverged", "it rejected replicated commands or lacks keys", probe.LagUnknown
 	}
 	*s.Seen = s.State
 	if h.Err != nil {

@@ -108,7 +108,7 @@ func (w *warner) server(obs Observation, g topology.Group, addr string, slots in
 		w.add(LevelDegraded, "replica-link", "the replica %s of group %d is not connected to its master; check its log", addr, g.ID)
 	}
 	if !master && h.Diverged(g) {
-		w.add(LevelDegraded, "replica-diverged", "the replica %s of group %d has diverged (it rejected replicated commands, see its log); it is not promoted, read from, backed up or counted for durability; "+
+		w.add(LevelDegraded, "replica-diverged", "the replica %s of group %d has diverged (it rejected replicated commands or lacks keys, see its log); it is not promoted, read from, backed up or counted for durability; "+
 			"give it its master's version and modules, then restart it or run CONFIG RESETSTAT on it to start a full resynchronization", addr, g.ID)
 	}
 	if master && h.Durable == redis.DurableNo {
@@ -266,7 +266,7 @@ func (w *holdWatch) look(s *topology.State, now time.Time) map[uint64]time.Durat
 
 // errorOf is because for the error of a server.
 func errorOf(h probe.Health) string {
-	if h.Err == nil {
+	if h.Err == nil || h.State == probe.StateBusy { // its hint is for scripts that can be killed
 		return ""
 	}
 	return because(h.Err.Error())

@@ -274,7 +274,11 @@ func (b *batch) end(ctx context.Context, held uint64, until time.Time) error {
 	if givesEvents(b.c.store.State()) {
 		b.mover.Announce(ctx, b.epoch)
 	}
-	_, err = b.c.propose(ctx, topology.SlotsSwitch{Job: b.job, Epoch: b.epoch})
+	cutover := topology.SlotsSwitch{Job: b.job, Epoch: b.epoch}
+	if b.c.store.State().Format >= 6 {
+		cutover.Target = b.mover.Replicated()
+	}
+	_, err = b.c.propose(ctx, cutover)
 	return stale(err)
 }
 

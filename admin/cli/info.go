@@ -11,7 +11,7 @@ import (
 
 // healths say what the health of a cluster means for clients.
 var healths = map[string]string{
-	"ok": "all keys are served", "degraded": "all keys are served, but something needs attention", "critical": "some keys are not served", "down": "no key is served",
+	"ok": "all keys are served", "degraded": "all keys are served, but something needs attention", "critical": "some keys are not served, or data is at risk", "down": "no key is served",
 }
 
 // printInfo answers the questions of somebody who is paged: are clients all right, what is wrong, what has just happened. On a

@@ -40,6 +40,7 @@ func TestSafetyF8Diverged(t *testing.T) {
 	c := newCluster(t, 1, []string{master.Addr, replica.Addr})
 	node := c.addr(0)
 	do(t, node, "CODIS.CONFIG", "SET", "read-from", "replica")
+	do(t, node, "HMSET", "h", "f", "old")
 	do(t, node, "HSET", "h", "f", "v")
 	if _, err := try(t, node, "CODIS.GROUP", "PROMOTE", "1", replica.Addr); err == nil {
 		t.Fatal("the replica was promoted before a probe had noticed")
@@ -55,8 +56,11 @@ func TestSafetyF8Diverged(t *testing.T) {
 	if _, err := try(t, node, "SET", "k", "v"); err == nil || !strings.Contains(err.Error(), "NOREPLICAS") {
 		t.Errorf("a durable write: %v", err)
 	}
+	do(t, node, "CODIS.GROUP", "DETACH", "1", replica.Addr, "FORCE")
 	replica.Do(t, "SAVE")
 	replica.RestartWith(t, "--replicaof", "127.0.0.1", fmt.Sprint(master.Port))
+	waitResult(t, replica.Addr, "master_link_status:up", "INFO")
+	do(t, node, "CODIS.GROUP", "ATTACH", "1", replica.Addr)
 	waitGroup(t, c, 0, "the repair", func(g topology.Group) bool { return !g.HasDiverged(replica.Addr) })
 	if got := replica.Do(t, "HGET", "h", "f"); got != "v" {
 		t.Errorf("the repaired replica has %q", got)
@@ -173,4 +177,20 @@ func TestHeartbeatIsInvisible(t *testing.T) {
 	if found := flat(do(t, node, "CODIS.FSCK")); strings.Contains(found, "heartbeat") {
 		t.Errorf("fsck: %s", found)
 	}
+}
+
+// TestRollbackBeforeAMigration: everything restarts from snapshots that predate a finished job.
+func TestRollbackBeforeAMigration(t *testing.T) {
+	t.Parallel()
+	source, target := resptest.StartRedis(t), replicated(t, 1)
+	c := newCluster(t, 1, []string{source.Addr}, addrsOf(target))
+	do(t, c.addr(0), "SET", "{"+resptest.Tag(0)+"}", "v")
+	waitResult(t, target[0].Addr, "OK", "SAVE")
+	runJob(t, c, topology.SlotMove{Start: 0, End: 9, From: 1, To: 2})
+	c.stop(0)
+	for _, s := range target {
+		s.Restart(t)
+	}
+	c.start(0)
+	waitResult(t, c.addr(0), "predates the last migration", "CODIS.INFO")
 }

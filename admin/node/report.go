@@ -142,6 +142,9 @@ func (n *Node) errorRates(rates []router.ErrorRate) admin.List[admin.ErrorRate] 
 	for _, r := range rates {
 		e := admin.ErrorRate{Code: r.Code, PerSecond: r.PerSecond}
 		if id, _, known := state.FindServer(r.Server); known {
+			if r.Code == "MISCONF" && r.Server != state.Groups[id].Master {
+				continue // the warning would blame its successor
+			}
 			group := int64(id)
 			e.Group = &group
 		}

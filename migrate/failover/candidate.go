@@ -126,7 +126,7 @@ func (m member) able(r rule) error {
 }
 
 // errDiverged is returned for a replica whose offset says nothing about its data (SAFETY F8).
-var errDiverged = errors.New("it has diverged: it rejected replicated commands, so it lacks data")
+var errDiverged = errors.New("it has diverged: it rejected replicated commands or lacks keys")
 
 func (m member) diverged(r rule) bool { return m.Rejected > 0 || slices.Contains(r.diverged, m.addr) }
 

@@ -90,9 +90,9 @@ func (t *promoting) catchUp(ctx context.Context) error {
 	}
 	_, err = t.old.Do(ctx, "CLIENT", "PAUSE", fmt.Sprint(pauseFor.Milliseconds()), "WRITE")
 	t.paused = err == nil // Redis has this from 6.2 on
-	master, err := redis.AskReplication(ctx, t.old)
+	master, err := redis.Ask(ctx, t.old)
 	if err != nil {
-		return redis.Explain(t.From, err)
+		return err
 	}
 	if master.Role != redis.RoleMaster {
 		return fmt.Errorf("server %s: it is not a master any more", t.From)
@@ -107,7 +107,7 @@ func (t *promoting) catchUp(ctx context.Context) error {
 		switch {
 		case err != nil:
 			return err
-		case now.Rejected > 0:
+		case now.Rejected > 0, lacksKeys(now, master):
 			return fmt.Errorf("server %s can't be promoted: %w", t.To, errDiverged)
 		case now.Role == redis.RoleReplica && now.ReplID == master.ReplID && now.Offset >= master.Offset:
 			t.before.Replication = now.Replication

@@ -7,6 +7,7 @@ import (
 	"codis/migrate/probe"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
+	"codis/router/resp"
 )
 
 // A replica that rejects a replicated command still advances its offset (SAFETY F8):
@@ -25,10 +26,25 @@ func (d *decision) diverged() {
 	}
 }
 
-// repair resynchronizes a connected, diverged replica once its error counter has been reset. A replica that may be
+// lacksKeys reports whether a replica has fewer keys than its master at the same offset. A replica does not expire keys
+// itself, so this proves a divergence even after a restart has reset its error counter.
+func lacksKeys(replica, master redis.Facts) bool {
+	return replica.LinkUp && !replica.Loading && replica.ReplID == master.ReplID && replica.Offset == master.Offset && replica.TotalKeys() < master.TotalKeys()
+}
+
+// compareKeyCounts records the replicas that lack keys, from the samples of a heartbeat.
+func (r *run) compareKeyCounts(ctx context.Context, g topology.Group, master resp.Info, replicas map[string]resp.Info) {
+	for addr, info := range replicas {
+		if !g.HasDiverged(addr) && lacksKeys(redis.ParseFacts(addr, info), redis.ParseFacts(g.Master, master)) {
+			_ = r.do(ctx, action{step: stepDiverged, group: g.ID, addr: addr}) // the next heartbeat tries again
+		}
+	}
+}
+
+// repair resynchronizes a connected, diverged replica once its error and eviction counters are zero. A replica that may be
 // unable to load the master's snapshot keeps the data that it has.
 func (d *decision) repair(h probe.Health) {
-	if d.g.HasDiverged(h.Addr) && h.Rejected == 0 && h.Version != "" && !h.OlderThan(d.master.Capabilities) {
+	if d.g.HasDiverged(h.Addr) && h.Rejected+h.Evicted == 0 && h.Version != "" && !h.OlderThan(d.master.Capabilities) {
 		d.add(action{step: stepRepair, addr: h.Addr})
 	}
 }

@@ -101,6 +101,7 @@ func (r *run) markOnce(ctx context.Context, m *marker, s *topology.State, g topo
 	if !hasHeartbeat(s, g) {
 		return true, nil
 	}
+	r.compareKeyCounts(ctx, g, info, infos)
 	infos[g.Master] = info
 	h, rewriting := newHeartbeat(s, g, infos)
 	h.Down = disconnected(g, seen, info)
@@ -163,13 +164,13 @@ func disconnected(g topology.Group, seen map[string]probe.Health, master resp.In
 	return down
 }
 
-// sampleReplicas returns the INFO of the reachable replicas that have an AOF, by address.
+// sampleReplicas returns the INFO of the reachable replicas, by address.
 func (m *marker) sampleReplicas(ctx context.Context, s *topology.State, g topology.Group, seen map[string]probe.Health) map[string]resp.Info {
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()
 	infos := map[string]resp.Info{}
 	for _, server := range g.Servers {
-		if h := seen[server.Addr]; server.Addr == g.Master || h.Failures > 0 || h.State == probe.StateUp && !h.AOF {
+		if h := seen[server.Addr]; server.Addr == g.Master || h.Failures > 0 {
 			continue
 		}
 		if replies, err := m.send(ctx, redis.TargetFor(s, g.ID, server.Addr), []string{"INFO"}); err == nil {

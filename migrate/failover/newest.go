@@ -154,13 +154,15 @@ func (e evidence) absent(best dataCopy) *dataCopy {
 
 // rollback returns the evidence that a copy lacks writes that the group once had; empty if there is none.
 func (e evidence) rollback(c dataCopy) string {
-	had := e.hadKeys()
+	had, migrated := e.hadKeys(), e.g.Migrated
 	switch h := c.at.Heartbeat; {
 	case c.at.Promoted < e.g.Promoted && (h == nil || h.Epoch < e.g.Promoted):
 		return fmt.Sprintf("the newest copy, at %s, predates the promotion of %s", c.addr, e.g.Master)
+	case migrated != nil && migrated.ReplID == e.rule.replID && c.at.AOF == nil && c.at.Lacks(position.Heartbeat{Epoch: e.g.Epoch, ReplID: migrated.ReplID, Offset: migrated.Offset}):
+		return fmt.Sprintf("the newest copy, at %s, predates the last migration to this group; CODIS.FSCK REPAIR RESCUE recovers keys that the source still has", c.addr)
 	case e.written.ReplID == e.rule.replID && e.written.Epoch != 0 && c.at.Lacks(e.written):
 		return fmt.Sprintf("the newest copy, at %s, ends before offset %d, which the master had reached", c.addr, e.written.Offset)
-	case h == nil && 2*c.loaded < had: // the count is seconds old, so a small difference proves nothing
+	case h == nil && c.at.AOF.Empty() && 2*c.loaded < had: // the count is seconds old, so a small difference proves nothing
 		return fmt.Sprintf("the newest copy, at %s, has %d keys where the master had %d", c.addr, c.at.Keys, had)
 	}
 	for _, other := range e.copies {

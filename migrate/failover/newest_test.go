@@ -28,7 +28,7 @@ func (c *cluster) waitHeartbeat(want func(h *position.Heartbeat) bool) {
 			return false
 		}
 		for addr, seen := range c.prober.Snapshot() {
-			if _, ok := h.AOFs[addr]; !ok && seen.AOF && seen.LinkUp && seen.State == probe.StateUp {
+			if _, ok := h.AOFs[addr]; !ok && len(h.Down) == 0 && seen.LinkUp && askMember(c.tb.Context(), c.target(addr)).err == nil && c.servers[addr].Setting(c.tb, "appendonly") == "yes" {
 				return false
 			}
 		}
@@ -73,7 +73,7 @@ func TestSafetyF4NewestWins(t *testing.T) {
 	modes := map[string][]string{"rdb": nil, "aof": kept}
 	for _, masterMode := range []string{"rdb", "aof"} {
 		for _, replicaMode := range []string{"rdb", "aof"} {
-			for _, scenario := range []string{"master newer", "replica newer", "replica newer by a heartbeat", "replica newer and alive", "replica newer after FLUSHALL"} {
+			for _, scenario := range []string{"master newer", "replica newer", "replica newer by a heartbeat", "replica newer and alive", "replica newer after FLUSHALL", "replica newer, restarted twice"} {
 				t.Run(masterMode+" "+replicaMode+" "+scenario, func(t *testing.T) {
 					t.Parallel()
 					newestWins(t, newCluster(t, clusterSpec{replicas: 1, each: map[int][]string{0: modes[masterMode], 1: modes[replicaMode]}}), scenario)
@@ -116,6 +116,12 @@ func newestWins(t *testing.T, c *cluster, scenario string) {
 		newer.Restart(t)
 	}
 	older.Restart(t)
+	if strings.HasSuffix(scenario, "twice") {
+		for _, s := range c.servers {
+			save(t, s)
+			s.Restart(t)
+		}
+	}
 	c.wake()
 	if got := c.waitRecovered(); got != newer {
 		t.Fatalf("%s is the master, want %s; history:\n%s", got.Addr, newer.Addr, c.history())
@@ -253,4 +259,28 @@ func TestChainedReplicaIsRepointed(t *testing.T) {
 	probetest.Wait(t, c.prober, chained.Addr, "the chain", func(h probe.Health) bool { return h.LinkUp && h.MasterAddr == middle.Addr })
 	c.wake()
 	probetest.Wait(t, c.prober, chained.Addr, "a direct link", func(h probe.Health) bool { return h.LinkUp && h.MasterAddr == c.first.Addr })
+}
+
+// TestMissingKeysAreADivergence: the replica's error counter was reset before any probe saw it.
+func TestMissingKeysAreADivergence(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, clusterSpec{replicas: 1, each: map[int][]string{1: {"--replica-read-only", "no"}}})
+	c.write(20)
+	c.others()[0].Do(t, "DEL", "key7")
+	c.wait("the repair", func(topology.Group) bool { return strings.Contains(c.history(), "fully resynchronized") })
+	if got := c.others()[0].Do(t, "GET", "key7"); got != "v" {
+		t.Errorf("the key is %q", got)
+	}
+}
+
+// TestDeletionsAreNoRollback: an AOF with fewer keys than the last probe saw has recorded their deletion.
+func TestDeletionsAreNoRollback(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, clusterSpec{args: kept})
+	c.write(20)
+	c.first.Do(t, "FLUSHALL")
+	c.first.Restart(t)
+	if c.waitRecovered(); c.group().Rollback != nil {
+		t.Errorf("history:\n%s", c.history())
+	}
 }

@@ -361,11 +361,22 @@ func (t *promoting) outcome(ctx context.Context) (topology.PromotionDone, error)
 	}
 	done.Origin = t.origin(f)
 	done.Fork, done.Note = t.fork(ctx, f)
-	done.Note = strings.TrimPrefix(done.Note+t.raised, "; ")
+	done.Note = strings.TrimPrefix(done.Note+t.raised+t.olderReplicas(f), "; ")
 	if t.Kind == topology.PromotionReplace || t.Force {
 		done.Note += t.functions(ctx)
 	}
 	return done, nil
+}
+
+// olderReplicas warns about servers that may reject the new master's commands.
+func (t *promoting) olderReplicas(master redis.Facts) (note string) {
+	seen := t.run.c.cfg.Watcher.Snapshot()
+	for _, server := range t.g.Servers {
+		if h := seen[server.Addr]; server.Addr != t.To && h.Version != "" && h.OlderThan(master.Capabilities) {
+			note += fmt.Sprintf("; warning: %s is older than the new master and may diverge, upgrade it", server.Addr)
+		}
+	}
+	return note
 }
 
 // functions gives the function libraries of the other groups to a master that does

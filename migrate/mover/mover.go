@@ -95,6 +95,8 @@ type Mover struct {
 	marked         map[int]bool
 	skips          int // how many further pages are read without a look for short strings
 
+	replicated *topology.Position // see Replicated
+
 	dirty dirty
 	names names
 	yield yield

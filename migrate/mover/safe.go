@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"codis/migrate/pipeline"
+	"codis/raftstore/topology"
 	"codis/router/resp"
 )
 
@@ -71,8 +72,12 @@ func (m *Mover) onReplicas(ctx context.Context, until time.Time) error {
 			return fmt.Errorf("replica %s of the target has diverged: it rejected %d replicated commands; see its log", c.Addr(), n)
 		}
 	}
+	m.replicated = &topology.Position{ReplID: target.replID, Offset: target.at}
 	return nil
 }
+
+// Replicated returns the target's position after Finish; nil if it has no replicas.
+func (m *Mover) Replicated() *topology.Position { return m.replicated }
 
 func sleep(ctx context.Context, d time.Duration) error {
 	select {

@@ -108,6 +108,10 @@ func (c Copy) end(h *Heartbeat) span {
 		// An offset also counts PING, PUBLISH and REPLCONF.
 		return span{least: min(h.Offset, c.Offset), most: c.Offset, estimate: c.Offset, known: true}
 	}
+	if c.ReplID != "" && c.Heartbeat != nil && c.Offset > h.Offset {
+		// The snapshot was saved again after a restart. That changes the replication ID, but the offset continues.
+		return span{least: h.Offset, most: c.Offset, estimate: c.Offset, known: true}
+	}
 	return span{}
 }
 

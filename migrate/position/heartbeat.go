@@ -47,6 +47,9 @@ func AOFOf(info resp.Info) *AOF {
 // emptyBase is larger than a base file without keys, and smaller than one with a heartbeat.
 const emptyBase = 128
 
+// Empty reports whether there is no file, or one without any write.
+func (f *AOF) Empty() bool { return f == nil || f.Size <= emptyBase }
+
 // since returns how much the file has grown. ok is false if there is no file, or if it was rewritten.
 func (f *AOF) since(then AOF) (growth int64, ok bool) {
 	if f == nil {

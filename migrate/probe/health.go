@@ -141,8 +141,6 @@ type Load struct {
 	// Misses are those of reads.
 	OpsPerSecond, Clients, Hits, Misses int64
 	CPU                                 time.Duration
-	// AOF says that it writes an append-only file.
-	AOF bool
 	// Told is when it was asked for this.
 	Told time.Time
 }

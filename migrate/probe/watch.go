@@ -323,7 +323,6 @@ func (o *observation) readAll(addr string, r resp.Reply) {
 	}
 	o.runID = info["run_id"]
 	load := Load{
-		AOF:    info["aof_enabled"] == "1",
 		Memory: info.Int("used_memory"), Counted: info.Int("used_memory") - info.Int("mem_not_counted_for_evict"), Evicted: info.Int("evicted_keys"),
 		OpsPerSecond: info.Int("instantaneous_ops_per_sec"), Clients: info.Int("connected_clients"),
 		Hits: info.Int("keyspace_hits"), Misses: info.Int("keyspace_misses"), CPU: seconds(info["used_cpu_sys"]) + seconds(info["used_cpu_user"]),

@@ -192,7 +192,6 @@ func (b ServerDetach) apply(s *State, c Command, index uint64) *Error {
 		return refuse(CodeBusy, "job %d moves slots of group %d", job, group.ID).
 			hint("wait for its end, or CODIS.JOB %d CANCEL; CODIS.GROUP DETACH %d %s FORCE if that server is gone for good", job, group.ID, b.Addr)
 	}
-	group.Diverged = group.divergedWithout(b.Addr)
 	group.Servers = slices.Delete(slices.Clone(group.Servers), at, at+1)
 	// Nobody looks at a detached server any more, so what it lost can't be measured.
 	if group.Forks = slices.DeleteFunc(slices.Clone(group.Forks), func(f Fork) bool { return f.Addr == b.Addr }); len(group.Forks) == 0 {

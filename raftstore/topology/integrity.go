@@ -22,7 +22,7 @@ func (b ReplicaDiverged) describe(*State) string {
 	if b.Repaired {
 		return fmt.Sprintf("group %d: replica %s has been fully resynchronized and is usable again", b.Group, b.Addr)
 	}
-	return fmt.Sprintf("group %d: replica %s has rejected replicated commands and has diverged from its master", b.Group, b.Addr)
+	return fmt.Sprintf("group %d: replica %s has diverged from its master: it rejected replicated commands or lacks keys", b.Group, b.Addr)
 }
 
 func (b ReplicaDiverged) apply(s *State, c Command, _ uint64) *Error {
@@ -38,7 +38,7 @@ func (b ReplicaDiverged) apply(s *State, c Command, _ uint64) *Error {
 	case b.Repaired:
 		group.Diverged = group.divergedWithout(b.Addr)
 	default:
-		group.Diverged = append(slices.Clone(group.Diverged), b.Addr)
+		group.Diverged = appendBounded(group.Diverged, b.Addr, 4*MaxServers)
 	}
 	s.Groups[group.ID] = group
 	return nil
@@ -55,6 +55,12 @@ func (g Group) divergedWithout(addr string) (rest []string) {
 		}
 	}
 	return rest
+}
+
+// Position is a point in a replication stream.
+type Position struct {
+	ReplID string `json:"replid"`
+	Offset int64  `json:"offset"`
 }
 
 // Rollback is a loss of acknowledged writes that was detected after servers restarted.

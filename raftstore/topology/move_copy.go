@@ -131,11 +131,18 @@ func (b SlotsResume) apply(s *State, _ Command, _ uint64) *Error {
 type SlotsSwitch struct {
 	Job   uint64 `json:"job"`
 	Epoch uint64 `json:"epoch"`
+	// Target is the position at which the target had all keys; nil if it is unknown.
+	Target *Position `json:"target,omitempty"`
 }
 
 func (b SlotsSwitch) word() string { return "slots-switch" }
 
-func (b SlotsSwitch) since() Format { return 5 }
+func (b SlotsSwitch) since() Format {
+	if b.Target != nil {
+		return 6
+	}
+	return 5
+}
 
 func (b SlotsSwitch) describe(s *State) string {
 	batch, _ := s.Jobs[b.Job].Batch(b.Epoch)
@@ -155,6 +162,10 @@ func (b SlotsSwitch) apply(s *State, _ Command, _ uint64) *Error {
 	}
 	_, to := j.Batches[at].Pair()
 	s.serve(j.Batches[at], to)
+	if group := s.Groups[to]; b.Target != nil {
+		group.Migrated = b.Target
+		s.Groups[to] = group
+	}
 	j.Progress.SlotsDone += countSlots(j.Batches[at].Ranges)
 	s.Jobs[j.ID] = j.withPhase(at, BatchCleaning)
 	return nil

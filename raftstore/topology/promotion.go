@@ -139,10 +139,8 @@ func (s *State) checkPromotion(g Group, bad func(string, ...any)) {
 	if err := g.Origin.check(); err != nil {
 		bad("group %d: %w", g.ID, err)
 	}
-	for _, addr := range g.Diverged {
-		if g.serverAt(addr) < 0 || addr == g.Master {
-			bad("group %d: %s has diverged but is not one of its replicas", g.ID, addr)
-		}
+	if g.HasDiverged(g.Master) {
+		bad("group %d: its master is listed as diverged", g.ID)
 	}
 	if len(g.Forks) > MaxForks {
 		bad("group %d has %d forks", g.ID, len(g.Forks))
@@ -288,7 +286,6 @@ func (b PromotionAbandon) apply(s *State, c Command, index uint64) *Error {
 	if group.Promotion.Joined {
 		at := group.serverAt(group.Promotion.To)
 		group.Servers = slices.Delete(slices.Clone(group.Servers), at, at+1)
-		group.Diverged = group.divergedWithout(group.Promotion.To)
 	}
 	group.Promotion, group.Epoch = nil, index
 	s.Groups[group.ID] = group

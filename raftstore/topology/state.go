@@ -92,8 +92,11 @@ type Group struct {
 	Forks []Fork `json:"forks,omitempty"`
 	// Losses are the losses that were measured last, oldest first.
 	Losses []Loss `json:"losses,omitempty"`
-	// Diverged are the addresses of the replicas that need a full resynchronization.
+	// Diverged are the addresses of the replicas that need a full resynchronization. A detached replica stays
+	// listed, since it may be attached again with the same data.
 	Diverged []string `json:"diverged,omitempty"`
+	// Migrated is the master's position at the last cutover to this group.
+	Migrated *Position `json:"migrated,omitempty"`
 	// Rollback is the last rollback, until an operator acknowledges it.
 	Rollback *Rollback `json:"rollback,omitempty"`
 }
