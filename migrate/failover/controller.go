@@ -219,6 +219,8 @@ type run struct {
 	// rewrites and resynced are by server address. resynced has the process that was told to resynchronize.
 	rewrites map[string]rewrite
 	resynced map[string]string
+	// compared has the last comparison of a replica's contents with its master's, by address.
+	compared map[string]comparison
 	// guards are what has been done for the replicas of each group.
 	guards map[int]guard
 }
@@ -240,6 +242,7 @@ func newRun(c *Controller) *run {
 		c: c, tasks: tasks.New[key](tasks.Config{Tick: c.cfg.Tick, Backoff: c.cfg.Backoff, MaxBackoff: c.cfg.MaxBackoff}), since: map[int]firstSeen{},
 		results: map[uint64]Result{}, noted: map[string]time.Time{}, failed: map[int]string{}, guards: map[int]guard{},
 		markers: map[int]*marker{}, written: map[int]position.Heartbeat{}, waiting: map[int]waiting{}, rewrites: map[string]rewrite{}, resynced: map[string]string{},
+		compared: map[string]comparison{},
 	}
 }
 

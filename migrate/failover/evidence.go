@@ -37,6 +37,8 @@ type dataCopy struct {
 	version string
 	// loaded is the number of keys that it had when it started, including those that have expired since.
 	loaded int64
+	// identicalTo is the master's address if their contents were compared and found equal.
+	identicalTo string
 }
 
 func (e evidence) master() dataCopy { return e.copies[indexOf(e.g, e.g.Master)] }

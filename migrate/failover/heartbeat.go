@@ -105,6 +105,7 @@ func (r *run) markOnce(ctx context.Context, m *marker, s *topology.State, g topo
 	infos[g.Master] = info
 	h, rewriting := newHeartbeat(s, g, infos)
 	h.Down = disconnected(g, seen, info)
+	h.Noisy = s.Settings.Int("durability-replicas") > 0 || h.NoisySince(m.last)
 	if later := position.ParseHeartbeat(stored); later != nil && later.Origin == h.Origin && later.Epoch > h.Epoch {
 		return true, nil // another node leads
 	}

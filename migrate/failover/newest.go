@@ -100,7 +100,11 @@ func (e evidence) newest() (dataCopy, bool) {
 	}
 	slices.SortStableFunc(readable, func(a, b dataCopy) int { return cmp.Or(rank(a)-rank(b), a.Priority-b.Priority) })
 	for _, c := range readable {
-		if !slices.ContainsFunc(readable, func(other dataCopy) bool { order, _ := compareCopies(c, other); return !order.Covers() }) {
+		mayBeNewer := func(other dataCopy) bool {
+			order, proven := compareCopies(c, other)
+			return !order.Covers() && (proven || !other.diverged(e.rule)) // the sizes and counts of a diverged copy are no evidence
+		}
+		if !slices.ContainsFunc(readable, mayBeNewer) {
 			return c, true
 		}
 	}
@@ -108,7 +112,7 @@ func (e evidence) newest() (dataCopy, bool) {
 }
 
 func compareCopies(a, b dataCopy) (order position.Order, proven bool) {
-	if a.addr == b.addr || a.mirrors(b) || b.mirrors(a) {
+	if a.addr == b.addr || b.identicalTo == a.addr || a.mirrors(b) || b.mirrors(a) {
 		return position.Same, true
 	}
 	return position.Compare(a.at, b.at)

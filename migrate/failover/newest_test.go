@@ -284,3 +284,20 @@ func TestDeletionsAreNoRollback(t *testing.T) {
 		t.Errorf("history:\n%s", c.history())
 	}
 }
+
+// TestIdenticalCopiesNeedNoOrder: AOFs without heartbeats, as an earlier version leaves them, recover unattended if equal.
+func TestIdenticalCopiesNeedNoOrder(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, clusterSpec{replicas: 1, args: kept, asleep: true})
+	replica := c.others()[0]
+	c.first.Do(t, "EVAL", `for i=1,600 do redis.call('HSET','h','f'..i,i) redis.call('SADD','s','m'..i) redis.call('ZADD','z',i,i)
+		redis.call('RPUSH','l',i) redis.call('SET','k'..i,i,'EX',9000) end redis.call('SELECT',3) redis.call('XADD','x','1-1','f','v')`, "0")
+	c.write(20)
+	waitKept(t, replica)
+	replica.Restart(t)
+	c.first.Restart(t)
+	c.wake()
+	if c.waitRecovered() != c.first {
+		t.Errorf("history:\n%s", c.history())
+	}
+}

@@ -49,6 +49,9 @@ func (r *run) recoverGroup(ctx context.Context, a action) error {
 		return nil // the probe was out of date
 	}
 	v := e.judge()
+	if v.winner == "" && r.findIdentical(ctx, e) {
+		v = e.judge()
+	}
 	if v.winner == "" {
 		r.setWaiting(g.ID, waiting{runID: e.seen[g.Master].RunID, code: v.code, why: v.why})
 		for _, c := range e.copies {

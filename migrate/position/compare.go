@@ -89,7 +89,7 @@ func compareUnmarked(a, b Copy) (order Order, proven bool) {
 // span bounds the offset at which a copy's writes end. It counts only commands that change data.
 type span struct {
 	least, most, estimate int64
-	known                 bool
+	known, byAOF          bool
 }
 
 // end measures how far a copy extends beyond a heartbeat.
@@ -98,7 +98,7 @@ func (c Copy) end(h *Heartbeat) span {
 	if growth, ok := c.AOF.since(then); sampled && ok {
 		at := then.Offset + growth - c.Expired*leastDel
 		// What the server had not yet received when it was sampled may include commands that no AOF stores.
-		s := span{least: at - selectSize, most: at + max(0, h.Offset-then.Offset), estimate: at, known: true}
+		s := span{least: at - selectSize, most: at + max(0, h.Offset-then.Offset), estimate: at, known: true, byAOF: true}
 		if c.Expired > 0 {
 			s.least = h.Offset
 		}
@@ -125,9 +125,9 @@ func compareEnds(a, b Copy, h *Heartbeat) (order Order, proven bool) {
 	case b.Heartbeat == nil && y.most <= h.Offset:
 		return Newer, true
 	case x.known && !y.known && b.AOF != nil:
-		return x.againstRewritten(h, Older), false
+		return x.yieldIfIdle(h, Older), false
 	case y.known && !x.known && a.AOF != nil:
-		return y.againstRewritten(h, Newer), false
+		return y.yieldIfIdle(h, Newer), false
 	case !x.known || !y.known: // such as a master's snapshot before Redis 7
 	case x.least > y.most:
 		return Newer, true
@@ -135,6 +135,9 @@ func compareEnds(a, b Copy, h *Heartbeat) (order Order, proven bool) {
 		return Older, true
 	case max(x.estimate, y.estimate)-min(x.estimate, y.estimate) > PingSize:
 		estimate = cmp.Compare(x.estimate, y.estimate)
+		if ahead, behind := sorted(x, y); h.Noisy && keys == 0 && behind.byAOF && !ahead.byAOF {
+			return behind.yieldIfIdle(h, orderOf(estimate)), false // the lead may be nothing but noise
+		}
 	}
 	if keys != 0 && keys != estimate {
 		return Unknown, false
@@ -142,9 +145,16 @@ func compareEnds(a, b Copy, h *Heartbeat) (order Order, proven bool) {
 	return orderOf(estimate), false
 }
 
-// againstRewritten compares with an AOF that was rewritten after the heartbeat, and so cannot be measured. That copy is
-// safe to prefer only if the other ends with the heartbeat itself.
-func (s span) againstRewritten(h *Heartbeat, preferred Order) Order {
+func sorted(x, y span) (ahead, behind span) {
+	if x.estimate < y.estimate {
+		return y, x
+	}
+	return x, y
+}
+
+// yieldIfIdle compares with a copy that cannot be measured, such as a rewritten AOF. That copy is safe to prefer only if
+// this one ends with the heartbeat itself.
+func (s span) yieldIfIdle(h *Heartbeat, preferred Order) Order {
 	if s.estimate <= h.Offset+h.size()+PingSize {
 		return preferred
 	}

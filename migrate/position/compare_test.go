@@ -59,20 +59,22 @@ func TestCompareNeverProvesTheWrongOrder(t *testing.T) {
 
 func TestCompareWithoutOffsets(t *testing.T) {
 	h := &Heartbeat{Origin: "c/1", Epoch: 5, ReplID: "h", Offset: 900}
+	noisy := &Heartbeat{Epoch: 5, ReplID: "h", Offset: 900, Noisy: true, AOFs: map[string]AOF{"": {Size: 900, Base: 9, Offset: 900}}}
 	for name, tc := range map[string]struct {
 		a, b Copy
 		want Order
 	}{
-		"no evidence, more keys":        {Copy{Keys: 9}, Copy{Keys: 1}, Unknown},
-		"no evidence, as many keys":     {Copy{Keys: 9}, Copy{Keys: 9}, Unknown},
-		"empty":                         {Copy{}, Copy{Keys: 1}, Older},
-		"before the first heartbeat":    {Copy{Keys: 9}, Copy{Keys: 1, Heartbeat: h}, Older},
-		"promoted after the heartbeat":  {Copy{Promoted: 6}, Copy{Keys: 1, Heartbeat: h}, Newer},
-		"later epoch, lower offset":     {Copy{Heartbeat: &Heartbeat{Origin: "c/1", Epoch: 6}}, Copy{Heartbeat: h}, Newer},
-		"another group":                 {Copy{Heartbeat: &Heartbeat{Origin: "c/2", Epoch: 6}}, Copy{Heartbeat: h}, Unknown},
-		"rewritten AOF, the other idle": {Copy{Heartbeat: h, AOF: &AOF{}}, Copy{Heartbeat: h, ReplID: "h", Offset: 900 + h.size()}, Newer},
-		"rewritten AOF, the other busy": {Copy{Heartbeat: h, AOF: &AOF{}}, Copy{Heartbeat: h, ReplID: "h", Offset: 2000}, Unknown},
-		"same heartbeat, other keys":    {Copy{Heartbeat: h, Persistent: 2}, Copy{Heartbeat: h, Persistent: 1}, Unknown},
+		"no evidence, more keys":             {Copy{Keys: 9}, Copy{Keys: 1}, Unknown},
+		"no evidence, as many keys":          {Copy{Keys: 9}, Copy{Keys: 9}, Unknown},
+		"an offset ahead by WAIT's commands": {Copy{Heartbeat: noisy, ReplID: "h", Offset: 3000}, Copy{Heartbeat: noisy, AOF: &AOF{Size: 2500, Base: 9}}, Unknown},
+		"empty":                              {Copy{}, Copy{Keys: 1}, Older},
+		"before the first heartbeat":         {Copy{Keys: 9}, Copy{Keys: 1, Heartbeat: h}, Older},
+		"promoted after the heartbeat":       {Copy{Promoted: 6}, Copy{Keys: 1, Heartbeat: h}, Newer},
+		"later epoch, lower offset":          {Copy{Heartbeat: &Heartbeat{Origin: "c/1", Epoch: 6}}, Copy{Heartbeat: h}, Newer},
+		"another group":                      {Copy{Heartbeat: &Heartbeat{Origin: "c/2", Epoch: 6}}, Copy{Heartbeat: h}, Unknown},
+		"rewritten AOF, the other idle":      {Copy{Heartbeat: h, AOF: &AOF{}}, Copy{Heartbeat: h, ReplID: "h", Offset: 900 + h.size()}, Newer},
+		"rewritten AOF, the other busy":      {Copy{Heartbeat: h, AOF: &AOF{}}, Copy{Heartbeat: h, ReplID: "h", Offset: 2000}, Unknown},
+		"same heartbeat, other keys":         {Copy{Heartbeat: h, Persistent: 2}, Copy{Heartbeat: h, Persistent: 1}, Unknown},
 	} {
 		if got, _ := Compare(tc.a, tc.b); got != tc.want {
 			t.Errorf("%s: got %v, want %v", name, got, tc.want)

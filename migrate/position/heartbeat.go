@@ -23,6 +23,8 @@ type Heartbeat struct {
 	// AOFs has the servers' append-only files just before the heartbeat, by address. An AOF stores no offset, but grows
 	// by the same commands as the replication stream, so its size shows how much follows the heartbeat.
 	AOFs map[string]AOF `json:"aofs,omitempty"`
+	// Noisy says that the stream carries commands that no AOF stores, such as those of WAIT and PUBLISH.
+	Noisy bool `json:"noisy,omitempty"`
 	// Down lists the replicas that were down and disconnected from the master.
 	Down []string `json:"down,omitempty"`
 }
@@ -68,6 +70,18 @@ func ParseHeartbeat(value string) *Heartbeat {
 		return nil
 	}
 	return &h
+}
+
+// NoisySince reports whether the stream has grown clearly more than an AOF since an earlier heartbeat.
+func (h Heartbeat) NoisySince(earlier Heartbeat) bool {
+	const occasional = 256
+	for addr, file := range h.AOFs {
+		then, sampled := earlier.AOFs[addr]
+		if growth, ok := file.since(then); sampled && ok && file.Offset-then.Offset > growth+occasional {
+			return true
+		}
+	}
+	return false
 }
 
 // String returns the value to store.

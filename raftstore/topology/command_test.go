@@ -29,7 +29,7 @@ func bodies() []Body {
 		JobReport{ID: 3, Progress: JobProgress{SlotsTotal: 1, SlotsDone: 1, Keys: 2, Bytes: 3, KeysPerSecond: 0.1, ETA: -1, At: 4}, Reason: "slow"},
 		SlotsHold{Job: 3, Moves: moves}, SlotsMigrate{Job: 3, Epoch: 4, Seen: 5}, SlotsReverse{Job: 3, Epoch: 4}, SlotsRelease{Job: 3, Epoch: 4},
 		SlotsDone{Job: 3, Epoch: 4}, SlotsCleaned{Job: 3, Epoch: 4},
-		SlotsCopy{Job: 3, Moves: moves}, SlotsCut{Job: 3, Epoch: 4}, SlotsResume{Job: 3, Epoch: 4}, SlotsSwitch{Job: 3, Epoch: 4},
+		SlotsCopy{Job: 3, Moves: moves}, SlotsCut{Job: 3, Epoch: 4}, SlotsResume{Job: 3, Epoch: 4}, SlotsSwitch{Job: 3, Epoch: 4, Target: &Position{ReplID: "h", Offset: 3}},
 		PromotionBegin{Group: 7, Kind: PromotionReplace, From: "127.0.0.1:7001", FromRunID: "aa", To: "127.0.0.1:7002", Force: true, Reason: "dead", Server: &server},
 		PromotionDone{Group: 7, Epoch: 4, Server: server, Fork: &Fork{Addr: "127.0.0.1:7001", RunID: "aa", ReplID: "bb", Offset: 1, Seen: 2, Epoch: 4, At: 3, AtMost: &Bound{}}, Origin: &Origin{ReplID: "r", Offset: 1, At: 3, Quiet: true}, PauseMS: 5, Note: "n"},
 		PromotionAbandon{Group: 7, Epoch: 4, Reason: "late"}, GroupNote{Group: 7, Text: "t"},

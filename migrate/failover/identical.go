@@ -1,0 +1,128 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"time"
+
+	"codis/migrate/fence"
+	"codis/migrate/position"
+	"codis/migrate/redis"
+	"codis/router/resp"
+)
+
+// compareLimit bounds the comparison of two servers' contents. Beyond it, the operator decides.
+const compareLimit = 20 * time.Second
+
+// digestKeys is a script that hashes the values and expiry times of KEYS. DUMP alone would not do: it depends on the
+// version, and on the order of a hash table, which differs between processes.
+const digestKeys = `local reads={string={'GET'},list={'LRANGE',0,-1},zset={'ZRANGE',0,-1,'WITHSCORES'},set={'SMEMBERS'},hash={'HGETALL'}}
+local digest=''
+for _,key in ipairs(KEYS) do
+  local kind=redis.call('TYPE',key).ok
+  local read=reads[kind] or {'DUMP'}
+  local value=redis.call(read[1],key,unpack(read,2))
+  if kind=='hash' then
+    local fields={}
+    for i=1,#value,2 do fields[#fields+1]=cmsgpack.pack(value[i],value[i+1]) end
+    value=fields
+  end
+  if kind=='hash' or kind=='set' then table.sort(value) end
+  digest=redis.sha1hex(cmsgpack.pack(digest,kind,value,redis.call('PTTL',key)>0 and redis.pcall('PEXPIRETIME',key)))
+end
+return digest`
+
+var errDifferent = errors.New("the contents differ")
+
+// comparison is the outcome for a pair of processes. No client writes to either while their group waits.
+type comparison struct {
+	master, replica string
+	identical       bool
+}
+
+// findIdentical marks the copies whose order is unknown but whose contents equal the master's, so that the order does not
+// matter. It reports whether there are any.
+func (r *run) findIdentical(ctx context.Context, e evidence) (found bool) {
+	master := e.master()
+	for i, c := range e.copies {
+		if order, _ := compareCopies(master, c); order != position.Unknown || !c.readable() || !master.readable() || c.at.Persistent != master.at.Persistent {
+			continue
+		}
+		r.mu.Lock()
+		known := r.compared[c.addr]
+		r.mu.Unlock()
+		if known.master != master.runID || known.replica != c.runID {
+			a, b := redis.TargetFor(e.s, e.g.ID, master.addr), redis.TargetFor(e.s, e.g.ID, c.addr)
+			err := compareContents(ctx, [2]redis.Target{a, b})
+			r.c.log.Info("compared the contents of two copies", "group", e.g.ID, "server", c.addr, "identical", err == nil, "error", err)
+			known = comparison{master: master.runID, replica: c.runID, identical: err == nil}
+			r.mu.Lock()
+			r.compared[c.addr] = known
+			r.mu.Unlock()
+		}
+		if known.identical {
+			e.copies[i].identicalTo, found = master.addr, true
+		}
+	}
+	return found
+}
+
+// compareContents returns nil if two servers have the same client keys with the same values.
+func compareContents(ctx context.Context, servers [2]redis.Target) error {
+	ctx, cancel := context.WithTimeout(ctx, compareLimit)
+	defer cancel()
+	var pair [2]*resp.Client
+	for i, t := range servers {
+		c, err := redis.Dial(ctx, t)
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		pair[i] = c
+	}
+	for range pair {
+		f, err := redis.Ask(ctx, pair[0])
+		if err != nil {
+			return err
+		}
+		for db := range f.Keys {
+			if err := compareDatabase(ctx, pair, db); err != nil {
+				return err
+			}
+		}
+		slices.Reverse(pair[:])
+	}
+	return nil
+}
+
+// compareDatabase compares the keys that the first server has in a database.
+func compareDatabase(ctx context.Context, pair [2]*resp.Client, db int) error {
+	if err := sameReply(ctx, pair, []string{"SELECT", strconv.Itoa(db)}); err != nil {
+		return err
+	}
+	for cursor := "0"; ; {
+		page, err := pair[0].Do(ctx, "SCAN", cursor, "COUNT", "200")
+		if err != nil || len(page.Array) != 2 {
+			return errors.Join(err, resp.ErrProtocol)
+		}
+		keys := slices.DeleteFunc(page.Array[1].Strings(), func(key string) bool { return fence.IsReserved([]byte(key)) })
+		digest := append([]string{"EVAL", digestKeys, strconv.Itoa(len(keys))}, keys...)
+		if err = sameReply(ctx, pair, digest); errors.Is(err, errDifferent) {
+			err = sameReply(ctx, pair, digest) // a key may have expired between the two servers' replies
+		}
+		if cursor = page.Array[0].Text(); err != nil || cursor == "0" {
+			return err
+		}
+	}
+}
+
+func sameReply(ctx context.Context, pair [2]*resp.Client, args []string) error {
+	a, errA := pair[0].Do(ctx, args...)
+	b, errB := pair[1].Do(ctx, args...)
+	if err := errors.Join(errA, errB); err != nil || a.Text() == b.Text() {
+		return err
+	}
+	return errDifferent
+}
