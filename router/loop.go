@@ -238,9 +238,6 @@ func (l *loop) adopt(t *table) {
 	first := l.table.epoch == 0 && t.epoch > 0
 	renewed := l.table.users != t.users
 	l.table = t
-	if renewed {
-		l.adoptUsers()
-	}
 	known := l.byTarget
 	counted := l.serverStats
 	l.serverStats = make(map[string]*serverStats, len(t.targets))
@@ -262,6 +259,9 @@ func (l *loop) adopt(t *table) {
 	l.adoptPromotions(t)
 	l.adoptRoles(t)
 	l.adoptRecords(t)
+	if renewed { // after the servers: closing a blocked client lets the next one take
+		l.adoptUsers()
+	}
 	for _, gone := range known {
 		gone.retired = true
 		gone.handOver()

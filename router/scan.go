@@ -1,7 +1,6 @@
 package router
 
 import (
-	"bytes"
 	"context"
 	"math/bits"
 	"math/rand/v2"
@@ -134,7 +133,7 @@ func (s *session) scanAll(cmd *command.Command, args [][]byte) (taken bool) {
 	p := &page{s: s, cmd: cmd, lane: s.lane(), walk: w, from: w.position, count: 10}
 	p.options = cloneArgs(args[2:])
 	for i := 0; i+1 < len(p.options); i += 2 {
-		if bytes.EqualFold(p.options[i], []byte("count")) {
+		if command.OptionIs(p.options[i], "count") {
 			if n, err := strconv.Atoi(string(p.options[i+1])); err == nil && n > 0 {
 				p.count, p.countAt = n, i+1
 			}

@@ -1,7 +1,6 @@
 package router
 
 import (
-	"bytes"
 	"slices"
 	"strings"
 
@@ -56,7 +55,7 @@ func (s *session) setTracking(cmd *command.Command, args [][]byte) (taken bool) 
 		return s.awaitReplies()
 	}
 	next, refusal := s.parseTracking(args[3:])
-	switch on := string(bytes.ToLower(args[2])); {
+	switch on := command.OptionName(args[2]); {
 	case refusal != "":
 	case on == "off":
 		s.endTracking()
@@ -82,7 +81,7 @@ func (s *session) setTracking(cmd *command.Command, args [][]byte) (taken bool) 
 func (s *session) parseTracking(options [][]byte) (t *tracking, refusal string) {
 	t = new(tracking)
 	for _, option := range options {
-		switch word := string(bytes.ToLower(option)); {
+		switch word := command.OptionName(option); {
 		case word == "redirect" || word == "bcast" || word == "prefix":
 			return nil, "-ERR CLIENT TRACKING with " + strings.ToUpper(word) + " is not supported by this proxy: a client is told, in RESP3, of what it has read itself\r\n"
 		case word == "noloop":
@@ -113,11 +112,11 @@ func (s *session) endTracking() {
 
 // setCaching answers CLIENT CACHING.
 func (s *session) setCaching(cmd *command.Command, arg []byte) {
-	t, yes, reply := s.tracking, strings.EqualFold(string(arg), "yes"), okText
+	t, yes, reply := s.tracking, command.OptionIs(arg, "yes"), okText
 	switch {
 	case t == nil:
 		reply = "-ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled\r\n"
-	case !yes && !strings.EqualFold(string(arg), "no"):
+	case !yes && !command.OptionIs(arg, "no"):
 		reply = syntaxText
 	case yes && t.mode != trackOptIn:
 		reply = "-ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.\r\n"
