@@ -65,14 +65,18 @@ func newApp(out, errOut io.Writer) *urfave.App {
 		Usage:     "a Redis proxy cluster that keeps its own slot table",
 		Writer:    out,
 		ErrWriter: errOut,
-		// The version has a command of its own.
+		// The library's own flag prints a different format than the version command.
 		HideVersion: true,
+		Flags:       []urfave.Flag{&urfave.BoolFlag{Name: "version", Aliases: []string{"v"}, Usage: "Print the version", DisableDefaultText: true}},
 		// run decides the exit code.
 		ExitErrHandler: func(*urfave.Context, error) {},
 		OnUsageError: func(_ *urfave.Context, err error, _ bool) error {
 			return fmt.Errorf("%w: %w; flags come behind the command; see codis --help", errUsage, err)
 		},
 		Action: func(c *urfave.Context) error {
+			if c.Bool("version") {
+				return versionCommand().Action(c)
+			}
 			if c.Args().Present() {
 				return fmt.Errorf("%w: there is no command %q; see codis --help", errUsage, c.Args().First())
 			}

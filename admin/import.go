@@ -42,6 +42,8 @@ type Import struct {
 	Export
 	// Dry asks only whether the import would work.
 	Dry bool
+	// preview reports groups that still need a newer server, instead of failing.
+	preview bool
 	// heirs take the place of masters that stay outside the cluster.
 	heirs []heir
 	// left says what of the text does not get into the cluster.
@@ -60,7 +62,7 @@ func (o *Ops) importCluster(ctx context.Context, who Caller, q importRequest) (d
 	if err != nil {
 		return done, err
 	}
-	r.Dry = q.DryRun
+	r.Dry, r.preview = q.DryRun, q.DryRun && !q.CutOver && !q.NoWait
 	state := o.cfg.Store.State()
 	if len(state.Groups) > 0 {
 		return done, refuse(topology.CodeBusy, "an import is for a new cluster; CODIS.GROUP DEL removes a group that has no slots",

@@ -44,14 +44,26 @@ func (o *Ops) inspectImport(ctx context.Context, state *topology.State, r *Impor
 func (r *Import) inspectGroup(ctx context.Context, a *attacher, g *exportGroup) error {
 	lead, err := a.ops.cfg.Redis.Inspect(ctx, a.target(g.Master))
 	var h *heir
+	tooOld := errors.Is(err, redis.ErrVersion)
 	switch {
-	case errors.Is(err, redis.ErrVersion) && lead.Role == redis.RoleMaster:
-		if h = findHeir(ctx, a, g, lead); h == nil {
+	case lead.Role == redis.RoleReplica && (tooOld || g.has(lead.MasterAddr) || findOtherMaster(ctx, a, g, lead) != ""):
+		return refuse(CodeServer, staleHint, "the file names %s as the master, but it is a replica of %s", g.Master, lead.MasterAddr)
+	case tooOld && lead.Role == redis.RoleMaster:
+		if h = findHeir(ctx, a, g, lead); h != nil {
+			break
+		}
+		if rival := findOtherMaster(ctx, a, g, lead); rival != "" {
+			return refuse(CodeServer, staleHint, "the file names %s (version %s) as the master, but the newer server %s is a master too", g.Master, lead.Version, rival)
+		}
+		if !r.preview {
 			return serverError(err, "")
 		}
+		r.notef("warning: group %d is not ready for import: its master %s runs version %s and has no replica of version %s or later yet; see codis docs codis3", g.ID, g.Master, lead.Version, redis.MinVersion)
+		a.lead, a.joining = &lead, []joining{{facts: lead}}
+		return nil
 	case err != nil:
 		return serverError(err, "")
-	case lead.Role == redis.RoleReplica && !g.has(lead.MasterAddr):
+	case lead.Role == redis.RoleReplica:
 		h = &heir{group: g.ID, facts: lead, old: redis.Facts{Addr: lead.MasterAddr, RunID: lead.MasterRunID}}
 	}
 	if h != nil {
@@ -66,6 +78,10 @@ func (r *Import) inspectGroup(ctx context.Context, a *attacher, g *exportGroup) 
 			continue
 		}
 		facts, err := a.ops.cfg.Redis.Inspect(ctx, a.target(server.Addr))
+		if err == nil && facts.Role == redis.RoleMaster && facts.ClientKeys() > 0 && facts.RunID != lead.RunID {
+			r.notef("warning: group %d: skipped server %s: it is a master with %d keys; if it was promoted, %s", g.ID, server.Addr, facts.ClientKeys(), staleHint)
+			continue
+		}
 		if err == nil {
 			err = a.ops.cfg.Redis.CheckReplica(ctx, audit.Link{Replica: a.target(server.Addr), Master: a.target(g.Master)})
 		}
@@ -97,6 +113,19 @@ func (r *Import) inspectGroup(ctx context.Context, a *attacher, g *exportGroup) 
 		r.heirs = append(r.heirs, *h)
 	}
 	return nil
+}
+
+const staleHint = "the file is out of date: leave the servers as they are and export it again (Codis 3: codis-admin --config-dump)"
+
+// findOtherMaster returns a supported server of g that appears to have replaced the listed master, or "".
+func findOtherMaster(ctx context.Context, a *attacher, g *exportGroup, listed redis.Facts) string {
+	for _, server := range g.Servers {
+		f, err := a.ops.cfg.Redis.Inspect(ctx, a.target(server.Addr))
+		if err == nil && f.Role == redis.RoleMaster && (f.RunID == listed.MasterRunID || listed.Role == redis.RoleMaster && f.ClientKeys() > 0) {
+			return server.Addr
+		}
+	}
+	return ""
 }
 
 // findHeir finds the replicas of a master that is too old, in the text and by what the master tells, and adds to g those that

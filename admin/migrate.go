@@ -44,7 +44,7 @@ func (p Preview) dry() bool { return p.DryRun }
 
 // MoveOptions are the options of every job.
 type MoveOptions struct {
-	Consent        bool  `words:"[CONSENT]" json:"consent" doc:"delete keys of these slots that the target has already, where no client sees them"`
+	Consent        bool  `words:"[CONSENT]" json:"consent" flag:"delete-target-keys" doc:"Delete keys of these slots that already exist on the target, where clients cannot reach them"`
 	Force          bool  `words:"[FORCE]" json:"force" doc:"make the job although a check fails; its slots wait until none does"`
 	KeysPerSecond  Keys  `words:"[KEYS n]" json:"keys_per_second" doc:"move at most so many keys a second; 0: what the settings say"`
 	BytesPerSecond Bytes `words:"[BYTES n]" json:"bytes_per_second" doc:"move at most so many bytes a second, such as 2mb; 0: what the settings say"`

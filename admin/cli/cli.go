@@ -209,7 +209,9 @@ func (v *verb) flags() (list []ucli.Flag) {
 			case reflect.TypeFor[admin.Weights]():
 				add(&ucli.StringSliceFlag{Name: name, Usage: "`GID=W` of a group; may be repeated, or be a comma-separated list"})
 			case reflect.TypeFor[bool]():
-				if a.Keyword != "" {
+				if a.Tag.Get("flag") != "" {
+					add(&ucli.BoolFlag{Name: strings.ToLower(a.Keyword), Aliases: []string{name}, Usage: inLines(a.Doc)})
+				} else if a.Keyword != "" {
 					add(&ucli.BoolFlag{Name: name, Usage: inLines(a.Doc)})
 				}
 			default:
@@ -227,9 +229,12 @@ func (v *verb) flags() (list []ucli.Flag) {
 	return list
 }
 
-// flagOf returns the name of an option's flag: its keyword, with the dashes that its name in
-// HTTP has.
+// flagOf returns the name of an option's flag: its "flag" tag, or its keyword hyphenated like
+// its HTTP name.
 func flagOf(a admin.Arg) string {
+	if flag := a.Tag.Get("flag"); flag != "" {
+		return flag
+	}
 	if flag := strings.ReplaceAll(a.Name, "_", "-"); strings.EqualFold(strings.ReplaceAll(flag, "-", ""), a.Keyword) {
 		return flag
 	}

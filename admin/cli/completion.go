@@ -134,7 +134,11 @@ func (p *place) next(word string) (list []candidate) {
 			if doc, ok := f.(ucli.DocGenerationFlag); ok {
 				about, _, _ = strings.Cut(doc.GetUsage(), ";")
 			}
-			list = append(list, candidate{"--" + f.Names()[0], strings.ReplaceAll(about, "`", "")})
+			for _, name := range f.Names() {
+				if len(name) > 1 {
+					list = append(list, candidate{"--" + name, strings.ReplaceAll(about, "`", "")})
+				}
+			}
 		}
 		return append(list, candidate{"--help", "show help"})
 	}

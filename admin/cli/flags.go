@@ -26,7 +26,7 @@ const (
 func commonFlags(timeout time.Duration) []ucli.Flag {
 	return []ucli.Flag{
 		&ucli.StringFlag{Name: "addr", EnvVars: []string{"CODIS_ADDR"}, Value: defaultAddr,
-			Usage: "client address of any node; of a comma-separated `LIST` the first that can be reached is asked"},
+			Usage: "Connect to the first reachable node of this comma-separated `LIST`. If unset, use addr from the file $CODIS_CONFIG, or else try the default and then " + systemConfig},
 		&ucli.StringFlag{Name: "user", EnvVars: []string{"CODIS_USER"},
 			Usage: "`USER` of the nodes: admin, where changes take a password of their own"},
 		&ucli.StringFlag{Name: "password", EnvVars: []string{"CODIS_PASSWORD"},
@@ -73,8 +73,10 @@ func ParseArgs(c *ucli.Context) (words []string, help bool, err error) {
 		}
 		// The library's error repeats the value. That shows no secret: flags for secrets take
 		// any text, so Set never refuses it.
-		if err := c.Set(name, value); err != nil {
-			return nil, false, usagef("flag --%s: %v", name, err)
+		for _, alias := range c.Command.Flags[at].Names() {
+			if err := c.Set(alias, value); err != nil {
+				return nil, false, usagef("flag --%s: %v", name, err)
+			}
 		}
 	}
 	return words, false, nil

@@ -101,8 +101,12 @@ func (s *session) progress(text string) {
 // dial connects to the first address that can be reached. When a node answers but refuses
 // the password, dial tries no other one, since all nodes have the same password.
 func (s *session) dial(ctx context.Context) (*resp.Client, error) {
+	addrs, err := NodeAddrs(s.c)
+	if err != nil {
+		return nil, err
+	}
 	var failed []string
-	for addr := range strings.SplitSeq(s.c.String("addr"), ",") {
+	for addr := range strings.SplitSeq(addrs, ",") {
 		addr = strings.TrimSpace(addr)
 		if addr == "" {
 			continue

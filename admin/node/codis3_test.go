@@ -269,3 +269,41 @@ func TestFromCodis3WithAMoveMeanwhile(t *testing.T) {
 		t.Errorf("the heir is\n%s", role)
 	}
 }
+
+// TestFromCodis3DryRuns runs the dry run at each stage of a rolling replacement, always with the first dump.
+func TestFromCodis3DryRuns(t *testing.T) {
+	t.Parallel()
+	one, two := resptest.StartOlder(t), resptest.StartOlder(t)
+	one.Do(t, "SET", "key", "1")
+	c := newCluster(t, 1)
+	dump := func(master, replica string) string {
+		return fmt.Sprintf(`{"slots":[{"id":0,"group_id":1},{"id":1,"group_id":2}],"group":[{"id":1,"servers":[{"server":%q},{"server":%q}]},{"id":2,"servers":[{"server":%q}]}]}`, master, replica, two.Addr)
+	}
+	next := resptest.StartOlder(t)
+	text := dump(one.Addr, next.Addr)
+	if dry := flat(do(t, c.addr(0), "CODIS.IMPORT", text, "DRYRUN")); !strings.Contains(dry, "group 1 is not ready") || !strings.Contains(dry, "group 2 is not ready") {
+		t.Errorf("before any replacement:\n%s", dry)
+	}
+	for _, options := range [][]string{nil, {"CUTOVER"}, {"CUTOVER", "DRYRUN"}, {"DRYRUN", "NOWAIT"}} {
+		if _, err := try(t, c.addr(0), append([]string{"CODIS.IMPORT", text}, options...)...); err == nil || !strings.Contains(err.Error(), "3.2.11") {
+			t.Errorf("%v with unsupported masters: %v", options, err)
+		}
+	}
+	next = one.StartReplica(t)
+	text = dump(one.Addr, next.Addr)
+	if dry := flat(do(t, c.addr(0), "CODIS.IMPORT", text, "DRYRUN")); !strings.Contains(dry, "group 1: "+next.Addr) || strings.Contains(dry, "group 1 is not ready") || !strings.Contains(dry, "group 2 is not ready") {
+		t.Errorf("with one new replica:\n%s", dry)
+	}
+	next.Do(t, "REPLICAOF", "NO", "ONE")
+	demoted := next.StartReplica(t)
+	for name, stale := range map[string]string{
+		"promoted": text, "old master replaced": dump(demoted.Addr, next.Addr),
+		"listed by host name": dump(demoted.Addr, strings.Replace(next.Addr, "127.0.0.1", "localhost", 1)),
+	} {
+		for _, option := range []string{"DRYRUN", "CUTOVER"} {
+			if _, err := try(t, c.addr(0), "CODIS.IMPORT", stale, option); err == nil || !strings.Contains(err.Error(), "out of date") || strings.Contains(err.Error(), "REPLICAOF") {
+				t.Errorf("%s, %s: %v", name, option, err)
+			}
+		}
+	}
+}

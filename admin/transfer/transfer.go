@@ -95,7 +95,11 @@ func action(c *urfave.Context) error {
 
 func configOf(c *urfave.Context, args []string) (cfg copier.Config, err error) {
 	if len(args) == 1 {
-		node, _, _ := strings.Cut(c.String("addr"), ",")
+		nodes, err := cli.NodeAddrs(c)
+		if err != nil {
+			return cfg, err
+		}
+		node, _, _ := strings.Cut(nodes, ",")
 		args = append(args, node)
 	}
 	if len(args) != 2 {
