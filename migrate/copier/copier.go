@@ -87,7 +87,7 @@ func Open(ctx context.Context, cfg Config) (_ *Copier, err error) {
 		return nil, err
 	}
 	if c.from.old != "" {
-		return nil, fmt.Errorf("%s has version %s, which can't be followed: let a server of version 5 or later replicate it, make that one the master, and copy from there", cfg.From.Entry.Addr, c.from.old)
+		return nil, fmt.Errorf("%s has version %s, whose replication stream is not supported; attach a replica of version 5 or later, promote it, and copy from that server", cfg.From.Entry.Addr, c.from.old)
 	}
 	if c.to, err = Find(ctx, cfg.To); err != nil {
 		return nil, err

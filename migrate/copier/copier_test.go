@@ -24,7 +24,7 @@ func TestFind(t *testing.T) {
 	master := resptest.StartRedis(t)
 	replica := master.StartReplica(t)
 	sentinel := resptest.StartRedis(t, resptest.WithFile, "--sentinel")
-	if _, err := Find(t.Context(), at(sentinel.Addr)); err == nil || !strings.Contains(err.Error(), "watches 0 masters") {
+	if _, err := Find(t.Context(), at(sentinel.Addr)); err == nil || !strings.Contains(err.Error(), "monitors 0 masters") {
 		t.Errorf("a Sentinel without masters: %v", err)
 	}
 	sentinel.Do(t, "SENTINEL", "MONITOR", "shop", "127.0.0.1", strconv.Itoa(master.Port), "1")
@@ -33,7 +33,7 @@ func TestFind(t *testing.T) {
 			t.Errorf("%s: %+v, %v", addr, p, err)
 		}
 	}
-	if _, err := Find(t.Context(), at(replica.Addr)); err == nil || !strings.Contains(err.Error(), "give its master "+master.Addr) {
+	if _, err := Find(t.Context(), at(replica.Addr)); err == nil || !strings.Contains(err.Error(), "specify its master "+master.Addr) {
 		t.Errorf("a replica: %v", err)
 	}
 	if _, err := Open(t.Context(), Config{From: at(master.Addr), To: at(sentinel.Addr), Replace: true}); err == nil || !strings.Contains(err.Error(), master.Addr+" belongs to both") {

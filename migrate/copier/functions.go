@@ -39,7 +39,7 @@ func (c *Copier) sourceLibraries(ctx context.Context) (libraries, error) {
 		}
 		for name, code := range some {
 			if other, seen := all[name]; seen && other != code {
-				return nil, hopeless{fmt.Errorf("function library %q differs between the source's masters; load one version on all of them", name)}
+				return nil, permanentError{fmt.Errorf("function library %q differs between the source's masters; load one version on all of them", name)}
 			}
 		}
 		maps.Copy(all, some)

@@ -60,7 +60,7 @@ func (l *lane) to(ctx context.Context, key []byte) (*pipeline.Conn, error) {
 func (l *lane) choose(ctx context.Context, db int) error {
 	if l.place.slots != nil {
 		if db != 0 {
-			return hopeless{fmt.Errorf("%s is %s, which has database 0 only, and there are keys in database %d", l.place.entry.Addr, l.place.Kind, db)}
+			return permanentError{fmt.Errorf("%s is %s, which has database 0 only, and there are keys in database %d", l.place.entry.Addr, l.place.Kind, db)}
 		}
 		return nil
 	}
@@ -178,7 +178,7 @@ func (p *pair) copySome(ctx context.Context, keys [][]byte) (later [][]byte, why
 				value = expiry
 			}
 			if !passes(value) {
-				return nil, "", hopeless{fmt.Errorf("%s: read key %s: %s", p.from.place.entry.Addr, show(key), text(value))}
+				return nil, "", permanentError{fmt.Errorf("%s: read key %s: %s", p.from.place.entry.Addr, show(key), text(value))}
 			}
 			later, why = append(later, key), text(value)
 			continue
@@ -208,10 +208,10 @@ func (p *pair) copySome(ctx context.Context, keys [][]byte) (later [][]byte, why
 			continue
 		}
 		if rdb.RejectsPayload(text(reply)) {
-			return nil, "", hopeless{fmt.Errorf("%w: %s rejects the source's values (%s); upgrade its servers", rdb.ErrVersion, p.to.place.entry.Addr, text(reply))}
+			return nil, "", permanentError{fmt.Errorf("%w: %s rejects the source's values (%s); upgrade its servers", rdb.ErrVersion, p.to.place.entry.Addr, text(reply))}
 		}
 		if !passes(reply) {
-			return nil, "", hopeless{fmt.Errorf("%s: write key %s: %s", p.to.place.entry.Addr, show(written[i]), text(reply))}
+			return nil, "", permanentError{fmt.Errorf("%s: write key %s: %s", p.to.place.entry.Addr, show(written[i]), text(reply))}
 		}
 		later, why = append(later, written[i]), text(reply)
 	}
@@ -226,17 +226,17 @@ func lifetime(ms int64) int64 {
 	return max(1, ms)
 }
 
-// hopeless is an error that comes again however often it is tried.
-type hopeless struct{ error }
+// permanentError is an error that comes again however often it is tried.
+type permanentError struct{ error }
 
-func (h hopeless) Unwrap() error { return h.error }
+func (h permanentError) Unwrap() error { return h.error }
 
 // passing says whether an error will end by itself: a node restarts, or a group gets another master.
 func passing(err error) bool {
 	if errors.Is(err, redis.ErrLoading) || errors.Is(err, redis.ErrBusy) {
 		return true
 	}
-	return !errors.As(err, new(hopeless)) && !errors.As(err, new(*resp.ServerError)) && !errors.Is(err, ErrAgain)
+	return !errors.As(err, new(permanentError)) && !errors.As(err, new(*resp.ServerError)) && !errors.Is(err, ErrAgain)
 }
 
 // codes are those of the replies that end by themselves, or with a look at who has the slot.

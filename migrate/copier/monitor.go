@@ -49,7 +49,7 @@ func (m *monitor) check(ctx context.Context) error {
 			return err
 		}
 		for _, replica := range master.Followers {
-			if _, err := m.sample(ctx, replica); errors.As(err, new(hopeless)) {
+			if _, err := m.sample(ctx, replica); errors.As(err, new(permanentError)) {
 				return err
 			} else if err != nil {
 				m.drop(ctx, replica, err)
@@ -73,7 +73,7 @@ func (m *monitor) sample(ctx context.Context, addr string) (audit.Sample, error)
 		return now, err
 	}
 	if err := now.LostSince(s.last); err != nil {
-		return now, hopeless{fmt.Errorf("%w: %w", ErrIncomplete, err)}
+		return now, permanentError{fmt.Errorf("%w: %w", ErrIncomplete, err)}
 	}
 	if now.RunID != s.last.RunID && slices.Contains(m.masters, addr) {
 		m.restarted = addr

@@ -70,7 +70,7 @@ func Find(ctx context.Context, a Access) (*Place, error) {
 		p.Kind = "a Redis Cluster"
 		err = p.askSlots(ctx, c)
 	case info["role"] == "slave":
-		return nil, fmt.Errorf("%s is a replica: give its master %s", a.Entry.Addr, net.JoinHostPort(info["master_host"], info["master_port"]))
+		return nil, fmt.Errorf("%s is a replica; specify its master %s", a.Entry.Addr, net.JoinHostPort(info["master_host"], info["master_port"]))
 	default:
 		p.Kind, p.Masters = "a redis-server", []string{a.Entry.Addr}
 		if info["master_replid"] == "" {
@@ -97,7 +97,7 @@ func watched(ctx context.Context, c *resp.Client, servers redis.Target) (*Place,
 		addrs = append(addrs, net.JoinHostPort(fields["ip"], fields["port"]))
 	}
 	if len(addrs) != 1 {
-		return nil, fmt.Errorf("the Sentinel %s watches %d masters, give the address of one of them: %s", c.Addr(), len(addrs), strings.Join(addrs, ", "))
+		return nil, fmt.Errorf("the Sentinel %s monitors %d masters; specify the address of one of them: %s", c.Addr(), len(addrs), strings.Join(addrs, ", "))
 	}
 	servers.Addr = addrs[0]
 	return Find(ctx, Access{Entry: servers, Servers: servers})
@@ -162,7 +162,7 @@ func (p *Place) askSlots(ctx context.Context, c *resp.Client) error {
 func (p *Place) again(ctx context.Context) (*Place, error) {
 	now, err := Find(ctx, Access{Entry: p.entry, Servers: p.servers})
 	if err == nil && !slices.Equal(now.Masters, p.Masters) {
-		err = fmt.Errorf("%w: %s has other masters: %s, and had %s", ErrAgain, p.entry.Addr, strings.Join(now.Masters, ", "), strings.Join(p.Masters, ", "))
+		err = fmt.Errorf("%w: the masters of %s have changed to %s from %s", ErrAgain, p.entry.Addr, strings.Join(now.Masters, ", "), strings.Join(p.Masters, ", "))
 	}
 	return now, err
 }

@@ -76,7 +76,7 @@ func (m *Mover) servers(ctx context.Context, db int) (parts.Servers, error) {
 func (m *Mover) roundBig(ctx context.Context) (dirty int, err error) {
 	for at, b := range m.dirty.bigs() {
 		if m.held && m.follower != nil && !b.Whole() && b.Size > m.allowed {
-			return dirty, fmt.Errorf("%w: key %s is large and not copied yet", ErrLater, show(word(at.key)))
+			return dirty, fmt.Errorf("%w: key %s is large and has not been copied completely", ErrLater, show(word(at.key)))
 		}
 		s, err := m.servers(ctx, at.db)
 		if err != nil {

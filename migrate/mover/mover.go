@@ -26,13 +26,13 @@ import (
 var (
 	// ErrAgain is returned, wrapped, when the copies are worth nothing any more: either server
 	// has lost keys, or has changed in a way that nobody can follow.
-	ErrAgain = errors.New("the copying begins again")
+	ErrAgain = errors.New("the copy must be restarted")
 	// ErrBusy is returned, wrapped, when clients write about as fast as keys are copied. With
 	// fewer slots at a time there are fewer writes.
 	ErrBusy = errors.New("keys are written as fast as they are copied")
 	// ErrLater is returned, wrapped, by Finish when clients would have to wait for too long. They
 	// may go on, and CatchUp and Finish can be called again.
-	ErrLater = errors.New("not ready for the end yet")
+	ErrLater = errors.New("not ready for the cutover")
 )
 
 // Config says what a Mover copies. Its functions may be called by any goroutine.

@@ -112,7 +112,7 @@ func (m *Mover) onDisk(ctx context.Context) error {
 		if err != nil || len(r.Array) == 2 && r.Array[0].Int >= 1 {
 			return err
 		}
-		m.cfg.Explain(fmt.Sprintf("%s has not written what was copied to its append-only file for %s: see its log, and whether its disk is slow or full",
+		m.cfg.Explain(fmt.Sprintf("%s has not synced the copied keys to its append-only file for %s; check its log and whether its disk is slow or full",
 			m.cfg.To.Addr, time.Since(began).Round(time.Second)))
 	}
 }

@@ -291,7 +291,7 @@ func (m *Mover) transaction(about []*item, items []item) ([]*item, error) {
 	for i := range items {
 		it := &items[i]
 		if long := int64(len(it.value)); m.target.MaxBulk > 0 && long > m.target.MaxBulk && int64(len(pipeline.Text(it.value))) > m.target.MaxBulk {
-			return nil, fmt.Errorf("%s takes values of %d bytes at most, and key %s has %d: raise proto-max-bulk-len there", c.Addr(), m.target.MaxBulk, show(it.name), long)
+			return nil, fmt.Errorf("%s accepts values of at most %d bytes, but key %s has %d; raise proto-max-bulk-len on that server", c.Addr(), m.target.MaxBulk, show(it.name), long)
 		}
 		switch {
 		case it.value == nil:

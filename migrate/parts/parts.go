@@ -24,7 +24,7 @@ import (
 
 // ErrAgain is returned, wrapped, when the copy is worth nothing: the key has to be looked at
 // anew.
-var ErrAgain = errors.New("the copy of a large key begins again")
+var ErrAgain = errors.New("the copy of a large key must be restarted")
 
 const (
 	// atOnce is how many elements are read or written at a time: a fifth of a millisecond of a
@@ -171,7 +171,7 @@ func (c *Copy) Finish(ctx context.Context, s Servers) error {
 		}
 	}
 	if e, ok := c.value.(*elements); length[0] != length[1] && !(ok && e.volatile) {
-		return fmt.Errorf("%w: it has %d elements, the copy %d", ErrAgain, length[0], length[1])
+		return fmt.Errorf("%w: the source has %d elements, the target %d", ErrAgain, length[0], length[1])
 	}
 	return c.expiry(ctx, s)
 }
@@ -220,7 +220,7 @@ func (c *Copy) answers(ctx context.Context, at *pipeline.Conn) ([][]byte, error)
 	}
 	for _, reply := range replies {
 		if resp.IsError(reply) {
-			_, err := at.Parse("copy in parts", reply)
+			_, err := at.Parse("chunked copy", reply)
 			return nil, err
 		}
 	}
@@ -234,7 +234,7 @@ func (c *Copy) put(ctx context.Context, s Servers, bytes int) error {
 		return err
 	}
 	for _, reply := range replies {
-		if _, err := s.To.Parse("copy in parts", reply); err != nil {
+		if _, err := s.To.Parse("chunked copy", reply); err != nil {
 			return err
 		}
 	}

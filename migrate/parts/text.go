@@ -70,7 +70,7 @@ func (t *text) round(ctx context.Context, c *Copy, s Servers) (n int, err error)
 		return int(size / blockBytes), t.begin(ctx, c, s)
 	}
 	if size < t.size {
-		return 0, fmt.Errorf("%w: it is shorter", ErrAgain)
+		return 0, fmt.Errorf("%w: the string has become shorter", ErrAgain)
 	}
 	c.mu.Lock()
 	dirty := t.dirty
@@ -123,7 +123,7 @@ func (t *text) begin(ctx context.Context, c *Copy, s Servers) error {
 			return err
 		}
 		if resp.IsError(replies[0]) { // the target is in the middle of SET, and can't be used any more
-			return fmt.Errorf("in the middle of a string: %.80q", replies[0])
+			return fmt.Errorf("read a chunk of a string: %.80q", replies[0])
 		}
 		part := pipeline.Text(replies[0])
 		s.To.Raw(part)
