@@ -6,19 +6,35 @@ import (
 	"fmt"
 
 	"codis/migrate/parts"
+	"codis/migrate/pipeline"
 )
 
-// isBig notes that a key of about so many bytes is to be copied in parts. From now on the copy
-// itself knows which parts are dirty.
+// replayAfter is the number of restarts from which a key is copied by snapshot and replay. A single write is no reason to
+// block the servers with a DUMP.
+const replayAfter = 2
+
+// isBig starts a new copy of a big key, of about size bytes. That copy tracks the key's writes from now on.
 func (d *dirty) isBig(at place, kind string, size int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.big == nil {
-		d.big = map[place]*parts.Copy{}
+		d.big, d.restarts = map[place]*parts.Copy{}, map[place]int{}
 	}
-	if d.big[at] == nil {
-		d.big[at] = parts.New([]byte(at.key), kind)
-		d.big[at].Size = size
+	begin := parts.New
+	if d.restarts[at] >= replayAfter {
+		begin = parts.NewReplay
+	}
+	d.big[at] = begin([]byte(at.key), kind)
+	d.big[at].Size = size
+	delete(d.keys[at.db], at.key)
+}
+
+// forgetBig drops the chunked state of keys that are about to be read again, perhaps whole (SAFETY K3).
+func (d *dirty) forgetBig(db int, words [][]byte) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for i := 0; i < len(words) && len(d.big) > 0; i++ {
+		delete(d.big, place{db, string(pipeline.Text(words[i]))})
 	}
 }
 
@@ -34,9 +50,12 @@ func (d *dirty) bigs() map[place]*parts.Copy {
 }
 
 // again gives up the copy of a big key: the key is looked at anew.
-func (d *dirty) again(at place, b *parts.Copy) {
+func (d *dirty) again(at place, b *parts.Copy, why error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if errors.Is(why, parts.ErrReplay) {
+		d.restarts[at] = replayAfter
+	}
 	if d.big[at] == b {
 		delete(d.big, at)
 		d.addLocked(at.db, []byte(at.key))
@@ -83,7 +102,9 @@ func (m *Mover) roundBig(ctx context.Context) (dirty int, err error) {
 			return dirty, err
 		}
 		n, err := b.Round(ctx, s)
-		dirty += n
+		if dirty += n; errors.Is(err, parts.ErrReplay) && b.Chunked() {
+			m.unready = true
+		}
 		if err = m.judge(at, b, err); err != nil {
 			return dirty, err
 		}
@@ -108,7 +129,7 @@ func (m *Mover) finishBig(ctx context.Context) error {
 // judge names the key in an error. A copy that is worth nothing is none: the key is dirty.
 func (m *Mover) judge(at place, b *parts.Copy, err error) error {
 	if errors.Is(err, parts.ErrAgain) {
-		m.dirty.again(at, b)
+		m.dirty.again(at, b, err)
 		return nil
 	}
 	if err != nil {

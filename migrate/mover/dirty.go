@@ -23,6 +23,8 @@ type dirty struct {
 	keys map[int]map[string]struct{} // by database
 	// big are the keys that are copied in parts, and know themselves which parts are dirty.
 	big map[place]*parts.Copy
+	// restarts counts how often in a row a replay would have saved the copy of a big key.
+	restarts map[place]int
 }
 
 // written is called by the follower for every write.
@@ -39,6 +41,9 @@ func (d *dirty) written(w stream.Write) {
 				return
 			}
 			delete(d.big, at) // it begins again
+			if d.restarts[at]++; !b.Replayable(w) || b.Size > parts.MaxSnapshot {
+				delete(d.restarts, at)
+			}
 		}
 	}
 	d.addLocked(w.DB, w.Key)

@@ -92,6 +92,7 @@ type Mover struct {
 	restores       bool   // strings are copied by RESTORE, too
 	held           bool   // clients wait for the end, so no limit counts
 	allowed        int64  // see Allow
+	unready        bool   // a big key needs its snapshot in the next round
 	marked         map[int]bool
 	skips          int // how many further pages are read without a look for short strings
 
@@ -223,11 +224,12 @@ func (m *Mover) catchUp(ctx context.Context) error {
 	least, stuck := 1<<62, 0
 	for {
 		began := time.Now()
+		m.unready = false
 		n, err := m.round(ctx)
 		if err != nil {
 			return err
 		}
-		if n <= fewKeys || time.Since(began) <= briefly {
+		if !m.unready && (n <= fewKeys || time.Since(began) <= briefly) {
 			return nil
 		}
 		if n > least*3/4 {

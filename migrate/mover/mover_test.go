@@ -197,11 +197,11 @@ func (t *trial) groups(c *pipeline.Conn, key string) string {
 	if err != nil {
 		t.tb.Fatal(err)
 	}
-	text := ""
+	var text strings.Builder
 	var show func(r resp.Reply, name string)
 	show = func(r resp.Reply, name string) {
 		if len(r.Array) == 0 || r.Kind != resp.KindArray {
-			text += fmt.Sprintf("%s=%s%d ", name, r.Text(), r.Int)
+			fmt.Fprintf(&text, "%s=%s%d ", name, r.Text(), r.Int)
 			return
 		}
 		for i, e := range r.Array {
@@ -215,7 +215,7 @@ func (t *trial) groups(c *pipeline.Conn, key string) string {
 		}
 	}
 	show(r, "")
-	return text
+	return text.String()
 }
 
 // commands of the mixed load. @ is a key of the client's own tag, ~9 a number below 9, # the

@@ -73,8 +73,16 @@ type suspect struct {
 	elements int64  // of a string, its bytes
 }
 
+// hotBytes is the size from which a collection that is written during the migration counts as big. Copying it whole after
+// every write would leave all of it for the cutover.
+// maxHot bounds their number, since each big key costs the cutover a few round trips.
+const (
+	hotBytes = 1 << 20
+	maxHot   = 100
+)
+
 // closer finds out how large keys are, and leaves the big ones to roundBig. It returns the others.
-func (m *Mover) closer(ctx context.Context, db int, keys []key) ([]key, error) {
+func (m *Mover) closer(ctx context.Context, p page, keys []key) ([]key, error) {
 	limits := m.cfg.Limits().Big
 	floor := min(certain, limits.Bytes, limits.Elements) // an element takes more than a byte
 	c := m.read
@@ -123,8 +131,10 @@ func (m *Mover) closer(ctx context.Context, db int, keys []key) ([]key, error) {
 		s.size = size(replies[i])
 	}
 	for _, s := range all {
-		if s.size > limits.Bytes && s.size != unsure || s.kind != "string" && s.elements > limits.Elements {
-			m.dirty.isBig(place{db, string(pipeline.Text(s.word))}, s.kind, s.size)
+		hot := p.again && !m.held && s.kind != "string" && s.size > hotBytes && s.size != unsure &&
+			(s.kind != "stream" || m.target.AtLeast(6, 2)) && len(m.dirty.bigs()) < maxHot
+		if hot || s.size > limits.Bytes && s.size != unsure || s.kind != "string" && s.elements > limits.Elements {
+			m.dirty.isBig(place{p.db, string(pipeline.Text(s.word))}, s.kind, s.size)
 			s.word = nil
 		}
 	}

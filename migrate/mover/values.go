@@ -38,6 +38,7 @@ func (m *Mover) fetch(ctx context.Context, p page, emit func([]item) error) erro
 	m.names.add(p)
 	for words := p.words; len(words) > 0; {
 		n := min(m.step(), len(words))
+		m.dirty.forgetBig(p.db, words[:n])
 		items, others, err := m.short(ctx, words[:n], int64(pageBytes/n), p.volatile)
 		if err == nil {
 			err = emit(items)
@@ -113,7 +114,7 @@ func (m *Mover) long(ctx context.Context, p page, words [][]byte, emit func([]it
 	if err != nil {
 		return err
 	}
-	keys, err := m.closer(ctx, p.db, sized(words, replies))
+	keys, err := m.closer(ctx, p, sized(words, replies))
 	if err != nil {
 		return err
 	}

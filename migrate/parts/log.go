@@ -24,7 +24,6 @@ type log struct {
 	deleted map[string]struct{} // IDs that clients have deleted; the Copy's lock guards them
 	holders []id                // of deleted entries that are pending
 	read    id                  // up to which entries were copied
-	begun   bool
 	ended   ending
 	changed bool // since finish began; the Copy's lock guards it
 }
@@ -59,11 +58,12 @@ func (l *log) written(w stream.Write) bool {
 
 // round copies the entries behind those that it has copied before.
 func (l *log) round(ctx context.Context, c *Copy, s Servers) (n int, err error) {
+	last, err := inspectStream(ctx, c, s)
+	if err != nil {
+		return 0, err
+	}
 	for {
 		from := l.read.next()
-		if !l.begun {
-			from = id{}
-		}
 		adds, to, err := l.page(ctx, c, s, from)
 		if err != nil {
 			return n, err
@@ -77,22 +77,57 @@ func (l *log) round(ctx context.Context, c *Copy, s Servers) (n int, err error) 
 				s.To.Raw(e.raw)
 				bytes += len(e.raw)
 			}
-			n, l.begun = n+len(adds), true
+			n += len(adds)
 			if err := c.put(ctx, s, bytes); err != nil {
 				return n, err
 			}
 		}
-		if l.read = to; len(adds) < entriesAtOnce {
+		if l.read = to; len(adds) == 0 || to.compare(last) >= 0 {
 			return n, nil
 		}
 	}
+}
+
+// maxPending is how many pending entries may be left for the cutover.
+const maxPending = 1000
+
+// copiedFields are the fields of XINFO STREAM that chunks reproduce, or that only describe the encoding.
+var copiedFields = []string{"length", "radix-tree-keys", "radix-tree-nodes", "last-generated-id", "max-deleted-entry-id", "entries-added",
+	"recorded-first-entry-id", "groups", "first-entry", "last-entry"}
+
+// fieldDefaults are the values of other fields in a new stream, where they are not zero.
+var fieldDefaults = map[string]int64{"idmp-duration": 100, "idmp-maxsize": 100}
+
+// inspectStream returns a stream's last ID, or ErrReplay if chunks do not suit it (SAFETY K4).
+func inspectStream(ctx context.Context, c *Copy, s Servers) (last id, err error) {
+	info, err := streamInfo(ctx, c, s, "STREAM")
+	if err != nil {
+		return last, err
+	}
+	for name, value := range fields(info) {
+		if !slices.Contains(copiedFields, name) && (value.Int != fieldDefaults[name] || len(value.Str)+len(value.Array) > 0) {
+			return last, fmt.Errorf("%w: the stream has %s", ErrReplay, name)
+		}
+	}
+	groups, err := streamInfo(ctx, c, s, "GROUPS")
+	if err != nil {
+		return last, err
+	}
+	pending := int64(0)
+	for _, g := range groups.Array {
+		pending += fields(g)["pending"].Int
+	}
+	if pending > maxPending && c.Size <= MaxSnapshot {
+		return last, fmt.Errorf("%w: the stream has %d pending entries", ErrReplay, pending)
+	}
+	return parseID(fields(info)["last-generated-id"].Str)
 }
 
 // page reads some entries from an ID on, and returns up to which ID these are all, with place-holders for those that are
 // pending and deleted.
 func (l *log) page(ctx context.Context, c *Copy, s Servers, from id) (adds []entry, to id, err error) {
 	// What is added from now on has greater IDs than this one.
-	info, err := l.info(ctx, c, s, "STREAM")
+	info, err := streamInfo(ctx, c, s, "STREAM")
 	if err != nil {
 		return nil, to, err
 	}
@@ -117,7 +152,7 @@ func (l *log) page(ctx context.Context, c *Copy, s Servers, from id) (adds []ent
 	if len(adds) > 0 {
 		c.average = max(1, int64(len(replies[0])/len(adds)))
 	}
-	groups, err := l.info(ctx, c, s, "GROUPS")
+	groups, err := streamInfo(ctx, c, s, "GROUPS")
 	if err != nil {
 		return nil, to, err
 	}
@@ -161,12 +196,12 @@ func (l *log) finish(ctx context.Context, c *Copy, s Servers) error {
 		return fmt.Errorf("%w: the stream was written after its groups were copied", ErrAgain)
 	}
 	l.ended = halfDone
-	info, err := l.info(ctx, c, s, "STREAM")
+	info, err := streamInfo(ctx, c, s, "STREAM")
 	if err != nil {
 		return err
 	}
 	of := fields(info)
-	list, err := l.info(ctx, c, s, "GROUPS")
+	list, err := streamInfo(ctx, c, s, "GROUPS")
 	if err != nil {
 		return err
 	}
@@ -208,8 +243,8 @@ func (l *log) finish(ctx context.Context, c *Copy, s Servers) error {
 	return nil
 }
 
-// group makes a group, its consumers, and what is pending.
-func (l *log) group(ctx context.Context, c *Copy, s Servers, of map[string]resp.Reply) error {
+// copyGroup copies a group's position and consumers. verb is CREATE, or SETID if the target has the group.
+func copyGroup(ctx context.Context, c *Copy, s Servers, of map[string]resp.Reply, verb string) error {
 	name := of["name"].Str
 	command := func(words ...string) { // of XGROUP, which has the key behind the sub-command
 		s.To.Begin("XGROUP", 3+len(words))
@@ -220,19 +255,29 @@ func (l *log) group(ctx context.Context, c *Copy, s Servers, of map[string]resp.
 			s.To.Word([]byte(word))
 		}
 	}
-	create := []string{"CREATE", of["last-delivered-id"].Text(), "MKSTREAM"}
+	create := []string{verb, of["last-delivered-id"].Text()}
+	if verb == "CREATE" {
+		create = append(create, "MKSTREAM")
+	}
 	if read, ok := of["entries-read"]; ok && read.Kind == resp.KindInteger {
 		create = append(create, "ENTRIESREAD", decimal(read.Int))
 	}
 	command(create...)
-	consumers, err := l.info(ctx, c, s, "CONSUMERS", string(name))
+	consumers, err := streamInfo(ctx, c, s, "CONSUMERS", string(name))
 	if err != nil {
 		return err
 	}
 	for _, consumer := range consumers.Array {
 		command("CREATECONSUMER", fields(consumer)["name"].Text())
 	}
-	if err := c.put(ctx, s, 0); err != nil {
+	return c.put(ctx, s, 0)
+}
+
+// group creates a group with its consumers and pending entries.
+func (l *log) group(ctx context.Context, c *Copy, s Servers, of map[string]resp.Reply) error {
+	name := of["name"].Str
+	err := copyGroup(ctx, c, s, of, "CREATE")
+	if err != nil {
 		return err
 	}
 	for more, at := true, (id{}); more; {
@@ -316,8 +361,8 @@ func (l *log) pending(ctx context.Context, c *Copy, s Servers, group []byte, fro
 	return claims, len(claims) == entriesAtOnce, nil
 }
 
-// info sends XINFO.
-func (l *log) info(ctx context.Context, c *Copy, s Servers, what string, more ...string) (resp.Reply, error) {
+// streamInfo sends XINFO.
+func streamInfo(ctx context.Context, c *Copy, s Servers, what string, more ...string) (resp.Reply, error) {
 	s.From.Begin("XINFO", 3+len(more))
 	s.From.Word([]byte(what))
 	s.From.Word(c.name)

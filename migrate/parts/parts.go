@@ -3,6 +3,8 @@
 // meanwhile is named by the replication stream, and copied again. Package mover says which
 // keys, and when nobody writes them any more.
 //
+// A key that chunks cannot follow is copied by snapshot and replay instead, see NewReplay.
+//
 // The copy keeps every element and its order, the bytes of strings, scores, expiries of the
 // key and of a hash's fields, and a stream's IDs, counters, groups, consumers and pending
 // entries. It does not keep what no command can set: LFU and idle time, when a stream's
@@ -171,7 +173,11 @@ func (c *Copy) Finish(ctx context.Context, s Servers) error {
 		}
 	}
 	if e, ok := c.value.(*elements); length[0] != length[1] && !(ok && e.volatile) {
-		return fmt.Errorf("%w: the source has %d elements, the target %d", ErrAgain, length[0], length[1])
+		why := ErrAgain
+		if c.kind == "zset" && c.Size <= MaxSnapshot { // chunks follow the removal of a range only at either end
+			why = ErrReplay
+		}
+		return fmt.Errorf("%w: the source has %d elements, the target %d", why, length[0], length[1])
 	}
 	return c.expiry(ctx, s)
 }

@@ -206,6 +206,7 @@ func newPair(tb testing.TB, fill string) *pair {
 func (p *pair) copy() *Copy {
 	p.Helper()
 	c := New([]byte("k"), p.do(p.From, "TYPE", "k").Text())
+	c.Size = MaxSnapshot + 1 // so that pending entries are chunked, too
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.written = func(w stream.Write) { c.Written(w) }

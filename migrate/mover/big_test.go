@@ -1,0 +1,190 @@
+package mover
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"codis/migrate/fence"
+	"codis/migrate/parts"
+	"codis/router/resp/resptest"
+)
+
+// bigKey steps a mover through the copy of one key, which counts as big above 1,000 elements.
+type bigKey struct {
+	*trial
+	m    *Mover
+	c    both
+	name string
+	// bytes counts what has been sent to the target.
+	bytes int64
+}
+
+// newBigKey runs a command n times, with i counting from 1, after the mover has begun to follow the source.
+func newBigKey(t *testing.T, n int, call string, serverArgs ...string) *bigKey {
+	b := &bigKey{trial: newTrial(t, serverArgs...)}
+	b.c, b.name = b.client(), b.tags(1)[0]
+	cfg := b.config()
+	cfg.Limits = func() Limits {
+		return Limits{Keys: 300, Bytes: 1 << 20, Big: fence.Limits{Bytes: 64 << 20, Elements: 1000}}
+	}
+	cfg.Copied = func(_ int, bytes int64) { b.bytes += bytes }
+	var err error
+	b.m, err = Open(t.Context(), cfg)
+	b.check(err)
+	t.Cleanup(b.m.Close)
+	b.c.do("EVAL", fmt.Sprintf("for i=1,%d do redis.call(%s) end", n, call), "1", b.name)
+	b.write()
+	return b
+}
+
+func (b *bigKey) check(err error) {
+	b.tb.Helper()
+	if err != nil {
+		b.tb.Fatal(err)
+	}
+}
+
+// write runs commands, in which @ is the key, and waits until the mover has received them.
+func (b *bigKey) write(lines ...string) {
+	for _, line := range lines {
+		b.c.do(strings.Fields(strings.ReplaceAll(line, "@", b.name))...)
+	}
+	b.check(b.m.reach(b.tb.Context()))
+}
+
+// finish requires that the first cutover succeeds with little to copy, and that the key is intact.
+func (b *bigKey) finish() {
+	b.tb.Helper()
+	before := b.bytes
+	b.check(b.m.Finish(b.tb.Context(), time.Now().Add(resptest.Patience)))
+	if b.bytes-before > 4096 {
+		b.tb.Errorf("%d bytes were copied during the cutover", b.bytes-before)
+	}
+	b.check(b.m.Unlink(b.tb.Context()))
+	b.compare()
+}
+
+// TestBigKeysConverge: a key that is written between every two rounds still leaves little for the cutover.
+func TestBigKeysConverge(t *testing.T) {
+	t.Parallel()
+	resptest.Needs(t, 7, 0)
+	for name, tc := range map[string]struct {
+		n                  int
+		fill, setup, write string
+	}{
+		"LREM":                     {3000, "'RPUSH',KEYS[1],i", "PING", "LREM @ 1 %d"},
+		"LINSERT":                  {3000, "'RPUSH',KEYS[1],i", "PING", "LINSERT @ AFTER %d x"},
+		"ZREMRANGEBYSCORE":         {3000, "'ZADD',KEYS[1],i,i", "PING", "ZREMRANGEBYSCORE @ 0 %d"},
+		"a hash below the limits":  {500, "'HSET',KEYS[1],i,string.rep(redis.sha1hex(i),60)", "PING", "HINCRBY @ n %d"},
+		"an idle stream of 1 KB":   {3000, "'XADD',KEYS[1],i..'-1','f',string.rep('x',1024)", "PING", "ECHO %d"},
+		"a stream, mostly pending": {3000, "'XADD',KEYS[1],i..'-1','f','v'", "XGROUP CREATE @ g 0;XREADGROUP GROUP g c COUNT 2900 STREAMS @ >", "XACK @ g %d-1;XREADGROUP GROUP g d COUNT 1 STREAMS @ >"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := newBigKey(t, tc.n, tc.fill)
+			b.write(strings.Split(tc.setup, ";")...)
+			b.check(b.m.Run(t.Context()))
+			for i := range 3 {
+				b.write(strings.Split(fmt.Sprintf(tc.write, i+1), ";")...)
+				b.check(b.m.CatchUp(t.Context()))
+			}
+			b.write(strings.Split(fmt.Sprintf(tc.write, 9), ";")...)
+			b.do(b.from, "CONFIG RESETSTAT")
+			b.finish()
+			if strings.Contains(b.do(b.from, "INFO commandstats").Text(), "xpending") {
+				t.Error("pending entries were copied during the cutover")
+			}
+		})
+	}
+}
+
+// TestK3_QueueCrossesTheLimit: a list that is copied in chunks shrinks, and SCAN names it again. Its chunked state must
+// not be applied to the whole copy, although the lengths match.
+func TestK3_QueueCrossesTheLimit(t *testing.T) {
+	t.Parallel()
+	resptest.Needs(t, 7, 0)
+	b := newBigKey(t, 1010, "'RPUSH',KEYS[1],i")
+	b.check(b.m.Run(t.Context()))
+	b.write("LPOP @ 3", "RPUSH @ a b c")
+	b.m.cfg.Limits = func() Limits { return defaults }
+	b.check(b.m.Run(t.Context()))
+	b.finish()
+}
+
+// TestK4_IdempotentProducers: a stream keeps the state of XADD IDMP, from before and during the copy.
+func TestK4_IdempotentProducers(t *testing.T) {
+	t.Parallel()
+	if v := resptest.ServerVersion(t); v.Product != "Redis" || !v.AtLeast(8, 8) {
+		t.Skipf("needs Redis 8.8, found %s", v)
+	}
+	b := newBigKey(t, 3000, "'XADD',KEYS[1],i..'-1','f','v'")
+	add := func(s *resptest.Server, id string) string {
+		return b.do(s, "XADD "+b.name+" MAXLEN 9000 IDMP p "+id+" * f v").Text()
+	}
+	before := add(b.from, "before")
+	b.write()
+	b.check(b.m.Run(t.Context()))
+	during := add(b.from, "during")
+	b.check(b.m.Finish(t.Context(), time.Now().Add(resptest.Patience)))
+	if add(b.to, "before") != before || add(b.to, "during") != during {
+		t.Error("the target has accepted a duplicate")
+	}
+}
+
+// TestReplayUnderLoad: random writes run concurrently with snapshots and rounds, and the target ends like a reference server.
+func TestReplayUnderLoad(t *testing.T) {
+	t.Parallel()
+	resptest.Needs(t, 7, 0)
+	for fill, writes := range map[string][]string{
+		"'RPUSH',KEYS[1],i":              {"LREM @ 1 #", "LINSERT @ BEFORE # x", "LSET @ 7 #", "RPUSH @ #", "LPUSH @ #", "RPOP @", "PEXPIRE @ 9000000;PERSIST @"},
+		"'ZADD',KEYS[1],i,i":             {"ZREMRANGEBYSCORE @ # #", "ZREMRANGEBYRANK @ 5 5", "ZINCRBY @ 0.1 #", "ZADD @ # n# 1 m#", "ZPOPMAX @"},
+		"'XADD',KEYS[1],i..'-1','f','v'": {"XGROUP CREATE @ g 0;XREADGROUP GROUP g c COUNT 1500 STREAMS @ >", "XACK @ g #-1", "XDEL @ #-1", "XADD @ 9999-* f #", "XCLAIM @ g d 0 #-1"},
+	} {
+		t.Run(fill, func(t *testing.T) {
+			t.Parallel()
+			b, random := newBigKey(t, 3000, fill), rand.New(rand.NewPCG(1, 2))
+			b.m.dirty.big, b.m.dirty.restarts = map[place]*parts.Copy{}, map[place]int{{0, b.name}: replayAfter}
+			var load sync.WaitGroup
+			var done atomic.Bool
+			load.Go(func() {
+				defer done.Store(true)
+				for range 400 {
+					lines := strings.NewReplacer("@", b.name, "#", fmt.Sprint(random.IntN(3000))).Replace(writes[random.IntN(len(writes))])
+					for line := range strings.SplitSeq(lines, ";") {
+						b.c.do(strings.Fields(line)...)
+					}
+				}
+			})
+			defer load.Wait()
+			for last := false; !last; {
+				last = done.Load()
+				b.check(b.m.reach(t.Context()))
+				if err := b.m.CatchUp(t.Context()); !errors.Is(err, ErrBusy) {
+					b.check(err)
+				}
+			}
+			b.finish()
+		})
+	}
+}
+
+// TestRangeRemovalConverges: chunks miss a range that is removed in the middle. The second cutover succeeds all the same.
+func TestRangeRemovalConverges(t *testing.T) {
+	t.Parallel()
+	resptest.Needs(t, 7, 0)
+	b := newBigKey(t, 3000, "'ZADD',KEYS[1],i,i")
+	b.check(b.m.Run(t.Context()))
+	b.write("ZREMRANGEBYSCORE @ 1500 1510")
+	if err := b.m.Finish(t.Context(), time.Now().Add(resptest.Patience)); !errors.Is(err, ErrLater) {
+		t.Fatal(err)
+	}
+	b.check(b.m.CatchUp(t.Context()))
+	b.write("ZREMRANGEBYSCORE @ 1600 1610")
+	b.finish()
+}
