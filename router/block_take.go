@@ -93,6 +93,8 @@ func (w *blocked) result(e *waitEntry, reply []byte, typed bool) []byte {
 		return []byte(noGroupText)
 	case w.class.grouped, w.moves() && (typed || !wrongType): // no element fixes the group or the destination
 		return reply
+	case w.class.shared && typed && len(w.entries) > 1: // another key's type would hide this stream's entries forever
+		return reply
 	}
 	return nil
 }

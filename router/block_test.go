@@ -357,3 +357,17 @@ func TestB_EachElementOnce(t *testing.T) {
 		}
 	}
 }
+
+// TestWrongTypeHidesNoEntries: a reader of two streams is not left waiting when one key has changed its type.
+func TestWrongTypeHidesNoEntries(t *testing.T) {
+	t.Parallel()
+	r, _ := newCluster(t, 1, Config{})
+	w, other := dialWire(t, r), dialWire(t, r)
+	w.send("XREAD BLOCK 0 STREAMS {a}s {a}t $ $\r\n")
+	waitBlocked(t, r, 1)
+	other.do("SET", "{a}s", "1")
+	other.do("XADD", "{a}t", "1", "f", "v")
+	if got := w.read(); !strings.HasPrefix(got, "-WRONGTYPE") {
+		t.Errorf("got %q", got)
+	}
+}

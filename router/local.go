@@ -54,6 +54,9 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 	case command.LocalSubscribe:
 		return s.subscribe(cmd, args)
 	case command.LocalUnsubscribe:
+		if !s.enterExclusive() || !s.flushMessages() {
+			return false
+		}
 		s.unsubscribe(cmd, args)
 	case command.LocalPubSubChannels, command.LocalPubSubNumSub, command.LocalPubSubNumPat, command.LocalPubSubShardChannels, command.LocalPubSubShardNumSub:
 		s.pubsub(cmd, args)

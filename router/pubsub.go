@@ -316,6 +316,35 @@ func (s *session) unsubscribe(cmd *command.Command, args [][]byte) {
 	s.inTurn(out) // also with CLIENT REPLY OFF: it is no reply
 }
 
+// flushLimit bounds how long a hung master delays an UNSUBSCRIBE.
+const flushLimit = 250 * time.Millisecond
+
+// flushMessages reports whether everything that was published before the session's next request has been delivered. If
+// not, the session pauses for one round trip on each listener.
+func (s *session) flushMessages() bool {
+	const step = "flush messages"
+	if len(s.subs) == 0 || slices.Contains(s.asked, step) {
+		return true
+	}
+	l, missing := s.l, 1
+	resume := func() { s.goOn(step) }
+	timer := time.AfterFunc(flushLimit, func() { l.post(resume) })
+	answered := func([]byte) {
+		if missing--; missing == 0 && timer.Stop() {
+			l.post(resume)
+		}
+	}
+	for _, index := range l.table.masters {
+		if b := l.servers[index].currentListener(); b != nil {
+			missing++
+			b.ask(nil, answered)
+		}
+	}
+	s.pause |= pauseBackground
+	answered(nil)
+	return false
+}
+
 // appendEvent writes that a subscription has begun or ended, with how many are left: of shard
 // channels, or of all others. A subscription without a name stands for none.
 func (s *session) appendEvent(dst []byte, word string, sub subscription) []byte {

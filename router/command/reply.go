@@ -20,6 +20,9 @@ func AppendCommandReply(dst []byte, args [][]byte) []byte {
 	if !c.CheckArity(len(args)) {
 		return c.AppendArityError(dst)
 	}
+	if limit := 2 * len(all); len(args) > limit && (c.Name == "command|info" || c.Name == "command|docs") { // each name adds kilobytes
+		return resp.AppendError(dst, "ERR too many command names; omit them to get all commands")
+	}
 	switch c.Name {
 	case "command|count":
 		return resp.AppendInt(dst, int64(supported()))

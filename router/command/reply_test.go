@@ -1,6 +1,7 @@
 package command
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -237,5 +238,13 @@ func TestHelp(t *testing.T) {
 	help := mustParse(t, AppendHelp(nil, Lookup([]byte("config")).Resolve(arguments("config help")))).Strings()
 	if slices.Contains(help, "REWRITE") || !slices.Contains(help, "GET") {
 		t.Errorf("CONFIG HELP: %q", help)
+	}
+}
+
+func TestCommandReplyIsBounded(t *testing.T) {
+	for _, sub := range []string{"INFO", "DOCS"} {
+		if reply := AppendCommandReply(nil, bytes.Fields([]byte("COMMAND "+sub+strings.Repeat(" client", 5000)))); reply[0] != '-' {
+			t.Errorf("%s: a reply of %d bytes", sub, len(reply))
+		}
 	}
 }
