@@ -258,7 +258,7 @@ func TestF3_AbandonedPromotionCountsAgain(t *testing.T) {
 	n.apply(topology.PromotionAbandon{Group: 1, Epoch: n.epoch(), Reason: "test"})
 	moves := []topology.SlotMove{{Start: 0, End: 9, From: 1, To: 2}}
 	n.apply(topology.JobCreate{Kind: topology.JobMigrate, Moves: moves})
-	n.apply(topology.SlotsHold{Job: n.state.Epoch, Moves: moves})
+	n.pauseSlots(moves)
 	n.wantNotAcked("the master may run the request still")
 	n.master.Continue(t)
 	n.waitAcked()
@@ -286,7 +286,7 @@ func TestL3LatePartHoldsItsOwnSlots(t *testing.T) {
 	slot := topology.SlotOf([]byte(other))
 	moves := []topology.SlotMove{{Start: slot, End: slot, From: 2, To: 1}}
 	n.apply(topology.JobCreate{Kind: topology.JobMigrate, Moves: moves})
-	n.apply(topology.SlotsHold{Job: n.state.Epoch, Moves: moves})
+	n.pauseSlots(moves)
 	n.wantNotAcked("the server may run its part still")
 	n.other.Continue(t)
 	n.waitAcked()
@@ -335,4 +335,12 @@ func (n *promoter) disturb(rounds int, load func()) {
 		moveSlots(n.live, []*resptest.Server{n.master, n.other}, topology.SlotMove{Start: 0, End: 511, From: 1 + round%2, To: 2 - round%2}, n.waitAcked)
 	}
 	load()
+}
+
+// pauseSlots takes the job that was just created to its cutover.
+func (n *promoter) pauseSlots(moves []topology.SlotMove) {
+	n.tb.Helper()
+	job := n.state.Epoch
+	n.apply(topology.SlotsCopy{Job: job, Moves: moves})
+	n.apply(topology.SlotsCut{Job: job, Epoch: n.state.Epoch})
 }

@@ -1,10 +1,10 @@
 package router
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"testing"
 
@@ -105,34 +105,42 @@ func TestS7_CursorOfANewerTable(t *testing.T) {
 	}
 }
 
-// moveSlots moves slots with their keys, as the leader does. waitHeld waits until nothing of them is under way.
-func moveSlots(v *live, servers []*resptest.Server, move topology.SlotMove, waitHeld func()) {
+// moveSlots migrates slots like the leader: copy, cut over, switch, and delete at the source. It calls step after each
+// change of the table, so keys exist on both groups during some calls.
+func moveSlots(v *live, servers []*resptest.Server, move topology.SlotMove, step func()) {
 	v.tb.Helper()
-	do := func(body topology.Body) {
+	do := func(body topology.Body) uint64 {
 		v.tb.Helper()
 		v.use(apply(v.tb, v.state, body))
+		step()
+		return v.state.Epoch
 	}
-	do(topology.JobCreate{Kind: topology.JobMigrate, Moves: []topology.SlotMove{move}})
-	job := v.state.Epoch
-	do(topology.SlotsHold{Job: job, Moves: []topology.SlotMove{move}})
-	epoch := v.state.Epoch
-	waitHeld()
-	from, to := servers[move.From-1].Client(v.tb), servers[move.To-1]
-	all, err := from.Do(context.Background(), "KEYS", "*")
-	if err != nil {
-		v.tb.Fatal(err)
-	}
-	args := []string{"MIGRATE", "127.0.0.1", strconv.Itoa(to.Port), "", "0", "60000", "KEYS"}
-	for _, key := range all.Strings() {
-		if slot := topology.SlotOf([]byte(key)); slot >= move.Start && slot <= move.End {
-			args = append(args, key)
+	from, to := servers[move.From-1], servers[move.To-1]
+	withKeys := func(at *resptest.Server, args ...string) {
+		v.tb.Helper()
+		all, err := at.Client(v.tb).Do(v.tb.Context(), "KEYS", "*")
+		if err != nil {
+			v.tb.Fatal(err)
+		}
+		keys := slices.DeleteFunc(all.Strings(), func(key string) bool {
+			slot := topology.SlotOf([]byte(key))
+			return slot < move.Start || slot > move.End
+		})
+		if len(keys) > 0 {
+			at.Do(v.tb, append(args, keys...)...)
 		}
 	}
-	if _, err := from.Do(context.Background(), args...); err != nil {
-		v.tb.Fatal(err)
+	copyKeys := func() {
+		withKeys(to, "DEL")
+		withKeys(from, "MIGRATE", "127.0.0.1", strconv.Itoa(to.Port), "", "0", "60000", "COPY", "KEYS")
 	}
-	do(topology.SlotsMigrate{Job: job, Epoch: epoch})
-	do(topology.SlotsDone{Job: job, Epoch: epoch})
+	job := do(topology.JobCreate{Kind: topology.JobMigrate, Moves: []topology.SlotMove{move}})
+	epoch := do(topology.SlotsCopy{Job: job, Moves: []topology.SlotMove{move}})
+	copyKeys()
+	do(topology.SlotsCut{Job: job, Epoch: epoch})
+	copyKeys() // catch up with the writes since the first copy
+	do(topology.SlotsSwitch{Job: job, Epoch: epoch})
+	withKeys(from, "DEL")
 	do(topology.SlotsCleaned{Job: job, Epoch: epoch})
 }
 
@@ -176,8 +184,12 @@ func TestS_Scan(t *testing.T) {
 	}
 	seen := scan(func(call int) {
 		if call == 40 { // group 1 has been read, and group 2 has not
-			moveSlots(v, servers, topology.SlotMove{Start: 600, End: 900, From: 2, To: 1}, func() {})
-			other.SetState(v.state)
+			moveSlots(v, servers, topology.SlotMove{Start: 600, End: 900, From: 2, To: 1}, func() {
+				other.SetState(v.state)
+				if got := scan(func(int) {}, "COUNT", "1000"); !maps.Equal(got, want) {
+					t.Errorf("SCAN at epoch %d of the migration found %d of %d keys", v.state.Epoch, len(got), n)
+				}
+			})
 		}
 	}, "COUNT", "50")
 	if !maps.Equal(seen, want) {
