@@ -51,7 +51,7 @@ func (r *Router) accept(ctx context.Context, ln listener) {
 			return
 		case time.Since(warned) > time.Minute:
 			warned = time.Now()
-			r.log.Error("clients can't be accepted", "listener", ln.Addr().String(), "error", err)
+			r.log.Error("failed to accept a client connection", "listener", ln.Addr().String(), "error", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -107,7 +107,7 @@ func (s *session) begin(conn net.Conn) {
 	})
 	if err != nil {
 		s.l.r.turnAway(conn)
-		s.l.log.Error("a client can't be served", "client", s.addr, "error", err)
+		s.l.log.Error("failed to register a client connection", "client", s.addr, "error", err)
 	}
 }
 
@@ -167,8 +167,8 @@ func (r *Router) checkFiles(s *topology.State) {
 	want := s.Settings.Int("maxclients")
 	if want > r.files && want != r.warnedOf {
 		r.warnedOf = want
-		r.log.Warn("maxclients is more than this process has descriptors for (ulimit -n); fewer clients are let in",
-			"maxclients", want, "let in", r.files)
+		r.log.Warn("maxclients exceeds the file descriptor limit (ulimit -n), accepting fewer clients",
+			"maxclients", want, "limit", r.files)
 	}
 }
 
@@ -236,7 +236,7 @@ func ListenUnix(ctx context.Context, path string) (net.Listener, error) {
 	switch {
 	case dialErr == nil:
 		_ = conn.Close()
-		return nil, fmt.Errorf("listen for clients on %s (--unix): another process listens there", path)
+		return nil, fmt.Errorf("listen for clients on %s (--unix): the socket is in use by another process", path)
 	case !errors.Is(dialErr, syscall.ECONNREFUSED): // another process may listen there but be busy
 		return nil, fmt.Errorf("listen for clients on %s (--unix): %w", path, err)
 	}
@@ -244,7 +244,7 @@ func ListenUnix(ctx context.Context, path string) (net.Listener, error) {
 		return nil, fmt.Errorf("listen for clients on %s (--unix): %w", path, err)
 	}
 	if err := os.Remove(path); err != nil {
-		return nil, fmt.Errorf("remove the dead socket %s (--unix): %w", path, err)
+		return nil, fmt.Errorf("remove stale socket %s (--unix): %w", path, err)
 	}
 	if ln, err = lc.Listen(ctx, "unix", path); err != nil {
 		return nil, fmt.Errorf("listen for clients on %s (--unix): %w", path, err)

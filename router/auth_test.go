@@ -211,7 +211,7 @@ func TestStrangersMustRead(t *testing.T) {
 			t.Fatalf("%d bytes are buffered for a stranger", n)
 		}
 	}
-	if n := log.count("has not authenticated"); n != 1 {
+	if n := log.count("unauthenticated clients"); n != 1 {
 		t.Errorf("%d log lines", n)
 	}
 }

@@ -12,19 +12,19 @@ import (
 var (
 	// errBackendTimeout is returned to requests whose backend made no progress
 	// for backend-timeout.
-	errBackendTimeout = errors.New("no answer in time, outcome unknown")
+	errBackendTimeout = errors.New("timed out waiting for the reply, outcome unknown")
 	// errBackendClosed is returned to requests whose connection broke first.
 	errBackendClosed = errors.New("connection lost before the reply, outcome unknown")
 	// errBackendGarbage is returned when a backend sent what no request asked for.
 	errBackendGarbage = errors.New("unexpected bytes from the server, connection closed, outcome unknown")
 	// errBackendUnproven is returned to requests that are not sent, because the last
 	// connection ended before its first reply and it is too early to try again.
-	errBackendUnproven = errors.New("not sent, the last connection ended before its first reply")
+	errBackendUnproven = errors.New("not sent, the previous connection closed before its first reply")
 	// errBackendNoLease is returned to requests that waited for a connection until
 	// the lease had run out: they were not sent.
-	errBackendNoLease = errors.New("this node has lost the cluster, nothing was sent")
+	errBackendNoLease = errors.New("this node's lease has expired, nothing was sent")
 	// errBackendBusy is returned when too many bytes wait for a backend already.
-	errBackendBusy = errors.New("too many bytes are waiting for this server")
+	errBackendBusy = errors.New("the request queue for this server is full")
 )
 
 const (

@@ -78,7 +78,7 @@ func TestBackendPaused(t *testing.T) {
 	w.send("GET " + mine + "\r\nINCR " + mine + "\r\n")
 	other.wantReply("$1\r\n2\r\n", "GET", theirs) // now, and not when the paused server is given up
 	setting(t, r, "backend-timeout", "300ms")
-	want := "-ERR group 1 server " + servers[0].Addr + ": no answer in time, outcome unknown\r\n"
+	want := "-ERR group 1 server " + servers[0].Addr + ": timed out waiting for the reply, outcome unknown\r\n"
 	for range 2 {
 		if got := w.read(); got != want {
 			t.Fatalf("got %q, want %q", got, want)

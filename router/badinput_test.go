@@ -195,7 +195,7 @@ func TestComplaintsAreLimited(t *testing.T) {
 	if n := log.count("cross-protocol attack"); n < 1 || n > maxComplaints*(seconds+1) {
 		t.Errorf("%d log lines in %d seconds", n, seconds)
 	}
-	if n := log.count("are not logged"); n < 1 {
+	if n := log.count("are suppressed"); n < 1 {
 		t.Error("the log does not say that there was more")
 	}
 }

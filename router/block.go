@@ -78,7 +78,7 @@ func (s *session) block(cmd *command.Command, args [][]byte) (taken bool) {
 		refusal = w.checkKeys(args, keys)
 	}
 	if limit := s.l.table.limits.blockedKeys; refusal == nil && s.l.numBlocked+len(keys) > s.l.share(limit) {
-		refusal = resp.AppendError(nil, fmt.Sprintf("ERR the clients of one node may wait for %d keys, see CODIS.CONFIG GET blocked-max-keys", limit))
+		refusal = resp.AppendError(nil, fmt.Sprintf("ERR this node has reached its limit of %d keys in blocking commands, see CODIS.CONFIG GET blocked-max-keys", limit))
 	}
 	if refusal != nil {
 		s.answer(cmd, refusal)
@@ -237,7 +237,7 @@ func (w *blocked) askLastIDs(args [][]byte, keys []int) {
 			}
 		})
 		if !sent && w.s.blocked == w {
-			w.finish([]byte("-TRYAGAIN the stream can't be asked for its last ID now\r\n"))
+			w.finish([]byte("-TRYAGAIN cannot read the stream's last ID right now\r\n"))
 			return
 		}
 	}

@@ -149,10 +149,10 @@ func TestCommandsSwitched(t *testing.T) {
 	}
 	set("dump-restore", "no", "flush-commands", "no")
 	for _, words := range [][]string{{"DUMP", "a"}, {"RESTORE", "x", "0", "y"}} {
-		w.wantReply("-ERR DUMP and RESTORE are switched off, see CODIS.CONFIG SET dump-restore yes\r\n", words...)
+		w.wantReply("-ERR DUMP and RESTORE are disabled, enable them with CODIS.CONFIG SET dump-restore yes\r\n", words...)
 	}
 	for _, words := range [][]string{{"FLUSHALL"}, {"FLUSHDB"}, {"FLUSHALL", "ASYNC"}, {"FLUSHDB", "SYNC"}} {
-		w.wantReply("-ERR FLUSHDB and FLUSHALL are switched off, see CODIS.CONFIG SET flush-commands yes\r\n", words...)
+		w.wantReply("-ERR FLUSHDB and FLUSHALL are disabled, enable them with CODIS.CONFIG SET flush-commands yes\r\n", words...)
 	}
 	w.wantReply(":3\r\n", "DBSIZE")
 	w.wantReply("+OK\r\n", "SELECT", "1")

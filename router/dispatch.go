@@ -16,17 +16,17 @@ import (
 )
 
 var (
-	errCrossSlot = errors.New("CROSSSLOT Keys in request don't hash to the same slot: give them a common tag, as in {user1}:name and {user1}:cart")
+	errCrossSlot = errors.New("CROSSSLOT Keys in request don't hash to the same slot: use a common hash tag, as in {user1}:name and {user1}:cart")
 	// errReserved is returned for keys that the cluster keeps for moving slots.
-	errReserved = errors.New("ERR keys that begin with " + strconv.Quote(fence.Prefix) + " are reserved for moving slots")
+	errReserved = errors.New("ERR keys that begin with " + strconv.Quote(fence.Prefix) + " are reserved for slot migration")
 	// errNoTable is returned before the node has seen a slot table.
 	errNoTable = errors.New("CLUSTERDOWN this node has no slot table yet: it has not joined a cluster, see CODIS.INFO")
 )
 
 const (
 	noAuthText   = "-NOAUTH Authentication required.\r\n"
-	flushOffText = "-ERR FLUSHDB and FLUSHALL are switched off, see CODIS.CONFIG SET flush-commands yes\r\n"
-	dumpOffText  = "-ERR DUMP and RESTORE are switched off, see CODIS.CONFIG SET dump-restore yes\r\n"
+	flushOffText = "-ERR FLUSHDB and FLUSHALL are disabled, enable them with CODIS.CONFIG SET flush-commands yes\r\n"
+	dumpOffText  = "-ERR DUMP and RESTORE are disabled, enable them with CODIS.CONFIG SET dump-restore yes\r\n"
 	adminPrefix  = "codis."
 	peerQuestion = "codis.peer"
 	attackVerb   = "post"
@@ -116,7 +116,7 @@ func (s *session) dispatchOther(args [][]byte) {
 	name := bytes.ToLower(args[0])
 	switch {
 	case string(name) == attackVerb || string(name) == attackHeader:
-		s.l.complain("possible cross-protocol attack: an HTTP request came in on the client port, closed", "client", s.addr)
+		s.l.complain("possible cross-protocol attack: received an HTTP request on the client port, connection closed", "client", s.addr)
 		s.abort()
 	case string(name) == peerQuestion: // a node that joins has no password, only the secret
 		s.admin(args)

@@ -77,7 +77,7 @@ func (s *session) inClusterMode(cmd *command.Command, args [][]byte) (answered b
 	case strings.HasPrefix(cmd.Name, "cluster|"):
 		reply := s.l.r.nodes.Load().Cluster(s.l.r.cfg.NodeID, args)
 		if reply == nil {
-			reply = []byte("-ERR this CLUSTER sub-command is not supported by this proxy: the cluster is changed by CODIS commands, see CODIS.HELP\r\n")
+			reply = []byte("-ERR this CLUSTER subcommand is not supported by this proxy: manage the cluster with CODIS commands, see CODIS.HELP\r\n")
 		}
 		s.answerAs(cmd, reply)
 	default:
@@ -150,7 +150,7 @@ func (s *session) askingSentinel(cmd *command.Command, args [][]byte) (answered 
 	case cmd.Flags.Has(command.FlagWhileSubscribed) || forOperators(cmd):
 		return false
 	default:
-		s.answer(cmd, []byte("-ERR this port is for clients that ask a Sentinel: it tells where the nodes are, and has no data\r\n"))
+		s.answer(cmd, []byte("-ERR this is the Sentinel port: it provides node addresses and serves no data\r\n"))
 	}
 	return true
 }

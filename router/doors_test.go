@@ -46,7 +46,7 @@ func TestD1_OwnPorts(t *testing.T) {
 		{inCluster, "CLUSTER SLOTS", ":16383\r\n"}, {inCluster, "CLUSTER SHARDS", "endpoint"}, {inCluster, "CLUSTER NODES", "myself,master - 0 0 1 connected 0-16383\n"},
 		{inCluster, "CLUSTER INFO", "cluster_state:ok"}, {inCluster, "CLUSTER KEYSLOT foo", ":12182\r\n"}, {inCluster, "INFO", "redis_mode:cluster"},
 		{inCluster, "CLUSTER MEET a 1", "-ERR"}, {inCluster, "SELECT 1", "-ERR"}, {inCluster, "SET k v", "+OK"}, {inCluster, "CLUSTER", "-ERR wrong number"},
-		{asking, "SENTINEL MASTERS", "mymaster"}, {asking, "SENTINEL", "-ERR"}, {asking, "SENTINEL NONSENSE x", "-ERR"}, {asking, "GET k", "-ERR this port is"},
+		{asking, "SENTINEL MASTERS", "mymaster"}, {asking, "SENTINEL", "-ERR"}, {asking, "SENTINEL NONSENSE x", "-ERR"}, {asking, "GET k", "-ERR this is the Sentinel port"},
 		{asking, "PING", "+PONG"}, {asking, "HELLO 3", "sentinel"},
 	} {
 		if got := c.w.do(strings.Fields(c.line)...); !strings.Contains(got, c.want) {

@@ -102,7 +102,7 @@ func (b *backend) waited(info []byte) {
 	var shortage []byte
 	switch {
 	case !ok:
-		shortage = resp.AppendError(nil, fmt.Sprintf("NOREPLICAS the write is done at group %d's master, but WAIT failed there: %.200q; a failover may lose it", b.srv.group, reply))
+		shortage = resp.AppendError(nil, fmt.Sprintf("NOREPLICAS the write was applied on group %d's master, but WAIT failed: %.200q; a failover may lose it", b.srv.group, reply))
 	case own >= want:
 	case counted >= asked && b.l.table.limits.durableReplicas > 0:
 		// Other replicas were faster. The held writes join the next batch, whose WAIT asks for more.
@@ -111,7 +111,7 @@ func (b *backend) waited(info []byte) {
 		b.writeNow(nil)
 		return
 	default:
-		shortage = resp.AppendError(nil, fmt.Sprintf("NOREPLICAS the write is done at group %d's master, but only %d of %d replicas had it in time (durability-replicas, durability-timeout); a failover may lose it", b.srv.group, own, want))
+		shortage = resp.AppendError(nil, fmt.Sprintf("NOREPLICAS the write was applied on group %d's master, but only %d of %d replicas acknowledged it in time (durability-replicas, durability-timeout); a failover may lose it", b.srv.group, own, want))
 	}
 	b.giveHeld(shortage)
 	b.markDirty()

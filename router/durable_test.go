@@ -83,7 +83,7 @@ func TestDurableCountsOwnReplicas(t *testing.T) {
 				exclude(n, other.Addr)
 				n.waitAcked()
 			}
-			if got := w.do("SET", key, "2"); !strings.HasPrefix(got, "-NOREPLICAS the write is done at group 1's master, but only 0 of 1 ") {
+			if got := w.do("SET", key, "2"); !strings.HasPrefix(got, "-NOREPLICAS the write was applied on group 1's master, but only 0 of 1 ") {
 				t.Errorf("got %q", got)
 			}
 			w.wantReply(":0\r\n", "WAIT", "1", "50")
@@ -114,7 +114,7 @@ func TestDurableShortage(t *testing.T) {
 			t.Errorf("reply %d: got %q, want %q", i, got, want)
 		}
 	}
-	if got := w.do("SET", other, "1"); !strings.HasPrefix(got, "-NOREPLICAS the write is done at group 2's master, but only 0 of 1 ") {
+	if got := w.do("SET", other, "1"); !strings.HasPrefix(got, "-NOREPLICAS the write was applied on group 2's master, but only 0 of 1 ") {
 		t.Errorf("a group without replicas: got %q", got)
 	}
 	n.set("durability-replicas", "0")
@@ -212,7 +212,7 @@ func TestDurableThroughAMove(t *testing.T) {
 	m.apply(topology.SlotsSwitch{Job: m.job, Epoch: m.epoch})
 	m.apply(topology.SettingSet{Name: "durability-replicas", Value: "1"})
 	m.apply(topology.SettingSet{Name: "durability-timeout", Value: "50ms"})
-	if got := w.do("INCR", key); !strings.HasPrefix(got, "-NOREPLICAS the write is done at group 2's master") {
+	if got := w.do("INCR", key); !strings.HasPrefix(got, "-NOREPLICAS the write was applied on group 2's master") {
 		t.Errorf("got %q", got)
 	}
 	w.wantReply("$1\r\n2\r\n", "GET", key)

@@ -55,7 +55,7 @@ func (s *session) free(cmd *command.Command, slot int) (free, answered bool) {
 	if h == nil {
 		return true, false
 	}
-	return false, s.waitHeld(cmd, h.seen, fmt.Sprintf("slot %d is on hold", slot))
+	return false, s.waitHeld(cmd, h.seen, fmt.Sprintf("slot %d is paused", slot))
 }
 
 // waitHeld makes a request wait that could not be sent since the time since. Past
@@ -71,7 +71,7 @@ func (s *session) waitHeld(cmd *command.Command, since int64, what string) (answ
 		s.fail(cmd, fmt.Errorf("TRYAGAIN %s for longer than hold-deadline, see CODIS.JOBS and CODIS.GROUPS", what))
 	case len(l.waiting) >= limits.holdRequests || l.heldBytes >= limits.holdBytes:
 		l.stats.holdRefused[refusedFull]++
-		s.fail(cmd, fmt.Errorf("TRYAGAIN %s, and too much waits already (hold-max-requests, hold-max-bytes)", what))
+		s.fail(cmd, fmt.Errorf("TRYAGAIN %s, and the wait queue is full (hold-max-requests, hold-max-bytes)", what))
 	default:
 		s.holdUntil(deadline)
 		return false

@@ -164,7 +164,7 @@ func (s *server) reapAll(ctx context.Context, pending []unsettledConn) bool {
 			return true
 		}
 		if wait < reapMax && 2*wait >= reapMax { // once
-			s.l.log.Warn("a server may still run old requests of this node, and slots can't leave it: CLIENT KILL is tried until it is answered",
+			s.l.log.Warn("server may still execute abandoned requests from this node; its slots cannot migrate until CLIENT KILL succeeds, retrying",
 				"group", s.group, "server", s.addr, "error", err)
 		}
 		select {
@@ -177,7 +177,7 @@ func (s *server) reapAll(ctx context.Context, pending []unsettledConn) bool {
 
 // errNoClientID is returned for a server that does not tell its clients' IDs. Its
 // unsettled connections are settled only when it restarts.
-var errNoClientID = errors.New("it did not answer CLIENT ID")
+var errNoClientID = errors.New("the server did not reply to CLIENT ID with an ID")
 
 // killAll returns nil once the server can't run anything that came over the
 // connections any more.

@@ -27,7 +27,7 @@ func (s *session) allKeys(cmd *command.Command, args [][]byte) {
 			keys.add(key)
 			switch more := keys.memory() - reserved; {
 			case len(keys.encoded) > maxKeysBytes:
-				refusal = "-ERR KEYS has more than 64 MB, use SCAN\r\n"
+				refusal = "-ERR the reply to KEYS exceeds 64 MB, use SCAN\r\n"
 			case more < fairShare:
 			case r.budget.reserve(more, r.MemoryBudget()/4*3):
 				reserved += more

@@ -23,7 +23,7 @@ func parseQuorumLoss(text string) quorumLoss {
 }
 
 const (
-	noLeaseText   = "-CLUSTERDOWN this node has lost the cluster: it has no lease, see CODIS.INFO\r\n"
+	noLeaseText   = "-CLUSTERDOWN this node has lost contact with the cluster and has no lease, see CODIS.INFO\r\n"
 	leaseLostText = "-ERR lease lost, outcome unknown\r\n"
 )
 

@@ -165,8 +165,8 @@ func (b *backend) wantEvents() {
 	b.events = events
 	b.request(resp.AppendCommandStrings(nil, "CONFIG", "SET", eventsParameter, events), func(reply []byte) {
 		if resp.IsError(reply) {
-			b.l.complain("a server does not take the setting notify-keyspace-events, subscribers get no events from it",
-				"group", b.srv.group, "server", b.srv.addr, "answer", strings.TrimSpace(string(reply)))
+			b.l.complain("server rejected notify-keyspace-events, subscribers will not receive its keyspace events",
+				"group", b.srv.group, "server", b.srv.addr, "reply", strings.TrimSpace(string(reply)))
 		}
 	})
 }

@@ -22,7 +22,7 @@ const (
 	syntaxText  = "-ERR syntax error\r\n"
 	dbRangeText = "-ERR DB index is out of range\r\n"
 	notIntText  = "-ERR value is not an integer or out of range\r\n"
-	badSlotText = "-ERR invalid slot number, it is from 0 to 1023\r\n"
+	badSlotText = "-ERR invalid slot number, must be between 0 and 1023\r\n"
 )
 
 // local answers the commands that the proxy serves itself. Short answers are given at
@@ -222,8 +222,8 @@ func (r *Router) parameters() [][2]string {
 }
 
 const (
-	configSetText = "-ERR CONFIG SET is not supported by this proxy for other parameters than notify-keyspace-events: " +
-		"use CODIS.CONFIG SET for settings of the cluster, or CONFIG SET on a server itself\r\n"
+	configSetText = "-ERR CONFIG SET is not supported by this proxy, except for notify-keyspace-events: " +
+		"use CODIS.CONFIG SET for cluster settings, or run CONFIG SET directly on a server\r\n"
 )
 
 // configSet answers CONFIG SET notify-keyspace-events, which some libraries send when they start. It is a

@@ -373,7 +373,7 @@ func (l *loop) complain(text string, args ...any) {
 	case l.complaints < maxComplaints:
 		l.log.Warn(text, args...)
 	case l.complaints == maxComplaints:
-		l.log.Warn(text+" (more of these in this second are not logged)", args...)
+		l.log.Warn(text+" (further messages are suppressed for this second)", args...)
 	}
 }
 

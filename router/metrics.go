@@ -24,78 +24,78 @@ func describe(name, help string, labels ...string) *prometheus.Desc {
 
 // Requests of clients.
 var (
-	requestsDesc = describe("requests_total", "Requests of clients, by command family.", byFamily...)
+	requestsDesc = describe("requests_total", "Client requests, by command family.", byFamily...)
 	errorsDesc   = describe("request_errors_total",
-		"Requests that were answered with an error, by command family and first word of the error.", "family", "code")
+		"Client requests that returned an error, by command family and error code.", "family", "code")
 	latencyDesc = describe("request_seconds",
-		"Time until the reply is known, waiting for holds included, by command family.", byFamily...)
-	protocolDesc  = describe("protocol_errors_total", "Clients closed for bytes that are no request.")
-	leaseLostDesc = describe("lease_lost_requests_total", "Requests whose lease ran out before their reply.")
-	hotReadsDesc  = describe("hot_key_reads_total", "Reads that were answered from the cache of hot keys, with each key of MGET.")
-	hotDropsDesc  = describe("hot_key_changes_total", "How often the cache had to forget a hot key, since it may have changed.")
-	hotKeysDesc   = describe("hot_keys", "Keys that the cache takes for hot now, counted for each event loop.")
-	slowLogDesc   = describe("slowlog_entries", "Slow requests that SLOWLOG GET shows.")
+		"Request latency, including time spent waiting for paused slots, by command family.", byFamily...)
+	protocolDesc  = describe("protocol_errors_total", "Client connections closed because of a protocol error.")
+	leaseLostDesc = describe("lease_lost_requests_total", "Requests that failed because the node's lease expired before the reply arrived.")
+	hotReadsDesc  = describe("hot_key_reads_total", "Reads served from the hot-key cache. Each key of an MGET counts as one read.")
+	hotDropsDesc  = describe("hot_key_changes_total", "Invalidations of keys in the hot-key cache.")
+	hotKeysDesc   = describe("hot_keys", "Current hot keys, counted once per event loop.")
+	slowLogDesc   = describe("slowlog_entries", "Entries in this node's slow log (SLOWLOG GET).")
 )
 
 // Clients.
 var (
 	clientsDesc = describe("clients",
-		"Connected clients: idle, waiting for servers, held by a move or a failover, or not reading (unread).", "state")
-	maxClientsDesc = describe("maxclients", "Clients that this node takes.")
-	acceptedDesc   = describe("client_connections_total", "Client connections served since the start.")
-	rejectedDesc   = describe("client_connections_rejected_total", "Client connections turned away, over maxclients.")
-	bytesDesc      = describe("client_bytes_total", "Bytes from and to clients.", "direction")
+		"Connected clients, by state: idle, waiting (for a server), held (paused by a migration or failover) or unread (not reading replies).", "state")
+	maxClientsDesc = describe("maxclients", "Maximum number of client connections on this node.")
+	acceptedDesc   = describe("client_connections_total", "Client connections accepted.")
+	rejectedDesc   = describe("client_connections_rejected_total", "Client connections rejected because of maxclients.")
+	bytesDesc      = describe("client_bytes_total", "Bytes received from (in) and sent to (out) clients.", "direction")
 )
 
 // Servers, as this node's event loops use them.
 var (
 	backendsDesc       = describe("backend_connections", "Connections to servers, by server and state.", "server", "state")
-	inflightDesc       = describe("backend_inflight", "Requests that servers owe replies to, by server.", byServer...)
-	dialsDesc          = describe("backend_dials_total", "Connections to servers that were tried.", byServer...)
-	dialErrorsDesc     = describe("backend_dial_errors_total", "Connections to servers that could not be made.", byServer...)
-	backendBytesDesc   = describe("backend_bytes_total", "Bytes from (in) and to (out) servers.", "server", "direction")
+	inflightDesc       = describe("backend_inflight", "Requests awaiting a reply, by server.", byServer...)
+	dialsDesc          = describe("backend_dials_total", "Connection attempts, by server.", byServer...)
+	dialErrorsDesc     = describe("backend_dial_errors_total", "Failed connection attempts, by server.", byServer...)
+	backendBytesDesc   = describe("backend_bytes_total", "Bytes received from (in) and sent to (out) servers.", "server", "direction")
 	backendLatencyDesc = describe("backend_request_seconds",
-		"Time from dispatch to a server's reply, parts of split requests and moves of keys included, by server.", byServer...)
-	backendErrorsDesc = describe("backend_request_errors_total", "Error replies of servers, by first word.", "server", "code")
+		"Time from dispatch to the server's reply, by server. Each part of a split request counts separately.", byServer...)
+	backendErrorsDesc = describe("backend_request_errors_total", "Error replies from servers, by server and error code.", "server", "code")
 	lostDesc          = describe("backend_lost_requests_total",
-		"Requests without a reply of their server: connection closed, timeout, garbage, or never sent.", "server", "reason")
+		"Requests that got no reply from their server, by reason: closed, timeout, garbage (invalid reply) or unsent.", "server", "reason")
 	unsettledDesc = describe("backend_unsettled_connections",
-		"Connections given up whose requests the server may still run; slots can't leave it meanwhile.", byServer...)
+		"Abandoned connections whose requests the server may still execute. They block migration of the affected slots.", byServer...)
 )
 
 // Holds and moving slots.
 var (
-	heldDesc        = describe("held_requests_total", "Requests that waited because their slot was on hold.")
-	heldNowDesc     = describe("held_requests", "Requests that wait now for the end of a hold or a newer table.")
-	holdRefusedDesc = describe("hold_refused_requests_total", "Requests for slots on hold that got -TRYAGAIN, by why.", "reason")
-	waitDesc        = describe("request_wait_seconds", "How long requests waited that could not be dispatched at once.")
-	holdsDesc       = describe("holds", "Holds of slots and groups that this node knows of now.")
-	holdDesc        = describe("hold_seconds", "How long holds of slots and groups lasted that are over.")
+	heldDesc        = describe("held_requests_total", "Requests that waited because their slot was paused.")
+	heldNowDesc     = describe("held_requests", "Requests currently waiting for a pause to end or for a newer slot table.")
+	holdRefusedDesc = describe("hold_refused_requests_total", "Requests for paused slots that were rejected with TRYAGAIN, by reason.", "reason")
+	waitDesc        = describe("request_wait_seconds", "Wait time of requests that could not be dispatched immediately.")
+	holdsDesc       = describe("holds", "Slot and group pauses currently in effect on this node.")
+	holdDesc        = describe("hold_seconds", "Duration of completed slot and group pauses.")
 )
 
 // What only the first release had: there, requests brought keys of moving slots to their new group. Dashboards and alerts
 // that ask for it still find it.
 var (
 	formerDescs = []*prometheus.Desc{
-		describe("big_key_reads_total", "Always 0. The first release read big keys of moving slots at the group that they left."),
-		describe("big_key_waits_total", "Always 0. In the first release requests waited for big keys to be moved."),
-		describe("moved_on_access_total", "Always 0. In the first release keys were moved when a client asked for them."),
+		describe("big_key_reads_total", "Deprecated, always 0. Storage format 4 counted reads of large keys from a migration's source group."),
+		describe("big_key_waits_total", "Deprecated, always 0. Storage format 4 counted requests that waited for a large key to migrate."),
+		describe("moved_on_access_total", "Deprecated, always 0. Storage format 4 counted keys migrated on client access."),
 	}
-	formerGauge     = describe("keys_moving_on_access", "Always 0, see codis_moved_on_access_total.")
-	formerHistogram = describe("move_on_access_seconds", "Always empty, see codis_moved_on_access_total.")
+	formerGauge     = describe("keys_moving_on_access", "Deprecated, always 0. See codis_moved_on_access_total.")
+	formerHistogram = describe("move_on_access_seconds", "Deprecated, always empty. See codis_moved_on_access_total.")
 )
 
 // The node.
 var (
-	buildDesc       = describe("build_info", "1, with the versions of codis and Go.", "version", "go_version")
-	readyDesc       = describe("ready", "1 when /readyz says that this node serves.")
-	leaseDesc       = describe("lease_seconds", "How long this node may still serve, 0 without a lease.")
+	buildDesc       = describe("build_info", "Always 1, labeled with the Codis and Go versions.", "version", "go_version")
+	readyDesc       = describe("ready", "1 if /readyz reports that this node is ready, otherwise 0.")
+	leaseDesc       = describe("lease_seconds", "Time remaining on this node's lease, 0 without a lease.")
 	buffersDesc     = describe("buffer_bytes", "Bytes held in buffers for clients and servers.")
 	memoryLimitDesc = describe("buffer_limit_bytes", "The memory budget in effect, see node-memory-limit.")
-	delayDesc       = describe("loop_delay_seconds", "How late the ticks of an event loop ran, ten a second.", "loop")
-	roundDesc       = describe("loop_round_seconds", "How long rounds of an event loop took; one in seven is measured.", "loop")
-	epochDesc       = describe("table_epoch", "Epoch of the slot table that is served.")
-	slotsDesc       = describe("slots_served", "Slots that have a group and are not on their way, out of 1024.")
+	delayDesc       = describe("loop_delay_seconds", "Scheduling delay of an event loop, sampled ten times per second.", "loop")
+	roundDesc       = describe("loop_round_seconds", "Duration of event loop iterations. One in seven is sampled.", "loop")
+	epochDesc       = describe("table_epoch", "Epoch of the slot table in use.")
+	slotsDesc       = describe("slots_served", "Slots that are assigned to a group and not paused, out of 1024.")
 )
 
 // scrapeTimeout bounds how long a scrape waits for the loops' figures.

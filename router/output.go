@@ -133,10 +133,10 @@ func (s *session) checkOutput() {
 	}
 	switch {
 	case s.user == userNone && waiting > fairShare: // CVE-2025-21605: no memory without authentication
-		s.l.complain("client closed: it does not read and has not authenticated", "client", s.addr, "bytes", waiting)
+		s.l.complain("client closed: output buffer limit for unauthenticated clients reached", "client", s.addr, "bytes", waiting)
 		s.discard()
 	case len(s.subs) > 0 && int64(waiting) > s.l.table.limits.subscriberOutput:
-		s.l.complain("client closed: it subscribes and does not read", "client", s.addr, "bytes", waiting)
+		s.l.complain("client closed: subscriber output buffer limit reached (pubsub-output-limit)", "client", s.addr, "bytes", waiting)
 		s.discard()
 	case limit > 0 && int64(waiting) > limit:
 		s.l.complain("client closed: output buffer limit reached", "client", s.addr, "bytes", waiting)

@@ -24,7 +24,7 @@ const (
 )
 
 // errPrivateUsed is returned when all private connections to a server are in use.
-var errPrivateUsed = errors.New("all private connections are in use (private-connections)")
+var errPrivateUsed = errors.New("all dedicated connections are in use (private-connections)")
 
 // private returns a private connection for the session.
 func (s *server) private(owner *session) (*backend, error) {

@@ -72,7 +72,7 @@ func (s *session) subscribe(cmd *command.Command, args [][]byte) (taken bool) {
 	l := s.l
 	switch {
 	case !l.table.resp3:
-		s.answer(cmd, []byte("-ERR subscriptions need servers of version 6.0 or newer, see CODIS.GROUPS\r\n"))
+		s.answer(cmd, []byte("-ERR subscriptions require servers of version 6.0 or newer, see CODIS.GROUPS\r\n"))
 		return true
 	case !s.enterExclusive():
 		return false
@@ -149,7 +149,7 @@ func (s *session) overSubscribed(cmd *command.Command, args [][]byte) bool {
 	if s.subsOf[kind]+len(args)-1 <= limit {
 		return false
 	}
-	s.fail(cmd, fmt.Errorf("ERR one client may have %d of these subscriptions, see CODIS.CONFIG GET %s", limit, setting))
+	s.fail(cmd, fmt.Errorf("ERR a client may have at most %d subscriptions of this kind, see CODIS.CONFIG GET %s", limit, setting))
 	return true
 }
 

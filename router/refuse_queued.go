@@ -26,7 +26,7 @@ func (b *backend) refuseQueued() {
 	for q := queued.pop(); q != nil; q = queued.pop() {
 		n, err := scan.Next(rest)
 		if err != nil || n == 0 {
-			panic("router: the queue of a connection does not hold its requests")
+			panic("router: a connection's output buffer does not match its request queue")
 		}
 		if !refused[q] {
 			b.fifo.push(q)

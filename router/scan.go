@@ -116,7 +116,7 @@ func (s *session) scanAll(cmd *command.Command, args [][]byte) (taken bool) {
 	w, ahead := parseWalk(cursor, t)
 	for _, h := range l.holds {
 		if ahead || h.split {
-			return s.waitHeld(cmd, h.seen, "slots are moving")
+			return s.waitHeld(cmd, h.seen, "slots are migrating")
 		}
 	}
 	if ahead {

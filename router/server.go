@@ -271,7 +271,7 @@ func (s *session) onPromotion(cmd *command.Command) (free, answered bool) {
 	if len(promoting) == 0 {
 		return true, false
 	}
-	return false, s.waitHeld(cmd, s.l.promotingSince[promoting[0]], fmt.Sprintf("group %d is getting another master", promoting[0]))
+	return false, s.waitHeld(cmd, s.l.promotingSince[promoting[0]], fmt.Sprintf("group %d is in a failover or switchover", promoting[0]))
 }
 
 // adoptPromotions notes when this loop first saw each change of master that a new table has
@@ -292,7 +292,7 @@ func (l *loop) adoptPromotions(t *table) {
 
 // errBackendUnrecorded is returned to requests for a master that is another process
 // than the table says.
-var errBackendUnrecorded = errors.New("the server has restarted and may have lost data, it is not used before the leader has looked at it, see CODIS.GROUPS; nothing was sent")
+var errBackendUnrecorded = errors.New("the server has restarted and may have lost data, so it is unavailable until the leader has verified it, see CODIS.GROUPS; nothing was sent")
 
 // recorded says whether the process at the other end of a connection may be used: it is
 // the one that the table records as the group's master. A master that has restarted may

@@ -288,7 +288,7 @@ func (r *Router) scanSlot(ctx context.Context, t *table, owner *route, c slotCur
 		return 0, nil, err
 	}
 	if len(reply.Array) != 2 {
-		return 0, nil, fmt.Errorf("%s: SCAN answered %s instead of a cursor and keys", client.Addr(), reply.Kind)
+		return 0, nil, fmt.Errorf("%s: SCAN returned %s instead of a cursor and keys", client.Addr(), reply.Kind)
 	}
 	for _, key := range reply.Array[1].Array {
 		if topology.SlotOf(key.Str) == c.slot && !fence.IsReserved(key.Str) {
@@ -298,7 +298,7 @@ func (r *Router) scanSlot(ctx context.Context, t *table, owner *route, c slotCur
 	at, err := strconv.ParseUint(reply.Array[0].Text(), 10, 64)
 	switch {
 	case err != nil || at > 1<<(64-groupBits)-1:
-		return 0, nil, fmt.Errorf("%s: SCAN answered the cursor %q", client.Addr(), reply.Array[0].Text())
+		return 0, nil, fmt.Errorf("%s: SCAN returned the invalid cursor %q", client.Addr(), reply.Array[0].Text())
 	case at != 0:
 		next = at<<groupBits | uint64(owner.group)
 	}

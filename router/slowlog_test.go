@@ -130,7 +130,7 @@ func TestSlowLogTellsTimeouts(t *testing.T) {
 	w.wantReply("+OK\r\n", "SET", "a", "1")
 	servers[0].Pause(t)
 	setting(t, r, "slowlog-log-slower-than", "10ms", "backend-timeout", "200ms")
-	if got := w.do("GET", "a"); !strings.Contains(got, "no answer in time") {
+	if got := w.do("GET", "a"); !strings.Contains(got, "timed out waiting for the reply") {
 		t.Errorf("got %q", got)
 	}
 	if got := w.do("SLOWLOG", "GET"); !strings.Contains(got, "GET\r\n$1\r\na\r\n") || !strings.Contains(got, "@"+servers[0].Addr) {

@@ -478,13 +478,13 @@ func (j *join) appendMin(dst []byte) []byte {
 func (j *join) appendSame(dst []byte) []byte {
 	for i, reply := range j.replies {
 		if string(reply) != string(j.replies[0]) {
-			return resp.AppendError(dst, "ERR groups gave different answers (the first and number "+
-				strconv.Itoa(i+1)+" of them differ): repeat the command, and compare the versions in CODIS.GROUPS")
+			return resp.AppendError(dst, "ERR groups returned different replies (replies 1 and "+
+				strconv.Itoa(i+1)+" differ): retry the command, and compare the server versions in CODIS.GROUPS")
 		}
 	}
 	return append(dst, j.replies[0]...)
 }
 
 func appendBadPart(dst []byte) []byte {
-	return resp.AppendError(dst, "ERR a server answered its part of the command with something else than expected")
+	return resp.AppendError(dst, "ERR a server returned an unexpected reply to its part of the command")
 }

@@ -83,7 +83,7 @@ func (s *session) parseTracking(options [][]byte) (t *tracking, refusal string) 
 	for _, option := range options {
 		switch word := command.OptionName(option); {
 		case word == "redirect" || word == "bcast" || word == "prefix":
-			return nil, "-ERR CLIENT TRACKING with " + strings.ToUpper(word) + " is not supported by this proxy: a client is told, in RESP3, of what it has read itself\r\n"
+			return nil, "-ERR CLIENT TRACKING with " + strings.ToUpper(word) + " is not supported by this proxy: clients receive RESP3 invalidations only for keys that they have read\r\n"
 		case word == "noloop":
 			t.noLoop = true
 		case word != "optin" && word != "optout":

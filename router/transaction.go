@@ -29,7 +29,7 @@ const (
 
 // errNoTransactions is for servers whose user may not call MULTI. The commands of a
 // transaction would run one by one there.
-var errNoTransactions = errors.New("the user that this proxy has there may not use MULTI and EXEC, nothing was sent")
+var errNoTransactions = errors.New("the proxy's user on this server is not permitted to run MULTI and EXEC, nothing was sent")
 
 // transaction is what a session has queued since MULTI.
 type transaction struct {
@@ -126,7 +126,7 @@ func (s *session) queue(args [][]byte, frame []byte) (taken bool) {
 	}
 	slot, refusal := s.queueable(cmd, args)
 	if limit := s.l.table.limits.queuedCommands; len(tx.commands) >= limit {
-		refusal = resp.AppendError(nil, fmt.Sprintf("ERR a transaction may have %d commands, see CODIS.CONFIG GET transaction-max-commands", limit))
+		refusal = resp.AppendError(nil, fmt.Sprintf("ERR a transaction may have at most %d commands, see CODIS.CONFIG GET transaction-max-commands", limit))
 	}
 	if refusal != nil {
 		tx.failed = true

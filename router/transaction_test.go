@@ -105,7 +105,7 @@ func TestT5_NoMULTI(t *testing.T) {
 	w := dialWire(t, newRouter(t, Config{}, state))
 	for range 2 { // before the connection has opened, and after
 		w.send("MULTI\r\nSET a 1\r\nEXEC\r\nGET a\r\n")
-		if got := w.read() + w.read() + w.read() + w.read(); !strings.Contains(got, "ERR group 1 server "+server.Addr+": the user that this proxy has there may not use MULTI") || !strings.HasSuffix(got, "\r\n$-1\r\n") {
+		if got := w.read() + w.read() + w.read() + w.read(); !strings.Contains(got, "ERR group 1 server "+server.Addr+": the proxy's user on this server is not permitted to run MULTI") || !strings.HasSuffix(got, "\r\n$-1\r\n") {
 			t.Errorf("got %q", got)
 		}
 	}

@@ -44,7 +44,7 @@ type Usage struct {
 type CommandUse struct {
 	Command         string  `json:"command"`
 	PerSecond       float64 `json:"per_second"`
-	MeanMicros      float64 `json:"mean_us" doc:"from its arrival until its reply is known, in microseconds"`
+	MeanMicros      float64 `json:"mean_us" doc:"mean time from request to reply, in microseconds"`
 	ErrorsPerSecond float64 `json:"errors_per_second"`
 }
 
@@ -52,10 +52,10 @@ type CommandUse struct {
 type SlowRequest struct {
 	At           int64    `json:"at" doc:"Unix milliseconds"`
 	Args         []string `json:"args" doc:"the beginning of the request"`
-	TookMicros   int64    `json:"took_us" doc:"in all, in microseconds"`
-	QueuedMicros int64    `json:"queued_us" doc:"the part of it before it was sent to a server"`
-	ServerMicros int64    `json:"server_us" doc:"until the server had replied"`
-	ReplyMicros  int64    `json:"reply_us" doc:"until the client had the reply"`
+	TookMicros   int64    `json:"took_us" doc:"total duration in microseconds"`
+	QueuedMicros int64    `json:"queued_us" doc:"time queued before it was sent to a server"`
+	ServerMicros int64    `json:"server_us" doc:"time waiting for the server's reply"`
+	ReplyMicros  int64    `json:"reply_us" doc:"time delivering the reply to the client"`
 	Server       string   `json:"server"`
 	Client       string   `json:"client"`
 	Node         string   `json:"node"`
@@ -63,16 +63,16 @@ type SlowRequest struct {
 
 // KeyUse is how often clients use a key.
 type KeyUse struct {
-	Key       string  `json:"key" doc:"its first 64 bytes"`
+	Key       string  `json:"key" doc:"the first 64 bytes of the key"`
 	Slot      int     `json:"slot"`
-	PerSecond float64 `json:"per_second" doc:"about so many requests a second"`
+	PerSecond float64 `json:"per_second" doc:"estimated requests per second"`
 }
 
 // CacheUse is how much hot-key-cache spares the servers.
 type CacheUse struct {
-	Keys             int     `json:"keys" resp:"cached-keys" doc:"that are hot now; each event loop counts its own"`
-	ReadsPerSecond   float64 `json:"reads_per_second" resp:"cached-reads-per-second" doc:"that nodes answered without a server"`
-	ChangesPerSecond float64 `json:"changes_per_second" resp:"cached-changes-per-second" doc:"of these keys, after which a server was asked again"`
+	Keys             int     `json:"keys" resp:"cached-keys" doc:"current hot keys, counted once per event loop"`
+	ReadsPerSecond   float64 `json:"reads_per_second" resp:"cached-reads-per-second" doc:"reads per second served from the cache"`
+	ChangesPerSecond float64 `json:"changes_per_second" resp:"cached-changes-per-second" doc:"cache invalidations per second"`
 }
 
 // Usage returns what the clients of all nodes that answer ask for.

@@ -24,7 +24,7 @@ func (r *Router) parseUsers(texts map[string]string) *users {
 	for name, text := range texts {
 		one, err := acl.Parse(name, text)
 		if err != nil {
-			r.log.Error("a user can't log in here", "user", name, "error", err)
+			r.log.Error("cannot parse ACL rules, the user cannot authenticate on this node", "user", name, "error", err)
 			continue
 		}
 		u.byName[name] = one
@@ -121,7 +121,7 @@ func (s *session) listUsers() []*acl.User {
 // manageUsers answers the ACL commands about users. Changes go the way of all changes of the cluster.
 func (s *session) manageUsers(cmd *command.Command, args [][]byte) {
 	if s.role() < acl.RoleAdmin {
-		s.answer(cmd, resp.AppendError(nil, fmt.Sprintf("NOPERM '%s' takes the role admin, and user %s has the role %s", cmd.Name, s.userName(), s.role())))
+		s.answer(cmd, resp.AppendError(nil, fmt.Sprintf("NOPERM '%s' requires the role admin, but user %s has the role %s", cmd.Name, s.userName(), s.role())))
 		return
 	}
 	var b []byte

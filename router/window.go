@@ -36,7 +36,7 @@ func (b *backend) writeSome() {
 	for room := b.window.room(b.srv.health.OutputLimit); room > 0 && end < len(b.out); room-- {
 		n, err := scan.Next(b.out[end:])
 		if err != nil || n == 0 {
-			panic("router: the queue of a connection does not hold its requests")
+			panic("router: a connection's output buffer does not match its request queue")
 		}
 		end += n
 		b.window.inFlight++

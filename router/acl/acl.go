@@ -75,8 +75,8 @@ func (p keyPattern) String() string {
 }
 
 var (
-	errAfterAll = errors.New("a pattern after * has no effect, reset them first")
-	errUnknown  = errors.New("there is no such command or category")
+	errAfterAll = errors.New("a pattern after * has no effect; use resetkeys or resetchannels first")
+	errUnknown  = errors.New("unknown command or category")
 )
 
 // ErrRule is returned, wrapped, for a word that can't be a rule.
@@ -173,7 +173,7 @@ func (u *User) applyValue(kind byte, value string) error {
 			u.Role = Role(slices.Index(roles[:], role))
 			return nil
 		}
-		return errors.New("syntax error; beside the words of Redis there are role:none, role:read, role:operate and role:admin")
+		return errors.New("syntax error; use Redis ACL rules, role:none, role:read, role:operate or role:admin")
 	}
 	return nil
 }
@@ -186,7 +186,7 @@ func Hash(password string) string {
 
 func (u *User) addHash(hash string) error {
 	if sum, err := hex.DecodeString(hash); err != nil || len(sum) != sha256.Size || strings.ToLower(hash) != hash {
-		return errors.New("a hash is a SHA-256 of 64 lower-case hexadecimal characters")
+		return errors.New("a password hash must be a SHA-256 digest of 64 lowercase hexadecimal characters")
 	}
 	if u.noPass = false; !slices.Contains(u.hashes, hash) {
 		u.hashes = append(u.hashes, hash)

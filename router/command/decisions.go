@@ -103,14 +103,14 @@ var decisions = map[string]decision{
 	"sunsubscribe":         {policy: PolicyLocal, local: LocalUnsubscribe, flags: FlagWhileSubscribed},
 	"publish":              {policy: PolicyPublish},
 	"spublish":             {policy: PolicyPublish},
-	"pubsub":               never("this PUBSUB sub-command", "see PUBSUB HELP for those that are"),
+	"pubsub":               never("this PUBSUB subcommand", "see PUBSUB HELP for the supported subcommands"),
 	"pubsub|channels":      {policy: PolicyLocal, local: LocalPubSubChannels},
 	"pubsub|numsub":        {policy: PolicyLocal, local: LocalPubSubNumSub},
 	"pubsub|numpat":        {policy: PolicyLocal, local: LocalPubSubNumPat},
 	"pubsub|shardchannels": {policy: PolicyLocal, local: LocalPubSubShardChannels},
 	"pubsub|shardnumsub":   {policy: PolicyLocal, local: LocalPubSubShardNumSub},
 
-	"monitor": never("MONITOR", "it would show one client the data of all, run it on a server itself"),
+	"monitor": never("MONITOR", "it would expose the data of all clients, run it directly on a server"),
 
 	// The key space as a whole.
 	"scan":      {policy: PolicyScan},
@@ -131,11 +131,11 @@ var decisions = map[string]decision{
 	"asking":  {policy: PolicyRefuse, text: noCluster},
 
 	// Containers whose other sub-commands are above.
-	"client":   never("this CLIENT sub-command", "see CLIENT HELP for those that are"),
-	"script":   never("this SCRIPT sub-command", "see SCRIPT HELP for those that are"),
-	"function": never("this FUNCTION sub-command", "see FUNCTION HELP for those that are"),
+	"client":   never("this CLIENT subcommand", "see CLIENT HELP for the supported subcommands"),
+	"script":   never("this SCRIPT subcommand", "see SCRIPT HELP for the supported subcommands"),
+	"function": never("this FUNCTION subcommand", "see FUNCTION HELP for the supported subcommands"),
 
-	"slowlog": never("this SLOWLOG sub-command", "see SLOWLOG HELP for those that are"),
+	"slowlog": never("this SLOWLOG subcommand", "see SLOWLOG HELP for the supported subcommands"),
 
 	"client|pause":   never("CLIENT PAUSE", runOnServer),
 	"client|unpause": never("CLIENT UNPAUSE", runOnServer),
@@ -159,7 +159,7 @@ var decisions = map[string]decision{
 	"failover":       never("FAILOVER", byTheCluster),
 	"lastsave":       never("LASTSAVE", runOnServer),
 	"latency":        never("LATENCY", runOnServer),
-	"migrate":        never("MIGRATE", "slots are moved by the cluster itself"),
+	"migrate":        never("MIGRATE", "the cluster manages slot migration"),
 	"module":         never("MODULE", runOnServer),
 	"pfdebug":        never("PFDEBUG", runOnServer),
 	"pfselftest":     never("PFSELFTEST", runOnServer),
@@ -170,7 +170,7 @@ var decisions = map[string]decision{
 	"save":           never("SAVE", runOnServer),
 	"shutdown":       never("SHUTDOWN", runOnServer),
 	"slaveof":        never("SLAVEOF", byTheCluster),
-	"swapdb":         never("SWAPDB", "the servers can't swap databases at one moment"),
+	"swapdb":         never("SWAPDB", "databases cannot be swapped atomically across servers"),
 	"sync":           never("SYNC", replicateServer),
 }
 
@@ -193,9 +193,9 @@ var marks = map[string]Flags{
 
 // The second half of refusals: why, or what to do instead.
 const (
-	runOnServer     = "run it on the server itself, CODIS.GROUPS lists them"
-	replicateServer = "a replica follows a server, not the proxy"
-	byTheCluster    = "the roles of servers are set with CODIS.GROUP"
+	runOnServer     = "run it directly on a server, see CODIS.GROUPS for the addresses"
+	replicateServer = "replicate from a server, not from the proxy"
+	byTheCluster    = "manage replication with CODIS.GROUP"
 
 	noCluster = "ERR This instance has cluster support disabled"
 )

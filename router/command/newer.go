@@ -55,7 +55,7 @@ var newer = []row{
 	newerVector("vemb", -3, FlagReadonly, "Returns the vector of an element."),
 	newerVector("vgetattr", 3, FlagReadonly, "Returns the JSON attributes of an element."),
 	newerVector("vinfo", 2, FlagReadonly|FlagFast, "Returns information about a vector set."),
-	newerVector("vismember", 3, FlagReadonly, "Tells whether an element is in a vector set."),
+	newerVector("vismember", 3, FlagReadonly, "Checks whether an element is in a vector set."),
 	newerVector("vlinks", -3, FlagReadonly, "Returns the neighbors of an element at each layer."),
 	newerVector("vrandmember", -2, FlagReadonly, "Returns random elements of a vector set."),
 	newerVector("vrem", 3, FlagWrite, "Removes an element from a vector set."),

@@ -84,7 +84,7 @@ func (n *Nodes) Sentinel(self, host string, args [][]byte) []byte {
 	case (word == "master" || word == "ckquorum") && named:
 		return []byte("-ERR No such master with that name\r\n")
 	}
-	return resp.AppendError(nil, fmt.Sprintf("ERR Unknown sentinel subcommand '%.128s', or its arguments are wrong: this is a Codis node that tells where the nodes are", word))
+	return resp.AppendError(nil, fmt.Sprintf("ERR Unknown sentinel subcommand '%.128s' or invalid arguments: this Codis node implements only Sentinel's address discovery", word))
 }
 
 // sentinels are the other nodes that answer like Sentinels.

@@ -16,7 +16,7 @@ import (
 )
 
 // ErrClosed is returned when a loop that has ended is used.
-var ErrClosed = errors.New("the event loop has ended")
+var ErrClosed = errors.New("the event loop has stopped")
 
 const (
 	// ReadSize is how much one read takes from a socket, in bytes, unless the handler has more room.

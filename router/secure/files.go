@@ -22,11 +22,11 @@ import (
 var ErrCertificate = errors.New("certificate")
 
 // ErrPlain is returned when the server does not use TLS.
-var ErrPlain = errors.New("the server does not use TLS at this port")
+var ErrPlain = errors.New("the server does not use TLS on this port")
 
 // ErrSilent is returned when the server has not answered the handshake. A redis-server without
 // TLS does not: it waits for the end of a line.
-var ErrSilent = errors.New("no answer to the TLS handshake in time")
+var ErrSilent = errors.New("the TLS handshake timed out")
 
 // Files are those of a certificate. Each may be empty.
 type Files struct {
@@ -51,7 +51,7 @@ func (f Files) pair() (tls.Certificate, error) {
 	case err == nil:
 		return pair, nil
 	case strings.Contains(err.Error(), "does not match"):
-		return pair, fmt.Errorf("%w: the key in %s is not that of the certificate in %s", ErrCertificate, f.Key, f.Cert)
+		return pair, fmt.Errorf("%w: the key in %s does not match the certificate in %s", ErrCertificate, f.Key, f.Cert)
 	}
 	return pair, fmt.Errorf("%w: %s with the key %s: %w", ErrCertificate, f.Cert, f.Key, err)
 }
@@ -67,7 +67,7 @@ func (f Files) authorities() (*x509.CertPool, error) {
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(text) {
-		return nil, fmt.Errorf("%w: %s: no certificate in it can be read", ErrCertificate, f.CA)
+		return nil, fmt.Errorf("%w: %s: the file contains no valid certificate", ErrCertificate, f.CA)
 	}
 	return pool, nil
 }
@@ -80,18 +80,18 @@ func readPEM(path, kind string) ([]byte, error) {
 		return nil, fmt.Errorf("%w: %w", ErrCertificate, err)
 	}
 	text = bytes.TrimPrefix(text, []byte("\xef\xbb\xbf"))
-	found := "it has no PEM text (-----BEGIN " + kind + "-----)"
+	found := "the file contains no PEM block (-----BEGIN " + kind + "-----)"
 	if bytes.IndexByte(text, 0) >= 0 {
-		found = "it is not plain text: save PEM as ASCII, or convert DER with openssl"
+		found = "the file is not plain text: save PEM as ASCII, or convert DER with openssl"
 	}
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		switch {
 		case strings.Contains(block.Type, "ENCRYPTED") || block.Headers["DEK-Info"] != "":
-			found = "the key is encrypted: openssl pkey -in " + path + " writes it without a password"
+			found = "the key is encrypted: openssl pkey -in " + path + " removes the passphrase"
 		case strings.HasSuffix(block.Type, kind):
 			return text, nil
 		default:
-			found = fmt.Sprintf("it has a %s where a %s is needed", strings.ToLower(block.Type), strings.ToLower(kind))
+			found = fmt.Sprintf("the file contains a %s instead of a %s", strings.ToLower(block.Type), strings.ToLower(kind))
 		}
 	}
 	return nil, fmt.Errorf("%w: %s: %s", ErrCertificate, path, found)
@@ -103,7 +103,7 @@ func checkDates(path string, cert *x509.Certificate, now time.Time) error {
 	case now.After(cert.NotAfter):
 		return fmt.Errorf("%w: %s expired on %s", ErrCertificate, path, cert.NotAfter.UTC().Format(time.DateTime))
 	case now.Before(cert.NotBefore):
-		return fmt.Errorf("%w: %s is valid from %s on, is this machine's clock right?", ErrCertificate, path, cert.NotBefore.UTC().Format(time.DateTime))
+		return fmt.Errorf("%w: %s is not valid before %s, check this machine's clock", ErrCertificate, path, cert.NotBefore.UTC().Format(time.DateTime))
 	}
 	return nil
 }
@@ -165,7 +165,7 @@ func (c Client) config(addr string) (*tls.Config, error) {
 func (c Client) explain(name string, err error) error {
 	roots := c.CA
 	if roots == "" {
-		roots = "the system's authorities"
+		roots = "the system's CA certificates"
 	}
 	var (
 		host    x509.HostnameError
@@ -179,18 +179,18 @@ func (c Client) explain(name string, err error) error {
 		for _, ip := range host.Certificate.IPAddresses {
 			names = strings.TrimPrefix(names+", "+ip.String(), ", ")
 		}
-		return fmt.Errorf("%w: the server's is for %q, not for %s", ErrCertificate, names, name)
+		return fmt.Errorf("%w: the server's certificate is valid for %q, not for %s", ErrCertificate, names, name)
 	case errors.As(err, &unknown):
-		return fmt.Errorf("%w: the server's does not come from %s", ErrCertificate, roots)
+		return fmt.Errorf("%w: the server's certificate is not signed by %s", ErrCertificate, roots)
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
-		return fmt.Errorf("%w: the server's is not valid now: %s to %s", ErrCertificate,
+		return fmt.Errorf("%w: the server's certificate is only valid from %s to %s", ErrCertificate,
 			invalid.Cert.NotBefore.UTC().Format(time.DateTime), invalid.Cert.NotAfter.UTC().Format(time.DateTime))
 	case errors.As(err, &plain):
 		return ErrPlain
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
 		return ErrSilent
 	case Refused(err):
-		return fmt.Errorf("%w: the server refuses this side: %w", ErrCertificate, err)
+		return fmt.Errorf("%w: the server rejected this client: %w", ErrCertificate, err)
 	}
 	return fmt.Errorf("TLS: %w", err)
 }

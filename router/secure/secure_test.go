@@ -88,9 +88,9 @@ func TestWhatIsWrong(t *testing.T) {
 	}{
 		"good":                {good, nil},
 		"saved on Windows":    {secure.Files{Cert: rewrite(good.Cert, windows), Key: rewrite(good.Key, windows), CA: rewrite(good.CA, windows)}, nil},
-		"the key of another":  {secure.Files{Cert: good.Cert, Key: ca.Issue(t, nil).Key}, []string{good.Cert, "not that of the certificate"}},
+		"the key of another":  {secure.Files{Cert: good.Cert, Key: ca.Issue(t, nil).Key}, []string{good.Cert, "does not match the certificate"}},
 		"no file":             {secure.Files{Cert: good.Cert + "x", Key: good.Key}, []string{good.Cert + "x", "no such file"}},
-		"the key for both":    {secure.Files{Cert: good.Key, Key: good.Key}, []string{good.Key, "has a private key where a certificate is needed"}},
+		"the key for both":    {secure.Files{Cert: good.Key, Key: good.Key}, []string{good.Key, "contains a private key instead of a certificate"}},
 		"not PEM":             {secure.Files{Cert: rewrite(good.Cert, binary), Key: good.Key}, []string{"changed.pem", "not plain text"}},
 		"authorities missing": {secure.Files{Cert: good.Cert, Key: good.Key, CA: rewrite(good.CA, func([]byte) []byte { return nil })}, []string{"changed.pem", "no PEM"}},
 	} {
@@ -114,8 +114,8 @@ func TestWhatIsWrong(t *testing.T) {
 		"good":                {addr, secure.Client{On: true, Files: good}, nil},
 		"by its name":         {addr, secure.Client{On: true, Files: good, Name: "node.example"}, nil},
 		"another name":        {addr, secure.Client{On: true, Files: good, Name: "else.example"}, []string{"node.example, 127.0.0.1", "not for else.example"}},
-		"another authority":   {addr, secure.Client{On: true, Files: other.Issue(t, nil)}, []string{"does not come from", other.File}},
-		"expired":             {openServer(ca.Issue(t, securetest.Expired)), secure.Client{On: true, Files: good}, []string{"not valid now"}},
+		"another authority":   {addr, secure.Client{On: true, Files: other.Issue(t, nil)}, []string{"is not signed by", other.File}},
+		"expired":             {openServer(ca.Issue(t, securetest.Expired)), secure.Client{On: true, Files: good}, []string{"only valid from"}},
 		"none of its own":     {addr, secure.Client{On: true, Files: secure.Files{CA: good.CA}}, []string{"certificate"}},
 		"its own has expired": {addr, secure.Client{On: true, Files: ca.Issue(t, securetest.Expired)}, []string{"certificate"}},
 	} {

@@ -56,7 +56,7 @@ func Open(files Files, log *slog.Logger) (*Certificate, error) {
 	}
 	c.now.Store(found)
 	if err := checkDates(files.Cert, found.pair.Leaf, time.Now()); err != nil {
-		log.Error("clients will refuse this node", "error", err) // those that do check; the others go on
+		log.Error("clients will reject this node's TLS certificate", "error", err) // those that do check; the others go on
 	}
 	return c, nil
 }
@@ -97,10 +97,10 @@ func (c *Certificate) reloadLocked() error {
 		err = checkDates(c.files.Cert, found.pair.Leaf, time.Now())
 	}
 	if err != nil {
-		return fmt.Errorf("%w; the node goes on with the certificate that it has", err)
+		return fmt.Errorf("%w; the node continues to use its current certificate", err)
 	}
 	if old := c.now.Swap(found); !found.pair.Leaf.Equal(old.pair.Leaf) {
-		c.log.Info("a new certificate is in use", "file", c.files.Cert, "expires", found.pair.Leaf.NotAfter)
+		c.log.Info("loaded a new TLS certificate", "file", c.files.Cert, "expires", found.pair.Leaf.NotAfter)
 	}
 	return nil
 }
@@ -113,7 +113,7 @@ func (c *Certificate) current() *loaded {
 		c.looked = now
 		if c.seen != c.stamps() {
 			if err := c.reloadLocked(); err != nil {
-				c.log.Error("changed files can't be used", "error", err)
+				c.log.Error("failed to reload the changed TLS files", "error", err)
 			}
 		}
 	}
@@ -157,7 +157,7 @@ func (c *Certificate) Config(clients Clients) *tls.Config {
 	return cfg
 }
 
-var errNoCertificate = errors.New("the client has shown no certificate, and --tls-auth-clients asks for one")
+var errNoCertificate = errors.New("the client presented no certificate, but --tls-auth-clients requires one")
 
 func (l *loaded) admit(shown []*x509.Certificate, clients Clients) error {
 	if len(shown) == 0 {

@@ -36,7 +36,7 @@ func (src source) write(files replyFiles) error {
 	} {
 		raw, err := ask(addr, args)
 		if err != nil {
-			return fmt.Errorf("ask %s for %v: %w", addr, args, err)
+			return fmt.Errorf("query %s for %v: %w", addr, args, err)
 		}
 		if err := os.WriteFile(path, raw, 0o644); err != nil {
 			return err
@@ -104,5 +104,5 @@ func startServer() (addr string, stop func(), err error) {
 		time.Sleep(20 * time.Millisecond) // it has no way to tell us that it listens
 	}
 	stop()
-	return "", nil, errors.New("redis-server does not answer")
+	return "", nil, errors.New("redis-server is not responding")
 }

@@ -20,8 +20,8 @@ import (
 func main() {
 	log.SetFlags(0)
 	log.SetPrefix("gen: ")
-	fetch := flag.Bool("fetch", false, "ask a server again before generating")
-	addr := flag.String("addr", "", "with --fetch: the server to ask (default: start a redis-server)")
+	fetch := flag.Bool("fetch", false, "fetch the command table from a server before generating")
+	addr := flag.String("addr", "", "with --fetch: the server to query (default: start a redis-server)")
 	dir := flag.String("dir", ".", "the directory of package command")
 	flag.Parse()
 	if err := run(*dir, source{fetch: *fetch, addr: *addr}); err != nil {
