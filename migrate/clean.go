@@ -53,7 +53,7 @@ func (r *run) cleanUp(ctx context.Context, t task) error {
 	if err := mover.Replicated(ctx, conns[other], len(r.following(ctx, s, other)[other])); err != nil {
 		return err
 	}
-	r.c.log.Info("copies deleted", "job", t.job, "epoch", t.epoch, "group", other, "keys", dropped)
+	r.c.log.Info("deleted leftover copies of keys", "job", t.job, "epoch", t.epoch, "group", other, "keys", dropped)
 	return r.cleaned(ctx, t, t.epoch, other, s.Groups[other].Promoted)
 }
 

@@ -15,23 +15,23 @@ type moved struct{ keys, bytes atomic.Int64 }
 
 var (
 	slotsDesc = prometheus.NewDesc("codis_slots",
-		"Slots of the table by phase: unassigned, serving, holding, migrating.", []string{"phase"}, nil)
+		"Number of slots by phase: unassigned, serving, holding, migrating.", []string{"phase"}, nil)
 	jobsDesc = prometheus.NewDesc("codis_jobs",
-		"Jobs by state; of finished ones those that are remembered.", []string{"state"}, nil)
+		"Number of jobs by state, including retained finished jobs.", []string{"state"}, nil)
 	hinderedDesc = prometheus.NewDesc("codis_jobs_hindered",
-		"Running jobs that say why they do not get on, see CODIS.JOBS.", nil, nil)
+		"Number of running jobs that are blocked. CODIS.JOBS shows the reason.", nil, nil)
 	leftDesc = prometheus.NewDesc("codis_job_slots_left",
-		"Slots that unfinished jobs have still to move.", nil, nil)
+		"Number of slots that unfinished jobs have yet to migrate.", nil, nil)
 	quietDesc = prometheus.NewDesc("codis_job_quiet_seconds",
-		"Longest time since a running job has reported keys moved or a reason; 0 without one.", nil, nil)
+		"Longest time since a running job reported progress or a reason for waiting; 0 if no job is running.", nil, nil)
 	keysDesc = prometheus.NewDesc("codis_mover_keys_total",
-		"Keys that this node's mover has moved, while it led.", nil, nil)
+		"Total keys migrated by this node as leader.", nil, nil)
 	bytesDesc = prometheus.NewDesc("codis_mover_bytes_total",
-		"Bytes of keys that this node's mover has moved, while it led.", nil, nil)
+		"Total bytes migrated by this node as leader.", nil, nil)
 	rateDesc = prometheus.NewDesc("codis_mover_keys_per_second",
-		"Keys that this node's mover moves a second, over all jobs.", nil, nil)
+		"Migration throughput of this node across all jobs, in keys per second.", nil, nil)
 	etaDesc = prometheus.NewDesc("codis_mover_eta_seconds",
-		"In how long the last of the jobs that this node works on will be done; NaN while that can't be told.", nil, nil)
+		"Estimated time until all jobs that this node runs are finished; NaN if unknown.", nil, nil)
 )
 
 // Collector returns metrics of slots and jobs, for a registry: those of the table,

@@ -50,18 +50,18 @@ func (r *run) move(ctx context.Context, t task) error {
 		}
 		return err
 	}
-	r.c.log.Info("slots moved", "job", t.job, "epoch", b.epoch, "slots", countOf(t.moves), "from", t.from, "to", t.to)
+	r.c.log.Info("slots migrated", "job", t.job, "epoch", b.epoch, "slots", countOf(t.moves), "from", t.from, "to", t.to)
 	return r.cleaned(ctx, t, b.epoch, t.from, s.Groups[t.from].Promoted)
 }
 
 // errReplaced is returned when keys were deleted at a master that has a successor by now, or is about to get one.
-var errReplaced = errors.New("it has got another master, which may still have them")
+var errReplaced = errors.New("its master has changed, and the new one may still have the copies")
 
 // cleaned ends a batch whose keys were deleted at a group's master, the one since a promotion. That may finish the job, which then
 // keeps its last reason.
 func (r *run) cleaned(ctx context.Context, t task, epoch uint64, group int, since uint64) error {
 	if s := r.c.store.State(); s.Groups[group].Promoted != since || promoting(s, group) {
-		return fmt.Errorf("delete copies at group %d: %w", group, errReplaced)
+		return fmt.Errorf("delete copies in group %d: %w", group, errReplaced)
 	}
 	if err := r.tell(ctx, t.job, r.c.progressOf(t.job).whyBut(t.taskKey)); err != nil {
 		return err
@@ -160,7 +160,7 @@ func (r *run) following(ctx context.Context, s *topology.State, groups ...int) m
 		if err == nil {
 			err = errors.New("it is not connected to its master")
 		}
-		r.c.log.Warn("a replica does not follow, a move goes on without it", "group", group, "server", replicas[i].Addr, "error", err)
+		r.c.log.Warn("a replica is not in sync; the migration continues without it", "group", group, "server", replicas[i].Addr, "error", err)
 	}
 	return addrs
 }
@@ -219,7 +219,7 @@ func (b *batch) change(ctx context.Context) error {
 			return stale(err)
 		}
 		if err = b.end(ctx, held, began.Add(b.patience())); err == nil {
-			b.c.log.Info("slots switched", "job", b.job, "epoch", b.epoch, "held", time.Since(began).Round(time.Microsecond),
+			b.c.log.Info("cutover completed", "job", b.job, "epoch", b.epoch, "held", time.Since(began).Round(time.Microsecond),
 				"nodes", b.barrier.Round(time.Microsecond), "keys", b.last.Round(time.Microsecond))
 			return nil
 		}
@@ -229,7 +229,7 @@ func (b *batch) change(ctx context.Context) error {
 		if _, err := b.c.propose(ctx, topology.SlotsResume{Job: b.job, Epoch: b.epoch}); err != nil {
 			return stale(err)
 		}
-		b.c.log.Warn("a cut took too long, clients go on at the source", "job", b.job, "epoch", b.epoch, "error", err)
+		b.c.log.Warn("cutover timed out; requests resume on the source", "job", b.job, "epoch", b.epoch, "error", err)
 		b.c.progressOf(b.job).say(b.taskKey, err.Error())
 		if err := sleep(ctx, time.Duration(try)*b.c.cfg.Backoff); err != nil {
 			return err
@@ -320,7 +320,7 @@ func (c *Controller) hangUp(ctx context.Context, group int, silent []topology.No
 	if err != nil {
 		return fmt.Errorf("group %d: %w", group, err)
 	}
-	c.log.Warn("connections of silent nodes ended", "group", group, "nodes", ids, "connections", ended)
+	c.log.Warn("closed connections of unreachable nodes", "group", group, "nodes", ids, "connections", ended)
 	return nil
 }
 

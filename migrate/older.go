@@ -24,7 +24,7 @@ import (
 // new M says what has arrived.
 
 // errLost is returned when nobody knows any more which keys have moved.
-var errLost = errors.New("the sets that knew which keys have moved are gone (the server was emptied or restored, or evicted them)")
+var errLost = errors.New("the sets that track migrated keys are missing (the server was flushed or restored, or evicted them)")
 
 // older is such a batch.
 type older struct {
@@ -103,7 +103,7 @@ func (o *older) unmoved(ctx context.Context, db int, words [][]byte) ([][]byte, 
 	}
 	kept := words[:0]
 	for i, word := range words {
-		r, err := o.other.Parse("which keys have moved", replies[i])
+		r, err := o.other.Parse("look up migrated keys", replies[i])
 		if err != nil {
 			return nil, err
 		}
@@ -123,7 +123,7 @@ func (o *older) known(ctx context.Context, db int) error {
 	replies, err := o.other.Do(ctx)
 	for _, reply := range replies {
 		if n, ok := resp.Int(reply); !ok || n != 1 {
-			return fmt.Errorf("%s, database %d: %w: CODIS.JOB %d FORCE goes on, keys that the target has count, deleted ones may come back", o.other.Addr(), db, errLost, o.job)
+			return fmt.Errorf("%s, database %d: %w: run CODIS.JOB %d FORCE to continue; keys on the target take precedence, and deleted keys may reappear", o.other.Addr(), db, errLost, o.job)
 		}
 	}
 	return err

@@ -14,7 +14,7 @@ import (
 
 var (
 	// ErrPreflight is returned when a check of a move has failed.
-	ErrPreflight = errors.New("not ready to move")
+	ErrPreflight = errors.New("migration preflight checks failed")
 )
 
 // Result is the outcome of a check.
@@ -125,10 +125,10 @@ func over(ctx context.Context) bool {
 
 // notLooked is the text of the warning that there was no time to look at all keys of a
 // target.
-const notLooked = "the target has many keys, and there was no time to look at all of them; that is done before anything moves"
+const notLooked = "the target has too many keys to check now; the check is completed before the migration starts"
 
 func (c *Controller) checkLeftovers(ctx context.Context, s *topology.State, p pairMoves) (Check, error) {
-	check := Check{From: p.from, To: p.to, Name: CheckKeys, Result: ResultOK, Text: "the target has no key of these slots"}
+	check := Check{From: p.from, To: p.to, Name: CheckKeys, Result: ResultOK, Text: "the target has no keys in these slots"}
 	slots := slotsOf(p.moves)
 	var found leftovers
 	l, err := c.open(ctx, s, p.to)

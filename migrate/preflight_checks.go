@@ -14,6 +14,7 @@ import (
 	"codis/migrate/redis"
 	"codis/migrate/stream"
 	"codis/raftstore/topology"
+	"codis/router/bytesize"
 	"codis/router/resp"
 )
 
@@ -70,11 +71,11 @@ func (c *Controller) checkPair(ctx context.Context, s *topology.State, p pairMov
 func (i *inspection) stream(err error) error {
 	if errors.Is(err, stream.ErrRefused) {
 		i.unfollowed = true
-		i.add("stream", ResultWarn, "%v: slots move a few at a time, and clients wait while their keys are copied; allow its user PSYNC, REPLCONF and PUBLISH", err)
+		i.add("stream", ResultWarn, "%v: slots are migrated a few at a time, and requests are paused while keys are copied; grant its ACL user PSYNC, REPLCONF and PUBLISH", err)
 		return nil
 	}
 	if err == nil {
-		i.add("stream", ResultOK, "the source tells what is written while its keys are copied")
+		i.add("stream", ResultOK, "the source's replication stream is available to track writes during the copy")
 	}
 	return err
 }
@@ -108,7 +109,7 @@ func (c *Controller) inspect(ctx context.Context, i *inspection) bool {
 			case err != nil:
 				fail("group %d: %v", id, err)
 			case server.Addr == g.Master && f.Role != redis.RoleMaster:
-				fail("group %d: %s is to be the master and is a %s", id, f.Addr, f.Role)
+				fail("group %d: %s should be the master but is a %s", id, f.Addr, f.Role)
 			}
 			if server.Addr == g.Master && id == i.pair.from {
 				i.from = f
@@ -124,14 +125,14 @@ func (c *Controller) inspect(ctx context.Context, i *inspection) bool {
 		return false
 	}
 	if lazy != nil {
-		i.add("servers", ResultWarn, "replicas that do not follow their masters: %s; slots move without waiting for them", strings.Join(lazy, ", "))
+		i.add("servers", ResultWarn, "replicas that are not in sync: %s; the migration does not wait for them", strings.Join(lazy, ", "))
 	} else {
-		i.add("servers", ResultOK, "masters are masters, %d replicas follow", len(i.state.Groups[i.pair.from].Servers)+len(members)-2)
+		i.add("servers", ResultOK, "both masters have the master role, %d replicas are in sync", len(i.state.Groups[i.pair.from].Servers)+len(members)-2)
 	}
 	source, _ := redis.ParseVersion(i.from.Version)
 	for _, f := range members {
 		if v, _ := redis.ParseVersion(f.Version); v.Major < source.Major || v.Major == source.Major && v.Minor < source.Minor {
-			i.add("versions", ResultWarn, "%s (%s) is older than the source (%s): values in newer formats are refused by it",
+			i.add("versions", ResultWarn, "%s (%s) is older than the source (%s) and rejects values in newer formats",
 				f.Addr, f.VersionText(), i.from.VersionText())
 		}
 	}
@@ -146,7 +147,7 @@ const giveProbe = `redis.call('PERSIST',KEYS[1]) redis.call('SET',KEYS[1],'1','P
 func (i *inspection) format(ctx context.Context, from, to *pipeline.Conn) error {
 	dump, err := from.One(ctx, "EVAL", giveProbe, "1", fence.ProbeKey)
 	if se := (*resp.ServerError)(nil); errors.As(err, &se) {
-		i.add("format", ResultFail, "%s does not give values: %v", from.Addr(), se)
+		i.add("format", ResultFail, "%s cannot dump values: %v", from.Addr(), se)
 		return nil
 	} else if err != nil {
 		return err
@@ -157,15 +158,15 @@ func (i *inspection) format(ctx context.Context, from, to *pipeline.Conn) error 
 		_, err = to.One(ctx, "DEL", fence.ProbeKey)
 	}
 	if se := (*resp.ServerError)(nil); errors.As(err, &se) && se.Code == "OOM" {
-		i.add("format", ResultWarn, "not tried: %s is full", to.Addr())
+		i.add("format", ResultWarn, "skipped: %s is out of memory", to.Addr())
 		return nil
 	} else if errors.As(err, &se) {
-		i.add("format", ResultFail, "%s does not take values of %s: %v", to.Addr(), from.Addr(), se)
+		i.add("format", ResultFail, "%s cannot restore values from %s: %v", to.Addr(), from.Addr(), se)
 		return nil
 	} else if err != nil {
 		return err
 	}
-	i.add("format", ResultOK, "%s reads values of %s", to.Addr(), from.Addr())
+	i.add("format", ResultOK, "%s can restore values from %s", to.Addr(), from.Addr())
 	return nil
 }
 
@@ -198,7 +199,7 @@ func (i *inspection) modules(ctx context.Context, from, to *pipeline.Conn) error
 		return err
 	}
 	if !known || !knownTo {
-		i.add("modules", ResultWarn, "a server does not tell its modules")
+		i.add("modules", ResultWarn, "a server does not report its modules")
 		return nil
 	}
 	var missing []string
@@ -208,10 +209,10 @@ func (i *inspection) modules(ctx context.Context, from, to *pipeline.Conn) error
 		}
 	}
 	if missing != nil {
-		i.add("modules", ResultWarn, "%s lacks %s: it refuses keys of their types, and the slots of such keys stay", to.Addr(), strings.Join(missing, ", "))
+		i.add("modules", ResultWarn, "%s lacks %s: it rejects keys of their types, so slots with such keys are not migrated", to.Addr(), strings.Join(missing, ", "))
 		return nil
 	}
-	i.add("modules", ResultOK, "%d at the source, none is missing at the target", len(has))
+	i.add("modules", ResultOK, "%d on the source, none missing on the target", len(has))
 	return nil
 }
 
@@ -219,9 +220,9 @@ func (i *inspection) databases(_ context.Context, _, to *pipeline.Conn) error {
 	highest := i.highestDatabase()
 	switch {
 	case i.to.Databases == 0:
-		i.add("databases", ResultWarn, "%s does not tell how many it has; the source uses %d", to.Addr(), highest+1)
+		i.add("databases", ResultWarn, "%s does not report its number of databases; the source uses %d", to.Addr(), highest+1)
 	case i.to.Databases <= highest:
-		i.add("databases", ResultFail, "%s has %d, the source uses number %d", to.Addr(), i.to.Databases, highest)
+		i.add("databases", ResultFail, "%s has %d, but the source uses database %d", to.Addr(), i.to.Databases, highest)
 	default:
 		i.add("databases", ResultOK, "the source uses %d, %s has %d", highest+1, to.Addr(), i.to.Databases)
 	}
@@ -250,12 +251,12 @@ func (i *inspection) memory(ctx context.Context, from, to *pipeline.Conn) error 
 	share := 1.2 * dataset * float64(moving) / float64(max(owned, moving, 1))
 	limit, used := number(to, "maxmemory"), number(to, "used_memory")
 	policy := infos[to]["maxmemory_policy"]
-	size := func(n float64) string { return fmt.Sprintf("%.1f MB", max(n, 0)/(1<<20)) }
+	size := func(n float64) string { return bytesize.Format(int64(max(n, 0))) }
 	switch {
 	case limit > 0 && policy != "noeviction" && limit-used < share:
-		i.add("memory", ResultWarn, "%s has %s left below its maxmemory, the slots need about %s: it evicts keys to make room (%s)", to.Addr(), size(limit-used), size(share), policy)
+		i.add("memory", ResultWarn, "%s has %s left below its maxmemory, but the slots need about %s: it will evict keys (%s)", to.Addr(), size(limit-used), size(share), policy)
 	case limit > 0 && limit-used < share:
-		i.add("memory", ResultFail, "%s has %s left below its maxmemory, the slots need about %s: raise maxmemory", to.Addr(), size(limit-used), size(share))
+		i.add("memory", ResultFail, "%s has %s left below its maxmemory, but the slots need about %s: raise maxmemory", to.Addr(), size(limit-used), size(share))
 	case limit > 0:
 		i.add("memory", ResultOK, "%s left, about %s needed", size(limit-used), size(share))
 	case number(to, "total_system_memory") > 0 && number(to, "total_system_memory")-used < share:
@@ -289,7 +290,7 @@ func (i *inspection) clocks(ctx context.Context, from, to *pipeline.Conn) error 
 		return err
 	}
 	if skew := (a - b).Abs(); skew >= maxSkew {
-		i.add("clocks", ResultFail, "the servers' clocks are %s apart, keys would expire at other times: set them right", skew.Round(time.Millisecond))
+		i.add("clocks", ResultFail, "the servers' clocks are %s apart, so keys would expire at the wrong time: synchronize the clocks", skew.Round(time.Millisecond))
 	} else {
 		i.add("clocks", ResultOK, "%s apart", skew.Round(time.Millisecond))
 	}
@@ -310,11 +311,9 @@ func (i *inspection) persistence(ctx context.Context, _, to *pipeline.Conn) erro
 	replicas := len(i.state.Groups[i.pair.to].Servers) - 1
 	switch {
 	case replicas == 0 && !appendOnly && save == "":
-		i.add("persistence", ResultWarn, "%s writes nothing to disk and has no replica: what moves there is in one place only; "+
-			"attach a replica, or CONFIG SET appendonly yes", to.Addr())
+		i.add("persistence", ResultWarn, "%s has no persistence and no replica, so it would have the only copy of the migrated keys; attach a replica, or run CONFIG SET appendonly yes", to.Addr())
 	case replicas == 0 && !appendOnly:
-		i.add("persistence", ResultWarn, "%s has no replica and writes to disk from time to time (save %q): if it crashes, keys that have moved "+
-			"since are lost; attach a replica, or CONFIG SET appendonly yes", to.Addr(), save)
+		i.add("persistence", ResultWarn, "%s has no replica and only RDB snapshots (save %q): a crash loses the keys migrated since the last snapshot; attach a replica, or run CONFIG SET appendonly yes", to.Addr(), save)
 	case appendOnly:
 		i.add("persistence", ResultOK, "replicas: %d, appendonly", replicas)
 	default:
@@ -335,15 +334,15 @@ func (i *inspection) clients(ctx context.Context, from, to *pipeline.Conn) error
 		}
 		for _, frame := range frames {
 			if resp.IsError(frame) {
-				i.add("clients", ResultFail, "%s does not let us end connections of silent nodes, allow CLIENT LIST and CLIENT KILL: %.80q", l.Addr(), frame)
+				i.add("clients", ResultFail, "cannot close connections of unreachable nodes on %s, allow CLIENT LIST and CLIENT KILL: %.80q", l.Addr(), frame)
 				return nil
 			}
 		}
 	}
-	i.add("clients", ResultOK, "connections of silent nodes can be ended")
+	i.add("clients", ResultOK, "connections of unreachable nodes can be closed")
 	list, err := from.One(ctx, "CLIENT", "LIST")
 	if users := redis.Users(list.Text()); len(users) > 0 {
-		i.add("clients", ResultWarn, "%d clients use %s past the nodes, such as %s: what they write to these slots while they move is lost; end them first, as the proxies of Codis 3",
+		i.add("clients", ResultWarn, "%d external clients use %s directly, such as %s: their writes to migrating slots would be lost; stop them first, including any Codis 3 proxies",
 			len(users), from.Addr(), users[0])
 	}
 	return err

@@ -23,7 +23,7 @@ func (i *inspection) checkReplicas(ctx context.Context) bool {
 			i.add("format", ResultFail, "replica %s (%s) cannot read values of the source (%s) and would silently drop them; upgrade it, or CODIS.GROUP DETACH %d %s",
 				f.Addr, f.VersionText(), i.from.VersionText(), g.ID, f.Addr)
 		case f.Databases > 0 && f.Databases <= i.highestDatabase():
-			i.add("databases", ResultFail, "replica %s has %d, the source uses number %d", f.Addr, f.Databases, i.highestDatabase())
+			i.add("databases", ResultFail, "replica %s has %d, but the source uses database %d", f.Addr, f.Databases, i.highestDatabase())
 		case len(missing) > 0:
 			i.add("modules", ResultWarn, "replica %s lacks %s: the job stops if it rejects a key of their types", f.Addr, strings.Join(missing, ", "))
 		}

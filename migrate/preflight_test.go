@@ -104,7 +104,7 @@ func TestServersAreAskedSideBySide(t *testing.T) {
 	}
 	meet(4)
 	i := &inspection{state: s, pair: pairMoves{from: 1, to: 2}}
-	if !ctl.inspect(t.Context(), i) || !strings.Contains(i.report[0].Text, "2 replicas follow") {
+	if !ctl.inspect(t.Context(), i) || !strings.Contains(i.report[0].Text, "2 replicas are in sync") {
 		t.Errorf("got %+v", i.report)
 	}
 }

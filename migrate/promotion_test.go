@@ -165,7 +165,7 @@ func TestF4_RestartedMasterIsNotUsed(t *testing.T) {
 	job := c.migrate(topology.JobOptions{KeysPerSecond: 100}, topology.SlotMove{Start: 0, End: 200, From: 1, To: 2})
 	resptest.WaitFor(t, "progress", func() bool { p, _ := leader.Live(job); return p.Keys > 50 })
 	c.master(1).Restart(t)
-	c.waitReason(job, "not the process")
+	c.waitReason(job, "has restarted and is not used")
 	if c.serving(0) != 1 {
 		t.Fatal("the slots were switched")
 	}

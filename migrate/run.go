@@ -88,7 +88,7 @@ func (r *run) work(ctx context.Context, t task) error {
 		return err
 	}
 	r.c.progressOf(t.job).say(t.taskKey, fmt.Sprintf("%s, group %d to %d: %v", t.step, t.from, t.to, err))
-	r.c.log.Warn("a step of a move failed and will be tried again", "job", t.job, "step", t.step.String(),
+	r.c.log.Warn("migration step failed; retrying", "job", t.job, "step", t.step.String(),
 		"from", t.from, "to", t.to, "epoch", t.epoch, "error", err)
 	return err
 }

@@ -75,7 +75,7 @@ func (r *run) takeOver(ctx context.Context, s *topology.State, group int) error 
 	case info["role"] != "master":
 		return fmt.Errorf("group %d: server %s is not a master", group, g.Master)
 	case recorded != "" && recorded != info["run_id"]:
-		return fmt.Errorf("group %d: server %s has restarted and is not the process that the table knows: it is not used before it is known what it has, see CODIS.INFO", group, g.Master)
+		return fmt.Errorf("group %d: server %s has restarted and is not used until its data has been checked, see CODIS.INFO", group, g.Master)
 	}
 	r.observe(s, group, pipeline.Databases(info))
 	_, err = client.EndNamed(ctx, func(name string) bool {

@@ -40,19 +40,19 @@ func waitOf(s *topology.State, o observation, tasks []task, j topology.Job) stri
 		pairs = append(pairs, [2]int{m.From, m.To})
 	}
 	if s.Format < needs {
-		return "waits: nodes of an older version are members, upgrade them: CODIS.NODES shows the versions"
+		return "waiting: some nodes run an older version and must be upgraded, see CODIS.NODES"
 	}
 	for _, pair := range pairs {
 		for _, group := range pair {
 			if promoting(s, group) {
-				return fmt.Sprintf("waits: group %d is being given another master", group)
+				return fmt.Sprintf("waiting: a failover or switchover of group %d is in progress", group)
 			}
 		}
 	}
 	for _, pair := range pairs {
 		for _, group := range pair {
 			if other, ok := occupant(s, o, tasks, group, j.ID); ok {
-				return fmt.Sprintf("waits: group %d is in the moves of job %d, which is %s; migrate-parallel says in how many a group may be at a time",
+				return fmt.Sprintf("waiting: group %d is in use by job %d, which is %s; migrate-parallel limits concurrent migrations per group",
 					group, other, s.Jobs[other].State)
 			}
 		}

@@ -29,7 +29,7 @@ func TestWaits(t *testing.T) {
 	first := create(0, 99, 2)
 	check("alone", observation{}, nil)
 	second := create(100, 199, 3)
-	behind := map[uint64]string{second: fmt.Sprintf("group 1 is in the moves of job %d, which is running", first)}
+	behind := map[uint64]string{second: fmt.Sprintf("group 1 is in use by job %d, which is running", first)}
 	check("the first one is planned", observation{}, behind)
 	begin := taskKey{step: stepMove, job: first, from: 1, to: 2}
 	check("the first one runs", observation{active: map[taskKey]bool{begin: true}}, behind)
@@ -45,7 +45,7 @@ func TestWaits(t *testing.T) {
 
 	s.Must(topology.ServerAttach{Group: 1, Server: topology.Server{Addr: "127.0.0.1:201"}})
 	s.Must(topology.PromotionBegin{Group: 1, Kind: topology.PromotionFailover, From: "127.0.0.1:101", To: "127.0.0.1:201", Reason: "test"})
-	turn := "group 1 is being given another master"
+	turn := "switchover of group 1 is in progress"
 	check("a turn", observation{}, map[uint64]string{first: turn, second: turn})
 	s.Must(topology.JobSetState{ID: second, State: topology.JobPaused})
 	check("a turn, one is paused", observation{}, map[uint64]string{first: turn})
@@ -60,7 +60,7 @@ func TestWaitIsShown(t *testing.T) {
 	c.lead()
 	first := c.migrate(topology.JobOptions{KeysPerSecond: 100}, topology.SlotMove{Start: 0, End: 511, From: 1, To: 2})
 	second := c.migrate(topology.JobOptions{}, topology.SlotMove{Start: 512, End: 600, From: 1, To: 3})
-	resptest.WaitFor(t, "the reason", func() bool { return strings.HasPrefix(c.job(second).Reason, "waits: group 1") })
+	resptest.WaitFor(t, "the reason", func() bool { return strings.HasPrefix(c.job(second).Reason, "waiting: group 1") })
 	if why := c.job(first).Reason; why != "" {
 		t.Errorf("the job that works says %q", why)
 	}

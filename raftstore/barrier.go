@@ -40,7 +40,7 @@ func (b *leases) barrier(ctx context.Context, epoch uint64) ([]topology.Node, er
 	// The epoch has to be one of this term or an earlier one; see lease.Ledger.
 	if err := b.store.WaitEpoch(ctx, epoch); err != nil {
 		if ctx.Err() != nil {
-			err = fmt.Errorf("%w: this leader has only that of epoch %d: %w", ErrBarrier, b.store.State().Epoch, b.gaveUp(ctx, began))
+			err = fmt.Errorf("%w: the leader has only reached epoch %d: %w", ErrBarrier, b.store.State().Epoch, b.gaveUp(ctx, began))
 		}
 		return nil, err
 	}
@@ -83,7 +83,7 @@ type outOfTime struct {
 }
 
 func (e *outOfTime) Error() string {
-	return fmt.Sprintf("given up after %.1f s", e.after.Seconds())
+	return fmt.Sprintf("timed out after %.1f s", e.after.Seconds())
 }
 
 func (e *outOfTime) Unwrap() error { return e.cause }

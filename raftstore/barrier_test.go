@@ -45,7 +45,7 @@ func TestL4Barrier(t *testing.T) {
 	// An epoch that is not there yet.
 	ctx, cancel = context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if _, err := leader.Barrier(ctx, epoch+1000); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "this leader has only that of epoch") {
+	if _, err := leader.Barrier(ctx, epoch+1000); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "the leader has only reached epoch") {
 		t.Errorf("a barrier of the future: %v", err)
 	}
 }

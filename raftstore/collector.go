@@ -24,7 +24,7 @@ type commitTimes struct {
 func newCommitTimes() commitTimes {
 	all := prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name:    "codis_raft_commit_seconds",
-		Help:    "Time from an entry's way into the log until it is committed and applied, at the leader: changes of the table, and entries for leases.",
+		Help:    "Time for the leader to commit and apply a Raft log entry, for cluster state changes and for lease renewals.",
 		Buckets: prometheus.ExponentialBuckets(0.0005, 2, 15), // to 8.2 s
 	}, []string{"kind"})
 	return commitTimes{change: all.WithLabelValues("change"), lease: all.WithLabelValues("lease"), all: all}
@@ -69,44 +69,44 @@ func counter(name, help string, value func(look) float64) metric {
 }
 
 var metrics = []metric{
-	gauge("is_leader", "1 when this node leads the cluster.", func(l look) float64 { return number(l.Role == RoleLeader) }),
-	gauge("has_leader", "1 when this node knows a leader.", func(l look) float64 { return number(l.LeaderID != "") }),
-	counter("leader_changes_total", "How often this node has learned of a leader.", func(l look) float64 { return float64(l.leaders.Load()) }),
-	gauge("joined", "1 when this node is in the table.", func(l look) float64 { return number(l.Joined) }),
-	gauge("failed", "1 when this node has stopped taking part in the cluster.", func(l look) float64 { return number(l.Err() != nil) }),
-	gauge("term", "Raft's term.", func(l look) float64 { return float64(l.Term) }),
+	gauge("is_leader", "1 if this node is the leader.", func(l look) float64 { return number(l.Role == RoleLeader) }),
+	gauge("has_leader", "1 if this node knows the current leader.", func(l look) float64 { return number(l.LeaderID != "") }),
+	counter("leader_changes_total", "Total leader changes seen by this node.", func(l look) float64 { return float64(l.leaders.Load()) }),
+	gauge("joined", "1 if this node is a cluster member.", func(l look) float64 { return number(l.Joined) }),
+	gauge("failed", "1 if this node has stopped participating in the cluster.", func(l look) float64 { return number(l.Err() != nil) }),
+	gauge("term", "Current Raft term.", func(l look) float64 { return float64(l.Term) }),
 	gauge("commit_index", "Index of the last entry known to be committed.", func(l look) float64 { return float64(l.CommitIndex) }),
-	gauge("applied_index", "Index of the last entry applied, or that has nothing to apply.", func(l look) float64 { return float64(l.AppliedIndex) }),
-	gauge("table_epoch", "Epoch of the table that this node serves.", func(l look) float64 { return float64(l.State().Epoch) }),
-	gauge("nodes", "Nodes of the table.", func(l look) float64 { return float64(len(l.State().Nodes)) }),
-	gauge("unprotected_nodes", "Nodes that lack client authentication that other nodes have, without --allow-unprotected.", func(l look) float64 { return float64(unprotected(l.State())) }),
-	gauge("voters", "Nodes that count for the quorum.", func(l look) float64 { return float64(len(l.Voters)) }),
-	gauge("nonvoters", "Nodes that only learn.", func(l look) float64 { return float64(len(l.Nonvoters)) }),
-	gauge("lease_seconds", "How long this node may serve unless its lease is renewed.", func(l look) float64 { return l.LeaseLeft.Seconds() }),
-	row("lease_age_seconds", "Time since the renewal was sent that this node's lease was granted for; none before the first.", prometheus.GaugeValue,
+	gauge("applied_index", "Index of the last applied entry, including no-op entries.", func(l look) float64 { return float64(l.AppliedIndex) }),
+	gauge("table_epoch", "Epoch of the cluster state on this node.", func(l look) float64 { return float64(l.State().Epoch) }),
+	gauge("nodes", "Number of cluster members.", func(l look) float64 { return float64(len(l.State().Nodes)) }),
+	gauge("unprotected_nodes", "Number of nodes with weaker client authentication than their peers and without --allow-unprotected.", func(l look) float64 { return float64(unprotected(l.State())) }),
+	gauge("voters", "Number of voting members.", func(l look) float64 { return float64(len(l.Voters)) }),
+	gauge("nonvoters", "Number of non-voting members (learners).", func(l look) float64 { return float64(len(l.Nonvoters)) }),
+	gauge("lease_seconds", "Time until this node's lease expires unless it is renewed.", func(l look) float64 { return l.LeaseLeft.Seconds() }),
+	row("lease_age_seconds", "Time since this node sent its last successful lease renewal; absent before the first.", prometheus.GaugeValue,
 		func(l look) (float64, bool) {
 			sent := l.RenewedAt()
 			return time.Duration(l.now() - sent).Seconds(), sent > 0
 		}),
-	row("unreachable_nodes", "Nodes whose heartbeats fail; at the leader only.", prometheus.GaugeValue,
+	row("unreachable_nodes", "Number of nodes whose heartbeats fail; reported by the leader only.", prometheus.GaugeValue,
 		func(l look) (float64, bool) { return float64(len(l.Unreachable)), l.Role == RoleLeader }),
-	row("unleased_nodes", "Nodes of the table that have no lease, by the leader's reckoning; at the leader only.", prometheus.GaugeValue, unleased),
-	row("last_contact_seconds", "Time since the leader was heard; 0 at the leader, none when never.", prometheus.GaugeValue,
+	row("unleased_nodes", "Number of members without a lease; reported by the leader only.", prometheus.GaugeValue, unleased),
+	row("last_contact_seconds", "Time since the last contact with the leader; 0 on the leader, absent before the first contact.", prometheus.GaugeValue,
 		func(l look) (float64, bool) { return l.LastContact.Seconds(), l.LastContact >= 0 }),
-	row("log_entries", "Entries of the log that no snapshot has replaced.", prometheus.GaugeValue,
+	row("log_entries", "Number of Raft log entries not yet compacted into a snapshot.", prometheus.GaugeValue,
 		func(l look) (float64, bool) { return float64(l.last - l.first + 1), l.first > 0 && l.last >= l.first }),
-	row("log_bytes", "Size of the log's file.", prometheus.GaugeValue, func(l look) (float64, bool) {
+	row("log_bytes", "Size of the Raft log file.", prometheus.GaugeValue, func(l look) (float64, bool) {
 		info, err := os.Stat(filepath.Join(l.cfg.Dir, raftFile))
 		if err != nil {
 			return 0, false
 		}
 		return float64(info.Size()), true
 	}),
-	row("disk_free_bytes", "What the file system of --dir has left for this process.", prometheus.GaugeValue,
+	row("disk_free_bytes", "Space available to this process on the file system of --dir.", prometheus.GaugeValue,
 		func(l look) (float64, bool) { return float64(l.disk.Bavail) * float64(l.disk.Bsize), l.diskErr == nil }),
 	row("disk_bytes", "Size of the file system of --dir.", prometheus.GaugeValue,
 		func(l look) (float64, bool) { return float64(l.disk.Blocks) * float64(l.disk.Bsize), l.diskErr == nil }),
-	counter("refused_connections_total", "Connections to the peer port that failed the challenge.", func(l look) float64 { return float64(l.port.Strangers()) }),
+	counter("refused_connections_total", "Total connections to the peer port that failed authentication.", func(l look) float64 { return float64(l.port.Strangers()) }),
 }
 
 // unleased counts the nodes of the table that have no lease as far as the leader

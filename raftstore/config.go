@@ -151,7 +151,7 @@ func (c Config) Validate() error {
 		bad("no logger")
 	}
 	if c.LeaseTimeout > c.HeartbeatTimeout || c.HeartbeatTimeout > c.ElectionTimeout {
-		bad("times must be lease %s <= heartbeat %s <= election %s", c.LeaseTimeout, c.HeartbeatTimeout, c.ElectionTimeout)
+		bad("timeouts must satisfy lease %s <= heartbeat %s <= election %s", c.LeaseTimeout, c.HeartbeatTimeout, c.ElectionTimeout)
 	}
 	for what, d := range map[string]time.Duration{
 		"lease": c.LeaseTimeout, "commit": c.CommitTimeout, "peer": c.PeerTimeout, "propose": c.ProposeTimeout,
@@ -162,7 +162,7 @@ func (c Config) Validate() error {
 		}
 	}
 	if c.RetryMax < c.RetryMin {
-		bad("longest retry %s is shorter than the shortest %s", c.RetryMax, c.RetryMin)
+		bad("maximum retry interval %s is below the minimum %s", c.RetryMax, c.RetryMin)
 	}
 	return errors.Join(errs...)
 }

@@ -88,7 +88,7 @@ func (s *Store) announceOnce() bool {
 		err = outcome.Err()
 	}
 	if err != nil && s.ctx.Err() == nil {
-		s.log.Warn("the cluster does not know this node's new addresses or version yet", "error", err)
+		s.log.Warn("cannot announce this node's new addresses or version yet", "error", err)
 		s.greetAll()
 		return false
 	}
@@ -164,7 +164,7 @@ func (s *Store) greet(ctx context.Context, ask func() (greeting, error)) bool {
 	answer, err := ask()
 	if err != nil {
 		if ctx.Err() == nil {
-			s.log.Debug("a peer was not found", "error", err)
+			s.log.Debug("cannot reach a peer", "error", err)
 		}
 		return false
 	}
@@ -354,14 +354,14 @@ func (s *Store) lookForCopy(ctx context.Context) error {
 		// nothing here.
 		_, _ = peer.Call(ctx, c, "ANNOUNCE", string(text))
 	}
-	return fmt.Errorf("%w: node %s runs at %s (peers at %s); stop it first, or delete %s and join as a new node",
+	return fmt.Errorf("%w: node %s is running at %s (peer address %s); stop it first, or delete %s and join as a new node",
 		ErrCopy, self.ID, known.Addr, known.PeerAddr, s.cfg.Dir)
 }
 
 // meetCopy logs that another process greets as this node.
 func (s *Store) meetCopy(g greeting) {
 	if g.Node.ID == s.self.ID && g.Node.Incarnation == s.self.Incarnation && g.Run != s.run {
-		s.log.Error("another process was started with a copy of this node's directory; it was refused", "id", s.self.ID,
+		s.log.Error("rejected another process that was started with a copy of this node's directory", "id", s.self.ID,
 			"its_address", g.Node.Addr, "its_peer_address", g.Node.PeerAddr)
 	}
 }
@@ -369,6 +369,5 @@ func (s *Store) meetCopy(g greeting) {
 // refusedAsCopy stops this process, because the leader has accepted another process
 // for this node.
 func (s *Store) refusedAsCopy(why error) {
-	s.fail(fmt.Errorf("%w: the leader knows a later, or an earlier process of node %s: stop one of the two; if %s was restored from a copy, "+
-		"delete it and join as a new node: %w", ErrCopy, s.self.ID, s.cfg.Dir, why))
+	s.fail(fmt.Errorf("%w: the leader has accepted another process as node %s: stop one of the two; if %s was restored from a copy, delete it and join as a new node: %w", ErrCopy, s.self.ID, s.cfg.Dir, why))
 }

@@ -71,7 +71,7 @@ const (
 	raftFile     = "raft.db"
 	dirMode      = 0o700
 	fileMode     = 0o600
-	lockedAdvice = "stop that process first, or give this one another directory"
+	lockedAdvice = "stop that process first, or use a different directory"
 )
 
 var (
@@ -87,13 +87,13 @@ type disk struct{ db *bbolt.DB }
 // openDisk opens or makes the directory and its node.db.
 func openDisk(dir string, lockTimeout time.Duration) (*disk, error) {
 	if err := os.MkdirAll(dir, dirMode); err != nil {
-		return nil, fmt.Errorf("make directory: %w", err)
+		return nil, fmt.Errorf("create directory: %w", err)
 	}
 	path := filepath.Join(dir, nodeFile)
 	_, missing := os.Stat(path)
 	if errors.Is(missing, os.ErrNotExist) {
 		if _, err := os.Stat(filepath.Join(dir, raftFile)); err == nil {
-			return nil, fmt.Errorf("%w: %s holds %s but no %s: it is a part of a node; restore the rest, or begin with an empty directory",
+			return nil, fmt.Errorf("%w: %s is incomplete: it contains %s but no %s; restore the missing files, or start with an empty directory",
 				ErrDirectory, dir, raftFile, nodeFile)
 		}
 	}
@@ -153,7 +153,7 @@ func (d *disk) identity() (*identity, error) {
 		return nil, err
 	}
 	if id.Format != diskFormat {
-		return nil, fmt.Errorf("%w: %s has format %d, this version knows %d", ErrDirectory, d.db.Path(), id.Format, diskFormat)
+		return nil, fmt.Errorf("%w: %s has format %d, this version supports %d", ErrDirectory, d.db.Path(), id.Format, diskFormat)
 	}
 	return &id, nil
 }
@@ -184,7 +184,7 @@ func (d *disk) table() (*topology.State, logMark, error) {
 	}
 	state, err := topology.DecodeState(saved.State)
 	if err != nil {
-		return nil, logMark{}, fmt.Errorf("last table in %s: %w", d.db.Path(), err)
+		return nil, logMark{}, fmt.Errorf("saved cluster state in %s: %w", d.db.Path(), err)
 	}
 	return state, saved.Log, nil
 }
@@ -312,7 +312,7 @@ func (v *saver) write(state *topology.State) {
 	// After a start Raft finds out only step by step what is committed.
 	mark.Term, mark.Committed = max(mark.Term, v.saved.Term), max(mark.Committed, v.saved.Committed)
 	if err := v.disk.setTable(state, mark); err != nil {
-		v.log.Error("can't save the table", "epoch", state.Epoch, "error", err)
+		v.log.Error("cannot save the cluster state", "epoch", state.Epoch, "error", err)
 		return
 	}
 	v.saved = savedState{state, mark}

@@ -39,9 +39,9 @@ func (s *Store) raiseFormat(ctx context.Context) error {
 		return nil // something else was changed: look again
 	}
 	if err != nil {
-		return fmt.Errorf("raise the cluster to format %d: %w", known, err)
+		return fmt.Errorf("upgrade the cluster to format %d: %w", known, err)
 	}
-	s.log.Info("all nodes know a newer format: the cluster goes by it from now on", "format", known, "before", state.Format)
+	s.log.Info("upgraded the cluster's storage format", "format", known, "before", state.Format)
 	return nil
 }
 
@@ -57,7 +57,7 @@ func (b *leases) formats(state *topology.State) (known topology.Format, outdated
 		format := account.Format
 		switch {
 		case format == 0:
-			outdated = append(outdated, fmt.Sprintf("%s (silent, last seen with version %s)", id, node.Version))
+			outdated = append(outdated, fmt.Sprintf("%s (unreachable, last seen with version %s)", id, node.Version))
 		case format < topology.StateFormat:
 			outdated = append(outdated, fmt.Sprintf("%s (version %s)", id, node.Version))
 		}
@@ -75,7 +75,7 @@ func (s *Store) namingOutdated(err error) error {
 	}
 	if _, outdated := leases.formats(s.State()); len(outdated) > 0 {
 		named := *refusal
-		named.Hint = "upgrade " + strings.Join(outdated, ", ") + "; the cluster follows by itself"
+		named.Hint = "upgrade " + strings.Join(outdated, ", ") + "; the storage format is then upgraded automatically"
 		return &named
 	}
 	return err

@@ -88,7 +88,7 @@ func TestFormatWaitsForTheSilent(t *testing.T) {
 	}
 	resptest.WaitFor(t, "the silent one to be named, and nobody else", func() bool {
 		err := refusalOf(t, nodes[0])
-		return strings.Contains(err, "n3 (silent, last seen with version 1.0)") && !strings.Contains(err, "n2 (")
+		return strings.Contains(err, "n3 (unreachable, last seen with version 1.0)") && !strings.Contains(err, "n2 (")
 	})
 	if got := nodes[0].State().Format; got != topology.StateFormat-1 {
 		t.Errorf("format %d", got)

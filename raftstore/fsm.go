@@ -111,7 +111,7 @@ func (f *fsm) apply(entry *raft.Log) any {
 	}
 	taken, err := f.step(f.state, entry)
 	if err != nil {
-		err = fmt.Errorf("log entry %d: %w: this node stops; start it with the version that its peers run", entry.Index, err)
+		err = fmt.Errorf("log entry %d: %w: this node is stopping; restart it with the version that its peers run", entry.Index, err)
 		f.stop(err)
 		return err
 	}
@@ -174,7 +174,7 @@ func serverIDs(c raft.Configuration) []string {
 
 func (f *fsm) stop(err error) {
 	f.stopped.Store(&err)
-	f.log.Error("the replicated state can't go on", "error", err)
+	f.log.Error("cannot apply the Raft log", "error", err)
 	close(f.failed)
 }
 
@@ -235,7 +235,7 @@ func readSnapshot(source io.Reader) (*topology.State, snapshot, error) {
 		return nil, snapshot{}, fmt.Errorf("read snapshot of %d bytes: %w: %w", len(data), topology.ErrUnknownState, err)
 	}
 	if s.Format != snapshotFormat {
-		return nil, snapshot{}, fmt.Errorf("read snapshot: %w: format %d, this version knows %d", topology.ErrUnknownState, s.Format, snapshotFormat)
+		return nil, snapshot{}, fmt.Errorf("read snapshot: %w: format %d, this version supports %d", topology.ErrUnknownState, s.Format, snapshotFormat)
 	}
 	state, err := topology.DecodeState(s.State)
 	if err != nil {

@@ -330,7 +330,7 @@ func TestFullDiskAlone(t *testing.T) {
 	n.logs.before.Store(&fine)
 	resptest.WaitFor(t, "the node to lead again", func() bool { return n.IsLeader() && n.Status().DiskError == nil })
 	mustPropose(t, n, setting(2))
-	if log.count("the disk takes the log again") != 1 {
+	if log.count("the Raft log is writable again") != 1 {
 		t.Error("the end is not told")
 	}
 }

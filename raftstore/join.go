@@ -24,7 +24,7 @@ type contact struct {
 }
 
 // errNewNode is returned, with a contact, when the node at an address has no cluster.
-var errNewNode = errors.New("is not a member of a cluster itself yet")
+var errNewNode = errors.New("has not joined a cluster yet")
 
 // lookUp asks the node at a client address which cluster it is in and where its peer
 // port is. The answer is only a hint: the peer port's challenge authenticates the node. So a
@@ -47,14 +47,14 @@ func (s *Store) lookUp(ctx context.Context, addr string) (contact, error) {
 		answer, err = askClientPort(ctx, login, "CODIS.PEER")
 	}
 	if server := (*resp.ServerError)(nil); errors.As(err, &server) && server.UnknownCommand() {
-		return contact{}, fmt.Errorf("%s does not know commands of codis: is it the address of a redis-server instead of a node's? (%w)", addr, err)
+		return contact{}, fmt.Errorf("%s does not support CODIS commands: check that it is a codis node and not a redis-server (%w)", addr, err)
 	}
 	if err != nil {
 		return contact{}, err
 	}
 	words := answer.Strings()
 	if len(words) != 3 || topology.CheckAddr(words[2]) != nil {
-		return contact{}, fmt.Errorf("%s: the answer to CODIS.PEER is not one of a codis node", addr)
+		return contact{}, fmt.Errorf("%s is not a codis node: unexpected reply to CODIS.PEER", addr)
 	}
 	found := contact{cluster: words[0], node: words[1], peerAddr: words[2], client: options}
 	if found.cluster == "" {
@@ -108,7 +108,7 @@ func (s *Store) checkCluster(addr, cluster string) error {
 			ErrOtherCluster, cluster, addr, ours, s.cfg.Dir)
 	}
 	if ours != "" && ours != cluster {
-		return fmt.Errorf("%w: %s belongs to node %s of cluster %s, the node at %s is in cluster %s; give the right address, or another directory",
+		return fmt.Errorf("%w: %s belongs to node %s of cluster %s, but the node at %s is in cluster %s; correct the address, or use a different directory",
 			ErrOtherCluster, s.cfg.Dir, s.identity.NodeID, ours, addr, cluster)
 	}
 	return nil
@@ -204,7 +204,7 @@ func (s *Store) joinAt(ctx context.Context, addr string) error {
 		// The cluster has no record of this node. So the directory becomes new again,
 		// and may be used with another ID.
 		if err := s.disk.forget(); err != nil {
-			s.log.Error("can't forget the identity of a node that was refused", "error", err)
+			s.log.Error("cannot reset this node's identity after the join was refused", "error", err)
 		}
 		return fmt.Errorf("%w: %w", ErrJoinRefused, err)
 	}
@@ -288,7 +288,7 @@ type newcomer struct {
 func (n newcomer) check(cluster topology.Format) error {
 	if known := topology.Format(n.Format); known < cluster {
 		return &topology.Error{Code: topology.CodeBadArg,
-			Message: fmt.Sprintf("node %s runs version %s, which knows format %d, and the cluster goes by format %d", n.ID, n.Version, known, cluster),
+			Message: fmt.Sprintf("node %s runs version %s, which supports format %d, but the cluster uses format %d", n.ID, n.Version, known, cluster),
 			Hint:    "start it with the version that the other nodes run"}
 	}
 	return nil
@@ -351,7 +351,7 @@ func (s *Store) admit(ctx context.Context, node newcomer) ([]topology.Node, erro
 	if voters, learners := s.servers(); !member && slices.Contains(slices.Concat(voters, learners), node.ID) {
 		// The new node would inherit the vote of the old one, which counts for entries
 		// that the new one never had.
-		return nil, fmt.Errorf("another node %s was removed, and Raft's configuration still has it: try again in a moment", node.ID)
+		return nil, fmt.Errorf("a removed node %s is still in the Raft configuration: try again shortly", node.ID)
 	}
 	data, err := topology.Command{Who: "node " + node.ID, At: time.Now().UnixMilli(), Body: topology.NodeJoin{Node: node.Node}}.Encode()
 	if err != nil {
@@ -381,8 +381,8 @@ func (s *Store) taken(ctx context.Context, old topology.Node) *topology.Error {
 		refusal.Hint = "choose another ID"
 		return refusal
 	}
-	refusal.Message = fmt.Sprintf("node ID %s is taken by the node at %s, which does not answer", old.ID, old.Addr)
-	refusal.Hint = fmt.Sprintf("choose another ID, or run CODIS.NODE REMOVE %s if that node is gone for good and try again", old.ID)
+	refusal.Message = fmt.Sprintf("node ID %s is taken by the node at %s, which is unreachable", old.ID, old.Addr)
+	refusal.Hint = fmt.Sprintf("choose another ID, or, if that node is permanently lost, run CODIS.NODE REMOVE %s and try again", old.ID)
 	return refusal
 }
 

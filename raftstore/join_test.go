@@ -49,7 +49,7 @@ func TestBadConfig(t *testing.T) {
 		want   string
 	}{
 		"no directory":   {func(cfg *Config) { cfg.Dir = "" }, "no directory"},
-		"bad ID":         {func(cfg *Config) { cfg.ID = "a b" }, "may hold only letters"},
+		"bad ID":         {func(cfg *Config) { cfg.ID = "a b" }, "may contain only letters"},
 		"no client port": {func(cfg *Config) { cfg.ClientAdvertise = "" }, "advertised client address"},
 		"bad join":       {func(cfg *Config) { cfg.Join = []string{"x"} }, "join address"},
 		"long lease":     {func(cfg *Config) { cfg.LeaseTimeout = time.Hour }, "lease 1h0m0s <= heartbeat"},
@@ -206,7 +206,7 @@ func TestJoinAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	joiner.cfg.Join = nil
-	if err := joiner.tryOpen(); !errors.Is(err, ErrDirectory) || !strings.Contains(err.Error(), "give the join address again") {
+	if err := joiner.tryOpen(); !errors.Is(err, ErrDirectory) || !strings.Contains(err.Error(), "specify the join address again") {
 		t.Errorf("without a join address: %v", err)
 	}
 }
@@ -297,7 +297,7 @@ func TestLookUpAtARedisServer(t *testing.T) {
 	t.Parallel()
 	server := resptest.StartRedis(t)
 	n := newNode(t, "n1").open()
-	if _, err := n.lookUp(t.Context(), server.Addr); err == nil || !strings.Contains(err.Error(), "is it the address of a redis-server") {
+	if _, err := n.lookUp(t.Context(), server.Addr); err == nil || !strings.Contains(err.Error(), "a codis node and not a redis-server") {
 		t.Errorf("error %v", err)
 	}
 }

@@ -47,8 +47,8 @@ func (s *Store) term() (again bool) {
 // lead does all that only the leader does, and returns when leadership ends.
 func (s *Store) lead(ctx context.Context) {
 	term := s.raft.CurrentTerm()
-	s.logLeadership(slog.LevelInfo, "this node leads the cluster", "term", term)
-	defer func() { s.logLeadership(slog.LevelInfo, "this node no longer leads", "term", term) }()
+	s.logLeadership(slog.LevelInfo, "this node became the leader", "term", term)
+	defer func() { s.logLeadership(slog.LevelInfo, "this node is no longer the leader", "term", term) }()
 	s.resetUnreachable()
 	// Deferred calls run in reverse order: no lease is granted any more while this
 	// waits for the work.
@@ -74,7 +74,7 @@ func (s *Store) lead(ctx context.Context) {
 			err = errors.Join(s.reconcile(ctx), s.raiseFormat(ctx))
 		}
 		if err != nil && ctx.Err() == nil && !errors.Is(err, raft.ErrNotLeader) && !errors.Is(err, raft.ErrLeadershipLost) {
-			s.log.Warn("membership is not settled yet", "error", err)
+			s.log.Warn("cannot reconcile the membership yet", "error", err)
 		}
 		if s.logs.slow() { // every lease renewal waits for the leader's disk
 			s.Resign(ctx, "", errDiskSlow)
@@ -178,7 +178,7 @@ func (s *Store) findPromotion(ctx context.Context, ids []string) (change, bool) 
 	for _, id := range ids {
 		status, err := s.ask(ctx, id)
 		if err != nil {
-			s.log.Debug("a node that could become a voter does not answer", "node", id, "error", err)
+			s.log.Debug("cannot promote an unreachable learner to voter", "node", id, "error", err)
 			continue
 		}
 		if status.Applied >= target && status.Epoch > 0 {
@@ -251,7 +251,7 @@ func (s *Store) TransferLeadership(ctx context.Context, id string) error {
 			return fmt.Errorf("there is no node %q", id)
 		}
 		if !node.Voter {
-			return fmt.Errorf("node %s is not a voter, so it can't lead", id)
+			return fmt.Errorf("node %s is not a voter, so it cannot become the leader", id)
 		}
 	}
 	if err := s.handOver(ctx, id); err != nil {

@@ -34,7 +34,7 @@ type leases struct {
 }
 
 // errNoEntry is returned when the leader could not commit an entry in time.
-var errNoEntry = errors.New("the leader has committed nothing in time")
+var errNoEntry = errors.New("the leader timed out committing a log entry")
 
 // round is one log entry, and the renewals that wait for it.
 type round struct {
@@ -260,7 +260,7 @@ func (s *Store) report() []byte {
 	}
 	data := s.cfg.Report()
 	if len(data) > MaxReport {
-		s.log.Error("a report is too long to be sent", "bytes", len(data), "limit", MaxReport)
+		s.log.Error("the health report is too large to send", "bytes", len(data), "limit", MaxReport)
 		return nil
 	}
 	return data

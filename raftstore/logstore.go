@@ -207,13 +207,13 @@ func (l *logStore) DeleteRange(first, last uint64) error {
 func (l *logStore) note(err error) {
 	if err == nil {
 		if l.fault.Swap(nil) != nil {
-			l.log.Info("the disk takes the log again")
+			l.log.Info("the Raft log is writable again")
 		}
 		return
 	}
 	l.refused.Store(time.Now().UnixNano())
 	if l.fault.Swap(&err) == nil {
-		l.log.Error("the disk refuses the log: this node can't lead, nor follow, until it takes writes again; is it full?", "error", err)
+		l.log.Error("cannot write the Raft log, so this node can neither lead nor replicate; check whether the disk is full", "error", err)
 	}
 }
 

@@ -23,8 +23,8 @@ type verb string
 const (
 	addServer     verb = "add to raft"
 	removeServer  verb = "remove from raft"
-	promote       verb = "make a voter"
-	demote        verb = "make a learner"
+	promote       verb = "promote to voter"
+	demote        verb = "demote to learner"
 	recordVoter   verb = "record as voter"
 	recordLearner verb = "record as learner"
 )
@@ -166,7 +166,7 @@ func (s *Store) whyLearner(id string) string {
 	state := s.State()
 	a := s.attendance(state)
 	if silence := a.silent[id]; a.after > 0 && silence >= a.after {
-		return "not heard for " + silence.Round(time.Second).String() + ", see node-replace-after"
+		return "unreachable for " + silence.Round(time.Second).String() + ", see node-replace-after"
 	}
 	return ""
 }
@@ -195,7 +195,7 @@ func (s *Store) RemoveNode(ctx context.Context, r Removal) error {
 	if id == s.self.ID && s.IsLeader() {
 		// This gives the others a leader at once. The removal works without it, too.
 		if err := s.handOver(ctx, ""); err != nil {
-			s.log.Warn("leadership was not handed over before the removal", "error", err)
+			s.log.Warn("cannot transfer leadership before the removal", "error", err)
 		}
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, s.cfg.ProposeTimeout, ErrNoLeader)
@@ -221,7 +221,7 @@ func (s *Store) checkRemoval(ctx context.Context, id string) error {
 	state := s.State()
 	nodes := state.Nodes
 	if _, ok := nodes[id]; !ok {
-		return &topology.Error{Code: topology.CodeNoNode, Message: fmt.Sprintf("there is no node %q", id), Hint: "CODIS.NODES lists them"}
+		return &topology.Error{Code: topology.CodeNoNode, Message: fmt.Sprintf("there is no node %q", id), Hint: "see CODIS.NODES"}
 	}
 	if mode := state.Settings.Text("on-quorum-loss"); mode == lease.ServeAlways && id != s.self.ID {
 		if _, err := s.ask(ctx, id); err != nil {
@@ -251,7 +251,7 @@ func (s *Store) checkRemoval(ctx context.Context, id string) error {
 	asked.Wait()
 	if answering := left - len(silent); left > 0 && answering <= left/2 {
 		slices.Sort(silent)
-		return fmt.Errorf("remove node %s: %w: of %d only %d would answer, %s would not; bring them back first, or remove those, or use FORCE",
+		return fmt.Errorf("remove node %s: %w: of %d voters only %d are reachable (unreachable: %s); restore or remove those first, or use FORCE",
 			id, ErrMajority, left, answering, strings.Join(silent, ", "))
 	}
 	return nil

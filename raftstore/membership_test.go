@@ -138,14 +138,14 @@ func TestReplaceable(t *testing.T) {
 	}{
 		"all are there":                {"a! b! c! d! e! f", nil, time.Minute, ""},
 		"off":                          {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Hour}, 0, ""},
-		"silent for long":              {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Minute}, time.Minute, "make a learner b"},
+		"silent for long":              {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Minute}, time.Minute, "demote to learner b"},
 		"not long enough":              {"a! b! c! d! e! f", map[string]time.Duration{"b": 59 * s}, time.Minute, ""},
-		"the longest silence first":    {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Minute, "c": time.Hour}, time.Minute, "make a learner c"},
+		"the longest silence first":    {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Minute, "c": time.Hour}, time.Minute, "demote to learner c"},
 		"nobody to take its place":     {"a! b! c! d! e!", map[string]time.Duration{"b": time.Hour}, time.Minute, ""},
 		"the learner is silent too":    {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Hour, "f": 3 * s}, time.Minute, ""},
 		"the learner is not a member":  {"a! b! c! d! e! z", map[string]time.Duration{"b": time.Hour}, time.Minute, ""},
 		"two of three would be left":   {"a! b! c! f", map[string]time.Duration{"b": time.Hour}, time.Minute, ""},
-		"three of four":                {"a! b! c! d! f", map[string]time.Duration{"b": time.Hour}, time.Minute, "make a learner b"},
+		"three of four":                {"a! b! c! d! f", map[string]time.Duration{"b": time.Hour}, time.Minute, "demote to learner b"},
 		"two of five":                  {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Hour, "c": time.Hour, "d": time.Hour}, time.Minute, ""},
 		"a learner is not replaced":    {"a! b! c! d! e! f", map[string]time.Duration{"f": time.Hour}, time.Minute, ""},
 		"silence, no lease, is a must": {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Second}, time.Millisecond, ""},
@@ -196,7 +196,7 @@ func TestReplaceSilentVoter(t *testing.T) {
 	for _, change := range leader.State().History {
 		history = append(history, change.What)
 	}
-	if text := strings.Join(history, "\n"); !strings.Contains(text, "node "+id+" is no longer a voter: not heard for") {
+	if text := strings.Join(history, "\n"); !strings.Contains(text, "node "+id+" is no longer a voter: unreachable for") {
 		t.Errorf("history:\n%s", text)
 	}
 	gone.open()

@@ -57,12 +57,12 @@ func (s *Store) open(ctx context.Context) error {
 	}
 	for _, name := range []string{nodeFile, raftFile, snapshotsDir} { // there may be more in the directory, which is not ours
 		if err := makePrivate(filepath.Join(s.cfg.Dir, name)); err != nil {
-			return fmt.Errorf("%s in %s holds passwords, and is to be its owner's only: %w", name, s.cfg.Dir, err)
+			return fmt.Errorf("%s in %s contains passwords, but access cannot be restricted to its owner: %w", name, s.cfg.Dir, err)
 		}
 	}
 	hasLog, err := raft.HasExistingState(s.logs, s.logs, s.logs.snapshots)
 	if err != nil {
-		return fmt.Errorf("look at the log of %s: %w", s.cfg.Dir, err)
+		return fmt.Errorf("inspect the Raft log in %s: %w", s.cfg.Dir, err)
 	}
 	if err := s.identify(hasLog); err != nil {
 		return err
@@ -106,7 +106,7 @@ func (s *Store) identify(hasLog bool) error {
 		return err
 	}
 	if id != nil && id.Phase == phaseJoining && s.cfg.ID != "" && s.cfg.ID != id.NodeID && !hasLog {
-		s.log.Warn("an earlier attempt to join under another ID was not finished; if that node is in CODIS.NODES, remove it",
+		s.log.Warn("an earlier attempt to join under another ID did not finish; if CODIS.NODES lists that node, remove it",
 			"earlier", id.NodeID, "id", s.cfg.ID)
 		id = nil
 	}
@@ -122,15 +122,15 @@ func (s *Store) identify(hasLog bool) error {
 	case s.cfg.ID != "" && s.cfg.ID != id.NodeID:
 		return fmt.Errorf("%w: %s belongs to node %s, not to %s", ErrDirectory, s.cfg.Dir, id.NodeID, s.cfg.ID)
 	case id.Phase == phaseRemoved:
-		return fmt.Errorf("%w: %s belongs to node %s of cluster %s; delete it and start with a join address, to join again",
+		return fmt.Errorf("%w: %s belongs to node %s of cluster %s; to rejoin, delete it and start with a join address",
 			ErrRemoved, s.cfg.Dir, id.NodeID, id.ClusterID)
 	case id.Recovering != "":
-		return fmt.Errorf("%w: a recovery of %s was cut short; run codis recover --dir %s again", ErrDirectory, s.cfg.Dir, s.cfg.Dir)
+		return fmt.Errorf("%w: a recovery of %s was interrupted; run codis recover --dir %s again", ErrDirectory, s.cfg.Dir, s.cfg.Dir)
 	case id.Phase == phaseJoining && len(s.cfg.Join) == 0:
-		return fmt.Errorf("%w: %s belongs to node %s, which has not finished joining; give the join address again",
+		return fmt.Errorf("%w: %s belongs to node %s, which has not finished joining; specify the join address again",
 			ErrDirectory, s.cfg.Dir, id.NodeID)
 	case id.Phase == phaseBootstrapping && len(s.cfg.Join) > 0 && s.cfg.BootstrapExpect == 0:
-		return fmt.Errorf("%w: %s belongs to node %s, which began a cluster of its own; delete it to join another one",
+		return fmt.Errorf("%w: %s belongs to node %s, which bootstrapped its own cluster; delete it to join another one",
 			ErrDirectory, s.cfg.Dir, id.NodeID)
 	}
 	return s.disk.setIdentity(*id)
@@ -180,8 +180,7 @@ func (s *Store) lostLog(why error) error {
 	if id, err := s.disk.identity(); err == nil && id != nil {
 		name = id.NodeID
 	}
-	return fmt.Errorf("%w: %s, node %s: %w; it can't go on without. While others of its cluster run: CODIS.NODE REMOVE %s, delete %s, and start it with a join address. "+
-		"If no other is left: codis recover --dir %s", ErrLog, s.cfg.Dir, name, why, name, s.cfg.Dir, s.cfg.Dir)
+	return fmt.Errorf("%w: %s, node %s: %w; the node cannot start. If other members are running, run CODIS.NODE REMOVE %s, delete %s, and start it with a join address. If no other member is left, run codis recover --dir %s", ErrLog, s.cfg.Dir, name, why, name, s.cfg.Dir, s.cfg.Dir)
 }
 
 func (s *Store) peerConfig() peer.Config {
@@ -210,7 +209,7 @@ func (s *Store) openPort() error {
 		s.self.PeerAddr = port.Addr()
 	}
 	if host, _, err := net.SplitHostPort(s.self.PeerAddr); err == nil && net.ParseIP(host).IsUnspecified() {
-		s.log.Warn("the advertised peer address can't be reached from other machines", "address", s.self.PeerAddr)
+		s.log.Warn("the advertised peer address cannot be reached from other machines", "address", s.self.PeerAddr)
 	}
 	return topology.CheckNode(s.self)
 }
@@ -232,7 +231,7 @@ func (s *Store) startRaft(hasLog bool) error {
 		if err := s.bootstrap(); err != nil {
 			return err
 		}
-		s.log.Warn("this directory is new, and no join address was given: this node begins a new cluster; if it should be a member of one, stop it, and look at its directory or give a join address",
+		s.log.Warn("bootstrapping a new cluster because the directory is new and no join address was given; if this node belongs to an existing cluster, stop it and check --dir and --join",
 			"directory", s.cfg.Dir, "cluster", s.identity.ClusterID, "id", s.self.ID)
 	}
 	return s.hurryElection()
@@ -272,7 +271,7 @@ func (s *Store) hurryElection() error {
 		ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(me), Addr: []byte(me),
 	}}
 	if err := s.transport.TimeoutNow(me, raft.ServerAddress(me), request, &raft.TimeoutNowResponse{}); err != nil {
-		s.log.Debug("the election was not hurried", "error", err)
+		s.log.Debug("cannot start an immediate election", "error", err)
 	}
 	return nil
 }
@@ -284,7 +283,7 @@ func (s *Store) hurryElection() error {
 func (s *Store) Close(ctx context.Context) error {
 	if s.IsLeader() && s.Err() == nil {
 		if err := s.handOver(ctx, ""); err != nil && !errors.Is(err, errNobodyElse) {
-			s.log.Warn("leadership was not handed over; the others will elect a leader after a moment", "error", err)
+			s.log.Warn("cannot transfer leadership; the other nodes will elect a leader shortly", "error", err)
 		}
 	}
 	s.giveBack(ctx)

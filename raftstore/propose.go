@@ -85,7 +85,7 @@ func (s *Store) withLeader(ctx context.Context, try func(leader string) error) e
 		if leader := s.leaderID(); leader != "" {
 			err = try(leader)
 		} else if refusal := s.logs.refusal(); refusal != nil {
-			err = fmt.Errorf("%w; the disk of node %s refuses writes: %w", ErrNoLeader, s.self.ID, refusal)
+			err = fmt.Errorf("%w; node %s cannot write to its disk: %w", ErrNoLeader, s.self.ID, refusal)
 		}
 		var final permanent
 		switch {
@@ -143,7 +143,7 @@ func (s *Store) applyHere(ctx context.Context, data []byte) (applied, error) {
 	case error:
 		return applied{}, permanent{answer}
 	default:
-		return applied{}, permanent{fmt.Errorf("the state answered %T", answer)}
+		return applied{}, permanent{fmt.Errorf("unexpected state machine result %T", answer)}
 	}
 }
 
@@ -158,7 +158,7 @@ func (s *Store) whyUnconfirmed(ctx context.Context, err error) error {
 
 // unconfirmed returns ErrUnconfirmed with what is known of the reason.
 func (s *Store) unconfirmed() error {
-	return fmt.Errorf("%w: node %s leads%s", ErrUnconfirmed, s.self.ID, s.heldUp())
+	return fmt.Errorf("%w: node %s is the leader%s", ErrUnconfirmed, s.self.ID, s.heldUp())
 }
 
 // stuck returns an error if no majority has stored an entry of this leader for long. A further one would only wait with those
@@ -176,12 +176,12 @@ func (s *Store) heldUp() string {
 	voters, _ := s.servers()
 	text := ""
 	if s.logs.stalled() {
-		text = "; " + errDiskStalled.Error() + " there, look at its disk"
+		text = "; " + errDiskStalled.Error() + " on the leader, check its disk"
 	}
 	for _, l := range s.contacts.laggards(voters) {
-		does := "does not store them"
+		does := "is not storing log entries"
 		if l.Silent {
-			does = "does not answer"
+			does = "is unreachable"
 		}
 		text += fmt.Sprintf("; node %s %s", l.ID, does)
 		if l.Why != "" {
@@ -253,7 +253,7 @@ func (s *Store) forwardTo(ctx context.Context, leader, caller string, args [][]b
 	reply, err := s.call(ctx, leader, words...)
 	var refusal *resp.ServerError
 	if err != nil && !errors.Is(err, errNotSent) && !errors.As(err, &refusal) {
-		return nil, fmt.Errorf("the leader did not answer, so the command may have been run or not: %w", err)
+		return nil, fmt.Errorf("the leader did not reply, so the command may or may not have run: %w", err)
 	}
 	return reply, err
 }

@@ -73,7 +73,7 @@ type Recovery struct {
 // OpenRecovery reads a directory. Unless it fails, the caller must call Close.
 func OpenRecovery(cfg RecoveryConfig) (*Recovery, error) {
 	if _, err := os.Stat(filepath.Join(cfg.Dir, nodeFile)); err != nil {
-		return nil, fmt.Errorf("%w: %s is not the directory of a node: %w", ErrDirectory, cfg.Dir, err)
+		return nil, fmt.Errorf("%w: %s is not a node's data directory: %w", ErrDirectory, cfg.Dir, err)
 	}
 	r := &Recovery{cfg: cfg}
 	if err := r.open(); err != nil {
@@ -133,7 +133,7 @@ func (r *Recovery) identify() error {
 	case id == nil || id.Phase == phaseJoining || id.Phase == phaseBootstrapping:
 		return fmt.Errorf("%w: %s has never been a member of a cluster", ErrDirectory, r.cfg.Dir)
 	case id.Phase == phaseRemoved:
-		return fmt.Errorf("%w: %s belongs to node %s, which the cluster went on without", ErrRemoved, r.cfg.Dir, id.NodeID)
+		return fmt.Errorf("%w: %s belongs to node %s, which is no longer a cluster member", ErrRemoved, r.cfg.Dir, id.NodeID)
 	}
 	r.identity, r.NodeID, r.CutShort = *id, id.NodeID, id.Recovering != ""
 	return nil

@@ -181,7 +181,7 @@ func TestRecoverLooksFirst(t *testing.T) {
 	if err := errors.Join(d.setIdentity(id), d.close()); err != nil {
 		t.Fatal(err)
 	}
-	if err := n.tryOpen(); !errors.Is(err, ErrDirectory) || !strings.Contains(err.Error(), "cut short") {
+	if err := n.tryOpen(); !errors.Is(err, ErrDirectory) || !strings.Contains(err.Error(), "interrupted") {
 		t.Errorf("open: %v", err)
 	}
 	nodes[1].kill()

@@ -91,7 +91,7 @@ func untilRenewal(sent time.Time, every time.Duration) time.Duration {
 func (s *Store) logLease(held bool, err error) {
 	s.presenceChanged.all()
 	if held {
-		s.log.Info("this node has a lease: it may serve")
+		s.log.Info("acquired a lease; this node can serve requests")
 	} else {
 		s.log.Warn("this node has lost its lease", "error", err)
 	}
@@ -113,7 +113,7 @@ func (s *Store) renewOnce(leaderChanged <-chan struct{}, sent int64, times lease
 		return err
 	}
 	if told := s.copied.Swap(answer.Copied); answer.Copied && !told {
-		s.log.Error("another process has started with a copy of this node's directory; it was refused a lease", "id", s.self.ID, "directory", s.cfg.Dir)
+		s.log.Error("another process was started with a copy of this node's directory; it was refused a lease", "id", s.self.ID, "directory", s.cfg.Dir)
 	}
 	s.lease.Extend(sent, answer.Lease)
 	s.fsm.past.Adopted(answer.Adopted)
@@ -135,7 +135,7 @@ func (s *Store) whileLed(leaderChanged <-chan struct{}, limit time.Duration) (co
 }
 
 // errNoAnswer is returned when the leader has not answered in time.
-var errNoAnswer = errors.New("the leader has not answered in time")
+var errNoAnswer = errors.New("timed out waiting for the leader")
 
 // sendAcks is a goroutine. It tells the leader, and each new leader, which table the
 // router has adopted.
@@ -186,7 +186,7 @@ func (s *Store) giveBack(ctx context.Context) {
 	defer cancel()
 	err := s.withLeader(ctx, func(string) error { return s.messageLeader(ctx, "GIVEBACK", nil) })
 	if err != nil {
-		s.log.Debug("the lease was not given back; it runs out", "error", err)
+		s.log.Debug("cannot release the lease; it will expire", "error", err)
 	}
 }
 

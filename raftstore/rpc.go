@@ -68,13 +68,13 @@ func (s *Store) serveRPC(from net.Listener, commands handlers) {
 	s.spawn(func() {
 		// It ends when the port closes its listener.
 		if err := server.Serve(from); err != nil {
-			s.log.Error("the peer RPC server has ended", "error", err)
+			s.log.Error("the peer RPC server stopped", "error", err)
 		}
 	})
 }
 
 // errArguments is answered to a peer of another version.
-var errArguments = errors.New("wrong arguments")
+var errArguments = errors.New("invalid arguments")
 
 // reply writes an answer: bytes as they are, anything else in JSON. An error
 // begins with a code word.
@@ -141,7 +141,7 @@ func (s *Store) serveAdmin(ctx context.Context, conn redcon.Conn, args [][]byte)
 	}
 	handler := s.admin.Load()
 	if handler == nil {
-		return nil, fmt.Errorf("node %s does not take admin commands yet", s.self.ID)
+		return nil, fmt.Errorf("node %s does not accept admin commands yet", s.self.ID)
 	}
 	return (*handler)(ctx, string(args[0]), args[1:]), nil
 }

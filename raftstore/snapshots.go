@@ -65,13 +65,13 @@ func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 
 func (s *snapshotStore) check(meta *raft.SnapshotMeta) error {
 	if !strings.HasPrefix(meta.ID, fmt.Sprintf("%d-%d-", meta.Term, meta.Index)) {
-		return fmt.Errorf("%s says term %d, index %d", metaFile, meta.Term, meta.Index)
+		return fmt.Errorf("%s records term %d, index %d", metaFile, meta.Term, meta.Index)
 	}
 	sum, err := os.ReadFile(filepath.Join(s.dir, meta.ID, sumFile))
 	if err == nil && len(sum) > 0 { // it is empty if the power was cut before it was on the disk
 		var now []byte
 		if now, err = s.sum(meta.ID); err == nil && string(now) != string(sum) {
-			err = fmt.Errorf("the checksum of %s is wrong", metaFile)
+			err = fmt.Errorf("checksum mismatch in %s", metaFile)
 		}
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -94,7 +94,7 @@ func (s *snapshotStore) tellDamaged(id string, err error) {
 	defer s.mu.Unlock()
 	if !s.damaged[id] {
 		s.damaged[id] = true
-		s.log.Error("a snapshot is damaged and left out; look at the disk", "snapshot", filepath.Join(s.dir, id), "error", err)
+		s.log.Error("skipping a damaged snapshot; check the disk", "snapshot", filepath.Join(s.dir, id), "error", err)
 	}
 }
 
@@ -179,7 +179,7 @@ func (l *logStore) reaches(state *topology.State, mark logMark) error {
 		return fmt.Errorf("%s has no term: %w", raftFile, err)
 	}
 	if least := max(mark.Committed, state.Epoch); term < mark.Term || end < least {
-		return fmt.Errorf("%s is an old copy: it ends with entry %d in term %d, the node had entry %d in term %d", raftFile, end, term, least, max(mark.Term, term))
+		return fmt.Errorf("%s is an old copy: it ends with entry %d in term %d, but the node had reached entry %d in term %d", raftFile, end, term, least, max(mark.Term, term))
 	}
 	return nil
 }

@@ -207,7 +207,7 @@ func (s *Store) noteEvent(event raft.Observation) {
 			s.logLeadership(slog.LevelWarn, "there is no leader")
 		} else {
 			s.leaders.Add(1)
-			s.logLeadership(slog.LevelInfo, "the leader is known", "leader", string(data.LeaderID))
+			s.logLeadership(slog.LevelInfo, "leader elected", "leader", string(data.LeaderID))
 		}
 		s.leaderChanged.all()
 		return

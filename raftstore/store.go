@@ -163,7 +163,7 @@ func (s *Store) fail(err error) {
 		s.cancel(err) // first: whoever hears of the failure finds the store stopped
 		close(s.failed)
 		s.lease.End()
-		s.log.Error("this node has stopped taking part in the cluster", "error", err)
+		s.log.Error("this node has stopped participating in the cluster", "error", err)
 		future := s.stopRaft()
 		// The wait also closes the transport: peers are then refused, instead of waiting
 		// for answers.
@@ -255,10 +255,10 @@ func (s *Store) lookForSelf() (again bool) {
 	state := s.State()
 	if s.isSelf(state.Nodes[s.self.ID]) {
 		if !s.seen.Swap(true) {
-			s.log.Info("this node is in the table", "cluster", state.ClusterID, "epoch", state.Epoch)
+			s.log.Info("this node is a cluster member", "cluster", state.ClusterID, "epoch", state.Epoch)
 		}
 		if err := s.setPhase(phaseMember); err != nil {
-			s.log.Error("can't record that this node is a member", "error", err)
+			s.log.Error("cannot record that this node is a member", "error", err)
 		}
 		return false
 	}
@@ -290,9 +290,9 @@ func (s *Store) gone(id string) bool {
 func (s *Store) leaveForGood(why error) {
 	s.removed.Store(true)
 	if err := s.setPhase(phaseRemoved); err != nil {
-		s.log.Error("can't record that this node is no member any more", "error", err)
+		s.log.Error("cannot record that this node is no longer a member", "error", err)
 	}
-	s.fail(fmt.Errorf("%w: stop it; to let it join again, delete %s and start it with a join address", why, s.cfg.Dir))
+	s.fail(fmt.Errorf("%w: stop it; to rejoin, delete %s and start it with a join address", why, s.cfg.Dir))
 }
 
 // wake tells the leader's loop to look now.

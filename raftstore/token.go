@@ -22,7 +22,7 @@ func (s *Store) redeem(ctx context.Context) error {
 		return nil
 	}
 	if s.phase() != phaseJoining {
-		return fmt.Errorf("%w: %s belongs to node %s, which is a member already, and a token is for new ones; start it with the secret that it had", ErrDirectory, s.cfg.Dir, s.identity.NodeID)
+		return fmt.Errorf("%w: %s belongs to node %s, which is already a member, and tokens are only for new nodes; start it with its previous secret", ErrDirectory, s.cfg.Dir, s.identity.NodeID)
 	}
 	name, key, err := topology.ReadToken(s.cfg.Token)
 	if err != nil {
@@ -47,9 +47,9 @@ func (s *Store) redeem(ctx context.Context) error {
 		case <-time.After(s.cfg.RetryMin):
 		case <-ctx.Done():
 			if errors.Is(why, peer.ErrToken) {
-				return fmt.Errorf("%w; it is of another cluster, or ran out more than a day ago: CODIS.NODE TOKEN makes another one", why)
+				return fmt.Errorf("%w; it belongs to another cluster or expired more than a day ago: create a new one with CODIS.NODE TOKEN", why)
 			}
-			return fmt.Errorf("%w; start the node again with the same token", why)
+			return fmt.Errorf("%w; restart the node with the same token", why)
 		}
 	}
 }
@@ -62,7 +62,7 @@ func (s *Store) redeemAnywhere(ctx context.Context, name, key string) (secret st
 		if err == nil || final(err) {
 			return secret, err
 		}
-		errs = append(errs, fmt.Errorf("show the token at %s: %w", addr, err))
+		errs = append(errs, fmt.Errorf("redeem the token at %s: %w", addr, err))
 	}
 	return "", errors.Join(errs...)
 }
@@ -85,7 +85,7 @@ func (s *Store) redeemAt(ctx context.Context, addr, name, key string) (secret st
 	answer, err := peer.Call(ctx, c, "REDEEM", s.cfg.Token, s.identity.Incarnation)
 	if refused(err) {
 		if err := s.disk.forget(); err != nil {
-			s.log.Error("can't forget the identity of a node that was refused", "error", err)
+			s.log.Error("cannot reset this node's identity after the join was refused", "error", err)
 		}
 		return "", fmt.Errorf("%w: %w", ErrJoinRefused, err)
 	}
@@ -96,7 +96,7 @@ func (s *Store) redeemAt(ctx context.Context, addr, name, key string) (secret st
 func keepSecret(path, secret string) error {
 	file, err := os.CreateTemp(filepath.Dir(path), ".secret-*") // its mode is 0600
 	if err != nil {
-		return fmt.Errorf("keep the secret of the cluster: %w", err)
+		return fmt.Errorf("save the cluster secret: %w", err)
 	}
 	defer os.Remove(file.Name()) // it is gone when all went well
 	_, err = file.WriteString(secret)
@@ -104,7 +104,7 @@ func keepSecret(path, secret string) error {
 		err = os.Rename(file.Name(), path)
 	}
 	if err != nil {
-		return fmt.Errorf("keep the secret of the cluster in %s: %w", path, err)
+		return fmt.Errorf("save the cluster secret in %s: %w", path, err)
 	}
 	return nil
 }

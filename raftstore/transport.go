@@ -19,10 +19,10 @@ import (
 )
 
 // errUnknownNode is returned when no address of a node is known.
-var errUnknownNode = errors.New("no address is known of node")
+var errUnknownNode = errors.New("no known address for node")
 
 // errDiskRefuses is why this node does not stand for election.
-var errDiskRefuses = errors.New("its disk refuses writes")
+var errDiskRefuses = errors.New("its disk is not writable")
 
 // errDiskStalled is why a node whose disk hangs neither sends nor accepts
 // heartbeats.

@@ -61,7 +61,7 @@ func TestLaggardWithFullDisk(t *testing.T) {
 			st.Laggards[0] == Laggard{ID: follower.cfg.ID, Why: "no space left on device"}
 	})
 	err := <-refused
-	if !errors.Is(err, ErrUnconfirmed) || errors.Is(err, ErrNoLeader) || !strings.Contains(err.Error(), "node "+follower.cfg.ID+" does not store them (no space left on device)") {
+	if !errors.Is(err, ErrUnconfirmed) || errors.Is(err, ErrNoLeader) || !strings.Contains(err.Error(), "node "+follower.cfg.ID+" is not storing log entries (no space left on device)") {
 		t.Errorf("a change: %v", err)
 	}
 	fine := func() error { return nil }

@@ -104,7 +104,7 @@ func TestBrokenDirectory(t *testing.T) {
 	if err := os.Remove(filepath.Join(n.cfg.Dir, nodeFile)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Open(t.Context(), n.cfg); err == nil || !strings.Contains(err.Error(), "part of a node") {
+	if _, err := Open(t.Context(), n.cfg); err == nil || !strings.Contains(err.Error(), "is incomplete") {
 		t.Errorf("without its identity: %v", err)
 	}
 }

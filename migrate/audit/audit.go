@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"codis/migrate/redis"
+	"codis/router/bytesize"
 	"codis/router/resp"
 )
 
@@ -137,4 +138,4 @@ func (s Sample) Diverged() error {
 func MinMemory(dataset int64) int64 { return dataset / 4 * 3 }
 
 // Size formats a number of bytes.
-func Size(bytes int64) string { return fmt.Sprintf("%.1f MB", float64(bytes)/(1<<20)) }
+func Size(bytes int64) string { return bytesize.Format(bytes) }

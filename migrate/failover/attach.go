@@ -56,7 +56,7 @@ type Verdict struct {
 func CheckAttach(a Attach) (Verdict, error) {
 	if a.Candidate.Loading {
 		// The numbers of keys, on which the verdict is based, are not complete.
-		return Verdict{}, &redis.Error{Addr: a.Candidate.Addr, Kind: redis.ErrLoading, Text: "it is still loading its data", Hint: "try again when it is done"}
+		return Verdict{}, &redis.Error{Addr: a.Candidate.Addr, Kind: redis.ErrLoading, Text: "it is still loading its data", Hint: "retry when loading has finished"}
 	}
 	if err := checkDatabases(a.Candidate, a.Databases); err != nil {
 		return Verdict{}, err
@@ -74,13 +74,13 @@ func checkDatabases(c redis.Facts, used int) error {
 		return nil
 	}
 	if c.Databases < used {
-		return &redis.Error{Addr: c.Addr, Kind: redis.ErrDatabases, Text: fmt.Sprintf("it has %d databases, and clients use %d here", c.Databases, used),
-			Hint: fmt.Sprintf("set databases %d in its redis.conf and start it again", used)}
+		return &redis.Error{Addr: c.Addr, Kind: redis.ErrDatabases, Text: fmt.Sprintf("it has %d databases, but this cluster uses %d", c.Databases, used),
+			Hint: fmt.Sprintf("set databases %d in its redis.conf and restart it", used)}
 	}
 	for _, db := range slices.Sorted(maps.Keys(c.Keys)) {
 		if db >= used {
-			return &redis.Error{Addr: c.Addr, Kind: redis.ErrDatabases, Text: fmt.Sprintf("it has %d keys in database %d, and clients can use %d databases here", c.Keys[db], db, used),
-				Hint: fmt.Sprintf("set databases %d in the redis.conf of all other servers and start them again, or move these keys", c.Databases)}
+			return &redis.Error{Addr: c.Addr, Kind: redis.ErrDatabases, Text: fmt.Sprintf("it has %d keys in database %d, but this cluster has only %d databases", c.Keys[db], db, used),
+				Hint: fmt.Sprintf("set databases %d in the redis.conf of all other servers and restart them, or move these keys", c.Databases)}
 		}
 	}
 	return nil
@@ -89,7 +89,7 @@ func checkDatabases(c redis.Facts, used int) error {
 func checkMaster(c redis.Facts) (Verdict, error) {
 	if c.Role != redis.RoleMaster {
 		return Verdict{}, &redis.Error{Addr: c.Addr, Kind: redis.ErrNotMaster, Text: "it is a replica of " + c.MasterAddr,
-			Hint: "give " + c.MasterAddr + " as the master, or make it a master first with REPLICAOF NO ONE"}
+			Hint: "specify " + c.MasterAddr + " as the master, or make it a master first with REPLICAOF NO ONE"}
 	}
 	return Verdict{Warnings: remarks(c.Addr, c.Capabilities)}, nil
 }
@@ -106,24 +106,24 @@ func checkReplica(c, master redis.Facts, force bool) (Verdict, error) {
 		return Verdict{}, &redis.Error{Addr: master.Addr, Kind: redis.ErrChain, Text: "the group's master is itself a replica of " + master.MasterAddr,
 			Hint: "make it a master first with REPLICAOF NO ONE"}
 	case c.RunID != "" && c.RunID == master.RunID:
-		return refuse(redis.ErrSameServer, "it is the same server as the master "+master.Addr, "give the address of another server")
+		return refuse(redis.ErrSameServer, "it is the same server as the master "+master.Addr, "specify the address of a different server")
 	case c.Replicas > 0:
-		return refuse(redis.ErrChain, fmt.Sprintf("it has %d replicas of its own, and replicas of replicas are not supported", c.Replicas),
+		return refuse(redis.ErrChain, fmt.Sprintf("it has %d replicas of its own, and chained replication is not supported", c.Replicas),
 			"point them at "+master.Addr+" first")
 	case c.Role == redis.RoleReplica:
 		return checkFollower(c, master, force)
 	case c.Role != redis.RoleMaster:
-		return refuse(redis.ErrNotRedis, "its role is not known", "inspect it again")
+		return refuse(redis.ErrNotRedis, "its role is unknown", "retry the command")
 	}
 	// A master in its own right: its data is replaced when it is made to follow.
 	switch keys := c.ClientKeys(); {
 	case keys == 0:
-		return follow("%s is an empty master: it is made a replica of %s", c.Addr, master.Addr)
+		return follow("%s is an empty master and becomes a replica of %s", c.Addr, master.Addr)
 	case force:
-		return follow("%s is a master with %d keys: they are DELETED, it is made a replica of %s", c.Addr, keys, master.Addr)
+		return follow("%s is a master with %d keys: they are DELETED, and it becomes a replica of %s", c.Addr, keys, master.Addr)
 	default:
 		return refuse(redis.ErrHasKeys, fmt.Sprintf("it is a master with %d keys, which would be deleted", keys),
-			"empty it with FLUSHALL if they are not needed, or say FORCE")
+			"if they are not needed, run FLUSHALL on it or use FORCE")
 	}
 }
 
@@ -135,33 +135,33 @@ func checkFollower(c, master redis.Facts, force bool) (Verdict, error) {
 		switch {
 		case c.LinkUp:
 		case c.Syncing:
-			v.Warnings = append(v.Warnings, c.Addr+" is still copying the data of "+master.Addr)
+			v.Warnings = append(v.Warnings, c.Addr+" is still synchronizing with "+master.Addr)
 		default:
 			v.Action = ActionFollow
-			v.Notes = append(v.Notes, fmt.Sprintf("%s follows %s but its link is down: its credentials are set again", c.Addr, master.Addr))
+			v.Notes = append(v.Notes, fmt.Sprintf("%s replicates from %s but its link is down: its credentials are reapplied", c.Addr, master.Addr))
 		}
 		return v, nil
 	case lineageLikely:
-		v.Warnings = append(v.Warnings, fmt.Sprintf("%s follows %s, which can't be asked from here; it has the history of %s, so that is taken to be the same server",
+		v.Warnings = append(v.Warnings, fmt.Sprintf("%s replicates from %s, which this node cannot reach; the replication ID matches %s, so both are treated as the same server",
 			c.Addr, c.MasterAddr, master.Addr))
 		return v, nil
 	case lineageChain:
 		if !force {
-			return Verdict{}, &redis.Error{Addr: c.Addr, Kind: redis.ErrChain, Text: "it follows " + c.MasterAddr + ", which is itself a replica",
-				Hint: "point it at " + master.Addr + " with REPLICAOF, or say FORCE"}
+			return Verdict{}, &redis.Error{Addr: c.Addr, Kind: redis.ErrChain, Text: "it replicates from " + c.MasterAddr + ", which is itself a replica",
+				Hint: "point it at " + master.Addr + " with REPLICAOF, or use FORCE"}
 		}
 	default:
 		if !force {
-			text := "it follows " + c.MasterAddr + ", not the group's master " + master.Addr
+			text := "it replicates from " + c.MasterAddr + ", not the group's master " + master.Addr
 			if c.MasterAddr == master.Addr {
-				text = "it follows a server that is " + c.MasterAddr + " to it, but not the one that is " + master.Addr + " here"
+				text = "its master address " + c.MasterAddr + " leads to a different server than " + master.Addr + " does from this node"
 			}
 			return Verdict{}, &redis.Error{Addr: c.Addr, Kind: redis.ErrOtherMaster, Text: text,
-				Hint: "point it at " + master.Addr + " with REPLICAOF, or say FORCE: its data is replaced"}
+				Hint: "point it at " + master.Addr + " with REPLICAOF, or use FORCE to replace its data"}
 		}
 	}
 	v.Action = ActionFollow
-	v.Notes = append(v.Notes, fmt.Sprintf("%s follows %s: it is made a replica of %s and its data is replaced", c.Addr, c.MasterAddr, master.Addr))
+	v.Notes = append(v.Notes, fmt.Sprintf("%s replicates from %s: it becomes a replica of %s and its data is replaced", c.Addr, c.MasterAddr, master.Addr))
 	return v, nil
 }
 
@@ -228,7 +228,7 @@ func ForgetPromotion(ctx context.Context, f Forget) error {
 		return redis.Explain(f.Master.Addr, err)
 	}
 	if r.Int != 1 {
-		return &redis.Error{Addr: f.Master.Addr, Text: fmt.Sprintf("the group's key has not epoch %d any more: nodes of another cluster are at work there", f.Was), Hint: "stop them"}
+		return &redis.Error{Addr: f.Master.Addr, Text: fmt.Sprintf("its group key no longer has epoch %d: nodes of another cluster are managing it", f.Was), Hint: "stop those nodes"}
 	}
 	return nil
 }

@@ -36,28 +36,28 @@ func TestCheckAttach(t *testing.T) {
 		{name: "master of a group", candidate: blank},
 		{name: "master of a group, with keys and replicas", candidate: with(master, keys)},
 		{name: "master that loads", candidate: with(blank, loading), wantErr: redis.ErrLoading},
-		{name: "replica as master", candidate: follower, wantErr: redis.ErrNotMaster, words: []string{"replica of m:1", "give m:1 as the master"}},
+		{name: "replica as master", candidate: follower, wantErr: redis.ErrNotMaster, words: []string{"replica of m:1", "specify m:1 as the master"}},
 		{name: "replica as master, forced", candidate: follower, force: true, wantErr: redis.ErrNotMaster},
 
 		{name: "follows the master", candidate: follower, master: &master},
 		{name: "follows the master by another name", candidate: with(follower, func(f *redis.Facts) { f.MasterAddr = "alias:1" }), master: &master},
 		{name: "follows the master, which it alone can reach", master: &master,
 			candidate: with(follower, func(f *redis.Facts) { f.MasterAddr, f.MasterRunID, f.MasterRole = "inner:1", "", redis.RoleUnknown }),
-			warnings:  "taken to be the same server"},
+			warnings:  "treated as the same server"},
 		{name: "same address, not to be asked", master: &master,
 			candidate: with(follower, func(f *redis.Facts) {
 				f.MasterRunID, f.MasterRole, f.LinkUp, f.Syncing = "", redis.RoleUnknown, false, true
 			}),
-			warnings: "still copying"},
+			warnings: "still synchronizing"},
 		{name: "same address, another server", candidate: with(follower, func(f *redis.Facts) { f.MasterRunID = "run-x" }), master: &master, wantErr: redis.ErrOtherMaster},
 		{name: "same address and process, another history", candidate: with(follower, func(f *redis.Facts) { f.ReplID = "hist-x" }), master: &master,
-			wantErr: redis.ErrOtherMaster, words: []string{"a server that is m:1 to it"}},
+			wantErr: redis.ErrOtherMaster, words: []string{"its master address m:1 leads to a different server"}},
 		{name: "link down", candidate: with(follower, func(f *redis.Facts) { f.LinkUp = false }), master: &master,
 			action: ActionFollow, note: "its link is down"},
-		{name: "copies", candidate: with(follower, func(f *redis.Facts) { f.LinkUp, f.Syncing = false, true }), master: &master, warnings: "still copying"},
+		{name: "copies", candidate: with(follower, func(f *redis.Facts) { f.LinkUp, f.Syncing = false, true }), master: &master, warnings: "still synchronizing"},
 		{name: "loads", candidate: with(follower, loading), master: &master, wantErr: redis.ErrLoading},
 
-		{name: "follows another", master: &master, wantErr: redis.ErrOtherMaster, words: []string{"it follows x:1", "master m:1", "FORCE"},
+		{name: "follows another", master: &master, wantErr: redis.ErrOtherMaster, words: []string{"it replicates from x:1", "master m:1", "FORCE"},
 			candidate: with(follower, func(f *redis.Facts) { f.MasterAddr, f.MasterRunID, f.ReplID = "x:1", "run-x", "hist-x" })},
 		{name: "follows another that can't be asked", master: &master, wantErr: redis.ErrOtherMaster,
 			candidate: with(follower, func(f *redis.Facts) {
@@ -71,12 +71,12 @@ func TestCheckAttach(t *testing.T) {
 			candidate: with(follower, func(f *redis.Facts) { f.MasterAddr, f.MasterRunID, f.ReplID = "x:1", "run-x", "hist-x" })},
 		{name: "replica of a replica", master: &master, wantErr: redis.ErrChain, words: []string{"r:1, which is itself a replica"},
 			candidate: with(follower, func(f *redis.Facts) { f.MasterAddr, f.MasterRunID, f.MasterRole = "r:1", "run-r", redis.RoleReplica })},
-		{name: "replica of a replica, forced", master: &master, force: true, action: ActionFollow, note: "made a replica of m:1",
+		{name: "replica of a replica, forced", master: &master, force: true, action: ActionFollow, note: "becomes a replica of m:1",
 			candidate: with(follower, func(f *redis.Facts) { f.MasterAddr, f.MasterRunID, f.MasterRole = "r:1", "run-r", redis.RoleReplica })},
 		{name: "has replicas", candidate: with(follower, func(f *redis.Facts) { f.Replicas = 2 }), master: &master, force: true,
 			wantErr: redis.ErrChain, words: []string{"2 replicas"}},
 
-		{name: "empty master", candidate: blank, master: &master, action: ActionFollow, note: "c:1 is an empty master: it is made a replica of m:1"},
+		{name: "empty master", candidate: blank, master: &master, action: ActionFollow, note: "c:1 is an empty master and becomes a replica of m:1"},
 		{name: "empty master of a former group", candidate: with(blank, func(f *redis.Facts) { f.Keys, f.Promoted = map[int]int64{0: 1}, 7 }), master: &master, action: ActionFollow, note: "c:1 is an empty master"},
 		{name: "empty master with replicas", candidate: with(blank, func(f *redis.Facts) { f.Replicas = 1 }), master: &master, wantErr: redis.ErrChain},
 		{name: "master with keys", candidate: with(blank, keys), master: &master, wantErr: redis.ErrHasKeys, words: []string{"3 keys", "FORCE"}},
@@ -141,8 +141,8 @@ func TestAttachDatabases(t *testing.T) {
 		"the first":                   {with(32, map[int]int64{20: 1}), 0, ""},
 		"as many":                     {with(32, map[int]int64{20: 1}), 32, ""},
 		"more, not in use":            {with(32, nil), 16, ""},
-		"more, in use":                {with(32, map[int]int64{3: 1, 20: 7}), 16, "it has 7 keys in database 20, and clients can use 16"},
-		"fewer":                       {with(16, nil), 32, "it has 16 databases, and clients use 32 here"},
+		"more, in use":                {with(32, map[int]int64{3: 1, 20: 7}), 16, "it has 7 keys in database 20, but this cluster has only 16"},
+		"fewer":                       {with(16, nil), 32, "it has 16 databases, but this cluster uses 32"},
 		"a server that does not tell": {redis.Facts{Replication: redis.Replication{Role: redis.RoleMaster}}, 32, ""},
 	} {
 		_, err := CheckAttach(Attach{Candidate: tc.server, Databases: tc.used})
@@ -160,7 +160,7 @@ func TestAttachTellsOfSentinels(t *testing.T) {
 		t.Fatal(err)
 	}
 	v, err := CheckAttach(Attach{Candidate: MustInspect(t, redis.Target{Addr: s.Addr})})
-	if text := strings.Join(v.Warnings, "\n"); err != nil || !strings.Contains(text, s.Addr+" is watched by Sentinels (1)") || !strings.Contains(text, "SENTINEL REMOVE") {
+	if text := strings.Join(v.Warnings, "\n"); err != nil || !strings.Contains(text, s.Addr+" is monitored by Sentinels (1)") || !strings.Contains(text, "SENTINEL REMOVE") {
 		t.Errorf("got %q, %v", v.Warnings, err)
 	}
 }

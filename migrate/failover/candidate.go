@@ -10,6 +10,7 @@ import (
 	"codis/migrate/probe"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
+	"codis/router/bytesize"
 )
 
 // member is a server of a group, with what matters for the choice of a master.
@@ -29,7 +30,7 @@ func memberOf(h probe.Health) member {
 	m := member{addr: h.Addr, loading: h.State == probe.StateLoading, runID: h.RunID, memory: h.Memory, limit: h.MaxMemory, Replication: h.Replication}
 	switch {
 	case h.State == probe.StateUnknown:
-		m.err = fmt.Errorf("it has not been asked yet")
+		m.err = fmt.Errorf("it has not been probed yet")
 	case !h.State.Alive():
 		m.err = fmt.Errorf("it is %s", h.State)
 	case h.State == probe.StateDenied || h.State == probe.StateBusy:
@@ -83,25 +84,25 @@ func (m member) fit(r rule) error {
 	case m.loading:
 		return fmt.Errorf("it is loading its data")
 	case m.Syncing && !(r.midSync && (m.ReplID == r.replID || m.precedes(r))):
-		return notYet("it is copying its master's data: what it has is not whole")
+		return notYet("its data is incomplete because a full synchronization is in progress")
 	case r.force:
 		return nil
 	case m.able(r) != nil:
 		return m.able(r)
 	case m.precedes(r) && m.restarted(r):
-		return fmt.Errorf("it has restarted, and its data is of the time before the last promotion at best")
+		return fmt.Errorf("it has restarted, and its data predates the last promotion")
 	case !m.shares(r.replID) && !m.precedes(r) && r.runs[m.addr] != "" && m.restarted(r):
-		return notYet("it has restarted and has not been in step with its master since, so it may lack writes")
+		return notYet("it has restarted and has not synchronized with its master since, so it may lack writes")
 	case !m.shares(r.replID) && !m.precedes(r):
-		return notYet(fmt.Sprintf("not yet: its history (%s) is not that of the group's master (%s), it attaches; if this lasts, look at its log", short(m.ReplID), short(r.replID)))
+		return notYet(fmt.Sprintf("its replication ID (%s) does not match the master's (%s) yet; if this persists, check its log", short(m.ReplID), short(r.replID)))
 	case m.restarted(r) && !m.LinkUp && (r.seen < 0 || m.common(r)+slack < r.seen):
-		return fmt.Errorf("it has restarted and has not been in step with its master since: %s", m.missing(r))
+		return fmt.Errorf("it has restarted and has not synchronized with its master since: %s", m.missing(r))
 	case m.fromDisk(r) && !r.volatile:
 		return notYet("it has restarted, and the master's disk may have newer data")
 	case m.Role == redis.RoleReplica && !m.LinkUp && m.LinkDownFor > r.age:
-		return fmt.Errorf("it has had no link to its master for %v", m.LinkDownFor)
+		return fmt.Errorf("its replication link has been down for %v", m.LinkDownFor)
 	case m.Role == redis.RoleReplica && m.LinkUp && m.IdleFor > r.age+idleByNature:
-		return fmt.Errorf("it has heard nothing of its master for %v", m.IdleFor)
+		return fmt.Errorf("it has received nothing from its master for %v", m.IdleFor)
 	}
 	return nil
 }
@@ -112,15 +113,15 @@ func (m member) able(r rule) error {
 	case m.diverged(r):
 		return errDiverged
 	case m.Emptied:
-		return notYet("it has dropped its data for a full resynchronization that has not succeeded")
+		return notYet("it discarded its data for a full resynchronization that has not completed")
 	case r.caps[m.addr].Lacks(redis.UseFailover) != "":
-		return fmt.Errorf("it does not give its user the rights %s, without which it can't be promoted", r.caps[m.addr].Lacks(redis.UseFailover))
+		return fmt.Errorf("its ACL user lacks the permissions %s, which promotion requires", r.caps[m.addr].Lacks(redis.UseFailover))
 	case m.refusesOrders(r):
-		return fmt.Errorf("it refuses orders while it has no master (replica-serve-stale-data no), and does not give its user the rights %s to change that", r.caps[m.addr].Lacks(redis.UseConfig))
+		return fmt.Errorf("it rejects commands while its master is down (replica-serve-stale-data no), and its ACL user lacks the permissions %s to change that", r.caps[m.addr].Lacks(redis.UseConfig))
 	case m.full() && r.caps[m.addr].Evicts() && r.caps[m.addr].Lacks(redis.UseConfig) != "":
-		return fmt.Errorf("it would delete keys once it is the master: it uses %s, and its maxmemory is %s (%s)", sizeText(m.memory), sizeText(m.limit), r.caps[m.addr].Policy)
+		return fmt.Errorf("it would evict keys once promoted: it uses %s, and its maxmemory is %s (%s)", bytesize.Format(m.memory), bytesize.Format(m.limit), r.caps[m.addr].Policy)
 	case m.Role == redis.RoleReplica && m.Priority == 0:
-		return fmt.Errorf("its replica-priority is 0: its operator does not want it to be a master")
+		return fmt.Errorf("its replica-priority is 0, which excludes it from promotion")
 	}
 	return nil
 }
@@ -155,9 +156,9 @@ func (m member) restarted(r rule) bool {
 // missing says how old a server's data is, for people.
 func (m member) missing(r rule) string {
 	if r.seen < 0 {
-		return "how old its data is nobody knows"
+		return "the age of its data is unknown"
 	}
-	return fmt.Sprintf("its data is of offset %d, the master was seen at %d", m.common(r), r.seen)
+	return fmt.Sprintf("its replication offset is %d, and the master had reached %d", m.common(r), r.seen)
 }
 
 // shares says whether all of a server's data belongs to a history. Either the
@@ -282,13 +283,13 @@ func (c choice) undurable(g topology.Group, members []member, r rule) string {
 			away++
 		case m.diverged(r): // its acknowledgements do not count
 		case m.shares(r.replID) && m.common(r) > c.common(r):
-			return fmt.Sprintf("%s has writes that %s lacks, and durability-replicas promises them", m.addr, c.addr)
+			return fmt.Sprintf("%s has writes that %s lacks, and durability-replicas guarantees them", m.addr, c.addr)
 		case c.precedes(r) && !m.shares(r.replID) && (!m.precedes(r) || m.restarted(r)):
 			away++ // it may have had what the master took since its promotion, and not know it
 		}
 	}
 	if away >= r.durable {
-		return fmt.Sprintf("%d replicas can't be asked: with durability-replicas %d they may have writes that %s lacks", away, r.durable, c.addr)
+		return fmt.Sprintf("%d replicas are unreachable: with durability-replicas %d they may have writes that %s lacks", away, r.durable, c.addr)
 	}
 	return ""
 }

@@ -55,7 +55,7 @@ func (d *decision) care() {
 // blocked notes which command kept a server from answering.
 func (d *decision) blocked(h probe.Health) {
 	if d.o.now.Sub(h.Blocked.Seen) < syncedNews {
-		d.add(action{step: stepNote, addr: h.Addr + " blocked", level: slog.LevelWarn, reason: fmt.Sprintf("server %s gave no answer because of %s", h.Addr, h.Blocked)})
+		d.add(action{step: stepNote, addr: h.Addr + " blocked", level: slog.LevelWarn, reason: fmt.Sprintf("server %s was blocked by %s", h.Addr, h.Blocked)})
 	}
 }
 
@@ -86,20 +86,20 @@ func (d *decision) careFor(h probe.Health) {
 		d.alarm("server-twice", "%s and its master %s are the same server; detach one of them", h.Addr, d.g.Master)
 	case d.boundFirst(fork, h):
 	case h.Role == redis.RoleMaster:
-		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "it says that it is a master"})
+		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "it reports the master role"})
 	case h.MasterAddr == nowhere:
 		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "its replication was suspended"})
 	case !d.follows(h):
-		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "it follows " + h.MasterAddr})
+		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "it replicates from " + h.MasterAddr})
 	case !h.LinkUp && !h.Syncing && h.LinkDownFor > linkPatience:
-		d.add(action{step: stepFollow, addr: h.Addr, reason: fmt.Sprintf("it has had no link for %v", h.LinkDownFor)})
+		d.add(action{step: stepFollow, addr: h.Addr, reason: fmt.Sprintf("its replication link has been down for %v", h.LinkDownFor)})
 	case fork != nil:
-		d.add(action{step: stepForget, addr: h.Addr, fork: fork, reason: h.Addr + " was made a replica before it was looked at"})
+		d.add(action{step: stepForget, addr: h.Addr, fork: fork, reason: h.Addr + " became a replica before it could be inspected"})
 	case h.LinkUp:
 		d.record(h) // in step with the master: see rule.runs
 		d.repair(h)
 		if d.o.now.Sub(h.Synced) < syncedNews {
-			d.add(action{step: stepNote, addr: h.Addr, reason: fmt.Sprintf("server %s has copied the data of its master %s and is in sync", h.Addr, d.g.Master)})
+			d.add(action{step: stepNote, addr: h.Addr, reason: fmt.Sprintf("server %s finished synchronizing with its master %s and is in sync", h.Addr, d.g.Master)})
 		}
 	}
 }
@@ -127,16 +127,15 @@ func (d *decision) forkOf(addr string) *topology.Fork {
 func (d *decision) masterFollows() {
 	m := d.master
 	if d.ofGroup(m) && (!m.Syncing || m.ReplID == d.recorded.ReplID) {
-		d.add(action{step: stepMaster, addr: d.g.Master, reason: "someone made it a replica of " + m.MasterAddr})
+		d.add(action{step: stepMaster, addr: d.g.Master, reason: "an external client made it a replica of " + m.MasterAddr})
 		return
 	}
 	if p := prospect(d.s, d.g, d.o); p.Possible {
 		d.add(action{step: stepBegin, kind: topology.PromotionFailover, addr: p.Candidate,
-			reason: fmt.Sprintf("someone made the master a replica of %s, and its data is not the group's any more", m.MasterAddr)})
+			reason: fmt.Sprintf("an external client made the master a replica of %s, which replaced the group's data", m.MasterAddr)})
 		return
 	}
-	d.alarm("master-role", "someone made its master %s a replica of %s, so that it takes no writes, and its data may not be the group's any more. %s, "+
-		"or REPLICAOF NO ONE at %s goes on with what it has", d.g.Master, m.MasterAddr, d.promoteByHand(), d.g.Master)
+	d.alarm("master-role", "an external client made its master %s a replica of %s, so it rejects writes and its data may have been replaced. %s, or run REPLICAOF NO ONE on %s to continue with its current data", d.g.Master, m.MasterAddr, d.promoteByHand(), d.g.Master)
 }
 
 // record puts the present process of a server into the state, if that has changed.
@@ -153,7 +152,7 @@ func (d *decision) record(h probe.Health) {
 	}
 	news := ""
 	if was.RunID != "" && was.RunID != h.RunID {
-		news = fmt.Sprintf("its replica %s has restarted, and follows the master", h.Addr)
+		news = fmt.Sprintf("its replica %s has restarted and is replicating from the master", h.Addr)
 	}
 	d.add(action{step: stepRecord, addr: h.Addr, server: server, reason: news})
 }
@@ -181,5 +180,5 @@ func (d *decision) promoteByHand() string {
 		return "No other server of the group can be promoted now: start one"
 	}
 	most := slices.MaxFunc(able, func(a, b probe.Health) int { return cmp.Compare(a.Keys, b.Keys) })
-	return fmt.Sprintf("CODIS.GROUP PROMOTE %d %s FORCE makes the one with the most keys the master (%d)", d.g.ID, most.Addr, most.Keys)
+	return fmt.Sprintf("Run CODIS.GROUP PROMOTE %d %s FORCE to promote the server with the most keys (%d)", d.g.ID, most.Addr, most.Keys)
 }

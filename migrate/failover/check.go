@@ -18,7 +18,7 @@ import (
 func (t *promoting) check(ctx context.Context) error {
 	if t.Kind == topology.PromotionReplace {
 		if t.before.Role != redis.RoleMaster && t.To != t.From {
-			return fmt.Errorf("server %s: it is a replica of %s; CODIS.GROUP PROMOTE is for replicas", t.To, t.before.MasterAddr)
+			return fmt.Errorf("server %s: it is a replica of %s; use CODIS.GROUP PROMOTE for replicas", t.To, t.before.MasterAddr)
 		}
 		return nil
 	}
@@ -57,14 +57,14 @@ func (t *promoting) checkChoice(ctx context.Context) error {
 	// candidate may be about to follow it.
 	r.midSync = t.Kind == topology.PromotionFailover
 	if err := t.before.fit(r); err != nil {
-		return fmt.Errorf("server %s can't be promoted: %w", t.To, err)
+		return fmt.Errorf("server %s cannot be promoted: %w", t.To, err)
 	}
 	if t.Kind != topology.PromotionFailover || t.Force {
 		return nil
 	}
 	best, _ := choose(t.g, t.run.askMembers(ctx, t.s, t.g), r)
 	if best.addr != "" && best.addr != t.To && best.common(r) > t.before.common(r) {
-		return fmt.Errorf("%w: %s has more than %s", tasks.ErrStale, best.addr, t.To)
+		return fmt.Errorf("%w: %s is ahead of %s", tasks.ErrStale, best.addr, t.To)
 	}
 	return nil
 }
@@ -95,10 +95,10 @@ func (t *promoting) catchUp(ctx context.Context) error {
 		return err
 	}
 	if master.Role != redis.RoleMaster {
-		return fmt.Errorf("server %s: it is not a master any more", t.From)
+		return fmt.Errorf("server %s: it is no longer a master", t.From)
 	}
 	if !t.before.shares(master.ReplID) {
-		return fmt.Errorf("server %s does not have the history of %s", t.To, t.From)
+		return fmt.Errorf("server %s does not share the replication ID of %s", t.To, t.From)
 	}
 	poll := time.NewTicker(2 * time.Millisecond)
 	defer poll.Stop()
@@ -108,7 +108,7 @@ func (t *promoting) catchUp(ctx context.Context) error {
 		case err != nil:
 			return err
 		case now.Rejected > 0, lacksKeys(now, master):
-			return fmt.Errorf("server %s can't be promoted: %w", t.To, errDiverged)
+			return fmt.Errorf("server %s cannot be promoted: %w", t.To, errDiverged)
 		case now.Role == redis.RoleReplica && now.ReplID == master.ReplID && now.Offset >= master.Offset:
 			t.before.Replication = now.Replication
 			return nil
@@ -116,7 +116,7 @@ func (t *promoting) catchUp(ctx context.Context) error {
 		select {
 		case <-poll.C:
 		case <-ctx.Done():
-			return fmt.Errorf("server %s is %d bytes behind and does not catch up: %w", t.To, master.Offset-now.Offset, context.Cause(ctx))
+			return fmt.Errorf("server %s is %d bytes behind and is not catching up: %w", t.To, master.Offset-now.Offset, context.Cause(ctx))
 		}
 	}
 }
@@ -168,7 +168,7 @@ func movedThere(ctx context.Context, c *resp.Client, b topology.Batch) error {
 	}
 	return eachDatabase(ctx, c, exists, func(db int, r resp.Reply) error {
 		if missing := len(b.Slots()) - int(r.Int); missing > 0 && (r.Int > 0 || db == 0) {
-			return fmt.Errorf("%d moved sets in database %d are missing", missing, db)
+			return fmt.Errorf("%d sets of migrated keys in database %d are missing", missing, db)
 		}
 		return nil
 	})

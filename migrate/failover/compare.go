@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"codis/migrate/redis"
+	"codis/router/bytesize"
 )
 
 // smallOutput is the output limit of normal clients below which a server may close connections of nodes: each of them has
@@ -22,17 +23,17 @@ func doubts(addr string, c redis.Capabilities) []string {
 		use  redis.Use
 		then string
 	}{
-		{redis.UseFailover, "it can't be replaced or promoted when a master fails"},
-		{redis.UseConfig, "its role is not kept over a restart"},
-		{redis.UseMove, "slots can't move from or to it"},
-		{redis.UseFollow, "slots leave it a few at a time, and clients wait while their keys are copied"},
+		{redis.UseFailover, "it cannot take part in a failover"},
+		{redis.UseConfig, "its role does not survive a restart"},
+		{redis.UseMove, "slots cannot be migrated from or to it"},
+		{redis.UseFollow, "slots are migrated from it a few at a time, and requests are paused while keys are copied"},
 	} {
 		if rights := c.Lacks(need.use); rights != "" {
-			add("does not give its user the rights %s: %s; %s gives all that are needed", rights, need.then, redis.UserRule)
+			add("denies its ACL user the permissions %s: %s; %s grants all required permissions", rights, need.then, redis.UserRule)
 		}
 	}
 	if c.OutputLimit > 0 && c.OutputLimit < smallOutput {
-		add("closes connections with %s of unread replies (client-output-buffer-limit normal), and many clients share one: CONFIG SET client-output-buffer-limit \"normal 0 0 0\"", sizeText(c.OutputLimit))
+		add("closes connections with %s of unread replies (client-output-buffer-limit normal), and many clients share one connection: run CONFIG SET client-output-buffer-limit \"normal 0 0 0\"", bytesize.Format(c.OutputLimit))
 	}
 	return list
 }
@@ -47,7 +48,7 @@ func watched(addr string, c redis.Capabilities) []string {
 	if c.Sentinels == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("%s is watched by Sentinels (%d), which promote replicas behind the cluster's back; at each of them: redis-cli -p 26379 SENTINEL REMOVE name (SENTINEL MASTERS has the name)",
+	return []string{fmt.Sprintf("%s is monitored by Sentinels (%d), whose failovers conflict with the cluster's; on each Sentinel, run redis-cli -p 26379 SENTINEL REMOVE name (SENTINEL MASTERS shows the name)",
 		addr, c.Sentinels)}
 }
 
@@ -60,21 +61,21 @@ func differences(addr string, c redis.Capabilities, masterAddr string, m redis.C
 	}
 	switch {
 	case c.Product != m.Product:
-		add("%s is %s and its master %s is %s: they may not read each other's data", addr, c.VersionText(), masterAddr, m.VersionText())
+		add("%s is %s and its master %s is %s: their data formats may be incompatible", addr, c.VersionText(), masterAddr, m.VersionText())
 	case c.OlderThan(m):
-		add("%s (%s) is older than its master %s (%s): it may not be able to read its data", addr, c.VersionText(), masterAddr, m.VersionText())
+		add("%s (%s) is older than its master %s (%s) and may be unable to load the master's data", addr, c.VersionText(), masterAddr, m.VersionText())
 	}
 	if lacks := slices.DeleteFunc(slices.Clone(m.Modules), func(name string) bool { return slices.Contains(c.Modules, name) }); len(lacks) > 0 {
 		add("%s lacks modules of its master %s: %s", addr, masterAddr, strings.Join(lacks, ", "))
 	}
 	if smaller(c.Settings, m.Settings) {
-		then := "it refuses writes earlier"
+		then := "it rejects writes earlier"
 		if c.Evicts() {
-			then = "it deletes keys earlier (" + c.Policy + ")"
+			then = "it evicts keys earlier (" + c.Policy + ")"
 		}
-		add("%s has maxmemory %s and its master %s has %s: once it is the master, %s", addr, limitText(c.MaxMemory), masterAddr, limitText(m.MaxMemory), then)
+		add("%s has maxmemory %s and its master %s has %s: once promoted, %s", addr, limitText(c.MaxMemory), masterAddr, limitText(m.MaxMemory), then)
 	} else if c.Evicts() && !m.Evicts() {
-		add("%s deletes keys when it is full (%s), and its master %s does not (%s)", addr, c.Policy, masterAddr, m.Policy)
+		add("%s evicts keys when it is full (%s), but its master %s does not (%s)", addr, c.Policy, masterAddr, m.Policy)
 	}
 	if !c.Known || !m.Known {
 		return list
@@ -83,13 +84,13 @@ func differences(addr string, c redis.Capabilities, masterAddr string, m redis.C
 		add("%s has %d databases and its master %s has %d: writes to the missing ones break replication", addr, c.Databases, masterAddr, m.Databases)
 	}
 	if c.Durable == redis.DurableNo && m.Durable == redis.DurableYes {
-		add("%s writes nothing to its disk, and its master %s does (save, appendonly)", addr, masterAddr)
+		add("%s has persistence disabled, unlike its master %s (save, appendonly)", addr, masterAddr)
 	}
 	if c.MinReplicas > m.MinReplicas {
-		add("%s refuses writes with less than %d replicas once it is the master (min-replicas-to-write), its master %s with less than %d", addr, c.MinReplicas, masterAddr, m.MinReplicas)
+		add("once promoted, %s rejects writes with fewer than %d replicas (min-replicas-to-write), while its master %s requires %d", addr, c.MinReplicas, masterAddr, m.MinReplicas)
 	}
 	if c.Backlog < m.Backlog {
-		add("%s has repl-backlog-size %s and its master %s has %s: once it is the master, replicas have to copy everything after a shorter break", addr, sizeText(c.Backlog), masterAddr, sizeText(m.Backlog))
+		add("%s has repl-backlog-size %s and its master %s has %s: once it is promoted, shorter disconnections cause a full resynchronization", addr, bytesize.Format(c.Backlog), masterAddr, bytesize.Format(m.Backlog))
 	}
 	return list
 }
@@ -104,12 +105,5 @@ func limitText(bytes int64) string {
 	if bytes == 0 {
 		return "0 (no limit)"
 	}
-	return sizeText(bytes)
-}
-
-func sizeText(bytes int64) string {
-	if bytes < 1<<20 {
-		return fmt.Sprintf("%.0f KB", float64(bytes)/(1<<10))
-	}
-	return fmt.Sprintf("%.0f MB", float64(bytes)/(1<<20))
+	return bytesize.Format(bytes)
 }

@@ -192,7 +192,7 @@ func (c *Controller) propose(ctx context.Context, command topology.Command) (uin
 func (c *Controller) note(ctx context.Context, group int, level slog.Level, text string) {
 	c.log.Log(ctx, level, "group", "group", group, "note", text)
 	if _, err := c.propose(ctx, topology.Command{Body: topology.GroupNote{Group: group, Text: text}}); err != nil && ctx.Err() == nil {
-		c.log.Warn("a line of the history was not written", "group", group, "error", err)
+		c.log.Warn("cannot write a history entry", "group", group, "error", err)
 	}
 }
 
@@ -313,7 +313,7 @@ func (r *run) work(ctx context.Context, a action) error {
 		r.mu.Unlock()
 	}
 	if failed {
-		r.c.log.Warn("a step for a group failed and will be tried again", "group", a.group, "step", a.step.String(), "server", a.addr, "error", err)
+		r.c.log.Warn("group maintenance step failed; retrying", "group", a.group, "step", a.step.String(), "server", a.addr, "error", err)
 	}
 	return err
 }

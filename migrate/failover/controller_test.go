@@ -54,7 +54,7 @@ func TestFailoverOfAKilledMaster(t *testing.T) {
 	if got := c.first.Do(t, "GET", "k"); got != "x" {
 		t.Errorf("the old master has %q", got)
 	}
-	for _, want := range []string{"failover from " + c.first.Addr, "is the master", "another process"} {
+	for _, want := range []string{"failover from " + c.first.Addr, "is the master", "without its replication offset"} {
 		if !strings.Contains(c.history(), want) {
 			t.Errorf("%q is not in the history:\n%s", want, c.history())
 		}
@@ -124,13 +124,13 @@ func TestFailoverNot(t *testing.T) {
 	}{
 		{"no replica", clusterSpec{}, nil, "it has no replica"},
 		{"priority 0", clusterSpec{replicas: 1, each: map[int][]string{1: {"--replica-priority", "0"}}}, nil, "replica-priority is 0"},
-		{"switched off", clusterSpec{replicas: 1, settings: []string{"failover", "no"}}, nil, "failover is no; bring the master back, or CODIS.GROUP PROMOTE 1 127.0.0.1:"},
+		{"switched off", clusterSpec{replicas: 1, settings: []string{"failover", "no"}}, nil, "failover setting is no; restore the master, or run CODIS.GROUP PROMOTE 1 127.0.0.1:"},
 		{"a replica that was promoted once", clusterSpec{replicas: 1, asleep: true}, func(c *cluster) {
 			c.others()[0].Do(c.tb, "REPLICAOF", "NO", "ONE")
 			for i := range 100 {
 				c.others()[0].Do(c.tb, "SET", fmt.Sprint("own", i), "x")
 			}
-		}, "is not that of the group's master"},
+		}, "does not match the master's"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
@@ -312,7 +312,7 @@ func TestReplace(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{})
 	c.first.Do(t, "SET", "k", "v")
-	if _, err := c.control.Replace(t.Context(), Replace{Group: 1, Addr: c.first.Addr}); err == nil || !strings.Contains(err.Error(), "answers") {
+	if _, err := c.control.Replace(t.Context(), Replace{Group: 1, Addr: c.first.Addr}); err == nil || !strings.Contains(err.Error(), "is reachable") {
 		t.Errorf("by itself: %v", err)
 	}
 	c.first.Kill()
@@ -367,8 +367,8 @@ func TestFailoverIsAWarning(t *testing.T) {
 	c := newCluster(t, clusterSpec{replicas: 1, config: func(c *Config) { c.Logger = slog.New(seen) }})
 	c.first.Kill()
 	c.wait("a failover", func(g topology.Group) bool { return g.Master != c.first.Addr && g.Promotion == nil })
-	resptest.WaitFor(t, "a line of the log", func() bool { return seen.Level("a group has another master") != "" })
-	if got := seen.Level("a group has another master"); got != "WARN" {
+	resptest.WaitFor(t, "a line of the log", func() bool { return seen.Level("promoted a new master") != "" })
+	if got := seen.Level("promoted a new master"); got != "WARN" {
 		t.Errorf("it has level %s", got)
 	}
 }
@@ -381,7 +381,7 @@ func TestBusyMasterStays(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.wait("the reason", func(topology.Group) bool {
-		return strings.Contains(c.history(), "gave no answer because of \"EVAL local")
+		return strings.Contains(c.history(), "was blocked by \"EVAL local")
 	})
 	if g := c.group(); g.Promoted != 0 || g.Promotion != nil {
 		t.Errorf("group %+v, history:\n%s", g, c.history())

@@ -54,19 +54,19 @@ func (s step) String() string {
 	case stepRecord:
 		return "record a server"
 	case stepMaster:
-		return "put the master back"
+		return "restore the master role"
 	case stepFollow:
-		return "make a replica"
+		return "configure a replica"
 	case stepForget:
-		return "forget a fork"
+		return "discard a divergence point"
 	case stepNote:
-		return "note an alarm"
+		return "record an alert"
 	case stepBound:
-		return "bound a loss"
+		return "estimate write loss"
 	case stepKey:
-		return "keep the group's key"
+		return "maintain the group key"
 	case stepGuard:
-		return "keep the replicas at their master's process"
+		return "maintain the restart guard"
 	case stepRecover:
 		return "find the newest copy"
 	case stepSuspend:
@@ -166,7 +166,7 @@ func decide(s *topology.State, g topology.Group, o view) ([]action, []Alarm) {
 		d.down(judgment)
 	default:
 		if len(judgment.Suspect) > 0 {
-			d.alarm("observer-suspect", "its master %s is silent, but nothing is done: %s", g.Master, judgment)
+			d.alarm("observer-suspect", "its master %s is unreachable, but failover has not started: %s", g.Master, judgment)
 		}
 		d.care()
 	}
@@ -197,12 +197,12 @@ func (d *decision) alarm(code, format string, args ...any) {
 func (d *decision) down(j probe.Judgment) {
 	p := prospect(d.s, d.g, d.o)
 	if !p.Possible {
-		d.alarm("failover-blocked", "its master %s is down, but no replica is promoted: %s; bring the master back, or CODIS.GROUP PROMOTE %d %s FORCE", d.g.Master, p.Why,
+		d.alarm("failover-blocked", "its master %s is down, but automatic failover is blocked: %s; restore the master, or run CODIS.GROUP PROMOTE %d %s FORCE", d.g.Master, p.Why,
 			d.g.ID, cmp.Or(p.Candidate, "addr"))
 		return
 	}
 	d.add(action{step: stepBegin, kind: topology.PromotionFailover, addr: p.Candidate,
-		reason: fmt.Sprintf("%d of %d voters get no answer from the master", j.Say, d.o.poll.Voters)})
+		reason: fmt.Sprintf("%d of %d voters cannot reach the master", j.Say, d.o.poll.Voters)})
 }
 
 // Prospect says whether a group's master would be replaced if it died now.
@@ -231,13 +231,13 @@ func prospect(s *topology.State, g topology.Group, o view) Prospect {
 	next := time.UnixMilli(g.FailoverAt).Add(interval).Sub(o.now)
 	switch {
 	case g.Promotion != nil:
-		return Prospect{Why: fmt.Sprintf("it is getting %s as its master", g.Promotion.To)}
+		return Prospect{Why: fmt.Sprintf("the promotion of %s is in progress", g.Promotion.To)}
 	case !ok:
 		return Prospect{Why: best.String()}
 	case !s.Settings.Bool("failover"):
-		return Prospect{Candidate: best.addr, Why: "the setting failover is no"}
+		return Prospect{Candidate: best.addr, Why: "the failover setting is no"}
 	case g.FailoverAt != 0 && next > 0 && next <= 2*interval: // later than that, a clock was wrong
-		return Prospect{Candidate: best.addr, Why: fmt.Sprintf("the group's last failover was less than %s ago (failover-interval), the next may be in %s", interval, max(time.Second, next.Round(time.Second)))}
+		return Prospect{Candidate: best.addr, Why: fmt.Sprintf("the group's last failover was less than %s ago (failover-interval), and the next is allowed in %s", interval, max(time.Second, next.Round(time.Second)))}
 	}
 	return Prospect{Possible: true, Candidate: best.addr, Why: "to " + best.addr}
 }

@@ -30,7 +30,7 @@ func TestCare(t *testing.T) {
 	two.Do(t, "REPLICAOF", "127.0.0.1", fmt.Sprint(stranger.Port))
 	c.waitFollows(two.Addr)
 	c.wait("both in the history", func(topology.Group) bool {
-		return strings.Contains(c.history(), one.Addr+" is made a replica of "+c.first.Addr) && strings.Contains(c.history(), "it follows "+stranger.Addr)
+		return strings.Contains(c.history(), one.Addr+" reconfigured as a replica of "+c.first.Addr) && strings.Contains(c.history(), "it replicates from "+stranger.Addr)
 	})
 
 	// A change of roles by hand: the master comes back with what was written meanwhile.
@@ -216,7 +216,7 @@ func TestReplicaInSyncIsNoted(t *testing.T) {
 		t.Errorf("got %+v: what it has is not whole", p)
 	}
 	probetest.Wait(t, c.prober, blank.Addr, "the end of the copy", func(h probe.Health) bool { return h.LinkUp && !h.Copying && !h.Synced.IsZero() })
-	want := "server " + blank.Addr + " has copied the data of its master " + c.first.Addr + " and is in sync"
+	want := "server " + blank.Addr + " finished synchronizing with its master " + c.first.Addr + " and is in sync"
 	c.wait("a line of the history", func(topology.Group) bool { return strings.Contains(c.history(), want) })
 	c.wait("its history to be recorded", func(g topology.Group) bool { return g.Servers[1].ReplID == g.Servers[0].ReplID })
 	if n := strings.Count(c.history(), want); n != 1 {

@@ -211,7 +211,7 @@ func (r FollowRequest) look(now FollowProgress) (done bool, err error) {
 		r.Progress(now)
 	}
 	if now.Role == redis.RoleMaster {
-		return false, &redis.Error{Addr: r.Replica.Addr, Kind: redis.ErrNoLink, Text: "someone else made it a master meanwhile", Hint: "find out who, and try again"}
+		return false, &redis.Error{Addr: r.Replica.Addr, Kind: redis.ErrNoLink, Text: "an external client has made it a master", Hint: "find that client, then retry"}
 	}
 	return now.Done(), nil
 }
@@ -222,17 +222,17 @@ func noLink(ctx context.Context, r FollowRequest, last FollowProgress, denied er
 	after := last.Elapsed.Round(100 * time.Millisecond)
 	switch {
 	case last.copying():
-		e.Text = fmt.Sprintf("after %v it is still copying from %s", after, r.Master.Addr)
+		e.Text = fmt.Sprintf("after %v it is still synchronizing with %s", after, r.Master.Addr)
 		if last.SyncTotal > 0 {
 			e.Text += fmt.Sprintf(" (%d of %d bytes)", last.SyncRead, last.SyncTotal)
 		}
-		e.Hint = "it goes on by itself"
+		e.Hint = "synchronization continues in the background"
 	case denied != nil:
 		e.Text = fmt.Sprintf("after %v it has no link to %s, and %v", after, r.Master.Addr, denied)
-		e.Hint = "set it in its configuration"
+		e.Hint = "set it in the server's config file"
 	default:
 		e.Text = fmt.Sprintf("after %v it has no link to %s", after, r.Master.Addr)
-		e.Hint = "can it reach the master from its host (address, bind, protected mode, firewall)? Its log says more"
+		e.Hint = "check its log, and that its host can reach the master (address, bind, protected mode, firewall)"
 	}
 	if last.LinkDownFor > 0 {
 		e.Text += fmt.Sprintf(" (down for %v)", last.LinkDownFor)

@@ -174,7 +174,7 @@ func TestFollowSaysWhy(t *testing.T) {
 			}
 		}
 		_, err := AwaitCopy(ctx, request)
-		resptest.WantError(t, err, redis.ErrNoLink, "still copying from "+m.Addr, "goes on by itself")
+		resptest.WantError(t, err, redis.ErrNoLink, "still synchronizing with "+m.Addr, "continues in the background")
 	})
 	t.Run("master is not reached from the replica", func(t *testing.T) {
 		t.Parallel()
@@ -210,9 +210,9 @@ func TestNoLinkReasons(t *testing.T) {
 		denied error
 		want   string
 	}{
-		{"copies a file", progress(1, redis.Replication{Syncing: true, SyncRead: 10, SyncTotal: 30}), denied, "after 3.2s it is still copying from m:1 (10 of 30 bytes)"},
-		{"copies a stream", progress(1, redis.Replication{Syncing: true, SyncRead: 10}), nil, "still copying from m:1;"},
-		{"waits for the master's save", progress(followSteady, redis.Replication{Syncing: true}), nil, "still copying"},
+		{"copies a file", progress(1, redis.Replication{Syncing: true, SyncRead: 10, SyncTotal: 30}), denied, "after 3.2s it is still synchronizing with m:1 (10 of 30 bytes)"},
+		{"copies a stream", progress(1, redis.Replication{Syncing: true, SyncRead: 10}), nil, "still synchronizing with m:1;"},
+		{"waits for the master's save", progress(followSteady, redis.Replication{Syncing: true}), nil, "still synchronizing"},
 		{"is refused again and again", progress(followSteady-1, redis.Replication{Syncing: true}), nil, "no link to m:1"},
 		{"has no password", progress(1, redis.Replication{Syncing: true}), denied, "masterauth could not be set (CONFIG SET forbidden)"},
 		{"down", progress(0, redis.Replication{LinkDownFor: 7 * time.Second}), nil, "no link to m:1 (down for 7s)"},

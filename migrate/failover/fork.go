@@ -128,7 +128,7 @@ func (t *promoting) fork(ctx context.Context, now redis.Facts) (*topology.Fork, 
 	f := &topology.Fork{Addr: t.From, RunID: t.FromRunID, ReplID: t.from.ReplID, Offset: max(0, common), Epoch: t.Epoch, At: time.Now().UnixMilli()}
 	switch t.Kind {
 	case topology.PromotionReplace:
-		return nil, fmt.Sprintf("it has %d keys; all that it lacks of what %s had is lost", t.keys, t.From)
+		return nil, fmt.Sprintf("it has %d keys; any data that only %s had is lost", t.keys, t.From)
 	case topology.PromotionSwitchover:
 		if t.old == nil {
 			return nil, "" // another leader had begun it, and waited
@@ -142,15 +142,15 @@ func (t *promoting) fork(ctx context.Context, now redis.Facts) (*topology.Fork, 
 	run, ok := last.Run(t.FromRunID)
 	switch {
 	case !known:
-		return f, "its offset is not comparable with the old master's, so what is lost can't be told"
+		return f, "its offset is not comparable with the old master's, so the data loss is unknown"
 	case !ok || run.ReplID != t.from.ReplID:
-		return f, "how far the old master was is not known"
+		return f, "the old master's last offset is unknown"
 	}
 	f.Seen = max(0, run.Offset)
 	if f.Seen <= f.Offset {
-		return f, "it has all writes that the old master was seen to have"
+		return f, "it has all writes up to the old master's last known offset"
 	}
-	return f, fmt.Sprintf("at least %d bytes of acknowledged writes are lost", f.Seen-f.Offset)
+	return f, fmt.Sprintf("at least %d bytes of acknowledged writes were lost", f.Seen-f.Offset)
 }
 
 // parted returns up to which offset the promoted candidate has the old master's

@@ -126,9 +126,9 @@ func (f Functions) String() string {
 			parts = append(parts, strings.Join(names, ", ")+fmt.Sprintf(format, args...))
 		}
 	}
-	add(f.Loaded, " loaded as group %d has them", f.From)
-	add(f.Different, " left as they are, with another code than at group %d (FUNCTION LOAD REPLACE sets it everywhere)", f.From)
-	add(f.Extra, " left, which group %d has not (FUNCTION LOAD REPLACE loads them everywhere, FUNCTION DELETE removes them)", f.From)
+	add(f.Loaded, " loaded from group %d", f.From)
+	add(f.Different, " kept, although their code differs from that in group %d (FUNCTION LOAD REPLACE updates all groups)", f.From)
+	add(f.Extra, " kept, although group %d lacks them (FUNCTION LOAD REPLACE loads them in all groups, FUNCTION DELETE removes them)", f.From)
 	if len(parts) == 0 {
 		return ""
 	}

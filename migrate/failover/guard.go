@@ -146,8 +146,7 @@ func (d *decision) guarded() {
 	}
 	d.add(action{step: stepGuard, addr: d.g.Master})
 	if d.o.unguarded != "" {
-		d.notice("restart-unguarded", "its replicas copy whatever is at the address of their master, also a process that has restarted with nothing: %s. "+
-			"The setting restart-guard says what is needed", d.o.unguarded)
+		d.notice("restart-unguarded", "its replicas are not protected from synchronizing with a master that restarts empty: %s. See the restart-guard setting for the requirements", d.o.unguarded)
 	}
 }
 
@@ -252,7 +251,7 @@ func (r *run) login(ctx context.Context, s *topology.State, g topology.Group) to
 	gd := r.guardOf(s, g)
 	if !gd.known && gd.refused == nil {
 		if err := r.allow(ctx, s, g, &gd, keepOthers); err != nil {
-			r.c.log.Warn("a master does not know yet what its replicas log in with", "group", g.ID, "server", g.Master, "error", err)
+			r.c.log.Warn("cannot create the restart-guard user on the master", "group", g.ID, "server", g.Master, "error", err)
 		}
 		r.putGuard(g, gd)
 	}
@@ -280,7 +279,7 @@ func (r *run) allow(ctx context.Context, s *topology.State, g topology.Group, gd
 		return err
 	}
 	if runID != gd.runID {
-		return fmt.Errorf("server %s: it is another process than the recorded master", g.Master)
+		return fmt.Errorf("server %s: its run ID differs from that of the recorded master", g.Master)
 	}
 	// SYNC is how Valkey asks for the copy on a second connection (dual-channel-replication-enabled).
 	_, err = c.Do(ctx, "ACL", "SETUSER", guardUser, "on", string(others), hashOf(gd.password), "+psync", "+sync", "+replconf", "+ping")
@@ -310,7 +309,7 @@ func (r *run) giveLogins(ctx context.Context, s *topology.State, g topology.Grou
 		wg.Go(func() {
 			t, err := giveLogin(ctx, redis.TargetFor(s, g.ID, h.Addr), login, plain)
 			if err != nil {
-				r.c.log.Warn("a replica has not got what it logs in with", "group", g.ID, "server", h.Addr, "error", err)
+				r.c.log.Warn("cannot set the restart-guard credentials on a replica", "group", g.ID, "server", h.Addr, "error", err)
 				return
 			}
 			if login == plain {
@@ -349,7 +348,7 @@ func giveLogin(ctx context.Context, t redis.Target, login, plain topology.Creden
 		return given{}, redis.Explain(t.Addr, err)
 	}
 	if len(user.Array) != 2 {
-		now.refused = &redis.Error{Addr: t.Addr, Kind: redis.ErrVersion, Text: "it has no masteruser, which Redis has from version 6 on"}
+		now.refused = &redis.Error{Addr: t.Addr, Kind: redis.ErrVersion, Text: "it does not support masteruser, which requires Redis 6"}
 		return now, nil
 	}
 	was := user.Array[1].Text()

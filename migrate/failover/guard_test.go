@@ -334,7 +334,7 @@ func TestGuardForbidden(t *testing.T) {
 	c.wait("a failover", func(g topology.Group) bool { return g.Master == replica.Addr && g.Promotion == nil })
 	c.first.Restart(t)
 	c.waitFollows(c.first.Addr)
-	if strings.Contains(c.history(), "copy whatever") {
+	if strings.Contains(c.history(), "not protected from") {
 		t.Errorf("history:\n%s", c.history())
 	}
 }

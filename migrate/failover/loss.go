@@ -37,7 +37,7 @@ func (r *run) quieten(ctx context.Context, c *resp.Client) (resume func()) {
 	_, ended := c.EndNamed(ctx, func(name string) bool { _, ours := fence.ParseOwner(name); return ours })
 	_, paused := c.Do(ctx, "CLIENT", "PAUSE", strconv.FormatInt(quietFor.Milliseconds(), 10), "WRITE") // from 6.2 on
 	if err := errors.Join(ended, paused); err != nil {
-		r.c.log.Warn("a replaced master may go on taking writes while they are counted", "server", c.Addr(), "error", err)
+		r.c.log.Warn("the former master may still accept writes while lost writes are counted", "server", c.Addr(), "error", err)
 	}
 	if paused != nil {
 		return func() {}
@@ -78,7 +78,7 @@ func countLost(ctx context.Context, t redis.Target, f topology.Fork) (part, *top
 	defer stream.Close()
 	writes, err := readLost(io.LimitReader(stream, lost.to-lost.from), newLostCount(redis.ParseKeyspace(info)))
 	if err != nil {
-		return part{}, nil, fmt.Errorf("server %s: read its history: %w", t.Addr, err)
+		return part{}, nil, fmt.Errorf("server %s: read replication backlog: %w", t.Addr, err)
 	}
 	return lost, writes, nil
 }
@@ -99,15 +99,15 @@ func findPart(info resp.Info, f topology.Fork) (part, error) {
 	first := info.Int("repl_backlog_first_byte_offset")
 	switch {
 	case r.Role != redis.RoleMaster || r.ReplID != f.ReplID:
-		return part{}, errors.New("it does not go on with the history that it had")
+		return part{}, errors.New("its replication ID has changed")
 	case lost.to < lost.from: // no replica has more than its master
-		return part{}, errors.New("it has counted anew since it was started, and the new master has the history of before")
+		return part{}, errors.New("it started a new replication stream when it restarted, and the new master continues the previous one")
 	case lost.to == lost.from:
 		return lost, nil
 	case info.Int("repl_backlog_active") != 1 || first > lost.from+1 || first+info.Int("repl_backlog_histlen") <= lost.to:
-		return part{}, errors.New("its backlog (repl-backlog-size) does not reach back to there")
+		return part{}, errors.New("its backlog (repl-backlog-size) no longer covers the divergence point")
 	case lost.to-lost.from > maxCounted:
-		return part{}, fmt.Errorf("these are more than %d MB", maxCounted>>20)
+		return part{}, fmt.Errorf("the lost writes exceed %d MB", maxCounted>>20)
 	}
 	return lost, nil
 }
@@ -143,7 +143,7 @@ func askHistory(ctx context.Context, conn net.Conn, replID string, lost part) er
 		return err
 	}
 	if !strings.HasPrefix(line, "+CONTINUE") {
-		return fmt.Errorf("it answers %.60q", line)
+		return fmt.Errorf("unexpected reply %.60q", line)
 	}
 	return nil
 }
@@ -159,11 +159,11 @@ func readLine(conn io.Reader) (string, error) {
 			return string(line[:len(line)-2]), nil
 		}
 	}
-	return "", errors.New("a line without an end")
+	return "", errors.New("unterminated line")
 }
 
 // errTorn is returned for a stream that ends within a command or a transaction.
-var errTorn = errors.New("it ends in the middle of something")
+var errTorn = errors.New("truncated replication stream")
 
 // eachCommand reads a stream of commands to its end. It keeps no more than the
 // command that it is reading, so do must not keep args.

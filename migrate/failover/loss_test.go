@@ -220,12 +220,12 @@ func TestLostNotThere(t *testing.T) {
 	}
 	other := fork
 	other.ReplID = strings.Repeat("0", 40)
-	if _, _, err := countLost(t.Context(), target, other); err == nil || !strings.Contains(err.Error(), "history") {
+	if _, _, err := countLost(t.Context(), target, other); err == nil || !strings.Contains(err.Error(), "replication ID has changed") {
 		t.Errorf("got %v", err)
 	}
 	ahead := fork
 	ahead.Offset = MustInspect(t, target).Offset + 1<<20
-	if _, _, err := countLost(t.Context(), target, ahead); err == nil || !strings.Contains(err.Error(), "counted anew") {
+	if _, _, err := countLost(t.Context(), target, ahead); err == nil || !strings.Contains(err.Error(), "started a new replication stream") {
 		t.Errorf("a process that has started anew: got %v", err)
 	}
 	if after := copies(); after != before {

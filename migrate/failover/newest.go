@@ -36,7 +36,7 @@ func (e evidence) judge() verdict {
 	}
 	switch absent := e.absent(best); {
 	case e.foreign(master) && (!found || best.addr == master.addr):
-		return e.wait("master-role", "it has copied the data of %s, which is not in this group", master.MasterAddr)
+		return e.wait("master-role", "it has synchronized with %s, which is not in this group", master.MasterAddr)
 	case !survived && absent != nil && (master.at.Keys == 0 || master.at.ReplID == e.rule.replID && master.at.Offset < e.rule.seen || e.rollback(master) != ""):
 		return e.wait("master-empty", "it has older data than before, and %s may have newer data but is down or loading; recovery continues when it is up", absent.addr)
 	case !survived && absent != nil:
@@ -49,7 +49,7 @@ func (e evidence) judge() verdict {
 	case e.eligible(best) != nil:
 		return e.wait("master-empty", "%s has newer data but cannot be promoted automatically (%v)", best.addr, e.eligible(best))
 	case !automatic:
-		return e.wait("master-empty", "%s may have newer data, but the setting failover is no", best.addr)
+		return e.wait("master-empty", "%s may have newer data, but the failover setting is no", best.addr)
 	}
 	v := verdict{winner: best.addr, why: fmt.Sprintf("the master has restarted%s, and its data is older than that of %s", e.keysText(master), best.addr)}
 	if order, _ := compareCopies(master, best); order != position.Older {

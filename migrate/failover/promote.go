@@ -10,11 +10,12 @@ import (
 	"codis/migrate/redis"
 	"codis/migrate/tasks"
 	"codis/raftstore/topology"
+	"codis/router/bytesize"
 	"codis/router/resp"
 )
 
 // ErrNotLeading is returned when a promotion is asked for at a node that does not lead.
-var ErrNotLeading = errors.New("this node does not lead")
+var ErrNotLeading = errors.New("this node is not the leader")
 
 // Promote names the replica that is to be the master of a group.
 type Promote struct {
@@ -59,7 +60,7 @@ func (c *Controller) leadingWith(ctx context.Context, group int) (*run, *topolog
 	}
 	s := c.store.State()
 	if _, ok := s.Groups[group]; !ok {
-		return nil, nil, &topology.Error{Code: topology.CodeNoGroup, Message: fmt.Sprintf("there is no group %d", group), Hint: "CODIS.GROUPS lists them"}
+		return nil, nil, &topology.Error{Code: topology.CodeNoGroup, Message: fmt.Sprintf("there is no group %d", group), Hint: "see CODIS.GROUPS"}
 	}
 	return r, s, nil
 }
@@ -70,9 +71,9 @@ func (c *Controller) promote(ctx context.Context, p Promote) (Result, error) {
 		return Result{}, err
 	}
 	g := s.Groups[p.Group]
-	kind, reason := topology.PromotionFailover, "asked for, by force"
+	kind, reason := topology.PromotionFailover, "requested by an operator, with FORCE"
 	if !p.Force {
-		kind, reason = topology.PromotionSwitchover, "asked for"
+		kind, reason = topology.PromotionSwitchover, "requested by an operator"
 		if p.Addr != g.Master { // which PromotionBegin refuses, whether it answers or not
 			if err := r.ready(ctx, s, g, p.Addr); err != nil {
 				return Result{}, err
@@ -112,14 +113,14 @@ func (c *Controller) replace(ctx context.Context, p Replace) (Result, error) {
 	}
 	if facts.Role != redis.RoleMaster && p.Addr != g.Master {
 		return Result{}, &redis.Error{Addr: p.Addr, Kind: redis.ErrNotMaster, Text: "it is a replica of " + facts.MasterAddr,
-			Hint: fmt.Sprintf("CODIS.GROUP PROMOTE %d %s FORCE is for replicas of the group; REPLICAOF NO ONE makes it a master", g.ID, p.Addr)}
+			Hint: fmt.Sprintf("use CODIS.GROUP PROMOTE %d %s FORCE for a replica in the group, or make it a master with REPLICAOF NO ONE", g.ID, p.Addr)}
 	}
 	from := g.Servers[indexOf(g, g.Master)]
 	if facts.RunID == from.RunID {
-		return Result{}, &topology.Error{Code: topology.CodeBusy, Message: fmt.Sprintf("server %s is the master of group %d, and answers", p.Addr, g.ID)}
+		return Result{}, &topology.Error{Code: topology.CodeBusy, Message: fmt.Sprintf("server %s is already the master of group %d and is reachable", p.Addr, g.ID)}
 	}
 	return r.await(ctx, topology.Command{Who: p.Who, ExpectGroupEpoch: g.Epoch, Body: topology.PromotionBegin{
-		Group: g.ID, Kind: topology.PromotionReplace, From: from.Addr, FromRunID: from.RunID, To: p.Addr, Reason: "asked for, by force",
+		Group: g.ID, Kind: topology.PromotionReplace, From: from.Addr, FromRunID: from.RunID, To: p.Addr, Reason: "requested by an operator, with FORCE",
 		Server: &topology.Server{Addr: p.Addr, Version: facts.Version, RunID: facts.RunID, ReplID: facts.ReplID},
 	}})
 }
@@ -170,12 +171,12 @@ func (r *run) ready(ctx context.Context, s *topology.State, g topology.Group, ad
 	ctx, cancel := context.WithTimeout(ctx, barrierLimit(s)+readyFor)
 	defer cancel()
 	if indexOf(g, addr) < 0 {
-		return &topology.Error{Code: topology.CodeNoServer, Message: fmt.Sprintf("group %d has no server %s", g.ID, addr), Hint: "CODIS.GROUPS lists them"}
+		return &topology.Error{Code: topology.CodeNoServer, Message: fmt.Sprintf("group %d has no server %s", g.ID, addr), Hint: "see CODIS.GROUPS"}
 	}
 	for {
 		master := askMember(ctx, redis.TargetFor(s, g.ID, g.Master))
 		if master.err != nil {
-			return fmt.Errorf("the master can't be asked: %w; CODIS.GROUP PROMOTE %d %s FORCE gives it up, with what only it has", master.err, g.ID, addr)
+			return fmt.Errorf("the master is unreachable: %w; CODIS.GROUP PROMOTE %d %s FORCE replaces it and discards its unreplicated writes", master.err, g.ID, addr)
 		}
 		candidate := askMember(ctx, redis.TargetFor(s, g.ID, addr))
 		rule := ruleOf(s, g, r.c.cfg.Watcher.Snapshot(), since{now: time.Now()})
@@ -184,20 +185,20 @@ func (r *run) ready(ctx context.Context, s *topology.State, g topology.Group, ad
 		behind := master.Offset - candidate.Offset
 		switch {
 		case unfit == nil && candidate.full() && (master.limit == 0 || candidate.limit < master.limit):
-			return fmt.Errorf("server %s holds %s, more than its maxmemory of %s, and its master has %s: CONFIG SET maxmemory there first; FORCE promotes it with the master's limit",
-				addr, sizeText(candidate.memory), sizeText(candidate.limit), limitText(master.limit))
+			return fmt.Errorf("server %s uses %s, more than its maxmemory of %s, while its master has %s: run CONFIG SET maxmemory on it first; FORCE promotes it with the master's limit",
+				addr, bytesize.Format(candidate.memory), bytesize.Format(candidate.limit), limitText(master.limit))
 		case unfit == nil && behind <= nearly:
 			return r.withAll(ctx, s)
 		case unfit != nil && !errors.As(unfit, new(notYet)):
-			return fmt.Errorf("server %s can't be promoted: %w", addr, unfit)
+			return fmt.Errorf("server %s cannot be promoted: %w", addr, unfit)
 		}
 		select {
 		case <-time.After(50 * time.Millisecond): // servers send no notice
 		case <-ctx.Done():
 			if unfit != nil {
-				return fmt.Errorf("server %s can't be promoted: %w", addr, unfit)
+				return fmt.Errorf("server %s cannot be promoted: %w", addr, unfit)
 			}
-			return fmt.Errorf("server %s is %d bytes behind its master and does not catch up; try again when there are less writes", addr, behind)
+			return fmt.Errorf("server %s is %d bytes behind its master and is not catching up; retry when the write load is lower", addr, behind)
 		}
 	}
 }
@@ -227,7 +228,7 @@ func (r *run) await(ctx context.Context, begin topology.Command) (Result, error)
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return Result{}, fmt.Errorf("change of master %d of group %d goes on: %w", epoch, group, context.Cause(ctx))
+			return Result{}, fmt.Errorf("promotion %d of group %d continues in the background: %w", epoch, group, context.Cause(ctx))
 		}
 	}
 	return r.resultOf(group, epoch)
@@ -241,13 +242,13 @@ func (r *run) resultOf(group int, epoch uint64) (Result, error) {
 	if !ok { // another leader has ended the promotion
 		result = Result{}
 		if g.Promoted != epoch {
-			result.Err = errors.New("it was given up, see CODIS.HISTORY")
+			result.Err = errors.New("it was aborted, see CODIS.HISTORY")
 		}
 	}
 	if g.Promoted == epoch {
 		return result, nil
 	}
-	return Result{}, fmt.Errorf("the change of master was given up, %s is still the master: %w", g.Master, result.Err)
+	return Result{}, fmt.Errorf("the promotion was aborted, %s is still the master: %w", g.Master, result.Err)
 }
 
 // begin begins a promotion that no person asked for, and carries it through. It asks the
@@ -302,7 +303,7 @@ func tooOld(group int, addr string, err error) error {
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("server %s is older than the move of slots that is under way: %w; CODIS.GROUP PROMOTE %d %s FORCE takes it all the same", addr, err, group, addr)
+	return fmt.Errorf("the data on server %s predates the migration in progress: %w; CODIS.GROUP PROMOTE %d %s FORCE promotes it anyway", addr, err, group, addr)
 }
 
 // askMembers asks all servers of a group but its master, at the same time. A server

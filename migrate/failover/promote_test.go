@@ -295,7 +295,7 @@ func TestOtherClustersEpoch(t *testing.T) {
 	c.first.Do(t, "SET", fence.GroupKey, "4000000")
 	resptest.WaitFor(t, "the replica's key", func() bool { return replica.Do(t, "GET", fence.GroupKey) == "4000000" })
 	_, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: replica.Addr})
-	if !errors.Is(err, errFenced) || !strings.Contains(err.Error(), "CODIS.FSCK REPAIR frees") ||
+	if !errors.Is(err, errFenced) || !strings.Contains(err.Error(), "then run CODIS.FSCK REPAIR") ||
 		!strings.Contains(err.Error(), "CODIS.GROUP PROMOTE 1 "+replica.Addr+" FORCE") {
 		t.Errorf("without a word: %v", err)
 	}

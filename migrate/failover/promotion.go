@@ -15,6 +15,7 @@ import (
 	"codis/migrate/redis"
 	"codis/migrate/tasks"
 	"codis/raftstore/topology"
+	"codis/router/bytesize"
 	"codis/router/resp"
 )
 
@@ -57,7 +58,7 @@ func (r *run) promotion(ctx context.Context, group int) error {
 		r.remember(t.Epoch, result) // before the commit, which may wake up those who wait for it
 		_, err = r.c.propose(ctx, topology.Command{Who: t.Who, Body: done})
 		if err != nil {
-			return fmt.Errorf("%s: end promotion %d: %w", t.describe(), t.Epoch, err)
+			return fmt.Errorf("%s: complete promotion %d: %w", t.describe(), t.Epoch, err)
 		}
 		result.Pause = time.Since(t.began)
 		t.durations.done("commit")
@@ -65,7 +66,7 @@ func (r *run) promotion(ctx context.Context, group int) error {
 		if t.Kind != topology.PromotionSwitchover {
 			level = slog.LevelWarn // something was lost, or may have been
 		}
-		r.c.log.Log(ctx, level, "a group has another master", "group", group, "epoch", t.Epoch, "kind", string(t.Kind), "from", t.From, "to", t.To,
+		r.c.log.Log(ctx, level, "promoted a new master", "group", group, "epoch", t.Epoch, "kind", string(t.Kind), "from", t.From, "to", t.To,
 			"held", result.Pause.Round(time.Millisecond), "steps", t.durations.String(), "note", done.Note)
 		r.remember(t.Epoch, result)
 		t.after(ctx, done.Fork != nil)
@@ -76,7 +77,7 @@ func (r *run) promotion(ctx context.Context, group int) error {
 	}
 	r.remember(t.Epoch, Result{Err: err})
 	if _, abandoned := r.c.propose(ctx, topology.Command{Who: t.Who, Body: topology.PromotionAbandon{Group: group, Epoch: t.Epoch, Reason: err.Error()}}); abandoned != nil {
-		return fmt.Errorf("%s: %w; it could not be given up: %w", t.describe(), err, abandoned)
+		return fmt.Errorf("%s: %w; aborting also failed: %w", t.describe(), err, abandoned)
 	}
 	return fmt.Errorf("%s: %w", t.describe(), err)
 }
@@ -162,7 +163,7 @@ func (t *promoting) change(ctx context.Context) (topology.PromotionDone, error) 
 	if err := t.hangUpAll(ctx); err != nil {
 		return none, err
 	}
-	t.durations.done("end connections")
+	t.durations.done("close connections")
 	if there, err := t.isDone(ctx); err != nil {
 		return none, err
 	} else if !there {
@@ -180,7 +181,7 @@ func (t *promoting) change(ctx context.Context) (topology.PromotionDone, error) 
 	}
 	t.obeyed = true
 	t.durations.done("promote")
-	defer t.durations.done("keep its role")
+	defer t.durations.done("persist its role")
 	return t.outcome(ctx)
 }
 
@@ -232,7 +233,7 @@ func (t *promoting) hangUpEarly() {
 func (t *promoting) hangUpCandidate(ctx context.Context) error {
 	_, err := t.candidate.EndNamed(ctx, func(name string) bool { _, ours := fence.ParseOwner(name); return ours })
 	if err != nil {
-		return fmt.Errorf("end connections of nodes: %w", redis.Explain(t.To, err))
+		return fmt.Errorf("close node connections: %w", redis.Explain(t.To, err))
 	}
 	return nil
 }
@@ -262,7 +263,7 @@ func (t *promoting) hangUpAll(ctx context.Context) error {
 		}
 	}
 	all.Wait()
-	t.run.c.log.Warn("connections of silent nodes ended", "group", t.g.ID, "nodes", t.silent, "connections", ended.Load())
+	t.run.c.log.Warn("closed connections of unreachable nodes", "group", t.g.ID, "nodes", t.silent, "connections", ended.Load())
 	return atMaster
 }
 
@@ -344,14 +345,14 @@ func (t *promoting) outcome(ctx context.Context) (topology.PromotionDone, error)
 		f, err = redis.Ask(ctx, t.candidate)
 	}
 	if err != nil {
-		return topology.PromotionDone{}, fmt.Errorf("look at the promoted server: %w", redis.Explain(t.To, err))
+		return topology.PromotionDone{}, fmt.Errorf("inspect the promoted server: %w", redis.Explain(t.To, err))
 	}
 	if f.Role != redis.RoleMaster {
-		return topology.PromotionDone{}, fmt.Errorf("server %s: it was promoted, but says that it is a replica of %s", t.To, f.MasterAddr)
+		return topology.PromotionDone{}, fmt.Errorf("server %s: it was promoted, but reports being a replica of %s", t.To, f.MasterAddr)
 	}
 	if t.Kind != topology.PromotionReplace && !t.Force && !t.isWhatItWas(f) {
 		t.obeyed = false // it must not be tried again: the promotion is given up
-		return topology.PromotionDone{}, fmt.Errorf("server %s: it has lost data while it was promoted: it was at offset %d of %s, and was promoted at %d of %s",
+		return topology.PromotionDone{}, fmt.Errorf("server %s: it lost data during the promotion: it was at offset %d of %s, but was promoted at %d of %s",
 			t.To, t.before.Offset, short(t.before.ReplID), f.Offset2, short(f.ReplID2))
 	}
 	done := topology.PromotionDone{Group: t.g.ID, Epoch: t.Epoch,
@@ -406,12 +407,11 @@ func (t *promoting) promote(ctx context.Context) error {
 		return err
 	}
 	if t.Force || t.Kind == topology.PromotionReplace {
-		t.run.c.log.Warn("another cluster's epoch is overruled", "group", t.g.ID, "server", t.To, "epoch", f.there)
+		t.run.c.log.Warn("overriding another cluster's epoch", "group", t.g.ID, "server", t.To, "epoch", f.there)
 		o.overrule = f.there
 		return o.run(ctx, t.candidate)
 	}
-	return fmt.Errorf("%w; that is another cluster's, which %s was in: when the nodes of that one are stopped, CODIS.FSCK REPAIR frees the group if its master answers, "+
-		"CODIS.GROUP PROMOTE %d %s FORCE if not", err, t.To, t.g.ID, t.To)
+	return fmt.Errorf("%w; that epoch was set by another cluster, to which %s belonged: stop that cluster's nodes, then run CODIS.FSCK REPAIR if the group's master is reachable, or CODIS.GROUP PROMOTE %d %s FORCE if not", err, t.To, t.g.ID, t.To)
 }
 
 // room returns the limit that the candidate's memory gets, if its own is below what it holds and what its master may hold.
@@ -423,7 +423,7 @@ func (t *promoting) room() *int64 {
 		!candidate.Known || candidate.Lacks(redis.UseConfig) != "" {
 		return nil
 	}
-	t.raised = fmt.Sprintf("; its maxmemory was %s, and is now %s as the old master's, since it holds %s", sizeText(t.before.limit), limitText(master.MaxMemory), sizeText(t.before.memory))
+	t.raised = fmt.Sprintf("; its maxmemory was %s, and is now %s like the old master's, because it uses %s", bytesize.Format(t.before.limit), limitText(master.MaxMemory), bytesize.Format(t.before.memory))
 	return &master.MaxMemory
 }
 
@@ -452,7 +452,7 @@ func (t *promoting) after(ctx context.Context, parted bool) {
 		err := t.run.order(ctx, t.old, t.g.ID, t.target(t.To), t.login(ctx), t.Epoch)
 		t.resume()
 		if err != nil {
-			t.run.c.log.Warn("the old master is not a replica yet", "group", t.g.ID, "server", t.From, "error", err)
+			t.run.c.log.Warn("cannot demote the old master yet", "group", t.g.ID, "server", t.From, "error", err)
 		}
 	}
 	var addrs []string

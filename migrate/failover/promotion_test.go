@@ -41,7 +41,7 @@ func TestSafetyF2CandidateLosesItsData(t *testing.T) {
 	c.wait("the end of the promotion", func(g topology.Group) bool {
 		return g.Promoted != 0 || strings.Contains(c.history(), "is given up")
 	})
-	if !strings.Contains(c.history(), "given up: server "+c.held.addr+": it has lost data while it was promoted") {
+	if !strings.Contains(c.history(), "given up: server "+c.held.addr+": it lost data during the promotion") {
 		t.Errorf("history:\n%s", c.history())
 	}
 }

@@ -40,7 +40,7 @@ type order struct {
 
 // errFenced is returned when a server has obeyed a later promotion, or has obeyed one
 // while the order was under way. The order has not changed the server.
-var errFenced = errors.New("a later promotion has been here")
+var errFenced = errors.New("fenced by a later promotion")
 
 // errUnsent is returned when an order was given up before anything was sent that
 // changes a role.
@@ -84,7 +84,7 @@ func withoutMaster(ctx context.Context, c *resp.Client, do func() error) error {
 	const setting = "replica-serve-stale-data"
 	defer func() { _ = c.Undo(ctx, []string{"CONFIG", "SET", setting, "no"}) }()
 	if err := configSet(ctx, c, setting, "yes"); err != nil {
-		return fmt.Errorf("server %s refuses orders while it has no master (%s no), and does not let us change that: %w", c.Addr(), setting, err)
+		return fmt.Errorf("server %s rejects commands while its master is down (%s no), and that setting cannot be changed: %w", c.Addr(), setting, err)
 	}
 	return do()
 }
@@ -162,7 +162,7 @@ func (o order) outcome(addr string, replies []resp.Reply) error {
 		return redis.Explain(addr, err)
 	}
 	if done.IsNil() {
-		return fmt.Errorf("server %s: %w while the order was under way", addr, errFenced)
+		return fmt.Errorf("server %s: %w during the role change", addr, errFenced)
 	}
 	needed := done.Array
 	if o.follow == nil && len(needed) > 0 {
@@ -215,11 +215,11 @@ func (r *run) send(ctx context.Context, c *resp.Client, o order) error {
 func (r *run) orderFull(ctx context.Context, c *resp.Client, o order) error {
 	limit, err := c.Do(ctx, "CONFIG", "GET", "maxmemory")
 	if err != nil || len(limit.Array) != 2 {
-		return fmt.Errorf("server %s is out of memory, and its limit can't be read: %w", c.Addr(), err)
+		return fmt.Errorf("server %s is out of memory, and its limit cannot be read: %w", c.Addr(), err)
 	}
 	defer func() {
 		if err := c.Undo(ctx, []string{"CONFIG", "SET", "maxmemory", limit.Array[1].Text()}); err != nil {
-			r.c.log.Warn("maxmemory could not be set again", "server", c.Addr(), "value", limit.Array[1].Text(), "error", err)
+			r.c.log.Warn("cannot restore maxmemory", "server", c.Addr(), "value", limit.Array[1].Text(), "error", err)
 		}
 	}()
 	if _, err := c.Do(ctx, "CONFIG", "SET", "maxmemory", "0"); err != nil {
@@ -273,18 +273,17 @@ func (r *run) makeFollow(ctx context.Context, a action) error {
 			return err
 		}
 	} else {
-		r.noteOnce(ctx, a.key(), slog.LevelWarn, fmt.Sprintf("server %s is made a replica of %s: %s", a.addr, g.Master, a.reason))
+		r.noteOnce(ctx, a.key(), slog.LevelWarn, fmt.Sprintf("server %s reconfigured as a replica of %s: %s", a.addr, g.Master, a.reason))
 	}
 	// The group's epoch is higher than that of every abandoned promotion. The server may
 	// have obeyed such a promotion all the same.
 	if err := r.order(ctx, c, g.ID, redis.TargetFor(s, g.ID, g.Master), r.login(ctx, s, g), g.Epoch); err != nil {
 		if f := (*fenced)(nil); errors.As(err, &f) && r.beyond(ctx, f.there) {
-			r.noteOnce(ctx, key{group: g.ID, addr: a.addr + " fenced"}, slog.LevelWarn, fmt.Sprintf("server %s can't be made a replica of %s: epoch %d at it is another cluster's; "+
-				"CODIS.GROUP DETACH %d %s FORCE, then CODIS.GROUP ATTACH %d %s FORCE takes it in with its data replaced", a.addr, g.Master, f.there, g.ID, a.addr, g.ID, a.addr))
+			r.noteOnce(ctx, key{group: g.ID, addr: a.addr + " fenced"}, slog.LevelWarn, fmt.Sprintf("server %s cannot become a replica of %s: its epoch %d was set by another cluster; to add it and replace its data, run CODIS.GROUP DETACH %d %s FORCE, then CODIS.GROUP ATTACH %d %s FORCE", a.addr, g.Master, f.there, g.ID, a.addr, g.ID, a.addr))
 		}
 		return err
 	}
-	r.c.log.Info("server made a replica", "group", g.ID, "server", a.addr, "master", g.Master, "reason", a.reason)
+	r.c.log.Info("reconfigured a server as a replica", "group", g.ID, "server", a.addr, "master", g.Master, "reason", a.reason)
 	r.c.cfg.Watcher.Look(a.addr)
 	return nil
 }
@@ -303,7 +302,7 @@ func (r *run) measure(ctx context.Context, t redis.Target, old replaced) error {
 	m.LostBytes, m.Note = old.lostBytes()
 	if m.LostBytes >= 0 && old.now.ReplID == old.fork.ReplID {
 		if lost, writes, err := countLost(ctx, t, old.fork); err != nil {
-			m.Note += fmt.Sprintf("; the writes can't be counted: %v", err)
+			m.Note += fmt.Sprintf("; the writes cannot be counted: %v", err)
 		} else if writes.Writes+writes.Deletions == 0 { // only heartbeats and PINGs
 			m.LostBytes, m.Lost = 0, writes
 		} else {
@@ -326,17 +325,17 @@ func (old replaced) lostBytes() (int64, string) {
 	f, now := old.fork, old.now
 	least := ""
 	if f.Seen > f.Offset {
-		least = fmt.Sprintf("; it was seen at offset %d, so it is %d bytes at least", f.Seen, f.Seen-f.Offset)
+		least = fmt.Sprintf("; its last known offset was %d, so at least %d bytes are missing", f.Seen, f.Seen-f.Offset)
 	}
 	switch {
 	case now.ReplID == f.ReplID && (now.RunID == f.RunID || now.Role == redis.RoleMaster):
-		return max(0, now.Offset-f.Offset), fmt.Sprintf("%s was at offset %d, the new master had %d", f.Addr, now.Offset, f.Offset)
+		return max(0, now.Offset-f.Offset), fmt.Sprintf("%s was at offset %d, the new master at %d", f.Addr, now.Offset, f.Offset)
 	case now.ReplID2 == f.ReplID:
 		// It was restarted, and has found its data up to this offset on its disk. It may have acknowledged more.
 		return -1,
-			fmt.Sprintf("%s has come back with what it had saved, up to offset %d, the new master had %d%s", f.Addr, now.Offset2, f.Offset, least)
+			fmt.Sprintf("%s restarted from data saved at offset %d, the new master was at %d%s", f.Addr, now.Offset2, f.Offset, least)
 	}
-	return -1, fmt.Sprintf("%s has come back as another process, which does not know how far it was%s", f.Addr, least)
+	return -1, fmt.Sprintf("%s restarted without its replication offset%s", f.Addr, least)
 }
 
 // putBackMaster makes the group's master a master again.

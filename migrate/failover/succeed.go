@@ -29,15 +29,15 @@ type Standing struct {
 func (s Standing) Waits() string {
 	switch {
 	case s.Heir.Syncing:
-		return fmt.Sprintf("it is still copying (%d of %d bytes)", s.Heir.SyncRead, s.Heir.SyncTotal)
+		return fmt.Sprintf("it is still synchronizing (%d of %d bytes)", s.Heir.SyncRead, s.Heir.SyncTotal)
 	case !s.Heir.LinkUp:
-		return "it has no link to it"
+		return "its replication link is down"
 	case s.Sentinels > 0:
-		return fmt.Sprintf("%d Sentinels watch that one, and would make this one its replica again: end them, or codis-admin --dashboard=HOST:18080 --sentinel-del --addr=HOST:26379", s.Sentinels)
+		return fmt.Sprintf("%d Sentinels monitor the old master and would undo the promotion: stop them, or run codis-admin --dashboard=HOST:18080 --sentinel-del --addr=HOST:26379", s.Sentinels)
 	case len(s.Users) > 0:
-		return fmt.Sprintf("%d clients still use that one, such as %s", len(s.Users), s.Users[0])
+		return fmt.Sprintf("%d clients still use the old master, such as %s", len(s.Users), s.Users[0])
 	case s.Behind > 0:
-		return fmt.Sprintf("it lacks the last %d bytes", s.Behind)
+		return fmt.Sprintf("it is %d bytes behind", s.Behind)
 	}
 	return ""
 }
@@ -87,8 +87,8 @@ func stand(ctx context.Context, old, heir *resp.Client) (s Standing, err error) 
 	}
 	s.Behind = max(0, from.Offset-s.Heir.Offset)
 	if s.Heir.LinkUp && s.Heir.Offset == from.Offset && copied != keys {
-		return s, &redis.Error{Addr: heir.Addr(), Kind: redis.ErrIncomplete, Text: fmt.Sprintf("it has %d keys at the point where %s has %d, so it does not know commands that its master has sent, such as those by which Codis 3 moves slots", copied, old.Addr(), keys),
-			Hint: "move none while it follows, and let it copy all again: REPLICAOF NO ONE there, then REPLICAOF as before"}
+		return s, &redis.Error{Addr: heir.Addr(), Kind: redis.ErrIncomplete, Text: fmt.Sprintf("it has %d keys at the offset where %s has %d, so it does not support some replicated commands, such as Codis 3 slot migration commands", copied, old.Addr(), keys),
+			Hint: "stop migrating slots and force a full resynchronization: run REPLICAOF NO ONE on it, then the previous REPLICAOF command"}
 	}
 	return s, nil
 }
@@ -137,7 +137,7 @@ func promoteHeir(ctx context.Context, old, heir *resp.Client) error {
 		select {
 		case <-poll.C:
 		case <-wait.Done():
-			return &redis.Error{Addr: heir.Addr(), Kind: redis.ErrNoLink, Text: "it can't take the place of " + old.Addr() + " yet: " + now.Waits()}
+			return &redis.Error{Addr: heir.Addr(), Kind: redis.ErrNoLink, Text: "it cannot take over from " + old.Addr() + " yet: " + now.Waits()}
 		}
 	}
 	if _, err := heir.Do(ctx, "REPLICAOF", "NO", "ONE"); err != nil {

@@ -75,7 +75,7 @@ func Selected(ctx context.Context, do Do, options ...string) iter.Seq2[Page, err
 		for cursor := "0"; ; {
 			r, err := do(ctx, append([]string{"SCAN", cursor, "COUNT", scanCount}, options...)...)
 			if err == nil && len(r.Array) != 2 {
-				err = fmt.Errorf("SCAN answered %s instead of a cursor and keys: %w", r.Kind, resp.ErrProtocol)
+				err = fmt.Errorf("SCAN returned %s instead of a cursor and keys: %w", r.Kind, resp.ErrProtocol)
 			}
 			if err != nil {
 				yield(Page{}, err)

@@ -33,7 +33,7 @@ type master struct {
 const waitReplicas = 4 * time.Second
 
 // errReplicas is returned when replicas take longer than waitReplicas.
-var errReplicas = errors.New("not all replicas have what was written, and no key is deleted before; CODIS.GROUPS shows them")
+var errReplicas = errors.New("no key is deleted until all replicas have acknowledged the writes; see CODIS.GROUPS")
 
 // master returns the connection to a group's master.
 func (b *bringer) master(ctx context.Context, group int) (*master, error) {

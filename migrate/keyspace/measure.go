@@ -39,9 +39,9 @@ type Load struct {
 // BigKey is a key with the memory that it takes.
 type BigKey struct {
 	Key   string `json:"key"`
-	Type  string `json:"type" doc:"as TYPE says, such as hash"`
-	Bytes int64  `json:"bytes" doc:"as MEMORY USAGE estimates it"`
-	DB    int    `json:"db" doc:"its database"`
+	Type  string `json:"type" doc:"type as reported by TYPE, such as hash"`
+	Bytes int64  `json:"bytes" doc:"size as estimated by MEMORY USAGE"`
+	DB    int    `json:"db" doc:"database number"`
 	Slot  int    `json:"slot"`
 }
 

@@ -66,7 +66,7 @@ type Permit struct {
 }
 
 // errLate is returned when a request has come to the server after the permit had ended.
-var errLate = errors.New("the request to change keys came too late, nothing was changed by it; try again")
+var errLate = errors.New("the repair request missed its deadline and changed nothing; try again")
 
 // late is what lateScript gives.
 const late = -1

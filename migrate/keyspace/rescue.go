@@ -87,7 +87,7 @@ return 0`
 )
 
 // errClaimed is returned when a note does not have this run's token any more.
-var errClaimed = errors.New("another repair has begun, or the server was flushed")
+var errClaimed = errors.New("another repair has started, or the server was flushed")
 
 // Bring takes the orphans of a group's master home, in all databases, with their values and
 // expiries. It overwrites nothing. It deletes an orphan only when its owner's master and

@@ -84,7 +84,7 @@ func (c *Conn) Do(ctx context.Context) ([][]byte, error) {
 }
 
 // ErrUnmarked is returned, wrapped, by DoMarked when the key is not there.
-var ErrUnmarked = errors.New("it was emptied meanwhile")
+var ErrUnmarked = errors.New("it was flushed during the operation")
 
 // cut is a place between two requests in out.
 type cut struct{ bytes, asked int }

@@ -64,7 +64,7 @@ func (w *Walker) Wrong(want string) error {
 			return r.Err()
 		}
 	}
-	return fmt.Errorf("%w: %.40q in place of %s", resp.ErrProtocol, w.Rest, want)
+	return fmt.Errorf("%w: got %.40q, expected %s", resp.ErrProtocol, w.Rest, want)
 }
 
 // Text returns the bytes of a word, nil for nil.

@@ -45,9 +45,9 @@ type Judgment struct {
 
 // String returns the judgment in words for people.
 func (v Judgment) String() string {
-	text := fmt.Sprintf("%d of the %d voters needed say that it is down", v.Say, v.Needed)
+	text := fmt.Sprintf("%d of the %d required voters report it down", v.Say, v.Needed)
 	if len(v.Suspect) > 0 {
-		text += fmt.Sprintf("; to %s most masters fell silent at once, so their votes do not count yet", strings.Join(v.Suspect, ", "))
+		text += fmt.Sprintf("; %s lost contact with most masters simultaneously, so those votes do not count yet", strings.Join(v.Suspect, ", "))
 	}
 	return text
 }

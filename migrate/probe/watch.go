@@ -92,7 +92,7 @@ func (w *watch) log(ctx context.Context, h Health, was State) {
 	if h.Err != nil {
 		args = append(args, "error", h.Err)
 	}
-	w.prober.log.Log(ctx, level, "server state", args...)
+	w.prober.log.Log(ctx, level, "server state changed", args...)
 }
 
 // pause is the time to the next probe: the rest of the interval, or the dial

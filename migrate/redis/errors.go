@@ -43,13 +43,13 @@ var (
 	// ErrNotMaster is returned when a replica is offered as a group's master.
 	ErrNotMaster = errors.New("not a master")
 	// ErrOtherMaster is returned when a replica follows a server other than the group's master.
-	ErrOtherMaster = errors.New("follows another master")
+	ErrOtherMaster = errors.New("replicates from another master")
 	// ErrDatabases is returned when a server has another number of databases than clients use.
 	ErrDatabases = errors.New("databases differ")
 	// ErrHasKeys is returned when a server whose keys would be wiped is offered as a replica.
-	ErrHasKeys = errors.New("holds keys")
+	ErrHasKeys = errors.New("not empty")
 	// ErrChain is returned when attaching would make a replica of a replica.
-	ErrChain = errors.New("chain of replicas")
+	ErrChain = errors.New("chained replication")
 	// ErrSameServer is returned when a server is offered as its own replica.
 	ErrSameServer = errors.New("same server")
 	// ErrNoLink is returned when a replica has not connected to its master in time.
@@ -85,7 +85,7 @@ func (e *Error) Unwrap() []error {
 	return []error{e.Kind, e.Cause}
 }
 
-const authHint = "give it with CODIS.GROUP ADD ... AUTH [user] password, with CODIS.GROUP AUTH gid [user] password where the group is there, or with CODIS.CONFIG SET backend-password for the whole cluster"
+const authHint = "set it with CODIS.GROUP ADD ... AUTH [user] password for a new group, CODIS.GROUP AUTH gid [user] password for an existing group, or CODIS.CONFIG SET backend-password for the whole cluster"
 
 // Explain turns what dialling or talking to a server returned into an *Error.
 func Explain(addr string, err error) error {
@@ -99,25 +99,25 @@ func Explain(addr string, err error) error {
 	var ne net.Error
 	switch {
 	case errors.Is(err, context.Canceled):
-		e.Text = "given up, the operation was cancelled"
+		e.Text = "the operation was cancelled"
 	case errors.Is(err, secure.ErrPlain):
-		e.Kind, e.Text, e.Hint = ErrRefused, "it takes no TLS at this port", "is it the server's tls-port? CODIS.CONFIG SET backend-tls optional lets nodes use both kinds"
+		e.Kind, e.Text, e.Hint = ErrRefused, "it does not accept TLS on this port", "use the server's tls-port, or allow both TLS and plaintext with CODIS.CONFIG SET backend-tls optional"
 	case errors.Is(err, secure.ErrSilent):
-		e.Text, e.Hint = secure.ErrSilent.Error(), "is this the server's tls-port, or one without TLS? CODIS.CONFIG SET backend-tls optional lets nodes use both kinds"
+		e.Text, e.Hint = secure.ErrSilent.Error(), "check whether this is the server's tls-port, or allow both TLS and plaintext with CODIS.CONFIG SET backend-tls optional"
 	case secure.Refused(err):
-		e.Kind, e.Text, e.Hint = ErrRefused, "it refuses this node's certificate, or wants one ("+err.Error()+")", "see the settings backend-tls-cert-file and backend-tls-key-file"
+		e.Kind, e.Text, e.Hint = ErrRefused, "it requires a client certificate or rejects this node's certificate ("+err.Error()+")", "see the settings backend-tls-cert-file and backend-tls-key-file"
 	case errors.Is(err, secure.ErrCertificate):
 		e.Kind, e.Text = ErrRefused, strings.TrimPrefix(err.Error(), addr+": ")
 		e.Hint = "see the settings backend-tls-*"
 	case errors.Is(err, resp.ErrProtocol):
-		e.Kind, e.Text = ErrNotRedis, "what answers there does not speak the Redis protocol"
-		e.Hint = "check the address; a port for TLS needs CODIS.CONFIG SET backend-tls yes"
+		e.Kind, e.Text = ErrNotRedis, "it does not speak the Redis protocol"
+		e.Hint = "check the address; a TLS port requires CODIS.CONFIG SET backend-tls yes"
 	case errors.Is(err, syscall.ECONNREFUSED):
-		e.Text, e.Hint = "connection refused", "is redis-server running there, and does its bind setting include this address?"
+		e.Text, e.Hint = "connection refused", "check that redis-server is running and that its bind setting includes this address"
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded), errors.As(err, &ne) && ne.Timeout():
-		e.Text, e.Hint = "no answer in time", "is the server hung, or does a firewall drop packets from this node?"
+		e.Text, e.Hint = "timed out", "check whether the server is hung or a firewall drops packets from this node"
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE):
-		e.Text, e.Hint = "it closed the connection without an answer", "check that a redis-server listens there; where it wants TLS, or a certificate, see the settings backend-tls-*"
+		e.Text, e.Hint = "it closed the connection without a reply", "check that a redis-server listens there; if it requires TLS or a client certificate, see the settings backend-tls-*"
 	default:
 		// Error adds the address itself.
 		e.Text = strings.TrimPrefix(err.Error(), addr+": ")
@@ -135,24 +135,24 @@ func explainReply(addr string, se *resp.ServerError) *Error {
 	case "WRONGPASS":
 		e.Kind, e.Text, e.Hint = ErrAuth, "wrong user name or password", authHint
 	case "NOAUTH":
-		e.Kind, e.Text, e.Hint = ErrAuth, "it asks for a password and none is set here", authHint
+		e.Kind, e.Text, e.Hint = ErrAuth, "it requires a password, but none is configured", authHint
 	case "NOPERM":
-		e.Kind, e.Text = ErrPermission, "the ACL of the user forbids a command that is needed ("+se.Error()+")"
+		e.Kind, e.Text = ErrPermission, "its ACL denies a required command ("+se.Error()+")"
 		e.Hint = "allow it with ACL SETUSER, or use another user: " + authHint
 	case "DENIED":
-		e.Kind, e.Text = ErrRefused, "it is in protected mode and takes connections from its own host only"
-		e.Hint = "give it a password (requirepass), or set protected-mode no on a trusted network"
+		e.Kind, e.Text = ErrRefused, "it is in protected mode and accepts only local connections"
+		e.Hint = "set a password (requirepass), or set protected-mode no on a trusted network"
 	case "LOADING":
-		e.Kind, e.Text, e.Hint = ErrLoading, "it is still loading its data", "try again when it is done (INFO persistence shows loading_eta_seconds)"
+		e.Kind, e.Text, e.Hint = ErrLoading, "it is still loading its data", "retry when loading has finished (INFO persistence shows loading_eta_seconds)"
 	case "BUSY":
-		e.Kind, e.Text, e.Hint = ErrBusy, "a script or function blocks it", "wait, or end it with SCRIPT KILL or FUNCTION KILL"
+		e.Kind, e.Text, e.Hint = ErrBusy, "it is blocked by a script or function", "wait, or run SCRIPT KILL or FUNCTION KILL"
 	default:
-		e.Kind, e.Text = ErrCommand, "it answered "+fmt.Sprintf("%q", se.Error())
+		e.Kind, e.Text = ErrCommand, "it replied "+fmt.Sprintf("%q", se.Error())
 		switch {
 		case strings.Contains(text, "max number of clients"):
-			e.Kind, e.Text, e.Hint = ErrRefused, "it has reached its maxclients", "raise maxclients there, or close idle clients"
+			e.Kind, e.Text, e.Hint = ErrRefused, "it has reached its maxclients", "raise maxclients on the server, or close idle clients"
 		case strings.Contains(text, "without any password configured"), strings.Contains(text, "no password is set"):
-			e.Kind, e.Text, e.Hint = ErrAuth, "it has no password but one is set here", "set requirepass there, or clear the password: "+authHint
+			e.Kind, e.Text, e.Hint = ErrAuth, "it has no password, but the cluster is configured with one", "set requirepass on the server, or clear the password: "+authHint
 		case strings.Contains(text, "invalid password"): // AUTH's only words before Redis 6
 			e.Kind, e.Text, e.Hint = ErrAuth, "wrong password", authHint
 		}

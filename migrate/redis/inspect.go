@@ -91,17 +91,17 @@ func Ask(ctx context.Context, c *resp.Client) (Facts, error) {
 func usable(f Facts, info resp.Info, ping error) error {
 	switch version, ok := ParseVersion(f.Version); {
 	case info["redis_mode"] == "sentinel", info["server_mode"] == "sentinel":
-		return &Error{Addr: f.Addr, Kind: ErrSentinel, Text: "a Sentinel answers there, not a server with data",
-			Hint: "give the address of the redis-server that it watches"}
+		return &Error{Addr: f.Addr, Kind: ErrSentinel, Text: "it is a Sentinel, not a data server",
+			Hint: "specify the address of the redis-server that it monitors"}
 	case IsCodis(info):
-		return &Error{Addr: f.Addr, Kind: ErrNotRedis, Text: "a codis node answers there", Hint: "give the address of a redis-server"}
+		return &Error{Addr: f.Addr, Kind: ErrNotRedis, Text: "it is a codis node", Hint: "specify the address of a redis-server"}
 	case !ok, f.Role == RoleUnknown:
 		return notRedis(f.Addr)
 	case f.ClusterEnabled:
 		return &Error{Addr: f.Addr, Kind: ErrClusterMode, Text: "it runs in cluster mode", Hint: "start it with cluster-enabled no"}
 	case version.Less(MinVersion):
-		return &Error{Addr: f.Addr, Kind: ErrVersion, Text: "version " + f.Version + " is too old to be served, though not to be copied from",
-			Hint: "give it a replica of version " + MinVersion.String() + " or later, which then takes its place: codis docs codis3"}
+		return &Error{Addr: f.Addr, Kind: ErrVersion, Text: "version " + f.Version + " is too old to be served, but its data can be copied",
+			Hint: "add a replica of version " + MinVersion.String() + " or later to take over from it: see codis docs codis3"}
 	case f.Loading:
 		return explainReply(f.Addr, &resp.ServerError{Code: "LOADING"})
 	case ping == nil:
@@ -118,7 +118,7 @@ func usable(f Facts, info resp.Info, ping error) error {
 }
 
 func notRedis(addr string) *Error {
-	return &Error{Addr: addr, Kind: ErrNotRedis, Text: "what answers there is not a redis-server",
+	return &Error{Addr: addr, Kind: ErrNotRedis, Text: "it is not a redis-server",
 		Hint: "check the address: INFO has no redis_version and role"}
 }
 

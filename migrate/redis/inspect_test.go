@@ -76,7 +76,7 @@ func TestInspectAccess(t *testing.T) {
 		{"password not needed but given", withPassword(open, "", "secret"), ErrAuth, []string{"has no password", "CODIS.GROUP AUTH"}},
 		{"password", withPassword(locked, "", "secret"), nil, nil},
 		{"user and password", withPassword(locked, "codis", "pw"), nil, nil},
-		{"no password", target(locked), ErrAuth, []string{"asks for a password", "backend-password"}},
+		{"no password", target(locked), ErrAuth, []string{"requires a password", "backend-password"}},
 		{"wrong password", withPassword(locked, "", "wr0ng-one"), ErrAuth, []string{"wrong user name or password", "CODIS.GROUP AUTH"}},
 		{"no CONFIG and no CLIENT", withPassword(locked, "modest", "pw"), nil, nil},
 		{"no INFO", withPassword(locked, "blind", "pw"), ErrPermission, []string{"info", "ACL SETUSER"}},
@@ -123,7 +123,7 @@ func TestInspectBusyHungAndGone(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	_, err = Inspect(ctx, target(s))
-	resptest.WantError(t, err, ErrUnreachable, "no answer in time")
+	resptest.WantError(t, err, ErrUnreachable, "timed out")
 	s.Kill()
 	_, err = Inspect(t.Context(), target(s))
 	resptest.WantError(t, err, ErrUnreachable, "connection refused", "bind")

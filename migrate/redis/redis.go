@@ -110,7 +110,7 @@ func EndConnections(ctx context.Context, t Target, nodes []string) (int, error) 
 	}
 	c, err := Dial(ctx, t)
 	if err != nil {
-		return 0, fmt.Errorf("end connections of silent nodes: %w", err)
+		return 0, fmt.Errorf("close connections of unreachable nodes: %w", err)
 	}
 	defer c.Close()
 	return endConnections(ctx, c, nodes)
@@ -126,7 +126,7 @@ func endConnections(ctx context.Context, c *resp.Client, nodes []string) (int, e
 		return ok && slices.Contains(nodes, owner.Node)
 	})
 	if err != nil {
-		return 0, fmt.Errorf("end connections of silent nodes: %w", Explain(c.Addr(), err))
+		return 0, fmt.Errorf("close connections of unreachable nodes: %w", Explain(c.Addr(), err))
 	}
 	return ended, nil
 }

@@ -33,7 +33,7 @@ func (f *Follower) read(r *bufio.Reader, p *parser) {
 			buf = slices.Grow(buf, cap(buf))
 		}
 		if n, err = r.Read(buf[len(buf):cap(buf)]); err != nil {
-			f.step(p.offset, false, fmt.Errorf("the replication stream has ended: %w", err))
+			f.step(p.offset, false, fmt.Errorf("the replication stream was closed: %w", err))
 			return
 		}
 		buf = buf[:len(buf)+n]

@@ -22,13 +22,13 @@ import (
 var (
 	// ErrRefused is returned, wrapped, when the server does not let its user follow the
 	// stream: many hosted ones do not know PSYNC, or an ACL forbids it.
-	ErrRefused = errors.New("the server does not let us follow its replication stream")
+	ErrRefused = errors.New("the server denies access to its replication stream")
 	// ErrUnclear is returned, wrapped, after a command of which nobody can tell which keys it
 	// has changed: FLUSHALL, SWAPDB, or one of a module.
-	ErrUnclear = errors.New("keys have changed that nobody can name")
+	ErrUnclear = errors.New("an unknown set of keys was modified")
 	// errTurnedOver is returned when the backlog has not kept the offset that was current a
 	// moment ago.
-	errTurnedOver = errors.New("more is written than the server's replication backlog keeps: raise repl-backlog-size")
+	errTurnedOver = errors.New("writes overflowed the server's replication backlog: raise repl-backlog-size")
 )
 
 // Write is one key that a command has changed. Its slices are valid during the call only.
@@ -242,7 +242,7 @@ func (f *Follower) findDatabase(ctx context.Context, c *resp.Client) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if !f.found {
-		return fmt.Errorf("%s: the replication stream does not say which database it is in", c.Addr())
+		return fmt.Errorf("%s: the replication stream has not selected a database", c.Addr())
 	}
 	return nil
 }

@@ -27,7 +27,7 @@ type Config struct {
 // Validate returns what is wrong, and changes nothing.
 func (c Config) Validate() error {
 	if c.Tick <= 0 || c.Backoff <= 0 || c.MaxBackoff < c.Backoff {
-		return fmt.Errorf("tasks: Tick %v, Backoff %v and MaxBackoff %v must be positive, and MaxBackoff the longer wait", c.Tick, c.Backoff, c.MaxBackoff)
+		return fmt.Errorf("tasks: Tick %v, Backoff %v and MaxBackoff %v must be positive, and MaxBackoff at least Backoff", c.Tick, c.Backoff, c.MaxBackoff)
 	}
 	return nil
 }

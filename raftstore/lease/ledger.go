@@ -149,17 +149,17 @@ func Open(o Opening) *Ledger {
 
 var (
 	// ErrNotMember is returned when a holder is not in the table.
-	ErrNotMember = errors.New("this node is not in the table")
+	ErrNotMember = errors.New("this node is not a cluster member")
 	// ErrOldRun is returned when a later process of the same directory was heard, or
 	// this one has given its lease back.
-	ErrOldRun = errors.New("the lease of this process is over")
+	ErrOldRun = errors.New("the lease of this process has ended")
 	// ErrCopy is returned to a process when another one speaks for its directory: one
 	// that was started later, or one that was heard first. Both claim the same vote
 	// and the same lease. The ledger counts those once, so only one process may have
 	// them.
-	ErrCopy = fmt.Errorf("%w: another process speaks for a copy of its directory", ErrOldRun)
+	ErrCopy = fmt.Errorf("%w: another process is running with a copy of its directory", ErrOldRun)
 	// ErrBehind is returned when a node must adopt a newer table before it serves.
-	ErrBehind = errors.New("the router has to adopt a newer table first")
+	ErrBehind = errors.New("the node must acknowledge a newer cluster state first")
 	// ErrDisk is returned when a node cannot write its log, and so cannot follow the table.
 	ErrDisk = errors.New("the node cannot write its Raft log")
 )
@@ -232,7 +232,7 @@ func (l *Ledger) Grant(arrived int64, length time.Duration, r Renewal, member to
 		return fmt.Errorf("%w: %s", ErrDisk, r.Disk)
 	}
 	if need := max(a.need, l.floor); a.Acked < need {
-		return fmt.Errorf("%w: that of epoch %d, it has acknowledged %d", ErrBehind, need, a.Acked)
+		return fmt.Errorf("%w: epoch %d is required, it has acknowledged %d", ErrBehind, need, a.Acked)
 	}
 	if length > 0 {
 		a.Until = max(a.Until, graceEnd(arrived, length))
@@ -310,7 +310,7 @@ func (l *Ledger) Decide(q Question) Verdict {
 		}
 	}
 	if l.blind > q.Now {
-		v.Waiting = append(v.Waiting, fmt.Sprintf("this leader is new here, and a node that it does not know may have a lease for %s", seconds(l.blind-q.Now)))
+		v.Waiting = append(v.Waiting, fmt.Sprintf("the leader was just elected, and a node unknown to it may hold a lease for another %s", seconds(l.blind-q.Now)))
 		v.waitUntil(l.blind)
 	}
 	if len(v.Waiting) > 0 {
@@ -335,16 +335,16 @@ func (l *Ledger) weigh(v *Verdict, q Question, h Holder, a *Account) {
 		a.awaited, a.awaitedAt = q.Epoch, q.Now
 	}
 	if deadline := a.deadline(q); !left && !idle && a.need < q.Epoch && q.Now < deadline {
-		v.Waiting = append(v.Waiting, fmt.Sprintf("%s has acknowledged only the table of epoch %d", h.ID, a.Acked))
+		v.Waiting = append(v.Waiting, fmt.Sprintf("%s has acknowledged only epoch %d", h.ID, a.Acked))
 		v.waitUntil(deadline)
 		return
 	}
 	a.need = max(a.need, q.Epoch)
 	switch {
 	case a.Acked < q.ServesBelow && !left && !a.over:
-		v.Waiting = append(v.Waiting, fmt.Sprintf("%s is silent, and may serve without a lease, because on-quorum-loss is or was %s: bring it back, or stop its process for good, then CODIS.NODE REMOVE %s FORCE", h.ID, ServeAlways, h.ID))
+		v.Waiting = append(v.Waiting, fmt.Sprintf("%s is unreachable and may be serving without a lease, because on-quorum-loss is or was %s: restore it, or stop it permanently and run CODIS.NODE REMOVE %s FORCE", h.ID, ServeAlways, h.ID))
 	case a.Until > q.Now:
-		v.Waiting = append(v.Waiting, fmt.Sprintf("%s is silent, and its lease may live for %s", h.ID, seconds(a.Until-q.Now)))
+		v.Waiting = append(v.Waiting, fmt.Sprintf("%s is unreachable, and its lease may be valid for another %s", h.ID, seconds(a.Until-q.Now)))
 		v.waitUntil(a.Until)
 	case left && known && a.Until <= q.Began:
 		// It lost its lease before the barrier began, and another node has its ID by

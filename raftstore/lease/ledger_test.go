@@ -126,7 +126,7 @@ var ledgerStories = []struct {
 	{name: "all acknowledge", tell: func(s *scene) {
 		s.mustRenew(1, 10, "a", "b", "c")
 		s.ack(2, 20, "a", "b")
-		s.wantBarrier(2, 20, "waits for c has acknowledged only the table of epoch 10, next 6")
+		s.wantBarrier(2, 20, "waits for c has acknowledged only epoch 10, next 6")
 		s.ack(3, 21, "c")
 		s.wantBarrier(3, 20, "done")
 	}},
@@ -134,29 +134,29 @@ var ledgerStories = []struct {
 		for now := 1.0; now < 30; now++ {
 			s.mustRenew(now, 20, "a", "b")
 			s.mustRenew(now, 10, "c")
-			s.wantBarrier(now, 20, fmt.Sprintf("waits for c has acknowledged only the table of epoch 10, next %g", now+5))
+			s.wantBarrier(now, 20, fmt.Sprintf("waits for c has acknowledged only epoch 10, next %g", now+5))
 		}
 	}},
 	{name: "a silent member's lease is waited for", tell: func(s *scene) {
 		s.mustRenew(1, 10, "c")
 		s.ack(2, 20, "a", "b")
-		s.wantBarrier(5, 20, "waits for c has acknowledged only the table of epoch 10, next 6")
-		s.wantBarrier(6, 20, "waits for c is silent, and its lease may live for 6s, next 12")
-		s.wantBarrier(11.9, 20, "waits for c is silent, and its lease may live for 100ms, next 12")
+		s.wantBarrier(5, 20, "waits for c has acknowledged only epoch 10, next 6")
+		s.wantBarrier(6, 20, "waits for c is unreachable, and its lease may be valid for another 6s, next 12")
+		s.wantBarrier(11.9, 20, "waits for c is unreachable, and its lease may be valid for another 100ms, next 12")
 		s.wantBarrier(12, 20, "done c")
 	}},
 	{name: "a silent member is not renewed meanwhile", tell: func(s *scene) {
 		s.mustRenew(1, 10, "c")
 		s.ack(2, 20, "a", "b")
-		s.wantBarrier(7, 20, "waits for c is silent, and its lease may live for 5s, next 12")
+		s.wantBarrier(7, 20, "waits for c is unreachable, and its lease may be valid for another 5s, next 12")
 		s.wantRefused(s.renew(8, "c", 10), ErrBehind)
-		s.wantBarrier(8, 20, "waits for c is silent, and its lease may live for 4s, next 12")
+		s.wantBarrier(8, 20, "waits for c is unreachable, and its lease may be valid for another 4s, next 12")
 		s.wantBarrier(12, 20, "done c")
 	}},
 	{name: "a silent member that is back and acknowledges", tell: func(s *scene) {
 		s.mustRenew(1, 10, "c")
 		s.ack(2, 20, "a", "b")
-		s.wantBarrier(7, 20, "waits for c is silent, and its lease may live for 5s, next 12")
+		s.wantBarrier(7, 20, "waits for c is unreachable, and its lease may be valid for another 5s, next 12")
 		s.mustRenew(8, 20, "c")
 		s.wantBarrier(8, 20, "done")
 	}},
@@ -183,11 +183,11 @@ var ledgerStories = []struct {
 		s.join("d")
 		s.ack(2, 20, "a", "b", "c")
 		s.mustRenew(2, 10, "d")
-		s.wantBarrier(3, 20, "waits for d has acknowledged only the table of epoch 10, next 7")
+		s.wantBarrier(3, 20, "waits for d has acknowledged only epoch 10, next 7")
 	}},
 	{name: "a new leader assumes that every lease lives", tell: func(s *scene) {
 		s.ack(1, 20, "a", "b")
-		s.wantBarrier(5, 20, "waits for c is silent, and its lease may live for 6s, next 11")
+		s.wantBarrier(5, 20, "waits for c is unreachable, and its lease may be valid for another 6s, next 11")
 		s.wantBarrier(11, 20, "done c")
 	}},
 	{name: "a new leader renews only who has its table", tell: func(s *scene) {
@@ -199,7 +199,7 @@ var ledgerStories = []struct {
 		s.remove("c")
 		s.wantRefused(s.renew(4, "c", 10), ErrNotMember)
 		s.ack(4, 20, "a", "b")
-		s.wantBarrier(5, 20, "waits for c is silent, and its lease may live for 9s, next 14")
+		s.wantBarrier(5, 20, "waits for c is unreachable, and its lease may be valid for another 9s, next 14")
 		s.wantBarrier(14, 20, "done c")
 	}},
 	{name: "a member that was removed while its renewal waited for the entry", tell: func(s *scene) {
@@ -212,7 +212,7 @@ var ledgerStories = []struct {
 		open: func(o *Opening) { o.Left = []Departure{{Node: nodeNamed("d"), Until: at(7)}} },
 		tell: func(s *scene) {
 			s.ack(1, 20, "a", "b", "c")
-			s.wantBarrier(1, 20, "waits for d is silent, and its lease may live for 6s, next 7")
+			s.wantBarrier(1, 20, "waits for d is unreachable, and its lease may be valid for another 6s, next 7")
 			s.wantBarrier(7, 20, "done d")
 		}},
 	{name: "somebody else has the name of a removed member", tell: func(s *scene) {
@@ -221,7 +221,7 @@ var ledgerStories = []struct {
 		s.join("c2")
 		s.wantRefused(s.renew(2, "c", 10), ErrNotMember)
 		s.mustRenew(2, 20, "a", "b", "c2")
-		s.wantBarrier(2, 20, "waits for c is silent, and its lease may live for 10s, next 12")
+		s.wantBarrier(2, 20, "waits for c is unreachable, and its lease may be valid for another 10s, next 12")
 		s.wantBarrier(12, 20, "done c")
 	}},
 	{name: "a member that was removed is forgotten after a while", tell: func(s *scene) {
@@ -257,7 +257,7 @@ var ledgerStories = []struct {
 		s.starts["c"] = 1
 		s.wantRefused(s.renew(2, "c", 40), ErrOldRun)
 		s.ack(2, 20, "a", "b")
-		s.wantBarrier(2, 20, "waits for c has acknowledged only the table of epoch 10, next 6")
+		s.wantBarrier(2, 20, "waits for c has acknowledged only epoch 10, next 6")
 	}},
 	{name: "two processes with copies of one directory", tell: func(s *scene) {
 		original, twin := s.renewal("c", 10), s.renewal("c", 10)
@@ -288,19 +288,19 @@ var ledgerStories = []struct {
 	}},
 	{name: "a leader that was given a snapshot", open: func(o *Opening) { o.Blind = at(8) }, tell: func(s *scene) {
 		s.ack(1, 20, "a", "b", "c")
-		s.wantBarrier(1, 20, "waits for this leader is new here, and a node that it does not know may have a lease for 7s, next 8")
+		s.wantBarrier(1, 20, "waits for the leader was just elected, and a node unknown to it may hold a lease for another 7s, next 8")
 		s.wantBarrier(8, 20, "done")
 	}},
 	{name: "leases that are longer than the setting", open: func(o *Opening) { o.Longer = at(33) }, tell: func(s *scene) {
 		s.ack(1, 20, "a", "b")
-		s.wantBarrier(20, 20, "waits for c is silent, and its lease may live for 13s, next 33")
+		s.wantBarrier(20, 20, "waits for c is unreachable, and its lease may be valid for another 13s, next 33")
 		s.wantBarrier(33, 20, "done c")
 	}},
 	{name: "a silent member that serves without a lease", tell: func(s *scene) {
 		s.served = 15
 		s.ack(1, 20, "a", "b")
 		s.mustRenew(1, 14, "c")
-		s.wantBarrier(500, 20, "waits for c is silent, and may serve without a lease, because on-quorum-loss is or was serve: bring it back, or stop its process for good, then CODIS.NODE REMOVE c FORCE, next 0")
+		s.wantBarrier(500, 20, "waits for c is unreachable and may be serving without a lease, because on-quorum-loss is or was serve: restore it, or stop it permanently and run CODIS.NODE REMOVE c FORCE, next 0")
 		s.remove("c") // a person says that it is gone
 		s.wantBarrier(500, 20, "done c")
 	}},
@@ -315,14 +315,14 @@ var ledgerStories = []struct {
 		for now := 1.0; now < 11; now++ {
 			s.wantRefused(s.renew(now, "c", 3), ErrBehind)
 		}
-		s.wantBarrier(10.5, 20, "waits for c has acknowledged only the table of epoch 3, next 15")
+		s.wantBarrier(10.5, 20, "waits for c has acknowledged only epoch 3, next 15")
 		s.wantBarrier(11, 20, "done c")
 	}},
 	{name: "two barriers at once", tell: func(s *scene) {
 		s.mustRenew(1, 20, "c")
 		s.ack(1, 30, "a", "b")
 		s.wantBarrier(2, 20, "done")
-		s.wantBarrier(7, 30, "waits for c is silent, and its lease may live for 5s, next 12")
+		s.wantBarrier(7, 30, "waits for c is unreachable, and its lease may be valid for another 5s, next 12")
 		s.wantBarrier(7, 20, "done")
 		s.wantBarrier(12, 30, "done c")
 	}},

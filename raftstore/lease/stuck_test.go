@@ -38,7 +38,7 @@ func TestStuckMember(t *testing.T) {
 			}
 			// After recovering it has a lease, and the full time for the next barrier.
 			s.mustRenew(200, 1000, "a")
-			s.wantBarrier(200, 1001, "waits for a has acknowledged only the table of epoch 1000, next 205")
+			s.wantBarrier(200, 1001, "waits for a has acknowledged only epoch 1000, next 205")
 		})
 	}
 }

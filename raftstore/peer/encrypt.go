@@ -27,7 +27,7 @@ import (
 const withTLS = 0x20
 
 // errCertificate is returned when the other side's certificate is not the announced one.
-var errCertificate = errors.New("another certificate than the challenge has announced")
+var errCertificate = errors.New("the certificate differs from the one announced in the handshake")
 
 // ownCertificate is that of this process.
 type ownCertificate struct {
@@ -44,7 +44,7 @@ func newCertificate() (ownCertificate, error) {
 	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().AddDate(100, 0, 0)}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
 	if err != nil {
-		return ownCertificate{}, fmt.Errorf("make a certificate for peers: %w", err)
+		return ownCertificate{}, fmt.Errorf("generate the peer certificate: %w", err)
 	}
 	return ownCertificate{tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, hashOf(der)}, nil
 }

@@ -54,22 +54,22 @@ const (
 var (
 	// ErrRefused is returned when the other side ended the challenge: it has
 	// another secret, or it is not a node at all.
-	ErrRefused = errors.New("the other side refused the challenge: is it a codis peer port, with the same secret?")
+	ErrRefused = errors.New("the peer rejected the handshake: check that this is a codis peer port and that both nodes use the same secret")
 	// ErrToken is returned when the other side does not know this side's token, or is no node.
-	ErrToken = errors.New("the cluster there does not know this token")
+	ErrToken = errors.New("the cluster does not recognize this token")
 	// ErrSecret is returned when the other side could not prove that it knows the
 	// secret.
 	ErrSecret = errors.New("wrong secret, or not a codis node")
 	// ErrOtherCluster is returned when the other side is a node of another cluster.
-	ErrOtherCluster = errors.New("the node there belongs to another cluster")
+	ErrOtherCluster = errors.New("the peer belongs to another cluster")
 	// ErrRecovered is returned when this node's cluster was recovered without it, and
 	// the other side belongs to the recovered cluster.
-	ErrRecovered = errors.New("the cluster of this node was recovered without it")
+	ErrRecovered = errors.New("the cluster was recovered without this node")
 	// ErrOtherNode is returned when another node is at the address.
 	ErrOtherNode = errors.New("another node is at this address")
 	// ErrVersion is returned when the other side speaks another version of the
 	// challenge.
-	ErrVersion = errors.New("the node there speaks another version of the peer protocol")
+	ErrVersion = errors.New("the peer uses a different version of the peer protocol")
 )
 
 // hello is C's message.

@@ -153,7 +153,7 @@ func (p *Port) accept() {
 		}
 		if err != nil {
 			// Most likely there are no file descriptors left: wait until some are closed.
-			p.cfg.Logger.Warn("can't accept a peer", "error", err)
+			p.cfg.Logger.Warn("cannot accept a peer connection", "error", err)
 			time.Sleep(50 * time.Millisecond)
 			continue
 		}
@@ -213,7 +213,7 @@ func (p *Port) logStranger(raw net.Conn, err error) {
 	if errors.Is(err, net.ErrClosed) || now-last < 60 || !p.lastLog.CompareAndSwap(last, now) {
 		return
 	}
-	p.cfg.Logger.Warn("a connection to the peer port was refused", "from", raw.RemoteAddr().String(), "reason", err, "refused_so_far", count)
+	p.cfg.Logger.Warn("rejected a connection to the peer port", "from", raw.RemoteAddr().String(), "reason", err, "refused_so_far", count)
 }
 
 // Dial connects to the node with that identity at an address where it is expected.

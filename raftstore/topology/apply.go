@@ -62,9 +62,9 @@ func (s *State) check(index uint64, c Command) *Error {
 	case c.Body == nil:
 		return refuse(CodeBadArg, "the command has no body")
 	case index <= s.Epoch:
-		return refuse(CodeStale, "entry %d is behind epoch %d", index, s.Epoch)
+		return refuse(CodeStale, "entry %d is not newer than epoch %d", index, s.Epoch)
 	case c.ExpectEpoch != 0 && c.ExpectEpoch != s.Epoch:
-		return refuse(CodeStale, "the cluster has changed: epoch %d, expected %d", s.Epoch, c.ExpectEpoch).hint("look again and repeat the command")
+		return refuse(CodeStale, "the cluster has changed: epoch %d, expected %d", s.Epoch, c.ExpectEpoch).hint("check the current state and retry")
 	}
 	if _, first := c.Body.(ClusterInit); s.ClusterID == "" && !first {
 		return refuse(CodeBadArg, "the cluster has no ID yet")

@@ -37,7 +37,7 @@ func (f *Format) UnmarshalJSON(data []byte) error {
 		return err
 	}
 	if Format(number) < oldestFormat || Format(number) > StateFormat {
-		return fmt.Errorf("format %d, this version knows %d to %d", number, oldestFormat, StateFormat)
+		return fmt.Errorf("format %d, this version supports %d to %d", number, oldestFormat, StateFormat)
 	}
 	*f = Format(number)
 	return nil
@@ -62,8 +62,8 @@ func (s *State) Admit(c Command) error {
 	if _, first := c.Body.(ClusterInit); first || c.Body == nil || c.Needs() <= s.Format {
 		return nil
 	}
-	return refuse(CodeUpgrade, "%s needs format %d, the cluster goes by format %d while nodes of an older version are members", c.Body.word(), c.Needs(), s.Format).
-		hint("upgrade every node, CODIS.NODES shows their versions; the cluster follows by itself")
+	return refuse(CodeUpgrade, "%s needs format %d, but the cluster uses format %d until all nodes are upgraded", c.Body.word(), c.Needs(), s.Format).
+		hint("upgrade every node (CODIS.NODES shows their versions); the storage format is then upgraded automatically")
 }
 
 // The first entry of a log sets the format: its writer is the only member.
@@ -86,10 +86,10 @@ func (b FormatRaise) describe(*State) string {
 
 func (b FormatRaise) apply(s *State, _ Command, _ uint64) *Error {
 	if b.Format <= s.Format {
-		return refuse(CodeStale, "the cluster goes by format %d already", s.Format)
+		return refuse(CodeStale, "the cluster already uses format %d", s.Format)
 	}
 	if b.Format > StateFormat {
-		return refuse(CodeBadArg, "format %d is not known here", b.Format)
+		return refuse(CodeBadArg, "format %d is not supported", b.Format)
 	}
 	s.Format = b.Format
 	return nil

@@ -44,7 +44,7 @@ func (b GroupAdd) apply(s *State, _ Command, index uint64) *Error {
 		return refuse(CodeBadArg, "group ID %d must be between 1 and %d", b.ID, MaxGroupID)
 	}
 	if _, ok := s.Groups[b.ID]; ok {
-		return refuse(CodeExists, "group %d exists already", b.ID).hint("CODIS.GROUP ATTACH %d addr adds a server to it", b.ID)
+		return refuse(CodeExists, "group %d already exists", b.ID).hint("add a server to it with CODIS.GROUP ATTACH %d addr", b.ID)
 	}
 	if len(b.Servers) == 0 {
 		return refuse(CodeBadArg, "group %d needs a master", b.ID)
@@ -82,12 +82,12 @@ func (b GroupDel) apply(s *State, c Command, _ uint64) *Error {
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Jobs)) {
 		if j := s.Jobs[id]; !j.State.Finished() && j.names(b.ID) {
-			return refuse(CodeBusy, "group %d is in job %d", b.ID, id).hint("CODIS.JOB %d shows it; wait for its end, or CODIS.JOB %d CANCEL", id, id)
+			return refuse(CodeBusy, "group %d is in use by job %d", b.ID, id).hint("wait for the job to finish (see CODIS.JOB %d), or run CODIS.JOB %d CANCEL", id, id)
 		}
 	}
 	if owned := s.slotsOf(b.ID); owned > 0 {
 		return refuse(CodeBusy, "group %d has %d slots", b.ID, owned).
-			hint("CODIS.REBALANCE WEIGHT %d 0 moves them to the other groups, CODIS.MIGRATE start end gid moves a range", b.ID)
+			hint("migrate them to the other groups with CODIS.REBALANCE WEIGHT %d 0, or by range with CODIS.MIGRATE start end gid", b.ID)
 	}
 	delete(s.Groups, b.ID)
 	return nil
@@ -148,10 +148,10 @@ func (b ServerAttach) apply(s *State, c Command, index uint64) *Error {
 		return err
 	}
 	if owner, _, ok := s.FindServer(b.Server.Addr); ok {
-		return refuse(CodeExists, "server %s is in group %d already", b.Server.Addr, owner)
+		return refuse(CodeExists, "server %s is already in group %d", b.Server.Addr, owner)
 	}
 	if len(group.Servers) >= MaxServers {
-		return refuse(CodeBusy, "group %d has %d servers already", group.ID, MaxServers)
+		return refuse(CodeBusy, "group %d already has %d servers", group.ID, MaxServers)
 	}
 	group.Servers = append(slices.Clone(group.Servers), b.Server)
 	group.Epoch = index
@@ -185,12 +185,12 @@ func (b ServerDetach) apply(s *State, c Command, index uint64) *Error {
 	}
 	if group.Master == b.Addr {
 		return refuse(CodeBusy, "server %s is the master of group %d", b.Addr, group.ID).
-			hint("CODIS.GROUP PROMOTE %d addr makes another server the master; CODIS.GROUP DEL %d deletes a group that owns no slot", group.ID, group.ID)
+			hint("promote another server with CODIS.GROUP PROMOTE %d addr, or delete a group without slots with CODIS.GROUP DEL %d", group.ID, group.ID)
 	}
 	// Before format 5 a move went on only while all replicas followed.
 	if job, moving := s.underWay(group.ID); moving && !b.Force && s.Format < 5 {
-		return refuse(CodeBusy, "job %d moves slots of group %d", job, group.ID).
-			hint("wait for its end, or CODIS.JOB %d CANCEL; CODIS.GROUP DETACH %d %s FORCE if that server is gone for good", job, group.ID, b.Addr)
+		return refuse(CodeBusy, "job %d is migrating slots of group %d", job, group.ID).
+			hint("wait for the job to finish, or run CODIS.JOB %d CANCEL; if the server is permanently lost, run CODIS.GROUP DETACH %d %s FORCE", job, group.ID, b.Addr)
 	}
 	group.Servers = slices.Delete(slices.Clone(group.Servers), at, at+1)
 	// Nobody looks at a detached server any more, so what it lost can't be measured.
@@ -260,7 +260,7 @@ func (s *State) group(id int, c Command) (Group, *Error) {
 	}
 	if c.ExpectGroupEpoch != 0 && c.ExpectGroupEpoch != group.Epoch {
 		return Group{}, refuse(CodeStale, "group %d has changed: epoch %d, expected %d", id, group.Epoch, c.ExpectGroupEpoch).
-			hint("look again and repeat the command")
+			hint("check the current state and retry")
 	}
 	return group, nil
 }
@@ -272,7 +272,7 @@ func (s *State) server(id int, addr string, c Command) (Group, int, *Error) {
 	}
 	at := group.serverAt(addr)
 	if at < 0 {
-		return Group{}, 0, refuse(CodeNoServer, "group %d has no server %s", id, clip(addr)).hint("CODIS.GROUPS lists them")
+		return Group{}, 0, refuse(CodeNoServer, "group %d has no server %s", id, clip(addr)).hint("see CODIS.GROUPS")
 	}
 	return group, at, nil
 }
@@ -288,7 +288,7 @@ func (s *State) slotsOf(group int) int {
 }
 
 func noGroup(id int) *Error {
-	return refuse(CodeNoGroup, "there is no group %d", id).hint("CODIS.GROUPS lists them")
+	return refuse(CodeNoGroup, "there is no group %d", id).hint("see CODIS.GROUPS")
 }
 
 func (v Server) check() *Error {

@@ -13,10 +13,10 @@ func (s *State) CheckInvariants() error {
 	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 
 	if s.Format < oldestFormat || s.Format > StateFormat {
-		bad("state format %d, this version knows %d to %d", s.Format, oldestFormat, StateFormat)
+		bad("state format %d, this version supports %d to %d", s.Format, oldestFormat, StateFormat)
 	}
 	if s.ClusterID == "" && (s.Epoch != 0 || len(s.Nodes)+len(s.Groups)+len(s.Jobs)+len(s.Settings) > 0) {
-		bad("a cluster without an ID has contents")
+		bad("the cluster has no ID but is not empty")
 	}
 	// The other checks rely on valid ranges.
 	if s.checkRanges(bad); len(errs) > 0 {
@@ -49,7 +49,7 @@ func (s *State) checkSlots(bad func(string, ...any)) {
 			continue
 		}
 		if _, ok := s.Groups[slot.Group]; !ok {
-			bad("slot %d is at group %d, which does not exist", i, slot.Group)
+			bad("slot %d belongs to group %d, which does not exist", i, slot.Group)
 		}
 		switch slot.Phase {
 		case PhaseServing:
@@ -198,7 +198,7 @@ func (j Job) checkSelf(bad func(string, ...any)) {
 	switch j.State {
 	case JobRunning, JobPaused, JobCancelling:
 		if j.EndEpoch != 0 || j.EndedAt != 0 {
-			bad("job %d is %s, but has an end", j.ID, j.State)
+			bad("job %d is %s, but has an end time", j.ID, j.State)
 		}
 	case JobDone, JobCancelled, JobFailed:
 		if len(j.Batches) > 0 || j.EndEpoch <= j.ID {
@@ -249,7 +249,7 @@ func (s *State) checkBatches(j Job, plan [SlotCount]SlotMove, bad func(string, .
 	last := j.ID
 	for _, b := range j.Batches {
 		if b.Epoch <= last || b.Epoch > s.Epoch {
-			bad("job %d has a batch of epoch %d behind %d", j.ID, b.Epoch, last)
+			bad("job %d has a batch of epoch %d after %d", j.ID, b.Epoch, last)
 		}
 		last = b.Epoch
 		from, to := b.Pair()

@@ -333,7 +333,7 @@ func (p *BatchPhase) UnmarshalText(text []byte) error {
 
 func decodeWord[T ~string](into *T, text []byte, known ...T) error {
 	if !slices.Contains(known, T(text)) {
-		return fmt.Errorf("unknown word %q", clip(string(text)))
+		return fmt.Errorf("unknown value %q", clip(string(text)))
 	}
 	*into = T(text)
 	return nil

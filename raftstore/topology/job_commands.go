@@ -28,7 +28,7 @@ func (b JobCreate) apply(s *State, c Command, index uint64) *Error {
 		return refuse(CodeBadArg, "the job has no kind")
 	}
 	if b.Options.KeysPerSecond < 0 || b.Options.BytesPerSecond < 0 {
-		return refuse(CodeBadArg, "a rate can't be below 0")
+		return refuse(CodeBadArg, "a rate cannot be negative")
 	}
 	if err := s.checkMovable(b.Moves); err != nil {
 		return err
@@ -63,7 +63,7 @@ func (s *State) checkMovable(moves []SlotMove) *Error {
 			}
 			if slot := s.Slots[i]; slot.Phase != PhaseServing || slot.Group != m.From {
 				return refuse(CodeStale, "slot %d is %s, group %d, not served by group %d", i, slot.Phase, slot.Group, m.From).
-					hint("CODIS.SLOTS lists them")
+					hint("see CODIS.SLOTS")
 			}
 		}
 	}
@@ -71,15 +71,15 @@ func (s *State) checkMovable(moves []SlotMove) *Error {
 }
 
 func slotInJob(slot int, job uint64) *Error {
-	return refuse(CodeBusy, "slot %d is in job %d", slot, job).
-		hint("CODIS.JOB %d shows it; wait for its end, or CODIS.JOB %d CANCEL", job, job)
+	return refuse(CodeBusy, "slot %d is in use by job %d", slot, job).
+		hint("wait for the job to finish (see CODIS.JOB %d), or run CODIS.JOB %d CANCEL", job, job)
 }
 
 // checkMoves refuses moves that are wrong in every state: no ranges, equal groups,
 // or a slot that is there twice.
 func checkMoves(moves []SlotMove) *Error {
 	if len(moves) == 0 || len(moves) > SlotCount {
-		return refuse(CodeBadArg, "there must be 1 to %d moves, not %d", SlotCount, len(moves))
+		return refuse(CodeBadArg, "expected 1 to %d slot ranges, got %d", SlotCount, len(moves))
 	}
 	var seen [SlotCount]bool
 	for _, m := range moves {
@@ -87,11 +87,11 @@ func checkMoves(moves []SlotMove) *Error {
 			return err
 		}
 		if m.From == m.To {
-			return refuse(CodeBadArg, "%s: that is where they are", m)
+			return refuse(CodeBadArg, "%s: source and target are the same", m)
 		}
 		for i := m.Start; i <= m.End; i++ {
 			if seen[i] {
-				return refuse(CodeBadArg, "slot %d is there twice", i)
+				return refuse(CodeBadArg, "slot %d is listed twice", i)
 			}
 			seen[i] = true
 		}
@@ -152,11 +152,11 @@ func (b JobSetState) apply(s *State, c Command, index uint64) *Error {
 	}
 	switch {
 	case b.State != JobRunning && b.State != JobPaused && b.State != JobCancelling && b.State != JobFailed:
-		return refuse(CodeBadArg, "a job can't be set to %q", clip(string(b.State)))
+		return refuse(CodeBadArg, "a job cannot be set to %q", clip(string(b.State)))
 	case j.State == JobCancelling && b.State != JobCancelling:
 		return refuse(CodeBusy, "job %d is being cancelled", j.ID)
 	case b.State == JobFailed && len(j.Batches) > 0:
-		return refuse(CodeBusy, "job %d has %d batches under way", j.ID, len(j.Batches)).hint("CODIS.JOB %d CANCEL ends them", j.ID)
+		return refuse(CodeBusy, "job %d has %d batches in progress", j.ID, len(j.Batches)).hint("stop them with CODIS.JOB %d CANCEL", j.ID)
 	}
 	if b.State == JobCancelling && j.State != JobCancelling {
 		for _, batch := range j.Batches {
@@ -200,7 +200,7 @@ func (b JobReport) apply(s *State, c Command, _ uint64) *Error {
 
 func (p JobProgress) check() *Error {
 	if p.Keys < 0 || p.Bytes < 0 || p.KeysPerSecond < 0 || p.ETA < -1 || p.SlotsDone < 0 || p.SlotsDone > p.SlotsTotal {
-		return refuse(CodeBadArg, "the progress is not one: %+v", p)
+		return refuse(CodeBadArg, "invalid progress: %+v", p)
 	}
 	return nil
 }
@@ -256,7 +256,7 @@ func (s *State) forgetJobs() {
 }
 
 func noJob(id uint64) *Error {
-	return refuse(CodeNoJob, "there is no job %d", id).hint("CODIS.JOBS lists them")
+	return refuse(CodeNoJob, "there is no job %d", id).hint("see CODIS.JOBS")
 }
 
 // plainText makes text fit for one line of a table.
@@ -295,7 +295,7 @@ func (b JobLimit) apply(s *State, _ Command, _ uint64) *Error {
 		return err
 	}
 	if b.KeysPerSecond < 0 || b.BytesPerSecond < 0 {
-		return refuse(CodeBadArg, "a rate can't be below 0")
+		return refuse(CodeBadArg, "a rate cannot be negative")
 	}
 	j.Options.KeysPerSecond, j.Options.BytesPerSecond = b.KeysPerSecond, b.BytesPerSecond
 	s.Jobs[j.ID] = j
@@ -330,7 +330,7 @@ func (b JobForce) apply(s *State, _ Command, index uint64) *Error {
 		forced = forced || batch.Phase == BatchCopying // it needs no word: what is lost is copied again
 	}
 	if !forced {
-		return refuse(CodeBusy, "job %d has no slots under way that could have lost anything", j.ID).hint("CODIS.JOB %d shows it", j.ID)
+		return refuse(CodeBusy, "job %d has no batch in progress that can be forced", j.ID).hint("see CODIS.JOB %d", j.ID)
 	}
 	s.Jobs[j.ID] = j
 	return nil

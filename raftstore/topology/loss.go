@@ -90,8 +90,11 @@ func (w *LostWrites) String() string {
 	return text
 }
 
-// String returns the loss in words. It does not name the promotion.
-func (l Loss) String() string {
+// String describes the loss without naming the promotion.
+func (l Loss) String() string { return reworded.Replace(l.stored()) }
+
+// stored returns the frozen text for the history; see reworded.
+func (l Loss) stored() string {
 	var parts []string
 	switch {
 	case l.Bytes < 0:
@@ -102,7 +105,7 @@ func (l Loss) String() string {
 		parts = append(parts, fmt.Sprintf("%d bytes of writes", l.Bytes))
 	}
 	if l.Writes == nil && l.AtMost != nil {
-		parts = append(parts, l.AtMost.String())
+		parts = append(parts, l.AtMost.stored())
 	}
 	if l.Note != "" {
 		parts = append(parts, l.Note)
@@ -112,7 +115,7 @@ func (l Loss) String() string {
 
 func (l Loss) check() *Error {
 	if l.Bytes < -1 {
-		return refuse(CodeBadArg, "%d bytes lost", l.Bytes)
+		return refuse(CodeBadArg, "invalid loss of %d bytes", l.Bytes)
 	}
 	if err := l.AtMost.check(); err != nil {
 		return err
@@ -144,7 +147,9 @@ type Bound struct {
 // those count whose place in the history is not known.
 const whyAtMost = " (an upper bound, counted from one probe of the old master to the next: most likely fewer)"
 
-func (b *Bound) String() string {
+func (b *Bound) String() string { return reworded.Replace(b.stored()) }
+
+func (b *Bound) stored() string {
 	switch {
 	case b.Nodes == 0:
 		return "no node can tell how many answered writes are lost at most"
@@ -158,7 +163,7 @@ func (b *Bound) String() string {
 
 func (b *Bound) check() *Error {
 	if b != nil && (b.Writes < 0 || b.Nodes < 0 || b.Silent < 0) {
-		return refuse(CodeBadArg, "%d writes lost at most, of %d nodes and %d silent ones", b.Writes, b.Nodes, b.Silent)
+		return refuse(CodeBadArg, "invalid loss bound: %d writes, %d reporting nodes, %d unreachable nodes", b.Writes, b.Nodes, b.Silent)
 	}
 	return nil
 }
@@ -174,7 +179,7 @@ type ForkBounded struct {
 func (b ForkBounded) word() string { return "fork-bounded" }
 
 func (b ForkBounded) describe(*State) string {
-	return fmt.Sprintf("group %d: change of master %d: %s", b.Group, b.Epoch, &b.AtMost)
+	return fmt.Sprintf("group %d: change of master %d: %s", b.Group, b.Epoch, b.AtMost.stored())
 }
 
 func (b ForkBounded) apply(s *State, c Command, _ uint64) *Error {
@@ -184,7 +189,7 @@ func (b ForkBounded) apply(s *State, c Command, _ uint64) *Error {
 	}
 	at := slices.IndexFunc(group.Forks, func(f Fork) bool { return f.Epoch == b.Epoch })
 	if at < 0 || group.Forks[at].AtMost != nil {
-		return refuse(CodeStale, "group %d has no fork of epoch %d without a bound", b.Group, b.Epoch)
+		return refuse(CodeStale, "group %d has no divergence point of epoch %d without a loss bound", b.Group, b.Epoch)
 	}
 	if err := b.AtMost.check(); err != nil {
 		return err
@@ -215,9 +220,9 @@ func (b ForkMeasured) word() string { return "fork-measured" }
 func (b ForkMeasured) describe(*State) string {
 	l := Loss{Bytes: b.LostBytes, Writes: b.Lost, Note: b.Note}
 	if b.LostBytes < 0 {
-		return fmt.Sprintf("group %d: what change of master %d lost %s", b.Group, b.Epoch, l)
+		return fmt.Sprintf("group %d: what change of master %d lost %s", b.Group, b.Epoch, l.stored())
 	}
-	return fmt.Sprintf("group %d: change of master %d lost %s", b.Group, b.Epoch, l)
+	return fmt.Sprintf("group %d: change of master %d lost %s", b.Group, b.Epoch, l.stored())
 }
 
 func (b ForkMeasured) apply(s *State, c Command, _ uint64) *Error {
@@ -227,7 +232,7 @@ func (b ForkMeasured) apply(s *State, c Command, _ uint64) *Error {
 	}
 	at := slices.IndexFunc(group.Forks, func(f Fork) bool { return f.Epoch == b.Epoch })
 	if at < 0 {
-		return refuse(CodeStale, "group %d has no fork of epoch %d", b.Group, b.Epoch)
+		return refuse(CodeStale, "group %d has no divergence point of epoch %d", b.Group, b.Epoch)
 	}
 	l := Loss{Epoch: b.Epoch, From: group.Forks[at].Addr, At: c.At, Bytes: b.LostBytes, Writes: b.Lost, AtMost: group.Forks[at].AtMost, Note: clip(b.Note)}
 	if err := l.check(); err != nil {

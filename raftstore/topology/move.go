@@ -84,7 +84,7 @@ func (b SlotsRelease) apply(s *State, _ Command, _ uint64) *Error {
 		return err
 	}
 	if j.Batches[at].Was != 0 {
-		return refuse(CodeBusy, "batch %d of job %d was turned round and has to go on", b.Epoch, b.Job)
+		return refuse(CodeBusy, "batch %d of job %d was reversed and must be completed", b.Epoch, b.Job)
 	}
 	from, _ := j.Batches[at].Pair()
 	s.serve(j.Batches[at], from)
@@ -162,9 +162,9 @@ func (s *State) promotedSince(m SlotMove, epoch uint64) *Error {
 	for _, id := range []int{m.From, m.To} {
 		switch g := s.Groups[id]; {
 		case g.Promotion != nil:
-			return refuse(CodeStale, "group %d is getting another master", id)
+			return refuse(CodeStale, "a failover or switchover of group %d is in progress", id)
 		case g.Promoted > epoch:
-			return refuse(CodeStale, "group %d has got another master", id)
+			return refuse(CodeStale, "the master of group %d has changed", id)
 		}
 	}
 	return nil
@@ -237,7 +237,7 @@ func (b SlotsReverse) apply(s *State, _ Command, index uint64) *Error {
 	}
 	batch := j.Batches[at]
 	if j.State != JobCancelling || batch.Was != 0 {
-		return refuse(CodeStale, "batch %d of job %d is not to be turned round", b.Epoch, b.Job)
+		return refuse(CodeStale, "batch %d of job %d cannot be reversed", b.Epoch, b.Job)
 	}
 	if err := s.promotedSince(batch.Ranges[0], math.MaxUint64); err != nil {
 		return err

@@ -54,11 +54,11 @@ func (s *State) begin(job uint64, b Batch) *Error {
 	}
 	for _, m := range b.Ranges {
 		if m.From != first.From || m.To != first.To {
-			return refuse(CodeBadArg, "a batch has one pair of groups, not %s and %s", first, m)
+			return refuse(CodeBadArg, "a batch must have one source and one target, got %s and %s", first, m)
 		}
 		for i := m.Start; i <= m.End; i++ {
 			if next[i] != m.To || s.Slots[i].Group != m.From {
-				return refuse(CodeStale, "slot %d from group %d to group %d is not left to move in job %d", i, m.From, m.To, j.ID)
+				return refuse(CodeStale, "slot %d from group %d to group %d is not pending in job %d", i, m.From, m.To, j.ID)
 			}
 		}
 	}

@@ -7,18 +7,47 @@ import (
 	"strings"
 )
 
-// The entries of the history are the same at nodes of all versions, so what they say can't be changed. These are told in
-// another way.
+// reworded translates stored history text for display. Nodes of all versions derive the same entries from the Raft log,
+// so the stored text is frozen. At each position, the first matching phrase wins.
+var reworded = strings.NewReplacer(
+	"what change of master ", "the data loss of promotion ",
+	" lost can't be told", " is unknown",
+	"can't be told", "unknown",
+	"change of master ", "promotion ",
+	" is given up: ", " was aborted: ",
+	" begins, by force", " begins, forced",
+	"slots were on hold for", "requests were paused for",
+	"no node can tell how many answered writes are lost at most", "the number of lost acknowledged writes is unknown",
+	"no answered write is lost", "no acknowledged write was lost",
+	"answered writes are lost", "acknowledged writes were lost",
+	"had answered are lost", "had acknowledged were lost",
+	whyAtMost+", and what ", " (an upper bound, probably fewer), plus any made through ",
+	whyAtMost, " (an upper bound from the last probes of the old master, probably fewer)",
+	" more had answered is not known", " unreachable node(s)",
+	"all nodes know format", "all nodes support format",
+	"the cluster goes by it from now on", "storage format upgraded",
+	" may move ", " rate limits: ",
+	"as many keys as the settings allow", "default for keys",
+	"as many bytes as the settings allow", "default for bytes",
+	"keys a second", "keys per second",
+	"bytes a second", "bytes per second",
+	" ranges more", " more ranges",
+	"goes on by force, whatever its servers have lost", "was forced to continue despite possible data loss",
+	"by force: what is at group", "forced: the data in group",
+	"turned round: ", "reversed: ",
+	"made, with which a node can join until", "created, valid for one join until",
+)
+
 var (
 	recordedText = regexp.MustCompile(`^(group \d+: server \S+ is )version \S*, run [^ ,]*(?:, zone (.+))?$`) // see ServerUpdate
 	unknownText  = regexp.MustCompile(`^(group \d+: )what (change of master \d+) lost can't be told`)         // see ForkMeasured
 )
 
-// News returns the history as people want to read it, the oldest change first. It leaves out what the leader records of a
-// server for itself: a restart has an entry of its own. What stays is a new zone.
+// News returns the history for display, oldest change first. It omits server metadata updates, except for zone changes:
+// a restart has its own entry.
 func (s *State) News() []Change {
 	news := make([]Change, 0, len(s.History))
-	zones, nothing := map[string]string{}, (&Bound{Nodes: 1}).String()
+	zones, nothing := map[string]string{}, (&Bound{Nodes: 1}).stored()
 	for _, c := range s.History {
 		if m := recordedText.FindStringSubmatch(c.What); m != nil {
 			server, zone := m[1], m[2]
@@ -37,6 +66,9 @@ func (s *State) News() []Change {
 			c.What = fmt.Sprintf("job %d to %s", c.Epoch, what)
 		}
 		news = append(news, c)
+	}
+	for i := range news {
+		news[i].What = reworded.Replace(news[i].What)
 	}
 	return news
 }

@@ -28,9 +28,9 @@ func TestNews(t *testing.T) {
 	}
 	if want := []string{
 		"3 group 1: server a:1 is in zone east side", "5 group 1: server a:1 is in no zone",
-		"6 group 1: change of master 3: no answered write is lost",
-		"7 group 1: what change of master 3 lost can't be told, but no answered write is lost; it has restarted",
-		"8 " + some.describe(s), "9 " + unknown(4).describe(s),
+		"6 group 1: promotion 3: no acknowledged write was lost",
+		"7 group 1: the data loss of promotion 3 is unknown, but no acknowledged write was lost; it has restarted",
+		"8 group 1: promotion 4: " + some.AtMost.String(), "9 group 1: the data loss of promotion 4 is unknown; it has restarted",
 		"10 job 10 to migrate 2 slots: slots 1-2 from group 1 to group 2", "11 group 7 deleted",
 	}; !slices.Equal(got, want) {
 		t.Errorf("got  %q\nwant %q", got, want)

@@ -27,7 +27,7 @@ func (b ClusterInit) describe(*State) string {
 
 func (b ClusterInit) apply(s *State, c Command, _ uint64) *Error {
 	if s.ClusterID != "" {
-		return refuse(CodeExists, "the cluster has the ID %s already", s.ClusterID)
+		return refuse(CodeExists, "the cluster already has the ID %s", s.ClusterID)
 	}
 	if b.ClusterID == "" {
 		return refuse(CodeBadArg, "the cluster ID is empty")
@@ -65,7 +65,7 @@ func (b NodeJoin) apply(s *State, c Command, index uint64) *Error {
 	if old, ok := s.Nodes[b.Node.ID]; ok {
 		if old.Incarnation != b.Node.Incarnation {
 			return refuse(CodeExists, "node ID %s is taken by the node at %s", old.ID, old.Addr).
-				hint("choose another ID, or run CODIS.NODE REMOVE %s if that node is gone for good", old.ID)
+				hint("choose another ID, or run CODIS.NODE REMOVE %s if that node is permanently lost", old.ID)
 		}
 		return NodeAnnounce(b).apply(s, c, index)
 	}
@@ -118,7 +118,7 @@ func (b NodeRemove) apply(s *State, _ Command, _ uint64) *Error {
 		return noNode(b.ID)
 	}
 	if node.Voter && s.Voters() == 1 {
-		return refuse(CodeBusy, "node %s is the last voter", b.ID).hint("a cluster can't go on without it; let another node join first")
+		return refuse(CodeBusy, "node %s is the last voter", b.ID).hint("a cluster needs at least one voter; add another node first")
 	}
 	delete(s.Nodes, b.ID)
 	return nil
@@ -153,7 +153,7 @@ func (b NodeSetVoter) apply(s *State, _ Command, _ uint64) *Error {
 	case node.Voter == b.Voter:
 		return nil
 	case b.Voter && s.Voters() == MaxVoters:
-		return refuse(CodeBusy, "there are %d voters already", MaxVoters)
+		return refuse(CodeBusy, "the cluster already has %d voters", MaxVoters)
 	case !b.Voter && s.Voters() == 1:
 		return refuse(CodeBusy, "node %s is the last voter", b.ID)
 	}
@@ -174,7 +174,7 @@ func (s *State) Voters() int {
 }
 
 func noNode(id string) *Error {
-	return refuse(CodeNoNode, "there is no node %q", clip(id)).hint("CODIS.NODES lists them")
+	return refuse(CodeNoNode, "there is no node %q", clip(id)).hint("see CODIS.NODES")
 }
 
 // CheckNode says why a node can't be part of a state.
@@ -227,7 +227,7 @@ func Recover(s *State, r Recovery) (*State, error) {
 	node, ok := s.Nodes[r.NodeID]
 	switch {
 	case !ok:
-		return nil, fmt.Errorf("node %s is not in its own table", r.NodeID)
+		return nil, fmt.Errorf("node %s is not a member in its own cluster state", r.NodeID)
 	case r.Epoch <= s.Epoch:
 		return nil, fmt.Errorf("epoch %d does not come after %d", r.Epoch, s.Epoch)
 	}
@@ -242,7 +242,7 @@ func Recover(s *State, r Recovery) (*State, error) {
 		next.Groups[id] = g
 	}
 	left := slices.DeleteFunc(slices.Sorted(maps.Keys(s.Nodes)), func(id string) bool { return id == node.ID })
-	what := fmt.Sprintf("cluster %s recovered as %s from node %s alone, with epoch %d; left behind: %s",
+	what := fmt.Sprintf("cluster %s recovered as %s from node %s at epoch %d; removed nodes: %s",
 		s.ClusterID, r.ClusterID, node.ID, s.Epoch, orNone(strings.Join(left, " ")))
 	next.History = appendBounded(next.History, Change{Epoch: r.Epoch, At: r.At, Who: clip(r.Who), What: clip(what)}, MaxHistory)
 	return next, next.CheckInvariants()

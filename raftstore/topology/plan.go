@@ -15,7 +15,7 @@ func PlanAssignAuto(s *State) ([]SlotRange, error) {
 		return nil, nil
 	}
 	if len(s.Groups) == 0 {
-		return nil, refuse(CodeNoGroup, "there is no group to assign slots to").hint("make one with CODIS.GROUP ADD")
+		return nil, refuse(CodeNoGroup, "there is no group to assign slots to").hint("create one with CODIS.GROUP ADD")
 	}
 	groups := slices.Sorted(maps.Keys(s.Groups))
 	quota := s.fill(groups, free)
@@ -78,16 +78,16 @@ func PlanMigrate(s *State, start, end, to int) ([]SlotMove, error) {
 		case jobs[i] != 0:
 			return nil, slotInJob(i, jobs[i])
 		case slot.Phase == PhaseUnassigned:
-			return nil, refuse(CodeBusy, "slot %d is unassigned", i).hint("CODIS.ASSIGN gives it to a group; there is nothing to move")
+			return nil, refuse(CodeBusy, "slot %d is unassigned", i).hint("there is nothing to migrate; assign it with CODIS.ASSIGN")
 		case slot.Group != to:
 			moves = appendMove(moves, i, slot.Group, to)
 		}
 	}
 	switch {
 	case len(moves) == 0 && start == end:
-		return nil, refuse(CodeExists, "slot %d is at group %d already", start, to)
+		return nil, refuse(CodeExists, "slot %d already belongs to group %d", start, to)
 	case len(moves) == 0:
-		return nil, refuse(CodeExists, "slots %d-%d are at group %d already", start, end, to)
+		return nil, refuse(CodeExists, "slots %d-%d already belong to group %d", start, end, to)
 	}
 	return moves, nil
 }
@@ -105,10 +105,10 @@ func PlanMigrateCount(s *State, m MigrateCount) ([]SlotMove, error) {
 		}
 	}
 	if m.Count < 1 || m.Count > SlotCount {
-		return nil, refuse(CodeBadArg, "%d slots can't be moved, want 1 to %d", m.Count, SlotCount)
+		return nil, refuse(CodeBadArg, "cannot migrate %d slots, expected 1 to %d", m.Count, SlotCount)
 	}
 	if m.From == m.To {
-		return nil, refuse(CodeBadArg, "the slots of group %d are there already", m.From)
+		return nil, refuse(CodeBadArg, "group %d is both source and target", m.From)
 	}
 	jobs := s.reserved()
 	var free []int
@@ -118,7 +118,7 @@ func PlanMigrateCount(s *State, m MigrateCount) ([]SlotMove, error) {
 		}
 	}
 	if len(free) < m.Count {
-		return nil, refuse(CodeBusy, "group %d has %d slots that no job has, not %d", m.From, len(free), m.Count).hint("CODIS.GROUPS and CODIS.JOBS list them")
+		return nil, refuse(CodeBusy, "group %d has only %d slots that are not in a job, %d were requested", m.From, len(free), m.Count).hint("see CODIS.GROUPS and CODIS.JOBS")
 	}
 	var moves []SlotMove
 	for _, i := range free[len(free)-m.Count:] {

@@ -113,8 +113,8 @@ func (g Group) promoting() *Error {
 	if g.Promotion == nil {
 		return nil
 	}
-	return refuse(CodeBusy, "group %d is getting %s as its master (%s)", g.ID, g.Promotion.To, g.Promotion.Kind).
-		hint("it takes seconds; CODIS.GROUPS shows it")
+	return refuse(CodeBusy, "group %d is promoting %s to master (%s)", g.ID, g.Promotion.To, g.Promotion.Kind).
+		hint("retry in a few seconds; CODIS.GROUPS shows the progress")
 }
 
 // serverAt returns the index of a server in the group; -1 if the group does not have
@@ -143,11 +143,11 @@ func (s *State) checkPromotion(g Group, bad func(string, ...any)) {
 		bad("group %d: its master is listed as diverged", g.ID)
 	}
 	if len(g.Forks) > MaxForks {
-		bad("group %d has %d forks", g.ID, len(g.Forks))
+		bad("group %d has %d divergence points", g.ID, len(g.Forks))
 	}
 	for i, f := range g.Forks {
 		if f.Epoch == 0 || f.Epoch > g.Promoted || i > 0 && f.Epoch <= g.Forks[i-1].Epoch {
-			bad("group %d, promoted at %d, has a fork of epoch %d", g.ID, g.Promoted, f.Epoch)
+			bad("group %d, promoted at %d, has a divergence point of epoch %d", g.ID, g.Promoted, f.Epoch)
 		}
 		if err := f.check(); err != nil {
 			bad("group %d: %w", g.ID, err)
@@ -167,15 +167,15 @@ func (s *State) checkPromotion(g Group, bad func(string, ...any)) {
 func (t Promotion) check(g Group) *Error {
 	switch {
 	case !slices.Contains([]PromotionKind{PromotionFailover, PromotionSwitchover, PromotionReplace}, t.Kind):
-		return refuse(CodeBadArg, "promotion of kind %q", clip(string(t.Kind)))
+		return refuse(CodeBadArg, "invalid promotion kind %q", clip(string(t.Kind)))
 	case t.From != g.Master:
 		return refuse(CodeStale, "%s is not the master of group %d, %s is", clip(t.From), g.ID, g.Master)
 	case t.From == t.To && t.Kind != PromotionReplace:
-		return refuse(CodeBadArg, "%s is the master of group %d already", t.To, g.ID)
+		return refuse(CodeBadArg, "%s is already the master of group %d", t.To, g.ID)
 	case g.serverAt(t.To) < 0:
-		return refuse(CodeNoServer, "group %d has no server %s", g.ID, clip(t.To)).hint("CODIS.GROUPS lists them")
+		return refuse(CodeNoServer, "group %d has no server %s", g.ID, clip(t.To)).hint("see CODIS.GROUPS")
 	case t.Joined && t.Kind != PromotionReplace:
-		return refuse(CodeBadArg, "a promotion of kind %s takes no new server", t.Kind)
+		return refuse(CodeBadArg, "a promotion of kind %s cannot add a server", t.Kind)
 	}
 	return checkWords(word{"run ID", t.FromRunID})
 }
@@ -185,7 +185,7 @@ func (f Fork) check() *Error {
 		return asRefusal(err)
 	}
 	if f.Offset < 0 || f.Seen < 0 {
-		return refuse(CodeBadArg, "a fork at offset %d, seen at %d", f.Offset, f.Seen)
+		return refuse(CodeBadArg, "invalid divergence point: offset %d, last seen offset %d", f.Offset, f.Seen)
 	}
 	if err := f.AtMost.check(); err != nil {
 		return err
@@ -244,7 +244,7 @@ func (b PromotionBegin) apply(s *State, c Command, index uint64) *Error {
 	}
 	if b.Server != nil {
 		if b.Kind != PromotionReplace || b.Server.Addr != b.To {
-			return refuse(CodeBadArg, "only a replacement brings a server of its own")
+			return refuse(CodeBadArg, "only a replacement can add a server")
 		}
 		if group.serverAt(b.To) < 0 {
 			if err := (ServerAttach{Group: b.Group, Server: *b.Server}).apply(s, Command{}, index); err != nil {
@@ -329,7 +329,7 @@ func (b PromotionDone) apply(s *State, c Command, index uint64) *Error {
 	}
 	promotion := group.Promotion
 	if b.Server.Addr != promotion.To {
-		return refuse(CodeBadArg, "promotion %d is about %s, not %s", b.Epoch, promotion.To, clip(b.Server.Addr))
+		return refuse(CodeBadArg, "promotion %d promotes %s, not %s", b.Epoch, promotion.To, clip(b.Server.Addr))
 	}
 	if err := b.Server.check(); err != nil {
 		return err
@@ -338,7 +338,7 @@ func (b PromotionDone) apply(s *State, c Command, index uint64) *Error {
 		return err
 	}
 	if b.PauseMS < 0 {
-		return refuse(CodeBadArg, "a hold of %d ms", b.PauseMS)
+		return refuse(CodeBadArg, "invalid pause of %d ms", b.PauseMS)
 	}
 	at := group.serverAt(promotion.To)
 	group.Servers = slices.Clone(group.Servers)
@@ -347,7 +347,7 @@ func (b PromotionDone) apply(s *State, c Command, index uint64) *Error {
 	group.Servers[at].Zone = zone
 	if b.Fork != nil {
 		if b.Fork.Addr != promotion.From || b.Fork.Epoch != promotion.Epoch {
-			return refuse(CodeBadArg, "the fork of promotion %d is that of %s, not of %s", b.Epoch, promotion.From, clip(b.Fork.Addr))
+			return refuse(CodeBadArg, "the divergence point of promotion %d belongs to %s, not to %s", b.Epoch, promotion.From, clip(b.Fork.Addr))
 		}
 		if err := b.Fork.check(); err != nil {
 			return err
@@ -389,7 +389,7 @@ func (o *Origin) check() *Error {
 	case o == nil:
 		return nil
 	case o.ReplID == "" || o.Offset < 0:
-		return refuse(CodeBadArg, "a history that comes from %q at offset %d", clip(o.ReplID), o.Offset)
+		return refuse(CodeBadArg, "invalid previous replication ID %q at offset %d", clip(o.ReplID), o.Offset)
 	}
 	return checkWords(word{"replication ID", o.ReplID})
 }

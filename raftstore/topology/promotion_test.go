@@ -125,7 +125,7 @@ func TestLosses(t *testing.T) {
 	s = mustApply(t, s, ForkMeasured{Group: 7, Epoch: last, LostBytes: -1, Note: "it was restarted"})
 	all := s.Groups[7].Losses
 	restarted, before := all[MaxLosses-1], all[MaxLosses-2]
-	if len(all) != MaxLosses || restarted.String() != "can't be told; at most 9 writes that 2 nodes had answered are lost (an upper bound, counted from one probe of the old master to the next: most likely fewer), and what 1 more had answered is not known; it was restarted" ||
+	if len(all) != MaxLosses || restarted.String() != "unknown; at most 9 writes that 2 nodes had acknowledged were lost (an upper bound, probably fewer), plus any made through 1 unreachable node(s); it was restarted" ||
 		before.String() != `70 bytes of writes: 2 writes, 1 deletion (by a client, or of a key that expired), keys "a\xff" "b" (database 3) "c" (database unknown); it hung` {
 		t.Errorf("losses %v", all)
 	}

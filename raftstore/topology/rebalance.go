@@ -40,10 +40,10 @@ func newRebalance(s *State, weights map[int]int) (*rebalance, error) {
 		}
 	}
 	if len(r.ids) == 0 {
-		return nil, refuse(CodeNoGroup, "there is no group").hint("make one with CODIS.GROUP ADD")
+		return nil, refuse(CodeNoGroup, "there is no group").hint("create one with CODIS.GROUP ADD")
 	}
 	if sum == 0 {
-		return nil, refuse(CodeBadArg, "no group has a weight above 0, so the slots have nowhere to go")
+		return nil, refuse(CodeBadArg, "at least one group must have a weight above 0")
 	}
 	jobs := s.reserved()
 	for i, id := range s.destinations() {

@@ -22,7 +22,7 @@ func (r *rebalance) setLoads(s *State, in RebalanceInput) error {
 				continue
 			}
 			if !ok {
-				return refuse(CodeBadArg, "the load of group %d is not known", id)
+				return refuse(CodeBadArg, "the load of group %d is unknown", id)
 			}
 			if one, ok := load.Slots[i]; ok {
 				r.load[i] = pick(one.Keys, one.Bytes)

@@ -95,7 +95,7 @@ func CheckSettings(list []SettingSet) error {
 			return err
 		}
 		if named[one.Name] {
-			return refuse(CodeBadArg, "setting %s is named twice", one.Name)
+			return refuse(CodeBadArg, "setting %s is specified twice", one.Name)
 		}
 		named[one.Name] = true
 	}

@@ -33,7 +33,7 @@ func (b SlotsAssign) describe(*State) string {
 
 func (b SlotsAssign) apply(s *State, c Command, _ uint64) *Error {
 	if len(b.Ranges) == 0 || len(b.Ranges) > SlotCount {
-		return refuse(CodeBadArg, "there must be 1 to %d ranges of slots, not %d", SlotCount, len(b.Ranges))
+		return refuse(CodeBadArg, "expected 1 to %d slot ranges, got %d", SlotCount, len(b.Ranges))
 	}
 	for _, r := range b.Ranges {
 		if err := checkSlotRange(r.Start, r.End); err != nil {
@@ -45,7 +45,7 @@ func (b SlotsAssign) apply(s *State, c Command, _ uint64) *Error {
 		for i := r.Start; i <= r.End; i++ {
 			if owner := s.Slots[i]; owner.Phase != PhaseUnassigned {
 				return refuse(CodeBusy, "slot %d is %s, group %d", i, owner.Phase, owner.Group).
-					hint("CODIS.ASSIGN takes unassigned slots only; CODIS.SLOTS lists them")
+					hint("CODIS.ASSIGN accepts only unassigned slots; see CODIS.SLOTS")
 			}
 			s.Slots[i] = Slot{Phase: PhaseServing, Group: r.Group}
 		}

@@ -23,7 +23,7 @@ func CheckNodeID(id string) error {
 	}
 	for _, r := range id {
 		if r > unicode.MaxASCII || !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("._-", r) {
-			return refuse(CodeBadArg, "node ID %q may hold only letters, digits, '.', '-' and '_'", id)
+			return refuse(CodeBadArg, "node ID %q may contain only letters, digits, '.', '-' and '_'", id)
 		}
 	}
 	return nil

@@ -41,7 +41,7 @@ func NewToken(random string) string {
 func ReadToken(text string) (name, key string, err error) {
 	name, random, _ := strings.Cut(text, "-")
 	if random == "" || NewToken(random) != text {
-		return "", "", refuse(CodeBadArg, "the token is mistyped or cut short").hint("copy all that CODIS.NODE TOKEN has printed")
+		return "", "", refuse(CodeBadArg, "the token is mistyped or truncated").hint("copy the complete token from CODIS.NODE TOKEN")
 	}
 	return name, hashOfToken("key", random), nil
 }
@@ -73,13 +73,13 @@ func (b TokenAdd) apply(s *State, c Command, _ uint64) *Error {
 	maps.Copy(tokens, s.Tokens)
 	maps.DeleteFunc(tokens, func(_ string, t Token) bool { return t.Until+tokenMemory.Milliseconds() < c.At })
 	if _, taken := tokens[b.Name]; taken {
-		return refuse(CodeExists, "there is a token %s already", b.Name)
+		return refuse(CodeExists, "token %s already exists", b.Name)
 	}
 	if len(b.Name) != tokenName || len(b.Key) != 2*sha256.Size {
-		return refuse(CodeBadArg, "this is no token")
+		return refuse(CodeBadArg, "invalid token")
 	}
 	if len(tokens) >= MaxTokens {
-		return refuse(CodeBusy, "%d tokens have been made lately", MaxTokens).hint("each is forgotten a day after it has run out; make those of many nodes run out sooner")
+		return refuse(CodeBusy, "the limit of %d tokens is reached", MaxTokens).hint("tokens are deleted a day after they expire; use shorter lifetimes when adding many nodes")
 	}
 	tokens[b.Name] = Token{Key: b.Key, Until: b.Until}
 	s.Tokens = tokens
@@ -115,9 +115,9 @@ func (b TokenUse) apply(s *State, c Command, _ uint64) *Error {
 	case token.Incarnation == b.Incarnation:
 		return nil
 	case token.Incarnation != "":
-		refusal = refuse(CodeBadArg, "node %s has used token %s already, and a token works once", token.Node, b.Name)
+		refusal = refuse(CodeBadArg, "node %s has already used token %s, and tokens are single-use", token.Node, b.Name)
 	case token.Until <= c.At:
-		refusal = refuse(CodeBadArg, "token %s ran out at %s", b.Name, atMinute(token.Until))
+		refusal = refuse(CodeBadArg, "token %s expired at %s", b.Name, atMinute(token.Until))
 	default:
 		tokens := maps.Clone(s.Tokens)
 		token.Node, token.Incarnation = b.Node, b.Incarnation
@@ -125,7 +125,7 @@ func (b TokenUse) apply(s *State, c Command, _ uint64) *Error {
 		s.Tokens = tokens
 		return nil
 	}
-	return refusal.hint("CODIS.NODE TOKEN makes another one")
+	return refusal.hint("create a new one with CODIS.NODE TOKEN")
 }
 
 func atMinute(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02 15:04 UTC") }

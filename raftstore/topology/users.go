@@ -53,9 +53,9 @@ func (b UserSet) apply(s *State, _ Command, _ uint64) *Error {
 	case len(b.Rules) > maxRules:
 		return refuse(CodeBadArg, "the rules of user %s have more than %d bytes", b.Name, maxRules)
 	case s.Users[b.Name] != b.Was:
-		return refuse(CodeStale, "user %s has changed meanwhile", b.Name).hint("look again and repeat the command")
+		return refuse(CodeStale, "user %s was modified concurrently", b.Name).hint("check the current state and retry")
 	case b.Was == "" && len(s.Users) >= MaxUsers:
-		return refuse(CodeBadArg, "there are %d users already", MaxUsers)
+		return refuse(CodeBadArg, "the limit of %d users is reached", MaxUsers)
 	}
 	users := maps.Clone(s.Users)
 	if users == nil {

@@ -305,7 +305,7 @@ func plain(ctx context.Context, err error) error {
 		return errors.New("the server closed the connection")
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		return fmt.Errorf("no answer in time: %w", os.ErrDeadlineExceeded)
+		return fmt.Errorf("timed out: %w", os.ErrDeadlineExceeded)
 	}
 	var op *net.OpError
 	if errors.As(err, &op) && !secure.Refused(err) {

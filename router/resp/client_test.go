@@ -266,7 +266,7 @@ func TestClientContext(t *testing.T) {
 		s.Pause(t)
 		defer s.Continue(t)
 		o := resp.ClientOptions{Addr: s.Addr, DB: 1, Timeout: 50 * time.Millisecond}
-		if _, err := resp.Dial(t.Context(), o); !errors.Is(err, os.ErrDeadlineExceeded) || !strings.Contains(err.Error(), s.Addr+": SELECT: no answer in time") {
+		if _, err := resp.Dial(t.Context(), o); !errors.Is(err, os.ErrDeadlineExceeded) || !strings.Contains(err.Error(), s.Addr+": SELECT: timed out") {
 			t.Errorf("got %v", err)
 		}
 	})

@@ -142,7 +142,7 @@ func explainAuth(o ClientOptions, err error) error {
 	case strings.Contains(se.Text, "no password is set") || strings.Contains(se.Text, "without any password configured"):
 		hint = "a password was given, but the server has none set"
 	case o.User != "" && strings.Contains(se.Text, "wrong number of arguments"):
-		hint = "the server is older than Redis 6 and has no users, give a password only"
+		hint = "the server is older than Redis 6 and has no ACL users, specify only a password"
 	default:
 		return fmt.Errorf("%s: AUTH: %w", o.Addr, refusal)
 	}
