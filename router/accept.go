@@ -157,9 +157,9 @@ func clientFiles() int {
 	return max(1, files-min(ownFiles, files/2))
 }
 
-// maxClients is the setting maxclients, or as many as there are descriptors for.
+// MaxClients is the setting maxclients, or as many as there are descriptors for.
 func (r *Router) maxClients() int {
-	return min(r.table.Load().limits.maxClients, r.files)
+	return min(r.table.Load().Limits.MaxClients, r.files)
 }
 
 // checkFiles warns when a table wants more clients than there are descriptors for.

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"codis/router/command"
+	"codis/router/internal/routing"
+	"codis/router/internal/scripts"
 	"codis/router/resp"
 )
 
@@ -26,9 +28,9 @@ const (
 func (r *Router) Answer(question [][]byte) []byte {
 	switch {
 	case len(question) == 2 && string(question[0]) == questionScript:
-		return r.scripts.text(string(question[1]))
+		return r.scripts.Text(string(question[1]))
 	case string(question[0]) == questionForget:
-		r.scripts.forget()
+		r.scripts.Flush()
 	case string(question[0]) == questionUsage:
 		ctx, cancel := context.WithTimeout(r.ctx, questionTimeout)
 		defer cancel()
@@ -76,25 +78,25 @@ func (s *session) findScript(srv *server, cmd *command.Command, sha []byte) (fou
 	}
 	l, name := s.l, strings.ToLower(string(sha))
 	b, err := s.connection(srv, cmd)
-	if err != nil || b.hasScript(sha) || l.r.scripts.text(name) != nil || s.haveAsked(name) {
+	if err != nil || b.scripts.Has(&l.r.scripts, sha) || l.r.scripts.Text(name) != nil || s.haveAsked(name) {
 		return true
 	}
 	learn := func(text []byte) bool {
-		if shaOf(text) != name {
+		if scripts.SHA(text) != name {
 			return false
 		}
-		l.r.scripts.learnUsed(text)
+		l.r.scripts.AddEvaluated(text)
 		return true
 	}
 	s.askNodes(learn, func() {
-		if l.r.scripts.text(name) != nil || b.state == backendClosed {
+		if l.r.scripts.Text(name) != nil || b.state == backendClosed {
 			s.goOn(name)
 			return
 		}
 		q := l.newRequest(nil, 0) // the server may still have it from a node that has gone
 		q.readonly, q.then = true, func(l *loop, q *request, reply []byte) {
 			if string(reply) == "*1\r\n:1\r\n" {
-				b.noteScript(name)
+				b.scripts.Add(&l.r.scripts, name)
 			}
 			l.freeRequest(q)
 			s.goOn(name)
@@ -111,10 +113,10 @@ func (s *session) killScripts(cmd *command.Command, args [][]byte) {
 	r, words := s.l.r, []string{string(args[0]), string(args[1])}
 	s.inBackground(cmd, func(ctx context.Context) []byte {
 		t := r.table.Load()
-		replies := make([]string, len(t.targets))
+		replies := make([]string, len(t.Targets))
 		var wg sync.WaitGroup
-		for i, at := range t.targets {
-			wg.Go(func() { replies[i] = killAt(ctx, at, t.limits, words) })
+		for i, at := range t.Targets {
+			wg.Go(func() { replies[i] = killAt(ctx, at, t.Limits, words) })
 		}
 		wg.Wait()
 		slices.SortStableFunc(replies, func(a, b string) int { return killRank(a) - killRank(b) })
@@ -129,9 +131,9 @@ func (s *session) killScripts(cmd *command.Command, args [][]byte) {
 }
 
 // killAt returns the server's error, "" if it has killed a script.
-func killAt(ctx context.Context, at target, limits limits, words []string) string {
+func killAt(ctx context.Context, at routing.Target, limits routing.Limits, words []string) string {
 	client, err := resp.Dial(ctx, resp.ClientOptions{
-		Addr: at.addr, User: at.user, Password: at.password, TLS: at.tls, DialTimeout: limits.dialTimeout, Timeout: limits.backendTimeout,
+		Addr: at.Addr, User: at.User, Password: at.Password, TLS: at.TLS, DialTimeout: limits.DialTimeout, Timeout: limits.BackendTimeout,
 	})
 	if err != nil {
 		return "ERR " + err.Error()

@@ -55,7 +55,7 @@ func (s *session) auth(cmd *command.Command, args [][]byte) {
 // checkPassword authenticates the session, or returns the refusal. It takes the
 // same time whatever the password is.
 func (s *session) checkPassword(user string, given []byte) (refusal []byte) {
-	if who := s.l.table.users.byName[user]; who != nil {
+	if who := s.l.table.Users.ByName[user]; who != nil {
 		if !who.Knows(given) {
 			return []byte(wrongPassText)
 		}
@@ -126,7 +126,7 @@ func (s *session) changeProtocol(cmd *command.Command, args [][]byte) {
 		case err != nil:
 			s.answer(cmd, []byte("-ERR Protocol version is not an integer or out of range\r\n"))
 			return
-		case version != 2 && version != 3 || version == 3 && !s.l.table.resp3:
+		case version != 2 && version != 3 || version == 3 && !s.l.table.RESP3:
 			s.answer(cmd, []byte("-NOPROTO unsupported protocol version\r\n"))
 			return
 		}

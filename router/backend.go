@@ -6,6 +6,10 @@ import (
 	"math"
 	"time"
 
+	"codis/router/internal/buffer"
+	"codis/router/internal/routing"
+	"codis/router/internal/scripts"
+	"codis/router/internal/stats"
 	"codis/router/resp"
 )
 
@@ -34,8 +38,7 @@ const (
 	// directRequest is that for requests. It is larger, since those of many clients leave together: a server that gets them
 	// one by one wakes up for each.
 	directRequest = 80 << 10
-	// readAlone is the size in bytes from which a request or reply is read alone.
-	readAlone = 32 << 10
+
 	// backendQueueLimit bounds the bytes that wait for one backend connection; a
 	// single command may exceed it.
 	backendQueueLimit = 256 << 20
@@ -144,7 +147,7 @@ type backend struct {
 	// window is for servers with an output limit.
 	window window
 	// scripts are those that need not be loaded there.
-	scripts loadedScripts
+	scripts scripts.Loaded
 	// transacts says that the server takes MULTI and EXEC from this connection.
 	transacts bool
 	// events are the keyspace events that the server was told to give, if it is a listener.
@@ -203,7 +206,7 @@ func (b *backend) begin() {
 
 // failed is called in the loop when the connection could not be made.
 func (b *backend) failed(err error) {
-	b.srv.stats.dialErrors++
+	b.srv.stats.DialErrors++
 	b.srv.backOff(err)
 	b.drop(err)
 }
@@ -214,8 +217,8 @@ func (b *backend) send(q *request, raw []byte) {
 	if len(raw) >= largeRequest/2 { // see isLarge
 		b.sentLarge = true
 	}
-	if b.out == nil && len(raw) > maxPooled {
-		b.out = b.l.pool.hold(raw)
+	if b.out == nil && len(raw) > buffer.MaxPooled {
+		b.out = b.l.pool.Hold(raw)
 		b.markDirty()
 		return
 	}
@@ -228,9 +231,9 @@ func (b *backend) send(q *request, raw []byte) {
 		return
 	}
 	if b.out == nil && len(raw) >= directWrite && len(raw) < directRequest {
-		b.out = b.l.pool.get(4 * len(raw)) // others are likely to follow, and to grow would copy this one again
+		b.out = b.l.pool.Get(4 * len(raw)) // others are likely to follow, and to grow would copy this one again
 	}
-	b.out = b.l.pool.append(b.out, raw)
+	b.out = b.l.pool.Append(b.out, raw)
 	b.markDirty()
 }
 
@@ -249,7 +252,7 @@ func (b *backend) busy() bool {
 
 // queueLimit is the queue size from which a shared connection takes only small requests, so that a server that hangs
 // leaves half of the memory budget to the others.
-func (l *loop) queueLimit() int { return l.share(int(min(l.table.limits.nodeMemory/2, math.MaxInt))) }
+func (l *loop) queueLimit() int { return l.share(int(min(l.table.Limits.NodeMemory/2, math.MaxInt))) }
 
 func (b *backend) markDirty() {
 	if !b.dirty {
@@ -277,14 +280,14 @@ func (b *backend) flush() {
 // writeNow writes what is pending and then raw, with one system call. The
 // connection keeps a copy of what the kernel does not take.
 func (b *backend) writeNow(raw []byte) {
-	b.srv.stats.bytesOut += uint64(len(b.out) + len(raw))
-	if len(b.out) > maxPooled {
+	b.srv.stats.BytesOut += uint64(len(b.out) + len(raw))
+	if len(b.out) > buffer.MaxPooled {
 		b.l.writeHuge(b.conn, b.out)
 		b.conn.WriteBoth(raw, nil)
 	} else {
 		b.conn.WriteBoth(b.out, raw)
 	}
-	b.l.pool.put(b.out)
+	b.l.pool.Put(b.out)
 	b.out = nil
 	b.unsent = b.conn.Unsent()
 }
@@ -295,7 +298,7 @@ func (b *backend) writeWhole(s *session, raw []byte) {
 	if len(b.out) > 0 {
 		b.writeNow(nil)
 	}
-	b.srv.stats.bytesOut += uint64(len(raw))
+	b.srv.stats.BytesOut += uint64(len(raw))
 	if b.conn.Give(raw) {
 		s.in = nil
 		b.l.giver = nil
@@ -340,14 +343,14 @@ func (b *backend) Room() (space []byte, more bool) {
 	if need := b.scan.Need(); len(b.in) > 0 && b.in[0] == '$' && need >= directWrite {
 		return b.in[len(b.in):min(need, cap(b.in))], more
 	} else if len(b.in) > 0 {
-		return room(b.in, cap(b.in)), more // of others nobody knows how much follows
+		return buffer.Room(b.in, cap(b.in)), more // of others nobody knows how much follows
 	}
 	size := b.expected
 	if b.passes && passable(b.fifo.peek()) {
 		size = peekSize
 	}
 	if size > 0 && b.in == nil {
-		b.in = b.l.pool.get(size)
+		b.in = b.l.pool.Get(size)
 	}
 	return b.in[:min(size, cap(b.in))], more
 }
@@ -355,7 +358,7 @@ func (b *backend) Room() (space []byte, more bool) {
 // Readable hands the replies in data to the requests that wait for them.
 func (b *backend) Readable(data []byte) {
 	b.progress = b.l.now
-	b.srv.stats.bytesIn += uint64(len(data))
+	b.srv.stats.BytesIn += uint64(len(data))
 	defer b.l.checkMemory()
 	if len(b.in) > 0 || b.skipped != nil {
 		if data = b.gatherHuge(data); len(data) == 0 {
@@ -363,7 +366,7 @@ func (b *backend) Readable(data []byte) {
 		}
 	}
 	if b.in != nil {
-		b.in = b.l.pool.gather(b.in, data, b.scan.Need())
+		b.in = b.l.pool.Gather(b.in, data, b.scan.Need())
 		data = b.in
 	}
 	used, last, writes := 0, 0, uint64(0)
@@ -400,13 +403,13 @@ func (b *backend) Readable(data []byte) {
 			b.proven = true
 			b.srv.failures, b.srv.lastErr = 0, nil
 		}
-		if n > maxPooled && b.in != nil {
-			b.l.pool.retire(b.in)
+		if n > buffer.MaxPooled && b.in != nil {
+			b.l.pool.Retire(b.in)
 			b.in = nil
 		}
 		q, reply := b.fifo.pop(), data[used:used+n]
 		took := b.l.now - q.start
-		b.srv.stats.observe(took, reply)
+		b.srv.stats.Observe(took, reply)
 		writes += answeredWrites(q, reply)
 		if took+q.waited >= b.l.slowerThan {
 			b.srv.noteSlow(q)
@@ -436,7 +439,7 @@ func (b *backend) Readable(data []byte) {
 	}
 	b.keep(data, used)
 	if used > 0 {
-		b.passes, b.expected = last >= passedLeast && last <= passedMost, expect(last)
+		b.passes, b.expected = last >= passedLeast && last <= passedMost, buffer.Expect(last)
 	}
 	if b.in != nil {
 		b.pass()
@@ -452,14 +455,14 @@ func (b *backend) keep(data []byte, used int) {
 	switch {
 	case b.in == nil:
 		if len(rest) > 0 {
-			b.in = b.l.pool.gather(nil, rest, b.scan.Need())
+			b.in = b.l.pool.Gather(nil, rest, b.scan.Need())
 		}
 	case len(rest) == 0:
-		b.l.pool.put(b.in)
+		b.l.pool.Put(b.in)
 		b.in = nil
-	case used > 0 && cap(b.in) > maxPooled:
-		b.l.pool.put(b.in)
-		b.in = b.l.pool.append(nil, rest)
+	case used > 0 && cap(b.in) > buffer.MaxPooled:
+		b.l.pool.Put(b.in)
+		b.in = b.l.pool.Append(nil, rest)
 	case used > 0:
 		b.in = b.in[:copy(b.in, rest)]
 	}
@@ -473,7 +476,7 @@ func (b *backend) drop(err error) {
 	}
 	sent := b.state == backendReady && err != errBackendNoLease
 	large := err == errLargeClosed || err == errLargeEvicted
-	if sent && !b.proven && !large && !b.srv.retired && b.srv.role != roleAbandoned {
+	if sent && !b.proven && !large && !b.srv.retired && b.srv.role != routing.RoleAbandoned {
 		b.srv.backOff(errBackendUnproven)
 	}
 	b.state = backendClosed
@@ -500,7 +503,7 @@ func (b *backend) drop(err error) {
 	for q := b.fifo.pop(); q != nil; q = b.fifo.pop() {
 		q.lost = true
 		q.large = large
-		b.srv.stats.lost[why]++
+		b.srv.stats.Lost[why]++
 		if b.l.now-q.start+q.waited >= b.l.slowerThan {
 			b.srv.noteSlow(q)
 		}
@@ -513,29 +516,29 @@ func (b *backend) drop(err error) {
 			b.l.complete(q, text)
 		}
 	}
-	b.l.pool.put(b.out)
-	b.l.pool.put(b.in)
+	b.l.pool.Put(b.out)
+	b.l.pool.Put(b.in)
 	b.out, b.in = nil, nil
 }
 
 // lossOf is why the requests of a connection that ends with err got no reply; sent
 // says whether they may have reached the server.
-func lossOf(err error, sent bool) loss {
+func lossOf(err error, sent bool) stats.Loss {
 	switch {
 	case !sent:
-		return lossUnsent
+		return stats.LossUnsent
 	case errors.Is(err, errBackendTimeout):
-		return lossTimeout
+		return stats.LossTimeout
 	case errors.Is(err, errBackendGarbage):
-		return lossGarbage
+		return stats.LossGarbage
 	}
-	return lossClosed
+	return stats.LossClosed
 }
 
 // check is called at every tick: a connection that owes replies and moves no
 // byte for timeout is given up.
 func (b *backend) check(timeout time.Duration) {
-	if b.state == backendUnrecorded && b.l.now-b.opening >= int64(b.l.table.limits.holdDeadline) {
+	if b.state == backendUnrecorded && b.l.now-b.opening >= int64(b.l.table.Limits.HoldDeadline) {
 		b.refuse()
 	}
 	if b.state != backendReady || b.fifo.len() == 0 {
@@ -548,7 +551,7 @@ func (b *backend) check(timeout time.Duration) {
 		b.unsent, b.missing, b.progress = unsent, missing, b.l.now
 	}
 	if b.durable != nil {
-		timeout += b.l.table.limits.durableTimeout
+		timeout += b.l.table.Limits.DurableTimeout
 	}
 	if b.l.now-max(b.progress, b.fifo.peek().start) < int64(timeout) {
 		return

@@ -10,11 +10,11 @@ import (
 // dial runs on a goroutine: it connects, authenticates, names the connection and
 // selects the database, and hands the socket to the loop, which calls opened.
 func (b *backend) dial(ctx context.Context) {
-	limits := &b.l.r.table.Load().limits
+	limits := &b.l.r.table.Load().Limits
 	opts := resp.ClientOptions{
-		Addr: b.srv.addr, User: b.srv.user, Password: b.srv.password, TLS: b.srv.tls,
+		Addr: b.srv.Addr, User: b.srv.User, Password: b.srv.Password, TLS: b.srv.TLS,
 		Name: b.l.r.connName(), DB: b.lane.db(), Protocol: b.lane.protocol(),
-		DialTimeout: limits.dialTimeout, Timeout: limits.dialTimeout,
+		DialTimeout: limits.DialTimeout, Timeout: limits.DialTimeout,
 	}
 	if b.lane == listenerLane {
 		opts.Name = b.l.r.listenerName()
@@ -35,7 +35,7 @@ func (b *backend) connect(ctx context.Context, opts resp.ClientOptions, withScri
 	}
 	b.clientID = replies[0].Int
 	b.transacts = replies[1].Err() == nil && replies[2].Err() == nil
-	if b.runID, err = askRunID(ctx, client); err == nil && withScripts && b.l.r.scripts.load(ctx, client, b.runID) != nil {
+	if b.runID, err = askRunID(ctx, client); err == nil && withScripts && b.l.r.scripts.Preload(ctx, client, b.runID) != nil {
 		// A script may exceed the server's limits. offerScript loads the others on demand.
 		_ = client.Close()
 		return b.connect(ctx, opts, false)

@@ -19,7 +19,7 @@ import (
 // keysOf returns n keys of one group, each with the prefix.
 func keysOf(r *Router, group, n int, prefix string) []string {
 	t := r.table.Load()
-	return resptest.Keys(n, prefix, func(slot int) bool { return t.slots[slot] != nil && t.slots[slot].group == group })
+	return resptest.Keys(n, prefix, func(slot int) bool { return t.Slots[slot] != nil && t.Slots[slot].Group == group })
 }
 
 // withSettings returns the state with settings changed: name, value, name, value.
@@ -301,7 +301,7 @@ func TestBackendBackoff(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			dials = servers[addr].dials
+			dials = servers[addr].Dials
 		}
 		if seconds := time.Since(start).Seconds(); float64(dials) > 7*seconds {
 			t.Errorf("%d dials in %.1f s", dials, seconds)

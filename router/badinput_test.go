@@ -365,7 +365,7 @@ func waitServersIdle(tb testing.TB, r *Router) {
 			tb.Fatal(err)
 		}
 		for _, s := range servers {
-			if s.inflight > 0 {
+			if s.Inflight > 0 {
 				return false
 			}
 		}

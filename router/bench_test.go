@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"codis/raftstore/topology"
+	"codis/router/internal/hotkeys"
+	"codis/router/internal/routing"
 	"codis/router/poll"
 	"codis/router/resp"
 )
@@ -56,16 +58,16 @@ func newSinkLoop(tb testing.TB) (*loop, *session) {
 func newSinkRouter(tb testing.TB, loops int) *Router {
 	r := &Router{cfg: Config{NodeID: "bench", Acked: func(uint64) {}}, drainedEpochs: make([]uint64, loops), log: slog.Default(), state: topology.NewState()}
 	state := newState(tb, "127.0.0.1:1", "127.0.0.1:2")
-	r.table.Store(newTable(state, nil, place{}))
+	r.table.Store(routing.NewTable(state, nil, routing.Location{}))
 	return r
 }
 
 func (r *Router) addSinkLoop(index int, s *session) (*loop, *session) {
 	l := &loop{
 		lease: math.MaxInt64,
-		r:     r, index: index, log: r.log, table: &table{epoch: 1}, scan: new(resp.Scanner),
-		byTarget: make(map[target]*server), sessions: make(map[int64]*session), picked: make(map[int]picked),
-		writes: new(writeCounts), poll: new(poll.Loop),
+		r:     r, index: index, log: r.log, table: &routing.Table{Epoch: 1}, scan: new(resp.Scanner),
+		byTarget: make(map[routing.Target]*server), sessions: make(map[int64]*session), picked: make(map[int]picked),
+		writes: new(hotkeys.WriteCounts), poll: new(poll.Loop),
 	}
 	l.adopt(r.table.Load())
 	for _, srv := range l.servers {
@@ -98,7 +100,7 @@ func benchCases(tb testing.TB) map[string]struct {
 	tb.Helper()
 	_, s := newSinkLoop(tb)
 	owner := func(key string) int {
-		return s.l.table.slots[topology.SlotOf([]byte(key))].master
+		return s.l.table.Slots[topology.SlotOf([]byte(key))].Master
 	}
 	type workload = struct {
 		requests []byte

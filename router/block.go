@@ -77,7 +77,7 @@ func (s *session) block(cmd *command.Command, args [][]byte) (taken bool) {
 	if refusal == nil {
 		refusal = w.checkKeys(args, keys)
 	}
-	if limit := s.l.table.limits.blockedKeys; refusal == nil && s.l.numBlocked+len(keys) > s.l.share(limit) {
+	if limit := s.l.table.Limits.BlockedKeys; refusal == nil && s.l.numBlocked+len(keys) > s.l.share(limit) {
 		refusal = resp.AppendError(nil, fmt.Sprintf("ERR this node has reached its limit of %d keys in blocking commands, see CODIS.CONFIG GET blocked-max-keys", limit))
 	}
 	if refusal != nil {
@@ -89,7 +89,7 @@ func (s *session) block(cmd *command.Command, args [][]byte) (taken bool) {
 	for _, key := range keys {
 		slot := topology.SlotOf(args[key])
 		switch h := s.l.holds[slot]; {
-		case s.l.table.slots[slot] != nil:
+		case s.l.table.Slots[slot] != nil:
 		case h == nil:
 			s.fail(cmd, s.l.noOwner(slot))
 			return true

@@ -3,6 +3,7 @@ package router
 import (
 	"bytes"
 
+	"codis/router/internal/stats"
 	"codis/router/resp"
 )
 
@@ -135,7 +136,7 @@ func isPassing(reply []byte) bool {
 	if reply[0] != '-' {
 		return false
 	}
-	switch errorCodes[errorCode(reply)] {
+	switch stats.ErrorCode(reply) {
 	case "LOADING", "READONLY", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN", "BUSY", "UNBLOCKED", "MISCONF":
 		return true
 	}
@@ -157,11 +158,11 @@ func withKey(key string, reply []byte) []byte {
 // now.
 func (w *blocked) send(slot int, frame []byte, done func(reply []byte, lost bool)) bool {
 	l := w.s.l
-	r := l.table.slots[slot]
+	r := l.table.Slots[slot]
 	if r == nil || !l.leased() && l.bound(w.cmd) {
 		return false
 	}
-	b, err := w.s.connection(l.servers[r.master], w.cmd)
+	b, err := w.s.connection(l.servers[r.Master], w.cmd)
 	if err != nil {
 		return false
 	}

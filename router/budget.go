@@ -6,8 +6,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"codis/router/memory"
 )
 
 // One budget covers the memory that all loops hold for clients. See "Memory" in DESIGN.md.
@@ -29,19 +27,8 @@ const (
 	evictedText = "-OOM this connection needs more memory than the proxy has left (node-memory-limit), closing it\r\n"
 )
 
-// budgetOf returns the budget for a value of node-memory-limit. Garbage can double it, and the rest of the process
-// needs memory too.
-func budgetOf(setting, available int64) int64 {
-	if setting == 0 {
-		return available / 4
-	}
-	return min(setting, available/3)
-}
-
-func nodeBudget(setting int64) int64 { return budgetOf(setting, memory.Available()) }
-
 // MemoryBudget returns how many bytes the node may hold for all clients together.
-func (r *Router) MemoryBudget() int64 { return r.table.Load().limits.nodeMemory }
+func (r *Router) MemoryBudget() int64 { return r.table.Load().Limits.NodeMemory }
 
 // budget is the part of the accounting that the loops share.
 type budget struct {
@@ -75,7 +62,7 @@ type account struct {
 }
 
 func (l *loop) usedMemory() int64 {
-	return l.pool.lent + l.poll.Held() + l.memory.state + int64(l.readBytes)
+	return l.pool.Lent() + l.poll.Held() + l.memory.state + int64(l.readBytes)
 }
 
 func (l *loop) publishMemory() {
@@ -89,16 +76,16 @@ func (l *loop) freeMemory() int64 {
 	if drift := l.usedMemory() - l.memory.published; drift > publishStep || drift < -publishStep {
 		l.publishMemory()
 	}
-	return l.table.limits.nodeMemory - l.r.budget.used.Load()
+	return l.table.Limits.NodeMemory - l.r.budget.used.Load()
 }
 
 // overdraft is how far the node may exceed the budget while another loop evicts a larger client.
-func (l *loop) overdraft() int64 { return l.table.limits.nodeMemory / 3 }
+func (l *loop) overdraft() int64 { return l.table.Limits.NodeMemory / 3 }
 
 // claim reserves n bytes that the caller is about to allocate, until the loop next publishes its usage.
 func (l *loop) claim(n int, overdraft int64) bool {
 	l.publishMemory()
-	if !l.r.budget.reserve(int64(n), l.table.limits.nodeMemory+overdraft) {
+	if !l.r.budget.reserve(int64(n), l.table.Limits.NodeMemory+overdraft) {
 		return false
 	}
 	l.memory.published += int64(n)
@@ -170,7 +157,7 @@ type consumer struct {
 
 // consumers returns the loop's consumers that hold more than their fair share, largest first.
 func (l *loop) consumers() (all []consumer) {
-	share := int(min(fairShare, l.table.limits.nodeMemory/2/max(l.r.clients.Load(), 1)))
+	share := int(min(fairShare, l.table.Limits.NodeMemory/2/max(l.r.clients.Load(), 1)))
 	for _, s := range l.sessions {
 		if held := s.heldMemory(); held > share {
 			all = append(all, consumer{s, held, s.evict})
@@ -200,7 +187,7 @@ func (l *loop) noteHolder(held int) {
 // tickMemory refreshes what the other loops and the metrics know about this loop.
 func (l *loop) tickMemory() {
 	l.publishMemory()
-	if l.freeMemory() < l.table.limits.nodeMemory/4*3 {
+	if l.freeMemory() < l.table.Limits.NodeMemory/4*3 {
 		l.consumers()
 	} else {
 		l.memory.largest.Store(0)
@@ -260,5 +247,5 @@ func (s *session) refuseMemory(wanted int) {
 
 func (s *session) logEviction(held int) {
 	s.l.complain("client closed: the node's memory budget is exhausted (node-memory-limit)",
-		"client", s.addr, "bytes", held, "budget", s.l.table.limits.nodeMemory)
+		"client", s.addr, "bytes", held, "budget", s.l.table.Limits.NodeMemory)
 }

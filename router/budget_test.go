@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"codis/router/internal/cursor"
+	"codis/router/internal/merge"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 	"codis/router/secure"
@@ -35,7 +37,7 @@ func TestDroppedReply(t *testing.T) {
 		{"EVAL", "return {ok = string.rep('x', 1e7)}", "0"},
 	} {
 		w.send(frameOf("INCR", "n") + frameOf(args...) + frameOf("INCR", "n"))
-		if got, want := w.read()+w.read()+w.read(), fmt.Sprintf(":%d\r\n%s:%d\r\n", 2*i+1, droppedText, 2*i+2); got != want {
+		if got, want := w.read()+w.read()+w.read(), fmt.Sprintf(":%d\r\n%s:%d\r\n", 2*i+1, merge.DroppedText, 2*i+2); got != want {
 			t.Errorf("%s: got %.200q", args[0], got)
 		}
 	}
@@ -140,11 +142,11 @@ func TestLargestClientIsEvicted(t *testing.T) {
 }
 
 func TestKeySetDropsDuplicates(t *testing.T) {
-	keys := newKeySet()
+	keys := cursor.NewKeySet()
 	for _, key := range []string{"a", "ab", "", "a", ""} {
-		keys.add(key)
+		keys.Add(key)
 	}
-	if got := string(keys.reply()); got != frameOf("a", "ab", "") {
+	if got := string(keys.Reply()); got != frameOf("a", "ab", "") {
 		t.Errorf("got %q", got)
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"codis/router/acl"
 	"codis/router/command"
+	"codis/router/internal/routing"
 	"codis/router/resp"
 )
 
@@ -116,7 +117,7 @@ func (s *session) describe() string {
 		last = s.lastCommand.Name
 	}
 	flags := "N"
-	if s.readFrom == readReplica || s.readFrom == readNearest {
+	if s.readFrom == routing.ReadReplica || s.readFrom == routing.ReadNearest {
 		flags = "r"
 	}
 	if len(s.subs) > 0 {
@@ -186,7 +187,7 @@ func (f *clientFilter) matches(s *session, me int64) bool {
 
 // parse reads the option pairs of CLIENT KILL and CLIENT LIST. It returns the error reply
 // for the client, or nil.
-func (f *clientFilter) parse(args [][]byte, all *users) []byte {
+func (f *clientFilter) parse(args [][]byte, all *routing.Users) []byte {
 	for len(args) > 0 {
 		if len(args) < 2 {
 			return []byte(syntaxText)
@@ -225,7 +226,7 @@ func (f *clientFilter) parse(args [][]byte, all *users) []byte {
 				return resp.AppendError(nil, fmt.Sprintf("ERR Unknown client type '%.64s'", value))
 			}
 		case "user":
-			if _, known := all.byName[value]; !known && value != defaultUser && value != adminUser {
+			if _, known := all.ByName[value]; !known && value != defaultUser && value != adminUser {
 				return resp.AppendError(nil, fmt.Sprintf("ERR No such user '%.64s'", value))
 			}
 			f.user = value
@@ -254,7 +255,7 @@ func isNumber(b []byte) bool {
 // clientList lists the clients of this node, over all loops.
 func (s *session) clientList(cmd *command.Command, args [][]byte) {
 	filter := clientFilter{only: s.onlyOwn()}
-	if refusal := filter.parse(args[2:], s.l.table.users); refusal != nil {
+	if refusal := filter.parse(args[2:], s.l.table.Users); refusal != nil {
 		s.answer(cmd, refusal)
 		return
 	}
@@ -291,7 +292,7 @@ func (s *session) clientKill(cmd *command.Command, args [][]byte) {
 	oldForm := len(args) == 3
 	if oldForm {
 		filter = clientFilter{addr: string(args[2]), only: s.onlyOwn()}
-	} else if refusal := filter.parse(args[2:], s.l.table.users); refusal != nil {
+	} else if refusal := filter.parse(args[2:], s.l.table.Users); refusal != nil {
 		s.answer(cmd, refusal)
 		return
 	}

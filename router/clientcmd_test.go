@@ -262,7 +262,7 @@ func waitNothingInFlight(t *testing.T, r *Router) {
 			t.Fatal(err)
 		}
 		for _, s := range servers {
-			if s.inflight > 0 {
+			if s.Inflight > 0 {
 				return false
 			}
 		}

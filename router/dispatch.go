@@ -12,6 +12,7 @@ import (
 	"codis/raftstore/topology"
 	"codis/router/acl"
 	"codis/router/command"
+	"codis/router/internal/routing"
 	"codis/router/resp"
 )
 
@@ -217,7 +218,7 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 	} else {
 		if cmd.Flags&(command.FlagScript|command.FlagScriptText) != 0 {
 			if l.sha = args[1]; cmd.Flags.Has(command.FlagScriptText) {
-				l.noteScript(args[1])
+				l.evaluated.Add(&l.r.scripts, args[1])
 			}
 		}
 		var err error
@@ -247,8 +248,8 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 			return true
 		}
 	}
-	if r := l.table.slots[slot]; r != nil {
-		if l.hot != nil && cmd.Flags.Has(command.FlagKeyOnly) && s.usesHot() && s.readHot(cmd, args[cmd.Key], slot, r, frame) {
+	if r := l.table.Slots[slot]; r != nil {
+		if l.hot.serves(s) && cmd.Flags.Has(command.FlagKeyOnly) && l.hot.read(s, cmd, args[cmd.Key], slot, frame) {
 			return true
 		}
 		srv := l.servers[s.pick(r, cmd)]
@@ -312,10 +313,10 @@ func (s *session) permitted(cmd *command.Command) bool {
 
 // switchedOff returns the error for a command that a setting has switched off, else "".
 func (s *session) switchedOff(cmd *command.Command) string {
-	switch limits := &s.l.table.limits; {
-	case cmd.Flags.Has(command.FlagDumpRestore) && !limits.dumpRestore:
+	switch limits := &s.l.table.Limits; {
+	case cmd.Flags.Has(command.FlagDumpRestore) && !limits.DumpRestore:
 		return dumpOffText
-	case cmd.Flags.Has(command.FlagFlush) && !limits.flush:
+	case cmd.Flags.Has(command.FlagFlush) && !limits.Flush:
 		return flushOffText
 	}
 	return ""
@@ -323,20 +324,20 @@ func (s *session) switchedOff(cmd *command.Command) string {
 
 // pick returns the index of the server of a group that answers a command:
 // the master, or for reads what the session or the cluster prefers.
-func (s *session) pick(r *route, cmd *command.Command) int {
+func (s *session) pick(r *routing.Route, cmd *command.Command) int {
 	want := s.readFrom
-	if want == readDefault {
-		want = s.l.table.readFrom
+	if want == routing.ReadDefault {
+		want = s.l.table.ReadFrom
 	}
-	if want == readMaster || cmd.Flags&(command.FlagReadonly|command.FlagMaster) != command.FlagReadonly {
-		return r.master
+	if want == routing.ReadMaster || cmd.Flags&(command.FlagReadonly|command.FlagMaster) != command.FlagReadonly {
+		return r.Master
 	}
-	members := r.replicas
-	if want == readNearest {
-		members = r.nearest
+	members := r.Replicas
+	if want == routing.ReadNearest {
+		members = r.Nearest
 	}
 	if len(members) == 0 {
-		return r.master
+		return r.Master
 	}
 	s.l.nextReplica++
 	return members[s.l.nextReplica%uint64(len(members))]
@@ -374,7 +375,7 @@ func (s *session) newRequest(cmd *command.Command) *request {
 	if s.waitsSince != 0 {
 		q.waited = s.l.now - s.waitsSince
 	}
-	if s.l.slowerThan != noSlowLog {
+	if s.l.slowerThan != routing.NoSlowLog {
 		q.headLen = uint8(copy(q.head[:], s.l.current))
 	}
 	if s.l.tracer.every > 0 {
@@ -397,16 +398,16 @@ func (s *session) forwardAny(cmd *command.Command, frame []byte) (taken bool) {
 	return taken
 }
 
-// anyMaster returns a master. If there is none now, taken says whether the client got an
+// AnyMaster returns a master. If there is none now, taken says whether the client got an
 // error; else the request waits.
 func (s *session) anyMaster(cmd *command.Command) (srv *server, taken bool) {
 	l := s.l
-	if len(l.table.owners) == 0 {
+	if len(l.table.Owners) == 0 {
 		s.fail(cmd, l.noOwner(0))
 		return nil, true
 	}
-	for _, index := range l.table.owners {
-		if srv := l.servers[index]; !slices.Contains(l.table.promoting, srv.group) {
+	for _, index := range l.table.Owners {
+		if srv := l.servers[index]; !slices.Contains(l.table.Promoting, srv.Group) {
 			return srv, false
 		}
 	}
@@ -421,7 +422,7 @@ func (s *session) fail(cmd *command.Command, err error) {
 
 // noOwner says why a slot has no group.
 func (l *loop) noOwner(slot int) error {
-	if l.table.epoch == 0 {
+	if l.table.Epoch == 0 {
 		return errNoTable
 	}
 	return fmt.Errorf("CLUSTERDOWN slot %d is not assigned to a group: see CODIS.SLOTS and CODIS.ASSIGN", slot)

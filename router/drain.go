@@ -27,7 +27,7 @@ func (r *Router) Drain(ctx context.Context) {
 	if r.draining.Swap(true) {
 		return
 	}
-	r.wait(ctx, r.table.Load().limits.drainDelay)
+	r.wait(ctx, r.table.Load().Limits.DrainDelay)
 	r.closeListeners()
 	if !r.startedLoops {
 		return

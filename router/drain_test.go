@@ -43,7 +43,7 @@ func TestStopDelivers(t *testing.T) {
 		stats, err := r.gatherServers(t.Context())
 		sum := 0
 		for _, s := range stats {
-			sum += s.inflight
+			sum += s.Inflight
 		}
 		return err == nil && sum > 200
 	})

@@ -5,6 +5,7 @@ import (
 	"strconv"
 
 	"codis/router/command"
+	"codis/router/internal/routing"
 	"codis/router/resp"
 )
 
@@ -56,18 +57,18 @@ func (b *backend) seal() bool {
 	if d.want > 0 {
 		return false
 	}
-	limits := &b.l.table.limits
-	if !d.writes || limits.durableReplicas == 0 {
+	limits := &b.l.table.Limits
+	if !d.writes || limits.DurableReplicas == 0 {
 		d.writes = false
 		return true
 	}
-	d.want, d.writes = int64(limits.durableReplicas), false
-	wait := resp.AppendCommandStrings(nil, "WAIT", strconv.FormatInt(d.want+d.others, 10), strconv.FormatInt(max(limits.durableTimeout.Milliseconds(), 1), 10))
-	for _, frame := range [][]byte{wait, followersFrame} {
+	d.want, d.writes = int64(limits.DurableReplicas), false
+	wait := resp.AppendCommandStrings(nil, "WAIT", strconv.FormatInt(d.want+d.others, 10), strconv.FormatInt(max(limits.DurableTimeout.Milliseconds(), 1), 10))
+	for _, frame := range [][]byte{wait, infoReplicationFrame} {
 		q := b.l.newRequest(nil, 0)
 		q.isWait = true
 		b.fifo.push(q)
-		b.out = b.l.pool.append(b.out, frame)
+		b.out = b.l.pool.Append(b.out, frame)
 	}
 	return true
 }
@@ -86,7 +87,7 @@ func (b *backend) take(q *request, reply []byte) {
 	case d.want == 0 || q.whole().readonly:
 		b.l.complete(q, reply)
 	default:
-		q.reply = b.l.pool.hold(reply)
+		q.reply = b.l.pool.Hold(reply)
 		d.held = append(d.held, q)
 	}
 }
@@ -98,20 +99,20 @@ func (b *backend) waited(info []byte) {
 	want, asked, reply := d.want, d.want+d.others, d.counted
 	d.want, d.others, d.counted = 0, 0, d.counted[:0]
 	counted, ok := resp.Int(reply)
-	own := b.l.table.counted[b.srv.group].among(parseFollowers(info), counted)
+	own := b.l.table.Members[b.srv.Group].Among(routing.ParseReplicas(info), counted)
 	var shortage []byte
 	switch {
 	case !ok:
-		shortage = resp.AppendError(nil, fmt.Sprintf("NOREPLICAS the write was applied on group %d's master, but WAIT failed: %.200q; a failover may lose it", b.srv.group, reply))
+		shortage = resp.AppendError(nil, fmt.Sprintf("NOREPLICAS the write was applied on group %d's master, but WAIT failed: %.200q; a failover may lose it", b.srv.Group, reply))
 	case own >= want:
-	case counted >= asked && b.l.table.limits.durableReplicas > 0:
+	case counted >= asked && b.l.table.Limits.DurableReplicas > 0:
 		// Other replicas were faster. The held writes join the next batch, whose WAIT asks for more.
 		d.others, d.writes = counted-own, true
 		b.seal()
 		b.writeNow(nil)
 		return
 	default:
-		shortage = resp.AppendError(nil, fmt.Sprintf("NOREPLICAS the write was applied on group %d's master, but only %d of %d replicas acknowledged it in time (durability-replicas, durability-timeout); a failover may lose it", b.srv.group, own, want))
+		shortage = resp.AppendError(nil, fmt.Sprintf("NOREPLICAS the write was applied on group %d's master, but only %d of %d replicas acknowledged it in time (durability-replicas, durability-timeout); a failover may lose it", b.srv.Group, own, want))
 	}
 	b.giveHeld(shortage)
 	b.markDirty()
@@ -131,10 +132,33 @@ func (b *backend) giveHeld(text []byte) {
 		} else {
 			b.l.complete(q, text)
 		}
-		b.l.pool.put(reply)
+		b.l.pool.Put(reply)
 	}
 	clear(held)
 	if b.durable.held == nil {
 		b.durable.held = held[:0]
 	}
+}
+
+var infoReplicationFrame = resp.AppendCommandStrings(nil, "INFO", "replication")
+
+// Acknowledged returns how many writes a server has acknowledged to this node, counting each part of a split write. A
+// write that a client saw succeed is included by the time the node acknowledges the next epoch. It is safe for
+// concurrent use and waits for no loop.
+func (r *Router) Acknowledged(addr string) uint64 { return r.writes.Sum(addr) }
+
+// countWrites adds to the number of writes that the server has answered to this loop.
+func (s *server) countWrites(n uint64) {
+	if n > 0 {
+		s.stats.Writes.Store(s.stats.Writes.Load() + n)
+	}
+}
+
+// answeredWrites returns how many writes a reply tells a client to be done.
+func answeredWrites(q *request, reply []byte) uint64 {
+	whole := q.whole()
+	if whole.readonly || whole.isWait || reply[0] == '-' {
+		return 0
+	}
+	return 1 + uint64(whole.also)
 }

@@ -4,23 +4,13 @@ import (
 	"fmt"
 
 	"codis/router/command"
+	"codis/router/internal/routing"
+	"codis/router/internal/stats"
 )
-
-// holding is what the table says of a slot whose requests wait: it is about to be served by another group, or its group gets
-// another master. Then from and to are the same.
-type holding struct {
-	since    uint64 // the epoch of the entry that made them wait
-	from, to *route
-	// split says that its keys are at both: it is in the middle of a move of the first release.
-	split bool
-	// migrating says that clients have used the target since. A barrier came before that, so what earlier processes of this
-	// node may still have at the servers is no reason to wait.
-	migrating bool
-}
 
 // hold is one loop's view of such a slot.
 type hold struct {
-	holding
+	routing.Hold
 	// arrived says that all keys of a slot that moves are at its target, see cutOver.
 	arrived bool
 	// seen is when this loop first saw the hold.
@@ -36,12 +26,12 @@ type waitingSession struct {
 }
 
 // adoptHolds builds the loop's view of the slots on hold of a new table.
-func (l *loop) adoptHolds(t *table) {
+func (l *loop) adoptHolds(t *routing.Table) {
 	previous := l.holds
-	l.holds = make(map[int]*hold, len(t.holds))
-	for slot, h := range t.holds {
-		next := &hold{holding: h, seen: l.now}
-		if was := previous[slot]; was != nil && was.since == h.since {
+	l.holds = make(map[int]*hold, len(t.Holds))
+	for slot, h := range t.Holds {
+		next := &hold{Hold: h, seen: l.now}
+		if was := previous[slot]; was != nil && was.Since == h.Since {
 			next.seen, next.arrived = was.seen, was.arrived
 		}
 		l.holds[slot] = next
@@ -63,14 +53,14 @@ func (s *session) free(cmd *command.Command, slot int) (free, answered bool) {
 // begins the text of that error.
 func (s *session) waitHeld(cmd *command.Command, since int64, what string) (answered bool) {
 	l := s.l
-	limits := &l.table.limits
-	deadline := since + int64(limits.holdDeadline)
+	limits := &l.table.Limits
+	deadline := since + int64(limits.HoldDeadline)
 	switch {
 	case l.now >= deadline:
-		l.stats.holdRefused[refusedLate]++
+		l.stats.HoldRefused[stats.RefusedLate]++
 		s.fail(cmd, fmt.Errorf("TRYAGAIN %s for longer than hold-deadline, see CODIS.JOBS and CODIS.GROUPS", what))
-	case len(l.waiting) >= limits.holdRequests || l.heldBytes >= limits.holdBytes:
-		l.stats.holdRefused[refusedFull]++
+	case len(l.waiting) >= limits.HoldRequests || l.heldBytes >= limits.HoldBytes:
+		l.stats.HoldRefused[stats.RefusedFull]++
 		s.fail(cmd, fmt.Errorf("TRYAGAIN %s, and the wait queue is full (hold-max-requests, hold-max-bytes)", what))
 	default:
 		s.holdUntil(deadline)
@@ -90,7 +80,7 @@ func (s *session) waitingSince() int64 {
 // holdUntil makes the session's next request wait, at most until deadline.
 func (s *session) holdUntil(deadline int64) {
 	l := s.l
-	l.stats.held++
+	l.stats.Held++
 	s.pause |= pauseHeld
 	l.waiting = append(l.waiting, waitingSession{s, deadline})
 	l.heldBytes += int64(len(s.in) - s.inPos)
@@ -128,10 +118,10 @@ func (l *loop) checkWaiting() {
 // checkDrained tells the router up to which table this loop has drained: for each slot on hold
 // nothing of it is in flight any more.
 func (l *loop) checkDrained() {
-	epoch := l.succeeding(l.table.epoch)
+	epoch := l.succeeding(l.table.Epoch)
 	for slot, h := range l.holds {
 		if l.busy(slot, h) {
-			epoch = min(epoch, h.since-1)
+			epoch = min(epoch, h.Since-1)
 		}
 	}
 	if epoch > l.drained {
@@ -143,7 +133,7 @@ func (l *loop) checkDrained() {
 // busy says whether anything of a slot on hold is under way.
 func (l *loop) busy(slot int, h *hold) bool {
 	return l.inflight[slot]+l.inflight[everySlot] > 0 ||
-		l.servers[h.from.master].mayFlushLate(!h.migrating) || l.servers[h.to.master].mayFlushLate(!h.migrating)
+		l.servers[h.From.Master].mayFlushLate(!format4Migrating(h.Slot)) || l.servers[h.To.Master].mayFlushLate(!format4Migrating(h.Slot))
 }
 
 // noteDrained is called by a loop that has drained up to an epoch; when all have,
@@ -160,4 +150,12 @@ func (r *Router) noteDrained(index int, epoch uint64) {
 		r.acked = least
 		r.cfg.Acked(least)
 	}
+}
+
+// AckedEpoch returns the epoch up to which all loops have drained, as last passed to
+// Config.Acked.
+func (r *Router) AckedEpoch() uint64 {
+	r.ackMu.Lock()
+	defer r.ackMu.Unlock()
+	return r.acked
 }

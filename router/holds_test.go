@@ -11,36 +11,6 @@ import (
 	"codis/router/resp/resptest"
 )
 
-func TestHoldLog(t *testing.T) {
-	t.Parallel()
-	start := time.Now()
-	var h holdLog
-	s := topology.NewState()
-	s.Slots[7] = topology.Slot{Phase: topology.PhaseHolding, Group: 1, Target: 2, Epoch: 10}
-	s.Slots[8] = s.Slots[7]
-	s.Groups[3] = topology.Group{ID: 3, Promotion: &topology.Promotion{Epoch: 11}}
-	h.see(start, s)
-	h.see(start.Add(time.Second), s)
-	if len(h.since) != 2 || h.lasted.count != 0 {
-		t.Fatalf("%d holds, %d over; want 2 and 0", len(h.since), h.lasted.count)
-	}
-	s.Slots[7].Phase = topology.PhaseServing
-	h.see(start.Add(2*time.Second), s)
-	if h.lasted.count != 0 {
-		t.Error("a hold is over while one of its slots is on hold")
-	}
-	s.Slots[8].Phase = topology.PhaseServing
-	h.see(start.Add(3*time.Second), s)
-	if h.lasted.count != 1 || h.lasted.nanos != uint64(3*time.Second) {
-		t.Errorf("%d holds of %d ns over", h.lasted.count, h.lasted.nanos)
-	}
-	s.Groups = nil
-	h.see(start.Add(4*time.Second), s)
-	if len(h.since) != 0 || h.lasted.count != 2 || h.lasted.nanos != uint64(7*time.Second) {
-		t.Errorf("%d holds, %d of %d ns over", len(h.since), h.lasted.count, h.lasted.nanos)
-	}
-}
-
 // TestMetricsOfHolds sees a request wait for a hold and be told to try again.
 func TestMetricsOfHolds(t *testing.T) {
 	t.Parallel()

@@ -16,6 +16,7 @@ import (
 
 	"codis/raftstore/topology"
 	"codis/router/command"
+	"codis/router/internal/hotkeys"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
@@ -35,11 +36,11 @@ func untilKept(tb testing.TB, r *Router, w *wire, words ...string) {
 
 func hotReads(tb testing.TB, r *Router) uint64 {
 	tb.Helper()
-	v, err := r.gather(tb.Context())
+	v, err := r.snapshot(tb.Context())
 	if err != nil {
 		tb.Fatal(err)
 	}
-	return v.total.hotReads
+	return v.Total.HotReads
 }
 
 // TestHotKeys: what is read often is answered by the node, with the bytes of the server, until it changes.
@@ -261,12 +262,12 @@ func newHotLoop(tb testing.TB) (l *loop, s *session) {
 	tb.Helper()
 	l, s = newSinkLoop(tb)
 	l.r.loops = []*loop{l}
-	l.table.limits.hotKeyCache, l.table.limits.hotKeyReads = 1<<20, 1
+	l.table.Limits.HotKeyCache, l.table.Limits.HotKeyReads = 1<<20, 1
 	l.adoptHotKeys()
-	k := &hotKey{name: "key", slot: topology.SlotOf([]byte("key")), watched: math.MaxInt64, expires: math.MaxInt64}
-	l.hot.keys[l.hot.id(0, []byte("key"))] = k
-	for _, read := range []hotRead{{}, {frame: string(hotRequests["GET"])}} {
-		l.keepHot(k, &hotReply{nil, read, resp.AppendBulk(nil, make([]byte, 64)), math.MaxInt64})
+	k := l.hot.Find(0, []byte("key"), topology.SlotOf([]byte("key")))
+	k.ValidUntil, k.Expires = math.MaxInt64, math.MaxInt64
+	for _, read := range []hotkeys.Request{{}, {Frame: string(hotRequests["GET"])}} {
+		l.hot.Store(k, &hotkeys.Reply{Request: read, Bytes: resp.AppendBulk(nil, make([]byte, 64)), Until: math.MaxInt64})
 	}
 	return l, s
 }
@@ -296,8 +297,8 @@ func TestHotKeyAllocations(t *testing.T) {
 		if got := testing.AllocsPerRun(100, func() { round(l, s, requests, replies) }); got != 0 {
 			t.Errorf("%s: %v allocations", name, got)
 		}
-		if l.stats.hotReads < 100*16 {
-			t.Errorf("%s: %d reads came from the cache", name, l.stats.hotReads)
+		if l.stats.HotReads < 100*16 {
+			t.Errorf("%s: %d reads came from the cache", name, l.stats.HotReads)
 		}
 	}
 }

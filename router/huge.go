@@ -5,6 +5,8 @@ import (
 	"fmt"
 
 	"codis/router/command"
+	"codis/router/internal/buffer"
+	"codis/router/internal/merge"
 	"codis/router/poll"
 	"codis/router/resp"
 )
@@ -19,22 +21,22 @@ const hugeSlack = 2 * poll.ReadSize
 // the budget has no room. Buffers that are not huge are left to gather.
 func (l *loop) reserve(b []byte, n, need int, owner *session) (_ []byte, ok bool) {
 	got := len(b) + n
-	if got <= cap(b) || max(got, need) <= maxPooled {
+	if got <= cap(b) || max(got, need) <= buffer.MaxPooled {
 		return b, true
 	}
-	if int64(need) > l.table.limits.nodeMemory {
+	if int64(need) > l.table.Limits.NodeMemory {
 		return b, false
 	}
 	size := need + hugeSlack
-	for size > 2*aheadFactor*got { // announcing a size must not be enough to occupy memory
-		size /= aheadFactor
+	for size > 2*buffer.AheadFactor*got { // announcing a size must not be enough to occupy memory
+		size /= buffer.AheadFactor
 	}
 	size = max(size, got+got/2)
 	if !l.makeRoom(size-cap(b), max(size, need), owner) {
 		return b, false
 	}
 	l.noteHolder(size)
-	return l.pool.resize(b, size), true
+	return l.pool.Resize(b, size), true
 }
 
 // workingMemory estimates what a request of n bytes needs in addition to its input buffer.
@@ -49,9 +51,9 @@ func (s *session) workingMemory(args [][]byte, n int) int {
 		n = 0
 	case cmd.Policy == command.PolicySplit:
 	case cmd.Family == command.FamilyPubSub && cmd.Subs == nil, cmd.Policy == command.PolicyBlock:
-		n, perArgument = n*(2+len(s.l.table.masters)), subscriptionCost
+		n, perArgument = n*(2+len(s.l.table.Masters)), subscriptionCost
 	case cmd.Policy == command.PolicyBroadcast || cmd.Subs != nil:
-		n, perArgument = n*(1+len(s.l.table.masters)), 2*argumentCost
+		n, perArgument = n*(1+len(s.l.table.Masters)), 2*argumentCost
 	default:
 		n *= 2
 	}
@@ -72,14 +74,14 @@ func (s *session) admit(args [][]byte, n int) bool {
 // request is taken, a copy of rest becomes the session's input.
 func (s *session) dispatchHuge(args [][]byte, frame, rest []byte) (taken bool) {
 	pool, in, pos := &s.l.pool, s.in, s.inPos
-	s.in, s.inPos = pool.append(nil, rest), 0
-	pool.retire(in)
+	s.in, s.inPos = pool.Append(nil, rest), 0
+	pool.Retire(in)
 	if taken = s.dispatch(args, frame); !taken {
-		pool.put(s.in)
-		pool.lent += int64(cap(in))
+		pool.Put(s.in)
+		pool.Unretire(in)
 		s.in, s.inPos = in, pos
 	}
-	pool.retired = nil
+	pool.DropRetired()
 	return taken
 }
 
@@ -89,9 +91,6 @@ func (l *loop) writeHuge(to socket, b []byte) {
 	to.WriteShared(shared, b)
 	shared.Release()
 }
-
-// droppedText replaces a reply that does not fit into the budget.
-const droppedText = "-ERR the command was executed, but its reply needs more memory than the proxy has left (node-memory-limit)\r\n"
 
 // skipped is a reply or push message that is being read and discarded, so that the connection stays usable for others.
 type skipped struct {
@@ -121,7 +120,7 @@ func (b *backend) gatherHuge(data []byte) []byte {
 		return nil
 	}
 	if !b.skipped.push {
-		rest = append([]byte(droppedText), rest...)
+		rest = append([]byte(merge.DroppedText), rest...)
 	}
 	b.skipped = nil
 	return rest
@@ -134,10 +133,10 @@ func (b *backend) appendConsumers(all []consumer) []consumer {
 		return all
 	}
 	owner := q.whole().sess
-	if cap(b.in) > maxPooled && b.scan.Need() > 0 && b.in[0] != '>' {
+	if cap(b.in) > buffer.MaxPooled && b.scan.Need() > 0 && b.in[0] != '>' {
 		return append(all, consumer{owner, cap(b.in), b.startSkipping})
 	}
-	if b.largeFor != 0 && owner != nil && len(b.out)+b.unsent > maxPooled {
+	if b.largeFor != 0 && owner != nil && len(b.out)+b.unsent > buffer.MaxPooled {
 		return append(all, consumer{owner, len(b.out) + b.unsent, func() { b.giveUp(errLargeEvicted) }})
 	}
 	return all
@@ -146,7 +145,7 @@ func (b *backend) appendConsumers(all []consumer) []consumer {
 func (b *backend) startSkipping() {
 	head := b.in
 	b.l.complain("reply dropped: the node's memory budget is exhausted (node-memory-limit)",
-		"server", b.srv.addr, "bytes", max(len(head), b.scan.Need()), "budget", b.l.table.limits.nodeMemory)
+		"server", b.srv.Addr, "bytes", max(len(head), b.scan.Need()), "budget", b.l.table.Limits.NodeMemory)
 	b.in, b.expected, b.passes = nil, 0, false
 	b.scan.Reset()
 	b.skipped = &skipped{push: head[0] == '>'}
@@ -157,14 +156,14 @@ func (b *backend) startSkipping() {
 	case b.skipped.push:
 		b.untold()
 	}
-	b.l.pool.put(head)
+	b.l.pool.Put(head)
 }
 
 // evictRecipients closes the subscribers that miss the message which starts with head.
 func (l *loop) evictRecipients(head []byte) {
 	_, head, _ = bytes.Cut(head, []byte("\n"))
-	kind, head := cutBulk(head)
-	name, _ := cutBulk(head)
+	kind, head := resp.CutBulk(head)
+	name, _ := resp.CutBulk(head)
 	for k := range numSubscriptionKinds {
 		if c := l.channels[subscription{k, string(name)}]; c != nil && string(kind) == k.prefix()+"message" {
 			for len(c.sessions) > 0 {
@@ -172,13 +171,4 @@ func (l *loop) evictRecipients(head []byte) {
 			}
 		}
 	}
-}
-
-// cutBulk returns the content of the bulk string at the start of buf and what follows it, or nil if there is none.
-func cutBulk(buf []byte) (content, rest []byte) {
-	size := bulkSize(buf)
-	if size < len("$0\r\n\r\n") {
-		return nil, nil
-	}
-	return buf[bytes.IndexByte(buf, '\n')+1 : size-2], buf[size:]
 }

@@ -10,6 +10,7 @@ import (
 
 	"codis/migrate/fence"
 	"codis/raftstore/topology"
+	"codis/router/internal/routing"
 	"codis/router/resp"
 )
 
@@ -45,7 +46,7 @@ func (l *loop) leave(q *request) {
 	for _, slot := range q.slots {
 		l.inflight[slot]--
 		if q.counted {
-			countWrite(&l.writes.answered, int(slot))
+			l.writes.Answered.Add(int(slot))
 		}
 	}
 	q.slots = q.slots[:0]
@@ -88,11 +89,11 @@ func (b *backend) unsettle(slots []uint16) {
 	if at.retired {
 		at = at.successor()
 	}
-	if at == nil || at.role == roleReplica {
+	if at == nil || at.role == routing.RoleReplica {
 		return
 	}
 	at.unsettled = append(at.unsettled, h)
-	if at.role != roleAbandoned {
+	if at.role != routing.RoleAbandoned {
 		h.count(b.l, +1)
 	}
 	at.reap()
@@ -126,7 +127,7 @@ func (s *server) stopReaping() {
 // reap starts the server's reaper for the connections that are unsettled, unless one runs
 // already.
 func (s *server) reap() {
-	if s.reaper != nil || len(s.unsettled) == 0 || s.role == roleAbandoned {
+	if s.reaper != nil || len(s.unsettled) == 0 || s.role == routing.RoleAbandoned {
 		return
 	}
 	ctx, stop := context.WithCancel(s.l.r.ctx)
@@ -165,7 +166,7 @@ func (s *server) reapAll(ctx context.Context, pending []unsettledConn) bool {
 		}
 		if wait < reapMax && 2*wait >= reapMax { // once
 			s.l.log.Warn("server may still execute abandoned requests from this node; its slots cannot migrate until CLIENT KILL succeeds, retrying",
-				"group", s.group, "server", s.addr, "error", err)
+				"group", s.Group, "server", s.Addr, "error", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -182,7 +183,7 @@ var errNoClientID = errors.New("the server did not reply to CLIENT ID with an ID
 // killAll returns nil once the server can't run anything that came over the
 // connections any more.
 func (s *server) killAll(ctx context.Context, pending []unsettledConn) error {
-	client, err := s.l.r.dialTool(ctx, s.target, 0)
+	client, err := s.l.r.dialTool(ctx, s.Target, 0)
 	if err != nil {
 		return err
 	}
@@ -213,7 +214,7 @@ func (s *server) killAll(ctx context.Context, pending []unsettledConn) error {
 // mayFlushLate says whether a FLUSHALL or FLUSHDB may still run at a server, perhaps one of an
 // earlier process, if these count. It would hit all slots there, also those that are about to arrive.
 func (s *server) mayFlushLate(earlier bool) bool {
-	return s.role != roleAbandoned && slices.ContainsFunc(s.unsettled, func(h unsettledConn) bool { return h.former && earlier || h.flush })
+	return s.role != routing.RoleAbandoned && slices.ContainsFunc(s.unsettled, func(h unsettledConn) bool { return h.former && earlier || h.flush })
 }
 
 // unsettleFormer is called once, with the first table of the process. The slots of a master
@@ -222,12 +223,12 @@ func (s *server) mayFlushLate(earlier bool) bool {
 func (l *loop) unsettleFormer() {
 	slots := make(map[int][]uint16)
 	for slot := range topology.SlotCount {
-		if r := l.table.slots[slot]; r != nil {
-			slots[r.master] = append(slots[r.master], uint16(slot))
-		} else if h, ok := l.table.holds[slot]; ok && !h.migrating {
-			slots[h.from.master] = append(slots[h.from.master], uint16(slot))
-			if h.to != h.from {
-				slots[h.to.master] = append(slots[h.to.master], uint16(slot))
+		if r := l.table.Slots[slot]; r != nil {
+			slots[r.Master] = append(slots[r.Master], uint16(slot))
+		} else if h, ok := l.table.Holds[slot]; ok && !format4Migrating(h.Slot) {
+			slots[h.From.Master] = append(slots[h.From.Master], uint16(slot))
+			if h.To != h.From {
+				slots[h.To.Master] = append(slots[h.To.Master], uint16(slot))
 			}
 		}
 	}
@@ -235,7 +236,7 @@ func (l *loop) unsettleFormer() {
 		s := l.servers[index]
 		h := unsettledConn{former: true, slots: slots}
 		s.unsettled = append(s.unsettled, h)
-		if s.role != roleAbandoned {
+		if s.role != routing.RoleAbandoned {
 			h.count(l, +1)
 		}
 		s.reap()
@@ -283,11 +284,11 @@ func (b *backend) slotsOf() []uint16 {
 // another.
 func (q *request) appendSlots(slots []uint16) []uint16 {
 	whole := q.whole()
-	if whole == q || len(whole.join.order) == 0 { // the same for all
+	if whole == q || len(whole.join.Order) == 0 { // the same for all
 		return append(slots, whole.slots...)
 	}
 	for k, slot := range whole.slots {
-		if int(whole.join.order[k]) == q.part {
+		if int(whole.join.Order[k]) == q.part {
 			slots = append(slots, slot)
 		}
 	}

@@ -14,6 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"codis/router/command"
+	"codis/router/internal/masterinfo"
+	"codis/router/internal/routing"
+	"codis/router/internal/stats"
 	"codis/router/resp"
 )
 
@@ -43,7 +46,7 @@ var infoSections = []struct {
 type infoReport struct {
 	*Router
 	// masters queries the masters on its first call.
-	masters func() masterTotals
+	masters func() masterinfo.Totals
 	// topology says whether the client may see the Codis section, which names servers.
 	topology bool
 }
@@ -59,7 +62,7 @@ func (s *session) info(cmd *command.Command, args [][]byte) {
 	s.inBackground(cmd, func(ctx context.Context) []byte {
 		ctx, cancel := context.WithTimeout(ctx, infoTimeout)
 		defer cancel()
-		r.masters = sync.OnceValue(func() masterTotals { return r.sampleMasters(ctx) })
+		r.masters = sync.OnceValue(func() masterinfo.Totals { return r.samples.Query(ctx, r.table.Load()) })
 		text := r.infoText(ctx, wanted)
 		if at != fromClients {
 			text = strings.Replace(text, "redis_mode:standalone", "redis_mode:"+at.mode(), 1)
@@ -146,22 +149,18 @@ func (r *infoReport) infoClients(ctx context.Context, b *strings.Builder) {
 func (r *infoReport) infoMemory(_ context.Context, b *strings.Builder) {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
-	var buffers int64
-	for i := range r.buffered {
-		buffers += r.buffered[i].Load()
-	}
 	b.WriteString("# Memory\r\n")
 	masters := r.masters()
 	for _, field := range []string{"used_memory", "used_memory_rss", "used_memory_peak", "used_memory_dataset"} {
-		putBytes(b, field, masters.sum(field))
+		putBytes(b, field, masters.Sum(field))
 	}
-	putBytes(b, "maxmemory", masters.maxMemory())
-	put(b, "maxmemory_policy", masters.policy())
-	put(b, "stale_masters", masters.stale)
+	putBytes(b, "maxmemory", masters.MaxMemory())
+	put(b, "maxmemory_policy", masters.Policy())
+	put(b, "stale_masters", masters.Stale)
 	putBytes(b, "proxy_used_memory", int64(m.HeapInuse))
 	putBytes(b, "proxy_used_memory_rss", residentBytes())
-	put(b, "client_buffers", buffers)
-	put(b, "proxy_maxmemory", r.table.Load().limits.nodeMemory)
+	put(b, "client_buffers", r.bufferBytes())
+	put(b, "proxy_maxmemory", r.table.Load().Limits.NodeMemory)
 }
 
 // residentBytes is the process's resident set; 0 where /proc does not tell.
@@ -179,37 +178,37 @@ func residentBytes() int64 {
 }
 
 func (r *infoReport) infoStats(ctx context.Context, b *strings.Builder) {
-	v, err := r.gather(ctx)
+	v, err := r.snapshot(ctx)
 	if err != nil {
 		return
 	}
-	total := &v.total
+	total := &v.Total
 	var requests, failed uint64
-	for i := range total.family {
-		requests += total.family[i].count
-		failed += total.family[i].failed()
+	for i := range total.Family {
+		requests += total.Family[i].Count
+		failed += total.Family[i].Failed()
 	}
 	b.WriteString("# Stats\r\n")
-	put(b, "total_connections_received", total.accepted)
+	put(b, "total_connections_received", total.Accepted)
 	put(b, "rejected_connections", r.rejected.Load())
 	put(b, "total_commands_processed", requests)
 	put(b, "total_error_replies", failed)
-	put(b, "total_net_input_bytes", total.bytesIn)
-	put(b, "total_net_output_bytes", total.bytesOut)
-	put(b, "protocol_errors", total.protocolErrors)
+	put(b, "total_net_input_bytes", total.BytesIn)
+	put(b, "total_net_output_bytes", total.BytesOut)
+	put(b, "protocol_errors", total.ProtocolErrors)
 	for _, field := range []string{"keyspace_hits", "keyspace_misses", "evicted_keys", "expired_keys"} {
-		put(b, field, r.masters().sum(field))
+		put(b, field, r.masters().Sum(field))
 	}
-	var servers serverStats
-	for _, s := range v.servers {
-		servers.add(&s.serverStats)
+	var servers stats.Server
+	for _, s := range v.Servers {
+		servers.Add(&s.Server)
 	}
 	var lost uint64
-	for _, n := range servers.lost {
+	for _, n := range servers.Lost {
 		lost += n
 	}
-	put(b, "backend_connections_received", servers.dials)
-	put(b, "backend_connection_errors", servers.dialErrors)
+	put(b, "backend_connections_received", servers.Dials)
+	put(b, "backend_connection_errors", servers.DialErrors)
 	put(b, "backend_lost_requests", lost)
 }
 
@@ -231,31 +230,31 @@ func (r *infoReport) infoCPU(_ context.Context, b *strings.Builder) {
 
 // infoCommands shows how often each command was called, as Redis does.
 func (r *infoReport) infoCommands(ctx context.Context, b *strings.Builder) {
-	v, err := r.gather(ctx)
+	v, err := r.snapshot(ctx)
 	if err != nil {
 		return
 	}
 	b.WriteString("# Commandstats\r\n")
 	for cmd := range command.All() {
-		if c := v.total.commands[cmd.ID]; c.calls+c.rejected > 0 {
-			usec := c.nanos / 1000
+		if c := v.Total.Commands[cmd.ID]; c.Calls+c.Rejected > 0 {
+			usec := c.Nanos / 1000
 			put(b, "cmdstat_"+cmd.Name, fmt.Sprintf("calls=%d,usec=%d,usec_per_call=%.2f,rejected_calls=%d,failed_calls=%d",
-				c.calls, usec, float64(usec)/float64(max(c.calls, 1)), c.rejected, c.failed))
+				c.Calls, usec, float64(usec)/float64(max(c.Calls, 1)), c.Rejected, c.Failed))
 		}
 	}
 }
 
 // infoErrors shows how often clients got each error, as Redis does.
 func (r *infoReport) infoErrors(ctx context.Context, b *strings.Builder) {
-	v, err := r.gather(ctx)
+	v, err := r.snapshot(ctx)
 	if err != nil {
 		return
 	}
 	b.WriteString("# Errorstats\r\n")
-	for code, name := range errorCodes {
+	for code, name := range stats.ErrorCodes {
 		var n uint64
-		for i := range v.total.family {
-			n += v.total.family[i].errors[code]
+		for i := range v.Total.Family {
+			n += v.Total.Family[i].Errors[code]
 		}
 		if n > 0 {
 			put(b, "errorstat_"+name, fmt.Sprintf("count=%d", n))
@@ -284,9 +283,9 @@ type databaseSize struct{ keys, expires, ttl int64 }
 // infoKeyspace adds up the databases of the masters that own slots.
 func (r *infoReport) infoKeyspace(_ context.Context, b *strings.Builder) {
 	var dbs [maxDatabases]databaseSize
-	for _, sample := range r.masters().samples {
-		dbs[0].keys -= sample.ownKeys
-		for name, value := range sample.info {
+	for _, sample := range r.masters().Samples {
+		dbs[0].keys -= sample.OwnKeys
+		for name, value := range sample.Info {
 			db, err := strconv.Atoi(strings.TrimPrefix(name, "db"))
 			if err != nil || db < 0 || db >= maxDatabases {
 				continue
@@ -308,16 +307,16 @@ func (r *infoReport) infoKeyspace(_ context.Context, b *strings.Builder) {
 }
 
 // dialTool opens a blocking connection to a server, for work on a goroutine.
-func (r *Router) dialTool(ctx context.Context, at target, db int) (*resp.Client, error) {
-	limits := &r.table.Load().limits
+func (r *Router) dialTool(ctx context.Context, at routing.Target, db int) (*resp.Client, error) {
+	limits := &r.table.Load().Limits
 	return resp.Dial(ctx, resp.ClientOptions{
-		Addr: at.addr, User: at.user, Password: at.password, TLS: at.tls, DB: db,
-		Name: r.connName(), DialTimeout: limits.dialTimeout, Timeout: limits.backendTimeout,
+		Addr: at.Addr, User: at.User, Password: at.Password, TLS: at.TLS, DB: db,
+		Name: r.connName(), DialTimeout: limits.DialTimeout, Timeout: limits.BackendTimeout,
 	})
 }
 
 // redisVersion is the version that clients are told: the oldest one among the servers,
 // since a client must not use more than every server offers.
 func (r *Router) redisVersion() string {
-	return r.table.Load().version
+	return r.table.Load().Version
 }

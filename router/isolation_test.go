@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"codis/router/command"
+	"codis/router/internal/merge"
 	"codis/router/resp/resptest"
 )
 
@@ -60,7 +61,7 @@ func TestTransfersAreEvicted(t *testing.T) {
 	t.Parallel()
 	value := strings.Repeat("x", 30<<20)
 	for _, verb := range []string{"GET", "SET"} {
-		resume, want := make(chan struct{}), droppedText
+		resume, want := make(chan struct{}), merge.DroppedText
 		stuck := startFake(t, fakeScript{command: func(conn net.Conn, _ []string) bool {
 			say(conn, bulk(value)[:20<<20])
 			select {

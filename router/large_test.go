@@ -60,7 +60,7 @@ func TestLargeValues(t *testing.T) {
 	wg.Wait()
 	resptest.WaitFor(t, "all buffers are given back", func() bool {
 		var lent int64
-		_ = r.eachLoop(t.Context(), func(l *loop) { lent += l.pool.lent })
+		_ = r.eachLoop(t.Context(), func(l *loop) { lent += l.pool.Lent() })
 		return lent == 0
 	})
 }
@@ -74,7 +74,7 @@ func TestPartOfARequestKeepsNoLargeBuffer(t *testing.T) {
 		t.Fatal("no large request is expected: the test tests nothing")
 	}
 	feed(s, large[:20])
-	if held := cap(s.in); held == 0 || held > 1<<minBufferBits {
+	if held := cap(s.in); held == 0 || held > 512 {
 		t.Errorf("20 bytes hold a buffer of %d", held)
 	}
 }
@@ -84,7 +84,7 @@ func TestPartOfARequestKeepsNoLargeBuffer(t *testing.T) {
 func TestLargeRepliesAreReadAlone(t *testing.T) {
 	l, s := newSinkLoop(t)
 	get := resp.AppendCommandStrings(nil, "GET", "k")
-	b := l.servers[l.table.slots[topology.SlotOf([]byte("k"))].master].conns[0]
+	b := l.servers[l.table.Slots[topology.SlotOf([]byte("k"))].Master].conns[0]
 	large := resp.AppendBulk(nil, make([]byte, 64<<10))
 	ask := func(n int) {
 		feed(s, bytes.Repeat(get, n))
@@ -120,7 +120,7 @@ func TestLargeRepliesAreReadAlone(t *testing.T) {
 // TestRequestsOfManyClientsLeaveTogether, also those with values of 64 KB: a server wakes up once for them.
 func TestRequestsOfManyClientsLeaveTogether(t *testing.T) {
 	l, s := newSinkLoop(t)
-	to := l.servers[l.table.slots[topology.SlotOf([]byte("k"))].master].conns[0].conn.(*sink)
+	to := l.servers[l.table.Slots[topology.SlotOf([]byte("k"))].Master].conns[0].conn.(*sink)
 	set := resp.AppendCommand(nil, []byte("SET"), []byte("k"), make([]byte, 64<<10))
 	for range 3 {
 		feed(s, set)
@@ -134,7 +134,7 @@ func TestRequestsOfManyClientsLeaveTogether(t *testing.T) {
 // TestWaitingRequestTakesItsOwnSize: what has to wait for a connection takes no room for others like it.
 func TestWaitingRequestTakesItsOwnSize(t *testing.T) {
 	l, s := newSinkLoop(t)
-	b := l.servers[l.table.slots[topology.SlotOf([]byte("k"))].master].conns[0]
+	b := l.servers[l.table.Slots[topology.SlotOf([]byte("k"))].Master].conns[0]
 	b.state = backendOpening
 	set := resp.AppendCommand(nil, []byte("SET"), []byte("k"), make([]byte, 1<<20))
 	feed(s, set)

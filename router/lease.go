@@ -1,43 +1,26 @@
 package router
 
-import "codis/router/command"
-
-// quorumLoss says what a node does when its lease has run out (setting on-quorum-loss).
-type quorumLoss uint8
-
-const (
-	lossStop  quorumLoss = iota // refuse every request for data
-	lossReads                   // answer read-only commands, which may be stale
-	lossServe                   // go on; then a silent node blocks moves and failovers
+import (
+	"codis/router/command"
+	"codis/router/internal/routing"
 )
 
-func parseQuorumLoss(text string) quorumLoss {
-	switch text {
-	case "reads":
-		return lossReads
-	case "serve":
-		return lossServe
-	default:
-		return lossStop
-	}
-}
-
 const (
-	noLeaseText   = "-CLUSTERDOWN this node has lost contact with the cluster and has no lease, see CODIS.INFO\r\n"
+	noLeaseText   = "-CLUSTERDOWN this node has lost contact with the cluster: it has no lease, see CODIS.INFO\r\n"
 	leaseLostText = "-ERR lease lost, outcome unknown\r\n"
 )
 
 // bound says whether a command may only be served under a lease (SAFETY L1).
 func (l *loop) bound(cmd *command.Command) bool {
-	switch mode := l.table.limits.quorumLoss; {
+	switch mode := l.table.Limits.QuorumLoss; {
 	case !l.hadLease:
 		// The table is the one that the last process had when it stopped. The cluster
 		// waits for no acknowledgement of this process before its first lease, so slots
 		// may have left meanwhile.
 		return true
-	case mode == lossServe:
+	case mode == routing.QuorumLossServe:
 		return false
-	case mode == lossReads:
+	case mode == routing.QuorumLossReads:
 		return !cmd.Flags.Has(command.FlagReadonly)
 	default:
 		return true
@@ -52,7 +35,7 @@ func (l *loop) leased() bool { return l.now < l.lease }
 // for it, no longer than for the end of a hold.
 func (s *session) withoutLease(cmd *command.Command) (taken bool) {
 	l := s.l
-	if starting := !l.hadLease && l.table.epoch > 0; starting && s.waitSince(s.waitingSince()) {
+	if starting := !l.hadLease && l.table.Epoch > 0; starting && s.waitSince(s.waitingSince()) {
 		return false
 	}
 	s.answer(cmd, []byte(noLeaseText))
@@ -76,7 +59,7 @@ func (b *backend) carriesBound() bool {
 // its session. The cluster may have stopped waiting for this node meanwhile and given the
 // slot away, so the server's reply can't be trusted (SAFETY L2).
 func (l *loop) loseLease(q *request) {
-	l.stats.leaseLost++
+	l.stats.LeaseLost++
 	q.bound = false
 	s := q.sess
 	l.complete(q, []byte(leaseLostText))

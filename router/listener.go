@@ -9,6 +9,7 @@ import (
 	"codis/migrate/fence"
 	"codis/raftstore/topology"
 	"codis/router/command"
+	"codis/router/internal/routing"
 	"codis/router/resp"
 )
 
@@ -44,7 +45,7 @@ func (b *backend) deliver(message []byte) {
 	if sub.kind == toChannel && fence.IsReserved(channel) {
 		switch string(channel) {
 		case askChannel:
-			if b.srv.role == roleMaster { // a successor hears it, too
+			if b.srv.role == routing.RoleMaster { // a successor hears it, too
 				b.answerCount(text)
 			}
 		case ownerChannel:
@@ -87,7 +88,7 @@ func (l *loop) fanOut(c *channel, message []byte, resp3 bool) {
 		if len(s.out) > 0 {
 			s.writeNow(nil)
 		}
-		l.stats.bytesOut += uint64(len(part))
+		l.stats.BytesOut += uint64(len(part))
 		s.conn.WriteShared(*last, part)
 		s.checkOutput()
 	}
@@ -110,7 +111,7 @@ func (s *server) listener() (*backend, error) {
 	}
 	return s.listen(func(reply []byte) {
 		if missed && !resp.IsError(reply) {
-			s.l.closeDeaf(s.group)
+			s.l.closeDeaf(s.Group)
 		}
 	})
 }
@@ -158,15 +159,15 @@ func (b *backend) request(frame []byte, done func(reply []byte)) {
 // anybody listens have them: after a restart, too, and a new one before it is the master (COMMANDS E1).
 // What a server has by itself stays as long as nothing is set.
 func (b *backend) wantEvents() {
-	events := b.l.table.limits.events
+	events := b.l.table.Limits.Events
 	if b.events == events {
 		return
 	}
 	b.events = events
-	b.request(resp.AppendCommandStrings(nil, "CONFIG", "SET", eventsParameter, events), func(reply []byte) {
+	b.request(resp.AppendCommandStrings(nil, "CONFIG", "SET", routing.EventsParameter, events), func(reply []byte) {
 		if resp.IsError(reply) {
 			b.l.complain("server rejected notify-keyspace-events, subscribers will not receive its keyspace events",
-				"group", b.srv.group, "server", b.srv.addr, "reply", strings.TrimSpace(string(reply)))
+				"group", b.srv.Group, "server", b.srv.Addr, "reply", strings.TrimSpace(string(reply)))
 		}
 	})
 }
@@ -175,15 +176,15 @@ func (b *backend) wantEvents() {
 // candidates of switchovers.
 func (l *loop) checkListeners() {
 	for _, srv := range l.servers {
-		if b := srv.currentListener(); b != nil && srv.role != roleMaster && !l.isSuccessor(srv) {
+		if b := srv.currentListener(); b != nil && srv.role != routing.RoleMaster && !l.isSuccessor(srv) {
 			b.giveUp(errBackendClosed)
 		}
 	}
 	if len(l.channels) == 0 {
 		return
 	}
-	for _, index := range l.table.masters {
-		if srv := l.servers[index]; srv.role == roleMaster {
+	for _, index := range l.table.Masters {
+		if srv := l.servers[index]; srv.role == routing.RoleMaster {
 			if b, err := srv.listener(); err == nil {
 				b.wantEvents()
 				if l.ticks%pingTicks == 0 {
@@ -208,14 +209,14 @@ func (l *loop) closeDeaf(group int) {
 
 // mayComeFrom says whether messages of a subscription may be published at a group.
 func (l *loop) mayComeFrom(sub subscription, group int) bool {
-	if !slices.ContainsFunc(l.table.owners, func(index int) bool { return l.table.targets[index].group == group }) {
+	if !slices.ContainsFunc(l.table.Owners, func(index int) bool { return l.table.Targets[index].Group == group }) {
 		return false // nothing is published there
 	}
 	if sub.kind == toPattern && strings.ContainsAny(sub.name, `*?[\`) || strings.HasPrefix(sub.name, eventPrefix) {
 		return true
 	}
-	r := l.table.slots[topology.SlotOf([]byte(sub.name))]
-	return r == nil || r.group == group
+	r := l.table.Slots[topology.SlotOf([]byte(sub.name))]
+	return r == nil || r.Group == group
 }
 
 // ownerChannel is where it is told that another server speaks from here on: about a group's messages
@@ -224,10 +225,10 @@ const ownerChannel = fence.OwnerChannel
 
 // turned takes a mark from that channel.
 func (b *backend) turned(mark string) {
-	if h := b.l.successions[b.srv.group]; h != nil && h.mark == mark {
+	if h := b.l.successions[b.srv.Group]; h != nil && h.mark == mark {
 		h.heardBy(b.srv)
 	}
-	b.l.cutOver(b.srv.group, mark)
+	b.l.cutOver(b.srv.Group, mark)
 }
 
 // succession passes the listening on from a master to the one that a switchover puts in its place
@@ -257,31 +258,31 @@ func (h *succession) heardBy(s *server) {
 
 // isSuccessor says whether a server is about to be its group's master, and is listened at already.
 func (l *loop) isSuccessor(s *server) bool {
-	h := l.successions[s.group]
+	h := l.successions[s.Group]
 	return h != nil && h.to == s
 }
 
 // adoptSuccessions begins and ends successions as the table has it.
-func (l *loop) adoptSuccessions(t *table) {
+func (l *loop) adoptSuccessions(t *routing.Table) {
 	for group, h := range l.successions {
-		if next := t.successors[group]; next.epoch == h.epoch {
+		if next := t.Switchovers[group]; next.Epoch == h.epoch {
 			continue
 		}
 		delete(l.successions, group)
-		if !h.done() || h.to.role != roleMaster { // too late, or given up
+		if !h.done() || h.to.role != routing.RoleMaster { // too late, or given up
 			l.closeDeaf(group)
 		}
 	}
-	for group, next := range t.successors {
+	for group, next := range t.Switchovers {
 		if l.successions[group] == nil && len(l.channels) > 0 {
 			l.succeed(group, next)
 		}
 	}
 }
 
-func (l *loop) succeed(group int, next successor) {
-	h := &succession{epoch: next.epoch, from: l.servers[next.from], to: l.servers[next.to], until: l.now + int64(successionTime)}
-	h.mark = l.r.markOf(l.index, next.epoch)
+func (l *loop) succeed(group int, next routing.Switchover) {
+	h := &succession{epoch: next.Epoch, from: l.servers[next.From], to: l.servers[next.To], until: l.now + int64(successionTime)}
+	h.mark = l.r.markOf(l.index, next.Epoch)
 	if l.successions == nil {
 		l.successions = make(map[int]*succession)
 	}
@@ -309,9 +310,8 @@ func (l *loop) succeeding(epoch uint64) uint64 {
 // Keyspace events tell of keys on channels of these names: __keyspace@0__:key has the event as its
 // message, __keyevent@0__:event the key.
 const (
-	eventPrefix     = "__key"
-	eventsParameter = "notify-keyspace-events"
-	expired         = "expired"
+	eventPrefix = "__key"
+	expired     = "expired"
 )
 
 // speaks says whether a message that a server tells is for clients: only one server speaks for its
@@ -324,10 +324,10 @@ func (b *backend) speaks(channel, text []byte) bool {
 	if isEvent && bytes.HasPrefix(kind, []byte("__keyevent")) {
 		what, key = name, text
 	}
-	if isEvent && (fence.IsReserved(key) || !l.serves(b.srv.group, topology.SlotOf(key))) {
+	if isEvent && (fence.IsReserved(key) || !l.serves(b.srv.Group, topology.SlotOf(key))) {
 		return false
 	}
-	h := l.successions[b.srv.group]
+	h := l.successions[b.srv.Group]
 	switch {
 	case h == nil:
 		return true
@@ -342,17 +342,17 @@ func (b *backend) speaks(channel, text []byte) bool {
 // deletions are events like others, and say that keys are gone which live.
 func (l *loop) serves(group, slot int) bool {
 	if h := l.holds[slot]; h != nil {
-		return group == h.from.group || h.arrived && group == h.to.group
+		return group == h.From.Group || h.arrived && group == h.To.Group
 	}
-	r := l.table.slots[slot]
-	return r != nil && r.group == group
+	r := l.table.Slots[slot]
+	return r != nil && r.Group == group
 }
 
 // cutOver notes that a group has all keys of a move's batch: what it tells of them from now on is news
 // (COMMANDS E3).
 func (l *loop) cutOver(group int, mark string) {
 	for _, h := range l.holds {
-		if h.to.group == group && fence.OwnerMark(h.since) == mark {
+		if h.To.Group == group && fence.OwnerMark(h.Since) == mark {
 			h.arrived = true
 		}
 	}

@@ -9,6 +9,8 @@ import (
 
 	"codis/raftstore/topology"
 	"codis/router/command"
+	"codis/router/internal/masterinfo"
+	"codis/router/internal/routing"
 	"codis/router/resp"
 )
 
@@ -101,13 +103,13 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 		b = resp.AppendBulkString(b, strconv.FormatInt(now.Unix(), 10))
 		s.answer(cmd, resp.AppendBulkString(b, strconv.Itoa(now.Nanosecond()/1000)))
 	case command.LocalReadonly:
-		s.readFrom = readReplica
-		if s.l.table.readFrom == readNearest {
-			s.readFrom = readNearest
+		s.readFrom = routing.ReadReplica
+		if s.l.table.ReadFrom == routing.ReadNearest {
+			s.readFrom = routing.ReadNearest
 		}
 		s.answer(cmd, []byte(okText))
 	case command.LocalReadwrite:
-		s.readFrom = readMaster
+		s.readFrom = routing.ReadMaster
 		s.answer(cmd, []byte(okText))
 	case command.LocalCommand:
 		s.answerAs(cmd, command.AppendCommandReply(nil, args))
@@ -160,7 +162,7 @@ func (s *session) parseDB(arg []byte) (db int, refusal string) {
 	switch {
 	case err != nil || strconv.Itoa(db) != string(arg): // Redis accepts neither "+1" nor "01"
 		return 0, notIntText
-	case db < 0 || db >= s.l.table.databases:
+	case db < 0 || db >= s.l.table.Databases:
 		return 0, dbRangeText
 	}
 	return db, ""
@@ -172,8 +174,8 @@ func (s *session) configGet(cmd *command.Command, patterns [][]byte) {
 	r, protocol, patterns := s.l.r, s.protocol, cloneArgs(patterns)
 	s.inBackground(cmd, func(ctx context.Context) []byte {
 		found := matchParameters(r.parameters(), patterns)
-		if len(matchParameters(masterTotals{}.parameters(), patterns)) > 0 {
-			found = append(found, matchParameters(r.sampleMasters(ctx).parameters(), patterns)...)
+		if len(matchParameters(masterinfo.Totals{}.Parameters(), patterns)) > 0 {
+			found = append(found, matchParameters(r.samples.Query(ctx, r.table.Load()).Parameters(), patterns)...)
 		}
 		b := resp.AppendMap(nil, len(found))
 		for _, p := range found {
@@ -189,34 +191,25 @@ func matchParameters(parameters [][2]string, patterns [][]byte) [][2]string {
 	})
 }
 
-// parameters returns the names and values that describe the masters.
-func (m masterTotals) parameters() [][2]string {
-	appendOnly := "no"
-	if m.all("aof_enabled") {
-		appendOnly = "yes"
-	}
-	return [][2]string{{"appendonly", appendOnly}, {"maxmemory", strconv.FormatInt(m.maxMemory(), 10)}, {"maxmemory-policy", m.policy()}}
-}
-
 // parameters returns the names and values that describe the node.
 func (r *Router) parameters() [][2]string {
-	limits := &r.table.Load().limits
-	output := strconv.FormatInt(limits.outputBuffer, 10)
+	limits := &r.table.Load().Limits
+	output := strconv.FormatInt(limits.OutputBuffer, 10)
 	return [][2]string{
 		{"bind", r.cfg.Addr},
 		{"client-output-buffer-limit", "normal " + output + " 0 0"},
-		{"client-query-buffer-limit", strconv.FormatInt(limits.queryBuffer, 10)},
+		{"client-query-buffer-limit", strconv.FormatInt(limits.QueryBuffer, 10)},
 		{"cluster-enabled", "no"},
-		{"databases", strconv.Itoa(r.table.Load().databases)},
+		{"databases", strconv.Itoa(r.table.Load().Databases)},
 		{"maxclients", strconv.Itoa(r.maxClients())},
-		{eventsParameter, limits.events},
+		{routing.EventsParameter, limits.Events},
 		{"port", r.port()},
-		{"proto-max-bulk-len", strconv.Itoa(limits.maxBulk)},
+		{"proto-max-bulk-len", strconv.Itoa(limits.MaxBulk)},
 		{"save", ""},
-		{"slowlog-log-slower-than", slowLogParameter(limits.slowerThan)},
-		{"slowlog-max-len", strconv.Itoa(limits.slowLogLen)},
-		{"tcp-keepalive", strconv.Itoa(int(limits.keepAlive.Seconds()))},
-		{"timeout", strconv.Itoa(int(limits.idleTimeout.Seconds()))},
+		{"slowlog-log-slower-than", slowLogParameter(limits.SlowerThan)},
+		{"slowlog-max-len", strconv.Itoa(limits.SlowLogLen)},
+		{"tcp-keepalive", strconv.Itoa(int(limits.KeepAlive.Seconds()))},
+		{"timeout", strconv.Itoa(int(limits.IdleTimeout.Seconds()))},
 		{"unixsocket", r.cfg.Unix},
 	}
 }
@@ -231,16 +224,16 @@ const (
 func (s *session) configSet(cmd *command.Command, args [][]byte) {
 	r := s.l.r
 	switch {
-	case len(args) != 4 || !command.OptionIs(args[2], eventsParameter):
+	case len(args) != 4 || !command.OptionIs(args[2], routing.EventsParameter):
 		s.answer(cmd, []byte(configSetText))
 		return
-	case string(args[3]) == s.l.table.limits.events:
+	case string(args[3]) == s.l.table.Limits.Events:
 		s.answer(cmd, []byte(okText))
 		return
 	}
 	events, who := string(args[3]), s.asCaller()
 	s.inBackground(cmd, func(ctx context.Context) []byte {
-		reply := r.operate(ctx, who, [][]byte{[]byte("CODIS.CONFIG"), []byte("SET"), []byte(eventsParameter), []byte(events)})
+		reply := r.operate(ctx, who, [][]byte{[]byte("CODIS.CONFIG"), []byte("SET"), []byte(routing.EventsParameter), []byte(events)})
 		if resp.IsError(reply) {
 			return reply
 		}
@@ -250,7 +243,7 @@ func (s *session) configSet(cmd *command.Command, args [][]byte) {
 
 // slowLogParameter is a threshold in Redis's words: microseconds, -1 for none.
 func slowLogParameter(slowerThan int64) string {
-	if slowerThan == noSlowLog {
+	if slowerThan == routing.NoSlowLog {
 		return "-1"
 	}
 	return strconv.FormatInt(slowerThan/1000, 10)

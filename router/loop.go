@@ -5,6 +5,11 @@ import (
 	"time"
 
 	"codis/raftstore/topology"
+	"codis/router/internal/buffer"
+	"codis/router/internal/hotkeys"
+	"codis/router/internal/routing"
+	"codis/router/internal/scripts"
+	"codis/router/internal/stats"
 	"codis/router/poll"
 	"codis/router/resp"
 	"codis/router/secured"
@@ -23,16 +28,16 @@ type loop struct {
 
 	// now is the loop's time in nanoseconds, by Config.Clock. It is read once a round.
 	now   int64
-	table *table
+	table *routing.Table
 	// lease is until when the node may serve, by the same clock.
 	lease int64
 	// servers is parallel to table.targets. byTarget finds a server again in the next
 	// table.
 	servers  []*server
-	byTarget map[target]*server
-	// serverStats are the figures of each server, by address; they outlive a server's
+	byTarget map[routing.Target]*server
+	// Server are the figures of each server, by address; they outlive a server's
 	// connections.
-	serverStats map[string]*serverStats
+	serverStats map[string]*stats.Server
 	// retired are servers that left the table and still owe replies.
 	retired  []*server
 	sessions map[int64]*session
@@ -50,7 +55,7 @@ type loop struct {
 	// is under way, by group.
 	promotingSince map[int]int64
 	// waiting are the sessions that wait for a hold's end or a newer table. heldBytes is
-	// the size of their input as of the last tick; holdBytes limits it.
+	// the size of their input as of the last tick; HoldBytes limits it.
 	waiting   []waitingSession
 	heldBytes int64
 	// parting says that the node shuts down: the loop closes each session that has
@@ -66,7 +71,7 @@ type loop struct {
 	dirtySessions []*session
 	resumable     []*session
 
-	pool         bufferPool
+	pool         buffer.Pool
 	secured      secured.Buffers
 	freeRequests *request
 	numFree      int // the length of freeRequests
@@ -78,15 +83,15 @@ type loop struct {
 	ticks        uint64
 	rounds       uint64
 	roundBegan   time.Time // of a round that is measured, else zero
-	stats        loopStats
+	stats        stats.Loop
 	// complained is when the second began for which complaints counts the logged lines.
 	complained int64
 	complaints int
 
 	// sampler is for Usage, tracer for Config.Trace.
-	sampler sampler
+	sampler hotkeys.Sampler
 	tracer  tracer
-	// slowerThan is the duration from which a request is slow, in nanoseconds.
+	// SlowerThan is the duration from which a request is slow, in nanoseconds.
 	slowerThan int64
 
 	// waiters are the clients that wait for elements, by key; numBlocked counts them, once for each key.
@@ -98,16 +103,14 @@ type loop struct {
 	readBytes          int // the memory of reads
 	reads              map[int]map[string][]int64
 	// hot are the keys whose replies are kept, nil without hot-key-cache. writes are counted for them.
-	hot    *hotKeys
-	writes *writeCounts
+	hot    *hotCache
+	writes *hotkeys.WriteCounts
 	// channels are what the loop's clients subscribe to.
 	channels map[subscription]*channel
 	unused   []subscription // see flushUnused
 	// successions are the switchovers under way, by group, while anybody is subscribed.
 	successions map[int]*succession
-	// noted are hashes of the scripts that this loop has remembered, see noteScript.
-	noted        map[uint64]struct{}
-	notedFlushes uint64
+	evaluated   scripts.Seen
 
 	// Scratch buffers, valid during one dispatch. current is the request that is being
 	// dispatched.
@@ -134,11 +137,11 @@ type picked struct {
 func newLoop(r *Router, index int) (*loop, error) {
 	l := &loop{
 		r: r, index: index, log: r.log, table: r.table.Load(),
-		byTarget: make(map[target]*server),
+		byTarget: make(map[routing.Target]*server),
 		sessions: make(map[int64]*session),
 		picked:   make(map[int]picked),
 		scan:     new(resp.Scanner),
-		writes:   new(writeCounts),
+		writes:   new(hotkeys.WriteCounts),
 		tracer:   tracer{every: r.cfg.TraceSample},
 	}
 	var err error
@@ -175,24 +178,25 @@ func (l *loop) BeginRound() {
 }
 
 // Free is called by the poller when a connection has sent a buffer that it was given.
-func (l *loop) Free(b []byte) { l.pool.put(b) }
+func (l *loop) Free(b []byte) { l.pool.Put(b) }
 
 // EndRound is called by the poller after the events of a round.
 func (l *loop) EndRound() {
 	l.checkMemory()
 	l.flush()
-	l.pool.retired, l.current, l.sha = nil, nil, nil // they would keep huge buffers alive
-	if cap(l.frame) > maxPooled {
+	l.pool.DropRetired()
+	l.current, l.sha = nil, nil // they would keep huge buffers alive
+	if cap(l.frame) > buffer.MaxPooled {
 		l.frame = nil
 	}
 	if len(l.tracer.done) > 0 {
 		l.tracer.hand(l.r)
 	}
-	if l.drained < l.table.epoch {
+	if l.drained < l.table.Epoch {
 		l.checkDrained()
 	}
 	if !l.roundBegan.IsZero() {
-		l.stats.rounds.observe(int64(time.Since(l.roundBegan)))
+		l.stats.Rounds.Observe(int64(time.Since(l.roundBegan)))
 		l.roundBegan = time.Time{}
 	}
 }
@@ -226,32 +230,32 @@ func (l *loop) flush() {
 }
 
 // adopt takes a new table: connections to servers that stay are kept.
-func (l *loop) adopt(t *table) {
+func (l *loop) adopt(t *routing.Table) {
 	if t == l.table {
 		return
 	}
-	if t.number == l.table.number && t.number > 0 {
+	if t.Generation == l.table.Generation && t.Generation > 0 {
 		l.table = t
 		return
 	}
 	l.forgetMoved(t)
-	first := l.table.epoch == 0 && t.epoch > 0
-	renewed := l.table.users != t.users
+	first := l.table.Epoch == 0 && t.Epoch > 0
+	renewed := l.table.Users != t.Users
 	l.table = t
 	known := l.byTarget
 	counted := l.serverStats
-	l.serverStats = make(map[string]*serverStats, len(t.targets))
-	l.byTarget = make(map[target]*server, len(t.targets))
-	l.servers = make([]*server, len(t.targets))
-	for i, at := range t.targets {
+	l.serverStats = make(map[string]*stats.Server, len(t.Targets))
+	l.byTarget = make(map[routing.Target]*server, len(t.Targets))
+	l.servers = make([]*server, len(t.Targets))
+	for i, at := range t.Targets {
 		s := known[at]
 		if s == nil {
-			s = &server{l: l, target: at, stats: counted[at.addr]}
+			s = &server{l: l, Target: at, stats: counted[at.Addr]}
 		}
 		if s.stats == nil {
-			s.stats = &serverStats{writes: l.r.writes.counter(at.addr, l)}
+			s.stats = &stats.Server{Writes: l.r.writes.Counter(at.Addr, l.index)}
 		}
-		l.serverStats[at.addr] = s.stats
+		l.serverStats[at.Addr] = s.stats
 		delete(known, at)
 		l.servers[i], l.byTarget[at] = s, s
 	}
@@ -269,13 +273,13 @@ func (l *loop) adopt(t *table) {
 		gone.closeIdle()
 	}
 	for _, s := range l.retired {
-		if next := s.successor(); next != nil && next.role == roleAbandoned {
+		if next := s.successor(); next != nil && next.role == routing.RoleAbandoned {
 			s.breakOff()
 		}
 	}
 	clear(l.picked)
-	l.pool.withheld = maxFree - int(min(maxFree, t.limits.nodeMemory/8/int64(max(len(l.r.loops), 1))))
-	l.slowerThan = t.limits.slowerThan
+	l.pool.LimitFree(t.Limits.NodeMemory / 8 / int64(max(len(l.r.loops), 1)))
+	l.slowerThan = t.Limits.SlowerThan
 	if first && l.index == 0 {
 		l.unsettleFormer()
 	}
@@ -289,8 +293,8 @@ func (l *loop) adopt(t *table) {
 // tick is called every tickInterval.
 func (l *loop) tick(posted time.Time) {
 	l.ticks++
-	l.stats.delays.observe(int64(time.Since(posted)))
-	timeout := l.table.limits.backendTimeout
+	l.stats.Delays.Observe(int64(time.Since(posted)))
+	timeout := l.table.Limits.BackendTimeout
 	for _, s := range l.servers {
 		s.check(timeout)
 		s.seek()
@@ -308,13 +312,15 @@ func (l *loop) tick(posted time.Time) {
 	l.checkLingering()
 	l.checkWaiters()
 	l.pingTracked()
-	l.checkHotKeys()
+	if l.hot != nil {
+		l.hot.Tick(l.now)
+	}
 	l.checkListeners()
 	if l.ticks%figuresTicks == 0 {
-		l.r.served[l.index].Store(l.served())
+		l.r.served[l.index].Store(l.stats.Totals(l.serverStats, l.hot.len()))
 	}
 	if l.ticks%trimTicks == 0 {
-		l.pool.trim()
+		l.pool.Trim()
 		l.poll.Trim()
 		l.trimScratch()
 		l.closeIdleClients()
@@ -332,7 +338,7 @@ func (s *server) check(timeout time.Duration) {
 func (s *server) open() bool { return len(s.allConns()) > 0 }
 
 func (l *loop) closeIdleClients() {
-	limit := int64(l.table.limits.idleTimeout)
+	limit := int64(l.table.Limits.IdleTimeout)
 	for _, s := range l.sessions {
 		idle := l.now - s.active
 		switch {
@@ -383,8 +389,8 @@ func (l *loop) scanLimits(authed bool) resp.Limits {
 	if !authed {
 		return resp.UnauthenticatedLimits()
 	}
-	limits := &l.table.limits
-	return resp.Limits{MaxBulk: limits.maxBulk, MaxInline: limits.maxInline, MaxArgs: limits.maxArgs}
+	limits := &l.table.Limits
+	return resp.Limits{MaxBulk: limits.MaxBulk, MaxInline: limits.MaxInline, MaxArgs: limits.MaxArgs}
 }
 
 func (l *loop) lendScanner() *resp.Scanner {
@@ -402,3 +408,6 @@ func (l *loop) returnScanner(s *resp.Scanner) {
 		l.scanners = append(l.scanners, s)
 	}
 }
+
+// measuredRounds is the sampling interval for round durations. It is prime, so that alternating kinds are all sampled.
+const measuredRounds = 7

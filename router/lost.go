@@ -2,6 +2,7 @@ package router
 
 import (
 	"codis/router/command"
+	"codis/router/internal/routing"
 	"codis/router/resp"
 )
 
@@ -12,7 +13,7 @@ import (
 
 // lose notes that a connection has broken over which the server had answered.
 func (s *server) lose() {
-	if s.role == roleMaster && !s.retired && s.lostSince == 0 {
+	if s.role == routing.RoleMaster && !s.retired && s.lostSince == 0 {
 		s.lostSince = s.l.now
 	}
 }
@@ -22,7 +23,7 @@ func (s *server) seek() {
 	if s.lostSince == 0 {
 		return
 	}
-	if s.role != roleMaster || s.l.now-s.lostSince >= int64(s.l.table.limits.holdDeadline) {
+	if s.role != routing.RoleMaster || s.l.now-s.lostSince >= int64(s.l.table.Limits.HoldDeadline) {
 		s.lostSince = 0
 		return
 	}
@@ -43,7 +44,7 @@ func (s *server) seek() {
 
 // unserved answers a request that can't be sent to its server.
 func (s *session) unserved(cmd *command.Command, srv *server, err error) {
-	if s.l.table.limits.closeOnLoss {
+	if s.l.table.Limits.CloseOnLoss {
 		s.close()
 		return
 	}
@@ -52,15 +53,15 @@ func (s *session) unserved(cmd *command.Command, srv *server, err error) {
 
 // awaits says whether the session's next request waits for a server that was lost.
 func (s *session) awaits(srv *server) bool {
-	return srv.lostSince != 0 && srv.role == roleMaster && s.waitSince(srv.lostSince)
+	return srv.lostSince != 0 && srv.role == routing.RoleMaster && s.waitSince(srv.lostSince)
 }
 
 // waitSince makes the session's next request wait until hold-deadline has passed since a time, if there is room for it.
 func (s *session) waitSince(since int64) bool {
 	l := s.l
-	limits := &l.table.limits
-	deadline := since + int64(limits.holdDeadline)
-	if l.now >= deadline || len(l.waiting) >= limits.holdRequests || l.heldBytes >= limits.holdBytes {
+	limits := &l.table.Limits
+	deadline := since + int64(limits.HoldDeadline)
+	if l.now >= deadline || len(l.waiting) >= limits.HoldRequests || l.heldBytes >= limits.HoldBytes {
 		return false
 	}
 	s.holdUntil(deadline)
@@ -70,7 +71,7 @@ func (s *session) waitSince(since int64) bool {
 // answerLost returns what the client gets for a request that a server was lost with. For a message that is 0 (COMMANDS P8).
 func (s *session) answerLost(q *request, reply []byte) []byte {
 	switch {
-	case s.l.table.limits.closeOnLoss:
+	case s.l.table.Limits.CloseOnLoss:
 		s.abort()
 	case q.family == uint8(command.FamilyPubSub):
 		return []byte(":0\r\n")

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"codis/raftstore/topology"
+	"codis/router/internal/scripts"
 	"codis/router/resp/resptest"
 )
 
@@ -69,9 +70,9 @@ func TestInfoAndScriptsSurviveOneGroup(t *testing.T) {
 					t.Errorf("want the last known values, marked as stale: %v", info)
 				}
 			}
-			sha := shaOf([]byte("return 7"))
+			sha := scripts.SHA([]byte("return 7"))
 			w.wantReply(resptest.Bulk(sha), "SCRIPT", "LOAD", "return 7")
-			w.wantReply("*2\r\n:1\r\n:0\r\n", "SCRIPT", "EXISTS", sha, shaOf(nil))
+			w.wantReply("*2\r\n:1\r\n:0\r\n", "SCRIPT", "EXISTS", sha, scripts.SHA(nil))
 			if got := w.do("SCRIPT", "LOAD", "return ("); !strings.Contains(got, "compiling") {
 				t.Errorf("an invalid script: %q", got)
 			}

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	dto "github.com/prometheus/client_model/go"
 
+	"codis/router/internal/stats"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
@@ -131,7 +132,7 @@ func TestMetricsCountWhatWasSent(t *testing.T) {
 		}
 	}
 	for name, want := range map[string]float64{
-		"codis_clients idle": clients, "codis_clients held": 0, "codis_slots_served": 1024, "codis_table_epoch": float64(r.table.Load().epoch),
+		"codis_clients idle": clients, "codis_clients held": 0, "codis_slots_served": 1024, "codis_table_epoch": float64(r.table.Load().Epoch),
 		"codis_backend_connections " + a + " ready": 2, "codis_backend_connections " + b + " opening": 0,
 		"codis_backend_inflight " + a: 0, "codis_backend_inflight " + b: 0, "codis_holds": 0, "codis_ready": 1,
 	} {
@@ -213,7 +214,7 @@ func TestMetricsLint(t *testing.T) {
 }
 
 // gatherServers is what the router counts of its servers, over all loops.
-func (r *Router) gatherServers(ctx context.Context) (map[string]*serverView, error) {
-	v, err := r.gather(ctx)
-	return v.servers, err
+func (r *Router) gatherServers(ctx context.Context) (map[string]*stats.ServerSnapshot, error) {
+	v, err := r.snapshot(ctx)
+	return v.Servers, err
 }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"codis/raftstore/topology"
+	"codis/router/internal/hotkeys"
+	"codis/router/internal/routing"
 	"codis/router/resp/resptest"
 )
 
@@ -105,13 +107,13 @@ func keepMaster() func(l *loop) {
 	first := ""
 	return func(l *loop) {
 		for _, s := range l.servers {
-			if s.role != roleMaster {
+			if s.role != routing.RoleMaster {
 				continue
 			}
 			if first == "" {
-				first = s.addr
+				first = s.Addr
 			}
-			s.addr = first
+			s.Addr = first
 		}
 	}
 }
@@ -257,8 +259,8 @@ func storyOfARestart(t *testing.T, x *mutant) (wrong string) {
 
 func missExpiry(l *loop) {
 	if l.hot != nil {
-		for _, k := range l.hot.keys {
-			k.expires = math.MaxInt64
+		for _, k := range l.hot.Keys {
+			k.Expires = math.MaxInt64
 		}
 	}
 }
@@ -266,19 +268,19 @@ func missExpiry(l *loop) {
 // keepReplies brings back what was forgotten with a table.
 func keepReplies() func(l *loop) {
 	var number uint64
-	before := make(map[uint64]*hotKey)
+	before := make(map[uint64]*hotkeys.Key)
 	return func(l *loop) {
 		if l.hot == nil {
 			return
 		}
-		if number != 0 && l.table.number != number {
-			maps.Copy(l.hot.keys, before)
+		if number != 0 && l.table.Generation != number {
+			maps.Copy(l.hot.Keys, before)
 		}
-		number = l.table.number
+		number = l.table.Generation
 		clear(before)
-		for id, k := range l.hot.keys {
+		for id, k := range l.hot.Keys {
 			kept := *k
-			kept.replies = maps.Clone(k.replies)
+			kept.Replies = maps.Clone(k.Replies)
 			before[id] = &kept
 		}
 	}
@@ -286,8 +288,8 @@ func keepReplies() func(l *loop) {
 
 func missWrites(l *loop) {
 	if l.hot != nil {
-		for _, k := range l.hot.keys {
-			k.written, _ = l.r.written(k.slot)
+		for _, k := range l.hot.Keys {
+			k.Written, _ = l.r.written(k.Slot)
 		}
 	}
 }
@@ -308,8 +310,8 @@ func newKept(t *testing.T, x *mutant, clock func() int64) (w, server *wire) {
 				b.conn.PauseReading()
 			}
 		}
-		for _, k := range l.hot.keys {
-			k.watched = math.MaxInt64
+		for _, k := range l.hot.Keys {
+			k.ValidUntil = math.MaxInt64
 		}
 	})
 	return w, dialAddr(t, addr)

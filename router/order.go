@@ -1,6 +1,9 @@
 package router
 
-import "codis/router/command"
+import (
+	"codis/router/command"
+	"codis/router/internal/routing"
+)
 
 // A server runs the commands of one connection in order, and those of different connections in any order. Hence the one
 // ordering rule: all in-flight requests of a session use the same path, and so the same connection to each server. A request
@@ -27,7 +30,7 @@ func (s *session) pathOf(cmd *command.Command) connPath {
 		p.exclusive = s.watch != nil
 	}
 	// A read can share the connection of the durable writes before it, and need not wait for them.
-	p.durable = s.path.durable && s.pending > 0 || s.l.table.limits.durableReplicas > 0 && isWrite(cmd)
+	p.durable = s.path.durable && s.pending > 0 || s.l.table.Limits.DurableReplicas > 0 && isWrite(cmd)
 	return p
 }
 
@@ -49,12 +52,12 @@ func (s *session) enterExclusive() bool {
 func (s *session) connection(srv *server, cmd *command.Command) (*backend, error) {
 	durable := false
 	if isWrite(cmd) {
-		s.wrote |= setOf(srv.group)
-		durable = s.l.table.limits.durableReplicas > 0
+		s.wrote |= setOf(srv.Group)
+		durable = s.l.table.Limits.DurableReplicas > 0
 	}
 	var b *backend
 	var err error
-	waits := (durable || s.path.durable) && srv.role != roleReplica
+	waits := (durable || s.path.durable) && srv.role != routing.RoleReplica
 	switch {
 	case s.path.large:
 		b, err = srv.readyLarge(s.id, s.path.lane, waits)

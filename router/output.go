@@ -2,6 +2,7 @@ package router
 
 import (
 	"codis/router/command"
+	"codis/router/internal/buffer"
 	"codis/router/resp"
 )
 
@@ -11,8 +12,8 @@ func (s *session) release() {
 	for q := s.head; q != nil && q.state == requestDone; q = s.head {
 		s.pop()
 		reply := q.reply
-		if len(reply) > maxPooled {
-			s.l.pool.retire(reply)
+		if len(reply) > buffer.MaxPooled {
+			s.l.pool.Retire(reply)
 			q.reply = nil
 		}
 		if !q.silent {
@@ -28,7 +29,7 @@ func (s *session) release() {
 // answer sends a reply that the proxy made itself, in its turn. It copies b.
 func (s *session) answer(cmd *command.Command, b []byte) {
 	if cmd != nil {
-		s.l.stats.answered(cmd, b)
+		s.l.stats.ObserveLocal(cmd, b)
 	}
 	if !s.silent() {
 		s.inTurn(b)
@@ -42,7 +43,7 @@ func (s *session) inTurn(b []byte) {
 		return
 	}
 	q := s.l.newRequest(s, 0)
-	q.reply = s.l.pool.append(nil, b)
+	q.reply = s.l.pool.Append(nil, b)
 	s.enqueue(q)
 	s.shelve(q)
 }
@@ -75,7 +76,7 @@ func (s *session) write(reply []byte) {
 		s.writeNow(reply)
 		return
 	}
-	s.out = s.l.pool.append(s.out, reply)
+	s.out = s.l.pool.Append(s.out, reply)
 	s.markDirty()
 }
 
@@ -107,14 +108,14 @@ func (s *session) flush() {
 // writeNow writes what is pending and then reply, with one system call. The
 // connection keeps a copy of what the kernel does not take.
 func (s *session) writeNow(reply []byte) {
-	s.l.stats.bytesOut += uint64(len(s.out) + len(reply))
-	if s.l.pool.isRetired(reply) {
+	s.l.stats.BytesOut += uint64(len(s.out) + len(reply))
+	if s.l.pool.IsRetired(reply) {
 		s.conn.WriteBoth(s.out, nil)
 		s.l.writeHuge(s.conn, reply)
 	} else {
 		s.conn.WriteBoth(s.out, reply)
 	}
-	s.l.pool.put(s.out)
+	s.l.pool.Put(s.out)
 	s.out = nil
 	s.checkOutput()
 }
@@ -127,7 +128,7 @@ func (s *session) checkOutput() {
 	if unsent > 0 || s.stuckSince != 0 {
 		s.noteReader()
 	}
-	waiting, limit := unsent+s.shelved, s.l.table.limits.outputBuffer
+	waiting, limit := unsent+s.shelved, s.l.table.Limits.OutputBuffer
 	if waiting > fairShare {
 		s.l.noteHolder(waiting)
 	}
@@ -135,7 +136,7 @@ func (s *session) checkOutput() {
 	case s.user == userNone && waiting > fairShare: // CVE-2025-21605: no memory without authentication
 		s.l.complain("client closed: output buffer limit for unauthenticated clients reached", "client", s.addr, "bytes", waiting)
 		s.discard()
-	case len(s.subs) > 0 && int64(waiting) > s.l.table.limits.subscriberOutput:
+	case len(s.subs) > 0 && int64(waiting) > s.l.table.Limits.SubscriberOutput:
 		s.l.complain("client closed: subscriber output buffer limit reached (pubsub-output-limit)", "client", s.addr, "bytes", waiting)
 		s.discard()
 	case limit > 0 && int64(waiting) > limit:
@@ -195,8 +196,8 @@ func (s *session) forget() {
 	s.endTransaction()
 	s.endTracking()
 	s.partAll()
-	s.l.pool.put(s.out)
-	s.l.pool.put(s.in)
+	s.l.pool.Put(s.out)
+	s.l.pool.Put(s.in)
 	s.out, s.in, s.inPos = nil, nil, 0
 	s.joining, s.sent = 0, 0
 	s.charge()
@@ -213,7 +214,6 @@ func (s *session) Closed(error) {
 		s.scan = nil
 	}
 	delete(s.l.sessions, s.id)
-	s.l.stats.closed++
 	s.l.r.clients.Add(-1)
 }
 

@@ -35,9 +35,9 @@ func (b *backend) pass() {
 		return
 	}
 	if from, ok := b.conn.(*poll.Conn); ok && from.Divert(b.in, missing, b.passOn) {
-		b.srv.stats.bytesIn -= uint64(len(b.in)) // they come again
+		b.srv.stats.BytesIn -= uint64(len(b.in)) // they come again
 		b.scan.Reset()
-		b.l.pool.put(b.in)
+		b.l.pool.Put(b.in)
 		b.in = nil
 	}
 }
@@ -50,14 +50,14 @@ func (b *backend) passOn(p *poll.Pipe) bool {
 		return false
 	}
 	b.fifo.pop()
-	b.srv.stats.bytesIn += uint64(p.Len())
+	b.srv.stats.BytesIn += uint64(p.Len())
 	took := b.l.now - q.start
-	b.srv.stats.observe(took, nil)
+	b.srv.stats.Observe(took, nil)
 	if took+q.waited >= b.l.slowerThan {
 		b.srv.noteSlow(q)
 	}
 	b.l.leave(q)
-	b.l.stats.observe(q, took+q.waited, nil)
+	b.l.stats.Observe(q.family, q.command, took+q.waited, nil)
 	s := q.sess
 	s.replySize += (p.Len() - s.replySize) / 8
 	s.pop()
@@ -73,7 +73,7 @@ func (s *session) pass(p *poll.Pipe) {
 	if len(s.out) > 0 {
 		s.writeNow(nil)
 	}
-	s.l.stats.bytesOut += uint64(p.Len())
+	s.l.stats.BytesOut += uint64(p.Len())
 	s.conn.(*poll.Conn).Pass(p)
 	s.checkOutput()
 }

@@ -41,7 +41,7 @@ func TestLargeRepliesTakeNoBuffers(t *testing.T) {
 	get("c")
 	resptest.WaitFor(t, "free buffers are dropped", func() bool {
 		kept := 0
-		_ = r.eachLoop(t.Context(), func(l *loop) { l.pool.trim(); kept = l.pool.kept })
+		_ = r.eachLoop(t.Context(), func(l *loop) { l.pool.Trim(); kept = l.pool.Kept() })
 		return kept < passedLeast
 	})
 	w := dialWire(t, r)
@@ -50,8 +50,8 @@ func TestLargeRepliesTakeNoBuffers(t *testing.T) {
 		w.read()
 	}
 	_ = r.eachLoop(t.Context(), func(l *loop) {
-		if l.pool.kept >= passedLeast {
-			t.Errorf("replies have taken %d bytes of buffers", l.pool.kept)
+		if l.pool.Kept() >= passedLeast {
+			t.Errorf("replies have taken %d bytes of buffers", l.pool.Kept())
 		}
 	})
 	w.send(string(requests))

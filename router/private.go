@@ -35,7 +35,7 @@ func (s *server) private(owner *session) (*backend, error) {
 			return b, nil
 		}
 	}
-	if len(s.privates) >= s.l.table.limits.privates {
+	if len(s.privates) >= s.l.table.Limits.DedicatedConns {
 		unused := slices.IndexFunc(s.privates, func(b *backend) bool { return b.owner == nil && b.fifo.len() == 0 })
 		if unused < 0 {
 			return nil, errPrivateUsed
@@ -208,8 +208,8 @@ func (s *session) transactionConn(srv *server, cmd *command.Command) (*backend, 
 		return s.connection(srv, cmd)
 	}
 	b := s.watch.b
-	s.wrote |= setOf(srv.group)
-	if s.l.table.limits.durableReplicas > 0 {
+	s.wrote |= setOf(srv.Group)
+	if s.l.table.Limits.DurableReplicas > 0 {
 		if b.durable == nil {
 			b.durable = new(durable)
 		}

@@ -13,6 +13,7 @@ import (
 	"codis/migrate/fence"
 	"codis/raftstore/topology"
 	"codis/router/command"
+	"codis/router/internal/routing"
 	"codis/router/poll"
 	"codis/router/resp"
 )
@@ -71,7 +72,7 @@ type subscribing struct {
 func (s *session) subscribe(cmd *command.Command, args [][]byte) (taken bool) {
 	l := s.l
 	switch {
-	case !l.table.resp3:
+	case !l.table.RESP3:
 		s.answer(cmd, []byte("-ERR subscriptions require servers of version 6.0 or newer, see CODIS.GROUPS\r\n"))
 		return true
 	case !s.enterExclusive():
@@ -84,17 +85,17 @@ func (s *session) subscribe(cmd *command.Command, args [][]byte) (taken bool) {
 	case slices.ContainsFunc(args[1:], func(name []byte) bool { return len(name) > maxChannelName }):
 		s.fail(cmd, fmt.Errorf("ERR a channel name or pattern may have at most %d bytes", maxChannelName))
 		return true
-	case len(l.table.masters) == 0:
+	case len(l.table.Masters) == 0:
 		s.fail(cmd, l.noOwner(0))
 		return true
 	}
 	if free, answered := s.onPromotion(cmd); !free {
 		return answered
 	}
-	if slices.ContainsFunc(l.table.masters, func(index int) bool { return s.awaits(l.servers[index]) }) {
+	if slices.ContainsFunc(l.table.Masters, func(index int) bool { return s.awaits(l.servers[index]) }) {
 		return false
 	}
-	p := &subscribing{s: s, subs: make([]subscription, 0, len(args)-1), missing: len(l.table.masters)}
+	p := &subscribing{s: s, subs: make([]subscription, 0, len(args)-1), missing: len(l.table.Masters)}
 	for _, name := range args[1:] {
 		p.subs = append(p.subs, subscription{kindOf(cmd.Name), string(name)})
 	}
@@ -105,7 +106,7 @@ func (s *session) subscribe(cmd *command.Command, args [][]byte) (taken bool) {
 	p.q.state = requestBackground
 	s.pause |= pauseBackground
 	frame := appendBatches(nil, "subscribe", p.subs)
-	for _, index := range l.table.masters {
+	for _, index := range l.table.Masters {
 		srv := l.servers[index]
 		b, err := srv.listener()
 		if err != nil {
@@ -141,10 +142,10 @@ func appendBatches(dst []byte, verb string, subs []subscription) []byte {
 
 // overSubscribed refuses what would be more subscriptions than one client may have.
 func (s *session) overSubscribed(cmd *command.Command, args [][]byte) bool {
-	kind, limits := kindOf(cmd.Name), &s.l.table.limits
-	limit, setting := limits.channels, "pubsub-max-channels"
+	kind, limits := kindOf(cmd.Name), &s.l.table.Limits
+	limit, setting := limits.MaxChannels, "pubsub-max-channels"
 	if kind == toPattern {
-		limit, setting = limits.patterns, "pubsub-max-patterns"
+		limit, setting = limits.MaxPatterns, "pubsub-max-patterns"
 	}
 	if s.subsOf[kind]+len(args)-1 <= limit {
 		return false
@@ -312,7 +313,7 @@ func (s *session) unsubscribe(cmd *command.Command, args [][]byte) {
 		out = s.appendEvent(nil, kind.prefix()+"unsubscribe", subscription{kind: kind})
 	}
 	s.limit()
-	s.l.stats.answered(cmd, out)
+	s.l.stats.ObserveLocal(cmd, out)
 	s.inTurn(out) // also with CLIENT REPLY OFF: it is no reply
 }
 
@@ -334,7 +335,7 @@ func (s *session) flushMessages() bool {
 			l.post(resume)
 		}
 	}
-	for _, index := range l.table.masters {
+	for _, index := range l.table.Masters {
 		if b := l.servers[index].currentListener(); b != nil {
 			missing++
 			b.ask(nil, answered)
@@ -415,14 +416,14 @@ func (s *session) pubsub(cmd *command.Command, args [][]byte) {
 func (r *Router) countSubscribers(ctx context.Context) (map[subscription]int64, error) {
 	clients := make(map[subscription]int64)
 	t := r.table.Load()
-	if len(t.masters) == 0 {
+	if len(t.Masters) == 0 {
 		return clients, nil
 	}
-	var at target
+	var at routing.Target
 	var hear *resp.Client
 	var err error
-	for _, index := range t.masters { // any will do, but one may be dead
-		at = t.targets[index]
+	for _, index := range t.Masters { // any will do, but one may be dead
+		at = t.Targets[index]
 		if hear, err = r.dialTool(ctx, at, 0); err == nil {
 			break
 		}

@@ -30,13 +30,13 @@ func (b *backend) refuseQueued() {
 		}
 		if !refused[q] {
 			b.fifo.push(q)
-			b.out = b.l.pool.append(b.out, rest[:n])
+			b.out = b.l.pool.Append(b.out, rest[:n])
 		} else {
 			order = append(order, q)
 		}
 		rest = rest[n:]
 	}
-	b.l.pool.put(frames)
+	b.l.pool.Put(frames)
 	for _, q := range order {
 		b.l.complete(q, b.srv.appendError(nil, errNoTransactions))
 	}

@@ -2,6 +2,8 @@ package router
 
 import (
 	"iter"
+
+	"codis/router/internal/slowlog"
 )
 
 // requestState says what a request waits for. See the diagram in DESIGN.md.
@@ -77,7 +79,7 @@ type request struct {
 	// transaction marks MULTI, EXEC and what is between them. also is how many more writes
 	// than one the reply speaks for.
 	transaction bool
-	// counted says that it is a write which writeCounts has.
+	// counted says that it is a write which WriteCounts has.
 	counted bool
 	also    uint32
 	// slots are those in which the request counts as in flight.
@@ -86,11 +88,11 @@ type request struct {
 	waited int64
 	// traced is set for requests of the sample and their parts, see Config.Trace.
 	traced *traced
-	// slow is set when the server's reply was late, see slowLog. head[:headLen] are the
+	// slow is set when the server's reply was late, see Log. head[:headLen] are the
 	// first bytes of the request, for the slow log.
 	slow    *slow
 	headLen uint8
-	head    *[headSize]byte // kept for reuse: to clear an array here would cost more
+	head    *[slowlog.HeadSize]byte // kept for reuse: to clear an array here would cost more
 }
 
 // whole is the request that a part belongs to, or the request itself.
@@ -111,7 +113,7 @@ const maxFreeRequests = 1 << 15
 func (l *loop) newRequest(s *session, family uint8) *request {
 	q := l.freeRequests
 	if q == nil {
-		q = &request{head: new([headSize]byte)}
+		q = &request{head: new([slowlog.HeadSize]byte)}
 	} else {
 		l.freeRequests = q.next
 		l.numFree--
@@ -134,7 +136,7 @@ func (l *loop) freeRequest(q *request) {
 	if q.traced != nil && q.traced.whole == q {
 		l.tracer.done = append(l.tracer.done, q.traced)
 	}
-	l.pool.put(q.reply)
+	l.pool.Put(q.reply)
 	l.leave(q)
 	slots := q.slots
 	if cap(slots) > maxKeptSlots {
@@ -165,7 +167,7 @@ func (l *loop) complete(q *request, reply []byte) {
 		reply = q.sess.answerLost(q, reply)
 	}
 	l.leave(q)
-	l.stats.observe(q, l.now-q.start+q.waited, reply)
+	l.stats.Observe(q.family, q.command, l.now-q.start+q.waited, reply)
 	s := q.sess
 	switch {
 	case s == nil: // the client is gone
@@ -181,7 +183,7 @@ func (l *loop) complete(q *request, reply []byte) {
 	default:
 		s.replySize += (len(reply) - s.replySize) / 8
 		if !q.silent {
-			q.reply = l.pool.hold(reply)
+			q.reply = l.pool.Hold(reply)
 		}
 		s.shelve(q)
 	}

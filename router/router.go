@@ -27,6 +27,11 @@ import (
 	"codis/raftstore/topology"
 	"codis/router/acl"
 	"codis/router/door"
+	"codis/router/internal/masterinfo"
+	"codis/router/internal/routing"
+	"codis/router/internal/scripts"
+	"codis/router/internal/slowlog"
+	"codis/router/internal/stats"
 	"codis/router/password"
 )
 
@@ -129,15 +134,15 @@ type Router struct {
 	passwords atomic.Pointer[Passwords]
 	loops     []*loop
 	// table is the newest table, which all loops adopt. It is never nil.
-	table atomic.Pointer[table]
+	table atomic.Pointer[routing.Table]
 	// nodes are those that serve clients, for clients in cluster mode and those that ask a Sentinel.
 	nodes       atomic.Pointer[nodes]
 	masterNames masterNames
 	// clients counts connections, nextID numbers them.
 	clients atomic.Int64
 	nextID  atomic.Int64
-	scripts scripts
-	samples masterSamples
+	scripts scripts.Cache
+	samples masterinfo.Sampler
 	// files is how many clients the process has file descriptors for. warnedOf is the
 	// value of maxclients that was above files when a warning was last logged.
 	files, warnedOf int
@@ -149,10 +154,10 @@ type Router struct {
 	// pubsubQueries is a semaphore, see maxPubSubQueries.
 	pubsubQueries chan struct{}
 	// served[i] is what loop i has served, as of its last sample; see Figures.
-	served   []atomic.Pointer[served]
-	figures  figureLog
-	slowLog  slowLog
-	writes   acknowledged
+	served   []atomic.Pointer[stats.Totals]
+	figures  stats.Window
+	slowLog  slowlog.Log
+	writes   stats.AckedWrites
 	draining atomic.Bool
 	failures password.Failures
 	// hadLease says that this process had a lease once.
@@ -170,7 +175,7 @@ type Router struct {
 	mu        sync.Mutex
 	state     *topology.State
 	tables    uint64 // how many were built
-	holds     holdLog
+	holds     stats.HoldLog
 	health    map[string]Health
 	stopped   bool
 	listeners []listener
@@ -202,7 +207,7 @@ func New(cfg Config, admin Admin) (*Router, error) {
 	r := &Router{
 		cfg: cfg, admin: admin, log: cfg.Logger.With("component", "router"),
 		started: time.Now(), state: new(topology.State), pubsubQueries: make(chan struct{}, maxPubSubQueries),
-		buffered: make([]atomic.Int64, cfg.Loops), files: clientFiles(), served: make([]atomic.Pointer[served], cfg.Loops),
+		buffered: make([]atomic.Int64, cfg.Loops), files: clientFiles(), served: make([]atomic.Pointer[stats.Totals], cfg.Loops),
 	}
 	r.SetPasswords(Passwords{Client: cfg.Password, Admin: cfg.AdminPassword})
 	if r.cfg.Clock == nil {
@@ -214,11 +219,12 @@ func New(cfg Config, admin Admin) (*Router, error) {
 	if r.cfg.Acked == nil {
 		r.cfg.Acked = func(uint64) {}
 	}
+	r.samples.Dial, r.samples.Spawn = r.dialTool, r.spawn
 	r.token = strconv.FormatUint(rand.Uint64(), 36)
 	r.drainedEpochs = make([]uint64, cfg.Loops)
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.greeting, r.endGreeting = context.WithCancel(r.ctx)
-	r.table.Store(newTable(r.state, nil, r.here()))
+	r.table.Store(routing.NewTable(r.state, nil, r.location()))
 	r.nodes.Store(&nodes{Nodes: door.NewNodes(nil)})
 	for i := range cfg.Loops {
 		l, err := newLoop(r, i)
@@ -241,7 +247,9 @@ func (r *Router) markOf(loop int, epoch uint64) string {
 	return fmt.Sprintf("%s:%d:%d", r.token, loop, epoch)
 }
 
-func (r *Router) here() place { return place{host: r.cfg.Host, zone: r.cfg.Zone} }
+func (r *Router) location() routing.Location {
+	return routing.Location{Host: r.cfg.Host, Zone: r.cfg.Zone}
+}
 
 // Start opens the listeners and runs the loops. Errors name the flag that set
 // the address in question.
@@ -317,16 +325,19 @@ func (r *Router) SetState(s *topology.State) {
 	if s.Epoch < r.state.Epoch {
 		return
 	}
-	same := sameRoutes(r.state, s)
+	same := routing.SameRoutes(r.state, s)
 	r.state = s
 	r.checkFiles(s)
-	r.holds.see(time.Now(), s)
+	r.holds.Update(time.Now(), s)
 	if same {
-		r.sendLocked(r.table.Load().at(s.Epoch))
+		r.sendLocked(r.table.Load().WithEpoch(s.Epoch))
 		return
 	}
 	r.publishLocked()
 }
+
+// Health is the probed state of a server, see SetHealth.
+type Health = routing.Health
 
 // SetHealth gives the router the health of the servers, by address. It decides which
 // replicas get reads.
@@ -341,16 +352,16 @@ func (r *Router) SetHealth(health map[string]Health) {
 }
 
 func (r *Router) publishLocked() {
-	t := newTable(r.state, r.health, r.here())
-	if t.users = r.table.Load().users; !maps.Equal(t.users.texts, r.state.Users) {
-		t.users = r.parseUsers(r.state.Users)
+	t := routing.NewTable(r.state, r.health, r.location())
+	if t.Users = r.table.Load().Users; !maps.Equal(t.Users.Texts, r.state.Users) {
+		t.Users = routing.ParseUsers(r.state.Users, r.log)
 	}
 	r.tables++
-	t.number = r.tables
+	t.Generation = r.tables
 	r.sendLocked(t)
 }
 
-func (r *Router) sendLocked(t *table) {
+func (r *Router) sendLocked(t *routing.Table) {
 	r.table.Store(t)
 	for _, l := range r.loops {
 		l.post(func() { l.adopt(t) })
@@ -364,9 +375,9 @@ func (r *Router) Ready() (ok bool, reason string) {
 		return false, "the node is shutting down"
 	case r.Addr() == "":
 		return false, "the node is starting"
-	case r.cfg.Clock() >= r.cfg.LeaseUntil() && (r.table.Load().limits.quorumLoss == lossStop || !r.hadLease.Load()):
+	case r.cfg.Clock() >= r.cfg.LeaseUntil() && (r.table.Load().Limits.QuorumLoss == routing.QuorumLossStop || !r.hadLease.Load()):
 		return false, "the node has no lease: it cannot reach the leader, or cannot apply the slot table"
-	case r.table.Load().epoch == 0:
+	case r.table.Load().Epoch == 0:
 		return false, "the node has no slot table yet: it has not joined a cluster"
 	}
 	return true, ""
@@ -425,7 +436,7 @@ func (r *Router) tick(ctx context.Context) {
 			l.post(func() { l.tick(now) })
 		}
 		if ticks%figuresTicks == figuresTicks/2 { // half-way between two samples of the loops
-			r.sampleFigures(now)
+			r.figures.Sample(now, r.served)
 		}
 	}
 }

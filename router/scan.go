@@ -2,7 +2,6 @@ package router
 
 import (
 	"context"
-	"math/bits"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -11,111 +10,31 @@ import (
 	"codis/migrate/fence"
 	"codis/raftstore/topology"
 	"codis/router/command"
+	"codis/router/internal/buffer"
+	"codis/router/internal/cursor"
+	"codis/router/internal/merge"
+	"codis/router/internal/routing"
 	"codis/router/resp"
 )
 
-// SCAN returns every key that is there from the first call to the last, while slots move and
-// masters change (COMMANDS S1 to S7). It goes over the groups in rounds, and returns of each the
-// keys of the slots that the group owns. When slots have changed their owner meanwhile, another
-// round looks at these alone: they may have come to a group that had been read already. Any node
-// takes any node's cursor, since all of its state is in it, below 2^53:
-//
-//	| 6 bits: how far back | 14 bits: stamp | 19 bits: position | 14 bits: group |
-//
-// The stamp (topology.Stamps) is that of the table when the round began. The round looks at the
-// slots whose stamps are newer than that less "how far back"; allSlots stands for every slot.
-const (
-	groupBits  = 14
-	scanBits   = 19
-	stampBits  = 14
-	backBits   = 6
-	allSlots   = 1<<backBits - 1
-	laterCount = 1000 // the least COUNT of a round that looks at some slots only
-)
-
-// walk is the state of a SCAN between two calls.
-type walk struct {
-	group    int
-	position uint64
-	stamp    uint64 // whole, not only its low bits
-	back     uint64
-}
-
-// parseWalk reads a cursor. ahead says that it comes from a node with a newer table.
-func parseWalk(cursor uint64, t *table) (w walk, ahead bool) {
-	if cursor == 0 {
-		return walk{stamp: t.stamps.Now, back: allSlots}, false
-	}
-	w.group = int(cursor & (1<<groupBits - 1))
-	w.position = cursor >> groupBits & (1<<scanBits - 1)
-	w.back = cursor >> (groupBits + scanBits + stampBits) & (1<<backBits - 1)
-	low := cursor >> (groupBits + scanBits)
-	behind := (t.stamps.Now - low) & (1<<stampBits - 1)
-	if behind >= 1<<(stampBits-1) || behind > t.stamps.Now {
-		return w, true
-	}
-	w.stamp = t.stamps.Now - behind
-	return w, false
-}
-
-func (w walk) cursor() uint64 {
-	return uint64(w.group) | w.position<<groupBits | w.stamp&(1<<stampBits-1)<<(groupBits+scanBits) |
-		w.back<<(groupBits+scanBits+stampBits)
-}
-
-// wants says whether the round looks at a slot.
-func (w walk) wants(t *table, slot int) bool {
-	return w.back == allSlots || t.stamps.Slots[slot]+w.back > w.stamp
-}
-
-// again begins another round, for the slots of this one and all that have moved since.
-func (w walk) again(t *table) walk {
-	since := t.stamps.Now - w.stamp
-	return walk{stamp: t.stamps.Now, back: min(w.back+since, allSlots)}
-}
-
-// settle moves on to the group that is to be read next. It returns false at the end.
-func (w walk) settle(t *table) (next walk, more bool) {
-	if w.position > 0 && t.stamps.Groups[w.group] > w.stamp { // its keys are in another order now
-		w = w.again(t)
-	}
-	for {
-		if i := slices.IndexFunc(t.owners, func(i int) bool { return t.targets[i].group >= max(w.group, 1) }); i >= 0 {
-			if group := t.targets[t.owners[i]].group; group != w.group {
-				w.group, w.position = group, 0
-			}
-			return w, true
-		}
-		if w.stamp == t.stamps.Now {
-			return w, false
-		}
-		// Only what has moved since this round began is left.
-		w = walk{stamp: t.stamps.Now, back: min(t.stamps.Now-w.stamp, allSlots)}
-	}
-}
-
-// isAhead says whether a server's cursor, cut to scanBits, is behind the place where the call
-// began. Servers count from the highest bit down.
-func isAhead(cursor, from uint64) bool {
-	reversed := func(c uint64) uint64 { return bits.Reverse64(c & (1<<scanBits - 1)) }
-	return reversed(cursor) > reversed(from)
-}
+// laterCount is the minimum COUNT for a partial round or a repeated call.
+const laterCount = 1000
 
 // scanAll answers SCAN.
 func (s *session) scanAll(cmd *command.Command, args [][]byte) (taken bool) {
 	l, t := s.l, s.l.table
-	cursor, err := strconv.ParseUint(string(args[1]), 10, 64)
+	encoded, err := strconv.ParseUint(string(args[1]), 10, 64)
 	if err != nil {
 		s.answer(cmd, []byte("-ERR invalid cursor\r\n"))
 		return true
 	}
-	if len(t.owners) == 0 {
+	if len(t.Owners) == 0 {
 		s.fail(cmd, l.noOwner(0))
 		return true
 	}
-	w, ahead := parseWalk(cursor, t)
+	w, ahead := cursor.ParseKeyspace(encoded, t)
 	for _, h := range l.holds {
-		if ahead || h.split {
+		if ahead || format4Split(h.Slot) {
 			return s.waitHeld(cmd, h.seen, "slots are migrating")
 		}
 	}
@@ -125,12 +44,12 @@ func (s *session) scanAll(cmd *command.Command, args [][]byte) (taken bool) {
 	if free, answered := s.onPromotion(cmd); !free {
 		return answered
 	}
-	w, more := w.settle(t)
+	w, more := w.Next(t)
 	if !more {
 		s.answer(cmd, []byte("*2\r\n$1\r\n0\r\n*0\r\n"))
 		return true
 	}
-	p := &page{s: s, cmd: cmd, lane: s.lane(), walk: w, from: w.position, count: 10}
+	p := &page{s: s, cmd: cmd, lane: s.lane(), walk: w, from: w.Position, count: 10}
 	p.options = cloneArgs(args[2:])
 	for i := 0; i+1 < len(p.options); i += 2 {
 		if command.OptionIs(p.options[i], "count") {
@@ -139,10 +58,10 @@ func (s *session) scanAll(cmd *command.Command, args [][]byte) (taken bool) {
 			}
 		}
 	}
-	if w.back != allSlots {
+	if w.Partial() {
 		p.count = max(p.count, laterCount)
 	}
-	p.ask(w.position)
+	p.ask(w.Position)
 	return true
 }
 
@@ -151,7 +70,7 @@ type page struct {
 	s       *session
 	cmd     *command.Command
 	lane    lane // of the session when it asked; it may have selected another database since
-	walk    walk
+	walk    cursor.Keyspace
 	from    uint64
 	options [][]byte
 	count   int
@@ -173,9 +92,9 @@ func (p *page) ask(cursor uint64) {
 	} else {
 		options = append(options[:len(options):len(options)], []byte("COUNT"), count)
 	}
-	master := slices.IndexFunc(l.table.targets, func(at target) bool { return at.group == p.walk.group })
-	for _, i := range l.table.owners {
-		if l.table.targets[i].group == p.walk.group {
+	master := slices.IndexFunc(l.table.Targets, func(at routing.Target) bool { return at.Group == p.walk.Group })
+	for _, i := range l.table.Owners {
+		if l.table.Targets[i].Group == p.walk.Group {
 			master = i
 		}
 	}
@@ -207,55 +126,44 @@ func (p *page) answered(l *loop, q *request, reply []byte) {
 		l.complete(q, reply)
 		return
 	}
-	position, rest := cutBulk(reply[header:])
+	position, rest := resp.CutBulk(reply[header:])
 	next, err := strconv.ParseUint(string(position), 10, 64)
 	keys, header, ok := resp.ArrayLen(rest)
 	if err != nil || !ok {
-		l.complete(q, appendBadPart(nil))
+		l.complete(q, merge.AppendUnexpected(nil))
 		return
 	}
 	t := l.table
 	rest = rest[header:]
-	if size := 2 * (len(p.found) + len(rest)); size > maxPooled && !l.makeRoom(size, size, q.sess) {
-		l.complete(q, []byte(droppedText))
+	if size := 2 * (len(p.found) + len(rest)); size > buffer.MaxPooled && !l.makeRoom(size, size, q.sess) {
+		l.complete(q, []byte(merge.DroppedText))
 		return
 	}
 	p.found = slices.Grow(p.found, len(rest))
 	for range keys {
 		var key []byte
-		key, rest = cutBulk(rest)
+		key, rest = resp.CutBulk(rest)
 		slot := topology.SlotOf(key)
-		if !fence.IsReserved(key) && t.ownerOf(slot) == p.walk.group && p.walk.wants(t, slot) {
+		if !fence.IsReserved(key) && t.GroupOf(slot) == p.walk.Group && p.walk.Covers(t, slot) {
 			p.found = resp.AppendBulk(p.found, key)
 			p.keys++
 		}
 	}
-	if next != 0 && !isAhead(next, p.from) {
+	if next != 0 && !cursor.IsAhead(next, p.from) {
 		p.count = max(p.count, laterCount)
 		p.ask(next)
 		return
 	}
 	w := p.walk
-	if w.position = next & (1<<scanBits - 1); next == 0 {
-		w.group++
+	if w.Position = next; next == 0 {
+		w.Group++
 	}
 	cursor := uint64(0)
-	if w, more := w.settle(t); more {
-		cursor = w.cursor()
+	if w, more := w.Next(t); more {
+		cursor = w.Encode()
 	}
 	out := resp.AppendBulkString(resp.AppendArray(nil, 2), strconv.FormatUint(cursor, 10))
 	l.complete(q, append(resp.AppendArray(out, p.keys), p.found...))
-}
-
-// ownerOf returns the group that owns a slot, on hold or not; 0 for none.
-func (t *table) ownerOf(slot int) int {
-	if r := t.slots[slot]; r != nil {
-		return r.group
-	}
-	if h, held := t.holds[slot]; held {
-		return h.from.group
-	}
-	return 0
 }
 
 type walkOptions struct {
@@ -276,17 +184,17 @@ func (r *Router) walkKeys(ctx context.Context, o walkOptions, visit func(key str
 	if err != nil {
 		return err
 	}
-	w, more := walk{stamp: t.stamps.Now, back: allSlots}.settle(t)
+	w, more := cursor.Start(t).Next(t)
 	for more {
-		at := t.masterOf(w.group)
-		client := clients[at.addr]
+		at := t.MasterOf(w.Group)
+		client := clients[at.Addr]
 		if client == nil {
 			if client, err = r.dialTool(ctx, at, o.db); err != nil {
 				return err
 			}
-			clients[at.addr] = client
+			clients[at.Addr] = client
 		}
-		reply, err := client.Do(ctx, "SCAN", strconv.FormatUint(w.position, 10), "MATCH", o.pattern, "COUNT", scanCount)
+		reply, err := client.Do(ctx, "SCAN", strconv.FormatUint(w.Position, 10), "MATCH", o.pattern, "COUNT", scanCount)
 		if err != nil {
 			return err
 		}
@@ -295,25 +203,25 @@ func (r *Router) walkKeys(ctx context.Context, o walkOptions, visit func(key str
 		}
 		for _, key := range reply.Array[1].Array {
 			slot := topology.SlotOf(key.Str)
-			if !fence.IsReserved(key.Str) && t.ownerOf(slot) == w.group && w.wants(t, slot) && !visit(string(key.Str)) {
+			if !fence.IsReserved(key.Str) && t.GroupOf(slot) == w.Group && w.Covers(t, slot) && !visit(string(key.Str)) {
 				return nil
 			}
 		}
-		if w.position, _ = strconv.ParseUint(reply.Array[0].Text(), 10, 64); w.position == 0 {
-			w.group++
+		if w.Position, _ = strconv.ParseUint(reply.Array[0].Text(), 10, 64); w.Position == 0 {
+			w.Group++
 		}
-		w, more = w.settle(t)
+		w, more = w.Next(t)
 	}
 	return nil
 }
 
 // quietTable returns the table once no slot is on its way and no group gets another master.
-func (r *Router) quietTable(ctx context.Context) (*table, error) {
+func (r *Router) quietTable(ctx context.Context) (*routing.Table, error) {
 	for {
 		t := r.table.Load()
-		moving := len(t.promoting) > 0
-		for _, h := range t.holds {
-			moving = moving || h.split
+		moving := len(t.Promoting) > 0
+		for _, h := range t.Holds {
+			moving = moving || format4Split(h.Slot)
 		}
 		if !moving {
 			return t, nil
@@ -324,16 +232,6 @@ func (r *Router) quietTable(ctx context.Context) (*table, error) {
 		case <-time.After(tickInterval):
 		}
 	}
-}
-
-// masterOf returns the server that is the master of a group that owns slots.
-func (t *table) masterOf(group int) target {
-	for _, i := range t.owners {
-		if t.targets[i].group == group {
-			return t.targets[i]
-		}
-	}
-	return target{}
 }
 
 // randomTries is how many keys RANDOMKEY looks at, until it finds one that clients can see.
@@ -347,8 +245,8 @@ func (s *session) randomKey(cmd *command.Command) {
 		var sizes []int64
 		var clients []*resp.Client
 		total := int64(0)
-		for _, index := range t.owners {
-			client, err := r.dialTool(ctx, t.targets[index], db)
+		for _, index := range t.Owners {
+			client, err := r.dialTool(ctx, t.Targets[index], db)
 			var size, own resp.Reply
 			if err == nil {
 				defer client.Close()
@@ -377,10 +275,61 @@ func (s *session) randomKey(cmd *command.Command) {
 			if err != nil {
 				return resp.AppendError(nil, "ERR RANDOMKEY: "+err.Error())
 			}
-			if key := reply.Str; !reply.IsNil() && !fence.IsReserved(key) && t.ownerOf(topology.SlotOf(key)) == t.targets[t.owners[i]].group {
+			if key := reply.Str; !reply.IsNil() && !fence.IsReserved(key) && t.GroupOf(topology.SlotOf(key)) == t.Targets[t.Owners[i]].Group {
 				return resp.AppendBulk(nil, key)
 			}
 		}
 		return protocol.AppendAs(nil, resp.AppendNull(nil))
 	})
 }
+
+// scanKey sends HSCAN, SSCAN or ZSCAN to the master of its key.
+func (s *session) scanKey(cmd *command.Command, args [][]byte, slot int, srv *server) *request {
+	c, ok := cursor.ParseElement(args, srv.runID)
+	if !ok {
+		return s.forward(cmd, srv, slot, s.l.current)
+	}
+	s.l.frame = c.AppendRequest(s.l.frame[:0], args)
+	q := s.forward(cmd, srv, slot, s.l.frame)
+	if q != nil {
+		q.then = func(l *loop, q *request, reply []byte) {
+			out := c.AppendReply(l.pool.Get(len(reply)+32), reply, srv.runID)
+			l.complete(q, out)
+			l.pool.Put(out)
+		}
+	}
+	return q
+}
+
+// allKeys answers KEYS with a complete SCAN, so that no server blocks (COMMANDS S10). It leaves a quarter of the memory
+// budget to other clients, because it can't be evicted.
+func (s *session) allKeys(cmd *command.Command, args [][]byte) {
+	r, db, pattern := s.l.r, s.db, string(args[1])
+	s.inBackground(cmd, func(ctx context.Context) []byte {
+		keys := cursor.NewKeySet()
+		reserved, refusal := int64(0), ""
+		defer func() { r.budget.used.Add(-reserved) }()
+		err := r.walkKeys(ctx, walkOptions{db: db, pattern: pattern}, func(key string) bool {
+			keys.Add(key)
+			switch more := keys.Memory() - reserved; {
+			case keys.Size() > maxKeysBytes:
+				refusal = "-ERR the reply to KEYS exceeds 64 MB, use SCAN\r\n"
+			case more < fairShare:
+			case r.budget.reserve(more, r.MemoryBudget()/4*3):
+				reserved += more
+			default:
+				refusal = "-OOM KEYS needs more memory than the proxy has left (node-memory-limit), use SCAN\r\n"
+			}
+			return refusal == ""
+		})
+		switch {
+		case err != nil:
+			return resp.AppendError(nil, "ERR KEYS: "+err.Error())
+		case refusal != "":
+			return []byte(refusal)
+		}
+		return keys.Reply()
+	})
+}
+
+const maxKeysBytes = 64 << 20

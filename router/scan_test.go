@@ -3,7 +3,6 @@ package router
 import (
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 	"testing"
@@ -12,98 +11,6 @@ import (
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
-
-// TestS_Model: in thousands of random clusters a scan finds every key, whatever slots move and
-// whatever masters change between its calls. Cursors go through their numbers each time.
-func TestS_Model(t *testing.T) {
-	t.Parallel()
-	for seed := range uint64(3000) {
-		rng := rand.New(rand.NewPCG(1, seed))
-		groups := 2 + rng.IntN(4)
-		tab := &table{stamps: topology.Stamps{Now: uint64(rng.IntN(5)), Slots: map[int]uint64{}, Groups: map[int]uint64{}}}
-		owner := [topology.SlotCount]int{}
-		process := make([]uint64, groups+1)
-		own := func() {
-			tab.owners, tab.targets = nil, nil
-			for g := 1; g <= groups; g++ {
-				tab.targets = append(tab.targets, target{group: g})
-				for _, o := range owner {
-					if o == g {
-						tab.owners = append(tab.owners, g-1)
-						break
-					}
-				}
-			}
-		}
-		keys := make([]int, 60) // their slots
-		for i := range keys {
-			keys[i] = rng.IntN(12)
-		}
-		for slot := range owner {
-			owner[slot] = 1 + rng.IntN(groups)
-		}
-		own()
-		const places = 8
-		place := func(key, group int) uint64 { // of a key at the present master of a group
-			return rand.New(rand.NewPCG(process[group], uint64(key))).Uint64N(places)
-		}
-		seen := map[int]bool{}
-		changes := rng.IntN(12)
-		cursor, calls := uint64(0), 0
-		for {
-			w, ahead := parseWalk(cursor, tab)
-			w, more := w.settle(tab)
-			if ahead || cursor >= 1<<53 || calls > 10_000 {
-				t.Fatalf("seed %d: cursor %d after %d calls, ahead %v", seed, cursor, calls, ahead)
-			}
-			if !more {
-				break
-			}
-			for key, slot := range keys {
-				if owner[slot] == w.group && place(key, w.group) == w.position && w.wants(tab, slot) {
-					seen[key] = true
-				}
-			}
-			if w.position++; w.position == places {
-				w.group, w.position = w.group+1, 0
-			}
-			if w, more = w.settle(tab); !more {
-				break
-			}
-			cursor = w.cursor()
-			calls++
-			for changes > 0 && rng.IntN(6) == 0 {
-				changes--
-				tab.stamps.Now++
-				if group := 1 + rng.IntN(groups); rng.IntN(3) == 0 {
-					process[group]++
-					tab.stamps.Groups[group] = tab.stamps.Now
-				} else {
-					slot := rng.IntN(12)
-					owner[slot] = group
-					tab.stamps.Slots[slot] = tab.stamps.Now
-				}
-				own()
-			}
-		}
-		if len(seen) != len(keys) {
-			t.Fatalf("seed %d: %d of %d keys", seed, len(seen), len(keys))
-		}
-	}
-}
-
-// TestS7_CursorOfANewerTable waits for that table.
-func TestS7_CursorOfANewerTable(t *testing.T) {
-	t.Parallel()
-	newer := &table{stamps: topology.Stamps{Now: 3}}
-	w := walk{group: 1, position: 5, stamp: 3, back: allSlots}
-	if got, ahead := parseWalk(w.cursor(), newer); ahead || got != w {
-		t.Errorf("%+v, ahead %v, want %+v", got, ahead, w)
-	}
-	if _, ahead := parseWalk(w.cursor(), &table{stamps: topology.Stamps{Now: 2}}); !ahead {
-		t.Error("an older table takes the cursor")
-	}
-}
 
 // moveSlots migrates slots like the leader: copy, cut over, switch, and delete at the source. It calls step after each
 // change of the table, so keys exist on both groups during some calls.
@@ -207,7 +114,7 @@ func TestS_Scan(t *testing.T) {
 		if err != nil || !want[reply.Text()] {
 			t.Fatalf("RANDOMKEY: %q, %v", reply.Text(), err)
 		}
-		random[v.r.table.Load().ownerOf(topology.SlotOf(reply.Str))] = true
+		random[v.r.table.Load().GroupOf(topology.SlotOf(reply.Str))] = true
 	}
 	if len(random) != 2 {
 		t.Errorf("RANDOMKEY asks the groups %v", random)

@@ -2,12 +2,12 @@ package router
 
 import (
 	"context"
-	"fmt"
 	"iter"
 	"strings"
 	"testing"
 
 	"codis/raftstore/topology"
+	"codis/router/internal/scripts"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
@@ -44,9 +44,7 @@ func TestScriptsSurviveAFailover(t *testing.T) {
 	n.ask(n.replica, "SCRIPT", "FLUSH") // as if it had been attached later
 	n.done()
 	n.ask(n.replica, "CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
-	n.r.scripts.mu.Lock()
-	clear(n.r.scripts.atServers)
-	n.r.scripts.mu.Unlock()
+	n.r.scripts.AddLoaded([]byte("return 0")) // a new version, which no server has yet
 	run(mine)
 	n.other.Kill()
 	n.other.Restart(t)
@@ -54,33 +52,6 @@ func TestScriptsSurviveAFailover(t *testing.T) {
 	w.wantReply("+OK\r\n", "SCRIPT", "FLUSH")
 	if got := w.do("EVALSHA", sha, "1", theirs, "x"); !strings.HasPrefix(got, "-NOSCRIPT") {
 		t.Errorf("after SCRIPT FLUSH: got %q", got)
-	}
-}
-
-// TestScriptsAreBounded: a node remembers the last ones, and scripts that clients generate do
-// not push out those that they have loaded.
-func TestScriptsAreBounded(t *testing.T) {
-	t.Parallel()
-	var s scripts
-	s.learn([]byte("return 'loaded'"))
-	for i := range maxScripts + 10 {
-		s.learnUsed([]byte(fmt.Sprint("return ", i)))
-		s.learnUsed([]byte(fmt.Sprint("return ", i)))
-	}
-	if len(s.used.order) != maxScripts || s.text(shaOf([]byte("return 9"))) != nil || s.text(shaOf([]byte("return 10"))) == nil {
-		t.Errorf("%d scripts", len(s.used.order))
-	}
-	if s.text(shaOf([]byte("return 'loaded'"))) == nil {
-		t.Error("the loaded script is gone")
-	}
-	s.learnUsed(make([]byte, maxScriptBytes-1))
-	if s.used.bytes > maxScriptBytes {
-		t.Errorf("%d bytes", s.used.bytes)
-	}
-	s.learnUsed(make([]byte, maxScriptBytes+1))
-	s.forget()
-	if s.used.bytes != 0 || len(s.used.texts) != 0 || len(s.loaded.texts) != 0 {
-		t.Errorf("%d bytes", s.used.bytes)
 	}
 }
 
@@ -92,7 +63,7 @@ func TestN1_ScriptsOfEval(t *testing.T) {
 	one, two := keysOf(r, 1, 1, "a")[0], keysOf(r, 2, 1, "b")[0]
 	w := dialWire(t, r)
 	const text = "return redis.call('INCR', KEYS[1])"
-	sha := shaOf([]byte(text))
+	sha := scripts.SHA([]byte(text))
 	w.wantReply(":1\r\n", "EVAL", text, "1", one)
 	w.wantReply(":1\r\n", "EVALSHA", sha, "1", two)
 	w.wantReply("+OK\r\n", "MULTI")
@@ -131,7 +102,7 @@ func TestN1_OtherNodes(t *testing.T) {
 	one, two := keysOf(first, 1, 1, "a")[0], keysOf(first, 2, 1, "b")[0]
 	a, b := dialWire(t, first), dialWire(t, second)
 	const text = "return redis.call('INCR', KEYS[1])"
-	sha := shaOf([]byte(text))
+	sha := scripts.SHA([]byte(text))
 	a.wantReply(":1\r\n", "EVAL", text, "1", one)
 	b.send("SET " + two + " 5\r\nEVALSHA " + strings.ToUpper(sha) + " 1 " + two + "\r\nINCR " + two + "\r\n")
 	for _, want := range []string{"+OK\r\n", ":6\r\n", ":7\r\n"} {
@@ -148,8 +119,8 @@ func TestN1_OtherNodes(t *testing.T) {
 	b.wantReply("+QUEUED\r\n", "SET", two, "1")
 	b.wantReply("+QUEUED\r\n", "EVALSHA", sha, "1", two)
 	b.wantReply("*2\r\n+OK\r\n:2\r\n", "EXEC")
-	first.scripts.forget() // as if it had restarted
-	second.scripts.forget()
+	first.scripts.Flush() // as if it had restarted
+	second.scripts.Flush()
 	a.wantReply(":3\r\n", "EVALSHA", sha, "1", one)
 }
 

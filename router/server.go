@@ -5,16 +5,17 @@ import (
 	"fmt"
 	"strings"
 
-	"codis/raftstore/topology"
 	"codis/router/command"
+	"codis/router/internal/routing"
+	"codis/router/internal/stats"
 	"codis/router/resp"
 )
 
 // server is one redis-server as one loop sees it.
 type server struct {
 	l *loop
-	target
-	stats *serverStats
+	routing.Target
+	stats *stats.Server
 	// conns are the shared connections, one per lane; durables take writes that
 	// wait for replicas.
 	conns, durables []*backend
@@ -36,9 +37,9 @@ type server struct {
 	// this server's part, valid while stamp is that of the loop.
 	stamp uint64
 	part  int
-	// role and recordedID are the role and the run ID that the table has for this server.
+	// Role and recordedID are the role and the run ID that the table has for this server.
 	// refused is the run ID of a process that the table did not record in time.
-	role                role
+	role                routing.Role
 	recordedID, refused string
 	// health is that of the table.
 	health Health
@@ -68,14 +69,14 @@ func (s *server) connect(conns *[]*backend, at lane) (*backend, error) {
 
 // newConn starts to make a connection.
 func (s *server) newConn(at lane) (*backend, error) {
-	if s.role == roleAbandoned {
+	if s.role == routing.RoleAbandoned {
 		return nil, errBackendAbandoned
 	}
 	if s.lastErr != nil && s.l.now < s.retryAt {
 		return nil, s.lastErr
 	}
 	b := &backend{l: s.l, srv: s, lane: at, lapses: s.l.lapses}
-	s.stats.dials++
+	s.stats.Dials++
 	s.l.r.spawn(b.dial)
 	return b, nil
 }
@@ -115,10 +116,10 @@ func (s *server) allConns() []*backend {
 // package resp name the server already.
 func (s *server) appendError(dst []byte, err error) []byte {
 	text := err.Error()
-	if !strings.HasPrefix(text, s.addr) {
-		text = s.addr + ": " + text
+	if !strings.HasPrefix(text, s.Addr) {
+		text = s.Addr + ": " + text
 	}
-	return resp.AppendError(dst, fmt.Sprintf("ERR group %d server %s", s.group, text))
+	return resp.AppendError(dst, fmt.Sprintf("ERR group %d server %s", s.Group, text))
 }
 
 // closeIdle closes the connections of a retired server that owe nothing.
@@ -139,59 +140,23 @@ var (
 	errBackendAbandoned = errors.New("the server is being replaced, nothing was sent, try again")
 )
 
-// role is the role of a server in the table.
-type role uint8
-
-const (
-	// roleReplica: it may get reads, when it is healthy.
-	roleReplica role = iota
-	// roleMaster: it gets everything.
-	roleMaster
-	// roleAbandoned: a failover or a replacement is about to take this master out.
-	// Nothing is sent to it any more (SAFETY F3).
-	roleAbandoned
-)
-
-func (r role) String() string {
-	switch r {
-	case roleReplica:
-		return "replica"
-	case roleMaster:
-		return "master"
-	case roleAbandoned:
-		return "abandoned"
-	}
-	return "unknown"
-}
-
-// roleOf returns the role of a group's server.
-func roleOf(g topology.Group, addr string) role {
-	switch {
-	case g.Promotion != nil && g.Promotion.Kind.Abandons() && g.Promotion.From == addr:
-		return roleAbandoned
-	case g.Master == addr:
-		return roleMaster
-	}
-	return roleReplica
-}
-
 // adoptRoles gives the servers the roles that a new table has for them. Requests at a
 // master that is abandoned get an error at once and no longer count as in flight: their
 // effects are discarded when it becomes a replica. If it stays the master after all, its
 // unsettled connections count again.
-func (l *loop) adoptRoles(t *table) {
+func (l *loop) adoptRoles(t *routing.Table) {
 	for i, s := range l.servers {
 		was := s.role
-		s.role = t.roles[i]
+		s.role = t.Roles[i]
 		if s.role == was {
 			continue
 		}
 		switch {
-		case s.role == roleAbandoned:
+		case s.role == routing.RoleAbandoned:
 			s.abandon(was)
-		case s.role == roleReplica:
+		case s.role == routing.RoleReplica:
 			s.forgetUnsettled(was)
-		case was == roleAbandoned:
+		case was == routing.RoleAbandoned:
 			s.countUnsettled(+1)
 			s.reap()
 		}
@@ -199,13 +164,13 @@ func (l *loop) adoptRoles(t *table) {
 }
 
 // abandon breaks off all that is under way at the server.
-func (s *server) abandon(was role) {
+func (s *server) abandon(was routing.Role) {
 	s.stopReaping()
-	if was == roleMaster {
+	if was == routing.RoleMaster {
 		s.countUnsettled(-1)
 	}
 	s.breakOff()
-	s.l.doubtWrites(setOf(s.group))
+	s.l.doubtWrites(setOf(s.Group))
 	s.failures, s.lastErr = 0, nil // the next master may have the same address
 }
 
@@ -223,9 +188,9 @@ func (s *server) breakOff() {
 // forgetUnsettled forgets the unsettled connections of a server that is no longer a master. Requests that it
 // still runs do no harm: as a replica it refuses writes, and what it wrote before is
 // discarded when it copies its master's data.
-func (s *server) forgetUnsettled(was role) {
+func (s *server) forgetUnsettled(was routing.Role) {
 	s.stopReaping()
-	if was != roleAbandoned {
+	if was != routing.RoleAbandoned {
 		s.countUnsettled(-1)
 	}
 	s.unsettled = nil
@@ -241,9 +206,9 @@ func (s *server) handOver() {
 		return
 	}
 	s.stopReaping()
-	if s.role == roleAbandoned && successor.role != roleAbandoned {
+	if s.role == routing.RoleAbandoned && successor.role != routing.RoleAbandoned {
 		s.countUnsettled(+1)
-	} else if s.role != roleAbandoned && successor.role == roleAbandoned {
+	} else if s.role != routing.RoleAbandoned && successor.role == routing.RoleAbandoned {
 		s.countUnsettled(-1)
 	}
 	successor.unsettled = append(successor.unsettled, s.unsettled...)
@@ -255,7 +220,7 @@ func (s *server) handOver() {
 // none, or when it is a replica.
 func (s *server) successor() *server {
 	for _, other := range s.l.servers {
-		if other.group == s.group && other.addr == s.addr && other.role != roleReplica {
+		if other.Group == s.Group && other.Addr == s.Addr && other.role != routing.RoleReplica {
 			return other
 		}
 	}
@@ -267,7 +232,7 @@ func (s *server) successor() *server {
 // there is nothing to wait for. If there is, answered says whether the command got an
 // error instead of waiting.
 func (s *session) onPromotion(cmd *command.Command) (free, answered bool) {
-	promoting := s.l.table.promoting
+	promoting := s.l.table.Promoting
 	if len(promoting) == 0 {
 		return true, false
 	}
@@ -276,12 +241,12 @@ func (s *session) onPromotion(cmd *command.Command) (free, answered bool) {
 
 // adoptPromotions notes when this loop first saw each change of master that a new table has
 // under way.
-func (l *loop) adoptPromotions(t *table) {
-	if len(t.promoting) == 0 && len(l.promotingSince) == 0 {
+func (l *loop) adoptPromotions(t *routing.Table) {
+	if len(t.Promoting) == 0 && len(l.promotingSince) == 0 {
 		return
 	}
-	since := make(map[int]int64, len(t.promoting))
-	for _, group := range t.promoting {
+	since := make(map[int]int64, len(t.Promoting))
+	for _, group := range t.Promoting {
 		since[group] = l.now
 		if was, ok := l.promotingSince[group]; ok {
 			since[group] = was
@@ -302,7 +267,7 @@ var errBackendUnrecorded = errors.New("the server has restarted and may have los
 // ID, or when there is no lease, since then there is no leader to wait for.
 func (b *backend) recorded() bool {
 	want := b.srv.recordedID
-	return want == "" || want == b.runID || b.srv.role != roleMaster || !b.l.leased()
+	return want == "" || want == b.runID || b.srv.role != routing.RoleMaster || !b.l.leased()
 }
 
 // awaitRecord makes an opened connection wait until the table records the run ID of its
@@ -335,18 +300,18 @@ func (l *loop) recheckRecords() {
 
 // adoptRecords takes the run IDs of a new table, and starts to use the connections that
 // waited for them.
-func (l *loop) adoptRecords(t *table) {
+func (l *loop) adoptRecords(t *routing.Table) {
 	for i, s := range l.servers {
-		if s.recordedID != "" && s.recordedID != t.runIDs[i] && s.role == roleMaster { // it has restarted
-			l.doubtWrites(setOf(s.group))
+		if s.recordedID != "" && s.recordedID != t.RunIDs[i] && s.role == routing.RoleMaster { // it has restarted
+			l.doubtWrites(setOf(s.Group))
 		}
-		s.recordedID, s.health = t.runIDs[i], t.health[i]
+		s.recordedID, s.health = t.RunIDs[i], t.Health[i]
 		for _, b := range s.allConns() {
 			if b.state == backendUnrecorded && b.recorded() {
 				b.begin()
 			}
 		}
-		if s.lastErr == errBackendUnrecorded && (s.recordedID == s.refused || s.role != roleMaster) {
+		if s.lastErr == errBackendUnrecorded && (s.recordedID == s.refused || s.role != routing.RoleMaster) {
 			s.failures, s.lastErr = 0, nil
 		}
 	}

@@ -5,6 +5,8 @@ import (
 
 	"codis/router/acl"
 	"codis/router/command"
+	"codis/router/internal/buffer"
+	"codis/router/internal/routing"
 	"codis/router/poll"
 	"codis/router/resp"
 	"codis/router/secured"
@@ -149,7 +151,7 @@ type sessionState struct {
 	who      *acl.User // nil for those who have their passwords from the node's flags
 	db       int
 	protocol resp.Protocol
-	readFrom readFrom
+	readFrom routing.ReadFrom
 	reply    replyMode
 	noEvict  bool
 	// tx is the transaction that is being queued, watch what it depends on; nil for none.
@@ -178,8 +180,8 @@ func (s *session) opened(c socket) {
 	s.replySize = firstReply
 	s.created, s.active = s.l.now, s.l.now
 	s.l.sessions[s.id] = s
-	s.l.stats.accepted++
-	if d := s.l.table.limits.keepAlive; d > 0 {
+	s.l.stats.Accepted++
+	if d := s.l.table.Limits.KeepAlive; d > 0 {
 		c.SetKeepAlive(max(1, int(d.Seconds())))
 	}
 }
@@ -188,17 +190,17 @@ func (s *session) opened(c socket) {
 // the kernel: more than readAhead allows might come, and few clients send more before they have their reply.
 func (s *session) Room() (space []byte, more bool) {
 	if s.in == nil && s.pause == 0 && s.expected > 0 {
-		n := min(s.expected, int(s.l.table.limits.queryBuffer/2))
-		s.in = s.l.pool.get(n)
-		return room(s.in, n), false
+		n := min(s.expected, int(s.l.table.Limits.QueryBuffer/2))
+		s.in = s.l.pool.Get(n)
+		return buffer.Room(s.in, n), false
 	}
-	return room(s.in, s.inPos+s.need()-len(s.in)), false
+	return buffer.Room(s.in, s.inPos+s.need()-len(s.in)), false
 }
 
 // giveBack frees the input buffer, from which so many bytes were used.
 func (s *session) giveBack(used int) {
-	s.l.pool.put(s.in)
-	s.in, s.inPos, s.expected = nil, 0, expect(used)
+	s.l.pool.Put(s.in)
+	s.in, s.inPos, s.expected = nil, 0, buffer.Expect(used)
 }
 
 // need is how many bytes the request has at least that has come in part.
@@ -212,7 +214,7 @@ func (s *session) need() int {
 // Readable takes the bytes that have come in.
 func (s *session) Readable(data []byte) {
 	s.active = s.l.now
-	s.l.stats.bytesIn += uint64(len(data))
+	s.l.stats.BytesIn += uint64(len(data))
 	defer s.l.checkMemory()
 	if s.pause&pauseClosing != 0 {
 		return
@@ -224,12 +226,12 @@ func (s *session) Readable(data []byte) {
 			if s.in != nil {
 				s.giveBack(used)
 			}
-		case len(rest) < cap(s.in)/aheadFactor: // it must not keep so much
+		case len(rest) < cap(s.in)/buffer.AheadFactor: // it must not keep so much
 			large := s.in
-			s.in = s.l.pool.append(nil, rest)
-			s.l.pool.put(large)
+			s.in = s.l.pool.Append(nil, rest)
+			s.l.pool.Put(large)
 		default:
-			s.in = s.l.pool.gather(s.in, rest, s.need())
+			s.in = s.l.pool.Gather(s.in, rest, s.need())
 		}
 		return
 	}
@@ -239,7 +241,7 @@ func (s *session) Readable(data []byte) {
 		s.giveBack(0)
 		return
 	}
-	s.in = s.l.pool.gather(s.in, data, s.inPos+s.need())
+	s.in = s.l.pool.Gather(s.in, data, s.inPos+s.need())
 	switch {
 	case s.overQueryLimit():
 		s.discard()
@@ -257,7 +259,7 @@ func (s *session) readAhead() int {
 	if s.pause&pauseOutput == 0 {
 		return inputHighWater
 	}
-	return min(max(inputHighWater, int(s.l.table.limits.queryBuffer/2)), maxReadAhead)
+	return min(max(inputHighWater, int(s.l.table.Limits.QueryBuffer/2)), maxReadAhead)
 }
 
 // read resumes reading from the client, unless the client sends no more.
@@ -278,8 +280,8 @@ func (s *session) resume() {
 	switch {
 	case s.in == nil || s.inPos == len(s.in) || s.pause&pauseClosing != 0:
 		s.giveBack(s.inPos)
-	case cap(s.in) > maxPooled && max(len(s.in)-s.inPos, s.need()) < cap(s.in)/aheadFactor:
-		rest := s.l.pool.append(nil, s.in[s.inPos:])
+	case cap(s.in) > buffer.MaxPooled && max(len(s.in)-s.inPos, s.need()) < cap(s.in)/buffer.AheadFactor:
+		rest := s.l.pool.Append(nil, s.in[s.inPos:])
 		s.giveBack(0)
 		s.in = rest
 	case s.inPos > len(s.in)/2:
@@ -307,7 +309,7 @@ func (s *session) consume(buf []byte) (used int) {
 	defer s.charge()
 	for used != inputReplaced && used < len(buf) && s.pause == 0 {
 		if l.hot != nil && scan.Need() == 0 {
-			if n := s.again(buf[used:]); n > 0 {
+			if n := l.hot.repeat(s, buf[used:]); n > 0 {
 				used += n
 				continue
 			}
@@ -334,14 +336,14 @@ func (s *session) consume(buf []byte) (used int) {
 			frame = l.frame
 		}
 		l.current = frame
-		if l.sampler.wait--; l.sampler.wait <= 0 {
-			l.sample(args)
+		if l.sampler.Wait--; l.sampler.Wait <= 0 {
+			l.sampler.Sample(l.now, args)
 		}
-		if (n > readAlone || s.tx != nil) && !s.admit(args, n) {
+		if (n > buffer.ReadAlone || s.tx != nil) && !s.admit(args, n) {
 			break
 		}
 		var taken bool
-		if n > maxPooled && n > len(s.in)/2 {
+		if n > buffer.MaxPooled && n > len(s.in)/2 {
 			if taken = s.dispatchHuge(args, frame, buf[used:]); taken {
 				used = inputReplaced
 			}
@@ -363,7 +365,7 @@ func (s *session) consume(buf []byte) (used int) {
 			s.noteSize(args, n)
 		}
 		if s.waitsSince != 0 {
-			l.stats.waits.observe(l.now - s.waitsSince)
+			l.stats.Waits.Observe(l.now - s.waitsSince)
 			s.waitsSince, s.asked = 0, nil
 		}
 		if s.tracking != nil {
@@ -410,7 +412,7 @@ func (s *session) sendWindow() int { return min(windowBytes, s.l.queueLimit()/8)
 // limits allow. It logs why.
 func (s *session) overQueryLimit() bool {
 	waiting := int64(len(s.in) - s.inPos)
-	if waiting > s.l.table.limits.queryBuffer {
+	if waiting > s.l.table.Limits.QueryBuffer {
 		s.l.complain("client closed: query buffer limit reached", "client", s.addr, "bytes", waiting)
 		return true
 	}
@@ -419,7 +421,7 @@ func (s *session) overQueryLimit() bool {
 
 // protocolError answers bytes that are not a valid request, and closes the session.
 func (s *session) protocolError(err error) {
-	s.l.stats.protocolErrors++
+	s.l.stats.ProtocolErrors++
 	var bad *resp.ProtocolError
 	text := err.Error()
 	if errors.As(err, &bad) {

@@ -11,6 +11,8 @@ import (
 	"codis/migrate/keyspace"
 	"codis/raftstore/topology"
 	"codis/router/command"
+	"codis/router/internal/cursor"
+	"codis/router/internal/routing"
 	"codis/router/resp"
 )
 
@@ -22,9 +24,9 @@ const scanCount = "1000"
 // the slots of one master. Stock servers keep no index by
 // slot, so this walks the keys of the groups concerned, on a goroutine.
 func (s *session) slotsInfo(cmd *command.Command, args [][]byte) {
-	start, count, only := 0, topology.SlotCount, anyMaster
+	start, count, only := 0, topology.SlotCount, routing.AnyMaster
 	if len(args) == 2 && bytes.IndexByte(args[1], ':') >= 0 {
-		if only = s.l.table.masterAt(string(args[1])); only == anyMaster {
+		if only = s.l.table.MasterAt(string(args[1])); only == routing.AnyMaster {
 			s.answer(cmd, resp.AppendError(nil, fmt.Sprintf("ERR backend server '%.100s' not found: CODIS.GROUPS lists the masters", args[1])))
 			return
 		}
@@ -66,18 +68,6 @@ func (s *session) slotsInfo(cmd *command.Command, args [][]byte) {
 	})
 }
 
-// anyMaster stands for all masters.
-const anyMaster = -1
-
-// masterAt returns the index of the master with an address, anyMaster if there is none.
-func (t *table) masterAt(addr string) int {
-	at := slices.IndexFunc(t.owners, func(index int) bool { return t.targets[index].addr == addr })
-	if at < 0 {
-		return anyMaster
-	}
-	return t.owners[at]
-}
-
 // slotsMapping answers SLOTSMAPPING [slot] as a proxy of Codis does. A slot's row has its number, its master, where it is
 // migrated from, which is always empty since a slot stays with its master until all keys have moved, and lists of the
 // replicas that are read from, or null.
@@ -85,10 +75,10 @@ func (s *session) slotsMapping(cmd *command.Command, args [][]byte) {
 	t := s.l.table
 	row := func(b []byte, slot int) []byte {
 		master, replicas := "", []int(nil)
-		if owner := t.owner(slot); owner != nil {
-			master = t.targets[owner.master].addr
-			if t.readFrom != readMaster {
-				replicas = owner.replicas
+		if owner := t.Owner(slot); owner != nil {
+			master = t.Targets[owner.Master].Addr
+			if t.ReadFrom != routing.ReadMaster {
+				replicas = owner.Replicas
 			}
 		}
 		b = resp.AppendBulkString(resp.AppendArray(b, 4), strconv.Itoa(slot))
@@ -98,7 +88,7 @@ func (s *session) slotsMapping(cmd *command.Command, args [][]byte) {
 		}
 		b = resp.AppendArray(resp.AppendArray(b, 1), len(replicas))
 		for _, index := range replicas {
-			b = resp.AppendBulkString(b, t.targets[index].addr)
+			b = resp.AppendBulkString(b, t.Targets[index].Addr)
 		}
 		return b
 	}
@@ -126,8 +116,8 @@ func (r *Router) countKeys(ctx context.Context, at keysAt, start, end int) (coun
 	t := r.table.Load()
 	owners := make(map[int]bool) // by index of the master
 	for slot := start; slot < end; slot++ {
-		if owner := t.owner(slot); owner != nil && (at.server == anyMaster || at.server == owner.master) {
-			owners[owner.master] = true
+		if owner := t.Owner(slot); owner != nil && (at.server == routing.AnyMaster || at.server == owner.Master) {
+			owners[owner.Master] = true
 		}
 	}
 	for index := range owners {
@@ -158,8 +148,8 @@ func (s *session) countClean(cmd *command.Command) {
 // countServed counts the keys of a database that clients can see.
 func (r *Router) countServed(ctx context.Context, db int) (total int64, err error) {
 	t := r.table.Load()
-	for _, index := range t.owners {
-		if slices.Contains(t.mixed, index) {
+	for _, index := range t.Owners {
+		if slices.Contains(t.Mixed, index) {
 			err = r.visit(ctx, t, keysAt{index, db}, func(int) { total++ })
 		} else {
 			err = r.dbsize(ctx, t, keysAt{index, db}, &total)
@@ -171,8 +161,8 @@ func (r *Router) countServed(ctx context.Context, db int) (total int64, err erro
 	return total, nil
 }
 
-func (r *Router) dbsize(ctx context.Context, t *table, at keysAt, total *int64) error {
-	client, err := r.dialTool(ctx, t.targets[at.server], at.db)
+func (r *Router) dbsize(ctx context.Context, t *routing.Table, at keysAt, total *int64) error {
+	client, err := r.dialTool(ctx, t.Targets[at.server], at.db)
 	if err != nil {
 		return err
 	}
@@ -190,8 +180,8 @@ func (r *Router) dbsize(ctx context.Context, t *table, at keysAt, total *int64) 
 type keysAt struct{ server, db int }
 
 // visit calls each with the slot of every key that a server holds and serves.
-func (r *Router) visit(ctx context.Context, t *table, at keysAt, each func(slot int)) error {
-	client, err := r.dialTool(ctx, t.targets[at.server], at.db)
+func (r *Router) visit(ctx context.Context, t *routing.Table, at keysAt, each func(slot int)) error {
+	client, err := r.dialTool(ctx, t.Targets[at.server], at.db)
 	if err != nil {
 		return err
 	}
@@ -201,20 +191,12 @@ func (r *Router) visit(ctx context.Context, t *table, at keysAt, each func(slot 
 			return err
 		}
 		for _, key := range page.Keys {
-			if owner := t.owner(key.Slot); owner != nil && owner.master == at.server {
+			if owner := t.Owner(key.Slot); owner != nil && owner.Master == at.server {
 				each(key.Slot)
 			}
 		}
 	}
 	return nil
-}
-
-// owner returns the group that has a slot's keys, nil for none.
-func (t *table) owner(slot int) *route {
-	if h, held := t.holds[slot]; held {
-		return h.from
-	}
-	return t.slots[slot]
 }
 
 // slotsScan answers SLOTSSCAN slot cursor [COUNT n] as Codis does: the next cursor and
@@ -245,7 +227,7 @@ func (s *session) slotsScan(cmd *command.Command, args [][]byte) {
 		return
 	}
 	t, r, db := s.l.table, s.l.r, s.db
-	owner := t.owner(slot)
+	owner := t.Owner(slot)
 	if owner == nil {
 		s.fail(cmd, s.l.noOwner(slot))
 		return
@@ -273,17 +255,17 @@ type slotCursor struct {
 }
 
 // scanSlot reads some keys of a slot from where the cursor stands.
-func (r *Router) scanSlot(ctx context.Context, t *table, owner *route, c slotCursor) (next uint64, keys []string, err error) {
-	group, cursor := int(c.at&(1<<groupBits-1)), c.at>>groupBits
-	if group != owner.group {
-		cursor = 0 // the first call, or a cursor of the group that had the slot before
+func (r *Router) scanSlot(ctx context.Context, t *routing.Table, owner *routing.Route, c slotCursor) (next uint64, keys []string, err error) {
+	group, position := int(c.at&(1<<cursor.GroupBits-1)), c.at>>cursor.GroupBits
+	if group != owner.Group {
+		position = 0 // the first call, or a cursor of the group that had the slot before
 	}
-	client, err := r.dialTool(ctx, t.targets[owner.master], c.db)
+	client, err := r.dialTool(ctx, t.Targets[owner.Master], c.db)
 	if err != nil {
 		return 0, nil, err
 	}
 	defer client.Close()
-	reply, err := client.Do(ctx, "SCAN", strconv.FormatUint(cursor, 10), "COUNT", c.count)
+	reply, err := client.Do(ctx, "SCAN", strconv.FormatUint(position, 10), "COUNT", c.count)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -297,10 +279,10 @@ func (r *Router) scanSlot(ctx context.Context, t *table, owner *route, c slotCur
 	}
 	at, err := strconv.ParseUint(reply.Array[0].Text(), 10, 64)
 	switch {
-	case err != nil || at > 1<<(64-groupBits)-1:
+	case err != nil || at > 1<<(64-cursor.GroupBits)-1:
 		return 0, nil, fmt.Errorf("%s: SCAN returned the invalid cursor %q", client.Addr(), reply.Array[0].Text())
 	case at != 0:
-		next = at<<groupBits | uint64(owner.group)
+		next = at<<cursor.GroupBits | uint64(owner.Group)
 	}
 	return next, keys, nil
 }

@@ -1,33 +1,22 @@
 package router
 
 import (
-	"bytes"
-	"slices"
-	"strconv"
-
 	"codis/migrate/fence"
 	"codis/raftstore/topology"
 	"codis/router/command"
+	"codis/router/internal/buffer"
+	"codis/router/internal/merge"
+	"codis/router/internal/routing"
 	"codis/router/resp"
 )
 
-// join collects the replies to a command that was split over several backends. It belongs
-// to the request that the client waits for. Joins are reused.
+// join collects the replies to a split command in pool buffers. It belongs to the client's request, and is reused.
 type join struct {
+	merge.Parts
 	next *join // the free list
-	kind command.Join
-	// replies[i] is the reply to part i, in a buffer of the pool. Each part is a request
-	// of its own at one backend. waiting counts the parts without a reply.
-	replies [][]byte
-	waiting int
-	// held is its contribution to session.joining.
-	held int
-	// order[k] is the part that has the k-th key, whose slot is request.slots[k]. It is
-	// empty when every part is the same whole command.
-	order []uint16
-	// cursor[i] is how far replies[i] has been read while joining.
-	cursor []int
-	// dropped is set when the replies are not kept, because the client is gone or the memory budget is exhausted.
+	// waiting counts the parts without a reply. held is the contribution to session.joining.
+	waiting, held int
+	// dropped is set when replies are discarded, because the client has disconnected or memory is exhausted.
 	dropped bool
 }
 
@@ -39,7 +28,7 @@ func (l *loop) newJoin(kind command.Join) *join {
 		l.freeJoins = j.next
 		j.next = nil
 	}
-	j.kind = kind
+	j.Kind = kind
 	return j
 }
 
@@ -47,22 +36,21 @@ func (l *loop) newJoin(kind command.Join) *join {
 const maxKeptOrder = 4096
 
 func (l *loop) dropReplies(j *join) {
-	for _, reply := range j.replies {
-		l.pool.put(reply)
+	for _, reply := range j.Replies {
+		l.pool.Put(reply)
 	}
-	clear(j.replies)
+	clear(j.Replies)
 	j.dropped = true
 }
 
 func (l *loop) freeJoin(j *join) {
 	l.dropReplies(j)
 	j.dropped, j.held = false, 0
-	j.replies = j.replies[:0]
-	j.cursor = j.cursor[:0]
-	j.order = j.order[:0]
+	j.Replies = j.Replies[:0]
+	j.Order = j.Order[:0]
 	j.waiting = 0
-	if cap(j.order) > maxKeptOrder {
-		j.order = nil
+	if cap(j.Order) > maxKeptOrder {
+		j.Order = nil
 	}
 	j.next = l.freeJoins
 	l.freeJoins = j
@@ -72,7 +60,7 @@ func (l *loop) freeJoin(j *join) {
 const bulkOverhead = 16
 
 // piece is one part of a split command while it is built: the backend that gets it, and
-// how many keys it has. That with the keys whose values hotKeys keeps has no backend.
+// how many keys it has. That with the keys whose values HotKeys keeps has no backend.
 type piece struct {
 	b    *backend
 	keys int
@@ -99,9 +87,9 @@ func (s *session) split(cmd *command.Command, args [][]byte, frame []byte) (take
 			}
 		}
 	}
-	hot, kept := l.hot != nil && cmd.Join == command.JoinArray && s.usesHot(), -1
+	hot, kept := l.hot.serves(s) && cmd.Join == command.JoinArray, -1
 	if hot {
-		defer l.dropParts()
+		defer l.hot.resetValues()
 	}
 	slots := l.slots[:0]
 	for i := cmd.First; i < len(args); i += cmd.Step {
@@ -111,7 +99,7 @@ func (s *session) split(cmd *command.Command, args [][]byte, frame []byte) (take
 			s.fail(cmd, err)
 			return true
 		}
-		if hot && s.readHotPart(args[i], slot, i-cmd.First) {
+		if hot && l.hot.readValue(s, args[i], slot, i-cmd.First) {
 			if kept < 0 {
 				kept = len(pieces)
 				pieces = append(pieces, piece{})
@@ -142,13 +130,13 @@ func (s *session) split(cmd *command.Command, args [][]byte, frame []byte) (take
 	}
 	if len(pieces) == 1 {
 		if kept == 0 {
-			reply := l.takeParts()
+			reply := l.hot.takeValues()
 			s.answer(cmd, reply)
-			l.pool.put(reply)
+			l.pool.Put(reply)
 			return true
 		}
 		q := s.newRequest(cmd)
-		s.keepParts(q)
+		l.hot.fillMisses(s, q)
 		l.enterAll(q, slots)
 		pieces[0].b.send(q, frame)
 		s.followPart(q, pieces[0].b, cmd, args, func(int) bool { return true })
@@ -164,7 +152,7 @@ func (s *session) serverOf(cmd *command.Command, slot int, key []byte) (*server,
 	if fence.IsReserved(key) {
 		return nil, errReserved
 	}
-	if r := l.table.slots[slot]; r != nil {
+	if r := l.table.Slots[slot]; r != nil {
 		return l.servers[s.pickOnce(r, cmd)], nil
 	}
 	return nil, l.noOwner(slot)
@@ -172,15 +160,15 @@ func (s *session) serverOf(cmd *command.Command, slot int, key []byte) (*server,
 
 // pickOnce is pick, but all keys of one group and one command go to one server:
 // the first choice stands until the stamp changes.
-func (s *session) pickOnce(r *route, cmd *command.Command) int {
-	if s.readFrom == readDefault && s.l.table.readFrom == readMaster || s.readFrom == readMaster {
-		return r.master
+func (s *session) pickOnce(r *routing.Route, cmd *command.Command) int {
+	if s.readFrom == routing.ReadDefault && s.l.table.ReadFrom == routing.ReadMaster || s.readFrom == routing.ReadMaster {
+		return r.Master
 	}
-	if r := s.l.picked[r.group]; r.stamp == s.l.stamp {
+	if r := s.l.picked[r.Group]; r.stamp == s.l.stamp {
 		return r.server
 	}
 	server := s.pick(r, cmd)
-	s.l.picked[r.group] = picked{stamp: s.l.stamp, server: server}
+	s.l.picked[r.Group] = picked{stamp: s.l.stamp, server: server}
 	return server
 }
 
@@ -189,19 +177,19 @@ func (s *session) sendPieces(cmd *command.Command, args [][]byte, pieces []piece
 	l := s.l
 	q := s.newJoined(cmd, len(pieces))
 	l.enterAll(q, slots)
-	q.join.order = append(q.join.order, order...)
-	s.keepParts(q)
+	q.join.Order = append(q.join.Order, order...)
+	l.hot.fillMisses(s, q)
 	for i := range pieces {
 		b := pieces[i].b
 		if b == nil {
-			q.join.replies[i] = l.takeParts()
+			q.join.Replies[i] = l.hot.takeValues()
 			q.join.waiting--
 			continue
 		}
 		part := l.newPart(q, i)
 		b.fifo.push(part)
 		s.followPart(part, b, cmd, args, func(k int) bool { return int(order[k]) == i })
-		b.out = l.pool.grow(b.out, 64+len(args[0])+pieces[i].size)
+		b.out = l.pool.Grow(b.out, 64+len(args[0])+pieces[i].size)
 		b.out = resp.AppendArray(b.out, 1+pieces[i].keys*cmd.Step)
 		b.out = resp.AppendBulk(b.out, args[0])
 		b.markDirty()
@@ -234,13 +222,13 @@ func (s *session) broadcast(cmd *command.Command, args [][]byte, frame []byte) (
 			return answered
 		}
 	}
-	if len(l.table.mixed) > 0 && cmd.Name == "dbsize" {
+	if len(l.table.Mixed) > 0 && cmd.Name == "dbsize" {
 		s.countClean(cmd)
 		return true
 	}
-	masters := l.table.owners
+	masters := l.table.Owners
 	if cmd.Family == command.FamilyScripting {
-		masters = l.table.masters
+		masters = l.table.Masters
 	}
 	if len(masters) == 0 {
 		s.fail(cmd, l.noOwner(0))
@@ -290,8 +278,7 @@ func (s *session) newJoined(cmd *command.Command, parts int) *request {
 	q.join = s.l.newJoin(cmd.Join)
 	q.join.waiting = parts
 	for range parts {
-		q.join.replies = append(q.join.replies, nil)
-		q.join.cursor = append(q.join.cursor, 0)
+		q.join.Replies = append(q.join.Replies, nil)
 	}
 	return q
 }
@@ -311,7 +298,7 @@ func (l *loop) completePart(q *request, reply []byte) {
 	j := whole.join
 	if j.waiting--; j.waiting > 0 {
 		if !j.dropped {
-			j.replies[part] = l.pool.hold(reply)
+			j.Replies[part] = l.pool.Hold(reply)
 		}
 		if whole.sess != nil {
 			j.held += len(reply)
@@ -322,169 +309,20 @@ func (l *loop) completePart(q *request, reply []byte) {
 	if whole.sess != nil {
 		whole.sess.joining -= j.held
 	}
-	if size := j.held + len(reply); j.dropped || size > maxPooled && !l.makeRoom(size, size+j.held, whole.sess) {
+	if size := j.held + len(reply); j.dropped || size > buffer.MaxPooled && !l.makeRoom(size, size+j.held, whole.sess) {
 		l.dropReplies(j)
-		l.complete(whole, []byte(droppedText))
+		l.complete(whole, []byte(merge.DroppedText))
 		return
 	}
-	j.replies[part] = reply // the last reply needs no copy
-	joined := j.appendTo(l.pool.get(joinSize(j)), whole.readonly)
-	j.replies[part] = nil
+	j.Replies[part] = reply // the last reply needs no copy
+	joined := j.AppendTo(l.pool.Get(j.Size()), whole.readonly)
+	j.Replies[part] = nil
 	l.dropReplies(j)
-	if len(joined) > maxPooled {
-		l.pool.retire(joined)
+	if len(joined) > buffer.MaxPooled {
+		l.pool.Retire(joined)
 		l.complete(whole, joined)
 		return
 	}
 	l.complete(whole, joined)
-	l.pool.put(joined)
-}
-
-func joinSize(j *join) int {
-	size := 32 + len(partlyText)
-	for _, reply := range j.replies {
-		size += len(reply)
-	}
-	return size
-}
-
-// appendTo writes the joined reply: the first error of any part, else what the
-// kind of the join makes of them. It needs no more room than joinSize says.
-func (j *join) appendTo(dst []byte, readonly bool) []byte {
-	for _, reply := range j.replies {
-		if !resp.IsError(reply) {
-			continue
-		}
-		dst = append(dst, reply...)
-		if !readonly && !mayBeDone(reply) && slices.ContainsFunc(j.replies, mayBeDone) {
-			dst = append(dst[:len(dst)-len("\r\n")], partlyText...)
-		}
-		return dst
-	}
-	switch j.kind {
-	case command.JoinArray:
-		return j.appendArray(dst)
-	case command.JoinSum:
-		return j.appendSum(dst, len(j.replies))
-	case command.JoinCount:
-		return j.appendSum(dst, len(j.replies)/2)
-	case command.JoinMin:
-		return j.appendMin(dst)
-	case command.JoinSame:
-		return j.appendSame(dst)
-	default: // every part said OK
-		return append(dst, j.replies[0]...)
-	}
-}
-
-// partlyText is appended to the error of a part that was not done, when another part may
-// have been done. Else the client would think that nothing was done.
-const partlyText = "; other keys of the command may have been written, outcome unknown\r\n"
-
-// mayBeDone says whether the part that got this reply may have been carried out.
-func mayBeDone(reply []byte) bool {
-	return !resp.IsError(reply) || bytes.Contains(reply, []byte("outcome unknown")) || string(reply) == droppedText
-}
-
-// appendArray puts the elements of the parts' arrays into the order of the keys.
-func (j *join) appendArray(dst []byte) []byte {
-	for i, reply := range j.replies {
-		_, header, ok := resp.ArrayLen(reply)
-		if !ok {
-			return appendBadPart(dst)
-		}
-		j.cursor[i] = header
-	}
-	start := len(dst)
-	dst = resp.AppendArray(dst, len(j.order))
-	for _, part := range j.order {
-		rest := j.replies[part][j.cursor[part]:]
-		size := bulkSize(rest)
-		if size == 0 {
-			return appendBadPart(dst[:start])
-		}
-		dst = append(dst, rest[:size]...)
-		j.cursor[part] += size
-	}
-	for i, reply := range j.replies {
-		if j.cursor[i] != len(reply) {
-			return appendBadPart(dst[:start])
-		}
-	}
-	return dst
-}
-
-// bulkSize returns how many bytes the bulk string at the start of buf takes, 0
-// when there is something else.
-func bulkSize(buf []byte) int {
-	if len(buf) >= 3 && buf[0] == '_' { // the null of RESP3
-		return 3
-	}
-	if len(buf) < 4 || buf[0] != '$' {
-		return 0
-	}
-	if buf[1] == '-' { // $-1
-		return 5
-	}
-	n, i := 0, 1
-	for ; i < len(buf) && buf[i] >= '0' && buf[i] <= '9'; i++ {
-		n = n*10 + int(buf[i]-'0')
-	}
-	if size := i + 2 + n + 2; size <= len(buf) {
-		return size
-	}
-	return 0
-}
-
-// appendSum adds up the first replies, as many as added says, and takes off the others.
-func (j *join) appendSum(dst []byte, added int) []byte {
-	var sum int64
-	for i, reply := range j.replies {
-		n, ok := resp.Int(reply)
-		if !ok {
-			return appendBadPart(dst)
-		}
-		if i >= added {
-			n = -n
-		}
-		sum += n
-	}
-	return resp.AppendInt(dst, sum)
-}
-
-// appendMin is the element-wise minimum of arrays of integers: SCRIPT EXISTS says
-// 1 only for a script that every group has.
-func (j *join) appendMin(dst []byte) []byte {
-	var least []int64
-	for i, reply := range j.replies {
-		parsed, _, err := resp.ParseReply(reply)
-		if err != nil || parsed.Kind != resp.KindArray || i > 0 && len(parsed.Array) != len(least) {
-			return appendBadPart(dst)
-		}
-		for k, element := range parsed.Array {
-			if i == 0 {
-				least = append(least, element.Int)
-			}
-			least[k] = min(least[k], element.Int)
-		}
-	}
-	dst = resp.AppendArray(dst, len(least))
-	for _, n := range least {
-		dst = resp.AppendInt(dst, n)
-	}
-	return dst
-}
-
-func (j *join) appendSame(dst []byte) []byte {
-	for i, reply := range j.replies {
-		if string(reply) != string(j.replies[0]) {
-			return resp.AppendError(dst, "ERR groups returned different replies (replies 1 and "+
-				strconv.Itoa(i+1)+" differ): retry the command, and compare the server versions in CODIS.GROUPS")
-		}
-	}
-	return append(dst, j.replies[0]...)
-}
-
-func appendBadPart(dst []byte) []byte {
-	return resp.AppendError(dst, "ERR a server returned an unexpected reply to its part of the command")
+	l.pool.Put(joined)
 }

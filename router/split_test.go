@@ -1,14 +1,12 @@
 package router
 
 import (
-	"bytes"
 	"fmt"
 	"math/rand/v2"
 	"strings"
 	"testing"
 
 	"codis/raftstore/topology"
-	"codis/router/command"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
@@ -199,7 +197,7 @@ func TestSplitPartly(t *testing.T) {
 	full := dialAddr(t, servers[1].Addr)
 	full.wantReply("+OK\r\n", "CONFIG", "SET", "maxmemory", "1")
 	for _, words := range [][]string{{"MSET", one, "1", two, "2"}, {"MSET", two, "2", one, "1"}} {
-		if got := w.do(words...); !strings.HasPrefix(got, "-OOM ") || !strings.HasSuffix(got, partlyText) {
+		if got := w.do(words...); !strings.HasPrefix(got, "-OOM ") || !strings.HasSuffix(got, "may have been written, outcome unknown\r\n") {
 			t.Errorf("%q: got %q", words, got)
 		}
 	}
@@ -236,43 +234,4 @@ func TestSplitUnassigned(t *testing.T) {
 			t.Errorf("%q: got %q", words, got)
 		}
 	}
-}
-
-// FuzzJoin joins whatever whole replies servers may give: it never panics, and the
-// result is one whole reply.
-func FuzzJoin(f *testing.F) {
-	for _, seed := range []string{
-		"*2\r\n$1\r\na\r\n$-1\r\n*1\r\n$1\r\nb\r\n", ":1\r\n:2\r\n", "+OK\r\n+OK\r\n", "-ERR x\r\n+OK\r\n", "*2\r\n:1\r\n:0\r\n*2\r\n:0\r\n:1\r\n",
-		"*-1\r\n*0\r\n", "$3\r\nabc\r\n*1\r\n*1\r\n:1\r\n", "%1\r\n+a\r\n+b\r\n", "*1\r\n$0\r\n\r\n*3\r\n:1\r\n$2\r\n\r\n\r\n$-1\r\n", "_\r\n", "*1\r\n_\r\n*1\r\n|1\r\n+a\r\n+b\r\n$1\r\nc\r\n",
-	} {
-		f.Add([]byte(seed), []byte{0, 1, 0}, uint8(command.JoinArray))
-	}
-	f.Fuzz(func(t *testing.T, stream, order []byte, kind uint8) {
-		j := &join{kind: command.Join(kind % 6)}
-		var scan resp.ReplyScanner
-		for len(stream) > 0 && len(j.replies) < 8 {
-			n, err := scan.Next(stream)
-			if err != nil || n == 0 {
-				break
-			}
-			j.replies = append(j.replies, stream[:n:n])
-			j.cursor = append(j.cursor, 0)
-			stream = stream[n:]
-		}
-		if len(j.replies) == 0 {
-			return
-		}
-		for _, part := range order {
-			j.order = append(j.order, uint16(int(part)%len(j.replies)))
-		}
-		got := j.appendTo([]byte("before"), false)
-		reply, ok := bytes.CutPrefix(got, []byte("before"))
-		if !ok {
-			t.Fatalf("what stood before is gone: %q", got)
-		}
-		scan.Reset()
-		if n, err := scan.Next(reply); err != nil || n != len(reply) {
-			t.Fatalf("%q is not one reply: %d, %v", reply, n, err)
-		}
-	})
 }

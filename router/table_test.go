@@ -14,7 +14,7 @@ func TestReportsKeepTheRoutes(t *testing.T) {
 	m := newMover(t, Config{})
 	built := func() (number uint64, holds map[int]*hold) {
 		_ = m.r.eachLoop(context.Background(), func(l *loop) { holds = l.holds })
-		return m.r.table.Load().number, holds
+		return m.r.table.Load().Generation, holds
 	}
 	m.hold()
 	for _, tc := range []struct {
@@ -37,7 +37,7 @@ func TestReportsKeepTheRoutes(t *testing.T) {
 		if (now == number) != tc.same {
 			t.Errorf("%s: table %d, before %d", tc.name, now, number)
 		}
-		if epoch := m.r.table.Load().epoch; epoch != m.state.Epoch {
+		if epoch := m.r.table.Load().Epoch; epoch != m.state.Epoch {
 			t.Errorf("%s: the table is of epoch %d, the state of %d", tc.name, epoch, m.state.Epoch)
 		}
 		for slot := range kept {

@@ -1,11 +1,15 @@
 package router
 
 import (
+	"math"
 	"math/rand/v2"
+	"strconv"
 	"strings"
 	"time"
 
 	"codis/router/command"
+	"codis/router/internal/slowlog"
+	"codis/router/internal/stats"
 	"codis/router/resp"
 )
 
@@ -61,9 +65,9 @@ func (t *tracer) pick(q *request, cmd *command.Command) {
 
 // noteTraced is called when a server has replied to a traced request or a part of it, or never will.
 func (s *server) noteTraced(q *request, reply []byte) {
-	one := tracedServer{addr: s.addr, asked: q.start, replied: s.l.now}
+	one := tracedServer{addr: s.Addr, asked: q.start, replied: s.l.now}
 	if resp.IsError(reply) {
-		one.failure = errorCodes[errorCode(reply)]
+		one.failure = stats.ErrorCode(reply)
 	}
 	q.traced.servers = append(q.traced.servers, one)
 }
@@ -82,4 +86,83 @@ func (t *tracer) hand(r *Router) {
 	}
 	clear(t.done)
 	t.done = t.done[:0]
+}
+
+// slowLogCount is the default count of SLOWLOG GET, as in Redis.
+const slowLogCount = 10
+
+// slow is what is known of a slow request while its reply has not left.
+type slow struct {
+	entry slowlog.Entry
+	// replied is when its server had replied, in the loop's time.
+	replied int64
+}
+
+// noteSlow is called when a slow request, or one part of it, has got its reply from a
+// server or will never get one. Of several parts the last one is kept.
+func (s *server) noteSlow(q *request) {
+	l := s.l
+	whole := q.whole()
+	if whole.headLen == 0 {
+		return // the router's own
+	}
+	took := l.now - q.start
+	whole.slow = &slow{replied: l.now, entry: slowlog.Entry{
+		At: time.Now().Add(-time.Duration(took + whole.waited)), Queued: time.Duration(whole.waited),
+		Server: time.Duration(took), Addr: s.Addr,
+	}}
+	if who := whole.sess; who != nil {
+		whole.slow.entry.Client, whole.slow.entry.Name = who.addr, who.name
+	}
+}
+
+// logSlow adds a slow request to the log once its reply is out.
+func (l *loop) logSlow(q *request) {
+	e := q.slow.entry
+	e.Reply = time.Duration(l.now - q.slow.replied)
+	e.Args = slowlog.ParseArgs(q.head[:q.headLen])
+	l.r.slowLog.Add(e, l.table.Limits.SlowLogLen)
+}
+
+// noteReader is called when the number of bytes that the client has not taken changes. A
+// client that reads its replies late makes requests slow too, and gets an entry.
+func (s *session) noteReader() {
+	l := s.l
+	switch {
+	case s.unsent > 0 && s.stuckSince == 0:
+		s.stuckSince = l.now
+	case s.unsent == 0 && s.stuckSince != 0:
+		if stuck := l.now - s.stuckSince; stuck >= l.slowerThan && s.lastCommand != nil {
+			l.r.slowLog.Add(slowlog.Entry{
+				At: time.Now().Add(-time.Duration(stuck)), Args: []string{s.lastCommand.Name},
+				Reply: time.Duration(stuck), Client: s.addr, Name: s.name,
+			}, l.table.Limits.SlowLogLen)
+		}
+		s.stuckSince = 0
+	}
+}
+
+// slowLogCommand answers SLOWLOG GET, LEN and RESET, for this node.
+func (s *session) slowLogCommand(cmd *command.Command, args [][]byte) {
+	g := &s.l.r.slowLog
+	switch cmd.Local {
+	case command.LocalSlowLogLen:
+		s.answer(cmd, resp.AppendInt(nil, int64(g.Len())))
+	case command.LocalSlowLogReset:
+		g.Reset()
+		s.answer(cmd, []byte(okText))
+	default:
+		n := slowLogCount
+		if len(args) > 2 {
+			var err error
+			if n, err = strconv.Atoi(string(args[2])); err != nil || n < -1 {
+				s.answer(cmd, []byte("-ERR count should be greater than or equal to -1\r\n"))
+				return
+			}
+		}
+		if n == -1 {
+			n = math.MaxInt
+		}
+		s.answer(cmd, slowlog.AppendReply(nil, g.Newest(n)))
+	}
 }

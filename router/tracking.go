@@ -6,6 +6,7 @@ import (
 
 	"codis/raftstore/topology"
 	"codis/router/command"
+	"codis/router/internal/routing"
 	"codis/router/resp"
 )
 
@@ -228,7 +229,7 @@ func (s *session) remember(keys []string, from *server) {
 	var untold []string
 	for _, key := range keys {
 		slot := topology.SlotOf([]byte(key))
-		if r := l.table.slots[slot]; from == nil || r == nil || r.group != from.group || !l.leased() {
+		if r := l.table.Slots[slot]; from == nil || r == nil || r.Group != from.Group || !l.leased() {
 			untold = append(untold, key)
 			continue
 		}
@@ -248,7 +249,7 @@ func (s *session) remember(keys []string, from *server) {
 	if len(untold) > 0 {
 		s.tell(untold)
 	}
-	for l.numReads > l.share(l.table.limits.trackedKeys) || l.readBytes > l.queueLimit()/2 {
+	for l.numReads > l.share(l.table.Limits.TrackedKeys) || l.readBytes > l.queueLimit()/2 {
 		l.forgetAny()
 	}
 }
@@ -305,13 +306,13 @@ func (l *loop) forgetReads(in func(slot int) bool) map[*session][]string {
 
 // forgetMoved is called with the next table. Clients forget what they have read in slots that are on hold, or have
 // another master: nobody would tell them of changes there.
-func (l *loop) forgetMoved(t *table) {
+func (l *loop) forgetMoved(t *routing.Table) {
 	if len(l.reads) == 0 {
 		return
 	}
 	moved := func(slot int) bool {
-		was, is := l.table.slots[slot], t.slots[slot]
-		return was == nil || is == nil || l.table.targets[was.master] != t.targets[is.master]
+		was, is := l.table.Slots[slot], t.Slots[slot]
+		return was == nil || is == nil || l.table.Targets[was.Master] != t.Targets[is.Master]
 	}
 	for s, keys := range l.forgetReads(moved) {
 		s.tell(keys)
@@ -321,13 +322,15 @@ func (l *loop) forgetMoved(t *table) {
 // forgetAll is called when the servers of a group don't tell of changes any more, or may have told of some that nobody
 // heard of; 0 stands for all groups.
 func (l *loop) forgetAll(group int) {
-	l.forgetHot()
+	if l.hot != nil {
+		l.hot.InvalidateAll()
+	}
 	if len(l.reads) == 0 {
 		return
 	}
 	for s := range l.forgetReads(func(slot int) bool {
-		r := l.table.slots[slot]
-		return group == 0 || r == nil || r.group == group
+		r := l.table.Slots[slot]
+		return group == 0 || r == nil || r.Group == group
 	}) {
 		s.tell(nil)
 	}
@@ -357,7 +360,7 @@ func (s *session) tell(keys []string) {
 		return
 	}
 	q := s.l.newRequest(s, 0)
-	q.reply = s.l.pool.append(nil, message)
+	q.reply = s.l.pool.Append(nil, message)
 	q.next, last.next = last.next, q
 	if s.tail == last {
 		s.tail = q

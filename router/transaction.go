@@ -11,6 +11,8 @@ import (
 	"codis/raftstore/topology"
 	"codis/router/acl"
 	"codis/router/command"
+	"codis/router/internal/cursor"
+	"codis/router/internal/merge"
 	"codis/router/resp"
 )
 
@@ -57,7 +59,7 @@ type queued struct {
 	// db is the database that it runs in, or that it selects.
 	db int
 	// scan is set if its reply has a cursor, script is the SHA1 of the script that it runs.
-	scan   *scan
+	scan   *cursor.Element
 	script []byte
 	// denied is its reply if its permission was revoked after it was queued. It is not sent then.
 	denied []byte
@@ -98,7 +100,7 @@ func (s *session) discardTransaction(cmd *command.Command) {
 // endTransaction forgets what was queued, and what was watched for it.
 func (s *session) endTransaction() {
 	if s.tx != nil {
-		s.l.pool.put(s.tx.frames)
+		s.l.pool.Put(s.tx.frames)
 		s.tx = nil
 	}
 	s.unwatch()
@@ -125,7 +127,7 @@ func (s *session) queue(args [][]byte, frame []byte) (taken bool) {
 		return true
 	}
 	slot, refusal := s.queueable(cmd, args)
-	if limit := s.l.table.limits.queuedCommands; len(tx.commands) >= limit {
+	if limit := s.l.table.Limits.QueuedCommands; len(tx.commands) >= limit {
 		refusal = resp.AppendError(nil, fmt.Sprintf("ERR a transaction may have at most %d commands, see CODIS.CONFIG GET transaction-max-commands", limit))
 	}
 	if refusal != nil {
@@ -142,12 +144,15 @@ func (s *session) queue(args [][]byte, frame []byte) (taken bool) {
 	}
 	c := queued{slot: slot, db: tx.db}
 	if cmd.Flags.Has(command.FlagCursor) {
-		var at *server
-		if r := s.l.table.slots[slot]; r != nil {
-			at = s.l.servers[r.master]
+		r, runID := s.l.table.Slots[slot], ""
+		if r != nil {
+			runID = s.l.servers[r.Master].runID
 		}
-		if scan, ok := parseScan(args, at); ok {
-			s.l.frame = scan.appendFrame(s.l.frame[:0], args)
+		if scan, ok := cursor.ParseElement(args, runID); ok {
+			if r == nil { // paused: the next master is unknown
+				scan.Restart()
+			}
+			s.l.frame = scan.AppendRequest(s.l.frame[:0], args)
 			frame, c.scan = s.l.frame, &scan
 		}
 	}
@@ -158,10 +163,10 @@ func (s *session) queue(args [][]byte, frame []byte) (taken bool) {
 		keys, _ := cmd.AppendKeys(s.l.keys[:0], args)
 		tx.reads = append(tx.reads, s.readKeys(cmd, args, keys)...)
 	}
-	tx.frames = s.l.pool.append(tx.frames, frame)
+	tx.frames = s.l.pool.Append(tx.frames, frame)
 	c.end = len(tx.frames)
 	tx.commands = append(tx.commands, c)
-	if int64(len(tx.frames)) > s.l.table.limits.queryBuffer {
+	if int64(len(tx.frames)) > s.l.table.Limits.QueryBuffer {
 		s.l.complain("client closed: query buffer limit reached in a transaction", "client", s.addr, "bytes", len(tx.frames))
 		s.discard()
 		return true
@@ -196,7 +201,7 @@ func (s *session) queueable(cmd *command.Command, args [][]byte) (slot int, refu
 	}
 	if err == nil && slot != noSlot {
 		if tx := s.tx; tx.slot != noSlot && slot != tx.slot {
-			if !s.l.table.limits.splitTransactions {
+			if !s.l.table.Limits.SplitTransactions {
 				return 0, resp.AppendError(nil, errCrossSlot.Error())
 			}
 			tx.split = true
@@ -327,7 +332,7 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 		case refusal != nil && resp.IsError(reply):
 			reply = append([]byte("-EXECABORT Transaction discarded because of: "), refusal...)
 		case len(edits.scans)+len(edits.hidden)+len(edits.denied) > 0:
-			reply = edits.apply(reply)
+			reply = edits.apply(reply, b.srv.runID)
 		}
 		done(l, reply)
 	}
@@ -366,9 +371,9 @@ func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]b
 		dst = append(dst, tx.frame(i)...)
 		if c := tx.commands[i].scan; c != nil {
 			if edits.scans == nil {
-				edits.scans = map[int]*scan{}
+				edits.scans = map[int]*cursor.Element{}
 			}
-			c.at, edits.scans[k+len(edits.hidden)] = b.srv, c
+			edits.scans[k+len(edits.hidden)] = c
 		}
 	}
 	use(b.lane.db(), len(commands))
@@ -378,14 +383,14 @@ func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]b
 // replyEdits turns a server's reply to EXEC into the client's. Positions are those in the server's reply.
 type replyEdits struct {
 	// scans have cursors to translate.
-	scans map[int]*scan
+	scans map[int]*cursor.Element
 	// hidden are the positions of the router's own SELECTs, in order.
 	hidden []int
 	// denied are the errors that replace placeholders.
 	denied map[int][]byte
 }
 
-func (e replyEdits) apply(reply []byte) []byte {
+func (e replyEdits) apply(reply []byte, runID string) []byte {
 	count, at, ok := resp.ArrayLen(reply)
 	if !ok || count < 0 {
 		return reply
@@ -396,13 +401,13 @@ func (e replyEdits) apply(reply []byte) []byte {
 		n, _ := element.Next(reply[at:])
 		switch scan := e.scans[i]; {
 		case n == 0:
-			return appendBadPart(dst[:0])
+			return merge.AppendUnexpected(dst[:0])
 		case len(e.hidden) > 0 && e.hidden[0] == i:
 			e.hidden = e.hidden[1:]
 		case e.denied[i] != nil:
 			dst = append(dst, e.denied[i]...)
 		case scan != nil:
-			dst = scan.appendReply(dst, reply[at:at+n])
+			dst = scan.AppendReply(dst, reply[at:at+n], runID)
 		default:
 			dst = append(dst, reply[at:at+n]...)
 		}
@@ -411,15 +416,15 @@ func (e replyEdits) apply(reply []byte) []byte {
 	return dst
 }
 
-// masterOf returns the master that serves a slot, or any master for noSlot. If there is
+// MasterOf returns the master that serves a slot, or any master for noSlot. If there is
 // none now, taken says whether the client got an error; else the request waits.
 func (s *session) masterOf(cmd *command.Command, slot int) (srv *server, taken bool) {
 	l := s.l
 	if slot == noSlot {
 		return s.anyMaster(cmd)
 	}
-	if r := l.table.slots[slot]; r != nil {
-		if srv = l.servers[r.master]; s.awaits(srv) {
+	if r := l.table.Slots[slot]; r != nil {
+		if srv = l.servers[r.Master]; s.awaits(srv) {
 			return nil, false
 		}
 		return srv, false

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"codis/router/command"
+	"codis/router/internal/merge"
 	"codis/router/resp"
 )
 
@@ -161,7 +162,7 @@ func joinParts(parts []*txPart, places []int) []byte {
 		var scan resp.ReplyScanner
 		n, err := scan.Next(p.reply)
 		if n == 0 || err != nil {
-			return appendBadPart(nil)
+			return merge.AppendUnexpected(nil)
 		}
 		out = append(out, p.reply[:n]...)
 		p.reply = p.reply[n:]

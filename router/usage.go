@@ -4,28 +4,17 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"math/rand/v2"
 	"slices"
-	"time"
 
-	"codis/raftstore/topology"
 	"codis/router/command"
 )
 
 const (
 	// questionUsage asks another node for its Usage, in JSON.
 	questionUsage = "USAGE"
-	// One of sampleEvery requests is looked at for its key. A loop keeps the last samplesKept of them, for sampledFor at
-	// most, and sampledBytes of each key.
-	sampleEvery  = 64
-	samplesKept  = 1024
-	sampledFor   = time.Minute
-	sampledBytes = 64
-	// maxSlow and maxKeys are how many requests and keys a Usage has. rareKey is the number of samples below which a key
-	// may have been met by chance.
+	// maxSlow and maxKeys limit the lists of a Usage.
 	maxSlow = 50
 	maxKeys = 20
-	rareKey = 4
 )
 
 // Usage is what clients ask for lately, for people who look for what is slow or busy.
@@ -94,24 +83,28 @@ func (r *Router) Usage(ctx context.Context) Usage {
 
 // usage returns what the clients of this node ask for.
 func (r *Router) usage(ctx context.Context) (u Usage) {
-	if recent, over := r.figures.window(); over > 0 {
-		u.Cache = CacheUse{recent.hotKeys, float64(recent.hotReads) / over.Seconds(), float64(recent.hotDrops) / over.Seconds()}
+	if recent, over := r.figures.Recent(); over > 0 {
+		u.Cache = CacheUse{recent.HotKeys, float64(recent.HotReads) / over.Seconds(), float64(recent.HotDrops) / over.Seconds()}
 		for cmd := range command.All() {
-			if c := recent.commands[cmd.ID]; c.calls+c.rejected > 0 {
+			if c := recent.Commands[cmd.ID]; c.Calls+c.Rejected > 0 {
 				u.Commands = append(u.Commands, CommandUse{
-					Command: cmd.Name, PerSecond: float64(c.calls+c.rejected) / over.Seconds(),
-					MeanMicros: float64(c.nanos) / 1000 / float64(max(c.calls, 1)), ErrorsPerSecond: float64(c.failed+c.rejected) / over.Seconds(),
+					Command: cmd.Name, PerSecond: float64(c.Calls+c.Rejected) / over.Seconds(),
+					MeanMicros: float64(c.Nanos) / 1000 / float64(max(c.Calls, 1)), ErrorsPerSecond: float64(c.Failed+c.Rejected) / over.Seconds(),
 				})
 			}
 		}
 	}
-	for _, e := range r.slowLog.newest(maxSlow) {
+	for _, e := range r.slowLog.Newest(maxSlow) {
 		u.Slow = append(u.Slow, SlowRequest{
-			At: e.at.UnixMilli(), Args: e.args, TookMicros: e.total().Microseconds(), QueuedMicros: e.queued.Microseconds(),
-			ServerMicros: e.server.Microseconds(), ReplyMicros: e.reply.Microseconds(), Server: e.addr, Client: e.client, Node: r.cfg.NodeID,
+			At: e.At.UnixMilli(), Args: e.Args, TookMicros: e.Total().Microseconds(), QueuedMicros: e.Queued.Microseconds(),
+			ServerMicros: e.Server.Microseconds(), ReplyMicros: e.Reply.Microseconds(), Server: e.Addr, Client: e.Client, Node: r.cfg.NodeID,
 		})
 	}
-	_ = r.eachLoop(ctx, func(l *loop) { u.Keys = append(u.Keys, l.sampler.uses(l.now)...) }) // of a node that stops there are none
+	_ = r.eachLoop(ctx, func(l *loop) {
+		for name, rate := range l.sampler.Rates(l.now) {
+			u.Keys = append(u.Keys, KeyUse{name.Key, name.Slot, rate})
+		}
+	})
 	u.sort()
 	return u
 }
@@ -160,68 +153,4 @@ func merged[T any, N comparable](list []T, name func(T) N, join func(a, b T) T) 
 		}
 	}
 	return joined
-}
-
-// sampler has the keys of some of a loop's requests.
-type sampler struct {
-	wait int // until the next one
-	ring []sampledKey
-	next int // where the next one goes once the ring is full
-}
-
-type sampledKey struct {
-	at   int64
-	slot int
-	size int // of the part that is kept
-	key  [sampledBytes]byte
-}
-
-// sample keeps the key of a request that is about to be dispatched. The distance between two samples differs, since clients
-// may repeat a pattern.
-func (l *loop) sample(args [][]byte) {
-	s := &l.sampler
-	s.wait = sampleEvery/2 + rand.IntN(sampleEvery+1)
-	cmd := command.Lookup(args[0])
-	if cmd != nil {
-		cmd = cmd.Resolve(args)
-	}
-	if cmd == nil || !cmd.CheckArity(len(args)) {
-		return
-	}
-	keys, err := cmd.AppendKeys(l.keys[:0], args)
-	l.keys = keys[:0]
-	if err != nil || len(keys) == 0 {
-		return
-	}
-	if s.ring == nil {
-		s.ring = make([]sampledKey, 0, samplesKept)
-	}
-	if len(s.ring) < samplesKept {
-		s.ring = append(s.ring, sampledKey{})
-		s.next = len(s.ring) - 1
-	}
-	one, key := &s.ring[s.next], args[keys[0]]
-	one.at, one.slot, one.size = l.now, topology.SlotOf(key), copy(one.key[:], key)
-	s.next = (s.next + 1) % samplesKept
-}
-
-// uses counts the keys that were met often enough.
-func (s *sampler) uses(now int64) (uses []KeyUse) {
-	span, counts := int64(1), map[KeyUse]int{}
-	if len(s.ring) < samplesKept { // they have not been gathered for longer than since the first one
-		span = int64(time.Second)
-	}
-	for i := range s.ring {
-		if one := &s.ring[i]; now-one.at < int64(sampledFor) {
-			span = max(span, now-one.at)
-			counts[KeyUse{Key: string(one.key[:one.size]), Slot: one.slot}]++
-		}
-	}
-	for use, n := range counts {
-		if n >= rareKey {
-			use.PerSecond = float64(n*sampleEvery) / time.Duration(span).Seconds()
-			uses = append(uses, use)
-		}
-	}
-	return uses
 }

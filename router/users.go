@@ -9,28 +9,9 @@ import (
 
 	"codis/router/acl"
 	"codis/router/command"
+	"codis/router/internal/routing"
 	"codis/router/resp"
 )
-
-// users are those of the cluster, by name. A table keeps them as long as their texts stay the same.
-type users struct {
-	texts  map[string]string
-	byName map[string]*acl.User
-}
-
-// parseUsers leaves out users whose rules this version can't read: they can't log in then.
-func (r *Router) parseUsers(texts map[string]string) *users {
-	u := &users{texts: texts, byName: make(map[string]*acl.User, len(texts))}
-	for name, text := range texts {
-		one, err := acl.Parse(name, text)
-		if err != nil {
-			r.log.Error("cannot parse ACL rules, the user cannot authenticate on this node", "user", name, "error", err)
-			continue
-		}
-		u.byName[name] = one
-	}
-	return u
-}
 
 // adoptUsers gives the sessions the new rights of their users. As in Redis, those of removed users
 // are closed, and those that listen to what their users may no longer hear.
@@ -39,7 +20,7 @@ func (l *loop) adoptUsers() {
 		if s.who == nil {
 			continue
 		}
-		if s.who = l.table.users.byName[s.who.Name]; s.who == nil {
+		if s.who = l.table.Users.ByName[s.who.Name]; s.who == nil {
 			s.user = userNone
 			if s.pause&pauseBackground != 0 { // who has removed itself is told that it worked
 				s.close()
@@ -111,7 +92,7 @@ func (s *session) listUsers() []*acl.User {
 			list = append(list, user)
 		}
 	}
-	all := s.l.table.users.byName
+	all := s.l.table.Users.ByName
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		list = append(list, all[name])
 	}
@@ -169,10 +150,10 @@ func appendUser(b []byte, u *acl.User) []byte {
 }
 
 // newestUsers returns the users of a table that has been given to all loops.
-func (r *Router) newestUsers() *users {
+func (r *Router) newestUsers() *routing.Users {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.table.Load().users
+	return r.table.Load().Users
 }
 
 // changeUsers has the operations do ACL SETUSER and DELUSER.
@@ -188,7 +169,7 @@ func (s *session) changeUsers(cmd *command.Command, words [][]byte) {
 		}
 		deleted := int64(0)
 		for _, name := range words {
-			if _, known := before.texts[string(name)]; !known {
+			if _, known := before.Texts[string(name)]; !known {
 				continue
 			}
 			if reply := r.operate(ctx, who, [][]byte{[]byte("CODIS.USER"), []byte("DELETE"), name}); resp.IsError(reply) {
@@ -201,12 +182,12 @@ func (s *session) changeUsers(cmd *command.Command, words [][]byte) {
 }
 
 // same says whether the words of ACL SETUSER change nothing.
-func same(users *users, words [][]byte) bool {
+func same(users *routing.Users, words [][]byte) bool {
 	name, rules := string(words[0]), make([]string, len(words)-1)
 	for i, word := range words[1:] {
 		rules[i] = string(word)
 	}
-	was, known := users.texts[name]
+	was, known := users.Texts[name]
 	next, err := acl.Change(name, was, rules)
 	return known && err == nil && next.Text() == was
 }

@@ -8,6 +8,8 @@ import (
 
 	"codis/migrate/fence"
 	"codis/router/command"
+	"codis/router/internal/merge"
+	"codis/router/internal/routing"
 	"codis/router/resp"
 )
 
@@ -63,14 +65,14 @@ func (s *session) waitReplicas(cmd *command.Command, args [][]byte) (taken bool)
 		s.answer(cmd, w.reply())
 		return true
 	}
-	masters := l.table.owners // those of all groups, if it has written nothing (COMMANDS W2)
+	masters := l.table.Owners // those of all groups, if it has written nothing (COMMANDS W2)
 	if s.wrote != 0 {
-		masters = l.table.masters
+		masters = l.table.Masters
 	}
 	var at []*backend
 	for _, index := range masters {
 		srv := l.servers[index]
-		if s.wrote != 0 && s.wrote&setOf(srv.group) == 0 {
+		if s.wrote != 0 && s.wrote&setOf(srv.Group) == 0 {
 			continue
 		}
 		b, err := srv.private(s)
@@ -139,7 +141,7 @@ func (w *wait) parse(args [][]byte, now int64) (refusal string) {
 // ask sends the WAIT to one master. others is how many replicas outside the group it is expected to count.
 func (w *wait) ask(b *backend, others int64) {
 	l := b.l
-	step := min(waitStep, l.table.limits.backendTimeout/2)
+	step := min(waitStep, l.table.Limits.BackendTimeout/2)
 	if w.until > 0 {
 		step = min(step, time.Duration(w.until-l.now))
 	}
@@ -155,18 +157,18 @@ func (w *wait) ask(b *backend, others int64) {
 		l.freeRequest(q)
 	}
 	info.readonly, info.then = true, func(l *loop, q *request, reply []byte) {
-		if q.lost || isPassing(counted) || b.srv.role != roleMaster {
+		if q.lost || isPassing(counted) || b.srv.role != routing.RoleMaster {
 			counted = w.none() // nobody knows any more who has the writes
 		}
 		l.freeRequest(q)
-		w.answered(b, counted, parseFollowers(reply))
+		w.answered(b, counted, routing.ParseReplicas(reply))
 	}
 	b.send(q, resp.AppendCommandStrings(nil, args...))
-	b.send(info, followersFrame)
+	b.send(info, infoReplicationFrame)
 }
 
 // answered takes a master's reply, and counts only the group's own replicas.
-func (w *wait) answered(b *backend, reply []byte, followers []follower) {
+func (w *wait) answered(b *backend, reply []byte, listed []routing.Replica) {
 	l := b.l
 	r, _, err := resp.ParseReply(reply)
 	counts := []resp.Reply{r}
@@ -176,14 +178,14 @@ func (w *wait) answered(b *backend, reply []byte, followers []follower) {
 	enough := true
 	switch {
 	case err != nil || len(counts) != len(w.least):
-		w.refusal = appendBadPart(nil)
+		w.refusal = merge.AppendUnexpected(nil)
 	case r.Err() != nil:
 		w.refusal = bytes.Clone(reply)
 	default:
-		replicas, own := &counts[len(counts)-1].Int, l.table.counted[b.srv.group]
+		replicas, own := &counts[len(counts)-1].Int, l.table.Members[b.srv.Group]
 		all := *replicas
-		if *replicas = own.among(followers, all); len(counts) > 1 {
-			*replicas = own.amongAny(followers, all)
+		if *replicas = own.Among(listed, all); len(counts) > 1 {
+			*replicas = own.AmongAny(listed, all)
 		}
 		for i := range counts {
 			enough = enough && counts[i].Int >= w.wanted[i]

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"codis/raftstore/topology"
+	"codis/router/internal/routing"
 	"codis/router/resp"
 )
 
@@ -129,7 +130,7 @@ func (e *waitEntry) offer() { e.w.take(e, e.w.rest) }
 
 // settle sends the take and the look that are due.
 func (q *waiters) settle() {
-	r := q.l.table.slots[q.slot]
+	r := q.l.table.Slots[q.slot]
 	if r == nil || q.entries.Len() == 0 {
 		return
 	}
@@ -139,19 +140,19 @@ func (q *waiters) settle() {
 		q.offerFirst(r)
 	}
 	if q.changed && !q.looking {
-		q.look(q.l.servers[r.master])
+		q.look(q.l.servers[r.Master])
 	}
 }
 
 // offerFirst lets the client that has waited longest take. One that is busy with another group, which may hang, is skipped.
-func (q *waiters) offerFirst(r *route) {
+func (q *waiters) offerFirst(r *routing.Route) {
 	for element := q.entries.Front(); element != nil; element = element.Next() {
 		e := element.Value.(*waitEntry)
 		if !e.w.taking {
 			e.offer()
 			return
 		}
-		if e.postpone(); e.w.slot != noSlot && q.l.table.slots[e.w.slot] == r {
+		if e.postpone(); e.w.slot != noSlot && q.l.table.Slots[e.w.slot] == r {
 			return
 		}
 	}
@@ -206,7 +207,9 @@ func (b *backend) toldOf(message []byte) {
 			q.settle()
 		}
 		b.l.forgetRead(string(key.Str))
-		b.l.toldOfHot(b.lane.db(), key.Str)
+		if b.l.hot != nil {
+			b.l.hot.InvalidateName(b.lane.db(), key.Str)
+		}
 	}
 }
 
@@ -216,7 +219,7 @@ func (b *backend) untold() {
 	if b.private || b.durable != nil { // nobody relied on it
 		return
 	}
-	b.l.forgetAll(b.srv.group)
+	b.l.forgetAll(b.srv.Group)
 	for q := range b.l.allWaiters {
 		if q.at == b.srv && q.key.db == b.lane.db() {
 			q.changed = true
@@ -228,8 +231,8 @@ func (b *backend) untold() {
 // has said, or will say, is about its own data.
 func (l *loop) adoptWaiters() {
 	for q := range l.allWaiters {
-		r := l.table.slots[q.slot]
-		if r == nil || l.servers[r.master] != q.at {
+		r := l.table.Slots[q.slot]
+		if r == nil || l.servers[r.Master] != q.at {
 			q.changed = true
 		}
 	}

@@ -44,7 +44,7 @@ func (b *backend) writeSome() {
 	if end == 0 {
 		return
 	}
-	rest := b.l.pool.append(nil, b.out[end:])
+	rest := b.l.pool.Append(nil, b.out[end:])
 	b.out = b.out[:end]
 	b.writeNow(nil)
 	if len(rest) > 0 {

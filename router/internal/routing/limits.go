@@ -1,0 +1,153 @@
+package routing
+
+import (
+	"math"
+	"time"
+
+	"codis/raftstore/topology"
+	"codis/router/memory"
+)
+
+// Limits are the settings that the data plane reads, parsed once per table.
+type Limits struct {
+	Flush, DumpRestore bool
+	SplitTransactions  bool
+	// CloseOnLoss closes clients whose server has failed.
+	CloseOnLoss              bool
+	DedicatedConns           int
+	TrackedKeys              int
+	HotKeyCache              int
+	HotKeyReads              int
+	BlockedKeys              int
+	QueuedCommands           int
+	MaxChannels, MaxPatterns int
+	SubscriberOutput         int64
+	BackendTimeout           time.Duration
+	DialTimeout              time.Duration
+	DrainDelay               time.Duration
+	DurableReplicas          int
+	DurableTimeout           time.Duration
+	HoldDeadline             time.Duration
+	HoldRequests             int
+	HoldBytes                int64
+	QuorumLoss               QuorumLoss
+	MaxClients               int
+	IdleTimeout              time.Duration
+	KeepAlive                time.Duration
+	MaxBulk, MaxInline       int
+	MaxArgs                  int
+	QueryBuffer              int64
+	OutputBuffer             int64
+	NodeMemory               int64
+	// SlowerThan is in ns; NoSlowLog when it is off.
+	SlowerThan int64
+	SlowLogLen int
+	// Events are those of notify-keyspace-events.
+	Events string
+}
+
+func newLimits(s topology.Settings) Limits {
+	return Limits{
+		Flush:             s.Bool("flush-commands"),
+		DumpRestore:       s.Bool("dump-restore"),
+		SplitTransactions: s.Text("transactions") == "split",
+		CloseOnLoss:       s.Text("server-loss") == "close",
+		DedicatedConns:    s.Int("private-connections"),
+		TrackedKeys:       s.Int("tracking-max-keys"),
+		HotKeyCache:       int(s.Bytes("hot-key-cache")),
+		HotKeyReads:       s.Int("hot-key-reads"),
+		BlockedKeys:       s.Int("blocked-max-keys"),
+		QueuedCommands:    s.Int("transaction-max-commands"),
+		MaxChannels:       s.Int("pubsub-max-channels"),
+		MaxPatterns:       s.Int("pubsub-max-patterns"),
+		SubscriberOutput:  s.Bytes("pubsub-output-limit"),
+		BackendTimeout:    s.Duration("backend-timeout"),
+		DialTimeout:       s.Duration("backend-dial-timeout"),
+		DrainDelay:        s.Duration("drain-delay"),
+
+		DurableReplicas: s.Int("durability-replicas"),
+		DurableTimeout:  s.Duration("durability-timeout"),
+
+		HoldDeadline: s.Duration("hold-deadline"),
+		HoldRequests: s.Int("hold-max-requests"),
+		HoldBytes:    s.Bytes("hold-max-bytes"),
+		QuorumLoss:   parseQuorumLoss(s.Text("on-quorum-loss")),
+		MaxClients:   s.Int("maxclients"),
+		IdleTimeout:  s.Duration("timeout"),
+		KeepAlive:    s.Duration("tcp-keepalive"),
+		MaxBulk:      int(s.Bytes("proto-max-bulk-len")),
+		MaxInline:    int(s.Bytes("proto-inline-max-size")),
+		MaxArgs:      s.Int("max-args"),
+		QueryBuffer:  s.Bytes("client-query-buffer-limit"),
+		OutputBuffer: s.Bytes("client-output-buffer-limit"),
+		NodeMemory:   budgetOf(s.Bytes("node-memory-limit"), memory.Available()),
+		SlowerThan:   slowerThan(s.Duration("slowlog-log-slower-than")),
+		SlowLogLen:   s.Int("slowlog-max-len"),
+		Events:       s.Text(EventsParameter),
+	}
+}
+
+// SlowerThan converts the setting slowlog-log-slower-than, where 0 means off.
+func slowerThan(d time.Duration) int64 {
+	if d == 0 {
+		return NoSlowLog
+	}
+	return int64(d)
+}
+
+// QuorumLoss selects what a node does when its lease has expired (on-quorum-loss).
+type QuorumLoss uint8
+
+const (
+	QuorumLossStop  QuorumLoss = iota // refuse every request for data
+	QuorumLossReads                   // answer read-only commands, which may be stale
+	QuorumLossServe                   // keep serving; an unreachable node then blocks migrations and failovers
+)
+
+func parseQuorumLoss(text string) QuorumLoss {
+	switch text {
+	case "reads":
+		return QuorumLossReads
+	case "serve":
+		return QuorumLossServe
+	default:
+		return QuorumLossStop
+	}
+}
+
+// ReadFrom selects the servers of a group that serve read-only commands.
+type ReadFrom uint8
+
+const (
+	ReadDefault ReadFrom = iota // a session that follows the cluster's setting
+	ReadMaster
+	ReadReplica
+	ReadNearest
+)
+
+func parseReadFrom(text string) ReadFrom {
+	switch text {
+	case "replica":
+		return ReadReplica
+	case "nearest":
+		return ReadNearest
+	default:
+		return ReadMaster
+	}
+}
+
+// budgetOf returns the budget for a value of node-memory-limit. Garbage can double it, and the rest of the process
+// needs memory too.
+func budgetOf(setting, available int64) int64 {
+	if setting == 0 {
+		return available / 4
+	}
+	return min(setting, available/3)
+}
+
+const (
+	// NoSlowLog is a slow log threshold that no request reaches.
+	NoSlowLog = math.MaxInt64
+	// EventsParameter names both the cluster setting and the Redis parameter.
+	EventsParameter = "notify-keyspace-events"
+)

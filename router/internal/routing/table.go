@@ -1,0 +1,353 @@
+// Package routing builds the table that maps slots to servers. The router publishes it to its event loops.
+package routing
+
+import (
+	"cmp"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"reflect"
+	"slices"
+
+	"codis/raftstore/topology"
+	"codis/router/acl"
+	"codis/router/secure"
+)
+
+// Health is the probed state of a server.
+type Health struct {
+	// Usable is set if the server responds, is not loading and, as a replica, is within replica-max-lag.
+	Usable bool
+	// Diverged says that a replica has rejected replicated commands. It is not read from, and WAIT does not count it.
+	Diverged bool
+	// Announced is the host:port under which its master lists a replica, or ":port" if the host is unknown. Empty means
+	// its address in the table.
+	Announced string
+	// Strangers is ignored.
+	//
+	// Deprecated: the router checks after each WAIT which replicas it has counted.
+	Strangers int
+	// OutputLimit is how many bytes of replies may wait for a connection before the server
+	// closes it; 0 for no limit.
+	OutputLimit int64
+}
+
+// Target is one server: its group, its address, and the credentials for it.
+type Target struct {
+	Group          int
+	Addr           string
+	User, Password string
+	TLS            secure.Client
+}
+
+// Route lists the servers of one group, as indexes into Table.Targets.
+type Route struct {
+	Group  int
+	Master int
+	// Replicas are currently readable. Nearest are the members on this host, else in this zone, else all.
+	Replicas, Nearest []int
+}
+
+// Table combines the topology and the health of the servers into what a request looks up. It is immutable once published.
+type Table struct {
+	Epoch uint64
+	// Generation is the same for tables that differ only in their epoch.
+	Generation uint64
+	// Slots has the routes of the active slots, Holds those of the paused ones. A slot in neither is unassigned.
+	Slots [topology.SlotCount]*Route
+	Holds map[int]Hold
+	// Mixed are the masters that, because of a migration, may have keys of slots that they do not serve.
+	Mixed []int
+	// Promoting are the groups in a failover or switchover. Switchovers has the latter, by group.
+	Promoting   []int
+	Switchovers map[int]Switchover
+	// Targets are all servers. The next three fields are parallel to it.
+	Targets []Target
+	Roles   []Role
+	RunIDs  []string // empty where none is recorded
+	Health  []Health
+	// Members has the replicas that count for WAIT, by group.
+	Members map[int]Members
+	// Masters are the masters of all groups, Owners those of the groups that own slots.
+	Masters, Owners []int
+	ReadFrom        ReadFrom
+	Limits          Limits
+	// Databases is the number of databases that clients can select.
+	Databases int
+	// Version is the oldest redis_version among the servers. RESP3 is set if that is at least 6.0.
+	Version string
+	RESP3   bool
+	Stamps  topology.Stamps
+	Users   *Users
+}
+
+// Hold describes a slot that is paused for a cutover, or for a promotion, in which case From and To are equal.
+type Hold struct {
+	Since    uint64 // the epoch at which the pause began
+	From, To *Route
+	Slot     *topology.Slot // nil unless it is migrating
+}
+
+// Switchover has a group's current and next master, as indexes into Table.Targets.
+type Switchover struct {
+	Epoch    uint64 // of the promotion
+	From, To int
+}
+
+// Location is where this node runs, for read-from nearest.
+type Location struct {
+	Host, Zone string
+}
+
+// NewTable builds the table for a state. The caller sets Generation and Users.
+func NewTable(s *topology.State, health map[string]Health, here Location) *Table {
+	t := &Table{
+		Epoch:    s.Epoch,
+		ReadFrom: parseReadFrom(s.Settings.Text("read-from")),
+		Users:    new(Users),
+		Members:  map[int]Members{},
+		Limits:   newLimits(s.Settings),
+	}
+	t.Stamps = s.Stamps
+	t.Version, t.RESP3 = oldestVersion(s)
+	t.Databases, _ = s.Databases()
+	auth := topology.Credentials{
+		User:     s.Settings.Text("backend-user"),
+		Password: s.Settings.Text("backend-password"),
+	}
+	tls := secure.ToServers(s.Settings.Text)
+	routes := make(map[int]*Route, len(s.Groups))
+	for _, id := range slices.Sorted(maps.Keys(s.Groups)) {
+		group := s.Groups[id]
+		own := auth
+		if group.Auth != nil {
+			own = *group.Auth
+		}
+		routes[id] = t.addGroup(group, Target{Group: id, User: own.User, Password: own.Password, TLS: tls}, health, here)
+		if group.Promotion != nil {
+			t.Promoting = append(t.Promoting, id)
+			t.addSwitchover(group)
+		}
+	}
+	owning := make(map[int]bool, len(routes))
+	own := func(group int) {
+		if !owning[group] {
+			owning[group] = true
+			t.Owners = append(t.Owners, routes[group].Master)
+		}
+	}
+	for i, slot := range s.Slots {
+		r := routes[slot.Group]
+		if r == nil {
+			continue
+		}
+		own(slot.Group)
+		held := s.HeldBy(i)
+		if held == 0 {
+			t.Slots[i] = r
+			continue
+		}
+		if t.Holds == nil {
+			t.Holds = make(map[int]Hold)
+		}
+		h := Hold{Since: held, From: r, To: r}
+		if slot.Target != 0 {
+			h.To, h.Slot = routes[slot.Target], &s.Slots[i]
+			own(slot.Target)
+		}
+		t.Holds[i] = h
+	}
+	slices.Sort(t.Owners)
+	for _, group := range inBatches(s) {
+		t.Mixed = append(t.Mixed, routes[group].Master)
+	}
+	return t
+}
+
+// addSwitchover notes the candidate of a group's switchover.
+func (t *Table) addSwitchover(g topology.Group) {
+	at := func(addr string) int {
+		return slices.IndexFunc(t.Targets, func(s Target) bool { return s.Group == g.ID && s.Addr == addr })
+	}
+	if p := g.Promotion; p.Kind == topology.PromotionSwitchover {
+		if t.Switchovers == nil {
+			t.Switchovers = make(map[int]Switchover)
+		}
+		t.Switchovers[g.ID] = Switchover{Epoch: p.Epoch, From: at(p.From), To: at(p.To)}
+	}
+}
+
+// SameRoutes reports whether the tables of two states differ only in their epoch, as after a job's progress report.
+// The loops can then skip rebuilding their state.
+func SameRoutes(a, b *topology.State) bool {
+	return a.Slots == b.Slots && maps.Equal(a.Settings, b.Settings) && maps.Equal(a.Users, b.Users) && slices.Equal(inBatches(a), inBatches(b)) &&
+		maps.EqualFunc(a.Groups, b.Groups, func(x, y topology.Group) bool { return reflect.DeepEqual(x, y) })
+}
+
+// inBatches returns the sorted source and target groups of running migrations.
+func inBatches(s *topology.State) []int {
+	var groups []int
+	for _, job := range s.Jobs {
+		for _, b := range job.Batches {
+			from, to := b.Pair()
+			groups = append(groups, from, to)
+		}
+	}
+	slices.Sort(groups)
+	return slices.Compact(groups)
+}
+
+// WithEpoch returns the same table with another epoch.
+func (t *Table) WithEpoch(epoch uint64) *Table {
+	next := *t
+	next.Epoch = epoch
+	return &next
+}
+
+// unknownVersion is reported to clients while no server is attached.
+const unknownVersion = "0.0.0"
+
+func oldestVersion(s *topology.State) (oldest string, resp3 bool) {
+	oldest, least := unknownVersion, [3]int{}
+	for _, g := range s.Groups {
+		for _, server := range g.Servers {
+			var v [3]int
+			if n, _ := fmt.Sscanf(server.Version, "%d.%d.%d", &v[0], &v[1], &v[2]); n == 0 {
+				continue
+			}
+			if oldest == unknownVersion || slices.Compare(v[:], least[:]) < 0 {
+				oldest, least = server.Version, v
+			}
+		}
+	}
+	return oldest, oldest == unknownVersion || least[0] >= 6
+}
+
+// addGroup adds a group's servers, with the credentials of at.
+func (t *Table) addGroup(g topology.Group, at Target, health map[string]Health, here Location) *Route {
+	r := &Route{Group: g.ID, Master: -1}
+	best := 0
+	for _, server := range g.Servers {
+		index := len(t.Targets)
+		at.Addr = server.Addr
+		t.Targets = append(t.Targets, at)
+		t.Roles = append(t.Roles, roleOf(g, server.Addr))
+		t.RunIDs = append(t.RunIDs, server.RunID)
+		seen := health[server.Addr]
+		t.Health = append(t.Health, seen)
+		if server.Addr == g.Master {
+			r.Master = index
+			t.Masters = append(t.Masters, index)
+		} else {
+			if seen.Diverged || g.HasDiverged(server.Addr) {
+				continue
+			}
+			t.Members[g.ID] = append(t.Members[g.ID], cmp.Or(seen.Announced, server.Addr))
+			if !seen.Usable {
+				continue
+			}
+			r.Replicas = append(r.Replicas, index)
+		}
+		switch score := here.score(server); {
+		case score > best:
+			best = score
+			r.Nearest = []int{index}
+		case score == best:
+			r.Nearest = append(r.Nearest, index)
+		}
+	}
+	return r
+}
+
+// score ranks a server by how near it is: 2 on this host, 1 in this zone, 0 else.
+func (p Location) score(server topology.Server) int {
+	if host, _, err := net.SplitHostPort(server.Addr); err == nil && host == p.Host {
+		return 2
+	}
+	if p.Zone != "" && server.Zone == p.Zone {
+		return 1
+	}
+	return 0
+}
+
+// Role is the role of a server in the table.
+type Role uint8
+
+const (
+	// RoleReplica may serve reads while it is healthy.
+	RoleReplica Role = iota
+	// RoleMaster serves reads and writes.
+	RoleMaster
+	// RoleAbandoned is a master that a failover or replacement is removing. It gets no requests (SAFETY F3).
+	RoleAbandoned
+)
+
+// roleOf returns the role of a group's server.
+func roleOf(g topology.Group, addr string) Role {
+	switch {
+	case g.Promotion != nil && g.Promotion.Kind.Abandons() && g.Promotion.From == addr:
+		return RoleAbandoned
+	case g.Master == addr:
+		return RoleMaster
+	}
+	return RoleReplica
+}
+
+// Users are the cluster's ACL users. Tables share them while their rules are unchanged.
+type Users struct {
+	Texts  map[string]string
+	ByName map[string]*acl.User
+}
+
+// ParseUsers omits users whose rules this version cannot parse, so they cannot authenticate.
+func ParseUsers(texts map[string]string, log *slog.Logger) *Users {
+	u := &Users{Texts: texts, ByName: make(map[string]*acl.User, len(texts))}
+	for name, text := range texts {
+		one, err := acl.Parse(name, text)
+		if err != nil {
+			log.Error("cannot parse ACL rules, the user cannot authenticate on this node", "user", name, "error", err)
+			continue
+		}
+		u.ByName[name] = one
+	}
+	return u
+}
+
+// Owner returns the route of the group that owns a slot, paused or not, or nil.
+func (t *Table) Owner(slot int) *Route {
+	if r := t.Slots[slot]; r != nil {
+		return r
+	}
+	return t.Holds[slot].From
+}
+
+// MasterOf returns the server that is the master of a group that owns slots.
+func (t *Table) MasterOf(group int) Target {
+	for _, i := range t.Owners {
+		if t.Targets[i].Group == group {
+			return t.Targets[i]
+		}
+	}
+	return Target{}
+}
+
+// AnyMaster stands for all masters.
+const AnyMaster = -1
+
+// MasterAt returns the index of the master with an address, AnyMaster if there is none.
+func (t *Table) MasterAt(addr string) int {
+	at := slices.IndexFunc(t.Owners, func(index int) bool { return t.Targets[index].Addr == addr })
+	if at < 0 {
+		return AnyMaster
+	}
+	return t.Owners[at]
+}
+
+// GroupOf returns the ID of the group that owns a slot, or 0.
+func (t *Table) GroupOf(slot int) int {
+	if r := t.Owner(slot); r != nil {
+		return r.Group
+	}
+	return 0
+}

@@ -1,0 +1,171 @@
+// Package scripts caches the Lua scripts that clients have sent. A promoted, restarted or new master lacks them, so
+// the router loads them there before it would reply NOSCRIPT (COMMANDS N1).
+package scripts
+
+import (
+	"context"
+	"crypto/sha1"
+	"encoding/hex"
+	"hash/maphash"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"codis/router/resp"
+)
+
+const (
+	// maxScripts and MaxBytes bound the scripts of each list that a node remembers;
+	// older ones are forgotten first.
+	maxScripts = 1000
+	MaxBytes   = 4 << 20
+	// maxScripted bounds the number of servers whose loaded version is remembered.
+	maxScripted = 1000
+)
+
+// Cache holds a node's scripts. It is safe for concurrent use.
+type Cache struct {
+	mu sync.Mutex
+	// loaded come from SCRIPT LOAD. They are separate, so that generated EVAL scripts cannot evict them.
+	loaded, evaluated scriptList
+	// version counts the changes of loaded; atServers is the version that a server has, by
+	// run ID.
+	version   uint64
+	atServers map[string]uint64
+	// flushes counts how often both were emptied.
+	flushes atomic.Uint64
+}
+
+// scriptList holds scripts by their SHA1.
+type scriptList struct {
+	texts map[string][]byte
+	order []string // oldest first
+	bytes int
+}
+
+// add returns false if the script is there already or too long.
+func (s *scriptList) add(sha string, text []byte) bool {
+	if _, known := s.texts[sha]; known || len(text) > MaxBytes {
+		return false
+	}
+	if s.texts == nil {
+		s.texts = make(map[string][]byte)
+	}
+	s.texts[sha] = append([]byte(nil), text...)
+	s.order = append(s.order, sha)
+	s.bytes += len(text)
+	for len(s.order) > maxScripts || s.bytes > MaxBytes {
+		oldest := s.order[0]
+		s.bytes -= len(s.texts[oldest])
+		delete(s.texts, oldest)
+		s.order = s.order[1:]
+	}
+	return true
+}
+
+// SHA returns a script's SHA1 digest in hexadecimal.
+func SHA(text []byte) string {
+	sum := sha1.Sum(text)
+	return hex.EncodeToString(sum[:])
+}
+
+// AddLoaded remembers a script of SCRIPT LOAD.
+func (s *Cache) AddLoaded(text []byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.loaded.add(SHA(text), text) {
+		s.version++
+	}
+}
+
+// AddEvaluated remembers a script of EVAL.
+func (s *Cache) AddEvaluated(text []byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.evaluated.add(SHA(text), text)
+}
+
+// Flush drops all scripts (SCRIPT FLUSH).
+func (s *Cache) Flush() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.loaded, s.evaluated = scriptList{}, scriptList{}
+	s.version++
+	s.flushes.Add(1)
+}
+
+// Text returns a script, nil if it is not known.
+func (s *Cache) Text(sha string) []byte {
+	sha = strings.ToLower(sha)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if text := s.loaded.texts[sha]; text != nil {
+		return text
+	}
+	return s.evaluated.texts[sha]
+}
+
+// Preload sends the scripts of SCRIPT LOAD to a server that lacks them. It ignores error replies: a client gets the
+// error when it runs the script.
+func (s *Cache) Preload(ctx context.Context, client *resp.Client, runID string) error {
+	s.mu.Lock()
+	version := s.version
+	known := s.atServers[runID] == version
+	var cmds [][]string
+	if !known {
+		for _, sha := range s.loaded.order {
+			cmds = append(cmds, []string{"SCRIPT", "LOAD", string(s.loaded.texts[sha])})
+		}
+	}
+	s.mu.Unlock()
+	if known {
+		return nil
+	}
+	if _, err := client.Pipeline(ctx, cmds...); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.atServers == nil || len(s.atServers) >= maxScripted {
+		s.atServers = make(map[string]uint64)
+	}
+	s.atServers[runID] = version
+	return nil
+}
+
+// set is a bounded set that a flush of the cache empties. It belongs to one event loop.
+type set[K comparable] struct {
+	flushes uint64
+	members map[K]bool
+}
+
+func (s *set[K]) current(c *Cache) map[K]bool {
+	if flushes := c.flushes.Load(); s.members == nil || s.flushes != flushes || len(s.members) > 2*maxScripts {
+		*s = set[K]{flushes, make(map[K]bool)}
+	}
+	return s.members
+}
+
+// Loaded tracks the scripts that a server has. It is kept per connection, because the server may restart.
+type Loaded struct{ set[string] }
+
+// Has reports whether the server is known to have a script.
+func (l *Loaded) Has(c *Cache, sha []byte) bool {
+	return l.flushes == c.flushes.Load() && l.members[string(sha)]
+}
+
+// Add records that the server has a script.
+func (l *Loaded) Add(c *Cache, sha string) { l.current(c)[sha] = true }
+
+// Seen filters the scripts of EVAL, so that an event loop locks the cache only once per script.
+type Seen struct{ set[uint64] }
+
+var seed = maphash.MakeSeed()
+
+// Add adds a script to the cache unless this loop has done so before.
+func (s *Seen) Add(c *Cache, text []byte) {
+	if seen, hash := s.current(c), maphash.Bytes(seed, text); !seen[hash] {
+		seen[hash] = true
+		c.AddEvaluated(text)
+	}
+}

@@ -1,0 +1,33 @@
+package scripts
+
+import (
+	"fmt"
+	"testing"
+)
+
+// TestScriptsAreBounded: a node remembers the last ones, and scripts that clients generate do
+// not push out those that they have loaded.
+func TestScriptsAreBounded(t *testing.T) {
+	t.Parallel()
+	var s Cache
+	s.AddLoaded([]byte("return 'loaded'"))
+	for i := range maxScripts + 10 {
+		s.AddEvaluated([]byte(fmt.Sprint("return ", i)))
+		s.AddEvaluated([]byte(fmt.Sprint("return ", i)))
+	}
+	if len(s.evaluated.order) != maxScripts || s.Text(SHA([]byte("return 9"))) != nil || s.Text(SHA([]byte("return 10"))) == nil {
+		t.Errorf("%d scripts", len(s.evaluated.order))
+	}
+	if s.Text(SHA([]byte("return 'loaded'"))) == nil {
+		t.Error("the loaded script is gone")
+	}
+	s.AddEvaluated(make([]byte, MaxBytes-1))
+	if s.evaluated.bytes > MaxBytes {
+		t.Errorf("%d bytes", s.evaluated.bytes)
+	}
+	s.AddEvaluated(make([]byte, MaxBytes+1))
+	s.Flush()
+	if s.evaluated.bytes != 0 || len(s.evaluated.texts) != 0 || len(s.loaded.texts) != 0 {
+		t.Errorf("%d bytes", s.evaluated.bytes)
+	}
+}

@@ -1,0 +1,145 @@
+// Package slowlog stores a node's slow requests and formats them for SLOWLOG GET.
+package slowlog
+
+import (
+	"bytes"
+	"fmt"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"codis/router/resp"
+)
+
+// HeadSize is how many leading bytes of each in-flight request are kept for the log.
+const HeadSize = 96
+
+// Log holds entries, newest last. It is safe for concurrent use.
+type Log struct {
+	mu      sync.Mutex
+	entries []Entry
+	nextID  int64
+}
+
+// Entry is one slow request, and where its time went.
+type Entry struct {
+	id   int64
+	At   time.Time
+	Args []string
+	// Queued is the time before dispatch. Server lasts until the last server (Addr) replied, and includes connecting.
+	// Reply is the wait for earlier replies or for a slow client.
+	Queued, Server, Reply time.Duration
+	Addr                  string
+	Client, Name          string
+}
+
+// Total returns the request's duration.
+func (e *Entry) Total() time.Duration { return e.Queued + e.Server + e.Reply }
+
+// Add appends an entry and keeps the newest limit entries.
+func (g *Log) Add(e Entry, limit int) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	e.id = g.nextID
+	g.nextID++
+	g.entries = append(g.entries, e)
+	if extra := len(g.entries) - limit; extra > 0 {
+		g.entries = append(g.entries[:0], g.entries[extra:]...)
+	}
+}
+
+// Newest returns at most n entries, newest first.
+func (g *Log) Newest(n int) []Entry {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	n = min(n, len(g.entries))
+	found := make([]Entry, n)
+	for i := range found {
+		found[i] = g.entries[len(g.entries)-1-i]
+	}
+	return found
+}
+
+// Len returns the number of entries.
+func (g *Log) Len() int {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return len(g.entries)
+}
+
+// Reset removes all entries.
+func (g *Log) Reset() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.entries = nil
+}
+
+// ParseArgs decodes the head of a request, and marks truncation as Redis does.
+func ParseArgs(head []byte) []string {
+	n, rest := cutHeader(head)
+	var args []string
+	for len(rest) > 0 && len(args) < n {
+		var size int
+		if size, rest = cutHeader(rest); size < 0 {
+			break
+		}
+		if size+2 > len(rest) {
+			if missing := size - len(rest); missing > 0 {
+				args = append(args, fmt.Sprintf("%s... (%d more bytes)", rest, missing))
+			} else {
+				args = append(args, string(rest[:size]))
+			}
+			break
+		}
+		args = append(args, string(rest[:size]))
+		rest = rest[size+2:]
+	}
+	if missing := n - len(args); missing > 0 {
+		args = append(args, fmt.Sprintf("... (%d more arguments)", missing))
+	}
+	return args
+}
+
+// cutHeader returns the number in a RESP header, or -1, and the bytes after it.
+func cutHeader(b []byte) (int, []byte) {
+	end := bytes.IndexByte(b, '\n')
+	if end < 2 {
+		return -1, nil
+	}
+	n, err := strconv.Atoi(string(b[1 : end-1]))
+	if err != nil {
+		return -1, nil
+	}
+	return n, b[end+1:]
+}
+
+// AppendReply writes entries as Redis does. Client libraries accept no more than
+// Redis's six fields, so where the time went is added as a last argument of the command.
+func AppendReply(b []byte, entries []Entry) []byte {
+	b = resp.AppendArray(b, len(entries))
+	for i := range entries {
+		e := &entries[i]
+		b = resp.AppendArray(b, 6)
+		b = resp.AppendInt(b, e.id)
+		b = resp.AppendInt(b, e.At.Unix())
+		b = resp.AppendInt(b, e.Total().Microseconds())
+		b = resp.AppendArray(b, len(e.Args)+1)
+		for _, arg := range e.Args {
+			b = resp.AppendBulkString(b, arg)
+		}
+		b = resp.AppendBulkString(b, e.times())
+		b = resp.AppendBulkString(b, e.Client)
+		b = resp.AppendBulkString(b, e.Name)
+	}
+	return b
+}
+
+// times says where the time went.
+func (e *Entry) times() string {
+	parts := []string{fmt.Sprintf("queue=%dus", e.Queued.Microseconds())}
+	if e.Addr != "" {
+		parts = append(parts, fmt.Sprintf("server=%dus@%s", e.Server.Microseconds(), e.Addr))
+	}
+	return "(" + strings.Join(append(parts, fmt.Sprintf("reply=%dus", e.Reply.Microseconds())), " ") + ")"
+}

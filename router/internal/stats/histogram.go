@@ -1,0 +1,71 @@
+package stats
+
+import (
+	"math/bits"
+	"time"
+)
+
+// Latencies are counted in steps of a quarter of a power of two: a quantile that
+// is read from them is wrong by 10 % at most, and finding the step costs no search.
+const (
+	// unitBits is the finest step: 2^11 ns.
+	unitBits = 11
+	// firstBoundBits to lastBoundBits are the powers of two, in ns, that metrics show
+	// as bounds: 8.2 us to 8.6 s.
+	firstBoundBits = 13
+	lastBoundBits  = 33
+	latencyBounds  = lastBoundBits - firstBoundBits + 1
+	// stepsPerBound is how many steps lie between two of these bounds.
+	stepsPerBound = 4
+	latencySteps  = latencyBounds*stepsPerBound + 1 // the last one has no end
+)
+
+// Histogram is a histogram of durations in nanoseconds.
+type Histogram struct {
+	Count, nanos uint64
+	steps        [latencySteps]uint64
+}
+
+// Observe counts one duration.
+func (h *Histogram) Observe(nanos int64) {
+	nanos = max(nanos, 0)
+	h.Count++
+	h.nanos += uint64(nanos)
+	h.steps[latencyStep(uint64(nanos))]++
+}
+
+// latencyStep is the index of the step that a latency falls in.
+func latencyStep(nanos uint64) int {
+	units := nanos >> unitBits
+	shift := max(bits.Len64(units), 3) - 3
+	return min(shift*stepsPerBound+int(units>>shift), latencySteps-1)
+}
+
+// stepStart is where a step begins, in nanoseconds.
+func stepStart(step int) uint64 {
+	if step < 2*stepsPerBound {
+		return uint64(step) << unitBits
+	}
+	shift := step/stepsPerBound - 1
+	return uint64(step-shift*stepsPerBound) << (shift + unitBits)
+}
+
+func (h *Histogram) add(o *Histogram) {
+	h.Count += o.Count
+	h.nanos += o.nanos
+	addAll(h.steps[:], o.steps[:])
+}
+
+// Quantile interpolates the quantile for a share from 0 to 1. It is 0 for an empty histogram.
+func (h *Histogram) Quantile(share float64) time.Duration {
+	rank := share * float64(h.Count)
+	for i, n := range h.steps {
+		if n == 0 || rank > float64(n) {
+			rank -= float64(n)
+			continue
+		}
+		start, end := stepStart(i), stepStart(i+1)
+		return time.Duration(float64(start) + float64(end-start)*rank/float64(n))
+	}
+	return 0
+}
