@@ -33,8 +33,8 @@ const (
 // listener is one that clients connect to. tls is nil where they don't use it.
 type listener struct {
 	net.Listener
-	at  entrance
-	tls *tls.Config
+	port portKind
+	tls  *tls.Config
 }
 
 // accept hands new clients to the loops in turn. Running out of descriptors makes
@@ -64,19 +64,19 @@ func (r *Router) accept(ctx context.Context, ln listener) {
 // admit gives a client to a loop, or turns it away. Beyond maxclients there is a small
 // reserve for operators; allowed checks what clients in it may do.
 func (r *Router) admit(conn net.Conn, at listener) {
-	ok, reserved := r.hasPlace(int(r.clients.Add(1)), conn)
+	ok, reserved := r.hasCapacity(int(r.clients.Add(1)), conn)
 	if !ok {
 		if at.tls == nil { // else nobody would understand it yet
 			_ = conn.SetWriteDeadline(time.Now().Add(time.Second))
 			_, _ = conn.Write([]byte(maxClientsText))
 		}
-		r.turnAway(conn)
+		r.reject(conn)
 		return
 	}
 	id := r.nextID.Add(1)
 	l := r.loops[int(id)%len(r.loops)]
 	s := &session{
-		l: l, id: id, reserved: reserved, entrance: at.at, redirects: redirects{knows: r.nodes.Load().number},
+		l: l, id: id, reserved: reserved, discovery: discovery{port: at.port, version: r.nodes.Load().version},
 		addr: clientAddr(conn), localAddr: conn.LocalAddr().String(),
 	}
 	s.reset()
@@ -87,12 +87,12 @@ func (r *Router) admit(conn net.Conn, at listener) {
 	r.accepting.Add(1)
 	r.spawn(func(context.Context) {
 		defer r.accepting.Done()
-		ctx, cancel := context.WithTimeout(r.greeting, handshakeTimeout)
+		ctx, cancel := context.WithTimeout(r.handshakes, handshakeTimeout)
 		defer cancel()
 		conn, err := secure.Accept(ctx, conn, at.tls)
 		if err != nil {
 			r.clients.Add(-1)
-			l.post(func() { l.complain("client refused: the TLS handshake failed", "client", s.addr, "error", err) })
+			l.post(func() { l.warn("client refused: the TLS handshake failed", "client", s.addr, "error", err) })
 			return
 		}
 		s.begin(conn)
@@ -106,7 +106,7 @@ func (s *session) begin(conn net.Conn) {
 		return s
 	})
 	if err != nil {
-		s.l.r.turnAway(conn)
+		s.l.r.reject(conn)
 		s.l.log.Error("failed to register a client connection", "client", s.addr, "error", err)
 	}
 }
@@ -119,7 +119,7 @@ func (l *loop) take(conn net.Conn, register func(socket) poll.Handler) error {
 	return l.poll.Take(conn, func(c *poll.Conn) poll.Handler { return register(c) })
 }
 
-func (r *Router) turnAway(conn net.Conn) {
+func (r *Router) reject(conn net.Conn) {
 	r.clients.Add(-1)
 	r.rejected.Add(1)
 	_ = conn.Close()
@@ -172,8 +172,8 @@ func (r *Router) checkFiles(s *topology.State) {
 	}
 }
 
-// hasPlace says whether the n-th client may connect, and whether only in the reserve.
-func (r *Router) hasPlace(n int, conn net.Conn) (ok, reserved bool) {
+// hasCapacity says whether the n-th client may connect, and whether only in the reserve.
+func (r *Router) hasCapacity(n int, conn net.Conn) (ok, reserved bool) {
 	most := r.maxClients()
 	if n <= most {
 		return true, false
@@ -198,7 +198,7 @@ func isLocal(conn net.Conn) bool {
 
 // limit notes whether each command of the session has to be checked.
 func (s *session) limit() {
-	s.limited = s.user == userNone || s.reserved || len(s.subs) > 0 || s.entrance != fromClients || s.who != nil && !s.who.Free()
+	s.limited = s.user == userNone || s.reserved || s.subs.active() || s.discovery.port != clientPort || s.account != nil && !s.account.Free()
 }
 
 // leaveReserve makes a session of the reserve an ordinary one if there is room now.

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"time"
 
+	"codis/router/acl"
 	"codis/router/command"
 	"codis/router/password"
 	"codis/router/resp"
@@ -59,7 +60,7 @@ func (s *session) checkPassword(user string, given []byte) (refusal []byte) {
 		if !who.Knows(given) {
 			return []byte(wrongPassText)
 		}
-		s.user, s.who = userNamed, who
+		s.user, s.account = userNamed, who
 		s.limit()
 		return nil
 	}
@@ -72,7 +73,7 @@ func (s *session) checkPassword(user string, given []byte) (refusal []byte) {
 	if user != "default" && (user != adminUser || want == "") || !free && !same {
 		return []byte(wrongPassText)
 	}
-	s.who = nil
+	s.account = nil
 	if s.user = userDefault; user == adminUser {
 		s.user = userAdmin
 	}
@@ -97,9 +98,9 @@ func (s *session) delay() {
 // reset does what RESET does: the connection is as new, and has to authenticate again when
 // there is a password.
 func (s *session) reset() {
-	s.endTransaction()
-	s.endTracking()
-	s.partAll()
+	s.txn.reset(s)
+	s.l.tracker.disable(s)
+	s.l.pubsub.leaveAll(s)
 	s.sessionState = sessionState{}
 	if s.l.r.passwords.Load().Client == "" {
 		s.user = userDefault
@@ -159,7 +160,7 @@ func (s *session) changeProtocol(cmd *command.Command, args [][]byte) {
 		return
 	}
 	if s.name, s.protocol = name, protocol; protocol != resp.RESP3 {
-		s.endTracking()
+		s.l.tracker.disable(s)
 	}
 	b := resp.AppendMap(nil, 7)
 	b = resp.AppendBulkString(b, "server")
@@ -171,9 +172,72 @@ func (s *session) changeProtocol(cmd *command.Command, args [][]byte) {
 	b = resp.AppendBulkString(b, "id")
 	b = resp.AppendInt(b, s.id)
 	b = resp.AppendBulkString(b, "mode")
-	b = resp.AppendBulkString(b, s.entrance.mode())
+	b = resp.AppendBulkString(b, s.discovery.port.mode())
 	b = resp.AppendBulkString(b, "role")
 	b = resp.AppendBulkString(b, "master")
 	b = resp.AppendBulkString(b, "modules")
 	s.answerAs(cmd, resp.AppendArray(b, 0))
+}
+
+// mayUse reports whether the session's user may send a request, and answers it if not. As in
+// Redis, a denied command fails the open transaction, and a denied EXEC discards it.
+func (s *session) mayUse(cmd *command.Command, args [][]byte) bool {
+	if s.account == nil || !cmd.CheckArity(len(args)) {
+		return true
+	}
+	refusal := s.refusal(cmd, args)
+	if refusal != "" {
+		s.answer(cmd, resp.AppendError(nil, s.txn.deny(s, cmd, refusal)))
+	}
+	return refusal == ""
+}
+
+// refusal returns the error for a request that the session's user may not send, or "".
+func (s *session) refusal(cmd *command.Command, args [][]byte) string {
+	switch s.account.Check(cmd, args) {
+	case acl.DeniedCommand:
+		return fmt.Sprintf("NOPERM User %s has no permissions to run the '%s' command", s.account.Name, cmd.Name)
+	case acl.DeniedKey:
+		return "NOPERM No permissions to access a key"
+	case acl.DeniedChannel:
+		return "NOPERM No permissions to access a channel"
+	}
+	return ""
+}
+
+// recheckBlocked unblocks the session with an error if its user may no longer run the command.
+func (s *session) recheckBlocked() {
+	if w := s.blocked; w != nil && s.account != nil {
+		if refusal := s.refusal(w.cmd, w.args); refusal != "" {
+			w.end(resp.AppendError(nil, refusal))
+		}
+	}
+}
+
+// allowed says whether the session may run the command, and answers if not.
+func (s *session) allowed(cmd *command.Command) bool {
+	switch {
+	case s.user == userNone && (cmd == nil || !cmd.Flags.Has(command.FlagNoAuth)):
+		s.answer(cmd, []byte(noAuthText))
+	case s.reserved && (cmd == nil || !forOperators(cmd)) && !s.leaveReserve():
+		s.l.r.rejected.Add(1)
+		s.answer(cmd, []byte(maxClientsText))
+		s.close()
+	case s.subs.active() && s.protocol != resp.RESP3 && cmd != nil && !cmd.Flags.Has(command.FlagWhileSubscribed):
+		s.answer(cmd, resp.AppendError(nil, "ERR Can't execute '"+cmd.Name+"': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"))
+	default:
+		return true
+	}
+	return false
+}
+
+// caller is how the cluster's history names this client.
+func (s *session) caller() string {
+	if user := s.userName(); user != defaultUser {
+		return user + "@" + s.addr
+	}
+	if s.name != "" {
+		return s.name + "@" + s.addr
+	}
+	return s.addr
 }

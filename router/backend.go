@@ -79,46 +79,12 @@ func (s backendState) String() string {
 	return "unknown"
 }
 
-// lane is what requests must have in common to share a connection to a server: the
-// database and the protocol, since replies of one protocol can't be turned into those of
-// the other (COMMANDS R1). A database's number is its lane for RESP2.
-type lane int
-
-func (n lane) db() int { return int(n) % maxDatabases }
-
-// trackedLanes is the first lane of connections over which servers tell of changed keys, in
-// RESP3, see waiters.
-const trackedLanes = 2 * maxDatabases
-
-func (n lane) tracked() bool { return n >= trackedLanes && n < listenerLane }
-
-// listenerLane is that of connections which are subscribed, see listener.go.
-const listenerLane = 3 * maxDatabases
-
-func (n lane) protocol() resp.Protocol {
-	if n >= maxDatabases {
-		return resp.RESP3
-	}
-	return 0
-}
-
-// lane is what the session's requests need.
-func (s *session) lane() lane {
-	if s.tracking != nil {
-		return lane(s.db + trackedLanes)
-	}
-	if s.protocol == resp.RESP3 {
-		return lane(s.db + maxDatabases)
-	}
-	return lane(s.db)
-}
-
 // backend is a shared, pipelined connection of one loop to one database of one
 // server. Replies come in the order of the requests: fifo.
 type backend struct {
 	l     *loop
 	srv   *server
-	lane  lane
+	key   poolKey
 	state backendState
 	conn  socket
 	// clientID is the server's ID of this connection (CLIENT ID), 0 when it did not tell.
@@ -136,10 +102,10 @@ type backend struct {
 	out, in []byte
 	// expected is the size of the next reply if the last was large, else 0: see expect.
 	expected int
-	// passes says that the next reply may be one to pass on, like the last: see pass.
-	passes bool
-	scan   resp.ReplyScanner
-	dirty  bool
+	// splices says that the next reply may be one to pass on, like the last: see pass.
+	splices bool
+	scan    resp.ReplyScanner
+	dirty   bool
 	// skipped is set while a reply is discarded, see gatherHuge.
 	skipped *skipped
 	// durable is set on connections for writes that wait for replicas, else nil.
@@ -154,10 +120,10 @@ type backend struct {
 	events string
 	// tracks says that it tells of the keys that were read over a tracked connection.
 	tracks bool
-	// private says that one session at a time has the connection. owner is that session,
+	// dedicated says that one session at a time has the connection. owner is that session,
 	// nil for none.
-	private bool
-	owner   *session
+	dedicated bool
+	owner     *session
 	// largeFor is the client that last used a connection for large requests, and 0 on other connections. sentLarge is set
 	// on any connection once it has carried one.
 	largeFor  int64
@@ -169,46 +135,6 @@ type backend struct {
 	// missing is how much was to come of a reply that is passed on, see pass.
 	progress        int64
 	unsent, missing int
-}
-
-// opened is called by the loop once the connection is registered.
-func (b *backend) opened(c socket) {
-	if b.state == backendClosed {
-		c.Close()
-		return
-	}
-	b.conn = c
-	b.srv.runID = b.runID
-	if !b.recorded() {
-		b.awaitRecord()
-		return
-	}
-	b.begin()
-}
-
-// begin sends what has queued, if it may still be sent.
-func (b *backend) begin() {
-	b.state, b.progress = backendReady, b.l.now
-	if b.lapsed() && b.carriesBound() {
-		// While a node is silent, the leader has its connections killed at the servers.
-		// Requests that queued for this connection before or during the silence must not
-		// be sent after that (SAFETY L4), not even under a new lease: their slots may
-		// have left meanwhile. The loop read its clock after the connection was made, so
-		// the check covers that time.
-		b.giveUp(errBackendNoLease)
-		return
-	}
-	if !b.transacts {
-		b.refuseQueued()
-	}
-	b.markDirty()
-}
-
-// failed is called in the loop when the connection could not be made.
-func (b *backend) failed(err error) {
-	b.srv.stats.DialErrors++
-	b.srv.backOff(err)
-	b.drop(err)
 }
 
 // send queues one command for this connection.
@@ -223,7 +149,7 @@ func (b *backend) send(q *request, raw []byte) {
 		return
 	}
 	if len(raw) >= directRequest && b.state == backendReady && b.durable == nil && b.srv.health.OutputLimit == 0 {
-		if s := b.l.giver; s != nil && &raw[0] == &s.in[:1][0] {
+		if s := b.l.inputOwner; s != nil && &raw[0] == &s.in[:1][0] {
 			b.writeWhole(s, raw)
 			return
 		}
@@ -270,7 +196,7 @@ func (b *backend) flush() {
 		if b.seal() {
 			b.writeNow(nil)
 		}
-	case b.srv.health.OutputLimit > 0 && b.lane != listenerLane: // servers have another limit for subscribers
+	case b.srv.health.OutputLimit > 0 && b.key != listenerKey: // servers have another limit for subscribers
 		b.writeSome()
 	default:
 		b.writeNow(nil)
@@ -301,7 +227,7 @@ func (b *backend) writeWhole(s *session, raw []byte) {
 	b.srv.stats.BytesOut += uint64(len(raw))
 	if b.conn.Give(raw) {
 		s.in = nil
-		b.l.giver = nil
+		b.l.inputOwner = nil
 	}
 	b.unsent = b.conn.Unsent()
 }
@@ -319,18 +245,18 @@ func (b *backend) Closed(error) {
 // Ended is called by the loop when the server sends no more.
 func (b *backend) Ended() {
 	if b.mayBeRejected() {
-		b.giveUp(errLargeClosed)
+		b.abort(errLargeClosed)
 		return
 	}
 	if b.proven {
-		b.srv.lose()
+		b.srv.markLost()
 	}
-	b.giveUp(errBackendClosed)
-	b.srv.seek()
+	b.abort(errBackendClosed)
+	b.srv.probeLost()
 }
 
-// giveUp answers all requests that wait with an error and closes the connection.
-func (b *backend) giveUp(err error) {
+// abort answers all requests that wait with an error and closes the connection.
+func (b *backend) abort(err error) {
 	b.drop(err)
 	if b.conn != nil { // else it is still being dialed, see opened
 		b.conn.Close()
@@ -346,7 +272,7 @@ func (b *backend) Room() (space []byte, more bool) {
 		return buffer.Room(b.in, cap(b.in)), more // of others nobody knows how much follows
 	}
 	size := b.expected
-	if b.passes && passable(b.fifo.peek()) {
+	if b.splices && spliceable(b.fifo.peek()) {
 		size = peekSize
 	}
 	if size > 0 && b.in == nil {
@@ -371,13 +297,13 @@ func (b *backend) Readable(data []byte) {
 	}
 	used, last, writes := 0, 0, uint64(0)
 	for used < len(data) {
-		if data[used] == '>' && b.lane >= trackedLanes {
+		if data[used] == '>' && b.key >= trackedKeyBase {
 			n, err := b.scan.Next(data[used:])
 			if err == nil && n > 0 {
-				if message := data[used : used+n]; b.lane == listenerLane {
-					b.deliver(message)
+				if message := data[used : used+n]; b.key == listenerKey {
+					b.l.pubsub.deliver(b, message)
 				} else {
-					b.toldOf(message)
+					b.onInvalidation(message)
 				}
 				used += n
 				continue
@@ -387,13 +313,13 @@ func (b *backend) Readable(data []byte) {
 		}
 		if b.fifo.len() == 0 || b.state != backendReady {
 			b.srv.countWrites(writes)
-			b.giveUp(errBackendGarbage)
+			b.abort(errBackendGarbage)
 			return
 		}
 		n, err := b.scan.Next(data[used:])
 		if err != nil {
 			b.srv.countWrites(writes)
-			b.giveUp(fmt.Errorf("%w: %v", errBackendGarbage, err))
+			b.abort(fmt.Errorf("%w: %v", errBackendGarbage, err))
 			return
 		}
 		if n == 0 {
@@ -429,7 +355,7 @@ func (b *backend) Readable(data []byte) {
 		last = n
 		if b.mayBeRejected() && isProtocolError(reply) {
 			b.srv.countWrites(writes)
-			b.giveUp(errLargeClosed)
+			b.abort(errLargeClosed)
 			return
 		}
 	}
@@ -439,10 +365,10 @@ func (b *backend) Readable(data []byte) {
 	}
 	b.keep(data, used)
 	if used > 0 {
-		b.passes, b.expected = last >= passedLeast && last <= passedMost, buffer.Expect(last)
+		b.splices, b.expected = last >= minSpliced && last <= maxSpliced, buffer.Expect(last)
 	}
 	if b.in != nil {
-		b.pass()
+		b.startSplice()
 	}
 	if b.srv.retired {
 		b.srv.closeIdle()
@@ -481,23 +407,23 @@ func (b *backend) drop(err error) {
 	}
 	b.state = backendClosed
 	for _, conns := range [][]*backend{b.srv.conns, b.srv.durables} {
-		if int(b.lane) < len(conns) && conns[b.lane] == b {
-			conns[b.lane] = nil
+		if int(b.key) < len(conns) && conns[b.key] == b {
+			conns[b.key] = nil
 		}
 	}
 	b.srv.removeLarge(b)
-	if b.private {
-		b.srv.removePrivate(b)
+	if b.dedicated {
+		b.srv.removeDedicated(b)
 	}
 	if sent {
 		b.unsettle(b.slotsOf())
 	}
 	text := b.srv.appendError(nil, err)
 	if b.durable != nil {
-		b.giveHeld(text)
+		b.releaseHeld(text)
 	}
-	if b.lane.tracked() {
-		b.untold()
+	if b.key.tracked() {
+		b.trackingLost()
 	}
 	why := lossOf(err, sent)
 	for q := b.fifo.pop(); q != nil; q = b.fifo.pop() {
@@ -542,8 +468,8 @@ func (b *backend) check(timeout time.Duration) {
 		b.refuse()
 	}
 	if b.state != backendReady || b.fifo.len() == 0 {
-		if (b.private || b.largeFor != 0) && b.owner == nil && b.state == backendReady && b.l.now-b.progress > int64(privateIdle) {
-			b.giveUp(errBackendClosed)
+		if (b.dedicated || b.largeFor != 0) && b.owner == nil && b.state == backendReady && b.l.now-b.progress > int64(dedicatedIdle) {
+			b.abort(errBackendClosed)
 		}
 		return
 	}
@@ -556,5 +482,51 @@ func (b *backend) check(timeout time.Duration) {
 	if b.l.now-max(b.progress, b.fifo.peek().start) < int64(timeout) {
 		return
 	}
-	b.giveUp(errBackendTimeout)
+	b.abort(errBackendTimeout)
+}
+
+// window bounds how many requests are under way on a connection to a server that closes connections on which too many
+// replies wait (client-output-buffer-limit normal). A client of its own would never get there, but here the requests of many
+// clients come at once. The others wait in backend.out.
+type window struct {
+	// inFlight is how many requests were sent and not answered.
+	inFlight int
+	// largest is the size of the largest reply, and shrinks slowly.
+	largest int
+}
+
+// usualReply is what each reply is taken for at least: the next ones may be larger than the last ones.
+const usualReply = 64 << 10
+
+func (w *window) answered(reply int) {
+	w.inFlight--
+	w.largest = max(reply, w.largest-w.largest/1024)
+}
+
+// room returns how many requests may be sent. One always may.
+func (w *window) room(limit int64) int {
+	return max(1, int(limit/2)/max(w.largest, usualReply)) - w.inFlight
+}
+
+// writeSome writes as many of the pending requests as there is room for. The next replies make room for more.
+func (b *backend) writeSome() {
+	scan := resp.Scanner{Limits: resp.Limits{MaxBulk: math.MaxInt, MaxInline: 1 << 20, MaxArgs: math.MaxInt}}
+	end := 0
+	for room := b.window.room(b.srv.health.OutputLimit); room > 0 && end < len(b.out); room-- {
+		n, err := scan.Next(b.out[end:])
+		if err != nil || n == 0 {
+			panic("router: a connection's output buffer does not match its request queue")
+		}
+		end += n
+		b.window.inFlight++
+	}
+	if end == 0 {
+		return
+	}
+	rest := b.l.pool.Append(nil, b.out[end:])
+	b.out = b.out[:end]
+	b.writeNow(nil)
+	if len(rest) > 0 {
+		b.out = rest
+	}
 }

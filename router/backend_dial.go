@@ -2,7 +2,10 @@ package router
 
 import (
 	"context"
+	"errors"
+	"math"
 
+	"codis/router/internal/routing"
 	"codis/router/poll"
 	"codis/router/resp"
 )
@@ -13,10 +16,10 @@ func (b *backend) dial(ctx context.Context) {
 	limits := &b.l.r.table.Load().Limits
 	opts := resp.ClientOptions{
 		Addr: b.srv.Addr, User: b.srv.User, Password: b.srv.Password, TLS: b.srv.TLS,
-		Name: b.l.r.connName(), DB: b.lane.db(), Protocol: b.lane.protocol(),
+		Name: b.l.r.connName(), DB: b.key.db(), Protocol: b.key.protocol(),
 		DialTimeout: limits.DialTimeout, Timeout: limits.DialTimeout,
 	}
-	if b.lane == listenerLane {
+	if b.key == listenerKey {
 		opts.Name = b.l.r.listenerName()
 	}
 	if err := b.connect(ctx, opts, true); err != nil {
@@ -36,7 +39,7 @@ func (b *backend) connect(ctx context.Context, opts resp.ClientOptions, withScri
 	b.clientID = replies[0].Int
 	b.transacts = replies[1].Err() == nil && replies[2].Err() == nil
 	if b.runID, err = askRunID(ctx, client); err == nil && withScripts && b.l.r.scripts.Preload(ctx, client, b.runID) != nil {
-		// A script may exceed the server's limits. offerScript loads the others on demand.
+		// A script may exceed the server's limits. ensureLoaded loads the others on demand.
 		_ = client.Close()
 		return b.connect(ctx, opts, false)
 	}
@@ -44,7 +47,7 @@ func (b *backend) connect(ctx context.Context, opts resp.ClientOptions, withScri
 		_ = client.Close()
 		return err
 	}
-	if b.lane.tracked() {
+	if b.key.tracked() {
 		_, err := client.Do(ctx, "CLIENT", "TRACKING", "ON")
 		b.tracks = err == nil // older servers, and some users, can't: then keys are asked for at each tick
 	}
@@ -57,4 +60,142 @@ func (b *backend) connect(ctx context.Context, opts resp.ClientOptions, withScri
 		b.opened(c)
 		return b
 	})
+}
+
+// opened is called by the loop once the connection is registered.
+func (b *backend) opened(c socket) {
+	if b.state == backendClosed {
+		c.Close()
+		return
+	}
+	b.conn = c
+	b.srv.runID = b.runID
+	if !b.recorded() {
+		b.awaitRecord()
+		return
+	}
+	b.begin()
+}
+
+// begin sends what has queued, if it may still be sent.
+func (b *backend) begin() {
+	b.state, b.progress = backendReady, b.l.now
+	if b.lapsed() && b.carriesBound() {
+		// While a node is silent, the leader has its connections killed at the servers.
+		// Requests that queued for this connection before or during the silence must not
+		// be sent after that (SAFETY L4), not even under a new lease: their slots may
+		// have left meanwhile. The loop read its clock after the connection was made, so
+		// the check covers that time.
+		b.abort(errBackendNoLease)
+		return
+	}
+	if !b.transacts {
+		b.refuseQueued()
+	}
+	b.markDirty()
+}
+
+// failed is called in the loop when the connection could not be made.
+func (b *backend) failed(err error) {
+	b.srv.stats.DialErrors++
+	b.srv.backOff(err)
+	b.drop(err)
+}
+
+// errBackendUnrecorded is returned to requests for a master that is another process
+// than the table says.
+var errBackendUnrecorded = errors.New("the server has restarted and may have lost data, so it is unavailable until the leader has verified it, see CODIS.GROUPS; nothing was sent")
+
+// recorded says whether the process at the other end of a connection may be used: it is
+// the one that the table records as the group's master. A master that has restarted may
+// have lost data, and must not be used before the leader has checked it (SAFETY F4). If
+// all is well, the leader records the new run ID within a second or so. Until then
+// requests wait in the connection's queue. Nothing is checked when the table has no run
+// ID, or when there is no lease, since then there is no leader to wait for.
+func (b *backend) recorded() bool {
+	want := b.srv.recordedID
+	return want == "" || want == b.runID || b.srv.role != routing.RoleMaster || !b.l.leased()
+}
+
+// awaitRecord makes an opened connection wait until the table records the run ID of its
+// server. If an earlier wait for the same process has failed, it gives up at once.
+func (b *backend) awaitRecord() {
+	b.state, b.opening = backendUnrecorded, b.l.now
+	if b.srv.refused == b.runID {
+		b.refuse()
+	}
+}
+
+// refuse gives up a connection to a process that the table did not record in time.
+func (b *backend) refuse() {
+	b.srv.refused = b.runID
+	b.srv.backOff(errBackendUnrecorded)
+	b.abort(errBackendUnrecorded)
+}
+
+// recheckRecords closes the connections that were opened, while there was no lease, to
+// processes that the table does not record.
+func (l *loop) recheckRecords() {
+	for _, s := range l.servers {
+		for _, b := range s.allConns() {
+			if b.state == backendReady && !b.recorded() {
+				b.abort(errBackendClosed)
+			}
+		}
+	}
+}
+
+// adoptRecords takes the run IDs of a new table, and starts to use the connections that
+// waited for them.
+func (l *loop) adoptRecords(t *routing.Table) {
+	for i, s := range l.servers {
+		if s.recordedID != "" && s.recordedID != t.RunIDs[i] && s.role == routing.RoleMaster { // it has restarted
+			l.doubtWrites(setOf(s.Group))
+		}
+		s.recordedID, s.health = t.RunIDs[i], t.Health[i]
+		for _, b := range s.allConns() {
+			if b.state == backendUnrecorded && b.recorded() {
+				b.begin()
+			}
+		}
+		if s.lastErr == errBackendUnrecorded && (s.recordedID == s.refused || s.role != routing.RoleMaster) {
+			s.failures, s.lastErr = 0, nil
+		}
+	}
+}
+
+// refuseQueued is called when a connection has opened whose user may not call MULTI, for the
+// transactions that have queued for it. None of them has been sent.
+func (b *backend) refuseQueued() {
+	refused := make(map[*request]bool)
+	for q := range b.fifo.all() {
+		if q.transaction {
+			refused[q] = true
+		}
+	}
+	if len(refused) == 0 {
+		return
+	}
+	frames, queued := b.out, b.fifo
+	b.out, b.fifo = nil, fifo{}
+	scan := resp.Scanner{Limits: resp.Limits{MaxBulk: math.MaxInt, MaxInline: 1 << 20, MaxArgs: math.MaxInt}}
+	rest := frames
+	var order []*request
+	for q := queued.pop(); q != nil; q = queued.pop() {
+		n, err := scan.Next(rest)
+		if err != nil || n == 0 {
+			panic("router: a connection's output buffer does not match its request queue")
+		}
+		if !refused[q] {
+			b.fifo.push(q)
+			b.out = b.l.pool.Append(b.out, rest[:n])
+		} else {
+			order = append(order, q)
+		}
+		rest = rest[n:]
+	}
+	b.l.pool.Put(frames)
+	for _, q := range order {
+		b.l.complete(q, b.srv.appendError(nil, errNoTransactions))
+	}
 }

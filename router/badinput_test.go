@@ -192,7 +192,7 @@ func TestComplaintsAreLimited(t *testing.T) {
 		w.wantClosed()
 	}
 	seconds := int(time.Since(start).Seconds()) + 1
-	if n := log.count("cross-protocol attack"); n < 1 || n > maxComplaints*(seconds+1) {
+	if n := log.count("cross-protocol attack"); n < 1 || n > maxWarnings*(seconds+1) {
 		t.Errorf("%d log lines in %d seconds", n, seconds)
 	}
 	if n := log.count("are suppressed"); n < 1 {

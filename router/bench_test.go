@@ -66,9 +66,10 @@ func (r *Router) addSinkLoop(index int, s *session) (*loop, *session) {
 	l := &loop{
 		lease: math.MaxInt64,
 		r:     r, index: index, log: r.log, table: &routing.Table{Epoch: 1}, scan: new(resp.Scanner),
-		byTarget: make(map[routing.Target]*server), sessions: make(map[int64]*session), picked: make(map[int]picked),
+		byTarget: make(map[routing.Target]*server), sessions: make(map[int64]*session),
 		writes: new(hotkeys.WriteCounts), poll: new(poll.Loop),
 	}
+	l.initFeatures()
 	l.adopt(r.table.Load())
 	for _, srv := range l.servers {
 		srv.conns = []*backend{{l: l, srv: srv, state: backendReady, conn: &sink{}}}

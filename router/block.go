@@ -10,6 +10,7 @@ import (
 
 	"codis/raftstore/topology"
 	"codis/router/command"
+	"codis/router/internal/stats"
 	"codis/router/resp"
 )
 
@@ -60,12 +61,13 @@ type blocked struct {
 }
 
 // block answers the commands that wait.
-func (s *session) block(cmd *command.Command, args [][]byte) (taken bool) {
+func (bl *blocker) block(s *session, cmd *command.Command, args [][]byte) (taken bool) {
+	l := bl.l
 	if !s.enterExclusive() {
 		return false
 	}
-	keys, err := cmd.AppendKeys(s.l.keys[:0], args)
-	s.l.keys = keys[:0]
+	keys, err := cmd.AppendKeys(l.keys[:0], args)
+	l.keys = keys[:0]
 	w := &blocked{s: s, cmd: cmd, slot: noSlot}
 	var timeout time.Duration
 	refusal := []byte(nil)
@@ -77,7 +79,7 @@ func (s *session) block(cmd *command.Command, args [][]byte) (taken bool) {
 	if refusal == nil {
 		refusal = w.checkKeys(args, keys)
 	}
-	if limit := s.l.table.Limits.BlockedKeys; refusal == nil && s.l.numBlocked+len(keys) > s.l.share(limit) {
+	if limit := l.table.Limits.BlockedKeys; refusal == nil && bl.entries+len(keys) > l.share(limit) {
 		refusal = resp.AppendError(nil, fmt.Sprintf("ERR this node has reached its limit of %d keys in blocking commands, see CODIS.CONFIG GET blocked-max-keys", limit))
 	}
 	if refusal != nil {
@@ -88,37 +90,34 @@ func (s *session) block(cmd *command.Command, args [][]byte) (taken bool) {
 	fromNow := w.class.shared && len(ids) == len(keys) && slices.ContainsFunc(ids, isLastID)
 	for _, key := range keys {
 		slot := topology.SlotOf(args[key])
-		switch h := s.l.holds[slot]; {
-		case s.l.table.Slots[slot] != nil:
+		switch h := l.holds[slot]; {
+		case l.table.Slots[slot] != nil:
 		case h == nil:
-			s.fail(cmd, s.l.noOwner(slot))
+			s.fail(cmd, l.noOwner(slot))
 			return true
 		case fromNow: // it cannot wait before it knows the last ID
-			_, answered := s.free(cmd, slot)
+			_, answered := s.awaitSlot(cmd, slot)
 			return answered
 		case s.waitSince(h.seen): // a short timeout must not pass before the first attempt
 			return false
 		}
 	}
-	w.q = s.newRequest(cmd)
-	w.q.state = requestBlocked
-	if s.who != nil {
+	w.q = s.suspend(cmd, requestBlocked)
+	if s.account != nil {
 		w.args = cloneArgs(args)
 	}
 	s.blocked = w
-	s.pause |= pauseBlocked
 	if timeout > 0 {
-		l := s.l
 		w.timer = time.AfterFunc(timeout, func() { l.post(func() { w.end(w.s.nullArray()) }) })
 	}
 	if w.moves() {
 		keys = keys[:1]
 	}
 	for i, key := range keys {
-		s.l.waitersOf(waitKey{db: s.db, name: string(args[key])}, w.class).add(w, w.takes[min(i, len(w.takes)-1)])
+		bl.queueFor(waitKey{db: s.db, name: string(args[key])}, w.class).add(w, w.takes[min(i, len(w.takes)-1)])
 	}
 	if fromNow {
-		w.askLastIDs(args, keys)
+		w.resolveLastIDs(args, keys)
 	} else {
 		w.attempt()
 	}
@@ -199,9 +198,9 @@ func parseTimeout(arg []byte) (time.Duration, []byte) {
 // isLastID says whether XREAD asks for what comes after now.
 func isLastID(id []byte) bool { return string(id) == "$" }
 
-// askLastIDs replaces each $ of XREAD by the ID of the stream's last entry, before the first
+// resolveLastIDs replaces each $ of XREAD by the ID of the stream's last entry, before the first
 // take. Sent again as it came, it would never find anything (COMMANDS B10).
-func (w *blocked) askLastIDs(args [][]byte, keys []int) {
+func (w *blocked) resolveLastIDs(args [][]byte, keys []int) {
 	w.taking = true
 	args = cloneArgs(args)
 	ids := args[keys[len(keys)-1]+1:]
@@ -260,8 +259,7 @@ func (w *blocked) finish(reply []byte) {
 	s := w.s
 	w.leave()
 	w.q.start = s.l.now // the waiting is no latency
-	s.l.complete(w.q, reply)
-	s.unpause(pauseBlocked)
+	s.l.wake(w.q, reply)
 }
 
 // leave takes the client out of the queues. What it was woken for may still be there.
@@ -276,4 +274,181 @@ func (w *blocked) leave() {
 	for _, e := range w.entries {
 		e.queue.settle()
 	}
+}
+
+// A take is the non-blocking form of a client's command. A client has at most one in flight, so it gets at most one element.
+
+// attempt is a client's own first try, whoever else waits for its keys (COMMANDS B3).
+func (w *blocked) attempt() {
+	if len(w.takes) == 1 {
+		w.take(w.entries[0], func() { w.park() })
+		return
+	}
+	// The keys may be on several servers. One round trip finds those that exist.
+	w.taking = true
+	exists, missing := make([]bool, len(w.entries)), 1
+	answered := func() {
+		if missing--; missing == 0 && w.s.blocked == w {
+			w.takeFirst(w.entries, exists)
+		}
+	}
+	for i, e := range w.entries {
+		if w.send(e.queue.slot, resp.AppendCommandStrings(nil, "EXISTS", e.queue.key.name), func(reply []byte, _ bool) {
+			exists[i] = string(reply) != ":0\r\n"
+			answered()
+		}) {
+			missing++
+		}
+	}
+	answered()
+}
+
+// takeFirst takes from the first of the existing keys that has an element.
+func (w *blocked) takeFirst(entries []*waitEntry, exists []bool) {
+	for i, e := range entries {
+		if exists[i] {
+			w.take(e, func() { w.takeFirst(entries[i+1:], exists[i+1:]) })
+			return
+		}
+	}
+	w.validated = true
+	w.park()
+}
+
+// take sends a take. Unless that ends the client's wait, it calls next.
+func (w *blocked) take(e *waitEntry, next func()) {
+	covered := []*waitEntry{e}
+	if len(w.takes) == 1 {
+		covered = w.entries
+	}
+	for _, e := range covered {
+		e.begin()
+	}
+	typed := e.queue.typed
+	done := func(reply []byte, lost bool) {
+		if w.s.blocked != w { // the client has disconnected, and the element is lost with it
+			return
+		}
+		answered := !lost && (!isTransient(reply) || !w.waiting && isPersistent(reply))
+		if answered {
+			if final := w.result(e, reply, typed); final != nil {
+				w.finish(final)
+				return
+			}
+			w.validated = w.validated || len(w.takes) == 1
+		}
+		for _, e := range covered {
+			e.offered, e.queue.retry = false, e.queue.retry || !answered
+		}
+		next()
+	}
+	w.taking, w.slot = true, e.queue.slot
+	if !w.send(e.queue.slot, e.take, done) {
+		done(nil, true)
+	}
+}
+
+// result returns the client's reply for that of a take; nil if the client keeps waiting. typed says that the key was known
+// to have the right type.
+func (w *blocked) result(e *waitEntry, reply []byte, typed bool) []byte {
+	wrongType := bytes.HasPrefix(reply, []byte("-WRONGTYPE"))
+	switch {
+	case isEmpty(reply):
+		return nil
+	case !resp.IsError(reply) && w.withKey:
+		return withKey(e.queue.key.name, reply)
+	case !resp.IsError(reply), !w.validated:
+		return reply
+	case w.class.grouped && (wrongType || bytes.HasPrefix(reply, []byte("-NOGROUP"))):
+		return []byte(noGroupText)
+	case w.class.grouped, w.moves() && (typed || !wrongType): // no element fixes the group or the destination
+		return reply
+	case w.class.shared && typed && len(w.entries) > 1: // another key's type would hide this stream's entries forever
+		return reply
+	}
+	return nil
+}
+
+// park follows a take that has found nothing, and handles what has happened meanwhile.
+func (w *blocked) park() {
+	w.taking, w.waiting = false, true
+	switch {
+	case w.ending != nil:
+		w.finish(w.ending)
+	case w.s.ended:
+		w.s.abort()
+	}
+	for len(w.deferred) > 0 && !w.taking && w.s.blocked == w {
+		e := w.deferred[0]
+		w.deferred, e.deferred = w.deferred[1:], false
+		if e.missed {
+			e.offer()
+		}
+		e.queue.settle()
+	}
+}
+
+// isEmpty reports whether a take has found nothing.
+func isEmpty(reply []byte) bool {
+	return reply[0] == '_' || len(reply) > 2 && reply[1] == '-' && (reply[0] == '$' || reply[0] == '*') || string(reply) == "*0\r\n"
+}
+
+// isPersistent reports whether an error may stand until an operator acts. As in Redis, a new request gets it, and a waiting
+// client does not.
+func isPersistent(reply []byte) bool {
+	return bytes.HasPrefix(reply, []byte("-MISCONF ")) || bytes.HasPrefix(reply, []byte("-BUSY "))
+}
+
+// isTransient says whether an error will pass by itself. A blocked client is not told: workers
+// of many libraries end at any error (COMMANDS B8).
+func isTransient(reply []byte) bool {
+	if reply[0] != '-' {
+		return false
+	}
+	switch stats.ErrorCode(reply) {
+	case "LOADING", "READONLY", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN", "BUSY", "UNBLOCKED", "MISCONF":
+		return true
+	}
+	return false
+}
+
+// withKey puts the key in front of what was taken: an element, or a member and its score.
+func withKey(key string, reply []byte) []byte {
+	n, header, isArray := resp.ArrayLen(reply)
+	if !isArray {
+		n, header = 1, 0
+	}
+	out := resp.AppendArray(make([]byte, 0, len(reply)+len(key)+32), n+1)
+	return append(resp.AppendBulkString(out, key), reply[header:]...)
+}
+
+// send sends a request of the router's own for the client, in the client's protocol. done is
+// told whether the request got no reply of the server. It returns false if nothing can be sent
+// now.
+func (w *blocked) send(slot int, frame []byte, done func(reply []byte, lost bool)) bool {
+	l := w.s.l
+	r := l.table.Slots[slot]
+	if r == nil || !l.leased() && l.bound(w.cmd) {
+		return false
+	}
+	b, err := w.s.connection(l.servers[r.Master], w.cmd)
+	if err != nil {
+		return false
+	}
+	t := l.newRequest(nil, uint8(w.cmd.Family))
+	t.takes, t.bound = true, l.bound(w.cmd)
+	t.then = func(l *loop, t *request, reply []byte) {
+		lost := t.lost && !t.large  // a retry would be rejected too
+		if t.bound && !l.leased() { // the slot may have been given away meanwhile
+			if w.s.blocked == w {
+				w.s.abort()
+			}
+		} else {
+			done(reply, lost)
+		}
+		l.freeRequest(t)
+	}
+	l.enter(t, slot)
+	b.send(t, frame)
+	return true
 }

@@ -109,8 +109,8 @@ func waitBlocked(tb testing.TB, r *Router, n int) {
 					waiting++
 				}
 			}
-			for q := range l.allWaiters {
-				if q.changed || q.looking || q.retry {
+			for q := range l.blocker.all {
+				if q.changed || q.probing || q.retry {
 					waiting = -1
 				}
 			}

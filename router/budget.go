@@ -62,7 +62,7 @@ type account struct {
 }
 
 func (l *loop) usedMemory() int64 {
-	return l.pool.Lent() + l.poll.Held() + l.memory.state + int64(l.readBytes)
+	return l.pool.Lent() + l.poll.Held() + l.memory.state + int64(l.tracker.bytes)
 }
 
 func (l *loop) publishMemory() {
@@ -198,9 +198,7 @@ func (l *loop) tickMemory() {
 // heldMemory returns the memory that closing the session would free.
 func (s *session) heldMemory() int {
 	held := s.conn.Unsent() + s.shelved + s.joining + cap(s.in) + cap(s.out) + s.charged + s.pending*requestCost
-	if s.tx != nil {
-		held += cap(s.tx.frames)
-	}
+	held += cap(s.txn.frames())
 	if s.tail != nil {
 		held += s.tail.kept
 	}
@@ -211,12 +209,9 @@ func (s *session) heldMemory() int {
 func (s *session) charge() {
 	n := 0
 	if s.pause&pauseClosing == 0 {
-		n = s.subBytes
+		n = s.subs.bytes + s.txn.overhead()
 		if names := len(s.name) + len(s.libName) + len(s.libVersion); names > requestCost {
 			n += names
-		}
-		if s.tx != nil {
-			n += len(s.tx.commands)*requestCost + len(s.tx.reads)*trackedKeyCost
 		}
 	}
 	s.l.memory.state += int64(n - s.charged)
@@ -246,6 +241,6 @@ func (s *session) refuseMemory(wanted int) {
 }
 
 func (s *session) logEviction(held int) {
-	s.l.complain("client closed: the node's memory budget is exhausted (node-memory-limit)",
+	s.l.warn("client closed: the node's memory budget is exhausted (node-memory-limit)",
 		"client", s.addr, "bytes", held, "budget", s.l.table.Limits.NodeMemory)
 }

@@ -51,11 +51,11 @@ func (s *session) client(cmd *command.Command, args [][]byte) {
 		}
 		s.answer(cmd, []byte(okText))
 	case command.LocalClientTrackingInfo:
-		s.answerAs(cmd, s.trackingInfo())
+		s.answerAs(cmd, s.tracking.info())
 	case command.LocalClientCaching:
-		s.setCaching(cmd, args[2])
+		s.answer(cmd, s.tracking.setCaching(args[2]))
 	case command.LocalClientGetRedir:
-		s.answer(cmd, resp.AppendInt(nil, s.redirection()))
+		s.answer(cmd, resp.AppendInt(nil, s.tracking.redirection()))
 	case command.LocalClientUnblock:
 		s.clientUnblock(cmd, args)
 	case command.LocalClientReply:
@@ -120,7 +120,7 @@ func (s *session) describe() string {
 	if s.readFrom == routing.ReadReplica || s.readFrom == routing.ReadNearest {
 		flags = "r"
 	}
-	if len(s.subs) > 0 {
+	if s.subs.active() {
 		flags = "P"
 	}
 	if s.blocked != nil {
@@ -132,18 +132,15 @@ func (s *session) describe() string {
 	if s.noEvict {
 		flags += "e"
 	}
-	queued, watched := -1, 0
-	if s.tx != nil {
-		flags, queued = strings.TrimPrefix(flags, "N")+"x", len(s.tx.commands)
-	}
-	if s.watch != nil {
-		watched = s.watch.keys
+	queued, watched := s.txn.counts()
+	if s.txn.active() {
+		flags = strings.TrimPrefix(flags, "N") + "x"
 	}
 	const second = 1e9
 	return fmt.Sprintf("id=%d addr=%s laddr=%s fd=%d name=%s age=%d idle=%d flags=%s db=%d sub=%d psub=%d ssub=%d multi=%d watch=%d "+
 		"qbuf=%d qbuf-free=%d argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=%d oll=%d omem=%d tot-mem=%d events=r cmd=%s user=%s redir=%d resp=%d lib-name=%s lib-ver=%s",
-		s.id, s.addr, s.localAddr, s.conn.Fd(), s.name, (s.l.now-s.created)/second, (s.l.now-s.active)/second, flags, s.db, s.subsOf[toChannel], s.subsOf[toPattern], s.subsOf[toShard], queued, watched,
-		len(s.in)-s.inPos, cap(s.in)-len(s.in), len(s.out), s.pending, s.unsent, cap(s.in)+cap(s.out)+s.unsent, last, s.userName(), s.redirection(), max(s.protocol, 2), s.libName, s.libVersion)
+		s.id, s.addr, s.localAddr, s.conn.Fd(), s.name, (s.l.now-s.created)/second, (s.l.now-s.active)/second, flags, s.db, s.subs.counts[toChannel], s.subs.counts[toPattern], s.subs.counts[toShard], queued, watched,
+		len(s.in)-s.inPos, cap(s.in)-len(s.in), len(s.out), s.pending, s.unsent, cap(s.in)+cap(s.out)+s.unsent, last, s.userName(), s.tracking.redirection(), max(s.protocol, 2), s.libName, s.libVersion)
 }
 
 // clientFilter is what CLIENT LIST and CLIENT KILL select by.
@@ -160,13 +157,13 @@ type clientFilter struct {
 	maxAge  int64
 }
 
-// onlyOwn returns the user whose clients this one may see and stop; empty for all. Only who
+// visibleUser returns the user whose clients this one may see and stop; empty for all. Only who
 // operates the cluster has to do with those of others.
-func (s *session) onlyOwn() string {
-	if s.who == nil || s.who.Role >= acl.RoleOperate {
+func (s *session) visibleUser() string {
+	if s.account == nil || s.account.Role >= acl.RoleOperate {
 		return ""
 	}
-	return s.who.Name
+	return s.account.Name
 }
 
 func (f *clientFilter) matches(s *session, me int64) bool {
@@ -217,9 +214,9 @@ func (f *clientFilter) parse(args [][]byte, all *routing.Users) []byte {
 		case "type":
 			switch command.OptionName([]byte(value)) {
 			case "normal":
-				f.clients = func(s *session) bool { return len(s.subs) == 0 }
+				f.clients = func(s *session) bool { return !s.subs.active() }
 			case "pubsub":
-				f.clients = func(s *session) bool { return len(s.subs) > 0 }
+				f.clients = func(s *session) bool { return s.subs.active() }
 			case "master", "replica", "slave":
 				f.none = true
 			default:
@@ -254,7 +251,7 @@ func isNumber(b []byte) bool {
 
 // clientList lists the clients of this node, over all loops.
 func (s *session) clientList(cmd *command.Command, args [][]byte) {
-	filter := clientFilter{only: s.onlyOwn()}
+	filter := clientFilter{only: s.visibleUser()}
 	if refusal := filter.parse(args[2:], s.l.table.Users); refusal != nil {
 		s.answer(cmd, refusal)
 		return
@@ -288,10 +285,10 @@ func (s *session) clientList(cmd *command.Command, args [][]byte) {
 
 // clientKill closes clients of this node: CLIENT KILL addr, or by filters.
 func (s *session) clientKill(cmd *command.Command, args [][]byte) {
-	filter := clientFilter{skipMe: true, only: s.onlyOwn()}
+	filter := clientFilter{skipMe: true, only: s.visibleUser()}
 	oldForm := len(args) == 3
 	if oldForm {
-		filter = clientFilter{addr: string(args[2]), only: s.onlyOwn()}
+		filter = clientFilter{addr: string(args[2]), only: s.visibleUser()}
 	} else if refusal := filter.parse(args[2:], s.l.table.Users); refusal != nil {
 		s.answer(cmd, refusal)
 		return
@@ -337,7 +334,7 @@ func (s *session) clientUnblock(cmd *command.Command, args [][]byte) {
 		s.answer(cmd, []byte("-ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR\r\n"))
 		return
 	}
-	r, only := s.l.r, s.onlyOwn()
+	r, only := s.l.r, s.visibleUser()
 	s.inBackground(cmd, func(ctx context.Context) []byte {
 		unblocked := int64(0)
 		err := r.eachLoop(ctx, func(l *loop) {

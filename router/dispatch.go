@@ -13,7 +13,6 @@ import (
 	"codis/router/acl"
 	"codis/router/command"
 	"codis/router/internal/routing"
-	"codis/router/resp"
 )
 
 var (
@@ -39,7 +38,7 @@ const (
 // can't be taken yet; the session is paused then, and the same request has to be
 // dispatched again.
 func (s *session) dispatch(args [][]byte, frame []byte) (taken bool) {
-	if s.tx != nil && s.queue(args, frame) {
+	if s.txn.active() && s.txn.queue(s, args, frame) {
 		return true
 	}
 	cmd := command.Lookup(args[0])
@@ -57,7 +56,7 @@ func (s *session) dispatch(args [][]byte, frame []byte) (taken bool) {
 	}
 	s.lastCommand = cmd
 	switch {
-	case s.limited && (!s.allowed(cmd) || !s.mayUse(cmd, args) || s.atDoor(cmd, args)):
+	case s.limited && (!s.allowed(cmd) || !s.mayUse(cmd, args) || s.discovery.intercept(s, cmd, args)):
 	case !cmd.CheckArity(len(args)):
 		s.answer(cmd, cmd.AppendArityError(nil))
 	case cmd.Policy == command.PolicyLocal:
@@ -71,21 +70,21 @@ func (s *session) dispatch(args [][]byte, frame []byte) (taken bool) {
 	case cmd.Policy == command.PolicyRoute:
 		return s.route(cmd, args, frame)
 	case cmd.Policy == command.PolicySplit:
-		return s.split(cmd, args, frame)
+		return s.l.splitter.split(s, cmd, args, frame)
 	case cmd.Policy == command.PolicyBroadcast && toleratesOutage(cmd, args):
-		return s.broadcastAvailable(cmd, args, frame)
+		return s.l.splitter.broadcastAvailable(s, cmd, args, frame)
 	case cmd.Policy == command.PolicyBroadcast:
-		return s.broadcast(cmd, args, frame)
+		return s.l.splitter.broadcast(s, cmd, args, frame)
 	case cmd.Policy == command.PolicyBlock:
-		return s.block(cmd, args)
+		return s.l.blocker.block(s, cmd, args)
 	case cmd.Policy == command.PolicyScan:
 		return s.scanAll(cmd, args)
 	case cmd.Policy == command.PolicyPublish:
-		return s.publish(cmd, args, frame)
+		return s.l.pubsub.publish(s, cmd, args, frame)
 	case cmd.Policy == command.PolicyExec:
-		return s.exec(cmd)
+		return s.txn.exec(s, cmd)
 	case cmd.Policy == command.PolicyWatch:
-		return s.watchKeys(cmd, args, frame)
+		return s.txn.watchKeys(s, cmd, args, frame)
 	case cmd.Policy == command.PolicyWait:
 		return s.waitReplicas(cmd, args)
 	default:
@@ -94,38 +93,21 @@ func (s *session) dispatch(args [][]byte, frame []byte) (taken bool) {
 	return true
 }
 
-// allowed says whether the session may run the command, and answers if not.
-func (s *session) allowed(cmd *command.Command) bool {
-	switch {
-	case s.user == userNone && (cmd == nil || !cmd.Flags.Has(command.FlagNoAuth)):
-		s.answer(cmd, []byte(noAuthText))
-	case s.reserved && (cmd == nil || !forOperators(cmd)) && !s.leaveReserve():
-		s.l.r.rejected.Add(1)
-		s.answer(cmd, []byte(maxClientsText))
-		s.close()
-	case len(s.subs) > 0 && s.protocol != resp.RESP3 && cmd != nil && !cmd.Flags.Has(command.FlagWhileSubscribed):
-		s.answer(cmd, resp.AppendError(nil, "ERR Can't execute '"+cmd.Name+"': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"))
-	default:
-		return true
-	}
-	return false
-}
-
 // dispatchOther handles what the command table does not know: CODIS.* and unknown
 // commands.
 func (s *session) dispatchOther(args [][]byte) {
 	name := bytes.ToLower(args[0])
 	switch {
 	case string(name) == attackVerb || string(name) == attackHeader:
-		s.l.complain("possible cross-protocol attack: received an HTTP request on the client port, connection closed", "client", s.addr)
+		s.l.warn("possible cross-protocol attack: received an HTTP request on the client port, connection closed", "client", s.addr)
 		s.abort()
 	case string(name) == peerQuestion: // a node that joins has no password, only the secret
 		s.admin(args)
 	case s.user != userNone && bytes.HasPrefix(name, []byte(adminPrefix)):
 		s.admin(args)
 	case !s.allowed(nil):
-	case s.entrance == fromSentinelClients && string(name) == "sentinel":
-		s.sentinel(args)
+	case s.discovery.port == sentinelPort && string(name) == "sentinel":
+		s.discovery.sentinel(s, args)
 	default:
 		s.answer(nil, command.AppendUnknown(nil, args))
 	}
@@ -157,43 +139,6 @@ func (r *Router) operate(ctx context.Context, who acl.Caller, args [][]byte) []b
 	return reply
 }
 
-// caller is how the cluster's history names this client.
-func (s *session) caller() string {
-	if user := s.userName(); user != defaultUser {
-		return user + "@" + s.addr
-	}
-	if s.name != "" {
-		return s.name + "@" + s.addr
-	}
-	return s.addr
-}
-
-// inBackground runs work on a goroutine, once all earlier requests of the session are answered:
-// it sees what they have done. Until it has answered, the session takes no further
-// request, so later ones run after it.
-func (s *session) inBackground(cmd *command.Command, work func(ctx context.Context) []byte) {
-	l := s.l
-	q := l.newRequest(s, uint8(cmd.Family))
-	q.command = cmd.ID
-	q.state = requestBackground
-	q.silent = s.silent()
-	s.enqueue(q)
-	s.pause |= pauseBackground
-	s.work = func() {
-		l.r.spawn(func(ctx context.Context) {
-			reply := work(ctx)
-			l.post(func() {
-				waiting := q.sess
-				l.complete(q, reply)
-				if waiting != nil {
-					waiting.unpause(pauseBackground)
-				}
-			})
-		})
-	}
-	s.startWork()
-}
-
 // startWork starts the background work of the session if its turn has come.
 func (s *session) startWork() {
 	if start := s.work; start != nil && s.pending == 1 {
@@ -217,8 +162,8 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 		l.keys = append(l.keys[:0], cmd.Key)
 	} else {
 		if cmd.Flags&(command.FlagScript|command.FlagScriptText) != 0 {
-			if l.sha = args[1]; cmd.Flags.Has(command.FlagScriptText) {
-				l.evaluated.Add(&l.r.scripts, args[1])
+			if l.scripts.sha = args[1]; cmd.Flags.Has(command.FlagScriptText) {
+				l.scripts.evaluated.Add(&l.r.scripts, args[1])
 			}
 		}
 		var err error
@@ -232,7 +177,7 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 		}
 	}
 	if cmd.Flags.Has(command.FlagMayBlock) && command.BlockOption(args) > 0 {
-		return s.block(cmd, args)
+		return s.l.blocker.block(s, cmd, args)
 	}
 	slot, err := slotOf(args, l.keys)
 	if err != nil {
@@ -253,16 +198,16 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 			return true
 		}
 		srv := l.servers[s.pick(r, cmd)]
-		if s.awaits(srv) {
+		if s.awaitsMaster(srv) {
 			return false
 		}
-		if cmd.Flags.Has(command.FlagScript) && !s.findScript(srv, cmd, l.sha) {
+		if cmd.Flags.Has(command.FlagScript) && !s.l.scripts.find(s, srv, cmd, l.scripts.sha) {
 			return false
 		}
 		s.forwardKeyed(cmd, args, slot, srv, frame)
 		return true
 	}
-	if free, answered := s.free(cmd, slot); !free {
+	if free, answered := s.awaitSlot(cmd, slot); !free {
 		return answered
 	}
 	s.fail(cmd, l.noOwner(slot))
@@ -273,7 +218,7 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 func (s *session) forwardKeyed(cmd *command.Command, args [][]byte, slot int, srv *server, frame []byte) {
 	var keys []string
 	if s.tracking != nil {
-		keys = s.readKeys(cmd, args, s.l.keys)
+		keys = s.tracking.keysOf(cmd, args, s.l.keys)
 	}
 	var q *request
 	if cmd.Flags.Has(command.FlagCursor) {
@@ -282,7 +227,7 @@ func (s *session) forwardKeyed(cmd *command.Command, args [][]byte, slot int, sr
 		q = s.forward(cmd, srv, slot, frame)
 	}
 	if keys != nil && q != nil {
-		s.follow(q, srv, keys)
+		s.l.tracker.track(s, q, srv, keys)
 	}
 }
 
@@ -304,15 +249,15 @@ func slotOf(args [][]byte, keys []int) (int, error) {
 
 // permitted checks the settings that switch commands on and off.
 func (s *session) permitted(cmd *command.Command) bool {
-	refusal := s.switchedOff(cmd)
+	refusal := s.disabledError(cmd)
 	if refusal != "" {
 		s.answer(cmd, []byte(refusal))
 	}
 	return refusal == ""
 }
 
-// switchedOff returns the error for a command that a setting has switched off, else "".
-func (s *session) switchedOff(cmd *command.Command) string {
+// disabledError returns the error for a command that a setting has switched off, else "".
+func (s *session) disabledError(cmd *command.Command) string {
 	switch limits := &s.l.table.Limits; {
 	case cmd.Flags.Has(command.FlagDumpRestore) && !limits.DumpRestore:
 		return dumpOffText
@@ -346,50 +291,11 @@ func (s *session) pick(r *routing.Route, cmd *command.Command) int {
 // noSlot is for commands that have no key.
 const noSlot = -1
 
-// forward sends a whole command to one server. It returns nil if there is no connection:
-// then the client has got an error.
-func (s *session) forward(cmd *command.Command, srv *server, slot int, frame []byte) *request {
-	b, err := s.connection(srv, cmd)
-	if err != nil {
-		s.unserved(cmd, srv, err)
-		return nil
-	}
-	if cmd.Flags.Has(command.FlagScript) {
-		s.l.offerScript(b, s.l.sha)
-	}
-	q := s.newRequest(cmd)
-	if slot != noSlot {
-		s.l.enter(q, slot)
-	}
-	b.send(q, frame)
-	return q
-}
-
-// newRequest queues a request that servers will answer.
-func (s *session) newRequest(cmd *command.Command) *request {
-	q := s.l.newRequest(s, uint8(cmd.Family))
-	q.command = cmd.ID
-	q.silent = s.silent()
-	q.bound = s.l.bound(cmd)
-	q.readonly, q.takes = cmd.Flags.Has(command.FlagReadonly), cmd.Flags.Has(command.FlagTakes)
-	if s.waitsSince != 0 {
-		q.waited = s.l.now - s.waitsSince
-	}
-	if s.l.slowerThan != routing.NoSlowLog {
-		q.headLen = uint8(copy(q.head[:], s.l.current))
-	}
-	if s.l.tracer.every > 0 {
-		s.l.tracer.pick(q, cmd)
-	}
-	s.enqueue(q)
-	return q
-}
-
 // forwardAny sends a command to any one master; all of them give the same answer.
 func (s *session) forwardAny(cmd *command.Command, frame []byte) (taken bool) {
 	srv, taken := s.anyMaster(cmd)
 	if srv != nil {
-		if cmd.Flags.Has(command.FlagScript) && !s.findScript(srv, cmd, s.l.sha) {
+		if cmd.Flags.Has(command.FlagScript) && !s.l.scripts.find(s, srv, cmd, s.l.scripts.sha) {
 			return false
 		}
 		s.forward(cmd, srv, noSlot, frame)
@@ -411,13 +317,8 @@ func (s *session) anyMaster(cmd *command.Command) (srv *server, taken bool) {
 			return srv, false
 		}
 	}
-	_, taken = s.onPromotion(cmd)
+	_, taken = s.awaitPromotion(cmd)
 	return nil, taken
-}
-
-// fail answers with an error whose text begins with its code word.
-func (s *session) fail(cmd *command.Command, err error) {
-	s.answer(cmd, resp.AppendError(nil, err.Error()))
 }
 
 // noOwner says why a slot has no group.

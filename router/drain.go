@@ -36,7 +36,7 @@ func (r *Router) Drain(ctx context.Context) {
 	defer cancel()
 	r.accepting.Wait()
 	_ = r.eachLoop(ctx, func(l *loop) {
-		l.parting = true
+		l.draining = true
 		for _, s := range l.sessions {
 			s.markDirty() // the flush closes it if it is at a boundary
 		}
@@ -57,7 +57,7 @@ func (r *Router) wait(ctx context.Context, d time.Duration) {
 }
 
 func (r *Router) closeListeners() {
-	r.endGreeting()
+	r.cancelHandshakes()
 	for _, ln := range r.listeners {
 		_ = ln.Close()
 	}
@@ -96,7 +96,7 @@ func (r *Router) Stop(ctx context.Context) error {
 // closeClients closes every client once it has its replies, and waits for that.
 func (r *Router) closeClients(ctx context.Context) {
 	_ = r.eachLoop(ctx, func(l *loop) {
-		l.parting = true
+		l.draining = true
 		for _, s := range l.sessions {
 			s.finish()
 		}
@@ -128,9 +128,9 @@ func (s *session) atBoundary() bool {
 func (s *session) hangUp() {
 	switch {
 	case s.lingers:
-	case s.refused && !s.ended && !s.aborted && !s.l.parting:
+	case s.refused && !s.ended && !s.aborted && !s.l.draining:
 		s.linger(refusalTime)
-	case !s.l.parting || s.aborted || !s.conn.HasUnread():
+	case !s.l.draining || s.aborted || !s.conn.HasUnread():
 		s.conn.Close()
 	default:
 		s.linger(lingerTime)

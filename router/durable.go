@@ -39,7 +39,7 @@ func isWrite(cmd *command.Command) bool {
 }
 
 // readyDurable does what ready does, for the connection that takes durable writes.
-func (s *server) readyDurable(at lane) (*backend, error) {
+func (s *server) readyDurable(at poolKey) (*backend, error) {
 	b, err := s.connect(&s.durables, at)
 	if err == nil && b.durable == nil {
 		b.durable = new(durable)
@@ -114,14 +114,14 @@ func (b *backend) waited(info []byte) {
 	default:
 		shortage = resp.AppendError(nil, fmt.Sprintf("NOREPLICAS the write was applied on group %d's master, but only %d of %d replicas acknowledged it in time (durability-replicas, durability-timeout); a failover may lose it", b.srv.Group, own, want))
 	}
-	b.giveHeld(shortage)
+	b.releaseHeld(shortage)
 	b.markDirty()
 }
 
-// giveHeld completes the writes that are held, with text if it is given, else with their
+// releaseHeld completes the writes that are held, with text if it is given, else with their
 // own replies. A write that failed always gets its own error, and one that has taken
 // something away what it has taken: else nobody would have it (COMMANDS C3).
-func (b *backend) giveHeld(text []byte) {
+func (b *backend) releaseHeld(text []byte) {
 	held := b.durable.held
 	b.durable.held = nil
 	for _, q := range held {

@@ -6,6 +6,7 @@ import (
 	"codis/router/command"
 	"codis/router/internal/routing"
 	"codis/router/internal/stats"
+	"codis/router/resp"
 )
 
 // hold is one loop's view of such a slot.
@@ -36,16 +37,6 @@ func (l *loop) adoptHolds(t *routing.Table) {
 		}
 		l.holds[slot] = next
 	}
-}
-
-// free says whether requests for a slot may be sent. If not, answered says whether this one
-// was answered, or has to be dispatched again.
-func (s *session) free(cmd *command.Command, slot int) (free, answered bool) {
-	h := s.l.holds[slot]
-	if h == nil {
-		return true, false
-	}
-	return false, s.waitHeld(cmd, h.seen, fmt.Sprintf("slot %d is paused", slot))
 }
 
 // waitHeld makes a request wait that could not be sent since the time since. Past
@@ -118,7 +109,7 @@ func (l *loop) checkWaiting() {
 // checkDrained tells the router up to which table this loop has drained: for each slot on hold
 // nothing of it is in flight any more.
 func (l *loop) checkDrained() {
-	epoch := l.succeeding(l.table.Epoch)
+	epoch := l.pubsub.settledEpoch(l.table.Epoch)
 	for slot, h := range l.holds {
 		if l.busy(slot, h) {
 			epoch = min(epoch, h.Since-1)
@@ -158,4 +149,63 @@ func (r *Router) AckedEpoch() uint64 {
 	r.ackMu.Lock()
 	defer r.ackMu.Unlock()
 	return r.acked
+}
+
+// A master whose connection breaks has restarted, or is dead, and then a replica takes its place within a second or two.
+// Requests for it wait until it is known which, as they do for slots on hold: nothing of them was sent. Most libraries
+// give errors to their application, and some workers end at one that they don't know. What a server had when it was lost
+// gets an error, since its outcome is unknown.
+
+// markLost notes that a connection has broken over which the server had answered.
+func (s *server) markLost() {
+	if s.role == routing.RoleMaster && !s.retired && s.lostSince == 0 {
+		s.lostSince = s.l.now
+	}
+}
+
+// probeLost asks a lost server for a sign of life. At a tick it is asked again. Past hold-deadline nobody waits for it any more.
+func (s *server) probeLost() {
+	if s.lostSince == 0 {
+		return
+	}
+	if s.role != routing.RoleMaster || s.l.now-s.lostSince >= int64(s.l.table.Limits.HoldDeadline) {
+		s.lostSince = 0
+		return
+	}
+	if s.probing {
+		return
+	}
+	if b, err := s.ready(0); err == nil {
+		s.probing = true
+		b.request([]byte(pingFrame), func(reply []byte) {
+			s.probing = false
+			if s.lostSince != 0 && !resp.IsError(reply) { // not while it loads its data
+				s.lostSince = 0
+				s.l.resumeWaiting()
+			}
+		})
+	}
+}
+
+// waitSince makes the session's next request wait until hold-deadline has passed since a time, if there is room for it.
+func (s *session) waitSince(since int64) bool {
+	l := s.l
+	limits := &l.table.Limits
+	deadline := since + int64(limits.HoldDeadline)
+	if l.now >= deadline || len(l.waiting) >= limits.HoldRequests || l.heldBytes >= limits.HoldBytes {
+		return false
+	}
+	s.holdUntil(deadline)
+	return true
+}
+
+// answerLost returns what the client gets for a request that a server was lost with. For a message that is 0 (COMMANDS P8).
+func (s *session) answerLost(q *request, reply []byte) []byte {
+	switch {
+	case s.l.table.Limits.CloseOnLoss:
+		s.abort()
+	case q.family == uint8(command.FamilyPubSub):
+		return []byte(":0\r\n")
+	}
+	return reply
 }

@@ -52,7 +52,7 @@ func (h *hotCache) len() int {
 }
 
 // serves reports whether a session may use the cache. WATCH and tracking need the server to see the reads.
-func (h *hotCache) serves(s *session) bool { return h != nil && s.watch == nil && s.tracking == nil }
+func (h *hotCache) serves(s *session) bool { return h != nil && !s.txn.watching() && s.tracking == nil }
 
 // read answers a read of a hot key, from the cache or from the master. It returns false for other keys.
 func (h *hotCache) read(s *session, cmd *command.Command, key []byte, slot int, frame []byte) (taken bool) {
@@ -60,13 +60,13 @@ func (h *hotCache) read(s *session, cmd *command.Command, key []byte, slot int, 
 	if k == nil {
 		return false
 	}
-	if cached := k.Reply(int(s.lane()), frame, h.l.now); cached != nil {
+	if cached := k.Reply(int(s.poolKey()), frame, h.l.now); cached != nil {
 		h.last = k
 		h.l.stats.HotReads++
 		s.answer(cmd, cached.Bytes)
 		return true
 	}
-	read, until := hotkeys.Request{Lane: int(s.lane()), Frame: string(frame)}, int64(math.MaxInt64)
+	read, until := hotkeys.Request{Lane: int(s.poolKey()), Frame: string(frame)}, int64(math.MaxInt64)
 	if cmd.Family == command.FamilyHash || cmd.Name == "type" { // servers report expired hash fields late, even the last one
 		until = h.l.now + int64(hotkeys.MaxStaleness)
 	}
@@ -89,14 +89,14 @@ func (h *hotCache) repeat(s *session, buf []byte) int {
 		return 0
 	}
 	frame := buf[:len(k.Last.Request.Frame)]
-	if s.limited || s.tx != nil || !h.serves(s) || s.reply != replyOn || s.db != k.DB || s.waitsSince != 0 ||
+	if s.limited || s.txn.active() || !h.serves(s) || s.reply != replyOn || s.db != k.DB || s.waitsSince != 0 ||
 		l.table.Slots[k.Slot] == nil || !l.leased() || l.sampler.Wait <= 1 {
 		return 0
 	}
 	if k = h.usable(k); k == nil {
 		return 0
 	}
-	cached := k.Reply(int(s.lane()), frame, l.now)
+	cached := k.Reply(int(s.poolKey()), frame, l.now)
 	if cached == nil {
 		return 0
 	}
@@ -134,7 +134,7 @@ func (h *hotCache) usable(k *hotkeys.Key) *hotkeys.Key {
 }
 
 func (h *hotCache) revalidate(k *hotkeys.Key) {
-	b, err := h.master(k).ready(lane(k.DB + trackedLanes))
+	b, err := h.master(k).ready(poolKey(k.DB + trackedKeyBase))
 	if err != nil {
 		return
 	}
@@ -157,7 +157,7 @@ func (h *hotCache) readValue(s *session, key []byte, slot, index int) (hit bool)
 	if k == nil {
 		return false
 	}
-	value := k.Reply(int(s.lane()), nil, h.l.now)
+	value := k.Reply(int(s.poolKey()), nil, h.l.now)
 	if value == nil {
 		h.misses = append(h.misses, hotMiss{k, index})
 		return false
@@ -186,7 +186,7 @@ func (h *hotCache) fillMisses(s *session, q *request) {
 	if h == nil || len(h.misses) == 0 {
 		return
 	}
-	misses, read := slices.Clone(h.misses), hotkeys.Request{Lane: int(s.lane())}
+	misses, read := slices.Clone(h.misses), hotkeys.Request{Lane: int(s.poolKey())}
 	q.then = func(l *loop, q *request, reply []byte) {
 		if _, header, ok := resp.ArrayLen(reply); ok && !q.lost {
 			h.storeValues(misses, read, reply[header:])
@@ -222,29 +222,4 @@ func (r *Router) written(slot int) (sent uint32, settled bool) {
 		sent += l.writes.Sent[slot].Load()
 	}
 	return sent, sent == answered
-}
-
-// countSent counts a write to a slot, if the cache is enabled.
-func (l *loop) countSent(q *request, slot int) {
-	if l.hot != nil && !q.readonly {
-		q.counted = true
-		l.writes.Sent.Add(slot)
-	}
-}
-
-// countInflight counts the writes that are in flight when the cache is enabled.
-func (l *loop) countInflight() {
-	for _, s := range slices.Concat(l.servers, l.retired) {
-		for _, b := range s.allConns() {
-			for q := range b.fifo.all() {
-				if q = q.whole(); q.readonly || q.counted {
-					continue
-				}
-				q.counted = true
-				for _, slot := range q.slots {
-					l.writes.Sent.Add(int(slot))
-				}
-			}
-		}
-	}
 }

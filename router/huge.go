@@ -1,7 +1,6 @@
 package router
 
 import (
-	"bytes"
 	"fmt"
 
 	"codis/router/command"
@@ -43,8 +42,8 @@ func (l *loop) reserve(b []byte, n, need int, owner *session) (_ []byte, ok bool
 func (s *session) workingMemory(args [][]byte, n int) int {
 	cmd, perArgument := command.Lookup(args[0]), argumentCost
 	switch {
-	case s.tx != nil:
-		n = 2 * (n + len(s.tx.frames))
+	case s.txn.active():
+		n = 2 * (n + len(s.txn.frames()))
 	case cmd == nil || s.tracking != nil || cmd.Flags&(command.FlagCursor|command.FlagMayBlock) != 0:
 		n *= 2
 	case cmd.Policy == command.PolicyRoute || cmd.Policy == command.PolicyPublish:
@@ -114,7 +113,7 @@ func (b *backend) gatherHuge(data []byte) []byte {
 	}
 	rest, done, err := b.skipped.Skip(data)
 	if err != nil {
-		b.giveUp(fmt.Errorf("%w: %v", errBackendGarbage, err))
+		b.abort(fmt.Errorf("%w: %v", errBackendGarbage, err))
 	}
 	if !done {
 		return nil
@@ -137,38 +136,24 @@ func (b *backend) appendConsumers(all []consumer) []consumer {
 		return append(all, consumer{owner, cap(b.in), b.startSkipping})
 	}
 	if b.largeFor != 0 && owner != nil && len(b.out)+b.unsent > buffer.MaxPooled {
-		return append(all, consumer{owner, len(b.out) + b.unsent, func() { b.giveUp(errLargeEvicted) }})
+		return append(all, consumer{owner, len(b.out) + b.unsent, func() { b.abort(errLargeEvicted) }})
 	}
 	return all
 }
 
 func (b *backend) startSkipping() {
 	head := b.in
-	b.l.complain("reply dropped: the node's memory budget is exhausted (node-memory-limit)",
+	b.l.warn("reply dropped: the node's memory budget is exhausted (node-memory-limit)",
 		"server", b.srv.Addr, "bytes", max(len(head), b.scan.Need()), "budget", b.l.table.Limits.NodeMemory)
-	b.in, b.expected, b.passes = nil, 0, false
+	b.in, b.expected, b.splices = nil, 0, false
 	b.scan.Reset()
 	b.skipped = &skipped{push: head[0] == '>'}
 	_, _, _ = b.skipped.Skip(head) // the scanner has found these bytes valid and incomplete
 	switch {
-	case b.skipped.push && b.lane == listenerLane:
-		b.l.evictRecipients(head)
+	case b.skipped.push && b.key == listenerKey:
+		b.l.pubsub.evictRecipients(head)
 	case b.skipped.push:
-		b.untold()
+		b.trackingLost()
 	}
 	b.l.pool.Put(head)
-}
-
-// evictRecipients closes the subscribers that miss the message which starts with head.
-func (l *loop) evictRecipients(head []byte) {
-	_, head, _ = bytes.Cut(head, []byte("\n"))
-	kind, head := resp.CutBulk(head)
-	name, _ := resp.CutBulk(head)
-	for k := range numSubscriptionKinds {
-		if c := l.channels[subscription{k, string(name)}]; c != nil && string(kind) == k.prefix()+"message" {
-			for len(c.sessions) > 0 {
-				c.sessions[0].evict()
-			}
-		}
-	}
 }

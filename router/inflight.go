@@ -294,3 +294,28 @@ func (q *request) appendSlots(slots []uint16) []uint16 {
 	}
 	return slots
 }
+
+// countSent counts a write to a slot, if the cache is enabled.
+func (l *loop) countSent(q *request, slot int) {
+	if l.hot != nil && !q.readonly {
+		q.counted = true
+		l.writes.Sent.Add(slot)
+	}
+}
+
+// countInflight counts the writes that are in flight when the cache is enabled.
+func (l *loop) countInflight() {
+	for _, s := range slices.Concat(l.servers, l.retired) {
+		for _, b := range s.allConns() {
+			for q := range b.fifo.all() {
+				if q = q.whole(); q.readonly || q.counted {
+					continue
+				}
+				q.counted = true
+				for _, slot := range q.slots {
+					l.writes.Sent.Add(int(slot))
+				}
+			}
+		}
+	}
+}

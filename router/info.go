@@ -57,17 +57,17 @@ func (s *session) info(cmd *command.Command, args [][]byte) {
 	for _, arg := range args[1:] {
 		wanted = append(wanted, command.OptionName(arg))
 	}
-	r := &infoReport{Router: s.l.r, topology: s.who == nil || s.who.MaySeeServers()}
-	protocol, at := s.protocol, s.entrance
+	r := &infoReport{Router: s.l.r, topology: s.account == nil || s.account.MaySeeServers()}
+	protocol, at := s.protocol, s.discovery.port
 	s.inBackground(cmd, func(ctx context.Context) []byte {
 		ctx, cancel := context.WithTimeout(ctx, infoTimeout)
 		defer cancel()
 		r.masters = sync.OnceValue(func() masterinfo.Totals { return r.samples.Query(ctx, r.table.Load()) })
 		text := r.infoText(ctx, wanted)
-		if at != fromClients {
+		if at != clientPort {
 			text = strings.Replace(text, "redis_mode:standalone", "redis_mode:"+at.mode(), 1)
 		}
-		if at == fromClusterClients {
+		if at == clusterPort {
 			text = strings.Replace(text, "cluster_enabled:0", "cluster_enabled:1", 1)
 		}
 		return protocol.AppendAs(nil, resp.AppendVerbatim(nil, text))
@@ -132,7 +132,7 @@ func (r *Router) port() string {
 func (r *infoReport) infoClients(ctx context.Context, b *strings.Builder) {
 	blocked, tracking := 0, 0
 	_ = r.eachLoop(ctx, func(l *loop) {
-		tracking += l.trackers
+		tracking += l.tracker.clients
 		for _, s := range l.sessions {
 			if s.blocked != nil && s.blocked.waiting { // one that still looks is not blocked yet
 				blocked++

@@ -125,7 +125,7 @@ var variadicArgs = flag.Int("variadic-args", 4000, "the number of arguments in T
 func TestVariadicCommands(t *testing.T) {
 	t.Parallel()
 	reject := fakeScript{command: func(conn net.Conn, args []string) bool {
-		return strings.HasSuffix(strings.ToLower(args[0]), "subscribe") && !strings.HasPrefix(args[1], answerChannel) ||
+		return strings.HasSuffix(strings.ToLower(args[0]), "subscribe") && !strings.HasPrefix(args[1], replyChannel) ||
 			say(conn, "-ERR rejected\r\n")
 	}}
 	r := newRouter(t, Config{Loops: 1}, newState(t, startFake(t, reject).Addr, startFake(t, reject).Addr))

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"codis/router/poll"
 	"codis/router/resp"
 )
 
@@ -21,18 +22,14 @@ var errLargeEvicted = errors.New("large request aborted because the proxy's memo
 
 // isLarge reports whether the request that is being dispatched is large.
 func (s *session) isLarge() bool {
-	size := len(s.l.current)
-	if s.tx != nil { // the server also counts a pointer for each queued argument
-		size += 2 * len(s.tx.frames)
-	}
-	return size >= largeRequest
+	return len(s.l.current)+2*len(s.txn.frames()) >= largeRequest // the server also counts a pointer per queued argument
 }
 
 // readyLarge returns the connection that has a client's large requests in flight, or else an idle or new one.
-func (s *server) readyLarge(client int64, at lane, isDurable bool) (*backend, error) {
+func (s *server) readyLarge(client int64, at poolKey, isDurable bool) (*backend, error) {
 	var found *backend
 	for _, b := range s.larges {
-		if b.lane != at || (b.durable != nil) != isDurable {
+		if b.key != at || (b.durable != nil) != isDurable {
 			continue
 		}
 		if b.largeFor == client {
@@ -60,7 +57,7 @@ func (s *server) readyLarge(client int64, at lane, isDurable bool) (*backend, er
 const ownClient = -1
 
 // readyFor is ready for a request of the router's own that may be large.
-func (s *server) readyFor(at lane, size int) (*backend, error) {
+func (s *server) readyFor(at poolKey, size int) (*backend, error) {
 	if size >= largeRequest {
 		return s.readyLarge(ownClient, at, false)
 	}
@@ -73,9 +70,85 @@ func (s *server) removeLarge(b *backend) {
 
 // mayBeRejected reports whether the server may close the connection because of a request's size. That says nothing about
 // the server's health.
-func (b *backend) mayBeRejected() bool { return b.largeFor != 0 || b.private && b.sentLarge }
+func (b *backend) mayBeRejected() bool { return b.largeFor != 0 || b.dedicated && b.sentLarge }
 
 // isProtocolError reports whether the server closes the connection after this reply.
 func isProtocolError(reply []byte) bool {
 	return resp.IsError(reply) && bytes.HasPrefix(reply, []byte("-ERR Protocol error"))
+}
+
+// A large value goes from the server's socket to that of the client within the kernel. This halves what it costs, since
+// nothing copies its bytes. They are gathered in a pipe first, so that a client gets the whole reply or an error, and a slow
+// one holds nobody up.
+//
+// Only the head of a reply is read where a large one is expected. If its rest can't be passed on, it is read, too.
+//
+// Requests are copied, since a server takes them in small pieces: up to some 128 KB it would cost more to pass them on.
+
+const (
+	// minSpliced is the size from which a reply is passed on, in bytes. Smaller ones are copied as fast or faster.
+	minSpliced = 128 << 10
+	// maxSpliced is about what a pipe has room for, if the reply comes in full pages.
+	maxSpliced = 1 << 20
+	// peekSize is how much of a reply is read first.
+	peekSize = 512
+)
+
+// spliceable says whether nobody but the client needs the reply.
+func spliceable(q *request) bool {
+	return q != nil && q.sess != nil && q.then == nil && q.parent == nil && q.readonly && !q.silent && q.traced == nil
+}
+
+// startSplice has the rest of a reply gathered in a pipe, if it is a large value. b.in is the head.
+func (b *backend) startSplice() {
+	missing := b.scan.Need() - len(b.in)
+	if b.in[0] != '$' || len(b.in) > peekSize || missing < minSpliced || missing > maxSpliced || !spliceable(b.fifo.peek()) ||
+		b.durable != nil || b.srv.health.OutputLimit > 0 {
+		return
+	}
+	if _, ok := b.fifo.peek().sess.conn.(*poll.Conn); !ok {
+		return
+	}
+	if from, ok := b.conn.(*poll.Conn); ok && from.Divert(b.in, missing, b.finishSplice) {
+		b.srv.stats.BytesIn -= uint64(len(b.in)) // they come again
+		b.scan.Reset()
+		b.l.pool.Put(b.in)
+		b.in = nil
+	}
+}
+
+// finishSplice gives a whole reply to the client that waits for it. It returns false if the reply has to go the usual way.
+func (b *backend) finishSplice(p *poll.Pipe) bool {
+	b.progress = b.l.now
+	q := b.fifo.peek()
+	if !spliceable(q) || q.sess.head != q || q.bound && !b.l.leased() {
+		return false
+	}
+	b.fifo.pop()
+	b.srv.stats.BytesIn += uint64(p.Len())
+	took := b.l.now - q.start
+	b.srv.stats.Observe(took, nil)
+	if took+q.waited >= b.l.slowerThan {
+		b.srv.noteSlow(q)
+	}
+	b.l.leave(q)
+	b.l.stats.Observe(q.family, q.command, took+q.waited, nil)
+	s := q.sess
+	s.replySize += (p.Len() - s.replySize) / 8
+	s.pop()
+	s.splice(p)
+	b.l.freeRequest(q)
+	s.release()
+	b.splices = true
+	return true
+}
+
+// pass sends a reply that is in a pipe.
+func (s *session) splice(p *poll.Pipe) {
+	if len(s.out) > 0 {
+		s.writeNow(nil)
+	}
+	s.l.stats.BytesOut += uint64(p.Len())
+	s.conn.(*poll.Conn).Pass(p)
+	s.checkOutput()
 }

@@ -32,7 +32,7 @@ const (
 func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 	switch cmd.Local {
 	case command.LocalSlotsInfo, command.LocalSlotsScan: // they walk the keys of masters
-		if free, answered := s.onPromotion(cmd); !free {
+		if free, answered := s.awaitPromotion(cmd); !free {
 			return answered
 		}
 	}
@@ -41,7 +41,7 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 		switch {
 		case s.l.r.draining.Load():
 			s.answer(cmd, []byte(drainingText))
-		case len(args) <= 2 && len(s.subs) > 0 && s.protocol != resp.RESP3:
+		case len(args) <= 2 && s.subs.active() && s.protocol != resp.RESP3:
 			b := resp.AppendBulkString(resp.AppendArray(nil, 2), "pong")
 			s.answer(cmd, resp.AppendBulk(b, bytes.Join(args[1:], nil)))
 		case len(args) == 1:
@@ -54,20 +54,20 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 	case command.LocalEcho:
 		s.answer(cmd, resp.AppendBulk(nil, args[1]))
 	case command.LocalSubscribe:
-		return s.subscribe(cmd, args)
+		return s.l.pubsub.subscribe(s, cmd, args)
 	case command.LocalUnsubscribe:
-		if !s.enterExclusive() || !s.flushMessages() {
+		if !s.enterExclusive() || !s.l.pubsub.flushMessages(s) {
 			return false
 		}
-		s.unsubscribe(cmd, args)
+		s.l.pubsub.unsubscribe(s, cmd, args)
 	case command.LocalPubSubChannels, command.LocalPubSubNumSub, command.LocalPubSubNumPat, command.LocalPubSubShardChannels, command.LocalPubSubShardNumSub:
-		s.pubsub(cmd, args)
+		s.l.pubsub.introspect(s, cmd, args)
 	case command.LocalKeys:
 		s.allKeys(cmd, args)
 	case command.LocalRandomKey:
 		s.randomKey(cmd)
 	case command.LocalKillScript:
-		s.killScripts(cmd, args)
+		s.l.scripts.kill(s, cmd, args)
 	case command.LocalEmptyArray:
 		s.answer(cmd, []byte("*0\r\n"))
 	case command.LocalEmptyMap:
@@ -79,11 +79,11 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 	case command.LocalUsers:
 		s.manageUsers(cmd, args)
 	case command.LocalMulti:
-		s.multi(cmd)
+		s.txn.multi(s, cmd)
 	case command.LocalDiscard:
-		s.discardTransaction(cmd)
+		s.txn.discard(s, cmd)
 	case command.LocalUnwatch:
-		s.unwatch()
+		s.txn.unwatch()
 		s.answer(cmd, []byte(okText))
 	case command.LocalSelect:
 		s.answer(cmd, s.selectDB(args[1]))
@@ -139,7 +139,7 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 	case command.LocalSlotsMapping:
 		s.slotsMapping(cmd, args)
 	case command.LocalClientTracking:
-		return s.setTracking(cmd, args)
+		return s.l.tracker.configure(s, cmd, args)
 	case command.LocalSlowLogGet, command.LocalSlowLogLen, command.LocalSlowLogReset:
 		s.slowLogCommand(cmd, args)
 	default:
@@ -220,7 +220,7 @@ const (
 )
 
 // configSet answers CONFIG SET notify-keyspace-events, which some libraries send when they start. It is a
-// setting of the cluster, see backend.wantEvents.
+// setting of the cluster, see backend.configureEvents.
 func (s *session) configSet(cmd *command.Command, args [][]byte) {
 	r := s.l.r
 	switch {

@@ -8,15 +8,14 @@ import (
 	"codis/router/internal/buffer"
 	"codis/router/internal/hotkeys"
 	"codis/router/internal/routing"
-	"codis/router/internal/scripts"
 	"codis/router/internal/stats"
 	"codis/router/poll"
 	"codis/router/resp"
 	"codis/router/secured"
 )
 
-// maxComplaints is how many lines about clients one loop logs in a second.
-const maxComplaints = 10
+// maxWarnings is how many lines about clients one loop logs in a second.
+const maxWarnings = 10
 
 // loop is one event loop. It owns its sessions and its own connections to every server.
 // Only its goroutine touches them, so there are no locks.
@@ -58,10 +57,10 @@ type loop struct {
 	// the size of their input as of the last tick; HoldBytes limits it.
 	waiting   []waitingSession
 	heldBytes int64
-	// parting says that the node shuts down: the loop closes each session that has
+	// draining says that the node shuts down: the loop closes each session that has
 	// nothing under way. lingering are sessions that wait for their clients to close the
 	// connection.
-	parting   bool
+	draining  bool
 	lingering []lingering
 	// drained is the epoch up to which this loop has drained, see checkDrained.
 	drained uint64
@@ -84,9 +83,9 @@ type loop struct {
 	rounds       uint64
 	roundBegan   time.Time // of a round that is measured, else zero
 	stats        stats.Loop
-	// complained is when the second began for which complaints counts the logged lines.
-	complained int64
-	complaints int
+	// warnedAt is when the second began for which complaints counts the logged lines.
+	warnedAt int64
+	warnings int
 
 	// sampler is for Usage, tracer for Config.Trace.
 	sampler hotkeys.Sampler
@@ -94,44 +93,20 @@ type loop struct {
 	// SlowerThan is the duration from which a request is slow, in nanoseconds.
 	slowerThan int64
 
-	// waiters are the clients that wait for elements, by key; numBlocked counts them, once for each key.
-	waiters    map[waitKey][]*waiters
-	numBlocked int
-	// trackers counts the clients with CLIENT TRACKING. reads are the clients that keep a key, in order of their IDs, by
-	// slot and key; numReads counts them.
-	trackers, numReads int
-	readBytes          int // the memory of reads
-	reads              map[int]map[string][]int64
-	// hot are the keys whose replies are kept, nil without hot-key-cache. writes are counted for them.
-	hot    *hotCache
-	writes *hotkeys.WriteCounts
-	// channels are what the loop's clients subscribe to.
-	channels map[subscription]*channel
-	unused   []subscription // see flushUnused
-	// successions are the switchovers under way, by group, while anybody is subscribed.
-	successions map[int]*succession
-	evaluated   scripts.Seen
+	// Each feature owns its state, and uses the core through operations.go.
+	blocker  blocker
+	pubsub   pubsub
+	tracker  tracker
+	splitter splitter
+	scripts  scriptLoader
+	hot      *hotCache
+	writes   *hotkeys.WriteCounts
 
-	// Scratch buffers, valid during one dispatch. current is the request that is being
-	// dispatched.
-	current []byte
-	// giver is the session whose input holds just that request, if it is very large: see backend.writeWhole.
-	giver  *session
-	sha    []byte // of the script that it runs
-	frame  []byte
-	keys   []int
-	order  []uint16
-	slots  []uint16
-	pieces []piece
-	stamp  uint64
-	picked map[int]picked
-}
-
-// picked is the server of a group that one split command reads from. It is valid while
-// stamp is that of the loop.
-type picked struct {
-	stamp  uint64
-	server int
+	// Scratch space, valid during one dispatch. current is the request being dispatched.
+	current, frame []byte
+	keys           []int
+	// inputOwner is the session whose input buffer holds only that request, see backend.writeWhole.
+	inputOwner *session
 }
 
 func newLoop(r *Router, index int) (*loop, error) {
@@ -139,14 +114,19 @@ func newLoop(r *Router, index int) (*loop, error) {
 		r: r, index: index, log: r.log, table: r.table.Load(),
 		byTarget: make(map[routing.Target]*server),
 		sessions: make(map[int64]*session),
-		picked:   make(map[int]picked),
 		scan:     new(resp.Scanner),
 		writes:   new(hotkeys.WriteCounts),
 		tracer:   tracer{every: r.cfg.TraceSample},
 	}
+	l.initFeatures()
 	var err error
 	l.poll, err = poll.New(l)
 	return l, err
+}
+
+func (l *loop) initFeatures() {
+	l.blocker.l, l.pubsub.l, l.tracker.l, l.splitter.l, l.scripts.l = l, l, l, l, l
+	l.splitter.picked = make(map[int]picked)
 }
 
 // post runs f in the loop after the events of the current round. It may be called from
@@ -164,7 +144,7 @@ func (l *loop) BeginRound() {
 	had := l.now < l.lease // the lease of the last round, even if a new one has come since
 	if !had {
 		l.lapses++
-		l.forgetAll(0)
+		l.invalidateGroup(0)
 	}
 	if l.lease = l.r.cfg.LeaseUntil(); !had && l.leased() {
 		l.recheckRecords()
@@ -185,7 +165,7 @@ func (l *loop) EndRound() {
 	l.checkMemory()
 	l.flush()
 	l.pool.DropRetired()
-	l.current, l.sha = nil, nil // they would keep huge buffers alive
+	l.current, l.scripts.sha = nil, nil // they would keep huge buffers alive
 	if cap(l.frame) > buffer.MaxPooled {
 		l.frame = nil
 	}
@@ -238,7 +218,7 @@ func (l *loop) adopt(t *routing.Table) {
 		l.table = t
 		return
 	}
-	l.forgetMoved(t)
+	l.tracker.adopt(t)
 	first := l.table.Epoch == 0 && t.Epoch > 0
 	renewed := l.table.Users != t.Users
 	l.table = t
@@ -274,20 +254,19 @@ func (l *loop) adopt(t *routing.Table) {
 	}
 	for _, s := range l.retired {
 		if next := s.successor(); next != nil && next.role == routing.RoleAbandoned {
-			s.breakOff()
+			s.abortAll()
 		}
 	}
-	clear(l.picked)
 	l.pool.LimitFree(t.Limits.NodeMemory / 8 / int64(max(len(l.r.loops), 1)))
 	l.slowerThan = t.Limits.SlowerThan
 	if first && l.index == 0 {
 		l.unsettleFormer()
 	}
 	l.resumeWaiting()
-	l.adoptWaiters()
+	l.blocker.adopt()
 	l.adoptHotKeys()
-	l.adoptSuccessions(t)
-	l.checkListeners()
+	l.pubsub.adopt(t)
+	l.pubsub.checkListeners()
 }
 
 // tick is called every tickInterval.
@@ -297,7 +276,7 @@ func (l *loop) tick(posted time.Time) {
 	timeout := l.table.Limits.BackendTimeout
 	for _, s := range l.servers {
 		s.check(timeout)
-		s.seek()
+		s.probeLost()
 	}
 	kept := l.retired[:0]
 	for _, s := range l.retired {
@@ -310,12 +289,12 @@ func (l *loop) tick(posted time.Time) {
 	l.retired = kept
 	l.checkWaiting()
 	l.checkLingering()
-	l.checkWaiters()
+	l.blocker.tick()
 	l.pingTracked()
 	if l.hot != nil {
 		l.hot.Tick(l.now)
 	}
-	l.checkListeners()
+	l.pubsub.checkListeners()
 	if l.ticks%figuresTicks == 0 {
 		l.r.served[l.index].Store(l.stats.Totals(l.serverStats, l.hot.len()))
 	}
@@ -342,7 +321,7 @@ func (l *loop) closeIdleClients() {
 	for _, s := range l.sessions {
 		idle := l.now - s.active
 		switch {
-		case s.head != nil || len(s.subs) > 0:
+		case s.head != nil || s.subs.active():
 		case limit > 0 && idle > limit, s.reserved && idle > int64(reservedIdle) && !s.leaveReserve():
 			s.close()
 		}
@@ -355,12 +334,7 @@ func (l *loop) trimScratch() {
 	if cap(l.keys) > keep {
 		l.keys = nil
 	}
-	if cap(l.order) > keep {
-		l.order = nil
-	}
-	if cap(l.slots) > keep {
-		l.slots = nil
-	}
+	l.splitter.trim()
 	if cap(l.frame) > keep {
 		l.frame = nil
 	}
@@ -369,16 +343,16 @@ func (l *loop) trimScratch() {
 // share is this loop's part of a limit of the node.
 func (l *loop) share(limit int) int { return max(limit/max(len(l.r.loops), 1), 1) }
 
-// complain logs why a client is closed. Clients can cause this often, so only some lines
+// warn logs why a client is closed. Clients can cause this often, so only some lines
 // a second are written; the last of them says that more follow.
-func (l *loop) complain(text string, args ...any) {
-	if l.now-l.complained > int64(time.Second) {
-		l.complained, l.complaints = l.now, 0
+func (l *loop) warn(text string, args ...any) {
+	if l.now-l.warnedAt > int64(time.Second) {
+		l.warnedAt, l.warnings = l.now, 0
 	}
-	switch l.complaints++; {
-	case l.complaints < maxComplaints:
+	switch l.warnings++; {
+	case l.warnings < maxWarnings:
 		l.log.Warn(text, args...)
-	case l.complaints == maxComplaints:
+	case l.warnings == maxWarnings:
 		l.log.Warn(text+" (further messages are suppressed for this second)", args...)
 	}
 }

@@ -306,7 +306,7 @@ func newKept(t *testing.T, x *mutant, clock func() int64) (w, server *wire) {
 	untilKept(t, r, w, "GET", "k")
 	_ = r.eachLoop(t.Context(), func(l *loop) {
 		for _, b := range l.servers[0].allConns() {
-			if b.lane.tracked() {
+			if b.key.tracked() {
 				b.conn.PauseReading()
 			}
 		}

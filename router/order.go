@@ -2,7 +2,7 @@ package router
 
 import (
 	"codis/router/command"
-	"codis/router/internal/routing"
+	"codis/router/resp"
 )
 
 // A server runs the commands of one connection in order, and those of different connections in any order. Hence the one
@@ -11,7 +11,7 @@ import (
 
 // connPath selects one of a loop's connections to a server.
 type connPath struct {
-	lane lane
+	key poolKey
 	// durable selects the connection on which writes wait for replicas.
 	durable bool
 	// large selects the session's connection for large requests.
@@ -22,12 +22,12 @@ type connPath struct {
 
 // pathOf returns the path that a command needs.
 func (s *session) pathOf(cmd *command.Command) connPath {
-	p := connPath{lane: s.lane(), large: s.isLarge()}
+	p := connPath{key: s.poolKey(), large: s.isLarge()}
 	switch cmd.Policy {
 	case command.PolicyBlock, command.PolicyScan, command.PolicyWatch, command.PolicyWait:
 		p.exclusive = true
 	case command.PolicyExec:
-		p.exclusive = s.watch != nil
+		p.exclusive = s.txn.watching()
 	}
 	// A read can share the connection of the durable writes before it, and need not wait for them.
 	p.durable = s.path.durable && s.pending > 0 || s.l.table.Limits.DurableReplicas > 0 && isWrite(cmd)
@@ -45,29 +45,39 @@ func (s *session) enterPath(p connPath) bool {
 
 // enterExclusive is enterPath for a request whose command alone does not show that it needs an exclusive path.
 func (s *session) enterExclusive() bool {
-	return s.enterPath(connPath{lane: s.lane(), large: s.isLarge(), exclusive: true})
+	return s.enterPath(connPath{key: s.poolKey(), large: s.isLarge(), exclusive: true})
 }
 
-// connection returns the connection to a server on the session's path.
-func (s *session) connection(srv *server, cmd *command.Command) (*backend, error) {
-	durable := false
-	if isWrite(cmd) {
-		s.wrote |= setOf(srv.Group)
-		durable = s.l.table.Limits.DurableReplicas > 0
+// poolKey is what requests must have in common to share a connection to a server: the
+// database and the protocol, since replies of one protocol can't be turned into those of
+// the other (COMMANDS R1). A database's number is its lane for RESP2.
+type poolKey int
+
+func (n poolKey) db() int { return int(n) % maxDatabases }
+
+// trackedKeyBase is the first lane of connections over which servers tell of changed keys, in
+// RESP3, see waiters.
+const trackedKeyBase = 2 * maxDatabases
+
+func (n poolKey) tracked() bool { return n >= trackedKeyBase && n < listenerKey }
+
+// listenerKey is that of connections which are subscribed, see listener.go.
+const listenerKey = 3 * maxDatabases
+
+func (n poolKey) protocol() resp.Protocol {
+	if n >= maxDatabases {
+		return resp.RESP3
 	}
-	var b *backend
-	var err error
-	waits := (durable || s.path.durable) && srv.role != routing.RoleReplica
-	switch {
-	case s.path.large:
-		b, err = srv.readyLarge(s.id, s.path.lane, waits)
-	case waits:
-		b, err = srv.readyDurable(s.path.lane)
-	default:
-		return srv.ready(s.path.lane)
+	return 0
+}
+
+// poolKey is what the session's requests need.
+func (s *session) poolKey() poolKey {
+	if s.tracking != nil {
+		return poolKey(s.db + trackedKeyBase)
 	}
-	if err == nil && durable && waits {
-		b.durable.writes = true
+	if s.protocol == resp.RESP3 {
+		return poolKey(s.db + maxDatabases)
 	}
-	return b, err
+	return poolKey(s.db)
 }

@@ -1,10 +1,6 @@
 package router
 
-import (
-	"codis/router/command"
-	"codis/router/internal/buffer"
-	"codis/router/resp"
-)
+import "codis/router/internal/buffer"
 
 // release sends the replies that are known, up to the first request that still waits for
 // its own.
@@ -24,36 +20,6 @@ func (s *session) release() {
 	if s.finished() {
 		s.markDirty()
 	}
-}
-
-// answer sends a reply that the proxy made itself, in its turn. It copies b.
-func (s *session) answer(cmd *command.Command, b []byte) {
-	if cmd != nil {
-		s.l.stats.ObserveLocal(cmd, b)
-	}
-	if !s.silent() {
-		s.inTurn(b)
-	}
-}
-
-// inTurn sends something behind the replies to all earlier requests. It copies b.
-func (s *session) inTurn(b []byte) {
-	if s.head == nil {
-		s.write(b)
-		return
-	}
-	q := s.l.newRequest(s, 0)
-	q.reply = s.l.pool.Append(nil, b)
-	s.enqueue(q)
-	s.shelve(q)
-}
-
-// answerAs answers with a reply that was written for RESP3, in the client's protocol.
-func (s *session) answerAs(cmd *command.Command, b []byte) {
-	if s.protocol != resp.RESP3 {
-		b = s.protocol.AppendAs(nil, b)
-	}
-	s.answer(cmd, b)
 }
 
 // silent says whether the client wants no reply to the current command.
@@ -100,7 +66,7 @@ func (s *session) flush() {
 	switch {
 	case s.finished() && (s.unsent == 0 || s.aborted): // else Drained brings it here again
 		s.hangUp()
-	case s.l.parting && (s.atBoundary() || s.blocked != nil && !s.blocked.taking):
+	case s.l.draining && (s.atBoundary() || s.blocked != nil && !s.blocked.taking):
 		s.conn.Close()
 	}
 }
@@ -134,13 +100,13 @@ func (s *session) checkOutput() {
 	}
 	switch {
 	case s.user == userNone && waiting > fairShare: // CVE-2025-21605: no memory without authentication
-		s.l.complain("client closed: output buffer limit for unauthenticated clients reached", "client", s.addr, "bytes", waiting)
+		s.l.warn("client closed: output buffer limit for unauthenticated clients reached", "client", s.addr, "bytes", waiting)
 		s.discard()
-	case len(s.subs) > 0 && int64(waiting) > s.l.table.Limits.SubscriberOutput:
-		s.l.complain("client closed: subscriber output buffer limit reached (pubsub-output-limit)", "client", s.addr, "bytes", waiting)
+	case s.subs.active() && int64(waiting) > s.l.table.Limits.SubscriberOutput:
+		s.l.warn("client closed: subscriber output buffer limit reached (pubsub-output-limit)", "client", s.addr, "bytes", waiting)
 		s.discard()
 	case limit > 0 && int64(waiting) > limit:
-		s.l.complain("client closed: output buffer limit reached", "client", s.addr, "bytes", waiting)
+		s.l.warn("client closed: output buffer limit reached", "client", s.addr, "bytes", waiting)
 		s.discard()
 	case waiting > fairShare && s.l.freeMemory() < -s.l.overdraft() && int64(waiting) > s.l.overdraft():
 		s.logEviction(waiting) // too urgent to wait for checkMemory
@@ -156,7 +122,7 @@ func (s *session) checkOutput() {
 // Drained is called by the loop when the client has taken all that waited.
 func (s *session) Drained() {
 	s.checkOutput()
-	if s.finished() || s.l.parting {
+	if s.finished() || s.l.draining {
 		s.markDirty()
 	}
 }
@@ -182,7 +148,7 @@ func (s *session) forget() {
 		q.next = nil
 		q.sess = nil
 		if q.join != nil {
-			s.l.dropReplies(q.join)
+			s.l.splitter.dropReplies(q.join)
 		}
 		if q.state == requestDone {
 			s.l.freeRequest(q)
@@ -193,9 +159,9 @@ func (s *session) forget() {
 	if s.blocked != nil {
 		s.blocked.leave()
 	}
-	s.endTransaction()
-	s.endTracking()
-	s.partAll()
+	s.txn.reset(s)
+	s.l.tracker.disable(s)
+	s.l.pubsub.leaveAll(s)
 	s.l.pool.Put(s.out)
 	s.l.pool.Put(s.in)
 	s.out, s.in, s.inPos = nil, nil, 0

@@ -21,7 +21,7 @@ import (
 func TestLargeRepliesTakeNoBuffers(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{Loops: 1})
-	sizes := []int{10, passedLeast, 200_000, 1 << 20, passedMost - 100, 5}
+	sizes := []int{10, minSpliced, 200_000, 1 << 20, maxSpliced - 100, 5}
 	var requests, want []byte
 	for round := range 4 {
 		for i, size := range sizes {
@@ -42,7 +42,7 @@ func TestLargeRepliesTakeNoBuffers(t *testing.T) {
 	resptest.WaitFor(t, "free buffers are dropped", func() bool {
 		kept := 0
 		_ = r.eachLoop(t.Context(), func(l *loop) { l.pool.Trim(); kept = l.pool.Kept() })
-		return kept < passedLeast
+		return kept < minSpliced
 	})
 	w := dialWire(t, r)
 	for _, key := range []string{"d", "c", "d"} {
@@ -50,7 +50,7 @@ func TestLargeRepliesTakeNoBuffers(t *testing.T) {
 		w.read()
 	}
 	_ = r.eachLoop(t.Context(), func(l *loop) {
-		if l.pool.Kept() >= passedLeast {
+		if l.pool.Kept() >= minSpliced {
 			t.Errorf("replies have taken %d bytes of buffers", l.pool.Kept())
 		}
 	})
@@ -64,7 +64,7 @@ func TestLargeRepliesTakeNoBuffers(t *testing.T) {
 // TestLargeReplyIsWholeOrAnError: a client is not given the beginning of a value whose end is lost.
 func TestLargeReplyIsWholeOrAnError(t *testing.T) {
 	t.Parallel()
-	reply := string(resp.AppendBulk(nil, make([]byte, 10*passedLeast)))
+	reply := string(resp.AppendBulk(nil, make([]byte, 10*minSpliced)))
 	asked := 0 // over the fake's only connection
 	r, fake := newHalfFake(t, fakeScript{command: func(conn net.Conn, _ []string) bool {
 		if asked++; asked < 3 {
@@ -95,7 +95,7 @@ func TestLargeRepliesMoveAlong(t *testing.T) {
 	var wg sync.WaitGroup
 	for _, key := range append(keysOf(n.r, 1, 2, "a"), keysOf(n.r, 2, 1, "b")...) {
 		writer := dialClient(t, n.r)
-		value := func(i int) string { return strings.Repeat(string(rune('a'+i%26)), passedLeast+i%26*10_000) }
+		value := func(i int) string { return strings.Repeat(string(rune('a'+i%26)), minSpliced+i%26*10_000) }
 		wg.Go(func() {
 			for i := 0; !stop.Load(); i++ {
 				_, _ = writer.Do(context.Background(), "SET", key, value(i))

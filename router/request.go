@@ -128,7 +128,7 @@ func (l *loop) newRequest(s *session, family uint8) *request {
 
 func (l *loop) freeRequest(q *request) {
 	if q.join != nil {
-		l.freeJoin(q.join)
+		l.splitter.freeJoin(q.join)
 	}
 	if q.slow != nil {
 		l.logSlow(q)

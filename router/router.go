@@ -9,6 +9,7 @@ package router
 import (
 	"context"
 	"crypto/tls"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"iter"
@@ -183,9 +184,9 @@ type Router struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
-	// greeting ends with the listeners, and the handshakes with it.
-	greeting    context.Context
-	endGreeting context.CancelFunc
+	// handshakes ends with the listeners, and the handshakes with it.
+	handshakes       context.Context
+	cancelHandshakes context.CancelFunc
 	// accepting counts the acceptors and handshakes, which end first.
 	accepting sync.WaitGroup
 	// running counts the loops' goroutines, which end last.
@@ -223,7 +224,7 @@ func New(cfg Config, admin Admin) (*Router, error) {
 	r.token = strconv.FormatUint(rand.Uint64(), 36)
 	r.drainedEpochs = make([]uint64, cfg.Loops)
 	r.ctx, r.cancel = context.WithCancel(context.Background())
-	r.greeting, r.endGreeting = context.WithCancel(r.ctx)
+	r.handshakes, r.cancelHandshakes = context.WithCancel(r.ctx)
 	r.table.Store(routing.NewTable(r.state, nil, r.location()))
 	r.nodes.Store(&nodes{Nodes: door.NewNodes(nil)})
 	for i := range cfg.Loops {
@@ -240,11 +241,6 @@ func New(cfg Config, admin Admin) (*Router, error) {
 // SETNAME).
 func (r *Router) connName() string {
 	return fence.Owner{Node: r.cfg.NodeID, Token: r.token}.Name()
-}
-
-// markOf names something that a loop does once for a table.
-func (r *Router) markOf(loop int, epoch uint64) string {
-	return fmt.Sprintf("%s:%d:%d", r.token, loop, epoch)
 }
 
 func (r *Router) location() routing.Location {
@@ -273,8 +269,8 @@ func (r *Router) Start(ctx context.Context) error {
 		everywhere = r.cfg.TLS
 	}
 	for _, ln := range []listener{
-		{ln, fromClients, everywhere}, {r.cfg.TLSListener, fromClients, r.cfg.TLS},
-		{r.cfg.ClusterListener, fromClusterClients, everywhere}, {r.cfg.SentinelListener, fromSentinelClients, everywhere},
+		{ln, clientPort, everywhere}, {r.cfg.TLSListener, clientPort, r.cfg.TLS},
+		{r.cfg.ClusterListener, clusterPort, everywhere}, {r.cfg.SentinelListener, sentinelPort, everywhere},
 	} {
 		if ln.Listener != nil {
 			r.listeners = append(r.listeners, ln)
@@ -439,4 +435,28 @@ func (r *Router) tick(ctx context.Context) {
 			r.figures.Sample(now, r.served)
 		}
 	}
+}
+
+// What a node asks the others, see Config.AskNodes.
+const (
+	questionScript = "SCRIPT" // and its SHA1: the text, or nothing
+	questionForget = "FORGET" // all scripts
+	// questionTimeout bounds how long a client waits for a node that does not answer.
+	questionTimeout = time.Second
+)
+
+// Answer answers a question of another node. It may be called from every goroutine.
+func (r *Router) Answer(question [][]byte) []byte {
+	switch {
+	case len(question) == 2 && string(question[0]) == questionScript:
+		return r.scripts.Text(string(question[1]))
+	case string(question[0]) == questionForget:
+		r.scripts.Flush()
+	case string(question[0]) == questionUsage:
+		ctx, cancel := context.WithTimeout(r.ctx, questionTimeout)
+		defer cancel()
+		answer, _ := json.Marshal(r.usage(ctx)) // it has nothing that JSON lacks
+		return answer
+	}
+	return nil
 }

@@ -1,17 +1,18 @@
 package router
 
 import (
+	"bytes"
 	"context"
-	"math/rand/v2"
+	"fmt"
 	"slices"
 	"strconv"
-	"time"
 
 	"codis/migrate/fence"
 	"codis/raftstore/topology"
 	"codis/router/command"
 	"codis/router/internal/buffer"
 	"codis/router/internal/cursor"
+	"codis/router/internal/keyscan"
 	"codis/router/internal/merge"
 	"codis/router/internal/routing"
 	"codis/router/resp"
@@ -41,7 +42,7 @@ func (s *session) scanAll(cmd *command.Command, args [][]byte) (taken bool) {
 	if ahead {
 		return s.waitHeld(cmd, s.waitingSince(), "this node's slot table is older than the cursor")
 	}
-	if free, answered := s.onPromotion(cmd); !free {
+	if free, answered := s.awaitPromotion(cmd); !free {
 		return answered
 	}
 	w, more := w.Next(t)
@@ -49,7 +50,7 @@ func (s *session) scanAll(cmd *command.Command, args [][]byte) (taken bool) {
 		s.answer(cmd, []byte("*2\r\n$1\r\n0\r\n*0\r\n"))
 		return true
 	}
-	p := &page{s: s, cmd: cmd, lane: s.lane(), walk: w, from: w.Position, count: 10}
+	p := &page{s: s, cmd: cmd, key: s.poolKey(), walk: w, from: w.Position, count: 10}
 	p.options = cloneArgs(args[2:])
 	for i := 0; i+1 < len(p.options); i += 2 {
 		if command.OptionIs(p.options[i], "count") {
@@ -69,7 +70,7 @@ func (s *session) scanAll(cmd *command.Command, args [][]byte) (taken bool) {
 type page struct {
 	s       *session
 	cmd     *command.Command
-	lane    lane // of the session when it asked; it may have selected another database since
+	key     poolKey // of the session when it asked; it may have selected another database since
 	walk    cursor.Keyspace
 	from    uint64
 	options [][]byte
@@ -106,7 +107,7 @@ func (p *page) ask(cursor uint64) {
 		}
 		return
 	}
-	b, err := srv.readyFor(p.lane, len(frame))
+	b, err := srv.readyFor(p.key, len(frame))
 	if err != nil {
 		l.complete(p.q, srv.appendError(nil, err))
 		return
@@ -166,123 +167,6 @@ func (p *page) answered(l *loop, q *request, reply []byte) {
 	l.complete(q, append(resp.AppendArray(out, p.keys), p.found...))
 }
 
-type walkOptions struct {
-	db      int
-	pattern string
-}
-
-// walkKeys calls visit with every key that is there all the time, some of them twice, until it
-// returns false.
-func (r *Router) walkKeys(ctx context.Context, o walkOptions, visit func(key string) bool) error {
-	clients := make(map[string]*resp.Client)
-	defer func() {
-		for _, client := range clients {
-			client.Close()
-		}
-	}()
-	t, err := r.quietTable(ctx)
-	if err != nil {
-		return err
-	}
-	w, more := cursor.Start(t).Next(t)
-	for more {
-		at := t.MasterOf(w.Group)
-		client := clients[at.Addr]
-		if client == nil {
-			if client, err = r.dialTool(ctx, at, o.db); err != nil {
-				return err
-			}
-			clients[at.Addr] = client
-		}
-		reply, err := client.Do(ctx, "SCAN", strconv.FormatUint(w.Position, 10), "MATCH", o.pattern, "COUNT", scanCount)
-		if err != nil {
-			return err
-		}
-		if t, err = r.quietTable(ctx); err != nil {
-			return err
-		}
-		for _, key := range reply.Array[1].Array {
-			slot := topology.SlotOf(key.Str)
-			if !fence.IsReserved(key.Str) && t.GroupOf(slot) == w.Group && w.Covers(t, slot) && !visit(string(key.Str)) {
-				return nil
-			}
-		}
-		if w.Position, _ = strconv.ParseUint(reply.Array[0].Text(), 10, 64); w.Position == 0 {
-			w.Group++
-		}
-		w, more = w.Next(t)
-	}
-	return nil
-}
-
-// quietTable returns the table once no slot is on its way and no group gets another master.
-func (r *Router) quietTable(ctx context.Context) (*routing.Table, error) {
-	for {
-		t := r.table.Load()
-		moving := len(t.Promoting) > 0
-		for _, h := range t.Holds {
-			moving = moving || format4Split(h.Slot)
-		}
-		if !moving {
-			return t, nil
-		}
-		select {
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		case <-time.After(tickInterval):
-		}
-	}
-}
-
-// randomTries is how many keys RANDOMKEY looks at, until it finds one that clients can see.
-const randomTries = 100
-
-// randomKey answers RANDOMKEY: a master by its share of the keys, and a key of it.
-func (s *session) randomKey(cmd *command.Command) {
-	r, db, protocol := s.l.r, s.db, s.protocol
-	s.inBackground(cmd, func(ctx context.Context) []byte {
-		t := r.table.Load()
-		var sizes []int64
-		var clients []*resp.Client
-		total := int64(0)
-		for _, index := range t.Owners {
-			client, err := r.dialTool(ctx, t.Targets[index], db)
-			var size, own resp.Reply
-			if err == nil {
-				defer client.Close()
-				size, err = client.Do(ctx, "DBSIZE")
-			}
-			if err == nil {
-				own, _ = client.Do(ctx, fence.CountPermanent()...)
-				size.Int = max(0, size.Int-own.Int)
-			}
-			if err != nil {
-				return resp.AppendError(nil, "ERR RANDOMKEY: "+err.Error())
-			}
-			clients, sizes = append(clients, client), append(sizes, size.Int)
-			total += size.Int
-		}
-		for range randomTries {
-			if total == 0 {
-				break
-			}
-			at, i := rand.Int64N(total), 0
-			for at >= sizes[i] {
-				at -= sizes[i]
-				i++
-			}
-			reply, err := clients[i].Do(ctx, "RANDOMKEY")
-			if err != nil {
-				return resp.AppendError(nil, "ERR RANDOMKEY: "+err.Error())
-			}
-			if key := reply.Str; !reply.IsNil() && !fence.IsReserved(key) && t.GroupOf(topology.SlotOf(key)) == t.Targets[t.Owners[i]].Group {
-				return resp.AppendBulk(nil, key)
-			}
-		}
-		return protocol.AppendAs(nil, resp.AppendNull(nil))
-	})
-}
-
 // scanKey sends HSCAN, SSCAN or ZSCAN to the master of its key.
 func (s *session) scanKey(cmd *command.Command, args [][]byte, slot int, srv *server) *request {
 	c, ok := cursor.ParseElement(args, srv.runID)
@@ -304,12 +188,12 @@ func (s *session) scanKey(cmd *command.Command, args [][]byte, slot int, srv *se
 // allKeys answers KEYS with a complete SCAN, so that no server blocks (COMMANDS S10). It leaves a quarter of the memory
 // budget to other clients, because it can't be evicted.
 func (s *session) allKeys(cmd *command.Command, args [][]byte) {
-	r, db, pattern := s.l.r, s.db, string(args[1])
+	r, reader, pattern := s.l.r, s.l.r.keyReader(s.db), string(args[1])
 	s.inBackground(cmd, func(ctx context.Context) []byte {
 		keys := cursor.NewKeySet()
 		reserved, refusal := int64(0), ""
 		defer func() { r.budget.used.Add(-reserved) }()
-		err := r.walkKeys(ctx, walkOptions{db: db, pattern: pattern}, func(key string) bool {
+		err := reader.Walk(ctx, pattern, func(key string) bool {
 			keys.Add(key)
 			switch more := keys.Memory() - reserved; {
 			case keys.Size() > maxKeysBytes:
@@ -333,3 +217,182 @@ func (s *session) allKeys(cmd *command.Command, args [][]byte) {
 }
 
 const maxKeysBytes = 64 << 20
+
+// randomKey handles RANDOMKEY.
+func (s *session) randomKey(cmd *command.Command) {
+	reader, protocol := s.l.r.keyReader(s.db), s.protocol
+	s.inBackground(cmd, func(ctx context.Context) []byte {
+		key, found, err := reader.Random(ctx)
+		switch {
+		case err != nil:
+			return resp.AppendError(nil, "ERR RANDOMKEY: "+err.Error())
+		case found:
+			return resp.AppendBulk(nil, key)
+		}
+		return protocol.AppendAs(nil, resp.AppendNull(nil))
+	})
+}
+
+func (r *Router) keyReader(db int) keyscan.Reader {
+	return keyscan.Reader{DB: db, Table: r.table.Load, Dial: r.dialTool, Stable: func(t *routing.Table) bool {
+		for _, h := range t.Holds {
+			if format4Split(h.Slot) {
+				return false
+			}
+		}
+		return len(t.Promoting) == 0
+	}}
+}
+
+// slotsInfo answers SLOTSINFO [start [count]] as a server of Codis does: pairs of slot and
+// number of keys, for the slots that have any. SLOTSINFO addr, as its proxies have it, is about
+// the slots of one master. Stock servers keep no index by
+// slot, so this walks the keys of the groups concerned, on a goroutine.
+func (s *session) slotsInfo(cmd *command.Command, args [][]byte) {
+	start, count, only := 0, topology.SlotCount, routing.AnyMaster
+	if len(args) == 2 && bytes.IndexByte(args[1], ':') >= 0 {
+		if only = s.l.table.MasterAt(string(args[1])); only == routing.AnyMaster {
+			s.answer(cmd, resp.AppendError(nil, fmt.Sprintf("ERR backend server '%.100s' not found: CODIS.GROUPS lists the masters", args[1])))
+			return
+		}
+		args = args[:1]
+	}
+	for i, into := range []*int{&start, &count} {
+		if len(args) <= i+1 {
+			break
+		}
+		n, err := strconv.Atoi(string(args[i+1]))
+		if err != nil || n < 0 || i == 0 && n >= topology.SlotCount {
+			s.answer(cmd, []byte(badSlotText))
+			return
+		}
+		*into = n
+	}
+	if len(args) > 3 {
+		s.answer(cmd, []byte(syntaxText))
+		return
+	}
+	end := start + min(count, topology.SlotCount-start)
+	reader := s.l.r.keyReader(s.db)
+	s.inBackground(cmd, func(ctx context.Context) []byte {
+		counts, err := reader.CountBySlot(ctx, only, start, end)
+		if err != nil {
+			return resp.AppendError(nil, "ERR SLOTSINFO: "+err.Error())
+		}
+		var b []byte
+		rows := 0
+		for slot, n := range counts {
+			if n > 0 {
+				rows++
+				b = resp.AppendArray(b, 2)
+				b = resp.AppendInt(b, int64(slot))
+				b = resp.AppendInt(b, n)
+			}
+		}
+		return append(resp.AppendArray(nil, rows), b...)
+	})
+}
+
+// slotsMapping answers SLOTSMAPPING [slot] as a proxy of Codis does. A slot's row has its number, its master, where it is
+// migrated from, which is always empty since a slot stays with its master until all keys have moved, and lists of the
+// replicas that are read from, or null.
+func (s *session) slotsMapping(cmd *command.Command, args [][]byte) {
+	t := s.l.table
+	row := func(b []byte, slot int) []byte {
+		master, replicas := "", []int(nil)
+		if owner := t.Owner(slot); owner != nil {
+			master = t.Targets[owner.Master].Addr
+			if t.ReadFrom != routing.ReadMaster {
+				replicas = owner.Replicas
+			}
+		}
+		b = resp.AppendBulkString(resp.AppendArray(b, 4), strconv.Itoa(slot))
+		b = resp.AppendBulkString(resp.AppendBulkString(b, master), "")
+		if len(replicas) == 0 {
+			return append(b, s.nullArray()...)
+		}
+		b = resp.AppendArray(resp.AppendArray(b, 1), len(replicas))
+		for _, index := range replicas {
+			b = resp.AppendBulkString(b, t.Targets[index].Addr)
+		}
+		return b
+	}
+	switch len(args) {
+	case 1:
+		b := resp.AppendArray(nil, topology.SlotCount)
+		for slot := range topology.SlotCount {
+			b = row(b, slot)
+		}
+		s.answer(cmd, b)
+	case 2:
+		slot, err := strconv.Atoi(string(args[1]))
+		if err != nil || slot < 0 || slot >= topology.SlotCount {
+			s.answer(cmd, []byte(badSlotText))
+			return
+		}
+		s.answer(cmd, row(nil, slot))
+	default:
+		s.answer(cmd, cmd.AppendArityError(nil))
+	}
+}
+
+// countServed answers DBSIZE while servers have keys of slots that they do not serve. These
+// have to be told apart one by one.
+func (s *session) countServed(cmd *command.Command) {
+	reader := s.l.r.keyReader(s.db)
+	s.inBackground(cmd, func(ctx context.Context) []byte {
+		n, err := reader.Count(ctx)
+		if err != nil {
+			return resp.AppendError(nil, "ERR DBSIZE: "+err.Error())
+		}
+		return resp.AppendInt(nil, n)
+	})
+}
+
+// slotsScan answers SLOTSSCAN slot cursor [COUNT n] as Codis does: the next cursor and
+// keys of that slot. A call may return no key before the end, as SCAN with MATCH does. If
+// another group serves the slot meanwhile, that is read from its beginning. So every key that
+// exists during the whole scan is returned, some of them twice.
+func (s *session) slotsScan(cmd *command.Command, args [][]byte) {
+	slot, err := strconv.Atoi(string(args[1]))
+	if err != nil || slot < 0 || slot >= topology.SlotCount {
+		s.answer(cmd, []byte(badSlotText))
+		return
+	}
+	cursor, err := strconv.ParseUint(string(args[2]), 10, 64)
+	if err != nil {
+		s.answer(cmd, []byte("-ERR invalid cursor\r\n"))
+		return
+	}
+	count := "10"
+	switch {
+	case len(args) == 5 && command.OptionIs(args[3], "COUNT"):
+		count = string(args[4])
+		if n, err := strconv.Atoi(count); err != nil || n < 1 {
+			s.answer(cmd, []byte(notIntText))
+			return
+		}
+	case len(args) != 3:
+		s.answer(cmd, []byte(syntaxText))
+		return
+	}
+	t, reader := s.l.table, s.l.r.keyReader(s.db)
+	owner := t.Owner(slot)
+	if owner == nil {
+		s.fail(cmd, s.l.noOwner(slot))
+		return
+	}
+	s.inBackground(cmd, func(ctx context.Context) []byte {
+		next, keys, err := reader.ScanSlot(ctx, t, owner, keyscan.SlotCursor{Slot: slot, At: cursor, Count: count})
+		if err != nil {
+			return resp.AppendError(nil, "ERR SLOTSSCAN: "+err.Error())
+		}
+		b := resp.AppendArray(nil, 2)
+		b = resp.AppendBulkString(b, strconv.FormatUint(next, 10))
+		b = resp.AppendArray(b, len(keys))
+		for _, key := range keys {
+			b = resp.AppendBulkString(b, key)
+		}
+		return b
+	})
+}

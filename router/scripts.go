@@ -1,47 +1,172 @@
 package router
 
 import (
+	"context"
+	"crypto/sha1"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+
 	"codis/router/command"
 	"codis/router/internal/routing"
+	"codis/router/internal/scripts"
 	"codis/router/resp"
 )
 
-// offerScript loads a script into the server of a connection, in front of the request that
+// scriptLoader makes sure that a server has a script before a loop's client runs it there.
+type scriptLoader struct {
+	l         *loop
+	evaluated scripts.Seen
+	sha       []byte // of the request being dispatched
+}
+
+// ensureLoaded loads a script into the server of a connection, in front of the request that
 // uses it, if the server may lack it and this node knows it.
-func (l *loop) offerScript(b *backend, sha []byte) {
-	if b.scripts.Has(&l.r.scripts, sha) {
+func (sl *scriptLoader) ensureLoaded(b *backend, sha []byte) {
+	if b.scripts.Has(&sl.l.r.scripts, sha) {
 		return
 	}
-	if text := l.r.scripts.Text(string(sha)); text != nil {
-		b.scripts.Add(&l.r.scripts, string(sha))
-		b.sendOwn(string(resp.AppendCommandStrings(nil, "SCRIPT", "LOAD", string(text))))
+	if text := sl.l.r.scripts.Text(string(sha)); text != nil {
+		b.scripts.Add(&sl.l.r.scripts, string(sha))
+		b.sendInternal(string(resp.AppendCommandStrings(nil, "SCRIPT", "LOAD", string(text))))
 	}
 }
 
-// shareScript remembers the script of a SCRIPT LOAD, or has all nodes forget theirs for a SCRIPT
+// share remembers the script of a SCRIPT LOAD, or has all nodes forget theirs for a SCRIPT
 // FLUSH. It also sends the command to the replicas, so that one that is promoted has the
 // scripts of its master. Nobody waits for the replicas' replies. It returns false if the session
 // has to wait for the other nodes first.
-func (s *session) shareScript(cmd *command.Command, args [][]byte, frame []byte) (ready bool) {
+func (sl *scriptLoader) share(s *session, cmd *command.Command, args [][]byte, frame []byte) (ready bool) {
 	switch cmd.Name {
 	case "script|load":
-		s.l.r.scripts.AddLoaded(args[2])
+		sl.l.r.scripts.AddLoaded(args[2])
 	case "script|flush":
-		if !s.haveAsked(questionForget) {
-			s.askNodes(func([]byte) bool { return false }, func() { s.goOn(questionForget) }, questionForget)
+		if sl.l.r.cfg.AskNodes != nil && !s.hasDone(questionForget) {
+			sl.askNodes(func([]byte) bool { return false }, s.awaitStep(questionForget), questionForget)
 			return false
 		}
-		s.l.r.scripts.Flush()
+		sl.l.r.scripts.Flush()
 	default:
 		return true
 	}
-	for _, srv := range s.l.servers {
+	for _, srv := range sl.l.servers {
 		if srv.role != routing.RoleReplica {
 			continue
 		}
 		if b, err := srv.ready(0); err == nil { // else it gets the scripts when a connection is made
-			b.sendOwn(string(frame))
+			b.sendInternal(string(frame))
 		}
 	}
 	return true
+}
+
+// askNodes asks the other nodes, while the session waits. use takes each answer on a goroutine,
+// until it returns true. then runs in the loop, and has to lead to retryAfter.
+func (sl *scriptLoader) askNodes(use func(answer []byte) (enough bool), then func(), question ...string) {
+	l := sl.l
+	l.r.spawn(func(ctx context.Context) {
+		ctx, cancel := context.WithTimeout(ctx, questionTimeout)
+		defer cancel()
+		for answer := range l.r.cfg.AskNodes(ctx, question...) {
+			if use(answer) {
+				break
+			}
+		}
+		l.post(then)
+	})
+}
+
+// find says whether a request for a script may be sent to srv. If neither this node nor the
+// server may know it, the other nodes are asked first: once it has answered NOSCRIPT, the session's
+// next requests have run, and inside EXEC those beside it (COMMANDS N1, N2).
+func (sl *scriptLoader) find(s *session, srv *server, cmd *command.Command, sha []byte) (found bool) {
+	l := sl.l
+	if len(sha) != 2*sha1.Size {
+		return true // the server will say so
+	}
+	name := strings.ToLower(string(sha))
+	b, err := s.connection(srv, cmd)
+	if err != nil || b.scripts.Has(&l.r.scripts, sha) || l.r.scripts.Text(name) != nil || l.r.cfg.AskNodes == nil || s.hasDone(name) {
+		return true
+	}
+	learn := func(text []byte) bool {
+		if scripts.SHA(text) != name {
+			return false
+		}
+		l.r.scripts.AddEvaluated(text)
+		return true
+	}
+	resume := s.awaitStep(name)
+	sl.askNodes(learn, func() {
+		if l.r.scripts.Text(name) != nil || b.state == backendClosed {
+			resume()
+			return
+		}
+		// The server may still have it from a node that has left.
+		b.request(resp.AppendCommandStrings(nil, "SCRIPT", "EXISTS", name), func(reply []byte) {
+			if string(reply) == "*1\r\n:1\r\n" {
+				b.scripts.Add(&l.r.scripts, name)
+			}
+			resume()
+		})
+	}, questionScript, name)
+	return false
+}
+
+// kill answers SCRIPT KILL and FUNCTION KILL: all servers are asked, since a client does
+// not know where its script runs. A server that runs one refuses what makes a shared connection,
+// and the script's own connection is blocked, so each is asked over a new one.
+func (sl *scriptLoader) kill(s *session, cmd *command.Command, args [][]byte) {
+	r, words := sl.l.r, []string{string(args[0]), string(args[1])}
+	s.inBackground(cmd, func(ctx context.Context) []byte {
+		t := r.table.Load()
+		replies := make([]string, len(t.Targets))
+		var wg sync.WaitGroup
+		for i, at := range t.Targets {
+			wg.Go(func() { replies[i] = killAt(ctx, at, t.Limits, words) })
+		}
+		wg.Wait()
+		slices.SortStableFunc(replies, func(a, b string) int { return killRank(a) - killRank(b) })
+		switch {
+		case len(replies) == 0:
+			return resp.AppendError(nil, errNoTable.Error())
+		case replies[0] == "":
+			return []byte(okText)
+		}
+		return resp.AppendError(nil, replies[0])
+	})
+}
+
+// killAt returns the server's error, "" if it has killed a script.
+func killAt(ctx context.Context, at routing.Target, limits routing.Limits, words []string) string {
+	client, err := resp.Dial(ctx, resp.ClientOptions{
+		Addr: at.Addr, User: at.User, Password: at.Password, TLS: at.TLS, DialTimeout: limits.DialTimeout, Timeout: limits.BackendTimeout,
+	})
+	if err != nil {
+		return "ERR " + err.Error()
+	}
+	defer client.Close()
+	_, err = client.Do(ctx, words...)
+	var refusal *resp.ServerError
+	switch {
+	case err == nil:
+		return ""
+	case errors.As(err, &refusal):
+		return refusal.Text
+	}
+	return "ERR " + err.Error()
+}
+
+// killRank orders the answers of the servers: the first one is for the client.
+func killRank(answer string) int {
+	switch code, _, _ := strings.Cut(answer, " "); code {
+	case "UNKILLABLE":
+		return 0
+	case "":
+		return 1
+	case "NOTBUSY":
+		return 3
+	}
+	return 2
 }

@@ -3,9 +3,10 @@ package router
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
+	"time"
 
-	"codis/router/command"
 	"codis/router/internal/routing"
 	"codis/router/internal/stats"
 	"codis/router/resp"
@@ -19,8 +20,8 @@ type server struct {
 	// conns are the shared connections, one per lane; durables take writes that
 	// wait for replicas.
 	conns, durables []*backend
-	// privates are those that one session at a time has, see private.
-	privates []*backend
+	// dedicated are those that one session at a time has, see private.
+	dedicated []*backend
 	// larges are the connections for large requests, see readyLarge.
 	larges []*backend
 	// failures counts the failed attempts to connect in a row, retryAt is the time of the
@@ -30,7 +31,7 @@ type server struct {
 	lastErr  error
 	// lostSince is when the master was lost that requests wait for; 0 if none do.
 	lostSince int64
-	seeking   bool // a PING to it is under way
+	probing   bool // a PING to it is under way
 	// runID is the server's run ID as of the last connection.
 	runID string
 	// stamp and part are scratch of the command that is being split. part is the index of
@@ -53,7 +54,7 @@ type server struct {
 
 // connect returns the connection for a lane, and opens one when there is none. conns
 // is s.conns or s.durables.
-func (s *server) connect(conns *[]*backend, at lane) (*backend, error) {
+func (s *server) connect(conns *[]*backend, at poolKey) (*backend, error) {
 	for int(at) >= len(*conns) {
 		*conns = append(*conns, nil)
 	}
@@ -68,14 +69,14 @@ func (s *server) connect(conns *[]*backend, at lane) (*backend, error) {
 }
 
 // newConn starts to make a connection.
-func (s *server) newConn(at lane) (*backend, error) {
+func (s *server) newConn(at poolKey) (*backend, error) {
 	if s.role == routing.RoleAbandoned {
 		return nil, errBackendAbandoned
 	}
 	if s.lastErr != nil && s.l.now < s.retryAt {
 		return nil, s.lastErr
 	}
-	b := &backend{l: s.l, srv: s, lane: at, lapses: s.l.lapses}
+	b := &backend{l: s.l, srv: s, key: at, lapses: s.l.lapses}
 	s.stats.Dials++
 	s.l.r.spawn(b.dial)
 	return b, nil
@@ -83,7 +84,7 @@ func (s *server) newConn(at lane) (*backend, error) {
 
 // ready returns the connection for a lane, or an error when it can't take a request
 // now.
-func (s *server) ready(at lane) (*backend, error) {
+func (s *server) ready(at poolKey) (*backend, error) {
 	b, err := s.connect(&s.conns, at)
 	if err == nil && b.busy() {
 		err = errBackendBusy
@@ -102,7 +103,7 @@ func (s *server) backOff(err error) {
 // allConns returns the connections that the server has now; some may be opening.
 func (s *server) allConns() []*backend {
 	var all []*backend
-	for _, conns := range [][]*backend{s.conns, s.durables, s.privates, s.larges} {
+	for _, conns := range [][]*backend{s.conns, s.durables, s.dedicated, s.larges} {
 		for _, b := range conns {
 			if b != nil {
 				all = append(all, b)
@@ -126,7 +127,7 @@ func (s *server) appendError(dst []byte, err error) []byte {
 func (s *server) closeIdle() {
 	for _, b := range s.allConns() {
 		if b.fifo.len() == 0 && b.state == backendReady {
-			b.giveUp(errBackendClosed)
+			b.abort(errBackendClosed)
 		}
 	}
 }
@@ -169,18 +170,18 @@ func (s *server) abandon(was routing.Role) {
 	if was == routing.RoleMaster {
 		s.countUnsettled(-1)
 	}
-	s.breakOff()
+	s.abortAll()
 	s.l.doubtWrites(setOf(s.Group))
 	s.failures, s.lastErr = 0, nil // the next master may have the same address
 }
 
-// breakOff answers all requests that wait at the server with an error.
-func (s *server) breakOff() {
+// abortAll answers all requests that wait at the server with an error.
+func (s *server) abortAll() {
 	for _, b := range s.allConns() {
 		if b.state == backendReady {
-			b.giveUp(errBackendReplaced)
+			b.abort(errBackendReplaced)
 		} else {
-			b.giveUp(errBackendAbandoned)
+			b.abort(errBackendAbandoned)
 		}
 	}
 }
@@ -227,18 +228,6 @@ func (s *server) successor() *server {
 	return nil
 }
 
-// onPromotion is called before a command that concerns whole groups. While a group gets
-// another master, the command waits as requests for slots on hold do. free says that
-// there is nothing to wait for. If there is, answered says whether the command got an
-// error instead of waiting.
-func (s *session) onPromotion(cmd *command.Command) (free, answered bool) {
-	promoting := s.l.table.Promoting
-	if len(promoting) == 0 {
-		return true, false
-	}
-	return false, s.waitHeld(cmd, s.l.promotingSince[promoting[0]], fmt.Sprintf("group %d is in a failover or switchover", promoting[0]))
-}
-
 // adoptPromotions notes when this loop first saw each change of master that a new table has
 // under way.
 func (l *loop) adoptPromotions(t *routing.Table) {
@@ -255,64 +244,38 @@ func (l *loop) adoptPromotions(t *routing.Table) {
 	l.promotingSince = since
 }
 
-// errBackendUnrecorded is returned to requests for a master that is another process
-// than the table says.
-var errBackendUnrecorded = errors.New("the server has restarted and may have lost data, so it is unavailable until the leader has verified it, see CODIS.GROUPS; nothing was sent")
+// dedicatedIdle is how long an unused dedicated connection stays open.
+const dedicatedIdle = 30 * time.Second
 
-// recorded says whether the process at the other end of a connection may be used: it is
-// the one that the table records as the group's master. A master that has restarted may
-// have lost data, and must not be used before the leader has checked it (SAFETY F4). If
-// all is well, the leader records the new run ID within a second or so. Until then
-// requests wait in the connection's queue. Nothing is checked when the table has no run
-// ID, or when there is no lease, since then there is no leader to wait for.
-func (b *backend) recorded() bool {
-	want := b.srv.recordedID
-	return want == "" || want == b.runID || b.srv.role != routing.RoleMaster || !b.l.leased()
-}
+// errNoDedicated is returned when all private connections to a server are in use.
+var errNoDedicated = errors.New("all dedicated connections are in use (private-connections)")
 
-// awaitRecord makes an opened connection wait until the table records the run ID of its
-// server. If an earlier wait for the same process has failed, it gives up at once.
-func (b *backend) awaitRecord() {
-	b.state, b.opening = backendUnrecorded, b.l.now
-	if b.srv.refused == b.runID {
-		b.refuse()
-	}
-}
-
-// refuse gives up a connection to a process that the table did not record in time.
-func (b *backend) refuse() {
-	b.srv.refused = b.runID
-	b.srv.backOff(errBackendUnrecorded)
-	b.giveUp(errBackendUnrecorded)
-}
-
-// recheckRecords closes the connections that were opened, while there was no lease, to
-// processes that the table does not record.
-func (l *loop) recheckRecords() {
-	for _, s := range l.servers {
-		for _, b := range s.allConns() {
-			if b.state == backendReady && !b.recorded() {
-				b.giveUp(errBackendClosed)
-			}
+// acquireDedicated returns a private connection for the session.
+func (s *server) acquireDedicated(owner *session) (*backend, error) {
+	at := owner.poolKey()
+	for _, b := range s.dedicated {
+		if b.owner == nil && b.key == at {
+			b.owner = owner
+			return b, nil
 		}
 	}
+	if len(s.dedicated) >= s.l.table.Limits.DedicatedConns {
+		unused := slices.IndexFunc(s.dedicated, func(b *backend) bool { return b.owner == nil && b.fifo.len() == 0 })
+		if unused < 0 {
+			return nil, errNoDedicated
+		}
+		s.dedicated[unused].abort(errBackendClosed) // it has another lane
+	}
+	b, err := s.newConn(at)
+	if err != nil {
+		return nil, err
+	}
+	b.owner, b.dedicated = owner, true
+	s.dedicated = append(s.dedicated, b)
+	return b, nil
 }
 
-// adoptRecords takes the run IDs of a new table, and starts to use the connections that
-// waited for them.
-func (l *loop) adoptRecords(t *routing.Table) {
-	for i, s := range l.servers {
-		if s.recordedID != "" && s.recordedID != t.RunIDs[i] && s.role == routing.RoleMaster { // it has restarted
-			l.doubtWrites(setOf(s.Group))
-		}
-		s.recordedID, s.health = t.RunIDs[i], t.Health[i]
-		for _, b := range s.allConns() {
-			if b.state == backendUnrecorded && b.recorded() {
-				b.begin()
-			}
-		}
-		if s.lastErr == errBackendUnrecorded && (s.recordedID == s.refused || s.role != routing.RoleMaster) {
-			s.failures, s.lastErr = 0, nil
-		}
-	}
+// removeDedicated forgets a private connection that has ended.
+func (s *server) removeDedicated(b *backend) {
+	s.dedicated = slices.DeleteFunc(s.dedicated, func(other *backend) bool { return other == b })
 }

@@ -116,15 +116,15 @@ type session struct {
 	shelved int
 	// joining is the size of the replies to parts of its split commands, sent that of its requests in flight.
 	joining, sent int
-	// charged is its contribution to account.state. It includes subBytes for subscriptions.
-	charged, subBytes int
+	// charged is its contribution to account.state.
+	charged int
 
 	sessionState
 	// waitsSince is when the request at the head of its input, which could not be taken yet, was first found to have to
 	// wait, in the loop's time; 0 when nothing waits.
 	waitsSince int64
-	// asked are the questions that the other nodes have been asked for that request.
-	asked []string
+	// stepsDone are the questions that the other nodes have been asked for that request.
+	stepsDone []string
 	// blocked is what its last request waits for, nil for nothing.
 	blocked *blocked
 	// wrote are the groups that it has written to, for WAIT. doubted are those of them that
@@ -135,8 +135,7 @@ type session struct {
 	// operators. limited says that each command must be checked, because the client has not
 	// authenticated, the session is reserved or subscribed, or it came in at a special port.
 	reserved, limited bool
-	entrance          entrance
-	redirects
+	discovery         discovery
 
 	name, libName, libVersion string
 	addr, localAddr           string
@@ -148,20 +147,16 @@ type session struct {
 // makes it as new.
 type sessionState struct {
 	user     user
-	who      *acl.User // nil for those who have their passwords from the node's flags
+	account  *acl.User // nil for those who have their passwords from the node's flags
 	db       int
 	protocol resp.Protocol
 	readFrom routing.ReadFrom
 	reply    replyMode
 	noEvict  bool
-	// tx is the transaction that is being queued, watch what it depends on; nil for none.
-	tx    *transaction
-	watch *watch
+	txn      txState
 	// tracking is set while it is told of changes of what it has read.
 	tracking *tracking
-	// subs are what it subscribes to, subsOf counts them by kind.
-	subs   map[subscription]struct{}
-	subsOf [numSubscriptionKinds]int
+	subs     subscriptions
 }
 
 // user is who the client has authenticated as.
@@ -197,8 +192,8 @@ func (s *session) Room() (space []byte, more bool) {
 	return buffer.Room(s.in, s.inPos+s.need()-len(s.in)), false
 }
 
-// giveBack frees the input buffer, from which so many bytes were used.
-func (s *session) giveBack(used int) {
+// releaseInput frees the input buffer, from which so many bytes were used.
+func (s *session) releaseInput(used int) {
 	s.l.pool.Put(s.in)
 	s.in, s.inPos, s.expected = nil, 0, buffer.Expect(used)
 }
@@ -224,7 +219,7 @@ func (s *session) Readable(data []byte) {
 		switch rest := data[used:]; {
 		case len(rest) == 0 || s.pause&pauseClosing != 0:
 			if s.in != nil {
-				s.giveBack(used)
+				s.releaseInput(used)
 			}
 		case len(rest) < cap(s.in)/buffer.AheadFactor: // it must not keep so much
 			large := s.in
@@ -238,7 +233,7 @@ func (s *session) Readable(data []byte) {
 	var ok bool
 	if s.in, ok = s.l.reserve(s.in, len(data), s.inPos+s.need(), s); !ok {
 		s.refuseMemory(max(len(s.in), s.need()))
-		s.giveBack(0)
+		s.releaseInput(0)
 		return
 	}
 	s.in = s.l.pool.Gather(s.in, data, s.inPos+s.need())
@@ -279,10 +274,10 @@ func (s *session) resume() {
 	s.inPos += used
 	switch {
 	case s.in == nil || s.inPos == len(s.in) || s.pause&pauseClosing != 0:
-		s.giveBack(s.inPos)
+		s.releaseInput(s.inPos)
 	case cap(s.in) > buffer.MaxPooled && max(len(s.in)-s.inPos, s.need()) < cap(s.in)/buffer.AheadFactor:
 		rest := s.l.pool.Append(nil, s.in[s.inPos:])
-		s.giveBack(0)
+		s.releaseInput(0)
 		s.in = rest
 	case s.inPos > len(s.in)/2:
 		s.in = s.in[:copy(s.in, s.in[s.inPos:])]
@@ -339,7 +334,7 @@ func (s *session) consume(buf []byte) (used int) {
 		if l.sampler.Wait--; l.sampler.Wait <= 0 {
 			l.sampler.Sample(l.now, args)
 		}
-		if (n > buffer.ReadAlone || s.tx != nil) && !s.admit(args, n) {
+		if (n > buffer.ReadAlone || s.txn.active()) && !s.admit(args, n) {
 			break
 		}
 		var taken bool
@@ -349,10 +344,10 @@ func (s *session) consume(buf []byte) (used int) {
 			}
 		} else {
 			if n > poll.ReadSize && n == len(buf) && s.in != nil && &frame[0] == &s.in[:1][0] {
-				l.giver = s
+				l.inputOwner = s
 			}
 			taken = s.dispatch(args, frame)
-			l.giver = nil
+			l.inputOwner = nil
 		}
 		if !taken {
 			used -= n // it is dispatched again when the session goes on
@@ -366,10 +361,10 @@ func (s *session) consume(buf []byte) (used int) {
 		}
 		if s.waitsSince != 0 {
 			l.stats.Waits.Observe(l.now - s.waitsSince)
-			s.waitsSince, s.asked = 0, nil
+			s.waitsSince, s.stepsDone = 0, nil
 		}
-		if s.tracking != nil {
-			s.endException()
+		if s.tracking != nil && !s.txn.active() {
+			s.tracking.endRequest(s.lastCommand)
 		}
 		switch s.reply {
 		case replySkip:
@@ -413,7 +408,7 @@ func (s *session) sendWindow() int { return min(windowBytes, s.l.queueLimit()/8)
 func (s *session) overQueryLimit() bool {
 	waiting := int64(len(s.in) - s.inPos)
 	if waiting > s.l.table.Limits.QueryBuffer {
-		s.l.complain("client closed: query buffer limit reached", "client", s.addr, "bytes", waiting)
+		s.l.warn("client closed: query buffer limit reached", "client", s.addr, "bytes", waiting)
 		return true
 	}
 	return false
@@ -469,12 +464,6 @@ func (s *session) pop() {
 	if s.pause&pausePipeline != 0 && s.pending <= s.window()/2 && s.sent <= s.sendWindow() {
 		s.unpause(pausePipeline)
 	}
-}
-
-// awaitReplies makes the next request wait until all earlier ones are answered.
-func (s *session) awaitReplies() (taken bool) {
-	s.pause |= pauseReplies
-	return false
 }
 
 // unpause removes one reason to wait. If none is left, the session goes on at the end of

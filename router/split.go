@@ -7,8 +7,34 @@ import (
 	"codis/router/internal/buffer"
 	"codis/router/internal/merge"
 	"codis/router/internal/routing"
-	"codis/router/resp"
 )
+
+// splitter sends a loop's multi-key and broadcast commands to several servers, and joins the replies.
+type splitter struct {
+	l         *loop
+	freeJoins *join
+
+	// Scratch space of the command being split, which stamp identifies.
+	stamp        uint64
+	pieces       []piece
+	order, slots []uint16
+	picked       map[int]picked // by group
+}
+
+// picked is the server of a group that one split command reads from. It is valid while
+// stamp is that of the loop.
+type picked struct {
+	stamp  uint64
+	server int
+}
+
+// trim frees scratch space that a huge command has left.
+func (sp *splitter) trim() {
+	clear(sp.picked)
+	if max(cap(sp.order), cap(sp.slots)) > maxKeptOrder {
+		sp.order, sp.slots = nil, nil
+	}
+}
 
 // join collects the replies to a split command in pool buffers. It belongs to the client's request, and is reused.
 type join struct {
@@ -20,12 +46,12 @@ type join struct {
 	dropped bool
 }
 
-func (l *loop) newJoin(kind command.Join) *join {
-	j := l.freeJoins
+func (sp *splitter) newJoin(kind command.Join) *join {
+	j := sp.freeJoins
 	if j == nil {
 		j = new(join)
 	} else {
-		l.freeJoins = j.next
+		sp.freeJoins = j.next
 		j.next = nil
 	}
 	j.Kind = kind
@@ -35,16 +61,16 @@ func (l *loop) newJoin(kind command.Join) *join {
 // maxKeptOrder bounds what a join on the free list keeps of a huge MGET.
 const maxKeptOrder = 4096
 
-func (l *loop) dropReplies(j *join) {
+func (sp *splitter) dropReplies(j *join) {
 	for _, reply := range j.Replies {
-		l.pool.Put(reply)
+		sp.l.pool.Put(reply)
 	}
 	clear(j.Replies)
 	j.dropped = true
 }
 
-func (l *loop) freeJoin(j *join) {
-	l.dropReplies(j)
+func (sp *splitter) freeJoin(j *join) {
+	sp.dropReplies(j)
 	j.dropped, j.held = false, 0
 	j.Replies = j.Replies[:0]
 	j.Order = j.Order[:0]
@@ -52,8 +78,8 @@ func (l *loop) freeJoin(j *join) {
 	if cap(j.Order) > maxKeptOrder {
 		j.Order = nil
 	}
-	j.next = l.freeJoins
-	l.freeJoins = j
+	j.next = sp.freeJoins
+	sp.freeJoins = j
 }
 
 // bulkOverhead is the most that encoding adds to an argument.
@@ -70,11 +96,11 @@ type piece struct {
 // split divides a command with keys in several slots over their groups' servers: one
 // sub-command per backend. The replies are joined in the order of the keys. A command
 // whose keys all live on one server goes there as it is.
-func (s *session) split(cmd *command.Command, args [][]byte, frame []byte) (taken bool) {
-	l := s.l
-	l.stamp++
-	pieces, order := l.pieces[:0], l.order[:0]
-	defer func() { l.pieces, l.order = pieces[:0], order[:0] }()
+func (sp *splitter) split(s *session, cmd *command.Command, args [][]byte, frame []byte) (taken bool) {
+	l := sp.l
+	sp.stamp++
+	pieces, order := sp.pieces[:0], sp.order[:0]
+	defer func() { sp.pieces, sp.order = pieces[:0], order[:0] }()
 
 	if (len(args)-1)%cmd.Step != 0 { // MSET with a key that has no value
 		s.answer(cmd, cmd.AppendArityError(nil))
@@ -82,7 +108,7 @@ func (s *session) split(cmd *command.Command, args [][]byte, frame []byte) (take
 	}
 	if len(l.holds) > 0 {
 		for i := cmd.First; i < len(args); i += cmd.Step {
-			if free, answered := s.free(cmd, topology.SlotOf(args[i])); !free {
+			if free, answered := s.awaitSlot(cmd, topology.SlotOf(args[i])); !free {
 				return answered
 			}
 		}
@@ -91,10 +117,10 @@ func (s *session) split(cmd *command.Command, args [][]byte, frame []byte) (take
 	if hot {
 		defer l.hot.resetValues()
 	}
-	slots := l.slots[:0]
+	slots := sp.slots[:0]
 	for i := cmd.First; i < len(args); i += cmd.Step {
 		slot := topology.SlotOf(args[i])
-		srv, err := s.serverOf(cmd, slot, args[i])
+		srv, err := sp.serverOf(s, cmd, slot, args[i])
 		if err != nil {
 			s.fail(cmd, err)
 			return true
@@ -105,21 +131,21 @@ func (s *session) split(cmd *command.Command, args [][]byte, frame []byte) (take
 				pieces = append(pieces, piece{})
 			}
 			slots, order = append(slots, uint16(slot)), append(order, uint16(kept))
-			l.slots = slots[:0]
+			sp.slots = slots[:0]
 			continue
 		}
-		if s.awaits(srv) {
+		if s.awaitsMaster(srv) {
 			return false
 		}
 		slots = append(slots, uint16(slot))
-		l.slots = slots[:0]
-		if srv.stamp != l.stamp {
+		sp.slots = slots[:0]
+		if srv.stamp != sp.stamp {
 			b, err := s.connection(srv, cmd)
 			if err != nil {
-				s.unserved(cmd, srv, err)
+				s.failAt(cmd, srv, err)
 				return true
 			}
-			srv.stamp, srv.part = l.stamp, len(pieces)
+			srv.stamp, srv.part = sp.stamp, len(pieces)
 			pieces = append(pieces, piece{b: b})
 		}
 		pieces[srv.part].keys++
@@ -139,43 +165,42 @@ func (s *session) split(cmd *command.Command, args [][]byte, frame []byte) (take
 		l.hot.fillMisses(s, q)
 		l.enterAll(q, slots)
 		pieces[0].b.send(q, frame)
-		s.followPart(q, pieces[0].b, cmd, args, func(int) bool { return true })
+		l.tracker.trackPart(s, q, pieces[0].b, cmd, args, func(int) bool { return true })
 		return true
 	}
-	s.sendPieces(cmd, args, pieces, order, slots)
+	sp.sendPieces(s, cmd, args, pieces, order, slots)
 	return true
 }
 
 // serverOf returns the server for one key of a split command whose slots are free.
-func (s *session) serverOf(cmd *command.Command, slot int, key []byte) (*server, error) {
-	l := s.l
+func (sp *splitter) serverOf(s *session, cmd *command.Command, slot int, key []byte) (*server, error) {
 	if fence.IsReserved(key) {
 		return nil, errReserved
 	}
-	if r := l.table.Slots[slot]; r != nil {
-		return l.servers[s.pickOnce(r, cmd)], nil
+	if r := sp.l.table.Slots[slot]; r != nil {
+		return sp.l.servers[sp.pickOnce(s, r, cmd)], nil
 	}
-	return nil, l.noOwner(slot)
+	return nil, sp.l.noOwner(slot)
 }
 
 // pickOnce is pick, but all keys of one group and one command go to one server:
 // the first choice stands until the stamp changes.
-func (s *session) pickOnce(r *routing.Route, cmd *command.Command) int {
-	if s.readFrom == routing.ReadDefault && s.l.table.ReadFrom == routing.ReadMaster || s.readFrom == routing.ReadMaster {
+func (sp *splitter) pickOnce(s *session, r *routing.Route, cmd *command.Command) int {
+	if s.readFrom == routing.ReadDefault && sp.l.table.ReadFrom == routing.ReadMaster || s.readFrom == routing.ReadMaster {
 		return r.Master
 	}
-	if r := s.l.picked[r.Group]; r.stamp == s.l.stamp {
+	if r := sp.picked[r.Group]; r.stamp == sp.stamp {
 		return r.server
 	}
 	server := s.pick(r, cmd)
-	s.l.picked[r.Group] = picked{stamp: s.l.stamp, server: server}
+	sp.picked[r.Group] = picked{stamp: sp.stamp, server: server}
 	return server
 }
 
 // sendPieces writes the sub-commands straight into the backends' buffers.
-func (s *session) sendPieces(cmd *command.Command, args [][]byte, pieces []piece, order, slots []uint16) {
-	l := s.l
-	q := s.newJoined(cmd, len(pieces))
+func (sp *splitter) sendPieces(s *session, cmd *command.Command, args [][]byte, pieces []piece, order, slots []uint16) {
+	l := sp.l
+	q := sp.newJoined(s, cmd, len(pieces))
 	l.enterAll(q, slots)
 	q.join.Order = append(q.join.Order, order...)
 	l.hot.fillMisses(s, q)
@@ -186,13 +211,9 @@ func (s *session) sendPieces(cmd *command.Command, args [][]byte, pieces []piece
 			q.join.waiting--
 			continue
 		}
-		part := l.newPart(q, i)
-		b.fifo.push(part)
-		s.followPart(part, b, cmd, args, func(k int) bool { return int(order[k]) == i })
-		b.out = l.pool.Grow(b.out, 64+len(args[0])+pieces[i].size)
-		b.out = resp.AppendArray(b.out, 1+pieces[i].keys*cmd.Step)
-		b.out = resp.AppendBulk(b.out, args[0])
-		b.markDirty()
+		part := sp.newPart(q, i)
+		l.tracker.trackPart(s, part, b, cmd, args, func(k int) bool { return int(order[k]) == i })
+		b.beginCommand(part, args[0], pieces[i].keys*cmd.Step, pieces[i].size)
 	}
 	for k, part := range order {
 		b := pieces[part].b
@@ -201,81 +222,16 @@ func (s *session) sendPieces(cmd *command.Command, args [][]byte, pieces []piece
 		}
 		first := cmd.First + k*cmd.Step
 		for _, arg := range args[first : first+cmd.Step] {
-			b.out = resp.AppendBulk(b.out, arg)
+			b.appendArg(arg)
 		}
 	}
 }
-
-// broadcast sends a command to every master that owns slots, and scripts and
-// functions to every master, because slots may come to it later.
-func (s *session) broadcast(cmd *command.Command, args [][]byte, frame []byte) (taken bool) {
-	if !s.permitted(cmd) {
-		return true
-	}
-	l := s.l
-	if free, answered := s.onPromotion(cmd); !free {
-		return answered
-	}
-	if cmd.Flags.Has(command.FlagFlush) { // it concerns the slots on hold, too
-		for slot := range l.holds {
-			_, answered := s.free(cmd, slot)
-			return answered
-		}
-	}
-	if len(l.table.Mixed) > 0 && cmd.Name == "dbsize" {
-		s.countClean(cmd)
-		return true
-	}
-	masters := l.table.Owners
-	if cmd.Family == command.FamilyScripting {
-		masters = l.table.Masters
-	}
-	if len(masters) == 0 {
-		s.fail(cmd, l.noOwner(0))
-		return true
-	}
-	pieces := l.pieces[:0]
-	defer func() { l.pieces = pieces[:0] }()
-	for _, index := range masters {
-		srv := l.servers[index]
-		if s.awaits(srv) {
-			return false
-		}
-		b, err := s.connection(srv, cmd)
-		if err != nil { // before anything is sent: all masters or none
-			s.unserved(cmd, srv, err)
-			return true
-		}
-		pieces = append(pieces, piece{b: b})
-	}
-	if !s.shareScript(cmd, args, frame) {
-		return false
-	}
-	parts := len(pieces)
-	if cmd.Join == command.JoinCount {
-		parts *= 2
-	}
-	q := s.newJoined(cmd, parts)
-	if cmd.Flags.Has(command.FlagFlush) {
-		l.enter(q, everySlot)
-	}
-	for i := range pieces {
-		pieces[i].b.send(l.newPart(q, i), frame)
-		if cmd.Join == command.JoinCount {
-			pieces[i].b.send(l.newPart(q, len(pieces)+i), ownKeysFrame)
-		}
-	}
-	return true
-}
-
-// ownKeysFrame counts the keys that stay at a master and are not of clients.
-var ownKeysFrame = resp.AppendCommandStrings(nil, fence.CountPermanent()...)
 
 // newJoined queues the request that stands for all parts.
-func (s *session) newJoined(cmd *command.Command, parts int) *request {
+func (sp *splitter) newJoined(s *session, cmd *command.Command, parts int) *request {
 	q := s.newRequest(cmd)
 	q.state = requestJoining
-	q.join = s.l.newJoin(cmd.Join)
+	q.join = sp.newJoin(cmd.Join)
 	q.join.waiting = parts
 	for range parts {
 		q.join.Replies = append(q.join.Replies, nil)
@@ -283,8 +239,8 @@ func (s *session) newJoined(cmd *command.Command, parts int) *request {
 	return q
 }
 
-func (l *loop) newPart(parent *request, index int) *request {
-	q := l.newRequest(nil, 0)
+func (sp *splitter) newPart(parent *request, index int) *request {
+	q := sp.l.newRequest(nil, 0)
 	q.parent, q.part, q.waited, q.traced = parent, index, parent.waited, parent.traced
 	q.then = (*loop).completePart
 	return q
@@ -310,14 +266,14 @@ func (l *loop) completePart(q *request, reply []byte) {
 		whole.sess.joining -= j.held
 	}
 	if size := j.held + len(reply); j.dropped || size > buffer.MaxPooled && !l.makeRoom(size, size+j.held, whole.sess) {
-		l.dropReplies(j)
+		l.splitter.dropReplies(j)
 		l.complete(whole, []byte(merge.DroppedText))
 		return
 	}
 	j.Replies[part] = reply // the last reply needs no copy
 	joined := j.AppendTo(l.pool.Get(j.Size()), whole.readonly)
 	j.Replies[part] = nil
-	l.dropReplies(j)
+	l.splitter.dropReplies(j)
 	if len(joined) > buffer.MaxPooled {
 		l.pool.Retire(joined)
 		l.complete(whole, joined)

@@ -18,8 +18,17 @@ import (
 //	          │                └─► hold, lost connection, lost lease, too many keys ──►│
 //	          └─ nobody would tell of the next change ────────────────────────────────►│
 
-// maxNamed is how many keys a message names. Who has to forget more is told to forget everything.
-const maxNamed = 1000
+// maxInvalidatedKeys is how many keys a message names. Who has to forget more is told to forget everything.
+const maxInvalidatedKeys = 1000
+
+// tracker records which of a loop's clients cache which keys, and sends them invalidations.
+type tracker struct {
+	l       *loop
+	clients int // with tracking enabled
+	// readers has sorted client IDs, by slot and key. entries counts them, and bytes estimates their memory.
+	readers        map[int]map[string][]int64
+	entries, bytes int
+}
 
 // tracking is what a session has asked for with CLIENT TRACKING.
 type tracking struct {
@@ -46,20 +55,20 @@ const (
 // wanted says whether the current request is tracked.
 func (t *tracking) wanted() bool { return t.caching == (t.mode == trackOptIn) }
 
-// word is the mode's option.
-func (m trackingMode) word() string { return [...]string{"", "optin", "optout"}[m] }
+// option is the mode's option.
+func (m trackingMode) option() string { return [...]string{"", "optin", "optout"}[m] }
 
-// setTracking answers CLIENT TRACKING. The session uses other connections from here on, so it waits for the replies
+// configure answers CLIENT TRACKING. The session uses other connections from here on, so it waits for the replies
 // that come over the old ones.
-func (s *session) setTracking(cmd *command.Command, args [][]byte) (taken bool) {
+func (tr *tracker) configure(s *session, cmd *command.Command, args [][]byte) (taken bool) {
 	if s.pending > 0 {
 		return s.awaitReplies()
 	}
-	next, refusal := s.parseTracking(args[3:])
+	next, refusal := parseTracking(args[3:])
 	switch on := command.OptionName(args[2]); {
 	case refusal != "":
 	case on == "off":
-		s.endTracking()
+		tr.disable(s)
 	case on != "on":
 		refusal = syntaxText
 	case s.protocol != resp.RESP3:
@@ -68,7 +77,7 @@ func (s *session) setTracking(cmd *command.Command, args [][]byte) (taken bool) 
 		refusal = "-ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it with a different mode.\r\n"
 	default:
 		if s.tracking == nil {
-			s.l.trackers++
+			tr.clients++
 		}
 		s.tracking = next
 	}
@@ -79,7 +88,7 @@ func (s *session) setTracking(cmd *command.Command, args [][]byte) (taken bool) 
 	return true
 }
 
-func (s *session) parseTracking(options [][]byte) (t *tracking, refusal string) {
+func parseTracking(options [][]byte) (t *tracking, refusal string) {
 	t = new(tracking)
 	for _, option := range options {
 		switch word := command.OptionName(option); {
@@ -89,7 +98,7 @@ func (s *session) parseTracking(options [][]byte) (t *tracking, refusal string) 
 			t.noLoop = true
 		case word != "optin" && word != "optout":
 			return nil, syntaxText
-		case t.mode != trackAll && t.mode.word() != word:
+		case t.mode != trackAll && t.mode.option() != word:
 			return nil, "-ERR You can't specify both OPTIN mode and OPTOUT mode\r\n"
 		case word == "optin":
 			t.mode = trackOptIn
@@ -100,20 +109,20 @@ func (s *session) parseTracking(options [][]byte) (t *tracking, refusal string) 
 	return t, ""
 }
 
-// endTracking is called when the client wants it, changes its protocol or leaves.
-func (s *session) endTracking() {
+// disable is called when the client wants it, changes its protocol or leaves.
+func (tr *tracker) disable(s *session) {
 	if s.tracking == nil {
 		return
 	}
 	s.tracking = nil
-	if s.l.trackers--; s.l.trackers == 0 {
-		s.l.reads, s.l.numReads, s.l.readBytes = nil, 0, 0
+	if tr.clients--; tr.clients == 0 {
+		tr.readers, tr.entries, tr.bytes = nil, 0, 0
 	}
 }
 
 // setCaching answers CLIENT CACHING.
-func (s *session) setCaching(cmd *command.Command, arg []byte) {
-	t, yes, reply := s.tracking, command.OptionIs(arg, "yes"), okText
+func (t *tracking) setCaching(arg []byte) []byte {
+	yes, reply := command.OptionIs(arg, "yes"), okText
 	switch {
 	case t == nil:
 		reply = "-ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled\r\n"
@@ -126,24 +135,24 @@ func (s *session) setCaching(cmd *command.Command, arg []byte) {
 	default:
 		t.caching = true
 	}
-	s.answer(cmd, []byte(reply))
+	return []byte(reply)
 }
 
 // redirection is what CLIENT GETREDIR answers: 0 for a client that is told itself, -1 for one that is not tracked.
-func (s *session) redirection() int64 {
-	if s.tracking == nil {
+func (t *tracking) redirection() int64 {
+	if t == nil {
 		return -1
 	}
 	return 0
 }
 
-// trackingInfo is the reply to CLIENT TRACKINGINFO.
-func (s *session) trackingInfo() []byte {
+// info is the reply to CLIENT TRACKINGINFO.
+func (t *tracking) info() []byte {
 	flags := []string{"off"}
-	if t := s.tracking; t != nil {
+	if t != nil {
 		flags[0] = "on"
 		if t.mode != trackAll {
-			flags = append(flags, t.mode.word())
+			flags = append(flags, t.mode.option())
 		}
 		if t.caching {
 			flags = append(flags, map[trackingMode]string{trackOptIn: "caching-yes", trackOptOut: "caching-no"}[t.mode])
@@ -157,21 +166,19 @@ func (s *session) trackingInfo() []byte {
 	for _, flag := range flags {
 		b = resp.AppendBulkString(b, flag)
 	}
-	b = resp.AppendInt(resp.AppendBulkString(b, "redirect"), s.redirection())
+	b = resp.AppendInt(resp.AppendBulkString(b, "redirect"), t.redirection())
 	return resp.AppendArray(resp.AppendBulkString(b, "prefixes"), 0)
 }
 
-// endException is called after each request: CLIENT CACHING is for one, or for a transaction.
-func (s *session) endException() {
-	if s.tx == nil && (s.lastCommand == nil || !strings.HasPrefix(s.lastCommand.Name, "client|")) {
-		s.tracking.caching = false
-	}
+// endRequest is called outside transactions. CLIENT CACHING applies only to the next command or transaction.
+func (t *tracking) endRequest(cmd *command.Command) {
+	t.caching = t.caching && cmd != nil && strings.HasPrefix(cmd.Name, "client|")
 }
 
-// readKeys returns the keys of a request that the client may keep, args[i] for each i of at. Scripts may read all keys
+// keysOf returns the keys of a request that the client may keep, args[i] for each i of at. Scripts may read all keys
 // that they declare.
-func (s *session) readKeys(cmd *command.Command, args [][]byte, at []int) (keys []string) {
-	if !cmd.Flags.Has(command.FlagReadonly) && cmd.Family != command.FamilyScripting || !s.tracking.wanted() {
+func (t *tracking) keysOf(cmd *command.Command, args [][]byte, at []int) (keys []string) {
+	if !cmd.Flags.Has(command.FlagReadonly) && cmd.Family != command.FamilyScripting || !t.wanted() {
 		return nil
 	}
 	for _, i := range at {
@@ -180,8 +187,8 @@ func (s *session) readKeys(cmd *command.Command, args [][]byte, at []int) (keys 
 	return keys
 }
 
-// followPart follows a request that reads some of the keys of a command: those for which has is true.
-func (s *session) followPart(q *request, b *backend, cmd *command.Command, args [][]byte, has func(k int) bool) {
+// trackPart follows a request that reads some of the keys of a command: those for which has is true.
+func (tr *tracker) trackPart(s *session, q *request, b *backend, cmd *command.Command, args [][]byte, has func(k int) bool) {
 	if s.tracking == nil {
 		return
 	}
@@ -191,18 +198,18 @@ func (s *session) followPart(q *request, b *backend, cmd *command.Command, args 
 			at = append(at, i)
 		}
 	}
-	s.follow(q, b.srv, s.readKeys(cmd, args, at))
+	tr.track(s, q, b.srv, s.tracking.keysOf(cmd, args, at))
 }
 
-// follow remembers what a request has read when its reply has come. from is the server that it goes to; nil says that
+// track remembers what a request has read when its reply has come. from is the server that it goes to; nil says that
 // nobody will tell of changes.
-func (s *session) follow(q *request, from *server, keys []string) {
+func (tr *tracker) track(s *session, q *request, from *server, keys []string) {
 	if len(keys) == 0 {
 		return
 	}
-	id, at, then := s.id, s.lane(), q.then
+	id, at, then := s.id, s.poolKey(), q.then
 	q.then = func(l *loop, q *request, reply []byte) {
-		if s.path.durable || from != nil && !from.tells(at) {
+		if s.path.durable || from != nil && !from.tracks(at) {
 			from = nil
 		}
 		failed := resp.IsError(reply)
@@ -212,20 +219,20 @@ func (s *session) follow(q *request, from *server, keys []string) {
 			l.complete(q, reply)
 		}
 		if s := l.sessions[id]; s != nil && s.tracking != nil && !failed {
-			s.remember(keys, from)
+			tr.record(s, keys, from)
 		}
 	}
 }
 
-// tells says whether the server tells of what is read over the shared connection of a lane.
-func (s *server) tells(at lane) bool {
+// tracks says whether the server tells of what is read over the shared connection of a lane.
+func (s *server) tracks(at poolKey) bool {
 	return int(at) < len(s.conns) && s.conns[at] != nil && s.conns[at].tracks
 }
 
-// remember notes keys that the client keeps. Those whose next change nobody would tell of are taken back at once: a
+// record notes keys that the client keeps. Those whose next change nobody would tell of are taken back at once: a
 // server tells nothing of what happens elsewhere after a move (COMMANDS I3).
-func (s *session) remember(keys []string, from *server) {
-	l := s.l
+func (tr *tracker) record(s *session, keys []string, from *server) {
+	l := tr.l
 	var untold []string
 	for _, key := range keys {
 		slot := topology.SlotOf([]byte(key))
@@ -233,69 +240,69 @@ func (s *session) remember(keys []string, from *server) {
 			untold = append(untold, key)
 			continue
 		}
-		if l.reads == nil {
-			l.reads = make(map[int]map[string][]int64)
+		if tr.readers == nil {
+			tr.readers = make(map[int]map[string][]int64)
 		}
-		if l.reads[slot] == nil {
-			l.reads[slot] = make(map[string][]int64)
+		if tr.readers[slot] == nil {
+			tr.readers[slot] = make(map[string][]int64)
 		}
-		readers := l.reads[slot][key]
+		readers := tr.readers[slot][key]
 		if i, known := slices.BinarySearch(readers, s.id); !known {
-			l.reads[slot][key] = slices.Insert(readers, i, s.id)
-			l.numReads++
-			l.readBytes += trackedKeyCost + len(key)
+			tr.readers[slot][key] = slices.Insert(readers, i, s.id)
+			tr.entries++
+			tr.bytes += trackedKeyCost + len(key)
 		}
 	}
 	if len(untold) > 0 {
-		s.tell(untold)
+		s.push(invalidation(untold))
 	}
-	for l.numReads > l.share(l.table.Limits.TrackedKeys) || l.readBytes > l.queueLimit()/2 {
-		l.forgetAny()
+	for tr.entries > l.share(l.table.Limits.TrackedKeys) || tr.bytes > l.queueLimit()/2 {
+		tr.evictOne()
 	}
 }
 
-// forgetAny makes room.
-func (l *loop) forgetAny() {
-	for _, keys := range l.reads {
+// evictOne makes room.
+func (tr *tracker) evictOne() {
+	for _, keys := range tr.readers {
 		for key := range keys {
-			l.forgetRead(key)
+			tr.invalidateKey(key)
 			return
 		}
 	}
 }
 
-// forgetRead tells the clients that keep a key that it has changed.
-func (l *loop) forgetRead(key string) {
+// invalidateKey tells the clients that keep a key that it has changed.
+func (tr *tracker) invalidateKey(key string) {
 	slot := topology.SlotOf([]byte(key))
-	readers := l.reads[slot][key]
+	readers := tr.readers[slot][key]
 	if len(readers) == 0 {
 		return
 	}
-	l.numReads -= len(readers)
-	l.readBytes -= len(readers) * (trackedKeyCost + len(key))
-	if delete(l.reads[slot], key); len(l.reads[slot]) == 0 {
-		delete(l.reads, slot)
+	tr.entries -= len(readers)
+	tr.bytes -= len(readers) * (trackedKeyCost + len(key))
+	if delete(tr.readers[slot], key); len(tr.readers[slot]) == 0 {
+		delete(tr.readers, slot)
 	}
 	for _, id := range readers {
-		if s := l.sessions[id]; s != nil && s.tracking != nil {
-			s.tell([]string{key})
+		if s := tr.l.sessions[id]; s != nil && s.tracking != nil {
+			s.push(invalidation([]string{key}))
 		}
 	}
 }
 
-// forgetReads forgets what was read in some slots, and returns who keeps which keys of them.
-func (l *loop) forgetReads(in func(slot int) bool) map[*session][]string {
+// removeSlots forgets what was read in some slots, and returns who keeps which keys of them.
+func (tr *tracker) removeSlots(in func(slot int) bool) map[*session][]string {
 	kept := make(map[*session][]string)
-	for slot, keys := range l.reads {
+	for slot, keys := range tr.readers {
 		if !in(slot) {
 			continue
 		}
-		delete(l.reads, slot)
+		delete(tr.readers, slot)
 		for key, readers := range keys {
-			l.numReads -= len(readers)
-			l.readBytes -= len(readers) * (trackedKeyCost + len(key))
+			tr.entries -= len(readers)
+			tr.bytes -= len(readers) * (trackedKeyCost + len(key))
 			for _, id := range readers {
-				if s := l.sessions[id]; s != nil && s.tracking != nil {
+				if s := tr.l.sessions[id]; s != nil && s.tracking != nil {
 					kept[s] = append(kept[s], key)
 				}
 			}
@@ -304,44 +311,41 @@ func (l *loop) forgetReads(in func(slot int) bool) map[*session][]string {
 	return kept
 }
 
-// forgetMoved is called with the next table. Clients forget what they have read in slots that are on hold, or have
+// adopt is called with the next table. Clients forget what they have read in slots that are on hold, or have
 // another master: nobody would tell them of changes there.
-func (l *loop) forgetMoved(t *routing.Table) {
-	if len(l.reads) == 0 {
+func (tr *tracker) adopt(t *routing.Table) {
+	if len(tr.readers) == 0 {
 		return
 	}
 	moved := func(slot int) bool {
-		was, is := l.table.Slots[slot], t.Slots[slot]
-		return was == nil || is == nil || l.table.Targets[was.Master] != t.Targets[is.Master]
+		was, is := tr.l.table.Slots[slot], t.Slots[slot]
+		return was == nil || is == nil || tr.l.table.Targets[was.Master] != t.Targets[is.Master]
 	}
-	for s, keys := range l.forgetReads(moved) {
-		s.tell(keys)
+	for s, keys := range tr.removeSlots(moved) {
+		s.push(invalidation(keys))
 	}
 }
 
-// forgetAll is called when the servers of a group don't tell of changes any more, or may have told of some that nobody
+// invalidateGroup is called when the servers of a group don't tell of changes any more, or may have told of some that nobody
 // heard of; 0 stands for all groups.
-func (l *loop) forgetAll(group int) {
-	if l.hot != nil {
-		l.hot.InvalidateAll()
-	}
-	if len(l.reads) == 0 {
+func (tr *tracker) invalidateGroup(group int) {
+	if len(tr.readers) == 0 {
 		return
 	}
-	for s := range l.forgetReads(func(slot int) bool {
-		r := l.table.Slots[slot]
+	for s := range tr.removeSlots(func(slot int) bool {
+		r := tr.l.table.Slots[slot]
 		return group == 0 || r == nil || r.Group == group
 	}) {
-		s.tell(nil)
+		s.push(invalidation(nil))
 	}
 }
 
 // tell has the client forget keys; nil stands for everything. The message comes behind all replies that were there
 // before it, also those that wait for their turn: they may have an old value, and the client would keep it for good
 // (COMMANDS I2).
-func (s *session) tell(keys []string) {
+func invalidation(keys []string) []byte {
 	message := resp.AppendBulkString(resp.AppendPush(nil, 2), "invalidate")
-	if keys == nil || len(keys) > maxNamed {
+	if keys == nil || len(keys) > maxInvalidatedKeys {
 		message = resp.AppendNull(message)
 	} else {
 		message = resp.AppendArray(message, len(keys))
@@ -349,22 +353,56 @@ func (s *session) tell(keys []string) {
 			message = resp.AppendBulkString(message, key)
 		}
 	}
-	var last *request
-	for q := s.head; q != nil; q = q.next {
-		if q.state == requestDone || q.state == requestJoining {
-			last = q
-		}
+	return message
+}
+
+// invalidateGroup drops everything cached from a group, or from all groups for 0.
+func (l *loop) invalidateGroup(group int) {
+	if l.hot != nil {
+		l.hot.InvalidateAll()
 	}
-	if last == nil {
-		s.write(message)
+	l.tracker.invalidateGroup(group)
+}
+
+// onInvalidation takes a message of a tracked connection: some keys have changed, or all.
+func (b *backend) onInvalidation(message []byte) {
+	r, _, err := resp.ParseReply(message)
+	if err != nil || len(r.Array) != 2 || r.Array[0].Text() != "invalidate" {
 		return
 	}
-	q := s.l.newRequest(s, 0)
-	q.reply = s.l.pool.Append(nil, message)
-	q.next, last.next = last.next, q
-	if s.tail == last {
-		s.tail = q
+	if r.Array[1].IsNil() {
+		b.trackingLost()
+		return
 	}
-	s.pending++
-	s.shelve(q)
+	for _, key := range r.Array[1].Array {
+		b.l.blocker.invalidateKey(waitKey{b.key.db(), string(key.Str)})
+		b.l.tracker.invalidateKey(string(key.Str))
+		if b.l.hot != nil {
+			b.l.hot.InvalidateName(b.key.db(), key.Str)
+		}
+	}
+}
+
+// trackingLost notes that the server does not tell of the keys any more that were asked for over
+// the connection.
+func (b *backend) trackingLost() {
+	if b.dedicated || b.durable != nil { // nobody relied on it
+		return
+	}
+	b.l.invalidateGroup(b.srv.Group)
+	b.l.blocker.invalidateDB(b.srv, b.key.db())
+}
+
+// pingTracked is called at each tick: a server that hangs would tell nothing, and give no error.
+func (l *loop) pingTracked() {
+	if len(l.blocker.queues)+len(l.tracker.readers) == 0 || l.ticks%pingTicks > 0 {
+		return
+	}
+	for _, s := range l.servers {
+		for _, b := range s.conns {
+			if b != nil && b.key.tracked() && b.state == backendReady {
+				b.sendInternal(pingFrame)
+			}
+		}
+	}
 }

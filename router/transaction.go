@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -32,6 +33,55 @@ const (
 // errNoTransactions is for servers whose user may not call MULTI. The commands of a
 // transaction would run one by one there.
 var errNoTransactions = errors.New("the proxy's user on this server is not permitted to run MULTI and EXEC, nothing was sent")
+
+// txState is a session's MULTI and WATCH state. Both fields are nil when unused.
+type txState struct {
+	open  *transaction
+	watch *watch
+}
+
+func (t *txState) active() bool   { return t.open != nil }
+func (t *txState) watching() bool { return t.watch != nil }
+
+// frames returns the encoded commands that are queued.
+func (t *txState) frames() []byte {
+	if t.open == nil {
+		return nil
+	}
+	return t.open.frames
+}
+
+// overhead estimates the transaction's memory outside its frames.
+func (t *txState) overhead() int {
+	if t.open == nil {
+		return 0
+	}
+	return len(t.open.commands)*requestCost + len(t.open.reads)*trackedKeyCost
+}
+
+// counts returns the multi and watch fields of CLIENT LIST.
+func (t *txState) counts() (queued, watched int) {
+	if t.watch != nil {
+		watched = t.watch.keys
+	}
+	if t.open == nil {
+		return -1, watched
+	}
+	return len(t.open.commands), watched
+}
+
+// deny handles a denied command and returns its error. As in Redis, it fails the transaction, and EXEC discards it.
+func (t *txState) deny(s *session, cmd *command.Command, refusal string) string {
+	switch {
+	case t.open == nil:
+	case cmd.Policy == command.PolicyExec:
+		t.reset(s)
+		return "EXECABORT Transaction discarded because of: " + refusal
+	default:
+		t.open.failed = true
+	}
+	return refusal
+}
 
 // transaction is what a session has queued since MULTI.
 type transaction struct {
@@ -75,40 +125,40 @@ func (tx *transaction) frame(i int) []byte {
 }
 
 // multi begins a transaction.
-func (s *session) multi(cmd *command.Command) {
-	if s.tx != nil {
+func (t *txState) multi(s *session, cmd *command.Command) {
+	if t.open != nil {
 		s.answer(cmd, []byte(nestedText))
 		return
 	}
-	s.tx = &transaction{slot: noSlot, db: s.db, user: s.who}
-	if s.watch != nil {
-		s.tx.slot = s.watch.slot
+	t.open = &transaction{slot: noSlot, db: s.db, user: s.account}
+	if t.watch != nil {
+		t.open.slot = t.watch.slot
 	}
 	s.answer(cmd, []byte(okText))
 }
 
-// discardTransaction answers DISCARD.
-func (s *session) discardTransaction(cmd *command.Command) {
-	if s.tx == nil {
+// discard answers DISCARD.
+func (t *txState) discard(s *session, cmd *command.Command) {
+	if t.open == nil {
 		s.answer(cmd, []byte(noDiscardText))
 		return
 	}
-	s.endTransaction()
+	t.reset(s)
 	s.answer(cmd, []byte(okText))
 }
 
-// endTransaction forgets what was queued, and what was watched for it.
-func (s *session) endTransaction() {
-	if s.tx != nil {
-		s.l.pool.Put(s.tx.frames)
-		s.tx = nil
+// reset forgets what was queued, and what was watched for it.
+func (t *txState) reset(s *session) {
+	if t.open != nil {
+		s.l.pool.Put(t.open.frames)
+		t.open = nil
 	}
-	s.unwatch()
+	t.unwatch()
 }
 
 // queue takes a request into the transaction. It returns false for commands that act at
 // once.
-func (s *session) queue(args [][]byte, frame []byte) (taken bool) {
+func (t *txState) queue(s *session, args [][]byte, frame []byte) (taken bool) {
 	cmd := command.Lookup(args[0])
 	if cmd != nil {
 		cmd = cmd.Resolve(args)
@@ -117,8 +167,8 @@ func (s *session) queue(args [][]byte, frame []byte) (taken bool) {
 		return false
 	}
 	s.lastCommand = cmd
-	tx := s.tx
-	if s.entrance == fromClusterClients && cmd != nil && cmd.CheckArity(len(args)) && s.redirect(cmd, args) {
+	tx := t.open
+	if s.discovery.port == clusterPort && cmd != nil && cmd.CheckArity(len(args)) && s.discovery.redirect(s, cmd, args) {
 		tx.failed = true
 		return true
 	}
@@ -126,7 +176,7 @@ func (s *session) queue(args [][]byte, frame []byte) (taken bool) {
 		tx.failed = true
 		return true
 	}
-	slot, refusal := s.queueable(cmd, args)
+	slot, refusal := t.check(s, cmd, args)
 	if limit := s.l.table.Limits.QueuedCommands; len(tx.commands) >= limit {
 		refusal = resp.AppendError(nil, fmt.Sprintf("ERR a transaction may have at most %d commands, see CODIS.CONFIG GET transaction-max-commands", limit))
 	}
@@ -161,13 +211,13 @@ func (s *session) queue(args [][]byte, frame []byte) (taken bool) {
 	}
 	if s.tracking != nil {
 		keys, _ := cmd.AppendKeys(s.l.keys[:0], args)
-		tx.reads = append(tx.reads, s.readKeys(cmd, args, keys)...)
+		tx.reads = append(tx.reads, s.tracking.keysOf(cmd, args, keys)...)
 	}
 	tx.frames = s.l.pool.Append(tx.frames, frame)
 	c.end = len(tx.frames)
 	tx.commands = append(tx.commands, c)
 	if int64(len(tx.frames)) > s.l.table.Limits.QueryBuffer {
-		s.l.complain("client closed: query buffer limit reached in a transaction", "client", s.addr, "bytes", len(tx.frames))
+		s.l.warn("client closed: query buffer limit reached in a transaction", "client", s.addr, "bytes", len(tx.frames))
 		s.discard()
 		return true
 	}
@@ -175,9 +225,9 @@ func (s *session) queue(args [][]byte, frame []byte) (taken bool) {
 	return true
 }
 
-// queueable checks a command as if it ran now, and returns the slot of its keys, or the error
+// check checks a command as if it ran now, and returns the slot of its keys, or the error
 // if it can't be part of the transaction.
-func (s *session) queueable(cmd *command.Command, args [][]byte) (slot int, refusal []byte) {
+func (t *txState) check(s *session, cmd *command.Command, args [][]byte) (slot int, refusal []byte) {
 	switch {
 	case cmd == nil && len(args[0]) > len(adminPrefix) && strings.EqualFold(string(args[0][:len(adminPrefix)]), adminPrefix):
 		return 0, notInTransaction(string(args[0]))
@@ -190,7 +240,7 @@ func (s *session) queueable(cmd *command.Command, args [][]byte) (slot int, refu
 	case !cmd.InTransactions():
 		return 0, notInTransaction(cmd.Name)
 	}
-	if refusal := s.switchedOff(cmd); refusal != "" {
+	if refusal := s.disabledError(cmd); refusal != "" {
 		return 0, []byte(refusal)
 	}
 	keys, err := cmd.AppendKeys(s.l.keys[:0], args)
@@ -200,13 +250,13 @@ func (s *session) queueable(cmd *command.Command, args [][]byte) (slot int, refu
 		slot, err = slotOf(args, keys)
 	}
 	if err == nil && slot != noSlot {
-		if tx := s.tx; tx.slot != noSlot && slot != tx.slot {
+		if tx := t.open; tx.slot != noSlot && slot != tx.slot {
 			if !s.l.table.Limits.SplitTransactions {
 				return 0, resp.AppendError(nil, errCrossSlot.Error())
 			}
 			tx.split = true
 		}
-		s.tx.slot = slot
+		t.open.slot = slot
 		err = cmd.Check(args, topology.SlotOf)
 	}
 	if err != nil {
@@ -222,48 +272,48 @@ func notInTransaction(name string) []byte {
 
 // exec sends the transaction to the master of its keys. On hold it waits as other requests
 // do, and goes on as a whole (COMMANDS T3).
-func (s *session) exec(cmd *command.Command) (taken bool) {
-	tx := s.tx
-	s.recheckTransaction()
+func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
+	tx := t.open
+	t.recheckPermissions(s)
 	switch {
 	case tx == nil:
 		s.answer(cmd, []byte(noMultiText))
 		return true
 	case tx.failed:
-		s.endTransaction()
+		t.reset(s)
 		s.answer(cmd, []byte(abortedText))
 		return true
 	case tx.split:
-		return s.execSplit(cmd)
+		return t.execSplit(s, cmd)
 	}
 	srv, taken := s.masterOf(cmd, tx.slot)
 	switch {
 	case srv == nil && taken:
-		s.endTransaction()
+		t.reset(s)
 		return true
 	case srv == nil:
 		return false
-	case s.watch != nil && !s.watch.holds(srv, s.path.lane.protocol()):
-		s.endTransaction()
+	case t.watch != nil && !t.watch.valid(srv, s.path.key.protocol()):
+		t.reset(s)
 		s.answer(cmd, s.nullArray())
 		return true
-	case len(tx.commands) == 0 && s.watch == nil:
-		s.endTransaction()
+	case len(tx.commands) == 0 && t.watch == nil:
+		t.reset(s)
 		s.answer(cmd, []byte("*0\r\n"))
 		return true
 	}
 	for _, c := range tx.commands {
-		if c.script != nil && !s.findScript(srv, cmd, c.script) {
+		if c.script != nil && !s.l.scripts.find(s, srv, cmd, c.script) {
 			return false
 		}
 	}
-	b, err := s.transactionConn(srv, cmd)
+	b, err := t.connection(s, srv, cmd)
 	if err == nil && b.state == backendReady && !b.transacts {
 		err = errNoTransactions
 	}
 	if err != nil {
-		s.unserved(cmd, srv, err)
-		s.endTransaction()
+		s.failAt(cmd, srv, err)
+		t.reset(s)
 		return true
 	}
 	all := make([]int, len(tx.commands))
@@ -271,23 +321,23 @@ func (s *session) exec(cmd *command.Command) (taken bool) {
 		all[i] = i
 	}
 	q := s.newRequest(cmd)
-	finish := s.finishExec(q)
+	finish := t.finishExec(s, q)
 	tx.send(b, q, all, func(_ *loop, reply []byte) { finish(reply) })
-	if s.watch != nil { // EXEC ends it at the server
-		s.watch.b.owner, s.watch = nil, nil
+	if t.watch != nil { // EXEC ends it at the server
+		t.watch.b.owner, t.watch = nil, nil
 		srv = nil // its connection goes to others
 	}
-	s.follow(q, srv, tx.reads)
-	s.endTransaction()
+	s.l.tracker.track(s, q, srv, tx.reads)
+	t.reset(s)
 	return true
 }
 
 // finishExec returns the function that answers EXEC. A SELECT in the transaction takes effect only if the transaction
 // ran, so the session takes no request until that is known.
-func (s *session) finishExec(q *request) func(reply []byte) {
-	db, selects := s.tx.db, s.tx.db != s.db
+func (t *txState) finishExec(s *session, q *request) func(reply []byte) {
+	db, selects := t.open.db, t.open.db != s.db
 	if selects {
-		s.pause |= pauseReplies
+		s.awaitReplies()
 	}
 	return func(reply []byte) {
 		if n, _, ok := resp.ArrayLen(reply); selects && ok && n >= 0 {
@@ -312,7 +362,7 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 	}
 	for _, i := range commands { // after a NOSCRIPT inside, the rest would have run (COMMANDS N2)
 		if sha := tx.commands[i].script; sha != nil {
-			l.offerScript(b, sha)
+			l.scripts.ensureLoaded(b, sha)
 		}
 	}
 	var edits replyEdits
@@ -320,7 +370,7 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 	for range 1 + len(commands) + len(edits.hidden) {
 		part := l.newRequest(nil, 0)
 		part.readonly, part.transaction, part.then = true, true, queuedReply
-		b.fifo.push(part)
+		b.expectReply(part)
 	}
 	for _, i := range commands {
 		if slot := tx.commands[i].slot; slot != noSlot && !slices.Contains(q.slots, uint16(slot)) {
@@ -352,7 +402,7 @@ func appendSelect(dst []byte, db int) []byte {
 // connection's own again at the end. That is inside the transaction, so that it cannot fail alone.
 func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]byte, replyEdits) {
 	var edits replyEdits
-	db := b.lane.db()
+	db := b.key.db()
 	use := func(next, written int) {
 		if next != db {
 			db, dst, edits.hidden = next, appendSelect(dst, next), append(edits.hidden, written+len(edits.hidden))
@@ -376,7 +426,7 @@ func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]b
 			edits.scans[k+len(edits.hidden)] = c
 		}
 	}
-	use(b.lane.db(), len(commands))
+	use(b.key.db(), len(commands))
 	return append(dst, execFrame...), edits
 }
 
@@ -416,30 +466,40 @@ func (e replyEdits) apply(reply []byte, runID string) []byte {
 	return dst
 }
 
-// MasterOf returns the master that serves a slot, or any master for noSlot. If there is
-// none now, taken says whether the client got an error; else the request waits.
-func (s *session) masterOf(cmd *command.Command, slot int) (srv *server, taken bool) {
-	l := s.l
-	if slot == noSlot {
-		return s.anyMaster(cmd)
-	}
-	if r := l.table.Slots[slot]; r != nil {
-		if srv = l.servers[r.Master]; s.awaits(srv) {
-			return nil, false
-		}
-		return srv, false
-	}
-	if free, answered := s.free(cmd, slot); !free {
-		return nil, answered
-	}
-	s.fail(cmd, l.noOwner(slot))
-	return nil, true
+// revokedText and revokedReasons make up Redis's error for a revoked command in a transaction.
+const revokedText = "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. " +
+	"This command is no longer allowed for the following reason: no permission to "
+
+var revokedReasons = [...]string{
+	acl.DeniedCommand: "execute the command or subcommand",
+	acl.DeniedKey:     "touch the specified keys",
+	acl.DeniedChannel: "access one of the channels used as arguments",
 }
 
-// nullArray is how EXEC and blocking commands say that there is nothing.
-func (s *session) nullArray() []byte {
-	if s.protocol == resp.RESP3 {
-		return resp.AppendNull(nil)
+// recheckPermissions marks the queued commands that the session's user may no longer run. It
+// also recomputes each command's database, since a revoked SELECT has no effect.
+func (t *txState) recheckPermissions(s *session) {
+	tx := t.open
+	if tx == nil || s.account == nil || tx.user == s.account {
+		return
 	}
-	return []byte("*-1\r\n")
+	tx.user, tx.db = s.account, s.db
+	scanner := resp.Scanner{Limits: resp.Limits{MaxBulk: math.MaxInt, MaxInline: 1 << 20, MaxArgs: math.MaxInt}}
+	for i := range tx.commands {
+		if n, err := scanner.Next(tx.frame(i)); n == 0 || err != nil {
+			tx.failed = true
+			return
+		}
+		c, args := &tx.commands[i], scanner.Args()
+		cmd := command.Lookup(args[0]).Resolve(args)
+		c.denied = nil
+		if verdict := s.account.Check(cmd, args); verdict != acl.Allowed {
+			c.denied = resp.AppendError(nil, revokedText+revokedReasons[verdict])
+		} else if cmd.Local == command.LocalSelect {
+			if db, refusal := s.parseDB(args[1]); refusal == "" {
+				tx.db = db
+			}
+		}
+		c.db = tx.db
+	}
 }

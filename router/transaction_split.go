@@ -20,57 +20,57 @@ type txPart struct {
 
 // execSplit makes one transaction for each server, for clients that put MULTI around any
 // pipeline (setting transactions). They are sent when all connections are there. A part that
-// fails gives its error in the places of its commands.
-func (s *session) execSplit(cmd *command.Command) (taken bool) {
-	tx := s.tx
-	parts, places, taken := s.txParts(cmd)
+// fails gives its error in the partOf of its commands.
+func (t *txState) execSplit(s *session, cmd *command.Command) (taken bool) {
+	tx := t.open
+	parts, partOf, taken := t.parts(s, cmd)
 	if parts == nil {
 		return taken
 	}
 	whole := s.newRequest(cmd)
 	whole.state = requestJoining
-	finish := s.finishExec(whole)
+	finish := t.finishExec(s, whole)
 	missing := len(parts)
 	answered := func(p *txPart, reply []byte) {
 		p.reply = bytes.Clone(reply)
 		if missing--; missing == 0 {
-			finish(joinParts(parts, places))
+			finish(joinParts(parts, partOf))
 		}
 	}
-	if s.watch != nil {
+	if t.watch != nil {
 		tx.sendWatched(whole, parts, answered)
-		s.watch.b.owner, s.watch = nil, nil // EXEC ends it at the server
+		t.watch.b.owner, t.watch = nil, nil // EXEC ends it at the server
 	} else {
 		for _, p := range parts {
 			tx.sendPart(whole, p, answered)
 		}
 	}
-	s.follow(whole, nil, tx.reads)
-	s.endTransaction()
+	s.l.tracker.track(s, whole, nil, tx.reads)
+	t.reset(s)
 	return true
 }
 
-// txParts finds the parts of the transaction, and which part each command is in. Behind WATCH the
+// parts finds the parts of the transaction, and which part each command is in. Behind WATCH the
 // first part is that of the watched keys. Without parts the request was answered, or waits.
-func (s *session) txParts(cmd *command.Command) (parts []*txPart, places []int, taken bool) {
-	tx := s.tx
-	if s.watch != nil {
-		srv, taken := s.masterOf(cmd, s.watch.slot)
+func (t *txState) parts(s *session, cmd *command.Command) (parts []*txPart, partOf []int, taken bool) {
+	tx := t.open
+	if t.watch != nil {
+		srv, taken := s.masterOf(cmd, t.watch.slot)
 		switch {
 		case srv == nil && taken:
-			s.endTransaction()
+			t.reset(s)
 			return nil, nil, true
 		case srv == nil:
 			return nil, nil, false
-		case !s.watch.holds(srv, s.path.lane.protocol()):
-			s.endTransaction()
+		case !t.watch.valid(srv, s.path.key.protocol()):
+			t.reset(s)
 			s.answer(cmd, s.nullArray())
 			return nil, nil, true
 		}
-		b, _ := s.transactionConn(srv, cmd)
+		b, _ := t.connection(s, srv, cmd)
 		parts = append(parts, &txPart{b: b})
 	}
-	places = make([]int, len(tx.commands))
+	partOf = make([]int, len(tx.commands))
 	for i, c := range tx.commands {
 		slot := c.slot
 		if slot == noSlot {
@@ -79,11 +79,11 @@ func (s *session) txParts(cmd *command.Command) (parts []*txPart, places []int, 
 		srv, taken := s.masterOf(cmd, slot)
 		if srv == nil {
 			if taken {
-				s.endTransaction()
+				t.reset(s)
 			}
 			return nil, nil, taken
 		}
-		if c.script != nil && !s.findScript(srv, cmd, c.script) {
+		if c.script != nil && !s.l.scripts.find(s, srv, cmd, c.script) {
 			return nil, nil, false
 		}
 		at := slices.IndexFunc(parts, func(p *txPart) bool { return p.b.srv == srv })
@@ -93,16 +93,16 @@ func (s *session) txParts(cmd *command.Command) (parts []*txPart, places []int, 
 				err = errNoTransactions
 			}
 			if err != nil {
-				s.unserved(cmd, srv, err)
-				s.endTransaction()
+				s.failAt(cmd, srv, err)
+				t.reset(s)
 				return nil, nil, true
 			}
 			at, parts = len(parts), append(parts, &txPart{b: b})
 		}
 		parts[at].commands = append(parts[at].commands, i)
-		places[i] = at
+		partOf[i] = at
 	}
-	return parts, places, true
+	return parts, partOf, true
 }
 
 // sendWatched sends the part with the watched keys, and the others when it was done. If one of the
@@ -147,13 +147,13 @@ func (tx *transaction) sendPart(whole *request, p *txPart, answered func(p *txPa
 }
 
 // joinParts puts the replies of the parts into the order of the commands.
-func joinParts(parts []*txPart, places []int) []byte {
-	out := resp.AppendArray(nil, len(places))
+func joinParts(parts []*txPart, partOf []int) []byte {
+	out := resp.AppendArray(nil, len(partOf))
 	for _, p := range parts {
 		_, header, ok := resp.ArrayLen(p.reply)
 		p.reply, p.failed = p.reply[header:], !ok
 	}
-	for _, at := range places {
+	for _, at := range partOf {
 		p := parts[at]
 		if p.failed {
 			out = append(out, p.reply...)

@@ -225,7 +225,7 @@ func TestT11_MoreWatchersThanConnections(t *testing.T) {
 		w.wantReply("+OK\r\n", "WATCH", "k")
 		watchers = append(watchers, w)
 	}
-	now.Add(int64(2 * watchTime))
+	now.Add(int64(2 * minWatchTime))
 	last := dialWire(t, r)
 	last.wantReply("+OK\r\n", "WATCH", "k")
 	for _, w := range []*wire{first, last} {
@@ -254,7 +254,7 @@ func TestT11_MoreWatchersThanConnections(t *testing.T) {
 	resptest.WaitFor(t, "the connections are free", func() (free bool) {
 		_ = r.eachLoop(t.Context(), func(l *loop) {
 			free = true
-			for _, b := range l.servers[0].privates {
+			for _, b := range l.servers[0].dedicated {
 				free = free && b.owner == nil
 			}
 		})

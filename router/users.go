@@ -17,10 +17,10 @@ import (
 // are closed, and those that listen to what their users may no longer hear.
 func (l *loop) adoptUsers() {
 	for _, s := range l.sessions {
-		if s.who == nil {
+		if s.account == nil {
 			continue
 		}
-		if s.who = l.table.Users.ByName[s.who.Name]; s.who == nil {
+		if s.account = l.table.Users.ByName[s.account.Name]; s.account == nil {
 			s.user = userNone
 			if s.pause&pauseBackground != 0 { // who has removed itself is told that it worked
 				s.close()
@@ -28,8 +28,8 @@ func (l *loop) adoptUsers() {
 				s.abort()
 			}
 		} else {
-			for sub := range s.subs {
-				if !s.who.MayHear([]byte(sub.name), sub.kind == toPattern) {
+			for sub := range s.subs.set {
+				if !s.account.MayHear([]byte(sub.name), sub.kind == toPattern) {
 					s.abort()
 					break
 				}
@@ -45,8 +45,8 @@ func (l *loop) adoptUsers() {
 // userName is how the session's user is called.
 func (s *session) userName() string {
 	switch {
-	case s.who != nil:
-		return s.who.Name
+	case s.account != nil:
+		return s.account.Name
 	case s.user == userAdmin:
 		return adminUser
 	}
@@ -56,8 +56,8 @@ func (s *session) userName() string {
 // role is what the session may do with the cluster.
 func (s *session) role() acl.Role {
 	switch {
-	case s.who != nil:
-		return s.who.Role
+	case s.account != nil:
+		return s.account.Role
 	case s.user == userAdmin || s.l.r.passwords.Load().Admin == "":
 		return acl.RoleAdmin
 	}

@@ -57,7 +57,7 @@ func (s *session) waitReplicas(cmd *command.Command, args [][]byte) (taken bool)
 		s.answer(cmd, []byte(refusal))
 		return true
 	}
-	if free, answered := s.onPromotion(cmd); !free {
+	if free, answered := s.awaitPromotion(cmd); !free {
 		return answered
 	}
 	if s.doubted != 0 {
@@ -75,7 +75,7 @@ func (s *session) waitReplicas(cmd *command.Command, args [][]byte) (taken bool)
 		if s.wrote != 0 && s.wrote&setOf(srv.Group) == 0 {
 			continue
 		}
-		b, err := srv.private(s)
+		b, err := srv.acquireDedicated(s)
 		if err == nil {
 			at = append(at, b)
 			continue
@@ -83,19 +83,17 @@ func (s *session) waitReplicas(cmd *command.Command, args [][]byte) (taken bool)
 		for _, b := range at {
 			b.owner = nil
 		}
-		if err == errPrivateUsed {
-			return s.awaitPrivate(cmd)
+		if err == errNoDedicated {
+			return s.awaitDedicated(cmd)
 		}
-		s.unserved(cmd, srv, err)
+		s.failAt(cmd, srv, err)
 		return true
 	}
 	if len(at) == 0 {
 		s.fail(cmd, l.noOwner(0))
 		return true
 	}
-	w.q, w.missing = s.newRequest(cmd), len(at)
-	w.q.state = requestBackground
-	s.pause |= pauseBackground
+	w.q, w.missing = s.suspend(cmd, requestBackground), len(at)
 	for i := range w.least {
 		w.least[i] = math.MaxInt64
 	}
@@ -157,7 +155,7 @@ func (w *wait) ask(b *backend, others int64) {
 		l.freeRequest(q)
 	}
 	info.readonly, info.then = true, func(l *loop, q *request, reply []byte) {
-		if q.lost || isPassing(counted) || b.srv.role != routing.RoleMaster {
+		if q.lost || isTransient(counted) || b.srv.role != routing.RoleMaster {
 			counted = w.none() // nobody knows any more who has the writes
 		}
 		l.freeRequest(q)
@@ -190,7 +188,7 @@ func (w *wait) answered(b *backend, reply []byte, listed []routing.Replica) {
 		for i := range counts {
 			enough = enough && counts[i].Int >= w.wanted[i]
 		}
-		over := w.until > 0 && l.now >= w.until || w.q.sess == nil || l.parting
+		over := w.until > 0 && l.now >= w.until || w.q.sess == nil || l.draining
 		if !enough && !over && b.state == backendReady {
 			w.ask(b, all-*replicas)
 			return
@@ -203,15 +201,11 @@ func (w *wait) answered(b *backend, reply []byte, listed []routing.Replica) {
 	if w.missing--; w.missing > 0 {
 		return
 	}
-	s := w.q.sess
 	w.q.start = l.now // the waiting is no latency
 	if reply = w.refusal; reply == nil {
 		reply = w.reply()
 	}
-	l.complete(w.q, reply)
-	if s != nil {
-		s.unpause(pauseBackground)
-	}
+	l.wake(w.q, reply)
 }
 
 func (w *wait) reply() []byte {

@@ -11,12 +11,19 @@ import (
 )
 
 const (
-	// lookAgain is after what time a key is looked at again though nothing was told of it:
+	// reprobeInterval is after what time a key is looked at again though nothing was told of it:
 	// servers forget keys beyond tracking-table-max-keys.
-	lookAgain = 10 * time.Second
+	reprobeInterval = 10 * time.Second
 	// pingTicks is how many ticks pass between two PINGs to servers that are to tell of changes.
 	pingTicks = 10
 )
+
+// blocker holds the queues of a loop's blocked clients.
+type blocker struct {
+	l       *loop
+	queues  map[waitKey][]*waitQueue
+	entries int // one per client and key
+}
 
 // waitKey is a key that clients wait for.
 type waitKey struct {
@@ -36,8 +43,8 @@ type waitClass struct {
 	minIdle         time.Duration
 }
 
-// waiters is the queue of a loop's clients that wait for one key, in order of arrival.
-type waiters struct {
+// waitQueue is the queue of a loop's clients that wait for one key, in order of arrival.
+type waitQueue struct {
 	l       *loop
 	key     waitKey
 	class   waitClass
@@ -47,16 +54,16 @@ type waiters struct {
 	ready bool
 	// changed says that no server is going to report the key's next change, so it needs a look. retry postpones that to the
 	// next tick. looking says that a look is in flight, and typed that the last one found the right type and still holds.
-	changed, retry, looking, typed bool
-	// at is the server of the last look, and lookedAt its time.
+	changed, retry, probing, typed bool
+	// at is the server of the last look, and probedAt its time.
 	at       *server
-	lookedAt int64
+	probedAt int64
 }
 
 // waitEntry is one client in one queue.
 type waitEntry struct {
 	w       *blocked
-	queue   *waiters
+	queue   *waitQueue
 	element *list.Element
 	take    []byte
 	// offered says that the take in flight has cleared queue.ready. missed is its counterpart in a shared queue: the key
@@ -64,21 +71,21 @@ type waitEntry struct {
 	offered, missed, deferred bool
 }
 
-func (l *loop) waitersOf(key waitKey, class waitClass) *waiters {
-	if at := slices.IndexFunc(l.waiters[key], func(q *waiters) bool { return q.class == class }); at >= 0 {
-		return l.waiters[key][at]
+func (bl *blocker) queueFor(key waitKey, class waitClass) *waitQueue {
+	if at := slices.IndexFunc(bl.queues[key], func(q *waitQueue) bool { return q.class == class }); at >= 0 {
+		return bl.queues[key][at]
 	}
-	if l.waiters == nil {
-		l.waiters = make(map[waitKey][]*waiters)
+	if bl.queues == nil {
+		bl.queues = make(map[waitKey][]*waitQueue)
 	}
-	q := &waiters{l: l, key: key, class: class, slot: topology.SlotOf([]byte(key.name)), changed: true, lookedAt: l.now}
-	l.waiters[key] = append(l.waiters[key], q)
+	q := &waitQueue{l: bl.l, key: key, class: class, slot: topology.SlotOf([]byte(key.name)), changed: true, probedAt: bl.l.now}
+	bl.queues[key] = append(bl.queues[key], q)
 	return q
 }
 
-// allWaiters yields every queue. The caller must not add or remove any meanwhile.
-func (l *loop) allWaiters(yield func(*waiters) bool) {
-	for _, queues := range l.waiters {
+// all yields every queue. The caller must not add or remove any meanwhile.
+func (bl *blocker) all(yield func(*waitQueue) bool) {
+	for _, queues := range bl.queues {
 		for _, q := range queues {
 			if !yield(q) {
 				return
@@ -88,14 +95,14 @@ func (l *loop) allWaiters(yield func(*waiters) bool) {
 }
 
 // add appends a client, once however often it names the key. The queue is settled after the client's first attempt.
-func (q *waiters) add(w *blocked, take []byte) {
+func (q *waitQueue) add(w *blocked, take []byte) {
 	if last := q.entries.Back(); last != nil && last.Value.(*waitEntry).w == w {
 		return
 	}
 	e := &waitEntry{w: w, queue: q, take: take}
 	e.element, w.entries = q.entries.PushBack(e), append(w.entries, e)
 	e.postpone()
-	q.l.numBlocked++
+	q.l.blocker.entries++
 }
 
 // remove takes a client out of its queue. If it was offered something, more may be left: a push of many elements is
@@ -104,12 +111,12 @@ func (e *waitEntry) remove() {
 	q, l := e.queue, e.queue.l
 	q.entries.Remove(e.element)
 	q.ready = q.ready || e.offered
-	l.numBlocked--
+	l.blocker.entries--
 	if q.entries.Len() > 0 {
 		return
 	}
-	if l.waiters[q.key] = slices.DeleteFunc(l.waiters[q.key], func(other *waiters) bool { return other == q }); len(l.waiters[q.key]) == 0 {
-		delete(l.waiters, q.key)
+	if l.blocker.queues[q.key] = slices.DeleteFunc(l.blocker.queues[q.key], func(other *waitQueue) bool { return other == q }); len(l.blocker.queues[q.key]) == 0 {
+		delete(l.blocker.queues, q.key)
 	}
 }
 
@@ -126,10 +133,10 @@ func (e *waitEntry) postpone() {
 	}
 }
 
-func (e *waitEntry) offer() { e.w.take(e, e.w.rest) }
+func (e *waitEntry) offer() { e.w.take(e, e.w.park) }
 
 // settle sends the take and the look that are due.
-func (q *waiters) settle() {
+func (q *waitQueue) settle() {
 	r := q.l.table.Slots[q.slot]
 	if r == nil || q.entries.Len() == 0 {
 		return
@@ -139,13 +146,13 @@ func (q *waiters) settle() {
 	} else if q.ready {
 		q.offerFirst(r)
 	}
-	if q.changed && !q.looking {
-		q.look(q.l.servers[r.Master])
+	if q.changed && !q.probing {
+		q.probe(q.l.servers[r.Master])
 	}
 }
 
 // offerFirst lets the client that has waited longest take. One that is busy with another group, which may hang, is skipped.
-func (q *waiters) offerFirst(r *routing.Route) {
+func (q *waitQueue) offerFirst(r *routing.Route) {
 	for element := q.entries.Front(); element != nil; element = element.Next() {
 		e := element.Value.(*waitEntry)
 		if !e.w.taking {
@@ -158,7 +165,7 @@ func (q *waiters) offerFirst(r *routing.Route) {
 	}
 }
 
-func (q *waiters) offerAll() {
+func (q *waitQueue) offerAll() {
 	q.ready = false
 	for element := q.entries.Front(); element != nil; {
 		e := element.Value.(*waitEntry)
@@ -171,19 +178,19 @@ func (q *waiters) offerAll() {
 	}
 }
 
-// look reads the key's type over a tracked connection, which makes the server report its next change. A take follows if
+// probe reads the key's type over a tracked connection, which makes the server report its next change. A take follows if
 // the key exists, so nothing changes unnoticed (COMMANDS B2).
-func (q *waiters) look(srv *server) {
-	q.changed, q.at, q.lookedAt = false, srv, q.l.now
-	b, err := srv.readyFor(lane(q.key.db+trackedLanes), len(q.key.name))
+func (q *waitQueue) probe(srv *server) {
+	q.changed, q.at, q.probedAt = false, srv, q.l.now
+	b, err := srv.readyFor(poolKey(q.key.db+trackedKeyBase), len(q.key.name))
 	if err != nil {
 		q.ready, q.retry = true, true // a server without RESP3 is polled
 		return
 	}
-	q.looking = true
+	q.probing = true
 	b.request(resp.AppendCommandStrings(nil, "TYPE", q.key.name), func(reply []byte) {
 		failed := resp.IsError(reply)
-		q.looking, q.typed = false, string(reply) == "+"+q.class.keyType+"\r\n"
+		q.probing, q.typed = false, string(reply) == "+"+q.class.keyType+"\r\n"
 		q.ready = q.ready || q.typed || q.class.grouped || failed // a deleted stream ends the wait of its groups
 		if q.retry = q.retry || failed || !b.tracks; !failed {
 			q.settle()
@@ -191,65 +198,44 @@ func (q *waiters) look(srv *server) {
 	})
 }
 
-// toldOf takes a message of a tracked connection: some keys have changed, or all.
-func (b *backend) toldOf(message []byte) {
-	r, _, err := resp.ParseReply(message)
-	if err != nil || len(r.Array) != 2 || r.Array[0].Text() != "invalidate" {
-		return
-	}
-	if r.Array[1].IsNil() {
-		b.untold()
-		return
-	}
-	for _, key := range r.Array[1].Array {
-		for _, q := range slices.Clone(b.l.waiters[waitKey{b.lane.db(), string(key.Str)}]) {
-			q.changed, q.ready, q.typed = true, true, false
-			q.settle()
-		}
-		b.l.forgetRead(string(key.Str))
-		if b.l.hot != nil {
-			b.l.hot.InvalidateName(b.lane.db(), key.Str)
-		}
+// invalidateKey wakes the queues of a key that has changed.
+func (bl *blocker) invalidateKey(key waitKey) {
+	for _, q := range slices.Clone(bl.queues[key]) {
+		q.changed, q.ready, q.typed = true, true, false
+		q.settle()
 	}
 }
 
-// untold notes that the server does not tell of the keys any more that were asked for over
-// the connection.
-func (b *backend) untold() {
-	if b.private || b.durable != nil { // nobody relied on it
-		return
-	}
-	b.l.forgetAll(b.srv.Group)
-	for q := range b.l.allWaiters {
-		if q.at == b.srv && q.key.db == b.lane.db() {
-			q.changed = true
-		}
+// invalidateDB schedules a probe for the keys that a server no longer tracks.
+func (bl *blocker) invalidateDB(srv *server, db int) {
+	for q := range bl.all {
+		q.changed = q.changed || q.at == srv && q.key.db == db
 	}
 }
 
-// adoptWaiters has the keys looked at again whose slots have another master: what the old one
+// adopt has the keys looked at again whose slots have another master: what the old one
 // has said, or will say, is about its own data.
-func (l *loop) adoptWaiters() {
-	for q := range l.allWaiters {
-		r := l.table.Slots[q.slot]
-		if r == nil || l.servers[r.Master] != q.at {
+func (bl *blocker) adopt() {
+	for q := range bl.all {
+		r := bl.l.table.Slots[q.slot]
+		if r == nil || bl.l.servers[r.Master] != q.at {
 			q.changed = true
 		}
 	}
-	l.settleWaiters()
+	bl.settle()
 }
 
-func (l *loop) settleWaiters() {
-	if len(l.waiters) == 0 {
+func (bl *blocker) settle() {
+	if len(bl.queues) == 0 {
 		return
 	}
-	var changed []*waiters
-	for q := range l.allWaiters {
-		if q.retry || l.now-q.lookedAt > int64(lookAgain) {
+	var changed []*waitQueue
+	for q := range bl.all {
+		if q.retry || bl.l.now-q.probedAt > int64(reprobeInterval) {
 			q.changed, q.retry = true, false
 		}
 		// No server reports that an entry has become claimable, or that a consumer group was destroyed.
-		q.ready = q.ready || q.class.claims || q.class.grouped && l.ticks%pingTicks == 0
+		q.ready = q.ready || q.class.claims || q.class.grouped && bl.l.ticks%pingTicks == 0
 		if q.changed || q.ready {
 			changed = append(changed, q)
 		}
@@ -259,9 +245,10 @@ func (l *loop) settleWaiters() {
 	}
 }
 
-// checkWaiters is called at each tick.
-func (l *loop) checkWaiters() {
-	if len(l.waiters) == 0 {
+// tick is called at each tick.
+func (bl *blocker) tick() {
+	l := bl.l
+	if len(bl.queues) == 0 {
 		return
 	}
 	if l.hadLease && !l.leased() { // others may push where this node does not look
@@ -271,21 +258,5 @@ func (l *loop) checkWaiters() {
 			}
 		}
 	}
-	l.settleWaiters()
+	bl.settle()
 }
-
-// pingTracked is called at each tick: a server that hangs would tell nothing, and give no error.
-func (l *loop) pingTracked() {
-	if len(l.waiters)+len(l.reads) == 0 || l.ticks%pingTicks > 0 {
-		return
-	}
-	for _, s := range l.servers {
-		for _, b := range s.conns {
-			if b != nil && b.lane.tracked() && b.state == backendReady {
-				b.sendOwn(pingFrame)
-			}
-		}
-	}
-}
-
-const pingFrame = "*1\r\n$4\r\nPING\r\n"

@@ -15,29 +15,29 @@ import (
 // They are ports of their own: some libraries ask every server whether it is one of these, and then
 // treat it so. Whoever comes in there is a session like others, that is told a few things more.
 
-// entrance is the port that a session came in at.
-type entrance uint8
+// portKind is the port that a session came in at.
+type portKind uint8
 
 const (
-	fromClients entrance = iota
-	fromClusterClients
-	fromSentinelClients
+	clientPort portKind = iota
+	clusterPort
+	sentinelPort
 )
 
 // mode is what INFO and HELLO call it.
-func (e entrance) mode() string { return [...]string{"standalone", "cluster", "sentinel"}[e] }
+func (e portKind) mode() string { return [...]string{"standalone", "cluster", "sentinel"}[e] }
 
 // nodes are those that serve clients, as this node knows them. number counts the changes.
 type nodes struct {
 	*door.Nodes
-	number uint64
+	version uint64
 }
 
-// redirects is what a session in cluster mode knows.
-type redirects struct {
-	// knows is the number of the nodes that it was last told of, and burst the round in which it
-	// was; 0 when that is over.
-	knows, burst uint64
+// discovery is a session's state on the cluster-mode and Sentinel ports.
+type discovery struct {
+	port portKind
+	// version is that of the node list at the last redirect. burst is the round of that redirect, until it is over.
+	version, burst uint64
 }
 
 // SetNodes says which nodes serve clients. The router takes the list over.
@@ -45,28 +45,28 @@ func (r *Router) SetNodes(list []door.Node) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	before := r.nodes.Load()
-	now := &nodes{door.NewNodes(list), before.number + 1}
+	now := &nodes{door.NewNodes(list), before.version + 1}
 	if now.Equal(before.Nodes) {
 		return
 	}
 	r.nodes.Store(now)
 	for _, l := range r.loops {
-		l.post(func() { l.tellSwitches(before.Nodes, now.Nodes) })
+		l.post(func() { l.announceSwitches(before.Nodes, now.Nodes) })
 	}
 }
 
-// atDoor answers what is special at the port that the session came in at.
-func (s *session) atDoor(cmd *command.Command, args [][]byte) (answered bool) {
-	switch s.entrance {
-	case fromClusterClients:
-		return s.inClusterMode(cmd, args)
-	case fromSentinelClients:
-		return s.askingSentinel(cmd, args)
+// intercept answers what is special at the port that the session came in at.
+func (d *discovery) intercept(s *session, cmd *command.Command, args [][]byte) (answered bool) {
+	switch d.port {
+	case clusterPort:
+		return d.interceptCluster(s, cmd, args)
+	case sentinelPort:
+		return d.interceptSentinel(s, cmd, args)
 	}
 	return false
 }
 
-func (s *session) inClusterMode(cmd *command.Command, args [][]byte) (answered bool) {
+func (d *discovery) interceptCluster(s *session, cmd *command.Command, args [][]byte) (answered bool) {
 	switch {
 	case !cmd.CheckArity(len(args)):
 		return false
@@ -81,7 +81,7 @@ func (s *session) inClusterMode(cmd *command.Command, args [][]byte) (answered b
 		}
 		s.answerAs(cmd, reply)
 	default:
-		return s.redirect(cmd, args)
+		return d.redirect(s, cmd, args)
 	}
 	return true
 }
@@ -91,10 +91,10 @@ func (s *session) inClusterMode(cmd *command.Command, args [][]byte) (answered b
 // for the nodes again then, and repeats the command. Many libraries would use a dead node for seconds
 // otherwise (COMMANDS D4). What has come in the same piece gets the same answer, so that all of a
 // pipeline is repeated, in its order.
-func (s *session) redirect(cmd *command.Command, args [][]byte) (answered bool) {
+func (d *discovery) redirect(s *session, cmd *command.Command, args [][]byte) (answered bool) {
 	l, now := s.l, s.l.r.nodes.Load()
-	if s.knows == now.number && (s.burst == 0 || s.burst != l.rounds && s.scan == nil) {
-		s.burst = 0
+	if d.version == now.version && (d.burst == 0 || d.burst != l.rounds && s.scan == nil) {
+		d.burst = 0
 		return false
 	}
 	keys, err := cmd.AppendKeys(l.keys[:0], args)
@@ -107,7 +107,7 @@ func (s *session) redirect(cmd *command.Command, args [][]byte) (answered bool) 
 	if to == "" {
 		return false
 	}
-	s.knows, s.burst = now.number, l.rounds
+	d.version, d.burst = now.version, l.rounds
 	s.answer(cmd, resp.AppendError(nil, fmt.Sprintf("MOVED %d %s", slot, to)))
 	return true
 }
@@ -140,13 +140,13 @@ func (m *masterNames) all() []string {
 	return m.names
 }
 
-// askingSentinel lets through only what a Sentinel has, too.
-func (s *session) askingSentinel(cmd *command.Command, args [][]byte) (answered bool) {
+// interceptSentinel lets through only what a Sentinel has, too.
+func (d *discovery) interceptSentinel(s *session, cmd *command.Command, args [][]byte) (answered bool) {
 	switch {
 	case !cmd.CheckArity(len(args)):
 		return false
 	case cmd.Local == command.LocalSubscribe:
-		s.awaitSwitches(cmd, args)
+		s.l.pubsub.subscribeLocally(s, cmd, args)
 	case cmd.Flags.Has(command.FlagWhileSubscribed) || forOperators(cmd):
 		return false
 	default:
@@ -156,7 +156,7 @@ func (s *session) askingSentinel(cmd *command.Command, args [][]byte) (answered 
 }
 
 // sentinel answers SENTINEL.
-func (s *session) sentinel(args [][]byte) {
+func (d *discovery) sentinel(s *session, args [][]byte) {
 	if len(args) == 3 {
 		s.l.r.masterNames.note(string(args[2]))
 	}
@@ -173,40 +173,25 @@ func (s *session) host() string {
 	return host
 }
 
-// awaitSwitches subscribes to what this node itself tells, as a Sentinel does. No server hears of it.
-func (s *session) awaitSwitches(cmd *command.Command, args [][]byte) {
-	if s.overSubscribed(cmd, args) {
-		return
-	}
-	var out []byte
-	for _, name := range args[1:] {
-		sub := subscription{kindOf(cmd.Name), string(name)}
-		s.addSub(sub)
-		out = s.appendEvent(out, sub.kind.prefix()+"subscribe", sub)
-	}
-	s.limit()
-	s.answer(cmd, out)
-}
-
-// tellSwitches tells the clients of this loop that wait for it which node they are to use now.
-func (l *loop) tellSwitches(before, now *door.Nodes) {
+// announceSwitches tells the clients of this loop that wait for it which node they are to use now.
+func (l *loop) announceSwitches(before, now *door.Nodes) {
 	names := l.r.masterNames.all()
 	for _, s := range l.sessions {
-		if s.entrance != fromSentinelClients {
+		if s.discovery.port != sentinelPort {
 			continue
 		}
 		for _, name := range names {
 			text := now.Switch(before, s.host(), name)
-			for sub := range s.subs {
+			for sub := range s.subs.set {
 				if text != "" {
-					s.tellSwitch(sub, text)
+					s.announceSwitch(sub, text)
 				}
 			}
 		}
 	}
 }
 
-func (s *session) tellSwitch(sub subscription, text string) {
+func (s *session) announceSwitch(sub subscription, text string) {
 	message := resp.AppendBulkString(resp.AppendPush(nil, 3), "message")
 	switch {
 	case sub.kind == toPattern && command.Glob(sub.name, door.SwitchChannel):

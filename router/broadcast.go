@@ -4,11 +4,78 @@ import (
 	"bytes"
 	"time"
 
+	"codis/migrate/fence"
 	"codis/router/command"
 	"codis/router/internal/masterinfo"
 	"codis/router/internal/merge"
 	"codis/router/internal/scripts"
+	"codis/router/resp"
 )
+
+// broadcast sends a command to every master that owns slots, and scripts and
+// functions to every master, because slots may come to it later.
+func (sp *splitter) broadcast(s *session, cmd *command.Command, args [][]byte, frame []byte) (taken bool) {
+	l := sp.l
+	if !s.permitted(cmd) {
+		return true
+	}
+	if free, answered := s.awaitPromotion(cmd); !free {
+		return answered
+	}
+	if cmd.Flags.Has(command.FlagFlush) { // it concerns the slots on hold, too
+		for slot := range l.holds {
+			_, answered := s.awaitSlot(cmd, slot)
+			return answered
+		}
+	}
+	if len(l.table.Mixed) > 0 && cmd.Name == "dbsize" {
+		s.countServed(cmd)
+		return true
+	}
+	masters := l.table.Owners
+	if cmd.Family == command.FamilyScripting {
+		masters = l.table.Masters
+	}
+	if len(masters) == 0 {
+		s.fail(cmd, l.noOwner(0))
+		return true
+	}
+	pieces := sp.pieces[:0]
+	defer func() { sp.pieces = pieces[:0] }()
+	for _, index := range masters {
+		srv := l.servers[index]
+		if s.awaitsMaster(srv) {
+			return false
+		}
+		b, err := s.connection(srv, cmd)
+		if err != nil { // before anything is sent: all masters or none
+			s.failAt(cmd, srv, err)
+			return true
+		}
+		pieces = append(pieces, piece{b: b})
+	}
+	if !l.scripts.share(s, cmd, args, frame) {
+		return false
+	}
+	parts := len(pieces)
+	if cmd.Join == command.JoinCount {
+		parts *= 2
+	}
+	q := sp.newJoined(s, cmd, parts)
+	if cmd.Flags.Has(command.FlagFlush) {
+		l.enter(q, everySlot)
+	}
+	for i := range pieces {
+		pieces[i].b.send(sp.newPart(q, i), frame)
+		if cmd.Join == command.JoinCount {
+			pieces[i].b.send(sp.newPart(q, len(pieces)+i), ownKeysFrame)
+		}
+	}
+	return true
+}
+
+// ownKeysFrame counts the keys that stay at a master and are not of clients.
+var ownKeysFrame = resp.AppendCommandStrings(nil, fence.CountPermanent()...)
 
 // toleratesOutage reports whether a broadcast can do without some masters. SCRIPT LOAD and
 // SCRIPT EXISTS can, because the node loads a script that it remembers on demand (COMMANDS N4).
@@ -18,8 +85,8 @@ func toleratesOutage(cmd *command.Command, args [][]byte) bool {
 
 // broadcastAvailable sends a command to every reachable master, and joins the replies of those
 // that answer in time.
-func (s *session) broadcastAvailable(cmd *command.Command, args [][]byte, frame []byte) (taken bool) {
-	l := s.l
+func (sp *splitter) broadcastAvailable(s *session, cmd *command.Command, args [][]byte, frame []byte) (taken bool) {
+	l := sp.l
 	var conns []*backend
 	for _, index := range l.table.Masters {
 		if srv := l.servers[index]; srv.lostSince == 0 {
@@ -29,9 +96,9 @@ func (s *session) broadcastAvailable(cmd *command.Command, args [][]byte, frame 
 		}
 	}
 	if len(conns) == 0 { // wait or fail like any other command
-		return s.broadcast(cmd, args, frame)
+		return sp.broadcast(s, cmd, args, frame)
 	}
-	s.shareScript(cmd, args, frame)
+	l.scripts.share(s, cmd, args, frame)
 	p := &partialJoin{q: s.newRequest(cmd), join: join{Parts: merge.Parts{Kind: cmd.Join}, waiting: len(conns)}}
 	p.q.state = requestJoining
 	p.timer = time.AfterFunc(masterinfo.Timeout, func() {
@@ -59,7 +126,7 @@ type partialJoin struct {
 }
 
 func (p *partialJoin) collect(l *loop, part *request, reply []byte) {
-	if part.lost || isPassing(reply) {
+	if part.lost || isTransient(reply) {
 		p.failure = bytes.Clone(reply)
 	} else {
 		p.Replies = append(p.Replies, bytes.Clone(reply))

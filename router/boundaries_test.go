@@ -1,0 +1,29 @@
+package router
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// TestFeatureBoundaries keeps the features out of the I/O state of sessions and backends.
+func TestFeatureBoundaries(t *testing.T) {
+	t.Parallel()
+	core := strings.Fields("in inPos out unsent conn fifo head tail pause unpause enqueue shelve markDirty writeNow")
+	fset := token.NewFileSet()
+	for name := range strings.FieldsSeq(`block block_queue broadcast discovery hotcache pubsub pubsub_listener pubsub_query
+		scan scripts split tracking transaction transaction_split transaction_watch wait`) {
+		file, err := parser.ParseFile(fset, name+".go", nil, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for node := range ast.Preorder(file) {
+			if sel, ok := node.(*ast.SelectorExpr); ok && slices.Contains(core, sel.Sel.Name) {
+				t.Errorf("%s: uses %s directly, see operations.go", fset.Position(sel.Pos()), sel.Sel.Name)
+			}
+		}
+	}
+}

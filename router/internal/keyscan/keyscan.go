@@ -1,0 +1,247 @@
+// Package keyscan lists and counts the keys that clients can see, which excludes reserved keys and the copies that a
+// migration makes.
+package keyscan
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"time"
+
+	"codis/migrate/fence"
+	"codis/migrate/keyspace"
+	"codis/raftstore/topology"
+	"codis/router/internal/cursor"
+	"codis/router/internal/routing"
+	"codis/router/resp"
+)
+
+// Reader reads one database. Its methods block, so they must not run on an event loop.
+type Reader struct {
+	DB int
+	// Table returns the newest routing table, and Stable reports whether a scan may use it.
+	Stable func(*routing.Table) bool
+	Table  func() *routing.Table
+	Dial   func(ctx context.Context, at routing.Target, db int) (*resp.Client, error)
+}
+
+// scanCount is the COUNT option of the SCANs that the proxy itself runs.
+const scanCount = "1000"
+
+// Walk visits every matching key that exists throughout the call, some twice, until visit returns false.
+func (r Reader) Walk(ctx context.Context, pattern string, visit func(key string) bool) error {
+	clients := make(map[string]*resp.Client)
+	defer func() {
+		for _, client := range clients {
+			client.Close()
+		}
+	}()
+	t, err := r.stableTable(ctx)
+	if err != nil {
+		return err
+	}
+	w, more := cursor.Start(t).Next(t)
+	for more {
+		at := t.MasterOf(w.Group)
+		client := clients[at.Addr]
+		if client == nil {
+			if client, err = r.Dial(ctx, at, r.DB); err != nil {
+				return err
+			}
+			clients[at.Addr] = client
+		}
+		reply, err := client.Do(ctx, "SCAN", strconv.FormatUint(w.Position, 10), "MATCH", pattern, "COUNT", scanCount)
+		if err != nil {
+			return err
+		}
+		if t, err = r.stableTable(ctx); err != nil {
+			return err
+		}
+		for _, key := range reply.Array[1].Array {
+			slot := topology.SlotOf(key.Str)
+			if !fence.IsReserved(key.Str) && t.GroupOf(slot) == w.Group && w.Covers(t, slot) && !visit(string(key.Str)) {
+				return nil
+			}
+		}
+		if w.Position, _ = strconv.ParseUint(reply.Array[0].Text(), 10, 64); w.Position == 0 {
+			w.Group++
+		}
+		w, more = w.Next(t)
+	}
+	return nil
+}
+
+// stableTable waits for a table that a scan may use.
+func (r Reader) stableTable(ctx context.Context) (*routing.Table, error) {
+	for {
+		t := r.Table()
+		if r.Stable(t) {
+			return t, nil
+		}
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+}
+
+// CountBySlot counts the keys of a database in the slots start to end-1, at one master or all.
+func (r Reader) CountBySlot(ctx context.Context, master int, start, end int) (counts [topology.SlotCount]int64, err error) {
+	t := r.Table()
+	owners := make(map[int]bool) // by index of the master
+	for slot := start; slot < end; slot++ {
+		if owner := t.Owner(slot); owner != nil && (master == routing.AnyMaster || master == owner.Master) {
+			owners[owner.Master] = true
+		}
+	}
+	for index := range owners {
+		if err := r.visit(ctx, t, index, func(slot int) {
+			if slot >= start && slot < end {
+				counts[slot]++
+			}
+		}); err != nil {
+			return counts, err
+		}
+	}
+	return counts, nil
+}
+
+// Count counts the keys of a database that clients can see.
+func (r Reader) Count(ctx context.Context) (total int64, err error) {
+	t := r.Table()
+	for _, index := range t.Owners {
+		if slices.Contains(t.Mixed, index) {
+			err = r.visit(ctx, t, index, func(int) { total++ })
+		} else {
+			err = r.dbsize(ctx, t, index, &total)
+		}
+		if err != nil {
+			return 0, err
+		}
+	}
+	return total, nil
+}
+
+func (r Reader) dbsize(ctx context.Context, t *routing.Table, master int, total *int64) error {
+	client, err := r.Dial(ctx, t.Targets[master], r.DB)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	size, err := client.Do(ctx, "DBSIZE")
+	if err != nil {
+		return err
+	}
+	own, err := client.Do(ctx, fence.CountPermanent()...)
+	*total += size.Int - own.Int
+	return err
+}
+
+// visit calls each with the slot of every key that a server holds and serves.
+func (r Reader) visit(ctx context.Context, t *routing.Table, master int, each func(slot int)) error {
+	client, err := r.Dial(ctx, t.Targets[master], r.DB)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	for page, err := range keyspace.Selected(ctx, client.Do) {
+		if err != nil {
+			return err
+		}
+		for _, key := range page.Keys {
+			if owner := t.Owner(key.Slot); owner != nil && owner.Master == master {
+				each(key.Slot)
+			}
+		}
+	}
+	return nil
+}
+
+// SlotCursor is one call of SLOTSSCAN.
+type SlotCursor struct {
+	Slot  int
+	At    uint64
+	Count string
+}
+
+// ScanSlot returns one page of a slot's keys.
+func (r Reader) ScanSlot(ctx context.Context, t *routing.Table, owner *routing.Route, c SlotCursor) (next uint64, keys []string, err error) {
+	group, position := int(c.At&(1<<cursor.GroupBits-1)), c.At>>cursor.GroupBits
+	if group != owner.Group {
+		position = 0 // the first call, or a cursor of the group that had the slot before
+	}
+	client, err := r.Dial(ctx, t.Targets[owner.Master], r.DB)
+	if err != nil {
+		return 0, nil, err
+	}
+	defer client.Close()
+	reply, err := client.Do(ctx, "SCAN", strconv.FormatUint(position, 10), "COUNT", c.Count)
+	if err != nil {
+		return 0, nil, err
+	}
+	if len(reply.Array) != 2 {
+		return 0, nil, fmt.Errorf("%s: SCAN returned %s instead of a cursor and keys", client.Addr(), reply.Kind)
+	}
+	for _, key := range reply.Array[1].Array {
+		if topology.SlotOf(key.Str) == c.Slot && !fence.IsReserved(key.Str) {
+			keys = append(keys, string(key.Str))
+		}
+	}
+	at, err := strconv.ParseUint(reply.Array[0].Text(), 10, 64)
+	switch {
+	case err != nil || at > 1<<(64-cursor.GroupBits)-1:
+		return 0, nil, fmt.Errorf("%s: SCAN returned the invalid cursor %q", client.Addr(), reply.Array[0].Text())
+	case at != 0:
+		next = at<<cursor.GroupBits | uint64(owner.Group)
+	}
+	return next, keys, nil
+}
+
+// randomTries bounds the attempts to find a visible key.
+const randomTries = 100
+
+// Random picks a master in proportion to its number of keys, and returns a random key from it.
+func (r Reader) Random(ctx context.Context) (key []byte, found bool, err error) {
+	t := r.Table()
+	var sizes []int64
+	var clients []*resp.Client
+	total := int64(0)
+	for _, index := range t.Owners {
+		client, err := r.Dial(ctx, t.Targets[index], r.DB)
+		var size, own resp.Reply
+		if err == nil {
+			defer client.Close()
+			size, err = client.Do(ctx, "DBSIZE")
+		}
+		if err == nil {
+			own, _ = client.Do(ctx, fence.CountPermanent()...)
+			size.Int = max(0, size.Int-own.Int)
+		}
+		if err != nil {
+			return nil, false, err
+		}
+		clients, sizes = append(clients, client), append(sizes, size.Int)
+		total += size.Int
+	}
+	for range randomTries {
+		if total == 0 {
+			break
+		}
+		at, i := rand.Int64N(total), 0
+		for at >= sizes[i] {
+			at -= sizes[i]
+			i++
+		}
+		reply, err := clients[i].Do(ctx, "RANDOMKEY")
+		if err != nil {
+			return nil, false, err
+		}
+		if key := reply.Str; !reply.IsNil() && !fence.IsReserved(key) && t.GroupOf(topology.SlotOf(key)) == t.Targets[t.Owners[i]].Group {
+			return key, true, nil
+		}
+	}
+	return nil, false, nil
+}

@@ -1,0 +1,330 @@
+package router
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"codis/router/command"
+	"codis/router/internal/routing"
+	"codis/router/poll"
+	"codis/router/resp"
+)
+
+// This file has the operations that features build on, in the order of use: find a server or wait, send, reply.
+// Features never touch the buffers, queues, pause flags or socket of a session or backend (TestFeatureBoundaries).
+//
+// A handler returns taken = false after a wait operation has paused the session. It must have sent nothing by then,
+// because the same request is dispatched again.
+
+// MasterOf returns the master that serves a slot, or any master for noSlot. If there is
+// none now, taken says whether the client got an error; else the request waits.
+func (s *session) masterOf(cmd *command.Command, slot int) (srv *server, taken bool) {
+	l := s.l
+	if slot == noSlot {
+		return s.anyMaster(cmd)
+	}
+	if r := l.table.Slots[slot]; r != nil {
+		if srv = l.servers[r.Master]; s.awaitsMaster(srv) {
+			return nil, false
+		}
+		return srv, false
+	}
+	if free, answered := s.awaitSlot(cmd, slot); !free {
+		return nil, answered
+	}
+	s.fail(cmd, l.noOwner(slot))
+	return nil, true
+}
+
+// awaitSlot says whether requests for a slot may be sent. If not, answered says whether this one
+// was answered, or has to be dispatched again.
+func (s *session) awaitSlot(cmd *command.Command, slot int) (free, answered bool) {
+	h := s.l.holds[slot]
+	if h == nil {
+		return true, false
+	}
+	return false, s.waitHeld(cmd, h.seen, fmt.Sprintf("slot %d is paused", slot))
+}
+
+// awaitPromotion is called before a command that concerns whole groups. While a group gets
+// another master, the command waits as requests for slots on hold do. free says that
+// there is nothing to wait for. If there is, answered says whether the command got an
+// error instead of waiting.
+func (s *session) awaitPromotion(cmd *command.Command) (free, answered bool) {
+	promoting := s.l.table.Promoting
+	if len(promoting) == 0 {
+		return true, false
+	}
+	return false, s.waitHeld(cmd, s.l.promotingSince[promoting[0]], fmt.Sprintf("group %d is in a failover or switchover", promoting[0]))
+}
+
+// awaitsMaster says whether the session's next request waits for a server that was lost.
+func (s *session) awaitsMaster(srv *server) bool {
+	return srv.lostSince != 0 && srv.role == routing.RoleMaster && s.waitSince(srv.lostSince)
+}
+
+// awaitDedicated makes a request wait until another session gives a private connection back.
+func (s *session) awaitDedicated(cmd *command.Command) (answered bool) {
+	if s.waitHeld(cmd, s.waitingSince(), errNoDedicated.Error()) {
+		return true
+	}
+	s.l.waiting[len(s.l.waiting)-1].until = s.l.now // no table tells when that is: the next tick looks
+	return false
+}
+
+// awaitReplies makes the next request wait until all earlier ones are answered.
+func (s *session) awaitReplies() (taken bool) {
+	s.pause |= pauseReplies
+	return false
+}
+
+// awaitStep pauses the session for a preparatory step of its next request, until resume is called on the loop.
+func (s *session) awaitStep(step string) (resume func()) {
+	s.pause |= pauseBackground
+	return func() {
+		s.stepsDone = append(s.stepsDone, step)
+		s.unpause(pauseBackground)
+	}
+}
+
+// hasDone reports whether the current request has already waited for a step.
+func (s *session) hasDone(step string) bool { return slices.Contains(s.stepsDone, step) }
+
+// connection returns the connection to a server on the session's path.
+func (s *session) connection(srv *server, cmd *command.Command) (*backend, error) {
+	durable := false
+	if isWrite(cmd) {
+		s.wrote |= setOf(srv.Group)
+		durable = s.l.table.Limits.DurableReplicas > 0
+	}
+	var b *backend
+	var err error
+	waits := (durable || s.path.durable) && srv.role != routing.RoleReplica
+	switch {
+	case s.path.large:
+		b, err = srv.readyLarge(s.id, s.path.key, waits)
+	case waits:
+		b, err = srv.readyDurable(s.path.key)
+	default:
+		return srv.ready(s.path.key)
+	}
+	if err == nil && durable && waits {
+		b.durable.writes = true
+	}
+	return b, err
+}
+
+// newRequest queues a request that servers will answer.
+func (s *session) newRequest(cmd *command.Command) *request {
+	q := s.l.newRequest(s, uint8(cmd.Family))
+	q.command = cmd.ID
+	q.silent = s.silent()
+	q.bound = s.l.bound(cmd)
+	q.readonly, q.takes = cmd.Flags.Has(command.FlagReadonly), cmd.Flags.Has(command.FlagTakes)
+	if s.waitsSince != 0 {
+		q.waited = s.l.now - s.waitsSince
+	}
+	if s.l.slowerThan != routing.NoSlowLog {
+		q.headLen = uint8(copy(q.head[:], s.l.current))
+	}
+	if s.l.tracer.every > 0 {
+		s.l.tracer.pick(q, cmd)
+	}
+	s.enqueue(q)
+	return q
+}
+
+// forward sends a whole command to one server. It returns nil if there is no connection:
+// then the client has got an error.
+func (s *session) forward(cmd *command.Command, srv *server, slot int, frame []byte) *request {
+	b, err := s.connection(srv, cmd)
+	if err != nil {
+		s.failAt(cmd, srv, err)
+		return nil
+	}
+	if cmd.Flags.Has(command.FlagScript) {
+		s.l.scripts.ensureLoaded(b, s.l.scripts.sha)
+	}
+	q := s.newRequest(cmd)
+	if slot != noSlot {
+		s.l.enter(q, slot)
+	}
+	b.send(q, frame)
+	return q
+}
+
+// suspend queues a background or blocked request. The session dispatches nothing else until wake.
+func (s *session) suspend(cmd *command.Command, state requestState) *request {
+	q := s.newRequest(cmd)
+	q.state = state
+	s.pause |= q.pauseReason()
+	return q
+}
+
+// wake completes a suspended request and resumes its session, if that is still open.
+func (l *loop) wake(q *request, reply []byte) {
+	s, reason := q.sess, q.pauseReason()
+	l.complete(q, reply)
+	if s != nil {
+		s.unpause(reason)
+	}
+}
+
+func (q *request) pauseReason() pause {
+	if q.state == requestBlocked {
+		return pauseBlocked
+	}
+	return pauseBackground
+}
+
+// inBackground runs work on a goroutine, once all earlier requests of the session are answered:
+// it sees what they have done. Until it has answered, the session takes no further
+// request, so later ones run after it.
+func (s *session) inBackground(cmd *command.Command, work func(ctx context.Context) []byte) {
+	l := s.l
+	q := l.newRequest(s, uint8(cmd.Family))
+	q.command = cmd.ID
+	q.state = requestBackground
+	q.silent = s.silent()
+	s.enqueue(q)
+	s.pause |= pauseBackground
+	s.work = func() {
+		l.r.spawn(func(ctx context.Context) {
+			reply := work(ctx)
+			l.post(func() { l.wake(q, reply) })
+		})
+	}
+	s.startWork()
+}
+
+// request sends a command of the router's own that writes nothing, and passes its reply to done.
+func (b *backend) request(frame []byte, done func(reply []byte)) {
+	q := b.l.newRequest(nil, uint8(command.FamilyPubSub))
+	q.readonly = true
+	q.then = func(l *loop, q *request, reply []byte) {
+		done(reply)
+		l.freeRequest(q)
+	}
+	b.send(q, frame)
+}
+
+// sendInternal sends a command of the router's own, whose reply does not matter.
+func (b *backend) sendInternal(frame string) {
+	if len(frame) >= largeRequest && b.largeFor == 0 {
+		return // the server might close the connection
+	}
+	q := b.l.newRequest(nil, 0)
+	q.readonly, q.then = true, func(l *loop, q *request, _ []byte) { l.freeRequest(q) }
+	b.send(q, []byte(frame))
+}
+
+const pingFrame = "*1\r\n$4\r\nPING\r\n"
+
+// expectReply queues a request whose command is part of the next send.
+func (b *backend) expectReply(q *request) { b.fifo.push(q) }
+
+// beginCommand queues a command that the caller completes with appendArg. size bounds the encoded arguments.
+func (b *backend) beginCommand(q *request, name []byte, args, size int) {
+	b.fifo.push(q)
+	b.out = resp.AppendBulk(resp.AppendArray(b.l.pool.Grow(b.out, 64+len(name)+size), 1+args), name)
+	b.markDirty()
+}
+
+func (b *backend) appendArg(arg []byte) { b.out = resp.AppendBulk(b.out, arg) }
+
+// answer sends a reply that the proxy made itself, in its turn. It copies b.
+func (s *session) answer(cmd *command.Command, b []byte) {
+	if cmd != nil {
+		s.l.stats.ObserveLocal(cmd, b)
+	}
+	if !s.silent() {
+		s.inTurn(b)
+	}
+}
+
+// answerAs answers with a reply that was written for RESP3, in the client's protocol.
+func (s *session) answerAs(cmd *command.Command, b []byte) {
+	if s.protocol != resp.RESP3 {
+		b = s.protocol.AppendAs(nil, b)
+	}
+	s.answer(cmd, b)
+}
+
+// fail answers with an error whose text begins with its code word.
+func (s *session) fail(cmd *command.Command, err error) {
+	s.answer(cmd, resp.AppendError(nil, err.Error()))
+}
+
+// failAt answers a request that can't be sent to its server.
+func (s *session) failAt(cmd *command.Command, srv *server, err error) {
+	if s.l.table.Limits.CloseOnLoss {
+		s.close()
+		return
+	}
+	s.answer(cmd, srv.appendError(nil, err))
+}
+
+// nullArray is how EXEC and blocking commands say that there is nothing.
+func (s *session) nullArray() []byte {
+	if s.protocol == resp.RESP3 {
+		return resp.AppendNull(nil)
+	}
+	return []byte("*-1\r\n")
+}
+
+// inTurn sends something behind the replies to all earlier requests. It copies b.
+func (s *session) inTurn(b []byte) {
+	if s.head == nil {
+		s.write(b)
+		return
+	}
+	q := s.l.newRequest(s, 0)
+	q.reply = s.l.pool.Append(nil, b)
+	s.enqueue(q)
+	s.shelve(q)
+}
+
+func (s *session) push(message []byte) {
+	var last *request
+	for q := s.head; q != nil; q = q.next {
+		if q.state == requestDone || q.state == requestJoining {
+			last = q
+		}
+	}
+	if last == nil {
+		s.write(message)
+		return
+	}
+	q := s.l.newRequest(s, 0)
+	q.reply = s.l.pool.Append(nil, message)
+	q.next, last.next = last.next, q
+	if s.tail == last {
+		s.tail = q
+	}
+	s.pending++
+	s.shelve(q)
+}
+
+// tryWrite sends a copy of a message, unless it is large or the client is slow.
+func (s *session) tryWrite(message []byte) bool {
+	switch {
+	case s.unsent != 0 || len(message) >= directWrite:
+		return false
+	case len(s.out)+len(message) < directWrite:
+		s.write(message)
+	default:
+		s.writeNow(message)
+	}
+	return true
+}
+
+// writeShared sends part of a buffer that several clients share.
+func (s *session) writeShared(shared *poll.Shared, part []byte) {
+	if len(s.out) > 0 {
+		s.writeNow(nil)
+	}
+	s.l.stats.BytesOut += uint64(len(part))
+	s.conn.WriteShared(shared, part)
+	s.checkOutput()
+}

@@ -1,0 +1,170 @@
+package router
+
+import (
+	"bytes"
+	"time"
+
+	"codis/router/command"
+	"codis/router/resp"
+)
+
+// minWatchTime is how long a WATCH keeps its dedicated connection when others wait for one.
+const minWatchTime = time.Second
+
+// watch is what a session watches until its next transaction ends. The server that has the
+// keys notes their changes for the private connection b (COMMANDS T8 to T12).
+type watch struct {
+	// b is nil when the connection was needed elsewhere.
+	b    *backend
+	slot int
+	keys int
+	// since is when it began, and lapses what loop.lapses was then.
+	since  int64
+	lapses uint64
+}
+
+// valid says whether srv still notes every change since WATCH. If not, EXEC answers that a
+// key may have changed, which is always right. To send it to another master would lose
+// updates: nobody has noted what was written before.
+// A connection of another protocol than the session's by now would give EXEC's reply in the wrong one.
+func (w *watch) valid(srv *server, protocol resp.Protocol) bool {
+	return w.b != nil && w.b.key.protocol() == protocol && w.b.state == backendReady && w.b.srv == srv && w.b.l.leased() && w.lapses == w.b.l.lapses
+}
+
+// watchKeys answers WATCH.
+func (t *txState) watchKeys(s *session, cmd *command.Command, args [][]byte, frame []byte) (taken bool) {
+	l := s.l
+	if t.open != nil {
+		s.answer(cmd, []byte(watchLateText))
+		return true
+	}
+	keys, err := cmd.AppendKeys(l.keys[:0], args)
+	l.keys = keys[:0]
+	slot := noSlot
+	if err == nil {
+		slot, err = slotOf(args, keys)
+	}
+	if err == nil && t.watch != nil && t.watch.slot != slot {
+		err = errCrossSlot
+	}
+	if err != nil {
+		s.fail(cmd, err)
+		return true
+	}
+	srv, taken := s.masterOf(cmd, slot)
+	if srv == nil {
+		return taken
+	}
+	if t.watch == nil {
+		b, err := srv.acquireDedicated(s)
+		if err == errNoDedicated && srv.preemptOldestWatch() {
+			b, err = srv.acquireDedicated(s)
+		}
+		if err == errNoDedicated {
+			return s.awaitDedicated(cmd)
+		}
+		if err != nil {
+			s.failAt(cmd, srv, err)
+			return true
+		}
+		t.watch = &watch{b: b, slot: slot, since: l.now, lapses: l.lapses}
+	}
+	t.watch.keys += len(keys)
+	if b := t.watch.b; b == nil || b.state == backendClosed || b.srv != srv { // EXEC will answer nil
+		s.answer(cmd, []byte(okText))
+		return true
+	}
+	q := s.newRequest(cmd)
+	l.enter(q, slot)
+	t.watch.send(q, s.db, frame)
+	return true
+}
+
+// send sends a WATCH for keys of a database, which need not be the connection's.
+func (w *watch) send(q *request, db int, frame []byte) {
+	b := w.b
+	if db == b.key.db() {
+		b.send(q, frame)
+		return
+	}
+	var refusal []byte
+	note := func(reply []byte) {
+		if resp.IsError(reply) {
+			refusal = bytes.Clone(reply)
+		}
+	}
+	b.request(appendSelect(nil, db), note)
+	b.request(frame, note)
+	w.b = nil // nobody else gets the connection before it is known to be back in its database
+	q.then = func(l *loop, q *request, reply []byte) {
+		if note(reply); refusal == nil && b.owner.txn.watch == w {
+			w.b = b
+		} else {
+			l.post(func() { b.abort(errBackendClosed) })
+		}
+		if refusal != nil {
+			reply = refusal
+		}
+		l.complete(q, reply)
+	}
+	b.send(q, appendSelect(nil, b.key.db()))
+}
+
+// unwatch ends the session's WATCH, if there is one, and gives the connection back.
+func (t *txState) unwatch() {
+	if w := t.watch; w != nil {
+		t.watch = nil
+		w.release()
+	}
+}
+
+// release gives the connection back, after an UNWATCH: nobody's transaction is to depend on
+// what another session has watched.
+func (w *watch) release() {
+	b := w.b
+	if b == nil {
+		return
+	}
+	w.b, b.owner = nil, nil
+	if b.state != backendClosed {
+		b.sendInternal(unwatchFrame)
+	}
+}
+
+const unwatchFrame = "*1\r\n$7\r\nUNWATCH\r\n"
+
+// preemptOldestWatch takes the connection of the session that has watched for the longest time,
+// if that is more than minWatchTime. Its EXEC will answer nil. Nobody's is taken while one waits only
+// for its last reply.
+func (s *server) preemptOldestWatch() bool {
+	var oldest *watch
+	for _, b := range s.dedicated {
+		if b.owner == nil {
+			return false
+		}
+		if w := b.owner.txn.watch; w != nil && w.b == b && (oldest == nil || w.since < oldest.since) {
+			oldest = w
+		}
+	}
+	if oldest == nil || s.l.now-oldest.since < int64(minWatchTime) {
+		return false
+	}
+	oldest.release()
+	return true
+}
+
+// connection returns the connection for the session's transaction.
+func (t *txState) connection(s *session, srv *server, cmd *command.Command) (*backend, error) {
+	if t.watch == nil {
+		return s.connection(srv, cmd)
+	}
+	b := t.watch.b
+	s.wrote |= setOf(srv.Group)
+	if s.l.table.Limits.DurableReplicas > 0 {
+		if b.durable == nil {
+			b.durable = new(durable)
+		}
+		b.durable.writes = true
+	}
+	return b, nil
+}
