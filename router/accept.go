@@ -66,7 +66,7 @@ func (r *Router) accept(ctx context.Context, ln listener) {
 func (r *Router) admit(conn net.Conn, at listener) {
 	ok, reserved := r.hasCapacity(int(r.clients.Add(1)), conn)
 	if !ok {
-		if at.tls == nil { // else nobody would understand it yet
+		if at.tls == nil { // a TLS client could not read it before the handshake
 			_ = conn.SetWriteDeadline(time.Now().Add(time.Second))
 			_, _ = conn.Write([]byte(maxClientsText))
 		}
@@ -172,7 +172,7 @@ func (r *Router) checkFiles(s *topology.State) {
 	}
 }
 
-// hasCapacity says whether the n-th client may connect, and whether only in the reserve.
+// hasCapacity reports whether the n-th client may connect, and whether only in the reserve.
 func (r *Router) hasCapacity(n int, conn net.Conn) (ok, reserved bool) {
 	most := r.maxClients()
 	if n <= most {
@@ -185,7 +185,7 @@ func (r *Router) hasCapacity(n int, conn net.Conn) (ok, reserved bool) {
 	return n <= most, true
 }
 
-// isLocal says whether a client is on this host.
+// isLocal reports whether a client is on this host.
 func isLocal(conn net.Conn) bool {
 	switch at := conn.RemoteAddr().(type) {
 	case *net.TCPAddr:
@@ -211,8 +211,8 @@ func (s *session) leaveReserve() bool {
 	return true
 }
 
-// forOperators says whether clients in the reserve may use a command. These are the
-// commands to look at the node and to manage connections.
+// forOperators reports whether a command inspects the node or manages connections, so that clients in the reserve may
+// use it.
 func forOperators(cmd *command.Command) bool {
 	if cmd.Policy != command.PolicyLocal {
 		return false

@@ -26,10 +26,10 @@ const adminUser = "admin"
 // Passwords are those that clients give to AUTH, see Config.Password and AdminPassword.
 type Passwords struct{ Client, Admin string }
 
-// SetPasswords changes them while the router runs. Who is connected stays so, as in Redis.
+// SetPasswords changes the passwords at run time. As in Redis, authenticated clients stay connected.
 func (r *Router) SetPasswords(p Passwords) { r.passwords.Store(&p) }
 
-// auth answers AUTH [user] password. The users are "default", adminUser if it has a password, and
+// auth handles AUTH [user] password. The users are "default", adminUser if it has a password, and
 // those of the cluster.
 func (s *session) auth(cmd *command.Command, args [][]byte) {
 	user, given := "default", args[1]
@@ -109,7 +109,7 @@ func (s *session) reset() {
 	s.limit()
 }
 
-// hello answers HELLO [2|3 [AUTH user password] [SETNAME name]]. Another protocol means
+// hello handles HELLO [2|3 [AUTH user password] [SETNAME name]]. Another protocol means
 // other connections to servers, so it waits for the replies that come over the old ones.
 func (s *session) hello(cmd *command.Command, args [][]byte) (taken bool) {
 	if s.pending > 0 {
@@ -214,7 +214,7 @@ func (s *session) recheckBlocked() {
 	}
 }
 
-// allowed says whether the session may run the command, and answers if not.
+// allowed reports whether the session may run the command, and answers if not.
 func (s *session) allowed(cmd *command.Command) bool {
 	switch {
 	case s.user == userNone && (cmd == nil || !cmd.Flags.Has(command.FlagNoAuth)):

@@ -25,15 +25,15 @@ var (
 	// connection ended before its first reply and it is too early to try again.
 	errBackendUnproven = errors.New("not sent, the previous connection closed before its first reply")
 	// errBackendNoLease is returned to requests that waited for a connection until
-	// the lease had run out: they were not sent.
+	// the lease had expired: they were not sent.
 	errBackendNoLease = errors.New("this node's lease has expired, nothing was sent")
 	// errBackendBusy is returned when too many bytes wait for a backend already.
 	errBackendBusy = errors.New("the request queue for this server is full")
 )
 
 const (
-	// directWrite is the size in bytes from which a reply is written at once, after what is pending. Smaller ones are copied
-	// and written at the end of the round.
+	// directWrite is the size from which a reply is written immediately, instead of being copied and written at the end of
+	// the round.
 	directWrite = 16 << 10
 	// directRequest is that for requests. It is larger, since those of many clients leave together: a server that gets them
 	// one by one wakes up for each.
@@ -87,8 +87,7 @@ type backend struct {
 	key   poolKey
 	state backendState
 	conn  socket
-	// clientID is the server's ID of this connection (CLIENT ID), 0 when it did not tell.
-	// It is needed for CLIENT KILL ID, see unsettledConn.
+	// clientID is the connection's CLIENT ID, or 0 if unknown. See unsettledConn.
 	clientID int64
 	// runID is the server's run ID when the connection was made.
 	runID string
@@ -102,7 +101,7 @@ type backend struct {
 	out, in []byte
 	// expected is the size of the next reply if the last was large, else 0: see expect.
 	expected int
-	// splices says that the next reply may be one to pass on, like the last: see pass.
+	// splices is set if the last reply had a size for splicing, see startSplice.
 	splices bool
 	scan    resp.ReplyScanner
 	dirty   bool
@@ -114,13 +113,13 @@ type backend struct {
 	window window
 	// scripts are those that need not be loaded there.
 	scripts scripts.Loaded
-	// transacts says that the server takes MULTI and EXEC from this connection.
+	// transacts is set when the server takes MULTI and EXEC from this connection.
 	transacts bool
-	// events are the keyspace events that the server was told to give, if it is a listener.
+	// events is the notify-keyspace-events value that a listener has set.
 	events string
-	// tracks says that it tells of the keys that were read over a tracked connection.
+	// tracks is set if the server sends invalidations on this connection.
 	tracks bool
-	// dedicated says that one session at a time has the connection. owner is that session,
+	// dedicated is set when one session at a time has the connection. owner is that session,
 	// nil for none.
 	dedicated bool
 	owner     *session
@@ -128,11 +127,10 @@ type backend struct {
 	// on any connection once it has carried one.
 	largeFor  int64
 	sentLarge bool
-	// proven says that a reply has come. Only then does the back-off of the server end.
+	// proven is set when a reply has come. Only then does the back-off of the server end.
 	proven bool
-	// progress is when bytes last went in either direction. unsent is how many the kernel
-	// had not taken then.
-	// missing is how much was to come of a reply that is passed on, see pass.
+	// progress is the time of the last transfer. unsent and missing are the bytes left to write and to splice at that
+	// time.
 	progress        int64
 	unsent, missing int
 }
@@ -163,7 +161,7 @@ func (b *backend) send(q *request, raw []byte) {
 	b.markDirty()
 }
 
-// busy says whether too much waits already to take another request.
+// busy reports whether too much waits already to take another request.
 func (b *backend) busy() bool {
 	queued := len(b.out) + b.unsent
 	if queued <= outputHighWater {
@@ -269,7 +267,7 @@ func (b *backend) Room() (space []byte, more bool) {
 	if need := b.scan.Need(); len(b.in) > 0 && b.in[0] == '$' && need >= directWrite {
 		return b.in[len(b.in):min(need, cap(b.in))], more
 	} else if len(b.in) > 0 {
-		return buffer.Room(b.in, cap(b.in)), more // of others nobody knows how much follows
+		return buffer.Room(b.in, cap(b.in)), more // the size of other types is unknown
 	}
 	size := b.expected
 	if b.splices && spliceable(b.fifo.peek()) {
@@ -448,7 +446,7 @@ func (b *backend) drop(err error) {
 }
 
 // lossOf is why the requests of a connection that ends with err got no reply; sent
-// says whether they may have reached the server.
+// reports whether they may have reached the server.
 func lossOf(err error, sent bool) stats.Loss {
 	switch {
 	case !sent:
@@ -461,8 +459,7 @@ func lossOf(err error, sent bool) stats.Loss {
 	return stats.LossClosed
 }
 
-// check is called at every tick: a connection that owes replies and moves no
-// byte for timeout is given up.
+// check runs on every tick. It aborts a connection that has requests in flight and made no progress for timeout.
 func (b *backend) check(timeout time.Duration) {
 	if b.state == backendUnrecorded && b.l.now-b.opening >= int64(b.l.table.Limits.HoldDeadline) {
 		b.refuse()
@@ -485,9 +482,8 @@ func (b *backend) check(timeout time.Duration) {
 	b.abort(errBackendTimeout)
 }
 
-// window bounds how many requests are under way on a connection to a server that closes connections on which too many
-// replies wait (client-output-buffer-limit normal). A client of its own would never get there, but here the requests of many
-// clients come at once. The others wait in backend.out.
+// window limits the requests in flight to a server with a client-output-buffer-limit, which the replies to many
+// clients on one connection could exceed. Further requests wait in backend.out.
 type window struct {
 	// inFlight is how many requests were sent and not answered.
 	inFlight int

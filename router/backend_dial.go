@@ -49,7 +49,7 @@ func (b *backend) connect(ctx context.Context, opts resp.ClientOptions, withScri
 	}
 	if b.key.tracked() {
 		_, err := client.Do(ctx, "CLIENT", "TRACKING", "ON")
-		b.tracks = err == nil // older servers, and some users, can't: then keys are asked for at each tick
+		b.tracks = err == nil // without tracking, keys are polled on each tick
 	}
 	conn, err := client.Detach()
 	if err != nil {
@@ -77,15 +77,13 @@ func (b *backend) opened(c socket) {
 	b.begin()
 }
 
-// begin sends what has queued, if it may still be sent.
+// begin sends the queued requests, if the lease allows it.
 func (b *backend) begin() {
 	b.state, b.progress = backendReady, b.l.now
 	if b.lapsed() && b.carriesBound() {
-		// While a node is silent, the leader has its connections killed at the servers.
-		// Requests that queued for this connection before or during the silence must not
-		// be sent after that (SAFETY L4), not even under a new lease: their slots may
-		// have left meanwhile. The loop read its clock after the connection was made, so
-		// the check covers that time.
+		// The leader kills the connections of an unreachable node. Requests queued before or during a lapse must not be sent
+		// afterwards (SAFETY L4), even under a new lease, because their slots may have migrated. The loop read its clock after
+		// the connection was made, so the check covers that time.
 		b.abort(errBackendNoLease)
 		return
 	}
@@ -102,23 +100,19 @@ func (b *backend) failed(err error) {
 	b.drop(err)
 }
 
-// errBackendUnrecorded is returned to requests for a master that is another process
-// than the table says.
+// errBackendUnrecorded is returned if a master's run ID differs from the table's.
 var errBackendUnrecorded = errors.New("the server has restarted and may have lost data, so it is unavailable until the leader has verified it, see CODIS.GROUPS; nothing was sent")
 
-// recorded says whether the process at the other end of a connection may be used: it is
-// the one that the table records as the group's master. A master that has restarted may
-// have lost data, and must not be used before the leader has checked it (SAFETY F4). If
-// all is well, the leader records the new run ID within a second or so. Until then
-// requests wait in the connection's queue. Nothing is checked when the table has no run
-// ID, or when there is no lease, since then there is no leader to wait for.
+// recorded reports whether the server's run ID matches the table. A restarted master may have lost data, so requests
+// stay queued until the leader has verified it (SAFETY F4), usually within a second. There is no check if the table
+// has no run ID, or without a lease, when there is no leader to wait for.
 func (b *backend) recorded() bool {
 	want := b.srv.recordedID
 	return want == "" || want == b.runID || b.srv.role != routing.RoleMaster || !b.l.leased()
 }
 
-// awaitRecord makes an opened connection wait until the table records the run ID of its
-// server. If an earlier wait for the same process has failed, it gives up at once.
+// awaitRecord waits for the table to record the server's run ID, unless a wait for the same process has already
+// failed.
 func (b *backend) awaitRecord() {
 	b.state, b.opening = backendUnrecorded, b.l.now
 	if b.srv.refused == b.runID {
@@ -126,7 +120,7 @@ func (b *backend) awaitRecord() {
 	}
 }
 
-// refuse gives up a connection to a process that the table did not record in time.
+// refuse aborts a connection to a process that the table did not record in time.
 func (b *backend) refuse() {
 	b.srv.refused = b.runID
 	b.srv.backOff(errBackendUnrecorded)

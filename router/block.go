@@ -14,17 +14,15 @@ import (
 	"codis/router/resp"
 )
 
-// A client that waits in BLPOP and its like waits here, and the servers never block
-// (COMMANDS B1): it is a session whose last request has no reply yet. What it waits for is
-// taken by the command without the waiting, as an ordinary request. So ten thousand waiting
-// clients cost memory here and nothing at the servers, and a hold has no blocks to end.
+// Clients block in the proxy, never on a server (COMMANDS B1). The proxy sends the command's non-blocking form as an
+// ordinary request, so blocked clients cost the servers nothing and do not delay a pause.
 //
 //	request ─► first attempt ─nothing─► wait ─► timeout: null
 //	                                    │  ▲
 //	                 a key has changed  ▼  │ nothing
 //	                                    take ─► element or error
 //
-// block_take.go has the takes, and waiters.go decides whose turn it is.
+// block_queue.go decides whose turn it is.
 
 const (
 	notFloatText      = "-ERR timeout is not a float or out of range\r\n"
@@ -47,16 +45,16 @@ type blocked struct {
 	class   waitClass
 	// takes are the commands that take from each key, or a single one that takes from all.
 	takes [][]byte
-	// withKey says that the reply begins with the key that was taken from.
+	// withKey is set when the reply begins with the key that was taken from.
 	withKey bool
 	timer   *time.Timer
-	// taking says that a request for it is in flight: for slot, or for several if that is noSlot. deferred are the
+	// taking is set when a request for it is in flight: for slot, or for several if that is noSlot. deferred are the
 	// entries whose queues have to be settled after that, and ending is the reply if its timeout has passed meanwhile.
 	taking   bool
 	slot     int
 	deferred []*waitEntry
 	ending   []byte
-	// waiting says that its first attempt is over, and validated that a server has accepted the command.
+	// waiting is set after the first attempt, validated once a server has accepted the command.
 	waiting, validated bool
 }
 
@@ -181,7 +179,7 @@ func (w *blocked) parse(args [][]byte, keys []int) (timeout time.Duration, refus
 	return read.Timeout, nil
 }
 
-// parseTimeout reads seconds; 0 is to wait for ever.
+// parseTimeout reads seconds; 0 is to wait forever.
 func parseTimeout(arg []byte) (time.Duration, []byte) {
 	seconds, err := strconv.ParseFloat(string(arg), 64)
 	switch {
@@ -195,7 +193,7 @@ func parseTimeout(arg []byte) (time.Duration, []byte) {
 	return max(time.Duration(seconds*float64(time.Second)), time.Millisecond), nil
 }
 
-// isLastID says whether XREAD asks for what comes after now.
+// isLastID reports whether XREAD wants only new entries.
 func isLastID(id []byte) bool { return string(id) == "$" }
 
 // resolveLastIDs replaces each $ of XREAD by the ID of the stream's last entry, before the first
@@ -242,8 +240,7 @@ func (w *blocked) resolveLastIDs(args [][]byte, keys []int) {
 	}
 }
 
-// end ends the waiting with a reply, because of the timeout or CLIENT UNBLOCK. A take that is
-// under way is waited for (COMMANDS B5).
+// end unblocks the client on timeout or CLIENT UNBLOCK, after any take in flight (COMMANDS B5).
 func (w *blocked) end(reply []byte) {
 	switch {
 	case w.s.blocked != w:
@@ -262,7 +259,7 @@ func (w *blocked) finish(reply []byte) {
 	s.l.wake(w.q, reply)
 }
 
-// leave takes the client out of the queues. What it was woken for may still be there.
+// leave removes the client from its queues, and lets the next clients take.
 func (w *blocked) leave() {
 	w.s.blocked = nil
 	if w.timer != nil {
@@ -348,7 +345,7 @@ func (w *blocked) take(e *waitEntry, next func()) {
 	}
 }
 
-// result returns the client's reply for that of a take; nil if the client keeps waiting. typed says that the key was known
+// result returns the client's reply for that of a take; nil if the client keeps waiting. typed is set when the key was known
 // to have the right type.
 func (w *blocked) result(e *waitEntry, reply []byte, typed bool) []byte {
 	wrongType := bytes.HasPrefix(reply, []byte("-WRONGTYPE"))
@@ -399,8 +396,8 @@ func isPersistent(reply []byte) bool {
 	return bytes.HasPrefix(reply, []byte("-MISCONF ")) || bytes.HasPrefix(reply, []byte("-BUSY "))
 }
 
-// isTransient says whether an error will pass by itself. A blocked client is not told: workers
-// of many libraries end at any error (COMMANDS B8).
+// isTransient reports whether an error is temporary. Blocked clients do not get it, because the workers of many
+// libraries exit on any error (COMMANDS B8).
 func isTransient(reply []byte) bool {
 	if reply[0] != '-' {
 		return false
@@ -412,7 +409,7 @@ func isTransient(reply []byte) bool {
 	return false
 }
 
-// withKey puts the key in front of what was taken: an element, or a member and its score.
+// withKey prepends the key to an element, or to a member and its score.
 func withKey(key string, reply []byte) []byte {
 	n, header, isArray := resp.ArrayLen(reply)
 	if !isArray {
@@ -422,9 +419,7 @@ func withKey(key string, reply []byte) []byte {
 	return append(resp.AppendBulkString(out, key), reply[header:]...)
 }
 
-// send sends a request of the router's own for the client, in the client's protocol. done is
-// told whether the request got no reply of the server. It returns false if nothing can be sent
-// now.
+// send sends an internal request in the client's protocol, or returns false. lost means that the server did not reply.
 func (w *blocked) send(slot int, frame []byte, done func(reply []byte, lost bool)) bool {
 	l := w.s.l
 	r := l.table.Slots[slot]

@@ -11,10 +11,10 @@ import (
 )
 
 const (
-	// reprobeInterval is after what time a key is looked at again though nothing was told of it:
-	// servers forget keys beyond tracking-table-max-keys.
+	// reprobeInterval is how often a key is probed without an invalidation: servers drop keys beyond
+	// tracking-table-max-keys.
 	reprobeInterval = 10 * time.Second
-	// pingTicks is how many ticks pass between two PINGs to servers that are to tell of changes.
+	// pingTicks is the PING interval on tracked connections and listeners.
 	pingTicks = 10
 )
 
@@ -50,12 +50,12 @@ type waitQueue struct {
 	class   waitClass
 	slot    int
 	entries list.List // of *waitEntry
-	// ready says that the key may have something that no take has been sent for.
+	// ready is set when the key may have something that no take has been sent for.
 	ready bool
-	// changed says that no server is going to report the key's next change, so it needs a look. retry postpones that to the
-	// next tick. looking says that a look is in flight, and typed that the last one found the right type and still holds.
+	// changed is set if the key is no longer tracked and needs a probe. retry postpones that to the next tick. probing is
+	// set while a probe is in flight, typed while the key is known to have the right type.
 	changed, retry, probing, typed bool
-	// at is the server of the last look, and probedAt its time.
+	// at is the server of the last probe, and probedAt its time.
 	at       *server
 	probedAt int64
 }
@@ -66,8 +66,8 @@ type waitEntry struct {
 	queue   *waitQueue
 	element *list.Element
 	take    []byte
-	// offered says that the take in flight has cleared queue.ready. missed is its counterpart in a shared queue: the key
-	// has changed since the client's last take was sent. deferred says that the entry is in w.deferred.
+	// offered is set when the take in flight has cleared queue.ready. missed is its counterpart in a shared queue: the key
+	// has changed since the client's last take was sent. deferred is set when the entry is in w.deferred.
 	offered, missed, deferred bool
 }
 
@@ -135,7 +135,7 @@ func (e *waitEntry) postpone() {
 
 func (e *waitEntry) offer() { e.w.take(e, e.w.park) }
 
-// settle sends the take and the look that are due.
+// settle sends the take and the probe that are due.
 func (q *waitQueue) settle() {
 	r := q.l.table.Slots[q.slot]
 	if r == nil || q.entries.Len() == 0 {
@@ -213,8 +213,7 @@ func (bl *blocker) invalidateDB(srv *server, db int) {
 	}
 }
 
-// adopt has the keys looked at again whose slots have another master: what the old one
-// has said, or will say, is about its own data.
+// adopt probes the keys whose slots have a new master.
 func (bl *blocker) adopt() {
 	for q := range bl.all {
 		r := bl.l.table.Slots[q.slot]
@@ -251,7 +250,7 @@ func (bl *blocker) tick() {
 	if len(bl.queues) == 0 {
 		return
 	}
-	if l.hadLease && !l.leased() { // others may push where this node does not look
+	if l.hadLease && !l.leased() { // this node's table may be stale
 		for _, s := range l.sessions {
 			if s.blocked != nil && l.bound(s.blocked.cmd) {
 				s.abort()

@@ -22,7 +22,7 @@ func (sp *splitter) broadcast(s *session, cmd *command.Command, args [][]byte, f
 	if free, answered := s.awaitPromotion(cmd); !free {
 		return answered
 	}
-	if cmd.Flags.Has(command.FlagFlush) { // it concerns the slots on hold, too
+	if cmd.Flags.Has(command.FlagFlush) { // it concerns the paused slots, too
 		for slot := range l.holds {
 			_, answered := s.awaitSlot(cmd, slot)
 			return answered

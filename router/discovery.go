@@ -11,11 +11,10 @@ import (
 	"codis/router/resp"
 )
 
-// A node may have ports for clients in cluster mode, and for clients that ask a Sentinel (COMMANDS D).
-// They are ports of their own: some libraries ask every server whether it is one of these, and then
-// treat it so. Whoever comes in there is a session like others, that is told a few things more.
+// The cluster-mode and Sentinel ports serve ordinary sessions with a few more commands (COMMANDS D). They are separate
+// ports because some libraries probe every server for these modes, and change their behavior accordingly.
 
-// portKind is the port that a session came in at.
+// portKind is the port that a session connected to.
 type portKind uint8
 
 const (
@@ -24,10 +23,10 @@ const (
 	sentinelPort
 )
 
-// mode is what INFO and HELLO call it.
+// mode returns the name used by INFO and HELLO.
 func (e portKind) mode() string { return [...]string{"standalone", "cluster", "sentinel"}[e] }
 
-// nodes are those that serve clients, as this node knows them. number counts the changes.
+// nodes lists the nodes that serve clients. version counts its changes.
 type nodes struct {
 	*door.Nodes
 	version uint64
@@ -40,7 +39,7 @@ type discovery struct {
 	version, burst uint64
 }
 
-// SetNodes says which nodes serve clients. The router takes the list over.
+// SetNodes sets the nodes that serve clients. The router takes ownership of the list.
 func (r *Router) SetNodes(list []door.Node) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -55,7 +54,7 @@ func (r *Router) SetNodes(list []door.Node) {
 	}
 }
 
-// intercept answers what is special at the port that the session came in at.
+// intercept handles the commands that are specific to the session's port.
 func (d *discovery) intercept(s *session, cmd *command.Command, args [][]byte) (answered bool) {
 	switch d.port {
 	case clusterPort:
@@ -86,11 +85,9 @@ func (d *discovery) interceptCluster(s *session, cmd *command.Command, args [][]
 	return true
 }
 
-// redirect answers the first command with keys that comes after a change of the nodes: with
-// -MOVED, to this node itself, or to another one if this one does not serve any more. The client asks
-// for the nodes again then, and repeats the command. Many libraries would use a dead node for seconds
-// otherwise (COMMANDS D4). What has come in the same piece gets the same answer, so that all of a
-// pipeline is repeated, in its order.
+// redirect replies MOVED to the first keyed command after the node list has changed, so that the client refreshes it
+// (COMMANDS D4). The target is this node, if it still serves. All commands of the same read are redirected, so that a
+// pipeline is retried in order.
 func (d *discovery) redirect(s *session, cmd *command.Command, args [][]byte) (answered bool) {
 	l, now := s.l, s.l.r.nodes.Load()
 	if d.version == now.version && (d.burst == 0 || d.burst != l.rounds && s.scan == nil) {
@@ -112,8 +109,7 @@ func (d *discovery) redirect(s *session, cmd *command.Command, args [][]byte) (a
 	return true
 }
 
-// masterNames are the names that clients have asked Sentinels for, since they are told of changes by
-// these. There is no more than a few; beyond maxMasterNames they are not remembered.
+// masterNames holds the names that Sentinel clients have queried, which +switch-master messages must use.
 type masterNames struct {
 	mu    sync.Mutex
 	names []string // guarded by mu; replaced, never modified
@@ -140,7 +136,7 @@ func (m *masterNames) all() []string {
 	return m.names
 }
 
-// interceptSentinel lets through only what a Sentinel has, too.
+// interceptSentinel allows only the commands that a Sentinel has.
 func (d *discovery) interceptSentinel(s *session, cmd *command.Command, args [][]byte) (answered bool) {
 	switch {
 	case !cmd.CheckArity(len(args)):
@@ -155,7 +151,7 @@ func (d *discovery) interceptSentinel(s *session, cmd *command.Command, args [][
 	return true
 }
 
-// sentinel answers SENTINEL.
+// sentinel handles SENTINEL.
 func (d *discovery) sentinel(s *session, args [][]byte) {
 	if len(args) == 3 {
 		s.l.r.masterNames.note(string(args[2]))
@@ -173,7 +169,7 @@ func (s *session) host() string {
 	return host
 }
 
-// announceSwitches tells the clients of this loop that wait for it which node they are to use now.
+// announceSwitches sends +switch-master to the subscribed Sentinel clients whose node has changed.
 func (l *loop) announceSwitches(before, now *door.Nodes) {
 	names := l.r.masterNames.all()
 	for _, s := range l.sessions {

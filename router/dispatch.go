@@ -61,7 +61,7 @@ func (s *session) dispatch(args [][]byte, frame []byte) (taken bool) {
 		s.answer(cmd, cmd.AppendArityError(nil))
 	case cmd.Policy == command.PolicyLocal:
 		return s.local(cmd, args)
-	case !cmd.Supported(): // refused, now or for good
+	case !cmd.Supported(): // refused, now or permanently
 		s.answer(cmd, cmd.AppendText(nil))
 	case !s.l.leased() && s.l.bound(cmd):
 		return s.withoutLease(cmd)
@@ -113,7 +113,7 @@ func (s *session) dispatchOther(args [][]byte) {
 	}
 }
 
-// codisCommand stands for all CODIS.* commands in the figures.
+// codisCommand stands for all CODIS.* commands in the metrics.
 var codisCommand = command.Command{Family: command.FamilyCodis}
 
 // admin runs a CODIS.* command on a goroutine.
@@ -304,7 +304,7 @@ func (s *session) forwardAny(cmd *command.Command, frame []byte) (taken bool) {
 	return taken
 }
 
-// AnyMaster returns a master. If there is none now, taken says whether the client got an
+// AnyMaster returns a master. If there is none now, taken reports whether the client got an
 // error; else the request waits.
 func (s *session) anyMaster(cmd *command.Command) (srv *server, taken bool) {
 	l := s.l

@@ -6,23 +6,20 @@ import (
 )
 
 const (
-	// drainingText answers PING while the node shuts down. Load balancers then take the
-	// node out, and connection pools drop their connections. redis-py does so on this code
-	// word, and gives other errors to whoever asked for a key.
+	// drainingText is the reply to PING during shutdown, so that load balancers and connection pools drop the node.
+	// redis-py does that only for this code.
 	drainingText = "-LOADING this node is shutting down, connect to another one\r\n"
-	// leaveTime is how long Drain waits for clients until nothing of theirs is under way.
-	// Stop closes the clients that always have something under way.
+	// leaveTime is how long Drain waits for clients until nothing of theirs is in flight.
+	// Stop closes the clients that always have something in flight.
 	leaveTime = time.Second
 	// lingerTime is how long a closing session waits for its client to read the last
 	// replies, when the client has sent more requests than were taken.
 	lingerTime = 500 * time.Millisecond
 )
 
-// Drain begins a graceful shutdown. From now on Ready says no and PING is answered with
-// an error. For drain-delay everything else is as before, so that load balancers notice.
-// Then no new client is accepted, and each client is closed when nothing of its is under
-// way: no request, no part of one, no reply. Drain returns when all clients have gone, at
-// most leaveTime after the delay, or when ctx ends. A second call returns at once.
+// Drain begins a graceful shutdown: Ready and PING fail, so that load balancers notice. After drain-delay it stops
+// accepting clients, and closes each one once it is idle. It returns when all are closed, at most leaveTime after the
+// delay, or when ctx is done. A second call returns immediately.
 func (r *Router) Drain(ctx context.Context) {
 	if r.draining.Swap(true) {
 		return
@@ -63,9 +60,8 @@ func (r *Router) closeListeners() {
 	}
 }
 
-// Stop waits until the requests in flight are answered or ctx ends. Then it closes all
-// connections, and returns when every goroutine of the router has ended. It does not wait
-// for drain-delay: Drain does. The second call returns nil at once.
+// Stop waits for in-flight requests or ctx, closes all connections, and waits for the router's goroutines. It ignores
+// drain-delay. A second call returns nil immediately.
 func (r *Router) Stop(ctx context.Context) error {
 	r.mu.Lock()
 	stopped := r.stopped
@@ -114,7 +110,7 @@ func (r *Router) waitForClients(ctx context.Context) {
 	}
 }
 
-// atBoundary says whether nothing of the session is under way: no request, no byte of
+// atBoundary reports whether nothing of the session is in flight: no request, no byte of
 // one, here or in the kernel, and no reply that is still to be sent.
 func (s *session) atBoundary() bool {
 	return s.head == nil && s.pause == 0 && s.scan == nil && s.inPos == len(s.in) &&

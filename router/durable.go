@@ -9,30 +9,28 @@ import (
 	"codis/router/resp"
 )
 
-// durable is the state that a connection for writes has beyond a plain one, while the
-// setting durability-replicas is not 0. The writes of a round are followed by one WAIT on
-// the same connection, since WAIT speaks only for the writes of its own connection. The
-// replies to the writes are held until WAIT says that enough replicas have them:
+// durable is the state of a connection for writes under durability-replicas. One WAIT follows the writes of a round on
+// the same connection, because it covers no others. Their replies are held until enough replicas have them:
 //
 //	dispatch ─► out ──flush──► writes, WAIT ─► replies of writes: held ─► reply of WAIT: given
 //	             ▲                                                                 │
 //	             └── what comes meanwhile gathers for the next flush ◄─────────────┘
 //
-// One WAIT is under way at a time. The server would run nothing after it anyway, and the
+// One WAIT is in flight at a time. The server would run nothing after it anyway, and the
 // writes that gather meanwhile share the next one.
 type durable struct {
-	// want is how many of the group's replicas must have the writes of the WAIT under way; 0
+	// want is how many of the group's replicas must have the writes of the WAIT in flight; 0
 	// when there is none. others is how many more it asks for, since other replicas satisfied the last one.
 	want, others int64
 	// counted is the reply to that WAIT, until the INFO after it is answered (see acks.go).
 	counted []byte
-	// writes says that a write is among the commands that have gathered.
+	// writes is set when a write is among the commands that have gathered.
 	writes bool
 	// held are the writes whose replies have come.
 	held []*request
 }
 
-// isWrite says whether a command may change data that replicas copy. Scripts may, and EXEC.
+// isWrite reports whether a command may change data that replicas copy. Scripts may, and EXEC.
 func isWrite(cmd *command.Command) bool {
 	const writes = command.FlagWrite | command.FlagMayReplicate | command.FlagNoMandatoryKeys | command.FlagTakes
 	return !cmd.Flags.Has(command.FlagReadonly) && cmd.Flags&writes != 0
@@ -50,7 +48,7 @@ func (s *server) readyDurable(at poolKey) (*backend, error) {
 	return b, err
 }
 
-// seal ends a batch. It says whether the commands that have gathered may be sent now, and
+// seal ends a batch. It reports whether the commands that have gathered may be sent now, and
 // appends a WAIT if there are writes among them.
 func (b *backend) seal() bool {
 	d := b.durable
@@ -73,8 +71,7 @@ func (b *backend) seal() bool {
 	return true
 }
 
-// take handles a reply on a connection for durable writes. Replies to reads are passed on
-// at once; their session keeps them until the writes before them are answered.
+// take handles a reply on a durable connection. Reads complete immediately, and their session keeps the order.
 func (b *backend) take(q *request, reply []byte) {
 	d := b.durable
 	switch {
@@ -118,9 +115,8 @@ func (b *backend) waited(info []byte) {
 	b.markDirty()
 }
 
-// releaseHeld completes the writes that are held, with text if it is given, else with their
-// own replies. A write that failed always gets its own error, and one that has taken
-// something away what it has taken: else nobody would have it (COMMANDS C3).
+// releaseHeld completes the held writes, with text unless it is nil. Failed writes and pops keep their own replies, so
+// that no element is lost (COMMANDS C3).
 func (b *backend) releaseHeld(text []byte) {
 	held := b.durable.held
 	b.durable.held = nil
@@ -154,7 +150,7 @@ func (s *server) countWrites(n uint64) {
 	}
 }
 
-// answeredWrites returns how many writes a reply tells a client to be done.
+// answeredWrites returns how many writes a reply acknowledges.
 func answeredWrites(q *request, reply []byte) uint64 {
 	whole := q.whole()
 	if whole.readonly || whole.isWait || reply[0] == '-' {

@@ -12,7 +12,7 @@ import (
 // hold is one loop's view of such a slot.
 type hold struct {
 	routing.Hold
-	// arrived says that all keys of a slot that moves are at its target, see cutOver.
+	// arrived is set when the migration's target has all keys, see cutOver.
 	arrived bool
 	// seen is when this loop first saw the hold.
 	seen int64
@@ -26,7 +26,7 @@ type waitingSession struct {
 	until int64
 }
 
-// adoptHolds builds the loop's view of the slots on hold of a new table.
+// adoptHolds builds the loop's view of the paused slots of a new table.
 func (l *loop) adoptHolds(t *routing.Table) {
 	previous := l.holds
 	l.holds = make(map[int]*hold, len(t.Holds))
@@ -39,9 +39,8 @@ func (l *loop) adoptHolds(t *routing.Table) {
 	}
 }
 
-// waitHeld makes a request wait that could not be sent since the time since. Past
-// hold-deadline, or when too much waits already, it answers with -TRYAGAIN instead; what
-// begins the text of that error.
+// waitHeld pauses a request that has been blocked since the given time. After hold-deadline, or if the queue is full,
+// it replies TRYAGAIN, with what as the cause.
 func (s *session) waitHeld(cmd *command.Command, since int64, what string) (answered bool) {
 	l := s.l
 	limits := &l.table.Limits
@@ -106,8 +105,7 @@ func (l *loop) checkWaiting() {
 	}
 }
 
-// checkDrained tells the router up to which table this loop has drained: for each slot on hold
-// nothing of it is in flight any more.
+// checkDrained reports the newest epoch whose paused slots have no request in flight on this loop.
 func (l *loop) checkDrained() {
 	epoch := l.pubsub.settledEpoch(l.table.Epoch)
 	for slot, h := range l.holds {
@@ -121,7 +119,7 @@ func (l *loop) checkDrained() {
 	}
 }
 
-// busy says whether anything of a slot on hold is under way.
+// busy reports whether anything of a paused slot is in flight.
 func (l *loop) busy(slot int, h *hold) bool {
 	return l.inflight[slot]+l.inflight[everySlot] > 0 ||
 		l.servers[h.From.Master].mayFlushLate(!format4Migrating(h.Slot)) || l.servers[h.To.Master].mayFlushLate(!format4Migrating(h.Slot))
@@ -151,10 +149,8 @@ func (r *Router) AckedEpoch() uint64 {
 	return r.acked
 }
 
-// A master whose connection breaks has restarted, or is dead, and then a replica takes its place within a second or two.
-// Requests for it wait until it is known which, as they do for slots on hold: nothing of them was sent. Most libraries
-// give errors to their application, and some workers end at one that they don't know. What a server had when it was lost
-// gets an error, since its outcome is unknown.
+// When the connection to a master breaks, it has restarted or will fail over within seconds. New requests wait as for
+// a paused slot, because errors would reach the application. In-flight requests fail, since their outcome is unknown.
 
 // markLost notes that a connection has broken over which the server had answered.
 func (s *server) markLost() {
@@ -163,7 +159,7 @@ func (s *server) markLost() {
 	}
 }
 
-// probeLost asks a lost server for a sign of life. At a tick it is asked again. Past hold-deadline nobody waits for it any more.
+// probeLost pings a lost master on each tick, until hold-deadline.
 func (s *server) probeLost() {
 	if s.lostSince == 0 {
 		return
@@ -187,7 +183,8 @@ func (s *server) probeLost() {
 	}
 }
 
-// waitSince makes the session's next request wait until hold-deadline has passed since a time, if there is room for it.
+// waitSince pauses the request until hold-deadline after since. It returns false if that has passed or the queue is
+// full.
 func (s *session) waitSince(since int64) bool {
 	l := s.l
 	limits := &l.table.Limits
@@ -199,7 +196,7 @@ func (s *session) waitSince(since int64) bool {
 	return true
 }
 
-// answerLost returns what the client gets for a request that a server was lost with. For a message that is 0 (COMMANDS P8).
+// answerLost returns the reply for a request whose server failed. For PUBLISH that is 0 (COMMANDS P8).
 func (s *session) answerLost(q *request, reply []byte) []byte {
 	switch {
 	case s.l.table.Limits.CloseOnLoss:

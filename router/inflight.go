@@ -20,8 +20,7 @@ const (
 	reapMax = 2 * time.Second
 )
 
-// everySlot is the index for requests that concern all slots of a server: FLUSHALL and
-// FLUSHDB, which also delete the reserved keys of a move.
+// everySlot is the index for FLUSHALL and FLUSHDB, which affect all slots and a migration's reserved keys.
 const everySlot = topology.SlotCount
 
 // enter counts a request as in flight in a slot, until leave. A hold is drained
@@ -52,10 +51,9 @@ func (l *loop) leave(q *request) {
 	q.slots = q.slots[:0]
 }
 
-// unsettledConn is a connection that was given up while the server may still run requests that
-// came over it, with the slots of those requests.
+// unsettledConn is an aborted connection whose requests the server may still run, with their slots.
 //
-// A process starts with one for every master, see unsettleFormer: a server that hangs may still
+// A process starts with one forevery master, see unsettleFormer: a server that hangs may still
 // have requests that an earlier process of this node sent before it was killed.
 type unsettledConn struct {
 	clientID int64
@@ -63,7 +61,7 @@ type unsettledConn struct {
 	slots    []uint16
 	// former stands for all connections of this node's earlier processes.
 	former bool
-	// flush says that a FLUSHALL or FLUSHDB is among the requests.
+	// flush is set when a FLUSHALL or FLUSHDB is among the requests.
 	flush bool
 }
 
@@ -79,7 +77,7 @@ func (b *backend) unsettle(slots []uint16) {
 	}
 	h := unsettledConn{clientID: b.clientID, runID: b.runID}
 	for _, slot := range slots {
-		if slot == everySlot { // counted for this server alone, see mayFlushLate: it may be gone for good
+		if slot == everySlot { // counted for this server alone, see mayFlushLate: it may be gone permanently
 			h.flush = true
 			continue
 		}
@@ -176,8 +174,7 @@ func (s *server) reapAll(ctx context.Context, pending []unsettledConn) bool {
 	}
 }
 
-// errNoClientID is returned for a server that does not tell its clients' IDs. Its
-// unsettled connections are settled only when it restarts.
+// errNoClientID is returned if CLIENT ID failed. Such connections are settled only when the server restarts.
 var errNoClientID = errors.New("the server did not reply to CLIENT ID with an ID")
 
 // killAll returns nil once the server can't run anything that came over the
@@ -211,7 +208,7 @@ func (s *server) killAll(ctx context.Context, pending []unsettledConn) error {
 	return nil
 }
 
-// mayFlushLate says whether a FLUSHALL or FLUSHDB may still run at a server, perhaps one of an
+// mayFlushLate reports whether a FLUSHALL or FLUSHDB may still run at a server, perhaps one of an
 // earlier process, if these count. It would hit all slots there, also those that are about to arrive.
 func (s *server) mayFlushLate(earlier bool) bool {
 	return s.role != routing.RoleAbandoned && slices.ContainsFunc(s.unsettled, func(h unsettledConn) bool { return h.former && earlier || h.flush })

@@ -47,11 +47,11 @@ type infoReport struct {
 	*Router
 	// masters queries the masters on its first call.
 	masters func() masterinfo.Totals
-	// topology says whether the client may see the Codis section, which names servers.
+	// topology reports whether the client may see the Codis section, which names servers.
 	topology bool
 }
 
-// info answers INFO [section ...].
+// info handles INFO [section ...].
 func (s *session) info(cmd *command.Command, args [][]byte) {
 	wanted := make([]string, 0, len(args))
 	for _, arg := range args[1:] {
@@ -134,7 +134,7 @@ func (r *infoReport) infoClients(ctx context.Context, b *strings.Builder) {
 	_ = r.eachLoop(ctx, func(l *loop) {
 		tracking += l.tracker.clients
 		for _, s := range l.sessions {
-			if s.blocked != nil && s.blocked.waiting { // one that still looks is not blocked yet
+			if s.blocked != nil && s.blocked.waiting { // not during its first attempt
 				blocked++
 			}
 		}
@@ -163,7 +163,7 @@ func (r *infoReport) infoMemory(_ context.Context, b *strings.Builder) {
 	put(b, "proxy_maxmemory", r.table.Load().Limits.NodeMemory)
 }
 
-// residentBytes is the process's resident set; 0 where /proc does not tell.
+// residentBytes returns the resident set size, or 0 if /proc is unavailable.
 func residentBytes() int64 {
 	text, err := os.ReadFile("/proc/self/statm")
 	if err != nil {
@@ -315,8 +315,7 @@ func (r *Router) dialTool(ctx context.Context, at routing.Target, db int) (*resp
 	})
 }
 
-// redisVersion is the version that clients are told: the oldest one among the servers,
-// since a client must not use more than every server offers.
+// redisVersion returns the oldest server version, so that clients use only what every server supports.
 func (r *Router) redisVersion() string {
 	return r.table.Load().Version
 }

@@ -77,16 +77,15 @@ func isProtocolError(reply []byte) bool {
 	return resp.IsError(reply) && bytes.HasPrefix(reply, []byte("-ERR Protocol error"))
 }
 
-// A large value goes from the server's socket to that of the client within the kernel. This halves what it costs, since
-// nothing copies its bytes. They are gathered in a pipe first, so that a client gets the whole reply or an error, and a slow
-// one holds nobody up.
+// A large reply is spliced from the server's socket to the client's, which halves its cost. It is collected in a pipe
+// first, so that the client gets the whole reply or an error, and a slow client delays no others.
 //
-// Only the head of a reply is read where a large one is expected. If its rest can't be passed on, it is read, too.
+// Where a large reply is expected, only its head is read. The rest is read too if it cannot be spliced.
 //
 // Requests are copied, since a server takes them in small pieces: up to some 128 KB it would cost more to pass them on.
 
 const (
-	// minSpliced is the size from which a reply is passed on, in bytes. Smaller ones are copied as fast or faster.
+	// minSpliced is the smallest reply for which splicing is faster than copying.
 	minSpliced = 128 << 10
 	// maxSpliced is about what a pipe has room for, if the reply comes in full pages.
 	maxSpliced = 1 << 20
@@ -94,7 +93,7 @@ const (
 	peekSize = 512
 )
 
-// spliceable says whether nobody but the client needs the reply.
+// spliceable reports whether the proxy can forward the reply without reading it.
 func spliceable(q *request) bool {
 	return q != nil && q.sess != nil && q.then == nil && q.parent == nil && q.readonly && !q.silent && q.traced == nil
 }

@@ -10,7 +10,7 @@ const (
 	leaseLostText = "-ERR lease lost, outcome unknown\r\n"
 )
 
-// bound says whether a command may only be served under a lease (SAFETY L1).
+// bound reports whether a command may only be served under a lease (SAFETY L1).
 func (l *loop) bound(cmd *command.Command) bool {
 	switch mode := l.table.Limits.QuorumLoss; {
 	case !l.hadLease:
@@ -27,12 +27,10 @@ func (l *loop) bound(cmd *command.Command) bool {
 	}
 }
 
-// leased says whether the node's lease holds at the time of this round.
+// leased reports whether the node's lease holds at the time of this round.
 func (l *loop) leased() bool { return l.now < l.lease }
 
-// withoutLease answers a request that needs a lease when there is none. A node that has
-// just started gets its first lease in a moment. So clients that reconnect at once wait
-// for it, no longer than for the end of a hold.
+// withoutLease rejects a request that needs a lease. During startup it waits for the first lease, up to hold-deadline.
 func (s *session) withoutLease(cmd *command.Command) (taken bool) {
 	l := s.l
 	if starting := !l.hadLease && l.table.Epoch > 0; starting && s.waitSince(s.waitingSince()) {
@@ -42,10 +40,10 @@ func (s *session) withoutLease(cmd *command.Command) (taken bool) {
 	return true
 }
 
-// lapsed says whether the lease has run out since the connection was asked for.
+// lapsed reports whether the lease has expired since the connection was asked for.
 func (b *backend) lapsed() bool { return !b.l.leased() || b.lapses != b.l.lapses }
 
-// carriesBound says whether a request waits that needs a lease.
+// carriesBound reports whether a request waits that needs a lease.
 func (b *backend) carriesBound() bool {
 	for q := range b.fifo.all() {
 		if q.whole().bound {
@@ -55,7 +53,7 @@ func (b *backend) carriesBound() bool {
 	return false
 }
 
-// loseLease answers a request whose lease ran out between dispatch and reply, and closes
+// loseLease answers a request whose lease expired between dispatch and reply, and closes
 // its session. The cluster may have stopped waiting for this node meanwhile and given the
 // slot away, so the server's reply can't be trusted (SAFETY L2).
 func (l *loop) loseLease(q *request) {

@@ -27,8 +27,7 @@ const (
 	badSlotText = "-ERR invalid slot number, must be between 0 and 1023\r\n"
 )
 
-// local answers the commands that the proxy serves itself. Short answers are given at
-// once. Commands that need other loops or servers run on a goroutine, see inBackground.
+// local handles the commands that the proxy serves itself. Those that need other loops or servers use inBackground.
 func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 	switch cmd.Local {
 	case command.LocalSlotsInfo, command.LocalSlotsScan: // they walk the keys of masters
@@ -168,7 +167,7 @@ func (s *session) parseDB(arg []byte) (db int, refusal string) {
 	return db, ""
 }
 
-// configGet answers CONFIG GET pattern [pattern ...] with those of Redis's
+// configGet handles CONFIG GET pattern [pattern ...] with those of Redis's
 // parameters that mean something here; clients and tools ask for them.
 func (s *session) configGet(cmd *command.Command, patterns [][]byte) {
 	r, protocol, patterns := s.l.r, s.protocol, cloneArgs(patterns)
@@ -219,7 +218,7 @@ const (
 		"use CODIS.CONFIG SET for cluster settings, or run CONFIG SET directly on a server\r\n"
 )
 
-// configSet answers CONFIG SET notify-keyspace-events, which some libraries send when they start. It is a
+// configSet handles CONFIG SET notify-keyspace-events, which some libraries send when they start. It is a
 // setting of the cluster, see backend.configureEvents.
 func (s *session) configSet(cmd *command.Command, args [][]byte) {
 	r := s.l.r
@@ -241,7 +240,7 @@ func (s *session) configSet(cmd *command.Command, args [][]byte) {
 	})
 }
 
-// slowLogParameter is a threshold in Redis's words: microseconds, -1 for none.
+// slowLogParameter formats a threshold as Redis does: microseconds, or -1 if disabled.
 func slowLogParameter(slowerThan int64) string {
 	if slowerThan == routing.NoSlowLog {
 		return "-1"

@@ -34,16 +34,16 @@ type loop struct {
 	// table.
 	servers  []*server
 	byTarget map[routing.Target]*server
-	// Server are the figures of each server, by address; they outlive a server's
+	// Server are the metrics of each server, by address; they outlive a server's
 	// connections.
 	serverStats map[string]*stats.Server
 	// retired are servers that left the table and still owe replies.
 	retired  []*server
 	sessions map[int64]*session
 
-	// hadLease says that this process has had a lease.
+	// hadLease is set when this process has had a lease.
 	hadLease bool
-	// lapses counts the rounds that began after the previous lease had run out. When it
+	// lapses counts the rounds that began after the previous lease had expired. When it
 	// has not changed, the lease has held all the time.
 	lapses uint64
 	// inflight counts the requests in flight, by slot.
@@ -51,21 +51,21 @@ type loop struct {
 	// holds are the slots whose requests wait.
 	holds map[int]*hold
 	// promotingSince is when this loop first saw each promotion (a change of a group's master) that
-	// is under way, by group.
+	// is in flight, by group.
 	promotingSince map[int]int64
-	// waiting are the sessions that wait for a hold's end or a newer table. heldBytes is
+	// waiting are the sessions that wait for a pause's end or a newer table. heldBytes is
 	// the size of their input as of the last tick; HoldBytes limits it.
 	waiting   []waitingSession
 	heldBytes int64
-	// draining says that the node shuts down: the loop closes each session that has
-	// nothing under way. lingering are sessions that wait for their clients to close the
+	// draining is set when the node shuts down: the loop closes each session that has
+	// nothing in flight. lingering are sessions that wait for their clients to close the
 	// connection.
 	draining  bool
 	lingering []lingering
 	// drained is the epoch up to which this loop has drained, see checkDrained.
 	drained uint64
 
-	// What the end of the round flushes.
+	// Work for the end of the round.
 	dirtyBackends []*backend
 	dirtySessions []*session
 	resumable     []*session
@@ -181,11 +181,8 @@ func (l *loop) EndRound() {
 	}
 }
 
-// flush ends a round, after all its events have been handled. Here the requests and
-// replies of many clients leave in one system call for each connection. Sessions that can
-// go on are resumed first. Then the servers get their requests, so that they can start to
-// work, and then the clients their replies. The lists may grow while they are walked:
-// what is added still belongs to this round.
+// flush ends a round with one write per connection. It resumes sessions, then sends requests, so that servers start
+// early, then replies. The lists may grow meanwhile, and additions belong to this round.
 func (l *loop) flush() {
 	for len(l.resumable)+len(l.dirtyBackends)+len(l.dirtySessions) > 0 {
 		for i := 0; i < len(l.resumable); i++ {
@@ -313,7 +310,7 @@ func (s *server) check(timeout time.Duration) {
 	}
 }
 
-// open says whether any connection is left.
+// open reports whether any connection is left.
 func (s *server) open() bool { return len(s.allConns()) > 0 }
 
 func (l *loop) closeIdleClients() {
@@ -344,7 +341,7 @@ func (l *loop) trimScratch() {
 func (l *loop) share(limit int) int { return max(limit/max(len(l.r.loops), 1), 1) }
 
 // warn logs why a client is closed. Clients can cause this often, so only some lines
-// a second are written; the last of them says that more follow.
+// a second are written; the last of them is set when more follow.
 func (l *loop) warn(text string, args ...any) {
 	if l.now-l.warnedAt > int64(time.Second) {
 		l.warnedAt, l.warnings = l.now, 0

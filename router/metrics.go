@@ -104,7 +104,7 @@ type Figures struct {
 	P50, P99 time.Duration
 	// Clients is how many are connected now.
 	Clients int64
-	// MemoryBytes is the process's resident memory; 0 where the system does not tell.
+	// MemoryBytes is the process's resident memory, or 0 if unavailable.
 	MemoryBytes int64
 	// Uptime is how long ago the router was made.
 	Uptime time.Duration

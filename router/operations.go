@@ -17,8 +17,7 @@ import (
 // A handler returns taken = false after a wait operation has paused the session. It must have sent nothing by then,
 // because the same request is dispatched again.
 
-// MasterOf returns the master that serves a slot, or any master for noSlot. If there is
-// none now, taken says whether the client got an error; else the request waits.
+// masterOf returns the master of a slot, or any master for noSlot. If srv is nil, the handler returns taken.
 func (s *session) masterOf(cmd *command.Command, slot int) (srv *server, taken bool) {
 	l := s.l
 	if slot == noSlot {
@@ -37,8 +36,7 @@ func (s *session) masterOf(cmd *command.Command, slot int) (srv *server, taken b
 	return nil, true
 }
 
-// awaitSlot says whether requests for a slot may be sent. If not, answered says whether this one
-// was answered, or has to be dispatched again.
+// awaitSlot reports whether a slot is free of pauses. If not, the handler returns answered.
 func (s *session) awaitSlot(cmd *command.Command, slot int) (free, answered bool) {
 	h := s.l.holds[slot]
 	if h == nil {
@@ -47,10 +45,7 @@ func (s *session) awaitSlot(cmd *command.Command, slot int) (free, answered bool
 	return false, s.waitHeld(cmd, h.seen, fmt.Sprintf("slot %d is paused", slot))
 }
 
-// awaitPromotion is called before a command that concerns whole groups. While a group gets
-// another master, the command waits as requests for slots on hold do. free says that
-// there is nothing to wait for. If there is, answered says whether the command got an
-// error instead of waiting.
+// awaitPromotion is awaitSlot for a command that affects whole groups: it waits during any failover or switchover.
 func (s *session) awaitPromotion(cmd *command.Command) (free, answered bool) {
 	promoting := s.l.table.Promoting
 	if len(promoting) == 0 {
@@ -59,17 +54,17 @@ func (s *session) awaitPromotion(cmd *command.Command) (free, answered bool) {
 	return false, s.waitHeld(cmd, s.l.promotingSince[promoting[0]], fmt.Sprintf("group %d is in a failover or switchover", promoting[0]))
 }
 
-// awaitsMaster says whether the session's next request waits for a server that was lost.
+// awaitsMaster pauses the request and returns true while a lost master may return or be replaced.
 func (s *session) awaitsMaster(srv *server) bool {
 	return srv.lostSince != 0 && srv.role == routing.RoleMaster && s.waitSince(srv.lostSince)
 }
 
-// awaitDedicated makes a request wait until another session gives a private connection back.
+// awaitDedicated makes a request wait until another session gives a dedicated connection back.
 func (s *session) awaitDedicated(cmd *command.Command) (answered bool) {
 	if s.waitHeld(cmd, s.waitingSince(), errNoDedicated.Error()) {
 		return true
 	}
-	s.l.waiting[len(s.l.waiting)-1].until = s.l.now // no table tells when that is: the next tick looks
+	s.l.waiting[len(s.l.waiting)-1].until = s.l.now // retry on the next tick
 	return false
 }
 
@@ -135,8 +130,7 @@ func (s *session) newRequest(cmd *command.Command) *request {
 	return q
 }
 
-// forward sends a whole command to one server. It returns nil if there is no connection:
-// then the client has got an error.
+// forward sends a whole command to one server. Without a connection it replies with an error and returns nil.
 func (s *session) forward(cmd *command.Command, srv *server, slot int, frame []byte) *request {
 	b, err := s.connection(srv, cmd)
 	if err != nil {
@@ -178,9 +172,7 @@ func (q *request) pauseReason() pause {
 	return pauseBackground
 }
 
-// inBackground runs work on a goroutine, once all earlier requests of the session are answered:
-// it sees what they have done. Until it has answered, the session takes no further
-// request, so later ones run after it.
+// inBackground runs work on a goroutine, after the session's earlier requests and before its later ones.
 func (s *session) inBackground(cmd *command.Command, work func(ctx context.Context) []byte) {
 	l := s.l
 	q := l.newRequest(s, uint8(cmd.Family))
@@ -198,7 +190,7 @@ func (s *session) inBackground(cmd *command.Command, work func(ctx context.Conte
 	s.startWork()
 }
 
-// request sends a command of the router's own that writes nothing, and passes its reply to done.
+// request sends an internal command that changes no data, and passes its reply to done.
 func (b *backend) request(frame []byte, done func(reply []byte)) {
 	q := b.l.newRequest(nil, uint8(command.FamilyPubSub))
 	q.readonly = true
@@ -209,7 +201,7 @@ func (b *backend) request(frame []byte, done func(reply []byte)) {
 	b.send(q, frame)
 }
 
-// sendInternal sends a command of the router's own, whose reply does not matter.
+// sendInternal sends an internal command and ignores its reply.
 func (b *backend) sendInternal(frame string) {
 	if len(frame) >= largeRequest && b.largeFor == 0 {
 		return // the server might close the connection
@@ -251,7 +243,7 @@ func (s *session) answerAs(cmd *command.Command, b []byte) {
 	s.answer(cmd, b)
 }
 
-// fail answers with an error whose text begins with its code word.
+// fail replies with an error whose text starts with its code.
 func (s *session) fail(cmd *command.Command, err error) {
 	s.answer(cmd, resp.AppendError(nil, err.Error()))
 }
@@ -265,7 +257,7 @@ func (s *session) failAt(cmd *command.Command, srv *server, err error) {
 	s.answer(cmd, srv.appendError(nil, err))
 }
 
-// nullArray is how EXEC and blocking commands say that there is nothing.
+// nullArray returns the nil reply of EXEC and blocking commands.
 func (s *session) nullArray() []byte {
 	if s.protocol == resp.RESP3 {
 		return resp.AppendNull(nil)
@@ -273,7 +265,7 @@ func (s *session) nullArray() []byte {
 	return []byte("*-1\r\n")
 }
 
-// inTurn sends something behind the replies to all earlier requests. It copies b.
+// inTurn sends a copy of b after the replies to all earlier requests.
 func (s *session) inTurn(b []byte) {
 	if s.head == nil {
 		s.write(b)
@@ -285,6 +277,8 @@ func (s *session) inTurn(b []byte) {
 	s.shelve(q)
 }
 
+// push sends a message after all replies that have already arrived, including those that wait for their turn.
+// Otherwise a client could cache a stale value after its invalidation (COMMANDS I2).
 func (s *session) push(message []byte) {
 	var last *request
 	for q := s.head; q != nil; q = q.next {

@@ -48,20 +48,18 @@ func (s *session) enterExclusive() bool {
 	return s.enterPath(connPath{key: s.poolKey(), large: s.isLarge(), exclusive: true})
 }
 
-// poolKey is what requests must have in common to share a connection to a server: the
-// database and the protocol, since replies of one protocol can't be turned into those of
-// the other (COMMANDS R1). A database's number is its lane for RESP2.
+// poolKey is what requests must have in common to share a connection: the database and the protocol (COMMANDS R1). For
+// RESP2 it equals the database number.
 type poolKey int
 
 func (n poolKey) db() int { return int(n) % maxDatabases }
 
-// trackedKeyBase is the first lane of connections over which servers tell of changed keys, in
-// RESP3, see waiters.
+// trackedKeyBase is the first key of tracked connections, which receive RESP3 invalidations.
 const trackedKeyBase = 2 * maxDatabases
 
 func (n poolKey) tracked() bool { return n >= trackedKeyBase && n < listenerKey }
 
-// listenerKey is that of connections which are subscribed, see listener.go.
+// listenerKey selects the pub/sub connection, see pubsub_listener.go.
 const listenerKey = 3 * maxDatabases
 
 func (n poolKey) protocol() resp.Protocol {

@@ -22,7 +22,7 @@ func (s *session) release() {
 	}
 }
 
-// silent says whether the client wants no reply to the current command.
+// silent reports whether the client wants no reply to the current command.
 func (s *session) silent() bool {
 	return s.reply == replyOff || s.reply == replySkip
 }
@@ -141,7 +141,7 @@ func (s *session) abort() {
 	s.close()
 }
 
-// forget drops the requests under way. Their replies are ignored when they come.
+// forget drops the requests in flight. Their replies are ignored when they come.
 func (s *session) forget() {
 	for q := s.head; q != nil; {
 		next := q.next
@@ -203,7 +203,7 @@ func (s *session) finish() {
 	s.Ended()
 }
 
-// finished says whether the session has nothing left to do: no request waits for a reply,
+// finished reports whether the session has nothing left to do: no request waits for a reply,
 // and either the session closes, or the client sends no more and all its whole requests
 // were taken. Bytes that are left belong to a request that is still to be taken, or, if
 // the session has a scanner, to one that will never be whole.
@@ -212,7 +212,7 @@ func (s *session) finished() bool {
 		s.ended && s.pause == 0 && (s.inPos == len(s.in) || s.scan != nil))
 }
 
-// discard closes the client at once. Replies that it has not taken are lost.
+// discard closes the client immediately, and drops its unsent replies.
 func (s *session) discard() {
 	s.pause |= pauseClosing
 	s.forget()

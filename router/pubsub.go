@@ -13,13 +13,11 @@ import (
 	"codis/router/resp"
 )
 
-// PUBLISH goes to the master of its channel's slot, like a write of a key with that name, and
-// each loop listens at all masters for its clients (COMMANDS P1). So it does not matter where a
-// message was published: in a transaction next to its keys, by a script, through another node,
-// before or after a move.
+// PUBLISH goes to the master of the channel's slot, and each loop subscribes on all masters (COMMANDS P1). So messages
+// also arrive from transactions, scripts and other nodes, and across migrations.
 //
 //	SUBSCRIBE ─► every listener: SUBSCRIBE, PING ─► all have answered: confirmed ─► messages
-//	                                   a listener ends: connect again, close who missed something
+//	                                   a listener fails: reconnect, close the affected subscribers
 
 // pubsub holds the subscriptions of a loop's clients.
 type pubsub struct {
@@ -53,7 +51,7 @@ const (
 	numSubscriptionKinds
 )
 
-// prefix is what stands before the words of the kind's commands and messages.
+// prefix returns the first letter of the kind's commands and messages.
 func (k subscriptionKind) prefix() string { return [...]string{"", "p", "s"}[k] }
 
 // kindOf returns the kind of a (P|S)(UN)SUBSCRIBE.
@@ -69,9 +67,8 @@ func kindOf(name string) subscriptionKind {
 	return toChannel
 }
 
-// pendingSubscribe is a SUBSCRIBE whose confirmation is missing, since some masters have not
-// answered yet. Clients act on the confirmation: they read what there is, and rely on hearing
-// of each change after that (COMMANDS P2).
+// pendingSubscribe is a SUBSCRIBE that some masters have not confirmed yet. Clients rely on receiving every message
+// after the confirmation (COMMANDS P2).
 type pendingSubscribe struct {
 	s       *session
 	q       *request
@@ -80,7 +77,7 @@ type pendingSubscribe struct {
 	failed  []byte
 }
 
-// subscribe answers SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE.
+// subscribe handles SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE.
 func (ps *pubsub) subscribe(s *session, cmd *command.Command, args [][]byte) (taken bool) {
 	l := ps.l
 	switch {
@@ -111,7 +108,7 @@ func (ps *pubsub) subscribe(s *session, cmd *command.Command, args [][]byte) (ta
 	for _, name := range args[1:] {
 		p.subs = append(p.subs, subscription{kindOf(cmd.Name), string(name)})
 	}
-	for _, sub := range p.subs { // before anything is asked: a listener that opens meanwhile subscribes to all
+	for _, sub := range p.subs { // first, so that a listener that opens meanwhile includes them
 		ps.register(sub)
 	}
 	p.q = s.suspend(cmd, requestBackground)
@@ -150,7 +147,7 @@ func appendBatches(dst []byte, verb string, subs []subscription) []byte {
 	return dst
 }
 
-// overSubscribed refuses what would be more subscriptions than one client may have.
+// overSubscribed rejects a command that would exceed the client's subscription limit.
 func (ps *pubsub) overSubscribed(s *session, cmd *command.Command, args [][]byte) bool {
 	kind, limits := kindOf(cmd.Name), &ps.l.table.Limits
 	limit, setting := limits.MaxChannels, "pubsub-max-channels"
@@ -164,7 +161,7 @@ func (ps *pubsub) overSubscribed(s *session, cmd *command.Command, args [][]byte
 	return true
 }
 
-// answered takes a master's answer to the PING behind SUBSCRIBE.
+// answered handles one master's confirmation.
 func (p *pendingSubscribe) answered(reply []byte) {
 	if resp.IsError(reply) && p.failed == nil {
 		p.failed = bytes.Clone(reply)
@@ -194,8 +191,7 @@ func (p *pendingSubscribe) answered(reply []byte) {
 	l.wake(p.q, out)
 }
 
-// channel is who listens to a subscription in one loop. pending counts the clients that wait
-// for its confirmation.
+// channel holds a loop's subscribers of one subscription. pending counts those that await confirmation.
 type channel struct {
 	sessions []*session
 	pending  int
@@ -242,8 +238,7 @@ func (s *subscriptions) add(sub subscription) bool {
 	return true
 }
 
-// dropUnused ends a subscription at the masters with its last client, so that PUBLISH says 0
-// when nobody listens (COMMANDS P6).
+// dropUnused removes a subscription without clients, so that PUBLISH returns 0 (COMMANDS P6).
 func (ps *pubsub) dropUnused(sub subscription) {
 	if c := ps.channels[sub]; c.pending > 0 || len(c.sessions) > 0 {
 		return
@@ -296,7 +291,7 @@ func (ps *pubsub) leaveAll(s *session) {
 	ps.flushUnused()
 }
 
-// unsubscribe answers UNSUBSCRIBE, PUNSUBSCRIBE and SUNSUBSCRIBE.
+// unsubscribe handles UNSUBSCRIBE, PUNSUBSCRIBE and SUNSUBSCRIBE.
 func (ps *pubsub) unsubscribe(s *session, cmd *command.Command, args [][]byte) {
 	kind := kindOf(cmd.Name)
 	var subs []subscription
@@ -389,7 +384,7 @@ func (ps *pubsub) publish(s *session, cmd *command.Command, args [][]byte, frame
 	return taken
 }
 
-// subscribeLocally subscribes to what this node itself tells, as a Sentinel does. No server hears of it.
+// subscribeLocally subscribes a Sentinel client to this node's announcements. No server is involved.
 func (ps *pubsub) subscribeLocally(s *session, cmd *command.Command, args [][]byte) {
 	if ps.overSubscribed(s, cmd, args) {
 		return

@@ -13,15 +13,13 @@ import (
 	"codis/router/resp"
 )
 
-// Each loop has a listener at every master while any of its clients is subscribed: a connection that
-// is subscribed to all that they are. What comes there is passed on to them, unless it is about the
-// cluster itself.
+// A listener is a loop's pub/sub connection to a master. It has all subscriptions of the loop's clients, and forwards
+// messages to them, except those on the cluster's reserved channels.
 
-// listenerName is the name of listeners at the servers. It is none of fence.Owner: a listener writes
-// nothing, so it may live on when a candidate for a master is cleared of all that nodes may have sent.
+// listenerName is the client name of listeners. They write nothing, so it is not a fence.Owner and survives fencing.
 func (r *Router) listenerName() string { return "listener:" + r.cfg.NodeID + "@" + r.token }
 
-// deliver passes on what a server tells its listener.
+// deliver handles a message from a listener.
 func (ps *pubsub) deliver(b *backend, message []byte) {
 	r, _, err := resp.ParseReply(message)
 	if err != nil || len(r.Array) < 3 {
@@ -44,7 +42,7 @@ func (ps *pubsub) deliver(b *backend, message []byte) {
 	if sub.kind == toChannel && fence.IsReserved(channel) {
 		switch string(channel) {
 		case queryChannel:
-			if b.srv.role == routing.RoleMaster { // a successor hears it, too
+			if b.srv.role == routing.RoleMaster { // a promotion candidate receives it too
 				ps.reportCounts(b, text)
 			}
 		case ownerChannel:
@@ -90,10 +88,8 @@ func (ps *pubsub) fanOut(c *channel, message []byte, resp3 bool) {
 	}
 }
 
-// listener returns the connection that is subscribed for this loop's clients. When it has to be
-// made while clients are subscribed, the last one was cut off, or the group has another master,
-// and they may have missed messages. They are closed: that is the only sign that libraries know,
-// and they subscribe again at once (COMMANDS P3).
+// listener returns a server's listener. If it must reconnect, subscribers may have missed messages. They are closed,
+// which makes client libraries resubscribe (COMMANDS P3).
 func (ps *pubsub) listener(s *server) (*backend, error) {
 	if b := s.currentListener(); b != nil {
 		return b, nil
@@ -109,7 +105,7 @@ func (ps *pubsub) listener(s *server) (*backend, error) {
 	})
 }
 
-// listen makes a listener, and calls done when it hears everything.
+// listen opens a listener, and calls done when it has all subscriptions.
 func (ps *pubsub) listen(s *server, done func(reply []byte)) (*backend, error) {
 	b, err := s.connect(&s.conns, listenerKey)
 	if err != nil {
@@ -131,15 +127,14 @@ func (s *server) currentListener() *backend {
 	return s.conns[listenerKey]
 }
 
-// sendConfirmed sends a command that changes what a listener hears. In RESP3 the server answers it by
-// messages, or by an error. So a PING behind it tells that it is done.
+// sendConfirmed sends subscription commands. RESP3 confirms them only with push messages, so a PING marks their
+// completion.
 func (b *backend) sendConfirmed(frame []byte, done func(reply []byte)) {
 	b.request(append(frame[:len(frame):len(frame)], pingFrame...), done)
 }
 
-// configureEvents gives the server the keyspace events that are set for the cluster, so all masters at which
-// anybody listens have them: after a restart, too, and a new one before it is the master (COMMANDS E1).
-// What a server has by itself stays as long as nothing is set.
+// configureEvents applies the cluster's notify-keyspace-events to a listener's server, which covers restarted masters
+// and promotion candidates (COMMANDS E1). The server's own value remains while the setting is unset.
 func (ps *pubsub) configureEvents(b *backend) {
 	events := ps.l.table.Limits.Events
 	if b.events == events {
@@ -154,8 +149,8 @@ func (ps *pubsub) configureEvents(b *backend) {
 	})
 }
 
-// checkListeners has every master listened at, while anybody is subscribed, and nobody else but the
-// candidates of switchovers.
+// checkListeners keeps listeners on all masters while there are subscribers, and on no replicas except promotion
+// candidates.
 func (ps *pubsub) checkListeners() {
 	l := ps.l
 	for _, srv := range l.servers {
@@ -171,7 +166,7 @@ func (ps *pubsub) checkListeners() {
 			if b, err := ps.listener(srv); err == nil {
 				ps.configureEvents(b)
 				if l.ticks%pingTicks == 0 {
-					b.sendInternal(pingFrame) // one that hangs tells nothing, and gives no error
+					b.sendInternal(pingFrame) // detects a hung server
 				}
 			}
 		}
@@ -190,7 +185,7 @@ func (ps *pubsub) closeAffected(group int) {
 	}
 }
 
-// mayComeFrom says whether messages of a subscription may be published at a group.
+// mayComeFrom reports whether messages of a subscription may be published at a group.
 func (ps *pubsub) mayComeFrom(sub subscription, group int) bool {
 	if !slices.ContainsFunc(ps.l.table.Owners, func(index int) bool { return ps.l.table.Targets[index].Group == group }) {
 		return false // nothing is published there
@@ -202,11 +197,10 @@ func (ps *pubsub) mayComeFrom(sub subscription, group int) bool {
 	return r == nil || r.Group == group
 }
 
-// ownerChannel is where it is told that another server speaks from here on: about a group's messages
-// (succession), or about the keys of slots that move (cutOver).
+// ownerChannel carries the markers after which another server is authoritative, see handover and cutOver.
 const ownerChannel = fence.OwnerChannel
 
-// onMarker takes a mark from that channel.
+// onMarker handles a message on ownerChannel.
 func (ps *pubsub) onMarker(b *backend, mark string) {
 	if h := ps.handovers[b.srv.Group]; h != nil && h.marker == mark {
 		h.markSeen(b.srv)
@@ -214,22 +208,21 @@ func (ps *pubsub) onMarker(b *backend, mark string) {
 	ps.cutOver(b.srv.Group, mark)
 }
 
-// handover passes the listening on from a master to the one that a switchover puts in its place
-// (COMMANDS P4). A replica tells its own subscribers all that is published at its master, in the same
-// order. So the loop listens there, too, and publishes a mark at the master: what comes before the
-// mark is taken from the master, what comes behind it from the replica. Nothing is lost, and nothing
-// told twice. The loop acknowledges the hold only after that.
+// handover moves a loop's subscriptions to the new master in a switchover (COMMANDS P4). A replica delivers its
+// master's messages in the same order, so the loop subscribes on both and publishes a marker. It takes messages from
+// the master before the marker and from the replica after it, without loss or duplicates. Then it acknowledges the
+// pause.
 type handover struct {
 	epoch    uint64 // of the promotion
 	from, to *server
 	marker   string
-	// seen says which of the two have told the mark.
+	// seen records which servers have delivered the marker.
 	seen struct{ from, to bool }
 	// until is when the loop does not wait any longer. Its clients are closed then, as after a failover.
 	until int64
 }
 
-// handoverTimeout is how long a switchover waits for a loop's succession.
+// handoverTimeout is how long a switchover waits for a handover.
 const handoverTimeout = 500 * time.Millisecond
 
 func (h *handover) done() bool { return h.seen.from && h.seen.to }
@@ -239,20 +232,20 @@ func (h *handover) markSeen(s *server) {
 	h.seen.to = h.seen.to || s == h.to
 }
 
-// isCandidate says whether a server is about to be its group's master, and is listened at already.
+// isCandidate reports whether a server is the target of a handover.
 func (ps *pubsub) isCandidate(s *server) bool {
 	h := ps.handovers[s.Group]
 	return h != nil && h.to == s
 }
 
-// adopt begins and ends successions as the table has it.
+// adopt starts and finishes handovers for a new table.
 func (ps *pubsub) adopt(t *routing.Table) {
 	for group, h := range ps.handovers {
 		if next := t.Switchovers[group]; next.Epoch == h.epoch {
 			continue
 		}
 		delete(ps.handovers, group)
-		if !h.done() || h.to.role != routing.RoleMaster { // too late, or given up
+		if !h.done() || h.to.role != routing.RoleMaster { // timed out or abandoned
 			ps.closeAffected(group)
 		}
 	}
@@ -281,7 +274,7 @@ func (ps *pubsub) startHandover(group int, next routing.Switchover) {
 	}
 }
 
-// settledEpoch returns the epoch up to which no succession is under way that a switchover waits for.
+// settledEpoch lowers epoch to before the oldest unfinished handover.
 func (ps *pubsub) settledEpoch(epoch uint64) uint64 {
 	for _, h := range ps.handovers {
 		if !h.done() && ps.l.now < h.until {
@@ -291,15 +284,13 @@ func (ps *pubsub) settledEpoch(epoch uint64) uint64 {
 	return epoch
 }
 
-// Keyspace events tell of keys on channels of these names: __keyspace@0__:key has the event as its
-// message, __keyevent@0__:event the key.
+// The message on __keyspace@0__:key is the event, and the message on __keyevent@0__:event is the key.
 const (
 	eventPrefix = "__key"
 	expired     = "expired"
 )
 
-// isAuthoritative says whether a message that a server tells is for clients: only one server speaks for its
-// group, and for a key.
+// isAuthoritative reports whether to forward a server's message. Each group and key has one source at a time.
 func (ps *pubsub) isAuthoritative(b *backend, channel, text []byte) bool {
 	kind, name, isEvent := bytes.Cut(channel, []byte("__:"))
 	isEvent = isEvent && bytes.HasPrefix(kind, []byte(eventPrefix))
@@ -315,14 +306,14 @@ func (ps *pubsub) isAuthoritative(b *backend, channel, text []byte) bool {
 	case h == nil:
 		return true
 	case b.srv == h.from:
-		return !h.seen.from || isEvent && string(what) == expired // replicas tell of an expiry as a deletion
+		return !h.seen.from || isEvent && string(what) == expired // replicas report an expiry as a deletion
 	default:
 		return h.seen.to
 	}
 }
 
-// ownsEvents says whether a group speaks for the keys of a slot (COMMANDS E2). A move's copies and its
-// deletions are events like others, and say that keys are gone which live.
+// ownsEvents reports whether a group's events for a slot are forwarded. A migration's copies and deletions are not
+// (COMMANDS E2).
 func (ps *pubsub) ownsEvents(group, slot int) bool {
 	if h := ps.l.holds[slot]; h != nil {
 		return group == h.From.Group || h.arrived && group == h.To.Group
@@ -331,8 +322,7 @@ func (ps *pubsub) ownsEvents(group, slot int) bool {
 	return r != nil && r.Group == group
 }
 
-// cutOver notes that a group has all keys of a move's batch: what it tells of them from now on is news
-// (COMMANDS E3).
+// cutOver starts forwarding the events of a migration's target, which now has all keys (COMMANDS E3).
 func (ps *pubsub) cutOver(group int, mark string) {
 	for _, h := range ps.l.holds {
 		if h.To.Group == group && fence.OwnerMark(h.Since) == mark {
@@ -355,7 +345,7 @@ func (ps *pubsub) evictRecipients(head []byte) {
 	}
 }
 
-// marker names something that a loop does once for a table.
+// marker returns a value that is unique to a loop and epoch.
 func (r *Router) marker(loop int, epoch uint64) string {
 	return fmt.Sprintf("%s:%d:%d", r.token, loop, epoch)
 }

@@ -15,20 +15,18 @@ import (
 	"codis/router/resp"
 )
 
-// PUBSUB counts the clients of all nodes, since some libraries wait for as many answers as NUMSUB
-// says (COMMANDS P7). The question is published: every loop that has subscribers, at any node,
-// listens to queryChannel at all masters, and publishes its counts on the channel that the question
-// names. PUBLISH tells how many answers there will be.
+// PUBSUB counts the clients of all nodes (COMMANDS P7). The query is published on queryChannel, and every loop with
+// subscribers publishes its counts on the channel that the query names. PUBLISH returns how many will reply.
 const (
 	queryChannel = fence.Prefix + "ask"
 	replyChannel = fence.Prefix + "answer:"
-	// pubsubTimeout bounds how long PUBSUB waits for them. Who does not answer is left out.
+	// pubsubTimeout bounds the wait. Loops that do not reply are omitted.
 	pubsubTimeout = time.Second
 	// maxPubSubQueries bounds concurrent queries, since each answer lists all subscriptions of a loop.
 	maxPubSubQueries = 4
 )
 
-// introspect answers PUBSUB CHANNELS, NUMSUB, NUMPAT, SHARDCHANNELS and SHARDNUMSUB.
+// introspect handles PUBSUB CHANNELS, NUMSUB, NUMPAT, SHARDCHANNELS and SHARDNUMSUB.
 func (ps *pubsub) introspect(s *session, cmd *command.Command, args [][]byte) {
 	args = cloneArgs(args)
 	r := ps.l.r
@@ -45,7 +43,7 @@ func (ps *pubsub) introspect(s *session, cmd *command.Command, args [][]byte) {
 	})
 }
 
-// countSubscribers asks all loops of all nodes.
+// countSubscribers queries all loops of all nodes.
 func (r *Router) countSubscribers(ctx context.Context) (map[subscription]int64, error) {
 	clients := make(map[subscription]int64)
 	t := r.table.Load()

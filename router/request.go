@@ -61,25 +61,25 @@ type request struct {
 	// start is when the request was dispatched, in the loop's time.
 	start int64
 	state requestState
-	// family and command are the command's family and ID, for the figures.
+	// family and command are the command's family and ID, for the metrics.
 	family  uint8
 	command uint16
 	// silent drops the reply (CLIENT REPLY OFF and SKIP). bound requests may only be
 	// answered under a lease.
 	silent, bound bool
-	// lost says that the reply is not the server's: there was none.
+	// lost is set when the reply is not the server's: there was none.
 	lost bool
 	// large is set if its size may be the reason.
 	large bool
-	// takes says that the reply is all that is left of what the request has taken away.
+	// takes is set when the reply is all that is left of what the request has taken away.
 	takes bool
 	// readonly requests change nothing, however late they run. isWait marks the router's own
 	// requests after a batch of durable writes.
 	readonly, isWait bool
-	// transaction marks MULTI, EXEC and what is between them. also is how many more writes
-	// than one the reply speaks for.
+	// transaction marks MULTI, EXEC and the commands between. also counts the additional writes that the reply
+	// acknowledges.
 	transaction bool
-	// counted says that it is a write which WriteCounts has.
+	// counted is set when it is a write which WriteCounts has.
 	counted bool
 	also    uint32
 	// slots are those in which the request counts as in flight.

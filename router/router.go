@@ -37,7 +37,7 @@ import (
 )
 
 const (
-	// tickInterval is how often a loop looks at timeouts.
+	// tickInterval is how often a loop checks timeouts.
 	tickInterval = 100 * time.Millisecond
 	// trimTicks is how many ticks pass between two trims of the buffer pools.
 	trimTicks = 50
@@ -48,7 +48,7 @@ const (
 // ErrStopped is returned by calls on a router that has been stopped.
 var ErrStopped = errors.New("the router has been stopped")
 
-// Admin answers CODIS.* commands. The router calls its methods from many goroutines at
+// Admin handles CODIS.* commands. The router calls its methods from many goroutines at
 // the same time. They may block until ctx ends, and return one complete RESP reply.
 // caller names the client for the history.
 type Admin interface {
@@ -96,10 +96,8 @@ type Config struct {
 	// LeaseUntil returns until when the node may serve, by Clock (SAFETY L1). Each loop
 	// calls it once a round, so it must not block. nil is a lease without end.
 	LeaseUntil func() int64
-	// Acked is called when all loops follow the table of epoch or a newer one, and
-	// nothing is under way any more that this table or an older one wants to see
-	// finished: requests for slots on hold, and key accesses of moves that have ended
-	// (SAFETY L3). It must not block. nil ignores it.
+	// Acked is called when all loops use the table of epoch or a newer one, and have no request in flight for the slots
+	// that it pauses (SAFETY L3). It must not block, and may be nil.
 	Acked func(epoch uint64)
 	// State returns the newest table that this node has. nil: SetState gives all there are.
 	State func() *topology.State
@@ -161,10 +159,9 @@ type Router struct {
 	writes   stats.AckedWrites
 	draining atomic.Bool
 	failures password.Failures
-	// hadLease says that this process had a lease once.
+	// hadLease is set when this process had a lease once.
 	hadLease atomic.Bool
-	// token tells this process's connections to servers from those of the node's earlier
-	// processes.
+	// token distinguishes this process's server connections from those of the node's earlier processes.
 	token string
 
 	ackMu sync.Mutex
@@ -364,7 +361,7 @@ func (r *Router) sendLocked(t *routing.Table) {
 	}
 }
 
-// Ready says whether the node serves, and if not, why.
+// Ready reports whether the node serves, and if not, why.
 func (r *Router) Ready() (ok bool, reason string) {
 	switch {
 	case r.draining.Load():
@@ -419,7 +416,7 @@ func (r *Router) eachLoop(ctx context.Context, f func(l *loop)) error {
 	return nil
 }
 
-// tick makes the loops look at timeouts.
+// tick posts ticks to the loops.
 func (r *Router) tick(ctx context.Context) {
 	for ticks := 1; ; ticks++ {
 		select {
@@ -437,7 +434,7 @@ func (r *Router) tick(ctx context.Context) {
 	}
 }
 
-// What a node asks the others, see Config.AskNodes.
+// Queries between nodes, see Config.AskNodes.
 const (
 	questionScript = "SCRIPT" // and its SHA1: the text, or nothing
 	questionForget = "FORGET" // all scripts

@@ -21,7 +21,7 @@ import (
 // laterCount is the minimum COUNT for a partial round or a repeated call.
 const laterCount = 1000
 
-// scanAll answers SCAN.
+// scanAll handles SCAN.
 func (s *session) scanAll(cmd *command.Command, args [][]byte) (taken bool) {
 	l, t := s.l, s.l.table
 	encoded, err := strconv.ParseUint(string(args[1]), 10, 64)
@@ -66,11 +66,11 @@ func (s *session) scanAll(cmd *command.Command, args [][]byte) (taken bool) {
 	return true
 }
 
-// page is one call of SCAN while the server is asked.
+// page is one SCAN call in progress.
 type page struct {
 	s       *session
 	cmd     *command.Command
-	key     poolKey // of the session when it asked; it may have selected another database since
+	key     poolKey // at dispatch; the session may have selected another database since
 	walk    cursor.Keyspace
 	from    uint64
 	options [][]byte
@@ -81,8 +81,7 @@ type page struct {
 	q       *request
 }
 
-// ask sends a SCAN to the group's master. It may take two, until the cursor is ahead of the
-// place that the client's cursor can name.
+// ask sends SCAN to the group's master. It is repeated until the truncated cursor has advanced.
 func (p *page) ask(cursor uint64) {
 	s, l := p.s, p.s.l
 	options := p.options
@@ -185,7 +184,7 @@ func (s *session) scanKey(cmd *command.Command, args [][]byte, slot int, srv *se
 	return q
 }
 
-// allKeys answers KEYS with a complete SCAN, so that no server blocks (COMMANDS S10). It leaves a quarter of the memory
+// allKeys handles KEYS with a complete SCAN, so that no server blocks (COMMANDS S10). It leaves a quarter of the memory
 // budget to other clients, because it can't be evicted.
 func (s *session) allKeys(cmd *command.Command, args [][]byte) {
 	r, reader, pattern := s.l.r, s.l.r.keyReader(s.db), string(args[1])
@@ -244,10 +243,8 @@ func (r *Router) keyReader(db int) keyscan.Reader {
 	}}
 }
 
-// slotsInfo answers SLOTSINFO [start [count]] as a server of Codis does: pairs of slot and
-// number of keys, for the slots that have any. SLOTSINFO addr, as its proxies have it, is about
-// the slots of one master. Stock servers keep no index by
-// slot, so this walks the keys of the groups concerned, on a goroutine.
+// slotsInfo handles Codis 3's SLOTSINFO [start [count]] and SLOTSINFO addr, which return the key counts of nonempty
+// slots. Stock servers have no slot index, so it scans their keys.
 func (s *session) slotsInfo(cmd *command.Command, args [][]byte) {
 	start, count, only := 0, topology.SlotCount, routing.AnyMaster
 	if len(args) == 2 && bytes.IndexByte(args[1], ':') >= 0 {
@@ -293,7 +290,7 @@ func (s *session) slotsInfo(cmd *command.Command, args [][]byte) {
 	})
 }
 
-// slotsMapping answers SLOTSMAPPING [slot] as a proxy of Codis does. A slot's row has its number, its master, where it is
+// slotsMapping handles SLOTSMAPPING [slot] as a proxy of Codis does. A slot's row has its number, its master, where it is
 // migrated from, which is always empty since a slot stays with its master until all keys have moved, and lists of the
 // replicas that are read from, or null.
 func (s *session) slotsMapping(cmd *command.Command, args [][]byte) {
@@ -336,8 +333,7 @@ func (s *session) slotsMapping(cmd *command.Command, args [][]byte) {
 	}
 }
 
-// countServed answers DBSIZE while servers have keys of slots that they do not serve. These
-// have to be told apart one by one.
+// countServed handles DBSIZE during a migration, when servers also have keys that they do not serve.
 func (s *session) countServed(cmd *command.Command) {
 	reader := s.l.r.keyReader(s.db)
 	s.inBackground(cmd, func(ctx context.Context) []byte {
@@ -349,7 +345,7 @@ func (s *session) countServed(cmd *command.Command) {
 	})
 }
 
-// slotsScan answers SLOTSSCAN slot cursor [COUNT n] as Codis does: the next cursor and
+// slotsScan handles SLOTSSCAN slot cursor [COUNT n] as Codis does: the next cursor and
 // keys of that slot. A call may return no key before the end, as SCAN with MATCH does. If
 // another group serves the slot meanwhile, that is read from its beginning. So every key that
 // exists during the whole scan is returned, some of them twice.

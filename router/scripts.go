@@ -33,10 +33,8 @@ func (sl *scriptLoader) ensureLoaded(b *backend, sha []byte) {
 	}
 }
 
-// share remembers the script of a SCRIPT LOAD, or has all nodes forget theirs for a SCRIPT
-// FLUSH. It also sends the command to the replicas, so that one that is promoted has the
-// scripts of its master. Nobody waits for the replicas' replies. It returns false if the session
-// has to wait for the other nodes first.
+// share caches the script of SCRIPT LOAD, or clears all nodes' caches for SCRIPT FLUSH. It also sends the command to
+// the replicas, without waiting. It returns false if the session must wait for the other nodes first.
 func (sl *scriptLoader) share(s *session, cmd *command.Command, args [][]byte, frame []byte) (ready bool) {
 	switch cmd.Name {
 	case "script|load":
@@ -61,8 +59,8 @@ func (sl *scriptLoader) share(s *session, cmd *command.Command, args [][]byte, f
 	return true
 }
 
-// askNodes asks the other nodes, while the session waits. use takes each answer on a goroutine,
-// until it returns true. then runs in the loop, and has to lead to retryAfter.
+// askNodes queries the other nodes. use receives replies on a goroutine until it returns true, and then runs on the
+// loop.
 func (sl *scriptLoader) askNodes(use func(answer []byte) (enough bool), then func(), question ...string) {
 	l := sl.l
 	l.r.spawn(func(ctx context.Context) {
@@ -77,13 +75,12 @@ func (sl *scriptLoader) askNodes(use func(answer []byte) (enough bool), then fun
 	})
 }
 
-// find says whether a request for a script may be sent to srv. If neither this node nor the
-// server may know it, the other nodes are asked first: once it has answered NOSCRIPT, the session's
-// next requests have run, and inside EXEC those beside it (COMMANDS N1, N2).
+// find reports whether a script call may be sent now. An unknown script is first requested from the other nodes,
+// because by the time of a NOSCRIPT, later commands have already run (COMMANDS N1, N2).
 func (sl *scriptLoader) find(s *session, srv *server, cmd *command.Command, sha []byte) (found bool) {
 	l := sl.l
 	if len(sha) != 2*sha1.Size {
-		return true // the server will say so
+		return true // the server reports the error
 	}
 	name := strings.ToLower(string(sha))
 	b, err := s.connection(srv, cmd)
@@ -114,9 +111,8 @@ func (sl *scriptLoader) find(s *session, srv *server, cmd *command.Command, sha 
 	return false
 }
 
-// kill answers SCRIPT KILL and FUNCTION KILL: all servers are asked, since a client does
-// not know where its script runs. A server that runs one refuses what makes a shared connection,
-// and the script's own connection is blocked, so each is asked over a new one.
+// kill sends SCRIPT KILL or FUNCTION KILL to all servers. It uses new, bare connections, because the shared one is
+// blocked and a busy server rejects the usual setup commands.
 func (sl *scriptLoader) kill(s *session, cmd *command.Command, args [][]byte) {
 	r, words := sl.l.r, []string{string(args[0]), string(args[1])}
 	s.inBackground(cmd, func(ctx context.Context) []byte {

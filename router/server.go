@@ -17,10 +17,10 @@ type server struct {
 	l *loop
 	routing.Target
 	stats *stats.Server
-	// conns are the shared connections, one per lane; durables take writes that
+	// conns are the shared connections, one per pool key; durables take writes that
 	// wait for replicas.
 	conns, durables []*backend
-	// dedicated are those that one session at a time has, see private.
+	// dedicated are used by one session at a time, see acquireDedicated.
 	dedicated []*backend
 	// larges are the connections for large requests, see readyLarge.
 	larges []*backend
@@ -31,7 +31,7 @@ type server struct {
 	lastErr  error
 	// lostSince is when the master was lost that requests wait for; 0 if none do.
 	lostSince int64
-	probing   bool // a PING to it is under way
+	probing   bool // a PING to it is in flight
 	// runID is the server's run ID as of the last connection.
 	runID string
 	// stamp and part are scratch of the command that is being split. part is the index of
@@ -44,15 +44,14 @@ type server struct {
 	recordedID, refused string
 	// health is that of the table.
 	health Health
-	// unsettled are connections that were given up with requests under way. reaper is the
-	// goroutine that has the server kill them, nil when none runs.
+	// unsettled were aborted with requests in flight. reaper kills them on the server, and is nil when idle.
 	unsettled []unsettledConn
 	reaper    *reaper
 	// retired servers are out of the table; they close once nothing waits.
 	retired bool
 }
 
-// connect returns the connection for a lane, and opens one when there is none. conns
+// connect returns the connection for a pool key, and opens one when there is none. conns
 // is s.conns or s.durables.
 func (s *server) connect(conns *[]*backend, at poolKey) (*backend, error) {
 	for int(at) >= len(*conns) {
@@ -82,7 +81,7 @@ func (s *server) newConn(at poolKey) (*backend, error) {
 	return b, nil
 }
 
-// ready returns the connection for a lane, or an error when it can't take a request
+// ready returns the connection for a pool key, or an error when it can't take a request
 // now.
 func (s *server) ready(at poolKey) (*backend, error) {
 	b, err := s.connect(&s.conns, at)
@@ -133,7 +132,7 @@ func (s *server) closeIdle() {
 }
 
 var (
-	// errBackendReplaced is returned to requests that were under way at a master that
+	// errBackendReplaced is returned to requests that were in flight at a master that
 	// is being replaced.
 	errBackendReplaced = errors.New("the server is being replaced, outcome unknown")
 	// errBackendAbandoned is returned to requests that waited for a connection to such a
@@ -141,10 +140,8 @@ var (
 	errBackendAbandoned = errors.New("the server is being replaced, nothing was sent, try again")
 )
 
-// adoptRoles gives the servers the roles that a new table has for them. Requests at a
-// master that is abandoned get an error at once and no longer count as in flight: their
-// effects are discarded when it becomes a replica. If it stays the master after all, its
-// unsettled connections count again.
+// adoptRoles applies the roles of a new table. Requests to an abandoned master fail immediately and stop counting as
+// in flight, since it discards their effects as a replica. If it remains the master, they count again.
 func (l *loop) adoptRoles(t *routing.Table) {
 	for i, s := range l.servers {
 		was := s.role
@@ -164,7 +161,7 @@ func (l *loop) adoptRoles(t *routing.Table) {
 	}
 }
 
-// abandon breaks off all that is under way at the server.
+// abandon breaks off all that is in flight at the server.
 func (s *server) abandon(was routing.Role) {
 	s.stopReaping()
 	if was == routing.RoleMaster {
@@ -229,7 +226,7 @@ func (s *server) successor() *server {
 }
 
 // adoptPromotions notes when this loop first saw each change of master that a new table has
-// under way.
+// in flight.
 func (l *loop) adoptPromotions(t *routing.Table) {
 	if len(t.Promoting) == 0 && len(l.promotingSince) == 0 {
 		return
@@ -247,10 +244,11 @@ func (l *loop) adoptPromotions(t *routing.Table) {
 // dedicatedIdle is how long an unused dedicated connection stays open.
 const dedicatedIdle = 30 * time.Second
 
-// errNoDedicated is returned when all private connections to a server are in use.
+// errNoDedicated is returned when all dedicated connections to a server are in use.
 var errNoDedicated = errors.New("all dedicated connections are in use (private-connections)")
 
-// acquireDedicated returns a private connection for the session.
+// acquireDedicated returns a connection for one session, for commands with server-side state. Leases and in-flight
+// counts apply as on shared connections.
 func (s *server) acquireDedicated(owner *session) (*backend, error) {
 	at := owner.poolKey()
 	for _, b := range s.dedicated {
@@ -264,7 +262,7 @@ func (s *server) acquireDedicated(owner *session) (*backend, error) {
 		if unused < 0 {
 			return nil, errNoDedicated
 		}
-		s.dedicated[unused].abort(errBackendClosed) // it has another lane
+		s.dedicated[unused].abort(errBackendClosed) // it has another pool key
 	}
 	b, err := s.newConn(at)
 	if err != nil {
@@ -275,7 +273,7 @@ func (s *server) acquireDedicated(owner *session) (*backend, error) {
 	return b, nil
 }
 
-// removeDedicated forgets a private connection that has ended.
+// removeDedicated forgets a dedicated connection that has ended.
 func (s *server) removeDedicated(b *backend) {
 	s.dedicated = slices.DeleteFunc(s.dedicated, func(other *backend) bool { return other == b })
 }

@@ -13,11 +13,11 @@ import (
 )
 
 const (
-	// maxPipeline is how many requests a session may have under way at most, minPipeline
+	// maxPipeline is how many requests a session may have in flight at most, minPipeline
 	// how many it always may. Between the two, the limit is as many requests as have
 	// windowBytes of replies, by the average size of the session's latest replies. That
 	// average starts at firstReply. Further requests wait in the query buffer until half
-	// of those under way are answered.
+	// of those in flight are answered.
 	maxPipeline = 4096
 	minPipeline = 16
 	windowBytes = 16 << 20
@@ -41,13 +41,13 @@ type pause uint16
 const (
 	// pauseBackground: a goroutine works on its last request, or for its next one.
 	pauseBackground pause = 1 << iota
-	// pausePipeline: as many requests are under way as window allows.
+	// pausePipeline: as many requests are in flight as window allows.
 	pausePipeline
 	// pauseOutput: the client does not read its replies.
 	pauseOutput
 	// pauseDelay: its client gave a wrong password and has to wait.
 	pauseDelay
-	// pauseHeld: its next request waits for the end of a hold, a newer table, or the first
+	// pauseHeld: its next request waits for the end of a pause, a newer table, or the first
 	// lease.
 	pauseHeld
 	// pauseReplies: all earlier requests have to be answered first.
@@ -86,13 +86,13 @@ type session struct {
 	// replySize is the moving average of its replies' sizes, in bytes.
 	replySize int
 	pause     pause
-	// dirty says that the session is in the loop's list for this round, closed that it
+	// dirty is set when the session is in the loop's list for this round, closed that it
 	// has no connection any more.
 	dirty, closed bool
-	// ended says that the client sends no more.
+	// ended is set when the client sends no more.
 	ended bool
-	// aborted says that the session closes without waiting until the client has read its
-	// replies. lingers says that it has closed its own side of the connection and waits
+	// aborted is set when the session closes without waiting until the client has read its
+	// replies. lingers is set when it has closed its own side of the connection and waits
 	// for the client to do the same, see hangUp.
 	aborted, lingers bool
 	// refused is set by refuseMemory.
@@ -131,9 +131,8 @@ type session struct {
 	// may have lost it.
 	wrote, doubted groupSet
 
-	// reserved says that the session is beyond maxclients, in a place that is kept for
-	// operators. limited says that each command must be checked, because the client has not
-	// authenticated, the session is reserved or subscribed, or it came in at a special port.
+	// reserved is set for a session in the operators' reserve above maxclients. limited is set if each command needs a
+	// check, see limit.
 	reserved, limited bool
 	discovery         discovery
 
@@ -154,7 +153,7 @@ type sessionState struct {
 	reply    replyMode
 	noEvict  bool
 	txn      txState
-	// tracking is set while it is told of changes of what it has read.
+	// tracking is nil unless CLIENT TRACKING is on.
 	tracking *tracking
 	subs     subscriptions
 }
@@ -181,8 +180,7 @@ func (s *session) opened(c socket) {
 	}
 }
 
-// Room is where the rest of a large request is read to, or all of it where one is expected. What follows it is left in
-// the kernel: more than readAhead allows might come, and few clients send more before they have their reply.
+// Room returns the buffer for a large request. Later bytes stay in the kernel, since they could exceed readAhead.
 func (s *session) Room() (space []byte, more bool) {
 	if s.in == nil && s.pause == 0 && s.expected > 0 {
 		n := min(s.expected, int(s.l.table.Limits.QueryBuffer/2))
@@ -192,7 +190,7 @@ func (s *session) Room() (space []byte, more bool) {
 	return buffer.Room(s.in, s.inPos+s.need()-len(s.in)), false
 }
 
-// releaseInput frees the input buffer, from which so many bytes were used.
+// releaseInput frees the input buffer. used predicts the size of the next request.
 func (s *session) releaseInput(used int) {
 	s.l.pool.Put(s.in)
 	s.in, s.inPos, s.expected = nil, 0, buffer.Expect(used)
@@ -249,7 +247,7 @@ func (s *session) Readable(data []byte) {
 
 // readAhead is how many bytes are read from a session that takes no further request. Most
 // clients write a whole pipeline before they read its first reply. So the router must go
-// on reading while such a client does not read, or both would wait for ever.
+// on reading while such a client does not read, or both would wait forever.
 func (s *session) readAhead() int {
 	if s.pause&pauseOutput == 0 {
 		return inputHighWater
@@ -350,7 +348,7 @@ func (s *session) consume(buf []byte) (used int) {
 			l.inputOwner = nil
 		}
 		if !taken {
-			used -= n // it is dispatched again when the session goes on
+			used -= n // it is dispatched again when the session resumes
 			if s.waitsSince == 0 {
 				s.waitsSince = l.now
 			}
@@ -403,7 +401,7 @@ func (s *session) noteSize(args [][]byte, n int) {
 
 func (s *session) sendWindow() int { return min(windowBytes, s.l.queueLimit()/8) }
 
-// overQueryLimit says whether more bytes of the client wait to be dispatched than the
+// overQueryLimit reports whether more bytes of the client wait to be dispatched than the
 // limits allow. It logs why.
 func (s *session) overQueryLimit() bool {
 	waiting := int64(len(s.in) - s.inPos)
@@ -441,7 +439,7 @@ func (s *session) enqueue(q *request) {
 	}
 }
 
-// window is how many requests may be under way, so that the client can be expected to
+// window is how many requests may be in flight, so that the client can be expected to
 // read their replies soon.
 func (s *session) window() int {
 	return min(max(windowBytes/max(s.replySize, 1), minPipeline), maxPipeline)
@@ -466,9 +464,8 @@ func (s *session) pop() {
 	}
 }
 
-// unpause removes one reason to wait. If none is left, the session goes on at the end of
-// the round: not at once, because the caller may be in the middle of another session's
-// work.
+// unpause removes one reason to wait. The session resumes at the end of the round, because the caller may be in the
+// middle of another session's work.
 func (s *session) unpause(reason pause) {
 	s.pause &^= reason
 	s.charge()
@@ -481,9 +478,8 @@ func (s *session) unpause(reason pause) {
 	}
 }
 
-// socket is the part of poll.Conn that sessions and backends use. Its methods are for the
-// loop alone and never block. secured.Conn has it, too. Benchmarks put a sink in its place, to measure what happens
-// between two system calls.
+// socket is the part of poll.Conn and secured.Conn that sessions and backends use. Its methods run on the loop and
+// never block. Benchmarks substitute a sink.
 type socket interface {
 	WriteBoth(a, b []byte)
 	WriteShared(s *poll.Shared, part []byte)

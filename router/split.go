@@ -21,8 +21,7 @@ type splitter struct {
 	picked       map[int]picked // by group
 }
 
-// picked is the server of a group that one split command reads from. It is valid while
-// stamp is that of the loop.
+// picked is the server of a group that the command with this stamp reads from.
 type picked struct {
 	stamp  uint64
 	server int
@@ -85,8 +84,7 @@ func (sp *splitter) freeJoin(j *join) {
 // bulkOverhead is the most that encoding adds to an argument.
 const bulkOverhead = 16
 
-// piece is one part of a split command while it is built: the backend that gets it, and
-// how many keys it has. That with the keys whose values HotKeys keeps has no backend.
+// piece is one part of a split command while it is built. The piece for hot-key cache hits has no backend.
 type piece struct {
 	b    *backend
 	keys int

@@ -19,20 +19,19 @@ type Trace struct {
 	Command string
 	// Began is when the request was found in the client's input, Ended when the reply was written to its connection.
 	Began, Ended time.Time
-	// Servers are the requests to servers that were needed, in the order of their replies. Before the first of them the
-	// request waited for the end of a hold or for a key to move.
+	// Servers has the calls to servers, in reply order. Any time before the first was spent waiting for a pause.
 	Servers []ServerTime
 }
 
-// ServerTime is what one server did for a request.
+// ServerTime is one call to a server.
 type ServerTime struct {
 	Addr           string
 	Asked, Replied time.Time
-	// Error is the first word of an error reply, "" for none.
+	// Error is the code of an error reply, or empty.
 	Error string
 }
 
-// traced is a request of the sample that is under way, in the loop's time.
+// traced is a request of the sample that is in flight, in the loop's time.
 type traced struct {
 	whole   *request // the others that have it are its parts
 	command *command.Command
@@ -91,7 +90,7 @@ func (t *tracer) hand(r *Router) {
 // slowLogCount is the default count of SLOWLOG GET, as in Redis.
 const slowLogCount = 10
 
-// slow is what is known of a slow request while its reply has not left.
+// slow is a slow log entry whose reply has not been sent yet.
 type slow struct {
 	entry slowlog.Entry
 	// replied is when its server had replied, in the loop's time.
@@ -124,8 +123,7 @@ func (l *loop) logSlow(q *request) {
 	l.r.slowLog.Add(e, l.table.Limits.SlowLogLen)
 }
 
-// noteReader is called when the number of bytes that the client has not taken changes. A
-// client that reads its replies late makes requests slow too, and gets an entry.
+// noteReader adds a slow log entry for a client that was slow to read its replies.
 func (s *session) noteReader() {
 	l := s.l
 	switch {
@@ -142,7 +140,7 @@ func (s *session) noteReader() {
 	}
 }
 
-// slowLogCommand answers SLOWLOG GET, LEN and RESET, for this node.
+// slowLogCommand handles SLOWLOG GET, LEN and RESET, for this node.
 func (s *session) slowLogCommand(cmd *command.Command, args [][]byte) {
 	g := &s.l.r.slowLog
 	switch cmd.Local {

@@ -10,15 +10,11 @@ import (
 	"codis/router/resp"
 )
 
-// A client with CLIENT TRACKING keeps what it has read, and is told when that changes. Its requests
-// go over tracked connections, over which a server tells of the next change of each key that was
-// read there (see waiters.go). The loop remembers which client has read what.
-//
-//	read ─► reply ─► remembered ─► the server tells of a change ─────────────────► told, forgotten
-//	          │                └─► hold, lost connection, lost lease, too many keys ──►│
-//	          └─ nobody would tell of the next change ────────────────────────────────►│
+// Requests of tracking clients use tracked connections, on which the server sends an invalidation for the next change
+// of each key that was read. The tracker forwards it to the key's readers. It also invalidates keys whose next change
+// could be missed: on a pause, a lost connection or lease, or when it holds too many.
 
-// maxInvalidatedKeys is how many keys a message names. Who has to forget more is told to forget everything.
+// maxInvalidatedKeys is the most keys in one message. Beyond that, the client's whole cache is invalidated.
 const maxInvalidatedKeys = 1000
 
 // tracker records which of a loop's clients cache which keys, and sends them invalidations.
@@ -30,35 +26,34 @@ type tracker struct {
 	entries, bytes int
 }
 
-// tracking is what a session has asked for with CLIENT TRACKING.
+// tracking holds a session's CLIENT TRACKING options.
 type tracking struct {
 	mode trackingMode
-	// noLoop is NOLOOP. It has no effect: clients share the connections to servers, which don't
-	// know whose a change was. To forget a key too often does no harm.
+	// noLoop has no effect, because servers cannot distinguish clients on a shared connection. Extra invalidations are
+	// harmless.
 	noLoop bool
-	// caching says that CLIENT CACHING came before: the next request, or transaction, is an
-	// exception.
+	// caching is set by CLIENT CACHING, for the next command or transaction.
 	caching bool
 }
 
-// trackingMode says which reads are tracked.
+// trackingMode selects the reads to track.
 type trackingMode uint8
 
 const (
 	trackAll trackingMode = iota
-	// trackOptIn: those behind CLIENT CACHING YES.
+	// trackOptIn tracks only reads after CLIENT CACHING YES.
 	trackOptIn
-	// trackOptOut: all but those behind CLIENT CACHING NO.
+	// trackOptOut tracks all but reads after CLIENT CACHING NO.
 	trackOptOut
 )
 
-// wanted says whether the current request is tracked.
+// wanted reports whether the current request is tracked.
 func (t *tracking) wanted() bool { return t.caching == (t.mode == trackOptIn) }
 
 // option is the mode's option.
 func (m trackingMode) option() string { return [...]string{"", "optin", "optout"}[m] }
 
-// configure answers CLIENT TRACKING. The session uses other connections from here on, so it waits for the replies
+// configure handles CLIENT TRACKING. The session uses other connections from here on, so it waits for the replies
 // that come over the old ones.
 func (tr *tracker) configure(s *session, cmd *command.Command, args [][]byte) (taken bool) {
 	if s.pending > 0 {
@@ -109,7 +104,7 @@ func parseTracking(options [][]byte) (t *tracking, refusal string) {
 	return t, ""
 }
 
-// disable is called when the client wants it, changes its protocol or leaves.
+// disable turns tracking off for a session.
 func (tr *tracker) disable(s *session) {
 	if s.tracking == nil {
 		return
@@ -120,7 +115,7 @@ func (tr *tracker) disable(s *session) {
 	}
 }
 
-// setCaching answers CLIENT CACHING.
+// setCaching handles CLIENT CACHING.
 func (t *tracking) setCaching(arg []byte) []byte {
 	yes, reply := command.OptionIs(arg, "yes"), okText
 	switch {
@@ -138,7 +133,7 @@ func (t *tracking) setCaching(arg []byte) []byte {
 	return []byte(reply)
 }
 
-// redirection is what CLIENT GETREDIR answers: 0 for a client that is told itself, -1 for one that is not tracked.
+// redirection returns the reply to CLIENT GETREDIR. t may be nil.
 func (t *tracking) redirection() int64 {
 	if t == nil {
 		return -1
@@ -175,8 +170,7 @@ func (t *tracking) endRequest(cmd *command.Command) {
 	t.caching = t.caching && cmd != nil && strings.HasPrefix(cmd.Name, "client|")
 }
 
-// keysOf returns the keys of a request that the client may keep, args[i] for each i of at. Scripts may read all keys
-// that they declare.
+// keysOf returns the keys at the given indexes if the client may cache them. Scripts may read all declared keys.
 func (t *tracking) keysOf(cmd *command.Command, args [][]byte, at []int) (keys []string) {
 	if !cmd.Flags.Has(command.FlagReadonly) && cmd.Family != command.FamilyScripting || !t.wanted() {
 		return nil
@@ -201,8 +195,7 @@ func (tr *tracker) trackPart(s *session, q *request, b *backend, cmd *command.Co
 	tr.track(s, q, b.srv, s.tracking.keysOf(cmd, args, at))
 }
 
-// track remembers what a request has read when its reply has come. from is the server that it goes to; nil says that
-// nobody will tell of changes.
+// track records a request's keys when its reply arrives. from is its server, or nil if that does not track them.
 func (tr *tracker) track(s *session, q *request, from *server, keys []string) {
 	if len(keys) == 0 {
 		return
@@ -224,13 +217,12 @@ func (tr *tracker) track(s *session, q *request, from *server, keys []string) {
 	}
 }
 
-// tracks says whether the server tells of what is read over the shared connection of a lane.
+// tracks reports whether a shared connection receives invalidations.
 func (s *server) tracks(at poolKey) bool {
 	return int(at) < len(s.conns) && s.conns[at] != nil && s.conns[at].tracks
 }
 
-// record notes keys that the client keeps. Those whose next change nobody would tell of are taken back at once: a
-// server tells nothing of what happens elsewhere after a move (COMMANDS I3).
+// record registers a client's keys, and immediately invalidates those whose next change could be missed (COMMANDS I3).
 func (tr *tracker) record(s *session, keys []string, from *server) {
 	l := tr.l
 	var untold []string
@@ -261,7 +253,7 @@ func (tr *tracker) record(s *session, keys []string, from *server) {
 	}
 }
 
-// evictOne makes room.
+// evictOne invalidates an arbitrary key.
 func (tr *tracker) evictOne() {
 	for _, keys := range tr.readers {
 		for key := range keys {
@@ -271,7 +263,7 @@ func (tr *tracker) evictOne() {
 	}
 }
 
-// invalidateKey tells the clients that keep a key that it has changed.
+// invalidateKey notifies and removes the readers of a key.
 func (tr *tracker) invalidateKey(key string) {
 	slot := topology.SlotOf([]byte(key))
 	readers := tr.readers[slot][key]
@@ -290,7 +282,7 @@ func (tr *tracker) invalidateKey(key string) {
 	}
 }
 
-// removeSlots forgets what was read in some slots, and returns who keeps which keys of them.
+// removeSlots removes the keys of some slots, and returns them by reader.
 func (tr *tracker) removeSlots(in func(slot int) bool) map[*session][]string {
 	kept := make(map[*session][]string)
 	for slot, keys := range tr.readers {
@@ -311,8 +303,7 @@ func (tr *tracker) removeSlots(in func(slot int) bool) map[*session][]string {
 	return kept
 }
 
-// adopt is called with the next table. Clients forget what they have read in slots that are on hold, or have
-// another master: nobody would tell them of changes there.
+// adopt invalidates the slots that the next table pauses or assigns to another master.
 func (tr *tracker) adopt(t *routing.Table) {
 	if len(tr.readers) == 0 {
 		return
@@ -326,8 +317,7 @@ func (tr *tracker) adopt(t *routing.Table) {
 	}
 }
 
-// invalidateGroup is called when the servers of a group don't tell of changes any more, or may have told of some that nobody
-// heard of; 0 stands for all groups.
+// invalidateGroup flushes the caches of all clients that have read from a group, or from any group for 0.
 func (tr *tracker) invalidateGroup(group int) {
 	if len(tr.readers) == 0 {
 		return
@@ -340,9 +330,7 @@ func (tr *tracker) invalidateGroup(group int) {
 	}
 }
 
-// tell has the client forget keys; nil stands for everything. The message comes behind all replies that were there
-// before it, also those that wait for their turn: they may have an old value, and the client would keep it for good
-// (COMMANDS I2).
+// invalidation returns the push message for keys, or for all keys if nil.
 func invalidation(keys []string) []byte {
 	message := resp.AppendBulkString(resp.AppendPush(nil, 2), "invalidate")
 	if keys == nil || len(keys) > maxInvalidatedKeys {
@@ -364,7 +352,7 @@ func (l *loop) invalidateGroup(group int) {
 	l.tracker.invalidateGroup(group)
 }
 
-// onInvalidation takes a message of a tracked connection: some keys have changed, or all.
+// onInvalidation passes a server's invalidation to the features that depend on it.
 func (b *backend) onInvalidation(message []byte) {
 	r, _, err := resp.ParseReply(message)
 	if err != nil || len(r.Array) != 2 || r.Array[0].Text() != "invalidate" {
@@ -383,17 +371,16 @@ func (b *backend) onInvalidation(message []byte) {
 	}
 }
 
-// trackingLost notes that the server does not tell of the keys any more that were asked for over
-// the connection.
+// trackingLost handles the loss of all tracking state on a connection.
 func (b *backend) trackingLost() {
-	if b.dedicated || b.durable != nil { // nobody relied on it
+	if b.dedicated || b.durable != nil { // its invalidations were not used
 		return
 	}
 	b.l.invalidateGroup(b.srv.Group)
 	b.l.blocker.invalidateDB(b.srv, b.key.db())
 }
 
-// pingTracked is called at each tick: a server that hangs would tell nothing, and give no error.
+// pingTracked detects hung servers, which send neither invalidations nor errors.
 func (l *loop) pingTracked() {
 	if len(l.blocker.queues)+len(l.tracker.readers) == 0 || l.ticks%pingTicks > 0 {
 		return

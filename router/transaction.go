@@ -17,9 +17,8 @@ import (
 	"codis/router/resp"
 )
 
-// A transaction is queued here, and sent by EXEC: MULTI, the commands and EXEC in one piece
-// over the shared connection, so nobody's command can come between (COMMANDS T1, T2). They
-// are requests like others, of which only EXEC has a session.
+// The proxy queues a transaction, and EXEC sends it in one write on the shared connection, so no other command can
+// interleave (COMMANDS T1, T2). Each command is a request, but only EXEC has a session.
 
 const (
 	queuedText    = "+QUEUED\r\n"
@@ -30,8 +29,7 @@ const (
 	abortedText   = "-EXECABORT Transaction discarded because of previous errors.\r\n"
 )
 
-// errNoTransactions is for servers whose user may not call MULTI. The commands of a
-// transaction would run one by one there.
+// errNoTransactions is returned if a server denies MULTI. It would run the commands individually.
 var errNoTransactions = errors.New("the proxy's user on this server is not permitted to run MULTI and EXEC, nothing was sent")
 
 // txState is a session's MULTI and WATCH state. Both fields are nil when unused.
@@ -83,22 +81,21 @@ func (t *txState) deny(s *session, cmd *command.Command, refusal string) string 
 	return refusal
 }
 
-// transaction is what a session has queued since MULTI.
+// transaction holds the commands queued since MULTI.
 type transaction struct {
-	// failed says that a command was refused: EXEC does nothing then.
+	// failed is set if a command was rejected, which aborts EXEC.
 	failed bool
-	// slot is that of all keys so far, watched ones too; noSlot if there was none, and that
-	// of the latest keys once split says that there are several.
+	// slot is the slot of the latest queued or watched key, or noSlot. split is set if there are several slots.
 	slot  int
 	split bool
 	// db is the database that the commands so far have selected.
 	db int
-	// commands are what was queued, frames their bytes.
+	// frames holds the encoded commands.
 	commands []queued
 	frames   []byte
 	// user is the version of the user that the commands were last checked against.
 	user *acl.User
-	// reads are the keys that the client may keep, see tracking.
+	// reads are the keys to track.
 	reads []string
 }
 
@@ -137,7 +134,7 @@ func (t *txState) multi(s *session, cmd *command.Command) {
 	s.answer(cmd, []byte(okText))
 }
 
-// discard answers DISCARD.
+// discard handles DISCARD.
 func (t *txState) discard(s *session, cmd *command.Command) {
 	if t.open == nil {
 		s.answer(cmd, []byte(noDiscardText))
@@ -147,7 +144,7 @@ func (t *txState) discard(s *session, cmd *command.Command) {
 	s.answer(cmd, []byte(okText))
 }
 
-// reset forgets what was queued, and what was watched for it.
+// reset discards the transaction and its WATCH.
 func (t *txState) reset(s *session) {
 	if t.open != nil {
 		s.l.pool.Put(t.open.frames)
@@ -156,8 +153,7 @@ func (t *txState) reset(s *session) {
 	t.unwatch()
 }
 
-// queue takes a request into the transaction. It returns false for commands that act at
-// once.
+// queue adds a command to the transaction. It returns false for commands that run immediately.
 func (t *txState) queue(s *session, args [][]byte, frame []byte) (taken bool) {
 	cmd := command.Lookup(args[0])
 	if cmd != nil {
@@ -270,8 +266,7 @@ func notInTransaction(name string) []byte {
 	return resp.AppendError(nil, "ERR "+name+" is not supported in a transaction by this proxy")
 }
 
-// exec sends the transaction to the master of its keys. On hold it waits as other requests
-// do, and goes on as a whole (COMMANDS T3).
+// exec sends the transaction to the master of its keys. During a pause, it waits as a whole (COMMANDS T3).
 func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 	tx := t.open
 	t.recheckPermissions(s)
@@ -323,7 +318,7 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 	q := s.newRequest(cmd)
 	finish := t.finishExec(s, q)
 	tx.send(b, q, all, func(_ *loop, reply []byte) { finish(reply) })
-	if t.watch != nil { // EXEC ends it at the server
+	if t.watch != nil { // EXEC also unwatches
 		t.watch.b.owner, t.watch = nil, nil
 		srv = nil // its connection goes to others
 	}
@@ -332,7 +327,7 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 	return true
 }
 
-// finishExec returns the function that answers EXEC. A SELECT in the transaction takes effect only if the transaction
+// finishExec returns the function that handles EXEC. A SELECT in the transaction takes effect only if the transaction
 // ran, so the session takes no request until that is known.
 func (t *txState) finishExec(s *session, q *request) func(reply []byte) {
 	db, selects := t.open.db, t.open.db != s.db
@@ -347,9 +342,7 @@ func (t *txState) finishExec(s *session, q *request) func(reply []byte) {
 	}
 }
 
-// send puts commands of the transaction into the queue of a connection: MULTI, the commands and
-// EXEC, whose request is q. The replies before that of EXEC only matter if one is an error: it
-// says why the server has discarded all.
+// send queues MULTI, the commands and EXEC, whose request is q. The first error before EXEC explains an EXECABORT.
 func (tx *transaction) send(b *backend, q *request, commands []int, done func(l *loop, reply []byte)) {
 	l := b.l
 	q.also, q.transaction = uint32(max(len(commands), 1)-1), true
@@ -410,7 +403,7 @@ func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]b
 	}
 	dst = append(dst, multiFrame...)
 	for k, i := range commands {
-		if denied := tx.commands[i].denied; denied != nil { // a PING keeps its place
+		if denied := tx.commands[i].denied; denied != nil { // PING is its placeholder
 			if edits.denied == nil {
 				edits.denied = map[int][]byte{}
 			}

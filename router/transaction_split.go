@@ -9,18 +9,17 @@ import (
 	"codis/router/resp"
 )
 
-// txPart is what one server gets of a transaction that is split.
+// txPart is one server's part of a split transaction.
 type txPart struct {
 	b        *backend
 	commands []int
-	// reply is what is left of EXEC's, or the error that all its commands get.
+	// reply is the unread rest of EXEC's reply, or the error for all its commands.
 	reply  []byte
 	failed bool
 }
 
-// execSplit makes one transaction for each server, for clients that put MULTI around any
-// pipeline (setting transactions). They are sent when all connections are there. A part that
-// fails gives its error in the partOf of its commands.
+// execSplit runs one transaction per server (transactions split), once all connections are available. A failed part
+// returns its error for each of its commands.
 func (t *txState) execSplit(s *session, cmd *command.Command) (taken bool) {
 	tx := t.open
 	parts, partOf, taken := t.parts(s, cmd)
@@ -39,7 +38,7 @@ func (t *txState) execSplit(s *session, cmd *command.Command) (taken bool) {
 	}
 	if t.watch != nil {
 		tx.sendWatched(whole, parts, answered)
-		t.watch.b.owner, t.watch = nil, nil // EXEC ends it at the server
+		t.watch.b.owner, t.watch = nil, nil // EXEC also unwatches
 	} else {
 		for _, p := range parts {
 			tx.sendPart(whole, p, answered)
@@ -50,8 +49,7 @@ func (t *txState) execSplit(s *session, cmd *command.Command) (taken bool) {
 	return true
 }
 
-// parts finds the parts of the transaction, and which part each command is in. Behind WATCH the
-// first part is that of the watched keys. Without parts the request was answered, or waits.
+// parts groups the commands by server, with the watched part first. If parts is nil, the handler returns taken.
 func (t *txState) parts(s *session, cmd *command.Command) (parts []*txPart, partOf []int, taken bool) {
 	tx := t.open
 	if t.watch != nil {
@@ -135,7 +133,7 @@ func (tx *transaction) sendWatched(whole *request, parts []*txPart, answered fun
 	})
 }
 
-// sendPart sends one part, and passes on what EXEC is answered.
+// sendPart sends one part, and calls answered with the reply to EXEC.
 func (tx *transaction) sendPart(whole *request, p *txPart, answered func(p *txPart, reply []byte)) {
 	q := p.b.l.newRequest(nil, uint8(command.FamilyTransactions))
 	q.takes, q.bound, q.traced = true, whole.bound, whole.traced

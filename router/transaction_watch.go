@@ -11,27 +11,24 @@ import (
 // minWatchTime is how long a WATCH keeps its dedicated connection when others wait for one.
 const minWatchTime = time.Second
 
-// watch is what a session watches until its next transaction ends. The server that has the
-// keys notes their changes for the private connection b (COMMANDS T8 to T12).
+// watch is a session's WATCH, which the server maintains on the dedicated connection b (COMMANDS T8 to T12).
 type watch struct {
 	// b is nil when the connection was needed elsewhere.
 	b    *backend
 	slot int
 	keys int
-	// since is when it began, and lapses what loop.lapses was then.
+	// since and lapses are the loop's time and lease lapse count at the first WATCH.
 	since  int64
 	lapses uint64
 }
 
-// valid says whether srv still notes every change since WATCH. If not, EXEC answers that a
-// key may have changed, which is always right. To send it to another master would lose
-// updates: nobody has noted what was written before.
-// A connection of another protocol than the session's by now would give EXEC's reply in the wrong one.
+// valid reports whether srv has seen every change since WATCH, and the protocol is unchanged. If not, EXEC returns
+// nil, which is always safe. Running it on another master could lose updates.
 func (w *watch) valid(srv *server, protocol resp.Protocol) bool {
 	return w.b != nil && w.b.key.protocol() == protocol && w.b.state == backendReady && w.b.srv == srv && w.b.l.leased() && w.lapses == w.b.l.lapses
 }
 
-// watchKeys answers WATCH.
+// watchKeys handles WATCH.
 func (t *txState) watchKeys(s *session, cmd *command.Command, args [][]byte, frame []byte) (taken bool) {
 	l := s.l
 	if t.open != nil {
@@ -95,7 +92,7 @@ func (w *watch) send(q *request, db int, frame []byte) {
 	}
 	b.request(appendSelect(nil, db), note)
 	b.request(frame, note)
-	w.b = nil // nobody else gets the connection before it is known to be back in its database
+	w.b = nil // do not release the connection until its database is restored
 	q.then = func(l *loop, q *request, reply []byte) {
 		if note(reply); refusal == nil && b.owner.txn.watch == w {
 			w.b = b
@@ -110,7 +107,7 @@ func (w *watch) send(q *request, db int, frame []byte) {
 	b.send(q, appendSelect(nil, b.key.db()))
 }
 
-// unwatch ends the session's WATCH, if there is one, and gives the connection back.
+// unwatch cancels the session's WATCH, if any.
 func (t *txState) unwatch() {
 	if w := t.watch; w != nil {
 		t.watch = nil
@@ -118,8 +115,7 @@ func (t *txState) unwatch() {
 	}
 }
 
-// release gives the connection back, after an UNWATCH: nobody's transaction is to depend on
-// what another session has watched.
+// release sends UNWATCH and frees the connection for other sessions.
 func (w *watch) release() {
 	b := w.b
 	if b == nil {
@@ -133,9 +129,8 @@ func (w *watch) release() {
 
 const unwatchFrame = "*1\r\n$7\r\nUNWATCH\r\n"
 
-// preemptOldestWatch takes the connection of the session that has watched for the longest time,
-// if that is more than minWatchTime. Its EXEC will answer nil. Nobody's is taken while one waits only
-// for its last reply.
+// preemptOldestWatch frees the connection of the oldest WATCH, if it is older than minWatchTime. Its EXEC will return
+// nil. It does nothing if another connection is about to become free.
 func (s *server) preemptOldestWatch() bool {
 	var oldest *watch
 	for _, b := range s.dedicated {

@@ -17,13 +17,13 @@ const (
 	maxKeys = 20
 )
 
-// Usage is what clients ask for lately, for people who look for what is slow or busy.
+// Usage describes recent client traffic, to find slow commands and hot keys.
 type Usage struct {
-	// Commands are those of the last seconds, by the time that they take.
+	// Commands covers the last seconds, sorted by total time.
 	Commands []CommandUse
 	// Slow are requests of the slow log, the newest first.
 	Slow []SlowRequest
-	// Keys are those that most requests are for, by a sample.
+	// Keys are the most requested keys, by sampling.
 	Keys []KeyUse
 	// Cache is how much of it hot-key-cache answers.
 	Cache CacheUse
@@ -64,7 +64,7 @@ type CacheUse struct {
 	ChangesPerSecond float64 `json:"changes_per_second" resp:"cached-changes-per-second" doc:"cache invalidations per second"`
 }
 
-// Usage returns what the clients of all nodes that answer ask for.
+// Usage returns the usage of all reachable nodes.
 func (r *Router) Usage(ctx context.Context) Usage {
 	all := r.usage(ctx)
 	if r.cfg.AskNodes != nil {
@@ -81,7 +81,7 @@ func (r *Router) Usage(ctx context.Context) Usage {
 	return all
 }
 
-// usage returns what the clients of this node ask for.
+// usage returns the usage of this node.
 func (r *Router) usage(ctx context.Context) (u Usage) {
 	if recent, over := r.figures.Recent(); over > 0 {
 		u.Cache = CacheUse{recent.HotKeys, float64(recent.HotReads) / over.Seconds(), float64(recent.HotDrops) / over.Seconds()}
@@ -109,7 +109,7 @@ func (r *Router) usage(ctx context.Context) (u Usage) {
 	return u
 }
 
-// add adds what another node has answered.
+// add adds another node's usage.
 func (u *Usage) add(o Usage) {
 	u.Commands, u.Slow, u.Keys = append(u.Commands, o.Commands...), append(u.Slow, o.Slow...), append(u.Keys, o.Keys...)
 	u.Cache.Keys += o.Cache.Keys
@@ -117,7 +117,7 @@ func (u *Usage) add(o Usage) {
 	u.Cache.ChangesPerSecond += o.Cache.ChangesPerSecond
 }
 
-// sort adds up what is of one command or key, and puts first what people look for.
+// sort merges duplicates, and sorts and truncates the lists.
 func (u *Usage) sort() {
 	u.Commands = merged(u.Commands, func(c CommandUse) string { return c.Command }, func(a, b CommandUse) CommandUse {
 		sum := a.PerSecond + b.PerSecond

@@ -13,8 +13,8 @@ import (
 	"codis/router/resp"
 )
 
-// adoptUsers gives the sessions the new rights of their users. As in Redis, those of removed users
-// are closed, and those that listen to what their users may no longer hear.
+// adoptUsers applies new ACL rules. As in Redis, it closes the sessions of deleted users and those subscribed to
+// revoked channels.
 func (l *loop) adoptUsers() {
 	for _, s := range l.sessions {
 		if s.account == nil {
@@ -22,7 +22,7 @@ func (l *loop) adoptUsers() {
 		}
 		if s.account = l.table.Users.ByName[s.account.Name]; s.account == nil {
 			s.user = userNone
-			if s.pause&pauseBackground != 0 { // who has removed itself is told that it worked
+			if s.pause&pauseBackground != 0 { // a user that deletes itself still gets the reply
 				s.close()
 			} else {
 				s.abort()
@@ -181,7 +181,7 @@ func (s *session) changeUsers(cmd *command.Command, words [][]byte) {
 	})
 }
 
-// same says whether the words of ACL SETUSER change nothing.
+// same reports whether ACL SETUSER would change nothing.
 func same(users *routing.Users, words [][]byte) bool {
 	name, rules := string(words[0]), make([]string, len(words)-1)
 	for i, word := range words[1:] {
@@ -192,7 +192,7 @@ func same(users *routing.Users, words [][]byte) bool {
 	return known && err == nil && next.Text() == was
 }
 
-// listCategories answers ACL CAT [category].
+// listCategories handles ACL CAT [category].
 func (s *session) listCategories(cmd *command.Command, args [][]byte) {
 	found := map[string]bool{}
 	for c := range command.Every() {

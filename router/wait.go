@@ -13,43 +13,38 @@ import (
 	"codis/router/resp"
 )
 
-// WAIT goes to each master that the session has written to, over private connections: on a
-// shared one everybody would wait. A PUBLISH stands in front of it, since WAIT speaks for what
-// its own connection has written, and so for all that was written before (COMMANDS W1).
+// WAIT goes to each master that the session has written to, on dedicated connections, because it blocks. It only
+// covers writes up to its own connection's last, so a PUBLISH precedes it (COMMANDS W1).
 
-// waitStep is how long one WAIT at a server lasts at most. It is asked again until the client
-// has what it wants, so none is left there when the client goes.
+// waitStep bounds each WAIT on a server. It is repeated as needed, so none outlives its client for long.
 const waitStep = time.Second
 
-// groupSet has a bit for each group, which some share when there are more than 64. That is
-// right for what it is used for: to ask a group too many.
+// groupSet has a bit for each group. Beyond 64, groups share bits, which only causes extra queries.
 type groupSet uint64
 
 const allGroups = groupSet(math.MaxUint64)
 
 func setOf(group int) groupSet { return 1 << (group & 63) }
 
-// doubtWrites is called when groups may have lost what was written before: another process is
-// the master. Nobody can tell any more which replicas have it.
+// doubtWrites marks earlier writes to these groups as possibly lost, because the master process has changed.
 func (l *loop) doubtWrites(groups groupSet) {
 	for _, s := range l.sessions {
 		s.doubted |= s.wrote & groups
 	}
 }
 
-// wait is a WAIT or WAITAOF that masters are asked for.
+// wait is a WAIT or WAITAOF in progress.
 type wait struct {
 	q *request
-	// wanted are the numbers that the client wants, least the smallest that the masters have
-	// given: replicas, for WAITAOF behind the masters' own disks.
+	// wanted are the requested counts, least the minimums over the masters: numlocal (WAITAOF only), then numreplicas.
 	wanted, least []int64
-	// until is when it ends in the loop's time, 0 for never.
+	// until is the deadline in loop time, or 0.
 	until   int64
 	missing int
 	refusal []byte
 }
 
-// waitReplicas answers WAIT and WAITAOF.
+// waitReplicas handles WAIT and WAITAOF.
 func (s *session) waitReplicas(cmd *command.Command, args [][]byte) (taken bool) {
 	l := s.l
 	w := new(wait)
@@ -65,7 +60,7 @@ func (s *session) waitReplicas(cmd *command.Command, args [][]byte) (taken bool)
 		s.answer(cmd, w.reply())
 		return true
 	}
-	masters := l.table.Owners // those of all groups, if it has written nothing (COMMANDS W2)
+	masters := l.table.Owners // if the session has written nothing (COMMANDS W2)
 	if s.wrote != 0 {
 		masters = l.table.Masters
 	}
@@ -100,7 +95,7 @@ func (s *session) waitReplicas(cmd *command.Command, args [][]byte) (taken bool)
 	for _, b := range at {
 		mark := l.newRequest(nil, 0)
 		mark.readonly, mark.then = true, func(l *loop, q *request, reply []byte) {
-			if resp.IsError(reply) && !q.lost { // WAIT would speak for nothing
+			if resp.IsError(reply) && !q.lost { // WAIT would cover no writes
 				w.refusal = bytes.Clone(reply)
 			}
 			l.freeRequest(q)
@@ -156,7 +151,7 @@ func (w *wait) ask(b *backend, others int64) {
 	}
 	info.readonly, info.then = true, func(l *loop, q *request, reply []byte) {
 		if q.lost || isTransient(counted) || b.srv.role != routing.RoleMaster {
-			counted = w.none() // nobody knows any more who has the writes
+			counted = w.none() // the replicas' state is unknown
 		}
 		l.freeRequest(q)
 		w.answered(b, counted, routing.ParseReplicas(reply))

@@ -19,7 +19,7 @@ import (
 type Health struct {
 	// Usable is set if the server responds, is not loading and, as a replica, is within replica-max-lag.
 	Usable bool
-	// Diverged says that a replica has rejected replicated commands. It is not read from, and WAIT does not count it.
+	// Diverged is set when a replica has rejected replicated commands. It is not read from, and WAIT does not count it.
 	Diverged bool
 	// Announced is the host:port under which its master lists a replica, or ":port" if the host is unknown. Empty means
 	// its address in the table.

@@ -94,7 +94,7 @@ type Snapshot struct {
 	loops   []loopTimings
 	// Clients are connections by state.
 	Clients [numClientStates]int
-	// Held counts the requests that wait for the end of a hold.
+	// Held counts the requests that wait for the end of a pause.
 	Held int
 	// HotKeys counts those of hot-key-cache.
 	HotKeys int
