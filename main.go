@@ -43,7 +43,7 @@ func main() {
 }
 
 // errUsage is returned when the command line is invalid.
-var errUsage = errors.New("wrong usage")
+var errUsage = errors.New("invalid usage")
 
 // run is the whole program except for signals and os.Exit. It returns the exit code.
 func run(ctx context.Context, args []string, out, errOut io.Writer) int {
@@ -62,7 +62,7 @@ func newApp(out, errOut io.Writer) *urfave.App {
 	}
 	app := &urfave.App{
 		Name:      "codis",
-		Usage:     "a Redis proxy cluster that keeps its own slot table",
+		Usage:     "Redis sharding proxy with built-in Raft and automatic failover",
 		Writer:    out,
 		ErrWriter: errOut,
 		// The library's own flag prints a different format than the version command.
@@ -71,14 +71,14 @@ func newApp(out, errOut io.Writer) *urfave.App {
 		// run decides the exit code.
 		ExitErrHandler: func(*urfave.Context, error) {},
 		OnUsageError: func(_ *urfave.Context, err error, _ bool) error {
-			return fmt.Errorf("%w: %w; flags come behind the command; see codis --help", errUsage, err)
+			return fmt.Errorf("%w: %w; put flags after the command; see codis --help", errUsage, err)
 		},
 		Action: func(c *urfave.Context) error {
 			if c.Bool("version") {
 				return versionCommand().Action(c)
 			}
 			if c.Args().Present() {
-				return fmt.Errorf("%w: there is no command %q; see codis --help", errUsage, c.Args().First())
+				return fmt.Errorf("%w: unknown command %q; see codis --help", errUsage, c.Args().First())
 			}
 			return urfave.ShowAppHelp(c)
 		},
@@ -105,7 +105,7 @@ func serve(ctx context.Context, cfg config.Config, c *urfave.Context) error {
 		for range hangUps {
 			changed, err := config.FromCLI(c)
 			if err = errors.Join(file.Reopen(), err); err != nil {
-				log.Error("SIGHUP: the node goes on with what it has", "error", err)
+				log.Error("reload failed; keeping the current configuration", "error", err)
 				continue
 			}
 			changes <- changed
@@ -120,7 +120,7 @@ var version string
 func versionCommand() *urfave.Command {
 	return &urfave.Command{
 		Name:  "version",
-		Usage: "print the version",
+		Usage: "Print the version",
 		Action: func(c *urfave.Context) error {
 			_, err := fmt.Fprintf(c.App.Writer, "codis %s %s %s/%s\n", versionText(), runtime.Version(), runtime.GOOS, runtime.GOARCH)
 			return err

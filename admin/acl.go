@@ -10,18 +10,17 @@ import (
 func userOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.USERS", HTTP: "users GET /users", Admin: true, Do: read((*Ops).users),
-		Help:     "list the users of the cluster",
-		About:    "Passwords are shown as SHA-256. Beside these users there are default and admin, whose passwords are flags of the nodes.",
+		Help:     "List the cluster's users",
+		About:    "Passwords are shown as SHA-256 hashes. The built-in users default and admin get their passwords from node flags.",
 		Examples: []string{"codis users"},
 	}, {
 		Name: "CODIS.USER", Sub: "SET", HTTP: "setUser POST /users", Admin: true, Do: change((*Ops).userSet),
-		Help: "make or change a user, as ACL SETUSER does",
-		About: "The rules are words of Redis's ACL, and role:none, role:read, role:operate or role:admin for what the user may do with the cluster. " +
-			"They are added to those that the user has.",
+		Help:     "Create or modify a user, like ACL SETUSER",
+		About:    "Rules are Redis ACL rules, plus role:none, role:read, role:operate or role:admin for cluster administration. They are added to the user's existing rules.",
 		Examples: []string{"codis user set shop on '>password' '~shop:*' +@read +@write", "codis user set ann on '>password' role:operate"},
 	}, {
 		Name: "CODIS.USER", Sub: "DELETE", HTTP: "deleteUser DELETE /users/{name}", Admin: true, Do: change((*Ops).userDelete),
-		Help:     "remove a user, and close its connections",
+		Help:     "Delete a user and close its connections",
 		Examples: []string{"codis user delete shop"},
 	}}
 }
@@ -29,8 +28,8 @@ func userOperations() []Operation {
 // User is a user of the cluster.
 type User struct {
 	Name  string `json:"name"`
-	Role  string `json:"role" enum:"none,read,operate,admin" doc:"what the user may do with the cluster"`
-	Rules string `json:"rules" doc:"what the user may do with data, as in ACL LIST"`
+	Role  string `json:"role" enum:"none,read,operate,admin" doc:"Cluster administration role"`
+	Rules string `json:"rules" doc:"Data permissions, as in ACL LIST"`
 }
 
 func (o *Ops) users(context.Context, Caller, none) (List[User], error) {
@@ -60,13 +59,13 @@ func (o *Ops) User(name string) *acl.User {
 }
 
 type userSet struct {
-	Name  string   `words:"name" json:"name" doc:"user"`
-	Rules []string `words:"[rule ...]" json:"rules" doc:"words of ACL SETUSER, and role:..."`
+	Name  string   `words:"name" json:"name" doc:"User"`
+	Rules []string `words:"[rule ...]" json:"rules" doc:"ACL SETUSER rules and role:..."`
 }
 
 func (r userSet) check() error {
 	if r.Name == "default" || r.Name == "admin" {
-		return badArg("the password of user %s is a flag of the nodes", r.Name)
+		return badArg("the password of user %s is set by a node flag", r.Name)
 	}
 	return nil
 }
@@ -85,13 +84,13 @@ func (o *Ops) userSet(ctx context.Context, who Caller, r userSet) (Notes, error)
 }
 
 type userDelete struct {
-	Name string `words:"name" json:"name" doc:"user"`
+	Name string `words:"name" json:"name" doc:"User"`
 }
 
 func (o *Ops) userDelete(ctx context.Context, who Caller, r userDelete) (Notes, error) {
 	was, ok := o.cfg.Store.State().Users[r.Name]
 	if !ok {
-		return Notes{}, badArg("there is no user %s", quote(r.Name))
+		return Notes{}, badArg("user %s does not exist", quote(r.Name))
 	}
 	return Notes{}, o.propose(ctx, who, topology.UserSet{Name: r.Name, Was: was})
 }

@@ -17,10 +17,10 @@ import (
 
 // NewGroup is a group to be made.
 type NewGroup struct {
-	ID      GroupID `words:"gid" json:"id" doc:"the group; the next one when it is left out"`
-	Servers []Addr  `words:"master [replica ...]" json:"servers" doc:"host:port of each, the master first"`
-	Force   bool    `words:"[FORCE]" json:"force" doc:"the data and the present masters of the replicas may be replaced"`
-	Auth    *Auth   `words:"[AUTH [user] password]" json:"auth" doc:"credentials for the servers, where they are not the cluster's own"`
+	ID      GroupID `words:"gid" json:"id" doc:"Group ID; defaults to the next one"`
+	Servers []Addr  `words:"master [replica ...]" json:"servers" doc:"host:port of each server, master first"`
+	Force   bool    `words:"[FORCE]" json:"force" doc:"Overwrite the replicas' data, and detach them from their current masters"`
+	Auth    *Auth   `words:"[AUTH [user] password]" json:"auth" doc:"Use these server credentials instead of the cluster's defaults"`
 }
 
 func (r NewGroup) check() error {
@@ -40,7 +40,7 @@ func (r NewGroup) check() error {
 func (o *Ops) groupAdd(ctx context.Context, who Caller, r NewGroup) (done Notes, err error) {
 	state, group, own := o.cfg.Store.State(), int(r.ID), r.Auth.credentials()
 	if _, ok := state.Groups[group]; ok {
-		return done, refuse(topology.CodeExists, fmt.Sprintf("CODIS.GROUP ATTACH %d addr adds a server to it", group), "group %d exists already", group)
+		return done, refuse(topology.CodeExists, fmt.Sprintf("CODIS.GROUP ATTACH %d addr adds a server to it", group), "group %d already exists", group)
 	}
 	a := o.newAttacher(state, own, r.Force)
 	for _, addr := range r.Servers {
@@ -65,9 +65,9 @@ func (o *Ops) groupAdd(ctx context.Context, who Caller, r NewGroup) (done Notes,
 
 // Attach is a server that is to become a replica of a group.
 type Attach struct {
-	ID    GroupID `words:"gid" json:"id" doc:"group"`
+	ID    GroupID `words:"gid" json:"id" doc:"Group"`
 	Addr  Addr    `words:"addr" json:"addr" doc:"host:port"`
-	Force bool    `words:"[FORCE]" json:"force" doc:"the server's data and its present master may be replaced"`
+	Force bool    `words:"[FORCE]" json:"force" doc:"Overwrite the server's data, and detach it from its current master"`
 }
 
 // groupAttach checks a server and adds it to a group as a replica. An empty master is
@@ -79,12 +79,12 @@ func (o *Ops) groupAttach(ctx context.Context, who Caller, r Attach) (done Notes
 		return done, err
 	}
 	if id, _, ok := state.FindServer(addr); ok && id == g.ID {
-		return done, refuse(topology.CodeExists, "", "server %s is in group %d already", addr, g.ID)
+		return done, refuse(topology.CodeExists, "", "server %s is already in group %d", addr, g.ID)
 	}
 	a := o.newAttacher(state, g.Auth, r.Force)
 	facts, err := o.cfg.Redis.Inspect(ctx, a.target(g.Master))
 	if err != nil {
-		return done, serverError(err, "the group's master can't be asked")
+		return done, serverError(err, "cannot query the group's master")
 	}
 	a.lead = &facts
 	if err := a.add(ctx, addr); err != nil {
@@ -107,7 +107,7 @@ func (o *Ops) groupAttach(ctx context.Context, who Caller, r Attach) (done Notes
 func (o *Ops) attach(ctx context.Context, who Caller, before topology.Group, server topology.Server) error {
 	return o.changeGroup(ctx, who, before.ID, func(_ *topology.State, g topology.Group) (topology.Body, error) {
 		if !sameMaster(before, g) {
-			return nil, refuse(topology.CodeStale, "look again and repeat the command", "the master of group %d has changed", g.ID)
+			return nil, refuse(topology.CodeStale, "check the group and retry", "the master of group %d has changed", g.ID)
 		}
 		return topology.ServerAttach{Group: g.ID, Server: server}, nil
 	})
@@ -160,7 +160,7 @@ func (a *attacher) target(addr string) redis.Target {
 // all others are to be replicas.
 func (a *attacher) add(ctx context.Context, addr string) error {
 	if id, _, ok := a.state.FindServer(addr); ok {
-		return refuse(topology.CodeExists, fmt.Sprintf("CODIS.GROUP DETACH %d %s takes it out", id, addr), "server %s is in group %d already", addr, id)
+		return refuse(topology.CodeExists, fmt.Sprintf("CODIS.GROUP DETACH %d %s removes it", id, addr), "server %s is already in group %d", addr, id)
 	}
 	facts, err := a.ops.cfg.Redis.Inspect(ctx, a.target(addr))
 	if err != nil {
@@ -173,7 +173,7 @@ func (a *attacher) add(ctx context.Context, addr string) error {
 func (a *attacher) take(facts redis.Facts) error {
 	addr := facts.Addr
 	if id, other, ok := sameServer(a.state, facts.RunID); ok {
-		return refuse(topology.CodeExists, "CODIS.GROUPS lists them", "server %s is in group %d already, as %s", addr, id, other)
+		return refuse(topology.CodeExists, "CODIS.GROUPS lists them", "server %s is already in group %d as %s", addr, id, other)
 	}
 	for _, j := range a.joining {
 		if facts.RunID != "" && j.facts.RunID == facts.RunID {
@@ -274,7 +274,7 @@ func (a *attacher) awaitCopies(ctx context.Context) {
 		}
 		wg.Go(func() {
 			if progress, err := a.ops.cfg.Redis.AwaitCopy(ctx, a.link(j)); err != nil {
-				notes[i] = fmt.Sprintf("%s goes on copying the data of %s (%s): CODIS.GROUPS shows how far it is, CODIS.HISTORY when it is in sync",
+				notes[i] = fmt.Sprintf("%s is still syncing from %s (%s): CODIS.GROUPS shows its progress, and CODIS.HISTORY records its completion",
 					j.facts.Addr, a.lead.Addr, copied(progress.Replication))
 			}
 		})
@@ -315,7 +315,7 @@ func (a *attacher) record(ctx context.Context, who Caller, group int) {
 }
 
 // errMovedOn is returned when there is nothing to record any more.
-var errMovedOn = errors.New("the table has it, or has changed")
+var errMovedOn = errors.New("already recorded, or the group has changed")
 
 // copied says how much of its master's data a replica has copied.
 func copied(r redis.Replication) string {
@@ -382,13 +382,13 @@ func (a *attacher) adopt(ctx context.Context, done *Notes, group int) {
 		err = a.ops.cfg.Redis.ForgetPromotion(ctx, failover.Forget{Master: a.target(a.lead.Addr), Was: a.lead.Promoted, Epoch: g.Epoch})
 	}
 	if err != nil {
-		done.notef("warning: group %d can't get another master: %s was in another cluster, and what that one left is still there: %v; CODIS.FSCK REPAIR tries again",
+		done.notef("warning: group %d cannot fail over or switch over: %s still holds reserved keys of a previous cluster: %v; retry with CODIS.FSCK REPAIR",
 			group, a.lead.Addr, err)
 		return
 	}
-	done.notef("group %d: %s was in another cluster before: see that the nodes of that one are stopped", group, a.lead.Addr)
+	done.notef("group %d: %s belonged to another cluster; make sure that cluster's nodes are stopped", group, a.lead.Addr)
 }
 
 // errPromoting is returned for a group that is getting another master: that change writes
 // the epoch at the server itself.
-var errPromoting = errors.New("the group is being given another master")
+var errPromoting = errors.New("a failover or switchover is in progress")

@@ -11,19 +11,16 @@ import (
 func importOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.EXPORT", HTTP: "exportCluster GET /export", Do: read((*Ops).export),
-		Help: "print groups, slots, settings and nodes as JSON",
-		About: "Passwords are left out; the list secrets_left_out says which. The order is stable, so that\n" +
-			"two exports can be compared.",
+		Help:     "Export groups, slots, settings and nodes as JSON",
+		About:    "Passwords are omitted, and named in secrets_left_out. The order is stable, so exports can be diffed.",
 		Examples: []string{"codis export > cluster.json"},
 	}, {
 		Name: "CODIS.IMPORT", HTTP: "importCluster POST /import", Admin: true, Takes: TakesKeys, Do: change((*Ops).importCluster),
-		Help: "build groups, slots and settings from text, on a cluster without groups",
-		About: "The text is that of CODIS.EXPORT, or the configuration of a Codis 3 cluster as codis-admin\n" +
-			"--config-dump prints it; its servers are taken over with their keys. All servers are looked\n" +
-			"at before anything is changed, and replicas that can't be used are left out. Passwords are not\n" +
-			"in an export: set backend-password before, or add them to the text (\"password\" of a group,\n" +
-			"\"backend-password\" in the settings).\n" +
-			"A master that is a replica of a server outside, or has a replica because it is too old itself,\n" +
+		Help: "Import groups, slots and settings into a cluster without groups",
+		About: "The input is the output of CODIS.EXPORT or of codis-admin --config-dump (Codis 3). Servers keep their\n" +
+			"keys. All are checked before any change, and unusable replicas are skipped. Exports omit passwords:\n" +
+			"set backend-password first, or add \"password\" to a group or \"backend-password\" to the settings.\n" +
+			"If a master replicates from an external server, or is too old and has a newer replica, the import\n" +
 			"needs CUTOVER: see codis docs codis3. Interrupting codis import cancels a waiting cutover.\n" +
 			"Disconnecting another client does not, so scripts should retry with NOWAIT instead.",
 		Examples: []string{"codis import cluster.json --dry-run", "codis import dump.json --cut-over", "codis export --addr old:19000 | codis import - --addr new:19000"},

@@ -15,16 +15,16 @@ import (
 func fsckOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.FSCK", HTTP: "fsck GET /fsck", Takes: TakesKeys, Do: read((*Ops).fsck),
-		Help: "look for keys that no client sees, and for what moves have left behind",
-		About: "It reads the names of all keys of all masters, which takes about a second for a million keys of one of\n" +
-			"them. The exit code is 0 when everything is in order, also after a repair, else 1.",
+		Help: "Check for orphaned keys and leftover migration metadata",
+		About: "Scans all key names on all masters, at about a million keys per second per master.\n" +
+			"Exits with 0 if no problems remain, otherwise with 1.",
 		Examples: []string{"codis fsck"},
 	}, {
 		Name: "CODIS.FSCK", Sub: "REPAIR", Flag: true, HTTP: "repair POST /fsck/repair", Takes: TakesKeys, Do: change((*Ops).fsckRepair),
-		Help: "delete reserved keys that moves, or another cluster, have left behind",
-		About: "It refuses while a job is unfinished. Orphans are keys of slots that another group serves. RESCUE overwrites\n" +
-			"nothing, can be repeated, and says what stays and why; it takes some ten thousand keys a second, and the\n" +
-			"leader's log says how far it is. No client should write to the servers directly meanwhile.",
+		Help: "Delete reserved keys left by migrations or by another cluster",
+		About: "Fails while a job is unfinished. Orphans are keys in slots that another group owns. RESCUE never overwrites\n" +
+			"a key, is safe to repeat, and reports skipped keys. It moves some ten thousand keys per second and logs its\n" +
+			"progress on the leader. Do not write to the servers directly while it runs.",
 		Examples: []string{"codis fsck --repair", "codis fsck --repair --rescue"},
 	}}
 }
@@ -56,8 +56,8 @@ const (
 type Finding struct {
 	Kind     FindingKind `json:"kind" enum:"slots-unassigned,orphans,keys-unserved,left-over,other-cluster,reserved-unknown,rescue-unfinished,not-read"`
 	Group    *GroupID    `json:"group"`
-	Count    int64       `json:"count" doc:"how many keys or slots it is about"`
-	Repaired int64       `json:"repaired" doc:"how many of them were put in order"`
+	Count    int64       `json:"count" doc:"Number of affected keys or slots"`
+	Repaired int64       `json:"repaired" doc:"Number repaired"`
 	Text     string      `json:"text"`
 }
 
@@ -112,7 +112,7 @@ func (o *Ops) inspectAll(ctx context.Context) (List[Finding], map[int]keyspace.F
 	var report List[Finding]
 	if n := state.Unassigned(); n > 0 {
 		report = append(report, Finding{Kind: FindUnassigned, Count: int64(n),
-			Text: fmt.Sprintf("%d slots have no group, their keys are refused: assign them with CODIS.ASSIGN start end gid, or, where no group has keys of them (keys-unserved), CODIS.ASSIGN AUTO", n)})
+			Text: fmt.Sprintf("%d slots are unassigned, so requests for their keys fail: run CODIS.ASSIGN start end gid, or CODIS.ASSIGN AUTO if no group holds keys in them (keys-unserved)", n)})
 	}
 	byGroup := map[int]keyspace.Findings{}
 	for i, id := range ids {
@@ -120,7 +120,7 @@ func (o *Ops) inspectAll(ctx context.Context) (List[Finding], map[int]keyspace.F
 		report = append(report, findingsOf(state.Groups[id], found[i], unserved[i])...)
 		if errs[i] != nil {
 			report = append(report, Finding{Kind: FindUnread, Group: orNull(GroupID(id)), Count: 1,
-				Text: fmt.Sprintf("not all keys of %s were read: %v", state.Groups[id].Master, errs[i])})
+				Text: fmt.Sprintf("the scan of %s is incomplete: %v", state.Groups[id].Master, errs[i])})
 		}
 	}
 	return report, byGroup
@@ -168,20 +168,20 @@ func findingsOf(g topology.Group, f keyspace.Findings, unserved slotSet) List[Fi
 			report = append(report, Finding{Kind: kind, Group: orNull(GroupID(g.ID)), Count: count, Text: fmt.Sprintf(format, args...)})
 		}
 	}
-	add(FindOrphans, f.Foreign.Keys, "%s has about %d keys of slots that other groups serve, such as %s: no client sees them; "+
-		"CODIS.FSCK REPAIR RESCUE takes them there, CODIS.FSCK REPAIR ORPHANS deletes them", g.Master, f.Foreign.Keys, f.Foreign.Example)
+	add(FindOrphans, f.Foreign.Keys, "%s has about %d keys in slots that other groups own, such as %s: clients cannot reach them; "+
+		"CODIS.FSCK REPAIR RESCUE moves them to their owners, CODIS.FSCK REPAIR ORPHANS deletes them", g.Master, f.Foreign.Keys, f.Foreign.Example)
 	if f.Ticket && f.Foreign.Keys == 0 {
-		add(FindRescue, 1, "%s: a rescue of its keys was interrupted near its end: CODIS.FSCK REPAIR RESCUE tidies up behind it", g.Master)
+		add(FindRescue, 1, "%s: a rescue was interrupted before its cleanup: CODIS.FSCK REPAIR RESCUE completes it", g.Master)
 	}
-	add(FindUnserved, f.Unserved.Keys, "%s has about %d keys of slots that no group serves, such as %s: %s",
+	add(FindUnserved, f.Unserved.Keys, "%s has about %d keys in unassigned slots, such as %s: %s",
 		g.Master, f.Unserved.Keys, f.Unserved.Example, unserved.advice(g.ID))
-	add(FindUnserved, f.Hidden.Keys, "%s has about %d keys in databases that clients can't use, such as %s in database %d: set databases in the redis.conf of all servers to as many as this one has, and start them again",
+	add(FindUnserved, f.Hidden.Keys, "%s has about %d keys in databases that clients cannot select, such as %s in database %d: raise databases in every server's redis.conf to match this server, and restart them",
 		g.Master, f.Hidden.Keys, f.Hidden.Example, f.Hidden.DB)
-	add(FindLeftOver, int64(len(f.LeftOver)), "%s has %d reserved keys of moves that are over: CODIS.FSCK REPAIR deletes them", g.Master, len(f.LeftOver))
-	add(FindOthers, int64(len(f.Others)), "%s has %d reserved keys of another cluster, which it was in: they may keep failovers and switchovers away; "+
-		"when the nodes of that one are stopped, CODIS.FSCK REPAIR takes them away", g.Master, len(f.Others))
-	add(FindUnknown, f.Unknown.Keys, "%s has %d keys with reserved names that this version does not use, such as %s in database %d: of a newer version, or made by hand; "+
-		"when all nodes have this version, UNLINK them at that server with redis-cli",
+	add(FindLeftOver, int64(len(f.LeftOver)), "%s has %d reserved keys from finished migrations: CODIS.FSCK REPAIR deletes them", g.Master, len(f.LeftOver))
+	add(FindOthers, int64(len(f.Others)), "%s has %d reserved keys from a previous cluster, which may block failovers and switchovers; "+
+		"stop that cluster's nodes, then delete the keys with CODIS.FSCK REPAIR", g.Master, len(f.Others))
+	add(FindUnknown, f.Unknown.Keys, "%s has %d unrecognized reserved keys, such as %s in database %d, created manually or by a newer version; "+
+		"if all nodes run this version, UNLINK them on that server with redis-cli",
 		g.Master, f.Unknown.Keys, f.Unknown.Example, f.Unknown.DB)
 	return report
 }
@@ -211,7 +211,7 @@ func (s *slotSet) advice(group int) string {
 	}
 	text := strings.Join(commands, ", ")
 	if ranges > adviseRanges {
-		text += fmt.Sprintf(", and %d ranges more", ranges-adviseRanges)
+		text += fmt.Sprintf(", and %d more ranges", ranges-adviseRanges)
 	}
 	return text + " would serve them here"
 }

@@ -18,61 +18,60 @@ import (
 func groupOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.GROUPS", HTTP: "groups GET /groups", Do: read((*Ops).groups),
-		Help: "list the groups and their redis-servers",
-		About: "What comes behind VERSION is what the node that answers sees of the servers. Below the table\n" +
-			"stands, for each group, whether a replica would be promoted if its master died now, and why not.",
+		Help: "List groups and their Redis servers",
+		About: "The columns after VERSION show the queried node's view of the servers. Below the table, each group\n" +
+			"reports whether automatic failover is currently possible and, if not, why.",
 		Examples: []string{"codis groups", "codis groups --json"},
 	}, {
 		Name: "CODIS.GROUP", Sub: "ADD", HTTP: "addGroup POST /groups", Takes: TakesServers, Do: change((*Ops).groupAdd),
-		Help: "make a group of redis-servers",
-		About: "The servers are checked first. A replica that follows nobody yet and is empty is made to\n" +
-			"follow the master. No slot is assigned: CODIS.ASSIGN does that.",
+		Help: "Create a group of Redis servers",
+		About: "Checks the servers, then configures empty standalone servers as replicas of the master.\n" +
+			"Use CODIS.ASSIGN to assign slots afterwards.",
 		Examples: []string{"codis group add 1 10.0.0.1:6379 10.0.0.2:6379", "codis group add 2 10.0.0.3:6379 --auth-password - < password.txt"},
 	}, {
 		Name: "CODIS.GROUP", Sub: "DEL", HTTP: "deleteGroup DELETE /groups/{id}", Do: change((*Ops).groupDel),
-		Help:     "remove a group that has no slots",
-		About:    "Its redis-servers are left as they are.",
+		Help:     "Delete a group that has no slots",
+		About:    "Its Redis servers keep running with their data.",
 		Examples: []string{"codis group del 3"},
 	}, {
 		Name: "CODIS.GROUP", Sub: "ATTACH", HTTP: "attach POST /groups/{id}/servers", Takes: TakesServers, Do: change((*Ops).groupAttach),
-		Help: "add a replica to a group",
-		About: "The server is checked first. One that is an empty master is made to follow the group's master.\n" +
-			"It waits for the copy of the data for a minute at most.",
+		Help: "Add a replica to a group",
+		About: "Checks the server and, if it is an empty master, configures it as a replica.\n" +
+			"Waits up to a minute for the initial sync.",
 		Examples: []string{"codis group attach 1 10.0.0.4:6379"},
 	}, {
 		Name: "CODIS.GROUP", Sub: "DETACH", HTTP: "detach DELETE /groups/{id}/servers/{addr}", Do: change((*Ops).groupDetach),
-		Help:     "take a replica out of a group",
-		About:    "The redis-server is left as it is.",
+		Help:     "Remove a replica from a group",
+		About:    "The Redis server keeps running with its data.",
 		Examples: []string{"codis group detach 1 10.0.0.4:6379"},
 	}, {
 		Name: "CODIS.GROUP", Sub: "PROMOTE", HTTP: "promote POST /groups/{id}/promote", Takes: TakesServers, Do: change((*Ops).groupPromote),
-		Help: "make a replica the master of its group",
-		About: "Requests for the group wait for a fraction of a second, nothing is lost, and the old master\n" +
-			"becomes a replica. With FORCE the old master is given up, whether it answers or not: what\n" +
-			"the replica has not received is lost.",
+		Help: "Promote a replica to master",
+		About: "A switchover pauses the group's requests for a fraction of a second, loses no writes, and turns the\n" +
+			"old master into a replica. FORCE abandons the old master even if it is reachable: writes that the\n" +
+			"replica has not received are lost.",
 		Examples: []string{"codis group promote 1 10.0.0.4:6379", "codis group promote 1 10.0.0.4:6379 --force"},
 	}, {
 		Name: "CODIS.GROUP", Sub: "REPLACE", HTTP: "replace POST /groups/{id}/replace", Takes: TakesServers, Do: change((*Ops).groupReplace),
-		Help: "put an empty or restored server in the place of a dead master",
-		About: "For a group without a replica that could be promoted. The server, which must be a master,\n" +
-			"may be a new process under the old address. What it has not is lost, and is deleted at the\n" +
-			"old master when that comes back.",
+		Help: "Replace a failed master with an empty or restored server",
+		About: "Use this when no replica can be promoted. The new server must be a master and may reuse the old\n" +
+			"address. Data missing from it is lost, and is also deleted from the old master if that returns.",
 		Examples: []string{"codis group replace 1 10.0.0.5:6379 --force"},
 	}, {
 		Name: "CODIS.GROUP", Sub: "ACK", HTTP: "acknowledge POST /groups/{id}/ack", Do: change((*Ops).groupAck),
-		Help:     "acknowledge a group's data-rollback alert",
+		Help:     "Acknowledge a group's data-rollback alert",
 		About:    "Clears the alert. No data is changed, and CODIS.HISTORY keeps the event.",
 		Examples: []string{"codis group ack 1"},
 	}, {
 		Name: "CODIS.GROUP", Sub: "AUTH", Admin: true, HTTP: "setAuth PUT /groups/{id}/auth", Takes: TakesServers, Do: change((*Ops).groupAuth),
-		Help: "set what AUTH takes at a group's servers",
-		About: "The password - is read from the standard input, so that nobody sees it in ps.\n" +
-			`An empty password "" goes back to the cluster's own credentials.`,
+		Help: "Set the credentials for a group's servers",
+		About: "Pass - to read the password from standard input and keep it out of the process list.\n" +
+			`An empty password "" restores the cluster's default credentials.`,
 		Examples: []string{"codis group auth 1 - < password.txt", "codis group auth 1 codis -", `codis group auth 1 ""`},
 	}, {
 		Name: "CODIS.GROUP", Sub: "ZONE", HTTP: "setZone PUT /groups/{id}/servers/{addr}/zone", Do: change((*Ops).groupZone),
-		Help:     "say where a server runs, for reads from the nearest",
-		About:    `An empty zone "" forgets it.`,
+		Help:     "Set a server's zone, for reads from the nearest server",
+		About:    `An empty zone "" clears it.`,
 		Examples: []string{"codis group zone 1 10.0.0.4:6379 eu-west-1a"},
 	}}
 }
@@ -81,19 +80,19 @@ func groupOperations() []Operation {
 type Group struct {
 	named
 	ID      GroupID `json:"id"`
-	Epoch   uint64  `json:"epoch" doc:"of the last change of the group"`
+	Epoch   uint64  `json:"epoch" doc:"Epoch of the group's last change"`
 	Master  string  `json:"master"`
-	Slots   int     `json:"slots" doc:"how many it serves"`
-	OwnAuth bool    `json:"own_auth" doc:"whether it has credentials of its own"`
+	Slots   int     `json:"slots" doc:"Number of slots owned"`
+	OwnAuth bool    `json:"own_auth" doc:"Whether the group overrides the default credentials"`
 	User    Text    `json:"user"`
-	Keys    *int64  `json:"keys" resp:"-" doc:"of the master"`
-	Memory  *int64  `json:"memory_bytes" resp:"-" doc:"of the master"`
+	Keys    *int64  `json:"keys" resp:"-" doc:"Key count of the master"`
+	Memory  *int64  `json:"memory_bytes" resp:"-" doc:"Key count of the master"`
 	// RESP has the next two as texts.
-	Failover     *Prospect    `json:"failover" resp:"-" doc:"whether the master would be replaced if it died now"`
+	Failover     *Prospect    `json:"failover" resp:"-" doc:"Whether automatic failover is currently possible"`
 	FailoverText string       `json:"-" resp:"failover"`
-	Turn         *Promotion   `json:"turn" resp:"-" doc:"the change of the master that is under way"`
+	Turn         *Promotion   `json:"turn" resp:"-" doc:"Failover, switchover or replacement in progress"`
 	TurnText     string       `json:"-" resp:"turn"`
-	Lost         Text         `json:"lost" doc:"what the last change of the master lost that lost anything: how many writes, and of which keys, as far as that can be told"`
+	Lost         Text         `json:"lost" doc:"Most recent data loss from a promotion: the number of writes and their keys, if known"`
 	Servers      List[Server] `json:"servers"`
 }
 
@@ -136,28 +135,28 @@ func (p *Promotion) String() string {
 type Server struct {
 	named
 	Addr    string `json:"addr"`
-	Role    string `json:"role" enum:"master,replica" doc:"by the table"`
+	Role    string `json:"role" enum:"master,replica" doc:"Role in the topology"`
 	Zone    string `json:"zone"`
 	Version string `json:"version"`
 	RunID   string `json:"run_id"`
 	ReplID  string `json:"replid"`
 	// RESP has nil for a state that is not known, and the link as a number.
-	State     string  `json:"state" resp:"-" enum:"unknown,up,loading,syncing,busy,denied,suspect,down,diverged" doc:"as the node that answers sees it"`
+	State     string  `json:"state" resp:"-" enum:"unknown,up,loading,syncing,busy,denied,suspect,down,diverged" doc:"State as seen by the queried node"`
 	Seen      *string `json:"-" resp:"state"`
-	Link      Text    `json:"link" resp:"-" enum:"up,down" doc:"a replica's link to its master"`
+	Link      Text    `json:"link" resp:"-" enum:"up,down" doc:"Replication link status"`
 	LinkUp    *bool   `json:"-" resp:"link"`
-	LagBytes  *int64  `json:"lag_bytes" doc:"how far a replica is behind"`
-	Offset    *int64  `json:"offset" doc:"of the replication stream"`
+	LagBytes  *int64  `json:"lag_bytes" doc:"Replication lag"`
+	Offset    *int64  `json:"offset" doc:"Replication offset"`
 	Keys      *int64  `json:"keys"`
 	Memory    *int64  `json:"memory_bytes"`
-	Priority  *int64  `json:"priority" doc:"replica-priority; 0: never a master"`
-	AgeMS     *int64  `json:"age_ms" doc:"of what is said of it"`
-	SyncRead  *int64  `json:"sync_bytes" doc:"what a replica has copied of its master's data; null unless it is copying"`
-	SyncTotal *int64  `json:"sync_total_bytes" doc:"of how much; null where the server does not know"`
-	MaxMemory *int64  `json:"maxmemory_bytes" doc:"what it may use; 0 for no limit"`
-	Policy    Text    `json:"maxmemory_policy" doc:"what it does at the limit"`
-	Evicted   *int64  `json:"evicted_keys" doc:"since its start"`
-	Error     Text    `json:"error" resp:"-" doc:"why the state is not up"`
+	Priority  *int64  `json:"priority" doc:"Value of replica-priority; 0 prevents promotion"`
+	AgeMS     *int64  `json:"age_ms" doc:"Age of this information"`
+	SyncRead  *int64  `json:"sync_bytes" doc:"Bytes received in a full sync; null unless syncing"`
+	SyncTotal *int64  `json:"sync_total_bytes" doc:"Size of the full sync; null if unknown"`
+	MaxMemory *int64  `json:"maxmemory_bytes" doc:"Memory limit; 0 for no limit"`
+	Policy    Text    `json:"maxmemory_policy" doc:"Eviction policy"`
+	Evicted   *int64  `json:"evicted_keys" doc:"Keys evicted since the server started"`
+	Error     Text    `json:"error" resp:"-" doc:"Why the state is not up"`
 }
 
 // groups lists all groups by ID.
@@ -167,7 +166,7 @@ func (o *Ops) groups(context.Context, Caller, none) (List[Group], error) {
 	for i := range list {
 		if p, ok := prospects[int(list[i].ID)]; ok {
 			if !p.Possible && p.Candidate != "" {
-				p.Why += "; next is " + p.Candidate
+				p.Why += "; the candidate is " + p.Candidate
 			}
 			list[i].Failover = &Prospect{Possible: p.Possible, Why: p.Why}
 			list[i].FailoverText = list[i].Failover.String()
@@ -181,7 +180,7 @@ func (o *Ops) prospects(s *topology.State, health map[string]probe.Health) map[i
 	prospects := failover.Prospects(s, health, time.Now())
 	if o.cfg.Store.Status().LeaderID == "" {
 		for id := range prospects {
-			prospects[id] = failover.Prospect{Why: "there is no leader, and a leader decides; CODIS.INFO says what is missing"}
+			prospects[id] = failover.Prospect{Why: "failover requires a leader, and there is no leader; see CODIS.INFO"}
 		}
 	}
 	return prospects
@@ -261,7 +260,7 @@ func serverOf(srv topology.Server, g topology.Group, h probe.Health, seen bool) 
 func lossText(losses []topology.Loss) string {
 	for _, l := range slices.Backward(losses) {
 		if l.Bytes != 0 {
-			return oneLine(fmt.Sprintf("change of master %d from %s (%s): %s", l.Epoch, l.From, time.UnixMilli(l.At).UTC().Format(time.RFC3339), l))
+			return oneLine(fmt.Sprintf("promotion %d, replacing %s (%s): %s", l.Epoch, l.From, time.UnixMilli(l.At).UTC().Format(time.RFC3339), l))
 		}
 	}
 	return ""
@@ -271,13 +270,13 @@ func lossText(losses []topology.Loss) string {
 func groupOf(s *topology.State, id int) (topology.Group, error) {
 	g, ok := s.Groups[id]
 	if !ok {
-		return g, refuse(topology.CodeNoGroup, "CODIS.GROUPS lists them", "there is no group %d", id)
+		return g, refuse(topology.CodeNoGroup, "CODIS.GROUPS lists them", "group %d does not exist", id)
 	}
 	return g, nil
 }
 
 type groupDeletion struct {
-	ID GroupID `words:"gid" json:"id" doc:"group"`
+	ID GroupID `words:"gid" json:"id" doc:"Group"`
 }
 
 // groupDel removes a group. Its servers are left as they are, see release.
@@ -298,14 +297,14 @@ func (o *Ops) groupDel(ctx context.Context, who Caller, r groupDeletion) (done N
 // release lets a replica that has left its group go on following its master.
 func (o *Ops) release(ctx context.Context, done *Notes, t redis.Target) {
 	if err := o.cfg.Redis.Release(ctx, t); err != nil {
-		done.notef("warning: CONFIG SET masteruser and masterauth at %s, before it can follow a master again: what the cluster has set there could not be taken back (%v)", t.Addr, err)
+		done.notef("warning: run CONFIG SET masteruser and masterauth on %s before reusing it as a replica: the cluster could not restore these settings (%v)", t.Addr, err)
 	}
 }
 
 type detachment struct {
-	ID    GroupID `words:"gid" json:"id" doc:"group"`
+	ID    GroupID `words:"gid" json:"id" doc:"Group"`
 	Addr  Addr    `words:"addr" json:"addr" doc:"host:port"`
-	Force bool    `words:"[FORCE]" json:"force" doc:"take out also the last replica of a group with slots"`
+	Force bool    `words:"[FORCE]" json:"force" doc:"Detach even the last replica of a group with slots"`
 }
 
 // groupDetach takes a replica out of its group. The server is left as it is, see release.
@@ -315,8 +314,8 @@ func (o *Ops) groupDetach(ctx context.Context, who Caller, r detachment) (done N
 		holder, _, known := state.FindServer(addr)
 		last := known && holder == group && addr != g.Master && len(g.Servers) == 2
 		if last && !r.Force && slotsPerGroup(state)[group] > 0 {
-			return nil, refuse(topology.CodeBusy, "attach another one first, or say FORCE",
-				"server %s is the only replica of group %d, whose data would have no copy", addr, group)
+			return nil, refuse(topology.CodeBusy, "attach another replica first, or use FORCE",
+				"server %s is the only replica of group %d, which would lose its redundancy", addr, group)
 		}
 		return topology.ServerDetach{Group: group, Addr: addr, Force: r.Force}, nil
 	})
@@ -328,22 +327,22 @@ func (o *Ops) groupDetach(ctx context.Context, who Caller, r detachment) (done N
 			done.notef("warning: a node that has not applied this change may still count %s for durability-replicas (%v)", addr, err)
 		}
 	}
-	done.notef("server %s was left as it is, a replica that goes on following its master", addr)
+	done.notef("server %s keeps replicating from its master", addr)
 	o.release(ctx, &done, redis.TargetFor(before, group, addr))
 	return done, nil
 }
 
 type promotion struct {
-	ID    GroupID `words:"gid" json:"id" doc:"group"`
+	ID    GroupID `words:"gid" json:"id" doc:"Group"`
 	Addr  Addr    `words:"addr" json:"addr" doc:"host:port"`
-	Force bool    `words:"[FORCE]" json:"force" doc:"although a check says no: what only the old master has is lost"`
+	Force bool    `words:"[FORCE]" json:"force" doc:"Promote even if a check fails; writes that only the old master has are lost"`
 }
 
 // Turned is the result of a change of a group's master.
 type Turned struct {
-	PauseMS   int64        `json:"pause_ms" doc:"how long requests for the group waited"`
-	LostBytes *int64       `json:"lost_bytes" doc:"of acknowledged writes, at least; null when it is not known"`
-	Notes     List[string] `json:"notes" doc:"what to mind"`
+	PauseMS   int64        `json:"pause_ms" doc:"How long the group's requests were paused"`
+	LostBytes *int64       `json:"lost_bytes" doc:"Lower bound on lost acknowledged writes; null if unknown"`
+	Notes     List[string] `json:"notes" doc:"Notes and warnings"`
 }
 
 func (t Turned) reply() any { return Notes{Notes: t.Notes} }
@@ -363,15 +362,15 @@ func (o *Ops) groupPromote(ctx context.Context, who Caller, r promotion) (Turned
 }
 
 type replacement struct {
-	ID    GroupID `words:"gid" json:"id" doc:"group"`
+	ID    GroupID `words:"gid" json:"id" doc:"Group"`
 	Addr  Addr    `words:"addr" json:"addr" doc:"host:port"`
-	Force bool    `words:"FORCE" json:"force" doc:"yes, what the server has not is lost"`
+	Force bool    `words:"FORCE" json:"force" doc:"Confirm that data missing from this server will be lost"`
 }
 
 func (o *Ops) groupReplace(ctx context.Context, who Caller, r replacement) (Turned, error) {
 	if !r.Force {
-		return Turned{}, refuse(topology.CodeBadArg, fmt.Sprintf("CODIS.GROUP REPLACE %d %s FORCE does it", r.ID, r.Addr),
-			"all that %s lacks of what the master of group %d had would be lost", r.Addr, r.ID)
+		return Turned{}, refuse(topology.CodeBadArg, fmt.Sprintf("confirm with CODIS.GROUP REPLACE %d %s FORCE", r.ID, r.Addr),
+			"any data missing from %s would be permanently lost to group %d", r.Addr, r.ID)
 	}
 	return o.turned(int(r.ID), func() (failover.Result, error) {
 		return o.cfg.Promoter.Replace(ctx, failover.Replace{Group: int(r.ID), Addr: string(r.Addr), Who: who.Name})
@@ -384,7 +383,7 @@ func (o *Ops) turned(group int, do func() (failover.Result, error)) (Turned, err
 	}
 	done, err := do()
 	t := Turned{PauseMS: done.Pause.Milliseconds(), LostBytes: known(done.LostBytes)}
-	t.Notes = append(t.Notes, fmt.Sprintf("requests waited %d ms", t.PauseMS))
+	t.Notes = append(t.Notes, fmt.Sprintf("requests were paused for %d ms", t.PauseMS))
 	if done.Note != "" {
 		t.Notes = append(t.Notes, done.Note)
 	}
@@ -399,7 +398,7 @@ func (o *Ops) turned(group int, do func() (failover.Result, error)) (Turned, err
 }
 
 type acknowledgement struct {
-	ID GroupID `words:"gid" json:"id" doc:"group"`
+	ID GroupID `words:"gid" json:"id" doc:"Group"`
 }
 
 func (o *Ops) groupAck(ctx context.Context, who Caller, r acknowledgement) (Notes, error) {
@@ -407,19 +406,19 @@ func (o *Ops) groupAck(ctx context.Context, who Caller, r acknowledgement) (Note
 }
 
 type groupAuth struct {
-	ID   GroupID `words:"gid" json:"id" doc:"group"`
+	ID   GroupID `words:"gid" json:"id" doc:"Group"`
 	Auth `words:"[user] password"`
 }
 
 // Auth is credentials for redis-servers. An empty password stands for the cluster's own.
 type Auth struct {
-	User     string `json:"user,omitempty" doc:"may be empty"`
-	Password string `json:"password,omitempty" doc:"empty: the cluster's own credentials"`
+	User     string `json:"user,omitempty" doc:"Optional user name"`
+	Password string `json:"password,omitempty" doc:"If empty, the cluster's default credentials apply"`
 }
 
 func (a *Auth) take(words []string) (int, error) {
 	if len(words) > 2 {
-		return 0, badArg("AUTH takes [user] password, %d words were given", len(words))
+		return 0, badArg("AUTH takes [user] password, got %d arguments", len(words))
 	}
 	*a = Auth{Password: words[len(words)-1]}
 	if len(words) == 2 {
@@ -460,7 +459,7 @@ func (o *Ops) groupAuth(ctx context.Context, who Caller, r groupAuth) (done Note
 			}
 		}
 		if len(failed) == len(g.Servers) {
-			return nil, refuse(CodeServer, "", "no server of group %d can be used with these credentials: %s", r.ID, strings.Join(failed, "; "))
+			return nil, refuse(CodeServer, "", "no server of group %d is usable with these credentials: %s", r.ID, strings.Join(failed, "; "))
 		}
 		return topology.GroupAuth{Group: int(r.ID), Auth: own}, nil
 	})
@@ -469,9 +468,9 @@ func (o *Ops) groupAuth(ctx context.Context, who Caller, r groupAuth) (done Note
 
 // Zone says where a server runs.
 type Zone struct {
-	ID   GroupID `words:"gid" json:"id" doc:"group"`
+	ID   GroupID `words:"gid" json:"id" doc:"Group"`
 	Addr Addr    `words:"addr" json:"addr" doc:"host:port"`
-	Zone string  `words:"zone" json:"zone" doc:"empty forgets it"`
+	Zone string  `words:"zone" json:"zone" doc:"Zone name; empty clears it"`
 }
 
 // groupZone records where a server runs, for reads from the nearest replica.

@@ -14,7 +14,7 @@ import (
 func historyOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.HISTORY", HTTP: "history GET /history?count=100", Do: read((*Ops).history),
-		Help:     "show who changed what, newest first",
+		Help:     "Show the change history, newest first",
 		Examples: []string{"codis history", "codis history 100 --json"},
 	}}
 }
@@ -22,18 +22,18 @@ func historyOperations() []Operation {
 func helpOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.PEER", Do: read((*Ops).peer),
-		Help: "what a node that joins must know",
+		Help: "Show the cluster ID, node ID and peer address, for joining nodes",
 	}, {
 		Name: jsonName, Do: read((*Ops).nothing),
-		Help: "the answer of a CODIS command as JSON, as the HTTP API gives it",
+		Help: "Run a CODIS command and return JSON in the format of the HTTP API",
 	}, {
 		Name: "CODIS.HELP", Do: read((*Ops).help),
-		Help: "this text",
+		Help: "Show this help",
 	}}
 }
 
 type historyRequest struct {
-	Count Count `words:"[count]" json:"count" doc:"how many"`
+	Count Count `words:"[count]" json:"count" doc:"Maximum number of entries"`
 }
 
 // defaultHistory is how many changes are listed when no number is given.
@@ -83,13 +83,13 @@ func (o *Ops) help(context.Context, Caller, none) (List[string], error) {
 		}
 	}
 	lines = append(lines, "",
-		"Any node takes any command; a change runs on the leader, and is in this node's table when it is answered.",
-		"A change answers OK, or an array when there is something to say: OK, then one note or warning each.",
+		"Every node accepts every command. Changes run on the leader and are visible on this node before it replies.",
+		"A change replies OK, or an array of OK followed by notes and warnings.",
 		"Options may come in any order.",
-		"A job runs by itself, whatever node leads; what it can't do it tries again, and its reason says why.",
-		"An error starts with a code: BADARG NOGROUP NOSERVER NONODE NOJOB EXISTS BUSY STALE: nothing was changed.",
-		"    NOPERM: it takes the admin password. SERVER: a redis-server is not fit for it. NOLEADER: there is nobody to make the change.",
-		"    UNKNOWN: the change may have been made or not, see CODIS.HISTORY.",
+		"Jobs run in the background, survive leader changes and retry automatically. The reason field explains a blocked job.",
+		"Errors start with a code. BADARG NOGROUP NOSERVER NONODE NOJOB EXISTS BUSY STALE: nothing was changed.",
+		"    NOPERM: the user lacks the required role. SERVER: a Redis server is unreachable or unsuitable. NOLEADER: the cluster has no leader.",
+		"    UNKNOWN: the change may or may not have been applied; check CODIS.HISTORY.",
 		"", "Settings (CODIS.CONFIG SET name value [name value ...]):")
 	for _, d := range topology.Definitions() {
 		about := string(d.Kind)
@@ -117,7 +117,7 @@ func rowsOf(answer reflect.Type) string {
 	}
 	row := answer.Elem()
 	if isNamed(row) {
-		return "names and values in turn"
+		return "name-value pairs"
 	}
 	var words []string
 	for i := range row.NumField() {

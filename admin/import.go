@@ -20,12 +20,12 @@ func (d *Document) UnmarshalJSON(text []byte) error {
 }
 
 type importRequest struct {
-	Text   Document `words:"json" json:"-" doc:"an Export; passwords may be put back: password of a group, settings"`
-	DryRun bool     `words:"[DRYRUN]" json:"dry_run" doc:"only look whether it can be done"`
+	Text   Document `words:"json" json:"-" doc:"An Export, optionally with passwords added to groups and settings"`
+	DryRun bool     `words:"[DRYRUN]" json:"dry_run" doc:"Check the import without changing anything"`
 	// CutOver is for masters of the text that are replicas of others, or have replicas in the place of which they are too old.
-	CutOver bool `words:"[CUTOVER]" json:"cut_over" doc:"replicas take the place of masters that stay outside, once these have no clients any more"`
+	CutOver bool `words:"[CUTOVER]" json:"cut_over" doc:"Promote replicas to replace external masters once those have no clients"`
 	// NoWait lets the caller do the waiting, so that a cutover cannot outlive the caller.
-	NoWait bool `words:"[NOWAIT]" json:"no_wait" doc:"fail instead of waiting if the cutover is blocked; in a dry run, list only what blocks it"`
+	NoWait bool `words:"[NOWAIT]" json:"no_wait" doc:"Fail instead of waiting if the cutover is blocked; in a dry run, list only what blocks it"`
 }
 
 func (r importRequest) dry() bool { return r.DryRun }
@@ -65,7 +65,7 @@ func (o *Ops) importCluster(ctx context.Context, who Caller, q importRequest) (d
 	r.Dry, r.preview = q.DryRun, q.DryRun && !q.CutOver && !q.NoWait
 	state := o.cfg.Store.State()
 	if len(state.Groups) > 0 {
-		return done, refuse(topology.CodeBusy, "an import is for a new cluster; CODIS.GROUP DEL removes a group that has no slots",
+		return done, refuse(topology.CodeBusy, "import requires a cluster without groups; CODIS.GROUP DEL deletes a group that has no slots",
 			"the cluster has %d groups", len(state.Groups))
 	}
 	if err := r.check(); err != nil {
@@ -96,7 +96,7 @@ func (o *Ops) importCluster(ctx context.Context, who Caller, q importRequest) (d
 	}
 	if len(r.heirs) > 0 {
 		if !q.CutOver {
-			return done, refuse(topology.CodeBusy, "DRYRUN says how far that is; CUTOVER does it, once the old servers have no clients any more", "%s first", &r.heirs[0])
+			return done, refuse(topology.CodeBusy, "DRYRUN shows the replication progress; CUTOVER cuts over once the old servers have no clients", "%s, which requires a cutover", &r.heirs[0])
 		}
 		ready := o.awaitHeirs
 		if q.NoWait {
@@ -120,7 +120,7 @@ func (o *Ops) importCluster(ctx context.Context, who Caller, q importRequest) (d
 	}
 	r.tell(&done, groups)
 	if err := o.carryOut(ctx, who, r, groups); err != nil {
-		return done, succeeded(fmt.Errorf("%w (the import is not complete: see CODIS.HISTORY; to begin again, delete the groups that were made)", err), r.heirs)
+		return done, succeeded(fmt.Errorf("%w (the import is incomplete: see CODIS.HISTORY; delete the created groups before retrying)", err), r.heirs)
 	}
 	for i, a := range groups {
 		a.adopt(ctx, &done, r.Groups[i].ID)
@@ -151,7 +151,7 @@ func (r Import) tell(done *Notes, groups []*attacher) {
 	done.notef("%s %d groups with %d servers, %d slots, %d settings", verb, len(r.Groups), servers, slots, len(r.Settings))
 	for _, secret := range r.SecretsLeftOut {
 		if _, given := r.Settings[strings.TrimPrefix(secret, "setting ")]; !given && !r.hasPassword(secret) {
-			done.notef("not in the text, to be set by hand: %s", secret)
+			done.notef("not in the file, set it manually: %s", secret)
 		}
 	}
 }

@@ -44,7 +44,7 @@ type codis3Group struct {
 func readCodis3(text []byte) (Import, error) {
 	var config codis3
 	if err := textfile.UnmarshalJSON(text, &config); err != nil {
-		return Import{}, badArg("the configuration of Codis can't be read: %v", err)
+		return Import{}, badArg("invalid Codis 3 configuration: %v", err)
 	}
 	r := Import{Export: Export{Format: ExportFormat, Settings: map[string]string{}}}
 	if err := r.codis3Groups(config.Groups); err != nil {
@@ -52,7 +52,7 @@ func readCodis3(text []byte) (Import, error) {
 	}
 	for _, s := range config.Slots {
 		if s.Action.State != "" {
-			return Import{}, badArg("slot %d is being moved; import when that is over", s.ID)
+			return Import{}, badArg("slot %d is being migrated; dump the configuration again when that has finished", s.ID)
 		}
 		if s.Group == 0 {
 			continue
@@ -65,11 +65,11 @@ func readCodis3(text []byte) (Import, error) {
 	}
 	for i, p := range config.Proxies {
 		if i == 0 && p.Product != "" {
-			r.notef("not taken over: the product's name %s, for which this cluster has no use", quote(p.Product))
+			r.notef("not imported: the product name %s, which this cluster does not use", quote(p.Product))
 		}
-		r.notef("not taken over: the proxy %s; its clients go to any node of this cluster", p.Addr)
+		r.notef("not imported: the proxy %s; point its clients at any node of this cluster", p.Addr)
 	}
-	r.notef("not in the text: what proxy.toml sets, such as time-outs (backend_recv_timeout 30s there is backend-timeout 5s here); codis docs codis3 has the names")
+	r.notef("not in the file: proxy.toml settings such as timeouts (backend_recv_timeout 30s becomes backend-timeout 5s); see codis docs codis3")
 	return r, nil
 }
 
@@ -77,7 +77,7 @@ func (r *Import) codis3Groups(groups []codis3Group) error {
 	var reads, primary, empty []string // groups whose replicas get reads or not, and those without servers
 	for _, g := range groups {
 		if g.Promoting.State != "" {
-			return badArg("group %d is being promoted; import when that is over", g.ID)
+			return badArg("group %d has a promotion in progress; dump the configuration again when that has finished", g.ID)
 		}
 		if len(g.Servers) == 0 {
 			empty = append(empty, fmt.Sprint(g.ID))
@@ -98,14 +98,14 @@ func (r *Import) codis3Groups(groups []codis3Group) error {
 		r.Groups = append(r.Groups, group)
 	}
 	if empty != nil {
-		r.notef("not taken over: groups without servers: %s", strings.Join(empty, ", "))
+		r.notef("not imported: groups without servers: %s", strings.Join(empty, ", "))
 	}
 	switch {
 	case reads != nil && primary != nil:
-		r.notef("not taken over: reads from the replicas (replica_group) of groups %s alone; CODIS.CONFIG SET read-from nearest allows them for all groups", strings.Join(reads, ", "))
+		r.notef("not imported: replica reads (replica_group) for groups %s only; CODIS.CONFIG SET read-from nearest enables them for all groups", strings.Join(reads, ", "))
 	case reads != nil:
 		r.Settings["read-from"] = "nearest"
-		r.notef("replicas get reads, as before (replica_group): setting read-from nearest")
+		r.notef("replica reads (replica_group) stay enabled: setting read-from nearest")
 	}
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"codis/migrate/redis"
 	"codis/migrate/writefence"
 	"codis/raftstore/topology"
+	"codis/router/bytesize"
 )
 
 // heir is the replica that takes the place of a master which stays outside the cluster.
@@ -53,7 +54,7 @@ func (h *heir) String() string {
 	if h.old.Version != "" {
 		version = " (version " + h.old.Version + ")"
 	}
-	return fmt.Sprintf("group %d: %s takes the place of %s%s", h.group, h.facts.Addr, h.old.Addr, version)
+	return fmt.Sprintf("group %d: %s replaces %s%s", h.group, h.facts.Addr, h.old.Addr, version)
 }
 
 const (
@@ -70,9 +71,9 @@ func (o *Ops) tellHeirs(ctx context.Context, done *Notes, heirs []heir) error {
 			return "", err
 		}
 		if waits := now.Waits(); waits != "" {
-			return fmt.Sprintf("%s with CUTOVER, which has to wait: %s", h, waits), nil
+			return fmt.Sprintf("%s with CUTOVER, which would wait: %s", h, waits), nil
 		}
-		return fmt.Sprintf("%s with CUTOVER, and has all of its data", h), nil
+		return fmt.Sprintf("%s with CUTOVER, and is in sync", h), nil
 	}, func(text string) { done.notef("%s", text) })
 }
 
@@ -143,7 +144,7 @@ func (o *Ops) standing(ctx context.Context, h *heir) (failover.Standing, error) 
 	}
 	s, err := o.cfg.Redis.Sample(ctx, h.Heir)
 	if err == nil && s.Evicts() && s.Used > s.MaxMemory { // only a replica ignores the limit
-		err = fmt.Errorf("%w: %s uses %s and would evict keys once promoted (%s); raise its maxmemory", audit.ErrEvicts, s.Addr, audit.Size(s.Used), s.Limit())
+		err = fmt.Errorf("%w: %s uses %s and would evict keys once promoted (%s); raise its maxmemory", audit.ErrEvicts, s.Addr, bytesize.Format(s.Used), s.Limit())
 	}
 	return now, err
 }
@@ -161,7 +162,7 @@ func (o *Ops) cutOverBlockers(ctx context.Context, heirs []heir) (blockers []str
 }
 
 func cutOverBlocked(blockers []string) error {
-	return refuse(topology.CodeBusy, "stop the clients of the old servers, such as the proxies of Codis 3, and repeat the command; nothing has been changed", "%s", strings.Join(blockers, "; "))
+	return refuse(topology.CodeBusy, "stop the clients of the old servers, such as Codis 3 proxies, and retry; nothing was changed", "%s", strings.Join(blockers, "; "))
 }
 
 // checkHeirs fails unless the cutover can start now.
@@ -191,7 +192,7 @@ func (o *Ops) awaitHeirs(ctx context.Context, heirs []heir) error {
 		}
 		if time.Since(told) > 5*time.Second {
 			told = time.Now()
-			o.log.Info("the import waits", "for", strings.Join(waits, "; "))
+			o.log.Info("import is waiting", "for", strings.Join(waits, "; "))
 		}
 		select {
 		case <-time.After(cutOverPoll): // the servers do not notify

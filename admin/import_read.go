@@ -26,7 +26,7 @@ func ParseExport(data []byte) (Export, error) {
 func readImport(data []byte) (Import, error) {
 	decoded, err := textfile.Decode(data)
 	if err != nil {
-		return Import{}, badArg("the text can't be read: %v", err)
+		return Import{}, badArg("cannot parse the input: %v", err)
 	}
 	text := []byte(decoded)
 	var head struct {
@@ -34,21 +34,21 @@ func readImport(data []byte) (Import, error) {
 		Group  json.RawMessage `json:"group"`
 	}
 	if err := json.Unmarshal(text, &head); err != nil {
-		return Import{}, badArg("the text is not JSON: %v", textfile.Locate(decoded, err))
+		return Import{}, badArg("the input is not JSON: %v", textfile.Locate(decoded, err))
 	}
 	switch {
 	case head.Format == nil && head.Group != nil:
 		return readCodis3(text)
 	case head.Format == nil:
-		return Import{}, badArg("the text is neither that of CODIS.EXPORT nor a configuration of Codis 3 (codis-admin --config-dump)")
+		return Import{}, badArg("the input is neither CODIS.EXPORT output nor a Codis 3 configuration (codis-admin --config-dump)")
 	case *head.Format != ExportFormat:
-		return Import{}, badArg("the text has format %d, this version knows %d", *head.Format, ExportFormat)
+		return Import{}, badArg("the input has format %d, but this version supports format %d", *head.Format, ExportFormat)
 	}
 	var r Import
 	d := json.NewDecoder(bytes.NewReader(text))
 	d.DisallowUnknownFields() // a misspelt field must not be ignored silently
 	if err := d.Decode(&r.Export); err != nil {
-		return Import{}, badArg("the text can't be read: %v", textfile.Locate(decoded, err))
+		return Import{}, badArg("cannot parse the input: %v", textfile.Locate(decoded, err))
 	}
 	return r, nil
 }
@@ -58,12 +58,12 @@ func (r Import) check() error {
 	groups, servers := map[int]bool{}, map[string]int{}
 	for _, g := range r.Groups {
 		if groups[g.ID] {
-			return badArg("group %d is there twice", g.ID)
+			return badArg("group %d is listed twice", g.ID)
 		}
 		groups[g.ID] = true
 		for _, server := range g.Servers {
 			if other, taken := servers[server.Addr]; taken {
-				return badArg("server %s is there twice, in groups %d and %d", server.Addr, other, g.ID)
+				return badArg("server %s is listed twice, in groups %d and %d", server.Addr, other, g.ID)
 			}
 			if err := topology.CheckAddr(server.Addr); err != nil {
 				return badArg("group %d: %v", g.ID, err)
@@ -71,20 +71,20 @@ func (r Import) check() error {
 			servers[server.Addr] = g.ID
 		}
 		if servers[g.Master] != g.ID || g.Master == "" {
-			return badArg("group %d: its master %s is none of its servers", g.ID, quote(g.Master))
+			return badArg("group %d: master %s is not among its servers", g.ID, quote(g.Master))
 		}
 	}
 	var taken [topology.SlotCount]bool
 	for _, s := range r.Slots {
 		if s.Start < 0 || s.End >= topology.SlotCount || s.Start > s.End {
-			return badArg("slots %d-%d: slots go from 0 to %d", s.Start, s.End, topology.SlotCount-1)
+			return badArg("slots %d-%d: the valid range is 0 to %d", s.Start, s.End, topology.SlotCount-1)
 		}
 		if !groups[s.Group] {
-			return badArg("slots %d-%d are those of group %d, which is not there", s.Start, s.End, s.Group)
+			return badArg("slots %d-%d are assigned to group %d, which is not listed", s.Start, s.End, s.Group)
 		}
 		for slot := s.Start; slot <= s.End; slot++ {
 			if taken[slot] {
-				return badArg("slot %d is there twice", slot)
+				return badArg("slot %d is listed twice", slot)
 			}
 			taken[slot] = true
 		}

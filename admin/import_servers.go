@@ -89,7 +89,7 @@ func (r *Import) inspectGroup(ctx context.Context, a *attacher, g *exportGroup) 
 		case err != nil && ctx.Err() != nil:
 			return serverError(err, "")
 		case errors.Is(err, redis.ErrVersion) && h != nil:
-			r.notef("group %d: %s (version %s) stays behind", g.ID, server.Addr, facts.Version)
+			r.notef("group %d: %s (version %s) is too old and is not imported", g.ID, server.Addr, facts.Version)
 			continue
 		case err != nil:
 			err = serverError(err, "")
@@ -100,7 +100,7 @@ func (r *Import) inspectGroup(ctx context.Context, a *attacher, g *exportGroup) 
 			err = a.take(facts)
 		}
 		if refused := (*topology.Error)(nil); errors.As(err, &refused) && refused.Code == CodeServer {
-			r.notef("warning: group %d: left out: %s; once that is settled, CODIS.GROUP ATTACH %d %s adds it", g.ID, refused.Message, g.ID, server.Addr)
+			r.notef("warning: group %d: skipped %s; after fixing this, add it with CODIS.GROUP ATTACH %d %s", g.ID, refused.Message, g.ID, server.Addr)
 			continue
 		} else if err != nil {
 			return err

@@ -14,34 +14,34 @@ import (
 func infoOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.INFO", HTTP: "overview GET /overview", Do: read((*Ops).overview),
-		Help:     "show how clients fare, what is wrong, and what has just happened",
-		About:    "It is what the node that answers sees. The exit code is 0 whatever the health is.",
+		Help:     "Show cluster health, warnings and recent events",
+		About:    "Shows the queried node's view. Exits with 0 regardless of the cluster's health.",
 		Examples: []string{"codis info", "codis info --json"},
 	}}
 }
 
 type infoRequest struct {
-	Local bool `words:"[LOCAL]" json:"local" doc:"without asking the leader, as INFO does"`
+	Local bool `words:"[LOCAL]" json:"local" doc:"Do not query the leader, like INFO"`
 }
 
 // Overview is the cluster at a glance, as one node sees it.
 type Overview struct {
 	ClusterID    string        `json:"cluster_id"`
-	NodeID       string        `json:"node_id" doc:"the node that answers"`
+	NodeID       string        `json:"node_id" doc:"The queried node"`
 	Version      string        `json:"version"`
 	LeaderID     Text          `json:"leader_id"`
-	LeaderHTTP   Text          `json:"leader_http" doc:"the leader's HTTP address"`
-	Epoch        uint64        `json:"epoch" doc:"of the table of the node that answers"`
+	LeaderHTTP   Text          `json:"leader_http" doc:"The leader's HTTP address"`
+	Epoch        uint64        `json:"epoch" doc:"Topology epoch of the queried node"`
 	Health       string        `json:"health" enum:"ok,degraded,critical,down"`
-	Warnings     List[Warning] `json:"warnings" doc:"the worst first"`
-	LeaseLeftMS  *int64        `json:"lease_left_ms" doc:"how long this node may serve unless its lease is renewed"`
-	OnQuorumLoss string        `json:"on_quorum_loss" doc:"what it does then"`
+	Warnings     List[Warning] `json:"warnings" doc:"Most severe first"`
+	LeaseLeftMS  *int64        `json:"lease_left_ms" doc:"How long this node may serve unless its lease is renewed"`
+	OnQuorumLoss string        `json:"on_quorum_loss" doc:"Behavior after the lease expires"`
 	Counts       Counts        `json:"counts"`
-	Totals       *Totals       `json:"totals" doc:"the figures of all nodes together; percentiles are the worst node's"`
+	Totals       *Totals       `json:"totals" doc:"Metrics summed over all nodes; percentiles are from the slowest node"`
 	At           int64         `json:"at" doc:"Unix milliseconds"`
 
-	Recent List[topology.Change] `json:"recent" doc:"what has just happened: the last changes, and the last failover; the latest first"`
-	Raft   Raft                  `json:"raft" doc:"of the node that answers"`
+	Recent List[topology.Change] `json:"recent" doc:"Recent changes and the last failover, newest first"`
+	Raft   Raft                  `json:"raft" doc:"Raft status of the queried node"`
 	// text is the answer in the form of Redis's INFO.
 	text []byte
 }
@@ -52,7 +52,7 @@ type Raft struct {
 	Term          uint64 `json:"term"`
 	CommitIndex   uint64 `json:"commit_index"`
 	AppliedIndex  uint64 `json:"applied_index"`
-	LastContactMS *int64 `json:"last_contact_ms" doc:"since it has heard of the leader; null when it never has"`
+	LastContactMS *int64 `json:"last_contact_ms" doc:"Time since the last contact with the leader; null if there was none"`
 }
 
 // Counts says how many there are of what.

@@ -15,31 +15,31 @@ import (
 func jobOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.JOBS", HTTP: "jobs GET /jobs", Leader: true, Do: read((*Ops).jobs),
-		Help: "list the jobs that move slots",
-		About: "The newest is the first. --watch shows the unfinished ones until there is none left: with a bar for\n" +
-			"each on a terminal, else, and with --json, with a line whenever one has changed.",
+		Help: "List migration jobs",
+		About: "Lists the newest first. --watch follows unfinished jobs until none is left, with progress bars on a\n" +
+			"terminal. Otherwise, and with --json, it prints one line per change.",
 		Examples: []string{"codis jobs", "codis jobs --watch", "codis jobs --json"},
 	}, {
 		Name: "CODIS.JOB", HTTP: "job GET /jobs/{id}", Leader: true, Do: read((*Ops).job),
-		Help: "show a job", Examples: []string{"codis job 42"},
+		Help: "Show a job", Examples: []string{"codis job 42"},
 	}, {
 		Name: "CODIS.JOB", Sub: "PAUSE", SubAt: 2, HTTP: "pauseJob POST /jobs/{id}/pause", Do: change((*Ops).jobPause),
-		Help: "begin no further slots; what is under way stays as it is and is served", Examples: []string{"codis job 42 pause"},
+		Help: "Pause a job; slots in progress keep their state and stay available", Examples: []string{"codis job 42 pause"},
 	}, {
 		Name: "CODIS.JOB", Sub: "RESUME", SubAt: 2, HTTP: "resumeJob POST /jobs/{id}/resume", Do: change((*Ops).jobResume),
-		Help: "go on",
+		Help: "Resume a paused job",
 	}, {
 		Name: "CODIS.JOB", Sub: "CANCEL", SubAt: 2, HTTP: "cancelJob POST /jobs/{id}/cancel", Do: change((*Ops).jobCancel),
-		Help: "move no further slots; those that are being copied stay where they are",
+		Help: "Cancel a job; slots that are being copied stay on the source",
 	}, {
 		Name: "CODIS.JOB", Sub: "FORCE", SubAt: 2, HTTP: "forceJob POST /jobs/{id}/force", Do: change((*Ops).jobForce),
-		Help: "end a move of the first release although a server has lost which keys were moved: those that the target has count, deleted ones may come back",
+		Help: "Finish a format 4 migration after a server lost its record of migrated keys; keys on the target win, and deleted keys may reappear",
 	}, {
 		Name: "CODIS.JOB", Sub: "LIMIT", SubAt: 2, HTTP: "limitJob PATCH /jobs/{id}", Do: change((*Ops).jobLimit),
-		Help: "change how much it moves a second", Examples: []string{"codis job 42 limit --keys 5000 --bytes 2mb"},
+		Help: "Change a job's rate limits", Examples: []string{"codis job 42 limit --keys 5000 --bytes 2mb"},
 	}, {
 		Name: "CODIS.JOB", Sub: "WAIT", SubAt: 2, Do: read((*Ops).jobWait),
-		Help:     "wait until it is at its end, or the time is over",
+		Help:     "Wait for the job to finish or time out",
 		Examples: []string{"codis job 42 wait", "codis job 42 wait 60"},
 	}}
 }
@@ -52,28 +52,28 @@ type Job struct {
 	State         string                  `json:"state" enum:"running,paused,cancelling,done,cancelled,failed"`
 	SlotsTotal    int                     `json:"slots_total"`
 	SlotsDone     int                     `json:"slots_done"`
-	Keys          int64                   `json:"keys" doc:"moved so far"`
+	Keys          int64                   `json:"keys" doc:"Keys migrated so far"`
 	Bytes         int64                   `json:"bytes"`
-	KeysPerSecond int64                   `json:"keys_per_second" doc:"of late; 0 while it is paused"`
+	KeysPerSecond int64                   `json:"keys_per_second" doc:"Recent throughput; 0 while paused"`
 	ETASeconds    *int64                  `json:"eta_s" resp:"eta"`
-	KeysLeft      *int64                  `json:"keys_left" doc:"about how many keys are still to be moved"`
-	Progress      *float64                `json:"progress" resp:"-" doc:"how much of it is done, from 0 to 1, by slots and keys"`
-	Blocked       bool                    `json:"blocked" resp:"-" doc:"whether it is running and does not get on, see reason"`
-	Live          bool                    `json:"live" doc:"whether the progress is as of now, and not what was reported last"`
-	Reason        Text                    `json:"reason" doc:"why it does not get on"`
+	KeysLeft      *int64                  `json:"keys_left" doc:"Estimated number of remaining keys"`
+	Progress      *float64                `json:"progress" resp:"-" doc:"Fraction completed, from 0 to 1, by slots and keys"`
+	Blocked       bool                    `json:"blocked" resp:"-" doc:"Whether the job is running but making no progress; see reason"`
+	Live          bool                    `json:"live" doc:"Whether the progress is current rather than the last recorded value"`
+	Reason        Text                    `json:"reason" doc:"Why the job is making no progress"`
 	Who           string                  `json:"who"`
 	CreatedAt     int64                   `json:"created_at" doc:"Unix milliseconds"`
 	EndedAt       *int64                  `json:"ended_at" doc:"Unix milliseconds"`
 	Options       JobOptions              `json:"options"`
 	Moves         List[topology.SlotMove] `json:"moves"`
-	Batches       List[Batch]             `json:"batches" doc:"what is under way"`
+	Batches       List[Batch]             `json:"batches" doc:"Batches in progress"`
 }
 
 // JobOptions are a job's own limits.
 type JobOptions struct {
 	Consent        bool  `json:"consent"`
-	KeysPerSecond  int64 `json:"keys_per_second" resp:"keys-limit" doc:"at most so many keys a second; 0: what the settings say"`
-	BytesPerSecond int64 `json:"bytes_per_second" resp:"bytes-limit" doc:"at most so many bytes a second; 0: what the settings say"`
+	KeysPerSecond  int64 `json:"keys_per_second" resp:"keys-limit" doc:"Limit in keys per second; 0 uses the cluster setting"`
+	BytesPerSecond int64 `json:"bytes_per_second" resp:"bytes-limit" doc:"Limit in bytes per second; 0 uses the cluster setting"`
 }
 
 // Batch is slots that are being moved together.
@@ -96,7 +96,7 @@ func (o *Ops) jobs(context.Context, Caller, none) (List[Job], error) {
 }
 
 type jobRequest struct {
-	ID JobID `words:"id" json:"id" doc:"job"`
+	ID JobID `words:"id" json:"id" doc:"Job"`
 }
 
 func (o *Ops) job(_ context.Context, _ Caller, r jobRequest) (Job, error) {
@@ -110,7 +110,7 @@ func (o *Ops) job(_ context.Context, _ Caller, r jobRequest) (Job, error) {
 func jobOf(s *topology.State, id JobID) (topology.Job, error) {
 	j, ok := s.Jobs[uint64(id)]
 	if !ok {
-		return j, refuse(topology.CodeNoJob, "CODIS.JOBS lists them", "there is no job %d", id)
+		return j, refuse(topology.CodeNoJob, "CODIS.JOBS lists them", "job %d does not exist", id)
 	}
 	return j, nil
 }
@@ -216,7 +216,7 @@ func (p *progress) of(j Job, finished bool) *float64 {
 
 type jobWait struct {
 	ID     JobID   `words:"id" json:"id"`
-	AtMost Seconds `words:"seconds" json:"seconds" doc:"how long to wait"`
+	AtMost Seconds `words:"seconds" json:"seconds" doc:"How long to wait"`
 }
 
 // catchUp is how long jobWait waits for a job that was made on another node to be in this
@@ -271,10 +271,10 @@ func (o *Ops) jobCancel(ctx context.Context, who Caller, r jobRequest) (done Not
 	}
 	j := o.cfg.Store.State().Jobs[uint64(r.ID)]
 	if back := slotsOf(j.Back); back > 0 {
-		done.notef("%d slots are being moved: they go back", back)
+		done.notef("%d slots in progress are being rolled back", back)
 	}
 	if j.Progress.SlotsDone > 0 {
-		done.notef("%d slots were moved before and stay where they are", j.Progress.SlotsDone)
+		done.notef("%d slots were already migrated and stay on the target", j.Progress.SlotsDone)
 	}
 	return done, nil
 }
@@ -292,21 +292,21 @@ func (o *Ops) jobForce(ctx context.Context, who Caller, r jobRequest) (done Note
 	if err := o.propose(ctx, who, topology.JobForce{ID: uint64(r.ID)}); err != nil {
 		return done, err
 	}
-	done.notef("every key that is at the target counts as moved, the rest goes on moving: keys that were deleted there since may come back, with older values")
+	done.notef("keys on the target count as migrated, and the rest continue: keys deleted on the target may reappear with older values")
 	return done, nil
 }
 
 // Limits say how many keys and bytes a second a job may move. What is left out stays as it
 // is.
 type Limits struct {
-	ID             JobID  `words:"id" json:"id" doc:"job"`
-	KeysPerSecond  *Keys  `words:"[KEYS n]" json:"keys_per_second" doc:"move at most so many keys a second; 0: what the settings say"`
-	BytesPerSecond *Bytes `words:"[BYTES n]" json:"bytes_per_second" doc:"move at most so many bytes a second, such as 2mb; 0: what the settings say"`
+	ID             JobID  `words:"id" json:"id" doc:"Job"`
+	KeysPerSecond  *Keys  `words:"[KEYS n]" json:"keys_per_second" doc:"Migrate at most N keys per second; 0 uses the cluster setting"`
+	BytesPerSecond *Bytes `words:"[BYTES n]" json:"bytes_per_second" doc:"Migrate at most N bytes per second, such as 2mb; 0 uses the cluster setting"`
 }
 
 func (r Limits) check() error {
 	if r.KeysPerSecond == nil && r.BytesPerSecond == nil {
-		return badArg("want KEYS n, BYTES n or both")
+		return badArg("expected KEYS n, BYTES n or both")
 	}
 	return nil
 }

@@ -18,26 +18,26 @@ import (
 func moveOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.MIGRATE", HTTP: "migrate POST /migrations", Takes: TakesKeys, Do: change((*Ops).migrate),
-		Help: "move slots, with their keys, to a group",
-		About: "It makes a job and returns; clients read and write the keys all the while. Slots that the group\n" +
-			"has already are left out. CODIS.JOBS shows the job, CODIS.JOB pauses, resumes and cancels it.",
+		Help: "Migrate slots and their keys to a group",
+		About: "Starts a background job; the keys stay readable and writable. Slots that the group already owns are\n" +
+			"skipped. CODIS.JOBS shows the job, and CODIS.JOB pauses, resumes or cancels it.",
 		Examples: []string{"codis migrate 0 255 3 --dry-run", "codis migrate 0 255 3 --keys 5000", "codis job $(codis migrate 7 7 2 --json | jq .job) wait"},
 	}, {
 		Name: "CODIS.MIGRATE", Sub: "COUNT", Flag: true, HTTP: "migrate POST /migrations", Takes: TakesKeys, Do: change((*Ops).migrateCount),
-		Help:     "move so many slots of a group, its highest, to another one",
+		Help:     "Migrate a group's N highest-numbered slots",
 		Examples: []string{"codis migrate --count 64 1 3"},
 	}, {
 		Name: "CODIS.REBALANCE", HTTP: "rebalance POST /rebalance", Takes: TakesKeys, Do: change((*Ops).rebalance),
-		Help: "share the slots out over the groups",
-		About: "It moves as few slots as can be, and none when all is well. A group of weight 2 gets twice the\n" +
-			"share of one of weight 1, which is what groups have that are not named; one of weight 0 is drained.",
+		Help: "Rebalance slots across groups",
+		About: "Migrates as few slots as possible, and none if the cluster is balanced. Each group's share is\n" +
+			"proportional to its weight (default 1). Weight 0 drains a group.",
 		Examples: []string{"codis rebalance --dry-run", "codis rebalance --by memory", "codis rebalance --weight 3=0   (empties group 3)"},
 	}}
 }
 
 // Preview asks for the plan of a job instead of the job.
 type Preview struct {
-	DryRun bool `words:"[DRYRUN]" json:"dry_run" doc:"show what would move, and whether it could; change nothing"`
+	DryRun bool `words:"[DRYRUN]" json:"dry_run" doc:"Show the plan and its checks without changing anything"`
 }
 
 func (p Preview) dry() bool { return p.DryRun }
@@ -45,9 +45,9 @@ func (p Preview) dry() bool { return p.DryRun }
 // MoveOptions are the options of every job.
 type MoveOptions struct {
 	Consent        bool  `words:"[CONSENT]" json:"consent" flag:"delete-target-keys" doc:"Delete keys of these slots that already exist on the target, where clients cannot reach them"`
-	Force          bool  `words:"[FORCE]" json:"force" doc:"make the job although a check fails; its slots wait until none does"`
-	KeysPerSecond  Keys  `words:"[KEYS n]" json:"keys_per_second" doc:"move at most so many keys a second; 0: what the settings say"`
-	BytesPerSecond Bytes `words:"[BYTES n]" json:"bytes_per_second" doc:"move at most so many bytes a second, such as 2mb; 0: what the settings say"`
+	Force          bool  `words:"[FORCE]" json:"force" doc:"Create the job even if a check fails; it waits until all checks pass"`
+	KeysPerSecond  Keys  `words:"[KEYS n]" json:"keys_per_second" doc:"Migrate at most N keys per second; 0 uses the cluster setting"`
+	BytesPerSecond Bytes `words:"[BYTES n]" json:"bytes_per_second" doc:"Migrate at most N bytes per second, such as 2mb; 0 uses the cluster setting"`
 }
 
 // Moved is the answer of an operation that makes a job: the job, or for a dry run the plan.
@@ -58,9 +58,9 @@ type Moved struct {
 
 // JobMade names a job.
 type JobMade struct {
-	Job *uint64 `json:"job" doc:"null when there is nothing to do"`
+	Job *uint64 `json:"job" doc:"Null when there is nothing to do"`
 	// The RESP reply is the job's ID alone.
-	Warnings List[Check] `json:"warnings,omitempty" doc:"the checks that did not pass, as a dry run reports them"`
+	Warnings List[Check] `json:"warnings,omitempty" doc:"The checks that did not pass, as a dry run reports them"`
 }
 
 func (m Moved) reply() any {
@@ -73,10 +73,10 @@ func (m Moved) reply() any {
 // Plan is what a job would do.
 type Plan struct {
 	named
-	Slots  int                     `json:"slots" doc:"how many move"`
-	Ready  bool                    `json:"ready" doc:"whether no check failed"`
+	Slots  int                     `json:"slots" doc:"Number of slots to migrate"`
+	Ready  bool                    `json:"ready" doc:"Whether no check failed"`
 	Moves  List[topology.SlotMove] `json:"moves"`
-	Groups List[Share]             `json:"groups" doc:"all groups, before and after"`
+	Groups List[Share]             `json:"groups" doc:"All groups, before and after"`
 	Checks List[Check]             `json:"checks"`
 }
 
@@ -86,7 +86,7 @@ type Share struct {
 	ID        GroupID `json:"id"`
 	SlotsNow  int     `json:"slots_now"`
 	SlotsThen int     `json:"slots_then"`
-	LoadNow   *int64  `json:"load_now" doc:"keys or bytes"`
+	LoadNow   *int64  `json:"load_now" doc:"Keys or bytes"`
 	LoadThen  *int64  `json:"load_then"`
 }
 
@@ -95,15 +95,15 @@ type Check struct {
 	From   *GroupID `json:"from"`
 	To     *GroupID `json:"to"`
 	Name   string   `json:"name"`
-	Result string   `json:"result" enum:"ok,warn,fail" doc:"nothing moves while a check fails"`
+	Result string   `json:"result" enum:"ok,warn,fail" doc:"A failing check blocks the migration"`
 	Text   string   `json:"text"`
 }
 
 // Migrate moves a range of slots to a group. Slots that it has already stay out of the job.
 type Migrate struct {
 	Start SlotID  `words:"start" json:"start"`
-	End   SlotID  `words:"end" json:"end" doc:"included"`
-	Group GroupID `words:"gid" json:"group" doc:"where they go"`
+	End   SlotID  `words:"end" json:"end" doc:"Included"`
+	Group GroupID `words:"gid" json:"group" doc:"Target group"`
 	Preview
 	MoveOptions
 }
@@ -120,7 +120,7 @@ func (o *Ops) migrate(ctx context.Context, who Caller, r Migrate) (Moved, error)
 }
 
 type migrateCount struct {
-	Count Count   `words:"n" json:"count" doc:"so many slots of the group from, its highest"`
+	Count Count   `words:"n" json:"count" doc:"Number of slots to take from the source group, highest-numbered first"`
 	From  GroupID `words:"from-gid" json:"from"`
 	To    GroupID `words:"to-gid" json:"to"`
 	Preview
@@ -139,8 +139,8 @@ func (o *Ops) migrateCount(ctx context.Context, who Caller, r migrateCount) (Mov
 // Rebalance distributes the slots anew.
 type Rebalance struct {
 	Preview
-	By      By      `words:"[BY slots|keys|memory]" json:"by" enum:"slots,keys,memory" doc:"what to share out"`
-	Weights Weights `words:"[WEIGHT gid w ...]" json:"weights" doc:"by group; others have 1, and 0 drains a group"`
+	By      By      `words:"[BY slots|keys|memory]" json:"by" enum:"slots,keys,memory" doc:"Balance by slots, keys or memory"`
+	Weights Weights `words:"[WEIGHT gid w ...]" json:"weights" doc:"Set group weights; the default is 1, and 0 drains a group"`
 	MoveOptions
 }
 
@@ -185,7 +185,7 @@ func (w *Weights) take(words []string) (n int, err error) {
 		(*w)[int(id)] = weight
 	}
 	if n == 0 {
-		return n, badArg("WEIGHT takes pairs of a group and its weight")
+		return n, badArg("WEIGHT takes pairs of group ID and weight")
 	}
 	return n, nil
 }
@@ -220,7 +220,7 @@ func (o *Ops) rebalance(ctx context.Context, who Caller, r Rebalance) (Moved, er
 	for _, id := range sortedKeys(r.Weights) {
 		if n, job := state.Bringing(id); n > 0 && r.Weights[id] == 0 {
 			checks = append(checks, migrate.Check{From: id, Name: "jobs", Result: migrate.ResultWarn,
-				Text: fmt.Sprintf("group %d will not be empty: job %d and others bring %d slots there; CODIS.JOB %d CANCEL, and then again", id, job, n, job)})
+				Text: fmt.Sprintf("group %d will not be empty: job %d and others are migrating %d slots to it; run CODIS.JOB %d CANCEL and retry", id, job, n, job)})
 		}
 	}
 	return o.move(ctx, who, r.Preview, r.MoveOptions, topology.JobCreate{Kind: topology.JobRebalance, Moves: moves}, sharesOf(state, moves, in), checks)
@@ -346,8 +346,8 @@ func refusal(checks []migrate.Check) error {
 	if n := len(texts); n > refusedChecks {
 		texts = append(texts[:refusedChecks], fmt.Sprintf("and %d more", n-refusedChecks))
 	}
-	return refuse(CodeServer, "DRYRUN shows all checks; with FORCE the job is made now and moves slots once they pass",
-		"no job was made, a check failed: %s", strings.Join(texts, "; "))
+	return refuse(CodeServer, "DRYRUN shows all checks; FORCE creates the job now, and it starts once they pass",
+		"no job was created because a check failed: %s", strings.Join(texts, "; "))
 }
 
 // sharesOf computes each group's part of the slots before and after the moves, and its

@@ -12,24 +12,24 @@ import (
 func nodeOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.NODES", HTTP: "nodes GET /nodes", Do: read((*Ops).nodes),
-		Help: "list the nodes",
-		About: "UP is whether the leader holds the node for alive: one without a lease serves nobody. READY, OPS/S, P99 and\n" +
-			"CLIENTS are what the node has said of itself. RENEWED is when the leader last heard of a node, ACKED the epoch of the table that the node serves by.",
+		Help: "List the nodes",
+		About: "UP shows whether the node renews its lease, which it needs to serve requests. READY, OPS/S, P99 and CLIENTS are\n" +
+			"self-reported. RENEWED is its last contact with the leader, and ACKED is the topology epoch that it uses.",
 		Examples: []string{"codis nodes", "codis nodes --addr 10.0.0.1:19000,10.0.0.2:19000"},
 	}, {
 		Name: "CODIS.NODE", Sub: "REMOVE", HTTP: "removeNode DELETE /nodes/{id}", Do: change((*Ops).nodeRemove),
-		Help:     "take a node out of the cluster for good",
-		About:    "If the node runs, it stops taking part. To come back it needs an empty directory and --join.",
+		Help:     "Permanently remove a node from the cluster",
+		About:    "A running node stops participating. To rejoin, it needs an empty data directory and --join.",
 		Examples: []string{"codis node remove n3", "codis node remove n3 --force"},
 	}, {
 		Name: "CODIS.NODE", Sub: "TRANSFER", HTTP: "transfer POST /nodes/{id}/transfer", Do: change((*Ops).nodeTransfer),
-		Help:     "hand leadership to a voter",
+		Help:     "Transfer leadership to a voter",
 		Examples: []string{"codis node transfer n2"},
 	}, {
 		Name: "CODIS.NODE", Sub: "TOKEN", HTTP: "makeToken POST /tokens", Admin: true, Do: change((*Ops).nodeToken),
-		Help: "make a token, with which one new node can join",
-		About: "Start that node with --join and --token. It gets the secret that the nodes share, and keeps it in its directory.\n" +
-			"The token works once, and until its time is over. Only a hash of it is stored, so it can't be shown again.",
+		Help: "Create a single-use join token",
+		About: "Start the new node with --join and --token before the token expires. It receives the cluster secret and stores\n" +
+			"it in its data directory. Only a hash of the token is stored, so it cannot be shown again.",
 		Examples: []string{"codis node token", "codis node token --valid 15m > token", "codis start --addr 10.0.0.2:19000 --join 10.0.0.1:19000 --token-file token"},
 	}}
 }
@@ -40,18 +40,18 @@ type Node struct {
 	ID       string `json:"id"`
 	Role     string `json:"role" enum:"leader,voter,nonvoter"`
 	Voter    bool   `json:"voter" resp:"-"`
-	Addr     string `json:"addr" doc:"for clients"`
+	Addr     string `json:"addr" doc:"Client address"`
 	PeerAddr string `json:"peer_addr"`
 	HTTPAddr string `json:"http_addr"`
 	Zone     string `json:"zone"`
 	Version  string `json:"version"`
 	JoinedAt int64  `json:"joined_at" doc:"Unix milliseconds"`
-	Self     bool   `json:"self" doc:"whether this node answers"`
+	Self     bool   `json:"self" doc:"Whether this is the queried node"`
 	// What only the leader knows.
-	RenewedMSAgo *int64  `json:"renewed_ms_ago" resp:"renewed-ms" doc:"null when the leader can't be asked, as the next three"`
-	AckedEpoch   *uint64 `json:"acked_epoch" resp:"acked" doc:"of the table that it serves by"`
+	RenewedMSAgo *int64  `json:"renewed_ms_ago" resp:"renewed-ms" doc:"Time since the last lease renewal; this and the next three fields are null if the leader is unreachable"`
+	AckedEpoch   *uint64 `json:"acked_epoch" resp:"acked" doc:"Topology epoch that the node uses"`
 	LeaseLeftMS  *int64  `json:"lease_left_ms" resp:"lease-ms"`
-	Up           *bool   `json:"up" doc:"whether it renews its lease"`
+	Up           *bool   `json:"up" doc:"Whether it renews its lease"`
 	Figures
 }
 
@@ -59,16 +59,16 @@ type Node struct {
 // travel as JSON with the renewals of leases. Values that the node does not know are
 // null.
 type Figures struct {
-	Ready           *bool    `json:"ready" doc:"what the node says of itself, as the following; null when it has not said"`
-	OpsPerSecond    *float64 `json:"ops_per_second" doc:"requests a second, over the last seconds"`
-	ErrorsPerSecond *float64 `json:"errors_per_second" doc:"error replies a second"`
-	P50Micros       *float64 `json:"p50_us" doc:"median latency in microseconds"`
-	P99Micros       *float64 `json:"p99_us" doc:"99th percentile"`
-	Clients         *float64 `json:"clients" doc:"connections of clients"`
-	MemoryBytes     *float64 `json:"memory_bytes" resp:"memory" doc:"resident memory of the node"`
+	Ready           *bool    `json:"ready" doc:"Self-reported, like the following fields; null until the node reports"`
+	OpsPerSecond    *float64 `json:"ops_per_second" doc:"Requests per second over the last few seconds"`
+	ErrorsPerSecond *float64 `json:"errors_per_second" doc:"Error replies per second"`
+	P50Micros       *float64 `json:"p50_us" doc:"Median latency in microseconds"`
+	P99Micros       *float64 `json:"p99_us" doc:"99th percentile latency in microseconds"`
+	Clients         *float64 `json:"clients" doc:"Client connections"`
+	MemoryBytes     *float64 `json:"memory_bytes" resp:"memory" doc:"Resident memory of the node"`
 	UptimeSeconds   *float64 `json:"uptime_s" resp:"uptime"`
 	// Errors are a pointer, so that Figures can be compared.
-	Errors *List[ErrorRate] `json:"errors" doc:"which errors clients get, the most frequent first"`
+	Errors *List[ErrorRate] `json:"errors" doc:"Error replies by code, most frequent first"`
 }
 
 // nodes lists all nodes by ID. It asks the leader for what only the leader knows.
@@ -115,16 +115,16 @@ func (o *Ops) nodes(ctx context.Context, who Caller, _ none) (List[Node], error)
 // Totals sums up the Figures of all nodes. Percentiles can't be added up, so they are
 // those of the worst node.
 type Totals struct {
-	Nodes           int             `json:"nodes" doc:"how many nodes the figures are of"`
-	OpsPerSecond    *float64        `json:"ops_per_second" doc:"requests a second, over the last seconds"`
-	ErrorsPerSecond *float64        `json:"errors_per_second" doc:"error replies a second"`
-	P50Micros       *float64        `json:"p50_us" doc:"median latency in microseconds"`
-	P99Micros       *float64        `json:"p99_us" doc:"99th percentile"`
-	Clients         *float64        `json:"clients" doc:"connections of clients"`
-	MemoryBytes     *float64        `json:"memory_bytes" doc:"resident memory of the nodes"`
-	Keys            *int64          `json:"keys" doc:"of all masters"`
-	Data            *int64          `json:"data_bytes" doc:"the memory that all masters use"`
-	Errors          List[ErrorRate] `json:"errors" doc:"which errors clients get, the most frequent first"`
+	Nodes           int             `json:"nodes" doc:"Number of nodes included"`
+	OpsPerSecond    *float64        `json:"ops_per_second" doc:"Requests per second over the last few seconds"`
+	ErrorsPerSecond *float64        `json:"errors_per_second" doc:"Error replies per second"`
+	P50Micros       *float64        `json:"p50_us" doc:"Median latency in microseconds"`
+	P99Micros       *float64        `json:"p99_us" doc:"99th percentile latency in microseconds"`
+	Clients         *float64        `json:"clients" doc:"Client connections"`
+	MemoryBytes     *float64        `json:"memory_bytes" doc:"Resident memory of the nodes"`
+	Keys            *int64          `json:"keys" doc:"Total keys on all masters"`
+	Data            *int64          `json:"data_bytes" doc:"Total memory used by all masters"`
+	Errors          List[ErrorRate] `json:"errors" doc:"Error replies by code, most frequent first"`
 }
 
 // TotalsOf sums up the figures of the nodes that have reported some. It is pure.
@@ -160,8 +160,8 @@ func TotalsOf(nodes []Node) *Totals {
 }
 
 type nodeRemoval struct {
-	ID    string `words:"id" json:"id" doc:"node"`
-	Force bool   `words:"[FORCE]" json:"force" doc:"although the others would have no majority that answers, or it is silent and on-quorum-loss is serve; it takes a leader"`
+	ID    string `words:"id" json:"id" doc:"Node"`
+	Force bool   `words:"[FORCE]" json:"force" doc:"Remove the node even if the rest would lose quorum, or if it is unreachable and on-quorum-loss is serve; still requires a leader"`
 }
 
 func (o *Ops) nodeRemove(ctx context.Context, who Caller, r nodeRemoval) (done Notes, err error) {
@@ -172,26 +172,26 @@ func (o *Ops) nodeRemove(ctx context.Context, who Caller, r nodeRemoval) (done N
 	if err := o.cfg.Store.RemoveNode(ctx, raftstore.Removal{ID: r.ID, Who: who.Name, Force: r.Force}); err != nil {
 		return done, err
 	}
-	done.notef("node %s is no longer a member; stop it if it still runs. To come back it needs an empty directory and --join", r.ID)
+	done.notef("node %s is no longer a member; stop it if it is running. To rejoin, it needs an empty directory and --join", r.ID)
 	leader := o.cfg.Store.Status().LeaderID
 	next, known := o.cfg.Store.State().Nodes[leader]
 	known = known && leader != r.ID
 	switch {
 	case led && known:
-		done.notef("it was the leader; node %s leads now", leader)
+		done.notef("it was the leader; the new leader is node %s", leader)
 	case led:
-		done.notef("it was the leader; the others choose a new one within seconds")
+		done.notef("it was the leader; a new one will be elected within seconds")
 	}
 	if who.uses(r.ID) && known {
-		done.notef("you are connected to it: go on at another one, such as %s", next.Addr)
+		done.notef("you are connected to it: reconnect to another node, such as %s", next.Addr)
 	} else if who.uses(r.ID) {
-		done.notef("you are connected to it: go on at another one")
+		done.notef("you are connected to it: reconnect to another node")
 	}
 	return done, nil
 }
 
 type nodeTransfer struct {
-	ID string `words:"id" json:"id" doc:"node"`
+	ID string `words:"id" json:"id" doc:"Node"`
 }
 
 func (o *Ops) nodeTransfer(ctx context.Context, _ Caller, r nodeTransfer) (done Notes, err error) {
@@ -199,7 +199,7 @@ func (o *Ops) nodeTransfer(ctx context.Context, _ Caller, r nodeTransfer) (done 
 		return done, err
 	}
 	if r.ID == o.cfg.Store.Status().LeaderID {
-		done.notef("node %s is the leader already", r.ID)
+		done.notef("node %s is already the leader", r.ID)
 		return done, nil
 	}
 	return done, o.cfg.Store.TransferLeadership(ctx, r.ID)
@@ -212,7 +212,7 @@ const (
 )
 
 type nodeToken struct {
-	Valid string `words:"[VALID time]" json:"valid" doc:"for how long it can be used, such as 15m, a week at most; an hour if it is left out"`
+	Valid string `words:"[VALID time]" json:"valid" doc:"Expire the token after this duration, such as 15m; default 1h, maximum 168h"`
 }
 
 func (r nodeToken) check() error {
@@ -220,7 +220,7 @@ func (r nodeToken) check() error {
 		return nil
 	}
 	if d, err := time.ParseDuration(r.Valid); err != nil || d < time.Second || d > maxTokenTime {
-		return badArg("%s is not a time from 1s to 168h, such as 15m", quote(r.Valid))
+		return badArg("%s is not a duration from 1s to 168h, such as 15m", quote(r.Valid))
 	}
 	return nil
 }
@@ -228,13 +228,13 @@ func (r nodeToken) check() error {
 // Token is a token that was just made.
 type Token struct {
 	named
-	Token string `json:"token" doc:"for --token of the new node"`
+	Token string `json:"token" doc:"Value for the new node's --token"`
 	Until int64  `json:"until" doc:"Unix milliseconds"`
 }
 
 func (o *Ops) nodeToken(ctx context.Context, who Caller, r nodeToken) (Token, error) {
 	if !o.cfg.PeerSecret {
-		return Token{}, badArg("the nodes of this cluster share no secret, so all are on one machine, and another one joins with --join alone")
+		return Token{}, badArg("this single-machine cluster has no secret, so a new node needs only --join")
 	}
 	valid := tokenTime
 	if d, err := time.ParseDuration(r.Valid); err == nil { // check has looked at it
@@ -254,7 +254,7 @@ func (o *Ops) nodeToken(ctx context.Context, who Caller, r nodeToken) (Token, er
 // knownNode returns an error for an ID that no node has.
 func (o *Ops) knownNode(id string) error {
 	if _, ok := o.cfg.Store.State().Nodes[id]; !ok {
-		return refuse(topology.CodeNoNode, "CODIS.NODES lists them", "there is no node %s", quote(id))
+		return refuse(topology.CodeNoNode, "CODIS.NODES lists them", "node %s does not exist", quote(id))
 	}
 	return nil
 }

@@ -238,7 +238,7 @@ func unexpected(word string, may []string) error {
 	if last := len(may) - 1; last > 0 {
 		may = []string{strings.Join(may[:last], ", ") + " or " + may[last]}
 	}
-	return badArg("unexpected %s, only %s may follow", quote(word), may[0])
+	return badArg("unexpected %s, expected %s", quote(word), may[0])
 }
 
 // Write returns the command for a request. An argument that is refused is an error, so that

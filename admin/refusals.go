@@ -8,12 +8,13 @@ import (
 
 	"codis/migrate/probe"
 	"codis/raftstore/topology"
+	"codis/router/bytesize"
 )
 
 // ErrorRate is how often clients get an error.
 type ErrorRate struct {
-	Code      string  `json:"code" doc:"the error's first word"`
-	Group     *int64  `json:"group" doc:"whose servers answer so; null for the nodes themselves"`
+	Code      string  `json:"code" doc:"Error code"`
+	Group     *int64  `json:"group" doc:"Group whose servers returned the error; null for errors from the nodes"`
 	PerSecond float64 `json:"per_second"`
 }
 
@@ -23,7 +24,7 @@ func (e ErrorRate) String() string {
 	if e.Group != nil {
 		who = fmt.Sprint("group ", *e.Group)
 	}
-	return fmt.Sprintf("%s %s a second from %s", e.Code, perSecond(e.PerSecond), who)
+	return fmt.Sprintf("%s %s per second from %s", e.Code, perSecond(e.PerSecond), who)
 }
 
 func perSecond(rate float64) string {
@@ -63,10 +64,10 @@ var refusals = map[string]struct {
 	level Level
 	text  string
 }{
-	"MISCONF":    {LevelCritical, "refuses writes, since its master can't save its data to its disk; free some space there, and see its log"},
-	"READONLY":   {LevelCritical, "refuses writes, since its master says that it is a replica; see CODIS.GROUPS"},
-	"NOREPLICAS": {LevelCritical, "refuses writes, since too few replicas have them; see CODIS.GROUPS, min-replicas-to-write at the master, and the setting durability-replicas"},
-	"NOPERM":     {LevelDegraded, "refuses what clients ask, since its ACL forbids that to the cluster's user; grant it there with ACL SETUSER"},
+	"MISCONF":    {LevelCritical, "rejects writes because its master cannot persist to disk; free disk space and check its log"},
+	"READONLY":   {LevelCritical, "rejects writes because its master reports that it is a replica; see CODIS.GROUPS"},
+	"NOREPLICAS": {LevelCritical, "rejects writes because too few replicas acknowledge them; check CODIS.GROUPS, min-replicas-to-write on the master, and the setting durability-replicas"},
+	"NOPERM":     {LevelDegraded, "rejects commands that its ACL denies to the cluster's user; grant them on the servers with ACL SETUSER"},
 }
 
 // refusals warns about requests that redis-servers refuse because of their own state.
@@ -84,7 +85,7 @@ func (w *warner) refusals(obs Observation) {
 			if e.Code == "MISCONF" && e.Group != nil {
 				reported[int(*e.Group)], text = true, text+switchoverHint(obs, int(*e.Group))
 			}
-			w.add(r.level, "refused", "%s %s (-%s %s a second)", who, text, e.Code, perSecond(e.PerSecond))
+			w.add(r.level, "refused", "%s %s (-%s %s per second)", who, text, e.Code, perSecond(e.PerSecond))
 		}
 	}
 	for _, id := range sortedKeys(obs.State.Groups) {
@@ -109,19 +110,17 @@ const nearlyFull = 0.9
 // memory warns about a master that has no memory left for writes. refused is how many
 // writes a second it refuses for that.
 func (w *warner) memory(g topology.Group, h probe.Health, refused float64) {
-	const hint = "raise maxmemory there (CONFIG SET maxmemory), or move slots away: CODIS.REBALANCE BY memory"
+	const hint = "raise its limit with CONFIG SET maxmemory, or migrate slots away: CODIS.REBALANCE BY memory"
 	share := 0.0
 	if h.State == probe.StateUp && h.MaxMemory > 0 && h.Policy == "noeviction" {
 		share = float64(h.Counted) / float64(h.MaxMemory)
 	}
 	switch {
 	case refused > 0:
-		w.add(LevelCritical, "memory-full", "group %d refuses writes, since the memory of its master %s is full (maxmemory %s, -OOM %s a second); %s", g.ID, g.Master, mebibytes(h.MaxMemory), perSecond(refused), hint)
+		w.add(LevelCritical, "memory-full", "group %d rejects writes because its master %s is out of memory (maxmemory %s, -OOM %s per second); %s", g.ID, g.Master, bytesize.Format(h.MaxMemory), perSecond(refused), hint)
 	case share > 1:
-		w.add(LevelCritical, "memory-full", "group %d refuses writes, since the memory of its master %s is full (maxmemory %s); %s", g.ID, g.Master, mebibytes(h.MaxMemory), hint)
+		w.add(LevelCritical, "memory-full", "group %d rejects writes because its master %s is out of memory (maxmemory %s); %s", g.ID, g.Master, bytesize.Format(h.MaxMemory), hint)
 	case share > nearlyFull:
-		w.add(LevelNotice, "memory-high", "the memory of group %d's master %s is nearly full (%.0f %% of maxmemory %s), and then it refuses writes; %s", g.ID, g.Master, 100*share, mebibytes(h.MaxMemory), hint)
+		w.add(LevelNotice, "memory-high", "group %d's master %s is nearly out of memory (%.0f %% of maxmemory %s) and will reject writes at the limit; %s", g.ID, g.Master, 100*share, bytesize.Format(h.MaxMemory), hint)
 	}
 }
-
-func mebibytes(n int64) string { return fmt.Sprintf("%.4g MB", float64(n)/(1<<20)) }

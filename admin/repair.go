@@ -15,13 +15,13 @@ import (
 
 // Repair says what to do about orphans: keys of slots that another group serves.
 type Repair struct {
-	Rescue  bool `words:"[RESCUE|" json:"rescue" doc:"also take orphans to the group that serves them, where it has no key of that name"`
-	Orphans bool `words:"ORPHANS]" json:"orphans" doc:"also delete orphans, which may be nowhere else"`
+	Rescue  bool `words:"[RESCUE|" json:"rescue" doc:"Also move orphaned keys to the group that owns them, unless the key already exists there"`
+	Orphans bool `words:"ORPHANS]" json:"orphans" doc:"Also delete orphaned keys, which may be the only copies"`
 }
 
 func (r Repair) check() error {
 	if r.Rescue && r.Orphans {
-		return badArg("RESCUE and ORPHANS: want one of them")
+		return badArg("RESCUE and ORPHANS are mutually exclusive")
 	}
 	return nil
 }
@@ -32,7 +32,7 @@ func (r Repair) check() error {
 // found, and how much of it was repaired.
 func (o *Ops) fsckRepair(ctx context.Context, _ Caller, r Repair) (List[Finding], error) {
 	if !o.repair.TryLock() {
-		return nil, refuse(topology.CodeBusy, "try again when it has ended", "a repair is under way already")
+		return nil, refuse(topology.CodeBusy, "retry when it has finished", "a repair is already in progress")
 	}
 	defer o.repair.Unlock()
 	before := o.cfg.Store.State()
@@ -62,7 +62,7 @@ func (o *Ops) fsckRepair(ctx context.Context, _ Caller, r Repair) (List[Finding]
 		report[i].Repaired = repaired
 		report[i].Text = fmt.Sprintf("%s: %d of about %d keys were deleted", master, repaired, f.Count)
 		if err != nil {
-			report[i].Text += fmt.Sprintf(", then it stopped: %v", err)
+			report[i].Text += fmt.Sprintf(" before an error: %v", err)
 		}
 		o.log.Info("repaired", "kind", string(f.Kind), "group", group, "deleted", repaired, "error", err)
 	}
@@ -74,8 +74,8 @@ func (o *Ops) fsckRepair(ctx context.Context, _ Caller, r Repair) (List[Finding]
 func noJob(s *topology.State) error {
 	for _, id := range sortedKeys(s.Jobs) {
 		if j := s.Jobs[id]; !j.State.Finished() {
-			return refuse(topology.CodeBusy, fmt.Sprintf("CODIS.JOB %d shows it; wait for its end, or CODIS.JOB %d CANCEL", id, id),
-				"job %d is %s, and no key is deleted while slots may move", id, j.State)
+			return refuse(topology.CodeBusy, fmt.Sprintf("see CODIS.JOB %d; wait for it to finish, or run CODIS.JOB %d CANCEL", id, id),
+				"job %d is %s, and keys cannot be deleted during a migration", id, j.State)
 		}
 	}
 	return nil
@@ -85,7 +85,7 @@ func noJob(s *topology.State) error {
 const maxPermit = time.Second
 
 // errNoLease is returned by a Guard when its node has no lease.
-var errNoLease = refuse(CodeNoLeader, "ask again when CODIS.INFO shows a lease", "this node has no lease")
+var errNoLease = refuse(CodeNoLeader, "retry when CODIS.INFO shows a lease", "this node has no lease")
 
 // orphanGuard lets a repair delete keys under the rules for a client's request (SAFETY
 // L): the node must have a lease, and acknowledges no newer table before the deletion is
@@ -121,10 +121,10 @@ func (g *orphanGuard) permit() (keyspace.Permit, error) {
 		return keyspace.Permit{}, refuse(topology.CodeStale, "", "%s is no longer the master of group %d", g.master, g.group)
 	}
 	if g.slots != nil && state.Slots != *g.slots {
-		return keyspace.Permit{}, refuse(topology.CodeStale, "", "slots have moved meanwhile")
+		return keyspace.Permit{}, refuse(topology.CodeStale, "", "slots were migrated during the repair")
 	}
 	if g.slots != nil && group.Promotion != nil {
-		return keyspace.Permit{}, refuse(topology.CodeBusy, "", "group %d is being given another master", g.group)
+		return keyspace.Permit{}, refuse(topology.CodeBusy, "", "group %d has a failover or switchover in progress", g.group)
 	}
 	if g.slots != nil && !g.o.cfg.Store.IsLeader() {
 		return keyspace.Permit{}, refuse(CodeNoLeader, "", "this node is no longer the leader")
@@ -180,19 +180,19 @@ func (o *Ops) rescue(ctx context.Context, by *topology.State, f Finding) Finding
 // rescuedText says what became of the keys of a master, and what to do about those that stay
 // there.
 func rescuedText(r keyspace.Rescued, master string, err error) string {
-	parts := []string{fmt.Sprintf("%s: %d keys were taken to the groups that serve their slots", master, r.Home)}
+	parts := []string{fmt.Sprintf("%s: %d keys were moved to the groups that own their slots", master, r.Home)}
 	stay := func(n keyspace.Count, format string, args ...any) {
 		if n.Keys > 0 {
-			parts = append(parts, fmt.Sprintf("%d stay, such as %s in database %d: ", n.Keys, n.Example, n.DB)+fmt.Sprintf(format, args...))
+			parts = append(parts, fmt.Sprintf("%d were skipped, such as %s in database %d: ", n.Keys, n.Example, n.DB)+fmt.Sprintf(format, args...))
 		}
 	}
-	stay(r.Taken, "their group has a key of that name, and that is what clients see; compare the two at the servers, CODIS.FSCK REPAIR ORPHANS deletes those that stay")
-	stay(r.Big, "larger than migrate-big-bytes or migrate-big-elements; with higher settings they go too, and both servers stand still for each")
+	stay(r.Taken, "the key already exists in the owning group, and clients see that copy; compare both on the servers, then delete the skipped keys with CODIS.FSCK REPAIR ORPHANS")
+	stay(r.Big, "larger than migrate-big-bytes or migrate-big-elements; raise these settings to include them, but each such key blocks both servers")
 	stay(r.Refused, "%s", r.Why)
 	if errors.Is(err, context.DeadlineExceeded) {
-		parts = append(parts, "then its time was over: CODIS.FSCK REPAIR RESCUE goes on")
+		parts = append(parts, "timed out: resume with CODIS.FSCK REPAIR RESCUE")
 	} else if err != nil {
-		parts = append(parts, fmt.Sprintf("then it stopped, CODIS.FSCK REPAIR RESCUE goes on where it was: %v", err))
+		parts = append(parts, fmt.Sprintf("failed, resume with CODIS.FSCK REPAIR RESCUE: %v", err))
 	}
 	return strings.Join(parts, "; ")
 }

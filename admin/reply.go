@@ -150,7 +150,7 @@ func oneLine(text string) string {
 
 // Notes is the answer of a change.
 type Notes struct {
-	Notes List[string] `json:"notes" doc:"what was done beyond the request, and what to mind"`
+	Notes List[string] `json:"notes" doc:"Side effects and warnings"`
 }
 
 func (n *Notes) notef(format string, args ...any) {

@@ -14,14 +14,14 @@ import (
 func requestOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.REQUESTS", HTTP: "requests GET /requests", Do: read((*Ops).requests),
-		Help: "show what clients ask for: commands and their latency, hot keys, slow requests",
-		About: "Of all nodes. Commands are those of the last seconds, by the time that they take. Keys are hot by a sample of the last minute's\n" +
-			"requests. Slow requests took longer than the setting slowlog-log-slower-than; SLOWLOG GET has those of one node.",
+		Help: "Show command statistics, hot keys and slow requests",
+		About: "Covers all nodes. Commands are from the last few seconds, sorted by time spent. Hot keys are sampled over the last\n" +
+			"minute. Slow requests exceeded the setting slowlog-log-slower-than; SLOWLOG GET shows a single node's.",
 		Examples: []string{"codis requests", "codis requests --json"},
 	}, {
 		Name: "CODIS.BIGKEYS", HTTP: "bigKeys GET /keys/big", Takes: TakesKeys, Do: read((*Ops).bigKeys),
-		Help:     "look for the keys that take most memory",
-		About:    "It asks all masters for the memory of each key, which takes about five seconds for a million keys of one of them.",
+		Help:     "Find the keys that use the most memory",
+		About:    "Queries the memory usage of every key on all masters, in about five seconds per million keys per master.",
 		Examples: []string{"codis bigkeys", "codis bigkeys 100"},
 	}}
 }
@@ -29,10 +29,10 @@ func requestOperations() []Operation {
 // Requests is what clients ask for.
 type Requests struct {
 	named
-	Commands List[router.CommandUse]  `json:"commands" doc:"of the last seconds, by the time that they take"`
-	Keys     List[router.KeyUse]      `json:"keys" doc:"that most requests are for, by a sample of the last minute"`
-	Slow     List[router.SlowRequest] `json:"slow" doc:"the newest first"`
-	Cache    router.CacheUse          `json:"cache" doc:"what hot-key-cache does"`
+	Commands List[router.CommandUse]  `json:"commands" doc:"Commands from the last few seconds, sorted by time spent"`
+	Keys     List[router.KeyUse]      `json:"keys" doc:"Most requested keys, sampled over the last minute"`
+	Slow     List[router.SlowRequest] `json:"slow" doc:"Slow requests, newest first"`
+	Cache    router.CacheUse          `json:"cache" doc:"Statistics of hot-key-cache"`
 }
 
 func (o *Ops) requests(ctx context.Context, _ Caller, _ none) (Requests, error) {
@@ -41,7 +41,7 @@ func (o *Ops) requests(ctx context.Context, _ Caller, _ none) (Requests, error) 
 }
 
 type bigKeysRequest struct {
-	Count Count `words:"[count]" json:"count" doc:"how many; 20 when it is left out"`
+	Count Count `words:"[count]" json:"count" doc:"Number of keys to list; default 20"`
 }
 
 // defaultBigKeys is how many keys are listed when no number is given, and maxBigKeys how many there may be.
@@ -51,7 +51,7 @@ const defaultBigKeys, maxBigKeys = 20, 1000
 func (o *Ops) bigKeys(ctx context.Context, _ Caller, r bigKeysRequest) (List[keyspace.BigKey], error) {
 	state, count := o.cfg.Store.State(), int(cmp.Or(r.Count, defaultBigKeys))
 	if count > maxBigKeys {
-		return nil, badArg("%d keys are too many: at most %d are listed", count, maxBigKeys)
+		return nil, badArg("cannot list %d keys: the maximum is %d", count, maxBigKeys)
 	}
 	ids := sortedKeys(state.Groups)
 	loads, errs := make([]keyspace.Load, len(ids)), make([]error, len(ids))
@@ -67,7 +67,7 @@ func (o *Ops) bigKeys(ctx context.Context, _ Caller, r bigKeysRequest) (List[key
 	var list List[keyspace.BigKey]
 	for i, id := range ids {
 		if errs[i] != nil {
-			return nil, serverError(errs[i], fmt.Sprintf("look at the keys of group %d", id))
+			return nil, serverError(errs[i], fmt.Sprintf("scan the keys of group %d", id))
 		}
 		list = append(list, loads[i].Biggest...)
 	}

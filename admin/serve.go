@@ -108,19 +108,19 @@ func (o *Ops) run(ctx context.Context, who Caller, args [][]byte) ([]byte, error
 	asJSON := asksJSON(args)
 	if asJSON && len(words) > 1 {
 		if words = words[1:]; strings.EqualFold(words[0], jsonName) {
-			return nil, badArg("%s stands before itself", jsonName)
+			return nil, badArg("%s cannot be nested", jsonName)
 		}
 	}
 	op, words, err := Find(o.operations, words)
 	if who.role == acl.RoleNone {
-		return nil, refuse(CodeNoPerm, "an admin gives one: CODIS.USER SET <name> role:read", "this user has no role in the cluster")
+		return nil, refuse(CodeNoPerm, "an admin can grant one: CODIS.USER SET <name> role:read", "this user has no role in the cluster")
 	}
 	if err != nil {
 		return nil, err
 	}
 	if who.role < op.Role() {
-		return nil, refuse(CodeNoPerm, "AUTH user <password> first, as admin or a user with this role; the command line takes --user and CODIS_PASSWORD",
-			"%s takes the role %s, and the role of this client is %s", op.Words(), op.Role(), who.role)
+		return nil, refuse(CodeNoPerm, "run AUTH user <password> as admin or a user with this role; on the command line, use --user and CODIS_PASSWORD",
+			"%s requires the role %s, but this client has the role %s", op.Words(), op.Role(), who.role)
 	}
 	// Mistakes in the words are answered here; only what can work goes to the leader.
 	request, err := op.Read(words)
@@ -178,7 +178,7 @@ func (o *Ops) logChange(op *Operation, who Caller, request any, before uint64, e
 		}
 	}
 	if len(what) == 0 {
-		log.Info("command carried out")
+		log.Info("command completed")
 		return
 	}
 	const shown = 5 // an import changes hundreds of things
@@ -224,20 +224,20 @@ func (o *Ops) forward(ctx context.Context, who Caller, timeout time.Duration, ar
 	raw, err := o.cfg.Store.ForwardAdmin(ctx, who.Name, args)
 	switch {
 	case errors.Is(err, raftstore.ErrNoLeader):
-		return nil, refuse(CodeNoLeader, leaderHint(o.cfg.Store.Status()), "there is no leader, so nothing can be changed now")
+		return nil, refuse(CodeNoLeader, leaderHint(o.cfg.Store.Status()), "there is no leader, so the cluster cannot accept changes")
 	case errors.Is(err, raftstore.ErrRemoved): // it answers for a moment longer
-		return nil, refuse(CodeNoLeader, "ask another one", "%v, so nothing can be changed through it", err)
+		return nil, refuse(CodeNoLeader, "use another node", "%v, so it cannot accept changes", err)
 	case err != nil:
-		return nil, refuse(CodeUnknown, "the change may have been made, look at CODIS.HISTORY before trying again",
-			"no answer from the leader: %v", err)
+		return nil, refuse(CodeUnknown, "the change may have been applied; check CODIS.HISTORY before retrying",
+			"no reply from the leader: %v", err)
 	}
 	epoch, reply, err := unwrap(raw)
 	if err != nil {
-		return nil, refuse(CodeUnknown, "look at CODIS.HISTORY before trying again", "the leader gave no proper answer: %v", err)
+		return nil, refuse(CodeUnknown, "check CODIS.HISTORY before retrying", "invalid reply from the leader: %v", err)
 	}
 	if err := o.cfg.Store.WaitEpoch(ctx, epoch); err != nil {
 		// The change is made all the same; only this node's table is behind.
-		o.log.Warn("the table is behind a change that was forwarded", "epoch", epoch, "error", err)
+		o.log.Warn("a forwarded change is not yet applied locally", "epoch", epoch, "error", err)
 	}
 	if asksJSON(args) {
 		if err := refusalIn(reply); err != nil {
@@ -254,7 +254,7 @@ func unwrap(raw []byte) (epoch uint64, reply []byte, err error) {
 	case err != nil:
 		return 0, nil, err
 	case n != len(raw) || len(r.Array) != 2 || r.Array[0].Kind != resp.KindInteger || r.Array[1].Kind != resp.KindBulk:
-		return 0, nil, fmt.Errorf("%d bytes of another form", len(raw))
+		return 0, nil, fmt.Errorf("%d bytes in an unexpected format", len(raw))
 	}
 	return uint64(r.Array[0].Int), r.Array[1].Str, nil
 }
@@ -271,7 +271,7 @@ func refusalIn(reply []byte) error {
 	case len(r.Array) == 3:
 		return &topology.Error{Code: topology.Code(r.Array[0].Text()), Message: r.Array[1].Text(), Hint: r.Array[2].Text()}
 	default:
-		return refuse("ERR", "finish the upgrade", "the leader knows no such command: %s", r.Text())
+		return refuse("ERR", "finish the upgrade", "the leader does not support this command: %s", r.Text())
 	}
 }
 
@@ -284,7 +284,7 @@ func refusalOf(err error) *topology.Error {
 		told.Message = strings.Replace(err.Error(), refusal.Error(), refusal.Message, 1)
 		return &told
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), errors.Is(err, raftstore.ErrNoLeader), errors.Is(err, raftstore.ErrUnconfirmed):
-		return &topology.Error{Code: CodeUnknown, Message: err.Error(), Hint: "the change may still happen, look at CODIS.HISTORY before trying again"}
+		return &topology.Error{Code: CodeUnknown, Message: err.Error(), Hint: "the change may still be applied; check CODIS.HISTORY before retrying"}
 	default:
 		return &topology.Error{Code: "ERR", Message: err.Error()}
 	}

@@ -16,29 +16,29 @@ import (
 func settingOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.CONFIG", Sub: "GET", HTTP: "settings GET /settings?pattern=*", Do: read((*Ops).configGet),
-		Help:     "show settings",
+		Help:     "Show cluster settings",
 		About:    "The pattern is a glob. Secrets are never shown.",
 		Examples: []string{"codis config get", "codis config get 'client-*'"},
 	}, {
 		Name: "CODIS.CONFIG", Sub: "SET", HTTP: "setSettings PATCH /settings", Admin: true, Takes: TakesServers, Do: change((*Ops).configSet),
-		Help:     "change settings of the whole cluster, all at once or none",
+		Help:     "Change one or more cluster settings atomically",
 		Examples: []string{"codis config set read-from nearest", "codis config set lease 10s lease-renew 2s", "codis config set backend-password - < password.txt"},
 	}, {
 		Name: "CODIS.CONFIG", Sub: "RESET", HTTP: "resetSettings POST /settings/reset", Admin: true, Takes: TakesServers, Do: change((*Ops).configReset),
-		Help:     "give settings their default values again, all at once or none",
+		Help:     "Reset one or more settings to their defaults atomically",
 		Examples: []string{"codis config reset timeout maxclients"},
 	}}
 }
 
 type configGet struct {
-	Pattern string `words:"pattern" json:"pattern" doc:"a glob, such as client-*"`
+	Pattern string `words:"pattern" json:"pattern" doc:"A glob, such as client-*"`
 }
 
 // Setting is a setting and its value. A secret's value is never given.
 type Setting struct {
 	Name    string       `json:"name"`
-	Value   *string      `json:"value" doc:"null for a secret"`
-	Set     bool         `json:"set" doc:"whether it differs from the default"`
+	Value   *string      `json:"value" doc:"Null for a secret"`
+	Set     bool         `json:"set" doc:"Whether it differs from the default"`
 	Default string       `json:"default"`
 	Kind    string       `json:"kind" enum:"text,choice,yes/no,number,size,duration"`
 	Choices List[string] `json:"choices"`
@@ -78,7 +78,7 @@ func (o *Ops) configGet(_ context.Context, _ Caller, r configGet) (Settings, err
 	for _, d := range topology.Definitions() {
 		match, err := path.Match(pattern, d.Name)
 		if err != nil {
-			return nil, badArg("pattern %s is not a glob", quote(pattern))
+			return nil, badArg("invalid glob pattern %s", quote(pattern))
 		}
 		if !match {
 			continue
@@ -96,7 +96,7 @@ func (o *Ops) configGet(_ context.Context, _ Caller, r configGet) (Settings, err
 }
 
 type configSet struct {
-	Settings Assignments `words:"name value [name value ...]" json:"-" doc:"values by name"`
+	Settings Assignments `words:"name value [name value ...]" json:"-" doc:"Values by name"`
 }
 
 // Assignments are settings with new values.
@@ -104,7 +104,7 @@ type Assignments []topology.SettingSet
 
 func (a *Assignments) take(words []string) (int, error) {
 	if len(words)%2 != 0 {
-		return 0, badArg("want names and values in turn, the last name has no value")
+		return 0, badArg("expected name-value pairs, but the last name has no value")
 	}
 	for i := 0; i < len(words); i += 2 {
 		*a = append(*a, topology.SettingSet{Name: strings.ToLower(words[i]), Value: words[i+1]})
@@ -126,7 +126,7 @@ func (a *Assignments) UnmarshalJSON(text []byte) error {
 		return err
 	}
 	if len(values) == 0 {
-		return badArg("want the settings to change, by name")
+		return badArg("expected at least one setting")
 	}
 	for _, name := range sortedKeys(values) {
 		*a = append(*a, topology.SettingSet{Name: name, Value: values[name]})
@@ -147,7 +147,7 @@ func (o *Ops) configSet(ctx context.Context, who Caller, r configSet) (Notes, er
 }
 
 type configReset struct {
-	Names []string `words:"name [name ...]" json:"names" doc:"settings"`
+	Names []string `words:"name [name ...]" json:"names" doc:"Settings"`
 }
 
 func (o *Ops) configReset(ctx context.Context, who Caller, r configReset) (Notes, error) {
@@ -208,8 +208,8 @@ func (r reach) check(ctx context.Context, g topology.Group) error {
 		return nil
 	}
 	if now.TLS != next.TLS {
-		return refuse(CodeServer, "with backend-tls optional the servers can be changed one by one", "group %d would be out of reach: %v", g.ID, err)
+		return refuse(CodeServer, "set backend-tls optional to convert the servers one at a time", "group %d would become unreachable: %v", g.ID, err)
 	}
-	return refuse(CodeServer, "change it at the servers first; where a user and its password change together, name both settings in one command",
-		"group %d would be out of reach, since only the present credentials are taken there", g.ID)
+	return refuse(CodeServer, "change it on the servers first; to change both user and password, set them in one command",
+		"group %d would become unreachable because it accepts only the current credentials", g.ID)
 }

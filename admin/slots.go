@@ -13,19 +13,19 @@ import (
 func slotOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.SLOTS", HTTP: "slots GET /slots", Do: read((*Ops).slots),
-		Help:     "show which group serves which slots",
+		Help:     "Show slot assignments",
 		Examples: []string{"codis slots", "codis slots 0 511 --json"},
 	}, {
 		Name: "CODIS.SLOT", HTTP: "lookup GET /slots/lookup", Do: read((*Ops).slot),
-		Help:     "show where keys are served",
-		About:    "Only the text between the first { and the next } of a key counts, where there is one.",
+		Help:     "Show the slot, group and master of keys",
+		About:    "If a key has a hash tag (the text between the first { and the next }), only the tag is hashed.",
 		Examples: []string{"codis slot user:1 '{user:1}:cart'"},
 	}}
 }
 
 type slotsRequest struct {
-	Start *SlotID `words:"[start" json:"start" doc:"the first slot"`
-	End   *SlotID `words:"end]" json:"end" doc:"the last slot"`
+	Start *SlotID `words:"[start" json:"start" doc:"The first slot"`
+	End   *SlotID `words:"end]" json:"end" doc:"The last slot"`
 }
 
 func (r slotsRequest) check() error {
@@ -41,19 +41,19 @@ func (r slotsRequest) check() error {
 // Slots is a part of the table, in slot order.
 type Slots struct {
 	Epoch  uint64          `json:"epoch"`
-	Ranges List[SlotRange] `json:"ranges" doc:"neighbours of which all is the same are in one range"`
+	Ranges List[SlotRange] `json:"ranges" doc:"Adjacent slots with identical state form one range"`
 }
 
 // SlotRange is neighbouring slots that are equal in everything.
 type SlotRange struct {
 	Start  SlotID   `json:"start"`
-	End    SlotID   `json:"end" doc:"included"`
+	End    SlotID   `json:"end" doc:"Included"`
 	Phase  string   `json:"phase" enum:"unassigned,serving,holding,migrating"`
-	Group  *GroupID `json:"group" doc:"the group that serves them"`
+	Group  *GroupID `json:"group" doc:"Owning group"`
 	Master *string  `json:"master"`
-	Target *GroupID `json:"target" doc:"the group that gets them"`
-	Job    *uint64  `json:"job" resp:"-" doc:"the job that moves them"`
-	Down   bool     `json:"down" resp:"-" doc:"whether their keys are not served, since the master can't be used, as this node sees it"`
+	Target *GroupID `json:"target" doc:"Target group of the migration"`
+	Job    *uint64  `json:"job" resp:"-" doc:"Migration job"`
+	Down   bool     `json:"down" resp:"-" doc:"Whether the slots are unavailable because this node cannot use their master"`
 }
 
 func (s Slots) reply() any { return s.Ranges }
@@ -76,7 +76,7 @@ func (o *Ops) slots(_ context.Context, _ Caller, r slotsRequest) (Slots, error) 
 }
 
 type slotRequest struct {
-	Keys []string `words:"key [key ...]" json:"key" doc:"a key; may be repeated"`
+	Keys []string `words:"key [key ...]" json:"key" doc:"A key; may be repeated"`
 }
 
 // KeySlot is where a key is served, if it is.
@@ -101,11 +101,11 @@ func (o *Ops) slot(_ context.Context, _ Caller, r slotRequest) (List[KeySlot], e
 func assignOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.ASSIGN", HTTP: "assign POST /slots/assign", Takes: TakesServers, Do: change((*Ops).assign),
-		Help:     "give unassigned slots to a group; no data moves",
+		Help:     "Assign unassigned slots to a group without migrating data",
 		Examples: []string{"codis assign 0 511 1"},
 	}, {
 		Name: "CODIS.ASSIGN", Sub: "AUTO", HTTP: "assign POST /slots/assign", Takes: TakesServers, Do: change((*Ops).assignAuto),
-		Help:     "spread all unassigned slots evenly over the groups; no data moves",
+		Help:     "Distribute all unassigned slots evenly without migrating data",
 		Examples: []string{"codis assign auto"},
 	}}
 }
@@ -113,7 +113,7 @@ func assignOperations() []Operation {
 // Assign gives a range of unassigned slots to a group.
 type Assign struct {
 	Start SlotID  `words:"start" json:"start"`
-	End   SlotID  `words:"end" json:"end" doc:"included"`
+	End   SlotID  `words:"end" json:"end" doc:"Included"`
 	Group GroupID `words:"gid" json:"group"`
 }
 
@@ -129,12 +129,12 @@ func (o *Ops) assignAuto(ctx context.Context, who Caller, _ none) (done Notes, e
 		return done, err
 	}
 	if len(plan) == 0 {
-		done.notef("every slot is assigned already")
+		done.notef("all slots are already assigned")
 		return done, nil
 	}
 	for i, p := range plan {
 		if i == maxSpans {
-			done.notef("and %d ranges more, see CODIS.SLOTS", len(plan)-i)
+			done.notef("and %d more ranges, see CODIS.SLOTS", len(plan)-i)
 			break
 		}
 		done.notef("slots %d-%d: group %d", p.Start, p.End, p.Group)
@@ -196,7 +196,7 @@ func (o *Ops) noteForeign(ctx context.Context, done *Notes, state *topology.Stat
 		return keyspace.PlaceOwn
 	}})
 	if err != nil {
-		done.notef("warning: group %d: no look for keys of foreign slots: %v", group, err)
+		done.notef("warning: group %d: cannot scan for orphaned keys: %v", group, err)
 		return
 	}
 	about := "about"
@@ -204,11 +204,11 @@ func (o *Ops) noteForeign(ctx context.Context, done *Notes, state *topology.Stat
 		about = "at least"
 	}
 	if found.Foreign.Keys > 0 {
-		done.notef("warning: group %d: its master %s holds %s %d keys of slots that other groups serve, such as %s: clients do not see them; CODIS.FSCK REPAIR RESCUE takes them there",
+		done.notef("warning: group %d: its master %s holds %s %d keys in slots that other groups own, such as %s: clients cannot reach them; CODIS.FSCK REPAIR RESCUE moves them to their owners",
 			group, g.Master, about, found.Foreign.Keys, found.Foreign.Example)
 	}
 	if found.Unserved.Keys > 0 {
-		done.notef("warning: group %d: its master %s holds %s %d keys of slots that no group serves: assign those slots to group %d to serve them",
+		done.notef("warning: group %d: its master %s holds %s %d keys in unassigned slots: assign those slots to group %d to serve them",
 			group, g.Master, about, found.Unserved.Keys, group)
 	}
 }

@@ -29,7 +29,7 @@ func (o *Ops) noteUsers(ctx context.Context, done *Notes, groups []*attacher) {
 		clients, masters = clients+len(list), masters+1
 	}
 	if clients > 0 {
-		done.notef("warning: %d clients use %d masters past the nodes, such as %s: move no slots until they are gone, else what they write is lost (proxies of Codis 3: codis docs codis3)", clients, masters, such)
+		done.notef("warning: %d clients are connected directly to %d masters, such as %s: do not migrate slots until they disconnect, or their writes will be lost (for Codis 3 proxies, see codis docs codis3)", clients, masters, such)
 	}
 }
 
@@ -42,6 +42,6 @@ func (o *Ops) readOnlyFor(ctx context.Context, g topology.Group, next string) st
 	if len(users) == 0 || g.Master == next {
 		return ""
 	}
-	return fmt.Sprintf("%d clients used %s past the nodes, such as %s, and get -READONLY there; proxies of Codis 3 have to be told: codis-admin --dashboard=HOST:18080 --promote-server --gid=%d --addr=%s",
+	return fmt.Sprintf("%d clients were connected directly to %s, such as %s, and now get -READONLY; to update Codis 3 proxies, run: codis-admin --dashboard=HOST:18080 --promote-server --gid=%d --addr=%s",
 		len(users), g.Master, users[0], g.ID, next)
 }

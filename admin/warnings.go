@@ -44,9 +44,9 @@ func (l Level) rank() int {
 
 // Warning is one thing that an operator should know.
 type Warning struct {
-	Level Level  `json:"level" enum:"notice,degraded,critical,down" doc:"degraded: nothing can be changed, or something that was set up is gone; critical: a part of the keys is not served; down: none is"`
-	Code  string `json:"code" doc:"a stable word"`
-	Text  string `json:"text" doc:"what is wrong with what, and what to do"`
+	Level Level  `json:"level" enum:"notice,degraded,critical,down" doc:"Severity. degraded: changes are impossible or redundancy is reduced; critical: some keys are unavailable; down: all keys are unavailable"`
+	Code  string `json:"code" doc:"Stable identifier"`
+	Text  string `json:"text" doc:"The problem and how to fix it"`
 }
 
 // subject returns what is wrong with what, without the details in which the warnings of
@@ -127,7 +127,7 @@ func Warnings(obs Observation) []Warning {
 	w.alarms(obs)
 	w.refusals(obs)
 	if !obs.PeerSecret {
-		w.add(LevelNotice, "no-secret", "the peer port has no secret, so peers can be on this machine only; start every node with the same --secret")
+		w.add(LevelNotice, "no-secret", "the peer port has no secret, so all nodes must run on this machine; start every node with the same --secret")
 	}
 	sortWarnings(w.list)
 	return w.list
@@ -157,37 +157,37 @@ func (w *warner) add(level Level, code, format string, args ...any) {
 func (w *warner) raft(obs Observation) {
 	st := obs.Status
 	if st.Removed {
-		w.add(LevelDegraded, "removed", "node %s was taken out of the cluster, its table gets no changes; stop it", st.ID)
+		w.add(LevelDegraded, "removed", "node %s was removed from the cluster and receives no topology updates; stop it", st.ID)
 	} else if !st.Joined {
-		w.add(LevelDegraded, "joining", "node %s is not a member yet, its table may be old or empty; see its log for what it waits for", st.ID)
+		w.add(LevelDegraded, "joining", "node %s is not a member yet, so its topology may be stale or empty; its log shows what it is waiting for", st.ID)
 	}
 	if st.DiskError != nil {
 		w.disk(st.ID, st.DiskError.Error())
 	}
 	if format := obs.State.Format; obs.State.ClusterID != "" && format < topology.StateFormat {
-		w.add(LevelNotice, "upgrade", "the cluster goes by format %d, this node knows %d: what is new works once every node runs this version; CODIS.NODES shows theirs", format, topology.StateFormat)
+		w.add(LevelNotice, "upgrade", "the cluster uses storage format %d, and this node supports %d: new features become available once every node is upgraded; CODIS.NODES shows their versions", format, topology.StateFormat)
 	}
 	if st.LeaderID == "" {
 		level := LevelDegraded
 		if st.Joined && st.LeaseLeft <= 0 && obs.State.Settings.Text("on-quorum-loss") != "serve" {
 			level = LevelCritical // why the node has no lease, which is told next
 		}
-		w.add(level, "no-leader", "there is no leader: nothing can be changed, and nodes stop serving data when their leases end (setting on-quorum-loss); %s", leaderHint(st))
+		w.add(level, "no-leader", "there is no leader: changes are impossible, and nodes stop serving data when their leases expire (setting on-quorum-loss); %s", leaderHint(st))
 	} else if st.LastContact > silentAfter {
-		w.add(LevelDegraded, "leader-silent", "node %s has not heard from the leader %s for %s, its table may be old; check the network between their peer ports",
+		w.add(LevelDegraded, "leader-silent", "node %s has had no contact with the leader %s for %s, so its topology may be stale; check the network between their peer ports",
 			st.ID, st.LeaderID, st.LastContact.Round(time.Second))
 	}
 	w.unconfirmed(obs)
 	switch voters := len(st.Voters); {
 	case voters == 1:
-		w.add(LevelNotice, "voters-few", "there is one voter: losing its disk loses the table; join two more nodes with codis start --join")
+		w.add(LevelNotice, "voters-few", "there is only one voter: losing its disk loses the topology; for high availability, add two nodes with codis start --join")
 	case voters == 2:
-		w.add(LevelNotice, "voters-few", "there are 2 voters: when either stops, nothing can be changed; join a third node with codis start --join")
+		w.add(LevelNotice, "voters-few", "there are only 2 voters: if either fails, quorum is lost; add a third node with codis start --join")
 	case voters > 0 && voters%2 == 0:
-		w.add(LevelNotice, "voters-even", "the number of voters is even: %d voters survive the loss of %d, as %d do; add or remove a node", voters, (voters-1)/2, voters-1)
+		w.add(LevelNotice, "voters-even", "the number of voters is even: %d voters tolerate the loss of %d, the same as %d; add or remove a node", voters, (voters-1)/2, voters-1)
 	}
 	if len(st.Voters) < topology.MaxVoters && len(st.Nonvoters) > 0 {
-		w.add(LevelNotice, "nonvoters", "no voters yet: %s; they become voters when they have caught up", strings.Join(sorted(st.Nonvoters), ", "))
+		w.add(LevelNotice, "nonvoters", "not voting yet: %s; they become voters when they have caught up", strings.Join(sorted(st.Nonvoters), ", "))
 	}
 }
 
@@ -195,7 +195,7 @@ func (w *warner) raft(obs Observation) {
 // be missing.
 func leaderHint(st raftstore.Status) string {
 	if st.DiskError != nil {
-		return fmt.Sprintf("the disk of node %s refuses writes (%v): free some space there", st.ID, st.DiskError)
+		return fmt.Sprintf("node %s cannot write to its disk (%v): free some space", st.ID, st.DiskError)
 	}
 	if len(st.Voters) == 0 {
 		return "start the other nodes"
@@ -204,7 +204,7 @@ func leaderHint(st raftstore.Status) string {
 	for _, l := range st.Laggards {
 		missing += "; " + laggard(l)
 	}
-	return fmt.Sprintf("a majority (%d of %d) of the voters %s must run and reach each other's peer ports%s; when they are gone for good, see codis recover --help",
+	return fmt.Sprintf("a majority (%d of %d) of the voters %s must be running and reach each other's peer ports%s; if they are permanently lost, see codis recover --help",
 		len(st.Voters)/2+1, len(st.Voters), strings.Join(sorted(st.Voters), ", "), missing)
 }
 
@@ -231,9 +231,9 @@ func (w *warner) nodes(obs Observation) {
 				why = because(l.Why)
 			}
 		}
-		hint := "start it again"
+		hint := "restart it"
 		if strings.Contains(why, "secret") {
-			hint = "it runs, but with another secret: start it with the one of the others"
+			hint = "it is running with a different secret: restart it with the cluster's secret"
 		}
 		if strings.Contains(why, "disk write") {
 			hint = "check its disk"
@@ -242,9 +242,9 @@ func (w *warner) nodes(obs Observation) {
 			hint = "if it has lost its directory, start it with an empty one, --join and --bootstrap-expect"
 		}
 		if slices.Contains(obs.Status.Voters, id) && spare(obs.Status) == 0 {
-			hint = "if another voter stops, there is no majority any more; " + hint
+			hint = "one more voter failure would lose quorum; " + hint
 		}
-		w.add(LevelDegraded, "node-unreachable", "node %s (%s) does not answer the leader%s; %s, or CODIS.NODE REMOVE %s when it is gone for good",
+		w.add(LevelDegraded, "node-unreachable", "node %s (%s) is unreachable from the leader%s; %s, or run CODIS.NODE REMOVE %s if it is permanently lost",
 			id, obs.State.Nodes[id].Addr, why, hint, id)
 	}
 	versions := map[string]bool{}
@@ -319,9 +319,9 @@ func (w *warner) unconfirmed(obs Observation) {
 			who = append(who, laggard(l))
 		}
 		if len(who) == 0 {
-			who = append(who, "look at the logs and disks of the voters")
+			who = append(who, "check the voters' logs and disks")
 		}
-		w.add(LevelDegraded, "unconfirmed", "node %s leads, but what it writes has not been stored by a majority (%d of %d) of the voters for %s, so nothing can be changed and leases end; %s",
+		w.add(LevelDegraded, "unconfirmed", "leader %s has been unable to commit to a majority (%d of %d) of the voters for %s, so changes fail and leases expire; %s",
 			st.ID, len(st.Voters)/2+1, len(st.Voters), st.Unconfirmed.Round(time.Second), strings.Join(who, "; "))
 	}
 	if st.LeaderID != st.ID {
@@ -350,13 +350,13 @@ func reportsDisk(obs Observation, id string) bool {
 func laggard(l raftstore.Laggard) string {
 	switch {
 	case l.Silent && l.Why != "":
-		return "node " + l.ID + " does not answer (" + l.Why + ")"
+		return "node " + l.ID + " is unreachable (" + l.Why + ")"
 	case l.Silent:
-		return "node " + l.ID + " does not answer"
+		return "node " + l.ID + " is unreachable"
 	case l.Why != "":
-		return "node " + l.ID + " does not store it, since its disk refuses writes (" + l.Why + ")"
+		return "node " + l.ID + " cannot write to its disk (" + l.Why + ")"
 	default:
-		return "node " + l.ID + " does not store it, see its log"
+		return "node " + l.ID + " is not storing log entries, see its log"
 	}
 }
 
@@ -365,12 +365,12 @@ func laggard(l raftstore.Laggard) string {
 func (w *warner) leases(obs Observation) {
 	loss := obs.State.Settings.Text("on-quorum-loss")
 	if obs.Status.Joined && !obs.Status.Removed && obs.Status.LeaseLeft <= 0 {
-		does, level := "refuses every command for a key", LevelCritical
+		does, level := "rejects all data commands", LevelCritical
 		switch loss {
 		case "reads":
-			does = "answers reads only, which may be old"
+			does = "serves only reads, which may be stale"
 		case "serve":
-			does, level = "goes on by a table that may be old", LevelDegraded
+			does, level = "keeps serving with a possibly stale topology", LevelDegraded
 		}
 		w.add(level, "no-lease", "node %s has no lease, so it %s (on-quorum-loss %s); it gets one when %s", obs.Status.ID, does, loss, leaseNeeds(obs.Status))
 	}
@@ -390,16 +390,16 @@ func (w *warner) leases(obs Observation) {
 			continue
 		case n.Age <= limit:
 			if !away && n.Acked > 0 && changesSince(obs.State, n.Acked) > maxBehind {
-				w.add(LevelDegraded, "node-behind", "node %s (%s) renews its lease but works by the table of epoch %d, which is now %d; look at its log and its disk",
+				w.add(LevelDegraded, "node-behind", "node %s (%s) renews its lease but uses topology epoch %d instead of %d; check its log and disk",
 					id, obs.State.Nodes[id].Addr, n.Acked, obs.State.Epoch)
 			}
 			continue
 		}
-		then := "slots that are about to move wait until its lease has run out"
+		then := "migrations wait until its lease expires"
 		if loss == "serve" {
-			then = "it may serve on (on-quorum-loss serve), so that no slot can move"
+			then = "it may still be serving (on-quorum-loss serve), which blocks all migrations"
 		}
-		w.add(LevelDegraded, "node-silent", "node %s (%s) has not renewed its lease for %s; %s; start it again, or CODIS.NODE REMOVE %s when it is gone for good",
+		w.add(LevelDegraded, "node-silent", "node %s (%s) has not renewed its lease for %s; %s; restart it, or run CODIS.NODE REMOVE %s if it is permanently lost",
 			id, obs.State.Nodes[id].Addr, n.Age.Round(time.Second), then, id)
 	}
 }
@@ -410,9 +410,9 @@ func leaseNeeds(st raftstore.Status) string {
 		return "it can write its Raft log again"
 	}
 	if st.LeaderID == st.ID {
-		return "a majority of the voters stores what it writes as the leader"
+		return "a majority of the voters stores its log entries"
 	}
-	return "it reaches a leader that a majority of the voters follows"
+	return "it reaches a leader that has a quorum"
 }
 
 // maxBehind is how many changes a node may be behind before there is a warning. There are
@@ -441,15 +441,15 @@ func (w *warner) jobs(obs Observation) {
 		}
 		left := j.Progress.SlotsTotal - j.Progress.SlotsDone
 		if j.State == topology.JobPaused {
-			w.add(LevelNotice, "job-paused", "job %d is paused, %d slots are left to move%s; CODIS.JOB %d RESUME goes on, CODIS.JOB %d CANCEL ends it",
+			w.add(LevelNotice, "job-paused", "job %d is paused with %d slots left%s; run CODIS.JOB %d RESUME or CODIS.JOB %d CANCEL",
 				id, left, because(j.Reason), id, id)
 		} else if j.Reason != "" {
 			w.add(LevelNotice, "job-reason", "job %d (%s, %d slots left): %s", id, j.State, left, j.Reason)
 		}
 		for _, b := range j.Batches {
 			if b.Phase == topology.BatchHolding && obs.Held[b.Epoch] > deadline {
-				w.add(LevelCritical, "slots-held", "slots %s have been on hold for %s, so that requests for them get -TRYAGAIN (job %d); "+
-					"CODIS.NODES shows which node has not acknowledged epoch %d, CODIS.JOB %d CANCEL lets go of them",
+				w.add(LevelCritical, "slots-held", "slots %s have been paused for %s, so their requests get -TRYAGAIN (job %d); "+
+					"CODIS.NODES shows which node has not acknowledged epoch %d, CODIS.JOB %d CANCEL unpauses them",
 					spans(b.Slots()), obs.Held[b.Epoch].Round(time.Second), id, b.Epoch, id)
 			}
 		}

@@ -23,11 +23,11 @@ func (w *warner) slots(s *topology.State) {
 	switch {
 	case len(free) == 0:
 	case len(s.Groups) == 0:
-		w.add(LevelDown, "slots-unassigned", "there are no groups, so no key is served; add one with CODIS.GROUP ADD gid master [replica ...], then CODIS.ASSIGN AUTO")
+		w.add(LevelDown, "slots-unassigned", "there are no groups, so all keys are unavailable; add one with CODIS.GROUP ADD gid master [replica ...], then CODIS.ASSIGN AUTO")
 	case len(free) == topology.SlotCount:
-		w.add(LevelDown, "slots-unassigned", "no slot is assigned, so no key is served; %s", hint)
+		w.add(LevelDown, "slots-unassigned", "no slot is assigned, so all keys are unavailable; %s", hint)
 	default:
-		w.add(LevelCritical, "slots-unassigned", "%d of %d slots are unassigned (%s), their keys are refused; %s", len(free), topology.SlotCount, spans(free), hint)
+		w.add(LevelCritical, "slots-unassigned", "%d of %d slots are unassigned (%s), so their keys are unavailable; %s", len(free), topology.SlotCount, spans(free), hint)
 	}
 }
 
@@ -45,7 +45,7 @@ func (w *warner) groups(obs Observation) {
 			serving++
 		}
 		if len(g.Servers) < 2 {
-			w.add(LevelNotice, "no-replica", "group %d has no replica: its data is lost with %s; add one with CODIS.GROUP ATTACH %d host:port", id, g.Master, id)
+			w.add(LevelNotice, "no-replica", "group %d has no replica: losing %s loses its data; add one with CODIS.GROUP ATTACH %d host:port", id, g.Master, id)
 		}
 		if r := g.Rollback; r != nil {
 			w.add(LevelCritical, "data-rollback", "group %d was rolled back by a restart at %s (%s); recent writes may be lost; check the data or restore a backup, then clear this alert with CODIS.GROUP ACK %d",
@@ -58,7 +58,7 @@ func (w *warner) groups(obs Observation) {
 		}
 	}
 	if serving > 0 && mastersDown == serving {
-		w.add(LevelDown, "masters-down", "no master of a group with slots can be used, so no key is served; check the redis-servers and the network to them")
+		w.add(LevelDown, "masters-down", "no group with slots has a usable master, so all keys are unavailable; check the Redis servers and the network")
 	}
 }
 
@@ -99,11 +99,11 @@ func (w *warner) server(obs Observation, g topology.Group, addr string, slots in
 	case h.State != probe.StateUp:
 		w.add(LevelDegraded, "server-"+h.State.String(), "the replica of group %d, %s, is %s%s; %s", g.ID, addr, h.State, errorOf(h), replicaHint(obs, g, addr))
 	case master && h.Role == redis.RoleReplica:
-		w.add(level, "master-role", "group %d has %s as its master, but that server says it is a replica, so writes fail; it is put back unless its data is not the group's any more: find out who changed it", g.ID, addr)
+		w.add(level, "master-role", "the master of group %d, %s, reports that it is a replica, so writes fail; its role is restored automatically if it still has the group's data: find out who changed it", g.ID, addr)
 	case !master && h.Role == redis.RoleMaster && obs.Servers[g.Master].State != probe.StateUp:
 		// It is made a replica again once there is a master to follow.
 	case !master && h.Role == redis.RoleMaster:
-		w.add(LevelDegraded, "replica-role", "group %d has %s as a replica, but that server says it is a master; it is made a replica again within seconds; unless it is the old master of a failover, find out who changed it", g.ID, addr)
+		w.add(LevelDegraded, "replica-role", "the replica of group %d, %s, reports that it is a master; its role is restored automatically within seconds; unless it was the master before a failover, find out who changed it", g.ID, addr)
 	case !master && !h.LinkUp && obs.Servers[g.Master].State == probe.StateUp:
 		w.add(LevelDegraded, "replica-link", "the replica %s of group %d is not connected to its master; check its log", addr, g.ID)
 	}
@@ -112,7 +112,7 @@ func (w *warner) server(obs Observation, g topology.Group, addr string, slots in
 			"give it its master's version and modules, then restart it or run CONFIG RESETSTAT on it to start a full resynchronization", addr, g.ID)
 	}
 	if master && h.Durable == redis.DurableNo {
-		w.add(LevelNotice, "no-persistence", "the master of group %d, %s, writes nothing to its disk: started again after a crash it is empty; set appendonly yes, or see that nothing starts it by itself", g.ID, addr)
+		w.add(LevelNotice, "no-persistence", "the master of group %d, %s, has persistence disabled and would restart empty after a crash; set appendonly yes, or disable automatic restarts", g.ID, addr)
 	}
 	return false
 }
@@ -144,48 +144,48 @@ func notServed(slots int) string {
 	if slots == 0 {
 		return ""
 	}
-	return fmt.Sprintf("the keys of its %d slots are not served; ", slots)
+	return fmt.Sprintf("its %d slots are unavailable; ", slots)
 }
 
 // masterHint says what the cluster does by itself when a master can't be used, and what a
 // person can do.
 func masterHint(obs Observation, g topology.Group, state probe.State) string {
 	if g.Promotion != nil {
-		return fmt.Sprintf("%s is being made the master", g.Promotion.To)
+		return fmt.Sprintf("%s is being promoted", g.Promotion.To)
 	}
 	switch state {
 	case probe.StateLoading:
-		return "wait until it has read its data"
+		return "wait until it has loaded its data"
 	case probe.StateHung:
-		return fmt.Sprintf("it has a long command to finish, or hangs: after %s a replica takes over, if one can (setting busy-after)", obs.State.Settings.Duration("busy-after"))
+		return fmt.Sprintf("it is running a slow command or is hung: after %s the group fails over, if possible (setting busy-after)", obs.State.Settings.Duration("busy-after"))
 	case probe.StateBusy:
 		if addr := bestReplica(obs, g); addr != "" {
 			return fmt.Sprintf("a script blocks it, and cannot be killed once it has written; if it does not finish, fail over with CODIS.GROUP PROMOTE %d %s FORCE", g.ID, addr)
 		}
 		return "a script blocks it, and no replica can take over; wait, or run SCRIPT KILL or FUNCTION KILL on it, or SHUTDOWN NOSAVE if the script has written"
 	case probe.StateDenied:
-		return fmt.Sprintf("it lives, so no replica takes over; CODIS.GROUP AUTH %d [user] password tells the nodes how to log in", g.ID)
+		return fmt.Sprintf("it is running, so there is no automatic failover; set its credentials with CODIS.GROUP AUTH %d [user] password", g.ID)
 	}
 	prospect, known := obs.Prospects[g.ID]
 	switch {
 	case !known:
-		return fmt.Sprintf("start that redis-server again, or CODIS.GROUP PROMOTE %d addr FORCE", g.ID)
+		return fmt.Sprintf("restart the server, or run CODIS.GROUP PROMOTE %d addr FORCE", g.ID)
 	case prospect.Possible:
-		return fmt.Sprintf("a replica takes over by itself when most voters find it down (%s); nothing needs to be done", prospect.Why)
+		return fmt.Sprintf("automatic failover starts when a majority of the voters finds it down (%s); no action is needed", prospect.Why)
 	case prospect.Candidate != "":
-		return fmt.Sprintf("%s would take over, but %s; CODIS.GROUP PROMOTE %d %s FORCE does it now", prospect.Candidate, prospect.Why, g.ID, prospect.Candidate)
+		return fmt.Sprintf("%s is the failover candidate, but %s; CODIS.GROUP PROMOTE %d %s FORCE promotes it now", prospect.Candidate, prospect.Why, g.ID, prospect.Candidate)
 	}
 	live := slices.DeleteFunc(slices.Clone(g.Servers), func(srv topology.Server) bool {
 		return srv.Addr == g.Master || obs.Servers[srv.Addr].State != probe.StateUp
 	})
-	text := fmt.Sprintf("no replica takes over: %s; start that redis-server again, or ", prospect.Why)
+	text := fmt.Sprintf("automatic failover is not possible: %s; restart the server, or ", prospect.Why)
 	switch len(live) {
 	case 0:
-		return text + fmt.Sprintf("CODIS.GROUP REPLACE %d addr FORCE puts an empty or restored one in its place", g.ID)
+		return text + fmt.Sprintf("replace it with an empty or restored one: CODIS.GROUP REPLACE %d addr FORCE", g.ID)
 	case 1:
-		return text + fmt.Sprintf("CODIS.GROUP PROMOTE %d %s FORCE goes on with what that replica has", g.ID, live[0].Addr)
+		return text + fmt.Sprintf("continue with only the replica's data: CODIS.GROUP PROMOTE %d %s FORCE", g.ID, live[0].Addr)
 	}
-	return text + fmt.Sprintf("CODIS.GROUP PROMOTE %d addr FORCE goes on with what one of the replicas has", g.ID)
+	return text + fmt.Sprintf("continue with only one replica's data: CODIS.GROUP PROMOTE %d addr FORCE", g.ID)
 }
 
 // bestReplica returns the replica to suggest in place of a master that is alive but unusable; empty if there is none.
@@ -209,22 +209,22 @@ func uncovered(obs Observation, g topology.Group) string {
 			return "" // another replica lives, or the master does not
 		}
 	}
-	return fmt.Sprintf("if %s fails now, nothing takes over; ", g.Master)
+	return fmt.Sprintf("if %s fails now, no failover is possible; ", g.Master)
 }
 
 // replicaHint says what to do about a replica that can't be used.
 func replicaHint(obs Observation, g topology.Group, addr string) string {
 	switch h := obs.Servers[addr]; {
 	case h.State == probe.StateSyncing && h.Syncing:
-		return fmt.Sprintf("it copies the data of its master (%s), and takes over for nobody before it has all of it", copied(h.Replication))
+		return fmt.Sprintf("it cannot be promoted until its full sync completes (%s)", copied(h.Replication))
 	case h.State == probe.StateSyncing, h.State == probe.StateLoading:
-		return "it takes over for nobody before it has all of its data"
+		return "it cannot be promoted until it has loaded all data"
 	case h.State == probe.StateBusy:
-		return "a script blocks it: wait, or SCRIPT KILL or FUNCTION KILL there"
+		return "a script blocks it: wait, or run SCRIPT KILL or FUNCTION KILL on it"
 	case h.State == probe.StateDenied:
-		return fmt.Sprintf("CODIS.GROUP AUTH %d [user] password tells the nodes how to log in", g.ID)
+		return fmt.Sprintf("set its credentials with CODIS.GROUP AUTH %d [user] password", g.ID)
 	}
-	return fmt.Sprintf("%sstart that redis-server again, or CODIS.GROUP DETACH %d %s when it is gone for good", uncovered(obs, g), g.ID, addr)
+	return fmt.Sprintf("%srestart the server, or run CODIS.GROUP DETACH %d %s if it is permanently lost", uncovered(obs, g), g.ID, addr)
 }
 
 // because puts a reason in brackets, when there is one.

@@ -194,7 +194,7 @@ func (a *Addr) set(word string) error {
 func (c *Count) set(word string) error {
 	n, err := strconv.Atoi(word)
 	if err != nil || n < 1 {
-		return badArg("%s is not a number above 0", quote(word))
+		return badArg("%s is not a positive integer", quote(word))
 	}
 	*c = Count(n)
 	return nil
@@ -231,7 +231,7 @@ func (s *Seconds) set(word string) error {
 // checkRange refuses a range of slots whose end comes first.
 func checkRange(start, end SlotID) error {
 	if start > end {
-		return badArg("the range %d to %d is reversed, the first slot comes first", start, end)
+		return badArg("the range %d to %d is reversed: give the lower slot first", start, end)
 	}
 	return nil
 }

@@ -1,46 +1,46 @@
-# Alert rules for Prometheus. One scrape job is taken for one cluster: give each
-# cluster a job of its own, with all its nodes as targets (their --http-addr).
-#   critical: clients get errors, or are about to; wake somebody up
-#   warning:  something that was set up is gone, or will be; look at it today
-#   info:     something happened that somebody should know of
-# The annotation runbook says what to do. "codis" is the command line; any node
-# answers it.
+# Prometheus alert rules. Use one scrape job per cluster, with the --http-addr of
+# every node as its targets.
+#   critical: clients are getting errors, or soon will; page the on-call engineer
+#   warning: redundancy or capacity is reduced; investigate today
+#   info: a notable event
+# The runbook annotation says what to do. Its "codis" commands work against
+# any node.
 groups:
   - name: codis-nodes
     rules:
       - alert: CodisClusterDown
-        # All other rules are about series that vanish with the last node. This one remembers
-        # who was there within the last days, long enough for a weekend.
+        # The other rules use series that disappear with the last node. This one looks
+        # back three days, to cover a weekend.
         expr: count by (job) (last_over_time(codis_build_info[3d])) unless on (job) count by (job) (codis_build_info)
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "no node of cluster {{ $labels.job }} answers"
-          description: All nodes are down, or Prometheus can't reach their HTTP ports. {{ $value }} were there within the last three days.
+          summary: "All nodes of cluster {{ $labels.job }} are unreachable"
+          description: All nodes are down, or Prometheus cannot reach their HTTP ports. {{ $value }} nodes were seen in the last three days.
           runbook: >-
-            Try a node from another machine ("codis info --addr NODE"). If it answers, look at the network and the targets of the scrape job.
-            Else start the nodes with the directories that they had; a majority of the voters is enough. If their disks are lost, see "codis docs operating".
-            A cluster that was taken down for good is silenced for three days.
+            Run "codis info --addr NODE" from another machine. If it works, check the network and the scrape targets.
+            Otherwise restart at least a majority of the voters with their data directories. If their disks are lost, see "codis recover --help".
+            For a decommissioned cluster, silence this alert for three days.
       - alert: CodisNodeWithoutLease
         expr: codis_lease_seconds == 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has no lease and serves nobody"
-          description: The node can't reach a leader that has a majority of the voters behind it, or can't write its Raft log. Its clients get -CLUSTERDOWN.
+          summary: "{{ $labels.instance }} has no lease and cannot serve requests"
+          description: The node cannot reach a leader with a quorum, or cannot write its Raft log. Its clients get -CLUSTERDOWN.
           runbook: >-
-            "codis nodes" at another node: if all are without a lease, see CodisNoLeader. If it is this one only, check its /readyz and its disk, then look at
-            its network to the peer ports of the others and at its clock, then at its log. Clients should use another node meanwhile.
+            Run "codis nodes" on another node. If no node has a lease, see CodisNoLeader. Otherwise check this node's /readyz, disk,
+            connectivity to the peer ports, clock and log. Meanwhile, send its clients to another node.
       - alert: CodisNoLeader
         expr: sum by (job) (codis_raft_is_leader) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "cluster {{ $labels.job }} has no leader"
-          description: No table change, no move and no failover is possible, and leases run out within seconds.
+          summary: "Cluster {{ $labels.job }} has no leader"
+          description: Topology changes, migrations and failovers are impossible, and leases expire within seconds.
           runbook: >-
-            A majority of the voters has to run and reach each other. Start the nodes that are down ("codis nodes" names them and the voters).
-            If a majority of the voters is gone for good, "codis docs operating" tells how to go on.
+            A majority of the voters must be running and connected. Start the nodes that "codis nodes" shows as down.
+            If quorum is permanently lost, see "codis recover --help".
       - alert: CodisNodeUnprotected
         expr: max by (job) (codis_raft_unprotected_nodes) > 0
         for: 1m
@@ -54,48 +54,48 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} of cluster {{ $labels.job }} can't be scraped"
-          description: The node is down, or its HTTP port can't be reached from here.
-          runbook: Start it again with the same --dir. A machine that will not come back is taken out with "codis node remove ID", so that it counts for no majority.
+          summary: "{{ $labels.instance }} of cluster {{ $labels.job }} cannot be scraped"
+          description: The node is down, or Prometheus cannot reach its HTTP port.
+          runbook: Restart it with the same --dir. If the machine is permanently lost, run "codis node remove ID" so that it no longer counts toward quorum.
       - alert: CodisNodeNotReady
         expr: codis_ready == 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} runs and is not ready"
-          description: /readyz of the node says why. Load balancers send it no clients.
-          runbook: "curl http://NODE/readyz, then do what it says. After a start it takes a few seconds, until the node has a lease and the table."
+          summary: "{{ $labels.instance }} is running but not ready"
+          description: Load balancers send it no clients. Its /readyz endpoint gives the reason.
+          runbook: Run curl http://NODE/readyz and follow its advice. A starting node needs a few seconds to get a lease and the topology.
       - alert: CodisNodeMissing
         expr: max by (job) (codis_raft_nodes) - count by (job) (codis_build_info) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} nodes of cluster {{ $labels.job }} are in its table and not among the targets that answer"
-          description: Nodes are down, or Prometheus has not been told of them.
-          runbook: Compare "codis nodes" with the targets of the scrape job. Start what is down, add what is missing, remove what is gone for good ("codis node remove ID").
+          summary: "{{ $value }} members of cluster {{ $labels.job }} are not being scraped"
+          description: The nodes are down or missing from the Prometheus configuration.
+          runbook: Compare "codis nodes" with the scrape targets. Start stopped nodes, add missing targets, and remove lost nodes with "codis node remove ID".
       - alert: CodisFewVoters
         expr: max by (job) (codis_raft_voters) < 3
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "cluster {{ $labels.job }} has {{ $value }} voters"
-          description: With fewer than three voters no voter may fail without stopping the cluster.
-          runbook: Start more nodes with --join. They become voters by themselves once they have caught up.
+          summary: "Cluster {{ $labels.job }} has {{ $value }} voters"
+          description: With fewer than three voters, any voter failure stops the cluster.
+          runbook: Start more nodes with --join. They become voters automatically once they have caught up.
       - alert: CodisTableBehind
         expr: max by (job) (codis_table_epoch) - on (job) group_right () codis_table_epoch > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} works by an old table"
-          description: It is {{ $value }} entries behind. Moves and failovers wait for it, or for its lease to end.
-          runbook: Look at its CPU, its disk and its link to the leader. A restart makes it catch up from a snapshot.
+          summary: "{{ $labels.instance }} has a stale topology"
+          description: It is {{ $value }} entries behind. Migrations and failovers wait until it catches up or its lease expires.
+          runbook: Check its CPU, disk and connection to the leader. After a restart it catches up from a snapshot.
       - alert: CodisFailed
         expr: codis_raft_failed == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has stopped taking part in its cluster"
-          description: It met an entry that its version does not know, was removed, or can't write its disk.
-          runbook: Its log says which. Start it with the version that the others run, or free its disk, or delete --dir and join anew.
+          summary: "{{ $labels.instance }} has stopped participating in Raft"
+          description: It received a log entry that its version does not support, was removed, or cannot write to its disk.
+          runbook: Check its log for the cause. Upgrade it to match the other nodes, free disk space, or delete --dir and rejoin.
 
   - name: codis-groups
     rules:
@@ -104,57 +104,57 @@ groups:
         for: 10s
         labels: {severity: critical}
         annotations:
-          summary: "group {{ $labels.group }} of cluster {{ $labels.job }} has no master"
-          description: No node gets answers from the group's master. Its slots are not served until a replica is promoted or the master is back.
+          summary: "Group {{ $labels.group }} of cluster {{ $labels.job }} has no master"
+          description: No node can reach the group's master. Its slots are unavailable until a replica is promoted or the master recovers.
           runbook: >-
-            "codis groups" shows the servers and why no failover takes place. Start the redis-server again if its data is there; else promote a
-            replica ("codis group promote GID ADDR"; --force says what is lost).
+            "codis groups" shows the servers and what blocks automatic failover. Restart the server if its data is intact. Otherwise promote a
+            replica with "codis group promote GID ADDR"; --force accepts and reports data loss.
       - alert: CodisFailoverNotPossible
         expr: max by (job, group) (codis_group_failover_possible) == 0 and max by (job, group) (codis_group_slots) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "no failover is possible in group {{ $labels.group }} of cluster {{ $labels.job }}"
-          description: If its master dies, its slots are not served until somebody acts.
-          runbook: '"codis groups" says why below its table. Mostly a replica is missing: start it, or add one with "codis group attach GID ADDR".'
+          summary: "Automatic failover is not possible in group {{ $labels.group }} of cluster {{ $labels.job }}"
+          description: If its master fails, its slots are unavailable until an operator intervenes.
+          runbook: '"codis groups" gives the reason. Usually a replica is missing: start it, or add one with "codis group attach GID ADDR".'
       - alert: CodisFailover
         expr: time() - max by (job, group) (codis_group_last_failover_timestamp_seconds) < 900
         labels: {severity: info}
         annotations:
-          summary: "group {{ $labels.group }} of cluster {{ $labels.job }} has failed over"
-          description: A replica took its master's place. The old master becomes a replica when it is back.
-          runbook: '"codis history" says why, and how many writes were lost, once the old master is back. Find out why the old master died.'
+          summary: "Group {{ $labels.group }} of cluster {{ $labels.job }} has failed over"
+          description: A replica was promoted. The old master becomes a replica when it returns.
+          runbook: '"codis history" shows the cause and, once the old master returns, the number of lost writes. Investigate why it failed.'
       - alert: CodisTurnStuck
         expr: max by (job, group) (codis_group_turn_seconds) > 30
         labels: {severity: critical}
         annotations:
-          summary: "the change of group {{ $labels.group }}'s master takes {{ $value }} s"
-          description: The group's slots are on hold meanwhile, requests to them wait and then get -TRYAGAIN.
-          runbook: '"codis groups" and "codis info" say what it waits for: mostly a node that is silent (its lease has to run out), or servers that do not answer.'
+          summary: "The failover or switchover of group {{ $labels.group }} has been running for {{ $value }} s"
+          description: The group's slots are paused. Requests wait and then get -TRYAGAIN.
+          runbook: '"codis groups" and "codis info" show what blocks it: usually unreachable servers, or an unreachable node whose lease must expire.'
       - alert: CodisReplicaLag
         expr: max by (job, group, server) (codis_server_lag_bytes) > 10e6
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "replica {{ $labels.server }} is {{ $value | humanize1024 }}B behind its master"
-          description: A failover to it would lose these writes. Nodes send it no reads beyond replica-max-lag.
-          runbook: Look at the replica's CPU and disk, at the network between the two, and at the master's write rate.
+          summary: "Replica {{ $labels.server }} is {{ $value | humanize1024 }}B behind its master"
+          description: A failover to it would lose these writes. It serves no reads while its lag exceeds replica-max-lag.
+          runbook: Check the replica's CPU and disk, its connection to the master, and the master's write rate.
       - alert: CodisReplicaLinkDown
         expr: max by (job, group, server) (codis_server_link_up) == 0 and max by (job, group, server) (codis_server_master) == 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "replica {{ $labels.server }} is not connected to its master"
-          description: It is down, or copies the whole data set, or its master refuses it.
-          runbook: '"codis groups" shows its state; the redis-server''s own log says why (masterauth, client-output-buffer-limit replica).'
+          summary: "Replica {{ $labels.server }} is not connected to its master"
+          description: It is down, is running a full sync, or is rejected by its master.
+          runbook: '"codis groups" shows its state. Check the Redis log for the cause (masterauth, client-output-buffer-limit replica).'
       - alert: CodisServerRoleWrong
         expr: max by (job, group, server) (codis_server_role_wrong) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.server }} has another role than the table of cluster {{ $labels.job }} says"
-          description: Somebody has sent it REPLICAOF, or it came back from the dead with its old role.
-          runbook: '"codis groups" shows both. "codis history" says whether the cluster puts it back by itself.'
+          summary: "The role of {{ $labels.server }} does not match the topology of cluster {{ $labels.job }}"
+          description: It received a manual REPLICAOF, or restarted with its old role.
+          runbook: '"codis groups" shows both roles. "codis history" shows whether the cluster corrects it automatically.'
       - alert: CodisReplicaDiverged
         expr: max by (job, group, server) (codis_server_diverged) == 1
         for: 1m
@@ -179,8 +179,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.server }} uses {{ $value | humanizePercentage }} of its maxmemory"
-          description: Then it refuses writes with -OOM, or evicts keys, as its maxmemory-policy says.
-          runbook: 'Raise its maxmemory, or move slots to other groups ("codis rebalance --by memory --dry-run"), or add a group first.'
+          description: At the limit it rejects writes with -OOM or evicts keys, depending on maxmemory-policy.
+          runbook: Raise its maxmemory, or migrate slots away ("codis rebalance --by memory --dry-run"), adding a group if necessary.
       - alert: CodisMasterWithoutPersistence
         expr: >-
           max by (job, group, server) (codis_server_persistent) == 0
@@ -188,17 +188,17 @@ groups:
         for: 10m
         labels: {severity: info}
         annotations:
-          summary: "the master of group {{ $labels.group }}, {{ $labels.server }}, writes nothing to its disk"
-          description: Started again after a crash it is empty. The cluster notices, and promotes a replica if there is one that has the data.
-          runbook: Set appendonly yes or save, or see that nothing starts it by itself (no restart policy of systemd or Kubernetes).
+          summary: "Master {{ $labels.server }} of group {{ $labels.group }} has persistence disabled"
+          description: It would restart empty after a crash. The cluster detects this and promotes a replica that has the data, if there is one.
+          runbook: Enable appendonly or save, or disable automatic restarts in systemd or Kubernetes.
       - alert: CodisUnsettledConnections
         expr: sum by (job, server) (codis_backend_unsettled_connections) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.server }} may still run requests of broken connections"
-          description: CLIENT KILL has not been answered. No slot can leave the server until it has.
-          runbook: The server hangs or the user that nodes log in with may not use CLIENT KILL. Restart the server, or grant the command.
+          summary: "{{ $labels.server }} may still execute requests from broken connections"
+          description: The server has not confirmed CLIENT KILL. Slots cannot be migrated away until it does.
+          runbook: The server is hung, or its ACL denies CLIENT KILL to the cluster's user. Restart the server, or grant the command.
 
   - name: codis-traffic
     rules:
@@ -210,8 +210,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests to cluster {{ $labels.job }} fail"
-          description: Counted are errors that clients do not make themselves, and ERR.
-          runbook: 'Row "Errors" of the board shows the codes and servers. CLUSTERDOWN: no lease or no owner; TRYAGAIN: a hold; OOM, MISCONF, READONLY: the redis-server.'
+          description: Counts server-side error codes and ERR.
+          runbook: 'The Grafana row "Errors" shows the codes and servers. CLUSTERDOWN: no lease or unassigned slot; TRYAGAIN: paused slot; OOM, MISCONF, READONLY: the Redis server.'
       - alert: CodisLatency
         expr: >-
           histogram_quantile(0.99, sum by (job, le)
@@ -219,48 +219,48 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "p99 of cluster {{ $labels.job }} is {{ $value | humanizeDuration }}"
-          description: One request in a hundred takes longer.
-          runbook: 'Row "Servers" of the board: one slow server shows there. If none is, row "Event loops". SLOWLOG GET at a node names the requests and says where their time went.'
+          summary: "The p99 latency of cluster {{ $labels.job }} is {{ $value | humanizeDuration }}"
+          description: One percent of requests take longer than this.
+          runbook: Check the Grafana row "Servers" for a slow server, then the row "Event loops". SLOWLOG GET on a node lists the requests with a latency breakdown.
       - alert: CodisEventLoopLate
         expr: histogram_quantile(0.99, sum by (job, instance, loop, le) (rate(codis_loop_delay_seconds_bucket[5m]))) > 0.05
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "event loop {{ $labels.loop }} of {{ $labels.instance }} runs {{ $value | humanizeDuration }} late"
-          description: The node has too little CPU, or one of its rounds takes long.
+          summary: "Event loop {{ $labels.loop }} of {{ $labels.instance }} runs {{ $value | humanizeDuration }} late"
+          description: The node is short of CPU, or a loop iteration is slow.
           runbook: Give the node more CPU or --loops, or spread its clients over more nodes. codis_loop_round_seconds tells the two apart.
       - alert: CodisEventLoopBusy
         expr: 7 * rate(codis_loop_round_seconds_sum[5m]) > 0.85
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "event loop {{ $labels.loop }} of {{ $labels.instance }} is busy {{ $value | humanizePercentage }} of the time"
-          description: It can't take much more traffic.
-          runbook: Raise --loops (one a core at most), or add nodes and spread the clients.
+          summary: "Event loop {{ $labels.loop }} of {{ $labels.instance }} is busy {{ $value | humanizePercentage }} of the time"
+          description: The loop is close to its maximum throughput.
+          runbook: Raise --loops (at most one per core), or add nodes and spread the clients.
       - alert: CodisClientsNearLimit
         expr: sum by (job, instance) (codis_clients) / on (job, instance) codis_maxclients > 0.9
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of maxclients"
-          description: Further clients will be turned away.
-          runbook: '"codis config set maxclients N", after a look at the file descriptor limit of the process; or more nodes.'
+          description: At the limit, new connections are rejected.
+          runbook: Check the file descriptor limit and run "codis config set maxclients N", or add nodes.
       - alert: CodisBuffersNearLimit
         expr: codis_buffer_bytes > 0.8 * codis_buffer_limit_bytes and codis_buffer_limit_bytes > 0
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} buffers {{ $value | humanize1024 }}B, near node-memory-limit"
-          description: At the limit the clients that hold the most are closed.
-          runbook: CLIENT LIST at the node shows who holds it (qbuf, omem). Slow readers and huge pipelines are the usual reason.
+          description: At the limit, the clients with the largest buffers are disconnected.
+          runbook: Run CLIENT LIST on the node and check qbuf and omem. The usual causes are slow readers and very large pipelines.
       - alert: CodisHoldRefused
         expr: sum by (job, reason) (increase(codis_hold_refused_requests_total[5m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} requests got -TRYAGAIN because their slot was on hold ({{ $labels.reason }})"
-          description: A hold took longer than hold-deadline, or more waited than hold-max-requests and hold-max-bytes allow.
-          runbook: '"codis info" names the hold and which node or server it waits for.'
+          summary: "{{ $value }} requests got -TRYAGAIN because their slot was paused ({{ $labels.reason }})"
+          description: A pause exceeded hold-deadline, or the queued requests exceeded hold-max-requests or hold-max-bytes.
+          runbook: '"codis info" shows the paused slots and the node or server that blocks them.'
 
   - name: codis-moves
     rules:
@@ -269,16 +269,16 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "a job of cluster {{ $labels.job }} does not get on"
-          description: It is tried again by itself; nothing is lost meanwhile, and its slots are served.
-          runbook: '"codis jobs" gives the reason. Cure it, or cancel the job ("codis job cancel ID").'
+          summary: "A migration job of cluster {{ $labels.job }} is making no progress"
+          description: The job retries automatically. No data is lost, and its slots stay available.
+          runbook: '"codis jobs" gives the reason. Fix it, or run "codis job ID cancel".'
       - alert: CodisSlotsUnassigned
         expr: max by (job) (codis_slots{phase="unassigned"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} slots of cluster {{ $labels.job }} have no group"
-          description: Their keys can't be read or written.
+          summary: "{{ $value }} slots of cluster {{ $labels.job }} are unassigned"
+          description: Their keys cannot be read or written.
           runbook: '"codis assign auto" spreads them over the groups.'
 
   - name: codis-raft
@@ -287,38 +287,38 @@ groups:
         expr: max by (job) (increase(codis_raft_leader_changes_total[15m])) > 5
         labels: {severity: warning}
         annotations:
-          summary: "cluster {{ $labels.job }} has changed its leader {{ $value }} times in 15 minutes"
-          description: Moves and failovers begin anew with each leader.
-          runbook: The voters' disks or network are too slow, or they have too little CPU. codis_raft_commit_seconds and the lag of the event loops tell.
+          summary: "Cluster {{ $labels.job }} has changed its leader {{ $value }} times in 15 minutes"
+          description: Each leader change restarts the migrations and failovers in progress.
+          runbook: The voters have slow disks, a slow network or too little CPU. Check codis_raft_commit_seconds and the event loop delay.
       - alert: CodisCommitSlow
         expr: histogram_quantile(0.99, sum by (job, le) (rate(codis_raft_commit_seconds_bucket[5m]))) > 0.5
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "commits of cluster {{ $labels.job }} take {{ $value | humanizeDuration }}"
-          description: Leases are renewed by commits; when they take seconds, nodes lose theirs.
-          runbook: Put --dir of the voters on a faster disk, which they share with no redis-server that saves.
+          summary: "Commits of cluster {{ $labels.job }} take {{ $value | humanizeDuration }}"
+          description: Lease renewals need Raft commits. If commits take seconds, nodes lose their leases.
+          runbook: Put each voter's --dir on a faster disk that is not used for Redis persistence.
       - alert: CodisApplyLag
         expr: codis_raft_commit_index - codis_raft_applied_index > 100
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} committed entries still to apply"
-          description: Its disk hangs, or it is replaying its log.
-          runbook: Look at the disk of --dir, and at the node's log.
+          description: Its disk is stalled, or it is replaying its log.
+          runbook: Check the disk of --dir and the node's log.
       - alert: CodisCertificateExpires
         expr: codis_certificate_expires_timestamp_seconds - time() < 14 * 86400
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "the certificate of {{ $labels.instance }} is valid for {{ $value | humanizeDuration }} more"
-          description: After that, clients that use TLS can't connect.
-          runbook: Put a new one in place of the files of --tls-cert-file and --tls-key-file. The node reads it by itself.
+          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: TLS clients cannot connect after it expires.
+          runbook: Replace the files of --tls-cert-file and --tls-key-file. The node reloads them automatically.
       - alert: CodisDiskFull
         expr: codis_raft_disk_free_bytes / codis_raft_disk_bytes < 0.1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "the disk of {{ $labels.instance }}'s --dir has {{ $value | humanizePercentage }} left"
-          description: A node that can't write its log stops taking part in the cluster.
-          runbook: Free space there. The node itself needs some 100 MB.
+          summary: "The disk of {{ $labels.instance }}'s --dir has {{ $value | humanizePercentage }} left"
+          description: A node that cannot write its Raft log stops participating in the cluster.
+          runbook: Free disk space. The node needs some 100 MB.

@@ -1,5 +1,5 @@
-# promtool test rules codis_test.yaml: each rule fires for what it is meant for, and not
-# for what stands beside it. Samples are 15 s apart.
+# promtool test rules codis_test.yaml: each rule fires for the faulty series and not
+# for a healthy one. Samples are 15 s apart.
 rule_files: [codis.yaml]
 evaluation_interval: 15s
 tests:

@@ -41,7 +41,7 @@ func (a *API) admit(r *http.Request, rt *route) error {
 		switch r.Header.Get("Sec-Fetch-Site") {
 		case "", "same-origin", "none":
 		default:
-			return problemf(http.StatusForbidden, codeForbid, "pages of other sites may change nothing here")
+			return problemf(http.StatusForbidden, codeForbid, "cross-origin changes are not allowed")
 		}
 	}
 	if *a.password.Load() == "" {
@@ -51,9 +51,9 @@ func (a *API) admit(r *http.Request, rt *route) error {
 	switch {
 	case rt.open:
 	case s == nil:
-		return problemf(http.StatusUnauthorized, codeLogin, "this needs a session").hinted("log in: POST " + Prefix + "/session")
+		return problemf(http.StatusUnauthorized, codeLogin, "authentication required").hinted("log in: POST " + Prefix + "/session")
 	case change(r) && !bearer && !s.hasCSRF(r.Header.Get(headerCSRF)):
-		return problemf(http.StatusForbidden, codeForbid, "the header %s is missing or wrong", headerCSRF).hinted("GET " + Prefix + "/session tells it")
+		return problemf(http.StatusForbidden, codeForbid, "the header %s is missing or wrong", headerCSRF).hinted("GET " + Prefix + "/session returns the token")
 	}
 	if s != nil {
 		*r = *r.WithContext(context.WithValue(r.Context(), sessionKey{}, s))
@@ -105,14 +105,14 @@ func (a *API) caller(r *http.Request) acl.Caller {
 func (a *API) admitAll(r *http.Request) error {
 	host := hostOf(r.Host)
 	if !literal(host) && !a.cfg.Ops.KnownHost(host) {
-		return problemf(http.StatusForbidden, codeForbid, "%q is not a name of this cluster", host).
-			hinted("use an address, localhost, or the name that --advertise-http-addr has; with a password any name will do")
+		return problemf(http.StatusForbidden, codeForbid, "%q is not a host name of this cluster", host).
+			hinted("use an IP address, localhost or the host of --advertise-http-addr; with a password, any name is accepted")
 	}
 	if !change(r) {
 		return nil
 	}
 	if why := notLocal(r); why != "" {
-		return problemf(http.StatusForbidden, codeForbid, "without a password changes are for this machine only, and %s", why).
+		return problemf(http.StatusForbidden, codeForbid, "without a password, only local requests can make changes, and %s", why).
 			hinted("start the nodes with a password")
 	}
 	return nil
@@ -129,15 +129,15 @@ func notLocal(r *http.Request) string {
 	case !loopback(r.RemoteAddr) || !loopback(localAddr(r)):
 		return "this request comes from " + hostOf(r.RemoteAddr)
 	case origin != "" && origin != "http://"+r.Host && origin != "https://"+r.Host:
-		return fmt.Sprintf("this request is from the page of %q", origin)
+		return fmt.Sprintf("this request has the origin %q", origin)
 	case !loopback(r.Host) && hostOf(r.Host) != "localhost":
 		return fmt.Sprintf("this request is for %q, not for a loopback address", r.Host)
 	case !r.ProtoAtLeast(1, 1):
-		return "this request came through a proxy, by its HTTP/1.0"
+		return "this request came through a proxy (it uses HTTP/1.0)"
 	}
 	for name := range r.Header {
 		if slices.Contains(forwarding, name) || strings.HasPrefix(name, "X-Forwarded-") {
-			return "this request came through a proxy, by its header " + name
+			return "this request came through a proxy: it has the header " + name
 		}
 	}
 	return ""

@@ -30,11 +30,11 @@ func (a *API) events(w http.ResponseWriter, r *http.Request) error {
 		defer func() { <-a.streams }()
 	default:
 		w.Header().Set("Retry-After", "5")
-		return problemf(http.StatusServiceUnavailable, codeTooMany, "%d clients have events already", maxStreams).hinted("close some, or ask another node")
+		return problemf(http.StatusServiceUnavailable, codeTooMany, "%d event streams are already open", maxStreams).hinted("close some, or use another node")
 	}
 	watcher, ok := a.hub.watch()
 	if !ok {
-		return problemf(http.StatusServiceUnavailable, "STOPPING", "this node is stopping").hinted("ask another node")
+		return problemf(http.StatusServiceUnavailable, "STOPPING", "this node is stopping").hinted("use another node")
 	}
 	defer a.hub.leave(watcher)
 	if r.URL.Query().Get("changes") == "true" {

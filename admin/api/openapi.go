@@ -105,12 +105,12 @@ func (d *describer) route(rt *route) {
 		about["requestBody"] = d.content(schema)
 	}
 	answer := d.content(d.named(op.Do.Answer, ""))
-	answer["description"] = "the answer"
+	answer["description"] = "Success"
 	responses := object{"default": object{"$ref": "#/components/responses/Problem"}}
 	responses[map[bool]string{true: "201", false: "200"}[rt.id == addGroup]] = answer
 	if op.Do.Answer == reflect.TypeFor[admin.Moved]() {
 		made := d.content(ref("JobMade"))
-		made["description"], made["headers"] = "the job that was made", object{"Location": object{"schema": object{"type": "string"}}}
+		made["description"], made["headers"] = "The created job", object{"Location": object{"schema": object{"type": "string"}}}
 		responses["202"] = made
 	}
 	about["responses"] = responses

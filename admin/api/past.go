@@ -94,11 +94,11 @@ func spanOf(r *http.Request) (want span, err error) {
 	case "day":
 		want.day = true
 	default:
-		return want, badRequest("range is %q, want hour or day", text)
+		return want, badRequest("range is %q, expected hour or day", text)
 	}
 	if text := query.Get("since"); text != "" {
 		if want.since, err = strconv.ParseInt(text, 10, 64); err != nil {
-			return want, badRequest("since is %q, want Unix milliseconds", text)
+			return want, badRequest("since is %q, expected Unix milliseconds", text)
 		}
 	}
 	return want, nil

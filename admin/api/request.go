@@ -34,7 +34,7 @@ func takeBody(w http.ResponseWriter, r *http.Request) error {
 	if hasBody(r) {
 		kind, _, err := mime.ParseMediaType(r.Header.Get("Content-Type"))
 		if err != nil || kind != "application/json" {
-			return problemf(http.StatusUnsupportedMediaType, codeType, "the body is %q", r.Header.Get("Content-Type")).
+			return problemf(http.StatusUnsupportedMediaType, codeType, "unsupported content type %q", r.Header.Get("Content-Type")).
 				hinted("send JSON, with the header Content-Type: application/json")
 		}
 	}
@@ -63,15 +63,15 @@ func strict(text []byte, v any) error {
 	if err := decoder.Decode(v); err != nil {
 		var kind *json.UnmarshalTypeError
 		if errors.As(err, &kind) {
-			return badRequest("%s is of the wrong kind (%s)", cmp.Or(kind.Field, "the value"), kind.Value)
+			return badRequest("%s has the wrong type (%s)", cmp.Or(kind.Field, "the value"), kind.Value)
 		}
 		if refusal := (*topology.Error)(nil); errors.As(err, &refusal) {
 			return refusal
 		}
-		return badRequest("the body: %s", strings.TrimPrefix(err.Error(), "json: ")).hinted(Prefix + "/openapi.json describes it")
+		return badRequest("request body: %s", strings.TrimPrefix(err.Error(), "json: ")).hinted(Prefix + "/openapi.json describes it")
 	}
 	if _, err := decoder.Token(); !errors.Is(err, io.EOF) {
-		return badRequest("there is something behind the JSON object")
+		return badRequest("unexpected data after the JSON object")
 	}
 	return nil
 }
@@ -82,9 +82,9 @@ func readBody(r *http.Request) ([]byte, error) {
 	var large *http.MaxBytesError
 	switch {
 	case errors.As(err, &large):
-		return nil, problemf(http.StatusRequestEntityTooLarge, codeTooLarge, "the body has more than %d bytes", maxBody)
+		return nil, problemf(http.StatusRequestEntityTooLarge, codeTooLarge, "the request body exceeds %d bytes", maxBody)
 	case err != nil:
-		return nil, badRequest("the body can't be read: %v", err)
+		return nil, badRequest("cannot read the request body: %v", err)
 	case len(bytes.TrimSpace(text)) == 0:
 		return []byte("{}"), nil
 	}
@@ -97,7 +97,7 @@ func (a *API) wordsOf(r *http.Request, rt *route) ([]string, error) {
 	texts := maps.Clone(rt.defaults)
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
-		return nil, badRequest("the query can't be read: %v", err)
+		return nil, badRequest("invalid query string: %v", err)
 	}
 	maps.Copy(texts, query)
 	for _, arg := range rt.forms[0].Args {
@@ -151,14 +151,14 @@ func set(arg admin.Arg, request reflect.Value, texts []string, field json.RawMes
 	case texts != nil && arg.Type.Kind() == reflect.Bool:
 		value, err := strconv.ParseBool(texts[0])
 		if err != nil {
-			return badRequest("%s is %q, want true or false", arg.Name, texts[0])
+			return badRequest("%s is %q, expected true or false", arg.Name, texts[0])
 		}
 		into.SetBool(value)
 	case texts != nil:
 		return arg.Read(request, texts)
 	case field != nil:
 		if err := strict(field, into.Addr().Interface()); err != nil {
-			return badRequest("field %q: %s", arg.Name, strings.TrimPrefix(problemOf(err).Detail, "the body: "))
+			return badRequest("field %q: %s", arg.Name, strings.TrimPrefix(problemOf(err).Detail, "request body: "))
 		}
 	}
 	return nil
@@ -200,7 +200,7 @@ func (rt *route) form(r *http.Request, texts url.Values, fields map[string]json.
 			return nil, badRequest("unknown field %q", name).hinted(Prefix + "/openapi.json describes it")
 		}
 	}
-	return nil, badRequest("want either %s", strings.Join(wants, ", or "))
+	return nil, badRequest("expected either %s", strings.Join(wants, ", or "))
 }
 
 // checkQuery refuses unknown parameters of a change: one that is misspelt must not be
@@ -208,7 +208,7 @@ func (rt *route) form(r *http.Request, texts url.Values, fields map[string]json.
 func checkQuery(r *http.Request, known map[string]bool) error {
 	for name := range r.URL.Query() {
 		if !known[name] && change(r) {
-			return badRequest("there is no parameter %q here", name)
+			return badRequest("unknown parameter %q", name)
 		}
 	}
 	return nil

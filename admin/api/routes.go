@@ -90,7 +90,7 @@ func (a *API) newMux(list []*route) *http.ServeMux {
 			rt, ok := by[method]
 			if !ok {
 				w.Header().Set("Allow", allow)
-				writeProblem(w, problemf(http.StatusMethodNotAllowed, codeMethod, "%s is not for %s", r.Method, r.URL.Path).hinted("allowed: "+allow))
+				writeProblem(w, problemf(http.StatusMethodNotAllowed, codeMethod, "%s is not allowed for %s", r.Method, r.URL.Path).hinted("allowed: "+allow))
 				return
 			}
 			if err := a.serve(w, r, rt); err != nil {
@@ -99,7 +99,7 @@ func (a *API) newMux(list []*route) *http.ServeMux {
 		})
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		writeProblem(w, problemf(http.StatusNotFound, codeNotFound, "there is no %s", r.URL.Path).hinted(Prefix+"/openapi.json lists what there is"))
+		writeProblem(w, problemf(http.StatusNotFound, codeNotFound, "%s not found", r.URL.Path).hinted(Prefix+"/openapi.json lists all routes"))
 	})
 	return mux
 }

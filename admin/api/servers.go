@@ -115,7 +115,7 @@ func meanOfServers(list []serverSample) serverSample {
 func (a *API) showServers(w http.ResponseWriter, r *http.Request) error {
 	group, err := strconv.Atoi(r.URL.Query().Get("group"))
 	if err != nil {
-		return badRequest("group is %q, want the number of a group", r.URL.Query().Get("group"))
+		return badRequest("group is %q, expected a group ID", r.URL.Query().Get("group"))
 	}
 	want, err := spanOf(r)
 	if err != nil {

@@ -227,7 +227,7 @@ func (a *API) login(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	if *a.password.Load() == "" {
-		return badRequest("there is no password, so there is nothing to log in to")
+		return badRequest("login is disabled because no password is set")
 	}
 	if body.User == adminUser {
 		body.User = ""
@@ -238,7 +238,7 @@ func (a *API) login(w http.ResponseWriter, r *http.Request) error {
 	token, s := a.sessions.open(body.User, body.Bearer)
 	if a.roleOf(s) < acl.RoleRead {
 		a.sessions.end(s)
-		return problemf(http.StatusForbidden, codeForbid, "user %s has no role in the cluster", body.User).hinted("an admin gives one: codis user set " + body.User + " role:read")
+		return problemf(http.StatusForbidden, codeForbid, "user %s has no role in the cluster", body.User).hinted("an admin can grant one: codis user set " + body.User + " role:read")
 	}
 	a.log.Info("logged in", "caller", r.RemoteAddr, "user", cmp.Or(body.User, adminUser), "bearer", body.Bearer)
 	v := loginView{ExpiresAt: s.expires.UnixMilli()}
@@ -256,7 +256,7 @@ func (a *API) login(w http.ResponseWriter, r *http.Request) error {
 func (a *API) checkPassword(w http.ResponseWriter, r *http.Request, given loginBody) error {
 	if !a.attempts.begin(r.RemoteAddr) {
 		w.Header().Set("Retry-After", "5")
-		return problemf(http.StatusTooManyRequests, codeTooMany, "another attempt to log in is under way").hinted("wait for its end")
+		return problemf(http.StatusTooManyRequests, codeTooMany, "another login attempt is in progress").hinted("wait for it to finish")
 	}
 	defer a.attempts.end(r.RemoteAddr)
 	if given.User == "" && password.Equal([]byte(given.Password), *a.password.Load()) {

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"codis/migrate/audit"
+	"codis/router/bytesize"
 )
 
 func (c Config) reportf(format string, args ...any) {
@@ -29,7 +29,7 @@ func (c Config) step(name string, work func(*meter) error) error {
 		}
 		amount := ""
 		if total := m.total.Load(); total > 0 {
-			amount = fmt.Sprintf(": %s of %s", audit.Size(m.done.Load()), audit.Size(total))
+			amount = fmt.Sprintf(": %s of %s", bytesize.Format(m.done.Load()), bytesize.Format(total))
 		}
 		c.reportf("%s%s (%v)", name, amount, time.Since(start).Round(time.Second))
 	}

@@ -142,7 +142,7 @@ func (s *saver) begin(ctx context.Context) error {
 		}
 	}
 	if s.table, _, err = s.export(ctx); err == nil && !bytes.Equal(before, s.table) {
-		err = fmt.Errorf("%w: the table changed while the snapshots were starting", errAgain)
+		err = fmt.Errorf("%w: the topology changed while the snapshots were starting", errAgain)
 	}
 	return err
 }
@@ -166,11 +166,11 @@ func (s *saver) checkSources(ctx context.Context) error {
 	}
 	for _, snap := range s.snapshots {
 		if addr := snap.source.Addr(); snap.source != snap.master && recorded[addr].State == "diverged" {
-			s.excluded[addr] = fmt.Errorf("%w: %s; see codis health", audit.ErrDiverged, addr)
+			s.excluded[addr] = fmt.Errorf("%w: %s; see codis info", audit.ErrDiverged, addr)
 			return fmt.Errorf("%w: %w", errAgain, s.excluded[addr])
 		}
 		if id := recorded[snap.group.Master].RunID; id != "" && id != snap.masterRunID && len(snap.group.Replicas) > 0 {
-			return fmt.Errorf("master %s of group %d has restarted and may have older data than its replicas; see codis health, and retry when the group has recovered", snap.group.Master, snap.group.ID)
+			return fmt.Errorf("master %s of group %d has restarted and may have older data than its replicas; see codis info, and retry when the group has recovered", snap.group.Master, snap.group.ID)
 		}
 	}
 	return nil

@@ -15,6 +15,7 @@ import (
 	"codis/migrate/failover"
 	"codis/migrate/rdb"
 	"codis/migrate/redis"
+	"codis/router/bytesize"
 	"codis/router/resp"
 	"codis/router/secure"
 )
@@ -154,7 +155,7 @@ func (s *server) checkFits(ctx context.Context, c *resp.Client) error {
 }
 
 func (s *server) tooSmall(now audit.Sample, need int64) error {
-	return fmt.Errorf("%w: it needs at least %s, so server %s would evict keys (%s); raise its maxmemory", audit.ErrEvicts, audit.Size(need), s.target.Addr, now.Limit())
+	return fmt.Errorf("%w: it needs at least %s, so server %s would evict keys (%s); raise its maxmemory", audit.ErrEvicts, bytesize.Format(need), s.target.Addr, now.Limit())
 }
 
 func (s *server) saveSettings(ctx context.Context, c *resp.Client) error {
@@ -229,7 +230,7 @@ func (s *server) compare(ctx context.Context) error {
 		if now.Evicts() {
 			return s.tooSmall(now, now.Used)
 		}
-		s.notef("warning: group %d: %s uses %s (%s) and rejects writes as a master until you raise the limit", s.file.Group, now.Addr, audit.Size(now.Used), now.Limit())
+		s.notef("warning: group %d: %s uses %s (%s) and rejects writes as a master until you raise the limit", s.file.Group, now.Addr, bytesize.Format(now.Used), now.Limit())
 	}
 	switch keys := now.Keyspace.Total().Keys - s.file.Reserved; {
 	case s.file.unlisted || s.file.Approximate:

@@ -177,7 +177,7 @@ func (s *snapshot) begin(ctx context.Context) error {
 		return err
 	}
 	if s.masterRunID = master.RunID; master.Role != redis.RoleMaster {
-		return fmt.Errorf("%w: the master of group %d, %s, is currently a replica; see codis health", errAgain, s.group.ID, master.Addr)
+		return fmt.Errorf("%w: the master of group %d, %s, is currently a replica; see codis info", errAgain, s.group.ID, master.Addr)
 	}
 	before, err := audit.Read(ctx, s.source)
 	for err == nil && before.Offset < master.Offset {

@@ -17,8 +17,8 @@ import (
 // redis-servers themselves.
 func backupCommands() []*ucli.Command {
 	flags := append([]ucli.Flag{
-		&ucli.StringFlag{Name: "server-user", Usage: "`USER` for AUTH at the redis-servers"},
-		&ucli.StringFlag{Name: "server-password", EnvVars: []string{"CODIS_SERVER_PASSWORD"}, Usage: "`PASSWORD` of theirs (setting backend-password); - reads it from the standard input"},
+		&ucli.StringFlag{Name: "server-user", Usage: "Authenticate to the Redis servers as `USER`"},
+		&ucli.StringFlag{Name: "server-password", EnvVars: []string{"CODIS_SERVER_PASSWORD"}, Usage: "`PASSWORD` of the Redis servers (setting backend-password); - reads standard input"},
 	}, commonFlags(scanTimeout)...)
 	command := func(name, usage, about string, do func(context.Context, backup.Config) ([]string, error)) *ucli.Command {
 		return &ucli.Command{
@@ -45,13 +45,13 @@ func backupCommands() []*ucli.Command {
 			},
 		}
 	}
-	save := command("backup", "save a point-in-time snapshot of the whole cluster to a directory, or verify one",
+	save := command("backup", "Save a point-in-time snapshot of the whole cluster to a directory, or verify one",
 		"DIR must be new or empty, and its parent must exist. It receives one RDB file per group,\n"+
 			"cluster.json, manifest.json (sizes, checksums, key counts) and, if there are users, users.json.\n"+
 			"Writes pause for a fraction of a second. This command connects to the redis-servers directly,\n"+
 			"so run it on a node's host. See codis docs backup.", backup.Save)
-	save.Flags = append([]ucli.Flag{&ucli.BoolFlag{Name: "verify", Usage: "check the existing backup in DIR offline instead of creating one"}}, flags...)
-	return []*ucli.Command{save, command("restore", "restore a backup onto empty redis-servers and a cluster without groups",
+	save.Flags = append([]ucli.Flag{&ucli.BoolFlag{Name: "verify", Usage: "Check the existing backup in DIR offline instead of creating one"}}, flags...)
+	return []*ucli.Command{save, command("restore", "Restore a backup onto empty Redis servers and a cluster without groups",
 		"Edit DIR/cluster.json if the server addresses have changed. Files and servers are checked first,\n"+
 			"and key counts are compared afterwards. A failed or interrupted restore rolls back. The servers\n"+
 			"connect to this process, so run it on a node's host. See codis docs backup.", backup.Restore)}

@@ -48,12 +48,12 @@ func Commands() []*ucli.Command {
 func newFamily(name string) *ucli.Command {
 	return &ucli.Command{Name: name, Category: "operations", HideHelpCommand: true, OnUsageError: OnUsageError, Action: func(c *ucli.Context) error {
 		if c.Args().Present() {
-			return explain(c, usagef("there is no command %q", c.Args().First()))
+			return explain(c, usagef("unknown command %q", c.Args().First()))
 		}
 		if err := ucli.ShowSubcommandHelp(c); err != nil {
 			return err
 		}
-		return explain(c, usagef("a command is missing"))
+		return explain(c, usagef("missing subcommand"))
 	}}
 }
 
@@ -123,7 +123,7 @@ func (v *verb) command() *ucli.Command {
 		description = append([]string{strings.Join(forms, "\n")}, description...)
 	}
 	if len(op.Args) == 1 && op.Args[0].Type == reflect.TypeFor[admin.Assignments]() {
-		description = append(description, "The value - of a secret is read from the standard input.", "Settings:\n"+settingsHelp())
+		description = append(description, "Pass - as the value of a secret to read it from standard input.", "Settings:\n"+settingsHelp())
 	}
 	if len(examples) > 0 {
 		description = append(description, "Examples:\n  "+strings.Join(examples, "\n  "))
@@ -204,10 +204,10 @@ func (v *verb) flags() (list []ucli.Flag) {
 		for _, a := range op.Args {
 			switch name := flagOf(a); a.Type {
 			case reflect.TypeFor[*admin.Auth]():
-				add(&ucli.StringFlag{Name: name + "-user", Usage: "`USER` for AUTH at the servers"})
-				add(&ucli.StringFlag{Name: name + "-password", Usage: "`PASSWORD` for AUTH at the servers; - reads it from the standard input"})
+				add(&ucli.StringFlag{Name: name + "-user", Usage: "Authenticate to the Redis servers as `USER`"})
+				add(&ucli.StringFlag{Name: name + "-password", Usage: "`PASSWORD` of the Redis servers; - reads standard input"})
 			case reflect.TypeFor[admin.Weights]():
-				add(&ucli.StringSliceFlag{Name: name, Usage: "`GID=W` of a group; may be repeated, or be a comma-separated list"})
+				add(&ucli.StringSliceFlag{Name: name, Usage: "Set a group's weight as `GID=W`; repeat the flag or separate pairs with commas"})
 			case reflect.TypeFor[bool]():
 				if a.Tag.Get("flag") != "" {
 					add(&ucli.BoolFlag{Name: strings.ToLower(a.Keyword), Aliases: []string{name}, Usage: inLines(a.Doc)})
@@ -223,8 +223,8 @@ func (v *verb) flags() (list []ucli.Flag) {
 	}
 	if v.watched() {
 		list = append(list,
-			&ucli.BoolFlag{Name: "watch", Usage: "show it again and again; where there is no terminal, whenever it has changed"},
-			&ucli.DurationFlag{Name: "interval", Value: time.Second, Usage: "how often --watch looks"})
+			&ucli.BoolFlag{Name: "watch", Usage: "Refresh continuously; without a terminal, print only when the output changes"},
+			&ucli.DurationFlag{Name: "interval", Value: time.Second, Usage: "Refresh interval for --watch"})
 	}
 	return list
 }
@@ -313,7 +313,7 @@ func (v *verb) args(s *session, words []string) (*admin.Operation, []string, err
 		for _, a := range form.Args {
 			own := slices.ContainsFunc(op.Args, func(b admin.Arg) bool { return b.Keyword == a.Keyword })
 			if a.Keyword != "" && !own && s.c.IsSet(flagOf(a)) {
-				return nil, nil, usagef("--%s goes with %s", flagOf(a), v.grammar(form))
+				return nil, nil, usagef("--%s applies only to %s", flagOf(a), v.grammar(form))
 			}
 		}
 	}

@@ -26,10 +26,10 @@ var shells = []string{"bash", "zsh", "fish"}
 // completionCommand prints the script that makes a shell complete codis's words.
 func completionCommand() *ucli.Command {
 	return &ucli.Command{
-		Name: "completion", Usage: "print a script that makes a shell complete the words of codis", ArgsUsage: "bash | zsh | fish",
+		Name: "completion", Usage: "Print a shell completion script", ArgsUsage: "bash | zsh | fish",
 		Description: "Examples:\n" +
 			"  bash:  source <(codis completion bash)          in ~/.bashrc\n" +
-			"  zsh:   source <(codis completion zsh)           in ~/.zshrc, behind compinit\n" +
+			"  zsh:   source <(codis completion zsh)           in ~/.zshrc, after compinit\n" +
 			"  fish:  codis completion fish | source           in ~/.config/fish/config.fish",
 		HideHelpCommand: true, OnUsageError: OnUsageError,
 		Action: func(c *ucli.Context) error {
@@ -127,7 +127,7 @@ func (p *place) flag(word string) ucli.Flag {
 func (p *place) next(word string) (list []candidate) {
 	if strings.HasPrefix(word, "-") {
 		if p.command == nil {
-			return []candidate{{"--help", "show help"}}
+			return []candidate{{"--help", "Show help"}}
 		}
 		for _, f := range p.command.Flags {
 			about := ""
@@ -140,7 +140,7 @@ func (p *place) next(word string) (list []candidate) {
 				}
 			}
 		}
-		return append(list, candidate{"--help", "show help"})
+		return append(list, candidate{"--help", "Show help"})
 	}
 	for _, c := range p.commands {
 		if !c.Hidden {

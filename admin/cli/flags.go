@@ -28,16 +28,16 @@ func commonFlags(timeout time.Duration) []ucli.Flag {
 		&ucli.StringFlag{Name: "addr", EnvVars: []string{"CODIS_ADDR"}, Value: defaultAddr,
 			Usage: "Connect to the first reachable node of this comma-separated `LIST`. If unset, use addr from the file $CODIS_CONFIG, or else try the default and then " + systemConfig},
 		&ucli.StringFlag{Name: "user", EnvVars: []string{"CODIS_USER"},
-			Usage: "`USER` of the nodes: admin, where changes take a password of their own"},
+			Usage: "Authenticate as `USER`; use admin for changes if an admin password is set"},
 		&ucli.StringFlag{Name: "password", EnvVars: []string{"CODIS_PASSWORD"},
-			Usage: "`PASSWORD` of the nodes; other users of this machine can see it, the environment they can't"},
-		&ucli.BoolFlag{Name: "tls", EnvVars: []string{"CODIS_TLS"}, Usage: "connect with TLS; this and the next four are as in redis-cli"},
-		&ucli.StringFlag{Name: "cacert", EnvVars: []string{"CODIS_TLS_CA_CERT_FILE"}, Usage: "`FILE` with the authorities of the nodes' certificates, where they are not known to the system"},
-		&ucli.StringFlag{Name: "cert", EnvVars: []string{"CODIS_TLS_CERT_FILE"}, Usage: "`FILE` with a certificate for nodes that ask for one"},
-		&ucli.StringFlag{Name: "key", EnvVars: []string{"CODIS_TLS_KEY_FILE"}, Usage: "`FILE` with its private key"},
-		&ucli.StringFlag{Name: "sni", Usage: "`NAME` in the node's certificate, where it is not the host of --addr"},
-		&ucli.DurationFlag{Name: "timeout", Value: timeout, Usage: "how long to wait for the answer"},
-		&ucli.BoolFlag{Name: "json", Usage: "print JSON for programs, as the HTTP API gives it"},
+			Usage: "Authenticate with `PASSWORD`; prefer the environment variable, since flags appear in the process list"},
+		&ucli.BoolFlag{Name: "tls", EnvVars: []string{"CODIS_TLS"}, Usage: "Connect with TLS; the TLS flags work as in redis-cli"},
+		&ucli.StringFlag{Name: "cacert", EnvVars: []string{"CODIS_TLS_CA_CERT_FILE"}, Usage: "Verify nodes with the CA certificates in `FILE` instead of the system's"},
+		&ucli.StringFlag{Name: "cert", EnvVars: []string{"CODIS_TLS_CERT_FILE"}, Usage: "Client certificate `FILE`"},
+		&ucli.StringFlag{Name: "key", EnvVars: []string{"CODIS_TLS_KEY_FILE"}, Usage: "Private key `FILE` for --cert"},
+		&ucli.StringFlag{Name: "sni", Usage: "Expect `NAME` in the node's certificate instead of the host of --addr"},
+		&ucli.DurationFlag{Name: "timeout", Value: timeout, Usage: "Maximum time to wait for the reply"},
+		&ucli.BoolFlag{Name: "json", Usage: "Print JSON in the format of the HTTP API"},
 	}
 }
 
@@ -60,7 +60,7 @@ func ParseArgs(c *ucli.Context) (words []string, help bool, err error) {
 		}
 		at := slices.IndexFunc(c.Command.Flags, func(f ucli.Flag) bool { return slices.Contains(f.Names(), name) })
 		if at < 0 {
-			return nil, false, usagef("there is no flag --%s", name)
+			return nil, false, usagef("unknown flag --%s", name)
 		}
 		if !hasValue {
 			if _, isBool := c.Command.Flags[at].(*ucli.BoolFlag); isBool {
@@ -99,7 +99,7 @@ func settingsHelp() string {
 // valuesOf describes the values that a setting takes, and its default.
 func valuesOf(d topology.Setting) string {
 	low, high := d.Bounds()
-	kind := "one word"
+	kind := "a string without spaces"
 	switch d.Kind {
 	case topology.KindText:
 		if d.Secret {
@@ -114,7 +114,7 @@ func valuesOf(d topology.Setting) string {
 	case topology.KindBytes:
 		kind = fmt.Sprintf("a size, such as 64mb, from %s to %s", low, high)
 	case topology.KindDuration:
-		kind = fmt.Sprintf("a time, such as 500ms or 1m30s, from %s to %s", brief(low), brief(high))
+		kind = fmt.Sprintf("a duration, such as 500ms or 1m30s, from %s to %s", brief(low), brief(high))
 	}
 	return kind + "; default: " + cmp.Or(d.Default, "empty")
 }

@@ -11,7 +11,7 @@ import (
 
 // healths say what the health of a cluster means for clients.
 var healths = map[string]string{
-	"ok": "all keys are served", "degraded": "all keys are served, but something needs attention", "critical": "some keys are not served, or data is at risk", "down": "no key is served",
+	"ok": "all keys are served", "degraded": "all keys are served, but something needs attention", "critical": "some keys are unavailable, or data is at risk", "down": "all keys are unavailable",
 }
 
 // printInfo answers the questions of somebody who is paged: are clients all right, what is wrong, what has just happened. On a
@@ -21,7 +21,7 @@ func (s *session) printInfo(o admin.Overview) error {
 	c := o.Counts
 	cluster := fmt.Sprintf("%d nodes, leader %s; %d groups, %d servers; %d of %d slots", c.Nodes, cmp.Or(string(o.LeaderID), "none"), c.Groups, c.Servers, c.SlotsAssigned, c.SlotsTotal)
 	if c.SlotsMoving > 0 {
-		cluster += fmt.Sprintf(", %d moving", c.SlotsMoving)
+		cluster += fmt.Sprintf(", %d migrating", c.SlotsMoving)
 	}
 	head = append(head, []string{"cluster", cluster})
 	var wrong, tail [][]string
@@ -71,7 +71,7 @@ const maxErrors = 4
 // clientRows say how clients fare.
 func clientRows(t *admin.Totals) [][]string {
 	if t == nil || t.OpsPerSecond == nil {
-		return [][]string{{"clients", "how they fare is not known"}}
+		return [][]string{{"clients", "no metrics available"}}
 	}
 	micros := func(us *float64) string {
 		if us == nil {
@@ -79,7 +79,7 @@ func clientRows(t *admin.Totals) [][]string {
 		}
 		return (time.Duration(*us) * time.Microsecond).String()
 	}
-	rows := [][]string{{"clients", fmt.Sprintf("%s requests a second, p50 %s, p99 %s; %s connected",
+	rows := [][]string{{"clients", fmt.Sprintf("%s requests per second, p50 %s, p99 %s; %s connected",
 		rounded(t.OpsPerSecond), micros(t.P50Micros), micros(t.P99Micros), rounded(t.Clients))}}
 	for n, e := range t.Errors {
 		if n == maxErrors {

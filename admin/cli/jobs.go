@@ -139,7 +139,7 @@ func (s *session) waitFor(op *admin.Operation, command []string, limited bool) e
 func (s *session) watch(op *admin.Operation) error {
 	interval := s.c.Duration("interval")
 	if interval <= 0 {
-		return usagef("--interval must be above 0")
+		return usagef("--interval must be positive")
 	}
 	view := &watchView{width: s.screen.width, terminal: s.screen.terminal && !s.json, json: s.json, last: map[uint64]string{}}
 	tick := time.NewTicker(interval)
@@ -246,9 +246,9 @@ const barWidth = 20
 // move may be done before a person has typed the next command.
 func idleLine(list []admin.Job) string {
 	if len(list) == 0 {
-		return "no job is under way\n"
+		return "no active jobs\n"
 	}
-	return "no job is under way; the last one was\n" + progressLine(list[0]) + "\n"
+	return "no active jobs; the most recent was\n" + progressLine(list[0]) + "\n"
 }
 
 // progressLine describes a job in one line.

@@ -15,11 +15,12 @@ import (
 
 	"codis/admin"
 	"codis/raftstore/topology"
+	"codis/router/bytesize"
 )
 
 // errReply returns the error for an answer whose form this version does not know.
 func errReply(what string) error {
-	return fmt.Errorf("the node's answer has an unknown form (%s); is it of another version than this program?", what)
+	return fmt.Errorf("unexpected reply format (%s); check that the node runs the same version as this program", what)
 }
 
 // printJSON writes an answer as JSON.
@@ -30,7 +31,7 @@ func (s *session) printJSON(answer []byte) error {
 		indent = func() error { return json.Compact(&text, answer) }
 	}
 	if err := indent(); err != nil {
-		return errReply("no JSON")
+		return errReply("not JSON")
 	}
 	text.WriteByte('\n')
 	_, err := text.WriteTo(s.out)
@@ -61,7 +62,7 @@ func (s *session) print(answer any, args []string) error {
 	case admin.Job:
 		return s.printRows(jobRows(a), false)
 	case admin.List[topology.Change]:
-		table := [][]string{{"EPOCH", "AT", "WHO", "WHAT"}}
+		table := [][]string{{"EPOCH", "AT", "AUTHOR", "CHANGE"}}
 		for _, c := range a {
 			table = append(table, []string{fmt.Sprint(c.Epoch), moment(c.At), c.Who, c.What})
 		}
@@ -70,10 +71,10 @@ func (s *session) print(answer any, args []string) error {
 		return s.printRequests(a)
 	case admin.List[admin.Finding]:
 		if len(a) == 0 {
-			return s.printLines("everything is in order")
+			return s.printLines("no problems found")
 		}
 		table := tableOf(reflect.ValueOf(a))
-		table[0][len(table[0])-1] = "FOUND"
+		table[0][len(table[0])-1] = "DETAILS"
 		return s.printTable(table)
 	case admin.Settings:
 		if len(a) == 0 {
@@ -175,9 +176,9 @@ func (s *session) printRows(rows [][]string, heads bool) error {
 
 // printJobMade writes the new job and the warnings of its checks.
 func (s *session) printJobMade(m *admin.JobMade) error {
-	lines := []string{"nothing needs to move"}
+	lines := []string{"no slots need to be migrated"}
 	if m.Job != nil {
-		lines[0] = fmt.Sprintf("job %d: codis jobs --watch shows how it gets on", *m.Job)
+		lines[0] = fmt.Sprintf("job %d: follow its progress with codis jobs --watch", *m.Job)
 	}
 	for _, c := range m.Warnings {
 		lines = append(lines, fmt.Sprintf("warning: %s: %s", c.Name, c.Text))
@@ -195,10 +196,10 @@ func (s *session) printMoved(m admin.Moved, by string) error {
 	for _, move := range m.Moves {
 		moves = append(moves, []string{span(move.Start, move.End), fmt.Sprint(move.Len()), fmt.Sprint(move.From), fmt.Sprint(move.To)})
 	}
-	groups := [][]string{{"GROUP", "SLOTS NOW", "THEN"}}
+	groups := [][]string{{"GROUP", "SLOTS NOW", "AFTER"}}
 	load := map[string]func(*int64) string{"keys": optional[int64], "memory": size}[by]
 	if load != nil {
-		groups[0] = append(groups[0], strings.ToUpper(by)+" NOW", "THEN")
+		groups[0] = append(groups[0], strings.ToUpper(by)+" NOW", "AFTER")
 	}
 	for _, g := range m.Groups {
 		row := []string{fmt.Sprint(g.ID), fmt.Sprint(g.SlotsNow), fmt.Sprint(g.SlotsThen)}
@@ -207,13 +208,13 @@ func (s *session) printMoved(m admin.Moved, by string) error {
 		}
 		groups = append(groups, row)
 	}
-	checks := [][]string{{"CHECK", "FROM", "TO", "RESULT", "FOUND"}}
+	checks := [][]string{{"CHECK", "FROM", "TO", "RESULT", "DETAILS"}}
 	for _, c := range m.Checks {
 		checks = append(checks, []string{c.Name, optional(c.From), optional(c.To), c.Result, c.Text})
 	}
 	err := errors.Join(s.printTable(moves), s.printLines(""), s.printTable(groups), s.printLines(""), s.printTable(checks))
 	if !m.Ready {
-		err = errors.Join(err, s.printLines("", "Nothing would move while a check fails."))
+		err = errors.Join(err, s.printLines("", "The migration cannot start while a check fails."))
 	}
 	return err
 }
@@ -222,7 +223,7 @@ func slotTable(a admin.Slots) [][]string {
 	table := [][]string{{"SLOTS", "COUNT", "PHASE", "GROUP", "MASTER", "TARGET"}}
 	for _, r := range a.Ranges {
 		if r.Down {
-			r.Phase = "not served"
+			r.Phase = "unavailable"
 		}
 		table = append(table, []string{span(r.Start, r.End), fmt.Sprint(r.End - r.Start + 1), r.Phase, optional(r.Group), optional(r.Master), optional(r.Target)})
 	}
@@ -285,7 +286,7 @@ func failovers(groups []admin.Group) (lines []string) {
 			lines = append(lines, fmt.Sprintf("group %d: failover %s", g.ID, g.Failover))
 		}
 		if g.Lost != "" {
-			lines = append(lines, fmt.Sprintf("group %d: lost by %s", g.ID, g.Lost))
+			lines = append(lines, fmt.Sprintf("group %d: data loss in %s", g.ID, g.Lost))
 		}
 	}
 	return lines
@@ -326,18 +327,12 @@ func rounded(f *float64) string {
 	return strconv.FormatFloat(*f, 'f', 0, 64)
 }
 
-// size writes a number of bytes with three digits and a unit, empty when it is not known.
+// size formats a byte count, or returns "" if it is unknown.
 func size(n *int64) string {
-	if n == nil || *n < 1024 {
-		return optional(n)
+	if n == nil {
+		return ""
 	}
-	f := float64(*n)
-	for _, unit := range "KMGTP" {
-		if f /= 1024; f < 1000 {
-			return fmt.Sprintf("%.3g%c", f, unit)
-		}
-	}
-	return fmt.Sprintf("%.0fE", f/1024)
+	return bytesize.Format(*n)
 }
 
 // moment writes Unix milliseconds for people, in UTC.

@@ -108,7 +108,7 @@ func explain(c *ucli.Context, err error) error {
 		e.Code = server.Code
 		switch server.Code {
 		case "NOAUTH":
-			e.Err = fmt.Errorf("%w Give the password with --password or CODIS_PASSWORD", err)
+			e.Err = fmt.Errorf("%w Pass the password with --password or CODIS_PASSWORD", err)
 		case "ERR", "WRONGPASS":
 			// Keep the address in the text: this may be the wrong node, or no node at all.
 		default:

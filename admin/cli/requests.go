@@ -15,7 +15,7 @@ const maxSlow = 10
 // printRequests writes what clients ask for as up to three tables.
 func (s *session) printRequests(r admin.Requests) error {
 	if len(r.Commands)+len(r.Keys)+len(r.Slow) == 0 {
-		return s.printLines("nobody has asked for anything lately")
+		return s.printLines("no recent requests")
 	}
 	rate := func(n float64) string {
 		if n > 0 && n < 10 {
@@ -24,11 +24,11 @@ func (s *session) printRequests(r admin.Requests) error {
 		return rounded(&n)
 	}
 	micros := func(n int64) string { return (time.Duration(n) * time.Microsecond).String() }
-	commands := [][]string{{"COMMAND", "A SECOND", "MEAN", "ERRORS"}}
+	commands := [][]string{{"COMMAND", "OPS/S", "MEAN", "ERRORS"}}
 	for _, c := range r.Commands {
 		commands = append(commands, []string{c.Command, rate(c.PerSecond), micros(int64(c.MeanMicros)), rate(c.ErrorsPerSecond)})
 	}
-	keys := [][]string{{"SLOT", "ABOUT A SECOND", "HOT KEY"}}
+	keys := [][]string{{"SLOT", "EST. OPS/S", "HOT KEY"}}
 	for _, k := range r.Keys {
 		keys = append(keys, []string{fmt.Sprint(k.Slot), rate(k.PerSecond), printable(k.Key)})
 	}
@@ -48,7 +48,7 @@ func (s *session) printRequests(r admin.Requests) error {
 		errs = append(errs, s.printTable(table, "REPLY", "QUEUED", "CLIENT", "BY"))
 	}
 	if c := r.Cache; c.Keys > 0 {
-		errs = append(errs, s.printLines("", fmt.Sprintf("hot-key-cache answers %s reads a second (hot keys: %d, changes a second: %s)", rate(c.ReadsPerSecond), c.Keys, rate(c.ChangesPerSecond))))
+		errs = append(errs, s.printLines("", fmt.Sprintf("hot-key-cache serves %s reads per second (hot keys: %d, changes per second: %s)", rate(c.ReadsPerSecond), c.Keys, rate(c.ChangesPerSecond))))
 	}
 	return errors.Join(errs...)
 }

@@ -52,7 +52,7 @@ func (s *session) askContext(ctx context.Context, op *admin.Operation, args ...s
 	}
 	reply, err := s.client.Do(ctx, args...)
 	if server := (*resp.ServerError)(nil); err != nil && op.Do.Change && !slices.Contains(args, "DRYRUN") && !errors.As(err, &server) {
-		err = fmt.Errorf("%w; the change may have been made: see codis history before you try again", err)
+		err = fmt.Errorf("%w; the change may have been applied: check codis history before retrying", err)
 	}
 	return reply, err
 }
@@ -61,7 +61,7 @@ func (s *session) askContext(ctx context.Context, op *admin.Operation, args ...s
 func (s *session) answer(op *admin.Operation, args []string, v any) (text []byte, err error) {
 	reply, err := s.ask(op, append([]string{"CODIS.JSON"}, args...)...)
 	if err == nil && json.Unmarshal(reply.Str, v) != nil {
-		err = errReply("no JSON")
+		err = errReply("not JSON")
 	}
 	return reply.Str, err
 }
@@ -121,9 +121,9 @@ func (s *session) dial(ctx context.Context) (*resp.Client, error) {
 		failed = append(failed, err.Error())
 	}
 	if len(failed) == 0 {
-		return nil, usagef("--addr names no node")
+		return nil, usagef("--addr is empty")
 	}
-	return nil, fmt.Errorf("no node can be reached (%s); is one running there? Name another one with --addr or CODIS_ADDR", strings.Join(failed, "; "))
+	return nil, fmt.Errorf("no node is reachable (%s); check that it is running, or set --addr or CODIS_ADDR", strings.Join(failed, "; "))
 }
 
 // dialNode connects and makes sure that the node answers, since a node that hangs still
@@ -142,7 +142,7 @@ func (s *session) dialNode(ctx context.Context, addr string) (*resp.Client, erro
 	if _, err := client.Do(ctx, "CODIS.PEER"); err != nil {
 		client.Close()
 		if server := (*resp.ServerError)(nil); errors.As(err, &server) && server.UnknownCommand() {
-			return nil, fmt.Errorf("%s does not know commands of codis: is it the address of a redis-server instead of a node's? (%v)", addr, err)
+			return nil, fmt.Errorf("%s does not support CODIS commands; it may be a Redis server instead of a Codis node (%v)", addr, err)
 		}
 		return nil, err
 	}
@@ -165,7 +165,7 @@ func (s *session) secret(word string) (string, error) {
 	}
 	line, err := bufio.NewReader(s.c.App.Reader).ReadString('\n')
 	if err != nil && (!errors.Is(err, io.EOF) || line == "") {
-		return "", fmt.Errorf("read the password from the standard input: %w", err)
+		return "", fmt.Errorf("read the password from standard input: %w", err)
 	}
 	text, err := textfile.Decode([]byte(line))
 	return strings.TrimRight(text, "\n"), err
@@ -190,7 +190,7 @@ func (s *session) readText(path string) (string, error) {
 		return "", fmt.Errorf("read %s: %w", path, err)
 	}
 	if len(text) > maxImport {
-		return "", fmt.Errorf("%s has more than %d bytes", path, maxImport)
+		return "", fmt.Errorf("%s exceeds %d bytes", path, maxImport)
 	}
 	return string(text), nil
 }
@@ -202,7 +202,7 @@ func (s *session) readText(path string) (string, error) {
 func (s *session) repeat(look func() error) error {
 	interval := s.c.Duration("interval")
 	if interval <= 0 {
-		return usagef("--interval must be above 0")
+		return usagef("--interval must be positive")
 	}
 	out, last := s.out, ""
 	defer func() { s.out = out }()

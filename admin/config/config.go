@@ -98,7 +98,7 @@ func (c Config) Validate() error {
 func (c Config) validateToken() error {
 	switch {
 	case c.Token != "" && c.Secret != "":
-		return fmt.Errorf("%w: --token and --secret are both given: a new node needs one of them", ErrInvalid)
+		return fmt.Errorf("%w: --token and --secret are mutually exclusive", ErrInvalid)
 	case c.Token != "" && len(c.Join) == 0:
 		return fmt.Errorf("%w: --token needs --join, the address of a node of the cluster", ErrInvalid)
 	}
@@ -112,7 +112,7 @@ func (c Config) validateBootstrap() error {
 	}
 	switch value := strconv.Itoa(c.BootstrapExpect); {
 	case c.BootstrapExpect < 0:
-		return invalid("bootstrap-expect", value, "want the number of initial nodes, such as 3")
+		return invalid("bootstrap-expect", value, "expected the number of initial nodes, such as 3")
 	case c.BootstrapExpect > len(nodes):
 		return invalid("bootstrap-expect", value, "--join must list the client address of each of these nodes")
 	}
@@ -122,23 +122,23 @@ func (c Config) validateBootstrap() error {
 func (c Config) validateNames() error {
 	var errs []error
 	if c.ID != "" && !idPattern.MatchString(c.ID) {
-		errs = append(errs, invalid("id", c.ID, "want up to 64 letters, digits, '.', '_' and '-', a letter or digit first"))
+		errs = append(errs, invalid("id", c.ID, "expected up to 64 letters, digits, '.', '_' and '-', starting with a letter or digit"))
 	}
 	if c.Dir == "" {
-		errs = append(errs, invalid("dir", c.Dir, "the node needs a directory of its own"))
+		errs = append(errs, invalid("dir", c.Dir, "each node needs its own data directory"))
 	}
 	if c.Loops < 0 {
-		errs = append(errs, invalid("loops", strconv.Itoa(c.Loops), "want 0 (half of the cores) or more"))
+		errs = append(errs, invalid("loops", strconv.Itoa(c.Loops), "expected 0 (half of the cores) or more"))
 	}
 	// The kernel's sockaddr_un holds 108 bytes, the last one a zero; 104 on BSDs.
 	if len(c.Unix) > 103 {
-		errs = append(errs, invalid("unix", c.Unix, "the path of a socket has at most 103 bytes"))
+		errs = append(errs, invalid("unix", c.Unix, "a socket path is limited to 103 bytes"))
 	}
 	if !slices.Contains([]string{"debug", "info", "warn", "error"}, c.LogLevel) {
-		errs = append(errs, invalid("log-level", c.LogLevel, "want debug, info, warn or error"))
+		errs = append(errs, invalid("log-level", c.LogLevel, "expected debug, info, warn or error"))
 	}
 	if !slices.Contains([]string{"text", "json"}, c.LogFormat) {
-		errs = append(errs, invalid("log-format", c.LogFormat, "want text or json"))
+		errs = append(errs, invalid("log-format", c.LogFormat, "expected text or json"))
 	}
 	return errors.Join(errs...)
 }
@@ -192,14 +192,14 @@ func (c Config) validateAddresses() error {
 			errs = append(errs, invalid(a.flag, a.addr, err.Error()))
 		case wildcard(host):
 			errs = append(errs, invalid(a.flag, a.addr, fmt.Sprintf(
-				"others can't connect to it: --%s listens on every address, say with --%s by which one the node is reached",
+				"cannot advertise a wildcard address: --%s listens on all interfaces, so set --%s to a reachable address",
 				c.bound()[i].flag, a.flag)))
 		}
 	}
 	for _, j := range c.Join {
 		host, port, err := split(j)
 		if err == nil && (host == "" || port == 0) {
-			err = errors.New("want the client address of a node, as host:port")
+			err = errors.New("expected the client address of a node, as host:port")
 		}
 		if err != nil {
 			errs = append(errs, invalid("join", j, err.Error()))
@@ -217,8 +217,8 @@ func (c Config) validateExposure() error {
 	}
 	for _, b := range c.bound() {
 		if host, _, err := split(b.addr); err == nil && !loopback(host) {
-			return invalid(b.flag, b.addr, "refused without a cluster secret, since anyone who reaches the port could take over the cluster; "+
-				"give all nodes the same secret with --secret-file, CODIS_SECRET or --secret, or let this one join with a --token of codis node token, or listen on 127.0.0.1")
+			return invalid(b.flag, b.addr, "a non-loopback address requires a cluster secret, or anyone who reaches the port could take over the cluster; "+
+				"set the same secret on all nodes with --secret-file, CODIS_SECRET or --secret, join with a --token from codis node token, or listen on 127.0.0.1")
 		}
 	}
 	return nil
@@ -226,8 +226,7 @@ func (c Config) validateExposure() error {
 
 // errList is returned when an address is a list. Operators may set CODIS_ADDR to a list
 // for the commands that ask nodes, and codis start reads that variable too.
-var errList = errors.New("a node listens on one address, this is a list; " +
-	"CODIS_ADDR may be a list for commands that ask nodes, for codis start it is where this node listens: unset it, or give the flag")
+var errList = errors.New("expected one listen address, got a list; codis start reads CODIS_ADDR as its listen address, so unset it or pass the flag")
 
 func invalid(flag, value, why string) error {
 	return fmt.Errorf("%w: --%s %q: %s", ErrInvalid, flag, value, why)
@@ -240,7 +239,7 @@ func split(addr string) (host string, port int, err error) {
 		return "", 0, errList
 	}
 	if err != nil {
-		return "", 0, errors.New("want host:port")
+		return "", 0, errors.New("expected host:port")
 	}
 	port, err = strconv.Atoi(text)
 	if err != nil || port < 0 || port > 65535 {
@@ -292,7 +291,7 @@ func (c Config) Complete() (Config, error) {
 		}
 		if p > 65535 {
 			return Config{}, invalid(d.flag, "", fmt.Sprintf(
-				"its default, the client port plus %d, is no port: set --%s", d.offset, d.flag))
+				"the default (client port plus %d) is out of range: set --%s", d.offset, d.flag))
 		}
 		*d.addr = net.JoinHostPort(host, strconv.Itoa(p))
 	}
@@ -323,7 +322,7 @@ func (c *Config) readOwnSecret() error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("the secret that this node got for its token: %w", err)
+		return fmt.Errorf("read the stored cluster secret: %w", err)
 	}
 	c.Secret, c.Token, c.TokenFile = string(data), "", ""
 	return nil
@@ -340,7 +339,7 @@ func (c *Config) readSecrets() error {
 			continue
 		}
 		if *f.secret != "" {
-			return fmt.Errorf("%w: --%s and --%s-file are both given", ErrInvalid, f.flag, f.flag)
+			return fmt.Errorf("%w: --%s and --%s-file are mutually exclusive", ErrInvalid, f.flag, f.flag)
 		}
 		data, err := os.ReadFile(*f.file)
 		if err != nil {

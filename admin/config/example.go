@@ -6,10 +6,10 @@ import "strings"
 // needed loses its #.
 func Example() string {
 	var text strings.Builder
-	text.WriteString("# Configuration of one node of Codis: one \"name value\" a line. codis start --help has the same names.\n" +
-		"# Settings of the whole cluster are not here: see codis config.\n")
+	text.WriteString("# Codis node configuration: one \"name value\" per line, with the names from codis start --help.\n" +
+		"# For cluster-wide settings, see codis config.\n")
 	for _, f := range fields() {
-		usage, _, _ := strings.Cut(f.usage, ". Others can see a flag's value") // here nobody can
+		usage, _, _ := strings.Cut(f.usage, ". Flags appear in the process list") // here nobody can
 		text.WriteString("\n# " + usage + "\n# Default: " + f.fallback + "\n#" + f.name)
 		if !strings.Contains(f.fallback, " ") && f.fallback != "none" && f.fallback != "generated" && !strings.HasPrefix(f.fallback, "--") {
 			text.WriteString(" " + f.fallback)

@@ -12,7 +12,7 @@ import (
 
 // Flags returns a flag for each field, and --config.
 func Flags() []cli.Flag {
-	flags := []cli.Flag{&cli.StringFlag{Name: FileFlag, Usage: "file with lines \"name value\", the names being those of the flags [$CODIS_CONFIG]"}}
+	flags := []cli.Flag{&cli.StringFlag{Name: FileFlag, Usage: "Config file with one \"flag-name value\" per line [$CODIS_CONFIG]"}}
 	for _, f := range fields() {
 		// The help shows the variable, but the cli library does not read it. Load does, so that
 		// an error can say where a value came from.
@@ -55,7 +55,7 @@ func FromCLI(c *cli.Context) (Config, error) {
 func Command(run func(ctx context.Context, cfg Config, c *cli.Context) error) *cli.Command {
 	return &cli.Command{
 		Name:        "start",
-		Usage:       "run a node in the foreground",
+		Usage:       "Run a node in the foreground",
 		Description: startText,
 		Flags:       Flags(),
 		Action: func(c *cli.Context) error {
@@ -77,7 +77,7 @@ const startText = `A new node without --join bootstraps a cluster; others join t
    codis start --id n2 --dir n2 --addr 127.0.0.1:19001 --join 127.0.0.1:19000
    codis start --id n3 --dir n3 --addr 127.0.0.1:19002 --join 127.0.0.1:19000,127.0.0.1:19001
 
-A node that was a member before finds the others by itself: codis start --dir n2 --addr 127.0.0.1:19001
+An existing member reconnects automatically: codis start --dir n2 --addr 127.0.0.1:19001
 
 In production, give all nodes the same list. They can then start in any order,
 and a node that has lost its directory rejoins instead of bootstrapping:
@@ -90,17 +90,17 @@ To listen beyond this machine, give all nodes the same secret:
 
 Each flag can also be given as the environment variable shown with it, or as a
 line "name value" in the file that --config names ("addr 10.0.0.1:19000"; lines
-that begin with # are comments). A flag counts before a variable, a variable
-before the file. Beware that the commands that ask nodes read CODIS_ADDR, too, as
-the nodes to ask, which may be a list; here it is where the node itself listens.
+that begin with # are comments). Precedence: flags, environment variables, config
+file. CODIS_ADDR is the listen address here; other commands read it as the list of
+nodes to connect to.
 
-With a certificate, clients can connect with TLS, and the page can be HTTPS:
+With a certificate, clients can connect with TLS, and the dashboard can use HTTPS:
 
    codis start --tls-cert-file node.crt --tls-key-file node.key --tls-addr 10.0.0.1:6380 --tls-http ...
 
-SIGTERM or Ctrl-C ends the node gracefully; a second one ends it at once. SIGHUP
-reads the certificate and the passwords again, from their files and from --config,
-and opens the log file anew.`
+SIGTERM or Ctrl-C stops the node gracefully; a second signal stops it immediately.
+SIGHUP reloads the certificate and passwords from their files and from --config,
+and reopens the log file.`
 
 // field is one value that can be given: as the flag --name, as the environment
 // variable CODIS_NAME, and as a line "name value" of the config file.
@@ -121,42 +121,42 @@ func (f field) env() string {
 func fields() []field {
 	d := DefaultConfig()
 	return []field{
-		text("id", "name of the node, kept in its directory from the first start on", "generated", func(c *Config) *string { return &c.ID }),
-		text("dir", "directory of the node: its identity and its part of the replicated table", d.Dir, func(c *Config) *string { return &c.Dir }),
-		text("addr", "address on which this node listens for clients", d.Addr, func(c *Config) *string { return &c.Addr }),
-		text("unix", "path of a Unix socket for clients, beside --addr", "none", func(c *Config) *string { return &c.Unix }),
-		text("cluster-addr", "address for clients in cluster mode, beside --addr", "none", func(c *Config) *string { return &c.ClusterAddr }),
-		text("sentinel-addr", "address for clients that ask a Sentinel where to connect", "none", func(c *Config) *string { return &c.SentinelAddr }),
-		text("peer-addr", "address for the other nodes", "client port + 10000", func(c *Config) *string { return &c.PeerAddr }),
-		text("http-addr", "address for the web page, the HTTP API, health checks and metrics", "client port + 20000", func(c *Config) *string { return &c.HTTPAddr }),
-		text("advertise-addr", "address by which clients and other nodes reach --addr", "--addr", func(c *Config) *string { return &c.AdvertiseAddr }),
-		text("advertise-peer-addr", "address by which other nodes reach --peer-addr", "--peer-addr", func(c *Config) *string { return &c.AdvertisePeerAddr }),
-		text("advertise-http-addr", "address by which others reach --http-addr", "--http-addr", func(c *Config) *string { return &c.AdvertiseHTTPAddr }),
-		{name: "join", usage: "client address of any node of the cluster to join; a comma list is tried in order. Ignored once the node is a member", fallback: "bootstrap a new cluster",
+		text("id", "Node ID, stored in the data directory on first start", "generated", func(c *Config) *string { return &c.ID }),
+		text("dir", "Data directory for the node's identity and Raft state", d.Dir, func(c *Config) *string { return &c.Dir }),
+		text("addr", "Listen address for clients", d.Addr, func(c *Config) *string { return &c.Addr }),
+		text("unix", "Path of an additional Unix socket for clients", "none", func(c *Config) *string { return &c.Unix }),
+		text("cluster-addr", "Additional listen address for Redis Cluster clients", "none", func(c *Config) *string { return &c.ClusterAddr }),
+		text("sentinel-addr", "Listen address for Sentinel clients", "none", func(c *Config) *string { return &c.SentinelAddr }),
+		text("peer-addr", "Listen address for other nodes", "client port + 10000", func(c *Config) *string { return &c.PeerAddr }),
+		text("http-addr", "Listen address for the dashboard, HTTP API, health checks and metrics", "client port + 20000", func(c *Config) *string { return &c.HTTPAddr }),
+		text("advertise-addr", "Client address to advertise to clients and other nodes", "--addr", func(c *Config) *string { return &c.AdvertiseAddr }),
+		text("advertise-peer-addr", "Peer address to advertise to other nodes", "--peer-addr", func(c *Config) *string { return &c.AdvertisePeerAddr }),
+		text("advertise-http-addr", "HTTP address to advertise", "--http-addr", func(c *Config) *string { return &c.AdvertiseHTTPAddr }),
+		{name: "join", usage: "Join a cluster through these comma-separated client addresses, tried in order. Ignored once the node is a member", fallback: "bootstrap a new cluster",
 			set: func(c *Config, v string) error { c.Join = splitList(v); return nil }},
-		{name: "bootstrap-expect", usage: "bootstrap a cluster once this many new nodes of --join are running, unless one exists; lets all nodes share one configuration and rejoin after losing their directory", fallback: "none", set: setBootstrapExpect},
-		text("secret", "secret that all nodes share; needed to listen beyond loopback. Others can see a flag's value: prefer --secret-file", "none", func(c *Config) *string { return &c.Secret }),
-		text("secret-file", "file that holds the secret", "none", func(c *Config) *string { return &c.SecretFile }),
-		text("token", "lets a new node join without the secret, which it gets and keeps in its directory: see codis node token. Others can see a flag's value: prefer --token-file", "none", func(c *Config) *string { return &c.Token }),
-		text("token-file", "file that holds the token; not needed after the first start", "none", func(c *Config) *string { return &c.TokenFile }),
-		text("password", "password that clients give with AUTH", "none", func(c *Config) *string { return &c.Password }),
-		text("admin-password", "password for who changes the cluster: AUTH admin, the web page, the HTTP API. Others can see a flag's value: prefer --admin-password-file", "--password", func(c *Config) *string { return &c.AdminPassword }),
-		text("admin-password-file", "file that holds the admin password", "none", func(c *Config) *string { return &c.AdminPasswordFile }),
-		{name: "allow-unprotected", usage: "allow this node to lack the passwords or client certificates that other nodes require; anyone who reaches it bypasses them", fallback: "no", boolean: true, set: func(c *Config, v string) (err error) { c.AllowUnprotected, err = yesNo(v); return err }},
-		text("zone", "where the node runs, for reads from the nearest replica", "none", func(c *Config) *string { return &c.Zone }),
-		text("tls-cert-file", "certificate of this node, in PEM, for clients and HTTP; it is read again when the file changes", "none", func(c *Config) *string { return &c.TLS.Files.Cert }),
-		text("tls-key-file", "its private key", "none", func(c *Config) *string { return &c.TLS.Files.Key }),
-		text("tls-ca-cert-file", "authorities that certificates of clients must come from", "none", func(c *Config) *string { return &c.TLS.Files.CA }),
-		text("tls-addr", "address for clients that use TLS, beside --addr; a port alone is one of --addr's host. The address of --addr itself: clients must use TLS", "none", func(c *Config) *string { return &c.TLS.Addr }),
-		{name: "tls-http", usage: "take HTTPS on --http-addr, and nothing else", fallback: "no", boolean: true, set: func(c *Config, v string) (err error) { c.TLS.HTTP, err = yesNo(v); return err }},
-		text("tls-auth-clients", "yes: clients on --tls-addr need a certificate; optional: those that show one need a good one; no", "yes with --tls-ca-cert-file, as in Redis", func(c *Config) *string { return &c.TLS.AuthClients }),
-		{name: "loops", usage: "event loops that serve clients", fallback: "half of the cores, at least 1", set: setLoops},
-		text("log-level", "debug, info, warn or error", d.LogLevel, func(c *Config) *string { return &c.LogLevel }),
-		text("log-format", "text or json", d.LogFormat, func(c *Config) *string { return &c.LogFormat }),
-		text("log-file", "file for the log; SIGHUP opens it anew after it was moved away", "the standard error", func(c *Config) *string { return &c.LogFile }),
-		text("otlp-endpoint", "URL of a receiver of OpenTelemetry (OTLP over HTTP) for metrics, such as http://127.0.0.1:4318", "$OTEL_EXPORTER_OTLP_ENDPOINT, else none", func(c *Config) *string { return &c.OTLP.Endpoint }),
-		{name: "trace-sample", usage: "send that receiver a trace of one request in so many, such as 10000", fallback: "no traces", set: setTraceSample},
-		{name: "pprof", usage: "serve Go profiles under /debug/pprof on --http-addr", fallback: "no", boolean: true, set: func(c *Config, v string) (err error) { c.Pprof, err = yesNo(v); return err }},
+		{name: "bootstrap-expect", usage: "Bootstrap a cluster once this many new nodes of --join are running, unless one exists; lets all nodes share one configuration and rejoin after losing their directory", fallback: "none", set: setBootstrapExpect},
+		text("secret", "Cluster secret shared by all nodes; required for non-loopback addresses. Flags appear in the process list: prefer --secret-file", "none", func(c *Config) *string { return &c.Secret }),
+		text("secret-file", "Read the cluster secret from this file", "none", func(c *Config) *string { return &c.SecretFile }),
+		text("token", "Join with a token from codis node token; the node then receives and stores the secret. Flags appear in the process list: prefer --token-file", "none", func(c *Config) *string { return &c.Token }),
+		text("token-file", "Read the join token from this file; needed only on first start", "none", func(c *Config) *string { return &c.TokenFile }),
+		text("password", "Require clients to AUTH with this password", "none", func(c *Config) *string { return &c.Password }),
+		text("admin-password", "Require this password for cluster administration (AUTH admin, dashboard, HTTP API). Flags appear in the process list: prefer --admin-password-file", "--password", func(c *Config) *string { return &c.AdminPassword }),
+		text("admin-password-file", "Read the admin password from this file", "none", func(c *Config) *string { return &c.AdminPasswordFile }),
+		{name: "allow-unprotected", usage: "Allow this node to lack the passwords or client certificates that other nodes require; anyone who reaches it bypasses them", fallback: "no", boolean: true, set: func(c *Config, v string) (err error) { c.AllowUnprotected, err = yesNo(v); return err }},
+		text("zone", "Availability zone of the node, for reads from the nearest replica", "none", func(c *Config) *string { return &c.Zone }),
+		text("tls-cert-file", "PEM certificate for client and HTTP connections; reloaded when the file changes", "none", func(c *Config) *string { return &c.TLS.Files.Cert }),
+		text("tls-key-file", "Private key for --tls-cert-file", "none", func(c *Config) *string { return &c.TLS.Files.Key }),
+		text("tls-ca-cert-file", "CA certificates for verifying clients", "none", func(c *Config) *string { return &c.TLS.Files.CA }),
+		text("tls-addr", "Additional listen address for TLS clients; a bare port uses the host of --addr. Set it equal to --addr to require TLS", "none", func(c *Config) *string { return &c.TLS.Addr }),
+		{name: "tls-http", usage: "Serve only HTTPS on --http-addr", fallback: "no", boolean: true, set: func(c *Config, v string) (err error) { c.TLS.HTTP, err = yesNo(v); return err }},
+		text("tls-auth-clients", "Require client certificates on --tls-addr: yes, optional (verify if presented) or no", "yes with --tls-ca-cert-file, as in Redis", func(c *Config) *string { return &c.TLS.AuthClients }),
+		{name: "loops", usage: "Number of event loops that serve clients", fallback: "half of the cores, at least 1", set: setLoops},
+		text("log-level", "Log level: debug, info, warn or error", d.LogLevel, func(c *Config) *string { return &c.LogLevel }),
+		text("log-format", "Log format: text or json", d.LogFormat, func(c *Config) *string { return &c.LogFormat }),
+		text("log-file", "Log to this file; SIGHUP reopens it after rotation", "standard error", func(c *Config) *string { return &c.LogFile }),
+		text("otlp-endpoint", "Export metrics to this OpenTelemetry (OTLP/HTTP) URL, such as http://127.0.0.1:4318", "$OTEL_EXPORTER_OTLP_ENDPOINT, else none", func(c *Config) *string { return &c.OTLP.Endpoint }),
+		{name: "trace-sample", usage: "Export a trace for one in N requests, such as 10000", fallback: "no traces", set: setTraceSample},
+		{name: "pprof", usage: "Serve Go profiles under /debug/pprof on --http-addr", fallback: "no", boolean: true, set: func(c *Config, v string) (err error) { c.Pprof, err = yesNo(v); return err }},
 	}
 }
 

@@ -86,7 +86,7 @@ func (c *Config) loadFile(path string, table []field) error {
 	for _, l := range lines {
 		i := slices.IndexFunc(table, func(f field) bool { return f.name == l.name })
 		if i < 0 {
-			return fmt.Errorf("%w: %s: line %d: no such setting %q; the names are those of the flags of codis start, without dashes",
+			return fmt.Errorf("%w: %s: line %d: unknown setting %q; use the flag names of codis start without the leading dashes",
 				ErrInvalid, path, l.number, l.name)
 		}
 		if err := table[i].set(c, l.value); err != nil {
@@ -110,11 +110,11 @@ func unquote(value string) (string, error) {
 	case value == "":
 		return "", errors.New(" has no value")
 	case strings.ContainsRune("'\u2018\u2019\u201c\u201d\u201e", first):
-		return "", errors.New(`: a value is quoted with "`)
+		return "", errors.New(`: use straight double quotes (")`)
 	case first == '=':
-		return "", errors.New(`: there is no = between name and value; put the value in quotes ("...") if it begins with =`)
+		return "", errors.New(`: separate name and value with a space, not =; quote the value ("...") if it begins with =`)
 	case strings.Contains(value, " #") || strings.Contains(value, "\t#"):
-		return "", errors.New(`: a comment is a line of its own; put the value in quotes ("...") if # belongs to it`)
+		return "", errors.New(`: a comment needs its own line; quote the value ("...") if it contains #`)
 	}
 	return value, nil
 }
@@ -147,7 +147,7 @@ func parseFile(text string) ([]line, error) {
 			return nil, fmt.Errorf("line %d: %s%w", number, name, err)
 		}
 		if first, ok := seen[name]; ok {
-			return nil, fmt.Errorf("line %d: %s stands already in line %d", number, name, first)
+			return nil, fmt.Errorf("line %d: %s is already set on line %d", number, name, first)
 		}
 		seen[name] = number
 		lines = append(lines, line{number: number, name: name, value: value})

@@ -22,14 +22,14 @@ func (o OTLP) On() bool { return o.Endpoint != "" || o.Variables }
 func (o OTLP) validate() error {
 	if o.Endpoint != "" {
 		if u, err := url.Parse(o.Endpoint); err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
-			return invalid("otlp-endpoint", o.Endpoint, "want a URL such as http://127.0.0.1:4318")
+			return invalid("otlp-endpoint", o.Endpoint, "expected a URL such as http://127.0.0.1:4318")
 		}
 	}
 	switch sample := strconv.Itoa(o.TraceSample); {
 	case o.TraceSample < 0 || o.TraceSample > 1e9:
-		return invalid("trace-sample", sample, "want how many requests there are for each one that is traced, or 0")
+		return invalid("trace-sample", sample, "expected N to trace one in N requests, or 0")
 	case o.TraceSample > 0 && !o.On():
-		return invalid("trace-sample", sample, "say with --otlp-endpoint where traces go")
+		return invalid("trace-sample", sample, "tracing requires --otlp-endpoint")
 	}
 	return nil
 }

@@ -56,10 +56,10 @@ func Reserve(ctx context.Context, cfg *Config, log *slog.Logger) (*Ports, error)
 				return nil, fmt.Errorf("%s %s: %w for %v; %s", want.flag, want.addr, err, portPatience, lentAdvice(want.addr))
 			}
 			if errors.Is(err, syscall.EADDRINUSE) {
-				return nil, fmt.Errorf("%s %s: the port is in use by another process; stop that one or choose another port", want.flag, want.addr)
+				return nil, fmt.Errorf("%s %s: the port is in use by another process; stop it or choose another port", want.flag, want.addr)
 			}
 			if errors.Is(err, syscall.EADDRNOTAVAIL) {
-				return nil, fmt.Errorf("%s %s: this machine has no such address; it is where this node listens, not another node to ask or to join", want.flag, want.addr)
+				return nil, fmt.Errorf("%s %s: this machine has no such address; specify this node's listen address, not another node's", want.flag, want.addr)
 			}
 			return nil, fmt.Errorf("%s %s: %w", want.flag, want.addr, err)
 		}
@@ -78,12 +78,12 @@ func Reserve(ctx context.Context, cfg *Config, log *slog.Logger) (*Ports, error)
 }
 
 // errLent is returned when a port is in use although nobody listens on it.
-var errLent = errors.New("the port is lent to an outgoing connection of this machine")
+var errLent = errors.New("the port is in use as an ephemeral port")
 
 // lentAdvice says how to avoid this for good.
 func lentAdvice(addr string) string {
 	_, port, _ := net.SplitHostPort(addr)
-	return fmt.Sprintf("choose a port outside of the range in /proc/sys/net/ipv4/ip_local_port_range, or keep the kernel from lending this one: "+
+	return fmt.Sprintf("choose a port outside /proc/sys/net/ipv4/ip_local_port_range, or reserve this one: "+
 		"sysctl -w net.ipv4.ip_local_reserved_ports=%s (a list)", port)
 }
 
@@ -126,7 +126,7 @@ func listen(ctx context.Context, addr string, log *slog.Logger) (net.Listener, e
 		}
 		if time.Since(said) >= stillWaiting {
 			said = time.Now()
-			log.Warn("waiting for the port, which the kernel has lent to an outgoing connection", "addr", addr, "advice", lentAdvice(addr))
+			log.Warn("waiting for the port, which is in use as an ephemeral port", "addr", addr, "advice", lentAdvice(addr))
 		}
 		select {
 		case <-ctx.Done():

@@ -52,9 +52,9 @@ func (t TLS) validate() error {
 	var errs []error
 	switch {
 	case t.Files.Cert != "" && t.Files.Key == "":
-		errs = append(errs, invalid("tls-cert-file", t.Files.Cert, "its private key is missing, name it with --tls-key-file"))
+		errs = append(errs, invalid("tls-cert-file", t.Files.Cert, "missing private key: set --tls-key-file"))
 	case t.Files.Cert == "" && t.Files.Key != "":
-		errs = append(errs, invalid("tls-key-file", t.Files.Key, "its certificate is missing, name it with --tls-cert-file"))
+		errs = append(errs, invalid("tls-key-file", t.Files.Key, "missing certificate: set --tls-cert-file"))
 	case t.Files.Cert == "" && t.Addr != "":
 		errs = append(errs, invalid("tls-addr", t.Addr, "TLS needs a certificate: --tls-cert-file and --tls-key-file"))
 	case t.Files.Cert == "" && t.HTTP:
@@ -63,11 +63,11 @@ func (t TLS) validate() error {
 	switch t.AuthClients {
 	case "yes", "optional":
 		if t.Files.CA == "" {
-			errs = append(errs, invalid("tls-auth-clients", t.AuthClients, "name the authorities of the clients' certificates with --tls-ca-cert-file"))
+			errs = append(errs, invalid("tls-auth-clients", t.AuthClients, "verifying client certificates requires --tls-ca-cert-file"))
 		}
 	case "no":
 	default:
-		errs = append(errs, invalid("tls-auth-clients", t.AuthClients, "want yes, optional or no"))
+		errs = append(errs, invalid("tls-auth-clients", t.AuthClients, "expected yes, optional or no"))
 	}
 	return errors.Join(errs...)
 }

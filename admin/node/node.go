@@ -79,7 +79,7 @@ func Run(ctx context.Context, cfg config.Config, changes <-chan config.Config, l
 					log.Error("SIGHUP", "error", err)
 				}
 			})
-			log.Info("the passwords were read again; other changes need a restart")
+			log.Info("reloaded the passwords; other changes need a restart")
 		case <-ctx.Done():
 			running = false
 		case <-node.store.Failed():
@@ -225,10 +225,10 @@ func (n *Node) ready() (bool, string) {
 		return false, fmt.Sprintf("the node has not joined a cluster: %v", st.JoinError)
 	}
 	if !ok && st.LeaderID == "" && len(st.Voters) > 0 {
-		why += fmt.Sprintf("; there is none before %d of the %d voters run and reach each other", len(st.Voters)/2+1, len(st.Voters))
+		why += fmt.Sprintf("; an election needs %d of the %d voters running and connected", len(st.Voters)/2+1, len(st.Voters))
 		for _, l := range st.Laggards {
 			if l.Silent {
-				why += ", and " + l.ID + " does not answer"
+				why += ", and " + l.ID + " is unreachable"
 			}
 		}
 	}
@@ -373,7 +373,7 @@ func (n *Node) startFollowing() {
 			}
 		}
 	}()
-	n.onStop("following the table", func(context.Context) error {
+	n.onStop("the topology watcher", func(context.Context) error {
 		cancel()
 		<-done
 		return nil
@@ -466,7 +466,7 @@ func (n *Node) startHTTP(_ context.Context, p *config.Ports) error {
 	}
 	if n.certificate != nil {
 		n.metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "codis_certificate_expires_timestamp_seconds", Help: "When the certificate of --tls-cert-file runs out.",
+			Name: "codis_certificate_expires_timestamp_seconds", Help: "Expiry time of the --tls-cert-file certificate, in Unix seconds.",
 		}, func() float64 { return float64(n.certificate.Expires().Unix()) }))
 	}
 	server := admin.StartHTTP(ln, admin.NewHTTP(admin.HTTPConfig{

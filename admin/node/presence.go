@@ -23,7 +23,7 @@ func (n *Node) startPresence() {
 		defer close(done)
 		n.store.WatchPresence(ctx, n.tellRouter)
 	}()
-	n.onStop("the watch for other nodes", func(context.Context) error {
+	n.onStop("the peer monitor", func(context.Context) error {
 		cancel()
 		<-done
 		return nil

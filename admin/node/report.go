@@ -67,7 +67,7 @@ func (n *Node) report() []byte {
 	figures := n.figures()
 	text, err := json.Marshal(report{Stats: &figures, Down: n.silent(), Accounts: n.accounts(), TLSError: n.tlsError(), LastReply: n.lastReply()})
 	if err != nil {
-		n.log.Error("the report has no JSON form", "error", err) // numbers always have one
+		n.log.Error("cannot encode the status report", "error", err) // numbers always have one
 		return nil
 	}
 	return text
@@ -220,7 +220,7 @@ func (n *Node) startFailover(context.Context, *config.Ports) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	var watch sync.WaitGroup
 	watch.Go(func() { n.prober.WatchDown(ctx, n.patience, n.store.RenewNow) })
-	n.onStop("the watch for silent servers", func(context.Context) error {
+	n.onStop("the server monitor", func(context.Context) error {
 		cancel()
 		watch.Wait()
 		return nil

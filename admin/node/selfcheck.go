@@ -32,7 +32,7 @@ func (n *Node) startTLSCheck(context.Context, *config.Ports) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	var watch sync.WaitGroup
 	watch.Go(func() { repeat(ctx, n.checkTLS) })
-	n.onStop("the check of TLS files", func(context.Context) error {
+	n.onStop("the TLS file check", func(context.Context) error {
 		cancel()
 		watch.Wait()
 		return nil

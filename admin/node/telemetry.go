@@ -35,6 +35,6 @@ func (n *Node) startMetrics(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	n.onStop("metrics by OTLP", stop)
+	n.onStop("the OTLP exporter", stop)
 	return nil
 }

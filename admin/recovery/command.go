@@ -26,9 +26,9 @@ import (
 
 var (
 	// ErrUsage is returned when the command line is wrong.
-	ErrUsage = errors.New("wrong usage")
+	ErrUsage = errors.New("invalid usage")
 	// ErrNotNeeded is returned when the node of the directory is the only voter.
-	ErrNotNeeded = errors.New("nothing is to be recovered")
+	ErrNotNeeded = errors.New("nothing to recover")
 	// ErrRunning is returned when other members of the cluster answer.
 	ErrRunning = errors.New("other nodes of the cluster are running")
 	// ErrNotConfirmed is returned when the question was answered with anything but
@@ -49,11 +49,11 @@ type directory interface {
 func Command() *cli.Command {
 	return &cli.Command{
 		Name:        "recover",
-		Usage:       "go on with one node's directory, after the majority of the voters is lost for good",
+		Usage:       "Recover from permanent quorum loss using one node's data directory",
 		Description: text,
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "dir", Usage: "directory of the node, which must be stopped", Required: true},
-			&cli.BoolFlag{Name: "yes", Usage: "do not ask"},
+			&cli.StringFlag{Name: "dir", Usage: "Data directory of the stopped node", Required: true},
+			&cli.BoolFlag{Name: "yes", Usage: "Skip the confirmation prompt"},
 		},
 		Action: func(c *cli.Context) error {
 			if c.Args().Present() {
@@ -71,20 +71,20 @@ func Command() *cli.Command {
 	}
 }
 
-const text = `A cluster without a majority of its voters can change nothing any more. If they
-come back, it goes on by itself: wait for them. If their directories are lost,
-take one that is left, the one whose last entry has the highest term, and of
-those the one with the highest number, and stop its node:
+const text = `A cluster without a quorum cannot make changes. If the missing voters can return,
+wait: it recovers automatically. If their data directories are lost, choose the
+surviving node whose last log entry has the highest term, then the highest index.
+Stop that node and run:
 
    codis recover --dir /var/lib/codis
    codis start --dir /var/lib/codis --addr 10.0.0.1:19000
 
-The node is then the only member of a cluster with a new ID; keys stay where they
-are. Changes of the table that only the lost nodes had are gone: look at
-codis slots, codis groups and codis fsck afterwards. The other nodes join anew, with
-empty directories and --join; old ones that come back are refused.
+The node becomes the only member of a cluster with a new ID. Keys are not touched.
+Topology changes that only the lost nodes had are lost, so check codis slots,
+codis groups and codis fsck afterwards. Other nodes must rejoin with empty
+directories and --join; nodes with old directories are rejected.
 
-Without --yes it shows what would happen and asks.`
+Without --yes, the command shows its plan and asks for confirmation.`
 
 // who returns the person's name for the history.
 func who() string {
@@ -119,8 +119,8 @@ func run(ctx context.Context, p *raftstore.Recovery, d directory, t terms) error
 		for _, n := range running {
 			names = append(names, n.ID+" at "+n.Addr)
 		}
-		return fmt.Errorf("%w: %s; if they are a majority, start this one too and the cluster goes on by itself; else stop them first, "+
-			"so that there are not two clusters over the same servers", ErrRunning, strings.Join(names, ", "))
+		return fmt.Errorf("%w: %s; if they form a quorum, start this node too and the cluster recovers automatically; otherwise stop them first, "+
+			"so that two clusters do not manage the same servers", ErrRunning, strings.Join(names, ", "))
 	}
 	if !t.yes {
 		if err := ask(t, p.Before.ClusterID); err != nil {
@@ -136,7 +136,7 @@ func run(ctx context.Context, p *raftstore.Recovery, d directory, t terms) error
 
 // ask returns nil when the person has typed the cluster's ID.
 func ask(t terms, clusterID string) error {
-	if _, err := fmt.Fprintf(t.out, "Type the ID of the cluster, %s, to go on: ", clusterID); err != nil {
+	if _, err := fmt.Fprintf(t.out, "Type the cluster ID, %s, to continue: ", clusterID); err != nil {
 		return err
 	}
 	line, err := bufio.NewReader(t.in).ReadString('\n')
@@ -163,9 +163,9 @@ func show(t terms, p *raftstore.Recovery, now time.Time) error {
 		{"epoch", func(s *topology.State) string { return fmt.Sprint(s.Epoch) }},
 		{"groups", groups},
 		{"slots", func(s *topology.State) string {
-			return fmt.Sprintf("%d of %d have a group", topology.SlotCount-s.Unassigned(), topology.SlotCount)
+			return fmt.Sprintf("%d of %d assigned", topology.SlotCount-s.Unassigned(), topology.SlotCount)
 		}},
-		{"under way", underWay},
+		{"in progress", underWay},
 	} {
 		fmt.Fprintf(w, "%s\t%s\t%s\n", row.name, row.of(p.Before), row.of(p.After))
 	}
@@ -173,26 +173,26 @@ func show(t terms, p *raftstore.Recovery, now time.Time) error {
 		return err
 	}
 	if p.Damaged != nil {
-		fmt.Fprintf(t.out, "\nThe log can't be used: %v. BEFORE is the last table that the node had saved.\n", p.Damaged)
+		fmt.Fprintf(t.out, "\nThe Raft log is unusable: %v. BEFORE shows the last topology that the node saved.\n", p.Damaged)
 	}
-	_, err := fmt.Fprintf(t.out, "\nThe last entry of the log is %d of term %d, written %s ago (%s).\n%s\n",
+	_, err := fmt.Fprintf(t.out, "\nThe last log entry is %d of term %d, written %s ago (%s).\n%s\n",
 		p.LastIndex, p.LastTerm, now.Sub(p.Written).Round(time.Second), p.Written.Format(time.DateTime), consequences(p))
 	return err
 }
 
 // consequences says what a person has to know before confirming.
 func consequences(p *raftstore.Recovery) string {
-	lines := []string{"Changes of the table that only other nodes had are lost. Look at codis slots, codis groups and codis fsck afterwards."}
+	lines := []string{"Topology changes that only other nodes had are lost. Check codis slots, codis groups and codis fsck afterwards."}
 	if underWay(p.Before) != "nothing" {
-		lines = append(lines, "What is under way goes on from what this node knows. If it is behind, keys may be at another group than it takes them to be: codis fsck finds them.")
+		lines = append(lines, "Operations in progress resume from this node's state. If that is stale, keys may be on the wrong group: codis fsck finds them.")
 	}
 	if left := leftBehind(p); len(left) > 0 {
-		lines = append(lines, fmt.Sprintf("Left behind: %s. If one of them comes back, it is refused and stops; delete its directory and let it join.", strings.Join(left, ", ")))
+		lines = append(lines, fmt.Sprintf("Removed nodes: %s. A node that returns is rejected and stops; delete its directory so that it can rejoin.", strings.Join(left, ", ")))
 	}
 	if p.Before.Settings.Text("on-quorum-loss") == "serve" {
-		lines = append(lines, "on-quorum-loss is serve: old nodes that still run anywhere go on serving by the old table. Stop them all first.")
+		lines = append(lines, "on-quorum-loss is serve: old nodes that are still running keep serving with the old topology. Stop them all first.")
 	} else {
-		lines = append(lines, fmt.Sprintf("An old node that still runs somewhere serves until its lease ends, %s at most; the recovered cluster waits for that before it changes anything under it.",
+		lines = append(lines, fmt.Sprintf("An old node that is still running serves until its lease expires, at most %s; the recovered cluster waits that long before it changes routing.",
 			p.Before.Settings.Duration("lease")))
 	}
 	return strings.Join(lines, "\n")

@@ -63,7 +63,7 @@ func StartMetrics(ctx context.Context, c Config, from prometheus.Gatherer) (stop
 	}
 	exporter, err := otlpmetrichttp.New(ctx, options...)
 	if err != nil {
-		return nil, fmt.Errorf("send metrics by OTLP: %w", err)
+		return nil, fmt.Errorf("export OTLP metrics: %w", err)
 	}
 	reader := metric.NewPeriodicReader(&metricExporter{Exporter: exporter, outage: outage{log: c.Logger, what: "metrics"}},
 		metric.WithProducer(bridge.NewMetricProducer(bridge.WithGatherer(from))))
@@ -98,8 +98,8 @@ type outage struct {
 func (o *outage) note(err error) {
 	switch failed := o.failing.Swap(err != nil); {
 	case err != nil && !failed:
-		o.log.Warn("the OpenTelemetry receiver does not take "+o.what+"; it must speak OTLP over HTTP, usually at port 4318", "error", err)
+		o.log.Warn("the OpenTelemetry receiver does not accept "+o.what+"; it must support OTLP over HTTP, usually on port 4318", "error", err)
 	case err == nil && failed:
-		o.log.Info("the OpenTelemetry receiver takes " + o.what + " again")
+		o.log.Info("the OpenTelemetry receiver accepts " + o.what + " again")
 	}
 }

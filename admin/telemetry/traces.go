@@ -31,7 +31,7 @@ func StartTraces(ctx context.Context, c Config) (*Tracer, error) {
 	}
 	to, err := newUploader(c.Endpoint)
 	if err != nil {
-		return nil, fmt.Errorf("send traces by OTLP: %w", err)
+		return nil, fmt.Errorf("export OTLP traces: %w", err)
 	}
 	exporter, err := otlptrace.New(ctx, to)
 	if err != nil {

@@ -105,7 +105,7 @@ func (u *uploader) UploadTraces(ctx context.Context, spans []*tracepb.ResourceSp
 	}
 	defer response.Body.Close()
 	if text, _ := io.ReadAll(io.LimitReader(response.Body, 200)); response.StatusCode/100 != 2 {
-		return fmt.Errorf("%s answers %s: %q", u.url, response.Status, text)
+		return fmt.Errorf("%s returned %s: %q", u.url, response.Status, text)
 	}
 	return nil
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // ErrNotText is returned for bytes that are no UTF-8 and say nothing of what they are.
-var ErrNotText = errors.New("it is not text in UTF-8: save it as UTF-8")
+var ErrNotText = errors.New("unsupported text encoding: save it as UTF-8")
 
 // Decode returns the text in UTF-8, with lines that end in a line feed alone. A byte order
 // mark says what the bytes are, UTF-8 or UTF-16, and is no part of the text.

@@ -12,9 +12,9 @@ import (
 // Why a command would fail, where the command's own text does not say it.
 const (
 	whyUnknown     = "unknown command"
-	whySlots       = "keys of several slots: give them a common tag, as in {user1}:a and {user1}:b"
-	whyTransaction = "in a transaction with keys of several slots: give them a common tag, or CODIS.CONFIG SET transactions split"
-	whyScript      = "the script uses keys of another slot, which it does not declare"
+	whySlots       = "keys in different slots: use a common hash tag, as in {user1}:a and {user1}:b"
+	whyTransaction = "in a transaction that spans slots: use a common hash tag, or CODIS.CONFIG SET transactions split"
+	whyScript      = "the script accesses undeclared keys in another slot"
 )
 
 // noSlot is the slot of commands without keys.

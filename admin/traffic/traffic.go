@@ -18,28 +18,28 @@ import (
 
 var (
 	// ErrUsage is returned when the command line is wrong.
-	ErrUsage = errors.New("wrong usage")
+	ErrUsage = errors.New("invalid usage")
 	// ErrNoCommands is returned for a text in which there are none.
-	ErrNoCommands = errors.New("there are no commands in it: give what MONITOR or SLOWLOG GET has printed in redis-cli")
+	ErrNoCommands = errors.New("no commands found: expected redis-cli output of MONITOR or SLOWLOG GET")
 )
 
 // Command returns `codis check-traffic`.
 func Command() *urfave.Command {
 	return &urfave.Command{
 		Name:      "check-traffic",
-		Usage:     "list the commands of an application that would fail at this cluster",
+		Usage:     "List the commands in a traffic capture that Codis would reject",
 		ArgsUsage: "FILE|-",
-		Description: `The file is what redis-cli has printed at a redis-server that the application uses, also
-by way of the proxies of Codis 3:
+		Description: `Capture the file with redis-cli on a Redis server that the application uses, directly or
+through Codis 3 proxies:
 
-   timeout 60 redis-cli -h 10.0.0.1 MONITOR > traffic.txt          # all commands of a minute
-   redis-cli -h 10.0.0.1 --no-raw SLOWLOG GET 10000 > traffic.txt  # only slow ones, at no cost
+   timeout 60 redis-cli -h 10.0.0.1 MONITOR > traffic.txt          # all commands for one minute
+   redis-cli -h 10.0.0.1 --no-raw SLOWLOG GET 10000 > traffic.txt  # slow commands only, no overhead
 
-MONITOR costs a busy server up to half of its speed. It also shows which scripts use keys
-that they do not declare, and which transactions have keys of several slots.`,
+MONITOR can halve a busy server's throughput. It also reveals scripts that access
+undeclared keys, and transactions that span slots.`,
 		Action: func(c *urfave.Context) error {
 			if c.NArg() != 1 {
-				return fmt.Errorf("%w: codis check-traffic takes one file, or - for the standard input", ErrUsage)
+				return fmt.Errorf("%w: codis check-traffic takes one file, or - for standard input", ErrUsage)
 			}
 			name, in := c.Args().First(), c.App.Reader
 			if name != "-" {
@@ -139,7 +139,7 @@ func (r *Report) Print(w io.Writer) error {
 	})
 	fmt.Fprintf(w, "%d commands, of which %d would fail:\n\n", r.Commands, r.Failures())
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "COUNT\tCOMMAND\tWHY\tSUCH AS")
+	fmt.Fprintln(table, "COUNT\tCOMMAND\tREASON\tEXAMPLE")
 	for _, f := range failures {
 		fmt.Fprintf(table, "%d\t%s\t%s\t%s\n", r.failures[f].count, f.command, f.why, r.failures[f].example)
 	}

@@ -22,12 +22,12 @@ import (
 )
 
 // ErrUsage is returned when the command line is wrong.
-var ErrUsage = errors.New("wrong usage")
+var ErrUsage = errors.New("invalid usage")
 
 const about = `FROM and TO are each HOST:PORT or a redis:// or rediss:// URL of a redis-server, a Sentinel,
-a Redis Cluster or a Codis node. TO defaults to CODIS_ADDR, or 127.0.0.1:19000.
+a Redis Cluster or a Codis node. TO defaults to CODIS_ADDR, or the local node.
 
-The command copies all keys, expiries and functions, but no users, and then follows new writes.
+The command copies all keys, expiries and functions, but no users, and then replicates new writes.
 Press Enter, or pass --switch-over, to finish: it verifies the target, blocks writes on the source
 (-NOREPLICAS), copies the last writes and exits. Then point the clients at TO.
 
@@ -40,25 +40,25 @@ If the switchover fails or is interrupted, the source accepts writes again. See 
 func Command() *urfave.Command {
 	return &urfave.Command{
 		Name:        "copy",
-		Usage:       "copy all keys from any Redis into the cluster, or out of it, without stopping clients",
+		Usage:       "Copy all keys from any Redis into the cluster, or out of it, without stopping clients",
 		ArgsUsage:   "FROM [TO]",
 		Description: about,
 		Flags: []urfave.Flag{
-			&urfave.BoolFlag{Name: "switch-over", Usage: "block writes on the source as soon as the copy is verified, then exit"},
-			&urfave.BoolFlag{Name: "replace", Usage: "allow a non-empty target, and overwrite its keys and functions with the same names"},
-			&urfave.StringFlag{Name: "from-user", Usage: "`USER` for AUTH at the source"},
-			&urfave.StringFlag{Name: "from-password", EnvVars: []string{"CODIS_FROM_PASSWORD"}, Usage: "`PASSWORD` for AUTH at the source"},
-			&urfave.StringFlag{Name: "to-user", Usage: "`USER` for AUTH at the target"},
-			&urfave.StringFlag{Name: "to-password", EnvVars: []string{"CODIS_TO_PASSWORD"}, Usage: "`PASSWORD` for AUTH at the target"},
-			&urfave.StringFlag{Name: "server-user", Usage: "`USER` at the redis-servers behind a Sentinel or Codis nodes"},
-			&urfave.StringFlag{Name: "server-password", EnvVars: []string{"CODIS_SERVER_PASSWORD"}, Usage: "`PASSWORD` of theirs (setting backend-password)"},
-			&urfave.BoolFlag{Name: "from-tls", Usage: "connect to the source with TLS"},
-			&urfave.BoolFlag{Name: "to-tls", Usage: "connect to the target with TLS"},
-			&urfave.BoolFlag{Name: "server-tls", Usage: "connect with TLS to the redis-servers behind a Sentinel or Codis nodes"},
-			&urfave.StringFlag{Name: "cacert", EnvVars: []string{"CODIS_TLS_CA_CERT_FILE"}, Usage: "`FILE` with the authorities of their certificates, where they are not known to the system"},
-			&urfave.StringFlag{Name: "cert", EnvVars: []string{"CODIS_TLS_CERT_FILE"}, Usage: "`FILE` with a certificate for those that ask for one"},
-			&urfave.StringFlag{Name: "key", EnvVars: []string{"CODIS_TLS_KEY_FILE"}, Usage: "`FILE` with its private key"},
-			&urfave.StringFlag{Name: "addr", EnvVars: []string{"CODIS_ADDR"}, Value: "127.0.0.1:19000", Usage: "`HOST:PORT` of a node, for a TO that is left out"},
+			&urfave.BoolFlag{Name: "switch-over", Usage: "Block writes on the source as soon as the copy is verified, then exit"},
+			&urfave.BoolFlag{Name: "replace", Usage: "Allow a non-empty target, and overwrite its keys and functions with the same names"},
+			&urfave.StringFlag{Name: "from-user", Usage: "Authenticate to the source as `USER`"},
+			&urfave.StringFlag{Name: "from-password", EnvVars: []string{"CODIS_FROM_PASSWORD"}, Usage: "`PASSWORD` of the source"},
+			&urfave.StringFlag{Name: "to-user", Usage: "Authenticate to the target as `USER`"},
+			&urfave.StringFlag{Name: "to-password", EnvVars: []string{"CODIS_TO_PASSWORD"}, Usage: "`PASSWORD` of the target"},
+			&urfave.StringFlag{Name: "server-user", Usage: "Authenticate as `USER` to the Redis servers behind a Sentinel or Codis nodes"},
+			&urfave.StringFlag{Name: "server-password", EnvVars: []string{"CODIS_SERVER_PASSWORD"}, Usage: "`PASSWORD` of the Redis servers (setting backend-password)"},
+			&urfave.BoolFlag{Name: "from-tls", Usage: "Connect to the source with TLS"},
+			&urfave.BoolFlag{Name: "to-tls", Usage: "Connect to the target with TLS"},
+			&urfave.BoolFlag{Name: "server-tls", Usage: "Connect with TLS to the Redis servers behind a Sentinel or Codis nodes"},
+			&urfave.StringFlag{Name: "cacert", EnvVars: []string{"CODIS_TLS_CA_CERT_FILE"}, Usage: "Verify servers with the CA certificates in `FILE` instead of the system's"},
+			&urfave.StringFlag{Name: "cert", EnvVars: []string{"CODIS_TLS_CERT_FILE"}, Usage: "Client certificate `FILE`"},
+			&urfave.StringFlag{Name: "key", EnvVars: []string{"CODIS_TLS_KEY_FILE"}, Usage: "Private key `FILE` for --cert"},
+			&urfave.StringFlag{Name: "addr", EnvVars: []string{"CODIS_ADDR"}, Value: "127.0.0.1:19000", Usage: "Copy to the node at `HOST:PORT` if TO is omitted"},
 		},
 		// ParseArgs also accepts flags after the addresses.
 		SkipFlagParsing: true, HideHelpCommand: true,

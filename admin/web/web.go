@@ -55,7 +55,7 @@ type file struct {
 func New() (*Handler, error) {
 	content, err := fs.Sub(static, "static")
 	if err != nil {
-		return nil, fmt.Errorf("read the page's files: %w", err)
+		return nil, fmt.Errorf("read the dashboard files: %w", err)
 	}
 	return newHandler(content)
 }
@@ -63,11 +63,11 @@ func New() (*Handler, error) {
 func newHandler(content fs.FS) (*Handler, error) {
 	raw, err := readAll(content)
 	if err != nil {
-		return nil, fmt.Errorf("read the page's files: %w", err)
+		return nil, fmt.Errorf("read the dashboard files: %w", err)
 	}
 	index, ok := raw[indexName]
 	if !ok {
-		return nil, fmt.Errorf("read the page's files: %s is missing", indexName)
+		return nil, fmt.Errorf("read the dashboard files: %s is missing", indexName)
 	}
 	base := assetPrefix + digest(raw)
 	h := &Handler{files: make(map[string]file, len(raw))}
@@ -172,7 +172,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	f, ok := h.files[r.URL.Path]
 	if !ok {
 		head.Set("Cache-Control", "no-store")
-		http.Error(w, "there is no such file; the page is at /", http.StatusNotFound)
+		http.Error(w, "file not found; the dashboard is at /", http.StatusNotFound)
 		return
 	}
 	f.serve(w, r)

@@ -43,8 +43,8 @@ export async function ask(method, path, body) {
     });
   } catch (error) {
     throw new Problem(error.name === "TimeoutError"
-      ? { code: "TIMEOUT", detail: "The node did not answer in time.", hint: change(method) }
-      : { code: "UNREACHABLE", detail: "This node can't be reached.", hint: change(method) });
+      ? { code: "TIMEOUT", detail: "The request timed out.", hint: change(method) }
+      : { code: "UNREACHABLE", detail: "This node is unreachable.", hint: change(method) });
   }
   const text = await response.text();
   const answer = parse(text);
@@ -54,7 +54,7 @@ export async function ask(method, path, body) {
 }
 
 function change(method) {
-  return method === "GET" ? "" : "The change may have been made all the same: look before you repeat it.";
+  return method === "GET" ? "" : "The change may have been applied. Check History before retrying.";
 }
 
 function parse(text) {

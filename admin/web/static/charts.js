@@ -83,8 +83,8 @@ export function chart({ id, title, format, lines, at, steps, marks }) {
   charts.get(id)?.show(spec);
   return h("figure", { class: "chart", key: id },
     h("figcaption", {}, h("span", { class: "strong" }, title),
-      Number.isFinite(top) && h("span", { class: "note" }, `last ${now}, at most ${format(top)}`)),
-    !Number.isFinite(top) ? h("p", { class: "plot none" }, "No figures yet") : h("div", { class: "plot", opaque: true, role: "img", "aria-label": `${title}: a chart of the last ${store.range}`, ref: (el) => charts.set(id, new Chart(el, spec)) }));
+      Number.isFinite(top) && h("span", { class: "note" }, `latest ${now}, peak ${format(top)}`)),
+    !Number.isFinite(top) ? h("p", { class: "plot none" }, "No data yet") : h("div", { class: "plot", opaque: true, role: "img", "aria-label": `${title}: a chart of the last ${store.range}`, ref: (el) => charts.set(id, new Chart(el, spec)) }));
 }
 
 // restyle draws all charts again, in the colours of the current theme.
@@ -180,6 +180,6 @@ class Chart {
   }
 }
 
-const markNames = { master: "another master", moving: "slots on the move" };
+const markNames = { master: "new master", moving: "migrating slots" };
 
 const clock = (seconds) => new Date(seconds * 1000).toLocaleTimeString(undefined, { hour: "2-digit", minute: "2-digit", hourCycle: "h23" });

@@ -66,7 +66,7 @@ setInterval(lookAtAll, every);
 function health(url) {
   const width = seen.get(url);
   if (width === undefined) return null;
-  return lamp(...(width === 0 ? ["alarm", "No answer"] : states[width - firstWidth] ?? ["idle", "Unknown"]));
+  return lamp(...(width === 0 ? ["alarm", "Unreachable"] : states[width - firstWidth] ?? ["idle", "Unknown"]));
 }
 
 // clusters draws the name of this node, and the links to other clusters.
@@ -77,10 +77,10 @@ export function clusters() {
     h("summary", {}, h("span", { class: "visually-hidden" }, "Cluster "), h("span", { class: "strong" }, o?.node_id ?? "…"), h("span", { class: "note" }, location.host), icon("more")),
     h("div", { class: "popover" },
       h("p", { class: "note" }, "Other clusters"),
-      list.length === 0 && h("p", {}, "None in the list yet."),
+      list.length === 0 && h("p", {}, "No clusters added yet."),
       h("ul", {}, list.map((one) => h("li", { key: one.url },
         h("a", { href: safe(one.url), rel: "noreferrer" }, one.name, h("span", { class: "note block" }, one.url)), health(safe(one.url)),
-        h("button", { type: "button", class: "button quiet square", "aria-label": `Take ${one.name} off the list`, on: { click: () => write(read().filter((other) => other.url !== one.url)) } }, icon("close"))))),
+        h("button", { type: "button", class: "button quiet square", "aria-label": `Remove ${one.name} from the list`, on: { click: () => write(read().filter((other) => other.url !== one.url)) } }, icon("close"))))),
       button("Add a cluster…", { click: add, name: "plus" })));
 }
 
@@ -98,7 +98,7 @@ function add() {
     ready: ({ values }) => values.name.trim() !== "" && safe(values.url.trim()) !== null,
     body: (form) => [
       field({ label: "Name", id: "f-name" }, input(form, "name", { autofocus: true })),
-      field({ label: "Address of a node's page", id: "f-url", help: "host:port, as in --http-addr" }, input(form, "url", { help: true, spellcheck: "false", placeholder: "10.0.0.1:39000" })),
+      field({ label: "Dashboard address of a node", id: "f-url", help: "host:port, as in --http-addr" }, input(form, "url", { help: true, spellcheck: "false", placeholder: "10.0.0.1:39000" })),
       callout("notice", h("p", {}, "The list is kept in this browser only.")),
     ],
     async run({ values }) {

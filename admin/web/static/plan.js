@@ -15,7 +15,7 @@ const otherGroup = (id) => (store.data.groups ?? []).find((g) => g.id !== id)?.i
 // moveRange asks to which group a range of slots is to move.
 export function moveRange({ start, end, owner }) {
   planDialog({
-    title: "Move a range of slots",
+    title: "Migrate a range of slots",
     values: { start, end, group: otherGroup(owner) },
     path: "/migrations",
     body: (form) => [
@@ -33,14 +33,14 @@ export function moveCount({ from } = {}) {
   const owner = from ?? store.data.groups?.find((g) => g.slots > 0)?.id;
   const has = store.data.groups?.find((g) => g.id === owner)?.slots ?? 0;
   planDialog({
-    title: "Move slots between groups",
+    title: "Migrate slots between groups",
     values: { from: owner, to: otherGroup(owner), count: from ? has : Math.min(16, has) },
     path: "/migrations",
     body: (form) => [
       h("div", { class: "row" },
         field({ label: "From", id: "f-from" }, select(form, "from", groupOptions())),
         field({ label: "To", id: "f-to" }, select(form, "to", groupOptions()))),
-      field({ label: "How many slots", id: "f-count" }, input(form, "count", { type: "number", min: 1, max: 1024, required: true, autofocus: true })),
+      field({ label: "Number of slots", id: "f-count" }, input(form, "count", { type: "number", min: 1, max: 1024, required: true, autofocus: true })),
     ],
     request: ({ values }) => ({ from: Number(values.from), to: Number(values.to), count: Number(values.count) }),
   });
@@ -55,7 +55,7 @@ export function rebalance() {
     path: "/rebalance",
     body: (form) => [
       choice({
-        legend: "Share out by", name: "by", value: form.values.by, pick: (by) => form.set({ by, plan: null }),
+        legend: "Balance by", name: "by", value: form.values.by, pick: (by) => form.set({ by, plan: null }),
         options: [{ value: "slots", label: "Slots" }, { value: "keys", label: "Keys" }, { value: "memory", label: "Memory" }],
       }),
       h("fieldset", {}, h("legend", {}, "Weights"),
@@ -85,18 +85,18 @@ function planDialog({ title, values, path, body, request }) {
     title, values,
     body: (form) => [
       body(form),
-      h("details", { class: "more" }, h("summary", {}, "Speed and checks"),
+      h("details", { class: "more" }, h("summary", {}, "Rate limits and checks"),
         h("div", { class: "row" },
-          field({ label: "Keys a second, at most", id: "f-keys", help: "Empty: as fast as the servers take it." },
+          field({ label: "Maximum keys per second", id: "f-keys", help: "Leave empty for no job-specific limit." },
             input(form, "keys", { type: "number", min: 0, help: true })),
-          field({ label: "MB a second, at most", id: "f-mb" }, input(form, "mb", { type: "number", min: 0, step: "any" }))),
-        checkbox(form, "consent", "Go on although keys of these slots are at the target already",
-          "They are deleted there: no client sees them.")),
+          field({ label: "Maximum MB per second", id: "f-mb" }, input(form, "mb", { type: "number", min: 0, step: "any" }))),
+        checkbox(form, "consent", "Delete keys of these slots that already exist on the target",
+          "Clients cannot reach these keys.")),
       planned(form) && planView(form.plan, form.values.by),
-      planned(form) && !form.plan.ready && form.plan.slots > 0 && checkbox(form, "force", "Make the job although a check fails",
-        "Its slots wait until no check fails any more. The job says what it waits for, and can be cancelled."),
+      planned(form) && !form.plan.ready && form.plan.slots > 0 && checkbox(form, "force", "Create the job even if a check fails",
+        "The job waits until all checks pass. It reports what blocks it, and can be cancelled."),
     ],
-    submit: (form) => (planned(form) ? `Move ${plural(form.plan.slots, "slot")}` : "Show the plan"),
+    submit: (form) => (planned(form) ? `Migrate ${plural(form.plan.slots, "slot")}` : "Show the plan"),
     ready: (form) => !planned(form) || ((form.plan.ready || form.values.force) && form.plan.slots > 0),
     async run(form) {
       if (!planned(form)) {
@@ -105,8 +105,8 @@ function planDialog({ title, values, path, body, request }) {
         return null;
       }
       const answer = await post(path, { ...whole(form), force: !form.plan.ready && Boolean(form.values.force) });
-      if (!answer.job) return finished(answer.note ?? "Nothing has to move.", answer);
-      return finished(`Job ${answer.job} has begun. Clients go on while it runs.`, answer,
+      if (!answer.job) return finished(answer.note ?? "Nothing to migrate.", answer);
+      return finished(`Job ${answer.job} started. Keys stay available while it runs.`, answer,
         h("a", { class: "button", href: `#/jobs/${answer.job}`, on: { click: closeDialog } }, "Watch the job"));
     },
   });
@@ -115,19 +115,19 @@ function planDialog({ title, values, path, body, request }) {
 // planView draws a plan: the shares before and after, the moves, and the results of
 // the checks. by says what is shared out.
 function planView(plan, by) {
-  if (plan.slots === 0) return callout("ok", h("p", {}, "Nothing has to move: the shares are right as they are."));
+  if (plan.slots === 0) return callout("ok", h("p", {}, "Nothing to migrate: the slots are already distributed as requested."));
   const bad = plan.checks.filter((check) => check.result !== "ok");
   return h("section", { class: "plan", "aria-labelledby": "plan-title", role: "group" },
-    h("h3", { id: "plan-title" }, `The plan: ${plural(plan.slots, "slot")} in ${plural(plan.moves.length, "move")}`),
+    h("h3", { id: "plan-title" }, `Plan: ${plural(plan.slots, "slot")} in ${plural(plan.moves.length, "range")}`),
     shares(plan.groups, { keys: count, memory: bytes }[by]),
     h("ul", { class: "moves" }, plan.moves.slice(0, 12).map((move) =>
       h("li", {}, `${move.start}–${move.end} `, groupChip(move.from), h("span", { class: "note" }, " to "), groupChip(move.to)))),
-    plan.moves.length > 12 && h("p", { class: "note" }, `and ${plural(plan.moves.length - 12, "more move")}.`),
+    plan.moves.length > 12 && h("p", { class: "note" }, `and ${plural(plan.moves.length - 12, "more range")}.`),
     h("h3", {}, "Checks"),
     bad.length === 0
       ? callout("ok", h("p", {}, `All ${plan.checks.length} checks passed.`))
       : h("ul", { class: "checks" }, bad.map((check) => h("li", {}, lamp(check.result === "fail" ? "alarm" : "warning", check.text)))),
-    !plan.ready && h("p", { class: "strong" }, "A check fails: nothing can move before that is put right."));
+    !plan.ready && h("p", { class: "strong" }, "A check failed. Fix the problem before migrating."));
 }
 
 function shares(groups, loadText) {

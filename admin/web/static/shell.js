@@ -32,8 +32,8 @@ function bar(guest, logOut) {
     h("a", { class: "brand", href: "#/overview", "aria-label": "Codis, overview" }, brand(), h("span", {}, "Codis")),
     !guest && clusters(),
     h("div", { class: "bar-end" },
-      !guest && o && lamp(...(store.link.state === "lost" ? ["alarm", "No answer"] : pills[o.health] ?? ["idle", o.health])),
-      h("button", { type: "button", class: "button quiet square", "aria-label": `Colours: ${theme()}. Change`, title: `Colours: ${theme()}`, on: { click: nextTheme } },
+      !guest && o && lamp(...(store.link.state === "lost" ? ["alarm", "Unreachable"] : pills[o.health] ?? ["idle", o.health])),
+      h("button", { type: "button", class: "button quiet square", "aria-label": `Theme: ${theme()}. Change`, title: `Theme: ${theme()}`, on: { click: nextTheme } },
         icon(theme() === "dark" ? "moon" : "sun")),
       store.session?.login_required && !guest && button("Log out", { click: logOut, kind: "quiet", name: "out" })),
   ];
@@ -48,7 +48,7 @@ function navigation(views) {
     h("li", { key: name }, h("a", {
       href: `#/${name}`, "aria-current": store.route.view === name ? "page" : null,
     }, icon(name), h("span", {}, views[name].title),
-    counts[name] > 0 && h("span", { class: "count" }, counts[name], h("span", { class: "visually-hidden" }, name === "jobs" ? " running" : " moving"))))),
+    counts[name] > 0 && h("span", { class: "count" }, counts[name], h("span", { class: "visually-hidden" }, name === "jobs" ? " running" : " migrating"))))),
   h("li", { key: "manual" }, h("a", { href: "/docs/" }, icon("info"), h("span", {}, "Manual")))]);
 }
 
@@ -58,16 +58,16 @@ function banner() {
     const wait = Math.max(0, Math.ceil((tryAt - Date.now()) / 1000));
     const heard = store.at.overview;
     return h("div", { class: "banner alarm", key: "lost" }, icon("offline"),
-      h("p", {}, h("strong", { role: "alert" }, answers ? "This node sends no live updates." : "This node does not answer."), " ",
-        heard ? `What you see is ${span((Date.now() - heard) / 1000)} old. ` : "",
-        wait > 0 ? `Trying again in ${wait} s.` : "Trying again…"),
-      Date.now() - since > 3_000 && button("Try now", { click: retry }),
+      h("p", {}, h("strong", { role: "alert" }, answers ? "Live updates are unavailable." : "This node is not responding."), " ",
+        heard ? `Last updated ${span((Date.now() - heard) / 1000)} ago. ` : "",
+        wait > 0 ? `Retrying in ${wait} s.` : "Retrying…"),
+      Date.now() - since > 3_000 && button("Retry now", { click: retry }),
       clusters.others());
   }
   const started = store.session?.node?.version;
   const running = store.data.overview?.version;
   if (started && running && started !== running) {
-    return h("div", { class: "banner notice", key: "version" }, icon("info"), h("p", {}, `The node runs version ${running} now, this page is of ${started}.`),
+    return h("div", { class: "banner notice", key: "version" }, icon("info"), h("p", {}, `The node now runs version ${running}, but this page was loaded from ${started}.`),
       button("Reload", { click: () => location.reload() }));
   }
   return null;

@@ -55,7 +55,7 @@ function cellView(cell, { selected, named }) {
     role: "gridcell", key: cell.slot, id: `slot-${cell.slot}`, "data-slot": cell.slot,
     class: `slot ${groupClass(cell.group)}${moving ? ` moving to-${((cell.target - 1) % 8) + 1}` : ""}${selected ? " selected" : ""}`,
     tabindex: cell.slot === at ? "0" : "-1", "aria-selected": selected || cell.slot === at ? "true" : "false",
-    "aria-label": `Slot ${cell.slot}, ${cell.group ? `group ${cell.group}` : "no group"}${moving ? `, ${cell.phase}, moving to group ${cell.target}` : ""}`,
+    "aria-label": `Slot ${cell.slot}, ${cell.group ? `group ${cell.group}` : "no group"}${moving ? `, ${cell.phase}, migrating to group ${cell.target}` : ""}`,
   }, named && cell.group ? h("span", { class: "number", "aria-hidden": "true" }, cell.group) : null);
 }
 

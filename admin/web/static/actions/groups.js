@@ -26,22 +26,22 @@ export function addGroup() {
     submit: "Add group",
     ready: ({ values }) => words(values.servers).length > 0,
     body: (form) => [
-      happens(["Each server is inspected first; when one does not fit, nothing is changed.",
-        "The first one is the master. The others are made its replicas: what they hold is replaced by its data."]),
-      field({ label: "Number of the group", id: "f-id" }, input(form, "id", { type: "number", min: 1 })),
-      field({ label: "Servers", id: "f-servers", help: "host:port of the master, then of its replicas, with spaces between." },
+      happens(["All servers are checked first. If one is unsuitable, nothing is changed.",
+        "The first server is the master. The others become its replicas, which overwrites their data."]),
+      field({ label: "Group ID", id: "f-id" }, input(form, "id", { type: "number", min: 1 })),
+      field({ label: "Servers", id: "f-servers", help: "Space-separated host:port addresses, master first." },
         input(form, "servers", { help: true, autofocus: true, placeholder: "10.0.0.1:6379 10.0.0.2:6379", spellcheck: "false" })),
-      h("details", { class: "more" }, h("summary", {}, "Password, force"),
-        field({ label: "User", id: "f-user", help: "Empty for the default user." }, input(form, "user", { help: true })),
-        field({ label: "Password", id: "f-password", help: "Empty: the setting backend-password counts." },
+      h("details", { class: "more" }, h("summary", {}, "Advanced options"),
+        field({ label: "User", id: "f-user", help: "Leave empty for the default user." }, input(form, "user", { help: true })),
+        field({ label: "Password", id: "f-password", help: "Leave empty to use the backend-password setting." },
           input(form, "password", { type: "password", help: true, autocomplete: "new-password" })),
-        checkbox(form, "force", "Add it although a check says no", "For example servers that hold keys of other groups' slots.")),
+        checkbox(form, "force", "Add the group even if a check fails", "Overwrites replicas that hold keys or replicate from another master.")),
     ],
     async run({ values }) {
       const request = { id: Number(values.id), servers: words(values.servers) };
       if (values.force) request.force = true;
       if (values.password) request.auth = { user: values.user ?? "", password: values.password };
-      return finished(`Group ${values.id} is there. Give it slots by assigning free ones, or by rebalancing.`, await post("/groups", request));
+      return finished(`Group ${values.id} created. Assign slots to it, or rebalance.`, await post("/groups", request));
     },
   });
 }
@@ -54,9 +54,9 @@ export function deleteGroup(g) {
     title: `Delete group ${g.id}`, danger: true, submit: "Delete group",
     ready: () => latest(g).slots === 0,
     body: () => (latest(g).slots > 0
-      ? callout("warning", h("p", {}, `Group ${g.id} owns ${plural(latest(g).slots, "slot")}. Move them to another group first.`))
-      : happens([`The cluster forgets the group and its ${plural(g.servers.length, "server")}.`, "The servers keep running, with their data and their replication."])),
-    run: async () => finished(`Group ${g.id} is gone.`, await remove(`/groups/${g.id}`)),
+      ? callout("warning", h("p", {}, `Group ${g.id} owns ${plural(latest(g).slots, "slot")}. Migrate them to another group first.`))
+      : happens([`Removes the group and its ${plural(g.servers.length, "server")} from the cluster.`, "The servers keep running with their data and replication settings."])),
+    run: async () => finished(`Group ${g.id} deleted.`, await remove(`/groups/${g.id}`)),
   });
 }
 
@@ -65,9 +65,9 @@ export function setAuth(g) {
     title: `Password of group ${g.id}`, submit: "Set password",
     values: { user: "", password: "" },
     body: (form) => [
-      happens(["All nodes log in to the group's servers with it from now on.", "It is tried first; when no server of the group takes it, nothing is changed."]),
-      field({ label: "User", id: "f-user", help: "Empty for the default user." }, input(form, "user", { help: true })),
-      field({ label: "Password", id: "f-password", help: "Empty: the setting backend-password counts." },
+      happens(["All nodes will authenticate to the group's servers with this password.", "It is tested first. If no server accepts it, nothing is changed."]),
+      field({ label: "User", id: "f-user", help: "Leave empty for the default user." }, input(form, "user", { help: true })),
+      field({ label: "Password", id: "f-password", help: "Leave empty to use the backend-password setting." },
         input(form, "password", { type: "password", help: true, autocomplete: "new-password", autofocus: true })),
     ],
     run: async ({ values }) => finished("The password is set.", await put(`/groups/${g.id}/auth`, { user: values.user, password: values.password })),
@@ -80,12 +80,12 @@ export function attachServer(g) {
     values: { addr: "" },
     ready: ({ values }) => values.addr.trim() !== "",
     body: (form) => [
-      happens([`The server is made a replica of ${g.master} and copies its data.`, "Clients notice nothing."],
-        "What the server holds now is replaced."),
+      happens([`The server becomes a replica of ${g.master} and syncs its data.`, "Clients are not affected."],
+        "The server's current data is overwritten."),
       field({ label: "Server", id: "f-addr", help: "host:port" }, input(form, "addr", { help: true, autofocus: true, placeholder: "10.0.0.3:6379", spellcheck: "false" })),
-      checkbox(form, "force", "Attach it although it holds keys"),
+      checkbox(form, "force", "Attach it even if it holds keys, deleting them"),
     ],
-    run: async ({ values }) => finished(`${values.addr.trim()} belongs to group ${g.id}.`,
+    run: async ({ values }) => finished(`${values.addr.trim()} attached to group ${g.id}.`,
       await post(`/groups/${g.id}/servers`, { addr: values.addr.trim(), ...(values.force ? { force: true } : {}) })),
   });
 }
@@ -95,9 +95,9 @@ export function detachServer(g, s) {
   openDialog({
     title: `Detach ${s.addr}`, danger: true, submit: "Detach",
     body: (form) => [
-      happens(["The cluster forgets the server. It keeps running, still a replica, with its data."],
-        last() ? `Group ${g.id} will have no replica: when its master is lost, so are its keys.` : null),
-      last() && checkbox(form, "force", "Detach the last replica all the same"),
+      happens(["Removes the server from the cluster. It keeps running as a replica, with its data."],
+        last() ? `Group ${g.id} will have no replica: losing its master loses its keys.` : null),
+      last() && checkbox(form, "force", "Detach the last replica anyway"),
     ],
     run: async ({ values }) => finished(`${s.addr} is detached.`,
       await remove(`/groups/${g.id}/servers/${segment(s.addr)}${values.force ? "?force=true" : ""}`)),
@@ -109,7 +109,7 @@ export function setZone(g, s) {
     title: `Zone of ${s.addr}`, submit: "Set zone",
     values: { zone: s.zone ?? "" },
     body: (form) => [
-      happens(["With reads from the nearest server, nodes prefer servers of their own zone."]),
+      happens(["With read-from nearest, nodes prefer servers in their own zone."]),
       field({ label: "Zone", id: "f-zone" }, input(form, "zone", { autofocus: true })),
     ],
     run: async ({ values }) => finished("The zone is set.", await put(`/groups/${g.id}/servers/${segment(s.addr)}/zone`, { zone: values.zone.trim() })),
@@ -124,11 +124,11 @@ export function promoteServer(g, s) {
     body: (form) => [
       happens([
         `${s.addr} becomes the master of group ${g.id}; ${master?.addr ?? "the old master"} becomes its replica.`,
-        `Requests for ${plural(g.slots, "slot")} wait meanwhile, for a fraction of a second as a rule.`,
-        !dead && "The replica has every acknowledged write before it takes over: none is lost.",
-      ], dead ? "The master does not answer. Writes that this replica has not received are lost." : null),
+        `Requests for ${plural(g.slots, "slot")} are paused, usually for a fraction of a second.`,
+        !dead && "The replica catches up first, so no acknowledged write is lost.",
+      ], dead ? "The master is unreachable. Writes that this replica has not received are lost." : null),
       h("details", { class: "more", prop: { open: dead } }, h("summary", {}, "Force"),
-        checkbox(form, "force", "Promote it although a check says no", "What the master has and this replica has not is lost for good.")),
+        checkbox(form, "force", "Promote it even if a check fails", "Writes that this replica has not received are permanently lost.")),
     ],
     run: async ({ values }) => turned(g, s.addr, await post(`/groups/${g.id}/promote`, { addr: s.addr, ...(values.force ? { force: true } : {}) })),
   });
@@ -136,7 +136,7 @@ export function promoteServer(g, s) {
 
 // turned describes the result of a change of the master.
 function turned(g, addr, { pause_ms: pause, lost_bytes: lost, notes }) {
-  const parts = [`${addr} is the master of group ${g.id}. Requests waited ${millis(pause)}.`, lost > 0 && `At least ${bytes(lost)} of writes are lost.`];
+  const parts = [`${addr} is the master of group ${g.id}. Requests were paused for ${millis(pause)}.`, lost > 0 && `At least ${bytes(lost)} of writes are lost.`];
   // The first note repeats the pause.
   return finished(parts.filter(Boolean).join(" "), { notes: notes.slice(1) });
 }
@@ -147,11 +147,11 @@ export function replaceMaster(g) {
     values: { addr: "" },
     ready: ({ values }) => values.addr.trim() !== "" && values.sure,
     body: (form) => [
-      happens([`The server takes the place of ${g.master}, with the keys that it has: none, or those of a backup.`,
+      happens([`An empty or restored server replaces ${g.master}.`,
         "Promote a replica instead if there is one that still has the data."],
-      `Every key of the group's ${plural(g.slots, "slot")} that the new server has not is lost.`),
+      `Any key in the group's ${plural(g.slots, "slot")} that is missing from the new server is lost.`),
       field({ label: "Server", id: "f-addr", help: "host:port" }, input(form, "addr", { help: true, autofocus: true, placeholder: "10.0.0.3:6379", spellcheck: "false" })),
-      checkbox(form, "sure", "The old master is gone for good, or I do without what it has"),
+      checkbox(form, "sure", "I accept losing the old master's data"),
     ],
     run: async ({ values }) => turned(g, values.addr.trim(), await post(`/groups/${g.id}/replace`, { addr: values.addr.trim(), force: true })),
   });

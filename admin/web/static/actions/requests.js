@@ -9,9 +9,9 @@ import { table } from "../ui.js";
 // findBig asks all masters for their biggest keys.
 export function findBig() {
   openDialog({
-    title: "Look for big keys", submit: "Look",
+    title: "Find big keys", submit: "Scan",
     body: () => h("ul", { class: "consequences" },
-      h("li", {}, "Every master is asked for the memory of each of its keys: about five seconds for a million keys, and some of the servers' time.")),
+      h("li", {}, "Queries the memory usage of every key on all masters. This adds server load and takes about five seconds per million keys.")),
     async run() {
       const keys = await get("/keys/big");
       return { body: keys.length === 0 ? h("p", {}, "There are no keys.") : table({

@@ -12,7 +12,7 @@ import { callout, field } from "../ui.js";
 export async function setReads(value) {
   try {
     await edit("/settings", { "read-from": value });
-    toast(value === "master" ? "Masters answer all reads." : value === "replica" ? "Replicas answer reads." : "The nearest server answers reads.");
+    toast(value === "master" ? "Masters serve all reads." : value === "replica" ? "Replicas serve reads." : "The nearest server serves reads.");
   } catch (problem) {
     if (!(problem instanceof Problem)) throw problem;
     toast(`${problem.message} ${problem.hint}`, "alarm");
@@ -28,12 +28,12 @@ export function editSetting(row) {
     values: { value: row.secret ? "" : row.value },
     body: (form) => [
       h("p", {}, `${row.help[0].toUpperCase()}${row.help.slice(1)}.`),
-      field({ label: "Value", id: "f-value", help: row.secret ? "What it is now is never shown. Empty: none." : `Default: ${fallback}` }, control(form, row)),
-      callout("notice", h("p", {}, "It takes effect on all nodes at once.")),
+      field({ label: "Value", id: "f-value", help: row.secret ? "The current value is never shown. Leave empty to clear it." : `Default: ${fallback}` }, control(form, row)),
+      callout("notice", h("p", {}, "Takes effect on all nodes immediately.")),
     ],
     async run({ values }) {
       const value = String(values.value ?? "");
-      return finished(row.secret ? "The new value is set." : `${row.name} is ${value === "" ? "empty" : value} now.`, await edit("/settings", { [row.name]: value }));
+      return finished(row.secret ? "The new value is set." : `${row.name} is now ${value === "" ? "empty" : value}.`, await edit("/settings", { [row.name]: value }));
     },
   });
 }
@@ -51,26 +51,26 @@ export function importTable() {
   // Asked whenever the dialog is drawn: the list of groups may come while it is open.
   const fresh = () => store.data.groups?.length === 0;
   openDialog({
-    title: "Import a table", values: { text: "" },
+    title: "Import a topology", values: { text: "" },
     body: (form) => [
       h("ul", { class: "consequences" },
-        h("li", {}, "Groups, slots and settings are made as the text says. Servers and their keys stay where they are; a replica that is empty is made to follow its master."),
-        h("li", {}, "Every server is looked at first; when one does not fit, nothing is changed."),
-        h("li", {}, "Passwords are not in an export: give them as settings, or write them into the text.")),
-      store.data.groups?.length > 0 && callout("warning", h("p", {}, "This cluster has groups already: an import is for a new one.")),
-      field({ label: "Text", id: "f-text", help: "Of an export, or of codis-admin --config-dump of Codis 3, whose proxies have to be stopped." },
+        h("li", {}, "Creates groups, slots and settings from an export. Servers keep their keys, and empty replicas start replicating from their master."),
+        h("li", {}, "All servers are checked first. If one is unsuitable, nothing is changed."),
+        h("li", {}, "Exports omit passwords. Set them in Settings, or add them to the JSON.")),
+      store.data.groups?.length > 0 && callout("warning", h("p", {}, "This cluster already has groups. Import requires a cluster without groups.")),
+      field({ label: "JSON", id: "f-text", help: "Output of codis export, or of codis-admin --config-dump (stop the Codis 3 proxies)." },
         area(form, "text", { help: true, autofocus: true, rows: 8, spellcheck: "false" })),
       field({ label: "Or a file", id: "f-file" }, h("input", {
         id: "f-file", type: "file", accept: ".json,application/json", on: { change: async (event) => form.set({ text: (await event.target.files[0]?.text()) ?? "" }) },
       })),
       looked(form) && form.notes.map((note) => callout("notice", h("p", {}, note))),
     ],
-    submit: (form) => (looked(form) ? "Import" : "Show what it would do"),
+    submit: (form) => (looked(form) ? "Import" : "Preview"),
     ready: ({ values }) => fresh() && values.text.trim() !== "",
     async run(form) {
       const { text } = form.values;
       const table = parse(text);
-      if (looked(form)) return finished("The table is there.", await post("/import", table));
+      if (looked(form)) return finished("Topology imported.", await post("/import", table));
       form.notes = (await post("/import?dry_run=true", table)).notes;
       form.lookedAt = text;
       return null;
@@ -82,6 +82,6 @@ function parse(text) {
   try {
     return JSON.parse(text);
   } catch (error) {
-    throw new Problem({ detail: `The text is no JSON: ${error.message}.` });
+    throw new Problem({ detail: `Invalid JSON: ${error.message}.` });
   }
 }

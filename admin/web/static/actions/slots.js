@@ -9,13 +9,13 @@ import { callout, choice, field, lamp } from "../ui.js";
 // assignSlots asks which group gets the free slots.
 export function assignSlots() {
   openDialog({
-    title: "Assign free slots",
+    title: "Assign slots",
     values: { how: "auto", start: 0, end: 1023, group: store.data.groups?.[0]?.id ?? "" },
     submit: "Assign",
     body: (form) => [
-      callout("notice", h("p", {}, "Slots that have no group are given to one. No data moves, and slots that have a group are left alone.")),
+      callout("notice", h("p", {}, "Assigns only unassigned slots. No data is migrated.")),
       choice({
-        legend: "How", name: "how", value: form.values.how, pick: (how) => form.set({ how }),
+        legend: "Distribution", name: "how", value: form.values.how, pick: (how) => form.set({ how }),
         options: [{ value: "auto", label: "Evenly to all groups" }, { value: "range", label: "A range to one group" }],
       }),
       form.values.how === "range" && h("div", { class: "row" },
@@ -25,7 +25,7 @@ export function assignSlots() {
     ],
     async run({ values }) {
       const request = values.how === "auto" ? { auto: true } : { start: Number(values.start), end: Number(values.end), group: Number(values.group) };
-      return finished("The slots have their groups.", await post("/slots/assign", request));
+      return finished("Slots assigned.", await post("/slots/assign", request));
     },
   });
 }
@@ -34,18 +34,18 @@ export function assignSlots() {
 // repair that.
 export function findLost() {
   openDialog({
-    title: "Look for misplaced keys",
+    title: "Find orphaned keys",
     values: { orphans: "leave" },
-    submit: (form) => (form.found ? "Tidy up" : "Look"),
+    submit: (form) => (form.found ? "Repair" : "Scan"),
     ready: (form) => !form.found || form.found.length > 0,
     body: (form) => [
       h("ul", { class: "consequences" },
-        h("li", {}, "Every key of every master is looked at, which takes a while and some of the servers' time. Nothing is changed by looking."),
-        h("li", {}, "Tidying up deletes what moves have left behind.")),
+        h("li", {}, "Scans every key on all masters. The scan is read-only, but takes time and adds server load."),
+        h("li", {}, "Repair deletes leftover migration metadata.")),
       form.found && findings(form.found),
       form.found?.some((row) => row.kind === "orphans" || row.kind === "rescue-unfinished") && choice({
         legend: "Keys on groups that do not own their slot", name: "orphans", value: form.values.orphans, pick: (orphans) => form.set({ orphans }),
-        options: [{ value: "leave", label: "Leave" }, { value: "rescue", label: "Take to the owner" }, { value: "delete", label: "Delete" }],
+        options: [{ value: "leave", label: "Keep" }, { value: "rescue", label: "Move to the owner" }, { value: "delete", label: "Delete" }],
       }),
       form.found && consequences[form.values.orphans],
     ],
@@ -61,10 +61,10 @@ export function findLost() {
 }
 
 const consequences = {
-  rescue: h("p", { class: "note" }, "Nothing is overwritten: where the owner has a key of that name, both stay. No client should write to the servers directly meanwhile."),
-  delete: h("p", { class: "note" }, "What is deleted is gone: make sure that they are not the only copies of what you miss."),
+  rescue: h("p", { class: "note" }, "If the key already exists on the owner, both copies are kept. Do not write to the servers directly during the repair."),
+  delete: h("p", { class: "note" }, "Deletion is permanent. Make sure that these are not the only copies of keys you need."),
 };
 
 const findings = (rows) => (rows.length === 0
-  ? callout("ok", h("p", {}, "Every key is where it belongs."))
+  ? callout("ok", h("p", {}, "No problems found."))
   : h("ul", { class: "checks" }, rows.map((row) => h("li", {}, lamp("warning", `${row.group ? `Group ${row.group}: ` : ""}${row.text}`)))));

@@ -19,8 +19,8 @@ export const groups = {
     title: "Groups", lead: "A group is a master and its replicas. Each slot belongs to one group.",
     actions: button("Add group…", { click: addGroup, kind: "primary", name: "plus" }),
   }, withData(["groups"], (list) => (store.route.id ? one(list, store.route.id) : list.length === 0
-    ? empty({ name: "groups", title: "There are no groups yet", text: "A group needs one redis-server; two or more survive the loss of one." },
-      button("Add the first group…", { click: addGroup, kind: "primary" }), button("Import a table…", { click: importTable }))
+    ? empty({ name: "groups", title: "There are no groups yet", text: "A group needs one Redis server, or at least two for high availability." },
+      button("Add the first group…", { click: addGroup, kind: "primary" }), button("Import a topology…", { click: importTable }))
     : draw(list)))),
 };
 
@@ -37,18 +37,18 @@ function draw(list) {
 function one(list, id) {
   const g = list.find((other) => String(other.id) === id);
   const back = h("p", { key: "back" }, h("a", { href: "#/groups" }, "All groups"));
-  return g ? [back, group(g, list), load(g)] : [back, empty({ name: "groups", title: `There is no group ${id}`, text: "It may have been deleted." })];
+  return g ? [back, group(g, list), load(g)] : [back, empty({ name: "groups", title: `Group ${id} does not exist`, text: "It may have been deleted." })];
 }
 
 const percent = (value) => (known(value) ? `${(100 * value).toFixed(value < 0.1 ? 1 : 0)} %` : dash);
 
 const charted = [
-  { name: "ops_per_second", title: "Operations a second", format: brief, steps: tens },
+  { name: "ops_per_second", title: "Operations per second", format: brief, steps: tens },
   { name: "memory_bytes", title: "Memory", format: bytes, steps: twos, limit: "maxmemory_bytes" },
-  { name: "cpu", title: "CPU, share of a core", format: percent },
-  { name: "hit_rate", title: "Reads that find their key", format: percent },
-  { name: "evicted_per_second", title: "Evicted keys a second", format: brief, steps: tens },
-  { name: "lag_bytes", title: "Lag of replicas", format: bytes, steps: twos, replicas: true },
+  { name: "cpu", title: "CPU usage (of one core)", format: percent },
+  { name: "hit_rate", title: "Hit rate", format: percent },
+  { name: "evicted_per_second", title: "Evictions per second", format: brief, steps: tens },
+  { name: "lag_bytes", title: "Replication lag", format: bytes, steps: twos, replicas: true },
   { name: "clients", title: "Connections", format: count, steps: tens },
 ];
 
@@ -58,7 +58,7 @@ function load(g) {
   const { at } = series;
   const all = Object.entries(series.servers);
   const marks = at.map((_, i) => (all.some(([, s]) => i > 0 && s.master[i] >= 0.5 && s.master[i - 1] !== null && s.master[i - 1] < 0.5) ? "master" : all.some(([, s]) => s.slots_moving[i] > 0) ? "moving" : null));
-  return card({ title: "Load", id: "load", note: "A line marks a new master, a shade slots on the move.", actions: rangeChoice(store.range, pickRange) },
+  return card({ title: "Load", id: "load", note: "Lines mark promotions, and shaded areas mark migrations.", actions: rangeChoice(store.range, pickRange) },
     h("div", { class: "charts" }, charted.map(({ name, limit, replicas, ...spec }) => {
       const lines = all.filter(([, s]) => !replicas || !(s.master.at(-1) >= 0.5)).map(([addr, s]) => [s[name], addr]);
       const most = limit && all.find(([, s]) => s.master.at(-1) >= 0.5 && s[limit].at(-1) > 0);
@@ -74,12 +74,12 @@ function reads() {
   if (value === undefined) return null;
   return h("div", { class: "strip", key: "reads" },
     choice({
-      legend: "Reads are answered by", name: "reads", value, pick: setReads,
+      legend: "Read from", name: "reads", value, pick: setReads,
       options: [{ value: "master", label: "Masters only" }, { value: "replica", label: "Replicas" }, { value: "nearest", label: "Nearest" }],
     }),
     h("p", { class: "note" }, value === "master"
-      ? "Replicas serve nothing but failover."
-      : "A replica may be behind its master: a read may miss the latest writes."));
+      ? "Replicas are used only for failover."
+      : "Replicas can lag, so reads may be stale."));
 }
 
 function group(g, all) {
@@ -91,14 +91,14 @@ function group(g, all) {
     actions: [
       store.route.id === null && h("a", { class: "button quiet", href: `#/groups/${g.id}`, "aria-label": `Load of group ${g.id}` }, "Load"),
       button("Attach server…", { click: () => attachServer(g), of: `to group ${g.id}` }),
-      g.slots > 0 && button("Move slots…", { click: () => moveCount({ from: g.id }), disabled: !spare, of: `from group ${g.id}` }),
+      g.slots > 0 && button("Migrate slots…", { click: () => moveCount({ from: g.id }), disabled: !spare, of: `from group ${g.id}` }),
       button("Password…", { click: () => setAuth(g), kind: "quiet", of: `of group ${g.id}` }),
       button("Delete…", { click: () => deleteGroup(g), kind: "quiet", of: `group ${g.id}` }),
     ],
   },
-  g.turn && callout("warning", h("p", {}, `${turns[g.turn.kind] ?? g.turn.kind} under way: ${g.turn.from} gives way to ${g.turn.to}. Requests for this group wait.`),
+  g.turn && callout("warning", h("p", {}, `${turns[g.turn.kind] ?? g.turn.kind} from ${g.turn.from} to ${g.turn.to} in progress. Requests for this group are paused.`),
     g.turn.reason && h("p", { class: "note" }, g.turn.reason)),
-  g.lost && h("p", { class: "note" }, `Lost by ${g.lost}`),
+  g.lost && h("p", { class: "note" }, `Data loss in ${g.lost}`),
   failover(g), servers(g), troubles(g));
 }
 
@@ -108,17 +108,17 @@ function troubles(g) {
     icon("alarm"), h("div", {}, h("p", {}, s.error.includes(s.addr) ? s.error : `${s.addr}: ${s.error}`))));
 }
 
-const turns = { failover: "Failover", switchover: "Switchover", replace: "Replacement of a dead master" };
+const turns = { failover: "Failover", switchover: "Switchover", replace: "Master replacement" };
 
 function failover(g) {
   if (!g.failover) return null;
-  return h("p", { class: "failover" }, lamp(g.failover.possible ? "ok" : "warning", g.failover.possible ? "Would fail over" : "Would not fail over"),
+  return h("p", { class: "failover" }, lamp(g.failover.possible ? "ok" : "warning", g.failover.possible ? "Failover ready" : "Failover not possible"),
     g.failover.why && h("span", { class: "note" }, g.failover.why));
 }
 
 const states = {
-  up: ["ok", "Up"], syncing: ["warning", "Copying"], busy: ["warning", "Busy with a script"], suspect: ["warning", "Suspect"], loading: ["warning", "Loading"], down: ["alarm", "Down"],
-  diverged: ["alarm", "Diverged"], denied: ["alarm", "Password refused"], unknown: ["idle", "Not seen yet"],
+  up: ["ok", "Up"], syncing: ["warning", "Syncing"], busy: ["warning", "Busy with a script"], suspect: ["warning", "Suspect"], loading: ["warning", "Loading"], down: ["alarm", "Down"],
+  diverged: ["alarm", "Diverged"], denied: ["alarm", "Authentication failed"], unknown: ["idle", "Not probed yet"],
 };
 
 function servers(g) {

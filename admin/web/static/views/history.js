@@ -10,18 +10,18 @@ export const history = {
   title: "History",
   needs: ["history"],
   enter: () => filter.reset(),
-  render: () => page({ title: "History", lead: "Who changed what, the latest first." },
+  render: () => page({ title: "History", lead: "Cluster changes, newest first." },
     withData(["history"], (list) => {
-      if (list.length === 0) return empty({ name: "history", title: "Nothing has been changed yet", text: "Every change is kept here with its author." });
+      if (list.length === 0) return empty({ name: "history", title: "No changes yet", text: "Every change is kept here with its author." });
       const rows = filter.keep([...list].sort((a, b) => b.epoch - a.epoch), (row) => `${row.who} ${row.what}`);
       return [
         filter.box(rows, list, "changes"),
         h("section", { class: "card flush", "aria-label": "Changes", key: "list" }, table({
           caption: "Changes", rows, id: (row) => row.epoch,
           columns: [
-            { label: "When", cell: (row) => when(row.at) },
-            { label: "What", wide: true, cell: (row) => row.what },
-            { label: "Who", cell: (row) => row.who },
+            { label: "Time", cell: (row) => when(row.at) },
+            { label: "Change", wide: true, cell: (row) => row.what },
+            { label: "Author", cell: (row) => row.who },
             { label: "Epoch", numeric: true, cell: (row) => count(row.epoch) },
           ],
         })),

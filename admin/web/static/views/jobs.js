@@ -13,18 +13,18 @@ const ended = new Set(["done", "cancelled", "failed"]);
 export const jobs = {
   title: "Jobs",
   needs: ["jobs"],
-  render: () => page({ title: "Jobs", lead: "Slots move while clients use them. A job survives a change of the leader." },
+  render: () => page({ title: "Jobs", lead: "Slots stay available during a migration. Jobs survive leader changes." },
     withData(["jobs"], (list) => {
       const sorted = [...list].sort((a, b) => b.id - a.id);
       const running = sorted.filter((job) => !ended.has(job.state));
       const over = sorted.filter((job) => ended.has(job.state));
       if (list.length === 0) {
-        return empty({ name: "jobs", title: "Nothing is on the move", text: "Jobs appear here when slots are moved or the cluster is rebalanced." },
+        return empty({ name: "jobs", title: "No migrations", text: "Jobs appear here when slots are migrated or the cluster is rebalanced." },
           h("a", { class: "button primary", href: "#/slots" }, "Go to Slots"));
       }
       return [
-        h("section", { "aria-label": "Jobs under way", key: "running" }, running.length > 0 ? running.map(jobCard) : h("p", { class: "lead" }, "No job is under way.")),
-        over.length > 0 && h("section", { "aria-labelledby": "ended", key: "ended" }, h("h2", { id: "ended" }, "Ended"), over.map(jobCard)),
+        h("section", { "aria-label": "Active jobs", key: "running" }, running.length > 0 ? running.map(jobCard) : h("p", { class: "lead" }, "No active jobs.")),
+        over.length > 0 && h("section", { "aria-labelledby": "ended", key: "ended" }, h("h2", { id: "ended" }, "Finished"), over.map(jobCard)),
       ];
     })),
 };
@@ -40,7 +40,7 @@ function jobCard(job) {
     h("div", { class: "card-head" },
       h("div", {},
         h(live ? "h2" : "h3", { id: `job-${job.id}-title` }, `${kinds[job.kind] ?? job.kind} ${job.id}`),
-        h("p", { class: "note" }, `by ${job.who || "unknown"}, ${live ? `begun ${ago(job.created_at)}` : `ended ${when(job.ended_at)}`}`)),
+        h("p", { class: "note" }, `by ${job.who || "unknown"}, ${live ? `started ${ago(job.created_at)}` : `finished ${when(job.ended_at)}`}`)),
       job.blocked ? lamp("warning", "blocked") : lamp(lamps[job.state] ?? "busy", job.state)),
     h("div", { class: "progress-line" },
       h("progress", { max: job.slots_total || 1, value: share * (job.slots_total || 1), "aria-label": `Progress of job ${job.id}` }),
@@ -55,13 +55,13 @@ function jobCard(job) {
     moves(job), live && actions(job));
 }
 
-const kinds = { migrate: "Move", rebalance: "Rebalance", reverse: "Move back" };
+const kinds = { migrate: "Migration", rebalance: "Rebalance", reverse: "Rollback" };
 
 const fact = (label, value) => h("div", {}, h("dt", {}, label), h("dd", {}, value));
 
 function limits(options) {
   const parts = [options?.keys_per_second && `${brief(options.keys_per_second)} keys/s`, options?.bytes_per_second && `${bytes(options.bytes_per_second)}/s`];
-  return parts.filter(Boolean).join(", ") || "none of its own";
+  return parts.filter(Boolean).join(", ") || "cluster defaults";
 }
 
 function moves(job) {
@@ -74,8 +74,8 @@ function actions(job) {
   const verb = (word, then) => () => act(job, word, then);
   return h("div", { class: "actions end" },
     job.state === "paused"
-      ? button("Resume", { click: verb("resume", "goes on"), kind: "primary", of: `job ${job.id}` })
-      : button("Pause", { click: verb("pause", "pauses after the batch under way"), of: `job ${job.id}` }),
+      ? button("Resume", { click: verb("resume", "resumed"), kind: "primary", of: `job ${job.id}` })
+      : button("Pause", { click: verb("pause", "will pause after the current batch"), of: `job ${job.id}` }),
     job.reason?.includes("FORCE") && button("Force…", { click: () => force(job), kind: "danger", of: `job ${job.id}` }),
     button("Limits…", { click: () => throttle(job), of: `job ${job.id}` }),
     button("Cancel…", { click: () => cancel(job), kind: "quiet", of: `job ${job.id}` }));
@@ -95,8 +95,8 @@ function cancel(job) {
   openDialog({
     title: `Cancel job ${job.id}`, danger: true, submit: "Cancel the job",
     body: () => h("ul", { class: "consequences" },
-      h("li", {}, "Slots that have moved stay where they are now; the others stay where they were."),
-      h("li", {}, "Slots in the middle of their move are brought to one side first. No key is lost.")),
+      h("li", {}, "Migrated slots stay on the target, and the rest stay on the source."),
+      h("li", {}, "Slots in progress are completed or rolled back first. No key is lost.")),
     run: async () => finished(`Job ${job.id} is being cancelled.`, await post(`/jobs/${job.id}/cancel`)),
   });
 }
@@ -109,11 +109,11 @@ function force(job) {
     body: (form) => [
       callout("warning", h("p", {}, job.reason)),
       h("ul", { class: "consequences" },
-        h("li", {}, "A server has lost which keys were moved. Those that the target has count as moved; the others are taken from the source once more."),
-        h("li", {}, "It is for the slots under way now: should it happen again, the job stops again.")),
-      checkbox(form, "sure", "Go on all the same", "Keys that clients have deleted at the target since they were moved may come back."),
+        h("li", {}, "A server lost its record of migrated keys. Keys on the target count as migrated, and the rest are copied from the source again."),
+        h("li", {}, "This applies only to the slots in progress. If it happens again, the job stops again.")),
+      checkbox(form, "sure", "Continue anyway", "Keys deleted on the target since their migration may reappear."),
     ],
-    run: async () => finished(`Job ${job.id} goes on.`, await post(`/jobs/${job.id}/force`)),
+    run: async () => finished(`Job ${job.id} resumed.`, await post(`/jobs/${job.id}/force`)),
   });
 }
 
@@ -122,10 +122,10 @@ function throttle(job) {
     title: `Limits of job ${job.id}`, submit: "Save",
     values: { keys: job.options?.keys_per_second || "", mb: job.options?.bytes_per_second ? job.options.bytes_per_second / 1024 / 1024 : "" },
     body: (form) => [
-      h("p", {}, "A job slows down by itself when the servers answer late. Limits slow it down further."),
+      h("p", {}, "Jobs are throttled automatically when server latency rises. These limits apply in addition."),
       h("div", { class: "row" },
-        field({ label: "Keys a second, at most", id: "f-keys", help: "Empty: the setting counts." }, input(form, "keys", { type: "number", min: 0, help: true, autofocus: true })),
-        field({ label: "MB a second, at most", id: "f-mb" }, input(form, "mb", { type: "number", min: 0, step: "any" }))),
+        field({ label: "Maximum keys per second", id: "f-keys", help: "Leave empty to use the cluster setting." }, input(form, "keys", { type: "number", min: 0, help: true, autofocus: true })),
+        field({ label: "Maximum MB per second", id: "f-mb" }, input(form, "mb", { type: "number", min: 0, step: "any" }))),
     ],
     run: async ({ values }) => finished("The limits are set.", await edit(`/jobs/${job.id}`, {
       keys_per_second: Number(values.keys) || 0, bytes_per_second: Math.round((Number(values.mb) || 0) * 1024 * 1024),

@@ -20,7 +20,7 @@ export const login = {
   needs: [],
   render: () => h("section", { class: "login card", "aria-labelledby": "title" },
     brand(), h("h1", { id: "title", tabindex: "-1" }, "Log in"),
-    h("p", { class: "lead" }, "With the admin password, or as a user of the cluster."),
+    h("p", { class: "lead" }, "Use the admin password or a cluster user."),
     h("form", { on: { submit } },
       h("div", { class: "field" },
         h("label", { for: "user" }, "User"),

@@ -12,8 +12,8 @@ let scope = "cluster";
 const healths = {
   ok: ["ok", "All slots are served"],
   degraded: ["warning", "Something needs attention"],
-  critical: ["alarm", "Some keys are not served"],
-  down: ["alarm", "No key is served"],
+  critical: ["alarm", "Some keys are unavailable"],
+  down: ["alarm", "All keys are unavailable"],
 };
 
 // levels maps the levels of warnings to those of lamps, the worst first.
@@ -36,7 +36,7 @@ function warnings(o) {
     h("p", { class: `headline ${level}` }, lamp(level, words)),
     fresh && callout("notice",
       h("p", { class: "strong" }, "There are no servers yet."),
-      h("p", {}, "Add the first group of redis-servers, then give it the slots. ", h("a", { href: "#/groups" }, "Go to Groups"))),
+      h("p", {}, "Add a group of Redis servers, then assign slots to it. ", h("a", { href: "#/groups" }, "Go to Groups"))),
     urgent.map((w) => warning(w)),
     notices.length > 0 && h("details", { class: "more" },
       h("summary", {}, plural(notices.length, "notice")), notices.map((w) => warning(w))));
@@ -69,15 +69,15 @@ function remedy({ code, text }) {
 // errors lists what clients are refused, by code and by who refuses it.
 function errors(list) {
   if (list.length === 0) return null;
-  return card({ title: "Errors that clients get", id: "errors" }, h("ul", { class: "lines" }, list.map((e) =>
-    h("li", { key: `${e.code} ${e.group}` }, h("code", {}, e.code), ` ${e.per_second < 10 ? e.per_second.toFixed(1) : brief(e.per_second)} a second from `,
+  return card({ title: "Client errors", id: "errors" }, h("ul", { class: "lines" }, list.map((e) =>
+    h("li", { key: `${e.code} ${e.group}` }, h("code", {}, e.code), ` ${e.per_second < 10 ? e.per_second.toFixed(1) : brief(e.per_second)} per second from `,
       e.group ? h("a", { href: `#/groups/${e.group}` }, `group ${e.group}`) : "the nodes"))));
 }
 
 // recent lists the last changes, and the last failover.
 function recent(list) {
   if (list.length === 0) return null;
-  return card({ title: "What has just happened", id: "recent", actions: h("a", { href: "#/history" }, "All changes") },
+  return card({ title: "Recent events", id: "recent", actions: h("a", { href: "#/history" }, "All changes") },
     h("ul", { class: "lines" }, list.map((c) => h("li", { key: c.epoch }, h("time", { class: "note", title: when(c.at) }, ago(c.at)), " ", c.what))));
 }
 
@@ -85,10 +85,10 @@ function figures(o) {
   // Without a leader there are no totals.
   const t = o.totals ?? {};
   return h("dl", { class: "tiles", key: "tiles" },
-    tile("Ops a second", brief(t.ops_per_second)),
+    tile("Ops per second", brief(t.ops_per_second)),
     tile("Latency p50", micros(t.p50_us)),
     tile("Latency p99", micros(t.p99_us)),
-    tile("Errors a second", brief(t.errors_per_second)),
+    tile("Errors per second", brief(t.errors_per_second)),
     tile("Clients", count(t.clients)),
     tile("Data", bytes(t.data_bytes)),
     t.keys !== undefined && t.keys !== null && tile("Keys", brief(t.keys)));
@@ -99,11 +99,11 @@ export const tens = [1, 2, 5].flatMap((n) => Array.from({ length: 10 }, (_, powe
 export const twos = Array.from({ length: 40 }, (_, power) => 1024 * 2 ** power);
 
 const charted = [
-  { id: "ops", title: "Operations a second", format: brief, steps: tens, lines: [["ops_per_second", "Operations"]] },
+  { id: "ops", title: "Operations per second", format: brief, steps: tens, lines: [["ops_per_second", "Throughput"]] },
   { id: "latency", title: "Latency", format: micros, steps: tens, lines: [["p50_us", "p50"], ["p99_us", "p99"]] },
   { id: "clients", title: "Clients", format: count, steps: tens, lines: [["clients", "Clients"]] },
-  { id: "memory", title: "Memory of the nodes", format: bytes, steps: twos, lines: [["memory_bytes", "Memory"]] },
-  { id: "errors", title: "Errors a second", format: brief, steps: tens, lines: [["errors_per_second", "Errors"]] },
+  { id: "memory", title: "Node memory", format: bytes, steps: twos, lines: [["memory_bytes", "Memory"]] },
+  { id: "errors", title: "Errors per second", format: brief, steps: tens, lines: [["errors_per_second", "Errors"]] },
 ];
 
 function charts() {
@@ -111,9 +111,9 @@ function charts() {
   const figuresOf = (cluster && scope === "cluster" ? cluster : node) ?? {};
   const marks = at.map((_, i) => (cluster?.promotions?.[i] > 0 ? "master" : cluster?.slots_moving?.[i] > 0 ? "moving" : null));
   return card({
-    title: "Load", id: "charts", note: "A line marks a new master, a shade slots on the move.",
+    title: "Load", id: "charts", note: "Lines mark promotions, and shaded areas mark migrations.",
     actions: [rangeChoice(store.range, pickRange), choice({
-      legend: "Figures of", name: "scope", value: scope,
+      legend: "Metrics for", name: "scope", value: scope,
       options: [{ value: "cluster", label: "All nodes" }, { value: "node", label: "This node" }],
       pick: (value) => {
         scope = value;
@@ -132,10 +132,10 @@ function facts(o) {
       fact("Leader", o.leader_id && o.leader_id !== o.node_id && o.leader_http
         ? h("a", { href: `//${o.leader_http}/`, rel: "noreferrer" }, leader) : leader),
       fact("This node", o.node_id),
-      fact("Nodes", `${count(c.nodes)}, of which ${plural(c.voters, "votes", "vote")}`),
+      fact("Nodes", `${count(c.nodes)} (${plural(c.voters, "voter")})`),
       fact("Groups", `${count(c.groups)} with ${plural(c.servers, "server")}`),
-      fact("Slots with a group", `${count(c.slots_assigned)} of 1,024`),
-      fact("Slots on the move", count(c.slots_moving)),
+      fact("Assigned slots", `${count(c.slots_assigned)} of 1,024`),
+      fact("Migrating slots", count(c.slots_moving)),
       fact("Jobs running", count(c.jobs_running)),
       fact("Version", o.version)));
 }

@@ -11,29 +11,29 @@ export const requests = {
   needs: ["requests"],
   // No event brings them, since all nodes are asked.
   every: 5_000,
-  render: () => page({ title: "Requests", lead: "What clients ask for, at all nodes.", actions: button("Look for big keys…", { click: findBig }) },
+  render: () => page({ title: "Requests", lead: "Client traffic across all nodes.", actions: button("Find big keys…", { click: findBig }) },
     withData(["requests"], ({ commands, keys, slow, cache }) => (commands.length + keys.length + slow.length === 0
-      ? empty({ name: "requests", title: "Nobody has asked for anything lately", text: "Commands, hot keys and slow requests are shown here." })
+      ? empty({ name: "requests", title: "No recent requests", text: "Commands, hot keys and slow requests are shown here." })
       : [
-        list({ title: "Commands", id: "commands", note: "Of the last seconds, by the time that they take.", rows: commands, row: (c) => c.command, columns: [
+        list({ title: "Commands", id: "commands", note: "Last few seconds, sorted by time spent.", rows: commands, row: (c) => c.command, columns: [
           { label: "Command", cell: (c) => h("code", {}, c.command.replace("|", " ")) },
-          { label: "A second", numeric: true, cell: (c) => rate(c.per_second) },
+          { label: "Ops/s", numeric: true, cell: (c) => rate(c.per_second) },
           { label: "Mean latency", numeric: true, cell: (c) => micros(c.mean_us) },
-          { label: "Errors a second", numeric: true, cell: (c) => rate(c.errors_per_second) },
+          { label: "Errors per second", numeric: true, cell: (c) => rate(c.errors_per_second) },
         ] }),
-        list({ title: "Hot keys", id: "hot-keys", note: `By a sample of the last minute.${cached(cache)}`, rows: keys, row: (k) => `${k.slot} ${k.key}`, columns: [
+        list({ title: "Hot keys", id: "hot-keys", note: `Sampled over the last minute.${cached(cache)}`, rows: keys, row: (k) => `${k.slot} ${k.key}`, columns: [
           { label: "Key", wide: true, cell: (k) => h("code", {}, k.key) },
           { label: "Slot", numeric: true, cell: (k) => k.slot },
-          { label: "About a second", numeric: true, cell: (k) => rate(k.per_second) },
+          { label: "Estimated ops/s", numeric: true, cell: (k) => rate(k.per_second) },
         ] }),
-        list({ title: "Slow requests", id: "slow", note: "Longer than the setting slowlog-log-slower-than, the newest first.", rows: slow, columns: [
-          { label: "When", cell: (q) => when(q.at) },
+        list({ title: "Slow requests", id: "slow", note: "Requests that exceeded slowlog-log-slower-than, newest first.", rows: slow, columns: [
+          { label: "Time", cell: (q) => when(q.at) },
           { label: "Request", wide: true, cell: (q) => h("code", {}, q.args.join(" ")) },
-          { label: "Took", numeric: true, cell: (q) => micros(q.took_us) },
+          { label: "Duration", numeric: true, cell: (q) => micros(q.took_us) },
           { label: "Queued", numeric: true, cell: (q) => micros(q.queued_us) },
           { label: "Server", numeric: true, cell: (q) => micros(q.server_us) },
           { label: "Reply", numeric: true, cell: (q) => micros(q.reply_us) },
-          { label: "By", cell: (q) => q.server || dash },
+          { label: "Served by", cell: (q) => q.server || dash },
           { label: "Client", cell: (q) => `${q.client} at ${q.node}` },
         ] }),
       ]))),
@@ -42,7 +42,7 @@ export const requests = {
 const rate = (value) => (value > 0 && value < 10 ? value.toFixed(1) : brief(value));
 
 const cached = ({ keys, reads_per_second: reads, changes_per_second: changes }) => (keys === 0 ? ""
-  : ` The nodes answer ${rate(reads)} reads a second from their caches, which have ${plural(keys, "key")} with ${rate(changes)} changes a second.`);
+  : ` Node caches serve ${rate(reads)} reads per second from ${plural(keys, "key")}, with ${rate(changes)} changes per second.`);
 
 const few = 10;
 

@@ -12,10 +12,10 @@ export const settings = {
   needs: ["settings", "groups"],
   enter: () => filter.reset(),
   render: () => page({
-    title: "Settings", lead: "They hold for all nodes and take effect at once.",
+    title: "Settings", lead: "Settings apply to all nodes and take effect immediately.",
     actions: [
-      h("a", { class: "button", href: "/api/v1/export", download: "codis.json" }, "Download the table"),
-      button("Import a table…", { click: importTable }),
+      h("a", { class: "button", href: "/api/v1/export", download: "codis.json" }, "Export the topology"),
+      button("Import a topology…", { click: importTable }),
     ],
   }, withData(["settings"], (list) => {
     const rows = filter.keep(list, (row) => `${row.name} ${row.help}`);
@@ -26,7 +26,7 @@ export const settings = {
         columns: [
           { label: "Name", cell: (row) => h("code", {}, row.name) },
           { label: "Value", cell: value },
-          { label: "What it does", wide: true, cell: (row) => row.help },
+          { label: "Description", wide: true, cell: (row) => row.help },
           { label: "Actions", silent: true, cell: (row) => button("Edit…", { click: () => editSetting(row), of: row.name }) },
         ],
       })),

@@ -16,9 +16,9 @@ export const slots = {
   title: "Slots",
   needs: ["slots", "groups"],
   render: () => page({
-    title: "Slots", lead: "A key belongs to one of 1,024 slots, a slot to one group of servers.",
+    title: "Slots", lead: "Each key hashes to one of 1,024 slots, and each slot belongs to one group.",
     actions: [
-      button("Move slots…", { click: () => moveCount(), name: "arrow", disabled: !several() }),
+      button("Migrate slots…", { click: () => moveCount(), name: "arrow", disabled: !several() }),
       button("Rebalance…", { click: rebalance, kind: "primary", disabled: !several() }),
     ],
   }, withData(["slots", "groups"], draw)),
@@ -28,7 +28,7 @@ const several = () => (store.data.groups?.length ?? 0) > 1;
 
 function draw(answer, groups) {
   if (groups.length === 0) {
-    return empty({ name: "slots", title: "No slot has a group yet", text: "Add a group of redis-servers first; then give it the slots." },
+    return empty({ name: "slots", title: "No slots are assigned yet", text: "Add a group of Redis servers, then assign slots to it." },
       h("a", { class: "button primary", href: "#/groups" }, "Go to Groups"));
   }
   const cells = spread(answer.ranges);
@@ -64,8 +64,8 @@ function legend(groups, cells) {
   const moving = cells.filter((cell) => cell.target).length;
   return h("ul", { class: "legend", "aria-label": "Legend" },
     groups.slice(0, named).map((g) => h("li", { key: g.id }, groupChip(g.id, count(g.slots)))),
-    groups.length > named && h("li", { key: "more" }, h("span", { class: "note" }, `and ${groups.length - named} more; numbers on the map name them`)),
-    moving > 0 && h("li", { key: "moving" }, h("span", { class: "chip" }, h("span", { class: "swatch moving", "aria-hidden": "true" }), "On the move", h("span", { class: "note" }, count(moving)))));
+    groups.length > named && h("li", { key: "more" }, h("span", { class: "note" }, `and ${groups.length - named} more, identified by number on the map`)),
+    moving > 0 && h("li", { key: "moving" }, h("span", { class: "chip" }, h("span", { class: "swatch moving", "aria-hidden": "true" }), "Migrating", h("span", { class: "note" }, count(moving)))));
 }
 
 // chosen describes the slot under the pointer or the focus, and has the buttons for
@@ -78,22 +78,22 @@ function chosen(cells) {
     h("p", { class: "slot-detail", id: "slot-detail" },
       h("strong", {}, `Slot ${cell.slot}`), groupChip(cell.group),
       cell.target && [h("span", { class: "note" }, "to"), groupChip(cell.target)],
-      h("span", { class: "note" }, `${cell.down ? "not served" : cell.phase}${cell.master ? `, master ${cell.master}` : ""}`),
+      h("span", { class: "note" }, `${cell.down ? "unavailable" : cell.phase}${cell.master ? `, master ${cell.master}` : ""}`),
       cell.job && h("a", { href: `#/jobs/${cell.job}` }, `job ${cell.job}`)),
     h("div", { class: "actions" },
       // Screen readers read out the focused cell by themselves, but not a range.
       h("span", { "aria-live": selected > 1 ? "polite" : "off" }, selected > 1 ? `${plural(selected, "slot")} selected: ${start}–${end}` : `Slot ${start} selected`),
       selected > 1 && button("Clear", { click: forget, kind: "quiet" }),
-      button("Move range…", { click: () => moveRange({ start, end, owner: cells[start].group }), name: "arrow", disabled: !several() })));
+      button("Migrate range…", { click: () => moveRange({ start, end, owner: cells[start].group }), name: "arrow", disabled: !several() })));
 }
 
 function lookup() {
-  return card({ title: "Where is a key?" },
+  return card({ title: "Locate a key" },
     h("form", { class: "inline-form", on: { submit: find } },
       h("label", { for: "key", class: "visually-hidden" }, "Key"),
       h("input", { id: "key", name: "key", type: "text", placeholder: "user:{42}:name", autocomplete: "off", spellcheck: "false" }),
       button("Look up", { type: "submit" })),
-    h("p", { class: "note" }, "Keys may also lie where no client finds them. ", h("button", { type: "button", class: "link", on: { click: findLost } }, "Look for misplaced keys")),
+    h("p", { class: "note" }, "Keys on the wrong group are invisible to clients. ", h("button", { type: "button", class: "link", on: { click: findLost } }, "Find orphaned keys")),
     h("div", { role: "status" }, looked instanceof Problem
       ? lamp("alarm", looked.message)
       : looked && h("p", { class: "slot-detail" }, h("code", {}, looked.key), icon("arrow"), `slot ${looked.slot}`, groupChip(looked.group),
@@ -112,13 +112,13 @@ async function find(event) {
 }
 
 function list(ranges) {
-  return card({ title: "Ranges", note: "The same, as a table." }, table({
-    caption: "Ranges of slots with one owner", rows: ranges, id: (r) => r.start,
+  return card({ title: "Ranges", note: "The slot map as a table." }, table({
+    caption: "Slot ranges by owner", rows: ranges, id: (r) => r.start,
     columns: [
       { label: "Slots", cell: (r) => range(r.start, r.end).replace(/^slots? /, "") },
-      { label: "How many", numeric: true, cell: (r) => count(r.end - r.start + 1) },
+      { label: "Count", numeric: true, cell: (r) => count(r.end - r.start + 1) },
       { label: "Group", cell: (r) => groupChip(r.group) },
-      { label: "Phase", cell: (r) => (r.down ? lamp("alarm", "not served") : r.target ? lamp("busy", r.phase) : r.phase) },
+      { label: "Phase", cell: (r) => (r.down ? lamp("alarm", "unavailable") : r.target ? lamp("busy", r.phase) : r.phase) },
       { label: "Target", cell: (r) => (r.target ? groupChip(r.target) : dash) },
       { label: "Master", cell: (r) => h("code", {}, r.master ?? dash) },
     ],
