@@ -3,23 +3,24 @@ package admin
 import (
 	"context"
 
+	"codis/admin/internal/operation"
 	"codis/raftstore/topology"
 	"codis/router/acl"
 )
 
 func userOperations() []Operation {
 	return []Operation{{
-		Name: "CODIS.USERS", HTTP: "users GET /users", Admin: true, Do: read((*Ops).users),
+		Name: "CODIS.USERS", HTTP: "users GET /users", Admin: true, Do: operation.Read((*Ops).users),
 		Help:     "List the cluster's users",
 		About:    "Passwords are shown as SHA-256 hashes. The built-in users default and admin get their passwords from node flags.",
 		Examples: []string{"codis users"},
 	}, {
-		Name: "CODIS.USER", Sub: "SET", HTTP: "setUser POST /users", Admin: true, Do: change((*Ops).userSet),
+		Name: "CODIS.USER", Sub: "SET", HTTP: "setUser POST /users", Admin: true, Do: operation.Change((*Ops).userSet),
 		Help:     "Create or modify a user, like ACL SETUSER",
 		About:    "Rules are Redis ACL rules, plus role:none, role:read, role:operate or role:admin for cluster administration. They are added to the user's existing rules.",
 		Examples: []string{"codis user set shop on '>password' '~shop:*' +@read +@write", "codis user set ann on '>password' role:operate"},
 	}, {
-		Name: "CODIS.USER", Sub: "DELETE", HTTP: "deleteUser DELETE /users/{name}", Admin: true, Do: change((*Ops).userDelete),
+		Name: "CODIS.USER", Sub: "DELETE", HTTP: "deleteUser DELETE /users/{name}", Admin: true, Do: operation.Change((*Ops).userDelete),
 		Help:     "Delete a user and close its connections",
 		Examples: []string{"codis user delete shop"},
 	}}
@@ -63,9 +64,9 @@ type userSet struct {
 	Rules []string `words:"[rule ...]" json:"rules" doc:"ACL SETUSER rules and role:..."`
 }
 
-func (r userSet) check() error {
+func (r userSet) Validate() error {
 	if r.Name == "default" || r.Name == "admin" {
-		return badArg("the password of user %s is set by a node flag", r.Name)
+		return operation.BadArg("the password of user %s is set by a node flag", r.Name)
 	}
 	return nil
 }
@@ -75,7 +76,7 @@ func (o *Ops) userSet(ctx context.Context, who Caller, r userSet) (Notes, error)
 	was := o.cfg.Store.State().Users[r.Name]
 	user, err := acl.Change(r.Name, was, r.Rules)
 	if err != nil {
-		return Notes{}, badArg("%v", err)
+		return Notes{}, operation.BadArg("%v", err)
 	}
 	if user.Text() == was {
 		return Notes{}, nil
@@ -90,7 +91,7 @@ type userDelete struct {
 func (o *Ops) userDelete(ctx context.Context, who Caller, r userDelete) (Notes, error) {
 	was, ok := o.cfg.Store.State().Users[r.Name]
 	if !ok {
-		return Notes{}, badArg("user %s does not exist", quote(r.Name))
+		return Notes{}, operation.BadArg("user %s does not exist", operation.Quote(r.Name))
 	}
 	return Notes{}, o.propose(ctx, who, topology.UserSet{Name: r.Name, Was: was})
 }

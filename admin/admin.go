@@ -13,7 +13,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"maps"
 	"net"
@@ -23,6 +22,8 @@ import (
 	"time"
 	"unicode"
 
+	"codis/admin/internal/operation"
+	"codis/admin/internal/warning"
 	"codis/migrate"
 	"codis/migrate/audit"
 	"codis/migrate/failover"
@@ -144,29 +145,6 @@ type Promoter interface {
 	Alarms() []failover.Alarm
 }
 
-// Redis has the functions by which the operations reach redis-servers. Tests put faults in
-// the place of single ones. Calls may overlap, and block on the network until their context
-// ends.
-type Redis struct {
-	Inspect                func(context.Context, redis.Target) (redis.Facts, error)
-	BeginFollow, AwaitCopy func(context.Context, failover.FollowRequest) (failover.FollowProgress, error)
-	Release                func(context.Context, redis.Target) error
-	Stand                  func(context.Context, failover.Succession) (failover.Standing, error)
-	Succeed                func(context.Context, failover.Succession) error
-	Users                  func(context.Context, redis.Target) ([]string, error)
-	Sample                 func(context.Context, redis.Target) (audit.Sample, error)
-	CheckReplica           func(context.Context, audit.Link) error
-	PrepareFence           func(context.Context, redis.Target) (*writefence.Fence, error)
-	ForgetPromotion        func(context.Context, failover.Forget) error
-	GiveFunctions          func(context.Context, *topology.State, int) (failover.Functions, error)
-	Measure                func(context.Context, keyspace.Survey) (keyspace.Load, error)
-	InspectKeys            func(context.Context, keyspace.Question) (keyspace.Findings, error)
-	DropReserved           func(context.Context, redis.Target, []keyspace.Reserved) (int64, error)
-	DropOthers             func(context.Context, redis.Target, []keyspace.Reserved, keyspace.Guard) (int64, error)
-	DeleteForeign          func(context.Context, redis.Target, keyspace.Guard) (int64, error)
-	Bring                  func(context.Context, keyspace.Rescue) (keyspace.Rescued, error)
-}
-
 // Ops is the set of operations. Its methods may be called by any goroutine, any
 // number at a time, and may block on the network until their context ends.
 type Ops struct {
@@ -177,7 +155,7 @@ type Ops struct {
 	// deletes keys. holds remembers since when slots have been on hold.
 	repair sync.Mutex
 	acks   ackGate
-	holds  holdWatch
+	holds  warning.PauseTracker
 	// progress is what was told of jobs.
 	progress progress
 	health   lastHealth
@@ -286,28 +264,8 @@ const (
 	// CodeNoPerm: the caller is not the operator.
 	CodeNoPerm topology.Code = "NOPERM"
 	// CodeServer: a redis-server is not fit for what was asked.
-	CodeServer topology.Code = "SERVER"
+	CodeServer = operation.CodeServer
 )
-
-// refuse makes a refusal; hint says what to do and may be empty. Commands in a hint are
-// written as in CODIS.HELP. The command line words them its own way.
-func refuse(code topology.Code, hint, format string, args ...any) error {
-	return &topology.Error{Code: code, Message: fmt.Sprintf(format, args...), Hint: hint}
-}
-
-// badArg refuses an argument that is invalid in any state of the cluster.
-func badArg(format string, args ...any) error {
-	return refuse(topology.CodeBadArg, "", format, args...)
-}
-
-// serverError gives the code SERVER to an error that a redis-server caused. err names the
-// server and says what to do. tried says what was attempted, and may be empty.
-func serverError(err error, tried string) error {
-	if tried == "" {
-		return refuse(CodeServer, "", "%v", err)
-	}
-	return refuse(CodeServer, "", "%s: %v", tried, err)
-}
 
 // sortedKeys returns the keys of m in ascending order, so that every reply and
 // every export lists things in the same order.
@@ -315,3 +273,19 @@ func sortedKeys[K cmp.Ordered, V any](m map[K]V) []K { return slices.Sorted(maps
 
 // sorted returns a sorted copy of list.
 func sorted(list []string) []string { return slices.Sorted(slices.Values(list)) }
+
+// none is the request of an operation without arguments.
+type none struct{}
+
+// Operations returns all operations, in the order of CODIS.HELP.
+func Operations() []*Operation {
+	var list []*Operation
+	for _, topic := range [][]Operation{infoOperations(), slotOperations(), nodeOperations(), groupOperations(), assignOperations(),
+		moveOperations(), jobOperations(), fsckOperations(), settingOperations(), userOperations(), historyOperations(), requestOperations(), importOperations(), helpOperations()} {
+		for _, op := range topic {
+			op.Args = operation.ArgsOf(op.Do.Request, nil)
+			list = append(list, &op)
+		}
+	}
+	return list
+}

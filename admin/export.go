@@ -2,22 +2,23 @@ package admin
 
 import (
 	"context"
-	"encoding/json"
-	"fmt"
+	"errors"
 
+	"codis/admin/internal/importer"
+	"codis/admin/internal/operation"
 	"codis/raftstore/topology"
 )
 
 func importOperations() []Operation {
 	return []Operation{{
-		Name: "CODIS.EXPORT", HTTP: "exportCluster GET /export", Do: read((*Ops).export),
+		Name: "CODIS.EXPORT", HTTP: "exportCluster GET /export", Do: operation.Read((*Ops).export),
 		Help:     "Export groups, slots, settings and nodes as JSON",
 		About:    "Passwords are omitted, and named in secrets_left_out. The order is stable, so exports can be diffed.",
 		Examples: []string{"codis export > cluster.json"},
 	}, {
-		Name: "CODIS.IMPORT", HTTP: "importCluster POST /import", Admin: true, Takes: TakesKeys, Do: change((*Ops).importCluster),
+		Name: "CODIS.IMPORT", HTTP: "importCluster POST /import", Admin: true, Takes: TakesKeys, Do: operation.Change((*Ops).importCluster),
 		Help: "Import groups, slots and settings into a cluster without groups",
-		About: "The input is the output of CODIS.EXPORT or of codis-admin --config-dump (Codis 3). Servers keep their\n" +
+		About: "The input is an export, or a Codis 3 dump from codis-admin --config-dump. Servers keep their\n" +
 			"keys. All are checked before any change, and unusable replicas are skipped. Exports omit passwords:\n" +
 			"set backend-password first, or add \"password\" to a group or \"backend-password\" to the settings.\n" +
 			"If a master replicates from an external server, or is too old and has a newer replica, the import\n" +
@@ -27,108 +28,58 @@ func importOperations() []Operation {
 	}}
 }
 
-// ExportFormat is the version of the format in which Export is written.
-const ExportFormat = 1
-
-// Export is all that is needed to build the same cluster again, except for data and
-// secrets. Everything is in a stable order, so that two exports can be compared.
-type Export struct {
-	Format    int                  `json:"codis_export"`
-	ClusterID string               `json:"cluster_id"`
-	Epoch     uint64               `json:"epoch"`
-	Groups    []exportGroup        `json:"groups"`
-	Slots     []topology.SlotRange `json:"slots"`
-	// Settings holds what differs from the defaults.
-	Settings map[string]string `json:"settings"`
-	Nodes    []exportNode      `json:"nodes"`
-	// SecretsLeftOut names what has to be set again by hand.
-	SecretsLeftOut []string `json:"secrets_left_out"`
-}
-
-// exportGroup is one group.
-type exportGroup struct {
-	ID      int            `json:"id"`
-	Master  string         `json:"master"`
-	Servers []exportServer `json:"servers"`
-	// User is the user name for AUTH. An export never has the Password. A person may add it
-	// for an import.
-	User     string `json:"user,omitempty"`
-	Password string `json:"password,omitempty"`
-}
-
-// exportServer is one redis-server.
-type exportServer struct {
-	Addr    string `json:"addr"`
-	Zone    string `json:"zone,omitempty"`
-	Version string `json:"version"`
-}
-
-// exportNode is one node.
-type exportNode struct {
-	ID       string `json:"id"`
-	Addr     string `json:"addr"`
-	PeerAddr string `json:"peer_addr"`
-	HTTPAddr string `json:"http_addr"`
-	Zone     string `json:"zone,omitempty"`
-	Version  string `json:"version"`
-	Voter    bool   `json:"voter"`
-}
-
-// reply answers indented JSON, for people.
-func (e Export) reply() any {
-	text, err := json.MarshalIndent(e, "", "  ")
-	if err != nil {
-		return nil // can't happen: texts and numbers always have a JSON form
-	}
-	return append(text, '\n')
-}
-
 func (o *Ops) export(context.Context, Caller, none) (Export, error) {
-	return exportOf(o.cfg.Store.State()), nil
+	return importer.ExportOf(o.cfg.Store.State()), nil
 }
 
-// passwordOf returns the name of a group's password in SecretsLeftOut.
-func passwordOf(group int) string { return fmt.Sprintf("password of group %d", group) }
+// Document is a text in JSON, which may come from another version or from Codis 3.
+type Document string
 
-// exportOf builds the Export of a state. It is pure.
-func exportOf(s *topology.State) Export {
-	e := Export{
-		Format: ExportFormat, ClusterID: s.ClusterID, Epoch: s.Epoch,
-		Groups: []exportGroup{}, Slots: []topology.SlotRange{}, Settings: map[string]string{},
-		Nodes: []exportNode{}, SecretsLeftOut: []string{},
+// UnmarshalJSON keeps the text as it is.
+func (d *Document) UnmarshalJSON(text []byte) error {
+	*d = Document(text)
+	return nil
+}
+
+type importRequest struct {
+	Text   Document `words:"json" json:"-" doc:"An Export, optionally with passwords added to groups and settings"`
+	DryRun bool     `words:"[DRYRUN]" json:"dry_run" doc:"Check the import without changing anything"`
+	// CutOver is for masters of the text that are replicas of others, or have replicas in the place of which they are too old.
+	CutOver bool `words:"[CUTOVER]" json:"cut_over" doc:"Promote replicas to replace external masters once those have no clients"`
+	// NoWait lets the caller do the waiting, so that a cutover cannot outlive the caller.
+	NoWait bool `words:"[NOWAIT]" json:"no_wait" doc:"Fail instead of waiting if the cutover is blocked; in a dry run, list only what blocks it"`
+}
+
+func (r importRequest) dry() bool { return r.DryRun }
+
+// Validate refuses a text that no version could import, before it goes to the leader.
+func (r importRequest) Validate() error {
+	_, err := importer.Parse([]byte(r.Text))
+	return err
+}
+
+func (o *Ops) importCluster(ctx context.Context, who Caller, q importRequest) (Notes, error) {
+	r, err := importer.Parse([]byte(q.Text))
+	if err != nil {
+		return Notes{}, err
 	}
-	for _, id := range sortedKeys(s.Groups) {
-		g := s.Groups[id]
-		row := exportGroup{ID: id, Master: g.Master}
-		for _, srv := range g.Servers {
-			row.Servers = append(row.Servers, exportServer{Addr: srv.Addr, Zone: srv.Zone, Version: srv.Version})
-		}
-		if g.Auth != nil {
-			row.User = g.Auth.User
-			e.SecretsLeftOut = append(e.SecretsLeftOut, passwordOf(id))
-		}
-		e.Groups = append(e.Groups, row)
+	r.Dry, r.CutOver, r.NoWait = q.DryRun, q.CutOver, q.NoWait
+	im := importer.Importer{
+		Redis: o.cfg.Redis, Log: o.log, CutOverTimeout: o.cfg.ScanTimeout / 2,
+		State: o.cfg.Store.State, LoadFunctions: o.noteFunctions, NoteOrphans: o.noteAllForeign,
+		Propose: func(ctx context.Context, body topology.Body) error { return o.propose(ctx, who, body) },
 	}
-	for _, row := range s.Ranges() {
-		if row.Group != 0 {
-			e.Slots = append(e.Slots, topology.SlotRange{Start: row.Start, End: row.End, Group: row.Group})
-		}
+	return im.Run(ctx, r)
+}
+
+// ParseExport parses and validates the output of CODIS.EXPORT, as an import would.
+func ParseExport(data []byte) (Export, error) {
+	r, err := importer.Parse(data)
+	if err == nil {
+		err = r.Validate()
 	}
-	for _, name := range sortedKeys(s.Settings) {
-		// A name that this version does not know might be a secret of a newer one.
-		if d, known := topology.FindSetting(name); !known || d.Secret {
-			e.SecretsLeftOut = append(e.SecretsLeftOut, "setting "+name)
-			continue
-		}
-		e.Settings[name] = s.Settings[name]
+	if err != nil {
+		return Export{}, errors.New(refusalOf(err).Message)
 	}
-	for _, name := range sortedKeys(s.Users) {
-		e.SecretsLeftOut = append(e.SecretsLeftOut, "user "+name)
-	}
-	for _, id := range sortedKeys(s.Nodes) {
-		n := s.Nodes[id]
-		e.Nodes = append(e.Nodes, exportNode{ID: id, Addr: n.Addr, PeerAddr: n.PeerAddr, HTTPAddr: n.HTTPAddr,
-			Zone: n.Zone, Version: n.Version, Voter: n.Voter})
-	}
-	return e
+	return r.Export, nil
 }

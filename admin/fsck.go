@@ -8,19 +8,20 @@ import (
 	"strings"
 	"sync"
 
+	"codis/admin/internal/operation"
 	"codis/migrate/keyspace"
 	"codis/raftstore/topology"
 )
 
 func fsckOperations() []Operation {
 	return []Operation{{
-		Name: "CODIS.FSCK", HTTP: "fsck GET /fsck", Takes: TakesKeys, Do: read((*Ops).fsck),
+		Name: "CODIS.FSCK", HTTP: "fsck GET /fsck", Takes: TakesKeys, Do: operation.Read((*Ops).fsck),
 		Help: "Check for orphaned keys and leftover migration metadata",
 		About: "Scans all key names on all masters, at about a million keys per second per master.\n" +
 			"Exits with 0 if no problems remain, otherwise with 1.",
 		Examples: []string{"codis fsck"},
 	}, {
-		Name: "CODIS.FSCK", Sub: "REPAIR", Flag: true, HTTP: "repair POST /fsck/repair", Takes: TakesKeys, Do: change((*Ops).fsckRepair),
+		Name: "CODIS.FSCK", Sub: "REPAIR", Flag: true, HTTP: "repair POST /fsck/repair", Takes: TakesKeys, Do: operation.Change((*Ops).fsckRepair),
 		Help: "Delete reserved keys left by migrations or by another cluster",
 		About: "Fails while a job is unfinished. Orphans are keys in slots that another group owns. RESCUE never overwrites\n" +
 			"a key, is safe to repeat, and reports skipped keys. It moves some ten thousand keys per second and logs its\n" +

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"codis/admin/internal/operation"
+	"codis/admin/internal/warning"
 	"codis/migrate/failover"
 	"codis/migrate/probe"
 	"codis/migrate/redis"
@@ -17,59 +19,59 @@ import (
 
 func groupOperations() []Operation {
 	return []Operation{{
-		Name: "CODIS.GROUPS", HTTP: "groups GET /groups", Do: read((*Ops).groups),
+		Name: "CODIS.GROUPS", HTTP: "groups GET /groups", Do: operation.Read((*Ops).groups),
 		Help: "List groups and their Redis servers",
 		About: "The columns after VERSION show the queried node's view of the servers. Below the table, each group\n" +
 			"reports whether automatic failover is currently possible and, if not, why.",
 		Examples: []string{"codis groups", "codis groups --json"},
 	}, {
-		Name: "CODIS.GROUP", Sub: "ADD", HTTP: "addGroup POST /groups", Takes: TakesServers, Do: change((*Ops).groupAdd),
+		Name: "CODIS.GROUP", Sub: "ADD", HTTP: "addGroup POST /groups", Takes: TakesServers, Do: operation.Change((*Ops).groupAdd),
 		Help: "Create a group of Redis servers",
 		About: "Checks the servers, then configures empty standalone servers as replicas of the master.\n" +
 			"Use CODIS.ASSIGN to assign slots afterwards.",
 		Examples: []string{"codis group add 1 10.0.0.1:6379 10.0.0.2:6379", "codis group add 2 10.0.0.3:6379 --auth-password - < password.txt"},
 	}, {
-		Name: "CODIS.GROUP", Sub: "DEL", HTTP: "deleteGroup DELETE /groups/{id}", Do: change((*Ops).groupDel),
+		Name: "CODIS.GROUP", Sub: "DEL", HTTP: "deleteGroup DELETE /groups/{id}", Do: operation.Change((*Ops).groupDel),
 		Help:     "Delete a group that has no slots",
 		About:    "Its Redis servers keep running with their data.",
 		Examples: []string{"codis group del 3"},
 	}, {
-		Name: "CODIS.GROUP", Sub: "ATTACH", HTTP: "attach POST /groups/{id}/servers", Takes: TakesServers, Do: change((*Ops).groupAttach),
+		Name: "CODIS.GROUP", Sub: "ATTACH", HTTP: "attach POST /groups/{id}/servers", Takes: TakesServers, Do: operation.Change((*Ops).groupAttach),
 		Help: "Add a replica to a group",
 		About: "Checks the server and, if it is an empty master, configures it as a replica.\n" +
 			"Waits up to a minute for the initial sync.",
 		Examples: []string{"codis group attach 1 10.0.0.4:6379"},
 	}, {
-		Name: "CODIS.GROUP", Sub: "DETACH", HTTP: "detach DELETE /groups/{id}/servers/{addr}", Do: change((*Ops).groupDetach),
+		Name: "CODIS.GROUP", Sub: "DETACH", HTTP: "detach DELETE /groups/{id}/servers/{addr}", Do: operation.Change((*Ops).groupDetach),
 		Help:     "Remove a replica from a group",
 		About:    "The Redis server keeps running with its data.",
 		Examples: []string{"codis group detach 1 10.0.0.4:6379"},
 	}, {
-		Name: "CODIS.GROUP", Sub: "PROMOTE", HTTP: "promote POST /groups/{id}/promote", Takes: TakesServers, Do: change((*Ops).groupPromote),
+		Name: "CODIS.GROUP", Sub: "PROMOTE", HTTP: "promote POST /groups/{id}/promote", Takes: TakesServers, Do: operation.Change((*Ops).groupPromote),
 		Help: "Promote a replica to master",
 		About: "A switchover pauses the group's requests for a fraction of a second, loses no writes, and turns the\n" +
 			"old master into a replica. FORCE abandons the old master even if it is reachable: writes that the\n" +
 			"replica has not received are lost.",
 		Examples: []string{"codis group promote 1 10.0.0.4:6379", "codis group promote 1 10.0.0.4:6379 --force"},
 	}, {
-		Name: "CODIS.GROUP", Sub: "REPLACE", HTTP: "replace POST /groups/{id}/replace", Takes: TakesServers, Do: change((*Ops).groupReplace),
+		Name: "CODIS.GROUP", Sub: "REPLACE", HTTP: "replace POST /groups/{id}/replace", Takes: TakesServers, Do: operation.Change((*Ops).groupReplace),
 		Help: "Replace a failed master with an empty or restored server",
 		About: "Use this when no replica can be promoted. The new server must be a master and may reuse the old\n" +
 			"address. Data missing from it is lost, and is also deleted from the old master if that returns.",
 		Examples: []string{"codis group replace 1 10.0.0.5:6379 --force"},
 	}, {
-		Name: "CODIS.GROUP", Sub: "ACK", HTTP: "acknowledge POST /groups/{id}/ack", Do: change((*Ops).groupAck),
+		Name: "CODIS.GROUP", Sub: "ACK", HTTP: "acknowledge POST /groups/{id}/ack", Do: operation.Change((*Ops).groupAck),
 		Help:     "Acknowledge a group's data-rollback alert",
 		About:    "Clears the alert. No data is changed, and CODIS.HISTORY keeps the event.",
 		Examples: []string{"codis group ack 1"},
 	}, {
-		Name: "CODIS.GROUP", Sub: "AUTH", Admin: true, HTTP: "setAuth PUT /groups/{id}/auth", Takes: TakesServers, Do: change((*Ops).groupAuth),
+		Name: "CODIS.GROUP", Sub: "AUTH", Admin: true, HTTP: "setAuth PUT /groups/{id}/auth", Takes: TakesServers, Do: operation.Change((*Ops).groupAuth),
 		Help: "Set the credentials for a group's servers",
 		About: "Pass - to read the password from standard input and keep it out of the process list.\n" +
 			`An empty password "" restores the cluster's default credentials.`,
 		Examples: []string{"codis group auth 1 - < password.txt", "codis group auth 1 codis -", `codis group auth 1 ""`},
 	}, {
-		Name: "CODIS.GROUP", Sub: "ZONE", HTTP: "setZone PUT /groups/{id}/servers/{addr}/zone", Do: change((*Ops).groupZone),
+		Name: "CODIS.GROUP", Sub: "ZONE", HTTP: "setZone PUT /groups/{id}/servers/{addr}/zone", Do: operation.Change((*Ops).groupZone),
 		Help:     "Set a server's zone, for reads from the nearest server",
 		About:    `An empty zone "" clears it.`,
 		Examples: []string{"codis group zone 1 10.0.0.4:6379 eu-west-1a"},
@@ -78,7 +80,7 @@ func groupOperations() []Operation {
 
 // Group is what is shown of a group.
 type Group struct {
-	named
+	operation.Named
 	ID      GroupID `json:"id"`
 	Epoch   uint64  `json:"epoch" doc:"Epoch of the group's last change"`
 	Master  string  `json:"master"`
@@ -108,9 +110,9 @@ func (p *Prospect) String() string {
 	case p == nil:
 		return ""
 	case p.Possible:
-		return "yes: " + oneLine(p.Why)
+		return "yes: " + operation.OneLine(p.Why)
 	}
-	return "no: " + oneLine(p.Why)
+	return "no: " + operation.OneLine(p.Why)
 }
 
 // Promotion is a change of a group's master.
@@ -127,13 +129,13 @@ func (p *Promotion) String() string {
 	if p == nil {
 		return ""
 	}
-	return oneLine(fmt.Sprintf("%s from %s to %s: %s", p.Kind, p.From, p.To, p.Reason))
+	return operation.OneLine(fmt.Sprintf("%s from %s to %s: %s", p.Kind, p.From, p.To, p.Reason))
 }
 
 // Server is what is shown of a redis-server: what the table has, and what the local
 // prober saw.
 type Server struct {
-	named
+	operation.Named
 	Addr    string `json:"addr"`
 	Role    string `json:"role" enum:"master,replica" doc:"Role in the topology"`
 	Zone    string `json:"zone"`
@@ -180,7 +182,7 @@ func (o *Ops) prospects(s *topology.State, health map[string]probe.Health) map[i
 	prospects := failover.Prospects(s, health, time.Now())
 	if o.cfg.Store.Status().LeaderID == "" {
 		for id := range prospects {
-			prospects[id] = failover.Prospect{Why: "failover requires a leader, and there is no leader; see CODIS.INFO"}
+			prospects[id] = failover.Prospect{Why: "there is no leader to start one; see CODIS.INFO"}
 		}
 	}
 	return prospects
@@ -188,7 +190,7 @@ func (o *Ops) prospects(s *topology.State, health map[string]probe.Health) map[i
 
 // groupsOf joins the table and the health of its servers. It is pure.
 func groupsOf(s *topology.State, health map[string]probe.Health) List[Group] {
-	owned := slotsPerGroup(s)
+	owned := warning.SlotsPerGroup(s)
 	var list List[Group]
 	for _, id := range sortedKeys(s.Groups) {
 		g := s.Groups[id]
@@ -260,7 +262,7 @@ func serverOf(srv topology.Server, g topology.Group, h probe.Health, seen bool) 
 func lossText(losses []topology.Loss) string {
 	for _, l := range slices.Backward(losses) {
 		if l.Bytes != 0 {
-			return oneLine(fmt.Sprintf("promotion %d, replacing %s (%s): %s", l.Epoch, l.From, time.UnixMilli(l.At).UTC().Format(time.RFC3339), l))
+			return operation.OneLine(fmt.Sprintf("promotion %d, replacing %s (%s): %s", l.Epoch, l.From, time.UnixMilli(l.At).UTC().Format(time.RFC3339), l))
 		}
 	}
 	return ""
@@ -270,7 +272,7 @@ func lossText(losses []topology.Loss) string {
 func groupOf(s *topology.State, id int) (topology.Group, error) {
 	g, ok := s.Groups[id]
 	if !ok {
-		return g, refuse(topology.CodeNoGroup, "CODIS.GROUPS lists them", "group %d does not exist", id)
+		return g, operation.Refuse(topology.CodeNoGroup, "CODIS.GROUPS lists them", "group %d does not exist", id)
 	}
 	return g, nil
 }
@@ -297,7 +299,7 @@ func (o *Ops) groupDel(ctx context.Context, who Caller, r groupDeletion) (done N
 // release lets a replica that has left its group go on following its master.
 func (o *Ops) release(ctx context.Context, done *Notes, t redis.Target) {
 	if err := o.cfg.Redis.Release(ctx, t); err != nil {
-		done.notef("warning: run CONFIG SET masteruser and masterauth on %s before reusing it as a replica: the cluster could not restore these settings (%v)", t.Addr, err)
+		done.Addf("warning: run CONFIG SET masteruser and masterauth on %s before reusing it as a replica: the cluster could not restore these settings (%v)", t.Addr, err)
 	}
 }
 
@@ -313,8 +315,8 @@ func (o *Ops) groupDetach(ctx context.Context, who Caller, r detachment) (done N
 	err = o.changeGroup(ctx, who, group, func(state *topology.State, g topology.Group) (topology.Body, error) {
 		holder, _, known := state.FindServer(addr)
 		last := known && holder == group && addr != g.Master && len(g.Servers) == 2
-		if last && !r.Force && slotsPerGroup(state)[group] > 0 {
-			return nil, refuse(topology.CodeBusy, "attach another replica first, or use FORCE",
+		if last && !r.Force && warning.SlotsPerGroup(state)[group] > 0 {
+			return nil, operation.Refuse(topology.CodeBusy, "attach another replica first, or use FORCE",
 				"server %s is the only replica of group %d, which would lose its redundancy", addr, group)
 		}
 		return topology.ServerDetach{Group: group, Addr: addr, Force: r.Force}, nil
@@ -324,10 +326,10 @@ func (o *Ops) groupDetach(ctx context.Context, who Caller, r detachment) (done N
 	}
 	if state := o.cfg.Store.State(); state.Settings.Int("durability-replicas") > 0 {
 		if _, err := o.cfg.Store.Barrier(ctx, state.Epoch); err != nil {
-			done.notef("warning: a node that has not applied this change may still count %s for durability-replicas (%v)", addr, err)
+			done.Addf("warning: a node that has not applied this change may still count %s for durability-replicas (%v)", addr, err)
 		}
 	}
-	done.notef("server %s keeps replicating from its master", addr)
+	done.Addf("server %s keeps replicating from its master", addr)
 	o.release(ctx, &done, redis.TargetFor(before, group, addr))
 	return done, nil
 }
@@ -345,7 +347,7 @@ type Turned struct {
 	Notes     List[string] `json:"notes" doc:"Notes and warnings"`
 }
 
-func (t Turned) reply() any { return Notes{Notes: t.Notes} }
+func (t Turned) Reply() any { return Notes{Notes: t.Notes} }
 
 func (o *Ops) groupPromote(ctx context.Context, who Caller, r promotion) (Turned, error) {
 	readOnly := ""
@@ -369,7 +371,7 @@ type replacement struct {
 
 func (o *Ops) groupReplace(ctx context.Context, who Caller, r replacement) (Turned, error) {
 	if !r.Force {
-		return Turned{}, refuse(topology.CodeBadArg, fmt.Sprintf("confirm with CODIS.GROUP REPLACE %d %s FORCE", r.ID, r.Addr),
+		return Turned{}, operation.Refuse(topology.CodeBadArg, fmt.Sprintf("confirm with CODIS.GROUP REPLACE %d %s FORCE", r.ID, r.Addr),
 			"any data missing from %s would be permanently lost to group %d", r.Addr, r.ID)
 	}
 	return o.turned(int(r.ID), func() (failover.Result, error) {
@@ -390,11 +392,11 @@ func (o *Ops) turned(group int, do func() (failover.Result, error)) (Turned, err
 	refusal := (*topology.Error)(nil)
 	switch {
 	case errors.Is(err, failover.ErrNotLeading), errors.Is(err, raftstore.ErrNotLeader):
-		return t, refuse(CodeNoLeader, "try again", "%v", err)
+		return t, operation.Refuse(CodeNoLeader, "try again", "%v", err)
 	case err == nil, errors.As(err, &refusal), errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
 		return t, err
 	}
-	return t, serverError(err, "")
+	return t, operation.ServerError(err, "")
 }
 
 type acknowledgement struct {
@@ -416,21 +418,21 @@ type Auth struct {
 	Password string `json:"password,omitempty" doc:"If empty, the cluster's default credentials apply"`
 }
 
-func (a *Auth) take(words []string) (int, error) {
+func (a *Auth) ParseArgs(words []string) (int, error) {
 	if len(words) > 2 {
-		return 0, badArg("AUTH takes [user] password, got %d arguments", len(words))
+		return 0, operation.BadArg("AUTH takes [user] password, got %d arguments", len(words))
 	}
 	*a = Auth{Password: words[len(words)-1]}
 	if len(words) == 2 {
 		a.User = words[0]
 	}
 	if a.User != "" && a.Password == "" {
-		return 0, badArg("AUTH has a user and an empty password")
+		return 0, operation.BadArg("AUTH has a user and an empty password")
 	}
 	return len(words), nil
 }
 
-func (a *Auth) words() []string {
+func (a *Auth) FormatArgs() []string {
 	if a.User == "" {
 		return []string{a.Password}
 	}
@@ -455,11 +457,11 @@ func (o *Ops) groupAuth(ctx context.Context, who Caller, r groupAuth) (done Note
 		for _, srv := range g.Servers {
 			if _, err := o.cfg.Redis.Inspect(ctx, redis.NewTarget(state, srv.Addr, own)); err != nil {
 				failed = append(failed, err.Error())
-				done.notef("warning: not usable with these credentials: %v", err)
+				done.Addf("warning: not usable with these credentials: %v", err)
 			}
 		}
 		if len(failed) == len(g.Servers) {
-			return nil, refuse(CodeServer, "", "no server of group %d is usable with these credentials: %s", r.ID, strings.Join(failed, "; "))
+			return nil, operation.Refuse(CodeServer, "", "no server of group %d is usable with these credentials: %s", r.ID, strings.Join(failed, "; "))
 		}
 		return topology.GroupAuth{Group: int(r.ID), Auth: own}, nil
 	})
@@ -482,6 +484,19 @@ func (o *Ops) groupZone(ctx context.Context, who Caller, r Zone) (Notes, error) 
 				return topology.ServerUpdate{Group: g.ID, Server: srv}, nil
 			}
 		}
-		return nil, refuse(topology.CodeNoServer, "CODIS.GROUPS lists them", "group %d has no server %s", r.ID, r.Addr)
+		return nil, operation.Refuse(topology.CodeNoServer, "CODIS.GROUPS lists them", "group %d has no server %s", r.ID, r.Addr)
 	})
+}
+
+// readOnlyFor returns a note on clients that use a group's master past the nodes, and will get errors when it is not the master
+// any more; "" where there are none.
+func (o *Ops) readOnlyFor(ctx context.Context, g topology.Group, next string) string {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	users, _ := o.cfg.Redis.Users(ctx, redis.NewTarget(o.cfg.Store.State(), g.Master, g.Auth)) // a dead master has none
+	if len(users) == 0 || g.Master == next {
+		return ""
+	}
+	return fmt.Sprintf("%d clients were connected directly to %s, such as %s, and now get -READONLY; to update Codis 3 proxies, run: codis-admin --dashboard=HOST:18080 --promote-server --gid=%d --addr=%s",
+		len(users), g.Master, users[0], g.ID, next)
 }

@@ -157,8 +157,8 @@ func TestAttachAnswersInTime(t *testing.T) {
 	c.nodes["n1"].ops.cfg.AttachTimeout = 200 * time.Millisecond
 	ask(t, c.nodes["n1"], "CODIS.GROUP ADD 1 127.0.0.1:7000")
 	for words, want := range map[string]string{
-		"CODIS.GROUP ATTACH 1 127.0.0.1:7001":             "127.0.0.1:7001 goes on copying the data of 127.0.0.1:7000 (30 of 100 bytes)",
-		"CODIS.GROUP ADD 2 127.0.0.1:7002 127.0.0.1:7003": "127.0.0.1:7003 goes on copying the data of 127.0.0.1:7002 (7 bytes so far)",
+		"CODIS.GROUP ATTACH 1 127.0.0.1:7001":             "127.0.0.1:7001 is still syncing from 127.0.0.1:7000 (30 of 100 bytes)",
+		"CODIS.GROUP ADD 2 127.0.0.1:7002 127.0.0.1:7003": "127.0.0.1:7003 is still syncing from 127.0.0.1:7002 (7 bytes so far)",
 	} {
 		r := ask(t, c.nodes["n1"], words)
 		if r.Err() != nil || len(r.Array) != 3 || !strings.HasPrefix(r.Array[2].Text(), want) {
@@ -200,7 +200,7 @@ func TestPromoteAndReplace(t *testing.T) {
 	promoter := c.promoter
 	promoter.Result = failover.Result{Pause: 42 * time.Millisecond, LostBytes: 7, Note: "7 bytes\r\nare lost"}
 	promoter.Alarm = []failover.Alarm{{Group: 1, Code: "failover-blocked", Text: "group 1: its master is down"}}
-	if got := c.mustAsk(t, "CODIS.GROUP", "PROMOTE", "1", "a:2", "FORCE").Strings(); fmt.Sprint(got) != "[OK requests waited 42 ms 7 bytes are lost]" {
+	if got := c.mustAsk(t, "CODIS.GROUP", "PROMOTE", "1", "a:2", "FORCE").Strings(); fmt.Sprint(got) != "[OK requests were paused for 42 ms 7 bytes are lost]" {
 		t.Errorf("got %q", got)
 	}
 	if got := c.mustAsk(t, "CODIS.JSON", "CODIS.GROUP", "PROMOTE", "1", "a:2").Text(); !strings.Contains(got, `"pause_ms":42,"lost_bytes":7`) {
@@ -237,7 +237,7 @@ func TestPromoteAndReplace(t *testing.T) {
 // TestLossText: the last loss is told with its time, since it may be long ago.
 func TestLossText(t *testing.T) {
 	losses := []topology.Loss{{Epoch: 3, From: "a:1", Bytes: 9}, {Epoch: 7, From: "a:2", At: 1_797_000_000_000, Bytes: 5}, {Epoch: 9, From: "a:1"}}
-	if got, want := lossText(losses), "change of master 7 from a:2 (2026-12-11T14:40:00Z): 5 bytes of writes"; got != want {
+	if got, want := lossText(losses), "promotion 7, replacing a:2 (2026-12-11T14:40:00Z): 5 bytes of writes"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	if got := lossText(losses[2:]); got != "" {
@@ -298,8 +298,8 @@ func TestForeignKeysOfAllGroups(t *testing.T) {
 	var done Notes
 	ops.noteAllForeign(t.Context(), &done, c.Table)
 	want := []string{
-		`warning: group 1: its master 127.0.0.1:7000 holds at least 5 keys of slots that other groups serve, such as "a": clients do not see them; CODIS.FSCK REPAIR RESCUE takes them there`,
-		`warning: group 2: its master 127.0.0.1:7001 holds about 7 keys of slots that other groups serve, such as "b": clients do not see them; CODIS.FSCK REPAIR RESCUE takes them there`,
+		`warning: group 1: its master 127.0.0.1:7000 holds at least 5 keys in slots that other groups own, such as "a": clients cannot reach them; CODIS.FSCK REPAIR RESCUE moves them to their owners`,
+		`warning: group 2: its master 127.0.0.1:7001 holds about 7 keys in slots that other groups own, such as "b": clients cannot reach them; CODIS.FSCK REPAIR RESCUE moves them to their owners`,
 	}
 	if !slices.Equal([]string(done.Notes), want) {
 		t.Errorf("got %q", done.Notes)

@@ -8,12 +8,13 @@ import (
 	"slices"
 	"strings"
 
+	"codis/admin/internal/operation"
 	"codis/raftstore/topology"
 )
 
 func historyOperations() []Operation {
 	return []Operation{{
-		Name: "CODIS.HISTORY", HTTP: "history GET /history?count=100", Do: read((*Ops).history),
+		Name: "CODIS.HISTORY", HTTP: "history GET /history?count=100", Do: operation.Read((*Ops).history),
 		Help:     "Show the change history, newest first",
 		Examples: []string{"codis history", "codis history 100 --json"},
 	}}
@@ -21,13 +22,13 @@ func historyOperations() []Operation {
 
 func helpOperations() []Operation {
 	return []Operation{{
-		Name: "CODIS.PEER", Do: read((*Ops).peer),
+		Name: "CODIS.PEER", Do: operation.Read((*Ops).peer),
 		Help: "Show the cluster ID, node ID and peer address, for joining nodes",
 	}, {
-		Name: jsonName, Do: read((*Ops).nothing),
+		Name: jsonName, Do: operation.Read((*Ops).nothing),
 		Help: "Run a CODIS command and return JSON in the format of the HTTP API",
 	}, {
-		Name: "CODIS.HELP", Do: read((*Ops).help),
+		Name: "CODIS.HELP", Do: operation.Read((*Ops).help),
 		Help: "Show this help",
 	}}
 }
@@ -112,11 +113,11 @@ func rowsOf(answer reflect.Type) string {
 	if answer == reflect.TypeFor[Slots]() {
 		answer = reflect.TypeFor[List[SlotRange]]()
 	}
-	if answer.Kind() != reflect.Slice || answer.Elem().Kind() != reflect.Struct || answer.Implements(reflect.TypeFor[replier]()) {
+	if answer.Kind() != reflect.Slice || answer.Elem().Kind() != reflect.Struct || answer.Implements(reflect.TypeFor[operation.Replier]()) {
 		return ""
 	}
 	row := answer.Elem()
-	if isNamed(row) {
+	if operation.IsNamed(row) {
 		return "name-value pairs"
 	}
 	var words []string

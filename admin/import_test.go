@@ -1,20 +1,16 @@
 package admin
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"codis/admin/admintest"
-	"codis/migrate/failover"
-	"codis/migrate/redis"
+	"codis/admin/internal/importer"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 )
@@ -102,7 +98,7 @@ func TestImportCutShort(t *testing.T) {
 		}
 	}
 	err := c.ask(t, "CODIS.IMPORT", text).Err()
-	if !isCode(err, string(topology.CodeExists)) || !strings.Contains(err.Error(), "EXISTS group 2: group 2 exists already (the import is not complete") ||
+	if !isCode(err, string(topology.CodeExists)) || !strings.Contains(err.Error(), "EXISTS group 2: group 2 exists already (the import is incomplete") ||
 		strings.Count(err.Error(), "EXISTS") != 1 || !strings.Contains(err.Error(), "CODIS.GROUP ATTACH 2") {
 		t.Errorf("got %v", err)
 	}
@@ -145,7 +141,7 @@ func TestImportDryRunWarns(t *testing.T) {
 		return strings.Join(slices.DeleteFunc(lines, func(line string) bool { return !strings.HasPrefix(line, "warning: ") }), "\n")
 	}
 	dry := warnings(c.mustAsk(t, "CODIS.IMPORT", whole, "DRYRUN").Strings())
-	for _, want := range []string{"2 keys of slots that other groups serve", "3 keys of slots that no group serves"} {
+	for _, want := range []string{"2 keys in slots that other groups own", "3 keys in unassigned slots"} {
 		if !strings.Contains(dry, want) {
 			t.Errorf("the dry run says %q, without %q", dry, want)
 		}
@@ -189,7 +185,7 @@ func TestImportCodis3(t *testing.T) {
 		"a slot that is moved": `{"slots":[{"id":0,"group_id":1,"action":{"state":"migrating","target_id":2}}],"group":[]}`,
 		"a promotion":          `{"slots":[],"group":[{"id":1,"servers":[],"promoting":{"state":"preparing"}}]}`,
 	} {
-		if _, err := readImport([]byte(text)); err == nil || !strings.Contains(err.Error(), "when that is over") {
+		if _, err := importer.Parse([]byte(text)); err == nil || !strings.Contains(err.Error(), "when that has finished") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -211,7 +207,7 @@ func TestImportTellsWhatIsLeftOut(t *testing.T) {
 	c := newCluster(t, servers)
 	notes := strings.Join(c.mustAsk(t, "CODIS.IMPORT", config).Strings(), "\n")
 	for _, want := range []string{
-		"left out: server 127.0.0.1:9: connection refused", "CODIS.GROUP ATTACH 1 127.0.0.1:9",
+		"skipped server 127.0.0.1:9: connection refused", "CODIS.GROUP ATTACH 1 127.0.0.1:9",
 		"skipped server 127.0.0.1:7002: it is a master with 1 keys", "groups without servers: 5",
 		"read-from nearest", "the proxy 10.0.0.9:19000", `name "shop"`, "backend-timeout",
 	} {
@@ -225,7 +221,7 @@ func TestImportTellsWhatIsLeftOut(t *testing.T) {
 	}
 }
 
-// TestImportCutOver: a replica takes the place of a master that stays outside, when it is asked for and that one has no clients.
+// TestImportCutOver: a replica replaces a master that stays outside, when it is asked for and that one has no clients.
 func TestImportCutOver(t *testing.T) {
 	const text = `{"codis_export":1,"groups":[{"id":1,"master":"127.0.0.1:7000","servers":[{"addr":"127.0.0.1:7000"},{"addr":"127.0.0.1:7001"},{"addr":"127.0.0.1:7002"}]}]}`
 	servers := admintest.NewServers()
@@ -239,7 +235,7 @@ func TestImportCutOver(t *testing.T) {
 		t.Errorf("without a word: %v", err)
 	}
 	dry := strings.Join(c.mustAsk(t, "CODIS.IMPORT", text, "DRYRUN").Strings(), "\n")
-	if !strings.Contains(dry, "127.0.0.1:7000 takes the place of 127.0.0.1:7005") || !strings.Contains(dry, "10.0.0.9:4711 (get)") {
+	if !strings.Contains(dry, "127.0.0.1:7000 replaces 127.0.0.1:7005") || !strings.Contains(dry, "10.0.0.9:4711 (get)") {
 		t.Errorf("dry run:\n%s", dry)
 	}
 	if got := servers.List["127.0.0.1:7000"].Follows; got != "127.0.0.1:7005" {
@@ -255,26 +251,6 @@ func TestImportCutOver(t *testing.T) {
 	}
 }
 
-// TestAwaitHeirs: when the time is over while a server is asked, the refusal still says what there was to wait for.
-func TestAwaitHeirs(t *testing.T) {
-	t.Parallel()
-	asked := 0
-	o := &Ops{log: slog.New(slog.DiscardHandler)}
-	admintest.NewServers().Fill(&o.cfg.Redis)
-	o.cfg.Redis.Stand = func(ctx context.Context, _ failover.Succession) (failover.Standing, error) {
-		if asked++; asked > 1 {
-			<-ctx.Done()
-			return failover.Standing{}, ctx.Err()
-		}
-		return failover.Standing{Heir: redis.Replication{LinkUp: true}, Users: []string{"10.0.0.9:4711 (get)"}}, nil
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
-	if err := o.awaitHeirs(ctx, make([]heir, 1)); err == nil || !strings.Contains(err.Error(), "10.0.0.9:4711") {
-		t.Errorf("got %v", err)
-	}
-}
-
 // TestImportRefuses what can't be right, before any server is asked.
 func TestImportRefuses(t *testing.T) {
 	const group = `{"id":1,"master":"127.0.0.1:7000","servers":[{"addr":"127.0.0.1:7000"}]}`
@@ -283,10 +259,10 @@ func TestImportRefuses(t *testing.T) {
 		"another thing":        {`{"a":1}`, "neither"},
 		"a newer format":       {`{"codis_export":9}`, "format 9"},
 		"a misspelt field":     {`{"codis_export":1,"group_s":[]}`, "group_s"},
-		"a group twice":        {`{"codis_export":1,"groups":[` + group + `,` + group + `]}`, "group 1 is there twice"},
-		"no master":            {`{"codis_export":1,"groups":[{"id":1,"master":"","servers":[{"addr":"127.0.0.1:7000"}]}]}`, "none of its servers"},
-		"a server twice":       {`{"codis_export":1,"groups":[` + group + `,{"id":2,"master":"127.0.0.1:7000","servers":[{"addr":"127.0.0.1:7000"}]}]}`, "is there twice"},
-		"slots of no group":    {`{"codis_export":1,"groups":[` + group + `],"slots":[{"start":0,"end":9,"group":2}]}`, "is not there"},
+		"a group twice":        {`{"codis_export":1,"groups":[` + group + `,` + group + `]}`, "group 1 is listed twice"},
+		"no master":            {`{"codis_export":1,"groups":[{"id":1,"master":"","servers":[{"addr":"127.0.0.1:7000"}]}]}`, "not among its servers"},
+		"a server twice":       {`{"codis_export":1,"groups":[` + group + `,{"id":2,"master":"127.0.0.1:7000","servers":[{"addr":"127.0.0.1:7000"}]}]}`, "is listed twice"},
+		"slots of no group":    {`{"codis_export":1,"groups":[` + group + `],"slots":[{"start":0,"end":9,"group":2}]}`, "is not listed"},
 		"a slot twice":         {`{"codis_export":1,"groups":[` + group + `],"slots":[{"start":0,"end":9,"group":1},{"start":9,"end":10,"group":1}]}`, "slot 9"},
 		"slots beyond":         {`{"codis_export":1,"groups":[` + group + `],"slots":[{"start":0,"end":1024,"group":1}]}`, "1023"},
 		"no setting":           {`{"codis_export":1,"settings":{"speed":"11"}}`, "no setting"},
@@ -311,7 +287,7 @@ func TestImportAsItIsSaved(t *testing.T) {
 		wide = append(wide, byte(r), byte(r>>8))
 	}
 	for name, data := range map[string]string{"a mark": "\ufeff" + text, "UTF-16": string(wide), "CRLF": strings.ReplaceAll(text, ",", ",\r\n")} {
-		if got, err := readImport([]byte(data)); err != nil || len(got.Groups) != 1 || got.Groups[0].ID != 7 {
+		if got, err := importer.Parse([]byte(data)); err != nil || len(got.Groups) != 1 || got.Groups[0].ID != 7 {
 			t.Errorf("%s: %+v, %v", name, got, err)
 		}
 	}

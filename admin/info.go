@@ -7,13 +7,15 @@ import (
 	"strings"
 	"time"
 
+	"codis/admin/internal/operation"
+	"codis/admin/internal/warning"
 	"codis/raftstore"
 	"codis/raftstore/topology"
 )
 
 func infoOperations() []Operation {
 	return []Operation{{
-		Name: "CODIS.INFO", HTTP: "overview GET /overview", Do: read((*Ops).overview),
+		Name: "CODIS.INFO", HTTP: "overview GET /overview", Do: operation.Read((*Ops).overview),
 		Help:     "Show cluster health, warnings and recent events",
 		About:    "Shows the queried node's view. Exits with 0 regardless of the cluster's health.",
 		Examples: []string{"codis info", "codis info --json"},
@@ -67,7 +69,7 @@ type Counts struct {
 	JobsRunning   int `json:"jobs_running"`
 }
 
-func (v Overview) reply() any { return v.text }
+func (v Overview) Reply() any { return v.text }
 
 // overview tells how the cluster is. The leader knows the totals and some warnings. When
 // this node leads, or can't ask the leader, it computes the totals itself. So every node
@@ -83,7 +85,7 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 			SlotsAssigned: topology.SlotCount - state.Unassigned()},
 		Warnings: Warnings(Observation{
 			State: state, Status: status, Servers: health, Prospects: o.prospects(state, health), PeerSecret: o.cfg.PeerSecret,
-			Held: o.holds.look(state, now), Alarms: o.cfg.Promoter.Alarms(), Errors: o.errors(status.ID), TLSErrors: o.tlsErrors(),
+			Held: o.holds.Observe(state, now), Alarms: o.cfg.Promoter.Alarms(), Errors: o.errors(status.ID), TLSErrors: o.tlsErrors(),
 		}),
 	}
 	*v.LeaseLeftMS = status.LeaseLeft.Milliseconds()
@@ -107,7 +109,7 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 		var leaders Overview
 		if o.learn(ctx, who, "CODIS.INFO", &leaders) {
 			v.Totals = leaders.Totals
-			v.merge(leaders.Warnings)
+			v.Warnings = warning.Merge(v.Warnings, leaders.Warnings)
 		} else if nodes, err := o.nodes(ctx, Caller{forwarded: true}, none{}); err == nil {
 			v.Totals = TotalsOf(nodes)
 		}
@@ -116,7 +118,7 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 			v.Totals.Data = sumOf(groups, func(g Group) *int64 { return g.Memory })
 		}
 	}
-	v.Health = healthOf(v.Warnings)
+	v.Health = warning.Health(v.Warnings)
 	v.text = infoText(v, state, status, groups, jobs)
 	return v, nil
 }
@@ -164,16 +166,6 @@ func (o *Ops) tlsErrors() map[string]string {
 	return o.cfg.TLSErrors()
 }
 
-// merge adds warnings that only the leader has, and sorts all of them again.
-func (v *Overview) merge(warnings []Warning) {
-	for _, w := range warnings {
-		if !slices.ContainsFunc(v.Warnings, func(own Warning) bool { return own.subject() == w.subject() }) {
-			v.Warnings = append(v.Warnings, w)
-		}
-	}
-	sortWarnings(v.Warnings)
-}
-
 // sumOf adds up a figure of all groups, nil when one is not known.
 func sumOf(groups []Group, figure func(Group) *int64) *int64 {
 	var sum int64
@@ -200,7 +192,7 @@ func infoText(v Overview, state *topology.State, status raftstore.Status, groups
 		text = fmt.Appendf(text, "# Codis%s\r\n", title)
 	}
 	line := func(name string, value any) {
-		text = fmt.Appendf(text, "codis_%s:%s\r\n", name, oneLine(fmt.Sprint(value)))
+		text = fmt.Appendf(text, "codis_%s:%s\r\n", name, operation.OneLine(fmt.Sprint(value)))
 	}
 	section("Cluster")
 	line("cluster_id", v.ClusterID)
@@ -256,8 +248,26 @@ func infoText(v Overview, state *topology.State, status raftstore.Status, groups
 		rate("ops_per_second", v.Totals.OpsPerSecond)
 		rate("errors_per_second", v.Totals.ErrorsPerSecond)
 		for n, e := range v.Totals.Errors {
-			line(fmt.Sprint("error_", n+1), fmt.Sprintf("code=%s,group=%d,per_second=%.2f", e.Code, groupOrZero(e), e.PerSecond))
+			line(fmt.Sprint("error_", n+1), fmt.Sprintf("code=%s,group=%d,per_second=%.2f", e.Code, warning.GroupOrZero(e), e.PerSecond))
 		}
 	}
 	return text
+}
+
+// orNull returns nil for the zero value.
+func orNull[T comparable](v T) *T {
+	var zero T
+	if v == zero {
+		return nil
+	}
+	return &v
+}
+
+// known returns nil for a number below 0.
+func known[T int | int64](n T) *int64 {
+	if n < 0 {
+		return nil
+	}
+	number := int64(n)
+	return &number
 }

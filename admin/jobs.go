@@ -8,37 +8,39 @@ import (
 	"sync"
 	"time"
 
+	"codis/admin/internal/operation"
+	"codis/admin/internal/warning"
 	"codis/migrate/probe"
 	"codis/raftstore/topology"
 )
 
 func jobOperations() []Operation {
 	return []Operation{{
-		Name: "CODIS.JOBS", HTTP: "jobs GET /jobs", Leader: true, Do: read((*Ops).jobs),
+		Name: "CODIS.JOBS", HTTP: "jobs GET /jobs", Leader: true, Do: operation.Read((*Ops).jobs),
 		Help: "List migration jobs",
 		About: "Lists the newest first. --watch follows unfinished jobs until none is left, with progress bars on a\n" +
 			"terminal. Otherwise, and with --json, it prints one line per change.",
 		Examples: []string{"codis jobs", "codis jobs --watch", "codis jobs --json"},
 	}, {
-		Name: "CODIS.JOB", HTTP: "job GET /jobs/{id}", Leader: true, Do: read((*Ops).job),
+		Name: "CODIS.JOB", HTTP: "job GET /jobs/{id}", Leader: true, Do: operation.Read((*Ops).job),
 		Help: "Show a job", Examples: []string{"codis job 42"},
 	}, {
-		Name: "CODIS.JOB", Sub: "PAUSE", SubAt: 2, HTTP: "pauseJob POST /jobs/{id}/pause", Do: change((*Ops).jobPause),
+		Name: "CODIS.JOB", Sub: "PAUSE", SubAt: 2, HTTP: "pauseJob POST /jobs/{id}/pause", Do: operation.Change((*Ops).jobPause),
 		Help: "Pause a job; slots in progress keep their state and stay available", Examples: []string{"codis job 42 pause"},
 	}, {
-		Name: "CODIS.JOB", Sub: "RESUME", SubAt: 2, HTTP: "resumeJob POST /jobs/{id}/resume", Do: change((*Ops).jobResume),
+		Name: "CODIS.JOB", Sub: "RESUME", SubAt: 2, HTTP: "resumeJob POST /jobs/{id}/resume", Do: operation.Change((*Ops).jobResume),
 		Help: "Resume a paused job",
 	}, {
-		Name: "CODIS.JOB", Sub: "CANCEL", SubAt: 2, HTTP: "cancelJob POST /jobs/{id}/cancel", Do: change((*Ops).jobCancel),
+		Name: "CODIS.JOB", Sub: "CANCEL", SubAt: 2, HTTP: "cancelJob POST /jobs/{id}/cancel", Do: operation.Change((*Ops).jobCancel),
 		Help: "Cancel a job; slots that are being copied stay on the source",
 	}, {
-		Name: "CODIS.JOB", Sub: "FORCE", SubAt: 2, HTTP: "forceJob POST /jobs/{id}/force", Do: change((*Ops).jobForce),
+		Name: "CODIS.JOB", Sub: "FORCE", SubAt: 2, HTTP: "forceJob POST /jobs/{id}/force", Do: operation.Change((*Ops).jobForce),
 		Help: "Finish a format 4 migration after a server lost its record of migrated keys; keys on the target win, and deleted keys may reappear",
 	}, {
-		Name: "CODIS.JOB", Sub: "LIMIT", SubAt: 2, HTTP: "limitJob PATCH /jobs/{id}", Do: change((*Ops).jobLimit),
+		Name: "CODIS.JOB", Sub: "LIMIT", SubAt: 2, HTTP: "limitJob PATCH /jobs/{id}", Do: operation.Change((*Ops).jobLimit),
 		Help: "Change a job's rate limits", Examples: []string{"codis job 42 limit --keys 5000 --bytes 2mb"},
 	}, {
-		Name: "CODIS.JOB", Sub: "WAIT", SubAt: 2, Do: read((*Ops).jobWait),
+		Name: "CODIS.JOB", Sub: "WAIT", SubAt: 2, Do: operation.Read((*Ops).jobWait),
 		Help:     "Wait for the job to finish or time out",
 		Examples: []string{"codis job 42 wait", "codis job 42 wait 60"},
 	}}
@@ -46,7 +48,7 @@ func jobOperations() []Operation {
 
 // Job is what is shown of a job.
 type Job struct {
-	named
+	operation.Named
 	ID            uint64                  `json:"id"`
 	Kind          string                  `json:"kind" enum:"migrate,rebalance,reverse"`
 	State         string                  `json:"state" enum:"running,paused,cancelling,done,cancelled,failed"`
@@ -110,7 +112,7 @@ func (o *Ops) job(_ context.Context, _ Caller, r jobRequest) (Job, error) {
 func jobOf(s *topology.State, id JobID) (topology.Job, error) {
 	j, ok := s.Jobs[uint64(id)]
 	if !ok {
-		return j, refuse(topology.CodeNoJob, "CODIS.JOBS lists them", "job %d does not exist", id)
+		return j, operation.Refuse(topology.CodeNoJob, "CODIS.JOBS lists them", "job %d does not exist", id)
 	}
 	return j, nil
 }
@@ -171,7 +173,7 @@ func hungUp(s *topology.State, j topology.Job, health map[string]probe.Health) (
 		why = ""
 		from, to := b.Pair()
 		for _, id := range []int{from, to} {
-			if master := s.Groups[id].Master; unusable(health[master].State) {
+			if master := s.Groups[id].Master; warning.Unusable(health[master].State) {
 				why = fmt.Sprintf("the master of group %d, %s, is %s", id, master, health[master].State)
 			}
 		}
@@ -271,10 +273,10 @@ func (o *Ops) jobCancel(ctx context.Context, who Caller, r jobRequest) (done Not
 	}
 	j := o.cfg.Store.State().Jobs[uint64(r.ID)]
 	if back := slotsOf(j.Back); back > 0 {
-		done.notef("%d slots in progress are being rolled back", back)
+		done.Addf("%d slots in progress are being rolled back", back)
 	}
 	if j.Progress.SlotsDone > 0 {
-		done.notef("%d slots were already migrated and stay on the target", j.Progress.SlotsDone)
+		done.Addf("%d slots were already migrated and stay on the target", j.Progress.SlotsDone)
 	}
 	return done, nil
 }
@@ -292,7 +294,7 @@ func (o *Ops) jobForce(ctx context.Context, who Caller, r jobRequest) (done Note
 	if err := o.propose(ctx, who, topology.JobForce{ID: uint64(r.ID)}); err != nil {
 		return done, err
 	}
-	done.notef("keys on the target count as migrated, and the rest continue: keys deleted on the target may reappear with older values")
+	done.Addf("keys on the target count as migrated, and the rest continue: keys deleted on the target may reappear with older values")
 	return done, nil
 }
 
@@ -304,9 +306,9 @@ type Limits struct {
 	BytesPerSecond *Bytes `words:"[BYTES n]" json:"bytes_per_second" doc:"Migrate at most N bytes per second, such as 2mb; 0 uses the cluster setting"`
 }
 
-func (r Limits) check() error {
+func (r Limits) Validate() error {
 	if r.KeysPerSecond == nil && r.BytesPerSecond == nil {
-		return badArg("expected KEYS n, BYTES n or both")
+		return operation.BadArg("expected KEYS n, BYTES n or both")
 	}
 	return nil
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"codis/admin/admintest"
+	"codis/admin/internal/warning"
 	"codis/migrate"
 	"codis/migrate/keyspace"
 	"codis/migrate/probe"
@@ -159,7 +160,7 @@ func TestDeletionStopsWhenAJobBegins(t *testing.T) {
 		}
 	}
 	r := ask(t, n1, "CODIS.FSCK REPAIR ORPHANS")
-	if len(r.Array) != 1 || r.Array[0].Array[3].Int != 3 || !strings.Contains(r.Array[0].Array[4].Text(), "then it stopped: BUSY job") {
+	if len(r.Array) != 1 || r.Array[0].Array[3].Int != 3 || !strings.Contains(r.Array[0].Array[4].Text(), "before an error: BUSY job") {
 		t.Errorf("got %+v", r)
 	}
 	if keys.Slots[601] != 4 {
@@ -224,7 +225,7 @@ func TestRescueStops(t *testing.T) {
 				tt.change(c)
 			}
 			r := ask(t, n1, "CODIS.FSCK REPAIR RESCUE")
-			if len(r.Array) != 1 || r.Array[0].Array[3].Int != 3 || !strings.Contains(r.Array[0].Array[4].Text(), "goes on where it was: "+tt.want) {
+			if len(r.Array) != 1 || r.Array[0].Array[3].Int != 3 || !strings.Contains(r.Array[0].Array[4].Text(), "resume with CODIS.FSCK REPAIR RESCUE: "+tt.want) {
 				t.Errorf("got %+v", r)
 			}
 			if keys.Slots[601] != 4 || n1.ops.acks.closed {
@@ -238,7 +239,7 @@ func TestOneRepairAtATime(t *testing.T) {
 	c := newMoving(t)
 	n1 := c.nodes["n1"]
 	n1.ops.repair.Lock()
-	if r := ask(t, n1, "CODIS.FSCK REPAIR"); !strings.HasPrefix(r.Text(), "BUSY a repair is under way") {
+	if r := ask(t, n1, "CODIS.FSCK REPAIR"); !strings.HasPrefix(r.Text(), "BUSY a repair is already in progress") {
 		t.Errorf("two at a time: %q", r.Text())
 	}
 	n1.ops.repair.Unlock()
@@ -252,17 +253,17 @@ func TestHoldsAreTimed(t *testing.T) {
 		return topology.Batch{Epoch: epoch, Phase: phase, Ranges: []topology.SlotMove{{Start: 1, End: 1, From: 1, To: 2}}}
 	}
 	set := func(batches ...topology.Batch) { s.Jobs = map[uint64]topology.Job{1: {ID: 1, Batches: batches}} }
-	w := holdWatch{}
+	w := warning.PauseTracker{}
 	start := time.Unix(1000, 0)
 	set(batch(5, topology.BatchHolding), batch(6, topology.BatchMigrating))
-	if got := w.look(s, start); len(got) != 1 || got[5] != 0 {
+	if got := w.Observe(s, start); len(got) != 1 || got[5] != 0 {
 		t.Errorf("first look: %v", got)
 	}
-	if got := w.look(s, start.Add(3*time.Second)); got[5] != 3*time.Second {
+	if got := w.Observe(s, start.Add(3*time.Second)); got[5] != 3*time.Second {
 		t.Errorf("second look: %v", got)
 	}
 	set(batch(9, topology.BatchHolding))
-	if got := w.look(s, start.Add(4*time.Second)); len(got) != 1 || got[9] != 0 || len(w.since) != 1 {
+	if got := w.Observe(s, start.Add(4*time.Second)); len(got) != 1 || got[9] != 0 || len(w.since) != 1 {
 		t.Errorf("another hold: %v", got)
 	}
 }
@@ -351,13 +352,13 @@ func TestRescuedText(t *testing.T) {
 		want []string // behind the first words
 	}{
 		{"all", keyspace.Rescued{Home: 7}, nil, nil},
-		{"taken", keyspace.Rescued{Home: 7, Taken: some}, nil, []string{`2 stay, such as "k" in database 3: their group has a key`, "CODIS.FSCK REPAIR ORPHANS"}},
-		{"big", keyspace.Rescued{Home: 7, Big: some}, nil, []string{"2 stay", "larger than migrate-big-bytes"}},
-		{"refused", keyspace.Rescued{Home: 7, Refused: some, Why: "OOM command not allowed"}, nil, []string{"2 stay", "OOM command not allowed"}},
-		{"time", keyspace.Rescued{Home: 7}, fmt.Errorf("a:1: EVAL: %w", context.DeadlineExceeded), []string{"its time was over: CODIS.FSCK REPAIR RESCUE goes on"}},
-		{"error", keyspace.Rescued{Home: 7}, errors.New("a:1: dial: refused"), []string{"CODIS.FSCK REPAIR RESCUE goes on where it was: a:1: dial: refused"}},
+		{"taken", keyspace.Rescued{Home: 7, Taken: some}, nil, []string{`2 were skipped, such as "k" in database 3: the key already exists`, "CODIS.FSCK REPAIR ORPHANS"}},
+		{"big", keyspace.Rescued{Home: 7, Big: some}, nil, []string{"2 were skipped", "larger than migrate-big-bytes"}},
+		{"refused", keyspace.Rescued{Home: 7, Refused: some, Why: "OOM command not allowed"}, nil, []string{"2 were skipped", "OOM command not allowed"}},
+		{"time", keyspace.Rescued{Home: 7}, fmt.Errorf("a:1: EVAL: %w", context.DeadlineExceeded), []string{"timed out: resume with CODIS.FSCK REPAIR RESCUE"}},
+		{"error", keyspace.Rescued{Home: 7}, errors.New("a:1: dial: refused"), []string{"resume with CODIS.FSCK REPAIR RESCUE: a:1: dial: refused"}},
 	} {
-		got, ok := strings.CutPrefix(rescuedText(c.done, "a:1", c.err), "a:1: 7 keys were taken to the groups that serve their slots")
+		got, ok := strings.CutPrefix(rescuedText(c.done, "a:1", c.err), "a:1: 7 keys were moved to the groups that own their slots")
 		if !ok || c.want == nil && got != "" {
 			t.Errorf("%s: got %q", c.name, got)
 		}
@@ -379,7 +380,7 @@ func TestUnservedAdvice(t *testing.T) {
 	}{
 		{"one", []int{7}, "CODIS.ASSIGN 7 7 2 would serve them here"},
 		{"ends and neighbours", []int{0, 1, 2, 1022, 1023}, "CODIS.ASSIGN 0 2 2, CODIS.ASSIGN 1022 1023 2 would serve them here"},
-		{"many", []int{1, 3, 5, 7, 9}, "CODIS.ASSIGN 1 1 2, CODIS.ASSIGN 3 3 2, CODIS.ASSIGN 5 5 2, and 2 ranges more would serve them here"},
+		{"many", []int{1, 3, 5, 7, 9}, "CODIS.ASSIGN 1 1 2, CODIS.ASSIGN 3 3 2, CODIS.ASSIGN 5 5 2, and 2 more ranges would serve them here"},
 	} {
 		var s slotSet
 		for _, slot := range c.slots {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 
+	"codis/admin/internal/operation"
 	"codis/migrate"
 	"codis/migrate/keyspace"
 	"codis/migrate/redis"
@@ -17,17 +18,17 @@ import (
 
 func moveOperations() []Operation {
 	return []Operation{{
-		Name: "CODIS.MIGRATE", HTTP: "migrate POST /migrations", Takes: TakesKeys, Do: change((*Ops).migrate),
+		Name: "CODIS.MIGRATE", HTTP: "migrate POST /migrations", Takes: TakesKeys, Do: operation.Change((*Ops).migrate),
 		Help: "Migrate slots and their keys to a group",
 		About: "Starts a background job; the keys stay readable and writable. Slots that the group already owns are\n" +
 			"skipped. CODIS.JOBS shows the job, and CODIS.JOB pauses, resumes or cancels it.",
 		Examples: []string{"codis migrate 0 255 3 --dry-run", "codis migrate 0 255 3 --keys 5000", "codis job $(codis migrate 7 7 2 --json | jq .job) wait"},
 	}, {
-		Name: "CODIS.MIGRATE", Sub: "COUNT", Flag: true, HTTP: "migrate POST /migrations", Takes: TakesKeys, Do: change((*Ops).migrateCount),
+		Name: "CODIS.MIGRATE", Sub: "COUNT", Flag: true, HTTP: "migrate POST /migrations", Takes: TakesKeys, Do: operation.Change((*Ops).migrateCount),
 		Help:     "Migrate a group's N highest-numbered slots",
 		Examples: []string{"codis migrate --count 64 1 3"},
 	}, {
-		Name: "CODIS.REBALANCE", HTTP: "rebalance POST /rebalance", Takes: TakesKeys, Do: change((*Ops).rebalance),
+		Name: "CODIS.REBALANCE", HTTP: "rebalance POST /rebalance", Takes: TakesKeys, Do: operation.Change((*Ops).rebalance),
 		Help: "Rebalance slots across groups",
 		About: "Migrates as few slots as possible, and none if the cluster is balanced. Each group's share is\n" +
 			"proportional to its weight (default 1). Weight 0 drains a group.",
@@ -63,7 +64,7 @@ type JobMade struct {
 	Warnings List[Check] `json:"warnings,omitempty" doc:"The checks that did not pass, as a dry run reports them"`
 }
 
-func (m Moved) reply() any {
+func (m Moved) Reply() any {
 	if m.Plan != nil {
 		return *m.Plan
 	}
@@ -72,7 +73,7 @@ func (m Moved) reply() any {
 
 // Plan is what a job would do.
 type Plan struct {
-	named
+	operation.Named
 	Slots  int                     `json:"slots" doc:"Number of slots to migrate"`
 	Ready  bool                    `json:"ready" doc:"Whether no check failed"`
 	Moves  List[topology.SlotMove] `json:"moves"`
@@ -108,7 +109,7 @@ type Migrate struct {
 	MoveOptions
 }
 
-func (r Migrate) check() error { return checkRange(r.Start, r.End) }
+func (r Migrate) Validate() error { return checkRange(r.Start, r.End) }
 
 func (o *Ops) migrate(ctx context.Context, who Caller, r Migrate) (Moved, error) {
 	state := o.cfg.Store.State()
@@ -147,20 +148,20 @@ type Rebalance struct {
 // By says what is shared out.
 type By string
 
-func (b *By) set(word string) error {
+func (b *By) ParseArg(word string) error {
 	for _, by := range []topology.RebalanceBy{topology.BySlots, topology.ByKeys, topology.ByMemory} {
 		if strings.EqualFold(word, string(by)) {
 			*b = By(by)
 			return nil
 		}
 	}
-	return badArg("BY takes slots, keys or memory")
+	return operation.BadArg("BY takes slots, keys or memory")
 }
 
 // Weights are by group ID. Groups that are not there have weight 1. Weight 0 drains a group.
 type Weights map[int]int
 
-func (w *Weights) take(words []string) (n int, err error) {
+func (w *Weights) ParseArgs(words []string) (n int, err error) {
 	if *w == nil {
 		*w = Weights{}
 	}
@@ -169,28 +170,28 @@ func (w *Weights) take(words []string) (n int, err error) {
 			break
 		}
 		var id GroupID
-		if err := id.set(words[n]); err != nil {
+		if err := id.ParseArg(words[n]); err != nil {
 			return n, err
 		}
 		if n+1 == len(words) {
-			return n, badArg("WEIGHT has group %s without a weight", quote(words[n]))
+			return n, operation.BadArg("WEIGHT has group %s without a weight", operation.Quote(words[n]))
 		}
 		weight, err := strconv.Atoi(words[n+1])
 		if err != nil || weight < 0 || weight > topology.MaxWeight {
-			return n, badArg("weight %s of group %d is not a number from 0 to %d", quote(words[n+1]), id, topology.MaxWeight)
+			return n, operation.BadArg("weight %s of group %d is not a number from 0 to %d", operation.Quote(words[n+1]), id, topology.MaxWeight)
 		}
 		if _, twice := (*w)[int(id)]; twice {
-			return n, badArg("group %d has two weights", id)
+			return n, operation.BadArg("group %d has two weights", id)
 		}
 		(*w)[int(id)] = weight
 	}
 	if n == 0 {
-		return n, badArg("WEIGHT takes pairs of group ID and weight")
+		return n, operation.BadArg("WEIGHT takes pairs of group ID and weight")
 	}
 	return n, nil
 }
 
-func (w *Weights) words() (words []string) {
+func (w *Weights) FormatArgs() (words []string) {
 	for _, id := range sortedKeys(*w) {
 		words = append(words, strconv.Itoa(id), strconv.Itoa((*w)[id]))
 	}
@@ -244,7 +245,7 @@ func (o *Ops) measure(ctx context.Context, s *topology.State, by topology.Rebala
 	var checks []migrate.Check
 	for i, id := range ids {
 		if errs[i] != nil {
-			return nil, nil, serverError(errs[i], fmt.Sprintf("measure group %d", id))
+			return nil, nil, operation.ServerError(errs[i], fmt.Sprintf("measure group %d", id))
 		}
 		found[id] = loads[i].GroupLoad
 		check := migrate.Check{From: id, Name: "load", Result: migrate.ResultOK, Text: fmt.Sprintf("%d keys", loads[i].Keys)}
@@ -346,7 +347,7 @@ func refusal(checks []migrate.Check) error {
 	if n := len(texts); n > refusedChecks {
 		texts = append(texts[:refusedChecks], fmt.Sprintf("and %d more", n-refusedChecks))
 	}
-	return refuse(CodeServer, "DRYRUN shows all checks; FORCE creates the job now, and it starts once they pass",
+	return operation.Refuse(CodeServer, "DRYRUN shows all checks; FORCE creates the job now, and it starts once they pass",
 		"no job was created because a check failed: %s", strings.Join(texts, "; "))
 }
 

@@ -5,28 +5,29 @@ import (
 	"crypto/rand"
 	"time"
 
+	"codis/admin/internal/operation"
 	"codis/raftstore"
 	"codis/raftstore/topology"
 )
 
 func nodeOperations() []Operation {
 	return []Operation{{
-		Name: "CODIS.NODES", HTTP: "nodes GET /nodes", Do: read((*Ops).nodes),
+		Name: "CODIS.NODES", HTTP: "nodes GET /nodes", Do: operation.Read((*Ops).nodes),
 		Help: "List the nodes",
 		About: "UP shows whether the node renews its lease, which it needs to serve requests. READY, OPS/S, P99 and CLIENTS are\n" +
 			"self-reported. RENEWED is its last contact with the leader, and ACKED is the topology epoch that it uses.",
 		Examples: []string{"codis nodes", "codis nodes --addr 10.0.0.1:19000,10.0.0.2:19000"},
 	}, {
-		Name: "CODIS.NODE", Sub: "REMOVE", HTTP: "removeNode DELETE /nodes/{id}", Do: change((*Ops).nodeRemove),
+		Name: "CODIS.NODE", Sub: "REMOVE", HTTP: "removeNode DELETE /nodes/{id}", Do: operation.Change((*Ops).nodeRemove),
 		Help:     "Permanently remove a node from the cluster",
 		About:    "A running node stops participating. To rejoin, it needs an empty data directory and --join.",
 		Examples: []string{"codis node remove n3", "codis node remove n3 --force"},
 	}, {
-		Name: "CODIS.NODE", Sub: "TRANSFER", HTTP: "transfer POST /nodes/{id}/transfer", Do: change((*Ops).nodeTransfer),
+		Name: "CODIS.NODE", Sub: "TRANSFER", HTTP: "transfer POST /nodes/{id}/transfer", Do: operation.Change((*Ops).nodeTransfer),
 		Help:     "Transfer leadership to a voter",
 		Examples: []string{"codis node transfer n2"},
 	}, {
-		Name: "CODIS.NODE", Sub: "TOKEN", HTTP: "makeToken POST /tokens", Admin: true, Do: change((*Ops).nodeToken),
+		Name: "CODIS.NODE", Sub: "TOKEN", HTTP: "makeToken POST /tokens", Admin: true, Do: operation.Change((*Ops).nodeToken),
 		Help: "Create a single-use join token",
 		About: "Start the new node with --join and --token before the token expires. It receives the cluster secret and stores\n" +
 			"it in its data directory. Only a hash of the token is stored, so it cannot be shown again.",
@@ -36,7 +37,7 @@ func nodeOperations() []Operation {
 
 // Node is what is shown of a node.
 type Node struct {
-	named
+	operation.Named
 	ID       string `json:"id"`
 	Role     string `json:"role" enum:"leader,voter,nonvoter"`
 	Voter    bool   `json:"voter" resp:"-"`
@@ -172,20 +173,20 @@ func (o *Ops) nodeRemove(ctx context.Context, who Caller, r nodeRemoval) (done N
 	if err := o.cfg.Store.RemoveNode(ctx, raftstore.Removal{ID: r.ID, Who: who.Name, Force: r.Force}); err != nil {
 		return done, err
 	}
-	done.notef("node %s is no longer a member; stop it if it is running. To rejoin, it needs an empty directory and --join", r.ID)
+	done.Addf("node %s is no longer a member; stop it if it is running. To rejoin, it needs an empty directory and --join", r.ID)
 	leader := o.cfg.Store.Status().LeaderID
 	next, known := o.cfg.Store.State().Nodes[leader]
 	known = known && leader != r.ID
 	switch {
 	case led && known:
-		done.notef("it was the leader; the new leader is node %s", leader)
+		done.Addf("it was the leader; the new leader is node %s", leader)
 	case led:
-		done.notef("it was the leader; a new one will be elected within seconds")
+		done.Addf("it was the leader; a new one will be elected within seconds")
 	}
 	if who.uses(r.ID) && known {
-		done.notef("you are connected to it: reconnect to another node, such as %s", next.Addr)
+		done.Addf("you are connected to it: reconnect to another node, such as %s", next.Addr)
 	} else if who.uses(r.ID) {
-		done.notef("you are connected to it: reconnect to another node")
+		done.Addf("you are connected to it: reconnect to another node")
 	}
 	return done, nil
 }
@@ -199,7 +200,7 @@ func (o *Ops) nodeTransfer(ctx context.Context, _ Caller, r nodeTransfer) (done 
 		return done, err
 	}
 	if r.ID == o.cfg.Store.Status().LeaderID {
-		done.notef("node %s is already the leader", r.ID)
+		done.Addf("node %s is already the leader", r.ID)
 		return done, nil
 	}
 	return done, o.cfg.Store.TransferLeadership(ctx, r.ID)
@@ -215,26 +216,26 @@ type nodeToken struct {
 	Valid string `words:"[VALID time]" json:"valid" doc:"Expire the token after this duration, such as 15m; default 1h, maximum 168h"`
 }
 
-func (r nodeToken) check() error {
+func (r nodeToken) Validate() error {
 	if r.Valid == "" {
 		return nil
 	}
 	if d, err := time.ParseDuration(r.Valid); err != nil || d < time.Second || d > maxTokenTime {
-		return badArg("%s is not a duration from 1s to 168h, such as 15m", quote(r.Valid))
+		return operation.BadArg("%s is not a duration from 1s to 168h, such as 15m", operation.Quote(r.Valid))
 	}
 	return nil
 }
 
 // Token is a token that was just made.
 type Token struct {
-	named
+	operation.Named
 	Token string `json:"token" doc:"Value for the new node's --token"`
 	Until int64  `json:"until" doc:"Unix milliseconds"`
 }
 
 func (o *Ops) nodeToken(ctx context.Context, who Caller, r nodeToken) (Token, error) {
 	if !o.cfg.PeerSecret {
-		return Token{}, badArg("this single-machine cluster has no secret, so a new node needs only --join")
+		return Token{}, operation.BadArg("this single-machine cluster has no secret, so a new node needs only --join")
 	}
 	valid := tokenTime
 	if d, err := time.ParseDuration(r.Valid); err == nil { // check has looked at it
@@ -254,7 +255,7 @@ func (o *Ops) nodeToken(ctx context.Context, who Caller, r nodeToken) (Token, er
 // knownNode returns an error for an ID that no node has.
 func (o *Ops) knownNode(id string) error {
 	if _, ok := o.cfg.Store.State().Nodes[id]; !ok {
-		return refuse(topology.CodeNoNode, "CODIS.NODES lists them", "node %s does not exist", quote(id))
+		return operation.Refuse(topology.CodeNoNode, "CODIS.NODES lists them", "node %s does not exist", operation.Quote(id))
 	}
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"codis/admin/internal/operation"
 	"codis/migrate/fence"
 	"codis/migrate/keyspace"
 	"codis/raftstore/topology"
@@ -19,9 +20,9 @@ type Repair struct {
 	Orphans bool `words:"ORPHANS]" json:"orphans" doc:"Also delete orphaned keys, which may be the only copies"`
 }
 
-func (r Repair) check() error {
+func (r Repair) Validate() error {
 	if r.Rescue && r.Orphans {
-		return badArg("RESCUE and ORPHANS are mutually exclusive")
+		return operation.BadArg("RESCUE and ORPHANS are mutually exclusive")
 	}
 	return nil
 }
@@ -32,7 +33,7 @@ func (r Repair) check() error {
 // found, and how much of it was repaired.
 func (o *Ops) fsckRepair(ctx context.Context, _ Caller, r Repair) (List[Finding], error) {
 	if !o.repair.TryLock() {
-		return nil, refuse(topology.CodeBusy, "retry when it has finished", "a repair is already in progress")
+		return nil, operation.Refuse(topology.CodeBusy, "retry when it has finished", "a repair is already in progress")
 	}
 	defer o.repair.Unlock()
 	before := o.cfg.Store.State()
@@ -74,7 +75,7 @@ func (o *Ops) fsckRepair(ctx context.Context, _ Caller, r Repair) (List[Finding]
 func noJob(s *topology.State) error {
 	for _, id := range sortedKeys(s.Jobs) {
 		if j := s.Jobs[id]; !j.State.Finished() {
-			return refuse(topology.CodeBusy, fmt.Sprintf("see CODIS.JOB %d; wait for it to finish, or run CODIS.JOB %d CANCEL", id, id),
+			return operation.Refuse(topology.CodeBusy, fmt.Sprintf("see CODIS.JOB %d; wait for it to finish, or run CODIS.JOB %d CANCEL", id, id),
 				"job %d is %s, and keys cannot be deleted during a migration", id, j.State)
 		}
 	}
@@ -85,7 +86,7 @@ func noJob(s *topology.State) error {
 const maxPermit = time.Second
 
 // errNoLease is returned by a Guard when its node has no lease.
-var errNoLease = refuse(CodeNoLeader, "retry when CODIS.INFO shows a lease", "this node has no lease")
+var errNoLease = operation.Refuse(CodeNoLeader, "retry when CODIS.INFO shows a lease", "this node has no lease")
 
 // orphanGuard lets a repair delete keys under the rules for a client's request (SAFETY
 // L): the node must have a lease, and acknowledges no newer table before the deletion is
@@ -118,16 +119,16 @@ func (g *orphanGuard) permit() (keyspace.Permit, error) {
 	}
 	group := state.Groups[g.group]
 	if group.Master != g.master {
-		return keyspace.Permit{}, refuse(topology.CodeStale, "", "%s is no longer the master of group %d", g.master, g.group)
+		return keyspace.Permit{}, operation.Refuse(topology.CodeStale, "", "%s is no longer the master of group %d", g.master, g.group)
 	}
 	if g.slots != nil && state.Slots != *g.slots {
-		return keyspace.Permit{}, refuse(topology.CodeStale, "", "slots were migrated during the repair")
+		return keyspace.Permit{}, operation.Refuse(topology.CodeStale, "", "slots were migrated during the repair")
 	}
 	if g.slots != nil && group.Promotion != nil {
-		return keyspace.Permit{}, refuse(topology.CodeBusy, "", "group %d has a failover or switchover in progress", g.group)
+		return keyspace.Permit{}, operation.Refuse(topology.CodeBusy, "", "group %d has a failover or switchover in progress", g.group)
 	}
 	if g.slots != nil && !g.o.cfg.Store.IsLeader() {
-		return keyspace.Permit{}, refuse(CodeNoLeader, "", "this node is no longer the leader")
+		return keyspace.Permit{}, operation.Refuse(CodeNoLeader, "", "this node is no longer the leader")
 	}
 	left := g.o.cfg.Store.Status().LeaseLeft
 	if left <= 0 {

@@ -7,19 +7,20 @@ import (
 	"slices"
 	"sync"
 
+	"codis/admin/internal/operation"
 	"codis/migrate/keyspace"
 	"codis/router"
 )
 
 func requestOperations() []Operation {
 	return []Operation{{
-		Name: "CODIS.REQUESTS", HTTP: "requests GET /requests", Do: read((*Ops).requests),
+		Name: "CODIS.REQUESTS", HTTP: "requests GET /requests", Do: operation.Read((*Ops).requests),
 		Help: "Show command statistics, hot keys and slow requests",
 		About: "Covers all nodes. Commands are from the last few seconds, sorted by time spent. Hot keys are sampled over the last\n" +
 			"minute. Slow requests exceeded the setting slowlog-log-slower-than; SLOWLOG GET shows a single node's.",
 		Examples: []string{"codis requests", "codis requests --json"},
 	}, {
-		Name: "CODIS.BIGKEYS", HTTP: "bigKeys GET /keys/big", Takes: TakesKeys, Do: read((*Ops).bigKeys),
+		Name: "CODIS.BIGKEYS", HTTP: "bigKeys GET /keys/big", Takes: TakesKeys, Do: operation.Read((*Ops).bigKeys),
 		Help:     "Find the keys that use the most memory",
 		About:    "Queries the memory usage of every key on all masters, in about five seconds per million keys per master.",
 		Examples: []string{"codis bigkeys", "codis bigkeys 100"},
@@ -28,7 +29,7 @@ func requestOperations() []Operation {
 
 // Requests is what clients ask for.
 type Requests struct {
-	named
+	operation.Named
 	Commands List[router.CommandUse]  `json:"commands" doc:"Commands from the last few seconds, sorted by time spent"`
 	Keys     List[router.KeyUse]      `json:"keys" doc:"Most requested keys, sampled over the last minute"`
 	Slow     List[router.SlowRequest] `json:"slow" doc:"Slow requests, newest first"`
@@ -51,7 +52,7 @@ const defaultBigKeys, maxBigKeys = 20, 1000
 func (o *Ops) bigKeys(ctx context.Context, _ Caller, r bigKeysRequest) (List[keyspace.BigKey], error) {
 	state, count := o.cfg.Store.State(), int(cmp.Or(r.Count, defaultBigKeys))
 	if count > maxBigKeys {
-		return nil, badArg("cannot list %d keys: the maximum is %d", count, maxBigKeys)
+		return nil, operation.BadArg("cannot list %d keys: the maximum is %d", count, maxBigKeys)
 	}
 	ids := sortedKeys(state.Groups)
 	loads, errs := make([]keyspace.Load, len(ids)), make([]error, len(ids))
@@ -67,7 +68,7 @@ func (o *Ops) bigKeys(ctx context.Context, _ Caller, r bigKeysRequest) (List[key
 	var list List[keyspace.BigKey]
 	for i, id := range ids {
 		if errs[i] != nil {
-			return nil, serverError(errs[i], fmt.Sprintf("scan the keys of group %d", id))
+			return nil, operation.ServerError(errs[i], fmt.Sprintf("scan the keys of group %d", id))
 		}
 		list = append(list, loads[i].Biggest...)
 	}

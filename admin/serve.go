@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"codis/admin/internal/operation"
+	"codis/admin/internal/warning"
 	"codis/raftstore"
 	"codis/raftstore/topology"
 	"codis/router/acl"
@@ -90,7 +92,7 @@ func (o *Ops) serve(ctx context.Context, who Caller, args [][]byte) []byte {
 	}
 	refusal := refusalOf(err)
 	if who.forwarded && asksJSON(args) {
-		return appendReply(nil, []string{string(refusal.Code), refusal.Message, refusal.Hint})
+		return operation.AppendReply(nil, []string{string(refusal.Code), refusal.Message, refusal.Hint})
 	}
 	return resp.AppendError(nil, refusal.Error())
 }
@@ -108,18 +110,18 @@ func (o *Ops) run(ctx context.Context, who Caller, args [][]byte) ([]byte, error
 	asJSON := asksJSON(args)
 	if asJSON && len(words) > 1 {
 		if words = words[1:]; strings.EqualFold(words[0], jsonName) {
-			return nil, badArg("%s cannot be nested", jsonName)
+			return nil, operation.BadArg("%s cannot be nested", jsonName)
 		}
 	}
 	op, words, err := Find(o.operations, words)
 	if who.role == acl.RoleNone {
-		return nil, refuse(CodeNoPerm, "an admin can grant one: CODIS.USER SET <name> role:read", "this user has no role in the cluster")
+		return nil, operation.Refuse(CodeNoPerm, "an admin can grant one: CODIS.USER SET <name> role:read", "this user has no role in the cluster")
 	}
 	if err != nil {
 		return nil, err
 	}
 	if who.role < op.Role() {
-		return nil, refuse(CodeNoPerm, "run AUTH user <password> as admin or a user with this role; on the command line, use --user and CODIS_PASSWORD",
+		return nil, operation.Refuse(CodeNoPerm, "run AUTH user <password> as admin or a user with this role; on the command line, use --user and CODIS_PASSWORD",
 			"%s requires the role %s, but this client has the role %s", op.Words(), op.Role(), who.role)
 	}
 	// Mistakes in the words are answered here; only what can work goes to the leader.
@@ -135,7 +137,7 @@ func (o *Ops) run(ctx context.Context, who Caller, args [][]byte) ([]byte, error
 		}
 	case !op.Do.Change || o.cfg.Store.IsLeader():
 	case who.forwarded:
-		return nil, refuse(CodeNoLeader, "try again", "node %s is no longer the leader", o.cfg.Store.Status().ID)
+		return nil, operation.Refuse(CodeNoLeader, "try again", "node %s is no longer the leader", o.cfg.Store.Status().ID)
 	default:
 		return o.forward(ctx, who, timeout+forwardGrace, args)
 	}
@@ -145,7 +147,7 @@ func (o *Ops) run(ctx context.Context, who Caller, args [][]byte) ([]byte, error
 		defer cancel()
 	}
 	before := o.cfg.Store.State().Epoch
-	answer, err := op.Do.run(ctx, o, who, request)
+	answer, err := op.Do.Run(ctx, o, who, request)
 	if op.Do.Change {
 		o.logChange(op, who, request, before, err)
 	}
@@ -153,7 +155,7 @@ func (o *Ops) run(ctx context.Context, who Caller, args [][]byte) ([]byte, error
 		return nil, err
 	}
 	if !asJSON {
-		return appendReply(nil, answer), nil
+		return operation.AppendReply(nil, answer), nil
 	}
 	text, err := json.Marshal(answer)
 	return resp.AppendBulk(nil, text), err
@@ -224,16 +226,16 @@ func (o *Ops) forward(ctx context.Context, who Caller, timeout time.Duration, ar
 	raw, err := o.cfg.Store.ForwardAdmin(ctx, who.Name, args)
 	switch {
 	case errors.Is(err, raftstore.ErrNoLeader):
-		return nil, refuse(CodeNoLeader, leaderHint(o.cfg.Store.Status()), "there is no leader, so the cluster cannot accept changes")
+		return nil, operation.Refuse(CodeNoLeader, warning.LeaderHint(o.cfg.Store.Status()), "there is no leader, so the cluster cannot accept changes")
 	case errors.Is(err, raftstore.ErrRemoved): // it answers for a moment longer
-		return nil, refuse(CodeNoLeader, "use another node", "%v, so it cannot accept changes", err)
+		return nil, operation.Refuse(CodeNoLeader, "use another node", "%v, so it cannot accept changes", err)
 	case err != nil:
-		return nil, refuse(CodeUnknown, "the change may have been applied; check CODIS.HISTORY before retrying",
+		return nil, operation.Refuse(CodeUnknown, "the change may have been applied; check CODIS.HISTORY before retrying",
 			"no reply from the leader: %v", err)
 	}
 	epoch, reply, err := unwrap(raw)
 	if err != nil {
-		return nil, refuse(CodeUnknown, "check CODIS.HISTORY before retrying", "invalid reply from the leader: %v", err)
+		return nil, operation.Refuse(CodeUnknown, "check CODIS.HISTORY before retrying", "invalid reply from the leader: %v", err)
 	}
 	if err := o.cfg.Store.WaitEpoch(ctx, epoch); err != nil {
 		// The change is made all the same; only this node's table is behind.
@@ -271,7 +273,7 @@ func refusalIn(reply []byte) error {
 	case len(r.Array) == 3:
 		return &topology.Error{Code: topology.Code(r.Array[0].Text()), Message: r.Array[1].Text(), Hint: r.Array[2].Text()}
 	default:
-		return refuse("ERR", "finish the upgrade", "the leader does not support this command: %s", r.Text())
+		return operation.Refuse("ERR", "finish the upgrade", "the leader does not support this command: %s", r.Text())
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"codis/admin/admintest"
+	"codis/admin/internal/warning"
 	"codis/migrate/probe"
 	"codis/raftstore"
 	"codis/raftstore/topology"
@@ -55,7 +56,7 @@ func TestRemovedNodeChangesNothing(t *testing.T) {
 	c := newCluster(t, admintest.NewServers())
 	c.nodes["n2"].ForwardErr = raftstore.ErrRemoved
 	got := ask(t, c.nodes["n2"], "CODIS.CONFIG SET timeout 5m").Text()
-	if want := "NOLEADER this node was removed from the cluster, so nothing can be changed through it: ask another one"; got != want {
+	if want := "NOLEADER this node was removed from the cluster, so it cannot accept changes: use another node"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
@@ -89,7 +90,7 @@ func TestErrorsOfTheStore(t *testing.T) {
 		err  error
 		want string
 	}{
-		{"deadline", fmt.Errorf("propose: %w", context.DeadlineExceeded), "-UNKNOWN propose: context deadline exceeded: the change may still happen"},
+		{"deadline", fmt.Errorf("propose: %w", context.DeadlineExceeded), "-UNKNOWN propose: context deadline exceeded: the change may still be applied"},
 		{"anything else", errors.New("disk full"), "-ERR disk full"},
 		{"line breaks", errors.New("a\r\n+OK"), "-ERR a  +OK"},
 		{"refusal", fmt.Errorf("apply: %w", &topology.Error{Code: topology.CodeStale, Message: "too late"}), "-STALE apply: too late"},
@@ -147,7 +148,7 @@ func TestKeysOfUnassignedSlotsAreNoted(t *testing.T) {
 	servers.List["127.0.0.1:7000"].Keys = []string{"foo", "bar"}
 	c := newCluster(t, servers)
 	r := ask(t, c.nodes["n1"], "CODIS.GROUP ADD 1 127.0.0.1:7000")
-	if len(r.Array) != 2 || !strings.Contains(r.Array[1].Text(), "about 2 keys of slots that no group serves") {
+	if len(r.Array) != 2 || !strings.Contains(r.Array[1].Text(), "about 2 keys in unassigned slots") {
 		t.Errorf("got %q", r.Strings())
 	}
 }
@@ -223,7 +224,7 @@ func TestLogSaysWhatChanged(t *testing.T) {
 	ask(t, c.nodes["n1"], "CODIS.CONFIG SET timeout 7m")
 	ask(t, c.nodes["n1"], "CODIS.CONFIG SET backend-password hush")
 	ask(t, c.nodes["n1"], "CODIS.NODE TRANSFER n2")
-	for _, want := range []string{`what="setting timeout is \"7m\""`, `what="setting backend-password changed"`, `msg="command carried out" command="CODIS.NODE TRANSFER"`} {
+	for _, want := range []string{`what="setting timeout is \"7m\""`, `what="setting backend-password changed"`, `msg="command completed" command="CODIS.NODE TRANSFER"`} {
 		if !strings.Contains(log.String(), want) {
 			t.Errorf("no %s in\n%s", want, &log)
 		}
@@ -240,7 +241,7 @@ func TestRoles(t *testing.T) {
 	for _, op := range Operations() {
 		words := []string{op.Name, "1", "1"}
 		if op.Sub != "" {
-			words[op.place()] = op.Sub
+			words[max(op.SubAt, 1)] = op.Sub
 		}
 		for role := acl.RoleNone; role <= acl.RoleAdmin; role++ {
 			raw := c.nodes["n1"].ops.ServeAs(t.Context(), acl.Caller{Name: "x", Role: role}, split(strings.Join(words, " ")))
@@ -339,7 +340,7 @@ func TestKeysOfMasters(t *testing.T) {
 func TestMergeWarnings(t *testing.T) {
 	own := Warning{Level: LevelDegraded, Code: "server-down", Text: "the master of group 1, a:1, is down (refused); start it"}
 	info := Overview{Warnings: []Warning{own}}
-	info.merge([]Warning{
+	info.Warnings = warning.Merge(info.Warnings, []Warning{
 		{Level: "degraded", Code: "server-down", Text: "the master of group 1, a:1, is down (no answer in time); start it"},
 		{Level: "degraded", Code: "server-down", Text: "the master of group 2, b:1, is down (refused); start it"},
 		{Level: "degraded", Code: "server-loading", Text: "the master of group 1, a:1, is down (refused); start it"},

@@ -9,22 +9,23 @@ import (
 	"strings"
 	"sync"
 
+	"codis/admin/internal/operation"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
 )
 
 func settingOperations() []Operation {
 	return []Operation{{
-		Name: "CODIS.CONFIG", Sub: "GET", HTTP: "settings GET /settings?pattern=*", Do: read((*Ops).configGet),
+		Name: "CODIS.CONFIG", Sub: "GET", HTTP: "settings GET /settings?pattern=*", Do: operation.Read((*Ops).configGet),
 		Help:     "Show cluster settings",
 		About:    "The pattern is a glob. Secrets are never shown.",
 		Examples: []string{"codis config get", "codis config get 'client-*'"},
 	}, {
-		Name: "CODIS.CONFIG", Sub: "SET", HTTP: "setSettings PATCH /settings", Admin: true, Takes: TakesServers, Do: change((*Ops).configSet),
+		Name: "CODIS.CONFIG", Sub: "SET", HTTP: "setSettings PATCH /settings", Admin: true, Takes: TakesServers, Do: operation.Change((*Ops).configSet),
 		Help:     "Change one or more cluster settings atomically",
 		Examples: []string{"codis config set read-from nearest", "codis config set lease 10s lease-renew 2s", "codis config set backend-password - < password.txt"},
 	}, {
-		Name: "CODIS.CONFIG", Sub: "RESET", HTTP: "resetSettings POST /settings/reset", Admin: true, Takes: TakesServers, Do: change((*Ops).configReset),
+		Name: "CODIS.CONFIG", Sub: "RESET", HTTP: "resetSettings POST /settings/reset", Admin: true, Takes: TakesServers, Do: operation.Change((*Ops).configReset),
 		Help:     "Reset one or more settings to their defaults atomically",
 		Examples: []string{"codis config reset timeout maxclients"},
 	}}
@@ -62,8 +63,8 @@ func (s Setting) String() string {
 // Settings are settings, by name.
 type Settings []Setting
 
-// reply answers names and values in turn.
-func (s Settings) reply() any {
+// Reply answers names and values in turn.
+func (s Settings) Reply() any {
 	words := []string{}
 	for _, one := range s {
 		words = append(words, one.Name, one.String())
@@ -78,7 +79,7 @@ func (o *Ops) configGet(_ context.Context, _ Caller, r configGet) (Settings, err
 	for _, d := range topology.Definitions() {
 		match, err := path.Match(pattern, d.Name)
 		if err != nil {
-			return nil, badArg("invalid glob pattern %s", quote(pattern))
+			return nil, operation.BadArg("invalid glob pattern %s", operation.Quote(pattern))
 		}
 		if !match {
 			continue
@@ -102,9 +103,9 @@ type configSet struct {
 // Assignments are settings with new values.
 type Assignments []topology.SettingSet
 
-func (a *Assignments) take(words []string) (int, error) {
+func (a *Assignments) ParseArgs(words []string) (int, error) {
 	if len(words)%2 != 0 {
-		return 0, badArg("expected name-value pairs, but the last name has no value")
+		return 0, operation.BadArg("expected name-value pairs, but the last name has no value")
 	}
 	for i := 0; i < len(words); i += 2 {
 		*a = append(*a, topology.SettingSet{Name: strings.ToLower(words[i]), Value: words[i+1]})
@@ -112,7 +113,7 @@ func (a *Assignments) take(words []string) (int, error) {
 	return len(words), nil
 }
 
-func (a *Assignments) words() (words []string) {
+func (a *Assignments) FormatArgs() (words []string) {
 	for _, s := range *a {
 		words = append(words, s.Name, s.Value)
 	}
@@ -126,7 +127,7 @@ func (a *Assignments) UnmarshalJSON(text []byte) error {
 		return err
 	}
 	if len(values) == 0 {
-		return badArg("expected at least one setting")
+		return operation.BadArg("expected at least one setting")
 	}
 	for _, name := range sortedKeys(values) {
 		*a = append(*a, topology.SettingSet{Name: name, Value: values[name]})
@@ -208,8 +209,8 @@ func (r reach) check(ctx context.Context, g topology.Group) error {
 		return nil
 	}
 	if now.TLS != next.TLS {
-		return refuse(CodeServer, "set backend-tls optional to convert the servers one at a time", "group %d would become unreachable: %v", g.ID, err)
+		return operation.Refuse(CodeServer, "set backend-tls optional to convert the servers one at a time", "group %d would become unreachable: %v", g.ID, err)
 	}
-	return refuse(CodeServer, "change it on the servers first; to change both user and password, set them in one command",
+	return operation.Refuse(CodeServer, "change it on the servers first; to change both user and password, set them in one command",
 		"group %d would become unreachable because it accepts only the current credentials", g.ID)
 }

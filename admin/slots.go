@@ -6,17 +6,19 @@ import (
 	"sync"
 	"time"
 
+	"codis/admin/internal/operation"
+	"codis/admin/internal/warning"
 	"codis/migrate/keyspace"
 	"codis/raftstore/topology"
 )
 
 func slotOperations() []Operation {
 	return []Operation{{
-		Name: "CODIS.SLOTS", HTTP: "slots GET /slots", Do: read((*Ops).slots),
+		Name: "CODIS.SLOTS", HTTP: "slots GET /slots", Do: operation.Read((*Ops).slots),
 		Help:     "Show slot assignments",
 		Examples: []string{"codis slots", "codis slots 0 511 --json"},
 	}, {
-		Name: "CODIS.SLOT", HTTP: "lookup GET /slots/lookup", Do: read((*Ops).slot),
+		Name: "CODIS.SLOT", HTTP: "lookup GET /slots/lookup", Do: operation.Read((*Ops).slot),
 		Help:     "Show the slot, group and master of keys",
 		About:    "If a key has a hash tag (the text between the first { and the next }), only the tag is hashed.",
 		Examples: []string{"codis slot user:1 '{user:1}:cart'"},
@@ -28,10 +30,10 @@ type slotsRequest struct {
 	End   *SlotID `words:"end]" json:"end" doc:"The last slot"`
 }
 
-func (r slotsRequest) check() error {
+func (r slotsRequest) Validate() error {
 	switch {
 	case (r.Start == nil) != (r.End == nil):
-		return arity("CODIS.SLOTS")
+		return operation.Arity("CODIS.SLOTS")
 	case r.Start == nil:
 		return nil
 	}
@@ -56,7 +58,7 @@ type SlotRange struct {
 	Down   bool     `json:"down" resp:"-" doc:"Whether the slots are unavailable because this node cannot use their master"`
 }
 
-func (s Slots) reply() any { return s.Ranges }
+func (s Slots) Reply() any { return s.Ranges }
 
 // slots lists the rows of the table that touch a range, cut to it.
 func (o *Ops) slots(_ context.Context, _ Caller, r slotsRequest) (Slots, error) {
@@ -69,7 +71,7 @@ func (o *Ops) slots(_ context.Context, _ Caller, r slotsRequest) (Slots, error) 
 	for _, row := range state.Ranges() {
 		if start, end := max(row.Start, first), min(row.End, last); start <= end {
 			t.Ranges = append(t.Ranges, SlotRange{Start: SlotID(start), End: SlotID(end), Phase: row.Phase.String(), Group: orNull(GroupID(row.Group)),
-				Master: orNull(row.Master), Target: orNull(GroupID(row.Target)), Job: orNull(row.Job), Down: row.Master != "" && unusable(health[row.Master].State)})
+				Master: orNull(row.Master), Target: orNull(GroupID(row.Target)), Job: orNull(row.Job), Down: row.Master != "" && warning.Unusable(health[row.Master].State)})
 		}
 	}
 	return t, nil
@@ -100,11 +102,11 @@ func (o *Ops) slot(_ context.Context, _ Caller, r slotRequest) (List[KeySlot], e
 
 func assignOperations() []Operation {
 	return []Operation{{
-		Name: "CODIS.ASSIGN", HTTP: "assign POST /slots/assign", Takes: TakesServers, Do: change((*Ops).assign),
+		Name: "CODIS.ASSIGN", HTTP: "assign POST /slots/assign", Takes: TakesServers, Do: operation.Change((*Ops).assign),
 		Help:     "Assign unassigned slots to a group without migrating data",
 		Examples: []string{"codis assign 0 511 1"},
 	}, {
-		Name: "CODIS.ASSIGN", Sub: "AUTO", HTTP: "assign POST /slots/assign", Takes: TakesServers, Do: change((*Ops).assignAuto),
+		Name: "CODIS.ASSIGN", Sub: "AUTO", HTTP: "assign POST /slots/assign", Takes: TakesServers, Do: operation.Change((*Ops).assignAuto),
 		Help:     "Distribute all unassigned slots evenly without migrating data",
 		Examples: []string{"codis assign auto"},
 	}}
@@ -117,7 +119,7 @@ type Assign struct {
 	Group GroupID `words:"gid" json:"group"`
 }
 
-func (r Assign) check() error { return checkRange(r.Start, r.End) }
+func (r Assign) Validate() error { return checkRange(r.Start, r.End) }
 
 func (o *Ops) assign(ctx context.Context, who Caller, r Assign) (Notes, error) {
 	return o.assignRanges(ctx, who, []topology.SlotRange{{Start: int(r.Start), End: int(r.End), Group: int(r.Group)}})
@@ -129,15 +131,15 @@ func (o *Ops) assignAuto(ctx context.Context, who Caller, _ none) (done Notes, e
 		return done, err
 	}
 	if len(plan) == 0 {
-		done.notef("all slots are already assigned")
+		done.Addf("all slots are already assigned")
 		return done, nil
 	}
 	for i, p := range plan {
-		if i == maxSpans {
-			done.notef("and %d more ranges, see CODIS.SLOTS", len(plan)-i)
+		if i == warning.MaxSpans {
+			done.Addf("and %d more ranges, see CODIS.SLOTS", len(plan)-i)
 			break
 		}
-		done.notef("slots %d-%d: group %d", p.Start, p.End, p.Group)
+		done.Addf("slots %d-%d: group %d", p.Start, p.End, p.Group)
 	}
 	more, err := o.assignRanges(ctx, who, plan)
 	return Notes{Notes: append(done.Notes, more.Notes...)}, err
@@ -145,7 +147,7 @@ func (o *Ops) assignAuto(ctx context.Context, who Caller, _ none) (done Notes, e
 
 // assignRanges also warns when a master holds keys that are now another group's.
 func (o *Ops) assignRanges(ctx context.Context, who Caller, ranges []topology.SlotRange) (done Notes, err error) {
-	owned := slotsPerGroup(o.cfg.Store.State())
+	owned := warning.SlotsPerGroup(o.cfg.Store.State())
 	if err := o.propose(ctx, who, topology.SlotsAssign{Ranges: ranges}); err != nil {
 		return done, err
 	}
@@ -196,7 +198,7 @@ func (o *Ops) noteForeign(ctx context.Context, done *Notes, state *topology.Stat
 		return keyspace.PlaceOwn
 	}})
 	if err != nil {
-		done.notef("warning: group %d: cannot scan for orphaned keys: %v", group, err)
+		done.Addf("warning: group %d: cannot scan for orphaned keys: %v", group, err)
 		return
 	}
 	about := "about"
@@ -204,11 +206,11 @@ func (o *Ops) noteForeign(ctx context.Context, done *Notes, state *topology.Stat
 		about = "at least"
 	}
 	if found.Foreign.Keys > 0 {
-		done.notef("warning: group %d: its master %s holds %s %d keys in slots that other groups own, such as %s: clients cannot reach them; CODIS.FSCK REPAIR RESCUE moves them to their owners",
+		done.Addf("warning: group %d: its master %s holds %s %d keys in slots that other groups own, such as %s: clients cannot reach them; CODIS.FSCK REPAIR RESCUE moves them to their owners",
 			group, g.Master, about, found.Foreign.Keys, found.Foreign.Example)
 	}
 	if found.Unserved.Keys > 0 {
-		done.notef("warning: group %d: its master %s holds %s %d keys in unassigned slots: assign those slots to group %d to serve them",
+		done.Addf("warning: group %d: its master %s holds %s %d keys in unassigned slots: assign those slots to group %d to serve them",
 			group, g.Master, about, found.Unserved.Keys, group)
 	}
 }
@@ -236,20 +238,17 @@ func (o *Ops) noteFunctions(ctx context.Context, done *Notes, groups ...int) {
 		cancel()
 		switch given, err := o.cfg.Redis.GiveFunctions(ctx, state, id); {
 		case err != nil:
-			done.notef("warning: group %d: function libraries of other groups could not be loaded: %v; repeat FUNCTION LOAD REPLACE", id, err)
+			done.Addf("warning: group %d: function libraries of other groups could not be loaded: %v; repeat FUNCTION LOAD REPLACE", id, err)
 		case given.String() != "":
-			done.notef("group %d: %s", id, given)
+			done.Addf("group %d: %s", id, given)
 		}
 	}
 }
 
-// slotsPerGroup counts the slots that each group serves.
-func slotsPerGroup(s *topology.State) map[int]int {
-	n := make(map[int]int, len(s.Groups))
-	for i := range s.Slots {
-		if g := s.Slots[i].Group; g != 0 {
-			n[g]++
-		}
+// checkRange refuses a range of slots whose end comes first.
+func checkRange(start, end SlotID) error {
+	if start > end {
+		return operation.BadArg("the range %d to %d is reversed: give the lower slot first", start, end)
 	}
-	return n
+	return nil
 }

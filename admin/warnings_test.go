@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"codis/admin/internal/warning"
 	"codis/migrate/failover"
 	"codis/migrate/probe"
 	"codis/migrate/redis"
@@ -87,14 +88,14 @@ func TestWarnings(t *testing.T) {
 			o.Status.Voters, o.Status.Unconfirmed = []string{"n1", "n2"}, 12*time.Second
 			o.Status.Laggards = []raftstore.Laggard{{ID: "n2", Why: "no space left on device"}}
 			o.Status.LeaseLeft = 0
-		}, "critical", []string{"no-lease", "unconfirmed", "disk", "voters-few"}, "it gets one when a majority of the voters stores what it writes as the leader"},
+		}, "critical", []string{"no-lease", "unconfirmed", "disk", "voters-few"}, "it gets one when a majority of the voters stores its log entries"},
 		{"nothing is confirmed, a disk is full", func(o *Observation) {
 			o.Status.Unconfirmed, o.Status.Laggards = 12*time.Second, []raftstore.Laggard{{ID: "n2", Why: "no space left on device"}}
-		}, "degraded", []string{"unconfirmed", "disk"}, "node n1 leads, but what it writes has not been stored by a majority (2 of 3) of the voters for 12s, so nothing can be changed and leases end; " +
-			"node n2 does not store it, since its disk refuses writes (no space left on device)"},
+		}, "degraded", []string{"unconfirmed", "disk"}, "leader n1 has been unable to commit to a majority (2 of 3) of the voters for 12s, so changes fail and leases expire; " +
+			"node n2 cannot write to its disk (no space left on device)"},
 		{"nothing is confirmed, silent ones", func(o *Observation) {
 			o.Status.Unconfirmed, o.Status.Laggards = 12*time.Second, []raftstore.Laggard{{ID: "n2", Silent: true, Why: "i/o timeout"}, {ID: "n3"}}
-		}, "degraded", []string{"unconfirmed"}, "node n2 does not answer (i/o timeout); node n3 does not store it, see its log"},
+		}, "degraded", []string{"unconfirmed"}, "node n2 is unreachable (i/o timeout); node n3 is not storing log entries, see its log"},
 		{"confirmed late", func(o *Observation) {
 			o.Status.Unconfirmed, o.Status.Laggards = time.Second, []raftstore.Laggard{{ID: "n3"}}
 		}, "ok", nil, ""},
@@ -104,7 +105,7 @@ func TestWarnings(t *testing.T) {
 			[]string{"disk"}, "node n2 cannot write its Raft log and gets no lease: no space left on device; free some space"},
 		{"no leader, who is missing", func(o *Observation) {
 			o.Status.LeaderID, o.Status.Laggards = "", []raftstore.Laggard{{ID: "n2", Silent: true, Why: "connection refused"}}
-		}, "degraded", []string{"no-leader"}, "node n2 does not answer (connection refused); when they are gone for good"},
+		}, "degraded", []string{"no-leader"}, "node n2 is unreachable (connection refused); if they are permanently lost"},
 		{"an older version", func(o *Observation) { o.State.Format = 2 }, "ok", []string{"upgrade"}, "format 2"},
 		{"healthy", func(*Observation) {}, "ok", nil, ""},
 		{"no prober", func(o *Observation) { o.Servers = nil }, "ok", nil, ""},
@@ -116,19 +117,19 @@ func TestWarnings(t *testing.T) {
 		{"leader never heard", func(o *Observation) { o.Status.LastContact = -1 }, "ok", nil, ""},
 		{"node removed", func(o *Observation) { o.Status.Removed, o.Status.Joined = true, false }, "degraded", []string{"removed"}, "node n1"},
 		{"node unreachable", func(o *Observation) { o.Status.Unreachable = []string{"n3", "n2"} }, "degraded",
-			[]string{"node-unreachable", "node-unreachable"}, "node n2 (n2:19000) does not answer the leader"},
+			[]string{"node-unreachable", "node-unreachable"}, "node n2 (n2:19000) is unreachable from the leader"},
 		{"one of three voters is away", func(o *Observation) { o.Status.Unreachable = []string{"n2"} }, "degraded", []string{"node-unreachable"},
-			"does not answer the leader; if another voter stops, there is no majority any more; start it again"},
+			"is unreachable from the leader; one more voter failure would lose quorum; restart it"},
 		{"one of five voters is away", func(o *Observation) {
 			o.Status.Voters, o.Status.Unreachable = []string{"n1", "n2", "n3", "n4", "n5"}, []string{"n2"}
-		}, "degraded", []string{"node-unreachable"}, "does not answer the leader; start it again"},
+		}, "degraded", []string{"node-unreachable"}, "is unreachable from the leader; restart it"},
 		{"neither leader nor lease", func(o *Observation) { o.Status.LeaderID, o.Status.LeaseLeft = "", 0 }, "critical", []string{"no-leader", "no-lease"}, "there is no leader"},
 		{"node with another secret", func(o *Observation) {
 			o.Status.Unreachable, o.Status.Laggards = []string{"n2"}, []raftstore.Laggard{{ID: "n2", Silent: true, Why: "wrong secret, or not a codis node"}}
-		}, "degraded", []string{"node-unreachable"}, "does not answer the leader (wrong secret, or not a codis node); if another voter stops, there is no majority any more; it runs, but with another secret"},
+		}, "degraded", []string{"node-unreachable"}, "is unreachable from the leader (wrong secret, or not a codis node); one more voter failure would lose quorum; it is running with a different secret"},
 		{"one voter", voters([]string{"n1"}, nil), "ok", []string{"voters-few"}, "one voter"},
 		{"two voters", voters([]string{"n1", "n2"}, nil), "ok", []string{"voters-few"}, "2 voters"},
-		{"four voters", voters([]string{"1", "2", "3", "4"}, nil), "ok", []string{"voters-even"}, "4 voters survive the loss of 1, as 3 do"},
+		{"four voters", voters([]string{"1", "2", "3", "4"}, nil), "ok", []string{"voters-even"}, "4 voters tolerate the loss of 1, the same as 3"},
 		{"waiting to be voters", voters([]string{"n1", "n2", "n3"}, []string{"n5", "n4"}), "ok", []string{"nonvoters"}, "n4, n5"},
 		{"more nodes than voters", voters([]string{"1", "2", "3", "4", "5"}, []string{"6"}), "ok", nil, ""},
 		{"versions", func(o *Observation) { o.State.Nodes["n2"] = topology.Node{Version: "1.1"} }, "ok", []string{"versions"}, "1.0, 1.1"},
@@ -140,39 +141,39 @@ func TestWarnings(t *testing.T) {
 			o.State.Groups[1] = topology.Group{ID: 1, Master: "a:1", Servers: []topology.Server{{Addr: "a:1"}}}
 		}, "ok", []string{"no-replica"}, "group 1 has no replica"},
 		{"no secret", func(o *Observation) { o.PeerSecret = false }, "ok", []string{"no-secret"}, "--secret"},
-		{"master down", server("a:1", health("down refused")), "critical", []string{"server-down"}, "the master of group 1, a:1, is down (refused); the keys of its 512 slots are not served; start that redis-server again, or CODIS.GROUP PROMOTE 1 addr FORCE"},
+		{"master down", server("a:1", health("down refused")), "critical", []string{"server-down"}, "the master of group 1, a:1, is down (refused); its 512 slots are unavailable; restart the server, or run CODIS.GROUP PROMOTE 1 addr FORCE"},
 		{"master down, a replica takes over", func(o *Observation) {
 			o.Servers["a:1"], o.Prospects = health("down"), map[int]failover.Prospect{1: {Possible: true, Why: "to a:2"}}
-		}, "critical", []string{"server-down"}, "a replica takes over by itself when most voters find it down (to a:2); nothing needs to be done"},
+		}, "critical", []string{"server-down"}, "automatic failover starts when a majority of the voters finds it down (to a:2); no action is needed"},
 		{"master down, no replica is fit", func(o *Observation) {
 			o.Servers["a:1"], o.Prospects = health("down"), map[int]failover.Prospect{1: {Why: "a:2: it is loading"}}
-		}, "critical", []string{"server-down"}, "no replica takes over: a:2: it is loading; start that redis-server again, or CODIS.GROUP PROMOTE 1 a:2 FORCE"},
+		}, "critical", []string{"server-down"}, "automatic failover is not possible: a:2: it is loading; restart the server, or continue with only the replica's data: CODIS.GROUP PROMOTE 1 a:2 FORCE"},
 		{"master and replica down", func(o *Observation) {
 			o.Servers["a:1"], o.Servers["a:2"], o.Prospects = health("down"), health("down"), map[int]failover.Prospect{1: {Why: "a:2: it is down"}}
-		}, "critical", []string{"server-down", "server-down"}, "start that redis-server again, or CODIS.GROUP REPLACE 1 addr FORCE"},
+		}, "critical", []string{"server-down", "server-down"}, "restart the server, or replace it with an empty or restored one: CODIS.GROUP REPLACE 1 addr FORCE"},
 		{"master down, a replica says that it is one", func(o *Observation) {
 			o.Servers["a:1"], o.Servers["a:2"], o.Prospects = health("down"), health("up master"), map[int]failover.Prospect{1: {Why: "a:2: it may lack writes"}}
-		}, "critical", []string{"server-down"}, "CODIS.GROUP PROMOTE 1 a:2 FORCE goes on with what that replica has"},
+		}, "critical", []string{"server-down"}, "the replica's data: CODIS.GROUP PROMOTE 1 a:2 FORCE"},
 		{"master down, a replica takes over later", func(o *Observation) {
 			o.Servers["a:1"], o.Prospects = health("down"), map[int]failover.Prospect{1: {Candidate: "a:2", Why: "the next failover may be in 53s"}}
 			o.Alarms = []failover.Alarm{{Group: 1, Code: "failover-blocked", Text: "the same"}}
-		}, "critical", []string{"server-down"}, "a:2 would take over, but the next failover may be in 53s; CODIS.GROUP PROMOTE 1 a:2 FORCE does it now"},
+		}, "critical", []string{"server-down"}, "a:2 is the failover candidate, but the next failover may be in 53s; CODIS.GROUP PROMOTE 1 a:2 FORCE promotes it now"},
 		{"master down, no replica", func(o *Observation) {
 			o.State.Groups[1] = topology.Group{ID: 1, Master: "a:1", Servers: []topology.Server{{Addr: "a:1"}}}
 			o.Servers["a:1"], o.Prospects = health("down"), map[int]failover.Prospect{1: {Why: "it has no replica"}}
-		}, "critical", []string{"server-down", "no-replica"}, "no replica takes over: it has no replica; start that redis-server again, or CODIS.GROUP REPLACE 1 addr FORCE"},
+		}, "critical", []string{"server-down", "no-replica"}, "automatic failover is not possible: it has no replica; restart the server, or replace it with an empty or restored one: CODIS.GROUP REPLACE 1 addr FORCE"},
 		{"master down, a promotion is under way", func(o *Observation) {
 			g := o.State.Groups[1]
 			g.Promotion = &topology.Promotion{To: "a:2"}
 			o.State.Groups[1], o.Servers["a:1"] = g, health("down")
-		}, "critical", []string{"server-down"}, "a:2 is being made the master"},
+		}, "critical", []string{"server-down"}, "a:2 is being promoted"},
 		{"master without a password", server("a:1", health("denied")), "critical", []string{"server-denied"}, "CODIS.GROUP AUTH 1"},
 		{"the master of a group without slots is down", func(o *Observation) {
 			for i := range o.State.Slots {
 				o.State.Slots[i].Group = 2
 			}
 			o.Servers["a:1"] = health("down")
-		}, "degraded", []string{"server-down", "group-empty"}, "a:1, is down; start that redis-server"},
+		}, "degraded", []string{"server-down", "group-empty"}, "a:1, is down; restart the server"},
 		{"a job brings slots to an empty group", func(o *Observation) {
 			for i := range o.State.Slots {
 				o.State.Slots[i].Group = 2
@@ -184,33 +185,33 @@ func TestWarnings(t *testing.T) {
 				o.State.Slots[i].Group = 2
 			}
 			o.Servers["b:1"] = health("down")
-		}, "down", []string{"masters-down", "server-down", "group-empty"}, "no key is served"},
+		}, "down", []string{"masters-down", "server-down", "group-empty"}, "all keys are unavailable"},
 		{"the master is empty and not used", alarm(failover.Alarm{Group: 1, Code: "master-empty", Text: "x"}), "critical", []string{"master-empty"}, "group 1: x"},
 		{"an alarm about a group that is served", alarm(failover.Alarm{Group: 1, Code: "failover-failed", Text: "x"}), "degraded", []string{"failover-failed"}, "group 1: x"},
 		{"an alarm about a group without slots", alarm(failover.Alarm{Group: 3, Code: "master-empty", Text: "x"}), "degraded", []string{"master-empty"}, "group 3: x"},
-		{"replica gone", server("a:2", health("down")), "degraded", []string{"server-down"}, "if a:1 fails now, nothing takes over; start that redis-server again, or CODIS.GROUP DETACH 1 a:2 when it is gone for good"},
+		{"replica gone", server("a:2", health("down")), "degraded", []string{"server-down"}, "if a:1 fails now, no failover is possible; restart the server, or run CODIS.GROUP DETACH 1 a:2 if it is permanently lost"},
 		{"replica copies", server("a:2", probe.Health{State: probe.StateSyncing, Replication: redis.Replication{Syncing: true, SyncRead: 1, SyncTotal: 9}}), "degraded", []string{"server-syncing"}, "(1 of 9 bytes)"},
 		{"replica loading", server("a:2", health("loading")), "degraded", []string{"server-loading"}, "the replica of group 1, a:2, is loading;"},
 		{"suspect is not down", server("a:1", health("suspect")), "ok", nil, ""},
 		{"not asked yet", server("a:2", health("unknown")), "ok", nil, ""},
-		{"master is a replica", server("a:1", health("up replica")), "critical", []string{"master-role"}, "group 1 has a:1 as its master"},
-		{"replica is a master", server("a:2", health("up master")), "degraded", []string{"replica-role"}, "a replica again within seconds"},
+		{"master is a replica", server("a:1", health("up replica")), "critical", []string{"master-role"}, "the master of group 1, a:1, reports that it is a replica"},
+		{"replica is a master", server("a:2", health("up master")), "degraded", []string{"replica-role"}, "restored automatically within seconds"},
 		{"replica without link", server("a:2", health("up replica")), "degraded", []string{"replica-link"}, "a:2"},
 		{"alarm", func(o *Observation) { o.Alarms = []failover.Alarm{{Group: 1, Code: "server-twice", Text: "x"}} }, "degraded", []string{"server-twice"}, "group 1: x"},
 		{"notice", func(o *Observation) {
 			o.Alarms = []failover.Alarm{{Group: 1, Code: "restart-unguarded", Text: "x", Notice: true}}
 		}, "ok", []string{"restart-unguarded"}, "group 1: x"},
-		{"writes are refused", refused(2, "OOM", 120), "critical", []string{"memory-full"}, "group 2 refuses writes, since the memory of its master b:1 is full (maxmemory 0 MB, -OOM 120 a second); raise maxmemory"},
+		{"writes are refused", refused(2, "OOM", 120), "critical", []string{"memory-full"}, "group 2 rejects writes because its master b:1 is out of memory (maxmemory 0 B, -OOM 120 per second); raise its limit"},
 		{"nobody writes to a full master", memory("noeviction", 101), "critical", []string{"memory-full"}, "(maxmemory 100 MB)"},
 		{"a master is nearly full", memory("noeviction", 95), "ok", []string{"memory-high"}, "(95 % of maxmemory 100 MB)"},
 		{"a full cache", memory("allkeys-lru", 100), "ok", nil, ""},
 		{"no limit", memory("noeviction", 0), "ok", nil, ""},
-		{"the disk of a server is full", refused(2, "MISCONF", 1), "critical", []string{"refused"}, "group 2 refuses writes, since its master b:1 can't save its data to its disk; free some space there, and see its log (-MISCONF 1 a second)"},
-		{"writes have too few replicas", refused(0, "NOREPLICAS", 0.25), "critical", []string{"refused"}, "the cluster refuses writes, since too few replicas have them"},
+		{"the disk of a server is full", refused(2, "MISCONF", 1), "critical", []string{"refused"}, "group 2 rejects writes because its master b:1 cannot persist to disk; free disk space and check its log (-MISCONF 1 per second)"},
+		{"writes have too few replicas", refused(0, "NOREPLICAS", 0.25), "critical", []string{"refused"}, "the cluster rejects writes because too few replicas acknowledge them"},
 		{"mistakes of clients", refused(2, "WRONGTYPE", 1000), "ok", nil, ""},
 		{"all masters down", func(o *Observation) {
 			o.Servers["a:1"], o.Servers["b:1"] = health("down"), health("denied")
-		}, "down", []string{"masters-down", "server-down", "server-denied"}, "no key is served"},
+		}, "down", []string{"masters-down", "server-down", "server-denied"}, "all keys are unavailable"},
 	}
 	tests = append(tests, moveWarnings()...)
 	for _, tt := range tests {
@@ -228,7 +229,7 @@ func TestWarnings(t *testing.T) {
 			if len(warnings) > 0 && !strings.Contains(warnings[0].Text, tt.text) {
 				t.Errorf("text %q lacks %q", warnings[0].Text, tt.text)
 			}
-			if got := healthOf(warnings); got != tt.health {
+			if got := warning.Health(warnings); got != tt.health {
 				t.Errorf("health %q, want %q", got, tt.health)
 			}
 		})
@@ -282,27 +283,27 @@ func moveWarnings() []warningTest {
 	}
 	return []warningTest{
 		{"lease", lease(leases{Left: time.Second}), "ok", nil, ""},
-		{"no lease", lease(leases{}), "critical", []string{"no-lease"}, "refuses every command for a key (on-quorum-loss stop)"},
-		{"no lease, reads", set("on-quorum-loss", "reads", lease(leases{})), "critical", []string{"no-lease"}, "answers reads only"},
-		{"no lease, serve", set("on-quorum-loss", "serve", lease(leases{})), "degraded", []string{"no-lease"}, "goes on by a table"},
+		{"no lease", lease(leases{}), "critical", []string{"no-lease"}, "rejects all data commands (on-quorum-loss stop)"},
+		{"no lease, reads", set("on-quorum-loss", "reads", lease(leases{})), "critical", []string{"no-lease"}, "serves only reads"},
+		{"no lease, serve", set("on-quorum-loss", "serve", lease(leases{})), "degraded", []string{"no-lease"}, "possibly stale topology"},
 		{"no lease before the node has joined", func(o *Observation) { lease(leases{})(o); o.Status.Joined = false }, "degraded", []string{"joining"}, ""},
 		{"all renew", lease(nodes(2 * time.Second)), "ok", nil, ""},
-		{"one is behind", behind(21), "degraded", []string{"node-behind"}, "node n2 (n2:19000) renews its lease but works by the table of epoch 79, which is now 100"},
+		{"one is behind", behind(21), "degraded", []string{"node-behind"}, "node n2 (n2:19000) renews its lease but uses topology epoch 79 instead of 100"},
 		{"one has not heard of the last change yet", behind(1), "ok", nil, ""},
 		{"one has just died", func(o *Observation) { behind(21)(o); o.Status.Unreachable = []string{"n2"} }, "degraded", []string{"node-unreachable"}, "n2"},
 		{"one has died", func(o *Observation) { lease(nodes(9 * time.Second))(o); o.Status.Unreachable = []string{"n2"} }, "degraded", []string{"node-unreachable"}, "n2"},
 		{"one has died and may serve", func(o *Observation) {
 			set("on-quorum-loss", "serve", lease(nodes(9*time.Second)))(o)
 			o.Status.Unreachable = []string{"n2"}
-		}, "degraded", []string{"node-unreachable", "node-silent"}, "does not answer the leader"},
+		}, "degraded", []string{"node-unreachable", "node-silent"}, "is unreachable from the leader"},
 		{"one is silent", lease(nodes(9 * time.Second)), "degraded", []string{"node-silent"}, "node n2 (n2:19000) has not renewed its lease for 9s"},
-		{"one is silent and serves", set("on-quorum-loss", "serve", lease(nodes(9*time.Second))), "degraded", []string{"node-silent"}, "no slot can move"},
+		{"one is silent and serves", set("on-quorum-loss", "serve", lease(nodes(9*time.Second))), "degraded", []string{"node-silent"}, "blocks all migrations"},
 		{"job", job(topology.Job{State: topology.JobRunning}), "ok", nil, ""},
 		{"job with a reason", job(topology.Job{State: topology.JobRunning, Reason: "no replica"}), "ok", []string{"job-reason"}, "job 7 (running, 7 slots left): no replica"},
 		{"finished job", job(topology.Job{State: topology.JobFailed, Reason: "x"}), "ok", nil, ""},
-		{"paused job", job(topology.Job{State: topology.JobPaused, Reason: "x"}), "ok", []string{"job-paused"}, "job 7 is paused, 7 slots are left to move (x)"},
+		{"paused job", job(topology.Job{State: topology.JobPaused, Reason: "x"}), "ok", []string{"job-paused"}, "job 7 is paused with 7 slots left (x)"},
 		{"short hold", held(topology.BatchHolding, time.Second), "ok", nil, ""},
-		{"long hold", held(topology.BatchHolding, 3*time.Second), "critical", []string{"slots-held"}, "slots 3-5 have been on hold for 3s"},
+		{"long hold", held(topology.BatchHolding, 3*time.Second), "critical", []string{"slots-held"}, "slots 3-5 have been paused for 3s"},
 		{"long move", held(topology.BatchMigrating, time.Hour), "ok", nil, ""},
 	}
 }
@@ -310,8 +311,8 @@ func moveWarnings() []warningTest {
 // TestBriefWarning: one line says what is wrong and what mends it, and its brackets are closed.
 func TestBriefWarning(t *testing.T) {
 	for text, want := range map[string]string{
-		"the master of group 3 is down (server h:1: refused; does it run there?); the keys of its slots are not served; start it again": "the master of group 3 is down (server h:1: refused); start it again",
-		"group 2 refuses writes (maxmemory 1 MB); raise it":                                                                             "group 2 refuses writes (maxmemory 1 MB); raise it",
+		"the master of group 3 is down (server h:1: refused; does it run there?); the keys of its slots are not served; restart it": "the master of group 3 is down (server h:1: refused); restart it",
+		"group 2 refuses writes (maxmemory 1 MB); raise it":                                                                         "group 2 refuses writes (maxmemory 1 MB); raise it",
 		"there is one voter (n1; n2)": "there is one voter (n1)",
 		"nothing to do":               "nothing to do",
 	} {

@@ -143,9 +143,9 @@ func TestAddrList(t *testing.T) {
 	}{
 		{"the first is dead", dead + ", " + live, 0, ""},
 		{"empty members", ",," + live, 0, ""},
-		{"all are dead", dead + "," + dead, 1, "no node can be reached (" + dead},
-		{"none", ",", 2, "--addr names no node"},
-		{"a redis-server", server, 1, server + " does not know commands of codis: is it the address of a redis-server instead of a node's?"},
+		{"all are dead", dead + "," + dead, 1, "no node is reachable (" + dead},
+		{"none", ",", 2, "--addr is empty"},
+		{"a redis-server", server, 1, server + " does not support CODIS commands; it may be a Redis server"},
 		{"a redis-server first", server + "," + live, 0, ""},
 	}
 	for _, tt := range tests {
@@ -212,11 +212,11 @@ func TestLostAnswer(t *testing.T) {
 	}()
 	defer func() { ln.Close(); <-done }()
 	r := run(t, "", "assign", "auto", "--addr", ln.Addr().String())
-	if r.code != ExitFailed || !strings.Contains(r.err, "may have been made") {
+	if r.code != ExitFailed || !strings.Contains(r.err, "may have been applied") {
 		t.Errorf("change: got %d %q", r.code, r.err)
 	}
 	r = run(t, "", "slots", "--addr", ln.Addr().String())
-	if r.code != ExitFailed || strings.Contains(r.err, "may have been made") {
+	if r.code != ExitFailed || strings.Contains(r.err, "may have been applied") {
 		t.Errorf("read: got %d %q", r.code, r.err)
 	}
 }

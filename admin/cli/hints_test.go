@@ -50,7 +50,7 @@ func hints(t *testing.T) map[string]string {
 				return err
 			case d.IsDir() && slices.Contains([]string{"cli", "testdata", "demo", "recovery", "api"}, d.Name()):
 				return fs.SkipDir
-			case !strings.HasSuffix(path, ".go"), strings.HasSuffix(path, "_test.go"), slices.Contains([]string{"words.go", "help.go"}, d.Name()):
+			case !strings.HasSuffix(path, ".go"), strings.HasSuffix(path, "_test.go"), slices.Contains([]string{"help.go"}, d.Name()):
 				return nil
 			}
 			files := token.NewFileSet()

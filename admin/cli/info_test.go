@@ -43,7 +43,7 @@ func TestInfoFitsTheScreen(t *testing.T) {
 		}
 	}
 	text := strings.Join(strings.Fields(out.String()), " ")
-	for _, want := range []string{"critical some keys are not served", "123456 requests a second, p50 230µs, p99 12.345ms; 10000 connected", "CODE0 100 a second from group 7",
+	for _, want := range []string{"critical some keys are unavailable", "123456 requests per second, p50 230µs, p99 12.345ms; 10000 connected", "CODE0 100 per second from group 7",
 		"the master of group 0, 10.0.0.1:6379, is down", "codis group promote 0 10.0.0.2:6379 --force does it now", "others: codis info | more", "59m ago group 7: change of master 4711 is done, 10.0.0.2:6379 is the master"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("%q is missing in\n%s", want, out.String())

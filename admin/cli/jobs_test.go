@@ -24,12 +24,12 @@ func TestWatchView(t *testing.T) {
 		{done(9), done(8), done(5)}, // 7 is forgotten
 	}
 	bar := func(id string, state, rest string) string { return "job " + id + " migrate " + state + " [" + rest }
-	run7a := bar("7", "running", "#############.......]  65% 10/40 slots, 1000 keys, 0, 7 keys/s, 1m15s left\n")
-	run7b := bar("7", "running", "###############.....]  79% 20/40 slots, 2000 keys, 0, 7 keys/s, 1m15s left\n")
-	run8 := bar("8", "running", "....................]   0% 0/40 slots, 0 keys, 0, 7 keys/s, 1m15s left\n")
+	run7a := bar("7", "running", "#############.......]  65% 10/40 slots, 1000 keys, 0 B, 7 keys/s, 1m15s left\n")
+	run7b := bar("7", "running", "###############.....]  79% 20/40 slots, 2000 keys, 0 B, 7 keys/s, 1m15s left\n")
+	run8 := bar("8", "running", "....................]   0% 0/40 slots, 0 keys, 0 B, 7 keys/s, 1m15s left\n")
 	run9 := strings.Replace(run8, "job 8", "job 9", 1)
 	end := func(id string) string {
-		return bar(id, "done", "####################] 100% 40/40 slots, 0 keys, 0\n")
+		return bar(id, "done", "####################] 100% 40/40 slots, 0 keys, 0 B\n")
 	}
 	const clear, rest = "\x1b[2K", "\x1b[J"
 	tests := []struct {
@@ -67,9 +67,9 @@ func TestProgressLine(t *testing.T) {
 		j    admin.Job
 		want string
 	}{
-		{"nothing known", admin.Job{ID: 1, Kind: "migrate", State: "running"}, "job 1 migrate running [....................]   0% 0/0 slots, 0 keys, 0, 0 keys/s"},
+		{"nothing known", admin.Job{ID: 1, Kind: "migrate", State: "running"}, "job 1 migrate running [....................]   0% 0/0 slots, 0 keys, 0 B, 0 keys/s"},
 		{"reason", admin.Job{ID: 1, Kind: "migrate", State: "paused", SlotsTotal: 3, SlotsDone: 3, Bytes: 5 << 20, Reason: "x"},
-			"job 1 migrate paused [####################] 100% 3/3 slots, 0 keys, 5M, 0 keys/s: x"},
+			"job 1 migrate paused [####################] 100% 3/3 slots, 0 keys, 5 MB, 0 keys/s: x"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -101,9 +101,9 @@ func TestWatchViewIdle(t *testing.T) {
 		list []admin.Job
 		want string
 	}{
-		"never a job": {nil, "no job is under way\n"},
+		"never a job": {nil, "no active jobs\n"},
 		"all are done": {[]admin.Job{{ID: 9, Kind: "rebalance", State: "done", SlotsTotal: 2, SlotsDone: 2, EndedAt: new(int64)}, {ID: 8, Kind: "migrate", State: "canceled", SlotsTotal: 2, EndedAt: new(int64)}},
-			"no job is under way; the last one was\njob 9 rebalance done [####################] 100% 2/2 slots, 0 keys, 0\n"},
+			"no active jobs; the most recent was\njob 9 rebalance done [####################] 100% 2/2 slots, 0 keys, 0 B\n"},
 	} {
 		if got, left := (&watchView{last: map[uint64]string{}}).next(tt.list, nil); got != tt.want || left != 0 {
 			t.Errorf("%s: %q, %d left", name, got, left)

@@ -28,7 +28,7 @@ func TestPrintRequests(t *testing.T) {
 	if n := strings.Count(text, "GET slow"); n != maxSlow {
 		t.Errorf("%d slow requests are shown", n)
 	}
-	for _, want := range []string{"get", " 1234 ", " 2.5", "250µs", `"a\x1b[2J"`, "12.345ms", "answers 5000 reads a second (hot keys: 3, changes a second: 0.5)"} {
+	for _, want := range []string{"get", " 1234 ", " 2.5", "250µs", `"a\x1b[2J"`, "12.345ms", "serves 5000 reads per second (hot keys: 3, changes per second: 0.5)"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("%q is missing in\n%s", want, text)
 		}

@@ -39,16 +39,16 @@ func TestComplete(t *testing.T) {
 		{"exposed with a secret", func(c *Config) { c.Addr, c.Secret = "10.1.2.3:19000", "s" }, func(c Config) bool {
 			return c.AdvertisePeerAddr == "10.1.2.3:29000"
 		}, ""},
-		{"exposed without a secret", func(c *Config) { c.Addr = "10.1.2.3:19000" }, nil, `--addr "10.1.2.3:19000": refused without a cluster secret`},
-		{"a list of nodes", func(c *Config) { c.Addr = "127.0.0.1:19000,127.0.0.1:19001" }, nil, "CODIS_ADDR may be a list for commands that ask nodes"},
+		{"exposed without a secret", func(c *Config) { c.Addr = "10.1.2.3:19000" }, nil, `--addr "10.1.2.3:19000": a non-loopback address requires a cluster secret`},
+		{"a list of nodes", func(c *Config) { c.Addr = "127.0.0.1:19000,127.0.0.1:19001" }, nil, "reads CODIS_ADDR as its listen address"},
 		{"exposed peer port", func(c *Config) { c.PeerAddr = "10.1.2.3:1" }, nil, "--peer-addr"},
 		{"exposed HTTP port", func(c *Config) { c.HTTPAddr = ":1" }, nil, "--http-addr"},
-		{"exposed ports of their own", func(c *Config) { c.SentinelAddr = "10.1.2.3:26379" }, nil, `--sentinel-addr "10.1.2.3:26379": refused without a cluster secret`},
-		{"name of unknown meaning", func(c *Config) { c.Addr = "db1:19000" }, nil, "refused without a cluster secret"},
+		{"exposed ports of their own", func(c *Config) { c.SentinelAddr = "10.1.2.3:26379" }, nil, `--sentinel-addr "10.1.2.3:26379": a non-loopback address requires a cluster secret`},
+		{"name of unknown meaning", func(c *Config) { c.Addr = "db1:19000" }, nil, "a non-loopback address requires a cluster secret"},
 		{"wildcard without advertised address", func(c *Config) { c.Addr, c.Secret = "0.0.0.0:19000", "s" }, nil, "say with --advertise-addr"},
 		{"no peer port left", func(c *Config) { c.Addr = "127.0.0.1:60000" }, nil, "set --peer-addr"},
 		{"no HTTP port left", func(c *Config) { c.Addr = "127.0.0.1:50000" }, nil, "set --http-addr"},
-		{"no port", func(c *Config) { c.Addr = "localhost" }, nil, "want host:port"},
+		{"no port", func(c *Config) { c.Addr = "localhost" }, nil, "expected host:port"},
 		{"bad port", func(c *Config) { c.PeerAddr = "127.0.0.1:99999" }, nil, `"99999" is not a port`},
 		{"one address twice", func(c *Config) { c.HTTPAddr = c.Addr }, nil, "--addr has the same address"},
 		{"bad id", func(c *Config) { c.ID = "a b" }, nil, "--id"},
@@ -61,9 +61,9 @@ func TestComplete(t *testing.T) {
 		{"admin password file", func(c *Config) { c.AdminPasswordFile = secretFile }, func(c Config) bool { return c.AdminPassword == "from file" }, ""},
 		{"exposed with a token", func(c *Config) { c.Addr, c.Token, c.Join = "10.1.2.3:19000", "t", []string{"10.1.2.4:19000"} }, func(c Config) bool { return c.Token == "t" }, ""},
 		{"token after the first start", func(c *Config) { c.Dir, c.TokenFile = filepath.Dir(secretFile), "/no/such/file" }, func(c Config) bool { return c.Secret == "from file\n" }, ""},
-		{"token and secret", func(c *Config) { c.Token, c.Secret, c.Join = "t", "s", []string{"127.0.0.1:1"} }, nil, "--token and --secret are both given"},
+		{"token and secret", func(c *Config) { c.Token, c.Secret, c.Join = "t", "s", []string{"127.0.0.1:1"} }, nil, "--token and --secret are mutually exclusive"},
 		{"token for nothing", func(c *Config) { c.Token = "t" }, nil, "--token needs --join"},
-		{"two secrets", func(c *Config) { c.Secret, c.SecretFile = "s", secretFile }, nil, "both"},
+		{"two secrets", func(c *Config) { c.Secret, c.SecretFile = "s", secretFile }, nil, "mutually exclusive"},
 		{"secret file is away", func(c *Config) { c.SecretFile = secretFile + "x" }, nil, "--secret-file"},
 	}
 	for _, tt := range tests {
@@ -197,15 +197,15 @@ unix ""
 		t.Errorf("got %+v, want %+v", c, want)
 	}
 	for name, file := range map[string]string{
-		"line 2: no such setting \"maxclients\"": "id n1\nmaxclients 5\n",
+		"line 2: unknown setting \"maxclients\"": "id n1\nmaxclients 5\n",
 		"line 2: loops: \"many\"":                "\nloops many",
 		"line 1: id has no value":                "id",
-		"line 3: id stands already in line 1":    "id a\n\nid b",
+		"line 3: id is already set on line 1":    "id a\n\nid b",
 		"line 1: id: unbalanced quotes":          `id "a`,
 		"line 1: pprof: \"maybe\"":               "pprof maybe",
-		"line 1: password: a comment is a line":  "password x # the old one",
-		"line 2: password: a value is quoted":    "\npassword 'x'",
-		"line 1: password: there is no =":        "password = x",
+		"line 1: password: a comment needs its own line":  "password x # the old one",
+		"line 2: password: use straight double quotes":    "\npassword 'x'",
+		"line 1: password: separate name and value with a space":        "password = x",
 	} {
 		if _, err := load(t, map[string]string{}, map[string]string{}, file); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), name) {
 			t.Errorf("got %v, want %q", err, name)
@@ -338,7 +338,7 @@ func TestReceiverOfOTLP(t *testing.T) {
 		{"flag", m{"otlp-endpoint": "http://a:4318"}, m{"OTEL_EXPORTER_OTLP_ENDPOINT": "http://b:4318"}, OTLP{Endpoint: "http://a:4318"}, ""},
 		{"standard variable", m{"trace-sample": "100"}, m{"OTEL_EXPORTER_OTLP_METRICS_ENDPOINT": "http://b:4318"}, OTLP{Variables: true, TraceSample: 100}, ""},
 		{"disabled", m{}, m{"OTEL_EXPORTER_OTLP_ENDPOINT": "http://b:4318", "OTEL_SDK_DISABLED": "true"}, OTLP{}, ""},
-		{"no URL", m{"otlp-endpoint": "a:4318"}, m{}, OTLP{}, "want a URL such as"},
+		{"no URL", m{"otlp-endpoint": "a:4318"}, m{}, OTLP{}, "expected a URL such as"},
 		{"traces for nobody", m{"trace-sample": "100"}, m{}, OTLP{}, "--otlp-endpoint"},
 		{"negative", m{"otlp-endpoint": "http://a:4318", "trace-sample": "-1"}, m{}, OTLP{}, "--trace-sample"},
 	} {

@@ -144,7 +144,7 @@ func TestFromCodis3WithAShortStop(t *testing.T) {
 	sentinel.Close()
 	resptest.WaitFor(t, "the Sentinel to be gone", func() bool { return !strings.Contains(one.Do(t, "CLIENT", "LIST"), "cmd=subscribe") })
 	dry := flat(do(t, c.addr(0), "CODIS.IMPORT", old.dump(), "DRYRUN"))
-	for _, want := range []string{"would import 2 groups with 4 servers, 1024 slots", "takes the place of " + one.Addr + " (version 3.2.11)", "clients still use that one", "the proxy 10.0.0.9:19000"} {
+	for _, want := range []string{"would import 2 groups with 4 servers, 1024 slots", "replaces " + one.Addr + " (version 3.2.11)", "clients still use that one", "the proxy 10.0.0.9:19000"} {
 		if !strings.Contains(dry, want) {
 			t.Errorf("the dry run has no %q:\n%s", want, dry)
 		}
@@ -191,13 +191,13 @@ func TestFromCodis3WithoutAStop(t *testing.T) {
 	old := startCodis3(t, before[0], before[1])
 	one, two := before[0].StartReplica(t), before[1].StartReplica(t)
 	c := newCluster(t, 1)
-	if dry := flat(do(t, c.addr(0), "CODIS.IMPORT", old.dump(), "DRYRUN")); !strings.Contains(dry, one.Addr+" takes the place of "+before[0].Addr) {
+	if dry := flat(do(t, c.addr(0), "CODIS.IMPORT", old.dump(), "DRYRUN")); !strings.Contains(dry, one.Addr+" replaces "+before[0].Addr) {
 		t.Errorf("before the servers are renewed:\n%s", dry)
 	}
 	old.promote(1, one)
 	old.promote(2, two)
 	notes := flat(do(t, c.addr(0), "CODIS.IMPORT", old.dump()))
-	if !strings.Contains(notes, "imported 2 groups with 2 servers, 1024 slots") || !strings.Contains(notes, "2 clients use 2 masters past the nodes") {
+	if !strings.Contains(notes, "imported 2 groups with 2 servers, 1024 slots") || !strings.Contains(notes, "2 clients are connected directly to 2 masters") {
 		t.Errorf("the import says\n%s", notes)
 	}
 	if plan := flat(do(t, c.addr(0), "CODIS.MIGRATE", "0", "9", "2", "DRYRUN")); !strings.Contains(plan, "1 clients use "+one.Addr+" past the nodes") {

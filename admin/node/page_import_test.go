@@ -24,18 +24,18 @@ func TestPageImports(t *testing.T) {
 	p := openPage(t, startBrowser(t), c.http(0))
 	p.see("There are no servers yet.")
 	p.visit("groups")
-	p.click("Import a table…")
+	p.click("Import a topology…")
 	p.fill("f-text", text[1:])
-	p.click("Show what it would do")
-	p.see("The text is no JSON")
+	p.click("Preview")
+	p.see("Invalid JSON")
 	p.expectAway(true) // a refusal counts as a failed request
 	p.fill("f-text", strings.ReplaceAll(text, one.Addr, "127.0.0.1:1"))
-	p.click("Show what it would do")
+	p.click("Preview")
 	p.see("127.0.0.1:1")
 	p.wait("the reason", `document.querySelector("dialog [role=alert]")`)
 	p.expectAway(false)
 	p.fill("f-text", text)
-	p.click("Show what it would do")
+	p.click("Preview")
 	p.see("would import 2 groups with 2 servers, 1024 slots, 1 settings")
 	if got := do(t, c.addr(0), "CODIS.GROUPS"); len(got.Array) != 0 {
 		t.Errorf("a look has made groups: %s", flat(got))
@@ -43,7 +43,7 @@ func TestPageImports(t *testing.T) {
 	p.check("import")
 	p.shoot(artefacts(t), "import", false)
 	p.click("Import")
-	p.see("The table is there.")
+	p.see("Topology imported.")
 	p.press(kb.Escape)
 	for slot, want := range map[int]string{0: "serving 1", 1023: "serving 2"} {
 		if got := c.owner(slot); !strings.Contains(got, want) {
@@ -54,10 +54,10 @@ func TestPageImports(t *testing.T) {
 		t.Errorf("timeout: %s", got)
 	}
 	p.visit("settings")
-	p.click("Import a table…")
-	p.see("This cluster has groups already")
+	p.click("Import a topology…")
+	p.see("This cluster already has groups")
 	p.fill("f-text", text)
-	if usable := eval[bool](p, fmt.Sprintf("Boolean(%s)", find("Show what it would do"))); usable {
+	if usable := eval[bool](p, fmt.Sprintf("Boolean(%s)", find("Preview"))); usable {
 		t.Error("an import is offered to a cluster with groups")
 	}
 }

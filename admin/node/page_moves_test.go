@@ -54,8 +54,8 @@ func (p *page) moveFirstSlots() {
 	p.clickOn(`document.getElementById("slot-0")`)
 	p.press(kb.ArrowDown, chromedp.ModifierShift)
 	p.see("65 slots selected: 0–64")
-	p.click("Move range…")
-	p.click("Speed and checks")
+	p.click("Migrate range…")
+	p.click("Rate limits and checks")
 	p.fill("f-keys", "5")
 }
 
@@ -63,11 +63,11 @@ func (p *page) moveFirstSlots() {
 func (p *page) startJob(slots string) (id string) {
 	p.tb.Helper()
 	p.click("Show the plan")
-	p.see("The plan: " + slots)
+	p.see("Plan: " + slots)
 	p.check("plan")
 	p.shoot(artefacts(p.tb), "plan", false)
-	p.click("Move " + slots)
-	p.see("has begun")
+	p.click("Migrate " + slots)
+	p.see("started. Keys stay available")
 	p.click("Watch the job")
 	id = strings.TrimPrefix(eval[string](p, `location.hash`), "#/jobs/")
 	p.wait("the job's card", fmt.Sprintf(`document.getElementById("job-%s")`, id))
@@ -112,7 +112,7 @@ func TestPageMovesSlots(t *testing.T) {
 	p.fill("f-weight-2", "0")
 	p.seeJob(p.startJob("577 slots"), "done")
 	p.visit("slots")
-	p.click("Move slots…")
+	p.click("Migrate slots…")
 	p.fill("f-count", "10")
 	p.seeJob(p.startJob("10 slots"), "done")
 	keys := do(t, one.Addr, "DBSIZE").Int + do(t, two.Addr, "DBSIZE").Int
@@ -131,18 +131,18 @@ func TestPageForces(t *testing.T) {
 	p := openPage(t, startBrowser(t), c.http(0))
 	p.see("All slots are served")
 	two.Kill()
-	p.see("Some keys are not served")
+	p.see("Some keys are unavailable")
 	p.moveFirstSlots()
 	p.click("Show the plan")
-	p.see("A check fails: nothing can move before that is put right.")
-	if usable := eval[bool](p, `Boolean(`+find("Move 65 slots")+`)`); usable {
+	p.see("A check failed. Fix the problem before migrating.")
+	if usable := eval[bool](p, `Boolean(`+find("Migrate 65 slots")+`)`); usable {
 		t.Error("a job can be made while a check fails")
 	}
 	p.check("forced plan")
 	p.shoot(artefacts(t), "forced-plan", false)
-	p.click("Make the job although a check fails")
-	p.click("Move 65 slots")
-	p.see("has begun")
+	p.click("Create the job even if a check fails")
+	p.click("Migrate 65 slots")
+	p.see("started. Keys stay available")
 	p.click("Watch the job")
 	job := strings.TrimPrefix(eval[string](p, `location.hash`), "#/jobs/")
 	two.Restart(t)
@@ -173,23 +173,23 @@ func TestPageChanges(t *testing.T) {
 	p.expectAway(false)
 	p.fill("f-servers", one.Addr)
 	p.click("Add group")
-	p.see("Group 1 is there.")
+	p.see("Group 1 created.")
 	p.press(kb.Escape)
 	p.click("Attach server… to group 1")
 	p.fill("f-addr", two.Addr)
 	p.click("Attach")
-	p.see(two.Addr + " belongs to group 1.")
+	p.see(two.Addr + " attached to group 1.")
 	p.press(kb.Escape)
 	p.click("Add group…")
 	p.fill("f-servers", three.Addr)
 	p.click("Add group")
-	p.see("Group 2 is there.")
+	p.see("Group 2 created.")
 	p.press(kb.Escape)
 
 	p.visit("slots")
 	p.click("Assign them…")
 	p.click("Assign")
-	p.see("The slots have their groups.")
+	p.see("Slots assigned.")
 	p.press(kb.Escape)
 	if got := c.owner(1023); !strings.Contains(got, "serving 2") {
 		t.Errorf("slot 1023: %s", got)
@@ -200,14 +200,14 @@ func TestPageChanges(t *testing.T) {
 	}
 	do(t, three.Addr, "SET", lost, "found")
 	waitFor(t, "the key to come home", func() error { // a change of leaders stops it
-		p.click("Look for misplaced keys")
-		p.click("Look")
+		p.click("Find orphaned keys")
+		p.click("Scan")
 		p.clickOn(`document.querySelector("[name=orphans][value=rescue]")`)
-		p.click("Tidy up")
-		p.see("keys were taken to the groups that serve their slots")
+		p.click("Repair")
+		p.see("keys were moved to the groups that own their slots")
 		text := p.text()
 		p.press(kb.Escape)
-		if !strings.Contains(text, "1 keys were taken") {
+		if !strings.Contains(text, "1 keys were moved") {
 			return errors.New(text)
 		}
 		return nil
@@ -215,13 +215,13 @@ func TestPageChanges(t *testing.T) {
 	if got := do(t, c.addr(0), "GET", lost).Text(); got != "found" {
 		t.Errorf("the key has %q", got)
 	}
-	p.click("Look for misplaced keys")
-	p.click("Look")
-	p.see("Every key is where it belongs.")
+	p.click("Find orphaned keys")
+	p.click("Scan")
+	p.see("No problems found.")
 	p.press(kb.Escape)
 	p.visit("requests")
-	p.click("Look for big keys…")
-	p.click("Look")
+	p.click("Find big keys…")
+	p.click("Scan")
 	p.wait("the only key", fmt.Sprintf(`document.querySelector("dialog tbody")?.textContent.includes(%q)`, lost))
 	p.check("big keys")
 	p.shoot(artefacts(t), "big-keys", false)
@@ -229,7 +229,7 @@ func TestPageChanges(t *testing.T) {
 
 	p.visit("groups")
 	p.clickOn(`document.querySelector("[name=reads][value=replica]")`)
-	p.see("Replicas answer reads.")
+	p.see("Replicas serve reads.")
 	waitFor(t, "the setting", func() error {
 		if got := flat(do(t, c.addr(0), "CODIS.CONFIG", "GET", "read-from")); !strings.Contains(got, "replica") {
 			return fmt.Errorf("got %s", got)
@@ -237,7 +237,7 @@ func TestPageChanges(t *testing.T) {
 		return nil
 	})
 	p.click("Detach… " + two.Addr)
-	p.click("Detach the last replica all the same")
+	p.click("Detach the last replica anyway")
 	p.click("Detach")
 	p.see(two.Addr + " is detached.")
 	p.press(kb.Escape)
@@ -246,7 +246,7 @@ func TestPageChanges(t *testing.T) {
 	p.click("Edit… maxclients")
 	p.fill("f-value", "1234")
 	p.click("Save")
-	p.see("maxclients is 1234 now.")
+	p.see("maxclients is now 1234.")
 	p.press(kb.Escape)
 	p.visit("history")
 	p.see("maxclients")
@@ -261,8 +261,8 @@ func TestPageChanges(t *testing.T) {
 		return nil
 	})
 	p.click("Make leader… " + next)
-	p.click("Hand over")
-	p.see(next + " leads.")
+	p.click("Transfer leadership")
+	p.see(next + " is now the leader.")
 	p.press(kb.Escape)
 	waitFor(t, "the page to show who leads", func() error { // another one may lead again by now
 		leader := c.nodes[1].Store().Status().LeaderID

@@ -35,7 +35,7 @@ func TestPageLogin(t *testing.T) {
 	t.Cleanup(func() { c.stop(0) })
 	c.start(0)
 	p := openPage(t, startBrowser(t), c.http(0))
-	p.see("With the admin password, or as a user of the cluster.")
+	p.see("Use the admin password or a cluster user.")
 	dir := artefacts(t)
 	p.check("login")
 	p.shoot(dir, "login-1600-light", false)
@@ -51,7 +51,7 @@ func TestPageLogin(t *testing.T) {
 	p.click("Log in")
 	p.see("There are no servers yet.")
 	for _, empty := range []struct{ view, text string }{
-		{"slots", "No slot has a group yet"}, {"groups", "There are no groups yet"}, {"jobs", "Nothing is on the move"},
+		{"slots", "No slots are assigned yet"}, {"groups", "There are no groups yet"}, {"jobs", "No migrations"},
 	} {
 		p.visit(empty.view)
 		p.see(empty.text)
@@ -59,18 +59,18 @@ func TestPageLogin(t *testing.T) {
 		p.shoot(dir, "empty-"+empty.view, false)
 	}
 	p.run("reload", chromedp.Reload())
-	p.see("Nothing is on the move") // the session is still there
+	p.see("No migrations") // the session is still there
 	p.expectAway(true)
 	c.stop(0)
-	p.see("This node does not answer.")
+	p.see("This node is not responding.")
 	c.start(0)
-	p.see("With the admin password, or as a user of the cluster.") // sessions end with the node
+	p.see("Use the admin password or a cluster user.") // sessions end with the node
 	p.expectAway(false)
 	p.fill("password", "sesame")
 	p.press(kb.Enter)
-	p.see("Nothing is on the move")
+	p.see("No migrations")
 	p.click("Log out")
-	p.see("With the admin password, or as a user of the cluster.")
+	p.see("Use the admin password or a cluster user.")
 }
 
 // TestPageIsFast measures the first paint, beside that of a page with one letter: others
@@ -135,7 +135,7 @@ func TestPageSlots(t *testing.T) {
 	p.press(kb.Enter)
 	p.press(kb.Tab)
 	focused = eval[string](p, `document.activeElement.textContent`)
-	if focused != "Move slots…" {
+	if focused != "Migrate slots…" {
 		t.Errorf("behind the navigation is %q", focused)
 	}
 }
@@ -176,7 +176,7 @@ func TestPageNames(t *testing.T) {
 	p.see("Healthy")
 	p.expectAway(true)
 	other.stop(0)
-	p.see("No answer")
+	p.see("Unreachable")
 	made := eval[int](p, `document.querySelectorAll("img, main script, .switcher script").length`)
 	if made != 0 {
 		t.Errorf("names became %d elements", made)
@@ -192,9 +192,9 @@ func TestPageLosesItsNode(t *testing.T) {
 	p.see("There are no servers yet.")
 	p.expectAway(true)
 	c.stop(1)
-	p.see("This node does not answer.")
+	p.see("This node is not responding.")
 	p.wait("links to the other nodes", fmt.Sprintf(`[...document.querySelectorAll(".banner a")].some((a) => a.host === %q)`, c.http(0)))
-	p.see("What you see is")
+	p.see("Last updated")
 	for _, l := range looks {
 		p.dress(l)
 		p.check("lost " + l.String())
@@ -226,7 +226,7 @@ func TestPageWithoutEvents(t *testing.T) {
 	}
 	p := openPage(t, startBrowser(t), c.http(0))
 	p.expectAway(true)
-	p.see("This node sends no live updates.")
+	p.see("Live updates are unavailable.")
 	p.see("There are no servers yet.")
 	cancel()
 	p.wait("the stream to open", `!document.querySelector(".banner")`)
@@ -255,7 +255,7 @@ func TestPageServers(t *testing.T) {
 	p.see("All slots are served")
 	p.visit("groups")
 	state(other.Addr, "ok")
-	p.see("Would fail over")
+	p.see("Failover ready")
 	master.Kill()
 	state(master.Addr, "alarm")
 	role := func(addr, want string) {
@@ -272,7 +272,7 @@ func TestPageServers(t *testing.T) {
 	waitFor(t, "the switchover", func() error { // it may be given up: see mayPromoteAgain
 		p.click("Promote")
 		p.wait("its end", `document.querySelector("dialog [role=status], dialog [role=alert]")`)
-		if text := p.text(); !strings.Contains(text, master.Addr+" is the master of group 1. Requests waited") {
+		if text := p.text(); !strings.Contains(text, master.Addr+" is the master of group 1. Requests were paused") {
 			return errors.New(text)
 		}
 		return nil
@@ -299,7 +299,7 @@ func (p *page) seeRequests(addr string) {
 		if n := eval[int](p, `document.querySelectorAll("#main table:not(details table)").length`); n < 3 {
 			return fmt.Errorf("%d tables", n)
 		}
-		if text := p.text(); !strings.Contains(text, "reads a second from their caches, which have") {
+		if text := p.text(); !strings.Contains(text, "reads per second from") {
 			return errors.New("no figures of the cache in " + text)
 		}
 		return nil
@@ -321,9 +321,9 @@ func TestPageLooks(t *testing.T) {
 	// Everything is looked at with a job on its way, which takes 20 minutes, and a master down.
 	do(t, c.addr(0), "CODIS.MIGRATE", "64", "127", "2", "KEYS", "1")
 	dead.Kill()
-	p.see("Some keys are not served")
+	p.see("Some keys are unavailable")
 	p.visit("slots")
-	p.see("On the move")
+	p.see("Migrating")
 	for _, view := range []string{"overview", "slots", "groups", "nodes", "requests", "jobs", "history", "settings"} {
 		p.visit(view)
 		if view == "requests" {

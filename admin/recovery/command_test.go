@@ -100,7 +100,7 @@ func TestShow(t *testing.T) {
 	}
 	for _, want := range []string{
 		"/data/n2 is the directory of node n2", "c0ffee-r1", "n1 (voter), n2 (voter), n3 (voter)", "1 with 2 servers", "0 of 1024",
-		"last entry of the log is 77 of term 3, written 1m30s ago", "n1 at 10.0.0.1:19000, n3 at 10.0.0.3:19000", "until its lease ends, 5s at most",
+		"last log entry is 77 of term 3, written 1m30s ago", "n1 at 10.0.0.1:19000, n3 at 10.0.0.3:19000", "until its lease expires, at most 5s",
 	} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("no %q in\n%s", want, &out)

@@ -70,7 +70,7 @@ func TestSilentReceiver(t *testing.T) {
 		tracer.Trace(router.Trace{Command: "GET", Began: time.Now(), Ended: time.Now()})
 	}
 	_ = tracer.Close(t.Context())
-	if !strings.Contains(log.String(), "does not take traces") {
+	if !strings.Contains(log.String(), "does not accept traces") {
 		t.Errorf("log: %s", log.String())
 	}
 }

@@ -17,7 +17,7 @@ var captures = map[string]struct {
 	failures []string
 }{
 	"monitor.txt": {14, []string{
-		"2 SMOVE keys of several slots", "1 EVAL keys of several", "1 EVAL the script uses keys", "1 SET in a transaction with keys",
+		"2 SMOVE keys in different slots", "1 EVAL keys in different", "1 EVAL the script accesses undeclared keys", "1 SET in a transaction that spans",
 		"1 SWAPDB SWAPDB is not supported", "1 FT.SEARCH unknown command",
 	}},
 	"slowlog.txt":     {5, []string{"1 SMOVE keys", "1 RPOPLPUSH keys"}},

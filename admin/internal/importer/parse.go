@@ -1,32 +1,21 @@
-package admin
+package importer
 
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
+	"maps"
 	"slices"
 
+	"codis/admin/internal/operation"
 	"codis/admin/textfile"
 	"codis/raftstore/topology"
 )
 
-// ParseExport parses and validates the output of CODIS.EXPORT, as an import would.
-func ParseExport(data []byte) (Export, error) {
-	r, err := readImport(data)
-	if err == nil {
-		err = r.check()
-	}
-	if err != nil {
-		return Export{}, errors.New(refusalOf(err).Message)
-	}
-	return r.Export, nil
-}
-
-// readImport reads the text of an export, or of a Codis 3 dashboard.
-func readImport(data []byte) (Import, error) {
+// Parse reads an export or a Codis 3 dump.
+func Parse(data []byte) (Import, error) {
 	decoded, err := textfile.Decode(data)
 	if err != nil {
-		return Import{}, badArg("cannot parse the input: %v", err)
+		return Import{}, operation.BadArg("cannot parse the input: %v", err)
 	}
 	text := []byte(decoded)
 	var head struct {
@@ -34,62 +23,62 @@ func readImport(data []byte) (Import, error) {
 		Group  json.RawMessage `json:"group"`
 	}
 	if err := json.Unmarshal(text, &head); err != nil {
-		return Import{}, badArg("the input is not JSON: %v", textfile.Locate(decoded, err))
+		return Import{}, operation.BadArg("the input is not JSON: %v", textfile.Locate(decoded, err))
 	}
 	switch {
 	case head.Format == nil && head.Group != nil:
 		return readCodis3(text)
 	case head.Format == nil:
-		return Import{}, badArg("the input is neither CODIS.EXPORT output nor a Codis 3 configuration (codis-admin --config-dump)")
+		return Import{}, operation.BadArg("the input is neither CODIS.EXPORT output nor a Codis 3 configuration (codis-admin --config-dump)")
 	case *head.Format != ExportFormat:
-		return Import{}, badArg("the input has format %d, but this version supports format %d", *head.Format, ExportFormat)
+		return Import{}, operation.BadArg("the input has format %d, but this version supports format %d", *head.Format, ExportFormat)
 	}
 	var r Import
 	d := json.NewDecoder(bytes.NewReader(text))
 	d.DisallowUnknownFields() // a misspelt field must not be ignored silently
 	if err := d.Decode(&r.Export); err != nil {
-		return Import{}, badArg("cannot parse the input: %v", textfile.Locate(decoded, err))
+		return Import{}, operation.BadArg("cannot parse the input: %v", textfile.Locate(decoded, err))
 	}
 	return r, nil
 }
 
-// check refuses a text that no cluster could import, whatever its state.
-func (r Import) check() error {
+// Validate rejects input that no cluster could import.
+func (r Import) Validate() error {
 	groups, servers := map[int]bool{}, map[string]int{}
 	for _, g := range r.Groups {
 		if groups[g.ID] {
-			return badArg("group %d is listed twice", g.ID)
+			return operation.BadArg("group %d is listed twice", g.ID)
 		}
 		groups[g.ID] = true
 		for _, server := range g.Servers {
 			if other, taken := servers[server.Addr]; taken {
-				return badArg("server %s is listed twice, in groups %d and %d", server.Addr, other, g.ID)
+				return operation.BadArg("server %s is listed twice, in groups %d and %d", server.Addr, other, g.ID)
 			}
 			if err := topology.CheckAddr(server.Addr); err != nil {
-				return badArg("group %d: %v", g.ID, err)
+				return operation.BadArg("group %d: %v", g.ID, err)
 			}
 			servers[server.Addr] = g.ID
 		}
 		if servers[g.Master] != g.ID || g.Master == "" {
-			return badArg("group %d: master %s is not among its servers", g.ID, quote(g.Master))
+			return operation.BadArg("group %d: master %s is not among its servers", g.ID, operation.Quote(g.Master))
 		}
 	}
 	var taken [topology.SlotCount]bool
 	for _, s := range r.Slots {
 		if s.Start < 0 || s.End >= topology.SlotCount || s.Start > s.End {
-			return badArg("slots %d-%d: the valid range is 0 to %d", s.Start, s.End, topology.SlotCount-1)
+			return operation.BadArg("slots %d-%d: the valid range is 0 to %d", s.Start, s.End, topology.SlotCount-1)
 		}
 		if !groups[s.Group] {
-			return badArg("slots %d-%d are assigned to group %d, which is not listed", s.Start, s.End, s.Group)
+			return operation.BadArg("slots %d-%d are assigned to group %d, which is not listed", s.Start, s.End, s.Group)
 		}
 		for slot := s.Start; slot <= s.End; slot++ {
 			if taken[slot] {
-				return badArg("slot %d is listed twice", slot)
+				return operation.BadArg("slot %d is listed twice", slot)
 			}
 			taken[slot] = true
 		}
 	}
-	for _, name := range sortedKeys(r.Settings) {
+	for _, name := range slices.Sorted(maps.Keys(r.Settings)) {
 		if err := topology.CheckSetting(name, r.Settings[name]); err != nil {
 			return err
 		}

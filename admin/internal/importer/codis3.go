@@ -1,15 +1,15 @@
-package admin
+package importer
 
 import (
 	"fmt"
 	"strings"
 
+	"codis/admin/internal/operation"
 	"codis/admin/textfile"
 	"codis/raftstore/topology"
 )
 
-// codis3 is the configuration of a Codis 3 cluster, as `codis-admin --config-dump` and /api/topom/model give it, without
-// what is of the old processes only.
+// codis3 is the relevant part of `codis-admin --config-dump` and /api/topom/model.
 type codis3 struct {
 	Slots []struct {
 		ID     int `json:"id"`
@@ -39,12 +39,11 @@ type codis3Group struct {
 	} `json:"promoting"`
 }
 
-// readCodis3 converts the configuration of a Codis 3 cluster. Codis 3 maps keys to slots in the same way, so the servers keep
-// their keys. What has no place here is noted.
+// readCodis3 converts a Codis 3 configuration and notes what it drops. The slot hash is the same.
 func readCodis3(text []byte) (Import, error) {
 	var config codis3
 	if err := textfile.UnmarshalJSON(text, &config); err != nil {
-		return Import{}, badArg("invalid Codis 3 configuration: %v", err)
+		return Import{}, operation.BadArg("invalid Codis 3 configuration: %v", err)
 	}
 	r := Import{Export: Export{Format: ExportFormat, Settings: map[string]string{}}}
 	if err := r.codis3Groups(config.Groups); err != nil {
@@ -52,7 +51,7 @@ func readCodis3(text []byte) (Import, error) {
 	}
 	for _, s := range config.Slots {
 		if s.Action.State != "" {
-			return Import{}, badArg("slot %d is being migrated; dump the configuration again when that has finished", s.ID)
+			return Import{}, operation.BadArg("slot %d is being migrated; dump the configuration again when that has finished", s.ID)
 		}
 		if s.Group == 0 {
 			continue
@@ -65,7 +64,7 @@ func readCodis3(text []byte) (Import, error) {
 	}
 	for i, p := range config.Proxies {
 		if i == 0 && p.Product != "" {
-			r.notef("not imported: the product name %s, which this cluster does not use", quote(p.Product))
+			r.notef("not imported: the product name %s, which this cluster does not use", operation.Quote(p.Product))
 		}
 		r.notef("not imported: the proxy %s; point its clients at any node of this cluster", p.Addr)
 	}
@@ -77,7 +76,7 @@ func (r *Import) codis3Groups(groups []codis3Group) error {
 	var reads, primary, empty []string // groups whose replicas get reads or not, and those without servers
 	for _, g := range groups {
 		if g.Promoting.State != "" {
-			return badArg("group %d has a promotion in progress; dump the configuration again when that has finished", g.ID)
+			return operation.BadArg("group %d has a promotion in progress; dump the configuration again when that has finished", g.ID)
 		}
 		if len(g.Servers) == 0 {
 			empty = append(empty, fmt.Sprint(g.ID))

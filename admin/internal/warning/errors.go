@@ -1,11 +1,13 @@
-package admin
+package warning
 
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
+	"codis/admin/internal/operation"
 	"codis/migrate/probe"
 	"codis/raftstore/topology"
 	"codis/router/bytesize"
@@ -35,10 +37,10 @@ func perSecond(rate float64) string {
 }
 
 // SumErrors adds up error rates by code and group, the highest first. It is pure.
-func SumErrors(lists ...[]ErrorRate) List[ErrorRate] {
-	var sum List[ErrorRate]
+func SumErrors(lists ...[]ErrorRate) operation.List[ErrorRate] {
+	var sum operation.List[ErrorRate]
 	for _, e := range slices.Concat(lists...) {
-		at := slices.IndexFunc(sum, func(s ErrorRate) bool { return s.Code == e.Code && groupOrZero(s) == groupOrZero(e) })
+		at := slices.IndexFunc(sum, func(s ErrorRate) bool { return s.Code == e.Code && GroupOrZero(s) == GroupOrZero(e) })
 		if at < 0 {
 			sum = append(sum, e)
 		} else {
@@ -46,12 +48,13 @@ func SumErrors(lists ...[]ErrorRate) List[ErrorRate] {
 		}
 	}
 	slices.SortFunc(sum, func(a, b ErrorRate) int {
-		return cmp.Or(cmp.Compare(b.PerSecond, a.PerSecond), cmp.Compare(a.Code, b.Code), cmp.Compare(groupOrZero(a), groupOrZero(b)))
+		return cmp.Or(cmp.Compare(b.PerSecond, a.PerSecond), cmp.Compare(a.Code, b.Code), cmp.Compare(GroupOrZero(a), GroupOrZero(b)))
 	})
 	return sum
 }
 
-func groupOrZero(e ErrorRate) int64 {
+// GroupOrZero returns the error's group, or 0 for an error from the nodes.
+func GroupOrZero(e ErrorRate) int64 {
 	if e.Group == nil {
 		return 0
 	}
@@ -71,7 +74,7 @@ var refusals = map[string]struct {
 }
 
 // refusals warns about requests that redis-servers refuse because of their own state.
-func (w *warner) refusals(obs Observation) {
+func (w *collector) refusals(obs Observation) {
 	full, reported := map[int]float64{}, map[int]bool{}
 	for _, e := range obs.Errors {
 		if e.Code == "OOM" && e.Group != nil {
@@ -88,7 +91,7 @@ func (w *warner) refusals(obs Observation) {
 			w.add(r.level, "refused", "%s %s (-%s %s per second)", who, text, e.Code, perSecond(e.PerSecond))
 		}
 	}
-	for _, id := range sortedKeys(obs.State.Groups) {
+	for _, id := range slices.Sorted(maps.Keys(obs.State.Groups)) {
 		w.memory(obs.State.Groups[id], obs.Servers[obs.State.Groups[id].Master], full[id])
 		if master := obs.State.Groups[id].Master; obs.Servers[master].CannotPersist && !reported[id] {
 			w.add(LevelCritical, "refused", "group %d %s%s (-MISCONF)", id, strings.Replace(refusals["MISCONF"].text, "its master", "its master "+master, 1), switchoverHint(obs, id))
@@ -107,9 +110,8 @@ func switchoverHint(obs Observation, group int) string {
 // nearlyFull is the share of maxmemory from which there is a notice.
 const nearlyFull = 0.9
 
-// memory warns about a master that has no memory left for writes. refused is how many
-// writes a second it refuses for that.
-func (w *warner) memory(g topology.Group, h probe.Health, refused float64) {
+// memory warns about a master at or near maxmemory. refused is its rate of OOM errors.
+func (w *collector) memory(g topology.Group, h probe.Health, refused float64) {
 	const hint = "raise its limit with CONFIG SET maxmemory, or migrate slots away: CODIS.REBALANCE BY memory"
 	share := 0.0
 	if h.State == probe.StateUp && h.MaxMemory > 0 && h.Policy == "noeviction" {

@@ -1,19 +1,22 @@
-package admin
+// Package warning derives operator warnings and cluster health from an Observation. It does no I/O.
+package warning
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"codis/admin/internal/operation"
 	"codis/migrate/failover"
 	"codis/migrate/probe"
 	"codis/raftstore"
 	"codis/raftstore/topology"
 )
 
-// Level says how bad a warning is.
+// Level is a warning's severity.
 type Level string
 
 const (
@@ -28,8 +31,7 @@ const (
 	LevelDown Level = "down"
 )
 
-// rank is higher for what is worse. An unknown level, of a newer version, counts as
-// degraded.
+// rank orders levels by severity. A level from a newer version counts as degraded.
 func (l Level) rank() int {
 	switch l {
 	case LevelNotice:
@@ -49,15 +51,14 @@ type Warning struct {
 	Text  string `json:"text" doc:"The problem and how to fix it"`
 }
 
-// subject returns what is wrong with what, without the details in which the warnings of
-// two nodes may differ.
+// subject identifies a warning without the details that differ between nodes.
 func (w Warning) subject() string {
 	text, _, _ := strings.Cut(w.Text, ";")
 	text, _, _ = strings.Cut(text, " (")
 	return w.Code + " " + text
 }
 
-// Brief returns what is wrong and what mends it, without what is between them.
+// Brief returns only the problem and its fix.
 func (w Warning) Brief() string {
 	parts := clauses(w.Text)
 	what := parts[0]
@@ -72,7 +73,7 @@ func (w Warning) Brief() string {
 	return what
 }
 
-// clauses splits a text at the semicolons that stand in no brackets.
+// clauses splits text at semicolons outside parentheses.
 func clauses(text string) []string {
 	depth := 0
 	for at, c := range text {
@@ -113,9 +114,9 @@ type Observation struct {
 // silentAfter is how long the leader must have been silent before there is a warning.
 const silentAfter = 5 * time.Second
 
-// Warnings derives what an operator should know, worst first. It is pure.
-func Warnings(obs Observation) []Warning {
-	w := &warner{}
+// Derive returns the warnings of an observation, most severe first.
+func Derive(obs Observation) []Warning {
+	w := &collector{}
 	w.raft(obs)
 	w.nodes(obs)
 	w.leases(obs)
@@ -133,28 +134,38 @@ func Warnings(obs Observation) []Warning {
 	return w.list
 }
 
+// Merge adds the warnings that only the leader has, and sorts the result.
+func Merge(local, leader []Warning) []Warning {
+	for _, w := range leader {
+		if !slices.ContainsFunc(local, func(own Warning) bool { return own.subject() == w.subject() }) {
+			local = append(local, w)
+		}
+	}
+	sortWarnings(local)
+	return local
+}
+
 // sortWarnings puts the worst first.
 func sortWarnings(list []Warning) {
 	slices.SortStableFunc(list, func(a, b Warning) int { return b.Level.rank() - a.Level.rank() })
 }
 
-// healthOf sums up warnings, the worst first, in one word: ok, degraded, critical or down.
-func healthOf(warnings []Warning) string {
+// Health summarizes sorted warnings as ok, degraded, critical or down.
+func Health(warnings []Warning) string {
 	if len(warnings) == 0 || warnings[0].Level == LevelNotice {
 		return "ok"
 	}
 	return string(warnings[0].Level)
 }
 
-// warner collects warnings in the order in which they are found.
-type warner struct{ list []Warning }
+type collector struct{ list []Warning }
 
-func (w *warner) add(level Level, code, format string, args ...any) {
+func (w *collector) add(level Level, code, format string, args ...any) {
 	w.list = append(w.list, Warning{Level: level, Code: code, Text: fmt.Sprintf(format, args...)})
 }
 
 // raft warns about the quorum as this node sees it.
-func (w *warner) raft(obs Observation) {
+func (w *collector) raft(obs Observation) {
 	st := obs.Status
 	if st.Removed {
 		w.add(LevelDegraded, "removed", "node %s was removed from the cluster and receives no topology updates; stop it", st.ID)
@@ -172,7 +183,7 @@ func (w *warner) raft(obs Observation) {
 		if st.Joined && st.LeaseLeft <= 0 && obs.State.Settings.Text("on-quorum-loss") != "serve" {
 			level = LevelCritical // why the node has no lease, which is told next
 		}
-		w.add(level, "no-leader", "there is no leader: changes are impossible, and nodes stop serving data when their leases expire (setting on-quorum-loss); %s", leaderHint(st))
+		w.add(level, "no-leader", "there is no leader: changes are impossible, and nodes stop serving data when their leases expire (setting on-quorum-loss); %s", LeaderHint(st))
 	} else if st.LastContact > silentAfter {
 		w.add(LevelDegraded, "leader-silent", "node %s has had no contact with the leader %s for %s, so its topology may be stale; check the network between their peer ports",
 			st.ID, st.LeaderID, st.LastContact.Round(time.Second))
@@ -187,13 +198,12 @@ func (w *warner) raft(obs Observation) {
 		w.add(LevelNotice, "voters-even", "the number of voters is even: %d voters tolerate the loss of %d, the same as %d; add or remove a node", voters, (voters-1)/2, voters-1)
 	}
 	if len(st.Voters) < topology.MaxVoters && len(st.Nonvoters) > 0 {
-		w.add(LevelNotice, "nonvoters", "not voting yet: %s; they become voters when they have caught up", strings.Join(sorted(st.Nonvoters), ", "))
+		w.add(LevelNotice, "nonvoters", "not voting yet: %s; they become voters when they have caught up", strings.Join(slices.Sorted(slices.Values(st.Nonvoters)), ", "))
 	}
 }
 
-// leaderHint says how a cluster without a leader gets one, and which voters are known to
-// be missing.
-func leaderHint(st raftstore.Status) string {
+// LeaderHint explains how to restore a quorum, and names the missing voters.
+func LeaderHint(st raftstore.Status) string {
 	if st.DiskError != nil {
 		return fmt.Sprintf("node %s cannot write to its disk (%v): free some space", st.ID, st.DiskError)
 	}
@@ -205,11 +215,11 @@ func leaderHint(st raftstore.Status) string {
 		missing += "; " + laggard(l)
 	}
 	return fmt.Sprintf("a majority (%d of %d) of the voters %s must be running and reach each other's peer ports%s; if they are permanently lost, see codis recover --help",
-		len(st.Voters)/2+1, len(st.Voters), strings.Join(sorted(st.Voters), ", "), missing)
+		len(st.Voters)/2+1, len(st.Voters), strings.Join(slices.Sorted(slices.Values(st.Voters)), ", "), missing)
 }
 
-// spare returns how many of the voters that answer may stop before there is no majority.
-func spare(st raftstore.Status) int {
+// faultTolerance returns how many more voters can fail without losing quorum.
+func faultTolerance(st raftstore.Status) int {
 	answer := 0
 	for _, id := range st.Voters {
 		if !slices.Contains(st.Unreachable, id) {
@@ -219,9 +229,9 @@ func spare(st raftstore.Status) int {
 	return answer - (len(st.Voters)/2 + 1)
 }
 
-// nodes warns about members that do not answer, and about different versions.
-func (w *warner) nodes(obs Observation) {
-	for _, id := range sorted(obs.Status.Unreachable) {
+// nodes warns about unreachable members and mixed versions.
+func (w *collector) nodes(obs Observation) {
+	for _, id := range slices.Sorted(slices.Values(obs.Status.Unreachable)) {
 		if reportsDisk(obs, id) {
 			continue // a stalled disk also fails heartbeats
 		}
@@ -241,7 +251,7 @@ func (w *warner) nodes(obs Observation) {
 		if strings.Contains(why, "another cluster") {
 			hint = "if it has lost its directory, start it with an empty one, --join and --bootstrap-expect"
 		}
-		if slices.Contains(obs.Status.Voters, id) && spare(obs.Status) == 0 {
+		if slices.Contains(obs.Status.Voters, id) && faultTolerance(obs.Status) == 0 {
 			hint = "one more voter failure would lose quorum; " + hint
 		}
 		w.add(LevelDegraded, "node-unreachable", "node %s (%s) is unreachable from the leader%s; %s, or run CODIS.NODE REMOVE %s if it is permanently lost",
@@ -252,14 +262,14 @@ func (w *warner) nodes(obs Observation) {
 		versions[n.Version] = true
 	}
 	if len(versions) > 1 {
-		w.add(LevelNotice, "versions", "the nodes run different versions: %s; finish the upgrade", strings.Join(sortedKeys(versions), ", "))
+		w.add(LevelNotice, "versions", "the nodes run different versions: %s; finish the upgrade", strings.Join(slices.Sorted(maps.Keys(versions)), ", "))
 	}
 }
 
 // protection warns about members through which clients can bypass authentication.
-func (w *warner) protection(s *topology.State) {
+func (w *collector) protection(s *topology.State) {
 	required := s.Protection()
-	for _, id := range sortedKeys(s.Nodes) {
+	for _, id := range slices.Sorted(maps.Keys(s.Nodes)) {
 		n := s.Nodes[id]
 		switch missing := strings.Join(n.Protection.Lacks(required), " and "); {
 		case missing == "":
@@ -272,22 +282,22 @@ func (w *warner) protection(s *topology.State) {
 }
 
 // backendTLS warns about nodes whose files for connections to the servers are unusable.
-func (w *warner) backendTLS(obs Observation) {
-	for _, id := range sortedKeys(obs.TLSErrors) {
+func (w *collector) backendTLS(obs Observation) {
+	for _, id := range slices.Sorted(maps.Keys(obs.TLSErrors)) {
 		if why := obs.TLSErrors[id]; why != "" {
-			w.add(LevelDegraded, "backend-tls-files", "node %s cannot use its backend TLS files (%s); it keeps the last valid ones only until it restarts; fix the files on that node", id, oneLine(why))
+			w.add(LevelDegraded, "backend-tls-files", "node %s cannot use its backend TLS files (%s); it keeps the last valid ones only until it restarts; fix the files on that node", id, operation.OneLine(why))
 		}
 	}
 }
 
-// maxSpans bounds how many ranges a text lists.
-const maxSpans = 8
+// MaxSpans limits the number of ranges in a message.
+const MaxSpans = 8
 
 // spans writes ascending slot numbers as ranges: 0-3, 7, 9-12.
 func spans(slots []int) string {
 	var parts []string
 	for i := 0; i < len(slots); {
-		if len(parts) == maxSpans {
+		if len(parts) == MaxSpans {
 			parts = append(parts, "...")
 			break
 		}
@@ -305,13 +315,11 @@ func spans(slots []int) string {
 	return strings.Join(parts, ", ")
 }
 
-// unconfirmedAfter is how long entries may wait for a majority before there is a warning.
-// It is shorter than the default lease, which runs out while nothing is confirmed.
+// unconfirmedAfter is the commit delay that triggers a warning. It is shorter than the default lease.
 const unconfirmedAfter = 3 * time.Second
 
-// unconfirmed warns when a majority of the voters does not store this leader's entries,
-// and about voters whose disk refuses them.
-func (w *warner) unconfirmed(obs Observation) {
+// unconfirmed warns about stalled commits and failing voter disks.
+func (w *collector) unconfirmed(obs Observation) {
 	st := obs.Status
 	if st.LeaderID == st.ID && st.Unconfirmed > unconfirmedAfter {
 		who := make([]string, 0, len(st.Laggards))
@@ -334,9 +342,8 @@ func (w *warner) unconfirmed(obs Observation) {
 	}
 }
 
-// disk warns about the disk of a node. The node itself and the leader use the same text,
-// so that Overview.merge shows the warning once.
-func (w *warner) disk(id, why string) {
+// disk uses the same text on the node and on the leader, so that Merge shows it once.
+func (w *collector) disk(id, why string) {
 	w.add(LevelDegraded, "disk", "node %s cannot write its Raft log and gets no lease: %s; free some space or repair the disk, and the node recovers automatically", id, why)
 }
 
@@ -362,7 +369,7 @@ func laggard(l raftstore.Laggard) string {
 
 // leases warns about this node's lease, and at the leader about nodes whose lease is
 // not renewed.
-func (w *warner) leases(obs Observation) {
+func (w *collector) leases(obs Observation) {
 	loss := obs.State.Settings.Text("on-quorum-loss")
 	if obs.Status.Joined && !obs.Status.Removed && obs.Status.LeaseLeft <= 0 {
 		does, level := "rejects all data commands", LevelCritical
@@ -375,21 +382,21 @@ func (w *warner) leases(obs Observation) {
 		w.add(level, "no-lease", "node %s has no lease, so it %s (on-quorum-loss %s); it gets one when %s", obs.Status.ID, does, loss, leaseNeeds(obs.Status))
 	}
 	limit := obs.State.Settings.Duration("lease")
-	for _, id := range sortedKeys(obs.Status.Nodes) {
+	for _, id := range slices.Sorted(maps.Keys(obs.Status.Nodes)) {
 		n := obs.Status.Nodes[id]
-		away := slices.Contains(obs.Status.Unreachable, id)
+		unreachable := slices.Contains(obs.Status.Unreachable, id)
 		switch {
 		case reportsDisk(obs, id):
 			w.disk(id, n.Disk)
 			continue
-		case n.Fenced && n.Age <= limit && !away:
+		case n.Fenced && n.Age <= limit && !unreachable:
 			w.add(LevelDegraded, "node-behind", "node %s (%s) lost its lease because it has not adopted the current slot table; check its log and disk, or restart it",
 				id, obs.State.Nodes[id].Addr)
 			continue
-		case obs.State.Nodes[id].ID == "", away && loss != "serve": // w.nodes has warned of it
+		case obs.State.Nodes[id].ID == "", unreachable && loss != "serve": // w.nodes has warned of it
 			continue
 		case n.Age <= limit:
-			if !away && n.Acked > 0 && changesSince(obs.State, n.Acked) > maxBehind {
+			if !unreachable && n.Acked > 0 && changesSince(obs.State, n.Acked) > maxBehind {
 				w.add(LevelDegraded, "node-behind", "node %s (%s) renews its lease but uses topology epoch %d instead of %d; check its log and disk",
 					id, obs.State.Nodes[id].Addr, n.Acked, obs.State.Epoch)
 			}
@@ -415,8 +422,7 @@ func leaseNeeds(st raftstore.Status) string {
 	return "it reaches a leader that has a quorum"
 }
 
-// maxBehind is how many changes a node may be behind before there is a warning. There are
-// never that many on their way to a healthy node.
+// maxBehind is the lag, in changes, that triggers a warning. A healthy node never reaches it.
 const maxBehind = 20
 
 // changesSince counts the changes after an epoch by the history. The difference of epochs
@@ -432,9 +438,9 @@ func changesSince(s *topology.State, epoch uint64) int {
 }
 
 // jobs warns about jobs that make no progress.
-func (w *warner) jobs(obs Observation) {
+func (w *collector) jobs(obs Observation) {
 	deadline := obs.State.Settings.Duration("hold-deadline")
-	for _, id := range sortedKeys(obs.State.Jobs) {
+	for _, id := range slices.Sorted(maps.Keys(obs.State.Jobs)) {
 		j := obs.State.Jobs[id]
 		if j.State.Finished() {
 			continue

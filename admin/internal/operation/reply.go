@@ -1,4 +1,4 @@
-package admin
+package operation
 
 import (
 	"cmp"
@@ -13,22 +13,18 @@ import (
 	"codis/router/resp"
 )
 
-// An answer is one value for all ways in. JSON goes by its json tags. RESP writes a list as
-// an array, and a struct as an array of its fields. A struct that embeds named is written
-// as names and values in turn, so that fields can be added. Its names are those of JSON
-// with dashes, or the tag resp. The tag resp:"-" leaves a field out.
+// Named is embedded in a struct to encode it as name-value pairs, so that fields can be added later.
+type Named struct{}
 
-type named struct{}
+func (Named) pairs() {}
 
-func (named) pairs() {}
+// IsNamed reports whether t embeds Named.
+func IsNamed(t reflect.Type) bool { return t.Implements(reflect.TypeFor[interface{ pairs() }]()) }
 
-// isNamed says whether answers of a type are written so.
-func isNamed(t reflect.Type) bool { return t.Implements(reflect.TypeFor[interface{ pairs() }]()) }
+// Replier is a result whose RESP reply is another value.
+type Replier interface{ Reply() any }
 
-// replier is an answer that RESP writes as another value.
-type replier interface{ reply() any }
-
-// simple is a text that RESP writes as a status.
+// simple is encoded as a RESP simple string.
 type simple string
 
 // List is a list that JSON writes as [] when it is empty.
@@ -53,34 +49,16 @@ func (t Text) MarshalJSON() ([]byte, error) {
 	return json.Marshal(string(t))
 }
 
-// orNull returns nil for the zero value.
-func orNull[T comparable](v T) *T {
-	var zero T
-	if v == zero {
-		return nil
-	}
-	return &v
-}
-
-// known returns nil for a number below 0.
-func known[T int | int64](n T) *int64 {
-	if n < 0 {
-		return nil
-	}
-	number := int64(n)
-	return &number
-}
-
-// appendReply writes an answer as a RESP reply.
-func appendReply(dst []byte, answer any) []byte { return appendValue(dst, reflect.ValueOf(answer)) }
+// AppendReply encodes a result as RESP. Slices and structs become arrays.
+func AppendReply(dst []byte, answer any) []byte { return appendValue(dst, reflect.ValueOf(answer)) }
 
 func appendValue(dst []byte, v reflect.Value) []byte {
 	if !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil() {
 		return resp.AppendNil(dst)
 	}
 	switch value := v.Interface().(type) {
-	case replier:
-		return appendReply(dst, value.reply())
+	case Replier:
+		return AppendReply(dst, value.Reply())
 	case simple:
 		return resp.AppendSimple(dst, string(value))
 	case []byte:
@@ -90,8 +68,8 @@ func appendValue(dst []byte, v reflect.Value) []byte {
 	case reflect.Pointer:
 		return appendValue(dst, v.Elem())
 	case reflect.Struct:
-		names := isNamed(v.Type())
-		fields := appendFields(nil, v, names)
+		names := IsNamed(v.Type())
+		fields := AppendFields(nil, v, names)
 		dst = resp.AppendArray(dst, len(fields))
 		for _, f := range fields {
 			dst = appendValue(dst, f)
@@ -114,15 +92,15 @@ func appendValue(dst []byte, v reflect.Value) []byte {
 		}
 		return resp.AppendInt(dst, int64(v.Float()))
 	case reflect.String:
-		return resp.AppendBulkString(dst, oneLine(v.String()))
+		return resp.AppendBulkString(dst, OneLine(v.String()))
 	case reflect.Uint64:
 		return resp.AppendInt(dst, int64(v.Uint()))
 	}
 	return resp.AppendInt(dst, v.Int())
 }
 
-// appendFields lists what RESP writes of a struct. Fields of structs inside are among them.
-func appendFields(list []reflect.Value, v reflect.Value, names bool) []reflect.Value {
+// AppendFields flattens a struct for RESP. A name is the resp tag ("-" omits the field) or the hyphenated JSON name.
+func AppendFields(list []reflect.Value, v reflect.Value, names bool) []reflect.Value {
 	for i := range v.NumField() {
 		f := v.Type().Field(i)
 		name, json := f.Tag.Get("resp"), f.Tag.Get("json")
@@ -130,7 +108,7 @@ func appendFields(list []reflect.Value, v reflect.Value, names bool) []reflect.V
 		case name == "-" || !f.IsExported():
 			continue
 		case names && f.Type.Kind() == reflect.Struct:
-			list = appendFields(list, v.Field(i), names)
+			list = AppendFields(list, v.Field(i), names)
 			continue
 		case names:
 			list = append(list, reflect.ValueOf(cmp.Or(name, strings.ReplaceAll(json, "_", "-"))))
@@ -140,25 +118,26 @@ func appendFields(list []reflect.Value, v reflect.Value, names bool) []reflect.V
 	return list
 }
 
-// oneLine removes line breaks from a text, which may contain what a redis-server said.
-func oneLine(text string) string {
+// OneLine removes line breaks, which messages from Redis may contain.
+func OneLine(text string) string {
 	if !strings.ContainsAny(text, "\r\n") {
 		return text
 	}
 	return strings.Join(strings.Fields(text), " ")
 }
 
-// Notes is the answer of a change.
+// Notes is the result of a change.
 type Notes struct {
 	Notes List[string] `json:"notes" doc:"Side effects and warnings"`
 }
 
-func (n *Notes) notef(format string, args ...any) {
+// Addf appends a note.
+func (n *Notes) Addf(format string, args ...any) {
 	n.Notes = append(n.Notes, fmt.Sprintf(format, args...))
 }
 
-// reply answers OK, or an array of OK and the notes when there are some.
-func (n Notes) reply() any {
+// Reply answers OK, or an array of OK and the notes when there are some.
+func (n Notes) Reply() any {
 	if len(n.Notes) == 0 {
 		return simple("OK")
 	}

@@ -1,24 +1,25 @@
-package admin
+package importer
 
 import (
 	"context"
 	"errors"
 	"fmt"
 
+	"codis/admin/internal/operation"
 	"codis/migrate/redis"
 	"codis/migrate/writefence"
 )
 
-// promoteHeirs fences all old masters, and only then promotes their replacements. After an error,
+// promote fences all old masters, and only then promotes the candidates. After an error,
 // every old master that was not replaced accepts writes again.
-func (o *Ops) promoteHeirs(ctx context.Context, done *Notes, heirs []heir) error {
-	note := func(text string) { done.notef("%s", text) }
-	err := o.eachHeir(heirs, func(h *heir) (string, error) { return o.fenceOldMaster(ctx, h) }, note)
+func (im *Importer) promote(ctx context.Context, done *operation.Notes, handovers []handover) error {
+	note := func(text string) { done.Addf("%s", text) }
+	err := im.eachHandover(handovers, func(h *handover) (string, error) { return im.fenceOldMaster(ctx, h) }, note)
 	if err == nil {
-		err = o.eachHeir(heirs, func(h *heir) (string, error) {
-			err := o.cfg.Redis.Succeed(ctx, h.Succession)
+		err = im.eachHandover(handovers, func(h *handover) (string, error) {
+			err := im.Redis.Succeed(ctx, h.Succession)
 			if h.promoted = err == nil; err != nil { // perhaps only the reply was lost
-				now, _ := o.cfg.Redis.Sample(context.WithoutCancel(ctx), h.Heir)
+				now, _ := im.Redis.Sample(context.WithoutCancel(ctx), h.Heir)
 				h.promoted = now.Role == redis.RoleMaster
 			}
 			return "", err
@@ -27,7 +28,7 @@ func (o *Ops) promoteHeirs(ctx context.Context, done *Notes, heirs []heir) error
 	if err == nil {
 		return nil
 	}
-	for _, h := range heirs {
+	for _, h := range handovers {
 		if h.fence == nil || h.promoted {
 			continue
 		}
@@ -35,12 +36,12 @@ func (o *Ops) promoteHeirs(ctx context.Context, done *Notes, heirs []heir) error
 			err = fmt.Errorf("%w; %v", err, stuck)
 		}
 	}
-	return succeeded(err, heirs)
+	return withPromoted(err, handovers)
 }
 
 // fenceOldMaster blocks writes on an old master, and returns a note for the operator.
-func (o *Ops) fenceOldMaster(ctx context.Context, h *heir) (note string, err error) {
-	fence, err := o.cfg.Redis.PrepareFence(ctx, h.Old)
+func (im *Importer) fenceOldMaster(ctx context.Context, h *handover) (note string, err error) {
+	fence, err := im.Redis.PrepareFence(ctx, h.Old)
 	if errors.Is(err, writefence.ErrUnsupported) {
 		// It has no clients, so nothing is lost unless one reconnects.
 		return fmt.Sprintf("warning: %s, which still accepts writes because it does not allow CONFIG; keep clients away from it", h), nil
@@ -48,6 +49,6 @@ func (o *Ops) fenceOldMaster(ctx context.Context, h *heir) (note string, err err
 		return "", err
 	}
 	h.fence = fence
-	o.log.Info("blocking writes on an old master", "server", h.Old.Addr, "undo", fence.UndoCommand())
+	im.Log.Info("blocking writes on an old master", "server", h.Old.Addr, "undo", fence.UndoCommand())
 	return fmt.Sprintf("%s, which now rejects writes; to undo: %s", h, fence.UndoCommand()), fence.Raise(ctx)
 }

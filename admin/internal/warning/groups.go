@@ -1,18 +1,20 @@
-package admin
+package warning
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
 
+	"codis/admin/internal/backend"
 	"codis/migrate/probe"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
 )
 
-// slots warns about slots that nobody serves.
-func (w *warner) slots(s *topology.State) {
+// slots warns about unassigned slots.
+func (w *collector) slots(s *topology.State) {
 	var free []int
 	for slot := range s.Slots {
 		if s.Slots[slot].Group == 0 {
@@ -31,13 +33,13 @@ func (w *warner) slots(s *topology.State) {
 	}
 }
 
-// groups warns about servers that can't be used, and about data without a copy.
-func (w *warner) groups(obs Observation) {
-	owned := slotsPerGroup(obs.State)
+// groups warns about unusable servers and missing redundancy.
+func (w *collector) groups(obs Observation) {
+	owned := SlotsPerGroup(obs.State)
 	serving, mastersDown := 0, 0
-	for _, id := range sortedKeys(obs.State.Groups) {
+	for _, id := range slices.Sorted(maps.Keys(obs.State.Groups)) {
 		g := obs.State.Groups[id]
-		if owned[id] == 0 && awaited(obs.State, id) {
+		if owned[id] == 0 && isMigrationTarget(obs.State, id) {
 			// A job brings it some.
 		} else if owned[id] == 0 {
 			w.add(LevelNotice, "group-empty", "group %d has no slots; assign some with CODIS.ASSIGN, or CODIS.GROUP DEL %d", id, id)
@@ -62,8 +64,7 @@ func (w *warner) groups(obs Observation) {
 	}
 }
 
-// awaited says whether an unfinished job moves slots to a group.
-func awaited(s *topology.State, group int) bool {
+func isMigrationTarget(s *topology.State, group int) bool {
 	for _, j := range s.Jobs {
 		if !j.State.Finished() && slices.ContainsFunc(j.Moves, func(m topology.SlotMove) bool { return m.To == group }) {
 			return true
@@ -72,15 +73,13 @@ func awaited(s *topology.State, group int) bool {
 	return false
 }
 
-// unusable says whether a server can't be used. One that was not asked yet or has missed one
-// probe can.
-func unusable(s probe.State) bool {
+// Unusable reports whether a server cannot be used. Unprobed and suspect servers are usable.
+func Unusable(s probe.State) bool {
 	return s != probe.StateUp && s != probe.StateUnknown && s != probe.StateSuspect
 }
 
-// server warns about one server of a group that serves so many slots. It returns true for
-// a master that can't be used.
-func (w *warner) server(obs Observation, g topology.Group, addr string, slots int) (masterDown bool) {
+// server warns about one server, and reports whether it is an unusable master.
+func (w *collector) server(obs Observation, g topology.Group, addr string, slots int) (masterDown bool) {
 	h, known := obs.Servers[addr]
 	if !known {
 		return false
@@ -91,7 +90,7 @@ func (w *warner) server(obs Observation, g topology.Group, addr string, slots in
 		level = LevelCritical
 	}
 	switch {
-	case h.State != probe.StateUp && !unusable(h.State):
+	case h.State != probe.StateUp && !Unusable(h.State):
 		// That is no reason for a warning yet.
 	case h.State != probe.StateUp && master:
 		w.add(level, "server-"+h.State.String(), "the master of group %d, %s, is %s%s; %s%s", g.ID, addr, h.State, errorOf(h), notServed(slots), masterHint(obs, g, h.State))
@@ -121,9 +120,9 @@ func (w *warner) server(obs Observation, g topology.Group, addr string, slots in
 // even if the server itself answers again.
 var outOfUse = []string{"failover-blocked", "master-restarted", "master-empty", "master-role"}
 
-// alarms passes on what the failover controller can't repair by itself.
-func (w *warner) alarms(obs Observation) {
-	owned := slotsPerGroup(obs.State)
+// alarms reports problems that the failover controller cannot fix.
+func (w *collector) alarms(obs Observation) {
+	owned := SlotsPerGroup(obs.State)
 	for _, a := range obs.Alarms {
 		if a.Code == "failover-blocked" && obs.Servers[obs.State.Groups[a.Group].Master].State == probe.StateDown {
 			continue // the warning about the server says it, see masterHint
@@ -139,7 +138,6 @@ func (w *warner) alarms(obs Observation) {
 	}
 }
 
-// notServed says that the keys of a master that can't be used are not served.
 func notServed(slots int) string {
 	if slots == 0 {
 		return ""
@@ -147,8 +145,7 @@ func notServed(slots int) string {
 	return fmt.Sprintf("its %d slots are unavailable; ", slots)
 }
 
-// masterHint says what the cluster does by itself when a master can't be used, and what a
-// person can do.
+// masterHint describes the automatic and manual remedies for an unusable master.
 func masterHint(obs Observation, g topology.Group, state probe.State) string {
 	if g.Promotion != nil {
 		return fmt.Sprintf("%s is being promoted", g.Promotion.To)
@@ -202,8 +199,8 @@ func bestReplica(obs Observation, g topology.Group) (addr string) {
 	return addr
 }
 
-// uncovered says that a group's master has nobody to take over from it.
-func uncovered(obs Observation, g topology.Group) string {
+// noFailoverHint is non-empty if the master is the group's only live server.
+func noFailoverHint(obs Observation, g topology.Group) string {
 	for _, srv := range g.Servers {
 		if up := obs.Servers[srv.Addr].State == probe.StateUp; up != (srv.Addr == g.Master) {
 			return "" // another replica lives, or the master does not
@@ -216,7 +213,7 @@ func uncovered(obs Observation, g topology.Group) string {
 func replicaHint(obs Observation, g topology.Group, addr string) string {
 	switch h := obs.Servers[addr]; {
 	case h.State == probe.StateSyncing && h.Syncing:
-		return fmt.Sprintf("it cannot be promoted until its full sync completes (%s)", copied(h.Replication))
+		return fmt.Sprintf("it cannot be promoted until its full sync completes (%s)", backend.SyncProgress(h.Replication))
 	case h.State == probe.StateSyncing, h.State == probe.StateLoading:
 		return "it cannot be promoted until it has loaded all data"
 	case h.State == probe.StateBusy:
@@ -224,7 +221,7 @@ func replicaHint(obs Observation, g topology.Group, addr string) string {
 	case h.State == probe.StateDenied:
 		return fmt.Sprintf("set its credentials with CODIS.GROUP AUTH %d [user] password", g.ID)
 	}
-	return fmt.Sprintf("%srestart the server, or run CODIS.GROUP DETACH %d %s if it is permanently lost", uncovered(obs, g), g.ID, addr)
+	return fmt.Sprintf("%srestart the server, or run CODIS.GROUP DETACH %d %s if it is permanently lost", noFailoverHint(obs, g), g.ID, addr)
 }
 
 // because puts a reason in brackets, when there is one.
@@ -235,16 +232,14 @@ func because(reason string) string {
 	return " (" + reason + ")"
 }
 
-// holdWatch remembers since when batches have been on hold. The table does not record
-// that, so the time counts from when this node first saw the hold.
-type holdWatch struct {
+// PauseTracker records when this node first saw each batch paused; the topology has no such time.
+type PauseTracker struct {
 	mu    sync.Mutex
 	since map[uint64]time.Time // by epoch
 }
 
-// look returns for how long each batch that is on hold now has been seen on hold, by
-// epoch.
-func (w *holdWatch) look(s *topology.State, now time.Time) map[uint64]time.Duration {
+// Observe returns the pause duration of each paused batch, by epoch.
+func (w *PauseTracker) Observe(s *topology.State, now time.Time) map[uint64]time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	since, held := map[uint64]time.Time{}, map[uint64]time.Duration{}
@@ -270,4 +265,15 @@ func errorOf(h probe.Health) string {
 		return ""
 	}
 	return because(h.Err.Error())
+}
+
+// SlotsPerGroup counts the slots that each group owns.
+func SlotsPerGroup(s *topology.State) map[int]int {
+	n := make(map[int]int, len(s.Groups))
+	for i := range s.Slots {
+		if g := s.Slots[i].Group; g != 0 {
+			n[g]++
+		}
+	}
+	return n
 }
