@@ -25,7 +25,7 @@ func TestAttachWhileTheLeaderRecords(t *testing.T) {
 		runID string
 		want  string
 	}{
-		{"another replication ID", "run7000", "127.0.0.1:7001 is an empty master: it is made a replica of 127.0.0.1:7000"},
+		{"another replication ID", "run7000", "127.0.0.1:7001 is an empty master and becomes a replica of 127.0.0.1:7000"},
 		{"another process", "run9999", "STALE"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -98,7 +98,7 @@ func TestImportCutShort(t *testing.T) {
 		}
 	}
 	err := c.ask(t, "CODIS.IMPORT", text).Err()
-	if !isCode(err, string(topology.CodeExists)) || !strings.Contains(err.Error(), "EXISTS group 2: group 2 exists already (the import is incomplete") ||
+	if !isCode(err, string(topology.CodeExists)) || !strings.Contains(err.Error(), "EXISTS group 2: group 2 already exists (the import is incomplete") ||
 		strings.Count(err.Error(), "EXISTS") != 1 || !strings.Contains(err.Error(), "CODIS.GROUP ATTACH 2") {
 		t.Errorf("got %v", err)
 	}

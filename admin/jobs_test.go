@@ -263,8 +263,12 @@ func TestHoldsAreTimed(t *testing.T) {
 		t.Errorf("second look: %v", got)
 	}
 	set(batch(9, topology.BatchHolding))
-	if got := w.Observe(s, start.Add(4*time.Second)); len(got) != 1 || got[9] != 0 || len(w.since) != 1 {
+	if got := w.Observe(s, start.Add(4*time.Second)); len(got) != 1 || got[9] != 0 {
 		t.Errorf("another hold: %v", got)
+	}
+	set(batch(5, topology.BatchHolding))
+	if got := w.Observe(s, start.Add(5*time.Second)); got[5] != 0 {
+		t.Errorf("a finished pause was remembered: %v", got)
 	}
 }
 

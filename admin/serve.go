@@ -174,7 +174,7 @@ func (o *Ops) logChange(op *Operation, who Caller, request any, before uint64, e
 	}
 	var what []string
 	state := o.cfg.Store.State()
-	for _, change := range state.History {
+	for _, change := range state.News() {
 		if change.Epoch > before && change.Who == who.Name {
 			what = append(what, change.What)
 		}

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"testing"
 
+	"codis/admin/recovery"
+
 	ucli "github.com/urfave/cli/v2"
 )
 
@@ -82,7 +84,7 @@ func TestHintsAreLines(t *testing.T) {
 	shouted := regexp.MustCompile(`^[A-Z]{4,}$`) // as an option of RESP is
 	line := regexp.MustCompile(`codis ([a-z]+)((?: [^\s;:,(]+)*)`)
 	commands := map[string]*ucli.Command{}
-	for _, c := range Commands() {
+	for _, c := range append(Commands(), recovery.Command()) {
 		commands[c.Name] = c
 	}
 	lines := 0

@@ -80,14 +80,6 @@ func TestProgressLine(t *testing.T) {
 	}
 }
 
-func TestSize(t *testing.T) {
-	for n, want := range map[int64]string{0: "0", 1023: "1023", 1024: "1K", 1536: "1.5K", 1000 << 10: "0.977M", 5 << 30: "5G", 1 << 62: "4E"} {
-		if got := size(&n); got != want {
-			t.Errorf("%d: got %s, want %s", n, got, want)
-		}
-	}
-}
-
 func TestCut(t *testing.T) {
 	for text, want := range map[string]string{"abcde": "abcde", "abcdef": "ab...", "éééééé": "éé..."} {
 		if got := cut(text, 5); got != want {

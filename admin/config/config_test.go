@@ -45,7 +45,7 @@ func TestComplete(t *testing.T) {
 		{"exposed HTTP port", func(c *Config) { c.HTTPAddr = ":1" }, nil, "--http-addr"},
 		{"exposed ports of their own", func(c *Config) { c.SentinelAddr = "10.1.2.3:26379" }, nil, `--sentinel-addr "10.1.2.3:26379": a non-loopback address requires a cluster secret`},
 		{"name of unknown meaning", func(c *Config) { c.Addr = "db1:19000" }, nil, "a non-loopback address requires a cluster secret"},
-		{"wildcard without advertised address", func(c *Config) { c.Addr, c.Secret = "0.0.0.0:19000", "s" }, nil, "say with --advertise-addr"},
+		{"wildcard without advertised address", func(c *Config) { c.Addr, c.Secret = "0.0.0.0:19000", "s" }, nil, "set --advertise-addr"},
 		{"no peer port left", func(c *Config) { c.Addr = "127.0.0.1:60000" }, nil, "set --peer-addr"},
 		{"no HTTP port left", func(c *Config) { c.Addr = "127.0.0.1:50000" }, nil, "set --http-addr"},
 		{"no port", func(c *Config) { c.Addr = "localhost" }, nil, "expected host:port"},

@@ -138,13 +138,13 @@ func TestFromCodis3WithAShortStop(t *testing.T) {
 	if _, err := sentinel.Do(t.Context(), "SUBSCRIBE", "__sentinel__:hello"); err != nil {
 		t.Fatal(err)
 	}
-	if dry := flat(do(t, c.addr(0), "CODIS.IMPORT", old.dump(), "DRYRUN")); !strings.Contains(dry, "1 Sentinels watch that one") {
+	if dry := flat(do(t, c.addr(0), "CODIS.IMPORT", old.dump(), "DRYRUN")); !strings.Contains(dry, "1 Sentinels monitor the old master") {
 		t.Errorf("the dry run does not tell of Sentinels:\n%s", dry)
 	}
 	sentinel.Close()
 	resptest.WaitFor(t, "the Sentinel to be gone", func() bool { return !strings.Contains(one.Do(t, "CLIENT", "LIST"), "cmd=subscribe") })
 	dry := flat(do(t, c.addr(0), "CODIS.IMPORT", old.dump(), "DRYRUN"))
-	for _, want := range []string{"would import 2 groups with 4 servers, 1024 slots", "replaces " + one.Addr + " (version 3.2.11)", "clients still use that one", "the proxy 10.0.0.9:19000"} {
+	for _, want := range []string{"would import 2 groups with 4 servers, 1024 slots", "replaces " + one.Addr + " (version 3.2.11)", "clients still use the old master", "the proxy 10.0.0.9:19000"} {
 		if !strings.Contains(dry, want) {
 			t.Errorf("the dry run has no %q:\n%s", want, dry)
 		}
@@ -200,7 +200,7 @@ func TestFromCodis3WithoutAStop(t *testing.T) {
 	if !strings.Contains(notes, "imported 2 groups with 2 servers, 1024 slots") || !strings.Contains(notes, "2 clients are connected directly to 2 masters") {
 		t.Errorf("the import says\n%s", notes)
 	}
-	if plan := flat(do(t, c.addr(0), "CODIS.MIGRATE", "0", "9", "2", "DRYRUN")); !strings.Contains(plan, "1 clients use "+one.Addr+" past the nodes") {
+	if plan := flat(do(t, c.addr(0), "CODIS.MIGRATE", "0", "9", "2", "DRYRUN")); !strings.Contains(plan, "1 external clients use "+one.Addr+" directly") {
 		t.Errorf("the plan of a move says\n%s", plan)
 	}
 	for i := range 200 { // clients of both at the same time
@@ -262,7 +262,7 @@ func TestFromCodis3WithAMoveMeanwhile(t *testing.T) {
 	c := newCluster(t, 1)
 	text := fmt.Sprintf(`{"slots":[{"id":0,"group_id":1,"action":{}}],"group":[{"id":1,"servers":[{"server":%q}],"promoting":{}}]}`, one.Addr)
 	_, err := try(t, c.addr(0), "CODIS.IMPORT", text, "CUTOVER")
-	if err == nil || !strings.Contains(err.Error(), "it has 0 keys at the point where "+one.Addr+" has 1") {
+	if err == nil || !strings.Contains(err.Error(), "it has 0 keys at the offset where "+one.Addr+" has 1") {
 		t.Errorf("got %v", err)
 	}
 	if role := heir.Do(t, "INFO", "replication"); !strings.Contains(role, "role:slave") {
