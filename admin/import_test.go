@@ -207,7 +207,7 @@ func TestImportTellsWhatIsLeftOut(t *testing.T) {
 	c := newCluster(t, servers)
 	notes := strings.Join(c.mustAsk(t, "CODIS.IMPORT", config).Strings(), "\n")
 	for _, want := range []string{
-		"skipped server 127.0.0.1:9: connection refused", "CODIS.GROUP ATTACH 1 127.0.0.1:9",
+		"skipped a replica: server 127.0.0.1:9: connection refused", "CODIS.GROUP ATTACH 1 127.0.0.1:9",
 		"skipped server 127.0.0.1:7002: it is a master with 1 keys", "groups without servers: 5",
 		"read-from nearest", "the proxy 10.0.0.9:19000", `name "shop"`, "backend-timeout",
 	} {

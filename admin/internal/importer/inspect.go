@@ -102,7 +102,7 @@ func (r *Import) inspectGroup(ctx context.Context, a *backend.Attacher, g *expor
 			err = a.Accept(facts)
 		}
 		if refused := (*topology.Error)(nil); errors.As(err, &refused) && refused.Code == operation.CodeServer {
-			r.notef("warning: group %d: skipped %s; after fixing this, add it with CODIS.GROUP ATTACH %d %s", g.ID, refused.Message, g.ID, server.Addr)
+			r.notef("warning: group %d: skipped a replica: %s; after fixing this, add it with CODIS.GROUP ATTACH %d %s", g.ID, refused.Message, g.ID, server.Addr)
 			continue
 		} else if err != nil {
 			return err
