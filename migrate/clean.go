@@ -25,7 +25,7 @@ func (r *run) cleanUp(ctx context.Context, t task) error {
 	for _, group := range []int{t.from, t.to} {
 		c, err := r.own(ctx, s, group, name)
 		if err != nil && group != other && group == t.from {
-			continue // it serves the slots, and only the first release has left something there
+			continue // it serves the slots, and only format 4 left keys there
 		}
 		if err != nil {
 			return err
@@ -39,7 +39,7 @@ func (r *run) cleanUp(ctx context.Context, t task) error {
 	if err := r.confirm(ctx); err != nil {
 		return err
 	}
-	// Reserved keys go last: they tell the first release which keys are where.
+	// Reserved keys go last: format 4 needs them to locate keys.
 	slots := slotsOf(t.moves)
 	dropped, err := mover.Drop(ctx, conns[other], &slots)
 	if err != nil {
@@ -65,7 +65,7 @@ func (r *run) own(ctx context.Context, s *topology.State, group int, name string
 	return pipeline.Dial(ctx, r.c.options(s, group, s.Groups[group].Master, name))
 }
 
-// dropReserved removes the reserved keys of a batch at a master: marks of copies, and what the first release has used.
+// dropReserved removes the reserved keys of a batch at a master: marks of copies, and those of format 4.
 func (r *run) dropReserved(ctx context.Context, c *pipeline.Conn, t task) error {
 	b, _ := r.c.store.State().Jobs[t.job].Batch(t.epoch)
 	names := []string{"UNLINK"}

@@ -218,7 +218,7 @@ func (b *batch) change(ctx context.Context) error {
 		if err != nil {
 			return stale(err)
 		}
-		if err = b.end(ctx, held, began.Add(b.patience())); err == nil {
+		if err = b.end(ctx, held, began.Add(b.cutoverTimeout())); err == nil {
 			b.c.log.Info("cutover completed", "job", b.job, "epoch", b.epoch, "held", time.Since(began).Round(time.Microsecond),
 				"nodes", b.barrier.Round(time.Microsecond), "keys", b.last.Round(time.Microsecond))
 			return nil
@@ -237,8 +237,8 @@ func (b *batch) change(ctx context.Context) error {
 	}
 }
 
-// patience is how long clients wait at most: less than what they get an error for.
-func (b *batch) patience() time.Duration {
+// cutoverTimeout bounds the pause, so that it ends before clients get -TRYAGAIN.
+func (b *batch) cutoverTimeout() time.Duration {
 	return b.c.store.State().Settings.Duration("hold-deadline") * 3 / 4
 }
 

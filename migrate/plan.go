@@ -18,7 +18,7 @@ const (
 	stepRelease
 	// stepClean deletes the keys of a batch's slots at the group that does not serve them.
 	stepClean
-	// stepFinish ends a batch that the first release was moving, see older.go.
+	// stepFinish completes a format 4 batch, see format4.go.
 	stepFinish
 	// stepWait is no task. Under it a job shows what it waits for, see waits.
 	stepWait

@@ -272,7 +272,7 @@ func TestPlan(t *testing.T) {
 	epoch = s.Must(topology.SlotsHold{Job: job, Moves: []topology.SlotMove{first}})
 	s.Must(topology.SlotsMigrate{Job: job, Epoch: epoch})
 	s.Must(topology.JobSetState{ID: job, State: topology.JobPaused})
-	check("of the first release, also while it is paused", observation{}, task{taskKey{stepFinish, job, epoch, 1, 2}, []topology.SlotMove{first}})
+	check("of format 4, also while it is paused", observation{}, task{taskKey{stepFinish, job, epoch, 1, 2}, []topology.SlotMove{first}})
 	old := *s.State()
 	old.Format = needs - 1
 	if got := plan(&old, observation{}); len(got) > 0 {

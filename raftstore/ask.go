@@ -28,8 +28,8 @@ func (s *Store) serveAsk(_ context.Context, _ redcon.Conn, question [][]byte) (a
 }
 
 // AskNodes puts a question to all other nodes at once, and yields their answers as they
-// come. Nodes that do not answer before ctx ends are left out, and so are those of the first
-// release, which take no questions.
+// come. Nodes that do not answer before ctx ends are left out, and so are format 4
+// nodes, which take no questions.
 func (s *Store) AskNodes(ctx context.Context, question ...string) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		ctx, cancel := context.WithCancel(ctx)

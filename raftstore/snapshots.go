@@ -34,7 +34,7 @@ const (
 	snapshotsDir  = "snapshots" // as package raft has it
 	metaFile      = "meta.json"
 	// sumFile has the checksum of metaFile, which itself has that of the state. Snapshots of
-	// the first release have none.
+	// format 4 have none.
 	sumFile = "meta.sum"
 )
 

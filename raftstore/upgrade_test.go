@@ -23,7 +23,7 @@ func releasedDirectories(t *testing.T, archive string) string {
 	return dir
 }
 
-// TestReleasedDirectories: this version goes on from the directories of the first release,
+// TestReleasedDirectories: this version goes on from the directories of format 4,
 // their last tables, their snapshots and the logs behind those, and lets the cluster go by
 // the newest format.
 func TestReleasedDirectories(t *testing.T) {

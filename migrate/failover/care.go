@@ -12,9 +12,9 @@ import (
 	"codis/raftstore/topology"
 )
 
-// linkPatience is how long a replica may be without a link before it is ordered again
+// linkTimeout is how long a replica may be without a link before it is ordered again
 // who its master is, and how to log in.
-const linkPatience = 10 * time.Second
+const linkTimeout = 10 * time.Second
 
 // syncedNews is for how long it is reported that a replica has copied all of its
 // master's data, or what has blocked a server.
@@ -91,7 +91,7 @@ func (d *decision) careFor(h probe.Health) {
 		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "its replication was suspended"})
 	case !d.follows(h):
 		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "it replicates from " + h.MasterAddr})
-	case !h.LinkUp && !h.Syncing && h.LinkDownFor > linkPatience:
+	case !h.LinkUp && !h.Syncing && h.LinkDownFor > linkTimeout:
 		d.add(action{step: stepFollow, addr: h.Addr, reason: fmt.Sprintf("its replication link has been down for %v", h.LinkDownFor)})
 	case fork != nil:
 		d.add(action{step: stepForget, addr: h.Addr, fork: fork, reason: h.Addr + " became a replica before it could be inspected"})

@@ -33,9 +33,9 @@ const (
 	// REWRITE or ACL SAVE, the user gets into the master's file. A new process would
 	// then accept the password of that time.
 	guardEvery = time.Minute
-	// guardPatience is how long a replica may have no link before both sides are given
+	// guardLinkTimeout is how long a replica may have no link before both sides are given
 	// the password again: someone may have removed it.
-	guardPatience = 3 * time.Second
+	guardLinkTimeout = 3 * time.Second
 )
 
 // process is a master's process since its last promotion. An earlier password may be
@@ -117,7 +117,7 @@ func (gd guard) outdated(g topology.Group, o view) []probe.Health {
 		if server.Addr == g.Master || h.RunID == "" || h.Role != redis.RoleReplica || h.State != probe.StateUp && h.State != probe.StateSyncing {
 			continue
 		}
-		lost := want != "" && !h.LinkUp && h.At.After(t.at) && o.now.Sub(t.at) > guardPatience
+		lost := want != "" && !h.LinkUp && h.At.After(t.at) && o.now.Sub(t.at) > guardLinkTimeout
 		if t.runID != h.RunID || t.password != want || lost {
 			list = append(list, h)
 		}

@@ -406,9 +406,9 @@ func TestUntold(t *testing.T) {
 	of := func(change func(*probe.Health)) probe.Health { h := up; change(&h); return h }
 	on := guard{process: masterProcess(g), password: "p"}
 	knows := on
-	knows.given = map[string]given{"r:1": {runID: "r", password: "p", at: now.Add(-guardPatience / 2)}}
+	knows.given = map[string]given{"r:1": {runID: "r", password: "p", at: now.Add(-guardLinkTimeout / 2)}}
 	long := on
-	long.given = map[string]given{"r:1": {runID: "r", password: "p", at: now.Add(-2 * guardPatience)}}
+	long.given = map[string]given{"r:1": {runID: "r", password: "p", at: now.Add(-2 * guardLinkTimeout)}}
 	refused := knows
 	refused.refused = errors.New("no")
 	for _, tc := range []struct {
@@ -424,7 +424,7 @@ func TestUntold(t *testing.T) {
 		{"no link since a moment", knows, down, false},
 		{"no link for long", long, down, true},
 		{"a link, told long ago", long, up, false},
-		{"not looked at since", long, of(func(h *probe.Health) { h.LinkUp, h.At = false, now.Add(-3*guardPatience) }), false},
+		{"not looked at since", long, of(func(h *probe.Health) { h.LinkUp, h.At = false, now.Add(-3*guardLinkTimeout) }), false},
 		{"away", on, of(func(h *probe.Health) { h.State = probe.StateDown }), false},
 		{"says it is a master", on, of(func(h *probe.Health) { h.Role = redis.RoleMaster }), false},
 		{"switched off", guard{}, up, true},

@@ -13,8 +13,6 @@ const Prefix = "\x00codis:"
 
 const (
 	fencePrefix = Prefix + "fence:"
-	movedPrefix = Prefix + "moved:"
-	waitPrefix  = Prefix + "wait:"
 
 	// OwnerChannel is where it is published that another server speaks for a group, or for slots, from
 	// here on. Nodes listen there while they have subscribers.
@@ -51,19 +49,19 @@ type Kind uint8
 
 const (
 	// KindFence marks, at the group that slots go to, that they are being copied there. It is in
-	// every database that gets keys, and everything that a mover writes there writes it, too. The
-	// first release had it at the group that slots left.
+	// every database that gets keys, and everything that a mover writes there writes it, too. Format 4
+	// had it on the source.
 	KindFence Kind = iota + 1
-	// KindMoved is of the first release: the set of a slot's keys that had moved, at the group
+	// KindMoved is from format 4: the set of a slot's keys that had moved, at the group
 	// that the slot went to.
 	KindMoved
-	// KindWait is of the first release; it expires by itself.
+	// KindWait is from format 4; it expires by itself.
 	KindWait
 	// KindProbe is ProbeKey.
 	KindProbe
 	// KindGroup is GroupKey; it stays.
 	KindGroup
-	// KindCopy, KindCopies and KindWanted are of the first release, for big keys; they expire by
+	// KindCopy, KindCopies and KindWanted are from format 4, for big keys; they expire by
 	// themselves.
 	KindCopy
 	KindCopies
@@ -86,29 +84,10 @@ func (k Kind) Expires() bool {
 }
 
 func (k Kind) String() string {
-	switch k {
-	case KindFence:
-		return "fence"
-	case KindMoved:
-		return "moved"
-	case KindWait:
-		return "wait"
-	case KindProbe:
-		return "probe"
-	case KindGroup:
-		return "group"
-	case KindCopy:
-		return "copy"
-	case KindCopies:
-		return "copies"
-	case KindWanted:
-		return "wanted"
-	case KindTicket:
-		return "ticket"
-	case KindBrought:
-		return "brought"
-	case KindHeartbeat:
-		return "heartbeat"
+	names := [...]string{KindFence: "fence", KindMoved: "moved", KindWait: "wait", KindProbe: "probe", KindGroup: "group", KindCopy: "copy",
+		KindCopies: "copies", KindWanted: "wanted", KindTicket: "ticket", KindBrought: "brought", KindHeartbeat: "heartbeat"}
+	if k > 0 && int(k) < len(names) {
+		return names[k]
 	}
 	return "unknown"
 }
@@ -133,16 +112,6 @@ func ParseKey(key []byte) (r Reserved, ok bool) {
 	case "fence":
 		epoch, err := strconv.ParseUint(rest, 10, 64)
 		return Reserved{Kind: KindFence, Slot: -1, Epoch: epoch}, err == nil
-	case "moved":
-		r.Kind = KindMoved
-		name, epoch, _ := strings.Cut(rest, ":")
-		slot, err := strconv.ParseUint(name, 10, 16)
-		if err != nil {
-			return Reserved{}, false
-		}
-		r.Slot = int(slot)
-		r.Epoch, err = strconv.ParseUint(epoch, 10, 64)
-		return r, err == nil
 	case "group":
 		return Reserved{Kind: KindGroup, Slot: -1}, rest == "" && string(key) == GroupKey
 	case "heartbeat":
@@ -153,40 +122,13 @@ func ParseKey(key []byte) (r Reserved, ok bool) {
 		return Reserved{Kind: KindTicket, Slot: -1}, string(key) == TicketKey
 	case "brought":
 		return Reserved{Kind: KindBrought, Slot: -1}, rest != ""
-	case "copy":
-		name, of, _ := strings.Cut(rest, ":")
-		slot, err := strconv.ParseUint(name, 10, 16)
-		epoch, attempt, _ := strings.Cut(of, ":")
-		if _, bad := strconv.ParseUint(attempt, 16, 64); err != nil || bad != nil {
-			return Reserved{}, false
-		}
-		r = Reserved{Kind: KindCopy, Slot: int(slot)}
-		r.Epoch, err = strconv.ParseUint(epoch, 10, 64)
-		return r, err == nil
 	}
-	if r.Kind = map[string]Kind{"wait": KindWait, "copies": KindCopies, "wanted": KindWanted}[kind]; r.Kind == 0 {
-		return Reserved{}, false
-	}
-	r.Slot = -1
-	var err error
-	r.Epoch, err = strconv.ParseUint(rest, 10, 64)
-	return r, err == nil
+	return parseFormat4(kind, rest)
 }
 
 // AppendFenceKey appends the name of a batch's KindFence.
 func AppendFenceKey(dst []byte, epoch uint64) []byte {
 	return strconv.AppendUint(append(dst, fencePrefix...), epoch, 10)
-}
-
-// AppendMovedKey appends the name of a slot's KindMoved.
-func AppendMovedKey(dst []byte, slot int, epoch uint64) []byte {
-	dst = strconv.AppendInt(append(dst, movedPrefix...), int64(slot), 10)
-	return strconv.AppendUint(append(dst, ':'), epoch, 10)
-}
-
-// AppendWaitKey appends the name of a batch's KindWait.
-func AppendWaitKey(dst []byte, epoch uint64) []byte {
-	return strconv.AppendUint(append(dst, waitPrefix...), epoch, 10)
 }
 
 // Limits say which keys are large: those that take more memory, or have more elements. DUMP and RESTORE of such a key would

@@ -23,9 +23,9 @@ type master struct {
 	Master
 	c  *resp.Client
 	db int
-	// strangers is how many replicas are connected. WAIT counts all of them, even those
+	// connected is how many replicas are connected. WAIT counts all of them, even those
 	// that do not belong to the group. replicas is how many must have what is written.
-	strangers, replicas int
+	connected, replicas int
 }
 
 // waitReplicas is how long replicas may take to have what was written. It is less than the
@@ -51,7 +51,7 @@ func (b *bringer) master(ctx context.Context, group int) (*master, error) {
 	m := &master{Master: at, c: c}
 	r, err := c.Do(ctx, "INFO", "replication")
 	if err == nil {
-		m.strangers, err = strconv.Atoi(resp.ParseInfo(r.Text())["connected_slaves"])
+		m.connected, err = strconv.Atoi(resp.ParseInfo(r.Text())["connected_slaves"])
 	}
 	if err != nil {
 		c.Close()
@@ -85,7 +85,7 @@ func (m *master) run(ctx context.Context, db int, s script) (resp.Reply, error) 
 		return resp.Reply{}, err
 	}
 	r, err := permitted(ctx, m.c, m.Guard, func(p Permit) script {
-		m.replicas = max(p.Replicas, m.strangers)
+		m.replicas = max(p.Replicas, m.connected)
 		return s
 	})
 	if err == nil && r.Int == claimed {

@@ -275,7 +275,7 @@ func (h Health) copied() Health {
 
 // after is the state machine: it returns the health after one more observation. It
 // is pure.
-func (h Health) after(o observation, downFailures int, patience Patience) Health {
+func (h Health) after(o observation, downFailures int, timeouts Patience) Health {
 	next := h
 	next.Err = o.err
 	if o.answer == StateUnknown {
@@ -289,7 +289,7 @@ func (h Health) after(o observation, downFailures int, patience Patience) Health
 		next.State = StateSuspect
 		switch {
 		case next.Failures < downFailures:
-		case o.contact == ContactAccepted && next.Silence(o.at) < patience.Busy:
+		case o.contact == ContactAccepted && next.Silence(o.at) < timeouts.Busy:
 			next.State = StateHung
 		default:
 			next.State = StateDown

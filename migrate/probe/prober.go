@@ -39,8 +39,8 @@ type Prober struct {
 
 	mu     sync.Mutex // guards what follows
 	closed bool
-	// patience is zero while nobody has set it. Then a server is down after DownFailures.
-	patience Patience
+	// timeouts is zero while nobody has set it. Then a server is down after DownFailures.
+	timeouts Patience
 	// often says which servers are asked often, see SetPace. shown is when people last looked.
 	often   func(addr string) bool
 	shown   time.Time
@@ -111,12 +111,12 @@ const (
 // SetPace says when a server is down, and which servers have to be asked often: nil for all. Probes are then frequent enough
 // to find that out: there are three of them in Patience.Down, of which two may have failed. The others are asked seldom, so
 // that the load of the servers does not grow with the number of nodes.
-func (p *Prober) SetPace(patience Patience, often func(addr string) bool) {
-	p.interval.Store(int64(min(p.cfg.Interval, patience.Down/3)))
-	p.timeout.Store(int64(min(p.cfg.Timeout, patience.Down/3)))
+func (p *Prober) SetPace(timeouts Patience, often func(addr string) bool) {
+	p.interval.Store(int64(min(p.cfg.Interval, timeouts.Down/3)))
+	p.timeout.Store(int64(min(p.cfg.Timeout, timeouts.Down/3)))
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.patience, p.often = patience, often
+	p.timeouts, p.often = timeouts, often
 	for addr, w := range p.watches {
 		was := w.often
 		if w.often = p.oftenLocked(addr); w.often && !was {
@@ -218,7 +218,7 @@ func (p *Prober) report(w *watch, o observation) Health {
 		return w.health
 	}
 	before := w.health
-	w.health = w.health.after(o, p.cfg.DownFailures, p.patience)
+	w.health = w.health.after(o, p.cfg.DownFailures, p.timeouts)
 	w.track = w.track.after(o)
 	if w.health.differs(before) {
 		notify(p.changed)

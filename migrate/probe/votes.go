@@ -54,18 +54,18 @@ func (v Judgment) String() string {
 
 // Judge says whether a server is down. masters are the masters of all groups with
 // slots. It is pure.
-func (p Poll) Judge(addr string, masters []string, patience Patience) Judgment {
+func (p Poll) Judge(addr string, masters []string, timeouts Patience) Judgment {
 	v := Judgment{Needed: p.Voters/2 + 1}
 	refused := 0
 	for _, vote := range p.Votes {
 		d := vote.of(addr)
-		if d.Contact == ContactRefused && d.silence() >= patience.refused() {
+		if d.Contact == ContactRefused && d.silence() >= timeouts.refused() {
 			refused++
 		}
-		if d.silence() < patience.with(d.Contact) {
+		if d.silence() < timeouts.with(d.Contact) {
 			continue
 		}
-		if d.Contact == ContactNone && vote.suspect(masters, patience.Down) {
+		if d.Contact == ContactNone && vote.suspect(masters, timeouts.Down) {
 			v.Suspect = append(v.Suspect, vote.Node)
 			continue
 		}
@@ -163,8 +163,8 @@ func Silent(seen map[string]Health, now time.Time, atLeast time.Duration) []Down
 
 // WatchDown runs until ctx ends. It calls crossed whenever a server has become down in this
 // node's eyes, or its port has refused for long enough to matter, or it answers again after
-// that. It calls patience before each check. Both are called on this goroutine.
-func (p *Prober) WatchDown(ctx context.Context, patience func() Patience, crossed func()) {
+// that. It calls timeouts before each check. Both are called on this goroutine.
+func (p *Prober) WatchDown(ctx context.Context, timeouts func() Patience, crossed func()) {
 	changed, cancel := p.Subscribe()
 	defer cancel()
 	known := map[string]time.Duration{} // the limits that servers have crossed
@@ -177,7 +177,7 @@ func (p *Prober) WatchDown(ctx context.Context, patience func() Patience, crosse
 		case <-changed:
 		case <-timer.C:
 		}
-		now, limits := time.Now(), patience()
+		now, limits := time.Now(), timeouts()
 		over := map[string]time.Duration{}
 		next := time.Minute
 		for addr, h := range p.Snapshot() {

@@ -10,20 +10,20 @@ import (
 	"codis/router/resp"
 )
 
-// place is where the stream of a server is.
-type place struct {
+// streamPosition is a server's position in its replication stream.
+type streamPosition struct {
 	replID  string
 	offset  int64
 	backlog bool // the server keeps one
 }
 
-func position(ctx context.Context, c *resp.Client) (place, error) {
+func position(ctx context.Context, c *resp.Client) (streamPosition, error) {
 	r, err := c.Do(ctx, "INFO", "replication")
 	if err != nil {
-		return place{}, err
+		return streamPosition{}, err
 	}
 	f := resp.ParseInfo(r.Text())
-	p := place{replID: f["master_replid"], backlog: f["repl_backlog_active"] == "1"}
+	p := streamPosition{replID: f["master_replid"], backlog: f["repl_backlog_active"] == "1"}
 	if p.offset, err = strconv.ParseInt(f["master_repl_offset"], 10, 64); err != nil || p.replID == "" {
 		return p, fmt.Errorf("%s: INFO replication has no replication ID and offset", c.Addr())
 	}

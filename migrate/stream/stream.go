@@ -83,13 +83,13 @@ func Open(ctx context.Context, o resp.ClientOptions, written func(Write)) (*Foll
 	if err != nil {
 		return nil, err
 	}
-	patience := firstAnswer
+	timeout := firstAnswer
 	for try := 0; ; try++ {
-		f, err := open(ctx, c, o, from, patience, written)
+		f, err := open(ctx, c, o, from, timeout, written)
 		if !errors.Is(err, errTurnedOver) || try == tries {
 			return f, err
 		}
-		patience = min(2*patience, lastAnswer)
+		timeout = min(2*timeout, lastAnswer)
 	}
 }
 
@@ -128,7 +128,7 @@ func ask(ctx context.Context, c *resp.Client) (source, error) {
 	return s, nil
 }
 
-func open(ctx context.Context, c *resp.Client, o resp.ClientOptions, from source, patience time.Duration, written func(Write)) (*Follower, error) {
+func open(ctx context.Context, c *resp.Client, o resp.ClientOptions, from source, timeout time.Duration, written func(Write)) (*Follower, error) {
 	at, err := position(ctx, c)
 	if err != nil {
 		return nil, err
@@ -146,7 +146,7 @@ func open(ctx context.Context, c *resp.Client, o resp.ClientOptions, from source
 		return nil, err
 	}
 	r := bufio.NewReaderSize(conn, readBuffer)
-	if err := conn.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(timeout)); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
 	answer, err := psync(conn, r, at.replID, at.offset+1)

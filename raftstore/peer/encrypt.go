@@ -20,7 +20,7 @@ import (
 // pass, tells each side the hash of the other's. So there is nothing that expires, and nobody
 // can step in between after the challenge.
 //
-// Nodes of the first release don't know of this. A newer one marks its nonce, and C asks for TLS
+// Nodes of format 4 don't know of this. A newer one marks its nonce, and C asks for TLS
 // where it finds the mark. Nobody on the way can add or remove it, since both MACs cover it.
 
 // withTLS is added to the kind of a connection that goes on with TLS after the challenge.

@@ -3,7 +3,7 @@
 // cluster's secret, and encrypts what follows. It returns connections of two kinds, for Raft and for RPC.
 // What is said on them is up to raftstore, the only caller.
 //
-// A stranger gets 32 random bytes and nothing else, whatever it sends: one forged
+// An unauthenticated client gets 32 random bytes and nothing else, whatever it sends: one forged
 // AppendEntries with a huge term would stop a cluster for good.
 package peer
 
@@ -68,8 +68,8 @@ type Port struct {
 	raft, rpc *queue
 	newcomers *queue
 
-	strangers atomic.Uint64
-	lastLog   atomic.Int64 // Unix seconds of the last line about a stranger
+	rejected atomic.Uint64
+	lastLog  atomic.Int64 // Unix seconds of the last line about an unauthenticated client
 
 	wg sync.WaitGroup
 	// mu guards what follows.
@@ -116,7 +116,7 @@ func (p *Port) RPC() net.Listener { return p.rpc }
 func (p *Port) Newcomers() net.Listener { return p.newcomers }
 
 // Strangers returns how many connections have failed the challenge.
-func (p *Port) Strangers() uint64 { return p.strangers.Load() }
+func (p *Port) Strangers() uint64 { return p.rejected.Load() }
 
 // Close closes the listener and every connection, dialed ones too.
 func (p *Port) Close() error {
@@ -166,7 +166,7 @@ func (p *Port) accept() {
 }
 
 // addPending registers a connection that has to pass the challenge. When there are
-// too many, it closes one of the others: a stranger that opens connections and says
+// too many, it closes one of the others: an unauthenticated client that opens connections and says
 // nothing must not keep the peers out. It returns false when the port is closed.
 func (p *Port) addPending(raw net.Conn) bool {
 	p.mu.Lock()
@@ -193,7 +193,7 @@ func (p *Port) welcome(raw net.Conn) {
 	p.mu.Unlock()
 	if err != nil {
 		raw.Close()
-		p.logStranger(raw, err)
+		p.logRejected(raw, err)
 		return
 	}
 	c := p.track(conn, said.from)
@@ -206,9 +206,9 @@ func (p *Port) welcome(raw net.Conn) {
 	}
 }
 
-// logStranger writes at most one line per minute.
-func (p *Port) logStranger(raw net.Conn, err error) {
-	count := p.strangers.Add(1)
+// logRejected writes at most one line per minute.
+func (p *Port) logRejected(raw net.Conn, err error) {
+	count := p.rejected.Add(1)
 	now, last := time.Now().Unix(), p.lastLog.Load()
 	if errors.Is(err, net.ErrClosed) || now-last < 60 || !p.lastLog.CompareAndSwap(last, now) {
 		return

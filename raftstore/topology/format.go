@@ -11,7 +11,7 @@ import (
 // every member runs a version that knows the next format. It is never lowered. So a
 // mixed cluster writes nothing that its older nodes can't read.
 //
-//	4  the first release: groups and their promotions, nodes, settings, jobs that move slots
+//	4  groups and their promotions, nodes, settings, jobs that move slots
 //	5  slots are copied, and then switched
 //	6  diverged replicas, rollbacks, and a heartbeat key at the servers; each node's Protection
 //
@@ -24,8 +24,7 @@ type Format int
 const (
 	// StateFormat is the newest format that this version knows.
 	StateFormat Format = 6
-	// oldestFormat is that of the first release. Clusters that it founded and that were
-	// never raised go by it.
+	// oldestFormat is the oldest format that this version supports.
 	oldestFormat Format = 4
 )
 

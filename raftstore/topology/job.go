@@ -86,8 +86,7 @@ type JobProgress struct {
 
 // Batch is a set of slots of a job that go through the steps of a move together.
 type Batch struct {
-	// Epoch is the Raft index of the SlotsHold entry. Reserved keys and scripts are
-	// named and fenced with it.
+	// Epoch is the Raft index of the entry that started the batch. It names the reserved keys and fences all later steps.
 	Epoch uint64     `json:"epoch"`
 	Phase BatchPhase `json:"phase"`
 	// Ranges all have the same From and the same To.
@@ -273,7 +272,7 @@ const (
 //	running <--JobSetState--> paused
 //	running, paused --the last batch is cleaned, no move is left--> done
 //	running, paused --JobSetState--> cancelling --the last batch is cleaned--> cancelled
-//	running, paused --JobSetState, no batch is under way--> failed
+//	running, paused --JobSetState, no batch in progress--> failed
 type JobState string
 
 const (
@@ -282,8 +281,7 @@ const (
 	// JobPaused: no further batch begins. Those under way stay as they are, and
 	// requests for their keys are still served.
 	JobPaused JobState = "paused"
-	// JobCancelling: no further batch begins. Batches on hold are released, and
-	// batches that migrate are reversed, see SlotsReverse.
+	// JobCancelling: no more batches start, and those that are not switched yet are released.
 	JobCancelling JobState = "cancelling"
 	// JobDone: all slots are at their targets.
 	JobDone JobState = "done"
@@ -296,11 +294,12 @@ const (
 // Finished says whether a job has ended. Nothing changes it after that.
 func (s JobState) Finished() bool { return s == JobDone || s == JobCancelled || s == JobFailed }
 
-// BatchPhase says which step of a move a batch is at.
+// BatchPhase is the migration step that a batch has reached.
 //
-//	migrating --SlotsReverse, while the job is being cancelled--> holding, the other way
-//	holding --SlotsMigrate--> migrating --SlotsDone--> cleaning --SlotsCleaned--> (gone)
-//	holding --SlotsRelease--> cleaning
+//	(none) --SlotsCopy--> copying --SlotsCut--> holding --SlotsSwitch--> cleaning, served by To
+//	                      copying <--SlotsResume-- holding
+//	                      copying or holding --SlotsRelease--> cleaning, served by From
+//	cleaning --SlotsCleaned--> (removed)
 type BatchPhase string
 
 const (
@@ -308,10 +307,9 @@ const (
 	BatchHolding BatchPhase = "holding"
 	// BatchCopying: To gets copies of the slots' keys, and From serves the slots. See SlotsCopy.
 	BatchCopying BatchPhase = "copying"
-	// BatchMigrating: the slots are PhaseMigrating.
+	// BatchMigrating: the slots are PhaseMigrating. See format4.go.
 	BatchMigrating BatchPhase = "migrating"
-	// BatchCleaning: the slots are served, at To after SlotsDone and at From after
-	// SlotsRelease. Reserved keys of the epoch may be left at both groups.
+	// BatchCleaning: one group serves the slots. Their keys in the other group, and the batch's reserved keys, are being deleted.
 	BatchCleaning BatchPhase = "cleaning"
 )
 

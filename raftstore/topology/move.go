@@ -2,71 +2,169 @@ package topology
 
 import (
 	"fmt"
-	"math"
 	"slices"
 )
 
-// SlotsHold begins a batch: its slots become PhaseHolding, and the entry's index
-// becomes the epoch that fences all later steps. All Moves have the same pair of
-// groups, and are parts of what is Pending in a running job.
-type SlotsHold struct {
+// SlotsCopy starts a batch. From keeps serving the slots, and To receives copies that clients cannot see. The entry's index is
+// the batch's epoch. All Moves have the same source and target, and must be Pending in a running job.
+type SlotsCopy struct {
 	Job   uint64     `json:"job"`
 	Moves []SlotMove `json:"moves"`
 }
 
-func (b SlotsHold) word() string { return "slots-hold" }
+func (b SlotsCopy) word() string { return "slots-copy" }
 
-func (b SlotsHold) describe(*State) string { return "" }
+func (b SlotsCopy) since() Format { return 5 }
 
-func (b SlotsHold) apply(s *State, _ Command, index uint64) *Error {
-	batch := Batch{Epoch: index, Phase: BatchHolding, Ranges: b.Moves}
-	if err := s.begin(b.Job, batch); err != nil {
+func (b SlotsCopy) describe(*State) string { return "" }
+
+func (b SlotsCopy) apply(s *State, _ Command, index uint64) *Error {
+	return s.begin(b.Job, Batch{Epoch: index, Phase: BatchCopying, Ranges: b.Moves})
+}
+
+// begin adds a batch of pending slots to a running job.
+func (s *State) begin(job uint64, b Batch) *Error {
+	j, err := s.unfinished(job)
+	if err != nil {
 		return err
 	}
-	s.hold(b.Job, batch)
+	if j.State != JobRunning {
+		return refuse(CodeStale, "job %d is %s", j.ID, j.State)
+	}
+	if err := checkMoves(b.Ranges); err != nil {
+		return err
+	}
+	var next [SlotCount]int // where the job's pending slots go
+	for _, m := range s.Pending(j) {
+		for i := m.Start; i <= m.End; i++ {
+			next[i] = m.To
+		}
+	}
+	first := b.Ranges[0]
+	if err := s.promotedSince(first, b.Epoch); err != nil {
+		return err
+	}
+	for _, m := range b.Ranges {
+		if m.From != first.From || m.To != first.To {
+			return refuse(CodeBadArg, "a batch must have one source and one target, got %s and %s", first, m)
+		}
+		for i := m.Start; i <= m.End; i++ {
+			if next[i] != m.To || s.Slots[i].Group != m.From {
+				return refuse(CodeStale, "slot %d from group %d to group %d is not pending in job %d", i, m.From, m.To, j.ID)
+			}
+		}
+	}
+	j.Batches = append(slices.Clone(j.Batches), b)
+	s.Jobs[j.ID] = j
 	return nil
 }
 
-// SlotsMigrate ends the hold of a batch. By then every node has stopped writing at
-// From, and the fences and moved sets are in place. It is refused when the job is
-// being cancelled, and when one of the two groups has got another master since the
-// hold, or is getting one.
-type SlotsMigrate struct {
-	Job   uint64 `json:"job"`
-	Epoch uint64 `json:"epoch"`
-	// Seen is the epoch of the state for which the fences and sets were made, if that
-	// is later than Epoch. No promotion of the two groups was under way in that state. Only
-	// a reversed batch needs this: it is not released when a group gets another
-	// master, but its fences and sets are made again at that master.
-	Seen uint64 `json:"seen,omitempty"`
+// hold pauses requests for the slots of a batch.
+func (s *State) hold(job uint64, b Batch) {
+	from, to := b.Pair()
+	for _, i := range b.Slots() {
+		s.Slots[i] = Slot{Phase: PhaseHolding, Group: from, Target: to, Epoch: b.Epoch, Job: job}
+	}
 }
 
-func (b SlotsMigrate) word() string { return "slots-migrate" }
+// SlotsCut starts the cutover: requests for the slots are paused while the last keys are copied.
+type SlotsCut struct {
+	Job   uint64 `json:"job"`
+	Epoch uint64 `json:"epoch"`
+}
 
-func (b SlotsMigrate) describe(*State) string { return "" }
+func (b SlotsCut) word() string { return "slots-cut" }
 
-func (b SlotsMigrate) apply(s *State, _ Command, _ uint64) *Error {
+func (b SlotsCut) since() Format { return 5 }
+
+func (b SlotsCut) describe(*State) string { return "" }
+
+func (b SlotsCut) apply(s *State, _ Command, _ uint64) *Error {
+	j, at, err := s.batch(b.Job, b.Epoch, BatchCopying)
+	if err != nil {
+		return err
+	}
+	if j.State != JobRunning {
+		return refuse(CodeStale, "job %d is %s", j.ID, j.State)
+	}
+	if err := s.promotedSince(j.Batches[at].Ranges[0], b.Epoch); err != nil {
+		return err
+	}
+	s.hold(j.ID, j.Batches[at])
+	s.Jobs[j.ID] = j.withPhase(at, BatchHolding)
+	return nil
+}
+
+// SlotsResume aborts a cutover that takes too long. From serves the slots again, and copying continues.
+type SlotsResume struct {
+	Job   uint64 `json:"job"`
+	Epoch uint64 `json:"epoch"`
+}
+
+func (b SlotsResume) word() string { return "slots-resume" }
+
+func (b SlotsResume) since() Format { return 5 }
+
+func (b SlotsResume) describe(*State) string { return "" }
+
+func (b SlotsResume) apply(s *State, _ Command, _ uint64) *Error {
 	j, at, err := s.batch(b.Job, b.Epoch, BatchHolding)
 	if err != nil {
 		return err
 	}
-	if j.State == JobCancelling && j.Batches[at].Was == 0 {
-		return refuse(CodeStale, "job %d is being cancelled", j.ID)
-	}
-	// The fences may have been set at masters that have been replaced since.
-	if err := s.promotedSince(j.Batches[at].Ranges[0], max(b.Epoch, b.Seen)); err != nil {
-		return err
-	}
-	for _, i := range j.Batches[at].Slots() {
-		s.Slots[i].Phase = PhaseMigrating
-	}
-	s.Jobs[j.ID] = j.withPhase(at, BatchMigrating)
+	from, _ := j.Batches[at].Pair()
+	s.serve(j.Batches[at], from)
+	s.Jobs[j.ID] = j.withPhase(at, BatchCopying)
 	return nil
 }
 
-// SlotsRelease gives up the hold of a batch: From serves the slots again. The batch
-// is BatchCleaning until SlotsCleaned, since fences and moved sets of this epoch may
-// have been made. Only after that can its slots be held again.
+// SlotsSwitch completes the cutover: To has every key and serves the slots. It is refused if the job is being cancelled, or
+// if either group has a promotion in progress or has changed its master since the copy started.
+type SlotsSwitch struct {
+	Job   uint64 `json:"job"`
+	Epoch uint64 `json:"epoch"`
+	// Target is the position at which the target had all keys; nil if it is unknown.
+	Target *Position `json:"target,omitempty"`
+}
+
+func (b SlotsSwitch) word() string { return "slots-switch" }
+
+func (b SlotsSwitch) since() Format {
+	if b.Target != nil {
+		return 6
+	}
+	return 5
+}
+
+func (b SlotsSwitch) describe(s *State) string {
+	batch, _ := s.Jobs[b.Job].Batch(b.Epoch)
+	return fmt.Sprintf("moved: %s (job %d)", describeMoves(batch.Ranges), b.Job)
+}
+
+func (b SlotsSwitch) apply(s *State, _ Command, _ uint64) *Error {
+	j, at, err := s.batch(b.Job, b.Epoch, BatchHolding)
+	if err != nil {
+		return err
+	}
+	if j.State == JobCancelling {
+		return refuse(CodeStale, "job %d is being cancelled", j.ID)
+	}
+	if err := s.promotedSince(j.Batches[at].Ranges[0], b.Epoch); err != nil {
+		return err
+	}
+	_, to := j.Batches[at].Pair()
+	s.serve(j.Batches[at], to)
+	if group := s.Groups[to]; b.Target != nil {
+		group.Migrated = b.Target
+		s.Groups[to] = group
+	}
+	j.Progress.SlotsDone += countSlots(j.Batches[at].Ranges)
+	s.Jobs[j.ID] = j.withPhase(at, BatchCleaning)
+	return nil
+}
+
+// SlotsRelease aborts a batch, and From keeps the slots. They cannot join another batch until SlotsCleaned, because To may
+// have copies and reserved keys.
 type SlotsRelease struct {
 	Job   uint64 `json:"job"`
 	Epoch uint64 `json:"epoch"`
@@ -74,8 +172,7 @@ type SlotsRelease struct {
 
 func (b SlotsRelease) word() string { return "slots-release" }
 
-// A hold that can't be finished is tried again and again. The job's Reason reports
-// that; the history would be full of it.
+// A failing batch is retried indefinitely, which would flood the history. The job's Reason reports it instead.
 func (b SlotsRelease) describe(*State) string { return "" }
 
 func (b SlotsRelease) apply(s *State, _ Command, _ uint64) *Error {
@@ -92,39 +189,7 @@ func (b SlotsRelease) apply(s *State, _ Command, _ uint64) *Error {
 	return nil
 }
 
-// SlotsDone ends the migration of a batch: no key is left at From, and To serves the
-// slots. The batch is BatchCleaning until SlotsCleaned.
-type SlotsDone struct {
-	Job   uint64 `json:"job"`
-	Epoch uint64 `json:"epoch"`
-}
-
-func (b SlotsDone) word() string { return "slots-done" }
-
-func (b SlotsDone) describe(s *State) string {
-	batch, _ := s.Jobs[b.Job].Batch(b.Epoch)
-	if batch.Was != 0 {
-		return fmt.Sprintf("moved back: %s (job %d)", describeMoves(batch.Ranges), b.Job)
-	}
-	return fmt.Sprintf("moved: %s (job %d)", describeMoves(batch.Ranges), b.Job)
-}
-
-func (b SlotsDone) apply(s *State, _ Command, _ uint64) *Error {
-	j, at, err := s.batch(b.Job, b.Epoch, BatchMigrating)
-	if err != nil {
-		return err
-	}
-	_, to := j.Batches[at].Pair()
-	s.serve(j.Batches[at], to)
-	if j.Batches[at].Was == 0 {
-		j.Progress.SlotsDone += countSlots(j.Batches[at].Ranges)
-	}
-	s.Jobs[j.ID] = j.withPhase(at, BatchCleaning)
-	return nil
-}
-
-// SlotsCleaned drops a batch when none of its reserved keys is left. It finishes the
-// job if nothing else is left to do.
+// SlotsCleaned removes a batch once its leftover and reserved keys are deleted. The last batch finishes the job.
 type SlotsCleaned struct {
 	Job   uint64 `json:"job"`
 	Epoch uint64 `json:"epoch"`
@@ -156,8 +221,7 @@ func (b SlotsCleaned) apply(s *State, c Command, index uint64) *Error {
 	return nil
 }
 
-// promotedSince refuses a step while one of the two groups is getting another master,
-// or if one has got another master since an epoch.
+// promotedSince refuses a step if either group has a promotion in progress, or has completed one after an epoch.
 func (s *State) promotedSince(m SlotMove, epoch uint64) *Error {
 	for _, id := range []int{m.From, m.To} {
 		switch g := s.Groups[id]; {
@@ -211,61 +275,4 @@ func (s *State) underWay(group int) (job uint64, ok bool) {
 		}
 	}
 	return job, ok
-}
-
-// SlotsReverse reverses a migrating batch of a cancelled job. The slots become
-// PhaseHolding again. Then they go back to where they came from, under a new epoch,
-// the entry's index. This hold can't be released: where each key is can only be
-// sorted out by going on. A batch is reversed at most once; after that it runs to
-// its end.
-type SlotsReverse struct {
-	Job   uint64 `json:"job"`
-	Epoch uint64 `json:"epoch"`
-}
-
-func (b SlotsReverse) word() string { return "slots-reverse" }
-
-func (b SlotsReverse) describe(s *State) string {
-	batch, _ := s.Jobs[b.Job].Batch(s.Epoch)
-	return fmt.Sprintf("turned round: %s (job %d)", describeMoves(batch.Ranges), b.Job)
-}
-
-func (b SlotsReverse) apply(s *State, _ Command, index uint64) *Error {
-	j, at, err := s.batch(b.Job, b.Epoch, BatchMigrating)
-	if err != nil {
-		return err
-	}
-	batch := j.Batches[at]
-	if j.State != JobCancelling || batch.Was != 0 {
-		return refuse(CodeStale, "batch %d of job %d cannot be reversed", b.Epoch, b.Job)
-	}
-	if err := s.promotedSince(batch.Ranges[0], math.MaxUint64); err != nil {
-		return err
-	}
-	back := Batch{Epoch: index, Phase: BatchHolding, Was: batch.Epoch}
-	var reversed [SlotCount]bool
-	for _, m := range batch.Ranges {
-		back.Ranges = append(back.Ranges, SlotMove{Start: m.Start, End: m.End, From: m.To, To: m.From})
-		for i := m.Start; i <= m.End; i++ {
-			reversed[i] = true
-			s.Slots[i] = Slot{Phase: PhaseHolding, Group: m.To, Target: m.From, Epoch: index, Job: j.ID, Reverse: true}
-		}
-	}
-	j.Batches = append(slices.Delete(slices.Clone(j.Batches), at, at+1), back)
-	j.Back = slices.DeleteFunc(slices.Clone(j.Back), func(m SlotMove) bool { return reversed[m.Start] })
-	if len(j.Back) == 0 {
-		j.Back = nil // nil, as it is after decoding
-	}
-	s.Jobs[j.ID] = j
-	return nil
-}
-
-// goesTo says whether a batch has the groups of the job's move: in this order, or
-// swapped if the batch was reversed.
-func (b Batch) goesTo(plan SlotMove) bool {
-	from, to := b.Pair()
-	if b.Was != 0 {
-		from, to = to, from
-	}
-	return plan.From == from && plan.To == to
 }

@@ -11,7 +11,7 @@ func TestMutants(t *testing.T) {
 	t.Parallel()
 	const holding = "BatchHolding)\n\tif err != nil {\n\t\treturn err\n\t}\n\tif j.State"
 	resptest.Mutants(t, []resptest.Mutant{
-		{Name: "M1 slots are switched while clients use the source", File: "move_copy.go",
+		{Name: "M1 slots are switched while clients use the source", File: "move.go",
 			Old: holding, New: "BatchHolding)\n\tif MUTANT {\n\t\tj, at, err = s.batch(b.Job, b.Epoch, BatchCopying)\n\t}" + holding[len("BatchHolding)"):],
 			Caught: []string{"-test.run=TestM1"}},
 		{Name: "M6 slots move again while their keys are being deleted", File: "job.go",

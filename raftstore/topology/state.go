@@ -54,14 +54,11 @@ type Slot struct {
 	Group int `json:"group"`
 	// Target is the group that the slot moves to; 0 when it does not move.
 	Target int `json:"target,omitempty"`
-	// Epoch is the Raft index of the SlotsHold entry. Every step and every script of
-	// this move is fenced with it. Job is the ID of the job. Both are 0 when the slot
-	// does not move.
+	// Epoch and Job identify the batch that has paused the slot; both are 0 otherwise.
 	Epoch uint64 `json:"epoch,omitempty"`
 	Job   uint64 `json:"job,omitempty"`
-	// Reverse says that the slot goes back in the middle of a move. Group then has a
-	// set, named like the moved sets of Epoch, of the keys whose values at Target
-	// don't count.
+	// Reverse marks a format 4 migration that is being undone. Group then has a set, named like the moved sets of Epoch, of
+	// the keys whose values in Target are stale.
 	Reverse bool `json:"reverse,omitempty"`
 }
 
@@ -179,12 +176,11 @@ type Change struct {
 	What string `json:"what"`
 }
 
-// Phase says what is happening to a slot.
+// Phase is the routing state of a slot. A slot stays PhaseServing while its keys are copied; see BatchPhase.
 //
 //	PhaseUnassigned --SlotsAssign--> PhaseServing
-//	PhaseMigrating --SlotsReverse--> PhaseHolding, the other way
-//	PhaseServing --SlotsHold--> PhaseHolding --SlotsMigrate--> PhaseMigrating --SlotsDone--> PhaseServing (at Target)
-//	                            PhaseHolding --SlotsRelease--> PhaseServing (at Group)
+//	PhaseServing --SlotsCut--> PhaseHolding --SlotsSwitch--> PhaseServing, by Target
+//	                           PhaseHolding --SlotsResume or SlotsRelease--> PhaseServing, by Group
 type Phase uint8
 
 const (
@@ -192,12 +188,9 @@ const (
 	PhaseUnassigned Phase = iota
 	// PhaseServing: the slot's group answers.
 	PhaseServing
-	// PhaseHolding: the slot's keys are at Group and will go to Target. Nodes let
-	// requests wait, so that no node still writes at Group when the hold ends.
+	// PhaseHolding: requests are paused for the cutover from Group to Target.
 	PhaseHolding
-	// PhaseMigrating: keys go from Group to Target. Each key is read and written at
-	// Target only; if it is not there yet, it is fetched first. Fenced with the slot's
-	// Epoch.
+	// PhaseMigrating is stored only by the protocol in format4.go. State.Shown also uses it for slots that are being copied.
 	PhaseMigrating
 )
 

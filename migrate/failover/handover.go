@@ -9,23 +9,23 @@ import (
 	"codis/router/resp"
 )
 
-// Succession is a living master outside the cluster, and the replica of it that takes its place here: the way into the
-// cluster for servers that are too old for it, or that should stay as they are.
+// Succession is a handover from a running master outside the cluster to its replica, Heir. It brings in the data of servers
+// that are too old for the cluster or must stay unchanged.
 type Succession struct{ Old, Heir redis.Target }
 
-// Standing is how far a Succession is.
+// Standing is the progress of a handover.
 type Standing struct {
-	// Behind is how many bytes of the old master's stream the heir lacks. It counts only if the heir's link is up.
+	// Behind is how many bytes of the old master's stream the candidate lacks. It counts only if the candidate's link is up.
 	Behind int64
-	// Heir is the heir's replication.
+	// Heir is the candidate's replication.
 	Heir redis.Replication
-	// Sentinels watch the old master. They would soon make the heir its replica again, and what it has got since would be lost.
+	// Sentinels watch the old master. They would soon make the candidate its replica again, and what it has got since would be lost.
 	Sentinels int
 	// Users are the clients that may still write at the old master, see redis.Users.
 	Users []string
 }
 
-// Waits says in a few words what the change has to wait for; empty for nothing.
+// Waits returns what blocks the handover, or "" if it can proceed.
 func (s Standing) Waits() string {
 	switch {
 	case s.Heir.Syncing:
@@ -42,30 +42,30 @@ func (s Standing) Waits() string {
 	return ""
 }
 
-// Stand looks at both servers and changes nothing.
+// Stand inspects both servers without changing them.
 func Stand(ctx context.Context, s Succession) (Standing, error) {
-	old, heir, err := s.dial(ctx)
+	old, candidate, err := s.dial(ctx)
 	if err != nil {
 		return Standing{}, err
 	}
 	defer old.Close()
-	defer heir.Close()
-	return stand(ctx, old, heir)
+	defer candidate.Close()
+	return inspectHandover(ctx, old, candidate)
 }
 
-func (s Succession) dial(ctx context.Context) (old, heir *resp.Client, err error) {
+func (s Succession) dial(ctx context.Context) (old, candidate *resp.Client, err error) {
 	if old, err = redis.Dial(ctx, s.Old); err != nil {
 		return nil, nil, err
 	}
-	if heir, err = redis.Dial(ctx, s.Heir); err != nil {
+	if candidate, err = redis.Dial(ctx, s.Heir); err != nil {
 		old.Close()
 		return nil, nil, err
 	}
-	return old, heir, nil
+	return old, candidate, nil
 }
 
-// stand asks the old master first: when nobody uses it and the heir has what the old master had then, the heir has all.
-func stand(ctx context.Context, old, heir *resp.Client) (s Standing, err error) {
+// inspectHandover queries the old master first: if it has no clients and the candidate has reached that offset, no write is missing.
+func inspectHandover(ctx context.Context, old, candidate *resp.Client) (s Standing, err error) {
 	clients, err := old.Do(ctx, "CLIENT", "LIST")
 	if err != nil {
 		return s, redis.Explain(old.Addr(), err)
@@ -82,12 +82,12 @@ func stand(ctx context.Context, old, heir *resp.Client) (s Standing, err error) 
 		return s, &redis.Error{Addr: old.Addr(), Kind: redis.ErrNotMaster, Text: "it is itself a replica of " + from.MasterAddr}
 	}
 	var copied int64
-	if s.Heir, copied, err = askCopy(ctx, heir); err != nil {
+	if s.Heir, copied, err = askCopy(ctx, candidate); err != nil {
 		return s, err
 	}
 	s.Behind = max(0, from.Offset-s.Heir.Offset)
 	if s.Heir.LinkUp && s.Heir.Offset == from.Offset && copied != keys {
-		return s, &redis.Error{Addr: heir.Addr(), Kind: redis.ErrIncomplete, Text: fmt.Sprintf("it has %d keys at the offset where %s has %d, so it does not support some replicated commands, such as Codis 3 slot migration commands", copied, old.Addr(), keys),
+		return s, &redis.Error{Addr: candidate.Addr(), Kind: redis.ErrIncomplete, Text: fmt.Sprintf("it has %d keys at the offset where %s has %d, so it does not support some replicated commands, such as Codis 3 slot migration commands", copied, old.Addr(), keys),
 			Hint: "stop migrating slots and force a full resynchronization: run REPLICAOF NO ONE on it, then the previous REPLICAOF command"}
 	}
 	return s, nil
@@ -107,27 +107,27 @@ func askCopy(ctx context.Context, c *resp.Client) (redis.Replication, int64, err
 	return redis.ParseReplication(info), keys, nil
 }
 
-// lastBytes is how long the heir may take for what was written just before.
-const lastBytes = 2 * time.Second
+// catchUpTimeout is how long the candidate may take for what was written just before.
+const catchUpTimeout = 2 * time.Second
 
 // Succeed promotes the replacement once it has all of the old master's writes. The caller fences the old master first.
 func Succeed(ctx context.Context, s Succession) error {
-	old, heir, err := s.dial(ctx)
+	old, candidate, err := s.dial(ctx)
 	if err != nil {
 		return err
 	}
 	defer old.Close()
-	defer heir.Close()
-	return promoteHeir(ctx, old, heir)
+	defer candidate.Close()
+	return takeOver(ctx, old, candidate)
 }
 
-func promoteHeir(ctx context.Context, old, heir *resp.Client) error {
-	wait, cancel := context.WithTimeout(ctx, lastBytes)
+func takeOver(ctx context.Context, old, candidate *resp.Client) error {
+	wait, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	poll := time.NewTicker(2 * time.Millisecond)
 	defer poll.Stop()
 	for {
-		now, err := stand(wait, old, heir)
+		now, err := inspectHandover(wait, old, candidate)
 		if err != nil {
 			return err
 		}
@@ -137,12 +137,12 @@ func promoteHeir(ctx context.Context, old, heir *resp.Client) error {
 		select {
 		case <-poll.C:
 		case <-wait.Done():
-			return &redis.Error{Addr: heir.Addr(), Kind: redis.ErrNoLink, Text: "it cannot take over from " + old.Addr() + " yet: " + now.Waits()}
+			return &redis.Error{Addr: candidate.Addr(), Kind: redis.ErrNoLink, Text: "it cannot take over from " + old.Addr() + " yet: " + now.Waits()}
 		}
 	}
-	if _, err := heir.Do(ctx, "REPLICAOF", "NO", "ONE"); err != nil {
-		return redis.Explain(heir.Addr(), err)
+	if _, err := candidate.Do(ctx, "REPLICAOF", "NO", "ONE"); err != nil {
+		return redis.Explain(candidate.Addr(), err)
 	}
-	_, _ = heir.Do(ctx, "CONFIG", "REWRITE") // keeps the role over a restart, where there is a file
+	_, _ = candidate.Do(ctx, "CONFIG", "REWRITE") // keeps the role over a restart, where there is a file
 	return nil
 }

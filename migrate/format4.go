@@ -12,22 +12,20 @@ import (
 	"codis/router/resp"
 )
 
-// The first release let clients use the target from the beginning of a move. It brought each key when it was asked for, and
-// noted its name in M, a set at the target for each slot. This file ends the batches that it has left in the middle. Their
-// slots are on hold meanwhile, and nobody writes them:
+// In format 4, clients used the target from the start of a migration. Each key was fetched on demand and recorded in M, a
+// set per slot on the target. This file completes the batches that were in progress during an upgrade, with their slots paused:
 //
-//	a key at the source that is not in M has not moved yet    copied
-//	a key in M                                                the target has the truth
+//	a key on the source that is not in M    is copied
+//	a key in M                              is current on the target
 //
-// A batch that was cancelled was on its way back, from the group that the job's moves lead to. Its M became L there: the
-// names of the keys that clients may have changed since. Where such a key is gone, it has to go at the other group, too. A
-// new M says what has arrived.
+// A cancelled batch was migrating back from the job's target. There, its M became L, the keys that clients may have modified.
+// A key in L that no longer exists must also be deleted in the other group. A new M records the keys that have returned.
 
-// errLost is returned when nobody knows any more which keys have moved.
+// errLost is returned when the record of migrated keys is missing.
 var errLost = errors.New("the sets that track migrated keys are missing (the server was flushed or restored, or evicted them)")
 
-// older is such a batch.
-type older struct {
+// format4Batch is an unfinished batch of that protocol.
+type format4Batch struct {
 	*batch
 	b     topology.Batch
 	other *pipeline.Conn // to the target
@@ -49,7 +47,7 @@ func (r *run) finish(ctx context.Context, t task) error {
 			return err
 		}
 	}
-	o := &older{batch: &batch{run: r, task: t, epoch: t.epoch, slots: slotsOf(t.moves)}, b: b}
+	o := &format4Batch{batch: &batch{run: r, task: t, epoch: t.epoch, slots: slotsOf(t.moves)}, b: b}
 	name, ended := r.newName()
 	defer ended()
 	if o.other, err = r.own(ctx, s, t.to, name); err != nil {
@@ -79,7 +77,7 @@ func (r *run) finish(ctx context.Context, t task) error {
 }
 
 // unmoved leaves out the keys that have moved.
-func (o *older) unmoved(ctx context.Context, db int, words [][]byte) ([][]byte, error) {
+func (o *format4Batch) unmoved(ctx context.Context, db int, words [][]byte) ([][]byte, error) {
 	if err := o.other.Select(ctx, db); err != nil {
 		return nil, err
 	}
@@ -115,7 +113,7 @@ func (o *older) unmoved(ctx context.Context, db int, words [][]byte) ([][]byte, 
 }
 
 // known checks that the target has all sets in a database.
-func (o *older) known(ctx context.Context, db int) error {
+func (o *format4Batch) known(ctx context.Context, db int) error {
 	slots := topology.Batch{Ranges: o.moves}.Slots()
 	for _, slot := range slots {
 		o.other.AddKey("EXISTS", fence.AppendMovedKey(nil, slot, o.epoch))
@@ -130,7 +128,7 @@ func (o *older) known(ctx context.Context, db int) error {
 }
 
 // deleteGone deletes at the target of a batch on its way back what clients have deleted at the source.
-func (o *older) deleteGone(ctx context.Context, s *topology.State, name string) error {
+func (o *format4Batch) deleteGone(ctx context.Context, s *topology.State, name string) error {
 	from, err := pipeline.Dial(ctx, o.c.options(s, o.from, s.Groups[o.from].Master, name))
 	if err != nil {
 		return err
@@ -158,7 +156,7 @@ func (o *older) deleteGone(ctx context.Context, s *topology.State, name string) 
 }
 
 // deleteOf goes through the set of a slot.
-func (o *older) deleteOf(ctx context.Context, from *pipeline.Conn, slot int, set string) error {
+func (o *format4Batch) deleteOf(ctx context.Context, from *pipeline.Conn, slot int, set string) error {
 	for cursor := "0"; ; {
 		from.Add("SSCAN", set, cursor, "COUNT", "250")
 		replies, err := from.Do(ctx)
