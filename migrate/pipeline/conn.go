@@ -1,31 +1,25 @@
-// Package pipeline sends many requests to a redis-server at a time and hands out the replies
-// as the bytes that came. Package resp has the simpler client for single commands.
+// Package pipeline builds batches of requests for a resp.Client and returns the replies unparsed, so that values can be
+// forwarded to another server without decoding.
 package pipeline
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"codis/router/resp"
 )
 
-// Conn is a connection on which many requests go at a time. One goroutine uses it at a time.
-// After an error of Do it can't be used any more.
+// Conn is a pipelined connection for one goroutine at a time. It is unusable after an error from Do.
 type Conn struct {
-	addr    string
-	conn    net.Conn
-	timeout time.Duration
-	out     []byte
-	asked   int // requests in out
-	cuts    []cut
-	db      int
-	size    int // of the last replies, in bytes
+	client *resp.Client
+	out    []byte
+	queued int // requests in out
+	cuts   []cut
+	db     int
 }
 
 // Dial connects to a server. o.Timeout bounds each exchange of requests and replies.
@@ -34,23 +28,19 @@ func Dial(ctx context.Context, o resp.ClientOptions) (*Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	conn, err := client.Detach()
-	if err != nil {
-		return nil, errors.Join(err, client.Close())
-	}
-	return &Conn{addr: o.Addr, conn: conn, timeout: o.Timeout, db: o.DB}, nil
+	return &Conn{client: client, db: o.DB}, nil
 }
 
 // Addr is the address that was dialled.
-func (c *Conn) Addr() string { return c.addr }
+func (c *Conn) Addr() string { return c.client.Addr() }
 
 // Close ends the connection.
-func (c *Conn) Close() { _ = c.conn.Close() }
+func (c *Conn) Close() { _ = c.client.Close() }
 
 // Add adds a request for the next Do.
 func (c *Conn) Add(args ...string) {
 	c.out = resp.AppendCommandStrings(c.out, args...)
-	c.asked++
+	c.queued++
 }
 
 // AddKey adds a command about a key, with more words behind it.
@@ -60,13 +50,13 @@ func (c *Conn) AddKey(command string, key []byte, more ...string) {
 	for _, word := range more {
 		c.out = resp.AppendBulkString(c.out, word)
 	}
-	c.asked++
+	c.queued++
 }
 
 // Begin begins a request of n words, the command included. The others follow by Word and Raw.
 func (c *Conn) Begin(command string, n int) {
 	c.out = resp.AppendBulkString(resp.AppendArray(c.out, n), command)
-	c.asked++
+	c.queued++
 }
 
 // Word adds a word to the request that was begun.
@@ -78,8 +68,8 @@ func (c *Conn) Raw(words []byte) { c.out = append(c.out, words...) }
 // Do sends the requests that were added, and returns a whole reply for each, as the bytes
 // that came.
 func (c *Conn) Do(ctx context.Context) ([][]byte, error) {
-	n := c.asked
-	c.asked = 0
+	n := c.queued
+	c.queued = 0
 	return c.send(ctx, n)
 }
 
@@ -87,26 +77,26 @@ func (c *Conn) Do(ctx context.Context) ([][]byte, error) {
 var ErrUnmarked = errors.New("it was flushed during the operation")
 
 // cut is a place between two requests in out.
-type cut struct{ bytes, asked int }
+type cut struct{ bytes, queued int }
 
 // Cut begins another transaction of the next DoMarked. A server that gets many short ones at a time serves its other
 // clients in between.
-func (c *Conn) Cut() { c.cuts = append(c.cuts, cut{len(c.out), c.asked}) }
+func (c *Conn) Cut() { c.cuts = append(c.cuts, cut{len(c.out), c.queued}) }
 
 // DoMarked is Do in transactions, each of which also writes a key that must be there already. Who reads the server's history
 // can tell by that key whose writes these are.
 func (c *Conn) DoMarked(ctx context.Context, key string) ([][]byte, error) {
-	if c.asked == 0 {
+	if c.queued == 0 {
 		return nil, nil
 	}
 	c.Cut()
 	requests, cuts, from := c.out, c.cuts, cut{}
-	c.out, c.asked, c.cuts = make([]byte, 0, len(requests)+128*len(cuts)), 0, nil
+	c.out, c.queued, c.cuts = make([]byte, 0, len(requests)+128*len(cuts)), 0, nil
 	for _, to := range cuts {
 		c.Add("MULTI")
 		c.Add("SET", key, "1", "XX")
 		c.Raw(requests[from.bytes:to.bytes])
-		c.asked += to.asked - from.asked
+		c.queued += to.queued - from.queued
 		c.Add("EXEC")
 		from = to
 	}
@@ -117,7 +107,7 @@ func (c *Conn) DoMarked(ctx context.Context, key string) ([][]byte, error) {
 	var all [][]byte
 	from = cut{}
 	for _, to := range cuts {
-		n := to.asked - from.asked + 3
+		n := to.queued - from.queued + 3
 		if all, err = c.executed(all, replies[:n]); err != nil {
 			return nil, err
 		}
@@ -136,16 +126,16 @@ func (c *Conn) executed(to, replies [][]byte) ([][]byte, error) {
 	}
 	w := Walker{replies[len(replies)-1]}
 	if _, err := w.Array(); err != nil {
-		return nil, fmt.Errorf("%s: EXEC: %w", c.addr, err)
+		return nil, fmt.Errorf("%s: EXEC: %w", c.Addr(), err)
 	}
 	if IsNull(w.Rest) {
-		return nil, fmt.Errorf("%s: database %d: %w", c.addr, c.db, ErrUnmarked)
+		return nil, fmt.Errorf("%s: database %d: %w", c.Addr(), c.db, ErrUnmarked)
 	}
 	var scan resp.ReplyScanner
 	for first := true; len(w.Rest) > 0; first = false {
 		m, err := scan.Next(w.Rest)
 		if err != nil || m == 0 {
-			return nil, fmt.Errorf("%s: EXEC: %w", c.addr, resp.ErrProtocol)
+			return nil, fmt.Errorf("%s: EXEC: %w", c.Addr(), resp.ErrProtocol)
 		}
 		if !first { // that of the mark
 			to = append(to, w.Rest[:m:m])
@@ -162,69 +152,18 @@ func (c *Conn) Send(ctx context.Context) error {
 }
 
 func (c *Conn) send(ctx context.Context, n int) ([][]byte, error) {
-	replies, err := c.exchange(ctx, n)
+	replies, err := c.client.Exchange(ctx, c.out, n)
 	if c.out = c.out[:0]; cap(c.out) > keptBytes {
 		c.out = nil
 	}
-	if err != nil {
-		c.Close()
-		if cause := context.Cause(ctx); cause != nil {
-			return nil, cause
-		}
-		return nil, fmt.Errorf("%s: %w", c.addr, err)
+	if err != nil && ctx.Err() != nil {
+		return nil, context.Cause(ctx)
 	}
-	return replies, nil
+	return replies, err
 }
 
 // keptBytes is how large a buffer may stay after a large value.
 const keptBytes = 4 << 20
-
-func (c *Conn) exchange(ctx context.Context, n int) ([][]byte, error) {
-	if err := ctx.Err(); err != nil {
-		return nil, err
-	}
-	if err := c.conn.SetDeadline(time.Now().Add(c.timeout)); err != nil {
-		return nil, err
-	}
-	stop := context.AfterFunc(ctx, func() { _ = c.conn.Close() })
-	defer stop()
-	// Everything is written before the first reply is read. This can't get stuck, since the
-	// server goes on reading and keeps its replies in memory.
-	if _, err := c.conn.Write(c.out); err != nil {
-		return nil, err
-	}
-	var scan resp.ReplyScanner
-	buf, done := make([]byte, 0, max(512, min(c.size*5/4, keptBytes))), 0
-	ends := make([]int, 0, n)
-	for len(ends) < n {
-		m, err := scan.Next(buf[done:])
-		if err != nil {
-			return nil, err
-		}
-		if m > 0 {
-			done += m
-			ends = append(ends, done)
-			continue
-		}
-		if len(buf) == cap(buf) {
-			buf = append(make([]byte, 0, 2*cap(buf)), buf...)
-		}
-		read, err := c.conn.Read(buf[len(buf):cap(buf)])
-		if read == 0 && err != nil {
-			return nil, err
-		}
-		buf = buf[:len(buf)+read]
-	}
-	if done < len(buf) {
-		return nil, errors.New("bytes that nobody asked for")
-	}
-	c.size = done
-	replies, begin := make([][]byte, n), 0
-	for i, end := range ends {
-		replies[i], begin = buf[begin:end:end], end
-	}
-	return replies, nil
-}
 
 // One sends one command. An error reply is an error.
 func (c *Conn) One(ctx context.Context, args ...string) (resp.Reply, error) {
@@ -243,7 +182,7 @@ func (c *Conn) Parse(command string, reply []byte) (resp.Reply, error) {
 		err = r.Err()
 	}
 	if err != nil {
-		return r, fmt.Errorf("%s: %s: %w", c.addr, command, err)
+		return r, fmt.Errorf("%s: %s: %w", c.Addr(), command, err)
 	}
 	return r, nil
 }

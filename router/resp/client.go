@@ -1,7 +1,6 @@
 package resp
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -9,7 +8,6 @@ import (
 	"io"
 	"net"
 	"os"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -21,7 +19,7 @@ var (
 	// ErrClosed is returned when a Client is used after Close, Detach, or an
 	// error that has left its connection between two replies.
 	ErrClosed = errors.New("connection is closed")
-	// ErrUnread is returned by Detach when the server has sent more than was
+	// ErrUnread is returned by Detach and Exchange when the server has sent more than was
 	// asked for.
 	ErrUnread = errors.New("unread bytes are buffered")
 )
@@ -37,9 +35,8 @@ type Client struct {
 	conn    net.Conn
 	broken  error // why conn can't be used any more
 
-	scan ReplyScanner
-	in   []byte // what has been read
-	head int    // in[:head] has been returned
+	in   []byte // received but not yet returned
+	size int    // bytes in the previous replies, to size the next buffer
 	out  []byte // reused between calls
 }
 
@@ -119,7 +116,7 @@ func (c *Client) Detach() (net.Conn, error) {
 	if c.broken != nil {
 		return nil, fmt.Errorf("%s: detach: %w", c.addr, c.broken)
 	}
-	if c.head < len(c.in) {
+	if len(c.in) > 0 {
 		return nil, fmt.Errorf("%s: detach: %w", c.addr, ErrUnread)
 	}
 	if err := c.conn.SetDeadline(time.Time{}); err != nil {
@@ -161,26 +158,49 @@ func (c *Client) one(ctx context.Context, step string) (Reply, error) {
 	}
 }
 
-// exchange writes c.out and reads n replies. After an error the connection is
-// closed, since nobody knows which reply comes next.
+// exchange sends c.out and parses n replies.
 func (c *Client) exchange(ctx context.Context, step string, n int) ([]Reply, error) {
-	if c.broken != nil {
-		return nil, fmt.Errorf("%s: %s: %w", c.addr, step, c.broken)
-	}
-	replies, err := c.roundTrip(ctx, n)
+	frames, err := c.roundTrip(ctx, c.out, n)
 	if cap(c.out) > 1<<20 {
 		c.out = nil
 	}
+	replies := make([]Reply, len(frames))
+	for i := 0; err == nil && i < len(frames); i++ {
+		replies[i], _, err = ParseReply(frames[i])
+	}
 	if err != nil {
-		c.conn.Close()
-		err = plain(ctx, err)
-		c.broken = fmt.Errorf("%w: %w", ErrClosed, err)
-		return nil, fmt.Errorf("%s: %s: %w", c.addr, step, err)
+		return nil, fmt.Errorf("%s: %s: %w", c.addr, step, c.fail(ctx, err))
 	}
 	return replies, nil
 }
 
-func (c *Client) roundTrip(ctx context.Context, n int) ([]Reply, error) {
+// Exchange sends encoded requests and returns n unparsed replies, which the caller owns. With n = 0, it sends part of a request.
+func (c *Client) Exchange(ctx context.Context, requests []byte, n int) ([][]byte, error) {
+	frames, err := c.roundTrip(ctx, requests, n)
+	if err == nil && len(c.in) > 0 {
+		err = ErrUnread
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", c.addr, c.fail(ctx, err))
+	}
+	return frames, nil
+}
+
+// fail closes the connection, whose replies can no longer be matched to requests, and returns the error to report.
+func (c *Client) fail(ctx context.Context, err error) error {
+	if errors.Is(err, ErrClosed) {
+		return err
+	}
+	c.conn.Close()
+	err = plain(ctx, err)
+	c.broken = fmt.Errorf("%w: %w", ErrClosed, err)
+	return err
+}
+
+func (c *Client) roundTrip(ctx context.Context, requests []byte, n int) ([][]byte, error) {
+	if c.broken != nil {
+		return nil, c.broken
+	}
 	var deadline time.Time
 	if c.timeout > 0 {
 		deadline = time.Now().Add(c.timeout)
@@ -200,20 +220,20 @@ func (c *Client) roundTrip(ctx context.Context, n int) ([]Reply, error) {
 			c.broken = fmt.Errorf("%w: %w", ErrClosed, context.Cause(ctx))
 		}
 	}()
-	wait := c.write()
-	replies, err := c.readReplies(n)
+	wait := c.write(requests)
+	replies, err := c.read(n)
 	if err != nil {
 		c.conn.Close() // ends the writer
 	}
 	werr := wait()
-	if err == nil && werr != nil && replies[n-1].Kind == KindError {
+	if err == nil && werr != nil && n > 0 && IsError(replies[n-1]) {
 		// A server that refuses the connection sends the reason, and does not read the
 		// commands.
 		c.conn.Close()
 		c.broken = fmt.Errorf("%w: %w", ErrClosed, werr)
 		return replies, nil
 	}
-	if werr != nil && !errors.Is(werr, net.ErrClosed) {
+	if werr != nil && (n == 0 || !errors.Is(werr, net.ErrClosed)) {
 		err = werr
 	}
 	return replies, err
@@ -222,73 +242,54 @@ func (c *Client) roundTrip(ctx context.Context, n int) ([]Reply, error) {
 // smallWrite fits the socket buffers of any system.
 const smallWrite = 16 << 10
 
-// write sends c.out and returns a function that waits until it is sent. A large
+// write sends requests and returns a function that waits until they are sent. A large
 // pipeline is sent while replies are read: a server that stops reading until its
 // replies are taken would wait for us, and we for it.
-func (c *Client) write() (wait func() error) {
-	if len(c.out) <= smallWrite {
-		_, err := c.conn.Write(c.out)
+func (c *Client) write(requests []byte) (wait func() error) {
+	if len(requests) <= smallWrite {
+		_, err := c.conn.Write(requests)
 		return func() error { return err }
 	}
 	done := make(chan error, 1)
 	go func() { // owned by roundTrip, which waits for it
-		_, err := c.conn.Write(c.out)
+		_, err := c.conn.Write(requests)
 		done <- err
 	}()
 	return func() error { return <-done }
 }
 
-func (c *Client) readReplies(n int) ([]Reply, error) {
-	replies := make([]Reply, 0, min(n, 1024))
-	for len(replies) < n {
-		frame, err := c.readFrame()
+// maxReadAhead bounds the buffer that is allocated before its bytes have arrived.
+const maxReadAhead = 4 << 20
+
+// read returns n complete replies. They point into buffers that are never overwritten, so they need no copy.
+func (c *Client) read(n int) ([][]byte, error) {
+	var scan ReplyScanner
+	frames, size := make([][]byte, 0, n), 0
+	for len(frames) < n {
+		m, err := scan.Next(c.in)
 		if err != nil {
 			return nil, err
 		}
-		if frame[0] == '>' { // out of band, not the answer to anything
+		if m > 0 {
+			if c.in[0] != '>' { // a push is not a reply
+				frames = append(frames, c.in[:m:m])
+			}
+			c.in, size = c.in[m:], size+m
 			continue
 		}
-		r, _, err := ParseReply(frame)
-		if err != nil {
-			return nil, err
+		if len(c.in) == cap(c.in) { // grow by the bytes received, never by a length that the server announces
+			expected := min(max(512, size, c.size*5/4), maxReadAhead)
+			c.in = append(make([]byte, 0, max(expected, 2*len(c.in))), c.in...)
 		}
-		replies = append(replies, r)
-	}
-	return replies, nil
-}
-
-// readFrame reads one whole reply into memory of its own.
-func (c *Client) readFrame() ([]byte, error) {
-	for {
-		n, err := c.scan.Next(c.in[c.head:])
-		if err != nil {
-			return nil, err
-		}
-		if n > 0 {
-			frame := bytes.Clone(c.in[c.head : c.head+n])
-			c.head += n
-			return frame, nil
-		}
-		c.makeRoom()
-		m, err := c.conn.Read(c.in[len(c.in):cap(c.in)])
-		c.in = c.in[:len(c.in)+m]
-		if m == 0 && err != nil {
+		m, err = c.conn.Read(c.in[len(c.in):cap(c.in)])
+		if c.in = c.in[:len(c.in)+m]; m == 0 && err != nil {
 			return nil, err
 		}
 	}
-}
-
-// makeRoom moves what has not been returned to the front and grows the buffer:
-// by doubling, never by what the server announces, so that memory follows bytes.
-func (c *Client) makeRoom() {
-	c.in = c.in[:copy(c.in, c.in[c.head:])]
-	c.head = 0
-	switch {
-	case len(c.in) == 0 && cap(c.in) > 1<<20:
-		c.in = make([]byte, 0, 4096)
-	case len(c.in) == cap(c.in):
-		c.in = slices.Grow(c.in, max(4096, len(c.in)))
+	if c.size = size; len(c.in) == 0 {
+		c.in = nil // an idle connection must not pin a large buffer
 	}
+	return frames, nil
 }
 
 // plain removes the address from an error of package net, since our errors have it
@@ -299,7 +300,8 @@ func plain(ctx context.Context, err error) error {
 	}
 	// The connection's deadline may be seen before the context's.
 	if d, ok := ctx.Deadline(); ok && errors.Is(err, os.ErrDeadlineExceeded) && !time.Now().Before(d) {
-		return context.DeadlineExceeded
+		<-ctx.Done()
+		return context.Cause(ctx)
 	}
 	if errors.Is(err, io.EOF) {
 		return errors.New("the server closed the connection")
