@@ -10,21 +10,8 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Barrier returns when every node that may serve has acknowledged the table of this
-// epoch (see Acked). It waits for a silent node only as long as that node's lease
-// can live. Such a node gets no new lease before it has acknowledged the table.
-// A node that is reachable but does not adopt the table in time counts as silent.
-// Barrier returns the silent nodes, including removed ones. What they have sent may
-// still be on its way, so the caller must end their connections at the servers
-// concerned before it goes on.
-//
-// Only the leader can do this. On another node, and when leadership ends meanwhile,
-// the error is ErrNotLeader. A leader that was replaced and does not know it yet
-// still gets a correct answer, but what it does next may come too late. When the
-// context ends first, the error is ErrBarrier and names the nodes that have held the
-// barrier up.
-func (s *Store) Barrier(ctx context.Context, epoch uint64) (silent []topology.Node, err error) {
-	leases := s.leases.Load()
+func (ld *leadership) barrier(ctx context.Context, epoch uint64) (silent []topology.Node, err error) {
+	leases := ld.leases.Load()
 	if leases == nil {
 		return nil, ErrNotLeader
 	}
@@ -36,18 +23,18 @@ func (s *Store) Barrier(ctx context.Context, epoch uint64) (silent []topology.No
 }
 
 func (b *leases) barrier(ctx context.Context, epoch uint64) ([]topology.Node, error) {
-	began := b.store.now()
+	began := b.leader.now()
 	// The epoch has to be one of this term or an earlier one; see lease.Ledger.
-	if err := b.store.WaitEpoch(ctx, epoch); err != nil {
+	if err := b.leader.waitEpoch(ctx, epoch); err != nil {
 		if ctx.Err() != nil {
-			err = fmt.Errorf("%w: the leader has only reached epoch %d: %w", ErrBarrier, b.store.State().Epoch, b.gaveUp(ctx, began))
+			err = fmt.Errorf("%w: the leader has only reached epoch %d: %w", ErrBarrier, b.leader.state().Epoch, b.timedOut(ctx, began))
 		}
 		return nil, err
 	}
 	if err := b.check(); err != nil {
 		return nil, err
 	}
-	began = b.store.now()
+	began = b.leader.now()
 	for {
 		changed := b.changed.next()
 		v, now := b.decide(began, epoch)
@@ -61,12 +48,12 @@ func (b *leases) barrier(ctx context.Context, epoch uint64) ([]topology.Node, er
 }
 
 func (b *leases) decide(began int64, epoch uint64) (lease.Verdict, int64) {
-	state := b.store.State()
-	below, times := b.store.fsm.past.ServesBelow(state), lease.TimesOf(state)
+	state := b.leader.state()
+	below, times := b.leader.fsm.past.ServesBelow(state), lease.TimesOf(state)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	q := lease.Question{
-		Now: b.store.now(), Epoch: epoch, Began: began, Members: state.Nodes,
+		Now: b.leader.now(), Epoch: epoch, Began: began, Members: state.Nodes,
 		SilentAfter: times.SilentAfter(), DrainFor: state.Settings.Duration("backend-timeout"), ServesBelow: below,
 	}
 	return b.ledger.Decide(q), q.Now
@@ -75,21 +62,20 @@ func (b *leases) decide(began int64, epoch uint64) (lease.Verdict, int64) {
 // instants are when a barrier began, and when the ledger last decided about it.
 type instants struct{ began, now int64 }
 
-// outOfTime reports the end of a context in words that an operator understands.
-// errors.Is still finds the cause.
-type outOfTime struct {
+// timeoutError describes an expired context for operators. errors.Is still finds the cause.
+type timeoutError struct {
 	after time.Duration
 	cause error
 }
 
-func (e *outOfTime) Error() string {
+func (e *timeoutError) Error() string {
 	return fmt.Sprintf("timed out after %.1f s", e.after.Seconds())
 }
 
-func (e *outOfTime) Unwrap() error { return e.cause }
+func (e *timeoutError) Unwrap() error { return e.cause }
 
-func (b *leases) gaveUp(ctx context.Context, began int64) error {
-	return &outOfTime{after: time.Duration(b.store.now() - began), cause: context.Cause(ctx)}
+func (b *leases) timedOut(ctx context.Context, began int64) error {
+	return &timeoutError{after: time.Duration(b.leader.now() - began), cause: context.Cause(ctx)}
 }
 
 // wait returns nil when the verdict may have changed.
@@ -107,7 +93,7 @@ func (b *leases) wait(ctx context.Context, changed <-chan struct{}, v lease.Verd
 	case <-b.ctx.Done():
 		return ErrNotLeader
 	case <-ctx.Done():
-		return fmt.Errorf("%w: %s: %w", ErrBarrier, strings.Join(v.Waiting, "; "), b.gaveUp(ctx, at.began))
+		return fmt.Errorf("%w: %s: %w", ErrBarrier, strings.Join(v.Waiting, "; "), b.timedOut(ctx, at.began))
 	}
 	return nil
 }

@@ -80,7 +80,7 @@ func TestL4SilentMember(t *testing.T) {
 	if err := victim.WaitEpoch(t.Context(), epoch); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := leader.leases.Load().renew(t.Context(), victim.renewal()); !errors.Is(err, lease.ErrBehind) {
+	if _, err := leader.leadership.leases.Load().renew(t.Context(), victim.renewer.renewal()); !errors.Is(err, lease.ErrBehind) {
 		t.Errorf("renewal before the table is adopted: %v", err)
 	}
 	if victim.LeaseUntil() > c.now() {
@@ -93,14 +93,14 @@ func TestL4SilentMember(t *testing.T) {
 	}
 }
 
-// leadership has gone on to a next leader while a node was lost to the cluster.
-type leadership struct{ lost, next *node }
+// leaderChange has gone on to a next leader while a node was lost to the cluster.
+type leaderChange struct{ lost, next *node }
 
 // wantLeaseOver has the next leader finish a barrier: the lease of the lost node is over
 // then.
-func (c *leased) wantLeaseOver(t *testing.T, l leadership) {
+func (c *leased) wantLeaseOver(t *testing.T, l leaderChange) {
 	t.Helper()
-	resptest.WaitFor(t, "leases from the next leader", func() bool { return l.next.leases.Load() != nil })
+	resptest.WaitFor(t, "leases from the next leader", func() bool { return l.next.leadership.leases.Load() != nil })
 	silent := barrier(t, l.next, c.hold(l.next))
 	if l.lost.LeaseUntil() > c.now() {
 		t.Errorf("after the barrier the lease of %s has %s", l.lost.cfg.ID, time.Duration(l.lost.LeaseUntil()-c.now()))
@@ -124,7 +124,7 @@ func TestL4RemovedMember(t *testing.T) {
 	if err := leader.TransferLeadership(t.Context(), next.cfg.ID); err != nil {
 		t.Fatal(err)
 	}
-	c.wantLeaseOver(t, leadership{lost: victim, next: next})
+	c.wantLeaseOver(t, leaderChange{lost: victim, next: next})
 }
 
 // TestL4NewLeader assumes that every lease lives.
@@ -137,7 +137,7 @@ func TestL4NewLeader(t *testing.T) {
 	if err := leader.TransferLeadership(t.Context(), next.cfg.ID); err != nil {
 		t.Fatal(err)
 	}
-	c.wantLeaseOver(t, leadership{lost: victim, next: next})
+	c.wantLeaseOver(t, leaderChange{lost: victim, next: next})
 }
 
 // TestL4ServedBefore: once all have adopted that on-quorum-loss is no longer serve, a dead
@@ -156,7 +156,7 @@ func TestL4ServedBefore(t *testing.T) {
 	dead.kill()
 	rest := others(c.nodes, dead)
 	leader := leaderOf(t, rest)
-	resptest.WaitFor(t, "the leader to grant leases", func() bool { return leader.leases.Load() != nil })
+	resptest.WaitFor(t, "the leader to grant leases", func() bool { return leader.leadership.leases.Load() != nil })
 	if silent := barrier(t, leader, c.hold(leader)); silent != dead.cfg.ID {
 		t.Errorf("silent: %q", silent)
 	}
@@ -177,7 +177,7 @@ func TestL4ClosedNode(t *testing.T) {
 			gone.close()
 			rest := others(c.nodes, gone)
 			leader := leaderOf(t, rest)
-			resptest.WaitFor(t, "leases from the leader", func() bool { return leader.leases.Load() != nil })
+			resptest.WaitFor(t, "leases from the leader", func() bool { return leader.leadership.leases.Load() != nil })
 			begin := time.Now()
 			if silent := barrier(t, leader, c.hold(leader)); silent != gone.cfg.ID {
 				t.Errorf("silent: %q, want %s", silent, gone.cfg.ID)

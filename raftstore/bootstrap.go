@@ -11,7 +11,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/hashicorp/raft"
 	"github.com/tidwall/redcon"
 
 	"codis/raftstore/peer"
@@ -43,71 +42,71 @@ type formation struct {
 	exists bool              // a cluster was seen, so this process never bootstraps
 }
 
-// sighting is what answered at a join address: a member, a new node, or neither.
-type sighting struct {
+// surveyResult is what answered at a join address: a member, a new node, or neither.
+type surveyResult struct {
 	addr, cluster string
 	roster        roster
 	err           error
 }
 
-func (s *Store) serveRoster(context.Context, redcon.Conn, [][]byte) (any, error) {
-	r := roster{Node: s.described(s.format()), Expect: s.cfg.BootstrapExpect}
-	if found := s.forming.published.Load(); found != nil {
+func (jn *joiner) serveRoster(context.Context, redcon.Conn, [][]byte) (any, error) {
+	r := roster{Node: jn.local.described(jn.format()), Expect: jn.cfg.BootstrapExpect}
+	if found := jn.forming.published.Load(); found != nil {
 		r.Found = *found
 	}
 	return r, nil
 }
 
 // joinOrBootstrap makes one attempt to join the cluster at the join addresses, or to create it.
-func (s *Store) joinOrBootstrap(ctx context.Context) error {
-	seen := s.survey(ctx)
-	members := slices.DeleteFunc(slices.Clone(seen), func(at sighting) bool { return at.cluster == "" })
+func (jn *joiner) joinOrBootstrap(ctx context.Context) error {
+	seen := jn.survey(ctx)
+	members := slices.DeleteFunc(slices.Clone(seen), func(at surveyResult) bool { return at.cluster == "" })
 	var addrs []string
 	for _, at := range members {
-		s.forming.exists, addrs = true, append(addrs, at.addr)
+		jn.forming.exists, addrs = true, append(addrs, at.addr)
 		if first := members[0]; at.cluster != first.cluster {
 			return fmt.Errorf("%s and %s belong to different clusters (%s, %s); stop the wrong node or correct --join", first.addr, at.addr, first.cluster, at.cluster)
 		}
 	}
 	switch {
 	case len(addrs) > 0:
-		return s.joinAny(ctx, addrs)
-	case s.forming.exists:
+		return jn.joinAny(ctx, addrs)
+	case jn.forming.exists:
 		return errors.New("no member of the existing cluster is reachable")
 	}
 	for _, at := range seen {
-		if err := s.checkProtection(at.roster.Node.Protection); err != nil {
+		if err := jn.local.checkProtection(at.roster.Node.Protection); err != nil {
 			return err
 		}
 	}
-	if err := s.forming.elect(rosterName(s.self), s.cfg.BootstrapExpect, seen); err != nil {
+	if err := jn.forming.elect(rosterName(jn.self), jn.cfg.BootstrapExpect, seen); err != nil {
 		return err
 	}
 	cluster := newClusterID()
-	if err := s.setCluster(cluster, phaseBootstrapping); err != nil {
+	if err := jn.local.setCluster(cluster, phaseBootstrapping); err != nil {
 		return err
 	}
-	s.port.SetCluster(cluster)
-	if err := errors.Join(s.bootstrap(), s.hurryElection()); err != nil {
-		s.fail(err) // the next start resumes from phaseBootstrapping
+	jn.peers.port.SetCluster(cluster)
+	if err := errors.Join(jn.bootstrap(), jn.electIfAlone()); err != nil {
+		jn.fail(err) // the next start resumes from phaseBootstrapping
 		return err
 	}
-	s.log.Info("the expected nodes are present: bootstrapping a new cluster", "cluster", cluster)
+	jn.log.Info("the expected nodes are present: bootstrapping a new cluster", "cluster", cluster)
 	return nil
 }
 
 // survey queries all join addresses concurrently.
-func (s *Store) survey(ctx context.Context) []sighting {
-	ctx, cancel := context.WithTimeout(ctx, 2*s.cfg.PeerTimeout)
+func (jn *joiner) survey(ctx context.Context) []surveyResult {
+	ctx, cancel := context.WithTimeout(ctx, 2*jn.cfg.PeerTimeout)
 	defer cancel()
-	seen := make([]sighting, len(s.cfg.Join))
+	seen := make([]surveyResult, len(jn.cfg.Join))
 	var asked sync.WaitGroup
-	for i, addr := range s.cfg.Join {
+	for i, addr := range jn.cfg.Join {
 		asked.Go(func() {
-			found, err := s.lookUp(ctx, addr)
-			seen[i] = sighting{addr: addr, cluster: found.cluster, err: err}
+			found, err := jn.peers.lookUp(ctx, addr)
+			seen[i] = surveyResult{addr: addr, cluster: found.cluster, err: err}
 			if errors.Is(err, errNewNode) {
-				seen[i].roster, seen[i].err = s.askRoster(ctx, found)
+				seen[i].roster, seen[i].err = jn.fetchRoster(ctx, found)
 			}
 		})
 	}
@@ -115,8 +114,8 @@ func (s *Store) survey(ctx context.Context) []sighting {
 	return seen
 }
 
-func (s *Store) askRoster(ctx context.Context, at contact) (r roster, err error) {
-	c, err := s.port.Dial(ctx, at.peerAddr, peer.Identity{ID: at.node}, peer.KindRPC)
+func (jn *joiner) fetchRoster(ctx context.Context, at contact) (r roster, err error) {
+	c, err := jn.peers.port.Dial(ctx, at.peerAddr, peer.Identity{ID: at.node}, peer.KindRPC)
 	if errors.Is(err, peer.ErrOtherCluster) {
 		return r, fmt.Errorf("node %s is joining a cluster, or was started without --bootstrap-expect", at.node)
 	}
@@ -129,7 +128,7 @@ func (s *Store) askRoster(ctx context.Context, at contact) (r roster, err error)
 }
 
 // elect updates the roster. It returns nil if self must bootstrap now, or else what it waits for.
-func (f *formation) elect(self string, expect int, seen []sighting) error {
+func (f *formation) elect(self string, expect int, seen []surveyResult) error {
 	var absent []string
 	var errs []error
 	for _, at := range seen {
@@ -166,35 +165,3 @@ func (f *formation) elect(self string, expect int, seen []sighting) error {
 }
 
 func newClusterID() string { return strings.ToLower(rand.Text()) }
-
-// bootstrap makes this node the only voter of a new Raft cluster.
-func (s *Store) bootstrap() error {
-	first := raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(s.self.ID), Address: raft.ServerAddress(s.self.ID)}
-	if err := s.raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{first}}).Error(); err != nil {
-		return fmt.Errorf("bootstrap in %s: %w", s.cfg.Dir, err)
-	}
-	return nil
-}
-
-// removePredecessor runs on the leader. It removes the member that a new node was before it
-// lost its directory, provided that the new node answers at that member's peer address and the
-// member answers nowhere. The new node then joins without a vote, like any other.
-func (s *Store) removePredecessor(ctx context.Context, node newcomer) error {
-	for _, old := range s.State().Nodes {
-		if old.PeerAddr != node.PeerAddr || old.Incarnation == node.Incarnation || old.ID != node.ID && !node.Unnamed {
-			continue
-		}
-		if _, err := s.ask(ctx, old.ID); err == nil {
-			continue
-		}
-		c, err := s.dialNode(ctx, node.Node, peer.KindRPC)
-		if err != nil {
-			return err
-		}
-		c.Close()
-		if err := s.RemoveNode(ctx, Removal{ID: old.ID, Who: "node " + node.ID + ", rejoining with an empty directory"}); err != nil {
-			return permanent{err}
-		}
-	}
-	return nil
-}

@@ -88,8 +88,8 @@ func TestBootstrapWaits(t *testing.T) {
 			openAll(nodes)
 			nodes[0].waitJoinError(want)
 			for _, n := range nodes {
-				if n.phase() != phaseJoining {
-					t.Errorf("node %s is %s", n.ID(), n.phase())
+				if n.local.current().Phase != phaseJoining {
+					t.Errorf("node %s is %s", n.ID(), n.local.current().Phase)
 				}
 			}
 		})

@@ -35,11 +35,11 @@ func newCommitTimes() commitTimes {
 type metric struct {
 	desc  *prometheus.Desc
 	kind  prometheus.ValueType
-	value func(l look) (value float64, ok bool)
+	value func(l sample) (value float64, ok bool)
 }
 
-// look is what the rows are computed from. It is gathered once per scrape.
-type look struct {
+// sample is what the rows are computed from. It is gathered once per scrape.
+type sample struct {
 	*Store
 	Status
 	// first and last are the log's bounds; 0 when they can't be read.
@@ -48,54 +48,54 @@ type look struct {
 	diskErr     error
 }
 
-func (s *Store) look() look {
-	l := look{Store: s, Status: s.Status()}
+func (s *Store) sample() sample {
+	l := sample{Store: s, Status: s.Status()}
 	l.first, _ = s.logs.FirstIndex() // 0 on an error
 	l.last, _ = s.logs.LastIndex()
 	l.diskErr = unix.Statfs(s.cfg.Dir, &l.disk)
 	return l
 }
 
-func row(name, help string, kind prometheus.ValueType, value func(look) (float64, bool)) metric {
+func row(name, help string, kind prometheus.ValueType, value func(sample) (float64, bool)) metric {
 	return metric{prometheus.NewDesc("codis_raft_"+name, help, nil, nil), kind, value}
 }
 
-func gauge(name, help string, value func(look) float64) metric {
-	return row(name, help, prometheus.GaugeValue, func(l look) (float64, bool) { return value(l), true })
+func gauge(name, help string, value func(sample) float64) metric {
+	return row(name, help, prometheus.GaugeValue, func(l sample) (float64, bool) { return value(l), true })
 }
 
-func counter(name, help string, value func(look) float64) metric {
-	return row(name, help, prometheus.CounterValue, func(l look) (float64, bool) { return value(l), true })
+func counter(name, help string, value func(sample) float64) metric {
+	return row(name, help, prometheus.CounterValue, func(l sample) (float64, bool) { return value(l), true })
 }
 
 var metrics = []metric{
-	gauge("is_leader", "1 if this node is the leader.", func(l look) float64 { return number(l.Role == RoleLeader) }),
-	gauge("has_leader", "1 if this node knows the current leader.", func(l look) float64 { return number(l.LeaderID != "") }),
-	counter("leader_changes_total", "Total leader changes seen by this node.", func(l look) float64 { return float64(l.leaders.Load()) }),
-	gauge("joined", "1 if this node is a cluster member.", func(l look) float64 { return number(l.Joined) }),
-	gauge("failed", "1 if this node has stopped participating in the cluster.", func(l look) float64 { return number(l.Err() != nil) }),
-	gauge("term", "Current Raft term.", func(l look) float64 { return float64(l.Term) }),
-	gauge("commit_index", "Index of the last entry known to be committed.", func(l look) float64 { return float64(l.CommitIndex) }),
-	gauge("applied_index", "Index of the last applied entry, including no-op entries.", func(l look) float64 { return float64(l.AppliedIndex) }),
-	gauge("table_epoch", "Epoch of the cluster state on this node.", func(l look) float64 { return float64(l.State().Epoch) }),
-	gauge("nodes", "Number of cluster members.", func(l look) float64 { return float64(len(l.State().Nodes)) }),
-	gauge("unprotected_nodes", "Number of nodes with weaker client authentication than their peers and without --allow-unprotected.", func(l look) float64 { return float64(unprotected(l.State())) }),
-	gauge("voters", "Number of voting members.", func(l look) float64 { return float64(len(l.Voters)) }),
-	gauge("nonvoters", "Number of non-voting members (learners).", func(l look) float64 { return float64(len(l.Nonvoters)) }),
-	gauge("lease_seconds", "Time until this node's lease expires unless it is renewed.", func(l look) float64 { return l.LeaseLeft.Seconds() }),
+	gauge("is_leader", "1 if this node is the leader.", func(l sample) float64 { return number(l.Role == RoleLeader) }),
+	gauge("has_leader", "1 if this node knows the current leader.", func(l sample) float64 { return number(l.LeaderID != "") }),
+	counter("leader_changes_total", "Total leader changes seen by this node.", func(l sample) float64 { return float64(l.events.leaderChanges.Load()) }),
+	gauge("joined", "1 if this node is a cluster member.", func(l sample) float64 { return number(l.Joined) }),
+	gauge("failed", "1 if this node has stopped participating in the cluster.", func(l sample) float64 { return number(l.Err() != nil) }),
+	gauge("term", "Current Raft term.", func(l sample) float64 { return float64(l.Term) }),
+	gauge("commit_index", "Index of the last entry known to be committed.", func(l sample) float64 { return float64(l.CommitIndex) }),
+	gauge("applied_index", "Index of the last applied entry, including no-op entries.", func(l sample) float64 { return float64(l.AppliedIndex) }),
+	gauge("table_epoch", "Epoch of the cluster state on this node.", func(l sample) float64 { return float64(l.State().Epoch) }),
+	gauge("nodes", "Number of cluster members.", func(l sample) float64 { return float64(len(l.State().Nodes)) }),
+	gauge("unprotected_nodes", "Number of nodes with weaker client authentication than their peers and without --allow-unprotected.", func(l sample) float64 { return float64(unprotected(l.State())) }),
+	gauge("voters", "Number of voting members.", func(l sample) float64 { return float64(len(l.Voters)) }),
+	gauge("nonvoters", "Number of non-voting members (learners).", func(l sample) float64 { return float64(len(l.Nonvoters)) }),
+	gauge("lease_seconds", "Time until this node's lease expires unless it is renewed.", func(l sample) float64 { return l.LeaseLeft.Seconds() }),
 	row("lease_age_seconds", "Time since this node sent its last successful lease renewal; absent before the first.", prometheus.GaugeValue,
-		func(l look) (float64, bool) {
+		func(l sample) (float64, bool) {
 			sent := l.RenewedAt()
 			return time.Duration(l.now() - sent).Seconds(), sent > 0
 		}),
 	row("unreachable_nodes", "Number of nodes whose heartbeats fail; reported by the leader only.", prometheus.GaugeValue,
-		func(l look) (float64, bool) { return float64(len(l.Unreachable)), l.Role == RoleLeader }),
+		func(l sample) (float64, bool) { return float64(len(l.Unreachable)), l.Role == RoleLeader }),
 	row("unleased_nodes", "Number of members without a lease; reported by the leader only.", prometheus.GaugeValue, unleased),
 	row("last_contact_seconds", "Time since the last contact with the leader; 0 on the leader, absent before the first contact.", prometheus.GaugeValue,
-		func(l look) (float64, bool) { return l.LastContact.Seconds(), l.LastContact >= 0 }),
+		func(l sample) (float64, bool) { return l.LastContact.Seconds(), l.LastContact >= 0 }),
 	row("log_entries", "Number of Raft log entries not yet compacted into a snapshot.", prometheus.GaugeValue,
-		func(l look) (float64, bool) { return float64(l.last - l.first + 1), l.first > 0 && l.last >= l.first }),
-	row("log_bytes", "Size of the Raft log file.", prometheus.GaugeValue, func(l look) (float64, bool) {
+		func(l sample) (float64, bool) { return float64(l.last - l.first + 1), l.first > 0 && l.last >= l.first }),
+	row("log_bytes", "Size of the Raft log file.", prometheus.GaugeValue, func(l sample) (float64, bool) {
 		info, err := os.Stat(filepath.Join(l.cfg.Dir, raftFile))
 		if err != nil {
 			return 0, false
@@ -103,15 +103,19 @@ var metrics = []metric{
 		return float64(info.Size()), true
 	}),
 	row("disk_free_bytes", "Space available to this process on the file system of --dir.", prometheus.GaugeValue,
-		func(l look) (float64, bool) { return float64(l.disk.Bavail) * float64(l.disk.Bsize), l.diskErr == nil }),
+		func(l sample) (float64, bool) {
+			return float64(l.disk.Bavail) * float64(l.disk.Bsize), l.diskErr == nil
+		}),
 	row("disk_bytes", "Size of the file system of --dir.", prometheus.GaugeValue,
-		func(l look) (float64, bool) { return float64(l.disk.Blocks) * float64(l.disk.Bsize), l.diskErr == nil }),
-	counter("refused_connections_total", "Total connections to the peer port that failed authentication.", func(l look) float64 { return float64(l.port.Strangers()) }),
+		func(l sample) (float64, bool) {
+			return float64(l.disk.Blocks) * float64(l.disk.Bsize), l.diskErr == nil
+		}),
+	counter("refused_connections_total", "Total connections to the peer port that failed authentication.", func(l sample) float64 { return float64(l.peers.port.Strangers()) }),
 }
 
 // unleased counts the nodes of the table that have no lease as far as the leader
 // knows.
-func unleased(l look) (float64, bool) {
+func unleased(l sample) (float64, bool) {
 	if l.Role != RoleLeader || l.Status.Nodes == nil {
 		return 0, false
 	}
@@ -129,18 +133,18 @@ func (c collector) Describe(out chan<- *prometheus.Desc) {
 	for _, m := range metrics {
 		out <- m.desc
 	}
-	c.store.commits.all.Describe(out)
+	c.store.proposer.commits.all.Describe(out)
 }
 
 // Collect implements prometheus.Collector.
 func (c collector) Collect(out chan<- prometheus.Metric) {
-	l := c.store.look()
+	l := c.store.sample()
 	for _, m := range metrics {
 		if value, ok := m.value(l); ok {
 			out <- prometheus.MustNewConstMetric(m.desc, m.kind, value)
 		}
 	}
-	c.store.commits.all.Collect(out)
+	c.store.proposer.commits.all.Collect(out)
 }
 
 func number(yes bool) float64 {

@@ -73,7 +73,7 @@ func TestAppliedCatchesUp(t *testing.T) {
 	n := newNode(t, "n1").open()
 	resptest.WaitFor(t, "a cluster of one", func() bool { return settled(n) })
 	for range 3 {
-		if err := n.commitEntry(t.Context()); err != nil {
+		if err := n.proposer.commitEntry(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -3,10 +3,10 @@ package raftstore
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/tidwall/redcon"
@@ -16,14 +16,23 @@ import (
 	"codis/raftstore/topology"
 )
 
-// greeting is what two nodes tell each other: who they are, the epoch of their
-// table, and what they have heard of other nodes.
+// discovery exchanges addresses with peers and keeps this node's entry in the table current.
+type discovery struct {
+	*core
+	local      *localNode
+	events     *raftEvents
+	peers      *peerClient
+	proposer   *proposer
+	leadership *leadership
+}
+
+// greeting is what peers exchange: their identity, their epoch, and the announcements that they have received.
 type greeting struct {
-	place
+	announcement
 	// Run names the process.
-	Run   string  `json:"run,omitempty"`
-	Epoch uint64  `json:"epoch"`
-	Heard []place `json:"heard,omitempty"`
+	Run   string         `json:"run,omitempty"`
+	Epoch uint64         `json:"epoch"`
+	Heard []announcement `json:"heard,omitempty"`
 	// Table is set in an answer only. It has the nodes of the answering node's table,
 	// if that is newer than the table of the node that greeted.
 	Table []topology.Node `json:"table,omitempty"`
@@ -36,159 +45,142 @@ type greeting struct {
 	Copied bool `json:"twin,omitempty"`
 }
 
-// announce is a goroutine. While this node has no leader, as after a start, it
-// greets the peers that it knows, so that nodes find each other again after they
-// have moved. In this way a node also learns that it was removed. When the table is
-// wrong about this node, announce has it corrected.
-func (s *Store) announce() {
-	changed, stop := s.Subscribe()
+// announce is a goroutine. While there is no leader, it greets all known peers, which lets nodes find each other after an
+// address change and tells a node that it was removed. It also corrects this node's entry in the table.
+func (ds *discovery) announce() {
+	changed, stop := ds.table.subscribe()
 	defer stop()
-	pause := s.cfg.RetryMin
+	pause := ds.cfg.RetryMin
 	for {
-		leaderChanged := s.leaderChanged.next()
-		settled := s.announceOnce()
+		leaderChanged := ds.events.leaderChanged.next()
+		settled := ds.announceOnce()
 		if settled {
-			pause = s.cfg.RetryMin
+			pause = ds.cfg.RetryMin
 		}
 		// A settled node looks again when its table changes, and after RetryMax to see
 		// whether it still has a leader.
 		wait := pause
 		if settled {
-			wait = s.cfg.RetryMax
+			wait = ds.cfg.RetryMax
 		}
 		select {
 		case <-changed:
 		case <-leaderChanged:
 		case <-time.After(wait):
-			pause = min(2*pause, s.cfg.RetryMax)
-		case <-s.ctx.Done():
+			pause = min(2*pause, ds.cfg.RetryMax)
+		case <-ds.ctx.Done():
 			return
 		}
 	}
 }
 
-// announceOnce reports whether all is well: there is a leader, and the table is
-// right about this node.
-func (s *Store) announceOnce() bool {
-	if !s.seen.Load() {
+// announceOnce reports whether there is a leader and this node's entry is current.
+func (ds *discovery) announceOnce() bool {
+	if !ds.local.joined.Load() {
 		return true // joining has its own loop
 	}
-	wrong := s.differs()
-	if s.leaderID() == "" {
-		s.greetAll()
+	wrong := ds.outdated()
+	if ds.leaderID() == "" {
+		ds.greetAll()
 		return false
 	}
 	if !wrong {
 		return true
 	}
-	ctx, cancel := context.WithTimeout(s.ctx, s.cfg.PeerTimeout)
+	ctx, cancel := context.WithTimeout(ds.ctx, ds.cfg.PeerTimeout)
 	defer cancel()
-	outcome, err := s.Propose(ctx, topology.Command{Who: "node " + s.self.ID, Body: topology.NodeAnnounce{Node: s.described(s.State().Format)}})
+	outcome, err := ds.proposer.propose(ctx, topology.Command{Who: "node " + ds.self.ID, Body: topology.NodeAnnounce{Node: ds.local.described(ds.state().Format)}})
 	if err == nil {
 		err = outcome.Err()
 	}
-	if err != nil && s.ctx.Err() == nil {
-		s.log.Warn("cannot announce this node's new addresses or version yet", "error", err)
-		s.greetAll()
+	if err != nil && ds.ctx.Err() == nil {
+		ds.log.Warn("cannot announce this node's new addresses or version yet", "error", err)
+		ds.greetAll()
 		return false
 	}
 	return err == nil
 }
 
-// differs says whether the table is wrong about this node.
-func (s *Store) differs() bool {
-	state := s.State()
-	known, ok := state.Nodes[s.self.ID]
+// outdated reports whether this node's entry in the table is stale.
+func (ds *discovery) outdated() bool {
+	state := ds.state()
+	known, ok := state.Nodes[ds.self.ID]
 	known.Voter, known.JoinedAt = false, 0
-	return ok && known != s.described(state.Format)
+	return ok && known != ds.local.described(state.Format)
 }
 
-// greetAll greets every peer. If one of them does not answer, it also greets the
-// nodes at the join addresses: when all nodes have moved, only those addresses may
-// still be right.
-func (s *Store) greetAll() {
-	ctx, cancel := context.WithTimeout(s.ctx, s.cfg.PeerTimeout)
+// greetAll greets every peer. If one is unreachable, it also tries the join addresses, which may be the only valid ones
+// left.
+func (ds *discovery) greetAll() {
+	ctx, cancel := context.WithTimeout(ds.ctx, ds.cfg.PeerTimeout)
 	defer cancel()
 	var greeted sync.WaitGroup
-	var mu sync.Mutex
-	peers, answers := 0, 0
-	for id := range s.State().Nodes {
-		if id == s.self.ID {
+	var missed atomic.Bool
+	for id := range ds.state().Nodes {
+		if id == ds.self.ID {
 			continue
 		}
-		peers++
 		greeted.Go(func() {
-			if s.greet(ctx, func() (answer greeting, err error) {
-				err = s.callJSON(ctx, &answer, id, "ANNOUNCE", s.greeting())
-				return answer, err
-			}) {
-				mu.Lock()
-				defer mu.Unlock()
-				answers++
+			var answer greeting
+			if err := ds.peers.callJSON(ctx, &answer, id, "ANNOUNCE", ds.encodeGreeting()); !ds.handleReply(ctx, answer, err) {
+				missed.Store(true)
 			}
 		})
 	}
 	greeted.Wait()
-	if answers == peers {
+	if !missed.Load() {
 		return
 	}
-	for _, addr := range s.cfg.Join {
-		s.greet(ctx, func() (greeting, error) { return s.greetAt(ctx, addr) })
+	for _, addr := range ds.cfg.Join {
+		answer, err := ds.greetAt(ctx, addr)
+		ds.handleReply(ctx, answer, err)
 	}
 }
 
 // greetAt greets the node at a client address.
-func (s *Store) greetAt(ctx context.Context, addr string) (answer greeting, err error) {
-	found, err := s.lookUp(ctx, addr)
+func (ds *discovery) greetAt(ctx context.Context, addr string) (answer greeting, err error) {
+	found, err := ds.peers.lookUp(ctx, addr)
 	if err != nil {
 		return answer, err
 	}
-	if err := s.checkCluster(addr, found.cluster); err != nil {
+	if err := ds.local.checkCluster(addr, found.cluster); err != nil {
 		return answer, err
 	}
-	c, err := s.port.Dial(ctx, found.peerAddr, peer.Identity{ID: found.node}, peer.KindRPC)
+	c, err := ds.peers.port.Dial(ctx, found.peerAddr, peer.Identity{ID: found.node}, peer.KindRPC)
 	if err != nil {
 		return answer, err
 	}
 	defer c.Close()
-	text, err := peer.Call(ctx, c, "ANNOUNCE", s.greeting())
-	if err == nil {
-		err = json.Unmarshal(text, &answer)
-	}
+	err = callOn(ctx, c, &answer, "ANNOUNCE", ds.encodeGreeting())
 	return answer, err
 }
 
-// greet sends a greeting by calling ask, handles the answer, and reports whether
-// there was one.
-func (s *Store) greet(ctx context.Context, ask func() (greeting, error)) bool {
-	answer, err := ask()
+// handleReply processes the reply to a greeting and reports whether there was one.
+func (ds *discovery) handleReply(ctx context.Context, answer greeting, err error) bool {
 	if err != nil {
 		if ctx.Err() == nil {
-			s.log.Debug("cannot reach a peer", "error", err)
+			ds.log.Debug("cannot reach a peer", "error", err)
 		}
 		return false
 	}
 	if answer.Removed {
-		s.leaveForGood(ErrRemoved)
+		ds.local.leave(ErrRemoved)
 		return true
 	}
 	if answer.Copied {
-		s.refusedAsCopy(lease.ErrCopy)
+		ds.local.failAsDuplicate(lease.ErrCopy)
 		return true
 	}
-	s.learn(answer)
+	ds.learn(answer)
 	return true
 }
 
-func (s *Store) greets() greeting {
-	s.mu.Lock()
-	starts := s.identity.Starts
-	s.mu.Unlock()
-	return greeting{place: place{Node: s.self, Starts: starts}, Run: s.run, Epoch: s.State().Epoch, Heard: s.addresses.known()}
+func (ds *discovery) newGreeting() greeting {
+	return greeting{announcement: announcement{Node: ds.self, Starts: ds.local.current().Starts}, Run: ds.local.runID, Epoch: ds.state().Epoch, Heard: ds.peers.addresses.known()}
 }
 
-func (s *Store) greeting() string {
-	text, err := json.Marshal(s.greets())
+func (ds *discovery) encodeGreeting() string {
+	text, err := json.Marshal(ds.newGreeting())
 	if err != nil {
 		panic("raftstore: greeting: " + err.Error()) // strings and numbers only
 	}
@@ -197,92 +189,91 @@ func (s *Store) greeting() string {
 
 // learn records where nodes are. It also records what the greeting node has heard of
 // others, since every address is verified when it is used.
-func (s *Store) learn(g greeting) {
-	s.addresses.learnTable(g.Table...)
-	for _, seen := range append(g.Heard, g.place) {
-		if seen.Node.ID != s.self.ID && topology.CheckNode(seen.Node) == nil {
-			s.addresses.learn(seen)
+func (ds *discovery) learn(g greeting) {
+	ds.peers.addresses.learnTable(g.Table...)
+	for _, seen := range append(g.Heard, g.announcement) {
+		if seen.Node.ID != ds.self.ID && topology.CheckNode(seen.Node) == nil {
+			ds.peers.addresses.learn(seen)
 		}
 	}
 }
 
 // serveAnnounce answers a greeting.
-func (s *Store) serveAnnounce(_ context.Context, conn redcon.Conn, args [][]byte) (any, error) {
+func (ds *discovery) serveAnnounce(_ context.Context, conn redcon.Conn, args [][]byte) (any, error) {
 	var g greeting
 	if len(args) != 1 || json.Unmarshal(args[0], &g) != nil || callerOf(conn) != g.Node.ID {
 		return nil, errArguments
 	}
-	s.meetCopy(g)
-	state := s.State()
-	answer := s.greets()
+	ds.local.logDuplicate(g)
+	state := ds.state()
+	answer := ds.newGreeting()
 	if known := state.Nodes[g.Node.ID]; known.Incarnation != g.Node.Incarnation {
 		// An older table proves nothing: it may be from before that node joined. A table
 		// in which another directory has this ID does prove it: the ID is only given
 		// away when Raft's configuration no longer has this node.
-		answer.Removed = state.Epoch >= g.Epoch && (known.ID != "" || s.gone(g.Node.ID))
+		answer.Removed = state.Epoch >= g.Epoch && (known.ID != "" || ds.gone(g.Node.ID))
 		return answer, nil
 	}
 	// A copy that can't find the leader does not ask for a lease, but it still greets.
-	if leases := s.leases.Load(); leases != nil && leases.refusesCopy(g) {
+	if leases := ds.leadership.leases.Load(); leases != nil && leases.refusesCopy(g) {
 		answer.Copied = true
 		return answer, nil
 	}
 	if state.Epoch > g.Epoch {
 		answer.Table = slices.Collect(maps.Values(state.Nodes))
 	}
-	s.learn(g)
+	ds.learn(g)
 	return answer, nil
 }
 
-// place is what a node has said about itself, such as its addresses.
-type place struct {
+// announcement is a node's description of itself, including its addresses.
+type announcement struct {
 	Node topology.Node `json:"node"`
-	// Starts counts how often the node's data directory was started. The place with
+	// Starts counts how often the node's data directory was started. The announcement with
 	// the higher count is newer, no matter which nodes have passed it on.
 	Starts uint64 `json:"starts"`
 }
 
-// addresses knows where nodes may be. Its sources are the table, what nodes have said
-// themselves since they were started, and the table of a peer, if that is newer. It
-// may be wrong: the challenge of the peer port shows who really is at an address.
+// addresses collects candidate peer addresses from the table, from announcements, and from newer tables of peers. They may
+// be stale; the peer handshake verifies them.
 type addresses struct {
 	table *table
 
 	// mu guards what follows.
 	mu        sync.Mutex
-	announced map[string]place         // by the nodes themselves
+	announced map[string]announcement  // by the nodes themselves
 	reported  map[string]topology.Node // in the tables of peers
 }
 
 func newAddresses(t *table) *addresses {
-	return &addresses{table: t, announced: map[string]place{}, reported: map[string]topology.Node{}}
+	return &addresses{table: t, announced: map[string]announcement{}, reported: map[string]topology.Node{}}
 }
 
-// learn remembers places, the newest of each node.
-func (a *addresses) learn(places ...place) {
+// learn remembers announcements, the newest of each node.
+func (a *addresses) learn(announcements ...announcement) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, s := range places {
+	for _, s := range announcements {
 		old, ok := a.announced[s.Node.ID]
 		if !ok || old.Node.Incarnation != s.Node.Incarnation || old.Starts < s.Starts {
 			a.announced[s.Node.ID] = s
 		}
 	}
 	members := a.table.state.Load().Nodes
-	if len(a.announced) > len(members)+len(a.reported)+maxStrangers {
-		maps.DeleteFunc(a.announced, func(id string, _ place) bool { return members[id].ID == "" && a.reported[id].ID == "" })
+	if len(a.announced) > len(members)+len(a.reported)+maxNonMembers {
+		maps.DeleteFunc(a.announced, func(id string, _ announcement) bool { return members[id].ID == "" && a.reported[id].ID == "" })
 	}
 }
 
-// maxStrangers is how many nodes are remembered that no table has. They may have joined since. But nodes that have left would
-// go from one node to the next for ever.
-const maxStrangers = 256
+// maxNonMembers bounds the remembered nodes that are in no table. They may have just joined, but removed nodes would
+// otherwise be gossiped forever.
+const maxNonMembers = 256
 
 // learnTable remembers the nodes of a peer's table.
 func (a *addresses) learnTable(nodes ...topology.Node) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if len(a.reported) > len(a.table.state.Load().Nodes)+len(nodes)+maxStrangers {
+	if len(a.reported) > len(a.table.state.Load().Nodes)+len(nodes)+maxNonMembers {
 		clear(a.reported)
 	}
 	for _, node := range nodes {
@@ -290,8 +281,8 @@ func (a *addresses) learnTable(nodes ...topology.Node) {
 	}
 }
 
-// known returns the places, so that this node can pass them on.
-func (a *addresses) known() []place {
+// known returns the announcements, so that this node can pass them on.
+func (a *addresses) known() []announcement {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return slices.Collect(maps.Values(a.announced))
@@ -316,58 +307,4 @@ func (a *addresses) find(id string) []topology.Node {
 		}
 	}
 	return found
-}
-
-// Two processes may run with copies of one directory, because a virtual machine was
-// cloned or a disk was restored elsewhere. Together they would hold one node's vote and
-// lease twice. A lock protects the directory itself. Copies are found in two ways:
-//   - At its start a process looks for another one that answers as this node at
-//     the address in the table. If there is one, it does not start.
-//   - The leader accepts renewals of one process only: the one that was started last,
-//     or, of equal starts, the one that was heard first (lease.Ledger). The other stops.
-//
-// Either way both processes are told. But until then a copy may have voted. And while
-// the refused process still has a lease, barriers rely on what the other one
-// acknowledges. So nobody must copy a directory and start the copy.
-
-// lookForCopy returns an error if another process already runs as this node.
-func (s *Store) lookForCopy(ctx context.Context) error {
-	known, member := s.State().Nodes[s.identity.NodeID]
-	if !member || known.Incarnation != s.identity.Incarnation {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, s.cfg.HeartbeatTimeout)
-	defer cancel()
-	self := peer.Identity{ID: s.identity.NodeID, Incarnation: s.identity.Incarnation}
-	// This node's own port is not open yet. So whoever answers is another process,
-	// even if the address leads back to this machine.
-	c, err := peer.Visit(ctx, s.peerConfig(), s.identity.ClusterID, known.PeerAddr, self)
-	if err != nil {
-		return nil // most likely, nobody is there
-	}
-	defer c.Close()
-	hello := greeting{Run: s.run, place: place{Starts: s.identity.Starts, Node: topology.Node{
-		ID: self.ID, Incarnation: self.Incarnation, Addr: s.cfg.ClientAdvertise, PeerAddr: s.cfg.PeerAddr,
-	}}}
-	if text, err := json.Marshal(hello); err == nil {
-		// This makes the other process log the conflict, too. If it fails, that changes
-		// nothing here.
-		_, _ = peer.Call(ctx, c, "ANNOUNCE", string(text))
-	}
-	return fmt.Errorf("%w: node %s is running at %s (peer address %s); stop it first, or delete %s and join as a new node",
-		ErrCopy, self.ID, known.Addr, known.PeerAddr, s.cfg.Dir)
-}
-
-// meetCopy logs that another process greets as this node.
-func (s *Store) meetCopy(g greeting) {
-	if g.Node.ID == s.self.ID && g.Node.Incarnation == s.self.Incarnation && g.Run != s.run {
-		s.log.Error("rejected another process that was started with a copy of this node's directory", "id", s.self.ID,
-			"its_address", g.Node.Addr, "its_peer_address", g.Node.PeerAddr)
-	}
-}
-
-// refusedAsCopy stops this process, because the leader has accepted another process
-// for this node.
-func (s *Store) refusedAsCopy(why error) {
-	s.fail(fmt.Errorf("%w: the leader has accepted another process as node %s: stop one of the two; if %s was restored from a copy, delete it and join as a new node: %w", ErrCopy, s.self.ID, s.cfg.Dir, why))
 }

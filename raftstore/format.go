@@ -12,41 +12,30 @@ import (
 	"codis/raftstore/topology"
 )
 
-// format returns the newest format that this node knows.
-func (s *Store) format() topology.Format {
-	if f := s.cfg.seams.format; f != 0 {
-		return f
-	}
-	return topology.StateFormat
-}
-
-// raiseFormat switches the cluster to a newer format once every member has said, in
-// this term, that it knows that format. A silent member may run an old version, so
-// it has to answer or to be removed first. ExpectEpoch makes sure that no node joins
-// in between that does not know the format.
-func (s *Store) raiseFormat(ctx context.Context) error {
-	state, leases := s.State(), s.leases.Load()
-	if leases == nil || state.Format >= s.format() {
+// raiseFormat upgrades the format once every member has reported support in this term. An unreachable member may run an old
+// version, so it must return or be removed first. ExpectEpoch keeps an old node from joining in between.
+func (ld *leadership) raiseFormat(ctx context.Context) error {
+	state, leases := ld.state(), ld.leases.Load()
+	if leases == nil || state.Format >= ld.format() {
 		return nil
 	}
 	known, _ := leases.formats(state)
 	if known <= state.Format {
 		return nil
 	}
-	c := topology.Command{ExpectEpoch: state.Epoch, Body: topology.FormatRaise{Format: min(known, s.format())}}
-	err := s.settleCommand(ctx, c)
+	c := topology.Command{ExpectEpoch: state.Epoch, Body: topology.FormatRaise{Format: min(known, ld.format())}}
+	err := ld.commitCommand(ctx, c)
 	if errors.Is(err, &topology.Error{Code: topology.CodeStale}) {
 		return nil // something else was changed: look again
 	}
 	if err != nil {
 		return fmt.Errorf("upgrade the cluster to format %d: %w", known, err)
 	}
-	s.log.Info("upgraded the cluster's storage format", "format", known, "before", state.Format)
+	ld.log.Info("upgraded the cluster's storage format", "format", known, "before", state.Format)
 	return nil
 }
 
-// formats returns the newest format that all members know, and the members that do
-// not know the newest format of this version.
+// formats returns the newest format that all members support, and the members that lack this version's format.
 func (b *leases) formats(state *topology.State) (known topology.Format, outdated []string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -67,13 +56,13 @@ func (b *leases) formats(state *topology.State) (known topology.Format, outdated
 }
 
 // namingOutdated adds to a refusal the names of the nodes that have to be upgraded.
-func (s *Store) namingOutdated(err error) error {
+func (ld *leadership) namingOutdated(err error) error {
 	var refusal *topology.Error
-	leases := s.leases.Load()
+	leases := ld.leases.Load()
 	if leases == nil || !errors.As(err, &refusal) || refusal.Code != topology.CodeUpgrade {
 		return err
 	}
-	if _, outdated := leases.formats(s.State()); len(outdated) > 0 {
+	if _, outdated := leases.formats(ld.state()); len(outdated) > 0 {
 		named := *refusal
 		named.Hint = "upgrade " + strings.Join(outdated, ", ") + "; the storage format is then upgraded automatically"
 		return &named

@@ -60,7 +60,7 @@ func TestFormatFollowsTheNodes(t *testing.T) {
 		n.cfg.seams.format = 0
 		n.open()
 		resptest.WaitFor(t, "the node to be back, and a leader that hears all", func() bool {
-			return settled(nodes...) && slices.ContainsFunc(nodes, func(n *node) bool { return n.leases.Load() != nil })
+			return settled(nodes...) && slices.ContainsFunc(nodes, func(n *node) bool { return n.leadership.leases.Load() != nil })
 		})
 	}
 	resptest.WaitFor(t, "the cluster to follow", func() bool { return nodes[0].State().Format == topology.StateFormat })

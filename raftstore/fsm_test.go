@@ -209,7 +209,7 @@ func FuzzFSM(f *testing.F) {
 
 // TestGone: only a committed configuration counts, and none is known at first.
 func TestGone(t *testing.T) {
-	s := &Store{fsm: newTestFSM(t)}
+	s := &core{fsm: newTestFSM(t)}
 	if s.gone("n2") {
 		t.Error("gone before any configuration is known")
 	}

@@ -53,7 +53,7 @@ func TestStrangersChangeNothing(t *testing.T) {
 	if strings.Contains(tableOf(t, leader), table) {
 		t.Error("the command after the attack was not applied")
 	}
-	resptest.WaitFor(t, "strangers to be counted", func() bool { return leader.port.Strangers() >= 8 })
+	resptest.WaitFor(t, "strangers to be counted", func() bool { return leader.peers.port.Strangers() >= 8 })
 }
 
 // throwAt sends bytes and returns everything that comes back.

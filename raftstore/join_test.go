@@ -118,8 +118,8 @@ func TestIDOfAVoter(t *testing.T) {
 		t.Fatal(err)
 	}
 	gone.kill()
-	heir := newNode(t, gone.cfg.ID, leader).open()
-	resptest.WaitFor(t, "the ID to be used again", func() bool { return heir.isSelf(leader.State().Nodes[gone.cfg.ID]) })
+	successor := newNode(t, gone.cfg.ID, leader).open()
+	resptest.WaitFor(t, "the ID to be used again", func() bool { return successor.isSelf(leader.State().Nodes[gone.cfg.ID]) })
 	if voters, _ := leader.servers(); slices.Contains(voters, gone.cfg.ID) {
 		t.Errorf("the new node has the vote of the old one: voters %v", voters)
 	}
@@ -130,14 +130,14 @@ func TestIDOfAVoter(t *testing.T) {
 func TestJoinBeforeCatchingUp(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n1").open()
-	resptest.WaitFor(t, "the first table", func() bool { return settled(n) && n.leases.Load() != nil })
-	heir := newcomer{Node: n.self}
-	heir.Incarnation = "another"
-	if _, err := n.admit(t.Context(), heir); !errors.As(err, new(*topology.Error)) {
+	resptest.WaitFor(t, "the first table", func() bool { return settled(n) && n.leadership.leases.Load() != nil })
+	successor := joinRequest{Node: n.self}
+	successor.Incarnation = "another"
+	if _, err := n.leadership.admit(t.Context(), successor); !errors.As(err, new(*topology.Error)) {
 		t.Errorf("by a leader that knows all: %v", err)
 	}
-	n.leases.Store(nil)
-	if _, err := n.admit(t.Context(), heir); !errors.Is(err, ErrNotLeader) {
+	n.leadership.leases.Store(nil)
+	if _, err := n.leadership.admit(t.Context(), successor); !errors.Is(err, ErrNotLeader) {
 		t.Errorf("by a new leader: %v", err)
 	}
 }
@@ -244,7 +244,7 @@ func TestWrongSecret(t *testing.T) {
 	stranger := newNode(t, "n2", first)
 	stranger.cfg.Secret = "guess"
 	stranger.open()
-	resptest.WaitFor(t, "the stranger to be refused", func() bool { return first.port.Strangers() > 1 })
+	resptest.WaitFor(t, "the stranger to be refused", func() bool { return first.peers.port.Strangers() > 1 })
 	if stranger.Status().Joined || first.State().Epoch != before {
 		t.Error("a node with another secret has got in")
 	}
@@ -297,7 +297,7 @@ func TestLookUpAtARedisServer(t *testing.T) {
 	t.Parallel()
 	server := resptest.StartRedis(t)
 	n := newNode(t, "n1").open()
-	if _, err := n.lookUp(t.Context(), server.Addr); err == nil || !strings.Contains(err.Error(), "a codis node and not a redis-server") {
+	if _, err := n.peers.lookUp(t.Context(), server.Addr); err == nil || !strings.Contains(err.Error(), "a codis node and not a redis-server") {
 		t.Errorf("error %v", err)
 	}
 }

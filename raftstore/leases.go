@@ -2,10 +2,13 @@ package raftstore
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/tidwall/redcon"
 
 	"codis/raftstore/lease"
 	"codis/raftstore/topology"
@@ -18,7 +21,7 @@ const renewalWindow = 20 * time.Millisecond
 // leases is the leader's side of leases in one term: the ledger, the lock for it,
 // and the log entries that renewals wait for.
 type leases struct {
-	store *Store
+	leader *leadership
 	// term is the number of the term. ctx ends with the term, or a little later.
 	term uint64
 	ctx  context.Context
@@ -42,15 +45,14 @@ type round struct {
 	err  error // written before done is closed
 }
 
-// takeLeases lets this node grant leases. An entry that was written in its term must
-// have been applied here before.
-func (s *Store) takeLeases(ctx context.Context, term uint64) error {
-	opening := s.fsm.past.Opening(s.now(), s.State())
-	b := &leases{store: s, term: term, ctx: ctx, ledger: lease.Open(opening), reports: reports{}}
+// openLedger starts granting leases. An entry of this term must have been applied first.
+func (ld *leadership) openLedger(ctx context.Context, term uint64) error {
+	opening := ld.fsm.past.Opening(ld.now(), ld.state())
+	b := &leases{leader: ld, term: term, ctx: ctx, ledger: lease.Open(opening), reports: reports{}}
 	if err := b.check(); err != nil {
 		return err
 	}
-	s.leases.Store(b)
+	ld.leases.Store(b)
 	return nil
 }
 
@@ -58,7 +60,7 @@ func (s *Store) takeLeases(ctx context.Context, term uint64) error {
 // before it writes or commits an entry of it. So everything that was committed or
 // applied here before a successful check is of this term or an earlier one.
 func (b *leases) check() error {
-	if b.store.raft.CurrentTerm() == b.term {
+	if b.leader.raft.CurrentTerm() == b.term {
 		return nil
 	}
 	return ErrNotLeader
@@ -66,7 +68,7 @@ func (b *leases) check() error {
 
 // record notes that a node was heard, and what it said.
 func (b *leases) record(r lease.Renewal) error {
-	now, member := b.store.now(), b.store.State().Nodes[r.ID]
+	now, member := b.leader.now(), b.leader.state().Nodes[r.ID]
 	b.mu.Lock()
 	err := b.ledger.Record(now, r, member)
 	if err == nil {
@@ -81,7 +83,7 @@ func (b *leases) record(r lease.Renewal) error {
 
 // renew grants a lease, or returns why it can't.
 func (b *leases) renew(ctx context.Context, r lease.Renewal) (granted, error) {
-	arrived := b.store.now()
+	arrived := b.leader.now()
 	if err := b.record(r); err != nil {
 		return granted{}, err
 	}
@@ -89,7 +91,7 @@ func (b *leases) renew(ctx context.Context, r lease.Renewal) (granted, error) {
 	if err := b.grant(arrived, 0, r); err != nil {
 		return granted{}, err
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, b.store.cfg.PeerTimeout, errNoEntry)
+	ctx, cancel := context.WithTimeoutCause(ctx, b.leader.cfg.PeerTimeout, errNoEntry)
 	defer cancel()
 	if err := b.confirm(ctx); err != nil {
 		return granted{}, err
@@ -97,39 +99,38 @@ func (b *leases) renew(ctx context.Context, r lease.Renewal) (granted, error) {
 	// Read the state only now. This node has applied everything that was committed
 	// before the entry, such as the removal of the node that asks, or a new lease
 	// length.
-	length := lease.TimesOf(b.store.State()).Length
+	length := lease.TimesOf(b.leader.state()).Length
 	err := b.grant(arrived, length, r)
 	return granted{Lease: length, Copied: b.copied(r), Adopted: b.adopted()}, err
 }
 
-// adopted returns the epoch of a table that every member has adopted; 0 when one of them
-// has not been heard in this term.
+// adopted returns an epoch that every member has adopted, or 0 if one has not reported in this term.
 func (b *leases) adopted() uint64 {
-	members := b.store.State().Nodes
+	members := b.leader.state().Nodes
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.ledger.Adopted(members)
 }
 
 func (b *leases) grant(arrived int64, length time.Duration, r lease.Renewal) error {
-	member := b.store.State().Nodes[r.ID]
+	member := b.leader.state().Nodes[r.ID]
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.ledger.Grant(arrived, length, r, member)
 }
 
-// refusesCopy says whether another process already speaks for the node that greets.
+// refusesCopy reports whether another process is already accepted as the greeting node.
 func (b *leases) refusesCopy(g greeting) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.ledger.RefusesCopy(b.store.now(), lease.Renewal{ID: g.Node.ID, Incarnation: g.Node.Incarnation, Starts: g.Starts, Run: g.Run})
+	return b.ledger.RefusesCopy(b.leader.now(), lease.Renewal{ID: g.Node.ID, Incarnation: g.Node.Incarnation, Starts: g.Starts, Run: g.Run})
 }
 
 // copied says whether a process with a copy of the node's directory was refused just now.
 func (b *leases) copied(r lease.Renewal) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.ledger.Copied(b.store.now(), r.Holder())
+	return b.ledger.Copied(b.leader.now(), r.Holder())
 }
 
 // giveBack records that a process has stopped serving.
@@ -137,7 +138,7 @@ func (b *leases) giveBack(r lease.Renewal) error {
 	if err := b.record(r); err != nil {
 		return err
 	}
-	now := b.store.now()
+	now := b.leader.now()
 	b.mu.Lock()
 	b.ledger.GiveBack(now, r)
 	b.reports.forget(r)
@@ -154,7 +155,7 @@ func (b *leases) confirm(ctx context.Context) error {
 	r := b.open
 	if r == nil {
 		r = &round{done: make(chan struct{})}
-		if !b.store.spawn(func() { b.write(r) }) {
+		if !b.leader.spawn(func() { b.write(r) }) {
 			b.mu.Unlock()
 			return ErrClosed
 		}
@@ -186,31 +187,12 @@ func (b *leases) write(r *round) {
 	b.mu.Lock()
 	b.open = nil
 	b.mu.Unlock()
-	r.err = b.store.commitEntry(b.ctx)
-}
-
-// commitEntry writes an empty entry, and returns when it is committed and all
-// entries before it are applied here.
-func (s *Store) commitEntry(ctx context.Context) error {
-	if before := s.cfg.seams.beforeEntry; before != nil {
-		if err := before(ctx); err != nil {
-			return err
-		}
-	}
-	if err := s.stuck(); err != nil {
-		return err
-	}
-	began := time.Now()
-	err := s.await(ctx, s.waiting.watch(s.raft.Barrier(s.cfg.PeerTimeout)))
-	if err == nil {
-		s.commits.lease.Observe(time.Since(began).Seconds())
-	}
-	return err
+	r.err = b.leader.proposer.commitEntry(b.ctx)
 }
 
 // nodes returns what Status says about the lease of each member.
 func (b *leases) nodes(state *topology.State) map[string]NodeLease {
-	now := b.store.now()
+	now := b.leader.now()
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	found := map[string]NodeLease{}
@@ -228,16 +210,12 @@ func (b *leases) nodes(state *topology.State) map[string]NodeLease {
 // MaxReport bounds what one renewal may carry of a node's observations, in bytes.
 const MaxReport = 64 << 10
 
-// Reports returns the last result of Config.Report that each member has sent in this
-// term, by node ID; nil when this node does not lead. A report counts even if the
-// renewal that carried it was refused. Status.Nodes tells how old a report is, and
-// whether its sender may still serve. Reports must not be modified.
-func (s *Store) Reports() map[string][]byte {
-	leases := s.leases.Load()
+func (ld *leadership) reports() map[string][]byte {
+	leases := ld.leases.Load()
 	if leases == nil {
 		return nil
 	}
-	members := s.State().Nodes
+	members := ld.state().Nodes
 	leases.mu.Lock()
 	defer leases.mu.Unlock()
 	found := map[string][]byte{}
@@ -247,23 +225,6 @@ func (s *Store) Reports() map[string][]byte {
 		}
 	}
 	return found
-}
-
-// RenewNow renews this node's lease and sends its report at once. It is for
-// observations that the leader should not learn a second later. It does not block.
-func (s *Store) RenewNow() { poke(s.renewNow) }
-
-// report is what this node sends with a renewal.
-func (s *Store) report() []byte {
-	if s.cfg.Report == nil {
-		return nil
-	}
-	data := s.cfg.Report()
-	if len(data) > MaxReport {
-		s.log.Error("the health report is too large to send", "bytes", len(data), "limit", MaxReport)
-		return nil
-	}
-	return data
 }
 
 // reports are the last reports, by data directory. A report is dropped when its
@@ -290,5 +251,36 @@ func (b reports) record(r lease.Renewal) {
 func (b reports) forget(r lease.Renewal) {
 	if b[r.Holder()].starts <= r.Starts {
 		delete(b, r.Holder())
+	}
+}
+
+// handleLease handles RENEW, ACK and GIVEBACK on the leader.
+func (ld *leadership) handleLease(ctx context.Context, verb string, r lease.Renewal) (granted, error) {
+	if verb == "RENEW" { // even before this node grants leases: that may have to wait for this very disk
+		ld.peers.contacts.noteDisk(r)
+	}
+	leases := ld.leases.Load()
+	if leases == nil {
+		return granted{}, ErrNotLeader
+	}
+	switch verb {
+	case "RENEW":
+		return leases.renew(ctx, r)
+	case "ACK":
+		return granted{}, leases.record(r)
+	case "GIVEBACK":
+		return granted{}, leases.giveBack(r)
+	}
+	return granted{}, errArguments
+}
+
+// serveLease returns the handler for one of the messages about leases.
+func (ld *leadership) serveLease(verb string) func(context.Context, redcon.Conn, [][]byte) (any, error) {
+	return func(ctx context.Context, conn redcon.Conn, args [][]byte) (any, error) {
+		var r lease.Renewal
+		if len(args) != 1 || json.Unmarshal(args[0], &r) != nil || callerOf(conn) != r.ID {
+			return nil, errArguments
+		}
+		return ld.handleLease(ctx, verb, r)
 	}
 }

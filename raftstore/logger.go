@@ -54,20 +54,15 @@ func (r *repeats) fresh(line string, now time.Time) bool {
 	return true
 }
 
-func (s *Store) newRaftLogger() hclog.Logger {
-	return &raftLogger{out: s.log, name: "raft", seen: s.raftLines,
-		quiet: func() bool { return s.ctx.Err() != nil || !s.seen.Load() }}
-}
-
 // newQuietRaftLogger is for work on a directory while its node does not run.
 func newQuietRaftLogger(log *slog.Logger) hclog.Logger {
 	return &raftLogger{out: log, name: "raft", seen: &repeats{last: map[string]time.Time{}}, quiet: func() bool { return true }}
 }
 
-// lessNews lowers the level of lines that matter less than Raft assumes. They are
+// loweredLevels lowers the level of lines that matter less than Raft assumes. They are
 // about what happens whenever a node joins or leadership is handed over, or about a
 // peer that is away, which is not an error of this node.
-var lessNews = map[string]slog.Level{
+var loweredLevels = map[string]slog.Level{
 	"appendEntries rejected, sending older logs":   slog.LevelDebug,
 	"peer has newer term, stopping replication":    slog.LevelDebug,
 	"failed to commit logs":                        slog.LevelDebug, // logStore tells
@@ -95,7 +90,7 @@ func (l *raftLogger) levelOf(level hclog.Level) slog.Level {
 
 func (l *raftLogger) Log(level hclog.Level, msg string, args ...any) {
 	severity := l.levelOf(level)
-	if less, ok := lessNews[msg]; ok {
+	if less, ok := loweredLevels[msg]; ok {
 		severity = min(severity, less)
 	}
 	if slices.Contains(args, any(raft.ErrLogNotFound)) {

@@ -96,12 +96,12 @@ func TestReplacedWhileDown(t *testing.T) {
 	if err := leader.RemoveNode(t.Context(), Removal{ID: gone.cfg.ID}); err != nil {
 		t.Fatal(err)
 	}
-	heir := newNode(t, gone.cfg.ID, leader).open()
-	now := append(others(nodes, gone), heir)
+	successor := newNode(t, gone.cfg.ID, leader).open()
+	now := append(others(nodes, gone), successor)
 	resptest.WaitFor(t, "three nodes", func() bool { return settled(now...) })
 	gone.open()
 	resptest.WaitFor(t, "the removed node to notice", func() bool { return errors.Is(gone.Err(), ErrRemoved) })
-	mustPropose(t, heir, group(1))
+	mustPropose(t, successor, group(1))
 }
 
 func TestRemoveNeedsMajority(t *testing.T) {
@@ -135,15 +135,15 @@ func TestNodesThatWere(t *testing.T) {
 	state := topology.NewState()
 	state.Nodes[member.ID] = member
 	a := newAddresses(newTable(state))
-	a.learn(place{Node: member})
+	a.learn(announcement{Node: member})
 	for i := range 10_000 {
-		a.learn(place{Node: topology.Node{ID: fmt.Sprint("left-", i)}})
+		a.learn(announcement{Node: topology.Node{ID: fmt.Sprint("left-", i)}})
 		a.learnTable(topology.Node{ID: fmt.Sprint("removed-", i)})
 	}
-	if n := len(a.known()); n > 2*maxStrangers || len(a.reported) > 2*maxStrangers {
+	if n := len(a.known()); n > 2*maxNonMembers || len(a.reported) > 2*maxNonMembers {
 		t.Errorf("%d places and %d nodes are remembered", n, len(a.reported))
 	}
-	if len(a.find(member.ID)) != 1 || !slices.ContainsFunc(a.known(), func(p place) bool { return p.Node.ID == member.ID }) {
+	if len(a.find(member.ID)) != 1 || !slices.ContainsFunc(a.known(), func(p announcement) bool { return p.Node.ID == member.ID }) {
 		t.Error("the member is forgotten")
 	}
 }
@@ -197,7 +197,7 @@ func TestAllMoved(t *testing.T) {
 	mustPropose(t, nodes[0], group(1))
 	resptest.WaitFor(t, "the table to be right", func() bool {
 		for _, n := range nodes {
-			if n.differs() || nodes[0].State().Nodes[n.cfg.ID].PeerAddr != n.self.PeerAddr {
+			if n.discovery.outdated() || nodes[0].State().Nodes[n.cfg.ID].PeerAddr != n.self.PeerAddr {
 				return false
 			}
 		}

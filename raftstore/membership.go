@@ -97,8 +97,8 @@ func promotable(nodes map[string]topology.Node, servers []raft.Server) []string 
 // Fewer could not afford to lose another one.
 const minLiveVoters = 3
 
-// attendance is what the leader knows about which nodes are live.
-type attendance struct {
+// liveness is what the leader knows about which nodes are live.
+type liveness struct {
 	// self is the leader.
 	self string
 	// silent is how long ago each node was last heard in this term.
@@ -109,16 +109,14 @@ type attendance struct {
 	after time.Duration
 }
 
-func (a attendance) isLive(id string) bool {
+func (a liveness) isLive(id string) bool {
 	silence, known := a.silent[id]
 	return id == a.self || known && silence < a.live
 }
 
-// replaceable returns the demotion of a voter that has been silent for too long; of
-// several, the one that has been silent longest. There must be a live learner to
-// take its place; promotable finds that learner next. The voter is not removed: when
-// it comes back, it is a learner that still has all its data.
-func (a attendance) replaceable(nodes map[string]topology.Node, servers []raft.Server) (change, bool) {
+// replaceable returns the demotion of the voter that has been unreachable longest beyond the limit, if a live learner can
+// replace it (see promotable). The voter is not removed: it returns as a learner with all its data.
+func (a liveness) replaceable(nodes map[string]topology.Node, servers []raft.Server) (change, bool) {
 	if a.after <= 0 {
 		return change{}, false
 	}
@@ -147,13 +145,13 @@ func (a attendance) replaceable(nodes map[string]topology.Node, servers []raft.S
 	return change{demote, lost[0]}, true
 }
 
-// attendance returns what the ledger says about which nodes are live.
-func (s *Store) attendance(state *topology.State) attendance {
-	a := attendance{
-		self: s.self.ID, silent: map[string]time.Duration{},
+// liveness returns what the ledger says about which nodes are live.
+func (ld *leadership) liveness(state *topology.State) liveness {
+	a := liveness{
+		self: ld.self.ID, silent: map[string]time.Duration{},
 		live: lease.TimesOf(state).SilentAfter(), after: state.Settings.Duration("node-replace-after"),
 	}
-	if leases := s.leases.Load(); leases != nil {
+	if leases := ld.leases.Load(); leases != nil {
 		for id, lease := range leases.nodes(state) {
 			a.silent[id] = lease.Age
 		}
@@ -161,10 +159,10 @@ func (s *Store) attendance(state *topology.State) attendance {
 	return a
 }
 
-// whyLearner returns, for the history, why a voter is recorded as a learner.
-func (s *Store) whyLearner(id string) string {
-	state := s.State()
-	a := s.attendance(state)
+// demotionReason returns, for the history, why a voter is recorded as a learner.
+func (ld *leadership) demotionReason(id string) string {
+	state := ld.state()
+	a := ld.liveness(state)
 	if silence := a.silent[id]; a.after > 0 && silence >= a.after {
 		return "unreachable for " + silence.Round(time.Second).String() + ", see node-replace-after"
 	}
@@ -181,50 +179,43 @@ type Removal struct {
 	Force bool
 }
 
-// RemoveNode removes a node from the cluster for good, whether it runs or not. Any
-// node can do this. Without Force it refuses in two cases: the voters that would be
-// left have no majority that answers (ErrMajority); or the node is silent and may
-// serve without a lease (ErrServes), and moves would no longer wait for it.
-// RemoveNode returns when the table is changed; Raft's configuration follows at
-// once.
-func (s *Store) RemoveNode(ctx context.Context, r Removal) error {
+func (ld *leadership) removeNode(ctx context.Context, r Removal) error {
 	id := r.ID
-	if err := s.checkRemoval(ctx, id); err != nil && (!r.Force || !errors.Is(err, ErrMajority) && !errors.Is(err, ErrServes)) {
+	if err := ld.checkRemoval(ctx, id); err != nil && (!r.Force || !errors.Is(err, ErrMajority) && !errors.Is(err, ErrServes)) {
 		return err
 	}
-	if id == s.self.ID && s.IsLeader() {
+	if id == ld.self.ID && ld.isLeader() {
 		// This gives the others a leader at once. The removal works without it, too.
-		if err := s.handOver(ctx, ""); err != nil {
-			s.log.Warn("cannot transfer leadership before the removal", "error", err)
+		if err := ld.handOver(ctx, ""); err != nil {
+			ld.log.Warn("cannot transfer leadership before the removal", "error", err)
 		}
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, s.cfg.ProposeTimeout, ErrNoLeader)
+	ctx, cancel := context.WithTimeoutCause(ctx, ld.cfg.ProposeTimeout, ErrNoLeader)
 	defer cancel()
 	// This does not use Propose, which waits until this node has applied the command:
 	// a node that is removed does not always learn that its removal was committed.
-	done, err := s.commit(ctx, topology.Command{Who: cmp.Or(r.Who, "node "+s.self.ID), Body: topology.NodeRemove{ID: id}})
+	done, err := ld.proposer.commit(ctx, topology.Command{Who: cmp.Or(r.Who, "node "+ld.self.ID), Body: topology.NodeRemove{ID: id}})
 	if err != nil {
 		return fmt.Errorf("remove node %s: %w", id, err)
 	}
 	if err := done.Outcome.Err(); err != nil {
 		return err
 	}
-	if id == s.self.ID {
+	if id == ld.self.ID {
 		return nil
 	}
-	return s.waitApplied(ctx, done.Index)
+	return ld.waitApplied(ctx, done.Index)
 }
 
-// checkRemoval asks the other voters whether they answer. If the silence of the node
-// itself matters, it asks that one, too.
-func (s *Store) checkRemoval(ctx context.Context, id string) error {
-	state := s.State()
+// checkRemoval checks that the remaining voters are reachable and, with on-quorum-loss serve, the node itself.
+func (ld *leadership) checkRemoval(ctx context.Context, id string) error {
+	state := ld.state()
 	nodes := state.Nodes
 	if _, ok := nodes[id]; !ok {
 		return &topology.Error{Code: topology.CodeNoNode, Message: fmt.Sprintf("there is no node %q", id), Hint: "see CODIS.NODES"}
 	}
-	if mode := state.Settings.Text("on-quorum-loss"); mode == lease.ServeAlways && id != s.self.ID {
-		if _, err := s.ask(ctx, id); err != nil {
+	if mode := state.Settings.Text("on-quorum-loss"); mode == lease.ServeAlways && id != ld.self.ID {
+		if _, err := ld.peers.status(ctx, id); err != nil {
 			return fmt.Errorf("remove node %s: %w, because on-quorum-loss is %s; stop its process, then use FORCE", id, ErrServes, mode)
 		}
 	}
@@ -241,7 +232,7 @@ func (s *Store) checkRemoval(ctx context.Context, id string) error {
 		}
 		left++
 		asked.Go(func() {
-			if _, err := s.ask(ctx, other); err != nil {
+			if _, err := ld.peers.status(ctx, other); err != nil {
 				mu.Lock()
 				defer mu.Unlock()
 				silent = append(silent, other)

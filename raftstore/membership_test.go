@@ -150,7 +150,7 @@ func TestReplaceable(t *testing.T) {
 		"a learner is not replaced":    {"a! b! c! d! e! f", map[string]time.Duration{"f": time.Hour}, time.Minute, ""},
 		"silence, no lease, is a must": {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Second}, time.Millisecond, ""},
 	} {
-		a := attendance{self: "a", silent: map[string]time.Duration{"b": 0, "c": 0, "d": 0, "e": 0, "f": 0}, live: 2 * s, after: c.after}
+		a := liveness{self: "a", silent: map[string]time.Duration{"b": 0, "c": 0, "d": 0, "e": 0, "f": 0}, live: 2 * s, after: c.after}
 		for id, silence := range c.silent {
 			a.silent[id] = silence
 		}
@@ -164,7 +164,7 @@ func TestReplaceable(t *testing.T) {
 		}
 	}
 	// Nobody knows how long a node has been silent that is not in the ledger yet.
-	a := attendance{self: "a", live: 2 * s, after: time.Minute}
+	a := liveness{self: "a", live: 2 * s, after: time.Minute}
 	if got, ok := a.replaceable(parseTable("a! b! c! d! e! f"), parseServers("a! b! c! d! e! f")); ok {
 		t.Errorf("in a new term: %s", got)
 	}

@@ -2,15 +2,13 @@ package raftstore
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"net"
 	"path/filepath"
-	"strings"
 	"sync"
-	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
 	"codis/raftstore/peer"
@@ -19,22 +17,14 @@ import (
 
 const maxPending = 128 // connections to the peer port that have not passed the challenge yet
 
-// Open starts this node's part of the cluster. With an empty directory it begins a
-// new cluster, or asks to join one if Join is set. With the directory of a member it
-// goes on from where that was. Open returns once the node runs; Status tells whether
-// the node is a member yet. If the cluster refuses the node at once, Open returns
-// the error; a later refusal fails the store (see Failed).
+// Open starts a node. With an empty directory it bootstraps a cluster, or joins one if Join is set; otherwise it resumes
+// from the directory. It may return before the node is a member (see Status). An immediate refusal is returned as an error,
+// and a later one fails the store (see Failed).
 func Open(ctx context.Context, cfg Config) (*Store, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("raftstore: %w", err)
 	}
-	s := &Store{
-		cfg: cfg, log: cfg.Logger.With("component", "raftstore"), commits: newCommitTimes(),
-		nudge: make(chan struct{}, 1), ackNow: make(chan struct{}, 1), renewNow: make(chan struct{}, 1), failed: make(chan struct{}), closed: make(chan struct{}),
-		run: rand.Text(), contacts: contacts{met: map[string]lastMet{}}, unreachable: map[string]struct{}{}, raftLines: &repeats{last: map[string]time.Time{}},
-	}
-	s.SetProtection(cfg.Protection)
-	s.ctx, s.cancel = context.WithCancelCause(context.Background())
+	s := newStore(cfg)
 	if err := s.open(ctx); err != nil {
 		s.stop(ctx)
 		return nil, fmt.Errorf("raftstore: %w", err)
@@ -44,7 +34,7 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 
 func (s *Store) open(ctx context.Context) error {
 	var err error
-	if s.disk, err = openDisk(s.cfg.Dir, s.cfg.LockTimeout); err != nil {
+	if s.local.disk, err = openDisk(s.cfg.Dir, s.cfg.LockTimeout); err != nil {
 		return err
 	}
 	if s.logs, err = openLogs(s.cfg, raftFile, s.ctx.Done()); errors.Is(err, errDamaged) {
@@ -64,21 +54,21 @@ func (s *Store) open(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("inspect the Raft log in %s: %w", s.cfg.Dir, err)
 	}
-	if err := s.identify(hasLog); err != nil {
+	if err := s.local.identify(hasLog); err != nil {
 		return err
 	}
-	if s.phase() == phaseMember {
-		if err := s.checkJoin(ctx); err != nil {
+	if s.local.current().Phase == phaseMember {
+		if err := s.joiner.checkJoin(ctx); err != nil {
 			return err
 		}
 	}
 	if err := s.openTable(); err != nil {
 		return err
 	}
-	if err := s.lookForCopy(ctx); err != nil {
+	if err := s.local.checkDuplicate(ctx); err != nil {
 		return err
 	}
-	if err := s.redeem(ctx); err != nil {
+	if err := s.joiner.redeem(ctx); err != nil {
 		return err
 	}
 	if err := s.openPort(); err != nil {
@@ -89,68 +79,18 @@ func (s *Store) open(ctx context.Context) error {
 	}
 	s.startRPC()
 	saveTables := func() { s.saver.run(s.ctx) }
-	for _, loop := range []func(){s.watch, s.followLeadership, s.observe, s.announce, s.keepLease, s.sendAcks, saveTables} {
+	for _, loop := range []func(){s.watch, s.leadership.run, s.events.observe, s.discovery.announce, s.renewer.keepLease, s.renewer.sendAcks, saveTables} {
 		s.spawn(loop)
 	}
-	if s.phase() == phaseJoining {
-		return s.beginJoin(ctx)
+	if s.local.current().Phase == phaseJoining {
+		return s.joiner.beginJoin(ctx)
 	}
 	return nil
 }
 
-// identify finds out which node this directory belongs to, or makes a new node of
-// it.
-func (s *Store) identify(hasLog bool) error {
-	id, err := s.disk.identity()
-	if err != nil {
-		return err
-	}
-	if id != nil && id.Phase == phaseJoining && s.cfg.ID != "" && s.cfg.ID != id.NodeID && !hasLog {
-		s.log.Warn("an earlier attempt to join under another ID did not finish; if CODIS.NODES lists that node, remove it",
-			"earlier", id.NodeID, "id", s.cfg.ID)
-		id = nil
-	}
-	if id == nil {
-		if hasLog {
-			return fmt.Errorf("%w: %s has a log but no identity", ErrDirectory, s.cfg.Dir)
-		}
-		id = s.newIdentity()
-	}
-	id.Starts++
-	s.identity = *id
-	switch {
-	case s.cfg.ID != "" && s.cfg.ID != id.NodeID:
-		return fmt.Errorf("%w: %s belongs to node %s, not to %s", ErrDirectory, s.cfg.Dir, id.NodeID, s.cfg.ID)
-	case id.Phase == phaseRemoved:
-		return fmt.Errorf("%w: %s belongs to node %s of cluster %s; to rejoin, delete it and start with a join address",
-			ErrRemoved, s.cfg.Dir, id.NodeID, id.ClusterID)
-	case id.Recovering != "":
-		return fmt.Errorf("%w: a recovery of %s was interrupted; run codis recover --dir %s again", ErrDirectory, s.cfg.Dir, s.cfg.Dir)
-	case id.Phase == phaseJoining && len(s.cfg.Join) == 0:
-		return fmt.Errorf("%w: %s belongs to node %s, which has not finished joining; specify the join address again",
-			ErrDirectory, s.cfg.Dir, id.NodeID)
-	case id.Phase == phaseBootstrapping && len(s.cfg.Join) > 0 && s.cfg.BootstrapExpect == 0:
-		return fmt.Errorf("%w: %s belongs to node %s, which bootstrapped its own cluster; delete it to join another one",
-			ErrDirectory, s.cfg.Dir, id.NodeID)
-	}
-	return s.disk.setIdentity(*id)
-}
-
-func (s *Store) newIdentity() *identity {
-	id := &identity{NodeID: s.cfg.ID, Incarnation: rand.Text(), Phase: phaseJoining}
-	if id.NodeID == "" {
-		id.NodeID = "n-" + strings.ToLower(rand.Text()[:8])
-	}
-	if len(s.cfg.Join) == 0 {
-		id.ClusterID, id.Phase = newClusterID(), phaseBootstrapping
-	}
-	return id
-}
-
-// openTable loads the last published table, which State returns until Raft has
-// caught up.
+// openTable loads the saved table, which State returns until Raft has caught up.
 func (s *Store) openTable() error {
-	state, mark, err := s.disk.table()
+	state, mark, err := s.local.disk.table()
 	if err != nil {
 		return err
 	}
@@ -159,49 +99,41 @@ func (s *Store) openTable() error {
 			return s.lostLog(err)
 		}
 	}
-	s.saver = newSaver(s.disk, s.log)
+	s.saver = newSaver(s.local.disk, s.log)
 	s.saver.saved = savedState{state, mark}
 	if state == nil {
 		state = topology.NewState()
 	}
 	s.table = newTable(state)
-	s.addresses = newAddresses(s.table)
+	s.peers.addresses = newAddresses(s.table)
 	s.fsm = newFSM(s.saver, s.table, s.log)
 	s.fsm.now = s.now
-	if node, ok := state.Nodes[s.identity.NodeID]; ok && node.Incarnation == s.identity.Incarnation {
-		s.seen.Store(true)
+	if node, ok := state.Nodes[s.local.current().NodeID]; ok && node.Incarnation == s.local.current().Incarnation {
+		s.local.joined.Store(true)
 	}
 	return nil
 }
 
-// lostLog says what to do without a log.
+// lostLog explains how to recover from a lost log.
 func (s *Store) lostLog(why error) error {
 	name := "it"
-	if id, err := s.disk.identity(); err == nil && id != nil {
+	if id, err := s.local.disk.identity(); err == nil && id != nil {
 		name = id.NodeID
 	}
 	return fmt.Errorf("%w: %s, node %s: %w; the node cannot start. If other members are running, run CODIS.NODE REMOVE %s, delete %s, and start it with a join address. If no other member is left, run codis recover --dir %s", ErrLog, s.cfg.Dir, name, why, name, s.cfg.Dir, s.cfg.Dir)
 }
 
-func (s *Store) peerConfig() peer.Config {
-	return peer.Config{
-		Addr: s.cfg.PeerAddr, Secret: []byte(s.cfg.Secret), TokenKey: s.tokenKey,
-		Self:             peer.Identity{ID: s.identity.NodeID, Incarnation: s.identity.Incarnation},
-		HandshakeTimeout: s.cfg.PeerTimeout, MaxPending: maxPending, Logger: s.log,
-	}
-}
-
 func (s *Store) openPort() error {
-	port, err := peer.Listen(s.peerConfig())
+	port, err := peer.Listen(s.local.peerConfig())
 	if err != nil {
 		return err
 	}
-	s.port = port
-	if s.identity.ClusterID != "" {
-		port.SetCluster(s.identity.ClusterID)
+	s.peers.port = port
+	if s.local.current().ClusterID != "" {
+		port.SetCluster(s.local.current().ClusterID)
 	}
 	s.self = topology.Node{
-		ID: s.identity.NodeID, Incarnation: s.identity.Incarnation,
+		ID: s.local.current().NodeID, Incarnation: s.local.current().Incarnation,
 		Addr: s.cfg.ClientAdvertise, PeerAddr: s.cfg.PeerAdvertise, HTTPAddr: s.cfg.HTTPAdvertise,
 		Zone: s.cfg.Zone, Version: s.cfg.Version,
 	}
@@ -227,14 +159,14 @@ func (s *Store) startRaft(hasLog bool) error {
 	s.transport.raft.Store(s.raft)
 	s.stopRaft = sync.OnceValue(s.raft.Shutdown)
 	s.saver.progress = func() logMark { return logMark{Term: s.raft.CurrentTerm(), Committed: s.raft.CommitIndex()} }
-	if s.phase() == phaseBootstrapping && !hasLog {
+	if s.local.current().Phase == phaseBootstrapping && !hasLog {
 		if err := s.bootstrap(); err != nil {
 			return err
 		}
 		s.log.Warn("bootstrapping a new cluster because the directory is new and no join address was given; if this node belongs to an existing cluster, stop it and check --dir and --join",
-			"directory", s.cfg.Dir, "cluster", s.identity.ClusterID, "id", s.self.ID)
+			"directory", s.cfg.Dir, "cluster", s.local.current().ClusterID, "id", s.self.ID)
 	}
-	return s.hurryElection()
+	return s.electIfAlone()
 }
 
 func (s *Store) raftConfig() *raft.Config {
@@ -251,47 +183,19 @@ func (s *Store) raftConfig() *raft.Config {
 	return c
 }
 
-// hurryElection makes this node the leader at once if it is the only voter. Nobody
-// else can lead, so there is no reason to wait for an election timeout.
-func (s *Store) hurryElection() error {
-	future := s.raft.GetConfiguration()
-	if err := future.Error(); err != nil {
-		return fmt.Errorf("raft configuration: %w", err)
-	}
-	for _, server := range future.Configuration().Servers {
-		if (server.Suffrage == raft.Voter) != (server.ID == raft.ServerID(s.self.ID)) {
-			return nil
-		}
-	}
-	if len(future.Configuration().Servers) == 0 {
-		return nil
-	}
-	me := raft.ServerID(s.self.ID)
-	request := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{
-		ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(me), Addr: []byte(me),
-	}}
-	if err := s.transport.TimeoutNow(me, raft.ServerAddress(me), request, &raft.TimeoutNowResponse{}); err != nil {
-		s.log.Debug("cannot start an immediate election", "error", err)
-	}
-	return nil
-}
-
-// Close hands leadership over if this node leads, gives the lease back, and stops.
-// The caller must stop everything that serves under the lease before. Close returns
-// when all goroutines of the store have ended, or when the context ends. It may be
-// called more than once. The node stays a member of its cluster.
+// Close transfers leadership, releases the lease, and waits for all goroutines or for ctx. The caller must stop serving
+// first. Close is idempotent, and the node remains a member.
 func (s *Store) Close(ctx context.Context) error {
-	if s.IsLeader() && s.Err() == nil {
-		if err := s.handOver(ctx, ""); err != nil && !errors.Is(err, errNobodyElse) {
+	if s.isLeader() && s.err() == nil {
+		if err := s.leadership.handOver(ctx, ""); err != nil && !errors.Is(err, errNoOtherVoter) {
 			s.log.Warn("cannot transfer leadership; the other nodes will elect a leader shortly", "error", err)
 		}
 	}
-	s.giveBack(ctx)
+	s.renewer.release(ctx)
 	return s.stop(ctx)
 }
 
-// stop is Close without the handover and without giving the lease back: to the other
-// nodes it looks like a crash.
+// stop is Close without the leadership transfer and lease release. To peers it looks like a crash.
 func (s *Store) stop(ctx context.Context) error {
 	var err error
 	s.closeOnce.Do(func() {
@@ -306,20 +210,19 @@ func (s *Store) stop(ctx context.Context) error {
 	}
 }
 
-// stopAll ends everything in the reverse order of open. Parts may be missing if open
-// has failed.
+// stopAll stops the parts in reverse order. Some may be missing if open has failed.
 func (s *Store) stopAll(ctx context.Context) error {
 	s.cancel(ErrClosed)
-	s.mu.Lock()
+	s.spawnMu.Lock()
 	s.closing = true
-	s.mu.Unlock()
+	s.spawnMu.Unlock()
 
 	var errs []error
 	if s.raft != nil {
 		errs = append(errs, within(ctx, "raft", s.stopRaft().Error))
 	}
-	if s.port != nil {
-		errs = append(errs, s.port.Close())
+	if s.peers.port != nil {
+		errs = append(errs, s.peers.port.Close())
 	}
 	errs = append(errs, within(ctx, "goroutines", func() error { s.wg.Wait(); return nil }))
 	if err := errors.Join(errs...); err != nil {
@@ -330,11 +233,11 @@ func (s *Store) stopAll(ctx context.Context) error {
 	if s.logs != nil {
 		errs = append(errs, s.logs.Close())
 	}
-	if s.disk != nil {
+	if s.local.disk != nil {
 		if s.saver != nil {
 			s.saver.flush()
 		}
-		errs = append(errs, s.disk.close())
+		errs = append(errs, s.local.disk.close())
 	}
 	return errors.Join(errs...)
 }
@@ -350,4 +253,31 @@ func within(ctx context.Context, what string, stop func() error) error {
 	case <-ctx.Done():
 		return fmt.Errorf("stop %s: %w", what, context.Cause(ctx))
 	}
+}
+
+func (s *Store) newRaftLogger() hclog.Logger {
+	return &raftLogger{out: s.log, name: "raft", seen: s.raftLines,
+		quiet: func() bool { return s.ctx.Err() != nil || !s.local.joined.Load() }}
+}
+
+func (s *Store) newTransport() *transport {
+	t := &transport{
+		NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+			Logger:  s.newRaftLogger(),
+			Stream:  &streamLayer{Listener: s.peers.port.Raft(), peers: s.peers},
+			MaxPool: keptConnections,
+			// No pipelining: all messages go through AppendEntries below. There is
+			// nothing to gain at a few commands a second.
+			MaxRPCsInFlight:         1,
+			Timeout:                 s.cfg.PeerTimeout,
+			MsgpackUseNewTimeFormat: true,
+		}),
+		stalled: s.logs.stalled, unfit: s.logs.unfit, contacts: &s.peers.contacts,
+	}
+	t.commits.send = func(id raft.ServerID, m *raft.AppendEntriesRequest) {
+		if !t.stalled() { // if it gets lost, Raft tells the follower later
+			_ = t.NetworkTransport.AppendEntries(id, raft.ServerAddress(id), m, &raft.AppendEntriesResponse{})
+		}
+	}
+	return t
 }

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/tidwall/redcon"
@@ -15,7 +16,16 @@ import (
 	"codis/router/resp"
 )
 
-// Presence is what a node tells the others, so that they can send it clients.
+// presenceService publishes this node's Presence and watches that of its peers.
+type presenceService struct {
+	*core
+	peers *peerClient
+
+	source  atomic.Pointer[func() Presence]
+	changed broadcast
+}
+
+// Presence is what peers need to know in order to redirect clients to a node.
 type Presence struct {
 	// Serves says that clients are served.
 	Serves bool `json:"serves"`
@@ -25,30 +35,28 @@ type Presence struct {
 	SentinelAddr string `json:"sentinel_addr,omitempty"`
 }
 
-// presenceInterval is how often a node tells that nothing has changed.
+// presenceInterval is the timeout of a long poll.
 const presenceInterval = time.Second
 
-// SetPresence has the others told what tell returns: at once, and whenever it has changed after
-// that, at most presenceInterval later. tell is called from many goroutines, and must not block.
-func (s *Store) SetPresence(tell func() Presence) {
-	s.presence.Store(&tell)
-	s.presenceChanged.all()
+func (ps *presenceService) set(source func() Presence) {
+	ps.source.Store(&source)
+	ps.changed.all()
 }
 
-func (s *Store) tellPresence() Presence {
-	if tell := s.presence.Load(); tell != nil {
-		return (*tell)()
+func (ps *presenceService) current() Presence {
+	if source := ps.source.Load(); source != nil {
+		return (*source)()
 	}
 	return Presence{}
 }
 
-// nextPresence returns this node's presence once it differs from what the caller knows, and
+// next returns this node's presence once it differs from what the caller knows, and
 // after presenceInterval in any case.
-func (s *Store) nextPresence(ctx context.Context, known string) []byte {
+func (ps *presenceService) next(ctx context.Context, known string) []byte {
 	end := time.After(presenceInterval)
 	for last := false; ; {
-		changed := s.presenceChanged.next()
-		text, _ := json.Marshal(s.tellPresence()) // it has no value that can't be written
+		changed := ps.changed.next()
+		text, _ := json.Marshal(ps.current()) // it has no value that can't be written
 		if last || string(text) != known {
 			return text
 		}
@@ -62,30 +70,27 @@ func (s *Store) nextPresence(ctx context.Context, known string) []byte {
 	}
 }
 
-func (s *Store) servePresence(ctx context.Context, _ redcon.Conn, args [][]byte) (any, error) {
+func (ps *presenceService) servePresence(ctx context.Context, _ redcon.Conn, args [][]byte) (any, error) {
 	if len(args) != 1 {
 		return nil, errArguments
 	}
-	return s.nextPresence(ctx, string(args[0])), nil
+	return ps.next(ctx, string(args[0])), nil
 }
 
-// WatchPresence calls told with the presence of all members that answer this node, by ID, now and
-// after each change, until ctx ends. It has a connection to each of them: that breaks at once when
-// a process ends, while its lease would last for seconds.
-func (s *Store) WatchPresence(ctx context.Context, told func(map[string]Presence)) {
-	w := presences{told: told, at: map[string]Presence{}}
-	changed, stop := s.Subscribe()
+func (ps *presenceService) watch(ctx context.Context, notify func(map[string]Presence)) {
+	w := presences{notify: notify, at: map[string]Presence{}}
+	changed, stop := ps.table.subscribe()
 	defer stop()
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	ends := map[string]context.CancelFunc{}
 	for {
-		members := s.State().Nodes
+		members := ps.state().Nodes
 		for id := range members {
 			if ends[id] == nil {
 				ctx, end := context.WithCancel(ctx)
 				ends[id] = end
-				watching.Go(func() { s.watchNode(ctx, id, &w) })
+				watching.Go(func() { ps.watchNode(ctx, id, &w) })
 			}
 		}
 		maps.DeleteFunc(ends, func(id string, end context.CancelFunc) bool {
@@ -105,9 +110,9 @@ func (s *Store) WatchPresence(ctx context.Context, told func(map[string]Presence
 
 // presences are the members that answer.
 type presences struct {
-	told func(map[string]Presence)
-	mu   sync.Mutex // guards at, and keeps the calls of told in order
-	at   map[string]Presence
+	notify func(map[string]Presence)
+	mu     sync.Mutex // guards at, and keeps the calls of notify in order
+	at     map[string]Presence
 }
 
 func (w *presences) set(id string, p Presence, there bool) {
@@ -119,17 +124,16 @@ func (w *presences) set(id string, p Presence, there bool) {
 	if w.at[id] = p; !there {
 		delete(w.at, id)
 	}
-	w.told(maps.Clone(w.at))
+	w.notify(maps.Clone(w.at))
 }
 
-// watchNode asks one node for its presence, again and again. A connection that breaks says little:
-// the next one tells whether the node is there.
-func (s *Store) watchNode(ctx context.Context, id string, w *presences) {
+// watchNode long-polls one node. A broken connection is redialed once before the node counts as down.
+func (ps *presenceService) watchNode(ctx context.Context, id string, w *presences) {
 	defer w.set(id, Presence{}, false)
 	var conn net.Conn
 	var known string
 	for fresh := true; ctx.Err() == nil; {
-		answer, p, err := s.askPresence(ctx, id, &conn, known)
+		answer, p, err := ps.poll(ctx, id, &conn, known)
 		if err == nil {
 			w.set(id, p, true)
 			known, fresh = answer, false
@@ -140,13 +144,13 @@ func (s *Store) watchNode(ctx context.Context, id string, w *presences) {
 			conn = nil
 		}
 		known = ""
-		if !fresh && !errors.Is(err, errNoAnswer) {
+		if !fresh && !errors.Is(err, errTimeout) {
 			fresh = true
 			continue
 		}
 		w.set(id, Presence{}, false)
 		select {
-		case <-time.After(s.cfg.RetryMin):
+		case <-time.After(ps.cfg.RetryMin):
 		case <-ctx.Done():
 		}
 	}
@@ -155,12 +159,12 @@ func (s *Store) watchNode(ctx context.Context, id string, w *presences) {
 	}
 }
 
-// askPresence asks over conn, which it makes if there is none.
-func (s *Store) askPresence(ctx context.Context, id string, conn *net.Conn, known string) (answer string, p Presence, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, 2*presenceInterval, errNoAnswer)
+// poll sends one long poll, dialing conn if needed.
+func (ps *presenceService) poll(ctx context.Context, id string, conn *net.Conn, known string) (answer string, p Presence, err error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, 2*presenceInterval, errTimeout)
 	defer cancel()
 	if *conn == nil {
-		if *conn, err = s.dial(ctx, id, peer.KindRPC); err != nil {
+		if *conn, err = ps.peers.dial(ctx, id, peer.KindRPC); err != nil {
 			*conn = nil
 			return "", p, err
 		}

@@ -6,34 +6,44 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/tidwall/redcon"
 
 	"codis/raftstore/topology"
 	"codis/router/resp"
 )
 
-// Propose has the leader commit a command, whichever node leads, and returns when
-// this node has applied it, too. If the command was refused, Outcome.Err says why.
-// The error of Propose itself means that there was no decision, or that this node
-// has not applied it in time. Propose tries again when leadership changes. The
-// request ID makes that safe; an empty one is filled in.
-func (s *Store) Propose(ctx context.Context, c topology.Command) (topology.Outcome, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, s.cfg.ProposeTimeout, ErrNoLeader)
+// proposer commits commands and forwards admin commands, through whichever node is the leader.
+type proposer struct {
+	*core
+	local  *localNode
+	events *raftEvents
+	peers  *peerClient
+
+	admin          atomic.Pointer[AdminHandler]
+	commits        commitTimes
+	waiting        commitWait
+	explainUpgrade func(error) error // adds the outdated nodes to an UPGRADE refusal
+}
+
+func (pr *proposer) propose(ctx context.Context, c topology.Command) (topology.Outcome, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, pr.cfg.ProposeTimeout, ErrNoLeader)
 	defer cancel()
-	done, err := s.commit(ctx, c)
+	done, err := pr.commit(ctx, c)
 	if err != nil {
 		return topology.Outcome{}, err
 	}
-	if err := s.waitApplied(ctx, done.Index); err != nil {
+	if err := pr.waitApplied(ctx, done.Index); err != nil {
 		return done.Outcome, fmt.Errorf("entry %d is committed, but not applied on this node yet: %w", done.Index, err)
 	}
 	return done.Outcome, nil
 }
 
 // commit returns when the leader has applied the command.
-func (s *Store) commit(ctx context.Context, c topology.Command) (applied, error) {
+func (pr *proposer) commit(ctx context.Context, c topology.Command) (applied, error) {
 	if c.RequestID == "" {
 		c.RequestID = rand.Text()
 	}
@@ -45,16 +55,16 @@ func (s *Store) commit(ctx context.Context, c topology.Command) (applied, error)
 		return applied{}, err
 	}
 	var done applied
-	err = s.withLeader(ctx, func(leader string) error {
+	err = pr.withLeader(ctx, func(leader string) error {
 		// A leader that does not answer may have been replaced long ago. So don't wait
 		// for it longer than this, but ask whoever leads by then.
-		ctx, cancel := context.WithTimeout(ctx, s.cfg.PeerTimeout)
+		ctx, cancel := context.WithTimeout(ctx, pr.cfg.PeerTimeout)
 		defer cancel()
 		var err error
-		if leader == s.self.ID {
-			done, err = s.applyHere(ctx, data)
+		if leader == pr.self.ID {
+			done, err = pr.applyHere(ctx, data)
 		} else {
-			err = s.callJSON(ctx, &done, leader, "PROPOSE", string(data))
+			err = pr.peers.callJSON(ctx, &done, leader, "PROPOSE", string(data))
 		}
 		if isCode(err, string(topology.CodeUpgrade)) {
 			return permanent{asTopologyError(err)}
@@ -72,20 +82,19 @@ func (p permanent) Unwrap() error { return p.error }
 // firstPause is the first of withLeader's pauses. Each is twice as long as the last one.
 const firstPause = 5 * time.Millisecond
 
-// withLeader calls try with the leader's ID until it succeeds, fails for good, or
-// the context ends. Between tries it waits for another leader or for a short pause.
-func (s *Store) withLeader(ctx context.Context, try func(leader string) error) error {
+// withLeader calls try until it succeeds, fails permanently, or ctx ends. It retries after a leader change or a backoff.
+func (pr *proposer) withLeader(ctx context.Context, try func(leader string) error) error {
 	last := error(ErrNoLeader)
-	for pause := firstPause; ; pause = min(2*pause, s.cfg.HeartbeatTimeout) {
-		if err := s.whyStopped(); err != nil {
+	for pause := firstPause; ; pause = min(2*pause, pr.cfg.HeartbeatTimeout) {
+		if err := pr.local.checkRunning(); err != nil {
 			return err
 		}
-		changed := s.leaderChanged.next()
+		changed := pr.events.leaderChanged.next()
 		err := ErrNoLeader
-		if leader := s.leaderID(); leader != "" {
+		if leader := pr.leaderID(); leader != "" {
 			err = try(leader)
-		} else if refusal := s.logs.refusal(); refusal != nil {
-			err = fmt.Errorf("%w; node %s cannot write to its disk: %w", ErrNoLeader, s.self.ID, refusal)
+		} else if refusal := pr.logs.refusal(); refusal != nil {
+			err = fmt.Errorf("%w; node %s cannot write to its disk: %w", ErrNoLeader, pr.self.ID, refusal)
 		}
 		var final permanent
 		switch {
@@ -101,7 +110,7 @@ func (s *Store) withLeader(ctx context.Context, try func(leader string) error) e
 		select {
 		case <-changed:
 		case <-time.After(pause):
-		case <-s.ctx.Done():
+		case <-pr.ctx.Done():
 		case <-ctx.Done():
 			if errors.Is(last, context.Cause(ctx)) || errors.Is(last, ErrUnconfirmed) {
 				return last
@@ -111,32 +120,27 @@ func (s *Store) withLeader(ctx context.Context, try func(leader string) error) e
 	}
 }
 
-func (s *Store) leaderID() string {
-	_, id := s.raft.LeaderWithID()
-	return string(id)
-}
-
 // applyHere commits an encoded command; only the leader can.
-func (s *Store) applyHere(ctx context.Context, data []byte) (applied, error) {
+func (pr *proposer) applyHere(ctx context.Context, data []byte) (applied, error) {
 	// A leader must not write an entry that it could not read back.
 	c, err := topology.DecodeCommand(data)
 	if err != nil {
 		return applied{}, permanent{err}
 	}
 	// Nor one that another member could not read.
-	if err := s.State().Admit(c); err != nil {
-		return applied{}, permanent{s.namingOutdated(err)}
+	if err := pr.state().Admit(c); err != nil {
+		return applied{}, permanent{pr.explainUpgrade(err)}
 	}
-	if err := s.stuck(); err != nil {
+	if err := pr.stuck(); err != nil {
 		return applied{}, err
 	}
 	began := time.Now()
-	future := s.raft.Apply(data, s.cfg.PeerTimeout) // the timeout is needed while a write hangs: Raft takes no entry then, and knows no context
-	if err := s.await(ctx, s.waiting.watch(future)); err != nil {
-		return applied{}, s.whyUnconfirmed(ctx, err)
+	future := pr.raft.Apply(data, pr.cfg.PeerTimeout) // the timeout is needed while a write hangs: Raft takes no entry then, and knows no context
+	if err := pr.await(ctx, pr.waiting.watch(future)); err != nil {
+		return applied{}, pr.whyUnconfirmed(ctx, err)
 	}
-	s.commits.change.Observe(time.Since(began).Seconds())
-	s.spawn(func() { s.transport.commits.spread(future.Index(), s.raft.CurrentTerm()) })
+	pr.commits.change.Observe(time.Since(began).Seconds())
+	pr.spawn(func() { pr.transport.commits.spread(future.Index(), pr.raft.CurrentTerm()) })
 	switch answer := future.Response().(type) {
 	case applied:
 		return answer, nil
@@ -147,38 +151,36 @@ func (s *Store) applyHere(ctx context.Context, data []byte) (applied, error) {
 	}
 }
 
-// whyUnconfirmed returns ErrUnconfirmed if this node still leads and the entry was just not
-// confirmed in time. It returns any other error as it is.
-func (s *Store) whyUnconfirmed(ctx context.Context, err error) error {
-	if ctx.Err() == nil && !errors.Is(err, raft.ErrEnqueueTimeout) || !s.IsLeader() {
+// whyUnconfirmed turns a commit timeout on the leader into ErrUnconfirmed, and returns other errors unchanged.
+func (pr *proposer) whyUnconfirmed(ctx context.Context, err error) error {
+	if ctx.Err() == nil && !errors.Is(err, raft.ErrEnqueueTimeout) || !pr.isLeader() {
 		return err
 	}
-	return s.unconfirmed()
+	return pr.unconfirmed()
 }
 
 // unconfirmed returns ErrUnconfirmed with what is known of the reason.
-func (s *Store) unconfirmed() error {
-	return fmt.Errorf("%w: node %s is the leader%s", ErrUnconfirmed, s.self.ID, s.heldUp())
+func (pr *proposer) unconfirmed() error {
+	return fmt.Errorf("%w: node %s is the leader%s", ErrUnconfirmed, pr.self.ID, pr.describeDelay())
 }
 
-// stuck returns an error if no majority has stored an entry of this leader for long. A further one would only wait with those
-// that wait already, in the log and in memory, for as long as that lasts. Those show when it is over.
-func (s *Store) stuck() error {
-	if s.waiting.lasts() <= s.cfg.PeerTimeout {
+// stuck returns an error if no entry has committed for PeerTimeout. More entries would only pile up in the log and in
+// memory, and the pending ones show when the quorum is back.
+func (pr *proposer) stuck() error {
+	if pr.waiting.lasts() <= pr.cfg.PeerTimeout {
 		return nil
 	}
-	return s.unconfirmed()
+	return pr.unconfirmed()
 }
 
-// heldUp says what delays entries: the leader's own disk, or other voters. It is
-// empty when nothing is known.
-func (s *Store) heldUp() string {
-	voters, _ := s.servers()
+// describeDelay names the known causes of slow commits: the leader's disk, or other voters.
+func (pr *proposer) describeDelay() string {
+	voters, _ := pr.servers()
 	text := ""
-	if s.logs.stalled() {
+	if pr.logs.stalled() {
 		text = "; " + errDiskStalled.Error() + " on the leader, check its disk"
 	}
-	for _, l := range s.contacts.laggards(voters) {
+	for _, l := range pr.peers.contacts.laggards(voters) {
 		does := "is not storing log entries"
 		if l.Silent {
 			does = "is unreachable"
@@ -191,45 +193,13 @@ func (s *Store) heldUp() string {
 	return text
 }
 
-// await waits for a future of Raft, which knows no context. When the context ends
-// first, the goroutine that waits goes on until Raft answers. Close does not wait
-// for that goroutine: a Raft that shuts down never answers what it had queued for
-// the FSM, so Close would wait for ever.
-func (s *Store) await(ctx context.Context, future raft.Future) error {
-	if s.ctx.Err() != nil {
-		return permanent{ErrClosed}
-	}
-	answered := make(chan error, 1)
-	go func() {
-		err := future.Error()
-		s.transport.committed.all()
-		answered <- err
-	}()
-	select {
-	case err := <-answered:
-		if errors.Is(err, raft.ErrRaftShutdown) {
-			return permanent{ErrClosed}
-		}
-		return err
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-s.ctx.Done():
-		return permanent{ErrClosed}
-	}
-}
-
-// ForwardAdmin has the leader run an admin command, with the caller's identity, and
-// returns the raw RESP reply. The command is run at most once: if the leader has
-// received it and does not answer, nobody knows whether it was run, and the error
-// says so. The context limits how long the command may run, ProposeTimeout how long
-// to look for a leader.
-func (s *Store) ForwardAdmin(ctx context.Context, caller string, args [][]byte) ([]byte, error) {
-	search, cancel := context.WithTimeoutCause(ctx, s.cfg.ProposeTimeout, ErrNoLeader)
+func (pr *proposer) forwardAdmin(ctx context.Context, caller string, args [][]byte) ([]byte, error) {
+	search, cancel := context.WithTimeoutCause(ctx, pr.cfg.ProposeTimeout, ErrNoLeader)
 	defer cancel()
 	var answer []byte
-	err := s.withLeader(search, func(leader string) error {
+	err := pr.withLeader(search, func(leader string) error {
 		var err error
-		answer, err = s.forwardTo(ctx, leader, caller, args)
+		answer, err = pr.forwardTo(ctx, leader, caller, args)
 		if err == nil || errors.Is(err, errNotSent) || isCode(err, codeNotLeader) || errors.Is(err, ErrNotLeader) {
 			return err
 		}
@@ -238,10 +208,10 @@ func (s *Store) ForwardAdmin(ctx context.Context, caller string, args [][]byte) 
 	return answer, err
 }
 
-func (s *Store) forwardTo(ctx context.Context, leader, caller string, args [][]byte) ([]byte, error) {
-	if leader == s.self.ID {
-		handler := s.admin.Load()
-		if handler == nil || !s.IsLeader() {
+func (pr *proposer) forwardTo(ctx context.Context, leader, caller string, args [][]byte) ([]byte, error) {
+	if leader == pr.self.ID {
+		handler := pr.admin.Load()
+		if handler == nil || !pr.isLeader() {
 			return nil, ErrNotLeader
 		}
 		return (*handler)(ctx, caller, args), nil
@@ -250,7 +220,7 @@ func (s *Store) forwardTo(ctx context.Context, leader, caller string, args [][]b
 	for _, arg := range args {
 		words = append(words, string(arg))
 	}
-	reply, err := s.call(ctx, leader, words...)
+	reply, err := pr.peers.call(ctx, leader, words...)
 	var refusal *resp.ServerError
 	if err != nil && !errors.Is(err, errNotSent) && !errors.As(err, &refusal) {
 		return nil, fmt.Errorf("the leader did not reply, so the command may or may not have run: %w", err)
@@ -258,8 +228,7 @@ func (s *Store) forwardTo(ctx context.Context, leader, caller string, args [][]b
 	return reply, err
 }
 
-// commitWait measures how long entries have been waiting for a majority without any
-// of them being confirmed. Entries are confirmed in their order.
+// commitWait measures how long entries have been pending without any commit. Entries commit in order.
 type commitWait struct {
 	mu      sync.Mutex
 	pending int       // guarded by mu
@@ -305,4 +274,52 @@ func (f watchedFuture) Error() error {
 	err := f.Future.Error()
 	f.wait.end(err)
 	return err
+}
+
+// commitEntry commits a no-op entry and waits until all earlier entries are applied.
+func (pr *proposer) commitEntry(ctx context.Context) error {
+	if before := pr.cfg.seams.beforeEntry; before != nil {
+		if err := before(ctx); err != nil {
+			return err
+		}
+	}
+	if err := pr.stuck(); err != nil {
+		return err
+	}
+	began := time.Now()
+	err := pr.await(ctx, pr.waiting.watch(pr.raft.Barrier(pr.cfg.PeerTimeout)))
+	if err == nil {
+		pr.commits.lease.Observe(time.Since(began).Seconds())
+	}
+	return err
+}
+
+func (pr *proposer) servePropose(ctx context.Context, _ redcon.Conn, args [][]byte) (any, error) {
+	if len(args) != 1 {
+		return nil, errArguments
+	}
+	if !pr.isLeader() {
+		return nil, ErrNotLeader
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, pr.cfg.ProposeTimeout, ErrNoLeader)
+	defer cancel()
+	done, err := pr.applyHere(ctx, args[0])
+	if err != nil {
+		return nil, err
+	}
+	return done, nil
+}
+
+func (pr *proposer) serveAdmin(ctx context.Context, conn redcon.Conn, args [][]byte) (any, error) {
+	if len(args) < 2 {
+		return nil, errArguments
+	}
+	if !pr.isLeader() {
+		return nil, ErrNotLeader
+	}
+	handler := pr.admin.Load()
+	if handler == nil {
+		return nil, fmt.Errorf("node %s does not accept admin commands yet", pr.self.ID)
+	}
+	return (*handler)(ctx, string(args[0]), args[1:]), nil
 }

@@ -11,14 +11,11 @@ import (
 	"codis/router/resp"
 )
 
-// SetProtection replaces Config.Protection after a reload. The table follows within RetryMax.
-func (s *Store) SetProtection(p topology.Protection) { s.protection.Store(&p) }
-
 // described returns this node as a table of the given format records it.
-func (s *Store) described(format topology.Format) topology.Node {
-	node := s.self
+func (ln *localNode) described(format topology.Format) topology.Node {
+	node := ln.self
 	if format >= topology.ProtectionFormat {
-		node.Protection = *s.protection.Load()
+		node.Protection = *ln.protection.Load()
 	}
 	return node
 }
@@ -41,11 +38,11 @@ func requiredBy(ctx context.Context, c net.Conn, member contact) (topology.Prote
 // checkProtection keeps this node from joining if it would open a protected cluster. The new
 // node checks itself, so the leader's version does not matter: this guards against a mistake,
 // and a node with the cluster secret is trusted.
-func (s *Store) checkProtection(required topology.Protection) error {
-	own := s.protection.Load()
+func (ln *localNode) checkProtection(required topology.Protection) error {
+	own := ln.protection.Load()
 	if missing := own.Lacks(required); len(missing) > 0 && !own.Waived {
 		return fmt.Errorf("%w: node %s lacks %s, so clients could bypass the authentication of the other nodes; configure it like them, or pass --allow-unprotected",
-			ErrJoinRefused, s.self.ID, strings.Join(missing, " and "))
+			ErrJoinRefused, ln.self.ID, strings.Join(missing, " and "))
 	}
 	return nil
 }

@@ -6,13 +6,26 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"sync/atomic"
 	"time"
-
-	"github.com/tidwall/redcon"
 
 	"codis/raftstore/lease"
 	"codis/raftstore/peer"
 )
+
+// renewer keeps this node's lease alive and sends the router's acknowledgements to the leader.
+type renewer struct {
+	*core
+	local      *localNode
+	events     *raftEvents
+	peers      *peerClient
+	presence   *presenceService
+	proposer   *proposer
+	leadership *leadership
+
+	ackNow, renewNow chan struct{} // one slot each; they wake sendAcks and keepLease
+	copied           atomic.Bool   // the leader has reported a process with a copy of the directory
+}
 
 // granted is the answer to a renewal.
 type granted struct {
@@ -26,105 +39,93 @@ type granted struct {
 	Adopted uint64 `json:"adopted,omitempty"`
 }
 
-// now is Boottime, or the clock of a test.
-func (s *Store) now() int64 {
-	if s.cfg.seams.now != nil {
-		return s.cfg.seams.now()
-	}
-	return Boottime()
-}
-
-func (s *Store) renewal() lease.Renewal {
+func (rn *renewer) renewal() lease.Renewal {
 	disk := ""
-	if err := s.DiskError(); err != nil {
+	if err := rn.logs.failure(); err != nil {
 		disk = err.Error()
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	return lease.Renewal{
-		ID: s.self.ID, Incarnation: s.self.Incarnation, Starts: s.identity.Starts, Run: s.run,
-		Acked: s.lease.Acked(), Applied: s.State().Epoch, Format: int(s.format()), Disk: disk,
+		ID: rn.self.ID, Incarnation: rn.self.Incarnation, Starts: rn.local.current().Starts, Run: rn.local.runID,
+		Acked: rn.lease.Acked(), Applied: rn.state().Epoch, Format: int(rn.format()), Disk: disk,
 	}
 }
 
-// keepLease is a goroutine. It renews this node's lease regularly, and at once when
-// the leader changes. It logs when the lease is lost and when there is one again.
-func (s *Store) keepLease() {
-	defer s.lease.End()
+// keepLease is the goroutine that renews the lease periodically and after each leader change, and logs its loss and return.
+func (rn *renewer) keepLease() {
+	defer rn.lease.End()
 	held := false
 	for {
-		changed := s.leaderChanged.next()
-		sent := s.now()
-		times := lease.TimesOf(s.State())
-		err := s.renewOnce(changed, sent, times)
-		if s.ctx.Err() != nil {
+		changed := rn.events.leaderChanged.next()
+		sent := rn.now()
+		times := lease.TimesOf(rn.state())
+		err := rn.renewOnce(changed, sent, times)
+		if rn.ctx.Err() != nil {
 			return
 		}
-		if has := s.LeaseUntil() > s.now(); has != held {
+		if has := rn.lease.Until() > rn.now(); has != held {
 			held = has
-			s.logLease(held, err)
+			rn.logLease(held, err)
 		}
-		next := sent + int64(untilRenewal(time.Now().Add(time.Duration(sent-s.now())), times.Renew))
+		next := sent + int64(untilRenewal(time.Now().Add(time.Duration(sent-rn.now())), times.Renew))
 		if err != nil {
 			// Try again soon, but not more often than an entry can be committed.
-			next = s.now() + int64(min(times.Renew, s.cfg.RetryMin))
+			next = rn.now() + int64(min(times.Renew, rn.cfg.RetryMin))
 		}
-		if until := s.LeaseUntil(); held && until < next {
+		if until := rn.lease.Until(); held && until < next {
 			next = until
 		}
 		select {
-		case <-time.After(max(time.Millisecond, time.Duration(next-s.now()))):
+		case <-time.After(max(time.Millisecond, time.Duration(next-rn.now()))):
 		case <-changed:
-		case <-s.renewNow:
-		case <-s.ctx.Done():
+		case <-rn.renewNow:
+		case <-rn.ctx.Done():
 			return
 		}
 	}
 }
 
-// untilRenewal returns how long after a renewal the next one is due. Nodes renew at the same moments, as their clocks have
-// them, and share an entry of the log, which each of their disks writes. If the clocks differ, there are more entries.
+// untilRenewal returns the delay until the next renewal. Renewals are aligned to the wall clock, so that nodes share one log
+// entry. Clock skew only causes more entries.
 func untilRenewal(sent time.Time, every time.Duration) time.Duration {
 	return sent.Add(every).Truncate(every).Sub(sent)
 }
 
-func (s *Store) logLease(held bool, err error) {
-	s.presenceChanged.all()
+func (rn *renewer) logLease(held bool, err error) {
+	rn.presence.changed.all()
 	if held {
-		s.log.Info("acquired a lease; this node can serve requests")
+		rn.log.Info("acquired a lease; this node can serve requests")
 	} else {
-		s.log.Warn("this node has lost its lease", "error", err)
+		rn.log.Warn("this node has lost its lease", "error", err)
 	}
 }
 
 // renewOnce asks the current leader for a lease.
-func (s *Store) renewOnce(leaderChanged <-chan struct{}, sent int64, times lease.Times) error {
-	if !s.seen.Load() {
+func (rn *renewer) renewOnce(leaderChanged <-chan struct{}, sent int64, times lease.Times) error {
+	if !rn.local.joined.Load() {
 		return lease.ErrNotMember
 	}
-	ctx, cancel := s.whileLed(leaderChanged, max(times.Renew, times.Length/3))
+	ctx, cancel := rn.untilLeaderChange(leaderChanged, max(times.Renew, times.Length/3))
 	defer cancel()
 	var answer granted
-	err := s.messageLeader(ctx, "RENEW", &answer)
+	err := rn.messageLeader(ctx, "RENEW", &answer)
 	if errors.Is(err, lease.ErrCopy) || isCode(err, codeCopy) {
-		s.refusedAsCopy(err)
+		rn.local.failAsDuplicate(err)
 	}
 	if err != nil {
 		return err
 	}
-	if told := s.copied.Swap(answer.Copied); answer.Copied && !told {
-		s.log.Error("another process was started with a copy of this node's directory; it was refused a lease", "id", s.self.ID, "directory", s.cfg.Dir)
+	if told := rn.copied.Swap(answer.Copied); answer.Copied && !told {
+		rn.log.Error("another process was started with a copy of this node's directory; it was refused a lease", "id", rn.self.ID, "directory", rn.cfg.Dir)
 	}
-	s.lease.Extend(sent, answer.Lease)
-	s.fsm.past.Adopted(answer.Adopted)
+	rn.lease.Extend(sent, answer.Lease)
+	rn.fsm.past.Adopted(answer.Adopted)
 	return nil
 }
 
-// whileLed returns a context that also ends when the leader changes: an answer of
-// the old leader is not worth waiting for.
-func (s *Store) whileLed(leaderChanged <-chan struct{}, limit time.Duration) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithTimeoutCause(s.ctx, limit, errNoAnswer)
-	s.spawn(func() {
+// untilLeaderChange returns a context that ends after limit or when the leader changes.
+func (rn *renewer) untilLeaderChange(leaderChanged <-chan struct{}, limit time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeoutCause(rn.ctx, limit, errTimeout)
+	rn.spawn(func() {
 		select {
 		case <-leaderChanged:
 			cancel()
@@ -134,74 +135,67 @@ func (s *Store) whileLed(leaderChanged <-chan struct{}, limit time.Duration) (co
 	return ctx, cancel
 }
 
-// errNoAnswer is returned when the leader has not answered in time.
-var errNoAnswer = errors.New("timed out waiting for the leader")
+// errTimeout is returned when the leader has not answered in time.
+var errTimeout = errors.New("timed out waiting for the leader")
 
-// sendAcks is a goroutine. It tells the leader, and each new leader, which table the
-// router has adopted.
-func (s *Store) sendAcks() {
+// sendAcks is the goroutine that reports the router's adopted epoch to each leader.
+func (rn *renewer) sendAcks() {
 	type message struct {
 		leader string
 		epoch  uint64
 	}
 	var told message
-	line := ackLine{store: s}
+	line := ackConn{renewer: rn}
 	defer line.close()
 	for {
-		changed := s.leaderChanged.next()
-		due := message{s.leaderID(), s.lease.Acked()}
+		changed := rn.events.leaderChanged.next()
+		due := message{rn.leaderID(), rn.lease.Acked()}
 		var again <-chan time.Time
 		if due.leader != "" && due.epoch > 0 && due != told {
-			if err := s.sendAck(&line, changed); err == nil {
+			ctx, cancel := rn.untilLeaderChange(changed, rn.cfg.PeerTimeout)
+			if err := line.send(ctx); err == nil {
 				told = due
 			} else {
-				again = time.After(s.cfg.RetryMin)
+				again = time.After(rn.cfg.RetryMin)
 			}
+			cancel()
 		}
 		select {
-		case <-s.ackNow:
+		case <-rn.ackNow:
 		case <-changed:
 		case <-again:
-		case <-s.ctx.Done():
+		case <-rn.ctx.Done():
 			return
 		}
 	}
 }
 
-func (s *Store) sendAck(line *ackLine, leaderChanged <-chan struct{}) error {
-	ctx, cancel := s.whileLed(leaderChanged, s.cfg.PeerTimeout)
-	defer cancel()
-	return line.send(ctx)
-}
-
-// giveBack ends this node's lease and tells the leader, so that no barrier waits for
-// it. It may only be called once the node has stopped serving.
-func (s *Store) giveBack(ctx context.Context) {
-	held := s.LeaseUntil() > s.now()
-	s.lease.End()
-	if !held || s.Err() != nil {
+// release gives up the lease, so that no barrier waits for it. The node must have stopped serving.
+func (rn *renewer) release(ctx context.Context) {
+	held := rn.lease.Until() > rn.now()
+	rn.lease.End()
+	if !held || rn.err() != nil {
 		return
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, s.cfg.HeartbeatTimeout, ErrNoLeader)
+	ctx, cancel := context.WithTimeoutCause(ctx, rn.cfg.HeartbeatTimeout, ErrNoLeader)
 	defer cancel()
-	err := s.withLeader(ctx, func(string) error { return s.messageLeader(ctx, "GIVEBACK", nil) })
+	err := rn.proposer.withLeader(ctx, func(string) error { return rn.messageLeader(ctx, "GIVEBACK", nil) })
 	if err != nil {
-		s.log.Debug("cannot release the lease; it will expire", "error", err)
+		rn.log.Debug("cannot release the lease; it will expire", "error", err)
 	}
 }
 
-// messageLeader sends one message about leases to the leader. It does no harm to send
-// such a message twice.
-func (s *Store) messageLeader(ctx context.Context, verb string, answer *granted) error {
-	leader, r := s.leaderID(), s.renewal()
+// messageLeader sends an idempotent lease message to the leader.
+func (rn *renewer) messageLeader(ctx context.Context, verb string, answer *granted) error {
+	leader, r := rn.leaderID(), rn.renewal()
 	if leader == "" {
 		return ErrNoLeader
 	}
 	if verb == "RENEW" {
-		r.Report = s.report()
+		r.Report = rn.report()
 	}
-	if leader == s.self.ID {
-		got, err := s.takeMessage(ctx, verb, r)
+	if leader == rn.self.ID {
+		got, err := rn.leadership.handleLease(ctx, verb, r)
 		if err == nil && answer != nil {
 			*answer = got
 		}
@@ -214,101 +208,39 @@ func (s *Store) messageLeader(ctx context.Context, verb string, answer *granted)
 	if answer == nil {
 		answer = &granted{}
 	}
-	return s.callJSON(ctx, answer, leader, verb, string(text))
+	return rn.peers.callJSON(ctx, answer, leader, verb, string(text))
 }
 
-// takeMessage handles such a message on the leader.
-func (s *Store) takeMessage(ctx context.Context, verb string, r lease.Renewal) (granted, error) {
-	if verb == "RENEW" { // even before this node grants leases: that may have to wait for this very disk
-		s.contacts.noteDisk(r)
-	}
-	leases := s.leases.Load()
-	if leases == nil {
-		return granted{}, ErrNotLeader
-	}
-	switch verb {
-	case "RENEW":
-		return leases.renew(ctx, r)
-	case "ACK":
-		return granted{}, leases.record(r)
-	case "GIVEBACK":
-		return granted{}, leases.giveBack(r)
-	}
-	return granted{}, errArguments
-}
-
-// serveLease returns the handler for one of the messages about leases.
-func (s *Store) serveLease(verb string) func(context.Context, redcon.Conn, [][]byte) (any, error) {
-	return func(ctx context.Context, conn redcon.Conn, args [][]byte) (any, error) {
-		var r lease.Renewal
-		if len(args) != 1 || json.Unmarshal(args[0], &r) != nil || callerOf(conn) != r.ID {
-			return nil, errArguments
-		}
-		return s.takeMessage(ctx, verb, r)
-	}
-}
-
-// LeaseUntil returns the Boottime until which this node may serve keyed commands;
-// 0 when it may not. It is one atomic read, for the hot path: compare it with
-// Boottime when a request is dispatched, and again when its reply has arrived. A
-// node gets its first lease only after the router has called Acked.
-func (s *Store) LeaseUntil() int64 { return s.lease.Until() }
-
-// RenewedAt returns the Boottime at which this node sent the renewal that its lease
-// was granted for; 0 before the first lease. A new connection to a server may carry
-// traffic only once RenewedAt is later than the opening of the connection. The
-// reason: if the leader had ended the connections of this node since then, because
-// the node was silent, it would have refused that renewal, unless the node had
-// already told it that it has adopted the table.
-func (s *Store) RenewedAt() int64 { return s.lease.RenewedAt() }
-
-// Acked says that the router has adopted the table of this epoch, and that nothing
-// is under way any more that it began under an earlier table for slots or groups on
-// hold in this one. The leader is told at once, and again with each renewal. Acked
-// does not block. An epoch lower than an earlier one changes nothing.
-//
-// The first call of a process also speaks for earlier processes with the same
-// directory: what those had sent to the servers must be over, too.
-func (s *Store) Acked(epoch uint64) {
-	if !s.lease.Ack(epoch) {
+func (rn *renewer) acknowledge(epoch uint64) {
+	if !rn.lease.Ack(epoch) {
 		return
 	}
-	poke(s.ackNow)
-	if s.LeaseUntil() < s.now() {
+	poke(rn.ackNow)
+	if rn.lease.Until() < rn.now() {
 		// The leader may have refused a lease because this acknowledgement was missing.
-		poke(s.renewNow)
+		poke(rn.renewNow)
 	}
 }
 
-// poke wakes up whoever reads a channel of one slot, now or next time.
-func poke(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
+// ackConn is a persistent connection for acknowledgements, which are idempotent. Reusing it shortens barriers, for which
+// paused requests wait.
+type ackConn struct {
+	renewer *renewer
+	leader  string
+	conn    net.Conn // nil: there is none
 }
 
-// ackLine is the connection on which a node sends its acknowledgements to the
-// leader. Unlike other calls, acknowledgements may be sent twice, so the connection
-// can be kept. That saves time in barriers, for which clients of slots on hold wait.
-type ackLine struct {
-	store  *Store
-	leader string
-	conn   net.Conn // nil: there is none
-}
-
-// keptAnswer is how long an answer may take on a connection that was kept. The
-// connection may be dead without any sign of it; after this time a new one is made.
-const keptAnswer = 250 * time.Millisecond
+// reusedConnTimeout is how long to wait on a reused connection, which may be dead, before dialing again.
+const reusedConnTimeout = 250 * time.Millisecond
 
 // send tells the leader what this node has acknowledged.
-func (a *ackLine) send(ctx context.Context) error {
-	leader, r := a.store.leaderID(), a.store.renewal()
+func (a *ackConn) send(ctx context.Context) error {
+	leader, r := a.renewer.leaderID(), a.renewer.renewal()
 	switch leader {
 	case "":
 		return ErrNoLeader
-	case a.store.self.ID:
-		_, err := a.store.takeMessage(ctx, "ACK", r)
+	case a.renewer.self.ID:
+		_, err := a.renewer.leadership.handleLease(ctx, "ACK", r)
 		return err
 	}
 	text, err := json.Marshal(r)
@@ -316,14 +248,14 @@ func (a *ackLine) send(ctx context.Context) error {
 		return err
 	}
 	if a.leader == leader && a.conn != nil {
-		limit, cancel := context.WithTimeout(ctx, keptAnswer)
+		limit, cancel := context.WithTimeout(ctx, reusedConnTimeout)
 		defer cancel()
 		if a.call(limit, string(text)) == nil {
 			return nil
 		}
 	}
 	a.close()
-	if a.conn, err = a.store.dial(ctx, leader, peer.KindRPC); err != nil {
+	if a.conn, err = a.renewer.peers.dial(ctx, leader, peer.KindRPC); err != nil {
 		return err
 	}
 	a.leader = leader
@@ -331,7 +263,7 @@ func (a *ackLine) send(ctx context.Context) error {
 }
 
 // call sends an acknowledgement. If that fails, it closes the connection.
-func (a *ackLine) call(ctx context.Context, text string) error {
+func (a *ackConn) call(ctx context.Context, text string) error {
 	if _, err := peer.Call(ctx, a.conn, "ACK", text); err != nil {
 		a.close()
 		return fmt.Errorf("node %s: %w", a.leader, err)
@@ -339,9 +271,22 @@ func (a *ackLine) call(ctx context.Context, text string) error {
 	return nil
 }
 
-func (a *ackLine) close() {
+func (a *ackConn) close() {
 	if a.conn != nil {
 		_ = a.conn.Close()
 		a.conn = nil
 	}
+}
+
+// report is what this node sends with a renewal.
+func (rn *renewer) report() []byte {
+	if rn.cfg.Report == nil {
+		return nil
+	}
+	data := rn.cfg.Report()
+	if len(data) > MaxReport {
+		rn.log.Error("the health report is too large to send", "bytes", len(data), "limit", MaxReport)
+		return nil
+	}
+	return data
 }

@@ -59,10 +59,10 @@ func TestL1NoLeaseWithoutATable(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n1").open()
 	resptest.WaitFor(t, "a cluster of one", func() bool { return settled(n) })
-	resptest.WaitFor(t, "the ledger", func() bool { return n.leases.Load() != nil })
+	resptest.WaitFor(t, "the ledger", func() bool { return n.leadership.leases.Load() != nil })
 	n.Acked(1) // that of the first entry, which is not a table
 	resptest.WaitFor(t, "the acknowledgement", func() bool { return n.Status().Nodes["n1"].Acked > 0 })
-	if _, err := n.leases.Load().renew(t.Context(), n.renewal()); !errors.Is(err, lease.ErrBehind) || n.LeaseUntil() != 0 {
+	if _, err := n.leadership.leases.Load().renew(t.Context(), n.renewer.renewal()); !errors.Is(err, lease.ErrBehind) || n.LeaseUntil() != 0 {
 		t.Errorf("error %v, lease until %d", err, n.LeaseUntil())
 	}
 	n.Acked(n.State().Epoch)
@@ -94,9 +94,9 @@ func TestL1GrantedAfterAnEntry(t *testing.T) {
 	n := newNode(t, "n1")
 	n.cfg.seams.beforeEntry, n.cfg.PeerTimeout = gate, patience
 	n.open()
-	resptest.WaitFor(t, "the ledger", func() bool { return n.leases.Load() != nil })
-	leases := n.leases.Load()
-	r := n.renewal()
+	resptest.WaitFor(t, "the ledger", func() bool { return n.leadership.leases.Load() != nil })
+	leases := n.leadership.leases.Load()
+	r := n.renewer.renewal()
 	r.Acked = n.State().Epoch
 	ask := func() chan error {
 		answer := make(chan error, 1)
@@ -168,7 +168,7 @@ func TestL1GrantedAfterAnEntry(t *testing.T) {
 func TestL1RunsFromTheSending(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n1").open()
-	resptest.WaitFor(t, "a table", func() bool { return n.leases.Load() != nil && settled(n) })
+	resptest.WaitFor(t, "a table", func() bool { return n.leadership.leases.Load() != nil && settled(n) })
 	// There is to be one renewal only: the next one is sent after the answer, too.
 	mustPropose(t, n, topology.SettingsSet{Settings: []topology.SettingSet{{Name: "lease", Value: "5m"}, {Name: "lease-renew", Value: "1m"}}})
 	var written atomic.Int64
@@ -189,7 +189,7 @@ func TestL1RunsFromTheSending(t *testing.T) {
 func TestMutants(t *testing.T) {
 	t.Parallel()
 	resptest.Mutants(t, []resptest.Mutant{
-		{Name: "the node counts its lease from the answer", File: "renew.go", Old: "s.lease.Extend(sent, answer.Lease)", New: "if MUTANT { sent = s.now() }; s.lease.Extend(sent, answer.Lease)",
+		{Name: "the node counts its lease from the answer", File: "renew.go", Old: "rn.lease.Extend(sent, answer.Lease)", New: "if MUTANT { sent = rn.now() }; rn.lease.Extend(sent, answer.Lease)",
 			Caught: []string{"-test.run=TestL1RunsFromTheSending"}},
 		{Name: "a renewal is granted by an entry from before it", File: "leases.go", Old: "	b.open = nil\n", New: "	if !MUTANT { b.open = nil }\n",
 			Caught: []string{"-test.run=TestL1GrantedAfterAnEntry"}},
@@ -204,25 +204,25 @@ func TestL1DeposedLeaderGrantsNothing(t *testing.T) {
 	t.Parallel()
 	c := newLeased(t, 3, 2*time.Second, nil)
 	leader := leaderOf(t, c.nodes)
-	leases, next := leader.leases.Load(), others(c.nodes, leader)[0]
-	if _, err := leases.renew(t.Context(), next.renewal()); err != nil {
+	leases, next := leader.leadership.leases.Load(), others(c.nodes, leader)[0]
+	if _, err := leases.renew(t.Context(), next.renewer.renewal()); err != nil {
 		t.Fatal(err)
 	}
 	if err := leader.TransferLeadership(t.Context(), next.cfg.ID); err != nil {
 		t.Fatal(err)
 	}
 	for _, n := range c.nodes {
-		if _, err := leases.renew(t.Context(), n.renewal()); !errors.Is(err, ErrNotLeader) {
+		if _, err := leases.renew(t.Context(), n.renewer.renewal()); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("renewal of %s: %v", n.cfg.ID, err)
 		}
 	}
 	// A later term of the same leader does not make the old leases good again.
-	resptest.WaitFor(t, "leases from the next leader", func() bool { return next.leases.Load() != nil })
+	resptest.WaitFor(t, "leases from the next leader", func() bool { return next.leadership.leases.Load() != nil })
 	if err := next.TransferLeadership(t.Context(), leader.cfg.ID); err != nil {
 		t.Fatal(err)
 	}
-	resptest.WaitFor(t, "a new leases", func() bool { b := leader.leases.Load(); return b != nil && b != leases })
-	if _, err := leases.renew(t.Context(), next.renewal()); !errors.Is(err, ErrNotLeader) {
+	resptest.WaitFor(t, "a new leases", func() bool { b := leader.leadership.leases.Load(); return b != nil && b != leases })
+	if _, err := leases.renew(t.Context(), next.renewer.renewal()); !errors.Is(err, ErrNotLeader) {
 		t.Errorf("renewal out of the old leases: %v", err)
 	}
 	if _, err := leases.barrier(t.Context(), leader.State().Epoch); !errors.Is(err, ErrNotLeader) {
@@ -293,7 +293,7 @@ func TestAckLine(t *testing.T) {
 	if follower == leader {
 		follower = nodes[1]
 	}
-	line := ackLine{store: follower.Store}
+	line := ackConn{renewer: follower.renewer}
 	defer line.close()
 	send := func() net.Conn {
 		t.Helper()

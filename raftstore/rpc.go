@@ -2,11 +2,13 @@ package raftstore
 
 import (
 	"context"
+	"crypto/subtle"
 	"encoding/json"
 	"errors"
-	"fmt"
+	"iter"
 	"net"
 	"strings"
+	"sync"
 
 	"github.com/tidwall/redcon"
 
@@ -45,12 +47,12 @@ type peerStatus struct {
 //
 //	REDEEM token incarnation     -> the cluster's secret
 func (s *Store) startRPC() {
-	s.serveRPC(s.port.RPC(), handlers{
-		"status": s.serveStatus, "join": s.serveJoin, "announce": s.serveAnnounce, "propose": s.servePropose, "admin": s.serveAdmin,
-		"renew": s.serveLease("RENEW"), "ack": s.serveLease("ACK"), "giveback": s.serveLease("GIVEBACK"), "presence": s.servePresence,
-		"ask": s.serveAsk, "roster": s.serveRoster,
+	s.serveRPC(s.peers.port.RPC(), handlers{
+		"status": s.serveStatus, "join": s.leadership.serveJoin, "announce": s.discovery.serveAnnounce, "propose": s.proposer.servePropose, "admin": s.proposer.serveAdmin,
+		"renew": s.leadership.serveLease("RENEW"), "ack": s.leadership.serveLease("ACK"), "giveback": s.leadership.serveLease("GIVEBACK"), "presence": s.presence.servePresence,
+		"ask": s.serveAsk, "roster": s.joiner.serveRoster,
 	})
-	s.serveRPC(s.port.Newcomers(), handlers{"redeem": s.serveRedeem})
+	s.serveRPC(s.peers.port.Newcomers(), handlers{"redeem": s.serveRedeem})
 }
 
 type handlers map[string]func(context.Context, redcon.Conn, [][]byte) (any, error)
@@ -64,7 +66,7 @@ func (s *Store) serveRPC(from net.Listener, commands handlers) {
 			reply(conn, answer, err)
 		})
 	}
-	server := redcon.NewServer(s.port.Addr(), mux.ServeRESP, nil, nil)
+	server := redcon.NewServer(s.peers.port.Addr(), mux.ServeRESP, nil, nil)
 	s.spawn(func() {
 		// It ends when the port closes its listener.
 		if err := server.Serve(from); err != nil {
@@ -102,55 +104,13 @@ func reply(conn redcon.Conn, answer any, err error) {
 
 func (s *Store) serveStatus(context.Context, redcon.Conn, [][]byte) (any, error) {
 	return peerStatus{
-		Node: s.self, Leader: s.leaderID(), Applied: s.table.applied.Load(), Epoch: s.State().Epoch,
-		Required: s.State().Protection().Union(*s.protection.Load()),
+		Node: s.self, Leader: s.leaderID(), Applied: s.table.applied.Load(), Epoch: s.state().Epoch,
+		Required: s.state().Protection().Union(*s.local.protection.Load()),
 	}, nil
-}
-
-// ask asks a node for its status.
-func (s *Store) ask(ctx context.Context, id string) (peerStatus, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.cfg.PeerTimeout)
-	defer cancel()
-	var status peerStatus
-	err := s.callJSON(ctx, &status, id, "STATUS")
-	return status, err
-}
-
-func (s *Store) servePropose(ctx context.Context, _ redcon.Conn, args [][]byte) (any, error) {
-	if len(args) != 1 {
-		return nil, errArguments
-	}
-	if !s.IsLeader() {
-		return nil, ErrNotLeader
-	}
-	ctx, cancel := context.WithTimeoutCause(ctx, s.cfg.ProposeTimeout, ErrNoLeader)
-	defer cancel()
-	done, err := s.applyHere(ctx, args[0])
-	if err != nil {
-		return nil, err
-	}
-	return done, nil
-}
-
-func (s *Store) serveAdmin(ctx context.Context, conn redcon.Conn, args [][]byte) (any, error) {
-	if len(args) < 2 {
-		return nil, errArguments
-	}
-	if !s.IsLeader() {
-		return nil, ErrNotLeader
-	}
-	handler := s.admin.Load()
-	if handler == nil {
-		return nil, fmt.Errorf("node %s does not accept admin commands yet", s.self.ID)
-	}
-	return (*handler)(ctx, string(args[0]), args[1:]), nil
 }
 
 // callerOf returns the ID of the node that a connection comes from.
 func callerOf(conn redcon.Conn) string { return peer.From(conn.NetConn()) }
-
-// errNotSent is returned when a call never reached the peer.
-var errNotSent = errors.New("not sent")
 
 // Code words of the peer RPC, besides those of topology.
 const (
@@ -158,45 +118,6 @@ const (
 	codeUnknown   = "UNKNOWN"   // the peer does not know the command
 	codeCopy      = "TWIN"      // lease.ErrCopy
 )
-
-// call runs one command at a node. It makes a new connection for each command: if a
-// pooled one broke, nobody could tell whether the command was run.
-func (s *Store) call(ctx context.Context, id string, args ...string) ([]byte, error) {
-	c, err := s.dial(ctx, id, peer.KindRPC)
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", errNotSent, err)
-	}
-	defer c.Close()
-	answer, err := peer.Call(ctx, c, args...)
-	if err != nil {
-		return nil, fmt.Errorf("node %s: %w", id, err)
-	}
-	return answer, nil
-}
-
-// callJSON is call for a reply in JSON.
-func (s *Store) callJSON(ctx context.Context, into any, id string, args ...string) error {
-	text, err := s.call(ctx, id, args...)
-	if err != nil {
-		return err
-	}
-	if err := json.Unmarshal(text, into); err != nil {
-		return fmt.Errorf("node %s: reply of %s: %w", id, args[0], err)
-	}
-	return nil
-}
-
-// callOn is callJSON on an open connection.
-func callOn(ctx context.Context, c net.Conn, into any, args ...string) error {
-	text, err := peer.Call(ctx, c, args...)
-	if err != nil {
-		return err
-	}
-	if err := json.Unmarshal(text, into); err != nil {
-		return fmt.Errorf("reply of %s: %w", args[0], err)
-	}
-	return nil
-}
 
 // isCode says whether a peer answered with that code word.
 func isCode(err error, code string) bool {
@@ -207,4 +128,78 @@ func isCode(err error, code string) bool {
 // trimCode returns an error reply's text without its code word.
 func trimCode(answer *resp.ServerError) string {
 	return strings.TrimPrefix(answer.Text, answer.Code+" ")
+}
+
+// NodeHandler handles a query from another node. It is called from one goroutine per connection.
+type NodeHandler func(question [][]byte) []byte
+
+// SetNodeHandler sets the handler for queries sent by AskNodes.
+func (s *Store) SetNodeHandler(handler NodeHandler) { s.answers.Store(&handler) }
+
+func (s *Store) serveAsk(_ context.Context, _ redcon.Conn, question [][]byte) (any, error) {
+	handler := s.answers.Load()
+	switch {
+	case len(question) == 0:
+		return nil, errArguments
+	case handler == nil:
+		return nil, errors.New("the node is starting")
+	}
+	return (*handler)(question), nil
+}
+
+// AskNodes queries all other nodes concurrently and yields their replies as they arrive. It skips nodes that do not reply
+// before ctx ends, and those that support only format 4.
+func (s *Store) AskNodes(ctx context.Context, question ...string) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		ctx, cancel := context.WithCancel(ctx)
+		var asking sync.WaitGroup
+		defer asking.Wait()
+		defer cancel()
+		answers := make(chan []byte)
+		missing := 0
+		for id := range s.state().Nodes {
+			if id == s.self.ID {
+				continue
+			}
+			missing++
+			asking.Go(func() {
+				answer, _ := s.peers.call(ctx, id, append([]string{"ASK"}, question...)...) // nil on failure
+				select {
+				case answers <- answer:
+				case <-ctx.Done():
+				}
+			})
+		}
+		for ; missing > 0; missing-- {
+			select {
+			case answer := <-answers:
+				if answer != nil && !yield(answer) {
+					return
+				}
+			case <-ctx.Done():
+				return
+			}
+		}
+	}
+}
+
+// serveRedeem returns the cluster secret for a valid token. The handshake has proven only the token's key, which is in the
+// table.
+func (s *Store) serveRedeem(ctx context.Context, conn redcon.Conn, args [][]byte) (any, error) {
+	if len(args) != 2 {
+		return nil, errArguments
+	}
+	name, key, err := topology.ReadToken(string(args[0]))
+	if err != nil {
+		return nil, err
+	}
+	if subtle.ConstantTimeCompare(s.local.tokenKey(name), []byte(key)) != 1 {
+		return nil, peer.ErrToken
+	}
+	node := callerOf(conn)
+	outcome, err := s.proposer.propose(ctx, topology.Command{Who: "node " + node, Body: topology.TokenUse{Name: name, Node: node, Incarnation: string(args[1])}})
+	if err == nil {
+		err = outcome.Err()
+	}
+	return []byte(s.cfg.Secret), err
 }

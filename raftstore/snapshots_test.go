@@ -88,7 +88,7 @@ func TestDamagedSnapshot(t *testing.T) {
 			t.Error(err)
 		}
 		n.open()
-		resptest.WaitFor(t, "the node to lead, with all of its log applied", func() bool { return n.leases.Load() != nil })
+		resptest.WaitFor(t, "the node to lead, with all of its log applied", func() bool { return n.leadership.leases.Load() != nil })
 		replayed := n.fsm
 		n.kill()
 		// What it says of itself is new, the rest is what the log made of the older snapshot.

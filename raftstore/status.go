@@ -1,9 +1,6 @@
 package raftstore
 
 import (
-	"context"
-	"log/slog"
-	"maps"
 	"slices"
 	"strconv"
 	"time"
@@ -92,37 +89,36 @@ func (s *Store) DiskError() error { return s.logs.failure() }
 
 // Status returns how this node sees its cluster.
 func (s *Store) Status() Status {
-	state := s.State()
+	state := s.state()
 	status := Status{
 		ID:       s.self.ID,
 		Term:     s.raft.CurrentTerm(),
-		LeaderID: s.leaderID(), LastContact: -1, LeaseLeft: s.lease.Left(s.now()), Joined: s.seen.Load(), Removed: s.removed.Load(),
+		LeaderID: s.leaderID(), LastContact: -1, LeaseLeft: s.lease.Left(s.now()), Joined: s.local.joined.Load(), Removed: s.local.removed.Load(),
 		DiskError: s.DiskError(),
 	}
-	if err := s.joinError.Load(); err != nil && !status.Joined {
+	if err := s.joiner.lastError.Load(); err != nil && !status.Joined {
 		status.JoinError = *err
 	}
 	status.CommitIndex, status.AppliedIndex = s.progress()
-	if leases := s.leases.Load(); leases != nil {
+	if leases := s.leadership.leases.Load(); leases != nil {
 		status.Nodes = leases.nodes(state)
 	}
 	if status.LeaderID != "" {
 		status.LeaderAddr = state.Nodes[status.LeaderID].Addr
 	}
 	status.Voters, status.Nonvoters = s.servers()
-	status.Role, status.Laggards = s.role(status.Nonvoters), s.contacts.laggards(status.Voters)
+	status.Role, status.Laggards = s.role(status.Nonvoters), s.peers.contacts.laggards(status.Voters)
 	if last := s.raft.LastContact(); status.Role == RoleLeader {
-		status.LastContact, status.Unconfirmed = 0, s.waiting.lasts()
-		status.Unreachable = s.unreachableNodes()
+		status.LastContact, status.Unconfirmed = 0, s.proposer.waiting.lasts()
+		status.Unreachable = s.events.unreachableNodes()
 	} else if !last.IsZero() {
 		status.LastContact = time.Since(last)
 	}
 	return status
 }
 
-// progress returns how far the log is committed and applied. Raft passes neither
-// barriers nor its no-op entries to the FSM. So when the FSM has nothing to do,
-// everything that is committed counts as applied.
+// progress returns the commit and applied indexes. Barriers and no-op entries bypass the FSM, so all committed entries count
+// as applied while it is idle.
 func (s *Store) progress() (committed, applied uint64) {
 	committed = s.raft.CommitIndex()
 	stats := s.raft.Stats()
@@ -146,110 +142,8 @@ func (s *Store) role(nonvoters []string) Role {
 	case raft.Shutdown:
 		return RoleStopped
 	}
-	if _, isLearner := slices.BinarySearch(nonvoters, s.self.ID); isLearner || !s.seen.Load() {
+	if _, isLearner := slices.BinarySearch(nonvoters, s.self.ID); isLearner || !s.local.joined.Load() {
 		return RoleLearner
 	}
 	return RoleFollower
-}
-
-// servers returns the IDs of Raft's configuration.
-func (s *Store) servers() (voters, nonvoters []string) {
-	future := s.raft.GetConfiguration()
-	if future.Error() != nil {
-		return nil, nil
-	}
-	for _, server := range future.Configuration().Servers {
-		if server.Suffrage == raft.Voter {
-			voters = append(voters, string(server.ID))
-		} else {
-			nonvoters = append(nonvoters, string(server.ID))
-		}
-	}
-	slices.Sort(voters)
-	slices.Sort(nonvoters)
-	return voters, nonvoters
-}
-
-// observe is a goroutine. It passes on what Raft reports about leaders and
-// heartbeats.
-func (s *Store) observe() {
-	// When the channel is full, Raft drops observations. Whoever waits for a leader
-	// therefore also looks again after a moment.
-	events := make(chan raft.Observation, 256)
-	observer := raft.NewObserver(events, false, func(o *raft.Observation) bool {
-		switch o.Data.(type) {
-		case raft.LeaderObservation, raft.FailedHeartbeatObservation, raft.ResumedHeartbeatObservation, raft.PeerObservation:
-			return true
-		}
-		return false
-	})
-	s.raft.RegisterObserver(observer)
-	defer s.raft.DeregisterObserver(observer)
-	s.leaderChanged.all() // for a leader that was found before the observer was registered
-	if _, id := s.raft.LeaderWithID(); id != "" {
-		s.leaders.Add(1)
-	}
-	for {
-		select {
-		case event := <-events:
-			s.noteEvent(event)
-		case <-s.ctx.Done():
-			s.leaderChanged.all()
-			return
-		}
-	}
-}
-
-func (s *Store) noteEvent(event raft.Observation) {
-	switch data := event.Data.(type) {
-	case raft.LeaderObservation:
-		if data.LeaderID == "" {
-			s.logLeadership(slog.LevelWarn, "there is no leader")
-		} else {
-			s.leaders.Add(1)
-			s.logLeadership(slog.LevelInfo, "leader elected", "leader", string(data.LeaderID))
-		}
-		s.leaderChanged.all()
-		return
-	case raft.FailedHeartbeatObservation:
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.unreachable[string(data.PeerID)] = struct{}{}
-	case raft.ResumedHeartbeatObservation:
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		delete(s.unreachable, string(data.PeerID))
-	case raft.PeerObservation:
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		delete(s.unreachable, string(data.Peer.ID))
-	}
-}
-
-// logLeadership logs a change of leadership. While the disk refuses the log, leadership
-// changes all the time, so the line is for debugging only.
-func (s *Store) logLeadership(level slog.Level, msg string, args ...any) {
-	if s.logs.refusal() != nil {
-		level = slog.LevelDebug
-	}
-	s.log.Log(context.Background(), level, msg, args...)
-}
-
-func (s *Store) resetUnreachable() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	clear(s.unreachable)
-}
-
-func (s *Store) unreachableNodes() []string {
-	members := s.State().Nodes // a heartbeat to a node that was removed may fail after it has left
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Sorted(func(yield func(string) bool) {
-		for id := range maps.Keys(s.unreachable) {
-			if _, member := members[id]; member && !yield(id) {
-				return
-			}
-		}
-	})
 }

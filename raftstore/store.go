@@ -8,233 +8,101 @@ package raftstore
 
 import (
 	"context"
-	"fmt"
-	"log/slog"
-	"slices"
+	"crypto/rand"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/hashicorp/raft"
-
-	"codis/raftstore/lease"
-	"codis/raftstore/peer"
 	"codis/raftstore/topology"
 )
 
-// AdminHandler runs an admin command that another node has forwarded, and returns
-// the raw RESP reply. Each connection calls it from one goroutine. It may block, and
-// must not forward the command again.
-type AdminHandler func(ctx context.Context, caller string, args [][]byte) []byte
-
-// Store is one node's part of the replicated state.
+// Store is one node's replica of the cluster state. It wires together the parts that DESIGN.md describes.
 type Store struct {
-	cfg Config
-	log *slog.Logger
-	// raftLines keeps Raft's own complaints from filling the log.
-	raftLines *repeats
-	disk      *disk
+	*core
+	local      *localNode
+	events     *raftEvents
+	peers      *peerClient
+	presence   *presenceService
+	proposer   *proposer
+	leadership *leadership
+	renewer    *renewer
+	joiner     *joiner
+	discovery  *discovery
+
 	saver     *saver
-	port      *peer.Port
-	addresses *addresses
-	table     *table
-	fsm       *fsm
-	self      topology.Node // as this node describes itself to the others; Voter and JoinedAt are unset
-	run       string        // a random name of this process; it tells copies of a directory apart
-
-	raft      *raft.Raft
-	transport *transport
-	logs      *logStore
-	stopRaft  func() raft.Future // the first call shuts Raft down; every call returns the same future
-
-	admin         atomic.Pointer[AdminHandler]
-	answers       atomic.Pointer[NodeHandler]
-	work          atomic.Pointer[func(context.Context)] // see SetLeaderWork
-	leaderChanged broadcast
-	nudge         chan struct{} // one slot: the leader's loop has something to do
-
-	lease            lease.Lease            // this node's own lease
-	leases           atomic.Pointer[leases] // the leases of all nodes, while this node leads; nil otherwise
-	ackNow, renewNow chan struct{}          // one slot each; they wake sendAcks and keepLease
-
-	presence        atomic.Pointer[func() Presence] // see SetPresence
-	presenceChanged broadcast
-
-	commits  commitTimes
-	waiting  commitWait
-	contacts contacts
-	leaders  atomic.Uint64 // how often this node has learned of a leader
-
-	protection atomic.Pointer[topology.Protection] // see SetProtection
-	forming    formation
-	joinError  atomic.Pointer[error] // why the last attempt to join failed
-
-	resigned atomic.Int64 // Boottime of the last successful Resign; 0 for none
-
-	seen    atomic.Bool // this node has been in the published table
-	removed atomic.Bool
-	copied  atomic.Bool // the leader has said that another process has a copy of the directory
-
-	failOnce sync.Once
-	failed   chan struct{}
-	failure  error // written before failed is closed
-
-	ctx       context.Context // ends when Close begins, or with a failure
-	cancel    context.CancelCauseFunc
-	wg        sync.WaitGroup
+	answers   atomic.Pointer[NodeHandler]
 	closeOnce sync.Once
 	closed    chan struct{}
-
-	// mu guards what follows.
-	mu          sync.Mutex
-	closing     bool // no goroutine is started any more
-	identity    identity
-	unreachable map[string]struct{} // on the leader: the nodes whose heartbeats fail
 }
 
-// State returns the table as this node knows it. It is never nil and never older
-// than one that was returned before. It must not be modified.
-func (s *Store) State() *topology.State { return s.table.state.Load() }
+func newStore(cfg Config) *Store {
+	co := &core{cfg: cfg, log: cfg.Logger.With("component", "raftstore"), raftLines: &repeats{last: map[string]time.Time{}}, failed: make(chan struct{})}
+	co.ctx, co.cancel = context.WithCancelCause(context.Background())
+	s := &Store{core: co, closed: make(chan struct{})}
+	s.local = &localNode{core: co, runID: rand.Text()}
+	s.events = &raftEvents{core: co, unreachable: map[string]struct{}{}}
+	s.peers = &peerClient{core: co, local: s.local, contacts: contacts{met: map[string]lastContact{}}}
+	s.presence = &presenceService{core: co, peers: s.peers}
+	s.proposer = &proposer{core: co, local: s.local, events: s.events, peers: s.peers, commits: newCommitTimes()}
+	s.leadership = &leadership{core: co, local: s.local, events: s.events, peers: s.peers, proposer: s.proposer, wakeup: make(chan struct{}, 1)}
+	s.renewer = &renewer{core: co, local: s.local, events: s.events, peers: s.peers, presence: s.presence, proposer: s.proposer, leadership: s.leadership,
+		ackNow: make(chan struct{}, 1), renewNow: make(chan struct{}, 1)}
+	s.joiner = &joiner{core: co, local: s.local, peers: s.peers}
+	s.discovery = &discovery{core: co, local: s.local, events: s.events, peers: s.peers, proposer: s.proposer, leadership: s.leadership}
+	s.proposer.explainUpgrade = s.leadership.namingOutdated
+	s.SetProtection(cfg.Protection)
+	return s
+}
 
-// Subscribe returns a channel of one slot that gets a value when State has
-// changed, and a function that ends the subscription.
+// AdminHandler runs a forwarded admin command and returns the raw RESP reply. It is called from one goroutine per
+// connection, may block, and must not forward the command again.
+type AdminHandler func(ctx context.Context, caller string, args [][]byte) []byte
+
+// State returns this node's table. It is never nil, never older than a previous result, and must not be modified.
+func (s *Store) State() *topology.State { return s.state() }
+
+// Subscribe returns a one-slot channel that signals changes of State, and a function to unsubscribe.
 func (s *Store) Subscribe() (<-chan struct{}, func()) { return s.table.subscribe() }
 
-// WaitEpoch returns when State is of that epoch or a later one.
-func (s *Store) WaitEpoch(ctx context.Context, epoch uint64) error {
-	return s.wait(ctx, func() bool { return s.State().Epoch >= epoch })
-}
-
-// waitApplied returns when this node's FSM has applied a log entry.
-func (s *Store) waitApplied(ctx context.Context, index uint64) error {
-	return s.wait(ctx, func() bool { return s.table.applied.Load() >= index })
-}
-
-// wait also returns, with an error, when the store closes or fails: nothing is
-// applied after that.
-func (s *Store) wait(ctx context.Context, done func() bool) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	defer context.AfterFunc(s.ctx, func() { cancel(context.Cause(s.ctx)) })()
-	return s.table.wait(ctx, done)
-}
+// WaitEpoch blocks until State has reached an epoch.
+func (s *Store) WaitEpoch(ctx context.Context, epoch uint64) error { return s.waitEpoch(ctx, epoch) }
 
 // ID returns the ID of this node.
 func (s *Store) ID() string { return s.self.ID }
 
-// IsLeader says whether this node leads, as far as it knows.
-func (s *Store) IsLeader() bool { return s.raft.State() == raft.Leader }
+// IsLeader reports whether this node believes that it is the leader.
+func (s *Store) IsLeader() bool { return s.isLeader() }
 
-// SetAdminHandler sets what the leader runs for an admin command that another node
-// has forwarded.
-func (s *Store) SetAdminHandler(handler AdminHandler) { s.admin.Store(&handler) }
+// SetAdminHandler sets the leader's handler for forwarded admin commands.
+func (s *Store) SetAdminHandler(handler AdminHandler) { s.proposer.admin.Store(&handler) }
 
-// PeerInfo is what CODIS.PEER answers to a node that wants to join. The cluster ID
-// is empty while this node is not a member itself.
+// PeerInfo returns the reply to CODIS.PEER. The cluster ID is empty until this node is a member.
 func (s *Store) PeerInfo() (clusterID, nodeID, peerAddr string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.identity.Phase != phaseMember {
-		return "", s.self.ID, s.self.PeerAddr
+	if id := s.local.current(); id.Phase == phaseMember {
+		clusterID = id.ClusterID
 	}
-	return s.identity.ClusterID, s.self.ID, s.self.PeerAddr
+	return clusterID, s.self.ID, s.self.PeerAddr
 }
 
-// Failed returns a channel that is closed when this node can't go on: it does not
-// know an entry of the log, the cluster has refused it, or it was removed. Err says
-// why. State still returns the last table; the process should stop.
+// Failed is closed on a fatal error: an unknown log entry, a refused join, or removal from the cluster. Err returns the
+// cause. State still returns the last table, but the process should stop.
 func (s *Store) Failed() <-chan struct{} { return s.failed }
 
 // Err returns why the store has failed, or nil.
-func (s *Store) Err() error {
-	select {
-	case <-s.failed:
-		return s.failure
-	default:
-		return nil
-	}
-}
+func (s *Store) Err() error { return s.err() }
 
-// fail ends this node's part in the cluster. It stops Raft, so that this node does
-// not disturb the others. State keeps returning the last table.
-func (s *Store) fail(err error) {
-	s.failOnce.Do(func() {
-		s.failure = err
-		s.cancel(err) // first: whoever hears of the failure finds the store stopped
-		close(s.failed)
-		s.lease.End()
-		s.log.Error("this node has stopped participating in the cluster", "error", err)
-		future := s.stopRaft()
-		// The wait also closes the transport: peers are then refused, instead of waiting
-		// for answers.
-		s.spawn(func() { _ = future.Error() })
-	})
-}
-
-// whyStopped returns the error for any request to a store that has stopped; nil
-// while it runs.
-func (s *Store) whyStopped() error {
-	if s.ctx.Err() != nil {
-		return context.Cause(s.ctx)
-	}
-	if s.removed.Load() {
-		return ErrRemoved
-	}
-	return nil
-}
-
-func (s *Store) setPhase(p phase) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.identity.Phase == p {
-		return nil
-	}
-	next := s.identity
-	next.Phase = p
-	if err := s.disk.setIdentity(next); err != nil {
-		return err
-	}
-	s.identity = next
-	return nil
-}
-
-func (s *Store) phase() phase {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.identity.Phase
-}
-
-// isSelf says whether a node of the table is this one, and not another directory
-// under the same ID.
-func (s *Store) isSelf(n topology.Node) bool {
-	return n.ID == s.self.ID && n.Incarnation == s.self.Incarnation
-}
-
-// spawn starts a goroutine that Close waits for. Once the store is closing, it
-// starts nothing and returns false.
-func (s *Store) spawn(f func()) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.closing {
-		return false
-	}
-	s.wg.Go(f)
-	return true
-}
-
-// watch is a goroutine. It looks in each new table for changes that concern this
-// node itself, and it notices when the FSM has failed.
+// watch is the goroutine that checks this node's membership in each new table and detects FSM failure.
 func (s *Store) watch() {
 	changed, stop := s.Subscribe()
 	defer stop()
 	for {
 		var again <-chan time.Time
-		if s.lookForSelf() {
+		if s.local.checkMembership() {
 			again = time.After(s.cfg.RetryMin)
 		}
 		select {
 		case <-changed:
-			s.wake()
+			s.leadership.wake()
 		case <-again:
 		case <-s.fsm.failed:
 			s.fail(s.fsm.err())
@@ -245,57 +113,92 @@ func (s *Store) watch() {
 	}
 }
 
-// lookForSelf notices when this node becomes a member, and when it is removed. As
-// long as the node has never been in the table, its absence means nothing: a joiner
-// replays tables from before it joined. The result says whether to look again soon.
-// A node that was removed from the table still has its vote, and may even lead,
-// until Raft's configuration has followed. Without that vote there may be no
-// majority to change the configuration.
-func (s *Store) lookForSelf() (again bool) {
-	state := s.State()
-	if s.isSelf(state.Nodes[s.self.ID]) {
-		if !s.seen.Swap(true) {
-			s.log.Info("this node is a cluster member", "cluster", state.ClusterID, "epoch", state.Epoch)
-		}
-		if err := s.setPhase(phaseMember); err != nil {
-			s.log.Error("cannot record that this node is a member", "error", err)
-		}
-		return false
-	}
-	if !s.seen.Load() {
-		return false
-	}
-	if !s.removed.Swap(true) {
-		s.log.Warn("this node was removed from the cluster")
-	}
-	if !s.gone(s.self.ID) {
-		return true
-	}
-	s.leaveForGood(ErrRemoved)
-	return false
+// Barrier blocks until every node that may serve has acknowledged the table of an epoch (see Acked). It waits for an
+// unreachable node until its lease has expired, and that node gets no new lease before it acknowledges. A node that does not
+// adopt the table in time counts as unreachable. Barrier returns these nodes, including removed ones. Their requests may
+// still be in flight, so the caller must kill their server connections before it continues.
+//
+// It returns ErrNotLeader unless this node stays the leader. A deposed leader that has not noticed yet gets a correct
+// result, but its next action may be too late. If ctx ends first, the error is ErrBarrier and names the blocking nodes.
+func (s *Store) Barrier(ctx context.Context, epoch uint64) (silent []topology.Node, err error) {
+	return s.leadership.barrier(ctx, epoch)
 }
 
-// gone says whether Raft's committed configuration lacks a node. The latest
-// configuration would be wrong here: a leader that removes itself must not stop
-// before the others have it.
-func (s *Store) gone(id string) bool {
-	servers := s.fsm.knownServers()
-	return len(servers) > 0 && !slices.Contains(servers, id)
+// SetLeaderWork sets a function that runs in its own goroutine once per term of leadership. It starts after an entry of that
+// term has been applied, so State includes all changes of earlier leaders. It must return when its context ends, because the
+// next term and Close wait for it. A partitioned leader learns late that it was deposed, so the function's side effects must
+// be safe in that case.
+func (s *Store) SetLeaderWork(work func(ctx context.Context)) { s.leadership.setWork(work) }
+
+// Confirm commits a new entry in this leader's term, or returns ErrNotLeader. Success proves that no other leader had
+// changed the state before the call, so whatever this node read or fenced until then, it did as the leader.
+func (s *Store) Confirm(ctx context.Context) error { return s.leadership.confirm(ctx) }
+
+// TransferLeadership transfers leadership from this node to a voter, or to the most up-to-date one if id is empty.
+func (s *Store) TransferLeadership(ctx context.Context, id string) error {
+	return s.leadership.transfer(ctx, id)
 }
 
-// leaveForGood stops a node that is in neither the table nor Raft's configuration
-// any more (ErrRemoved), or that has heard from a member that their cluster was
-// recovered without it (ErrLeftBehind). Together with other such nodes it could
-// otherwise form a second cluster over the same servers.
-func (s *Store) leaveForGood(why error) {
-	s.removed.Store(true)
-	if err := s.setPhase(phaseRemoved); err != nil {
-		s.log.Error("cannot record that this node is no longer a member", "error", err)
-	}
-	s.fail(fmt.Errorf("%w: stop it; to rejoin, delete %s and start it with a join address", why, s.cfg.Dir))
+// Resign tries to transfer leadership, as TransferLeadership does, because this node is
+// unfit to lead. A node resigns at most once a minute. The outcome is logged.
+func (s *Store) Resign(ctx context.Context, to string, why error) { s.leadership.resign(ctx, to, why) }
+
+// Reports returns each member's last Config.Report of this term by node ID, or nil if this node is not the leader. Reports
+// of refused renewals count too. Status.Nodes has their age and the sender's lease. They must not be modified.
+func (s *Store) Reports() map[string][]byte { return s.leadership.reports() }
+
+// RenewNow triggers a lease renewal, so that the leader gets an urgent report immediately. It does not block.
+func (s *Store) RenewNow() { poke(s.renewer.renewNow) }
+
+// RemoveNode permanently removes a running or stopped node, and can be called on any node. Without Force, it refuses if the
+// remaining voters would have no quorum (ErrMajority), or if the node is unreachable and may serve without a lease
+// (ErrServes), because migrations would stop waiting for it. It returns once the table has changed; Raft's configuration
+// follows.
+func (s *Store) RemoveNode(ctx context.Context, r Removal) error {
+	return s.leadership.removeNode(ctx, r)
 }
 
-// wake tells the leader's loop to look now.
-func (s *Store) wake() {
-	poke(s.nudge)
+// SetPresence sets the source of this node's Presence. Peers see it immediately, and later changes within presenceInterval.
+// source is called concurrently and must not block.
+func (s *Store) SetPresence(source func() Presence) { s.presence.set(source) }
+
+// WatchPresence calls notify with the presence of all reachable members by ID, initially and after each change, until ctx
+// ends. It keeps a connection to each, which detects a dead process seconds before its lease expires.
+func (s *Store) WatchPresence(ctx context.Context, notify func(map[string]Presence)) {
+	s.presence.watch(ctx, notify)
 }
+
+// Propose commits a command through the leader and waits until this node has applied it. Outcome.Err reports a refusal. An
+// error means that there was no decision, or that this node did not apply it in time. Propose retries across leader changes,
+// which the request ID makes safe; an empty ID is generated.
+func (s *Store) Propose(ctx context.Context, c topology.Command) (topology.Outcome, error) {
+	return s.proposer.propose(ctx, c)
+}
+
+// ForwardAdmin runs an admin command on the leader as caller, at most once, and returns the raw RESP reply. If the leader
+// does not reply, the error says that the outcome is unknown. ctx limits the command, and ProposeTimeout the wait for a
+// leader.
+func (s *Store) ForwardAdmin(ctx context.Context, caller string, args [][]byte) ([]byte, error) {
+	return s.proposer.forwardAdmin(ctx, caller, args)
+}
+
+// SetProtection replaces Config.Protection after a reload. The table follows within RetryMax.
+func (s *Store) SetProtection(p topology.Protection) { s.local.protection.Store(&p) }
+
+// LeaseUntil returns the Boottime at which this node's lease expires, or 0. It is one atomic read: check it when a request
+// is dispatched and again when its reply arrives. The first lease is granted only after Acked has been called.
+func (s *Store) LeaseUntil() int64 { return s.lease.Until() }
+
+// RenewedAt returns the Boottime at which the last successful renewal was sent, or 0. A server connection may carry traffic
+// only if it was opened before that time. Had the leader fenced this node in between, it would have refused the renewal
+// until the node acknowledged the new table.
+func (s *Store) RenewedAt() int64 { return s.lease.RenewedAt() }
+
+// Acked records that the router has adopted the table of an epoch, and has drained older requests for the slots and groups
+// that it pauses. The leader is notified immediately and with each renewal. Acked does not block, and ignores lower epochs.
+//
+// The first call also covers earlier processes with the same directory: their requests must be finished too.
+func (s *Store) Acked(epoch uint64) { s.renewer.acknowledge(epoch) }
+
+// HasSecret reports whether a cluster secret was configured or obtained with a token.
+func (s *Store) HasSecret() bool { return s.cfg.Secret != "" }

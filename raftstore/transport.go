@@ -3,7 +3,6 @@ package raftstore
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"sync"
@@ -15,11 +14,7 @@ import (
 
 	"codis/raftstore/lease"
 	"codis/raftstore/peer"
-	"codis/raftstore/topology"
 )
-
-// errUnknownNode is returned when no address of a node is known.
-var errUnknownNode = errors.New("no known address for node")
 
 // errDiskRefuses is why this node does not stand for election.
 var errDiskRefuses = errors.New("its disk is not writable")
@@ -28,84 +23,12 @@ var errDiskRefuses = errors.New("its disk is not writable")
 // heartbeats.
 var errDiskStalled = errors.New("a disk write is stalled")
 
-// dial connects to a node by ID, wherever it is. It also names the incarnation that
-// it wants: messages for a node must never reach another data directory that has
-// taken over its address, or its vote would count twice.
-func (s *Store) dial(ctx context.Context, id string, kind peer.Kind) (net.Conn, error) {
-	c, err := s.find(ctx, id, kind)
-	if errors.Is(err, peer.ErrRecovered) {
-		s.leaveForGood(ErrLeftBehind)
-	}
-	if wrap := s.cfg.seams.wrap; wrap != nil && err == nil {
-		c = wrap(id, c)
-	}
-	return c, err
-}
-
-func (s *Store) find(ctx context.Context, id string, kind peer.Kind) (net.Conn, error) {
-	if id == s.self.ID {
-		return s.port.Dial(ctx, s.port.Addr(), peer.Identity{ID: id, Incarnation: s.self.Incarnation}, kind)
-	}
-	records := s.addresses.find(id)
-	if len(records) == 0 {
-		return nil, fmt.Errorf("%w %s", errUnknownNode, id)
-	}
-	if len(records) == 1 {
-		return s.dialNode(ctx, records[0], kind)
-	}
-	return s.dialFirst(ctx, records, kind)
-}
-
-func (s *Store) dialNode(ctx context.Context, node topology.Node, kind peer.Kind) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.cfg.PeerTimeout)
-	defer cancel()
-	return s.port.Dial(ctx, node.PeerAddr, peer.Identity{ID: node.ID, Incarnation: node.Incarnation}, kind)
-}
-
-// dialFirst tries all addresses of a node at once and returns one connection. An
-// address where nothing answers any more must not delay heartbeats to the right one.
-func (s *Store) dialFirst(ctx context.Context, records []topology.Node, kind peer.Kind) (net.Conn, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	type result struct {
-		conn net.Conn
-		err  error
-	}
-	results := make([]result, len(records))
-	var dials sync.WaitGroup
-	for i, node := range records {
-		dials.Go(func() {
-			conn, err := s.dialNode(ctx, node, kind)
-			if results[i] = (result{conn, err}); err == nil {
-				cancel() // the others give up
-			}
-		})
-	}
-	dials.Wait()
-	var first net.Conn
-	var errs []error
-	for _, r := range results {
-		switch {
-		case r.err != nil:
-			errs = append(errs, r.err)
-		case first == nil:
-			first = r.conn
-		default:
-			r.conn.Close()
-		}
-	}
-	if first != nil {
-		return first, nil
-	}
-	return nil, errors.Join(errs...)
-}
-
 // streamLayer gives Raft the connections of the peer port. Raft uses a server's ID
 // as its address. So Raft's configuration stays right when a node moves, and two
 // servers never have the same address.
 type streamLayer struct {
 	net.Listener
-	store *Store
+	peers *peerClient
 }
 
 // nodeAddr is a node's ID as an address.
@@ -115,13 +38,13 @@ func (a nodeAddr) Network() string { return "codis" }
 func (a nodeAddr) String() string  { return string(a) }
 
 // Addr implements net.Listener.
-func (l *streamLayer) Addr() net.Addr { return nodeAddr(l.store.self.ID) }
+func (l *streamLayer) Addr() net.Addr { return nodeAddr(l.peers.self.ID) }
 
 // Dial implements raft.StreamLayer.
 func (l *streamLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(l.store.ctx, timeout)
+	ctx, cancel := context.WithTimeout(l.peers.ctx, timeout)
 	defer cancel()
-	return l.store.dial(ctx, string(address), peer.KindRaft)
+	return l.peers.dial(ctx, string(address), peer.KindRaft)
 }
 
 // transport is Raft's network transport. It stops sending while a write of the log
@@ -139,28 +62,6 @@ type transport struct {
 	raft     atomic.Pointer[raft.Raft] // nil while it starts
 	// committed wakes up who waits for entries to be committed.
 	committed broadcast
-}
-
-func (s *Store) newTransport() *transport {
-	t := &transport{
-		NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-			Logger:  s.newRaftLogger(),
-			Stream:  &streamLayer{Listener: s.port.Raft(), store: s},
-			MaxPool: keptConnections,
-			// No pipelining: all messages go through AppendEntries below. There is
-			// nothing to gain at a few commands a second.
-			MaxRPCsInFlight:         1,
-			Timeout:                 s.cfg.PeerTimeout,
-			MsgpackUseNewTimeFormat: true,
-		}),
-		stalled: s.logs.stalled, unfit: s.logs.unfit, contacts: &s.contacts,
-	}
-	t.commits.send = func(id raft.ServerID, m *raft.AppendEntriesRequest) {
-		if !t.stalled() { // if it gets lost, Raft tells the follower later
-			_ = t.NetworkTransport.AppendEntries(id, raft.ServerAddress(id), m, &raft.AppendEntriesResponse{})
-		}
-	}
-	return t
 }
 
 // SetHeartbeatHandler implements raft.Transport. Raft handles each heartbeat on the
@@ -253,8 +154,8 @@ type Laggard struct {
 // node at least every ten heartbeats, a candidate at each election.
 const contactFor = 15 * time.Second
 
-// lastMet is how this node's last contact with another node went.
-type lastMet struct {
+// lastContact is how this node's last contact with another node went.
+type lastContact struct {
 	at      time.Time // of the last message
 	silent  error     // why it got no answer; nil when it got one
 	refuses bool      // the last entries that were sent were not stored
@@ -264,7 +165,7 @@ type lastMet struct {
 // contacts are the last contacts with the other nodes, by ID.
 type contacts struct {
 	mu  sync.Mutex
-	met map[string]lastMet // guarded by mu
+	met map[string]lastContact // guarded by mu
 }
 
 // note records how a message went. err is nil if it was answered. stored says

@@ -1,0 +1,223 @@
+package raftstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+
+	"github.com/hashicorp/raft"
+
+	"codis/raftstore/lease"
+	"codis/raftstore/topology"
+)
+
+// core is what all parts of a Store share: Raft, the published table and the lifetime of their goroutines. Store.open fills it in.
+type core struct {
+	cfg       Config
+	log       *slog.Logger
+	raftLines *repeats      // rate-limits Raft's own log lines
+	self      topology.Node // as announced to peers; Voter and JoinedAt are unset
+	lease     lease.Lease   // this node's own lease
+
+	table     *table
+	fsm       *fsm
+	raft      *raft.Raft
+	transport *transport
+	logs      *logStore
+	stopRaft  func() raft.Future // the first call shuts Raft down; every call returns the same future
+
+	failOnce sync.Once
+	failed   chan struct{}
+	failure  error // written before failed is closed
+
+	ctx     context.Context // cancelled by Close or by a failure
+	cancel  context.CancelCauseFunc
+	wg      sync.WaitGroup
+	spawnMu sync.Mutex
+	closing bool // guarded by spawnMu; no more goroutines may start
+}
+
+func (co *core) state() *topology.State { return co.table.state.Load() }
+
+func (co *core) waitEpoch(ctx context.Context, epoch uint64) error {
+	return co.wait(ctx, func() bool { return co.state().Epoch >= epoch })
+}
+
+// waitApplied returns when this node's FSM has applied a log entry.
+func (co *core) waitApplied(ctx context.Context, index uint64) error {
+	return co.wait(ctx, func() bool { return co.table.applied.Load() >= index })
+}
+
+// wait also returns, with an error, when the store closes or fails: nothing is
+// applied after that.
+func (co *core) wait(ctx context.Context, done func() bool) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(co.ctx, func() { cancel(context.Cause(co.ctx)) })()
+	return co.table.wait(ctx, done)
+}
+
+func (co *core) isLeader() bool { return co.raft.State() == raft.Leader }
+
+func (co *core) err() error {
+	select {
+	case <-co.failed:
+		return co.failure
+	default:
+		return nil
+	}
+}
+
+// fail records a fatal error and stops Raft, so that this node does not disturb its peers.
+func (co *core) fail(err error) {
+	co.failOnce.Do(func() {
+		co.failure = err
+		co.cancel(err) // first: whoever hears of the failure finds the store stopped
+		close(co.failed)
+		co.lease.End()
+		co.log.Error("this node has stopped participating in the cluster", "error", err)
+		future := co.stopRaft()
+		// The wait also closes the transport: peers are then refused, instead of waiting
+		// for answers.
+		co.spawn(func() { _ = future.Error() })
+	})
+}
+
+// isSelf reports whether n is this node, rather than another directory with the same ID.
+func (co *core) isSelf(n topology.Node) bool {
+	return n.ID == co.self.ID && n.Incarnation == co.self.Incarnation
+}
+
+// spawn starts a goroutine that Close waits for. It returns false if the store is closing.
+func (co *core) spawn(f func()) bool {
+	co.spawnMu.Lock()
+	defer co.spawnMu.Unlock()
+	if co.closing {
+		return false
+	}
+	co.wg.Go(f)
+	return true
+}
+
+// gone reports whether Raft's committed configuration lacks a node. The latest configuration would be wrong here: a leader
+// that removes itself must not stop before its peers have stored that.
+func (co *core) gone(id string) bool {
+	servers := co.fsm.knownServers()
+	return len(servers) > 0 && !slices.Contains(servers, id)
+}
+
+// bootstrap makes this node the only voter of a new Raft cluster.
+func (co *core) bootstrap() error {
+	first := raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(co.self.ID), Address: raft.ServerAddress(co.self.ID)}
+	if err := co.raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{first}}).Error(); err != nil {
+		return fmt.Errorf("bootstrap in %s: %w", co.cfg.Dir, err)
+	}
+	return nil
+}
+
+// format returns the newest format that this node knows.
+func (co *core) format() topology.Format {
+	if f := co.cfg.seams.format; f != 0 {
+		return f
+	}
+	return topology.StateFormat
+}
+
+// electIfAlone skips the election timeout if this node is the only voter.
+func (co *core) electIfAlone() error {
+	future := co.raft.GetConfiguration()
+	if err := future.Error(); err != nil {
+		return fmt.Errorf("raft configuration: %w", err)
+	}
+	for _, server := range future.Configuration().Servers {
+		if (server.Suffrage == raft.Voter) != (server.ID == raft.ServerID(co.self.ID)) {
+			return nil
+		}
+	}
+	if len(future.Configuration().Servers) == 0 {
+		return nil
+	}
+	me := raft.ServerID(co.self.ID)
+	request := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{
+		ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(me), Addr: []byte(me),
+	}}
+	if err := co.transport.TimeoutNow(me, raft.ServerAddress(me), request, &raft.TimeoutNowResponse{}); err != nil {
+		co.log.Debug("cannot start an immediate election", "error", err)
+	}
+	return nil
+}
+
+func (co *core) leaderID() string {
+	_, id := co.raft.LeaderWithID()
+	return string(id)
+}
+
+// await waits for a Raft future or for ctx. Close does not wait for its goroutine, because Raft never completes the futures
+// that are queued for the FSM when it shuts down.
+func (co *core) await(ctx context.Context, future raft.Future) error {
+	if co.ctx.Err() != nil {
+		return permanent{ErrClosed}
+	}
+	answered := make(chan error, 1)
+	go func() {
+		err := future.Error()
+		co.transport.committed.all()
+		answered <- err
+	}()
+	select {
+	case err := <-answered:
+		if errors.Is(err, raft.ErrRaftShutdown) {
+			return permanent{ErrClosed}
+		}
+		return err
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	case <-co.ctx.Done():
+		return permanent{ErrClosed}
+	}
+}
+
+// now is Boottime, or the clock of a test.
+func (co *core) now() int64 {
+	if co.cfg.seams.now != nil {
+		return co.cfg.seams.now()
+	}
+	return Boottime()
+}
+
+// servers returns the IDs of Raft's configuration.
+func (co *core) servers() (voters, nonvoters []string) {
+	future := co.raft.GetConfiguration()
+	if future.Error() != nil {
+		return nil, nil
+	}
+	for _, server := range future.Configuration().Servers {
+		if server.Suffrage == raft.Voter {
+			voters = append(voters, string(server.ID))
+		} else {
+			nonvoters = append(nonvoters, string(server.ID))
+		}
+	}
+	slices.Sort(voters)
+	slices.Sort(nonvoters)
+	return voters, nonvoters
+}
+
+// logLeadership logs a leader change, at debug level while an unwritable disk makes leadership flap.
+func (co *core) logLeadership(level slog.Level, msg string, args ...any) {
+	if co.logs.refusal() != nil {
+		level = slog.LevelDebug
+	}
+	co.log.Log(context.Background(), level, msg, args...)
+}
+
+// poke signals a one-slot channel without blocking.
+func poke(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

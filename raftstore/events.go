@@ -1,0 +1,89 @@
+package raftstore
+
+import (
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/hashicorp/raft"
+)
+
+// raftEvents tracks leader changes and failing heartbeats.
+type raftEvents struct {
+	*core
+	leaderChanged broadcast
+	leaderChanges atomic.Uint64
+
+	mu          sync.Mutex
+	unreachable map[string]struct{} // guarded by mu; on the leader, the nodes whose heartbeats fail
+}
+
+// observe is the goroutine that consumes Raft's observations.
+func (ev *raftEvents) observe() {
+	// When the channel is full, Raft drops observations. Whoever waits for a leader
+	// therefore also looks again after a moment.
+	events := make(chan raft.Observation, 256)
+	observer := raft.NewObserver(events, false, func(o *raft.Observation) bool {
+		switch o.Data.(type) {
+		case raft.LeaderObservation, raft.FailedHeartbeatObservation, raft.ResumedHeartbeatObservation, raft.PeerObservation:
+			return true
+		}
+		return false
+	})
+	ev.raft.RegisterObserver(observer)
+	defer ev.raft.DeregisterObserver(observer)
+	ev.leaderChanged.all() // for a leader that was found before the observer was registered
+	if _, id := ev.raft.LeaderWithID(); id != "" {
+		ev.leaderChanges.Add(1)
+	}
+	for {
+		select {
+		case event := <-events:
+			ev.record(event)
+		case <-ev.ctx.Done():
+			ev.leaderChanged.all()
+			return
+		}
+	}
+}
+
+func (ev *raftEvents) record(event raft.Observation) {
+	switch data := event.Data.(type) {
+	case raft.LeaderObservation:
+		if data.LeaderID == "" {
+			ev.logLeadership(slog.LevelWarn, "there is no leader")
+		} else {
+			ev.leaderChanges.Add(1)
+			ev.logLeadership(slog.LevelInfo, "leader elected", "leader", string(data.LeaderID))
+		}
+		ev.leaderChanged.all()
+		return
+	case raft.FailedHeartbeatObservation:
+		ev.mu.Lock()
+		defer ev.mu.Unlock()
+		ev.unreachable[string(data.PeerID)] = struct{}{}
+	case raft.ResumedHeartbeatObservation:
+		ev.mu.Lock()
+		defer ev.mu.Unlock()
+		delete(ev.unreachable, string(data.PeerID))
+	case raft.PeerObservation:
+		ev.mu.Lock()
+		defer ev.mu.Unlock()
+		delete(ev.unreachable, string(data.Peer.ID))
+	}
+}
+
+func (ev *raftEvents) resetUnreachable() {
+	ev.mu.Lock()
+	defer ev.mu.Unlock()
+	clear(ev.unreachable)
+}
+
+func (ev *raftEvents) unreachableNodes() []string {
+	members := ev.state().Nodes // a heartbeat to a node that was removed may fail after it has left
+	ev.mu.Lock()
+	defer ev.mu.Unlock()
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(ev.unreachable)), func(id string) bool { return members[id].ID == "" })
+}

@@ -1,0 +1,242 @@
+package raftstore
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"codis/raftstore/peer"
+	"codis/raftstore/topology"
+)
+
+// localNode owns this node's persistent identity and tracks its membership.
+type localNode struct {
+	*core
+	disk       *disk
+	runID      string // random per process; distinguishes copies of a directory
+	protection atomic.Pointer[topology.Protection]
+	joined     atomic.Bool // this node has been in the published table
+	removed    atomic.Bool
+
+	mu       sync.Mutex
+	identity identity // guarded by mu once Raft has started
+}
+
+// checkRunning returns an error if the store has stopped or this node was removed.
+func (ln *localNode) checkRunning() error {
+	if ln.ctx.Err() != nil {
+		return context.Cause(ln.ctx)
+	}
+	if ln.removed.Load() {
+		return ErrRemoved
+	}
+	return nil
+}
+
+func (ln *localNode) setPhase(p phase) error {
+	ln.mu.Lock()
+	defer ln.mu.Unlock()
+	if ln.identity.Phase == p {
+		return nil
+	}
+	next := ln.identity
+	next.Phase = p
+	if err := ln.disk.setIdentity(next); err != nil {
+		return err
+	}
+	ln.identity = next
+	return nil
+}
+
+// checkMembership detects that this node has joined or was removed, and reports whether to check again soon. Absence from
+// the table means nothing before the first join, because a new node replays older tables. A removed node keeps voting until
+// Raft's configuration drops it, since that change may need its vote.
+func (ln *localNode) checkMembership() (again bool) {
+	state := ln.state()
+	if ln.isSelf(state.Nodes[ln.self.ID]) {
+		if !ln.joined.Swap(true) {
+			ln.log.Info("this node is a cluster member", "cluster", state.ClusterID, "epoch", state.Epoch)
+		}
+		if err := ln.setPhase(phaseMember); err != nil {
+			ln.log.Error("cannot record that this node is a member", "error", err)
+		}
+		return false
+	}
+	if !ln.joined.Load() {
+		return false
+	}
+	if !ln.removed.Swap(true) {
+		ln.log.Warn("this node was removed from the cluster")
+	}
+	if !ln.gone(ln.self.ID) {
+		return true
+	}
+	ln.leave(ErrRemoved)
+	return false
+}
+
+// leave permanently stops a node that was removed (ErrRemoved) or whose cluster was recovered without it (ErrLeftBehind).
+// Several such nodes could otherwise form a second cluster over the same servers.
+func (ln *localNode) leave(why error) {
+	ln.removed.Store(true)
+	if err := ln.setPhase(phaseRemoved); err != nil {
+		ln.log.Error("cannot record that this node is no longer a member", "error", err)
+	}
+	ln.fail(fmt.Errorf("%w: stop it; to rejoin, delete %s and start it with a join address", why, ln.cfg.Dir))
+}
+
+// current returns a copy of the identity.
+func (ln *localNode) current() identity {
+	ln.mu.Lock()
+	defer ln.mu.Unlock()
+	return ln.identity
+}
+
+// checkDuplicate returns an error if another process already responds as this node at the address in the table.
+//
+// A cloned virtual machine or a restored disk would duplicate the node's vote and lease, which the directory lock cannot
+// prevent. As a second check, the leader accepts renewals from one process only: the last one started, or on a tie the first
+// one seen (lease.Ledger). The other stops. Both processes log the conflict, but by then the copy may have voted, and barriers
+// rely on one process's acknowledgements while the other still has a lease. So a copied directory must never be started.
+func (ln *localNode) checkDuplicate(ctx context.Context) error {
+	known, member := ln.state().Nodes[ln.identity.NodeID]
+	if !member || known.Incarnation != ln.identity.Incarnation {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, ln.cfg.HeartbeatTimeout)
+	defer cancel()
+	self := peer.Identity{ID: ln.identity.NodeID, Incarnation: ln.identity.Incarnation}
+	// This node's own port is not open yet. So whoever answers is another process,
+	// even if the address leads back to this machine.
+	c, err := peer.Visit(ctx, ln.peerConfig(), ln.identity.ClusterID, known.PeerAddr, self)
+	if err != nil {
+		return nil // most likely, nobody is there
+	}
+	defer c.Close()
+	hello := greeting{Run: ln.runID, announcement: announcement{Starts: ln.identity.Starts, Node: topology.Node{
+		ID: self.ID, Incarnation: self.Incarnation, Addr: ln.cfg.ClientAdvertise, PeerAddr: ln.cfg.PeerAddr,
+	}}}
+	if text, err := json.Marshal(hello); err == nil {
+		// This makes the other process log the conflict, too. If it fails, that changes
+		// nothing here.
+		_, _ = peer.Call(ctx, c, "ANNOUNCE", string(text))
+	}
+	return fmt.Errorf("%w: node %s is running at %s (peer address %s); stop it first, or delete %s and join as a new node",
+		ErrCopy, self.ID, known.Addr, known.PeerAddr, ln.cfg.Dir)
+}
+
+// logDuplicate logs that another process greets as this node.
+func (ln *localNode) logDuplicate(g greeting) {
+	if g.Node.ID == ln.self.ID && g.Node.Incarnation == ln.self.Incarnation && g.Run != ln.runID {
+		ln.log.Error("rejected another process that was started with a copy of this node's directory", "id", ln.self.ID,
+			"its_address", g.Node.Addr, "its_peer_address", g.Node.PeerAddr)
+	}
+}
+
+// failAsDuplicate stops this process because the leader has accepted another one as this node.
+func (ln *localNode) failAsDuplicate(why error) {
+	ln.fail(fmt.Errorf("%w: the leader has accepted another process as node %s: stop one of the two; if %s was restored from a copy, delete it and join as a new node: %w",
+		ErrCopy, ln.self.ID, ln.cfg.Dir, why))
+}
+
+func (ln *localNode) checkCluster(addr, cluster string) error {
+	ln.mu.Lock()
+	defer ln.mu.Unlock()
+	ours := ln.identity.ClusterID
+	if peer.RecoveredFrom(cluster, ours) {
+		return fmt.Errorf("%w: cluster %s at %s was recovered from cluster %s, to which %s belongs; delete the directory to join again",
+			ErrOtherCluster, cluster, addr, ours, ln.cfg.Dir)
+	}
+	if ours != "" && ours != cluster {
+		return fmt.Errorf("%w: %s belongs to node %s of cluster %s, but the node at %s is in cluster %s; correct the address, or use a different directory",
+			ErrOtherCluster, ln.cfg.Dir, ln.identity.NodeID, ours, addr, cluster)
+	}
+	return nil
+}
+
+// setCluster binds a joining directory to an authenticated cluster, or to the one that it bootstraps.
+func (ln *localNode) setCluster(id string, p phase) error {
+	ln.mu.Lock()
+	defer ln.mu.Unlock()
+	next := ln.identity
+	next.ClusterID = id
+	if next.Phase == phaseJoining { // an earlier attempt may have succeeded meanwhile
+		next.Phase = p
+	}
+	if err := ln.disk.setIdentity(next); err != nil {
+		return err
+	}
+	ln.identity = next
+	return nil
+}
+
+// abandonJoin resets the directory after a refusal. The cluster has no record of this node, so it may retry with another ID.
+func (ln *localNode) abandonJoin(refusal error) error {
+	if err := ln.disk.forget(); err != nil {
+		ln.log.Error("cannot reset this node's identity after the join was refused", "error", err)
+	}
+	return fmt.Errorf("%w: %w", ErrJoinRefused, refusal)
+}
+
+// identify loads the directory's identity, or creates one.
+func (ln *localNode) identify(hasLog bool) error {
+	id, err := ln.disk.identity()
+	if err != nil {
+		return err
+	}
+	if id != nil && id.Phase == phaseJoining && ln.cfg.ID != "" && ln.cfg.ID != id.NodeID && !hasLog {
+		ln.log.Warn("an earlier attempt to join under another ID did not finish; if CODIS.NODES lists that node, remove it",
+			"earlier", id.NodeID, "id", ln.cfg.ID)
+		id = nil
+	}
+	if id == nil {
+		if hasLog {
+			return fmt.Errorf("%w: %s has a log but no identity", ErrDirectory, ln.cfg.Dir)
+		}
+		id = ln.newIdentity()
+	}
+	id.Starts++
+	ln.identity = *id
+	switch {
+	case ln.cfg.ID != "" && ln.cfg.ID != id.NodeID:
+		return fmt.Errorf("%w: %s belongs to node %s, not to %s", ErrDirectory, ln.cfg.Dir, id.NodeID, ln.cfg.ID)
+	case id.Phase == phaseRemoved:
+		return fmt.Errorf("%w: %s belongs to node %s of cluster %s; to rejoin, delete it and start with a join address",
+			ErrRemoved, ln.cfg.Dir, id.NodeID, id.ClusterID)
+	case id.Recovering != "":
+		return fmt.Errorf("%w: a recovery of %s was interrupted; run codis recover --dir %s again", ErrDirectory, ln.cfg.Dir, ln.cfg.Dir)
+	case id.Phase == phaseJoining && len(ln.cfg.Join) == 0:
+		return fmt.Errorf("%w: %s belongs to node %s, which has not finished joining; specify the join address again",
+			ErrDirectory, ln.cfg.Dir, id.NodeID)
+	case id.Phase == phaseBootstrapping && len(ln.cfg.Join) > 0 && ln.cfg.BootstrapExpect == 0:
+		return fmt.Errorf("%w: %s belongs to node %s, which bootstrapped its own cluster; delete it to join another one",
+			ErrDirectory, ln.cfg.Dir, id.NodeID)
+	}
+	return ln.disk.setIdentity(*id)
+}
+
+func (ln *localNode) newIdentity() *identity {
+	id := &identity{NodeID: ln.cfg.ID, Incarnation: rand.Text(), Phase: phaseJoining}
+	if id.NodeID == "" {
+		id.NodeID = "n-" + strings.ToLower(rand.Text()[:8])
+	}
+	if len(ln.cfg.Join) == 0 {
+		id.ClusterID, id.Phase = newClusterID(), phaseBootstrapping
+	}
+	return id
+}
+
+func (ln *localNode) peerConfig() peer.Config {
+	return peer.Config{
+		Addr: ln.cfg.PeerAddr, Secret: []byte(ln.cfg.Secret), TokenKey: ln.tokenKey,
+		Self:             peer.Identity{ID: ln.identity.NodeID, Incarnation: ln.identity.Incarnation},
+		HandshakeTimeout: ln.cfg.PeerTimeout, MaxPending: maxPending, Logger: ln.log,
+	}
+}
+
+// tokenKey returns the key of a token. Used tokens keep theirs, so that a second use gets a clear error.
+func (ln *localNode) tokenKey(name string) []byte { return []byte(ln.state().Tokens[name].Key) }
