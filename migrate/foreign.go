@@ -12,7 +12,7 @@ import (
 )
 
 // errLeftovers is returned when the target has keys of the slots and nobody has agreed to their deletion.
-var errLeftovers = errors.New("the target has stray keys in these slots, which clients cannot reach")
+var errLeftovers = errors.New("the target has stray keys in these slots, invisible to clients")
 
 // leftovers are keys that the target already has of slots that are about to move there. No client can reach them: they are
 // from an earlier time, or were put there by hand.
@@ -35,7 +35,7 @@ func lookFor(ctx context.Context, c *pipeline.Conn, slots *[topology.SlotCount]b
 
 // inTheWay returns the error for what was found. about is put before the number.
 func (f leftovers) inTheWay(about string) error {
-	return fmt.Errorf("%w: %s%d, such as %s; move them to their groups with CODIS.FSCK REPAIR RESCUE while no job is running, or start the job with CONSENT to delete them",
+	return fmt.Errorf("%w: %s%d, such as %s; recover them with CODIS.FSCK REPAIR RESCUE while no job runs, or delete them by migrating with CONSENT",
 		errLeftovers, about, f.count, f.example)
 }
 

@@ -22,7 +22,7 @@ import (
 // A key in L that no longer exists must also be deleted in the other group. A new M records the keys that have returned.
 
 // errLost is returned when the record of migrated keys is missing.
-var errLost = errors.New("the sets that track migrated keys are missing (the server was flushed or restored, or evicted them)")
+var errLost = errors.New("the sets of migrated keys are missing (after a flush, restore or eviction)")
 
 // format4Batch is an unfinished batch of that protocol.
 type format4Batch struct {
