@@ -5,33 +5,33 @@ go 1.26.0
 require (
 	github.com/KimMachineGun/automemlimit v1.0.2 // reads the cgroup memory limit and the size of RAM
 	github.com/anishathalye/porcupine v1.3.1 // tests: checks recorded histories for linearizability
-	github.com/chromedp/cdproto v0.159.0 // tests: the words of chromedp
-	github.com/chromedp/chromedp v0.23.0 // tests: drives a real browser over the page
-	github.com/getkin/kin-openapi v0.152.0 // tests: holds the HTTP API against its OpenAPI document
-	github.com/gomodule/redigo v1.9.3 // tests: a client that people use
-	github.com/hashicorp/go-hclog v1.6.3 // the logger interface that raft wants, passed on to slog
+	github.com/chromedp/cdproto v0.159.0 // tests: DevTools protocol types for chromedp
+	github.com/chromedp/chromedp v0.23.0 // tests: drives the dashboard in a real browser
+	github.com/getkin/kin-openapi v0.152.0 // tests: validates the HTTP API against its OpenAPI document
+	github.com/gomodule/redigo v1.9.3 // tests: client compatibility
+	github.com/hashicorp/go-hclog v1.6.3 // adapts raft's logger to slog
 	github.com/hashicorp/raft v1.8.0 // consensus on the table
 	github.com/hashicorp/raft-boltdb/v2 v2.3.1 // raft's log on disk
 	github.com/prometheus/client_golang v1.25.0 // /metrics
 	github.com/prometheus/client_model v0.6.3 // tests: reads gathered metrics
-	github.com/redis/go-redis/v9 v9.23.0 // tests: a client that people use
-	github.com/redis/rueidis v1.0.79 // tests: a client that people use
-	github.com/tidwall/redcon v1.6.4 // the CODIS.* handlers and the peers' RPC server
+	github.com/redis/go-redis/v9 v9.23.0 // tests: client compatibility
+	github.com/redis/rueidis v1.0.79 // tests: client compatibility
+	github.com/tidwall/redcon v1.6.4 // the RPC server on the peer port
 	github.com/urfave/cli/v2 v2.27.7 // the command line
 	github.com/yuin/goldmark v1.8.7 // the manual as HTML
 	go.etcd.io/bbolt v1.5.1 // the node's identity and last table on disk
-	go.opentelemetry.io/contrib/bridges/prometheus v0.73.0 // the metrics of /metrics for OpenTelemetry
-	go.opentelemetry.io/otel v1.48.0 // attributes and states of its spans
+	go.opentelemetry.io/contrib/bridges/prometheus v0.73.0 // exports Prometheus metrics to OpenTelemetry
+	go.opentelemetry.io/otel v1.48.0 // span attributes and status codes
 	go.opentelemetry.io/otel/exporters/otlp/otlpmetric/otlpmetrichttp v1.48.0 // sends metrics by OTLP
 	go.opentelemetry.io/otel/exporters/otlp/otlptrace v1.48.0 // spans in the format of OTLP
-	go.opentelemetry.io/otel/sdk v1.48.0 // keeps spans until they are sent, and no more than there is room for
+	go.opentelemetry.io/otel/sdk v1.48.0 // batches spans in a bounded queue
 	go.opentelemetry.io/otel/sdk/metric v1.48.0 // sends metrics at intervals
-	go.opentelemetry.io/otel/trace v1.48.0 // makes spans
-	go.opentelemetry.io/proto/otlp v1.11.0 // the messages with spans
-	go.opentelemetry.io/proto/slim/otlp v1.11.1 // tests: reads what a receiver gets
+	go.opentelemetry.io/otel/trace v1.48.0 // creates spans
+	go.opentelemetry.io/proto/otlp v1.11.0 // OTLP trace messages
+	go.opentelemetry.io/proto/slim/otlp v1.11.1 // tests: decodes exported telemetry
 	golang.org/x/sys v0.50.0 // epoll, kqueue, CLOCK_BOOTTIME, the width of terminals
 	golang.org/x/text v0.43.0 // files that were saved as UTF-16
-	google.golang.org/protobuf v1.36.12 // encodes them
+	google.golang.org/protobuf v1.36.12 // encodes OTLP messages
 )
 
 require (
@@ -72,5 +72,5 @@ require (
 	go.uber.org/atomic v1.12.0 // indirect
 )
 
-// raft-boltdb needs its package compat, which this version has dropped; raft goes with both.
+// raft-boltdb needs its package compat, which this version has dropped; raft works with either.
 exclude github.com/hashicorp/go-metrics v0.7.0

@@ -5,6 +5,7 @@
 package demo
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,7 +31,7 @@ type Options struct {
 	// Dir keeps data and logs; empty means a temporary directory that is removed
 	// at the end.
 	Dir string
-	// RedisServer and Codis are the programs to start.
+	// RedisServer and Codis are the programs to start. RedisServer defaults to redis-server, then valkey-server.
 	RedisServer, Codis string
 	// Out gets the messages for people.
 	Out io.Writer
@@ -87,9 +88,13 @@ func (d *demo) prepare() error {
 	if err := d.Shape.validate(); err != nil {
 		return err
 	}
-	path, err := exec.LookPath(d.RedisServer)
+	name := cmp.Or(d.RedisServer, "redis-server")
+	path, err := exec.LookPath(name)
+	if err != nil && d.RedisServer == "" {
+		path, err = exec.LookPath("valkey-server")
+	}
 	if err != nil {
-		return fmt.Errorf("%w: no redis-server at %q: install one (in the source tree, make deps does) or name it with --redis-server", ErrInvalid, d.RedisServer)
+		return fmt.Errorf("%w: %q not found: install Redis or Valkey, pass its path with --redis-server, or run make demo in the source tree", ErrInvalid, name)
 	}
 	d.RedisServer = path
 	if d.Dir == "" {
@@ -143,7 +148,7 @@ func (d *demo) stop() {
 	defer cancel()
 	d.children.Close(ctx)
 	if !d.temporary {
-		d.say("stopped; codis demo --dir %s brings it back with its data", d.Dir)
+		d.say("stopped; to restart with the same data, run: codis demo --dir %s", d.Dir)
 		return
 	}
 	d.say("stopped")
@@ -178,7 +183,7 @@ func (d *demo) guide() {
 	}
 	where := d.Dir
 	if d.temporary {
-		where += " (removed at the end)"
+		where += " (deleted on exit)"
 	}
 	first, last := d.layout.Nodes[0], d.layout.Nodes[len(d.layout.Nodes)-1]
 	fmt.Fprintf(&b, "data and logs in %s\n\n", where)
@@ -197,22 +202,21 @@ func Command() *cli.Command {
 	}
 	return &cli.Command{
 		Name:  "demo",
-		Usage: "run a whole cluster on this machine, until interrupted",
-		Description: `Starts nodes on --port and up and redis-servers on --port + 100 and up, makes
-groups, assigns the slots, and stops all of it with Ctrl-C. Busy ports are
-replaced by free ones next to them.
+		Usage: "Run a local demo cluster until interrupted",
+		Description: `Starts nodes from --port and Redis servers from --port + 100, creates groups and
+assigns the slots. Ports that are in use are skipped. Ctrl-C stops everything.
 
    codis demo
    codis demo --nodes 5 --groups 4 --dir ./demo
 
-With --dir the cluster comes back with its data the next time: codis demo --dir ./demo`,
+With --dir, the data is kept and the next run restarts the same cluster.`,
 		Flags: []cli.Flag{
-			number("port", "client port of the first node", d.Port),
-			number("nodes", "number of nodes", d.Nodes),
-			number("groups", "number of groups", d.Groups),
-			number("replicas", "replicas in each group", d.Replicas),
-			&cli.StringFlag{Name: "dir", Usage: "directory that keeps data and logs, for the next time too", DefaultText: "a temporary one"},
-			&cli.StringFlag{Name: "redis-server", Usage: "the redis-server to use", Value: "redis-server"},
+			number("port", "Client port of the first node", d.Port),
+			number("nodes", "Number of nodes", d.Nodes),
+			number("groups", "Number of groups", d.Groups),
+			number("replicas", "Number of replicas per group", d.Replicas),
+			&cli.StringFlag{Name: "dir", Usage: "Directory for data and logs, kept between runs", DefaultText: "a temporary directory"},
+			&cli.StringFlag{Name: "redis-server", Usage: "Server binary to run", DefaultText: "redis-server or valkey-server on the PATH"},
 		},
 		Action: action,
 	}

@@ -23,7 +23,7 @@ func Form(ctx context.Context, addr string, groups []Group) error {
 	for _, g := range groups {
 		args := append([]string{"CODIS.GROUP", "ADD", strconv.Itoa(g.ID)}, g.Servers...)
 		if err := change(ctx, addr, args...); err != nil && !hasCode(err, string(topology.CodeExists)) {
-			return fmt.Errorf("make group %d: %w", g.ID, err)
+			return fmt.Errorf("create group %d: %w", g.ID, err)
 		}
 	}
 	served, err := slotsServed(ctx, addr)
@@ -38,7 +38,7 @@ func Form(ctx context.Context, addr string, groups []Group) error {
 
 // change sends a command that needs a founded cluster and a leader, and waits for both.
 func change(ctx context.Context, addr string, args ...string) error {
-	if err := poll(ctx, "the cluster's beginning", func(ctx context.Context) error { return begun(ctx, addr) }); err != nil {
+	if err := poll(ctx, "the cluster to bootstrap", func(ctx context.Context) error { return begun(ctx, addr) }); err != nil {
 		return err
 	}
 	return poll(ctx, "a leader", func(context.Context) error {
@@ -60,7 +60,7 @@ func begun(ctx context.Context, addr string) error {
 	defer c.Close()
 	reply, err := c.Do(ctx, "CODIS.PEER")
 	if err == nil && (len(reply.Array) == 0 || reply.Array[0].Text() == "") {
-		err = errors.New("it has no ID yet")
+		err = errors.New("the cluster has no ID yet")
 	}
 	return err
 }
@@ -113,7 +113,7 @@ func WaitVoters(ctx context.Context, nodes []string) error {
 			}
 		}
 		if voters < want {
-			return fmt.Errorf("%d of %d", voters, want)
+			return fmt.Errorf("%d of %d voters", voters, want)
 		}
 		return nil
 	})
@@ -193,7 +193,7 @@ func poll(ctx context.Context, what string, try func(context.Context) error) err
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("wait for %s: %w (last: %w)", what, ctx.Err(), err)
+			return fmt.Errorf("wait for %s: %w (last error: %w)", what, ctx.Err(), err)
 		case <-time.After(pause):
 		}
 	}

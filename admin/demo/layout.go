@@ -35,13 +35,13 @@ const (
 func (s Shape) validate() error {
 	switch {
 	case s.Nodes < 1 || s.Nodes > 50:
-		return fmt.Errorf("%w: --nodes %d: want 1 to 50", ErrInvalid, s.Nodes)
+		return fmt.Errorf("%w: --nodes %d: must be 1 to 50", ErrInvalid, s.Nodes)
 	case s.Groups < 1 || s.Groups > 50:
-		return fmt.Errorf("%w: --groups %d: want 1 to 50", ErrInvalid, s.Groups)
+		return fmt.Errorf("%w: --groups %d: must be 1 to 50", ErrInvalid, s.Groups)
 	case s.Replicas < 0 || s.Replicas > 5:
-		return fmt.Errorf("%w: --replicas %d: want 0 to 5", ErrInvalid, s.Replicas)
+		return fmt.Errorf("%w: --replicas %d: must be 0 to 5", ErrInvalid, s.Replicas)
 	case s.Port < 1 || s.Port+httpOffset+s.Nodes > 65535:
-		return fmt.Errorf("%w: --port %d: want 1 to %d, since nodes use the ports %d and %d above theirs too",
+		return fmt.Errorf("%w: --port %d: must be 1 to %d, because each node also listens on its port + %d and + %d",
 			ErrInvalid, s.Port, 65535-httpOffset-s.Nodes, peerOffset, httpOffset)
 	}
 	return nil
@@ -108,16 +108,16 @@ func (l layout) all() []string {
 // is taken by another program. Ports can't change, since the replicated table has them.
 func (l layout) fits(s Shape, dir string, free func(port int) bool) error {
 	if l.Shape != s {
-		return fmt.Errorf("%w: the demo in %s was made with --port %d --nodes %d --groups %d --replicas %d: leave these flags away, or use another --dir",
+		return fmt.Errorf("%w: the demo in %s was created with --port %d --nodes %d --groups %d --replicas %d: omit these flags or use another --dir",
 			ErrInvalid, dir, l.Shape.Port, l.Shape.Nodes, l.Shape.Groups, l.Shape.Replicas)
 	}
 	for _, addr := range l.all() {
 		port, err := strconv.Atoi(portOf(addr))
 		if err != nil {
-			return fmt.Errorf("%s: bad address %q", layoutPath(dir), addr)
+			return fmt.Errorf("%s: invalid address %q", layoutPath(dir), addr)
 		}
 		if !free(port) {
-			return fmt.Errorf("port %d, which the demo in %s needs again, is in use: is it still running? Else free the port, or use another --dir", port, dir)
+			return fmt.Errorf("port %d is in use, but the demo in %s needs it: stop the demo if it is still running, free the port, or use another --dir", port, dir)
 		}
 	}
 	return nil
@@ -142,7 +142,7 @@ func recall(dir string) (l layout, found bool, err error) {
 		err = json.Unmarshal(text, &l)
 	}
 	if err == nil && (len(l.Nodes) == 0 || len(l.Groups) == 0) {
-		err = errors.New("no nodes or no groups in it")
+		err = errors.New("the file lists no nodes or no groups")
 	}
 	if err != nil {
 		return layout{}, false, fmt.Errorf("%s: %w", layoutPath(dir), err)
@@ -192,7 +192,7 @@ func (p *picker) pick() (notes []string, err error) {
 		port := w.port
 		for p.taken[port] || !p.free(port) {
 			if port++; port > 65535 {
-				return nil, fmt.Errorf("no port from %d up is free for %s: choose another --port", w.port, w.who)
+				return nil, fmt.Errorf("no free port at or above %d for %s: choose another --port", w.port, w.who)
 			}
 		}
 		p.taken[port] = true

@@ -106,7 +106,7 @@ func (d *demo) launch(ctx context.Context, addr string, s child.Spec) error {
 	if err != nil {
 		return err
 	}
-	return poll(ctx, p.Name()+" to answer", func(ctx context.Context) error {
+	return poll(ctx, p.Name()+" to respond", func(ctx context.Context) error {
 		select {
 		case <-p.Done():
 			return final(fmt.Errorf("%s did not start", p.Name()))
@@ -124,7 +124,7 @@ func environment() []string {
 
 // waitReplica waits until a replica has its master's data. A server that has become a master since needs none.
 func waitReplica(ctx context.Context, addr string) error {
-	return poll(ctx, addr+" to follow its master", func(ctx context.Context) error {
+	return poll(ctx, addr+" to sync with its master", func(ctx context.Context) error {
 		c, err := resp.Dial(ctx, resp.ClientOptions{Addr: addr})
 		if err != nil {
 			return err
@@ -136,7 +136,7 @@ func waitReplica(ctx context.Context, addr string) error {
 		}
 		info := resp.ParseInfo(reply.Text())
 		if status := info["master_link_status"]; info["role"] != "master" && status != "up" {
-			return fmt.Errorf("the link to its master is %q", status)
+			return fmt.Errorf("master_link_status is %q", status)
 		}
 		return nil
 	})

@@ -221,7 +221,7 @@ func stopDemo(t *testing.T, d *demoProcess, pids []int) {
 		t.Fatal(err)
 	}
 	waitFor(t, "a word on the dead child", func() error {
-		if out := d.output(t); !strings.Contains(out, fmt.Sprintf("(process %d) ended: signal: killed", victim)) {
+		if out := d.output(t); !strings.Contains(out, fmt.Sprintf("(process %d) exited: signal: killed", victim)) {
 			return errors.New(out)
 		}
 		return nil

@@ -1,8 +1,8 @@
 # Three nodes. Set the image, then:
 #   kubectl create secret generic codis --from-literal=secret="$(head -c 24 /dev/urandom | base64)"
 #   kubectl apply -f kubernetes.yaml
-#   kubectl exec codis-0 -- codis group add 1 ...      the redis-servers are yours
-# Applications connect to codis:6379. `kubectl set image` replaces the nodes one after another.
+#   kubectl exec codis-0 -- codis group add 1 ...      (deploy the Redis servers separately)
+# Applications connect to codis:6379. `kubectl set image` performs a rolling upgrade.
 apiVersion: v1
 kind: Service
 metadata:
@@ -12,7 +12,7 @@ spec:
   ports:
     - {name: redis, port: 6379, targetPort: redis}
 ---
-# The names by which nodes find each other, also before they are ready.
+# Headless service for peer discovery, including pods that are not ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -42,7 +42,7 @@ metadata:
 spec:
   serviceName: codis-nodes
   replicas: 3
-  podManagementPolicy: Parallel # after an outage no node is ready before a majority runs
+  podManagementPolicy: Parallel # after an outage no node is ready until there is a quorum
   selector:
     matchLabels: {app: codis}
   template:
@@ -50,7 +50,7 @@ spec:
       labels: {app: codis}
     spec:
       terminationGracePeriodSeconds: 90
-      enableServiceLinks: false # its variables would begin with CODIS_, as those of the node do
+      enableServiceLinks: false # service variables would collide with the node's CODIS_* variables
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -89,7 +89,7 @@ spec:
           livenessProbe:
             httpGet: {path: /healthz, port: http}
             failureThreshold: 6
-          # New connections go elsewhere before the node ends the ones that it has.
+          # Let the service stop routing to this pod before the node drains its connections.
           lifecycle:
             preStop:
               exec: {command: [sleep, "5"]}

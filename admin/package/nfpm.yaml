@@ -1,4 +1,4 @@
-# What build.sh makes the .deb and the .rpm of. Paths are those of its folder.
+# Contents of the .deb and the .rpm. Paths are relative to build.sh's staging directory.
 name: codis
 arch: ${ARCH}
 platform: linux
@@ -9,10 +9,10 @@ priority: optional
 maintainer: The Codis authors <codis@localhost>
 license: MIT
 description: |
-  Redis cluster behind proxies, in one binary
-  Clients speak plain Redis to any node. Their keys are spread over groups of
-  stock redis-servers, and can be moved between them while clients go on. The
-  nodes agree among themselves, with Raft, on who has which keys.
+  Sharding and high availability proxy for Redis and Valkey
+  Codis shards keys across unmodified Redis servers, with online slot migration
+  and automatic failover. Clients connect to any node with a standard Redis
+  library. The nodes replicate the cluster state with embedded Raft.
 
 contents:
   - {src: codis, dst: /usr/bin/codis}
@@ -23,7 +23,7 @@ contents:
   - {src: completion/codis.zsh, dst: /usr/share/zsh/site-functions/_codis, packager: rpm}
   - {src: completion/codis.fish, dst: /usr/share/fish/vendor_completions.d/codis.fish}
   - {src: LICENSE, dst: /usr/share/doc/codis/copyright}
-  # It may hold passwords. An upgrade and a removal leave what was changed.
+  # May contain passwords. Local changes survive an upgrade or removal.
   - dst: /etc/codis
     type: dir
     file_info: {mode: 0750, owner: root, group: codis}

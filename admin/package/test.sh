@@ -125,7 +125,7 @@ tar -xf codis.tar.gz -C unpacked --strip-components 1
 [ "$(unpacked/codis version)" = "$version" ] || fail "the .tar.gz has another version"
 
 kill -HUP "$pid1" # ExecReload
-until_ok grep "passwords were read again" /tmp/1.log
+until_ok grep "reloaded the passwords" /tmp/1.log
 for n in 1 2 3; do stop $n; done
 dpkg --remove codis
 [ -f /etc/codis/codis.conf ] && [ -d /var/lib/codis ] || fail "the removal has taken configuration or data"

@@ -58,7 +58,7 @@ func (p *Process) Death() string {
 	if p.err != nil {
 		how = p.err.Error()
 	}
-	return fmt.Sprintf("%s (process %d) ended: %s; the end of %s:\n%s", p.name, p.PID(), how, p.log, tail(p.log))
+	return fmt.Sprintf("%s (process %d) exited: %s; last lines of %s:\n%s", p.name, p.PID(), how, p.log, tail(p.log))
 }
 
 // tail returns the last lines of a log, indented.

@@ -6,6 +6,6 @@ set -e
 [ -d /run/systemd/system ] || exit 0
 systemctl daemon-reload
 if systemctl --quiet is-active codis; then
-	echo "codis: this node goes on with the version before, until: systemctl restart codis"
-	echo "codis: restart one node after another; the command returns when the node is ready."
+	echo "codis: this node keeps running the previous version until you run: systemctl restart codis"
+	echo "codis: restart one node at a time; the command returns when the node is ready."
 fi
