@@ -1,84 +1,114 @@
-# Everything that people and CI run. Arguments: make demo ARGS="--port 7000", make bench ARGS="--only get-p1".
+# Targets for developers and CI. Pass arguments in ARGS: make demo ARGS="--port 7000", make bench ARGS="--only get-p1".
 VERSION     ?= $(shell git describe --tags --always --dirty 2>/dev/null)
 STATICCHECK := go run honnef.co/go/tools/cmd/staticcheck@v0.8.2
 TOOLS       := ./testdata/lab ./testdata/bench ./testdata/suite ./testdata/benchmigrate ./testdata/chaos ./testdata/chaos/outage ./testdata/chaos/trial ./testdata/chaos/wire
 PACKAGES    := ./... $(TOOLS)
-# All but the tests of whole clusters.
+# Every package except the cluster tests.
 PARTS        = $(shell go list ./... | grep -v /admin/node) $(TOOLS)
 FUZZTIME    ?= 20s
 ARGS        ?=
 
 SERVERS     ?= redis-6.0 redis-8.0 valkey-8.0 valkey-8.1
-# Where tests of mixed server versions find Redis 8.0. All clones share this directory.
-export CODIS_TEST_SERVERS ?= $(HOME)/.cache/codis/servers
+# Tools that are not installed are unpacked under bin/.
+export PATH := $(PATH):$(CURDIR)/bin/tools
+# Where the tests of mixed server versions find Redis 8.0.
+export CODIS_TEST_SERVERS ?= $(CURDIR)/bin/servers
 
-.PHONY: build package package-test demo test race compat fuzz bench bench-migrate clients chaos suite lint fmt deps test-deps newer-server generate
+# Tests that Redis 7.0 skips in whole or in part.
+LATEST_TESTS := TestWAITAOF TestB13_UnreportedChanges TestGuardTwoChannels TestNamesTheDisk TestKeepsExpiries
+# Tests in which goroutines share the most state: table changes, leases, elections, pub/sub and shutdown.
+RACE_TESTS   := ^Test(L[1-4]|F3|P[1-4]_|Loops|Stop|Drain|MetricsCount|SlowLog|Usage|ThreeNodes|KilledLeader|LeaderWork|Close|Reports|PauseResumeCancel|M_AllTypes)|UnderLoad
 
-build: ## bin/codis
+.PHONY: build package package-test demo test test-latest race race-core race-cluster compat fuzz bench bench-migrate clients chaos suite lint lint-scripts fmt deps test-deps newer-server generate
+
+build: ## Build bin/codis
 	CGO_ENABLED=0 go build -ldflags "-X main.version=$(VERSION)" -o bin/codis .
 
-package: build ## bin/package: .tar.gz, .deb and .rpm
+package: build ## Build a .tar.gz, a .deb and an .rpm in bin/package
 	admin/package/build.sh bin/codis bin/package
 
-package-test: ## install and upgrade what is committed, on a Debian system in a folder; needs root
+package-test: ## Install and upgrade the committed version in a Debian chroot (needs root)
 	cd admin/package/schema && go run . ../kubernetes.yaml
 	testdata/install.sh debootstrap
 	admin/package/test.sh
 
-demo: build deps ## three nodes, two groups of a master and a replica, in the foreground
+demo: build ## Run three nodes and two master-replica groups in the foreground
+	@command -v redis-server >/dev/null || command -v valkey-server >/dev/null || $(MAKE) deps
 	./bin/codis demo $(ARGS)
 
-test: test-deps ## all tests, against real redis-servers
+test: test-deps ## Run all tests against real Redis servers
 	go test -timeout 15m $(ARGS) $(PACKAGES)
 
-race: test-deps ## all tests under the race detector
+test-latest: ## Run LATEST_TESTS against Redis 8.8 and require each to pass (needs micromamba)
+	test -x bin/servers/redis-8.8/bin/redis-server || \
+		micromamba create -qy -p "$(CURDIR)/bin/servers/redis-8.8" --override-channels -c conda-forge redis-server=8.8
+	PATH="$(CURDIR)/bin/servers/redis-8.8/bin:$$PATH" go test -v $(ARGS) -run "$$(echo $(LATEST_TESTS) | tr ' ' '|')" \
+		./router ./migrate/failover ./migrate/mover ./migrate/parts >bin/latest.log || { cat bin/latest.log; exit 1; }
+	@! grep -e '--- SKIP' bin/latest.log
+	@for name in $(LATEST_TESTS); do grep -e "--- PASS: $$name " bin/latest.log || { echo "$$name did not run"; exit 1; }; done
+
+race: test-deps ## Run all tests with the race detector
 	go test -race -timeout 25m $(ARGS) $(PACKAGES)
 
-compat: test-deps ## all tests against other servers: SERVERS="valkey-8.1"
+race-core: deps ## Run RACE_TESTS of the concurrent packages with the race detector
+	go test -race $(ARGS) -run '$(RACE_TESTS)' ./router ./raftstore ./migrate
+
+# GOFLAGS applies to the node binary that the test builds. A node that detects a race writes bin/race.PID.
+race-cluster: deps ## Restart race-built nodes under load during a migration
+	rm -f bin/race.*
+	GORACE="log_path='$(CURDIR)/bin/race'" go test -exec 'env GOFLAGS=-race' $(ARGS) -run '^TestRollingRestartInAMove$$' ./admin/node; \
+		status=$$?; ! cat bin/race.* 2>/dev/null && exit $$status
+
+compat: test-deps ## Run all tests against other server versions: SERVERS="valkey-8.1"
 	testdata/servers.sh bin/servers $(SERVERS)
 	@set -e; for name in $(SERVERS); do echo "== $$name"; \
 		PATH="$(CURDIR)/bin/servers/$$name:$$PATH" go test -timeout 15m $(ARGS) $(PACKAGES); done
 
-fuzz: deps ## every fuzz target for FUZZTIME
+fuzz: deps ## Run every fuzz target for FUZZTIME
 	@set -e; for pkg in $$(go list ./...); do for f in $$(go test -list '^Fuzz' $$pkg | grep '^Fuzz' || true); do \
 		echo "$$pkg $$f"; go test -run '^$$' -fuzz "^$$f$$" -fuzztime $(FUZZTIME) $$pkg; done; done
 
-bench: build ## direct redis-server, twemproxy or HAProxy, and codis side by side
-	testdata/install.sh redis-server redis-benchmark nutcracker haproxy
+bench: build deps ## Benchmark Codis against Redis, twemproxy and HAProxy
+	testdata/install.sh nutcracker haproxy
 	go run ./testdata/bench --codis bin/codis $(ARGS)
 
-bench-migrate: build deps ## moving 200,000 keys, beside a plain loop of MIGRATE and Valkey 9's own migration
+bench-migrate: build deps ## Benchmark slot migration against a MIGRATE loop and Valkey 9
 	testdata/servers.sh bin/servers valkey-9
 	go run ./testdata/benchmigrate --codis bin/codis --valkey bin/servers/valkey-9/redis-server $(ARGS)
 
-clients: build deps ## real client libraries, a minute each, while slots move and a master dies: ONLY="celery ioredis"
+clients: build deps ## Test client libraries during migrations and a failover: ONLY="celery ioredis"
 	testdata/clients/run.sh $(ONLY)
 
-chaos: build deps newer-server ## inject faults under a recorded load: ARGS="-scenario outage -seeds 20", ARGS="-duration 10m -seed 7 -v"
+chaos: build deps newer-server ## Inject faults under a recorded load: ARGS="-scenario outage -seeds 20", ARGS="-duration 10m -seed 7 -v"
 	testdata/install.sh strace
 	go run ./testdata/chaos -codis bin/codis $(ARGS)
 
-suite: build deps ## the test suite of Redis 7.0 through a node, from its source: ARGS="--source redis-7.0.15 unit/multi"
+suite: build deps ## Run the Redis 7.0 test suite through a node: ARGS="--source redis-7.0.15 unit/multi"
 	testdata/install.sh tclsh
 	go run ./testdata/suite $(ARGS)
 
-lint: ## gofmt, go vet, staticcheck
+lint: ## Run gofmt, go vet and staticcheck
 	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo "not formatted: run make fmt"; exit 1; }
 	go vet $(PACKAGES)
 	$(STATICCHECK) $(PACKAGES)
 
+lint-scripts: ## Run shellcheck, ESLint and tsc --checkJs (needs npm)
+	testdata/tools.sh bin/tools shellcheck
+	.ci/lint/run.sh
+
 fmt:
 	gofmt -w .
 
-deps: ## what the demo needs beside Go
-	testdata/install.sh redis-server redis-cli redis-benchmark
+deps: ## Unpack Redis into bin/tools unless it is installed
+	testdata/tools.sh bin/tools redis-server redis-cli redis-benchmark
 
-test-deps: deps newer-server ## and what the tests need: a browser is large
-	testdata/install.sh promtool chromium
+test-deps: deps newer-server ## Also unpack Prometheus, and install Chromium for the dashboard tests
+	testdata/tools.sh bin/tools prometheus promtool
+	testdata/install.sh chromium
 
-newer-server: ## download Redis 8.0 for the tests of mixed server versions
-	@testdata/servers.sh "$(CODIS_TEST_SERVERS)" redis-8.0 || \
-		echo "WARNING: cannot download Redis 8.0; the tests of mixed server versions will be skipped" >&2
+newer-server: ## Download Redis 8.0 for the tests of mixed server versions
+	@testdata/servers.sh "$(CODIS_TEST_SERVERS)" redis-8.0 || { test -z "$$CODIS_TEST_STRICT" && \
+		echo "WARNING: cannot download Redis 8.0; the tests of mixed server versions will be skipped" >&2; }
 
-generate: deps ## the command table, from a real server
+generate: deps ## Regenerate the command table from a real server
 	go generate ./...

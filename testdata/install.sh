@@ -8,8 +8,6 @@ PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin" # where Debian keeps nutcracker
 
 package_of() {
 	case "$1" in
-	redis-cli | redis-benchmark) echo redis-tools ;;
-	promtool) echo prometheus ;;
 	tclsh) echo tcl ;;
 	*) echo "$1" ;;
 	esac
@@ -29,9 +27,7 @@ give_up() {
 	echo "missing:$missing" >&2
 	echo "Install them, then run this again:" >&2
 	echo "  Debian, Ubuntu:  sudo apt-get install$packages" >&2
-	echo "  Fedora:          sudo dnf install redis    (bench: nutcracker, from source)" >&2
-	echo "  Alpine:          sudo apk add redis        (bench: nutcracker)" >&2
-	echo "  macOS:           brew install redis        (bench: twemproxy)" >&2
+	echo "  Other systems:   use your package manager" >&2
 	exit 1
 }
 

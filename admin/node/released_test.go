@@ -32,14 +32,20 @@ func TestReleasedInterface(t *testing.T) {
 	c := newCluster(t, 1, []string{master.Addr, replica.Addr}, []string{other.Addr})
 	runJob(t, c, topology.SlotMove{Start: 0, End: 9, From: 1, To: 2})
 	do(t, c.addr(0), "SET", "text", "text")
-	if _, err := try(t, c.addr(0), "INCR", "text"); err == nil { // errors have metrics once there is one
-		t.Error("INCR of a text was taken")
-	}
 	today := map[string]bool{}
 	add := func(format string, args ...any) { today[fmt.Sprintf(format, args...)] = true }
 	addCommands(t, add)
 	addGrammar(t, c.addr(0), add)
-	addReplies(t, c.addr(0), add)
+	waitFor(t, "error rates", func() error { // they are reported only while errors occur
+		if _, err := try(t, c.addr(0), "INCR", "text"); err == nil {
+			t.Fatal("INCR of a non-integer succeeded")
+		}
+		addReplies(t, c.addr(0), add)
+		if !today["reply CODIS.INFO codis_error_N"] {
+			return errors.New("CODIS.INFO reports none")
+		}
+		return nil
+	})
 	addHTTP(t, "http://"+c.nodes[0].Config.HTTPAddr, add)
 	waitFor(t, "the metrics", func() error {
 		addMetrics(t, c.nodes[0].Metrics(), add)

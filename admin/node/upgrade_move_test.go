@@ -12,12 +12,12 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestUpgradeInMidMove: nodes of the first release stop in the middle of a move, one by one, and come back as this version.
+// TestUpgradeInMidMove: nodes of format 4 stop in the middle of a move, one by one, and come back as this version.
 // That ends the move, also one that was paused or on its way back, and every key has the value that it was given last.
 // Meanwhile new moves wait, and say for what.
 func TestUpgradeInMidMove(t *testing.T) {
 	t.Parallel()
-	old := releasedBinary(t)
+	old := format4.binary(t)
 	for _, test := range []struct{ name, word string }{{"under way", ""}, {"paused", "PAUSE"}, {"on its way back", "CANCEL"}} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
@@ -110,7 +110,7 @@ func (u *midMove) halfway(word string) (job int64) {
 	return job
 }
 
-// newMovesWait makes a job while nodes of the first release are there, and the new one leads.
+// newMovesWait makes a job while nodes of format 4 are there, and the new one leads.
 func (u *midMove) newMovesWait() {
 	u.Helper()
 	addr := u.nodes[0].addr

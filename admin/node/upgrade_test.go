@@ -7,55 +7,88 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
 
 	"codis/raftstore/topology"
+	"codis/router/resp/resptest"
 )
 
-const (
-	// released is the first release; it knows format 4.
-	released = "84e05dd"
-	// newSetting is not in it.
-	newSetting = "busy-after"
+// release is a released version that this one must be able to upgrade.
+type release struct {
+	commit string
+	format topology.Format
+	// newer lists commands that are rejected while a node of this release is a member.
+	newer [][]string
+	// stored lists parts of the release's data in testdata/upgrade, as waitReleasedData prints them.
+	stored []string
+
+	build sync.Once
+	err   error
+}
+
+var (
+	format4 = &release{
+		commit: "84e05dd", format: 4,
+		newer:  [][]string{{"CODIS.CONFIG", "SET", "busy-after", "20s"}, {"CODIS.NODE", "TOKEN"}},
+		stored: []string{"job 131 running 4 ", "job 1875 paused 4 ", "job 1879 running 64 "},
+	}
+	format5 = &release{
+		commit: "fbde6c0", format: 5,
+		newer:  [][]string{{"CODIS.USER", "SET", "reader", "on", ">hush", "%R~cache:*"}},
+		stored: []string{" running 64 ", " paused 4 ", " running 8 ", `"busy-after": "20s"`, "~shop:*"},
+	}
 )
 
-// releasedBinary builds it, which a clone without history can't.
-func releasedBinary(t *testing.T) string {
+// forEachRelease runs a parallel subtest for each release.
+func forEachRelease(t *testing.T, test func(*testing.T, *release)) {
+	t.Parallel()
+	for _, r := range []*release{format4, format5} {
+		t.Run(r.commit, func(t *testing.T) {
+			t.Parallel()
+			test(t, r)
+		})
+	}
+}
+
+// binary builds the release from the Git history and returns its path.
+func (r *release) binary(t *testing.T) string {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("builds an earlier version")
 	}
-	path, err := buildReleased()
-	if err != nil {
-		t.Skipf("commit %s is not here: the clone has no history, git fetch --unshallow gets it: %v", released, err)
+	if out, err := exec.Command("git", "cat-file", "-e", r.commit).CombinedOutput(); err != nil {
+		resptest.Unavailable(t, "commit %s is not in this clone; run git fetch --unshallow: %v: %s", r.commit, err, out)
 	}
-	return path
+	dir := filepath.Join(buildDir, r.commit)
+	r.build.Do(func() {
+		for _, command := range [][]string{
+			{"git", "-C", "../..", "archive", "--output", dir + ".tar", r.commit},
+			{"mkdir", dir},
+			{"tar", "-xf", dir + ".tar", "-C", dir},
+			{"go", "build", "-C", dir, "-ldflags", fmt.Sprintf("-s -X main.version=v0.%d-old", r.format), "-o", "codis-old", "."},
+		} {
+			if out, err := exec.Command(command[0], command[1:]...).CombinedOutput(); err != nil {
+				r.err = fmt.Errorf("%v: %w: %s", command, err, out)
+				return
+			}
+		}
+	})
+	if r.err != nil {
+		t.Fatal(r.err)
+	}
+	return filepath.Join(dir, "codis-old")
 }
 
-var buildReleased = sync.OnceValues(func() (string, error) {
-	dir := filepath.Join(buildDir, released)
-	archive := dir + ".tar"
-	for _, command := range [][]string{
-		{"git", "-C", "../..", "archive", "--output", archive, released},
-		{"mkdir", dir},
-		{"tar", "-xf", archive, "-C", dir},
-		{"go", "build", "-C", dir, "-ldflags", "-X main.version=v0.4-old", "-o", "codis-old", "."},
-	} {
-		if out, err := exec.Command(command[0], command[1:]...).CombinedOutput(); err != nil {
-			return "", fmt.Errorf("%v: %w: %s", command, err, out)
-		}
-	}
-	return filepath.Join(dir, "codis-old"), nil
-})
+// TestRollingUpgrade replaces the nodes of a released cluster under load, one at a time. Every
+// node accepts changes under every leader, and the storage format is raised only after the last
+// upgrade. A downgrade is then refused.
+func TestRollingUpgrade(t *testing.T) { forEachRelease(t, testRollingUpgrade) }
 
-// TestRollingUpgrade replaces the nodes of a released cluster under load, one by one. At
-// each step, whoever leads, changes go through every node, and the cluster goes by the
-// newest format only when all of them know it. The way back is refused.
-func TestRollingUpgrade(t *testing.T) {
-	t.Parallel()
-	old := releasedBinary(t)
+func testRollingUpgrade(t *testing.T, r *release) {
+	old := r.binary(t)
 	nodes := startProcessesOf(t, old)
 	addrs := addrsOfProcesses(nodes)
 	load := startRollingLoad(t, addrs)
@@ -64,12 +97,14 @@ func TestRollingUpgrade(t *testing.T) {
 		upgrade(t, p)
 		load.goesOn(t)
 		if i < len(nodes)-1 {
-			eachLeads(t, nodes, func(string) { checkMixed(t, addrs) })
+			eachLeads(t, nodes, func(string) { checkMixed(t, r, addrs) })
 		}
 		load.goesOn(t)
 	}
 	waitNewestFormat(t, addrs[0])
-	do(t, addrs[0], "CODIS.CONFIG", "SET", newSetting, "20s")
+	for _, command := range r.newer {
+		do(t, addrs[0], command...)
+	}
 	load.end()
 	load.check(t, addrs[2])
 	// The old version may close connections as it likes.
@@ -77,14 +112,14 @@ func TestRollingUpgrade(t *testing.T) {
 	checkNoWayBack(t, nodes[2], old)
 }
 
-// TestUpgradeOfReleasedData goes on from what a released cluster has left behind, see
-// testdata/upgrade, first with the released version and then, node by node, with this one:
-// all of it is there at each step.
-func TestUpgradeOfReleasedData(t *testing.T) {
-	t.Parallel()
-	old := releasedBinary(t)
+// TestUpgradeOfReleasedData opens the data directories in testdata/upgrade with the release that
+// wrote them, and then upgrades one node at a time. The state must be the same at each step.
+func TestUpgradeOfReleasedData(t *testing.T) { forEachRelease(t, testUpgradeOfReleasedData) }
+
+func testUpgradeOfReleasedData(t *testing.T, r *release) {
+	old := r.binary(t)
 	dir := t.TempDir()
-	if out, err := exec.Command("tar", "-xzf", "../../testdata/upgrade/format4.tar.gz", "-C", dir).CombinedOutput(); err != nil {
+	if out, err := exec.Command("tar", "-xzf", fmt.Sprintf("../../testdata/upgrade/format%d.tar.gz", r.format), "-C", dir).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	var nodes []*process
@@ -98,7 +133,7 @@ func TestUpgradeOfReleasedData(t *testing.T) {
 		p.start(t)
 	}
 	want := waitReleasedData(t, nodes[0].addr)
-	for _, part := range []string{"backend-password", `"timeout": "5m"`, "127.0.0.1:9702", "job 131 running 4 ", "job 1875 paused 4 ", "job 1879 running 64 "} {
+	for _, part := range append([]string{"backend-password", `"timeout": "5m"`, "127.0.0.1:9702"}, r.stored...) {
 		if !strings.Contains(want, part) {
 			t.Errorf("the released version has no %s in %s", part, want)
 		}
@@ -147,6 +182,10 @@ func waitReleasedData(t *testing.T, addr string) string {
 	for _, j := range jobs {
 		text += fmt.Sprintf("job %d %s %d %d\n", j.ID, j.State, j.Total, j.Done)
 	}
+	users, _ := try(t, addr, "CODIS.USERS") // format 4 does not have this command
+	for _, user := range users.Array {
+		text += flat(user) + "\n"
+	}
 	return text
 }
 
@@ -191,7 +230,7 @@ func eachLeads(t *testing.T, nodes []*process, check func(leader string)) {
 }
 
 // checkMixed: a change goes through every node, one that old nodes don't know is refused.
-func checkMixed(t *testing.T, addrs []string) {
+func checkMixed(t *testing.T, r *release, addrs []string) {
 	t.Helper()
 	for i, addr := range addrs {
 		value := fmt.Sprint(1000 + i)
@@ -201,14 +240,15 @@ func checkMixed(t *testing.T, addrs []string) {
 		})
 	}
 	waitFor(t, "all nodes to have the same table", func() error { return sameTables(t, addrs) })
-	// An old leader does not know the setting, a new one knows who does not.
-	if _, err := try(t, addrs[0], "CODIS.CONFIG", "SET", newSetting, "20s"); err == nil ||
-		!strings.Contains(err.Error(), string(topology.CodeUpgrade)) && !strings.Contains(err.Error(), "no setting") {
-		t.Errorf("an old node is there, and a new setting is answered %v", err)
+	if history := flat(do(t, addrs[0], "CODIS.HISTORY")); strings.Contains(history, newestFormat) {
+		t.Errorf("the format was raised while an old node is a member: %s", history)
 	}
-	if _, err := try(t, addrs[0], "CODIS.NODE", "TOKEN"); err == nil ||
-		!strings.Contains(err.Error(), "v0.4-old") && !strings.Contains(err.Error(), "unknown subcommand") {
-		t.Errorf("an old node is there, and a token is answered %v", err)
+	// An old leader cannot parse the command. A new one names the outdated version.
+	refusal := regexp.MustCompile(string(topology.CodeUpgrade) + `|v0\.\d-old|no setting|unknown subcommand|%R~`)
+	for _, command := range r.newer {
+		if _, err := try(t, addrs[0], command...); err == nil || !refusal.MatchString(err.Error()) {
+			t.Errorf("%q in a mixed cluster: got %v, want a refusal", command, err)
+		}
 	}
 }
 
@@ -227,4 +267,10 @@ func checkNoWayBack(t *testing.T, p *process, old string) {
 	if _, err := os.Stat(p.dir()); err != nil {
 		t.Error(err)
 	}
+}
+
+// releasedBinary returns the binary of the oldest release.
+func releasedBinary(t *testing.T) string {
+	t.Helper()
+	return format4.binary(t)
 }

@@ -5,15 +5,17 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"testing"
 )
 
 // NewerPath returns the path of the Redis 8.0 server that `make test-deps` downloads. It looks
-// in $CODIS_TEST_SERVERS, which defaults to ~/.cache/codis/servers, so that all clones share it.
+// in $CODIS_TEST_SERVERS, which defaults to bin/servers in the source tree.
 func NewerPath() (string, error) {
 	dir := os.Getenv("CODIS_TEST_SERVERS")
 	if dir == "" {
-		dir = filepath.Join(os.Getenv("HOME"), ".cache", "codis", "servers")
+		_, source, _, _ := runtime.Caller(0)
+		dir = filepath.Join(filepath.Dir(source), "..", "..", "..", "bin", "servers")
 	}
 	path, err := exec.LookPath(filepath.Join(dir, "redis-8.0", "redis-server"))
 	if err != nil {
@@ -35,7 +37,7 @@ func StartNewer(tb testing.TB, args ...string) *Server {
 	}
 	path, err := NewerPath()
 	if err != nil {
-		tb.Skip(err)
+		Unavailable(tb, "%v", err)
 	}
 	return startAt(tb, path, args)
 }

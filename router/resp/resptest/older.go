@@ -5,31 +5,56 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"syscall"
 	"testing"
 )
 
-// StartOlder is StartRedis for a server that says of itself what those of Codis 3.2 do: its version is 3.2.11, and it tells
-// no ID of its history. It is the redis-server of the PATH, with other words in its file. It skips the test where that file
-// has not the words.
+// StartOlder is like StartRedis, but the server identifies itself as those of Codis 3.2 do: version
+// 3.2.11, without a replication ID. It runs a patched copy of the redis-server on the PATH, which
+// must be version 7.0.15.
 func StartOlder(tb testing.TB, args ...string) *Server {
 	tb.Helper()
 	path, err := exec.LookPath("redis-server")
 	if err != nil {
-		tb.Fatalf("redis-server is not installed; `make deps` installs it: %v", err)
+		tb.Fatalf("redis-server is not on the PATH; run `make deps` and add bin/tools to the PATH: %v", err)
 	}
-	program, err := os.ReadFile(path)
+	program := readFile(tb, path)
+	older := filepath.Join(tb.TempDir(), "redis-server")
+	patched := older
+	if match := wrapperScript.FindSubmatch(program); match != nil {
+		patched += ".bin"
+		writeProgram(tb, older, bytes.ReplaceAll(program, match[1], []byte(patched)))
+		program = readFile(tb, string(match[1]))
+	}
+	for _, patch := range [][2]string{{"\x007.0.15\x00", "\x003.2.11\x00"}, {"master_replid:", "master_______:"}} {
+		if !bytes.Contains(program, []byte(patch[0])) {
+			Unavailable(tb, "cannot patch %s: it does not contain %q", path, patch[0])
+		}
+		program = bytes.ReplaceAll(program, []byte(patch[0]), []byte(patch[1]))
+	}
+	writeProgram(tb, patched, program)
+	return startAt(tb, older, args)
+}
+
+// wrapperScript matches a script written by testdata/tools.sh, and captures the binary that it runs.
+var wrapperScript = regexp.MustCompile(`^#!/bin/sh\n.* exec "([^"]+)"`)
+
+func readFile(tb testing.TB, path string) []byte {
+	tb.Helper()
+	content, err := os.ReadFile(path)
 	if err != nil {
 		tb.Fatal(err)
 	}
-	for _, words := range [][2]string{{"\x007.0.15\x00", "\x003.2.11\x00"}, {"master_replid:", "master_______:"}} {
-		if !bytes.Contains(program, []byte(words[0])) {
-			tb.Skipf("%s has not the words %q", path, words[0])
-		}
-		program = bytes.ReplaceAll(program, []byte(words[0]), []byte(words[1]))
-	}
-	older := filepath.Join(tb.TempDir(), "redis-server")
-	if err := os.WriteFile(older, program, 0o700); err != nil {
+	return content
+}
+
+func writeProgram(tb testing.TB, path string, content []byte) {
+	tb.Helper()
+	// A concurrent fork would inherit the open file, and running it would fail with ETXTBSY.
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
+	if err := os.WriteFile(path, content, 0o700); err != nil {
 		tb.Fatal(err)
 	}
-	return startAt(tb, older, args)
 }

@@ -55,7 +55,7 @@ func StartRedis(tb testing.TB, args ...string) *Server {
 	tb.Helper()
 	path, err := exec.LookPath("redis-server")
 	if err != nil {
-		tb.Fatalf("redis-server is not installed; `make deps` installs it: %v", err)
+		tb.Fatalf("redis-server is not on the PATH; run `make deps` and add bin/tools to the PATH: %v", err)
 	}
 	return startAt(tb, path, ServerVersion(tb).known(args))
 }

@@ -39,7 +39,7 @@ func ServerVersion(tb testing.TB) Version {
 	tb.Helper()
 	v, err := askVersion()
 	if err != nil {
-		tb.Fatalf("%v; `make deps` installs a redis-server", err)
+		tb.Fatalf("%v; run `make deps` and add bin/tools to the PATH", err)
 	}
 	return v
 }
