@@ -1,6 +1,5 @@
-// Package docs is the manual, one topic a page. The pages are the Markdown files beside
-// this one. `codis docs` prints them, and the web page of every node shows them, so that
-// who is woken at night has the manual of the version that runs.
+// Package docs embeds the manual: one Markdown file per topic. `codis docs` prints it and every
+// node serves it over HTTP, so operators always have the manual of the running version.
 package docs
 
 import (
@@ -22,8 +21,8 @@ import (
 //go:embed *.md
 var files embed.FS
 
-// ErrNoPage is returned when a page is asked for that there is not.
-var ErrNoPage = errors.New("there is no such page")
+// ErrNoPage is returned when the requested page does not exist.
+var ErrNoPage = errors.New("no such page")
 
 // Page is one page of the manual.
 type Page struct {
@@ -33,8 +32,11 @@ type Page struct {
 	Title, Text string
 }
 
-// order is the one in which people need the pages.
-var order = []string{"operating", "backup", "commands", "clients", "guarantees", "restarts", "figures", "codis3"}
+// order is the table of contents. Names appear in URLs, so released ones must not change.
+var order = []string{
+	"operating", "architecture", "setup", "configuration", "nodes", "security", "tls", "migration", "failover", "restarts", "upgrade", "backup",
+	"monitoring", "troubleshooting", "recovery", "codis3", "clients", "guarantees", "redis", "commands", "api", "metrics", "figures", "contributing",
+}
 
 // Pages returns the manual.
 func Pages() []Page {
@@ -64,7 +66,7 @@ func (p Page) HTML() (string, error) {
 func Command() *cli.Command {
 	return &cli.Command{
 		Name:      "docs",
-		Usage:     "print the manual: its pages, or one of them",
+		Usage:     "List the manual's pages, or print one",
 		ArgsUsage: "[page]",
 		Action: func(c *cli.Context) error {
 			switch c.Args().First() {
@@ -82,12 +84,12 @@ func Command() *cli.Command {
 func print(out io.Writer, names []string) error {
 	if len(names) == 0 {
 		for _, p := range Pages() {
-			if _, err := fmt.Fprintf(out, "%-12s %s\n", p.Name, p.Title); err != nil {
+			if _, err := fmt.Fprintf(out, "%-16s %s\n", p.Name, p.Title); err != nil {
 				return err
 			}
 		}
-		_, err := io.WriteString(out, "\ncodis docs PAGE prints one; every node shows them at /docs/ of its HTTP port.\n"+
-			"codis docs man prints the page for man(1), codis docs conf an example of a configuration file.\n")
+		_, err := io.WriteString(out, "\ncodis docs PAGE prints a page. Every node also serves the manual at /docs/ on its HTTP port.\n"+
+			"codis docs man prints the man page, and codis docs conf prints an example config file.\n")
 		return err
 	}
 	for _, p := range Pages() {
@@ -96,5 +98,5 @@ func print(out io.Writer, names []string) error {
 			return err
 		}
 	}
-	return fmt.Errorf("%w: %s; codis docs lists them", ErrNoPage, strings.Join(names, " "))
+	return fmt.Errorf("%w: %s; run codis docs to list the pages", ErrNoPage, strings.Join(names, " "))
 }

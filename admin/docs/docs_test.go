@@ -22,8 +22,14 @@ func TestLinks(t *testing.T) {
 	root := filepath.Join("..", "..")
 	check := func(name, text string) {
 		for _, m := range link.FindAllStringSubmatch(text, -1) {
-			if _, err := os.Stat(filepath.Join(root, filepath.Dir(name), m[1])); err != nil {
+			target, err := os.ReadFile(filepath.Join(root, filepath.Dir(name), m[1]))
+			if err != nil {
 				t.Errorf("%s: %v", name, err)
+			}
+			if anchor, ok := strings.CutPrefix(m[2], "#"); ok {
+				if html, _ := (Page{Text: string(target)}).HTML(); !strings.Contains(html, `id="`+anchor+`"`) {
+					t.Errorf("%s: %s has no section %s", name, m[1], m[2])
+				}
 			}
 		}
 	}
@@ -105,15 +111,25 @@ func TestPages(t *testing.T) {
 func TestPrint(t *testing.T) {
 	t.Parallel()
 	var list, page strings.Builder
-	if err := print(&list, nil); err != nil || !strings.Contains(list.String(), "operating    Operating a cluster\n") {
+	if err := print(&list, nil); err != nil || !strings.Contains(list.String(), "operating        Operating a cluster\n") {
 		t.Errorf("%v: %s", err, list.String())
 	}
 	if err := print(&page, []string{"Operating"}); err != nil || !strings.HasPrefix(page.String(), "# Operating a cluster\n") {
 		t.Errorf("%v: %s", err, page.String())
 	}
 	for _, names := range [][]string{{"nothing"}, {"clients", "figures"}} {
-		if err := print(&page, names); err == nil || !strings.Contains(err.Error(), "codis docs lists them") {
+		if err := print(&page, names); err == nil || !strings.Contains(err.Error(), "run codis docs") {
 			t.Errorf("%q: %v", names, err)
+		}
+	}
+}
+
+// TestReleasedPages checks the page names that released versions link to.
+func TestReleasedPages(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"operating", "backup", "commands", "clients", "guarantees", "restarts", "figures", "codis3"} {
+		if !slices.Contains(order, name) {
+			t.Errorf("page %s is missing", name)
 		}
 	}
 }

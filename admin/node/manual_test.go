@@ -10,20 +10,43 @@ import (
 	"codis/admin/docs"
 )
 
-// commandsIntro is the part of the page that people write.
-const commandsIntro = `# Commands
+const commandsIntro = `# Admin commands
 
-Any node takes any of these over RESP, from any Redis client, and forwards changes to the leader. ` + "`CODIS.HELP`" + `, at the
-node that runs, tells the same. On the command line ` + "`CODIS.GROUP ADD 1 a:6379`" + ` is ` + "`codis group add 1 a:6379`" + `, and words
-such as FORCE and DRYRUN are flags (` + "`--force`, `--dry-run`" + `); ` + "`codis --help`" + ` lists them. There,
+Send these commands to any node with any Redis client. The node forwards changes to the leader. This page is generated from ` + "`CODIS.HELP`" + `.
 
-- ` + "`--json`" + ` prints what the HTTP API answers, and ` + "`--watch`" + ` shows it again and again;
-- ` + "`source <(codis completion bash)`" + ` (zsh, fish) completes words.
+In the CLI, ` + "`CODIS.GROUP ADD 1 a:6379`" + ` is ` + "`codis group add 1 a:6379`" + `, and options such as FORCE and DRYRUN are flags
+(` + "`--force`" + `, ` + "`--dry-run`" + `). See ` + "`codis --help`" + `.
+
+- ` + "`--json`" + ` prints the HTTP API's response, and ` + "`--watch`" + ` refreshes the output continuously.
+- ` + "`source <(codis completion bash)`" + ` enables shell completion. zsh and fish are also supported.
 
 `
 
-// TestManualHasAllCommands: the page about commands says what CODIS.HELP says. -update
-// writes it.
+// manualPage returns the Markdown of a page.
+func manualPage(t *testing.T, name string) string {
+	t.Helper()
+	for _, p := range docs.Pages() {
+		if p.Name == name {
+			return p.Text
+		}
+	}
+	t.Fatalf("the manual has no page %s", name)
+	return ""
+}
+
+// checkGenerated compares a generated page with want, or rewrites it under -update.
+func checkGenerated(t *testing.T, name, want string) {
+	t.Helper()
+	if *updateGolden {
+		if err := os.WriteFile(filepath.Join("..", "docs", name+".md"), []byte(want), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	} else if manualPage(t, name) != want {
+		t.Errorf("admin/docs/%s.md is out of date: run go test ./admin/node -run %s -update", name, t.Name())
+	}
+}
+
+// TestManualHasAllCommands generates commands.md from CODIS.HELP.
 func TestManualHasAllCommands(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
@@ -31,18 +54,7 @@ func TestManualHasAllCommands(t *testing.T) {
 	for _, line := range do(t, c.addr(0), "CODIS.HELP").Array {
 		lines = append(lines, line.Text())
 	}
-	want := commandsIntro + commandsPage(lines)
-	if *updateGolden {
-		if err := os.WriteFile(filepath.Join("..", "docs", "commands.md"), []byte(want), 0o644); err != nil {
-			t.Fatal(err)
-		}
-		return
-	}
-	for _, p := range docs.Pages() {
-		if p.Name == "commands" && p.Text != want {
-			t.Errorf("admin/docs/commands.md is out of date: go test ./admin/node -run %s -update writes it", t.Name())
-		}
-	}
+	checkGenerated(t, "commands", commandsIntro+commandsPage(lines))
 }
 
 // commandsPage makes tables of the lines of CODIS.HELP: commands with their help indented
@@ -51,7 +63,7 @@ func commandsPage(lines []string) string {
 	cell := func(text string) string { return strings.ReplaceAll(strings.TrimSpace(text), "|", `\|`) }
 	parts := strings.Split(strings.Join(lines, "\n"), "\n\n")
 	var b strings.Builder
-	b.WriteString("| command | what |\n|---|---|")
+	b.WriteString("| command | description |\n|---|---|")
 	end := "" // of the row before
 	for line := range strings.Lines(parts[0]) {
 		switch {
@@ -59,12 +71,15 @@ func commandsPage(lines []string) string {
 			fmt.Fprintf(&b, "%s\n| `%s` | ", end, cell(line))
 			end = " |"
 		case strings.HasPrefix(line, "        "): // an option, or the form of the reply
-			b.WriteString(". " + cell(line))
+			if !strings.HasSuffix(b.String(), ".") {
+				b.WriteString(".")
+			}
+			b.WriteString(" " + cell(line))
 		default:
 			b.WriteString(cell(line))
 		}
 	}
-	b.WriteString(" |\n\n## How they answer\n\n")
+	b.WriteString(" |\n\n## Replies and errors\n\n")
 	for i, line := range strings.Split(parts[1], "\n") {
 		switch {
 		case strings.HasPrefix(line, " "):
@@ -75,7 +90,7 @@ func commandsPage(lines []string) string {
 			b.WriteString("- " + line)
 		}
 	}
-	b.WriteString("\n\n## Settings\n\n`CODIS.CONFIG SET name value` changes them for the whole cluster, live.\n\n| setting | kind | what |\n|---|---|---|\n")
+	b.WriteString("\n\n## Settings\n\n`CODIS.CONFIG SET name value` changes a setting on all nodes immediately.\n\n| setting | type | description |\n|---|---|---|\n")
 	for _, line := range strings.Split(parts[2], "\n")[1:] {
 		name, rest, _ := strings.Cut(strings.TrimSpace(line), " (")
 		kind, what, _ := strings.Cut(rest, "): ")
