@@ -198,7 +198,7 @@ func isLocal(conn net.Conn) bool {
 
 // limit notes whether each command of the session has to be checked.
 func (s *session) limit() {
-	s.limited = s.user == userNone || s.reserved || s.subs.active() || s.discovery.port != clientPort || s.account != nil && !s.account.Free()
+	s.limited = s.login.user == userNone || s.reserved || s.subs.active() || s.discovery.port != clientPort || s.login.account != nil && !s.login.account.Free()
 }
 
 // leaveReserve makes a session of the reserve an ordinary one if there is room now.

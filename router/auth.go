@@ -29,9 +29,25 @@ type Passwords struct{ Client, Admin string }
 // SetPasswords changes the passwords at run time. As in Redis, authenticated clients stay connected.
 func (r *Router) SetPasswords(p Passwords) { r.passwords.Store(&p) }
 
+// login is a session's identity and permissions.
+type login struct {
+	user    user
+	account *acl.User // nil for the users configured by the node's flags
+}
+
+// user is who the client has authenticated as.
+type user uint8
+
+const (
+	userNone user = iota // the client has to authenticate first
+	userDefault
+	userAdmin // may change the cluster, see adminUser
+	userNamed // one of the cluster's, see login.account
+)
+
 // auth handles AUTH [user] password. The users are "default", adminUser if it has a password, and
 // those of the cluster.
-func (s *session) auth(cmd *command.Command, args [][]byte) {
+func (lg *login) auth(s *session, cmd *command.Command, args [][]byte) {
 	user, given := "default", args[1]
 	switch len(args) {
 	case 2:
@@ -45,9 +61,9 @@ func (s *session) auth(cmd *command.Command, args [][]byte) {
 		s.answer(cmd, []byte(syntaxText))
 		return
 	}
-	if refusal := s.checkPassword(user, given); refusal != nil {
+	if refusal := lg.checkPassword(s, user, given); refusal != nil {
 		s.answer(cmd, refusal)
-		s.delay()
+		lg.delay(s)
 		return
 	}
 	s.answer(cmd, []byte(okText))
@@ -55,12 +71,12 @@ func (s *session) auth(cmd *command.Command, args [][]byte) {
 
 // checkPassword authenticates the session, or returns the refusal. It takes the
 // same time whatever the password is.
-func (s *session) checkPassword(user string, given []byte) (refusal []byte) {
+func (lg *login) checkPassword(s *session, user string, given []byte) (refusal []byte) {
 	if who := s.l.table.Users.ByName[user]; who != nil {
 		if !who.Knows(given) {
 			return []byte(wrongPassText)
 		}
-		s.user, s.account = userNamed, who
+		lg.user, lg.account = userNamed, who
 		s.limit()
 		return nil
 	}
@@ -73,9 +89,9 @@ func (s *session) checkPassword(user string, given []byte) (refusal []byte) {
 	if user != "default" && (user != adminUser || want == "") || !free && !same {
 		return []byte(wrongPassText)
 	}
-	s.account = nil
-	if s.user = userDefault; user == adminUser {
-		s.user = userAdmin
+	lg.account = nil
+	if lg.user = userDefault; user == adminUser {
+		lg.user = userAdmin
 	}
 	s.limit()
 	return nil
@@ -83,7 +99,7 @@ func (s *session) checkPassword(user string, given []byte) (refusal []byte) {
 
 // delay makes the session wait after a wrong password, longer with each one from the same
 // host.
-func (s *session) delay() {
+func (lg *login) delay(s *session) {
 	wait := s.l.r.failures.Next(s.addr, time.Now())
 	s.pause |= pauseDelay
 	s.l.r.spawn(func(ctx context.Context) {
@@ -103,7 +119,7 @@ func (s *session) reset() {
 	s.l.pubsub.leaveAll(s)
 	s.sessionState = sessionState{}
 	if s.l.r.passwords.Load().Client == "" {
-		s.user = userDefault
+		s.login.user = userDefault
 	}
 	s.name = ""
 	s.limit()
@@ -137,9 +153,9 @@ func (s *session) changeProtocol(cmd *command.Command, args [][]byte) {
 	for len(rest) > 0 {
 		switch option := rest[0]; {
 		case command.OptionIs(option, "AUTH") && len(rest) >= 3:
-			if refusal := s.checkPassword(string(rest[1]), rest[2]); refusal != nil {
+			if refusal := s.login.checkPassword(s, string(rest[1]), rest[2]); refusal != nil {
 				s.answer(cmd, refusal)
-				s.delay()
+				s.login.delay(s)
 				return
 			}
 			rest = rest[3:]
@@ -155,7 +171,7 @@ func (s *session) changeProtocol(cmd *command.Command, args [][]byte) {
 			return
 		}
 	}
-	if s.user == userNone {
+	if s.login.user == userNone {
 		s.answer(cmd, []byte("-NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time\r\n"))
 		return
 	}
@@ -181,11 +197,11 @@ func (s *session) changeProtocol(cmd *command.Command, args [][]byte) {
 
 // mayUse reports whether the session's user may send a request, and answers it if not. As in
 // Redis, a denied command fails the open transaction, and a denied EXEC discards it.
-func (s *session) mayUse(cmd *command.Command, args [][]byte) bool {
-	if s.account == nil || !cmd.CheckArity(len(args)) {
+func (lg *login) mayUse(s *session, cmd *command.Command, args [][]byte) bool {
+	if lg.account == nil || !cmd.CheckArity(len(args)) {
 		return true
 	}
-	refusal := s.refusal(cmd, args)
+	refusal := lg.refusal(cmd, args)
 	if refusal != "" {
 		s.answer(cmd, resp.AppendError(nil, s.txn.deny(s, cmd, refusal)))
 	}
@@ -193,10 +209,10 @@ func (s *session) mayUse(cmd *command.Command, args [][]byte) bool {
 }
 
 // refusal returns the error for a request that the session's user may not send, or "".
-func (s *session) refusal(cmd *command.Command, args [][]byte) string {
-	switch s.account.Check(cmd, args) {
+func (lg *login) refusal(cmd *command.Command, args [][]byte) string {
+	switch lg.account.Check(cmd, args) {
 	case acl.DeniedCommand:
-		return fmt.Sprintf("NOPERM User %s has no permissions to run the '%s' command", s.account.Name, cmd.Name)
+		return fmt.Sprintf("NOPERM User %s has no permissions to run the '%s' command", lg.account.Name, cmd.Name)
 	case acl.DeniedKey:
 		return "NOPERM No permissions to access a key"
 	case acl.DeniedChannel:
@@ -205,19 +221,10 @@ func (s *session) refusal(cmd *command.Command, args [][]byte) string {
 	return ""
 }
 
-// recheckBlocked unblocks the session with an error if its user may no longer run the command.
-func (s *session) recheckBlocked() {
-	if w := s.blocked; w != nil && s.account != nil {
-		if refusal := s.refusal(w.cmd, w.args); refusal != "" {
-			w.end(resp.AppendError(nil, refusal))
-		}
-	}
-}
-
 // allowed reports whether the session may run the command, and answers if not.
 func (s *session) allowed(cmd *command.Command) bool {
 	switch {
-	case s.user == userNone && (cmd == nil || !cmd.Flags.Has(command.FlagNoAuth)):
+	case s.login.user == userNone && (cmd == nil || !cmd.Flags.Has(command.FlagNoAuth)):
 		s.answer(cmd, []byte(noAuthText))
 	case s.reserved && (cmd == nil || !forOperators(cmd)) && !s.leaveReserve():
 		s.l.r.rejected.Add(1)
@@ -232,12 +239,48 @@ func (s *session) allowed(cmd *command.Command) bool {
 }
 
 // caller is how the cluster's history names this client.
-func (s *session) caller() string {
-	if user := s.userName(); user != defaultUser {
+func (lg *login) caller(s *session) string {
+	if user := lg.name(); user != defaultUser {
 		return user + "@" + s.addr
 	}
 	if s.name != "" {
 		return s.name + "@" + s.addr
 	}
 	return s.addr
+}
+
+// name is how the session's user is called.
+func (lg *login) name() string {
+	switch {
+	case lg.account != nil:
+		return lg.account.Name
+	case lg.user == userAdmin:
+		return adminUser
+	}
+	return defaultUser
+}
+
+// role is what the session may do with the cluster.
+func (lg *login) role(s *session) acl.Role {
+	switch {
+	case lg.account != nil:
+		return lg.account.Role
+	case lg.user == userAdmin || s.l.r.passwords.Load().Admin == "":
+		return acl.RoleAdmin
+	}
+	return acl.RoleRead
+}
+
+// asCaller is how the operations see the session.
+func (lg *login) asCaller(s *session) acl.Caller {
+	return acl.Caller{Name: lg.caller(s), Role: lg.role(s)}
+}
+
+// visibleUser returns the user whose clients this one may see and stop; empty for all. Only who
+// operates the cluster has to do with those of others.
+func (lg *login) visibleUser() string {
+	if lg.account == nil || lg.account.Role >= acl.RoleOperate {
+		return ""
+	}
+	return lg.account.Name
 }

@@ -171,7 +171,7 @@ func (b *backend) busy() bool {
 	if b.conn != nil {
 		queued += b.conn.Unsent()
 	}
-	return queued > backendQueueLimit || len(b.l.current) > smallRequest && (queued > b.l.queueLimit() || b.l.freeMemory() < -b.l.overdraft())
+	return queued > backendQueueLimit || len(b.l.current) > smallRequest && (queued > b.l.queueLimit() || b.l.memory.free() < -b.l.memory.overdraft())
 }
 
 // queueLimit is the queue size from which a shared connection takes only small requests, so that a server that hangs
@@ -283,7 +283,7 @@ func (b *backend) Room() (space []byte, more bool) {
 func (b *backend) Readable(data []byte) {
 	b.progress = b.l.now
 	b.srv.stats.BytesIn += uint64(len(data))
-	defer b.l.checkMemory()
+	defer b.l.memory.check()
 	if len(b.in) > 0 || b.skipped != nil {
 		if data = b.gatherHuge(data); len(data) == 0 {
 			return

@@ -360,7 +360,7 @@ func TestMasterLost(t *testing.T) {
 			waiting = append(waiting, w)
 		}
 		resptest.WaitFor(t, "waiting requests", func() (all bool) {
-			_ = r.eachLoop(t.Context(), func(l *loop) { all = len(l.waiting) == len(lines) })
+			_ = r.eachLoop(t.Context(), func(l *loop) { all = len(l.pauses.waiting) == len(lines) })
 			return all
 		})
 		return waiting

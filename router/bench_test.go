@@ -75,7 +75,7 @@ func (r *Router) addSinkLoop(index int, s *session) (*loop, *session) {
 		srv.conns = []*backend{{l: l, srv: srv, state: backendReady, conn: &sink{}}}
 		srv.larges = []*backend{srv.conns[0]}
 	}
-	*s = session{l: l, id: 1, sessionState: sessionState{user: userDefault}, conn: &sink{}}
+	*s = session{l: l, id: 1, sessionState: sessionState{login: login{user: userDefault}}, conn: &sink{}}
 	l.sessions[1] = s
 	return l, s
 }

@@ -88,7 +88,7 @@ func (bl *blocker) block(s *session, cmd *command.Command, args [][]byte) (taken
 	fromNow := w.class.shared && len(ids) == len(keys) && slices.ContainsFunc(ids, isLastID)
 	for _, key := range keys {
 		slot := topology.SlotOf(args[key])
-		switch h := l.holds[slot]; {
+		switch h := l.pauses.holds[slot]; {
 		case l.table.Slots[slot] != nil:
 		case h == nil:
 			s.fail(cmd, l.noOwner(slot))
@@ -96,12 +96,12 @@ func (bl *blocker) block(s *session, cmd *command.Command, args [][]byte) (taken
 		case fromNow: // it cannot wait before it knows the last ID
 			_, answered := s.awaitSlot(cmd, slot)
 			return answered
-		case s.waitSince(h.seen): // a short timeout must not pass before the first attempt
+		case s.l.pauses.wait(s, h.seen): // a short timeout must not pass before the first attempt
 			return false
 		}
 	}
 	w.q = s.suspend(cmd, requestBlocked)
-	if s.account != nil {
+	if s.login.account != nil {
 		w.args = cloneArgs(args)
 	}
 	s.blocked = w
@@ -446,4 +446,13 @@ func (w *blocked) send(slot int, frame []byte, done func(reply []byte, lost bool
 	l.enter(t, slot)
 	b.send(t, frame)
 	return true
+}
+
+// recheckBlocked unblocks the session with an error if its user may no longer run the command.
+func (s *session) recheckBlocked() {
+	if w := s.blocked; w != nil && s.login.account != nil {
+		if refusal := s.login.refusal(w.cmd, w.args); refusal != "" {
+			w.end(resp.AppendError(nil, refusal))
+		}
+	}
 }

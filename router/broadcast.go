@@ -23,7 +23,7 @@ func (sp *splitter) broadcast(s *session, cmd *command.Command, args [][]byte, f
 		return answered
 	}
 	if cmd.Flags.Has(command.FlagFlush) { // it concerns the paused slots, too
-		for slot := range l.holds {
+		for slot := range l.pauses.holds {
 			_, answered := s.awaitSlot(cmd, slot)
 			return answered
 		}

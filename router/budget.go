@@ -51,6 +51,7 @@ func (b *budget) reserve(n, limit int64) bool {
 
 // account is a loop's part of the accounting.
 type account struct {
+	l *loop
 	// state is the memory outside buffers: requests, subscriptions, arguments of blocked commands.
 	state int64
 	// published is the loop's contribution to budget.used.
@@ -61,86 +62,86 @@ type account struct {
 	largest atomic.Int64
 }
 
-func (l *loop) usedMemory() int64 {
-	return l.pool.Lent() + l.poll.Held() + l.memory.state + int64(l.tracker.bytes)
+func (m *account) used() int64 {
+	return m.l.pool.Lent() + m.l.poll.Held() + m.state + int64(m.l.tracker.bytes)
 }
 
-func (l *loop) publishMemory() {
-	used := l.usedMemory()
-	l.r.budget.used.Add(used - l.memory.published)
-	l.memory.published = used
+func (m *account) publish() {
+	used := m.used()
+	m.l.r.budget.used.Add(used - m.published)
+	m.published = used
 }
 
-// freeMemory returns what is left of the budget. It is negative when the node is over it.
-func (l *loop) freeMemory() int64 {
-	if drift := l.usedMemory() - l.memory.published; drift > publishStep || drift < -publishStep {
-		l.publishMemory()
+// free returns what is left of the budget. It is negative when the node is over it.
+func (m *account) free() int64 {
+	if drift := m.used() - m.published; drift > publishStep || drift < -publishStep {
+		m.publish()
 	}
-	return l.table.Limits.NodeMemory - l.r.budget.used.Load()
+	return m.l.table.Limits.NodeMemory - m.l.r.budget.used.Load()
 }
 
 // overdraft is how far the node may exceed the budget while another loop evicts a larger client.
-func (l *loop) overdraft() int64 { return l.table.Limits.NodeMemory / 3 }
+func (m *account) overdraft() int64 { return m.l.table.Limits.NodeMemory / 3 }
 
 // claim reserves n bytes that the caller is about to allocate, until the loop next publishes its usage.
-func (l *loop) claim(n int, overdraft int64) bool {
-	l.publishMemory()
-	if !l.r.budget.reserve(int64(n), l.table.Limits.NodeMemory+overdraft) {
+func (m *account) claim(n int, overdraft int64) bool {
+	m.publish()
+	if !m.l.r.budget.reserve(int64(n), m.l.table.Limits.NodeMemory+overdraft) {
 		return false
 	}
-	l.memory.published += int64(n)
+	m.published += int64(n)
 	return true
 }
 
-// checkMemory evicts the largest clients while the node is over its budget. It may close any session, so it must not be
+// check evicts the largest clients while the node is over its budget. It may close any session, so it must not be
 // called while a request or reply is being processed.
-func (l *loop) checkMemory() {
-	if free := l.freeMemory(); free < 0 && (l.now >= l.memory.nextSearch || free < -l.overdraft()) {
-		l.makeRoom(0, 0, nil)
-		if l.freeMemory() < 0 {
-			l.memory.nextSearch = l.now + evictPause
+func (m *account) check() {
+	if free := m.free(); free < 0 && (m.l.now >= m.nextSearch || free < -m.overdraft()) {
+		m.makeRoom(0, 0, nil)
+		if m.free() < 0 {
+			m.nextSearch = m.l.now + evictPause
 		}
 	}
 }
 
 // makeRoom claims n more bytes for a consumer that will then hold total. If necessary it evicts clients that hold more
 // than that, but never spared. It returns false if the consumer is itself the largest.
-func (l *loop) makeRoom(n, total int, spared *session) bool {
-	if l.claim(n, 0) {
+func (m *account) makeRoom(n, total int, spared *session) bool {
+	if m.claim(n, 0) {
 		return true
 	}
-	elsewhere, holder := 0, l
-	for _, other := range l.r.loops {
-		if held := int(other.memory.largest.Load()); other != l && held > elsewhere {
+	elsewhere, holder := 0, m.l
+	for _, other := range m.l.r.loops {
+		if held := int(other.memory.largest.Load()); other != m.l && held > elsewhere {
 			elsewhere, holder = held, other
 		}
 	}
-	for _, c := range l.consumers() {
+	for _, c := range m.consumers() {
 		if c.held <= total || c.s != nil && c.s == spared {
 			continue
 		}
-		if c.held < elsewhere && l.claimFrom(holder, n, total) {
+		if c.held < elsewhere && m.claimFrom(holder, n, total) {
 			return true
 		}
-		l.memory.largest.Store(0) // until the next search
-		if c.evict(); l.claim(n, 0) {
+		m.largest.Store(0) // until the next search
+		if c.evict(); m.claim(n, 0) {
 			return true
 		}
 	}
-	return total < elsewhere && l.claimFrom(holder, n, total)
+	return total < elsewhere && m.claimFrom(holder, n, total)
 }
 
 // claimFrom claims n bytes on credit, and has another loop pay by evicting its largest client. Loops never wait for each other.
-func (l *loop) claimFrom(holder *loop, n, total int) bool {
-	if !l.claim(n, l.overdraft()) {
+func (m *account) claimFrom(holder *loop, n, total int) bool {
+	if !m.claim(n, m.overdraft()) {
 		return false
 	}
 	if n == 0 {
-		holder.post(holder.checkMemory)
+		holder.post(holder.memory.check)
 		return true
 	}
 	holder.post(func() {
-		if all := holder.consumers(); len(all) > 0 && all[0].held > total && holder.freeMemory() < int64(n) {
+		if all := holder.memory.consumers(); len(all) > 0 && all[0].held > total && holder.memory.free() < int64(n) {
 			all[0].evict()
 			holder.memory.largest.Store(0)
 		}
@@ -156,7 +157,8 @@ type consumer struct {
 }
 
 // consumers returns the loop's consumers that hold more than their fair share, largest first.
-func (l *loop) consumers() (all []consumer) {
+func (m *account) consumers() (all []consumer) {
+	l := m.l
 	share := int(min(fairShare, l.table.Limits.NodeMemory/2/max(l.r.clients.Load(), 1)))
 	for _, s := range l.sessions {
 		if held := s.heldMemory(); held > share {
@@ -173,26 +175,26 @@ func (l *loop) consumers() (all []consumer) {
 	if len(all) > 0 {
 		largest = all[0].held
 	}
-	l.memory.largest.Store(int64(largest))
+	m.largest.Store(int64(largest))
 	return all
 }
 
 // noteHolder tells the other loops about a large client without waiting for the next tick.
-func (l *loop) noteHolder(held int) {
-	if int64(held) > l.memory.largest.Load() {
-		l.memory.largest.Store(int64(held))
+func (m *account) noteHolder(held int) {
+	if int64(held) > m.largest.Load() {
+		m.largest.Store(int64(held))
 	}
 }
 
-// tickMemory refreshes what the other loops and the metrics know about this loop.
-func (l *loop) tickMemory() {
-	l.publishMemory()
-	if l.freeMemory() < l.table.Limits.NodeMemory/4*3 {
-		l.consumers()
+// tick refreshes what the other loops and the metrics know about this loop.
+func (m *account) tick() {
+	m.publish()
+	if m.free() < m.l.table.Limits.NodeMemory/4*3 {
+		m.consumers()
 	} else {
-		l.memory.largest.Store(0)
+		m.largest.Store(0)
 	}
-	l.r.buffered[l.index].Store(l.memory.published)
+	m.l.r.buffered[m.l.index].Store(m.published)
 }
 
 // heldMemory returns the memory that closing the session would free.
@@ -206,7 +208,7 @@ func (s *session) heldMemory() int {
 }
 
 // charge updates the loop's account with the memory that the session holds outside buffers.
-func (s *session) charge() {
+func (m *account) charge(s *session) {
 	n := 0
 	if s.pause&pauseClosing == 0 {
 		n = s.subs.bytes + s.txn.overhead()
@@ -214,7 +216,7 @@ func (s *session) charge() {
 			n += names
 		}
 	}
-	s.l.memory.state += int64(n - s.charged)
+	m.state += int64(n - s.charged)
 	s.charged = n
 }
 
@@ -223,24 +225,24 @@ func (s *session) evict() {
 	if s.head == nil && s.conn.Unsent() == 0 && len(s.out) == 0 && s.pause&pauseClosing == 0 {
 		held := s.heldMemory()
 		s.forget()
-		s.refuseMemory(held)
+		s.l.memory.refuse(s, held)
 		return
 	}
-	s.logEviction(s.heldMemory())
+	s.l.memory.logEviction(s, s.heldMemory())
 	s.discard()
 }
 
-// refuseMemory answers the next request with an error and closes the session. Earlier requests get their replies.
-func (s *session) refuseMemory(wanted int) {
-	s.logEviction(wanted)
+// refuse answers the next request with an error and closes the session. Earlier requests get their replies.
+func (m *account) refuse(s *session, wanted int) {
+	m.logEviction(s, wanted)
 	s.inTurn([]byte(evictedText))
 	s.refused = true
 	s.close()
 	s.read() // the client may not read the error before it has sent everything
-	s.charge()
+	m.charge(s)
 }
 
-func (s *session) logEviction(held int) {
-	s.l.warn("client closed: the node's memory budget is exhausted (node-memory-limit)",
-		"client", s.addr, "bytes", held, "budget", s.l.table.Limits.NodeMemory)
+func (m *account) logEviction(s *session, held int) {
+	m.l.warn("client closed: the node's memory budget is exhausted (node-memory-limit)",
+		"client", s.addr, "bytes", held, "budget", m.l.table.Limits.NodeMemory)
 }

@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"strings"
 
-	"codis/router/acl"
 	"codis/router/command"
 	"codis/router/internal/routing"
 	"codis/router/resp"
@@ -140,7 +139,7 @@ func (s *session) describe() string {
 	return fmt.Sprintf("id=%d addr=%s laddr=%s fd=%d name=%s age=%d idle=%d flags=%s db=%d sub=%d psub=%d ssub=%d multi=%d watch=%d "+
 		"qbuf=%d qbuf-free=%d argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=%d oll=%d omem=%d tot-mem=%d events=r cmd=%s user=%s redir=%d resp=%d lib-name=%s lib-ver=%s",
 		s.id, s.addr, s.localAddr, s.conn.Fd(), s.name, (s.l.now-s.created)/second, (s.l.now-s.active)/second, flags, s.db, s.subs.counts[toChannel], s.subs.counts[toPattern], s.subs.counts[toShard], queued, watched,
-		len(s.in)-s.inPos, cap(s.in)-len(s.in), len(s.out), s.pending, s.unsent, cap(s.in)+cap(s.out)+s.unsent, last, s.userName(), s.tracking.redirection(), max(s.protocol, 2), s.libName, s.libVersion)
+		len(s.in)-s.inPos, cap(s.in)-len(s.in), len(s.out), s.pending, s.unsent, cap(s.in)+cap(s.out)+s.unsent, last, s.login.name(), s.tracking.redirection(), max(s.protocol, 2), s.libName, s.libVersion)
 }
 
 // clientFilter is what CLIENT LIST and CLIENT KILL select by.
@@ -157,15 +156,6 @@ type clientFilter struct {
 	maxAge  int64
 }
 
-// visibleUser returns the user whose clients this one may see and stop; empty for all. Only who
-// operates the cluster has to do with those of others.
-func (s *session) visibleUser() string {
-	if s.account == nil || s.account.Role >= acl.RoleOperate {
-		return ""
-	}
-	return s.account.Name
-}
-
 func (f *clientFilter) matches(s *session, me int64) bool {
 	switch {
 	case f.ids != nil && !f.ids[s.id],
@@ -173,8 +163,8 @@ func (f *clientFilter) matches(s *session, me int64) bool {
 		f.laddr != "" && f.laddr != s.localAddr,
 		f.none,
 		f.clients != nil && !f.clients(s),
-		f.user != "" && f.user != s.userName(),
-		f.only != "" && f.only != s.userName(),
+		f.user != "" && f.user != s.login.name(),
+		f.only != "" && f.only != s.login.name(),
 		f.skipMe && s.id == me,
 		f.maxAge > 0 && (s.l.now-s.created)/1e9 < f.maxAge:
 		return false
@@ -251,7 +241,7 @@ func isNumber(b []byte) bool {
 
 // clientList lists the clients of this node, over all loops.
 func (s *session) clientList(cmd *command.Command, args [][]byte) {
-	filter := clientFilter{only: s.visibleUser()}
+	filter := clientFilter{only: s.login.visibleUser()}
 	if refusal := filter.parse(args[2:], s.l.table.Users); refusal != nil {
 		s.answer(cmd, refusal)
 		return
@@ -285,10 +275,10 @@ func (s *session) clientList(cmd *command.Command, args [][]byte) {
 
 // clientKill closes clients of this node: CLIENT KILL addr, or by filters.
 func (s *session) clientKill(cmd *command.Command, args [][]byte) {
-	filter := clientFilter{skipMe: true, only: s.visibleUser()}
+	filter := clientFilter{skipMe: true, only: s.login.visibleUser()}
 	oldForm := len(args) == 3
 	if oldForm {
-		filter = clientFilter{addr: string(args[2]), only: s.visibleUser()}
+		filter = clientFilter{addr: string(args[2]), only: s.login.visibleUser()}
 	} else if refusal := filter.parse(args[2:], s.l.table.Users); refusal != nil {
 		s.answer(cmd, refusal)
 		return
@@ -334,12 +324,12 @@ func (s *session) clientUnblock(cmd *command.Command, args [][]byte) {
 		s.answer(cmd, []byte("-ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR\r\n"))
 		return
 	}
-	r, only := s.l.r, s.visibleUser()
+	r, only := s.l.r, s.login.visibleUser()
 	s.inBackground(cmd, func(ctx context.Context) []byte {
 		unblocked := int64(0)
 		err := r.eachLoop(ctx, func(l *loop) {
 			other := l.sessions[id]
-			if other == nil || other.blocked == nil || only != "" && only != other.userName() {
+			if other == nil || other.blocked == nil || only != "" && only != other.login.name() {
 				return
 			}
 			unblocked = 1

@@ -56,7 +56,7 @@ func (s *session) dispatch(args [][]byte, frame []byte) (taken bool) {
 	}
 	s.lastCommand = cmd
 	switch {
-	case s.limited && (!s.allowed(cmd) || !s.mayUse(cmd, args) || s.discovery.intercept(s, cmd, args)):
+	case s.limited && (!s.allowed(cmd) || !s.login.mayUse(s, cmd, args) || s.discovery.intercept(s, cmd, args)):
 	case !cmd.CheckArity(len(args)):
 		s.answer(cmd, cmd.AppendArityError(nil))
 	case cmd.Policy == command.PolicyLocal:
@@ -86,7 +86,7 @@ func (s *session) dispatch(args [][]byte, frame []byte) (taken bool) {
 	case cmd.Policy == command.PolicyWatch:
 		return s.txn.watchKeys(s, cmd, args, frame)
 	case cmd.Policy == command.PolicyWait:
-		return s.waitReplicas(cmd, args)
+		return s.writes.wait(s, cmd, args)
 	default:
 		return s.forwardAny(cmd, frame)
 	}
@@ -103,7 +103,7 @@ func (s *session) dispatchOther(args [][]byte) {
 		s.abort()
 	case string(name) == peerQuestion: // a node that joins has no password, only the secret
 		s.admin(args)
-	case s.user != userNone && bytes.HasPrefix(name, []byte(adminPrefix)):
+	case s.login.user != userNone && bytes.HasPrefix(name, []byte(adminPrefix)):
 		s.admin(args)
 	case !s.allowed(nil):
 	case s.discovery.port == sentinelPort && string(name) == "sentinel":
@@ -118,7 +118,7 @@ var codisCommand = command.Command{Family: command.FamilyCodis}
 
 // admin runs a CODIS.* command on a goroutine.
 func (s *session) admin(args [][]byte) {
-	own, r, who := cloneArgs(args), s.l.r, s.asCaller()
+	own, r, who := cloneArgs(args), s.l.r, s.login.asCaller(s)
 	s.inBackground(&codisCommand, func(ctx context.Context) []byte { return r.operate(ctx, who, own) })
 }
 

@@ -33,7 +33,7 @@ func (r *Router) Drain(ctx context.Context) {
 	defer cancel()
 	r.accepting.Wait()
 	_ = r.eachLoop(ctx, func(l *loop) {
-		l.draining = true
+		l.closer.draining = true
 		for _, s := range l.sessions {
 			s.markDirty() // the flush closes it if it is at a boundary
 		}
@@ -92,7 +92,7 @@ func (r *Router) Stop(ctx context.Context) error {
 // closeClients closes every client once it has its replies, and waits for that.
 func (r *Router) closeClients(ctx context.Context) {
 	_ = r.eachLoop(ctx, func(l *loop) {
-		l.draining = true
+		l.closer.draining = true
 		for _, s := range l.sessions {
 			s.finish()
 		}
@@ -117,29 +117,37 @@ func (s *session) atBoundary() bool {
 		s.unsent == 0 && !s.conn.HasUnread()
 }
 
+// closer closes a loop's sessions without losing their last replies.
+type closer struct {
+	l *loop
+	// draining is set during shutdown, when each session is closed once it is idle.
+	draining  bool
+	lingering []lingering
+}
+
 // hangUp closes a session whose last reply has been written. If bytes from the client are
 // still unread, closing would reset the connection, and the client could lose replies
 // that are on their way. Such a session only stops writing. It is closed when its client
 // has closed the connection, or after lingerTime.
-func (s *session) hangUp() {
+func (c *closer) hangUp(s *session) {
 	switch {
 	case s.lingers:
-	case s.refused && !s.ended && !s.aborted && !s.l.draining:
-		s.linger(refusalTime)
-	case !s.l.draining || s.aborted || !s.conn.HasUnread():
+	case s.refused && !s.ended && !s.aborted && !c.draining:
+		c.linger(s, refusalTime)
+	case !c.draining || s.aborted || !s.conn.HasUnread():
 		s.conn.Close()
 	default:
-		s.linger(lingerTime)
+		c.linger(s, lingerTime)
 	}
 }
 
 // refusalTime is how long a refused client may take to send the rest of its request and read the error.
 const refusalTime = 5 * time.Second
 
-func (s *session) linger(d time.Duration) {
+func (c *closer) linger(s *session, d time.Duration) {
 	s.lingers = true
 	s.pause |= pauseClosing // what still comes is dropped
-	s.l.lingering = append(s.l.lingering, lingering{s, s.l.now + int64(d)})
+	c.lingering = append(c.lingering, lingering{s, c.l.now + int64(d)})
 	s.conn.CloseWrite()
 	s.conn.ResumeReading()
 }
@@ -150,10 +158,10 @@ type lingering struct {
 	until int64
 }
 
-// checkLingering closes the sessions whose clients took too long.
-func (l *loop) checkLingering() {
-	for len(l.lingering) > 0 && l.now >= l.lingering[0].until {
-		l.lingering[0].s.conn.Close()
-		l.lingering = l.lingering[1:]
+// tick closes the sessions whose clients took too long.
+func (c *closer) tick() {
+	for len(c.lingering) > 0 && c.l.now >= c.lingering[0].until {
+		c.lingering[0].s.conn.Close()
+		c.lingering = c.lingering[1:]
 	}
 }

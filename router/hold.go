@@ -9,7 +9,19 @@ import (
 	"codis/router/resp"
 )
 
-// hold is one loop's view of such a slot.
+// pauses holds a loop's view of paused slots and groups, and the sessions that wait for them.
+type pauses struct {
+	l     *loop
+	holds map[int]*hold // by slot
+	// promotingSince is when the loop first saw each failover or switchover, by group.
+	promotingSince map[int]int64
+	// heldBytes is the input of the waiting sessions, as of the last tick.
+	waiting   []waitingSession
+	heldBytes int64
+	drained   uint64 // see checkDrained
+}
+
+// hold is a paused slot.
 type hold struct {
 	routing.Hold
 	// arrived is set when the migration's target has all keys, see cutOver.
@@ -27,33 +39,33 @@ type waitingSession struct {
 }
 
 // adoptHolds builds the loop's view of the paused slots of a new table.
-func (l *loop) adoptHolds(t *routing.Table) {
-	previous := l.holds
-	l.holds = make(map[int]*hold, len(t.Holds))
+func (p *pauses) adoptHolds(t *routing.Table) {
+	previous := p.holds
+	p.holds = make(map[int]*hold, len(t.Holds))
 	for slot, h := range t.Holds {
-		next := &hold{Hold: h, seen: l.now}
+		next := &hold{Hold: h, seen: p.l.now}
 		if was := previous[slot]; was != nil && was.Since == h.Since {
 			next.seen, next.arrived = was.seen, was.arrived
 		}
-		l.holds[slot] = next
+		p.holds[slot] = next
 	}
 }
 
-// waitHeld pauses a request that has been blocked since the given time. After hold-deadline, or if the queue is full,
+// waitOrFail pauses a request that has been blocked since the given time. After hold-deadline, or if the queue is full,
 // it replies TRYAGAIN, with what as the cause.
-func (s *session) waitHeld(cmd *command.Command, since int64, what string) (answered bool) {
-	l := s.l
+func (p *pauses) waitOrFail(s *session, cmd *command.Command, since int64, what string) (answered bool) {
+	l := p.l
 	limits := &l.table.Limits
 	deadline := since + int64(limits.HoldDeadline)
 	switch {
 	case l.now >= deadline:
 		l.stats.HoldRefused[stats.RefusedLate]++
 		s.fail(cmd, fmt.Errorf("TRYAGAIN %s for longer than hold-deadline, see CODIS.JOBS and CODIS.GROUPS", what))
-	case len(l.waiting) >= limits.HoldRequests || l.heldBytes >= limits.HoldBytes:
+	case len(p.waiting) >= limits.HoldRequests || p.heldBytes >= limits.HoldBytes:
 		l.stats.HoldRefused[stats.RefusedFull]++
 		s.fail(cmd, fmt.Errorf("TRYAGAIN %s, and the wait queue is full (hold-max-requests, hold-max-bytes)", what))
 	default:
-		s.holdUntil(deadline)
+		p.enqueue(s, deadline)
 		return false
 	}
 	return true
@@ -67,60 +79,61 @@ func (s *session) waitingSince() int64 {
 	return s.l.now
 }
 
-// holdUntil makes the session's next request wait, at most until deadline.
-func (s *session) holdUntil(deadline int64) {
-	l := s.l
-	l.stats.Held++
+// enqueue makes the session's next request wait, at most until deadline.
+func (p *pauses) enqueue(s *session, deadline int64) {
+	p.l.stats.Held++
 	s.pause |= pauseHeld
-	l.waiting = append(l.waiting, waitingSession{s, deadline})
-	l.heldBytes += int64(len(s.in) - s.inPos)
+	p.waiting = append(p.waiting, waitingSession{s, deadline})
+	p.heldBytes += int64(len(s.in) - s.inPos)
 }
 
-// resumeWaiting lets all waiting sessions dispatch their request again.
-func (l *loop) resumeWaiting() {
-	waiting := l.waiting
-	l.waiting, l.heldBytes = nil, 0
+// resumeAll lets all waiting sessions dispatch their request again.
+func (p *pauses) resumeAll() {
+	waiting := p.waiting
+	p.waiting, p.heldBytes = nil, 0
 	for _, w := range waiting {
 		w.s.unpause(pauseHeld)
 	}
 }
 
-// checkWaiting resumes the sessions whose deadline has passed.
-func (l *loop) checkWaiting() {
-	kept := l.waiting[:0]
-	for _, w := range l.waiting {
+// tick resumes the sessions whose deadline has passed.
+func (p *pauses) tick() {
+	kept := p.waiting[:0]
+	for _, w := range p.waiting {
 		switch {
 		case w.s.closed:
-		case l.now >= w.until:
+		case p.l.now >= w.until:
 			w.s.unpause(pauseHeld)
 		default:
 			kept = append(kept, w)
 		}
 	}
-	clear(l.waiting[len(kept):])
-	l.waiting = kept
-	l.heldBytes = 0
+	clear(p.waiting[len(kept):])
+	p.waiting = kept
+	p.heldBytes = 0
 	for _, w := range kept {
-		l.heldBytes += int64(len(w.s.in) - w.s.inPos)
+		p.heldBytes += int64(len(w.s.in) - w.s.inPos)
 	}
 }
 
 // checkDrained reports the newest epoch whose paused slots have no request in flight on this loop.
-func (l *loop) checkDrained() {
+func (p *pauses) checkDrained() {
+	l := p.l
 	epoch := l.pubsub.settledEpoch(l.table.Epoch)
-	for slot, h := range l.holds {
-		if l.busy(slot, h) {
+	for slot, h := range p.holds {
+		if p.busy(slot, h) {
 			epoch = min(epoch, h.Since-1)
 		}
 	}
-	if epoch > l.drained {
-		l.drained = epoch
+	if epoch > p.drained {
+		p.drained = epoch
 		l.r.noteDrained(l.index, epoch)
 	}
 }
 
 // busy reports whether anything of a paused slot is in flight.
-func (l *loop) busy(slot int, h *hold) bool {
+func (p *pauses) busy(slot int, h *hold) bool {
+	l := p.l
 	return l.inflight[slot]+l.inflight[everySlot] > 0 ||
 		l.servers[h.From.Master].mayFlushLate(!format4Migrating(h.Slot)) || l.servers[h.To.Master].mayFlushLate(!format4Migrating(h.Slot))
 }
@@ -177,22 +190,21 @@ func (s *server) probeLost() {
 			s.probing = false
 			if s.lostSince != 0 && !resp.IsError(reply) { // not while it loads its data
 				s.lostSince = 0
-				s.l.resumeWaiting()
+				s.l.pauses.resumeAll()
 			}
 		})
 	}
 }
 
-// waitSince pauses the request until hold-deadline after since. It returns false if that has passed or the queue is
+// wait pauses the request until hold-deadline after since. It returns false if that has passed or the queue is
 // full.
-func (s *session) waitSince(since int64) bool {
-	l := s.l
-	limits := &l.table.Limits
+func (p *pauses) wait(s *session, since int64) bool {
+	limits := &p.l.table.Limits
 	deadline := since + int64(limits.HoldDeadline)
-	if l.now >= deadline || len(l.waiting) >= limits.HoldRequests || l.heldBytes >= limits.HoldBytes {
+	if p.l.now >= deadline || len(p.waiting) >= limits.HoldRequests || p.heldBytes >= limits.HoldBytes {
 		return false
 	}
-	s.holdUntil(deadline)
+	p.enqueue(s, deadline)
 	return true
 }
 
@@ -205,4 +217,19 @@ func (s *session) answerLost(q *request, reply []byte) []byte {
 		return []byte(":0\r\n")
 	}
 	return reply
+}
+
+// adoptPromotions records when each promotion was first seen.
+func (p *pauses) adoptPromotions(t *routing.Table) {
+	if len(t.Promoting) == 0 && len(p.promotingSince) == 0 {
+		return
+	}
+	since := make(map[int]int64, len(t.Promoting))
+	for _, group := range t.Promoting {
+		since[group] = p.l.now
+		if was, ok := p.promotingSince[group]; ok {
+			since[group] = was
+		}
+	}
+	p.promotingSince = since
 }

@@ -18,12 +18,12 @@ const hugeSlack = 2 * poll.ReadSize
 
 // reserve makes room for n more bytes in b, the start of a request or reply of at least need bytes. It returns false if
 // the budget has no room. Buffers that are not huge are left to gather.
-func (l *loop) reserve(b []byte, n, need int, owner *session) (_ []byte, ok bool) {
+func (m *account) reserve(b []byte, n, need int, owner *session) (_ []byte, ok bool) {
 	got := len(b) + n
 	if got <= cap(b) || max(got, need) <= buffer.MaxPooled {
 		return b, true
 	}
-	if int64(need) > l.table.Limits.NodeMemory {
+	if int64(need) > m.l.table.Limits.NodeMemory {
 		return b, false
 	}
 	size := need + hugeSlack
@@ -31,15 +31,15 @@ func (l *loop) reserve(b []byte, n, need int, owner *session) (_ []byte, ok bool
 		size /= buffer.AheadFactor
 	}
 	size = max(size, got+got/2)
-	if !l.makeRoom(size-cap(b), max(size, need), owner) {
+	if !m.makeRoom(size-cap(b), max(size, need), owner) {
 		return b, false
 	}
-	l.noteHolder(size)
-	return l.pool.Resize(b, size), true
+	m.noteHolder(size)
+	return m.l.pool.Resize(b, size), true
 }
 
-// workingMemory estimates what a request of n bytes needs in addition to its input buffer.
-func (s *session) workingMemory(args [][]byte, n int) int {
+// estimate estimates what a request of n bytes needs in addition to its input buffer.
+func (m *account) estimate(s *session, args [][]byte, n int) int {
 	cmd, perArgument := command.Lookup(args[0]), argumentCost
 	switch {
 	case s.txn.active():
@@ -50,9 +50,9 @@ func (s *session) workingMemory(args [][]byte, n int) int {
 		n = 0
 	case cmd.Policy == command.PolicySplit:
 	case cmd.Family == command.FamilyPubSub && cmd.Subs == nil, cmd.Policy == command.PolicyBlock:
-		n, perArgument = n*(2+len(s.l.table.Masters)), subscriptionCost
+		n, perArgument = n*(2+len(m.l.table.Masters)), subscriptionCost
 	case cmd.Policy == command.PolicyBroadcast || cmd.Subs != nil:
-		n, perArgument = n*(1+len(s.l.table.Masters)), 2*argumentCost
+		n, perArgument = n*(1+len(m.l.table.Masters)), 2*argumentCost
 	default:
 		n *= 2
 	}
@@ -60,12 +60,12 @@ func (s *session) workingMemory(args [][]byte, n int) int {
 }
 
 // admit reports whether the budget has room to process a request. If not, it closes the session with an error.
-func (s *session) admit(args [][]byte, n int) bool {
-	extra := s.workingMemory(args, n)
-	if extra < outputHighWater || s.l.makeRoom(extra, extra+s.heldMemory(), s) {
+func (m *account) admit(s *session, args [][]byte, n int) bool {
+	extra := m.estimate(s, args, n)
+	if extra < outputHighWater || m.makeRoom(extra, extra+s.heldMemory(), s) {
 		return true
 	}
-	s.refuseMemory(extra + s.heldMemory())
+	m.refuse(s, extra+s.heldMemory())
 	return false
 }
 
@@ -105,7 +105,7 @@ func (b *backend) gatherHuge(data []byte) []byte {
 		if q := b.fifo.peek(); q != nil {
 			owner = q.whole().sess
 		}
-		in, ok := b.l.reserve(b.in, len(data), b.scan.Need(), owner)
+		in, ok := b.l.memory.reserve(b.in, len(data), b.scan.Need(), owner)
 		if b.in = in; ok {
 			return data
 		}

@@ -57,7 +57,7 @@ func (s *session) info(cmd *command.Command, args [][]byte) {
 	for _, arg := range args[1:] {
 		wanted = append(wanted, command.OptionName(arg))
 	}
-	r := &infoReport{Router: s.l.r, topology: s.account == nil || s.account.MaySeeServers()}
+	r := &infoReport{Router: s.l.r, topology: s.login.account == nil || s.login.account.MaySeeServers()}
 	protocol, at := s.protocol, s.discovery.port
 	s.inBackground(cmd, func(ctx context.Context) []byte {
 		ctx, cancel := context.WithTimeout(ctx, infoTimeout)

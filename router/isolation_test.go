@@ -83,7 +83,7 @@ func TestTransfersAreEvicted(t *testing.T) {
 		}
 		resptest.WaitFor(t, "the transfer is stuck", func() (ok bool) {
 			_ = r.eachLoop(t.Context(), func(l *loop) {
-				ok = l.usedMemory() > 29<<20 && (verb == "GET" || len(l.servers[1].larges) > 0)
+				ok = l.memory.used() > 29<<20 && (verb == "GET" || len(l.servers[1].larges) > 0)
 			})
 			return ok
 		})

@@ -33,7 +33,7 @@ func (l *loop) leased() bool { return l.now < l.lease }
 // withoutLease rejects a request that needs a lease. During startup it waits for the first lease, up to hold-deadline.
 func (s *session) withoutLease(cmd *command.Command) (taken bool) {
 	l := s.l
-	if starting := !l.hadLease && l.table.Epoch > 0; starting && s.waitSince(s.waitingSince()) {
+	if starting := !l.hadLease && l.table.Epoch > 0; starting && s.l.pauses.wait(s, s.waitingSince()) {
 		return false
 	}
 	s.answer(cmd, []byte(noLeaseText))

@@ -72,7 +72,7 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 	case command.LocalEmptyMap:
 		s.answerAs(cmd, resp.AppendMap(nil, 0))
 	case command.LocalWhoAmI:
-		s.answer(cmd, resp.AppendBulkString(nil, s.userName()))
+		s.answer(cmd, resp.AppendBulkString(nil, s.login.name()))
 	case command.LocalCategories:
 		s.listCategories(cmd, args)
 	case command.LocalUsers:
@@ -87,7 +87,7 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 	case command.LocalSelect:
 		s.answer(cmd, s.selectDB(args[1]))
 	case command.LocalAuth:
-		s.auth(cmd, args)
+		s.login.auth(s, cmd, args)
 	case command.LocalHello:
 		return s.hello(cmd, args)
 	case command.LocalQuit:
@@ -230,7 +230,7 @@ func (s *session) configSet(cmd *command.Command, args [][]byte) {
 		s.answer(cmd, []byte(okText))
 		return
 	}
-	events, who := string(args[3]), s.asCaller()
+	events, who := string(args[3]), s.login.asCaller(s)
 	s.inBackground(cmd, func(ctx context.Context) []byte {
 		reply := r.operate(ctx, who, [][]byte{[]byte("CODIS.CONFIG"), []byte("SET"), []byte(routing.EventsParameter), []byte(events)})
 		if resp.IsError(reply) {

@@ -48,22 +48,8 @@ type loop struct {
 	lapses uint64
 	// inflight counts the requests in flight, by slot.
 	inflight [topology.SlotCount + 1]int32 // see everySlot
-	// holds are the slots whose requests wait.
-	holds map[int]*hold
-	// promotingSince is when this loop first saw each promotion (a change of a group's master) that
-	// is in flight, by group.
-	promotingSince map[int]int64
-	// waiting are the sessions that wait for a pause's end or a newer table. heldBytes is
-	// the size of their input as of the last tick; HoldBytes limits it.
-	waiting   []waitingSession
-	heldBytes int64
-	// draining is set when the node shuts down: the loop closes each session that has
-	// nothing in flight. lingering are sessions that wait for their clients to close the
-	// connection.
-	draining  bool
-	lingering []lingering
-	// drained is the epoch up to which this loop has drained, see checkDrained.
-	drained uint64
+	pauses   pauses
+	closer   closer
 
 	// Work for the end of the round.
 	dirtyBackends []*backend
@@ -126,6 +112,7 @@ func newLoop(r *Router, index int) (*loop, error) {
 
 func (l *loop) initFeatures() {
 	l.blocker.l, l.pubsub.l, l.tracker.l, l.splitter.l, l.scripts.l = l, l, l, l, l
+	l.pauses.l, l.closer.l, l.memory.l = l, l, l
 	l.splitter.picked = make(map[int]picked)
 }
 
@@ -153,7 +140,7 @@ func (l *loop) BeginRound() {
 	if !l.hadLease && l.leased() {
 		l.hadLease = true
 		l.r.hadLease.Store(true)
-		l.resumeWaiting()
+		l.pauses.resumeAll()
 	}
 }
 
@@ -162,7 +149,7 @@ func (l *loop) Free(b []byte) { l.pool.Put(b) }
 
 // EndRound is called by the poller after the events of a round.
 func (l *loop) EndRound() {
-	l.checkMemory()
+	l.memory.check()
 	l.flush()
 	l.pool.DropRetired()
 	l.current, l.scripts.sha = nil, nil // they would keep huge buffers alive
@@ -172,8 +159,8 @@ func (l *loop) EndRound() {
 	if len(l.tracer.done) > 0 {
 		l.tracer.hand(l.r)
 	}
-	if l.drained < l.table.Epoch {
-		l.checkDrained()
+	if l.pauses.drained < l.table.Epoch {
+		l.pauses.checkDrained()
 	}
 	if !l.roundBegan.IsZero() {
 		l.stats.Rounds.Observe(int64(time.Since(l.roundBegan)))
@@ -186,7 +173,7 @@ func (l *loop) EndRound() {
 func (l *loop) flush() {
 	for len(l.resumable)+len(l.dirtyBackends)+len(l.dirtySessions) > 0 {
 		for i := 0; i < len(l.resumable); i++ {
-			l.checkMemory()
+			l.memory.check()
 			if s := l.resumable[i]; s.pause == 0 && s.inPos < len(s.in) {
 				s.resume()
 			}
@@ -236,8 +223,8 @@ func (l *loop) adopt(t *routing.Table) {
 		delete(known, at)
 		l.servers[i], l.byTarget[at] = s, s
 	}
-	l.adoptHolds(t)
-	l.adoptPromotions(t)
+	l.pauses.adoptHolds(t)
+	l.pauses.adoptPromotions(t)
 	l.adoptRoles(t)
 	l.adoptRecords(t)
 	if renewed { // after the servers: closing a blocked client lets the next one take
@@ -259,7 +246,7 @@ func (l *loop) adopt(t *routing.Table) {
 	if first && l.index == 0 {
 		l.unsettleFormer()
 	}
-	l.resumeWaiting()
+	l.pauses.resumeAll()
 	l.blocker.adopt()
 	l.adoptHotKeys()
 	l.pubsub.adopt(t)
@@ -284,8 +271,8 @@ func (l *loop) tick(posted time.Time) {
 	}
 	clear(l.retired[len(kept):])
 	l.retired = kept
-	l.checkWaiting()
-	l.checkLingering()
+	l.pauses.tick()
+	l.closer.tick()
 	l.blocker.tick()
 	l.pingTracked()
 	if l.hot != nil {
@@ -301,7 +288,7 @@ func (l *loop) tick(posted time.Time) {
 		l.trimScratch()
 		l.closeIdleClients()
 	}
-	l.tickMemory()
+	l.memory.tick()
 }
 
 func (s *server) check(timeout time.Duration) {

@@ -62,7 +62,7 @@ func (r *Router) snapshot(ctx context.Context) (*stats.Snapshot, error) {
 		for _, s := range l.sessions {
 			v.Clients[s.state()]++
 		}
-		v.Held += len(l.waiting)
+		v.Held += len(l.pauses.waiting)
 		v.HotKeys += l.hot.len()
 	})
 }

@@ -38,11 +38,11 @@ func (s *session) masterOf(cmd *command.Command, slot int) (srv *server, taken b
 
 // awaitSlot reports whether a slot is free of pauses. If not, the handler returns answered.
 func (s *session) awaitSlot(cmd *command.Command, slot int) (free, answered bool) {
-	h := s.l.holds[slot]
+	h := s.l.pauses.holds[slot]
 	if h == nil {
 		return true, false
 	}
-	return false, s.waitHeld(cmd, h.seen, fmt.Sprintf("slot %d is paused", slot))
+	return false, s.l.pauses.waitOrFail(s, cmd, h.seen, fmt.Sprintf("slot %d is paused", slot))
 }
 
 // awaitPromotion is awaitSlot for a command that affects whole groups: it waits during any failover or switchover.
@@ -51,20 +51,20 @@ func (s *session) awaitPromotion(cmd *command.Command) (free, answered bool) {
 	if len(promoting) == 0 {
 		return true, false
 	}
-	return false, s.waitHeld(cmd, s.l.promotingSince[promoting[0]], fmt.Sprintf("group %d is in a failover or switchover", promoting[0]))
+	return false, s.l.pauses.waitOrFail(s, cmd, s.l.pauses.promotingSince[promoting[0]], fmt.Sprintf("group %d is in a failover or switchover", promoting[0]))
 }
 
 // awaitsMaster pauses the request and returns true while a lost master may return or be replaced.
 func (s *session) awaitsMaster(srv *server) bool {
-	return srv.lostSince != 0 && srv.role == routing.RoleMaster && s.waitSince(srv.lostSince)
+	return srv.lostSince != 0 && srv.role == routing.RoleMaster && s.l.pauses.wait(s, srv.lostSince)
 }
 
 // awaitDedicated makes a request wait until another session gives a dedicated connection back.
 func (s *session) awaitDedicated(cmd *command.Command) (answered bool) {
-	if s.waitHeld(cmd, s.waitingSince(), errNoDedicated.Error()) {
+	if s.l.pauses.waitOrFail(s, cmd, s.waitingSince(), errNoDedicated.Error()) {
 		return true
 	}
-	s.l.waiting[len(s.l.waiting)-1].until = s.l.now // retry on the next tick
+	s.l.pauses.waiting[len(s.l.pauses.waiting)-1].until = s.l.now // retry on the next tick
 	return false
 }
 
@@ -90,7 +90,7 @@ func (s *session) hasDone(step string) bool { return slices.Contains(s.stepsDone
 func (s *session) connection(srv *server, cmd *command.Command) (*backend, error) {
 	durable := false
 	if isWrite(cmd) {
-		s.wrote |= setOf(srv.Group)
+		s.writes.groups |= setOf(srv.Group)
 		durable = s.l.table.Limits.DurableReplicas > 0
 	}
 	var b *backend

@@ -65,8 +65,8 @@ func (s *session) flush() {
 	}
 	switch {
 	case s.finished() && (s.unsent == 0 || s.aborted): // else Drained brings it here again
-		s.hangUp()
-	case s.l.draining && (s.atBoundary() || s.blocked != nil && !s.blocked.taking):
+		s.l.closer.hangUp(s)
+	case s.l.closer.draining && (s.atBoundary() || s.blocked != nil && !s.blocked.taking):
 		s.conn.Close()
 	}
 }
@@ -96,10 +96,10 @@ func (s *session) checkOutput() {
 	}
 	waiting, limit := unsent+s.shelved, s.l.table.Limits.OutputBuffer
 	if waiting > fairShare {
-		s.l.noteHolder(waiting)
+		s.l.memory.noteHolder(waiting)
 	}
 	switch {
-	case s.user == userNone && waiting > fairShare: // CVE-2025-21605: no memory without authentication
+	case s.login.user == userNone && waiting > fairShare: // CVE-2025-21605: no memory without authentication
 		s.l.warn("client closed: output buffer limit for unauthenticated clients reached", "client", s.addr, "bytes", waiting)
 		s.discard()
 	case s.subs.active() && int64(waiting) > s.l.table.Limits.SubscriberOutput:
@@ -108,8 +108,8 @@ func (s *session) checkOutput() {
 	case limit > 0 && int64(waiting) > limit:
 		s.l.warn("client closed: output buffer limit reached", "client", s.addr, "bytes", waiting)
 		s.discard()
-	case waiting > fairShare && s.l.freeMemory() < -s.l.overdraft() && int64(waiting) > s.l.overdraft():
-		s.logEviction(waiting) // too urgent to wait for checkMemory
+	case waiting > fairShare && s.l.memory.free() < -s.l.memory.overdraft() && int64(waiting) > s.l.memory.overdraft():
+		s.l.memory.logEviction(s, waiting) // too urgent to wait for check
 		s.discard()
 	case waiting > outputHighWater && s.pause&pauseOutput == 0:
 		s.pause |= pauseOutput
@@ -122,7 +122,7 @@ func (s *session) checkOutput() {
 // Drained is called by the loop when the client has taken all that waited.
 func (s *session) Drained() {
 	s.checkOutput()
-	if s.finished() || s.l.draining {
+	if s.finished() || s.l.closer.draining {
 		s.markDirty()
 	}
 }
@@ -166,7 +166,7 @@ func (s *session) forget() {
 	s.l.pool.Put(s.in)
 	s.out, s.in, s.inPos = nil, nil, 0
 	s.joining, s.sent = 0, 0
-	s.charge()
+	s.l.memory.charge(s)
 }
 
 // Closed is called by the loop when the connection is gone.

@@ -315,7 +315,7 @@ func (ps *pubsub) isAuthoritative(b *backend, channel, text []byte) bool {
 // ownsEvents reports whether a group's events for a slot are forwarded. A migration's copies and deletions are not
 // (COMMANDS E2).
 func (ps *pubsub) ownsEvents(group, slot int) bool {
-	if h := ps.l.holds[slot]; h != nil {
+	if h := ps.l.pauses.holds[slot]; h != nil {
 		return group == h.From.Group || h.arrived && group == h.To.Group
 	}
 	r := ps.l.table.Slots[slot]
@@ -324,7 +324,7 @@ func (ps *pubsub) ownsEvents(group, slot int) bool {
 
 // cutOver starts forwarding the events of a migration's target, which now has all keys (COMMANDS E3).
 func (ps *pubsub) cutOver(group int, mark string) {
-	for _, h := range ps.l.holds {
+	for _, h := range ps.l.pauses.holds {
 		if h.To.Group == group && fence.OwnerMark(h.Since) == mark {
 			h.arrived = true
 		}

@@ -34,13 +34,13 @@ func (s *session) scanAll(cmd *command.Command, args [][]byte) (taken bool) {
 		return true
 	}
 	w, ahead := cursor.ParseKeyspace(encoded, t)
-	for _, h := range l.holds {
+	for _, h := range l.pauses.holds {
 		if ahead || format4Split(h.Slot) {
-			return s.waitHeld(cmd, h.seen, "slots are migrating")
+			return s.l.pauses.waitOrFail(s, cmd, h.seen, "slots are migrating")
 		}
 	}
 	if ahead {
-		return s.waitHeld(cmd, s.waitingSince(), "this node's slot table is older than the cursor")
+		return s.l.pauses.waitOrFail(s, cmd, s.waitingSince(), "this node's slot table is older than the cursor")
 	}
 	if free, answered := s.awaitPromotion(cmd); !free {
 		return answered
@@ -135,7 +135,7 @@ func (p *page) answered(l *loop, q *request, reply []byte) {
 	}
 	t := l.table
 	rest = rest[header:]
-	if size := 2 * (len(p.found) + len(rest)); size > buffer.MaxPooled && !l.makeRoom(size, size, q.sess) {
+	if size := 2 * (len(p.found) + len(rest)); size > buffer.MaxPooled && !l.memory.makeRoom(size, size, q.sess) {
 		l.complete(q, []byte(merge.DroppedText))
 		return
 	}

@@ -225,22 +225,6 @@ func (s *server) successor() *server {
 	return nil
 }
 
-// adoptPromotions notes when this loop first saw each change of master that a new table has
-// in flight.
-func (l *loop) adoptPromotions(t *routing.Table) {
-	if len(t.Promoting) == 0 && len(l.promotingSince) == 0 {
-		return
-	}
-	since := make(map[int]int64, len(t.Promoting))
-	for _, group := range t.Promoting {
-		since[group] = l.now
-		if was, ok := l.promotingSince[group]; ok {
-			since[group] = was
-		}
-	}
-	l.promotingSince = since
-}
-
 // dedicatedIdle is how long an unused dedicated connection stays open.
 const dedicatedIdle = 30 * time.Second
 

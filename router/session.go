@@ -3,7 +3,6 @@ package router
 import (
 	"errors"
 
-	"codis/router/acl"
 	"codis/router/command"
 	"codis/router/internal/buffer"
 	"codis/router/internal/routing"
@@ -95,7 +94,7 @@ type session struct {
 	// replies. lingers is set when it has closed its own side of the connection and waits
 	// for the client to do the same, see hangUp.
 	aborted, lingers bool
-	// refused is set by refuseMemory.
+	// refused is set by refuse.
 	refused bool
 	// in[inPos:] are the bytes that are not dispatched yet. scan is the loop's scanner
 	// that the session keeps while a frame is incomplete, else nil.
@@ -127,9 +126,7 @@ type session struct {
 	stepsDone []string
 	// blocked is what its last request waits for, nil for nothing.
 	blocked *blocked
-	// wrote are the groups that it has written to, for WAIT. doubted are those of them that
-	// may have lost it.
-	wrote, doubted groupSet
+	writes  writeSet
 
 	// reserved is set for a session in the operators' reserve above maxclients. limited is set if each command needs a
 	// check, see limit.
@@ -145,8 +142,7 @@ type session struct {
 // sessionState is what the earlier requests of a client mean for its later ones. RESET
 // makes it as new.
 type sessionState struct {
-	user     user
-	account  *acl.User // nil for those who have their passwords from the node's flags
+	login    login
 	db       int
 	protocol resp.Protocol
 	readFrom routing.ReadFrom
@@ -157,16 +153,6 @@ type sessionState struct {
 	tracking *tracking
 	subs     subscriptions
 }
-
-// user is who the client has authenticated as.
-type user uint8
-
-const (
-	userNone user = iota // the client has to authenticate first
-	userDefault
-	userAdmin // may change the cluster, see adminUser
-	userNamed // one of the cluster's, see sessionState.who
-)
 
 // opened is called by the loop once the connection is registered.
 func (s *session) opened(c socket) {
@@ -208,7 +194,7 @@ func (s *session) need() int {
 func (s *session) Readable(data []byte) {
 	s.active = s.l.now
 	s.l.stats.BytesIn += uint64(len(data))
-	defer s.l.checkMemory()
+	defer s.l.memory.check()
 	if s.pause&pauseClosing != 0 {
 		return
 	}
@@ -229,8 +215,8 @@ func (s *session) Readable(data []byte) {
 		return
 	}
 	var ok bool
-	if s.in, ok = s.l.reserve(s.in, len(data), s.inPos+s.need(), s); !ok {
-		s.refuseMemory(max(len(s.in), s.need()))
+	if s.in, ok = s.l.memory.reserve(s.in, len(data), s.inPos+s.need(), s); !ok {
+		s.l.memory.refuse(s, max(len(s.in), s.need()))
 		s.releaseInput(0)
 		return
 	}
@@ -297,9 +283,9 @@ func (s *session) consume(buf []byte) (used int) {
 	if scan == nil {
 		scan = l.scan
 	}
-	user := s.user
+	user := s.login.user
 	scan.Limits = l.scanLimits(user != userNone)
-	defer s.charge()
+	defer s.l.memory.charge(s)
 	for used != inputReplaced && used < len(buf) && s.pause == 0 {
 		if l.hot != nil && scan.Need() == 0 {
 			if n := l.hot.repeat(s, buf[used:]); n > 0 {
@@ -332,7 +318,7 @@ func (s *session) consume(buf []byte) (used int) {
 		if l.sampler.Wait--; l.sampler.Wait <= 0 {
 			l.sampler.Sample(l.now, args)
 		}
-		if (n > buffer.ReadAlone || s.txn.active()) && !s.admit(args, n) {
+		if (n > buffer.ReadAlone || s.txn.active()) && !s.l.memory.admit(s, args, n) {
 			break
 		}
 		var taken bool
@@ -370,8 +356,8 @@ func (s *session) consume(buf []byte) (used int) {
 		case replySkipNext:
 			s.reply = replySkip
 		}
-		if s.user != user {
-			user = s.user
+		if s.login.user != user {
+			user = s.login.user
 			scan.Limits = l.scanLimits(user != userNone)
 		}
 	}
@@ -389,7 +375,7 @@ func (s *session) noteSize(args [][]byte, n int) {
 		return
 	}
 	if s.tail.state == requestBlocked || s.tail.state == requestBackground {
-		kept := s.workingMemory(args, n)
+		kept := s.l.memory.estimate(s, args, n)
 		s.tail.kept += kept
 		s.l.memory.state += int64(kept)
 	}
@@ -468,7 +454,7 @@ func (s *session) pop() {
 // middle of another session's work.
 func (s *session) unpause(reason pause) {
 	s.pause &^= reason
-	s.charge()
+	s.l.memory.charge(s)
 	switch {
 	case s.pause != 0 || s.closed:
 	case s.inPos < len(s.in):

@@ -104,7 +104,7 @@ func (sp *splitter) split(s *session, cmd *command.Command, args [][]byte, frame
 		s.answer(cmd, cmd.AppendArityError(nil))
 		return true
 	}
-	if len(l.holds) > 0 {
+	if len(l.pauses.holds) > 0 {
 		for i := cmd.First; i < len(args); i += cmd.Step {
 			if free, answered := s.awaitSlot(cmd, topology.SlotOf(args[i])); !free {
 				return answered
@@ -263,7 +263,7 @@ func (l *loop) completePart(q *request, reply []byte) {
 	if whole.sess != nil {
 		whole.sess.joining -= j.held
 	}
-	if size := j.held + len(reply); j.dropped || size > buffer.MaxPooled && !l.makeRoom(size, size+j.held, whole.sess) {
+	if size := j.held + len(reply); j.dropped || size > buffer.MaxPooled && !l.memory.makeRoom(size, size+j.held, whole.sess) {
 		l.splitter.dropReplies(j)
 		l.complete(whole, []byte(merge.DroppedText))
 		return

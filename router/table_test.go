@@ -13,7 +13,7 @@ func TestReportsKeepTheRoutes(t *testing.T) {
 	t.Parallel()
 	m := newMover(t, Config{})
 	built := func() (number uint64, holds map[int]*hold) {
-		_ = m.r.eachLoop(context.Background(), func(l *loop) { holds = l.holds })
+		_ = m.r.eachLoop(context.Background(), func(l *loop) { holds = l.pauses.holds })
 		return m.r.table.Load().Generation, holds
 	}
 	m.hold()

@@ -127,7 +127,7 @@ func (t *txState) multi(s *session, cmd *command.Command) {
 		s.answer(cmd, []byte(nestedText))
 		return
 	}
-	t.open = &transaction{slot: noSlot, db: s.db, user: s.account}
+	t.open = &transaction{slot: noSlot, db: s.db, user: s.login.account}
 	if t.watch != nil {
 		t.open.slot = t.watch.slot
 	}
@@ -168,7 +168,7 @@ func (t *txState) queue(s *session, args [][]byte, frame []byte) (taken bool) {
 		tx.failed = true
 		return true
 	}
-	if cmd != nil && !s.mayUse(cmd, args) {
+	if cmd != nil && !s.login.mayUse(s, cmd, args) {
 		tx.failed = true
 		return true
 	}
@@ -473,10 +473,10 @@ var revokedReasons = [...]string{
 // also recomputes each command's database, since a revoked SELECT has no effect.
 func (t *txState) recheckPermissions(s *session) {
 	tx := t.open
-	if tx == nil || s.account == nil || tx.user == s.account {
+	if tx == nil || s.login.account == nil || tx.user == s.login.account {
 		return
 	}
-	tx.user, tx.db = s.account, s.db
+	tx.user, tx.db = s.login.account, s.db
 	scanner := resp.Scanner{Limits: resp.Limits{MaxBulk: math.MaxInt, MaxInline: 1 << 20, MaxArgs: math.MaxInt}}
 	for i := range tx.commands {
 		if n, err := scanner.Next(tx.frame(i)); n == 0 || err != nil {
@@ -486,7 +486,7 @@ func (t *txState) recheckPermissions(s *session) {
 		c, args := &tx.commands[i], scanner.Args()
 		cmd := command.Lookup(args[0]).Resolve(args)
 		c.denied = nil
-		if verdict := s.account.Check(cmd, args); verdict != acl.Allowed {
+		if verdict := s.login.account.Check(cmd, args); verdict != acl.Allowed {
 			c.denied = resp.AppendError(nil, revokedText+revokedReasons[verdict])
 		} else if cmd.Local == command.LocalSelect {
 			if db, refusal := s.parseDB(args[1]); refusal == "" {

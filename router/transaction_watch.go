@@ -154,7 +154,7 @@ func (t *txState) connection(s *session, srv *server, cmd *command.Command) (*ba
 		return s.connection(srv, cmd)
 	}
 	b := t.watch.b
-	s.wrote |= setOf(srv.Group)
+	s.writes.groups |= setOf(srv.Group)
 	if s.l.table.Limits.DurableReplicas > 0 {
 		if b.durable == nil {
 			b.durable = new(durable)

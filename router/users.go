@@ -17,11 +17,11 @@ import (
 // revoked channels.
 func (l *loop) adoptUsers() {
 	for _, s := range l.sessions {
-		if s.account == nil {
+		if s.login.account == nil {
 			continue
 		}
-		if s.account = l.table.Users.ByName[s.account.Name]; s.account == nil {
-			s.user = userNone
+		if s.login.account = l.table.Users.ByName[s.login.account.Name]; s.login.account == nil {
+			s.login.user = userNone
 			if s.pause&pauseBackground != 0 { // a user that deletes itself still gets the reply
 				s.close()
 			} else {
@@ -29,7 +29,7 @@ func (l *loop) adoptUsers() {
 			}
 		} else {
 			for sub := range s.subs.set {
-				if !s.account.MayHear([]byte(sub.name), sub.kind == toPattern) {
+				if !s.login.account.MayHear([]byte(sub.name), sub.kind == toPattern) {
 					s.abort()
 					break
 				}
@@ -41,31 +41,6 @@ func (l *loop) adoptUsers() {
 		}
 	}
 }
-
-// userName is how the session's user is called.
-func (s *session) userName() string {
-	switch {
-	case s.account != nil:
-		return s.account.Name
-	case s.user == userAdmin:
-		return adminUser
-	}
-	return defaultUser
-}
-
-// role is what the session may do with the cluster.
-func (s *session) role() acl.Role {
-	switch {
-	case s.account != nil:
-		return s.account.Role
-	case s.user == userAdmin || s.l.r.passwords.Load().Admin == "":
-		return acl.RoleAdmin
-	}
-	return acl.RoleRead
-}
-
-// asCaller is how the operations see the session.
-func (s *session) asCaller() acl.Caller { return acl.Caller{Name: s.caller(), Role: s.role()} }
 
 // listUsers returns the cluster's users, and before them those who have their passwords from the
 // flags of this node.
@@ -101,8 +76,8 @@ func (s *session) listUsers() []*acl.User {
 
 // manageUsers answers the ACL commands about users. Changes go the way of all changes of the cluster.
 func (s *session) manageUsers(cmd *command.Command, args [][]byte) {
-	if s.role() < acl.RoleAdmin {
-		s.answer(cmd, resp.AppendError(nil, fmt.Sprintf("NOPERM '%s' requires the role admin, but user %s has the role %s", cmd.Name, s.userName(), s.role())))
+	if s.login.role(s) < acl.RoleAdmin {
+		s.answer(cmd, resp.AppendError(nil, fmt.Sprintf("NOPERM '%s' requires the role admin, but user %s has the role %s", cmd.Name, s.login.name(), s.login.role(s))))
 		return
 	}
 	var b []byte
@@ -158,7 +133,7 @@ func (r *Router) newestUsers() *routing.Users {
 
 // changeUsers has the operations do ACL SETUSER and DELUSER.
 func (s *session) changeUsers(cmd *command.Command, words [][]byte) {
-	r, who := s.l.r, s.asCaller()
+	r, who := s.l.r, s.login.asCaller(s)
 	s.inBackground(cmd, func(ctx context.Context) []byte {
 		before := r.newestUsers()
 		if cmd.Name == "acl|setuser" {

@@ -26,10 +26,13 @@ const allGroups = groupSet(math.MaxUint64)
 
 func setOf(group int) groupSet { return 1 << (group & 63) }
 
+// writeSet has the groups that a session has written to, and those that may have lost its writes.
+type writeSet struct{ groups, doubted groupSet }
+
 // doubtWrites marks earlier writes to these groups as possibly lost, because the master process has changed.
 func (l *loop) doubtWrites(groups groupSet) {
 	for _, s := range l.sessions {
-		s.doubted |= s.wrote & groups
+		s.writes.doubted |= s.writes.groups & groups
 	}
 }
 
@@ -44,8 +47,8 @@ type wait struct {
 	refusal []byte
 }
 
-// waitReplicas handles WAIT and WAITAOF.
-func (s *session) waitReplicas(cmd *command.Command, args [][]byte) (taken bool) {
+// wait handles WAIT and WAITAOF.
+func (ws *writeSet) wait(s *session, cmd *command.Command, args [][]byte) (taken bool) {
 	l := s.l
 	w := new(wait)
 	if refusal := w.parse(args, l.now); refusal != "" {
@@ -55,19 +58,19 @@ func (s *session) waitReplicas(cmd *command.Command, args [][]byte) (taken bool)
 	if free, answered := s.awaitPromotion(cmd); !free {
 		return answered
 	}
-	if s.doubted != 0 {
-		s.doubted = 0
+	if ws.doubted != 0 {
+		ws.doubted = 0
 		s.answer(cmd, w.reply())
 		return true
 	}
 	masters := l.table.Owners // if the session has written nothing (COMMANDS W2)
-	if s.wrote != 0 {
+	if ws.groups != 0 {
 		masters = l.table.Masters
 	}
 	var at []*backend
 	for _, index := range masters {
 		srv := l.servers[index]
-		if s.wrote != 0 && s.wrote&setOf(srv.Group) == 0 {
+		if ws.groups != 0 && ws.groups&setOf(srv.Group) == 0 {
 			continue
 		}
 		b, err := srv.acquireDedicated(s)
@@ -183,7 +186,7 @@ func (w *wait) answered(b *backend, reply []byte, listed []routing.Replica) {
 		for i := range counts {
 			enough = enough && counts[i].Int >= w.wanted[i]
 		}
-		over := w.until > 0 && l.now >= w.until || w.q.sess == nil || l.draining
+		over := w.until > 0 && l.now >= w.until || w.q.sess == nil || l.closer.draining
 		if !enough && !over && b.state == backendReady {
 			w.ask(b, all-*replicas)
 			return
