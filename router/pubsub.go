@@ -285,6 +285,9 @@ func (ps *pubsub) leave(s *session, sub subscription) {
 }
 
 func (ps *pubsub) leaveAll(s *session) {
+	if !s.subs.active() { // a new session is reset on the acceptor, which must not touch the loop
+		return
+	}
 	for sub := range s.subs.set {
 		ps.leave(s, sub)
 	}
