@@ -157,7 +157,7 @@ func clientFiles() int {
 	return max(1, files-min(ownFiles, files/2))
 }
 
-// MaxClients is the setting maxclients, or as many as there are descriptors for.
+// maxClients is the setting maxclients, or as many as there are descriptors for.
 func (r *Router) maxClients() int {
 	return min(r.table.Load().Limits.MaxClients, r.files)
 }

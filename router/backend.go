@@ -66,17 +66,7 @@ const (
 )
 
 func (s backendState) String() string {
-	switch s {
-	case backendOpening:
-		return "opening"
-	case backendUnrecorded:
-		return "unrecorded"
-	case backendReady:
-		return "ready"
-	case backendClosed:
-		return "closed"
-	}
-	return "unknown"
+	return [...]string{"opening", "unrecorded", "ready", "closed"}[s]
 }
 
 // backend is a shared, pipelined connection of one loop to one database of one
@@ -99,7 +89,7 @@ type backend struct {
 	// out holds requests until the end of the round. in holds the first part of a reply
 	// whose rest has not come yet.
 	out, in []byte
-	// expected is the size of the next reply if the last was large, else 0: see expect.
+	// expected is the size of the next reply if the last was large, else 0: see buffer.Expect.
 	expected int
 	// splices is set if the last reply had a size for splicing, see startSplice.
 	splices bool
@@ -506,7 +496,7 @@ func (w *window) room(limit int64) int {
 
 // writeSome writes as many of the pending requests as there is room for. The next replies make room for more.
 func (b *backend) writeSome() {
-	scan := resp.Scanner{Limits: resp.Limits{MaxBulk: math.MaxInt, MaxInline: 1 << 20, MaxArgs: math.MaxInt}}
+	scan := queueScanner()
 	end := 0
 	for room := b.window.room(b.srv.health.OutputLimit); room > 0 && end < len(b.out); room-- {
 		n, err := scan.Next(b.out[end:])

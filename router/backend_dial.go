@@ -3,7 +3,6 @@ package router
 import (
 	"context"
 	"errors"
-	"math"
 
 	"codis/router/internal/routing"
 	"codis/router/poll"
@@ -172,7 +171,7 @@ func (b *backend) refuseQueued() {
 	}
 	frames, queued := b.out, b.fifo
 	b.out, b.fifo = nil, fifo{}
-	scan := resp.Scanner{Limits: resp.Limits{MaxBulk: math.MaxInt, MaxInline: 1 << 20, MaxArgs: math.MaxInt}}
+	scan := queueScanner()
 	rest := frames
 	var order []*request
 	for q := queued.pop(); q != nil; q = queued.pop() {

@@ -199,8 +199,7 @@ func (m *account) tick() {
 
 // heldMemory returns the memory that closing the session would free.
 func (s *session) heldMemory() int {
-	held := s.conn.Unsent() + s.shelved + s.joining + cap(s.in) + cap(s.out) + s.charged + s.pending*requestCost
-	held += cap(s.txn.frames())
+	held := s.conn.Unsent() + s.shelved + s.joining + cap(s.in) + cap(s.out) + s.charged + s.pending*requestCost + cap(s.txn.frames())
 	if s.tail != nil {
 		held += s.tail.kept
 	}

@@ -28,7 +28,7 @@ func parseClientLine(tb testing.TB, line string) clientLine {
 	return fields
 }
 
-// bulkText is the text of a bulk string reply.
+// textOf is the text of a bulk string reply.
 func textOf(tb testing.TB, reply string) string {
 	tb.Helper()
 	r, n, err := resp.ParseReply([]byte(reply))

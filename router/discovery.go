@@ -3,6 +3,7 @@ package router
 import (
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 
@@ -120,12 +121,7 @@ const maxMasterNames = 64
 func (m *masterNames) note(name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, known := range m.names {
-		if known == name {
-			return
-		}
-	}
-	if len(m.names) < maxMasterNames {
+	if len(m.names) < maxMasterNames && !slices.Contains(m.names, name) {
 		m.names = append(m.names[:len(m.names):len(m.names)], name)
 	}
 }

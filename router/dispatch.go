@@ -304,7 +304,7 @@ func (s *session) forwardAny(cmd *command.Command, frame []byte) (taken bool) {
 	return taken
 }
 
-// AnyMaster returns a master. If there is none now, taken reports whether the client got an
+// anyMaster returns a master. If there is none now, taken reports whether the client got an
 // error; else the request waits.
 func (s *session) anyMaster(cmd *command.Command) (srv *server, taken bool) {
 	l := s.l

@@ -125,10 +125,8 @@ type closer struct {
 	lingering []lingering
 }
 
-// hangUp closes a session whose last reply has been written. If bytes from the client are
-// still unread, closing would reset the connection, and the client could lose replies
-// that are on their way. Such a session only stops writing. It is closed when its client
-// has closed the connection, or after lingerTime.
+// hangUp closes a session after its last reply. With unread input, that would reset the connection and could lose
+// replies, so the session half-closes and lingers instead.
 func (c *closer) hangUp(s *session) {
 	switch {
 	case s.lingers:

@@ -22,7 +22,7 @@ type durable struct {
 	// want is how many of the group's replicas must have the writes of the WAIT in flight; 0
 	// when there is none. others is how many more it asks for, since other replicas satisfied the last one.
 	want, others int64
-	// counted is the reply to that WAIT, until the INFO after it is answered (see acks.go).
+	// counted is the reply to that WAIT, until the INFO after it is answered (see routing.Members).
 	counted []byte
 	// writes is set when a write is among the commands that have gathered.
 	writes bool

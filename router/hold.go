@@ -2,6 +2,7 @@ package router
 
 import (
 	"fmt"
+	"slices"
 
 	"codis/router/command"
 	"codis/router/internal/routing"
@@ -144,11 +145,7 @@ func (r *Router) noteDrained(index int, epoch uint64) {
 	r.ackMu.Lock()
 	defer r.ackMu.Unlock()
 	r.drainedEpochs[index] = epoch
-	least := epoch
-	for _, e := range r.drainedEpochs {
-		least = min(least, e)
-	}
-	if least > r.acked {
+	if least := slices.Min(r.drainedEpochs); least > r.acked {
 		r.acked = least
 		r.cfg.Acked(least)
 	}

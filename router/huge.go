@@ -17,7 +17,7 @@ import (
 const hugeSlack = 2 * poll.ReadSize
 
 // reserve makes room for n more bytes in b, the start of a request or reply of at least need bytes. It returns false if
-// the budget has no room. Buffers that are not huge are left to gather.
+// the budget has no room. Buffers that are not huge are left to Pool.Gather.
 func (m *account) reserve(b []byte, n, need int, owner *session) (_ []byte, ok bool) {
 	got := len(b) + n
 	if got <= cap(b) || max(got, need) <= buffer.MaxPooled {

@@ -53,7 +53,7 @@ func (l *loop) leave(q *request) {
 
 // unsettledConn is an aborted connection whose requests the server may still run, with their slots.
 //
-// A process starts with one forevery master, see unsettleFormer: a server that hangs may still
+// A process starts with one for every master, see unsettleFormer: a server that hangs may still
 // have requests that an earlier process of this node sent before it was killed.
 type unsettledConn struct {
 	clientID int64
@@ -65,12 +65,8 @@ type unsettledConn struct {
 	flush bool
 }
 
-// unsettle records the slots of requests that got an error because their connection broke or
-// timed out. The server may still run them. So they count as in flight until the server
-// has answered CLIENT KILL ID for that connection, or has another run ID (SAFETY L3 and
-// the facts that it builds on). Requests at a replica do no harm and are not recorded.
-// Those at a master that is being abandoned count only if it stays the master after all,
-// see adoptRoles.
+// unsettle keeps the slots of a failed connection's requests in flight until the server has confirmed CLIENT KILL ID
+// or restarted (SAFETY L3). Replicas are exempt, and so are abandoned masters, see adoptRoles.
 func (b *backend) unsettle(slots []uint16) {
 	if len(slots) == 0 {
 		return

@@ -142,7 +142,7 @@ func (b *backend) finishSplice(p *poll.Pipe) bool {
 	return true
 }
 
-// pass sends a reply that is in a pipe.
+// splice sends a reply that is in a pipe.
 func (s *session) splice(p *poll.Pipe) {
 	if len(s.out) > 0 {
 		s.writeNow(nil)

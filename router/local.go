@@ -219,7 +219,7 @@ const (
 )
 
 // configSet handles CONFIG SET notify-keyspace-events, which some libraries send when they start. It is a
-// setting of the cluster, see backend.configureEvents.
+// setting of the cluster, see pubsub.configureEvents.
 func (s *session) configSet(cmd *command.Command, args [][]byte) {
 	r := s.l.r
 	switch {

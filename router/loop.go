@@ -51,7 +51,7 @@ type loop struct {
 	pauses   pauses
 	closer   closer
 
-	// Work for the end of the round.
+	// Flushed at the end of the round.
 	dirtyBackends []*backend
 	dirtySessions []*session
 	resumable     []*session
@@ -60,7 +60,6 @@ type loop struct {
 	secured      secured.Buffers
 	freeRequests *request
 	numFree      int // the length of freeRequests
-	freeJoins    *join
 	scan         *resp.Scanner
 	scanners     []*resp.Scanner
 	memory       account

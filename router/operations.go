@@ -42,7 +42,7 @@ func (s *session) awaitSlot(cmd *command.Command, slot int) (free, answered bool
 	if h == nil {
 		return true, false
 	}
-	return false, s.l.pauses.waitOrFail(s, cmd, h.seen, fmt.Sprintf("slot %d is paused", slot))
+	return false, s.l.pauses.waitOrFail(s, cmd, h.seen, fmt.Sprintf("slot %d has been paused", slot))
 }
 
 // awaitPromotion is awaitSlot for a command that affects whole groups: it waits during any failover or switchover.
@@ -51,7 +51,7 @@ func (s *session) awaitPromotion(cmd *command.Command) (free, answered bool) {
 	if len(promoting) == 0 {
 		return true, false
 	}
-	return false, s.l.pauses.waitOrFail(s, cmd, s.l.pauses.promotingSince[promoting[0]], fmt.Sprintf("group %d is in a failover or switchover", promoting[0]))
+	return false, s.l.pauses.waitOrFail(s, cmd, s.l.pauses.promotingSince[promoting[0]], fmt.Sprintf("group %d has been in a failover or switchover", promoting[0]))
 }
 
 // awaitsMaster pauses the request and returns true while a lost master may return or be replaced.
@@ -192,7 +192,7 @@ func (s *session) inBackground(cmd *command.Command, work func(ctx context.Conte
 
 // request sends an internal command that changes no data, and passes its reply to done.
 func (b *backend) request(frame []byte, done func(reply []byte)) {
-	q := b.l.newRequest(nil, uint8(command.FamilyPubSub))
+	q := b.l.newRequest(nil, 0)
 	q.readonly = true
 	q.then = func(l *loop, q *request, reply []byte) {
 		done(reply)
@@ -206,9 +206,7 @@ func (b *backend) sendInternal(frame string) {
 	if len(frame) >= largeRequest && b.largeFor == 0 {
 		return // the server might close the connection
 	}
-	q := b.l.newRequest(nil, 0)
-	q.readonly, q.then = true, func(l *loop, q *request, _ []byte) { l.freeRequest(q) }
-	b.send(q, []byte(frame))
+	b.request([]byte(frame), func([]byte) {})
 }
 
 const pingFrame = "*1\r\n$4\r\nPING\r\n"

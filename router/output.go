@@ -203,10 +203,8 @@ func (s *session) finish() {
 	s.Ended()
 }
 
-// finished reports whether the session has nothing left to do: no request waits for a reply,
-// and either the session closes, or the client sends no more and all its whole requests
-// were taken. Bytes that are left belong to a request that is still to be taken, or, if
-// the session has a scanner, to one that will never be whole.
+// finished reports whether all replies are out and the session is closing, or its client has stopped sending and left
+// no complete request.
 func (s *session) finished() bool {
 	return s.head == nil && (s.pause&pauseClosing != 0 ||
 		s.ended && s.pause == 0 && (s.inPos == len(s.in) || s.scan != nil))

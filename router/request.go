@@ -2,8 +2,10 @@ package router
 
 import (
 	"iter"
+	"math"
 
 	"codis/router/internal/slowlog"
+	"codis/router/resp"
 )
 
 // requestState says what a request waits for. See the diagram in DESIGN.md.
@@ -24,19 +26,7 @@ const (
 )
 
 func (s requestState) String() string {
-	switch s {
-	case requestWaiting:
-		return "waiting"
-	case requestJoining:
-		return "joining"
-	case requestBackground:
-		return "background"
-	case requestBlocked:
-		return "blocked"
-	case requestDone:
-		return "done"
-	}
-	return "unknown"
+	return [...]string{requestWaiting: "waiting", "joining", "background", "blocked", "done"}[s]
 }
 
 // request is one command of a session, or one part of a command that was split over
@@ -242,4 +232,9 @@ func (f *fifo) grow() {
 	n := copy(bigger, f.ring[f.head:])
 	copy(bigger[n:], f.ring[:f.head])
 	f.ring, f.head = bigger, 0
+}
+
+// queueScanner parses requests that have already passed the limits.
+func queueScanner() resp.Scanner {
+	return resp.Scanner{Limits: resp.Limits{MaxBulk: math.MaxInt, MaxInline: 1 << 20, MaxArgs: math.MaxInt}}
 }

@@ -388,13 +388,7 @@ func (r *Router) run(l *loop) {
 }
 
 // spawn runs f on a goroutine that Stop waits for; its context ends with Stop.
-func (r *Router) spawn(f func(ctx context.Context)) {
-	r.wg.Add(1)
-	go func() {
-		defer r.wg.Done()
-		f(r.ctx)
-	}()
-}
+func (r *Router) spawn(f func(ctx context.Context)) { r.wg.Go(func() { f(r.ctx) }) }
 
 // eachLoop runs f once in every loop, one loop after the other, so f may write to
 // variables of its caller without a lock.

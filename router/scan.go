@@ -111,13 +111,7 @@ func (p *page) ask(cursor uint64) {
 		l.complete(p.q, srv.appendError(nil, err))
 		return
 	}
-	q := l.newRequest(nil, uint8(p.cmd.Family))
-	q.readonly = true
-	q.then = func(l *loop, q *request, reply []byte) {
-		l.freeRequest(q)
-		p.answered(l, p.q, reply)
-	}
-	b.send(q, frame)
+	b.request(frame, func(reply []byte) { p.answered(l, p.q, reply) })
 }
 
 func (p *page) answered(l *loop, q *request, reply []byte) {
@@ -290,9 +284,8 @@ func (s *session) slotsInfo(cmd *command.Command, args [][]byte) {
 	})
 }
 
-// slotsMapping handles SLOTSMAPPING [slot] as a proxy of Codis does. A slot's row has its number, its master, where it is
-// migrated from, which is always empty since a slot stays with its master until all keys have moved, and lists of the
-// replicas that are read from, or null.
+// slotsMapping handles Codis 3's SLOTSMAPPING [slot]. Each row has the slot, its master, an always empty migration
+// source, and the readable replicas or null.
 func (s *session) slotsMapping(cmd *command.Command, args [][]byte) {
 	t := s.l.table
 	row := func(b []byte, slot int) []byte {
@@ -345,10 +338,8 @@ func (s *session) countServed(cmd *command.Command) {
 	})
 }
 
-// slotsScan handles SLOTSSCAN slot cursor [COUNT n] as Codis does: the next cursor and
-// keys of that slot. A call may return no key before the end, as SCAN with MATCH does. If
-// another group serves the slot meanwhile, that is read from its beginning. So every key that
-// exists during the whole scan is returned, some of them twice.
+// slotsScan handles Codis 3's SLOTSSCAN slot cursor [COUNT n]. Pages may be empty. The scan restarts if the slot
+// migrates, so keys may repeat but none is missed.
 func (s *session) slotsScan(cmd *command.Command, args [][]byte) {
 	slot, err := strconv.Atoi(string(args[1]))
 	if err != nil || slot < 0 || slot >= topology.SlotCount {

@@ -183,9 +183,7 @@ func (s *server) abortAll() {
 	}
 }
 
-// forgetUnsettled forgets the unsettled connections of a server that is no longer a master. Requests that it
-// still runs do no harm: as a replica it refuses writes, and what it wrote before is
-// discarded when it copies its master's data.
+// forgetUnsettled is for a demoted master: it rejects late writes, and its resync discards earlier ones.
 func (s *server) forgetUnsettled(was routing.Role) {
 	s.stopReaping()
 	if was != routing.RoleAbandoned {

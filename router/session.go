@@ -100,7 +100,7 @@ type session struct {
 	// that the session keeps while a frame is incomplete, else nil.
 	in    []byte
 	inPos int
-	// expected is the size of the next request if the last was large, else 0: see expect.
+	// expected is the size of the next request if the last was large, else 0: see buffer.Expect.
 	expected int
 	scan     *resp.Scanner
 	// out gathers replies until the end of the round; unsent is what the client
@@ -231,9 +231,8 @@ func (s *session) Readable(data []byte) {
 	}
 }
 
-// readAhead is how many bytes are read from a session that takes no further request. Most
-// clients write a whole pipeline before they read its first reply. So the router must go
-// on reading while such a client does not read, or both would wait forever.
+// readAhead is how many bytes are read from a paused session. Most clients write a whole pipeline before they read, so
+// stopping early would deadlock.
 func (s *session) readAhead() int {
 	if s.pause&pauseOutput == 0 {
 		return inputHighWater

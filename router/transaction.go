@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -477,7 +476,7 @@ func (t *txState) recheckPermissions(s *session) {
 		return
 	}
 	tx.user, tx.db = s.login.account, s.db
-	scanner := resp.Scanner{Limits: resp.Limits{MaxBulk: math.MaxInt, MaxInline: 1 << 20, MaxArgs: math.MaxInt}}
+	scanner := queueScanner()
 	for i := range tx.commands {
 		if n, err := scanner.Next(tx.frame(i)); n == 0 || err != nil {
 			tx.failed = true

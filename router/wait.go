@@ -147,11 +147,8 @@ func (w *wait) ask(b *backend, others int64) {
 	}
 	args = append(args, strconv.FormatInt(min(replicas, math.MaxInt32)+others, 10), strconv.FormatInt(max(step.Milliseconds(), 1), 10))
 	var counted []byte
-	q, info := l.newRequest(nil, 0), l.newRequest(nil, 0)
-	q.readonly, q.then = true, func(l *loop, q *request, reply []byte) {
-		counted = bytes.Clone(reply)
-		l.freeRequest(q)
-	}
+	b.request(resp.AppendCommandStrings(nil, args...), func(reply []byte) { counted = bytes.Clone(reply) })
+	info := l.newRequest(nil, 0)
 	info.readonly, info.then = true, func(l *loop, q *request, reply []byte) {
 		if q.lost || isTransient(counted) || b.srv.role != routing.RoleMaster {
 			counted = w.none() // the replicas' state is unknown
@@ -159,7 +156,6 @@ func (w *wait) ask(b *backend, others int64) {
 		l.freeRequest(q)
 		w.answered(b, counted, routing.ParseReplicas(reply))
 	}
-	b.send(q, resp.AppendCommandStrings(nil, args...))
 	b.send(info, infoReplicationFrame)
 }
 

@@ -87,7 +87,7 @@ func newLimits(s topology.Settings) Limits {
 	}
 }
 
-// SlowerThan converts the setting slowlog-log-slower-than, where 0 means off.
+// slowerThan converts the setting slowlog-log-slower-than, where 0 means off.
 func slowerThan(d time.Duration) int64 {
 	if d == 0 {
 		return NoSlowLog
