@@ -197,15 +197,15 @@ unix ""
 		t.Errorf("got %+v, want %+v", c, want)
 	}
 	for name, file := range map[string]string{
-		"line 2: unknown setting \"maxclients\"": "id n1\nmaxclients 5\n",
-		"line 2: loops: \"many\"":                "\nloops many",
-		"line 1: id has no value":                "id",
-		"line 3: id is already set on line 1":    "id a\n\nid b",
-		"line 1: id: unbalanced quotes":          `id "a`,
-		"line 1: pprof: \"maybe\"":               "pprof maybe",
-		"line 1: password: a comment needs its own line":  "password x # the old one",
-		"line 2: password: use straight double quotes":    "\npassword 'x'",
-		"line 1: password: separate name and value with a space":        "password = x",
+		"line 2: unknown setting \"maxclients\"":                 "id n1\nmaxclients 5\n",
+		"line 2: loops: \"many\"":                                "\nloops many",
+		"line 1: id has no value":                                "id",
+		"line 3: id is already set on line 1":                    "id a\n\nid b",
+		"line 1: id: unbalanced quotes":                          `id "a`,
+		"line 1: pprof: \"maybe\"":                               "pprof maybe",
+		"line 1: password: a comment needs its own line":         "password x # the old one",
+		"line 2: password: use straight double quotes":           "\npassword 'x'",
+		"line 1: password: separate name and value with a space": "password = x",
 	} {
 		if _, err := load(t, map[string]string{}, map[string]string{}, file); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), name) {
 			t.Errorf("got %v, want %q", err, name)

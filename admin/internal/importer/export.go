@@ -22,7 +22,7 @@ type Export struct {
 	// Settings holds what differs from the defaults.
 	Settings map[string]string `json:"settings"`
 	Nodes    []exportNode      `json:"nodes"`
-	// SecretsLeftOut names what has to be set again by hand.
+	// SecretsLeftOut names the secrets that must be set manually.
 	SecretsLeftOut []string `json:"secrets_left_out"`
 }
 
@@ -30,8 +30,7 @@ type exportGroup struct {
 	ID      int            `json:"id"`
 	Master  string         `json:"master"`
 	Servers []exportServer `json:"servers"`
-	// User is the user name for AUTH. An export never has the Password. A person may add it
-	// for an import.
+	// Exports omit Password; an operator may add it for an import.
 	User     string `json:"user,omitempty"`
 	Password string `json:"password,omitempty"`
 }

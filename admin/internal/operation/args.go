@@ -18,9 +18,8 @@ type Arg struct {
 	// Name is its name in HTTP, and Doc says what it means.
 	Name, Doc string
 	Type      reflect.Type
-	// Tag has what the type does not say.
-	Tag   reflect.StructTag
-	index []int
+	Tag       reflect.StructTag
+	index     []int
 }
 
 // ArgsOf returns the arguments of a request type, including those of embedded structs.
@@ -134,19 +133,17 @@ func formatArg(v reflect.Value) (words []string, err error) {
 
 // Argument types with validation.
 type (
-	// SlotID is a slot, and GroupID a group.
 	SlotID  int
 	GroupID int
-	// JobID is a job.
-	JobID uint64
+	JobID   uint64
 	// Addr is the host:port of a redis-server.
 	Addr string
-	// Count is a number above 0.
+	// Count is a positive integer.
 	Count int
 	// Keys is a number of keys, and Bytes a size, which may be written as in the settings.
 	Keys  int64
 	Bytes int64
-	// Seconds is a time of a day at most.
+	// Seconds is a duration of up to one day.
 	Seconds float64
 )
 

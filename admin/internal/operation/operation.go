@@ -13,17 +13,15 @@ import (
 
 // Operation is the single definition from which the RESP command, CLI, HTTP API and help are derived.
 type Operation struct {
-	// Name is the first word of the command. Sub is a further word, where the command has
-	// several forms. It follows Name, or the first argument if SubAt is 2.
+	// Sub is an optional subcommand. It follows Name, or the first argument if SubAt is 2.
 	Name, Sub string
 	SubAt     int
-	// Flag says that Sub is a flag of the command line, and not a word.
+	// Flag makes Sub a flag in the CLI.
 	Flag bool
-	// Help says in one line what it does. About has more, and Examples are command lines.
+	// Help is a one-line summary, About is the description, and Examples are command lines.
 	Help, About string
 	Examples    []string
-	// HTTP is the operation's ID in the description of the API, the method and the path. A
-	// query has defaults for arguments that a request leaves out. It is empty if there is no route.
+	// HTTP is "operationId METHOD /path?defaults", or empty if there is no route.
 	HTTP  string
 	Takes Takes
 	// Admin requires the admin role, for users, secrets or settings.
@@ -49,7 +47,7 @@ const (
 
 // Method is an operation's handler with its request and reply types.
 type Method struct {
-	// Change says that it changes the cluster, and so runs on the leader.
+	// Change marks a handler that must run on the leader.
 	Change bool
 	// Request is a struct whose fields have tags. "words" is the field's part of the grammar,
 	// "json" its name in HTTP, and "doc" says what it means. Answer is what it returns.

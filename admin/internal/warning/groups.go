@@ -40,7 +40,7 @@ func (w *collector) groups(obs Observation) {
 	for _, id := range slices.Sorted(maps.Keys(obs.State.Groups)) {
 		g := obs.State.Groups[id]
 		if owned[id] == 0 && isMigrationTarget(obs.State, id) {
-			// A job brings it some.
+			// A migration is filling it.
 		} else if owned[id] == 0 {
 			w.add(LevelNotice, "group-empty", "group %d has no slots; assign some with CODIS.ASSIGN, or CODIS.GROUP DEL %d", id, id)
 		} else {
@@ -91,7 +91,7 @@ func (w *collector) server(obs Observation, g topology.Group, addr string, slots
 	}
 	switch {
 	case h.State != probe.StateUp && !Unusable(h.State):
-		// That is no reason for a warning yet.
+		// Unprobed or suspect: too early to warn.
 	case h.State != probe.StateUp && master:
 		w.add(level, "server-"+h.State.String(), "the master of group %d, %s, is %s%s; %s%s", g.ID, addr, h.State, errorOf(h), notServed(slots), masterHint(obs, g, h.State))
 		return true
@@ -100,7 +100,7 @@ func (w *collector) server(obs Observation, g topology.Group, addr string, slots
 	case master && h.Role == redis.RoleReplica:
 		w.add(level, "master-role", "the master of group %d, %s, reports that it is a replica, so writes fail; its role is restored automatically if it still has the group's data: find out who changed it", g.ID, addr)
 	case !master && h.Role == redis.RoleMaster && obs.Servers[g.Master].State != probe.StateUp:
-		// It is made a replica again once there is a master to follow.
+		// Its role is restored once the master is back.
 	case !master && h.Role == redis.RoleMaster:
 		w.add(LevelDegraded, "replica-role", "the replica of group %d, %s, reports that it is a master; its role is restored automatically within seconds; unless it was the master before a failover, find out who changed it", g.ID, addr)
 	case !master && !h.LinkUp && obs.Servers[g.Master].State == probe.StateUp:

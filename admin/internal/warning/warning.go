@@ -22,10 +22,9 @@ type Level string
 const (
 	// LevelNotice: everything is served, but something is less safe than it could be.
 	LevelNotice Level = "notice"
-	// LevelDegraded: everything is served, but redundancy that was configured is gone, or
-	// nothing can be changed.
+	// LevelDegraded: everything is served, but redundancy is reduced or changes are impossible.
 	LevelDegraded Level = "degraded"
-	// LevelCritical: a part of the keys is not served, or data is at risk.
+	// LevelCritical: some keys are unavailable, or data is at risk.
 	LevelCritical Level = "critical"
 	// LevelDown: no key is served.
 	LevelDown Level = "down"
@@ -103,11 +102,11 @@ type Observation struct {
 	Prospects map[int]failover.Prospect
 	// Alarms are those of the groups. Only the leader has them.
 	Alarms []failover.Alarm
-	// Errors are what clients get, as far as this node knows: the leader knows of all nodes.
+	// Errors are this node's client error rates, or all nodes' on the leader.
 	Errors []ErrorRate
 	// TLSErrors says by node ID why its backend TLS files are unusable; empty if they are valid.
 	TLSErrors map[string]string
-	// Held is for how long batches have been seen on hold, by epoch.
+	// Held is the pause duration of each batch, by epoch.
 	Held map[uint64]time.Duration
 }
 
