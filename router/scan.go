@@ -99,6 +99,10 @@ func (p *page) ask(cursor uint64) {
 		}
 	}
 	frame := resp.AppendCommand(nil, append([][]byte{[]byte("SCAN"), []byte(strconv.FormatUint(cursor, 10))}, options...)...)
+	if master < 0 { // only between two round trips
+		l.complete(p.q, []byte("-TRYAGAIN the group was removed during SCAN; retry with the same cursor\r\n"))
+		return
+	}
 	srv := l.servers[master]
 	if p.q == nil {
 		if p.q = s.forward(p.cmd, srv, noSlot, frame); p.q != nil {

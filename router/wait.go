@@ -169,7 +169,7 @@ func (w *wait) answered(b *backend, reply []byte, listed []routing.Replica) {
 	}
 	enough := true
 	switch {
-	case err != nil || len(counts) != len(w.least):
+	case err != nil || r.Err() == nil && len(counts) != len(w.least):
 		w.refusal = merge.AppendUnexpected(nil)
 	case r.Err() != nil:
 		w.refusal = bytes.Clone(reply)

@@ -179,7 +179,7 @@ func TestVersionAndHelp(t *testing.T) {
 		{[]string{"--help"}, 0, []string{"start", "demo", "slots", "group"}},
 		{[]string{"start", "--help"}, 0, []string{"--join 127.0.0.1:19000", "--secret-file", "CODIS_ADDR"}},
 		{[]string{"demo", "--help"}, 0, []string{"codis demo --nodes 5"}},
-		{[]string{"nonsense"}, 2, []string{`no command "nonsense"`}},
+		{[]string{"nonsense"}, 2, []string{`unknown command "nonsense"`}},
 		{[]string{"start", "--nonsense"}, 2, []string{"-nonsense", "codis start --help"}},
 		{[]string{"start", "nonsense"}, 2, []string{`takes no arguments, got "nonsense"`}},
 		{[]string{"docs", "man"}, 0, []string{".TH CODIS 1\n", ".SS codis start\n", ".SS codis group promote GID ADDR\n", `\-\-secret\-file`}},
@@ -245,7 +245,7 @@ func TestStartRefuses(t *testing.T) {
 		{"id of a living node", 1, append([]string{"--dir", t.TempDir(), "--id", "n1", "--join", running.addr}, free...),
 			[]string{"n1"}},
 		{"beyond loopback without a secret", 2, []string{"--dir", t.TempDir(), "--addr", "0.0.0.0:0", "--advertise-addr", "10.0.0.1:19000"},
-			[]string{"--addr", "without a cluster secret", "--secret-file"}},
+			[]string{"--addr", "requires a cluster secret", "--secret-file"}},
 		{"no config file", 1, append([]string{"--config", "/no/such/file"}, free...), []string{"/no/such/file"}},
 	}
 	for _, tt := range tests {
@@ -403,7 +403,7 @@ func TestWipedAndRemovedNodes(t *testing.T) {
 		if err == nil {
 			t.Fatal("n3 was removed")
 		}
-		if !strings.Contains(err.Error(), "ERR remove node n3: the voters that would be left have no majority") {
+		if !strings.Contains(err.Error(), "ERR remove node n3: the remaining voters would have no quorum") {
 			return err
 		}
 		return nil
@@ -539,7 +539,7 @@ func TestHangUp(t *testing.T) {
 		})
 	}
 	write("password new\n")
-	hangUp("passwords were read again")
+	hangUp("reloaded the passwords")
 	told("RELOADING=1")
 	told("READY=1")
 	if err := opens("new"); err != nil {
@@ -549,7 +549,7 @@ func TestHangUp(t *testing.T) {
 		t.Error("the old password is still taken")
 	}
 	write("pasword newer\n")
-	hangUp(`no such setting \"pasword\"`)
+	hangUp(`unknown setting \"pasword\"`)
 	if err := opens("new"); err != nil {
 		t.Errorf("after a file that is wrong: %v", err)
 	}

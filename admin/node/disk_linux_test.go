@@ -162,7 +162,7 @@ func TestDiskFull(t *testing.T) {
 	if why := full.ready(); why == nil || !strings.Contains(why.Error(), "no space left") {
 		t.Errorf("n1 is ready: %v", why)
 	}
-	if text := full.log(t); !strings.Contains(text, "the disk refuses") {
+	if text := full.log(t); !strings.Contains(text, "cannot write the Raft log, so") {
 		t.Error("the log says nothing of the disk")
 	}
 	for i := range 20 { // the others have a cluster

@@ -186,7 +186,7 @@ const promoteTries = 5
 // again: the replica did not catch up within a second, on a machine with too much to do, or
 // there was another leader meanwhile.
 func mayPromoteAgain(refusal string) bool {
-	return strings.Contains(refusal, "was given up") || strings.Contains(refusal, string(admin.CodeNoLeader))
+	return strings.Contains(refusal, "was aborted") || strings.Contains(refusal, string(admin.CodeNoLeader))
 }
 
 // promote makes a server the master of group 1 by a switchover.

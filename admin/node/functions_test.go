@@ -61,7 +61,7 @@ func TestFunctionsAreEverywhere(t *testing.T) {
 	restored := resptest.StartRedis(t)
 	do(t, c.addr(1), "CODIS.GROUP", "REPLACE", "2", restored.Addr, "FORCE")
 	// The answer tells it, too, unless the leader has changed meanwhile.
-	if history := flat(do(t, c.addr(1), "CODIS.HISTORY")); !strings.Contains(history, "lib loaded as group 1 has them") {
+	if history := flat(do(t, c.addr(1), "CODIS.HISTORY")); !strings.Contains(history, "lib loaded from group 1") {
 		t.Errorf("the history is %s", history)
 	}
 	calls("behind a replacement", one, two)

@@ -135,7 +135,7 @@ func lossIsBounded(t *testing.T, atOnce bool) {
 	if b := g.Losses[0].AtMost; b == nil || b.Writes != lost || b.Nodes != 3 || b.Silent != 0 {
 		t.Errorf("%+v, want %d writes by 3 nodes", b, lost)
 	}
-	if text := g.Losses[0].String(); !strings.Contains(text, fmt.Sprintf("can't be told; at most %d answered writes are lost (an upper bound", lost)) {
+	if text := g.Losses[0].String(); !strings.Contains(text, fmt.Sprintf("unknown; at most %d acknowledged writes were lost (an upper bound", lost)) {
 		t.Errorf("loss: %s", text)
 	}
 }

@@ -301,7 +301,7 @@ func TestTableSurvivesRestarts(t *testing.T) {
 					t.Errorf("alone: got %v", err)
 				}
 				waitFor(t, "the node to say whom it waits for", func() error {
-					if ok, why := c.nodes[i].Ready(); ok || !containsAll(why, []string{"2 of the 3 voters", "n" + fmt.Sprint(order[1]+1) + " does not answer"}) {
+					if ok, why := c.nodes[i].Ready(); ok || !containsAll(why, []string{"2 of the 3 voters", "n" + fmt.Sprint(order[1]+1) + " is unreachable"}) {
 						return fmt.Errorf("ready %v: %s", ok, why)
 					}
 					return nil

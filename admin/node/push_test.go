@@ -11,8 +11,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"codis/admin/docs"
 )
 
 // TestPushedFigures runs a Prometheus with the configuration of the manual. What it pushes has a node's figures.
@@ -34,7 +32,7 @@ func TestPushedFigures(t *testing.T) {
 	defer influx.Close()
 	c := newCluster(t, 1)
 
-	_, text, _ := strings.Cut(docs.Pages()[0].Text, "**To push the figures**")
+	_, text, _ := strings.Cut(manualPage(t, "monitoring"), "## Remote write")
 	_, text, _ = strings.Cut(text, "```yaml\n")
 	text, _, _ = strings.Cut(text, "```")
 	for old, now := range map[string]string{

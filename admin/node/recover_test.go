@@ -41,7 +41,7 @@ func TestRecoverCommand(t *testing.T) {
 	}
 	code, output := runBinary(t, "recover", "--dir", survivor.dir(), "--yes")
 	t.Log(output)
-	if code != 0 || !strings.Contains(output, "Left behind: n1 at "+nodes[0].addr) {
+	if code != 0 || !strings.Contains(output, "Removed nodes: n1 at "+nodes[0].addr) {
 		t.Fatalf("exit code %d, %s", code, output)
 	}
 
@@ -102,7 +102,7 @@ func TestExportAndImport(t *testing.T) {
 	if code, output := runBinary(t, "import", file, "--dry-run", "--addr", c.addr(0)); code != 0 || !strings.Contains(output, "would import 2 groups with 3 servers, 1024 slots, 1 settings") {
 		t.Fatalf("dry run: exit code %d, %s", code, output)
 	}
-	if code, output := runBinary(t, "import", file, "--addr", c.addr(0)); code != 0 || !strings.Contains(output, "was in another cluster before") ||
+	if code, output := runBinary(t, "import", file, "--addr", c.addr(0)); code != 0 || !strings.Contains(output, "belonged to another cluster") ||
 		strings.Contains(output, "warning") {
 		t.Fatalf("exit code %d, %s", code, output)
 	}

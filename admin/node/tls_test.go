@@ -86,7 +86,7 @@ func TestTLSForClients(t *testing.T) {
 	if code, out := runBinary(t, "nodes", "--addr", only.Addr, "--tls", "--cacert", files.CA, "--cert", files.Cert, "--key", files.Key); code != 0 || !strings.Contains(out, "n2") {
 		t.Errorf("codis nodes ends with %d: %s", code, out)
 	}
-	if code, out := runBinary(t, "nodes", "--addr", only.Addr, "--tls"); code == 0 || !strings.Contains(out, "does not come from the system's authorities") {
+	if code, out := runBinary(t, "nodes", "--addr", only.Addr, "--tls"); code == 0 || !strings.Contains(out, "is not signed by the system's CA certificates") {
 		t.Errorf("without the authority codis nodes ends with %d: %s", code, out)
 	}
 
@@ -121,7 +121,7 @@ func TestTLSToServers(t *testing.T) {
 	do(t, c.addr(0), "CODIS.CONFIG", "SET", "backend-tls", "yes", "backend-tls-ca-cert-file", files.CA)
 	refused("see the settings backend-tls-", "CODIS.GROUP", "ADD", "1", master) // it asks for one
 	do(t, c.addr(0), "CODIS.CONFIG", "SET", "backend-tls-cert-file", files.Cert, "backend-tls-key-file", files.Key, "backend-tls-name", "redis.example")
-	refused("one without TLS", "CODIS.GROUP", "ADD", "1", plain.Addr)
+	refused("both TLS and plaintext", "CODIS.GROUP", "ADD", "1", plain.Addr)
 	do(t, c.addr(0), "CODIS.GROUP", "ADD", "1", master, replica)
 	do(t, c.addr(0), "CODIS.GROUP", "ADD", "2", other)
 	do(t, c.addr(0), "CODIS.ASSIGN", "0", "1023", "1")
@@ -137,7 +137,7 @@ func TestTLSToServers(t *testing.T) {
 		}
 	}
 	refused("not for else.example", "CODIS.CONFIG", "SET", "backend-tls-name", "else.example")
-	refused("out of reach", "CODIS.CONFIG", "SET", "backend-tls", "no")
+	refused("would become unreachable", "CODIS.CONFIG", "SET", "backend-tls", "no")
 
 	// A group of plain servers gets one with TLS, which takes over.
 	do(t, c.addr(0), "CODIS.CONFIG", "SET", "backend-tls", "optional")

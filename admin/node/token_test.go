@@ -98,7 +98,7 @@ func TestToken(t *testing.T) {
 	other := topology.NewToken("abcdefghijklmnopqrstuvwxyz")
 	var refusals sync.WaitGroup
 	for i, tt := range []struct{ token, want string }{
-		{used, "node n2 has used token"}, {short, "ran out at"}, {strings.Replace(kept, "-", "-x", 1), "mistyped"}, {other, "does not know this token"},
+		{used, "node n2 has already used token"}, {short, "expired at"}, {strings.Replace(kept, "-", "-x", 1), "mistyped"}, {other, "does not recognize this token"},
 	} {
 		refusals.Go(func() {
 			_, err := start(fmt.Sprintf("r%d", i), with(tt.token))

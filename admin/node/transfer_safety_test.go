@@ -222,11 +222,11 @@ func TestImportChecksReplicas(t *testing.T) {
 		}
 		master.Do(t, "SET", "still", "writable")
 	}
-	if notes := flat(do(t, c.addr(0), "CODIS.IMPORT", exportOfGroup(master, diverged), "DRYRUN")); !strings.Contains(notes, "left out: diverged replica") {
+	if notes := flat(do(t, c.addr(0), "CODIS.IMPORT", exportOfGroup(master, diverged), "DRYRUN")); !strings.Contains(notes, "skipped a replica: diverged replica") {
 		t.Errorf("got %s", notes)
 	}
 	t.Run("RDB version", func(t *testing.T) {
-		if notes := flat(do(t, c.addr(0), "CODIS.IMPORT", exportOfGroup(resptest.StartNewer(t), resptest.StartRedis(t)))); !strings.Contains(notes, "left out: unsupported RDB version") {
+		if notes := flat(do(t, c.addr(0), "CODIS.IMPORT", exportOfGroup(resptest.StartNewer(t), resptest.StartRedis(t)))); !strings.Contains(notes, "skipped a replica: unsupported RDB version") {
 			t.Errorf("got %s", notes)
 		}
 	})

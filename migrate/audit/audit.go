@@ -109,7 +109,7 @@ func (s Sample) Evicts() bool { return s.MaxMemory > 0 && s.Policy != "noevictio
 
 // Limit describes the server's memory limit for messages.
 func (s Sample) Limit() string {
-	return fmt.Sprintf("maxmemory %s, maxmemory-policy %s", Size(s.MaxMemory), s.Policy)
+	return fmt.Sprintf("maxmemory %s, maxmemory-policy %s", bytesize.Format(s.MaxMemory), s.Policy)
 }
 
 // LostSince returns an error if the server has evicted keys or rejected replicated commands
@@ -136,6 +136,3 @@ func (s Sample) Diverged() error {
 // MinMemory returns a low estimate of the memory that a dataset needs on another server, whose
 // version may store it more compactly.
 func MinMemory(dataset int64) int64 { return dataset / 4 * 3 }
-
-// Size formats a number of bytes.
-func Size(bytes int64) string { return bytesize.Format(bytes) }

@@ -11,6 +11,7 @@ import (
 	"codis/migrate/rdb"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
+	"codis/router/bytesize"
 )
 
 // replicaWait limits how long the switchover waits for the target's replicas to catch up.
@@ -174,5 +175,5 @@ func (m *monitor) checkMemory(dataset int64) error {
 	if limit == 0 || audit.MinMemory(dataset) <= limit {
 		return nil
 	}
-	return fmt.Errorf("%w: the source holds %s, and the target would evict or reject keys beyond %s; raise its maxmemory", audit.ErrEvicts, audit.Size(dataset), audit.Size(limit))
+	return fmt.Errorf("%w: the source holds %s, and the target would evict or reject keys beyond %s; raise its maxmemory", audit.ErrEvicts, bytesize.Format(dataset), bytesize.Format(limit))
 }

@@ -89,7 +89,7 @@ func checkDatabases(c redis.Facts, used int) error {
 func checkMaster(c redis.Facts) (Verdict, error) {
 	if c.Role != redis.RoleMaster {
 		return Verdict{}, &redis.Error{Addr: c.Addr, Kind: redis.ErrNotMaster, Text: "it is a replica of " + c.MasterAddr,
-			Hint: "specify " + c.MasterAddr + " as the master, or make it a master first with REPLICAOF NO ONE"}
+			Hint: "specify " + c.MasterAddr + " as the master; REPLICAOF NO ONE would split a group that is in use"}
 	}
 	return Verdict{Warnings: remarks(c.Addr, c.Capabilities)}, nil
 }

@@ -24,7 +24,7 @@ const (
 )
 
 var (
-	promotionID = regexp.MustCompile(`change of master (\d+)`)
+	promotionID = regexp.MustCompile(`promotion (\d+)`)
 	lossWords   = regexp.MustCompile(`\b(lost|loss)\b`)
 	// lossLimit captures a number of writes, or nothing for zero.
 	lossLimit = regexp.MustCompile(`at most (\d+) (?:answered|acknowledged) writes|bytes of writes: (\d+) write|lost 0 bytes|no (?:answered|acknowledged) write`)

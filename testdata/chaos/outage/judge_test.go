@@ -70,7 +70,7 @@ func TestAmbiguity(t *testing.T) {
 
 // The texts come from the product, so that rewording them cannot silently disable the check.
 func TestReportedLoss(t *testing.T) {
-	const subject = "group 1: change of master 20"
+	const subject = "group 1: promotion 20"
 	bound := func(b topology.Bound) string { return subject + ": " + b.String() }
 	loss := func(l topology.Loss) string { return subject + " lost " + l.String() }
 	seven := bound(topology.Bound{Nodes: 3, Writes: 7})
@@ -84,9 +84,9 @@ func TestReportedLoss(t *testing.T) {
 		"bounded":           {[]string{seven, loss(topology.Loss{Bytes: -1})}, 7},
 		"counted":           {[]string{seven, loss(topology.Loss{Bytes: 90, Writes: &topology.LostWrites{Writes: 2}})}, 2},
 		"zero bytes":        {[]string{seven, loss(topology.Loss{})}, 0},
-		"two promotions":    {[]string{seven, "group 1: change of master 21: at most 3 answered writes are lost"}, 10},
-		"another group":     {[]string{"group 11: change of master 20 lost 5 bytes"}, notMentioned},
-		"before the outage": {[]string{"group 1: change of master 9 lost 5 bytes"}, notMentioned},
+		"two promotions":    {[]string{seven, "group 1: promotion 21: at most 3 answered writes are lost"}, 10},
+		"another group":     {[]string{"group 11: promotion 20 lost 5 bytes"}, notMentioned},
+		"before the outage": {[]string{"group 1: promotion 9 lost 5 bytes"}, notMentioned},
 	}
 	for name, test := range tests {
 		var history []entry

@@ -119,7 +119,7 @@ func TestPromotionsOfTheHistory(t *testing.T) {
 	s := &site{groups: []*group{{id: 1, servers: []*member{a, b}}}}
 	state := afterFailover(t)
 	w := newWatch()
-	for i, c := range state.History {
+	for i, c := range state.News() {
 		w.changes[c.Epoch] = told{at: int64(i+1) * 1e9, what: c.What}
 	}
 	w.samples[a] = []sample{{at: 1e9, replID: "r", offset: 90}, {at: 2e9, replID: "r", offset: 100}, {at: 25e8, replID: "r", offset: 150}}

@@ -70,10 +70,10 @@ func (t promotion) String() string {
 
 var (
 	promotionBegins   = regexp.MustCompile(`^group (\d+): (failover|switchover|replace) from (\S+) to (\S+) begins`)
-	promotionEnds     = regexp.MustCompile(`^group (\d+): change of master (\d+) is (done|given up)`)
-	promotionLost     = regexp.MustCompile(`^group (\d+): change of master (\d+) lost (\d+) bytes of writes(?:: (\d+) writes?(?:, (\d+) deletions?)?)?`)
-	promotionBound    = regexp.MustCompile(`^group (\d+): change of master (\d+): (?:at most (\d+) answered writes are|no answered write is) lost`)
-	promotionLostWhat = regexp.MustCompile(`^group (\d+): what change of master (\d+) lost can't be told`)
+	promotionEnds     = regexp.MustCompile(`^group (\d+): promotion (\d+) (?:is|was) (done|aborted)`)
+	promotionLost     = regexp.MustCompile(`^group (\d+): promotion (\d+) lost (\d+) bytes of writes(?:: (\d+) writes?(?:, (\d+) deletions?)?)?`)
+	promotionBound    = regexp.MustCompile(`^group (\d+): promotion (\d+): (?:at most (\d+) acknowledged writes were|no acknowledged write was) lost`)
+	promotionLostWhat = regexp.MustCompile(`^group (\d+): the data loss of promotion (\d+) is unknown`)
 	clockFuzz         = int64(2e6) // the history's times are in ms
 	unknownWindow     = int64(60e9)
 )
@@ -92,7 +92,7 @@ func (w *watch) promotions(s *site) []promotion {
 		}
 		if m := promotionEnds.FindStringSubmatch(c.what); m != nil && all[number64(m[2])] != nil {
 			t := all[number64(m[2])]
-			t.end, t.abandoned = c.at+clockFuzz, m[3] == "given up"
+			t.end, t.abandoned = c.at+clockFuzz, m[3] == "aborted"
 		}
 		if m := promotionLost.FindStringSubmatch(c.what); m != nil && all[number64(m[2])] != nil {
 			t := all[number64(m[2])]

@@ -44,7 +44,7 @@ func TestScene(t *testing.T) {
 	mustDo(t, tr, replica, "REPLICAOF", host, port)
 	want := []string{ // the server behind the proxy is down, or looks busy for a moment
 		"server-down the master of group 2, s2a, is ",
-		"group 2, epoch ", "master s2a, promotion [], would fail over: no: s2b: not yet: its history", "    s2a: master, ", "    s2b: replica, ",
+		"group 2, epoch ", "master s2a, promotion [], would fail over: no: s2b: its replication ID", "    s2a: master, ", "    s2b: replica, ",
 		"s1a says: master of 1; replid ", "s1b says: replica of s1a, link up (for -s)", "s2a: INFO replication: ", "s2b says: replica of s2a, link down (for ",
 		"CODIS.HISTORY\n", "group 2: its master s2a is down", ": setting ", "group 2 added",
 	}
