@@ -26,8 +26,8 @@ type bigKey struct {
 }
 
 // newBigKey runs a command n times, with i counting from 1, after the mover has begun to follow the source.
-func newBigKey(t *testing.T, n int, call string, serverArgs ...string) *bigKey {
-	b := &bigKey{trial: newTrial(t, serverArgs...)}
+func newBigKey(t *testing.T, n int, call string) *bigKey {
+	b := &bigKey{trial: newTrial(t)}
 	b.c, b.name = b.client(), b.tags(1)[0]
 	cfg := b.config()
 	cfg.Limits = func() Limits {

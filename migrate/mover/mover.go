@@ -13,6 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"time"
 
 	"codis/migrate/fence"
@@ -98,6 +99,9 @@ type Mover struct {
 
 	replicated *topology.Position // see Replicated
 
+	keepAlives     sync.WaitGroup
+	stopKeepAlives context.CancelFunc
+
 	dirty dirty
 	names names
 	yield yield
@@ -106,6 +110,8 @@ type Mover struct {
 // Open connects to both masters and follows the source. Close ends everything.
 func Open(ctx context.Context, cfg Config) (_ *Mover, err error) {
 	m := &Mover{cfg: cfg, marked: map[int]bool{}, dirty: dirty{slots: cfg.Slots}}
+	var open context.Context // until Close: Unlink runs after ctx has ended
+	open, m.stopKeepAlives = context.WithCancel(context.WithoutCancel(ctx))
 	defer func() {
 		if err != nil {
 			m.Close()
@@ -125,6 +131,13 @@ func Open(ctx context.Context, cfg Config) (_ *Mover, err error) {
 			return nil, err
 		}
 		m.replicas = append(m.replicas, c)
+	}
+	for _, c := range m.conns() { // they cannot be redialed (SAFETY M2)
+		if timeout, err := c.Setting(ctx, "timeout"); err != nil {
+			return nil, err
+		} else if timeout != "0" {
+			m.keepAlives.Go(func() { c.KeepAlive(open) })
+		}
 	}
 	if err = m.know(ctx); err != nil {
 		return nil, err
@@ -169,11 +182,17 @@ func (m *Mover) Close() {
 	if m.follower != nil {
 		m.follower.Close()
 	}
-	for _, c := range append(m.replicas, m.scan, m.read, m.to, m.pings[0], m.pings[1]) {
+	m.stopKeepAlives()
+	m.keepAlives.Wait()
+	for _, c := range m.conns() {
 		if c != nil {
 			c.Close()
 		}
 	}
+}
+
+func (m *Mover) conns() []*pipeline.Conn {
+	return append([]*pipeline.Conn{m.scan, m.read, m.to, m.pings[0], m.pings[1]}, m.replicas...)
 }
 
 // Run copies all keys, and returns when so few are left that clients can wait for them. Where

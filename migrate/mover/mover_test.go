@@ -392,3 +392,18 @@ func TestDeletionsReachReplicas(t *testing.T) {
 		t.Errorf("%d keys are left at the replica", n)
 	}
 }
+
+// TestIdleConnectionsSurvive: the servers close idle clients while a job is paused or busy elsewhere.
+func TestIdleConnectionsSurvive(t *testing.T) {
+	t.Parallel()
+	tr := newTrial(t, "--timeout", "3")
+	replica := tr.to.StartReplica(t, "--timeout", "3")
+	m := tr.copied(func(cfg *Config) {
+		cfg.Replicas = []resp.ClientOptions{{Addr: replica.Addr, Timeout: resptest.Patience}}
+	})
+	tr.do(replica, "CLIENT SETNAME unused")
+	resptest.WaitFor(t, "an idle client to be closed", func() bool { return !strings.Contains(replica.Do(t, "CLIENT", "LIST"), "name=unused") })
+	if err := m.Finish(t.Context(), time.Now().Add(resptest.Patience)); err != nil {
+		t.Fatal(err)
+	}
+}

@@ -9,13 +9,17 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"time"
 
 	"codis/router/resp"
 )
 
 // Conn is a pipelined connection for one goroutine at a time. It is unusable after an error from Do.
 type Conn struct {
+	mu     sync.Mutex // held during an exchange, for KeepAlive
 	client *resp.Client
+
 	out    []byte
 	queued int // requests in out
 	cuts   []cut
@@ -36,6 +40,24 @@ func (c *Conn) Addr() string { return c.client.Addr() }
 
 // Close ends the connection.
 func (c *Conn) Close() { _ = c.client.Close() }
+
+// KeepAlive sends PINGs until ctx ends, so that the server's timeout setting does not close an idle connection. It may run
+// concurrently with every method but Close. The next Do reports a failure.
+func (c *Conn) KeepAlive(ctx context.Context) {
+	ticker := time.NewTicker(500 * time.Millisecond) // the shortest timeout is one second
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		if c.mu.TryLock() {
+			_, _ = c.client.Exchange(ctx, resp.AppendCommandStrings(nil, "PING"), 1)
+			c.mu.Unlock()
+		}
+	}
+}
 
 // Add adds a request for the next Do.
 func (c *Conn) Add(args ...string) {
@@ -152,6 +174,8 @@ func (c *Conn) Send(ctx context.Context) error {
 }
 
 func (c *Conn) send(ctx context.Context, n int) ([][]byte, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	replies, err := c.client.Exchange(ctx, c.out, n)
 	if c.out = c.out[:0]; cap(c.out) > keptBytes {
 		c.out = nil
