@@ -113,7 +113,7 @@ func TestExportAndImport(t *testing.T) {
 	// As in a cluster that was imported by a version that did not look.
 	do(t, replica.Addr, "SET", fence.GroupKey, "1000000")
 	do(t, replica.Addr, "SET", string(fence.AppendFenceKey(nil, 1000000)), "1000000")
-	if code, output := runBinary(t, "group", "promote", "1", master.Addr, "--addr", c.addr(0)); code == 0 || !strings.Contains(output, "codis fsck --repair frees the group") {
+	if code, output := runBinary(t, "group", "promote", "1", master.Addr, "--addr", c.addr(0)); code == 0 || !strings.Contains(output, "then run codis fsck --repair") {
 		t.Errorf("exit code %d, %s", code, output)
 	}
 	if code, output := runBinary(t, "fsck", "--repair", "--addr", c.addr(0)); code != 0 || !strings.Contains(output, "2 of about 2 keys") {

@@ -123,7 +123,7 @@ func TestKeepsExpiries(t *testing.T) {
 	p := newPair(t, `for i=1,1000 do redis.call('HSET',KEYS[1],i,i) end redis.call('PEXPIREAT',KEYS[1],'99999999999999')`)
 	fields := resptest.ServerVersion(t).Product == "Redis" && resptest.ServerVersion(t).AtLeast(7, 4)
 	if fields {
-		p.do(p.From, "HPEXPIREAT", "k", "99999999999999", "FIELDS", "1", "7")
+		p.do(p.From, "HPEXPIREAT", "k", "9999999999999", "FIELDS", "1", "7")
 	}
 	c := p.copy()
 	if _, err := c.Round(t.Context(), p.Servers); err != nil {
