@@ -121,6 +121,9 @@ func (s *Cache) Preload(ctx context.Context, client *resp.Client, runID string) 
 	if known {
 		return nil
 	}
+	if len(cmds) > 0 { // a server answers an oversized script and then disconnects, which only a further command shows
+		cmds = append(cmds, []string{"PING"})
+	}
 	if _, err := client.Pipeline(ctx, cmds...); err != nil {
 		return err
 	}
