@@ -95,6 +95,9 @@ func (b *batch) carry(ctx context.Context, s *topology.State, unfollowed bool) e
 	if err := b.adopted(ctx); err != nil {
 		return err
 	}
+	if b.mover.Followers() < len(s.Groups[b.from].Servers)-1 { // a replica that has reconnected needs the deletions, too
+		b.mover.SetFollowers(len(b.following(ctx, s, b.from)[b.from]))
+	}
 	return b.mover.Unlink(ctx) // also if the job is cancelled by now
 }
 

@@ -50,6 +50,12 @@ func (n *names) add(p page) {
 // runsAtOnce is how many commands to delete keys go together.
 const runsAtOnce = 8
 
+// Followers returns how many replicas of the source Unlink waits for.
+func (m *Mover) Followers() int { return m.cfg.Followers }
+
+// SetFollowers changes that number.
+func (m *Mover) SetFollowers(n int) { m.cfg.Followers = n }
+
 // Unlink deletes at the source, and at its replicas, what has been copied. The target must serve the slots.
 func (m *Mover) Unlink(ctx context.Context) error {
 	if err := m.unlink(ctx); err != nil {
