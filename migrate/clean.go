@@ -41,7 +41,7 @@ func (r *run) cleanUp(ctx context.Context, t task) error {
 	}
 	// Reserved keys go last: format 4 needs them to locate keys.
 	slots := slotsOf(t.moves)
-	dropped, err := mover.Drop(ctx, conns[other], &slots)
+	dropped, err := mover.Drop(ctx, conns[other], mover.Scan(mover.InSlots(&slots)))
 	if err != nil {
 		return err
 	}

@@ -23,9 +23,9 @@ type leftovers struct {
 
 // lookFor looks through all keys of a server for those of the slots.
 func lookFor(ctx context.Context, c *pipeline.Conn, slots *[topology.SlotCount]bool) (found leftovers, err error) {
-	err = mover.Each(ctx, c, slots, func(db int, words [][]byte) error {
+	err = mover.Scan(mover.InSlots(slots))(ctx, c, func(db pipeline.Database, words [][]byte) error {
 		if found.count == 0 {
-			found.example = fmt.Sprintf("%.64q in database %d", pipeline.Text(words[0]), db)
+			found.example = fmt.Sprintf("%.64q in database %d", pipeline.Text(words[0]), db.Number)
 		}
 		found.count += int64(len(words))
 		return nil
@@ -102,7 +102,7 @@ func (r *run) makeRoom(ctx context.Context, s *topology.State, t *task, pending 
 		if err := r.confirm(ctx); err != nil {
 			return err
 		}
-		deleted, err := mover.Drop(ctx, c, &slots)
+		deleted, err := mover.Drop(ctx, c, mover.Scan(mover.InSlots(&slots)))
 		if err != nil {
 			return err
 		}

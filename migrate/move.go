@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"codis/migrate/fence"
@@ -110,7 +109,7 @@ func (b *batch) open(ctx context.Context, s *topology.State, name string, unfoll
 	}
 	cfg := mover.Config{
 		From: b.c.options(s, b.from, s.Groups[b.from].Master, name), To: b.c.options(s, b.to, s.Groups[b.to].Master, name),
-		Slots: &b.slots, Mark: string(fence.AppendFenceKey(nil, b.epoch)), Unfollowed: unfollowed, Only: b.only, Confirm: b.confirm, Limits: b.limits, Wait: b.allow,
+		Match: mover.InSlots(&b.slots), Mark: string(fence.AppendFenceKey(nil, b.epoch)), Unfollowed: unfollowed, Only: b.only, Confirm: b.confirm, Limits: b.limits, Wait: b.allow,
 		Copied: b.count, Explain: func(reason string) { b.c.progressOf(b.job).say(b.taskKey, reason) },
 	}
 	following := b.following(ctx, s, b.from, b.to)
@@ -188,101 +187,6 @@ func (b *batch) allow(ctx context.Context, keys int, bytes int64) error {
 		}
 	}
 	return b.c.progressOf(b.job).limit.wait(ctx, b.c.store.State, b.job, keys, bytes)
-}
-
-const (
-	// cuts is how often a batch is cut before it begins again.
-	cuts = 10
-	// anew is how large a key may be that is copied from its beginning during the first cut: about a millisecond. During each
-	// further one it may be twice as large.
-	anew = 64 << 10
-)
-
-// change makes the target serve the slots. Clients wait meanwhile. If that takes too long they go on at the source, and it
-// is tried again.
-func (b *batch) change(ctx context.Context) error {
-	for try := 1; ; try++ {
-		if err := b.allow(ctx, 0, 0); err != nil {
-			return err
-		}
-		if err := b.mover.CatchUp(ctx); err != nil {
-			return err
-		}
-		// If nodes are silent already, the wait for the end of their leases is here.
-		if _, err := b.c.barrier(ctx, b.c.store.State()); err != nil {
-			return err
-		}
-		b.mover.Allow(anew << (try - 1))
-		began := time.Now()
-		held, err := b.c.propose(ctx, topology.SlotsCut{Job: b.job, Epoch: b.epoch})
-		if err != nil && b.c.store.State().Jobs[b.job].State == topology.JobPaused {
-			continue
-		}
-		if err != nil {
-			return stale(err)
-		}
-		if err = b.end(ctx, held, began.Add(b.cutoverTimeout())); err == nil {
-			b.c.log.Info("cutover completed", "job", b.job, "epoch", b.epoch, "held", time.Since(began).Round(time.Microsecond),
-				"nodes", b.barrier.Round(time.Microsecond), "keys", b.last.Round(time.Microsecond))
-			return nil
-		}
-		if !errors.Is(err, mover.ErrLater) || try == cuts {
-			return err
-		}
-		if _, err := b.c.propose(ctx, topology.SlotsResume{Job: b.job, Epoch: b.epoch}); err != nil {
-			return stale(err)
-		}
-		b.c.log.Warn("cutover timed out; requests resume on the source", "job", b.job, "epoch", b.epoch, "error", err)
-		b.c.progressOf(b.job).say(b.taskKey, err.Error())
-		if err := sleep(ctx, time.Duration(try)*b.c.cfg.Backoff); err != nil {
-			return err
-		}
-	}
-}
-
-// cutoverTimeout bounds the pause, so that it ends before clients get -TRYAGAIN.
-func (b *batch) cutoverTimeout() time.Duration {
-	return b.c.store.State().Settings.Duration("hold-deadline") * 3 / 4
-}
-
-// end copies what is left while clients wait, and switches the slots. held is the entry since which they do.
-func (b *batch) end(ctx context.Context, held uint64, until time.Time) error {
-	began := time.Now()
-	var caught error
-	var both sync.WaitGroup
-	both.Go(func() { caught = b.mover.Hurry(ctx) })
-	limit, cancel := context.WithDeadline(ctx, until)
-	silent, err := b.c.store.Barrier(limit, held)
-	cancel()
-	both.Wait()
-	switch {
-	case caught != nil:
-		return caught
-	case err != nil && ctx.Err() == nil:
-		return fmt.Errorf("%w: wait for all nodes: %w", mover.ErrLater, err)
-	case err != nil:
-		return context.Cause(ctx)
-	}
-	// What silent nodes have sent must not run any more: a write at the source, or a FLUSHALL at the target.
-	for _, group := range []int{b.from, b.to} {
-		if err := b.c.hangUp(ctx, group, silent); err != nil {
-			return err
-		}
-	}
-	b.barrier = time.Since(began)
-	if err := b.mover.Finish(ctx, until); err != nil {
-		return err
-	}
-	b.last = time.Since(began) - b.barrier
-	if givesEvents(b.c.store.State()) {
-		b.mover.Announce(ctx, b.epoch)
-	}
-	cutover := topology.SlotsSwitch{Job: b.job, Epoch: b.epoch}
-	if b.c.store.State().Format >= 6 {
-		cutover.Target = b.mover.Replicated()
-	}
-	_, err = b.c.propose(ctx, cutover)
-	return stale(err)
 }
 
 // givesEvents says whether clients may hear of keys that are deleted.

@@ -18,7 +18,6 @@ import (
 	"codis/migrate/redis"
 	"codis/migrate/stream"
 	"codis/migrate/writefence"
-	"codis/raftstore/topology"
 )
 
 // ErrNotEmpty is returned when the target has keys, or a conflicting function library.
@@ -334,10 +333,6 @@ func (c *Copier) scan(servers []redis.Target) keySource {
 func (c *Copier) scanAll(ctx context.Context, servers []redis.Target, emit func(page) error) error {
 	c.scanned.Store(0)
 	c.total.Store(0)
-	var every [topology.SlotCount]bool
-	for i := range every {
-		every[i] = true
-	}
 	var conns []*pipeline.Conn
 	for _, t := range servers {
 		conn, err := dial(ctx, t)
@@ -358,9 +353,9 @@ func (c *Copier) scanAll(ctx context.Context, servers []redis.Target, emit func(
 	errs := make([]error, len(conns))
 	for i, conn := range conns {
 		scans.Go(func() {
-			errs[i] = mover.Each(ctx, conn, &every, func(db int, words [][]byte) error {
+			errs[i] = mover.Scan(mover.All)(ctx, conn, func(db pipeline.Database, words [][]byte) error {
 				for part := range slices.Chunk(words, pageKeys) {
-					p := page{db: db}
+					p := page{db: db.Number}
 					for _, word := range part {
 						p.keys = append(p.keys, pipeline.Text(word))
 					}

@@ -6,7 +6,6 @@ import (
 	"codis/migrate/fence"
 	"codis/migrate/parts"
 	"codis/migrate/stream"
-	"codis/raftstore/topology"
 )
 
 // place is a key in a database.
@@ -17,7 +16,7 @@ type place struct {
 
 // dirty are the keys that have been written since they were last taken.
 type dirty struct {
-	slots *[topology.SlotCount]bool
+	match Match
 
 	mu   sync.Mutex
 	keys map[int]map[string]struct{} // by database
@@ -29,7 +28,7 @@ type dirty struct {
 
 // written is called by the follower for every write.
 func (d *dirty) written(w stream.Write) {
-	if !d.slots[topology.SlotOf(w.Key)] || fence.IsReserved(w.Key) {
+	if !d.match(w.DB, w.Key) || fence.IsReserved(w.Key) {
 		return
 	}
 	d.mu.Lock()

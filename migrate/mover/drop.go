@@ -3,29 +3,70 @@ package mover
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 
-	"codis/migrate/fence"
 	"codis/migrate/pipeline"
-	"codis/raftstore/topology"
 	"codis/router/resp"
 )
 
-// Drop deletes all keys of the slots at a server whose group does not serve them, and returns
-// how many there were.
-func Drop(ctx context.Context, c *pipeline.Conn, slots *[topology.SlotCount]bool) (dropped int64, err error) {
-	err = Each(ctx, c, slots, func(db int, words [][]byte) error {
-		dropped += int64(len(words))
-		for some := range slices.Chunk(words, runKeys) {
-			c.Begin("UNLINK", 1+len(some))
-			for _, word := range some {
-				c.Raw(word)
-			}
-		}
-		return unlinked(ctx, c)
+// unlinkKeys is the number of keys per UNLINK, during which the server's other clients wait.
+const unlinkKeys = 250
+
+// Drop deletes the listed keys on a server whose group does not serve them, and returns how many existed.
+func Drop(ctx context.Context, c *pipeline.Conn, list Lister) (dropped int64, err error) {
+	err = list(ctx, c, func(_ pipeline.Database, words [][]byte) error {
+		n, err := unlink(ctx, c, words)
+		dropped += n
+		return err
 	})
 	return dropped, err
+}
+
+func unlink(ctx context.Context, c *pipeline.Conn, words [][]byte) (n int64, err error) {
+	for some := range slices.Chunk(words, unlinkKeys) {
+		c.Begin("UNLINK", 1+len(some))
+		for _, word := range some {
+			c.Raw(word)
+		}
+	}
+	replies, err := c.Do(ctx)
+	for _, reply := range replies {
+		r, err := c.Parse("UNLINK", reply)
+		if err != nil {
+			return n, fmt.Errorf("delete copies: %w", err)
+		}
+		n += r.Int
+	}
+	return n, err
+}
+
+// Followers returns how many replicas of the source Unlink waits for.
+func (m *Mover) Followers() int { return m.cfg.Followers }
+
+// SetFollowers changes that number.
+func (m *Mover) SetFollowers(n int) { m.cfg.Followers = n }
+
+// Unlink deletes the copied keys on the source and its replicas. The target must serve them.
+func (m *Mover) Unlink(ctx context.Context) error {
+	if m.follower != nil {
+		m.follower.Close() // it would report every deletion
+	}
+	m.held = false
+	if err := m.unmark(ctx); err != nil {
+		return err
+	}
+	if err := m.cfg.List(ctx, m.read, func(_ pipeline.Database, words [][]byte) error {
+		if err := m.giveWay(ctx); err != nil {
+			return err
+		}
+		_, err := unlink(ctx, m.read, words)
+		return err
+	}); err != nil {
+		return err
+	}
+	return Replicated(ctx, m.read, m.cfg.Followers)
 }
 
 // deletionsWait is how often replicas are waited for, a second each, before a move goes on without them.
@@ -47,60 +88,4 @@ func Replicated(ctx context.Context, c *pipeline.Conn, replicas int) error {
 		}
 	}
 	return nil
-}
-
-// Each calls visit with all keys of the slots at a server, some at a time, as words. Their
-// database is selected.
-func Each(ctx context.Context, c *pipeline.Conn, slots *[topology.SlotCount]bool, visit func(db int, words [][]byte) error) error {
-	return each(ctx, c, slots, func(db pipeline.Database, words [][]byte) error { return visit(db.Number, words) })
-}
-
-// scanKeys is how many names a server looks at while its other clients wait.
-const scanKeys = 1000
-
-func each(ctx context.Context, c *pipeline.Conn, slots *[topology.SlotCount]bool, visit func(db pipeline.Database, words [][]byte) error) error {
-	info, err := c.Info(ctx, "keyspace")
-	if err != nil {
-		return err
-	}
-	for _, db := range pipeline.Databases(info) {
-		if err := c.Select(ctx, db.Number); err != nil {
-			return err
-		}
-		var words [][]byte
-		for cursor := "0"; cursor != ""; {
-			c.Add("SCAN", cursor, "COUNT", strconv.Itoa(scanKeys))
-			replies, err := c.Do(ctx)
-			if err != nil {
-				return err
-			}
-			var next [][]byte
-			if cursor, next, err = pipeline.Page(replies[0]); err != nil {
-				return err
-			}
-			if cursor == "0" {
-				cursor = ""
-			}
-			words = append(words, ofSlots(next, slots)...)
-			if len(words) == 0 || cursor != "" && len(words) < scanKeys {
-				continue
-			}
-			if err := visit(db, words); err != nil {
-				return err
-			}
-			words = nil
-		}
-	}
-	return nil
-}
-
-// ofSlots keeps the keys of the slots.
-func ofSlots(words [][]byte, slots *[topology.SlotCount]bool) [][]byte {
-	kept := words[:0]
-	for _, word := range words {
-		if name := pipeline.Text(word); slots[topology.SlotOf(name)] && !fence.IsReserved(name) {
-			kept = append(kept, word)
-		}
-	}
-	return kept
 }

@@ -14,7 +14,6 @@ import (
 	"fmt"
 	"strings"
 	"sync"
-	"time"
 
 	"codis/migrate/fence"
 	"codis/migrate/pipeline"
@@ -36,6 +35,19 @@ var (
 	ErrLater = errors.New("not ready for the cutover")
 )
 
+// KeyError is returned when one key prevents the copy. The other keys can be copied without it.
+type KeyError struct {
+	DB  int
+	Key string
+	Err error
+}
+
+func (e *KeyError) Error() string {
+	return fmt.Sprintf("key %s in database %d: %v", show(word(e.Key)), e.DB, e.Err)
+}
+
+func (e *KeyError) Unwrap() error { return e.Err }
+
 // Config says what a Mover copies. Its functions may be called by any goroutine.
 type Config struct {
 	// From and To are the masters. Timeout bounds each exchange with one of them.
@@ -44,7 +56,9 @@ type Config struct {
 	Replicas []resp.ClientOptions
 	// Followers is how many replicas of the source are waited for when copies are deleted there.
 	Followers int
-	Slots     *[topology.SlotCount]bool
+	// Match selects the keys. List names them, and defaults to Scan(Match).
+	Match Match
+	List  Lister
 	// Mark is a reserved key that is at the target while keys are copied. If it is gone, the
 	// target was emptied.
 	Mark string
@@ -91,9 +105,6 @@ type Mover struct {
 	source, target redis.Capabilities
 	age            string // what OBJECT is to be asked so that keys keep their age among those that may be evicted, or ""
 	restores       bool   // strings are copied by RESTORE, too
-	held           bool   // clients wait for the end, so no limit counts
-	allowed        int64  // see Allow
-	unready        bool   // a big key needs its snapshot in the next round
 	marked         map[int]bool
 	skips          int // how many further pages are read without a look for short strings
 
@@ -103,13 +114,16 @@ type Mover struct {
 	stopKeepAlives context.CancelFunc
 
 	dirty dirty
-	names names
+	cutover
 	yield yield
 }
 
 // Open connects to both masters and follows the source. Close ends everything.
 func Open(ctx context.Context, cfg Config) (_ *Mover, err error) {
-	m := &Mover{cfg: cfg, marked: map[int]bool{}, dirty: dirty{slots: cfg.Slots}}
+	if cfg.List == nil {
+		cfg.List = Scan(cfg.Match)
+	}
+	m := &Mover{cfg: cfg, marked: map[int]bool{}, dirty: dirty{match: cfg.Match}}
 	var open context.Context // until Close: Unlink runs after ctx has ended
 	open, m.stopKeepAlives = context.WithCancel(context.WithoutCancel(ctx))
 	defer func() {
@@ -193,155 +207,6 @@ func (m *Mover) Close() {
 
 func (m *Mover) conns() []*pipeline.Conn {
 	return append([]*pipeline.Conn{m.scan, m.read, m.to, m.pings[0], m.pings[1]}, m.replicas...)
-}
-
-// Run copies all keys, and returns when so few are left that clients can wait for them. Where
-// the source can't be followed it does nothing.
-func (m *Mover) Run(ctx context.Context) error {
-	if m.follower == nil {
-		return nil
-	}
-	if err := m.pass(ctx, m.scanAll); err != nil {
-		return err
-	}
-	if err := m.CatchUp(ctx); err != nil {
-		return err
-	}
-	return m.onDisk(ctx)
-}
-
-const (
-	// fewKeys are so few that clients can always wait for them. briefly is how long a round may
-	// have taken, if the next one is to be done while clients wait.
-	fewKeys = 100
-	briefly = 5 * time.Millisecond
-	// patience is how many rounds may bring no progress.
-	patience = 8
-)
-
-// CatchUp copies again what was written meanwhile, until few keys are left. It may be called
-// again after some time.
-func (m *Mover) CatchUp(ctx context.Context) error {
-	m.held = false
-	return m.catchUp(ctx)
-}
-
-// Allow says how large a key may be that is copied from its beginning while clients wait. Where large keys are made anew all
-// the time, there would be no end otherwise.
-func (m *Mover) Allow(bytes int64) { m.allowed = bytes }
-
-// Hurry is CatchUp while clients wait already, though there may still be some that write.
-func (m *Mover) Hurry(ctx context.Context) error {
-	m.held = true
-	return m.catchUp(ctx)
-}
-
-func (m *Mover) catchUp(ctx context.Context) error {
-	if m.follower == nil {
-		return nil
-	}
-	least, stuck := 1<<62, 0
-	for {
-		began := time.Now()
-		m.unready = false
-		n, err := m.round(ctx)
-		if err != nil {
-			return err
-		}
-		if !m.unready && (n <= fewKeys || time.Since(began) <= briefly) {
-			return nil
-		}
-		if n > least*3/4 {
-			stuck++
-		}
-		if least = min(least, n); stuck > patience {
-			return fmt.Errorf("%w: %d in %s", ErrBusy, n, time.Since(began).Round(time.Millisecond))
-		}
-	}
-}
-
-// Finish copies what is left, and returns when the target and its replicas have everything.
-// Nobody may write the slots' keys any more. If that takes longer than until, it returns
-// ErrLater. If until is zero, the copying has no limit, and the replicas have as long as an exchange with the target.
-func (m *Mover) Finish(ctx context.Context, until time.Time) error {
-	m.held = true
-	if m.follower == nil {
-		if err := m.pass(ctx, m.scanAll); err != nil {
-			return err
-		}
-	}
-	for {
-		if err := m.reach(ctx); err != nil {
-			return err
-		}
-		n, err := m.round(ctx)
-		if err != nil {
-			return err
-		}
-		if n == 0 {
-			if err := m.finishBig(ctx); err != nil {
-				return err
-			}
-			if !m.dirty.any() {
-				break
-			}
-		}
-		if m.follower != nil && time.Now().After(until) {
-			return fmt.Errorf("%w: keys are still being written", ErrLater)
-		}
-	}
-	if err := m.onReplicas(ctx, until); err != nil {
-		return err
-	}
-	return m.stillMarked(ctx)
-}
-
-// Announce publishes at the target that it has all keys of a batch, which its epoch names, for nodes whose clients hear of
-// changes of keys. If that fails, they miss what changes in the next moment.
-func (m *Mover) Announce(ctx context.Context, epoch uint64) {
-	_, _ = m.to.One(ctx, "PUBLISH", fence.OwnerChannel, fence.OwnerMark(epoch))
-}
-
-// reach waits until everything that the source has written is known.
-func (m *Mover) reach(ctx context.Context) error {
-	if m.follower == nil {
-		return nil
-	}
-	offset, err := position(ctx, m.scan)
-	if err != nil {
-		return err
-	}
-	return m.followed(m.follower.Reach(ctx, offset.at))
-}
-
-// followed explains the end of the stream.
-func (m *Mover) followed(err error) error {
-	if err == nil || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
-		return err
-	}
-	return fmt.Errorf("%s: %w: %w", m.cfg.From.Addr, ErrAgain, err)
-}
-
-// round copies again what was written since the last round, and returns how many keys and
-// parts of keys that were.
-func (m *Mover) round(ctx context.Context) (int, error) {
-	if m.follower != nil {
-		if err := m.followed(m.follower.Err()); err != nil {
-			return 0, err
-		}
-	}
-	set := m.dirty.take()
-	n := 0
-	for _, keys := range set {
-		n += len(keys)
-	}
-	if n > 0 {
-		if err := m.pass(ctx, func(_ context.Context, emit func(page) error) error { return lookAt(set, emit) }); err != nil {
-			return n, err
-		}
-	}
-	parts, err := m.roundBig(ctx)
-	return n + parts, err
 }
 
 // mark sets the mark in a database of the target, before anything else is written there.

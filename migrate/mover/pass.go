@@ -127,7 +127,7 @@ func (m *Mover) step() int {
 
 // scanAll emits all keys.
 func (m *Mover) scanAll(ctx context.Context, emit func(page) error) error {
-	return each(ctx, m.scan, m.cfg.Slots, func(db pipeline.Database, words [][]byte) error {
+	return m.cfg.List(ctx, m.scan, func(db pipeline.Database, words [][]byte) error {
 		err := m.giveWay(ctx)
 		if err == nil && m.follower != nil {
 			err = m.followed(m.follower.Err())

@@ -35,7 +35,6 @@ func (m *Mover) fetch(ctx context.Context, p page, emit func([]item) error) erro
 	if err := m.read.Select(ctx, p.db); err != nil {
 		return err
 	}
-	m.names.add(p)
 	for words := p.words; len(words) > 0; {
 		n := min(m.step(), len(words))
 		m.dirty.forgetBig(p.db, words[:n])
@@ -260,7 +259,7 @@ func (m *Mover) store(ctx context.Context, v values) error {
 			bytes += len(items[n].value)
 		}
 		var err error
-		if about, err = m.transaction(about, items[:n]); err != nil {
+		if about, err = m.transaction(v.db, about, items[:n]); err != nil {
 			return err
 		}
 		if items = items[n:]; len(items) > 0 {
@@ -275,11 +274,10 @@ func (m *Mover) store(ctx context.Context, v values) error {
 	}
 	for i, reply := range replies {
 		if resp.IsError(reply) {
-			what := "keys"
+			_, err := c.Parse("write", reply)
 			if about[i] != nil {
-				what = "key " + show(about[i].name)
+				return &KeyError{v.db, string(pipeline.Text(about[i].name)), err}
 			}
-			_, err := c.Parse("write "+what, reply)
 			return err
 		}
 	}
@@ -287,12 +285,13 @@ func (m *Mover) store(ctx context.Context, v values) error {
 }
 
 // transaction adds the requests for some keys, and what each is about.
-func (m *Mover) transaction(about []*item, items []item) ([]*item, error) {
+func (m *Mover) transaction(db int, about []*item, items []item) ([]*item, error) {
 	c, together, lost := m.to, 0, 0
 	for i := range items {
 		it := &items[i]
 		if long := int64(len(it.value)); m.target.MaxBulk > 0 && long > m.target.MaxBulk && int64(len(pipeline.Text(it.value))) > m.target.MaxBulk {
-			return nil, fmt.Errorf("%s accepts values of at most %d bytes, but key %s has %d; raise proto-max-bulk-len on that server", c.Addr(), m.target.MaxBulk, show(it.name), long)
+			return nil, &KeyError{db, string(pipeline.Text(it.name)),
+				fmt.Errorf("its value has %d bytes, but %s accepts at most %d; raise proto-max-bulk-len on that server", long, c.Addr(), m.target.MaxBulk)}
 		}
 		switch {
 		case it.value == nil:

@@ -1,0 +1,78 @@
+package mover
+
+import (
+	"context"
+	"slices"
+	"strconv"
+
+	"codis/migrate/fence"
+	"codis/migrate/pipeline"
+	"codis/raftstore/topology"
+)
+
+// Match selects keys. It may be called by any goroutine. Reserved keys are never selected, whatever it returns.
+type Match func(db int, key []byte) bool
+
+// All selects every key.
+func All(int, []byte) bool { return true }
+
+// InSlots selects the keys of some slots.
+func InSlots(slots *[topology.SlotCount]bool) Match {
+	return func(_ int, key []byte) bool { return slots[topology.SlotOf(key)] }
+}
+
+// Visit receives key names as RESP bulk strings, and may keep them.
+type Visit = func(db pipeline.Database, words [][]byte) error
+
+// Lister names, a page at a time, every selected key that exists throughout the call. It may repeat keys and name deleted ones.
+// The page's database is selected on c, which visit may use.
+type Lister func(ctx context.Context, c *pipeline.Conn, visit Visit) error
+
+// scanKeys is the COUNT of a SCAN, during which the server's other clients wait.
+const scanKeys = 1000
+
+// Scan lists keys by scanning the whole server.
+func Scan(match Match) Lister {
+	return func(ctx context.Context, c *pipeline.Conn, visit Visit) error {
+		info, err := c.Info(ctx, "keyspace")
+		if err != nil {
+			return err
+		}
+		for _, db := range pipeline.Databases(info) {
+			if err := scanDatabase(ctx, c, db, match, visit); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+}
+
+func scanDatabase(ctx context.Context, c *pipeline.Conn, db pipeline.Database, match Match, visit Visit) error {
+	if err := c.Select(ctx, db.Number); err != nil {
+		return err
+	}
+	var words [][]byte
+	for cursor, done := "0", false; !done; {
+		c.Add("SCAN", cursor, "COUNT", strconv.Itoa(scanKeys))
+		replies, err := c.Do(ctx)
+		if err != nil {
+			return err
+		}
+		var next [][]byte
+		if cursor, next, err = pipeline.Page(replies[0]); err != nil {
+			return err
+		}
+		done = cursor == "0"
+		words = append(words, slices.DeleteFunc(next, func(word []byte) bool {
+			name := pipeline.Text(word)
+			return fence.IsReserved(name) || !match(db.Number, name)
+		})...)
+		if len(words) >= scanKeys || done && len(words) > 0 {
+			if err := visit(db, words); err != nil {
+				return err
+			}
+			words = nil
+		}
+	}
+	return nil
+}
