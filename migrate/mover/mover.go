@@ -105,6 +105,7 @@ type Mover struct {
 	source, target redis.Capabilities
 	age            string // what OBJECT is to be asked so that keys keep their age among those that may be evicted, or ""
 	restores       bool   // strings are copied by RESTORE, too
+	noDump         bool   // the target or one of its replicas cannot read the source's DUMP payloads
 	marked         map[int]bool
 	skips          int // how many further pages are read without a look for short strings
 

@@ -106,10 +106,14 @@ type cut struct{ bytes, queued int }
 func (c *Conn) Cut() { c.cuts = append(c.cuts, cut{len(c.out), c.queued}) }
 
 // DoMarked is Do in transactions, each of which also writes a key that must be there already. Who reads the server's history
-// can tell by that key whose writes these are.
+// can tell by that key whose writes these are. With an empty key it is a plain Do.
 func (c *Conn) DoMarked(ctx context.Context, key string) ([][]byte, error) {
 	if c.queued == 0 {
 		return nil, nil
+	}
+	if key == "" {
+		c.cuts = nil
+		return c.Do(ctx)
 	}
 	c.Cut()
 	requests, cuts, from := c.out, c.cuts, cut{}
