@@ -9,15 +9,26 @@ import (
 	"codis/router/resp"
 )
 
+// dialOptions returns the options common to all server connections. The kernel accepts connections for a busy server, but
+// the handshake waits like any request, so backend-timeout applies to it.
+func (r *Router) dialOptions(at routing.Target) resp.ClientOptions {
+	limits := &r.table.Load().Limits
+	return resp.ClientOptions{Addr: at.Addr, User: at.User, Password: at.Password, TLS: at.TLS, DialTimeout: limits.DialTimeout, Timeout: limits.BackendTimeout}
+}
+
+// dialTool opens a blocking connection to a server, for work on a goroutine.
+func (r *Router) dialTool(ctx context.Context, at routing.Target, db int) (*resp.Client, error) {
+	opts := r.dialOptions(at)
+	opts.Name, opts.DB = r.connName(), db
+	return resp.Dial(ctx, opts)
+}
+
 // dial runs on a goroutine: it connects, authenticates, names the connection and
 // selects the database, and hands the socket to the loop, which calls opened.
 func (b *backend) dial(ctx context.Context) {
-	limits := &b.l.r.table.Load().Limits
-	opts := resp.ClientOptions{
-		Addr: b.srv.Addr, User: b.srv.User, Password: b.srv.Password, TLS: b.srv.TLS,
-		Name: b.l.r.connName(), DB: b.key.db(), Protocol: b.key.protocol(),
-		DialTimeout: limits.DialTimeout, Timeout: limits.DialTimeout,
-	}
+	opts := b.l.r.dialOptions(b.srv.Target)
+	opts.Name, opts.DB, opts.Protocol = b.l.r.connName(), b.key.db(), b.key.protocol()
+	opts.Timeout = max(opts.Timeout, opts.DialTimeout)
 	if b.key == listenerKey {
 		opts.Name = b.l.r.listenerName()
 	}

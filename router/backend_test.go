@@ -233,7 +233,7 @@ func TestBackendDiesWhileOpening(t *testing.T) {
 		"answers too much": func(c net.Conn) bool { return say(c, "+OK\r\n:1\r\n+OK\r\n+OK\r\n") },
 		"never says a word": func(c net.Conn) bool {
 			_, _ = c.Read(make([]byte, 1024))
-			time.Sleep(300 * time.Millisecond) // longer than backend-dial-timeout
+			time.Sleep(300 * time.Millisecond)
 			return false
 		},
 		"refuses CLIENT": func(c net.Conn) bool { return say(c, "-LOADING Redis is loading the dataset in memory\r\n") },
@@ -243,8 +243,6 @@ func TestBackendDiesWhileOpening(t *testing.T) {
 			r, fake := newHalfFake(t, fakeScript{accepted: accepted, command: func(c net.Conn, _ []string) bool { return say(c, "+?\r\n") }})
 			w := dialWire(t, r)
 			mine, theirs := keysOf(r, 1, 1, "a")[0], keysOf(r, 2, 1, "b")[0]
-			w.wantReply("$-1\r\n", "GET", theirs) // its connection is there before the short time is
-			setting(t, r, "backend-dial-timeout", "100ms")
 			w.send(strings.Repeat("GET "+mine+"\r\nGET "+theirs+"\r\n", 50))
 			prefix := "-ERR group 1 server " + fake.Addr + ": "
 			for range 50 {

@@ -15,7 +15,6 @@ import (
 
 	"codis/router/command"
 	"codis/router/internal/masterinfo"
-	"codis/router/internal/routing"
 	"codis/router/internal/stats"
 	"codis/router/resp"
 )
@@ -304,15 +303,6 @@ func (r *infoReport) infoKeyspace(_ context.Context, b *strings.Builder) {
 			put(b, "db"+strconv.Itoa(db), fmt.Sprintf("keys=%d,expires=%d,avg_ttl=%d", k.keys, k.expires, k.ttl/max(k.expires, 1)))
 		}
 	}
-}
-
-// dialTool opens a blocking connection to a server, for work on a goroutine.
-func (r *Router) dialTool(ctx context.Context, at routing.Target, db int) (*resp.Client, error) {
-	limits := &r.table.Load().Limits
-	return resp.Dial(ctx, resp.ClientOptions{
-		Addr: at.Addr, User: at.User, Password: at.Password, TLS: at.TLS, DB: db,
-		Name: r.connName(), DialTimeout: limits.DialTimeout, Timeout: limits.BackendTimeout,
-	})
 }
 
 // redisVersion returns the oldest server version, so that clients use only what every server supports.

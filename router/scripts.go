@@ -120,7 +120,7 @@ func (sl *scriptLoader) kill(s *session, cmd *command.Command, args [][]byte) {
 		replies := make([]string, len(t.Targets))
 		var wg sync.WaitGroup
 		for i, at := range t.Targets {
-			wg.Go(func() { replies[i] = killAt(ctx, at, t.Limits, words) })
+			wg.Go(func() { replies[i] = killAt(ctx, r.dialOptions(at), words) })
 		}
 		wg.Wait()
 		slices.SortStableFunc(replies, func(a, b string) int { return killRank(a) - killRank(b) })
@@ -135,10 +135,8 @@ func (sl *scriptLoader) kill(s *session, cmd *command.Command, args [][]byte) {
 }
 
 // killAt returns the server's error, "" if it has killed a script.
-func killAt(ctx context.Context, at routing.Target, limits routing.Limits, words []string) string {
-	client, err := resp.Dial(ctx, resp.ClientOptions{
-		Addr: at.Addr, User: at.User, Password: at.Password, TLS: at.TLS, DialTimeout: limits.DialTimeout, Timeout: limits.BackendTimeout,
-	})
+func killAt(ctx context.Context, opts resp.ClientOptions, words []string) string {
+	client, err := resp.Dial(ctx, opts)
 	if err != nil {
 		return "ERR " + err.Error()
 	}

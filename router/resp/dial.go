@@ -41,7 +41,8 @@ type ClientOptions struct {
 	DB int
 	// Protocol is asked for with HELLO when it is RESP3.
 	Protocol Protocol
-	// DialTimeout bounds the time to connect, and that of the TLS handshake; 0 means 5 s.
+	// DialTimeout bounds the time to connect; 0 means 5 s. The TLS handshake gets the longer of the two timeouts,
+	// because it waits for a busy server.
 	DialTimeout time.Duration
 	// Timeout bounds each call, the set-up commands included; 0 leaves it to
 	// the context.
@@ -85,7 +86,7 @@ func (o ClientOptions) connect(ctx context.Context) (*Client, error) {
 	if !o.TLS.On {
 		return c, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, o.DialTimeout)
+	ctx, cancel := context.WithTimeout(ctx, max(o.DialTimeout, o.Timeout))
 	defer cancel()
 	if c.conn, err = o.TLS.Shake(ctx, conn, o.Addr); err != nil {
 		return nil, fmt.Errorf("%s: %w", o.Addr, err)
