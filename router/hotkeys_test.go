@@ -3,7 +3,6 @@ package router
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"io"
 	"math"
 	"math/rand/v2"
@@ -144,50 +143,31 @@ func TestSameRequestAgain(t *testing.T) {
 	}
 }
 
-// TestHotKeysSpareTheServer: many clients that read one key cost its server next to nothing.
+// TestHotKeysSpareTheServer: reads of a cached key do not reach its server. The clock is frozen, so nothing expires.
 func TestHotKeysSpareTheServer(t *testing.T) {
 	t.Parallel()
 	server := resptest.StartRedis(t)
-	r := newRouter(t, Config{Loops: 2}, withSettings(t, newState(t, server.Addr), hotSettings...))
-	direct := server.Client(t)
-	if _, err := direct.Do(t.Context(), "SET", "k", strings.Repeat("x", 100)); err != nil {
-		t.Fatal(err)
+	server.Do(t, "SET", "k", "v")
+	r := newRouter(t, Config{Loops: 2, Clock: func() int64 { return 1 }}, withSettings(t, newState(t, server.Addr), hotSettings...))
+	clients := make([]*wire, 10)
+	for i := range clients {
+		clients[i] = dialWire(t, r)
+		untilKept(t, r, clients[i], "GET", "k")
 	}
-	untilHot := dialWire(t, r)
-	pipeline := strings.Repeat("GET k\r\n", 100)
-	resptest.WaitFor(t, "the key is hot", func() bool {
-		untilHot.send(pipeline)
-		for range 100 {
-			untilHot.read()
-		}
-		return hotReads(t, r) > 0
-	})
-	processed := func() int {
-		info, err := direct.Do(t.Context(), "INFO", "commandstats")
-		if err != nil {
-			t.Fatal(err)
-		}
-		var calls int
-		_, _ = fmt.Sscanf(resp.ParseInfo(info.Text())["cmdstat_get"], "calls=%d", &calls)
-		return calls
+	server.Do(t, "CONFIG", "RESETSTAT")
+	const reads = 1000
+	for _, w := range clients {
+		w.send(strings.Repeat("GET k\r\n", reads))
 	}
-	before := processed()
-	const clients, rounds = 50, 40
-	var wg sync.WaitGroup
-	for range clients {
-		w := dialWire(t, r)
-		wg.Go(func() {
-			for range rounds {
-				w.send(pipeline)
-				for range 100 {
-					w.read()
-				}
+	for _, w := range clients {
+		for range reads {
+			if got := w.read(); got != bulk("v") {
+				t.Fatalf("got %q", got)
 			}
-		})
+		}
 	}
-	wg.Wait()
-	if reads, asked := clients*rounds*100, processed()-before; asked*20 > reads {
-		t.Errorf("the server was asked %d times for %d reads", asked, reads)
+	if calls := resp.ParseInfo(server.Do(t, "INFO", "commandstats"))["cmdstat_get"]; calls != "" {
+		t.Errorf("reads reached the server: %s", calls)
 	}
 }
 

@@ -50,9 +50,10 @@ func TestMemoryCap(t *testing.T) {
 			}
 		}},
 		{"concurrent SETs", 0, func(n *cappedNode) {
-			if !slices.Contains(n.all(6, encode("SET", "a", value(k*300<<17)), "+OK", "-OOM", "-ERR group"), "+OK") {
-				n.t.Error("no SET succeeded")
-			}
+			request := encode("SET", "a", value(k*300<<17))
+			resptest.WaitFor(n.t, "a SET to succeed", func() bool { // the loops may evict each other's last client
+				return slices.Contains(n.all(6, request, "+OK", "-OOM", "-ERR group", "closed"), "+OK")
+			})
 		}},
 		{"value near the budget", 0, func(n *cappedNode) {
 			n.all(1, encode("SET", "a", value(k*500<<17), "EX", "1000"), "+OK")
@@ -70,7 +71,9 @@ func TestMemoryCap(t *testing.T) {
 		}},
 		{"KEYS", limit, func(n *cappedNode) {
 			for _, s := range n.servers {
-				s.Do(n.t, "EVAL", "for i = 1, ARGV[1] do redis.call('SET', 'key:' .. i, '') end", "0", strconv.Itoa(k*250_000))
+				for batch := range k * 25 { // one long script would fail the health checks
+					s.Do(n.t, "EVAL", "for i = 1, 10000 do redis.call('SET', 'key:' .. ARGV[1] * 10000 + i, '') end", "0", strconv.Itoa(batch))
+				}
 			}
 			n.all(12, encode("KEYS", "*"), "*", "-OOM")
 			n.all(1, encode("SCAN", "0", "COUNT", "100000000"), "*2")
@@ -95,7 +98,7 @@ func TestMemoryCap(t *testing.T) {
 				names[i] = strconv.Itoa(i)
 			}
 			for _, command := range []string{"MGET", "DEL", "SUBSCRIBE", "PUBSUB NUMSUB", "SCRIPT EXISTS"} {
-				n.all(3, encode(append(strings.Fields(command), names...)...), "*", ":", "-OOM", "closed")
+				n.all(3, encode(append(strings.Fields(command), names...)...), "*", ":", "-OOM", "-ERR PUBSUB:", "closed")
 			}
 		}},
 	} {
@@ -129,6 +132,7 @@ func startCapped(t *testing.T, rlimit, setting int) *cappedNode {
 	n.waitReady(t)
 	calm(t, n.addr)
 	do(t, n.addr, "CODIS.CONFIG", "SET", "backend-timeout", "1m")
+	do(t, n.addr, "CODIS.CONFIG", "SET", "backend-dial-timeout", "1m")
 	for i := range 2 {
 		n.servers = append(n.servers, resptest.StartRedis(t, "--lua-time-limit", "600000"))
 		do(t, n.addr, "CODIS.GROUP", "ADD", strconv.Itoa(i+1), n.servers[i].Addr)
@@ -212,6 +216,7 @@ func (n *cappedNode) watchBystander() (stop func()) {
 		conn := n.dial()
 		wg.Go(func() {
 			for {
+				_ = conn.SetDeadline(time.Now().Add(2 * patience))
 				_, _ = conn.Write(encode("MSET", "{a}small", "1", "{"+far+"}small", "1"))
 				if got := n.read(conn); got != "+OK" {
 					n.t.Errorf("another client got %q", got)

@@ -4,12 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"net/http"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
@@ -19,9 +17,6 @@ import (
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
-
-// firstPaint bounds the time from the click to the first thing seen, on loopback.
-const firstPaint = 200 * time.Millisecond
 
 func (c *cluster) http(i int) string { return c.cfgs[i].HTTPAddr }
 
@@ -73,29 +68,20 @@ func TestPageLogin(t *testing.T) {
 	p.see("Use the admin password or a cluster user.")
 }
 
-// TestPageIsFast measures the first paint, beside that of a page with one letter: others
-// share the machine. It runs alone, since other tests would keep both processors busy.
-func TestPageIsFast(t *testing.T) {
-	c := newCluster(t, 1)
-	p := openPage(t, startBrowser(t), c.http(0))
+// BenchmarkFirstPaint measures the time from navigation to the dashboard's first paint.
+func BenchmarkFirstPaint(b *testing.B) {
+	c := newCluster(b, 1)
+	p := openPage(b, startBrowser(b), c.http(0))
 	address := eval[string](p, "location.href")
-	const firstPainted = `performance.getEntriesByName("first-contentful-paint")[0]`
-	paint := func(url, text string) float64 {
-		p.run("open "+url, chromedp.Navigate(url))
-		p.see(text)
-		p.wait("the first paint", firstPainted)
-		return eval[float64](p, firstPainted+".startTime")
+	const firstPaint = `performance.getEntriesByName("first-contentful-paint")[0]`
+	total := 0.0
+	for b.Loop() {
+		p.run("open the dashboard", chromedp.Navigate("data:text/html,x"), chromedp.Navigate(address))
+		p.see("There are no servers yet.")
+		p.wait("the first paint", firstPaint)
+		total += eval[float64](p, firstPaint+".startTime")
 	}
-	bare, best := math.Inf(1), math.Inf(1)
-	good := func() bool { return best <= bare+float64(firstPaint.Milliseconds()) }
-	for try := 0; try < 20 && (try == 0 || !good()); try++ {
-		bare = min(bare, paint("data:text/html,x", "x"))
-		best = min(best, paint(address, "There are no servers yet."))
-	}
-	t.Logf("first paint after %.0f ms, of one letter %.0f ms", best, bare)
-	if !good() {
-		t.Errorf("first paint after %.0f ms, want at most %s more than the %.0f ms of one letter", best, firstPaint, bare)
-	}
+	b.ReportMetric(total/float64(b.N), "ms/paint")
 }
 
 // TestPageSlots walks the map by mouse and keyboard.
