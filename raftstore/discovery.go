@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/hashicorp/raft"
 	"github.com/tidwall/redcon"
 
 	"codis/raftstore/lease"
@@ -234,7 +235,7 @@ type announcement struct {
 	Starts uint64 `json:"starts"`
 }
 
-// addresses collects candidate peer addresses from the table, from announcements, and from newer tables of peers. They may
+// addresses collects candidate peer addresses from the table, the Raft log, announcements, and newer tables of peers. They may
 // be stale; the peer handshake verifies them.
 type addresses struct {
 	table *table
@@ -243,6 +244,8 @@ type addresses struct {
 	mu        sync.Mutex
 	announced map[string]announcement  // by the nodes themselves
 	reported  map[string]topology.Node // in the tables of peers
+	// initial is the table at startup, and logged the result of applying the rest of the log to it.
+	initial, logged *topology.State
 }
 
 func newAddresses(t *table) *addresses {
@@ -281,6 +284,28 @@ func (a *addresses) learnTable(nodes ...topology.Node) {
 	}
 }
 
+// learnLog finds the nodes that joined or moved after the table was last saved. Raft needs their votes before it can
+// apply the entries that have their addresses. The entries may be uncommitted, so the result is never published.
+func (a *addresses) learnLog(logs raft.LogStore) {
+	initial := a.table.state.Load()
+	state := initial
+	first, _ := logs.FirstIndex() // Raft reports an unreadable log, and the FSM an unknown entry
+	var entry raft.Log
+	for index := max(first, initial.Epoch+1); logs.GetLog(index, &entry) == nil; index++ {
+		if c, err := topology.DecodeCommand(entry.Data); entry.Type == raft.LogCommand && err == nil {
+			state, _ = topology.Apply(state, index, c)
+		}
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for id, node := range state.Nodes {
+		if node != initial.Nodes[id] {
+			a.reported[id] = node
+		}
+	}
+	a.initial, a.logged = initial, state
+}
+
 // known returns the announcements, so that this node can pass them on.
 func (a *addresses) known() []announcement {
 	a.mu.Lock()
@@ -294,7 +319,11 @@ func (a *addresses) find(id string) []topology.Node {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	var found []topology.Node
-	known, member := a.table.state.Load().Nodes[id]
+	state := a.table.state.Load()
+	if state == a.initial && a.logged.Nodes[id].ID != "" {
+		state = a.logged // the node may have been replaced
+	}
+	known, member := state.Nodes[id]
 	if member {
 		found = append(found, known)
 	}

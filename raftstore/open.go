@@ -157,6 +157,7 @@ func (s *Store) startRaft(hasLog bool) error {
 		return errors.Join(fmt.Errorf("start raft in %s: %w", s.cfg.Dir, err), s.transport.Close())
 	}
 	s.transport.raft.Store(s.raft)
+	s.peers.addresses.learnLog(s.logs) // after Raft has restored the snapshot
 	s.stopRaft = sync.OnceValue(s.raft.Shutdown)
 	s.saver.progress = func() logMark { return logMark{Term: s.raft.CurrentTerm(), Committed: s.raft.CommitIndex()} }
 	if s.local.current().Phase == phaseBootstrapping && !hasLog {

@@ -112,7 +112,7 @@ func TestWipedFirstNode(t *testing.T) {
 	}
 	wipe()
 	for _, p := range nodes[1:] {
-		p.Stop(within(t, patience)) // killed within half a second of joining, it has not saved its peers' addresses
+		p.Kill()
 		p.start(t)
 	}
 	waitReply(t, addrs[1], "GET key", "value")
