@@ -4,7 +4,7 @@
 #   warning: redundancy or capacity is reduced; investigate today
 #   info: a notable event
 # The runbook annotation says what to do. Its "codis" commands work against
-# any node.
+# any node. The docs annotation is the command that prints the relevant manual page.
 groups:
   - name: codis-nodes
     rules:
@@ -17,6 +17,7 @@ groups:
         annotations:
           summary: "All nodes of cluster {{ $labels.job }} are unreachable"
           description: All nodes are down, or Prometheus cannot reach their HTTP ports. {{ $value }} nodes were seen in the last three days.
+          docs: codis docs recovery
           runbook: >-
             Run "codis info --addr NODE" from another machine. If it works, check the network and the scrape targets.
             Otherwise restart at least a majority of the voters with their data directories. If their disks are lost, see "codis recover --help".
@@ -28,6 +29,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no lease and cannot serve requests"
           description: The node cannot reach a leader with a quorum, or cannot write its Raft log. Its clients get -CLUSTERDOWN.
+          docs: codis docs troubleshooting
           runbook: >-
             Run "codis nodes" on another node. If no node has a lease, see CodisNoLeader. Otherwise check this node's /readyz, disk,
             connectivity to the peer ports, clock and log. Meanwhile, send its clients to another node.
@@ -38,6 +40,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.job }} has no leader"
           description: Topology changes, migrations and failovers are impossible, and leases expire within seconds.
+          docs: codis docs recovery
           runbook: >-
             A majority of the voters must be running and connected. Start the nodes that "codis nodes" shows as down.
             If quorum is permanently lost, see "codis recover --help".
@@ -48,6 +51,7 @@ groups:
         annotations:
           summary: "{{ $value }} nodes of cluster {{ $labels.job }} lack authentication that other nodes have"
           description: Anyone who reaches such a node can access the data or change the cluster.
+          docs: codis docs security
           runbook: '"codis info" names the nodes and the missing flags. Add them and restart the node, or accept the risk with --allow-unprotected.'
       - alert: CodisNodeDown
         expr: up == 0 and on (job) count by (job) (codis_build_info) > 0
@@ -56,6 +60,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of cluster {{ $labels.job }} cannot be scraped"
           description: The node is down, or Prometheus cannot reach its HTTP port.
+          docs: codis docs nodes
           runbook: Restart it with the same --dir. If the machine is permanently lost, run "codis node remove ID" so that it no longer counts toward quorum.
       - alert: CodisNodeNotReady
         expr: codis_ready == 0
@@ -64,6 +69,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is running but not ready"
           description: Load balancers send it no clients. Its /readyz endpoint gives the reason.
+          docs: codis docs troubleshooting
           runbook: Run curl http://NODE/readyz and follow its advice. A starting node needs a few seconds to get a lease and the topology.
       - alert: CodisNodeMissing
         expr: max by (job) (codis_raft_nodes) - count by (job) (codis_build_info) > 0
@@ -72,6 +78,7 @@ groups:
         annotations:
           summary: "{{ $value }} members of cluster {{ $labels.job }} are not being scraped"
           description: The nodes are down or missing from the Prometheus configuration.
+          docs: codis docs nodes
           runbook: Compare "codis nodes" with the scrape targets. Start stopped nodes, add missing targets, and remove lost nodes with "codis node remove ID".
       - alert: CodisFewVoters
         expr: max by (job) (codis_raft_voters) < 3
@@ -80,6 +87,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.job }} has {{ $value }} voters"
           description: With fewer than three voters, any voter failure stops the cluster.
+          docs: codis docs nodes
           runbook: Start more nodes with --join. They become voters automatically once they have caught up.
       - alert: CodisTableBehind
         expr: max by (job) (codis_table_epoch) - on (job) group_right () codis_table_epoch > 0
@@ -88,6 +96,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a stale topology"
           description: It is {{ $value }} entries behind. Migrations and failovers wait until it catches up or its lease expires.
+          docs: codis docs troubleshooting
           runbook: Check its CPU, disk and connection to the leader. After a restart it catches up from a snapshot.
       - alert: CodisFailed
         expr: codis_raft_failed == 1
@@ -95,6 +104,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has stopped participating in Raft"
           description: It received a log entry that its version does not support, was removed, or cannot write to its disk.
+          docs: codis docs nodes
           runbook: Check its log for the cause. Upgrade it to match the other nodes, free disk space, or delete --dir and rejoin.
 
   - name: codis-groups
@@ -106,6 +116,7 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} of cluster {{ $labels.job }} has no master"
           description: No node can reach the group's master. Its slots are unavailable until a replica is promoted or the master recovers.
+          docs: codis docs failover
           runbook: >-
             "codis groups" shows the servers and what blocks automatic failover. Restart the server if its data is intact. Otherwise promote a
             replica with "codis group promote GID ADDR"; --force accepts and reports data loss.
@@ -116,6 +127,7 @@ groups:
         annotations:
           summary: "Automatic failover is not possible in group {{ $labels.group }} of cluster {{ $labels.job }}"
           description: If its master fails, its slots are unavailable until an operator intervenes.
+          docs: codis docs failover
           runbook: '"codis groups" gives the reason. Usually a replica is missing: start it, or add one with "codis group attach GID ADDR".'
       - alert: CodisFailover
         expr: time() - max by (job, group) (codis_group_last_failover_timestamp_seconds) < 900
@@ -123,6 +135,7 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} of cluster {{ $labels.job }} has failed over"
           description: A replica was promoted. The old master becomes a replica when it returns.
+          docs: codis docs failover
           runbook: '"codis history" shows the cause and, once the old master returns, the number of lost writes. Investigate why it failed.'
       - alert: CodisTurnStuck
         expr: max by (job, group) (codis_group_turn_seconds) > 30
@@ -130,6 +143,7 @@ groups:
         annotations:
           summary: "The failover or switchover of group {{ $labels.group }} has been running for {{ $value }} s"
           description: The group's slots are paused. Requests wait and then get -TRYAGAIN.
+          docs: codis docs failover
           runbook: '"codis groups" and "codis info" show what blocks it: usually unreachable servers, or an unreachable node whose lease must expire.'
       - alert: CodisReplicaLag
         expr: max by (job, group, server) (codis_server_lag_bytes) > 10e6
@@ -138,6 +152,7 @@ groups:
         annotations:
           summary: "Replica {{ $labels.server }} is {{ $value | humanize1024 }}B behind its master"
           description: A failover to it would lose these writes. It serves no reads while its lag exceeds replica-max-lag.
+          docs: codis docs failover
           runbook: Check the replica's CPU and disk, its connection to the master, and the master's write rate.
       - alert: CodisReplicaLinkDown
         expr: max by (job, group, server) (codis_server_link_up) == 0 and max by (job, group, server) (codis_server_master) == 0
@@ -146,6 +161,7 @@ groups:
         annotations:
           summary: "Replica {{ $labels.server }} is not connected to its master"
           description: It is down, is running a full sync, or is rejected by its master.
+          docs: codis docs failover
           runbook: '"codis groups" shows its state. Check the Redis log for the cause (masterauth, client-output-buffer-limit replica).'
       - alert: CodisServerRoleWrong
         expr: max by (job, group, server) (codis_server_role_wrong) == 1
@@ -154,6 +170,7 @@ groups:
         annotations:
           summary: "The role of {{ $labels.server }} does not match the topology of cluster {{ $labels.job }}"
           description: It received a manual REPLICAOF, or restarted with its old role.
+          docs: codis docs restarts
           runbook: '"codis groups" shows both roles. "codis history" shows whether the cluster corrects it automatically.'
       - alert: CodisReplicaDiverged
         expr: max by (job, group, server) (codis_server_diverged) == 1
@@ -162,6 +179,7 @@ groups:
         annotations:
           summary: "Replica {{ $labels.server }} of cluster {{ $labels.job }} has diverged from its master"
           description: It rejected replicated commands, so it lacks data and cannot be promoted.
+          docs: codis docs restarts
           runbook: 'Give it the version and modules of its master, then restart it. "codis groups" shows the resynchronization.'
       - alert: CodisDataRollback
         expr: max by (job, group) (codis_group_rollback) == 1
@@ -170,7 +188,8 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} of cluster {{ $labels.job }} was rolled back by a restart"
           description: Its servers came back with older data than they had.
-          runbook: '"codis info" shows the evidence. Check the data or restore a backup, then run "codis group ack".'
+          docs: codis docs restarts
+          runbook: '"codis info" shows the evidence. Check the data or restore a backup, then run "codis group ack GID".'
       - alert: CodisServerMemory
         expr: >-
           max by (job, group, server) (codis_server_memory_bytes) / max by (job, group, server) (codis_server_memory_limit_bytes) > 0.9
@@ -180,6 +199,7 @@ groups:
         annotations:
           summary: "{{ $labels.server }} uses {{ $value | humanizePercentage }} of its maxmemory"
           description: At the limit it rejects writes with -OOM or evicts keys, depending on maxmemory-policy.
+          docs: codis docs troubleshooting
           runbook: Raise its maxmemory, or migrate slots away ("codis rebalance --by memory --dry-run"), adding a group if necessary.
       - alert: CodisMasterWithoutPersistence
         expr: >-
@@ -190,6 +210,7 @@ groups:
         annotations:
           summary: "Master {{ $labels.server }} of group {{ $labels.group }} has persistence disabled"
           description: It would restart empty after a crash. The cluster detects this and promotes a replica that has the data, if there is one.
+          docs: codis docs restarts
           runbook: Enable appendonly or save, or disable automatic restarts in systemd or Kubernetes.
       - alert: CodisUnsettledConnections
         expr: sum by (job, server) (codis_backend_unsettled_connections) > 0
@@ -198,6 +219,7 @@ groups:
         annotations:
           summary: "{{ $labels.server }} may still execute requests from broken connections"
           description: The server has not confirmed CLIENT KILL. Slots cannot be migrated away until it does.
+          docs: codis docs troubleshooting
           runbook: The server is hung, or its ACL denies CLIENT KILL to the cluster's user. Restart the server, or grant the command.
 
   - name: codis-traffic
@@ -211,6 +233,7 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests to cluster {{ $labels.job }} fail"
           description: Counts server-side error codes and ERR.
+          docs: codis docs troubleshooting
           runbook: 'The Grafana row "Errors" shows the codes and servers. CLUSTERDOWN: no lease or unassigned slot; TRYAGAIN: paused slot; OOM, MISCONF, READONLY: the Redis server.'
       - alert: CodisLatency
         expr: >-
@@ -221,6 +244,7 @@ groups:
         annotations:
           summary: "The p99 latency of cluster {{ $labels.job }} is {{ $value | humanizeDuration }}"
           description: One percent of requests take longer than this.
+          docs: codis docs monitoring
           runbook: Check the Grafana row "Servers" for a slow server, then the row "Event loops". SLOWLOG GET on a node lists the requests with a latency breakdown.
       - alert: CodisEventLoopLate
         expr: histogram_quantile(0.99, sum by (job, instance, loop, le) (rate(codis_loop_delay_seconds_bucket[5m]))) > 0.05
@@ -229,6 +253,7 @@ groups:
         annotations:
           summary: "Event loop {{ $labels.loop }} of {{ $labels.instance }} runs {{ $value | humanizeDuration }} late"
           description: The node is short of CPU, or a loop iteration is slow.
+          docs: codis docs configuration
           runbook: Give the node more CPU or --loops, or spread its clients over more nodes. codis_loop_round_seconds tells the two apart.
       - alert: CodisEventLoopBusy
         expr: 7 * rate(codis_loop_round_seconds_sum[5m]) > 0.85
@@ -237,6 +262,7 @@ groups:
         annotations:
           summary: "Event loop {{ $labels.loop }} of {{ $labels.instance }} is busy {{ $value | humanizePercentage }} of the time"
           description: The loop is close to its maximum throughput.
+          docs: codis docs configuration
           runbook: Raise --loops (at most one per core), or add nodes and spread the clients.
       - alert: CodisClientsNearLimit
         expr: sum by (job, instance) (codis_clients) / on (job, instance) codis_maxclients > 0.9
@@ -245,6 +271,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of maxclients"
           description: At the limit, new connections are rejected.
+          docs: codis docs configuration
           runbook: Check the file descriptor limit and run "codis config set maxclients N", or add nodes.
       - alert: CodisBuffersNearLimit
         expr: codis_buffer_bytes > 0.8 * codis_buffer_limit_bytes and codis_buffer_limit_bytes > 0
@@ -253,6 +280,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} buffers {{ $value | humanize1024 }}B, near node-memory-limit"
           description: At the limit, the clients with the largest buffers are disconnected.
+          docs: codis docs guarantees
           runbook: Run CLIENT LIST on the node and check qbuf and omem. The usual causes are slow readers and very large pipelines.
       - alert: CodisHoldRefused
         expr: sum by (job, reason) (increase(codis_hold_refused_requests_total[5m])) > 0
@@ -260,6 +288,7 @@ groups:
         annotations:
           summary: "{{ $value }} requests got -TRYAGAIN because their slot was paused ({{ $labels.reason }})"
           description: A pause exceeded hold-deadline, or the queued requests exceeded hold-max-requests or hold-max-bytes.
+          docs: codis docs guarantees
           runbook: '"codis info" shows the paused slots and the node or server that blocks them.'
 
   - name: codis-moves
@@ -271,6 +300,7 @@ groups:
         annotations:
           summary: "A migration job of cluster {{ $labels.job }} is making no progress"
           description: The job retries automatically. No data is lost, and its slots stay available.
+          docs: codis docs migration
           runbook: '"codis jobs" gives the reason. Fix it, or run "codis job ID cancel".'
       - alert: CodisSlotsUnassigned
         expr: max by (job) (codis_slots{phase="unassigned"}) > 0
@@ -279,6 +309,7 @@ groups:
         annotations:
           summary: "{{ $value }} slots of cluster {{ $labels.job }} are unassigned"
           description: Their keys cannot be read or written.
+          docs: codis docs setup
           runbook: '"codis assign auto" spreads them over the groups.'
 
   - name: codis-raft
@@ -289,6 +320,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.job }} has changed its leader {{ $value }} times in 15 minutes"
           description: Each leader change restarts the migrations and failovers in progress.
+          docs: codis docs troubleshooting
           runbook: The voters have slow disks, a slow network or too little CPU. Check codis_raft_commit_seconds and the event loop delay.
       - alert: CodisCommitSlow
         expr: histogram_quantile(0.99, sum by (job, le) (rate(codis_raft_commit_seconds_bucket[5m]))) > 0.5
@@ -297,6 +329,7 @@ groups:
         annotations:
           summary: "Commits of cluster {{ $labels.job }} take {{ $value | humanizeDuration }}"
           description: Lease renewals need Raft commits. If commits take seconds, nodes lose their leases.
+          docs: codis docs troubleshooting
           runbook: Put each voter's --dir on a faster disk that is not used for Redis persistence.
       - alert: CodisApplyLag
         expr: codis_raft_commit_index - codis_raft_applied_index > 100
@@ -305,6 +338,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} committed entries still to apply"
           description: Its disk is stalled, or it is replaying its log.
+          docs: codis docs troubleshooting
           runbook: Check the disk of --dir and the node's log.
       - alert: CodisCertificateExpires
         expr: codis_certificate_expires_timestamp_seconds - time() < 14 * 86400
@@ -313,6 +347,7 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: TLS clients cannot connect after it expires.
+          docs: codis docs tls
           runbook: Replace the files of --tls-cert-file and --tls-key-file. The node reloads them automatically.
       - alert: CodisDiskFull
         expr: codis_raft_disk_free_bytes / codis_raft_disk_bytes < 0.1
@@ -321,4 +356,5 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }}'s --dir has {{ $value | humanizePercentage }} left"
           description: A node that cannot write its Raft log stops participating in the cluster.
-          runbook: Free disk space. The node needs some 100 MB.
+          docs: codis docs troubleshooting
+          runbook: Free disk space. The node needs about 100 MB.
