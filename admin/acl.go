@@ -17,8 +17,8 @@ func userOperations() []Operation {
 	}, {
 		Name: "CODIS.USER", Sub: "SET", HTTP: "setUser POST /users", Admin: true, Do: operation.Change((*Ops).userSet),
 		Help:     "Create or modify a user, like ACL SETUSER",
-		About:    "Rules are Redis ACL rules, plus role:none, role:read, role:operate or role:admin for cluster administration. They are added to the user's existing rules.",
-		Examples: []string{"codis user set shop on '>password' '~shop:*' +@read +@write", "codis user set ann on '>password' role:operate"},
+		About:    "Rules are Redis ACL rules, plus role:none, role:read, role:operate or role:admin for cluster administration. They are added to the user's existing rules. In the CLI, put -- after the flags and before any rule that starts with a hyphen.",
+		Examples: []string{"codis user set shop -- on '>password' '~shop:*' +@all -@dangerous", "codis user set ann on '>password' role:operate"},
 	}, {
 		Name: "CODIS.USER", Sub: "DELETE", HTTP: "deleteUser DELETE /users/{name}", Admin: true, Do: operation.Change((*Ops).userDelete),
 		Help:     "Delete a user and close its connections",

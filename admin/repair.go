@@ -65,7 +65,7 @@ func (o *Ops) fsckRepair(ctx context.Context, _ Caller, r Repair) (List[Finding]
 		if err != nil {
 			report[i].Text += fmt.Sprintf(" before an error: %v", err)
 		}
-		o.log.Info("repaired", "kind", string(f.Kind), "group", group, "deleted", repaired, "error", err)
+		o.log.Info("fsck repair finished", "kind", string(f.Kind), "group", group, "deleted", repaired, "error", err)
 	}
 	return report, nil
 }
@@ -165,11 +165,11 @@ func (o *Ops) rescue(ctx context.Context, by *topology.State, f Finding) Finding
 	r.Progress = func(home int64) {
 		if time.Since(told) >= rescueTold {
 			told = time.Now()
-			o.log.Info("rescuing", "group", from, "keys", home)
+			o.log.Info("moving orphaned keys", "group", from, "keys", home)
 		}
 	}
 	done, err := o.cfg.Redis.Bring(ctx, r)
-	o.log.Info("rescued", "group", from, "keys", done.Home, "taken", done.Taken.Keys, "big", done.Big.Keys, "refused", done.Refused.Keys, "error", err)
+	o.log.Info("finished moving orphaned keys", "group", from, "keys", done.Home, "taken", done.Taken.Keys, "big", done.Big.Keys, "refused", done.Refused.Keys, "error", err)
 	f.Repaired = done.Home
 	if f.Kind == FindRescue && err == nil {
 		f.Repaired = f.Count

@@ -188,7 +188,7 @@ func (o *Ops) logChange(op *Operation, who Caller, request any, before uint64, e
 	if len(what) > shown {
 		text += fmt.Sprintf("; and %d more", len(what)-shown)
 	}
-	log.Info("changed", "what", text, "epoch", state.Epoch)
+	log.Info("change applied", "what", text, "epoch", state.Epoch)
 }
 
 // askLeader has the leader answer a command that changes nothing. It returns false when

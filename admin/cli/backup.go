@@ -48,7 +48,7 @@ func backupCommands() []*ucli.Command {
 	save := command("backup", "Save a point-in-time snapshot of the whole cluster to a directory, or verify one",
 		"DIR must be new or empty, and its parent must exist. It receives one RDB file per group,\n"+
 			"cluster.json, manifest.json (sizes, checksums, key counts) and, if there are users, users.json.\n"+
-			"Writes pause for a fraction of a second. This command connects to the redis-servers directly,\n"+
+			"Writes pause for a fraction of a second. This command connects to the Redis servers directly,\n"+
 			"so run it on a node's host. See codis docs backup.", backup.Save)
 	save.Flags = append([]ucli.Flag{&ucli.BoolFlag{Name: "verify", Usage: "Check the existing backup in DIR offline instead of creating one"}}, flags...)
 	return []*ucli.Command{save, command("restore", "Restore a backup onto empty Redis servers and a cluster without groups",

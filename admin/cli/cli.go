@@ -41,7 +41,15 @@ func Commands() []*ucli.Command {
 		family.Subcommands = append(family.Subcommands, c)
 		family.Usage = strings.TrimPrefix(family.Usage+", "+c.Name, ", ")
 	}
+	for name, family := range families {
+		family.Usage = familyHelp[name] + " (" + family.Usage + ")"
+	}
 	return slices.Concat(commands, backupCommands(), []*ucli.Command{completionCommand(), completeCommand()})
+}
+
+// familyHelp describes the commands that only have subcommands.
+var familyHelp = map[string]string{
+	"node": "Manage nodes", "group": "Manage groups", "config": "Manage cluster settings", "user": "Manage users",
 }
 
 // newFamily returns a command that only holds others.

@@ -170,6 +170,7 @@ func TestPassword(t *testing.T) {
 		{"flag", "", []string{"--password", "HUNTER1"}, 0, ""},
 		{"flag before the words", "HUNTER9", []string{"--password=HUNTER1"}, 0, ""},
 		{"environment", "HUNTER1", nil, 0, ""},
+		{"hint for a wrong one", "HUNTER9", nil, 1, "--user admin"},
 		{"wrong", "HUNTER9", nil, 1, "wrong user or password"},
 	}
 	for _, tt := range tests {

@@ -20,6 +20,9 @@ func inLines(text string) string {
 	words := strings.Split(text, " ")
 	for i := range words {
 		core := strings.Trim(words[i], punctuation)
+		if core == "*" && i > 0 && words[i-1] == "get" { // the shell would expand it
+			words[i] = strings.Replace(words[i], "*", "'*'", 1)
+		}
 		if line := lineOf(core, words[i:]); line != core {
 			words[i] = strings.Replace(words[i], core, line, 1)
 		}

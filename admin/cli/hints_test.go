@@ -24,6 +24,7 @@ func TestInLines(t *testing.T) {
 		"CODIS.JOB 7 FORCE goes on":                                    "codis job 7 force goes on",
 		"say CODIS.GROUP ADD ... AUTH [user] password":                 "say codis group add ... --auth-user USER --auth-password PASSWORD",
 		"CODIS.REBALANCE WEIGHT 1 0 moves them":                        "codis rebalance --weight 1=0 moves them",
+		"see CODIS.CONFIG GET *":                                       "see codis config get '*'",
 		"CODIS.JOB 7 shows it":                                         "codis job 7 shows it",
 		"CODIS.GROUP PROMOTE 2 a:1 FORCE gives it up":                  "codis group promote 2 a:1 --force gives it up",
 		"delete them with CODIS.FSCK REPAIR ORPHANS":                   "delete them with codis fsck --repair --orphans",

@@ -9,6 +9,7 @@ import (
 
 	ucli "github.com/urfave/cli/v2"
 
+	"codis/migrate/redis"
 	"codis/router/resp"
 )
 
@@ -107,9 +108,9 @@ func explain(c *ucli.Context, err error) error {
 	case errors.As(err, &server):
 		e.Code = server.Code
 		switch server.Code {
-		case "NOAUTH":
-			e.Err = fmt.Errorf("%w Pass the password with --password or CODIS_PASSWORD", err)
-		case "ERR", "WRONGPASS":
+		case "NOAUTH", "WRONGPASS":
+			e.Err = withPasswordHint(err)
+		case "ERR":
 			// Keep the address in the text: this may be the wrong node, or no node at all.
 		default:
 			e.Err = server
@@ -118,6 +119,23 @@ func explain(c *ucli.Context, err error) error {
 	}
 	e.Err = oneLine{e.Err}
 	return e
+}
+
+// nodeError marks an error as coming from a node rather than from a Redis server.
+type nodeError struct{ error }
+
+func (e nodeError) Unwrap() error { return e.error }
+
+// withPasswordHint names the flags that fix an authentication error.
+func withPasswordHint(err error) error {
+	if errors.As(err, new(nodeError)) {
+		return fmt.Errorf("%w Pass the node's password with --password or CODIS_PASSWORD; the admin password also needs --user admin", err)
+	}
+	if server := (*redis.Error)(nil); errors.As(err, &server) && server.Hint != "" {
+		// The server error's own hint is about the cluster's credentials, which the CLI does not use.
+		return errors.New(strings.ReplaceAll(err.Error(), server.Hint, "check --server-user, and --server-password or CODIS_SERVER_PASSWORD"))
+	}
+	return fmt.Errorf("%w Pass the Redis servers' password with --server-password or CODIS_SERVER_PASSWORD", err)
 }
 
 // hinting is an error of a node, with its hints as command lines.

@@ -46,15 +46,18 @@ func (s *session) askContext(ctx context.Context, op *admin.Operation, args ...s
 	if s.client == nil {
 		client, err := s.dial(ctx)
 		if err != nil {
-			return resp.Reply{}, err
+			return resp.Reply{}, nodeError{err}
 		}
 		s.client = client
 	}
 	reply, err := s.client.Do(ctx, args...)
-	if server := (*resp.ServerError)(nil); err != nil && op.Do.Change && !slices.Contains(args, "DRYRUN") && !errors.As(err, &server) {
+	if err == nil {
+		return reply, nil
+	}
+	if server := (*resp.ServerError)(nil); op.Do.Change && !slices.Contains(args, "DRYRUN") && !errors.As(err, &server) {
 		err = fmt.Errorf("%w; the change may have been applied: check codis history before retrying", err)
 	}
-	return reply, err
+	return reply, nodeError{err}
 }
 
 // answer asks for an answer as JSON, which every node gives, and reads it into v.
@@ -123,7 +126,7 @@ func (s *session) dial(ctx context.Context) (*resp.Client, error) {
 	if len(failed) == 0 {
 		return nil, usagef("--addr is empty")
 	}
-	return nil, fmt.Errorf("no node is reachable (%s); check that it is running, or set --addr or CODIS_ADDR", strings.Join(failed, "; "))
+	return nil, fmt.Errorf("no node is reachable (%s); check that it is running, that --addr or CODIS_ADDR is its client address, and whether it needs --tls and --cacert", strings.Join(failed, "; "))
 }
 
 // dialNode connects and makes sure that the node answers, since a node that hangs still

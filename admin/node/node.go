@@ -76,7 +76,7 @@ func Run(ctx context.Context, cfg config.Config, changes <-chan config.Config, l
 			manager.reload(func() {
 				node.SetPasswords(changed)
 				if err := node.certificate.Reload(); err != nil {
-					log.Error("SIGHUP", "error", err)
+					log.Error("failed to reload the TLS certificate", "error", err)
 				}
 			})
 			log.Info("reloaded the passwords; other changes need a restart")

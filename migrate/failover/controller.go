@@ -190,7 +190,7 @@ func (c *Controller) propose(ctx context.Context, command topology.Command) (uin
 // note logs a text and writes it into the history. If the history can't be written,
 // the log says so.
 func (c *Controller) note(ctx context.Context, group int, level slog.Level, text string) {
-	c.log.Log(ctx, level, "group", "group", group, "note", text)
+	c.log.Log(ctx, level, "group event", "group", group, "note", text)
 	if _, err := c.propose(ctx, topology.Command{Body: topology.GroupNote{Group: group, Text: text}}); err != nil && ctx.Err() == nil {
 		c.log.Warn("cannot write a history entry", "group", group, "error", err)
 	}

@@ -85,6 +85,9 @@ func (w *collector) refusals(obs Observation) {
 			if e.Group != nil {
 				who, text = fmt.Sprint("group ", *e.Group), strings.Replace(text, "its master", "its master "+obs.State.Groups[int(*e.Group)].Master, 1)
 			}
+			if e.Code == "NOPERM" && e.Group == nil {
+				text = "rejects commands from users who lack permission; check their rules with CODIS.USERS"
+			}
 			if e.Code == "MISCONF" && e.Group != nil {
 				reported[int(*e.Group)], text = true, text+switchoverHint(obs, int(*e.Group))
 			}

@@ -221,7 +221,7 @@ func replicaHint(obs Observation, g topology.Group, addr string) string {
 	case h.State == probe.StateDenied:
 		return fmt.Sprintf("set its credentials with CODIS.GROUP AUTH %d [user] password", g.ID)
 	}
-	return fmt.Sprintf("%srestart the server, or run CODIS.GROUP DETACH %d %s if it is permanently lost", noFailoverHint(obs, g), g.ID, addr)
+	return fmt.Sprintf("%srestart the server, or attach a replacement and run CODIS.GROUP DETACH %d %s", noFailoverHint(obs, g), g.ID, addr)
 }
 
 // because puts a reason in brackets, when there is one.
