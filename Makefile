@@ -6,6 +6,7 @@ PACKAGES    := ./... $(TOOLS)
 # Every package except the cluster tests.
 PARTS        = $(shell go list ./... | grep -v /admin/node) $(TOOLS)
 FUZZTIME    ?= 20s
+SCALE       ?= 2000000,20000000,mixed:2000000
 ARGS        ?=
 
 SERVERS     ?= redis-6.0 redis-8.0 valkey-8.0 valkey-8.1
@@ -72,9 +73,10 @@ bench: build deps ## Benchmark Codis against Redis, twemproxy and HAProxy
 	testdata/install.sh nutcracker haproxy
 	go run ./testdata/bench --codis bin/codis $(ARGS)
 
-bench-migrate: build deps ## Benchmark slot migration against a MIGRATE loop and Valkey 9
+bench-migrate: build deps ## Benchmark slot migration against a MIGRATE loop and Valkey 9 (needs 8 GB; SCALE= skips the large data sets)
 	testdata/servers.sh bin/servers valkey-9
 	go run ./testdata/benchmigrate --codis bin/codis --valkey bin/servers/valkey-9/redis-server $(ARGS)
+	test -z "$(SCALE)" || go run ./testdata/benchmigrate --codis bin/codis --valkey bin/servers/valkey-9/redis-server --scale $(SCALE) $(ARGS)
 
 clients: build deps ## Test client libraries during migrations and a failover: ONLY="celery ioredis"
 	testdata/clients/run.sh $(ONLY)

@@ -74,11 +74,14 @@ func (m Moved) Reply() any {
 // Plan is what a job would do.
 type Plan struct {
 	operation.Named
-	Slots  int                     `json:"slots" doc:"Number of slots to migrate"`
-	Ready  bool                    `json:"ready" doc:"Whether no check failed"`
-	Moves  List[topology.SlotMove] `json:"moves"`
-	Groups List[Share]             `json:"groups" doc:"All groups, before and after"`
-	Checks List[Check]             `json:"checks"`
+	Slots   int                     `json:"slots" doc:"Number of slots to migrate"`
+	Ready   bool                    `json:"ready" doc:"Whether no check failed"`
+	Moves   List[topology.SlotMove] `json:"moves"`
+	Groups  List[Share]             `json:"groups" doc:"All groups, before and after"`
+	Checks  List[Check]             `json:"checks"`
+	Keys    int64                   `json:"keys" doc:"Estimated number of keys to migrate"`
+	Bytes   int64                   `json:"bytes" doc:"Estimated memory of these keys"`
+	Seconds int64                   `json:"duration_s" resp:"duration" doc:"Estimated duration in seconds, within the rate limits"`
 }
 
 // Share is a group's part of the slots, and of the keys or bytes where these are shared
@@ -271,6 +274,8 @@ func (o *Ops) move(ctx context.Context, who Caller, p Preview, r MoveOptions, jo
 	if p.DryRun {
 		checks = append(checks, o.preflight(ctx, job)...)
 		plan := &Plan{Slots: slotsOf(job.Moves), Ready: refusal(checks) == nil, Moves: job.Moves, Groups: shares}
+		total, duration := migrate.Report(checks).Estimate(o.cfg.Store.State(), job.Options)
+		plan.Keys, plan.Bytes, plan.Seconds = total.Keys, total.Bytes, int64(duration.Seconds())
 		for _, c := range checks {
 			plan.Checks = append(plan.Checks, checkOf(c))
 		}

@@ -41,7 +41,11 @@ func (r *run) cleanUp(ctx context.Context, t task) error {
 	}
 	// Reserved keys go last: format 4 needs them to locate keys.
 	slots := slotsOf(t.moves)
-	dropped, err := mover.Drop(ctx, conns[other], mover.Scan(mover.InSlots(&slots)))
+	list := mover.Scan(mover.InSlots(&slots))
+	if index := r.indexes.usedBy(t.epoch); index != nil && conns[t.from] != nil && s.Groups[other].Promoted < t.epoch {
+		list = index.Copies(&slots)
+	}
+	dropped, err := mover.Drop(ctx, conns[other], list)
 	if err != nil {
 		return err
 	}

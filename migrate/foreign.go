@@ -56,15 +56,19 @@ func (r *run) prepare(ctx context.Context, s *topology.State, t *task) (unfollow
 	if err := r.takeOver(ctx, s, t.from); err != nil {
 		return false, err
 	}
+	pending := firstSlots(s.Pending(s.Jobs[t.job]), t.moves[0], topology.SlotCount)
+	eligible := r.c.progressOf(t.job).postponed.eligible(pending)
 	r.mu.Lock()
 	if perSlot := r.perSlot[t.from]; unfollowed && perSlot > 0 {
 		r.most[[2]int{t.from, t.to}] = max(1, int(min(heldKeys/perSlot, topology.SlotCount)))
 	}
-	pending := s.Pending(s.Jobs[t.job])
-	t.moves = firstSlots(pending, t.moves[0], batchSlots(s, observation{perSlot: r.perSlot, most: r.most}, [2]int{t.from, t.to}))
+	t.moves = firstSlots(eligible, t.moves[0], batchSlots(s, observation{perSlot: r.perSlot, slotBytes: r.slotBytes, most: r.most}, t.taskKey))
 	r.mu.Unlock()
 	if len(t.moves) == 0 { // the job has been cancelled since this was planned, or these slots have moved
 		return false, tasks.ErrStale
+	}
+	if err := r.c.checkRoom(ctx, s, pairMoves{from: t.from, to: t.to, moves: t.moves}); err != nil {
+		return false, err
 	}
 	return unfollowed, r.makeRoom(ctx, s, t, pending)
 }
@@ -83,7 +87,7 @@ func (r *run) makeRoom(ctx context.Context, s *topology.State, t *task, pending 
 	if _, err := r.c.barrier(ctx, s); err != nil {
 		return err
 	}
-	slots := slotsOf(firstSlots(pending, t.moves[0], topology.SlotCount))
+	slots := slotsOf(pending)
 	name, ended := r.newName()
 	defer ended()
 	c, err := r.own(ctx, s, t.to, name)

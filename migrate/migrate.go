@@ -25,6 +25,8 @@ type Config struct {
 	Store tasks.Store
 	// Name is this node's ID.
 	Name string
+	// Dir holds temporary files with key names. The default is the system's temporary directory.
+	Dir string
 	// Logger may be nil.
 	Logger *slog.Logger
 	// ReportEvery is how often progress is put into the replicated state.
@@ -94,6 +96,7 @@ func New(cfg Config) (*Controller, error) {
 // leadership and does not know it yet may still run it: that does no harm.
 func (c *Controller) Run(ctx context.Context) {
 	r := newRun(c)
+	defer r.indexes.prune(&topology.State{})
 	c.mu.Lock()
 	c.progress = map[uint64]*jobProgress{}
 	c.mu.Unlock()

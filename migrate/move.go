@@ -91,6 +91,7 @@ func (b *batch) carry(ctx context.Context, s *topology.State, unfollowed bool) e
 	if err := b.change(before); err != nil {
 		return err
 	}
+	b.c.progressOf(b.job).postponed.remove(&b.slots)
 	if err := b.adopted(ctx); err != nil {
 		return err
 	}
@@ -111,6 +112,13 @@ func (b *batch) open(ctx context.Context, s *topology.State, name string, unfoll
 		From: b.c.options(s, b.from, s.Groups[b.from].Master, name), To: b.c.options(s, b.to, s.Groups[b.to].Master, name),
 		Match: mover.InSlots(&b.slots), Mark: string(fence.AppendFenceKey(nil, b.epoch)), Unfollowed: unfollowed, Only: b.only, Confirm: b.confirm, Limits: b.limits, Wait: b.allow,
 		Copied: b.count, Explain: func(reason string) { b.c.progressOf(b.job).say(b.taskKey, reason) },
+	}
+	if !unfollowed {
+		index, err := b.index(ctx, s)
+		if err != nil {
+			return err
+		}
+		cfg.List = index.Keys(&b.slots)
 	}
 	following := b.following(ctx, s, b.from, b.to)
 	cfg.Followers = len(following[b.from])

@@ -48,15 +48,18 @@ type observation struct {
 	active map[taskKey]bool
 	// failed numbers the moves that have failed, in that order, until they succeed.
 	failed map[taskKey]int
-	// perSlot is, by group, about how many keys one of its slots has, where that is known.
-	perSlot map[int]float64
+	// perSlot is, by group, about how many keys one of its slots has, where that is known. slotBytes is their size.
+	perSlot, slotBytes map[int]float64
 	// most is how many slots go at a time from one group to another, where there is a limit.
 	most map[[2]int]int
 }
 
-// batchKeys is about how many keys a batch has, as long as there are enough slots to move. Each batch costs a scan of the
-// whole source. The keys of a larger one would have to be copied again if anything fails.
-const batchKeys = 1_000_000
+// These bound a batch, and so the work that a failure or a leader change discards. batchSeconds applies to rate limits.
+const (
+	batchKeys    = 1_000_000
+	batchBytes   = 1 << 30
+	batchSeconds = 20
+)
 
 // needs is the format from which on slots can be moved.
 var needs = topology.Command{Body: topology.SlotsCopy{}}.Needs()
@@ -91,7 +94,7 @@ func plan(s *topology.State, o observation) []task {
 		for _, m := range s.Pending(j) {
 			key := taskKey{step: stepMove, job: j.ID, from: m.From, to: m.To}
 			if !promoting(s, m.From, m.To) && !slices.ContainsFunc(moves, func(t task) bool { return t.taskKey == key }) {
-				moves = append(moves, task{key, firstSlots(s.Pending(j), m, batchSlots(s, o, [2]int{m.From, m.To}))})
+				moves = append(moves, task{key, firstSlots(s.Pending(j), m, batchSlots(s, o, key))})
 			}
 		}
 	}
@@ -124,12 +127,14 @@ func batchStep(s *topology.State, j topology.Job, b topology.Batch, o observatio
 }
 
 // batchSlots returns how many slots the next batch of two groups gets.
-func batchSlots(s *topology.State, o observation, pair [2]int) int {
+func batchSlots(s *topology.State, o observation, t taskKey) int {
 	n := s.Settings.Int("migrate-batch-slots")
-	if perSlot := o.perSlot[pair[0]]; perSlot > 0 {
-		n = max(n, int(min(batchKeys/perSlot, topology.SlotCount)))
+	if perSlot := o.perSlot[t.from]; perSlot > 0 {
+		limit := func(most, rate int64) float64 { return float64(min(most, cmp.Or(rate*batchSeconds, most))) }
+		keys, bytes := rates(s, t.job)
+		n = max(n, int(min(limit(batchKeys, keys)/perSlot, limit(batchBytes, bytes)/max(o.slotBytes[t.from], 1), topology.SlotCount)))
 	}
-	if most := o.most[pair]; most > 0 {
+	if most := o.most[[2]int{t.from, t.to}]; most > 0 {
 		n = min(n, most)
 	}
 	return n

@@ -41,6 +41,8 @@ type Check struct {
 	Result   Result
 	// Text says what was found, and what to do where that is not clear.
 	Text string
+	// Keys and Bytes are the estimated size of the slots. Only the check "memory" sets them.
+	Keys, Bytes int64
 }
 
 // Report is the list of what was looked at before a move.
@@ -98,11 +100,18 @@ func (c *Controller) Preflight(ctx context.Context, moves []topology.SlotMove) (
 	if err := errors.Join(errs...); err != nil {
 		return report, err
 	}
+	pairs = slices.DeleteFunc(pairs, func(p pairMoves) bool { return reports[at[[2]int{p.from, p.to}]].Err() != nil })
+	z, err := c.newSizing(ctx, s, pairs...)
+	if err != nil {
+		return report, err
+	}
+	sample := int64(sampleKeys)
+	if z.tight() {
+		sample = maxSurvey
+	}
+	report = append(report, z.check(ctx, sample)...)
 	// One after the other: each reads the names of all keys of a target.
-	for i, p := range pairs {
-		if reports[i].Err() != nil {
-			continue
-		}
+	for _, p := range pairs {
 		check, err := c.checkLeftovers(ctx, s, p)
 		if err != nil {
 			return report, err

@@ -14,7 +14,6 @@ import (
 	"codis/migrate/redis"
 	"codis/migrate/stream"
 	"codis/raftstore/topology"
-	"codis/router/bytesize"
 	"codis/router/resp"
 )
 
@@ -34,7 +33,7 @@ func (i *inspection) add(name string, result Result, format string, args ...any)
 	i.report = append(i.report, Check{From: i.pair.from, To: i.pair.to, Name: name, Result: result, Text: fmt.Sprintf(format, args...)})
 }
 
-// checkPair makes all checks but the search for left-over keys at the target, which takes long. unfollowed says that the
+// checkPair makes all checks but those that scan keys. unfollowed says that the
 // source does not let us follow its writes.
 func (c *Controller) checkPair(ctx context.Context, s *topology.State, p pairMoves) (report Report, unfollowed bool, err error) {
 	i := &inspection{state: s, pair: p}
@@ -57,7 +56,7 @@ func (c *Controller) checkPair(ctx context.Context, s *topology.State, p pairMov
 	}
 	defer to.Close()
 	for _, check := range []func(context.Context, *pipeline.Conn, *pipeline.Conn) error{
-		i.format, i.modules, i.databases, i.memory, i.clocks, i.persistence, i.clients,
+		i.format, i.modules, i.databases, i.clocks, i.persistence, i.clients,
 	} {
 		if err := check(ctx, from, to); err != nil {
 			return i.report, false, err
@@ -225,44 +224,6 @@ func (i *inspection) databases(_ context.Context, _, to *pipeline.Conn) error {
 		i.add("databases", ResultFail, "%s has %d, but the source uses database %d", to.Addr(), i.to.Databases, highest)
 	default:
 		i.add("databases", ResultOK, "the source uses %d, %s has %d", highest+1, to.Addr(), i.to.Databases)
-	}
-	return nil
-}
-
-// memory compares the free memory of the target with 1.2 times the share of the source's
-// data that the slots have.
-func (i *inspection) memory(ctx context.Context, from, to *pipeline.Conn) error {
-	infos := map[*pipeline.Conn]map[string]string{}
-	for _, l := range []*pipeline.Conn{from, to} {
-		r, err := l.One(ctx, "INFO", "memory")
-		if err != nil {
-			return err
-		}
-		infos[l] = resp.ParseInfo(r.Text())
-	}
-	number := func(l *pipeline.Conn, name string) float64 { n, _ := strconv.ParseFloat(infos[l][name], 64); return n }
-	owned, moving := 0, len(topology.Batch{Ranges: i.pair.moves}.Slots())
-	for _, slot := range i.state.Slots {
-		if slot.Group == i.pair.from {
-			owned++
-		}
-	}
-	dataset := number(from, "used_memory") - number(from, "used_memory_startup")
-	share := 1.2 * dataset * float64(moving) / float64(max(owned, moving, 1))
-	limit, used := number(to, "maxmemory"), number(to, "used_memory")
-	policy := infos[to]["maxmemory_policy"]
-	size := func(n float64) string { return bytesize.Format(int64(max(n, 0))) }
-	switch {
-	case limit > 0 && policy != "noeviction" && limit-used < share:
-		i.add("memory", ResultWarn, "%s has %s left below its maxmemory, but the slots need about %s: it will evict keys (%s)", to.Addr(), size(limit-used), size(share), policy)
-	case limit > 0 && limit-used < share:
-		i.add("memory", ResultFail, "%s has %s left below its maxmemory, but the slots need about %s: raise maxmemory", to.Addr(), size(limit-used), size(share))
-	case limit > 0:
-		i.add("memory", ResultOK, "%s left, about %s needed", size(limit-used), size(share))
-	case number(to, "total_system_memory") > 0 && number(to, "total_system_memory")-used < share:
-		i.add("memory", ResultFail, "the host of %s has %s of memory, the slots need about %s", to.Addr(), size(number(to, "total_system_memory")), size(share))
-	default:
-		i.add("memory", ResultOK, "no maxmemory; about %s needed", size(share))
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"sync"
@@ -16,13 +17,14 @@ type jobProgress struct {
 	keys, bytes int64
 	// at is the time of the last look, was how many keys had moved then, and rate the keys
 	// a second that followed.
-	at     time.Time
-	was    int64
-	rate   float64
-	left   float64 // about how many keys are to be moved
-	reason map[taskKey]string
-	limit  limiter
-	total  *moved // of all jobs
+	at        time.Time
+	was       int64
+	rate      float64
+	left      float64 // about how many keys are to be moved
+	reason    map[taskKey]string
+	limit     limiter
+	postponed postponed
+	total     *moved // of all jobs
 }
 
 func (c *Controller) progressOf(job uint64) *jobProgress {
@@ -114,7 +116,7 @@ func (t *jobProgress) whyBut(but taskKey) string {
 			best, text = at, reason
 		}
 	}
-	return text
+	return cmp.Or(text, t.postponed.reason())
 }
 
 // look updates the rate, which is smoothed over some seconds.

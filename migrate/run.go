@@ -15,23 +15,26 @@ import (
 
 // run is the work of one term of leadership.
 type run struct {
-	c     *Controller
-	tasks *tasks.Runner[taskKey]
+	c       *Controller
+	tasks   *tasks.Runner[taskKey]
+	indexes indexes
 
-	mu      sync.Mutex
-	names   map[string]bool       // of the connections that are in use
-	perSlot map[int]float64       // by group, about how many keys one of its slots has
-	copied  map[uint64]int        // by the epoch of a batch, how many of its keys were copied
-	most    map[[2]int]int        // by pair of groups, how many slots may go at a time
-	failed  map[taskKey]int       // moves that have failed, in that order
-	reached map[taskKey]int       // how many keys they had copied
-	fails   int                   // how many there were
-	clean   map[foreignKey]uint64 // targets without left-over keys of a job's slots, and the promotion since which they were masters
+	mu        sync.Mutex
+	names     map[string]bool       // of the connections that are in use
+	perSlot   map[int]float64       // by group, about how many keys one of its slots has
+	slotBytes map[int]float64       // and how many bytes
+	copied    map[uint64]int        // by the epoch of a batch, how many of its keys were copied
+	most      map[[2]int]int        // by pair of groups, how many slots may go at a time
+	failed    map[taskKey]int       // moves that have failed, in that order
+	reached   map[taskKey]int       // how many keys they had copied
+	fails     int                   // how many there were
+	clean     map[foreignKey]uint64 // targets without left-over keys of a job's slots, and the promotion since which they were masters
 }
 
 func newRun(c *Controller) *run {
 	return &run{
 		c: c, tasks: tasks.New[taskKey](tasks.Config{Tick: time.Second, Backoff: c.cfg.Backoff, MaxBackoff: c.cfg.MaxBackoff}),
+		indexes: indexes{open: map[indexKey]*sourceIndex{}}, slotBytes: map[int]float64{},
 		names: map[string]bool{}, copied: map[uint64]int{}, perSlot: map[int]float64{}, most: map[[2]int]int{}, failed: map[taskKey]int{}, reached: map[taskKey]int{}, clean: map[foreignKey]uint64{},
 	}
 }
@@ -46,6 +49,7 @@ type foreignKey struct {
 // start starts the tasks that should run and do not run yet.
 func (r *run) start(ctx context.Context) {
 	state := r.c.store.State()
+	r.indexes.prune(state)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.forget(state)
@@ -87,9 +91,15 @@ func (r *run) work(ctx context.Context, t task) error {
 		r.c.progressOf(t.job).say(t.taskKey, "")
 		return err
 	}
-	r.c.progressOf(t.job).say(t.taskKey, fmt.Sprintf("%s, group %d to %d: %v", t.step, t.from, t.to, err))
+	progress, reason := r.c.progressOf(t.job), fmt.Sprintf("%s, group %d to %d: %v", t.step, t.from, t.to, err)
 	r.c.log.Warn("migration step failed; retrying", "job", t.job, "step", t.step.String(),
 		"from", t.from, "to", t.to, "epoch", t.epoch, "error", err)
+	if key := (*mover.KeyError)(nil); t.step == stepMove && errors.As(err, &key) {
+		if reason = ""; progress.postponed.add(topology.SlotOf([]byte(key.Key)), key) {
+			err = tasks.ErrStale // the other slots need no backoff
+		}
+	}
+	progress.say(t.taskKey, reason)
 	return err
 }
 
@@ -119,10 +129,10 @@ func (r *run) learn(t task, err error) {
 	defer r.mu.Unlock()
 	pair, n := [2]int{t.from, t.to}, countOf(t.moves)
 	switch most := r.most[pair]; {
-	case errors.Is(err, mover.ErrBusy):
+	case errors.Is(err, mover.ErrBusy), errors.As(err, new(*mover.KeyError)):
 		r.most[pair] = max(1, n/4)
 	case err == nil && most > 0:
-		r.most[pair] = 2 * most
+		r.most[pair] = min(2*most, topology.SlotCount)
 	}
 }
 

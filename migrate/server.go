@@ -77,7 +77,7 @@ func (r *run) takeOver(ctx context.Context, s *topology.State, group int) error 
 	case recorded != "" && recorded != info["run_id"]:
 		return fmt.Errorf("group %d: server %s has restarted and is not used until its data has been checked, see CODIS.INFO", group, g.Master)
 	}
-	r.observe(s, group, pipeline.Databases(info))
+	r.observe(s, group, info)
 	_, err = client.EndNamed(ctx, func(name string) bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
@@ -95,20 +95,12 @@ func (r *run) confirm(ctx context.Context) error {
 	return nil
 }
 
-// observe records about how many keys one slot of a group has.
-func (r *run) observe(s *topology.State, group int, dbs []pipeline.Database) {
-	owned, keys := 0, int64(0)
-	for _, slot := range s.Slots {
-		if slot.Group == group {
-			owned++
-		}
-	}
-	for _, db := range dbs {
-		keys += db.Keys
-	}
+// observe records the average size of a group's slots.
+func (r *run) observe(s *topology.State, group int, info resp.Info) {
+	owned := float64(ownedSlots(s, group))
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.perSlot[group] = float64(keys) / float64(max(owned, 1))
+	r.perSlot[group], r.slotBytes[group] = float64(keyCount(info))/owned, float64(info.Int("used_memory_dataset"))/owned
 }
 
 // runIDOf returns the run ID that the state has recorded for a server, or "".

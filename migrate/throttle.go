@@ -33,7 +33,10 @@ const (
 // rates returns a job's limits a second: its own, or else those of the settings. 0 is no
 // limit.
 func rates(s *topology.State, job uint64) (keys, bytes int64) {
-	options := s.Jobs[job].Options
+	return ratesOf(s, s.Jobs[job].Options)
+}
+
+func ratesOf(s *topology.State, options topology.JobOptions) (keys, bytes int64) {
 	keys, bytes = options.KeysPerSecond, options.BytesPerSecond
 	if keys == 0 {
 		keys = int64(s.Settings.Int("migrate-keys-per-second"))

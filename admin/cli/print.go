@@ -213,6 +213,9 @@ func (s *session) printMoved(m admin.Moved, by string) error {
 		checks = append(checks, []string{c.Name, optional(c.From), optional(c.To), c.Result, c.Text})
 	}
 	err := errors.Join(s.printTable(moves), s.printLines(""), s.printTable(groups), s.printLines(""), s.printTable(checks))
+	if m.Ready || m.Keys > 0 { // a failed check can prevent the measurement
+		err = errors.Join(err, s.printLines("", fmt.Sprintf("Estimate: %d keys, %s, %s", m.Keys, size(&m.Bytes), time.Duration(m.Seconds)*time.Second)))
+	}
 	if !m.Ready {
 		err = errors.Join(err, s.printLines("", "The migration cannot start while a check fails."))
 	}

@@ -279,7 +279,7 @@ func (n *Node) startProber(context.Context, *config.Ports) error {
 // node leads.
 func (n *Node) startMover(context.Context, *config.Ports) error {
 	c := migrate.DefaultConfig()
-	c.Store, c.Name, c.Logger = n.store, n.store.ID(), n.log
+	c.Store, c.Name, c.Dir, c.Logger = n.store, n.store.ID(), n.Config.Dir, n.log
 	mover, err := migrate.New(c)
 	if err != nil {
 		return err

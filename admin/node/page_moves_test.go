@@ -64,6 +64,7 @@ func (p *page) startJob(slots string) (id string) {
 	p.tb.Helper()
 	p.click("Show the plan")
 	p.see("Plan: " + slots)
+	p.see("Estimate: ")
 	p.check("plan")
 	p.shoot(artefacts(p.tb), "plan", false)
 	p.click("Migrate " + slots)

@@ -3,8 +3,11 @@ package keyspace
 import (
 	"cmp"
 	"context"
+	"fmt"
+	"math"
 	"slices"
 	"strconv"
+	"time"
 
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
@@ -20,6 +23,8 @@ type Survey struct {
 	Memory bool
 	// MaxKeys is how many keys are looked at before the rest is extrapolated; 0 means all.
 	MaxKeys int64
+	// Until, if set, is when the rest is extrapolated at the latest.
+	Until time.Time
 	// Biggest is how many of the keys that take most memory are wanted. It needs Memory.
 	Biggest int
 }
@@ -61,27 +66,64 @@ func Measure(ctx context.Context, s Survey) (Load, error) {
 	if err != nil {
 		return Load{}, err
 	}
-	for page, err := range Pages(ctx, c.Do) {
-		if s.MaxKeys > 0 && load.Scanned >= s.MaxKeys {
-			for _, keys := range sizes {
-				load.Total += keys
-			}
-			break
+	var all int64
+	for _, keys := range sizes {
+		all += keys
+	}
+	for db, keys := range sizes { // each database gets its share of the sample
+		part := s
+		if s.MaxKeys > 0 && all > s.MaxKeys {
+			part.MaxKeys = max(1, s.MaxKeys*keys/all)
 		}
-		if err == nil {
-			err = load.add(ctx, c, s, page)
-		}
-		if err != nil {
-			return Load{}, err
+		if err := load.addDatabase(ctx, c, part, db, keys); err != nil {
+			return Load{}, fmt.Errorf("database %d: %w", db, err)
 		}
 	}
-	load.Total = max(load.Total, load.Scanned)
-	load.sum()
+	for _, one := range load.Slots {
+		load.Keys += one.Keys
+		load.Bytes += one.Bytes
+	}
 	return load, load.addTypes(ctx, c)
 }
 
+// sample holds the loads that are extrapolated to the unscanned part of a database.
+type sample map[int]topology.SlotLoad
+
+// outlier is the size from which a key stands only for itself.
+const outlier = 4 << 20
+
+func (l *Load) addDatabase(ctx context.Context, c *resp.Client, s Survey, db int, keys int64) error {
+	if _, err := c.Do(ctx, "SELECT", strconv.Itoa(db)); err != nil {
+		return err
+	}
+	seen, before, scale := sample{}, l.Scanned, 1.0
+	for page, err := range Selected(ctx, c.Do) {
+		n := l.Scanned - before
+		if n > 0 && n < keys && (s.MaxKeys > 0 && n >= s.MaxKeys || !s.Until.IsZero() && time.Now().After(s.Until)) {
+			scale = float64(keys) / float64(n)
+			l.Total += keys - n
+			break
+		}
+		if page.DB = db; err == nil {
+			err = l.add(ctx, c, s, page, seen)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	l.Total += l.Scanned - before
+	for slot, one := range seen {
+		sample(l.Slots).add(slot, topology.SlotLoad{Keys: int64(math.Round(float64(one.Keys) * scale)), Bytes: int64(float64(one.Bytes) * scale)})
+	}
+	return nil
+}
+
+func (s sample) add(slot int, more topology.SlotLoad) {
+	s[slot] = topology.SlotLoad{Keys: s[slot].Keys + more.Keys, Bytes: s[slot].Bytes + more.Bytes}
+}
+
 // add counts one page.
-func (l *Load) add(ctx context.Context, c *resp.Client, s Survey, p Page) error {
+func (l *Load) add(ctx context.Context, c *resp.Client, s Survey, p Page, seen sample) error {
 	l.Scanned += int64(len(p.Keys) + len(p.Reserved))
 	var ask [][]string
 	var slots []int
@@ -90,9 +132,7 @@ func (l *Load) add(ctx context.Context, c *resp.Client, s Survey, p Page) error 
 		if !s.Owns(key.Slot) {
 			continue
 		}
-		one := l.Slots[key.Slot]
-		one.Keys++
-		l.Slots[key.Slot] = one
+		seen.add(key.Slot, topology.SlotLoad{Keys: 1})
 		if s.Memory {
 			ask, slots, names = append(ask, []string{"MEMORY", "USAGE", string(key.Name)}), append(slots, key.Slot), append(names, key.Name)
 		}
@@ -105,9 +145,11 @@ func (l *Load) add(ctx context.Context, c *resp.Client, s Survey, p Page) error 
 		if err := r.Err(); err != nil {
 			return err
 		}
-		one := l.Slots[slots[i]]
-		one.Bytes += r.Int // nil, that is 0, for a key that is gone meanwhile
-		l.Slots[slots[i]] = one
+		into := seen
+		if r.Int >= outlier {
+			into = l.Slots
+		}
+		into.add(slots[i], topology.SlotLoad{Bytes: r.Int}) // 0 for a key that was deleted meanwhile
 		if n := len(l.Biggest); s.Biggest > 0 && r.Int > 0 && (n < s.Biggest || r.Int > l.Biggest[n-1].Bytes) {
 			l.note(BigKey{Key: string(names[i]), Bytes: r.Int, DB: p.DB, Slot: slots[i]}, s.Biggest)
 		}
@@ -137,17 +179,4 @@ func (l *Load) addTypes(ctx context.Context, c *resp.Client) error {
 		l.Biggest[i].Type = replies[2*i+1].Text()
 	}
 	return nil
-}
-
-// sum extrapolates from what was looked at to all keys, and adds the slots up.
-func (l *Load) sum() {
-	for slot, one := range l.Slots {
-		if l.Scanned < l.Total {
-			scale := float64(l.Total) / float64(l.Scanned)
-			one = topology.SlotLoad{Keys: int64(float64(one.Keys) * scale), Bytes: int64(float64(one.Bytes) * scale)}
-			l.Slots[slot] = one
-		}
-		l.Keys += one.Keys
-		l.Bytes += one.Bytes
-	}
 }

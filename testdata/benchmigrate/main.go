@@ -8,6 +8,7 @@
 //
 //	go run ./testdata/benchmigrate [-keys 200000] [-ttl 0.5] [-rounds 3] [-rate 4000] [-valkey PATH] [-timeline] [-markdown]
 //	go run ./testdata/benchmigrate -big [-only string] [-keys 20000]
+//	go run ./testdata/benchmigrate -valkey PATH -scale 2000000,20000000,mixed:2000000
 package main
 
 import (
@@ -38,6 +39,7 @@ type options struct {
 	markdown    bool
 	big         bool
 	only        string
+	scale       string
 	timeline    bool
 }
 
@@ -60,6 +62,7 @@ func parseFlags(args []string) (options, error) {
 	f.StringVar(&o.valkey, "valkey", "", "redis-server of Valkey 9 or later, whose own migration is measured too")
 	f.BoolVar(&o.big, "big", false, "move big keys, one after the other, in place of the rounds")
 	f.StringVar(&o.only, "only", "", "with -big: the kind of key, as it begins: hash, set, list, sorted, stream, string")
+	f.StringVar(&o.scale, "scale", "", "with -valkey: migrate half of each data set instead, such as 2000000,mixed:500000")
 	f.BoolVar(&o.timeline, "timeline", false, "show who worked during each job, and its live traffic, 50 ms a line")
 	f.BoolVar(&o.markdown, "markdown", false, "print Markdown tables")
 	if err := f.Parse(args); err != nil {
@@ -70,6 +73,9 @@ func parseFlags(args []string) (options, error) {
 	}
 	if !(o.ttl >= 0 && o.ttl <= 1) {
 		return o, errors.New("ttl must be from 0 to 1")
+	}
+	if o.scale != "" && o.valkey == "" {
+		return o, errors.New("-scale needs -valkey")
 	}
 	return o, nil
 }
@@ -83,6 +89,9 @@ func run(ctx context.Context, args []string) error {
 	}
 	if err := lab.RaiseFileLimit(); err != nil {
 		return err
+	}
+	if o.scale != "" {
+		return runScale(ctx, o)
 	}
 	l, err := lab.New("benchmigrate")
 	if err != nil {

@@ -35,7 +35,7 @@ func (b *bench) startRival(ctx context.Context) (*rival, error) {
 			return nil, err
 		}
 		s, err := b.lab.StartRedis(ctx, lab.RedisSpec{Name: fmt.Sprintf("valkey %d", i+1), Path: b.valkey, More: []string{
-			"--cluster-enabled", "yes", "--cluster-port", strconv.Itoa(bus), "--cluster-allow-replica-migration", "no"}})
+			"--enable-debug-command", "local", "--cluster-enabled", "yes", "--cluster-port", strconv.Itoa(bus), "--cluster-allow-replica-migration", "no"}})
 		if err != nil {
 			return nil, err
 		}
@@ -91,10 +91,12 @@ func (r *rival) measure(ctx context.Context) error {
 }
 
 // move moves all slots to the other master, and returns how long that took.
-func (r *rival) move(ctx context.Context) (time.Duration, error) {
+func (r *rival) move(ctx context.Context) (time.Duration, error) { return r.moveUpTo(ctx, 16383) }
+
+func (r *rival) moveUpTo(ctx context.Context, last int) (time.Duration, error) {
 	from, to := r.masters[r.at].Addr, 1-r.at
 	begin := time.Now()
-	if _, err := ask(ctx, from, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", "0", "16383", "NODE", r.ids[to]); err != nil {
+	if _, err := ask(ctx, from, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", "0", strconv.Itoa(last), "NODE", r.ids[to]); err != nil {
 		return 0, err
 	}
 	for ; ctx.Err() == nil; pause(ctx, 5*time.Millisecond) {

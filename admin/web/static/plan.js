@@ -3,7 +3,7 @@
 import { post } from "./api.js";
 import { checkbox, closeDialog, finished, input, openDialog, select } from "./dialog.js";
 import { h } from "./dom.js";
-import { bytes, count, plural } from "./format.js";
+import { bytes, count, plural, span } from "./format.js";
 import { store } from "./store.js";
 import { bar, callout, choice, field, groupChip, lamp } from "./ui.js";
 
@@ -119,6 +119,7 @@ function planView(plan, by) {
   const bad = plan.checks.filter((check) => check.result !== "ok");
   return h("section", { class: "plan", "aria-labelledby": "plan-title", role: "group" },
     h("h3", { id: "plan-title" }, `Plan: ${plural(plan.slots, "slot")} in ${plural(plan.moves.length, "range")}`),
+    (plan.ready || plan.keys > 0) && h("p", {}, `Estimate: ${plural(plan.keys, "key")}, ${bytes(plan.bytes)}, ${span(plan.duration_s)}`),
     shares(plan.groups, { keys: count, memory: bytes }[by]),
     h("ul", { class: "moves" }, plan.moves.slice(0, 12).map((move) =>
       h("li", {}, `${move.start}–${move.end} `, groupChip(move.from), h("span", { class: "note" }, " to "), groupChip(move.to)))),

@@ -1,0 +1,169 @@
+// Package keyindex lists a master's keys by slot, which Redis cannot do outside cluster mode. It scans the master once, adds
+// the keys that the replication stream names, and keeps the names in a temporary file. Package migrate uses one Index for
+// all batches that a job takes from a source.
+//
+// An Index is only an optimization: if it loses the stream or its file, its listers scan the server instead.
+package keyindex
+
+import (
+	"context"
+	"errors"
+	"sync"
+
+	"codis/migrate/fence"
+	"codis/migrate/mover"
+	"codis/migrate/pipeline"
+	"codis/migrate/stream"
+	"codis/raftstore/topology"
+	"codis/router/resp"
+)
+
+// Slots is a set of slots.
+type Slots = [topology.SlotCount]bool
+
+// Config describes an Index.
+type Config struct {
+	Source resp.ClientOptions
+	// Slots are the slots that may be listed.
+	Slots Slots
+	// Dir holds the temporary file. The default is the system's temporary directory.
+	Dir string
+}
+
+// Index holds the key names of some slots. It is safe for concurrent use.
+type Index struct {
+	cfg      Config
+	follower *stream.Follower
+	replID   string
+
+	// scanning is a lock that can be awaited with a context. It guards the scan's position.
+	scanning  chan struct{}
+	databases []pipeline.Database // not completely scanned yet
+	cursor    string
+
+	mu               sync.Mutex
+	file             *spool
+	scanned, written [topology.SlotCount]list
+	recent           nameSet // suppresses repeated writes of hot keys
+	// credit is how many more bytes of written names may be stored. It bounds the file while a job is paused.
+	credit int64
+}
+
+// The names of written keys may take baseCredit plus creditFactor times the space of the scanned ones.
+const (
+	baseCredit   = 512 << 20
+	creditFactor = 4
+)
+
+var (
+	errOutgrown = errors.New("too many keys were written since the scan")
+	errHistory  = errors.New("the source's replication ID has changed")
+)
+
+// Open follows the source. The first listing scans it.
+func Open(ctx context.Context, cfg Config) (*Index, error) {
+	x := &Index{cfg: cfg, file: newSpool(cfg.Dir), scanning: make(chan struct{}, 1), cursor: "0", credit: baseCredit}
+	var err error
+	if x.follower, err = stream.Open(ctx, cfg.Source, x.recordWrite); err != nil {
+		x.fail(err)
+		return nil, err
+	}
+	info, err := x.info(ctx)
+	if err != nil {
+		x.Close()
+		return nil, err
+	}
+	x.replID, x.databases = info["master_replid"], pipeline.Databases(info)
+	return x, nil
+}
+
+// Close releases the connection and the file.
+func (x *Index) Close() {
+	x.fail(errors.New("the key index is closed"))
+	x.follower.Close()
+}
+
+// Err returns why the index is no longer usable, or nil.
+func (x *Index) Err() error { return x.fail(x.follower.Err()) }
+
+// fail discards the index unless err is nil, and returns the first such error.
+func (x *Index) fail(err error) error {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.file.fail(err)
+}
+
+func (x *Index) info(ctx context.Context) (resp.Info, error) {
+	c, err := pipeline.Dial(ctx, x.cfg.Source)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	return c.Info(ctx)
+}
+
+func (x *Index) recordWrite(w stream.Write) {
+	if w.Command == "del" || w.Command == "unlink" { // listers may name deleted keys
+		return
+	}
+	slot := topology.SlotOf(w.Key)
+	if !x.cfg.Slots[slot] || fence.IsReserved(w.Key) {
+		return
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.recent.full() {
+		x.recent = nameSet{}
+	}
+	if !x.recent.add(w.DB, w.Key) {
+		return
+	}
+	word := resp.AppendBulk(nil, w.Key)
+	x.file.add(&x.written[slot], w.DB, word)
+	if x.credit -= int64(len(word)); x.credit < 0 {
+		_ = x.file.fail(errOutgrown)
+	}
+}
+
+// sync waits until all writes so far are recorded, and discards the index if they cannot be.
+func (x *Index) sync(ctx context.Context) (resp.Info, error) {
+	if err := x.Err(); err != nil {
+		return nil, err
+	}
+	limited, cancel := context.WithTimeout(ctx, x.cfg.Source.Timeout)
+	defer cancel()
+	info, err := x.info(limited)
+	if err == nil && info["master_replid"] != x.replID {
+		err = errHistory
+	}
+	if err == nil {
+		err = x.follower.Reach(limited, info.Int("master_repl_offset"))
+	}
+	if ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	}
+	return info, x.fail(err)
+}
+
+// Keys lists the keys of some slots, over a connection to the source.
+func (x *Index) Keys(slots *Slots) mover.Lister { return x.lister(slots, (*listing).all) }
+
+// Copies lists, on another server, the keys that Keys has named or that were written on the source.
+func (x *Index) Copies(slots *Slots) mover.Lister { return x.lister(slots, (*listing).recorded) }
+
+func (x *Index) lister(slots *Slots, walk func(*listing, context.Context) error) mover.Lister {
+	return func(ctx context.Context, c *pipeline.Conn, visit mover.Visit) error {
+		l := &listing{x: x, slots: slots, conn: c, visit: visit, databases: map[int]pipeline.Database{}, page: map[int][][]byte{}}
+		info, err := x.sync(ctx)
+		if err == nil {
+			for _, db := range pipeline.Databases(info) {
+				l.databases[db.Number] = db
+			}
+			err = walk(l, ctx)
+		}
+		if broken := x.Err(); broken != nil && (err == nil || errors.Is(err, broken)) {
+			return mover.Scan(mover.InSlots(slots))(ctx, c, visit)
+		}
+		return err
+	}
+}

@@ -1,0 +1,214 @@
+package keyindex
+
+import (
+	"context"
+	"strconv"
+
+	"codis/migrate/fence"
+	"codis/migrate/mover"
+	"codis/migrate/pipeline"
+	"codis/raftstore/topology"
+	"codis/router/resp"
+)
+
+// pageKeys is the COUNT of a SCAN, and the number of names that are collected for a visit.
+const pageKeys = 1000
+
+// listing is one call of a lister.
+type listing struct {
+	x         *Index
+	slots     *Slots
+	conn      *pipeline.Conn
+	visit     mover.Visit
+	databases map[int]pipeline.Database
+
+	page map[int][][]byte // by database
+	size int
+}
+
+// all lists the recorded keys, and then continues the scan. Keys are copied while the scan has them in the server's CPU cache.
+func (l *listing) all(ctx context.Context) error {
+	select {
+	case l.x.scanning <- struct{}{}:
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	if len(l.x.databases) == 0 {
+		<-l.x.scanning
+		return l.recorded(ctx)
+	}
+	defer func() { <-l.x.scanning }()
+	err := l.recorded(ctx)
+	for err == nil && len(l.x.databases) > 0 {
+		if err = l.scanPage(ctx); err == nil {
+			err = l.flush(ctx, pageKeys)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return l.flush(ctx, 1)
+}
+
+func (l *listing) scanPage(ctx context.Context) error {
+	x, db := l.x, l.x.databases[0].Number
+	if err := l.conn.Select(ctx, db); err != nil {
+		return err
+	}
+	l.conn.Add("SCAN", x.cursor, "COUNT", strconv.Itoa(pageKeys))
+	replies, err := l.conn.Do(ctx)
+	if err != nil {
+		return err
+	}
+	cursor, words, err := pipeline.Page(replies[0])
+	if err != nil {
+		return err
+	}
+	if x.cursor = cursor; cursor == "0" {
+		x.databases = x.databases[1:]
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for _, word := range words {
+		key := pipeline.Text(word)
+		if slot := topology.SlotOf(key); x.cfg.Slots[slot] && !fence.IsReserved(key) {
+			x.file.add(&x.scanned[slot], db, word)
+			x.credit += creditFactor * int64(len(word))
+			if l.slots[slot] {
+				l.add(db, word)
+			}
+		}
+	}
+	return x.file.err
+}
+
+func (l *listing) recorded(ctx context.Context) error {
+	for slot, wanted := range l.slots {
+		if wanted {
+			if err := l.slot(ctx, slot); err != nil {
+				return err
+			}
+		}
+	}
+	return l.flush(ctx, 1)
+}
+
+// slot lists the recorded keys of one slot, each once unless the written ones overflow a nameSet.
+func (l *listing) slot(ctx context.Context, slot int) error {
+	var written nameSet
+	err := l.x.read(&l.x.written[slot], func(db int, word []byte) (err error) {
+		if written.full() {
+			err = l.existing(ctx, written)
+			written = nameSet{}
+		}
+		written.add(db, pipeline.Text(word))
+		return err
+	})
+	if err == nil {
+		err = l.existing(ctx, written)
+	}
+	if err != nil {
+		return err
+	}
+	return l.x.read(&l.x.scanned[slot], func(db int, word []byte) error {
+		if !written.has(db, pipeline.Text(word)) {
+			l.add(db, word)
+		}
+		return l.flush(ctx, pageKeys)
+	})
+}
+
+// existing lists the keys that still exist. Short-lived keys could otherwise use up a job's rate limit.
+func (l *listing) existing(ctx context.Context, set nameSet) error {
+	for db, keys := range set.names {
+		var words [][]byte
+		left := len(keys)
+		for key := range keys {
+			words = append(words, resp.AppendBulkString(nil, key))
+			if left--; left == 0 || len(words) == pageKeys {
+				if err := l.addExisting(ctx, db, words); err != nil {
+					return err
+				}
+				words = words[:0]
+			}
+		}
+	}
+	return nil
+}
+
+func (l *listing) addExisting(ctx context.Context, db int, words [][]byte) error {
+	if err := l.conn.Select(ctx, db); err != nil {
+		return err
+	}
+	for _, word := range words {
+		l.conn.Begin("EXISTS", 2)
+		l.conn.Raw(word)
+	}
+	replies, err := l.conn.Do(ctx)
+	if err != nil {
+		return err
+	}
+	for i, reply := range replies {
+		if string(reply) != ":0\r\n" {
+			l.add(db, words[i])
+		}
+	}
+	return l.flush(ctx, pageKeys)
+}
+
+func (l *listing) add(db int, word []byte) {
+	l.page[db] = append(l.page[db], word)
+	l.size++
+}
+
+// flush visits the collected names if there are at least so many.
+func (l *listing) flush(ctx context.Context, least int) error {
+	if l.size < least {
+		return nil
+	}
+	for number, words := range l.page {
+		db, known := l.databases[number]
+		if !known {
+			db = pipeline.Database{Number: number, Volatile: true}
+		}
+		if err := l.conn.Select(ctx, number); err != nil {
+			return err
+		}
+		if err := l.visit(db, words); err != nil {
+			return err
+		}
+	}
+	clear(l.page)
+	l.size = 0
+	return nil
+}
+
+// nameSet is a set of keys that tracks its memory use.
+type nameSet struct {
+	names map[int]map[string]struct{} // by database
+	bytes int
+}
+
+func (s *nameSet) full() bool { return s.bytes >= 4<<20 }
+
+func (s *nameSet) has(db int, key []byte) bool {
+	_, ok := s.names[db][string(key)]
+	return ok
+}
+
+// add reports whether the key is new.
+func (s *nameSet) add(db int, key []byte) bool {
+	if s.has(db, key) {
+		return false
+	}
+	if s.names == nil {
+		s.names = map[int]map[string]struct{}{}
+	}
+	if s.names[db] == nil {
+		s.names[db] = map[string]struct{}{}
+	}
+	const entryBytes = 40
+	s.names[db][string(key)] = struct{}{}
+	s.bytes += len(key) + entryBytes
+	return true
+}
