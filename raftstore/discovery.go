@@ -123,7 +123,7 @@ func (ds *discovery) greetAll() {
 		}
 		greeted.Go(func() {
 			var answer greeting
-			if err := ds.peers.callJSON(ctx, &answer, id, "ANNOUNCE", ds.encodeGreeting()); !ds.handleReply(ctx, answer, err) {
+			if err := ds.peers.callJSON(ctx, &answer, id, "ANNOUNCE", encodeMessage(ds.newGreeting())); !ds.handleReply(ctx, answer, err) {
 				missed.Store(true)
 			}
 		})
@@ -140,11 +140,8 @@ func (ds *discovery) greetAll() {
 
 // greetAt greets the node at a client address.
 func (ds *discovery) greetAt(ctx context.Context, addr string) (answer greeting, err error) {
-	found, err := ds.peers.lookUp(ctx, addr)
+	found, err := ds.peers.lookUpMember(ctx, addr)
 	if err != nil {
-		return answer, err
-	}
-	if err := ds.local.checkCluster(addr, found.cluster); err != nil {
 		return answer, err
 	}
 	c, err := ds.peers.port.Dial(ctx, found.peerAddr, peer.Identity{ID: found.node}, peer.KindRPC)
@@ -152,7 +149,7 @@ func (ds *discovery) greetAt(ctx context.Context, addr string) (answer greeting,
 		return answer, err
 	}
 	defer c.Close()
-	err = callOn(ctx, c, &answer, "ANNOUNCE", ds.encodeGreeting())
+	err = callOn(ctx, c, &answer, "ANNOUNCE", encodeMessage(ds.newGreeting()))
 	return answer, err
 }
 
@@ -180,13 +177,6 @@ func (ds *discovery) newGreeting() greeting {
 	return greeting{announcement: announcement{Node: ds.self, Starts: ds.local.current().Starts}, Run: ds.local.runID, Epoch: ds.state().Epoch, Heard: ds.peers.addresses.known()}
 }
 
-func (ds *discovery) encodeGreeting() string {
-	text, err := json.Marshal(ds.newGreeting())
-	if err != nil {
-		panic("raftstore: greeting: " + err.Error()) // strings and numbers only
-	}
-	return string(text)
-}
 
 // learn records where nodes are. It also records what the greeting node has heard of
 // others, since every address is verified when it is used.

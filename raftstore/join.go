@@ -124,11 +124,8 @@ func (jn *joiner) joinAny(ctx context.Context, addrs []string) error {
 }
 
 func (jn *joiner) joinAt(ctx context.Context, addr string) error {
-	found, err := jn.peers.lookUp(ctx, addr)
+	found, err := jn.peers.lookUpMember(ctx, addr)
 	if err != nil {
-		return err
-	}
-	if err := jn.local.checkCluster(addr, found.cluster); err != nil {
 		return err
 	}
 	jn.peers.port.SetCluster(found.cluster)
@@ -166,12 +163,9 @@ func (jn *joiner) requestJoin(ctx context.Context, through contact) ([]topology.
 	if err := jn.local.setCluster(through.cluster, phaseJoining); err != nil {
 		return nil, err
 	}
-	text, err := json.Marshal(joinRequest{Node: jn.local.described(jn.format()), Format: int(jn.format()), Rejoins: jn.cfg.BootstrapExpect > 0, Unnamed: jn.cfg.ID == ""})
-	if err != nil {
-		return nil, err
-	}
+	request := joinRequest{Node: jn.local.described(jn.format()), Format: int(jn.format()), Rejoins: jn.cfg.BootstrapExpect > 0, Unnamed: jn.cfg.ID == ""}
 	var nodes []topology.Node
-	err = callOn(ctx, c, &nodes, "JOIN", string(text))
+	err = callOn(ctx, c, &nodes, "JOIN", encodeMessage(request))
 	return nodes, err
 }
 

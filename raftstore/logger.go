@@ -18,9 +18,8 @@ import (
 // a person who runs a proxy, so they become debug lines. This package itself logs
 // the events that matter.
 type raftLogger struct {
-	out  *slog.Logger
-	name string
-	args []any
+hclog.Logger // a null logger, for the methods that Raft does not call
+out *slog.Logger
 	// quiet says when all lines become debug lines: before the node is a member,
 	// because Raft complains that it has no peers, and while Raft stops, because it
 	// complains about its connections.
@@ -56,7 +55,7 @@ func (r *repeats) fresh(line string, now time.Time) bool {
 
 // newQuietRaftLogger is for work on a directory while its node does not run.
 func newQuietRaftLogger(log *slog.Logger) hclog.Logger {
-	return &raftLogger{out: log, name: "raft", seen: &repeats{last: map[string]time.Time{}}, quiet: func() bool { return true }}
+	return &raftLogger{Logger: hclog.NewNullLogger(), out: log, seen: &repeats{last: map[string]time.Time{}}, quiet: func() bool { return true }}
 }
 
 // loweredLevels lowers the level of lines that matter less than Raft assumes. They are
@@ -109,35 +108,13 @@ func (l *raftLogger) Log(level hclog.Level, msg string, args ...any) {
 	l.out.Log(context.Background(), severity, "raft: "+msg, args...)
 }
 
-func (l *raftLogger) Trace(string, ...any)           {}
 func (l *raftLogger) Debug(msg string, args ...any)  { l.Log(hclog.Debug, msg, args...) }
 func (l *raftLogger) Info(msg string, args ...any)   { l.Log(hclog.Info, msg, args...) }
 func (l *raftLogger) Warn(msg string, args ...any)   { l.Log(hclog.Warn, msg, args...) }
 func (l *raftLogger) Error(msg string, args ...any)  { l.Log(hclog.Error, msg, args...) }
-func (l *raftLogger) IsTrace() bool                  { return false }
-func (l *raftLogger) IsDebug() bool                  { return l.enabled(hclog.Debug) }
-func (l *raftLogger) IsInfo() bool                   { return l.enabled(hclog.Info) }
-func (l *raftLogger) IsWarn() bool                   { return l.enabled(hclog.Warn) }
-func (l *raftLogger) IsError() bool                  { return l.enabled(hclog.Error) }
-func (l *raftLogger) ImpliedArgs() []any             { return l.args }
-func (l *raftLogger) Name() string                   { return l.name }
 func (l *raftLogger) Named(string) hclog.Logger      { return l }
-func (l *raftLogger) ResetNamed(string) hclog.Logger { return l }
-func (l *raftLogger) SetLevel(hclog.Level)           {}
-func (l *raftLogger) GetLevel() hclog.Level          { return hclog.NoLevel }
 
 func (l *raftLogger) With(args ...any) hclog.Logger {
-	return &raftLogger{out: l.out.With(args...), name: l.name, quiet: l.quiet, seen: l.seen, args: append(l.args[:len(l.args):len(l.args)], args...)}
+	return &raftLogger{Logger: l.Logger, out: l.out.With(args...), quiet: l.quiet, seen: l.seen}
 }
 
-func (l *raftLogger) StandardLogger(*hclog.StandardLoggerOptions) *log.Logger {
-	return slog.NewLogLogger(l.out.Handler(), slog.LevelDebug)
-}
-
-func (l *raftLogger) StandardWriter(options *hclog.StandardLoggerOptions) io.Writer {
-	return l.StandardLogger(options).Writer()
-}
-
-func (l *raftLogger) enabled(level hclog.Level) bool {
-	return l.out.Enabled(context.Background(), l.levelOf(level))
-}

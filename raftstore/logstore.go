@@ -127,7 +127,7 @@ func (l *logStore) SetUint64(key []byte, value uint64) error {
 		l.termless.CompareAndSwap(0, time.Now().UnixNano())
 	}
 	for {
-		err := l.setUint64(key, value)
+		err := l.write(func() error { return l.BoltStore.SetUint64(key, value) })
 		if err == nil {
 			l.termless.Store(0)
 			return nil
@@ -144,14 +144,6 @@ func (l *logStore) SetUint64(key []byte, value uint64) error {
 	}
 }
 
-func (l *logStore) setUint64(key []byte, value uint64) error {
-	if before := l.before.Load(); before != nil {
-		if err := (*before)(); err != nil {
-			return err
-		}
-	}
-	return l.BoltStore.SetUint64(key, value)
-}
 
 // StoreLog implements raft.LogStore.
 func (l *logStore) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.Log{entry}) }
@@ -161,7 +153,7 @@ func (l *logStore) StoreLogs(entries []*raft.Log) error {
 	began := time.Now()
 	l.began.Store(began.UnixNano())
 	defer l.began.Store(0)
-	err := l.write(entries)
+	err := l.write(func() error { return l.BoltStore.StoreLogs(entries) })
 	if time.Since(began) > l.slowAfter {
 		l.slowWrites.Add(1)
 	} else {
@@ -171,13 +163,13 @@ func (l *logStore) StoreLogs(entries []*raft.Log) error {
 	return err
 }
 
-func (l *logStore) write(entries []*raft.Log) error {
+func (l *logStore) write(store func() error) error {
 	if before := l.before.Load(); before != nil {
 		if err := (*before)(); err != nil {
 			return err
 		}
 	}
-	return l.BoltStore.StoreLogs(entries)
+	return store()
 }
 
 // DeleteRange implements raft.LogStore. Raft would keep a few entries before the newest

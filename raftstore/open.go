@@ -257,7 +257,7 @@ func within(ctx context.Context, what string, stop func() error) error {
 }
 
 func (s *Store) newRaftLogger() hclog.Logger {
-	return &raftLogger{out: s.log, name: "raft", seen: s.raftLines,
+	return &raftLogger{Logger: hclog.NewNullLogger(), out: s.log, seen: s.raftLines,
 		quiet: func() bool { return s.ctx.Err() != nil || !s.local.joined.Load() }}
 }
 

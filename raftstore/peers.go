@@ -75,6 +75,15 @@ func (pc *peerClient) lookUp(ctx context.Context, addr string) (contact, error) 
 	return found, nil
 }
 
+// lookUpMember is lookUp, but rejects a node of another cluster.
+func (pc *peerClient) lookUpMember(ctx context.Context, addr string) (contact, error) {
+found, err := pc.lookUp(ctx, addr)
+if err != nil {
+return found, err
+}
+return found, pc.local.checkCluster(addr, found.cluster)
+}
+
 // status asks a node for its status.
 func (pc *peerClient) status(ctx context.Context, id string) (peerStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, pc.cfg.PeerTimeout)
@@ -200,4 +209,13 @@ func callOn(ctx context.Context, c net.Conn, into any, args ...string) error {
 		return fmt.Errorf("reply of %s: %w", args[0], err)
 	}
 	return nil
+}
+
+// encodeMessage returns the JSON of an RPC argument, which consists of strings and numbers.
+func encodeMessage(message any) string {
+text, err := json.Marshal(message)
+if err != nil {
+panic("raftstore: " + err.Error())
+}
+return string(text)
 }

@@ -106,8 +106,7 @@ func (rn *renewer) renewOnce(leaderChanged <-chan struct{}, sent int64, times le
 	}
 	ctx, cancel := rn.untilLeaderChange(leaderChanged, max(times.Renew, times.Length/3))
 	defer cancel()
-	var answer granted
-	err := rn.messageLeader(ctx, "RENEW", &answer)
+answer, err := rn.messageLeader(ctx, "RENEW", nil)
 	if errors.Is(err, lease.ErrCopy) || isCode(err, codeCopy) {
 		rn.local.failAsDuplicate(err)
 	}
@@ -145,15 +144,15 @@ func (rn *renewer) sendAcks() {
 		epoch  uint64
 	}
 	var told message
-	line := ackConn{renewer: rn}
-	defer line.close()
+	conn := ackConn{peers: rn.peers}
+	defer conn.close()
 	for {
 		changed := rn.events.leaderChanged.next()
 		due := message{rn.leaderID(), rn.lease.Acked()}
 		var again <-chan time.Time
 		if due.leader != "" && due.epoch > 0 && due != told {
 			ctx, cancel := rn.untilLeaderChange(changed, rn.cfg.PeerTimeout)
-			if err := line.send(ctx); err == nil {
+			if _, err := rn.messageLeader(ctx, "ACK", &conn); err == nil {
 				told = due
 			} else {
 				again = time.After(rn.cfg.RetryMin)
@@ -179,36 +178,32 @@ func (rn *renewer) release(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, rn.cfg.HeartbeatTimeout, ErrNoLeader)
 	defer cancel()
-	err := rn.proposer.withLeader(ctx, func(string) error { return rn.messageLeader(ctx, "GIVEBACK", nil) })
+	err := rn.proposer.withLeader(ctx, func(string) error {
+_, err := rn.messageLeader(ctx, "GIVEBACK", nil)
+return err
+})
 	if err != nil {
 		rn.log.Debug("cannot release the lease; it will expire", "error", err)
 	}
 }
 
-// messageLeader sends an idempotent lease message to the leader.
-func (rn *renewer) messageLeader(ctx context.Context, verb string, answer *granted) error {
-	leader, r := rn.leaderID(), rn.renewal()
-	if leader == "" {
-		return ErrNoLeader
-	}
-	if verb == "RENEW" {
-		r.Report = rn.report()
-	}
-	if leader == rn.self.ID {
-		got, err := rn.leadership.handleLease(ctx, verb, r)
-		if err == nil && answer != nil {
-			*answer = got
-		}
-		return err
-	}
-	text, err := json.Marshal(r)
-	if err != nil {
-		return err
-	}
-	if answer == nil {
-		answer = &granted{}
-	}
-	return rn.peers.callJSON(ctx, answer, leader, verb, string(text))
+// messageLeader sends an idempotent lease message to the leader. acks is the connection for an ACK, and otherwise nil.
+func (rn *renewer) messageLeader(ctx context.Context, verb string, acks *ackConn) (answer granted, err error) {
+leader, r := rn.leaderID(), rn.renewal()
+if leader == "" {
+return answer, ErrNoLeader
+}
+if verb == "RENEW" {
+r.Report = rn.report()
+}
+if leader == rn.self.ID {
+return rn.leadership.handleLease(ctx, verb, r)
+}
+if acks != nil {
+return answer, acks.send(ctx, leader, encodeMessage(r))
+}
+err = rn.peers.callJSON(ctx, &answer, leader, verb, encodeMessage(r))
+return answer, err
 }
 
 func (rn *renewer) acknowledge(epoch uint64) {
@@ -225,7 +220,7 @@ func (rn *renewer) acknowledge(epoch uint64) {
 // ackConn is a persistent connection for acknowledgements, which are idempotent. Reusing it shortens barriers, for which
 // paused requests wait.
 type ackConn struct {
-	renewer *renewer
+	peers *peerClient
 	leader  string
 	conn    net.Conn // nil: there is none
 }
@@ -234,32 +229,20 @@ type ackConn struct {
 const reusedConnTimeout = 250 * time.Millisecond
 
 // send tells the leader what this node has acknowledged.
-func (a *ackConn) send(ctx context.Context) error {
-	leader, r := a.renewer.leaderID(), a.renewer.renewal()
-	switch leader {
-	case "":
-		return ErrNoLeader
-	case a.renewer.self.ID:
-		_, err := a.renewer.leadership.handleLease(ctx, "ACK", r)
-		return err
-	}
-	text, err := json.Marshal(r)
-	if err != nil {
-		return err
-	}
+func (a *ackConn) send(ctx context.Context, leader, text string) (err error) {
 	if a.leader == leader && a.conn != nil {
 		limit, cancel := context.WithTimeout(ctx, reusedConnTimeout)
 		defer cancel()
-		if a.call(limit, string(text)) == nil {
+		if a.call(limit, text) == nil {
 			return nil
 		}
 	}
 	a.close()
-	if a.conn, err = a.renewer.peers.dial(ctx, leader, peer.KindRPC); err != nil {
+	if a.conn, err = a.peers.dial(ctx, leader, peer.KindRPC); err != nil {
 		return err
 	}
 	a.leader = leader
-	return a.call(ctx, string(text))
+	return a.call(ctx, text)
 }
 
 // call sends an acknowledgement. If that fails, it closes the connection.

@@ -64,11 +64,8 @@ func (jn *joiner) redeemAnywhere(ctx context.Context, name, key string) (secret 
 }
 
 func (jn *joiner) redeemAt(ctx context.Context, addr, name, key string) (secret string, err error) {
-	found, err := jn.peers.lookUp(ctx, addr)
+	found, err := jn.peers.lookUpMember(ctx, addr)
 	if err != nil {
-		return "", err
-	}
-	if err := jn.local.checkCluster(addr, found.cluster); err != nil {
 		return "", err
 	}
 	cfg := jn.local.peerConfig()

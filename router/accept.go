@@ -53,10 +53,8 @@ func (r *Router) accept(ctx context.Context, ln listener) {
 			warned = time.Now()
 			r.log.Error("failed to accept a client connection", "listener", ln.Addr().String(), "error", err)
 		}
-		select {
-		case <-ctx.Done():
+		if !r.sleep(ctx, acceptPause) {
 			return
-		case <-time.After(acceptPause):
 		}
 	}
 }

@@ -8,6 +8,8 @@ import (
 
 	"codis/router/acl"
 	"codis/router/command"
+	"codis/router/internal/routing"
+	"codis/router/internal/users"
 	"codis/router/password"
 	"codis/router/resp"
 )
@@ -16,12 +18,6 @@ const (
 	wrongPassText = "-WRONGPASS invalid username-password pair or user is disabled.\r\n"
 	noPassText    = "-ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?\r\n"
 )
-
-// defaultUser is who gives a password without a name.
-const defaultUser = "default"
-
-// adminUser is the user who alone may change the cluster, if Config.AdminPassword is set.
-const adminUser = "admin"
 
 // Passwords are those that clients give to AUTH, see Config.Password and AdminPassword.
 type Passwords struct{ Client, Admin string }
@@ -41,11 +37,11 @@ type user uint8
 const (
 	userNone user = iota // the client has to authenticate first
 	userDefault
-	userAdmin // may change the cluster, see adminUser
+	userAdmin // may change the cluster, see users.Admin
 	userNamed // one of the cluster's, see login.account
 )
 
-// auth handles AUTH [user] password. The users are "default", adminUser if it has a password, and
+// auth handles AUTH [user] password. The users are "default", users.Admin if it has a password, and
 // those of the cluster.
 func (lg *login) auth(s *session, cmd *command.Command, args [][]byte) {
 	user, given := "default", args[1]
@@ -82,15 +78,15 @@ func (lg *login) checkPassword(s *session, user string, given []byte) (refusal [
 	}
 	known := s.l.r.passwords.Load()
 	want, free := known.Client, known.Client == ""
-	if user == adminUser {
+	if user == users.Admin {
 		want, free = known.Admin, false
 	}
 	same := password.Equal(given, want)
-	if user != "default" && (user != adminUser || want == "") || !free && !same {
+	if user != "default" && (user != users.Admin || want == "") || !free && !same {
 		return []byte(wrongPassText)
 	}
 	lg.account = nil
-	if lg.user = userDefault; user == adminUser {
+	if lg.user = userDefault; user == users.Admin {
 		lg.user = userAdmin
 	}
 	s.limit()
@@ -103,9 +99,7 @@ func (lg *login) delay(s *session) {
 	wait := s.l.r.failures.Next(s.addr, time.Now())
 	s.pause |= pauseDelay
 	s.l.r.spawn(func(ctx context.Context) {
-		select {
-		case <-ctx.Done():
-		case <-time.After(wait):
+		if s.l.r.sleep(ctx, wait) {
 			s.l.post(func() { s.unpause(pauseDelay) })
 		}
 	})
@@ -125,17 +119,8 @@ func (s *session) reset() {
 	s.limit()
 }
 
-// hello handles HELLO [2|3 [AUTH user password] [SETNAME name]]. Another protocol means
-// other connections to servers, so it waits for the replies that come over the old ones.
-func (s *session) hello(cmd *command.Command, args [][]byte) (taken bool) {
-	if s.pending > 0 {
-		return s.awaitReplies()
-	}
-	s.changeProtocol(cmd, args)
-	return true
-}
-
-func (s *session) changeProtocol(cmd *command.Command, args [][]byte) {
+// hello handles HELLO [2|3 [AUTH user password] [SETNAME name]].
+func (s *session) hello(cmd *command.Command, args [][]byte) {
 	rest, protocol := args[1:], s.protocol
 	if len(rest) > 0 {
 		version, err := strconv.Atoi(string(rest[0]))
@@ -178,21 +163,10 @@ func (s *session) changeProtocol(cmd *command.Command, args [][]byte) {
 	if s.name, s.protocol = name, protocol; protocol != resp.RESP3 {
 		s.l.tracker.disable(s)
 	}
-	b := resp.AppendMap(nil, 7)
-	b = resp.AppendBulkString(b, "server")
-	b = resp.AppendBulkString(b, "redis")
-	b = resp.AppendBulkString(b, "version")
-	b = resp.AppendBulkString(b, s.l.r.redisVersion())
-	b = resp.AppendBulkString(b, "proto")
-	b = resp.AppendInt(b, max(int64(protocol), 2))
-	b = resp.AppendBulkString(b, "id")
-	b = resp.AppendInt(b, s.id)
-	b = resp.AppendBulkString(b, "mode")
-	b = resp.AppendBulkString(b, s.discovery.port.mode())
-	b = resp.AppendBulkString(b, "role")
-	b = resp.AppendBulkString(b, "master")
-	b = resp.AppendBulkString(b, "modules")
-	s.answerAs(cmd, resp.AppendArray(b, 0))
+	s.answerAs(cmd, resp.Append(nil, resp.Map{
+		"server", "redis", "version", s.l.r.table.Load().Version, "proto", max(int(protocol), 2), "id", s.id,
+		"mode", s.discovery.port.mode(), "role", "master", "modules", resp.List{},
+	}))
 }
 
 // mayUse reports whether the session's user may send a request, and answers it if not. As in
@@ -240,7 +214,7 @@ func (s *session) allowed(cmd *command.Command) bool {
 
 // caller is how the cluster's history names this client.
 func (lg *login) caller(s *session) string {
-	if user := lg.name(); user != defaultUser {
+	if user := lg.name(); user != users.Default {
 		return user + "@" + s.addr
 	}
 	if s.name != "" {
@@ -255,9 +229,9 @@ func (lg *login) name() string {
 	case lg.account != nil:
 		return lg.account.Name
 	case lg.user == userAdmin:
-		return adminUser
+		return users.Admin
 	}
-	return defaultUser
+	return users.Default
 }
 
 // role is what the session may do with the cluster.
@@ -283,4 +257,56 @@ func (lg *login) visibleUser() string {
 		return ""
 	}
 	return lg.account.Name
+}
+
+// adoptUsers applies new ACL rules. As in Redis, it closes the sessions of deleted users and those subscribed to
+// revoked channels.
+func (l *loop) adoptUsers() {
+	for _, s := range l.sessions {
+		if s.login.account == nil {
+			continue
+		}
+		if s.login.account = l.table.Users.ByName[s.login.account.Name]; s.login.account == nil {
+			s.login.user = userNone
+			if s.pause&pauseBackground != 0 { // a user that deletes itself still gets the reply
+				s.close()
+			} else {
+				s.abort()
+			}
+		} else {
+			for sub := range s.subs.set {
+				if !s.login.account.MayHear([]byte(sub.name), sub.kind == toPattern) {
+					s.abort()
+					break
+				}
+			}
+		}
+		s.limit()
+		if s.blocked != nil { // unblocking can send requests, so the loop must finish adopting the table first
+			l.post(s.recheckBlocked)
+		}
+	}
+}
+
+// newestUsers returns the users of a table that has been given to all loops.
+func (r *Router) newestUsers() *routing.Users {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.table.Load().Users
+}
+
+// manageUsers handles the ACL commands that need the admin role.
+func (lg *login) manageUsers(s *session, cmd *command.Command, args [][]byte) {
+	switch r, who := s.l.r, lg.asCaller(s); {
+	case who.Role < acl.RoleAdmin:
+		s.fail(cmd, fmt.Errorf("NOPERM '%s' requires the role admin, but user %s has the role %s", cmd.Name, lg.name(), who.Role))
+	case cmd.Name == "acl|setuser" || cmd.Name == "acl|deluser":
+		args := cloneArgs(args[2:])
+		s.inBackground(cmd, func(ctx context.Context) []byte {
+			return users.Change(r.newestUsers(), cmd, args, func(args ...[]byte) []byte { return r.operate(ctx, who, args) })
+		})
+	default:
+		own := r.passwords.Load()
+		s.answerAs(cmd, users.NewList(s.l.table.Users, own.Client, own.Admin).Serve(cmd, args))
+	}
 }

@@ -211,7 +211,7 @@ func (m *account) charge(s *session) {
 	n := 0
 	if s.pause&pauseClosing == 0 {
 		n = s.subs.bytes + s.txn.overhead()
-		if names := len(s.name) + len(s.libName) + len(s.libVersion); names > requestCost {
+		if names := len(s.name) + len(s.library.name) + len(s.library.version); names > requestCost {
 			n += names
 		}
 	}

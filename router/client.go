@@ -1,15 +1,17 @@
 package router
 
 import (
-	"bytes"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 
 	"codis/router/command"
 	"codis/router/internal/routing"
+	"codis/router/internal/users"
 	"codis/router/resp"
 )
 
@@ -34,7 +36,7 @@ func (s *session) client(cmd *command.Command, args [][]byte) {
 		s.name = string(args[2])
 		s.answer(cmd, []byte(okText))
 	case command.LocalClientSetInfo:
-		s.answer(cmd, s.setInfo(args[2], args[3]))
+		s.answer(cmd, s.library.set(args[2], args[3]))
 	case command.LocalClientInfo:
 		s.answerAs(cmd, resp.AppendVerbatim(nil, s.describe()+"\n"))
 	case command.LocalClientNoEvict, command.LocalClientNoTouch:
@@ -55,58 +57,59 @@ func (s *session) client(cmd *command.Command, args [][]byte) {
 		s.answer(cmd, s.tracking.setCaching(args[2]))
 	case command.LocalClientGetRedir:
 		s.answer(cmd, resp.AppendInt(nil, s.tracking.redirection()))
-	case command.LocalClientUnblock:
-		s.clientUnblock(cmd, args)
 	case command.LocalClientReply:
-		s.setReply(cmd, args[2])
-	case command.LocalClientList:
-		s.clientList(cmd, args)
-	case command.LocalClientKill:
-		s.clientKill(cmd, args)
+		if reply := s.reply.set(args[2]); reply != "" {
+			s.answer(cmd, []byte(reply))
+		}
+	case command.LocalClientList, command.LocalClientKill, command.LocalClientUnblock:
+		c := &clientCommand{r: s.l.r, caller: s.id, only: s.login.visibleUser()}
+		if work, refusal := c.prepare(cmd, args[2:], s.l.table.Users); refusal != nil {
+			s.answer(cmd, refusal)
+		} else {
+			s.query(cmd, work)
+		}
 	default:
 		s.answer(cmd, command.AppendUnknown(nil, args))
 	}
 }
 
-// validName is Redis's rule: no spaces, no line ends, printable.
+// validName reports whether a name has only printable characters and no spaces, as Redis requires.
 func validName(name []byte) bool {
-	for _, c := range name {
-		if c < '!' || c > '~' {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(name, func(c byte) bool { return c < '!' || c > '~' })
 }
 
-func (s *session) setInfo(attribute, value []byte) []byte {
+// library is the client library that CLIENT SETINFO has named.
+type library struct{ name, version string }
+
+func (lib *library) set(attribute, value []byte) []byte {
 	if !validName(value) {
 		return resp.AppendError(nil, fmt.Sprintf("ERR %s cannot contain spaces, newlines or special characters.", strings.ToLower(string(attribute))))
 	}
 	switch {
 	case command.OptionIs(attribute, "LIB-NAME"):
-		s.libName = string(value)
+		lib.name = string(value)
 	case command.OptionIs(attribute, "LIB-VER"):
-		s.libVersion = string(value)
+		lib.version = string(value)
 	default:
 		return resp.AppendError(nil, fmt.Sprintf("ERR Unrecognized option '%.64s'", attribute))
 	}
 	return []byte(okText)
 }
 
-func (s *session) setReply(cmd *command.Command, mode []byte) {
+// set handles CLIENT REPLY and returns its reply, if it has one.
+func (m *replyMode) set(mode []byte) (reply string) {
 	switch {
 	case command.OptionIs(mode, "ON"):
-		s.reply = replyOn
-		s.answer(cmd, []byte(okText))
+		*m = replyOn
+		return okText
 	case command.OptionIs(mode, "OFF"):
-		s.reply = replyOff
-	case command.OptionIs(mode, "SKIP"):
-		if s.reply != replyOff {
-			s.reply = replySkipNext
-		}
-	default:
-		s.answer(cmd, []byte(syntaxText))
+		*m = replyOff
+	case !command.OptionIs(mode, "SKIP"):
+		return syntaxText
+	case *m != replyOff:
+		*m = replySkipNext
 	}
+	return ""
 }
 
 // describe is the session's line in CLIENT LIST, with Redis's field names.
@@ -139,34 +142,35 @@ func (s *session) describe() string {
 	return fmt.Sprintf("id=%d addr=%s laddr=%s fd=%d name=%s age=%d idle=%d flags=%s db=%d sub=%d psub=%d ssub=%d multi=%d watch=%d "+
 		"qbuf=%d qbuf-free=%d argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=%d oll=%d omem=%d tot-mem=%d events=r cmd=%s user=%s redir=%d resp=%d lib-name=%s lib-ver=%s",
 		s.id, s.addr, s.localAddr, s.conn.Fd(), s.name, (s.l.now-s.created)/second, (s.l.now-s.active)/second, flags, s.db, s.subs.counts[toChannel], s.subs.counts[toPattern], s.subs.counts[toShard], queued, watched,
-		len(s.in)-s.inPos, cap(s.in)-len(s.in), len(s.out), s.pending, s.unsent, cap(s.in)+cap(s.out)+s.unsent, last, s.login.name(), s.tracking.redirection(), max(s.protocol, 2), s.libName, s.libVersion)
+		len(s.in)-s.inPos, cap(s.in)-len(s.in), len(s.out), s.pending, s.unsent, cap(s.in)+cap(s.out)+s.unsent, last, s.login.name(), s.tracking.redirection(), max(s.protocol, 2), s.library.name, s.library.version)
 }
 
-// clientFilter is what CLIENT LIST and CLIENT KILL select by.
-type clientFilter struct {
+// clientCommand is one CLIENT LIST, KILL or UNBLOCK, with the filter that selects its sessions.
+type clientCommand struct {
+	r       *Router
+	caller  int64
+	oldForm bool // CLIENT KILL addr
+
 	ids         map[int64]bool
 	addr, laddr string
 	// user is empty for all. only is the one whose clients may be seen, empty for all.
 	user, only string
-	// none is set when a type was named that no client here has.
-	none bool
 	// clients are those of a type; nil for all.
 	clients func(s *session) bool
 	skipMe  bool
 	maxAge  int64
 }
 
-func (f *clientFilter) matches(s *session, me int64) bool {
+func (c *clientCommand) matches(s *session) bool {
 	switch {
-	case f.ids != nil && !f.ids[s.id],
-		f.addr != "" && f.addr != s.addr,
-		f.laddr != "" && f.laddr != s.localAddr,
-		f.none,
-		f.clients != nil && !f.clients(s),
-		f.user != "" && f.user != s.login.name(),
-		f.only != "" && f.only != s.login.name(),
-		f.skipMe && s.id == me,
-		f.maxAge > 0 && (s.l.now-s.created)/1e9 < f.maxAge:
+	case c.ids != nil && !c.ids[s.id],
+		c.addr != "" && c.addr != s.addr,
+		c.laddr != "" && c.laddr != s.localAddr,
+		c.clients != nil && !c.clients(s),
+		c.user != "" && c.user != s.login.name(),
+		c.only != "" && c.only != s.login.name(),
+		c.skipMe && s.id == c.caller,
+		c.maxAge > 0 && (s.l.now-s.created)/1e9 < c.maxAge:
 		return false
 	}
 	return true
@@ -174,7 +178,7 @@ func (f *clientFilter) matches(s *session, me int64) bool {
 
 // parse reads the option pairs of CLIENT KILL and CLIENT LIST. It returns the error reply
 // for the client, or nil.
-func (f *clientFilter) parse(args [][]byte, all *routing.Users) []byte {
+func (c *clientCommand) parse(args [][]byte, all *routing.Users) []byte {
 	for len(args) > 0 {
 		if len(args) < 2 {
 			return []byte(syntaxText)
@@ -183,43 +187,43 @@ func (f *clientFilter) parse(args [][]byte, all *routing.Users) []byte {
 		args = args[2:]
 		switch name {
 		case "id":
-			if f.ids == nil {
-				f.ids = make(map[int64]bool)
+			if c.ids == nil {
+				c.ids = make(map[int64]bool)
 			}
 			for {
 				id, err := strconv.ParseInt(value, 10, 64)
 				if err != nil || id < 1 {
 					return []byte("-ERR client-id should be greater than 0\r\n")
 				}
-				f.ids[id] = true
+				c.ids[id] = true
 				if len(args) == 0 || !isNumber(args[0]) {
 					break
 				}
 				value, args = string(args[0]), args[1:]
 			}
 		case "addr":
-			f.addr = value
+			c.addr = value
 		case "laddr":
-			f.laddr = value
+			c.laddr = value
 		case "type":
 			switch command.OptionName([]byte(value)) {
 			case "normal":
-				f.clients = func(s *session) bool { return !s.subs.active() }
+				c.clients = func(s *session) bool { return !s.subs.active() }
 			case "pubsub":
-				f.clients = func(s *session) bool { return s.subs.active() }
+				c.clients = func(s *session) bool { return s.subs.active() }
 			case "master", "replica", "slave":
-				f.none = true
+				c.clients = func(*session) bool { return false }
 			default:
 				return resp.AppendError(nil, fmt.Sprintf("ERR Unknown client type '%.64s'", value))
 			}
 		case "user":
-			if _, known := all.ByName[value]; !known && value != defaultUser && value != adminUser {
+			if _, known := all.ByName[value]; !known && value != users.Default && value != users.Admin {
 				return resp.AppendError(nil, fmt.Sprintf("ERR No such user '%.64s'", value))
 			}
-			f.user = value
+			c.user = value
 		case "skipme":
-			f.skipMe = command.OptionIs([]byte(value), "yes")
-			if !f.skipMe && !command.OptionIs([]byte(value), "no") {
+			c.skipMe = command.OptionIs([]byte(value), "yes")
+			if !c.skipMe && !command.OptionIs([]byte(value), "no") {
 				return []byte(syntaxText)
 			}
 		case "maxage":
@@ -227,7 +231,7 @@ func (f *clientFilter) parse(args [][]byte, all *routing.Users) []byte {
 			if err != nil || age < 1 {
 				return []byte(notIntText)
 			}
-			f.maxAge = age
+			c.maxAge = age
 		default:
 			return []byte(syntaxText)
 		}
@@ -239,109 +243,82 @@ func isNumber(b []byte) bool {
 	return len(b) > 0 && b[0] >= '0' && b[0] <= '9'
 }
 
-// clientList lists the clients of this node, over all loops.
-func (s *session) clientList(cmd *command.Command, args [][]byte) {
-	filter := clientFilter{only: s.login.visibleUser()}
-	if refusal := filter.parse(args[2:], s.l.table.Users); refusal != nil {
-		s.answer(cmd, refusal)
-		return
+// prepare parses the command's options. It returns the work to run in the background, or an error reply.
+func (c *clientCommand) prepare(cmd *command.Command, args [][]byte, all *routing.Users) (work func(context.Context) ([]byte, error), refusal []byte) {
+	switch {
+	case cmd.Local == command.LocalClientList:
+		return c.list, c.parse(args, all)
+	case cmd.Local == command.LocalClientKill && len(args) == 1:
+		c.addr, c.oldForm = string(args[0]), true
+		return c.kill, nil
+	case cmd.Local == command.LocalClientKill:
+		c.skipMe = true
+		return c.kill, c.parse(args, all)
 	}
-	me, r, protocol := s.id, s.l.r, s.protocol
-	s.inBackground(cmd, func(ctx context.Context) []byte {
-		type line struct {
-			id   int64
-			text string
-		}
-		var lines []line
-		err := r.eachLoop(ctx, func(l *loop) {
-			for _, other := range l.sessions {
-				if filter.matches(other, me) {
-					lines = append(lines, line{other.id, other.describe()})
-				}
-			}
-		})
-		if err != nil {
-			return resp.AppendError(nil, "ERR CLIENT LIST: "+err.Error())
-		}
-		slices.SortFunc(lines, func(a, b line) int { return int(a.id - b.id) })
-		var text bytes.Buffer
-		for _, line := range lines {
-			text.WriteString(line.text)
-			text.WriteByte('\n')
-		}
-		return protocol.AppendAs(nil, resp.AppendVerbatim(nil, text.String()))
-	})
-}
-
-// clientKill closes clients of this node: CLIENT KILL addr, or by filters.
-func (s *session) clientKill(cmd *command.Command, args [][]byte) {
-	filter := clientFilter{skipMe: true, only: s.login.visibleUser()}
-	oldForm := len(args) == 3
-	if oldForm {
-		filter = clientFilter{addr: string(args[2]), only: s.login.visibleUser()}
-	} else if refusal := filter.parse(args[2:], s.l.table.Users); refusal != nil {
-		s.answer(cmd, refusal)
-		return
-	}
-	me, r := s.id, s.l.r
-	s.inBackground(cmd, func(ctx context.Context) []byte {
-		killed := 0
-		err := r.eachLoop(ctx, func(l *loop) {
-			for _, other := range l.sessions {
-				switch {
-				case !filter.matches(other, me):
-				case other.id == me: // it still gets the reply to this command
-					killed++
-					other.close()
-				default:
-					killed++
-					other.abort()
-				}
-			}
-		})
-		switch {
-		case err != nil:
-			return resp.AppendError(nil, "ERR CLIENT KILL: "+err.Error())
-		case !oldForm:
-			return resp.AppendInt(nil, int64(killed))
-		case killed == 0:
-			return []byte("-ERR No such client\r\n")
-		default:
-			return []byte(okText)
-		}
-	})
-}
-
-// clientUnblock ends the waiting of a client of this node: CLIENT UNBLOCK id [TIMEOUT|ERROR].
-func (s *session) clientUnblock(cmd *command.Command, args [][]byte) {
-	id, err := strconv.ParseInt(string(args[2]), 10, 64)
+	id, err := strconv.ParseInt(string(args[0]), 10, 64)
 	if err != nil {
-		s.answer(cmd, []byte(notIntText))
-		return
+		return nil, []byte(notIntText)
 	}
-	withError := len(args) == 4 && command.OptionIs(args[3], "ERROR")
-	if len(args) > 4 || len(args) == 4 && !withError && !command.OptionIs(args[3], "TIMEOUT") {
-		s.answer(cmd, []byte("-ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR\r\n"))
-		return
+	withError := len(args) == 2 && command.OptionIs(args[1], "ERROR")
+	if len(args) > 2 || len(args) == 2 && !withError && !command.OptionIs(args[1], "TIMEOUT") {
+		return nil, []byte("-ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR\r\n")
 	}
-	r, only := s.l.r, s.login.visibleUser()
-	s.inBackground(cmd, func(ctx context.Context) []byte {
-		unblocked := int64(0)
-		err := r.eachLoop(ctx, func(l *loop) {
-			other := l.sessions[id]
-			if other == nil || other.blocked == nil || only != "" && only != other.login.name() {
-				return
+	return func(ctx context.Context) ([]byte, error) { return c.unblock(ctx, id, withError) }, nil
+}
+
+// each visits the matching sessions on their loops.
+func (c *clientCommand) each(ctx context.Context, visit func(*session)) error {
+	return c.r.eachLoop(ctx, func(l *loop) {
+		for _, s := range l.sessions {
+			if c.matches(s) {
+				visit(s)
 			}
-			unblocked = 1
-			if withError {
-				other.blocked.end([]byte(unblockedText))
-			} else {
-				other.blocked.end(other.nullArray())
-			}
-		})
-		if err != nil {
-			return resp.AppendError(nil, "ERR CLIENT UNBLOCK: "+err.Error())
 		}
-		return resp.AppendInt(nil, unblocked)
 	})
+}
+
+func (c *clientCommand) list(ctx context.Context) ([]byte, error) {
+	lines := map[int64]string{}
+	if err := c.each(ctx, func(s *session) { lines[s.id] = s.describe() }); err != nil {
+		return nil, err
+	}
+	var text strings.Builder
+	for _, id := range slices.Sorted(maps.Keys(lines)) {
+		fmt.Fprintln(&text, lines[id])
+	}
+	return resp.AppendVerbatim(nil, text.String()), nil
+}
+
+func (c *clientCommand) kill(ctx context.Context) ([]byte, error) {
+	killed := 0
+	err := c.each(ctx, func(s *session) {
+		if killed++; s.id == c.caller { // it still gets the reply to this command
+			s.close()
+		} else {
+			s.abort()
+		}
+	})
+	switch {
+	case err != nil:
+		return nil, err
+	case !c.oldForm:
+		return resp.Append(nil, killed), nil
+	case killed == 0:
+		return []byte("-ERR No such client\r\n"), nil
+	}
+	return []byte(okText), nil
+}
+
+func (c *clientCommand) unblock(ctx context.Context, id int64, withError bool) ([]byte, error) {
+	var unblocked atomic.Int64
+	err := c.r.eachLoop(ctx, func(l *loop) {
+		if s := l.sessions[id]; s != nil && s.blocked != nil && c.matches(s) {
+			if unblocked.Add(1); withError {
+				s.blocked.end([]byte(unblockedText))
+			} else {
+				s.blocked.end(s.nullArray())
+			}
+		}
+	})
+	return resp.AppendInt(nil, unblocked.Load()), err
 }

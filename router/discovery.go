@@ -175,23 +175,10 @@ func (l *loop) announceSwitches(before, now *door.Nodes) {
 		for _, name := range names {
 			text := now.Switch(before, s.host(), name)
 			for sub := range s.subs.set {
-				if text != "" {
-					s.announceSwitch(sub, text)
+				if message := sub.message(door.SwitchChannel, text); text != "" && message != nil {
+					s.write(s.protocol.AppendAs(nil, message))
 				}
 			}
 		}
 	}
-}
-
-func (s *session) announceSwitch(sub subscription, text string) {
-	message := resp.AppendBulkString(resp.AppendPush(nil, 3), "message")
-	switch {
-	case sub.kind == toPattern && command.Glob(sub.name, door.SwitchChannel):
-		message = resp.AppendBulkString(resp.AppendPush(nil, 4), "pmessage")
-		message = resp.AppendBulkString(message, sub.name)
-	case sub != subscription{toChannel, door.SwitchChannel}:
-		return
-	}
-	message = resp.AppendBulkString(resp.AppendBulkString(message, door.SwitchChannel), text)
-	s.write(s.protocol.AppendAs(nil, message))
 }

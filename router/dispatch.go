@@ -25,8 +25,6 @@ var (
 
 const (
 	noAuthText   = "-NOAUTH Authentication required.\r\n"
-	flushOffText = "-ERR FLUSHDB and FLUSHALL are disabled, enable them with CODIS.CONFIG SET flush-commands yes\r\n"
-	dumpOffText  = "-ERR DUMP and RESTORE are disabled, enable them with CODIS.CONFIG SET dump-restore yes\r\n"
 	adminPrefix  = "codis."
 	peerQuestion = "codis.peer"
 	attackVerb   = "post"
@@ -249,22 +247,11 @@ func slotOf(args [][]byte, keys []int) (int, error) {
 
 // permitted checks the settings that switch commands on and off.
 func (s *session) permitted(cmd *command.Command) bool {
-	refusal := s.disabledError(cmd)
+	refusal := s.l.table.Limits.DisabledError(cmd)
 	if refusal != "" {
 		s.answer(cmd, []byte(refusal))
 	}
 	return refusal == ""
-}
-
-// disabledError returns the error for a command that a setting has switched off, else "".
-func (s *session) disabledError(cmd *command.Command) string {
-	switch limits := &s.l.table.Limits; {
-	case cmd.Flags.Has(command.FlagDumpRestore) && !limits.DumpRestore:
-		return dumpOffText
-	case cmd.Flags.Has(command.FlagFlush) && !limits.Flush:
-		return flushOffText
-	}
-	return ""
 }
 
 // pick returns the index of the server of a group that answers a command:

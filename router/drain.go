@@ -24,33 +24,25 @@ func (r *Router) Drain(ctx context.Context) {
 	if r.draining.Swap(true) {
 		return
 	}
-	r.wait(ctx, r.table.Load().Limits.DrainDelay)
+	r.sleep(ctx, r.table.Load().Limits.DrainDelay)
 	r.closeListeners()
 	if !r.startedLoops {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaveTime)
 	defer cancel()
-	r.accepting.Wait()
-	_ = r.eachLoop(ctx, func(l *loop) {
-		l.closer.draining = true
-		for _, s := range l.sessions {
-			s.markDirty() // the flush closes it if it is at a boundary
-		}
-	})
-	r.waitForClients(ctx)
+	r.closeClients(ctx, (*session).markDirty) // the flush closes those at a boundary
 }
 
-// wait waits for d, or until ctx or the router ends.
-func (r *Router) wait(ctx context.Context, d time.Duration) {
-	if d <= 0 {
-		return
-	}
+// sleep waits for d. It returns false if ctx is done or the router stops first.
+func (r *Router) sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
 	case <-r.ctx.Done():
 	case <-time.After(d):
+		return true
 	}
+	return false
 }
 
 func (r *Router) closeListeners() {
@@ -73,8 +65,7 @@ func (r *Router) Stop(ctx context.Context) error {
 	r.draining.Store(true)
 	r.closeListeners()
 	if r.startedLoops {
-		r.accepting.Wait() // a client that came after closeClients would not be closed
-		r.closeClients(ctx)
+		r.closeClients(ctx, (*session).finish)
 	}
 	r.cancel()
 	r.wg.Wait()
@@ -89,24 +80,16 @@ func (r *Router) Stop(ctx context.Context) error {
 	return nil
 }
 
-// closeClients closes every client once it has its replies, and waits for that.
-func (r *Router) closeClients(ctx context.Context) {
+// closeClients calls begin for every session, and waits until all have closed.
+func (r *Router) closeClients(ctx context.Context, begin func(*session)) {
+	r.accepting.Wait() // a client that came later would not be closed
 	_ = r.eachLoop(ctx, func(l *loop) {
 		l.closer.draining = true
 		for _, s := range l.sessions {
-			s.finish()
+			begin(s)
 		}
 	})
-	r.waitForClients(ctx)
-}
-
-func (r *Router) waitForClients(ctx context.Context) {
-	for r.clients.Load() > 0 {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(5 * time.Millisecond): // sessions close on their own loops
-		}
+	for r.clients.Load() > 0 && r.sleep(ctx, 5*time.Millisecond) { // sessions close on their own loops
 	}
 }
 

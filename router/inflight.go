@@ -162,10 +162,8 @@ func (s *server) reapAll(ctx context.Context, pending []unsettledConn) bool {
 			s.l.log.Warn("server may still execute abandoned requests from this node; its slots cannot migrate until CLIENT KILL succeeds, retrying",
 				"group", s.Group, "server", s.Addr, "error", err)
 		}
-		select {
-		case <-ctx.Done():
+		if !s.l.r.sleep(ctx, wait) {
 			return false
-		case <-time.After(wait):
 		}
 	}
 }

@@ -2,15 +2,18 @@ package router
 
 import (
 	"bytes"
+	"cmp"
 	"context"
-	"slices"
+	"net"
 	"strconv"
 	"time"
 
 	"codis/raftstore/topology"
 	"codis/router/command"
-	"codis/router/internal/masterinfo"
+	"codis/router/internal/info"
+	"codis/router/internal/keyscan"
 	"codis/router/internal/routing"
+	"codis/router/internal/users"
 	"codis/router/resp"
 )
 
@@ -24,17 +27,10 @@ const (
 	syntaxText  = "-ERR syntax error\r\n"
 	dbRangeText = "-ERR DB index is out of range\r\n"
 	notIntText  = "-ERR value is not an integer or out of range\r\n"
-	badSlotText = "-ERR invalid slot number, must be between 0 and 1023\r\n"
 )
 
 // local handles the commands that the proxy serves itself. Those that need other loops or servers use inBackground.
 func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
-	switch cmd.Local {
-	case command.LocalSlotsInfo, command.LocalSlotsScan: // they walk the keys of masters
-		if free, answered := s.awaitPromotion(cmd); !free {
-			return answered
-		}
-	}
 	switch cmd.Local {
 	case command.LocalPing:
 		switch {
@@ -61,10 +57,8 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 		s.l.pubsub.unsubscribe(s, cmd, args)
 	case command.LocalPubSubChannels, command.LocalPubSubNumSub, command.LocalPubSubNumPat, command.LocalPubSubShardChannels, command.LocalPubSubShardNumSub:
 		s.l.pubsub.introspect(s, cmd, args)
-	case command.LocalKeys:
-		s.allKeys(cmd, args)
-	case command.LocalRandomKey:
-		s.randomKey(cmd)
+	case command.LocalKeys, command.LocalRandomKey:
+		s.readKeyspace(cmd, args)
 	case command.LocalKillScript:
 		s.l.scripts.kill(s, cmd, args)
 	case command.LocalEmptyArray:
@@ -74,9 +68,9 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 	case command.LocalWhoAmI:
 		s.answer(cmd, resp.AppendBulkString(nil, s.login.name()))
 	case command.LocalCategories:
-		s.listCategories(cmd, args)
+		s.answer(cmd, users.Categories(args))
 	case command.LocalUsers:
-		s.manageUsers(cmd, args)
+		s.login.manageUsers(s, cmd, args)
 	case command.LocalMulti:
 		s.txn.multi(s, cmd)
 	case command.LocalDiscard:
@@ -85,11 +79,18 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 		s.txn.unwatch()
 		s.answer(cmd, []byte(okText))
 	case command.LocalSelect:
-		s.answer(cmd, s.selectDB(args[1]))
+		db, refusal := s.parseDB(args[1])
+		if refusal == "" {
+			s.db = db
+		}
+		s.answer(cmd, []byte(cmp.Or(refusal, okText)))
 	case command.LocalAuth:
 		s.login.auth(s, cmd, args)
 	case command.LocalHello:
-		return s.hello(cmd, args)
+		if s.pending > 0 { // another protocol uses other server connections
+			return s.awaitReplies()
+		}
+		s.hello(cmd, args)
 	case command.LocalQuit:
 		s.answer(cmd, []byte(okText))
 		s.close()
@@ -98,9 +99,7 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 		s.answer(cmd, []byte(resetText))
 	case command.LocalTime:
 		now := time.Now()
-		b := resp.AppendArray(nil, 2)
-		b = resp.AppendBulkString(b, strconv.FormatInt(now.Unix(), 10))
-		s.answer(cmd, resp.AppendBulkString(b, strconv.Itoa(now.Nanosecond()/1000)))
+		s.answer(cmd, resp.Append(nil, resp.List{strconv.FormatInt(now.Unix(), 10), strconv.Itoa(now.Nanosecond() / 1000)}))
 	case command.LocalReadonly:
 		s.readFrom = routing.ReadReplica
 		if s.l.table.ReadFrom == routing.ReadNearest {
@@ -115,14 +114,9 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 	case command.LocalHelp:
 		s.answer(cmd, command.AppendHelp(nil, cmd))
 	case command.LocalRole:
-		b := resp.AppendArray(nil, 3)
-		b = resp.AppendBulkString(b, "master")
-		b = resp.AppendInt(b, 0)
-		s.answer(cmd, resp.AppendArray(b, 0))
-	case command.LocalInfo:
-		s.info(cmd, args)
-	case command.LocalConfigGet:
-		s.configGet(cmd, args[2:])
+		s.answer(cmd, resp.Append(nil, resp.List{"master", 0, resp.List{}}))
+	case command.LocalInfo, command.LocalConfigGet:
+		s.describeNode(cmd, args)
 	case command.LocalConfigSet:
 		s.configSet(cmd, args)
 	case command.LocalSlotsHashKey:
@@ -131,29 +125,21 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 			b = resp.AppendInt(b, int64(topology.SlotOf(key)))
 		}
 		s.answer(cmd, b)
-	case command.LocalSlotsInfo:
-		s.slotsInfo(cmd, args)
-	case command.LocalSlotsScan:
-		s.slotsScan(cmd, args)
+	case command.LocalSlotsInfo, command.LocalSlotsScan:
+		if free, answered := s.awaitPromotion(cmd); !free {
+			return answered
+		}
+		s.readKeyspace(cmd, args)
 	case command.LocalSlotsMapping:
-		s.slotsMapping(cmd, args)
+		s.answer(cmd, keyscan.SlotsMapping(s.l.table, cmd, args, s.nullArray()))
 	case command.LocalClientTracking:
 		return s.l.tracker.configure(s, cmd, args)
 	case command.LocalSlowLogGet, command.LocalSlowLogLen, command.LocalSlowLogReset:
-		s.slowLogCommand(cmd, args)
+		s.answer(cmd, s.l.r.slowLog.Serve(cmd, args))
 	default:
 		s.client(cmd, args)
 	}
 	return true
-}
-
-func (s *session) selectDB(arg []byte) []byte {
-	db, refusal := s.parseDB(arg)
-	if refusal != "" {
-		return []byte(refusal)
-	}
-	s.db = db
-	return []byte(okText)
 }
 
 func (s *session) parseDB(arg []byte) (db int, refusal string) {
@@ -167,50 +153,24 @@ func (s *session) parseDB(arg []byte) (db int, refusal string) {
 	return db, ""
 }
 
-// configGet handles CONFIG GET pattern [pattern ...] with those of Redis's
-// parameters that mean something here; clients and tools ask for them.
-func (s *session) configGet(cmd *command.Command, patterns [][]byte) {
-	r, protocol, patterns := s.l.r, s.protocol, cloneArgs(patterns)
-	s.inBackground(cmd, func(ctx context.Context) []byte {
-		found := matchParameters(r.parameters(), patterns)
-		if len(matchParameters(masterinfo.Totals{}.Parameters(), patterns)) > 0 {
-			found = append(found, matchParameters(r.samples.Query(ctx, r.table.Load()).Parameters(), patterns)...)
+// describeNode handles INFO and CONFIG GET.
+func (s *session) describeNode(cmd *command.Command, args [][]byte) {
+	r, mode, args := s.l.r, s.discovery.port.mode(), cloneArgs(args)
+	seesServers := s.login.account == nil || s.login.account.MaySeeServers()
+	s.query(cmd, func(ctx context.Context) ([]byte, error) {
+		n := info.Node{
+			Node: r.nodeStats(), ID: r.cfg.NodeID, Addr: r.cfg.Addr, Unix: r.cfg.Unix, Mode: mode, Started: r.started,
+			Loops: len(r.loops), Clients: r.clients.Load(), Masters: &r.samples, Snapshot: r.snapshot,
 		}
-		b := resp.AppendMap(nil, len(found))
-		for _, p := range found {
-			b = resp.AppendBulkString(resp.AppendBulkString(b, p[0]), p[1])
+		_, n.Port, _ = net.SplitHostPort(r.Addr())
+		if cmd.Local == command.LocalConfigGet {
+			return n.ConfigGet(ctx, args[2:]), nil
 		}
-		return protocol.AppendAs(nil, b)
+		if seesServers {
+			n.Admin = r.admin.ServeRESP
+		}
+		return n.Info(ctx, args[1:]), nil
 	})
-}
-
-func matchParameters(parameters [][2]string, patterns [][]byte) [][2]string {
-	return slices.DeleteFunc(parameters, func(p [2]string) bool {
-		return !slices.ContainsFunc(patterns, func(pattern []byte) bool { return command.Glob(command.OptionName(pattern), p[0]) })
-	})
-}
-
-// parameters returns the names and values that describe the node.
-func (r *Router) parameters() [][2]string {
-	limits := &r.table.Load().Limits
-	output := strconv.FormatInt(limits.OutputBuffer, 10)
-	return [][2]string{
-		{"bind", r.cfg.Addr},
-		{"client-output-buffer-limit", "normal " + output + " 0 0"},
-		{"client-query-buffer-limit", strconv.FormatInt(limits.QueryBuffer, 10)},
-		{"cluster-enabled", "no"},
-		{"databases", strconv.Itoa(r.table.Load().Databases)},
-		{"maxclients", strconv.Itoa(r.maxClients())},
-		{routing.EventsParameter, limits.Events},
-		{"port", r.port()},
-		{"proto-max-bulk-len", strconv.Itoa(limits.MaxBulk)},
-		{"save", ""},
-		{"slowlog-log-slower-than", slowLogParameter(limits.SlowerThan)},
-		{"slowlog-max-len", strconv.Itoa(limits.SlowLogLen)},
-		{"tcp-keepalive", strconv.Itoa(int(limits.KeepAlive.Seconds()))},
-		{"timeout", strconv.Itoa(int(limits.IdleTimeout.Seconds()))},
-		{"unixsocket", r.cfg.Unix},
-	}
 }
 
 const (
@@ -238,12 +198,4 @@ func (s *session) configSet(cmd *command.Command, args [][]byte) {
 		}
 		return []byte(okText)
 	})
-}
-
-// slowLogParameter formats a threshold as Redis does: microseconds, or -1 if disabled.
-func slowLogParameter(slowerThan int64) string {
-	if slowerThan == routing.NoSlowLog {
-		return "-1"
-	}
-	return strconv.FormatInt(slowerThan/1000, 10)
 }

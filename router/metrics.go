@@ -8,6 +8,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"codis/router/internal/info"
 	"codis/router/internal/stats"
 )
 
@@ -32,16 +33,20 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	if err != nil {
 		return // the loops have stopped
 	}
-	n := stats.Node{
-		Version: r.cfg.Version, Table: r.table.Load(), Lease: time.Duration(r.cfg.LeaseUntil() - r.cfg.Clock()),
-		MaxClients: r.maxClients(), Rejected: r.rejected.Load(), SlowLogLen: r.slowLog.Len(), BufferBytes: r.bufferBytes(),
-	}
+	n := r.nodeStats()
 	n.Ready, _ = r.Ready()
 	r.mu.Lock()
 	n.Holds = r.holds
 	r.mu.Unlock()
 	stats.Emitter(ch).Emit(v, &n)
 	emitFormat4Metrics(ch)
+}
+
+func (r *Router) nodeStats() stats.Node {
+	return stats.Node{
+		Version: r.cfg.Version, Table: r.table.Load(), Lease: time.Duration(r.cfg.LeaseUntil() - r.cfg.Clock()),
+		MaxClients: r.maxClients(), Rejected: r.rejected.Load(), SlowLogLen: r.slowLog.Len(), BufferBytes: r.bufferBytes(),
+	}
 }
 
 func (r *Router) bufferBytes() (sum int64) {
@@ -61,7 +66,11 @@ func (r *Router) snapshot(ctx context.Context) (*stats.Snapshot, error) {
 		}
 		for _, s := range l.sessions {
 			v.Clients[s.state()]++
+			if s.blocked != nil && s.blocked.waiting { // not during its first attempt
+				v.Blocked++
+			}
 		}
+		v.Tracking += l.tracker.clients
 		v.Held += len(l.pauses.waiting)
 		v.HotKeys += l.hot.len()
 	})
@@ -120,7 +129,7 @@ type ErrorRate struct {
 
 // Figures returns the node's recent rates. It is safe for concurrent use and waits for no loop.
 func (r *Router) Figures() Figures {
-	figures := Figures{Clients: r.clients.Load(), MemoryBytes: residentBytes(), Uptime: time.Since(r.started)}
+	figures := Figures{Clients: r.clients.Load(), MemoryBytes: info.ResidentBytes(), Uptime: time.Since(r.started)}
 	recent, over := r.figures.Recent()
 	if over <= 0 {
 		return figures

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"codis/router/command"
 	"codis/router/internal/routing"
@@ -189,6 +190,24 @@ func (s *session) inBackground(cmd *command.Command, work func(ctx context.Conte
 	}
 	s.startWork()
 }
+
+// query is inBackground for work that can fail. A map, verbatim string or null is converted to the client's protocol.
+func (s *session) query(cmd *command.Command, work func(ctx context.Context) ([]byte, error)) {
+	protocol := s.protocol
+	s.inBackground(cmd, func(ctx context.Context) []byte {
+		reply, err := work(ctx)
+		switch {
+		case err != nil:
+			return resp.AppendError(nil, "ERR "+displayName(cmd.Name)+": "+err.Error())
+		case reply[0] == '%' || reply[0] == '=' || reply[0] == '_':
+			return protocol.AppendAs(nil, reply)
+		}
+		return reply
+	})
+}
+
+// displayName turns "client|list" into "CLIENT LIST".
+func displayName(name string) string { return strings.ToUpper(strings.ReplaceAll(name, "|", " ")) }
 
 // request sends an internal command that changes no data, and passes its reply to done.
 func (b *backend) request(frame []byte, done func(reply []byte)) {

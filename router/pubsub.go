@@ -47,6 +47,17 @@ type subscription struct {
 	name string
 }
 
+// message returns the push that delivers text, or nil if the subscription does not cover the channel.
+func (sub subscription) message(channel, text string) []byte {
+	switch {
+	case sub == subscription{toChannel, channel}:
+		return resp.AppendStrings(resp.AppendPush(nil, 3), "message", channel, text)
+	case sub.kind == toPattern && command.Glob(sub.name, channel):
+		return resp.AppendStrings(resp.AppendPush(nil, 4), "pmessage", sub.name, channel, text)
+	}
+	return nil
+}
+
 type subscriptionKind uint8
 
 const (
@@ -538,9 +549,5 @@ func appendPubSub(cmd *command.Command, args [][]byte, clients map[subscription]
 		}
 	}
 	slices.Sort(names)
-	b := resp.AppendArray(nil, len(names))
-	for _, name := range names {
-		b = resp.AppendBulkString(b, name)
-	}
-	return b
+	return resp.Append(nil, names)
 }

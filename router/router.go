@@ -412,12 +412,7 @@ func (r *Router) eachLoop(ctx context.Context, f func(l *loop)) error {
 
 // tick posts ticks to the loops.
 func (r *Router) tick(ctx context.Context) {
-	for ticks := 1; ; ticks++ {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(tickInterval):
-		}
+	for ticks := 1; r.sleep(ctx, tickInterval); ticks++ {
 		now := time.Now()
 		for _, l := range r.loops {
 			l.post(func() { l.tick(now) })

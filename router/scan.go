@@ -1,9 +1,6 @@
 package router
 
 import (
-	"bytes"
-	"context"
-	"fmt"
 	"slices"
 	"strconv"
 
@@ -182,208 +179,28 @@ func (s *session) scanKey(cmd *command.Command, args [][]byte, slot int, srv *se
 	return q
 }
 
-// allKeys handles KEYS with a complete SCAN, so that no server blocks (COMMANDS S10). It leaves a quarter of the memory
-// budget to other clients, because it can't be evicted.
-func (s *session) allKeys(cmd *command.Command, args [][]byte) {
-	r, reader, pattern := s.l.r, s.l.r.keyReader(s.db), string(args[1])
-	s.inBackground(cmd, func(ctx context.Context) []byte {
-		keys := cursor.NewKeySet()
-		reserved, refusal := int64(0), ""
-		defer func() { r.budget.used.Add(-reserved) }()
-		err := reader.Walk(ctx, pattern, func(key string) bool {
-			keys.Add(key)
-			switch more := keys.Memory() - reserved; {
-			case keys.Size() > maxKeysBytes:
-				refusal = "-ERR the reply to KEYS exceeds 64 MB, use SCAN\r\n"
-			case more < fairShare:
-			case r.budget.reserve(more, r.MemoryBudget()/4*3):
-				reserved += more
-			default:
-				refusal = "-OOM KEYS needs more memory than the proxy has left (node-memory-limit), use SCAN\r\n"
-			}
-			return refusal == ""
-		})
-		switch {
-		case err != nil:
-			return resp.AppendError(nil, "ERR KEYS: "+err.Error())
-		case refusal != "":
-			return []byte(refusal)
-		}
-		return keys.Reply()
-	})
-}
-
-const maxKeysBytes = 64 << 20
-
-// randomKey handles RANDOMKEY.
-func (s *session) randomKey(cmd *command.Command) {
-	reader, protocol := s.l.r.keyReader(s.db), s.protocol
-	s.inBackground(cmd, func(ctx context.Context) []byte {
-		key, found, err := reader.Random(ctx)
-		switch {
-		case err != nil:
-			return resp.AppendError(nil, "ERR RANDOMKEY: "+err.Error())
-		case found:
-			return resp.AppendBulk(nil, key)
-		}
-		return protocol.AppendAs(nil, resp.AppendNull(nil))
-	})
-}
-
-func (r *Router) keyReader(db int) keyscan.Reader {
-	return keyscan.Reader{DB: db, Table: r.table.Load, Dial: r.dialTool, Stable: func(t *routing.Table) bool {
-		for _, h := range t.Holds {
-			if format4Split(h.Slot) {
-				return false
-			}
-		}
-		return len(t.Promoting) == 0
-	}}
-}
-
-// slotsInfo handles Codis 3's SLOTSINFO [start [count]] and SLOTSINFO addr, which return the key counts of nonempty
-// slots. Stock servers have no slot index, so it scans their keys.
-func (s *session) slotsInfo(cmd *command.Command, args [][]byte) {
-	start, count, only := 0, topology.SlotCount, routing.AnyMaster
-	if len(args) == 2 && bytes.IndexByte(args[1], ':') >= 0 {
-		if only = s.l.table.MasterAt(string(args[1])); only == routing.AnyMaster {
-			s.answer(cmd, resp.AppendError(nil, fmt.Sprintf("ERR backend server '%.100s' not found: CODIS.GROUPS lists the masters", args[1])))
-			return
-		}
-		args = args[:1]
+// readKeyspace handles the commands of keyscan.Reader. They leave a quarter of the memory budget to other clients, because
+// they can't be evicted.
+func (s *session) readKeyspace(cmd *command.Command, args [][]byte) {
+	r := s.l.r
+	reader := keyscan.Reader{
+		DB: s.db, Table: r.table.Load, Dial: r.dialTool, Stable: scannable, NoOwner: s.l.noOwner,
+		Reserve: func(n int64) bool { return r.budget.reserve(n, r.MemoryBudget()/4*3) },
+		Release: func(n int64) { r.budget.used.Add(-n) },
 	}
-	for i, into := range []*int{&start, &count} {
-		if len(args) <= i+1 {
-			break
-		}
-		n, err := strconv.Atoi(string(args[i+1]))
-		if err != nil || n < 0 || i == 0 && n >= topology.SlotCount {
-			s.answer(cmd, []byte(badSlotText))
-			return
-		}
-		*into = n
-	}
-	if len(args) > 3 {
-		s.answer(cmd, []byte(syntaxText))
-		return
-	}
-	end := start + min(count, topology.SlotCount-start)
-	reader := s.l.r.keyReader(s.db)
-	s.inBackground(cmd, func(ctx context.Context) []byte {
-		counts, err := reader.CountBySlot(ctx, only, start, end)
-		if err != nil {
-			return resp.AppendError(nil, "ERR SLOTSINFO: "+err.Error())
-		}
-		var b []byte
-		rows := 0
-		for slot, n := range counts {
-			if n > 0 {
-				rows++
-				b = resp.AppendArray(b, 2)
-				b = resp.AppendInt(b, int64(slot))
-				b = resp.AppendInt(b, n)
-			}
-		}
-		return append(resp.AppendArray(nil, rows), b...)
-	})
-}
-
-// slotsMapping handles Codis 3's SLOTSMAPPING [slot]. Each row has the slot, its master, an always empty migration
-// source, and the readable replicas or null.
-func (s *session) slotsMapping(cmd *command.Command, args [][]byte) {
-	t := s.l.table
-	row := func(b []byte, slot int) []byte {
-		master, replicas := "", []int(nil)
-		if owner := t.Owner(slot); owner != nil {
-			master = t.Targets[owner.Master].Addr
-			if t.ReadFrom != routing.ReadMaster {
-				replicas = owner.Replicas
-			}
-		}
-		b = resp.AppendBulkString(resp.AppendArray(b, 4), strconv.Itoa(slot))
-		b = resp.AppendBulkString(resp.AppendBulkString(b, master), "")
-		if len(replicas) == 0 {
-			return append(b, s.nullArray()...)
-		}
-		b = resp.AppendArray(resp.AppendArray(b, 1), len(replicas))
-		for _, index := range replicas {
-			b = resp.AppendBulkString(b, t.Targets[index].Addr)
-		}
-		return b
-	}
-	switch len(args) {
-	case 1:
-		b := resp.AppendArray(nil, topology.SlotCount)
-		for slot := range topology.SlotCount {
-			b = row(b, slot)
-		}
-		s.answer(cmd, b)
-	case 2:
-		slot, err := strconv.Atoi(string(args[1]))
-		if err != nil || slot < 0 || slot >= topology.SlotCount {
-			s.answer(cmd, []byte(badSlotText))
-			return
-		}
-		s.answer(cmd, row(nil, slot))
-	default:
-		s.answer(cmd, cmd.AppendArityError(nil))
+	if work, err := reader.Prepare(s.l.table, cmd, args); err != nil {
+		s.fail(cmd, err)
+	} else {
+		s.query(cmd, work)
 	}
 }
 
-// countServed handles DBSIZE during a migration, when servers also have keys that they do not serve.
-func (s *session) countServed(cmd *command.Command) {
-	reader := s.l.r.keyReader(s.db)
-	s.inBackground(cmd, func(ctx context.Context) []byte {
-		n, err := reader.Count(ctx)
-		if err != nil {
-			return resp.AppendError(nil, "ERR DBSIZE: "+err.Error())
+// scannable reports whether each slot's keys are on one known master.
+func scannable(t *routing.Table) bool {
+	for _, h := range t.Holds {
+		if format4Split(h.Slot) {
+			return false
 		}
-		return resp.AppendInt(nil, n)
-	})
-}
-
-// slotsScan handles Codis 3's SLOTSSCAN slot cursor [COUNT n]. Pages may be empty. The scan restarts if the slot
-// migrates, so keys may repeat but none is missed.
-func (s *session) slotsScan(cmd *command.Command, args [][]byte) {
-	slot, err := strconv.Atoi(string(args[1]))
-	if err != nil || slot < 0 || slot >= topology.SlotCount {
-		s.answer(cmd, []byte(badSlotText))
-		return
 	}
-	cursor, err := strconv.ParseUint(string(args[2]), 10, 64)
-	if err != nil {
-		s.answer(cmd, []byte("-ERR invalid cursor\r\n"))
-		return
-	}
-	count := "10"
-	switch {
-	case len(args) == 5 && command.OptionIs(args[3], "COUNT"):
-		count = string(args[4])
-		if n, err := strconv.Atoi(count); err != nil || n < 1 {
-			s.answer(cmd, []byte(notIntText))
-			return
-		}
-	case len(args) != 3:
-		s.answer(cmd, []byte(syntaxText))
-		return
-	}
-	t, reader := s.l.table, s.l.r.keyReader(s.db)
-	owner := t.Owner(slot)
-	if owner == nil {
-		s.fail(cmd, s.l.noOwner(slot))
-		return
-	}
-	s.inBackground(cmd, func(ctx context.Context) []byte {
-		next, keys, err := reader.ScanSlot(ctx, t, owner, keyscan.SlotCursor{Slot: slot, At: cursor, Count: count})
-		if err != nil {
-			return resp.AppendError(nil, "ERR SLOTSSCAN: "+err.Error())
-		}
-		b := resp.AppendArray(nil, 2)
-		b = resp.AppendBulkString(b, strconv.FormatUint(next, 10))
-		b = resp.AppendArray(b, len(keys))
-		for _, key := range keys {
-			b = resp.AppendBulkString(b, key)
-		}
-		return b
-	})
+	return len(t.Promoting) == 0
 }

@@ -133,10 +133,11 @@ type session struct {
 	reserved, limited bool
 	discovery         discovery
 
-	name, libName, libVersion string
-	addr, localAddr           string
-	created, active           int64
-	lastCommand               *command.Command
+	name            string
+	library         library
+	addr, localAddr string
+	created, active int64
+	lastCommand     *command.Command
 }
 
 // sessionState is what the earlier requests of a client mean for its later ones. RESET

@@ -304,7 +304,7 @@ func (sp *splitter) broadcast(s *session, cmd *command.Command, args [][]byte, f
 		}
 	}
 	if len(l.table.Mixed) > 0 && cmd.Name == "dbsize" {
-		s.countServed(cmd)
+		s.readKeyspace(cmd, args) // servers also have keys that they do not serve
 		return true
 	}
 	masters := l.table.Owners

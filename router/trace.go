@@ -1,10 +1,7 @@
 package router
 
 import (
-	"math"
 	"math/rand/v2"
-	"strconv"
-	"strings"
 	"time"
 
 	"codis/router/command"
@@ -76,8 +73,7 @@ func (t *tracer) hand(r *Router) {
 	now, clock := time.Now(), r.cfg.Clock()
 	at := func(then int64) time.Time { return now.Add(time.Duration(then - clock)) }
 	for _, one := range t.done {
-		name := strings.ToUpper(strings.ReplaceAll(one.command.Name, "|", " "))
-		trace := Trace{Command: name, Began: at(one.began), Ended: now}
+		trace := Trace{Command: displayName(one.command.Name), Began: at(one.began), Ended: now}
 		for _, s := range one.servers {
 			trace.Servers = append(trace.Servers, ServerTime{Addr: s.addr, Asked: at(s.asked), Replied: at(s.replied), Error: s.failure})
 		}
@@ -86,9 +82,6 @@ func (t *tracer) hand(r *Router) {
 	clear(t.done)
 	t.done = t.done[:0]
 }
-
-// slowLogCount is the default count of SLOWLOG GET, as in Redis.
-const slowLogCount = 10
 
 // slow is a slow log entry whose reply has not been sent yet.
 type slow struct {
@@ -137,30 +130,5 @@ func (s *session) noteReader() {
 			}, l.table.Limits.SlowLogLen)
 		}
 		s.stuckSince = 0
-	}
-}
-
-// slowLogCommand handles SLOWLOG GET, LEN and RESET, for this node.
-func (s *session) slowLogCommand(cmd *command.Command, args [][]byte) {
-	g := &s.l.r.slowLog
-	switch cmd.Local {
-	case command.LocalSlowLogLen:
-		s.answer(cmd, resp.AppendInt(nil, int64(g.Len())))
-	case command.LocalSlowLogReset:
-		g.Reset()
-		s.answer(cmd, []byte(okText))
-	default:
-		n := slowLogCount
-		if len(args) > 2 {
-			var err error
-			if n, err = strconv.Atoi(string(args[2])); err != nil || n < -1 {
-				s.answer(cmd, []byte("-ERR count should be greater than or equal to -1\r\n"))
-				return
-			}
-		}
-		if n == -1 {
-			n = math.MaxInt
-		}
-		s.answer(cmd, slowlog.AppendReply(nil, g.Newest(n)))
 	}
 }

@@ -157,12 +157,8 @@ func (t *tracking) info() []byte {
 		}
 	}
 	b := resp.AppendBulkString(resp.AppendMap(nil, 3), "flags")
-	b = resp.AppendSet(b, len(flags))
-	for _, flag := range flags {
-		b = resp.AppendBulkString(b, flag)
-	}
-	b = resp.AppendInt(resp.AppendBulkString(b, "redirect"), t.redirection())
-	return resp.AppendArray(resp.AppendBulkString(b, "prefixes"), 0)
+	b = resp.AppendStrings(resp.AppendSet(b, len(flags)), flags...)
+	return resp.Append(b, "redirect", t.redirection(), "prefixes", resp.List{})
 }
 
 // endRequest is called outside transactions. CLIENT CACHING applies only to the next command or transaction.
@@ -334,14 +330,9 @@ func (tr *tracker) invalidateGroup(group int) {
 func invalidation(keys []string) []byte {
 	message := resp.AppendBulkString(resp.AppendPush(nil, 2), "invalidate")
 	if keys == nil || len(keys) > maxInvalidatedKeys {
-		message = resp.AppendNull(message)
-	} else {
-		message = resp.AppendArray(message, len(keys))
-		for _, key := range keys {
-			message = resp.AppendBulkString(message, key)
-		}
+		return resp.AppendNull(message)
 	}
-	return message
+	return resp.AppendCommandStrings(message, keys...)
 }
 
 // invalidateGroup drops everything cached from a group, or from all groups for 0.

@@ -235,7 +235,7 @@ func (t *txState) check(s *session, cmd *command.Command, args [][]byte) (slot i
 	case !cmd.InTransactions():
 		return 0, notInTransaction(cmd.Name)
 	}
-	if refusal := s.disabledError(cmd); refusal != "" {
+	if refusal := s.l.table.Limits.DisabledError(cmd); refusal != "" {
 		return 0, []byte(refusal)
 	}
 	keys, err := cmd.AppendKeys(s.l.keys[:0], args)
@@ -261,8 +261,7 @@ func (t *txState) check(s *session, cmd *command.Command, args [][]byte) (slot i
 }
 
 func notInTransaction(name string) []byte {
-	name = strings.ToUpper(strings.ReplaceAll(name, "|", " "))
-	return resp.AppendError(nil, "ERR "+name+" is not supported in a transaction by this proxy")
+	return resp.AppendError(nil, "ERR "+displayName(name)+" is not supported in a transaction by this proxy")
 }
 
 // exec sends the transaction to the master of its keys. During a pause, it waits as a whole (COMMANDS T3).
@@ -280,17 +279,10 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 	case tx.split:
 		return t.execSplit(s, cmd)
 	}
-	srv, taken := s.masterOf(cmd, tx.slot)
+	srv, taken := t.master(s, cmd, tx.slot)
 	switch {
-	case srv == nil && taken:
-		t.reset(s)
-		return true
 	case srv == nil:
-		return false
-	case t.watch != nil && !t.watch.valid(srv, s.path.key.protocol()):
-		t.reset(s)
-		s.answer(cmd, s.nullArray())
-		return true
+		return taken
 	case len(tx.commands) == 0 && t.watch == nil:
 		t.reset(s)
 		s.answer(cmd, []byte("*0\r\n"))
@@ -302,12 +294,7 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 		}
 	}
 	b, err := t.connection(s, srv, cmd)
-	if err == nil && b.state == backendReady && !b.transacts {
-		err = errNoTransactions
-	}
-	if err != nil {
-		s.failAt(cmd, srv, err)
-		t.reset(s)
+	if !t.canSend(s, cmd, srv, b, err) {
 		return true
 	}
 	all := make([]int, len(tx.commands))
@@ -324,6 +311,31 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 	s.l.tracker.track(s, q, srv, tx.reads)
 	t.reset(s)
 	return true
+}
+
+// master is masterOf for EXEC. It also verifies a WATCH in the slot, and discards the transaction if it has replied.
+func (t *txState) master(s *session, cmd *command.Command, slot int) (srv *server, taken bool) {
+	srv, taken = s.masterOf(cmd, slot)
+	if srv != nil && t.watch != nil && t.watch.slot == slot && !t.watch.valid(srv, s.path.key.protocol()) {
+		s.answer(cmd, s.nullArray())
+		srv, taken = nil, true
+	}
+	if taken {
+		t.reset(s)
+	}
+	return srv, taken
+}
+
+// canSend checks the result of getting a connection. On failure it replies and discards the transaction.
+func (t *txState) canSend(s *session, cmd *command.Command, srv *server, b *backend, err error) bool {
+	if err == nil && b.state == backendReady && !b.transacts {
+		err = errNoTransactions
+	}
+	if err != nil {
+		s.failAt(cmd, srv, err)
+		t.reset(s)
+	}
+	return err == nil
 }
 
 // finishExec returns the function that handles EXEC. A SELECT in the transaction takes effect only if the transaction

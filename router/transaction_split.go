@@ -53,17 +53,9 @@ func (t *txState) execSplit(s *session, cmd *command.Command) (taken bool) {
 func (t *txState) parts(s *session, cmd *command.Command) (parts []*txPart, partOf []int, taken bool) {
 	tx := t.open
 	if t.watch != nil {
-		srv, taken := s.masterOf(cmd, t.watch.slot)
-		switch {
-		case srv == nil && taken:
-			t.reset(s)
-			return nil, nil, true
-		case srv == nil:
-			return nil, nil, false
-		case !t.watch.valid(srv, s.path.key.protocol()):
-			t.reset(s)
-			s.answer(cmd, s.nullArray())
-			return nil, nil, true
+		srv, taken := t.master(s, cmd, t.watch.slot)
+		if srv == nil {
+			return nil, nil, taken
 		}
 		b, _ := t.connection(s, srv, cmd)
 		parts = append(parts, &txPart{b: b})
@@ -74,11 +66,8 @@ func (t *txState) parts(s *session, cmd *command.Command) (parts []*txPart, part
 		if slot == noSlot {
 			slot = tx.slot
 		}
-		srv, taken := s.masterOf(cmd, slot)
+		srv, taken := t.master(s, cmd, slot)
 		if srv == nil {
-			if taken {
-				t.reset(s)
-			}
 			return nil, nil, taken
 		}
 		if c.script != nil && !s.l.scripts.find(s, srv, cmd, c.script) {
@@ -87,12 +76,7 @@ func (t *txState) parts(s *session, cmd *command.Command) (parts []*txPart, part
 		at := slices.IndexFunc(parts, func(p *txPart) bool { return p.b.srv == srv })
 		if at < 0 {
 			b, err := s.connection(srv, cmd)
-			if err == nil && b.state == backendReady && !b.transacts {
-				err = errNoTransactions
-			}
-			if err != nil {
-				s.failAt(cmd, srv, err)
-				t.reset(s)
+			if !t.canSend(s, cmd, srv, b, err) {
 				return nil, nil, true
 			}
 			at, parts = len(parts), append(parts, &txPart{b: b})

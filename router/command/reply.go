@@ -2,6 +2,7 @@ package command
 
 import (
 	"bytes"
+	"slices"
 	"strings"
 	"sync"
 
@@ -25,7 +26,7 @@ func AppendCommandReply(dst []byte, args [][]byte) []byte {
 	}
 	switch c.Name {
 	case "command|count":
-		return resp.AppendInt(dst, int64(supported()))
+		return resp.AppendInt(dst, int64(len(supported(all))))
 	case "command|info":
 		return appendInfos(dst, args[2:])
 	case "command|docs":
@@ -45,35 +46,22 @@ func AppendCommandReply(dst []byte, args [][]byte) []byte {
 // everyInfo and everyDoc are made when they are first asked for, and kept: some client
 // libraries ask for one of them at each start, and they are large.
 var (
-	everyInfo = sync.OnceValue(func() []byte {
-		reply := resp.AppendArray(nil, supported())
-		for _, c := range all {
-			if c.Supported() {
-				reply = c.appendInfo(reply)
-			}
-		}
-		return reply
-	})
-	everyDoc = sync.OnceValue(func() []byte {
-		reply := resp.AppendMap(nil, supported())
-		for _, c := range all {
-			if c.Supported() {
-				reply = c.appendDoc(reply)
-			}
-		}
-		return reply
-	})
+	everyInfo = sync.OnceValue(func() []byte { return appendEach(nil, resp.AppendArray, supported(all), (*Command).appendInfo) })
+	everyDoc  = sync.OnceValue(func() []byte { return appendEach(nil, resp.AppendMap, supported(all), (*Command).appendDoc) })
 )
 
-// supported counts the commands that are listed, without sub-commands.
-var supported = sync.OnceValue(func() (n int) {
-	for _, c := range all {
-		if c.Supported() {
-			n++
-		}
+// appendEach appends an array or map with an element for each command.
+func appendEach(dst []byte, header func([]byte, int) []byte, commands []*Command, element func(*Command, []byte) []byte) []byte {
+	dst = header(dst, len(commands))
+	for _, c := range commands {
+		dst = element(c, dst)
 	}
-	return n
-})
+	return dst
+}
+
+func supported(commands []*Command) []*Command {
+	return slices.DeleteFunc(slices.Clone(commands), func(c *Command) bool { return !c.Supported() })
+}
 
 // find returns the row of a name as COMMAND INFO takes it, "config|get" for a
 // sub-command, if it is supported.
@@ -110,44 +98,20 @@ func appendInfos(dst []byte, names [][]byte) []byte {
 
 // appendInfo appends a command's element of COMMAND's reply: ten fields.
 func (c *Command) appendInfo(dst []byte) []byte {
-	dst = resp.AppendArray(dst, 10)
-	dst = resp.AppendBulkString(dst, c.Name)
-	dst = resp.AppendInt(dst, int64(c.Arity))
+	dst = resp.Append(resp.AppendArray(dst, 10), c.Name, c.Arity)
 	dst = appendNames(dst, serverFlagNames[:], uint64(c.Flags&serverFlags))
-	dst = resp.AppendInt(dst, int64(c.First))
-	dst = resp.AppendInt(dst, int64(c.Last))
-	dst = resp.AppendInt(dst, int64(c.Step))
-	categories := strings.Fields(c.info.acl)
-	dst = resp.AppendSet(dst, len(categories))
-	for _, category := range categories {
-		dst = resp.AppendSimple(dst, category)
-	}
-	dst = resp.AppendSet(dst, len(c.info.tips))
-	for _, tip := range c.info.tips {
-		dst = resp.AppendBulkString(dst, tip)
-	}
+	dst = resp.Append(dst, c.First, c.Last, c.Step)
+	dst = appendStatusSet(dst, strings.Fields(c.info.acl))
+	dst = resp.AppendStrings(resp.AppendSet(dst, len(c.info.tips)), c.info.tips...)
 	dst = resp.AppendSet(dst, len(c.specs))
 	for i := range c.specs {
 		dst = c.specs[i].appendReply(dst)
 	}
-	subs := c.supportedSubs()
+	subs := supported(c.Subs)
 	if len(subs) == 0 {
 		return resp.AppendSet(dst, 0) // as a server does
 	}
-	dst = resp.AppendArray(dst, len(subs))
-	for _, sub := range subs {
-		dst = sub.appendInfo(dst)
-	}
-	return dst
-}
-
-func (c *Command) supportedSubs() (subs []*Command) {
-	for _, sub := range c.Subs {
-		if sub.Supported() {
-			subs = append(subs, sub)
-		}
-	}
-	return subs
+	return appendEach(dst, resp.AppendArray, subs, (*Command).appendInfo)
 }
 
 // appendReply appends the description of a key spec: names and values in turn.
@@ -155,54 +119,30 @@ func (s *keySpec) appendReply(dst []byte) []byte {
 	if s.notes == "" {
 		dst = resp.AppendMap(dst, 3)
 	} else {
-		dst = resp.AppendMap(dst, 4)
-		dst = resp.AppendBulkString(dst, "notes")
-		dst = resp.AppendBulkString(dst, s.notes)
+		dst = resp.Append(resp.AppendMap(dst, 4), "notes", s.notes)
 	}
-	dst = resp.AppendBulkString(dst, "flags")
-	dst = appendNames(dst, keyFlagNames[:], uint64(s.flags))
-	dst = appendSearch(dst, "begin_search", beginNames[s.begin])
+	dst = appendNames(resp.Append(dst, "flags"), keyFlagNames[:], uint64(s.flags))
+	var begin, find resp.Map
 	switch s.begin {
 	case beginIndex:
-		dst = appendNumbers(dst, number{"index", s.pos})
+		begin = resp.Map{"index", s.pos}
 	case beginKeyword:
-		dst = resp.AppendMap(dst, 2)
-		dst = resp.AppendBulkString(dst, "keyword")
-		dst = resp.AppendBulkString(dst, s.keyword)
-		dst = resp.AppendBulkString(dst, "startfrom")
-		dst = resp.AppendInt(dst, int64(s.from))
-	default:
-		dst = appendNumbers(dst)
+		begin = resp.Map{"keyword", s.keyword, "startfrom", s.from}
 	}
-	dst = appendSearch(dst, "find_keys", findNames[s.find])
 	switch s.find {
 	case findRange:
-		return appendNumbers(dst, number{"lastkey", s.lastKey}, number{"keystep", s.step}, number{"limit", s.limit})
+		find = resp.Map{"lastkey", s.lastKey, "keystep", s.step, "limit", s.limit}
 	case findKeynum:
-		return appendNumbers(dst, number{"keynumidx", s.numIdx}, number{"firstkey", s.firstIn}, number{"keystep", s.step})
+		find = resp.Map{"keynumidx", s.numIdx, "firstkey", s.firstIn, "keystep", s.step}
 	}
-	return appendNumbers(dst)
+	dst = resp.Append(dst, "begin_search", resp.Map{"type", beginNames[s.begin], "spec", begin})
+	return resp.Append(dst, "find_keys", resp.Map{"type", findNames[s.find], "spec", find})
 }
 
-// appendSearch appends one half of a key spec, up to its numbers.
-func appendSearch(dst []byte, half, kind string) []byte {
-	dst = resp.AppendBulkString(dst, half)
-	dst = resp.AppendMap(dst, 2)
-	dst = resp.AppendBulkString(dst, "type")
-	dst = resp.AppendBulkString(dst, kind)
-	return resp.AppendBulkString(dst, "spec")
-}
-
-type number struct {
-	name  string
-	value int
-}
-
-func appendNumbers(dst []byte, numbers ...number) []byte {
-	dst = resp.AppendMap(dst, len(numbers))
-	for _, n := range numbers {
-		dst = resp.AppendBulkString(dst, n.name)
-		dst = resp.AppendInt(dst, int64(n.value))
+func appendStatusSet(dst []byte, members []string) []byte {
+	dst = resp.AppendSet(dst, len(members))
+	for _, member := range members {
+		dst = resp.AppendSimple(dst, member)
 	}
 	return dst
 }
@@ -219,49 +159,26 @@ func appendDocs(dst []byte, names [][]byte) []byte {
 			found = append(found, c)
 		}
 	}
-	dst = resp.AppendMap(dst, len(found))
-	for _, c := range found {
-		dst = c.appendDoc(dst)
-	}
-	return dst
+	return appendEach(dst, resp.AppendMap, found, (*Command).appendDoc)
 }
 
 // appendDoc appends a command's name and its description, which is a server's
 // without "arguments" and "history" (see DESIGN.md).
 func (c *Command) appendDoc(dst []byte) []byte {
 	docFlags := c.info.docFlags()
-	texts := [][2]string{
-		{"summary", c.info.summary}, {"since", c.info.since}, {"group", c.info.group},
-		{"complexity", c.info.complexity},
-	}
-	deprecation := [][2]string{
-		{"deprecated_since", c.info.deprecatedSince}, {"replaced_by", c.info.replacedBy},
-	}
-	subs := c.supportedSubs()
-	fields := countTexts(texts) + countTexts(deprecation)
+	texts := nonEmpty("summary", c.info.summary, "since", c.info.since, "group", c.info.group, "complexity", c.info.complexity)
+	deprecation := nonEmpty("deprecated_since", c.info.deprecatedSince, "replaced_by", c.info.replacedBy)
+	subs := supported(c.Subs)
+	fields := (len(texts)+len(deprecation))/2 + min(len(docFlags), 1) + min(len(subs), 1)
+	dst = resp.AppendMap(resp.Append(dst, c.Name), fields)
+	dst = resp.AppendStrings(dst, texts...)
 	if len(docFlags) > 0 {
-		fields++
+		dst = appendStatusSet(resp.Append(dst, "doc_flags"), docFlags)
 	}
-	if len(subs) > 0 {
-		fields++
-	}
-	dst = resp.AppendBulkString(dst, c.Name)
-	dst = resp.AppendMap(dst, fields)
-	dst = appendTexts(dst, texts)
-	if len(docFlags) > 0 {
-		dst = resp.AppendBulkString(dst, "doc_flags")
-		dst = resp.AppendSet(dst, len(docFlags))
-		for _, flag := range docFlags {
-			dst = resp.AppendSimple(dst, flag)
-		}
-	}
-	dst = appendTexts(dst, deprecation)
+	dst = resp.AppendStrings(dst, deprecation...)
 	if len(subs) > 0 {
 		dst = resp.AppendBulkString(dst, "subcommands")
-		dst = resp.AppendMap(dst, len(subs))
-		for _, sub := range subs {
-			dst = sub.appendDoc(dst)
-		}
+		dst = appendEach(dst, resp.AppendMap, subs, (*Command).appendDoc)
 	}
 	return dst
 }
@@ -276,24 +193,14 @@ func (i *info) docFlags() (flags []string) {
 	return flags
 }
 
-func countTexts(texts [][2]string) (n int) {
-	for _, text := range texts {
-		if text[1] != "" {
-			n++
+// nonEmpty returns the name-value pairs that have a value.
+func nonEmpty(pairs ...string) (kept []string) {
+	for pair := range slices.Chunk(pairs, 2) {
+		if pair[1] != "" {
+			kept = append(kept, pair...)
 		}
 	}
-	return n
-}
-
-// appendTexts appends the texts that are not empty, names before values.
-func appendTexts(dst []byte, texts [][2]string) []byte {
-	for _, text := range texts {
-		if text[1] != "" {
-			dst = resp.AppendBulkString(dst, text[0])
-			dst = resp.AppendBulkString(dst, text[1])
-		}
-	}
-	return dst
+	return kept
 }
 
 // appendList answers COMMAND LIST [FILTERBY MODULE|ACLCAT|PATTERN value] with
@@ -317,21 +224,14 @@ func appendList(dst []byte, filter [][]byte) []byte {
 		}
 	}
 	var names []string
-	for _, c := range all {
-		if !c.Supported() {
-			continue
-		}
-		for _, row := range append([]*Command{c}, c.supportedSubs()...) {
+	for _, c := range supported(all) {
+		for _, row := range append([]*Command{c}, supported(c.Subs)...) {
 			if keep(row) {
 				names = append(names, row.Name)
 			}
 		}
 	}
-	dst = resp.AppendArray(dst, len(names))
-	for _, name := range names {
-		dst = resp.AppendBulkString(dst, name)
-	}
-	return dst
+	return resp.Append(dst, names)
 }
 
 func hasWord(words, want string) bool {
@@ -384,7 +284,7 @@ func appendGetKeys(dst []byte, q keysQuestion) []byte {
 func AppendHelp(dst []byte, c *Command) []byte {
 	name := container(c.Name)
 	parent := Lookup([]byte(name))
-	subs := parent.supportedSubs()
+	subs := supported(parent.Subs)
 	dst = resp.AppendArray(dst, 1+2*len(subs))
 	dst = resp.AppendSimple(dst, strings.ToUpper(name)+" <subcommand> [<arg> [value] [opt] ...]. Subcommands are:")
 	for _, sub := range subs {

@@ -51,10 +51,8 @@ func (n *Nodes) Cluster(self string, args [][]byte) []byte {
 		}
 	}
 	switch word {
-	case "slots":
-		return n.appendSlots()
-	case "shards":
-		return n.appendShards()
+	case "slots", "shards":
+		return resp.Append(nil, n.ranges(word == "shards"))
 	case "nodes":
 		return resp.AppendVerbatim(nil, n.describe(self))
 	case "info":
@@ -64,39 +62,20 @@ func (n *Nodes) Cluster(self string, args [][]byte) []byte {
 	return nil
 }
 
-func (n *Nodes) appendSlots() []byte {
-	b := resp.AppendArray(nil, len(n.cluster))
+// ranges returns the rows of CLUSTER SLOTS or CLUSTER SHARDS.
+func (n *Nodes) ranges(shards bool) (rows resp.List) {
 	for i, node := range n.cluster {
 		host, port := hostPort(node.ClusterAddr)
-		number, _ := strconv.ParseInt(port, 10, 64)
-		b = resp.AppendArray(b, 3)
-		b = resp.AppendInt(b, int64(n.share(i)))
-		b = resp.AppendInt(b, int64(n.share(i+1)-1))
-		b = resp.AppendArray(b, 4)
-		b = resp.AppendBulkString(b, host)
-		b = resp.AppendInt(b, number)
-		b = resp.AppendBulkString(b, node.name())
-		b = resp.AppendArray(b, 0)
-	}
-	return b
-}
-
-func (n *Nodes) appendShards() []byte {
-	b := resp.AppendArray(nil, len(n.cluster))
-	for i, node := range n.cluster {
-		host, port := hostPort(node.ClusterAddr)
-		number, _ := strconv.ParseInt(port, 10, 64)
-		b = resp.AppendBulkString(resp.AppendMap(b, 2), "slots")
-		b = resp.AppendInt(resp.AppendArray(b, 2), int64(n.share(i)))
-		b = resp.AppendInt(b, int64(n.share(i+1)-1))
-		b = resp.AppendArray(resp.AppendBulkString(b, "nodes"), 1)
-		b = resp.AppendInt(resp.AppendBulkString(resp.AppendMap(b, 7), "port"), number)
-		b = resp.AppendInt(resp.AppendBulkString(b, "replication-offset"), 0)
-		for _, field := range [][2]string{{"id", node.name()}, {"ip", host}, {"endpoint", host}, {"role", "master"}, {"health", "online"}} {
-			b = resp.AppendBulkString(resp.AppendBulkString(b, field[0]), field[1])
+		number, _ := strconv.Atoi(port)
+		first, last := n.share(i), n.share(i+1)-1
+		if shards {
+			master := resp.Map{"port", number, "replication-offset", 0, "id", node.name(), "ip", host, "endpoint", host, "role", "master", "health", "online"}
+			rows = append(rows, resp.Map{"slots", resp.List{first, last}, "nodes", resp.List{master}})
+		} else {
+			rows = append(rows, resp.List{first, last, resp.List{host, number, node.name(), resp.List{}}})
 		}
 	}
-	return b
+	return rows
 }
 
 // describe is the text of CLUSTER NODES.

@@ -74,7 +74,7 @@ func (n *Nodes) Sentinel(self, host string, args [][]byte) []byte {
 		b := resp.AppendArray(nil, len(others))
 		for _, other := range others {
 			host, port := hostPort(other.SentinelAddr)
-			b = appendFields(b, "name", other.name(), "ip", host, "port", port, "runid", other.name(), "flags", "sentinel")
+			b = resp.Append(b, resp.Map{"name", other.name(), "ip", host, "port", port, "runid", other.name(), "flags", "sentinel"})
 		}
 		return b
 	case (word == "replicas" || word == "slaves") && named:
@@ -94,16 +94,8 @@ func (n *Nodes) sentinels(self string) []Node {
 
 func (n *Nodes) appendMaster(b []byte, name string, node Node) []byte {
 	host, port := hostPort(node.Addr)
-	return appendFields(b, "name", name, "ip", host, "port", port, "runid", node.name(), "flags", "master",
+	return resp.Append(b, resp.Map{"name", name, "ip", host, "port", port, "runid", node.name(), "flags", "master",
 		"link-pending-commands", "0", "link-refcount", "1", "last-ping-sent", "0", "last-ok-ping-reply", "0", "last-ping-reply", "0",
 		"down-after-milliseconds", "1000", "info-refresh", "0", "role-reported", "master", "role-reported-time", "0", "config-epoch", "0",
-		"num-slaves", "0", "num-other-sentinels", strconv.Itoa(max(0, len(n.all)-1)), "quorum", "1", "failover-timeout", "1000", "parallel-syncs", "1")
-}
-
-func appendFields(b []byte, fields ...string) []byte {
-	b = resp.AppendMap(b, len(fields)/2)
-	for _, field := range fields {
-		b = resp.AppendBulkString(b, field)
-	}
-	return b
+		"num-slaves", "0", "num-other-sentinels", strconv.Itoa(max(0, len(n.all)-1)), "quorum", "1", "failover-timeout", "1000", "parallel-syncs", "1"})
 }

@@ -16,9 +16,42 @@ func AppendCommand(dst []byte, args ...[]byte) []byte {
 
 // AppendCommandStrings appends a request.
 func AppendCommandStrings(dst []byte, args ...string) []byte {
-	dst = AppendArray(dst, len(args))
-	for _, a := range args {
-		dst = AppendBulkString(dst, a)
+	return AppendStrings(AppendArray(dst, len(args)), args...)
+}
+
+// AppendStrings appends bulk strings, without an array header.
+func AppendStrings(dst []byte, values ...string) []byte {
+	for _, v := range values {
+		dst = AppendBulkString(dst, v)
+	}
+	return dst
+}
+
+// List is an array for Append.
+type List []any
+
+// Map is a RESP3 map for Append, with alternating names and values.
+type Map []any
+
+// Append appends values of type string, int, int64, []string, List or Map. It may allocate, so data commands avoid it.
+func Append(dst []byte, values ...any) []byte {
+	for _, value := range values {
+		switch v := value.(type) {
+		case string:
+			dst = AppendBulkString(dst, v)
+		case int:
+			dst = AppendInt(dst, int64(v))
+		case int64:
+			dst = AppendInt(dst, v)
+		case []string:
+			dst = AppendCommandStrings(dst, v...)
+		case List:
+			dst = Append(AppendArray(dst, len(v)), v...)
+		case Map:
+			dst = Append(AppendMap(dst, len(v)/2), v...)
+		default:
+			panic("resp: Append: unsupported type")
+		}
 	}
 	return dst
 }

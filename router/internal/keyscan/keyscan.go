@@ -18,20 +18,24 @@ import (
 	"codis/router/resp"
 )
 
-// Reader reads one database. Its methods block, so they must not run on an event loop.
+// Reader serves the commands that read the keyspace of one database.
 type Reader struct {
 	DB int
 	// Table returns the newest routing table, and Stable reports whether a scan may use it.
 	Stable func(*routing.Table) bool
 	Table  func() *routing.Table
 	Dial   func(ctx context.Context, at routing.Target, db int) (*resp.Client, error)
+	// Reserve and Release account for memory.
+	Reserve func(bytes int64) bool
+	Release func(bytes int64)
+	NoOwner func(slot int) error // the error for an unassigned slot
 }
 
 // scanCount is the COUNT option of the SCANs that the proxy itself runs.
 const scanCount = "1000"
 
-// Walk visits every matching key that exists throughout the call, some twice, until visit returns false.
-func (r Reader) Walk(ctx context.Context, pattern string, visit func(key string) bool) error {
+// walk visits every matching key that exists throughout the call, some twice, until visit returns false.
+func (r Reader) walk(ctx context.Context, pattern string, visit func(key string) bool) error {
 	clients := make(map[string]*resp.Client)
 	defer func() {
 		for _, client := range clients {
@@ -88,8 +92,9 @@ func (r Reader) stableTable(ctx context.Context) (*routing.Table, error) {
 	}
 }
 
-// CountBySlot counts the keys of a database in the slots start to end-1, at one master or all.
-func (r Reader) CountBySlot(ctx context.Context, master int, start, end int) (counts [topology.SlotCount]int64, err error) {
+// countBySlot counts the keys of a database in the slots start to end-1, at one master or all.
+func (r Reader) countBySlot(ctx context.Context, master int, start, end int) ([]byte, error) {
+	var counts [topology.SlotCount]int64
 	t := r.Table()
 	owners := make(map[int]bool) // by index of the master
 	for slot := start; slot < end; slot++ {
@@ -98,20 +103,22 @@ func (r Reader) CountBySlot(ctx context.Context, master int, start, end int) (co
 		}
 	}
 	for index := range owners {
-		if err := r.visit(ctx, t, index, func(slot int) {
-			if slot >= start && slot < end {
-				counts[slot]++
-			}
-		}); err != nil {
-			return counts, err
+		if err := r.visit(ctx, t, index, func(slot int) { counts[slot]++ }); err != nil {
+			return nil, err
 		}
 	}
-	return counts, nil
+	var rows resp.List
+	for slot := start; slot < end; slot++ {
+		if counts[slot] > 0 {
+			rows = append(rows, resp.List{slot, counts[slot]})
+		}
+	}
+	return resp.Append(nil, rows), nil
 }
 
-// Count counts the keys of a database that clients can see.
-func (r Reader) Count(ctx context.Context) (total int64, err error) {
-	t := r.Table()
+// count counts the keys of a database that clients can see.
+func (r Reader) count(ctx context.Context) (reply []byte, err error) {
+	t, total := r.Table(), int64(0)
 	for _, index := range t.Owners {
 		if slices.Contains(t.Mixed, index) {
 			err = r.visit(ctx, t, index, func(int) { total++ })
@@ -119,10 +126,10 @@ func (r Reader) Count(ctx context.Context) (total int64, err error) {
 			err = r.dbsize(ctx, t, index, &total)
 		}
 		if err != nil {
-			return 0, err
+			return nil, err
 		}
 	}
-	return total, nil
+	return resp.AppendInt(nil, total), nil
 }
 
 func (r Reader) dbsize(ctx context.Context, t *routing.Table, master int, total *int64) error {
@@ -160,51 +167,47 @@ func (r Reader) visit(ctx context.Context, t *routing.Table, master int, each fu
 	return nil
 }
 
-// SlotCursor is one call of SLOTSSCAN.
-type SlotCursor struct {
-	Slot  int
-	At    uint64
-	Count string
-}
-
-// ScanSlot returns one page of a slot's keys.
-func (r Reader) ScanSlot(ctx context.Context, t *routing.Table, owner *routing.Route, c SlotCursor) (next uint64, keys []string, err error) {
-	group, position := int(c.At&(1<<cursor.GroupBits-1)), c.At>>cursor.GroupBits
+// scanSlot returns one page of a slot's keys, which may be empty. The scan restarts if the slot migrates, so keys may
+// repeat but none is missed.
+func (r Reader) scanSlot(ctx context.Context, t *routing.Table, slot int, from uint64, count string) ([]byte, error) {
+	owner := t.Owner(slot)
+	group, position := int(from&(1<<cursor.GroupBits-1)), from>>cursor.GroupBits
 	if group != owner.Group {
 		position = 0 // the first call, or a cursor of the group that had the slot before
 	}
 	client, err := r.Dial(ctx, t.Targets[owner.Master], r.DB)
 	if err != nil {
-		return 0, nil, err
+		return nil, err
 	}
 	defer client.Close()
-	reply, err := client.Do(ctx, "SCAN", strconv.FormatUint(position, 10), "COUNT", c.Count)
+	reply, err := client.Do(ctx, "SCAN", strconv.FormatUint(position, 10), "COUNT", count)
 	if err != nil {
-		return 0, nil, err
+		return nil, err
 	}
 	if len(reply.Array) != 2 {
-		return 0, nil, fmt.Errorf("%s: SCAN returned %s instead of a cursor and keys", client.Addr(), reply.Kind)
+		return nil, fmt.Errorf("%s: SCAN returned %s instead of a cursor and keys", client.Addr(), reply.Kind)
 	}
+	var keys []string
 	for _, key := range reply.Array[1].Array {
-		if topology.SlotOf(key.Str) == c.Slot && !fence.IsReserved(key.Str) {
+		if topology.SlotOf(key.Str) == slot && !fence.IsReserved(key.Str) {
 			keys = append(keys, string(key.Str))
 		}
 	}
 	at, err := strconv.ParseUint(reply.Array[0].Text(), 10, 64)
 	switch {
 	case err != nil || at > 1<<(64-cursor.GroupBits)-1:
-		return 0, nil, fmt.Errorf("%s: SCAN returned the invalid cursor %q", client.Addr(), reply.Array[0].Text())
+		return nil, fmt.Errorf("%s: SCAN returned the invalid cursor %q", client.Addr(), reply.Array[0].Text())
 	case at != 0:
-		next = at<<cursor.GroupBits | uint64(owner.Group)
+		at = at<<cursor.GroupBits | uint64(owner.Group)
 	}
-	return next, keys, nil
+	return resp.Append(nil, resp.List{strconv.FormatUint(at, 10), keys}), nil
 }
 
 // randomTries bounds the attempts to find a visible key.
 const randomTries = 100
 
-// Random picks a master in proportion to its number of keys, and returns a random key from it.
-func (r Reader) Random(ctx context.Context) (key []byte, found bool, err error) {
+// random picks a master in proportion to its number of keys, and returns a random key from it.
+func (r Reader) random(ctx context.Context) ([]byte, error) {
 	t := r.Table()
 	var sizes []int64
 	var clients []*resp.Client
@@ -221,7 +224,7 @@ func (r Reader) Random(ctx context.Context) (key []byte, found bool, err error) 
 			size.Int = max(0, size.Int-own.Int)
 		}
 		if err != nil {
-			return nil, false, err
+			return nil, err
 		}
 		clients, sizes = append(clients, client), append(sizes, size.Int)
 		total += size.Int
@@ -237,11 +240,11 @@ func (r Reader) Random(ctx context.Context) (key []byte, found bool, err error) 
 		}
 		reply, err := clients[i].Do(ctx, "RANDOMKEY")
 		if err != nil {
-			return nil, false, err
+			return nil, err
 		}
 		if key := reply.Str; !reply.IsNil() && !fence.IsReserved(key) && t.GroupOf(topology.SlotOf(key)) == t.Targets[t.Owners[i]].Group {
-			return key, true, nil
+			return resp.AppendBulk(nil, key), nil
 		}
 	}
-	return nil, false, nil
+	return resp.AppendNull(nil), nil
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"codis/raftstore/topology"
+	"codis/router/command"
 	"codis/router/memory"
 )
 
@@ -151,3 +152,14 @@ const (
 	// EventsParameter names both the cluster setting and the Redis parameter.
 	EventsParameter = "notify-keyspace-events"
 )
+
+// DisabledError returns the error for a command that a setting has switched off, else "".
+func (l *Limits) DisabledError(cmd *command.Command) string {
+	switch {
+	case cmd.Flags.Has(command.FlagDumpRestore) && !l.DumpRestore:
+		return "-ERR DUMP and RESTORE are disabled, enable them with CODIS.CONFIG SET dump-restore yes\r\n"
+	case cmd.Flags.Has(command.FlagFlush) && !l.Flush:
+		return "-ERR FLUSHDB and FLUSHALL are disabled, enable them with CODIS.CONFIG SET flush-commands yes\r\n"
+	}
+	return ""
+}

@@ -4,11 +4,14 @@ package slowlog
 import (
 	"bytes"
 	"fmt"
+	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"time"
 
+	"codis/router/command"
 	"codis/router/resp"
 )
 
@@ -114,25 +117,29 @@ func cutHeader(b []byte) (int, []byte) {
 	return n, b[end+1:]
 }
 
-// AppendReply writes entries as Redis does. Client libraries accept no more than
-// Redis's six fields, so where the time went is added as a last argument of the command.
-func AppendReply(b []byte, entries []Entry) []byte {
-	b = resp.AppendArray(b, len(entries))
-	for i := range entries {
-		e := &entries[i]
-		b = resp.AppendArray(b, 6)
-		b = resp.AppendInt(b, e.id)
-		b = resp.AppendInt(b, e.At.Unix())
-		b = resp.AppendInt(b, e.Total().Microseconds())
-		b = resp.AppendArray(b, len(e.Args)+1)
-		for _, arg := range e.Args {
-			b = resp.AppendBulkString(b, arg)
+// Serve handles SLOWLOG GET, LEN and RESET. Client libraries accept only Redis's six fields, so the timing breakdown is
+// an extra argument of the logged command.
+func (g *Log) Serve(cmd *command.Command, args [][]byte) []byte {
+	n := 10 // Redis's default
+	switch {
+	case cmd.Local == command.LocalSlowLogLen:
+		return resp.Append(nil, g.Len())
+	case cmd.Local == command.LocalSlowLogReset:
+		g.Reset()
+		return resp.AppendSimple(nil, "OK")
+	case len(args) > 2:
+		var err error
+		if n, err = strconv.Atoi(string(args[2])); err != nil || n < -1 {
+			return resp.AppendError(nil, "ERR count should be greater than or equal to -1")
+		} else if n == -1 {
+			n = math.MaxInt
 		}
-		b = resp.AppendBulkString(b, e.times())
-		b = resp.AppendBulkString(b, e.Client)
-		b = resp.AppendBulkString(b, e.Name)
 	}
-	return b
+	var rows resp.List
+	for _, e := range g.Newest(n) {
+		rows = append(rows, resp.List{e.id, e.At.Unix(), e.Total().Microseconds(), append(slices.Clip(e.Args), e.times()), e.Client, e.Name})
+	}
+	return resp.Append(nil, rows)
 }
 
 // times says where the time went.

@@ -98,6 +98,8 @@ type Snapshot struct {
 	Held int
 	// HotKeys counts those of hot-key-cache.
 	HotKeys int
+
+	Blocked, Tracking int // clients
 }
 
 // ServerSnapshot is one server over all loops.
