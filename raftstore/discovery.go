@@ -177,7 +177,6 @@ func (ds *discovery) newGreeting() greeting {
 	return greeting{announcement: announcement{Node: ds.self, Starts: ds.local.current().Starts}, Run: ds.local.runID, Epoch: ds.state().Epoch, Heard: ds.peers.addresses.known()}
 }
 
-
 // learn records where nodes are. It also records what the greeting node has heard of
 // others, since every address is verified when it is used.
 func (ds *discovery) learn(g greeting) {

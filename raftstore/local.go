@@ -3,7 +3,6 @@ package raftstore
 import (
 	"context"
 	"crypto/rand"
-	"encoding/json"
 	"fmt"
 	"strings"
 	"sync"
@@ -120,7 +119,7 @@ func (ln *localNode) checkDuplicate(ctx context.Context) error {
 	hello := greeting{Run: ln.runID, announcement: announcement{Starts: ln.identity.Starts, Node: topology.Node{
 		ID: self.ID, Incarnation: self.Incarnation, Addr: ln.cfg.ClientAdvertise, PeerAddr: ln.cfg.PeerAddr,
 	}}}
-_, _ = peer.Call(ctx, c, "ANNOUNCE", encodeMessage(hello)) // so that the other process logs the conflict, too
+	_, _ = peer.Call(ctx, c, "ANNOUNCE", encodeMessage(hello)) // so that the other process logs the conflict, too
 	return fmt.Errorf("%w: node %s is running at %s (peer address %s); stop it first, or delete %s and join as a new node",
 		ErrCopy, self.ID, known.Addr, known.PeerAddr, ln.cfg.Dir)
 }

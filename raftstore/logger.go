@@ -3,8 +3,6 @@ package raftstore
 import (
 	"context"
 	"fmt"
-	"io"
-	"log"
 	"log/slog"
 	"slices"
 	"sync"
@@ -18,8 +16,8 @@ import (
 // a person who runs a proxy, so they become debug lines. This package itself logs
 // the events that matter.
 type raftLogger struct {
-hclog.Logger // a null logger, for the methods that Raft does not call
-out *slog.Logger
+	hclog.Logger // a null logger, for the methods that Raft does not call
+	out          *slog.Logger
 	// quiet says when all lines become debug lines: before the node is a member,
 	// because Raft complains that it has no peers, and while Raft stops, because it
 	// complains about its connections.
@@ -108,13 +106,12 @@ func (l *raftLogger) Log(level hclog.Level, msg string, args ...any) {
 	l.out.Log(context.Background(), severity, "raft: "+msg, args...)
 }
 
-func (l *raftLogger) Debug(msg string, args ...any)  { l.Log(hclog.Debug, msg, args...) }
-func (l *raftLogger) Info(msg string, args ...any)   { l.Log(hclog.Info, msg, args...) }
-func (l *raftLogger) Warn(msg string, args ...any)   { l.Log(hclog.Warn, msg, args...) }
-func (l *raftLogger) Error(msg string, args ...any)  { l.Log(hclog.Error, msg, args...) }
-func (l *raftLogger) Named(string) hclog.Logger      { return l }
+func (l *raftLogger) Debug(msg string, args ...any) { l.Log(hclog.Debug, msg, args...) }
+func (l *raftLogger) Info(msg string, args ...any)  { l.Log(hclog.Info, msg, args...) }
+func (l *raftLogger) Warn(msg string, args ...any)  { l.Log(hclog.Warn, msg, args...) }
+func (l *raftLogger) Error(msg string, args ...any) { l.Log(hclog.Error, msg, args...) }
+func (l *raftLogger) Named(string) hclog.Logger     { return l }
 
 func (l *raftLogger) With(args ...any) hclog.Logger {
 	return &raftLogger{Logger: l.Logger, out: l.out.With(args...), quiet: l.quiet, seen: l.seen}
 }
-

@@ -144,7 +144,6 @@ func (l *logStore) SetUint64(key []byte, value uint64) error {
 	}
 }
 
-
 // StoreLog implements raft.LogStore.
 func (l *logStore) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.Log{entry}) }
 

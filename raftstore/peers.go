@@ -77,11 +77,11 @@ func (pc *peerClient) lookUp(ctx context.Context, addr string) (contact, error) 
 
 // lookUpMember is lookUp, but rejects a node of another cluster.
 func (pc *peerClient) lookUpMember(ctx context.Context, addr string) (contact, error) {
-found, err := pc.lookUp(ctx, addr)
-if err != nil {
-return found, err
-}
-return found, pc.local.checkCluster(addr, found.cluster)
+	found, err := pc.lookUp(ctx, addr)
+	if err != nil {
+		return found, err
+	}
+	return found, pc.local.checkCluster(addr, found.cluster)
 }
 
 // status asks a node for its status.
@@ -213,9 +213,9 @@ func callOn(ctx context.Context, c net.Conn, into any, args ...string) error {
 
 // encodeMessage returns the JSON of an RPC argument, which consists of strings and numbers.
 func encodeMessage(message any) string {
-text, err := json.Marshal(message)
-if err != nil {
-panic("raftstore: " + err.Error())
-}
-return string(text)
+	text, err := json.Marshal(message)
+	if err != nil {
+		panic("raftstore: " + err.Error())
+	}
+	return string(text)
 }

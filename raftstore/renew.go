@@ -2,7 +2,6 @@ package raftstore
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -106,7 +105,7 @@ func (rn *renewer) renewOnce(leaderChanged <-chan struct{}, sent int64, times le
 	}
 	ctx, cancel := rn.untilLeaderChange(leaderChanged, max(times.Renew, times.Length/3))
 	defer cancel()
-answer, err := rn.messageLeader(ctx, "RENEW", nil)
+	answer, err := rn.messageLeader(ctx, "RENEW", nil)
 	if errors.Is(err, lease.ErrCopy) || isCode(err, codeCopy) {
 		rn.local.failAsDuplicate(err)
 	}
@@ -179,9 +178,9 @@ func (rn *renewer) release(ctx context.Context) {
 	ctx, cancel := context.WithTimeoutCause(ctx, rn.cfg.HeartbeatTimeout, ErrNoLeader)
 	defer cancel()
 	err := rn.proposer.withLeader(ctx, func(string) error {
-_, err := rn.messageLeader(ctx, "GIVEBACK", nil)
-return err
-})
+		_, err := rn.messageLeader(ctx, "GIVEBACK", nil)
+		return err
+	})
 	if err != nil {
 		rn.log.Debug("cannot release the lease; it will expire", "error", err)
 	}
@@ -189,21 +188,21 @@ return err
 
 // messageLeader sends an idempotent lease message to the leader. acks is the connection for an ACK, and otherwise nil.
 func (rn *renewer) messageLeader(ctx context.Context, verb string, acks *ackConn) (answer granted, err error) {
-leader, r := rn.leaderID(), rn.renewal()
-if leader == "" {
-return answer, ErrNoLeader
-}
-if verb == "RENEW" {
-r.Report = rn.report()
-}
-if leader == rn.self.ID {
-return rn.leadership.handleLease(ctx, verb, r)
-}
-if acks != nil {
-return answer, acks.send(ctx, leader, encodeMessage(r))
-}
-err = rn.peers.callJSON(ctx, &answer, leader, verb, encodeMessage(r))
-return answer, err
+	leader, r := rn.leaderID(), rn.renewal()
+	if leader == "" {
+		return answer, ErrNoLeader
+	}
+	if verb == "RENEW" {
+		r.Report = rn.report()
+	}
+	if leader == rn.self.ID {
+		return rn.leadership.handleLease(ctx, verb, r)
+	}
+	if acks != nil {
+		return answer, acks.send(ctx, leader, encodeMessage(r))
+	}
+	err = rn.peers.callJSON(ctx, &answer, leader, verb, encodeMessage(r))
+	return answer, err
 }
 
 func (rn *renewer) acknowledge(epoch uint64) {
@@ -220,9 +219,9 @@ func (rn *renewer) acknowledge(epoch uint64) {
 // ackConn is a persistent connection for acknowledgements, which are idempotent. Reusing it shortens barriers, for which
 // paused requests wait.
 type ackConn struct {
-	peers *peerClient
-	leader  string
-	conn    net.Conn // nil: there is none
+	peers  *peerClient
+	leader string
+	conn   net.Conn // nil: there is none
 }
 
 // reusedConnTimeout is how long to wait on a reused connection, which may be dead, before dialing again.

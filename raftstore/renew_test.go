@@ -293,11 +293,15 @@ func TestAckLine(t *testing.T) {
 	if follower == leader {
 		follower = nodes[1]
 	}
-	line := ackConn{renewer: follower.renewer}
+	line := ackConn{peers: follower.peers}
+	ack := func() error {
+		_, err := follower.renewer.messageLeader(t.Context(), "ACK", &line)
+		return err
+	}
 	defer line.close()
 	send := func() net.Conn {
 		t.Helper()
-		resptest.WaitFor(t, "an acknowledgement", func() bool { return line.send(t.Context()) == nil })
+		resptest.WaitFor(t, "an acknowledgement", func() bool { return ack() == nil })
 		return line.conn
 	}
 	first := send()
@@ -307,14 +311,14 @@ func TestAckLine(t *testing.T) {
 	if err := first.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := line.send(t.Context()); err != nil {
+	if err := ack(); err != nil {
 		t.Errorf("over a broken connection: %v", err)
 	}
 	dead, other := net.Pipe()
 	defer other.Close()
 	line.close()
 	line.conn = dead
-	if err := line.send(t.Context()); err != nil {
+	if err := ack(); err != nil {
 		t.Errorf("over a dead connection: %v", err)
 	}
 	if line.conn == dead {
