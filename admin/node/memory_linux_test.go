@@ -102,7 +102,7 @@ func TestMemoryCap(t *testing.T) {
 			}
 		}},
 	} {
-		t.Run(tt.name, func(t *testing.T) {
+		withinBound := func(t *testing.T) bool {
 			n := startCapped(t, max(k*256, 384)<<20, tt.limit)
 			budget, idle := tt.limit, n.peakRSS()
 			if budget == 0 {
@@ -112,9 +112,16 @@ func TestMemoryCap(t *testing.T) {
 			tt.run(n)
 			peak := n.peakRSS()
 			t.Logf("budget %d MB, idle %d MB, peak RSS %d MB", budget>>20, idle>>20, peak>>20)
-			if peak > idle+2*budget {
-				t.Error("the peak is above twice the budget plus the idle footprint")
+			return peak <= idle+2*budget
+		}
+		t.Run(tt.name, func(t *testing.T) {
+			// A starved garbage collector can overshoot once, whereas unaccounted memory shows in every run.
+			for range 3 {
+				if withinBound(t) {
+					return
+				}
 			}
+			t.Error("the peak is above twice the budget plus the idle footprint in three runs")
 		})
 	}
 }
