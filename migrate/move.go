@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"codis/migrate/fence"
@@ -124,6 +125,11 @@ func (b *batch) open(ctx context.Context, s *topology.State, name string, unfoll
 	cfg.Followers = len(following[b.from])
 	for _, addr := range following[b.to] {
 		cfg.Replicas = append(cfg.Replicas, b.c.options(s, b.to, addr, name))
+	}
+	for _, server := range s.Groups[b.to].Servers {
+		if server.Addr != cfg.To.Addr && !slices.Contains(following[b.to], server.Addr) {
+			cfg.Lagging = append(cfg.Lagging, b.c.options(s, b.to, server.Addr, name))
+		}
 	}
 	b.mover, err = mover.Open(ctx, cfg)
 	return err

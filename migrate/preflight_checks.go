@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"codis/migrate/fence"
 	"codis/migrate/pipeline"
 	"codis/migrate/redis"
 	"codis/migrate/stream"
@@ -42,7 +41,7 @@ func (c *Controller) checkPair(ctx context.Context, s *topology.State, p pairMov
 			return nil, false, fmt.Errorf("there is no group %d", id)
 		}
 	}
-	if !c.inspect(ctx, i) || !i.checkReplicas(ctx) {
+	if !c.inspect(ctx, i) || !i.checkReplicas() {
 		return i.report, false, ctx.Err()
 	}
 	from, err := c.open(ctx, s, p.from)
@@ -131,42 +130,11 @@ func (c *Controller) inspect(ctx context.Context, i *inspection) bool {
 	source, _ := redis.ParseVersion(i.from.Version)
 	for _, f := range members {
 		if v, _ := redis.ParseVersion(f.Version); v.Major < source.Major || v.Major == source.Major && v.Minor < source.Minor {
-			i.add("versions", ResultWarn, "%s (%s) is older than the source (%s) and rejects values in newer formats",
+			i.add("versions", ResultWarn, "%s (%s) is older than the source (%s) and may lack commands that clients use",
 				f.Addr, f.VersionText(), i.from.VersionText())
 		}
 	}
 	return true
-}
-
-// giveProbe returns the DUMP of a probe key. It leaves nothing behind, even if two run at
-// the same time.
-const giveProbe = `redis.call('PERSIST',KEYS[1]) redis.call('SET',KEYS[1],'1','PX',2000) local d=redis.call('DUMP',KEYS[1]) redis.call('DEL',KEYS[1]) return d`
-
-// format checks that the target can read a value of the source.
-func (i *inspection) format(ctx context.Context, from, to *pipeline.Conn) error {
-	dump, err := from.One(ctx, "EVAL", giveProbe, "1", fence.ProbeKey)
-	if se := (*resp.ServerError)(nil); errors.As(err, &se) {
-		i.add("format", ResultFail, "%s cannot dump values: %v", from.Addr(), se)
-		return nil
-	} else if err != nil {
-		return err
-	}
-	// No script: servers before 7.0 hide the code of an error inside one.
-	_, err = to.One(ctx, "RESTORE", fence.ProbeKey, "2000", dump.Text(), "REPLACE")
-	if err == nil {
-		_, err = to.One(ctx, "DEL", fence.ProbeKey)
-	}
-	if se := (*resp.ServerError)(nil); errors.As(err, &se) && se.Code == "OOM" {
-		i.add("format", ResultWarn, "skipped: %s is out of memory", to.Addr())
-		return nil
-	} else if errors.As(err, &se) {
-		i.add("format", ResultFail, "%s cannot restore values from %s: %v", to.Addr(), from.Addr(), se)
-		return nil
-	} else if err != nil {
-		return err
-	}
-	i.add("format", ResultOK, "%s can restore values from %s", to.Addr(), from.Addr())
-	return nil
 }
 
 // modules checks that the target has the source's modules: it can't read a value of a

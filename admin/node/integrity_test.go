@@ -68,7 +68,7 @@ func TestSafetyF8Diverged(t *testing.T) {
 	waitResult(t, node, "OK", "SET", "k", "v")
 }
 
-// TestMigrationChecksEveryReplica: a target halfway through an upgrade is refused, and the check itself does no harm.
+// TestMigrationChecksEveryReplica: a target halfway through an upgrade gets only commands that its older replica understands.
 func TestMigrationChecksEveryReplica(t *testing.T) {
 	t.Parallel()
 	source, upgraded, old := resptest.StartNewer(t), resptest.StartNewer(t), resptest.StartRedis(t)
@@ -79,12 +79,12 @@ func TestMigrationChecksEveryReplica(t *testing.T) {
 	waitResult(t, old.Addr, "master_link_status:up", "INFO")
 	node := newCluster(t, 1, []string{source.Addr}, []string{upgraded.Addr, old.Addr}).addr(0)
 	want := "replica " + old.Addr
-	if _, err := try(t, node, "CODIS.MIGRATE", "0", "9", "2"); err == nil || !strings.Contains(err.Error(), want) {
-		t.Fatalf("got %v", err)
-	}
-	if code, out := runBinary(t, "migrate", "0", "9", "2", "--force", "--addr", node); code != 0 || !strings.Contains(out, "warning: format: "+want) {
+	key := resptest.Tag(3)
+	do(t, node, "HSET", key, "f", "copied")
+	if code, out := runBinary(t, "migrate", "0", "9", "2", "--addr", node); code != 0 || !strings.Contains(out, "warning: format: "+want) {
 		t.Errorf("exit code %d: %s", code, out)
 	}
+	waitResult(t, old.Addr, "copied", "HGET", key, "f")
 	waitResult(t, old.Addr, "unexpected_error_replies:0", "INFO")
 }
 

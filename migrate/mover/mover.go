@@ -5,7 +5,8 @@
 // sees the copies.
 //
 // Package migrate says which slots, and who serves them. Keys that are too large for one
-// request are copied by package parts.
+// request are copied by package parts. Transfer reads and writes all other values, also for
+// `codis copy`, `codis restore` and the rescue of orphans.
 package mover
 
 import (
@@ -14,6 +15,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"time"
 
 	"codis/migrate/fence"
 	"codis/migrate/pipeline"
@@ -54,6 +56,10 @@ type Config struct {
 	From, To resp.ClientOptions
 	// Replicas are those of the target that have to have everything before the end.
 	Replicas []resp.ClientOptions
+	// Lagging are the target's other replicas. If reachable, they are considered when the Format is chosen.
+	Lagging []resp.ClientOptions
+	// Foreign is set for a destination outside the cluster: To may then be a Redis Cluster master or a Codis node, and Mark is empty.
+	Foreign *Format
 	// Followers is how many replicas of the source are waited for when copies are deleted there.
 	Followers int
 	// Match selects the keys. List names them, and defaults to Scan(Match).
@@ -97,17 +103,13 @@ type Limits struct {
 
 // Mover copies the keys of one batch of slots.
 type Mover struct {
-	cfg            Config
-	scan, read, to *pipeline.Conn // to the source, the source and the target
-	replicas       []*pipeline.Conn
-	pings          [2]*pipeline.Conn // to both, for giveWay
-	follower       *stream.Follower
-	source, target redis.Capabilities
-	age            string // what OBJECT is to be asked so that keys keep their age among those that may be evicted, or ""
-	restores       bool   // strings are copied by RESTORE, too
-	noDump         bool   // the target or one of its replicas cannot read the source's DUMP payloads
-	marked         map[int]bool
-	skips          int // how many further pages are read without a look for short strings
+	cfg Config
+	Transfer
+	scan     *pipeline.Conn // to the source
+	replicas []*pipeline.Conn
+	pings    [2]*pipeline.Conn // to both, for giveWay
+	follower *stream.Follower
+	marked   map[int]bool
 
 	replicated *topology.Position // see Replicated
 
@@ -174,6 +176,11 @@ func (m *Mover) know(ctx context.Context) error {
 		*redis.Capabilities
 		o resp.ClientOptions
 	}{{&m.source, m.cfg.From}, {&m.target, m.cfg.To}} {
+		if m.cfg.Foreign != nil && of.Capabilities == &m.target {
+			m.singly = true
+			m.use(*m.cfg.Foreign)
+			return nil
+		}
 		c, err := resp.Dial(ctx, of.o)
 		if err != nil {
 			return err
@@ -189,6 +196,26 @@ func (m *Mover) know(ctx context.Context) error {
 		}
 	}
 	m.restores = m.age != "" || m.target.Notifies // of MSET, others would think that it comes from clients
+	return m.negotiate(ctx)
+}
+
+// negotiate chooses the Format.
+func (m *Mover) negotiate(ctx context.Context) error {
+	var dialects []Dialect
+	for _, o := range append([]resp.ClientOptions{m.cfg.From, m.cfg.To}, m.cfg.Replicas...) {
+		d, err := AskDialect(ctx, o)
+		if err != nil {
+			return err
+		}
+		dialects = append(dialects, d)
+	}
+	for _, o := range m.cfg.Lagging {
+		o.DialTimeout, o.Timeout = time.Second, time.Second
+		if d, err := AskDialect(ctx, o); err == nil {
+			dialects = append(dialects, d)
+		}
+	}
+	m.use(Negotiate(dialects[:1], dialects[1:]))
 	return nil
 }
 
@@ -212,7 +239,7 @@ func (m *Mover) conns() []*pipeline.Conn {
 
 // mark sets the mark in a database of the target, before anything else is written there.
 func (m *Mover) mark(ctx context.Context, db int) error {
-	if m.marked[db] {
+	if m.marked[db] || m.cfg.Mark == "" {
 		return nil
 	}
 	_, err := m.to.One(ctx, "SET", m.cfg.Mark, "1")

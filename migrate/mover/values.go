@@ -2,8 +2,8 @@ package mover
 
 import (
 	"bytes"
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -16,10 +16,11 @@ import (
 // requests as they are.
 type item struct {
 	name []byte
-	// value is nil for a key that is gone. It is a string, or else a DUMP.
-	value  []byte
-	string bool
-	// expiry is the Unix time in ms at which the key expires, or never.
+	// value is nil for a key that is gone. It is a string, a number of encoded commands, or else a DUMP payload.
+	value    []byte
+	string   bool
+	commands int
+	// expiry is the Unix time in ms at which the key expires (but see Transfer.relative), or never.
 	expiry int64
 	// age is the answer to OBJECT IDLETIME or FREQ, "" if the key need not keep it.
 	age string
@@ -38,14 +39,8 @@ func (m *Mover) fetch(ctx context.Context, p page, emit func([]item) error) erro
 	for words := p.words; len(words) > 0; {
 		n := min(m.step(), len(words))
 		m.dirty.forgetBig(p.db, words[:n])
-		items, others, err := m.short(ctx, words[:n], int64(pageBytes/n), p.volatile)
-		if err == nil {
-			err = emit(items)
-		}
-		if err == nil {
-			err = m.long(ctx, p, others, emit)
-		}
-		if err != nil {
+		p.words = words[:n]
+		if err := m.readPage(ctx, p, m.closer, emit); err != nil {
 			return err
 		}
 		words = words[n:]
@@ -53,29 +48,44 @@ func (m *Mover) fetch(ctx context.Context, p page, emit func([]item) error) erro
 	return nil
 }
 
+// sieve takes the big keys out of a page and returns the others.
+type sieve func(context.Context, page, []key) ([]key, error)
+
+// readPage emits the values of a page, except for its big keys.
+func (t *Transfer) readPage(ctx context.Context, p page, small sieve, emit func([]item) error) error {
+	items, others, err := t.short(ctx, p.words, int64(pageBytes/len(p.words)), p.volatile)
+	if err == nil {
+		err = emit(items)
+	}
+	if err != nil {
+		return err
+	}
+	return t.long(ctx, p, others, small, emit)
+}
+
 // skipsAfter is how many pages are read without a look for short strings after one with few.
 const skipsAfter = 15
 
 // short reads those of the keys that are strings of at most so many bytes. That costs the server least, and most keys are
 // such strings or none is. It returns the names of the others.
-func (m *Mover) short(ctx context.Context, words [][]byte, most int64, volatile bool) (items []item, others [][]byte, err error) {
-	if m.restores || m.skips > 0 {
-		m.skips = max(0, m.skips-1)
+func (t *Transfer) short(ctx context.Context, words [][]byte, most int64, volatile bool) (items []item, others [][]byte, err error) {
+	if t.restores || t.skips > 0 {
+		t.skips = max(0, t.skips-1)
 		return nil, words, nil
 	}
 	last := strconv.AppendInt(nil, most, 10) // a byte more, to know longer ones
 	items = make([]item, len(words))
 	for i, word := range words {
 		items[i] = item{name: word, expiry: never}
-		m.read.Begin("GETRANGE", 4)
-		m.read.Raw(word)
-		m.read.Raw([]byte("$1\r\n0\r\n"))
-		m.read.Word(last)
+		t.read.Begin("GETRANGE", 4)
+		t.read.Raw(word)
+		t.read.Raw([]byte("$1\r\n0\r\n"))
+		t.read.Word(last)
 	}
 	if volatile {
-		m.askExpiries(items)
+		t.askExpiries(items)
 	}
-	replies, err := m.read.Do(ctx)
+	replies, err := t.read.Do(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -87,7 +97,7 @@ func (m *Mover) short(ctx context.Context, words [][]byte, most int64, volatile 
 		}
 	}
 	if volatile {
-		if err := m.expiries(items, replies[len(items):]); err != nil {
+		if err := t.expiries(items, replies[len(items):]); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -98,22 +108,22 @@ func (m *Mover) short(ctx context.Context, words [][]byte, most int64, volatile 
 		return !it.string
 	})
 	if 2*len(others) > len(words) {
-		m.skips = skipsAfter
+		t.skips = skipsAfter
 	}
 	return items, others, nil
 }
 
 // long reads all other keys, as many at a time as fit.
-func (m *Mover) long(ctx context.Context, p page, words [][]byte, emit func([]item) error) error {
+func (t *Transfer) long(ctx context.Context, p page, words [][]byte, small sieve, emit func([]item) error) error {
 	if len(words) == 0 {
 		return nil
 	}
-	askSizes(m.read, words)
-	replies, err := m.read.Do(ctx)
+	askSizes(t.read, words)
+	replies, err := t.read.Do(ctx)
 	if err != nil {
 		return err
 	}
-	keys, err := m.closer(ctx, p, sized(words, replies))
+	keys, err := small(ctx, p, sized(words, replies))
 	if err != nil {
 		return err
 	}
@@ -122,7 +132,7 @@ func (m *Mover) long(ctx context.Context, p page, words [][]byte, emit func([]it
 		for ; n < len(keys) && bytes+keys[n].size <= pageBytes; n++ {
 			bytes += keys[n].size
 		}
-		items, err := m.whole(ctx, keys[:n], p.volatile)
+		items, err := t.whole(ctx, p.db, keys[:n], p.volatile)
 		if err == nil {
 			err = emit(items)
 		}
@@ -135,12 +145,15 @@ func (m *Mover) long(ctx context.Context, p page, words [][]byte, emit func([]it
 }
 
 // whole reads the values of keys of any type.
-func (m *Mover) whole(ctx context.Context, keys []key, volatile bool) ([]item, error) {
-	c, items := m.read, make([]item, len(keys))
-	if m.age != "" { // before they are read, which makes them young
+func (t *Transfer) whole(ctx context.Context, db int, keys []key, volatile bool) ([]item, error) {
+	if t.noDump {
+		return t.plain(ctx, db, keys, volatile)
+	}
+	c, items := t.read, make([]item, len(keys))
+	if t.age != "" { // before they are read, which makes them young
 		for _, k := range keys {
 			c.Begin("OBJECT", 3)
-			c.Word([]byte(m.age))
+			c.Word([]byte(t.age))
 			c.Raw(k.word)
 		}
 	}
@@ -156,13 +169,13 @@ func (m *Mover) whole(ctx context.Context, keys []key, volatile bool) ([]item, e
 		c.Raw(k.word)
 	}
 	if volatile {
-		m.askExpiries(items)
+		t.askExpiries(items)
 	}
 	replies, err := c.Do(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if m.age != "" {
+	if t.age != "" {
 		for i := range items {
 			if n, ok := integer(replies[i]); ok {
 				items[i].age = strconv.FormatInt(n, 10)
@@ -180,30 +193,32 @@ func (m *Mover) whole(ctx context.Context, keys []key, volatile bool) ([]item, e
 		}
 	}
 	if volatile {
-		err = m.expiries(items, replies[len(items):])
+		err = t.expiries(items, replies[len(items):])
 	}
 	return items, err
 }
 
 // askExpiries asks when keys expire. Servers before Redis 7 tell only how long that is from
 // now.
-func (m *Mover) askExpiries(items []item) {
+func (t *Transfer) askExpiries(items []item) {
 	command := "PEXPIRETIME"
-	if !m.source.AtLeast(7, 0) {
+	if t.relative {
 		command = "PTTL"
-		m.read.Add("TIME")
+	} else if !t.source.AtLeast(7, 0) {
+		command = "PTTL"
+		t.read.Add("TIME")
 	}
 	for i := range items {
-		m.read.Begin(command, 2)
-		m.read.Raw(items[i].name)
+		t.read.Begin(command, 2)
+		t.read.Raw(items[i].name)
 	}
 }
 
 // expiries reads the answers to askExpiries.
-func (m *Mover) expiries(items []item, replies [][]byte) error {
+func (t *Transfer) expiries(items []item, replies [][]byte) error {
 	now := int64(0)
-	if !m.source.AtLeast(7, 0) {
-		r, err := m.read.Parse("TIME", replies[0])
+	if !t.relative && !t.source.AtLeast(7, 0) {
+		r, err := t.read.Parse("TIME", replies[0])
 		if err != nil {
 			return err
 		}
@@ -213,12 +228,12 @@ func (m *Mover) expiries(items []item, replies [][]byte) error {
 		n, ok := integer(replies[i])
 		switch {
 		case !ok:
-			_, err := m.read.Parse("expiry of "+show(items[i].name), replies[i])
-			return errors.Join(err, resp.ErrProtocol)
+			_, err := t.read.Parse("expiry of "+show(items[i].name), replies[i])
+			return cmp.Or(err, resp.ErrProtocol)
 		case n == gone:
 			items[i].value = nil
 		case n >= 0:
-			items[i].expiry = now + n
+			items[i].expiry = max(1, now+n) // RESTORE takes 0 for no expiry
 		}
 	}
 	return nil
@@ -252,6 +267,12 @@ func (m *Mover) store(ctx context.Context, v values) error {
 	if err := m.mark(ctx, v.db); err != nil {
 		return err
 	}
+	return m.write(ctx, v, m.cfg.Mark, limits)
+}
+
+// write sends values to the selected database.
+func (t *Transfer) write(ctx context.Context, v values, mark string, limits Limits) error {
+	c := t.to
 	about := make([]*item, 0, len(v.items)) // of each request; nil for several
 	for items := v.items; len(items) > 0; {
 		n, bytes := 0, 0
@@ -259,7 +280,7 @@ func (m *Mover) store(ctx context.Context, v values) error {
 			bytes += len(items[n].value)
 		}
 		var err error
-		if about, err = m.transaction(v.db, about, items[:n]); err != nil {
+		if about, err = t.transaction(v.db, about, items[:n]); err != nil {
 			return err
 		}
 		if items = items[n:]; len(items) > 0 {
@@ -268,15 +289,16 @@ func (m *Mover) store(ctx context.Context, v values) error {
 	}
 	// The mark shows that these are no writes of clients, and that the target was not emptied; and it is used so often that it
 	// is not evicted.
-	replies, err := c.DoMarked(ctx, m.cfg.Mark)
+	replies, err := c.DoMarked(ctx, mark)
 	if err != nil {
 		return again(err)
 	}
 	for i, reply := range replies {
 		if resp.IsError(reply) {
-			_, err := c.Parse("write", reply)
-			if about[i] != nil {
-				return &KeyError{v.db, string(pipeline.Text(about[i].name)), err}
+			r, err := c.Parse("write", reply)
+			// Other errors, such as OOM, NOPERM and READONLY, are about the server.
+			if e := refusal(r); about[i] != nil && e != nil && e.Code == "ERR" && !e.UnknownCommand() {
+				return &KeyError{v.db, string(pipeline.Text(about[i].name)), fmt.Errorf("%w; give that server the source's version and modules, or delete the key", err)}
 			}
 			return err
 		}
@@ -285,21 +307,42 @@ func (m *Mover) store(ctx context.Context, v values) error {
 }
 
 // transaction adds the requests for some keys, and what each is about.
-func (m *Mover) transaction(db int, about []*item, items []item) ([]*item, error) {
-	c, together, lost := m.to, 0, 0
+func (t *Transfer) transaction(db int, about []*item, items []item) ([]*item, error) {
+	c, together, lost := t.to, 0, 0
 	for i := range items {
 		it := &items[i]
-		if long := int64(len(it.value)); m.target.MaxBulk > 0 && long > m.target.MaxBulk && int64(len(pipeline.Text(it.value))) > m.target.MaxBulk {
-			return nil, &KeyError{db, string(pipeline.Text(it.name)),
-				fmt.Errorf("its value has %d bytes, but %s accepts at most %d; raise proto-max-bulk-len on that server", long, c.Addr(), m.target.MaxBulk)}
+		if err := t.fits(it); err != nil {
+			return nil, &KeyError{db, string(pipeline.Text(it.name)), err}
 		}
 		switch {
+		case it.value == nil && t.singly:
+			c.AddKey("UNLINK", pipeline.Text(it.name))
+			about = append(about, nil)
 		case it.value == nil:
 			lost++
+		case it.commands > 0:
+			c.AddKey("UNLINK", pipeline.Text(it.name))
+			c.Requests(it.value, it.commands)
+			for range 1 + it.commands {
+				about = append(about, it)
+			}
+			about = t.expire(about, it)
+		case it.string && t.relative && it.expiry >= 0:
+			c.Begin("SET", 5)
+			c.Raw(it.name)
+			c.Raw(it.value)
+			c.Word([]byte("PX"))
+			c.Word(strconv.AppendInt(nil, it.expiry, 10))
+			about = append(about, it)
+		case it.string && t.singly:
+			c.Begin("SET", 3)
+			c.Raw(it.name)
+			c.Raw(it.value)
+			about = t.expire(append(about, it), it)
 		case it.string:
 			together++
 		default:
-			m.restore(it)
+			t.restore(it)
 			about = append(about, it)
 		}
 	}
@@ -313,11 +356,8 @@ func (m *Mover) transaction(db int, about []*item, items []item) ([]*item, error
 		}
 		about = append(about, nil)
 		for i := range items {
-			if it := &items[i]; it.value != nil && it.string && it.expiry >= 0 {
-				c.Begin("PEXPIREAT", 3)
-				c.Raw(it.name)
-				c.Word(strconv.AppendInt(nil, it.expiry, 10))
-				about = append(about, it)
+			if it := &items[i]; it.value != nil && it.string {
+				about = t.expire(about, it)
 			}
 		}
 	}
@@ -333,19 +373,71 @@ func (m *Mover) transaction(db int, about []*item, items []item) ([]*item, error
 	return about, nil
 }
 
-func (m *Mover) restore(it *item) {
-	c := m.to
-	n := 6
+// moduleValue is the first byte of a module type's DUMP payload.
+const moduleValue = 7
+
+// fits fails if the target or one of its replicas is known to reject a value.
+func (t *Transfer) fits(it *item) error {
+	if it.value == nil {
+		return nil
+	}
+	if most := t.target.MaxBulk; most > 0 && int64(len(it.value)) > most {
+		if long := it.longest(); long > most {
+			return fmt.Errorf("its value has %d bytes, but %s accepts at most %d; raise proto-max-bulk-len on that server", long, t.to.Addr(), most)
+		}
+	}
+	if t.format.noModule != "" && !it.string && it.commands == 0 && pipeline.Text(it.value)[0] == moduleValue {
+		return fmt.Errorf("it has a module type, and %s; load the module there, or detach that replica", t.format.noModule)
+	}
+	return nil
+}
+
+// longest returns the length of the value's longest argument.
+func (it *item) longest() (n int64) {
+	for w := (pipeline.Walker{Rest: it.value}); len(w.Rest) > 0; {
+		if w.Rest[0] == '*' {
+			_, _ = w.Array() // Text fails if this does
+		}
+		arg, err := w.Text()
+		if err != nil {
+			break
+		}
+		n = max(n, int64(len(arg)))
+	}
+	return n
+}
+
+// expire adds the request that sets a key's expiry, if it has one.
+func (t *Transfer) expire(about []*item, it *item) []*item {
+	if it.expiry < 0 {
+		return about
+	}
+	command := "PEXPIREAT"
+	if t.relative {
+		command = "PEXPIRE"
+	}
+	t.to.AddKey(command, pipeline.Text(it.name), strconv.FormatInt(it.expiry, 10))
+	return append(about, it)
+}
+
+func (t *Transfer) restore(it *item) {
+	c, n := t.to, 6
+	if t.relative {
+		n--
+	}
 	if it.age != "" {
-		n = 8
+		n += 2
 	}
 	c.Begin("RESTORE", n)
 	c.Raw(it.name)
 	c.Word(strconv.AppendInt(nil, max(it.expiry, 0), 10))
 	c.Raw(it.value)
-	c.Raw([]byte("$7\r\nREPLACE\r\n$6\r\nABSTTL\r\n"))
+	c.Word([]byte("REPLACE"))
+	if !t.relative {
+		c.Word([]byte("ABSTTL"))
+	}
 	if it.age != "" {
-		c.Word([]byte(m.age))
+		c.Word([]byte(t.age))
 		c.Word([]byte(it.age))
 	}
 }

@@ -24,6 +24,9 @@ type Conn struct {
 	queued int // requests in out
 	cuts   []cut
 	db     int
+
+	guard     func(db int, args [][]byte) error
+	streaming bool // Send has sent the start of a request
 }
 
 // Dial connects to a server. o.Timeout bounds each exchange of requests and replies.
@@ -90,8 +93,14 @@ func (c *Conn) Raw(words []byte) { c.out = append(c.out, words...) }
 // Do sends the requests that were added, and returns a whole reply for each, as the bytes
 // that came.
 func (c *Conn) Do(ctx context.Context) ([][]byte, error) {
-	n := c.queued
-	c.queued = 0
+	n, streamed := c.queued, c.streaming
+	c.queued, c.streaming = 0, false
+	if c.guard != nil && !streamed {
+		if err := c.each(c.guard); err != nil {
+			c.out = nil
+			return nil, err
+		}
+	}
 	return c.send(ctx, n)
 }
 
@@ -173,6 +182,7 @@ func (c *Conn) executed(to, replies [][]byte) ([][]byte, error) {
 
 // Send sends what there is of a request of which more will follow.
 func (c *Conn) Send(ctx context.Context) error {
+	c.streaming = true
 	_, err := c.send(ctx, 0)
 	return err
 }

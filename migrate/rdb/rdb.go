@@ -2,7 +2,7 @@
 // sends a damaged RDB file, so the server cannot be left to find out.
 //
 // The package reads only the header and the checksum, which every Redis and Valkey version
-// writes the same way. It does not decode values.
+// writes the same way. It does not decode values, even to write a file.
 package rdb
 
 import (
@@ -29,6 +29,7 @@ var (
 const (
 	headerSize   = 9 // "REDIS0010" or "VALKEY080"
 	checksumSize = 8
+	footerSize   = 2 + checksumSize // of a DUMP payload: version and checksum
 	endMarker    = 0xff
 	// invalidType is not the type of any value.
 	invalidType = 200
@@ -97,8 +98,8 @@ func VersionOf(ctx context.Context, c *resp.Client) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	if at := len(replies[0].Str) - checksumSize - 2; replies[0].Err() == nil && at >= 0 {
-		return int(binary.LittleEndian.Uint16(replies[0].Str[at:])), nil
+	if replies[0].Err() == nil {
+		return PayloadVersion(replies[0].Str), nil
 	}
 	if major, _, _ := strings.Cut(resp.ParseInfo(replies[1].Text())["redis_version"], "."); major == "5" || major == "6" {
 		return 9, nil

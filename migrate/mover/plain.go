@@ -1,0 +1,177 @@
+package mover
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+
+	"codis/migrate/pipeline"
+	"codis/router/resp"
+)
+
+// plainTypes has, for each core type, the command that reads a whole value and the one that adds elements.
+var plainTypes = map[string]struct {
+	read []string // "" stands for the key
+	add  string
+}{
+	"string": {read: []string{"GET", ""}},
+	"list":   {[]string{"LRANGE", "", "0", "-1"}, "RPUSH"},
+	"set":    {[]string{"SMEMBERS", ""}, "SADD"},
+	"hash":   {[]string{"HGETALL", ""}, "HSET"},
+	"zset":   {[]string{"ZRANGE", "", "0", "-1", "WITHSCORES"}, "ZADD"},
+	"stream": {read: []string{"XINFO", "STREAM", "", "FULL", "COUNT", "0"}},
+	"none":   {read: []string{"GET", ""}},
+}
+
+// plainArgs is the number of arguments per command that adds elements. It is even, and small enough for a Lua call.
+const plainArgs = 1000
+
+// plain reads keys without DUMP, in at most three round trips. A key that changes in between is dirty and is copied again.
+func (t *Transfer) plain(ctx context.Context, db int, keys []key, volatile bool) ([]item, error) {
+	kinds, err := t.types(ctx, keys)
+	if err != nil {
+		return nil, err
+	}
+	items := make([]item, len(keys))
+	for i, k := range keys {
+		if _, core := plainTypes[kinds[i]]; !core {
+			return nil, &KeyError{db, string(pipeline.Text(k.word)), t.format.needsDump("its type " + kinds[i])}
+		}
+		items[i] = item{name: k.word, expiry: never}
+	}
+	for i, k := range keys {
+		read := plainTypes[kinds[i]].read
+		t.read.Begin(read[0], len(read))
+		for _, arg := range read[1:] {
+			if arg == "" {
+				t.read.Raw(k.word)
+			} else {
+				t.read.Word([]byte(arg))
+			}
+		}
+	}
+	if volatile {
+		t.askExpiries(items)
+	}
+	replies, err := t.read.Do(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var hashes []hashPart
+	for i, kind := range kinds {
+		it, w := &items[i], pipeline.Walker{Rest: replies[i]}
+		switch {
+		case bytes.HasPrefix(w.Rest, []byte("-WRONGTYPE")), bytes.HasPrefix(w.Rest, []byte("-ERR no such key")): // changed since TYPE
+		case kind == "string", kind == "none":
+			it.string = true
+			it.value, err = w.Word()
+		case kind == "stream":
+			var info resp.Reply
+			if info, err = t.read.Parse("XINFO", w.Rest); err == nil {
+				if err := t.format.buildStream(it, fieldsOf(info)); err != nil {
+					return nil, &KeyError{db, string(pipeline.Text(it.name)), err}
+				}
+			}
+		default:
+			var words [][]byte
+			words, err = elementsOf(w, kind == "zset")
+			for some := range slices.Chunk(words, plainArgs) {
+				it.addWords(plainTypes[kind].add, some...)
+				if kind == "hash" && t.format.fieldTTLs {
+					hashes = append(hashes, hashPart{it, some})
+				}
+			}
+		}
+		if err != nil {
+			return nil, fmt.Errorf("%s: read %s: %w", t.read.Addr(), show(it.name), err)
+		}
+	}
+	if err := t.fieldTTLs(ctx, hashes); err != nil || !volatile {
+		return items, err
+	}
+	return items, t.expiries(items, replies[len(items):])
+}
+
+// types returns the reply to TYPE for each key.
+func (t *Transfer) types(ctx context.Context, keys []key) ([]string, error) {
+	for _, k := range keys {
+		t.read.Begin("TYPE", 2)
+		t.read.Raw(k.word)
+	}
+	replies, err := t.read.Do(ctx)
+	kinds := make([]string, len(replies))
+	for i, reply := range replies {
+		r, err := t.read.Parse("TYPE", reply)
+		if err != nil {
+			return nil, err
+		}
+		kinds[i] = r.Text()
+	}
+	return kinds, err
+}
+
+// elementsOf reads an array of bulk strings. swap reverses each pair, because ZADD takes the score first.
+func elementsOf(w pipeline.Walker, swap bool) ([][]byte, error) {
+	n, err := w.Array()
+	words := make([][]byte, n)
+	for i := 0; i < n && err == nil; i++ {
+		if words[i], err = w.Word(); swap && i%2 == 1 {
+			words[i-1], words[i] = words[i], words[i-1]
+		}
+	}
+	return words, err
+}
+
+// addWords appends a command on the item's key. Its other arguments are already encoded.
+func (it *item) addWords(command string, words ...[]byte) {
+	it.value = append(resp.AppendBulkString(resp.AppendArray(it.value, 2+len(words)), command), it.name...)
+	for _, w := range words {
+		it.value = append(it.value, w...)
+	}
+	it.commands++
+}
+
+// add appends a command.
+func (it *item) add(args ...string) {
+	it.value = resp.AppendCommandStrings(it.value, args...)
+	it.commands++
+}
+
+// hashPart holds some alternating fields and values of a hash.
+type hashPart struct {
+	*item
+	pairs [][]byte
+}
+
+// fieldTTLs appends the commands that set the TTLs of hash fields.
+func (t *Transfer) fieldTTLs(ctx context.Context, hashes []hashPart) error {
+	if len(hashes) == 0 {
+		return nil
+	}
+	for _, h := range hashes {
+		t.read.Begin("HPEXPIRETIME", 4+len(h.pairs)/2)
+		t.read.Raw(h.name)
+		t.read.Word([]byte("FIELDS"))
+		t.read.Word([]byte(strconv.Itoa(len(h.pairs) / 2)))
+		for pair := range slices.Chunk(h.pairs, 2) {
+			t.read.Raw(pair[0])
+		}
+	}
+	replies, err := t.read.Do(ctx)
+	for i, reply := range replies {
+		r, err := t.read.Parse("HPEXPIRETIME", reply)
+		if e := refusal(r); err != nil && (e == nil || e.Code != "WRONGTYPE" && !e.UnknownCommand()) { // a cluster may mix versions
+			return err
+		}
+		for j, at := range r.Array {
+			if h := hashes[i]; at.Int == gone {
+				h.addWords("HDEL", h.pairs[2*j])
+			} else if at.Int != never {
+				h.addWords("HPEXPIREAT", word(at.Text()), word("FIELDS"), word("1"), h.pairs[2*j])
+			}
+		}
+	}
+	return err
+}

@@ -1,0 +1,172 @@
+package mover
+
+import (
+	"context"
+	"slices"
+
+	"codis/migrate/fence"
+	"codis/migrate/parts"
+	"codis/migrate/pipeline"
+	"codis/migrate/redis"
+	"codis/router/resp"
+)
+
+// Transfer reads and writes whole values in pipelined batches. It is the part of a Mover that knows nothing of concurrent
+// writes, for callers that track them or have none. After an error, its connections must be closed.
+type Transfer struct {
+	read, to       *pipeline.Conn
+	source, target redis.Capabilities
+	format         Format
+	age            string // the OBJECT subcommand that reads a key's eviction rank, or "" if it is not kept
+	restores       bool   // strings are copied by RESTORE, too
+	noDump         bool   // the target or one of its replicas cannot read the source's DUMP payloads
+	singly         bool   // each command has one key, because the destination may be sharded
+	relative       bool   // expiries are TTLs instead of Unix times, because the clocks may differ
+	skips          int    // the number of further pages that are read without checking for short strings
+}
+
+// NewTransfer returns a Transfer for Copy. Either connection may lead to a server, a Redis Cluster master or a Codis node.
+func NewTransfer(from, to *pipeline.Conn, f Format) *Transfer {
+	t := &Transfer{read: from, to: to, singly: true, relative: true}
+	t.use(f)
+	return t
+}
+
+// NewReader returns a Transfer for Read.
+func NewReader(ctx context.Context, from *pipeline.Conn, f Format) (*Transfer, error) {
+	t := &Transfer{read: from, to: new(pipeline.Conn), singly: true, restores: true}
+	t.use(f)
+	info, err := from.Info(ctx, "server")
+	t.source.Version = info["redis_version"]
+	return t, err
+}
+
+func (t *Transfer) use(f Format) {
+	if t.format, t.noDump = f, f.NoDump != ""; t.noDump {
+		t.age, t.restores = "", false
+		t.to.Guard(f.admit)
+	}
+}
+
+// Batch names keys of one database.
+type Batch struct {
+	DB   int
+	Keys [][]byte
+	// Persistent means that none of them has a TTL.
+	Persistent bool
+	// Big selects the keys that are skipped. The zero value skips none.
+	Big fence.Limits
+}
+
+// Copy makes keys on the destination equal to the source's, which includes deleting them. It returns the big keys.
+func (t *Transfer) Copy(ctx context.Context, b Batch) (big [][]byte, err error) {
+	if err := t.to.Select(ctx, b.DB); err != nil {
+		return nil, err
+	}
+	return t.batch(ctx, b, func(items []item) error {
+		return t.write(ctx, values{b.DB, items}, "", Limits{Keys: pageKeys, Bytes: pageBytes})
+	})
+}
+
+// Value is a key that Read has found.
+type Value struct {
+	item item
+	db   int
+	t    *Transfer
+}
+
+// Key returns the key's name.
+func (v Value) Key() []byte { return pipeline.Text(v.item.name) }
+
+// Dump returns the DUMP payload, and the expiry in Unix milliseconds or -1. The Format must allow DUMP.
+func (v Value) Dump() (payload []byte, expiry int64) {
+	return pipeline.Text(v.item.value), v.item.expiry
+}
+
+// Commands returns the commands that replace the key on the destination.
+func (v Value) Commands() ([][][]byte, error) {
+	if _, err := v.t.transaction(v.db, nil, []item{v.item}); err != nil {
+		return nil, err
+	}
+	return v.t.to.Take()
+}
+
+// Read passes the keys that exist to a destination that the caller implements. It returns the big keys.
+func (t *Transfer) Read(ctx context.Context, b Batch, destination func(Value) error) (big [][]byte, err error) {
+	return t.batch(ctx, b, func(items []item) error {
+		for _, it := range items {
+			if it.value == nil {
+				continue
+			}
+			if err := destination(Value{it, b.DB, t}); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+func (t *Transfer) batch(ctx context.Context, b Batch, emit func([]item) error) (big [][]byte, err error) {
+	if err := t.read.Select(ctx, b.DB); err != nil || len(b.Keys) == 0 {
+		return nil, err
+	}
+	p := page{db: b.DB, volatile: !b.Persistent, words: make([][]byte, len(b.Keys))}
+	for i, name := range b.Keys {
+		p.words[i] = resp.AppendBulk(make([]byte, 0, len(name)+10), name)
+	}
+	err = t.readPage(ctx, p, func(ctx context.Context, _ page, keys []key) (small []key, err error) {
+		small, big, err = t.splitBig(ctx, keys, b.Big)
+		return small, err
+	}, emit)
+	return big, err
+}
+
+// elementBytes is the assumed size of an element on a server that denies MEMORY USAGE.
+const elementBytes = 64
+
+// splitBig separates the keys that exceed the limits. Module types have no length and are never big.
+func (t *Transfer) splitBig(ctx context.Context, keys []key, limits fence.Limits) (small []key, big [][]byte, err error) {
+	if limits == (fence.Limits{}) {
+		limits = fence.Limits{Bytes: unsure - 1, Elements: unsure - 1}
+	}
+	var large []key
+	small = slices.DeleteFunc(keys, func(k key) bool {
+		if k.size <= min(limits.Bytes, limits.Elements) { // an element takes more than a byte
+			return false
+		}
+		large = append(large, k)
+		return true
+	})
+	if len(large) == 0 {
+		return small, nil, nil
+	}
+	kinds, err := t.types(ctx, large)
+	if err != nil {
+		return nil, nil, err
+	}
+	for i, k := range large {
+		if length := parts.Length(kinds[i]); length != "" {
+			t.read.AddKey(length, pipeline.Text(k.word))
+		}
+	}
+	replies, err := t.read.Do(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	for i, k := range large {
+		if parts.Length(kinds[i]) != "" {
+			elements, _ := integer(replies[0]) // reading the value reports any error
+			if replies = replies[1:]; kinds[i] == "string" {
+				k.size, elements = elements, 1
+			} else if k.size == unsure {
+				k.size = elements * elementBytes
+			}
+			if k.size > limits.Bytes || elements > limits.Elements {
+				big = append(big, pipeline.Text(k.word))
+				continue
+			}
+		}
+		small = append(small, k)
+	}
+	return small, big, nil
+}

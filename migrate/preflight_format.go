@@ -1,0 +1,39 @@
+package migrate
+
+import (
+	"context"
+	"time"
+
+	"codis/migrate/mover"
+	"codis/migrate/pipeline"
+	"codis/migrate/redis"
+	"codis/router/resp"
+)
+
+// format checks that both masters accept writes, and reports how values will be copied.
+func (i *inspection) format(ctx context.Context, from, to *pipeline.Conn) error {
+	servers := []redis.Target{redis.TargetFor(i.state, i.pair.from, from.Addr()), redis.TargetFor(i.state, i.pair.to, to.Addr())}
+	for _, f := range i.replicas {
+		servers = append(servers, redis.TargetFor(i.state, i.pair.to, f.Addr))
+	}
+	var dialects []mover.Dialect
+	for n, t := range servers {
+		const timeout = 5 * time.Second
+		d, err := mover.AskDialect(ctx, resp.ClientOptions{Addr: t.Addr, User: t.Auth.User, Password: t.Auth.Password, TLS: t.TLS, Name: toolName, DialTimeout: timeout, Timeout: timeout})
+		if err != nil {
+			return err
+		}
+		// A full source can still delete keys, and a full target is left to the memory check.
+		if master := n < 2; master && d.Refusal != nil && d.Refusal.Code != "OOM" {
+			i.add("format", ResultFail, "%s rejects writes: %v", t.Addr, d.Refusal)
+			return nil
+		}
+		dialects = append(dialects, d)
+	}
+	if f := mover.Negotiate(dialects[:1], dialects[1:]); f.NoDump != "" {
+		i.add("format", ResultWarn, "%s", f.Warning())
+	} else {
+		i.add("format", ResultOK, "%s can restore values from %s", to.Addr(), from.Addr())
+	}
+	return nil
+}
