@@ -29,19 +29,17 @@ var plainTypes = map[string]struct {
 const plainArgs = 1000
 
 // plain reads keys without DUMP, in at most three round trips. A key that changes in between is dirty and is copied again.
-func (t *Transfer) plain(ctx context.Context, db int, keys []key, volatile bool) ([]item, error) {
+func (t *Transfer) plain(ctx context.Context, keys []key, volatile bool) ([]item, error) {
 	kinds, err := t.types(ctx, keys)
 	if err != nil {
 		return nil, err
 	}
 	items := make([]item, len(keys))
 	for i, k := range keys {
-		if _, core := plainTypes[kinds[i]]; !core {
-			return nil, &KeyError{db, string(pipeline.Text(k.word)), t.format.needsDump("its type " + kinds[i])}
-		}
 		items[i] = item{name: k.word, expiry: never}
-	}
-	for i, k := range keys {
+		if _, core := plainTypes[kinds[i]]; !core {
+			items[i].unfit, kinds[i] = t.format.needsDump("its type "+kinds[i]), "none"
+		}
 		read := plainTypes[kinds[i]].read
 		t.read.Begin(read[0], len(read))
 		for _, arg := range read[1:] {
@@ -70,9 +68,7 @@ func (t *Transfer) plain(ctx context.Context, db int, keys []key, volatile bool)
 		case kind == "stream":
 			var info resp.Reply
 			if info, err = t.read.Parse("XINFO", w.Rest); err == nil {
-				if err := t.format.buildStream(it, fieldsOf(info)); err != nil {
-					return nil, &KeyError{db, string(pipeline.Text(it.name)), err}
-				}
+				it.unfit = t.format.buildStream(it, fieldsOf(info))
 			}
 		default:
 			var words [][]byte

@@ -95,7 +95,7 @@ func (v Value) Commands() ([][][]byte, error) {
 func (t *Transfer) Read(ctx context.Context, b Batch, destination func(Value) error) (big [][]byte, err error) {
 	return t.batch(ctx, b, func(items []item) error {
 		for _, it := range items {
-			if it.value == nil {
+			if it.value == nil && it.unfit == nil {
 				continue
 			}
 			if err := destination(Value{it, b.DB, t}); err != nil {

@@ -24,6 +24,8 @@ type item struct {
 	expiry int64
 	// age is the answer to OBJECT IDLETIME or FREQ, "" if the key need not keep it.
 	age string
+	// unfit is why the key cannot be copied faithfully.
+	unfit error
 }
 
 const (
@@ -132,7 +134,7 @@ func (t *Transfer) long(ctx context.Context, p page, words [][]byte, small sieve
 		for ; n < len(keys) && bytes+keys[n].size <= pageBytes; n++ {
 			bytes += keys[n].size
 		}
-		items, err := t.whole(ctx, p.db, keys[:n], p.volatile)
+		items, err := t.whole(ctx, keys[:n], p.volatile)
 		if err == nil {
 			err = emit(items)
 		}
@@ -145,9 +147,9 @@ func (t *Transfer) long(ctx context.Context, p page, words [][]byte, small sieve
 }
 
 // whole reads the values of keys of any type.
-func (t *Transfer) whole(ctx context.Context, db int, keys []key, volatile bool) ([]item, error) {
+func (t *Transfer) whole(ctx context.Context, keys []key, volatile bool) ([]item, error) {
 	if t.noDump {
-		return t.plain(ctx, db, keys, volatile)
+		return t.plain(ctx, keys, volatile)
 	}
 	c, items := t.read, make([]item, len(keys))
 	if t.age != "" { // before they are read, which makes them young
@@ -378,8 +380,8 @@ const moduleValue = 7
 
 // fits fails if the target or one of its replicas is known to reject a value.
 func (t *Transfer) fits(it *item) error {
-	if it.value == nil {
-		return nil
+	if it.unfit != nil || it.value == nil {
+		return it.unfit
 	}
 	if most := t.target.MaxBulk; most > 0 && int64(len(it.value)) > most {
 		if long := it.longest(); long > most {
