@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"time"
 
-	"codis/migrate/fence"
+	"codis/migrate/mover"
 	"codis/migrate/redis"
 	"codis/router/resp"
 )
@@ -21,8 +21,9 @@ type Master struct {
 // master is a connection to a Master.
 type master struct {
 	Master
-	c  *resp.Client
-	db int
+	c       *resp.Client
+	db      int
+	dialect []mover.Dialect // see formatFor
 	// connected is how many replicas are connected. WAIT counts all of them, even those
 	// that do not belong to the group. replicas is how many must have what is written.
 	connected, replicas int
@@ -92,16 +93,6 @@ func (m *master) run(ctx context.Context, db int, s script) (resp.Reply, error) 
 		err = fmt.Errorf("%s: %w", m.c.Addr(), errClaimed)
 	}
 	return r, err
-}
-
-func (m *master) values(ctx context.Context, keys [][]byte, limits fence.Limits) ([]resp.Reply, error) {
-	args := append([][]byte{[]byte("EVAL"), []byte(valuesScript), strconv.AppendInt(nil, int64(len(keys)), 10)}, keys...)
-	args = append(append(args, strconv.AppendInt(nil, bringBytes, 10)), limitArgs(limits)...)
-	r, err := m.c.DoBytes(ctx, args...)
-	if err == nil && (len(r.Array) == 0 || len(r.Array) > len(keys)) {
-		err = fmt.Errorf("%s: EVAL: %w", m.c.Addr(), resp.ErrProtocol)
-	}
-	return r.Array, err
 }
 
 // wait returns when all replicas have what this connection has written.

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 
 	"codis/migrate/fence"
@@ -66,16 +65,29 @@ return redis.call('HKEYS',KEYS[1])`
 	claimed     = -2 // by another run
 	mineOrLeave = lateScript + `if redis.call('HGET',KEYS[1],` + quotedToken + `)~=ARGV[2] then return -2 end
 `
-	// bringScript: KEYS keys, ARGV expiry and dump of each. For each key it returns 1 if a
+	// bringScript: KEYS keys, ARGV for each key a counted list of commands, each a counted
+	// list of arguments. For each key it returns 1 if a
 	// rescue has brought it, 0 if there is another key of that name, or an error's text.
-	bringScript = mineOrLeave + `local out={}
+	// It avoids needless UNLINKs, since a script is exempt from maxmemory after its first write.
+	bringScript = mineOrLeave + `local out,a={},3
+local function run(n) return redis.pcall(unpack(ARGV,a+1,a+n)) end
 for i=2,#KEYS do
 local s=redis.call('HEXISTS',KEYS[1],KEYS[i])
-if s==0 then
-local r=redis.pcall('RESTORE',KEYS[i],ARGV[2*i-1],ARGV[2*i],'ABSTTL')
-if not r.err then s=1 redis.call('HSET',KEYS[1],KEYS[i],'')
-elseif not string.find(r.err,'^%-?BUSYKEY') then s=r.err end
+local free=s==0 and redis.call('EXISTS',KEYS[i])==0
+a=a+1
+for _=1,tonumber(ARGV[a-1]) do
+local n=tonumber(ARGV[a])
+if free and ARGV[a+1]~='UNLINK' then
+local ok,r=pcall(run,n)
+if not ok then r={err=tostring(r)} end
+if type(r)=='table' and r.err then
+s,free=r.err,false
+if redis.call('EXISTS',KEYS[i])==1 then redis.call('UNLINK',KEYS[i]) end
 end
+end
+a=a+1+n
+end
+if free then s=1 redis.call('HSET',KEYS[1],KEYS[i],'') end
 out[i-1]=s
 end
 return out`
@@ -201,45 +213,28 @@ func (b *bringer) page(ctx context.Context, p Page) error {
 		if err != nil {
 			return err
 		}
-		for keys := orphans[owner]; len(keys) > 0; {
-			n, err := b.some(ctx, home, p.DB, keys[:min(len(keys), bringKeys)])
-			if err != nil {
+		for keys := range slices.Chunk(orphans[owner], bringKeys) {
+			if err := b.some(ctx, home, p.DB, keys); err != nil {
 				return err
 			}
-			keys = keys[n:]
 		}
 	}
 	return nil
 }
 
-// some takes as many of the first keys home as fit into a batch, and returns how many these
-// were.
-func (b *bringer) some(ctx context.Context, home *master, db int, keys [][]byte) (int, error) {
+// some moves one batch of orphans to their owner.
+func (b *bringer) some(ctx context.Context, home *master, db int, keys [][]byte) error {
 	// The note is claimed before the values are read. So a run that has read them earlier
 	// can't bring them any more.
 	names, err := b.claim(ctx, home, db)
 	if err != nil {
-		return 0, err
+		return err
 	}
-	values, err := b.from.values(ctx, keys, b.Limits)
+	brought, err := b.carry(ctx, home, db, keys)
 	if err != nil {
-		return 0, err
+		return err
 	}
-	s := script{text: bringScript, keys: [][]byte{b.note}, args: [][]byte{[]byte(b.token)}}
-	for i, v := range values {
-		switch {
-		case len(v.Array) == 2:
-			s.keys = append(s.keys, keys[i])
-			s.args = append(s.args, strconv.AppendInt(nil, max(v.Array[0].Int, 0), 10), v.Array[1].Str) // RESTORE has 0 for never
-		case v.Int > 0:
-			b.done.Big.add(keys[i], db)
-		}
-	}
-	brought, err := b.bring(ctx, home, db, s)
-	if err != nil {
-		return 0, err
-	}
-	return len(values), b.settle(ctx, home, db, append(names, brought...))
+	return b.settle(ctx, home, db, append(names, brought...))
 }
 
 // bring runs bringScript, and returns the names of the keys that a rescue has brought.

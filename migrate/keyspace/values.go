@@ -1,44 +1,86 @@
 package keyspace
 
 import (
+	"context"
+	"errors"
 	"strconv"
+	"time"
 
-	"codis/migrate/fence"
+	"codis/migrate/mover"
+	"codis/migrate/pipeline"
+	"codis/migrate/redis"
+	"codis/router/resp"
 )
 
-// valuesScript reads keys that nobody writes. KEYS are the keys; ARGV are a budget in bytes, and limitArgs. It answers for the
-// keys from the first to the one whose value exceeds the budget. The answer for a key is its expiry (Unix ms, -1 for never)
-// and its DUMP; 0 if it does not exist; or, if it is larger than the limits, the number of its elements. Types of modules have
-// no elements, and are never too large. Servers before Redis 7 have no PEXPIRETIME: TIME and PTTL give the same, to a
-// millisecond.
-const valuesScript = `local out,left={},tonumber(ARGV[1])
-for i,k in ipairs(KEYS) do
-local n=nil
-local v=redis.pcall('MEMORY','USAGE',k)
-if v and (type(v)=='table' or v>tonumber(ARGV[2])) then
-local c=({string='STRLEN',list='LLEN',set='SCARD',zset='ZCARD',hash='HLEN',stream='XLEN'})[redis.call('TYPE',k).ok]
-if c then
-n=redis.call(c,k)
-if type(v)=='table' then v=0 if c=='STRLEN' then v=n end end
-if v<=tonumber(ARGV[3]) and (c=='STRLEN' or n<=tonumber(ARGV[4])) then n=nil end
-end
-end
-if n then out[i]=n else
-local d=redis.call('DUMP',k)
-local t=redis.pcall('PEXPIRETIME',k)
-if type(t)=='table' then t=redis.call('PTTL',k) if t>=0 then local n=redis.call('TIME') t=t+n[1]*1000+math.floor(n[2]/1000) end end
-if d and t~=-2 then out[i]={t,d} left=left-#d else out[i]=0 end
-end
-if left<=0 then break end
-end
-return out`
+// readTimeout bounds each exchange that reads values.
+const readTimeout = 30 * time.Second
 
-// limitArgs returns the limits as arguments of valuesScript. The first is the memory up to which no key can be too large: an
-// element takes two bytes at least.
-func limitArgs(l fence.Limits) [][]byte {
-	var args [][]byte
-	for _, n := range []int64{min(l.Bytes, l.Elements), l.Bytes, l.Elements} {
-		args = append(args, strconv.AppendInt(nil, n, 10))
+func options(t redis.Target) resp.ClientOptions {
+	return resp.ClientOptions{Addr: t.Addr, User: t.Auth.User, Password: t.Auth.Password, TLS: t.TLS, Name: "codis-tool", Timeout: readTimeout}
+}
+
+// formatFor returns the format in which a master can store the orphans.
+func (b *bringer) formatFor(ctx context.Context, home *master) (mover.Format, error) {
+	for _, m := range []*master{b.from, home} {
+		if m.dialect == nil {
+			d, err := mover.AskDialect(ctx, options(m.Target))
+			if err != nil {
+				return mover.Format{}, err
+			}
+			m.dialect = []mover.Dialect{d}
+		}
 	}
-	return args
+	return mover.Negotiate(b.from.dialect, home.dialect), nil
+}
+
+// carry reads orphans with the copy engine and stores them on their owner. It returns the names of those that have arrived.
+// The engine's commands run inside bringScript, which makes them atomic with the existence check, the deadline and the note.
+func (b *bringer) carry(ctx context.Context, home *master, db int, keys [][]byte) (brought [][]byte, err error) {
+	format, err := b.formatFor(ctx, home)
+	if err != nil {
+		return nil, err
+	}
+	c, err := pipeline.Dial(ctx, options(b.from.Target))
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	reader, err := mover.NewReader(ctx, c, format)
+	if err != nil {
+		return nil, err
+	}
+	var names, args [][]byte
+	size := 0
+	flush := func() error {
+		some, err := b.bring(ctx, home, db, script{text: bringScript, keys: append([][]byte{b.note}, names...), args: append([][]byte{[]byte(b.token)}, args...)})
+		brought, names, args, size = append(brought, some...), nil, nil, 0
+		return err
+	}
+	big, err := reader.Read(ctx, mover.Batch{DB: db, Keys: keys, Big: b.Limits}, func(v mover.Value) error {
+		commands, err := v.Commands()
+		if unfit, ok := errors.AsType[*mover.KeyError](err); ok {
+			b.refuse(v.Key(), db, unfit.Err.Error())
+			return nil
+		} else if err != nil {
+			return err
+		}
+		names, args = append(names, v.Key()), append(args, []byte(strconv.Itoa(len(commands))))
+		for _, command := range commands {
+			args = append(append(args, []byte(strconv.Itoa(len(command)))), command...)
+			for _, arg := range command {
+				size += len(arg)
+			}
+		}
+		if size < bringBytes {
+			return nil
+		}
+		return flush()
+	})
+	for _, key := range big {
+		b.done.Big.add(key, db)
+	}
+	if err == nil {
+		err = flush()
+	}
+	return brought, err
 }
