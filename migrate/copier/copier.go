@@ -1,7 +1,7 @@
 // Package copier copies all keys of one place to another while clients go on writing at the first: from any Redis into a
 // cluster, or out of it. It follows the replication streams of the masters, and copies what is written again. Values are read and
-// written as clients do it, so slots may move and masters change on the way. Package mover copies between the servers of one
-// cluster, which is faster, and never visible.
+// written as clients do it, so slots may move and masters change on the way. Package mover reads and writes the values;
+// this package routes keys, retries, verifies the target and fences the source.
 package copier
 
 import (
@@ -37,7 +37,9 @@ type Copier struct {
 	cfg       Config
 	from, to  *Place
 	followers map[string]*stream.Follower
-	workers   [4]pair
+	workers   []pair
+	format    mover.Format
+	big       bigKeys
 	dirty     dirty
 	looked    time.Time // when both places were last looked at
 	monitor   monitor
@@ -107,8 +109,13 @@ func Open(ctx context.Context, cfg Config) (_ *Copier, err error) {
 	if err := c.preflight(ctx); err != nil {
 		return nil, fmt.Errorf("%w; nothing was copied", err)
 	}
+	c.big.limits, c.big.tracked = bigLimits, map[place]trackedKey{}
+	c.workers = make([]pair, 4)
+	if c.format.NoDump != "" { // a scan may repeat a key, and two workers would interleave its commands
+		c.workers = c.workers[:1]
+	}
 	for i := range c.workers {
-		c.workers[i] = pair{from: lane{place: c.from}, to: lane{place: c.to}}
+		c.workers[i] = pair{transfers: map[route]*mover.Transfer{}, from: lane{place: c.from}, to: lane{place: c.to}}
 	}
 	for _, addr := range c.from.Masters {
 		if c.followers[addr], err = stream.Open(ctx, options(c.from.master(addr)), c.written); err != nil {
@@ -159,6 +166,7 @@ const (
 // Run copies all data and then follows the writes until switchOver is closed. It then verifies the
 // target, fences the source and copies the last writes. It returns how long the source has been fenced.
 func (c *Copier) Run(ctx context.Context, switchOver <-chan struct{}) (fenced time.Duration, err error) {
+	defer c.big.forgetAll()
 	if err := c.copyFunctions(ctx); err != nil {
 		return 0, err
 	}
@@ -201,7 +209,8 @@ func (c *Copier) prepareSwitchover(ctx context.Context) (verified bool, err erro
 
 func (c *Copier) copyAll(ctx context.Context) error {
 	c.inStep.Store(false)
-	err := c.pass(ctx, c.scan(c.from.masters()), (*pair).copy)
+	c.big.forgetAll()
+	err := c.copy(ctx, c.scan(c.from.masters()))
 	c.inStep.Store(err == nil)
 	return err
 }
@@ -298,32 +307,66 @@ func (c *Copier) round(ctx context.Context) (n int, err error) {
 		pages[at.db] = append(pages[at.db], []byte(at.key))
 	}
 	defer c.dirty.arrived()
-	return len(set), c.pass(ctx, func(_ context.Context, emit func(page) error) error {
+	return len(set), c.copy(ctx, func(_ context.Context, emit func(page) error) error {
 		for db, keys := range pages {
 			for part := range slices.Chunk(keys, pageKeys) {
-				if err := emit(page{db, part}); err != nil {
+				if err := emit(page{db: db, keys: part}); err != nil {
 					return err
 				}
 			}
 		}
 		return nil
-	}, (*pair).copy)
+	})
+}
+
+// copy copies the keys that look emits, the big ones last.
+func (c *Copier) copy(ctx context.Context, look keySource) error {
+	if err := c.pass(ctx, look, func(ctx context.Context, w *pair, p page) error {
+		var tracked [][]byte // only their Movers may write them
+		p.keys = slices.DeleteFunc(slices.Clone(p.keys), func(key []byte) bool {
+			_, ok := c.big.tracked[place{p.db, string(key)}]
+			if ok {
+				tracked = append(tracked, key)
+			}
+			return ok
+		})
+		big, err := w.copy(ctx, p, c.format, c.big.limits)
+		c.big.found.add(p.db, append(big, tracked...))
+		return err
+	}); err != nil {
+		return err
+	}
+	return c.copyBigKeys(ctx)
+}
+
+// postpone leaves a page for the next round after a temporary error, and returns any other error.
+func (c *Copier) postpone(ctx context.Context, w *pair, p page, err error) error {
+	if err == nil {
+		return nil
+	}
+	if w.close(); !passing(err) || ctx.Err() != nil {
+		return err
+	}
+	c.waits.Store(err.Error())
+	c.dirty.add(p.db, p.keys)
+	return nil
 }
 
 // pageKeys is how many keys a worker takes at a time.
-const pageKeys = 250
+const pageKeys = 1000
 
 // page is some keys of one database.
 type page struct {
-	db   int
-	keys [][]byte
+	db         int
+	keys       [][]byte
+	persistent bool // none has a TTL
 }
 
 // keySource emits the keys of a pass.
 type keySource func(ctx context.Context, emit func(page) error) error
 
-// task processes keys of one database. It returns those that must be copied later, and why.
-type task func(p *pair, ctx context.Context, db int, keys [][]byte) (later [][]byte, why string, err error)
+// task processes a page on a worker.
+type task func(context.Context, *pair, page) error
 
 // scan returns a source of all client keys on some servers.
 func (c *Copier) scan(servers []redis.Target) keySource {
@@ -355,7 +398,8 @@ func (c *Copier) scanAll(ctx context.Context, servers []redis.Target, emit func(
 		scans.Go(func() {
 			errs[i] = mover.Scan(mover.All)(ctx, conn, func(db pipeline.Database, words [][]byte) error {
 				for part := range slices.Chunk(words, pageKeys) {
-					p := page{db: db.Number}
+					// A node may read a key from another master than the one that was scanned.
+					p := page{db: db.Number, persistent: !db.Volatile && len(servers) == 1}
 					for _, word := range part {
 						p.keys = append(p.keys, pipeline.Text(word))
 					}
@@ -384,19 +428,10 @@ func (c *Copier) pass(ctx context.Context, look keySource, do task) error {
 		running.Go(func() {
 			p := &c.workers[i]
 			for next := range pages {
-				later, why, err := do(p, ctx, next.db, next.keys)
-				if err != nil {
-					p.close()
-					if !passing(err) || ctx.Err() != nil {
-						cancel(err)
-						return
-					}
-					later, why = next.keys, err.Error()
+				if err := c.postpone(ctx, p, next, do(ctx, p, next)); err != nil {
+					cancel(err)
+					return
 				}
-				if why != "" {
-					c.waits.Store(why)
-				}
-				c.dirty.add(next.db, later)
 			}
 		})
 	}

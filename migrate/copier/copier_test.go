@@ -130,7 +130,7 @@ func TestRunAwaitsTarget(t *testing.T) {
 
 	to.Pause(t)
 	from.Do(t, "SET", "a", "0")
-	resptest.WaitFor(t, "the key to be read", func() bool { return strings.Contains(from.Do(t, "INFO", "commandstats"), "cmdstat_dump:") })
+	resptest.WaitFor(t, "the key to be read", func() bool { return strings.Contains(from.Do(t, "INFO", "commandstats"), "cmdstat_getrange:") })
 	if c.Progress().Behind == 0 {
 		t.Error("a key that is on its way counts as copied")
 	}
@@ -173,15 +173,15 @@ func TestFinishGivesUp(t *testing.T) {
 		_, err := c.finish(ctx)
 		ended <- err
 	}()
-	dumps := func() (n int) {
-		_, calls, _ := strings.Cut(from.Do(t, "INFO", "commandstats"), "cmdstat_dump:calls=")
+	reads := func() (n int) {
+		_, calls, _ := strings.Cut(from.Do(t, "INFO", "commandstats"), "cmdstat_getrange:calls=")
 		calls, _, _ = strings.Cut(calls, ",")
 		n, _ = strconv.Atoi(calls) // none yet
 		return n
 	}
-	resptest.WaitFor(t, "some tries", func() bool { return dumps() >= 3 && strings.Contains(c.Progress().Waits, "NOREPLICAS") })
-	if n, most := dumps(), int(time.Since(began)/retry)+2; n > most {
-		t.Errorf("DUMP was sent %d times within %v", n, time.Since(began))
+	resptest.WaitFor(t, "some tries", func() bool { return reads() >= 3 && strings.Contains(c.Progress().Waits, "NOREPLICAS") })
+	if n, most := reads(), int(time.Since(began)/retry)+2; n > most {
+		t.Errorf("the key was read %d times within %v", n, time.Since(began))
 	}
 	cancel()
 	if err := <-ended; err == nil {

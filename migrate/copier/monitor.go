@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
 	"codis/migrate/audit"
-	"codis/migrate/rdb"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
 	"codis/router/bytesize"
@@ -143,23 +143,17 @@ func (m *monitor) awaitReplicas(ctx context.Context) error {
 	return nil
 }
 
-// checkVersion fails if a server would reject DUMP payloads of an RDB version.
-func (m *monitor) checkVersion(ctx context.Context, version int) error {
-	for _, s := range m.servers {
-		if s == nil {
-			continue
-		}
-		c, err := redis.Dial(ctx, s.target)
-		if err != nil {
-			return err
-		}
-		err = rdb.CheckVersion(ctx, c, version)
-		c.Close()
-		if err != nil {
-			return fmt.Errorf("target %v: %w", s.last.Role, err)
+// reachable returns the monitored servers, and the entry if it stands in for a master that is not.
+func (m *monitor) reachable() (servers []redis.Target) {
+	for _, addr := range slices.Sorted(maps.Keys(m.servers)) {
+		if s := m.servers[addr]; s != nil {
+			servers = append(servers, s.target)
 		}
 	}
-	return nil
+	if !m.complete() {
+		servers = append(servers, m.place.entry)
+	}
+	return servers
 }
 
 // checkMemory fails if a dataset clearly exceeds the masters' combined memory limit.

@@ -174,6 +174,22 @@ func (p *Place) master(addr string) redis.Target {
 	return t
 }
 
+// at says how to reach the entry or a master.
+func (p *Place) at(addr string) redis.Target {
+	if addr == p.entry.Addr {
+		return p.entry
+	}
+	return p.master(addr)
+}
+
+// door returns the address that accepts commands for a key.
+func (p *Place) door(key []byte) string {
+	if p.slots == nil {
+		return p.entry.Addr
+	}
+	return p.slots[door.KeySlot(key)]
+}
+
 // doors are the servers that take commands for keys.
 func (p *Place) doors() []redis.Target {
 	if p.slots == nil {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"codis/migrate/audit"
-	"codis/migrate/rdb"
+	"codis/migrate/mover"
 	"codis/migrate/redis"
 	"codis/migrate/writefence"
 	"codis/router/resp"
@@ -22,19 +22,15 @@ func (c *Copier) preflight(ctx context.Context) error {
 		return err
 	}
 	var dataset int64
-	checked := map[int]bool{0: true}
+	if err := c.negotiate(ctx); err != nil {
+		return err
+	}
 	for _, addr := range c.from.Masters {
-		source, version, err := inspectSource(ctx, c.from.master(addr))
+		source, err := audit.Take(ctx, c.from.master(addr))
 		if err != nil {
 			return err
 		}
 		dataset += source.Dataset
-		if !checked[version] {
-			if err := c.monitor.checkVersion(ctx, version); err != nil {
-				return err
-			}
-			checked[version] = true
-		}
 		switch fence, err := writefence.Prepare(ctx, c.from.master(addr)); {
 		case errors.Is(err, writefence.ErrUnsupported):
 			c.warnf("%v, so a switchover will fail; %s", err, manualSwitchover)
@@ -50,16 +46,22 @@ func (c *Copier) preflight(ctx context.Context) error {
 	return c.checkFunctions(ctx)
 }
 
-func inspectSource(ctx context.Context, t redis.Target) (s audit.Sample, rdbVersion int, err error) {
-	client, err := redis.Dial(ctx, t)
-	if err != nil {
-		return s, 0, err
+// negotiate chooses how values are copied.
+func (c *Copier) negotiate(ctx context.Context) error {
+	var dialects [2][]mover.Dialect
+	for side, servers := range [][]redis.Target{c.from.masters(), c.monitor.reachable()} {
+		for _, t := range servers {
+			d, err := mover.AskDialect(ctx, options(t))
+			if err != nil {
+				return redis.Explain(t.Addr, err)
+			}
+			dialects[side] = append(dialects[side], d)
+		}
 	}
-	defer client.Close()
-	if s, err = audit.Read(ctx, client); err == nil {
-		rdbVersion, err = rdb.VersionOf(ctx, client)
+	if c.format = mover.Negotiate(dialects[0], dialects[1]); c.format.NoDump != "" {
+		c.warnf("%s", c.format.Warning())
 	}
-	return s, rdbVersion, err
+	return nil
 }
 
 // verify checks that the target has every key of the source. It can run while clients write.
@@ -86,10 +88,11 @@ func (c *Copier) verify(ctx context.Context) error {
 // which are copied again anyway.
 func (c *Copier) difference(ctx context.Context, servers []redis.Target, sides func(*pair) comparison) (n int, example place, err error) {
 	var suspects dirty
-	if err := c.pass(ctx, c.scan(servers), func(p *pair, ctx context.Context, db int, keys [][]byte) ([][]byte, string, error) {
-		missing, unknown, err := sides(p).run(ctx, db, keys)
-		suspects.add(db, missing)
-		return unknown, "", err
+	if err := c.pass(ctx, c.scan(servers), func(ctx context.Context, w *pair, p page) error {
+		missing, unknown, err := sides(w).run(ctx, p.db, p.keys)
+		suspects.add(p.db, missing)
+		c.dirty.add(p.db, unknown)
+		return err
 	}); err != nil {
 		return 0, example, err
 	}
@@ -141,17 +144,29 @@ func (c comparison) run(ctx context.Context, db int, keys [][]byte) (missing, un
 
 // ttls returns the reply to PTTL for each key.
 func (l *lane) ttls(ctx context.Context, db int, keys [][]byte) ([][]byte, error) {
-	if err := l.choose(ctx, db); err != nil {
-		return nil, err
+	positions := map[string][]int{}
+	for i, key := range keys {
+		addr := l.place.door(key)
+		positions[addr] = append(positions[addr], i)
 	}
-	for _, key := range keys {
-		c, err := l.to(ctx, key)
+	all := make([][]byte, len(keys))
+	for addr, some := range positions {
+		c, err := l.conn(ctx, addr, db)
 		if err != nil {
 			return nil, err
 		}
-		c.AddKey("PTTL", key)
+		for _, i := range some {
+			c.AddKey("PTTL", keys[i])
+		}
+		replies, err := c.Do(ctx)
+		if err != nil {
+			return nil, err
+		}
+		for n, i := range some {
+			all[i] = replies[n]
+		}
 	}
-	return l.do(ctx)
+	return all, nil
 }
 
 // countsAgree reports whether counters show that the target has lost nothing since verify. They

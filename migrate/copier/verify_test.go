@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"codis/migrate/audit"
-	"codis/migrate/rdb"
 	"codis/migrate/redis"
 	"codis/migrate/writefence"
 	"codis/router/resp/resptest"
@@ -100,19 +99,12 @@ func TestTargetReplicaRejectsWrites(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 6, 2)
 	from, to := resptest.StartRedis(t), resptest.StartRedis(t)
-	replica := to.StartReplica(t, "--rename-command", "RESTORE", "")
+	replica := to.StartReplica(t, "--rename-command", "SET", "")
 	from.Do(t, "SET", "a", "1")
 	switchOver := start(t, mustOpen(t, Config{From: at(from.Addr), To: at(to.Addr)}))
 	resptest.WaitFor(t, "the rejection", func() bool { return !strings.Contains(replica.Do(t, "INFO", "stats"), "unexpected_error_replies:0") })
 	resptest.WantError(t, switchOver(), audit.ErrDiverged, replica.Addr)
 	from.Do(t, "SET", "still", "writable")
-}
-
-func TestOlderTarget(t *testing.T) {
-	t.Parallel()
-	from, to := resptest.StartNewer(t), resptest.StartRedis(t)
-	_, err := Open(t.Context(), Config{From: at(from.Addr), To: at(to.Addr)})
-	resptest.WantError(t, err, rdb.ErrVersion, to.Addr)
 }
 
 func TestFenceWithMaxLagZero(t *testing.T) {
