@@ -32,6 +32,9 @@ var (
 type Config struct {
 	// Dir is the backup directory.
 	Dir string
+	// Groups, if set, makes Restore distribute the slots evenly over these groups instead of the
+	// backup's. Each lists its master and then its replicas.
+	Groups [][]string
 	// Auth is for the redis-servers.
 	Auth topology.Credentials
 	// Ask sends a command to a node of the cluster and returns the reply as JSON.

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -14,7 +15,7 @@ import (
 	"codis/router/resp"
 )
 
-// Restore loads a backup onto the empty servers that its cluster.json names, and creates its
+// Restore loads a backup onto the empty servers of its cluster.json or c.Groups, and creates the
 // groups, slots, settings and users on a cluster without groups. It checks all files and servers
 // first. If it fails or is cancelled before the groups are created, it empties the servers again.
 func Restore(ctx context.Context, c Config) ([]string, error) {
@@ -24,6 +25,11 @@ func Restore(ctx context.Context, c Config) ([]string, error) {
 	}
 	c.tls = tlsOf(b.table)
 	r := &restorer{Config: c, backup: b}
+	if len(c.Groups) > 0 {
+		if r.resharder, err = b.regroup(c.Groups); err != nil {
+			return nil, err
+		}
+	}
 	defer r.close()
 	if err := r.step("checking the servers", func(*meter) error { return r.prepare(ctx) }); err != nil {
 		return nil, err
@@ -43,6 +49,8 @@ func Restore(ctx context.Context, c Config) ([]string, error) {
 type restorer struct {
 	Config
 	backup *contents
+	// resharder is nil if the groups are the backup's.
+	resharder *resharder
 	// document is the argument of CODIS.IMPORT.
 	document string
 	// servers are all servers of cluster.json, and loaded those that receive a file. Replicas
@@ -53,6 +61,9 @@ type restorer struct {
 func (r *restorer) close() {
 	for _, s := range r.loaded {
 		s.feed.close()
+		if s.file.temporary != nil {
+			s.file.temporary.Close()
+		}
 	}
 }
 
@@ -98,7 +109,7 @@ func (r *restorer) prepare(ctx context.Context) (err error) {
 // importDocument returns the table with the servers' credentials added.
 func (r *restorer) importDocument() (string, error) {
 	e := r.backup.table
-	if e.Settings == nil {
+	if e.Settings = maps.Clone(e.Settings); e.Settings == nil {
 		e.Settings = map[string]string{}
 	}
 	for name, value := range map[string]string{"backend-user": r.Auth.User, "backend-password": r.Auth.Password} {
@@ -124,6 +135,11 @@ func (r *restorer) reportUndo() {
 // load fills and verifies all servers before it promotes any. Until then they are read-only
 // replicas, which a later run can safely recognize and empty.
 func (r *restorer) load(ctx context.Context) error {
+	if r.resharder != nil {
+		if err := r.reshard(ctx); err != nil {
+			return err
+		}
+	}
 	if err := r.step("loading the servers", func(m *meter) error {
 		return eachUntilError(ctx, r.loaded, func(ctx context.Context, s *server) error { return s.load(ctx, r.path(rdbName(s.file.Group)), m) })
 	}); err != nil {
@@ -162,7 +178,13 @@ func (r *restorer) commit(ctx context.Context) ([]string, error) {
 				return nil, r.rollBack(ctx, err)
 			}
 		}
-		return nil, fmt.Errorf("the servers hold the verified data, but creating the groups failed: %v; check `codis groups`, and if it lists none, finish with: codis import %s", err, r.path(tableFile))
+		table := r.path(tableFile)
+		if r.resharder != nil {
+			var unsaved error
+			table, unsaved = r.saveTable()
+			err = errors.Join(err, unsaved)
+		}
+		return nil, fmt.Errorf("the servers hold the verified data, but creating the groups failed: %v; check `codis groups`, and if it lists none, finish with: codis import %s", err, table)
 	}
 	if err := r.audit(ctx); err != nil {
 		return nil, fmt.Errorf("the groups were created, but the final check failed: %w", err)

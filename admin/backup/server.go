@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"maps"
 	"net"
@@ -38,6 +39,8 @@ type server struct {
 	settings map[string]string
 
 	feed *feed
+	// staging means that the server holds file only so that it can be read.
+	staging bool
 	// filled means that the server may hold restored data. rewritten means that its config file
 	// may name its master.
 	filled, rewritten bool
@@ -134,6 +137,16 @@ func (s *server) check(ctx context.Context) (err error) {
 	return s.saveSettings(ctx, c)
 }
 
+// recheck verifies that the server can hold a file that has changed since check.
+func (s *server) recheck(ctx context.Context) error {
+	c, err := redis.Dial(ctx, s.target)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	return s.checkFits(ctx, c)
+}
+
 func (s *server) checkFits(ctx context.Context, c *resp.Client) error {
 	if err := rdb.CheckVersion(ctx, c, s.file.format.Version); err != nil {
 		return err
@@ -148,7 +161,7 @@ func (s *server) checkFits(ctx context.Context, c *resp.Client) error {
 			return fmt.Errorf("it has keys in database %d, but server %s has only %d databases; restart the server with more", db, s.target.Addr, s.facts.Databases)
 		}
 	}
-	if s.before.Evicts() && audit.MinMemory(s.file.Memory) > s.before.MaxMemory {
+	if !s.staging && s.before.Evicts() && audit.MinMemory(s.file.Memory) > s.before.MaxMemory {
 		return s.tooSmall(s.before, s.file.Memory)
 	}
 	return nil
@@ -158,8 +171,14 @@ func (s *server) tooSmall(now audit.Sample, need int64) error {
 	return fmt.Errorf("%w: it needs at least %s, so server %s would evict keys (%s); raise its maxmemory", audit.ErrEvicts, bytesize.Format(need), s.target.Addr, now.Limit())
 }
 
+// serveStale must be on to read from a staging server, which has no link to a master.
+const serveStale = "replica-serve-stale-data"
+
 func (s *server) saveSettings(ctx context.Context, c *resp.Client) error {
 	names := []string{"masterauth", "masteruser"}
+	if s.facts.HidesStale {
+		names = append(names, serveStale)
+	}
 	if c.Secured() {
 		names = append(names, "tls-replication")
 	}
@@ -186,13 +205,20 @@ func (s *server) configure(ctx context.Context, settings map[string]string) erro
 }
 
 // load makes the server replicate the file from this process, and verifies the result.
-func (s *server) load(ctx context.Context, path string, m *meter) error {
-	file, err := os.Open(path)
-	if err != nil {
-		return err
+func (s *server) load(ctx context.Context, path string, m *meter) (err error) {
+	file := s.file.temporary
+	if file == nil {
+		if file, err = os.Open(path); err != nil {
+			return err
+		}
+		defer file.Close()
 	}
-	defer file.Close()
 	settings := map[string]string{"masterauth": s.feed.secret}
+	if original, saved := s.settings[serveStale]; saved {
+		if settings[serveStale] = original; s.staging {
+			settings[serveStale] = "yes"
+		}
+	}
 	if _, secured := s.settings["tls-replication"]; secured {
 		settings["tls-replication"] = "no"
 		if s.target.TLS.Cert != "" {
@@ -207,10 +233,10 @@ func (s *server) load(ctx context.Context, path string, m *meter) error {
 	}
 	host, port, _ := net.SplitHostPort(s.feed.listener.Addr().String())
 	_, err = s.do(ctx, "REPLICAOF", host, port)
-	if s.filled = !isRefusal(err); err != nil {
+	if s.filled = s.filled || !isRefusal(err); err != nil {
 		return err
 	}
-	if err := s.feed.serve(ctx, payload{replID: s.replID, size: s.file.Bytes, data: m.reader(ctx, file, s.file.Bytes)}); err != nil {
+	if err := s.feed.serve(ctx, payload{replID: s.replID, size: s.file.Bytes, data: m.reader(ctx, io.NewSectionReader(file, 0, s.file.Bytes), s.file.Bytes)}); err != nil {
 		return fmt.Errorf("load %s onto server %s: %w", rdbName(s.file.Group), s.target.Addr, err)
 	}
 	return s.compare(ctx)
@@ -226,17 +252,21 @@ func (s *server) compare(ctx context.Context) error {
 	if err := now.LostSince(s.before); err != nil {
 		return err
 	}
-	if now.MaxMemory > 0 && now.Used > now.MaxMemory {
+	if !s.staging && now.MaxMemory > 0 && now.Used > now.MaxMemory {
 		if now.Evicts() {
 			return s.tooSmall(now, now.Used)
 		}
 		s.notef("warning: group %d: %s uses %s (%s) and rejects writes as a master until you raise the limit", s.file.Group, now.Addr, bytesize.Format(now.Used), now.Limit())
 	}
+	subject := fmt.Sprint("group ", s.file.Group)
+	if s.staging {
+		subject = "to redistribute " + rdbName(s.file.Group)
+	}
 	switch keys := now.Keyspace.Total().Keys - s.file.Reserved; {
 	case s.file.unlisted || s.file.Approximate:
-		s.notef("group %d: %s loaded %d keys; the backup has no exact count to compare", s.file.Group, now.Addr, keys)
+		s.notef("%s: %s loaded %d keys; the backup has no exact count to compare", subject, now.Addr, keys)
 	case maps.Equal(now.Keyspace, s.file.Keyspace):
-		s.notef("group %d: %s loaded all %d keys", s.file.Group, now.Addr, keys)
+		s.notef("%s: %s loaded all %d keys", subject, now.Addr, keys)
 	default:
 		return fmt.Errorf("server %s %w: it loaded %d keys, and %s records %d (by database: %+v and %+v)", now.Addr, ErrMismatch, keys, manifestFile, s.file.Keys, now.Keyspace, s.file.Keyspace)
 	}

@@ -47,6 +47,8 @@ type dataFile struct {
 	// unlisted means that there is no manifest, so only Group and Bytes are known.
 	unlisted bool
 	format   rdb.File // set by checkFile
+	// temporary holds the data of a file that a resharder has written.
+	temporary *os.File
 }
 
 func (f *dataFile) String() string {
@@ -152,7 +154,7 @@ func (c Config) checkNoneOmitted(e admin.Export) error {
 	groups := groupsOf(e)
 	for _, entry := range entries {
 		if name := entry.Name(); rdbFile.MatchString(name) && !slices.ContainsFunc(groups, func(g group) bool { return rdbName(g.ID) == name }) {
-			return fmt.Errorf("%s %w: it has no group for %s, whose keys would be lost; add the group back", tableFile, ErrMismatch, name)
+			return fmt.Errorf("%s %w: it has no group for %s, whose keys would be lost; add the group back, and pass --group to restore onto different groups", tableFile, ErrMismatch, name)
 		}
 	}
 	if len(groups) == 0 {
@@ -176,19 +178,19 @@ func (b *contents) match(m *manifest) error {
 	for _, g := range b.table.Groups {
 		at := slices.IndexFunc(m.Files, func(f *dataFile) bool { return f.Group == g.ID })
 		if at < 0 {
-			return fmt.Errorf("group %d was not backed up; add new groups after the restore", g.ID)
+			return fmt.Errorf("group %d was not backed up; remove it, and pass --group to restore onto different groups", g.ID)
 		}
 		b.files = append(b.files, m.Files[at])
 	}
 	for _, f := range m.Files {
 		if !slices.Contains(b.files, f) {
-			return fmt.Errorf("group %d (%s, %d keys) is missing; add the group back", f.Group, rdbName(f.Group), f.Keys)
+			return fmt.Errorf("group %d (%s, %d keys) is missing; add the group back, and pass --group to restore onto different groups", f.Group, rdbName(f.Group), f.Keys)
 		}
 	}
 	now := owners(b.table.Slots)
 	for slot, was := range owners(m.Slots) {
 		if was != 0 && now[slot] != was {
-			return fmt.Errorf("slot %d must be assigned to group %d, which holds its keys; migrate slots after the restore", slot, was)
+			return fmt.Errorf("slot %d must be assigned to group %d, which holds its keys; migrate slots after the restore, or pass --group to redistribute them", slot, was)
 		}
 	}
 	return nil

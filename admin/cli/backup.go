@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"os"
+	"strings"
 
 	ucli "github.com/urfave/cli/v2"
 
@@ -51,10 +52,24 @@ func backupCommands() []*ucli.Command {
 			"Writes pause for a fraction of a second. This command connects to the Redis servers directly,\n"+
 			"so run it on a node's host. See codis docs backup.", backup.Save)
 	save.Flags = append([]ucli.Flag{&ucli.BoolFlag{Name: "verify", Usage: "Check the existing backup in DIR offline instead of creating one"}}, flags...)
-	return []*ucli.Command{save, command("restore", "Restore a backup onto empty Redis servers and a cluster without groups",
-		"Edit DIR/cluster.json if the server addresses have changed. Files and servers are checked first,\n"+
+	restore := command("restore", "Restore a backup onto empty Redis servers and a cluster without groups",
+		"Edit DIR/cluster.json if the server addresses have changed, or name any number of new groups with\n"+
+			"--group, which needs room for a copy of the backup in TMPDIR. Files and servers are checked first,\n"+
 			"and key counts are compared afterwards. A failed or interrupted restore rolls back. The servers\n"+
-			"connect to this process, so run it on a node's host. See codis docs backup.", backup.Restore)}
+			"connect to this process, so run it on a node's host. See codis docs backup.", backup.Restore)
+	restore.Flags = append([]ucli.Flag{&ucli.GenericFlag{Name: "group", Value: new(groupList),
+		Usage: "Restore onto the group `MASTER[,REPLICA...]` instead of the backup's groups; repeat for each group"}}, flags...)
+	return []*ucli.Command{save, restore}
+}
+
+// groupList collects the values of a repeated --group.
+type groupList [][]string
+
+func (g *groupList) String() string { return "" }
+
+func (g *groupList) Set(value string) error {
+	*g = append(*g, strings.Fields(strings.ReplaceAll(value, ",", " ")))
+	return nil
 }
 
 // backup runs a backup, a verification or a restore, and prints its notes.
@@ -66,11 +81,15 @@ func (s *session) backup(dir string, do func(context.Context, backup.Config) ([]
 	if s.c.Bool("verify") {
 		do = backup.Verify
 	}
+	var groups groupList
+	if given, ok := s.c.Generic("group").(*groupList); ok {
+		groups = *given
+	}
 	ctx, stop := Interruptible(s.c.Context)
 	defer stop()
 	notes, err := do(ctx, backup.Config{
-		Report: s.progress,
-		Dir:    dir, Auth: topology.Credentials{User: s.c.String("server-user"), Password: password},
+		Report: s.progress, Groups: groups,
+		Dir: dir, Auth: topology.Credentials{User: s.c.String("server-user"), Password: password},
 		Ask: func(ctx context.Context, command ...string) ([]byte, error) {
 			op, _, err := admin.Find(operations(), command)
 			if err != nil {

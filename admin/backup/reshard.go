@@ -1,0 +1,253 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"os"
+	"slices"
+
+	"codis/admin"
+	"codis/migrate/audit"
+	"codis/migrate/fence"
+	"codis/migrate/mover"
+	"codis/migrate/pipeline"
+	"codis/migrate/rdb"
+	"codis/raftstore/topology"
+	"codis/router/resp"
+)
+
+// resharder rewrites a backup's RDB files for other groups. Only a server can decode every value, so one of the new masters
+// loads each file in turn, and the copy engine reads its keys into one temporary RDB file per new group. Those are then
+// restored like any backup, with the same verification and rollback.
+type resharder struct {
+	// old and files are the backup's files and the new ones. was and now map slots to their groups.
+	old, files []*dataFile
+	was, now   []int
+	writers    []*rdb.Writer // parallel to files; nil until the RDB version is known
+	libraries  map[string]string
+}
+
+// regroup replaces the groups, slots and files of a backup. The new files are empty until run has filled them.
+func (b *contents) regroup(groups [][]string) (*resharder, error) {
+	if len(groups) > topology.SlotCount {
+		return nil, fmt.Errorf("%d groups cannot share %d slots", len(groups), topology.SlotCount)
+	}
+	r := &resharder{old: b.files, was: owners(b.table.Slots), libraries: map[string]string{}}
+	b.table.Groups, b.table.Slots = nil, nil
+	var rows []map[string]any
+	seen := map[string]bool{}
+	for i, addrs := range groups {
+		var servers []map[string]string
+		for _, addr := range addrs {
+			if _, _, err := net.SplitHostPort(addr); err != nil || seen[addr] {
+				return nil, fmt.Errorf("group %d: server %q must be a HOST:PORT that is listed only once", i+1, addr)
+			}
+			seen[addr], servers = true, append(servers, map[string]string{"addr": addr})
+		}
+		if servers == nil {
+			return nil, fmt.Errorf("group %d has no server", i+1)
+		}
+		rows = append(rows, map[string]any{"id": i + 1, "master": addrs[0], "servers": servers})
+		b.table.Slots = append(b.table.Slots, topology.SlotRange{Start: i * topology.SlotCount / len(groups), End: (i+1)*topology.SlotCount/len(groups) - 1, Group: i + 1})
+		r.files = append(r.files, &dataFile{Group: i + 1, Keyspace: audit.Keyspace{}, format: r.old[0].format})
+	}
+	b.files, r.now = r.files, owners(b.table.Slots)
+	return r, setGroups(&b.table, rows)
+}
+
+// setGroups goes through JSON, because the type of an export's groups is private.
+func setGroups(e *admin.Export, rows []map[string]any) error {
+	text, err := json.Marshal(rows)
+	return errors.Join(err, json.Unmarshal(text, &e.Groups))
+}
+
+// reshard fills the new files. The servers have been checked and are empty.
+func (r *restorer) reshard(ctx context.Context) error {
+	// The oldest server writes payloads that the others can load.
+	stage := slices.MinFunc(r.loaded, func(a, b *server) int { return a.rdbVersion - b.rdbVersion })
+	for _, f := range r.resharder.files {
+		var err error
+		if f.temporary, err = os.CreateTemp("", "codis-restore-*.rdb"); err != nil {
+			return fmt.Errorf("%w; set TMPDIR to a directory with room for the backup", err)
+		}
+		_ = os.Remove(f.temporary.Name()) // so that even a killed restore leaves no data behind
+	}
+	for _, f := range r.resharder.old {
+		if err := r.step("redistributing "+rdbName(f.Group), func(m *meter) error { return r.split(ctx, stage, f, m) }); err != nil {
+			return fmt.Errorf("redistribute %s: %w", rdbName(f.Group), err)
+		}
+	}
+	if err := r.resharder.finish(cmp.Or(stage.rdbVersion, r.resharder.old[0].format.Version)); err != nil {
+		return err
+	}
+	if slices.ContainsFunc(stage.facts.Modules, func(name string) bool { return name != "lua" && name != "vectorset" }) {
+		r.backup.warnf("module data outside keys, such as search index definitions, is not restored onto different groups; create it again")
+	}
+	return each(r.loaded, func(s *server) error { return s.recheck(ctx) })
+}
+
+// split loads one of the backup's files on a server, and distributes its keys and functions.
+func (r *restorer) split(ctx context.Context, s *server, f *dataFile, m *meter) error {
+	own := s.file
+	s.file, s.staging = f, true
+	defer func() { s.file, s.staging = own, false }()
+	if err := s.recheck(ctx); err != nil {
+		return err
+	}
+	if err := s.load(ctx, r.path(rdbName(f.Group)), m); err != nil {
+		return err
+	}
+	if err := r.resharder.read(ctx, s); err != nil {
+		return err
+	}
+	// A replica starts the next full sync only for a new master address.
+	next, err := newFeed(s.target.Addr)
+	if err == nil {
+		s.feed.close()
+		s.feed = next
+	}
+	return err
+}
+
+// read distributes what a server has loaded. The server is still a replica, so nothing changes or expires.
+func (r *resharder) read(ctx context.Context, s *server) error {
+	loaded, err := audit.Take(ctx, s.target)
+	if err != nil {
+		return err
+	}
+	t := s.target
+	c, err := pipeline.Dial(ctx, resp.ClientOptions{Addr: t.Addr, User: t.Auth.User, Password: t.Auth.Password, TLS: t.TLS, Timeout: idleLimit})
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	var orphans int64
+	for _, db := range slices.Sorted(maps.Keys(loaded.Keyspace)) {
+		var persistent int64
+		if err := readOnce(ctx, c, db, loaded.Keyspace[db], func(v mover.Value) error {
+			if _, expiry := v.Dump(); expiry < 0 {
+				persistent++
+			}
+			switch slot := topology.SlotOf(v.Key()); {
+			case fence.IsReserved(v.Key()):
+			case r.was[slot] != s.file.Group:
+				orphans++
+			default:
+				return r.add(r.now[slot]-1, db, v)
+			}
+			return nil
+		}); err != nil {
+			return err
+		}
+		if want := loaded.Keyspace[db].Persistent(); persistent != want {
+			return fmt.Errorf("server %s %w: it returned %d of the %d keys without a TTL in database %d", t.Addr, ErrMismatch, persistent, want, db)
+		}
+	}
+	if orphans > 0 {
+		s.notef("warning: skipped %d keys of %s in slots that its group did not serve; to recover them, restore without --group and run `codis fsck`", orphans, rdbName(s.file.Group))
+	}
+	return r.readFunctions(ctx, c)
+}
+
+// readOnce reads every key of a database exactly once. SCAN may repeat keys, and a server exits if an RDB file does.
+func readOnce(ctx context.Context, c *pipeline.Conn, db int, count audit.Count, visit func(mover.Value) error) error {
+	reader, err := mover.NewReader(ctx, c, mover.Format{})
+	if err == nil {
+		err = c.Select(ctx, db)
+	}
+	if err != nil {
+		return err
+	}
+	seen := make(map[[12]byte]struct{}, count.Keys)
+	for cursor := ""; cursor != "0"; {
+		page, err := c.One(ctx, "SCAN", cmp.Or(cursor, "0"), "COUNT", "1000")
+		if err != nil || len(page.Array) != 2 {
+			return cmp.Or(err, resp.ErrProtocol)
+		}
+		batch := mover.Batch{DB: db, Persistent: count.Expires == 0}
+		for _, name := range page.Array[1].Array {
+			sum, before := sha256.Sum256(name.Str), len(seen)
+			if seen[[12]byte(sum[:])] = struct{}{}; len(seen) > before {
+				batch.Keys = append(batch.Keys, name.Str)
+			}
+		}
+		if _, err := reader.Read(ctx, batch, visit); err != nil {
+			return err
+		}
+		cursor = page.Array[0].Text()
+	}
+	return nil
+}
+
+func (r *resharder) readFunctions(ctx context.Context, c *pipeline.Conn) error {
+	list, err := c.One(ctx, "FUNCTION", "LIST", "WITHCODE")
+	if e, ok := errors.AsType[*resp.ServerError](err); ok && e.UnknownCommand() { // before Redis 7
+		return nil
+	}
+	for _, library := range list.Array {
+		fields := map[string]string{}
+		for i := 0; i+1 < len(library.Array); i += 2 {
+			fields[library.Array[i].Text()] = library.Array[i+1].Text()
+		}
+		name, code := fields["library_name"], fields["library_code"]
+		if other, seen := r.libraries[name]; seen && other != code {
+			return fmt.Errorf("function library %q differs between the backup's groups; restore without --group", name)
+		}
+		r.libraries[name] = code
+	}
+	return err
+}
+
+// start begins the new files, unless that has been done.
+func (r *resharder) start(version int) {
+	for _, f := range r.files[len(r.writers):] {
+		f.format.Version, r.writers = version, append(r.writers, rdb.NewWriter(f.temporary, version))
+	}
+}
+
+// add writes a key to a new file and counts it.
+func (r *resharder) add(file, db int, v mover.Value) error {
+	payload, expiry := v.Dump()
+	r.start(rdb.PayloadVersion(payload))
+	f := r.files[file]
+	count := f.Keyspace[db]
+	if count.Keys++; expiry >= 0 {
+		count.Expires++
+	}
+	f.Keyspace[db] = count
+	f.Keys++
+	return r.writers[file].Key(db, v.Key(), payload, expiry)
+}
+
+// finish adds the functions to every file. The version is used if there was no key.
+func (r *resharder) finish(version int) (err error) {
+	r.start(version)
+	for i, w := range r.writers {
+		for _, code := range r.libraries {
+			w.Function(code)
+		}
+		if err := w.Close(); err != nil {
+			return err
+		}
+		if r.files[i].Bytes, err = r.files[i].temporary.Seek(0, io.SeekCurrent); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// saveTable writes the new topology to a file for `codis import`, and returns its path.
+func (r *restorer) saveTable() (string, error) {
+	file, err := os.CreateTemp("", "codis-restore-*.json")
+	if err != nil {
+		return "", err
+	}
+	return file.Name(), errors.Join(json.NewEncoder(file).Encode(r.backup.table), file.Close())
+}
