@@ -25,6 +25,10 @@ const (
 	requestDone
 )
 
+func (s requestState) String() string {
+	return [...]string{requestWaiting: "waiting", "joining", "background", "blocked", "done"}[s]
+}
+
 // request is one command of a session, or one part of a command that was split over
 // several backends. Requests belong to their loop, which reuses them.
 type request struct {
