@@ -329,7 +329,7 @@ func (o *Ops) groupDetach(ctx context.Context, who Caller, r detachment) (done N
 			done.Addf("warning: a node that has not applied this change may still count %s for durability-replicas (%v)", addr, err)
 		}
 	}
-	done.Addf("server %s keeps replicating from its master", addr)
+	done.Addf("server %s was not reconfigured: while it runs, it keeps replicating from its master", addr)
 	o.release(ctx, &done, redis.TargetFor(before, group, addr))
 	return done, nil
 }
