@@ -11,12 +11,21 @@ import (
 // and the next '}'. An empty tag hashes the empty string, which is slot 0. Redis
 // Cluster would hash the whole key in that case. Codis does not, and the data of
 // existing Codis clusters must stay where it is.
-func SlotOf(key []byte) int {
+//
+// SlotOf ignores co-location rules; Placement.Slot applies them.
+func SlotOf(key []byte) int { return hashSlot(HashTag(key)) }
+
+// HashTag returns the part of a key that is hashed.
+func HashTag(key []byte) []byte {
 	if open := bytes.IndexByte(key, '{'); open >= 0 {
 		if length := bytes.IndexByte(key[open+1:], '}'); length >= 0 {
 			key = key[open+1 : open+1+length]
 		}
 	}
+	return key
+}
+
+func hashSlot(key []byte) int {
 	if len(key) >= vectorLength {
 		return int(crc32.ChecksumIEEE(key) % SlotCount)
 	}

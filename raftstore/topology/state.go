@@ -38,6 +38,8 @@ type State struct {
 	Users map[string]string `json:"users,omitempty"`
 	// Tokens are those with which nodes can join, by name, and those that were used lately.
 	Tokens map[string]Token `json:"tokens,omitempty"`
+	// Rules are the co-location rules, sorted by name.
+	Rules []Rule `json:"rules,omitempty"`
 	// Stamps are for scans.
 	Stamps Stamps `json:"stamps,omitzero"`
 	// History is bounded, oldest change first.
