@@ -18,6 +18,7 @@ import (
 	"codis/migrate/audit"
 	"codis/migrate/fence"
 	"codis/migrate/redis"
+	"codis/migrate/stream"
 	"codis/router/resp"
 )
 
@@ -227,27 +228,18 @@ func (s *snapshot) fork(ctx context.Context) (offset int64, err error) {
 		return 0, err
 	}
 	// Without "capa eof" the server cannot sync disklessly, so it skips repl-diskless-sync-delay.
-	if _, err := s.stream.Write(resp.AppendCommandStrings(nil, "PSYNC", "?", "-1")); err != nil {
+	reply, err := stream.PSync(s.stream, "", 0)
+	if err != nil {
 		return 0, s.explain(err)
 	}
-	line, err := s.line(0)
-	if err != nil {
-		return 0, err
-	}
-	words := strings.Fields(line)
-	if len(words) != 3 || words[0] != "+FULLRESYNC" {
-		return 0, fmt.Errorf("server %s refused to send a snapshot: %s", s.source.Addr(), line)
-	}
-	return strconv.ParseInt(words[2], 10, 64)
+	return reply.Offset, nil
 }
 
-// line returns the next non-empty line. If timeout is not 0, it applies anew to every line.
-func (s *snapshot) line(timeout time.Duration) (string, error) {
+// line returns the next non-empty line.
+func (s *snapshot) line() (string, error) {
 	for {
-		if timeout > 0 {
-			if err := s.stream.SetDeadline(time.Now().Add(timeout)); err != nil {
-				return "", err
-			}
+		if err := s.stream.SetDeadline(time.Now().Add(idleLimit)); err != nil {
+			return "", err
 		}
 		line, err := s.r.ReadString('\n')
 		if err != nil {
@@ -271,7 +263,7 @@ func (s *snapshot) explain(err error) error {
 // write stores the snapshot and records its size and checksum.
 func (s *snapshot) write(ctx context.Context, c Config, m *meter) error {
 	defer context.AfterFunc(ctx, func() { s.stream.Close() })()
-	line, err := s.line(idleLimit)
+	line, err := s.line()
 	if err != nil {
 		return err
 	}

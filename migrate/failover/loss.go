@@ -9,11 +9,11 @@ import (
 	"net"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"codis/migrate/fence"
 	"codis/migrate/redis"
+	"codis/migrate/stream"
 	"codis/raftstore/topology"
 	"codis/router/command"
 	"codis/router/resp"
@@ -122,7 +122,7 @@ func openHistory(ctx context.Context, c *resp.Client, replID string, lost part) 
 	err = askHistory(ctx, conn, replID, lost)
 	if err != nil {
 		conn.Close()
-		return nil, fmt.Errorf("server %s: PSYNC: %w", c.Addr(), err)
+		return nil, fmt.Errorf("server %s: %w", c.Addr(), err)
 	}
 	return conn, nil
 }
@@ -133,33 +133,11 @@ func askHistory(ctx context.Context, conn net.Conn, replID string, lost part) er
 			return err
 		}
 	}
-	// PSYNC names the first byte that is wanted, while a replica's offset is the last
-	// byte that it has.
-	if _, err := conn.Write(resp.AppendCommandStrings(nil, "PSYNC", replID, strconv.FormatInt(lost.from+1, 10))); err != nil {
-		return err
+	reply, err := stream.PSync(conn, replID, lost.from)
+	if err == nil && reply.Full {
+		return errors.New("its backlog no longer covers the divergence point")
 	}
-	line, err := readLine(conn)
-	if err != nil {
-		return err
-	}
-	if !strings.HasPrefix(line, "+CONTINUE") {
-		return fmt.Errorf("unexpected reply %.60q", line)
-	}
-	return nil
-}
-
-// readLine reads a short line and not a byte more, so that what follows is the stream.
-func readLine(conn io.Reader) (string, error) {
-	var line []byte
-	for one := make([]byte, 1); len(line) < 256; {
-		if _, err := io.ReadFull(conn, one); err != nil {
-			return "", err
-		}
-		if line = append(line, one...); bytes.HasSuffix(line, []byte("\r\n")) {
-			return string(line[:len(line)-2]), nil
-		}
-	}
-	return "", errors.New("unterminated line")
+	return err
 }
 
 // errTorn is returned for a stream that ends within a command or a transaction.

@@ -70,22 +70,10 @@ func makeBacklog(ctx context.Context, c *resp.Client, o resp.ClientOptions) erro
 		return err
 	}
 	defer conn.Close()
-	if _, err := conn.Write(resp.AppendCommandStrings(nil, "PSYNC", "?", "-1")); err != nil {
-		return fmt.Errorf("%s: PSYNC: %w", o.Addr, err)
-	}
 	answer := make(chan error, 1)
 	go func() { // ends with the connection
-		line := make([]byte, 256)
-		for {
-			n, err := conn.Read(line)
-			if err != nil {
-				answer <- err
-				return
-			}
-			if line[0] == '-' {
-				answer <- fmt.Errorf("%w: PSYNC: %s", ErrRefused, line[1:max(1, n-2)])
-				return
-			}
+		if _, err := PSync(conn, "", 0); err != nil {
+			answer <- err
 		}
 	}()
 	for wait := time.Millisecond; ; wait = min(2*wait, 100*time.Millisecond) {

@@ -3,6 +3,7 @@ package stream
 import (
 	"bufio"
 	"bytes"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -47,11 +48,15 @@ type parser struct {
 	db      int // or unnamed
 	offset  int64
 	at      []int
+	keys    [][]byte
+	// lookUp returns the keys of a command that the command table does not describe.
+	lookUp func(args [][]byte) ([][]byte, error)
 }
 
 func newParser(written func(Write)) *parser {
 	return &parser{db: unnamed, written: written,
-		scan: resp.Scanner{Limits: resp.Limits{MaxBulk: math.MaxInt, MaxInline: 1 << 20, MaxArgs: math.MaxInt}}}
+		lookUp: func([][]byte) ([][]byte, error) { return nil, errors.ErrUnsupported },
+		scan:   resp.Scanner{Limits: resp.Limits{MaxBulk: math.MaxInt, MaxInline: 1 << 20, MaxArgs: math.MaxInt}}}
 }
 
 // parse reports the writes of all whole commands in buf, and returns how many bytes they
@@ -80,7 +85,7 @@ func (p *parser) command(args [][]byte) error {
 		c = c.Resolve(args)
 	}
 	if c == nil || !c.CheckArity(len(args)) {
-		return fmt.Errorf("%w: by the command %.40q", ErrUnclear, args[0])
+		return p.unknown(args)
 	}
 	switch c.Name {
 	case "select":
@@ -92,22 +97,44 @@ func (p *parser) command(args [][]byte) error {
 		return nil
 	case "flushall", "flushdb", "swapdb":
 		return fmt.Errorf("%w: by %s", ErrUnclear, bytes.ToUpper(args[0]))
+	case "ping", "multi", "exec", "replconf", "publish", "spublish", "script|load", "script|flush",
+		"function|load", "function|delete", "function|flush", "function|restore":
+		return nil
 	}
-	if p.db < 0 || !c.HasKeys() {
+	if p.db < 0 {
 		return nil
 	}
 	var err error
-	if p.at, err = c.AppendKeys(p.at[:0], args); err != nil {
-		return fmt.Errorf("%w: %s: %w", ErrUnclear, c.Name, err)
+	if p.at, err = c.AppendKeys(p.at[:0], args); err != nil || !c.HasKeys() {
+		return p.unknown(args)
 	}
-	w := Write{Command: c.Name, Args: args, Offset: p.offset}
+	p.keys = p.keys[:0]
 	for _, i := range p.at {
-		w.DB, w.Key = p.db, args[i]
+		p.keys = append(p.keys, args[i])
+	}
+	w := Write{Command: c.Name, Args: args, Keys: p.keys, Offset: p.offset}
+	for _, key := range p.keys {
+		w.DB, w.Key = p.db, key
 		p.written(w)
 		if db, ok := otherDatabase(c, args); ok {
 			w.DB = db
 			p.written(w)
 		}
+	}
+	return nil
+}
+
+// unknown reports the keys that the server names for a command.
+func (p *parser) unknown(args [][]byte) error {
+	if p.db < 0 {
+		return nil
+	}
+	keys, err := p.lookUp(args)
+	if err != nil {
+		return fmt.Errorf("%w: by the command %.40q: %w", ErrUnclear, args[0], err)
+	}
+	for _, key := range keys {
+		p.written(Write{DB: p.db, Key: key, Offset: p.offset, Command: string(bytes.ToLower(args[0])), Args: args, Keys: keys})
 	}
 	return nil
 }

@@ -1,7 +1,6 @@
 // Package stream follows the replication stream of a redis-server without a copy of its
 // data: it takes part as a replica that asks only for what is written from now on. Package
-// mover learns from it which keys change while it copies them. What a write has made of a
-// key is not looked at: the key is read again.
+// mover learns from it which keys change while it copies them.
 package stream
 
 import (
@@ -12,7 +11,6 @@ import (
 	"net"
 	"os"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -24,7 +22,7 @@ var (
 	// stream: many hosted ones do not know PSYNC, or an ACL forbids it.
 	ErrRefused = errors.New("the server denies access to its replication stream")
 	// ErrUnclear is returned, wrapped, after a command of which nobody can tell which keys it
-	// has changed: FLUSHALL, SWAPDB, or one of a module.
+	// has changed: FLUSHALL, SWAPDB, or another write without keys.
 	ErrUnclear = errors.New("an unknown set of keys was modified")
 	// errTurnedOver is returned when the backlog has not kept the offset that was current a
 	// moment ago.
@@ -41,6 +39,8 @@ type Write struct {
 	// included.
 	Command string
 	Args    [][]byte
+	// Keys are all keys of the command, including those that it only reads. Each is reported in a Write of its own.
+	Keys [][]byte
 }
 
 // Follower follows one server.
@@ -149,8 +149,8 @@ func open(ctx context.Context, c *resp.Client, o resp.ClientOptions, from source
 	if err := conn.SetDeadline(time.Now().Add(timeout)); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
-	answer, err := psync(conn, r, at.replID, at.offset+1)
-	if err == nil && !strings.HasPrefix(answer, "+CONTINUE") {
+	reply, err := PSync(conn, at.replID, at.offset)
+	if err == nil && reply.Full {
 		err = errTurnedOver
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
@@ -166,7 +166,12 @@ func open(ctx context.Context, c *resp.Client, o resp.ClientOptions, from source
 	f := &Follower{conn: conn, stop: stop, offset: at.offset, moved: make(chan struct{})}
 	p := newParser(written)
 	p.offset, p.db = at.offset, from.database
-	f.done.Go(func() { f.read(r, p) })
+	commands := catalog{options: o, specs: map[string]keySpec{}}
+	p.lookUp = func(args [][]byte) ([][]byte, error) { return commands.keys(life, args) }
+	f.done.Go(func() {
+		defer commands.close()
+		f.read(r, p)
+	})
 	f.done.Go(func() { f.keepAlive(life, from.aliveEvery) })
 	if from.database != unnamed {
 		return f, nil
@@ -188,28 +193,6 @@ func attach(ctx context.Context, o resp.ClientOptions) (net.Conn, error) {
 		return nil, errors.Join(refusal(err), c.Close())
 	}
 	return c.Detach()
-}
-
-// psync asks for the stream, and returns the first line of the answer.
-func psync(conn net.Conn, r *bufio.Reader, replID string, offset int64) (string, error) {
-	if _, err := conn.Write(resp.AppendCommandStrings(nil, "PSYNC", replID, strconv.FormatInt(offset, 10))); err != nil {
-		return "", err
-	}
-	for {
-		line, err := r.ReadString('\n')
-		if err != nil {
-			return "", err
-		}
-		switch line = strings.TrimSpace(line); {
-		case line == "": // a sign of life
-		case line[0] == '+':
-			return line, nil
-		case strings.HasPrefix(line, "-NOMASTERLINK"), strings.HasPrefix(line, "-LOADING"):
-			return "", fmt.Errorf("PSYNC: %s", line[1:])
-		default:
-			return "", fmt.Errorf("%w: PSYNC: %s", ErrRefused, strings.TrimPrefix(line, "-"))
-		}
-	}
 }
 
 // refusal adds ErrRefused to an error that the server has answered.
