@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,9 +15,8 @@ import (
 const (
 	// cuts is how often a batch is cut before it begins again.
 	cuts = 10
-	// anew is how large a key may be that is copied from its beginning during the first cut: about a millisecond. During each
-	// further one it may be twice as large.
-	anew = 64 << 10
+	// anew is how many more bytes the first cutover may copy. It doubles with each attempt.
+	anew = 1 << 20
 )
 
 // change makes the target serve the slots. Clients wait meanwhile. If that takes too long they go on at the source, and it
@@ -33,6 +33,9 @@ func (b *batch) change(ctx context.Context) error {
 		if _, err := b.c.barrier(ctx, b.c.store.State()); err != nil {
 			return err
 		}
+		if err := b.mover.Prepare(ctx); err != nil {
+			return err
+		}
 		b.mover.Allow(anew << (try - 1))
 		began := time.Now()
 		held, err := b.c.propose(ctx, topology.SlotsCut{Job: b.job, Epoch: b.epoch})
@@ -42,16 +45,17 @@ func (b *batch) change(ctx context.Context) error {
 		if err != nil {
 			return stale(err)
 		}
-		if err = b.end(ctx, held, began.Add(b.cutoverTimeout())); err == nil {
+		err = b.pause(ctx, held, began.Add(b.cutoverTimeout()))
+		if err == nil {
+			if err := b.commit(ctx); err != nil {
+				return err
+			}
 			b.c.log.Info("cutover completed", "job", b.job, "epoch", b.epoch, "held", time.Since(began).Round(time.Microsecond),
 				"nodes", b.barrier.Round(time.Microsecond), "keys", b.last.Round(time.Microsecond))
 			return nil
 		}
 		if !errors.Is(err, mover.ErrLater) || try == cuts {
 			return err
-		}
-		if _, err := b.c.propose(ctx, topology.SlotsResume{Job: b.job, Epoch: b.epoch}); err != nil {
-			return stale(err)
 		}
 		b.c.log.Warn("cutover timed out; requests resume on the source", "job", b.job, "epoch", b.epoch, "error", err)
 		b.c.progressOf(b.job).say(b.taskKey, err.Error())
@@ -66,7 +70,34 @@ func (b *batch) cutoverTimeout() time.Duration {
 	return b.c.store.State().Settings.Duration("hold-deadline") * 3 / 4
 }
 
-// end copies what is left while clients wait, and switches the slots. held is the entry since which they do.
+// pause runs end, and resumes requests on the source if that fails or is not done by the deadline (SAFETY M7). It does not
+// interrupt the mover, whose connections could not be redialed (SAFETY M2), but waits for it after requests have resumed.
+func (b *batch) pause(ctx context.Context, held uint64, until time.Time) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var err error
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		err = b.end(ctx, held, until)
+	}()
+	select {
+	case <-done:
+		if !errors.Is(err, mover.ErrLater) {
+			return err // a failure releases the batch, which resumes requests, too
+		}
+	case <-time.After(time.Until(until)):
+	}
+	if _, failed := b.c.propose(ctx, topology.SlotsResume{Job: b.job, Epoch: b.epoch}); failed != nil {
+		cancel()
+		<-done
+		return stale(failed)
+	}
+	<-done
+	return cmp.Or(err, fmt.Errorf("%w: a server of group %d or %d did not reply in time", mover.ErrLater, b.from, b.to))
+}
+
+// end copies what is left while clients wait. held is the entry since which they do.
 func (b *batch) end(ctx context.Context, held uint64, until time.Time) error {
 	began := time.Now()
 	var caught error
@@ -95,13 +126,18 @@ func (b *batch) end(ctx context.Context, held uint64, until time.Time) error {
 		return err
 	}
 	b.last = time.Since(began) - b.barrier
-	if givesEvents(b.c.store.State()) {
+	if givesEvents(b.c.store.State()) && time.Now().Before(until) {
 		b.mover.Announce(ctx, b.epoch)
 	}
+	return nil
+}
+
+// commit switches the slots to the target.
+func (b *batch) commit(ctx context.Context) error {
 	cutover := topology.SlotsSwitch{Job: b.job, Epoch: b.epoch}
 	if b.c.store.State().Format >= 6 {
 		cutover.Target = b.mover.Replicated()
 	}
-	_, err = b.c.propose(ctx, cutover)
+	_, err := b.c.propose(ctx, cutover)
 	return stale(err)
 }

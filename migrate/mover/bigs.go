@@ -4,67 +4,55 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 
 	"codis/migrate/parts"
 	"codis/migrate/pipeline"
 )
 
-// replayAfter is the number of restarts from which a key is copied by snapshot and replay. A single write is no reason to
-// block the servers with a DUMP.
-const replayAfter = 2
-
-// isBig starts a new copy of a big key, of about size bytes. That copy tracks the key's writes from now on.
-func (d *dirty) isBig(at place, kind string, size int64) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.big == nil {
-		d.big, d.restarts = map[place]*parts.Copy{}, map[place]int{}
-	}
-	begin := parts.New
-	if d.restarts[at] >= replayAfter {
-		begin = parts.NewReplay
-	}
-	d.big[at] = begin([]byte(at.key), kind)
-	d.big[at].Size = size
-	delete(d.keys[at.db], at.key)
-}
-
-// forgetBig drops the chunked state of keys that are about to be read again, perhaps whole (SAFETY K3).
+// forgetBig stops tracking keys that are about to be read again, perhaps whole (SAFETY K3).
 func (d *dirty) forgetBig(db int, words [][]byte) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for i := 0; i < len(words) && len(d.big) > 0; i++ {
-		delete(d.big, place{db, string(pipeline.Text(words[i]))})
+	for i := 0; i < len(words) && len(d.big)+len(d.replays) > 0; i++ {
+		d.forgetLocked(db, pipeline.Text(words[i]))
 	}
 }
 
-// bigs returns the big keys that there are now.
+func (d *dirty) forgetLocked(db int, key []byte) {
+	delete(d.big, place{db, string(key)})
+	if r := d.replays[db]; r != nil {
+		r.Remove(key)
+	}
+}
+
+// bigs returns the keys that are copied in chunks.
 func (d *dirty) bigs() map[place]*parts.Copy {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	all := make(map[place]*parts.Copy, len(d.big))
+	return maps.Clone(d.big)
+}
+
+// tracked returns all tracked keys, by database.
+func (d *dirty) tracked() map[int][]parts.Key {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	all := map[int][]parts.Key{}
 	for at, b := range d.big {
-		all[at] = b
+		all[at.db] = append(all[at.db], b.Key())
+	}
+	for db, r := range d.replays {
+		for k := range r.All {
+			all[db] = append(all[db], k)
+		}
 	}
 	return all
 }
 
-// again gives up the copy of a big key: the key is looked at anew.
-func (d *dirty) again(at place, b *parts.Copy, why error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if errors.Is(why, parts.ErrReplay) {
-		d.restarts[at] = replayAfter
-	}
-	if d.big[at] == b {
-		delete(d.big, at)
-		d.addLocked(at.db, []byte(at.key))
-	}
-}
-
 // servers are the connections for a big key, with its database selected.
 func (m *Mover) servers(ctx context.Context, db int) (parts.Servers, error) {
-	s := parts.Servers{From: m.read, To: m.to, Mark: m.cfg.Mark}
+	s := parts.Servers{From: m.read, To: m.to, Mark: m.cfg.Mark, Age: m.age, MaxBulk: m.target.MaxBulk,
+		ExpireTime: m.source.AtLeast(7, 0), NoCounters: m.target.Version != "" && !m.target.AtLeast(7, 0)}
 	s.Reach = func(ctx context.Context, offset int64) error {
 		if m.follower == nil {
 			return nil
@@ -90,50 +78,72 @@ func (m *Mover) servers(ctx context.Context, db int) (parts.Servers, error) {
 	return s, m.mark(ctx, db)
 }
 
-// roundBig copies the big keys, or what has been written of them since the last round. It
-// returns how many parts were dirty.
-func (m *Mover) roundBig(ctx context.Context) (dirty int, err error) {
+// dropLost makes the tracked keys dirty whose copies a write has invalidated.
+func (m *Mover) dropLost() {
 	for at, b := range m.dirty.bigs() {
-		if m.held && m.follower != nil && !b.Whole() && b.Size > m.allowed {
-			return dirty, fmt.Errorf("%w: key %s is large and has not been copied completely", ErrLater, show(word(at.key)))
-		}
-		s, err := m.servers(ctx, at.db)
-		if err != nil {
-			return dirty, err
-		}
-		n, err := b.Round(ctx, s)
-		if dirty += n; errors.Is(err, parts.ErrReplay) && b.Chunked() {
-			m.unready = true
-		}
-		if err = m.judge(at, b, err); err != nil {
-			return dirty, err
+		if err := b.Err(); err != nil {
+			m.lost(at.db, b.Key(), err, nil)
 		}
 	}
-	return dirty, nil
+	for _, r := range m.dirty.replays {
+		r.DropReplaced()
+	}
 }
 
-// finishBig ends the copies of the big keys.
-func (m *Mover) finishBig(ctx context.Context) error {
+// roundBig brings the tracked keys up to date.
+func (m *Mover) roundBig(ctx context.Context) error {
 	for at, b := range m.dirty.bigs() {
-		s, err := m.servers(ctx, at.db)
-		if err != nil {
-			return err
+		if b.Pending() == 0 {
+			continue
 		}
-		if err := m.judge(at, b, b.Finish(ctx, s)); err != nil {
-			return err
+		if err := m.roundChunks(ctx, at, b); errors.Is(err, parts.ErrAgain) {
+			m.lost(at.db, b.Key(), err, nil)
+		} else if err != nil {
+			return fmt.Errorf("key %s: %w", show(word(at.key)), again(err))
 		}
 	}
-	return nil
+	for db, r := range m.dirty.replays {
+		s, err := m.servers(ctx, db)
+		if err == nil {
+			err = r.Round(ctx, s)
+		}
+		if err != nil {
+			return again(err)
+		}
+	}
+	return m.dirty.err()
 }
 
-// judge names the key in an error. A copy that is worth nothing is none: the key is dirty.
-func (m *Mover) judge(at place, b *parts.Copy, err error) error {
-	if errors.Is(err, parts.ErrAgain) {
-		m.dirty.again(at, b, err)
-		return nil
-	}
+// roundChunks updates a chunked copy. Once that is exact, the replay takes it over, which needs no round trips per key.
+func (m *Mover) roundChunks(ctx context.Context, at place, b *parts.Copy) error {
+	d := &m.dirty
+	s, err := m.servers(ctx, at.db)
 	if err != nil {
-		return fmt.Errorf("key %s: %w", show(word(at.key)), again(err))
+		return err
+	}
+	if _, err := b.Round(ctx, s); err != nil || m.held || m.noDump || m.follower == nil || d.historyOf(at.db, []byte(at.key)).chunks {
+		return err
+	}
+	offset, ok, err := b.Settle(ctx, s)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if ok && b.Pending() == 0 {
+		delete(d.big, at)
+		m.replayLocked(at.db).Adopt(b.Key(), offset)
+	}
+	return err
+}
+
+// finishBig verifies the tracked keys and copies their TTLs.
+func (m *Mover) finishBig(ctx context.Context) error {
+	for db, keys := range m.dirty.tracked() {
+		s, err := m.servers(ctx, db)
+		if err == nil {
+			err = parts.Finish(ctx, s, keys, func(k parts.Key, why error) { m.lost(db, k, fmt.Errorf("%w: %w", why, errUnverified), nil) })
+		}
+		if err != nil {
+			return again(err)
+		}
 	}
 	return nil
 }

@@ -4,23 +4,73 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"time"
 
 	"codis/migrate/fence"
+	"codis/raftstore/topology"
 )
 
 // cutover is the state of a Mover that decides when requests may be paused.
 type cutover struct {
 	held    bool  // requests are paused, so no rate limit applies
 	allowed int64 // see Allow
-	unready bool  // a big key needs its snapshot in the next round
+	budget  int64 // replaces minBudget if the rounds do not get that small
+	work    work  // of the current round, or of the whole cutover
+	scanned bool  // see finishUnfollowed
 }
 
-// Run copies all keys, and returns when so few are left that clients can wait for them. Where
-// the source can't be followed it does nothing.
+// Work is measured as in parts.Key.Cost: a million takes about 5 ms.
+const (
+	// keyCost is the cost of copying a small key again.
+	keyCost = 1 << 10
+	// A cutover starts when the remaining work is within the budget.
+	minBudget = 512 << 10
+	maxBudget = 64 << 20
+	// slack is how much more than the budget a cutover may copy, since clients write until every node has paused.
+	slack = 8 << 20
+	// patience is how many rounds may bring no progress.
+	patience = 8
+	// briefly is the duration up to which such rounds are no reason for a smaller batch.
+	briefly = 20 * time.Millisecond
+)
+
+// work sums up costs.
+type work struct {
+	cost, most int64
+	heaviest   place // the key that costs most
+	slots      bool  // the keys are in several slots
+}
+
+func (w *work) charge(at place, cost int64) {
+	if cost == 0 {
+		return
+	}
+	w.slots = w.slots || w.cost > 0 && topology.SlotOf([]byte(at.key)) != topology.SlotOf([]byte(w.heaviest.key))
+	if w.cost += cost; cost > w.most {
+		w.most, w.heaviest = cost, at
+	}
+}
+
+// blame returns the error for work that is too much for a cutover: ErrBusy if a smaller batch would help, or else a KeyError.
+func (w *work) blame() error {
+	if w.slots && w.most <= w.cost/2 {
+		return fmt.Errorf("%w: about %d KB remain after each round", ErrBusy, w.cost>>10)
+	}
+	return &KeyError{w.heaviest.db, w.heaviest.key, errors.New("it changes faster than it can be copied; " +
+		"stop writing to it for a moment, split it, or raise the job's rate limit or migrate-big-bytes")}
+}
+
+// overdrawn reports whether the cutover has found more work than it may do.
+func (m *Mover) overdrawn() bool {
+	return m.held && m.follower != nil && m.work.cost > slack+max(m.budget, m.allowed)
+}
+
+// Run copies all keys, and returns when the remaining work is small enough for a cutover. If the source cannot be followed,
+// it copies only large keys.
 func (m *Mover) Run(ctx context.Context) error {
 	if m.follower == nil {
-		return nil
+		return m.precopy(ctx)
 	}
 	if err := m.pass(ctx, m.scanAll); err != nil {
 		return err
@@ -31,85 +81,106 @@ func (m *Mover) Run(ctx context.Context) error {
 	return m.onDisk(ctx)
 }
 
-const (
-	// fewKeys are so few that clients can always wait for them. briefly is how long a round may
-	// have taken, if the next one is to be done while clients wait.
-	fewKeys = 100
-	briefly = 5 * time.Millisecond
-	// patience is how many rounds may bring no progress.
-	patience = 8
-)
-
-// CatchUp copies again what was written meanwhile, until few keys are left. It may be called
-// again after some time.
+// CatchUp copies what was written meanwhile, until both the last round and the next are within the budget. It may be
+// called again after some time.
 func (m *Mover) CatchUp(ctx context.Context) error {
 	m.held = false
-	return m.catchUp(ctx)
-}
-
-// Allow says how large a key may be that is copied from its beginning while clients wait. Where large keys are made anew all
-// the time, there would be no end otherwise.
-func (m *Mover) Allow(bytes int64) { m.allowed = bytes }
-
-// Hurry is CatchUp while clients wait already, though there may still be some that write.
-func (m *Mover) Hurry(ctx context.Context) error {
-	m.held = true
-	return m.catchUp(ctx)
-}
-
-func (m *Mover) catchUp(ctx context.Context) error {
 	if m.follower == nil {
 		return nil
 	}
-	least, stuck := 1<<62, 0
-	for {
+	for least, stuck := int64(math.MaxInt64), 0; ; {
 		began := time.Now()
-		m.unready = false
-		n, err := m.round(ctx)
-		if err != nil {
+		m.work = work{}
+		if err := m.round(ctx); err != nil {
 			return err
 		}
-		if !m.unready && (n <= fewKeys || time.Since(began) <= briefly) {
+		if err := m.reach(ctx); err != nil {
+			return err
+		}
+		cost := max(m.work.cost, m.dirty.pending())
+		if cost <= max(minBudget, m.budget) {
 			return nil
 		}
-		if n > least*3/4 {
+		if cost > least/4*3 {
 			stuck++
 		}
-		if least = min(least, n); stuck > patience {
-			return fmt.Errorf("%w: %d in %s", ErrBusy, n, time.Since(began).Round(time.Millisecond))
+		if least = min(least, cost); stuck <= patience || m.work.cost < cost/2 && stuck <= 2*patience {
+			continue
+		}
+		// The rounds do not shrink, so the alternatives are a smaller batch and a longer pause.
+		if err := m.work.blame(); cost > maxBudget || errors.Is(err, ErrBusy) && time.Since(began) > briefly {
+			return err
+		}
+		m.budget = min(cost+cost/2, maxBudget)
+		return nil
+	}
+}
+
+// Prepare is CatchUp immediately before a cutover. It also waits for the target's replicas, which may still be loading a
+// large value.
+func (m *Mover) Prepare(ctx context.Context) error {
+	for try := 0; ; try++ {
+		if err := m.CatchUp(ctx); err != nil || try == patience {
+			return err
+		}
+		if err := m.onReplicas(ctx, time.Time{}); err != nil || m.follower == nil || m.dirty.pending() <= max(minBudget, m.budget) {
+			return err
 		}
 	}
 }
 
-// Finish copies what is left, and returns when the target and its replicas have everything.
-// Nobody may write the slots' keys any more. If that takes longer than until, it returns
-// ErrLater. If until is zero, the copying has no limit, and the replicas have as long as an exchange with the target.
-func (m *Mover) Finish(ctx context.Context, until time.Time) error {
-	m.held = true
-	if m.follower == nil {
-		if err := m.pass(ctx, m.scanAll); err != nil {
-			return err
-		}
+// Allow lets the next cutover copy about this many more bytes. Large keys that are replaced all the time need that.
+func (m *Mover) Allow(bytes int64) { m.allowed = min(bytes, maxBudget) }
+
+func (m *Mover) hold() {
+	if !m.held {
+		m.held, m.work = true, work{}
 	}
+}
+
+// Hurry runs a round while the nodes pause requests. It leaves a large one to Finish, as clients may still overwrite its keys.
+func (m *Mover) Hurry(ctx context.Context) error {
+	if m.hold(); m.follower == nil || m.dirty.pending() > slack/4 {
+		return nil
+	}
+	return m.round(ctx)
+}
+
+// Finish copies what is left, and returns when the target and its replicas have everything. Clients must have stopped
+// writing. It returns ErrLater if it finds too much work, or between two steps after until. It does not interrupt an exchange,
+// which would break the connection. If until is zero there is no limit, except the target's timeout for its replicas.
+func (m *Mover) Finish(ctx context.Context, until time.Time) error {
+	if m.hold(); until.IsZero() {
+		m.allowed = math.MaxInt64 - slack
+	}
+	if m.follower == nil {
+		return m.finishUnfollowed(ctx, until)
+	}
+	return m.finish(ctx, until)
+}
+
+func (m *Mover) finish(ctx context.Context, until time.Time) error {
 	for {
 		if err := m.reach(ctx); err != nil {
 			return err
 		}
-		n, err := m.round(ctx)
-		if err != nil {
+		if err := m.round(ctx); err != nil {
 			return err
 		}
-		if n == 0 {
+		if m.dirty.pending() == 0 {
 			if err := m.finishBig(ctx); err != nil {
 				return err
 			}
-			if !m.dirty.any() {
+			if m.dirty.pending() == 0 {
 				break
 			}
 		}
-		if m.follower != nil && time.Now().After(until) {
-			return fmt.Errorf("%w: keys are still being written", ErrLater)
+		if !until.IsZero() && time.Now().After(until) {
+			return fmt.Errorf("%w: keys are still being copied", ErrLater)
 		}
+	}
+	if err := m.dirty.err(); err != nil {
+		return err
 	}
 	if err := m.onReplicas(ctx, until); err != nil {
 		return err
@@ -135,32 +206,34 @@ func (m *Mover) reach(ctx context.Context) error {
 	return m.followed(m.follower.Reach(ctx, offset.at))
 }
 
-// followed explains the end of the stream.
+// followed explains the end of the stream, or why its writes could not be recorded.
 func (m *Mover) followed(err error) error {
-	if err == nil || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+	if err == nil {
+		return m.dirty.err()
+	}
+	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
 	return fmt.Errorf("%s: %w: %w", m.cfg.From.Addr, ErrAgain, err)
 }
 
-// round copies again what was written since the last round, and returns how many keys and
-// parts of keys that were.
-func (m *Mover) round(ctx context.Context) (int, error) {
-	if m.follower != nil {
-		if err := m.followed(m.follower.Err()); err != nil {
-			return 0, err
+// round copies what was written since the last round, and adds its cost to m.work.
+func (m *Mover) round(ctx context.Context) error {
+	m.dropLost()
+	if set := m.dirty.take(); len(set) > 0 {
+		if !m.held { // during a cutover, only the deadline limits the number of small keys
+			for db, keys := range set {
+				for key := range keys {
+					m.work.charge(place{db, key}, keyCost)
+				}
+			}
 		}
-	}
-	set := m.dirty.take()
-	n := 0
-	for _, keys := range set {
-		n += len(keys)
-	}
-	if n > 0 {
 		if err := m.pass(ctx, func(_ context.Context, emit func(page) error) error { return lookAt(set, emit) }); err != nil {
-			return n, err
+			return err
 		}
 	}
-	parts, err := m.roundBig(ctx)
-	return n + parts, err
+	if m.dirty.chargeTracked(&m.work); m.overdrawn() {
+		return fmt.Errorf("%w: %w", ErrLater, m.work.blame())
+	}
+	return m.roundBig(ctx)
 }

@@ -1,11 +1,21 @@
 package mover
 
 import (
+	"fmt"
 	"sync"
 
 	"codis/migrate/fence"
 	"codis/migrate/parts"
 	"codis/migrate/stream"
+)
+
+const (
+	// maxNames bounds the memory of the dirty set, in which a key takes nameOverhead bytes besides its name.
+	maxNames     = 64 << 20
+	nameOverhead = 48
+	// maxBacklog bounds the memory of all writes that tracked keys have recorded. It is checked after every backlogStep bytes.
+	maxBacklog  = 48 << 20
+	backlogStep = 4 << 20
 )
 
 // place is a key in a database.
@@ -14,16 +24,23 @@ type place struct {
 	key string
 }
 
-// dirty are the keys that have been written since they were last taken.
+// dirty records the writes that the target lacks. A key is in at most one of keys, big and replays. Those in the last two
+// are called tracked: their copies are updated instead of repeated.
 type dirty struct {
 	match Match
 
-	mu   sync.Mutex
-	keys map[int]map[string]struct{} // by database
-	// big are the keys that are copied in parts, and know themselves which parts are dirty.
-	big map[place]*parts.Copy
-	// restarts counts how often in a row a replay would have saved the copy of a big key.
-	restarts map[place]int
+	mu       sync.Mutex
+	keys     map[int]map[string]struct{} // to be read again, by database
+	names    int64                       // memory of keys
+	cost     int64                       // of copying keys, as far as their sizes are known
+	overflow bool                        // keys is incomplete
+
+	big       map[place]*parts.Copy
+	replays   map[int]*parts.Replay // by database
+	unchecked int64                 // bytes recorded since maxBacklog was checked
+	history   map[place]history
+	groups    int   // the last history.group
+	failed    error // a *KeyError
 }
 
 // written is called by the follower for every write.
@@ -33,22 +50,52 @@ func (d *dirty) written(w stream.Write) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if len(d.big) > 0 {
-		at := place{w.DB, string(w.Key)}
-		if b := d.big[at]; b != nil {
-			if b.Written(w) {
-				return
-			}
-			delete(d.big, at) // it begins again
-			if d.restarts[at]++; !b.Replayable(w) || b.Size > parts.MaxSnapshot {
-				delete(d.restarts, at)
+	if b := d.big[place{w.DB, string(w.Key)}]; b != nil {
+		b.Written(w) // the next round reports a lost copy
+	} else if r := d.replays[w.DB]; r == nil || !r.Written(w) {
+		d.addLocked(w.DB, w.Key)
+		return
+	}
+	for _, arg := range w.Args {
+		d.unchecked += int64(len(arg)) + 2*nameOverhead
+	}
+	if d.unchecked > backlogStep {
+		d.unchecked = 0
+		d.shedLocked()
+	}
+}
+
+// shedLocked drops the largest backlogs until the others fit into maxBacklog. Their keys are copied again.
+func (d *dirty) shedLocked() {
+	for {
+		var total, largest int64
+		var shed func()
+		count := func(bytes int64, f func()) {
+			if total += bytes; bytes > largest {
+				largest, shed = bytes, f
 			}
 		}
+		for _, b := range d.big {
+			count(b.Backlog(), b.Shed)
+		}
+		for _, r := range d.replays {
+			count(r.Backlog(), r.Shed)
+		}
+		if total <= maxBacklog {
+			return
+		}
+		shed()
 	}
-	d.addLocked(w.DB, w.Key)
 }
 
 func (d *dirty) addLocked(db int, key []byte) {
+	if _, ok := d.keys[db][string(key)]; ok || d.overflow {
+		return
+	}
+	if d.names += int64(len(key)) + nameOverhead; d.names > maxNames {
+		d.keys, d.overflow = nil, true
+		return
+	}
 	if d.keys == nil {
 		d.keys = map[int]map[string]struct{}{}
 	}
@@ -56,12 +103,40 @@ func (d *dirty) addLocked(db int, key []byte) {
 		d.keys[db] = map[string]struct{}{}
 	}
 	d.keys[db][string(key)] = struct{}{}
+	d.cost += keyCost
 }
 
-func (d *dirty) any() bool {
+// err returns why the copy cannot be completed, or nil.
+func (d *dirty) err() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return len(d.keys) > 0
+	if d.overflow {
+		return fmt.Errorf("%w: %w: the names of the modified keys exceed %d MB", ErrAgain, ErrBusy, maxNames>>20)
+	}
+	return d.failed
+}
+
+// pending returns the cost of the next round, which is 0 only if the target lacks nothing.
+func (d *dirty) pending() int64 {
+	var w work
+	d.chargeTracked(&w)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return w.cost + d.cost
+}
+
+// chargeTracked adds the cost of updating the tracked keys.
+func (d *dirty) chargeTracked(w *work) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for at, b := range d.big {
+		w.charge(at, b.Pending())
+	}
+	for db, r := range d.replays {
+		for k, cost := range r.All {
+			w.charge(place{db, k.Name}, cost)
+		}
+	}
 }
 
 // take returns the dirty keys, which are clean from now on.
@@ -69,6 +144,6 @@ func (d *dirty) take() map[int]map[string]struct{} {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	keys := d.keys
-	d.keys = nil
+	d.keys, d.names, d.cost = nil, 0, 0
 	return keys
 }

@@ -1,6 +1,7 @@
 package mover
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -73,14 +74,6 @@ type suspect struct {
 	elements int64  // of a string, its bytes
 }
 
-// hotBytes is the size from which a collection that is written during the migration counts as big. Copying it whole after
-// every write would leave all of it for the cutover.
-// maxHot bounds their number, since each big key costs the cutover a few round trips.
-const (
-	hotBytes = 1 << 20
-	maxHot   = 100
-)
-
 // closer finds out how large keys are, and leaves the big ones to roundBig. It returns the others.
 func (m *Mover) closer(ctx context.Context, p page, keys []key) ([]key, error) {
 	limits := m.cfg.Limits().Big
@@ -88,7 +81,7 @@ func (m *Mover) closer(ctx context.Context, p page, keys []key) ([]key, error) {
 	c := m.read
 	var all []*suspect
 	for i := range keys {
-		if k := &keys[i]; k.size > floor {
+		if k := &keys[i]; k.size > floor || p.again && m.dirty.historyOf(p.db, pipeline.Text(k.word)).group != 0 {
 			all = append(all, &suspect{key: k})
 			c.Begin("TYPE", 2)
 			c.Raw(k.word)
@@ -104,10 +97,8 @@ func (m *Mover) closer(ctx context.Context, p page, keys []key) ([]key, error) {
 	for i, s := range all {
 		s.kind = string(replies[i][1 : len(replies[i])-2])
 	}
-	// A type of a module has no elements, and can't be copied in parts.
-	all = slices.DeleteFunc(all, func(s *suspect) bool { return parts.Length(s.kind) == "" })
 	for _, s := range all {
-		c.Begin(parts.Length(s.kind), 2)
+		c.Begin(cmp.Or(parts.Length(s.kind), "EXISTS"), 2)
 		c.Raw(s.word)
 	}
 	if replies, err = c.Do(ctx); err != nil {
@@ -119,7 +110,7 @@ func (m *Mover) closer(ctx context.Context, p page, keys []key) ([]key, error) {
 		switch {
 		case s.kind == "string":
 			s.size, s.long = s.elements, !m.restores
-		case s.elements <= limits.Elements:
+		case s.elements <= limits.Elements && s.size <= limits.Bytes && parts.Length(s.kind) != "":
 			few = append(few, s)
 			askSize(c, s.word, ofAll)
 		}
@@ -131,10 +122,14 @@ func (m *Mover) closer(ctx context.Context, p page, keys []key) ([]key, error) {
 		s.size = size(replies[i])
 	}
 	for _, s := range all {
-		hot := p.again && !m.held && s.kind != "string" && s.size > hotBytes && s.size != unsure &&
-			(s.kind != "stream" || m.target.AtLeast(6, 2)) && len(m.dirty.bigs()) < maxHot
-		if hot || s.size > limits.Bytes && s.size != unsure || s.kind != "string" && s.elements > limits.Elements {
-			m.dirty.isBig(place{p.db, string(pipeline.Text(s.word))}, s.kind, s.size)
+		k := parts.Key{Name: string(pipeline.Text(s.word)), Kind: s.kind, Size: s.size}
+		if s.size == unsure {
+			k.Size = 64 * s.elements
+		}
+		if m.track(p.db, k, s.size > limits.Bytes && s.size != unsure || s.kind != "string" && s.elements > limits.Elements, p.again) {
+			if !p.again {
+				m.cfg.Copied(1, 0)
+			}
 			s.word = nil
 		}
 	}

@@ -3,6 +3,7 @@ package parts
 import (
 	"context"
 	"errors"
+	"slices"
 	"strconv"
 
 	"codis/migrate/pipeline"
@@ -32,13 +33,23 @@ var kinds = map[string]how{
 // time, and the replication stream names the others.
 type elements struct {
 	how
-	// The Copy's lock guards dirty and popped.
-	dirty  map[string]struct{}
-	popped bool // elements of a sorted set were removed without being named
+	changes
 	copied bool
 	// plain says that the server knows no expiries of fields. volatile: some field had one.
 	plain, volatile bool
 }
+
+// changes are the writes since the last round. The Copy's lock guards them.
+type changes struct {
+	dirty       map[string]struct{}
+	ranges      [][]string // of scores that were removed
+	popped      bool       // other members of a sorted set were removed without being named
+	bytes, cost int64
+}
+
+func (c *changes) backlog() (bytes, cost int64) { return c.bytes, c.cost }
+
+func (c *changes) shed() { *c = changes{} }
 
 func (e *elements) written(w stream.Write) bool {
 	named := w.Args[2:]
@@ -69,8 +80,12 @@ func (e *elements) written(w stream.Write) bool {
 		if named = w.Args[at+2:]; w.Command == "hsetex" {
 			step = 2
 		}
-	case "zpopmin", "zpopmax", "zremrangebyscore", "zremrangebyrank", "zremrangebylex":
-		e.popped = true
+	case "zremrangebyscore":
+		e.ranges = append(e.ranges, texts(named))
+		e.bytes, e.cost = e.bytes+commandCost, e.cost+commandCost
+		return true
+	case "zpopmin", "zpopmax", "zremrangebyrank", "zremrangebylex":
+		e.popped, e.cost = true, e.cost+elementCost
 		return true
 	default:
 		return false
@@ -79,7 +94,11 @@ func (e *elements) written(w stream.Write) bool {
 		e.dirty = map[string]struct{}{}
 	}
 	for i := 0; i < len(named); i += step {
-		e.dirty[string(named[i])] = struct{}{}
+		if _, ok := e.dirty[string(named[i])]; !ok {
+			e.dirty[string(named[i])] = struct{}{}
+			e.bytes += int64(len(named[i])) + 48
+			e.cost += elementCost + int64(size(named[i:min(i+step, len(named))]))
+		}
 	}
 	return true
 }
@@ -89,7 +108,7 @@ func (e *elements) round(ctx context.Context, c *Copy, s Servers) (int, error) {
 	if !e.copied {
 		for cursor := "0"; ; {
 			s.From.AddKey(e.scan, c.name, cursor, "COUNT", decimal(c.count()))
-			replies, err := c.answers(ctx, s.From)
+			replies, err := answers(ctx, s.From)
 			if err != nil {
 				return n, err
 			}
@@ -110,18 +129,29 @@ func (e *elements) round(ctx context.Context, c *Copy, s Servers) (int, error) {
 		return n, nil
 	}
 	c.mu.Lock()
-	names, popped := keysOf(e.dirty), e.popped
-	e.dirty, e.popped = nil, false
+	was := e.changes
+	e.shed()
 	c.mu.Unlock()
-	n = len(names)
+	// A member that is removed here by mistake has been written, too, and is read again afterwards.
+	for ranges := range slices.Chunk(was.ranges, atOnce) {
+		if err := c.put(ctx, s, 0, func() {
+			for _, r := range ranges {
+				s.To.AddKey("ZREMRANGEBYSCORE", c.name, r...)
+			}
+		}); err != nil {
+			return 0, err
+		}
+	}
+	names := keysOf(was.dirty)
+	n = len(names) + len(was.ranges)
 	for len(names) > 0 {
-		few := min(atOnce, len(names))
+		few := min(int(c.count()), len(names))
 		if err := e.again(ctx, c, s, names[:few]); err != nil {
 			return n, err
 		}
 		names = names[few:]
 	}
-	if popped {
+	if was.popped {
 		removed, err := e.compareEnds(ctx, c, s)
 		return n + removed, err
 	}
@@ -134,34 +164,40 @@ func (e *elements) put(ctx context.Context, c *Copy, s Servers, words [][]byte) 
 		n := portion(words, e.words)
 		some := words[:n]
 		words = words[n:]
-		s.To.Begin(e.add, 2+n)
-		s.To.Word(c.name)
-		for i := 0; i < n; i += e.words {
-			if e.swap {
-				s.To.Raw(some[i+1])
+		expiries, err := e.fieldExpiries(ctx, c, s, some)
+		if err != nil {
+			return err
+		}
+		if err := c.put(ctx, s, size(some), func() {
+			s.To.Begin(e.add, 2+n)
+			s.To.Word(c.name)
+			for i := range some {
+				if e.swap {
+					i ^= 1
+				}
 				s.To.Raw(some[i])
-				continue
 			}
-			for _, word := range some[i : i+e.words] {
-				s.To.Raw(word)
+			for i, at := range expiries {
+				field := string(pipeline.Text(some[2*i]))
+				if at.Int >= 0 {
+					e.volatile = true
+					s.To.AddKey("HPEXPIREAT", c.name, decimal(at.Int), "FIELDS", "1", field)
+				} else if at.Int == absent { // it has expired, which the source may replicate much later
+					e.volatile = true
+					s.To.AddKey("HDEL", c.name, field)
+				}
 			}
-		}
-		if e.add == "HSET" {
-			if err := e.fieldExpiries(ctx, c, s, some); err != nil {
-				return err
-			}
-		}
-		if err := c.put(ctx, s, size(some)); err != nil {
+		}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// fieldExpiries gives the fields of the copy their expiries, which there are from Redis 7.4 on.
-func (e *elements) fieldExpiries(ctx context.Context, c *Copy, s Servers, words [][]byte) error {
-	if e.plain {
-		return nil
+// fieldExpiries reads the expiry times of hash fields, if the server supports them.
+func (e *elements) fieldExpiries(ctx context.Context, c *Copy, s Servers, words [][]byte) ([]resp.Reply, error) {
+	if e.plain || c.kind != "hash" {
+		return nil, nil
 	}
 	s.From.Begin("HPEXPIRETIME", 4+len(words)/2)
 	s.From.Word(c.name)
@@ -170,31 +206,15 @@ func (e *elements) fieldExpiries(ctx context.Context, c *Copy, s Servers, words 
 	for i := 0; i < len(words); i += 2 {
 		s.From.Raw(words[i])
 	}
-	replies, err := s.From.Do(ctx)
-	if err != nil {
-		return err
-	}
-	r, err := s.From.Parse("HPEXPIRETIME", replies[0])
-	if se := (*resp.ServerError)(nil); errors.As(err, &se) {
-		e.plain = se.Code == "ERR" // an unknown command
-		if e.plain {
-			return nil
-		}
+	replies, err := answers(ctx, s.From)
+	if se := (*resp.ServerError)(nil); errors.As(err, &se) && se.Code == "ERR" { // an unknown command
+		e.plain = true
+		return nil, nil
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
-	for i, at := range r.Array {
-		if at.Int >= 0 {
-			e.volatile = true
-			s.To.Begin("HPEXPIREAT", 6)
-			s.To.Word(c.name)
-			s.To.Word(strconv.AppendInt(nil, at.Int, 10))
-			s.To.Raw([]byte("$6\r\nFIELDS\r\n$1\r\n1\r\n"))
-			s.To.Raw(words[2*i])
-		}
-	}
-	return nil
+	return parsed(replies[0]).Array, nil
 }
 
 // again copies elements that have been written, or removes them.
@@ -202,7 +222,7 @@ func (e *elements) again(ctx context.Context, c *Copy, s Servers, names [][]byte
 	for _, name := range names {
 		s.From.AddKey(e.ask, c.name, string(name))
 	}
-	replies, err := c.answers(ctx, s.From)
+	replies, err := answers(ctx, s.From)
 	if err != nil {
 		return err
 	}
@@ -218,21 +238,20 @@ func (e *elements) again(ctx context.Context, c *Copy, s Servers, names [][]byte
 			there = append(there, word, replies[i])
 		}
 	}
-	if len(gone) > 0 {
-		e.drop(c, s, gone)
+	if err := e.put(ctx, c, s, there); err != nil || len(gone) == 0 {
+		return err
 	}
-	if len(there) > 0 {
-		return e.put(ctx, c, s, there)
-	}
-	return c.put(ctx, s, size(gone))
+	return e.drop(ctx, c, s, gone)
 }
 
-func (e *elements) drop(c *Copy, s Servers, words [][]byte) {
-	s.To.Begin(e.remove, 2+len(words))
-	s.To.Word(c.name)
-	for _, word := range words {
-		s.To.Raw(word)
-	}
+func (e *elements) drop(ctx context.Context, c *Copy, s Servers, words [][]byte) error {
+	return c.put(ctx, s, size(words), func() {
+		s.To.Begin(e.remove, 2+len(words))
+		s.To.Word(c.name)
+		for _, word := range words {
+			s.To.Raw(word)
+		}
+	})
 }
 
 // compareEnds removes elements of a sorted set that the source has not any more. ZPOPMIN and
@@ -242,7 +261,7 @@ func (e *elements) compareEnds(ctx context.Context, c *Copy, s Servers) (removed
 	for _, command := range []string{"ZRANGE", "ZREVRANGE"} {
 		for at := 0; ; {
 			s.To.AddKey(command, c.name, strconv.Itoa(at), strconv.Itoa(at+atOnce-1))
-			replies, err := c.answers(ctx, s.To)
+			replies, err := answers(ctx, s.To)
 			if err != nil {
 				return removed, err
 			}
@@ -258,7 +277,7 @@ func (e *elements) compareEnds(ctx context.Context, c *Copy, s Servers) (removed
 				}
 				s.From.AddKey("ZSCORE", c.name, string(pipeline.Text(words[i])))
 			}
-			if replies, err = c.answers(ctx, s.From); err != nil {
+			if replies, err = answers(ctx, s.From); err != nil {
 				return removed, err
 			}
 			var gone [][]byte
@@ -270,8 +289,7 @@ func (e *elements) compareEnds(ctx context.Context, c *Copy, s Servers) (removed
 			if len(gone) == 0 {
 				break
 			}
-			e.drop(c, s, gone)
-			if err := c.put(ctx, s, size(gone)); err != nil {
+			if err := e.drop(ctx, c, s, gone); err != nil {
 				return removed, err
 			}
 			removed, at = removed+len(gone), at+n-len(gone)
@@ -279,5 +297,3 @@ func (e *elements) compareEnds(ctx context.Context, c *Copy, s Servers) (removed
 	}
 	return removed, nil
 }
-
-func (e *elements) finish(context.Context, *Copy, Servers) error { return nil }

@@ -2,6 +2,7 @@ package parts
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -18,12 +19,15 @@ import (
 // LREM) the copy begins again.
 type list struct {
 	// changes are what clients have done since, in order. The Copy's lock guards them.
-	changes []change
+	changes  []change
+	cost     int64
+	receives bool // elements from another list, which a replay would need, too
 
-	seen  bool // now is known
-	now   span // the source, as it was when it was last read
-	begun bool // the copy has a place to begin from, and nothing that it has was in vain
-	has   span // the places whose elements the copy has
+	emptied bool // more was popped than it had, so the places are unknown
+	seen    bool // now is known
+	now     span // the source, as it was when it was last read
+	begun   bool // the copy has a place to begin from, and nothing that it has was in vain
+	has     span // the places whose elements the copy has
 	// more is how many elements the copy has on each side that are out of date.
 	more struct{ left, right int64 }
 }
@@ -39,7 +43,12 @@ type change struct {
 	trim        []int64
 }
 
+func (l *list) backlog() (bytes, cost int64) { return 64 * int64(len(l.changes)), l.cost }
+
+func (l *list) shed() { l.changes = nil }
+
 func (l *list) written(w stream.Write) bool {
+	l.cost += int64(size(w.Args) + 16*len(w.Args))
 	pushed, popped := int64(len(w.Args)-2), int64(1)
 	if len(w.Args) > 2 && (w.Command == "lpop" || w.Command == "rpop") {
 		popped, _ = strconv.ParseInt(string(w.Args[2]), 10, 64)
@@ -70,6 +79,7 @@ func (l *list) written(w stream.Write) bool {
 		}
 		if bytes.Equal(w.Args[2], w.Key) {
 			add(push)
+			l.receives = true
 		}
 	case "ltrim":
 		c := change{offset: w.Offset}
@@ -103,6 +113,7 @@ func (l *list) apply(c change) {
 	} else {
 		l.now = span{l.now.first - c.left, l.now.end + c.right}
 	}
+	l.emptied = l.emptied || l.now.first > l.now.end
 	left, right := max(0, l.now.first-l.has.first), max(0, l.has.end-l.now.end)
 	l.has = span{l.has.first + left, l.has.end - right}
 	l.more.left, l.more.right = l.more.left+left, l.more.right+right
@@ -118,7 +129,10 @@ func (l *list) round(ctx context.Context, c *Copy, s Servers) (n int, err error)
 			return n, err
 		}
 		// Where clients write all the time, there is always something left.
-		if left := l.now.end - l.has.end + l.has.first - l.now.first; l.begun && left < atOnce {
+		if left := l.now.end - l.has.end + l.has.first - l.now.first; l.begun && left < c.count() {
+			if left > 0 {
+				c.setStale(true)
+			}
 			return n + int(left), nil
 		}
 	}
@@ -146,64 +160,49 @@ func (l *list) step(ctx context.Context, c *Copy, s Servers) (int, error) {
 		// In the middle there is most time before clients come that far.
 		middle := (l.now.first + l.now.end) / 2
 		l.begun, l.has, l.more.left, l.more.right = true, span{middle, middle}, 0, 0
-		s.To.AddKey("UNLINK", c.name)
-		return 0, c.put(ctx, s, 0)
+		return 0, c.put(ctx, s, 0, func() { s.To.AddKey("UNLINK", c.name) })
 	}
 	return l.extend(ctx, c, s, from, words)
 }
 
 // extend adds to the copy what it lacks at one end, out of elements that begin at an index.
 func (l *list) extend(ctx context.Context, c *Copy, s Servers, from int64, words [][]byte) (int, error) {
-	if l.more.left > 0 || l.more.right > 0 {
-		s.To.AddKey("LTRIM", c.name, decimal(l.more.left), decimal(-1-l.more.right))
-		l.more.left, l.more.right = 0, 0
-	}
+	push := "RPUSH"
 	at := span{l.now.first + from, l.now.first + from + int64(len(words))}
 	var add [][]byte
 	switch {
 	case at.first <= l.has.end && at.end > l.has.end:
 		add = words[l.has.end-at.first:]
 		l.has.end = at.end
-		s.To.Begin("RPUSH", 2+len(add))
 	case at.end >= l.has.first && at.first < l.has.first:
 		add = slices.Clone(words[:l.has.first-at.first])
 		slices.Reverse(add)
 		l.has.first = at.first
-		s.To.Begin("LPUSH", 2+len(add))
+		push = "LPUSH"
 	}
-	if len(add) > 0 {
-		s.To.Word(c.name)
-		for _, word := range add {
-			s.To.Raw(word)
+	return len(add), c.put(ctx, s, size(add), func() {
+		if l.more.left > 0 || l.more.right > 0 {
+			s.To.AddKey("LTRIM", c.name, decimal(l.more.left), decimal(-1-l.more.right))
+			l.more.left, l.more.right = 0, 0
 		}
-	}
-	return len(add), c.put(ctx, s, size(add))
+		if len(add) > 0 {
+			s.To.Begin(push, 2+len(add))
+			s.To.Word(c.name)
+			for _, word := range add {
+				s.To.Raw(word)
+			}
+		}
+	})
 }
 
 // read reads elements from an index on, and applies all changes up to that moment: the same
 // transaction reads the offset of the source.
 func (l *list) read(ctx context.Context, c *Copy, s Servers, from, n int64) (words [][]byte, err error) {
-	s.From.Add("MULTI")
-	s.From.Add("INFO", "replication")
-	s.From.AddKey("LLEN", c.name)
-	s.From.AddKey("LRANGE", c.name, decimal(from), decimal(from+n-1))
-	s.From.Add("EXEC")
-	replies, err := c.answers(ctx, s.From)
-	if err != nil {
-		return nil, err
-	}
-	r, err := s.From.Parse("EXEC", replies[4])
-	if err != nil {
-		return nil, err
-	}
-	if len(r.Array) != 3 {
-		return nil, fmt.Errorf("EXEC: %w", resp.ErrProtocol)
-	}
-	offset, err := strconv.ParseInt(resp.ParseInfo(r.Array[0].Text())["master_repl_offset"], 10, 64)
-	if err != nil {
-		return nil, err
-	}
-	if err := s.Reach(ctx, offset); err != nil {
+	offset, replies, err := s.atOffset(ctx, func() {
+		s.From.AddKey("LLEN", c.name)
+		s.From.AddKey("LRANGE", c.name, decimal(from), decimal(from+n-1))
+	})
+	if err = cmp.Or(err, c.Err()); err != nil {
 		return nil, err
 	}
 	c.mu.Lock()
@@ -215,18 +214,17 @@ func (l *list) read(ctx context.Context, c *Copy, s Servers, from, n int64) (wor
 		}
 	}
 	l.changes = slices.Delete(l.changes, 0, done)
-	length := r.Array[1].Int
+	l.cost = 0
+	length := integer(replies[0])
 	if !l.seen {
 		l.seen, l.now = true, span{0, length}
 	}
-	if length == 0 || l.now.end-l.now.first != length {
+	if length == 0 || l.emptied || l.now.end-l.now.first != length {
 		return nil, fmt.Errorf("%w: it has %d elements, not %d", ErrAgain, length, l.now.end-l.now.first)
 	}
-	for _, e := range r.Array[2].Array {
+	for _, e := range parsed(replies[1]).Array {
 		words = append(words, resp.AppendBulk(nil, e.Str))
 	}
 	c.learn(words, 1)
 	return words, nil
 }
-
-func (l *list) finish(context.Context, *Copy, Servers) error { return nil }

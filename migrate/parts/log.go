@@ -1,9 +1,10 @@
 package parts
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,83 +14,126 @@ import (
 	"codis/router/resp"
 )
 
-// log copies a stream: its entries while clients add to it, and the groups with what is pending
-// when nobody writes it any more. Entries that are deleted meanwhile are deleted from the copy
-// in the end.
-//
-// A deleted entry may still be pending. But XCLAIM makes an entry pending only if the stream
-// has one of that ID, and XADD can add only at the end. So a place-holder is copied for such
-// an entry, and deleted after the XCLAIM.
+// log copies a stream in ID order. Each page has the entries and pending entries of a range of IDs at one replication offset.
+// The commands up to that offset are replayed first, which has no effect on IDs that the copy lacks. So the copy is always
+// an exact prefix of the stream, and after the last page only the replay continues.
 type log struct {
-	deleted map[string]struct{} // IDs that clients have deleted; the Copy's lock guards them
-	holders []id                // of deleted entries that are pending
-	read    id                  // up to which entries were copied
-	ended   ending
-	changed bool // since finish began; the Copy's lock guards it
+	// The Copy's lock guards writes and bytes.
+	writes []write
+	bytes  int64
+
+	begun  bool
+	groups []string
+	next   id // the first ID of the next page
 }
 
-// ending says how far finish came. It deletes entries that it needs to make others pending, so
-// it can't be done twice.
-type ending int
+func (l *log) backlog() (bytes, cost int64) { return l.bytes, l.bytes }
 
-const (
-	notBegun ending = iota
-	halfDone
-	done
-)
+func (l *log) shed() { l.writes, l.bytes = nil, 0 }
 
 func (l *log) written(w stream.Write) bool {
-	l.changed = true
-	switch w.Command {
-	case "xadd", "xtrim", "xack", "xclaim", "xautoclaim", "xsetid", "xreadgroup",
-		"xgroup|create", "xgroup|createconsumer", "xgroup|delconsumer", "xgroup|destroy", "xgroup|setid":
-		return true // entries are copied from the last one on, all else in the end
-	case "xdel":
-		if l.deleted == nil {
-			l.deleted = map[string]struct{}{}
-		}
-		for _, at := range w.Args[2:] {
-			l.deleted[string(at)] = struct{}{}
-		}
-		return true
-	}
-	return false
+	next := verbatim(w)
+	l.writes, l.bytes = append(l.writes, next), l.bytes+next.cost()
+	return !next.joint
 }
 
-// round copies the entries behind those that it has copied before.
+// take removes the writes up to an offset from the backlog.
+func (l *log) take(c *Copy, offset int64) (writes []write) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	n := 0
+	for ; n < len(l.writes) && l.writes[n].offset <= offset; n++ {
+		l.bytes -= l.writes[n].cost()
+	}
+	writes, l.writes = l.writes[:n], slices.Clone(l.writes[n:])
+	return writes
+}
+
 func (l *log) round(ctx context.Context, c *Copy, s Servers) (n int, err error) {
-	last, err := inspectStream(ctx, c, s)
-	if err != nil {
-		return 0, err
+	if c.whole {
+		writes := l.take(c, math.MaxInt64)
+		return len(writes), l.replay(ctx, c, s, writes)
 	}
 	for {
-		from := l.read.next()
-		adds, to, err := l.page(ctx, c, s, from)
+		p, err := l.read(ctx, c, s)
 		if err != nil {
 			return n, err
 		}
-		if len(adds) > 0 {
-			bytes := 0
-			for _, e := range adds {
-				s.To.Begin("XADD", 3+e.words)
-				s.To.Word(c.name)
-				s.To.Word([]byte(e.id.text()))
-				s.To.Raw(e.raw)
-				bytes += len(e.raw)
+		if p == nil {
+			continue
+		}
+		if writes := l.take(c, p.offset); l.begun {
+			if writes, p.trimmed, err = onPrefix(writes); err == nil {
+				err = l.replay(ctx, c, s, writes)
 			}
-			n += len(adds)
-			if err := c.put(ctx, s, bytes); err != nil {
+			if err != nil {
 				return n, err
 			}
 		}
-		if l.read = to; len(adds) == 0 || to.compare(last) >= 0 {
-			return n, nil
+		n += len(p.entries)
+		if err := c.put(ctx, s, p.bytes, func() { l.store(s, string(c.name), p) }); err != nil || p.end == maxID {
+			return n, err
 		}
+		l.begun, l.next = true, p.end.next()
 	}
 }
 
-// maxPending is how many pending entries may be left for the cutover.
-const maxPending = 1000
+// onPrefix returns the writes that apply to an incomplete copy, and whether the stream was trimmed.
+func onPrefix(writes []write) (apply []write, trimmed bool, err error) {
+	for _, w := range writes {
+		switch name := strings.ToUpper(w.args[0]); {
+		case (name == "XADD" || name == "XTRIM") && !(w.trims && w.byGroups):
+			trimmed = trimmed || w.trims
+		case slices.Contains([]string{"XACK", "XCLAIM", "XDEL", "XDELEX", "XACKDEL", "XGROUP"}, name):
+			apply = append(apply, w)
+		default:
+			return nil, false, fmt.Errorf("%w: chunks cannot follow %s", ErrReplay, name)
+		}
+	}
+	return apply, trimmed, nil
+}
+
+func (l *log) replay(ctx context.Context, c *Copy, s Servers, writes []write) error {
+	for batch := range slices.Chunk(writes, int(c.count())) {
+		bytes := 0
+		for _, w := range batch {
+			bytes += w.size()
+		}
+		batch, err := recordIdempotent(ctx, s, batch)
+		if err == nil {
+			err = c.put(ctx, s, bytes, func() {
+				for _, w := range batch {
+					s.To.Add(w.args...)
+				}
+			})
+		}
+		if aboutKey(err) || denied(err) { // the value may still be acceptable
+			return fmt.Errorf("%w: %w", ErrAgain, err)
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// page is the state of a stream from log.next to end.
+type page struct {
+	offset            int64
+	end               id
+	info              map[string]resp.Reply
+	groups, consumers []resp.Reply
+	entries           []entry
+	claims            []claim
+	bytes             int
+	trimmed           bool // the copy may have entries before the source's first
+}
+
+// claim is a pending entry, with its delivery time in Unix ms and its delivery count.
+type claim struct {
+	id              id
+	group, consumer string
+	at, count       int64
+}
 
 // copiedFields are the fields of XINFO STREAM that chunks reproduce, or that only describe the encoding.
 var copiedFields = []string{"length", "radix-tree-keys", "radix-tree-nodes", "last-generated-id", "max-deleted-entry-id", "entries-added",
@@ -98,282 +142,147 @@ var copiedFields = []string{"length", "radix-tree-keys", "radix-tree-nodes", "la
 // fieldDefaults are the values of other fields in a new stream, where they are not zero.
 var fieldDefaults = map[string]int64{"idmp-duration": 100, "idmp-maxsize": 100}
 
-// inspectStream returns a stream's last ID, or ErrReplay if chunks do not suit it (SAFETY K4).
-func inspectStream(ctx context.Context, c *Copy, s Servers) (last id, err error) {
-	info, err := streamInfo(ctx, c, s, "STREAM")
-	if err != nil {
-		return last, err
+// read returns the next page, or nil if it must be read again because the set of groups has changed.
+func (l *log) read(ctx context.Context, c *Copy, s Servers) (*page, error) {
+	name, count := string(c.name), c.count()
+	offset, replies, err := s.atOffset(ctx, func() {
+		s.From.Add("TIME")
+		s.From.Add("XINFO", "STREAM", name)
+		s.From.Add("XINFO", "GROUPS", name)
+		s.From.Add("XRANGE", name, l.next.text(), "+", "COUNT", decimal(count))
+		for _, group := range l.groups {
+			s.From.Add("XPENDING", name, group, l.next.text(), "+", decimal(count))
+		}
+		for i := 0; i < len(l.groups) && !l.begun; i++ {
+			s.From.Add("XINFO", "CONSUMERS", name, l.groups[i])
+		}
+	})
+	if err = cmp.Or(err, c.Err()); err != nil {
+		return nil, err
 	}
-	for name, value := range fields(info) {
+	p := &page{offset: offset, end: maxID, info: fields(parsed(replies[1])), groups: parsed(replies[2]).Array, bytes: len(replies[3])}
+	var groups []string
+	for _, group := range p.groups {
+		groups = append(groups, fields(group)["name"].Text())
+	}
+	if !slices.Equal(groups, l.groups) {
+		l.groups = groups
+		return nil, nil
+	}
+	if err := firstError(s.From, replies); err != nil {
+		return nil, err
+	}
+	for name, value := range p.info {
 		if !slices.Contains(copiedFields, name) && (value.Int != fieldDefaults[name] || len(value.Str)+len(value.Array) > 0) {
-			return last, fmt.Errorf("%w: the stream has %s", ErrReplay, name)
+			return nil, fmt.Errorf("%w: the stream has %s", ErrState, name)
 		}
 	}
-	groups, err := streamInfo(ctx, c, s, "GROUPS")
-	if err != nil {
-		return last, err
+	if p.entries, err = readEntries(replies[3]); err != nil {
+		return nil, err
 	}
-	pending := int64(0)
-	for _, g := range groups.Array {
-		pending += fields(g)["pending"].Int
+	if c.average = int64(p.bytes / max(1, len(p.entries))); int64(len(p.entries)) == count {
+		p.end = p.entries[count-1].id
 	}
-	if pending > maxPending && c.Size <= MaxSnapshot {
-		return last, fmt.Errorf("%w: the stream has %d pending entries", ErrReplay, pending)
+	for i, group := range groups {
+		if err := p.addClaims(group, parsed(replies[4+i]).Array, count, unixMilli(parsed(replies[0]))); err != nil {
+			return nil, err
+		}
 	}
-	return parseID(fields(info)["last-generated-id"].Str)
+	for _, reply := range replies[4+len(groups):] {
+		p.consumers = append(p.consumers, parsed(reply))
+	}
+	p.entries = slices.DeleteFunc(p.entries, func(e entry) bool { return e.id.compare(p.end) > 0 })
+	p.claims = slices.DeleteFunc(p.claims, func(c claim) bool { return c.id.compare(p.end) > 0 })
+	return p, nil
 }
 
-// page reads some entries from an ID on, and returns up to which ID these are all, with place-holders for those that are
-// pending and deleted.
-func (l *log) page(ctx context.Context, c *Copy, s Servers, from id) (adds []entry, to id, err error) {
-	// What is added from now on has greater IDs than this one.
-	info, err := streamInfo(ctx, c, s, "STREAM")
-	if err != nil {
-		return nil, to, err
-	}
-	if to, err = parseID(fields(info)["last-generated-id"].Str); err != nil {
-		return nil, to, err
-	}
-	if to.compare(from) < 0 {
-		return nil, l.read, nil
-	}
-	count := min(c.count(), entriesAtOnce)
-	s.From.AddKey("XRANGE", c.name, from.text(), to.text(), "COUNT", decimal(count))
-	replies, err := c.answers(ctx, s.From)
-	if err != nil {
-		return nil, to, err
-	}
-	if adds, err = readEntries(replies[0]); err != nil {
-		return nil, to, err
-	}
-	if int64(len(adds)) == count {
-		to = adds[count-1].id
-	}
-	if len(adds) > 0 {
-		c.average = max(1, int64(len(replies[0])/len(adds)))
-	}
-	groups, err := streamInfo(ctx, c, s, "GROUPS")
-	if err != nil {
-		return nil, to, err
-	}
-	for _, g := range groups.Array {
-		of := fields(g)
-		for more, at := of["pending"].Int > 0, from; more; {
-			var claims []claim
-			if claims, more, err = l.pending(ctx, c, s, of["name"].Str, at, to); err != nil {
-				return nil, to, err
-			}
-			for _, claim := range claims {
-				adds, at = l.hold(adds, claim.id), claim.id.next()
-			}
-		}
-	}
-	return adds, to, nil
-}
-
-const entriesAtOnce = 100
-
-// hold adds a place-holder if there is no entry of that ID.
-func (l *log) hold(adds []entry, at id) []entry {
-	i, found := slices.BinarySearchFunc(adds, at, func(e entry, at id) int { return e.id.compare(at) })
-	if found {
-		return adds
-	}
-	l.holders = append(l.holders, at)
-	return slices.Insert(adds, i, entry{id: at, words: 2, raw: []byte("$1\r\nf\r\n$1\r\nv\r\n")})
-}
-
-// finish makes the groups, deletes what is not there any more, and sets the counters.
-func (l *log) finish(ctx context.Context, c *Copy, s Servers) error {
-	c.mu.Lock()
-	changed := l.changed
-	l.changed = false
-	c.mu.Unlock()
-	switch {
-	case l.ended == done && !changed:
-		return nil
-	case l.ended != notBegun:
-		return fmt.Errorf("%w: the stream was written after its groups were copied", ErrAgain)
-	}
-	l.ended = halfDone
-	info, err := streamInfo(ctx, c, s, "STREAM")
-	if err != nil {
-		return err
-	}
-	of := fields(info)
-	list, err := streamInfo(ctx, c, s, "GROUPS")
-	if err != nil {
-		return err
-	}
-	for _, g := range list.Array {
-		if err := l.group(ctx, c, s, fields(g)); err != nil {
-			return err
-		}
-	}
-	first := id{}
-	if e := of["first-entry"].Array; len(e) > 0 {
-		if first, err = parseID(e[0].Str); err != nil {
-			return err
-		}
-		s.To.AddKey("XTRIM", c.name, "MINID", first.text())
-	} else {
-		s.To.AddKey("XTRIM", c.name, "MAXLEN", "0")
-	}
-	c.mu.Lock()
-	gone := keysOf(l.deleted)
-	c.mu.Unlock()
-	for _, at := range l.holders {
-		gone = append(gone, []byte(at.text()))
-	}
-	for _, text := range gone {
-		// XDEL raises the highest ID that was ever deleted, XTRIM does not.
-		if at, err := parseID(text); err == nil && at.compare(first) > 0 {
-			s.To.AddKey("XDEL", c.name, at.text())
-		}
-	}
-	set := []string{of["last-generated-id"].Text()}
-	if added, ok := of["entries-added"]; ok { // from 7.0 on
-		set = append(set, "ENTRIESADDED", decimal(added.Int), "MAXDELETEDID", of["max-deleted-entry-id"].Text())
-	}
-	s.To.AddKey("XSETID", c.name, set...)
-	if err := c.put(ctx, s, 0); err != nil {
-		return err
-	}
-	l.ended = done
-	return nil
-}
-
-// copyGroup copies a group's position and consumers. verb is CREATE, or SETID if the target has the group.
-func copyGroup(ctx context.Context, c *Copy, s Servers, of map[string]resp.Reply, verb string) error {
-	name := of["name"].Str
-	command := func(words ...string) { // of XGROUP, which has the key behind the sub-command
-		s.To.Begin("XGROUP", 3+len(words))
-		s.To.Word([]byte(words[0]))
-		s.To.Word(c.name)
-		s.To.Word(name)
-		for _, word := range words[1:] {
-			s.To.Word([]byte(word))
-		}
-	}
-	create := []string{verb, of["last-delivered-id"].Text()}
-	if verb == "CREATE" {
-		create = append(create, "MKSTREAM")
-	}
-	if read, ok := of["entries-read"]; ok && read.Kind == resp.KindInteger {
-		create = append(create, "ENTRIESREAD", decimal(read.Int))
-	}
-	command(create...)
-	consumers, err := streamInfo(ctx, c, s, "CONSUMERS", string(name))
-	if err != nil {
-		return err
-	}
-	for _, consumer := range consumers.Array {
-		command("CREATECONSUMER", fields(consumer)["name"].Text())
-	}
-	return c.put(ctx, s, 0)
-}
-
-// group creates a group with its consumers and pending entries.
-func (l *log) group(ctx context.Context, c *Copy, s Servers, of map[string]resp.Reply) error {
-	name := of["name"].Str
-	err := copyGroup(ctx, c, s, of, "CREATE")
-	if err != nil {
-		return err
-	}
-	for more, at := true, (id{}); more; {
-		var claims []claim
-		if claims, more, err = l.pending(ctx, c, s, name, at, maxID); err != nil {
-			return err
-		}
-		for len(claims) > 0 {
-			n := 1
-			for n < len(claims) && claims[n].with(claims[0]) {
-				n++
-			}
-			s.To.Begin("XCLAIM", 5+n+6)
-			for _, word := range [][]byte{c.name, name, claims[0].consumer, []byte("0")} {
-				s.To.Word(word)
-			}
-			for _, claim := range claims[:n] {
-				s.To.Word([]byte(claim.id.text()))
-			}
-			for _, word := range []string{"TIME", decimal(claims[0].at), "RETRYCOUNT", decimal(claims[0].count), "FORCE", "JUSTID"} {
-				s.To.Word([]byte(word))
-			}
-			at, claims = claims[n-1].id.next(), claims[n:]
-		}
-		if err := c.put(ctx, s, 0); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// claim is a pending entry: at is when its consumer last got it, in Unix ms, and count how often
-// it did.
-type claim struct {
-	id        id
-	consumer  []byte
-	at, count int64
-}
-
-// with says whether two entries fit into one XCLAIM.
-func (c claim) with(o claim) bool {
-	return c.at == o.at && c.count == o.count && string(c.consumer) == string(o.consumer)
-}
-
-// pending reads some of the entries of a group that are pending, between two IDs; more says
-// that there are more. XPENDING gives idle times, which mean something only together with the
-// clock. So one transaction asks for both.
-func (l *log) pending(ctx context.Context, c *Copy, s Servers, group []byte, from, to id) (claims []claim, more bool, err error) {
-	s.From.Add("MULTI")
-	s.From.Add("TIME")
-	s.From.AddKey("XPENDING", c.name, string(group), from.text(), to.text(), decimal(entriesAtOnce))
-	s.From.Add("EXEC")
-	replies, err := c.answers(ctx, s.From)
-	if err != nil {
-		return nil, false, err
-	}
-	r, err := s.From.Parse("XPENDING", replies[3])
-	if err == nil && len(r.Array) != 2 {
-		err = fmt.Errorf("XPENDING: %w", resp.ErrProtocol)
-	}
-	if err == nil {
-		err = r.Array[1].Err()
-	}
-	if se := (*resp.ServerError)(nil); errors.As(err, &se) && se.Code == "NOGROUP" {
-		return nil, false, nil // it was destroyed a moment ago, or the whole stream was
-	}
-	if err != nil {
-		return nil, false, err
-	}
-	now := unixMilli(r.Array[0])
-	for _, e := range r.Array[1].Array {
-		if len(e.Array) != 4 {
-			return nil, false, fmt.Errorf("XPENDING: %w", resp.ErrProtocol)
+// addClaims reads a reply to XPENDING. If that has the requested count, the page ends with it at the latest.
+func (p *page) addClaims(group string, pending []resp.Reply, count, now int64) error {
+	for i, e := range pending {
+		if len(e.Array) != 4 || e.Array[2].Int < 0 {
+			return fmt.Errorf("%w: the stream has pending entries without a consumer", ErrState)
 		}
 		at, err := parseID(e.Array[0].Str)
 		if err != nil {
-			return nil, false, err
+			return err
 		}
-		claims = append(claims, claim{id: at, consumer: e.Array[1].Str, at: now - e.Array[2].Int, count: e.Array[3].Int})
+		p.claims = append(p.claims, claim{at, group, e.Array[1].Text(), now - e.Array[2].Int, e.Array[3].Int})
+		if int64(i+1) == count && at.compare(p.end) < 0 {
+			p.end = at
+		}
 	}
-	return claims, len(claims) == entriesAtOnce, nil
+	return nil
 }
 
-// streamInfo sends XINFO.
-func streamInfo(ctx context.Context, c *Copy, s Servers, what string, more ...string) (resp.Reply, error) {
-	s.From.Begin("XINFO", 3+len(more))
-	s.From.Word([]byte(what))
-	s.From.Word(c.name)
-	for _, word := range more {
-		s.From.Word([]byte(word))
+// store queues the commands that add a page to the copy. A deleted entry may still be pending, but XCLAIM needs an entry. So
+// a placeholder is added for it and deleted afterwards.
+func (l *log) store(s Servers, name string, p *page) {
+	if !l.begun {
+		s.To.Add("XGROUP", "CREATE", name, "codis", "0", "MKSTREAM") // the only way to create a stream without an ID
+		s.To.Add("XGROUP", "DESTROY", name, "codis")
+		for i, group := range p.groups {
+			s.setGroup("CREATE", name, fields(group))
+			s.addConsumers(name, l.groups[i], p.consumers[i])
+		}
 	}
-	replies, err := c.answers(ctx, s.From)
-	if err != nil {
-		return resp.Reply{}, err
+	var placeholders []id
+	for _, c := range p.claims {
+		if i, found := slices.BinarySearchFunc(p.entries, c.id, func(e entry, at id) int { return e.id.compare(at) }); !found {
+			p.entries = slices.Insert(p.entries, i, entry{id: c.id, words: 2, raw: []byte("$1\r\nf\r\n$1\r\nv\r\n")})
+			placeholders = append(placeholders, c.id)
+		}
 	}
-	return s.From.Parse("XINFO", replies[0])
+	for _, e := range p.entries {
+		s.To.Begin("XADD", 3+e.words)
+		s.To.Word([]byte(name))
+		s.To.Word([]byte(e.id.text()))
+		s.To.Raw(e.raw)
+	}
+	for _, c := range p.claims {
+		s.To.Add("XCLAIM", name, c.group, c.consumer, "0", c.id.text(), "TIME", decimal(c.at), "RETRYCOUNT", decimal(c.count), "FORCE", "JUSTID")
+	}
+	first, trim := maxID, []string{"MAXLEN", "0"}
+	if e := p.info["first-entry"].Array; len(e) > 0 {
+		first, _ = parseID(e[0].Str)
+		trim = []string{"MINID", e[0].Text()}
+	}
+	for _, at := range placeholders {
+		if at.compare(first) < 0 && !s.NoCounters { // XDEL would raise max-deleted-entry-id
+			p.trimmed = true
+		} else {
+			s.To.Add("XDEL", name, at.text())
+		}
+	}
+	if p.trimmed {
+		s.To.AddKey("XTRIM", []byte(name), trim...)
+	}
+	if p.end == maxID {
+		set := []string{"XSETID", name, p.info["last-generated-id"].Text()}
+		if added, ok := p.info["entries-added"]; ok && !s.NoCounters {
+			set = append(set, "ENTRIESADDED", decimal(added.Int), "MAXDELETEDID", p.info["max-deleted-entry-id"].Text())
+		}
+		s.To.Add(set...)
+	}
+}
+
+// setGroup queues XGROUP CREATE or SETID for a group as XINFO GROUPS describes it.
+func (s Servers) setGroup(verb, key string, group map[string]resp.Reply) {
+	args := []string{"XGROUP", verb, key, group["name"].Text(), group["last-delivered-id"].Text()}
+	if read, ok := group["entries-read"]; ok && read.Kind == resp.KindInteger && !s.NoCounters {
+		args = append(args, "ENTRIESREAD", decimal(read.Int))
+	}
+	s.To.Add(args...)
+}
+
+// addConsumers queues the creation of the consumers in a reply to XINFO CONSUMERS.
+func (s Servers) addConsumers(key, group string, consumers resp.Reply) {
+	for _, consumer := range consumers.Array {
+		if name := fields(consumer)["name"].Text(); s.NoCounters { // Redis 6.0 has no CREATECONSUMER
+			s.To.Add("XREADGROUP", "GROUP", group, name, "STREAMS", key, id{maxID.ms, 0}.text())
+		} else {
+			s.To.Add("XGROUP", "CREATECONSUMER", key, group, name)
+		}
+	}
 }
 
 // fields makes a map of a list in which names and values take turns.
@@ -443,15 +352,7 @@ func parseID(text []byte) (id, error) {
 	return at, nil
 }
 
-func (i id) compare(o id) int {
-	switch {
-	case i == o:
-		return 0
-	case i.ms < o.ms || i.ms == o.ms && i.seq < o.seq:
-		return -1
-	}
-	return 1
-}
+func (i id) compare(o id) int { return cmp.Or(cmp.Compare(i.ms, o.ms), cmp.Compare(i.seq, o.seq)) }
 
 // next returns the ID after this one, or the same for the last.
 func (i id) next() id {

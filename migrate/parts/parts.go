@@ -1,32 +1,61 @@
-// Package parts copies one key that is too large for one request, while clients go on writing
-// it. It copies a few elements at a time, so that other clients do not notice. What is written
-// meanwhile is named by the replication stream, and copied again. Package mover says which
-// keys, and when nobody writes them any more.
-//
-// A key that chunks cannot follow is copied by snapshot and replay instead, see NewReplay.
-//
-// The copy keeps every element and its order, the bytes of strings, scores, expiries of the
-// key and of a hash's fields, and a stream's IDs, counters, groups, consumers and pending
-// entries. It does not keep what no command can set: LFU and idle time, when a stream's
-// consumer was last seen, and delivery times to better than a few ms.
+// Package parts copies large keys while clients write to them, and keeps the copies up to date from the replication stream.
+// A Replay does so for keys of any type, starting from a snapshot. A Copy reads one key of a core type in chunks, with
+// ordinary commands. DESIGN.md describes when package mover uses which.
 package parts
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 
-	"codis/migrate/pipeline"
 	"codis/migrate/stream"
 	"codis/router/resp"
 )
 
-// ErrAgain is returned, wrapped, when the copy is worth nothing: the key has to be looked at
-// anew.
-var ErrAgain = errors.New("the copy of a large key must be restarted")
+// These errors, returned wrapped, end the copy of a key. All of them wrap ErrAgain.
+var (
+	// ErrAgain means that the key must be read again.
+	ErrAgain = errors.New("the copy of a large key must be restarted")
+	// ErrReplay means that chunks cannot follow the key's writes.
+	ErrReplay = fmt.Errorf("%w from a snapshot", ErrAgain)
+	// ErrState means that chunks would drop some of the key's state (SAFETY K4).
+	ErrState = fmt.Errorf("%w to preserve its state", ErrReplay)
+	// ErrChunks means that a replay is unsafe, because fields could expire on the target (SAFETY K5).
+	ErrChunks = fmt.Errorf("%w in chunks", ErrAgain)
+	// ErrRejected means that a server has refused the value.
+	ErrRejected = fmt.Errorf("%w after an error", ErrAgain)
+)
+
+// Work is estimated as a cost, whose unit is the time to copy one byte of a collection: about 5 ns.
+const (
+	commandCost = 256
+	elementCost = 256
+	tripCost    = 16 << 10
+)
+
+// Key describes a key that is being copied.
+type Key struct {
+	// Kind is the reply to TYPE.
+	Name, Kind string
+	// Size is the approximate size in bytes when the copy started.
+	Size int64
+	// Chunked reports that the key belongs to a Copy.
+	Chunked  bool
+	volatile bool // fields expire on each server independently, so the lengths may differ
+}
+
+// Cost estimates the work of copying the whole key.
+func (k Key) Cost() int64 {
+	if k.Kind == "string" { // it is not parsed
+		return commandCost + k.Size/4
+	}
+	return commandCost + k.Size
+}
 
 const (
 	// atOnce is how many elements are read or written at a time: a fifth of a millisecond of a
@@ -35,18 +64,6 @@ const (
 	// atOnceBytes bounds them where elements are large. A single one may be larger.
 	atOnceBytes = 64 << 10
 )
-
-// Servers are connections with the key's database selected.
-type Servers struct {
-	From, To *pipeline.Conn
-	// Mark is a key that everything that is written to the target is marked with, see pipeline.DoMarked.
-	Mark string
-	// Reach blocks until all writes up to an offset of the source have been told to the copy.
-	Reach func(ctx context.Context, offset int64) error
-	// Pace is called after every part, with its bytes. It waits for as long as the settings ask
-	// for.
-	Pace func(ctx context.Context, bytes int64) error
-}
 
 // lengths are the commands that tell how many elements a key has.
 var lengths = map[string]string{
@@ -66,24 +83,26 @@ type Copy struct {
 	name []byte
 	kind string
 
-	mu    sync.Mutex
-	lost  bool // something was written of which it is not known what it has changed
-	value value
+	mu     sync.Mutex
+	lost   error // why the copy cannot continue
+	stale  bool  // the key was written after the last round started, or that round left something
+	value  value
+	exists bool // on the target, after the last write
 	// whole says that every part has been copied at least once.
 	whole bool
 	// average is about the size of an element, in bytes; 0 before any has come.
 	average int64
 }
 
-// value is what a type does its own way. written is called with the lock held, the others
-// without.
+// value is what a type does its own way. All methods but round are called with the lock held.
 type value interface {
 	// written notes what a command has changed. It returns false where that can't be told.
 	written(w stream.Write) bool
 	// round copies what is dirty, at first everything, and returns how much that was.
 	round(ctx context.Context, c *Copy, s Servers) (int, error)
-	// finish copies what has to wait until nobody writes the key.
-	finish(ctx context.Context, c *Copy, s Servers) error
+	// backlog returns the memory of the recorded writes and the cost of applying them. shed frees them.
+	backlog() (bytes, cost int64)
+	shed()
 }
 
 // New returns the copy of a key of a type that has a Length. Nothing is copied yet.
@@ -106,22 +125,50 @@ func New(name []byte, kind string) *Copy {
 func (c *Copy) Written(w stream.Write) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	switch w.Command {
-	case "expire", "pexpire", "expireat", "pexpireat", "persist": // read in the end
-		return !c.lost
+	if c.lost != nil || keepsValue(w) {
+		return c.lost == nil
 	}
-	if only, ok := writesOnly[w.Command]; ok && string(w.Args[only]) != string(w.Key) {
-		return !c.lost
+	if c.stale = true; replaces(w) {
+		c.lost = ErrAgain
+	} else if !c.value.written(w) {
+		c.lost = fmt.Errorf("%w: chunks cannot follow %s", ErrReplay, strings.ToUpper(w.Command))
 	}
-	c.lost = c.lost || !c.value.written(w)
-	return !c.lost
+	return c.lost == nil
 }
 
-// writesOnly has the commands that read other keys than the one that they write, and the place
-// of that one.
-var writesOnly = map[string]int{
-	"sunionstore": 1, "sinterstore": 1, "sdiffstore": 1, "zunionstore": 1, "zinterstore": 1, "zdiffstore": 1,
-	"zrangestore": 1, "geosearchstore": 1, "pfmerge": 1, "copy": 2, "bitop": 2,
+// Key describes the key.
+func (c *Copy) Key() Key {
+	e, ok := c.value.(*elements)
+	return Key{Name: string(c.name), Kind: c.kind, Size: c.Size, Chunked: true, volatile: ok && e.volatile}
+}
+
+// Pending returns the cost of bringing the copy up to date, or 0 if it is.
+func (c *Copy) Pending() int64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch _, cost := c.value.backlog(); {
+	case !c.whole || c.lost != nil:
+		return 2*tripCost + c.Key().Cost()
+	case c.stale:
+		return 2*tripCost + cost
+	}
+	return 0
+}
+
+// Backlog returns the approximate memory that recorded writes occupy. Any goroutine may call it.
+func (c *Copy) Backlog() int64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	bytes, _ := c.value.backlog()
+	return bytes
+}
+
+// Shed frees the backlog and gives up the copy. Any goroutine may call it.
+func (c *Copy) Shed() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.value.shed()
+	c.lost = ErrAgain
 }
 
 // Whole says whether only what was written since has still to be copied.
@@ -129,11 +176,14 @@ func (c *Copy) Whole() bool { return c.whole }
 
 // Round copies what is dirty, at first everything, and returns how many elements that were.
 func (c *Copy) Round(ctx context.Context, s Servers) (int, error) {
-	if !c.whole {
+	c.setStale(false)
+	err := c.Err()
+	if err == nil && !c.whole {
 		s.To.AddKey("UNLINK", c.name)
-		if err := c.put(ctx, s, 0); err != nil {
-			return 0, err
-		}
+		_, err = s.write(ctx)
+	}
+	if err != nil {
+		return 0, err
 	}
 	n, err := c.value.round(ctx, c, s)
 	err = c.judge(ctx, s, err)
@@ -141,71 +191,57 @@ func (c *Copy) Round(ctx context.Context, s Servers) (int, error) {
 	return n, err
 }
 
-// judge returns ErrAgain if the key is not what it was, whatever a server has said to that.
+func (c *Copy) setStale(stale bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.stale = stale
+}
+
+// judge distinguishes an error reply that a concurrent write has caused from a rejection.
 func (c *Copy) judge(ctx context.Context, s Servers, err error) error {
-	if se := (*resp.ServerError)(nil); errors.As(err, &se) {
-		if kind, asked := s.From.One(ctx, "TYPE", string(c.name)); asked == nil && kind.Text() != c.kind {
-			return ErrAgain
-		}
+	if err == nil {
+		return c.Err()
 	}
-	if err == nil && c.gaveUp() {
+	if errors.Is(err, ErrAgain) || !aboutKey(err) {
+		return err
+	}
+	_, replies, failed := s.atOffset(ctx, func() { s.From.AddKey("TYPE", c.name) })
+	if failed == nil && parsed(replies[0]).Text() != c.kind {
 		return ErrAgain
 	}
-	return err
+	return cmp.Or(failed, c.Err(), fmt.Errorf("%w: %w", ErrRejected, err))
 }
 
-// Finish copies the rest. Nobody may write the key any more, and Round must have found nothing.
+// Settle verifies a copy with nothing pending. If ok is true and still nothing is pending, the copy is exact at the offset,
+// and a Replay can adopt it.
+func (c *Copy) Settle(ctx context.Context, s Servers) (offset int64, ok bool, err error) {
+	c.mu.Lock()
+	l, isList := c.value.(*list)
+	receives := isList && l.receives
+	c.mu.Unlock()
+	k := c.Key()
+	if receives || k.volatile || !c.exists || c.Pending() > 0 {
+		return 0, false, nil
+	}
+	offset, replies, err := s.atOffset(ctx, func() { s.From.AddKey(lengths[c.kind], c.name) })
+	if err != nil || c.Pending() > 0 {
+		return 0, false, err
+	}
+	length, err := s.To.One(ctx, lengths[c.kind], k.Name)
+	if err == nil {
+		err = k.compare(state{length: integer(replies[0])}, state{length: length.Int})
+	}
+	return offset, err == nil, err
+}
+
+// Finish is the function Finish for this key alone. Round must have found nothing.
 func (c *Copy) Finish(ctx context.Context, s Servers) error {
-	if err := c.judge(ctx, s, c.value.finish(ctx, c, s)); err != nil {
-		return err
+	lost := c.Err()
+	if lost != nil {
+		return lost
 	}
-	// The target may have evicted a part of the copy, or the whole.
-	var length [2]int64
-	for i, at := range []*pipeline.Conn{s.From, s.To} {
-		at.AddKey(lengths[c.kind], c.name)
-		replies, err := c.answers(ctx, at)
-		if err != nil {
-			return err
-		}
-		w := pipeline.Walker{Rest: replies[0]}
-		if length[i], err = w.Integer(); err != nil {
-			return err
-		}
-	}
-	if e, ok := c.value.(*elements); length[0] != length[1] && !(ok && e.volatile) {
-		why := ErrAgain
-		if c.kind == "zset" && c.Size <= MaxSnapshot { // chunks follow the removal of a range only at either end
-			why = ErrReplay
-		}
-		return fmt.Errorf("%w: the source has %d elements, the target %d", why, length[0], length[1])
-	}
-	return c.expiry(ctx, s)
-}
-
-// expiry gives the copy the key's expiry.
-func (c *Copy) expiry(ctx context.Context, s Servers) error {
-	s.From.Add("TIME")
-	s.From.AddKey("PTTL", c.name)
-	replies, err := c.answers(ctx, s.From)
-	if err != nil {
-		return err
-	}
-	now, err := s.From.Parse("TIME", replies[0])
-	if err != nil {
-		return err
-	}
-	left, err := s.From.Parse("PTTL", replies[1])
-	switch {
-	case err != nil:
-		return err
-	case left.Int == -1:
-		s.To.AddKey("PERSIST", c.name)
-	case left.Int == -2:
-		s.To.AddKey("UNLINK", c.name)
-	default:
-		s.To.AddKey("PEXPIREAT", c.name, decimal(unixMilli(now)+left.Int))
-	}
-	return c.put(ctx, s, 0)
+	err := Finish(ctx, s, []Key{c.Key()}, func(_ Key, why error) { lost = why })
+	return cmp.Or(err, lost)
 }
 
 // unixMilli reads the answer to TIME.
@@ -218,39 +254,26 @@ func unixMilli(r resp.Reply) int64 {
 	return seconds*1000 + micros/1000
 }
 
-// answers sends what was added. An error reply is an error.
-func (c *Copy) answers(ctx context.Context, at *pipeline.Conn) ([][]byte, error) {
-	replies, err := at.Do(ctx)
-	if err != nil {
-		return nil, err
+// put sends the writes that queue adds, of about this many bytes. Their transaction also verifies that the target has not
+// evicted the key (SAFETY K1).
+func (c *Copy) put(ctx context.Context, s Servers, bytes int, queue func()) error {
+	s.To.AddKey("PERSIST", c.name) // an abandoned cutover may have set the TTL
+	s.To.AddKey("EXISTS", c.name)
+	queue()
+	s.To.AddKey("EXISTS", c.name)
+	replies, err := s.write(ctx)
+	if len(replies) > 0 && !resp.IsError(replies[1]) && c.exists != (integer(replies[1]) == 1) {
+		return fmt.Errorf("%w: the target has dropped it", ErrAgain)
 	}
-	for _, reply := range replies {
-		if resp.IsError(reply) {
-			_, err := at.Parse("chunked copy", reply)
-			return nil, err
-		}
-	}
-	return replies, nil
-}
-
-// put sends what was added to the target, about so many bytes.
-func (c *Copy) put(ctx context.Context, s Servers, bytes int) error {
-	replies, err := s.To.DoMarked(ctx, s.Mark)
-	if err != nil {
+	if err = cmp.Or(err, c.Err()); err != nil {
 		return err
 	}
-	for _, reply := range replies {
-		if _, err := s.To.Parse("chunked copy", reply); err != nil {
-			return err
-		}
-	}
-	if c.gaveUp() {
-		return ErrAgain
-	}
+	c.exists = integer(replies[len(replies)-1]) == 1
 	return s.Pace(ctx, int64(bytes))
 }
 
-func (c *Copy) gaveUp() bool {
+// Err returns why a write has ended the copy, or nil.
+func (c *Copy) Err() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.lost

@@ -1,195 +1,352 @@
 package parts
 
 import (
+	"bytes"
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"codis/migrate/pipeline"
 	"codis/migrate/stream"
-	"codis/router/command"
 	"codis/router/resp"
 )
 
-// ErrReplay is returned, wrapped, when a key has state that chunks would drop or copy too late. NewReplay copies it.
-var ErrReplay = fmt.Errorf("%w from a snapshot", ErrAgain)
+// Replay keeps copies of keys of one database up to date. Each starts from a snapshot at a known replication offset, and
+// then receives the commands after that offset. All keys share one backlog, so the number of round trips does not depend on
+// the number of keys.
+//
+// Written, Backlog and Shed may be called concurrently with the other methods.
+type Replay struct {
+	// Lost is called for each key that the Replay gives up. partners are the other keys of the command that it could
+	// not replay without them.
+	Lost func(k Key, why error, partners []string)
 
-const (
-	// MaxSnapshot is the size in bytes up to which a snapshot is preferred to chunks that do not converge. Servers accept
-	// payloads of 512 MB by default.
-	MaxSnapshot = 256 << 20
-	// maxBacklog bounds the commands that wait to be replayed, in bytes.
-	maxBacklog = 32 << 20
-)
-
-// replay copies a key with one DUMP at a known offset, and then applies the commands that follow that offset. The copy
-// has no TTL until Finish, so it cannot expire between two commands.
-type replay struct {
-	kind     string
-	restored bool
-	offset   int64 // of the snapshot
-	// The Copy's lock guards the backlog.
-	backlog []replayed
-	bytes   int
+	mu      sync.Mutex
+	keys    map[string]*replayed
+	backlog []write
+	bytes   int64
+	last    int64 // offset of the last write in the backlog
+	shed    bool
 }
 
+// replayed is a key of a Replay.
 type replayed struct {
-	offset int64
-	args   []string
+	Key
+	group   int
+	copied  bool
+	offset  int64 // of the snapshot
+	exists  bool  // on the target, after the last command
+	pending int64 // cost of its commands in the backlog; guarded by the lock
 }
 
-// NewReplay is New for a key that is copied by snapshot and replay. DUMP and RESTORE block the servers for the whole key.
-func NewReplay(name []byte, kind string) *Copy {
-	return &Copy{name: name, kind: kind, value: &replay{kind: kind}}
+// Add adds a key, of which the next Round takes a snapshot. Keys with the same nonzero group share one snapshot, so that
+// commands on several of them can be replayed.
+func (r *Replay) Add(k Key, group int) { r.add(&replayed{Key: k, group: group}) }
+
+// Adopt adds a key whose copy is exact at an offset, and has not been written since.
+func (r *Replay) Adopt(k Key, offset int64) {
+	r.add(&replayed{Key: k, copied: true, offset: offset, exists: true})
 }
 
-// Chunked reports whether the copy was made by New.
-func (c *Copy) Chunked() bool {
-	_, replays := c.value.(*replay)
-	return !replays
+func (r *Replay) add(k *replayed) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.keys == nil {
+		r.keys = map[string]*replayed{}
+	}
+	r.keys[k.Name] = k
 }
 
-// replayFamilies leaves out hashes, whose fields would expire at the target during the replay, and strings.
-var replayFamilies = map[string]command.Family{
-	"list": command.FamilyList, "set": command.FamilySet, "zset": command.FamilySortedSet, "stream": command.FamilyStream,
+// Remove forgets a key, and returns it if it was present.
+func (r *Replay) Remove(name []byte) (Key, bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	k := r.keys[string(name)]
+	if k == nil {
+		return Key{}, false
+	}
+	delete(r.keys, k.Name)
+	return k.Key, true
 }
 
-// Replayable reports whether a write has the same effect on a snapshot of the key: it changes the value in place and
-// depends on no other key.
-func (c *Copy) Replayable(w stream.Write) bool { return replayable(c.kind, w) }
-
-func replayable(kind string, w stream.Write) bool {
-	family, ok := replayFamilies[kind]
-	row := command.Lookup(w.Args[0])
-	if !ok || row == nil {
-		return false
+func (r *Replay) lose(name string, why error, partners []string) {
+	if k, ok := r.Remove([]byte(name)); ok {
+		r.Lost(k, why, partners)
 	}
-	if row = row.Resolve(w.Args); row == nil || row.Family != family {
-		return false
-	}
-	keys, err := row.AppendKeys(nil, w.Args)
-	return err == nil && len(keys) == 1
 }
 
-func (r *replay) written(w stream.Write) bool {
-	if !replayable(r.kind, w) {
-		return false
+// Len returns the number of keys.
+func (r *Replay) Len() int { return len(r.keys) }
+
+// All yields every key with its cost in the next Round. The loop must not call the Replay.
+func (r *Replay) All(yield func(Key, int64) bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, k := range r.keys {
+		cost := k.pending
+		if !k.copied || r.shed {
+			cost = k.Cost()
+		}
+		if !yield(k.Key, cost) {
+			return
+		}
 	}
-	args := make([]string, len(w.Args))
-	for i, arg := range w.Args {
-		args[i] = string(arg)
-	}
-	commands := [][]string{args}
-	if w.Command == "xadd" {
-		commands = splitIdempotent(args)
-	}
-	for _, args := range commands {
-		r.backlog = append(r.backlog, replayed{w.Offset, args})
-	}
-	r.bytes += size(w.Args)
-	return r.bytes <= maxBacklog
 }
 
-// splitIdempotent turns a replicated XADD with IDMP into commands that a client may send: with an explicit ID, a server
-// accepts that option only from its master.
-func splitIdempotent(args []string) [][]string {
-	for i, at := 2, 0; i+2 < len(args); i++ {
-		switch command.OptionName([]byte(args[i])) {
-		case "nomkstream", "keepref", "delref", "acked":
-		case "maxlen", "minid", "limit":
-			if i++; args[i] == "=" || args[i] == "~" {
-				i++
+// Written records a write, and reports whether its key belongs to the Replay.
+func (r *Replay) Written(w stream.Write) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	k := r.keys[string(w.Key)]
+	if k == nil || r.shed || keepsValue(w) {
+		return k != nil
+	}
+	next := translate(w, k)
+	if next.lost != nil {
+		k.pending = k.Cost()
+	} else {
+		k.pending += next.cost()
+	}
+	if !next.joint || w.Offset != r.last { // a command is reported once per key
+		r.backlog, r.bytes, r.last = append(r.backlog, next), r.bytes+next.cost(), w.Offset
+	}
+	return true
+}
+
+// Backlog returns the approximate memory that recorded writes occupy.
+func (r *Replay) Backlog() int64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.bytes
+}
+
+// Shed frees the backlog. The next Round gives up all keys.
+func (r *Replay) Shed() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.backlog, r.bytes, r.shed = nil, 0, true
+}
+
+// DropReplaced gives up the keys that the next Round would, as far as that is known.
+func (r *Replay) DropReplaced() {
+	r.mu.Lock()
+	backlog := r.backlog
+	r.mu.Unlock()
+	for _, w := range backlog {
+		if w.lost != nil {
+			r.due(w)
+		}
+	}
+}
+
+// snapshotBytes bounds the keys that share a transaction without needing to.
+const snapshotBytes = 512 << 10
+
+// Round takes the missing snapshots and replays the backlog.
+func (r *Replay) Round(ctx context.Context, s Servers) error {
+	var missing []*replayed
+	for _, k := range r.keys {
+		if !k.copied {
+			missing = append(missing, k)
+		}
+	}
+	slices.SortFunc(missing, func(a, b *replayed) int { return cmp.Compare(a.group, b.group) })
+	for {
+		if err := r.drain(ctx, s); err != nil || len(missing) == 0 || len(r.keys) == 0 {
+			return err
+		}
+		n, size := 1, missing[0].Size
+		for ; n < len(missing); n++ {
+			linked := missing[n].group != 0 && missing[n].group == missing[n-1].group
+			if size += missing[n].Size; size > snapshotBytes && !linked {
+				break
 			}
-		case "idmp":
-			at, i = i, i+2
-		default:
-			if at == 0 {
-				return [][]string{args}
+		}
+		if err := r.snapshot(ctx, s, missing[:n]); err != nil {
+			return err
+		}
+		missing = missing[n:]
+	}
+}
+
+// plainHashes are the RDB types of hashes without field TTLs.
+var plainHashes = []byte{4, 13, 16}
+
+// snapshot copies keys as they are at one offset, without their TTLs (SAFETY K5).
+func (r *Replay) snapshot(ctx context.Context, s Servers, keys []*replayed) error {
+	offset, replies, err := s.atOffset(ctx, func() {
+		for _, k := range keys {
+			s.From.Add("TYPE", k.Name)
+			if s.Age != "" {
+				s.From.Add("OBJECT", s.Age, k.Name)
 			}
-			return [][]string{slices.Concat(args[:at], args[at+3:]), {"XIDMPRECORD", args[1], args[at+1], args[at+2], args[i]}}
+			s.From.Add("DUMP", k.Name)
 		}
-	}
-	return [][]string{args}
-}
-
-func (r *replay) round(ctx context.Context, c *Copy, s Servers) (int, error) {
-	if !r.restored {
-		if err := r.restore(ctx, c, s); err != nil {
-			return 0, err
-		}
-	}
-	c.mu.Lock()
-	backlog := slices.DeleteFunc(r.backlog, func(w replayed) bool { return w.offset <= r.offset })
-	r.backlog, r.bytes = nil, 0
-	c.mu.Unlock()
-	for some := range slices.Chunk(backlog, atOnce) {
-		if err := r.apply(ctx, c, s, some); err != nil {
-			return 0, err
-		}
-	}
-	return len(backlog), nil
-}
-
-func (r *replay) restore(ctx context.Context, c *Copy, s Servers) error {
-	s.From.Add("MULTI")
-	s.From.Add("INFO", "replication")
-	s.From.AddKey("TYPE", c.name)
-	s.From.AddKey("DUMP", c.name)
-	s.From.Add("EXEC")
-	replies, err := c.answers(ctx, s.From)
+	})
 	if err != nil {
 		return err
 	}
-	done, err := s.From.Parse("EXEC", replies[4])
-	if err != nil || len(done.Array) != 3 {
-		return errors.Join(err, resp.ErrProtocol)
-	}
-	if done.Array[1].Text() != c.kind || done.Array[2].IsNil() {
-		return ErrAgain
-	}
-	r.offset, r.restored = resp.ParseInfo(done.Array[0].Text()).Int("master_repl_offset"), true
-	s.To.Begin("RESTORE", 4)
-	for _, arg := range [][]byte{c.name, []byte("0"), done.Array[2].Str} {
-		s.To.Word(arg)
-	}
-	return c.put(ctx, s, len(done.Array[2].Str))
-}
-
-// apply runs commands at the target. If it has evicted the key or rejects one of them, a new snapshot is needed.
-func (r *replay) apply(ctx context.Context, c *Copy, s Servers, commands []replayed) error {
-	bytes := 0
-	s.To.AddKey("EXISTS", c.name)
-	for _, w := range commands {
-		s.To.Add(w.args...)
-		for _, arg := range w.args {
-			bytes += len(arg)
+	var sent []*replayed
+	total, each := 0, len(replies)/len(keys)
+	s.beginLarge()
+	for i, k := range keys {
+		kind, age, payload := replies[i*each], replies[i*each+1], replies[(i+1)*each-1]
+		k.copied, k.offset, k.exists = true, offset, !pipeline.IsNull(payload)
+		if why := s.restorable(k, string(bytes.Trim(kind, "+\r\n")), payload); why != nil {
+			r.lose(k.Name, why, nil)
+			continue
 		}
+		s.To.Add("UNLINK", k.Name) // REPLACE would free the old copy synchronously
+		if sent = append(sent, k); !k.exists {
+			continue
+		}
+		var options []string
+		if age[0] == ':' {
+			options = []string{s.Age, decimal(integer(age))}
+		}
+		s.To.Begin("RESTORE", 4+len(options))
+		s.To.Word([]byte(k.Name))
+		s.To.Word([]byte("0"))
+		for part := range slices.Chunk(payload, textBytes) {
+			s.To.Raw(part)
+			if err := s.To.Send(ctx); err != nil {
+				return err
+			}
+		}
+		for _, option := range options {
+			s.To.Word([]byte(option))
+		}
+		sent, total = append(sent, k), total+len(payload)
 	}
-	replies, err := s.To.DoMarked(ctx, s.Mark)
-	if err != nil {
+	if replies, err = s.endLarge(ctx); err != nil {
 		return err
 	}
-	exists := pipeline.Walker{Rest: replies[0]}
-	if n, _ := exists.Integer(); n != 1 || slices.ContainsFunc(replies, resp.IsError) {
-		return ErrReplay
+	for i, reply := range replies {
+		if _, err := s.To.Parse("RESTORE", reply); aboutKey(err) {
+			r.lose(sent[i].Name, fmt.Errorf("%w: %w", ErrRejected, err), nil)
+		} else if err != nil {
+			return err
+		}
 	}
-	return s.Pace(ctx, int64(bytes))
+	return s.Pace(ctx, int64(total))
 }
 
-// finish copies what some versions do not replicate of a stream: a group's read counter, and consumers that read nothing.
-func (r *replay) finish(ctx context.Context, c *Copy, s Servers) error {
-	if c.kind != "stream" {
+// restorable returns why a reply to DUMP cannot start a replay, or nil.
+func (s Servers) restorable(k *replayed, kind string, payload []byte) error {
+	switch {
+	case !k.exists:
 		return nil
+	case resp.IsError(payload):
+		return fmt.Errorf("%w: %s: DUMP: %s", ErrRejected, s.From.Addr(), bytes.TrimSpace(payload[1:]))
+	case kind != k.Kind && (k.Kind != "none" || kind == "stream"):
+		return ErrAgain
+	case kind == "hash" && !slices.Contains(plainHashes, pipeline.Text(payload)[0]):
+		return ErrChunks
 	}
-	groups, err := streamInfo(ctx, c, s, "GROUPS")
-	if err != nil {
-		return err
+	return s.fits(int64(len(pipeline.Text(payload))))
+}
+
+// drain replays the backlog.
+func (r *Replay) drain(ctx context.Context, s Servers) error {
+	r.mu.Lock()
+	backlog, shed := r.backlog, r.shed
+	r.backlog, r.bytes, r.shed = nil, 0, false
+	for _, w := range backlog {
+		for _, name := range w.keys {
+			if k := r.keys[name]; k != nil {
+				k.pending = 0
+			}
+		}
 	}
-	for _, g := range groups.Array {
-		if err := copyGroup(ctx, c, s, fields(g), "SETID"); err != nil {
+	r.mu.Unlock()
+	if shed {
+		for name := range r.keys {
+			r.lose(name, ErrAgain, nil)
+		}
+	}
+	for len(backlog) > 0 {
+		var batch []write
+		for cost := int64(0); len(backlog) > 0 && cost < atOnceBytes; backlog = backlog[1:] {
+			if w, ok := r.due(backlog[0]); ok {
+				batch, cost = append(batch, w), cost+w.cost()
+			}
+		}
+		if err := r.apply(ctx, s, batch); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// due returns what the target must run for a write. It gives up the keys for which the write cannot be replayed (SAFETY K6).
+func (r *Replay) due(w write) (_ write, ok bool) {
+	behind := slices.DeleteFunc(slices.Clone(w.keys), func(name string) bool {
+		k := r.keys[name]
+		return k == nil || !k.copied || k.offset >= w.offset
+	})
+	switch {
+	case len(behind) == 0:
+	case w.lost != nil:
+		r.lose(w.keys[0], w.lost, nil)
+	case len(behind) == len(w.keys):
+		return w, true
+	case w.pop != "" && behind[0] == w.keys[0]:
+		return write{keys: behind, args: []string{w.pop, behind[0]}}, true
+	default:
+		for _, name := range behind {
+			r.lose(name, ErrAgain, w.keys)
+		}
+	}
+	return w, false
+}
+
+// apply runs writes in one transaction, which also verifies that the target has not evicted their keys (SAFETY K1).
+func (r *Replay) apply(ctx context.Context, s Servers, batch []write) error {
+	if len(batch) == 0 {
+		return nil
+	}
+	var names []string
+	for _, w := range batch {
+		names = append(names, w.keys...)
+	}
+	slices.Sort(names)
+	names = slices.Compact(names)
+	var replies [][]byte
+	size := 0
+	batch, err := recordIdempotent(ctx, s, batch)
+	if err == nil {
+		for _, name := range names {
+			s.To.Add("PERSIST", name) // an abandoned cutover may have set the TTL
+			s.To.Add("EXISTS", name)
+		}
+		for _, w := range batch {
+			s.To.Add(w.args...)
+			size += w.size()
+		}
+		for _, name := range names {
+			s.To.Add("EXISTS", name)
+		}
+		replies, err = s.To.DoMarked(ctx, s.Mark)
+	}
+	if err != nil && !aboutKey(err) && !denied(err) {
+		return err
+	}
+	wrong := map[string]bool{}
+	for i, name := range names {
+		k := r.keys[name]
+		if wrong[name] = err != nil || k == nil || k.exists != (integer(replies[2*i+1]) == 1); !wrong[name] {
+			k.exists = integer(replies[2*len(names)+len(batch)+i]) == 1
+		}
+	}
+	for i, w := range batch {
+		if slices.ContainsFunc(w.keys, func(name string) bool { return wrong[name] }) || resp.IsError(replies[2*len(names)+i]) {
+			for _, name := range w.keys {
+				wrong[name] = true
+				r.lose(name, ErrAgain, nil)
+			}
+		}
+	}
+	return s.Pace(ctx, int64(size))
 }

@@ -1,13 +1,17 @@
 package parts
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"strconv"
+	"strings"
 
 	"codis/migrate/pipeline"
 	"codis/migrate/stream"
-	"codis/router/resp"
+	"codis/router/command"
 )
 
 const (
@@ -20,91 +24,91 @@ const (
 
 // text copies a string, such as a bitmap.
 type text struct {
-	dirty map[int64]struct{} // blocks; the Copy's lock guards them
-	size  int64              // of the copy
+	// The Copy's lock guards dirty and appended.
+	dirty    map[int64]struct{} // blocks
+	appended int64
+	size     int64 // of the copy
 }
 
+func (t *text) backlog() (bytes, cost int64) {
+	return 32 * int64(len(t.dirty)), (t.appended + blockBytes*int64(len(t.dirty))) / 4
+}
+
+func (t *text) shed() { t.dirty, t.appended = nil, 0 }
+
 func (t *text) written(w stream.Write) bool {
-	number := func(at int) int64 {
-		n, err := strconv.ParseInt(string(w.Args[at]), 10, 64)
-		if err != nil {
-			return -1
-		}
+	number := func(arg []byte) int64 { // the server has accepted it
+		digits, _, _ := strings.Cut(string(arg), "\x00")
+		n, _ := strconv.ParseInt(digits, 10, 64)
 		return n
 	}
-	first, last := int64(0), int64(0)
 	switch w.Command {
-	case "append":
-		return true // what is longer than the copy is copied anyway
+	case "append": // round copies everything beyond the copy's length
+		t.appended += int64(len(w.Args[2]))
 	case "setbit":
-		first = number(2) / 8
-		last = first
+		t.touch(number(w.Args[2])/8, 1)
 	case "setrange":
-		first = number(2)
-		last = first + max(int64(len(w.Args[3])), 1) - 1
+		t.touch(number(w.Args[2]), int64(len(w.Args[3])))
+	case "bitfield":
+		for i := 2; i+3 < len(w.Args); i++ {
+			if command.OptionIs(w.Args[i], "set") || command.OptionIs(w.Args[i], "incrby") {
+				bit := number(w.Args[i+2])
+				if w.Args[i+2][0] == '#' {
+					bit = number(w.Args[i+2][1:]) * number(w.Args[i+1][1:])
+				}
+				t.touch(bit/8, 9)
+			}
+		}
 	default:
 		return false
 	}
+	return true
+}
+
+// touch marks n bytes as dirty.
+func (t *text) touch(first, n int64) {
 	if t.dirty == nil {
 		t.dirty = map[int64]struct{}{}
 	}
-	for block := first / blockBytes; block <= last/blockBytes; block++ {
+	for block := first / blockBytes; n > 0 && block*blockBytes < first+n; block++ {
 		t.dirty[block] = struct{}{}
 	}
-	return first >= 0
 }
 
 func (t *text) round(ctx context.Context, c *Copy, s Servers) (n int, err error) {
-	s.From.AddKey("STRLEN", c.name)
-	replies, err := c.answers(ctx, s.From)
-	if err != nil {
+	length, err := s.From.One(ctx, "STRLEN", string(c.name))
+	switch {
+	case err != nil:
 		return 0, err
-	}
-	w := pipeline.Walker{Rest: replies[0]}
-	size, err := w.Integer()
-	if err != nil {
-		return 0, err
-	}
-	if t.size == 0 {
-		t.size = size
-		return int(size / blockBytes), t.begin(ctx, c, s)
-	}
-	if size < t.size {
+	case !c.whole:
+		t.size = length.Int
+		return int(t.size / blockBytes), t.begin(ctx, c, s)
+	case length.Int < t.size:
 		return 0, fmt.Errorf("%w: the string has become shorter", ErrAgain)
 	}
 	c.mu.Lock()
+	t.touch(t.size, length.Int-t.size)
 	dirty := t.dirty
-	t.dirty = nil
+	t.shed()
 	c.mu.Unlock()
-	for t.size < size {
-		n++
-		end := min(size, t.size+blockBytes)
-		if err := t.again(ctx, c, s, t.size, end); err != nil {
-			return n, err
+	t.size = length.Int
+	for blocks := range slices.Chunk(slices.Sorted(maps.Keys(dirty)), textBytes/blockBytes) {
+		for _, block := range blocks {
+			s.From.AddKey("GETRANGE", c.name, decimal(block*blockBytes), decimal((block+1)*blockBytes-1))
 		}
-		t.size = end
-	}
-	for block := range dirty {
-		n++
-		if err := t.again(ctx, c, s, block*blockBytes, min(size, (block+1)*blockBytes)); err != nil {
-			return n, err
+		replies, err := answers(ctx, s.From)
+		if err != nil {
+			return 0, err
+		}
+		if err := c.put(ctx, s, size(replies), func() {
+			for i, block := range blocks {
+				s.To.AddKey("SETRANGE", c.name, decimal(block*blockBytes), string(pipeline.Text(replies[i])))
+			}
+		}); err != nil {
+			return 0, err
 		}
 	}
-	return n, nil
-}
-
-// again copies some bytes.
-func (t *text) again(ctx context.Context, c *Copy, s Servers, from, to int64) error {
-	s.From.AddKey("GETRANGE", c.name, decimal(from), decimal(to-1))
-	replies, err := c.answers(ctx, s.From)
-	if err != nil {
-		return err
-	}
-	s.To.Begin("SETRANGE", 4)
-	s.To.Word(c.name)
-	s.To.Word([]byte(decimal(from)))
-	s.To.Raw(replies[0])
-	return c.put(ctx, s, len(replies[0]))
+	return len(dirty), nil
 }
 
 // begin copies the string as one SET that is sent part by part. The target allocates room for
@@ -112,6 +116,16 @@ func (t *text) again(ctx context.Context, c *Copy, s Servers, from, to int64) er
 // than handle one part. With APPEND it would copy what it has whenever the value must be moved
 // to grow: that takes 618 ms with 512 MB.
 func (t *text) begin(ctx context.Context, c *Copy, s Servers) error {
+	if err := s.fits(t.size); err != nil {
+		return err
+	}
+	for left := t.size; left > 0; left -= textBytes { // in advance: a pause within the request could time out
+		if err := s.Pace(ctx, min(left, textBytes)); err != nil {
+			return err
+		}
+	}
+	var unread error
+	s.beginLarge()
 	s.To.Begin("SET", 3)
 	s.To.Word(c.name)
 	s.To.Raw(fmt.Appendf(nil, "$%d\r\n", t.size))
@@ -122,23 +136,19 @@ func (t *text) begin(ctx context.Context, c *Copy, s Servers) error {
 		if err != nil {
 			return err
 		}
-		if resp.IsError(replies[0]) { // the target is in the middle of SET, and can't be used any more
-			return fmt.Errorf("read a chunk of a string: %.80q", replies[0])
+		var part []byte
+		if unread = cmp.Or(unread, firstError(s.From, replies)); unread == nil {
+			part = pipeline.Text(replies[0])
 		}
-		part := pipeline.Text(replies[0])
 		s.To.Raw(part)
 		s.To.Raw(make([]byte, end-at-int64(len(part)))) // it has become shorter: SET must end all the same
 		if err := s.To.Send(ctx); err != nil {
 			return err
 		}
-		if err := s.Pace(ctx, int64(len(part))); err != nil {
-			return err
-		}
 		at = end
 	}
 	s.To.Raw([]byte("\r\n"))
-	_, err := c.answers(ctx, s.To)
-	return err
+	replies, err := s.endLarge(ctx)
+	c.exists = true
+	return cmp.Or(err, unread, firstError(s.To, replies))
 }
-
-func (t *text) finish(context.Context, *Copy, Servers) error { return nil }

@@ -1,0 +1,104 @@
+package mover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"codis/migrate/pipeline"
+	"codis/router/resp"
+)
+
+// precopy copies the large keys of a source that cannot be followed, before requests are paused. WATCH shows later whether
+// the copies are still valid (SAFETY K7).
+func (m *Mover) precopy(ctx context.Context) error {
+	err := m.scanAll(ctx, func(p page) error {
+		if err := m.read.Select(ctx, p.db); err != nil {
+			return err
+		}
+		askSizes(m.read, p.words)
+		replies, err := m.read.Do(ctx)
+		if err == nil {
+			_, err = m.closer(ctx, p, sized(p.words, replies))
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	for db, keys := range m.dirty.tracked() {
+		for _, k := range keys {
+			if err := m.watch(ctx, place{db, k.Name}); errors.As(err, new(*resp.ServerError)) {
+				m.dirty.forgetBig(db, [][]byte{word(k.Name)})
+			} else if err != nil {
+				return err
+			}
+		}
+	}
+	return m.roundBig(ctx)
+}
+
+// watch watches a key on the connection that otherwise only sends PINGs.
+func (m *Mover) watch(ctx context.Context, at place) error {
+	if err := m.pings[0].Select(ctx, at.db); err != nil {
+		return err
+	}
+	_, err := m.pings[0].One(ctx, "WATCH", at.key)
+	return err
+}
+
+// checkPrecopies returns the keys that precopy has copied. If one has been written since, it makes them all dirty.
+func (m *Mover) checkPrecopies(ctx context.Context) (map[place]bool, error) {
+	tracked, known := m.dirty.tracked(), map[place]bool{}
+	if len(tracked) == 0 {
+		return known, nil
+	}
+	if _, err := m.pings[0].One(ctx, "MULTI"); err != nil {
+		return nil, err
+	}
+	r, err := m.pings[0].One(ctx, "EXEC")
+	for db, keys := range tracked {
+		for _, k := range keys {
+			if known[place{db, k.Name}] = true; r.IsNil() {
+				m.lost(db, k, nil, nil)
+			}
+		}
+	}
+	return known, err
+}
+
+// finishUnfollowed copies everything else while requests are paused. It cannot be repeated, since it would miss deletions.
+func (m *Mover) finishUnfollowed(ctx context.Context, until time.Time) error {
+	if m.scanned {
+		return fmt.Errorf("%w: %w: the cutover timed out", ErrAgain, ErrBusy)
+	}
+	m.scanned = true
+	limit := ctx
+	if !until.IsZero() {
+		var cancel context.CancelFunc
+		limit, cancel = context.WithDeadline(ctx, until)
+		defer cancel()
+	}
+	known, err := m.checkPrecopies(limit)
+	if err == nil {
+		err = m.pass(limit, func(ctx context.Context, emit func(page) error) error {
+			return m.scanAll(ctx, func(p page) error {
+				p.words = slices.DeleteFunc(p.words, func(w []byte) bool { return known[place{p.db, string(pipeline.Text(w))}] })
+				return emit(p)
+			})
+		})
+	}
+	if err == nil {
+		err = m.finish(limit, until)
+	}
+	if err == nil || until.IsZero() || time.Now().Before(until) || ctx.Err() != nil {
+		return err
+	}
+	const remedy = "cannot be copied within the cutover's deadline, and the source denies PSYNC; allow PSYNC or raise hold-deadline"
+	if w := m.work; w.most > maxBudget/4 && w.most > w.cost/2 && m.dirty.pending() > 0 {
+		return &KeyError{w.heaviest.db, w.heaviest.key, errors.New("it " + remedy)}
+	}
+	return fmt.Errorf("%w: the batch %s", ErrBusy, remedy)
+}

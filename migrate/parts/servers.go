@@ -1,0 +1,142 @@
+package parts
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+
+	"codis/migrate/pipeline"
+	"codis/router/resp"
+)
+
+// Servers are connections with the key's database selected.
+type Servers struct {
+	From, To *pipeline.Conn
+	// Mark is the marker of all writes to the target, see pipeline.DoMarked.
+	Mark string
+	// Reach blocks until all writes up to an offset of the source have been reported.
+	Reach func(ctx context.Context, offset int64) error
+	// Pace is called with the bytes of every chunk, and applies the rate limit.
+	Pace func(ctx context.Context, bytes int64) error
+	// Age is IDLETIME or FREQ if snapshots must preserve it.
+	Age string
+	// MaxBulk is the target's proto-max-bulk-len, or 0 if it is unknown.
+	MaxBulk int64
+	// ExpireTime reports that the source has PEXPIRETIME, and NoCounters that the target lacks the stream counters of Redis 7.
+	ExpireTime, NoCounters bool
+}
+
+// fits returns an error if the target does not accept an argument of this size.
+func (s Servers) fits(size int64) error {
+	if s.MaxBulk > 0 && size > s.MaxBulk {
+		return fmt.Errorf("%w: its value has %d bytes, but %s accepts at most %d; raise proto-max-bulk-len on that server", ErrRejected, size, s.To.Addr(), s.MaxBulk)
+	}
+	return nil
+}
+
+// aboutKey reports whether an error concerns a command or its key, unlike OOM, READONLY or a lost connection.
+func aboutKey(err error) bool {
+	var se *resp.ServerError
+	return errors.Is(err, ErrRejected) || errors.As(err, &se) && slices.Contains([]string{"ERR", "WRONGTYPE", "NOGROUP", "BUSYGROUP"}, se.Code)
+}
+
+func denied(err error) bool {
+	var se *resp.ServerError
+	return errors.As(err, &se) && se.Code == "NOPERM"
+}
+
+// firstError returns the first error reply.
+func firstError(at *pipeline.Conn, replies [][]byte) (err error) {
+	if i := slices.IndexFunc(replies, resp.IsError); i >= 0 {
+		_, err = at.Parse("copy a key", replies[i])
+	}
+	return err
+}
+
+// answers sends the queued requests. An error reply is an error.
+func answers(ctx context.Context, at *pipeline.Conn) ([][]byte, error) {
+	replies, err := at.Do(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return replies, firstError(at, replies)
+}
+
+// write is answers for marked writes to the target.
+func (s Servers) write(ctx context.Context) ([][]byte, error) {
+	replies, err := s.To.DoMarked(ctx, s.Mark)
+	if err != nil {
+		return nil, err
+	}
+	return replies, firstError(s.To, replies)
+}
+
+// beginLarge and endLarge replace DoMarked for requests that are sent in pieces.
+func (s Servers) beginLarge() {
+	if s.Mark != "" {
+		s.To.Add("MULTI")
+		s.To.Add("SET", s.Mark, "1", "XX")
+	}
+}
+
+func (s Servers) endLarge(ctx context.Context) ([][]byte, error) {
+	if s.Mark == "" {
+		return s.To.Do(ctx)
+	}
+	replies, err := exec(ctx, s.To)
+	if err != nil {
+		return nil, err
+	}
+	if pipeline.IsNull(replies[0]) {
+		return nil, fmt.Errorf("%s: %w", s.To.Addr(), pipeline.ErrUnmarked)
+	}
+	return replies[1:], nil
+}
+
+// exec ends a transaction and returns its replies.
+func exec(ctx context.Context, at *pipeline.Conn) ([][]byte, error) {
+	at.Add("EXEC")
+	replies, err := answers(ctx, at)
+	if err != nil {
+		return nil, err
+	}
+	w := pipeline.Walker{Rest: replies[len(replies)-1]}
+	if _, err := w.Array(); err != nil {
+		return nil, err
+	}
+	results := make([][]byte, len(replies)-2)
+	var scan resp.ReplyScanner
+	for i := range results {
+		n, err := scan.Next(w.Rest)
+		if err != nil || n == 0 {
+			return nil, fmt.Errorf("%s: EXEC: %w", at.Addr(), resp.ErrProtocol)
+		}
+		results[i], w.Rest = w.Rest[:n], w.Rest[n:]
+	}
+	return results, nil
+}
+
+// atOffset runs the reads that queue adds in one transaction of the source. It returns their replies and replication offset,
+// once all earlier writes have been reported.
+func (s Servers) atOffset(ctx context.Context, queue func()) (offset int64, replies [][]byte, err error) {
+	s.From.Add("MULTI")
+	s.From.Add("INFO", "replication")
+	queue()
+	if replies, err = exec(ctx, s.From); err != nil {
+		return 0, nil, err
+	}
+	if offset, err = strconv.ParseInt(resp.ParseInfo(parsed(replies[0]).Text())["master_repl_offset"], 10, 64); err != nil {
+		return 0, nil, fmt.Errorf("%s: INFO has no replication offset: %w", s.From.Addr(), resp.ErrProtocol)
+	}
+	return offset, replies[1:], s.Reach(ctx, offset)
+}
+
+// parsed decodes a reply whose framing has been verified.
+func parsed(reply []byte) resp.Reply {
+	r, _, _ := resp.ParseReply(reply)
+	return r
+}
+
+func integer(reply []byte) int64 { return parsed(reply).Int }
