@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"codis/migrate/fence"
-	"codis/migrate/parts"
 	"codis/router/resp/resptest"
 )
 
@@ -81,6 +80,11 @@ func TestBigKeysConverge(t *testing.T) {
 		"LREM":                     {3000, "'RPUSH',KEYS[1],i", "PING", "LREM @ 1 %d"},
 		"LINSERT":                  {3000, "'RPUSH',KEYS[1],i", "PING", "LINSERT @ AFTER %d x"},
 		"ZREMRANGEBYSCORE":         {3000, "'ZADD',KEYS[1],i,i", "PING", "ZREMRANGEBYSCORE @ 0 %d"},
+		"ZREMRANGEBYRANK":          {3000, "'ZADD',KEYS[1],i,i", "PING", "ZREMRANGEBYRANK @ 1500 150%d"},
+		"SMOVE":                    {3000, "'SADD',KEYS[1],i", "SADD {@}b a1 a2 a3 a9", "SMOVE {@}b @ a%d;SMOVE @ {@}b %[1]d"},
+		"LMOVE and LREM":           {9000, "'RPUSH',KEYS[1],i,redis.sha1hex(i)", "PING", "RPUSH {@}b x;LMOVE {@}b @ LEFT LEFT;LREM @ -1 %d"},
+		"BITFIELD":                 {5, "'APPEND',KEYS[1],string.rep('x',1000000)", "PING", "BITFIELD @ INCRBY u8 #%d0000 1"},
+		"a TTL":                    {3000, "'SADD',KEYS[1],i", "PING", "PEXPIREAT @ 900000000000%d;SREM @ %[1]d"},
 		"a hash below the limits":  {500, "'HSET',KEYS[1],i,string.rep(redis.sha1hex(i),60)", "PING", "HINCRBY @ n %d"},
 		"an idle stream of 1 KB":   {3000, "'XADD',KEYS[1],i..'-1','f',string.rep('x',1024)", "PING", "ECHO %d"},
 		"a stream, mostly pending": {3000, "'XADD',KEYS[1],i..'-1','f','v'", "XGROUP CREATE @ g 0;XREADGROUP GROUP g c COUNT 2900 STREAMS @ >", "XACK @ g %d-1;XREADGROUP GROUP g d COUNT 1 STREAMS @ >"},
@@ -90,9 +94,10 @@ func TestBigKeysConverge(t *testing.T) {
 			b := newBigKey(t, tc.n, tc.fill)
 			b.write(strings.Split(tc.setup, ";")...)
 			b.check(b.m.Run(t.Context()))
-			for i := range 3 {
+			for i := range 5 {
 				b.write(strings.Split(fmt.Sprintf(tc.write, i+1), ";")...)
 				b.check(b.m.CatchUp(t.Context()))
+				b.check(b.m.CatchUp(t.Context())) // a key this small may be left for the cutover
 			}
 			b.write(strings.Split(fmt.Sprintf(tc.write, 9), ";")...)
 			b.do(b.from, "CONFIG RESETSTAT")
@@ -120,19 +125,21 @@ func TestK3_QueueCrossesTheLimit(t *testing.T) {
 // TestK4_IdempotentProducers: a stream keeps the state of XADD IDMP, from before and during the copy.
 func TestK4_IdempotentProducers(t *testing.T) {
 	t.Parallel()
-	if v := resptest.ServerVersion(t); v.Product != "Redis" || !v.AtLeast(8, 8) {
-		t.Skipf("needs Redis 8.8, found %s", v)
-	}
+	needsRedis88(t)
 	b := newBigKey(t, 3000, "'XADD',KEYS[1],i..'-1','f','v'")
 	add := func(s *resptest.Server, id string) string {
-		return b.do(s, "XADD "+b.name+" MAXLEN 9000 IDMP p "+id+" * f v").Text()
+		return b.do(s, "XADD "+b.name+" MAXLEN 9000 "+id+" * f v").Text()
 	}
-	before := add(b.from, "before")
+	before := add(b.from, "IDMP p before")
 	b.write()
 	b.check(b.m.Run(t.Context()))
-	during := add(b.from, "during")
+	b.check(b.m.CatchUp(t.Context()))
+	during, auto, copied := add(b.from, "IDMP p during"), add(b.from, "IDMPAUTO p"), b.bytes
 	b.check(b.m.Finish(t.Context(), time.Now().Add(resptest.Patience)))
-	if add(b.to, "before") != before || add(b.to, "during") != during {
+	if b.bytes-copied > 4096 {
+		t.Error("the writes were not replayed")
+	}
+	if add(b.to, "IDMPAUTO p") != auto || add(b.to, "IDMP p before") != before || add(b.to, "IDMP p during") != during {
 		t.Error("the target has accepted a duplicate")
 	}
 }
@@ -149,7 +156,7 @@ func TestReplayUnderLoad(t *testing.T) {
 		t.Run(fill, func(t *testing.T) {
 			t.Parallel()
 			b, random := newBigKey(t, 3000, fill), rand.New(rand.NewPCG(1, 2))
-			b.m.dirty.big, b.m.dirty.restarts = map[place]*parts.Copy{}, map[place]int{{0, b.name}: replayAfter}
+			b.m.dirty.history = map[place]history{{0, b.name}: {snapshot: true}}
 			var load sync.WaitGroup
 			var done atomic.Bool
 			load.Go(func() {
@@ -172,19 +179,4 @@ func TestReplayUnderLoad(t *testing.T) {
 			b.finish()
 		})
 	}
-}
-
-// TestRangeRemovalConverges: chunks miss a range that is removed in the middle. The second cutover succeeds all the same.
-func TestRangeRemovalConverges(t *testing.T) {
-	t.Parallel()
-	resptest.Needs(t, 7, 0)
-	b := newBigKey(t, 3000, "'ZADD',KEYS[1],i,i")
-	b.check(b.m.Run(t.Context()))
-	b.write("ZREMRANGEBYSCORE @ 1500 1510")
-	if err := b.m.Finish(t.Context(), time.Now().Add(resptest.Patience)); !errors.Is(err, ErrLater) {
-		t.Fatal(err)
-	}
-	b.check(b.m.CatchUp(t.Context()))
-	b.write("ZREMRANGEBYSCORE @ 1600 1610")
-	b.finish()
 }

@@ -137,12 +137,19 @@ func (m *Mover) roundChunks(ctx context.Context, at place, b *parts.Copy) error 
 // finishBig verifies the tracked keys and copies their TTLs.
 func (m *Mover) finishBig(ctx context.Context) error {
 	for db, keys := range m.dirty.tracked() {
+		differ := map[parts.Key]error{}
 		s, err := m.servers(ctx, db)
 		if err == nil {
-			err = parts.Finish(ctx, s, keys, func(k parts.Key, why error) { m.lost(db, k, fmt.Errorf("%w: %w", why, errUnverified), nil) })
+			err = parts.Finish(ctx, s, keys, func(k parts.Key, why error) { differ[k] = why })
 		}
-		if err != nil {
+		if err == nil && len(differ) > 0 {
+			err = m.reach(ctx)
+		}
+		if err != nil || m.dirty.pending() > 0 { // an expiry, or a write after the deadline, may explain the difference
 			return again(err)
+		}
+		for k, why := range differ {
+			m.lost(db, k, fmt.Errorf("%w: %w", why, errUnverified), nil)
 		}
 	}
 	return nil

@@ -3,10 +3,12 @@ package mover
 import (
 	"context"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
 	"codis/migrate/fence"
+	"codis/migrate/parts"
 	"codis/router/resp/resptest"
 )
 
@@ -29,7 +31,7 @@ func TestFindsLargeKeys(t *testing.T) {
 	limits.Big = fence.Limits{Bytes: 1900 << 10, Elements: 100_000}
 	m := trial.copied(func(cfg *Config) { cfg.Limits = func() Limits { return limits } })
 	for i, tag := range tags {
-		if found := m.dirty.bigs()[place{0, tag}] != nil; found != (i < 3) {
+		if found := slices.ContainsFunc(m.dirty.tracked()[0], func(k parts.Key) bool { return k.Name == tag && k.Chunked }); found != (i < 3) {
 			t.Errorf("key %d: is large: %v", i, found)
 		}
 	}
@@ -107,11 +109,11 @@ func TestAllow(t *testing.T) {
 	limits.Big = fence.Limits{Bytes: 1 << 20, Elements: 100}
 	m := trial.copied(func(cfg *Config) { cfg.Limits = func() Limits { return limits } })
 	tag := trial.tags(1)[0]
-	if _, err := trial.from.Client(t).Do(t.Context(), "EVAL", "redis.call('DEL',KEYS[1]) for i=1,1000 do redis.call('RPUSH',KEYS[1],i) end", "1", tag); err != nil {
+	if _, err := trial.from.Client(t).Do(t.Context(), "EVAL", "redis.call('DEL',KEYS[1]) for i=1,1000 do redis.call('RPUSH',KEYS[1],string.rep('x',10000)) end", "1", tag); err != nil {
 		t.Fatal(err)
 	}
 	resptest.WantError(t, m.Finish(t.Context(), time.Now().Add(resptest.Patience)), ErrLater)
-	m.Allow(1 << 20)
+	m.Allow(32 << 20)
 	if err := m.Finish(t.Context(), time.Now().Add(resptest.Patience)); err != nil {
 		t.Fatal(err)
 	}

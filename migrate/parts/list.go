@@ -123,16 +123,22 @@ func (l *list) apply(c change) {
 }
 
 func (l *list) round(ctx context.Context, c *Copy, s Servers) (n int, err error) {
-	for {
+	for near := 0; ; {
 		moved, err := l.step(ctx, c, s)
 		if n += moved; err != nil {
 			return n, err
 		}
 		// Where clients write all the time, there is always something left.
-		if left := l.now.end - l.has.end + l.has.first - l.now.first; l.begun && left < c.count() {
-			if left > 0 {
-				c.setStale(true)
-			}
+		switch left := l.now.end - l.has.end + l.has.first - l.now.first; {
+		case !l.begun || left >= atOnce:
+		case left == 0:
+			return n, nil
+		case near < 3:
+			near++
+		default:
+			c.mu.Lock()
+			c.stale, l.cost = true, l.cost+left*c.average
+			c.mu.Unlock()
 			return n + int(left), nil
 		}
 	}

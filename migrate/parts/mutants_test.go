@@ -15,8 +15,8 @@ func TestMutants(t *testing.T) {
 		rule  func(c *Copy)
 		story func(p *pair, rule func(*Copy)) (wrong string)
 	}{
-		"K1 the length is not compared":    {func(c *Copy) { c.value.(*elements).volatile = true }, storyOfAnEviction},
-		"K2 a write that can't be told is": {func(c *Copy) { c.lost = false }, storyOfAnotherValue},
+		"K1 the copy is not verified":      {func(c *Copy) { c.exists, c.value.(*elements).volatile = false, true }, storyOfAnEviction},
+		"K2 a write that can't be told is": {func(c *Copy) { c.lost, c.value = nil, &elements{how: kinds["hash"], copied: true} }, storyOfAnotherValue},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -44,7 +44,7 @@ type Key struct {
 	Name, Kind string
 	// Size is the approximate size in bytes when the copy started.
 	Size int64
-	// Chunked reports that the key belongs to a Copy.
+	// Chunked reports that a Copy has made the copy.
 	Chunked  bool
 	volatile bool // fields expire on each server independently, so the lengths may differ
 }
@@ -176,8 +176,10 @@ func (c *Copy) Whole() bool { return c.whole }
 
 // Round copies what is dirty, at first everything, and returns how many elements that were.
 func (c *Copy) Round(ctx context.Context, s Servers) (int, error) {
-	c.setStale(false)
-	err := c.Err()
+	c.mu.Lock()
+	c.stale = false
+	err := c.lost
+	c.mu.Unlock()
 	if err == nil && !c.whole {
 		s.To.AddKey("UNLINK", c.name)
 		_, err = s.write(ctx)
@@ -189,12 +191,6 @@ func (c *Copy) Round(ctx context.Context, s Servers) (int, error) {
 	err = c.judge(ctx, s, err)
 	c.whole = c.whole || err == nil
 	return n, err
-}
-
-func (c *Copy) setStale(stale bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.stale = stale
 }
 
 // judge distinguishes an error reply that a concurrent write has caused from a rejection.

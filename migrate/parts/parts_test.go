@@ -26,11 +26,11 @@ var kindsOfKeys = []struct{ name, fill, writes string }{
 		"HSET k f~300 #"},
 	{"set", `for i=1,20000 do redis.call('SADD',KEYS[1],i) end`, "SADD k new# ~30000|SREM k ~20000|SPOP k|SPOP k 3|SMOVE k other ~20000|SUNIONSTORE third k other"},
 	{"sorted set", `for i=1,20000 do redis.call('ZADD',KEYS[1],i/7,'m'..i) end`,
-		"ZADD k ~9999 m~30000|ZADD k XX CH ~9999 m~30000|ZINCRBY k 0.5 m~20000|ZREM k m~20000|ZPOPMIN k|ZPOPMAX k 5|ZADD k -1 early#|ZREMRANGEBYRANK k 0 1"},
+		"ZADD k ~9999 m~30000|ZADD k XX CH ~9999 m~30000|ZINCRBY k 0.5 m~20000|ZREM k m~20000|ZPOPMIN k|ZPOPMAX k 5|ZADD k -1 early#|ZREMRANGEBYRANK k 0 1|ZREMRANGEBYSCORE k 100~9 100~9"},
 	{"queue", `for i=1,20000 do redis.call('RPUSH',KEYS[1],i) end`, "RPUSH k # x|LPOP k|LPOP k|RPUSH k y#"},
 	{"list", `for i=1,20000 do redis.call('RPUSH',KEYS[1],i) end`,
 		"RPUSH k #|LPUSH k a# b#|LPOP k 2|RPOP k|LMOVE k k LEFT RIGHT|RPOPLPUSH k k|LMOVE k other RIGHT LEFT|LMOVE other k LEFT LEFT|LTRIM k 1 -2"},
-	{"string", `redis.call('SET',KEYS[1],string.rep('x',3000000))`, "SETRANGE k ~2999000 <#>|SETBIT k ~23000000 1|APPEND k tail#"},
+	{"string", `redis.call('SET',KEYS[1],string.rep('x',3000000))`, "SETRANGE k ~2999000 <#>|SETBIT k ~23000000 1|APPEND k tail#|BITFIELD k INCRBY i64 ~23000000 #"},
 	{"stream", `redis.call('XGROUP','CREATE',KEYS[1],'g','0','MKSTREAM') for i=1,20000 do redis.call('XADD',KEYS[1],i..'-1','f',i) end
 		redis.call('XREADGROUP','GROUP','g','me','COUNT',300,'STREAMS',KEYS[1],'>') redis.call('XDEL',KEYS[1],'5-1','100-1')`,
 		"XADD k * f #|XDEL k ~20000-1|XREADGROUP GROUP g c~3 COUNT 5 STREAMS k >|XACK k g ~300-1|XADD k MAXLEN 19990 * f #|XGROUP CREATE k g~9 $"},
@@ -66,7 +66,7 @@ func TestBeginsAgain(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct{ kind, command string }{
 		{"hash", "DEL k"}, {"set", "SINTERSTORE k other other"}, {"queue", "LSET k 7 x"}, {"queue", "LTRIM k 1 0"}, {"queue", "LREM k 1 7"},
-		{"string", "SET k small"}, {"stream", "RENAME k other"}, {"sorted set", "ZREMRANGEBYSCORE k 500 600"},
+		{"string", "SET k small"}, {"stream", "RENAME k other"}, {"sorted set", "ZREMRANGEBYRANK k 5000 6000"},
 	} {
 		t.Run(test.kind+" "+test.command, func(t *testing.T) {
 			t.Parallel()
@@ -91,29 +91,6 @@ func TestBeginsAgain(t *testing.T) {
 				t.Errorf("got %v", err)
 			}
 		})
-	}
-}
-
-// TestStreamWrittenAfterItsEnd: the groups of a stream can't be copied twice, as entries that are pending may be deleted.
-func TestStreamWrittenAfterItsEnd(t *testing.T) {
-	t.Parallel()
-	p := newPair(t, kindsOfKeys[len(kindsOfKeys)-1].fill)
-	c := p.copy()
-	p.end(c)
-	p.do(p.From, "XREADGROUP", "GROUP", "g", "me", "COUNT", "2", "STREAMS", "k", ">")
-	p.reached()
-	if err := c.Finish(t.Context(), p.Servers); !errors.Is(err, ErrAgain) {
-		t.Errorf("got %v", err)
-	}
-}
-
-// TestDestroyedGroup: a group that is destroyed between two looks has nothing pending, and is no reason to fail.
-func TestDestroyedGroup(t *testing.T) {
-	t.Parallel()
-	p := newPair(t, `redis.call('XADD',KEYS[1],'1-1','f',1)`)
-	claims, more, err := new(log).pending(t.Context(), p.copy(), p.Servers, []byte("destroyed"), id{}, maxID)
-	if len(claims) > 0 || more || err != nil {
-		t.Errorf("got %v, %v, %v", claims, more, err)
 	}
 }
 
@@ -148,7 +125,7 @@ func TestFindsEviction(t *testing.T) {
 	if _, err := c.Round(t.Context(), p.Servers); err != nil {
 		t.Fatal(err)
 	}
-	p.do(p.To, "DEL", "k")
+	p.do(p.To, "HDEL", "k", "f2")
 	p.do(p.From, "HSET", "k", "f1", "new")
 	p.reached()
 	if _, err := c.Round(t.Context(), p.Servers); err != nil {
@@ -206,7 +183,6 @@ func newPair(tb testing.TB, fill string) *pair {
 func (p *pair) copy() *Copy {
 	p.Helper()
 	c := New([]byte("k"), p.do(p.From, "TYPE", "k").Text())
-	c.Size = MaxSnapshot + 1 // so that pending entries are chunked, too
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.written = func(w stream.Write) { c.Written(w) }

@@ -77,6 +77,16 @@ func (r *Replay) lose(name string, why error, partners []string) {
 	}
 }
 
+// loseAll completes Shed.
+func (r *Replay) loseAll() {
+	for name := range r.keys {
+		r.lose(name, ErrAgain, nil)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.shed = false
+}
+
 // Len returns the number of keys.
 func (r *Replay) Len() int { return len(r.keys) }
 
@@ -132,8 +142,11 @@ func (r *Replay) Shed() {
 // DropReplaced gives up the keys that the next Round would, as far as that is known.
 func (r *Replay) DropReplaced() {
 	r.mu.Lock()
-	backlog := r.backlog
+	backlog, shed := r.backlog, r.shed
 	r.mu.Unlock()
+	if shed {
+		r.loseAll()
+	}
 	for _, w := range backlog {
 		if w.lost != nil {
 			r.due(w)
@@ -154,7 +167,11 @@ func (r *Replay) Round(ctx context.Context, s Servers) error {
 	}
 	slices.SortFunc(missing, func(a, b *replayed) int { return cmp.Compare(a.group, b.group) })
 	for {
-		if err := r.drain(ctx, s); err != nil || len(missing) == 0 || len(r.keys) == 0 {
+		err := r.drain(ctx, s)
+		for len(missing) > 0 && r.keys[missing[0].Name] == nil {
+			missing = missing[1:]
+		}
+		if err != nil || len(missing) == 0 {
 			return err
 		}
 		n, size := 1, missing[0].Size
@@ -210,7 +227,9 @@ func (r *Replay) snapshot(ctx context.Context, s Servers, keys []*replayed) erro
 		s.To.Word([]byte(k.Name))
 		s.To.Word([]byte("0"))
 		for part := range slices.Chunk(payload, textBytes) {
-			s.To.Raw(part)
+			if s.To.Raw(part); len(part) < textBytes || s.Mark == "" { // a foreign target's requests are checked as a whole
+				continue
+			}
 			if err := s.To.Send(ctx); err != nil {
 				return err
 			}
@@ -252,7 +271,7 @@ func (s Servers) restorable(k *replayed, kind string, payload []byte) error {
 func (r *Replay) drain(ctx context.Context, s Servers) error {
 	r.mu.Lock()
 	backlog, shed := r.backlog, r.shed
-	r.backlog, r.bytes, r.shed = nil, 0, false
+	r.backlog, r.bytes = nil, 0
 	for _, w := range backlog {
 		for _, name := range w.keys {
 			if k := r.keys[name]; k != nil {
@@ -262,9 +281,7 @@ func (r *Replay) drain(ctx context.Context, s Servers) error {
 	}
 	r.mu.Unlock()
 	if shed {
-		for name := range r.keys {
-			r.lose(name, ErrAgain, nil)
-		}
+		r.loseAll()
 	}
 	for len(backlog) > 0 {
 		var batch []write

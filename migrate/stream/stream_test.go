@@ -1,7 +1,6 @@
 package stream
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -173,7 +172,7 @@ func TestShortTimeout(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := psync(silent, bufio.NewReader(silent), at.replID, at.offset+1); err != nil {
+	if _, err := PSync(silent, at.replID, at.offset); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := io.Copy(io.Discard, silent); err != nil { // until the server gives it up
