@@ -198,6 +198,11 @@ func (w *randomWriter) write(n int) {
 
 // send ignores error replies, such as WRONGTYPE and those to commands of another version, unless the template is at fault.
 func (w *randomWriter) send(commands [][]string) {
+	for i, args := range slices.Backward(commands) {
+		if args[0] == "VADD" { // Redis 8.8 does not replicate the update of an element
+			commands = slices.Insert(commands, i, []string{"VREM", args[1], args[len(args)-1]})
+		}
+	}
 	replies, err := w.client.Pipeline(w.tb.Context(), commands...)
 	if err != nil {
 		w.tb.Error(err)
@@ -254,6 +259,10 @@ func flatten(r resp.Reply) string {
 		case "radix-tree-keys", "radix-tree-nodes", "seen-time", "active-time", "iids-added", "iids-duplicates", "entries":
 			i++
 			continue
+		case "consumers": // servers do not always replicate one that a read has created without delivering anything
+			r.Array[i+1].Array = slices.DeleteFunc(r.Array[i+1].Array, func(c resp.Reply) bool {
+				return c.Array[1].Str[0] == 'c' && len(c.Array[len(c.Array)-1].Array) == 0
+			})
 		case "pending":
 			for _, e := range r.Array[i+1].Array {
 				e.Array[len(e.Array)-2] = resp.Reply{} // the delivery time
