@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"codis/raftstore/topology"
+	"codis/router/affinity"
 	"codis/router/command"
 	"codis/router/internal/stats"
 	"codis/router/resp"
@@ -45,6 +45,9 @@ type blocked struct {
 	class   waitClass
 	// takes are the commands that take from each key, or a single one that takes from all.
 	takes [][]byte
+	// joint is the request if a single take uses several keys, and jointSlot their slot.
+	joint     *affinity.Request
+	jointSlot int
 	// withKey is set when the reply begins with the key that was taken from.
 	withKey bool
 	timer   *time.Timer
@@ -87,7 +90,7 @@ func (bl *blocker) block(s *session, cmd *command.Command, args [][]byte) (taken
 	ids := args[keys[len(keys)-1]+1:]
 	fromNow := w.class.shared && len(ids) == len(keys) && slices.ContainsFunc(ids, isLastID)
 	for _, key := range keys {
-		slot := topology.SlotOf(args[key])
+		slot := l.table.Placement.Slot(s.db, args[key])
 		switch h := l.pauses.holds[slot]; {
 		case l.table.Slots[slot] != nil:
 		case h == nil:
@@ -128,15 +131,14 @@ func (w *blocked) moves() bool { return w.cmd.Name == "blmove" || w.cmd.Name == 
 // checkKeys refuses reserved keys, and keys of several slots where one command takes from
 // all of them.
 func (w *blocked) checkKeys(args [][]byte, keys []int) (refusal []byte) {
-	if len(w.takes) > 1 {
-		for i := range keys {
-			if _, err := slotOf(args, keys[i:i+1]); err != nil {
-				return resp.AppendError(nil, err.Error())
-			}
-		}
-		return nil
+	r, err := affinity.Request{DB: w.s.db, Cmd: w.cmd, Args: args, Keys: keys}, error(nil)
+	if len(w.takes) == len(keys) {
+		_, err = w.s.l.locator.locate(&r)
+	} else {
+		w.joint = &affinity.Request{DB: r.DB, Cmd: r.Cmd, Args: cloneArgs(args), Keys: slices.Clone(keys)}
+		w.jointSlot, err = w.s.l.locator.admit(&r)
 	}
-	if _, err := slotOf(args, keys); err != nil {
+	if err != nil {
 		return resp.AppendError(nil, err.Error())
 	}
 	return nil
@@ -422,6 +424,9 @@ func withKey(key string, reply []byte) []byte {
 // send sends an internal request in the client's protocol, or returns false. lost means that the server did not reply.
 func (w *blocked) send(slot int, frame []byte, done func(reply []byte, lost bool)) bool {
 	l := w.s.l
+	if w.joint != nil {
+		slot = w.jointSlot
+	}
 	r := l.table.Slots[slot]
 	if r == nil || !l.leased() && l.bound(w.cmd) {
 		return false

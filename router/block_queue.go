@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"codis/raftstore/topology"
 	"codis/router/internal/routing"
 	"codis/router/resp"
 )
@@ -78,7 +77,7 @@ func (bl *blocker) queueFor(key waitKey, class waitClass) *waitQueue {
 	if bl.queues == nil {
 		bl.queues = make(map[waitKey][]*waitQueue)
 	}
-	q := &waitQueue{l: bl.l, key: key, class: class, slot: topology.SlotOf([]byte(key.name)), changed: true, probedAt: bl.l.now}
+	q := &waitQueue{l: bl.l, key: key, class: class, slot: bl.l.table.Placement.Slot(key.db, []byte(key.name)), changed: true, probedAt: bl.l.now}
 	bl.queues[key] = append(bl.queues[key], q)
 	return q
 }
@@ -210,6 +209,22 @@ func (bl *blocker) invalidateKey(key waitKey) {
 func (bl *blocker) invalidateDB(srv *server, db int) {
 	for q := range bl.all {
 		q.changed = q.changed || q.at == srv && q.key.db == db
+	}
+}
+
+// relocate recomputes slots for a new layout. A client whose keys it separates gets the error of a new request.
+func (bl *blocker) relocate() {
+	l := bl.l
+	for q := range bl.all {
+		q.slot = l.table.Placement.Slot(q.key.db, []byte(q.key.name))
+	}
+	for _, s := range l.sessions {
+		if w := s.blocked; w != nil && w.joint != nil {
+			var err error
+			if w.jointSlot, err = l.locator.admit(w.joint); err != nil {
+				l.post(func() { w.end(resp.AppendError(nil, err.Error())) })
+			}
+		}
 	}
 }
 

@@ -9,8 +9,8 @@ import (
 	"strconv"
 
 	"codis/migrate/fence"
-	"codis/raftstore/topology"
 	"codis/router/acl"
+	"codis/router/affinity"
 	"codis/router/command"
 	"codis/router/internal/routing"
 )
@@ -170,25 +170,23 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 			s.fail(cmd, err)
 			return true
 		}
-		if len(l.keys) == 0 {
-			return s.forwardAny(cmd, frame)
-		}
 	}
 	if cmd.Flags.Has(command.FlagMayBlock) && command.BlockOption(args) > 0 {
 		return s.l.blocker.block(s, cmd, args)
 	}
-	slot, err := slotOf(args, l.keys)
-	if err != nil {
-		s.fail(cmd, err)
-		return true
-	}
-	if cmd.Flags&(command.FlagCheck|command.FlagDumpRestore) != 0 {
-		if !s.permitted(cmd) {
-			return true
-		}
-		if err := cmd.Check(args, topology.SlotOf); err != nil {
+	var slot int
+	if key := args[cmd.Key]; cmd.Key != 0 && cmd.Family != command.FamilyGeneric && !fence.IsReserved(key) {
+		slot = l.table.Placement.Slot(s.db, key) // the fast path; MOVE, DUMP and RESTORE are generic commands
+	} else {
+		var err error
+		switch slot, err = l.locator.admit(&affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys}); {
+		case err != nil:
 			s.fail(cmd, err)
 			return true
+		case !s.permitted(cmd):
+			return true
+		case slot == noSlot:
+			return s.forwardAny(cmd, frame)
 		}
 	}
 	if r := l.table.Slots[slot]; r != nil {
@@ -229,22 +227,6 @@ func (s *session) forwardKeyed(cmd *command.Command, args [][]byte, slot int, sr
 	}
 }
 
-// slotOf returns the slot that all keys of a command are in.
-func slotOf(args [][]byte, keys []int) (int, error) {
-	first := args[keys[0]]
-	slot, reserved := topology.SlotOf(first), fence.IsReserved(first)
-	for _, key := range keys[1:] {
-		if topology.SlotOf(args[key]) != slot {
-			return 0, errCrossSlot
-		}
-		reserved = reserved || fence.IsReserved(args[key])
-	}
-	if reserved {
-		return 0, errReserved
-	}
-	return slot, nil
-}
-
 // permitted checks the settings that switch commands on and off.
 func (s *session) permitted(cmd *command.Command) bool {
 	refusal := s.l.table.Limits.DisabledError(cmd)
@@ -276,7 +258,7 @@ func (s *session) pick(r *routing.Route, cmd *command.Command) int {
 }
 
 // noSlot is for commands that have no key.
-const noSlot = -1
+const noSlot = affinity.NoSlot
 
 // forwardAny sends a command to any one master; all of them give the same answer.
 func (s *session) forwardAny(cmd *command.Command, frame []byte) (taken bool) {

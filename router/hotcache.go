@@ -28,7 +28,7 @@ type hotMiss struct {
 }
 
 // adoptHotKeys applies the settings of a new table. It drops all replies, because slots may have a new master.
-func (l *loop) adoptHotKeys() {
+func (l *loop) adoptHotKeys(relocated bool) {
 	limits := &l.table.Limits
 	if limits.HotKeyCache == 0 {
 		l.hot = nil
@@ -41,6 +41,12 @@ func (l *loop) adoptHotKeys() {
 		l.writes.Enabled.Store(true)
 	}
 	l.hot.InvalidateAll()
+	if relocated {
+		for _, k := range l.hot.Keys {
+			k.Slot = l.table.Placement.Slot(k.DB, []byte(k.Name))
+		}
+		l.hot.last = nil
+	}
 	l.hot.Limit, l.hot.Threshold = l.share(limits.HotKeyCache), limits.HotKeyReads
 }
 

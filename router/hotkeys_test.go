@@ -243,7 +243,7 @@ func newHotLoop(tb testing.TB) (l *loop, s *session) {
 	l, s = newSinkLoop(tb)
 	l.r.loops = []*loop{l}
 	l.table.Limits.HotKeyCache, l.table.Limits.HotKeyReads = 1<<20, 1
-	l.adoptHotKeys()
+	l.adoptHotKeys(false)
 	k := l.hot.Find(0, []byte("key"), topology.SlotOf([]byte("key")))
 	k.ValidUntil, k.Expires = math.MaxInt64, math.MaxInt64
 	for _, read := range []hotkeys.Request{{}, {Frame: string(hotRequests["GET"])}} {

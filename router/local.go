@@ -122,7 +122,7 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 	case command.LocalSlotsHashKey:
 		b := resp.AppendArray(nil, len(args)-1)
 		for _, key := range args[1:] {
-			b = resp.AppendInt(b, int64(topology.SlotOf(key)))
+			b = resp.AppendInt(b, int64(s.l.table.Placement.Slot(s.db, key)))
 		}
 		s.answer(cmd, b)
 	case command.LocalSlotsInfo, command.LocalSlotsScan:

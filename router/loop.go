@@ -79,6 +79,7 @@ type loop struct {
 	slowerThan int64
 
 	// Each feature owns its state, and uses the core through operations.go.
+	locator  locator
 	blocker  blocker
 	pubsub   pubsub
 	tracker  tracker
@@ -111,7 +112,7 @@ func newLoop(r *Router, index int) (*loop, error) {
 
 func (l *loop) initFeatures() {
 	l.blocker.l, l.pubsub.l, l.tracker.l, l.splitter.l, l.scripts.l = l, l, l, l, l
-	l.pauses.l, l.closer.l, l.memory.l = l, l, l
+	l.pauses.l, l.closer.l, l.memory.l, l.locator.l = l, l, l, l
 	l.splitter.picked = make(map[int]picked)
 }
 
@@ -203,6 +204,7 @@ func (l *loop) adopt(t *routing.Table) {
 	}
 	l.tracker.adopt(t)
 	first := l.table.Epoch == 0 && t.Epoch > 0
+	relocated := l.table.Layout != t.Layout
 	renewed := l.table.Users != t.Users
 	l.table = t
 	known := l.byTarget
@@ -223,6 +225,9 @@ func (l *loop) adopt(t *routing.Table) {
 		l.servers[i], l.byTarget[at] = s, s
 	}
 	l.pauses.adoptHolds(t)
+	if relocated { // before anything lets a blocked client take
+		l.blocker.relocate()
+	}
 	l.pauses.adoptPromotions(t)
 	l.adoptRoles(t)
 	l.adoptRecords(t)
@@ -247,7 +252,7 @@ func (l *loop) adopt(t *routing.Table) {
 	}
 	l.pauses.resumeAll()
 	l.blocker.adopt()
-	l.adoptHotKeys()
+	l.adoptHotKeys(relocated)
 	l.pubsub.adopt(t)
 	l.pubsub.checkListeners()
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -298,7 +299,7 @@ func (ps *pubsub) isAuthoritative(b *backend, channel, text []byte) bool {
 	if isEvent && bytes.HasPrefix(kind, []byte("__keyevent")) {
 		what, key = name, text
 	}
-	if isEvent && (fence.IsReserved(key) || !ps.ownsEvents(b.srv.Group, topology.SlotOf(key))) {
+	if isEvent && (fence.IsReserved(key) || !ps.ownsEvents(b.srv.Group, ps.l.table.Placement.Slot(eventDatabase(kind), key))) {
 		return false
 	}
 	h := ps.handovers[b.srv.Group]
@@ -310,6 +311,12 @@ func (ps *pubsub) isAuthoritative(b *backend, channel, text []byte) bool {
 	default:
 		return h.seen.to
 	}
+}
+
+// eventDatabase returns the number in "__keyspace@3".
+func eventDatabase(kind []byte) int {
+	db, _ := strconv.Atoi(string(kind[bytes.IndexByte(kind, '@')+1:]))
+	return max(db, 0)
 }
 
 // ownsEvents reports whether a group's events for a slot are forwarded. A migration's copies and deletions are not

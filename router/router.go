@@ -18,6 +18,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"net"
+	"reflect"
 	"runtime"
 	"strconv"
 	"sync"
@@ -348,6 +349,9 @@ func (r *Router) publishLocked() {
 	t := routing.NewTable(r.state, r.health, r.location())
 	if t.Users = r.table.Load().Users; !maps.Equal(t.Users.Texts, r.state.Users) {
 		t.Users = routing.ParseUsers(r.state.Users, r.log)
+	}
+	if was := r.table.Load().Placement; reflect.DeepEqual(was, t.Placement) {
+		t.Placement = was
 	}
 	r.tables++
 	t.Generation = r.tables

@@ -5,7 +5,6 @@ import (
 	"strconv"
 
 	"codis/migrate/fence"
-	"codis/raftstore/topology"
 	"codis/router/command"
 	"codis/router/internal/buffer"
 	"codis/router/internal/cursor"
@@ -20,7 +19,7 @@ const laterCount = 1000
 
 // scanAll handles SCAN.
 func (s *session) scanAll(cmd *command.Command, args [][]byte) (taken bool) {
-	l, t := s.l, s.l.table
+	l, t := s.l, s.l.table.ForDatabase(s.db)
 	encoded, err := strconv.ParseUint(string(args[1]), 10, 64)
 	if err != nil {
 		s.answer(cmd, []byte("-ERR invalid cursor\r\n"))
@@ -128,7 +127,7 @@ func (p *page) answered(l *loop, q *request, reply []byte) {
 		l.complete(q, merge.AppendUnexpected(nil))
 		return
 	}
-	t := l.table
+	t := l.table.ForDatabase(p.key.db())
 	rest = rest[header:]
 	if size := 2 * (len(p.found) + len(rest)); size > buffer.MaxPooled && !l.memory.makeRoom(size, size, q.sess) {
 		l.complete(q, []byte(merge.DroppedText))
@@ -138,7 +137,7 @@ func (p *page) answered(l *loop, q *request, reply []byte) {
 	for range keys {
 		var key []byte
 		key, rest = resp.CutBulk(rest)
-		slot := topology.SlotOf(key)
+		slot := t.Placement.Slot(p.key.db(), key)
 		if !fence.IsReserved(key) && t.GroupOf(slot) == p.walk.Group && p.walk.Covers(t, slot) {
 			p.found = resp.AppendBulk(p.found, key)
 			p.keys++
@@ -182,9 +181,10 @@ func (s *session) scanKey(cmd *command.Command, args [][]byte, slot int, srv *se
 // readKeyspace handles the commands of keyscan.Reader. They leave a quarter of the memory budget to other clients, because
 // they can't be evicted.
 func (s *session) readKeyspace(cmd *command.Command, args [][]byte) {
-	r := s.l.r
+	r, db := s.l.r, s.db
 	reader := keyscan.Reader{
-		DB: s.db, Table: r.table.Load, Dial: r.dialTool, Stable: scannable, NoOwner: s.l.noOwner,
+		Table: func() *routing.Table { return r.table.Load().ForDatabase(db) },
+		DB:    db, Dial: r.dialTool, Stable: scannable, NoOwner: s.l.noOwner,
 		Reserve: func(n int64) bool { return r.budget.reserve(n, r.MemoryBudget()/4*3) },
 		Release: func(n int64) { r.budget.used.Add(-n) },
 	}

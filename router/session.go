@@ -316,7 +316,7 @@ func (s *session) consume(buf []byte) (used int) {
 		}
 		l.current = frame
 		if l.sampler.Wait--; l.sampler.Wait <= 0 {
-			l.sampler.Sample(l.now, args)
+			l.sampler.Sample(l.now, l.table.Placement, s.db, args)
 		}
 		if (n > buffer.ReadAlone || s.txn.active()) && !s.l.memory.admit(s, args, n) {
 			break

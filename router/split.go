@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"codis/migrate/fence"
-	"codis/raftstore/topology"
 	"codis/router/command"
 	"codis/router/internal/buffer"
 	"codis/router/internal/masterinfo"
@@ -112,7 +111,7 @@ func (sp *splitter) split(s *session, cmd *command.Command, args [][]byte, frame
 	}
 	if len(l.pauses.holds) > 0 {
 		for i := cmd.First; i < len(args); i += cmd.Step {
-			if free, answered := s.awaitSlot(cmd, topology.SlotOf(args[i])); !free {
+			if free, answered := s.awaitSlot(cmd, l.table.Placement.Slot(s.db, args[i])); !free {
 				return answered
 			}
 		}
@@ -123,7 +122,7 @@ func (sp *splitter) split(s *session, cmd *command.Command, args [][]byte, frame
 	}
 	slots := sp.slots[:0]
 	for i := cmd.First; i < len(args); i += cmd.Step {
-		slot := topology.SlotOf(args[i])
+		slot := l.table.Placement.Slot(s.db, args[i])
 		srv, err := sp.serverOf(s, cmd, slot, args[i])
 		if err != nil {
 			s.fail(cmd, err)
@@ -310,6 +309,8 @@ func (sp *splitter) broadcast(s *session, cmd *command.Command, args [][]byte, f
 	masters := l.table.Owners
 	if cmd.Family == command.FamilyScripting {
 		masters = l.table.Masters
+	} else if cmd.Name != "flushall" {
+		masters = l.table.ForDatabase(s.db).Owners
 	}
 	if len(masters) == 0 {
 		s.fail(cmd, l.noOwner(0))

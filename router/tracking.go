@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 
-	"codis/raftstore/topology"
 	"codis/router/command"
 	"codis/router/internal/routing"
 	"codis/router/resp"
@@ -208,7 +207,7 @@ func (tr *tracker) track(s *session, q *request, from *server, keys []string) {
 			l.complete(q, reply)
 		}
 		if s := l.sessions[id]; s != nil && s.tracking != nil && !failed {
-			tr.record(s, keys, from)
+			tr.record(s, at.db(), keys, from)
 		}
 	}
 }
@@ -219,11 +218,11 @@ func (s *server) tracks(at poolKey) bool {
 }
 
 // record registers a client's keys, and immediately invalidates those whose next change could be missed (COMMANDS I3).
-func (tr *tracker) record(s *session, keys []string, from *server) {
+func (tr *tracker) record(s *session, db int, keys []string, from *server) {
 	l := tr.l
 	var untold []string
 	for _, key := range keys {
-		slot := topology.SlotOf([]byte(key))
+		slot := l.table.Placement.Slot(db, []byte(key))
 		if r := l.table.Slots[slot]; from == nil || r == nil || r.Group != from.Group || !l.leased() {
 			untold = append(untold, key)
 			continue
@@ -251,17 +250,16 @@ func (tr *tracker) record(s *session, keys []string, from *server) {
 
 // evictOne invalidates an arbitrary key.
 func (tr *tracker) evictOne() {
-	for _, keys := range tr.readers {
+	for slot, keys := range tr.readers {
 		for key := range keys {
-			tr.invalidateKey(key)
+			tr.invalidateKey(slot, key)
 			return
 		}
 	}
 }
 
 // invalidateKey notifies and removes the readers of a key.
-func (tr *tracker) invalidateKey(key string) {
-	slot := topology.SlotOf([]byte(key))
+func (tr *tracker) invalidateKey(slot int, key string) {
 	readers := tr.readers[slot][key]
 	if len(readers) == 0 {
 		return
@@ -299,14 +297,14 @@ func (tr *tracker) removeSlots(in func(slot int) bool) map[*session][]string {
 	return kept
 }
 
-// adopt invalidates the slots that the next table pauses or assigns to another master.
+// adopt invalidates the slots that the next table pauses or assigns to another master, and all if the rules change.
 func (tr *tracker) adopt(t *routing.Table) {
 	if len(tr.readers) == 0 {
 		return
 	}
 	moved := func(slot int) bool {
 		was, is := tr.l.table.Slots[slot], t.Slots[slot]
-		return was == nil || is == nil || tr.l.table.Targets[was.Master] != t.Targets[is.Master]
+		return tr.l.table.Placement != t.Placement || was == nil || is == nil || tr.l.table.Targets[was.Master] != t.Targets[is.Master]
 	}
 	for s, keys := range tr.removeSlots(moved) {
 		s.push(invalidation(keys))
@@ -355,7 +353,7 @@ func (b *backend) onInvalidation(message []byte) {
 	}
 	for _, key := range r.Array[1].Array {
 		b.l.blocker.invalidateKey(waitKey{b.key.db(), string(key.Str)})
-		b.l.tracker.invalidateKey(string(key.Str))
+		b.l.tracker.invalidateKey(b.l.table.Placement.Slot(b.key.db(), key.Str), string(key.Str))
 		if b.l.hot != nil {
 			b.l.hot.InvalidateName(b.key.db(), key.Str)
 		}

@@ -8,11 +8,12 @@ import (
 	"strconv"
 	"strings"
 
-	"codis/raftstore/topology"
 	"codis/router/acl"
+	"codis/router/affinity"
 	"codis/router/command"
 	"codis/router/internal/cursor"
 	"codis/router/internal/merge"
+	"codis/router/internal/routing"
 	"codis/router/resp"
 )
 
@@ -87,6 +88,9 @@ type transaction struct {
 	// slot is the slot of the latest queued or watched key, or noSlot. split is set if there are several slots.
 	slot  int
 	split bool
+	// layout is the one that the slots were computed for. separated is set if a new one has separated the keys.
+	layout    routing.Layout
+	separated error
 	// db is the database that the commands so far have selected.
 	db int
 	// frames holds the encoded commands.
@@ -100,6 +104,7 @@ type transaction struct {
 
 // queued is one command of a transaction.
 type queued struct {
+	cmd  *command.Command
 	slot int // noSlot if it has no key
 	end  int // of its bytes in frames
 	// db is the database that it runs in, or that it selects.
@@ -126,10 +131,7 @@ func (t *txState) multi(s *session, cmd *command.Command) {
 		s.answer(cmd, []byte(nestedText))
 		return
 	}
-	t.open = &transaction{slot: noSlot, db: s.db, user: s.login.account}
-	if t.watch != nil {
-		t.open.slot = t.watch.slot
-	}
+	t.open = &transaction{slot: t.watchedSlot(s.l), layout: s.l.table.Layout, db: s.db, user: s.login.account}
 	s.answer(cmd, []byte(okText))
 }
 
@@ -171,6 +173,7 @@ func (t *txState) queue(s *session, args [][]byte, frame []byte) (taken bool) {
 		tx.failed = true
 		return true
 	}
+	t.relocate(s.l)
 	slot, refusal := t.check(s, cmd, args)
 	if limit := s.l.table.Limits.QueuedCommands; len(tx.commands) >= limit {
 		refusal = resp.AppendError(nil, fmt.Sprintf("ERR a transaction may have at most %d commands, see CODIS.CONFIG GET transaction-max-commands", limit))
@@ -187,7 +190,7 @@ func (t *txState) queue(s *session, args [][]byte, frame []byte) (taken bool) {
 			frame = appendSelect(nil, -1)
 		}
 	}
-	c := queued{slot: slot, db: tx.db}
+	c := queued{cmd: cmd, slot: slot, db: tx.db}
 	if cmd.Flags.Has(command.FlagCursor) {
 		r, runID := s.l.table.Slots[slot], ""
 		if r != nil {
@@ -240,19 +243,8 @@ func (t *txState) check(s *session, cmd *command.Command, args [][]byte) (slot i
 	}
 	keys, err := cmd.AppendKeys(s.l.keys[:0], args)
 	s.l.keys = keys[:0]
-	slot = noSlot
-	if err == nil && len(keys) > 0 {
-		slot, err = slotOf(args, keys)
-	}
-	if err == nil && slot != noSlot {
-		if tx := t.open; tx.slot != noSlot && slot != tx.slot {
-			if !s.l.table.Limits.SplitTransactions {
-				return 0, resp.AppendError(nil, errCrossSlot.Error())
-			}
-			tx.split = true
-		}
-		t.open.slot = slot
-		err = cmd.Check(args, topology.SlotOf)
+	if err == nil {
+		slot, err = t.place(s.l, &affinity.Request{DB: t.open.db, Cmd: cmd, Args: args, Keys: keys})
 	}
 	if err != nil {
 		return 0, resp.AppendError(nil, err.Error())
@@ -268,6 +260,7 @@ func notInTransaction(name string) []byte {
 func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 	tx := t.open
 	t.recheckPermissions(s)
+	t.relocate(s.l)
 	switch {
 	case tx == nil:
 		s.answer(cmd, []byte(noMultiText))
@@ -275,6 +268,13 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 	case tx.failed:
 		t.reset(s)
 		s.answer(cmd, []byte(abortedText))
+		return true
+	case t.watch != nil && t.watchedSlot(s.l) == noSlot:
+		t.reset(s)
+		s.answer(cmd, s.nullArray())
+		return true
+	case tx.separated != nil:
+		s.answer(cmd, resp.AppendError(nil, t.deny(s, cmd, tx.separated.Error())))
 		return true
 	case tx.split:
 		return t.execSplit(s, cmd)
@@ -307,6 +307,9 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 	if t.watch != nil { // EXEC also unwatches
 		t.watch.b.owner, t.watch = nil, nil
 		srv = nil // its connection goes to others
+	}
+	if tx.layout.Placement != nil && slices.ContainsFunc(tx.commands, func(c queued) bool { return c.db != s.db }) {
+		srv = nil // the tracker knows only the slots of the session's database
 	}
 	s.l.tracker.track(s, q, srv, tx.reads)
 	t.reset(s)
@@ -488,6 +491,7 @@ func (t *txState) recheckPermissions(s *session) {
 		return
 	}
 	tx.user, tx.db = s.login.account, s.db
+	defer t.placeAll(s.l)
 	scanner := queueScanner()
 	for i := range tx.commands {
 		if n, err := scanner.Next(tx.frame(i)); n == 0 || err != nil {

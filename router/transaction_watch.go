@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"time"
 
+	"codis/router/affinity"
 	"codis/router/command"
+	"codis/router/internal/routing"
 	"codis/router/resp"
 )
 
@@ -17,6 +19,8 @@ type watch struct {
 	b    *backend
 	slot int
 	keys int
+	// layout is the one at the first WATCH. Under another, EXEC returns nil.
+	layout routing.Layout
 	// since and lapses are the loop's time and lease lapse count at the first WATCH.
 	since  int64
 	lapses uint64
@@ -26,6 +30,14 @@ type watch struct {
 // nil, which is always safe. Running it on another master could lose updates.
 func (w *watch) valid(srv *server, protocol resp.Protocol) bool {
 	return w.b != nil && w.b.key.protocol() == protocol && w.b.state == backendReady && w.b.srv == srv && w.b.l.leased() && w.lapses == w.b.l.lapses
+}
+
+// watchedSlot returns the slot of the watched keys, or noSlot if there are none or the layout has changed.
+func (t *txState) watchedSlot(l *loop) int {
+	if t.watch == nil || t.watch.layout != l.table.Layout {
+		return noSlot
+	}
+	return t.watch.slot
 }
 
 // watchKeys handles WATCH.
@@ -39,9 +51,9 @@ func (t *txState) watchKeys(s *session, cmd *command.Command, args [][]byte, fra
 	l.keys = keys[:0]
 	slot := noSlot
 	if err == nil {
-		slot, err = slotOf(args, keys)
+		slot, err = l.locator.admit(&affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: keys})
 	}
-	if err == nil && t.watch != nil && t.watch.slot != slot {
+	if err == nil && affinity.Join(t.watchedSlot(l), slot) != slot {
 		err = errCrossSlot
 	}
 	if err != nil {
@@ -64,7 +76,7 @@ func (t *txState) watchKeys(s *session, cmd *command.Command, args [][]byte, fra
 			s.failAt(cmd, srv, err)
 			return true
 		}
-		t.watch = &watch{b: b, slot: slot, since: l.now, lapses: l.lapses}
+		t.watch = &watch{b: b, slot: slot, layout: l.table.Layout, since: l.now, lapses: l.lapses}
 	}
 	t.watch.keys += len(keys)
 	if b := t.watch.b; b == nil || b.state == backendClosed || b.srv != srv { // EXEC will answer nil

@@ -40,7 +40,7 @@ type sampledKey struct {
 }
 
 // Sample records a request's first key. The interval is random, because clients may repeat a pattern.
-func (s *Sampler) Sample(now int64, args [][]byte) {
+func (s *Sampler) Sample(now int64, p *topology.Placement, db int, args [][]byte) {
 	s.Wait = sampleEvery/2 + rand.IntN(sampleEvery+1)
 	cmd := command.Lookup(args[0])
 	if cmd != nil {
@@ -64,7 +64,7 @@ func (s *Sampler) Sample(now int64, args [][]byte) {
 		s.next = len(s.ring) - 1
 	}
 	one, key := &s.ring[s.next], args[keys[0]]
-	one.at, one.slot, one.size = now, topology.SlotOf(key), copy(one.key[:], key)
+	one.at, one.slot, one.size = now, p.Slot(db, key), copy(one.key[:], key)
 	s.next = (s.next + 1) % samplesKept
 }
 

@@ -64,7 +64,7 @@ func (r Reader) walk(ctx context.Context, pattern string, visit func(key string)
 			return err
 		}
 		for _, key := range reply.Array[1].Array {
-			slot := topology.SlotOf(key.Str)
+			slot := t.Placement.Slot(r.DB, key.Str)
 			if !fence.IsReserved(key.Str) && t.GroupOf(slot) == w.Group && w.Covers(t, slot) && !visit(string(key.Str)) {
 				return nil
 			}
@@ -159,8 +159,9 @@ func (r Reader) visit(ctx context.Context, t *routing.Table, master int, each fu
 			return err
 		}
 		for _, key := range page.Keys {
-			if owner := t.Owner(key.Slot); owner != nil && owner.Master == master {
-				each(key.Slot)
+			slot := t.Placement.Slot(r.DB, key.Name)
+			if owner := t.Owner(slot); owner != nil && owner.Master == master {
+				each(slot)
 			}
 		}
 	}
@@ -189,7 +190,7 @@ func (r Reader) scanSlot(ctx context.Context, t *routing.Table, slot int, from u
 	}
 	var keys []string
 	for _, key := range reply.Array[1].Array {
-		if topology.SlotOf(key.Str) == slot && !fence.IsReserved(key.Str) {
+		if t.Placement.Slot(r.DB, key.Str) == slot && !fence.IsReserved(key.Str) {
 			keys = append(keys, string(key.Str))
 		}
 	}
@@ -242,7 +243,7 @@ func (r Reader) random(ctx context.Context) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		if key := reply.Str; !reply.IsNil() && !fence.IsReserved(key) && t.GroupOf(topology.SlotOf(key)) == t.Targets[t.Owners[i]].Group {
+		if key := reply.Str; !reply.IsNil() && !fence.IsReserved(key) && t.GroupOf(t.Placement.Slot(r.DB, key)) == t.Targets[t.Owners[i]].Group {
 			return resp.AppendBulk(nil, key), nil
 		}
 	}

@@ -55,8 +55,10 @@ type Table struct {
 	// Generation is the same for tables that differ only in their epoch.
 	Generation uint64
 	// Slots has the routes of the active slots, Holds those of the paused ones. A slot in neither is unassigned.
-	Slots [topology.SlotCount]*Route
+	// The extra last entry is for requests that span slots.
+	Slots [topology.SlotCount + 1]*Route
 	Holds map[int]Hold
+	Layout
 	// Mixed are the masters that, because of a migration, may have keys of slots that they do not serve.
 	Mixed []int
 	// Promoting are the groups in a failover or switchover. Switchovers has the latter, by group.
@@ -80,6 +82,23 @@ type Table struct {
 	RESP3   bool
 	Stamps  topology.Stamps
 	Users   *Users
+}
+
+// Layout determines which keys can be used together. Slots that were computed under another layout are invalid.
+type Layout struct {
+	// Placement is shared by tables while the rules are unchanged.
+	Placement *topology.Placement
+}
+
+// ForDatabase returns the table for a command on a whole database. Under a database rule, it has a single owner.
+func (t *Table) ForDatabase(db int) *Table {
+	slot, ok := t.Placement.DatabaseSlot(db)
+	if !ok || t.Slots[slot] == nil || slices.Contains(t.Mixed, t.Slots[slot].Master) {
+		return t
+	}
+	narrow := *t
+	narrow.Owners = []int{t.Slots[slot].Master}
+	return &narrow
 }
 
 // Hold describes a slot that is paused for a cutover, or for a promotion, in which case From and To are equal.
@@ -109,7 +128,7 @@ func NewTable(s *topology.State, health map[string]Health, here Location) *Table
 		Members:  map[int]Members{},
 		Limits:   newLimits(s.Settings),
 	}
-	t.Stamps = s.Stamps
+	t.Stamps, t.Placement = s.Stamps, s.Placement()
 	t.Version, t.RESP3 = oldestVersion(s)
 	t.Databases, _ = s.Databases()
 	auth := topology.Credentials{
@@ -182,6 +201,7 @@ func (t *Table) addSwitchover(g topology.Group) {
 // The loops can then skip rebuilding their state.
 func SameRoutes(a, b *topology.State) bool {
 	return a.Slots == b.Slots && maps.Equal(a.Settings, b.Settings) && maps.Equal(a.Users, b.Users) && slices.Equal(inBatches(a), inBatches(b)) &&
+		a.Stamps.Now == b.Stamps.Now && reflect.DeepEqual(a.Rules, b.Rules) &&
 		maps.EqualFunc(a.Groups, b.Groups, func(x, y topology.Group) bool { return reflect.DeepEqual(x, y) })
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"codis/raftstore/topology"
 	"codis/router/command"
 	"codis/router/internal/routing"
 )
@@ -266,7 +267,7 @@ func (out Emitter) node(n *Node) {
 	out.Gauge(buffersDesc, float64(n.BufferBytes))
 	out.Gauge(memoryLimitDesc, float64(t.Limits.NodeMemory))
 	served := 0
-	for _, route := range t.Slots {
+	for _, route := range t.Slots[:topology.SlotCount] {
 		if route != nil {
 			served++
 		}

@@ -1,0 +1,76 @@
+// Package affinity finds out which keys an application uses together, and which co-location rules it therefore needs.
+// It has no I/O. The router, the admin operations and check-traffic share it, so they give the same advice.
+package affinity
+
+import (
+	"bytes"
+
+	"codis/raftstore/topology"
+	"codis/router/command"
+)
+
+// These values stand in for a slot number.
+const (
+	NoSlot       = -1
+	SeveralSlots = topology.SlotCount
+)
+
+// Join returns the slot of two sets of keys together.
+func Join(a, b int) int {
+	switch {
+	case a == NoSlot:
+		return b
+	case b == NoSlot, a == b:
+		return a
+	}
+	return SeveralSlots
+}
+
+// Request is a command in a database. Keys are the positions of its keys in Args.
+type Request struct {
+	DB   int
+	Cmd  *command.Command
+	Args [][]byte
+	Keys []int
+}
+
+// Slot returns the slot of everything that the request names, including SORT's patterns and the destination of MOVE
+// and COPY. A script without keys belongs to the slot of its database, if a rule gives that one.
+func (r *Request) Slot(p *topology.Placement) int {
+	slot := NoSlot
+	if len(r.Keys) == 0 {
+		if whole, ok := p.DatabaseSlot(r.DB); ok && r.Cmd.RunsScript() {
+			return whole
+		}
+		return slot
+	}
+	keys := r.Keys
+	if db, at := r.Cmd.Destination(r.Args); at > 0 {
+		slot, keys = p.Slot(db, r.Args[at]), keys[:1]
+	}
+	for _, at := range keys {
+		slot = Join(slot, p.Slot(r.DB, r.Args[at]))
+	}
+	for _, pattern := range r.Cmd.Patterns(r.Args) {
+		slot = Join(slot, patternSlot(p, r.DB, pattern))
+	}
+	return slot
+}
+
+// patternSlot returns the slot of the keys that a pattern of SORT can name.
+func patternSlot(p *topology.Placement, db int, pattern []byte) int {
+	if slot, ok := p.DatabaseSlot(db); ok {
+		return slot
+	}
+	head, _, open := bytes.Cut(topology.HashTag(pattern), []byte("*"))
+	if brace := bytes.IndexByte(pattern, '{'); brace > bytes.IndexByte(pattern, '*') {
+		return SeveralSlots // an element could supply an earlier tag
+	}
+	if !open {
+		return p.Slot(db, pattern)
+	}
+	if slot, rule := p.Locate(db, head); rule != nil && len(rule.Except) == 0 {
+		return slot
+	}
+	return SeveralSlots
+}
