@@ -21,9 +21,9 @@ type Master struct {
 // master is a connection to a Master.
 type master struct {
 	Master
-	c       *resp.Client
-	db      int
-	dialect []mover.Dialect // see formatFor
+	c      *resp.Client
+	db     int
+	reader *mover.Transfer // see readerFor
 	// connected is how many replicas are connected. WAIT counts all of them, even those
 	// that do not belong to the group. replicas is how many must have what is written.
 	connected, replicas int
@@ -63,6 +63,9 @@ func (b *bringer) master(ctx context.Context, group int) (*master, error) {
 }
 
 func (b *bringer) close() {
+	if b.source != nil {
+		b.source.Close()
+	}
 	for _, m := range b.masters {
 		m.c.Close()
 	}

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"codis/migrate/fence"
+	"codis/migrate/pipeline"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 )
@@ -119,6 +120,7 @@ type bringer struct {
 	token   string
 	note    []byte // the notes' name
 	from    *master
+	source  *pipeline.Conn  // to the same server, for values
 	masters map[int]*master // connected ones, by group
 	done    Rescued
 }

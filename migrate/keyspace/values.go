@@ -19,33 +19,30 @@ func options(t redis.Target) resp.ClientOptions {
 	return resp.ClientOptions{Addr: t.Addr, User: t.Auth.User, Password: t.Auth.Password, TLS: t.TLS, Name: "codis-tool", Timeout: readTimeout}
 }
 
-// formatFor returns the format in which a master can store the orphans.
-func (b *bringer) formatFor(ctx context.Context, home *master) (mover.Format, error) {
-	for _, m := range []*master{b.from, home} {
-		if m.dialect == nil {
-			d, err := mover.AskDialect(ctx, options(m.Target))
-			if err != nil {
-				return mover.Format{}, err
-			}
-			m.dialect = []mover.Dialect{d}
+// readerFor returns a reader of the orphans, in a format that a master can store.
+func (b *bringer) readerFor(ctx context.Context, home *master) (_ *mover.Transfer, err error) {
+	if home.reader != nil {
+		return home.reader, nil
+	}
+	var dialects [2]mover.Dialect
+	for i, m := range []*master{b.from, home} {
+		if dialects[i], err = mover.AskDialect(ctx, options(m.Target)); err != nil {
+			return nil, err
 		}
 	}
-	return mover.Negotiate(b.from.dialect, home.dialect), nil
+	if b.source == nil {
+		if b.source, err = pipeline.Dial(ctx, options(b.from.Target)); err != nil {
+			return nil, err
+		}
+	}
+	home.reader, err = mover.NewReader(ctx, b.source, mover.Negotiate(dialects[:1], dialects[1:]))
+	return home.reader, err
 }
 
 // carry reads orphans with the copy engine and stores them on their owner. It returns the names of those that have arrived.
 // The engine's commands run inside bringScript, which makes them atomic with the existence check, the deadline and the note.
 func (b *bringer) carry(ctx context.Context, home *master, db int, keys [][]byte) (brought [][]byte, err error) {
-	format, err := b.formatFor(ctx, home)
-	if err != nil {
-		return nil, err
-	}
-	c, err := pipeline.Dial(ctx, options(b.from.Target))
-	if err != nil {
-		return nil, err
-	}
-	defer c.Close()
-	reader, err := mover.NewReader(ctx, c, format)
+	reader, err := b.readerFor(ctx, home)
 	if err != nil {
 		return nil, err
 	}

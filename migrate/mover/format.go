@@ -1,6 +1,7 @@
 package mover
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -24,6 +25,7 @@ type Dialect struct {
 	rdb                                 int           // 0 if unknown
 	dumps, restores, fieldTTLs, proxied bool
 	modules                             []string
+	listsModules                        bool
 }
 
 // AskDialect probes a server. It writes nothing and needs no scripts, so it works on replicas and on full servers.
@@ -44,7 +46,7 @@ func AskDialect(ctx context.Context, o resp.ClientOptions) (Dialect, error) {
 	}
 	info, modules, fieldTTL, dump, restore := resp.ParseInfo(r[0].Text()), r[1], refusal(r[2]), refusal(r[4]), refusal(r[5])
 	d := Dialect{replica: info["role"] == "slave", valkey: info["valkey_version"] != "", proxied: redis.IsCodis(info),
-		fieldTTLs: fieldTTL == nil || !fieldTTL.UnknownCommand(), dumps: !disabled(dump)}
+		fieldTTLs: fieldTTL == nil || !fieldTTL.UnknownCommand(), dumps: !disabled(dump), listsModules: modules.Err() == nil}
 	// ACLs do not apply to replicated commands.
 	if d.restores = !disabled(restore) || d.replica && restore.Code == "NOPERM"; d.restores {
 		d.Refusal = restore
@@ -126,7 +128,7 @@ func Negotiate(sources, targets []Dialect) (f Format) {
 				f.noConsumers = to.name
 			}
 			for _, module := range from.modules {
-				if has := func(d Dialect) bool { return slices.Contains(d.modules, module) }; to.replica && !has(to) && slices.ContainsFunc(targets, has) {
+				if has := func(d Dialect) bool { return slices.Contains(d.modules, module) }; to.replica && to.listsModules && !has(to) && slices.ContainsFunc(targets, has) {
 					f.noModule = to.name + " lacks the module " + module
 				}
 			}
@@ -144,6 +146,9 @@ func (f Format) Warning() string {
 	return fmt.Sprintf("%s, so keys are copied with ordinary commands; keys with %s or newer stream features cannot be, and are reported by name", f.NoDump, except)
 }
 
+// moduleValue starts the DUMP payload of a module type.
+const moduleValue = 7
+
 // admit rejects a write that a target or its replica would not understand. It guards the connection, so it also covers the
 // chunks of big keys.
 func (f Format) admit(db int, args [][]byte) error {
@@ -154,7 +159,9 @@ func (f Format) admit(db int, args [][]byte) error {
 		return &KeyError{db, string(args[key]), fmt.Errorf("%s does not support %s; upgrade that server, or %s", server, feature, remedy)}
 	}
 	switch command := strings.ToUpper(string(args[0])); {
-	case command == "RESTORE":
+	case command == "RESTORE" && f.noModule != "" && bytes.HasPrefix(args[3], []byte{moduleValue}):
+		return &KeyError{db, string(args[1]), fmt.Errorf("it has a module type, and %s; load the module there, or detach that replica", f.noModule)}
+	case command == "RESTORE" && f.NoDump != "":
 		return &KeyError{db, string(args[1]), f.needsDump("its value")}
 	case command == "HPEXPIREAT", command == "HSETEX":
 		return lacks(f.noFieldTTLs, 1, "hash field TTLs", "remove them with HPERSIST")

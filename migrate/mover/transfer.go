@@ -44,6 +44,8 @@ func NewReader(ctx context.Context, from *pipeline.Conn, f Format) (*Transfer, e
 func (t *Transfer) use(f Format) {
 	if t.format, t.noDump = f, f.NoDump != ""; t.noDump {
 		t.age, t.restores = "", false
+	}
+	if t.noDump || f.noModule != "" {
 		t.to.Guard(f.admit)
 	}
 }

@@ -375,10 +375,7 @@ func (t *Transfer) transaction(db int, about []*item, items []item) ([]*item, er
 	return about, nil
 }
 
-// moduleValue is the first byte of a module type's DUMP payload.
-const moduleValue = 7
-
-// fits fails if the target or one of its replicas is known to reject a value.
+// fits fails if a value cannot be copied faithfully, or is too long for the target.
 func (t *Transfer) fits(it *item) error {
 	if it.unfit != nil || it.value == nil {
 		return it.unfit
@@ -387,9 +384,6 @@ func (t *Transfer) fits(it *item) error {
 		if long := it.longest(); long > most {
 			return fmt.Errorf("its value has %d bytes, but %s accepts at most %d; raise proto-max-bulk-len on that server", long, t.to.Addr(), most)
 		}
-	}
-	if t.format.noModule != "" && !it.string && it.commands == 0 && pipeline.Text(it.value)[0] == moduleValue {
-		return fmt.Errorf("it has a module type, and %s; load the module there, or detach that replica", t.format.noModule)
 	}
 	return nil
 }
