@@ -75,6 +75,9 @@ func (r userSet) Validate() error {
 func (o *Ops) userSet(ctx context.Context, who Caller, r userSet) (Notes, error) {
 	was := o.cfg.Store.State().Users[r.Name]
 	user, err := acl.Change(r.Name, was, r.Rules)
+	if err != nil && o.cfg.Commands != nil {
+		user, err = acl.ChangeWith(o.cfg.Commands(ctx), r.Name, was, r.Rules)
+	}
 	if err != nil {
 		return Notes{}, operation.BadArg("%v", err)
 	}

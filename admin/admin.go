@@ -35,6 +35,7 @@ import (
 	"codis/raftstore/topology"
 	"codis/router"
 	"codis/router/acl"
+	"codis/router/command"
 )
 
 // Config holds what Ops stands on. Store, Mover and Promoter are required.
@@ -64,6 +65,8 @@ type Config struct {
 	AttachTimeout time.Duration
 	// ScanTimeout bounds an operation that reads all keys of redis-servers.
 	ScanTimeout time.Duration
+	// Commands returns the commands that ACL rules may name. It may be nil, for the built-in ones.
+	Commands func(ctx context.Context) *command.Catalog
 	// PreflightTimeout bounds the checks before a job is made.
 	PreflightTimeout time.Duration
 	// CountTimeout bounds the search for foreign keys after a change, and

@@ -109,6 +109,8 @@ type backend struct {
 	events string
 	// tracks is set if the server sends invalidations on this connection.
 	tracks bool
+	// untracked is set if the server has refused a BCAST prefix.
+	untracked bool
 	// dedicated is set when one session at a time has the connection. owner is that session,
 	// nil for none.
 	dedicated bool
@@ -410,7 +412,7 @@ func (b *backend) drop(err error) {
 	if b.durable != nil {
 		b.releaseHeld(text)
 	}
-	if b.key.tracked() {
+	if b.key.tracked() || b.key == broadcastKey {
 		b.trackingLost()
 	}
 	why := lossOf(err, sent)

@@ -125,11 +125,17 @@ func (s *session) describe() string {
 	if s.subs.active() {
 		flags = "P"
 	}
+	if s.monitor != nil {
+		flags = "O"
+	}
 	if s.blocked != nil {
 		flags = "b"
 	}
 	if s.tracking != nil {
 		flags = strings.TrimPrefix(flags, "N") + "t"
+	}
+	if s.tracking.broadcasts() {
+		flags += "B"
 	}
 	if s.noEvict {
 		flags += "e"

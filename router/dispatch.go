@@ -36,21 +36,23 @@ const (
 // can't be taken yet; the session is paused then, and the same request has to be
 // dispatched again.
 func (s *session) dispatch(args [][]byte, frame []byte) (taken bool) {
-	if s.txn.active() && s.txn.queue(s, args, frame) {
+	cmd := command.Lookup(args[0])
+	if cmd == nil || cmd.Subs != nil || !cmd.CheckArity(len(args)) {
+		unlisted := cmd == nil
+		if cmd = s.l.r.commands.Catalog().Find(args); cmd == nil && unlisted && !isNodeCommand(args[0]) && s.l.awaitsCatalog(s) {
+			s.shown = false
+			return false
+		}
+	}
+	if s.l.r.monitors.Active() && (s.waitsSince == 0 || !s.shown) {
+		s.l.showRequest(s, cmd, args)
+	}
+	if s.txn.active() && s.txn.queue(s, cmd, args, frame) {
 		return true
 	}
-	cmd := command.Lookup(args[0])
 	if cmd == nil {
 		s.dispatchOther(args)
 		return true
-	}
-	if cmd.Subs != nil {
-		if cmd = cmd.Resolve(args); cmd == nil {
-			if s.allowed(nil) {
-				s.answer(nil, command.AppendUnknown(nil, args))
-			}
-			return true
-		}
 	}
 	s.lastCommand = cmd
 	switch {
@@ -88,6 +90,26 @@ func (s *session) dispatch(args [][]byte, frame []byte) (taken bool) {
 	default:
 		return s.forwardAny(cmd, frame)
 	}
+	return true
+}
+
+// isNodeCommand reports whether dispatchOther handles a name, so that no server is asked about it.
+func isNodeCommand(name []byte) bool {
+	return command.OptionIs(name[:min(len(name), len(adminPrefix))], adminPrefix) ||
+		command.OptionIs(name, "sentinel") || command.OptionIs(name, attackVerb) || command.OptionIs(name, attackHeader)
+}
+
+// awaitsCatalog pauses a request and returns true while the masters are asked for their commands.
+func (l *loop) awaitsCatalog(s *session) bool {
+	const step = "COMMAND"
+	if s.login.user == userNone || s.hasDone(step) || l.r.commands.Fresh(l.table) {
+		return false
+	}
+	resume := s.awaitStep(step)
+	l.r.spawn(func(ctx context.Context) {
+		l.r.Commands(ctx)
+		l.post(resume)
+	})
 	return true
 }
 
@@ -243,7 +265,7 @@ func (s *session) pick(r *routing.Route, cmd *command.Command) int {
 	if want == routing.ReadDefault {
 		want = s.l.table.ReadFrom
 	}
-	if want == routing.ReadMaster || cmd.Flags&(command.FlagReadonly|command.FlagMaster) != command.FlagReadonly {
+	if want == routing.ReadMaster || cmd.Flags&(command.FlagReadonly|command.FlagMaster) != command.FlagReadonly || s.tracking.broadcasts() {
 		return r.Master
 	}
 	members := r.Replicas

@@ -96,7 +96,7 @@ func (h *hotCache) repeat(s *session, buf []byte) int {
 	}
 	frame := buf[:len(k.Last.Request.Frame)]
 	if s.limited || s.txn.active() || !h.serves(s) || s.reply != replyOn || s.db != k.DB || s.waitsSince != 0 ||
-		l.table.Slots[k.Slot] == nil || !l.leased() || l.sampler.Wait <= 1 {
+		l.table.Slots[k.Slot] == nil || !l.leased() || l.sampler.Wait <= 1 || l.r.monitors.Active() {
 		return 0
 	}
 	if k = h.usable(k); k == nil {

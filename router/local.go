@@ -65,10 +65,17 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 		s.answer(cmd, []byte("*0\r\n"))
 	case command.LocalEmptyMap:
 		s.answerAs(cmd, resp.AppendMap(nil, 0))
+	case command.LocalModules:
+		if s.l.awaitsCatalog(s) {
+			return false
+		}
+		s.answerAs(cmd, resp.Append(nil, s.l.r.commands.Modules()))
+	case command.LocalMonitor:
+		startMonitor(s, cmd)
 	case command.LocalWhoAmI:
 		s.answer(cmd, resp.AppendBulkString(nil, s.login.name()))
 	case command.LocalCategories:
-		s.answer(cmd, users.Categories(args))
+		s.answer(cmd, users.Categories(s.l.r.commands.Catalog(), args))
 	case command.LocalUsers:
 		s.login.manageUsers(s, cmd, args)
 	case command.LocalMulti:
@@ -110,7 +117,7 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 		s.readFrom = routing.ReadMaster
 		s.answer(cmd, []byte(okText))
 	case command.LocalCommand:
-		s.answerAs(cmd, command.AppendCommandReply(nil, args))
+		s.answerAs(cmd, s.l.r.commands.Catalog().AppendReply(nil, args))
 	case command.LocalHelp:
 		s.answer(cmd, command.AppendHelp(nil, cmd))
 	case command.LocalRole:
@@ -160,7 +167,7 @@ func (s *session) describeNode(cmd *command.Command, args [][]byte) {
 	s.query(cmd, func(ctx context.Context) ([]byte, error) {
 		n := info.Node{
 			Node: r.nodeStats(), ID: r.cfg.NodeID, Addr: r.cfg.Addr, Unix: r.cfg.Unix, Mode: mode, Started: r.started,
-			Loops: len(r.loops), Clients: r.clients.Load(), Masters: &r.samples, Snapshot: r.snapshot,
+			Loops: len(r.loops), Clients: r.clients.Load(), Masters: &r.samples, Snapshot: r.snapshot, Commands: r.commands.Catalog(),
 		}
 		_, n.Port, _ = net.SplitHostPort(r.Addr())
 		if cmd.Local == command.LocalConfigGet {

@@ -113,6 +113,7 @@ func newLoop(r *Router, index int) (*loop, error) {
 func (l *loop) initFeatures() {
 	l.blocker.l, l.pubsub.l, l.tracker.l, l.splitter.l, l.scripts.l = l, l, l, l, l
 	l.pauses.l, l.closer.l, l.memory.l, l.locator.l = l, l, l, l
+	l.tracker.broadcast.l = l
 	l.splitter.picked = make(map[int]picked)
 }
 
@@ -255,6 +256,7 @@ func (l *loop) adopt(t *routing.Table) {
 	l.adoptHotKeys(relocated)
 	l.pubsub.adopt(t)
 	l.pubsub.checkListeners()
+	l.tracker.broadcast.check()
 }
 
 // tick is called every tickInterval.
@@ -283,6 +285,7 @@ func (l *loop) tick(posted time.Time) {
 		l.hot.Tick(l.now)
 	}
 	l.pubsub.checkListeners()
+	l.tracker.broadcast.check()
 	if l.ticks%figuresTicks == 0 {
 		l.r.served[l.index].Store(l.stats.Totals(l.serverStats, l.hot.len()))
 	}
@@ -309,7 +312,7 @@ func (l *loop) closeIdleClients() {
 	for _, s := range l.sessions {
 		idle := l.now - s.active
 		switch {
-		case s.head != nil || s.subs.active():
+		case s.head != nil || s.subs.active() || s.monitor != nil:
 		case limit > 0 && idle > limit, s.reserved && idle > int64(reservedIdle) && !s.leaveReserve():
 			s.close()
 		}

@@ -62,6 +62,9 @@ func (n poolKey) tracked() bool { return n >= trackedKeyBase && n < listenerKey 
 // listenerKey selects the pub/sub connection, see pubsub_listener.go.
 const listenerKey = 3 * maxDatabases
 
+// broadcastKey selects the connection for CLIENT TRACKING BCAST, see tracking_broadcast.go.
+const broadcastKey = 4 * maxDatabases
+
 func (n poolKey) protocol() resp.Protocol {
 	if n >= maxDatabases {
 		return resp.RESP3
@@ -71,7 +74,7 @@ func (n poolKey) protocol() resp.Protocol {
 
 // poolKey is what the session's requests need.
 func (s *session) poolKey() poolKey {
-	if s.tracking != nil {
+	if s.tracking != nil && !s.tracking.broadcasts() {
 		return poolKey(s.db + trackedKeyBase)
 	}
 	if s.protocol == resp.RESP3 {

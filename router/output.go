@@ -102,7 +102,7 @@ func (s *session) checkOutput() {
 	case s.login.user == userNone && waiting > fairShare: // CVE-2025-21605: no memory without authentication
 		s.l.warn("client closed: output buffer limit for unauthenticated clients reached", "client", s.addr, "bytes", waiting)
 		s.discard()
-	case s.subs.active() && int64(waiting) > s.l.table.Limits.SubscriberOutput:
+	case (s.subs.active() || s.monitor != nil) && int64(waiting) > s.l.table.Limits.SubscriberOutput:
 		s.l.warn("client closed: subscriber output buffer limit reached (pubsub-output-limit)", "client", s.addr, "bytes", waiting)
 		s.discard()
 	case limit > 0 && int64(waiting) > limit:
@@ -162,6 +162,7 @@ func (s *session) forget() {
 	s.txn.reset(s)
 	s.l.tracker.disable(s)
 	s.l.pubsub.leaveAll(s)
+	s.monitor = nil
 	s.l.pool.Put(s.out)
 	s.l.pool.Put(s.in)
 	s.out, s.in, s.inPos = nil, nil, 0

@@ -20,6 +20,7 @@ import (
 	"net"
 	"reflect"
 	"runtime"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -28,8 +29,11 @@ import (
 	"codis/migrate/fence"
 	"codis/raftstore/topology"
 	"codis/router/acl"
+	"codis/router/command"
 	"codis/router/door"
+	"codis/router/internal/catalog"
 	"codis/router/internal/masterinfo"
+	"codis/router/internal/monitor"
 	"codis/router/internal/routing"
 	"codis/router/internal/scripts"
 	"codis/router/internal/slowlog"
@@ -139,10 +143,12 @@ type Router struct {
 	nodes       atomic.Pointer[nodes]
 	masterNames masterNames
 	// clients counts connections, nextID numbers them.
-	clients atomic.Int64
-	nextID  atomic.Int64
-	scripts scripts.Cache
-	samples masterinfo.Sampler
+	clients  atomic.Int64
+	nextID   atomic.Int64
+	scripts  scripts.Cache
+	samples  masterinfo.Sampler
+	commands catalog.Learner
+	monitors monitor.Feed
 	// files is how many clients the process has file descriptors for. warnedOf is the
 	// value of maxclients that was above files when a warning was last logged.
 	files, warnedOf int
@@ -218,7 +224,7 @@ func New(cfg Config, admin Admin) (*Router, error) {
 	if r.cfg.Acked == nil {
 		r.cfg.Acked = func(uint64) {}
 	}
-	r.samples.Dial, r.samples.Spawn = r.dialTool, r.spawn
+	r.samples.Dial, r.samples.Spawn, r.commands.Dial = r.dialTool, r.spawn, r.dialTool
 	r.token = strconv.FormatUint(rand.Uint64(), 36)
 	r.drainedEpochs = make([]uint64, cfg.Loops)
 	r.ctx, r.cancel = context.WithCancel(context.Background())
@@ -355,7 +361,19 @@ func (r *Router) publishLocked() {
 	}
 	r.tables++
 	t.Generation = r.tables
+	was := r.table.Load()
 	r.sendLocked(t)
+	newProcess := func(i int) bool {
+		return t.RunIDs[i] != "" && !slices.ContainsFunc(was.Masters, func(j int) bool { return was.RunIDs[j] == t.RunIDs[i] })
+	}
+	if !r.stopped && slices.ContainsFunc(t.Masters, newProcess) {
+		r.spawn(func(ctx context.Context) { r.Commands(ctx) })
+	}
+}
+
+// Commands returns the commands that the node knows, after asking the masters for theirs.
+func (r *Router) Commands(ctx context.Context) *command.Catalog {
+	return r.commands.Refresh(ctx, r.table.Load())
 }
 
 func (r *Router) sendLocked(t *routing.Table) {
@@ -429,8 +447,10 @@ func (r *Router) tick(ctx context.Context) {
 
 // Queries between nodes, see Config.AskNodes.
 const (
-	questionScript = "SCRIPT" // and its SHA1: the text, or nothing
-	questionForget = "FORGET" // all scripts
+	questionScript     = "SCRIPT"  // and its SHA1: the text, or nothing
+	questionForget     = "FORGET"  // all scripts
+	questionMonitor    = "MONITOR" // and a subscription: its new lines
+	questionEndMonitor = "ENDMONITOR"
 	// questionTimeout bounds how long a client waits for a node that does not answer.
 	questionTimeout = time.Second
 )
@@ -440,6 +460,10 @@ func (r *Router) Answer(question [][]byte) []byte {
 	switch {
 	case len(question) == 2 && string(question[0]) == questionScript:
 		return r.scripts.Text(string(question[1]))
+	case len(question) == 2 && string(question[0]) == questionMonitor:
+		return r.monitors.Poll(string(question[1]))
+	case len(question) == 2 && string(question[0]) == questionEndMonitor:
+		r.monitors.End(string(question[1]))
 	case string(question[0]) == questionForget:
 		r.scripts.Flush()
 	case string(question[0]) == questionUsage:

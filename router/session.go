@@ -122,6 +122,8 @@ type session struct {
 	// waitsSince is when the request at the head of its input, which could not be taken yet, was first found to have to
 	// wait, in the loop's time; 0 when nothing waits.
 	waitsSince int64
+	// shown is set if monitors have seen that request.
+	shown bool
 	// stepsDone are the questions that the other nodes have been asked for that request.
 	stepsDone []string
 	// blocked is what its last request waits for, nil for nothing.
@@ -153,6 +155,7 @@ type sessionState struct {
 	// tracking is nil unless CLIENT TRACKING is on.
 	tracking *tracking
 	subs     subscriptions
+	monitor  *monitoring
 }
 
 // opened is called by the loop once the connection is registered.

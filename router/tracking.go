@@ -1,6 +1,7 @@
 package router
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
@@ -23,11 +24,14 @@ type tracker struct {
 	// readers has sorted client IDs, by slot and key. entries counts them, and bytes estimates their memory.
 	readers        map[int]map[string][]int64
 	entries, bytes int
+	broadcast      broadcaster
 }
 
 // tracking holds a session's CLIENT TRACKING options.
 type tracking struct {
 	mode trackingMode
+	// prefixes are sorted, and set only with trackBroadcast.
+	prefixes []string
 	// noLoop has no effect, because servers cannot distinguish clients on a shared connection. Extra invalidations are
 	// harmless.
 	noLoop bool
@@ -44,19 +48,30 @@ const (
 	trackOptIn
 	// trackOptOut tracks all but reads after CLIENT CACHING NO.
 	trackOptOut
+	// trackBroadcast tracks no reads: every change of a key with one of the prefixes is reported.
+	trackBroadcast
 )
 
+func (t *tracking) broadcasts() bool { return t != nil && t.mode == trackBroadcast }
+
 // wanted reports whether the current request is tracked.
-func (t *tracking) wanted() bool { return t.caching == (t.mode == trackOptIn) }
+func (t *tracking) wanted() bool {
+	return t.mode != trackBroadcast && t.caching == (t.mode == trackOptIn)
+}
 
 // option is the mode's option.
-func (m trackingMode) option() string { return [...]string{"", "optin", "optout"}[m] }
+func (m trackingMode) option() string { return [...]string{"", "optin", "optout", "bcast"}[m] }
 
 // configure handles CLIENT TRACKING. The session uses other connections from here on, so it waits for the replies
 // that come over the old ones.
 func (tr *tracker) configure(s *session, cmd *command.Command, args [][]byte) (taken bool) {
 	if s.pending > 0 {
 		return s.awaitReplies()
+	}
+	const joinStep = "BCAST"
+	if s.hasDone(joinStep) {
+		s.answer(cmd, []byte(okText))
+		return true
 	}
 	next, refusal := parseTracking(args[3:])
 	switch on := command.OptionName(args[2]); {
@@ -67,13 +82,26 @@ func (tr *tracker) configure(s *session, cmd *command.Command, args [][]byte) (t
 		refusal = syntaxText
 	case s.protocol != resp.RESP3:
 		refusal = "-ERR CLIENT TRACKING needs RESP3, see HELLO 3\r\n"
+	case next.prefixes != nil && !next.broadcasts():
+		refusal = "-ERR PREFIX option requires BCAST mode to be enabled\r\n"
+	case s.tracking != nil && s.tracking.broadcasts() != next.broadcasts():
+		refusal = "-ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it with a different mode.\r\n"
 	case s.tracking != nil && s.tracking.mode != next.mode && s.tracking.mode != trackAll && next.mode != trackAll:
 		refusal = "-ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it with a different mode.\r\n"
 	default:
+		if next.broadcasts() {
+			if next.prefixes, refusal = addPrefixes(s.tracking.prefixList(), next.prefixes); refusal != "" {
+				break
+			}
+		}
 		if s.tracking == nil {
 			tr.clients++
 		}
-		s.tracking = next
+		if s.tracking = next; next.broadcasts() {
+			resume := s.awaitStep(joinStep)
+			tr.broadcast.join(s, func() { tr.l.post(resume) })
+			return false
+		}
 	}
 	if refusal == "" {
 		refusal = okText
@@ -84,10 +112,18 @@ func (tr *tracker) configure(s *session, cmd *command.Command, args [][]byte) (t
 
 func parseTracking(options [][]byte) (t *tracking, refusal string) {
 	t = new(tracking)
-	for _, option := range options {
-		switch word := command.OptionName(option); {
-		case word == "redirect" || word == "bcast" || word == "prefix":
-			return nil, "-ERR CLIENT TRACKING with " + strings.ToUpper(word) + " is not supported by this proxy: clients receive RESP3 invalidations only for keys that they have read\r\n"
+	broadcast := false
+	for i := 0; i < len(options); i++ {
+		switch word := command.OptionName(options[i]); {
+		case word == "redirect":
+			return nil, "-ERR CLIENT TRACKING with REDIRECT is not supported by this proxy: use RESP3, see HELLO 3\r\n"
+		case word == "bcast":
+			broadcast = true
+		case word == "prefix" && i+1 < len(options):
+			if i++; len(options[i]) > maxPrefixBytes {
+				return nil, fmt.Sprintf("-ERR a prefix may have at most %d bytes\r\n", maxPrefixBytes)
+			}
+			t.prefixes = append(t.prefixes, string(options[i]))
 		case word == "noloop":
 			t.noLoop = true
 		case word != "optin" && word != "optout":
@@ -100,7 +136,19 @@ func parseTracking(options [][]byte) (t *tracking, refusal string) {
 			t.mode = trackOptOut
 		}
 	}
+	if broadcast && t.mode != trackAll {
+		return nil, "-ERR OPTIN and OPTOUT are not compatible with BCAST\r\n"
+	} else if broadcast {
+		t.mode = trackBroadcast
+	}
 	return t, ""
+}
+
+func (t *tracking) prefixList() []string {
+	if t == nil {
+		return nil
+	}
+	return t.prefixes
 }
 
 // disable turns tracking off for a session.
@@ -109,6 +157,7 @@ func (tr *tracker) disable(s *session) {
 		return
 	}
 	s.tracking = nil
+	tr.broadcast.leave(s)
 	if tr.clients--; tr.clients == 0 {
 		tr.readers, tr.entries, tr.bytes = nil, 0, 0
 	}
@@ -157,7 +206,7 @@ func (t *tracking) info() []byte {
 	}
 	b := resp.AppendBulkString(resp.AppendMap(nil, 3), "flags")
 	b = resp.AppendStrings(resp.AppendSet(b, len(flags)), flags...)
-	return resp.Append(b, "redirect", t.redirection(), "prefixes", resp.List{})
+	return resp.Append(b, "redirect", t.redirection(), "prefixes", t.prefixList())
 }
 
 // endRequest is called outside transactions. CLIENT CACHING applies only to the next command or transaction.
@@ -351,6 +400,10 @@ func (b *backend) onInvalidation(message []byte) {
 		b.trackingLost()
 		return
 	}
+	if b.key == broadcastKey {
+		b.l.tracker.broadcast.invalidate(r.Array[1].Strings())
+		return
+	}
 	for _, key := range r.Array[1].Array {
 		b.l.blocker.invalidateKey(waitKey{b.key.db(), string(key.Str)})
 		b.l.tracker.invalidateKey(b.l.table.Placement.Slot(b.key.db(), key.Str), string(key.Str))
@@ -362,6 +415,10 @@ func (b *backend) onInvalidation(message []byte) {
 
 // trackingLost handles the loss of all tracking state on a connection.
 func (b *backend) trackingLost() {
+	if b.key == broadcastKey {
+		b.l.tracker.broadcast.invalidateAll()
+		return
+	}
 	if b.dedicated || b.durable != nil { // its invalidations were not used
 		return
 	}

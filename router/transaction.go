@@ -155,11 +155,7 @@ func (t *txState) reset(s *session) {
 }
 
 // queue adds a command to the transaction. It returns false for commands that run immediately.
-func (t *txState) queue(s *session, args [][]byte, frame []byte) (taken bool) {
-	cmd := command.Lookup(args[0])
-	if cmd != nil {
-		cmd = cmd.Resolve(args)
-	}
+func (t *txState) queue(s *session, cmd *command.Command, args [][]byte, frame []byte) (taken bool) {
 	if cmd != nil && cmd.Flags.Has(command.FlagActsInMulti) {
 		return false
 	}
@@ -499,7 +495,7 @@ func (t *txState) recheckPermissions(s *session) {
 			return
 		}
 		c, args := &tx.commands[i], scanner.Args()
-		cmd := command.Lookup(args[0]).Resolve(args)
+		cmd := s.l.r.commands.Catalog().Find(args)
 		c.denied = nil
 		if verdict := s.login.account.Check(cmd, args); verdict != acl.Allowed {
 			c.denied = resp.AppendError(nil, revokedText+revokedReasons[verdict])

@@ -5,8 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"slices"
-
-	"codis/router/command"
 )
 
 const (
@@ -85,7 +83,7 @@ func (r *Router) Usage(ctx context.Context) Usage {
 func (r *Router) usage(ctx context.Context) (u Usage) {
 	if recent, over := r.figures.Recent(); over > 0 {
 		u.Cache = CacheUse{recent.HotKeys, float64(recent.HotReads) / over.Seconds(), float64(recent.HotDrops) / over.Seconds()}
-		for cmd := range command.All() {
+		for cmd := range r.commands.Catalog().All() {
 			if c := recent.Commands[cmd.ID]; c.Calls+c.Rejected > 0 {
 				u.Commands = append(u.Commands, CommandUse{
 					Command: cmd.Name, PerSecond: float64(c.Calls+c.Rejected) / over.Seconds(),

@@ -37,6 +37,7 @@ import (
 	"codis/raftstore"
 	"codis/raftstore/topology"
 	"codis/router"
+	"codis/router/command"
 	"codis/router/memory"
 	"codis/router/secure"
 )
@@ -296,6 +297,12 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	a.Store, a.Mover, a.Promoter = n.store, n.mover, n.promoter
 	a.Health, a.Figures, a.Reports, a.Usage = n.health, n.figures, n.reports, n.usage
 	a.PeerSecret, a.TLSErrors, a.Logger = n.store.HasSecret(), n.tlsErrors, n.log
+	a.Commands = func(ctx context.Context) *command.Catalog {
+		if r := n.serving.Load(); r != nil {
+			return r.Commands(ctx)
+		}
+		return nil
+	}
 	ops, err := admin.New(a)
 	if err != nil {
 		return err

@@ -88,9 +88,19 @@ func Parse(name, text string) (*User, error) { return Change(name, text, nil) }
 // Change returns the user that was describes, after further rules. Each of those is one argument
 // of ACL SETUSER and is never split, so a password may contain any bytes.
 func Change(name, was string, rules []string) (*User, error) {
-	u := &User{Name: name, rules: []string{"-@all"}}
-	for _, rule := range append(strings.Fields(was), rules...) {
-		if err := u.apply(rule); err != nil {
+	return ChangeWith(nil, name, was, rules)
+}
+
+// ChangeWith is Change with rules that may name learned commands and categories. Those in was need not be known, because
+// a node learns them only after it has loaded the users.
+func ChangeWith(known *command.Catalog, name, was string, rules []string) (*User, error) {
+	u, stored := &User{Name: name, rules: []string{"-@all"}}, strings.Fields(was)
+	for i, rule := range append(stored, rules...) {
+		err := u.apply(rule)
+		if errors.Is(err, errUnknown) && (i < len(stored) || exists(known, command.OptionName([]byte(rule[1:])))) {
+			continue
+		}
+		if err != nil {
 			return nil, fmt.Errorf("%w '%s': %w", ErrRule, shown(rule), err)
 		}
 	}
@@ -246,10 +256,24 @@ func firstArgRule(what string) (c *command.Command, arg string) {
 	return c, arg
 }
 
+func covers(what string, c *command.Command) bool {
+	sub, named := strings.CutPrefix(c.Name, what)
+	return what == "@all" || c.In(what) || named && (sub == "" || sub[0] == '|')
+}
+
+func exists(known *command.Catalog, what string) bool {
+	for c := range known.All() {
+		if covers(what, c) {
+			return true
+		}
+	}
+	return false
+}
+
 // setCommands allows or denies a command, a subcommand or a category, and reports whether it exists.
 func (u *User) setCommands(allow bool, what string) (found bool) {
 	for c := range command.Every() {
-		covered := what == "@all" || c.In(what) || what == c.Name || strings.HasPrefix(c.Name, what+"|")
+		covered := covers(what, c)
 		// WAIT is in @blocking on newer servers only. Follow whichever version is stricter.
 		if covered || !allow && what == "@blocking" && c.Name == "wait" {
 			found = true
@@ -264,15 +288,15 @@ func (u *User) setCommands(allow bool, what string) (found bool) {
 	return found
 }
 
-// addRule applies and records a + or - rule.
-func (u *User) addRule(allow bool, what string) error {
+// addRule applies and records a + or - rule. It returns errUnknown, after recording it, if it covers no built-in command.
+func (u *User) addRule(allow bool, what string) (err error) {
 	if c, arg := firstArgRule(what); c != nil && allow {
 		if u.firstArgs == nil {
 			u.firstArgs = map[uint16][]string{}
 		}
 		u.firstArgs[c.ID] = append(u.firstArgs[c.ID], arg)
 	} else if !u.setCommands(allow, what) {
-		return errUnknown
+		err = errUnknown
 	}
 	if what == "@all" {
 		u.rules = nil
@@ -283,7 +307,7 @@ func (u *User) addRule(allow bool, what string) error {
 		sign = "+"
 	}
 	u.rules = append(u.rules, sign+what)
-	return nil
+	return err
 }
 
 // Text returns the user in words, as ACL LIST does. Parse makes the same user of it.
@@ -327,13 +351,13 @@ func (u *User) keyRules() []string {
 	return rules
 }
 
-// Extended reports whether Text has rules that nodes of state format 5 cannot parse: %R~, %W~ or
-// a first argument.
+// Extended reports whether Text has rules that nodes of state format 5 cannot parse: %R~, %W~,
+// a first argument or a learned command.
 func (u *User) Extended() bool {
 	return slices.ContainsFunc(u.keys, func(p keyPattern) bool { return p.access != readWrite }) ||
 		slices.ContainsFunc(u.rules, func(rule string) bool {
 			c, _ := firstArgRule(rule[1:])
-			return c != nil
+			return c != nil || !exists(nil, rule[1:])
 		})
 }
 

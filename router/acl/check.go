@@ -37,7 +37,18 @@ func (u *User) Check(c *command.Command, args [][]byte) Verdict {
 // MayRun reports whether the user may run a command with any first argument.
 func (u *User) MayRun(c *command.Command) bool { return u.granted(c) && u.meetsConditions(c) }
 
-func (u *User) granted(c *command.Command) bool { return u.allowed[c.ID/64]&(1<<(c.ID%64)) != 0 }
+func (u *User) granted(c *command.Command) bool {
+	if !c.Flags.Has(command.FlagLearned) {
+		return u.allowed[c.ID/64]&(1<<(c.ID%64)) != 0
+	}
+	for _, rule := range slices.Backward(u.rules) {
+		// Many modules declare no categories, so denials also go by the command's flags.
+		if covers(rule[1:], c) || rule == "-@write" && c.Flags.Has(command.FlagWrite) || rule == "-@read" && c.Flags.Has(command.FlagReadonly) {
+			return rule[0] == '+'
+		}
+	}
+	return false
+}
 
 func (u *User) grantedFirstArg(c *command.Command, args [][]byte) bool {
 	return len(args) > 1 && slices.ContainsFunc(u.firstArgs[c.ID], func(arg string) bool { return command.OptionIs(args[1], arg) })
@@ -48,6 +59,8 @@ func (u *User) meetsConditions(c *command.Command) bool {
 	switch {
 	case c.Family == command.FamilyScripting: // a script runs with the proxy's permissions
 		return u.Free()
+	case c.Flags.Has(command.FlagWholeDatabase) || c.Local == command.LocalMonitor:
+		return u.MayTouchAll()
 	case c.Local == command.LocalSlotsScan:
 		return u.granted(command.Lookup([]byte("scan")))
 	case c.Local == command.LocalSlotsInfo:

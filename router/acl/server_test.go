@@ -98,7 +98,7 @@ func compare(t *testing.T, server *resptest.Server, users int, generate func() (
 				continue
 			}
 			// DRYRUN does not check SORT's patterns, and versions disagree on WAIT and HGETEX.
-			stricter := c.Family == command.FamilyScripting || c.ReadsByPattern(args) || c.Name == "wait" || c.Name == "hgetex"
+			stricter := c.Family == command.FamilyScripting || c.ReadsByPattern(args) || c.Name == "wait" || c.Name == "hgetex" || c.Name == "monitor"
 			got, want := u.Check(c, args) == Allowed, reply.Text() == "OK"
 			if outcomes[got]++; got != want && (got || !stricter) {
 				t.Errorf("%q, %q: allowed is %t, the server says %s", rules, requests[i], got, reply.Text())

@@ -39,8 +39,10 @@ type Request struct {
 func (r *Request) Slot(p *topology.Placement) int {
 	slot := NoSlot
 	if len(r.Keys) == 0 {
-		if whole, ok := p.DatabaseSlot(r.DB); ok && r.Cmd.RunsScript() {
+		if whole, ok := p.DatabaseSlot(r.DB); ok && (r.Cmd.RunsScript() || r.Cmd.Flags.Has(command.FlagWholeDatabase)) {
 			return whole
+		} else if r.Cmd.Flags.Has(command.FlagWholeDatabase) {
+			return SeveralSlots
 		}
 		return slot
 	}

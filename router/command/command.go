@@ -115,7 +115,7 @@ type Command struct {
 }
 
 // MaxID is the largest Command.ID that there may be.
-const MaxID = 511
+const MaxID = 1023
 
 // CheckArity reports whether the command takes requests of n arguments, the name
 // included. If not, AppendArityError makes the reply.
@@ -227,6 +227,10 @@ const (
 	FlagQueued
 	// FlagKeyOnly marks reads whose reply depends on their one key alone: not on chance, the time or the server.
 	FlagKeyOnly
+	// FlagLearned marks rows that a server has reported, see Catalog.
+	FlagLearned
+	// FlagWholeDatabase marks commands that may use any key of the database, such as FT.SEARCH.
+	FlagWholeDatabase
 )
 
 // serverFlagNames is in bit order.
@@ -337,6 +341,8 @@ const (
 	// LocalEmptyArray and LocalEmptyMap answer tools that ask for what only a server can have.
 	LocalEmptyArray
 	LocalEmptyMap
+	LocalModules
+	LocalMonitor
 	LocalWhoAmI
 	LocalMulti
 	LocalDiscard
@@ -379,7 +385,7 @@ const (
 var localNames = [numLocals]string{
 	"-", "help", "command", "ping", "echo", "quit", "time", "reset", "info", "role",
 	"subscribe", "unsubscribe", "pubsub-channels", "pubsub-numsub", "pubsub-numpat", "pubsub-shardchannels", "pubsub-shardnumsub",
-	"keys", "randomkey", "kill-script", "users", "categories", "empty-array", "empty-map", "whoami", "multi", "discard", "unwatch", "select", "auth", "hello", "readonly", "readwrite", "config-get", "config-set",
+	"keys", "randomkey", "kill-script", "users", "categories", "empty-array", "empty-map", "modules", "monitor", "whoami", "multi", "discard", "unwatch", "select", "auth", "hello", "readonly", "readwrite", "config-get", "config-set",
 	"client-id", "client-getname", "client-setname", "client-setinfo", "client-info",
 	"client-list", "client-kill", "client-reply", "client-unblock", "client-no-evict", "client-no-touch",
 	"client-tracking", "client-trackinginfo", "client-caching", "client-getredir",

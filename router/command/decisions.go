@@ -78,7 +78,7 @@ var decisions = map[string]decision{
 	"bzpopmin": {policy: PolicyBlock}, "bzpopmax": {policy: PolicyBlock}, "bzmpop": {policy: PolicyBlock},
 
 	// Tools ask when they connect.
-	"module|list":       {policy: PolicyLocal, local: LocalEmptyArray},
+	"module|list":       {policy: PolicyLocal, local: LocalModules},
 	"latency|latest":    {policy: PolicyLocal, local: LocalEmptyArray},
 	"latency|history":   {policy: PolicyLocal, local: LocalEmptyArray},
 	"latency|histogram": {policy: PolicyLocal, local: LocalEmptyMap},
@@ -110,7 +110,7 @@ var decisions = map[string]decision{
 	"pubsub|shardchannels": {policy: PolicyLocal, local: LocalPubSubShardChannels},
 	"pubsub|shardnumsub":   {policy: PolicyLocal, local: LocalPubSubShardNumSub},
 
-	"monitor": never("MONITOR", "it would expose the data of all clients, run it directly on a server"),
+	"monitor": {policy: PolicyLocal, local: LocalMonitor},
 
 	// The key space as a whole.
 	"scan":      {policy: PolicyScan},
@@ -152,15 +152,15 @@ var decisions = map[string]decision{
 
 	// Commands for a single server, which would break the cluster or reveal its secrets
 	// if they were forwarded.
-	"acl":            never("ACL", runOnServer),
+	"acl":            never("this ACL subcommand", "see ACL HELP for the supported subcommands"),
 	"bgrewriteaof":   never("BGREWRITEAOF", runOnServer),
 	"bgsave":         never("BGSAVE", runOnServer),
 	"debug":          never("DEBUG", runOnServer),
 	"failover":       never("FAILOVER", byTheCluster),
 	"lastsave":       never("LASTSAVE", runOnServer),
-	"latency":        never("LATENCY", runOnServer),
+	"latency":        never("this LATENCY subcommand", runOnServer),
 	"migrate":        never("MIGRATE", "the cluster manages slot migration"),
-	"module":         never("MODULE", runOnServer),
+	"module":         never("this MODULE subcommand", runOnServer),
 	"pfdebug":        never("PFDEBUG", runOnServer),
 	"pfselftest":     never("PFSELFTEST", runOnServer),
 	"psync":          never("PSYNC", replicateServer),

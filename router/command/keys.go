@@ -50,6 +50,9 @@ func (c *Command) AppendKeys(dst []int, args [][]byte) ([]int, error) {
 		}
 	}
 	if len(keys) == len(dst) && c.mustHaveKeys() {
+		if c.Flags.Has(FlagLearned) {
+			return dst, c.arityError()
+		}
 		return dst, ErrNoKeys
 	}
 	return keys, nil
@@ -163,10 +166,15 @@ func (s *keySpec) appendKeys(c *Command, dst []int, args [][]byte) ([]int, error
 	if first == len(args) && s.lastKey < 0 {
 		return dst, nil // PFMERGE with a destination only
 	}
+	if c.Flags.Has(FlagLearned) && last >= len(args) { // modules need not declare their arity
+		if last = len(args) - 1; last < first {
+			return dst, nil
+		}
+	}
 	if step < 1 || last >= len(args) || last < first {
 		return dst, ErrNoKeys
 	}
-	if step > 1 && (len(args)-first)%step != 0 {
+	if step > 1 && !c.Flags.Has(FlagLearned) && (len(args)-first)%step != 0 {
 		return dst, c.arityError() // MSET with a key that has no value
 	}
 	for i := first; i <= last; i += step {

@@ -15,7 +15,7 @@ func TestAritiesMatchServer(t *testing.T) {
 			resptest.Needs(t, 7, 0)
 			for _, top := range ask(t, start(t).Client(t)).Array {
 				for _, row := range append([]resp.Reply{top}, top.Array[9].Array...) {
-					ours, theirs := find(row.Array[0].Str), Command{Arity: int(row.Array[1].Int)}
+					ours, theirs := (*Catalog)(nil).find(row.Array[0].Str), Command{Arity: int(row.Array[1].Int)}
 					if ours == nil || ours.Flags.Has(FlagModule) && theirs.Arity == -1 { // a module need not declare its arities
 						continue
 					}

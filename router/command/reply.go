@@ -2,6 +2,7 @@ package command
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 	"strings"
 	"sync"
@@ -14,6 +15,11 @@ import (
 // the proxy supports, so that clients can find out what they may use. GETKEYS answers for
 // every command of the table.
 func AppendCommandReply(dst []byte, args [][]byte) []byte {
+	return (*Catalog)(nil).AppendReply(dst, args)
+}
+
+// AppendReply is AppendCommandReply with the learned commands.
+func (k *Catalog) AppendReply(dst []byte, args [][]byte) []byte {
 	c := Lookup([]byte("command")).Resolve(args)
 	if c == nil {
 		return AppendUnknown(dst, args)
@@ -26,21 +32,21 @@ func AppendCommandReply(dst []byte, args [][]byte) []byte {
 	}
 	switch c.Name {
 	case "command|count":
-		return resp.AppendInt(dst, int64(len(supported(all))))
+		return resp.AppendInt(dst, int64(len(supported(k.topLevel()))))
 	case "command|info":
-		return appendInfos(dst, args[2:])
+		return k.appendInfos(dst, args[2:])
 	case "command|docs":
-		return appendDocs(dst, args[2:])
+		return k.appendDocs(dst, args[2:])
 	case "command|list":
-		return appendList(dst, args[2:])
+		return k.appendList(dst, args[2:])
 	case "command|getkeys":
-		return appendGetKeys(dst, keysQuestion{request: args[2:]})
+		return k.appendGetKeys(dst, keysQuestion{request: args[2:]})
 	case "command|getkeysandflags":
-		return appendGetKeys(dst, keysQuestion{request: args[2:], flags: true})
+		return k.appendGetKeys(dst, keysQuestion{request: args[2:], flags: true})
 	case "command|help":
 		return AppendHelp(dst, c)
 	}
-	return append(dst, everyInfo()...)
+	return k.appendAll(dst, resp.AppendArray, everyInfo(), (*Command).appendInfo)
 }
 
 // everyInfo and everyDoc are made when they are first asked for, and kept: some client
@@ -49,6 +55,18 @@ var (
 	everyInfo = sync.OnceValue(func() []byte { return appendEach(nil, resp.AppendArray, supported(all), (*Command).appendInfo) })
 	everyDoc  = sync.OnceValue(func() []byte { return appendEach(nil, resp.AppendMap, supported(all), (*Command).appendDoc) })
 )
+
+// appendAll appends the reply for the built-in commands, extended by the learned ones.
+func (k *Catalog) appendAll(dst []byte, header func([]byte, int) []byte, builtIn []byte, element func(*Command, []byte) []byte) []byte {
+	commands := supported(k.topLevel())
+	dst = append(header(dst, len(commands)), builtIn[bytes.IndexByte(builtIn, '\n')+1:]...)
+	for _, c := range commands {
+		if c.Flags.Has(FlagLearned) {
+			dst = element(c, dst)
+		}
+	}
+	return dst
+}
 
 // appendEach appends an array or map with an element for each command.
 func appendEach(dst []byte, header func([]byte, int) []byte, commands []*Command, element func(*Command, []byte) []byte) []byte {
@@ -65,14 +83,14 @@ func supported(commands []*Command) []*Command {
 
 // find returns the row of a name as COMMAND INFO takes it, "config|get" for a
 // sub-command, if it is supported.
-func find(name []byte) *Command {
+func (k *Catalog) find(name []byte) *Command {
 	container, sub, isSub := bytes.Cut(name, []byte{'|'})
-	c := Lookup(container)
+	c := cmp.Or(Lookup(container), k.named(container))
 	if c != nil && isSub {
 		if c.Subs == nil {
 			return nil
 		}
-		c = c.Resolve([][]byte{container, sub})
+		c = k.Find([][]byte{container, sub})
 	}
 	if c == nil || !c.Supported() {
 		return nil
@@ -81,13 +99,13 @@ func find(name []byte) *Command {
 }
 
 // appendInfos answers COMMAND INFO. A name that is not supported gives nil.
-func appendInfos(dst []byte, names [][]byte) []byte {
+func (k *Catalog) appendInfos(dst []byte, names [][]byte) []byte {
 	if len(names) == 0 {
-		return append(dst, everyInfo()...)
+		return k.appendAll(dst, resp.AppendArray, everyInfo(), (*Command).appendInfo)
 	}
 	dst = resp.AppendArray(dst, len(names))
 	for _, name := range names {
-		if c := find(name); c != nil {
+		if c := k.find(name); c != nil {
 			dst = c.appendInfo(dst)
 		} else {
 			dst = resp.AppendNull(dst)
@@ -149,13 +167,13 @@ func appendStatusSet(dst []byte, members []string) []byte {
 
 // appendDocs answers COMMAND DOCS: names and descriptions in turn. A name
 // that is not supported is left out, as a server leaves out unknown ones.
-func appendDocs(dst []byte, names [][]byte) []byte {
+func (k *Catalog) appendDocs(dst []byte, names [][]byte) []byte {
 	if len(names) == 0 {
-		return append(dst, everyDoc()...)
+		return k.appendAll(dst, resp.AppendMap, everyDoc(), (*Command).appendDoc)
 	}
 	var found []*Command
 	for _, name := range names {
-		if c := find(name); c != nil {
+		if c := k.find(name); c != nil {
 			found = append(found, c)
 		}
 	}
@@ -205,7 +223,7 @@ func nonEmpty(pairs ...string) (kept []string) {
 
 // appendList answers COMMAND LIST [FILTERBY MODULE|ACLCAT|PATTERN value] with
 // the names of commands and sub-commands.
-func appendList(dst []byte, filter [][]byte) []byte {
+func (k *Catalog) appendList(dst []byte, filter [][]byte) []byte {
 	keep := func(*Command) bool { return true }
 	if len(filter) > 0 {
 		if len(filter) != 3 || !OptionIs(filter[0], "filterby") {
@@ -224,7 +242,7 @@ func appendList(dst []byte, filter [][]byte) []byte {
 		}
 	}
 	var names []string
-	for _, c := range supported(all) {
+	for _, c := range supported(k.topLevel()) {
 		for _, row := range append([]*Command{c}, supported(c.Subs)...) {
 			if keep(row) {
 				names = append(names, row.Name)
@@ -249,11 +267,8 @@ type keysQuestion struct {
 	flags   bool
 }
 
-func appendGetKeys(dst []byte, q keysQuestion) []byte {
-	c := Lookup(q.request[0])
-	if c != nil {
-		c = c.Resolve(q.request)
-	}
+func (k *Catalog) appendGetKeys(dst []byte, q keysQuestion) []byte {
+	c := k.Find(q.request)
 	switch {
 	case c == nil:
 		return resp.AppendError(dst, "ERR Invalid command specified")

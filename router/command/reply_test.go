@@ -129,7 +129,7 @@ func shortDoc(doc resp.Reply) resp.Reply {
 func supportedOnly(subs resp.Reply, width int) resp.Reply {
 	var kept [][]resp.Reply
 	for sub := range slices.Chunk(subs.Array, width) {
-		if find([]byte(nameOfReply(sub[0]))) != nil {
+		if (*Catalog)(nil).find([]byte(nameOfReply(sub[0]))) != nil {
 			kept = append(kept, sub)
 		}
 	}
@@ -202,7 +202,7 @@ func TestCommandListsWhatIsSupported(t *testing.T) {
 	if got := reply(t, "COUNT").Int; got != top || int64(len(reply(t).Array)) != top {
 		t.Errorf("COUNT: %d, COMMAND: %d elements, want %d", got, len(reply(t).Array), top)
 	}
-	for _, name := range []string{"monitor", "shutdown", "acl|save", "config|rewrite"} {
+	for _, name := range []string{"debug", "shutdown", "acl|save", "config|rewrite"} {
 		if slices.Contains(want, name) {
 			t.Errorf("%s is listed, and not supported", name)
 		}
@@ -210,7 +210,7 @@ func TestCommandListsWhatIsSupported(t *testing.T) {
 	known := ask(t, client, "LIST").Strings()
 	for _, category := range []string{"write", "geo", "DANGEROUS", "fast", "connection"} {
 		server := ask(t, client, "LIST", "FILTERBY", "ACLCAT", category).Strings()
-		server = slices.DeleteFunc(server, func(name string) bool { return find([]byte(name)) == nil })
+		server = slices.DeleteFunc(server, func(name string) bool { return (*Catalog)(nil).find([]byte(name)) == nil })
 		slices.Sort(server)
 		ours := reply(t, "LIST", "FILTERBY", "ACLCAT", category).Strings()
 		ours = slices.DeleteFunc(ours, func(name string) bool { return !slices.Contains(known, name) })

@@ -27,6 +27,7 @@ const timeout = 2 * time.Second
 
 // Node is a node as one client sees it.
 type Node struct {
+	Commands *command.Catalog
 	stats.Node
 	ID, Addr, Port, Unix, Mode string
 	Started                    time.Time
@@ -204,7 +205,7 @@ func (r *report) cpu() {
 
 // commands shows how often each command was called, as Redis does.
 func (r *report) commands() {
-	for cmd := range command.All() {
+	for cmd := range r.Commands.All() {
 		if c := r.loops.Total.Commands[cmd.ID]; c.Calls+c.Rejected > 0 {
 			usec := c.Nanos / 1000
 			r.put("cmdstat_"+cmd.Name, fmt.Sprintf("calls=%d,usec=%d,usec_per_call=%.2f,rejected_calls=%d,failed_calls=%d",

@@ -101,9 +101,9 @@ func unchanged(users *routing.Users, args [][]byte) bool {
 }
 
 // Categories handles ACL CAT [category].
-func Categories(args [][]byte) []byte {
+func Categories(known *command.Catalog, args [][]byte) []byte {
 	found := map[string]bool{}
-	for c := range command.Every() {
+	for c := range known.All() {
 		for category := range c.Categories() {
 			switch {
 			case len(args) == 2:

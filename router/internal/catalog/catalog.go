@@ -1,0 +1,122 @@
+// Package catalog keeps a node's command catalog up to date with the masters' replies to COMMAND.
+package catalog
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"codis/router/command"
+	"codis/router/internal/routing"
+	"codis/router/resp"
+)
+
+const (
+	// maxAge is how long a refresh is trusted. A module can be loaded at any time.
+	maxAge = time.Second
+	// timeout bounds the wait for a hung server.
+	timeout = 3 * time.Second
+)
+
+// Learner is safe for concurrent use.
+type Learner struct {
+	Dial func(ctx context.Context, at routing.Target, db int) (*resp.Client, error)
+
+	current atomic.Pointer[learned]
+	refresh sync.Mutex
+}
+
+type learned struct {
+	catalog    *command.Catalog
+	modules    resp.List
+	servers    map[string]version // by address
+	generation uint64
+	at         time.Time
+}
+
+// version changes when a server's commands may have changed.
+type version struct {
+	runID    string
+	commands int64
+}
+
+// Catalog returns what is known now.
+func (l *Learner) Catalog() *command.Catalog { return l.load().catalog }
+
+// Modules returns the reply to MODULE LIST: the names and versions of the masters' modules.
+func (l *Learner) Modules() resp.List { return l.load().modules }
+
+func (l *Learner) load() learned {
+	if now := l.current.Load(); now != nil {
+		return *now
+	}
+	return learned{}
+}
+
+// Fresh reports whether the masters of a table were asked recently.
+func (l *Learner) Fresh(t *routing.Table) bool {
+	now := l.load()
+	return now.generation >= t.Generation && time.Since(now.at) < maxAge
+}
+
+// Refresh asks the masters unless the catalog is fresh. One that does not answer is asked again the next time.
+func (l *Learner) Refresh(ctx context.Context, t *routing.Table) *command.Catalog {
+	l.refresh.Lock()
+	defer l.refresh.Unlock()
+	was := l.load()
+	if l.Fresh(t) {
+		return was.catalog
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	next, listed := learned{catalog: was.catalog, servers: map[string]version{}, generation: t.Generation}, map[string]bool{}
+	var mu sync.Mutex
+	var masters sync.WaitGroup
+	for _, i := range t.Masters {
+		masters.Go(func() {
+			addr := t.Targets[i].Addr
+			a, err := l.ask(ctx, t.Targets[i], t.RunIDs[i], was.servers[addr])
+			if err != nil {
+				return
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			if next.servers[addr] = a.version; a.commands.Array != nil {
+				next.catalog = next.catalog.Learn(a.commands)
+			}
+			for _, m := range a.modules.Array { // without paths and arguments, which may be secret
+				if len(m.Array) >= 4 && !listed[m.Array[1].Text()] {
+					listed[m.Array[1].Text()] = true
+					next.modules = append(next.modules, resp.Map{"name", m.Array[1].Text(), "ver", m.Array[3].Int})
+				}
+			}
+		})
+	}
+	masters.Wait()
+	next.at = time.Now()
+	l.current.Store(&next)
+	return next.catalog
+}
+
+type answer struct {
+	version           version
+	modules, commands resp.Reply
+}
+
+func (l *Learner) ask(ctx context.Context, at routing.Target, runID string, known version) (answer, error) {
+	c, err := l.Dial(ctx, at, 0)
+	if err != nil {
+		return answer{}, err
+	}
+	defer c.Close()
+	replies, err := c.Pipeline(ctx, []string{"COMMAND", "COUNT"}, []string{"MODULE", "LIST"})
+	if err != nil {
+		return answer{}, err
+	}
+	a := answer{version: version{runID, replies[0].Int}, modules: replies[1]}
+	if a.version != known {
+		a.commands, err = c.Do(ctx, "COMMAND")
+	}
+	return a, err
+}

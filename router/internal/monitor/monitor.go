@@ -1,0 +1,147 @@
+// Package monitor collects a node's requests for MONITOR clients. The node of such a client polls all nodes, and a
+// subscription ends when it is no longer polled.
+package monitor
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"codis/router/command"
+)
+
+const (
+	// maxQueued bounds the bytes that wait for all subscribers together.
+	maxQueued = 32 << 20
+	// maxLine is the length at which a request is truncated.
+	maxLine = 256 << 10
+	// expiry ends the subscriptions of a node that has died.
+	expiry = 30 * time.Second
+)
+
+// Overflow is returned by Poll, in place of lines, once some were dropped.
+const Overflow = "-"
+
+// Feed is safe for concurrent use.
+type Feed struct {
+	active atomic.Bool
+
+	mu          sync.Mutex
+	subscribers map[string]*subscriber
+	queued      int
+}
+
+type subscriber struct {
+	lines    []byte
+	polled   time.Time
+	overflow bool
+}
+
+// Active reports whether requests must be passed to Add.
+func (f *Feed) Active() bool { return f.active.Load() }
+
+// Poll starts or renews a subscription, and returns its new lines as RESP simple strings.
+func (f *Feed) Poll(id string) []byte {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.subscribers == nil {
+		f.subscribers = map[string]*subscriber{}
+	}
+	if f.subscribers[id] == nil {
+		f.subscribers[id] = &subscriber{}
+		f.active.Store(true)
+	}
+	s := f.subscribers[id]
+	if s.polled = time.Now(); s.overflow {
+		return []byte(Overflow)
+	}
+	return f.takeLocked(s)
+}
+
+func (f *Feed) takeLocked(s *subscriber) (lines []byte) {
+	lines, s.lines = s.lines, nil
+	f.queued -= len(lines)
+	return lines
+}
+
+// End ends a subscription.
+func (f *Feed) End(id string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.endLocked(id)
+}
+
+func (f *Feed) endLocked(id string) {
+	if s := f.subscribers[id]; s != nil {
+		f.takeLocked(s)
+		delete(f.subscribers, id)
+		f.active.Store(len(f.subscribers) > 0)
+	}
+}
+
+// Add queues a request. Like Redis, it omits administrative commands and redacts credentials.
+func (f *Feed) Add(db int, client string, cmd *command.Command, args [][]byte) {
+	if cmd.Flags.Has(command.FlagAdmin) {
+		return
+	}
+	now := time.Now()
+	line := fmt.Appendf(nil, "+%d.%06d [%d %s]", now.Unix(), now.Nanosecond()/1000, db, client)
+	for i, arg := range args {
+		if i > 0 && cmd.Local == command.LocalAuth || i > 1 && cmd.Local == command.LocalHello {
+			arg = []byte("(redacted)")
+		}
+		room := max(0, maxLine-len(line))
+		if line = appendQuoted(line, arg[:min(len(arg), room)]); len(arg) >= room {
+			line = appendQuoted(line, []byte("(truncated)"))
+			break
+		}
+	}
+	line = append(line, "\r\n"...)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for id, s := range f.subscribers {
+		if now.Sub(s.polled) > expiry {
+			f.endLocked(id)
+		} else if !s.overflow {
+			s.lines, f.queued = append(s.lines, line...), f.queued+len(line)
+		}
+	}
+	for f.queued > maxQueued {
+		slowest := slices.MaxFunc(slices.Collect(maps.Values(f.subscribers)), func(a, b *subscriber) int { return len(a.lines) - len(b.lines) })
+		slowest.overflow = true
+		f.takeLocked(slowest)
+	}
+}
+
+func appendQuoted(line, arg []byte) []byte {
+	line = append(line, ' ', '"')
+	for _, c := range arg {
+		switch at := bytes.IndexByte([]byte("\\\"\n\r\t\a\b"), c); {
+		case at >= 0:
+			line = append(line, '\\', `\"nrtab`[at])
+		case c < ' ' || c > '~':
+			line = fmt.Appendf(line, `\x%02x`, c)
+		default:
+			line = append(line, c)
+		}
+	}
+	return append(line, '"')
+}
+
+// Merge orders the results of several nodes' Poll by time. It returns false if one has overflowed.
+func Merge(polls [][]byte) (merged []byte, ok bool) {
+	var lines [][]byte
+	for _, poll := range polls {
+		if string(poll) == Overflow {
+			return nil, false
+		}
+		lines = slices.AppendSeq(lines, bytes.Lines(poll))
+	}
+	stamp := func(line []byte) []byte { return line[:bytes.IndexByte(line, ' ')+1] }
+	slices.SortStableFunc(lines, func(a, b []byte) int { return bytes.Compare(stamp(a), stamp(b)) })
+	return bytes.Join(lines, nil), true
+}
