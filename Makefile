@@ -16,7 +16,7 @@ export PATH := $(PATH):$(CURDIR)/bin/tools
 export CODIS_TEST_SERVERS ?= $(CURDIR)/bin/servers
 
 # Tests that Redis 7.0 skips in whole or in part.
-LATEST_TESTS := TestRandomWrites TestReplaysAnyType TestK5_FieldExpiresOnTarget TestK4_IdempotentProducers TestWAITAOF TestB13_UnreportedChanges TestGuardTwoChannels TestNamesTheDisk TestKeepsExpiries
+LATEST_TESTS := TestEveryKeyedCommandIsKnown TestRandomWrites TestReplaysAnyType TestK5_FieldExpiresOnTarget TestK4_IdempotentProducers TestWAITAOF TestB13_UnreportedChanges TestGuardTwoChannels TestNamesTheDisk TestKeepsExpiries
 # Tests in which goroutines share the most state: table changes, leases, elections, pub/sub and shutdown.
 RACE_TESTS   := ^Test(L[1-4]|F3|P[1-4]_|Loops|Stop|Drain|MetricsCount|SlowLog|Usage|ThreeNodes|KilledLeader|LeaderWork|Close|Reports|PauseResumeCancel|M_AllTypes)|UnderLoad
 
@@ -108,9 +108,9 @@ test-deps: deps newer-server ## Also unpack Prometheus, and install Chromium for
 	testdata/tools.sh bin/tools prometheus promtool
 	testdata/install.sh chromium
 
-newer-server: ## Download Redis 8.0 for the tests of mixed server versions
-	@testdata/servers.sh "$(CODIS_TEST_SERVERS)" redis-8.0 || { test -z "$$CODIS_TEST_STRICT" && \
-		echo "WARNING: cannot download Redis 8.0; the tests of mixed server versions will be skipped" >&2; }
+newer-server: ## Download Redis 8.0 and RediSearch for the tests of mixed versions and modules
+	@testdata/servers.sh "$(CODIS_TEST_SERVERS)" redis-8.0 redisearch || { test -z "$$CODIS_TEST_STRICT" && \
+		echo "WARNING: cannot download Redis 8.0 or RediSearch; the tests that need them will be skipped" >&2; }
 
 generate: deps ## Regenerate the command table from a real server
 	go generate ./...

@@ -16,7 +16,7 @@ const maxPrefixes = 1000
 const maxPrefixBytes = 256
 
 // broadcaster serves CLIENT TRACKING BCAST. It has one connection to each master, which tracks the prefixes of all the
-// loop's clients. Whenever a change could have been missed, it invalidates their whole caches (COMMANDS I3).
+// loop's clients. Whenever a change could have been missed, it invalidates their whole caches (COMMANDS I5).
 type broadcaster struct {
 	l       *loop
 	clients map[*session]struct{}

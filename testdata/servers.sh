@@ -25,6 +25,7 @@ suites() {
 	valkey-8.0) echo "bookworm bookworm-backports" ;;
 	valkey-8.1) echo "trixie" ;;
 	valkey-9) echo "sid" ;;
+	redisearch) echo "bookworm" ;;
 	*) echo "servers.sh knows redis-6.0 redis-8.0 valkey-8.0 valkey-8.1 valkey-9, not $1" >&2; exit 1 ;;
 	esac
 }
@@ -32,6 +33,7 @@ suites() {
 fetch() { # NAME: its package, and all that it needs, unpacked into DIR/NAME/root
 	name=$1
 	package=${name%-*}-server
+	[ "$name" != redisearch ] || package=redis-redisearch
 	apt=$dir/$name/apt
 	mkdir -p "$apt/lists/partial" "$apt/archives/partial" "$dir/$name/root"
 	list=$(suites "$name")
@@ -58,6 +60,10 @@ wrap() { # NAME: DIR/NAME/redis-server runs it with its own loader and libraries
 }
 
 for name in "$@"; do
+	if [ "$name" = redisearch ]; then # a module, not a server
+		[ -f "$dir/$name/root/usr/lib/redis/modules/redisearch.so" ] || fetch "$name" </dev/null >&2
+		continue
+	fi
 	if ! [ -x "$dir/$name/redis-server" ]; then
 		suites "$name" >/dev/null
 		fetch "$name" </dev/null >&2

@@ -16,8 +16,8 @@ import (
 
 const redisIntro = `# Redis commands
 
-This page is generated from the proxy's command table. Unlisted commands, including **module commands** such as JSON.GET and FT.SEARCH,
-are not supported. A forwarded command also needs a server version that has it. See the [differences from Redis](guarantees.md#differences-from-redis).
+This page is generated from the proxy's command table. Other commands, such as those of modules, are
+[learned from the servers](modules.md). A forwarded command also needs a server version that has it. See the [differences from Redis](guarantees.md#differences-from-redis).
 
 ## Support levels
 
