@@ -114,6 +114,7 @@ func (b *batch) open(ctx context.Context, s *topology.State, name string, unfoll
 		Match: mover.InSlots(&b.slots), Mark: string(fence.AppendFenceKey(nil, b.epoch)), Unfollowed: unfollowed, Only: b.only, Confirm: b.confirm, Limits: b.limits, Wait: b.allow,
 		Copied: b.count, Explain: func(reason string) { b.c.progressOf(b.job).say(b.taskKey, reason) },
 	}
+	cfg.MayEvict = func(policy string) bool { return mayEvict(b.c.store.State(), policy) }
 	if !unfollowed {
 		index, err := b.index(ctx, s)
 		if err != nil {

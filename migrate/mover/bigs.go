@@ -59,6 +59,7 @@ func (m *Mover) servers(ctx context.Context, db int) (parts.Servers, error) {
 		}
 		return m.followed(m.follower.Reach(ctx, offset))
 	}
+	var unchecked int64
 	s.Pace = func(ctx context.Context, bytes int64) error {
 		m.cfg.Copied(0, bytes)
 		if m.held {
@@ -66,6 +67,12 @@ func (m *Mover) servers(ctx context.Context, db int) (parts.Servers, error) {
 		}
 		if err := m.giveWay(ctx); err != nil {
 			return err
+		}
+		if unchecked += bytes; unchecked > 256<<10 {
+			unchecked = 0
+			if err := m.checkRoom(ctx, m.pings[1], 0); err != nil {
+				return err
+			}
 		}
 		return m.cfg.Wait(ctx, 0, bytes)
 	}
@@ -92,6 +99,9 @@ func (m *Mover) dropLost() {
 
 // roundBig brings the tracked keys up to date.
 func (m *Mover) roundBig(ctx context.Context) error {
+	if err := m.checkRoomForBig(ctx); err != nil {
+		return err
+	}
 	for at, b := range m.dirty.bigs() {
 		if b.Pending() == 0 {
 			continue

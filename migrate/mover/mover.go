@@ -76,6 +76,8 @@ type Config struct {
 	// Confirm returns an error unless this node has led the cluster until now. It is called
 	// when all connections are there, and before anything is written.
 	Confirm func(ctx context.Context) error
+	// MayEvict reports whether a target with this maxmemory-policy may be filled to its limit. If nil, it is not watched.
+	MayEvict func(policy string) bool
 	// Limits returns the settings.
 	Limits func() Limits
 	// Wait blocks until so many keys and bytes may be copied. It is not called while clients
@@ -110,6 +112,7 @@ type Mover struct {
 	pings    [2]*pipeline.Conn // to both, for giveWay
 	follower *stream.Follower
 	marked   map[int]bool
+	fitted   map[place]bool // see checkRoomForBig
 
 	replicated *topology.Position // see Replicated
 

@@ -24,6 +24,8 @@ type item struct {
 	expiry int64
 	// age is the answer to OBJECT IDLETIME or FREQ, "" if the key need not keep it.
 	age string
+	// memory is the key's size on the source, if it was measured.
+	memory int64
 	// unfit is why the key cannot be copied faithfully.
 	unfit error
 }
@@ -135,6 +137,9 @@ func (t *Transfer) long(ctx context.Context, p page, words [][]byte, small sieve
 			bytes += keys[n].size
 		}
 		items, err := t.whole(ctx, keys[:n], p.volatile)
+		for i := range items {
+			items[i].memory = keys[i].size
+		}
 		if err == nil {
 			err = emit(items)
 		}
@@ -267,6 +272,9 @@ func (m *Mover) store(ctx context.Context, v values) error {
 		return err
 	}
 	if err := m.mark(ctx, v.db); err != nil {
+		return err
+	}
+	if err := m.checkRoom(ctx, c, memoryOf(v.items)); err != nil {
 		return err
 	}
 	return m.write(ctx, v, m.cfg.Mark, limits)

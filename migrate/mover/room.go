@@ -1,0 +1,74 @@
+package mover
+
+import (
+	"context"
+	"fmt"
+
+	"codis/migrate/pipeline"
+	"codis/router/bytesize"
+	"codis/router/resp"
+)
+
+// keyOverhead is about what a server needs for a key besides its name and value.
+const keyOverhead = 100
+
+// checkRoom fails if so many more bytes would take the target to its maxmemory, where it would evict keys or reject its own
+// clients' writes (SAFETY M1). A cutover copies too little to need it.
+func (m *Mover) checkRoom(ctx context.Context, target *pipeline.Conn, need int64) error {
+	if m.held || m.cfg.MayEvict == nil {
+		return nil
+	}
+	fields, err := target.Info(ctx, "memory")
+	info := resp.Info(fields)
+	limit := info.Int("maxmemory")
+	if err != nil || limit == 0 || m.cfg.MayEvict(info["maxmemory_policy"]) {
+		return err
+	}
+	const reserve = 50 // 2% stays free for the target's clients
+	if free := limit - limit/reserve - info.Int("used_memory") + info.Int("mem_not_counted_for_evict"); need > free {
+		return fmt.Errorf("the keys do not fit on %s (maxmemory %s, %s); raise maxmemory, or see the setting migrate-eviction",
+			target.Addr(), bytesize.Format(limit), info["maxmemory_policy"])
+	}
+	return nil
+}
+
+// memoryOf estimates what values need on the target, including its input buffer.
+func memoryOf(items []item) (n int64) {
+	var largest int64
+	for i := range items {
+		if it := &items[i]; it.value != nil {
+			sent := int64(len(it.name) + len(it.value))
+			n, largest = n+max(sent+sent/4+keyOverhead, knownSize(it.memory)), max(largest, sent)
+		}
+	}
+	return n + largest
+}
+
+// checkRoomForBig is checkRoom for the big keys that were found since the last call.
+func (m *Mover) checkRoomForBig(ctx context.Context) error {
+	if m.held {
+		return nil
+	}
+	var need, largest int64
+	known := m.fitted
+	m.fitted = map[place]bool{}
+	for db, keys := range m.dirty.tracked() {
+		for _, k := range keys {
+			at := place{db, k.Name}
+			if m.fitted[at] = true; !known[at] {
+				need, largest = need+knownSize(k.Size), max(largest, knownSize(k.Size))
+			}
+		}
+	}
+	if need == 0 {
+		return nil
+	}
+	return m.checkRoom(ctx, m.to, need+min(largest, m.cfg.Limits().Big.Bytes))
+}
+
+func knownSize(size int64) int64 {
+	if size == unsure {
+		return 0
+	}
+	return size
+}
