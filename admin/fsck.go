@@ -89,7 +89,7 @@ func (o *Ops) inspectAll(ctx context.Context) (List[Finding], map[int]keyspace.F
 	for i, id := range ids {
 		wg.Go(func() { // ends with ctx
 			found[i], errs[i] = o.cfg.Redis.InspectKeys(ctx, keyspace.Question{
-				Target: masterOf(state, id), Databases: databases,
+				Target: masterOf(state, id), Databases: databases, Placement: state.Placement(),
 				Place: func(slot int) keyspace.Place {
 					place := o.placeOf(state, slotAt{slot: slot, group: id})
 					unserved[i][slot] = unserved[i][slot] || place == keyspace.PlaceUnserved
@@ -102,6 +102,9 @@ func (o *Ops) inspectAll(ctx context.Context) (List[Finding], map[int]keyspace.F
 			// had reached these epochs. They are no other cluster's.
 			now := o.cfg.Store.State().Epoch
 			found[i].Others = slices.DeleteFunc(found[i].Others, func(r keyspace.Reserved) bool { return r.Epoch <= now })
+			if errs[i] == nil && rulesChanged(state, o.cfg.Store.State()) {
+				found[i].Foreign, errs[i] = keyspace.Count{}, errors.New("a co-location rule changed during the scan; run CODIS.FSCK again")
+			}
 		})
 	}
 	wg.Wait()
@@ -125,6 +128,16 @@ func (o *Ops) inspectAll(ctx context.Context) (List[Finding], map[int]keyspace.F
 		}
 	}
 	return report, byGroup
+}
+
+// rulesChanged reports whether keys may have changed slots between two states.
+func rulesChanged(before, after *topology.State) bool {
+	for _, j := range after.Jobs {
+		if j.Rule != "" && j.EndEpoch > before.Epoch {
+			return true
+		}
+	}
+	return !before.SameRules(after)
 }
 
 // slotAt is a key's slot, and the group on whose master the key is.

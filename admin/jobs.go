@@ -50,7 +50,7 @@ func jobOperations() []Operation {
 type Job struct {
 	operation.Named
 	ID            uint64                  `json:"id"`
-	Kind          string                  `json:"kind" enum:"migrate,rebalance,reverse"`
+	Kind          string                  `json:"kind" enum:"migrate,rebalance,reverse,colocate,distribute"`
 	State         string                  `json:"state" enum:"running,paused,cancelling,done,cancelled,failed"`
 	SlotsTotal    int                     `json:"slots_total"`
 	SlotsDone     int                     `json:"slots_done"`
@@ -69,6 +69,7 @@ type Job struct {
 	Options       JobOptions              `json:"options"`
 	Moves         List[topology.SlotMove] `json:"moves"`
 	Batches       List[Batch]             `json:"batches" doc:"Batches in progress"`
+	Rule          string                  `json:"rule,omitempty" resp:"-" doc:"The co-location rule that is added or deleted; only its keys move, and the slots keep their owners"`
 }
 
 // JobOptions are a job's own limits.
@@ -130,7 +131,7 @@ func (o *Ops) jobView(j topology.Job) Job {
 		live.SlotsTotal, live.SlotsDone = p.SlotsTotal, p.SlotsDone
 		p = live
 	}
-	v := Job{ID: j.ID, Kind: string(j.Kind), State: string(j.State), SlotsTotal: p.SlotsTotal, SlotsDone: p.SlotsDone, Keys: p.Keys, Bytes: p.Bytes,
+	v := Job{ID: j.ID, Rule: j.Rule, Kind: string(j.Kind), State: string(j.State), SlotsTotal: p.SlotsTotal, SlotsDone: p.SlotsDone, Keys: p.Keys, Bytes: p.Bytes,
 		KeysPerSecond: int64(math.Round(p.KeysPerSecond)), Live: known, Reason: Text(j.Reason), Who: j.Who, CreatedAt: j.CreatedAt, EndedAt: orNull(j.EndedAt),
 		Options: JobOptions{Consent: j.Options.Consent, KeysPerSecond: j.Options.KeysPerSecond, BytesPerSecond: j.Options.BytesPerSecond}, Moves: j.Moves}
 	if p.ETA >= 0 {
@@ -201,6 +202,9 @@ func (p *progress) of(j Job, finished bool) *float64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	part := float64(j.SlotsDone) / float64(max(1, j.SlotsTotal))
+	if j.State == string(topology.JobDone) {
+		part = 1
+	}
 	if finished {
 		delete(p.told, j.ID)
 		return &part
@@ -275,7 +279,9 @@ func (o *Ops) jobCancel(ctx context.Context, who Caller, r jobRequest) (done Not
 	if back := slotsOf(j.Back); back > 0 {
 		done.Addf("%d slots in progress are being rolled back", back)
 	}
-	if j.Progress.SlotsDone > 0 {
+	if j.Rule != "" && j.Progress.SlotsDone > 0 {
+		done.Addf("a new job moves the keys of rule %s back; see CODIS.JOBS", j.Rule)
+	} else if j.Progress.SlotsDone > 0 {
 		done.Addf("%d slots were already migrated and stay on the target", j.Progress.SlotsDone)
 	}
 	return done, nil

@@ -238,7 +238,7 @@ func (o *Ops) measure(ctx context.Context, s *topology.State, by topology.Rebala
 	for i, id := range ids {
 		wg.Go(func() { // ends with ctx
 			loads[i], errs[i] = o.cfg.Redis.Measure(ctx, keyspace.Survey{
-				Target: masterOf(s, id), Memory: by == topology.ByMemory, MaxKeys: o.cfg.CountLimit,
+				Target: masterOf(s, id), Placement: s.Placement(), Memory: by == topology.ByMemory, MaxKeys: o.cfg.CountLimit,
 				Owns: func(slot int) bool { return s.Slots[slot].Group == id },
 			})
 		})

@@ -95,10 +95,10 @@ type orphanGuard struct {
 	o      *Ops
 	group  int
 	master string
-	// slots is set for a rescue, which also writes keys. A rescue goes on only while the
-	// slots are as they were at its start, the group keeps its master, and this node leads.
+	// start is set for a rescue, which also writes keys. A rescue goes on only while the
+	// slots and rules are as they were at its start, the group keeps its master, and this node leads.
 	// So a new leader can begin another rescue.
-	slots *[topology.SlotCount]topology.Slot
+	start *topology.State
 }
 
 // Enter implements Guard. It closes the gate before it reads the table. So it sees every
@@ -121,20 +121,20 @@ func (g *orphanGuard) permit() (keyspace.Permit, error) {
 	if group.Master != g.master {
 		return keyspace.Permit{}, operation.Refuse(topology.CodeStale, "", "%s is no longer the master of group %d", g.master, g.group)
 	}
-	if g.slots != nil && state.Slots != *g.slots {
+	if g.start != nil && (state.Slots != g.start.Slots || rulesChanged(g.start, state)) {
 		return keyspace.Permit{}, operation.Refuse(topology.CodeStale, "", "slots were migrated during the repair")
 	}
-	if g.slots != nil && group.Promotion != nil {
+	if g.start != nil && group.Promotion != nil {
 		return keyspace.Permit{}, operation.Refuse(topology.CodeBusy, "", "group %d has a failover or switchover in progress", g.group)
 	}
-	if g.slots != nil && !g.o.cfg.Store.IsLeader() {
+	if g.start != nil && !g.o.cfg.Store.IsLeader() {
 		return keyspace.Permit{}, operation.Refuse(CodeNoLeader, "", "this node is no longer the leader")
 	}
 	left := g.o.cfg.Store.Status().LeaseLeft
 	if left <= 0 {
 		return keyspace.Permit{}, errNoLease
 	}
-	p := keyspace.Permit{Left: min(left, maxPermit), Epoch: group.Epoch, Replicas: len(group.Servers) - 1}
+	p := keyspace.Permit{Placement: state.Placement(), Left: min(left, maxPermit), Epoch: group.Epoch, Replicas: len(group.Servers) - 1}
 	if group.Promotion != nil {
 		p.Epoch = group.Promoted // the promotion's own epoch would say that the promotion is done
 	}
@@ -159,7 +159,7 @@ func (o *Ops) rescue(ctx context.Context, by *topology.State, f Finding) Finding
 	r := keyspace.Rescue{From: from, Masters: map[int]keyspace.Master{}, Owner: func(slot int) int { return by.Slots[slot].Group },
 		Limits: fence.Limits{Bytes: by.Settings.Bytes("migrate-big-bytes"), Elements: int64(by.Settings.Int("migrate-big-elements"))}}
 	for id, g := range by.Groups {
-		r.Masters[id] = keyspace.Master{Target: masterOf(by, id), Guard: &orphanGuard{o: o, group: id, master: g.Master, slots: &by.Slots}}
+		r.Masters[id] = keyspace.Master{Target: masterOf(by, id), Guard: &orphanGuard{o: o, group: id, master: g.Master, start: by}}
 	}
 	told := time.Now()
 	r.Progress = func(home int64) {

@@ -60,7 +60,7 @@ func (o *Ops) bigKeys(ctx context.Context, _ Caller, r bigKeysRequest) (List[key
 	for i, id := range ids {
 		wg.Go(func() { // ends with ctx
 			loads[i], errs[i] = o.cfg.Redis.Measure(ctx, keyspace.Survey{
-				Target: masterOf(state, id), Memory: true, Biggest: count, Owns: func(slot int) bool { return state.Slots[slot].Group == id },
+				Target: masterOf(state, id), Placement: state.Placement(), Memory: true, Biggest: count, Owns: func(slot int) bool { return state.Slots[slot].Group == id },
 			})
 		})
 	}

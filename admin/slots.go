@@ -91,9 +91,10 @@ type KeySlot struct {
 
 func (o *Ops) slot(_ context.Context, _ Caller, r slotRequest) (List[KeySlot], error) {
 	state := o.cfg.Store.State()
+	placement := state.Placement()
 	list := make(List[KeySlot], len(r.Keys))
 	for i, key := range r.Keys {
-		slot := topology.SlotOf([]byte(key))
+		slot := placement.Slot(0, []byte(key))
 		group := state.Slots[slot].Group
 		list[i] = KeySlot{Key: key, Slot: SlotID(slot), Group: orNull(GroupID(group)), Master: orNull(state.Groups[group].Master)}
 	}
@@ -188,7 +189,7 @@ func (o *Ops) noteForeign(ctx context.Context, done *Notes, state *topology.Stat
 	if !ok {
 		return
 	}
-	found, err := o.cfg.Redis.InspectKeys(ctx, keyspace.Question{Target: masterOf(state, group), MaxKeys: o.cfg.CountLimit, Place: func(slot int) keyspace.Place {
+	found, err := o.cfg.Redis.InspectKeys(ctx, keyspace.Question{Target: masterOf(state, group), Placement: state.Placement(), MaxKeys: o.cfg.CountLimit, Place: func(slot int) keyspace.Place {
 		switch owner := state.Slots[slot]; {
 		case owner.Phase == topology.PhaseUnassigned:
 			return keyspace.PlaceUnserved

@@ -7,6 +7,7 @@ import (
 	"codis/migrate/fence"
 	"codis/migrate/mover"
 	"codis/migrate/pipeline"
+	"codis/migrate/tasks"
 	"codis/raftstore/topology"
 )
 
@@ -15,8 +16,13 @@ import (
 // that is done.
 func (r *run) cleanUp(ctx context.Context, t task) error {
 	s := r.c.store.State()
+	j := s.Jobs[t.job]
+	b, ok := j.Batch(t.epoch)
+	if !ok {
+		return tasks.ErrStale
+	}
 	other := t.from
-	if s.Slots[t.moves[0].Start].Group == t.from {
+	if !s.Switched(j, b) {
 		other = t.to
 	}
 	name, ended := r.newName()
@@ -41,7 +47,10 @@ func (r *run) cleanUp(ctx context.Context, t task) error {
 	}
 	// Reserved keys go last: format 4 needs them to locate keys.
 	slots := slotsOf(t.moves)
-	list := mover.Scan(mover.InSlots(&slots))
+	list := mover.Scan(keysOf(s, t))
+	if j.Rule != "" && other == t.to {
+		list = claimed(t.epoch)
+	}
 	if index := r.indexes.usedBy(t.epoch); index != nil && conns[t.from] != nil && s.Groups[other].Promoted < t.epoch {
 		list = index.Copies(&slots)
 	}
@@ -72,7 +81,7 @@ func (r *run) own(ctx context.Context, s *topology.State, group int, name string
 // dropReserved removes the reserved keys of a batch at a master: marks of copies, and those of format 4.
 func (r *run) dropReserved(ctx context.Context, c *pipeline.Conn, t task) error {
 	b, _ := r.c.store.State().Jobs[t.job].Batch(t.epoch)
-	names := []string{"UNLINK"}
+	names := []string{"UNLINK", fence.ClaimsKey(t.epoch)}
 	for _, epoch := range []uint64{t.epoch, b.Was} {
 		if epoch != 0 {
 			names = append(names, fence.NamesOf(epoch, topology.Batch{Ranges: t.moves}.Slots())...)

@@ -22,8 +22,8 @@ type leftovers struct {
 }
 
 // lookFor looks through all keys of a server for those of the slots.
-func lookFor(ctx context.Context, c *pipeline.Conn, slots *[topology.SlotCount]bool) (found leftovers, err error) {
-	err = mover.Scan(mover.InSlots(slots))(ctx, c, func(db pipeline.Database, words [][]byte) error {
+func lookFor(ctx context.Context, c *pipeline.Conn, match mover.Match) (found leftovers, err error) {
+	err = mover.Scan(match)(ctx, c, func(db pipeline.Database, words [][]byte) error {
 		if found.count == 0 {
 			found.example = fmt.Sprintf("%.64q in database %d", pipeline.Text(words[0]), db.Number)
 		}
@@ -55,6 +55,9 @@ func (r *run) prepare(ctx context.Context, s *topology.State, t *task) (unfollow
 	// This counts the keys of the source, so only now it is certain how many slots there should be.
 	if err := r.takeOver(ctx, s, t.from); err != nil {
 		return false, err
+	}
+	if s.Jobs[t.job].Rule != "" {
+		return unfollowed, r.prepareRule(ctx, s, t)
 	}
 	pending := firstSlots(s.Pending(s.Jobs[t.job]), t.moves[0], topology.SlotCount)
 	eligible := r.c.progressOf(t.job).postponed.eligible(pending)
@@ -88,6 +91,7 @@ func (r *run) makeRoom(ctx context.Context, s *topology.State, t *task, pending 
 		return err
 	}
 	slots := slotsOf(pending)
+	match := mover.Placed(s.Placement(), &slots)
 	name, ended := r.newName()
 	defer ended()
 	c, err := r.own(ctx, s, t.to, name)
@@ -95,7 +99,7 @@ func (r *run) makeRoom(ctx context.Context, s *topology.State, t *task, pending 
 		return err
 	}
 	defer c.Close()
-	found, err := lookFor(ctx, c, &slots)
+	found, err := lookFor(ctx, c, match)
 	if err != nil {
 		return err
 	}
@@ -106,7 +110,7 @@ func (r *run) makeRoom(ctx context.Context, s *topology.State, t *task, pending 
 		if err := r.confirm(ctx); err != nil {
 			return err
 		}
-		deleted, err := mover.Drop(ctx, c, mover.Scan(mover.InSlots(&slots)))
+		deleted, err := mover.Drop(ctx, c, mover.Scan(match))
 		if err != nil {
 			return err
 		}

@@ -38,7 +38,7 @@ func (b *batch) index(ctx context.Context, s *topology.State) (*keyindex.Index, 
 		b.c.log.Warn("scanning the source again because its key index was discarded", "job", b.job, "group", b.from, "error", err)
 	}
 	moves := slices.DeleteFunc(slices.Clone(s.Jobs[b.job].Moves), func(m topology.SlotMove) bool { return m.From != b.from })
-	fresh, err := keyindex.Open(ctx, keyindex.Config{Source: b.c.options(s, b.from, s.Groups[b.from].Master, toolName), Slots: slotsOf(moves), Dir: b.c.cfg.Dir})
+	fresh, err := keyindex.Open(ctx, keyindex.Config{Source: b.c.options(s, b.from, s.Groups[b.from].Master, toolName), Slots: slotsOf(moves), Placement: s.Placement(), Dir: b.c.cfg.Dir})
 	if err != nil {
 		return nil, err
 	}

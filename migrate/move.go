@@ -50,6 +50,10 @@ func (r *run) move(ctx context.Context, t task) error {
 		}
 		return err
 	}
+	if rule := s.Jobs[t.job].Rule; rule != "" {
+		r.c.log.Info("keys of a co-location rule migrated", "job", t.job, "epoch", b.epoch, "rule", rule, "from", t.from, "to", t.to)
+		return nil
+	}
 	r.c.log.Info("slots migrated", "job", t.job, "epoch", b.epoch, "slots", countOf(t.moves), "from", t.from, "to", t.to)
 	return r.cleaned(ctx, t, b.epoch, t.from, s.Groups[t.from].Promoted)
 }
@@ -82,6 +86,14 @@ func (b *batch) carry(ctx context.Context, s *topology.State, unfollowed bool) e
 	defer stop()
 	name, ended := b.newName()
 	defer ended()
+	if s.Jobs[b.job].Rule != "" {
+		target, err := b.own(before, s, b.to, name)
+		if err != nil {
+			return err
+		}
+		defer target.Close()
+		b.only = (&claims{s, [2]int{b.from, b.to}, fence.ClaimsKey(b.epoch), target}).claim
+	}
 	if err := b.open(before, s, name, unfollowed); err != nil {
 		return err
 	}
@@ -111,11 +123,11 @@ func (b *batch) open(ctx context.Context, s *topology.State, name string, unfoll
 	}
 	cfg := mover.Config{
 		From: b.c.options(s, b.from, s.Groups[b.from].Master, name), To: b.c.options(s, b.to, s.Groups[b.to].Master, name),
-		Match: mover.InSlots(&b.slots), Mark: string(fence.AppendFenceKey(nil, b.epoch)), Unfollowed: unfollowed, Only: b.only, Confirm: b.confirm, Limits: b.limits, Wait: b.allow,
+		Match: keysOf(s, b.task), Mark: string(fence.AppendFenceKey(nil, b.epoch)), Unfollowed: unfollowed, Only: b.only, Confirm: b.confirm, Limits: b.limits, Wait: b.allow,
 		Copied: b.count, Explain: func(reason string) { b.c.progressOf(b.job).say(b.taskKey, reason) },
 	}
 	cfg.MayEvict = func(policy string) bool { return mayEvict(b.c.store.State(), policy) }
-	if !unfollowed {
+	if !unfollowed && s.Jobs[b.job].Rule == "" {
 		index, err := b.index(ctx, s)
 		if err != nil {
 			return err

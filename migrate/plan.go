@@ -101,6 +101,9 @@ func plan(s *topology.State, o observation) []task {
 	// A move that fails again and again lets others go first.
 	slices.SortStableFunc(moves, func(a, b task) int { return cmp.Compare(o.failed[a.taskKey], o.failed[b.taskKey]) })
 	limit := s.Settings.Int("migrate-parallel")
+	if _, ok := s.RuleJob(); ok {
+		limit = 1 // SAFETY C1
+	}
 	for _, t := range moves {
 		if !pairs[t.from][[2]int{t.from, t.to}] && len(pairs[t.from]) < limit && len(pairs[t.to]) < limit {
 			join(t.from, t.to)

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"codis/migrate/mover"
 	"codis/raftstore/topology"
 )
 
@@ -68,13 +69,7 @@ type pairMoves struct {
 	moves    []topology.SlotMove
 }
 
-// Preflight checks everything that a move depends on. It changes nothing but a reserved key
-// that expires at once. A dry run shows the report; each batch is checked again before it
-// begins. The error says that a check could not be made; those that have failed are in
-// Report.Err. If ctx ends while the keys of a target are looked through, the report has a
-// warning.
-func (c *Controller) Preflight(ctx context.Context, moves []topology.SlotMove) (Report, error) {
-	s := c.store.State()
+func pairsOf(moves []topology.SlotMove) []pairMoves {
 	var pairs []pairMoves
 	at := map[[2]int]int{}
 	for _, m := range moves {
@@ -85,6 +80,17 @@ func (c *Controller) Preflight(ctx context.Context, moves []topology.SlotMove) (
 		}
 		pairs[at[key]].moves = append(pairs[at[key]].moves, m)
 	}
+	return pairs
+}
+
+// Preflight checks everything that a move depends on. It changes nothing but a reserved key
+// that expires at once. A dry run shows the report; each batch is checked again before it
+// begins. The error says that a check could not be made; those that have failed are in
+// Report.Err. If ctx ends while the keys of a target are looked through, the report has a
+// warning.
+func (c *Controller) Preflight(ctx context.Context, moves []topology.SlotMove) (Report, error) {
+	s := c.store.State()
+	pairs := pairsOf(moves)
 	reports, errs := make([]Report, len(pairs)), make([]error, len(pairs))
 	var all sync.WaitGroup
 	permits := make(chan struct{}, pairsAtOnce)
@@ -100,7 +106,9 @@ func (c *Controller) Preflight(ctx context.Context, moves []topology.SlotMove) (
 	if err := errors.Join(errs...); err != nil {
 		return report, err
 	}
-	pairs = slices.DeleteFunc(pairs, func(p pairMoves) bool { return reports[at[[2]int{p.from, p.to}]].Err() != nil })
+	pairs = slices.DeleteFunc(pairs, func(p pairMoves) bool {
+		return slices.ContainsFunc(report, func(c Check) bool { return c.From == p.from && c.To == p.to && c.Result == ResultFail })
+	})
 	z, err := c.newSizing(ctx, s, pairs...)
 	if err != nil {
 		return report, err
@@ -143,7 +151,7 @@ func (c *Controller) checkLeftovers(ctx context.Context, s *topology.State, p pa
 	l, err := c.open(ctx, s, p.to)
 	if err == nil {
 		defer l.Close()
-		found, err = lookFor(ctx, l, &slots)
+		found, err = lookFor(ctx, l, mover.Placed(s.Placement(), &slots))
 	}
 	switch {
 	case found.count > 0:

@@ -102,7 +102,7 @@ func (z sizing) check(ctx context.Context, sample int64) (report Report) {
 	sources.Wait()
 	arriving := map[int]int64{}
 	for _, p := range z.pairs {
-		c := Check{From: p.from, To: p.to, Name: "memory"}
+		c := Check{From: p.from, To: p.to, Name: CheckMemory}
 		for _, slot := range (topology.Batch{Ranges: p.moves}).Slots() {
 			c.Keys, c.Bytes = c.Keys+loads[slot].Keys, c.Bytes+loads[slot].Bytes
 		}
@@ -120,7 +120,7 @@ func (z sizing) check(ctx context.Context, sample int64) (report Report) {
 func (z sizing) measure(ctx context.Context, moves []topology.SlotMove, sample int64, loads *[topology.SlotCount]topology.SlotLoad) {
 	group, slots := moves[0].From, slotsOf(moves)
 	source, owned := z.servers[group], int64(ownedSlots(z.state, group))
-	survey := keyspace.Survey{Target: redis.TargetFor(z.state, group, source.addr), Memory: true,
+	survey := keyspace.Survey{Target: redis.TargetFor(z.state, group, source.addr), Memory: true, Placement: z.state.Placement(),
 		Owns: func(slot int) bool { return slots[slot] }, MaxKeys: min(sample*owned/int64(countOf(moves)), maxSurvey)}
 	if deadline, ok := ctx.Deadline(); ok { // leave time for the other checks
 		survey.Until = deadline.Add(-time.Until(deadline) / 2)

@@ -226,13 +226,19 @@ func (r *run) tell(ctx context.Context, job uint64, reason string) error {
 func (r *run) keysLeft(s *topology.State, j topology.Job) float64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	perSlot := func(group int) float64 {
+		if j.Rule != "" {
+			return r.ruleKeysPerSlot
+		}
+		return r.perSlot[group]
+	}
 	left := 0.0
 	for _, m := range s.Pending(j) {
-		left += float64(m.Len()) * r.perSlot[m.From]
+		left += float64(m.Len()) * perSlot(m.From)
 	}
 	for _, b := range j.Batches {
 		if from, _ := b.Pair(); b.Phase != topology.BatchCleaning {
-			left += max(0, float64(countOf(b.Ranges))*r.perSlot[from]-float64(r.copied[b.Epoch]))
+			left += max(0, float64(countOf(b.Ranges))*perSlot(from)-float64(r.copied[b.Epoch]))
 		}
 	}
 	return left

@@ -29,6 +29,9 @@ type run struct {
 	reached   map[taskKey]int       // how many keys they had copied
 	fails     int                   // how many there were
 	clean     map[foreignKey]uint64 // targets without left-over keys of a job's slots, and the promotion since which they were masters
+
+	// ruleKeysPerSlot replaces perSlot for a rule job, which moves only the matching keys.
+	ruleKeysPerSlot float64
 }
 
 func newRun(c *Controller) *run {
@@ -94,8 +97,9 @@ func (r *run) work(ctx context.Context, t task) error {
 	progress, reason := r.c.progressOf(t.job), fmt.Sprintf("%s, group %d to %d: %v", t.step, t.from, t.to, err)
 	r.c.log.Warn("migration step failed; retrying", "job", t.job, "step", t.step.String(),
 		"from", t.from, "to", t.to, "epoch", t.epoch, "error", err)
-	if key := (*mover.KeyError)(nil); t.step == stepMove && errors.As(err, &key) {
-		if reason = ""; progress.postponed.add(topology.SlotOf([]byte(key.Key)), key) {
+	s := r.c.store.State()
+	if key := (*mover.KeyError)(nil); t.step == stepMove && s.Jobs[t.job].Rule == "" && errors.As(err, &key) {
+		if reason = ""; progress.postponed.add(s.Placement().Slot(key.DB, []byte(key.Key)), key) {
 			err = tasks.ErrStale // the other slots need no backoff
 		}
 	}

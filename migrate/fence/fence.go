@@ -72,6 +72,8 @@ const (
 	KindBrought
 	// KindHeartbeat is HeartbeatKey; it stays.
 	KindHeartbeat
+	// KindClaims is ClaimsKey.
+	KindClaims
 )
 
 // Expires says whether keys of that kind expire by themselves.
@@ -85,7 +87,7 @@ func (k Kind) Expires() bool {
 
 func (k Kind) String() string {
 	names := [...]string{KindFence: "fence", KindMoved: "moved", KindWait: "wait", KindProbe: "probe", KindGroup: "group", KindCopy: "copy",
-		KindCopies: "copies", KindWanted: "wanted", KindTicket: "ticket", KindBrought: "brought", KindHeartbeat: "heartbeat"}
+		KindCopies: "copies", KindWanted: "wanted", KindTicket: "ticket", KindBrought: "brought", KindHeartbeat: "heartbeat", KindClaims: "claims"}
 	if k > 0 && int(k) < len(names) {
 		return names[k]
 	}
@@ -112,6 +114,9 @@ func ParseKey(key []byte) (r Reserved, ok bool) {
 	case "fence":
 		epoch, err := strconv.ParseUint(rest, 10, 64)
 		return Reserved{Kind: KindFence, Slot: -1, Epoch: epoch}, err == nil
+	case "claims":
+		epoch, err := strconv.ParseUint(rest, 10, 64)
+		return Reserved{Kind: KindClaims, Slot: -1, Epoch: epoch}, err == nil
 	case "group":
 		return Reserved{Kind: KindGroup, Slot: -1}, rest == "" && string(key) == GroupKey
 	case "heartbeat":
@@ -130,6 +135,9 @@ func ParseKey(key []byte) (r Reserved, ok bool) {
 func AppendFenceKey(dst []byte, epoch uint64) []byte {
 	return strconv.AppendUint(append(dst, fencePrefix...), epoch, 10)
 }
+
+// ClaimsKey names the set of keys that a batch of a co-location job has copied to a database of its target.
+func ClaimsKey(epoch uint64) string { return Prefix + "claims:" + strconv.FormatUint(epoch, 10) }
 
 // Limits say which keys are large: those that take more memory, or have more elements. DUMP and RESTORE of such a key would
 // stop its servers for too long.

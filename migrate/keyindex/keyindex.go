@@ -26,6 +26,8 @@ type Config struct {
 	Source resp.ClientOptions
 	// Slots are the slots that may be listed.
 	Slots Slots
+	// Placement maps keys to slots. It cannot change while slots migrate.
+	Placement *topology.Placement
 	// Dir holds the temporary file. The default is the system's temporary directory.
 	Dir string
 }
@@ -106,7 +108,7 @@ func (x *Index) recordWrite(w stream.Write) {
 	if w.Command == "del" || w.Command == "unlink" { // listers may name deleted keys
 		return
 	}
-	slot := topology.SlotOf(w.Key)
+	slot := x.cfg.Placement.Slot(w.DB, w.Key)
 	if !x.cfg.Slots[slot] || fence.IsReserved(w.Key) {
 		return
 	}
@@ -162,7 +164,7 @@ func (x *Index) lister(slots *Slots, walk func(*listing, context.Context) error)
 			err = walk(l, ctx)
 		}
 		if broken := x.Err(); broken != nil && (err == nil || errors.Is(err, broken)) {
-			return mover.Scan(mover.InSlots(slots))(ctx, c, visit)
+			return mover.Scan(mover.Placed(x.cfg.Placement, slots))(ctx, c, visit)
 		}
 		return err
 	}

@@ -7,7 +7,6 @@ import (
 	"codis/migrate/fence"
 	"codis/migrate/mover"
 	"codis/migrate/pipeline"
-	"codis/raftstore/topology"
 	"codis/router/resp"
 )
 
@@ -71,7 +70,7 @@ func (l *listing) scanPage(ctx context.Context) error {
 	defer x.mu.Unlock()
 	for _, word := range words {
 		key := pipeline.Text(word)
-		if slot := topology.SlotOf(key); x.cfg.Slots[slot] && !fence.IsReserved(key) {
+		if slot := x.cfg.Placement.Slot(db, key); x.cfg.Slots[slot] && !fence.IsReserved(key) {
 			x.file.add(&x.scanned[slot], db, word)
 			x.credit += creditFactor * int64(len(word))
 			if l.slots[slot] {

@@ -28,6 +28,8 @@ const (
 // Question says what Inspect is to look for.
 type Question struct {
 	Target redis.Target
+	// Placement maps keys to slots.
+	Placement *topology.Placement
 	// MaxKeys says that a sample is enough: Inspect ends early after so many keys, or at the deadline of its context. 0
 	// means all keys.
 	MaxKeys int64
@@ -116,7 +118,7 @@ func (f *Findings) add(ctx context.Context, c *resp.Client, q Question, p Page, 
 			f.Hidden.add(key.Name, p.DB)
 			continue
 		}
-		switch q.Place(key.Slot) {
+		switch q.Place(q.Placement.Slot(p.DB, key.Name)) {
 		case PlaceForeign:
 			f.Foreign.add(key.Name, p.DB)
 		case PlaceUnserved:

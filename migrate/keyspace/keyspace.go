@@ -28,7 +28,7 @@ const scanCount = "1000"
 // Do sends a command to a server and returns its reply, as the method of resp.Client does.
 type Do func(ctx context.Context, args ...string) (resp.Reply, error)
 
-// Key is the name of a key, and its slot.
+// Key is the name of a key, and its slot without co-location rules.
 type Key struct {
 	Slot int
 	Name []byte

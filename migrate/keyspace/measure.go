@@ -17,6 +17,9 @@ import (
 // Survey says what Measure counts.
 type Survey struct {
 	Target redis.Target
+	// Placement maps keys to slots. Classify, if set, replaces it, to count by something other than slots.
+	Placement *topology.Placement
+	Classify  func(db int, key []byte) int
 	// Owns says which slots count. It is called on Measure's own goroutine.
 	Owns func(slot int) bool
 	// Memory asks for bytes too, which takes about five times as long.
@@ -27,6 +30,16 @@ type Survey struct {
 	Until time.Time
 	// Biggest is how many of the keys that take most memory are wanted. It needs Memory.
 	Biggest int
+}
+
+// Matching returns a Survey of the number and memory of some keys.
+func Matching(t redis.Target, match func(db int, key []byte) bool) Survey {
+	return Survey{Target: t, Memory: true, Owns: func(class int) bool { return class == 1 }, Classify: func(db int, key []byte) int {
+		if match(db, key) {
+			return 1
+		}
+		return 0
+	}}
 }
 
 // Load is what a server holds.
@@ -61,6 +74,9 @@ func Measure(ctx context.Context, s Survey) (Load, error) {
 		return Load{}, err
 	}
 	defer c.Close()
+	if s.Classify == nil {
+		s.Classify = s.Placement.Slot
+	}
 	load := Load{GroupLoad: topology.GroupLoad{Slots: map[int]topology.SlotLoad{}}}
 	sizes, err := databases(ctx, c.Do)
 	if err != nil {
@@ -129,7 +145,7 @@ func (l *Load) add(ctx context.Context, c *resp.Client, s Survey, p Page, seen s
 	var slots []int
 	var names [][]byte
 	for _, key := range p.Keys {
-		if !s.Owns(key.Slot) {
+		if key.Slot = s.Classify(p.DB, key.Name); !s.Owns(key.Slot) {
 			continue
 		}
 		seen.add(key.Slot, topology.SlotLoad{Keys: 1})

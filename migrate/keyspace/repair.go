@@ -9,6 +9,7 @@ import (
 
 	"codis/migrate/fence"
 	"codis/migrate/redis"
+	"codis/raftstore/topology"
 	"codis/router/resp"
 )
 
@@ -58,6 +59,8 @@ type Permit struct {
 	// not reached an epoch. Both are as of Enter.
 	Foreign func(slot int) bool
 	Beyond  func(epoch uint64) bool
+	// Placement maps keys to slots, as of Enter.
+	Placement *topology.Placement
 	// Epoch is that of the last change of the server's group, without a promotion that is under
 	// way.
 	Epoch uint64
@@ -121,7 +124,7 @@ func deletePage(ctx context.Context, c *resp.Client, p Page, g Guard) (int64, er
 	return count(ctx, c, g, func(permit Permit) script {
 		s := script{text: deleteScript}
 		for _, key := range p.Keys {
-			if permit.Foreign(key.Slot) {
+			if permit.Foreign(permit.Placement.Slot(p.DB, key.Name)) {
 				s.keys = append(s.keys, key.Name)
 			}
 		}

@@ -136,6 +136,7 @@ var decoders = tableOf(
 	bodyOf[JobCreate](), bodyOf[JobSetState](), bodyOf[JobLimit](), bodyOf[JobForce](), bodyOf[JobReport](),
 	bodyOf[SlotsHold](), bodyOf[SlotsMigrate](), bodyOf[SlotsReverse](), bodyOf[SlotsForced](), bodyOf[SlotsRelease](), bodyOf[SlotsDone](), bodyOf[SlotsCleaned](),
 	bodyOf[SlotsCopy](), bodyOf[SlotsCut](), bodyOf[SlotsResume](), bodyOf[SlotsSwitch](),
+	bodyOf[RuleAdd](), bodyOf[RuleDel](), bodyOf[RulesImport](),
 )
 
 type bodyDecoder func(data []byte) (Body, error)

@@ -24,6 +24,7 @@ func bodies() []Body {
 		UserSet{Name: "ann", Rules: "on", Was: "off", Extended: true},
 		TokenAdd{Name: "aaaaaaaa", Key: strings.Repeat("a", 64), Until: 5}, TokenUse{Name: "aaaaaaaa", Node: "n2", Incarnation: "i2"},
 		JobCreate{Kind: JobMigrate, Moves: moves, Options: JobOptions{KeysPerSecond: 1, BytesPerSecond: 2, Consent: true}},
+		RuleAdd{Rule: Rule{Name: "r", DB: new(int), Prefixes: []string{"p"}, Slot: 1, Except: []int{2}}}, RuleDel{Name: "r"}, RulesImport{Rules: []Rule{{Name: "r"}}},
 		JobSetState{ID: 3, State: JobPaused, Reason: "asked to"},
 		JobLimit{ID: 3, KeysPerSecond: 1, BytesPerSecond: 2}, JobForce{ID: 3}, SlotsForced{Job: 3, Epoch: 4, Word: 5},
 		JobReport{ID: 3, Progress: JobProgress{SlotsTotal: 1, SlotsDone: 1, Keys: 2, Bytes: 3, KeysPerSecond: 0.1, ETA: -1, At: 4}, Reason: "slow"},

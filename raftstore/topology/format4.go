@@ -88,7 +88,7 @@ func (b SlotsDone) apply(s *State, _ Command, _ uint64) *Error {
 		return err
 	}
 	_, to := j.Batches[at].Pair()
-	s.serve(j.Batches[at], to)
+	s.serve(j, j.Batches[at], to)
 	if j.Batches[at].Was == 0 {
 		j.Progress.SlotsDone += countSlots(j.Batches[at].Ranges)
 	}

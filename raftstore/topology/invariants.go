@@ -19,6 +19,7 @@ func (s *State) CheckInvariants() error {
 		bad("the cluster has no ID but is not empty")
 	}
 	// The other checks rely on valid ranges.
+	s.checkRules(bad)
 	if s.checkRanges(bad); len(errs) > 0 {
 		return errors.Join(errs...)
 	}
@@ -60,7 +61,7 @@ func (s *State) checkSlots(bad func(string, ...any)) {
 			if _, ok := s.Groups[slot.Target]; !ok || slot.Target == slot.Group {
 				bad("slot %d goes from group %d to group %d", i, slot.Group, slot.Target)
 			}
-			if batch, ok := s.Jobs[slot.Job].Batch(slot.Epoch); !ok || !slices.Contains(batch.Slots(), i) {
+			if batch, ok := s.Jobs[slot.Job].Batch(slot.Epoch); !ok || !slices.Contains(s.PausedBy(s.Jobs[slot.Job], batch), i) {
 				bad("slot %d is %s, but batch %d of job %d does not have it", i, slot.Phase, slot.Epoch, slot.Job)
 			}
 		default:
@@ -138,7 +139,7 @@ func (s *State) checkMemory(bad func(string, ...any)) {
 // checkRanges: all moves of all jobs are ranges of slots between two groups.
 func (s *State) checkRanges(bad func(string, ...any)) {
 	for id, j := range s.Jobs {
-		if err := checkMoves(j.Moves); err != nil {
+		if err := checkMoves(j.Moves); err != nil && (j.Rule == "" || len(j.Moves) > 0) {
 			bad("job %d: %w", id, err)
 		}
 		if len(j.Back) > 0 {
@@ -168,6 +169,10 @@ func (s *State) checkJobs(bad func(string, ...any)) {
 			finished++
 			continue
 		}
+		if j.Rule != "" {
+			s.checkRuleJob(j, bad)
+			continue
+		}
 		for _, i := range slotsIn(j.Moves) {
 			if owner[i] != 0 {
 				bad("slot %d is in job %d and in job %d", i, owner[i], id)
@@ -183,7 +188,11 @@ func (s *State) checkJobs(bad func(string, ...any)) {
 
 // checkSelf: what must be true of a job whatever the slots are.
 func (j Job) checkSelf(bad func(string, ...any)) {
-	if !slices.Contains([]JobKind{JobMigrate, JobRebalance, JobReverse}, j.Kind) {
+	kinds := []JobKind{JobMigrate, JobRebalance, JobReverse}
+	if j.Rule != "" {
+		kinds = []JobKind{JobColocate, JobDistribute}
+	}
+	if !slices.Contains(kinds, j.Kind) {
 		bad("job %d has kind %q", j.ID, j.Kind)
 	}
 	if j.Options.KeysPerSecond < 0 || j.Options.BytesPerSecond < 0 {
@@ -201,7 +210,7 @@ func (j Job) checkSelf(bad func(string, ...any)) {
 			bad("job %d is %s, but has an end time", j.ID, j.State)
 		}
 	case JobDone, JobCancelled, JobFailed:
-		if len(j.Batches) > 0 || j.EndEpoch <= j.ID {
+		if len(j.Batches) > 0 || j.EndEpoch <= j.ID && len(j.Moves) > 0 {
 			bad("job %d is %s with %d batches, and ended at %d", j.ID, j.State, len(j.Batches), j.EndEpoch)
 		}
 	default:

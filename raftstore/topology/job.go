@@ -38,6 +38,8 @@ type Job struct {
 	Kind  JobKind    `json:"kind"`
 	State JobState   `json:"state"`
 	Moves []SlotMove `json:"moves"`
+	// Rule names the co-location rule that the job adds or deletes. No slot changes its owner then; see rule_jobs.go.
+	Rule string `json:"rule,omitempty"`
 	// Back has the moves that a new job will undo when this cancelled job ends; see
 	// JobSetState.
 	Back    []SlotMove `json:"back,omitempty"`
@@ -131,6 +133,9 @@ func (s *State) Pending(j Job) []SlotMove {
 		return nil
 	}
 	busy := j.inBatches()
+	if j.Rule != "" {
+		return slices.DeleteFunc(s.ruleMoves(j), func(m SlotMove) bool { return busy[m.Start] })
+	}
 	var pending []SlotMove
 	for _, m := range j.Moves {
 		for i := m.Start; i <= m.End; i++ {
@@ -147,7 +152,7 @@ func (s *State) MovesAt(slot, group int) bool {
 	for _, j := range s.Jobs {
 		for _, b := range j.Batches {
 			for _, m := range b.Ranges {
-				if m.Start <= slot && slot <= m.End && (m.From == group || m.To == group) {
+				if (j.Rule != "" || m.Start <= slot && slot <= m.End) && (m.From == group || m.To == group) {
 					return true
 				}
 			}
@@ -169,7 +174,7 @@ func (j Job) inBatches() (busy [SlotCount]bool) {
 // reserved returns for each slot the unfinished job that has it, 0 for none.
 func (s *State) reserved() (jobs [SlotCount]uint64) {
 	for id, j := range s.Jobs {
-		if j.State.Finished() {
+		if j.State.Finished() || j.Rule != "" {
 			continue
 		}
 		for _, i := range slotsIn(j.Moves) {
@@ -201,6 +206,9 @@ func (s *State) destinations() (groups [SlotCount]int) {
 		groups[i] = slot.Group
 	}
 	for _, j := range s.Jobs {
+		if j.Rule != "" {
+			continue
+		}
 		for _, b := range j.Batches {
 			for _, i := range b.Slots() {
 				if b.Was != 0 {
@@ -265,6 +273,10 @@ const (
 	JobRebalance JobKind = "rebalance"
 	// JobReverse moves back what a cancelled job had begun to move.
 	JobReverse JobKind = "reverse"
+	// JobColocate gathers the keys of a new co-location rule.
+	JobColocate JobKind = "colocate"
+	// JobDistribute distributes the keys of a co-location rule, and then deletes the rule.
+	JobDistribute JobKind = "distribute"
 )
 
 // JobState says what is happening to a job.
@@ -316,7 +328,7 @@ const (
 // UnmarshalText implements encoding.TextUnmarshaler. A word of a newer version is
 // an error, as it is for a Phase.
 func (k *JobKind) UnmarshalText(text []byte) error {
-	return decodeWord(k, text, JobMigrate, JobRebalance, JobReverse)
+	return decodeWord(k, text, JobMigrate, JobRebalance, JobReverse, JobColocate, JobDistribute)
 }
 
 // UnmarshalText implements encoding.TextUnmarshaler.

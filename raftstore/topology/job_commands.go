@@ -27,6 +27,9 @@ func (b JobCreate) apply(s *State, c Command, index uint64) *Error {
 	if b.Kind == "" {
 		return refuse(CodeBadArg, "the job has no kind")
 	}
+	if b.Kind == JobColocate || b.Kind == JobDistribute {
+		return refuse(CodeBadArg, "a %s job needs a rule", b.Kind)
+	}
 	if b.Options.KeysPerSecond < 0 || b.Options.BytesPerSecond < 0 {
 		return refuse(CodeBadArg, "a rate cannot be negative")
 	}
@@ -47,7 +50,7 @@ func (s *State) addJob(j Job) {
 // checkMovable says why moves can't be a job: From must serve every slot, To must
 // exist, and no other job may have the slot.
 func (s *State) checkMovable(moves []SlotMove) *Error {
-	if err := checkMoves(moves); err != nil {
+	if err := cmp.Or(checkMoves(moves), s.noRuleJob()); err != nil {
 		return err
 	}
 	jobs := s.reserved()
@@ -71,8 +74,11 @@ func (s *State) checkMovable(moves []SlotMove) *Error {
 }
 
 func slotInJob(slot int, job uint64) *Error {
-	return refuse(CodeBusy, "slot %d is in use by job %d", slot, job).
-		hint("wait for the job to finish (see CODIS.JOB %d), or run CODIS.JOB %d CANCEL", job, job)
+	return refuse(CodeBusy, "slot %d is in use by job %d", slot, job).awaitJob(job)
+}
+
+func (e *Error) awaitJob(job uint64) *Error {
+	return e.hint("wait for the job to finish (see CODIS.JOB %d), or run CODIS.JOB %d CANCEL", job, job)
 }
 
 // checkMoves refuses moves that are wrong in every state: no ranges, equal groups,
@@ -236,6 +242,9 @@ func (s *State) settle(j Job, c Command, index uint64) {
 	j.Progress.KeysPerSecond, j.Progress.ETA = 0, 0
 	s.Jobs[j.ID] = j
 	s.forgetJobs()
+	if j.Rule != "" {
+		s.endRuleJob(j)
+	}
 	if len(back) > 0 {
 		reverse := Job{ID: index, Kind: JobReverse, Options: j.Options, Who: j.Who, CreatedAt: c.At, Reason: fmt.Sprintf("job %d was cancelled", j.ID)}
 		reverse.Options.Consent = false

@@ -34,10 +34,13 @@ func (s *State) begin(job uint64, b Batch) *Error {
 	if err := checkMoves(b.Ranges); err != nil {
 		return err
 	}
-	var next [SlotCount]int // where the job's pending slots go
+	if j.Rule != "" && (len(j.Batches) > 0 || b.Phase != BatchCopying || !j.coversPeer(b)) {
+		return refuse(CodeStale, "job %d copies one whole group at a time", j.ID)
+	}
+	var next [SlotCount][2]int // source and target of the job's pending slots
 	for _, m := range s.Pending(j) {
 		for i := m.Start; i <= m.End; i++ {
-			next[i] = m.To
+			next[i] = [2]int{m.From, m.To}
 		}
 	}
 	first := b.Ranges[0]
@@ -49,7 +52,7 @@ func (s *State) begin(job uint64, b Batch) *Error {
 			return refuse(CodeBadArg, "a batch must have one source and one target, got %s and %s", first, m)
 		}
 		for i := m.Start; i <= m.End; i++ {
-			if next[i] != m.To || s.Slots[i].Group != m.From {
+			if next[i] != [2]int{m.From, m.To} {
 				return refuse(CodeStale, "slot %d from group %d to group %d is not pending in job %d", i, m.From, m.To, j.ID)
 			}
 		}
@@ -62,7 +65,7 @@ func (s *State) begin(job uint64, b Batch) *Error {
 // hold pauses requests for the slots of a batch.
 func (s *State) hold(job uint64, b Batch) {
 	from, to := b.Pair()
-	for _, i := range b.Slots() {
+	for _, i := range s.PausedBy(s.Jobs[job], b) {
 		s.Slots[i] = Slot{Phase: PhaseHolding, Group: from, Target: to, Epoch: b.Epoch, Job: job}
 	}
 }
@@ -113,7 +116,7 @@ func (b SlotsResume) apply(s *State, _ Command, _ uint64) *Error {
 		return err
 	}
 	from, _ := j.Batches[at].Pair()
-	s.serve(j.Batches[at], from)
+	s.serve(j, j.Batches[at], from)
 	s.Jobs[j.ID] = j.withPhase(at, BatchCopying)
 	return nil
 }
@@ -138,6 +141,10 @@ func (b SlotsSwitch) since() Format {
 
 func (b SlotsSwitch) describe(s *State) string {
 	batch, _ := s.Jobs[b.Job].Batch(b.Epoch)
+	if rule := s.Jobs[b.Job].Rule; rule != "" {
+		from, to := batch.Pair()
+		return fmt.Sprintf("moved: keys of rule %s from group %d to group %d (job %d)", rule, from, to, b.Job)
+	}
 	return fmt.Sprintf("moved: %s (job %d)", describeMoves(batch.Ranges), b.Job)
 }
 
@@ -153,7 +160,11 @@ func (b SlotsSwitch) apply(s *State, _ Command, _ uint64) *Error {
 		return err
 	}
 	_, to := j.Batches[at].Pair()
-	s.serve(j.Batches[at], to)
+	if j.Rule != "" {
+		s.switchRule(j, j.Batches[at])
+	} else {
+		s.serve(j, j.Batches[at], to)
+	}
 	if group := s.Groups[to]; b.Target != nil {
 		group.Migrated = b.Target
 		s.Groups[to] = group
@@ -184,7 +195,7 @@ func (b SlotsRelease) apply(s *State, _ Command, _ uint64) *Error {
 		return refuse(CodeBusy, "batch %d of job %d was reversed and must be completed", b.Epoch, b.Job)
 	}
 	from, _ := j.Batches[at].Pair()
-	s.serve(j.Batches[at], from)
+	s.serve(j, j.Batches[at], from)
 	s.Jobs[j.ID] = j.withPhase(at, BatchCleaning)
 	return nil
 }
@@ -203,7 +214,9 @@ func (b SlotsCleaned) describe(s *State) string {
 		return ""
 	}
 	text := fmt.Sprintf("job %d is %s", b.Job, j.State)
-	if reverse, ok := s.Jobs[s.Epoch]; ok {
+	if reverse, ok := s.Jobs[s.Epoch]; ok && j.Rule != "" {
+		text += fmt.Sprintf(", job %d undoes it", reverse.ID)
+	} else if ok {
 		text += fmt.Sprintf(", job %d moves back %s", reverse.ID, describeMoves(reverse.Moves))
 	}
 	return text
@@ -252,8 +265,8 @@ func (s *State) batch(job, epoch uint64, phases ...BatchPhase) (Job, int, *Error
 }
 
 // serve lets a group serve the slots of a batch.
-func (s *State) serve(b Batch, group int) {
-	for _, i := range b.Slots() {
+func (s *State) serve(j Job, b Batch, group int) {
+	for _, i := range s.PausedBy(j, b) {
 		s.Slots[i] = Slot{Phase: PhaseServing, Group: group}
 	}
 }

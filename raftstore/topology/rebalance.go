@@ -21,6 +21,9 @@ type rebalance struct {
 }
 
 func newRebalance(s *State, weights map[int]int) (*rebalance, error) {
+	if err := s.noRuleJob(); err != nil {
+		return nil, err
+	}
 	r := &rebalance{ids: slices.Sorted(maps.Keys(s.Groups))}
 	sum := 0
 	for _, id := range r.ids {

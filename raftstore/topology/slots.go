@@ -71,7 +71,7 @@ func (s *State) Shown() [SlotCount]Slot {
 	shown := s.Slots
 	for id, j := range s.Jobs {
 		for _, b := range j.Batches {
-			if b.Phase != BatchCopying {
+			if b.Phase != BatchCopying || j.Rule != "" {
 				continue
 			}
 			for _, m := range b.Ranges {

@@ -3,7 +3,7 @@ package topology
 import "maps"
 
 // Stamps say when something has happened that endangers a scan over the keys of the cluster: a
-// slot has got another owner, or a group another process as master, whose keys are in another
+// slot has got another owner or keys from other slots, or a group another process as master, whose keys are in another
 // order. They are numbers of a counter of their own, since epochs are too large for the cursors
 // of SCAN.
 type Stamps struct {
@@ -21,7 +21,8 @@ func (s *State) restamp(before *State) {
 		return
 	}
 	next := Stamps{Now: s.Stamps.Now + 1, Slots: s.Stamps.Slots, Groups: s.Stamps.Groups}
-	var slots, groups []int
+	slots := s.slotsGainingKeys(before)
+	var groups []int
 	for i := range s.Slots {
 		if was := before.Slots[i].Group; was != 0 && was != s.Slots[i].Group {
 			slots = append(slots, i)

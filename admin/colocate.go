@@ -1,0 +1,286 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+
+	"codis/admin/internal/operation"
+	"codis/migrate"
+	"codis/migrate/keyspace"
+	"codis/raftstore/topology"
+)
+
+func colocateOperations() []Operation {
+	return []Operation{{
+		Name: "CODIS.COLOCATE", Sub: "ADD", HTTP: "addRule POST /colocation/rules", Takes: TakesKeys, Do: operation.Change((*Ops).ruleAdd),
+		Help: "Keep all keys with given prefixes, or of a database, in one slot",
+		About: "Transactions, scripts and multi-key commands then work on these keys as on a single Redis. A background\n" +
+			"job moves the existing keys, which stay readable and writable. See codis docs colocation.",
+		Examples: []string{"codis colocate add jobs --prefix bull: --dry-run", "codis colocate add celery --db 1"},
+	}, {
+		Name: "CODIS.COLOCATE", Sub: "DEL", HTTP: "deleteRule DELETE /colocation/rules/{name}", Takes: TakesKeys, Do: operation.Change((*Ops).ruleDel),
+		Help:     "Delete a co-location rule and distribute its keys across the groups",
+		Examples: []string{"codis colocate del jobs"},
+	}, {
+		Name: "CODIS.COLOCATE", Sub: "LIST", HTTP: "rules GET /colocation/rules", Takes: TakesKeys, Do: operation.Read((*Ops).rules),
+		Help:     "List co-location rules with their sizes",
+		Examples: []string{"codis colocate list"},
+	}}
+}
+
+// RuleChecker is a Mover that can check a rule job before it is created.
+type RuleChecker interface {
+	PreflightRule(ctx context.Context, planned *topology.State) (migrate.Report, error)
+}
+
+var _ RuleChecker = (*migrate.Controller)(nil)
+
+// Database is the number of a database.
+type Database int
+
+func (d *Database) ParseArg(word string) error {
+	n, err := strconv.Atoi(word)
+	if err != nil || n < 0 || n >= topology.MaxDatabases {
+		return operation.BadArg("database %s is not a number from 0 to %d", operation.Quote(word), topology.MaxDatabases-1)
+	}
+	*d = Database(n)
+	return nil
+}
+
+// Prefixes are literal key prefixes. The list ends at the next option, so a prefix that is spelled like one needs its own PREFIX.
+type Prefixes []string
+
+func (p *Prefixes) ParseArgs(words []string) (n int, err error) {
+	options := operation.ArgsOf(reflect.TypeFor[RuleAdd](), nil)
+	for ; n < len(words); n++ {
+		if n > 0 && slices.ContainsFunc(options, func(a operation.Arg) bool { return a.Keyword != "" && strings.EqualFold(a.Keyword, words[n]) }) {
+			break
+		}
+		if n > 0 && strings.HasPrefix(words[n], "--") { // a mistyped DRYRUN must not start a job
+			return n, operation.BadArg("unexpected %s; if it is a prefix, put PREFIX before it", operation.Quote(words[n]))
+		}
+		*p = append(*p, words[n])
+	}
+	if n == 0 {
+		return 0, operation.BadArg("PREFIX needs a value")
+	}
+	return n, nil
+}
+
+func (p *Prefixes) FormatArgs() (words []string) {
+	for i, prefix := range *p {
+		if i > 0 {
+			words = append(words, "PREFIX")
+		}
+		words = append(words, prefix)
+	}
+	return words
+}
+
+// RuleOptions are the options of a job that adds or deletes a rule.
+type RuleOptions struct {
+	Preview
+	Force          bool  `words:"[FORCE]" json:"force" doc:"Create the job even if a check fails; it waits until all checks pass"`
+	KeysPerSecond  Keys  `words:"[KEYS n]" json:"keys_per_second" doc:"Migrate at most N keys per second; 0 uses the cluster setting"`
+	BytesPerSecond Bytes `words:"[BYTES n]" json:"bytes_per_second" doc:"Migrate at most N bytes per second, such as 2mb; 0 uses the cluster setting"`
+}
+
+func (r RuleOptions) limits() topology.JobOptions {
+	return topology.JobOptions{KeysPerSecond: int64(r.KeysPerSecond), BytesPerSecond: int64(r.BytesPerSecond)}
+}
+
+// RuleAdd adds a co-location rule.
+type RuleAdd struct {
+	Name     string    `words:"name" json:"name" doc:"Name of the rule"`
+	DB       *Database `words:"[DB n]" json:"db" doc:"Match only this database; without a prefix, all of its keys"`
+	Prefixes Prefixes  `words:"[PREFIX p ...]" json:"prefixes" doc:"Match keys that start with this literal text; may be repeated"`
+	Group    GroupID   `words:"[GROUP gid]" json:"group" doc:"Put the keys in this group; the default is the one with most of them, if it has room"`
+	RuleOptions
+}
+
+func (r RuleAdd) rule() topology.Rule {
+	return topology.Rule{Name: r.Name, DB: (*int)(r.DB), Prefixes: r.Prefixes}
+}
+
+func (r RuleAdd) Validate() error { return topology.CheckRules([]topology.Rule{r.rule()}) }
+
+// RuleDel deletes a co-location rule.
+type RuleDel struct {
+	Name string `words:"name" json:"name" doc:"Name of the rule"`
+	RuleOptions
+}
+
+// RuleChanged is the job that changes a rule, or for a dry run its plan.
+type RuleChanged struct {
+	*RulePlan
+	*JobMade
+}
+
+func (c RuleChanged) Reply() any {
+	if c.RulePlan != nil {
+		return *c.RulePlan
+	}
+	return c.Job
+}
+
+// RulePlan is what adding or deleting a rule would do.
+type RulePlan struct {
+	operation.Named
+	Ready     bool        `json:"ready" doc:"Whether no check failed"`
+	Slot      SlotID      `json:"slot"`
+	Group     GroupID     `json:"group" doc:"Owner of the slot"`
+	Keys      int64       `json:"keys" doc:"Estimated number of keys that the rule matches"`
+	Bytes     int64       `json:"bytes" doc:"Estimated memory of these keys"`
+	MoveKeys  int64       `json:"move_keys" doc:"Estimated number of keys to migrate"`
+	MoveBytes int64       `json:"move_bytes"`
+	Seconds   int64       `json:"duration_s" resp:"duration" doc:"Estimated duration in seconds, within the rate limits"`
+	Checks    List[Check] `json:"checks"`
+}
+
+// ruleChange is a checked command that adds or deletes a rule.
+type ruleChange struct {
+	body   topology.Body
+	slot   int
+	sizes  map[int]keyspace.Load // of the matching keys, by group
+	checks migrate.Report
+}
+
+func (o *Ops) ruleAdd(ctx context.Context, who Caller, r RuleAdd) (RuleChanged, error) {
+	return o.changeRule(ctx, who, r.RuleOptions, func(ctx context.Context, s *topology.State) (best ruleChange, err error) {
+		add := topology.RuleAdd{Rule: r.rule(), Options: r.limits()}
+		if _, err := simulate(s, add); err != nil {
+			return best, err
+		}
+		sizes, notes := o.measureUnit(ctx, s, add.Rule)
+		for _, prefix := range r.Prefixes {
+			if strings.HasSuffix(prefix, "*") {
+				notes = append(notes, migrate.Check{Name: "prefix", Result: migrate.ResultWarn, Text: fmt.Sprintf("prefix %q is literal: its * is not a wildcard", prefix)})
+			}
+		}
+		for _, group := range homesFor(s, sizes) {
+			var ok bool
+			if add.Rule.Slot, ok = s.SlotForRule(group); !ok || r.Group != 0 && group != int(r.Group) {
+				continue
+			}
+			change := ruleChange{add, add.Rule.Slot, sizes, slices.Concat(notes, o.preflightRule(ctx, s, add))}
+			if !slices.ContainsFunc(change.checks, func(c migrate.Check) bool { return c.Name == migrate.CheckMemory && c.Result != migrate.ResultOK }) {
+				return change, nil
+			}
+			if best.body == nil {
+				best = change
+			}
+		}
+		if best.body == nil {
+			err = operation.Refuse(topology.CodeNoGroup, "see CODIS.SLOTS", "group %d does not exist or owns no slots", r.Group)
+		}
+		return best, err
+	})
+}
+
+// homesFor orders the groups by preference for a new rule: most of its data first, then fewest rules.
+func homesFor(s *topology.State, sizes map[int]keyspace.Load) []int {
+	rules := map[int]int{}
+	for _, r := range s.Rules {
+		rules[s.Slots[r.Slot].Group]++
+	}
+	groups := sortedKeys(s.Groups)
+	slices.SortStableFunc(groups, func(a, b int) int { return cmp.Or(cmp.Compare(sizes[b].Bytes, sizes[a].Bytes), rules[a]-rules[b]) })
+	return groups
+}
+
+func (o *Ops) ruleDel(ctx context.Context, who Caller, r RuleDel) (RuleChanged, error) {
+	return o.changeRule(ctx, who, r.RuleOptions, func(ctx context.Context, s *topology.State) (ruleChange, error) {
+		del := topology.RuleDel{Name: r.Name, Options: r.limits()}
+		if _, err := simulate(s, del); err != nil {
+			return ruleChange{}, err
+		}
+		rule, _ := s.Rule(r.Name)
+		sizes, notes := o.measureUnit(ctx, s, rule)
+		return ruleChange{del, rule.Slot, sizes, append(notes, o.preflightRule(ctx, s, del)...)}, nil
+	})
+}
+
+// simulate returns the state that a command would lead to.
+func simulate(s *topology.State, body topology.Body) (*topology.State, error) {
+	next, outcome := topology.Apply(s, s.Epoch+1, topology.Command{Body: body})
+	return next, outcome.Err()
+}
+
+func (o *Ops) preflightRule(ctx context.Context, s *topology.State, body topology.Body) (report migrate.Report) {
+	planned, err := simulate(s, body)
+	if checker, ok := o.cfg.Mover.(RuleChecker); ok && err == nil {
+		report, err = checker.PreflightRule(ctx, planned)
+	}
+	if err != nil {
+		report = append(report, migrate.Check{Name: "preflight", Result: migrate.ResultFail, Text: err.Error()})
+	}
+	return report
+}
+
+// changeRule plans a change, and starts its job unless this is a dry run or a check fails.
+func (o *Ops) changeRule(ctx context.Context, who Caller, r RuleOptions, plan func(context.Context, *topology.State) (ruleChange, error)) (RuleChanged, error) {
+	s, timeout := o.awaitRuleJob(ctx), o.cfg.PreflightTimeout
+	if r.DryRun {
+		timeout = o.cfg.ScanTimeout
+	}
+	limited, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	change, err := plan(limited, s)
+	if err != nil {
+		return RuleChanged{}, err
+	}
+	if r.DryRun {
+		return RuleChanged{RulePlan: change.plan(s, r.limits())}, nil
+	}
+	if err := refusal(change.checks); err != nil && !r.Force {
+		return RuleChanged{}, err
+	}
+	out, err := o.cfg.Store.Propose(ctx, topology.Command{Who: who.Name, Body: change.body})
+	if err = cmp.Or(err, out.Err()); err != nil {
+		return RuleChanged{}, err
+	}
+	made := &JobMade{Job: &out.Epoch}
+	for _, c := range change.checks {
+		if c.Result != migrate.ResultOK {
+			made.Warnings = append(made.Warnings, checkOf(c))
+		}
+	}
+	return RuleChanged{JobMade: made}, nil
+}
+
+func (c ruleChange) plan(s *topology.State, limits topology.JobOptions) *RulePlan {
+	moving, duration := c.checks.Estimate(s, limits)
+	p := &RulePlan{Ready: c.checks.Err() == nil, Slot: SlotID(c.slot), Group: GroupID(s.Slots[c.slot].Group),
+		MoveKeys: moving.Keys, MoveBytes: moving.Bytes, Seconds: int64(duration.Seconds())}
+	for _, size := range c.sizes {
+		p.Keys, p.Bytes = p.Keys+size.Keys, p.Bytes+size.Bytes
+	}
+	for _, check := range c.checks {
+		p.Checks = append(p.Checks, checkOf(check))
+	}
+	return p
+}
+
+// awaitRuleJob waits for a rule job that is making progress, so that a script can change several rules in a row.
+func (o *Ops) awaitRuleJob(ctx context.Context) *topology.State {
+	ctx, cancel := context.WithTimeout(ctx, o.cfg.AttachTimeout)
+	defer cancel()
+	changed, end := o.cfg.Store.Subscribe()
+	defer end()
+	for {
+		s := o.cfg.Store.State()
+		if j, ok := s.RuleJob(); !ok || j.State == topology.JobPaused || j.Reason != "" || j.Progress.ETA > int64(o.cfg.AttachTimeout.Seconds()) {
+			return s
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return s
+		}
+	}
+}

@@ -1,0 +1,93 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"codis/admin/internal/operation"
+	"codis/migrate"
+	"codis/migrate/keyspace"
+	"codis/raftstore/topology"
+)
+
+// Rule is a co-location rule and the size of its keys.
+type Rule struct {
+	operation.Named
+	Name     string       `json:"name"`
+	DB       *Database    `json:"db" doc:"Null for all databases"`
+	Prefixes List[string] `json:"prefixes" doc:"Empty for a whole database"`
+	Slot     SlotID       `json:"slot"`
+	Group    *GroupID     `json:"group" doc:"Owner of the slot"`
+	State    string       `json:"state" enum:"active,adding,deleting"`
+	Job      *uint64      `json:"job" doc:"The job that is adding or deleting the rule"`
+	Keys     *int64       `json:"keys" doc:"Estimated number of keys in the slot's group; null if its master cannot be read"`
+	Bytes    *int64       `json:"bytes" doc:"Estimated memory of these keys"`
+}
+
+func (o *Ops) rules(ctx context.Context, _ Caller, _ none) (list List[Rule], _ error) {
+	s := o.cfg.Store.State()
+	placement, index, homes := s.Placement(), map[*topology.Rule]int{nil: -1}, map[int]bool{}
+	for i, r := range s.Rules {
+		index[&s.Rules[i]], homes[s.Slots[r.Slot].Group] = i, true
+	}
+	delete(homes, 0)
+	loads, _ := o.sample(ctx, sortedKeys(homes), func(group int) keyspace.Survey {
+		return keyspace.Survey{Target: masterOf(s, group), Memory: true, Owns: func(i int) bool { return i >= 0 }, Classify: func(db int, key []byte) int {
+			_, by := placement.Locate(db, key)
+			return index[by]
+		}}
+	})
+	job, _ := s.RuleJob()
+	for i, r := range s.Rules {
+		group := s.Slots[r.Slot].Group
+		rule := Rule{Name: r.Name, DB: (*Database)(r.DB), Prefixes: r.Prefixes, Slot: SlotID(r.Slot), Group: orNull(GroupID(group)), State: "active"}
+		if job.Rule == r.Name {
+			if rule.State, rule.Job = "adding", &job.ID; job.Kind == topology.JobDistribute {
+				rule.State = "deleting"
+			}
+		}
+		if load, ok := loads[group]; ok {
+			size := load.Slots[i]
+			rule.Keys, rule.Bytes = &size.Keys, &size.Bytes
+		}
+		list = append(list, rule)
+	}
+	return list, nil
+}
+
+// measureUnit returns the size of a rule's keys in each group, and a warning if some are unknown.
+func (o *Ops) measureUnit(ctx context.Context, s *topology.State, r topology.Rule) (map[int]keyspace.Load, migrate.Report) {
+	unit := s.Unit(r)
+	loads, err := o.sample(ctx, sortedKeys(s.Groups), func(group int) keyspace.Survey { return keyspace.Matching(masterOf(s, group), unit) })
+	if err != nil {
+		return loads, migrate.Report{{Name: "size", Result: migrate.ResultWarn, Text: "the size is incomplete: " + err.Error()}}
+	}
+	return loads, nil
+}
+
+// sample surveys groups in parallel within CountTimeout. It leaves out those that fail, and returns one of their errors.
+func (o *Ops) sample(ctx context.Context, groups []int, of func(group int) keyspace.Survey) (loads map[int]keyspace.Load, failed error) {
+	ctx, cancel := context.WithTimeout(ctx, o.cfg.CountTimeout)
+	defer cancel()
+	loads = map[int]keyspace.Load{}
+	var mu sync.Mutex
+	var all sync.WaitGroup
+	for _, group := range groups {
+		all.Go(func() {
+			survey := of(group)
+			survey.MaxKeys, survey.Until = o.cfg.CountLimit, time.Now().Add(o.cfg.CountTimeout/2)
+			load, err := o.cfg.Redis.Measure(ctx, survey)
+			mu.Lock()
+			defer mu.Unlock()
+			if err != nil {
+				failed = fmt.Errorf("group %d: %w", group, err)
+				return
+			}
+			loads[group] = load
+		})
+	}
+	all.Wait()
+	return loads, failed
+}

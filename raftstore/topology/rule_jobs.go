@@ -1,0 +1,237 @@
+package topology
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+)
+
+// A rule job moves keys between the group that owns the rule's slot and each other group, called a peer. Its Moves are the
+// peers' slots, which keep their owners. One batch covers one peer, and its switch changes Rule.Except. No other job runs
+// meanwhile, because Except depends on who owns which slot.
+
+// RuleAdd adds a co-location rule and starts the job that gathers its keys. The job's ID is the epoch of the outcome.
+type RuleAdd struct {
+	Rule    Rule       `json:"rule"`
+	Options JobOptions `json:"options"`
+}
+
+func (b RuleAdd) word() string { return "rule-add" }
+
+func (b RuleAdd) since() Format { return 6 }
+
+func (b RuleAdd) describe(*State) string {
+	return fmt.Sprintf("job to add co-location rule %s in slot %d: %s", b.Rule.Name, b.Rule.Slot, b.Rule.scope())
+}
+
+func (b RuleAdd) apply(s *State, c Command, index uint64) *Error {
+	r := b.Rule
+	if err := s.CheckRule(r); err != nil {
+		return asRefusal(err)
+	}
+	r.Except = nil
+	for _, slot := range s.Slots {
+		if slot.Group != s.Slots[r.Slot].Group && !slices.Contains(r.Except, slot.Group) {
+			r.Except = append(r.Except, slot.Group)
+		}
+	}
+	s.Rules = withRule(s.Rules, r)
+	return s.startRuleJob(Job{ID: index, Kind: JobColocate, Rule: r.Name, Options: b.Options}, c)
+}
+
+// RuleDel starts the job that distributes a rule's keys and then deletes the rule.
+type RuleDel struct {
+	Name    string     `json:"name"`
+	Options JobOptions `json:"options"`
+}
+
+func (b RuleDel) word() string { return "rule-del" }
+
+func (b RuleDel) since() Format { return 6 }
+
+func (b RuleDel) describe(*State) string { return "job to delete co-location rule " + b.Name }
+
+func (b RuleDel) apply(s *State, c Command, index uint64) *Error {
+	if _, ok := s.Rule(b.Name); !ok {
+		return refuse(CodeNoRule, "there is no rule %.70q", b.Name).hint("see CODIS.COLOCATE LIST")
+	}
+	return s.startRuleJob(Job{ID: index, Kind: JobDistribute, Rule: b.Name, Options: b.Options}, c)
+}
+
+func (s *State) startRuleJob(j Job, c Command) *Error {
+	if j.Options.KeysPerSecond < 0 || j.Options.BytesPerSecond < 0 {
+		return refuse(CodeBadArg, "a rate cannot be negative")
+	}
+	if n := s.Unassigned(); n > 0 {
+		return refuse(CodeBusy, "rules cannot change while %d slots are unassigned", n).hint("assign them first, for example with CODIS.ASSIGN AUTO")
+	}
+	for _, id := range slices.Sorted(maps.Keys(s.Jobs)) {
+		if state := s.Jobs[id].State; !state.Finished() {
+			return refuse(CodeBusy, "rules cannot change while job %d is %s", id, state).awaitJob(id)
+		}
+	}
+	j.Moves, j.Who, j.CreatedAt = s.ruleMoves(j), clip(c.Who), c.At
+	s.addJob(j)
+	s.settle(s.Jobs[j.ID], c, j.ID) // with a single group, nothing moves
+	return nil
+}
+
+// RuleJob returns the unfinished job that adds or deletes a rule, if there is one.
+func (s *State) RuleJob() (Job, bool) {
+	for _, j := range s.Jobs {
+		if j.Rule != "" && !j.State.Finished() {
+			return j, true
+		}
+	}
+	return Job{}, false
+}
+
+func (s *State) noRuleJob() *Error {
+	if j, ok := s.RuleJob(); ok {
+		return refuse(CodeBusy, "slots cannot migrate while job %d changes co-location rule %s", j.ID, j.Rule).awaitJob(j.ID)
+	}
+	return nil
+}
+
+// ruleMoves returns the moves of the peers that a rule job has not switched yet.
+func (s *State) ruleMoves(j Job) (moves []SlotMove) {
+	r, _ := s.Rule(j.Rule)
+	home := s.Slots[r.Slot].Group
+	for i, slot := range s.Slots {
+		switch excepted := slices.Contains(r.Except, slot.Group); {
+		case j.Kind == JobColocate && excepted:
+			moves = appendMove(moves, i, slot.Group, home)
+		case j.Kind == JobDistribute && !excepted && slot.Group != home:
+			moves = appendMove(moves, i, home, slot.Group)
+		}
+	}
+	return moves
+}
+
+// RuleKeys selects the keys on the source that a rule job moves to the target. For a new rule, these are all matching keys,
+// including those that scripts have stranded there.
+func (s *State) RuleKeys(j Job, from, to int) func(db int, key []byte) bool {
+	r, _ := s.Rule(j.Rule)
+	unit := s.Unit(r)
+	if s.Slots[r.Slot].Group != from {
+		return unit
+	}
+	without := (&State{Rules: withoutRule(s.Rules, r.Name)}).Placement()
+	return func(db int, key []byte) bool { return unit(db, key) && s.Slots[without.Slot(db, key)].Group == to }
+}
+
+// PausedBy returns the slots that a batch pauses during its cutover. The source owns them until then.
+func (s *State) PausedBy(j Job, b Batch) []int {
+	if j.Kind == JobDistribute {
+		r, _ := s.Rule(j.Rule)
+		return []int{r.Slot}
+	}
+	return b.Slots()
+}
+
+// Switched reports whether the target of a batch serves its keys.
+func (s *State) Switched(j Job, b Batch) bool {
+	if j.Rule != "" {
+		return !slices.Contains(s.ruleMoves(j), b.Ranges[0])
+	}
+	return s.Slots[b.Ranges[0].Start].Group != b.Ranges[0].From
+}
+
+// coversPeer reports whether a batch has exactly the job's moves between its groups.
+func (j Job) coversPeer(b Batch) bool {
+	from, to := b.Pair()
+	return slices.Equal(b.Ranges, slices.DeleteFunc(slices.Clone(j.Moves), func(m SlotMove) bool { return m.From != from || m.To != to }))
+}
+
+// switchRule completes the cutover of a rule job's batch.
+func (s *State) switchRule(j Job, b Batch) {
+	r, _ := s.Rule(j.Rule)
+	from, to := b.Pair()
+	if r.Except = slices.Clone(r.Except); j.Kind == JobColocate {
+		r.Except = slices.DeleteFunc(r.Except, func(group int) bool { return group == from })
+	} else {
+		r.Except = append(r.Except, to)
+	}
+	s.Rules = withRule(s.Rules, r)
+	s.serve(j, b, from)
+}
+
+// endRuleJob follows up on a finished rule job. One that did not complete is undone by the opposite job, so that no rule
+// stays partly in effect.
+func (s *State) endRuleJob(j Job) {
+	if j.State != JobDone {
+		undo := Job{ID: j.EndEpoch, Kind: JobColocate, Rule: j.Rule, Options: j.Options, Who: j.Who, CreatedAt: j.EndedAt}
+		if j.Kind == JobColocate {
+			undo.Kind = JobDistribute
+		}
+		if undo.Moves = s.ruleMoves(undo); len(undo.Moves) > 0 {
+			s.addJob(undo)
+			return
+		}
+		j = undo
+	}
+	if j.Kind == JobDistribute {
+		s.Rules = withoutRule(s.Rules, j.Rule)
+	}
+}
+
+// slotsGainingKeys returns the slots into which a change of the rules may have put keys.
+func (s *State) slotsGainingKeys(before *State) (slots []int) {
+	if s.SameRules(before) {
+		return nil
+	}
+	for _, r := range s.Rules {
+		if was, ok := before.Rule(r.Name); !ok || len(r.Except) < len(was.Except) {
+			slots = append(slots, r.Slot)
+		}
+	}
+	for _, was := range before.Rules {
+		r, ok := s.Rule(was.Name)
+		if ok && len(r.Except) <= len(was.Except) {
+			continue
+		}
+		for i, slot := range s.Slots {
+			if !slices.Contains(was.Except, slot.Group) && (!ok || slices.Contains(r.Except, slot.Group)) {
+				slots = append(slots, i)
+			}
+		}
+	}
+	return slots
+}
+
+// checkRules: the rules are valid and sorted, and only that of the rule job is partly in effect.
+func (s *State) checkRules(bad func(string, ...any)) {
+	if err := CheckRules(s.Rules); err != nil {
+		bad("rules: %w", err)
+	}
+	j, _ := s.RuleJob()
+	for i, r := range s.Rules {
+		if i > 0 && r.Name < s.Rules[i-1].Name {
+			bad("rule %s is out of order", r.Name)
+		}
+		if len(r.Except) > 0 && r.Name != j.Rule {
+			bad("rule %s is partly in effect, but has no job", r.Name)
+		}
+	}
+}
+
+// checkRuleJob: an unfinished rule job runs alone, has work left, and has at most one batch, whose phase its slots share.
+func (s *State) checkRuleJob(j Job, bad func(string, ...any)) {
+	for id, other := range s.Jobs {
+		if id != j.ID && !other.State.Finished() {
+			bad("job %d runs during rule job %d", id, j.ID)
+		}
+	}
+	left := countSlots(s.ruleMoves(j))
+	if _, ok := s.Rule(j.Rule); !ok || j.Progress.SlotsDone+left != j.Progress.SlotsTotal {
+		bad("job %d does not agree with rule %s", j.ID, j.Rule)
+	}
+	if len(j.Batches) > 1 || len(j.Batches) == 0 && (left == 0 || j.State == JobCancelling) {
+		bad("job %d is %s with %d batches", j.ID, j.State, len(j.Batches))
+	}
+	for _, b := range j.Batches {
+		if !j.coversPeer(b) || slices.ContainsFunc(s.PausedBy(j, b), func(i int) bool { return !b.fits(s.Slots[i], j.ID) }) {
+			bad("job %d, batch %d does not agree with the slots", j.ID, b.Epoch)
+		}
+	}
+}
