@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"reflect"
 	"slices"
@@ -30,6 +31,10 @@ func colocateOperations() []Operation {
 		Name: "CODIS.COLOCATE", Sub: "LIST", HTTP: "rules GET /colocation/rules", Takes: TakesKeys, Do: operation.Read((*Ops).rules),
 		Help:     "List co-location rules with their sizes",
 		Examples: []string{"codis colocate list"},
+	}, {
+		Name: "CODIS.COLOCATE", Sub: "LOOKUP", HTTP: "lookupRule GET /colocation/lookup", Do: operation.Read((*Ops).ruleLookup),
+		Help:     "Show the slot, group and co-location rule of keys in a database",
+		Examples: []string{"codis colocate lookup 1 celery"},
 	}}
 }
 
@@ -70,6 +75,14 @@ func (p *Prefixes) ParseArgs(words []string) (n int, err error) {
 		return 0, operation.BadArg("PREFIX needs a value")
 	}
 	return n, nil
+}
+
+// UnmarshalJSON treats an empty list like a missing one.
+func (p *Prefixes) UnmarshalJSON(text []byte) error {
+	var list []string
+	err := json.Unmarshal(text, &list)
+	*p = append(Prefixes(nil), list...)
+	return err
 }
 
 func (p *Prefixes) FormatArgs() (words []string) {

@@ -88,7 +88,7 @@ func (o *Ops) help(context.Context, Caller, none) (List[string], error) {
 		"A change replies OK, or an array of OK followed by notes and warnings.",
 		"Options may come in any order.",
 		"Jobs run in the background, survive leader changes and retry automatically. The reason field explains a blocked job.",
-		"Errors start with a code. BADARG NOGROUP NOSERVER NONODE NOJOB EXISTS BUSY STALE: nothing was changed.",
+		"Errors start with a code. BADARG NOGROUP NOSERVER NONODE NOJOB NORULE EXISTS BUSY STALE: nothing was changed.",
 		"    NOPERM: the user lacks the required role. SERVER: a Redis server is unreachable or unsuitable. NOLEADER: the cluster has no leader.",
 		"    UNKNOWN: the change may or may not have been applied; check CODIS.HISTORY.",
 		"", "Settings (CODIS.CONFIG SET name value [name value ...]):")

@@ -19,8 +19,9 @@ func slotOperations() []Operation {
 		Examples: []string{"codis slots", "codis slots 0 511 --json"},
 	}, {
 		Name: "CODIS.SLOT", HTTP: "lookup GET /slots/lookup", Do: operation.Read((*Ops).slot),
-		Help:     "Show the slot, group and master of keys",
-		About:    "If a key has a hash tag (the text between the first { and the next }), only the tag is hashed.",
+		Help: "Show the slot, group and master of keys",
+		About: "If a key has a hash tag (the text between the first { and the next }), only the tag is hashed.\n" +
+			"Co-location rules apply as in database 0; CODIS.COLOCATE LOOKUP 1 key checks database 1.",
 		Examples: []string{"codis slot user:1 '{user:1}:cart'"},
 	}}
 }

@@ -88,7 +88,7 @@ func (u *user) do(db int, key string, args ...string) (resp.Reply, error) {
 	began := time.Now()
 	slot := topology.SlotOf([]byte(key))
 	for {
-		reply, ok, err := u.try(slot, db, args)
+		reply, ok, err := u.try(key, db, args)
 		if ok || err != nil {
 			u.held = max(u.held, time.Since(began))
 			return reply, err
@@ -100,9 +100,10 @@ func (u *user) do(db int, key string, args ...string) (resp.Reply, error) {
 	}
 }
 
-func (u *user) try(slot, db int, args []string) (_ resp.Reply, ok bool, err error) {
+func (u *user) try(key string, db int, args []string) (_ resp.Reply, ok bool, err error) {
 	u.n.mu.RLock()
 	defer u.n.mu.RUnlock()
+	slot := u.n.state.Placement().Slot(db, []byte(key))
 	s := u.n.state.Slots[slot]
 	if u.n.state.HeldBy(slot) != 0 {
 		return resp.Reply{}, false, nil

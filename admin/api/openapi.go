@@ -108,7 +108,7 @@ func (d *describer) route(rt *route) {
 	answer["description"] = "Success"
 	responses := object{"default": object{"$ref": "#/components/responses/Problem"}}
 	responses[map[bool]string{true: "201", false: "200"}[rt.id == addGroup]] = answer
-	if op.Do.Answer == reflect.TypeFor[admin.Moved]() {
+	if startsJob(op.Do.Answer) {
 		made := d.content(ref("JobMade"))
 		made["description"], made["headers"] = "The created job", object{"Location": object{"schema": object{"type": "string"}}}
 		responses["202"] = made
@@ -120,12 +120,17 @@ func (d *describer) route(rt *route) {
 	d.paths[rt.pattern].(object)[strings.ToLower(rt.method)] = about
 }
 
+// startsJob reports whether a reply is either a plan, its first field, or a new job.
+func startsJob(reply reflect.Type) bool {
+	return reply == reflect.TypeFor[admin.Moved]() || reply == reflect.TypeFor[admin.RuleChanged]()
+}
+
 // tagOf returns the topic of a path.
 func tagOf(pattern string) string {
 	switch first := strings.Split(pattern, "/")[1]; first {
 	case "slots", "groups", "nodes", "jobs", "settings":
 		return first
-	case "migrations", "rebalance", "fsck":
+	case "migrations", "rebalance", "colocation", "fsck":
 		return "slots"
 	}
 	return "cluster"
@@ -145,8 +150,8 @@ func (d *describer) named(t reflect.Type, tag reflect.StructTag) object {
 	if t.Kind() != reflect.Struct {
 		return d.schema(t, tag)
 	}
-	if t == reflect.TypeFor[admin.Moved]() {
-		return object{"oneOf": []object{d.named(reflect.TypeFor[admin.Plan](), ""), d.named(reflect.TypeFor[admin.JobMade](), "")}}
+	if startsJob(t) {
+		return object{"oneOf": []object{d.named(t.Field(0).Type.Elem(), ""), d.named(reflect.TypeFor[admin.JobMade](), "")}}
 	}
 	name := t.Name()
 	switch {

@@ -49,7 +49,7 @@ func (p *problem) hinted(hint string) *problem {
 // statusOf returns the HTTP status for the code of a refusal.
 func statusOf(code topology.Code) int {
 	switch code {
-	case topology.CodeNoGroup, topology.CodeNoServer, topology.CodeNoNode, topology.CodeNoJob:
+	case topology.CodeNoGroup, topology.CodeNoServer, topology.CodeNoNode, topology.CodeNoJob, topology.CodeNoRule:
 		return http.StatusNotFound
 	case admin.CodeNoPerm:
 		return http.StatusForbidden

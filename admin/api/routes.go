@@ -7,7 +7,6 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
-	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -144,7 +143,7 @@ func (a *API) serve(w http.ResponseWriter, r *http.Request, rt *route) error {
 	case rt.id == addGroup:
 		status = http.StatusCreated
 		w.Header().Set("Location", Prefix+"/groups/"+words[2])
-	case rt.forms[0].Do.Answer == reflect.TypeFor[admin.Moved]() && json.Unmarshal(answer, &made) == nil && made.Job != nil:
+	case startsJob(rt.forms[0].Do.Answer) && json.Unmarshal(answer, &made) == nil && made.Job != nil:
 		status = http.StatusAccepted
 		w.Header().Set("Location", fmt.Sprintf("%s/jobs/%d", Prefix, *made.Job))
 	}

@@ -50,6 +50,7 @@ func Commands() []*ucli.Command {
 // familyHelp describes the commands that only have subcommands.
 var familyHelp = map[string]string{
 	"node": "Manage nodes", "group": "Manage groups", "config": "Manage cluster settings", "user": "Manage users",
+	"colocate": "Manage co-location rules",
 }
 
 // newFamily returns a command that only holds others.
@@ -216,6 +217,8 @@ func (v *verb) flags() (list []ucli.Flag) {
 				add(&ucli.StringFlag{Name: name + "-password", Usage: "`PASSWORD` of the Redis servers; - reads standard input"})
 			case reflect.TypeFor[admin.Weights]():
 				add(&ucli.StringSliceFlag{Name: name, Usage: "Set a group's weight as `GID=W`; repeat the flag or separate pairs with commas"})
+			case reflect.TypeFor[admin.Prefixes]():
+				add(&ucli.GenericFlag{Name: name, Usage: a.Doc, Value: new(repeated)})
 			case reflect.TypeFor[bool]():
 				if a.Tag.Get("flag") != "" {
 					add(&ucli.BoolFlag{Name: strings.ToLower(a.Keyword), Aliases: []string{name}, Usage: inLines(a.Doc)})
@@ -291,6 +294,9 @@ func (v *verb) run(s *session, words []string) error {
 
 // args returns the operation that is asked for, and its command.
 func (v *verb) args(s *session, words []string) (*admin.Operation, []string, error) {
+	if v.forms[0].Do.Request == reflect.TypeFor[admin.RuleAdd]() && s.c.IsSet("prefix") && len(words) > 1 {
+		words = slices.Insert(words, 1, "PREFIX") // --prefix a b, as in RESP
+	}
 	command := append([]string{v.forms[0].Name}, words...)
 	for _, op := range v.forms {
 		if sub := strings.ToLower(op.Sub); len(v.names) > 1 {
@@ -364,6 +370,10 @@ func (s *session) option(a admin.Arg, command []string) ([]string, error) {
 				return nil, usagef("--%s takes GID=W, not %q", name, pair)
 			}
 			command = append(command, gid, weight)
+		}
+	case a.Type == reflect.TypeFor[admin.Prefixes]():
+		for _, prefix := range *s.c.Generic(name).(*repeated) {
+			command = append(command, a.Keyword, prefix)
 		}
 	default:
 		command = append(command, a.Keyword, s.c.String(name))

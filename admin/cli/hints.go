@@ -19,6 +19,9 @@ func inLines(text string) string {
 	}
 	words := strings.Split(text, " ")
 	for i := range words {
+		if strings.Trim(words[i], punctuation) == "CODIS.COLOCATE" {
+			ruleFlags(words[i:])
+		}
 		core := strings.Trim(words[i], punctuation)
 		if core == "*" && i > 0 && words[i-1] == "get" { // the shell would expand it
 			words[i] = strings.Replace(words[i], "*", "'*'", 1)
@@ -28,6 +31,16 @@ func inLines(text string) string {
 		}
 	}
 	return strings.Join(slices.DeleteFunc(words, func(word string) bool { return word == gone }), " ")
+}
+
+// ruleKeywords are too common to be rewritten outside CODIS.COLOCATE ADD.
+var ruleKeywords = []string{"DB", "PREFIX", "GROUP"}
+
+// ruleFlags rewrites the options of a CODIS.COLOCATE ADD command.
+func ruleFlags(words []string) {
+	for i := 3; i < len(words) && slices.Contains(ruleKeywords, words[i]); i += 2 {
+		words[i] = "--" + strings.ToLower(words[i])
+	}
 }
 
 // punctuation may stand around a word. The line break is that of an error reply.
@@ -58,7 +71,7 @@ func lineOf(core string, words []string) string {
 			}
 		}
 		for _, a := range op.Args {
-			if a.Keyword != core || a.Keyword == "" {
+			if a.Keyword != core || a.Keyword == "" || slices.Contains(ruleKeywords, core) {
 				continue
 			}
 			switch flag := "--" + flagOf(a); {

@@ -22,12 +22,15 @@ func finished(j admin.Job) bool { return j.EndedAt != nil }
 func jobTable(list []admin.Job) [][]string {
 	table := [][]string{{"JOB", "KIND", "STATE", "SLOTS", "KEYS", "BYTES", "KEYS/S", "ETA", "MOVES", "REASON"}}
 	for _, j := range list {
-		rate, eta := "", ""
+		rate, eta, moves := "", "", moveTexts(j.Moves)
+		if j.Rule != "" {
+			moves = "rule " + j.Rule
+		}
 		if !finished(j) {
 			rate, eta = fmt.Sprint(j.KeysPerSecond), etaText(j.ETASeconds)
 		}
 		table = append(table, []string{fmt.Sprint(j.ID), j.Kind, stateOf(j), fmt.Sprintf("%d/%d", j.SlotsDone, j.SlotsTotal),
-			fmt.Sprint(j.Keys), size(&j.Bytes), rate, eta, moveTexts(j.Moves), string(j.Reason)})
+			fmt.Sprint(j.Keys), size(&j.Bytes), rate, eta, moves, string(j.Reason)})
 	}
 	return table
 }
@@ -42,6 +45,9 @@ func jobRows(j admin.Job) [][]string {
 		{"job", fmt.Sprint(j.ID)}, {"kind", j.Kind}, {"state", stateOf(j)}, {"reason", string(j.Reason)},
 		{"slots", fmt.Sprintf("%d of %d", j.SlotsDone, j.SlotsTotal)}, {"keys", fmt.Sprint(j.Keys)}, {"bytes", size(&j.Bytes)},
 		{"keys/s", fmt.Sprint(j.KeysPerSecond)}, {"left", etaText(j.ETASeconds)}, {"made", moment(j.CreatedAt) + " by " + j.Who}, {"ended", ended},
+	}
+	if j.Rule != "" {
+		rows = append(rows, []string{"rule", j.Rule})
 	}
 	for _, text := range pairTexts(j.Moves) {
 		rows = append(rows, []string{"moves", text})

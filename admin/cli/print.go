@@ -49,6 +49,10 @@ func (s *session) print(answer any, args []string) error {
 		return s.printLines(a.Token) // alone, for a file
 	case admin.Moved:
 		return s.printMoved(a, s.c.String("by"))
+	case admin.RuleChanged:
+		return s.printRuleChanged(a)
+	case admin.List[admin.Rule]:
+		return s.printTable(ruleTable(a))
 	case admin.Slots:
 		return s.printTable(slotTable(a))
 	case admin.List[admin.Node]:
@@ -208,11 +212,7 @@ func (s *session) printMoved(m admin.Moved, by string) error {
 		}
 		groups = append(groups, row)
 	}
-	checks := [][]string{{"CHECK", "FROM", "TO", "RESULT", "DETAILS"}}
-	for _, c := range m.Checks {
-		checks = append(checks, []string{c.Name, optional(c.From), optional(c.To), c.Result, c.Text})
-	}
-	err := errors.Join(s.printTable(moves), s.printLines(""), s.printTable(groups), s.printLines(""), s.printTable(checks))
+	err := errors.Join(s.printTable(moves), s.printLines(""), s.printTable(groups), s.printLines(""), s.printTable(checkTable(m.Checks)))
 	if m.Ready || m.Keys > 0 { // a failed check can prevent the measurement
 		err = errors.Join(err, s.printLines("", fmt.Sprintf("Estimate: %d keys, %s, %s", m.Keys, size(&m.Bytes), time.Duration(m.Seconds)*time.Second)))
 	}
@@ -220,6 +220,14 @@ func (s *session) printMoved(m admin.Moved, by string) error {
 		err = errors.Join(err, s.printLines("", "The migration cannot start while a check fails."))
 	}
 	return err
+}
+
+func checkTable(list []admin.Check) [][]string {
+	checks := [][]string{{"CHECK", "FROM", "TO", "RESULT", "DETAILS"}}
+	for _, c := range list {
+		checks = append(checks, []string{c.Name, optional(c.From), optional(c.To), c.Result, c.Text})
+	}
+	return checks
 }
 
 func slotTable(a admin.Slots) [][]string {

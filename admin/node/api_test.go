@@ -247,6 +247,12 @@ func apiMoves(a *apiClient) {
 	a.waitJob(a.mustJob("POST /migrations", `{"start":0,"end":9,"group":2}`), "done")
 	a.waitJob(a.mustJob("POST /rebalance", `{}`), "done")
 	a.ask(200, "POST /rebalance", `{}`)
+	a.ask(200, "POST /colocation/rules", `{"name":"r","db":0,"dry_run":true}`)
+	a.waitJob(a.mustJob("POST /colocation/rules", `{"name":"r","db":0}`), "done")
+	a.ask(200, "GET /colocation/rules", "")
+	a.ask(200, "GET /colocation/lookup?db=0&key=k", "")
+	a.waitJob(a.mustJob("DELETE /colocation/rules/r", ""), "done")
+	a.ask(404, "DELETE /colocation/rules/r", "")
 	// One key a second: this one does not end by itself.
 	job := a.mustJob("POST /migrations", `{"from":1,"to":2,"count":400,"keys_per_second":1}`)
 	a.ask(200, "POST "+job+"/pause", "")

@@ -19,6 +19,7 @@ type Export struct {
 	Epoch     uint64               `json:"epoch"`
 	Groups    []exportGroup        `json:"groups"`
 	Slots     []topology.SlotRange `json:"slots"`
+	Rules     []topology.Rule      `json:"rules,omitempty"`
 	// Settings holds what differs from the defaults.
 	Settings map[string]string `json:"settings"`
 	Nodes    []exportNode      `json:"nodes"`
@@ -66,7 +67,7 @@ func passwordOf(group int) string { return fmt.Sprintf("password of group %d", g
 // ExportOf builds the Export of a state.
 func ExportOf(s *topology.State) Export {
 	e := Export{
-		Format: ExportFormat, ClusterID: s.ClusterID, Epoch: s.Epoch,
+		Format: ExportFormat, ClusterID: s.ClusterID, Epoch: s.Epoch, Rules: s.Rules,
 		Groups: []exportGroup{}, Slots: []topology.SlotRange{}, Settings: map[string]string{},
 		Nodes: []exportNode{}, SecretsLeftOut: []string{},
 	}

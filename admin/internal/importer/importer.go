@@ -132,6 +132,9 @@ func (r Import) summarize(done *operation.Notes, groups []*backend.Attacher) {
 		verb = "would import"
 	}
 	done.Addf("%s %d groups with %d servers, %d slots, %d settings", verb, len(r.Groups), servers, slots, len(r.Settings))
+	if len(r.Rules) > 0 {
+		done.Addf("%s %d co-location rules", verb, len(r.Rules))
+	}
 	for _, secret := range r.SecretsLeftOut {
 		if _, given := r.Settings[strings.TrimPrefix(secret, "setting ")]; !given && !r.hasPassword(secret) {
 			done.Addf("not in the file, set it manually: %s", secret)
@@ -155,6 +158,9 @@ func (r Import) simulate(s *topology.State, groups []*backend.Attacher) (*topolo
 	for i, a := range groups {
 		steps = append(steps, r.Groups[i].add(a))
 	}
+	if len(r.Rules)+len(s.Rules) > 0 {
+		steps = append(steps, topology.RulesImport{Rules: r.Rules})
+	}
 	if len(r.Slots) > 0 {
 		steps = append(steps, topology.SlotsAssign{Ranges: r.Slots})
 	}
@@ -172,7 +178,7 @@ func (r Import) simulate(s *topology.State, groups []*backend.Attacher) (*topolo
 	return s, nil
 }
 
-// commit applies the settings, then the groups, then the slots.
+// commit applies the settings, groups, rules and slots, in that order.
 func (im *Importer) commit(ctx context.Context, r Import, groups []*backend.Attacher) error {
 	if settings := r.settings(); len(settings) > 0 {
 		if err := im.Propose(ctx, topology.SetAll(settings)); err != nil {
@@ -194,6 +200,11 @@ func (im *Importer) commit(ctx context.Context, r Import, groups []*backend.Atta
 	for i, a := range groups {
 		if err := im.Propose(ctx, r.Groups[i].add(a)); err != nil {
 			return fmt.Errorf("group %d: %w", r.Groups[i].ID, err)
+		}
+	}
+	if len(r.Rules)+len(im.State().Rules) > 0 {
+		if err := im.Propose(ctx, topology.RulesImport{Rules: r.Rules}); err != nil {
+			return err
 		}
 	}
 	if len(r.Slots) == 0 {

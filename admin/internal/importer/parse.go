@@ -83,7 +83,12 @@ func (r Import) Validate() error {
 			return err
 		}
 	}
-	return nil
+	for _, rule := range r.Rules {
+		if len(rule.Except) > 0 {
+			return operation.BadArg("co-location rule %s was being added or deleted during the export; export again when its job has finished", rule.Name)
+		}
+	}
+	return topology.CheckRules(r.Rules)
 }
 
 // auth returns a group's own credentials, nil for none.

@@ -57,6 +57,33 @@ func (o *Ops) rules(ctx context.Context, _ Caller, _ none) (list List[Rule], _ e
 	return list, nil
 }
 
+type ruleLookup struct {
+	DB   Database `words:"db" json:"db" doc:"Database number"`
+	Keys []string `words:"key [key ...]" json:"key" doc:"A key; may be repeated"`
+}
+
+// KeyRule is the place of a key, and the rule that put it there.
+type KeyRule struct {
+	Key   string   `json:"key" resp:"-"`
+	Slot  SlotID   `json:"slot"`
+	Group *GroupID `json:"group"`
+	Rule  *string  `json:"rule"`
+}
+
+func (o *Ops) ruleLookup(_ context.Context, _ Caller, r ruleLookup) (list List[KeyRule], _ error) {
+	s := o.cfg.Store.State()
+	placement := s.Placement()
+	for _, key := range r.Keys {
+		slot, by := placement.Locate(int(r.DB), []byte(key))
+		row := KeyRule{Key: key, Slot: SlotID(slot), Group: orNull(GroupID(s.Slots[slot].Group))}
+		if by != nil {
+			row.Rule = &by.Name
+		}
+		list = append(list, row)
+	}
+	return list, nil
+}
+
 // measureUnit returns the size of a rule's keys in each group, and a warning if some are unknown.
 func (o *Ops) measureUnit(ctx context.Context, s *topology.State, r topology.Rule) (map[int]keyspace.Load, migrate.Report) {
 	unit := s.Unit(r)

@@ -1,0 +1,52 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"codis/admin"
+)
+
+// repeated collects the values of a flag. Unlike ucli.StringSlice, it neither splits at commas nor trims spaces.
+type repeated []string
+
+func (r *repeated) Set(value string) error {
+	*r = append(*r, value)
+	return nil
+}
+
+func (r *repeated) String() string { return strings.Join(*r, " ") }
+
+func ruleTable(rules []admin.Rule) [][]string {
+	table := [][]string{{"NAME", "DB", "SLOT", "GROUP", "STATE", "KEYS", "MEMORY", "PREFIXES"}}
+	for _, r := range rules {
+		var prefixes []string
+		for _, p := range r.Prefixes {
+			prefixes = append(prefixes, strconv.Quote(p))
+		}
+		if r.Job != nil {
+			r.State += fmt.Sprintf(" (job %d)", *r.Job)
+		}
+		table = append(table, []string{r.Name, cmp.Or(optional(r.DB), "all"), fmt.Sprint(r.Slot), optional(r.Group), r.State,
+			optional(r.Keys), size(r.Bytes), strings.Join(prefixes, " ")})
+	}
+	return table
+}
+
+func (s *session) printRuleChanged(c admin.RuleChanged) (err error) {
+	if c.RulePlan == nil {
+		return s.printJobMade(cmp.Or(c.JobMade, &admin.JobMade{}))
+	}
+	if len(c.Checks) > 0 {
+		err = errors.Join(s.printTable(checkTable(c.Checks)), s.printLines(""))
+	}
+	outlook := fmt.Sprintf("To migrate: %d keys, %s, %s", c.MoveKeys, size(&c.MoveBytes), time.Duration(c.Seconds)*time.Second)
+	if !c.Ready {
+		outlook = "The job cannot start while a check fails."
+	}
+	return errors.Join(err, s.printLines(fmt.Sprintf("Rule: %d keys, %s, in slot %d of group %d", c.Keys, size(&c.Bytes), c.Slot, c.Group), outlook))
+}
