@@ -47,7 +47,7 @@ func (r *run) cleanUp(ctx context.Context, t task) error {
 	}
 	// Reserved keys go last: format 4 needs them to locate keys.
 	slots := slotsOf(t.moves)
-	list := mover.Scan(keysOf(s, t))
+	list := mover.Scan(matchOf(s, t))
 	if j.Rule != "" && other == t.to {
 		list = claimed(t.epoch)
 	}

@@ -17,8 +17,8 @@ import (
 // CheckMemory is the name of the check whether a target has room for the keys.
 const CheckMemory = "memory"
 
-// keysOf selects the keys that a task moves.
-func keysOf(s *topology.State, t task) mover.Match {
+// matchOf selects the keys that a task moves.
+func matchOf(s *topology.State, t task) mover.Match {
 	if j := s.Jobs[t.job]; j.Rule != "" {
 		return s.RuleKeys(j, t.from, t.to)
 	}

@@ -95,7 +95,7 @@ func TestRequestsBecomeCommands(t *testing.T) {
 		asked[path] = true
 	}
 	for _, rt := range routes() {
-		example := strings.NewReplacer("/jobs/{id}", "/jobs/7", "/groups/{id}", "/groups/2", "/nodes/{id}", "/nodes/n2", "{addr}", "h:1", "/users/{name}", "/users/ann").Replace(rt.pattern)
+		example := strings.NewReplacer("/jobs/{id}", "/jobs/7", "/groups/{id}", "/groups/2", "/nodes/{id}", "/nodes/n2", "{addr}", "h:1", "/users/{name}", "/users/ann", "/rules/{name}", "/rules/r").Replace(rt.pattern)
 		if rt.forms != nil && !asked[rt.method+" "+example] {
 			t.Errorf("%s %s was not tried", rt.method, rt.pattern)
 		}
