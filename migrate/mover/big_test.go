@@ -115,6 +115,7 @@ func TestK3_QueueCrossesTheLimit(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	b := newBigKey(t, 1010, "'RPUSH',KEYS[1],i")
+	b.m.dirty.history = map[place]history{{0, b.name}: {chunks: true}}
 	b.check(b.m.Run(t.Context()))
 	b.write("LPOP @ 3", "RPUSH @ a b c")
 	b.m.cfg.Limits = func() Limits { return defaults }

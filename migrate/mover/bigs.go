@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"time"
 
 	"codis/migrate/parts"
 	"codis/migrate/pipeline"
@@ -52,7 +53,7 @@ func (d *dirty) tracked() map[int][]parts.Key {
 // servers are the connections for a big key, with its database selected.
 func (m *Mover) servers(ctx context.Context, db int) (parts.Servers, error) {
 	s := parts.Servers{From: m.read, To: m.to, Mark: m.cfg.Mark, Age: m.age, MaxBulk: m.target.MaxBulk,
-		ExpireTime: m.source.AtLeast(7, 0), NoCounters: m.target.Version != "" && !m.target.AtLeast(7, 0)}
+		ExpireTime: m.source.AtLeast(7, 0), NoCounters: m.format.noCounters != "", Portable: m.noDump}
 	s.Reach = func(ctx context.Context, offset int64) error {
 		if m.follower == nil {
 			return nil
@@ -65,6 +66,7 @@ func (m *Mover) servers(ctx context.Context, db int) (parts.Servers, error) {
 		if m.held {
 			return nil
 		}
+		defer func(began time.Time) { m.waited += time.Since(began) }(time.Now())
 		if err := m.giveWay(ctx); err != nil {
 			return err
 		}
@@ -131,17 +133,44 @@ func (m *Mover) roundChunks(ctx context.Context, at place, b *parts.Copy) error 
 	if err != nil {
 		return err
 	}
+	pace := s.Pace
+	s.Pace = func(ctx context.Context, bytes int64) error {
+		if err := m.relieve(ctx, at.db); err != nil {
+			return err
+		}
+		return pace(ctx, bytes)
+	}
 	if _, err := b.Round(ctx, s); err != nil || m.held || m.noDump || m.follower == nil || d.historyOf(at.db, []byte(at.key)).chunks {
 		return err
 	}
 	offset, ok, err := b.Settle(ctx, s)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if ok && b.Pending() == 0 {
+	if ok && d.big[at] == b && b.Pending() == 0 {
 		delete(d.big, at)
 		m.replayLocked(at.db).Adopt(b.Key(), offset)
 	}
 	return err
+}
+
+// relieve replays long backlogs between two chunks of another key, before they overflow. It leaves a database selected.
+func (m *Mover) relieve(ctx context.Context, selected int) error {
+	for db, r := range m.dirty.replays {
+		if r.Backlog() < backlogStep {
+			continue
+		}
+		s, err := m.servers(ctx, db)
+		if err == nil {
+			err = r.Drain(ctx, s)
+		}
+		if err == nil {
+			_, err = m.servers(ctx, selected)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // finishBig verifies the tracked keys and copies their TTLs.

@@ -133,6 +133,29 @@ func TestMemoryIsBounded(t *testing.T) {
 	resptest.WantError(t, b.m.Finish(t.Context(), time.Now().Add(resptest.Patience)), ErrAgain)
 }
 
+// TestBacklogDuringChunks: a hot key's backlog does not overflow while another key takes long to copy.
+func TestBacklogDuringChunks(t *testing.T) {
+	t.Parallel()
+	b := newBigKey(t, 3000, "'HSET',KEYS[1],i,i")
+	b.check(b.m.Run(t.Context()))
+	b.c.do("EVAL", "for i=1,15000 do redis.call('SADD',KEYS[1],i) end", "1", "{"+b.name+"}slow")
+	b.write()
+	left, large := 60, strings.Repeat("x", 1<<20)
+	b.m.cfg.Wait = func(_ context.Context, _ int, bytes int64) error {
+		if left > 0 && bytes < 1<<20 {
+			left--
+			b.write("HSET @ f " + large)
+		}
+		return nil
+	}
+	b.do(b.from, "CONFIG RESETSTAT")
+	b.check(b.m.CatchUp(t.Context()))
+	if strings.Contains(b.do(b.from, "INFO commandstats").Text(), "hscan") {
+		t.Error("the hot key was copied again")
+	}
+	b.finish()
+}
+
 // TestK7_UnfollowedSource: a large key is copied before the cutover, and again only if it was written.
 func TestK7_UnfollowedSource(t *testing.T) {
 	t.Parallel()

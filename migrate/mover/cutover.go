@@ -18,6 +18,8 @@ type cutover struct {
 	budget  int64 // replaces minBudget if the rounds do not get that small
 	work    work  // of the current round, or of the whole cutover
 	scanned bool  // see finishUnfollowed
+	// precopied is how long precopy took without waited, the time that tracked keys have spent on rate limits.
+	precopied, waited time.Duration
 }
 
 // Work is measured as in parts.Key.Cost: a million takes about 5 ms.

@@ -32,6 +32,8 @@ type history struct {
 func (m *Mover) track(db int, k parts.Key, big, hot bool) bool {
 	d, at := &m.dirty, place{db, k.Name}
 	canChunk, canSnapshot := parts.Length(k.Kind) != "", m.canSnapshot(k)
+	// A list is dumped in blocks, so only its bytes matter.
+	stalls := big && (k.Kind != "list" || k.Size > m.cfg.Limits().Big.Bytes/4)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	h, tracked := d.history[at], len(d.big)
@@ -52,7 +54,7 @@ func (m *Mover) track(db int, k parts.Key, big, hot bool) bool {
 	long := k.Kind == "string" && k.Size > coldBytes && !m.restores // DUMP would compress it
 	d.forgetLocked(db, []byte(k.Name))
 	delete(d.keys[db], k.Name)
-	if !canChunk || canSnapshot && (h.snapshot || !big && !long && !h.chunks) {
+	if !canChunk || canSnapshot && (h.snapshot || !stalls && !long && !h.chunks) {
 		m.replayLocked(db).Add(k, h.group)
 		return true
 	}
@@ -65,7 +67,10 @@ func (m *Mover) track(db int, k parts.Key, big, hot bool) bool {
 }
 
 func (m *Mover) canSnapshot(k parts.Key) bool {
-	return !m.noDump && (parts.Length(k.Kind) == "" || k.Size <= max(maxSnapshot, m.cfg.Limits().Big.Bytes))
+	if parts.Length(k.Kind) == "" && k.Kind != "none" { // there is no other way, whatever its size
+		return !m.noDump && m.format.noModule == ""
+	}
+	return !m.noDump && k.Size <= max(maxSnapshot, m.cfg.Limits().Big.Bytes)
 }
 
 func (m *Mover) replayLocked(db int) *parts.Replay {

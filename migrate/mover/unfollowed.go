@@ -37,7 +37,10 @@ func (m *Mover) precopy(ctx context.Context) error {
 			}
 		}
 	}
-	return m.roundBig(ctx)
+	began := time.Now()
+	err = m.roundBig(ctx)
+	m.precopied = time.Since(began) - m.waited
+	return err
 }
 
 // watch watches a key on the connection that otherwise only sends PINGs.
@@ -62,6 +65,7 @@ func (m *Mover) checkPrecopies(ctx context.Context) (map[place]bool, error) {
 	for db, keys := range tracked {
 		for _, k := range keys {
 			if known[place{db, k.Name}] = true; r.IsNil() {
+				m.work.charge(place{db, k.Name}, k.Cost())
 				m.lost(db, k, nil, nil)
 			}
 		}
@@ -82,6 +86,10 @@ func (m *Mover) finishUnfollowed(ctx context.Context, until time.Time) error {
 		defer cancel()
 	}
 	known, err := m.checkPrecopies(limit)
+	if err == nil && m.work.cost > 0 && !until.IsZero() && m.precopied > time.Until(until) {
+		return m.tooSlow()
+	}
+	m.work = work{}
 	if err == nil {
 		err = m.pass(limit, func(ctx context.Context, emit func(page) error) error {
 			return m.scanAll(ctx, func(p page) error {
@@ -96,8 +104,13 @@ func (m *Mover) finishUnfollowed(ctx context.Context, until time.Time) error {
 	if err == nil || until.IsZero() || time.Now().Before(until) || ctx.Err() != nil {
 		return err
 	}
+	return m.tooSlow()
+}
+
+// tooSlow explains why finishUnfollowed misses its deadline.
+func (m *Mover) tooSlow() error {
 	const remedy = "cannot be copied within the cutover's deadline, and the source denies PSYNC; allow PSYNC or raise hold-deadline"
-	if w := m.work; w.most > maxBudget/4 && w.most > w.cost/2 && m.dirty.pending() > 0 {
+	if w := m.work; w.most > w.cost/2 && m.dirty.pending() > 0 {
 		return &KeyError{w.heaviest.db, w.heaviest.key, errors.New("it " + remedy)}
 	}
 	return fmt.Errorf("%w: the batch %s", ErrBusy, remedy)

@@ -93,11 +93,18 @@ func onPrefix(writes []write) (apply []write, trimmed bool, err error) {
 	return apply, trimmed, nil
 }
 
+// portable reports whether both Redis 7 and Valkey understand a write to a stream.
+func (w write) portable() bool {
+	return w.idmp == nil && !w.byGroups && slices.Contains([]string{"XADD", "XTRIM", "XDEL", "XACK", "XCLAIM", "XGROUP", "XSETID"}, strings.ToUpper(w.args[0]))
+}
+
 func (l *log) replay(ctx context.Context, c *Copy, s Servers, writes []write) error {
 	for batch := range slices.Chunk(writes, int(c.count())) {
 		bytes := 0
 		for _, w := range batch {
-			bytes += w.size()
+			if bytes += w.size(); s.Portable && !w.portable() {
+				return fmt.Errorf("%w: the target may not support this %s", ErrAgain, w.args[0])
+			}
 		}
 		batch, err := recordIdempotent(ctx, s, batch)
 		if err == nil {

@@ -27,8 +27,8 @@ type Replay struct {
 	keys    map[string]*replayed
 	backlog []write
 	bytes   int64
-	last    int64 // offset of the last write in the backlog
-	shed    bool
+	last    int64       // offset of the last write in the backlog
+	shed    []*replayed // keys whose writes were dropped
 }
 
 // replayed is a key of a Replay.
@@ -39,6 +39,7 @@ type replayed struct {
 	offset  int64 // of the snapshot
 	exists  bool  // on the target, after the last command
 	pending int64 // cost of its commands in the backlog; guarded by the lock
+	shed    bool  // guarded by the lock
 }
 
 // Add adds a key, of which the next Round takes a snapshot. Keys with the same nonzero group share one snapshot, so that
@@ -77,14 +78,13 @@ func (r *Replay) lose(name string, why error, partners []string) {
 	}
 }
 
-// loseAll completes Shed.
-func (r *Replay) loseAll() {
-	for name := range r.keys {
-		r.lose(name, ErrAgain, nil)
+// loseShed completes Shed.
+func (r *Replay) loseShed(keys []*replayed) {
+	for _, k := range keys {
+		if r.keys[k.Name] == k {
+			r.lose(k.Name, ErrAgain, nil)
+		}
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.shed = false
 }
 
 // Len returns the number of keys.
@@ -96,7 +96,7 @@ func (r *Replay) All(yield func(Key, int64) bool) {
 	defer r.mu.Unlock()
 	for _, k := range r.keys {
 		cost := k.pending
-		if !k.copied || r.shed {
+		if !k.copied || k.shed {
 			cost = k.Cost()
 		}
 		if !yield(k.Key, cost) {
@@ -110,17 +110,21 @@ func (r *Replay) Written(w stream.Write) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	k := r.keys[string(w.Key)]
-	if k == nil || r.shed || keepsValue(w) {
+	if k == nil || k.shed || keepsValue(w) {
 		return k != nil
 	}
 	next := translate(w, k)
+	if next.joint && w.Offset == r.last { // a command is reported once per key
+		return true
+	}
+	r.backlog, r.bytes, r.last = append(r.backlog, next), r.bytes+next.cost(), w.Offset
+	for _, name := range next.keys {
+		if k := r.keys[name]; k != nil {
+			k.pending += next.cost()
+		}
+	}
 	if next.lost != nil {
 		k.pending = k.Cost()
-	} else {
-		k.pending += next.cost()
-	}
-	if !next.joint || w.Offset != r.last { // a command is reported once per key
-		r.backlog, r.bytes, r.last = append(r.backlog, next), r.bytes+next.cost(), w.Offset
 	}
 	return true
 }
@@ -132,11 +136,16 @@ func (r *Replay) Backlog() int64 {
 	return r.bytes
 }
 
-// Shed frees the backlog. The next Round gives up all keys.
+// Shed frees the backlog. The next Round gives up the keys that it had writes for.
 func (r *Replay) Shed() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.backlog, r.bytes, r.shed = nil, 0, true
+	r.backlog, r.bytes = nil, 0
+	for _, k := range r.keys {
+		if k.pending > 0 && !k.shed {
+			k.shed, r.shed = true, append(r.shed, k)
+		}
+	}
 }
 
 // DropReplaced gives up the keys that the next Round would, as far as that is known.
@@ -144,9 +153,7 @@ func (r *Replay) DropReplaced() {
 	r.mu.Lock()
 	backlog, shed := r.backlog, r.shed
 	r.mu.Unlock()
-	if shed {
-		r.loseAll()
-	}
+	r.loseShed(shed)
 	for _, w := range backlog {
 		if w.lost != nil {
 			r.due(w)
@@ -167,7 +174,7 @@ func (r *Replay) Round(ctx context.Context, s Servers) error {
 	}
 	slices.SortFunc(missing, func(a, b *replayed) int { return cmp.Compare(a.group, b.group) })
 	for {
-		err := r.drain(ctx, s)
+		err := r.Drain(ctx, s)
 		for len(missing) > 0 && r.keys[missing[0].Name] == nil {
 			missing = missing[1:]
 		}
@@ -267,11 +274,11 @@ func (s Servers) restorable(k *replayed, kind string, payload []byte) error {
 	return s.fits(int64(len(pipeline.Text(payload))))
 }
 
-// drain replays the backlog.
-func (r *Replay) drain(ctx context.Context, s Servers) error {
+// Drain replays the backlog.
+func (r *Replay) Drain(ctx context.Context, s Servers) error {
 	r.mu.Lock()
 	backlog, shed := r.backlog, r.shed
-	r.backlog, r.bytes = nil, 0
+	r.backlog, r.bytes, r.shed = nil, 0, nil
 	for _, w := range backlog {
 		for _, name := range w.keys {
 			if k := r.keys[name]; k != nil {
@@ -280,9 +287,7 @@ func (r *Replay) drain(ctx context.Context, s Servers) error {
 		}
 	}
 	r.mu.Unlock()
-	if shed {
-		r.loseAll()
-	}
+	r.loseShed(shed)
 	for len(backlog) > 0 {
 		var batch []write
 		for cost := int64(0); len(backlog) > 0 && cost < atOnceBytes; backlog = backlog[1:] {

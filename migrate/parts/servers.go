@@ -26,6 +26,8 @@ type Servers struct {
 	MaxBulk int64
 	// ExpireTime reports that the source has PEXPIRETIME, and NoCounters that the target lacks the stream counters of Redis 7.
 	ExpireTime, NoCounters bool
+	// Portable reports that the target or one of its replicas may lack the source's newer commands.
+	Portable bool
 }
 
 // fits returns an error if the target does not accept an argument of this size.
