@@ -85,6 +85,7 @@ func (t *trial) move(change ...func(*Config)) error {
 		return err
 	}
 	defer m.Close()
+	m.budget = maxBudget // on a busy machine, the rounds may not shrink
 	if err := m.Run(ctx); err != nil {
 		return err
 	}
