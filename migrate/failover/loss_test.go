@@ -17,8 +17,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// stream encodes commands, each the words of a line.
-func stream(lines ...string) string {
+// encodeStream encodes commands, each the words of a line.
+func encodeStream(lines ...string) string {
 	var out []byte
 	for _, line := range lines {
 		words := strings.Fields(strings.ReplaceAll(line, "<reserved>", fence.GroupKey))
@@ -65,7 +65,7 @@ func TestLostCount(t *testing.T) {
 		{name: "a long key, and one more of its beginning", stream: []string{"SELECT 0", "MSET " + long + " 1 " + long + "x 2"}, want: topology.LostWrites{Writes: 1}, keys: []string{`"` + long[:topology.MaxLostKey] + `"`}},
 		{name: "more keys than are named", stream: append([]string{"SELECT 0", "DEL before"}, many...), want: topology.LostWrites{Writes: 15, Deletions: 1}, keys: names[:topology.MaxLostKeys]},
 	} {
-		got, err := readLost(iotest.OneByteReader(strings.NewReader(stream(tc.stream...))), newLostCount(tc.db))
+		got, err := readLost(iotest.OneByteReader(strings.NewReader(encodeStream(tc.stream...))), newLostCount(tc.db))
 		if err != nil {
 			t.Errorf("%s: %v", tc.name, err)
 			continue
@@ -75,7 +75,7 @@ func TestLostCount(t *testing.T) {
 		}
 	}
 	for name, text := range map[string]string{
-		"within a command": stream("SET a 1")[:12], "within a transaction": stream("MULTI", "SET a 1"), "no RESP": "*1\r\n%\r\n",
+		"within a command": encodeStream("SET a 1")[:12], "within a transaction": encodeStream("MULTI", "SET a 1"), "no RESP": "*1\r\n%\r\n",
 	} {
 		if got, err := readLost(strings.NewReader(text), newLostCount(nil)); err == nil {
 			t.Errorf("%s: %+v", name, got)
