@@ -35,6 +35,7 @@ import (
 	"codis/raftstore/topology"
 	"codis/router"
 	"codis/router/acl"
+	"codis/router/affinity"
 	"codis/router/command"
 )
 
@@ -55,6 +56,9 @@ type Config struct {
 	TLSErrors func() map[string]string
 	// Usage returns what clients ask for. It asks the other nodes.
 	Usage func(context.Context) router.Usage
+	// Affinities returns the uses of keys that nodes have observed but not yet saved. ForgetAffinities drops them.
+	Affinities       func(context.Context) affinity.Record
+	ForgetAffinities func(context.Context)
 	// PeerSecret says that the peer port is protected by a cluster secret; a
 	// warning stands until it is.
 	PeerSecret bool
@@ -90,6 +94,8 @@ func DefaultConfig() Config {
 		Health:           func() map[string]probe.Health { return nil },
 		Figures:          func() Figures { return Figures{} },
 		Usage:            func(context.Context) router.Usage { return router.Usage{} },
+		Affinities:       func(context.Context) affinity.Record { return nil },
+		ForgetAffinities: func(context.Context) {},
 		Reports:          func() map[string]Figures { return nil },
 		Timeout:          15 * time.Second,
 		AttachTimeout:    60 * time.Second,
@@ -284,7 +290,7 @@ type none struct{}
 func Operations() []*Operation {
 	var list []*Operation
 	for _, topic := range [][]Operation{infoOperations(), slotOperations(), nodeOperations(), groupOperations(), assignOperations(),
-		moveOperations(), colocateOperations(), jobOperations(), fsckOperations(), settingOperations(), userOperations(), historyOperations(), requestOperations(), importOperations(), helpOperations()} {
+		moveOperations(), colocateOperations(), suggestOperations(), jobOperations(), fsckOperations(), settingOperations(), userOperations(), historyOperations(), requestOperations(), importOperations(), helpOperations()} {
 		for _, op := range topic {
 			op.Args = operation.ArgsOf(op.Do.Request, nil)
 			list = append(list, &op)

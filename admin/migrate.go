@@ -47,6 +47,7 @@ func (p Preview) dry() bool { return p.DryRun }
 type MoveOptions struct {
 	Consent        bool  `words:"[CONSENT]" json:"consent" flag:"delete-target-keys" doc:"Delete keys of these slots that already exist on the target, where clients cannot reach them"`
 	Force          bool  `words:"[FORCE]" json:"force" doc:"Create the job even if a check fails; it waits until all checks pass"`
+	Separate       bool  `words:"[SEPARATE]" json:"separate" doc:"Migrate even if that separates keys that applications use together, which breaks those applications"`
 	KeysPerSecond  Keys  `words:"[KEYS n]" json:"keys_per_second" doc:"Migrate at most N keys per second; 0 uses the cluster setting"`
 	BytesPerSecond Bytes `words:"[BYTES n]" json:"bytes_per_second" doc:"Migrate at most N bytes per second, such as 2mb; 0 uses the cluster setting"`
 }
@@ -271,6 +272,8 @@ func masterOf(s *topology.State, group int) redis.Target {
 // move makes a job when all checks allow it. For a dry run it returns the plan instead.
 func (o *Ops) move(ctx context.Context, who Caller, p Preview, r MoveOptions, job topology.JobCreate, shares []Share, checks []migrate.Check) (Moved, error) {
 	job.Options = topology.JobOptions{KeysPerSecond: int64(r.KeysPerSecond), BytesPerSecond: int64(r.BytesPerSecond), Consent: r.Consent}
+	separated, err := o.separation(ctx, job, r.Separate)
+	checks = append(checks, separated...)
 	if p.DryRun {
 		checks = append(checks, o.preflight(ctx, job)...)
 		plan := &Plan{Slots: slotsOf(job.Moves), Ready: refusal(checks) == nil, Moves: job.Moves, Groups: shares}
@@ -280,6 +283,9 @@ func (o *Ops) move(ctx context.Context, who Caller, p Preview, r MoveOptions, jo
 			plan.Checks = append(plan.Checks, checkOf(c))
 		}
 		return Moved{Plan: plan}, nil
+	}
+	if err != nil {
+		return Moved{}, err
 	}
 	look, done := context.WithTimeout(ctx, o.cfg.PreflightTimeout)
 	checks = append(checks, o.preflight(look, job)...)

@@ -18,6 +18,7 @@ import (
 type Repair struct {
 	Rescue  bool `words:"[RESCUE|" json:"rescue" doc:"Also move orphaned keys to the group that owns them, unless the key already exists there"`
 	Orphans bool `words:"ORPHANS]" json:"orphans" doc:"Also delete orphaned keys, which may be the only copies"`
+	Force   bool `words:"[FORCE]" json:"force" doc:"Move or delete orphaned keys even if a script is known to use them"`
 }
 
 func (r Repair) Validate() error {
@@ -38,6 +39,9 @@ func (o *Ops) fsckRepair(ctx context.Context, _ Caller, r Repair) (List[Finding]
 	defer o.repair.Unlock()
 	before := o.cfg.Store.State()
 	if err := noJob(before); err != nil {
+		return nil, err
+	}
+	if err := o.protectScriptKeys(ctx, r); err != nil {
 		return nil, err
 	}
 	report, found := o.inspectAll(ctx)

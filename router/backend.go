@@ -103,6 +103,7 @@ type backend struct {
 	window window
 	// scripts are those that need not be loaded there.
 	scripts scripts.Loaded
+	users   scriptUsers
 	// transacts is set when the server takes MULTI and EXEC from this connection.
 	transacts bool
 	// events is the notify-keyspace-events value that a listener has set.

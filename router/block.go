@@ -103,6 +103,11 @@ func (bl *blocker) block(s *session, cmd *command.Command, args [][]byte) (taken
 			return false
 		}
 	}
+	if w.jointSlot == everySlot && fromNow {
+		if free, answered := s.awaitSlot(cmd, everySlot); !free {
+			return answered
+		}
+	}
 	w.q = s.suspend(cmd, requestBlocked)
 	if s.login.account != nil {
 		w.args = cloneArgs(args)

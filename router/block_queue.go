@@ -222,6 +222,7 @@ func (bl *blocker) relocate() {
 		if w := s.blocked; w != nil && w.joint != nil {
 			var err error
 			if w.jointSlot, err = l.locator.admit(w.joint); err != nil {
+				w.jointSlot = everySlot // has no route, so nothing more is taken
 				l.post(func() { w.end(resp.AppendError(nil, err.Error())) })
 			}
 		}

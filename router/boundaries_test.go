@@ -15,7 +15,8 @@ func TestFeatureBoundaries(t *testing.T) {
 	core := strings.Fields("in inPos out unsent conn fifo head tail pause unpause enqueue shelve markDirty writeNow")
 	fset := token.NewFileSet()
 	for name := range strings.FieldsSeq(`block block_queue discovery hotcache pubsub pubsub_listener
-		monitor scan scripts split tracking tracking_broadcast transaction transaction_split transaction_watch wait`) {
+		monitor scan scripts split tracking tracking_broadcast transaction transaction_split transaction_watch wait
+		locate script_guard script_sampler transaction_slots`) {
 		file, err := parser.ParseFile(fset, name+".go", nil, 0)
 		if err != nil {
 			t.Fatal(err)

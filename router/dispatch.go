@@ -88,7 +88,7 @@ func (s *session) dispatch(args [][]byte, frame []byte) (taken bool) {
 	case cmd.Policy == command.PolicyWait:
 		return s.writes.wait(s, cmd, args)
 	default:
-		return s.forwardAny(cmd, frame)
+		return s.forwardAny(cmd, args, frame)
 	}
 	return true
 }
@@ -181,10 +181,8 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 	if cmd.Key != 0 {
 		l.keys = append(l.keys[:0], cmd.Key)
 	} else {
-		if cmd.Flags&(command.FlagScript|command.FlagScriptText) != 0 {
-			if l.scripts.sha = args[1]; cmd.Flags.Has(command.FlagScriptText) {
-				l.scripts.evaluated.Add(&l.r.scripts, args[1])
-			}
+		if cmd.Flags.Has(command.FlagScriptText) {
+			l.scripts.evaluated.Add(&l.r.scripts, args[1])
 		}
 		var err error
 		l.keys, err = cmd.AppendKeys(l.keys[:0], args)
@@ -208,7 +206,7 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 		case !s.permitted(cmd):
 			return true
 		case slot == noSlot:
-			return s.forwardAny(cmd, frame)
+			return s.forwardAny(cmd, args, frame)
 		}
 	}
 	if r := l.table.Slots[slot]; r != nil {
@@ -219,8 +217,11 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 		if s.awaitsMaster(srv) {
 			return false
 		}
-		if cmd.Flags.Has(command.FlagScript) && !s.l.scripts.find(s, srv, cmd, l.scripts.sha) {
-			return false
+		if cmd.RunsScript() {
+			if taken = l.scriptGuard.run(s, &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys}, slot, srv, frame); !taken {
+				l.nextReplica-- // return to the server that is being prepared
+			}
+			return taken
 		}
 		s.forwardKeyed(cmd, args, slot, srv, frame)
 		return true
@@ -283,11 +284,11 @@ func (s *session) pick(r *routing.Route, cmd *command.Command) int {
 const noSlot = affinity.NoSlot
 
 // forwardAny sends a command to any one master; all of them give the same answer.
-func (s *session) forwardAny(cmd *command.Command, frame []byte) (taken bool) {
+func (s *session) forwardAny(cmd *command.Command, args [][]byte, frame []byte) (taken bool) {
 	srv, taken := s.anyMaster(cmd)
 	if srv != nil {
-		if cmd.Flags.Has(command.FlagScript) && !s.l.scripts.find(s, srv, cmd, s.l.scripts.sha) {
-			return false
+		if cmd.RunsScript() {
+			return s.l.scriptGuard.run(s, &affinity.Request{DB: s.db, Cmd: cmd, Args: args}, noSlot, srv, frame)
 		}
 		s.forward(cmd, srv, noSlot, frame)
 		return true

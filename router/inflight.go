@@ -10,6 +10,7 @@ import (
 
 	"codis/migrate/fence"
 	"codis/raftstore/topology"
+	"codis/router/affinity"
 	"codis/router/internal/routing"
 	"codis/router/resp"
 )
@@ -20,8 +21,9 @@ const (
 	reapMax = 2 * time.Second
 )
 
-// everySlot is the index for FLUSHALL and FLUSHDB, which affect all slots and a migration's reserved keys.
-const everySlot = topology.SlotCount
+// everySlot is the index for FLUSHALL and FLUSHDB, which affect all slots and a migration's reserved keys. It is
+// also the slot of a request that spans slots while one group owns them all: any pause holds it, and waits for it.
+const everySlot = affinity.SeveralSlots
 
 // enter counts a request as in flight in a slot, until leave. A hold is drained
 // when no request of its slots is in flight in any loop (SAFETY L3).

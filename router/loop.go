@@ -88,6 +88,9 @@ type loop struct {
 	hot      *hotCache
 	writes   *hotkeys.WriteCounts
 
+	scriptGuard   scriptGuard
+	scriptSampler scriptSampler
+
 	// Scratch space, valid during one dispatch. current is the request being dispatched.
 	current, frame []byte
 	keys           []int
@@ -114,6 +117,7 @@ func (l *loop) initFeatures() {
 	l.blocker.l, l.pubsub.l, l.tracker.l, l.splitter.l, l.scripts.l = l, l, l, l, l
 	l.pauses.l, l.closer.l, l.memory.l, l.locator.l = l, l, l, l
 	l.tracker.broadcast.l = l
+	l.scriptGuard.l, l.scriptSampler.l = l, l
 	l.splitter.picked = make(map[int]picked)
 }
 
@@ -153,7 +157,7 @@ func (l *loop) EndRound() {
 	l.memory.check()
 	l.flush()
 	l.pool.DropRetired()
-	l.current, l.scripts.sha = nil, nil // they would keep huge buffers alive
+	l.current = nil // it would keep a huge buffer alive
 	if cap(l.frame) > buffer.MaxPooled {
 		l.frame = nil
 	}

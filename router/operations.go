@@ -39,6 +39,11 @@ func (s *session) masterOf(cmd *command.Command, slot int) (srv *server, taken b
 
 // awaitSlot reports whether a slot is free of pauses. If not, the handler returns answered.
 func (s *session) awaitSlot(cmd *command.Command, slot int) (free, answered bool) {
+	if slot == everySlot {
+		for slot = range s.l.pauses.holds { // any one
+			break
+		}
+	}
 	h := s.l.pauses.holds[slot]
 	if h == nil {
 		return true, false
@@ -137,9 +142,6 @@ func (s *session) forward(cmd *command.Command, srv *server, slot int, frame []b
 	if err != nil {
 		s.failAt(cmd, srv, err)
 		return nil
-	}
-	if cmd.Flags.Has(command.FlagScript) {
-		s.l.scripts.ensureLoaded(b, s.l.scripts.sha)
 	}
 	q := s.newRequest(cmd)
 	if slot != noSlot {

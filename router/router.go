@@ -29,6 +29,7 @@ import (
 	"codis/migrate/fence"
 	"codis/raftstore/topology"
 	"codis/router/acl"
+	"codis/router/affinity"
 	"codis/router/command"
 	"codis/router/door"
 	"codis/router/internal/catalog"
@@ -106,6 +107,8 @@ type Config struct {
 	Acked func(epoch uint64)
 	// State returns the newest table that this node has. nil: SetState gives all there are.
 	State func() *topology.State
+	// Propose changes the replicated state, to record which keys are used together. It may be nil.
+	Propose func(context.Context, topology.Command) (topology.Outcome, error)
 	// AskNodes puts a question to the routers of all other nodes, which Answer it, and yields
 	// the answers as they come. It may be called from every goroutine. nil: there are none.
 	AskNodes func(ctx context.Context, question ...string) iter.Seq[[]byte]
@@ -149,6 +152,8 @@ type Router struct {
 	samples  masterinfo.Sampler
 	commands catalog.Learner
 	monitors monitor.Feed
+	// affinities records which keys of different slots are used together.
+	affinities *affinity.Recorder
 	// files is how many clients the process has file descriptors for. warnedOf is the
 	// value of maxclients that was above files when a warning was last logged.
 	files, warnedOf int
@@ -226,6 +231,7 @@ func New(cfg Config, admin Admin) (*Router, error) {
 	}
 	r.samples.Dial, r.samples.Spawn, r.commands.Dial = r.dialTool, r.spawn, r.dialTool
 	r.token = strconv.FormatUint(rand.Uint64(), 36)
+	r.affinities = affinity.NewRecorder()
 	r.drainedEpochs = make([]uint64, cfg.Loops)
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.handshakes, r.cancelHandshakes = context.WithCancel(r.ctx)
@@ -299,6 +305,9 @@ func (r *Router) Start(ctx context.Context) error {
 		})
 	}
 	r.spawn(r.tick)
+	if r.cfg.Propose != nil {
+		r.spawn(func(ctx context.Context) { r.affinities.Save(ctx, r.cfg.Propose) })
+	}
 	return nil
 }
 
@@ -327,6 +336,7 @@ func (r *Router) SetState(s *topology.State) {
 	}
 	same := routing.SameRoutes(r.state, s)
 	r.state = s
+	r.affinities.SetState(s)
 	r.checkFiles(s)
 	r.holds.Update(time.Now(), s)
 	if same {
@@ -466,6 +476,11 @@ func (r *Router) Answer(question [][]byte) []byte {
 		r.monitors.End(string(question[1]))
 	case string(question[0]) == questionForget:
 		r.scripts.Flush()
+	case string(question[0]) == questionAffinities:
+		answer, _ := json.Marshal(r.affinities.Unsaved())
+		return answer
+	case string(question[0]) == questionForgetAffinities:
+		r.affinities.Forget()
 	case string(question[0]) == questionUsage:
 		ctx, cancel := context.WithTimeout(r.ctx, questionTimeout)
 		defer cancel()

@@ -18,7 +18,6 @@ import (
 type scriptLoader struct {
 	l         *loop
 	evaluated scripts.Seen
-	sha       []byte // of the request being dispatched
 }
 
 // ensureLoaded loads a script into the server of a connection, in front of the request that

@@ -111,7 +111,7 @@ func TestSplitAsPlain(t *testing.T) {
 	p.same("MSETNX", "{u}1", "x", "{u}2", "y")
 	p.same("MSETNX", "{u}2", "x", "{u}3", "y")
 	p.same("MGET", "{u}1", "{u}2", "{u}3")
-	p.routed.wantReply("-CROSSSLOT Keys in request don't hash to the same slot: use a common hash tag, as in {user1}:name and {user1}:cart\r\n", "MSETNX", "a", "1", "b", "2")
+	p.routed.wantReply("-CROSSSLOT Keys in request don't hash to the same slot: use a common hash tag, as in {user1}:name and {user1}:cart, or run CODIS.COLOCATE ADD a PREFIX a PREFIX b\r\n", "MSETNX", "a", "1", "b", "2")
 	p.routed.wantReply("*2\r\n$-1\r\n$-1\r\n", "MGET", "a", "b")
 }
 

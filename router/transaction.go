@@ -85,7 +85,8 @@ func (t *txState) deny(s *session, cmd *command.Command, refusal string) string 
 type transaction struct {
 	// failed is set if a command was rejected, which aborts EXEC.
 	failed bool
-	// slot is the slot of the latest queued or watched key, or noSlot. split is set if there are several slots.
+	// slot is the slot of the latest queued or watched key, or noSlot. With several slots it is everySlot while
+	// one group owns all, and otherwise split is set.
 	slot  int
 	split bool
 	// layout is the one that the slots were computed for. separated is set if a new one has separated the keys.
@@ -112,6 +113,8 @@ type queued struct {
 	// scan is set if its reply has a cursor, script is the SHA1 of the script that it runs.
 	scan   *cursor.Element
 	script []byte
+	// login switches to the user that its script runs as.
+	login [][]byte
 	// denied is its reply if its permission was revoked after it was queued. It is not sent then.
 	denied []byte
 }
@@ -284,20 +287,24 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 		s.answer(cmd, []byte("*0\r\n"))
 		return true
 	}
-	for _, c := range tx.commands {
-		if c.script != nil && !s.l.scripts.find(s, srv, cmd, c.script) {
-			return false
-		}
-	}
 	b, err := t.connection(s, srv, cmd)
 	if !t.canSend(s, cmd, srv, b, err) {
 		return true
 	}
 	all := make([]int, len(tx.commands))
 	for i := range all {
+		if ready, taken := t.prepareScript(s, cmd, b, tx, i); !ready {
+			return taken
+		}
 		all[i] = i
 	}
 	q := s.newRequest(cmd)
+	if tx.slot == everySlot {
+		s.l.r.affinities.Observe(t.observe(len(all)).Use())
+		if t.watch != nil {
+			s.l.enter(q, t.watch.slot)
+		}
+	}
 	finish := t.finishExec(s, q)
 	tx.send(b, q, all, func(_ *loop, reply []byte) { finish(reply) })
 	if t.watch != nil { // EXEC also unwatches
@@ -312,10 +319,22 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 	return true
 }
 
+// prepareScript is scriptGuard.prepare for a queued command. It discards the transaction if it has replied.
+func (t *txState) prepareScript(s *session, cmd *command.Command, b *backend, tx *transaction, i int) (ready, taken bool) {
+	c := &tx.commands[i]
+	if !c.cmd.RunsScript() || c.denied != nil {
+		return true, false
+	}
+	if c.login, ready, taken = s.l.scriptGuard.prepare(s, b, cmd, tx.request(i)); taken {
+		t.reset(s)
+	}
+	return ready, taken
+}
+
 // master is masterOf for EXEC. It also verifies a WATCH in the slot, and discards the transaction if it has replied.
 func (t *txState) master(s *session, cmd *command.Command, slot int) (srv *server, taken bool) {
 	srv, taken = s.masterOf(cmd, slot)
-	if srv != nil && t.watch != nil && t.watch.slot == slot && !t.watch.valid(srv, s.path.key.protocol()) {
+	if srv != nil && t.watch != nil && (t.watch.slot == slot || slot == everySlot) && !t.watch.valid(srv, s.path.key.protocol()) {
 		s.answer(cmd, s.nullArray())
 		srv, taken = nil, true
 	}
@@ -385,7 +404,7 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 		case refusal != nil && resp.IsError(reply):
 			reply = append([]byte("-EXECABORT Transaction discarded because of: "), refusal...)
 		case len(edits.scans)+len(edits.hidden)+len(edits.denied) > 0:
-			reply = edits.apply(reply, b.srv.runID)
+			reply = edits.apply(reply, b)
 		}
 		done(l, reply)
 	}
@@ -421,7 +440,13 @@ func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]b
 			continue
 		}
 		use(tx.commands[i].db, k)
+		for _, step := range tx.commands[i].login {
+			dst, edits.hidden = append(dst, step...), append(edits.hidden, k+len(edits.hidden))
+		}
 		dst = append(dst, tx.frame(i)...)
+		if tx.commands[i].login != nil {
+			dst, edits.hidden = appendLogout(dst, b), append(edits.hidden, k+1+len(edits.hidden))
+		}
 		if c := tx.commands[i].scan; c != nil {
 			if edits.scans == nil {
 				edits.scans = map[int]*cursor.Element{}
@@ -437,13 +462,13 @@ func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]b
 type replyEdits struct {
 	// scans have cursors to translate.
 	scans map[int]*cursor.Element
-	// hidden are the positions of the router's own SELECTs, in order.
+	// hidden are the positions of the router's own commands, in order.
 	hidden []int
 	// denied are the errors that replace placeholders.
 	denied map[int][]byte
 }
 
-func (e replyEdits) apply(reply []byte, runID string) []byte {
+func (e replyEdits) apply(reply []byte, b *backend) []byte {
 	count, at, ok := resp.ArrayLen(reply)
 	if !ok || count < 0 {
 		return reply
@@ -457,10 +482,11 @@ func (e replyEdits) apply(reply []byte, runID string) []byte {
 			return merge.AppendUnexpected(dst[:0])
 		case len(e.hidden) > 0 && e.hidden[0] == i:
 			e.hidden = e.hidden[1:]
+			checkLogout(b, reply[at:at+n])
 		case e.denied[i] != nil:
 			dst = append(dst, e.denied[i]...)
 		case scan != nil:
-			dst = scan.AppendReply(dst, reply[at:at+n], runID)
+			dst = scan.AppendReply(dst, reply[at:at+n], b.srv.runID)
 		default:
 			dst = append(dst, reply[at:at+n]...)
 		}

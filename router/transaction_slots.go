@@ -1,22 +1,48 @@
 package router
 
-import "codis/router/affinity"
+import (
+	"codis/router/affinity"
+	"codis/router/command"
+)
 
 // place adds a command's keys to the transaction, and returns their slot.
 func (t *txState) place(l *loop, r *affinity.Request) (int, error) {
-	tx := t.open
-	slot, err := l.locator.admit(r)
+	tx, splits := t.open, l.table.Limits.SplitTransactions
+	slot, err := l.locator.locate(r)
+	if slot == everySlot && r.Cmd.Policy != command.PolicySplit {
+		_, err = l.locator.admit(r)
+	}
 	if err != nil || slot == noSlot {
 		return slot, err
 	}
-	if affinity.Join(tx.slot, slot) == everySlot {
-		if !l.table.Limits.SplitTransactions {
-			return 0, errCrossSlot
-		}
-		tx.split = true
+	switch joined := affinity.Join(tx.slot, slot); {
+	case joined != everySlot || l.table.OneGroup:
+		tx.slot = joined
+	case !splits:
+		observed := t.observe(refusalContext)
+		observed.Add(r)
+		return 0, l.locator.span(observed.Use(), errCrossSlot)
+	case slot == everySlot:
+		tx.split, tx.slot = true, l.table.Placement.Slot(r.DB, r.Args[r.Keys[0]])
+	default:
+		tx.split, tx.slot = true, slot
 	}
-	tx.slot = slot
 	return slot, nil
+}
+
+// refusalContext is how many earlier commands are recorded with each one that is refused.
+const refusalContext = 16
+
+// observe collects the watched keys and those of the first n commands.
+func (t *txState) observe(n int) *affinity.Transaction {
+	observed := new(affinity.Transaction)
+	if t.watch != nil {
+		observed.Watch(t.watch.first)
+	}
+	for i := range min(n, len(t.open.commands)) {
+		observed.Add(t.open.request(i))
+	}
+	return observed
 }
 
 // relocate recomputes the slots if the layout has changed since the commands were queued.

@@ -21,8 +21,8 @@ type txPart struct {
 // execSplit runs one transaction per server (transactions split), once all connections are available. A failed part
 // returns its error for each of its commands.
 func (t *txState) execSplit(s *session, cmd *command.Command) (taken bool) {
-	tx := t.open
-	parts, partOf, taken := t.parts(s, cmd)
+	tx, joins := t.open.bySlot()
+	parts, partOf, taken := t.parts(s, cmd, tx)
 	if parts == nil {
 		return taken
 	}
@@ -33,7 +33,7 @@ func (t *txState) execSplit(s *session, cmd *command.Command) (taken bool) {
 	answered := func(p *txPart, reply []byte) {
 		p.reply = bytes.Clone(reply)
 		if missing--; missing == 0 {
-			finish(joinParts(parts, partOf))
+			finish(joinParts(parts, partOf, joins))
 		}
 	}
 	if t.watch != nil {
@@ -50,8 +50,7 @@ func (t *txState) execSplit(s *session, cmd *command.Command) (taken bool) {
 }
 
 // parts groups the commands by server, with the watched part first. If parts is nil, the handler returns taken.
-func (t *txState) parts(s *session, cmd *command.Command) (parts []*txPart, partOf []int, taken bool) {
-	tx := t.open
+func (t *txState) parts(s *session, cmd *command.Command, tx *transaction) (parts []*txPart, partOf []int, taken bool) {
 	if t.watch != nil {
 		srv, taken := t.master(s, cmd, t.watch.slot)
 		if srv == nil {
@@ -70,9 +69,6 @@ func (t *txState) parts(s *session, cmd *command.Command) (parts []*txPart, part
 		if srv == nil {
 			return nil, nil, taken
 		}
-		if c.script != nil && !s.l.scripts.find(s, srv, cmd, c.script) {
-			return nil, nil, false
-		}
 		at := slices.IndexFunc(parts, func(p *txPart) bool { return p.b.srv == srv })
 		if at < 0 {
 			b, err := s.connection(srv, cmd)
@@ -80,6 +76,9 @@ func (t *txState) parts(s *session, cmd *command.Command) (parts []*txPart, part
 				return nil, nil, true
 			}
 			at, parts = len(parts), append(parts, &txPart{b: b})
+		}
+		if ready, taken := t.prepareScript(s, cmd, parts[at].b, tx, i); !ready {
+			return nil, nil, taken
 		}
 		parts[at].commands = append(parts[at].commands, i)
 		partOf[i] = at
@@ -128,26 +127,80 @@ func (tx *transaction) sendPart(whole *request, p *txPart, answered func(p *txPa
 	})
 }
 
+// txJoin merges the replies to the pieces of one command.
+type txJoin struct {
+	merge.Parts
+	readonly bool
+}
+
+// bySlot returns the transaction with each command that spans slots, such as MSET, replaced by one per slot. joins is
+// parallel to the original commands, and nil for those that are unchanged.
+func (tx *transaction) bySlot() (_ *transaction, joins []*txJoin) {
+	joins = make([]*txJoin, len(tx.commands))
+	if !slices.ContainsFunc(tx.commands, func(c queued) bool { return c.slot == everySlot }) {
+		return tx, joins
+	}
+	next := *tx
+	next.commands, next.frames = nil, make([]byte, 0, len(tx.frames))
+	add := func(c queued, slot int, frames []byte) {
+		c.slot, c.end = slot, len(frames)
+		next.commands, next.frames = append(next.commands, c), frames
+	}
+	for i, c := range tx.commands {
+		if c.slot != everySlot {
+			add(c, c.slot, append(next.frames, tx.frame(i)...))
+			continue
+		}
+		r, step := tx.request(i), c.cmd.Step
+		j := &txJoin{merge.Parts{Kind: c.cmd.Join}, c.cmd.Flags.Has(command.FlagReadonly)}
+		var slots []int
+		var pieces [][][]byte
+		for _, key := range r.Keys {
+			slot := tx.layout.Placement.Slot(c.db, r.Args[key])
+			at := slices.Index(slots, slot)
+			if at < 0 {
+				at, slots, pieces = len(slots), append(slots, slot), append(pieces, [][]byte{r.Args[0]})
+			}
+			pieces[at], j.Order = append(pieces[at], r.Args[key:key+step]...), append(j.Order, uint16(at))
+		}
+		for at, piece := range pieces {
+			add(c, slots[at], resp.AppendCommand(next.frames, piece...))
+		}
+		joins[i], j.Replies = j, make([][]byte, len(pieces))
+	}
+	return &next, joins
+}
+
 // joinParts puts the replies of the parts into the order of the commands.
-func joinParts(parts []*txPart, partOf []int) []byte {
-	out := resp.AppendArray(nil, len(partOf))
+func joinParts(parts []*txPart, partOf []int, joins []*txJoin) []byte {
+	out := resp.AppendArray(nil, len(joins))
 	for _, p := range parts {
 		_, header, ok := resp.ArrayLen(p.reply)
 		p.reply, p.failed = p.reply[header:], !ok
 	}
-	for _, at := range partOf {
-		p := parts[at]
-		if p.failed {
-			out = append(out, p.reply...)
+	for _, j := range joins {
+		if j == nil {
+			out, partOf = append(out, parts[partOf[0]].nextReply()...), partOf[1:]
 			continue
 		}
-		var scan resp.ReplyScanner
-		n, err := scan.Next(p.reply)
-		if n == 0 || err != nil {
-			return merge.AppendUnexpected(nil)
+		for i := range j.Replies {
+			j.Replies[i], partOf = parts[partOf[0]].nextReply(), partOf[1:]
 		}
-		out = append(out, p.reply[:n]...)
-		p.reply = p.reply[n:]
+		out = j.AppendTo(out, j.readonly)
 	}
 	return out
+}
+
+// nextReply returns the reply to the part's next command.
+func (p *txPart) nextReply() (reply []byte) {
+	if p.failed {
+		return p.reply
+	}
+	var scan resp.ReplyScanner
+	n, err := scan.Next(p.reply)
+	if n == 0 || err != nil {
+		return merge.AppendUnexpected(nil)
+	}
+	reply, p.reply = p.reply[:n], p.reply[n:]
+	return reply
 }

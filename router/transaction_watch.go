@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"time"
 
+	"codis/raftstore/topology"
 	"codis/router/affinity"
 	"codis/router/command"
 	"codis/router/internal/routing"
@@ -19,6 +20,8 @@ type watch struct {
 	b    *backend
 	slot int
 	keys int
+	// first represents all its keys in the record of keys used together.
+	first affinity.Key
 	// layout is the one at the first WATCH. Under another, EXEC returns nil.
 	layout routing.Layout
 	// since and lapses are the loop's time and lease lapse count at the first WATCH.
@@ -49,12 +52,14 @@ func (t *txState) watchKeys(s *session, cmd *command.Command, args [][]byte, fra
 	}
 	keys, err := cmd.AppendKeys(l.keys[:0], args)
 	l.keys = keys[:0]
-	slot := noSlot
+	slot, r := noSlot, &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: keys}
 	if err == nil {
-		slot, err = l.locator.admit(&affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: keys})
+		slot, err = l.locator.admit(r)
 	}
-	if err == nil && affinity.Join(t.watchedSlot(l), slot) != slot {
-		err = errCrossSlot
+	if watched := t.watchedSlot(l); err == nil && watched != noSlot {
+		if slot = affinity.Join(watched, slot); slot == everySlot {
+			err = l.locator.span(affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys([]affinity.Key{t.watch.first})}, errCrossSlot)
+		}
 	}
 	if err != nil {
 		s.fail(cmd, err)
@@ -76,8 +81,9 @@ func (t *txState) watchKeys(s *session, cmd *command.Command, args [][]byte, fra
 			s.failAt(cmd, srv, err)
 			return true
 		}
-		t.watch = &watch{b: b, slot: slot, layout: l.table.Layout, since: l.now, lapses: l.lapses}
+		t.watch = &watch{b: b, first: affinity.Keep(s.db, args[1]), layout: l.table.Layout, since: l.now, lapses: l.lapses}
 	}
+	t.watch.slot = slot
 	t.watch.keys += len(keys)
 	if b := t.watch.b; b == nil || b.state == backendClosed || b.srv != srv { // EXEC will answer nil
 		s.answer(cmd, []byte(okText))

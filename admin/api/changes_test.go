@@ -26,6 +26,8 @@ func TestRequestsBecomeCommands(t *testing.T) {
 		{"GET /history?count=5", "", "CODIS.HISTORY 5"},
 		{"GET /requests", "", "CODIS.REQUESTS"},
 		{"GET /keys/big?count=5", "", "CODIS.BIGKEYS 5"},
+		{"GET /colocation/suggestions", "", "CODIS.COLOCATE SUGGEST"},
+		{"DELETE /colocation/suggestions", "", "CODIS.COLOCATE FORGET"},
 		{"GET /fsck", "", "CODIS.FSCK"},
 		{"GET /export", "", "CODIS.EXPORT"},
 		{"POST /groups", `{"id":2,"servers":["h:1","h:2"]}`, "CODIS.GROUP ADD 2 h:1 h:2"},

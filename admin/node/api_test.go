@@ -281,6 +281,8 @@ func apiMoves(a *apiClient) {
 		return nil
 	})
 	a.ask(200, "POST /fsck/repair", `{"orphans":true}`)
+	a.ask(200, "GET /colocation/suggestions", "")
+	a.ask(200, "DELETE /colocation/suggestions", "")
 }
 
 // waitReplica waits until a group has a replica with its master's history: that has

@@ -296,6 +296,7 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	a := admin.DefaultConfig()
 	a.Store, a.Mover, a.Promoter = n.store, n.mover, n.promoter
 	a.Health, a.Figures, a.Reports, a.Usage = n.health, n.figures, n.reports, n.usage
+	a.Affinities, a.ForgetAffinities = n.affinities, n.forgetAffinities
 	a.PeerSecret, a.TLSErrors, a.Logger = n.store.HasSecret(), n.tlsErrors, n.log
 	a.Commands = func(ctx context.Context) *command.Catalog {
 		if r := n.serving.Load(); r != nil {
@@ -320,7 +321,7 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 		Password: n.Config.Password, AdminPassword: n.Config.AdminPassword, Version: n.Config.Version, Loops: n.Config.Loops, Logger: n.log, Listener: p.Client, UnixListener: p.Unix,
 		ClusterListener: p.Cluster, SentinelListener: p.Sentinel,
 		Clock: raftstore.Boottime, LeaseUntil: n.store.LeaseUntil, Acked: ops.Acked,
-		AskNodes: n.store.AskNodes, State: n.store.State,
+		AskNodes: n.store.AskNodes, State: n.store.State, Propose: n.store.Propose,
 		TLSListener: p.TLS, OnlyTLS: n.Config.OnlyTLS(),
 	}
 	if n.Config.TLS.Addr != "" {

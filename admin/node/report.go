@@ -17,6 +17,7 @@ import (
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
 	"codis/router"
+	"codis/router/affinity"
 )
 
 // report is what a node tells the leader with each renewal of its lease.
@@ -134,6 +135,19 @@ func (n *Node) usage(ctx context.Context) router.Usage {
 		return r.Usage(ctx)
 	}
 	return router.Usage{}
+}
+
+func (n *Node) affinities(ctx context.Context) affinity.Record {
+	if r := n.serving.Load(); r != nil {
+		return r.Affinities(ctx)
+	}
+	return nil
+}
+
+func (n *Node) forgetAffinities(ctx context.Context) {
+	if r := n.serving.Load(); r != nil {
+		r.ForgetAffinities(ctx)
+	}
 }
 
 // errorRates names the groups of the servers that have answered errors.

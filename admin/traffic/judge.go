@@ -6,12 +6,13 @@ import (
 	"strings"
 
 	"codis/raftstore/topology"
+	"codis/router/affinity"
 	"codis/router/command"
 )
 
 // Why a command would fail, where the command's own text does not say it.
 const (
-	whyUnknown     = "unknown command"
+	whyUnknown     = "unknown command; it works if the servers have it, see codis docs modules"
 	whySlots       = "keys in different slots: use a common hash tag, as in {user1}:a and {user1}:b"
 	whyTransaction = "in a transaction that spans slots: use a common hash tag, or CODIS.CONFIG SET transactions split"
 	whyScript      = "the script accesses undeclared keys in another slot"
@@ -58,6 +59,9 @@ func (j *judge) judge(c call) (name, why string) {
 	if row.Flags&(command.FlagScript|command.FlagScriptText) != 0 || row.Name == "fcall" || row.Name == "fcall_ro" {
 		j.script.name, j.script.slot, j.script.failed = name, slot, why != ""
 	}
+	if r := affinity.Parse(nil, c.db, c.args); r != nil && row.Policy == command.PolicySplit {
+		slot = r.Slot(nil) // in a transaction, it is not split by default
+	}
 	if why == "" {
 		why = j.transaction(row, c.client, slot)
 	}
@@ -69,8 +73,7 @@ func (j *judge) inScript(row *command.Command, c call) (name, why string) {
 	if row == nil || j.script.name == "" || j.script.failed {
 		return "", ""
 	}
-	slot, several := slotOf(row, c)
-	if slot == noSlot && several == "" || slot == j.script.slot && several == "" {
+	if r := affinity.Parse(nil, c.db, c.args); r == nil || len(r.Keys) == 0 || r.Slot(nil) == j.script.slot {
 		return "", ""
 	}
 	j.script.failed = true // once for each run
@@ -100,7 +103,7 @@ func (j *judge) transaction(row *command.Command, from string, slot int) (why st
 	if now.slot == noSlot {
 		now.slot = slot
 	}
-	if now.slot == slot || now.failed {
+	if now.slot == slot && slot != affinity.SeveralSlots || now.failed {
 		return ""
 	}
 	now.failed = true // once for each transaction

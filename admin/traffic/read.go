@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"codis/admin/textfile"
+	"codis/router/affinity"
 )
 
 // call is one command.
@@ -17,10 +18,11 @@ type call struct {
 	args [][]byte
 	// client is the address of who sent it, where that is known.
 	client string
+	db     int
 }
 
 // fromScript is the client of what a script does.
-const fromScript = "lua"
+const fromScript = affinity.ScriptClient
 
 // cutOff is how SLOWLOG ends a long argument.
 var cutOff = regexp.MustCompile(`\.\.\. \(\d+ more (bytes|arguments)\)$`)
@@ -41,8 +43,8 @@ func read(in io.Reader, each func(call)) error {
 		}
 		whole := err == nil // the last line is cut off where MONITOR was stopped, and no command then
 		line = strings.TrimRight(line, " \t\r\n")
-		if c, ok := monitored(line); ok {
-			each(c)
+		if m, ok := affinity.ParseLine(line); ok {
+			each(call{args: m.Args, client: m.Client, db: m.DB})
 		} else if line != "" || whole {
 			slow.add(line)
 		}
@@ -56,28 +58,7 @@ func read(in io.Reader, each func(call)) error {
 	}
 }
 
-// monitored reads `1339518083.107412 [0 127.0.0.1:60866] "get" "x"`, where the address may be that of a socket, or lua. It runs for
-// millions of lines.
-func monitored(line string) (c call, ok bool) {
-	head, words, ok := strings.Cut(line, `] "`)
-	seconds, from, isHead := strings.Cut(strings.TrimLeft(head, " \t"), " [")
-	db, client, hasClient := strings.Cut(from, " ")
-	if !ok || !isHead || !hasClient || !strings.Contains(seconds, ".") || strings.Trim(seconds, "0123456789.") != "" || strings.Trim(db, "0123456789") != "" {
-		return c, false
-	}
-	c.client = client
-	for rest := `"` + words; rest != ""; rest = strings.TrimLeft(rest, " ") {
-		word, err := strconv.QuotedPrefix(rest)
-		if err != nil {
-			return c, false
-		}
-		rest = rest[len(word):]
-		c.args = append(c.args, unquote(word))
-	}
-	return c, len(c.args) > 0
-}
-
-// unquote returns what redis-cli and MONITOR have put into quotes.
+// unquote returns what redis-cli has put into quotes.
 func unquote(word string) []byte {
 	text, err := strconv.Unquote(word)
 	if err != nil {

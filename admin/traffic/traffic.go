@@ -64,6 +64,8 @@ type Report struct {
 	// Commands is how many were read.
 	Commands int
 	failures map[failure]*found
+	// Suggested are the commands that make the cross-slot traffic work.
+	Suggested []string
 }
 
 // failure is one kind of error.
@@ -86,6 +88,7 @@ func (r *Report) Failures() (n int) {
 func Check(in io.Reader) (*Report, error) {
 	r := &Report{failures: map[failure]*found{}}
 	j := judge{clients: map[string]*client{}}
+	a := advisor{open: map[string]*transaction{}}
 	err := read(in, func(c call) {
 		if internal(c.args[0]) {
 			return
@@ -93,10 +96,12 @@ func Check(in io.Reader) (*Report, error) {
 		if c.client != fromScript {
 			r.Commands++
 		}
+		a.observe(c)
 		if command, why := j.judge(c); why != "" {
 			r.add(failure{command, why}, c.args)
 		}
 	})
+	r.Suggested = a.commands()
 	if err == nil && r.Commands == 0 {
 		err = ErrNoCommands
 	}
@@ -142,6 +147,9 @@ func (r *Report) Print(w io.Writer) error {
 	fmt.Fprintln(table, "COUNT\tCOMMAND\tREASON\tEXAMPLE")
 	for _, f := range failures {
 		fmt.Fprintf(table, "%d\t%s\t%s\t%s\n", r.failures[f].count, f.command, f.why, r.failures[f].example)
+	}
+	if len(r.Suggested) > 0 {
+		fmt.Fprintf(table, "\nCross-slot commands work while one group owns all slots. For more groups, run:\n\n%s\n", strings.Join(r.Suggested, "\n"))
 	}
 	return table.Flush()
 }

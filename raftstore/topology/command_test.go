@@ -17,6 +17,7 @@ func bodies() []Body {
 	return []Body{
 		ClusterInit{ClusterID: "c1", Node: node, Format: StateFormat}, NodeJoin{Node: node}, NodeAnnounce{Node: node},
 		NodeRemove{ID: "n1"}, NodeSetVoter{ID: "n1", Voter: true, Reason: "r"}, FormatRaise{Format: StateFormat},
+		AffinitiesSet{Affinities: []Affinity{{Kind: AffinityScript, Keys: []KeyPrefix{{DB: 1, Prefix: "q:"}}, Scripts: []string{"f"}}}},
 		ReplicaDiverged{Group: 1, Addr: "127.0.0.1:2"}, GroupRollback{Group: 1, Evidence: "e"},
 		GroupAdd{ID: 1, Servers: []Server{server}, Auth: auth}, GroupDel{ID: 1}, GroupAuth{Group: 1, Auth: auth},
 		ServerAttach{Group: 1, Server: server}, ServerDetach{Group: 1, Addr: "127.0.0.1:7001", Force: true}, ServerUpdate{Group: 1, Server: server},

@@ -157,6 +157,8 @@ var definitions = []Setting{
 		Help: "maximum replication lag at which a replica still serves reads"},
 	{Name: "restart-guard", Kind: KindBool, Default: "yes",
 		Help: "keep replicas from synchronizing with a restarted master, using an ACL user (codis-replica) that exists only in the running master process; requires Redis 6 and permission for ACL SETUSER"},
+	{Name: "script-keys", Since: 6, Kind: KindChoice, Default: "warn", Choices: []string{"allow", "warn", "deny"},
+		Help: "handling of a script that accesses keys outside its slot: ignore it (allow), report it and refuse migrations (warn), or fail the access (deny)"},
 	{Name: "server-loss", Since: 5, Kind: KindChoice, Default: "error", Choices: []string{"error", "close"},
 		Help: "response to a client whose server fails during a request: reply with an error, or close the connection as the server would"},
 	{Name: "slowlog-log-slower-than", Kind: KindDuration, Default: "10ms", Min: 0, Max: int64(time.Hour),

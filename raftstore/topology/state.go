@@ -40,6 +40,8 @@ type State struct {
 	Tokens map[string]Token `json:"tokens,omitempty"`
 	// Rules are the co-location rules, sorted by name.
 	Rules []Rule `json:"rules,omitempty"`
+	// Affinities records which keys of different slots are used together.
+	Affinities []Affinity `json:"affinities,omitempty"`
 	// Stamps are for scans.
 	Stamps Stamps `json:"stamps,omitzero"`
 	// History is bounded, oldest change first.

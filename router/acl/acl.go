@@ -322,7 +322,7 @@ func (u *User) Text() string {
 	for _, list := range []struct {
 		sign   string
 		values []string
-	}{{"#", u.hashes}, {"", u.keyRules()}, {"&", u.channels}, {"", u.rules}} {
+	}{{"#", u.hashes}, {"", u.KeyRules()}, {"&", u.channels}, {"", u.rules}} {
 		for _, value := range list.values {
 			words = append(words, list.sign+value)
 		}
@@ -343,7 +343,8 @@ func (u *User) Knows(password []byte) bool {
 	return u.On && (u.noPass || same == 1)
 }
 
-func (u *User) keyRules() []string {
+// KeyRules returns the user's key patterns as rules.
+func (u *User) KeyRules() []string {
 	rules := make([]string, len(u.keys))
 	for i, p := range u.keys {
 		rules[i] = p.String()
@@ -374,5 +375,5 @@ func (u *User) Fields() (flags, passwords []string, rest [][2]string) {
 		}
 		return strings.Join(words, " ")
 	}
-	return flags, u.hashes, [][2]string{{"commands", strings.Join(u.rules, " ")}, {"keys", strings.Join(u.keyRules(), " ")}, {"channels", prefixed("&", u.channels)}, {"role", u.Role.String()}}
+	return flags, u.hashes, [][2]string{{"commands", strings.Join(u.rules, " ")}, {"keys", strings.Join(u.KeyRules(), " ")}, {"channels", prefixed("&", u.channels)}, {"role", u.Role.String()}}
 }

@@ -53,7 +53,7 @@ func TestRights(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, want := range map[string]bool{"mget": true, "get": false, "hset": true, "set": false, "eval": false, "publish": true} {
+	for name, want := range map[string]bool{"mget": true, "get": false, "hset": true, "set": false, "eval": true, "publish": true} {
 		if got := u.MayRun(command.Lookup([]byte(name))); got != want {
 			t.Errorf("%s: %v", name, got)
 		}

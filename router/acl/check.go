@@ -57,8 +57,6 @@ func (u *User) grantedFirstArg(c *command.Command, args [][]byte) bool {
 // meetsConditions checks the commands that could otherwise be used to get around other rules.
 func (u *User) meetsConditions(c *command.Command) bool {
 	switch {
-	case c.Family == command.FamilyScripting: // a script runs with the proxy's permissions
-		return u.Free()
 	case c.Flags.Has(command.FlagWholeDatabase) || c.Local == command.LocalMonitor:
 		return u.MayTouchAll()
 	case c.Local == command.LocalSlotsScan:

@@ -155,7 +155,7 @@ func TestBeyondDryRun(t *testing.T) {
 		{"+@all ~a* %W~*", "SORT a GET s*", DeniedKey},
 		{"+@all ~a*", "GEORADIUS a 1 1 1 m STORE a STORE b", DeniedKey},
 		{"+@all %W~*", "HGETDEL a FIELDS 1 f", DeniedKey},
-		{"+eval|x ~* &*", "EVAL x 0", DeniedCommand},
+		{"+eval|x ~* &*", "EVAL y 0", DeniedCommand},
 		{"+@read -scan", "SLOTSSCAN 0 0", DeniedCommand},
 		{"+@read", "SLOTSSCAN 0 0", Allowed},
 		{"+@read -@keyspace", "SLOTSINFO", DeniedCommand},

@@ -126,6 +126,7 @@ func Derive(obs Observation) []Warning {
 	w.groups(obs)
 	w.alarms(obs)
 	w.refusals(obs)
+	w.suggestions(obs.State)
 	if !obs.PeerSecret {
 		w.add(LevelNotice, "no-secret", "the peer port has no secret, so all nodes must run on this machine; start every node with the same --secret")
 	}

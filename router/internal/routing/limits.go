@@ -13,6 +13,8 @@ import (
 type Limits struct {
 	Flush, DumpRestore bool
 	SplitTransactions  bool
+	// SampleScripts and ConfineScripts are script-keys warn and deny.
+	SampleScripts, ConfineScripts bool
 	// CloseOnLoss closes clients whose server has failed.
 	CloseOnLoss              bool
 	DedicatedConns           int
@@ -52,6 +54,8 @@ func newLimits(s topology.Settings) Limits {
 		Flush:             s.Bool("flush-commands"),
 		DumpRestore:       s.Bool("dump-restore"),
 		SplitTransactions: s.Text("transactions") == "split",
+		SampleScripts:     s.Text("script-keys") == "warn",
+		ConfineScripts:    s.Text("script-keys") == "deny",
 		CloseOnLoss:       s.Text("server-loss") == "close",
 		DedicatedConns:    s.Int("private-connections"),
 		TrackedKeys:       s.Int("tracking-max-keys"),

@@ -88,6 +88,8 @@ type Table struct {
 type Layout struct {
 	// Placement is shared by tables while the rules are unchanged.
 	Placement *topology.Placement
+	// OneGroup is set while one group owns all slots, so that requests may span them.
+	OneGroup bool
 }
 
 // ForDatabase returns the table for a command on a whole database. Under a database rule, it has a single owner.
@@ -176,6 +178,9 @@ func NewTable(s *topology.State, health map[string]Health, here Location) *Table
 			own(slot.Target)
 		}
 		t.Holds[i] = h
+	}
+	if t.OneGroup = s.SoleGroup() != 0; t.OneGroup && len(t.Holds) == 0 {
+		t.Slots[topology.SlotCount] = t.Slots[0]
 	}
 	slices.Sort(t.Owners)
 	for _, group := range inBatches(s) {

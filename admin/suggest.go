@@ -1,0 +1,97 @@
+package admin
+
+import (
+	"context"
+	"strings"
+
+	"codis/admin/internal/operation"
+	"codis/migrate"
+	"codis/raftstore/topology"
+	"codis/router/affinity"
+)
+
+func suggestOperations() []Operation {
+	return []Operation{{
+		Name: "CODIS.COLOCATE", Sub: "SUGGEST", HTTP: "suggestions GET /colocation/suggestions", Leader: true, Do: operation.Read((*Ops).suggest),
+		Help: "Show the commands that the observed cross-slot traffic needs",
+		About: "Nodes record which keys are used together in commands, transactions and scripts. Run the suggested\n" +
+			"commands in order, and wait for each job to finish.",
+		Examples: []string{"codis colocate suggest"},
+	}, {
+		Name: "CODIS.COLOCATE", Sub: "FORGET", HTTP: "forgetSuggestions DELETE /colocation/suggestions", Do: operation.Change((*Ops).forget),
+		Help: "Clear the record of keys that are used together",
+		About: "Removes all suggestions, and with them the protection against migrations that separate these keys.\n" +
+			"Rules are unchanged, and traffic that continues is recorded again.",
+		Examples: []string{"codis colocate forget"},
+	}}
+}
+
+// Suggestion is one command that the observed traffic needs.
+type Suggestion struct {
+	Command Text   `json:"command" doc:"Quoted as for redis-cli; null if no rule can help"`
+	Reason  string `json:"reason" doc:"The observed traffic"`
+}
+
+// suggestions covers the replicated record and what the nodes have not yet added to it.
+func (o *Ops) suggestions(ctx context.Context) []affinity.Suggestion {
+	unsaved := o.cfg.Affinities(ctx) // first, since they move into the state
+	state := o.cfg.Store.State()
+	return affinity.Suggest(state, affinity.Record(state.Affinities).Merge(unsaved))
+}
+
+func (o *Ops) suggest(ctx context.Context, _ Caller, _ none) (list List[Suggestion], _ error) {
+	for _, s := range o.suggestions(ctx) {
+		if len(s.Commands) == 0 {
+			list = append(list, Suggestion{Reason: s.String()})
+		}
+		for _, command := range s.Commands {
+			list = append(list, Suggestion{Text(command), s.Reason})
+		}
+	}
+	return list, nil
+}
+
+func (o *Ops) forget(ctx context.Context, who Caller, _ none) (done Notes, _ error) {
+	o.cfg.ForgetAffinities(ctx)
+	return done, o.propose(ctx, who, topology.AffinitiesSet{})
+}
+
+// separation returns a check for each set of keys that works together now, and may not after a job. On several groups
+// that concerns only scripts, since the other uses already fail. Unless it is permitted, err refuses the job.
+func (o *Ops) separation(ctx context.Context, job topology.JobCreate, permitted bool) (checks []migrate.Check, err error) {
+	state := o.cfg.Store.State()
+	if len(job.Moves) == 0 || state.SoleGroup(job.Moves...) != 0 {
+		return nil, nil
+	}
+	result := migrate.ResultFail
+	if permitted {
+		result = migrate.ResultWarn
+	}
+	var texts []string
+	for _, s := range o.suggestions(ctx) {
+		if len(s.Scripts) > 0 || state.SoleGroup() != 0 {
+			checks, texts = append(checks, migrate.Check{Name: "colocation", Result: result, Text: s.String()}), append(texts, s.String())
+		}
+	}
+	if permitted || checks == nil {
+		return checks, nil
+	}
+	if len(texts) > refusedChecks {
+		texts = append(texts[:refusedChecks], "CODIS.COLOCATE SUGGEST shows the rest")
+	}
+	return checks, operation.Refuse(topology.CodeBusy, "",
+		"no job was created because it would separate keys that are used together (SEPARATE overrides this): %s", strings.Join(texts, " ; "))
+}
+
+// protectScriptKeys refuses to move or delete orphans while a script may be using them where they are.
+func (o *Ops) protectScriptKeys(ctx context.Context, r Repair) error {
+	if r.Force || !r.Rescue && !r.Orphans {
+		return nil
+	}
+	for _, s := range o.suggestions(ctx) {
+		if len(s.Scripts) > 0 {
+			return operation.Refuse(topology.CodeBusy, "", "nothing was repaired because orphaned keys may be in use (FORCE overrides this): %s", s)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,66 @@
+package topology
+
+// Affinity records that an application uses keys of several slots together. Package router/affinity derives and
+// interprets it, so its heuristics are not part of the state machine.
+type Affinity struct {
+	Kind AffinityKind `json:"kind"`
+	Keys []KeyPrefix  `json:"keys"`
+	// Scripts has the SHA1 digests or function names of some of the scripts.
+	Scripts []string `json:"scripts,omitempty"`
+}
+
+// AffinityKind is how keys were used together.
+type AffinityKind string
+
+const (
+	// AffinityCommand is one command, or WATCH, with keys in several slots.
+	AffinityCommand AffinityKind = "command"
+	// AffinityTransaction is a transaction that the setting "transactions split" could run, though not atomically.
+	AffinityTransaction AffinityKind = "transaction"
+	// AffinityBatch is such a transaction that only reads or writes cache entries, and so needs no atomicity.
+	AffinityBatch AffinityKind = "batch"
+	// AffinityScript is a script that accessed a key outside the slots of its declared keys.
+	AffinityScript AffinityKind = "script"
+)
+
+// KeyPrefix selects keys like a Rule. The empty prefix selects the whole database.
+type KeyPrefix struct {
+	DB     int    `json:"db"`
+	Prefix string `json:"prefix"`
+}
+
+// AffinitiesSet replaces State.Affinities. Writers that add to them set Command.ExpectEpoch.
+type AffinitiesSet struct {
+	Affinities []Affinity `json:"affinities,omitempty"`
+}
+
+func (AffinitiesSet) word() string  { return "affinities-set" }
+func (AffinitiesSet) since() Format { return 6 }
+
+func (b AffinitiesSet) describe(*State) string {
+	if len(b.Affinities) > 0 {
+		return ""
+	}
+	return "record of keys used together cleared"
+}
+
+func (b AffinitiesSet) apply(s *State, _ Command, _ uint64) *Error {
+	s.Affinities = b.Affinities
+	return nil
+}
+
+// SoleGroup returns the group that owns all slots after the moves, or 0 if there is none.
+func (s *State) SoleGroup(moves ...SlotMove) int {
+	slots := s.Slots
+	for _, m := range moves {
+		for i := m.Start; i <= m.End; i++ {
+			slots[i].Group = m.To
+		}
+	}
+	for i := range slots {
+		if slots[i].Group != slots[0].Group {
+			return 0
+		}
+	}
+	return slots[0].Group
+}

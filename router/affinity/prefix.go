@@ -1,0 +1,126 @@
+package affinity
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"codis/raftstore/topology"
+)
+
+// Key names are read as segments of letters and digits, between delimiters.
+
+const (
+	maxPrefixBytes = 96
+	digits         = "0123456789"
+	// anyDB is the database of a rule that applies to all.
+	anyDB = -1
+)
+
+func isDelimiter(r rune) bool {
+	return r < utf8.RuneSelf && !unicode.IsLetter(r) && !unicode.IsDigit(r)
+}
+
+// printable returns the beginning of a name that can be stored as text and used in a rule.
+func printable(name []byte) string {
+	text := string(name[:min(len(name), maxPrefixBytes)])
+	if end := strings.IndexFunc(text, func(r rune) bool { return r == utf8.RuneError || !unicode.IsPrint(r) || strings.ContainsRune(`{}\`, r) }); end >= 0 {
+		return text[:end]
+	}
+	return text
+}
+
+// isID reports whether a segment looks generated: a number, part of a UUID, a digest or a random token. A first segment
+// needs more evidence, since without it no prefix is left.
+func isID(segment string, first bool) bool {
+	mixed := strings.ContainsAny(strings.TrimRight(segment, digits), digits)
+	return segment != "" && strings.Trim(segment, digits) == "" ||
+		len(segment) >= 8 && strings.Trim(segment, digits+"abcdefABCDEF") == "" ||
+		mixed && (len(segment) >= 16 || len(segment) >= 8 && !first)
+}
+
+func firstSegment(name string) string {
+	if end := strings.IndexFunc(name, isDelimiter); end >= 0 {
+		return name[:end]
+	}
+	return name
+}
+
+// stem cuts a name before its first ID, or before a final counter.
+func stem(name string) string {
+	for at := 0; at < len(name); {
+		segment := firstSegment(name[at:])
+		if isID(segment, at == 0) {
+			return name[:at]
+		}
+		at += len(segment) + 1
+	}
+	return strings.TrimRight(name, digits)
+}
+
+// parent returns the next wider prefix.
+func parent(prefix string) string {
+	prefix = strings.TrimRightFunc(prefix, isDelimiter)
+	if shorter := strings.TrimRight(prefix, digits); shorter != prefix {
+		return shorter
+	}
+	return prefix[:strings.LastIndexFunc(prefix, isDelimiter)+1]
+}
+
+// generalize returns prefixes that cover the keys and those that the same code will use next time. Keys with the same
+// first segment get their common prefix. A key that is alone in its namespace stands for all its siblings.
+func generalize(keys []Key) (prefixes []topology.KeyPrefix) {
+	families := map[topology.KeyPrefix][]string{}
+	for _, key := range keys {
+		name := stem(printable(topology.HashTag(key.Name)))
+		family := topology.KeyPrefix{DB: key.DB, Prefix: firstSegment(name)}
+		families[family] = append(families[family], name)
+	}
+	for family, names := range families {
+		common, last := slices.Min(names), slices.Max(names)
+		if colon := strings.LastIndexByte(common, ':'); common == last && colon >= 0 {
+			common = common[:colon+1]
+		}
+		for !strings.HasPrefix(last, common) {
+			common = parent(common)
+		}
+		prefixes = append(prefixes, topology.KeyPrefix{DB: family.DB, Prefix: max(common, family.Prefix)})
+	}
+	return minimal(prefixes)
+}
+
+// minimal sorts prefixes in place, and drops those that another one covers.
+func minimal(prefixes []topology.KeyPrefix) []topology.KeyPrefix {
+	slices.SortFunc(prefixes, func(a, b topology.KeyPrefix) int { return cmp.Or(a.DB-b.DB, cmp.Compare(a.Prefix, b.Prefix)) })
+	kept := prefixes[:0]
+	for _, p := range prefixes {
+		if len(kept) == 0 || !covers(kept[len(kept)-1:], p.DB, p.Prefix) {
+			kept = append(kept, p)
+		}
+	}
+	return kept
+}
+
+func covers[T string | []byte](prefixes []topology.KeyPrefix, db int, name T) bool {
+	for _, p := range prefixes {
+		if (p.DB == db || p.DB == anyDB || db == anyDB) && len(name) >= len(p.Prefix) && string(name[:len(p.Prefix)]) == p.Prefix {
+			return true
+		}
+	}
+	return false
+}
+
+func coversAll(outer, inner []topology.KeyPrefix) bool {
+	return !slices.ContainsFunc(inner, func(p topology.KeyPrefix) bool { return !covers(outer, p.DB, p.Prefix) })
+}
+
+func coversKeys(prefixes []topology.KeyPrefix, keys []Key) bool {
+	return !slices.ContainsFunc(keys, func(k Key) bool { return !covers(prefixes, k.DB, topology.HashTag(k.Name)) })
+}
+
+func overlap(a, b []topology.KeyPrefix) bool {
+	return slices.ContainsFunc(a, func(p topology.KeyPrefix) bool { return covers(b, p.DB, p.Prefix) }) ||
+		slices.ContainsFunc(b, func(p topology.KeyPrefix) bool { return covers(a, p.DB, p.Prefix) })
+}

@@ -1,0 +1,114 @@
+package affinity
+
+import (
+	"slices"
+
+	"codis/raftstore/topology"
+)
+
+const (
+	// manySiblings is the number of prefixes that are replaced by their common parent.
+	manySiblings = 4
+	// maxPrefixes bounds one entry, and maxOfKind the prefixes of all entries of a kind.
+	maxPrefixes = 32
+	maxOfKind   = 2 * topology.MaxDatabases
+	maxScripts  = 3
+)
+
+// Record lists the keys that are used together. It is immutable, and entries of one kind do not overlap. It stays bounded
+// by widening prefixes, so it never loses an observation.
+type Record []topology.Affinity
+
+// Has reports whether an observation would add nothing. It does not allocate.
+func (r Record) Has(u Use) bool {
+	return slices.ContainsFunc(r, func(a topology.Affinity) bool {
+		return a.Kind == u.Kind && coversKeys(a.Keys, u.Keys) && (u.Script == "" || names(a, u.Script))
+	})
+}
+
+func names(a topology.Affinity, scripts ...string) bool {
+	return len(a.Scripts) >= maxScripts || !slices.ContainsFunc(scripts, func(s string) bool { return !slices.Contains(a.Scripts, s) })
+}
+
+func (r Record) includes(b topology.Affinity) bool {
+	return slices.ContainsFunc(r, func(a topology.Affinity) bool {
+		return a.Kind == b.Kind && coversAll(a.Keys, b.Keys) && names(a, b.Scripts...)
+	})
+}
+
+// With returns the record with another observation.
+func (r Record) With(u Use) Record {
+	if r.Has(u) {
+		return r
+	}
+	return r.Merge(Record{u.entry()})
+}
+
+func (u Use) entry() topology.Affinity {
+	a := topology.Affinity{Kind: u.Kind, Keys: generalize(u.Keys)}
+	if u.Script != "" {
+		a.Scripts = []string{u.Script}
+	}
+	return a
+}
+
+// Merge returns the union of two records.
+func (r Record) Merge(other Record) Record {
+	for _, a := range other {
+		if !r.includes(a) {
+			for r = slices.Clone(r).insert(a); ; {
+				wider, ok := r.widened(a.Kind)
+				if !ok {
+					break
+				}
+				r = r.insert(wider)
+			}
+		}
+	}
+	return r
+}
+
+// insert joins an entry with all that it overlaps. It modifies r.
+func (r Record) insert(a topology.Affinity) Record {
+	r = slices.DeleteFunc(r, func(b topology.Affinity) bool {
+		joins := a.Kind == b.Kind && overlap(a.Keys, b.Keys)
+		if joins {
+			a.Keys, a.Scripts = minimal(slices.Concat(a.Keys, b.Keys)), joinScripts(b.Scripts, a.Scripts)
+		}
+		return joins
+	})
+	return append(r, a)
+}
+
+func joinScripts(a, b []string) []string {
+	all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(a, b))))
+	return all[:min(len(all), maxScripts)]
+}
+
+// widened returns a wider version of an entry that has too many prefixes or siblings, if there is one.
+func (r Record) widened(kind topology.AffinityKind) (wider topology.Affinity, ok bool) {
+	up := func(p topology.KeyPrefix) topology.KeyPrefix {
+		return topology.KeyPrefix{DB: p.DB, Prefix: parent(p.Prefix)}
+	}
+	r = slices.DeleteFunc(slices.Clone(r), func(a topology.Affinity) bool { return a.Kind != kind })
+	siblings, total := map[topology.KeyPrefix]int{}, 0
+	for _, a := range r {
+		for _, p := range a.Keys {
+			siblings[up(p)]++
+			total++
+		}
+	}
+	for _, a := range slices.Backward(r) {
+		a.Keys = slices.Clone(a.Keys)
+		for i, p := range a.Keys {
+			if q := up(p); q != p && (total > maxOfKind || len(a.Keys) > maxPrefixes || q.Prefix != "" && siblings[q] >= manySiblings) {
+				a.Keys[i], ok = q, true
+			}
+		}
+		if ok {
+			a.Keys = minimal(a.Keys)
+			return a, true
+		}
+	}
+	return wider, false
+}

@@ -1,0 +1,111 @@
+package affinity
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"codis/raftstore/topology"
+)
+
+// Recorder holds a node's observations until they are in the replicated state. It is safe for concurrent use, and takes
+// no lock for a use that it already knows.
+type Recorder struct {
+	mu   sync.Mutex // for writers of view
+	view atomic.Pointer[view]
+	wake chan struct{}
+}
+
+type view struct {
+	state        *topology.State
+	unsaved, all Record
+	suggestions  func() []Suggestion
+}
+
+// NewRecorder returns an empty recorder.
+func NewRecorder() *Recorder {
+	r := &Recorder{wake: make(chan struct{}, 1)}
+	r.publish(topology.NewState(), nil)
+	return r
+}
+
+func (r *Recorder) publish(s *topology.State, unsaved Record) {
+	all := Record(s.Affinities).Merge(unsaved)
+	r.view.Store(&view{s, unsaved, all, sync.OnceValue(func() []Suggestion { return Suggest(s, all) })})
+	if len(unsaved) > 0 {
+		r.signal()
+	}
+}
+
+func (r *Recorder) signal() {
+	select {
+	case r.wake <- struct{}{}:
+	default:
+	}
+}
+
+// SetState adopts a newer state.
+func (r *Recorder) SetState(s *topology.State) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.publish(s, slices.DeleteFunc(slices.Clone(r.Unsaved()), Record(s.Affinities).includes))
+}
+
+// Observe records a use. It does not retain the key names.
+func (r *Recorder) Observe(u Use) {
+	if r.view.Load().all.Has(u) {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.publish(r.view.Load().state, r.Unsaved().With(u))
+}
+
+// Unsaved returns the observations that the replicated state lacks.
+func (r *Recorder) Unsaved() Record { return r.view.Load().unsaved }
+
+// Forget drops them.
+func (r *Recorder) Forget() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.publish(r.view.Load().state, nil)
+}
+
+// Advice returns the commands that would make an observed use work, or "".
+func (r *Recorder) Advice(u Use) string {
+	for _, s := range r.view.Load().suggestions() {
+		if coversKeys(s.keys, u.Keys) {
+			return s.Command()
+		}
+	}
+	return ""
+}
+
+// saveInterval limits the rate of a node's proposals.
+const saveInterval = 500 * time.Millisecond
+
+// Save proposes new observations until ctx ends. They stay unsaved until SetState shows them, so failures are retried.
+func (r *Recorder) Save(ctx context.Context, propose func(context.Context, topology.Command) (topology.Outcome, error)) {
+	for {
+		select {
+		case <-r.wake:
+		case <-ctx.Done():
+			return
+		}
+		v := r.view.Load()
+		c := topology.Command{ExpectEpoch: v.state.Epoch, Body: topology.AffinitiesSet{Affinities: v.all}}
+		if len(v.unsaved) == 0 || v.state.Admit(c) != nil {
+			continue
+		}
+		attempt, cancel := context.WithTimeout(ctx, 10*saveInterval)
+		_, _ = propose(attempt, c)
+		cancel()
+		select {
+		case <-time.After(saveInterval):
+			r.signal()
+		case <-ctx.Done():
+		}
+	}
+}

@@ -1,0 +1,243 @@
+package affinity
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"codis/raftstore/topology"
+)
+
+// Suggestion is a change that lets some of the recorded traffic work on several groups.
+type Suggestion struct {
+	// Commands are run in order, quoted as for redis-cli. There are none if no rule can help.
+	Commands []string
+	// Reason describes the traffic.
+	Reason string
+	// Scripts access undeclared keys, so they go wrong without an error.
+	Scripts []string
+
+	keys []topology.KeyPrefix
+	// needed is false for a set of keys that stands only for existing rules, whose names are in replaces.
+	needed   bool
+	replaces []string
+}
+
+// Command returns the commands as part of a sentence.
+func (s Suggestion) Command() string { return strings.Join(s.Commands, " and then ") }
+
+func (s Suggestion) String() string {
+	if len(s.Commands) == 0 {
+		return s.Reason + "; no rule can keep these databases together"
+	}
+	return s.Reason + "; run " + s.Command()
+}
+
+// Suggest returns the changes that a record needs beyond the state's rules and settings. They can all be applied together.
+func Suggest(state *topology.State, record Record) (list []Suggestion) {
+	if len(record) == 0 {
+		return nil
+	}
+	placement := state.Placement()
+	var needs, byPrefix []Suggestion
+	var batches Record
+	for _, a := range record {
+		switch {
+		case satisfied(a, placement, state.Settings):
+		case a.Kind == topology.AffinityBatch:
+			batches = append(batches, a)
+		default:
+			needs = absorb(needs, Suggestion{keys: a.Keys, Scripts: a.Scripts, needed: true}, minimal)
+		}
+	}
+	taken := map[string]bool{}
+	for _, rule := range state.Rules {
+		taken[rule.Name] = true
+		byPrefix = append(byPrefix, Suggestion{keys: prefixesOf(rule), replaces: []string{rule.Name}})
+	}
+	wholeDatabase := func(s Suggestion) bool {
+		return slices.ContainsFunc(s.keys, func(p topology.KeyPrefix) bool { return needsDatabase(p, placement) })
+	}
+	for _, s := range needs {
+		if wholeDatabase(s) {
+			s.Commands, byPrefix = s.addDatabase(byPrefix, taken)
+			list = append(list, s)
+		}
+	}
+	for _, s := range slices.DeleteFunc(needs, wholeDatabase) {
+		byPrefix = absorb(byPrefix, s, oneScope)
+	}
+	for i, s := range byPrefix {
+		if s.needed {
+			s.Commands = s.addPrefixes(slices.Concat(byPrefix[:i], byPrefix[i+1:]), taken)
+			list = append(list, s)
+		}
+	}
+	for i, s := range list {
+		list[i].Reason = describe(s.keys) + " are used together across slots"
+		if len(s.Scripts) > 0 {
+			list[i].Reason = fmt.Sprintf("script %s accesses undeclared %s outside its slot", strings.Join(s.Scripts, ", "), describe(s.keys))
+		}
+	}
+	return appendSplit(list, batches)
+}
+
+// appendSplit suggests "transactions split" for the batches that no suggested rule covers, so that a cache stays sharded.
+func appendSplit(list []Suggestion, batches Record) []Suggestion {
+	var keys []topology.KeyPrefix
+	for _, a := range batches {
+		if !slices.ContainsFunc(list, func(s Suggestion) bool { return coversAll(s.keys, a.Keys) }) {
+			keys = append(keys, a.Keys...)
+		}
+	}
+	if keys == nil {
+		return list
+	}
+	return append(list, Suggestion{Commands: []string{"CODIS.CONFIG SET transactions split"}, keys: keys,
+		Reason: "transactions batch cache commands on " + describe(keys) + " across slots"})
+}
+
+func satisfied(a topology.Affinity, p *topology.Placement, settings topology.Settings) bool {
+	splits := a.Kind == topology.AffinityTransaction || a.Kind == topology.AffinityBatch
+	if splits && settings.Text("transactions") == "split" || a.Kind == topology.AffinityScript && settings.Text("script-keys") == "allow" {
+		return true
+	}
+	slot := NoSlot
+	for _, key := range a.Keys {
+		_, rule := p.Locate(key.DB, []byte(key.Prefix))
+		if rule == nil {
+			return false
+		}
+		slot = Join(slot, rule.Slot)
+	}
+	return slot != SeveralSlots
+}
+
+// needsDatabase reports whether no prefix rule can place the keys.
+func needsDatabase(key topology.KeyPrefix, p *topology.Placement) bool {
+	_, whole := p.DatabaseSlot(key.DB)
+	return whole || key.Prefix == ""
+}
+
+func prefixesOf(rule topology.Rule) (keys []topology.KeyPrefix) {
+	db := anyDB
+	if rule.DB != nil {
+		db = *rule.DB
+	}
+	for _, prefix := range rule.Prefixes {
+		keys = append(keys, topology.KeyPrefix{DB: db, Prefix: prefix})
+	}
+	return keys
+}
+
+// absorb adds s to the list, joined with all that must be in the same rule.
+func absorb(list []Suggestion, s Suggestion, normalize func([]topology.KeyPrefix) []topology.KeyPrefix) []Suggestion {
+	for {
+		s.keys = normalize(slices.Clone(s.keys))
+		at := slices.IndexFunc(list, func(o Suggestion) bool {
+			return overlap(s.keys, o.keys) || o.needed && s.unqualified() && o.unqualified() && s.keys[0].DB == o.keys[0].DB
+		})
+		if at < 0 {
+			return append(list, s)
+		}
+		o := list[at]
+		s.keys, s.Scripts, s.replaces = append(s.keys, o.keys...), joinScripts(s.Scripts, o.Scripts), append(s.replaces, o.replaces...)
+		list = slices.Delete(list, at, at+1)
+	}
+}
+
+// unqualified reports whether the keys have no namespace. Nothing tells their applications apart, so they get one rule:
+// Celery uses "celery" and "unacked" together only after a worker has died.
+func (s Suggestion) unqualified() bool {
+	return !slices.ContainsFunc(s.keys, func(p topology.KeyPrefix) bool { return strings.Contains(p.Prefix, ":") })
+}
+
+// oneScope normalizes the prefixes of a rule, which applies to one database or to all.
+func oneScope(keys []topology.KeyPrefix) []topology.KeyPrefix {
+	if slices.ContainsFunc(keys, func(p topology.KeyPrefix) bool { return p.DB != keys[0].DB }) {
+		keys = inAllDatabases(keys)
+	}
+	return minimal(keys)
+}
+
+func inAllDatabases(keys []topology.KeyPrefix) (all []topology.KeyPrefix) {
+	for _, p := range keys {
+		all = append(all, topology.KeyPrefix{DB: anyDB, Prefix: p.Prefix})
+	}
+	return all
+}
+
+// addDatabase returns the commands for a database rule, and the rules that it does not replace.
+func (s Suggestion) addDatabase(rules []Suggestion, taken map[string]bool) (commands []string, kept []Suggestion) {
+	if len(s.keys) > 1 { // several databases
+		return nil, rules
+	}
+	db := s.keys[0].DB
+	for _, rule := range rules {
+		if len(rule.keys) > 0 && rule.keys[0].DB == db {
+			commands = append(commands, "CODIS.COLOCATE DEL "+rule.replaces[0])
+		} else {
+			kept = append(kept, rule)
+		}
+	}
+	return append(commands, fmt.Sprintf("CODIS.COLOCATE ADD %s DB %d", freeName(fmt.Sprint("db", db), taken), db)), kept
+}
+
+// addPrefixes returns the commands for a prefix rule. It omits DB 0 unless that avoids an overlap.
+func (s Suggestion) addPrefixes(others []Suggestion, taken map[string]bool) (commands []string) {
+	for _, name := range s.replaces {
+		commands = append(commands, "CODIS.COLOCATE DEL "+name)
+	}
+	add, wide := "CODIS.COLOCATE ADD "+freeName(s.keys[0].Prefix, taken), inAllDatabases(s.keys)
+	if db := s.keys[0].DB; db > 0 || slices.ContainsFunc(others, func(o Suggestion) bool { return overlap(wide, o.keys) }) {
+		add += fmt.Sprint(" DB ", db)
+	}
+	for _, p := range s.keys {
+		add += " PREFIX " + quote(p.Prefix)
+	}
+	return append(commands, add)
+}
+
+// freeName derives an unused rule name from a text, and reserves it.
+func freeName(text string, taken map[string]bool) string {
+	base := strings.Join(strings.FieldsFunc(strings.ToLower(text), func(r rune) bool { return r >= utf8.RuneSelf || isDelimiter(r) }), "-")
+	base = cmp.Or(strings.TrimRight(base[:min(len(base), 28)], "-"), "keys")
+	name := base
+	for n := 2; taken[name]; n++ {
+		name = fmt.Sprint(base, "-", n)
+	}
+	taken[name] = true
+	return name
+}
+
+// quote makes printable text one argument for redis-cli and for a shell.
+func quote(text string) string {
+	switch {
+	case !strings.ContainsFunc(text, func(r rune) bool { return isDelimiter(r) && !strings.ContainsRune(":._-/@=+", r) }):
+		return text
+	case strings.Contains(text, "'"):
+		return `"` + strings.NewReplacer(`"`, `\"`, "$", `\$`, "`", "\\`").Replace(text) + `"`
+	}
+	return "'" + text + "'"
+}
+
+func describe(keys []topology.KeyPrefix) string {
+	const shown = 3
+	var parts []string
+	for _, p := range keys[:min(len(keys), shown)] {
+		switch {
+		case p.Prefix == "":
+			parts = append(parts, fmt.Sprint("of database ", p.DB))
+		case p.DB > 0:
+			parts = append(parts, fmt.Sprint(p.Prefix, "* of database ", p.DB))
+		default:
+			parts = append(parts, p.Prefix+"*")
+		}
+	}
+	if len(keys) > shown {
+		parts = append(parts, "...")
+	}
+	return "keys " + strings.Join(parts, ", ")
+}

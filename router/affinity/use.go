@@ -1,0 +1,140 @@
+package affinity
+
+import (
+	"bytes"
+
+	"codis/raftstore/topology"
+	"codis/router/command"
+	"codis/router/internal/scripts"
+)
+
+// Key is a key in a database. The empty name stands for the whole database.
+type Key struct {
+	DB   int
+	Name []byte
+}
+
+// Keep copies as much of a key as a record needs.
+func Keep(db int, name []byte) Key {
+	tag := topology.HashTag(name)
+	return Key{db, bytes.Clone(tag[:min(len(tag), maxPrefixBytes)])}
+}
+
+// Use is one observation of keys that are used together.
+type Use struct {
+	Kind   topology.AffinityKind
+	Keys   []Key
+	Script string
+}
+
+// AppendKeys appends everything that Slot considers.
+func (r *Request) AppendKeys(dst []Key) []Key {
+	if r.Cmd.Flags.Has(command.FlagWholeDatabase) {
+		return append(dst, Key{DB: r.DB})
+	}
+	keys := r.Keys
+	if db, at := r.Cmd.Destination(r.Args); at > 0 && db < topology.MaxDatabases {
+		dst, keys = append(dst, Key{db, r.Args[at]}), keys[:1]
+	}
+	for _, at := range keys {
+		dst = append(dst, Key{r.DB, r.Args[at]})
+	}
+	for _, pattern := range r.Cmd.Patterns(r.Args) {
+		head, _, _ := bytes.Cut(topology.HashTag(pattern), []byte("*"))
+		dst = append(dst, Key{r.DB, head})
+	}
+	return dst
+}
+
+// Transaction collects the keys of a transaction, and tells a cache's batch from one that needs atomicity.
+type Transaction struct {
+	keys            []Key
+	atomic, batches bool
+}
+
+// Watch adds watched keys.
+func (t *Transaction) Watch(keys ...Key) { t.keys, t.atomic = append(t.keys, keys...), true }
+
+// Add adds a queued command.
+func (t *Transaction) Add(r *Request) {
+	if len(r.Keys) == 0 && !r.Cmd.Flags.Has(command.FlagWholeDatabase) {
+		return
+	}
+	t.keys = r.AppendKeys(t.keys)
+	switch r.Cmd.Name {
+	case "mset", "mget", "setex", "psetex", "expire", "pexpire", "persist", "ttl", "pttl":
+		t.batches = true
+	case "set":
+		t.batches = t.batches || len(r.Args) > 4 // with an expiry
+	case "get", "del", "unlink", "exists", "touch":
+		t.batches = t.batches || len(r.Keys) > 1
+	default:
+		t.atomic = true
+	}
+}
+
+// Use returns the observation.
+func (t *Transaction) Use() Use {
+	if t.batches && !t.atomic {
+		return Use{Kind: topology.AffinityBatch, Keys: t.keys}
+	}
+	return Use{Kind: topology.AffinityTransaction, Keys: t.keys}
+}
+
+// ScriptRun follows the commands of one script call.
+type ScriptRun struct {
+	placement *topology.Placement
+	use       Use
+	declared  [SeveralSlots + 1]bool
+	strayed   bool
+}
+
+// NewScriptRun starts with the EVAL, EVALSHA or FCALL.
+func NewScriptRun(p *topology.Placement, call *Request) *ScriptRun {
+	s := &ScriptRun{placement: p, use: Use{Kind: topology.AffinityScript, Keys: call.AppendKeys(nil), Script: printable(call.Args[1])}}
+	if call.Cmd.Flags.Has(command.FlagScriptText) {
+		s.use.Script = scripts.SHA(call.Args[1])
+	}
+	for _, key := range s.use.Keys {
+		s.declared[p.Slot(key.DB, key.Name)] = true
+	}
+	if len(call.Keys) == 0 { // only a database rule can route it
+		s.use.Keys = []Key{{DB: call.DB}}
+	}
+	return s
+}
+
+// Access adds a command of the script, and reports whether it leaves the slots of the declared keys.
+func (s *ScriptRun) Access(r *Request) (strays bool) {
+	if _, whole := s.placement.DatabaseSlot(r.DB); whole && r.DB == s.use.Keys[0].DB || r.DB >= topology.MaxDatabases {
+		return false
+	}
+	for _, key := range r.AppendKeys(nil) {
+		if key.Name == nil || !s.declared[s.placement.Slot(key.DB, key.Name)] {
+			s.use.Keys, strays = append(s.use.Keys, key), true
+		}
+	}
+	s.strayed = s.strayed || strays
+	return strays
+}
+
+// Use returns the observation, if any command has left those slots. s may be nil.
+func (s *ScriptRun) Use() (u Use, strayed bool) {
+	if s == nil {
+		return u, false
+	}
+	return s.use, s.strayed
+}
+
+// Parse returns nil for a request that a server would reject.
+func Parse(known *command.Catalog, db int, args [][]byte) *Request {
+	cmd := known.Find(args)
+	if cmd == nil || !cmd.CheckArity(len(args)) {
+		return nil
+	}
+	keys, err := cmd.AppendKeys(nil, args)
+	if err != nil {
+		return nil
+	}
+	return &Request{db, cmd, args, keys}
+}

@@ -1,0 +1,219 @@
+package router
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/rand"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"codis/raftstore/topology"
+	"codis/router/acl"
+	"codis/router/affinity"
+	"codis/router/command"
+	"codis/router/resp"
+)
+
+// A script that needs limits runs as an ACL user on the server, which checks each of its commands (COMMANDS N6):
+//
+//	ACL SETUSER user on password [keys] │ AUTH user │ the script │ AUTH as before
+//
+// The first command recreates a deleted user without permissions, so the script fails instead of running unrestricted.
+
+// userLifetime is how long a connection relies on a user before it defines it again.
+const userLifetime = int64(5 * time.Second)
+
+// scriptGuard makes a loop's scripts obey the caller's ACL, the settings and script-keys deny.
+type scriptGuard struct {
+	l *loop
+	// password is that of all its users, and hash the rule that sets it.
+	password, hash string
+	// failure is the last error in defining a user.
+	failure []byte
+}
+
+// scriptUsers are the users that one connection has defined.
+type scriptUsers struct {
+	// number is unique among a loop's open connections to the server. Each has its own users, whose keys change per call.
+	number     int
+	generation uint64
+	byCaller   map[*acl.User]scriptUser
+}
+
+type scriptUser struct {
+	name  string // empty if scripts run without a user
+	until int64
+}
+
+// run sends a script call.
+func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server, frame []byte) (taken bool) {
+	l, cmd := g.l, r.Cmd
+	b, err := s.connection(srv, cmd)
+	if err != nil {
+		s.failAt(cmd, srv, err)
+		return true
+	}
+	login, ready, taken := g.prepare(s, b, cmd, r)
+	if !ready {
+		return taken
+	}
+	if cmd.Flags.Has(command.FlagScript) {
+		l.scripts.ensureLoaded(b, r.Args[1])
+	}
+	q := s.newRequest(cmd)
+	if slot != noSlot {
+		l.enter(q, slot)
+	}
+	for _, step := range login {
+		b.request(step, func([]byte) {})
+	}
+	b.send(q, frame)
+	if login != nil {
+		b.request(appendLogout(nil, b), func(reply []byte) { checkLogout(b, reply) })
+	}
+	if l.table.Limits.ConfineScripts {
+		q.then = explainDenial
+	}
+	if s.tracking != nil {
+		l.tracker.track(s, q, srv, s.tracking.keysOf(cmd, r.Args, r.Keys))
+	}
+	return true
+}
+
+// prepare does all that must precede a script call on a connection, and returns the commands that switch to its user, if
+// it needs one. cmd is the call or EXEC. Unless it is ready, the handler returns taken.
+func (g *scriptGuard) prepare(s *session, b *backend, cmd *command.Command, r *affinity.Request) (login [][]byte, ready, taken bool) {
+	l, limits := g.l, &g.l.table.Limits
+	if r.Cmd.Flags.Has(command.FlagScript) && !l.scripts.find(s, b.srv, cmd, r.Args[1]) || !l.scriptSampler.ready(s, b.srv, r) {
+		return nil, false, false
+	}
+	caller := cmp.Or(s.login.account, acl.Unrestricted)
+	if limits.Flush && limits.DumpRestore && !limits.ConfineScripts && caller.Free() {
+		return nil, true, false
+	}
+	if b.users.generation != l.table.Generation {
+		b.users.generation, b.users.byCaller = l.table.Generation, map[*acl.User]scriptUser{}
+	}
+	user, known := b.users.byCaller[caller]
+	if l.now >= user.until {
+		if step := fmt.Sprint("user ", b.srv.Addr, " ", l.table.Generation); !s.hasDone(step) {
+			g.define(b, caller, s.awaitStep(step))
+			return nil, false, false
+		}
+	}
+	switch {
+	case !known && g.failure == nil:
+		s.failAt(cmd, b.srv, errBackendUnproven)
+		return nil, false, true
+	case !known:
+		s.answer(cmd, g.failure)
+		return nil, false, true
+	case user.name == "":
+		return nil, true, false
+	}
+	set := []string{"ACL", "SETUSER", user.name, "on", g.hash}
+	if limits.ConfineScripts {
+		set = append(append(set, "resetkeys"), slotRules(caller, l.table.Placement, r)...)
+	}
+	return [][]byte{resp.AppendCommandStrings(nil, set...), resp.AppendCommandStrings(nil, "AUTH", user.name, g.password)}, true, false
+}
+
+// define creates a caller's user on the server. Rules are sent one by one, since the server may lack some commands.
+func (g *scriptGuard) define(b *backend, caller *acl.User, done func()) {
+	l, limits, users := g.l, &g.l.table.Limits, b.users.byCaller
+	if g.password == "" {
+		g.password = rand.Text()
+		g.hash = "#" + acl.Hash(g.password)
+	}
+	for n := 1; b.users.number == 0; n++ {
+		if !slices.ContainsFunc(b.srv.allConns(), func(other *backend) bool { return other.users.number == n }) {
+			b.users.number = n
+		}
+	}
+	rules := append([]string{"reset"}, caller.ServerRules()...)
+	if !limits.Flush {
+		rules = append(rules, "-flushall", "-flushdb")
+	}
+	if !limits.DumpRestore {
+		rules = append(rules, "-dump", "-restore", "-restore-asking")
+	}
+	name := acl.ScriptUserPrefix + acl.Hash(fmt.Sprintln(l.r.cfg.NodeID, l.index, b.users.number, caller.Name))[:16]
+	var failure []byte
+	for _, rule := range rules {
+		b.request(resp.AppendCommandStrings(nil, "ACL", "SETUSER", name, rule), func(reply []byte) {
+			if failure == nil && resp.IsError(reply) && !isNeedless(rule, reply, l.table.Version) {
+				failure = bytes.Clone(reply)
+			}
+		})
+	}
+	b.request([]byte(pingFrame), func([]byte) {
+		defer done()
+		delete(users, caller)
+		switch {
+		case failure == nil:
+			users[caller] = scriptUser{name, l.now + userLifetime}
+		case isTransient(failure) || b.state == backendClosed:
+			g.failure = failure
+		case caller.Free() && !limits.ConfineScripts: // such scripts have always run on servers without ACL SETUSER
+			l.warn("flush-commands and dump-restore do not apply inside scripts, because the server refuses ACL SETUSER", "server", b.srv.Addr)
+			users[caller] = scriptUser{"", l.now + 12*userLifetime}
+		default:
+			g.failure = append([]byte("-NOPERM the script was not run, because the server refuses the ACL SETUSER that restricts it: "), failure[1:]...)
+		}
+	})
+}
+
+// isNeedless reports whether a rule has failed only because the server lacks what it is about. Redis 6 gives the same
+// error for denying a subcommand that it has.
+func isNeedless(rule string, reply []byte, version string) bool {
+	return rule == "allchannels" && !isTransient(reply) ||
+		bytes.Contains(reply, []byte("Unknown command or category")) && !(strings.Contains(rule, "|") && strings.HasPrefix(version, "6."))
+}
+
+// slotRules returns the key rules for script-keys deny: the caller's keys that share a hash tag or a rule with a declared key.
+func slotRules(caller *acl.User, p *topology.Placement, r *affinity.Request) []string {
+	if _, whole := p.DatabaseSlot(r.DB); whole {
+		return caller.KeyRules()
+	}
+	var names [][]byte
+	var globs []string
+	var last *topology.Rule
+	for _, at := range r.Keys {
+		key := r.Args[at]
+		if !caller.MayTouchAll() {
+			names = append(names, key)
+		}
+		if _, rule := p.Locate(r.DB, key); rule == nil || len(rule.Except) > 0 {
+			tag := topology.HashTag(key)
+			names, globs = append(names, tag), append(globs, "*{"+acl.EscapeGlob(string(tag))+"}*")
+		} else if rule != last {
+			last = rule
+			for _, prefix := range rule.Prefixes {
+				globs = append(globs, acl.EscapeGlob(prefix)+"*", "*{"+acl.EscapeGlob(prefix)+"*}*")
+			}
+		}
+	}
+	return caller.KeyRulesWithin(names, globs)
+}
+
+// appendLogout appends the AUTH that restores a connection's own user. A user without a password accepts any.
+func appendLogout(dst []byte, b *backend) []byte {
+	return resp.AppendCommandStrings(dst, "AUTH", cmp.Or(b.srv.User, "default"), b.srv.Password)
+}
+
+// checkLogout drops a connection that is left with a script's user.
+func checkLogout(b *backend, reply []byte) {
+	if bytes.HasPrefix(reply, []byte("-WRONGPASS")) {
+		b.l.post(func() { b.abort(errBackendClosed) })
+	}
+}
+
+// explainDenial names the setting in a server's error for a denied key.
+func explainDenial(l *loop, q *request, reply []byte) {
+	if reply[0] == '-' && (bytes.Contains(reply, []byte("at least one of the keys")) || bytes.Contains(reply, []byte("permissions to access"))) {
+		reply = fmt.Appendf(nil, "%s (with script-keys deny, a script may access only the slot of its declared keys)\r\n", bytes.TrimSpace(reply))
+	}
+	l.complete(q, reply)
+}
