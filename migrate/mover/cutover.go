@@ -230,7 +230,16 @@ func (m *Mover) round(ctx context.Context) error {
 				}
 			}
 		}
-		if err := m.pass(ctx, func(_ context.Context, emit func(page) error) error { return lookAt(set, emit) }); err != nil {
+		if err := m.pass(ctx, func(ctx context.Context, emit func(page) error) error {
+			return lookAt(set, func(p page) (err error) {
+				if m.cfg.Only != nil && m.follower != nil { // the stream also names keys that the scan has not seen
+					if p.words, err = m.cfg.Only(ctx, p.db, p.words); err != nil {
+						return err
+					}
+				}
+				return emit(p)
+			})
+		}); err != nil {
 			return err
 		}
 	}
