@@ -17,8 +17,9 @@ import (
 
 // Conn is a pipelined connection for one goroutine at a time. It is unusable after an error from Do.
 type Conn struct {
-	mu     sync.Mutex // held during an exchange, for KeepAlive
-	client *resp.Client
+	mu      sync.Mutex // held during an exchange, for KeepAlive
+	partial bool       // Send has left a request incomplete
+	client  *resp.Client
 
 	out    []byte
 	queued int // requests in out
@@ -56,7 +57,9 @@ func (c *Conn) KeepAlive(ctx context.Context) {
 		case <-ticker.C:
 		}
 		if c.mu.TryLock() {
-			_, _ = c.client.Exchange(ctx, resp.AppendCommandStrings(nil, "PING"), 1)
+			if !c.partial {
+				_, _ = c.client.Exchange(ctx, resp.AppendCommandStrings(nil, "PING"), 1)
+			}
 			c.mu.Unlock()
 		}
 	}
@@ -190,6 +193,7 @@ func (c *Conn) Send(ctx context.Context) error {
 func (c *Conn) send(ctx context.Context, n int) ([][]byte, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.partial = n == 0 && (c.partial || len(c.out) > 0)
 	replies, err := c.client.Exchange(ctx, c.out, n)
 	if c.out = c.out[:0]; cap(c.out) > keptBytes {
 		c.out = nil

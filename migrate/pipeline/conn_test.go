@@ -155,3 +155,25 @@ func FuzzWalker(f *testing.F) {
 		}
 	})
 }
+
+func TestKeepAliveSparesAPartialRequest(t *testing.T) {
+	t.Parallel()
+	s := resptest.StartRedis(t)
+	c, err := Dial(t.Context(), resp.ClientOptions{Addr: s.Addr, Timeout: resptest.Patience})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	c.Begin("ECHO", 2)
+	c.Raw([]byte("$2\r\na"))
+	if err := c.Send(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	c.KeepAlive(ctx)
+	c.Raw([]byte("b\r\n"))
+	if replies, err := c.Do(t.Context()); err != nil || string(replies[0]) != "$2\r\nab\r\n" {
+		t.Errorf("got %q, %v", replies, err)
+	}
+}
