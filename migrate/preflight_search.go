@@ -1,0 +1,52 @@
+package migrate
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"codis/migrate/pipeline"
+	"codis/router/resp"
+)
+
+// searchIndexes checks that keys do not leave their search indexes behind. Index definitions are not keys, so they are not
+// migrated, except in RediSearch 1.
+func (i *inspection) searchIndexes(ctx context.Context, from, to *pipeline.Conn) error {
+	if len(i.from.Modules) == 0 {
+		return nil
+	}
+	placement, moving := i.state.Placement(), slotsOf(i.pair.moves)
+	for db := range i.from.Keys {
+		slot, whole := placement.DatabaseSlot(db)
+		if whole && !moving[slot] {
+			continue
+		}
+		if !whole && slices.Contains(i.from.Modules, "ft") {
+			i.add("indexes", ResultWarn, "%s has RediSearch 1, whose indexes break if their keys are separated; if database %d has one, first run CODIS.COLOCATE ADD search%d DB %d", from.Addr(), db, db, db)
+		}
+		have, err := listIndexes(ctx, from, db)
+		if err != nil {
+			return err
+		}
+		there, err := listIndexes(ctx, to, db)
+		if err != nil {
+			return err
+		}
+		if missing := slices.DeleteFunc(have, func(name string) bool { return slices.Contains(there, name) }); len(missing) > 0 {
+			i.add("indexes", ResultFail, "%s lacks the search indexes %q of database %d; run their FT.CREATE directly on that server, or drop them", to.Addr(), missing, db)
+		}
+	}
+	return nil
+}
+
+func listIndexes(ctx context.Context, c *pipeline.Conn, db int) ([]string, error) {
+	var list resp.Reply
+	err := c.Select(ctx, db)
+	if err == nil {
+		list, err = c.One(ctx, "FT._LIST")
+	}
+	if refusal := (*resp.ServerError)(nil); errors.As(err, &refusal) && (refusal.Code == "ERR" || refusal.UnknownCommand()) {
+		return nil, nil // no search module, or no such database
+	}
+	return list.Strings(), err
+}
