@@ -41,6 +41,7 @@ func main() {
 	flag.IntVar(&o.Clients, "clients", o.Clients, "clients")
 	flag.IntVar(&o.Rate, "rate", o.Rate, "operations a second of all clients")
 	flag.IntVar(&o.Keys, "keys", o.Keys, "keys that never change")
+	flag.DurationVar(&o.RuleEvery, "rule-every", o.RuleEvery, "time between changes of co-location rules; 0 for none")
 	flag.IntVar(&o.Slots, "slots", o.Slots, "most slots of one move")
 	flag.IntVar(&o.Loops, "loops", o.Loops, "event loops of a node")
 	flag.DurationVar(&o.Lease, "lease", o.Lease, "lease of the nodes")

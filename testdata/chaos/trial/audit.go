@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"codis/migrate/fence"
-	"codis/raftstore/topology"
 	"codis/router/resp"
 )
 
@@ -26,6 +25,12 @@ func (t *trial) audit(ctx context.Context) {
 		t.rec.found(Wrong, nil, "audit: %v", err)
 		return
 	}
+	s, err := t.site.rules(ctx)
+	if err != nil {
+		t.rec.found(Wrong, nil, "audit: %v", err)
+		return
+	}
+	t.placement = s.Placement()
 	found := map[place]int{}
 	for _, g := range t.site.groups {
 		for _, db := range databases {
@@ -67,7 +72,7 @@ func (t *trial) auditGroup(ctx context.Context, g *group, db int, owners map[int
 				t.reserved(ctx, c, g, db, key)
 				continue
 			}
-			slot := topology.SlotOf([]byte(key))
+			slot := t.placement.Slot(db, []byte(key))
 			if other, twice := found[place{db, key}]; twice {
 				t.rec.found(Wrong, nil, "%q in database %d is at groups %d and %d, slot %d belongs to %d", key, db, other, g.id, slot, owners[slot])
 			} else if owners[slot] != g.id {
@@ -93,7 +98,7 @@ func (t *trial) reserved(ctx context.Context, c *resp.Client, g *group, db int, 
 	if ok && (r.Kind == fence.KindGroup || r.Kind == fence.KindHeartbeat) && db == 0 {
 		return // the group's epoch and heartbeat are permanent
 	}
-	if ok && r.Kind == fence.KindFence && slices.ContainsFunc(t.promotions, func(p promotion) bool {
+	if ok && (r.Kind == fence.KindFence || r.Kind == fence.KindClaims) && slices.ContainsFunc(t.promotions, func(p promotion) bool {
 		return p.group == g.id && p.epoch > r.Epoch && p.lossy()
 	}) {
 		t.rec.count("marks of moves that failovers have brought back")
@@ -115,7 +120,7 @@ func (t *trial) auditValues(ctx context.Context, db int, owners map[int]int, fou
 		at[g.id] = c
 	}
 	ask := func(key string, cmd ...string) (resp.Reply, error) {
-		return at[owners[topology.SlotOf([]byte(key))]].Do(ctx, cmd...)
+		return at[owners[t.placement.Slot(db, []byte(key))]].Do(ctx, cmd...)
 	}
 	expected := map[string]bool{}
 	for key, s := range t.load.statics[db] {

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"codis/raftstore/topology"
 	"codis/router/resp"
 )
 
@@ -174,7 +173,7 @@ func (w *worker) flit() {
 func (t *trial) checkMissed() {
 	counted := map[string]bool{}
 	for _, m := range t.load.missed {
-		promotions := slices.DeleteFunc(t.reverts(topology.SlotOf([]byte(m.key)), m.written, m.at), func(u promotion) bool { return u.since > m.written })
+		promotions := slices.DeleteFunc(t.reverts(m.key, m.written, m.at), func(u promotion) bool { return u.since > m.written })
 		switch {
 		case len(promotions) == 0:
 			t.rec.found(Lost, m.history, "%s in database %d was not there", m.key, m.db)

@@ -2,8 +2,6 @@ package trial
 
 import (
 	"slices"
-
-	"codis/raftstore/topology"
 )
 
 // ledgerPrefix begins the keys of the ledger.
@@ -64,7 +62,7 @@ func (t *trial) checkLedger(parts map[uint64]lostPart) {
 // Only a change of a master whose lost part was not seen as a whole can explain it, such
 // as one after a master was killed.
 func (t *trial) missing(e *entry, parts map[uint64]lostPart) {
-	promotions := slices.DeleteFunc(t.reverts(topology.SlotOf([]byte(e.key)), e.end, endOfTime), func(u promotion) bool {
+	promotions := slices.DeleteFunc(t.reverts(e.key, e.end, endOfTime), func(u promotion) bool {
 		return u.since > e.end || parts[u.epoch].whole
 	})
 	if len(promotions) == 0 {

@@ -22,6 +22,8 @@ type move struct {
 type moves struct {
 	mu      sync.Mutex
 	current []move
+	// turn is shared by migrations, and held exclusively by a rule change.
+	turn sync.RWMutex
 }
 
 func (m *moves) set(mover int, to move) {
@@ -71,8 +73,10 @@ func (t *trial) runMoves(ctx context.Context, mover int) {
 			pause(ctx, 20*time.Millisecond)
 			continue
 		}
+		t.moves.turn.RLock()
 		reply, err := t.site.askAny(ctx, "CODIS.MIGRATE", strconv.Itoa(start), strconv.Itoa(start+length-1), strconv.Itoa(to), "FORCE")
 		if err != nil || reply.Kind != resp.KindInteger {
+			t.moves.turn.RUnlock()
 			t.rec.count("moves refused: " + codeOf(err))
 			pause(ctx, 100*time.Millisecond)
 			continue
@@ -82,6 +86,7 @@ func (t *trial) runMoves(ctx context.Context, mover int) {
 		t.rec.event("job %d: slots %d-%d to group %d", m.job, start, start+length-1, to)
 		begin := t.rec.now()
 		t.follow(m.job)
+		t.moves.turn.RUnlock()
 		t.load.waits.during("move", begin, t.rec.now())
 	}
 }

@@ -7,8 +7,6 @@ import (
 	"strconv"
 	"sync"
 	"time"
-
-	"codis/raftstore/topology"
 )
 
 // A popular key is read so often at every node that the nodes answer from their caches (hot-key-cache). One client
@@ -152,7 +150,7 @@ func (p *popular) see(r staleRead) {
 func (t *trial) checkPopular() {
 	for _, p := range t.load.popular {
 		for _, r := range p.stale {
-			failovers := t.reverts(topology.SlotOf([]byte(p.key)), r.write.end, r.end)
+			failovers := t.reverts(p.key, r.write.end, r.end)
 			if !slices.ContainsFunc(failovers, func(u promotion) bool { return u.since <= r.write.end }) {
 				t.rec.found(Wrong, nil, "%s was %d at node %d between %s and %s, but %d had been acknowledged by node %d at %s",
 					p.key, r.got, r.node+1, stamp(r.begin), stamp(r.end), r.newer, r.write.node+1, stamp(r.write.end))

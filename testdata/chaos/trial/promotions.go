@@ -187,11 +187,13 @@ func (w *watch) keptLocked(before []promotion, t promotion) int64 {
 	return since
 }
 
-// reverts returns the promotions that may have taken back writes to a slot between two times.
-func (t *trial) reverts(slot int, from, to int64) []promotion {
+// reverts returns the promotions that may have taken back writes to a key between two times.
+func (t *trial) reverts(key string, from, to int64) []promotion {
 	var list []promotion
 	for _, promotion := range t.promotions {
-		if promotion.lossy() && promotion.end >= from && promotion.since <= to && t.watch.owned(slot, promotion.group, promotion.since, promotion.end) {
+		if promotion.lossy() && promotion.end >= from && promotion.since <= to && slices.ContainsFunc(t.watch.slotsOf(key, promotion.end), func(slot int) bool {
+			return t.watch.owned(slot, promotion.group, promotion.since, promotion.end)
+		}) {
 			list = append(list, promotion)
 		}
 	}

@@ -9,8 +9,6 @@ import (
 	"time"
 
 	"github.com/anishathalye/porcupine"
-
-	"codis/raftstore/topology"
 )
 
 // Nearly every history is checked in some milliseconds. The others may take for ever, and a
@@ -65,7 +63,7 @@ func (t *trial) explained(g *register, patience time.Duration) bool {
 			last = max(last, op.Return)
 		}
 	}
-	promotions := t.reverts(topology.SlotOf([]byte(g.key)), first, last)
+	promotions := t.reverts(g.key, first, last)
 	if len(promotions) == 0 {
 		return false
 	}

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"codis/raftstore/topology"
 	"codis/router/command"
 	"codis/router/resp"
 	"codis/testdata/lab"
@@ -228,7 +227,7 @@ func (t *trial) checkObjects(ctx context.Context) error {
 }
 
 func (t *trial) checkObject(ctx context.Context, j judge) {
-	promotions := t.reverts(topology.SlotOf([]byte(j.o.keys()[0])), j.o.born, endOfTime)
+	promotions := t.reverts(j.o.keys()[0], j.o.born, endOfTime)
 	if len(promotions) > 0 {
 		w, ok, err := j.explain(ctx, promotions)
 		if err != nil {

@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"codis/raftstore/topology"
 	"codis/testdata/lab"
 )
 
@@ -47,6 +48,8 @@ type Options struct {
 	Failover bool
 	// SwitchEvery is about how often there is a planned switchover; 0 for never.
 	SwitchEvery time.Duration
+	// RuleEvery is the time between changes of co-location rules; 0 for none.
+	RuleEvery time.Duration
 	// Durability is how many replicas must have a write before it is acknowledged.
 	Durability int
 	// JobPatience is how long a job may take, faults included.
@@ -62,7 +65,7 @@ type Options struct {
 // DefaultOptions returns the options for a run of one minute.
 func DefaultOptions() Options {
 	return Options{Seed: 1, Duration: time.Minute, Nodes: 3, Groups: 3, Clients: 24, Rate: 3000, Keys: 20_000, Slots: 120, Loops: 1,
-		Replicas: 1, Failover: true, SwitchEvery: 4 * time.Second, Lease: 2 * time.Second, JobPatience: 2 * time.Minute, RedisServer: "redis-server", Out: io.Discard}
+		Replicas: 1, Failover: true, SwitchEvery: 4 * time.Second, RuleEvery: 3 * time.Second, Lease: 2 * time.Second, JobPatience: 2 * time.Minute, RedisServer: "redis-server", Out: io.Discard}
 }
 
 // Validate returns an error for options that are invalid.
@@ -130,6 +133,7 @@ type trial struct {
 	// These are known only at the end.
 	promotions []promotion
 	losses     losses
+	placement  *topology.Placement
 }
 
 // Run runs a trial to its end. An error means that the trial could not be run. What it
@@ -222,6 +226,7 @@ func (t *trial) storm(ctx context.Context) {
 		rest.Go(func() { t.runFaults(storming, plan) })
 	}
 	rest.Go(func() { t.runSwitchovers(storming) })
+	rest.Go(func() { t.runRules(storming) })
 	rest.Wait()
 	t.rec.event("the faults are over")
 	t.settle(ctx)

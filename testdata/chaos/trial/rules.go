@@ -1,0 +1,93 @@
+package trial
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+
+	"codis/raftstore/topology"
+)
+
+// rules are the co-location rules that a trial adds and deletes. The database rule takes keys from the others and returns them.
+var rules = []topology.Rule{
+	{Name: "objects", Prefixes: []string{"o", "popular:"}},
+	{Name: "ledger", Prefixes: []string{ledgerPrefix, "fleeting:"}},
+	{Name: "database", DB: &databases[1]},
+}
+
+// runRules adds and deletes rules until ctx ends. It takes turns with the migrations.
+func (t *trial) runRules(ctx context.Context) {
+	r := rand.New(rand.NewPCG(t.opt.Seed, 2999))
+	for t.opt.RuleEvery > 0 {
+		if pause(ctx, t.opt.RuleEvery); ctx.Err() != nil {
+			return
+		}
+		t.toggleRule(ctx, rules[r.IntN(len(rules))], 1+r.IntN(t.opt.Groups))
+	}
+}
+
+func (t *trial) toggleRule(ctx context.Context, rule topology.Rule, group int) {
+	t.moves.turn.Lock()
+	defer t.moves.turn.Unlock()
+	s, err := t.site.rules(ctx)
+	if err != nil {
+		return
+	}
+	command := []string{"CODIS.COLOCATE", "ADD", rule.Name, "FORCE", "GROUP", strconv.Itoa(group)}
+	switch _, exists := s.Rule(rule.Name); {
+	case exists:
+		command = []string{"CODIS.COLOCATE", "DEL", rule.Name, "FORCE"}
+	case rule.DB != nil:
+		command = append(command, "DB", strconv.Itoa(*rule.DB))
+	default:
+		command = append(append(command, "PREFIX"), rule.Prefixes...)
+	}
+	reply, err := t.site.askAny(ctx, command...)
+	if err != nil {
+		t.rec.count("rule changes refused")
+		return
+	}
+	for mover := range movers { // faults aim at this job now
+		t.moves.set(mover, move{job: uint64(reply.Int), from: 1 + group%t.opt.Groups, to: group})
+	}
+	t.rec.event("job %d: %s", reply.Int, strings.Join(command, " "))
+	t.rec.count("rule " + strings.ToLower(command[1]))
+	begin := t.rec.now()
+	t.follow(uint64(reply.Int))
+	t.load.waits.during("move", begin, t.rec.now())
+}
+
+// rules returns a state that has only the cluster's rules.
+func (s *site) rules(ctx context.Context) (*topology.State, error) {
+	reply, err := s.askAny(ctx, "CODIS.EXPORT")
+	if err != nil {
+		return nil, err
+	}
+	var export struct{ Rules []topology.Rule }
+	err = json.Unmarshal(reply.Str, &export)
+	return &topology.State{Rules: export.Rules}, err
+}
+
+// slotsOf returns the slots that a key may have had until a time, in any database.
+func (w *watch) slotsOf(key string, until int64) []int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	slots, tag := []int{topology.SlotOf([]byte(key))}, string(topology.HashTag([]byte(key)))
+	for _, change := range w.changes {
+		added, ok := strings.CutPrefix(change.what, "job to add co-location rule ")
+		if !ok || change.at > until {
+			continue
+		}
+		for _, r := range rules {
+			matches := r.DB != nil || slices.ContainsFunc(r.Prefixes, func(p string) bool { return strings.HasPrefix(tag, p) })
+			if _, err := fmt.Sscanf(added, r.Name+" in slot %d", &r.Slot); err == nil && matches {
+				slots = append(slots, r.Slot)
+			}
+		}
+	}
+	return slots
+}
