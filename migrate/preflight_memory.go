@@ -88,7 +88,7 @@ func (z sizing) tight() bool {
 	return false
 }
 
-// check measures about so many migrating keys of each source, and returns one check for each pair.
+// check measures about so many migrating keys of each source, and returns one check for each pair and each migrating rule.
 func (z sizing) check(ctx context.Context, sample int64) (report Report) {
 	leaving := map[int][]topology.SlotMove{}
 	for _, p := range z.pairs {
@@ -112,6 +112,15 @@ func (z sizing) check(ctx context.Context, sample int64) (report Report) {
 	}
 	for i, c := range report {
 		report[i].Result, report[i].Text = z.verdict(z.servers[c.To], int64(headroom*float64(arriving[c.To])))
+	}
+	for _, p := range z.pairs {
+		slots := slotsOf(p.moves)
+		for _, rule := range z.state.Rules {
+			if load := loads[rule.Slot]; slots[rule.Slot] {
+				report = append(report, Check{From: p.from, To: p.to, Name: "rule", Result: ResultOK,
+					Text: fmt.Sprintf("rule %s migrates as a unit with slot %d: about %d keys, %s", rule.Name, rule.Slot, load.Keys, bytesize.Format(load.Bytes))})
+			}
+		}
 	}
 	return report
 }

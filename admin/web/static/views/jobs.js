@@ -52,10 +52,10 @@ function jobCard(job) {
       live && fact("Time left", job.eta_s === null ? dash : span(job.eta_s)),
       fact("Limits", limits(job.options))),
     job.reason && callout(live ? "warning" : "notice", h("p", {}, job.reason)),
-    moves(job), live && actions(job));
+    job.rule ? h("p", { class: "note" }, `Moves the keys of rule ${job.rule}. Slots keep their owners.`) : moves(job), live && actions(job));
 }
 
-const kinds = { migrate: "Migration", rebalance: "Rebalance", reverse: "Rollback" };
+const kinds = { migrate: "Migration", rebalance: "Rebalance", reverse: "Rollback", colocate: "Co-location", distribute: "Rule deletion" };
 
 const fact = (label, value) => h("div", {}, h("dt", {}, label), h("dd", {}, value));
 
@@ -95,7 +95,7 @@ function cancel(job) {
   openDialog({
     title: `Cancel job ${job.id}`, danger: true, submit: "Cancel the job",
     body: () => h("ul", { class: "consequences" },
-      h("li", {}, "Migrated slots stay on the target, and the rest stay on the source."),
+      h("li", {}, job.rule ? `A new job undoes the change of rule ${job.rule}.` : "Migrated slots stay on the target, and the rest stay on the source."),
       h("li", {}, "Slots in progress are completed or rolled back first. No key is lost.")),
     run: async () => finished(`Job ${job.id} is being cancelled.`, await post(`/jobs/${job.id}/cancel`)),
   });

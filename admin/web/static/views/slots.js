@@ -9,6 +9,7 @@ import { moveCount, moveRange, rebalance } from "../plan.js";
 import { choose, forget, selection, slotMap } from "../slotmap.js";
 import { redraw, store } from "../store.js";
 import { button, callout, card, empty, groupChip, lamp, page, table, withData } from "../ui.js";
+import { rulesCard } from "./rules.js";
 
 let looked = null;
 
@@ -44,6 +45,7 @@ function draw(answer, groups) {
       slotMap(cells),
       chosen(cells)),
     lookup(),
+    rulesCard(answer.epoch),
     list(answer.ranges),
   ];
 }
