@@ -259,7 +259,7 @@ func (o *Ops) changeRule(ctx context.Context, who Caller, r RuleOptions, plan fu
 	}
 	made := &JobMade{Job: &out.Epoch}
 	for _, c := range change.checks {
-		if c.Result != migrate.ResultOK {
+		if c.Result != migrate.ResultOK && !slices.ContainsFunc(made.Warnings, func(w Check) bool { return w.Text == c.Text }) {
 			made.Warnings = append(made.Warnings, checkOf(c))
 		}
 	}

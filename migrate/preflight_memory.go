@@ -118,7 +118,7 @@ func (z sizing) check(ctx context.Context, sample int64) (report Report) {
 		for _, rule := range z.state.Rules {
 			if load := loads[rule.Slot]; slots[rule.Slot] {
 				report = append(report, Check{From: p.from, To: p.to, Name: "rule", Result: ResultOK,
-					Text: fmt.Sprintf("rule %s migrates as a unit with slot %d: about %d keys, %s", rule.Name, rule.Slot, load.Keys, bytesize.Format(load.Bytes))})
+					Text: fmt.Sprintf("rule %s migrates as a unit with slot %d, which has about %d keys, %s", rule.Name, rule.Slot, load.Keys, bytesize.Format(load.Bytes))})
 			}
 		}
 	}

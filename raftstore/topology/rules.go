@@ -19,7 +19,7 @@ const (
 // CodeNoRule: the named co-location rule does not exist.
 const CodeNoRule Code = "NORULE"
 
-var ruleName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.:-]{0,63}$`)
+var ruleName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}$`)
 
 // Rule returns the co-location rule with a name.
 func (s *State) Rule(name string) (Rule, bool) {
@@ -108,7 +108,7 @@ func CheckRules(rules []Rule) error {
 func (r Rule) check() *Error {
 	switch {
 	case !ruleName.MatchString(r.Name):
-		return refuse(CodeBadArg, "invalid rule name %.70q", r.Name).hint("use up to 64 letters, digits and _.:- and start with a letter or digit")
+		return refuse(CodeBadArg, "invalid rule name %.70q", r.Name).hint("use up to 64 letters, digits and _.- and start with a letter or digit")
 	case r.DB == nil && len(r.Prefixes) == 0:
 		return refuse(CodeBadArg, "rule %s needs a database, a prefix or both", r.Name)
 	case r.DB != nil && (*r.DB < 0 || *r.DB >= MaxDatabases):
