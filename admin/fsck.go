@@ -167,7 +167,7 @@ func isOver(s *topology.State, epoch uint64) bool {
 		return false
 	}
 	for _, j := range s.Jobs {
-		if _, underWay := j.Batch(epoch); underWay {
+		if _, underWay := j.Batch(epoch); underWay || j.ID == epoch && j.Rule != "" && !j.State.Finished() {
 			return false
 		}
 	}

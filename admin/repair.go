@@ -160,7 +160,7 @@ const rescueTold = 10 * time.Second
 // by. It returns the finding with the result.
 func (o *Ops) rescue(ctx context.Context, by *topology.State, f Finding) Finding {
 	from := f.group()
-	r := keyspace.Rescue{From: from, Masters: map[int]keyspace.Master{}, Owner: func(slot int) int { return by.Slots[slot].Group },
+	r := keyspace.Rescue{From: from, Placement: by.Placement(), Masters: map[int]keyspace.Master{}, Owner: func(slot int) int { return by.Slots[slot].Group },
 		Limits: fence.Limits{Bytes: by.Settings.Bytes("migrate-big-bytes"), Elements: int64(by.Settings.Int("migrate-big-elements"))}}
 	for id, g := range by.Groups {
 		r.Masters[id] = keyspace.Master{Target: masterOf(by, id), Guard: &orphanGuard{o: o, group: id, master: g.Master, start: by}}

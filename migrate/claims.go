@@ -1,27 +1,131 @@
 package migrate
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"slices"
+	"sync"
+	"time"
 
 	"codis/migrate/fence"
 	"codis/migrate/mover"
 	"codis/migrate/pipeline"
+	"codis/migrate/stream"
 	"codis/raftstore/topology"
+	"codis/router/resp"
 )
 
 // claims tells the copies of a rule job's batch from the target's own keys, which may match the rule too. A name is added to
-// a reserved set on the target before its copy is written (SAFETY C2).
+// a reserved set on the target before its copy is written, and removed when a client writes that key (SAFETY C2 to C4).
 type claims struct {
-	state  *topology.State
-	groups [2]int
-	set    string
+	state     *topology.State
+	groups    [2]int // source and target
+	set, mark string
+	match     mover.Match
+
+	// follower reads the target's replication stream. It is nil if the target refuses that.
+	follower  *stream.Follower
+	marked    int64 // the mover's latest transaction in the stream
+	touchedMu sync.Mutex
+	touched   map[int][][]byte // names that clients have written, by database
+
+	stop     context.CancelFunc
+	releaser sync.WaitGroup
+
+	mu     sync.Mutex
 	target *pipeline.Conn
+	latest map[int][][]byte // the names of the last Claim, by database
 }
 
-// claim fails if one of the names belongs to a key of the target.
-func (c *claims) claim(ctx context.Context, db int, words [][]byte) ([][]byte, error) {
-	_, fresh, err := partition(ctx, c.target, db, words, "SISMEMBER", c.set)
+// releaseEvery is how often the names that clients have written are removed from the set.
+const releaseEvery = 10 * time.Millisecond
+
+func (t task) claimsKey() string { return fence.ClaimsKey(t.job, t.from) }
+
+// openClaims deletes the copies of earlier attempts, which a failover may have brought back, and starts to watch the target.
+func (b *batch) openClaims(ctx context.Context, s *topology.State, name string) (_ *claims, err error) {
+	c := &claims{state: s, groups: [2]int{b.from, b.to}, set: b.claimsKey(), mark: string(fence.AppendFenceKey(nil, b.epoch)),
+		match: matchOf(s, b.task), touched: map[int][][]byte{}, latest: map[int][][]byte{}}
+	if c.target, err = b.own(ctx, s, b.to, name); err != nil {
+		return nil, err
+	}
+	if err = b.confirm(ctx); err == nil {
+		_, err = mover.Drop(ctx, c.target, claimed(c.set))
+	}
+	if err == nil {
+		err = b.dropReserved(ctx, c.target, b.task)
+	}
+	if err == nil {
+		c.follower, err = stream.Open(ctx, b.c.options(s, b.to, s.Groups[b.to].Master, toolName), c.written)
+	}
+	if err != nil && !errors.Is(err, stream.ErrRefused) {
+		c.target.Close()
+		return nil, err
+	}
+	// Cancelling the batch must not break the connection before settle has used it.
+	ctx, c.stop = context.WithCancel(context.WithoutCancel(ctx))
+	c.releaser.Go(func() { c.target.KeepAlive(ctx) })
+	c.releaser.Go(func() {
+		for sleep(ctx, releaseEvery) == nil {
+			c.mu.Lock()
+			_ = c.release(ctx) // the next Claim retries and reports it
+			c.mu.Unlock()
+		}
+	})
+	return c, nil
+}
+
+// written records the writes of clients on the target. The mover's transactions start with its mark.
+func (c *claims) written(w stream.Write) {
+	switch {
+	case string(w.Key) == c.mark:
+		c.marked = w.Transaction
+	case w.Transaction != 0 && w.Transaction == c.marked:
+	case w.Command == "del", w.Command == "unlink", w.Command == "hdel": // how the server replicates expiry
+	case !fence.IsReserved(w.Key) && c.match(w.DB, w.Key):
+		c.touchedMu.Lock()
+		defer c.touchedMu.Unlock()
+		c.touched[w.DB] = append(c.touched[w.DB], resp.AppendBulk(nil, w.Key))
+	}
+}
+
+// release gives up the names that clients have written.
+func (c *claims) release(ctx context.Context) error {
+	c.touchedMu.Lock()
+	defer c.touchedMu.Unlock()
+	for db, words := range c.touched {
+		if _, _, err := partition(ctx, c.target, db, words, "SREM", c.set); err != nil {
+			return err
+		}
+		delete(c.touched, db)
+	}
+	return nil
+}
+
+// sync is release for all writes so far.
+func (c *claims) sync(ctx context.Context) error {
+	if c.follower == nil {
+		return nil
+	}
+	info, err := c.target.Info(ctx, "replication")
+	if err == nil {
+		err = c.follower.Reach(ctx, resp.Info(info).Int("master_repl_offset"))
+	}
+	return cmp.Or(err, c.release(ctx))
+}
+
+// Claim implements mover.Config.Claim.
+func (c *claims) Claim(ctx context.Context, db int, writes, deletions [][]byte) (copies [][]byte, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	ctx, cancel := withGrace(ctx)
+	defer cancel()
+	if err := c.sync(ctx); err != nil {
+		return nil, err
+	}
+	_, fresh, err := partition(ctx, c.target, db, writes, "SISMEMBER", c.set)
 	if err != nil {
 		return nil, err
 	}
@@ -32,12 +136,59 @@ func (c *claims) claim(ctx context.Context, db int, words [][]byte) ([][]byte, e
 	if len(taken) > 0 {
 		return nil, &conflict{c.state, c.groups, db, taken}
 	}
-	_, _, err = partition(ctx, c.target, db, fresh, "SADD", c.set)
-	return words, err
+	if _, _, err = partition(ctx, c.target, db, fresh, "SADD", c.set); err != nil {
+		return nil, err
+	}
+	c.latest[db] = writes
+	copies, _, err = partition(ctx, c.target, db, deletions, "SISMEMBER", c.set)
+	return copies, err
+}
+
+// grace bounds how long a failed batch waits for the target to update the set.
+const grace = 2 * time.Second
+
+// withGrace returns a context that ends grace later than ctx, so that an exchange in flight leaves the connection usable.
+func withGrace(ctx context.Context) (context.Context, func()) {
+	longer, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	stop := context.AfterFunc(ctx, func() { time.AfterFunc(grace, func() { cancel(context.Cause(ctx)) }) })
+	return longer, func() {
+		stop()
+		cancel(nil)
+	}
+}
+
+// settle brings the set up to date for the cleanup of a failed batch.
+func (c *claims) settle(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), grace)
+	defer cancel()
+	defer context.AfterFunc(ctx, c.stop)() // the releaser may hold the lock
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	_ = c.sync(ctx) // it fails after a flush, or if the target is down
+	// A flush deletes the set, and the copies in flight may arrive after it.
+	placement := c.state.Placement()
+	for db, words := range c.latest {
+		if _, flushed, _ := partition(ctx, c.target, db, [][]byte{resp.AppendBulkString(nil, c.mark)}, "EXISTS"); len(flushed) > 0 {
+			hidden := slices.DeleteFunc(words, func(word []byte) bool {
+				return c.state.Slots[placement.Slot(db, pipeline.Text(word))].Group == c.groups[1]
+			})
+			_, _, _ = partition(ctx, c.target, db, hidden, "SADD", c.set)
+		}
+	}
+}
+
+// close ends the connections.
+func (c *claims) close() {
+	c.stop()
+	c.releaser.Wait()
+	if c.follower != nil {
+		c.follower.Close()
+	}
+	c.target.Close()
 }
 
 // claimed lists the copies that a batch has written to its target.
-func claimed(epoch uint64) mover.Lister {
+func claimed(set string) mover.Lister {
 	return func(ctx context.Context, c *pipeline.Conn, visit mover.Visit) error {
 		info, err := c.Info(ctx, "keyspace")
 		if err != nil {
@@ -48,7 +199,7 @@ func claimed(epoch uint64) mover.Lister {
 				return err
 			}
 			for cursor, done := "0", false; !done; done = cursor == "0" {
-				c.Add("SSCAN", fence.ClaimsKey(epoch), cursor, "COUNT", "1000")
+				c.Add("SSCAN", set, cursor, "COUNT", "1000")
 				replies, err := c.Do(ctx)
 				if err != nil {
 					return err

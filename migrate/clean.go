@@ -49,7 +49,7 @@ func (r *run) cleanUp(ctx context.Context, t task) error {
 	slots := slotsOf(t.moves)
 	list := mover.Scan(matchOf(s, t))
 	if j.Rule != "" && other == t.to {
-		list = claimed(t.epoch)
+		list = claimed(t.claimsKey())
 	}
 	if index := r.indexes.usedBy(t.epoch); index != nil && conns[t.from] != nil && s.Groups[other].Promoted < t.epoch {
 		list = index.Copies(&slots)
@@ -81,7 +81,7 @@ func (r *run) own(ctx context.Context, s *topology.State, group int, name string
 // dropReserved removes the reserved keys of a batch at a master: marks of copies, and those of format 4.
 func (r *run) dropReserved(ctx context.Context, c *pipeline.Conn, t task) error {
 	b, _ := r.c.store.State().Jobs[t.job].Batch(t.epoch)
-	names := []string{"UNLINK", fence.ClaimsKey(t.epoch)}
+	names := []string{"UNLINK", t.claimsKey()}
 	for _, epoch := range []uint64{t.epoch, b.Was} {
 		if epoch != 0 {
 			names = append(names, fence.NamesOf(epoch, topology.Batch{Ranges: t.moves}.Slots())...)

@@ -91,7 +91,7 @@ func (r *run) makeRoom(ctx context.Context, s *topology.State, t *task, pending 
 		return err
 	}
 	slots := slotsOf(pending)
-	match := mover.Placed(s.Placement(), &slots)
+	match := mover.InSlots(s.Placement(), &slots)
 	name, ended := r.newName()
 	defer ended()
 	c, err := r.own(ctx, s, t.to, name)

@@ -18,10 +18,11 @@ import (
 type batch struct {
 	*run
 	task
-	epoch uint64
-	slots [topology.SlotCount]bool
-	mover *mover.Mover
-	only  mover.Filter
+	epoch  uint64
+	slots  [topology.SlotCount]bool
+	mover  *mover.Mover
+	only   mover.Filter
+	claims *claims // only in a rule job
 	// setback is why the attempt before this one has failed, "" once this one has copied more keys than that.
 	setback string
 	// barrier and last are how long the last cut has waited for all nodes, and for the last keys.
@@ -41,8 +42,9 @@ func (r *run) move(ctx context.Context, t task) error {
 	if b.epoch, err = r.c.propose(ctx, topology.SlotsCopy{Job: t.job, Moves: t.moves}); err != nil {
 		return stale(err)
 	}
-	err = b.carry(ctx, s, unfollowed)
-	r.learn(t, err)
+	if err = b.carry(ctx, s, unfollowed); b.claims == nil {
+		r.learn(t, err)
+	}
 	if err != nil {
 		r.reach(t, b.epoch)
 		if ctx.Err() == nil { // it is refused if the slots have been switched
@@ -52,9 +54,9 @@ func (r *run) move(ctx context.Context, t task) error {
 	}
 	if rule := s.Jobs[t.job].Rule; rule != "" {
 		r.c.log.Info("keys of a co-location rule migrated", "job", t.job, "epoch", b.epoch, "rule", rule, "from", t.from, "to", t.to)
-		return nil
+	} else {
+		r.c.log.Info("slots migrated", "job", t.job, "epoch", b.epoch, "slots", countOf(t.moves), "from", t.from, "to", t.to)
 	}
-	r.c.log.Info("slots migrated", "job", t.job, "epoch", b.epoch, "slots", countOf(t.moves), "from", t.from, "to", t.to)
 	return r.cleaned(ctx, t, b.epoch, t.from, s.Groups[t.from].Promoted)
 }
 
@@ -75,7 +77,7 @@ func (r *run) cleaned(ctx context.Context, t task, epoch uint64, group int, sinc
 }
 
 // carry copies the batch, switches it, and deletes what is left at the source.
-func (b *batch) carry(ctx context.Context, s *topology.State, unfollowed bool) error {
+func (b *batch) carry(ctx context.Context, s *topology.State, unfollowed bool) (err error) {
 	masters := [2]uint64{s.Groups[b.from].Promoted, s.Groups[b.to].Promoted} // one may lose its place and get it back
 	before, stop := b.while(ctx, func(s *topology.State) bool {
 		j := s.Jobs[b.job]
@@ -87,24 +89,33 @@ func (b *batch) carry(ctx context.Context, s *topology.State, unfollowed bool) e
 	name, ended := b.newName()
 	defer ended()
 	if s.Jobs[b.job].Rule != "" {
-		target, err := b.own(before, s, b.to, name)
-		if err != nil {
+		if b.claims, err = b.openClaims(before, s, name); err != nil {
 			return err
 		}
-		defer target.Close()
-		b.only = (&claims{s, [2]int{b.from, b.to}, fence.ClaimsKey(b.epoch), target}).claim
+		defer b.claims.close()
 	}
 	if err := b.open(before, s, name, unfollowed); err != nil {
 		return err
 	}
 	defer b.mover.Close()
-	if err := b.mover.Run(before); err != nil {
-		return err
+	if err = b.mover.Run(before); err == nil {
+		err = b.change(before)
 	}
-	if err := b.change(before); err != nil {
+	if err != nil {
+		if b.claims != nil {
+			_, _ = b.c.propose(ctx, topology.SlotsRelease{Job: b.job, Epoch: b.epoch}) // paused clients must not wait for settle
+			b.claims.settle(ctx)
+		}
 		return err
 	}
 	b.c.progressOf(b.job).postponed.remove(&b.slots)
+	if c := b.claims; c != nil {
+		c.mu.Lock()
+		err := b.dropReserved(ctx, c.target, b.task)
+		if c.mu.Unlock(); err != nil {
+			return err
+		}
+	}
 	if err := b.adopted(ctx); err != nil {
 		return err
 	}
@@ -127,7 +138,9 @@ func (b *batch) open(ctx context.Context, s *topology.State, name string, unfoll
 		Copied: b.count, Explain: func(reason string) { b.c.progressOf(b.job).say(b.taskKey, reason) },
 	}
 	cfg.MayEvict = func(policy string) bool { return mayEvict(b.c.store.State(), policy) }
-	if !unfollowed && s.Jobs[b.job].Rule == "" {
+	if b.claims != nil {
+		cfg.Claim = b.claims.Claim
+	} else if !unfollowed {
 		index, err := b.index(ctx, s)
 		if err != nil {
 			return err

@@ -151,7 +151,7 @@ func (c *Controller) checkLeftovers(ctx context.Context, s *topology.State, p pa
 	l, err := c.open(ctx, s, p.to)
 	if err == nil {
 		defer l.Close()
-		found, err = lookFor(ctx, l, mover.Placed(s.Placement(), &slots))
+		found, err = lookFor(ctx, l, mover.InSlots(s.Placement(), &slots))
 	}
 	switch {
 	case found.count > 0:

@@ -17,13 +17,16 @@ import (
 // CheckMemory is the name of the check whether a target has room for the keys.
 const CheckMemory = "memory"
 
+// claimBytes is about the memory that the claim of one key takes on the target.
+const claimBytes = 64
+
 // matchOf selects the keys that a task moves.
 func matchOf(s *topology.State, t task) mover.Match {
 	if j := s.Jobs[t.job]; j.Rule != "" {
 		return s.RuleKeys(j, t.from, t.to)
 	}
 	slots := slotsOf(t.moves)
-	return mover.Placed(s.Placement(), &slots)
+	return mover.InSlots(s.Placement(), &slots)
 }
 
 // prepareRule is the part of prepare for a job that adds or deletes a co-location rule. Its batch cannot be split.
@@ -88,7 +91,7 @@ func (c *Controller) checkRuleRoom(ctx context.Context, s *topology.State, j top
 		if err != nil { // without MEMORY USAGE, assume that everything moves
 			load.Keys, load.Bytes = keyCount(source.info), dataset(source.info)
 		}
-		arriving[p.to] += load.Bytes
+		arriving[p.to] += load.Bytes + load.Keys*claimBytes
 		report = append(report, Check{From: p.from, To: p.to, Name: CheckMemory, Keys: load.Keys, Bytes: load.Bytes})
 	}
 	for i, check := range report {

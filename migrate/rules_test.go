@@ -137,8 +137,7 @@ func (c *cluster) slowRule() (job uint64) {
 	job = c.store.Must(topology.RuleAdd{Rule: queueRule, Options: topology.JobOptions{KeysPerSecond: 2}})
 	target := c.master(1).Client(c.tb)
 	resptest.WaitFor(c.tb, "a copy", func() bool {
-		batches := c.job(job).Batches
-		return len(batches) > 0 && must(c.tb, target, "SCARD", fence.ClaimsKey(batches[0].Epoch)).Int > 1
+		return must(c.tb, target, "SCARD", fence.ClaimsKey(job, 2)).Int > 1
 	})
 	return job
 }
@@ -155,4 +154,59 @@ func TestC3_CancellingDeletesOnlyCopies(t *testing.T) {
 		t.Errorf("the target's own key is lost, or rules remain: %v", c.store.State().Rules)
 	}
 	checkSame(t, "the cluster", c.placedKeys(), want)
+}
+
+func TestC2_ConflictDuringTheJob(t *testing.T) {
+	t.Parallel()
+	for _, size := range []int{1, 3 << 20} {
+		t.Run(fmt.Sprint(size, " bytes"), func(t *testing.T) {
+			t.Parallel()
+			c, _ := sharded(t, 1000)
+			c.lead()
+			job, late := c.slowRule(), c.hashedTo(2, "q:late")
+			c.at(1, "SET", late, "target")
+			c.at(2, "SET", late, strings.Repeat("x", size))
+			c.goOn(job)
+			c.waitReason(job, late)
+			c.at(2, "DEL", late)
+			c.waitDone(job)
+			if got := c.at(1, "GET", late); got != "target" {
+				t.Errorf("the target's key has become %.20q", got)
+			}
+			c.placedKeys()
+		})
+	}
+}
+
+func TestC4_ClientWritesACopy(t *testing.T) {
+	t.Parallel()
+	c, _ := sharded(t, 1000)
+	c.lead()
+	job := c.slowRule()
+	key := c.at(1, "SRANDMEMBER", fence.ClaimsKey(job, 2))
+	resptest.WaitFor(t, "the copy", func() bool { return c.at(1, "EXISTS", key) == "1" })
+	c.at(1, "SET", key, "target")
+	c.at(2, "SET", key, "source")
+	c.goOn(job)
+	c.waitReason(job, "name conflict")
+	c.store.Must(topology.JobSetState{ID: job, State: topology.JobCancelling})
+	c.ended()
+	if got := c.at(1, "GET", key) + " " + c.at(2, "GET", key); got != "target source" {
+		t.Errorf("the keys have become %q", got)
+	}
+}
+
+func TestFlushDuringARuleJob(t *testing.T) {
+	t.Parallel()
+	c, _ := sharded(t, 1000)
+	c.lead()
+	job := c.slowRule()
+	for _, group := range []int{3, 2, 1} {
+		c.at(group, "FLUSHALL")
+	}
+	c.goOn(job)
+	c.waitDone(job)
+	if left := c.placedKeys(); len(left) > 0 {
+		t.Errorf("flushed keys have reappeared: %v", left)
+	}
 }

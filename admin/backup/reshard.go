@@ -30,6 +30,7 @@ type resharder struct {
 	// old and files are the backup's files and the new ones. was and now map slots to their groups.
 	old, files []*dataFile
 	was, now   []int
+	placement  *topology.Placement
 	writers    []*rdb.Writer // parallel to files; nil until the RDB version is known
 	libraries  map[string]string
 }
@@ -39,7 +40,7 @@ func (b *contents) regroup(groups [][]string) (*resharder, error) {
 	if len(groups) > topology.SlotCount {
 		return nil, fmt.Errorf("%d groups cannot share %d slots", len(groups), topology.SlotCount)
 	}
-	r := &resharder{old: b.files, was: owners(b.table.Slots), libraries: map[string]string{}}
+	r := &resharder{old: b.files, was: owners(b.table.Slots), placement: (&topology.State{Rules: b.table.Rules}).Placement(), libraries: map[string]string{}}
 	b.table.Groups, b.table.Slots = nil, nil
 	var rows []map[string]any
 	seen := map[string]bool{}
@@ -135,7 +136,7 @@ func (r *resharder) read(ctx context.Context, s *server) error {
 			if _, expiry := v.Dump(); expiry < 0 {
 				persistent++
 			}
-			switch slot := topology.SlotOf(v.Key()); {
+			switch slot := r.placement.Slot(db, v.Key()); {
 			case fence.IsReserved(v.Key()):
 			case r.was[slot] != s.file.Group:
 				orphans++

@@ -135,7 +135,7 @@ func (s *saver) begin(ctx context.Context) error {
 	if err := s.checkSources(ctx); err != nil {
 		return err
 	}
-	s.manifest = manifest{Format: manifestFormat, Created: time.Now().UTC().Truncate(time.Second), Slots: e.Slots}
+	s.manifest = manifest{Format: manifestFormat, Created: time.Now().UTC().Truncate(time.Second), Slots: e.Slots, Rules: e.Rules}
 	if s.users = nil; hasUsers(e) {
 		if s.users, err = s.Ask(ctx, "CODIS.USERS"); err != nil {
 			return fmt.Errorf("read the users: %w", err)
@@ -186,7 +186,7 @@ func (c Config) export(ctx context.Context) (text []byte, e admin.Export, err er
 		return nil, e, err
 	}
 	for _, job := range jobs {
-		if len(job.Batches) > 0 {
+		if len(job.Batches) > 0 || job.Rule != "" && job.EndedAt == nil {
 			return nil, e, fmt.Errorf("%w: wait for job %d (codis job %d wait), or cancel it", ErrMoving, job.ID, job.ID)
 		}
 	}

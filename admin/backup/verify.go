@@ -26,6 +26,7 @@ type manifest struct {
 	Created     time.Time            `json:"created"`
 	Files       []*dataFile          `json:"files"`
 	Slots       []topology.SlotRange `json:"slots"`
+	Rules       []topology.Rule      `json:"rules,omitempty"`
 	UsersDigest string               `json:"users_digest,omitempty"`
 }
 
@@ -186,6 +187,9 @@ func (b *contents) match(m *manifest) error {
 		if !slices.Contains(b.files, f) {
 			return fmt.Errorf("group %d (%s, %d keys) is missing; add the group back, and pass --group to restore onto different groups", f.Group, rdbName(f.Group), f.Keys)
 		}
+	}
+	if !(&topology.State{Rules: m.Rules}).SameRules(&topology.State{Rules: b.table.Rules}) {
+		return fmt.Errorf("the co-location rules determine where keys are, and must equal those in %s; change them after the restore", manifestFile)
 	}
 	now := owners(b.table.Slots)
 	for slot, was := range owners(m.Slots) {

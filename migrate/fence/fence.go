@@ -72,7 +72,7 @@ const (
 	KindBrought
 	// KindHeartbeat is HeartbeatKey; it stays.
 	KindHeartbeat
-	// KindClaims is ClaimsKey.
+	// KindClaims is ClaimsKey. Its epoch is the job's ID.
 	KindClaims
 )
 
@@ -115,7 +115,8 @@ func ParseKey(key []byte) (r Reserved, ok bool) {
 		epoch, err := strconv.ParseUint(rest, 10, 64)
 		return Reserved{Kind: KindFence, Slot: -1, Epoch: epoch}, err == nil
 	case "claims":
-		epoch, err := strconv.ParseUint(rest, 10, 64)
+		job, _, _ := strings.Cut(rest, ":")
+		epoch, err := strconv.ParseUint(job, 10, 64)
 		return Reserved{Kind: KindClaims, Slot: -1, Epoch: epoch}, err == nil
 	case "group":
 		return Reserved{Kind: KindGroup, Slot: -1}, rest == "" && string(key) == GroupKey
@@ -136,8 +137,10 @@ func AppendFenceKey(dst []byte, epoch uint64) []byte {
 	return strconv.AppendUint(append(dst, fencePrefix...), epoch, 10)
 }
 
-// ClaimsKey names the set of keys that a batch of a co-location job has copied to a database of its target.
-func ClaimsKey(epoch uint64) string { return Prefix + "claims:" + strconv.FormatUint(epoch, 10) }
+// ClaimsKey names the set of keys that a co-location job has copied from a group to a database of its target.
+func ClaimsKey(job uint64, from int) string {
+	return Prefix + "claims:" + strconv.FormatUint(job, 10) + ":" + strconv.Itoa(from)
+}
 
 // Limits say which keys are large: those that take more memory, or have more elements. DUMP and RESTORE of such a key would
 // stop its servers for too long.

@@ -164,7 +164,7 @@ func (x *Index) lister(slots *Slots, walk func(*listing, context.Context) error)
 			err = walk(l, ctx)
 		}
 		if broken := x.Err(); broken != nil && (err == nil || errors.Is(err, broken)) {
-			return mover.Scan(mover.Placed(x.cfg.Placement, slots))(ctx, c, visit)
+			return mover.Scan(mover.InSlots(x.cfg.Placement, slots))(ctx, c, visit)
 		}
 		return err
 	}

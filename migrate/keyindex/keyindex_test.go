@@ -73,7 +73,7 @@ func TestListsWhatAScanFinds(t *testing.T) {
 				return found
 			}
 			for i := range halves {
-				if got, want := names(x.Keys(&halves[i])), names(mover.Scan(mover.InSlots(&halves[i]))); !maps.Equal(got, want) {
+				if got, want := names(x.Keys(&halves[i])), names(mover.Scan(mover.InSlots(nil, &halves[i]))); !maps.Equal(got, want) {
 					t.Errorf("listed %d keys, SCAN found %d", len(got), len(want))
 				}
 			}

@@ -25,6 +25,8 @@ type Rescue struct {
 	// Owner returns the group that serves a slot, 0 for none. Once the table has changed so
 	// that this is wrong, no Guard gives a Permit any more.
 	Owner func(slot int) int
+	// Placement maps keys to slots, and is as stable as Owner.
+	Placement *topology.Placement
 	// Limits say which keys are too large to go.
 	Limits fence.Limits
 	// Progress is called now and then, with how many orphans have come home so far.
@@ -206,7 +208,7 @@ func (b *bringer) page(ctx context.Context, p Page) error {
 	b.from.db = p.DB
 	orphans := map[int][][]byte{}
 	for _, key := range p.Keys {
-		if owner := b.Owner(key.Slot); owner != 0 && owner != b.From {
+		if owner := b.Owner(b.Placement.Slot(p.DB, key.Name)); owner != 0 && owner != b.From {
 			orphans[owner] = append(orphans[owner], key.Name)
 		}
 	}
@@ -297,7 +299,7 @@ func (b *bringer) settle(ctx context.Context, home *master, db int, names [][]by
 		}
 		s := script{text: deleteScript}
 		for _, name := range names {
-			if b.Owner(topology.SlotOf(name)) != b.From { // the slot may have come to From since
+			if b.Owner(b.Placement.Slot(db, name)) != b.From { // the slot may have come to From since
 				s.keys = append(s.keys, name)
 			}
 		}

@@ -101,6 +101,9 @@ func (m *Mover) dropLost() {
 
 // roundBig brings the tracked keys up to date.
 func (m *Mover) roundBig(ctx context.Context) error {
+	if err := m.claimTracked(ctx); err != nil {
+		return err
+	}
 	if err := m.checkRoomForBig(ctx); err != nil {
 		return err
 	}

@@ -16,9 +16,9 @@ type Match func(db int, key []byte) bool
 // All selects every key.
 func All(int, []byte) bool { return true }
 
-// InSlots selects the keys of some slots.
-func InSlots(slots *[topology.SlotCount]bool) Match {
-	return func(_ int, key []byte) bool { return slots[topology.SlotOf(key)] }
+// InSlots selects the keys that a placement puts in some slots.
+func InSlots(p *topology.Placement, slots *[topology.SlotCount]bool) Match {
+	return func(db int, key []byte) bool { return slots[p.Slot(db, key)] }
 }
 
 // Visit receives key names as RESP bulk strings, and may keep them.

@@ -73,6 +73,9 @@ type Config struct {
 	Unfollowed bool
 	// Only may leave out keys of a database; nil for none. It gets and returns them as words.
 	Only Filter
+	// Claim is set if the target may have matching keys of its own. It is called just before keys are written or deleted there.
+	// It fails if one of writes is such a key, and returns the deletions that concern copies.
+	Claim func(ctx context.Context, db int, writes, deletions [][]byte) (copies [][]byte, err error)
 	// Confirm returns an error unless this node has led the cluster until now. It is called
 	// when all connections are there, and before anything is written.
 	Confirm func(ctx context.Context) error

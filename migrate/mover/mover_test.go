@@ -63,7 +63,7 @@ func (t *trial) config() Config {
 		return resp.ClientOptions{Addr: s.Addr, Timeout: resptest.Patience}
 	}
 	return Config{
-		From: options(t.from), To: options(t.to), Match: InSlots(&t.slots), Mark: string(fence.AppendFenceKey(nil, 7)),
+		From: options(t.from), To: options(t.to), Match: InSlots(nil, &t.slots), Mark: string(fence.AppendFenceKey(nil, 7)),
 		Confirm: func(context.Context) error { return nil },
 		Limits:  func() Limits { return defaults },
 		Wait:    func(ctx context.Context, _ int, _ int64) error { return ctx.Err() },
@@ -164,7 +164,7 @@ func (t *trial) contents(s *resptest.Server) map[string]string {
 		t.tb.Fatal(err)
 	}
 	defer ask.Close()
-	if err := Scan(InSlots(&t.slots))(t.tb.Context(), c, func(d pipeline.Database, words [][]byte) error {
+	if err := Scan(InSlots(nil, &t.slots))(t.tb.Context(), c, func(d pipeline.Database, words [][]byte) error {
 		db := d.Number
 		if err := ask.Select(t.tb.Context(), db); err != nil {
 			return err

@@ -277,6 +277,9 @@ func (m *Mover) store(ctx context.Context, v values) error {
 	if err := m.checkRoom(ctx, c, memoryOf(v.items)); err != nil {
 		return err
 	}
+	if err := m.claim(ctx, &v); err != nil {
+		return err
+	}
 	return m.write(ctx, v, m.cfg.Mark, limits)
 }
 

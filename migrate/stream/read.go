@@ -47,6 +47,7 @@ type parser struct {
 	written func(Write)
 	db      int // or unnamed
 	offset  int64
+	multi   int64 // see Write.Transaction
 	at      []int
 	keys    [][]byte
 	// lookUp returns the keys of a command that the command table does not describe.
@@ -97,7 +98,13 @@ func (p *parser) command(args [][]byte) error {
 		return nil
 	case "flushall", "flushdb", "swapdb":
 		return fmt.Errorf("%w: by %s", ErrUnclear, bytes.ToUpper(args[0]))
-	case "ping", "multi", "exec", "replconf", "publish", "spublish", "script|load", "script|flush",
+	case "multi":
+		p.multi = p.offset
+		return nil
+	case "exec":
+		p.multi = 0
+		return nil
+	case "ping", "replconf", "publish", "spublish", "script|load", "script|flush",
 		"function|load", "function|delete", "function|flush", "function|restore":
 		return nil
 	}
@@ -112,7 +119,7 @@ func (p *parser) command(args [][]byte) error {
 	for _, i := range p.at {
 		p.keys = append(p.keys, args[i])
 	}
-	w := Write{Command: c.Name, Args: args, Keys: p.keys, Offset: p.offset}
+	w := Write{Command: c.Name, Args: args, Keys: p.keys, Offset: p.offset, Transaction: p.multi}
 	for _, key := range p.keys {
 		w.DB, w.Key = p.db, key
 		p.written(w)
@@ -134,7 +141,7 @@ func (p *parser) unknown(args [][]byte) error {
 		return fmt.Errorf("%w: by the command %.40q: %w", ErrUnclear, args[0], err)
 	}
 	for _, key := range keys {
-		p.written(Write{DB: p.db, Key: key, Offset: p.offset, Command: string(bytes.ToLower(args[0])), Args: args, Keys: keys})
+		p.written(Write{DB: p.db, Key: key, Offset: p.offset, Transaction: p.multi, Command: string(bytes.ToLower(args[0])), Args: args, Keys: keys})
 	}
 	return nil
 }

@@ -35,6 +35,8 @@ type Write struct {
 	Key []byte
 	// Offset is where the stream goes on behind the command.
 	Offset int64
+	// Transaction identifies the MULTI that contains the command; 0 for none.
+	Transaction int64
 	// Command is the name of the command, in lower case. Args are all its words, the name
 	// included.
 	Command string
