@@ -91,19 +91,8 @@ func pairsOf(moves []topology.SlotMove) []pairMoves {
 func (c *Controller) Preflight(ctx context.Context, moves []topology.SlotMove) (Report, error) {
 	s := c.store.State()
 	pairs := pairsOf(moves)
-	reports, errs := make([]Report, len(pairs)), make([]error, len(pairs))
-	var all sync.WaitGroup
-	permits := make(chan struct{}, pairsAtOnce)
-	for i, p := range pairs {
-		permits <- struct{}{}
-		all.Go(func() { // ends with ctx
-			defer func() { <-permits }()
-			reports[i], _, errs[i] = c.checkPair(ctx, s, p)
-		})
-	}
-	all.Wait()
-	report := slices.Concat(reports...)
-	if err := errors.Join(errs...); err != nil {
+	report, err := c.checkPairs(ctx, s, pairs)
+	if err != nil {
 		return report, err
 	}
 	pairs = slices.DeleteFunc(pairs, func(p pairMoves) bool {
@@ -127,6 +116,22 @@ func (c *Controller) Preflight(ctx context.Context, moves []topology.SlotMove) (
 		report = append(report, check)
 	}
 	return report, nil
+}
+
+// checkPairs runs checkPair in parallel.
+func (c *Controller) checkPairs(ctx context.Context, s *topology.State, pairs []pairMoves) (Report, error) {
+	reports, errs := make([]Report, len(pairs)), make([]error, len(pairs))
+	var all sync.WaitGroup
+	permits := make(chan struct{}, pairsAtOnce)
+	for i, p := range pairs {
+		permits <- struct{}{}
+		all.Go(func() { // ends with ctx
+			defer func() { <-permits }()
+			reports[i], _, errs[i] = c.checkPair(ctx, s, p)
+		})
+	}
+	all.Wait()
+	return slices.Concat(reports...), errors.Join(errs...)
 }
 
 // pairsAtOnce is how many pairs of groups are checked at a time. A server that hangs holds

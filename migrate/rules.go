@@ -56,13 +56,12 @@ func (c *Controller) PreflightRule(ctx context.Context, s *topology.State) (repo
 		return nil, nil
 	}
 	pairs := pairsOf(j.Moves)
-	for _, p := range pairs {
-		checks, unfollowed, err := c.checkPair(ctx, s, p)
-		if unfollowed {
-			checks[len(checks)-1].Text = "the source refuses replication, so its requests are paused during the whole copy; grant its ACL user PSYNC, REPLCONF and PUBLISH"
-		}
-		if report = append(report, checks...); err != nil || checks.Err() != nil {
-			return report, err
+	if report, err = c.checkPairs(ctx, s, pairs); err != nil || report.Err() != nil {
+		return report, err
+	}
+	for i, check := range report {
+		if check.Name == "stream" && check.Result == ResultWarn {
+			report[i].Text = "the source refuses replication, so the job completes only if all its matching keys can be copied within one pause; grant its ACL user PSYNC, REPLCONF and PUBLISH"
 		}
 	}
 	room, err := c.checkRuleRoom(ctx, s, j, pairs, 10*sampleKeys)

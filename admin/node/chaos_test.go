@@ -31,6 +31,7 @@ func TestChaos(t *testing.T) {
 			t.Parallel() // they wait most of the time
 			o := trial.DefaultOptions()
 			o.Codis, o.Out, o.Keys = binary(t), testWriter{t}, 10_000
+			o.RuleEvery = 0 // in so short a run, one rule job could keep all migrations from starting
 			change(&o)
 			chaos(t, o)
 		})

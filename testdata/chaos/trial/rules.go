@@ -48,7 +48,7 @@ func (t *trial) toggleRule(ctx context.Context, rule topology.Rule, group int) {
 	}
 	reply, err := t.site.askAny(ctx, command...)
 	if err != nil {
-		t.rec.count("rule changes refused")
+		t.rec.count("rule changes refused: " + codeOf(err))
 		return
 	}
 	for mover := range movers { // faults aim at this job now
