@@ -272,6 +272,7 @@ func masterOf(s *topology.State, group int) redis.Target {
 // move makes a job when all checks allow it. For a dry run it returns the plan instead.
 func (o *Ops) move(ctx context.Context, who Caller, p Preview, r MoveOptions, job topology.JobCreate, shares []Share, checks []migrate.Check) (Moved, error) {
 	job.Options = topology.JobOptions{KeysPerSecond: int64(r.KeysPerSecond), BytesPerSecond: int64(r.BytesPerSecond), Consent: r.Consent}
+	job.Options.Separate = r.Separate && o.cfg.Store.State().Format >= 6 // older formats never pause a job for it
 	separated, err := o.separation(ctx, job, r.Separate)
 	checks = append(checks, separated...)
 	if p.DryRun {

@@ -35,8 +35,8 @@ func (lc *locator) admit(r *affinity.Request) (int, error) {
 	if slot != everySlot {
 		return slot, err
 	}
-	p := lc.l.table.Placement
-	refusal := r.Cmd.Check(r.Args, func(key []byte) int { return p.Slot(r.DB, key) })
+	p, db := lc.l.table.Placement, r.DB // the closure must not move r to the heap
+	refusal := r.Cmd.Check(r.Args, func(key []byte) int { return p.Slot(db, key) })
 	if len(r.Keys) == 0 {
 		refusal = errWholeDatabase
 	}

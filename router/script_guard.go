@@ -86,7 +86,7 @@ func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server
 // it needs one. cmd is the call or EXEC. Unless it is ready, the handler returns taken.
 func (g *scriptGuard) prepare(s *session, b *backend, cmd *command.Command, r *affinity.Request) (login [][]byte, ready, taken bool) {
 	l, limits := g.l, &g.l.table.Limits
-	if r.Cmd.Flags.Has(command.FlagScript) && !l.scripts.find(s, b.srv, cmd, r.Args[1]) || !l.scriptSampler.ready(s, b.srv, r) {
+	if r.Cmd.Flags.Has(command.FlagScript) && !l.scripts.find(s, b, r.Args[1]) || !l.scriptSampler.ready(s, b.srv, r) {
 		return nil, false, false
 	}
 	caller := cmp.Or(s.login.account, acl.Unrestricted)

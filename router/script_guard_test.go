@@ -36,6 +36,7 @@ func (w *wire) wantScript(allowed bool, line string) {
 
 func TestScriptsObeyUserAndSettings(t *testing.T) {
 	t.Parallel()
+	resptest.Needs(t, 7, 0)
 	r, servers := newCluster(t, 1, Config{Loops: 1}, "flush-commands", "no")
 	changeState(r, func(s *topology.State) {
 		s.Users = map[string]string{"app": "on nopass ~app:* %R~ro:* &news +@all -@dangerous -slotsinfo"}
@@ -70,6 +71,7 @@ func TestScriptsObeyUserAndSettings(t *testing.T) {
 
 func TestScriptKeysDeny(t *testing.T) {
 	t.Parallel()
+	resptest.Needs(t, 7, 0)
 	r, _ := newCluster(t, 2, Config{}, "script-keys", "deny")
 	setRules(r, jobsRule, topology.Rule{Name: "one", DB: new(1)})
 	changeState(r, func(s *topology.State) { s.Users = map[string]string{"app": "on nopass ~q:app* ~app* +@all"} })
@@ -92,6 +94,7 @@ func TestScriptKeysDeny(t *testing.T) {
 
 func TestScriptKeysWarn(t *testing.T) {
 	t.Parallel()
+	resptest.Needs(t, 7, 0)
 	r, _ := newCluster(t, 2, Config{})
 	w := dialWire(t, r)
 	w.wantPart("lib", "FUNCTION LOAD", relayLibrary)

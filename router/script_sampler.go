@@ -28,6 +28,7 @@ const (
 	// After a sample of maxSampleBytes, or a server's refusal, the script is left alone for sampleBackoff.
 	maxSampleBytes    = 1 << 20
 	sampleBackoff     = int64(time.Minute)
+	maxSampleCalls    = 32
 	maxSampledScripts = 4096
 	sampleStep        = "sample"
 )
@@ -123,7 +124,7 @@ func sampleScript(ctx context.Context, r *Router, at routing.Target, script []by
 		run = nil
 	}
 	defer finish()
-	for pinged := false; size < maxSampleBytes; {
+	for pinged, calls := false, 0; size < maxSampleBytes && calls <= maxSampleCalls; {
 		var reply resp.Reply
 		if run != nil && !pinged { // PONG will follow the script's last command
 			pinged = true
@@ -147,6 +148,7 @@ func sampleScript(ctx context.Context, r *Router, at routing.Target, script []by
 			continue
 		}
 		run = affinity.NewScriptRun(r.table.Load().Placement, request)
+		calls++
 	}
 	return size, nil
 }

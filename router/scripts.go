@@ -76,14 +76,16 @@ func (sl *scriptLoader) askNodes(use func(answer []byte) (enough bool), then fun
 
 // find reports whether a script call may be sent now. An unknown script is first requested from the other nodes,
 // because by the time of a NOSCRIPT, later commands have already run (COMMANDS N1, N2).
-func (sl *scriptLoader) find(s *session, srv *server, cmd *command.Command, sha []byte) (found bool) {
+func (sl *scriptLoader) find(s *session, b *backend, sha []byte) (found bool) {
 	l := sl.l
 	if len(sha) != 2*sha1.Size {
 		return true // the server reports the error
 	}
+	if b.scripts.Has(&l.r.scripts, sha) {
+		return true
+	}
 	name := strings.ToLower(string(sha))
-	b, err := s.connection(srv, cmd)
-	if err != nil || b.scripts.Has(&l.r.scripts, sha) || l.r.scripts.Text(name) != nil || l.r.cfg.AskNodes == nil || s.hasDone(name) {
+	if l.r.scripts.Text(name) != nil || l.r.cfg.AskNodes == nil || s.hasDone(name) {
 		return true
 	}
 	learn := func(text []byte) bool {

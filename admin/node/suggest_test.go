@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"codis/raftstore/topology"
 	"codis/router/resp/resptest"
 )
 
@@ -51,4 +52,24 @@ func TestSuggestedRulesAllowGrowth(t *testing.T) {
 	if left := do(t, c.addr(0), "CODIS.COLOCATE", "SUGGEST"); len(left.Array) > 0 {
 		t.Errorf("still suggested: %s", flat(left))
 	}
+}
+
+func TestNewScriptPausesMigration(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1, []string{resptest.StartRedis(t).Addr})
+	do(t, c.addr(0), "CODIS.GROUP", "ADD", "2", resptest.StartRedis(t).Addr)
+	fill := []string{"MSET"}
+	for i := range 20000 {
+		fill = append(fill, fmt.Sprint("k", i), "v")
+	}
+	do(t, c.addr(0), fill...)
+	plain := do(t, c.addr(0), "CODIS.MIGRATE", "0", "255", "2", "KEYS", "1").Int
+	permitted := do(t, c.addr(0), "CODIS.MIGRATE", "256", "511", "2", "KEYS", "1", "SEPARATE").Int
+	waitFor(t, "only the first job to pause", func() error {
+		do(t, c.addr(0), "EVAL", "return redis.call('get', 'q:b')", "1", "q:a")
+		if jobs := c.nodes[0].Store().State().Jobs; jobs[uint64(plain)].State != topology.JobPaused || jobs[uint64(permitted)].State != topology.JobRunning {
+			return fmt.Errorf("%+v", jobs)
+		}
+		return nil
+	})
 }

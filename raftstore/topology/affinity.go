@@ -32,19 +32,29 @@ type KeyPrefix struct {
 // AffinitiesSet replaces State.Affinities. Writers that add to them set Command.ExpectEpoch.
 type AffinitiesSet struct {
 	Affinities []Affinity `json:"affinities,omitempty"`
+	// Pause has the migrations that must stop because of them.
+	Pause []JobSetState `json:"pause,omitempty"`
 }
 
 func (AffinitiesSet) word() string  { return "affinities-set" }
 func (AffinitiesSet) since() Format { return 6 }
 
-func (b AffinitiesSet) describe(*State) string {
+func (b AffinitiesSet) describe(s *State) string {
+	if len(b.Pause) > 0 {
+		return b.Pause[0].describe(s)
+	}
 	if len(b.Affinities) > 0 {
 		return ""
 	}
 	return "record of keys used together cleared"
 }
 
-func (b AffinitiesSet) apply(s *State, _ Command, _ uint64) *Error {
+func (b AffinitiesSet) apply(s *State, c Command, index uint64) *Error {
+	for _, pause := range b.Pause {
+		if err := pause.apply(s, c, index); err != nil {
+			return err
+		}
+	}
 	s.Affinities = b.Affinities
 	return nil
 }

@@ -24,7 +24,7 @@ func bodies() []Body {
 		SlotsAssign{Ranges: []SlotRange{{Start: 1, End: 2, Group: 1}}}, SettingSet{Name: "timeout", Value: "5s"}, SettingsSet{Settings: []SettingSet{{Name: "timeout", Value: "5s"}}},
 		UserSet{Name: "ann", Rules: "on", Was: "off", Extended: true},
 		TokenAdd{Name: "aaaaaaaa", Key: strings.Repeat("a", 64), Until: 5}, TokenUse{Name: "aaaaaaaa", Node: "n2", Incarnation: "i2"},
-		JobCreate{Kind: JobMigrate, Moves: moves, Options: JobOptions{KeysPerSecond: 1, BytesPerSecond: 2, Consent: true}},
+		JobCreate{Kind: JobMigrate, Moves: moves, Options: JobOptions{KeysPerSecond: 1, BytesPerSecond: 2, Consent: true, Separate: true}},
 		RuleAdd{Rule: Rule{Name: "r", DB: new(int), Prefixes: []string{"p"}, Slot: 1, Except: []int{2}}}, RuleDel{Name: "r"}, RulesImport{Rules: []Rule{{Name: "r"}}},
 		JobSetState{ID: 3, State: JobPaused, Reason: "asked to"},
 		JobLimit{ID: 3, KeysPerSecond: 1, BytesPerSecond: 2}, JobForce{ID: 3}, SlotsForced{Job: 3, Epoch: 4, Word: 5},

@@ -69,6 +69,8 @@ type JobOptions struct {
 	// Consent allows the mover to delete keys of the slots that were at the target
 	// before the move, where no client can reach them.
 	Consent bool `json:"consent,omitempty"`
+	// Separate allows the job to separate keys that are used together.
+	Separate bool `json:"separate,omitempty"`
 }
 
 // JobProgress is how far a job got. Apply maintains SlotsTotal and SlotsDone. The

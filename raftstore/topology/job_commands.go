@@ -17,6 +17,13 @@ type JobCreate struct {
 	Options JobOptions `json:"options"`
 }
 
+func (b JobCreate) since() Format {
+	if b.Options.Separate {
+		return 6
+	}
+	return oldestFormat
+}
+
 func (b JobCreate) word() string { return "job-create" }
 
 func (b JobCreate) describe(*State) string {

@@ -2,6 +2,7 @@ package affinity
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -83,6 +84,21 @@ func (r *Recorder) Advice(u Use) string {
 	return ""
 }
 
+// endangered returns the running migrations that could take keys away from a newly detected script. Other uses do not
+// stop a job, because they fail with an error.
+func (v *view) endangered() (pause []topology.JobSetState) {
+	if !slices.ContainsFunc(Suggest(v.state, v.unsaved), func(s Suggestion) bool { return len(s.Scripts) > 0 }) {
+		return nil
+	}
+	for _, id := range slices.Sorted(maps.Keys(v.state.Jobs)) {
+		if j := v.state.Jobs[id]; j.State == topology.JobRunning && j.Rule == "" && !j.Options.Separate && v.state.SoleGroup(j.Moves...) == 0 {
+			pause = append(pause, topology.JobSetState{ID: id, State: topology.JobPaused,
+				Reason: "it may separate a script from its undeclared keys, see CODIS.COLOCATE SUGGEST"})
+		}
+	}
+	return pause
+}
+
 // saveInterval limits the rate of a node's proposals.
 const saveInterval = 500 * time.Millisecond
 
@@ -95,10 +111,10 @@ func (r *Recorder) Save(ctx context.Context, propose func(context.Context, topol
 			return
 		}
 		v := r.view.Load()
-		c := topology.Command{ExpectEpoch: v.state.Epoch, Body: topology.AffinitiesSet{Affinities: v.all}}
-		if len(v.unsaved) == 0 || v.state.Admit(c) != nil {
+		if len(v.unsaved) == 0 || v.state.Admit(topology.Command{Body: topology.AffinitiesSet{}}) != nil {
 			continue
 		}
+		c := topology.Command{ExpectEpoch: v.state.Epoch, Body: topology.AffinitiesSet{Affinities: v.all, Pause: v.endangered()}}
 		attempt, cancel := context.WithTimeout(ctx, 10*saveInterval)
 		_, _ = propose(attempt, c)
 		cancel()
