@@ -58,7 +58,8 @@ func TestUsers(t *testing.T) {
 	for _, tt := range []struct{ command, want string }{
 		{"ACL WHOAMI", "shop"}, {"SET shop:1 x", "OK"}, {"GET shop:1", "x"},
 		{"SET other x", "NOPERM"}, {"MGET shop:1 other", "NOPERM"}, {"RENAME shop:1 other", "NOPERM"}, {"SORT shop:2 BY other*", "NOPERM"},
-		{"FLUSHALL", "NOPERM"}, {"INFO", "NOPERM"}, {"EVAL return 0", "NOPERM"}, {"PUBLISH news x", "0"}, {"PUBLISH old x", "NOPERM"}, {"PSUBSCRIBE n*", "NOPERM"},
+		{"FLUSHALL", "NOPERM"}, {"INFO", "NOPERM"}, {"PUBLISH news x", "0"}, {"PUBLISH old x", "NOPERM"}, {"PSUBSCRIBE n*", "NOPERM"},
+		{"EVAL return(7) 1 shop:1", "7"}, {"EVAL redis.call('get','other') 0", "access"},
 		{"MULTI", "OK"}, {"GET other", "NOPERM"}, {"EXEC", "EXECABORT"},
 		{"CODIS.INFO", "NOPERM"}, {"ACL LIST", "NOPERM"}, {"ACL SETUSER shop role:admin", "NOPERM"}, {"CODIS.USER SET shop role:admin", "NOPERM"},
 	} {
