@@ -30,7 +30,7 @@ func TestText(t *testing.T) {
 		"%R~a %w~b %W~a +SELECT|0":            "off ~a %W~b -@all +select|0",
 		"role:chief":                          "role:operate",
 	} {
-		u, err := Parse("ann", words)
+		u, err := Change("ann", "", strings.Fields(words))
 		if err != nil {
 			if !strings.Contains(err.Error(), want) {
 				t.Errorf("%q: %v, want %q", words, err, want)
