@@ -183,7 +183,8 @@ func findingsOf(g topology.Group, f keyspace.Findings, unserved slotSet) List[Fi
 		}
 	}
 	add(FindOrphans, f.Foreign.Keys, "%s has about %d keys in slots that other groups own, such as %s: clients cannot reach them; "+
-		"CODIS.FSCK REPAIR RESCUE moves them to their owners, CODIS.FSCK REPAIR ORPHANS deletes them", g.Master, f.Foreign.Keys, f.Foreign.Example)
+		"CODIS.FSCK REPAIR RESCUE moves them to their owners, CODIS.FSCK REPAIR ORPHANS deletes them; "+
+		"if scripts wrote them, see CODIS.COLOCATE SUGGEST instead", g.Master, f.Foreign.Keys, f.Foreign.Example)
 	if f.Ticket && f.Foreign.Keys == 0 {
 		add(FindRescue, 1, "%s: a rescue was interrupted before its cleanup: CODIS.FSCK REPAIR RESCUE completes it", g.Master)
 	}

@@ -135,7 +135,7 @@ func (b *batch) open(ctx context.Context, s *topology.State, name string, unfoll
 	cfg := mover.Config{
 		From: b.c.options(s, b.from, s.Groups[b.from].Master, name), To: b.c.options(s, b.to, s.Groups[b.to].Master, name),
 		Match: matchOf(s, b.task), Mark: string(fence.AppendFenceKey(nil, b.epoch)), Unfollowed: unfollowed, Only: b.only, Confirm: b.confirm, Limits: b.limits, Wait: b.allow,
-		Copied: b.count, Explain: func(reason string) { b.c.progressOf(b.job).say(b.taskKey, reason) },
+		Placement: s.Placement(), Copied: b.count, Explain: func(reason string) { b.c.progressOf(b.job).say(b.taskKey, reason) },
 	}
 	cfg.MayEvict = func(policy string) bool { return mayEvict(b.c.store.State(), policy) }
 	if b.claims != nil {

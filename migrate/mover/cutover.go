@@ -39,6 +39,7 @@ const (
 
 // work sums up costs.
 type work struct {
+	placement  *topology.Placement
 	cost, most int64
 	heaviest   place // the key that costs most
 	slots      bool  // the keys are in several slots
@@ -48,7 +49,7 @@ func (w *work) charge(at place, cost int64) {
 	if cost == 0 {
 		return
 	}
-	w.slots = w.slots || w.cost > 0 && topology.SlotOf([]byte(at.key)) != topology.SlotOf([]byte(w.heaviest.key))
+	w.slots = w.slots || w.cost > 0 && w.placement.Slot(at.db, []byte(at.key)) != w.placement.Slot(w.heaviest.db, []byte(w.heaviest.key))
 	if w.cost += cost; cost > w.most {
 		w.most, w.heaviest = cost, at
 	}
@@ -92,7 +93,7 @@ func (m *Mover) CatchUp(ctx context.Context) error {
 	}
 	for least, stuck := int64(math.MaxInt64), 0; ; {
 		began := time.Now()
-		m.work = work{}
+		m.work = work{placement: m.cfg.Placement}
 		if err := m.round(ctx); err != nil {
 			return err
 		}
@@ -136,7 +137,7 @@ func (m *Mover) Allow(bytes int64) { m.allowed = min(bytes, maxBudget) }
 
 func (m *Mover) hold() {
 	if !m.held {
-		m.held, m.work = true, work{}
+		m.held, m.work = true, work{placement: m.cfg.Placement}
 	}
 }
 

@@ -65,6 +65,8 @@ type Config struct {
 	// Match selects the keys. List names them, and defaults to Scan(Match).
 	Match Match
 	List  Lister
+	// Placement tells whether busy keys are in several slots, so that a smaller batch would help.
+	Placement *topology.Placement
 	// Mark is a reserved key that is at the target while keys are copied. If it is gone, the
 	// target was emptied.
 	Mark string

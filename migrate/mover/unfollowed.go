@@ -89,7 +89,7 @@ func (m *Mover) finishUnfollowed(ctx context.Context, until time.Time) error {
 	if err == nil && m.work.cost > 0 && !until.IsZero() && m.precopied > time.Until(until) {
 		return m.tooSlow()
 	}
-	m.work = work{}
+	m.work = work{placement: m.cfg.Placement}
 	if err == nil {
 		err = m.pass(limit, func(ctx context.Context, emit func(page) error) error {
 			return m.scanAll(ctx, func(p page) error {
