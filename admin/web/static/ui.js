@@ -30,7 +30,7 @@ export function withData(names, draw) {
 }
 
 // card is a titled part of a view.
-export function card({ title, id, actions, kind, note }, ...children) {
+export function card({ title, id = null, actions = null, kind = "", note = null }, ...children) {
   const label = id ?? `card-${title.toLowerCase().replace(/[^a-z0-9]+/g, "-")}`;
   return h("section", { class: `card ${kind ?? ""}`, "aria-labelledby": label, key: label },
     h("div", { class: "card-head" },
@@ -41,9 +41,9 @@ export function card({ title, id, actions, kind, note }, ...children) {
 
 // button describes a button. kind is primary, danger or quiet. of completes the
 // label for screen readers, where the label alone is not clear.
-export function button(label, { click, kind, name, disabled, of, type }) {
+export function button(label, { click = undefined, kind = "", name = null, disabled = undefined, of = null, type = "button" }) {
   return h("button", {
-    type: type ?? "button", class: `button ${kind ?? ""}`, disabled, "aria-label": of ? `${label} ${of}` : null,
+    type, class: `button ${kind ?? ""}`, disabled, "aria-label": of ? `${label} ${of}` : null,
     on: click ? { click } : {},
   }, name && icon(name), h("span", {}, label));
 }
@@ -84,7 +84,7 @@ export function tile(label, value) {
 // or silent (without a visible head). On narrow pages CSS turns each row into a
 // block. Browsers then drop the roles of table elements, so the roles are given
 // explicitly.
-export function table({ caption, columns, rows, id, kind }) {
+export function table({ caption, columns, rows, id, kind = "" }) {
   return h("div", { class: `table-frame ${kind ?? ""}` },
     h("table", { role: "table" },
       h("caption", { class: "visually-hidden" }, caption),
@@ -125,7 +125,7 @@ export function bar(share, kind) {
 }
 
 // field is a labelled control of a form.
-export function field({ label, help, id }, control) {
+export function field({ label, help = null, id }, control) {
   return h("div", { class: "field" }, h("label", { for: id }, label), control, help && h("p", { class: "note", id: `${id}-help` }, help));
 }
 
