@@ -238,6 +238,7 @@ func dial(ctx context.Context, t redis.Target) (*pipeline.Conn, error) {
 	if err != nil {
 		return nil, redis.Explain(t.Addr, err)
 	}
+	c.KeepOpen() // workers and scans can be idle for longer than the server's timeout
 	return c, nil
 }
 

@@ -52,7 +52,7 @@ func (d *dirty) tracked() map[int][]parts.Key {
 
 // servers are the connections for a big key, with its database selected.
 func (m *Mover) servers(ctx context.Context, db int) (parts.Servers, error) {
-	s := parts.Servers{From: m.read, To: m.to, Mark: m.cfg.Mark, Age: m.age, MaxBulk: m.target.MaxBulk,
+	s := parts.Servers{From: m.read, To: m.to, Mark: m.cfg.Mark, Age: m.age, Fits: m.format.limits.argument.check,
 		ExpireTime: m.source.AtLeast(7, 0), NoCounters: m.format.noCounters != "", Portable: m.noDump}
 	s.Reach = func(ctx context.Context, offset int64) error {
 		if m.follower == nil {

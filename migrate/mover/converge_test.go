@@ -96,7 +96,7 @@ func TestRewrittenKey(t *testing.T) {
 func TestKeyErrors(t *testing.T) {
 	t.Parallel()
 	for remedy, breakTarget := range map[string]func(*bigKey){
-		"proto-max-bulk-len": func(b *bigKey) { b.m.target.MaxBulk = 1000 },
+		"proto-max-bulk-len": func(b *bigKey) { b.m.format.limits.argument.bytes = 1000 },
 		"OOM":                func(b *bigKey) { b.check(b.m.mark(t.Context(), 0)); b.do(b.to, "CONFIG SET maxmemory 1") },
 	} {
 		b := newBigKey(t, 1, "'SETRANGE',KEYS[1],5000000,'x'")

@@ -35,6 +35,8 @@ const (
 	patience = 8
 	// briefly is the duration up to which such rounds are no reason for a smaller batch.
 	briefly = 20 * time.Millisecond
+	// slowRound is the duration from which two such rounds are enough. Under a rate limit, each can take as long as the batch.
+	slowRound = 2 * time.Second
 )
 
 // work sums up costs.
@@ -58,7 +60,7 @@ func (w *work) charge(at place, cost int64) {
 // blame returns the error for work that is too much for a cutover: ErrBusy if a smaller batch would help, or else a KeyError.
 func (w *work) blame() error {
 	if w.slots && w.most <= w.cost/2 {
-		return fmt.Errorf("%w: about %d KB remain after each round", ErrBusy, w.cost>>10)
+		return fmt.Errorf("%w: about %d KB remain after each round; raise the job's rate limit if it has one, or wait for smaller batches", ErrBusy, w.cost>>10)
 	}
 	return &KeyError{w.heaviest.db, w.heaviest.key, errors.New("it changes faster than it can be copied; " +
 		"stop writing to it for a moment, split it, or raise the job's rate limit or migrate-big-bytes")}
@@ -91,7 +93,7 @@ func (m *Mover) CatchUp(ctx context.Context) error {
 	if m.follower == nil {
 		return nil
 	}
-	for least, stuck := int64(math.MaxInt64), 0; ; {
+	for least, stuck, slow := int64(math.MaxInt64), 0, false; ; {
 		began := time.Now()
 		m.work = work{placement: m.cfg.Placement}
 		if err := m.round(ctx); err != nil {
@@ -106,6 +108,13 @@ func (m *Mover) CatchUp(ctx context.Context) error {
 		}
 		if cost > least/4*3 {
 			stuck++
+			if err := m.work.blame(); errors.Is(err, ErrBusy) && m.work.cost >= cost/2 && time.Since(began) > slowRound {
+				if slow {
+					return err
+				}
+				slow = true
+				m.cfg.Explain(err.Error())
+			}
 		}
 		if least = min(least, cost); stuck <= patience || m.work.cost < cost/2 && stuck <= 2*patience {
 			continue

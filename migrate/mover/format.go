@@ -26,6 +26,7 @@ type Dialect struct {
 	dumps, restores, fieldTTLs, proxied bool
 	modules                             []string
 	listsModules                        bool
+	limits                              sizeLimits
 }
 
 // AskDialect probes a server. It writes nothing and needs no scripts, so it works on replicas and on full servers.
@@ -37,7 +38,8 @@ func AskDialect(ctx context.Context, o resp.ClientOptions) (Dialect, error) {
 	defer c.Close()
 	const key = "codis-probe"
 	r, err := c.Pipeline(ctx, []string{"INFO"}, []string{"MODULE", "LIST"}, []string{"HPEXPIRETIME", key, "FIELDS", "1", "f"},
-		[]string{"MULTI"}, []string{"DUMP", key}, []string{"RESTORE", key, "0", ""}, []string{"DISCARD"})
+		[]string{"MULTI"}, []string{"DUMP", key}, []string{"RESTORE", key, "0", ""}, []string{"DISCARD"},
+		[]string{"CONFIG", "GET", bulkSetting}, []string{"CONFIG", "GET", bufferSetting})
 	if err == nil {
 		err = r[0].Err()
 	}
@@ -64,6 +66,9 @@ func AskDialect(ctx context.Context, o resp.ClientOptions) (Dialect, error) {
 		if name := fieldsOf(module)["name"].Text(); name != "lua" { // Valkey's script engine has no data type
 			d.modules = append(d.modules, name)
 		}
+	}
+	if !d.replica { // replicated commands are exempt
+		d.limits = sizeLimitsOf(o.Addr, r[7], r[8])
 	}
 	d.rdb, err = rdb.VersionOf(ctx, c)
 	return d, err
@@ -103,6 +108,7 @@ type Format struct {
 	noFieldTTLs, noCounters, noConsumers string
 	// noModule describes a replica that would silently drop module values that its master accepts.
 	noModule string
+	limits   sizeLimits // the lowest among the targets
 }
 
 // Negotiate chooses the Format. The targets must include replicas, because a master does not notice when they reject a command.
@@ -118,6 +124,7 @@ func Negotiate(sources, targets []Dialect) (f Format) {
 			case !to.reads(from):
 				f.NoDump = to.name + " cannot read the DUMP payloads of " + from.name
 			}
+			f.limits.lower(to.limits)
 			if !to.fieldTTLs {
 				f.noFieldTTLs = to.name
 			}
@@ -149,9 +156,14 @@ func (f Format) Warning() string {
 // moduleValue starts the DUMP payload of a module type.
 const moduleValue = 7
 
-// admit rejects a write that a target or its replica would not understand. It guards the connection, so it also covers the
+// admit rejects a write that a target or its replica would not accept. It guards the connection, so it also covers the
 // chunks of big keys.
 func (f Format) admit(db int, args [][]byte) error {
+	for _, arg := range args[1:] {
+		if err := f.limits.argument.check(int64(len(arg))); err != nil {
+			return &KeyError{db, string(args[1]), err}
+		}
+	}
 	lacks := func(server string, key int, feature, remedy string) error {
 		if server == "" {
 			return nil

@@ -103,7 +103,11 @@ func (m *Mover) lost(db int, k parts.Key, why error, partners []string) {
 	case errors.Is(why, parts.ErrRejected): // try the other method
 		h.chunks, h.snapshot = !k.Chunked, k.Chunked
 		h.failures += maxFailures / 4
-		why = fmt.Errorf("%w; give the target the source's version, modules and limits, or delete the key", why)
+		if long, ok := errors.AsType[tooLongError](why); ok {
+			why = long
+		} else {
+			why = fmt.Errorf("%w; give the target the source's version, modules and limits, or delete the key", why)
+		}
 	case errors.Is(why, parts.ErrState) && !canSnapshot:
 		h.failures = maxFailures
 		why = fmt.Errorf("%w; that needs a target that reads the source's DUMP payloads, and migrate-big-bytes above %d", why, k.Size)

@@ -14,7 +14,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync"
 	"time"
 
 	"codis/migrate/fence"
@@ -121,9 +120,6 @@ type Mover struct {
 
 	replicated *topology.Position // see Replicated
 
-	keepAlives     sync.WaitGroup
-	stopKeepAlives context.CancelFunc
-
 	dirty dirty
 	cutover
 	yield yield
@@ -135,8 +131,6 @@ func Open(ctx context.Context, cfg Config) (_ *Mover, err error) {
 		cfg.List = Scan(cfg.Match)
 	}
 	m := &Mover{cfg: cfg, marked: map[int]bool{}, dirty: dirty{match: cfg.Match}}
-	var open context.Context // until Close: Unlink runs after ctx has ended
-	open, m.stopKeepAlives = context.WithCancel(context.WithoutCancel(ctx))
 	defer func() {
 		if err != nil {
 			m.Close()
@@ -161,7 +155,7 @@ func Open(ctx context.Context, cfg Config) (_ *Mover, err error) {
 		if timeout, err := c.Setting(ctx, "timeout"); err != nil {
 			return nil, err
 		} else if timeout != "0" {
-			m.keepAlives.Go(func() { c.KeepAlive(open) })
+			c.KeepOpen()
 		}
 	}
 	if err = m.know(ctx); err != nil {
@@ -232,8 +226,6 @@ func (m *Mover) Close() {
 	if m.follower != nil {
 		m.follower.Close()
 	}
-	m.stopKeepAlives()
-	m.keepAlives.Wait()
 	for _, c := range m.conns() {
 		if c != nil {
 			c.Close()

@@ -95,7 +95,7 @@ func (m *Mover) pace(ctx context.Context, p page, items []item, to chan<- values
 	}
 	keys, bytes := len(items), int64(0)
 	for _, it := range items {
-		bytes += int64(len(it.name) + len(it.value))
+		bytes += int64(it.size())
 	}
 	if !m.held {
 		if err := m.cfg.Wait(ctx, keys, bytes); err != nil {

@@ -45,7 +45,7 @@ func (t *Transfer) use(f Format) {
 	if t.format, t.noDump = f, f.NoDump != ""; t.noDump {
 		t.age, t.restores = "", false
 	}
-	if t.noDump || f.noModule != "" {
+	if t.noDump || f.noModule != "" || f.limits.argument.below(defaultBulk) {
 		t.to.Guard(f.admit)
 	}
 }

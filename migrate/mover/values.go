@@ -30,6 +30,8 @@ type item struct {
 	unfit error
 }
 
+func (it *item) size() int { return len(it.name) + len(it.value) }
+
 const (
 	never = -1
 	gone  = -2
@@ -286,11 +288,14 @@ func (m *Mover) store(ctx context.Context, v values) error {
 // write sends values to the selected database.
 func (t *Transfer) write(ctx context.Context, v values, mark string, limits Limits) error {
 	c := t.to
+	if buffer := t.format.limits.buffer; buffer.bytes > 0 { // a name is sent again with its TTL
+		limits.Bytes = min(limits.Bytes, buffer.bytes/4)
+	}
 	about := make([]*item, 0, len(v.items)) // of each request; nil for several
 	for items := v.items; len(items) > 0; {
 		n, bytes := 0, 0
-		for ; n < len(items) && n < limits.Keys && (n == 0 || int64(bytes+len(items[n].value)) <= limits.Bytes); n++ {
-			bytes += len(items[n].value)
+		for ; n < len(items) && n < limits.Keys && (n == 0 || int64(bytes+items[n].size()) <= limits.Bytes); n++ {
+			bytes += items[n].size()
 		}
 		var err error
 		if about, err = t.transaction(v.db, about, items[:n]); err != nil {
@@ -391,10 +396,8 @@ func (t *Transfer) fits(it *item) error {
 	if it.unfit != nil || it.value == nil {
 		return it.unfit
 	}
-	if most := t.target.MaxBulk; most > 0 && int64(len(it.value)) > most {
-		if long := it.longest(); long > most {
-			return fmt.Errorf("its value has %d bytes, but %s accepts at most %d; raise proto-max-bulk-len on that server", long, t.to.Addr(), most)
-		}
+	if limit := t.format.limits.argument; limit.below(int64(len(it.value))) {
+		return limit.check(it.longest())
 	}
 	return nil
 }

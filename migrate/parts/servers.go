@@ -22,18 +22,21 @@ type Servers struct {
 	Pace func(ctx context.Context, bytes int64) error
 	// Age is IDLETIME or FREQ if snapshots must preserve it.
 	Age string
-	// MaxBulk is the target's proto-max-bulk-len, or 0 if it is unknown.
-	MaxBulk int64
+	// Fits, if set, returns an error if the target does not accept an argument of this size.
+	Fits func(size int64) error
 	// ExpireTime reports that the source has PEXPIRETIME, and NoCounters that the target lacks the stream counters of Redis 7.
 	ExpireTime, NoCounters bool
 	// Portable reports that the target or one of its replicas may lack the source's newer commands.
 	Portable bool
 }
 
-// fits returns an error if the target does not accept an argument of this size.
+// fits adds ErrRejected to the result of Fits.
 func (s Servers) fits(size int64) error {
-	if s.MaxBulk > 0 && size > s.MaxBulk {
-		return fmt.Errorf("%w: its value has %d bytes, but %s accepts at most %d; raise proto-max-bulk-len on that server", ErrRejected, size, s.To.Addr(), s.MaxBulk)
+	if s.Fits == nil {
+		return nil
+	}
+	if err := s.Fits(size); err != nil {
+		return fmt.Errorf("%w: %w", ErrRejected, err)
 	}
 	return nil
 }

@@ -20,6 +20,7 @@ type Conn struct {
 	mu      sync.Mutex // held during an exchange, for KeepAlive
 	partial bool       // Send has left a request incomplete
 	client  *resp.Client
+	stop    func() // ends the goroutine of KeepOpen
 
 	out    []byte
 	queued int // requests in out
@@ -43,7 +44,23 @@ func Dial(ctx context.Context, o resp.ClientOptions) (*Conn, error) {
 func (c *Conn) Addr() string { return c.client.Addr() }
 
 // Close ends the connection.
-func (c *Conn) Close() { _ = c.client.Close() }
+func (c *Conn) Close() {
+	if c.stop != nil {
+		c.stop()
+	}
+	_ = c.client.Close()
+}
+
+// KeepOpen runs KeepAlive in the background until Close. Call it at most once.
+func (c *Conn) KeepOpen() {
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { c.KeepAlive(ctx) })
+	c.stop = func() {
+		cancel()
+		running.Wait()
+	}
+}
 
 // KeepAlive sends PINGs until ctx ends, so that the server's timeout setting does not close an idle connection. It may run
 // concurrently with every method but Close. The next Do reports a failure.
