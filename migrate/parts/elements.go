@@ -44,6 +44,7 @@ type changes struct {
 	dirty       map[string]struct{}
 	ranges      [][]string // of scores that were removed
 	popped      bool       // other members of a sorted set were removed without being named
+	inner       bool       // perhaps not at one of its ends
 	bytes, cost int64
 }
 
@@ -86,6 +87,9 @@ func (e *elements) written(w stream.Write) bool {
 		return true
 	case "zpopmin", "zpopmax", "zremrangebyrank", "zremrangebylex":
 		e.popped, e.cost = true, e.cost+elementCost
+		if len(named) == 2 && !reachesEnd(string(named[0]), string(named[1])) {
+			e.inner, e.cost = true, e.cost+tripCost
+		}
 		return true
 	default:
 		return false
@@ -153,6 +157,9 @@ func (e *elements) round(ctx context.Context, c *Copy, s Servers) (int, error) {
 	}
 	if was.popped {
 		removed, err := e.compareEnds(ctx, c, s)
+		if err == nil && was.inner && s.Portable { // otherwise a snapshot takes over
+			err = e.compareRanks(ctx, c, s)
+		}
 		return n + removed, err
 	}
 	return n, nil
@@ -252,48 +259,4 @@ func (e *elements) drop(ctx context.Context, c *Copy, s Servers, words [][]byte)
 			s.To.Raw(word)
 		}
 	})
-}
-
-// compareEnds removes elements of a sorted set that the source has not any more. ZPOPMIN and
-// its like do not name them, but they were at one of the ends. It goes on as long as it finds
-// some.
-func (e *elements) compareEnds(ctx context.Context, c *Copy, s Servers) (removed int, err error) {
-	for _, command := range []string{"ZRANGE", "ZREVRANGE"} {
-		for at := 0; ; {
-			s.To.AddKey(command, c.name, strconv.Itoa(at), strconv.Itoa(at+atOnce-1))
-			replies, err := answers(ctx, s.To)
-			if err != nil {
-				return removed, err
-			}
-			w := pipeline.Walker{Rest: replies[0]}
-			n, err := w.Array()
-			if err != nil {
-				return removed, err
-			}
-			words := make([][]byte, n)
-			for i := range words {
-				if words[i], err = w.Word(); err != nil {
-					return removed, err
-				}
-				s.From.AddKey("ZSCORE", c.name, string(pipeline.Text(words[i])))
-			}
-			if replies, err = answers(ctx, s.From); err != nil {
-				return removed, err
-			}
-			var gone [][]byte
-			for i, reply := range replies {
-				if pipeline.IsNull(reply) {
-					gone = append(gone, words[i])
-				}
-			}
-			if len(gone) == 0 {
-				break
-			}
-			if err := e.drop(ctx, c, s, gone); err != nil {
-				return removed, err
-			}
-			removed, at = removed+len(gone), at+n-len(gone)
-		}
-	}
-	return removed, nil
 }
