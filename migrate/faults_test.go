@@ -42,6 +42,7 @@ func TestBadTargetHurtsNobody(t *testing.T) {
 			resptest.WaitFor(t, "progress", func() bool { p, _ := leader.Live(job); return p.Keys > 100 })
 			test.spoil(t, c)
 			if test.write != "" {
+				c.master(1).Do(t, "CONFIG", "SET", "rdbcompression", "no") // a compressed DUMP would fit
 				must(t, c.master(1).Client(t), "EVAL", test.write, "0")
 			}
 			c.waitReason(job, test.reason)

@@ -136,7 +136,7 @@ func (r *run) learn(t task, err error) {
 	case errors.Is(err, mover.ErrBusy), errors.As(err, new(*mover.KeyError)):
 		r.most[pair] = max(1, n/4)
 	case err == nil && most > 0:
-		r.most[pair] = min(2*most, topology.SlotCount)
+		r.most[pair] = min(most+most/8+1, topology.SlotCount) // slowly, because a batch that is too large is wasted
 	}
 }
 

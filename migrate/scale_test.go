@@ -75,6 +75,7 @@ func TestRejectedKeyDelaysOnlyItsSlot(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2})
 	c.assign(1)
+	c.master(1).Do(t, "CONFIG", "SET", "rdbcompression", "no") // a compressed DUMP would fit
 	for _, key := range []string{"long:a", "long:b"} {
 		c.master(1).Do(t, "SETRANGE", key, "2000000", "x")
 	}
