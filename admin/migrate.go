@@ -218,6 +218,12 @@ func (o *Ops) rebalance(ctx context.Context, who Caller, r Rebalance) (Moved, er
 			return Moved{}, err
 		}
 	}
+	if r.By == "" && len(state.Rules) > 0 { // a failed measurement leaves the balance by slots
+		if load, measured, err := o.measure(ctx, state, topology.ByMemory); err == nil && hasLargeUnit(state, load) {
+			in.By, in.Load = topology.ByMemory, load
+			checks = append(measured, migrate.Check{Name: "balance", Result: migrate.ResultWarn, Text: "balancing by memory, because co-location rules hold much of the data"})
+		}
+	}
 	moves, err := topology.PlanRebalance(state, in)
 	if err != nil {
 		return Moved{}, err
@@ -229,6 +235,18 @@ func (o *Ops) rebalance(ctx context.Context, who Caller, r Rebalance) (Moved, er
 		}
 	}
 	return o.move(ctx, who, r.Preview, r.MoveOptions, topology.JobCreate{Kind: topology.JobRebalance, Moves: moves}, sharesOf(state, moves, in), checks)
+}
+
+// hasLargeUnit reports whether the slots of rules hold at least 16 MB and a tenth of an average group's data.
+func hasLargeUnit(s *topology.State, loads map[int]topology.GroupLoad) bool {
+	var units, all int64
+	for _, rule := range s.Rules {
+		units += loads[s.Slots[rule.Slot].Group].Slots[rule.Slot].Bytes
+	}
+	for _, load := range loads {
+		all += load.Bytes
+	}
+	return units >= 16<<20 && 10*units*int64(len(loads)) >= all
 }
 
 // measure reads what all groups hold, all at the same time.

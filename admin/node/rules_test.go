@@ -30,6 +30,13 @@ func TestToolsFollowRules(t *testing.T) {
 	if plan := ask("CODIS.JSON CODIS.REBALANCE BY keys DRYRUN").Text(); !strings.Contains(plan, `"slots":0`) {
 		t.Errorf("the plan splits the only unit: %s", plan)
 	}
+	ask("SETRANGE key:stranded0 20000000 x")
+	for _, key := range resptest.Keys(8, "other", func(slot int) bool { return slot > 511 }) {
+		ask("SETRANGE " + key + " 1000000 x")
+	}
+	if plan := ask("CODIS.JSON CODIS.REBALANCE DRYRUN").Text(); !strings.Contains(plan, `"from":2,"to":1`) {
+		t.Errorf("the default plan ignores a large unit: %s", plan)
+	}
 	text := ask("CODIS.EXPORT").Text()
 	c.stop(0)
 	c = newCluster(t, 1)
