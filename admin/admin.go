@@ -22,6 +22,7 @@ import (
 	"time"
 	"unicode"
 
+	"codis/admin/fleet"
 	"codis/admin/internal/operation"
 	"codis/admin/internal/warning"
 	"codis/migrate"
@@ -45,6 +46,8 @@ type Config struct {
 	Mover    Mover
 	Promoter Promoter
 	Redis    Redis
+	// Fleet controls the managed servers. It may be nil.
+	Fleet *fleet.Controller
 	// Health returns what the local prober saw of the redis-servers, by address. The role is
 	// unknown where it dates from before the group got its present master.
 	Health func() map[string]probe.Health
@@ -289,7 +292,7 @@ type none struct{}
 // Operations returns all operations, in the order of CODIS.HELP.
 func Operations() []*Operation {
 	var list []*Operation
-	for _, topic := range [][]Operation{infoOperations(), slotOperations(), nodeOperations(), groupOperations(), assignOperations(),
+	for _, topic := range [][]Operation{infoOperations(), slotOperations(), nodeOperations(), drainOperations(), groupOperations(), scaleOperations(), serverOperations(), assignOperations(),
 		moveOperations(), colocateOperations(), suggestOperations(), jobOperations(), fsckOperations(), settingOperations(), userOperations(), historyOperations(), requestOperations(), importOperations(), helpOperations()} {
 		for _, op := range topic {
 			op.Args = operation.ArgsOf(op.Do.Request, nil)

@@ -33,7 +33,7 @@ func groupOperations() []Operation {
 	}, {
 		Name: "CODIS.GROUP", Sub: "DEL", HTTP: "deleteGroup DELETE /groups/{id}", Do: operation.Change((*Ops).groupDel),
 		Help:     "Delete a group that has no slots",
-		About:    "Its Redis servers keep running with their data.",
+		About:    "External servers keep running with their data. Managed servers are stopped, and their directories are kept.",
 		Examples: []string{"codis group del 3"},
 	}, {
 		Name: "CODIS.GROUP", Sub: "ATTACH", HTTP: "attach POST /groups/{id}/servers", Takes: TakesServers, Do: operation.Change((*Ops).groupAttach),
@@ -44,7 +44,7 @@ func groupOperations() []Operation {
 	}, {
 		Name: "CODIS.GROUP", Sub: "DETACH", HTTP: "detach DELETE /groups/{id}/servers/{addr}", Do: operation.Change((*Ops).groupDetach),
 		Help:     "Remove a replica from a group",
-		About:    "The Redis server keeps running with its data.",
+		About:    "An external server keeps running with its data. A managed server is stopped and replaced, and its directory is kept.",
 		Examples: []string{"codis group detach 1 10.0.0.4:6379"},
 	}, {
 		Name: "CODIS.GROUP", Sub: "PROMOTE", HTTP: "promote POST /groups/{id}/promote", Takes: TakesServers, Do: operation.Change((*Ops).groupPromote),
@@ -329,6 +329,10 @@ func (o *Ops) groupDetach(ctx context.Context, who Caller, r detachment) (done N
 			done.Addf("warning: a node that has not applied this change may still count %s for durability-replicas (%v)", addr, err)
 		}
 	}
+	if slices.ContainsFunc(before.Fleet.Servers, func(m topology.ManagedServer) bool { return m.Addr == addr && m.Active() }) {
+		done.Addf("server %s is managed: it will be stopped and replaced, and its directory is kept", addr)
+		return done, nil
+	}
 	done.Addf("server %s was not reconfigured: while it runs, it keeps replicating from its master", addr)
 	o.release(ctx, &done, redis.TargetFor(before, group, addr))
 	return done, nil
@@ -453,6 +457,9 @@ func (o *Ops) groupAuth(ctx context.Context, who Caller, r groupAuth) (done Note
 	own := r.credentials()
 	err = o.changeGroup(ctx, who, int(r.ID), func(state *topology.State, g topology.Group) (topology.Body, error) {
 		done = Notes{}
+		if state.Fleet.Manages(g.ID) {
+			return nil, operation.Refuse(topology.CodeBusy, "", "group %d has managed servers, which use a generated password", g.ID)
+		}
 		var failed []string
 		for _, srv := range g.Servers {
 			if _, err := o.cfg.Redis.Inspect(ctx, redis.NewTarget(state, srv.Addr, own)); err != nil {

@@ -162,11 +162,14 @@ func TotalsOf(nodes []Node) *Totals {
 
 type nodeRemoval struct {
 	ID    string `words:"id" json:"id" doc:"Node"`
-	Force bool   `words:"[FORCE]" json:"force" doc:"Remove the node even if the rest would lose quorum, or if it is unreachable and on-quorum-loss is serve; still requires a leader"`
+	Force bool   `words:"[FORCE]" json:"force" doc:"Remove the node even if it runs managed servers, if the rest would lose quorum, or if it is unreachable and on-quorum-loss is serve; still requires a leader"`
 }
 
 func (o *Ops) nodeRemove(ctx context.Context, who Caller, r nodeRemoval) (done Notes, err error) {
 	if err := o.knownNode(r.ID); err != nil {
+		return done, err
+	}
+	if err := o.checkVacant(r.ID); err != nil && !r.Force {
 		return done, err
 	}
 	led := r.ID == o.cfg.Store.Status().LeaderID

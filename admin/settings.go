@@ -74,9 +74,13 @@ func (s Settings) Reply() any {
 
 // configGet lists the settings whose names match a glob pattern, by name.
 func (o *Ops) configGet(_ context.Context, _ Caller, r configGet) (Settings, error) {
-	pattern, settings := strings.ToLower(r.Pattern), o.cfg.Store.State().Settings
-	list := Settings{}
-	for _, d := range topology.Definitions() {
+	settings := o.cfg.Store.State().Settings
+	return matchSettings(r.Pattern, topology.Definitions(), func(d topology.Setting) string { return settings.Text(d.Name) })
+}
+
+func matchSettings(pattern string, definitions []topology.Setting, valueOf func(topology.Setting) string) (Settings, error) {
+	pattern, list := strings.ToLower(pattern), Settings{}
+	for _, d := range definitions {
 		match, err := path.Match(pattern, d.Name)
 		if err != nil {
 			return nil, operation.BadArg("invalid glob pattern %s", operation.Quote(pattern))
@@ -84,7 +88,7 @@ func (o *Ops) configGet(_ context.Context, _ Caller, r configGet) (Settings, err
 		if !match {
 			continue
 		}
-		value := settings.Text(d.Name)
+		value := valueOf(d)
 		row := Setting{Name: d.Name, Value: &value, Set: value != d.Default, Default: d.Default, Kind: string(d.Kind), Choices: d.Choices, Help: d.Help, Secret: d.Secret}
 		if d.Secret {
 			row.Value = nil

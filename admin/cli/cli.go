@@ -23,39 +23,55 @@ import (
 // Commands returns the subcommands, in the order of the help. Each call returns
 // new ones.
 func Commands() []*ucli.Command {
-	var commands []*ucli.Command
-	families := map[string]*ucli.Command{}
+	root := &ucli.Command{}
 	for _, v := range verbs() {
-		c, name, sub := v.command(), v.names[0], len(v.names) > 1
-		if !sub {
-			c.Category = "operations"
-			commands = append(commands, c)
-			continue
-		}
-		family := families[name]
-		if family == nil {
-			family = newFamily(name)
-			families[name] = family
-			commands = append(commands, family)
-		}
-		family.Subcommands = append(family.Subcommands, c)
-		family.Usage = strings.TrimPrefix(family.Usage+", "+c.Name, ", ")
+		family := familyAt(root, v.names[:len(v.names)-1])
+		family.Subcommands = append(family.Subcommands, v.command())
 	}
-	for name, family := range families {
-		family.Usage = familyHelp[name] + " (" + family.Usage + ")"
+	server := root.Command("server")
+	server.Subcommands = append(server.Subcommands, serverCommands()...)
+	for _, c := range root.Subcommands {
+		c.Category = "operations"
+		listSubcommands(c)
 	}
-	return slices.Concat(commands, backupCommands(), []*ucli.Command{completionCommand(), completeCommand()})
+	return slices.Concat(root.Subcommands, backupCommands(), []*ucli.Command{completionCommand(), completeCommand()})
 }
+
+// familyAt returns the command at a path, and creates it if necessary.
+func familyAt(c *ucli.Command, path []string) *ucli.Command {
+	for i, name := range path {
+		if c.Command(name) == nil {
+			c.Subcommands = append(c.Subcommands, newFamily(path[:i+1]))
+		}
+		c = c.Command(name)
+	}
+	return c
+}
+
+// listSubcommands adds their names to the summary of a family.
+func listSubcommands(c *ucli.Command) {
+	var names []string
+	for _, sub := range c.Subcommands {
+		names = append(names, sub.Name)
+		listSubcommands(sub)
+	}
+	if names != nil {
+		c.Usage += " (" + strings.Join(names, ", ") + ")"
+	}
+}
+
+// pathOf returns the command-line words of an operation's name.
+func pathOf(op *admin.Operation) []string { return strings.Split(strings.ToLower(op.Name), ".")[1:] }
 
 // familyHelp describes the commands that only have subcommands.
 var familyHelp = map[string]string{
 	"node": "Manage nodes", "group": "Manage groups", "config": "Manage cluster settings", "user": "Manage users",
-	"colocate": "Manage co-location rules",
+	"colocate": "Manage co-location rules", "server": "Maintain managed servers", "server config": "Configure managed servers",
 }
 
 // newFamily returns a command that only holds others.
-func newFamily(name string) *ucli.Command {
-	return &ucli.Command{Name: name, Category: "operations", HideHelpCommand: true, OnUsageError: OnUsageError, Action: func(c *ucli.Context) error {
+func newFamily(path []string) *ucli.Command {
+	return &ucli.Command{Name: path[len(path)-1], Usage: familyHelp[strings.Join(path, " ")], HideHelpCommand: true, OnUsageError: OnUsageError, Action: func(c *ucli.Context) error {
 		if c.Args().Present() {
 			return explain(c, usagef("unknown command %q", c.Args().First()))
 		}
@@ -79,12 +95,12 @@ func verbs() []*verb {
 	var list []*verb
 	operations := admin.Operations()
 	for _, op := range operations {
-		name := strings.ToLower(strings.TrimPrefix(op.Name, "CODIS."))
+		name := pathOf(op)[0]
 		plain := slices.ContainsFunc(operations, func(o *admin.Operation) bool { return o.Name == op.Name && o.Sub == "" })
 		switch last := len(list) - 1; {
 		case unlisted(op) || op.Name == "CODIS.HELP":
 		case !plain:
-			list = append(list, &verb{names: []string{name, strings.ToLower(op.Sub)}, forms: []*admin.Operation{op}})
+			list = append(list, &verb{names: append(pathOf(op), strings.ToLower(op.Sub)), forms: []*admin.Operation{op}})
 		case last >= 0 && list[last].names[0] == name:
 			list[last].forms = append(list[last].forms, op)
 		default:
@@ -162,7 +178,7 @@ func (v *verb) usage() string {
 
 // grammar returns the words of a form, without its options.
 func (v *verb) grammar(op *admin.Operation) string {
-	words := []string{v.names[0]}
+	words := []string{strings.Join(pathOf(op), " ")}
 	for _, a := range op.Args {
 		switch {
 		case a.Keyword != "":
@@ -232,6 +248,9 @@ func (v *verb) flags() (list []ucli.Flag) {
 			}
 		}
 	}
+	if isOne[admin.Planned](v) {
+		add(&ucli.BoolFlag{Name: "no-wait", Usage: "Return once the work has started, instead of showing its progress"})
+	}
 	if v.watched() {
 		list = append(list,
 			&ucli.BoolFlag{Name: "watch", Usage: "Refresh continuously; without a terminal, print only when the output changes"},
@@ -283,6 +302,8 @@ func (v *verb) run(s *session, words []string) error {
 		return s.cutOver(op, args)
 	case op.Name == "CODIS.IMPORT":
 		return s.showImport(op, args)
+	case op.Do.Answer == reflect.TypeFor[admin.Planned]() && !s.c.Bool("dry-run") && !s.c.Bool("no-wait"):
+		return s.submitAndFollow(op, args)
 	case op.Sub == "WAIT":
 		return s.waitFor(op, args, len(words) > 2)
 	case watch:

@@ -58,7 +58,7 @@ func lineOf(core string, words []string) string {
 	line := core
 	for _, op := range operations() {
 		if at := max(1, op.SubAt); op.Name == core && !unlisted(op) {
-			line = "codis " + strings.ToLower(strings.TrimPrefix(op.Name, "CODIS."))
+			line = "codis " + strings.Join(pathOf(op), " ")
 			if core == "CODIS.HELP" {
 				line = "codis --help"
 			}

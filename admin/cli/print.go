@@ -53,6 +53,10 @@ func (s *session) print(answer any, args []string) error {
 		return s.printRuleChanged(a)
 	case admin.List[admin.Rule]:
 		return s.printTable(ruleTable(a))
+	case admin.Planned:
+		return s.printPlanned(a)
+	case admin.Fleet:
+		return s.printFleet(a)
 	case admin.Slots:
 		return s.printTable(slotTable(a))
 	case admin.List[admin.Node]:

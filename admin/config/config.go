@@ -66,6 +66,8 @@ type Config struct {
 	AdminPassword, AdminPasswordFile string
 	// Zone is where the node runs, for reads from the nearest replica.
 	Zone string
+	// Servers configures managed servers.
+	Servers Servers
 	// Loops is the number of event loops; 0 means half of the cores.
 	Loops int
 	// LogLevel is debug, info, warn or error; LogFormat is text or json.
@@ -85,14 +87,14 @@ type Config struct {
 // DefaultConfig returns the defaults; Complete fills in those that depend on
 // other values.
 func DefaultConfig() Config {
-	return Config{Dir: "codis-data", Addr: "127.0.0.1:19000", LogLevel: "info", LogFormat: "text", Level: new(slog.LevelVar)}
+	return Config{Dir: "codis-data", Addr: "127.0.0.1:19000", LogLevel: "info", LogFormat: "text", Level: new(slog.LevelVar), Servers: Servers{Port: 7100}}
 }
 
 var idPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,63}$`)
 
 // Validate checks a complete Config and changes nothing.
 func (c Config) Validate() error {
-	return errors.Join(c.validateNames(), c.validateAddresses(), c.validateToken(), c.validateBootstrap(), c.validateExposure(), c.TLS.validate(), c.OTLP.validate())
+	return errors.Join(c.validateNames(), c.validateAddresses(), c.validateToken(), c.validateBootstrap(), c.validateExposure(), c.validateServers(), c.TLS.validate(), c.OTLP.validate())
 }
 
 func (c Config) validateToken() error {

@@ -134,7 +134,7 @@ func fields() []field {
 		text("advertise-http-addr", "HTTP address to advertise", "--http-addr", func(c *Config) *string { return &c.AdvertiseHTTPAddr }),
 		{name: "join", usage: "Join a cluster through these comma-separated client addresses, tried in order. Ignored once the node is a member", fallback: "bootstrap a new cluster",
 			set: func(c *Config, v string) error { c.Join = splitList(v); return nil }},
-		{name: "bootstrap-expect", usage: "Bootstrap a cluster once this many new nodes of --join are running, unless one exists; lets all nodes share one configuration and rejoin after losing their directory", fallback: "none", set: setBootstrapExpect},
+		number("bootstrap-expect", "Bootstrap a cluster once this many new nodes of --join are running, unless one exists; lets all nodes share one configuration and rejoin after losing their directory", "none", func(c *Config) *int { return &c.BootstrapExpect }),
 		text("secret", "Cluster secret shared by all nodes; required for non-loopback addresses. Flags appear in the process list: prefer --secret-file", "none", func(c *Config) *string { return &c.Secret }),
 		text("secret-file", "Read the cluster secret from this file", "none", func(c *Config) *string { return &c.SecretFile }),
 		text("token", "Join with a token from codis node token; the node then receives and stores the secret. Flags appear in the process list: prefer --token-file", "none", func(c *Config) *string { return &c.Token }),
@@ -143,19 +143,22 @@ func fields() []field {
 		text("admin-password", "Require this password for cluster administration (AUTH admin, dashboard, HTTP API). Flags appear in the process list: prefer --admin-password-file", "--password", func(c *Config) *string { return &c.AdminPassword }),
 		text("admin-password-file", "Read the admin password from this file", "none", func(c *Config) *string { return &c.AdminPasswordFile }),
 		{name: "allow-unprotected", usage: "Allow this node to lack the passwords or client certificates that other nodes require; anyone who reaches it bypasses them", fallback: "no", boolean: true, set: func(c *Config, v string) (err error) { c.AllowUnprotected, err = yesNo(v); return err }},
-		text("zone", "Availability zone of the node, for reads from the nearest replica", "none", func(c *Config) *string { return &c.Zone }),
+		text("zone", "Availability zone of the node, for reads from the nearest replica and for placing managed servers", "none", func(c *Config) *string { return &c.Zone }),
+		number("servers", "Run up to this many Redis servers under --dir; codis scale starts them, and they outlive the node", "0", func(c *Config) *int { return &c.Servers.Count }),
+		number("server-port", "First port of the managed servers, which listen on the host of --addr", strconv.Itoa(d.Servers.Port), func(c *Config) *int { return &c.Servers.Port }),
+		text("redis-server", "Executable of the managed servers", "redis-server or valkey-server from PATH", func(c *Config) *string { return &c.Servers.Executable }),
 		text("tls-cert-file", "PEM certificate for client and HTTP connections; reloaded when the file changes", "none", func(c *Config) *string { return &c.TLS.Files.Cert }),
 		text("tls-key-file", "Private key for --tls-cert-file", "none", func(c *Config) *string { return &c.TLS.Files.Key }),
 		text("tls-ca-cert-file", "CA certificates for verifying clients", "none", func(c *Config) *string { return &c.TLS.Files.CA }),
 		text("tls-addr", "Additional listen address for TLS clients; a bare port uses the host of --addr. Set it equal to --addr to require TLS", "none", func(c *Config) *string { return &c.TLS.Addr }),
 		{name: "tls-http", usage: "Serve only HTTPS on --http-addr", fallback: "no", boolean: true, set: func(c *Config, v string) (err error) { c.TLS.HTTP, err = yesNo(v); return err }},
 		text("tls-auth-clients", "Require client certificates on --tls-addr: yes, optional (verify if presented) or no", "yes with --tls-ca-cert-file, as in Redis", func(c *Config) *string { return &c.TLS.AuthClients }),
-		{name: "loops", usage: "Number of event loops that serve clients", fallback: "half of the cores, at least 1", set: setLoops},
+		number("loops", "Number of event loops that serve clients", "half of the cores, at least 1", func(c *Config) *int { return &c.Loops }),
 		text("log-level", "Log level: debug, info, warn or error", d.LogLevel, func(c *Config) *string { return &c.LogLevel }),
 		text("log-format", "Log format: text or json", d.LogFormat, func(c *Config) *string { return &c.LogFormat }),
 		text("log-file", "Log to this file; SIGHUP reopens it after rotation", "standard error", func(c *Config) *string { return &c.LogFile }),
 		text("otlp-endpoint", "Export metrics to this OpenTelemetry (OTLP/HTTP) URL, such as http://127.0.0.1:4318", "$OTEL_EXPORTER_OTLP_ENDPOINT, else none", func(c *Config) *string { return &c.OTLP.Endpoint }),
-		{name: "trace-sample", usage: "Export a trace for one in N requests, such as 10000", fallback: "no traces", set: setTraceSample},
+		number("trace-sample", "Export a trace for one in N requests, such as 10000", "no traces", func(c *Config) *int { return &c.OTLP.TraceSample }),
 		{name: "pprof", usage: "Serve Go profiles under /debug/pprof on --http-addr", fallback: "no", boolean: true, set: func(c *Config, v string) (err error) { c.Pprof, err = yesNo(v); return err }},
 	}
 }
@@ -167,25 +170,13 @@ func text(name, usage, fallback string, at func(*Config) *string) field {
 	}}
 }
 
-func setLoops(c *Config, v string) (err error) {
-	if c.Loops, err = strconv.Atoi(v); err != nil {
-		return fmt.Errorf("%q is not a number", v)
-	}
-	return nil
-}
-
-func setBootstrapExpect(c *Config, v string) (err error) {
-	if c.BootstrapExpect, err = strconv.Atoi(v); err != nil {
-		return fmt.Errorf("%q is not a number", v)
-	}
-	return nil
-}
-
-func setTraceSample(c *Config, v string) (err error) {
-	if c.OTLP.TraceSample, err = strconv.Atoi(v); err != nil {
-		return fmt.Errorf("%q is not a number", v)
-	}
-	return nil
+func number(name, usage, fallback string, at func(*Config) *int) field {
+	return field{name: name, usage: usage, fallback: fallback, set: func(c *Config, v string) (err error) {
+		if *at(c), err = strconv.Atoi(v); err != nil {
+			return fmt.Errorf("%q is not a number", v)
+		}
+		return nil
+	}}
 }
 
 func yesNo(v string) (bool, error) {

@@ -340,6 +340,15 @@ func apiGroups(a *apiClient, first, second *resptest.Server) {
 	}
 	a.promote(master)
 	a.ask(400, "POST /groups/3/ack", "")
+	a.ask(200, "GET /servers", "")
+	a.ask(400, "POST /scale", `{"groups":1}`)
+	a.ask(404, "POST /servers/restart", "")
+	a.ask(404, "POST /servers/cancel", "")
+	a.ask(404, "POST /groups/3/recreate", `{"force":true}`)
+	a.ask(200, "GET /servers/settings", "")
+	a.ask(400, "POST /servers/settings", `{"name":"dir","value":"x"}`)
+	a.ask(200, "POST /nodes/n1/drain", `{"dry_run":true}`)
+	a.ask(200, "DELETE /nodes/n1/drain", "")
 	a.ask(400, "POST /groups/3/replace", fmt.Sprintf(`{"addr":%q}`, replica))
 	a.ask(200, "POST /slots/assign", `{"auto":true}`)
 	groups := mustRead[[]struct {

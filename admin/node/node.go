@@ -29,6 +29,8 @@ import (
 	"codis/admin"
 	"codis/admin/api"
 	"codis/admin/config"
+	"codis/admin/fleet"
+	"codis/admin/fleet/supervisor"
 	"codis/admin/web"
 	"codis/migrate"
 	"codis/migrate/failover"
@@ -129,6 +131,7 @@ type Node struct {
 	leads    atomic.Bool
 	mover    *migrate.Controller
 	promoter *failover.Controller
+	fleet    *fleet.Controller
 	serving  atomic.Pointer[router.Router] // set once router runs
 	// certificate is nil without one.
 	certificate *secure.Certificate
@@ -136,6 +139,7 @@ type Node struct {
 	http        *api.API
 	api         lateHandler // passes requests to http
 	ops         atomic.Pointer[admin.Ops]
+	supervisor  atomic.Pointer[supervisor.Supervisor]
 	closing     sync.Once
 	closed      error
 	stops       []stopStep
@@ -182,7 +186,7 @@ func Start(ctx context.Context, cfg config.Config, log *slog.Logger) (node *Node
 			_ = n.Close(closing) // the first error counts
 		}
 	}()
-	for _, step := range []func(context.Context, *config.Ports) error{n.startHTTP, n.startStore, n.startProber, n.startMover, n.startFailover, n.startTLSCheck, n.startRouter} {
+	for _, step := range []func(context.Context, *config.Ports) error{n.checkExecutable, n.startHTTP, n.startStore, n.startProber, n.startMover, n.startFleet, n.startFailover, n.startTLSCheck, n.startRouter} {
 		if err := step(ctx, p); err != nil {
 			return nil, err
 		}
@@ -294,7 +298,7 @@ func (n *Node) startMover(context.Context, *config.Ports) error {
 // clients. startFollowing gives the router each new table.
 func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	a := admin.DefaultConfig()
-	a.Store, a.Mover, a.Promoter = n.store, n.mover, n.promoter
+	a.Store, a.Mover, a.Promoter, a.Fleet = n.store, n.mover, n.promoter, n.fleet
 	a.Health, a.Figures, a.Reports, a.Usage = n.health, n.figures, n.reports, n.usage
 	a.Affinities, a.ForgetAffinities = n.affinities, n.forgetAffinities
 	a.PeerSecret, a.TLSErrors, a.Logger = n.store.HasSecret(), n.tlsErrors, n.log
@@ -334,8 +338,8 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	if err != nil {
 		return err
 	}
-	n.store.SetNodeHandler(r.Answer)
 	n.router = r
+	n.store.SetNodeHandler(n.answer)
 	p.Client, p.TLS, p.Unix, p.Cluster, p.Sentinel = nil, nil, nil, nil, nil // the router owns them now
 	n.onStop("the router", r.Stop)
 	if err := r.Start(ctx); err != nil {
@@ -439,6 +443,7 @@ func asksOften(s *topology.State, id string, leads bool) func(addr string) bool 
 // follows the master that the table names.
 func healthForRouter(s *topology.State, seen map[string]probe.Health) map[string]router.Health {
 	maxLag := s.Settings.Bytes("replica-max-lag")
+	restarting, _ := s.Fleet.Server(s.Fleet.Task.Restarting)
 	health := make(map[string]router.Health, len(seen))
 	for _, g := range s.Groups {
 		announced := probe.Announced(g, seen)
@@ -450,7 +455,7 @@ func healthForRouter(s *topology.State, seen map[string]probe.Health) map[string
 			if server.Addr == g.Master {
 				health[server.Addr] = router.Health{Usable: h.State == probe.StateUp, OutputLimit: h.OutputLimit}
 			} else {
-				health[server.Addr] = router.Health{Usable: h.FreshReplica(g.Master, maxLag), Diverged: h.Diverged(g), Announced: announced[server.Addr], OutputLimit: h.OutputLimit}
+				health[server.Addr] = router.Health{Usable: h.FreshReplica(g.Master, maxLag) && server.Addr != restarting.Addr, Diverged: h.Diverged(g), Announced: announced[server.Addr], OutputLimit: h.OutputLimit}
 			}
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"codis/admin"
 	"codis/admin/api"
 	"codis/admin/config"
+	"codis/admin/fleet/supervisor"
 	"codis/migrate/failover"
 	"codis/migrate/probe"
 	"codis/migrate/redis"
@@ -30,6 +31,8 @@ type report struct {
 	// TLSError and LastReply are the results of tlsError and lastReply.
 	TLSError  string         `json:"tls_error,omitempty"`
 	LastReply *time.Duration `json:"last_reply,omitempty"`
+	// Servers is nil unless the node runs managed servers.
+	Servers *supervisor.Report `json:"servers,omitempty"`
 }
 
 // received keeps the reports that the leader has read, since it asks for them several times a second, and each changes
@@ -66,7 +69,7 @@ func (r *received) read(texts map[string][]byte) map[string]report {
 // report returns this node's report as JSON.
 func (n *Node) report() []byte {
 	figures := n.figures()
-	text, err := json.Marshal(report{Stats: &figures, Down: n.silent(), Accounts: n.accounts(), TLSError: n.tlsError(), LastReply: n.lastReply()})
+	text, err := json.Marshal(report{Stats: &figures, Down: n.silent(), Accounts: n.accounts(), TLSError: n.tlsError(), LastReply: n.lastReply(), Servers: n.serverReport()})
 	if err != nil {
 		n.log.Error("cannot encode the status report", "error", err) // numbers always have one
 		return nil
@@ -223,11 +226,12 @@ func (n *Node) startFailover(context.Context, *config.Ports) error {
 			n.leads.Store(false)
 			n.setPace()
 		}()
-		var both sync.WaitGroup
-		both.Go(func() { n.mover.Run(ctx) })
-		both.Go(func() { promoter.Run(ctx) })
+		var work sync.WaitGroup
+		work.Go(func() { n.mover.Run(ctx) })
+		work.Go(func() { promoter.Run(ctx) })
+		work.Go(func() { n.reconcile(ctx) })
 		n.resignIfIsolated(ctx)
-		both.Wait()
+		work.Wait()
 	})
 	// The leader must learn at once that this node finds a server down, and not only with
 	// the next renewal of the lease.

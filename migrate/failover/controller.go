@@ -230,6 +230,8 @@ type run struct {
 type key struct {
 	group int
 	addr  string
+	// process is set for role changes, so that CareEvery does not delay one after a restart or promotion.
+	process process
 }
 
 type firstSeen struct {

@@ -87,6 +87,8 @@ type action struct {
 	epoch uint64
 	// addr is the server that changes.
 	addr string
+	// process is the one at addr.
+	process process
 	// reason is why, for people.
 	reason string
 	kind   topology.PromotionKind // of stepBegin
@@ -113,7 +115,7 @@ func (a action) key() key {
 	case stepNote:
 		return key{group: a.group, addr: "note " + a.addr}
 	}
-	return key{group: a.group, addr: a.addr}
+	return key{group: a.group, addr: a.addr, process: a.process}
 }
 
 // pause returns how long no action with the same key follows.
@@ -186,6 +188,7 @@ type decision struct {
 
 func (d *decision) add(a action) {
 	a.group, a.epoch = d.g.ID, d.g.Epoch
+	a.process = process{runID: d.o.seen[a.addr].RunID, promoted: d.g.Promoted}
 	d.actions = append(d.actions, a)
 }
 

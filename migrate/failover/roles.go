@@ -272,7 +272,7 @@ func (r *run) makeFollow(ctx context.Context, a action) error {
 		if err := r.measure(ctx, redis.TargetFor(s, g.ID, a.addr), replaced{g.ID, *a.fork, now}); err != nil {
 			return err
 		}
-	} else {
+	} else if now.MasterAddr != nowhere || !s.Fleet.Manages(g.ID) { // managed servers always start suspended
 		r.noteOnce(ctx, a.key(), slog.LevelWarn, fmt.Sprintf("server %s reconfigured as a replica of %s: %s", a.addr, g.Master, a.reason))
 	}
 	// The group's epoch is higher than that of every abandoned promotion. The server may

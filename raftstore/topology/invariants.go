@@ -27,6 +27,7 @@ func (s *State) CheckInvariants() error {
 	s.checkGroups(bad)
 	s.checkJobs(bad)
 	s.checkNodes(bad)
+	s.checkFleet(bad)
 	for name, value := range s.Settings {
 		if err := CheckSetting(name, value); err != nil {
 			bad("setting %s: %w", name, err)

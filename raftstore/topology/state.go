@@ -42,6 +42,8 @@ type State struct {
 	Rules []Rule `json:"rules,omitempty"`
 	// Affinities records which keys of different slots are used together.
 	Affinities []Affinity `json:"affinities,omitempty"`
+	// Fleet describes the managed servers.
+	Fleet Fleet `json:"fleet,omitzero"`
 	// Stamps are for scans.
 	Stamps Stamps `json:"stamps,omitzero"`
 	// History is bounded, oldest change first.

@@ -106,6 +106,8 @@ type Observation struct {
 	Errors []ErrorRate
 	// TLSErrors says by node ID why its backend TLS files are unusable; empty if they are valid.
 	TLSErrors map[string]string
+	// Fleet are the warnings about server placement and managed servers.
+	Fleet []Warning
 	// Held is the pause duration of each batch, by epoch.
 	Held map[uint64]time.Duration
 }
@@ -125,6 +127,7 @@ func Derive(obs Observation) []Warning {
 	w.slots(obs.State)
 	w.groups(obs)
 	w.alarms(obs)
+	w.list = append(w.list, obs.Fleet...)
 	w.refusals(obs)
 	w.suggestions(obs.State)
 	if !obs.PeerSecret {

@@ -1,0 +1,276 @@
+// Package fleet reconciles the managed servers with the desired layout, on the leader. Package plan chooses the steps,
+// package supervisor runs the processes, and package failover assigns all roles. Package admin submits requests.
+package fleet
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"codis/admin/fleet/plan"
+	"codis/admin/fleet/supervisor"
+	"codis/migrate/probe"
+	"codis/raftstore"
+	"codis/raftstore/topology"
+)
+
+const (
+	// Author is the author of the controller's changes and jobs.
+	Author = "server automation"
+
+	busyInterval = 100 * time.Millisecond
+	idleInterval = time.Second
+	stepTimeout  = time.Minute
+	// A failed step is retried after retryAfter, and fails its task after failAfter.
+	retryAfter = time.Second
+	failAfter  = 30 * time.Second
+	// stallAfter is when a full sync stops holding back the syncs of other groups.
+	stallAfter = time.Hour
+)
+
+// Operations are the admin operations that the controller uses, with their usual checks.
+type Operations struct {
+	AddGroup func(ctx context.Context, master topology.ManagedServer) error
+	// Promote is a switchover, and Replace installs an empty master.
+	Promote, Replace func(context.Context, topology.ManagedServer) error
+	// Rebalance assigns the slots or starts a job, and reports whether they were already distributed.
+	Rebalance func(context.Context, topology.Task) (balanced bool, err error)
+}
+
+// Config holds what a Controller depends on.
+type Config struct {
+	Store *raftstore.Store
+	// Reports returns the last reports of the nodes that have a lease, without blocking. Survey requests new ones.
+	Reports func() map[string]supervisor.Report
+	Survey  func(context.Context) map[string]supervisor.Report
+	Health  func() map[string]probe.Health
+	// Probe requests an immediate probe of servers.
+	Probe  func(addrs ...string)
+	Logger *slog.Logger
+}
+
+// Controller accepts requests, and reconciles while Run is running.
+type Controller struct {
+	cfg Config
+	log *slog.Logger
+	// trial is held while SetConfig tests a setting.
+	trial    sync.Mutex
+	progress atomic.Pointer[Progress]
+}
+
+// Progress is the outcome of the last round.
+type Progress struct {
+	// Activity lists what is being done or awaited, and Blocked what needs an operator.
+	Activity, Blocked []string
+	gone              map[string]bool
+}
+
+// New returns a Controller.
+func New(cfg Config) *Controller {
+	return &Controller{cfg: cfg, log: cfg.Logger.With("component", "fleet")}
+}
+
+// Progress returns the zero value on followers.
+func (c *Controller) Progress() Progress {
+	if p := c.progress.Load(); p != nil {
+		return *p
+	}
+	return Progress{}
+}
+
+// View returns the current view. Only the leader has reports.
+func (c *Controller) View() View {
+	return View{State: c.cfg.Store.State(), Reports: c.cfg.Reports(), Health: c.cfg.Health(), gone: c.Progress().gone}
+}
+
+// term is the working state of one leadership. Losing it only restarts timers.
+type term struct {
+	*Controller
+	ops   Operations
+	began time.Time
+	// down and unready say since when, by server ID.
+	down, unready map[string]time.Time
+	// failedStarts is keyed by address, so that the next attempt uses another port.
+	failedStarts map[string]failedStart
+	failedSteps  map[plan.Step]failedStep
+}
+
+type failedStart struct {
+	node, reason string
+	task         uint64
+	at           time.Time
+}
+
+type failedStep struct {
+	first, last time.Time
+	err         error
+}
+
+// Run reconciles until ctx ends, which it must when leadership is lost.
+func (c *Controller) Run(ctx context.Context, ops Operations) {
+	changed, unsubscribe := c.cfg.Store.Subscribe()
+	defer unsubscribe()
+	defer c.progress.Store(nil)
+	t := &term{Controller: c, ops: ops, began: time.Now(), failedStarts: map[string]failedStart{}}
+	for ctx.Err() == nil {
+		interval := idleInterval
+		if c.cfg.Store.State().Fleet.Revision != 0 {
+			v := t.observe(time.Now())
+			p := t.round(ctx, v)
+			p.gone = v.gone
+			c.progress.Store(&p)
+			if len(p.Activity) > 0 {
+				interval = busyInterval
+			}
+		}
+		select {
+		case <-changed:
+		case <-time.After(interval): // reports and probes send no notification
+		case <-ctx.Done():
+		}
+	}
+}
+
+// observe adds the expired timers to the current view.
+func (t *term) observe(now time.Time) View {
+	v := t.View()
+	v.gone, v.stalled, v.failures = map[string]bool{}, map[string]bool{}, map[string]string{}
+	down, unready := map[string]time.Time{}, map[string]time.Time{}
+	grace := v.State.Settings.Duration("server-replace-after")
+	for _, m := range v.State.Fleet.Servers {
+		h, status := v.Health[m.Addr], v.Status(m)
+		if m.Phase != topology.ServerMember || v.Condition(m) == plan.Ready {
+			continue
+		}
+		unready[m.ID] = cmp.Or(t.unready[m.ID], now)
+		v.stalled[m.ID] = now.Sub(unready[m.ID]) > stallAfter
+		// A crash loop does not reset the timer, but a process that exists is never given up for being slow or loading.
+		absent := !h.State.Alive() && status.PID == 0
+		if absent || status.Error != "" {
+			down[m.ID] = cmp.Or(t.down[m.ID], now)
+			v.gone[m.ID] = absent && grace > 0 && now.Sub(down[m.ID]) > grace
+		}
+		if h.State.Alive() && now.Sub(unready[m.ID]) < 5*time.Second {
+			t.cfg.Probe(m.Addr, v.State.Groups[m.Group].Master)
+		}
+	}
+	t.down, t.unready = down, unready
+	for addr, f := range t.failedStarts {
+		if age := now.Sub(f.at); age > 10*failAfter {
+			delete(t.failedStarts, addr)
+		} else if age < failAfter && f.task == v.State.Fleet.Task.ID {
+			v.failures[f.node] = f.reason
+		}
+	}
+	return v
+}
+
+// round records what has happened, and then takes the steps that are safe now.
+func (t *term) round(ctx context.Context, v View) (p Progress) {
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	defer cancel()
+	s := v.State
+	if time.Since(t.began) < s.Settings.Duration("lease") && len(v.Reports) < len(s.Nodes) {
+		return Progress{Activity: []string{"the new leader is collecting reports"}}
+	}
+	if err := t.track(ctx, v); err != nil || t.cfg.Store.State().Fleet.Revision != s.Fleet.Revision {
+		return Progress{Activity: []string{updating(err)}}
+	}
+	if !s.Settings.Bool("server-automation") {
+		return Progress{Blocked: []string{errPaused.Message + "; " + errPaused.Hint}}
+	}
+	if err := t.dispose(ctx, v); err != nil {
+		p.Activity = append(p.Activity, err.Error())
+	}
+	if !slices.Equal(t.cfg.Store.State().Fleet.Servers, s.Fleet.Servers) {
+		return Progress{Activity: []string{updating(nil)}}
+	}
+	c := v.cluster()
+	if s.Fleet.Task.Running() && s.Fleet.Task.Kind == topology.TaskRecreate {
+		return Progress{Activity: []string{updating(t.recreate(ctx, v, c))}}
+	}
+	next := plan.Next(c)
+	t.takeSteps(ctx, v, c, next.Steps, &p)
+	p.Activity = append(p.Activity, next.Waiting...)
+	if len(next.NoRoom) > 0 && len(next.Steps) == 0 && !slices.ContainsFunc(c.Machines, func(m plan.Machine) bool { return m.Stopping > 0 && m.Problem == "" }) {
+		p.Blocked = append(p.Blocked, c.Shortage(next.NoRoom))
+	}
+	if next.Converged() && (s.Fleet.Task.Running() || s.Fleet.Spread) {
+		p.Activity = append(p.Activity, updating(t.endTask(ctx, s.Fleet.Layout, topology.JobDone, "")))
+	}
+	return p
+}
+
+// Updating is the activity between two steps.
+const Updating = "updating the layout"
+
+func updating(err error) string {
+	if err == nil {
+		return Updating
+	}
+	return err.Error()
+}
+
+// takeSteps executes steps in order. A failing step does not hold back other groups.
+func (t *term) takeSteps(ctx context.Context, v View, c plan.Cluster, steps []plan.Step, p *Progress) {
+	failed := map[plan.Step]failedStep{}
+	defer func() { t.failedSteps = failed }()
+	for _, step := range steps {
+		text, f := c.Describe(step), t.failedSteps[step]
+		if s := t.cfg.Store.State(); s.Fleet.Revision != v.State.Fleet.Revision || !s.Settings.Bool("server-automation") {
+			p.Activity = append(p.Activity, Updating)
+			return
+		}
+		if time.Since(f.last) >= retryAfter {
+			f.err, f.last = t.execute(ctx, v, c, step), time.Now()
+		}
+		if f.err != nil {
+			text = fmt.Sprintf("%s: %v", text, f.err)
+		}
+		if f.err == nil || errors.As(f.err, new(postponed)) || errors.Is(f.err, &topology.Error{Code: topology.CodeStale}) {
+			p.Activity = append(p.Activity, text)
+			continue
+		}
+		if f.first.IsZero() {
+			f.first = f.last
+			t.log.Warn("step failed; retrying", "step", text)
+		}
+		failed[step], p.Blocked = f, append(p.Blocked, text)
+		if v.State.Fleet.Task.Running() && f.last.Sub(f.first) > failAfter {
+			_ = t.endTask(ctx, v.State.Fleet.Layout, topology.JobFailed, text) // the next round retries
+		}
+	}
+}
+
+// postponed is a condition that a step waits for without a limit.
+type postponed struct{ error }
+
+func (c *Controller) commit(ctx context.Context, command topology.Command) error {
+	command.Who = cmp.Or(command.Who, Author)
+	outcome, err := c.cfg.Store.Propose(ctx, command)
+	if err != nil {
+		return err
+	}
+	return outcome.Err()
+}
+
+func (t *term) setLayout(ctx context.Context, l topology.Layout, note string) error {
+	return t.commit(ctx, topology.Command{Body: topology.LayoutSet{Layout: l, Note: note}})
+}
+
+func (t *term) endTask(ctx context.Context, l topology.Layout, state topology.JobState, reason string) error {
+	note := ""
+	if l.Spread = false; l.Task.Running() {
+		l.Task = l.Task.Ended(state, reason)
+		note = strings.TrimSuffix(fmt.Sprintf("%s %s: %s", l.Task.Kind, state, reason), ": ")
+		t.log.Info("task ended", "result", note)
+	}
+	return t.setLayout(ctx, l, note)
+}

@@ -1,0 +1,169 @@
+// Package plan decides where managed servers run and which steps lead there. It is pure: package fleet describes the
+// cluster, executes the steps of Next, and uses Simulate for dry runs and to refuse what cannot fit.
+package plan
+
+import "fmt"
+
+// Cluster is the planner's input.
+type Cluster struct {
+	Machines []Machine
+	Groups   []Group
+	// External are the IDs of external groups to delete after the rebalance.
+	External []int
+	// Replicas is the desired number per group. Durability is how many must stay in sync for writes to succeed.
+	Replicas, Durability int
+	// Rebalance means that the slots are not distributed yet.
+	Rebalance bool
+	// SpreadServers and SpreadMasters permit moves that only improve the balance.
+	SpreadServers, SpreadMasters bool
+}
+
+// Machine is a node that can run servers.
+type Machine struct {
+	ID, Host, Zone string
+	// Capacity is how many servers it may run. Stopping counts those that have left their groups but still run.
+	Capacity, Stopping int
+	// Problem is why it cannot take servers; empty if it can.
+	Problem string
+	// Drained machines get no servers and give up their masters.
+	Drained bool
+}
+
+// Group is a managed group, or one to create.
+type Group struct {
+	ID int
+	// Master is the ID of a server; empty if the group has yet to be created.
+	Master string
+	// Servers are in the order of their creation.
+	Servers []Server
+	// Problem is why the group must be left alone, such as an unreachable master.
+	Problem string
+	// Empty groups have no slots, so their full syncs cost nothing.
+	Empty bool
+	// Remove marks a group to delete after the rebalance.
+	Remove bool
+	// Unfit has the machines whose executable cannot read the group's data.
+	Unfit map[int]bool
+}
+
+// NoMachine is the Machine of a server that no node supervises any more.
+const NoMachine = -1
+
+// Server is a server of a group.
+type Server struct {
+	ID string
+	// Machine is an index into Cluster.Machines, or NoMachine.
+	Machine int
+	State   State
+	// Leaving servers are removed once the group is complete without them.
+	Leaving bool
+	// Outdated servers need a restart.
+	Outdated bool
+	// Newer means that another server of the group could not replicate from it.
+	Newer bool
+}
+
+// State is the condition of a server.
+//
+//	Starting ─► Started ─► Syncing ─► Ready ◄─► Behind, Unavailable
+type State uint8
+
+const (
+	// Starting: its node has not started it yet.
+	Starting State = iota
+	// Started: it runs, but is not in its group yet.
+	Started
+	// Syncing: it is restarting, loading or in its first full sync.
+	Syncing
+	// Ready: it is the master, or connected and caught up.
+	Ready
+	// Behind: it responds, but is not caught up.
+	Behind
+	// Unavailable: it is down or does not respond.
+	Unavailable
+)
+
+func (s State) String() string {
+	return [...]string{"starting", "started", "syncing", "ready", "behind", "unavailable"}[s]
+}
+
+// Action is the kind of a Step.
+type Action uint8
+
+const (
+	// Create starts an empty server on Machine. Server is the one that it replaces, if any.
+	Create Action = iota
+	// AddGroup creates the group with Server as its master.
+	AddGroup
+	// Attach makes Server a replica.
+	Attach
+	// Promote switches over to Server.
+	Promote
+	// Restart restarts the replica Server.
+	Restart
+	// Detach removes the replica Server.
+	Detach
+	// Rebalance assigns and migrates slots.
+	Rebalance
+	// DeleteGroup deletes a group without slots.
+	DeleteGroup
+)
+
+// Step is one change.
+type Step struct {
+	Action         Action
+	Group, Machine int
+	Server         string
+}
+
+// Describe returns a step as text.
+func (c Cluster) Describe(s Step) string {
+	switch s.Action {
+	case Rebalance:
+		return "distribute the slots"
+	case DeleteGroup:
+		return fmt.Sprintf("group %d: delete the group", s.Group)
+	}
+	verb := [...]string{Create: "start a server", AddGroup: "use the master", Attach: "attach the replica",
+		Promote: "switch over to the replica", Restart: "restart the replica", Detach: "remove the replica"}[s.Action]
+	return fmt.Sprintf("group %d: %s on %s", s.Group, verb, c.name(s.Machine))
+}
+
+func (c Cluster) name(machine int) string {
+	if machine == NoMachine {
+		return "a removed or wiped node"
+	}
+	return "node " + c.Machines[machine].ID
+}
+
+func (g *Group) on(machine int) bool {
+	for i := range g.Servers {
+		if g.Servers[i].Machine == machine {
+			return true
+		}
+	}
+	return false
+}
+
+func (g *Group) find(match func(Server) bool) *Server {
+	for i := range g.Servers {
+		if match(g.Servers[i]) {
+			return &g.Servers[i]
+		}
+	}
+	return nil
+}
+
+func (g *Group) count(match func(Server) bool) (n int) {
+	for _, s := range g.Servers {
+		if match(s) {
+			n++
+		}
+	}
+	return n
+}
+
+func (g *Group) server(id string) *Server { return g.find(func(s Server) bool { return s.ID == id }) }
+
+func staying(s Server) bool  { return !s.Leaving }
+func outdated(s Server) bool { return s.Outdated && !s.Leaving }

@@ -1,0 +1,237 @@
+package plan
+
+import (
+	"fmt"
+	"slices"
+)
+
+// Round is what can be done now. The cluster has converged if all fields are empty.
+type Round struct {
+	Steps []Step
+	// Waiting describes conditions that are expected to pass.
+	Waiting []string
+	// NoRoom are the groups that need a server that no machine can take.
+	NoRoom []int
+}
+
+// Converged reports whether nothing is left to do.
+func (r Round) Converged() bool { return len(r.Steps)+len(r.Waiting)+len(r.NoRoom) == 0 }
+
+// planner is the working state of Next.
+type planner struct {
+	Cluster
+	Round
+	// used and masters count by machine.
+	used, masters []int
+	// syncing is set while a full sync of a group with slots is in progress or planned.
+	syncing bool
+	// restarting is the group whose turn it is in a rolling restart.
+	restarting int
+}
+
+// Next returns the steps that are safe now. It does not modify c.
+func Next(c Cluster) Round {
+	p := newPlanner(c)
+	// The groups with the fewest copies get the full sync first.
+	for _, urgent := range []bool{true, false} {
+		for i := range c.Groups {
+			if g := &c.Groups[i]; urgent == (g.count(func(s Server) bool { return s.State == Ready }) == 1) {
+				p.group(g)
+			}
+		}
+	}
+	for _, m := range c.Machines {
+		if m.Stopping > 0 && m.Problem == "" {
+			p.Waiting = append(p.Waiting, "node "+m.ID+" is stopping a server")
+		}
+	}
+	for _, stage := range []func(){p.makeRoom, p.slots, p.spreadServers, p.spreadMasters} {
+		if len(p.Steps)+len(p.Waiting) == 0 {
+			stage()
+		}
+	}
+	return p.Round
+}
+
+func newPlanner(c Cluster) *planner {
+	p := &planner{Cluster: c, used: make([]int, len(c.Machines)), masters: make([]int, len(c.Machines))}
+	for i, m := range c.Machines {
+		p.used[i] = m.Stopping
+	}
+	for _, g := range c.Groups {
+		for _, s := range g.Servers {
+			p.syncing = p.syncing || s.State < Ready && !g.Empty && g.Problem == ""
+			if p.restarting == 0 && outdated(s) {
+				p.restarting = g.ID
+			}
+			if s.Machine == NoMachine {
+				continue
+			}
+			p.used[s.Machine]++
+			if s.ID == g.Master {
+				p.masters[s.Machine]++
+			}
+		}
+	}
+	return p
+}
+
+func (p *planner) step(action Action, g *Group, s *Server) {
+	p.Steps = append(p.Steps, Step{Action: action, Group: g.ID, Machine: s.Machine, Server: s.ID})
+	if action == Promote || action == AddGroup {
+		p.masters[s.Machine]++
+	}
+}
+
+func (p *planner) drained(s Server) bool {
+	return s.Machine != NoMachine && p.Machines[s.Machine].Drained
+}
+
+// size returns how many servers a group needs. It gets a temporary replica if a restart or reboot would otherwise leave
+// it without a master, or with too few replicas to acknowledge writes.
+func (p *planner) size(g *Group) int {
+	size, essential := p.Replicas+1, p.Durability+1+g.count(func(s Server) bool { return staying(s) && p.drained(s) })
+	if g.Remove {
+		size = min(size, g.count(staying))
+	}
+	if g.ID == p.restarting {
+		essential++
+	}
+	return max(size, essential)
+}
+
+// group plans the next step of one group.
+func (p *planner) group(g *Group) {
+	if g.Problem != "" {
+		p.Waiting = append(p.Waiting, fmt.Sprintf("group %d: %s", g.ID, g.Problem))
+		return
+	}
+	master := g.server(g.Master)
+	mustMove := master != nil && (master.Leaving || p.drained(*master))
+	missing := p.size(g) - g.count(staying)
+	started := g.find(func(s Server) bool { return s.State == Started })
+	lost := g.find(func(s Server) bool { return s.Machine == NoMachine && s.State == Unavailable })
+	// A former master may be unable to sync until it runs the new version too.
+	unready := g.find(func(s Server) bool { return staying(s) && s.State != Ready && !(s.Outdated && s.State == Behind) })
+	switch {
+	case mustMove && p.successor(g, Ready) != nil:
+		p.step(Promote, g, p.successor(g, Ready))
+	case lost != nil:
+		p.step(Detach, g, lost)
+	case started != nil && g.Master != "":
+		p.step(Attach, g, started)
+	case missing > 0:
+		p.grow(g, missing)
+	case g.Master == "" && g.count(func(s Server) bool { return s.State == Starting }) == 0 && p.successor(g, Started) != nil:
+		p.step(AddGroup, g, p.successor(g, Started))
+	case unready != nil:
+		p.wait(g, unready)
+	case g.ID == p.restarting:
+		p.restart(g)
+	default:
+		p.shrink(g, -missing)
+	}
+}
+
+func (p *planner) wait(g *Group, s *Server) {
+	p.Waiting = append(p.Waiting, fmt.Sprintf("group %d: the server on %s is %s", g.ID, p.name(s.Machine), s.State))
+}
+
+// successor returns the best next master among the servers in a state; nil if there is none.
+func (p *planner) successor(g *Group, state State) (best *Server) {
+	for i, s := range g.Servers {
+		if s.ID == g.Master || s.State != state || s.Leaving || p.drained(s) {
+			continue
+		}
+		if best == nil || best.Newer && !s.Newer || best.Newer == s.Newer && p.masters[s.Machine] < p.masters[best.Machine] {
+			best = &g.Servers[i]
+		}
+	}
+	return best
+}
+
+// grow adds servers: all at once to an empty group, otherwise one at a time in the whole cluster.
+func (p *planner) grow(g *Group, missing int) {
+	if !g.Empty {
+		if s := g.find(func(s Server) bool { return s.State < Ready }); s != nil {
+			p.wait(g, s)
+		}
+		if p.syncing {
+			return // the group that syncs has a step or waits
+		}
+		missing = 1
+	}
+	grown := *g
+	for range missing {
+		machine := p.place(&grown)
+		if machine == NoMachine {
+			p.NoRoom = append(p.NoRoom, g.ID)
+			return
+		}
+		p.create(g, machine, "")
+		grown.Servers = append(slices.Clip(grown.Servers), Server{Machine: machine})
+	}
+}
+
+func (p *planner) create(g *Group, machine int, replaces string) {
+	p.step(Create, g, &Server{ID: replaces, Machine: machine})
+	p.used[machine]++
+	p.syncing = p.syncing || !g.Empty
+}
+
+// restart restarts the replicas of a complete group, and then turns its master into one.
+func (p *planner) restart(g *Group) {
+	next := g.find(func(s Server) bool { return outdated(s) && s.State == Behind })
+	if next == nil {
+		next = g.find(func(s Server) bool { return outdated(s) && s.ID != g.Master })
+	}
+	switch {
+	case p.syncing:
+	case next != nil:
+		p.step(Restart, g, next)
+		p.syncing = true
+	default:
+		// size guarantees a candidate. The oldest is not the temporary replica.
+		p.step(Promote, g, g.find(func(s Server) bool { return s.ID != g.Master && staying(s) && !p.drained(s) }))
+	}
+}
+
+// shrink removes a leaving or surplus replica from a complete group.
+func (p *planner) shrink(g *Group, surplus int) {
+	if s := g.find(func(s Server) bool { return staying(s) && s.State != Ready }); s != nil {
+		p.wait(g, s)
+		return
+	}
+	worst := g.find(func(s Server) bool { return s.Leaving && s.ID != g.Master })
+	if worst == nil && surplus > 0 {
+		cost := func(s Server) []int { return []int{p.overlap(g, s.Machine, s.ID), p.load(s.Machine, 0)} }
+		for i, s := range g.Servers {
+			if s.ID != g.Master && (worst == nil || slices.Compare(cost(s), cost(*worst)) >= 0) {
+				worst = &g.Servers[i]
+			}
+		}
+	}
+	if worst != nil {
+		p.step(Detach, g, worst)
+	}
+}
+
+// slots distributes the slots once the new groups are complete, and then deletes the emptied groups. That may free the
+// room that the remaining groups lack.
+func (p *planner) slots() {
+	if slices.ContainsFunc(p.Groups, func(g Group) bool { return g.Empty && !g.Remove && slices.Contains(p.NoRoom, g.ID) }) {
+		return
+	}
+	if p.Rebalance {
+		p.Steps = append(p.Steps, Step{Action: Rebalance})
+		return
+	}
+	for _, id := range p.External {
+		p.Steps = append(p.Steps, Step{Action: DeleteGroup, Group: id})
+	}
+	for _, g := range p.Groups {
+		if g.Remove {
+			p.Steps = append(p.Steps, Step{Action: DeleteGroup, Group: g.ID})
+		}
+	}
+}

@@ -1,0 +1,289 @@
+package fleet
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+
+	"codis/admin/fleet/plan"
+	"codis/admin/fleet/supervisor"
+	"codis/admin/internal/operation"
+	"codis/raftstore/topology"
+)
+
+var (
+	errPaused = &topology.Error{Code: topology.CodeBusy, Message: "server automation is paused", Hint: "resume it with CODIS.CONFIG SET server-automation yes"}
+	// ErrUnmanaged is returned when a request needs managed servers and there are none.
+	ErrUnmanaged = &topology.Error{Code: topology.CodeNoServer, Message: "the cluster has no managed servers", Hint: "start nodes with --servers, then run CODIS.SCALE"}
+)
+
+// Request computes a new layout from the current view, or refuses.
+type Request func(View) (Change, error)
+
+// Change is a new layout and the steps that are expected to follow.
+type Change struct {
+	topology.LayoutSet
+	Steps []string
+}
+
+// Preview evaluates a request against fresh reports, without committing it.
+func (c *Controller) Preview(ctx context.Context, r Request) (Change, error) {
+	return c.evaluate(c.cfg.Survey(ctx), r)
+}
+
+func (c *Controller) evaluate(reports map[string]supervisor.Report, r Request) (Change, error) {
+	v := c.View()
+	if err := v.State.Admit(topology.Command{Body: topology.LayoutSet{}}); err != nil {
+		return Change{}, err
+	}
+	v.Reports = reports
+	return r(v)
+}
+
+// Submit commits a request. It evaluates it again if the layout has changed meanwhile.
+func (c *Controller) Submit(ctx context.Context, who string, r Request) (Change, error) {
+	reports := c.cfg.Survey(ctx)
+	for {
+		change, err := c.evaluate(reports, r)
+		if err != nil {
+			return change, err
+		}
+		if err = c.commit(ctx, topology.Command{Who: who, Body: change.LayoutSet}); !errors.Is(err, &topology.Error{Code: topology.CodeStale}) {
+			return change, err
+		}
+	}
+}
+
+func changeTo(l topology.Layout, format string, args ...any) Change {
+	return Change{LayoutSet: topology.LayoutSet{Layout: l, Note: fmt.Sprintf(format, args...)}}
+}
+
+// simulate adds the steps of a change, and refuses one that does not fit.
+func (v View) simulate(change Change) (Change, error) {
+	c := v.with(change.Layout).cluster()
+	steps, err := plan.Simulate(c)
+	for _, step := range steps {
+		if step.Action != plan.Attach {
+			change.Steps = append(change.Steps, c.Describe(step))
+		}
+	}
+	if err != nil {
+		err = operation.Refuse(topology.CodeBusy, "", "%v", err)
+	}
+	return change, err
+}
+
+// beginTask returns the layout with a new task.
+func (v View) beginTask(kind topology.TaskKind) (topology.Layout, error) {
+	l := v.State.Fleet.Layout
+	switch {
+	case !v.State.Settings.Bool("server-automation"):
+		return l, errPaused
+	case l.Task.Running():
+		return l, operation.Refuse(topology.CodeBusy, "CODIS.SERVERS shows its progress, and CODIS.SERVER CANCEL stops it", "a %s is in progress", l.Task.Kind)
+	}
+	l.Task = topology.Task{ID: v.State.Epoch, Kind: kind, State: topology.JobRunning, PriorReplicas: l.Replicas}
+	return l, nil
+}
+
+// Scale is the desired size of the cluster.
+type Scale struct {
+	// Groups includes external groups; 0 leaves the groups and slots as they are. A nil Replicas is unchanged.
+	Groups   int
+	Replicas *int
+	// Convert replaces the external groups with managed ones. Separate is as in topology.Task.
+	Convert, Separate bool
+}
+
+// Scale starts a task that grows or shrinks the cluster.
+func (v View) Scale(r Scale) (Change, error) {
+	l, err := v.beginTask(topology.TaskScale)
+	if err != nil {
+		return Change{}, err
+	}
+	s, durability := v.State, int(v.State.Settings.Int("durability-replicas"))
+	first := len(s.Fleet.Servers) == 0
+	if r.Replicas != nil {
+		l.Replicas = *r.Replicas
+	} else if first {
+		l.Replicas = max(1, durability)
+	}
+	if l.Replicas < durability {
+		return Change{}, operation.Refuse(topology.CodeBadArg, "lower that setting first", "durability-replicas requires at least %d replicas", durability)
+	}
+	if first {
+		databases, _ := s.Databases()
+		l.Password, l.Databases, l.Task.PriorReplicas = cmp.Or(l.Password, rand.Text()), databases, l.Replicas
+	}
+	if l.Config["maxmemory"] == "" {
+		l = configured(l, topology.SettingSet{Name: "maxmemory", Value: fmt.Sprintf("%dmb", max(1, v.memoryShare()>>20))})
+	}
+	l.Task.Rebalance, l.Task.Separate = r.Groups > 0 || r.Convert, r.Separate
+	r.Groups = cmp.Or(r.Groups, len(s.Groups))
+	if l.Task.Add, l.Task.Remove, err = chooseGroups(s, r); err != nil {
+		return Change{}, err
+	}
+	return v.simulate(changeTo(l, "scale started: groups %d, replicas %d", r.Groups, l.Replicas))
+}
+
+// chooseGroups returns the groups to add and to remove. It removes the empty ones first, then the newest.
+func chooseGroups(s *topology.State, r Scale) (add, remove []int, err error) {
+	var managed, external []int
+	for _, id := range slices.Sorted(maps.Keys(s.Groups)) {
+		if s.Fleet.Manages(id) {
+			managed = append(managed, id)
+		} else {
+			external = append(external, id)
+		}
+	}
+	wanted := r.Groups - len(external)
+	if r.Convert {
+		wanted, remove = r.Groups, external
+	}
+	switch {
+	case r.Groups == 0:
+		return nil, nil, operation.Refuse(topology.CodeBadArg, "for example, run CODIS.SCALE GROUPS 3 REPLICAS 1", "the number of groups is missing")
+	case wanted < 0 || wanted+len(managed) == 0:
+		return nil, nil, operation.Refuse(topology.CodeBadArg, "request more groups, or use CONVERT to migrate their slots to managed groups",
+			"the cluster's external groups (%d) count toward the total and are not changed", len(external))
+	case len(external) > 0 && s.Unassigned() > 0:
+		return nil, nil, operation.Refuse(topology.CodeBusy, "assign them with CODIS.ASSIGN first", "%d slots are unassigned, and external groups may hold their keys", s.Unassigned())
+	}
+	slices.SortStableFunc(managed, func(a, b int) int { return min(1, slotsOf(s, b)) - min(1, slotsOf(s, a)) })
+	for id := 1; len(managed)+len(add) < wanted; id++ {
+		if _, exists := s.Groups[id]; !exists {
+			add = append(add, id)
+		}
+	}
+	return add, append(remove, managed[min(wanted, len(managed)):]...), nil
+}
+
+// memoryShare returns the maxmemory that fits on every host at full capacity. Half of the memory is left for forks,
+// buffers and the node.
+func (v View) memoryShare() (least int64) {
+	capacity := map[string]int64{}
+	for id, r := range v.Reports {
+		capacity[machineOf(v.State.Nodes[id])] += int64(r.Capacity)
+	}
+	for id, r := range v.Reports {
+		if r.Capacity > 0 {
+			share := r.Memory / 2 / capacity[machineOf(v.State.Nodes[id])]
+			least = min(share, cmp.Or(least, share))
+		}
+	}
+	return least
+}
+
+// machineOf is the same for nodes that share their memory.
+func machineOf(n topology.Node) string {
+	if host := hostOf(n.Addr); !net.ParseIP(host).IsLoopback() {
+		return host
+	}
+	return "localhost"
+}
+
+// Restart starts a rolling restart with each node's current executable.
+func (v View) Restart() (Change, error) {
+	l, err := v.beginTask(topology.TaskRestart)
+	if err != nil {
+		return Change{}, err
+	}
+	members := v.members()
+	if len(members) == 0 {
+		return Change{}, ErrUnmanaged
+	}
+	for _, m := range members {
+		r, up := v.Reports[m.Node]
+		switch status := v.Status(m); {
+		case !up || r.Problem != "":
+			return Change{}, operation.Refuse(operation.CodeServer, "", "node %s cannot restart its servers: %s", m.Node, cmp.Or(r.Problem, "it is unreachable"))
+		case !r.Release.Reads(status.Release):
+			return Change{}, operation.Refuse(operation.CodeServer, "install that version or a newer one",
+				"the executable of node %s is %s, which cannot read the data of server %s (%s)", m.Node, r.Release, m.Addr, status.Release)
+		case status.Error != "":
+			return Change{}, operation.Refuse(operation.CodeServer, "", "server %s must be up first: %s", m.Addr, status.Error)
+		}
+		l.Task.Pending = append(l.Task.Pending, m.ID)
+	}
+	for _, m := range members {
+		for node, other := range v.Reports {
+			if own := v.Reports[m.Node].Release; other.Release != "" && !own.Reads(other.Release) {
+				return Change{}, operation.Refuse(operation.CodeServer, "install the same version on all nodes",
+					"the executable of node %s is %s, which cannot replicate from %s on node %s", m.Node, own, other.Release, node)
+			}
+		}
+	}
+	return v.simulate(changeTo(l, "restart of %d servers started", len(members)))
+}
+
+func (v View) members() []topology.ManagedServer {
+	return slices.DeleteFunc(slices.Clone(v.State.Fleet.Servers), func(m topology.ManagedServer) bool { return m.Phase != topology.ServerMember })
+}
+
+// Cancel ends the running task. Completed steps are not undone, except that the previous number of replicas applies again.
+func (v View) Cancel() (Change, error) {
+	l := v.State.Fleet.Layout
+	if !l.Task.Running() {
+		return Change{}, operation.Refuse(topology.CodeNoJob, "", "no scale or restart is in progress")
+	}
+	l.Replicas, l.Task = l.Task.PriorReplicas, l.Task.Ended(topology.JobCancelled, "")
+	return changeTo(l, "%s cancelled", l.Task.Kind), nil
+}
+
+// Drain names a node to move masters, or all servers, away from.
+type Drain struct {
+	Node string
+	// Force accepts a drain that cannot finish for lack of room.
+	All, Force bool
+}
+
+// Drain starts a drain. Unlike a task, it is possible at any time.
+func (v View) Drain(r Drain) (Change, error) {
+	if !v.State.Settings.Bool("server-automation") {
+		return Change{}, errPaused
+	}
+	l := v.State.Fleet.Layout
+	drain := topology.Drain{All: r.All || l.Drains[r.Node].All, Process: v.Reports[r.Node].Process}
+	l.Drains = map[string]topology.Drain{}
+	maps.Copy(l.Drains, v.State.Fleet.Drains)
+	l.Drains[r.Node] = drain
+	change, err := v.simulate(changeTo(l, "draining node %s", r.Node))
+	if err != nil && !r.Force {
+		return change, fmt.Errorf("%w; FORCE moves as much as fits", err)
+	}
+	return change, nil
+}
+
+// Undrain ends a drain.
+func (v View) Undrain(node string) (Change, error) {
+	if _, drained := v.State.Fleet.Drains[node]; !drained {
+		return changeTo(v.State.Fleet.Layout, ""), nil
+	}
+	return changeTo(undrained(v.State.Fleet.Layout, node), "node %s is no longer drained", node), nil
+}
+
+// Recreate starts a task that serves a lost group's slots again, without their keys.
+func (v View) Recreate(group int) (Change, error) {
+	l, err := v.beginTask(topology.TaskRecreate)
+	l.Task.Add = []int{group}
+	return changeTo(l, "group %d: recreating it without its data", group), cmp.Or(err, v.checkLost(group))
+}
+
+// checkLost returns an error unless no server of a group can ever return.
+func (v View) checkLost(group int) error {
+	if !v.State.Fleet.Manages(group) {
+		return operation.Refuse(topology.CodeNoGroup, "CODIS.SERVERS lists them", "group %d has no managed servers", group)
+	}
+	for _, server := range v.State.Groups[group].Servers {
+		lost := slices.ContainsFunc(v.State.Fleet.Servers, func(m topology.ManagedServer) bool { return m.Addr == server.Addr && v.orphaned(m) })
+		if h := v.Health[server.Addr]; !lost || h.Failures == 0 {
+			return operation.Refuse(topology.CodeBusy, "if it is permanently lost, first remove its node or move its directory away", "server %s may still have the data of group %d", server.Addr, group)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,171 @@
+package fleet
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+
+	"codis/admin/fleet/plan"
+	"codis/admin/fleet/supervisor"
+	"codis/migrate/failover"
+	"codis/migrate/redis"
+	"codis/raftstore/topology"
+)
+
+// execute takes one step. Each is safe to repeat, or to abandon halfway.
+func (t *term) execute(ctx context.Context, v View, c plan.Cluster, step plan.Step) error {
+	s := v.State
+	m, _ := s.Fleet.Server(step.Server)
+	switch step.Action {
+	case plan.Create:
+		return t.create(ctx, v, topology.ManagedServer{Node: c.Machines[step.Machine].ID, Group: step.Group, Replaces: step.Server})
+	case plan.AddGroup:
+		if err := t.makeMaster(ctx, m); err != nil {
+			return err
+		}
+		return t.ops.AddGroup(ctx, m)
+	case plan.Attach:
+		return t.attach(ctx, s, m)
+	case plan.Promote:
+		if _, err := queryDurable(ctx, supervisor.Target(s, m)); err != nil {
+			return postponed{err}
+		}
+		return t.ops.Promote(ctx, m)
+	case plan.Restart:
+		l := s.Fleet.Layout
+		l.Task.Restarting = m.ID // see trackRestart
+		return t.setLayout(ctx, l, fmt.Sprintf("group %d: restarting server %s", m.Group, m.Addr))
+	case plan.Detach:
+		return t.detach(ctx, v, m)
+	case plan.Rebalance:
+		return t.rebalance(ctx, s)
+	default:
+		return t.deleteGroup(ctx, s, s.Groups[step.Group])
+	}
+}
+
+// create gives a new server the lowest free port of its node.
+func (t *term) create(ctx context.Context, v View, m topology.ManagedServer) error {
+	s := t.cfg.Store.State()
+	for port := v.Reports[m.Node].Port; ; port++ {
+		m.Addr = net.JoinHostPort(hostOf(s.Nodes[m.Node].Addr), strconv.Itoa(port))
+		if _, failed := t.failedStarts[m.Addr]; !failed && !s.UsesAddr(m.Addr) {
+			m.ID, m.Phase = fmt.Sprintf("%d-%s", port, strings.ToLower(rand.Text()[:8])), topology.ServerNew
+			return t.commit(ctx, topology.Command{Body: topology.ManagedAdd{Server: m}})
+		}
+	}
+}
+
+// makeMaster ends the isolation of a server that has never been in a group.
+func (t *term) makeMaster(ctx context.Context, m topology.ManagedServer) error {
+	if err := t.cfg.Store.Confirm(ctx); err != nil {
+		return err
+	}
+	return send(ctx, t.cfg.Store.State(), m, "REPLICAOF", "NO", "ONE")
+}
+
+// attach only commits the membership. Package failover then starts the replication, fenced against former leaders.
+func (t *term) attach(ctx context.Context, s *topology.State, m topology.ManagedServer) error {
+	if err := send(ctx, s, m, "PING"); err != nil {
+		return err
+	}
+	g := s.Groups[m.Group]
+	seen := redis.InspectAll(ctx, []redis.Target{redis.TargetFor(s, g.ID, m.Addr), redis.TargetFor(s, g.ID, g.Master)})
+	if err := cmp.Or(seen[0].Err, seen[1].Err); err != nil {
+		return err
+	}
+	databases, _ := s.Databases()
+	if _, err := failover.CheckAttach(failover.Attach{Candidate: seen[0].Facts, Master: &seen[1].Facts, Databases: databases, Force: true}); err != nil {
+		return err
+	}
+	return t.commit(ctx, topology.Command{ExpectGroupEpoch: g.Epoch, Body: topology.ServerAttach{Group: g.ID, Server: topology.Server{
+		Addr: m.Addr, Zone: s.Nodes[m.Node].Zone, Version: seen[0].Version, Databases: seen[0].Databases,
+	}}})
+}
+
+func (t *term) detach(ctx context.Context, v View, m topology.ManagedServer) error {
+	s, g := v.State, v.State.Groups[m.Group]
+	replicas := min(max(s.Fleet.Replicas, int(s.Settings.Int("durability-replicas"))), len(g.Servers)-2)
+	if v.orphaned(m) && v.Condition(m) == plan.Unavailable {
+		replicas = 0 // it contributes nothing
+	}
+	if err := verifyWithout(ctx, s, m, replicas); err != nil {
+		return postponed{err}
+	}
+	// A master that failed and never returned may have writes that were not replicated.
+	keep := g.Rollback != nil || slices.ContainsFunc(g.Forks, func(f topology.Fork) bool { return f.Addr == m.Addr })
+	return t.commit(ctx, topology.Command{ExpectGroupEpoch: g.Epoch, Body: topology.ManagedAdvance{ID: m.ID, To: topology.ServerDetached, Keep: keep}})
+}
+
+func (t *term) rebalance(ctx context.Context, s *topology.State) error {
+	for _, id := range slices.Sorted(maps.Keys(s.Jobs)) {
+		if j := s.Jobs[id]; !j.State.Finished() {
+			text := fmt.Sprintf("job %d is %s, %d of %d slots done: %s", id, j.State, j.Progress.SlotsDone, j.Progress.SlotsTotal, j.Reason)
+			return postponed{errors.New(strings.TrimSuffix(text, ": "))}
+		}
+	}
+	if balanced, err := t.ops.Rebalance(ctx, s.Fleet.Task); err != nil || !balanced {
+		return err
+	}
+	l := s.Fleet.Layout
+	l.Task.Rebalance = false
+	return t.setLayout(ctx, l, "")
+}
+
+// deleteGroup keeps the directories of a group that still has keys, such as orphans, which no migration moves.
+func (t *term) deleteGroup(ctx context.Context, s *topology.State, g topology.Group) error {
+	command := topology.Command{ExpectGroupEpoch: g.Epoch, Body: topology.GroupDel{ID: g.ID}}
+	if !s.Fleet.Manages(g.ID) {
+		err := t.commit(ctx, command)
+		for _, server := range g.Servers {
+			if err == nil && server.Addr != g.Master {
+				_ = failover.Release(ctx, redis.TargetFor(s, g.ID, server.Addr)) // it has no data that depends on this
+			}
+		}
+		return err
+	}
+	master, err := redis.Inspect(ctx, redis.TargetFor(s, g.ID, g.Master))
+	if err != nil {
+		return err
+	}
+	if master.ClientKeys() == 0 && master.RunID == recordOf(g, g.Master).RunID {
+		command.Body = topology.ManagedGroupDel{GroupDel: topology.GroupDel{ID: g.ID}}
+	}
+	return t.commit(ctx, command)
+}
+
+// recreate takes the next step toward an empty master for a lost group. Healing then restores its replicas.
+func (t *term) recreate(ctx context.Context, v View, c plan.Cluster) error {
+	f := v.State.Fleet
+	group := f.Task.Add[0]
+	switch g, err := v.State.Groups[group], v.checkLost(group); {
+	case g.Promotion != nil:
+		return nil
+	case g.Promoted > f.Task.ID:
+		return t.endTask(ctx, f.Layout, topology.JobDone, "")
+	case err != nil:
+		return t.endTask(ctx, f.Layout, topology.JobFailed, err.Error())
+	}
+	at := slices.IndexFunc(f.Servers, func(m topology.ManagedServer) bool { return m.Group == group && m.Phase == topology.ServerNew })
+	if at < 0 {
+		machine := c.Place()
+		if machine == plan.NoMachine {
+			return t.endTask(ctx, f.Layout, topology.JobFailed, "no node has room for the new master; add a node with --servers")
+		}
+		return t.create(ctx, v, topology.ManagedServer{Node: c.Machines[machine].ID, Group: group})
+	}
+	if v.Condition(f.Servers[at]) != plan.Started {
+		return nil
+	}
+	if err := t.makeMaster(ctx, f.Servers[at]); err != nil {
+		return err
+	}
+	return t.ops.Replace(ctx, f.Servers[at])
+}

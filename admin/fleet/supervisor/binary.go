@@ -1,0 +1,103 @@
+package supervisor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"codis/migrate/redis"
+)
+
+// Release is a product and its version, such as "redis 7.0.15" or "valkey 8.1.1".
+type Release string
+
+func (r Release) parse() (product string, v redis.Version) {
+	product, number, _ := strings.Cut(string(r), " ")
+	v, _ = redis.ParseVersion(number)
+	return product, v
+}
+
+// Reads reports whether r can load the files and the replication stream of another release. An empty one has no data.
+func (r Release) Reads(data Release) bool {
+	product, version := r.parse()
+	dataProduct, dataVersion := data.parse()
+	// The products share the format of Redis 7.2, which Redis left with 7.4 and Valkey with 9.0.
+	fork := redis.Version{Major: 7, Minor: 2}
+	switch {
+	case data == "":
+		return true
+	case product == dataProduct:
+		return !version.OlderSeries(dataVersion)
+	case product == "valkey":
+		return !fork.OlderSeries(dataVersion)
+	}
+	return !version.OlderSeries(fork) && dataVersion.Major < 9
+}
+
+// Binary is a server executable.
+type Binary struct {
+	Path    string
+	Release Release
+}
+
+// versionLine also matches Valkey 7.2, which prints no product name.
+var versionLine = regexp.MustCompile(`(Redis )?[Ss]erver v=(\d+\.\d+\.\d+)`)
+
+// FindBinary locates an executable and queries its version. An empty name searches PATH for both products.
+func FindBinary(ctx context.Context, name string) (Binary, error) {
+	path, err := lookPath(name)
+	if err != nil {
+		return Binary{}, fmt.Errorf("%w; install Redis or Valkey, or set --redis-server", err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, path, "--version")
+	cmd.Env, cmd.WaitDelay = environment(), time.Second
+	out, err := cmd.CombinedOutput()
+	match := versionLine.FindStringSubmatch(string(out))
+	if match == nil {
+		if err == nil {
+			err = errors.New("not a Redis or Valkey server")
+		}
+		return Binary{}, fmt.Errorf("%s --version: %w: %s", path, err, lastLines(out))
+	}
+	b := Binary{Path: path, Release: Release("valkey " + match[2])}
+	if match[1] != "" {
+		b.Release = Release("redis " + match[2])
+	}
+	if !b.Release.Reads("redis 6.2.0") {
+		return Binary{}, fmt.Errorf("%s is %s, but managed servers require Redis 6.2 or newer, or Valkey", path, b.Release)
+	}
+	return b, nil
+}
+
+// lookPath keeps symbolic links, because Redis chooses its mode by the name that it is started with.
+func lookPath(name string) (string, error) {
+	if name == "" {
+		for _, name := range []string{"redis-server", "valkey-server"} {
+			if path, err := lookPath(name); err == nil {
+				return path, nil
+			}
+		}
+		return "", errors.New("neither redis-server nor valkey-server is on PATH")
+	}
+	path, err := exec.LookPath(name)
+	if err != nil {
+		return "", err
+	}
+	return filepath.Abs(path)
+}
+
+// environment withholds the node's secrets and its systemd socket.
+func environment() []string {
+	return slices.DeleteFunc(os.Environ(), func(v string) bool {
+		return strings.HasPrefix(v, "CODIS_") || strings.HasPrefix(v, "NOTIFY_SOCKET=")
+	})
+}

@@ -1,0 +1,93 @@
+package supervisor
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"codis/raftstore/topology"
+)
+
+// redisConf returns a server's config file. It replaces the previous file at every start, and with it any role or
+// replication user that CONFIG REWRITE has saved.
+func (c Config) redisConf(s *topology.State, m topology.ManagedServer, dir directory) (string, error) {
+	host, port, err := net.SplitHostPort(m.Addr)
+	if err != nil {
+		return "", err
+	}
+	lines := [][]string{
+		// A replica that has no link neither accepts writes, nor expires keys, nor feeds replicas.
+		{"replicaof", "127.0.0.1", "0"},
+		append([]string{"bind"}, strings.Fields(cmp.Or(c.Bind, "* -::*"))...),
+		{"replica-announce-ip", host},
+		{"requirepass", s.Fleet.Password},
+		{"dir", string(dir)},
+		{"pidfile", dir.path(pidFile)},
+		{"logfile", dir.path(logFile)},
+		{"databases", strconv.Itoa(s.Fleet.Databases)},
+		{"appendonly", "yes"},
+		{"save", ""},
+		{"repl-diskless-sync", "yes"},
+		{"repl-diskless-sync-delay", "0"},
+	}
+	secured, err := c.useTLS(s)
+	if err != nil {
+		return "", err
+	}
+	if secured {
+		for _, file := range [][2]string{{"tls-cert-file", c.TLS.Cert}, {"tls-key-file", c.TLS.Key}, {"tls-ca-cert-file", c.TLS.CA}} {
+			path, err := filepath.Abs(file[1])
+			if err != nil {
+				return "", err
+			}
+			lines = append(lines, []string{file[0], path})
+		}
+		lines = append(lines, []string{"tls-port", port}, []string{"tls-auth-clients", "no"})
+		port = "0"
+	}
+	lines = append(lines, []string{"port", port})
+	config := committedConfig(s)
+	for _, name := range slices.Sorted(maps.Keys(config)) {
+		lines = append(lines, append([]string{name}, strings.Fields(config[name])...))
+	}
+	var text strings.Builder
+	text.WriteString("# Generated at every start. To change a setting, run: codis server config set NAME VALUE\n")
+	for _, line := range lines {
+		text.WriteString(line[0])
+		for _, arg := range line[1:] {
+			text.WriteString(" " + quote(arg))
+		}
+		text.WriteByte('\n')
+	}
+	return text.String(), nil
+}
+
+// committedConfig excludes a setting on trial, which might keep a server from starting.
+func committedConfig(s *topology.State) map[string]string { return s.Fleet.ConfigOf("") }
+
+func (c Config) useTLS(s *topology.State) (bool, error) {
+	mode, able := s.Settings.Text("backend-tls"), c.TLS.Cert != "" && c.TLS.CA != ""
+	if mode == "yes" && !able {
+		return false, errors.New("backend-tls is set, so the node needs --tls-cert-file, --tls-key-file and --tls-ca-cert-file for its servers")
+	}
+	return mode != "no" && able, nil
+}
+
+// quote returns any text as a single redis.conf argument.
+func quote(arg string) string {
+	out := []byte{'"'}
+	for _, b := range []byte(arg) {
+		if b < ' ' || b > '~' || b == '"' || b == '\\' {
+			out = fmt.Appendf(out, `\x%02x`, b)
+		} else {
+			out = append(out, b)
+		}
+	}
+	return string(append(out, '"'))
+}

@@ -1,0 +1,176 @@
+package supervisor
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+)
+
+// directory is the absolute path of one server's files. It is the only record of the server's process, so that any
+// codis process can adopt or stop it.
+type directory string
+
+const (
+	confFile = "redis.conf"
+	logFile  = "redis.log"
+	// pidFile is written by the server itself, so it is correct behind a wrapper script too.
+	pidFile = "redis.pid"
+	// processFile holds the pid and its start time.
+	processFile = "process"
+	// lockFile is locked before the server starts, and the server inherits the lock.
+	lockFile = "lock"
+	// releaseFile holds the Release that last loaded the data.
+	releaseFile = "release"
+
+	maxLogSize = 8 << 20
+)
+
+func (d directory) path(name string) string { return filepath.Join(string(d), name) }
+
+// read returns the contents of a small file; empty if it cannot be read.
+func (d directory) read(name string) string {
+	data, _ := os.ReadFile(d.path(name))
+	return strings.TrimSpace(string(data))
+}
+
+// write replaces a file atomically.
+func (d directory) write(name, text string) error {
+	f, err := os.CreateTemp(string(d), name+".*")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(f.Name())
+	_, err = f.WriteString(text)
+	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	return os.Rename(f.Name(), d.path(name))
+}
+
+// lacksData reports whether a server would certainly start empty.
+func (d directory) lacksData() bool {
+	absent := func(name string) bool { _, err := os.Stat(d.path(name)); return errors.Is(err, os.ErrNotExist) }
+	return absent("appendonlydir/appendonly.aof.manifest") && absent("appendonly.aof")
+}
+
+// process reports whether a server runs in the directory. pid is 0 while it is starting or exiting.
+func (d directory) process() (pid int, running bool) {
+	if number, started, recorded := strings.Cut(d.read(processFile), " "); recorded {
+		if pid, _ = strconv.Atoi(number); pid > 0 && startTime(pid) == started {
+			return pid, true
+		}
+		return 0, d.locked() // an AOF rewrite can outlive its server
+	}
+	if !d.locked() {
+		return 0, false
+	}
+	// The lock proves that the pid file is current, because start removes the previous one.
+	pid, _ = strconv.Atoi(d.read(pidFile))
+	started := startTime(pid)
+	if pid <= 0 || started == "" {
+		return 0, true
+	}
+	_ = d.write(processFile, fmt.Sprint(pid, " ", started)) // the next call retries
+	return pid, true
+}
+
+func (d directory) locked() bool {
+	f, err := os.Open(d.path(lockFile))
+	if err != nil {
+		return !errors.Is(err, os.ErrNotExist)
+	}
+	defer f.Close()
+	defer syscall.Flock(int(f.Fd()), syscall.LOCK_UN) // a concurrent fork would keep the lock beyond Close
+	return syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB) != nil
+}
+
+// errNotNow is returned when a start coincides with Stop, or with another check of the lock.
+var errNotNow = errors.New("the directory is busy")
+
+// start launches a server in its own session, so that signals to the node do not reach it. The channel gets its exit status.
+func (d directory) start(executable, conf string) (<-chan string, error) {
+	if err := os.MkdirAll(string(d), 0o700); err != nil {
+		return nil, err
+	}
+	for _, name := range []string{pidFile, processFile} {
+		if err := os.RemoveAll(d.path(name)); err != nil {
+			return nil, err
+		}
+	}
+	lock, err := os.OpenFile(d.path(lockFile), os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	defer lock.Close()
+	// Stop writes its marker before it checks the lock, so one of the two sees the other.
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) || stopped(filepath.Dir(string(d))) {
+		return nil, errNotNow
+	} else if err != nil {
+		return nil, fmt.Errorf("lock %s: %w", lock.Name(), err)
+	}
+	if err := d.write(confFile, conf); err != nil {
+		return nil, err
+	}
+	log, err := os.OpenFile(d.path(logFile), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	defer log.Close()
+	cmd := exec.Command(executable, d.path(confFile))
+	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = string(d), environment(), log, log
+	cmd.ExtraFiles, cmd.SysProcAttr = []*os.File{lock}, &syscall.SysProcAttr{Setsid: true}
+	if err := cmd.Start(); err != nil {
+		return nil, err
+	}
+	exit := make(chan string, 1)
+	go func() { // ends with the server, which may outlive the node
+		_ = cmd.Wait()
+		exit <- cmd.ProcessState.String()
+	}()
+	return exit, nil
+}
+
+// terminate requests a clean shutdown, and reports whether the server has exited. Callers repeat it, because Redis
+// refuses to exit while it writes its first AOF.
+func (d directory) terminate() (exited bool, err error) {
+	pid, running := d.process()
+	if pid > 0 {
+		if err := syscall.Kill(pid, syscall.SIGTERM); err != nil && !errors.Is(err, syscall.ESRCH) {
+			return false, fmt.Errorf("stop process %d: %w", pid, err)
+		}
+	}
+	return !running, nil
+}
+
+// rotateLog keeps one previous log. Redis reopens its log for every line.
+func (d directory) rotateLog() {
+	if info, err := os.Stat(d.path(logFile)); err == nil && info.Size() > maxLogSize {
+		_ = os.Rename(d.path(logFile), d.path(logFile+".1")) // the next call retries
+	}
+}
+
+func (d directory) logTail() string {
+	f, err := os.Open(d.path(logFile))
+	if err != nil {
+		return err.Error()
+	}
+	defer f.Close()
+	_, _ = f.Seek(-4096, io.SeekEnd) // a shorter file is read from its start
+	data, _ := io.ReadAll(f)
+	return f.Name() + " ends with: " + lastLines(data)
+}
+
+// lastLines returns the end of an output as one short line.
+func lastLines(output []byte) string {
+	const maxLines, maxBytes = 3, 400
+	lines := slices.DeleteFunc(strings.Split(string(output), "\n"), func(line string) bool { return strings.TrimSpace(line) == "" })
+	text := strings.Join(lines[max(0, len(lines)-maxLines):], " | ")
+	return strings.ToValidUTF8(text[max(0, len(text)-maxBytes):], "")
+}

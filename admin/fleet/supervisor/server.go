@@ -1,0 +1,220 @@
+package supervisor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"codis/migrate/redis"
+	"codis/raftstore/topology"
+	"codis/router/resp"
+)
+
+const (
+	// The delay between starts doubles from minBackoff to maxBackoff, and resets after a run of stableAfter.
+	minBackoff  = 500 * time.Millisecond
+	maxBackoff  = 30 * time.Second
+	stableAfter = time.Minute
+)
+
+var errStopped = errors.New("stopped by codis server stop; run codis server start on that machine, or restart its node")
+
+// server is the working state of one server's goroutine.
+type server struct {
+	Status
+	cfg Config
+	id  string
+	dir directory
+	log *slog.Logger
+
+	// running is the result of the previous check, and stopping is set during a requested restart.
+	running, stopping bool
+	// exit is nil for an adopted process.
+	exit    <-chan string
+	started time.Time
+	backoff time.Duration
+	// applied has the settings that the process is known to have.
+	applied map[string]string
+}
+
+// check takes the next step toward the server's desired state, and reports whether another is due soon.
+func (v *server) check(ctx context.Context) (busy bool) {
+	s, current := v.cfg.State()
+	m, listed := s.Fleet.Server(v.id)
+	pid, running := v.dir.process()
+	if v.running && !running {
+		v.exited(m)
+	}
+	v.PID, v.running, v.Release = pid, running, Release(v.dir.read(releaseFile))
+	v.Lost = !running && m.Phase != topology.ServerNew && v.dir.lacksData()
+	v.dir.rotateLog()
+	switch {
+	case !listed || m.Phase == topology.ServerDetached:
+	case m.Phase == topology.ServerRetired:
+		if current && !v.Removed {
+			v.fail(v.remove(m))
+			return running
+		}
+	case v.Lost:
+		v.fail(fmt.Errorf("its data in %s is missing, so it is not started", v.dir))
+	case !running && stopped(filepath.Dir(string(v.dir))):
+		v.Error, v.backoff = errStopped.Error(), 0
+	case !running:
+		// A wiped node replays old topologies, in which a server that now has data is still new.
+		if (current || m.Phase == topology.ServerMember) && time.Since(v.started) >= v.backoff {
+			v.fail(v.start(ctx, s, m))
+		}
+		return v.running
+	case current && s.Fleet.Task.Restarting == v.id && v.RunID != "" && s.Fleet.Task.RunID == v.RunID:
+		v.fail(v.restart(ctx, s, m))
+		return v.stopping
+	case v.RunID == "" || v.Revision != s.Fleet.Revision:
+		if err := v.configure(ctx, s, m); err != nil && v.RunID == "" && time.Since(v.started) > maxBackoff && m.Phase == topology.ServerNew && v.exit != nil {
+			v.fail(fmt.Errorf("%w; %s", err, v.dir.logTail()))
+		}
+		return v.RunID == ""
+	}
+	return false
+}
+
+func (v *server) fail(err error) {
+	if err != nil && !errors.Is(err, errNotNow) && err.Error() != v.Error {
+		v.Error = err.Error()
+		v.log.Error("managed server failed", "error", err)
+	}
+}
+
+func (v *server) exited(m topology.ManagedServer) {
+	if v.stopping || time.Since(v.started) > stableAfter {
+		v.backoff = 0
+	}
+	if !v.stopping && m.Active() && !stopped(filepath.Dir(string(v.dir))) {
+		status := ""
+		select {
+		case text := <-v.exit:
+			status = " (" + text + ")"
+		default:
+		}
+		v.fail(fmt.Errorf("it exited%s: %s", status, v.dir.logTail()))
+	}
+	v.RunID, v.Revision, v.Rejected, v.stopping, v.applied = "", 0, "", false, nil
+}
+
+// prepare returns the executable and config file for a start, or why a start would fail.
+func (v *server) prepare(ctx context.Context, s *topology.State, m topology.ManagedServer) (Binary, string, error) {
+	binary, err := FindBinary(ctx, v.cfg.Executable)
+	if err != nil {
+		return binary, "", err
+	}
+	if !binary.Release.Reads(v.Release) {
+		return binary, "", fmt.Errorf("%s is %s, which cannot read the data of %s; install that version or a newer one", binary.Path, binary.Release, v.Release)
+	}
+	conf, err := v.cfg.redisConf(s, m, v.dir)
+	return binary, conf, err
+}
+
+func (v *server) start(ctx context.Context, s *topology.State, m topology.ManagedServer) error {
+	v.started, v.backoff = time.Now(), min(max(2*v.backoff, minBackoff), maxBackoff)
+	binary, conf, err := v.prepare(ctx, s, m)
+	if err != nil {
+		return err
+	}
+	if v.exit, err = v.dir.start(binary.Path, conf); err != nil {
+		return err
+	}
+	v.running, v.applied = true, committedConfig(s)
+	v.log.Info("started a managed server", "version", binary.Release, "dir", v.dir)
+	return nil
+}
+
+// restart stops a replica for a rolling restart. The order may be old, so its conditions are checked again.
+func (v *server) restart(ctx context.Context, s *topology.State, m topology.ManagedServer) error {
+	if !v.stopping {
+		if _, _, err := v.prepare(ctx, s, m); err != nil {
+			return err
+		}
+	}
+	if err := v.cfg.MayStop(ctx, s, m); err != nil {
+		v.log.Debug("the restart is postponed", "reason", err)
+		return nil
+	}
+	v.stopping = true
+	_, err := v.dir.terminate()
+	return err
+}
+
+func (v *server) remove(m topology.ManagedServer) error {
+	if exited, err := v.dir.terminate(); !exited {
+		return err
+	}
+	if !m.Keep {
+		if err := os.RemoveAll(string(v.dir)); err != nil {
+			return err
+		}
+	}
+	v.Removed, v.Error = true, ""
+	v.log.Info("removed a managed server", "dir", v.dir, "data-kept", m.Keep)
+	return nil
+}
+
+// configure identifies the process once it has loaded its data, and applies the settings that have changed.
+func (v *server) configure(ctx context.Context, s *topology.State, m topology.ManagedServer) error {
+	if v.PID == 0 {
+		return errors.New("it has not written its pid file") // so the port may belong to another program
+	}
+	c, err := redis.Dial(ctx, Target(s, m))
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	reply, err := c.Do(ctx, "INFO")
+	if err != nil {
+		return err
+	}
+	info := resp.ParseInfo(reply.Text())
+	if !Serves(info, m) {
+		return fmt.Errorf("another server responds at %s", m.Addr)
+	}
+	if info.Int("loading") != 0 {
+		return nil
+	}
+	release := Release("redis " + info["redis_version"])
+	if version := info["valkey_version"]; version != "" {
+		release = Release("valkey " + version)
+	}
+	if release != v.Release {
+		if err := v.dir.write(releaseFile, string(release)); err != nil {
+			return err
+		}
+	}
+	config, rejected := s.Fleet.ConfigOf(v.id), ""
+	for name, value := range config {
+		if v.applied[name] == value {
+			continue
+		}
+		_, err := c.Do(ctx, "CONFIG", "SET", name, value)
+		if refusal := (*resp.ServerError)(nil); errors.As(err, &refusal) && refusal.Code == "ERR" {
+			config[name], rejected = v.applied[name], fmt.Sprintf("it rejects %s %s: %v", name, value, err)
+		} else if err != nil {
+			v.applied = nil
+			return err
+		}
+	}
+	v.applied, v.Status = config, Status{PID: v.PID, RunID: info["run_id"], Release: release, Revision: s.Fleet.Revision, Rejected: rejected}
+	return nil
+}
+
+// Target returns how to connect to a managed server, also outside its group.
+func Target(s *topology.State, m topology.ManagedServer) redis.Target {
+	return redis.NewTarget(s, m.Addr, &topology.Credentials{Password: s.Fleet.Password})
+}
+
+// Serves reports whether an INFO reply comes from a managed server, rather than from another process at its address.
+func Serves(info resp.Info, m topology.ManagedServer) bool {
+	return strings.HasSuffix(info["config_file"], "/"+m.ID+"/"+confFile)
+}

@@ -1,0 +1,70 @@
+package supervisor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+)
+
+// stoppedFile keeps a running node from restarting its servers. It is empty, so that a full disk can still take it.
+const stoppedFile = "stopped"
+
+// Root returns the directory that holds a node's servers.
+func Root(nodeDir string) string { return filepath.Join(nodeDir, "servers") }
+
+func stopped(root string) bool {
+	_, err := os.Stat(filepath.Join(root, stoppedFile))
+	return err == nil
+}
+
+// Stop shuts down the servers in a node's directory, whether or not the node is running, and returns how many were up.
+// They stay down until Resume or the node's next start. Stop never kills a server: it fails if one outlasts ctx.
+func Stop(ctx context.Context, nodeDir string) (int, error) {
+	if _, err := os.Stat(nodeDir); err != nil {
+		return 0, err
+	}
+	root := Root(nodeDir)
+	if err := os.WriteFile(filepath.Join(root, stoppedFile), nil, 0o600); errors.Is(err, os.ErrNotExist) {
+		return 0, nil
+	} else if err != nil {
+		return 0, err
+	}
+	names, err := subdirectories(root)
+	for count := 0; ; {
+		names = slices.DeleteFunc(names, func(name string) bool {
+			exited, failure := directory(filepath.Join(root, name)).terminate()
+			err = errors.Join(err, failure)
+			return exited || failure != nil
+		})
+		if count = max(count, len(names)); len(names) == 0 {
+			return count, err
+		}
+		select {
+		case <-time.After(busyInterval): // only a parent can wait for a process
+		case <-ctx.Done():
+			return count, fmt.Errorf("server %s is still running: %s", names[0], directory(filepath.Join(root, names[0])).logTail())
+		}
+	}
+}
+
+// Resume lets a node start its servers again after Stop.
+func Resume(nodeDir string) error {
+	if _, err := os.Stat(nodeDir); err != nil {
+		return err
+	}
+	return os.RemoveAll(filepath.Join(Root(nodeDir), stoppedFile))
+}
+
+func subdirectories(root string) (names []string, err error) {
+	entries, err := os.ReadDir(root)
+	for _, e := range entries {
+		if e.IsDir() && e.Name() != "lost+found" {
+			names = append(names, e.Name())
+		}
+	}
+	return names, err
+}

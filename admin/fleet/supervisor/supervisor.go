@@ -1,0 +1,232 @@
+// Package supervisor runs the managed Redis servers of one node: it starts, adopts, configures and stops them as the
+// replicated state says, and reports on them. It never assigns a role, and leaves the servers running when it ends.
+// Package node runs it, and package fleet reads its reports on the leader.
+package supervisor
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/KimMachineGun/automemlimit/memlimit"
+
+	"codis/raftstore/topology"
+	"codis/router/secure"
+)
+
+const (
+	// A server is checked every busyInterval while it starts or stops, and otherwise every idleInterval.
+	busyInterval = 100 * time.Millisecond
+	idleInterval = 500 * time.Millisecond
+	// binaryInterval is how often the executable's version is queried.
+	binaryInterval = 30 * time.Second
+	// PasswordFile, in Root, holds the servers' password for local tools.
+	PasswordFile = "password"
+)
+
+// Config is the node's own configuration. No path comes from anywhere else.
+type Config struct {
+	// Node and Dir are the node's ID and data directory.
+	Node, Dir string
+	// Executable is the argument of FindBinary, and Bind the host that servers listen on.
+	Executable, Bind string
+	// Capacity is how many servers the node may run, on ports from Port upward.
+	Capacity, Port int
+	TLS            secure.Files
+	// State returns the node's topology, and whether a lease shows that it is current.
+	State func() (s *topology.State, current bool)
+	// MayStop returns why a replica must not be taken down now.
+	MayStop func(context.Context, *topology.State, topology.ManagedServer) error
+	// Changed is called when the report has changed. It must not block.
+	Changed func()
+	Logger  *slog.Logger
+}
+
+// Report is what a node tells the leader about its servers.
+type Report struct {
+	Node string `json:"node"`
+	// Process changes with every start of the node.
+	Process  string  `json:"process"`
+	Capacity int     `json:"capacity"`
+	Port     int     `json:"port"`
+	Memory   int64   `json:"memory"`
+	Release  Release `json:"release,omitempty"`
+	// Problem is why the node cannot start servers.
+	Problem string `json:"problem,omitempty"`
+	// Servers is keyed by ID. A server is absent until it has been checked.
+	Servers map[string]Status `json:"servers,omitempty"`
+	// Leftovers are directories of servers that the topology does not list. They are never touched.
+	Leftovers []string `json:"leftovers,omitempty"`
+}
+
+// Status is the condition of one server.
+type Status struct {
+	PID int `json:"pid,omitempty"`
+	// RunID is set once the process has loaded its data.
+	RunID   string  `json:"run_id,omitempty"`
+	Release Release `json:"release,omitempty"`
+	// Error is the last failure, until the server is up again.
+	Error string `json:"error,omitempty"`
+	// Lost means that its data is missing, so that it is not started.
+	Lost bool `json:"lost,omitempty"`
+	// Removed means that a retired server has been stopped and cleaned up.
+	Removed bool `json:"removed,omitempty"`
+	// Revision is the layout whose settings were last sent to the process, and Rejected the error if it refused one.
+	Revision uint64 `json:"revision,omitempty"`
+	Rejected string `json:"rejected,omitempty"`
+}
+
+// Supervisor runs one node's servers.
+type Supervisor struct {
+	cfg  Config
+	root string
+
+	mu     sync.Mutex // guards report
+	report Report
+}
+
+// New returns a Supervisor, and ends the effect of an earlier Stop.
+func New(cfg Config) (*Supervisor, error) {
+	root, err := filepath.Abs(Root(cfg.Dir))
+	if err == nil && cfg.Capacity > 0 {
+		err = os.MkdirAll(root, 0o700)
+	}
+	if err != nil {
+		return nil, err
+	}
+	cfg.Logger = cfg.Logger.With("component", "supervisor")
+	return &Supervisor{cfg: cfg, root: root, report: Report{
+		Node: cfg.Node, Process: rand.Text(), Capacity: cfg.Capacity, Port: cfg.Port, Memory: machineMemory(), Servers: map[string]Status{},
+	}}, Resume(cfg.Dir)
+}
+
+// Report returns the current report without blocking; nil if the node has nothing to do with managed servers.
+func (v *Supervisor) Report() *Report {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	r := v.report
+	if r.Capacity+len(r.Servers) == 0 || r.Release == "" && r.Problem == "" {
+		return nil
+	}
+	r.Servers = maps.Clone(r.Servers)
+	return &r
+}
+
+// Refresh checks the executable and the directory again.
+func (v *Supervisor) Refresh(ctx context.Context) {
+	s, _ := v.cfg.State()
+	if v.cfg.Capacity == 0 && !slices.ContainsFunc(s.Fleet.Servers, v.owns) {
+		return
+	}
+	binary, err := FindBinary(ctx, v.cfg.Executable)
+	if err == nil {
+		_, err = v.cfg.useTLS(s)
+	}
+	if root := directory(v.root); err == nil && s.Fleet.Password != "" && root.read(PasswordFile) != s.Fleet.Password {
+		if err = os.MkdirAll(v.root, 0o700); err == nil {
+			err = root.write(PasswordFile, s.Fleet.Password+"\n")
+		}
+	}
+	if stopped(v.root) {
+		err = errStopped
+	}
+	names, _ := subdirectories(v.root) // a server reports an unreadable directory
+	s, _ = v.cfg.State()               // it must be at least as new as the directories
+	names = slices.DeleteFunc(names, func(id string) bool { m, _ := s.Fleet.Server(id); return v.owns(m) })
+	v.mu.Lock()
+	v.report.Release, v.report.Problem, v.report.Leftovers = binary.Release, errorText(err), names[:min(len(names), 10)]
+	v.mu.Unlock()
+	v.cfg.Changed()
+}
+
+func (v *Supervisor) owns(m topology.ManagedServer) bool { return m.Node == v.cfg.Node }
+
+// Run supervises the servers until ctx ends. changed signals a new topology.
+func (v *Supervisor) Run(ctx context.Context, changed <-chan struct{}) {
+	var all sync.WaitGroup
+	defer all.Wait()
+	wake := map[string]chan struct{}{}
+	tick := time.NewTicker(idleInterval)
+	defer tick.Stop()
+	var refreshed time.Time
+	for inputs := ""; ctx.Err() == nil; {
+		s, _ := v.cfg.State()
+		for _, m := range s.Fleet.Servers {
+			if v.owns(m) && wake[m.ID] == nil {
+				signal := make(chan struct{}, 1)
+				wake[m.ID] = signal
+				all.Go(func() { v.supervise(ctx, m, signal) })
+			}
+		}
+		for id, signal := range wake {
+			if _, listed := s.Fleet.Server(id); !listed {
+				close(signal)
+				delete(wake, id)
+			} else if len(signal) == 0 {
+				signal <- struct{}{}
+			}
+		}
+		if now := fmt.Sprint(len(wake), stopped(v.root), s.Fleet.Password != "", s.Settings.Text("backend-tls")); now != inputs || time.Since(refreshed) > binaryInterval {
+			v.Refresh(ctx)
+			inputs, refreshed = now, time.Now()
+		}
+		select {
+		case <-changed:
+		case <-tick.C:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// supervise checks one server until wake is closed. Each has its own goroutine, so that a hung one delays no other.
+func (v *Supervisor) supervise(ctx context.Context, m topology.ManagedServer, wake <-chan struct{}) {
+	srv := &server{cfg: v.cfg, id: m.ID, dir: directory(filepath.Join(v.root, m.ID)), log: v.cfg.Logger.With("server", m.Addr, "group", m.Group)}
+	for listed := true; listed; {
+		var soon <-chan time.Time
+		if srv.check(ctx) {
+			soon = time.After(busyInterval)
+		}
+		if ctx.Err() != nil {
+			return // an interrupted check says nothing about the server
+		}
+		v.mu.Lock()
+		before := v.report.Servers[m.ID]
+		v.report.Servers[m.ID] = srv.Status
+		v.mu.Unlock()
+		if before != srv.Status {
+			v.cfg.Changed()
+		}
+		select {
+		case _, listed = <-wake:
+		case <-soon:
+		case <-ctx.Done():
+			return
+		}
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	delete(v.report.Servers, m.ID)
+}
+
+func errorText(err error) string {
+	if err == nil {
+		return ""
+	}
+	return err.Error()
+}
+
+// machineMemory returns the size of RAM, or the cgroup's limit if that is lower.
+func machineMemory() int64 {
+	size, _ := memlimit.FromSystem()
+	if limit, err := memlimit.FromCgroup(); err == nil && limit > 0 {
+		size = min(size, limit)
+	}
+	return int64(size)
+}

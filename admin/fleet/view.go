@@ -1,0 +1,238 @@
+package fleet
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+
+	"codis/admin/fleet/plan"
+	"codis/admin/fleet/supervisor"
+	"codis/migrate/probe"
+	"codis/migrate/redis"
+	"codis/raftstore/topology"
+)
+
+// maxLag is how far a replica that counts as ready may be behind, in bytes. MayStop makes the exact check.
+const maxLag = 64 << 20
+
+// View is what the leader knows at one moment. Its methods are pure.
+type View struct {
+	State *topology.State
+	// Reports is keyed by node ID, and Health by address.
+	Reports map[string]supervisor.Report
+	Health  map[string]probe.Health
+	// gone and stalled have the IDs of servers that have been down, or syncing, for too long.
+	gone, stalled map[string]bool
+	// failures has the error of each node on which a new server has just failed.
+	failures map[string]string
+}
+
+// with returns the view under another layout.
+func (v View) with(l topology.Layout) View {
+	s := *v.State
+	s.Fleet.Layout = l
+	v.State = &s
+	return v
+}
+
+// Status returns what a server's node reports about it.
+func (v View) Status(m topology.ManagedServer) supervisor.Status {
+	return v.Reports[m.Node].Servers[m.ID]
+}
+
+// orphaned reports whether a server's node was removed or has lost the server's directory.
+func (v View) orphaned(m topology.ManagedServer) bool {
+	_, member := v.State.Nodes[m.Node]
+	return !member || v.Status(m).Lost
+}
+
+// Machines returns the IDs of the nodes that run servers or offer to, sorted.
+func (v View) Machines() []string {
+	ids := slices.Concat(slices.Collect(maps.Keys(v.Reports)), slices.Collect(maps.Keys(v.State.Fleet.Drains)))
+	for _, m := range v.State.Fleet.Servers {
+		ids = append(ids, m.Node)
+	}
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}
+
+func hostOf(addr string) string {
+	host, _, _ := net.SplitHostPort(addr)
+	return host
+}
+
+func recordOf(g topology.Group, addr string) topology.Server {
+	for _, s := range g.Servers {
+		if s.Addr == addr {
+			return s
+		}
+	}
+	return topology.Server{}
+}
+
+func (v View) release(addr string) supervisor.Release {
+	switch h := v.Health[addr]; {
+	case h.ProductVersion != "":
+		return supervisor.Release(h.Product + " " + h.ProductVersion)
+	case h.Version != "":
+		return supervisor.Release("redis " + h.Version)
+	}
+	return ""
+}
+
+// problem returns why a group's master cannot be trusted to have its newest data. Package failover resolves that first.
+func (v View) problem(g topology.Group) string {
+	switch h := v.Health[g.Master]; {
+	case g.Promotion != nil:
+		return "a promotion is in progress"
+	case h.State != probe.StateUp && h.State != probe.StateUnknown:
+		return fmt.Sprintf("its master %s is %s", g.Master, h.State)
+	case h.Role != redis.RoleMaster || h.RunID != recordOf(g, g.Master).RunID:
+		return fmt.Sprintf("its master %s is not confirmed yet", g.Master)
+	}
+	return ""
+}
+
+// Condition returns the state of an active server.
+func (v View) Condition(m topology.ManagedServer) plan.State {
+	g, h, task := v.State.Groups[m.Group], v.Health[m.Addr], v.State.Fleet.Task
+	recorded := recordOf(g, m.Addr).RunID
+	switch {
+	case m.Phase == topology.ServerNew && v.Status(m).RunID == "":
+		return plan.Starting
+	case m.Phase == topology.ServerNew:
+		return plan.Started
+	case task.Restarting == m.ID:
+		return plan.Syncing
+	case m.Addr == g.Master && v.problem(g) == "", v.inSync(m):
+		return plan.Ready
+	case !v.stalled[m.ID] && (h.State == probe.StateUnknown || h.State == probe.StateLoading || recorded != h.RunID && h.State.Alive()):
+		return plan.Syncing
+	case h.State == probe.StateUp || h.State == probe.StateSyncing:
+		return plan.Behind
+	}
+	return plan.Unavailable
+}
+
+func (v View) inSync(m topology.ManagedServer) bool {
+	g, h := v.State.Groups[m.Group], v.Health[m.Addr]
+	return h.FreshReplica(g.Master, maxLag) && !h.Diverged(g) && h.RunID == recordOf(g, m.Addr).RunID
+}
+
+// cluster returns the planner's input.
+func (v View) cluster() plan.Cluster {
+	f := v.State.Fleet
+	c := plan.Cluster{
+		Replicas: f.Replicas, Durability: int(v.State.Settings.Int("durability-replicas")), Rebalance: f.Task.Rebalance,
+		SpreadServers: f.Task.Running() && f.Task.Kind == topology.TaskScale, SpreadMasters: f.Spread || f.Task.Running(),
+	}
+	index := map[string]int{}
+	for _, id := range v.Machines() {
+		node, member := v.State.Nodes[id]
+		if !member {
+			continue
+		}
+		report, up := v.Reports[id]
+		_, drained := f.Drains[id]
+		machine := plan.Machine{ID: id, Host: hostOf(node.Addr), Zone: node.Zone, Capacity: report.Capacity, Drained: drained, Problem: cmp.Or(report.Problem, v.failures[id])}
+		if !up {
+			machine.Problem = "unreachable"
+		}
+		index[id], c.Machines = len(c.Machines), append(c.Machines, machine)
+	}
+	members := map[int][]topology.ManagedServer{}
+	for _, id := range f.Task.Add {
+		if _, exists := v.State.Groups[id]; !exists {
+			members[id] = nil
+		}
+	}
+	for _, m := range f.Servers {
+		if m.Active() {
+			members[m.Group] = append(members[m.Group], m)
+		} else if !v.orphaned(m) {
+			c.Machines[index[m.Node]].Stopping++
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(members)) {
+		c.Groups = append(c.Groups, v.group(id, members[id], index))
+	}
+	for _, id := range f.Task.Remove {
+		if _, exists := v.State.Groups[id]; exists && members[id] == nil {
+			c.External = append(c.External, id)
+		}
+	}
+	return c
+}
+
+func (v View) group(id int, members []topology.ManagedServer, machines map[string]int) plan.Group {
+	f := v.State.Fleet
+	group := plan.Group{ID: id, Empty: slotsOf(v.State, id) == 0, Remove: slices.Contains(f.Task.Remove, id), Unfit: map[int]bool{}}
+	g, exists := v.State.Groups[id]
+	if exists {
+		group.Master, group.Problem = g.Master, v.problem(g) // the address stands for an external master
+	}
+	data := v.release(g.Master)
+	for _, m := range members {
+		replaced := slices.ContainsFunc(members, func(o topology.ManagedServer) bool { return o.Replaces == m.ID })
+		s := plan.Server{
+			ID: m.ID, Machine: machines[m.Node], State: v.Condition(m), Outdated: slices.Contains(f.Task.Pending, m.ID),
+			Leaving: replaced || v.gone[m.ID] || f.Drains[m.Node].All,
+			Newer: slices.ContainsFunc(members, func(o topology.ManagedServer) bool {
+				return v.Status(o).Release != "" && !v.Status(o).Release.Reads(v.Status(m).Release)
+			}),
+		}
+		if v.orphaned(m) {
+			s.Machine, s.Leaving = plan.NoMachine, true
+		}
+		if m.Addr == g.Master {
+			group.Master = m.ID
+		}
+		group.Servers = append(group.Servers, s)
+	}
+	for node, i := range machines {
+		if r := v.Reports[node].Release; r != data && !r.Reads(data) {
+			group.Unfit[i] = true
+		}
+	}
+	return group
+}
+
+func slotsOf(s *topology.State, group int) (n int) {
+	for i := range s.Slots {
+		if s.Slots[i].Group == group {
+			n++
+		}
+	}
+	return n
+}
+
+// Drained reports whether a drained node can be taken down: it has no master, and each of its groups has enough other
+// servers in sync to accept writes. A full drain also waits until its servers are removed.
+func (v View) Drained(node string) bool {
+	f := v.State.Fleet
+	drain, draining := f.Drains[node]
+	_, up := v.Reports[node]
+	return draining && !slices.ContainsFunc(f.Servers, func(m topology.ManagedServer) bool {
+		if m.Node != node {
+			return false
+		}
+		if drain.All || m.Phase != topology.ServerMember {
+			return drain.All && (up || m.Active())
+		}
+		others := 0
+		for _, o := range f.Servers {
+			if _, drained := f.Drains[o.Node]; !drained && o.Group == m.Group && o.Active() && v.Condition(o) == plan.Ready {
+				others++
+			}
+		}
+		return v.State.Groups[m.Group].Master == m.Addr || others <= int(v.State.Settings.Int("durability-replicas"))
+	})
+}
+
+// Settled reports whether nothing is left to do or to wait for.
+func (v View) Settled() bool {
+	unsupervised := func(m topology.ManagedServer) bool { return m.Active() && v.Status(m).RunID != v.Health[m.Addr].RunID }
+	return !v.State.Fleet.Task.Running() && !slices.ContainsFunc(v.State.Fleet.Servers, unsupervised) && plan.Next(v.cluster()).Converged()
+}

@@ -1,0 +1,123 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"codis/admin/config"
+	"codis/admin/fleet"
+	"codis/admin/fleet/supervisor"
+	"codis/raftstore/topology"
+)
+
+const (
+	// questionServers asks a node for a fresh supervisor.Report.
+	questionServers = "SERVERS"
+	surveyTimeout   = 3 * time.Second
+)
+
+// checkExecutable fails the first start with --servers before the node joins a cluster. Later starts go ahead, since the
+// cluster needs the node's vote, and the problem becomes a warning.
+func (n *Node) checkExecutable(ctx context.Context, _ *config.Ports) error {
+	if _, err := os.Stat(supervisor.Root(n.Config.Dir)); err == nil || n.Config.Servers.Count == 0 {
+		return nil
+	}
+	if _, err := supervisor.FindBinary(ctx, n.Config.Servers.Executable); err != nil {
+		return fmt.Errorf("--servers: %w", err)
+	}
+	return nil
+}
+
+// startFleet supervises this node's servers, and creates the controller that reconcile runs.
+func (n *Node) startFleet(context.Context, *config.Ports) error {
+	bind, _, _ := net.SplitHostPort(n.Config.Addr)
+	servers, err := supervisor.New(supervisor.Config{
+		Node: n.store.ID(), Dir: n.Config.Dir, Executable: n.Config.Servers.Executable, Bind: bind,
+		Capacity: n.Config.Servers.Count, Port: n.Config.Servers.Port, TLS: n.Config.TLS.Files,
+		State: func() (*topology.State, bool) {
+			leased := n.store.Status().LeaseLeft > 0 // read first, so that the topology is no older than the lease
+			return n.store.State(), leased
+		},
+		MayStop: fleet.MayStop, Changed: n.store.RenewNow, Logger: n.log,
+	})
+	if err != nil {
+		return err
+	}
+	n.supervisor.Store(servers)
+	n.fleet = fleet.New(fleet.Config{Store: n.store, Reports: n.serverReports, Survey: n.survey, Health: n.health, Probe: n.prober.Look, Logger: n.log})
+	ctx, cancel := context.WithCancel(context.Background())
+	changed, unsubscribe := n.store.Subscribe()
+	var running sync.WaitGroup
+	running.Go(func() { servers.Run(ctx, changed) })
+	n.onStop("the supervisor", func(context.Context) error {
+		cancel()
+		running.Wait()
+		unsubscribe()
+		return nil
+	})
+	return nil
+}
+
+// reconcile runs while this node leads. A node can be elected before its operations exist.
+func (n *Node) reconcile(ctx context.Context) {
+	for n.ops.Load() == nil {
+		select {
+		case <-time.After(readyEvery):
+		case <-ctx.Done():
+			return
+		}
+	}
+	n.fleet.Run(ctx, n.ops.Load().FleetOperations())
+}
+
+func (n *Node) serverReport() *supervisor.Report {
+	if servers := n.supervisor.Load(); servers != nil {
+		return servers.Report()
+	}
+	return nil
+}
+
+// serverReports omits the nodes that have stopped renewing their leases.
+func (n *Node) serverReports() map[string]supervisor.Report {
+	leases, limit := n.store.Status().Nodes, n.store.State().Settings.Duration("lease")
+	all := map[string]supervisor.Report{}
+	for id, r := range n.received.read(n.store.Reports()) {
+		if r.Servers != nil && leases[id].Age <= limit {
+			all[id] = *r.Servers
+		}
+	}
+	return all
+}
+
+// survey has all nodes check their executables, which an operator may have replaced a moment ago.
+func (n *Node) survey(ctx context.Context) map[string]supervisor.Report {
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	defer cancel()
+	all := n.serverReports()
+	for _, text := range append(slices.Collect(n.store.AskNodes(ctx, questionServers)), n.freshServerReport()) {
+		if r := (supervisor.Report{}); json.Unmarshal(text, &r) == nil && r.Node != "" {
+			all[r.Node] = r
+		}
+	}
+	return all
+}
+
+func (n *Node) freshServerReport() []byte {
+	n.supervisor.Load().Refresh(context.Background()) // it has its own timeout
+	text, _ := json.Marshal(n.serverReport())
+	return text
+}
+
+// answer replies to another node's question.
+func (n *Node) answer(question [][]byte) []byte {
+	if string(question[0]) == questionServers {
+		return n.freshServerReport()
+	}
+	return n.router.Answer(question)
+}
