@@ -124,6 +124,9 @@ func (v View) Scale(r Scale) (Change, error) {
 		l = configured(l, topology.SettingSet{Name: "maxmemory", Value: fmt.Sprintf("%dmb", max(1, v.memoryShare()>>20))})
 	}
 	l.Task.Rebalance, l.Task.Separate = r.Groups > 0 || r.Convert, r.Separate
+	if r.Convert && !first && r.Groups == 0 { // an interrupted conversion would double the cluster
+		return Change{}, operation.Refuse(topology.CodeBadArg, "set it with GROUPS", "the cluster already has managed groups, so the final number of groups is required")
+	}
 	r.Groups = cmp.Or(r.Groups, len(s.Groups))
 	if l.Task.Add, l.Task.Remove, err = chooseGroups(s, r); err != nil {
 		return Change{}, err

@@ -195,6 +195,9 @@ func TestAPI(t *testing.T) {
 	apiSession(a)
 	a.answered["events"], a.answered["makeToken"] = true, true // see TestAPIEvents and TestToken
 	a.answered["acknowledge"] = true                           // it needs a rollback, see TestRollbackAlert
+	for _, id := range []string{"scale", "restartServers", "cancelTask", "recreateGroup", "setServerSetting"} {
+		a.answered[id] = true // they need managed servers, see site.api
+	}
 	doc := mustRead[struct {
 		Paths map[string]map[string]struct {
 			OperationID string `json:"operationId"`

@@ -2,10 +2,10 @@ package node_test
 
 import (
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -26,7 +26,7 @@ func TestManagedLastCopy(t *testing.T) {
 	s := newSite(t, 1)
 	n := s.nodes["n1"]
 	s.install(`cd /; redis-server "$@"; exit $?`) // the node's child is not the server
-	occupied, err := net.Listen("tcp", "127.0.0.1:"+n.spec.Args[slices.Index(n.spec.Args, "--server-port")+1])
+	occupied, err := net.Listen("tcp", "127.0.0.1:"+n.flag("--server-port"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -39,7 +39,8 @@ func TestManagedLastCopy(t *testing.T) {
 	s.refuses("server config set dir /tmp", "cannot be set")
 	s.refuses("server config set hz 10\nport", "hz")
 	s.refuses("server config set maxmemory 1kb", "--force")
-	s.run("server config set appendfsync always")
+	s.api().ask(200, "POST /servers/settings", `{"name":"appendfsync","value":"always"}`)
+	s.api().ask(200, "GET /servers", "")
 	do(t, n.addr, "SET", "k", "v")
 	only := func() admin.ManagedServer { return attached(s.settled().Machines...)[0] }
 	wantValue := func(want string) {
@@ -82,9 +83,9 @@ func TestManagedLastCopy(t *testing.T) {
 	if reply, err := try(t, first.Addr, "PING"); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Fatalf("an empty server replied %+v, %v", reply, err)
 	}
-	s.run("server recreate 1 --force")
+	s.api().ask(200, "POST /groups/1/recreate", `{"force":true}`)
+	s.run("server wait")
 	wantValue("")
-	only()
 }
 
 // TestManagedConversionAndReturn converts an external group across a leader change, drains a node, and lets a replaced
@@ -98,7 +99,13 @@ func TestManagedConversionAndReturn(t *testing.T) {
 	s.refuses("scale --groups 1", "--convert")
 	load := startLedger(t, s.nodes["n3"].addr)
 	load.verify()
-	s.run("scale --convert --no-wait")
+	s.run("config set migrate-keys-per-second 1")
+	s.api().ask(200, "POST /scale", `{"convert":true}`)
+	s.await("the migration", func(f admin.Fleet) bool { return strings.Contains(fmt.Sprint(f.Activity), "slots done") })
+	s.api().ask(200, "POST /servers/cancel", "")
+	s.run("config reset migrate-keys-per-second")
+	s.api().ask(200, "POST /servers/restart", `{"dry_run":true}`)
+	s.run("scale --convert --groups 1 --no-wait")
 	s.nodes["n1"].Kill()
 	s.nodes["n1"].start(t)
 	if f := s.settled(); f.Task.State != "done" || f.Groups != 1 || len(attached(f.Machines...)) != 2 {

@@ -18,7 +18,9 @@ import (
 	"time"
 
 	"codis/admin"
+	"codis/admin/config"
 	"codis/admin/fleet/supervisor"
+	"codis/admin/node"
 	"codis/router/resp"
 )
 
@@ -149,6 +151,13 @@ func (s *site) refuses(line string, want ...string) {
 		s.t.Fatalf("got %v, want a failure with %q", err, want)
 	}
 }
+
+// api returns an HTTP client of n1 that checks replies against the OpenAPI document.
+func (s *site) api() *apiClient {
+	return newAPIClient(s.t, &node.Node{Config: config.Config{HTTPAddr: s.nodes["n1"].flag("--http-addr")}})
+}
+
+func (p *process) flag(name string) string { return p.spec.Args[slices.Index(p.spec.Args, name)+1] }
 
 // await returns the leader's view once it meets a condition.
 func (s *site) await(what string, ok func(admin.Fleet) bool) (f admin.Fleet) {

@@ -128,6 +128,9 @@ func (t *promoting) fork(ctx context.Context, now redis.Facts) (*topology.Fork, 
 	f := &topology.Fork{Addr: t.From, RunID: t.FromRunID, ReplID: t.from.ReplID, Offset: max(0, common), Epoch: t.Epoch, At: time.Now().UnixMilli()}
 	switch t.Kind {
 	case topology.PromotionReplace:
+		if t.To == t.From && t.s.Fleet.Manages(t.g.ID) { // how every managed master returns from a restart
+			return nil, fmt.Sprintf("it has restarted with %d keys", t.keys)
+		}
 		return nil, fmt.Sprintf("it has %d keys; any data that only %s had is lost", t.keys, t.From)
 	case topology.PromotionSwitchover:
 		if t.old == nil {
