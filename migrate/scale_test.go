@@ -126,3 +126,17 @@ func TestPlanMeasuresTheSlots(t *testing.T) {
 		t.Errorf("with evictions allowed: %v", err)
 	}
 }
+
+// TestM5_PositionIsRecorded: failover needs it to reject a replica that was down during the migration.
+func TestM5_PositionIsRecorded(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, layout{groups: 2, replicas: 1})
+	c.assign(1)
+	c.fill(1, 100)
+	c.servers[2][1].Kill()
+	c.lead()
+	c.waitDone(c.migrate(topology.JobOptions{}, c.all(1, 2)))
+	if at := c.store.State().Groups[2].Migrated; at == nil || at.Offset < 1000 {
+		t.Errorf("recorded position: %+v", at)
+	}
+}

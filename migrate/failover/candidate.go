@@ -62,6 +62,8 @@ type rule struct {
 	durable int
 	// diverged are the replicas that are recorded as diverged.
 	diverged []string
+	// migrated is the master's position when it last received slots, or nil.
+	migrated *topology.Position
 	// volatile says that the master is known to write nothing to its disk.
 	volatile bool
 	// force says that a person accepts a candidate that is behind, or of another
@@ -99,6 +101,8 @@ func (m member) fit(r rule) error {
 		return fmt.Errorf("it has restarted and has not synchronized with its master since: %s", m.missing(r))
 	case m.fromDisk(r) && !r.volatile:
 		return notYet("it has restarted, and the master's disk may have newer data")
+	case !m.LinkUp && r.migrated != nil && r.migrated.ReplID == r.replID && m.common(r) < r.migrated.Offset:
+		return notYet("it was disconnected during a migration to this group, and lacks the migrated keys")
 	case m.Role == redis.RoleReplica && !m.LinkUp && m.LinkDownFor > r.age:
 		return fmt.Errorf("its replication link has been down for %v", m.LinkDownFor)
 	case m.Role == redis.RoleReplica && m.LinkUp && m.IdleFor > r.age+idleByNature:

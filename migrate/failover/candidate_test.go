@@ -157,3 +157,14 @@ func TestMutantAnyHistory(t *testing.T) {
 		}
 	}
 }
+
+func TestM5_ReplicaWithoutMigratedKeys(t *testing.T) {
+	r := rule{replID: "h1", age: time.Minute, migrated: &topology.Position{ReplID: "h1", Offset: 100}}
+	for offset, want := range map[int64]bool{99: false, 100: true} {
+		m := replica("a", offset)
+		m.LinkUp = false
+		if err := m.fit(r); (err == nil) != want {
+			t.Errorf("offset %d: %v", offset, err)
+		}
+	}
+}

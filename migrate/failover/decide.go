@@ -255,7 +255,7 @@ type since struct {
 func ruleOf(s *topology.State, g topology.Group, seen map[string]probe.Health, gone since) rule {
 	master, recorded := seen[g.Master], g.Servers[indexOf(g, g.Master)]
 	gone.silence = max(gone.silence, absence(master, recorded, gone.now))
-	r := rule{replID: recorded.ReplID, age: gone.silence + s.Settings.Duration("failover-max-link-down"), seen: -1, runs: map[string]string{}, caps: map[string]redis.Capabilities{},
+	r := rule{replID: recorded.ReplID, migrated: g.Migrated, age: gone.silence + s.Settings.Duration("failover-max-link-down"), seen: -1, runs: map[string]string{}, caps: map[string]redis.Capabilities{},
 		durable: s.Settings.Int("durability-replicas"), diverged: g.Diverged, volatile: master.Durable == redis.DurableNo}
 	for _, server := range g.Servers {
 		r.runs[server.Addr], r.caps[server.Addr] = server.RunID, seen[server.Addr].Capabilities

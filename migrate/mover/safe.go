@@ -38,7 +38,7 @@ func position(ctx context.Context, c *pipeline.Conn) (offset, error) {
 // onReplicas waits until the target's own replicas have everything that was copied. It asks
 // them, since WAIT counts those of strangers, too.
 func (m *Mover) onReplicas(ctx context.Context, until time.Time) error {
-	if len(m.replicas) == 0 {
+	if len(m.replicas)+len(m.cfg.Lagging) == 0 {
 		return nil
 	}
 	if until.IsZero() {

@@ -2,6 +2,7 @@ package trial
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -31,6 +32,11 @@ func (t *trial) audit(ctx context.Context) {
 		return
 	}
 	t.placement = s.Placement()
+	defer func() {
+		if now, err := t.site.owners(ctx); err == nil && !maps.Equal(now, owners) {
+			t.rec.found(Wrong, nil, "slots migrated during the audit, so its findings about them are unreliable")
+		}
+	}()
 	found := map[place]int{}
 	for _, g := range t.site.groups {
 		for _, db := range databases {
