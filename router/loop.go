@@ -90,6 +90,7 @@ type loop struct {
 
 	scriptGuard   scriptGuard
 	scriptSampler scriptSampler
+	watchGate     watchGate
 
 	// Scratch space, valid during one dispatch. current is the request being dispatched.
 	current, frame []byte
@@ -117,7 +118,7 @@ func (l *loop) initFeatures() {
 	l.blocker.l, l.pubsub.l, l.tracker.l, l.splitter.l, l.scripts.l = l, l, l, l, l
 	l.pauses.l, l.closer.l, l.memory.l, l.locator.l = l, l, l, l
 	l.tracker.broadcast.l = l
-	l.scriptGuard.l, l.scriptSampler.l = l, l
+	l.scriptGuard.l, l.scriptSampler.l, l.watchGate.l = l, l, l
 	l.splitter.picked = make(map[int]picked)
 }
 
@@ -156,6 +157,7 @@ func (l *loop) Free(b []byte) { l.pool.Put(b) }
 func (l *loop) EndRound() {
 	l.memory.check()
 	l.flush()
+	l.watchGate.check()
 	l.pool.DropRetired()
 	l.current = nil // it would keep a huge buffer alive
 	if cap(l.frame) > buffer.MaxPooled {

@@ -154,6 +154,7 @@ type Router struct {
 	monitors monitor.Feed
 	// affinities records which keys of different slots are used together.
 	affinities *affinity.Recorder
+	watchGrace time.Duration
 	// files is how many clients the process has file descriptors for. warnedOf is the
 	// value of maxclients that was above files when a warning was last logged.
 	files, warnedOf int
@@ -232,6 +233,7 @@ func New(cfg Config, admin Admin) (*Router, error) {
 	r.samples.Dial, r.samples.Spawn, r.commands.Dial = r.dialTool, r.spawn, r.dialTool
 	r.token = strconv.FormatUint(rand.Uint64(), 36)
 	r.affinities = affinity.NewRecorder()
+	r.watchGrace = defaultWatchGrace
 	r.drainedEpochs = make([]uint64, cfg.Loops)
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.handshakes, r.cancelHandshakes = context.WithCancel(r.ctx)
@@ -327,8 +329,10 @@ func (r *Router) Addr() string {
 	return r.listeners[0].Addr().String()
 }
 
-// SetState gives the router a newer topology; an older one is ignored.
+// SetState gives the router a newer topology; an older one is ignored. It may wait briefly for open transactions.
 func (r *Router) SetState(s *topology.State) {
+	resume := r.drainWatches(s)
+	defer resume()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if s.Epoch < r.state.Epoch {

@@ -50,6 +50,9 @@ func (t *txState) watchKeys(s *session, cmd *command.Command, args [][]byte, fra
 		s.answer(cmd, []byte(watchLateText))
 		return true
 	}
+	if t.watch == nil && !l.watchGate.admits(s) {
+		return false
+	}
 	keys, err := cmd.AppendKeys(l.keys[:0], args)
 	l.keys = keys[:0]
 	slot, r := noSlot, &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: keys}

@@ -1,0 +1,109 @@
+package router
+
+import (
+	"reflect"
+	"slices"
+	"time"
+
+	"codis/raftstore/topology"
+	"codis/router/internal/routing"
+)
+
+// A WATCH does not survive a cutover, a switchover or a new layout, and not every client retries: arq takes the nil reply
+// of EXEC for a duplicate, and drops the job. So a node lets open watches finish before it adopts such a state (COMMANDS
+// T13). That is as safe as receiving the state later.
+
+// defaultWatchGrace limits the wait, which lengthens the pause on the other nodes.
+const defaultWatchGrace = 100 * time.Millisecond
+
+// drainWatches waits for the watches that a state would break. New ones wait until resume is called.
+func (r *Router) drainWatches(next *topology.State) (resume func()) {
+	if r.Addr() == "" || !breaksWatches(r.table.Load(), next) {
+		return func() {}
+	}
+	drained := make(chan struct{}, len(r.loops))
+	for _, l := range r.loops {
+		l.post(func() { l.watchGate.close(drained) })
+	}
+	resume = func() {
+		for _, l := range r.loops {
+			l.post(l.watchGate.open)
+		}
+	}
+	timeout := time.After(r.watchGrace)
+	for range r.loops {
+		select {
+		case <-drained:
+		case <-timeout:
+			return resume
+		}
+	}
+	return resume
+}
+
+// breaksWatches reports whether a state starts a planned pause or changes the layout. A failover never waits.
+func breaksWatches(t *routing.Table, next *topology.State) bool {
+	if next.Epoch <= t.Epoch {
+		return false
+	}
+	for _, g := range next.Groups {
+		if g.Promotion != nil && g.Promotion.Kind.Abandons() {
+			return false
+		}
+	}
+	for slot := range topology.SlotCount {
+		if t.Slots[slot] != nil && next.HeldBy(slot) != 0 {
+			return true
+		}
+	}
+	return t.OneGroup != (next.SoleGroup() != 0) || !reflect.DeepEqual(t.Placement, next.Placement())
+}
+
+// watchGate delays a loop's new watches while the open ones finish.
+type watchGate struct {
+	l *loop
+	// closers counts the calls of drainWatches that have not resumed.
+	closers int
+	drained []chan<- struct{}
+	waiting []func()
+}
+
+func (g *watchGate) close(drained chan<- struct{}) {
+	g.closers++
+	g.drained = append(g.drained, drained)
+}
+
+func (g *watchGate) open() {
+	if g.closers--; g.closers > 0 {
+		return
+	}
+	for _, resume := range g.waiting {
+		resume()
+	}
+	g.drained, g.waiting = nil, nil
+}
+
+// admits reports whether a session may start a watch. If not, the session is paused.
+func (g *watchGate) admits(s *session) bool {
+	if g.closers > 0 {
+		g.waiting = append(g.waiting, s.awaitStep("WATCH"))
+	}
+	return g.closers == 0
+}
+
+// check notifies the closers once no recent watch is open. A much older one is unlikely to finish in time.
+func (g *watchGate) check() {
+	if len(g.drained) == 0 {
+		return
+	}
+	recent := func(b *backend) bool {
+		return b.owner != nil && b.owner.txn.watching() && g.l.now-b.owner.txn.watch.since < int64(10*g.l.r.watchGrace)
+	}
+	if slices.ContainsFunc(g.l.servers, func(s *server) bool { return slices.ContainsFunc(s.dedicated, recent) }) {
+		return
+	}
+	for _, drained := range g.drained {
+		drained <- struct{}{}
+	}
+	g.drained = nil
+}

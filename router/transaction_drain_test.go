@@ -1,0 +1,58 @@
+package router
+
+import (
+	"sync"
+	"testing"
+
+	"codis/raftstore/topology"
+	"codis/router/resp/resptest"
+)
+
+// watchAcross runs one transaction whose WATCH precedes a change, and one whose WATCH arrives during it.
+func watchAcross(t *testing.T, r *Router, key string, begin, finish func()) {
+	t.Helper()
+	r.watchGrace = resptest.Patience
+	commit := func(w *wire, want string) {
+		w.wantPart(":", "EXISTS", key)
+		w.wantPart("OK", "MULTI")
+		w.wantPart("QUEUED", "INCR", key)
+		w.wantPart(want, "EXEC")
+	}
+	awaitGates := func(want int, count func(*watchGate) int) {
+		resptest.WaitFor(t, "the gates", func() bool {
+			n := 0
+			_ = r.eachLoop(t.Context(), func(l *loop) { n += count(&l.watchGate) })
+			return n == want
+		})
+	}
+	early, late := dialWire(t, r), dialWire(t, r)
+	early.wantPart("OK", "WATCH", key)
+	var change sync.WaitGroup
+	defer change.Wait()
+	change.Go(begin)
+	awaitGates(len(r.loops), func(g *watchGate) int { return g.closers })
+	late.send("WATCH " + key + "\r\n")
+	awaitGates(1, func(g *watchGate) int { return len(g.waiting) })
+	early.wantPart("OK", "WATCH", key)
+	commit(early, "*1\r\n:1")
+	change.Wait()
+	finish()
+	late.wantNext("+OK\r\n")
+	commit(late, "*1\r\n:")
+}
+
+func TestT13_WatchesFinishFirst(t *testing.T) {
+	t.Parallel()
+	t.Run("cutover", func(t *testing.T) {
+		m := newMover(t, Config{}, "hold-deadline", "1m")
+		watchAcross(t, m.r, m.keys(1, "k")[0], m.hold, func() { m.apply(topology.SlotsSwitch{Job: m.job, Epoch: m.epoch}) })
+	})
+	t.Run("switchover", func(t *testing.T) {
+		n := newPromoter(t, Config{}, "hold-deadline", "1m")
+		watchAcross(t, n.r, keysOf(n.r, 1, 1, "k")[0], func() { n.begin(topology.PromotionSwitchover) }, n.done)
+	})
+	t.Run("rule", func(t *testing.T) {
+		r, _ := newCluster(t, 1, Config{})
+		watchAcross(t, r, "q:a", func() { setRules(r, jobsRule) }, func() {})
+	})
+}
