@@ -26,6 +26,9 @@ func (a *advisor) observe(c call) {
 		a.endScript()
 	}
 	r := affinity.Parse(nil, c.db, c.args)
+	if r == nil && command.IsSearch(string(c.args[0])) && c.db < topology.MaxDatabases {
+		a.record = a.record.With(affinity.Use{Kind: topology.AffinityCommand, Keys: []affinity.Key{{DB: c.db}}})
+	}
 	if r == nil || slices.ContainsFunc(r.Keys, c.cut) {
 		return
 	}

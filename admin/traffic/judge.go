@@ -28,7 +28,7 @@ type judge struct {
 	// script is the last one: what scripts do comes right behind them.
 	script struct {
 		name   string
-		slot   int
+		run    *affinity.ScriptRun
 		failed bool
 	}
 }
@@ -56,10 +56,11 @@ func (j *judge) judge(c call) (name, why string) {
 		return name, strings.TrimPrefix(row.Text, "ERR ")
 	}
 	slot, why := slotOf(row, c)
-	if row.Flags&(command.FlagScript|command.FlagScriptText) != 0 || row.Name == "fcall" || row.Name == "fcall_ro" {
-		j.script.name, j.script.slot, j.script.failed = name, slot, why != ""
+	r := affinity.Parse(nil, c.db, c.args)
+	if r != nil && row.RunsScript() {
+		j.script.name, j.script.run, j.script.failed = name, affinity.NewScriptRun(nil, r), why != ""
 	}
-	if r := affinity.Parse(nil, c.db, c.args); r != nil && row.Policy == command.PolicySplit {
+	if r != nil && row.Policy == command.PolicySplit {
 		slot = r.Slot(nil) // in a transaction, it is not split by default
 	}
 	if why == "" {
@@ -70,10 +71,10 @@ func (j *judge) judge(c call) (name, why string) {
 
 // inScript judges what a script does: where it runs follows from the keys that it declares.
 func (j *judge) inScript(row *command.Command, c call) (name, why string) {
-	if row == nil || j.script.name == "" || j.script.failed {
+	if row == nil || j.script.run == nil || j.script.failed {
 		return "", ""
 	}
-	if r := affinity.Parse(nil, c.db, c.args); r == nil || len(r.Keys) == 0 || r.Slot(nil) == j.script.slot {
+	if r := affinity.Parse(nil, c.db, c.args); r == nil || !j.script.run.Access(r) {
 		return "", ""
 	}
 	j.script.failed = true // once for each run

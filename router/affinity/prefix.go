@@ -2,6 +2,7 @@ package affinity
 
 import (
 	"cmp"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode"
@@ -69,12 +70,21 @@ func parent(prefix string) string {
 	return prefix[:strings.LastIndexFunc(prefix, isDelimiter)+1]
 }
 
+// unpredictable matches keys that show that an application without a namespace also uses names with no fixed prefix:
+//   - a priority queue of Celery, whose workers name their reply queues after a UUID;
+//   - host:pid:nonce, as in Sidekiq, since the next process may run on another host.
+var unpredictable = regexp.MustCompile(`^[^:]*\x06\x16\d$|^[^:]+:\d+:[0-9a-f]{12}$`)
+
 // generalize returns prefixes that cover the keys and those that the same code will use next time. Keys with the same
 // first segment get their common prefix. A key that is alone in its namespace stands for all its siblings.
 func generalize(keys []Key) (prefixes []topology.KeyPrefix) {
 	families := map[topology.KeyPrefix][]string{}
+	noNamespace := slices.ContainsFunc(keys, func(k Key) bool { return !slices.Contains(k.Name, ':') })
 	for _, key := range keys {
 		name := stem(printable(topology.HashTag(key.Name)))
+		if noNamespace && unpredictable.Match(topology.HashTag(key.Name)) {
+			name = ""
+		}
 		family := topology.KeyPrefix{DB: key.DB, Prefix: firstSegment(name)}
 		families[family] = append(families[family], name)
 	}

@@ -78,10 +78,20 @@ func Suggest(state *topology.State, record Record) (list []Suggestion) {
 	for i, s := range list {
 		list[i].Reason = describe(s.keys) + " are used together across slots"
 		if len(s.Scripts) > 0 {
-			list[i].Reason = fmt.Sprintf("script %s accesses undeclared %s outside its slot", strings.Join(s.Scripts, ", "), describe(s.keys))
+			list[i].Reason = fmt.Sprintf("script %s accesses undeclared %s outside its slot", strings.Join(s.Scripts, ", "), describe(record.scriptKeys(s.keys)))
 		}
 	}
 	return appendSplit(list, batches)
+}
+
+// scriptKeys returns the prefixes within a rule that scripts use.
+func (r Record) scriptKeys(rule []topology.KeyPrefix) (keys []topology.KeyPrefix) {
+	for _, a := range r {
+		if len(a.Scripts) > 0 && overlap(rule, a.Keys) {
+			keys = append(keys, a.Keys...)
+		}
+	}
+	return keys
 }
 
 // appendSplit suggests "transactions split" for the batches that no suggested rule covers, so that a cache stays sharded.
@@ -149,7 +159,7 @@ func absorb(list []Suggestion, s Suggestion, normalize func([]topology.KeyPrefix
 }
 
 // unqualified reports whether the keys have no namespace. Nothing tells their applications apart, so they get one rule:
-// Celery uses "celery" and "unacked" together only after a worker has died.
+// a queue may use "jobs" and "unacked" together only after a worker has died.
 func (s Suggestion) unqualified() bool {
 	return !slices.ContainsFunc(s.keys, func(p topology.KeyPrefix) bool { return strings.Contains(p.Prefix, ":") })
 }
@@ -203,7 +213,11 @@ func (s Suggestion) addPrefixes(others []Suggestion, taken map[string]bool) (com
 // freeName derives an unused rule name from a text, and reserves it.
 func freeName(text string, taken map[string]bool) string {
 	base := strings.Join(strings.FieldsFunc(strings.ToLower(text), func(r rune) bool { return r >= utf8.RuneSelf || isDelimiter(r) }), "-")
-	base = cmp.Or(strings.TrimRight(base[:min(len(base), 28)], "-"), "keys")
+	const maxBase = 28
+	if len(base) > maxBase {
+		base = cmp.Or(parent(base[:maxBase+1]), base[:maxBase])
+	}
+	base = cmp.Or(strings.TrimRight(base, "-"), "keys")
 	name := base
 	for n := 2; taken[name]; n++ {
 		name = fmt.Sprint(base, "-", n)

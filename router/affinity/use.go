@@ -46,6 +46,29 @@ func (r *Request) AppendKeys(dst []Key) []Key {
 	return dst
 }
 
+// listsKeys reports whether the request enumerates or clears a database. In a script, it reaches only one server.
+func (r *Request) listsKeys() bool {
+	switch r.Cmd.Name {
+	case "keys", "scan", "randomkey", "dbsize", "flushdb":
+		return true
+	}
+	return false
+}
+
+// listedPrefix returns the literal beginning of the pattern of KEYS or SCAN.
+func (r *Request) listedPrefix() []byte {
+	var pattern []byte
+	for i := 0; i+1 < len(r.Args); i += 2 {
+		if command.OptionIs(r.Args[i], "KEYS") || command.OptionIs(r.Args[i], "MATCH") {
+			pattern = r.Args[i+1]
+		}
+	}
+	if end := bytes.IndexAny(pattern, `*?[\`); end >= 0 {
+		pattern = pattern[:end]
+	}
+	return pattern
+}
+
 // Transaction collects the keys of a transaction, and tells a cache's batch from one that needs atomicity.
 type Transaction struct {
 	keys            []Key
@@ -109,8 +132,14 @@ func (s *ScriptRun) Access(r *Request) (strays bool) {
 	if _, whole := s.placement.DatabaseSlot(r.DB); whole && r.DB == s.use.Keys[0].DB || r.DB >= topology.MaxDatabases {
 		return false
 	}
-	for _, key := range r.AppendKeys(nil) {
-		if key.Name == nil || !s.declared[s.placement.Slot(key.DB, key.Name)] {
+	keys, scattered := r.AppendKeys(nil), false
+	if r.listsKeys() {
+		prefix := r.listedPrefix()
+		_, rule := s.placement.Locate(r.DB, prefix)
+		keys, scattered = []Key{{r.DB, prefix}}, rule == nil && len(topology.HashTag(prefix)) == len(prefix)
+	}
+	for _, key := range keys {
+		if scattered || key.Name == nil || !s.declared[s.placement.Slot(key.DB, key.Name)] {
 			s.use.Keys, strays = append(s.use.Keys, key), true
 		}
 	}

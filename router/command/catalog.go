@@ -131,7 +131,7 @@ func (k *Catalog) add(c *Command) {
 func learnedDecision(c *Command) decision {
 	name := strings.ToUpper(strings.ReplaceAll(c.Name, "|", " "))
 	// Search modules declare an index name as a key, or no key, and some flag their administration as reads.
-	search := strings.HasPrefix(name, "FT.") && !strings.HasPrefix(name, "FT.SUG")
+	search := IsSearch(name)
 	switch top := container(c.Name); {
 	case c.Flags.Has(FlagBlocking) || c.In("@blocking"):
 		return never(name, "it could block a connection that clients share")
@@ -146,6 +146,12 @@ func learnedDecision(c *Command) decision {
 		return never(name, runOnServer)
 	}
 	return decision{policy: PolicyRoute, flags: FlagWholeDatabase | FlagMaster}
+}
+
+// IsSearch reports whether a command name belongs to a search index, which can use any key of a database.
+func IsSearch(name string) bool {
+	name = strings.ToUpper(name)
+	return strings.HasPrefix(name, "FT.") && !strings.HasPrefix(name, "FT.SUG")
 }
 
 // findsAllKeys reports whether the key specs are complete. A module that computes its keys reports only a fixed range.
