@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"codis/migrate/pipeline"
+	"codis/raftstore/topology"
 	"codis/router/resp"
 )
 
@@ -16,13 +17,20 @@ func (i *inspection) searchIndexes(ctx context.Context, from, to *pipeline.Conn)
 		return nil
 	}
 	placement, moving := i.state.Placement(), slotsOf(i.pair.moves)
+	job, ruleJob := i.state.RuleJob()
+	rule, _ := i.state.Rule(job.Rule)
 	for db := range i.from.Keys {
 		slot, whole := placement.DatabaseSlot(db)
-		if whole && !moving[slot] {
+		moves, together := !whole || moving[slot], whole
+		if ruleJob { // it moves the rule's keys, not slots
+			moves = rule.DB == nil && !whole || rule.DB != nil && *rule.DB == db
+			together = job.Kind == topology.JobColocate && len(rule.Prefixes) == 0
+		}
+		if !moves {
 			continue
 		}
-		if !whole && slices.Contains(i.from.Modules, "ft") {
-			i.add("indexes", ResultWarn, "%s has RediSearch 1, whose indexes break if their keys are separated; if database %d has one, first run CODIS.COLOCATE ADD search%d DB %d", from.Addr(), db, db, db)
+		if !together && slices.Contains(i.from.Modules, "ft") {
+			i.add("indexes", ResultWarn, "%s has RediSearch 1, whose indexes break if their keys are separated; if database %d has one, it needs the rule CODIS.COLOCATE ADD search%d DB %d", from.Addr(), db, db, db)
 		}
 		have, err := listIndexes(ctx, from, db)
 		if err != nil {

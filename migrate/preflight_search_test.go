@@ -45,4 +45,19 @@ func TestIndexIsNotLeftBehind(t *testing.T) {
 			t.Errorf("database in slot %d: %v", slot, err)
 		}
 	}
+	// The slots of a rule job say nothing about the databases that it affects.
+	for deleted, slot := range map[string]int{"search": 500, "jobs": 5, "other": 5} {
+		state := &topology.State{
+			Rules: []topology.Rule{{Name: "jobs", Prefixes: []string{"q:"}}, {Name: "other", DB: new(1)}, {Name: "search", DB: new(0), Slot: slot}},
+			Jobs:  map[uint64]topology.Job{1: {Kind: topology.JobDistribute, Rule: deleted, State: topology.JobRunning}},
+		}
+		i := &inspection{state: state, pair: pairMoves{moves: []topology.SlotMove{{End: 9}}}}
+		i.from.Modules, i.from.Keys = []string{"search"}, map[int]int64{0: 1}
+		if err := i.searchIndexes(t.Context(), server("a"), server()); err != nil {
+			t.Fatal(err)
+		}
+		if err := i.report.Err(); (err != nil) != (deleted == "search") {
+			t.Errorf("deleting rule %s: %v", deleted, err)
+		}
+	}
 }
