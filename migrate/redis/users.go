@@ -21,6 +21,7 @@ func Users(list string) (users []string) {
 		switch command := strings.ToLower(fields["cmd"]); {
 		case strings.ContainsAny(fields["flags"], "SMO"), slices.Contains(watching, command):
 		case strings.HasPrefix(fields["name"], "codis"), strings.HasPrefix(fields["name"], "sentinel-"):
+		case strings.HasPrefix(fields["name"], "listener:") && strings.Contains(fields["name"], "@"): // a node's subscriptions
 		default:
 			users = append(users, fields["addr"]+" ("+command+")")
 		}
