@@ -43,7 +43,7 @@ func TestSlowLog(t *testing.T) {
 	if err := client.Ping(ctx).Err(); err != nil { // so that no request of the connection's set-up is slow
 		t.Fatal(err)
 	}
-	setting(t, r, "slowlog-log-slower-than", "50ms", "slowlog-max-len", "3")
+	setting(t, r, "slowlog-log-slower-than", "50ms", "slowlog-max-len", "3", "script-keys", "allow") // a sample adds queue time
 	// 100 ms and more; newer servers have no clock that goes on within a script.
 	const slowly = "local n = 0 for i = 1, 30000000 do n = n + i end return 1"
 	for range 5 {
