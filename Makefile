@@ -78,8 +78,8 @@ bench-migrate: build deps ## Benchmark slot migration against a MIGRATE loop and
 	go run ./testdata/benchmigrate --codis bin/codis --valkey bin/servers/valkey-9/redis-server $(ARGS)
 	test -z "$(SCALE)" || go run ./testdata/benchmigrate --codis bin/codis --valkey bin/servers/valkey-9/redis-server --scale $(SCALE) $(ARGS)
 
-clients: build deps ## Test client libraries during migrations and a failover: ONLY="celery ioredis"
-	testdata/clients/run.sh $(ONLY)
+clients: build deps ## Test client libraries during migrations and a failover (needs npm and micromamba): ONLY="celery ioredis"
+	python3 -uB testdata/clients/run.py $(ONLY)
 
 chaos: build deps newer-server ## Inject faults under a recorded load: ARGS="-scenario outage -seeds 20", ARGS="-duration 10m -seed 7 -v"
 	testdata/install.sh strace
@@ -94,7 +94,7 @@ lint: ## Run gofmt, go vet and staticcheck
 	go vet $(PACKAGES)
 	$(STATICCHECK) $(PACKAGES)
 
-lint-scripts: ## Run shellcheck, ESLint and tsc --checkJs (needs npm)
+lint-scripts: ## Run shellcheck, ruff, ESLint and tsc --checkJs (needs npm, and ruff or micromamba)
 	testdata/tools.sh bin/tools shellcheck
 	.ci/lint/run.sh
 

@@ -24,7 +24,7 @@ suites() {
 	redis-8.0) echo "trixie" ;;
 	valkey-8.0) echo "bookworm bookworm-backports" ;;
 	valkey-8.1) echo "trixie" ;;
-	valkey-9) echo "sid" ;;
+	valkey-9 | libraries) echo "sid" ;;
 	redisearch) echo "bookworm" ;;
 	*) echo "servers.sh knows redis-6.0 redis-8.0 valkey-8.0 valkey-8.1 valkey-9, not $1" >&2; exit 1 ;;
 	esac
@@ -34,6 +34,7 @@ fetch() { # NAME: its package, and all that it needs, unpacked into DIR/NAME/roo
 	name=$1
 	package=${name%-*}-server
 	[ "$name" != redisearch ] || package=redis-redisearch
+	[ "$name" != libraries ] || package='^(php-(cli|redis|laravel-framework|symfony-cache)|python3-rq|ruby|ruby-sidekiq)$'
 	apt=$dir/$name/apt
 	mkdir -p "$apt/lists/partial" "$apt/archives/partial" "$dir/$name/root"
 	list=$(suites "$name")
@@ -62,6 +63,10 @@ wrap() { # NAME: DIR/NAME/redis-server runs it with its own loader and libraries
 for name in "$@"; do
 	if [ "$name" = redisearch ]; then # a module, not a server
 		[ -f "$dir/$name/root/usr/lib/redis/modules/redisearch.so" ] || fetch "$name" </dev/null >&2
+		continue
+	fi
+	if [ "$name" = libraries ]; then # for clients/install.sh
+		fetch "$name" </dev/null >&2
 		continue
 	fi
 	if ! [ -x "$dir/$name/redis-server" ]; then

@@ -49,41 +49,31 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// TestClients: each library of the table is run by `make clients`, with what the table says.
+// TestClients compares the documented libraries with those of `make clients`, which checks their commands.
 func TestClients(t *testing.T) {
 	t.Parallel()
-	scripts, err := filepath.Glob(filepath.Join("..", "..", "testdata", "clients", "*.*"))
+	runner, err := os.ReadFile(filepath.Join("..", "..", "testdata", "clients", "run.py"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	programs, _ := filepath.Glob(filepath.Join("..", "..", "testdata", "clients", "*", "main.go"))
-	texts := make(map[string]string)
-	for _, path := range append(scripts, programs...) {
-		name := strings.TrimSuffix(strings.TrimSuffix(path, "/main.go"), filepath.Ext(path))
-		name = filepath.Base(name)
-		if text, err := os.ReadFile(path); err != nil {
-			t.Error(err)
-		} else if name != "run" && name != "package" {
-			texts[name] = string(text)
+	names := func(pattern, text string) (all []string) {
+		for _, m := range regexp.MustCompile(pattern).FindAllStringSubmatch(text, -1) {
+			all = append(all, m[1])
 		}
+		if slices.Sort(all); len(all) == 0 {
+			t.Fatalf("nothing matches %s", pattern)
+		}
+		return all
 	}
 	i := slices.IndexFunc(Pages(), func(p Page) bool { return p.Name == "clients" })
-	_, section, _ := strings.Cut(Pages()[i].Text, "## Libraries")
-	for _, row := range regexp.MustCompile(`(?m)^\| ([^|]+) \| ([^|]+) \| [^|]+ \|$`).FindAllStringSubmatch(section, -1)[1:] {
-		name := strings.NewReplacer(".", "", " ", "-").Replace(strings.ToLower(row[1]))
-		text, found := texts[name]
-		if !found {
-			t.Errorf("no script is %s", name)
-		}
-		delete(texts, name)
-		for _, code := range regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(row[2], -1) {
-			if !strings.Contains(text, code[1]) {
-				t.Errorf("%s: the script does not use %s", name, code[1])
-			}
-		}
+	_, section, _ := strings.Cut(strings.ToLower(Pages()[i].Text), "## libraries")
+	if listed, run := names("(?m)^\\| ([a-z]+).*`codis", section), names(`"apps/([a-z]+)`, string(runner)); !slices.Equal(listed, run) {
+		t.Errorf("the table lists %v, but make clients runs %v", listed, run)
 	}
-	for name := range texts {
-		t.Errorf("%s is not in the table", name)
+	for _, name := range names(`"([a-z-]+?)(?:-model)?": \(`, string(runner)) {
+		if !strings.Contains(strings.NewReplacer(".", "", " ", "-").Replace(section), name) {
+			t.Errorf("%s is not documented", name)
+		}
 	}
 }
 

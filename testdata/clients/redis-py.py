@@ -1,10 +1,19 @@
 """redis-py: transactions, a queue, a lock and messages. What got an error may have been done or not."""
-import os, threading, time
+
+import os
+import threading
+import time
+
 import redis
 
 host, port = os.environ["ADDR"].split(":")
 end = time.time() + int(os.environ["SECONDS_EACH"])
-connect = lambda: redis.Redis(host, int(port))
+
+
+def connect():
+    return redis.Redis(host, int(port))
+
+
 errors, problems = [], []
 
 
@@ -55,7 +64,10 @@ def lock(r):  # nobody else counts meanwhile
 
 
 counted = []
-threads = [threading.Thread(target=repeat, args=(f,)) for f in (transact, transact, spread, produce, consume, consume, lock, lock)]
+threads = [
+    threading.Thread(target=repeat, args=(f,))
+    for f in (transact, transact, spread, produce, consume, consume, lock, lock)
+]
 for t in threads:
     t.start()
 for t in threads:
@@ -76,5 +88,8 @@ if not {b"{t}count", b"{t}log", b"{l}n"} <= seen:
     problems.append("SCAN: %s" % seen)
 for e in sorted(set(errors)):
     print(errors.count(e), e)
-print("%d transactions, %d jobs, %d locks, %d errors; %s" % (r.llen("{t}log"), len(taken), len(counted), len(errors), problems or "nothing wrong"))
+print(
+    "%d transactions, %d jobs, %d locks, %d errors; %s"
+    % (r.llen("{t}log"), len(taken), len(counted), len(errors), problems or "nothing wrong")
+)
 exit(1 if problems else 0)

@@ -1,11 +1,22 @@
 """What Java libraries send, by their documentation: Lettuce and Jedis when they connect, Spring Session, which
 ends sessions by keyspace events, and Redisson's locks, whose waiters are woken by a message."""
-import os, socket, threading, time, uuid
+
+import os
+import socket
+import threading
+import time
+import uuid
+
 import redis
 
 host, port = os.environ["ADDR"].split(":")
 end = time.time() + int(os.environ["SECONDS_EACH"])
-connect = lambda: redis.Redis(host, int(port))
+
+
+def connect():
+    return redis.Redis(host, int(port))
+
+
 problems, errors = [], []
 for name, lines in {
     "Lettuce": ["HELLO 3", "CLIENT SETINFO lib-name Lettuce", "CLIENT SETINFO lib-ver 6.5.0", "PING"],
@@ -102,5 +113,8 @@ if len(set(told)) < len(deleted) / 2:
     problems.append("only %d of %d ends were told" % (len(set(told)), len(deleted)))
 for e in sorted(set(errors)):
     print(errors.count(e), e)
-print("%d sessions ended, %d told, %d turns of the lock, %d errors; %s" % (len(deleted), len(set(told)), len(turns), len(errors), problems[:5] or "nothing wrong"))
+print(
+    "%d sessions ended, %d told, %d turns of the lock, %d errors; %s"
+    % (len(deleted), len(set(told)), len(turns), len(errors), problems[:5] or "nothing wrong")
+)
 exit(1 if problems else 0)

@@ -1,0 +1,3 @@
+// Only `make clients` installs these packages.
+declare module "bull";
+declare module "bullmq";

@@ -1,0 +1,80 @@
+"""A demo cluster of three groups, and the operator's actions on it."""
+
+import json
+import os
+import re
+import shlex
+import signal
+import subprocess
+import time
+
+
+def wait_for(what, condition, seconds=90):
+    deadline = time.monotonic() + seconds
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out waiting for {what}"
+        time.sleep(0.2)
+
+
+def call(addr, *args):
+    host, port = addr.split(":")
+    command = ["redis-cli", "-2", "--json", "-h", host, "-p", port, *map(str, args)]
+    reply = subprocess.check_output(command, text=True)
+    assert not reply.startswith("error"), f"{args}: {reply}"
+    return reply if args[0] == "INFO" else json.loads(reply)
+
+
+def fields(row):
+    return dict(zip(row[::2], row[1::2], strict=True))
+
+
+class Cluster:
+    def __init__(self, codis):
+        command = [codis, "demo", "--groups", "3", "--port", os.getenv("PORT", "13000")]
+        self.demo = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+        for line in self.demo.stdout:
+            if line.startswith("node n1"):
+                self.addr = line.split()[2]
+            if line.startswith("ready"):
+                return
+        raise AssertionError("the demo did not start")
+
+    def close(self):
+        self.demo.terminate()
+        self.demo.communicate()
+
+    def apply(self, command):
+        """Runs a command, and waits for its job if it starts one."""
+        reply = call(self.addr, *shlex.split(command))
+        if isinstance(reply, int):
+            job = fields(call(self.addr, "CODIS.JOB", reply, "WAIT", 90))
+            assert job["state"] == "done", f"{command}: {job}"
+
+    def suggestions(self):
+        return [command for command, _ in call(self.addr, "CODIS.COLOCATE", "SUGGEST")]
+
+    def groups(self):
+        return {group["id"]: group for group in map(fields, call(self.addr, "CODIS.GROUPS"))}
+
+    def grow(self):
+        """Spreads the slots over all groups, and then migrates every slot once more."""
+        self.apply("CODIS.REBALANCE")
+        for start, end, _, group, *_ in call(self.addr, "CODIS.SLOTS"):
+            self.apply(f"CODIS.MIGRATE {start} {end} {group % 3 + 1}")
+        assert all(group["slots"] for group in self.groups().values())
+
+    def await_replicas(self):
+        wait_for("the replicas", lambda: all(g["failover"].startswith("yes") for g in self.groups().values()))
+
+    def switch_over(self):
+        self.await_replicas()
+        for gid, group in self.groups().items():
+            replica = next(s["addr"] for s in map(fields, group["servers"]) if s["addr"] != group["master"])
+            self.apply(f"CODIS.GROUP PROMOTE {gid} {replica}")
+
+    def fail_over(self):
+        """Kills the master that has the most keys."""
+        self.await_replicas()
+        group = max(self.groups().values(), key=lambda g: call(g["master"], "DBSIZE"))
+        os.kill(int(re.search(r"process_id:(\d+)", call(group["master"], "INFO"))[1]), signal.SIGKILL)
+        wait_for("the failover", lambda: self.groups()[group["id"]]["master"] != group["master"])
