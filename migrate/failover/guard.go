@@ -169,7 +169,9 @@ func (r *run) keepGuard(ctx context.Context, a action) error {
 	o := view{seen: r.c.cfg.Watcher.Snapshot(), now: time.Now()}
 	on := s.Settings.Bool("restart-guard")
 	renew := on && gd.renew(o.now)
-	if renew {
+	// The first round keeps the new password and only drops older ones. Replicas are logging in with it right after a
+	// promotion, and writes under durability-replicas wait for them.
+	if first := gd.due.IsZero() && gd.written == 0; renew && !first {
 		gd.password, gd.refused = newPassword(), nil
 	}
 	list := gd.outdated(g, o)
