@@ -122,7 +122,7 @@ func (c *Controller) Run(ctx context.Context, ops Operations) {
 	for ctx.Err() == nil {
 		interval := idleInterval
 		if c.cfg.Store.State().Fleet.Revision != 0 {
-			v := t.observe(time.Now())
+			v := t.observe(c.View(), time.Now())
 			p := t.round(ctx, v)
 			p.gone = v.gone
 			c.progress.Store(&p)
@@ -139,8 +139,7 @@ func (c *Controller) Run(ctx context.Context, ops Operations) {
 }
 
 // observe adds the expired timers to the current view.
-func (t *term) observe(now time.Time) View {
-	v := t.View()
+func (t *term) observe(v View, now time.Time) View {
 	v.gone, v.stalled, v.failures = map[string]bool{}, map[string]bool{}, map[string]string{}
 	down, unready := map[string]time.Time{}, map[string]time.Time{}
 	grace := v.State.Settings.Duration("server-replace-after")

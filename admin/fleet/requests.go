@@ -250,6 +250,9 @@ func (v View) Drain(r Drain) (Change, error) {
 	if !v.State.Settings.Bool("server-automation") {
 		return Change{}, errPaused
 	}
+	if !slices.Contains(v.Machines(), r.Node) {
+		return Change{}, operation.Refuse(topology.CodeNoServer, "move external masters with CODIS.GROUP PROMOTE", "node %s runs no managed servers", r.Node)
+	}
 	l := v.State.Fleet.Layout
 	drain := topology.Drain{All: r.All || l.Drains[r.Node].All, Process: v.Reports[r.Node].Process}
 	l.Drains = map[string]topology.Drain{}

@@ -23,6 +23,9 @@ import (
 func (t *term) execute(ctx context.Context, v View, c plan.Cluster, step plan.Step) error {
 	s := v.State
 	m, _ := s.Fleet.Server(step.Server)
+	if (step.Action == plan.Restart || step.Action == plan.Detach) && forked(s, m) && v.Health[m.Addr].State.Alive() {
+		return postponed{errors.New("the former master has not been demoted yet")}
+	}
 	switch step.Action {
 	case plan.Create:
 		return t.create(ctx, v, topology.ManagedServer{Node: c.Machines[step.Machine].ID, Group: step.Group, Replaces: step.Server})
@@ -99,9 +102,16 @@ func (t *term) detach(ctx context.Context, v View, m topology.ManagedServer) err
 	if err := verifyWithout(ctx, s, m, replicas); err != nil {
 		return postponed{err}
 	}
-	// A master that failed and never returned may have writes that were not replicated.
-	keep := g.Rollback != nil || slices.ContainsFunc(g.Forks, func(f topology.Fork) bool { return f.Addr == m.Addr })
+	// A server that has been down since before the last promotion was never compared with the current master.
+	replID := recordOf(g, m.Addr).ReplID
+	uncompared := !v.Health[m.Addr].State.Alive() && replID != "" && replID != recordOf(g, g.Master).ReplID
+	keep := uncompared || forked(s, m) || g.Rollback != nil
 	return t.commit(ctx, topology.Command{ExpectGroupEpoch: g.Epoch, Body: topology.ManagedAdvance{ID: m.ID, To: topology.ServerDetached, Keep: keep}})
+}
+
+// forked reports whether a server is a former master that may have writes that were not replicated.
+func forked(s *topology.State, m topology.ManagedServer) bool {
+	return slices.ContainsFunc(s.Groups[m.Group].Forks, func(f topology.Fork) bool { return f.Addr == m.Addr })
 }
 
 func (t *term) rebalance(ctx context.Context, s *topology.State) error {
@@ -157,7 +167,7 @@ func (t *term) recreate(ctx context.Context, v View, c plan.Cluster) error {
 	if at < 0 {
 		machine := c.Place()
 		if machine == plan.NoMachine {
-			return t.endTask(ctx, f.Layout, topology.JobFailed, "no node has room for the new master; add a node with --servers")
+			return errors.New("no node has room for the new master; add a node with --servers")
 		}
 		return t.create(ctx, v, topology.ManagedServer{Node: c.Machines[machine].ID, Group: group})
 	}

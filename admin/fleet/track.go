@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"codis/migrate/probe"
 	"codis/raftstore/topology"
 )
 
@@ -141,7 +142,7 @@ func (t *term) retire(ctx context.Context, v View, m topology.ManagedServer) err
 		return nil // an operator uses it as an external server
 	}
 	if g, exists := s.Groups[m.Group]; exists && !m.Keep && !v.orphaned(m) {
-		if v.problem(g) != "" && (g.Promotion != nil || v.Health[g.Master].State.Alive()) {
+		if v.problem(g) != "" && (g.Promotion != nil || v.Health[g.Master].State != probe.StateDown) {
 			return nil // about to be resolved
 		}
 		// A promotion since the detachment may have installed an older or empty master.

@@ -151,7 +151,7 @@ func (v View) cluster() plan.Cluster {
 	for _, m := range f.Servers {
 		if m.Active() {
 			members[m.Group] = append(members[m.Group], m)
-		} else if !v.orphaned(m) {
+		} else if _, _, reattached := v.State.FindServer(m.Addr); !reattached && !v.orphaned(m) {
 			c.Machines[index[m.Node]].Stopping++
 		}
 	}
@@ -233,6 +233,8 @@ func (v View) Drained(node string) bool {
 
 // Settled reports whether nothing is left to do or to wait for.
 func (v View) Settled() bool {
-	unsupervised := func(m topology.ManagedServer) bool { return m.Active() && v.Status(m).RunID != v.Health[m.Addr].RunID }
+	unsupervised := func(m topology.ManagedServer) bool {
+		return m.Active() && (v.Status(m).PID == 0 || v.Status(m).RunID != v.Health[m.Addr].RunID)
+	}
 	return !v.State.Fleet.Task.Running() && !slices.ContainsFunc(v.State.Fleet.Servers, unsupervised) && plan.Next(v.cluster()).Converged()
 }

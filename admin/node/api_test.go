@@ -195,7 +195,7 @@ func TestAPI(t *testing.T) {
 	apiSession(a)
 	a.answered["events"], a.answered["makeToken"] = true, true // see TestAPIEvents and TestToken
 	a.answered["acknowledge"] = true                           // it needs a rollback, see TestRollbackAlert
-	for _, id := range []string{"scale", "restartServers", "cancelTask", "recreateGroup", "setServerSetting"} {
+	for _, id := range []string{"scale", "drain", "restartServers", "cancelTask", "recreateGroup", "setServerSetting"} {
 		a.answered[id] = true // they need managed servers, see site.api
 	}
 	doc := mustRead[struct {
@@ -350,7 +350,7 @@ func apiGroups(a *apiClient, first, second *resptest.Server) {
 	a.ask(404, "POST /groups/3/recreate", `{"force":true}`)
 	a.ask(200, "GET /servers/settings", "")
 	a.ask(400, "POST /servers/settings", `{"name":"dir","value":"x"}`)
-	a.ask(200, "POST /nodes/n1/drain", `{"dry_run":true}`)
+	a.ask(404, "POST /nodes/n1/drain", `{"dry_run":true}`)
 	a.ask(200, "DELETE /nodes/n1/drain", "")
 	a.ask(400, "POST /groups/3/replace", fmt.Sprintf(`{"addr":%q}`, replica))
 	a.ask(200, "POST /slots/assign", `{"auto":true}`)

@@ -19,7 +19,7 @@ import (
 const (
 	// questionServers asks a node for a fresh supervisor.Report.
 	questionServers = "SERVERS"
-	surveyTimeout   = 3 * time.Second
+	surveyTimeout   = 5 * time.Second
 )
 
 // checkExecutable fails the first start with --servers before the node joins a cluster. Later starts go ahead, since the

@@ -117,6 +117,7 @@ func TestManagedConversionAndReturn(t *testing.T) {
 	all := []string{"n1", "n2", "n3"}
 	drained := masterNode(s.settled(), all...)
 	s.refuses("node remove "+drained, "codis node drain "+drained+" --all")
+	s.api().ask(200, "POST /nodes/"+drained+"/drain", `{"dry_run":true}`)
 	s.run("node drain " + drained)
 	if f := s.settled(); masterNode(f, drained) != "" || len(attached(f.Machines...)) != 3 {
 		t.Fatalf("want no master on %s, and a temporary replica: %+v", drained, f)

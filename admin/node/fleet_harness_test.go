@@ -220,6 +220,7 @@ func (s *site) direct(addr string, args ...string) resp.Reply {
 type ledger struct {
 	t    *testing.T
 	addr string
+	conn *resp.Client
 
 	mu       sync.Mutex // guards what follows
 	acked    []string
@@ -233,7 +234,7 @@ func startLedger(t *testing.T, addr string) *ledger {
 	writer.Go(func() {
 		for i := 0; t.Context().Err() == nil; i++ {
 			key := fmt.Sprint("ledger:", i)
-			_, err := try(t, addr, "SET", key, key)
+			err := l.set(key)
 			l.mu.Lock()
 			if err == nil {
 				l.acked = append(l.acked, key)
@@ -245,6 +246,19 @@ func startLedger(t *testing.T, addr string) *ledger {
 		}
 	})
 	return l
+}
+
+func (l *ledger) set(key string) (err error) {
+	if l.conn == nil {
+		if l.conn, err = resp.Dial(l.t.Context(), resp.ClientOptions{Addr: l.addr, DialTimeout: patience, Timeout: patience}); err != nil {
+			return err
+		}
+	}
+	if _, err = l.conn.Do(l.t.Context(), "SET", key, key); err != nil {
+		l.conn.Close()
+		l.conn = nil
+	}
+	return err
 }
 
 // verify waits for a run of successful writes, reads back all acknowledged ones, and returns the errors since its last call.

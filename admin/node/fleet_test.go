@@ -9,6 +9,7 @@ import (
 
 	"codis/admin"
 	"codis/admin/fleet/supervisor"
+	"codis/migrate/fence"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
@@ -70,6 +71,14 @@ func TestManagedLifecycle(t *testing.T) {
 	s.run("node remove " + victim)
 	load.verify()
 
+	// Copies can be ordered only by a heartbeat that follows the last AOF rewrite.
+	beats := map[string]string{}
+	for _, v := range attached(s.settled().Machines...) {
+		beats[v.Addr] = s.direct(v.Addr, "GET", fence.HeartbeatKey).Text()
+	}
+	for addr, old := range beats {
+		resptest.WaitFor(t, "a heartbeat", func() bool { return s.direct(addr, "GET", fence.HeartbeatKey).Text() != old })
+	}
 	rest := slices.DeleteFunc([]string{"n1", "n2", "n3", "n4"}, func(id string) bool { return id == victim })
 	s.powerOff(rest...)
 	for _, id := range rest {

@@ -443,7 +443,7 @@ func asksOften(s *topology.State, id string, leads bool) func(addr string) bool 
 // follows the master that the table names.
 func healthForRouter(s *topology.State, seen map[string]probe.Health) map[string]router.Health {
 	maxLag := s.Settings.Bytes("replica-max-lag")
-	restarting, _ := s.Fleet.Server(s.Fleet.Task.Restarting)
+	stopping := s.Fleet.AboutToStop()
 	health := make(map[string]router.Health, len(seen))
 	for _, g := range s.Groups {
 		announced := probe.Announced(g, seen)
@@ -455,7 +455,7 @@ func healthForRouter(s *topology.State, seen map[string]probe.Health) map[string
 			if server.Addr == g.Master {
 				health[server.Addr] = router.Health{Usable: h.State == probe.StateUp, OutputLimit: h.OutputLimit}
 			} else {
-				health[server.Addr] = router.Health{Usable: h.FreshReplica(g.Master, maxLag) && server.Addr != restarting.Addr, Diverged: h.Diverged(g), Announced: announced[server.Addr], OutputLimit: h.OutputLimit}
+				health[server.Addr] = router.Health{Usable: h.FreshReplica(g.Master, maxLag) && !stopping[server.Addr], Diverged: h.Diverged(g), Announced: announced[server.Addr], OutputLimit: h.OutputLimit}
 			}
 		}
 	}

@@ -148,6 +148,17 @@ func (f Fleet) Manages(group int) bool {
 	return slices.ContainsFunc(f.Servers, func(m ManagedServer) bool { return m.Group == group && m.Phase == ServerMember })
 }
 
+// AboutToStop returns the addresses of the servers that a restart or drain will take down. Nodes do not read from such replicas.
+func (f Fleet) AboutToStop() map[string]bool {
+	addrs := map[string]bool{}
+	for _, m := range f.Servers {
+		if _, drained := f.Drains[m.Node]; drained || m.ID == f.Task.Restarting {
+			addrs[m.Addr] = true
+		}
+	}
+	return addrs
+}
+
 func (f *Fleet) put(m ManagedServer) {
 	f.Servers = slices.Clone(f.Servers)
 	f.Servers[f.index(m.ID)] = m

@@ -187,6 +187,7 @@ func (p *planner) restart(g *Group) {
 	}
 	switch {
 	case p.syncing:
+		p.Waiting = append(p.Waiting, fmt.Sprintf("group %d: waiting for another full sync", g.ID))
 	case next != nil:
 		p.step(Restart, g, next)
 		p.syncing = true

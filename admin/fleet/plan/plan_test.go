@@ -191,6 +191,35 @@ func disturb(c *Cluster, random *rand.Rand) bool {
 	return false
 }
 
+// TestArbitraryStates combines failures and requests freely. The leader must neither panic, nor loop, nor call it done.
+func TestArbitraryStates(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(20000) {
+		random := rand.New(rand.NewPCG(seed, 2))
+		rarely := func() bool { return random.IntN(6) == 0 }
+		c := newCluster(random.IntN(5), random.IntN(5), random.IntN(5), random.IntN(5), random.IntN(5))
+		c.Replicas, c.Durability, c.Machines[0].Drained, c.Machines[1].Drained = random.IntN(3), random.IntN(2), rarely(), rarely()
+		unfinished := false
+		for id := range 1 + random.IntN(3) {
+			g := Group{ID: id + 1, Master: "0", Empty: rarely(), Remove: rarely(), Unfit: map[int]bool{2: rarely()}}
+			if rarely() {
+				g.Master = "external"
+			}
+			for i, machine := range random.Perm(6)[:1+random.IntN(4)] {
+				s := Server{ID: fmt.Sprint(i), Machine: machine - 1, State: Ready, Leaving: machine == 0 || rarely(), Outdated: rarely(), Newer: rarely()}
+				if i > 0 && rarely() {
+					s.State = State(random.IntN(6))
+				}
+				g.Servers, unfinished = append(g.Servers, s), unfinished || s.State != Ready || s.Leaving || s.Outdated
+			}
+			c.Groups = append(c.Groups, g)
+		}
+		if _, err := Simulate(c); err != nil && !strings.HasPrefix(err.Error(), "no room") || unfinished && Next(c).Converged() {
+			t.Fatalf("seed %d: %v in %+v", seed, err, c)
+		}
+	}
+}
+
 func TestFullClustersSpreadZonesAndMasters(t *testing.T) {
 	t.Parallel()
 	for machines := 3; machines <= 12; machines += 3 {

@@ -7,12 +7,15 @@ import (
 	"strconv"
 )
 
+// maxSteps bounds the work of one simulation.
+const maxSteps = 50_000
+
 // Simulate returns all steps until the cluster has converged, assuming that each succeeds and that unavailable servers
 // return. Its error says what is missing if the layout does not fit. It does not modify c.
 func Simulate(c Cluster) ([]Step, error) {
 	c = c.recovered()
 	var steps []Step
-	for {
+	for len(steps) < maxSteps {
 		round := Next(c)
 		if len(round.Steps) == 0 && len(round.NoRoom) > 0 {
 			return steps, errors.New(c.Shortage(round.NoRoom))
@@ -25,6 +28,7 @@ func Simulate(c Cluster) ([]Step, error) {
 			steps = append(steps, step)
 		}
 	}
+	return nil, fmt.Errorf("the change takes more than %d steps; make it in smaller parts", maxSteps)
 }
 
 // recovered returns a copy in which nothing is left to wait for.

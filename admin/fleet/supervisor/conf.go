@@ -26,6 +26,7 @@ func (c Config) redisConf(s *topology.State, m topology.ManagedServer, dir direc
 		{"replicaof", "127.0.0.1", "0"},
 		append([]string{"bind"}, strings.Fields(cmp.Or(c.Bind, "* -::*"))...),
 		{"replica-announce-ip", host},
+		{"replica-announce-port", port}, // otherwise 0 while a TLS server replicates without TLS
 		{"requirepass", s.Fleet.Password},
 		{"dir", string(dir)},
 		{"pidfile", dir.path(pidFile)},

@@ -20,6 +20,8 @@ const (
 	minBackoff  = 500 * time.Millisecond
 	maxBackoff  = 30 * time.Second
 	stableAfter = time.Minute
+	// reachableWithin is how long a started server may be unreachable before that is reported. Loading does not count.
+	reachableWithin = 30 * time.Second
 )
 
 var errStopped = errors.New("stopped by codis server stop; run codis server start on that machine, or restart its node")
@@ -74,7 +76,7 @@ func (v *server) check(ctx context.Context) (busy bool) {
 		v.fail(v.restart(ctx, s, m))
 		return v.stopping
 	case v.RunID == "" || v.Revision != s.Fleet.Revision:
-		if err := v.configure(ctx, s, m); err != nil && v.RunID == "" && time.Since(v.started) > maxBackoff && m.Phase == topology.ServerNew && v.exit != nil {
+		if err := v.configure(ctx, s, m); err != nil && v.RunID == "" && v.Error == "" && v.exit != nil && time.Since(v.started) > reachableWithin {
 			v.fail(fmt.Errorf("%w; %s", err, v.dir.logTail()))
 		}
 		return v.RunID == ""

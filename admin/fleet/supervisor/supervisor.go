@@ -87,6 +87,8 @@ type Status struct {
 type Supervisor struct {
 	cfg  Config
 	root string
+	// refreshing keeps an older Refresh from overwriting a newer one.
+	refreshing sync.Mutex
 
 	mu     sync.Mutex // guards report
 	report Report
@@ -121,6 +123,8 @@ func (v *Supervisor) Report() *Report {
 
 // Refresh checks the executable and the directory again.
 func (v *Supervisor) Refresh(ctx context.Context) {
+	v.refreshing.Lock()
+	defer v.refreshing.Unlock()
 	s, _ := v.cfg.State()
 	if v.cfg.Capacity == 0 && !slices.ContainsFunc(s.Fleet.Servers, v.owns) {
 		return

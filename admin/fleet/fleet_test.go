@@ -1,0 +1,99 @@
+package fleet
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"codis/admin/fleet/plan"
+	"codis/admin/fleet/supervisor"
+	"codis/migrate/probe"
+	"codis/migrate/redis"
+	"codis/raftstore/topology"
+	"codis/router/resp"
+	"codis/router/resp/resptest"
+)
+
+// pair returns a group with its master on node a and its replica on node b. Node c is empty.
+func pair() View {
+	v := View{State: topology.NewState(), Reports: map[string]supervisor.Report{}, Health: map[string]probe.Health{
+		"a:1": {State: probe.StateUp, RunID: "a", Replication: redis.Replication{Role: redis.RoleMaster}},
+	}}
+	for _, id := range []string{"a", "b", "c"} {
+		v.State.Nodes[id] = topology.Node{ID: id, Addr: id + ":9"}
+		v.Reports[id] = supervisor.Report{Capacity: 1, Servers: map[string]supervisor.Status{}}
+	}
+	v.State.Groups[1] = topology.Group{ID: 1, Master: "a:1", Servers: []topology.Server{{Addr: "a:1", RunID: "a"}, {Addr: "b:1", RunID: "b"}}}
+	v.State.Fleet = topology.Fleet{Layout: topology.Layout{Replicas: 1}, Servers: []topology.ManagedServer{
+		{ID: "a", Node: "a", Addr: "a:1", Group: 1, Phase: topology.ServerMember}, {ID: "b", Node: "b", Addr: "b:1", Group: 1, Phase: topology.ServerMember},
+	}}
+	return v
+}
+
+func TestWhenReplicaIsReplaced(t *testing.T) {
+	const day = 24 * time.Hour
+	for _, tt := range []struct {
+		name            string
+		state           probe.State
+		status          supervisor.Status
+		after           time.Duration
+		masterRestarted bool
+		want            []plan.Action
+	}{
+		{name: "within the grace period", state: probe.StateDown, after: 9 * time.Minute},
+		{name: "after it", state: probe.StateDown, after: 11 * time.Minute, want: []plan.Action{plan.Create}},
+		{name: "slow", state: probe.StateDown, status: supervisor.Status{PID: 7}, after: day},
+		{name: "loading after a crash", state: probe.StateLoading, status: supervisor.Status{PID: 7, Error: "it exited"}, after: day},
+		{name: "wiped", state: probe.StateDown, status: supervisor.Status{Lost: true}, want: []plan.Action{plan.Detach}},
+		{name: "possibly the newest copy", state: probe.StateDown, after: day, masterRestarted: true},
+	} {
+		v, now := pair(), time.Now()
+		v.Health["b:1"], v.Reports["b"].Servers["b"] = probe.Health{State: tt.state}, tt.status
+		if tt.masterRestarted {
+			v.State.Groups[1].Servers[0].RunID = "earlier"
+		}
+		leader := &term{Controller: &Controller{cfg: Config{Probe: func(...string) {}}}}
+		leader.observe(v, now)
+		var got []plan.Action
+		for _, step := range plan.Next(leader.observe(v, now.Add(tt.after)).cluster()).Steps {
+			got = append(got, step.Action)
+		}
+		if !slices.Equal(got, tt.want) {
+			t.Errorf("%s: got %v, want %v", tt.name, got, tt.want)
+		}
+	}
+}
+
+func TestPauseRefusesRequests(t *testing.T) {
+	v := pair()
+	v.State.Settings["server-automation"] = "no"
+	for _, r := range []Request{View.Restart, func(v View) (Change, error) { return v.Scale(Scale{}) }, func(v View) (Change, error) { return v.Drain(Drain{Node: "a"}) }} {
+		if _, err := r(v); err != errPaused {
+			t.Errorf("got %v", err)
+		}
+	}
+}
+
+func TestMayStopQueriesTheGroup(t *testing.T) {
+	master := resptest.StartRedis(t, "--repl-diskless-sync-delay", "0")
+	replica := master.StartReplica(t)
+	s, victim := topology.NewState(), topology.ManagedServer{Group: 1, Addr: "127.0.0.1:0"}
+	s.Settings["durability-replicas"] = "1"
+	s.Groups[1] = topology.Group{ID: 1, Master: master.Addr, Servers: []topology.Server{
+		{Addr: master.Addr, RunID: resp.ParseInfo(master.Do(t, "INFO"))["run_id"]}, {Addr: replica.Addr}, {Addr: victim.Addr},
+	}}
+	refuses := func(m topology.ManagedServer, want string) {
+		t.Helper()
+		if err := MayStop(t.Context(), s, m); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+	resptest.WaitFor(t, "permission", func() bool { return MayStop(t.Context(), s, victim) == nil })
+	refuses(topology.ManagedServer{Group: 1, Addr: master.Addr}, "the master")
+	replica.Do(t, "REPLICAOF", "NO", "ONE")
+	refuses(victim, "not caught up")
+	master.Restart(t)
+	refuses(victim, "has restarted")
+}
