@@ -139,3 +139,22 @@ func TestManagedConversionAndReturn(t *testing.T) {
 	}
 	load.verify()
 }
+
+// TestManagedScaleRunsMigrationChecks: scaling is refused for the same reasons as a rebalance.
+func TestManagedScaleRunsMigrationChecks(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 2)
+	addr := s.nodes["n1"].addr
+	s.run("scale --groups 1 --replicas 0")
+	do(t, addr, "SUNIONSTORE", "queue:a", "queue:b")
+	waitFor(t, "the refusal", func() error {
+		if _, err := try(t, addr, "CODIS.SCALE", "GROUPS", "2", "DRYRUN"); !strings.Contains(fmt.Sprint(err), "would separate keys") {
+			return fmt.Errorf("got %v", err)
+		}
+		return nil
+	})
+	s.run("scale --groups 2 --separate")
+	// Group 1 gets a key of a slot that it would receive.
+	s.direct(attached(s.settled().Machines...)[0].Addr, "SET", resptest.Tag(1023), "orphan")
+	s.refuses("scale --groups 1", "a check failed")
+}

@@ -22,6 +22,7 @@ import (
 	"codis/admin/fleet/supervisor"
 	"codis/admin/node"
 	"codis/router/resp"
+	"codis/router/resp/resptest"
 )
 
 // site is a cluster of real nodes that run their own servers.
@@ -35,6 +36,7 @@ type site struct {
 // newSite starts nodes n1, n2, ... with these capacities. Its timeouts tolerate a loaded machine.
 func newSite(t *testing.T, capacities ...int) *site {
 	t.Helper()
+	resptest.Needs(t, 6, 2)
 	s := &site{t: t, nodes: map[string]*process{}, executable: filepath.Join(t.TempDir(), "redis-server")}
 	s.install(`exec redis-server "$@"`)
 	for _, capacity := range capacities {
