@@ -1,7 +1,5 @@
-// Package demo runs a whole cluster on one machine, in the foreground, until its context
-// ends. Nodes and redis-servers are child processes on loopback ports. Groups are made
-// and slots assigned over CODIS.*, as a person would do it. It is
-// `codis demo`. The benchmark and the tests form their clusters with Form and WaitServed.
+// Package demo implements `codis demo`: a cluster on loopback ports whose nodes are child processes
+// and run their own Redis servers. Benchmarks and tests form their clusters with Form or Scale.
 package demo
 
 import (
@@ -19,6 +17,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"codis/admin"
 	"codis/admin/demo/child"
 )
 
@@ -51,6 +50,7 @@ type demo struct {
 	ports     holder
 	temporary bool
 	children  *child.Group
+	janitor   Janitor
 
 	mu       sync.Mutex
 	stopping bool
@@ -64,20 +64,23 @@ func Run(ctx context.Context, o Options) (err error) {
 	if err := d.prepare(); err != nil {
 		return err
 	}
-	if d.temporary {
-		defer os.RemoveAll(d.Dir)
+	d.janitor = Janitor{Codis: d.Codis, Dir: d.Dir, Delete: d.temporary}
+	if err := d.janitor.Start(); err != nil {
+		return err
 	}
 	d.children = child.NewGroup()
-	defer d.stop()
+	defer func() { err = errors.Join(err, d.stop()) }()
 	starting, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	if err := d.start(starting); err != nil {
+	if err = d.start(starting); err == nil {
+		err = d.guide(starting)
+	}
+	if err != nil {
 		if ctx.Err() != nil {
 			return nil // an interrupt during the start is no error
 		}
 		return err
 	}
-	d.guide()
 	<-ctx.Done()
 	return nil
 }
@@ -138,8 +141,8 @@ func (d *demo) plan() (layout, []string, error) {
 
 func (d *demo) logDir() string { return filepath.Join(d.Dir, "logs") }
 
-// stop stops all children: the nodes first, then the servers that they use.
-func (d *demo) stop() {
+// stop stops the nodes before the servers, so that no failover starts.
+func (d *demo) stop() error {
 	d.mu.Lock()
 	d.stopping = true
 	d.mu.Unlock()
@@ -147,11 +150,15 @@ func (d *demo) stop() {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
 	d.children.Close(ctx)
+	if err := d.janitor.Close(); err != nil {
+		return err
+	}
 	if !d.temporary {
 		d.say("stopped; to restart with the same data, run: codis demo --dir %s", d.Dir)
-		return
+		return nil
 	}
 	d.say("stopped")
+	return nil
 }
 
 // ended reports a child that ended by itself. The demo goes on, since people may kill one
@@ -173,13 +180,28 @@ func (d *demo) say(format string, args ...any) {
 }
 
 // guide prints what runs where and what to try.
-func (d *demo) guide() {
+func (d *demo) guide(ctx context.Context) error {
+	var groups []admin.Group
+	if err := Query(ctx, d.layout.Nodes[0].Addr, &groups, "CODIS.GROUPS"); err != nil {
+		return err
+	}
 	var b strings.Builder
 	for _, n := range d.layout.Nodes {
 		fmt.Fprintf(&b, "node %-4s %s   http://%s/\n", n.ID, n.Addr, n.HTTPAddr)
 	}
-	for _, g := range d.layout.Groups {
-		fmt.Fprintf(&b, "group %-3d %s\n", g.ID, strings.Join(g.Servers, " "))
+	for _, g := range groups {
+		fmt.Fprintf(&b, "group %-3d %s", g.ID, g.Master)
+		for _, server := range g.Servers {
+			if server.Addr != g.Master {
+				b.WriteString(" " + server.Addr)
+			}
+		}
+		b.WriteString("\n")
+	}
+	if d.layout.managed() {
+		fmt.Fprintf(&b, "the servers' password is in %s\n", filepath.Join(d.Dir, "n1", "servers", "password"))
+	} else {
+		b.WriteString("the servers are external; for managed servers, start a new demo with more nodes than replicas\n")
 	}
 	where := d.Dir
 	if d.temporary {
@@ -191,7 +213,11 @@ func (d *demo) guide() {
 	fmt.Fprintf(&b, "  redis-cli -p %s SET greeting hello\n", portOf(first.Addr))
 	fmt.Fprintf(&b, "  redis-cli -p %s GET greeting\n", portOf(last.Addr))
 	fmt.Fprintf(&b, "  %s slots --addr %s\n", d.Codis, first.Addr)
+	if d.layout.managed() {
+		fmt.Fprintf(&b, "  %s scale --groups %d --addr %s\n", d.Codis, len(groups)+1, first.Addr)
+	}
 	d.say("%s", b.String())
+	return nil
 }
 
 // Command returns `codis demo`. The nodes that it starts run the same program.
@@ -203,8 +229,8 @@ func Command() *cli.Command {
 	return &cli.Command{
 		Name:  "demo",
 		Usage: "Run a local demo cluster until interrupted",
-		Description: `Starts nodes from --port and Redis servers from --port + 100, creates groups and
-assigns the slots. Ports that are in use are skipped. Ctrl-C stops everything.
+		Description: `Starts nodes from --port, which run Redis servers from --port + 100.
+Ports that are in use are skipped. Ctrl-C stops everything.
 
    codis demo
    codis demo --nodes 5 --groups 4 --dir ./demo

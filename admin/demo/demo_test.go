@@ -37,7 +37,7 @@ func TestRunStopsWhatItStarted(t *testing.T) {
 	var out bytes.Buffer
 	dir := t.TempDir()
 	err := Run(t.Context(), Options{
-		Shape: Shape{Port: 7490, Nodes: 1, Groups: 1}, Dir: dir,
+		Shape: Shape{Port: 7490, Nodes: 1, Groups: 1, Replicas: 1}, Dir: dir,
 		RedisServer: "redis-server", Codis: "/no/such/codis", Out: &out,
 	})
 	if err == nil || !strings.Contains(err.Error(), "node n1") {
@@ -53,7 +53,7 @@ func TestRunStopsWhatItStarted(t *testing.T) {
 		t.Errorf("a port is still in use: %v", err)
 	}
 	logs, err := filepath.Glob(filepath.Join(dir, "logs", "redis-server-*.log"))
-	if err != nil || len(logs) != 1 {
+	if err != nil || len(logs) != 2 {
 		t.Fatalf("got logs %q, %v", logs, err)
 	}
 	if text, err := os.ReadFile(logs[0]); err != nil || !bytes.Contains(text, []byte("Ready to accept")) {

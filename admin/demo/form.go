@@ -13,8 +13,8 @@ import (
 
 // Group is a group to be made, with the addresses of its servers, the master first.
 type Group struct {
-	ID      int
-	Servers []string
+	ID      int      `json:"id"`
+	Servers []string `json:"servers"`
 }
 
 // Form makes groups, and spreads the unassigned slots over them, through the node at

@@ -32,6 +32,17 @@ const (
 	httpOffset   = 20000
 )
 
+// maxCapacity is the limit of codis start --servers.
+const maxCapacity = 48
+
+func (s Shape) servers() int { return s.Groups * (1 + s.Replicas) }
+
+// capacity is each node's share of the servers, plus room to try scaling and healing.
+func (s Shape) capacity() int { return (s.servers()+s.Nodes-1)/s.Nodes + 2 }
+
+// manageable reports whether the nodes can run the servers. A group's servers never share a node.
+func (s Shape) manageable() bool { return s.Replicas < s.Nodes && s.capacity() <= maxCapacity }
+
 func (s Shape) validate() error {
 	switch {
 	case s.Nodes < 1 || s.Nodes > 50:
@@ -50,9 +61,11 @@ func (s Shape) validate() error {
 // layout lists every process with its addresses. It is recorded in the directory, since
 // the replicated table also records them.
 type layout struct {
-	Shape  Shape   `json:"shape"`
-	Nodes  []node  `json:"nodes"`
-	Groups []group `json:"groups"`
+	Shape Shape  `json:"shape"`
+	Nodes []node `json:"nodes"`
+	// ServerPort is the nodes' --server-port. If it is 0, Groups lists external servers.
+	ServerPort int     `json:"server_port,omitempty"`
+	Groups     []Group `json:"groups,omitempty"`
 }
 
 type node struct {
@@ -62,18 +75,17 @@ type node struct {
 	HTTPAddr string `json:"http_addr"`
 }
 
-// group lists the addresses of its servers, the first master first.
-type group struct {
-	ID      int      `json:"id"`
-	Servers []string `json:"servers"`
-}
+func (l layout) managed() bool { return l.ServerPort != 0 }
 
 // newLayout gives each process its port, or a free one next to it if that is busy. The
 // notes say where that was so.
 func newLayout(s Shape, free func(port int) bool) (layout, []string, error) {
 	p := newPicker(free)
 	// The picker keeps pointers into both slices, so they must not grow.
-	l := layout{Shape: s, Nodes: make([]node, s.Nodes), Groups: make([]group, s.Groups)}
+	l := layout{Shape: s, Nodes: make([]node, s.Nodes)}
+	if !s.manageable() {
+		l.Groups = make([]Group, s.Groups)
+	}
 	for i := range l.Nodes {
 		n := &l.Nodes[i]
 		id := fmt.Sprintf("n%d", i+1)
@@ -83,12 +95,15 @@ func newLayout(s Shape, free func(port int) bool) (layout, []string, error) {
 		p.want(s.Port+httpOffset+i, "node "+id+", HTTP", &n.HTTPAddr)
 	}
 	for i := range l.Groups {
-		l.Groups[i] = group{ID: i + 1, Servers: make([]string, 1+s.Replicas)}
+		l.Groups[i] = Group{ID: i + 1, Servers: make([]string, 1+s.Replicas)}
 		for j := range l.Groups[i].Servers {
 			p.want(s.Port+serverOffset+i*(1+s.Replicas)+j, fmt.Sprintf("redis-server %d of group %d", j+1, i+1), &l.Groups[i].Servers[j])
 		}
 	}
 	notes, err := p.pick()
+	if err == nil && s.manageable() {
+		l.ServerPort, err = p.block(s)
+	}
 	return l, notes, err
 }
 
@@ -117,10 +132,14 @@ func (l layout) fits(s Shape, dir string, free func(port int) bool) error {
 			return fmt.Errorf("%s: invalid address %q", layoutPath(dir), addr)
 		}
 		if !free(port) {
-			return fmt.Errorf("port %d is in use, but the demo in %s needs it: stop the demo if it is still running, free the port, or use another --dir", port, dir)
+			return portInUse(port, dir)
 		}
 	}
 	return nil
+}
+
+func portInUse(port int, dir string) error {
+	return fmt.Errorf("port %d is in use, but the demo in %s needs it: stop the demo if it is still running, free the port, or use another --dir", port, dir)
 }
 
 func layoutPath(dir string) string { return filepath.Join(dir, "demo.json") }
@@ -141,7 +160,7 @@ func recall(dir string) (l layout, found bool, err error) {
 	if err == nil {
 		err = json.Unmarshal(text, &l)
 	}
-	if err == nil && (len(l.Nodes) == 0 || len(l.Groups) == 0) {
+	if err == nil && (len(l.Nodes) == 0 || len(l.Groups) == 0 && !l.managed()) {
 		err = errors.New("the file lists no nodes or no groups")
 	}
 	if err != nil {
@@ -200,6 +219,19 @@ func (p *picker) pick() (notes []string, err error) {
 		notes = append(notes, fmt.Sprintf("port %d is in use: %s gets port %d", w.port, w.who, port))
 	}
 	return notes, nil
+}
+
+// block returns the first of enough consecutive free ports for the managed servers.
+func (p *picker) block(s Shape) (int, error) {
+	first := s.Port + serverOffset
+	for port := first; port <= 65535; port++ {
+		if p.taken[port] || !p.free(port) {
+			first = port + 1
+		} else if port-first+1 == s.servers() {
+			return first, nil
+		}
+	}
+	return 0, errors.New("no free ports for the Redis servers: choose another --port")
 }
 
 func loopback(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }

@@ -2,6 +2,7 @@ package demo
 
 import (
 	"errors"
+	"fmt"
 	"reflect"
 	"slices"
 	"strings"
@@ -25,11 +26,11 @@ func TestNewLayout(t *testing.T) {
 		want  string // client, peer, HTTP of each node; servers of each group
 		notes int
 	}{
-		{"all free", small, allFree, "7000 17000 27000 7001 17001 27001 7100 7101 7102 7103", 0},
-		{"no replicas", Shape{Port: 7000, Nodes: 1, Groups: 2}, allFree, "7000 17000 27000 7100 7101", 0},
-		{"busy ones move past the others", small, busy(7000, 7101), "7002 17000 27000 7001 17001 27001 7100 7104 7102 7103", 2},
-		{"two busy", small, busy(7000, 7001, 7002), "7003 17000 27000 7004 17001 27001 7100 7101 7102 7103", 2},
-		{"nodes reach into the servers' ports", Shape{Port: 7099, Nodes: 2, Groups: 1}, allFree, "7099 17099 27099 7100 17100 27100 7199", 0},
+		{"all free", small, allFree, "7000 17000 27000 7001 17001 27001 7100+", 0},
+		{"too few nodes to manage", Shape{Port: 7000, Nodes: 1, Groups: 1, Replicas: 1}, allFree, "7000 17000 27000 7100 7101", 0},
+		{"busy ones move past the others", small, busy(7000, 7101), "7002 17000 27000 7001 17001 27001 7102+", 1},
+		{"two busy", small, busy(7000, 7001, 7002), "7003 17000 27000 7004 17001 27001 7100+", 2},
+		{"nodes reach into the servers' ports", Shape{Port: 7099, Nodes: 2, Groups: 1}, allFree, "7099 17099 27099 7100 17100 27100 7199+", 0},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -40,6 +41,9 @@ func TestNewLayout(t *testing.T) {
 			var ports []string
 			for _, addr := range l.all() {
 				ports = append(ports, portOf(addr))
+			}
+			if l.managed() {
+				ports = append(ports, fmt.Sprint(l.ServerPort, "+"))
 			}
 			if got := strings.Join(ports, " "); got != tt.want {
 				t.Errorf("got %s, want %s", got, tt.want)

@@ -2,24 +2,27 @@ package demo
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"codis/admin/demo/child"
+	"codis/admin/fleet/supervisor"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 )
 
 // start starts all processes and forms the cluster.
 func (d *demo) start(ctx context.Context) error {
+	if err := d.checkServerPorts(ctx); err != nil {
+		return err
+	}
 	for _, g := range d.layout.Groups {
-		for i := range g.Servers {
-			if err := d.startServer(ctx, g, i); err != nil {
+		for _, addr := range g.Servers {
+			if err := d.startExternal(ctx, addr); err != nil {
 				return err
 			}
 		}
@@ -31,65 +34,55 @@ func (d *demo) start(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := WaitVoters(ctx, nodes); err != nil {
+		return err
+	}
 	if served, err := slotsServed(ctx, nodes[0]); err != nil || served < topology.SlotCount {
 		if err := d.form(ctx, nodes[0]); err != nil {
 			return err
 		}
 	}
-	if err := WaitVoters(ctx, nodes); err != nil {
-		return err
-	}
 	return WaitServed(ctx, nodes)
 }
 
-// form makes the groups, as soon as the replicas have their masters' data, since making a group checks that.
-func (d *demo) form(ctx context.Context, node string) error {
-	var groups []Group
-	for _, g := range d.layout.Groups {
-		for _, replica := range g.Servers[1:] {
-			if err := waitReplica(ctx, replica); err != nil {
-				return err
-			}
-		}
-		groups = append(groups, Group(g))
+// checkServerPorts first stops the servers of an earlier run whose janitor was killed too.
+func (d *demo) checkServerPorts(ctx context.Context) error {
+	if !d.layout.managed() {
+		return nil
 	}
-	return Form(ctx, node, groups)
-}
-
-// startServer starts one redis-server. Its configuration file keeps whom it follows: after a failover that is another server
-// than at the beginning.
-func (d *demo) startServer(ctx context.Context, g group, i int) error {
-	addr := g.Servers[i]
-	dir := filepath.Join(d.Dir, "redis-"+portOf(addr))
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return err
-	}
-	file := filepath.Join(dir, "redis.conf")
-	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
-		role := ""
-		if i > 0 {
-			role = "replicaof 127.0.0.1 " + portOf(g.Servers[0]) + "\n"
+	for _, n := range d.layout.Nodes {
+		dir := filepath.Join(d.Dir, n.ID)
+		if _, err := os.Stat(supervisor.Root(dir)); err != nil {
+			continue
 		}
-		if err := os.WriteFile(file, []byte(role), 0o600); err != nil {
+		if _, err := supervisor.Stop(ctx, dir); err != nil {
 			return err
 		}
 	}
-	keep := "yes"
-	if d.temporary {
-		keep = "no"
+	for port := d.layout.ServerPort; port < d.layout.ServerPort+d.servers(); port++ {
+		if !d.ports.take(port) {
+			return portInUse(port, d.Dir)
+		}
+		d.ports.release(loopback(port))
 	}
-	// A new replica's full synchronization starts at once. By default a server waits 5 s for
-	// further replicas.
-	args := []string{file, "--port", portOf(addr), "--bind", "127.0.0.1", "--dir", dir, "--daemonize", "no",
-		"--save", "", "--appendonly", keep, "--repl-diskless-sync-delay", "0"}
-	d.ports.release(addr)
-	return d.launch(ctx, addr, child.Spec{Name: "redis-server " + portOf(addr), Path: d.RedisServer, Args: args})
+	return nil
+}
+
+// form creates the groups and assigns the slots.
+func (d *demo) form(ctx context.Context, node string) error {
+	if !d.layout.managed() {
+		return Form(ctx, node, d.layout.Groups)
+	}
+	return Scale(ctx, node, d.Shape)
 }
 
 func (d *demo) startNode(ctx context.Context, i int) error {
 	n := d.layout.Nodes[i]
 	args := []string{"start", "--id", n.ID, "--dir", filepath.Join(d.Dir, n.ID),
 		"--addr", n.Addr, "--peer-addr", n.PeerAddr, "--http-addr", n.HTTPAddr}
+	if d.layout.managed() {
+		args = append(args, "--servers", strconv.Itoa(d.capacity()), "--server-port", strconv.Itoa(d.layout.ServerPort), "--redis-server", d.RedisServer)
+	}
 	if i > 0 {
 		args = append(args, "--join", d.layout.Nodes[0].Addr)
 	}
@@ -120,26 +113,6 @@ func (d *demo) launch(ctx context.Context, addr string, s child.Spec) error {
 // configure the nodes.
 func environment() []string {
 	return slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "CODIS_") })
-}
-
-// waitReplica waits until a replica has its master's data. A server that has become a master since needs none.
-func waitReplica(ctx context.Context, addr string) error {
-	return poll(ctx, addr+" to sync with its master", func(ctx context.Context) error {
-		c, err := resp.Dial(ctx, resp.ClientOptions{Addr: addr})
-		if err != nil {
-			return err
-		}
-		defer c.Close()
-		reply, err := c.Do(ctx, "INFO", "replication")
-		if err != nil {
-			return err
-		}
-		info := resp.ParseInfo(reply.Text())
-		if status := info["master_link_status"]; info["role"] != "master" && status != "up" {
-			return fmt.Errorf("master_link_status is %q", status)
-		}
-		return nil
-	})
 }
 
 // ask sends one command on a connection of its own. A server that is still loading its

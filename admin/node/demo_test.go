@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"codis/router/resp"
+	"codis/admin"
 )
 
 // demoProcess is a running `codis demo`.
@@ -169,54 +169,68 @@ func TestDemo(t *testing.T) {
 
 	// A child that dies is reported, and Ctrl-C stops the others.
 	pids := d.children(t)
-	if len(pids) != 7 {
-		t.Errorf("got %d children, want 3 nodes and 4 redis-servers", len(pids))
+	servers := demoServers(t, nodes[0])
+	if len(pids) != 4 || len(servers) != 4 {
+		t.Fatalf("got children %v and servers %v, want the janitor, 3 nodes and 4 servers", pids, servers)
 	}
-	killMasterOf(t, "greeting", fmt.Sprintf("127.0.0.1:%d", base+100), fmt.Sprintf("127.0.0.1:%d", base+102))
-	waitFor(t, "another master", func() error {
-		_, err := try(t, nodes[0], "SET", "greeting", "written after a failover")
+	if err := syscall.Kill(servers[0], syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	waitFor(t, "the server to restart", func() error {
+		if now := demoServers(t, nodes[0]); slices.Contains(now, servers[0]) {
+			return fmt.Errorf("processes %v", now)
+		}
+		return nil
+	})
+	waitFor(t, "a write", func() error {
+		_, err := try(t, nodes[0], "SET", "greeting", "written after a crash")
 		return err
 	})
-	stopDemo(t, d, pids)
+	stopDemo(t, d, append(pids, demoServers(t, nodes[0])...))
+
+	if busy, err = net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", base+103)); err != nil {
+		t.Fatal(err)
+	}
+	if code, out := runBinary(t, "demo", "--dir", dir); code != 1 || !strings.Contains(out, fmt.Sprintf("port %d is in use", base+103)) {
+		t.Errorf("with a server's port in use: got exit code %d: %s", code, out)
+	}
+	busy.Close()
 
 	// It comes back with its data; kill -9 leaves nothing.
 	d = startDemo(t, "--dir", dir)
 	if again := d.waitReady(t); !slices.Equal(again, nodes) {
 		t.Errorf("the second time: got nodes %q, want %q", again, nodes)
 	}
-	if got := do(t, nodes[1], "GET", "greeting").Text(); got != "written after a failover" {
+	if got := do(t, nodes[1], "GET", "greeting").Text(); got != "written after a crash" {
 		t.Errorf("the second time: got %q", got)
 	}
-	pids = d.children(t)
+	pids = append(d.children(t), demoServers(t, nodes[0])...)
 	if err := d.cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	waitGone(t, pids)
 }
 
-// killMasterOf kills the one of these masters that has a key.
-func killMasterOf(t *testing.T, key string, masters ...string) {
+// demoServers returns the process IDs of the managed servers once all of them are in sync.
+func demoServers(t *testing.T, addr string) (pids []int) {
 	t.Helper()
-	for _, addr := range masters {
-		if do(t, addr, "EXISTS", key).Int == 0 {
-			continue
-		}
-		pid, err := strconv.Atoi(resp.ParseInfo(do(t, addr, "INFO", "server").Text())["process_id"])
-		if err == nil {
-			err = syscall.Kill(pid, syscall.SIGKILL)
-		}
-		if err != nil {
-			t.Fatalf("kill %s: %v", addr, err)
-		}
-		return
+	s := site{t: t, nodes: map[string]*process{"n1": {addr: addr}}}
+	f := s.await("all servers to run", func(f admin.Fleet) bool {
+		return f.Settled && !slices.ContainsFunc(attached(f.Machines...), func(v admin.ManagedServer) bool { return v.PID == nil })
+	})
+	for _, server := range attached(f.Machines...) {
+		pids = append(pids, *server.PID)
 	}
-	t.Fatalf("no master has %s", key)
+	return pids
 }
 
 // stopDemo kills one child, sees it reported, and interrupts the demo.
 func stopDemo(t *testing.T, d *demoProcess, pids []int) {
 	t.Helper()
-	victim := pids[len(pids)-1]
+	victim := pids[slices.IndexFunc(pids, func(pid int) bool {
+		args, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+		return strings.Contains(string(args), "--id\x00n3")
+	})]
 	if err := syscall.Kill(victim, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
@@ -235,22 +249,30 @@ func stopDemo(t *testing.T, d *demoProcess, pids []int) {
 	waitGone(t, pids)
 }
 
+// TestDemoTemporary checks that neither processes nor files remain, however the demo ends.
 func TestDemoTemporary(t *testing.T) {
+	binary(t) // built outside the directory below
 	t.Setenv("TMPDIR", t.TempDir())
-	d := startDemo(t, "--port", strconv.Itoa(freeBase(t)), "--nodes", "1", "--groups", "1", "--replicas", "0")
-	nodes := d.waitReady(t)
-	if len(nodes) != 1 {
-		t.Errorf("got nodes %q", nodes)
-	}
-	do(t, nodes[0], "SET", "key", "value")
-	if err := d.cmd.Process.Signal(syscall.SIGTERM); err != nil {
-		t.Fatal(err)
-	}
-	if err := d.wait(t); err != nil {
-		t.Errorf("got %v", err)
-	}
-	left, err := filepath.Glob(filepath.Join(os.Getenv("TMPDIR"), "codis-demo-*"))
-	if err != nil || len(left) > 0 {
-		t.Errorf("left: %q, %v", left, err)
+	for signal, replicas := range map[syscall.Signal]string{syscall.SIGKILL: "0", syscall.SIGTERM: "1"} {
+		d := startDemo(t, "--port", strconv.Itoa(freeBase(t)), "--nodes", "1", "--groups", "1", "--replicas", replicas)
+		nodes := d.waitReady(t)
+		if len(nodes) != 1 {
+			t.Fatalf("got nodes %q", nodes)
+		}
+		do(t, nodes[0], "SET", "key", "value")
+		pids := d.children(t)
+		if replicas == "0" { // one node cannot manage a replica
+			pids = append(pids, demoServers(t, nodes[0])...)
+		}
+		if err := d.cmd.Process.Signal(signal); err != nil {
+			t.Fatal(err)
+		}
+		if err := d.wait(t); err != nil && signal == syscall.SIGTERM {
+			t.Errorf("got %v", err)
+		}
+		waitGone(t, pids)
+		if left, err := filepath.Glob(filepath.Join(os.Getenv("TMPDIR"), "codis-demo-*")); err != nil || len(left) > 0 {
+			t.Errorf("left after %v: %q, %v", signal, left, err)
+		}
 	}
 }

@@ -1,0 +1,27 @@
+package demo
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+
+	"codis/admin/demo/child"
+)
+
+// startExternal starts a server that no node can manage: that of a directory from an earlier release,
+// or of a shape with too few nodes. The cluster saves the server's role in its config file.
+func (d *demo) startExternal(ctx context.Context, addr string) error {
+	dir := filepath.Join(d.Dir, "redis-"+portOf(addr))
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	conf, err := os.OpenFile(filepath.Join(dir, "redis.conf"), os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	conf.Close()
+	d.ports.release(addr)
+	return d.launch(ctx, addr, child.Spec{Name: "redis-server " + portOf(addr), Path: d.RedisServer, Args: []string{
+		conf.Name(), "--port", portOf(addr), "--bind", "127.0.0.1", "--dir", dir, "--save", "", "--appendonly", "yes", "--repl-diskless-sync-delay", "0",
+	}})
+}
