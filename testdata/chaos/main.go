@@ -1,6 +1,7 @@
 // Command chaos injects faults into a cluster of real nodes and servers under a recorded load,
-// and checks that no guarantee was broken. It has two scenarios: trial (crashes and partitions
-// during migrations) and outage (power loss, restarts and failing disks).
+// and checks that no guarantee was broken. It has three scenarios: trial (crashes and partitions
+// during migrations), outage (power loss, restarts and failing disks) and managed (machine failures
+// while the nodes scale and restart their own servers).
 //
 //	go run ./testdata/chaos [-scenario outage] [-seed 1] [-seeds 20] [-v]
 //
@@ -27,8 +28,8 @@ func main() {
 	o := trial.DefaultOptions()
 	flag.Uint64Var(&o.Seed, "seed", o.Seed, "decides the plan of moves and faults")
 	seeds := flag.Uint64("seeds", 1, "number of consecutive seeds to run")
-	scenario := flag.String("scenario", "all", "trial, outage or all; flags for the cluster, load and faults apply to trial only")
-	parallel := flag.Int("parallel", 3, "number of outage seeds to run at the same time")
+	scenario := flag.String("scenario", "all", "trial, outage, managed or all; flags for the cluster, load and faults apply to trial only")
+	parallel := flag.Int("parallel", 3, "number of outage or managed seeds to run at the same time")
 	newer := flag.String("newer-server", "", "Redis 8 binary for mixed-version groups (default: the one from make newer-server)")
 	flag.DurationVar(&o.Duration, "duration", o.Duration, "how long moves and faults go on")
 	faults := flag.String("faults", "", "comma list of faults, or beginnings of their names; none; all when empty: "+strings.Join(trial.Faults(), " "))
@@ -55,8 +56,8 @@ func main() {
 	if *faults != "" {
 		o.Faults = strings.Split(*faults, ",")
 	}
-	if !slices.Contains([]string{"all", "trial", "outage"}, *scenario) || *seeds < 1 || *parallel < 1 {
-		fmt.Fprintln(os.Stderr, "chaos: -scenario must be trial, outage or all; -seeds and -parallel must be at least 1")
+	if !slices.Contains([]string{"all", "trial", "outage", "managed"}, *scenario) || *seeds < 1 || *parallel < 1 {
+		fmt.Fprintln(os.Stderr, "chaos: -scenario must be trial, outage, managed or all; -seeds and -parallel must be at least 1")
 		os.Exit(2)
 	}
 	if *verbose {
@@ -64,11 +65,15 @@ func main() {
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	code := 0
-	if *scenario != "trial" {
-		first := outage.Options{Seed: o.Seed, Codis: o.Codis, RedisServer: o.RedisServer, NewerServer: *newer, Keep: o.Keep, Out: o.Out}
-		code = outages{first: first, seeds: *seeds, parallel: *parallel, planOnly: *plan}.run(ctx)
+	selected := func(name string) bool { return *scenario == name || *scenario == "all" }
+	for _, name := range []string{"outage", "managed"} {
+		if !selected(name) {
+			continue
+		}
+		first := outage.Options{Managed: name == "managed", Seed: o.Seed, Codis: o.Codis, RedisServer: o.RedisServer, NewerServer: *newer, Keep: o.Keep, Out: o.Out}
+		code = max(code, outages{first: first, seeds: *seeds, parallel: *parallel, planOnly: *plan}.run(ctx))
 	}
-	if *scenario != "outage" {
+	if selected("trial") {
 		for end := o.Seed + *seeds; o.Seed != end && ctx.Err() == nil; o.Seed++ {
 			code = max(code, runTrial(ctx, o, *verbose, *plan))
 		}

@@ -20,7 +20,7 @@ type outages struct {
 
 // run prints the result of each seed and returns the exit code.
 func (s outages) run(ctx context.Context) (code int) {
-	if s.first.NewerServer == "" {
+	if s.first.NewerServer == "" && !s.first.Managed {
 		var err error
 		if s.first.NewerServer, err = resptest.NewerPath(); err != nil {
 			fmt.Fprintln(os.Stderr, "chaos: skipping mixed server versions:", err)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"codis/admin/demo"
@@ -21,6 +22,8 @@ type Node struct {
 	Addr, PeerAddr, HTTP string
 	// Port is that of Addr.
 	Port int
+	// Dir is its data directory.
+	Dir string
 
 	lab  *Lab
 	spec child.Spec
@@ -47,7 +50,8 @@ func (l *Lab) StartNode(ctx context.Context, s NodeSpec) (*Node, error) {
 		return nil, err
 	}
 	n := &Node{ID: s.ID, lab: l, Port: ports[0], Addr: Address(ports[0]), PeerAddr: Address(ports[1]), HTTP: Address(ports[2])}
-	args := []string{"start", "--id", s.ID, "--dir", filepath.Join(l.Dir, "node-"+s.ID),
+	n.Dir = filepath.Join(l.Dir, "node-"+s.ID)
+	args := []string{"start", "--id", s.ID, "--dir", n.Dir,
 		"--addr", n.Addr, "--peer-addr", n.PeerAddr, "--http-addr", n.HTTP}
 	if s.AdvertisePeer != nil {
 		advertise, err := s.AdvertisePeer(s.ID, n.PeerAddr)
@@ -67,6 +71,12 @@ func (l *Lab) StartNode(ctx context.Context, s NodeSpec) (*Node, error) {
 func (n *Node) Start(ctx context.Context) (err error) {
 	n.Process, err = n.lab.Launch(ctx, n.Addr, n.spec)
 	return err
+}
+
+// Rejoin starts a node that has lost its directory. It replaces its former membership.
+func (n *Node) Rejoin(ctx context.Context, members []string) error {
+	n.spec.Args = append(n.spec.Args, "--bootstrap-expect", "3", "--join", strings.Join(members, ","))
+	return n.Start(ctx)
 }
 
 // Form makes groups, assigns them all slots, and waits until every node serves all of

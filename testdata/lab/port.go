@@ -23,19 +23,20 @@ var (
 
 // FreePort returns a port of 127.0.0.1 on which nobody listens. No other call returns the
 // same port, in this process or in another one that still runs.
-func FreePort() (int, error) {
+func FreePort() (int, error) { return FreeRange(1) }
+
+// FreeRange is like FreePort, but returns the first of n consecutive ports.
+func FreeRange(n int) (int, error) {
 	handedOutMu.Lock()
 	defer handedOutMu.Unlock()
 	for range 1000 {
-		port := firstPort + rand.IntN(lastPort-firstPort)
-		if handedOut[port] {
-			continue
+		first := firstPort + rand.IntN(lastPort-firstPort-n)
+		for port := first; !handedOut[port] && free(port) && reserve(port); port++ {
+			handedOut[port] = true
+			if port == first+n-1 {
+				return first, nil
+			}
 		}
-		if !free(port) || !reserve(port) {
-			continue
-		}
-		handedOut[port] = true
-		return port, nil
 	}
 	return 0, errors.New("no free port")
 }

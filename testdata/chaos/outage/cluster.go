@@ -34,15 +34,21 @@ type cluster struct {
 }
 
 func (c *cluster) start(ctx context.Context, o Options) error {
-	c.alerts = map[string]time.Time{}
 	for i, p := range c.plan.groups {
 		c.groups = append(c.groups, &group{id: i + 1, plan: p, cluster: c})
 	}
 	if err := each(c.groups, func(g *group) error { return g.start(ctx, o) }); err != nil {
 		return err
 	}
-	for i := range nodeCount {
-		spec := lab.NodeSpec{ID: fmt.Sprint("n", i+1), Path: o.Codis, More: []string{"--loops", "1"}}
+	if err := c.startNodes(ctx, o, nodeCount); err != nil {
+		return err
+	}
+	return c.form(ctx)
+}
+
+func (c *cluster) startNodes(ctx context.Context, o Options, count int, flags ...string) error {
+	for i := range count {
+		spec := lab.NodeSpec{ID: fmt.Sprint("n", i+1), Path: o.Codis, More: append([]string{"--loops", "1"}, flags...)}
 		if i > 0 {
 			spec.Join = c.nodes[0].Addr
 		}
@@ -52,7 +58,7 @@ func (c *cluster) start(ctx context.Context, o Options) error {
 		}
 		c.nodes = append(c.nodes, n)
 	}
-	return c.form(ctx)
+	return nil
 }
 
 // form creates the groups and gives each a ledger in one of its slots.
@@ -113,7 +119,7 @@ func (c *cluster) ask(ctx context.Context, command ...string) (reply resp.Reply,
 // watchAlerts records the alerts of all nodes until ctx is cancelled.
 func (c *cluster) watchAlerts(ctx context.Context) {
 	for i := 0; sleep(ctx, 200*time.Millisecond); i++ {
-		info, _ := ask(ctx, c.nodes[i%nodeCount].Addr, "CODIS.INFO") // a node that is down has no alerts
+		info, _ := ask(ctx, c.nodes[i%len(c.nodes)].Addr, "CODIS.INFO") // a node that is down has no alerts
 		for name, alert := range resp.ParseInfo(info.Text()) {
 			if !strings.HasPrefix(name, "codis_warning_") {
 				continue

@@ -28,6 +28,8 @@ type Options struct {
 	// RedisServer is the default server. NewerServer is Redis 8 or later; without it, no group
 	// has mixed versions.
 	RedisServer, NewerServer string
+	// Managed has the nodes run the servers, and interrupts scaling and restarts with faults.
+	Managed bool
 	// Keep keeps the logs of a run without findings.
 	Keep bool
 	// Out receives events as they happen.
@@ -35,7 +37,12 @@ type Options struct {
 }
 
 // Plan describes what a run with these options does.
-func (o Options) Plan() string { return fmt.Sprintf("outage seed=%d %v", o.Seed, newPlan(o)) }
+func (o Options) Plan() string {
+	if o.Managed {
+		return fmt.Sprintf("managed seed=%d %q", o.Seed, managedPlan(o.Seed))
+	}
+	return fmt.Sprintf("outage seed=%d %v", o.Seed, newPlan(o))
+}
 
 // Report is the result of a run.
 type Report struct {
@@ -90,7 +97,10 @@ func Run(ctx context.Context, o Options) (report Report, err error) {
 		}
 	}
 	logger := log.New(io.MultiWriter(events, o.Out), fmt.Sprintf("seed %d ", o.Seed), log.Lmicroseconds)
-	c := &cluster{plan: newPlan(o), lab: l, log: logger}
+	c := &cluster{plan: newPlan(o), lab: l, log: logger, alerts: map[string]time.Time{}}
+	if o.Managed {
+		return runManaged(ctx, c, o)
+	}
 	logger.Print(c.plan)
 	began := time.Now()
 	if err := c.start(ctx, o); err != nil {
