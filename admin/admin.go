@@ -293,7 +293,7 @@ type none struct{}
 func Operations() []*Operation {
 	var list []*Operation
 	for _, topic := range [][]Operation{infoOperations(), slotOperations(), nodeOperations(), drainOperations(), groupOperations(), scaleOperations(), serverOperations(), assignOperations(),
-		moveOperations(), colocateOperations(), suggestOperations(), jobOperations(), fsckOperations(), settingOperations(), userOperations(), historyOperations(), requestOperations(), importOperations(), helpOperations()} {
+		moveOperations(), colocateOperations(), suggestOperations(), jobOperations(), fsckOperations(), settingOperations(), userOperations(), historyOperations(), requestOperations(), importOperations(), backupOperations(), helpOperations()} {
 		for _, op := range topic {
 			op.Args = operation.ArgsOf(op.Do.Request, nil)
 			list = append(list, &op)

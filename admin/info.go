@@ -44,6 +44,7 @@ type Overview struct {
 
 	Recent List[topology.Change] `json:"recent" doc:"Recent changes and the last failover, newest first"`
 	Raft   Raft                  `json:"raft" doc:"Raft status of the queried node"`
+	Backup *topology.Backup      `json:"backup,omitempty" doc:"Last verified backup, if any"`
 	// text is the answer in the form of Redis's INFO.
 	text []byte
 }
@@ -89,6 +90,7 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 			Fleet: o.fleetWarnings(),
 		}),
 	}
+	v.Backup, v.Warnings = orNull(state.Backup), append(v.Warnings, backupWarnings(state, now)...)
 	*v.LeaseLeftMS = status.LeaseLeft.Milliseconds()
 	v.Raft = Raft{Role: string(status.Role), Term: status.Term, CommitIndex: status.CommitIndex, AppliedIndex: status.AppliedIndex, LastContactMS: known(status.LastContact.Milliseconds())}
 	for _, g := range groups {
@@ -202,6 +204,9 @@ func infoText(v Overview, state *topology.State, status raftstore.Status, groups
 	line("warnings", len(v.Warnings))
 	for n, w := range v.Warnings {
 		line(fmt.Sprint("warning_", n+1), string(w.Level)+" "+w.Code+" "+w.Text)
+	}
+	if b := v.Backup; b != nil {
+		line("backup_age_seconds", max(0, v.At-b.At)/1000)
 	}
 	section("Node")
 	node := state.Nodes[status.ID]

@@ -358,3 +358,12 @@ groups:
           description: A node that cannot write its Raft log stops participating in the cluster.
           docs: codis docs troubleshooting
           runbook: Free disk space. The node needs about 100 MB.
+      - alert: CodisBackupOverdue
+        expr: time() - max by (job) (codis_backup_last_success_timestamp_seconds > 0) > max by (job) (codis_backup_max_age_seconds > 0)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup of cluster {{ $labels.job }} is {{ $value | humanizeDuration }} old"
+          description: No backup has succeeded within the setting backup-max-age.
+          docs: codis docs backup
+          runbook: Read journalctl -u codis-backup on the host that codis info names, or the log of the CronJob.

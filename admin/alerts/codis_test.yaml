@@ -389,3 +389,19 @@ tests:
         expr: ALERTS{alertname="CodisDiskFull", alertstate="firing"}
         exp_samples:
           - {labels: 'ALERTS{alertname="CodisDiskFull",alertstate="firing",job="c",instance="n1",severity="warning"}', value: 1}
+  - name: CodisBackupOverdue
+    interval: 15s
+    input_series:
+      - {series: 'codis_backup_last_success_timestamp_seconds{job="c",instance="n1"}', values: '1x40'}
+      - {series: 'codis_backup_max_age_seconds{job="c",instance="n1"}', values: '60x40'}
+      - {series: 'codis_backup_last_success_timestamp_seconds{job="recent",instance="n1"}', values: '1x40'}
+      - {series: 'codis_backup_max_age_seconds{job="recent",instance="n1"}', values: '3600x40'}
+      - {series: 'codis_backup_last_success_timestamp_seconds{job="never",instance="n1"}', values: '0x40'}
+      - {series: 'codis_backup_max_age_seconds{job="never",instance="n1"}', values: '60x40'}
+      - {series: 'codis_backup_last_success_timestamp_seconds{job="disabled",instance="n1"}', values: '1x40'}
+      - {series: 'codis_backup_max_age_seconds{job="disabled",instance="n1"}', values: '0x40'}
+    promql_expr_test:
+      - eval_time: 8m
+        expr: ALERTS{alertname="CodisBackupOverdue", alertstate="firing"}
+        exp_samples:
+          - {labels: 'ALERTS{alertname="CodisBackupOverdue",alertstate="firing",job="c",severity="warning"}', value: 1}

@@ -32,10 +32,12 @@ var (
 type Config struct {
 	// Dir is the backup directory.
 	Dir string
+	// Keep, if positive, makes Create use a new subdirectory of Dir and retain this many backups.
+	Keep int
 	// Groups, if set, makes Restore distribute the slots evenly over these groups instead of the
 	// backup's. Each lists its master and then its replicas.
 	Groups [][]string
-	// Auth is for the redis-servers.
+	// Auth is for external servers.
 	Auth topology.Credentials
 	// Ask sends a command to a node of the cluster and returns the reply as JSON.
 	Ask func(ctx context.Context, command ...string) ([]byte, error)
@@ -71,7 +73,7 @@ type group struct {
 	ID       int
 	Master   string
 	Replicas []string
-	// Auth is set if the operator has added the group's password to cluster.json.
+	// Auth is set for a managed group, or if the operator has added the group's password to cluster.json.
 	Auth topology.Credentials
 }
 

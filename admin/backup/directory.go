@@ -20,10 +20,7 @@ var (
 // claim creates and locks the backup directory. The directory must be empty, or hold only the
 // files of a backup that was killed. Those are deleted.
 func (c Config) claim() (release func(), err error) {
-	// Parents are not created: an unmounted disk would send the data to the wrong file system.
-	if err := os.Mkdir(c.Dir, 0o700); errors.Is(err, os.ErrNotExist) {
-		return nil, fmt.Errorf("%w: create the parent directory, or mount its disk", err)
-	} else if err != nil && !errors.Is(err, os.ErrExist) {
+	if err := c.makeDir(); err != nil {
 		return nil, err
 	}
 	lock, err := os.OpenFile(c.path(lockFile), os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
@@ -57,6 +54,16 @@ func (c Config) claim() (release func(), err error) {
 		return nil, err
 	}
 	return release, nil
+}
+
+func (c Config) makeDir() error {
+	// Parents are not created: an unmounted disk would send the data to the wrong file system.
+	if err := os.Mkdir(c.Dir, 0o700); errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("%w: create the parent directory, or mount its disk", err)
+	} else if err != nil && !errors.Is(err, os.ErrExist) {
+		return err
+	}
+	return nil
 }
 
 // discard deletes the files of an incomplete backup from a claimed directory.

@@ -12,6 +12,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"strings"
 
 	"codis/admin"
 	"codis/migrate/audit"
@@ -42,6 +43,7 @@ func (b *contents) regroup(groups [][]string) (*resharder, error) {
 	}
 	r := &resharder{old: b.files, was: owners(b.table.Slots), placement: (&topology.State{Rules: b.table.Rules}).Placement(), libraries: map[string]string{}}
 	b.table.Groups, b.table.Slots = nil, nil
+	b.table.SecretsLeftOut = slices.DeleteFunc(b.table.SecretsLeftOut, func(s string) bool { return strings.HasPrefix(s, "password of group ") })
 	var rows []map[string]any
 	seen := map[string]bool{}
 	for i, addrs := range groups {

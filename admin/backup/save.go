@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	"codis/admin"
@@ -119,12 +120,18 @@ func (s *saver) begin(ctx context.Context) error {
 		return err
 	}
 	s.tls = tlsOf(e)
+	managed, denied := s.managedAccess(ctx, e)
 	for _, g := range groupsOf(e) {
+		if slices.Contains(managed.Groups, g.ID) {
+			g.Auth.Password = managed.Password
+		}
 		s.snapshots = append(s.snapshots, &snapshot{group: g, excluded: maps.Clone(s.excluded)})
 	}
 	err = eachUntilError(ctx, s.snapshots, func(ctx context.Context, snap *snapshot) error { return snap.open(ctx, s.Config) })
 	if err == nil {
 		err = beginAll(ctx, s.snapshots)
+	} else if denied != nil {
+		err = fmt.Errorf("%w; the password of managed servers is unavailable: %v", err, denied)
 	}
 	for _, snap := range s.snapshots {
 		maps.Copy(s.excluded, snap.excluded)
@@ -145,6 +152,18 @@ func (s *saver) begin(ctx context.Context) error {
 		err = fmt.Errorf("%w: the topology changed while the snapshots were starting", errAgain)
 	}
 	return err
+}
+
+// managedAccess fails without the admin role and on older nodes. The backup then tries Config.Auth.
+func (s *saver) managedAccess(ctx context.Context, e admin.Export) (access admin.BackupAccess, err error) {
+	if len(e.SecretsLeftOut) == 0 {
+		return access, nil
+	}
+	text, err := s.Ask(ctx, "CODIS.BACKUP", "ACCESS")
+	if err == nil {
+		err = json.Unmarshal(text, &access)
+	}
+	return access, err
 }
 
 // checkSources compares the servers with the cluster's records. A master whose restart the cluster

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -51,6 +52,7 @@ type snapshot struct {
 
 // open chooses the source and waits until it can fork immediately.
 func (s *snapshot) open(ctx context.Context, c Config) (err error) {
+	c.Auth = cmp.Or(s.group.Auth, c.Auth)
 	if s.master, err = redis.Dial(ctx, c.target(s.group.Master)); err != nil {
 		return err
 	}

@@ -7,7 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -92,6 +94,9 @@ func (c Config) open(ctx context.Context) (*contents, error) {
 	b := &contents{}
 	text, err := os.ReadFile(c.path(tableFile))
 	if errors.Is(err, os.ErrNotExist) {
+		if series, _ := fs.Glob(os.DirFS(c.Dir), "codis-*/"+tableFile); len(series) > 0 {
+			return nil, fmt.Errorf("%w: name one of the backups in this directory, such as %s", err, c.path(filepath.Dir(slices.Max(series))))
+		}
 		return nil, fmt.Errorf("%w: the directory holds no backup, or an incomplete one", err)
 	}
 	if err == nil {

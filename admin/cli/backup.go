@@ -19,7 +19,7 @@ import (
 func backupCommands() []*ucli.Command {
 	flags := append([]ucli.Flag{
 		&ucli.StringFlag{Name: "server-user", Usage: "Authenticate to the Redis servers as `USER`"},
-		&ucli.StringFlag{Name: "server-password", EnvVars: []string{"CODIS_SERVER_PASSWORD"}, Usage: "`PASSWORD` of the Redis servers (setting backend-password); - reads standard input"},
+		&ucli.StringFlag{Name: "server-password", EnvVars: []string{"CODIS_SERVER_PASSWORD"}, Usage: "`PASSWORD` of external Redis servers (setting backend-password); - reads standard input"},
 	}, commonFlags(scanTimeout)...)
 	command := func(name, usage, about string, do func(context.Context, backup.Config) ([]string, error)) *ucli.Command {
 		return &ucli.Command{
@@ -50,8 +50,11 @@ func backupCommands() []*ucli.Command {
 		"DIR must be new or empty, and its parent must exist. It receives one RDB file per group,\n"+
 			"cluster.json, manifest.json (sizes, checksums, key counts) and, if there are users, users.json.\n"+
 			"Writes pause for a fraction of a second. This command connects to the Redis servers directly,\n"+
-			"so run it on a node's host. See codis docs backup.", backup.Save)
-	save.Flags = append([]ucli.Flag{&ucli.BoolFlag{Name: "verify", Usage: "Check the existing backup in DIR offline instead of creating one"}}, flags...)
+			"so run it on a node's host. See codis docs backup.", backup.Create)
+	save.Flags = append([]ucli.Flag{
+		&ucli.BoolFlag{Name: "verify", Usage: "Check the existing backup in DIR offline instead of creating one"},
+		&ucli.IntFlag{Name: "keep", DefaultText: "off", Usage: "Save to a new, dated subdirectory of DIR, then delete all but this cluster's newest `N` backups there"},
+	}, flags...)
 	restore := command("restore", "Restore a backup onto empty Redis servers and a cluster without groups",
 		"Edit DIR/cluster.json if the server addresses have changed, or name any number of new groups with\n"+
 			"--group, which needs room for a copy of the backup in TMPDIR. Files and servers are checked first,\n"+
@@ -78,6 +81,9 @@ func (s *session) backup(dir string, do func(context.Context, backup.Config) ([]
 	if err != nil {
 		return err
 	}
+	if s.c.IsSet("keep") && (s.c.Int("keep") < 1 || s.c.Bool("verify")) {
+		return usagef("--keep must be at least 1, and cannot be combined with --verify")
+	}
 	if s.c.Bool("verify") {
 		do = backup.Verify
 	}
@@ -88,7 +94,7 @@ func (s *session) backup(dir string, do func(context.Context, backup.Config) ([]
 	ctx, stop := Interruptible(s.c.Context)
 	defer stop()
 	notes, err := do(ctx, backup.Config{
-		Report: s.progress, Groups: groups,
+		Report: s.progress, Groups: groups, Keep: s.c.Int("keep"),
 		Dir: dir, Auth: topology.Credentials{User: s.c.String("server-user"), Password: password},
 		Ask: func(ctx context.Context, command ...string) ([]byte, error) {
 			op, _, err := admin.Find(operations(), command)

@@ -111,7 +111,9 @@ func verbs() []*verb {
 }
 
 // unlisted says that people have no use for an operation.
-func unlisted(op *admin.Operation) bool { return op.Name == "CODIS.PEER" || op.Name == "CODIS.JSON" }
+func unlisted(op *admin.Operation) bool {
+	return op.Name == "CODIS.PEER" || op.Name == "CODIS.JSON" || op.Name == "CODIS.BACKUP"
+}
 
 // isOne says whether a verb is an operation of this type of answer.
 func isOne[T any](v *verb) bool { return v.forms[0].Do.Answer == reflect.TypeFor[T]() }

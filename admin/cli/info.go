@@ -24,6 +24,9 @@ func (s *session) printInfo(o admin.Overview) error {
 		cluster += fmt.Sprintf(", %d migrating", c.SlotsMoving)
 	}
 	head = append(head, []string{"cluster", cluster})
+	if b := o.Backup; b != nil {
+		head = append(head, []string{"backup", ago(o.At-b.At) + ", " + b.Location})
+	}
 	var wrong, tail [][]string
 	for _, w := range o.Warnings {
 		text := w.Text

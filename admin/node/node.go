@@ -186,7 +186,7 @@ func Start(ctx context.Context, cfg config.Config, log *slog.Logger) (node *Node
 			_ = n.Close(closing) // the first error counts
 		}
 	}()
-	for _, step := range []func(context.Context, *config.Ports) error{n.checkExecutable, n.startHTTP, n.startStore, n.startProber, n.startMover, n.startFleet, n.startFailover, n.startTLSCheck, n.startRouter} {
+	for _, step := range []func(context.Context, *config.Ports) error{n.checkExecutable, n.startHTTP, n.startStore, n.startProber, n.startMover, n.startFleet, n.registerBackupMetrics, n.startFailover, n.startTLSCheck, n.startRouter} {
 		if err := step(ctx, p); err != nil {
 			return nil, err
 		}

@@ -44,6 +44,8 @@ type State struct {
 	Affinities []Affinity `json:"affinities,omitempty"`
 	// Fleet describes the managed servers.
 	Fleet Fleet `json:"fleet,omitzero"`
+	// Backup is the last verified backup.
+	Backup Backup `json:"backup,omitzero"`
 	// Stamps are for scans.
 	Stamps Stamps `json:"stamps,omitzero"`
 	// History is bounded, oldest change first.

@@ -1,0 +1,71 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"codis/router/resp/resptest"
+)
+
+func TestRetention(t *testing.T) {
+	t.Parallel()
+	server, cluster, jobs, recorded := resptest.StartRedis(t), "previous", "[]", 0
+	c := Config{Dir: t.TempDir(), Keep: 100, Ask: func(_ context.Context, command ...string) ([]byte, error) {
+		if command[0] == "CODIS.BACKUP" {
+			recorded++
+		}
+		table := fmt.Sprintf(`{"cluster_id": %q, "groups": [{"id": 1, "master": %q}]}`, cluster, server.Addr)
+		return []byte(map[string]string{"CODIS.JOBS": jobs, "CODIS.GROUPS": "[]", "CODIS.EXPORT": table}[command[0]]), nil
+	}}
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	create := func() string {
+		t.Helper()
+		notes, err := Create(t.Context(), c)
+		check(err)
+		return strings.TrimPrefix(notes[1], "saved to ")
+	}
+	expect := func(dirs ...string) {
+		t.Helper()
+		for _, dir := range dirs {
+			_, err := os.Stat(dir)
+			check(err)
+		}
+		if entries, _ := os.ReadDir(c.Dir); len(entries) != len(dirs) {
+			t.Fatalf("got %v, want %q", entries, dirs)
+		}
+	}
+	foreign := create()
+	cluster = "current"
+	annotated, oldest, renamed, future := create(), create(), c.path("before-upgrade"), c.path("codis-29990101T000000.000Z")
+	check(os.WriteFile(filepath.Join(annotated, "notes.txt"), nil, 0o600))
+	check(os.Rename(create(), renamed))
+	check(os.Rename(create(), future))
+	killed, running := Config{Dir: create()}, Config{Dir: c.path("codis-20000101T000000.000Z")}
+	check(os.Rename(killed.path(tableFile), killed.path(lockFile)))
+	release, err := running.claim()
+	check(err)
+	defer release()
+
+	c.Keep, jobs, recorded = 1, `[{"id": 7, "batches": [{"epoch": 1}]}]`, 0
+	if _, err := Create(t.Context(), c); !errors.Is(err, ErrMoving) || recorded != 0 {
+		t.Fatalf("got %v and %d records, want a failure without a record", err, recorded)
+	}
+	expect(foreign, annotated, renamed, running.Dir, future, oldest)
+	c.Keep, jobs = 2, "[]"
+	expect(foreign, annotated, renamed, running.Dir, future, create())
+	if _, err := Verify(t.Context(), c); err == nil || !strings.Contains(err.Error(), future) {
+		t.Errorf("verifying the parent directory: got %v, want the name of the newest backup", err)
+	}
+	c.Keep = 1
+	expect(foreign, filepath.Join(annotated, tableFile), renamed, running.Dir, create())
+}

@@ -1,0 +1,58 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"codis/admin/internal/operation"
+	"codis/admin/internal/warning"
+	"codis/raftstore/topology"
+)
+
+// backupOperations are the cluster's part of `codis backup`.
+func backupOperations() []Operation {
+	return []Operation{{
+		Name: "CODIS.BACKUP", Sub: "ACCESS", Admin: true, Do: operation.Read((*Ops).backupAccess),
+		Help: "Return the managed groups and their password, for codis backup",
+	}, {
+		Name: "CODIS.BACKUP", Sub: "DONE", Do: operation.Change((*Ops).backupDone),
+		Help: "Record a verified backup, as codis backup does",
+	}}
+}
+
+// BackupAccess lets a backup on any host read the managed servers. It needs the admin role, which can
+// already obtain the whole replicated state with a join token.
+type BackupAccess struct {
+	operation.Named
+	Groups   List[int] `json:"groups"`
+	Password string    `json:"password"`
+}
+
+func (o *Ops) backupAccess(context.Context, Caller, none) (access BackupAccess, _ error) {
+	s := o.cfg.Store.State()
+	for _, id := range sortedKeys(s.Groups) {
+		if s.Fleet.Manages(id) {
+			access.Groups, access.Password = append(access.Groups, id), s.Fleet.Password
+		}
+	}
+	return access, nil
+}
+
+type backupDone struct {
+	Location string `words:"location" json:"location" doc:"Host and directory"`
+}
+
+func (o *Ops) backupDone(ctx context.Context, who Caller, r backupDone) (Notes, error) {
+	return Notes{}, o.propose(ctx, who, topology.BackupDone{Location: operation.OneLine(r.Location)})
+}
+
+// backupWarnings is empty for a cluster that was never backed up, such as a cache.
+func backupWarnings(s *topology.State, now time.Time) []Warning {
+	last, limit := time.UnixMilli(s.Backup.At), s.Settings.Duration("backup-max-age")
+	if s.Backup.At == 0 || limit == 0 || now.Sub(last) <= limit {
+		return nil
+	}
+	return []Warning{{Level: warning.LevelNotice, Code: "backup-overdue", Text: fmt.Sprintf(
+		"the last backup (%s) is older than backup-max-age; check the log of the backup timer or CronJob, or change that setting", last.UTC().Format(time.RFC3339))}}
+}
