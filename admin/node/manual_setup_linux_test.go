@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -11,14 +12,28 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"codis/admin/fleet/supervisor"
 )
 
-// TestSetupGuide runs the shell blocks of setup.md. Each machine is a directory and a loopback address.
 func TestSetupGuide(t *testing.T) {
 	t.Parallel()
+	g := followGuide(t, "setup", "7100", "19000")
+	g.run(1, "codis backup --verify /var/lib/codis-backups/codis-*")
+	g.run(3, unitSetting(t, "codis-servers.service", "ExecStop")+"\n! redis-cli -h 10.0.0.3 -p 7100 PING")
+	g.run(3, unitSetting(t, "codis-servers.service", "ExecStart")+"\nuntil redis-cli -h 10.0.0.3 -p 7100 PING; do sleep 0.2; done")
+}
+
+func TestExternalGuide(t *testing.T) {
+	t.Parallel()
+	followGuide(t, "external", "6379", "6380", "19000")
+}
+
+// followGuide runs the shell blocks of a page. Each machine is a directory and a loopback address.
+func followGuide(t *testing.T, page string, protectedPorts ...string) *guide {
 	g := newGuide(t)
 	var output string
-	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)\n(.*?)```").FindAllStringSubmatch(manualPage(t, "setup"), -1) {
+	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)\n(.*?)```").FindAllStringSubmatch(manualPage(t, page), -1) {
 		machines := map[string]int{"# On 10.0.0.1": 1, "# On every machine": 3}[block[1]]
 		if machines == 0 {
 			t.Fatalf("the block does not say where it runs: %s", block[0])
@@ -33,9 +48,34 @@ func TestSetupGuide(t *testing.T) {
 	if output != "OK\nhello\n" {
 		t.Errorf("the last step printed %q, want OK and hello", output)
 	}
-	for _, port := range []string{"6379", "6380", "19000"} {
+	for _, port := range protectedPorts {
 		if got := g.run(1, "redis-cli -h 10.0.0.3 -p "+port+" GET greeting"); !strings.Contains(got, "NOAUTH") {
 			t.Errorf("port %s without a password: got %q, want NOAUTH", port, got)
+		}
+	}
+	return g
+}
+
+func packageFile(t *testing.T, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join("..", "package", name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+// unitSetting returns a value from a systemd unit, with commands looked up in PATH.
+func unitSetting(t *testing.T, unit, name string) string {
+	return regexp.MustCompile(`(?m)^` + name + `=-?(?:/usr/bin/)?(.*)`).FindStringSubmatch(packageFile(t, unit))[1]
+}
+
+func stopServers(t *testing.T, nodeDirs ...string) {
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	defer cancel()
+	for _, dir := range nodeDirs {
+		if _, err := supervisor.Stop(ctx, dir); err != nil && !errors.Is(err, os.ErrNotExist) {
+			t.Error(err)
 		}
 	}
 }
@@ -49,12 +89,13 @@ type guide struct {
 }
 
 func newGuide(t *testing.T) *guide {
-	g := &guide{T: t, dir: t.TempDir()}
+	g := &guide{T: t, dir: t.TempDir(), ports: []string{"7100", fmt.Sprint(freeServerPorts(t))}}
 	for _, port := range []string{"6379", "6380", "19000"} {
 		g.ports = append(g.ports, port, strings.TrimPrefix(freeAddr(t), "127.0.0.1:"))
 	}
 	for machine := 1; machine <= 3; machine++ {
 		g.run(machine, "mkdir -p /etc/codis") // as the package does
+		t.Cleanup(func() { stopServers(t, g.root(machine)+"/var/lib/codis") })
 	}
 	return g
 }
@@ -64,6 +105,12 @@ func (g *guide) root(machine int) string { return filepath.Join(g.dir, fmt.Sprin
 // localize replaces addresses, paths, and the commands that need root, SSH or systemd.
 func (g *guide) localize(machine int, script string) string {
 	root := g.root(machine)
+	backup := func(name string) string { return unitSetting(g.T, "codis-backup.service", name) }
+	script = strings.NewReplacer(
+		"servers 3\n", "servers 3\nserver-port 7100\n",
+		"systemctl enable --now codis-backup.timer", "",
+		"systemctl start codis-backup", fmt.Sprintf("set -a; %s; . %s; until %s; do sleep 1; done", backup("Environment"), backup("EnvironmentFile"), backup("ExecStart")),
+	).Replace(script)
 	return strings.NewReplacer(append([]string{
 		"IP=10.0.0.1", fmt.Sprint("IP=127.0.0.1", machine),
 		"scp ", "cp ", "10.0.0.2:/", g.root(2) + "/", "10.0.0.3:/", g.root(3) + "/",

@@ -24,7 +24,9 @@ trap 'rm -rf "$stage"' EXIT
 root="$stage/codis-$VERSION"
 mkdir -p "$root/completion"
 cp "$codis" "$root/codis"
-cp -r "$here/codis.service" "$here/nfpm.yaml" "$here/scripts" "$here/../../LICENSE" "$root"
+cp -r "$here"/*.service "$here"/*.timer "$here/nfpm.yaml" "$here/scripts" "$here/../../LICENSE" "$root"
+cp "$here/../alerts/codis.yaml" "$root/alerts.yaml"
+cp "$here/../grafana/codis.json" "$root/grafana.json"
 "$codis" docs conf | sed 's|^#dir .*|dir /var/lib/codis|' >"$root/codis.conf"
 "$codis" docs man | gzip -9n >"$root/codis.1.gz"
 for shell in bash zsh fish; do

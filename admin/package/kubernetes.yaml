@@ -1,8 +1,11 @@
-# Three nodes. Set the image, then:
-#   kubectl create secret generic codis --from-literal=secret="$(head -c 24 /dev/urandom | base64)"
+# A complete cluster: three nodes that run their own Valkey servers, and a daily backup. Set both images, then:
+#   kubectl create secret generic codis --from-literal=secret="$(openssl rand -hex 24)" \
+#     --from-literal=password="$(openssl rand -hex 24)" --from-literal=admin-password="$(openssl rand -hex 24)"
 #   kubectl apply -f kubernetes.yaml
-#   kubectl exec codis-0 -- codis group add 1 ...      (deploy the Redis servers separately)
-# Applications connect to codis:6379. `kubectl set image` performs a rolling upgrade.
+#   kubectl rollout status statefulset codis
+#   kubectl exec codis-0 -- codis scale --groups 3 --replicas 1
+#   kubectl create job --from=cronjob/codis-backup codis-first-backup
+# Applications connect to codis:6379 with the secret's `password`. See codis docs setup.
 apiVersion: v1
 kind: Service
 metadata:
@@ -42,6 +45,7 @@ metadata:
 spec:
   serviceName: codis-nodes
   replicas: 3
+  minReadySeconds: 30 # lets replicas catch up between the steps of a rolling update
   podManagementPolicy: Parallel # after an outage no node is ready until there is a quorum
   selector:
     matchLabels: {app: codis}
@@ -49,13 +53,14 @@ spec:
     metadata:
       labels: {app: codis}
     spec:
-      terminationGracePeriodSeconds: 90
+      terminationGracePeriodSeconds: 300
       enableServiceLinks: false # service variables would collide with the node's CODIS_* variables
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
         runAsGroup: 65532
         fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity:
@@ -71,8 +76,19 @@ spec:
           command: [sh, -c]
           args:
             - |
-              exec codis start --id "$HOSTNAME" --addr "$(hostname -f):19000"
+              CODIS_PASSWORD=$CLIENT_PASSWORD exec codis start --servers 3 --admin-password-file /secret/admin-password
           env:
+            - {name: CODIS_ID, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            - {name: CLIENT_PASSWORD, valueFrom: {secretKeyRef: {name: codis, key: password}}}
+            # The CLI uses these three in kubectl exec and preStop.
+            - {name: CODIS_ADDR, value: "[$(POD_IP)]:19000"}
+            - {name: CODIS_USER, value: admin}
+            - {name: CODIS_PASSWORD, valueFrom: {secretKeyRef: {name: codis, key: admin-password}}}
+            # A pod's IP address changes, so the cluster knows nodes and servers by name.
+            - {name: CODIS_ADVERTISE_ADDR, value: "$(CODIS_ID).codis-nodes:19000"}
+            - {name: CODIS_ADVERTISE_PEER_ADDR, value: "$(CODIS_ID).codis-nodes:29000"}
+            - {name: CODIS_ADVERTISE_HTTP_ADDR, value: "$(CODIS_ID).codis-nodes:39000"}
             # The first three pods bootstrap the cluster together. A pod that loses its volume rejoins.
             - {name: CODIS_BOOTSTRAP_EXPECT, value: "3"}
             - {name: CODIS_JOIN, value: "codis-0.codis-nodes:19000,codis-1.codis-nodes:19000,codis-2.codis-nodes:19000"}
@@ -89,12 +105,15 @@ spec:
           livenessProbe:
             httpGet: {path: /healthz, port: http}
             failureThreshold: 6
-          # Let the service stop routing to this pod before the node drains its connections.
+          # Let the service stop routing to this pod, and hand over its masters. Then stop the servers cleanly,
+          # even if the handover failed: they would be killed with the container.
           lifecycle:
             preStop:
-              exec: {command: [sleep, "5"]}
+              exec:
+                command: [sh, -c, 'sleep 5; timeout 180 codis node drain "$CODIS_ID" --force; codis server stop --timeout 80s']
           resources:
-            requests: {cpu: "1", memory: 256Mi}
+            requests: {cpu: "1", memory: 2Gi}
+            limits: {memory: 2Gi} # the first codis scale derives maxmemory from this
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -110,4 +129,52 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          requests: {storage: 1Gi}
+          requests: {storage: 10Gi}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: codis-backups
+spec:
+  accessModes: [ReadWriteOnce]
+  resources:
+    requests: {storage: 10Gi}
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: codis-backup
+spec:
+  schedule: "0 3 * * *"
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 12 # a backup fails during a migration or a failover
+      activeDeadlineSeconds: 43200
+      template:
+        spec:
+          restartPolicy: Never
+          enableServiceLinks: false
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 65532
+            runAsGroup: 65532
+            fsGroup: 65532
+            seccompProfile: {type: RuntimeDefault}
+          containers:
+            - name: backup
+              image: codis
+              command: [codis, backup, /backups, --keep, "7"]
+              env:
+                - {name: CODIS_ADDR, value: "codis-0.codis-nodes:19000,codis-1.codis-nodes:19000,codis-2.codis-nodes:19000"}
+                - {name: CODIS_USER, value: admin}
+                - {name: CODIS_PASSWORD, valueFrom: {secretKeyRef: {name: codis, key: admin-password}}}
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities: {drop: [ALL]}
+              volumeMounts:
+                - {name: backups, mountPath: /backups}
+          volumes:
+            - name: backups
+              persistentVolumeClaim: {claimName: codis-backups}

@@ -17,6 +17,11 @@ description: |
 contents:
   - {src: codis, dst: /usr/bin/codis}
   - {src: codis.service, dst: /usr/lib/systemd/system/codis.service}
+  - {src: codis-servers.service, dst: /usr/lib/systemd/system/codis-servers.service}
+  - {src: codis-backup.service, dst: /usr/lib/systemd/system/codis-backup.service}
+  - {src: codis-backup.timer, dst: /usr/lib/systemd/system/codis-backup.timer}
+  - {src: alerts.yaml, dst: /usr/share/codis/alerts.yaml}
+  - {src: grafana.json, dst: /usr/share/codis/grafana.json}
   - {src: codis.1.gz, dst: /usr/share/man/man1/codis.1.gz}
   - {src: completion/codis.bash, dst: /usr/share/bash-completion/completions/codis}
   - {src: completion/codis.zsh, dst: /usr/share/zsh/vendor-completions/_codis, packager: deb}

@@ -32,15 +32,18 @@ func TestUnit(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	unit := strings.ReplaceAll(read(t, "codis.service"), "/usr/bin/codis", self)
-	unit = strings.ReplaceAll(unit, "Documentation=man:codis(1)\n", "") // it would have to be installed
-	path := filepath.Join(t.TempDir(), "codis.service")
-	if err := os.WriteFile(path, []byte(unit), 0o600); err != nil {
-		t.Fatal(err)
+	dir, args := t.TempDir(), []string{"verify"}
+	uninstalled := strings.NewReplacer("/usr/bin/codis", self, "Documentation=man:codis(1)\n", "")
+	for _, name := range []string{"codis.service", "codis-servers.service", "codis-backup.service", "codis-backup.timer"} {
+		args = append(args, filepath.Join(dir, name))
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(uninstalled.Replace(read(t, name))), 0o600); err != nil {
+			t.Fatal(err)
+		}
 	}
-	if out, err := exec.CommandContext(t.Context(), "systemd-analyze", "verify", path).CombinedOutput(); err != nil || strings.Contains(string(out), path) {
+	if out, err := exec.CommandContext(t.Context(), "systemd-analyze", args...).CombinedOutput(); err != nil || strings.Contains(string(out), dir) {
 		t.Errorf("%v: %s", err, out)
 	}
+	path := filepath.Join(dir, "codis.service")
 	// Of 100, where 0 is best. Above 20 somebody has taken a wall away.
 	if out, err := exec.CommandContext(t.Context(), "systemd-analyze", "security", "--offline=true", "--threshold=20", path).CombinedOutput(); err != nil {
 		t.Errorf("%v: %s", err, out)
@@ -50,7 +53,7 @@ func TestUnit(t *testing.T) {
 // TestNames: the manifests set variables, and the unit and they give flags, that the node has.
 func TestNames(t *testing.T) {
 	t.Parallel()
-	known := config.Example()
+	known := config.Example() + "\n#user" // the CLI reads CODIS_USER
 	for _, file := range []string{"codis.service", "kubernetes.yaml"} {
 		text := read(t, file)
 		for _, found := range regexp.MustCompile(`CODIS_([A-Z_]+)\b|codis start ([^\n]+)`).FindAllStringSubmatch(text, -1) {

@@ -117,7 +117,8 @@ codis nodes --json | grep -q '"zone": "here"' || fail "the upgrade has replaced 
 # The same version everywhere.
 version=$(codis version)
 dpkg-query --show --showformat '${Version}' codis | grep -qF "$(echo "$version" | cut -d ' ' -f 2 | sed 's/^v//; s/-.*//')" || fail "the .deb has another version than $version"
-systemd-analyze verify $unit || fail "unit"
+systemd-analyze verify /usr/lib/systemd/system/codis* || fail "units"
+ls /usr/share/codis/alerts.yaml /usr/share/codis/grafana.json || fail "monitoring files"
 man --warnings codis 2>&1 >/dev/null | grep . && fail "the man page has warnings"
 bash -c '. /usr/share/bash-completion/completions/codis; COMP_LINE="codis hist" COMP_POINT=10; _codis; [ "${COMPREPLY[*]}" = history ]' || fail "completion"
 mkdir unpacked
