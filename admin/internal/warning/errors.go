@@ -95,7 +95,7 @@ func (w *collector) refusals(obs Observation) {
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(obs.State.Groups)) {
-		w.memory(obs.State.Groups[id], obs.Servers[obs.State.Groups[id].Master], full[id])
+		w.memory(obs.State, obs.State.Groups[id], obs.Servers[obs.State.Groups[id].Master], full[id])
 		if master := obs.State.Groups[id].Master; obs.Servers[master].CannotPersist && !reported[id] {
 			w.add(LevelCritical, "refused", "group %d %s%s (-MISCONF)", id, strings.Replace(refusals["MISCONF"].text, "its master", "its master "+master, 1), switchoverHint(obs, id))
 		}
@@ -114,8 +114,8 @@ func switchoverHint(obs Observation, group int) string {
 const nearlyFull = 0.9
 
 // memory warns about a master at or near maxmemory. refused is its rate of OOM errors.
-func (w *collector) memory(g topology.Group, h probe.Health, refused float64) {
-	const hint = "raise its limit with CONFIG SET maxmemory, or migrate slots away: CODIS.REBALANCE BY memory"
+func (w *collector) memory(s *topology.State, g topology.Group, h probe.Health, refused float64) {
+	hint := addMemoryHint(s, g)
 	share := 0.0
 	if h.State == probe.StateUp && h.MaxMemory > 0 && h.Policy == "noeviction" {
 		share = float64(h.Counted) / float64(h.MaxMemory)

@@ -42,12 +42,12 @@ func (w *collector) groups(obs Observation) {
 		if owned[id] == 0 && isMigrationTarget(obs.State, id) {
 			// A migration is filling it.
 		} else if owned[id] == 0 {
-			w.add(LevelNotice, "group-empty", "group %d has no slots; assign some with CODIS.ASSIGN, or CODIS.GROUP DEL %d", id, id)
+			w.add(LevelNotice, "group-empty", "group %d has no slots; %s, or CODIS.GROUP DEL %d", id, addSlotsHint(obs.State), id)
 		} else {
 			serving++
 		}
 		if len(g.Servers) < 2 {
-			w.add(LevelNotice, "no-replica", "group %d has no replica: losing %s loses its data; add one with CODIS.GROUP ATTACH %d host:port", id, g.Master, id)
+			w.add(LevelNotice, "no-replica", "group %d has no replica: losing %s loses its data; %s", id, g.Master, addReplicaHint(obs.State, id))
 		}
 		if r := g.Rollback; r != nil {
 			w.add(LevelCritical, "data-rollback", "group %d was rolled back by a restart at %s (%s); recent writes may be lost; check the data or restore a backup, then clear this alert with CODIS.GROUP ACK %d",
@@ -94,9 +94,11 @@ func (w *collector) server(obs Observation, g topology.Group, addr string, slots
 		// Unprobed or suspect: too early to warn.
 	case h.State != probe.StateUp && master:
 		w.add(level, "server-"+h.State.String(), "the master of group %d, %s, is %s%s; %s%s", g.ID, addr, h.State, errorOf(h), notServed(slots), masterHint(obs, g, h.State))
+		w.attribute(w.outages.byServer[addr])
 		return true
 	case h.State != probe.StateUp:
 		w.add(LevelDegraded, "server-"+h.State.String(), "the replica of group %d, %s, is %s%s; %s", g.ID, addr, h.State, errorOf(h), replicaHint(obs, g, addr))
+		w.attribute(w.outages.byServer[addr])
 	case master && h.Role == redis.RoleReplica:
 		w.add(level, "master-role", "the master of group %d, %s, reports that it is a replica, so writes fail; its role is restored automatically if it still has the group's data: find out who changed it", g.ID, addr)
 	case !master && h.Role == redis.RoleMaster && obs.Servers[g.Master].State != probe.StateUp:
@@ -135,6 +137,9 @@ func (w *collector) alarms(obs Observation) {
 			level = LevelCritical
 		}
 		w.add(level, a.Code, "group %d: %s", a.Group, a.Text)
+		if !a.Notice {
+			w.attribute(w.outages.byServer[obs.State.Groups[a.Group].Master])
+		}
 	}
 }
 
@@ -221,7 +226,7 @@ func replicaHint(obs Observation, g topology.Group, addr string) string {
 	case h.State == probe.StateDenied:
 		return fmt.Sprintf("set its credentials with CODIS.GROUP AUTH %d [user] password", g.ID)
 	}
-	return fmt.Sprintf("%srestart the server, or attach a replacement and run CODIS.GROUP DETACH %d %s", noFailoverHint(obs, g), g.ID, addr)
+	return noFailoverHint(obs, g) + replaceReplicaHint(obs, g, addr)
 }
 
 // because puts a reason in brackets, when there is one.

@@ -30,7 +30,7 @@ func Placement(s *topology.State) []Warning {
 		if s.Fleet.Manages(id) {
 			fix = "make room on a node elsewhere, then run CODIS.SCALE"
 		}
-		host := shared(servers, func(v topology.Server) string { host, _, _ := net.SplitHostPort(v.Addr); return host })
+		host := shared(servers, func(v topology.Server) string { return hostOf(v.Addr) })
 		if host != "" && host != "localhost" && !net.ParseIP(host).IsLoopback() {
 			w.add(LevelNotice, "shared-host", "all servers of group %d are on host %s; %s", id, host, fix)
 		} else if zone := shared(servers, func(v topology.Server) string { return v.Zone }); zone != "" && len(zones) > 1 {

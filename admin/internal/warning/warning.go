@@ -48,6 +48,8 @@ type Warning struct {
 	Level Level  `json:"level" enum:"notice,degraded,critical,down" doc:"Severity. degraded: changes are impossible or redundancy is reduced; critical: some keys are unavailable; down: all keys are unavailable"`
 	Code  string `json:"code" doc:"Stable identifier"`
 	Text  string `json:"text" doc:"The problem and how to fix it"`
+	// Machine lets the dashboard show one alert per failed machine.
+	Machine string `json:"machine,omitempty" doc:"Node ID or host of the unreachable machine that causes the warning"`
 }
 
 // subject identifies a warning without the details that differ between nodes.
@@ -117,7 +119,7 @@ const silentAfter = 5 * time.Second
 
 // Derive returns the warnings of an observation, most severe first.
 func Derive(obs Observation) []Warning {
-	w := &collector{}
+	w := &collector{outages: outagesOf(obs)}
 	w.raft(obs)
 	w.nodes(obs)
 	w.leases(obs)
@@ -140,8 +142,10 @@ func Derive(obs Observation) []Warning {
 // Merge adds the warnings that only the leader has, and sorts the result.
 func Merge(local, leader []Warning) []Warning {
 	for _, w := range leader {
-		if !slices.ContainsFunc(local, func(own Warning) bool { return own.subject() == w.subject() }) {
+		if at := slices.IndexFunc(local, func(own Warning) bool { return own.subject() == w.subject() }); at < 0 {
 			local = append(local, w)
+		} else if w.Machine != "" { // only the leader knows which nodes are unreachable
+			local[at].Machine = w.Machine
 		}
 	}
 	sortWarnings(local)
@@ -161,7 +165,10 @@ func Health(warnings []Warning) string {
 	return string(warnings[0].Level)
 }
 
-type collector struct{ list []Warning }
+type collector struct {
+	list    []Warning
+	outages outages
+}
 
 func (w *collector) add(level Level, code, format string, args ...any) {
 	w.list = append(w.list, Warning{Level: level, Code: code, Text: fmt.Sprintf(format, args...)})
@@ -257,8 +264,9 @@ func (w *collector) nodes(obs Observation) {
 		if slices.Contains(obs.Status.Voters, id) && faultTolerance(obs.Status) == 0 {
 			hint = "one more voter failure would lose quorum; " + hint
 		}
-		w.add(LevelDegraded, "node-unreachable", "node %s (%s) is unreachable from the leader%s; %s, or run CODIS.NODE REMOVE %s if it is permanently lost",
-			id, obs.State.Nodes[id].Addr, why, hint, id)
+		w.add(LevelDegraded, "node-unreachable", "node %s (%s) is unreachable from the leader%s; %s, or run %s if it is permanently lost",
+			id, obs.State.Nodes[id].Addr, why, hint, removeNodeHint(obs, id))
+		w.attribute(w.outages.byNode[id])
 	}
 	versions := map[string]bool{}
 	for _, n := range obs.State.Nodes {
@@ -409,8 +417,9 @@ func (w *collector) leases(obs Observation) {
 		if loss == "serve" {
 			then = "it may still be serving (on-quorum-loss serve), which blocks all migrations"
 		}
-		w.add(LevelDegraded, "node-silent", "node %s (%s) has not renewed its lease for %s; %s; restart it, or run CODIS.NODE REMOVE %s if it is permanently lost",
-			id, obs.State.Nodes[id].Addr, n.Age.Round(time.Second), then, id)
+		w.add(LevelDegraded, "node-silent", "node %s (%s) has not renewed its lease for %s; %s; restart it, or run %s if it is permanently lost",
+			id, obs.State.Nodes[id].Addr, n.Age.Round(time.Second), then, removeNodeHint(obs, id))
+		w.attribute(w.outages.byNode[id])
 	}
 }
 
