@@ -17,6 +17,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"codis/raftstore/topology"
+	"codis/router"
 	"codis/router/acl"
 	"codis/router/password"
 )
@@ -47,6 +49,9 @@ type Config struct {
 	Password string
 	// Servers returns what the redis-servers have said of themselves. It must not block; nil means that nobody knows.
 	Servers func() []ServerFigures
+	// Clients lists the connections of all nodes, and State returns the topology for the key inspector. Either may be nil.
+	Clients func(context.Context, router.ClientFilter) Clients
+	State   func() *topology.State
 	Logger  *slog.Logger
 }
 

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"codis/admin"
+	"codis/admin/inspect"
 	"codis/raftstore/topology"
 )
 
@@ -28,6 +29,8 @@ func describe() []byte {
 		panic(err) // the file is part of the program, and every test reads it
 	}
 	d := describer{paths: doc["paths"].(object), schemas: doc["components"].(object)["schemas"].(object)}
+	d.named(reflect.TypeFor[Clients](), "")
+	d.named(reflect.TypeFor[inspect.Key](), "")
 	for _, rt := range routes() {
 		if rt.forms != nil {
 			d.route(rt)

@@ -48,6 +48,8 @@ func routes() []*route {
 		{method: "GET", pattern: "/openapi.json", handle: (*API).showDocument, open: true},
 		{method: "GET", pattern: "/series", handle: (*API).showSeries},
 		{method: "GET", pattern: "/series/servers", handle: (*API).showServers},
+		{method: "GET", pattern: "/clients", handle: (*API).showClients},
+		{method: "POST", pattern: "/keys/inspect", handle: (*API).inspectKey},
 	}
 	byID := map[string]*route{}
 	for _, op := range admin.Operations() {

@@ -218,6 +218,8 @@ func apiReads(a *apiClient) {
 		"/slots/lookup?key=a&key=b", "/fsck", "/export", "/series", "/series/servers?group=1", "/requests", "/keys/big", "/openapi.json"} {
 		a.ask(200, "GET "+path, "")
 	}
+	a.ask(200, "GET /clients", "")
+	a.ask(200, "POST /keys/inspect", `{"key":"a"}`)
 	waitFor(a.tb, "figures of all nodes", func() error {
 		o := mustRead[struct {
 			Health string `json:"health"`

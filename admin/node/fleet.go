@@ -14,6 +14,7 @@ import (
 	"codis/admin/fleet"
 	"codis/admin/fleet/supervisor"
 	"codis/raftstore/topology"
+	"codis/router"
 )
 
 const (
@@ -118,6 +119,9 @@ func (n *Node) freshServerReport() []byte {
 func (n *Node) answer(question [][]byte) []byte {
 	if string(question[0]) == questionServers {
 		return n.freshServerReport()
+	}
+	if len(question) == 3 && string(question[0]) == questionClients {
+		return n.localClients(router.ClientFilter{User: string(question[1]), Text: string(question[2])})
 	}
 	return n.router.Answer(question)
 }

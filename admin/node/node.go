@@ -502,6 +502,7 @@ func (n *Node) clusterHealth(ctx context.Context) string {
 func (n *Node) startAPI(ops *admin.Ops) error {
 	a, err := api.New(api.Config{
 		Ops: ops, NodeID: n.store.ID(), Version: n.Config.Version, Password: pagePassword(n.Config), Logger: n.log, Servers: n.serverFigures,
+		Clients: n.clients, State: n.store.State,
 	})
 	if err != nil {
 		return err
