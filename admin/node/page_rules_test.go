@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/chromedp/chromedp/kb"
@@ -32,4 +33,25 @@ func TestPageManagesRules(t *testing.T) {
 	p.see("Rule: ")
 	p.click("Delete the rule")
 	resptest.WaitFor(t, "the deletion of the rule", func() bool { return len(do(t, c.addr(0), "CODIS.COLOCATE", "LIST").Array) == 0 })
+}
+
+func TestPageSuggestsRules(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1, []string{resptest.StartRedis(t).Addr})
+	do(t, c.addr(0), "CODIS.GROUP", "ADD", "2", resptest.StartRedis(t).Addr)
+	do(t, c.addr(0), "MSETNX", "rq:job:1", "a", "rq:queue", "b")
+	p := openPage(t, startBrowser(t), c.http(0))
+	p.visit("slots")
+	if got, want := strings.TrimSpace(p.copyCommand()), "CODIS.COLOCATE ADD rq PREFIX rq:"; got != want {
+		t.Errorf("copied %q, want %q", got, want)
+	}
+	p.review("suggestions")
+	p.click("Migrate slots…")
+	p.showPlan()
+	p.see("A check failed.")
+	p.lacks("Create the job even if a check fails") // FORCE does not override this check
+	p.click("Separate keys that are used together")
+	p.showPlan()
+	p.click("Migrate 16 slots")
+	p.see("started. Keys stay available")
 }

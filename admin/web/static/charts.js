@@ -6,6 +6,7 @@ import { redraw, store } from "./store.js";
 
 const ranges = { hour: 3_600_000, day: 86_400_000 };
 const height = 132;
+const dashes = [[], [6, 3], [2, 3], [9, 3, 2, 3]];
 // The shortest span of a chart, in seconds.
 const shortest = 600;
 let timer = null;
@@ -78,12 +79,15 @@ const charts = new Map();
 export function chart({ id, title, format, lines, at, steps, marks }) {
   const values = lines.map(([list]) => list ?? []);
   const spec = { id, format, lines, steps, values, at, marks: marks ?? [] };
-  const now = values.map((list, line) => `${lines.length > 1 ? `${lines[line][1]} ` : ""}${format(list.at(-1))}`).join(", ");
   const top = Math.max(...values.flat().filter((value) => value !== null));
   charts.get(id)?.show(spec);
   return h("figure", { class: "chart", key: id },
     h("figcaption", {}, h("span", { class: "strong" }, title),
-      Number.isFinite(top) && h("span", { class: "note" }, `latest ${now}, peak ${format(top)}`)),
+      Number.isFinite(top) && h("span", { class: "note" }, `peak ${format(top)}`),
+      h("ul", { class: "legend note" }, lines.map(([, label], line) => h("li", {},
+        h("svg", { class: "stroke", viewBox: "0 0 20 2", "aria-hidden": "true", style: { "--c": `var(--chart-${(line % 4) + 1})` } },
+          h("path", { d: "M0 1h20", "stroke-dasharray": dashes[line % 4].join(" ") || null })),
+        `${label}: ${format(values[line].at(-1))}`)))),
     !Number.isFinite(top) ? h("p", { class: "plot none" }, "No data yet") : h("div", { class: "plot", opaque: true, role: "img", "aria-label": `${title}: a chart of the last ${store.range}`, ref: (el) => charts.set(id, new Chart(el, spec)) }));
 }
 
@@ -131,8 +135,8 @@ class Chart {
         { ...axis, size: 64, space: 36, incrs: this.spec.steps, values: (_, list) => list.map((value) => this.spec.format(value)) },
       ],
       series: [{}, ...this.spec.lines.map(([, label], at) => ({
-        label, stroke: colour(`--chart-${(at % 4) + 1}`), width: 1.5, dash: [[], [6, 3], [2, 3], [9, 3, 2, 3]][at % 4],
-        fill: this.spec.lines.length === 1 ? colour("--chart-fill") : undefined, points: { show: false },
+        label, stroke: colour(`--chart-${(at % 4) + 1}`), width: 1.5, dash: dashes[at % 4],
+        fill: this.spec.lines.length === 1 ? colour("--chart-fill") : undefined, points: { show: false, size: 4, filter: isolated },
       }))],
       hooks: { setCursor: [(plot) => this.point(plot)], drawClear: [(plot) => this.mark(plot, { master: colour("--alarm"), moving: colour("--notice-soft") })] },
     }, this.data(), this.el);
@@ -178,6 +182,12 @@ class Chart {
     this.tip.textContent = [new Date(this.spec.at[at]).toLocaleTimeString(), markNames[this.spec.marks[at]],
       ...this.spec.lines.map(([, label], line) => `${label} ${this.spec.format(this.spec.values[line][at])}`)].filter(Boolean).join(" · ");
   }
+}
+
+// isolated returns the samples between two gaps, which no line would show.
+function isolated(plot, line) {
+  const values = plot.data[line];
+  return [...values.keys()].filter((at) => values[at] !== null && (values[at - 1] ?? values[at + 1] ?? null) === null);
 }
 
 const markNames = { master: "new master", moving: "migrating slots" };

@@ -71,7 +71,7 @@ function draw() {
       h("h2", { id: "dialog-title", tabindex: "-1" }, form.title),
       h("button", { type: "button", class: "button quiet square", "aria-label": "Close", on: { click: closeDialog } }, icon("close"))),
     h("div", { class: "dialog-body" },
-      form.done ? form.done.body : form.body(form),
+      form.done ? form.done.draw?.() ?? form.done.body : form.body(form),
       form.problem && problemBox(form.problem)),
     h("footer", {}, form.done
       ? [form.done.link, button("Close", { kind: "primary", click: closeDialog })]

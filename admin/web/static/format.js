@@ -4,6 +4,7 @@ export const dash = "–";
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
+const fraction = new Intl.NumberFormat("en", { maximumSignificantDigits: 2 });
 
 const known = (value) => value !== null && value !== undefined && !Number.isNaN(value);
 
@@ -13,6 +14,7 @@ export function count(value) {
 
 // brief shortens numbers of more than four digits.
 export function brief(value) {
+  if (value > 0 && value < 10) return fraction.format(value);
   return known(value) ? (Math.abs(value) < 10_000 ? whole.format(value) : short.format(value)) : dash;
 }
 
@@ -20,6 +22,7 @@ const units = ["B", "KB", "MB", "GB", "TB", "PB"];
 
 export function bytes(value) {
   if (!known(value)) return dash;
+  if (value > 0 && value < 1) return `${fraction.format(value)} B`;
   let at = 0;
   for (; Math.abs(value) >= 1024 && at < units.length - 1; at++) value /= 1024;
   return `${value >= 100 || at === 0 ? Math.round(value) : value.toFixed(1)} ${units[at]}`;

@@ -9,17 +9,21 @@ import { drawShell } from "./shell.js";
 import { change, onChange, store } from "./store.js";
 import { apply } from "./theme.js";
 import { problemBox, button } from "./ui.js";
+import { clients } from "./views/clients.js";
 import { groups } from "./views/groups.js";
 import { history } from "./views/history.js";
 import { jobs } from "./views/jobs.js";
+import { keys } from "./views/keys.js";
 import { login, whenLoggedIn } from "./views/login.js";
+import { machines } from "./views/machines.js";
 import { nodes } from "./views/nodes.js";
 import { overview } from "./views/overview.js";
 import { requests } from "./views/requests.js";
 import { settings } from "./views/settings.js";
 import { slots } from "./views/slots.js";
+import { users } from "./views/users.js";
 
-const views = { overview, slots, groups, nodes, requests, jobs, history, settings, login };
+const views = { overview, machines, slots, groups, nodes, requests, clients, keys, jobs, history, users, settings, login };
 const main = document.getElementById("main");
 
 function draw() {
@@ -42,12 +46,13 @@ function route(event) {
   if (moved) views[view].enter?.();
   change({ route: { view, id: id ?? null }, menu: false });
   follow(view, id);
-  const { needs, every } = views[view];
+  const { needs, every, poll } = views[view];
   for (const resource of needs) {
     if (store.data[resource] === undefined) load(resource);
   }
   clearInterval(polling);
-  if (every) polling = setInterval(() => document.hidden || needs.forEach(load), every);
+  poll?.();
+  if (every) polling = setInterval(() => document.hidden || (poll ? poll() : needs.forEach(load)), every);
   if (event && moved) requestAnimationFrame(() => document.getElementById("title")?.focus({ preventScroll: true }));
   if (moved) scrollTo(0, 0);
 }

@@ -6,6 +6,7 @@ import { h } from "./dom.js";
 import { bytes, count, plural, span } from "./format.js";
 import { store } from "./store.js";
 import { bar, callout, choice, field, groupChip, lamp } from "./ui.js";
+import { separateOption } from "./views/suggestions.js";
 
 const groupOptions = () => (store.data.groups ?? []).map((g) => ({ value: g.id, label: `Group ${g.id} (${plural(g.slots, "slot")})` }));
 
@@ -77,10 +78,12 @@ function planDialog({ title, values, path, body, request }) {
   const whole = (form) => ({
     ...request(form),
     consent: Boolean(form.values.consent),
+    separate: Boolean(form.values.separate),
     keys_per_second: Number(form.values.keys) || 0,
     bytes_per_second: Math.round((Number(form.values.mb) || 0) * 1024 * 1024),
   });
   const planned = (form) => form.plan && form.planFor === asked(form);
+  const separates = (form) => form.plan?.checks.some((check) => check.name === "colocation" && check.result === "fail");
   openDialog({
     title, values,
     body: (form) => [
@@ -93,11 +96,12 @@ function planDialog({ title, values, path, body, request }) {
         checkbox(form, "consent", "Delete keys of these slots that already exist on the target",
           "Clients cannot reach these keys.")),
       planned(form) && planView(form.plan, form.values.by),
-      planned(form) && !form.plan.ready && form.plan.slots > 0 && checkbox(form, "force", "Create the job even if a check fails",
+      (separates(form) || form.values.separate !== undefined) && separateOption(form),
+      planned(form) && !separates(form) && !form.plan.ready && form.plan.slots > 0 && checkbox(form, "force", "Create the job even if a check fails",
         "The job waits until all checks pass. It reports what blocks it, and can be cancelled."),
     ],
     submit: (form) => (planned(form) ? `Migrate ${plural(form.plan.slots, "slot")}` : "Show the plan"),
-    ready: (form) => !planned(form) || ((form.plan.ready || form.values.force) && form.plan.slots > 0),
+    ready: (form) => !planned(form) || ((form.plan.ready || form.values.force) && !separates(form) && form.plan.slots > 0),
     async run(form) {
       if (!planned(form)) {
         form.planFor = asked(form);

@@ -10,7 +10,7 @@ import { theme, nextTheme } from "./theme.js";
 import { clusters } from "./clusters.js";
 import { button, lamp } from "./ui.js";
 
-const entries = ["overview", "slots", "groups", "nodes", "requests", "jobs", "history", "settings"];
+const entries = ["overview", "machines", "slots", "groups", "nodes", "requests", "clients", "keys", "jobs", "history", "users", "settings"];
 
 // drawShell draws the frame. views are by name.
 export function drawShell(views, logOut) {

@@ -55,7 +55,7 @@ export function deleteGroup(g) {
     ready: () => latest(g).slots === 0,
     body: () => (latest(g).slots > 0
       ? callout("warning", h("p", {}, `Group ${g.id} owns ${plural(latest(g).slots, "slot")}. Migrate them to another group first.`))
-      : happens([`Removes the group and its ${plural(g.servers.length, "server")} from the cluster.`, "The servers keep running with their data and replication settings."])),
+      : happens([`Removes the group and its ${plural(g.servers.length, "server")} from the cluster.`, "Managed servers are stopped. External servers keep running with their data and replication settings."])),
     run: async () => finished(`Group ${g.id} deleted.`, await remove(`/groups/${g.id}`)),
   });
 }
@@ -95,7 +95,7 @@ export function detachServer(g, s) {
   openDialog({
     title: `Detach ${s.addr}`, danger: true, submit: "Detach",
     body: (form) => [
-      happens(["Removes the server from the cluster. It keeps running as a replica, with its data."],
+      happens(["Removes the server from the cluster. An external server keeps running with its data; a managed one is stopped and replaced."],
         last() ? `Group ${g.id} will have no replica: losing its master loses its keys.` : null),
       last() && checkbox(form, "force", "Detach the last replica anyway"),
     ],

@@ -49,7 +49,7 @@ const charted = [
   { name: "hit_rate", title: "Hit rate", format: percent },
   { name: "evicted_per_second", title: "Evictions per second", format: brief, steps: tens },
   { name: "lag_bytes", title: "Replication lag", format: bytes, steps: twos, replicas: true },
-  { name: "clients", title: "Connections", format: count, steps: tens },
+  { name: "clients", title: "Connections", format: brief, steps: tens },
 ];
 
 // load draws the figures of a group's servers, each with a line.
@@ -125,7 +125,7 @@ function servers(g) {
   return table({
     caption: `Servers of group ${g.id}`, rows: g.servers, id: (s) => s.addr, kind: "servers",
     columns: [
-      { label: "Server", wide: true, cell: (s) => h("code", {}, s.addr) },
+      { label: "Server", wide: true, cell: (s) => [h("code", {}, s.addr), s.version && h("span", { class: "note block" }, `version ${s.version}`)] },
       { label: "Role", cell: (s) => (s.role === "master" ? h("strong", {}, "master") : s.role) },
       { label: "State", cell: state },
       { label: "Link", cell: (s) => (s.role === "master" || !s.link ? dash : lamp(s.link === "up" ? "ok" : "alarm", s.link)) },
@@ -133,7 +133,6 @@ function servers(g) {
       { label: "Offset", numeric: true, cell: (s) => count(s.offset) },
       { label: "Memory", numeric: true, cell: (s) => bytes(s.memory_bytes) },
       { label: "Keys", numeric: true, cell: (s) => brief(s.keys) },
-      { label: "Version", cell: (s) => s.version || dash },
       { label: "Zone", cell: (s) => h("button", { type: "button", class: "link", "aria-label": `Zone of ${s.addr}: ${s.zone || "none"}. Change it`, on: { click: () => setZone(g, s) } }, s.zone || "none") },
       { label: "Actions", silent: true, cell: (s) => serverActions(g, s) },
     ],

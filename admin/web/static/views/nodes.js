@@ -1,5 +1,6 @@
 // Nodes: the proxies of this cluster, which of them leads, and which serve.
 
+import { addNode } from "../actions/join.js";
 import { post, remove, segment } from "../api.js";
 import { checkbox, finished, openDialog } from "../dialog.js";
 import { h } from "../dom.js";
@@ -9,7 +10,8 @@ import { button, callout, card, fact, lamp, page, table, withData } from "../ui.
 export const nodes = {
   title: "Nodes",
   needs: ["nodes", "overview"],
-  render: () => page({ title: "Nodes", lead: "Clients can connect to any node. Up to five nodes are Raft voters, and one is the leader." },
+  render: () => page({ title: "Nodes", lead: "Clients can connect to any node. Up to five nodes are Raft voters, and one is the leader.",
+    actions: button("Add node…", { click: addNode, name: "plus" }) },
     withData(["nodes", "overview"], (list, o) => [h("section", { class: "card flush", "aria-label": "Nodes", key: "nodes" }, table({
       caption: "Cluster nodes", rows: list, id: (n) => n.id, columns,
     })), o.raft && raft(o)])),
@@ -26,16 +28,14 @@ function raft({ node_id: id, epoch, raft: r, on_quorum_loss: loss }) {
 const columns = [
   { label: "Node", cell: name },
   { label: "Role", cell: (n) => (n.role === "leader" ? h("span", { class: "tag" }, "leader") : n.role) },
-  { label: "State", cell: state },
-  { label: "Client address", wide: true, cell: (n) => h("code", {}, n.addr) },
-  { label: "Lease left", numeric: true, cell: (n) => millis(n.lease_left_ms) },
+  { label: "State", cell: (n) => [state(n), n.lease_left_ms > 0 && h("span", { class: "note block" }, `lease ${millis(n.lease_left_ms)}`)] },
+  { label: "Client address", wide: true, cell: (n) => [h("code", {}, n.addr),
+    h("span", { class: "note block" }, [n.zone && `zone ${n.zone}`, n.version && `version ${n.version}`].filter(Boolean).join(", "))] },
   { label: "Ops/s", numeric: true, cell: (n) => brief(n.ops_per_second) },
   { label: "p99", numeric: true, cell: (n) => micros(n.p99_us) },
   { label: "Clients", numeric: true, cell: (n) => count(n.clients) },
   { label: "Memory", numeric: true, cell: (n) => bytes(n.memory_bytes) },
   { label: "Uptime", numeric: true, cell: (n) => span(n.uptime_s) },
-  { label: "Zone", cell: (n) => n.zone || dash },
-  { label: "Version", wide: true, cell: (n) => n.version || dash },
   { label: "Actions", silent: true, cell: actions },
 ];
 
@@ -69,13 +69,13 @@ function transfer(n) {
   });
 }
 
-function removeNode(n) {
+export function removeNode(n) {
   openDialog({
     title: `Remove node ${n.id}`, danger: true, submit: "Remove",
     body: (form) => [
       h("ul", { class: "consequences" },
         h("li", {}, "The node leaves the cluster and stops serving when its lease expires. Its clients must reconnect to another node."),
-        h("li", {}, "Keys are not affected. To rejoin, the node needs an empty data directory.")),
+        h("li", {}, "Its managed servers are replaced on other nodes. To rejoin, the node needs an empty data directory.")),
       n.up !== false && callout("warning", h("p", {}, "This node is running. Stop it first, or force its removal.")),
       checkbox(form, "force", "Remove it even if it may still be running",
         "Waits for its lease to expire, so that it cannot keep serving."),

@@ -5,6 +5,7 @@ import { h } from "../dom.js";
 import { chart, pickRange } from "../charts.js";
 import { ago, brief, bytes, count, dash, micros, plural, when } from "../format.js";
 import { card, callout, choice, fact, lamp, page, rangeChoice, tile, withData } from "../ui.js";
+import { byMachine, machineAlert } from "./outages.js";
 import { redraw, store } from "../store.js";
 
 let scope = "cluster";
@@ -36,8 +37,9 @@ function warnings(o) {
     h("p", { class: `headline ${level}` }, lamp(level, words)),
     fresh && callout("notice",
       h("p", { class: "strong" }, "There are no servers yet."),
-      h("p", {}, "Add a group of Redis servers, then assign slots to it. ", h("a", { href: "#/groups" }, "Go to Groups"))),
-    urgent.map((w) => warning(w)),
+      h("p", {}, "Scale the cluster to let its nodes start Redis servers. ", h("a", { href: "#/machines" }, "Go to Machines")),
+      h("p", {}, "Or add a group of your own servers, then assign slots to it. ", h("a", { href: "#/groups" }, "Go to Groups"))),
+    byMachine(urgent).map((list) => (list.length > 1 ? machineAlert(list) : warning(list[0]))),
     notices.length > 0 && h("details", { class: "more" },
       h("summary", {}, plural(notices.length, "notice")), notices.map((w) => warning(w))));
 }
@@ -56,6 +58,7 @@ function warning(w) {
 // The views with the buttons against a warning, by the first word of its code.
 const remedies = {
   Groups: ["server", "master", "masters", "replica", "group", "failover", "memory", "refused", "observer", "restart"],
+  Machines: ["automation", "task", "supervisor", "shared"],
   Slots: ["slots"], Jobs: ["job"], Nodes: ["node", "leader", "voters", "nonvoters", "disk", "unconfirmed", "versions"],
 };
 
@@ -85,13 +88,13 @@ function figures(o) {
   // Without a leader there are no totals.
   const t = o.totals ?? {};
   return h("dl", { class: "tiles", key: "tiles" },
-    tile("Ops per second", brief(t.ops_per_second)),
+    tile("Ops/s", brief(t.ops_per_second)),
     tile("Latency p50", micros(t.p50_us)),
     tile("Latency p99", micros(t.p99_us)),
-    tile("Errors per second", brief(t.errors_per_second)),
+    tile("Errors/s", brief(t.errors_per_second)),
     tile("Clients", count(t.clients)),
     tile("Data", bytes(t.data_bytes)),
-    t.keys !== undefined && t.keys !== null && tile("Keys", brief(t.keys)));
+    tile("Keys", brief(t.keys)));
 }
 
 // Steps of the axes: round numbers, and powers of two for sizes.
@@ -101,7 +104,7 @@ export const twos = Array.from({ length: 40 }, (_, power) => 1024 * 2 ** power);
 const charted = [
   { id: "ops", title: "Operations per second", format: brief, steps: tens, lines: [["ops_per_second", "Throughput"]] },
   { id: "latency", title: "Latency", format: micros, steps: tens, lines: [["p50_us", "p50"], ["p99_us", "p99"]] },
-  { id: "clients", title: "Clients", format: count, steps: tens, lines: [["clients", "Clients"]] },
+  { id: "clients", title: "Clients", format: brief, steps: tens, lines: [["clients", "Clients"]] },
   { id: "memory", title: "Node memory", format: bytes, steps: twos, lines: [["memory_bytes", "Memory"]] },
   { id: "errors", title: "Errors per second", format: brief, steps: tens, lines: [["errors_per_second", "Errors"]] },
 ];

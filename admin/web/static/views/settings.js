@@ -3,7 +3,8 @@
 
 import { editSetting, importTable } from "../actions/settings.js";
 import { h } from "../dom.js";
-import { button, Filter, page, table, withData } from "../ui.js";
+import { button, card, Filter, page, table, withData } from "../ui.js";
+import { byTopic } from "./topics.js";
 
 const filter = new Filter();
 
@@ -21,15 +22,17 @@ export const settings = {
     const rows = filter.keep(list, (row) => `${row.name} ${row.help}`);
     return [
       filter.box(rows, list, "settings"),
-      h("section", { class: "card flush", "aria-label": "Settings", key: "list" }, table({
-        caption: "Settings", rows, id: (row) => row.name,
+      h("div", { class: "actions", key: "topics" }, byTopic(rows).map(({ title, id }) =>
+        button(title, { click: () => document.getElementById(id).scrollIntoView() }))),
+      byTopic(rows).map((topic) => card(topic, table({
+        caption: topic.title, rows: topic.rows, kind: "settings", id: (row) => row.name,
         columns: [
           { label: "Name", cell: (row) => h("code", {}, row.name) },
           { label: "Value", cell: value },
           { label: "Description", wide: true, cell: (row) => row.help },
           { label: "Actions", silent: true, cell: (row) => button("Edit…", { click: () => editSetting(row), of: row.name }) },
         ],
-      })),
+      }))),
     ];
   })),
 };

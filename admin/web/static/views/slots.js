@@ -10,12 +10,15 @@ import { choose, forget, selection, slotMap } from "../slotmap.js";
 import { redraw, store } from "../store.js";
 import { button, callout, card, empty, groupChip, lamp, page, table, withData } from "../ui.js";
 import { rulesCard } from "./rules.js";
+import { suggestions, suggestionsCard } from "./suggestions.js";
 
 let looked = null;
 
 export const slots = {
   title: "Slots",
   needs: ["slots", "groups"],
+  every: 10_000,
+  poll: () => suggestions.load(),
   render: () => page({
     title: "Slots", lead: "Each key hashes to one of 1,024 slots, and each slot belongs to one group.",
     actions: [
@@ -46,6 +49,7 @@ function draw(answer, groups) {
       chosen(cells)),
     lookup(),
     rulesCard(answer.epoch),
+    suggestionsCard(),
     list(answer.ranges),
   ];
 }

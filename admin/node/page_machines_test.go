@@ -1,0 +1,109 @@
+package node_test
+
+import (
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/chromedp/chromedp/kb"
+
+	"codis/admin"
+)
+
+// review checks a view on a phone and on a laptop, and keeps a screenshot.
+func (p *page) review(name string) {
+	p.tb.Helper()
+	for _, l := range []look{{360, "dark"}, {1400, "light"}} {
+		p.dress(l)
+		p.check(name + " " + l.String())
+	}
+	p.shoot(artefacts(p.tb), name+"-1400", false)
+}
+
+// confirm submits a dialog, again if an election makes it fail, and closes it.
+func (p *page) confirm(label string) {
+	p.tb.Helper()
+	p.submitUntil(label, `document.querySelector("dialog .callout.ok")`)
+	p.press(kb.Escape)
+}
+
+func (p *page) submitUntil(label, done string) {
+	p.tb.Helper()
+	p.click(label)
+	p.wait("the result of "+label, done+` || void (document.querySelector("dialog [role=alert]") && `+find(label)+`?.click())`)
+}
+
+func (p *page) showPlan() {
+	p.tb.Helper()
+	p.submitUntil("Show the plan", `document.querySelector("dialog .plan")`)
+}
+
+// copyCommand clicks Copy, and returns the copied text.
+func (p *page) copyCommand() string {
+	p.tb.Helper()
+	p.do(`addEventListener("copy", () => { window.copied = String(getSelection()); })`)
+	p.click("Copy")
+	p.see("Copied")
+	return eval[string](p, "window.copied")
+}
+
+func TestPageManagesMachines(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 3, 3)
+	first := s.nodes["n1"]
+	p := openPage(t, startBrowser(t), first.flag("--http-addr"))
+	p.expectAway(true) // an election can fail a request
+	p.click("Go to Machines")
+
+	third := newProcess(t, binary(t), "n3")
+	p.click("Add node…")
+	p.fill("f-addr", third.addr)
+	p.fill("f-dir", third.dir())
+	p.submitUntil("Create the command", find("Copy"))
+	// The copied command has the token, and no secret. The test's own options precede it.
+	third.spec.Args = append([]string{"start", "--id", "n3", "--dir", third.dir(), "--peer-addr", freeAddr(t), "--http-addr", freeAddr(t),
+		"--server-port", strconv.Itoa(freeServerPorts(t))}, strings.Fields(strings.TrimPrefix(p.copyCommand(), "codis start"))...)
+	p.review("add-node")
+	p.press(kb.Escape)
+	third.start(t)
+	s.nodes["n3"] = third
+	t.Cleanup(func() { s.powerOff("n3") })
+	s.await("n3 to join", func(f admin.Fleet) bool { return machineOf(f, "n3").Up })
+
+	p.click("Scale…")
+	p.fill("f-groups", "9")
+	p.submitUntil("Show the plan", `document.body.innerText.includes("Code BUSY")`)
+	p.fill("f-groups", "3")
+	p.showPlan()
+	p.review("scale")
+	p.confirm("Scale")
+	s.settled()
+	p.see("In sync: 3 groups, 1 replica each")
+	p.click("Restart servers…")
+	p.showPlan()
+	p.press(kb.Escape)
+
+	p.click("Drain… n3")
+	p.showPlan()
+	p.confirm("Drain")
+	p.see("Ready to reboot")
+	p.review("machines")
+
+	s.powerOff("n3")
+	p.visit("overview")
+	p.wait("one alert", `document.querySelectorAll(".health > div > .callout").length === 1 && document.body.innerText.includes("Machine n3 is unreachable, with 2 Redis servers")`)
+	p.click("Details, and how to replace it")
+	p.review("outage")
+	const remedy = `CODIS\.(GROUP DETACH \d+|NODE REMOVE) \S+( FORCE)?`
+	p.wait("three remedies", `(window.remedies = document.body.textContent.match(/`+remedy+`/g))?.length === 3`)
+	commands := eval[[]string](p, "window.remedies.sort()")
+	p.visit("machines")
+	p.click("End drain… n3")
+	p.confirm("End drain")
+	for _, command := range commands {
+		s.run(strings.NewReplacer("codis.", "", "force", "--force").Replace(strings.ToLower(command)))
+	}
+	if f := s.settled(); len(f.Machines) != 2 || len(attached(f.Machines...)) != 6 {
+		t.Errorf("after the remedies: %+v, want 6 servers on 2 machines", f)
+	}
+}

@@ -1,0 +1,19 @@
+// A command with a button that copies it.
+
+import { h } from "./dom.js";
+import { redraw } from "./store.js";
+import { button } from "./ui.js";
+
+let copied = "";
+
+/** @param {string} text */
+export function command(text) {
+  /** @param {MouseEvent & {currentTarget: HTMLElement}} event */
+  function copy(event) {
+    // navigator.clipboard is unavailable over plain HTTP.
+    getSelection().selectAllChildren(event.currentTarget.previousElementSibling);
+    copied = document.execCommand("copy") ? text : "";
+    redraw();
+  }
+  return h("div", { class: "command" }, h("code", {}, text), button(copied === text ? "Copied" : "Copy", { click: copy }));
+}
