@@ -166,7 +166,7 @@ func masterHint(obs Observation, g topology.Group, state probe.State) string {
 		}
 		return "a script blocks it, and no replica can take over; wait, or run SCRIPT KILL or FUNCTION KILL on it, or SHUTDOWN NOSAVE if the script has written"
 	case probe.StateDenied:
-		return fmt.Sprintf("it is running, so there is no automatic failover; set its credentials with CODIS.GROUP AUTH %d [user] password", g.ID)
+		return "it is running, so there is no automatic failover; " + credentialsHint(obs.State, g.ID)
 	}
 	prospect, known := obs.Prospects[g.ID]
 	switch {
@@ -224,7 +224,7 @@ func replicaHint(obs Observation, g topology.Group, addr string) string {
 	case h.State == probe.StateBusy:
 		return "a script blocks it: wait, or run SCRIPT KILL or FUNCTION KILL on it"
 	case h.State == probe.StateDenied:
-		return fmt.Sprintf("set its credentials with CODIS.GROUP AUTH %d [user] password", g.ID)
+		return credentialsHint(obs.State, g.ID)
 	}
 	return noFailoverHint(obs, g) + replaceReplicaHint(obs, g, addr)
 }

@@ -49,6 +49,13 @@ func addReplicaHint(s *topology.State, group int) string {
 	return "CODIS.SERVERS shows the progress of adding one"
 }
 
+func credentialsHint(s *topology.State, group int) string {
+	if s.Fleet.Manages(group) { // CODIS.GROUP AUTH would be refused
+		return "set its requirepass to the password in servers/password in a node's directory"
+	}
+	return fmt.Sprintf("set its credentials with CODIS.GROUP AUTH %d [user] password", group)
+}
+
 func addSlotsHint(s *topology.State) string {
 	if s.Unassigned() == 0 {
 		return "migrate some with CODIS.REBALANCE"
