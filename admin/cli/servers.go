@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -64,7 +65,20 @@ func serverCommand(command *ucli.Command, run func(*session) error) *ucli.Comman
 
 func (s *session) nodeDir() (string, error) {
 	cfg, err := config.Load(config.Sources{Getenv: os.LookupEnv, Flag: func(name string) (string, bool) { return s.c.String(name), s.c.IsSet(name) }})
-	return cfg.Dir, err
+	if err != nil {
+		return "", err
+	}
+	return cfg.Dir, checkNodeDir(cfg.Dir)
+}
+
+// checkNodeDir keeps a wrong directory from looking like a node without servers.
+func checkNodeDir(dir string) error {
+	for _, path := range []string{supervisor.Root(dir), filepath.Join(dir, "node.db")} {
+		if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
+	}
+	return fmt.Errorf("%s is not a node's data directory; pass the node's --dir, or its config file, such as --config %s", dir, systemConfig)
 }
 
 func (s *session) stopServers() error {
