@@ -138,8 +138,8 @@ func (o *Ops) FleetOperations() fleet.Operations {
 			_, err := o.groupAdd(ctx, who, NewGroup{ID: GroupID(m.Group), Servers: []Addr{Addr(m.Addr)}, Auth: &Auth{Password: o.cfg.Store.State().Fleet.Password}})
 			return err
 		},
-		Promote: func(ctx context.Context, m topology.ManagedServer) error {
-			_, err := o.cfg.Promoter.Promote(ctx, failover.Promote{Group: m.Group, Addr: m.Addr, Who: who.Name})
+		Promote: func(ctx context.Context, m topology.ManagedServer, reason string) error {
+			_, err := o.cfg.Promoter.Promote(ctx, failover.Promote{Group: m.Group, Addr: m.Addr, Who: who.Name, Reason: reason})
 			return err
 		},
 		Replace: func(ctx context.Context, m topology.ManagedServer) error {

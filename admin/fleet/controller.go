@@ -38,8 +38,10 @@ const (
 // Operations are the admin operations that the controller uses, with their usual checks.
 type Operations struct {
 	AddGroup func(ctx context.Context, master topology.ManagedServer) error
-	// Promote is a switchover, and Replace installs an empty master.
-	Promote, Replace func(context.Context, topology.ManagedServer) error
+	// Promote is a switchover. Its reason appears in the history.
+	Promote func(ctx context.Context, m topology.ManagedServer, reason string) error
+	// Replace installs an empty master.
+	Replace func(context.Context, topology.ManagedServer) error
 	// Rebalance assigns the slots or starts a job, and reports whether they were already distributed.
 	Rebalance func(context.Context, topology.Task) (balanced bool, err error)
 }
@@ -149,12 +151,13 @@ func (t *term) observe(v View, now time.Time) View {
 			continue
 		}
 		unready[m.ID] = cmp.Or(t.unready[m.ID], now)
-		v.stalled[m.ID] = now.Sub(unready[m.ID]) > stallAfter
+		diskFull := v.Reports[m.Node].DiskFull // the server may run, but cannot finish a sync
+		v.stalled[m.ID] = diskFull || now.Sub(unready[m.ID]) > stallAfter
 		// A crash loop does not reset the timer, but a process that exists is never given up for being slow or loading.
-		absent := !h.State.Alive() && status.PID == 0
-		if absent || status.Error != "" {
+		failed := diskFull || !h.State.Alive() && status.PID == 0
+		if failed || status.Error != "" {
 			down[m.ID] = cmp.Or(t.down[m.ID], now)
-			v.gone[m.ID] = absent && grace > 0 && now.Sub(down[m.ID]) > grace
+			v.gone[m.ID] = failed && grace > 0 && now.Sub(down[m.ID]) > grace
 		}
 		if h.State.Alive() && now.Sub(unready[m.ID]) < 5*time.Second {
 			t.cfg.Probe(m.Addr, v.State.Groups[m.Group].Master)

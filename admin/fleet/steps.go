@@ -40,7 +40,7 @@ func (t *term) execute(ctx context.Context, v View, c plan.Cluster, step plan.St
 		if _, err := queryDurable(ctx, supervisor.Target(s, m)); err != nil {
 			return postponed{err}
 		}
-		return t.ops.Promote(ctx, m)
+		return t.ops.Promote(ctx, m, Author+" is "+c.SwitchoverPurpose(step.Group))
 	case plan.Restart:
 		l := s.Fleet.Layout
 		l.Task.Restarting = m.ID // see trackRestart

@@ -90,7 +90,7 @@ func (v View) problem(g topology.Group) string {
 	case h.State != probe.StateUp && h.State != probe.StateUnknown:
 		return fmt.Sprintf("its master %s is %s", g.Master, h.State)
 	case h.Role != redis.RoleMaster || h.RunID != recordOf(g, g.Master).RunID:
-		return fmt.Sprintf("its master %s is not confirmed yet", g.Master)
+		return fmt.Sprintf("its master %s is being checked", g.Master)
 	}
 	return ""
 }

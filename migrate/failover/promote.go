@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,6 +26,8 @@ type Promote struct {
 	// answers, and what the replica lacks is lost.
 	Force bool
 	Who   string
+	// Reason explains a switchover in the history. The default is that an operator requested it.
+	Reason string
 }
 
 // Promote makes a replica the master of its group. It returns when that is done, or
@@ -73,7 +76,7 @@ func (c *Controller) promote(ctx context.Context, p Promote) (Result, error) {
 	g := s.Groups[p.Group]
 	kind, reason := topology.PromotionFailover, "requested by an operator, with FORCE"
 	if !p.Force {
-		kind, reason = topology.PromotionSwitchover, "requested by an operator"
+		kind, reason = topology.PromotionSwitchover, cmp.Or(p.Reason, "requested by an operator")
 		if p.Addr != g.Master { // which PromotionBegin refuses, whether it answers or not
 			if err := r.ready(ctx, s, g, p.Addr); err != nil {
 				return Result{}, err

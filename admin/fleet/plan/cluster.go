@@ -2,7 +2,10 @@
 // cluster, executes the steps of Next, and uses Simulate for dry runs and to refuse what cannot fit.
 package plan
 
-import "fmt"
+import (
+	"fmt"
+	"slices"
+)
 
 // Cluster is the planner's input.
 type Cluster struct {
@@ -127,6 +130,21 @@ func (c Cluster) Describe(s Step) string {
 	verb := [...]string{Create: "start a server", AddGroup: "use the master", Attach: "attach the replica",
 		Promote: "switch over to the replica", Restart: "restart the replica", Detach: "remove the replica"}[s.Action]
 	return fmt.Sprintf("group %d: %s on %s", s.Group, verb, c.name(s.Machine))
+}
+
+// SwitchoverPurpose says why Next has planned a Promote step for a group.
+func (c Cluster) SwitchoverPurpose(group int) string {
+	g := c.Groups[slices.IndexFunc(c.Groups, func(g Group) bool { return g.ID == group })]
+	switch master := g.server(g.Master); {
+	case master == nil: // external
+	case master.Machine != NoMachine && c.Machines[master.Machine].Drained:
+		return "draining " + c.name(master.Machine)
+	case master.Leaving:
+		return "moving the master off " + c.name(master.Machine)
+	case master.Outdated:
+		return "restarting the servers"
+	}
+	return "spreading the masters"
 }
 
 func (c Cluster) name(machine int) string {

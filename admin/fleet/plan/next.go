@@ -134,7 +134,11 @@ func (p *planner) group(g *Group) {
 }
 
 func (p *planner) wait(g *Group, s *Server) {
-	p.Waiting = append(p.Waiting, fmt.Sprintf("group %d: the server on %s is %s", g.ID, p.name(s.Machine), s.State))
+	state := s.State
+	if state == Started { // it waits for the rest of its new group
+		state = Starting
+	}
+	p.Waiting = append(p.Waiting, fmt.Sprintf("group %d: the server on %s is %s", g.ID, p.name(s.Machine), state))
 }
 
 // successor returns the best next master among the servers in a state; nil if there is none.

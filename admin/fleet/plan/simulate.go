@@ -105,8 +105,12 @@ func (c Cluster) Shortage(groups []int) string {
 			nodes, capacity = nodes+1, capacity+m.Capacity
 		}
 	}
+	drained := first.count(func(s Server) bool { return staying(s) && p.drained(s) })
 	need, fix := fmt.Sprintf("group %d needs %d on different nodes", first.ID, p.size(first)), "add a node with --servers"
-	if nodes >= p.size(first) {
+	if drained > 0 {
+		need = fmt.Sprintf("group %d needs %d on nodes that are not drained", first.ID, p.size(first)-drained)
+	}
+	if nodes >= p.size(first)-drained {
 		fix += ", or raise --servers on existing nodes"
 	}
 	if p.size(first) > c.Replicas+1 {

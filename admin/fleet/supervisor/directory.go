@@ -158,6 +158,9 @@ func (d directory) rotateLog() {
 
 func (d directory) logTail() string {
 	f, err := os.Open(d.path(logFile))
+	if errors.Is(err, os.ErrNotExist) { // nothing was logged since the rotation
+		f, err = os.Open(d.path(logFile + ".1"))
+	}
 	if err != nil {
 		return err.Error()
 	}

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
+	"golang.org/x/sys/unix"
 
 	"codis/raftstore/topology"
 	"codis/router/secure"
@@ -27,6 +28,8 @@ const (
 	idleInterval = 500 * time.Millisecond
 	// binaryInterval is how often the executable's version is queried.
 	binaryInterval = 30 * time.Second
+	// minFreeDisk is the number of free bytes below which a disk counts as full.
+	minFreeDisk = 16 << 20
 	// PasswordFile, in Root, holds the servers' password for local tools.
 	PasswordFile = "password"
 )
@@ -60,6 +63,8 @@ type Report struct {
 	Release  Release `json:"release,omitempty"`
 	// Problem is why the node cannot start servers.
 	Problem string `json:"problem,omitempty"`
+	// DiskFull means that its servers cannot persist data or finish a full sync.
+	DiskFull bool `json:"disk_full,omitempty"`
 	// Servers is keyed by ID. A server is absent until it has been checked.
 	Servers map[string]Status `json:"servers,omitempty"`
 	// Leftovers are directories of servers that the topology does not list. They are never touched.
@@ -85,8 +90,9 @@ type Status struct {
 
 // Supervisor runs one node's servers.
 type Supervisor struct {
-	cfg  Config
-	root string
+	cfg         Config
+	root        string
+	minFreeDisk uint64
 	// refreshing keeps an older Refresh from overwriting a newer one.
 	refreshing sync.Mutex
 
@@ -104,7 +110,7 @@ func New(cfg Config) (*Supervisor, error) {
 		return nil, err
 	}
 	cfg.Logger = cfg.Logger.With("component", "supervisor")
-	return &Supervisor{cfg: cfg, root: root, report: Report{
+	return &Supervisor{cfg: cfg, root: root, minFreeDisk: minFreeDisk, report: Report{
 		Node: cfg.Node, Process: rand.Text(), Capacity: cfg.Capacity, Port: cfg.Port, Memory: machineMemory(), Servers: map[string]Status{},
 	}}, Resume(cfg.Dir)
 }
@@ -138,6 +144,10 @@ func (v *Supervisor) Refresh(ctx context.Context) {
 			err = root.write(PasswordFile, s.Fleet.Password+"\n")
 		}
 	}
+	full := v.diskFull()
+	if full {
+		err = fmt.Errorf("the disk of %s is full; free some space", v.root)
+	}
 	if stopped(v.root) {
 		err = errStopped
 	}
@@ -145,9 +155,16 @@ func (v *Supervisor) Refresh(ctx context.Context) {
 	s, _ = v.cfg.State()               // it must be at least as new as the directories
 	names = slices.DeleteFunc(names, func(id string) bool { m, _ := s.Fleet.Server(id); return v.owns(m) })
 	v.mu.Lock()
+	v.report.DiskFull = full
 	v.report.Release, v.report.Problem, v.report.Leftovers = binary.Release, errorText(err), names[:min(len(names), 10)]
 	v.mu.Unlock()
 	v.cfg.Changed()
+}
+
+// diskFull is false for a file system that does not report its size.
+func (v *Supervisor) diskFull() bool {
+	var disk unix.Statfs_t
+	return unix.Statfs(v.root, &disk) == nil && disk.Blocks > 0 && uint64(disk.Bavail)*uint64(disk.Bsize) < v.minFreeDisk
 }
 
 func (v *Supervisor) owns(m topology.ManagedServer) bool { return m.Node == v.cfg.Node }
@@ -177,7 +194,7 @@ func (v *Supervisor) Run(ctx context.Context, changed <-chan struct{}) {
 				signal <- struct{}{}
 			}
 		}
-		if now := fmt.Sprint(len(wake), stopped(v.root), s.Fleet.Password != "", s.Settings.Text("backend-tls")); now != inputs || time.Since(refreshed) > binaryInterval {
+		if now := fmt.Sprint(len(wake), stopped(v.root), v.diskFull(), s.Fleet.Password != "", s.Settings.Text("backend-tls")); now != inputs || time.Since(refreshed) > binaryInterval {
 			v.Refresh(ctx)
 			inputs, refreshed = now, time.Now()
 		}

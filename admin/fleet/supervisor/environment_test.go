@@ -1,0 +1,64 @@
+package supervisor
+
+import (
+	"fmt"
+	"math"
+	"net"
+	"strings"
+	"testing"
+
+	"codis/router/resp"
+	"codis/router/resp/resptest"
+	"codis/router/secure/securetest"
+)
+
+func TestTLSReplicaAnnouncesItsPortToPlainMaster(t *testing.T) {
+	resptest.Reference(t)
+	f := newFixture(t)
+	master := resptest.StartRedis(t, "--repl-diskless-sync-delay", "0")
+	f.cfg.TLS, f.state.Settings["backend-tls"] = securetest.NewAuthority(t).Issue(t, nil), "optional"
+	var replica string
+	resptest.WaitFor(t, "the replica to connect", func() bool {
+		if _, running := f.dir.process(); !running { // again if another test took the port
+			f.movePort()
+			binary, conf, err := f.prepare(t.Context(), f.state, *f.record)
+			if err == nil {
+				_, err = f.dir.start(binary.Path, conf+fmt.Sprintln("replicaof 127.0.0.1", master.Port))
+			}
+			if err != nil {
+				t.Log(err)
+			}
+		}
+		replica = resp.ParseInfo(master.Do(t, "INFO"))["slave0"]
+		return replica != ""
+	})
+	if _, port, _ := net.SplitHostPort(f.record.Addr); !strings.Contains(replica, "port="+port+",") {
+		t.Errorf("the master lists %s, want port %s", replica, port)
+	}
+}
+
+func TestFullDiskIsReported(t *testing.T) {
+	f := newFixture(t)
+	f.cfg.Capacity, f.cfg.Logger, f.cfg.Changed = 1, f.log, func() {}
+	v, err := New(f.cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, v.minFreeDisk = range []uint64{math.MaxUint64, 1} {
+		v.Refresh(t.Context())
+		if r, want := v.Report(), v.minFreeDisk > 1; r.DiskFull != want || strings.Contains(r.Problem, "is full") != want {
+			t.Errorf("with a minimum of %d bytes: %+v", v.minFreeDisk, r)
+		}
+	}
+}
+
+func TestLogTailAfterRotation(t *testing.T) {
+	d := directory(t.TempDir())
+	if err := d.write(logFile, strings.Repeat("\n", maxLogSize)+"last line\n"); err != nil {
+		t.Fatal(err)
+	}
+	d.rotateLog()
+	if got := d.logTail(); !strings.HasSuffix(got, "redis.log.1 ends with: last line") {
+		t.Errorf("got %q", got)
+	}
+}
