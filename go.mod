@@ -28,8 +28,8 @@ require (
 	go.opentelemetry.io/otel/sdk/metric v1.48.0 // sends metrics at intervals
 	go.opentelemetry.io/otel/trace v1.48.0 // creates spans
 	go.opentelemetry.io/proto/otlp v1.11.0 // OTLP trace messages
-	go.yaml.in/yaml/v3 v3.0.6 // tests: reads the Kubernetes manifest
 	go.opentelemetry.io/proto/slim/otlp v1.11.1 // tests: decodes exported telemetry
+	go.yaml.in/yaml/v3 v3.0.6 // tests: reads the Kubernetes manifest
 	golang.org/x/sys v0.50.0 // epoll, kqueue, CLOCK_BOOTTIME, the width of terminals
 	golang.org/x/text v0.43.0 // files that were saved as UTF-16
 	google.golang.org/protobuf v1.36.12 // encodes OTLP messages

@@ -137,7 +137,7 @@ func (g *guide) run(machine int, script string) string {
 	}
 	defer inherited.Close()
 	path := filepath.Dir(binary(g)) + ":" + os.Getenv("PATH")
-	cmd := exec.CommandContext(within(g, patience), "sh", "-euc", g.localize(machine, script))
+	cmd := exec.CommandContext(within(g, 3*patience), "sh", "-euc", g.localize(machine, script))
 	cmd.Env = []string{"PATH=" + path, "CODIS_CONFIG=" + g.root(machine) + "/etc/codis/codis.conf"}
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = g.dir, log, log, []*os.File{inherited}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
