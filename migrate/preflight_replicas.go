@@ -13,7 +13,7 @@ func (i *inspection) checkReplicas() bool {
 		missing := slices.DeleteFunc(slices.Clone(i.from.Modules), func(name string) bool { return slices.Contains(f.Modules, name) })
 		switch {
 		case f.Rejected > 0 || g.HasDiverged(f.Addr):
-			i.add("replicas", ResultFail, "replica %s has diverged from its master; repair it as CODIS.INFO describes, or CODIS.GROUP DETACH %d %s", f.Addr, g.ID, f.Addr)
+			i.add("replicas", ResultFail, "replica %s has diverged from its master; repair it as CODIS.INFO describes, or CODIS.GROUP DETACH %d %s FORCE", f.Addr, g.ID, f.Addr)
 		case f.Databases > 0 && f.Databases <= i.highestDatabase():
 			i.add("databases", ResultFail, "replica %s has %d, but the source uses database %d", f.Addr, f.Databases, i.highestDatabase())
 		case len(missing) > 0:

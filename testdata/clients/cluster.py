@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 import shlex
 import signal
 import subprocess
@@ -75,6 +74,7 @@ class Cluster:
     def fail_over(self):
         """Kills the master that has the most keys."""
         self.await_replicas()
-        group = max(self.groups().values(), key=lambda g: call(g["master"], "DBSIZE"))
-        os.kill(int(re.search(r"process_id:(\d+)", call(group["master"], "INFO"))[1]), signal.SIGKILL)
+        group = max(json.loads(call(self.addr, "CODIS.JSON", "CODIS.GROUPS")), key=lambda g: g["keys"] or 0)
+        machines = json.loads(call(self.addr, "CODIS.JSON", "CODIS.SERVERS"))["machines"]
+        os.kill(next(s["pid"] for m in machines for s in m["servers"] if s["addr"] == group["master"]), signal.SIGKILL)
         wait_for("the failover", lambda: self.groups()[group["id"]]["master"] != group["master"])
