@@ -10,8 +10,12 @@ import (
 	"codis/router/resp"
 )
 
-// pageKeys is the COUNT of a SCAN, and the number of names that are collected for a visit.
-const pageKeys = 1000
+const (
+	// pageKeys is the COUNT of a SCAN, and the number of its names that are collected for a visit while the server has them cached.
+	pageKeys = 1000
+	// recordedKeys is the number of recorded names per visit. More save round trips.
+	recordedKeys = 4000
+)
 
 // listing is one call of a lister.
 type listing struct {
@@ -113,7 +117,7 @@ func (l *listing) slot(ctx context.Context, slot int) error {
 		if !written.has(db, pipeline.Text(word)) {
 			l.add(db, word)
 		}
-		return l.flush(ctx, pageKeys)
+		return l.flush(ctx, recordedKeys)
 	})
 }
 

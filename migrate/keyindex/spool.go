@@ -65,6 +65,9 @@ func (s *spool) add(l *list, db int, word []byte) {
 	if len(l.tail) > 0 && len(l.tail)+binary.MaxVarintLen32+len(word) > chunkBytes {
 		_ = s.fail(s.write(l))
 	}
+	if l.tail == nil {
+		l.tail = make([]byte, 0, chunkBytes)
+	}
 	l.tail = append(binary.AppendUvarint(l.tail, uint64(db)), word...)
 }
 

@@ -11,8 +11,8 @@ import (
 	"codis/router/resp"
 )
 
-// unlinkKeys is the number of keys per UNLINK, during which the server's other clients wait.
-const unlinkKeys = 250
+// unlinkKeys is the number of keys per UNLINK. Valkey prefetches the keys of short pipelined commands, which halves their cost.
+const unlinkKeys = 8
 
 // Drop deletes the listed keys on a server whose group does not serve them, and returns how many existed.
 func Drop(ctx context.Context, c *pipeline.Conn, list Lister) (dropped int64, err error) {
