@@ -1,11 +1,12 @@
 package node_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"os"
 	"os/exec"
-	"syscall"
+	"path/filepath"
 	"testing"
 
 	redigo "github.com/gomodule/redigo/redis"
@@ -66,17 +67,30 @@ func TestClients(t *testing.T) {
 	}
 }
 
-// TestLibraryInTrouble runs what `make clients` does, for one library and a few seconds.
-func TestLibraryInTrouble(t *testing.T) {
+// TestLibraryDuringMigrations runs the go-redis program of `make clients` while all slots migrate back and forth.
+func TestLibraryDuringMigrations(t *testing.T) {
 	t.Parallel()
-	run := exec.CommandContext(t.Context(), "../../testdata/clients/run.sh", "go-redis")
-	run.Env = append(os.Environ(), "CODIS="+binary(t), "SECONDS_EACH=5")
-	run.Cancel = func() error { return run.Process.Signal(syscall.SIGTERM) } // it has processes to end
-	out, err := run.CombinedOutput()
-	if err != nil {
+	program := filepath.Join(t.TempDir(), "client")
+	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", program, "../../testdata/clients/go-redis").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	t.Logf("%s", out)
+	c := newCluster(t, 1, []string{resptest.StartRedis(t).Addr}, []string{resptest.StartRedis(t).Addr})
+	run := exec.CommandContext(t.Context(), program)
+	run.Env = append(os.Environ(), "ADDR="+c.addr(0), "SECONDS_EACH=4")
+	var out []byte
+	exited := make(chan error, 1)
+	go func() {
+		var err error
+		out, err = run.CombinedOutput()
+		exited <- err
+	}()
+	for i := 0; len(exited) == 0; i++ {
+		job := do(t, c.addr(0), "CODIS.MIGRATE", "0", "1023", fmt.Sprint(1+i%2)).Int
+		resptest.WaitFor(t, "the job", func() bool { j, _ := readJob(t, c.addr(0), job); return j.State == "done" })
+	}
+	if err := <-exited; err != nil || bytes.Contains(out, []byte(" 0 jobs")) {
+		t.Fatalf("%v: %s", err, out)
+	}
 }
 
 type goRedis struct{ *goredis.Client }

@@ -42,6 +42,28 @@ func TestUpgradeInMidMove(t *testing.T) {
 	}
 }
 
+// TestUpgradeInMidCopy: a job that format 5 has left half copied finishes after a rolling upgrade.
+func TestUpgradeInMidCopy(t *testing.T) {
+	t.Parallel()
+	u := &midMove{T: t, nodes: startProcessesOf(t, format5.binary(t)), want: map[string]string{}}
+	u.fill()
+	addr := u.nodes[0].addr
+	job := do(t, addr, "CODIS.MIGRATE", "0", "511", "2", "KEYS", "5").Int
+	resptest.WaitFor(t, "the first copies", func() bool { j, _ := readJob(t, addr, job); return j.Keys > 0 })
+	for _, p := range u.nodes {
+		p.Stop(within(t, patience))
+		p.spec.Path = binary(t)
+		p.start(t)
+		waitFor(t, p.Name()+" to serve", func() error { _, err := try(t, p.addr, "GET", "key:1"); return err })
+	}
+	waitFor(t, "the new limit", func() error {
+		_, err := try(t, addr, "CODIS.JOB", fmt.Sprint(job), "LIMIT", "KEYS", "0")
+		return err
+	})
+	u.end(job, "")
+	u.check()
+}
+
 // midMove is a cluster whose nodes are replaced, and what its keys must be.
 type midMove struct {
 	*testing.T
