@@ -39,7 +39,7 @@ func (ln *localNode) checkRunning() error {
 func (ln *localNode) setPhase(p phase) error {
 	ln.mu.Lock()
 	defer ln.mu.Unlock()
-	if ln.identity.Phase == p {
+	if ln.identity.Phase == p || ln.identity.Phase == phaseRemoved { // its stale table may still list a removed node
 		return nil
 	}
 	next := ln.identity

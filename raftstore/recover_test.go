@@ -80,6 +80,7 @@ func TestRecover(t *testing.T) {
 			returning.cfg.Join = nil
 			returning.open()
 			resptest.WaitFor(t, "the old member to be told", func() bool { return errors.Is(returning.Err(), ErrLeftBehind) })
+			returning.local.checkMembership() // may run concurrently with the removal
 			returning.kill()
 			if err := returning.tryOpen(); !errors.Is(err, ErrRemoved) {
 				t.Errorf("the old member starts again: %v", err)
