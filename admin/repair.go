@@ -99,7 +99,7 @@ type orphanGuard struct {
 	o      *Ops
 	group  int
 	master string
-	// start is set for a rescue, which also writes keys. A rescue goes on only while the
+	// start is set for a rescue, which also writes keys. A rescue continues only while the
 	// slots and rules are as they were at its start, the group keeps its master, and this node leads.
 	// So a new leader can begin another rescue.
 	start *topology.State

@@ -19,7 +19,7 @@ const (
 	anew = 1 << 20
 )
 
-// change makes the target serve the slots. Clients wait meanwhile. If that takes too long they go on at the source, and it
+// change makes the target serve the slots. Requests pause during the cutover. On a timeout they resume on the source, and it
 // is tried again.
 func (b *batch) change(ctx context.Context) error {
 	for try := 1; ; try++ {

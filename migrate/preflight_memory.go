@@ -88,7 +88,7 @@ func (z sizing) tight() bool {
 	return false
 }
 
-// check measures about so many migrating keys of each source, and returns one check for each pair and each migrating rule.
+// check samples the migrating keys of each source, and returns one check for each pair and each migrating rule.
 func (z sizing) check(ctx context.Context, sample int64) (report Report) {
 	leaving := map[int][]topology.SlotMove{}
 	for _, p := range z.pairs {

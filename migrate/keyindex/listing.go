@@ -164,7 +164,7 @@ func (l *listing) add(db int, word []byte) {
 	l.size++
 }
 
-// flush visits the collected names if there are at least so many.
+// flush visits the collected names once their number reaches least.
 func (l *listing) flush(ctx context.Context, least int) error {
 	if l.size < least {
 		return nil

@@ -12,7 +12,7 @@ import (
 // keyOverhead is about what a server needs for a key besides its name and value.
 const keyOverhead = 100
 
-// checkRoom fails if so many more bytes would take the target to its maxmemory, where it would evict keys or reject its own
+// checkRoom fails if need additional bytes would take the target to its maxmemory, where it would evict keys or reject its own
 // clients' writes (SAFETY M1). A cutover copies too little to need it.
 func (m *Mover) checkRoom(ctx context.Context, target *pipeline.Conn, need int64) error {
 	if m.held || m.cfg.MayEvict == nil {
