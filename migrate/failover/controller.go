@@ -91,8 +91,15 @@ func (c Config) Validate() error {
 // Alarm is something about a group that a person should look at.
 type Alarm struct {
 	Group int
-	// Code is a stable word for programs; Text does not name the group.
+	// Server is the address of the affected server; empty if the alarm concerns the whole group.
+	Server string
+	// Code is a stable identifier. Text states the cause, without naming the group.
 	Code, Text string
+	// Evidence lists the observations behind the alarm, such as the key count of each copy.
+	Evidence []string
+	// Advice says what the operator should do, and Commands are the admin commands that do it, in order. Both may be empty.
+	Advice   string
+	Commands [][]string
 	// Notice says that something is less safe than it could be. Such an alarm stands
 	// as long as that is so, and gets no line in the history.
 	Notice bool

@@ -134,7 +134,7 @@ var decoders = tableOf(
 	bodyOf[SlotsAssign](), bodyOf[SettingSet](), bodyOf[SettingsSet](), bodyOf[UserSet](), bodyOf[TokenAdd](), bodyOf[TokenUse](),
 	bodyOf[PromotionBegin](), bodyOf[PromotionDone](), bodyOf[PromotionAbandon](), bodyOf[ForkMeasured](), bodyOf[ForkBounded](), bodyOf[GroupNote](),
 	bodyOf[LayoutSet](), bodyOf[ManagedAdd](), bodyOf[ManagedAdvance](), bodyOf[ManagedGroupDel](),
-	bodyOf[ReplicaDiverged](), bodyOf[GroupRollback](),
+	bodyOf[ReplicaDiverged](), bodyOf[GroupRollback](), bodyOf[GroupIdentity](),
 	bodyOf[BackupDone](),
 	bodyOf[JobCreate](), bodyOf[JobSetState](), bodyOf[JobLimit](), bodyOf[JobForce](), bodyOf[JobReport](),
 	bodyOf[SlotsHold](), bodyOf[SlotsMigrate](), bodyOf[SlotsReverse](), bodyOf[SlotsForced](), bodyOf[SlotsRelease](), bodyOf[SlotsDone](), bodyOf[SlotsCleaned](),

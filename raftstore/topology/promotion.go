@@ -71,6 +71,8 @@ type Fork struct {
 	At    int64  `json:"at"`
 	// AtMost bounds how many answered writes are lost; nil until that is known.
 	AtMost *Bound `json:"at_most,omitempty"`
+	// Forced means that an operator requested the promotion with FORCE.
+	Forced bool `json:"forced,omitempty"`
 }
 
 // HeldBy returns the epoch of the entry since which requests of a slot wait; 0 when
@@ -312,7 +314,12 @@ type PromotionDone struct {
 
 func (b PromotionDone) word() string { return "turn-done" }
 
-func (b PromotionDone) since() Format { return b.Server.since() }
+func (b PromotionDone) since() Format {
+	if b.Fork != nil && b.Fork.Forced {
+		return IdentityFormat
+	}
+	return b.Server.since()
+}
 
 func (b PromotionDone) describe(*State) string {
 	text := fmt.Sprintf("group %d: change of master %d is done, %s is the master; slots were on hold for %d ms", b.Group, b.Epoch, b.Server.Addr, b.PauseMS)

@@ -104,6 +104,8 @@ type Group struct {
 	Migrated *Position `json:"migrated,omitempty"`
 	// Rollback is the last rollback, until an operator acknowledges it.
 	Rollback *Rollback `json:"rollback,omitempty"`
+	// Identity is nil until the leader has prepared to label the group's data.
+	Identity *Identity `json:"identity,omitempty"`
 }
 
 // Server is one redis-server, as it was seen when it was attached.

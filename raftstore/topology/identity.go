@@ -1,0 +1,66 @@
+package topology
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// IdentityFormat is the format from which the data of every group carries a label.
+const IdentityFormat Format = 7
+
+// Label returns the name that is stored with a group's data. It survives a quorum recovery.
+func (s *State) Label(group int) string {
+	return NormalizeLabel(s.ClusterID + "/" + strconv.Itoa(group))
+}
+
+// NormalizeLabel removes the suffix that a quorum recovery appends to the cluster ID.
+func NormalizeLabel(label string) string {
+	cluster, group, valid := strings.Cut(label, "/")
+	if at := strings.LastIndex(cluster, "-r"); valid && at >= 0 {
+		if _, err := strconv.ParseUint(cluster[at+2:], 10, 32); err == nil {
+			return cluster[:at] + "/" + group
+		}
+	}
+	return label
+}
+
+// Identity lists the exceptions to the rule that a group's servers restart with the group's label or without keys.
+type Identity struct {
+	// Pending are the addresses of the servers whose files may lack the label, because they were saved before it was
+	// written or because the server evicts keys.
+	Pending []string `json:"pending,omitempty"`
+	// Former is the label that the data had before it was imported or restored. Pending servers may still have it.
+	Former string `json:"former,omitempty"`
+}
+
+// Equal reports whether both are nil or list the same exceptions.
+func (id *Identity) Equal(other *Identity) bool {
+	if id == nil || other == nil {
+		return id == other
+	}
+	return id.Former == other.Former && slices.Equal(id.Pending, other.Pending)
+}
+
+// GroupIdentity replaces a group's Identity. It leaves the group's epoch unchanged.
+type GroupIdentity struct {
+	Group    int      `json:"group"`
+	Identity Identity `json:"identity"`
+}
+
+func (GroupIdentity) word() string           { return "group-identity" }
+func (GroupIdentity) since() Format          { return IdentityFormat }
+func (GroupIdentity) describe(*State) string { return "" }
+
+func (b GroupIdentity) apply(s *State, c Command, _ uint64) *Error {
+	group, err := s.group(b.Group, c)
+	if err != nil {
+		return err
+	}
+	if len(b.Identity.Pending) > MaxServers {
+		return refuse(CodeBadArg, "a group has at most %d servers", MaxServers)
+	}
+	group.Identity = &Identity{Pending: append([]string(nil), b.Identity.Pending...), Former: clip(b.Identity.Former)}
+	s.Groups[group.ID] = group
+	return nil
+}
