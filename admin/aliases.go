@@ -26,6 +26,9 @@ type (
 	List[T any] = operation.List[T]
 	Level       = warning.Level
 	Warning     = warning.Warning
+	Subject     = warning.Subject
+	Remedy      = warning.Remedy
+	Alternative = warning.Alternative
 	Observation = warning.Observation
 	ErrorRate   = warning.ErrorRate
 	Export      = importer.Export

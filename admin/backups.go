@@ -2,11 +2,8 @@ package admin
 
 import (
 	"context"
-	"fmt"
-	"time"
 
 	"codis/admin/internal/operation"
-	"codis/admin/internal/warning"
 	"codis/raftstore/topology"
 )
 
@@ -45,14 +42,4 @@ type backupDone struct {
 
 func (o *Ops) backupDone(ctx context.Context, who Caller, r backupDone) (Notes, error) {
 	return Notes{}, o.propose(ctx, who, topology.BackupDone{Location: operation.OneLine(r.Location)})
-}
-
-// backupWarnings is empty for a cluster that was never backed up, such as a cache.
-func backupWarnings(s *topology.State, now time.Time) []Warning {
-	last, limit := time.UnixMilli(s.Backup.At), s.Settings.Duration("backup-max-age")
-	if s.Backup.At == 0 || limit == 0 || now.Sub(last) <= limit {
-		return nil
-	}
-	return []Warning{{Level: warning.LevelNotice, Code: "backup-overdue", Text: fmt.Sprintf(
-		"the last backup (%s) is older than backup-max-age; check the log of the backup timer or CronJob, or change that setting", last.UTC().Format(time.RFC3339))}}
 }

@@ -87,10 +87,10 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 		Warnings: Warnings(Observation{
 			State: state, Status: status, Servers: health, Prospects: o.prospects(state, health), PeerSecret: o.cfg.PeerSecret,
 			Held: o.holds.Observe(state, now), Alarms: o.cfg.Promoter.Alarms(), Errors: o.errors(status.ID), TLSErrors: o.tlsErrors(),
-			Fleet: o.fleetWarnings(),
+			Fleet: o.fleetWarnings(), Now: now,
 		}),
 	}
-	v.Backup, v.Warnings = orNull(state.Backup), append(v.Warnings, backupWarnings(state, now)...)
+	v.Backup = orNull(state.Backup)
 	*v.LeaseLeftMS = status.LeaseLeft.Milliseconds()
 	v.Raft = Raft{Role: string(status.Role), Term: status.Term, CommitIndex: status.CommitIndex, AppliedIndex: status.AppliedIndex, LastContactMS: known(status.LastContact.Milliseconds())}
 	for _, g := range groups {

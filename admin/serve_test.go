@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"codis/admin/admintest"
-	"codis/admin/internal/warning"
 	"codis/migrate/probe"
 	"codis/raftstore"
 	"codis/raftstore/topology"
@@ -333,19 +332,5 @@ func TestKeysOfMasters(t *testing.T) {
 		if got != tt.want {
 			t.Errorf("%s: got %d, want %d", tt.name, got, tt.want)
 		}
-	}
-}
-
-// TestMergeWarnings: what two nodes see in different words is one warning.
-func TestMergeWarnings(t *testing.T) {
-	own := Warning{Level: LevelDegraded, Code: "server-down", Text: "the master of group 1, a:1, is down (refused); start it"}
-	info := Overview{Warnings: []Warning{own}}
-	info.Warnings = warning.Merge(info.Warnings, []Warning{
-		{Level: "degraded", Code: "server-down", Text: "the master of group 1, a:1, is down (no answer in time); start it"},
-		{Level: "degraded", Code: "server-down", Text: "the master of group 2, b:1, is down (refused); start it"},
-		{Level: "degraded", Code: "server-loading", Text: "the master of group 1, a:1, is down (refused); start it"},
-	})
-	if len(info.Warnings) != 3 || info.Warnings[0] != own {
-		t.Errorf("got %+v", info.Warnings)
 	}
 }

@@ -29,12 +29,14 @@ func healthy() Observation {
 	for _, id := range []string{"n1", "n2", "n3"} {
 		s.Nodes[id] = topology.Node{ID: id, Addr: id + ":19000", Version: "1.0", Voter: true}
 	}
+	replica := health("up replica link")
+	replica.Keys = 9
 	return Observation{
 		State:      s,
 		Status:     raftstore.Status{ID: "n1", Role: "leader", LeaseLeft: time.Second, LeaderID: "n1", Joined: true, Voters: []string{"n3", "n1", "n2"}},
 		PeerSecret: true,
 		Servers: map[string]probe.Health{
-			"a:1": health("up master"), "a:2": health("up replica link"),
+			"a:1": health("up master"), "a:2": replica,
 			"b:1": health("up master"), "b:2": health("up replica link"),
 		},
 	}
@@ -125,7 +127,7 @@ func TestWarnings(t *testing.T) {
 		}, "degraded", []string{"node-unreachable"}, "is unreachable from the leader; restart it"},
 		{"neither leader nor lease", func(o *Observation) { o.Status.LeaderID, o.Status.LeaseLeft = "", 0 }, "critical", []string{"no-leader", "no-lease"}, "there is no leader"},
 		{"node with another secret", func(o *Observation) {
-			o.Status.Unreachable, o.Status.Laggards = []string{"n2"}, []raftstore.Laggard{{ID: "n2", Silent: true, Why: "wrong secret, or not a codis node"}}
+			o.Status.Unreachable, o.Status.Laggards = []string{"n2"}, []raftstore.Laggard{{ID: "n2", Silent: true, Why: "wrong secret, or not a codis node", Reason: raftstore.ReasonSecret}}
 		}, "degraded", []string{"node-unreachable"}, "is unreachable from the leader (wrong secret, or not a codis node); one more voter failure would lose quorum; it is running with a different secret"},
 		{"one voter", voters([]string{"n1"}, nil), "ok", []string{"voters-few"}, "one voter"},
 		{"two voters", voters([]string{"n1", "n2"}, nil), "ok", []string{"voters-few"}, "2 voters"},
@@ -141,27 +143,27 @@ func TestWarnings(t *testing.T) {
 			o.State.Groups[1] = topology.Group{ID: 1, Master: "a:1", Servers: []topology.Server{{Addr: "a:1"}}}
 		}, "ok", []string{"no-replica"}, "group 1 has no replica"},
 		{"no secret", func(o *Observation) { o.PeerSecret = false }, "ok", []string{"no-secret"}, "--secret"},
-		{"master down", server("a:1", health("down refused")), "critical", []string{"server-down"}, "the master of group 1, a:1, is down (refused); its 512 slots are unavailable; restart the server, or run CODIS.GROUP PROMOTE 1 addr FORCE"},
+		{"master down", server("a:1", health("down refused")), "critical", []string{"server-down"}, "the master of group 1, a:1, is down (refused), so its 512 slots are unavailable; a:1 had 0 keys when it was last up; a:2 has 9 keys; restart the server; if the master is permanently lost"},
 		{"master down, a replica takes over", func(o *Observation) {
 			o.Servers["a:1"], o.Prospects = health("down"), map[int]failover.Prospect{1: {Possible: true, Why: "to a:2"}}
 		}, "critical", []string{"server-down"}, "automatic failover starts when a majority of the voters finds it down (to a:2); no action is needed"},
 		{"master down, no replica is fit", func(o *Observation) {
 			o.Servers["a:1"], o.Prospects = health("down"), map[int]failover.Prospect{1: {Why: "a:2: it is loading"}}
-		}, "critical", []string{"server-down"}, "automatic failover is not possible: a:2: it is loading; restart the server, or continue with only the replica's data: CODIS.GROUP PROMOTE 1 a:2 FORCE"},
+		}, "critical", []string{"server-down"}, "automatic failover is not possible: a:2: it is loading; restart the server; if the master is permanently lost and you accept losing the writes that a:2 has not received, run CODIS.GROUP PROMOTE 1 a:2 FORCE"},
 		{"master and replica down", func(o *Observation) {
 			o.Servers["a:1"], o.Servers["a:2"], o.Prospects = health("down"), health("down"), map[int]failover.Prospect{1: {Why: "a:2: it is down"}}
-		}, "critical", []string{"server-down", "server-down"}, "restart the server, or replace it with an empty or restored one: CODIS.GROUP REPLACE 1 addr FORCE"},
+		}, "critical", []string{"server-down", "server-down"}, "restart the server; if all copies are permanently lost, start an empty or restored server and use CODIS.GROUP REPLACE 1 addr FORCE"},
 		{"master down, a replica says that it is one", func(o *Observation) {
 			o.Servers["a:1"], o.Servers["a:2"], o.Prospects = health("down"), health("up master"), map[int]failover.Prospect{1: {Why: "a:2: it may lack writes"}}
-		}, "critical", []string{"server-down"}, "the replica's data: CODIS.GROUP PROMOTE 1 a:2 FORCE"},
+		}, "critical", []string{"server-down"}, "losing ALL keys of the group, because a:2 is empty, run CODIS.GROUP PROMOTE 1 a:2 FORCE"},
 		{"master down, a replica takes over later", func(o *Observation) {
 			o.Servers["a:1"], o.Prospects = health("down"), map[int]failover.Prospect{1: {Candidate: "a:2", Why: "the next failover may be in 53s"}}
 			o.Alarms = []failover.Alarm{{Group: 1, Code: "failover-blocked", Text: "the same"}}
-		}, "critical", []string{"server-down"}, "a:2 is the failover candidate, but the next failover may be in 53s; CODIS.GROUP PROMOTE 1 a:2 FORCE promotes it now"},
+		}, "critical", []string{"server-down"}, "the next failover may be in 53s; restart the server; if the master is permanently lost and you accept losing the writes that a:2 has not received, run CODIS.GROUP PROMOTE 1 a:2 FORCE"},
 		{"master down, no replica", func(o *Observation) {
 			o.State.Groups[1] = topology.Group{ID: 1, Master: "a:1", Servers: []topology.Server{{Addr: "a:1"}}}
 			o.Servers["a:1"], o.Prospects = health("down"), map[int]failover.Prospect{1: {Why: "it has no replica"}}
-		}, "critical", []string{"server-down", "no-replica"}, "automatic failover is not possible: it has no replica; restart the server, or replace it with an empty or restored one: CODIS.GROUP REPLACE 1 addr FORCE"},
+		}, "critical", []string{"server-down", "no-replica"}, "automatic failover is not possible: it has no replica; restart the server; if all copies are permanently lost, start an empty or restored server and use CODIS.GROUP REPLACE 1 addr FORCE"},
 		{"master down, a promotion is under way", func(o *Observation) {
 			g := o.State.Groups[1]
 			g.Promotion = &topology.Promotion{To: "a:2"}
@@ -173,7 +175,7 @@ func TestWarnings(t *testing.T) {
 				o.State.Slots[i].Group = 2
 			}
 			o.Servers["a:1"] = health("down")
-		}, "degraded", []string{"server-down", "group-empty"}, "a:1, is down; restart the server"},
+		}, "degraded", []string{"server-down", "group-empty"}, "a:1, is down; a:1 had 0 keys when it was last up; a:2 has 9 keys; restart the server"},
 		{"a job brings slots to an empty group", func(o *Observation) {
 			for i := range o.State.Slots {
 				o.State.Slots[i].Group = 2
@@ -189,7 +191,7 @@ func TestWarnings(t *testing.T) {
 		{"the master is empty and not used", alarm(failover.Alarm{Group: 1, Code: "master-empty", Text: "x"}), "critical", []string{"master-empty"}, "group 1: x"},
 		{"an alarm about a group that is served", alarm(failover.Alarm{Group: 1, Code: "failover-failed", Text: "x"}), "degraded", []string{"failover-failed"}, "group 1: x"},
 		{"an alarm about a group without slots", alarm(failover.Alarm{Group: 3, Code: "master-empty", Text: "x"}), "degraded", []string{"master-empty"}, "group 3: x"},
-		{"replica gone", server("a:2", health("down")), "degraded", []string{"server-down"}, "if a:1 fails now, no failover is possible; restart the server, or attach a replacement and run CODIS.GROUP DETACH 1 a:2"},
+		{"replica gone", server("a:2", health("down")), "degraded", []string{"server-down"}, "if a:1 fails now, no failover is possible; restart the server, or attach a replacement; if it is permanently lost, run CODIS.GROUP DETACH 1 a:2 FORCE"},
 		{"denied by a node", refused(0, "NOPERM", 2), "degraded", []string{"refused"}, "check their rules with CODIS.USERS"},
 		{"replica copies", server("a:2", probe.Health{State: probe.StateSyncing, Replication: redis.Replication{Syncing: true, SyncRead: 1, SyncTotal: 9}}), "degraded", []string{"server-syncing"}, "(1 of 9 bytes)"},
 		{"replica loading", server("a:2", health("loading")), "degraded", []string{"server-loading"}, "the replica of group 1, a:2, is loading;"},
@@ -207,7 +209,7 @@ func TestWarnings(t *testing.T) {
 		{"a master is nearly full", memory("noeviction", 95), "ok", []string{"memory-high"}, "(95 % of maxmemory 100 MB)"},
 		{"a full cache", memory("allkeys-lru", 100), "ok", nil, ""},
 		{"no limit", memory("noeviction", 0), "ok", nil, ""},
-		{"the disk of a server is full", refused(2, "MISCONF", 1), "critical", []string{"refused"}, "group 2 rejects writes because its master b:1 cannot persist to disk; free disk space and check its log (-MISCONF 1 per second)"},
+		{"the disk of a server is full", refused(2, "MISCONF", 1), "critical", []string{"refused"}, "group 2 rejects writes because its master b:1 cannot persist to disk (-MISCONF 1 per second); free disk space and check its log"},
 		{"writes have too few replicas", refused(0, "NOREPLICAS", 0.25), "critical", []string{"refused"}, "the cluster rejects writes because too few replicas acknowledge them"},
 		{"mistakes of clients", refused(2, "WRONGTYPE", 1000), "ok", nil, ""},
 		{"all masters down", func(o *Observation) {
@@ -223,6 +225,7 @@ func TestWarnings(t *testing.T) {
 			var codes []string
 			for _, w := range warnings {
 				codes = append(codes, w.Code)
+				checkAgainstCatalog(t, w)
 			}
 			if !slices.Equal(codes, tt.want) {
 				t.Fatalf("got %q, want %q", codes, tt.want)
@@ -234,6 +237,30 @@ func TestWarnings(t *testing.T) {
 				t.Errorf("health %q, want %q", got, tt.health)
 			}
 		})
+	}
+}
+
+// checkAgainstCatalog also checks that each command is complete, and that only conditional ones have FORCE.
+func checkAgainstCatalog(t *testing.T, w Warning) {
+	t.Helper()
+	commands := w.Remedy.Commands
+	if slices.Contains(slices.Concat(commands...), "FORCE") {
+		t.Errorf("%s has FORCE without a condition", w.Code)
+	}
+	for _, a := range w.Remedy.Alternatives {
+		commands = slices.Concat(commands, a.Commands)
+	}
+	if entry, ok := warning.Lookup(w.Code); !ok || len(commands) > 0 && !entry.Commands || w.Subject.Kind == "" {
+		t.Errorf("%+v does not match its catalog entry %+v", w, entry)
+	}
+	for _, command := range commands {
+		op, args, err := Find(Operations(), command)
+		if err == nil {
+			_, err = op.Read(args)
+		}
+		if err != nil {
+			t.Errorf("%s: %q: %v", w.Code, command, err)
+		}
 	}
 }
 
@@ -306,19 +333,5 @@ func moveWarnings() []warningTest {
 		{"short hold", held(topology.BatchHolding, time.Second), "ok", nil, ""},
 		{"long hold", held(topology.BatchHolding, 3*time.Second), "critical", []string{"slots-held"}, "slots 3-5 have been paused for 3s"},
 		{"long move", held(topology.BatchMigrating, time.Hour), "ok", nil, ""},
-	}
-}
-
-// TestBriefWarning: one line says what is wrong and what mends it, and its brackets are closed.
-func TestBriefWarning(t *testing.T) {
-	for text, want := range map[string]string{
-		"the master of group 3 is down (server h:1: refused; does it run there?); the keys of its slots are not served; restart it": "the master of group 3 is down (server h:1: refused); restart it",
-		"group 2 refuses writes (maxmemory 1 MB); raise it":                                                                         "group 2 refuses writes (maxmemory 1 MB); raise it",
-		"there is one voter (n1; n2)": "there is one voter (n1)",
-		"nothing to do":               "nothing to do",
-	} {
-		if got := (Warning{Text: text}).Brief(); got != want {
-			t.Errorf("got %q, want %q", got, want)
-		}
 	}
 }

@@ -148,6 +148,34 @@ type Laggard struct {
 	Silent bool
 	// Why is empty when it is not known.
 	Why string
+	// Reason classifies Why for a silent voter.
+	Reason LaggardReason
+}
+
+// LaggardReason is a cause of an unreachable voter that needs a specific remedy.
+type LaggardReason uint8
+
+const (
+	// ReasonUnknown covers all other failures, such as a refused connection.
+	ReasonUnknown LaggardReason = iota
+	// ReasonSecret means that the peer does not have the cluster's secret.
+	ReasonSecret
+	// ReasonOtherCluster means that the peer belongs to another cluster.
+	ReasonOtherCluster
+	// ReasonDiskStalled means that the peer rejects messages while a disk write hangs.
+	ReasonDiskStalled
+)
+
+func reasonOf(err error) LaggardReason {
+	switch {
+	case errors.Is(err, peer.ErrSecret):
+		return ReasonSecret
+	case errors.Is(err, peer.ErrOtherCluster):
+		return ReasonOtherCluster
+	case err.Error() == errDiskStalled.Error(): // Raft's protocol transmits a peer's error as text
+		return ReasonDiskStalled
+	}
+	return ReasonUnknown
 }
 
 // contactFor is how long the last contact with a node counts. A leader contacts each
@@ -200,7 +228,7 @@ func (c *contacts) laggards(voters []string) []Laggard {
 		switch {
 		case time.Since(m.at) > contactFor:
 		case m.silent != nil:
-			found = append(found, Laggard{ID: id, Silent: true, Why: m.silent.Error()})
+			found = append(found, Laggard{ID: id, Silent: true, Why: m.silent.Error(), Reason: reasonOf(m.silent)})
 		case m.refuses || m.disk != "":
 			found = append(found, Laggard{ID: id, Why: m.disk})
 		}

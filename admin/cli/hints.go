@@ -7,7 +7,37 @@ import (
 	"sync"
 
 	"codis/admin"
+	"codis/router/affinity"
 )
+
+// CommandLine returns the shell command that is equivalent to an admin command.
+func CommandLine(command []string) string {
+	op, args, err := admin.Find(operations(), command)
+	if err != nil { // from a newer node
+		return affinity.QuoteCommands([][]string{append([]string{"redis-cli"}, command...)})[0]
+	}
+	line := slices.Concat([]string{"codis"}, pathOf(op))
+	if op.Sub != "" {
+		at, sub := max(1, op.SubAt)-1, strings.ToLower(op.Sub)
+		if op.Flag {
+			sub = "--" + sub
+		}
+		line, args = slices.Concat(line, args[:at], []string{sub}), args[at:]
+	}
+	for i := 0; i < len(args); i++ {
+		at := slices.IndexFunc(op.Args, func(a admin.Arg) bool { return a.Keyword != "" && a.Keyword == args[i] })
+		if at < 0 {
+			line = append(line, args[i])
+			continue
+		}
+		line = append(line, "--"+flagOf(op.Args[at]))
+		if op.Args[at].Type.Kind() != reflect.Bool && i+1 < len(args) { // a value is never a keyword
+			i++
+			line = append(line, args[i])
+		}
+	}
+	return affinity.QuoteCommands([][]string{line})[0]
+}
 
 // inLines replaces the commands in a node's text, which are written as in CODIS.HELP, by
 // command lines. It goes by the definitions of the operations: a command keeps its words,

@@ -42,6 +42,21 @@ func TestInLines(t *testing.T) {
 	}
 }
 
+func TestCommandLine(t *testing.T) {
+	for want, command := range map[string][]string{
+		"codis group promote 1 a:1 --force":                         {"CODIS.GROUP", "PROMOTE", "1", "a:1", "FORCE"},
+		"codis job 7 cancel":                                        {"CODIS.JOB", "7", "CANCEL"},
+		"codis server config set maxmemory 9mb":                     {"CODIS.SERVER.CONFIG", "SET", "maxmemory", "9mb"},
+		"codis scale --replicas 1":                                  {"CODIS.SCALE", "REPLICAS", "1"},
+		"codis colocate add a --db 1 --prefix FORCE --prefix 'a b'": {"CODIS.COLOCATE", "ADD", "a", "DB", "1", "PREFIX", "FORCE", "PREFIX", "a b"},
+		"redis-cli CODIS.FUTURE 1":                                  {"CODIS.FUTURE", "1"},
+	} {
+		if got := CommandLine(command); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
 // hints are the texts in the sources of what a node says, by where they are.
 func hints(t *testing.T) map[string]string {
 	t.Helper()

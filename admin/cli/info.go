@@ -3,10 +3,13 @@ package cli
 import (
 	"cmp"
 	"fmt"
+	"io"
+	"slices"
 	"strings"
 	"time"
 
 	"codis/admin"
+	"codis/admin/internal/warning"
 )
 
 // healths say what the health of a cluster means for clients.
@@ -27,14 +30,11 @@ func (s *session) printInfo(o admin.Overview) error {
 	if b := o.Backup; b != nil {
 		head = append(head, []string{"backup", ago(o.At-b.At) + ", " + b.Location})
 	}
-	var wrong, tail [][]string
-	for _, w := range o.Warnings {
-		text := w.Text
-		if s.screen.terminal {
-			text = w.Brief()
-		}
-		wrong = append(wrong, []string{string(w.Level), text})
+	var problems [][][]string
+	for _, w := range warning.ByMachine(o.Warnings) {
+		problems = append(problems, problemRows(w))
 	}
+	var tail [][]string
 	for _, change := range o.Recent {
 		what := change.What
 		if s.screen.terminal { // codis history has all of it
@@ -42,19 +42,47 @@ func (s *session) printInfo(o admin.Overview) error {
 		}
 		tail = append(tail, []string{ago(o.At - change.At), what})
 	}
-	left := 0
-	for s.screen.height > 0 && len(wrong) > 1 && s.lines(head, wrong, tail)+1 > s.screen.height { // one line is for the prompt
-		left, wrong = left+1, wrong[:len(wrong)-1]
+	for _, row := range slices.Concat(head, tail) {
+		row[1] = inLines(row[1])
 	}
-	if left > 0 {
-		wrong[len(wrong)-1] = []string{"more", fmt.Sprintf("%d others: codis info | more", left+1)}
+	for shown := len(problems); ; shown-- {
+		rows := slices.Concat(problems[:shown]...)
+		if shown < len(problems) {
+			rows = append(rows, []string{"more", fmt.Sprintf("%d others: codis info | more", len(problems)-shown)})
+		}
+		text := s.screen.layout(spaced(head, rows, tail), false)
+		if s.screen.height == 0 || shown <= 1 || strings.Count(text, "\n") < s.screen.height { // one line is for the prompt
+			_, err := io.WriteString(s.out, text)
+			return err
+		}
 	}
-	return s.printRows(spaced(head, wrong, tail), false)
 }
 
-// lines returns how many lines rows take.
-func (s *session) lines(parts ...[][]string) int {
-	return strings.Count(s.screen.layout(spaced(parts...), false), "\n")
+// problemRows shows a problem's cause, evidence and advice, and each command on its own line for copying.
+func problemRows(w admin.Warning) [][]string {
+	if w.Remedy == nil { // from an older node
+		return [][]string{{string(w.Level), inLines(w.Text)}}
+	}
+	rows := [][]string{{string(w.Level), inLines(w.Cause)}}
+	add := func(text string, commands []warning.Command) {
+		if len(commands) > 0 {
+			text += ":"
+		}
+		if text != "" {
+			rows = append(rows, []string{"", inLines(text)})
+		}
+		for _, c := range commands {
+			rows = append(rows, []string{"", "  " + CommandLine(c)})
+		}
+	}
+	for _, evidence := range w.Observations() {
+		add(evidence, nil)
+	}
+	add(w.Remedy.Advice, w.Remedy.Commands)
+	for _, a := range w.Remedy.Alternatives {
+		add(a.Condition, a.Commands)
+	}
+	return rows
 }
 
 // spaced puts an empty line between parts that have rows.

@@ -15,51 +15,88 @@ func (c *Controller) Warnings() (list []warning.Warning) {
 	if !c.cfg.Store.IsLeader() {
 		return nil
 	}
-	add := func(level warning.Level, code, format string, args ...any) {
-		list = append(list, warning.Warning{Level: level, Code: code, Text: fmt.Sprintf(format, args...)})
-	}
 	v := c.View()
-	for _, text := range c.Progress().Blocked {
-		if v.State.Settings.Bool("server-automation") {
-			add(warning.LevelDegraded, "automation-blocked", "%s", text)
-		} else {
-			add(warning.LevelNotice, "automation-paused", "%s", text)
-		}
-	}
-	if t := v.State.Fleet.Task; t.State == topology.JobFailed {
-		add(warning.LevelNotice, "task-failed", "the last %s failed (%s); fix the cause and repeat it", t.Kind, t.Reason)
-	}
+	problems := v.automationProblems(c.Progress().Blocked)
 	for _, id := range v.Machines() {
-		r := v.Reports[id]
-		if r.Problem != "" {
-			add(warning.LevelDegraded, "supervisor", "node %s cannot start servers: %s", id, r.Problem)
-		}
-		if len(r.Leftovers) > 0 {
-			add(warning.LevelNotice, "leftover-data", "node %s has kept the data of former servers in servers/%s; delete it once you no longer need it", id, strings.Join(r.Leftovers, ", servers/"))
-		}
+		problems = append(problems, v.nodeProblems(id)...)
 	}
 	for _, m := range v.members() {
-		if problem := cmp.Or(v.Status(m).Error, v.Status(m).Rejected); problem != "" && problem != v.Reports[m.Node].Problem {
-			add(warning.LevelDegraded, "server-failed", "server %s on node %s: %s", m.Addr, m.Node, problem)
-		}
-		if v.State.Groups[m.Group].Master == m.Addr && v.orphaned(m) && v.checkLost(m.Group) == nil {
-			add(warning.LevelCritical, "group-lost", "all servers of group %d have lost their data; restore their directories, or continue without the data with CODIS.SERVER RECREATE %d FORCE", m.Group, m.Group)
-		}
+		problems = append(problems, v.serverProblems(m)...)
 	}
-	for _, text := range v.overcommitted() {
-		add(warning.LevelNotice, "memory-overcommitted", "%s", text)
+	for _, p := range problems {
+		list = append(list, p.Warning())
+	}
+	return list
+}
+
+func (v View) automationProblems(blocked []string) (list []warning.Problem) {
+	if v.State.Settings.Bool("server-automation") {
+		for _, text := range blocked {
+			list = append(list, warning.Problem{Level: warning.LevelDegraded, Code: "automation-blocked", Subject: warning.Cluster(),
+				Cause: text, Remedy: warning.Advise("the automation continues once that is resolved")})
+		}
+	} else if v.State.Fleet.Revision != 0 {
+		list = append(list, warning.Problem{Level: warning.LevelNotice, Code: "automation-paused", Subject: warning.Cluster(), Cause: errPaused.Message,
+			Remedy: warning.Advise("failed servers are not replaced").Or("if your maintenance is finished", warning.Cmd("CODIS.CONFIG", "SET", "server-automation", "yes"))})
+	}
+	if t := v.State.Fleet.Task; t.State == topology.JobFailed {
+		list = append(list, warning.Problem{Level: warning.LevelNotice, Code: "task-failed", Subject: warning.Cluster(),
+			Cause: fmt.Sprintf("the last %s failed (%s)", t.Kind, t.Reason), Remedy: warning.Advise("fix the cause and repeat it")})
+	}
+	return list
+}
+
+func (v View) nodeProblems(id string) (list []warning.Problem) {
+	r := v.Reports[id]
+	if r.Problem != "" {
+		list = append(list, warning.Problem{Level: warning.LevelDegraded, Code: "supervisor", Subject: warning.Node(id),
+			Cause: fmt.Sprintf("node %s cannot start servers: %s", id, r.Problem), Remedy: warning.Advise("fix that on its machine, and the node retries automatically")})
+	}
+	if len(r.Leftovers) > 0 {
+		list = append(list, warning.Problem{Level: warning.LevelNotice, Code: "leftover-data", Subject: warning.Node(id),
+			Cause:  fmt.Sprintf("node %s has kept the data of former servers in servers/%s", id, strings.Join(r.Leftovers, ", servers/")),
+			Remedy: warning.Advise("it may have keys that no other server has; codis kept lists these copies")})
+	}
+	if cause := v.overcommitment(id); cause != "" {
+		size := fmt.Sprintf("%dmb", max(1, v.memoryShare()>>20))
+		list = append(list, warning.Problem{Level: warning.LevelNotice, Code: "memory-overcommitted", Subject: warning.Node(id),
+			Cause: cause,
+			Remedy: warning.Advise("lower maxmemory or add nodes").
+				Or("if each group's data fits in "+size, warning.Cmd("CODIS.SERVER.CONFIG", "SET", "maxmemory", size))})
+	}
+	return list
+}
+
+func (v View) serverProblems(m topology.ManagedServer) (list []warning.Problem) {
+	if problem := cmp.Or(v.Status(m).Error, v.Status(m).Rejected); problem != "" && problem != v.Reports[m.Node].Problem {
+		list = append(list, warning.Problem{Level: warning.LevelDegraded, Code: "server-failed", Subject: warning.Server(m.Addr), Group: m.Group,
+			Cause:  fmt.Sprintf("server %s on node %s: %s", m.Addr, m.Node, problem),
+			Remedy: warning.Advise("its node retries automatically; if this persists, see the log in servers/%s on that machine", m.ID)})
+	}
+	if v.State.Groups[m.Group].Master == m.Addr && v.orphaned(m) && v.checkLost(m.Group) == nil {
+		list = append(list, warning.Problem{Level: warning.LevelCritical, Code: "group-lost", Subject: warning.Group(m.Group), Group: m.Group,
+			Cause: fmt.Sprintf("all servers of group %d have lost their data", m.Group),
+			Remedy: warning.Advise("restore their directories").
+				Or("if no copy exists and you accept losing ALL keys of the group", warning.Cmd("CODIS.SERVER", "RECREATE", m.Group, "FORCE"))})
 	}
 	return list
 }
 
 // overcommitted describes the nodes whose servers may together use more memory than there is.
 func (v View) overcommitted() (list []string) {
-	limit, _ := topology.ParseBytes(v.State.Fleet.Config["maxmemory"])
 	for _, id := range v.Machines() {
-		if r := v.Reports[id]; limit*int64(len(r.Servers)) > r.Memory {
-			list = append(list, fmt.Sprintf("the servers of node %s may use %s, but it has %s of memory; lower maxmemory or add nodes",
-				id, bytesize.Format(limit*int64(len(r.Servers))), bytesize.Format(r.Memory)))
+		if cause := v.overcommitment(id); cause != "" {
+			list = append(list, cause+"; lower maxmemory or add nodes")
 		}
 	}
 	return list
+}
+
+func (v View) overcommitment(node string) string {
+	limit, _ := topology.ParseBytes(v.State.Fleet.Config["maxmemory"])
+	r := v.Reports[node]
+	if total := limit * int64(len(r.Servers)); total > r.Memory {
+		return fmt.Sprintf("the servers of node %s may use %s, but it has %s of memory", node, bytesize.Format(total), bytesize.Format(r.Memory))
+	}
+	return ""
 }

@@ -14,6 +14,8 @@ import (
 type Suggestion struct {
 	// Commands are run in order, quoted as for redis-cli. There are none if no rule can help.
 	Commands []string
+	// Args are the unquoted arguments of each of the Commands.
+	Args [][]string
 	// Reason describes the traffic.
 	Reason string
 	// Scripts access undeclared keys, so they go wrong without an error.
@@ -62,7 +64,7 @@ func Suggest(state *topology.State, record Record) (list []Suggestion) {
 	}
 	for _, s := range needs {
 		if wholeDatabase(s) {
-			s.Commands, byPrefix = s.addDatabase(byPrefix, taken)
+			s.Args, byPrefix = s.addDatabase(byPrefix, taken)
 			list = append(list, s)
 		}
 	}
@@ -71,11 +73,12 @@ func Suggest(state *topology.State, record Record) (list []Suggestion) {
 	}
 	for i, s := range byPrefix {
 		if s.needed {
-			s.Commands = s.addPrefixes(slices.Concat(byPrefix[:i], byPrefix[i+1:]), taken)
+			s.Args = s.addPrefixes(slices.Concat(byPrefix[:i], byPrefix[i+1:]), taken)
 			list = append(list, s)
 		}
 	}
 	for i, s := range list {
+		list[i].Commands = QuoteCommands(s.Args)
 		list[i].Reason = describe(s.keys) + " are used together across slots"
 		if len(s.Scripts) > 0 {
 			list[i].Reason = fmt.Sprintf("script %s accesses undeclared %s outside its slot", strings.Join(s.Scripts, ", "), describe(record.scriptKeys(s.keys)))
@@ -105,7 +108,8 @@ func appendSplit(list []Suggestion, batches Record) []Suggestion {
 	if keys == nil {
 		return list
 	}
-	return append(list, Suggestion{Commands: []string{"CODIS.CONFIG SET transactions split"}, keys: keys,
+	split := [][]string{{"CODIS.CONFIG", "SET", "transactions", "split"}}
+	return append(list, Suggestion{Commands: QuoteCommands(split), Args: split, keys: keys,
 		Reason: "transactions batch cache commands on " + describe(keys) + " across slots"})
 }
 
@@ -180,32 +184,32 @@ func inAllDatabases(keys []topology.KeyPrefix) (all []topology.KeyPrefix) {
 }
 
 // addDatabase returns the commands for a database rule, and the rules that it does not replace.
-func (s Suggestion) addDatabase(rules []Suggestion, taken map[string]bool) (commands []string, kept []Suggestion) {
+func (s Suggestion) addDatabase(rules []Suggestion, taken map[string]bool) (commands [][]string, kept []Suggestion) {
 	if len(s.keys) > 1 { // several databases
 		return nil, rules
 	}
 	db := s.keys[0].DB
 	for _, rule := range rules {
 		if len(rule.keys) > 0 && rule.keys[0].DB == db {
-			commands = append(commands, "CODIS.COLOCATE DEL "+rule.replaces[0])
+			commands = append(commands, []string{"CODIS.COLOCATE", "DEL", rule.replaces[0]})
 		} else {
 			kept = append(kept, rule)
 		}
 	}
-	return append(commands, fmt.Sprintf("CODIS.COLOCATE ADD %s DB %d", freeName(fmt.Sprint("db", db), taken), db)), kept
+	return append(commands, []string{"CODIS.COLOCATE", "ADD", freeName(fmt.Sprint("db", db), taken), "DB", fmt.Sprint(db)}), kept
 }
 
 // addPrefixes returns the commands for a prefix rule. It omits DB 0 unless that avoids an overlap.
-func (s Suggestion) addPrefixes(others []Suggestion, taken map[string]bool) (commands []string) {
+func (s Suggestion) addPrefixes(others []Suggestion, taken map[string]bool) (commands [][]string) {
 	for _, name := range s.replaces {
-		commands = append(commands, "CODIS.COLOCATE DEL "+name)
+		commands = append(commands, []string{"CODIS.COLOCATE", "DEL", name})
 	}
-	add, wide := "CODIS.COLOCATE ADD "+freeName(s.keys[0].Prefix, taken), inAllDatabases(s.keys)
+	add, wide := []string{"CODIS.COLOCATE", "ADD", freeName(s.keys[0].Prefix, taken)}, inAllDatabases(s.keys)
 	if db := s.keys[0].DB; db > 0 || slices.ContainsFunc(others, func(o Suggestion) bool { return overlap(wide, o.keys) }) {
-		add += fmt.Sprint(" DB ", db)
+		add = append(add, "DB", fmt.Sprint(db))
 	}
 	for _, p := range s.keys {
-		add += " PREFIX " + quote(p.Prefix)
+		add = append(add, "PREFIX", p.Prefix)
 	}
 	return append(commands, add)
 }
@@ -224,6 +228,18 @@ func freeName(text string, taken map[string]bool) string {
 	}
 	taken[name] = true
 	return name
+}
+
+// QuoteCommands returns each argument list as a line for redis-cli or a shell.
+func QuoteCommands(commands [][]string) (lines []string) {
+	for _, args := range commands {
+		quoted := make([]string, len(args))
+		for i, arg := range args {
+			quoted[i] = quote(arg)
+		}
+		lines = append(lines, strings.Join(quoted, " "))
+	}
+	return lines
 }
 
 // quote makes printable text one argument for redis-cli and for a shell.

@@ -21,12 +21,12 @@ func TestMachinesAndRemedies(t *testing.T) {
 		{"host without a node", "", "c:1 c:2", nil, "[c c]", "DETACH 2 c:1\n"},
 		{"all replicas", "n2", "b:1 b:2 c:1 c:2", nil, "[n2 n2 n2 c c]", "DETACH 2 c:2 FORCE"},
 		{"node responds", "", "b:1 b:2", nil, "[ ]", "attach a replacement"},
-		{"another server responds", "n2", "b:1", nil, "[n2 ]", "REMOVE n2 if"},
+		{"another server responds", "n2", "b:1", nil, "[n2 ]", "REMOVE n2\n"},
 		{"managed server", "n2", "b:1", managed, "[n2 n2]", "replaced after 10m"},
-		{"managed server outlives its node", "n2", "", managed, "[n2]", "REMOVE n2 FORCE"},
+		{"managed server outlives its node", "n2", "", managed, "[n2]", "so its machine is running; restart it\n"},
 		{"last copy", "", "a:1 b:1", nil, "[ ]", "may have data that the group needs"},
 	} {
-		obs := Observation{Servers: map[string]probe.Health{}, Status: raftstore.Status{Unreachable: strings.Fields(tc.unreachable)}, State: &topology.State{
+		obs := Observation{Servers: map[string]probe.Health{}, Status: raftstore.Status{ID: "n1", LeaderID: "n1", Unreachable: strings.Fields(tc.unreachable)}, State: &topology.State{
 			Nodes: map[string]topology.Node{"n1": {ID: "n1", Addr: "a:9"}, "n2": {ID: "n2", Addr: "b:9"}}, Groups: map[int]topology.Group{},
 		}}
 		obs.State.Fleet.Servers = tc.managed

@@ -1,6 +1,7 @@
 package warning
 
 import (
+	"fmt"
 	"maps"
 	"net"
 	"slices"
@@ -10,8 +11,7 @@ import (
 
 // Placement warns about groups that one failure would take out entirely. Clusters on loopback addresses, and clusters
 // in a single zone, have no alternative.
-func Placement(s *topology.State) []Warning {
-	w := &collector{}
+func Placement(s *topology.State) (list []Warning) {
 	zones := map[string]bool{}
 	for _, n := range s.Nodes {
 		zones[n.Zone] = true
@@ -23,21 +23,24 @@ func Placement(s *topology.State) []Warning {
 	}
 	delete(zones, "")
 	for _, id := range slices.Sorted(maps.Keys(s.Groups)) {
-		servers, fix := s.Groups[id].Servers, "attach a replica elsewhere"
+		servers := s.Groups[id].Servers
 		if len(servers) < 2 {
 			continue
 		}
+		p := Problem{Level: LevelNotice, Subject: Group(id), Group: id, Remedy: Advise("attach a replica elsewhere")}
 		if s.Fleet.Manages(id) {
-			fix = "make room on a node elsewhere, then run CODIS.SCALE"
+			p.Remedy = Advise("make room on a node elsewhere").Or("if such a node has room", Cmd("CODIS.SCALE"))
 		}
 		host := shared(servers, func(v topology.Server) string { return hostOf(v.Addr) })
 		if host != "" && host != "localhost" && !net.ParseIP(host).IsLoopback() {
-			w.add(LevelNotice, "shared-host", "all servers of group %d are on host %s; %s", id, host, fix)
+			p.Code, p.Cause = "shared-host", fmt.Sprintf("all servers of group %d are on host %s", id, host)
+			list = append(list, p.Warning())
 		} else if zone := shared(servers, func(v topology.Server) string { return v.Zone }); zone != "" && len(zones) > 1 {
-			w.add(LevelNotice, "shared-zone", "all servers of group %d are in zone %s; %s", id, zone, fix)
+			p.Code, p.Cause = "shared-zone", fmt.Sprintf("all servers of group %d are in zone %s", id, zone)
+			list = append(list, p.Warning())
 		}
 	}
-	return w.list
+	return list
 }
 
 // shared returns the value that all servers have in common; empty if they differ.

@@ -1,71 +1,246 @@
 package warning
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
-	"slices"
+	"time"
 
+	"codis/admin/internal/backend"
 	"codis/migrate/probe"
+	"codis/migrate/redis"
 	"codis/raftstore/topology"
+	"codis/router/secure"
 )
 
-// removeNodeHint returns a command that removes an unreachable node, with FORCE where it would be refused otherwise.
-func removeNodeHint(obs Observation, id string) string {
-	s := obs.State
-	inUse := slices.ContainsFunc(s.Fleet.Servers, func(m topology.ManagedServer) bool {
-		return m.Node == id && m.Phase == topology.ServerMember && (obs.Servers[m.Addr].State.Alive() || s.Groups[m.Group].Master == m.Addr)
-	})
-	if inUse || s.Settings.Text("on-quorum-loss") == "serve" {
-		return fmt.Sprintf("CODIS.NODE REMOVE %s FORCE", id)
+// masterRemedy returns the remedy for an unusable master.
+func (c *collector) masterRemedy(g topology.Group, h probe.Health) Remedy {
+	prospect := c.Prospects[g.ID]
+	switch {
+	case g.Promotion != nil:
+		return Advise("%s is being promoted; no action is needed", g.Promotion.To)
+	case h.State == probe.StateLoading:
+		return Advise("wait until it has loaded its data")
+	case h.State == probe.StateHung:
+		return Advise("it is running a slow command or is hung: after %s the group fails over, if possible (setting busy-after)", c.State.Settings.Duration("busy-after"))
+	case h.State == probe.StateBusy:
+		r := Advise("a script blocks it: wait, or run SCRIPT KILL or FUNCTION KILL on it, which fails if the script has written")
+		if addr := c.bestReplica(g); addr != "" {
+			return c.withPromotion(r, g, addr, "if the script cannot be killed and never finishes")
+		}
+		r.Advice += "; no replica can take over, so only SHUTDOWN NOSAVE ends such a script, and loses what is not on disk"
+		return r
+	case h.State == probe.StateDenied:
+		return Advise("it is running, so there is no automatic failover; %s", c.deniedAdvice(g, h))
+	case prospect.Possible:
+		return Advise("automatic failover starts when a majority of the voters finds it down (%s); no action is needed", prospect.Why)
 	}
-	return fmt.Sprintf("CODIS.NODE REMOVE %s", id)
+	if addr := c.stillReplicating(g, h); addr != "" {
+		return Advise("%s still receives data from it, so it is running; check its address and the network", addr)
+	}
+	r := Advise("%s", c.startAdvice(h.Addr))
+	if prospect.Why != "" {
+		r.Advice = "automatic failover is not possible: " + prospect.Why + "; " + r.Advice
+	}
+	switch addr := cmp.Or(prospect.Candidate, c.lastResort(g)); {
+	case addr != "" && !c.hasAlarm(g.ID, addr, "foreign-data"):
+		return c.withPromotion(r, g, addr, "if the master is permanently lost")
+	case !c.managed(h.Addr):
+		r.Advice += fmt.Sprintf("; if all copies are permanently lost, start an empty or restored server and use CODIS.GROUP REPLACE %d addr FORCE", g.ID)
+	}
+	return r
 }
 
-// replaceReplicaHint explains how to replace a replica that is down.
-func replaceReplicaHint(obs Observation, g topology.Group, addr string) string {
-	s := obs.State
-	if g.Promotion != nil || obs.Servers[g.Master].State == probe.StateDown {
-		return "restart the server, which may have data that the group needs"
+// withPromotion offers a forced promotion, and states what it loses.
+func (c *collector) withPromotion(r Remedy, g topology.Group, addr, condition string) Remedy {
+	loss := fmt.Sprintf("the writes that %s has not received", addr)
+	switch h := c.Servers[addr]; {
+	case c.empty(g, h):
+		loss = fmt.Sprintf("ALL keys of the group, because %s is empty", addr)
+	case diverged(g, addr, h):
+		loss = fmt.Sprintf("an unknown number of keys, because %s has diverged", addr)
 	}
-	detach := fmt.Sprintf("CODIS.GROUP DETACH %d %s", g.ID, addr)
-	if noFailoverHint(obs, g) != "" || len(g.Servers) == 2 { // it is the last replica, or will be once the others are detached
-		detach += " FORCE"
+	return r.Or(condition+" and you accept losing "+loss, Cmd("CODIS.GROUP", "PROMOTE", g.ID, addr, "FORCE"))
+}
+
+// empty reports whether a replica has no keys although its master may have some.
+func (c *collector) empty(g topology.Group, h probe.Health) bool {
+	master := c.Servers[g.Master]
+	return h.Keys == 0 && (master.Keys != 0 || master.At.IsZero() || len(master.Runs) > 0)
+}
+
+func diverged(g topology.Group, addr string, h probe.Health) bool {
+	h.Addr = addr
+	return h.Diverged(g)
+}
+
+// copies describes the data of each server of a group.
+func (c *collector) copies(g topology.Group) (list []string) {
+	for _, srv := range g.Servers {
+		h, known := c.Servers[srv.Addr]
+		text := fmt.Sprintf("%s has %d keys", srv.Addr, h.Keys)
+		switch {
+		case !known || h.Keys < 0:
+			text = srv.Addr + " has an unknown number of keys"
+		case h.State != probe.StateUp:
+			text = fmt.Sprintf("%s had %d keys when it was last up", srv.Addr, h.Keys)
+		}
+		switch {
+		case c.hasAlarm(g.ID, srv.Addr, "foreign-data"):
+			text += " (not this group's data)"
+		case diverged(g, srv.Addr, h):
+			text += " (diverged)"
+		}
+		list = append(list, text)
 	}
+	return list
+}
+
+// stillReplicating returns a replica that has received data from a master since this node found it down.
+func (c *collector) stillReplicating(g topology.Group, master probe.Health) string {
+	for _, srv := range g.Servers {
+		h := c.Servers[srv.Addr]
+		received := h.At.Add(-h.IdleFor - time.Second) // IdleFor is rounded down to seconds
+		if h.State == probe.StateUp && h.LinkUp && h.MasterAddr == g.Master && received.After(master.Since) {
+			return srv.Addr
+		}
+	}
+	return ""
+}
+
+// lastResort returns the live replica with the most keys, preferring one that has not diverged; empty if there is none.
+func (c *collector) lastResort(g topology.Group) (best string) {
+	intact := func(addr string) bool { return c.Servers[addr].Keys > 0 && !diverged(g, addr, c.Servers[addr]) }
+	for _, srv := range g.Servers {
+		addr, h := srv.Addr, c.Servers[srv.Addr]
+		switch {
+		case addr == g.Master || h.State != probe.StateUp || c.hasAlarm(g.ID, addr, "foreign-data"):
+		case best == "", intact(addr) && !intact(best), intact(addr) == intact(best) && h.Keys > c.Servers[best].Keys:
+			best = addr
+		}
+	}
+	return best
+}
+
+// bestReplica returns the replica to suggest in place of a master that is alive but unusable; empty if there is none.
+func (c *collector) bestReplica(g topology.Group) (addr string) {
+	if candidate := c.Prospects[g.ID].Candidate; candidate != "" {
+		return candidate
+	}
+	for _, srv := range g.Servers { // a blocked master sends nothing, so its replicas soon look out of date
+		h := c.Servers[srv.Addr]
+		if srv.Addr != g.Master && h.State == probe.StateUp && h.Follows == g.Master && !diverged(g, srv.Addr, h) && (addr == "" || h.Offset > c.Servers[addr].Offset) {
+			addr = srv.Addr
+		}
+	}
+	return addr
+}
+
+// startAdvice explains how a server that is down comes back.
+func (c *collector) startAdvice(addr string) string {
+	switch node := managerOf(c.State, addr); {
+	case node == "":
+		return "restart the server"
+	case c.State.Nodes[node].ID == "":
+		return fmt.Sprintf("its node %s is no longer a member; if its machine still has the data, run codis node reset --dir DIR --yes there, and start the node with --join", node)
+	case c.outages[Node(node)] != "":
+		return fmt.Sprintf("start node %s, which starts its servers", node)
+	default:
+		return fmt.Sprintf("node %s restarts it automatically, and CODIS.SERVERS shows any error; after codis server stop, run codis server start on that machine", node)
+	}
+}
+
+// replicaRemedy returns the remedy for an unusable replica.
+func (c *collector) replicaRemedy(g topology.Group, h probe.Health) Remedy {
 	switch {
-	case managerOf(s, addr) == "":
-		return "restart the server, or attach a replacement and run " + detach
+	case h.State == probe.StateSyncing && h.Syncing:
+		return Advise("it cannot be promoted until its full sync completes (%s)", backend.SyncProgress(h.Replication))
+	case h.State == probe.StateSyncing, h.State == probe.StateLoading:
+		return Advise("it cannot be promoted until it has loaded all data")
+	case h.State == probe.StateBusy:
+		return Advise("a script blocks it: wait, or run SCRIPT KILL or FUNCTION KILL on it")
+	case h.State == probe.StateHung:
+		return Advise("it is running a slow command or is hung: wait, and check its machine")
+	case h.State == probe.StateDenied:
+		return Advise("%s", c.deniedAdvice(g, h))
+	}
+	r, s, onLostMachine := Advise("%s", c.startAdvice(h.Addr)), c.State, c.outages[Server(h.Addr)] != ""
+	switch grace := s.Settings.Duration("server-replace-after"); {
+	case !c.mayDetach(g):
+		r.Advice += "; it may have data that the group needs"
+	case !c.managed(h.Addr) && onLostMachine:
+		r = Advise("restart the server, or attach a replacement").Or(ifMachineLost, c.detach(g, h.Addr))
+	case !c.managed(h.Addr):
+		r = Advise("restart the server, or attach a replacement").Or("if it is permanently lost", c.detach(g, h.Addr))
 	case !s.Settings.Bool("server-automation"):
-		return "to have it replaced, run CODIS.CONFIG SET server-automation yes"
+		r.Advice += "; it is not replaced while server-automation is no"
+	default:
+		if grace > 0 {
+			r.Advice += fmt.Sprintf("; if a node has room, it is replaced after %s", grace)
+		}
+		if !onLostMachine { // otherwise removing the node replaces it
+			r = r.Or("if it does not recover", c.detach(g, h.Addr))
+		}
 	}
-	return fmt.Sprintf("if a node has room, it is replaced after %s, or immediately with %s", s.Settings.Duration("server-replace-after"), detach)
+	return r
 }
 
-func addReplicaHint(s *topology.State, group int) string {
+// mayDetach reports whether a group's master is in use, so that a replica's data is redundant.
+func (c *collector) mayDetach(g topology.Group) bool {
+	return g.Promotion == nil && c.Servers[g.Master].State == probe.StateUp && !c.masterUnused(g)
+}
+
+// detach has FORCE if the replica is the last one, or will be once the others that are down are detached.
+func (c *collector) detach(g topology.Group, addr string) Command {
+	return forceIf(len(g.Servers) == 2 || c.lastLiveServer(g), Cmd("CODIS.GROUP", "DETACH", g.ID, addr))
+}
+
+func (c *collector) divergedRemedy(g topology.Group, h probe.Health) Remedy {
 	switch {
-	case !s.Fleet.Manages(group):
-		return fmt.Sprintf("add one with CODIS.GROUP ATTACH %d host:port", group)
-	case s.Fleet.Replicas == 0:
-		return "with room on a second node, add one with CODIS.SCALE REPLICAS 1"
+	case h.Rejected == 0 && h.Evicted == 0:
+		return Advise("it is resynchronized automatically if it has its master's version and modules")
+	case !c.managed(h.Addr):
+		return Advise("see its log, and give it its master's version and modules; then restart it or run CONFIG RESETSTAT on it to start a full resynchronization")
 	}
-	return "CODIS.SERVERS shows the progress of adding one"
+	r := Advise("install the same Redis version and modules on all machines, then have it replaced")
+	if c.mayDetach(g) && c.State.Settings.Bool("server-automation") {
+		return r.Or("if the machines have the same version and modules", c.detach(g, h.Addr))
+	}
+	return r
 }
 
-func credentialsHint(s *topology.State, group int) string {
-	if s.Fleet.Manages(group) { // CODIS.GROUP AUTH would be refused
-		return "set its requirepass to the password in servers/password in a node's directory"
+// deniedAdvice explains how to regain access to a server that rejects this node.
+func (c *collector) deniedAdvice(g topology.Group, h probe.Health) string {
+	node := managerOf(c.State, h.Addr)
+	var explained *redis.Error
+	switch {
+	case node != "" && errors.Is(h.Err, secure.ErrCertificate):
+		return fmt.Sprintf("check the settings backend-tls-*; if the certificate has expired, renew the --tls-cert-file of node %s, "+
+			"then load it by running CONFIG SET tls-cert-file with that path on the server (redis-cli --tls --insecure)", node)
+	case node != "" && (errors.Is(h.Err, secure.ErrPlain) || secure.Refused(h.Err)):
+		return "to enable TLS, first set backend-tls to optional, then run CODIS.SERVER RESTART"
+	case node != "" && errors.Is(h.Err, redis.ErrRefused):
+		return "close the connections that other programs have opened to it"
+	case node != "":
+		return fmt.Sprintf("its password or ACL was changed outside the cluster: undo that change; the cluster's password is in servers/password in the directory of node %s", node)
+	case errors.As(h.Err, &explained) && explained.Kind == redis.ErrRefused:
+		return explained.Hint
+	case errors.Is(h.Err, redis.ErrPermission):
+		return "allow the command with ACL SETUSER on the server"
+	case c.State.Fleet.Manages(g.ID): // CODIS.GROUP AUTH would be refused
+		return "give it the password of the group's managed servers, which is in servers/password in a node's directory"
 	}
-	return fmt.Sprintf("set its credentials with CODIS.GROUP AUTH %d [user] password", group)
+	return fmt.Sprintf("set its credentials with CODIS.GROUP AUTH %d [user] password", g.ID)
 }
 
-func addSlotsHint(s *topology.State) string {
-	if s.Unassigned() == 0 {
-		return "migrate some with CODIS.REBALANCE"
+// errorOf returns why a server is unusable, in parentheses. It omits the error's hint, which assumes an external server.
+func errorOf(h probe.Health) string {
+	var explained *redis.Error
+	switch {
+	case h.Err == nil || h.State == probe.StateBusy:
+		return ""
+	case errors.As(h.Err, &explained):
+		return because(explained.Text)
 	}
-	return "assign some with CODIS.ASSIGN"
-}
-
-func addMemoryHint(s *topology.State, g topology.Group) string {
-	if managerOf(s, g.Master) != "" { // CONFIG SET would not last
-		return "raise its limit with CODIS.SERVER.CONFIG SET maxmemory size, or migrate slots away: CODIS.REBALANCE BY memory"
-	}
-	return "raise its limit with CONFIG SET maxmemory, or migrate slots away: CODIS.REBALANCE BY memory"
+	return because(h.Err.Error())
 }

@@ -1,32 +1,37 @@
 package warning
 
-import (
-	"codis/raftstore/topology"
-	"codis/router/affinity"
-)
+import "codis/router/affinity"
 
 // maxSuggestions limits the warnings of each code.
 const maxSuggestions = 5
 
 // suggestions warns about traffic that needs a co-location rule.
-func (w *collector) suggestions(s *topology.State) {
+func (c *collector) suggestions() {
 	shown := map[string]int{}
-	for _, one := range affinity.Suggest(s, s.Affinities) {
-		level, code := LevelNotice, "cross-slot"
+	for _, one := range affinity.Suggest(c.State, c.State.Affinities) {
+		p := Problem{Level: LevelNotice, Code: "cross-slot", Subject: Cluster(), Cause: one.Reason}
 		if len(one.Scripts) > 0 {
-			code = "script-keys"
+			p.Code = "script-keys"
 		}
 		switch {
-		case s.SoleGroup() != 0:
-			one.Reason += ", which works only while one group owns all slots"
+		case c.State.SoleGroup() != 0:
+			p.Cause += ", which works only while one group owns all slots"
 		case len(one.Scripts) > 0:
-			level = LevelDegraded
-			one.Reason += ", so it may use the wrong server"
+			p.Level = LevelDegraded
+			p.Cause += ", so it may use the wrong server"
 		}
-		if shown[code]++; shown[code] <= maxSuggestions {
-			w.add(level, code, "%s", one)
-		} else if shown[code] == maxSuggestions+1 {
-			w.add(level, code, "more rules are needed; see CODIS.COLOCATE SUGGEST")
+		switch shown[p.Code]++; {
+		case shown[p.Code] > maxSuggestions+1:
+			continue
+		case shown[p.Code] > maxSuggestions:
+			p.Cause, p.Remedy = "more rules are needed", Advise("see CODIS.COLOCATE SUGGEST")
+		case len(one.Args) == 0:
+			p.Remedy = Advise("no rule can keep these databases together")
+		case len(one.Args) > 1:
+			p.Remedy = Advise("wait for each command's job to finish").Or("if the application needs this", one.Args...)
+		default:
+			p.Remedy = Advise("change the cluster or the application").Or("if the application needs this", one.Args...)
 		}
+		c.add(p)
 	}
 }

@@ -1,0 +1,60 @@
+package warning
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"codis/migrate/failover"
+	"codis/migrate/probe"
+	"codis/raftstore/topology"
+)
+
+// alarms reports problems that the failover controller cannot fix.
+func (c *collector) alarms() {
+	for _, a := range c.Alarms {
+		g := c.State.Groups[a.Group]
+		if a.Code == "failover-blocked" && c.Servers[g.Master].State == probe.StateDown {
+			continue // server-down has the reason and the remedy
+		}
+		p := Problem{Level: LevelDegraded, Code: a.Code, Subject: Group(a.Group), Group: a.Group,
+			Cause: fmt.Sprintf("group %d: %s", a.Group, a.Text), Evidence: a.Evidence, Remedy: alarmRemedy(a)}
+		if a.Server != "" {
+			p.Subject = Server(a.Server)
+		}
+		machine := c.outages[Server(cmp.Or(a.Server, g.Master))]
+		switch {
+		case a.Notice:
+			p.Level, machine = LevelNotice, ""
+		case c.owned[a.Group] > 0 && stopsMaster(a, g):
+			p.Level = LevelCritical
+		}
+		c.addOutage(p, machine)
+	}
+}
+
+// alarmRemedy makes commands conditional if one of them has FORCE, which always accepts a loss.
+func alarmRemedy(a failover.Alarm) Remedy {
+	r := Remedy{Advice: a.Advice}
+	if slices.ContainsFunc(a.Commands, func(c Command) bool { return slices.Contains(c, "FORCE") }) {
+		return r.Or("if you accept losing the data that only the overwritten servers have", a.Commands...)
+	}
+	return r.Run(a.Commands...)
+}
+
+// stopsMaster reports whether an alarm means that a group's master is not used, even if the server responds.
+func stopsMaster(a failover.Alarm, g topology.Group) bool {
+	return slices.Contains([]string{"failover-blocked", "master-restarted", "master-empty", "master-role"}, a.Code) ||
+		a.Code == "foreign-data" && a.Server == g.Master
+}
+
+func (c *collector) masterUnused(g topology.Group) bool {
+	return slices.ContainsFunc(c.Alarms, func(a failover.Alarm) bool { return a.Group == g.ID && stopsMaster(a, g) })
+}
+
+// hasAlarm reports whether a server, or its whole group, has an alarm.
+func (c *collector) hasAlarm(group int, addr, code string) bool {
+	return slices.ContainsFunc(c.Alarms, func(a failover.Alarm) bool {
+		return a.Group == group && a.Code == code && (a.Server == addr || a.Server == "")
+	})
+}

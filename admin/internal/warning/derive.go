@@ -1,0 +1,153 @@
+package warning
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"codis/migrate/failover"
+	"codis/migrate/probe"
+	"codis/raftstore"
+	"codis/raftstore/topology"
+)
+
+// Observation is all that warnings are derived from.
+type Observation struct {
+	State  *topology.State
+	Status raftstore.Status
+	// Now is the time of the observation.
+	Now time.Time
+	// Servers is by address. The state of a server that is missing is unknown.
+	Servers map[string]probe.Health
+	// PeerSecret says that the peer port is protected by a cluster secret.
+	PeerSecret bool
+	// Prospects say by group ID whether a replica would be promoted; may be nil.
+	Prospects map[int]failover.Prospect
+	// Alarms are those of the groups. Only the leader has them.
+	Alarms []failover.Alarm
+	// Errors are this node's client error rates, or all nodes' on the leader.
+	Errors []ErrorRate
+	// TLSErrors says by node ID why its backend TLS files are unusable; empty if they are valid.
+	TLSErrors map[string]string
+	// Fleet are the warnings about server placement and managed servers.
+	Fleet []Warning
+	// Held is the pause duration of each batch, by epoch.
+	Held map[uint64]time.Duration
+}
+
+// Derive returns the warnings of an observation, most severe first.
+func Derive(obs Observation) []Warning {
+	c := &collector{Observation: obs, outages: outagesOf(obs), owned: SlotsPerGroup(obs.State)}
+	c.raft()
+	c.nodes()
+	c.leases()
+	c.backendTLS()
+	c.protection()
+	c.jobs()
+	c.slots()
+	c.groups()
+	c.alarms()
+	for _, w := range obs.Fleet {
+		w.Machine = c.outages[w.Subject]
+		c.list = append(c.list, w)
+	}
+	c.refusals()
+	c.suggestions()
+	c.backup()
+	if !obs.PeerSecret {
+		c.add(Problem{Level: LevelNotice, Code: "no-secret", Subject: Cluster(),
+			Cause: "the peer port has no secret, so all nodes must run on this machine", Remedy: Advise("start every node with the same --secret")})
+	}
+	return finish(c.list)
+}
+
+// collector is the working state of Derive.
+type collector struct {
+	Observation
+	outages outages
+	// owned is the number of slots by group ID.
+	owned map[int]int
+	list  []Warning
+}
+
+func (c *collector) add(p Problem) { c.addOutage(p, "") }
+
+// addOutage adds a problem that an unreachable machine causes. The machine may be empty.
+func (c *collector) addOutage(p Problem, machine string) {
+	if c.Status.LeaderID == "" && len(p.Remedy.Commands)+len(p.Remedy.Alternatives) > 0 { // they would be refused
+		p.Remedy = Remedy{Advice: joinNonEmpty("; ", p.Remedy.Advice, "admin commands require a leader")}
+	}
+	w := p.Warning()
+	w.Machine = machine
+	c.list = append(c.list, w)
+}
+
+// backup reports nothing for a cluster that was never backed up, such as a cache.
+func (c *collector) backup() {
+	last, limit := time.UnixMilli(c.State.Backup.At), c.State.Settings.Duration("backup-max-age")
+	if c.State.Backup.At != 0 && limit != 0 && c.Now.Sub(last) > limit {
+		c.add(Problem{Level: LevelNotice, Code: "backup-overdue", Subject: Cluster(),
+			Cause:  fmt.Sprintf("the last backup (%s) is older than backup-max-age", last.UTC().Format(time.RFC3339)),
+			Remedy: Advise("check the log of the backup timer or CronJob, or change that setting")})
+	}
+}
+
+// Merge combines a follower's warnings with the leader's, and sorts the result. If both report a problem, the leader's
+// version wins, because only the leader has the alarms and knows which nodes are unreachable.
+func Merge(local, leader []Warning) []Warning {
+	merged := slices.Clone(leader)
+	for _, w := range local {
+		if reportedBy(leader, local, w) {
+			continue
+		}
+		if w.Code == "server-down" { // never suggest abandoning a server that the leader reaches
+			w = w.withRemedy(Advise("the leader does not report this; if it persists, check the network between the queried node and the server"))
+		}
+		merged = append(merged, w)
+	}
+	return finish(merged)
+}
+
+// reportedBy reports whether the leader's warnings include w, which is one of local. An older leader names no subjects,
+// so its warnings stand for the local ones with the same code unless there are fewer of them.
+func reportedBy(leader, local []Warning, w Warning) bool {
+	surplus := 0
+	for _, l := range leader {
+		if l.Code == w.Code && l.Subject == w.Subject && l.Subject != (Subject{}) {
+			return true
+		}
+		if l.Code == w.Code && l.Subject == (Subject{}) {
+			surplus++
+		}
+	}
+	for _, l := range local {
+		if l.Code == w.Code {
+			surplus--
+		}
+	}
+	return surplus >= 0
+}
+
+// heldBack are the codes of a replica that the leader deliberately keeps from replicating.
+var heldBack = []string{"foreign-data", "resync-blocked", "replica-incompatible"}
+
+// finish drops the symptoms of a replica that is held back, and puts the most severe warnings first.
+func finish(list []Warning) []Warning {
+	explained := map[Subject]bool{}
+	for _, w := range list {
+		explained[w.Subject] = explained[w.Subject] || slices.Contains(heldBack, w.Code)
+	}
+	list = slices.DeleteFunc(list, func(w Warning) bool {
+		return explained[w.Subject] && (w.Code == "replica-role" || w.Code == "replica-link")
+	})
+	slices.SortStableFunc(list, func(a, b Warning) int { return b.Level.rank() - a.Level.rank() })
+	return list
+}
+
+// because puts a reason in parentheses, if there is one.
+func because(reason string) string {
+	if reason == "" {
+		return ""
+	}
+	return " (" + reason + ")"
+}
