@@ -19,8 +19,9 @@ func nodeOperations() []Operation {
 		Examples: []string{"codis nodes", "codis nodes --addr 10.0.0.1:19000,10.0.0.2:19000"},
 	}, {
 		Name: "CODIS.NODE", Sub: "REMOVE", HTTP: "removeNode DELETE /nodes/{id}", Do: operation.Change((*Ops).nodeRemove),
-		Help:     "Permanently remove a node from the cluster",
-		About:    "A running node stops participating. To rejoin, it needs an empty data directory and --join.",
+		Help: "Permanently remove a node from the cluster",
+		About: "A running node stops participating. To let it rejoin, run codis node reset on its machine.\n" +
+			"After codis recover, this also stops waiting for a lost node, so that its managed servers are replaced.",
 		Examples: []string{"codis node remove n3", "codis node remove n3 --force"},
 	}, {
 		Name: "CODIS.NODE", Sub: "TRANSFER", HTTP: "transfer POST /nodes/{id}/transfer", Do: operation.Change((*Ops).nodeTransfer),
@@ -166,6 +167,10 @@ type nodeRemoval struct {
 }
 
 func (o *Ops) nodeRemove(ctx context.Context, who Caller, r nodeRemoval) (done Notes, err error) {
+	if o.cfg.Store.State().Fleet.Awaits(r.ID) {
+		done.Addf("the cluster no longer waits for node %s, and replaces its managed servers", r.ID)
+		return done, o.cfg.Store.RemoveNode(ctx, raftstore.Removal{ID: r.ID, Who: who.Name})
+	}
 	if err := o.knownNode(r.ID); err != nil {
 		return done, err
 	}
@@ -176,7 +181,7 @@ func (o *Ops) nodeRemove(ctx context.Context, who Caller, r nodeRemoval) (done N
 	if err := o.cfg.Store.RemoveNode(ctx, raftstore.Removal{ID: r.ID, Who: who.Name, Force: r.Force}); err != nil {
 		return done, err
 	}
-	done.Addf("node %s is no longer a member; stop it if it is running. To rejoin, it needs an empty directory and --join", r.ID)
+	done.Addf("node %s is no longer a member; stop it if it is running. To let it rejoin, run codis node reset on its machine", r.ID)
 	leader := o.cfg.Store.Status().LeaderID
 	next, known := o.cfg.Store.State().Nodes[leader]
 	known = known && leader != r.ID

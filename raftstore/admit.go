@@ -14,12 +14,13 @@ import (
 	"codis/raftstore/topology"
 )
 
-// removePredecessor runs on the leader. It removes the member that a new node was before it
-// lost its directory, provided that the new node answers at that member's peer address and the
-// member answers nowhere. The new node then joins without a vote, like any other.
+// removePredecessor runs on the leader. It removes the member that a new node was before it lost its Raft state,
+// provided that the member answers nowhere. The new node names that member's incarnation, or answers at its peer address.
+// It then joins without a vote, like any other.
 func (ld *leadership) removePredecessor(ctx context.Context, node joinRequest) error {
 	for _, old := range ld.state().Nodes {
-		if old.PeerAddr != node.PeerAddr || old.Incarnation == node.Incarnation || old.ID != node.ID && !node.Unnamed {
+		named, sameAddr := slices.Contains(node.Replaces, old.Incarnation), old.PeerAddr == node.PeerAddr
+		if old.Incarnation == node.Incarnation || !named && (!sameAddr || old.ID != node.ID && !node.Unnamed) {
 			continue
 		}
 		if _, err := ld.peers.status(ctx, old.ID); err == nil {
@@ -30,7 +31,9 @@ func (ld *leadership) removePredecessor(ctx context.Context, node joinRequest) e
 			return err
 		}
 		c.Close()
-		if err := ld.removeNode(ctx, Removal{ID: old.ID, Who: "node " + node.ID + ", rejoining with an empty directory"}); err != nil {
+		// With both its directory and its address taken over, the member cannot be serving without a lease.
+		removal := Removal{ID: old.ID, Who: "node " + node.ID + ", rejoining without its Raft state", Force: named && sameAddr, rejoins: true}
+		if err := ld.removeNode(ctx, removal); err != nil {
 			return permanent{err}
 		}
 	}

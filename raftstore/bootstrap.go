@@ -99,13 +99,14 @@ func (jn *joiner) joinOrBootstrap(ctx context.Context) error {
 func (jn *joiner) survey(ctx context.Context) []surveyResult {
 	ctx, cancel := context.WithTimeout(ctx, 2*jn.cfg.PeerTimeout)
 	defer cancel()
-	seen := make([]surveyResult, len(jn.cfg.Join))
+	addrs := jn.addresses()
+	seen := make([]surveyResult, len(addrs))
 	var asked sync.WaitGroup
-	for i, addr := range jn.cfg.Join {
+	for i, addr := range addrs {
 		asked.Go(func() {
 			found, err := jn.peers.lookUp(ctx, addr)
 			seen[i] = surveyResult{addr: addr, cluster: found.cluster, err: err}
-			if errors.Is(err, errNewNode) {
+			if errors.Is(err, errNewNode) && jn.local.former == nil {
 				seen[i].roster, seen[i].err = jn.fetchRoster(ctx, found)
 			}
 		})

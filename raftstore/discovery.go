@@ -277,14 +277,7 @@ func (a *addresses) learnTable(nodes ...topology.Node) {
 // apply the entries that have their addresses. The entries may be uncommitted, so the result is never published.
 func (a *addresses) learnLog(logs raft.LogStore) {
 	initial := a.table.state.Load()
-	state := initial
-	first, _ := logs.FirstIndex() // Raft reports an unreadable log, and the FSM an unknown entry
-	var entry raft.Log
-	for index := max(first, initial.Epoch+1); logs.GetLog(index, &entry) == nil; index++ {
-		if c, err := topology.DecodeCommand(entry.Data); entry.Type == raft.LogCommand && err == nil {
-			state, _ = topology.Apply(state, index, c)
-		}
-	}
+	state := replay(initial, logs) // Raft reports an unreadable log, and the FSM an unknown entry
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for id, node := range state.Nodes {
@@ -293,6 +286,18 @@ func (a *addresses) learnLog(logs raft.LogStore) {
 		}
 	}
 	a.initial, a.logged = initial, state
+}
+
+// replay applies the readable entries that follow a state, including uncommitted ones.
+func replay(state *topology.State, logs raft.LogStore) *topology.State {
+	first, _ := logs.FirstIndex()
+	var entry raft.Log
+	for index := max(first, state.Epoch+1); logs.GetLog(index, &entry) == nil; index++ {
+		if c, err := topology.DecodeCommand(entry.Data); entry.Type == raft.LogCommand && err == nil {
+			state, _ = topology.Apply(state, index, c)
+		}
+	}
+	return state
 }
 
 // known returns the announcements, so that this node can pass them on.

@@ -35,7 +35,7 @@ const (
 	// phaseMember: a member for good.
 	phaseMember phase = "member"
 	// phaseRemoved: CODIS.NODE REMOVE named this node, or the cluster was recovered
-	// without it. The directory is of no use.
+	// without it. It can rejoin after a reset.
 	phaseRemoved phase = "removed"
 )
 
@@ -93,8 +93,8 @@ func openDisk(dir string, lockTimeout time.Duration) (*disk, error) {
 	_, missing := os.Stat(path)
 	if errors.Is(missing, os.ErrNotExist) {
 		if _, err := os.Stat(filepath.Join(dir, raftFile)); err == nil {
-			return nil, fmt.Errorf("%w: %s is incomplete: it contains %s but no %s; restore the missing files, or start with an empty directory",
-				ErrDirectory, dir, raftFile, nodeFile)
+			return nil, fmt.Errorf("%w: %s is incomplete: it contains %s but no %s; to rejoin, %s",
+				ErrDirectory, dir, raftFile, nodeFile, resetAdvice(dir))
 		}
 	}
 	if err := checkPages(path, lockTimeout); err != nil {
@@ -110,7 +110,21 @@ func openDisk(dir string, lockTimeout time.Duration) (*disk, error) {
 	return &disk{db: db}, nil
 }
 
-// errDamaged is returned when a file of bbolt can't be read.
+// replaceFile writes a file atomically, for its owner only.
+func replaceFile(path string, data []byte) error {
+	file, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(file.Name())
+	_, err = file.Write(data)
+	if err := errors.Join(err, file.Sync(), file.Close()); err != nil {
+		return err
+	}
+	return os.Rename(file.Name(), path)
+}
+
+// errDamaged is returned when a file of the Raft state cannot be read.
 var errDamaged = errors.New("the file is damaged")
 
 // checkPages reads all of a file of bbolt. If a page makes no sense, bbolt would end the

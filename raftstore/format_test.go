@@ -17,19 +17,15 @@ func ofFormat(f topology.Format) func(*Config) {
 	return func(cfg *Config) { cfg.seams.format = f }
 }
 
-// newest is a change that only the newest format knows.
-func newest(n *node) topology.Body {
-	node := n.self
-	node.Protection.Known = true
-	return topology.NodeAnnounce{Node: node}
-}
+// newest returns a change that only the newest format knows.
+func newest() topology.Body { return topology.ManagedMove{} }
 
 // refusalOf is the answer to that change through a node, which must refuse it.
 func refusalOf(t *testing.T, n *node) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	outcome, err := n.Propose(ctx, topology.Command{Who: "test", Body: newest(n)})
+	outcome, err := n.Propose(ctx, topology.Command{Who: "test", Body: newest()})
 	if err == nil {
 		err = outcome.Err()
 	}
@@ -64,8 +60,7 @@ func TestFormatFollowsTheNodes(t *testing.T) {
 		})
 	}
 	resptest.WaitFor(t, "the cluster to follow", func() bool { return nodes[0].State().Format == topology.StateFormat })
-	nodes[1].SetProtection(topology.Protection{Known: true})
-	mustPropose(t, nodes[1], newest(nodes[1]))
+	mustPropose(t, nodes[1], newest())
 	sameTables(t, nodes...)
 
 	late := newNode(t, "n9", nodes[0])

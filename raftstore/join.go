@@ -51,6 +51,11 @@ func (jn *joiner) checkJoin(ctx context.Context) error {
 
 // beginJoin tries every address once, so that Open can return a refusal, and then retries in the background.
 func (jn *joiner) beginJoin(ctx context.Context) error {
+	if former := jn.local.former; former != nil {
+		jn.log.Info("this node was reset; looking for its cluster", "cluster", former.ClusterID, "addresses", jn.addresses())
+		jn.spawn(func() { jn.keepJoining(jn.rejoin, 5*jn.cfg.RetryMin) })
+		return nil
+	}
 	if jn.cfg.BootstrapExpect > 0 {
 		// The first attempt cannot be awaited: new nodes answer each other only after Open.
 		jn.forming.found, jn.forming.exists = map[string]string{}, jn.local.current().ClusterID != "" || jn.cfg.Token != ""
@@ -99,7 +104,7 @@ func (jn *joiner) keepJoining(try func(context.Context) error, maxPause time.Dur
 			return
 		case time.Since(logged) >= jn.cfg.RetryMax:
 			logged = time.Now()
-			jn.log.Warn("still waiting to join a cluster", "addresses", jn.cfg.Join, "reason", err, "next_try_in", pause)
+			jn.log.Warn("still waiting to join a cluster", "addresses", jn.addresses(), "reason", err, "next_try_in", pause)
 		}
 	}
 }
@@ -163,6 +168,10 @@ func (jn *joiner) requestJoin(ctx context.Context, through contact) ([]topology.
 		return nil, err
 	}
 	request := joinRequest{Node: jn.local.described(jn.format()), Format: int(jn.format()), Rejoins: jn.cfg.BootstrapExpect > 0, Unnamed: jn.cfg.ID == ""}
+	if former := jn.local.former; former != nil {
+		request.Rejoins, request.Replaces = true, former.Incarnations
+		request.Unnamed = request.Unnamed && former.NodeID == ""
+	}
 	var nodes []topology.Node
 	err = callOn(ctx, c, &nodes, "JOIN", encodeMessage(request))
 	return nodes, err
@@ -185,6 +194,8 @@ type joinRequest struct {
 	// that the ID was generated, so only the address can match.
 	Rejoins bool `json:"rejoins,omitempty"`
 	Unnamed bool `json:"unnamed,omitempty"`
+	// Replaces are the incarnations that the node's directory had before it was reset.
+	Replaces []string `json:"replaces,omitempty"`
 }
 
 // check refuses a node whose version could not read the cluster's log.

@@ -20,6 +20,7 @@ type localNode struct {
 	protection atomic.Pointer[topology.Protection]
 	joined     atomic.Bool // this node has been in the published table
 	removed    atomic.Bool
+	former     *formerNode // set by identify if the directory was reset and has not rejoined
 
 	mu       sync.Mutex
 	identity identity // guarded by mu once Raft has started
@@ -48,6 +49,9 @@ func (ln *localNode) setPhase(p phase) error {
 		return err
 	}
 	ln.identity = next
+	if p == phaseMember && ln.former != nil {
+		return forgetFormer(ln.cfg.Dir)
+	}
 	return nil
 }
 
@@ -85,7 +89,7 @@ func (ln *localNode) leave(why error) {
 	if err := ln.setPhase(phaseRemoved); err != nil {
 		ln.log.Error("cannot record that this node is no longer a member", "error", err)
 	}
-	ln.fail(fmt.Errorf("%w: stop it; to rejoin, delete %s and start it with a join address", why, ln.cfg.Dir))
+	ln.fail(fmt.Errorf("%w; to rejoin, %s", why, resetAdvice(ln.cfg.Dir)))
 }
 
 // current returns a copy of the identity.
@@ -120,8 +124,8 @@ func (ln *localNode) checkDuplicate(ctx context.Context) error {
 		ID: self.ID, Incarnation: self.Incarnation, Addr: ln.cfg.ClientAdvertise, PeerAddr: ln.cfg.PeerAddr,
 	}}}
 	_, _ = peer.Call(ctx, c, "ANNOUNCE", encodeMessage(hello)) // so that the other process logs the conflict, too
-	return fmt.Errorf("%w: node %s is running at %s (peer address %s); stop it first, or delete %s and join as a new node",
-		ErrCopy, self.ID, known.Addr, known.PeerAddr, ln.cfg.Dir)
+	return fmt.Errorf("%w: node %s is running at %s (peer address %s); stop it first. To join as another node, %s with a new --id",
+		ErrCopy, self.ID, known.Addr, known.PeerAddr, resetAdvice(ln.cfg.Dir))
 }
 
 // logDuplicate logs that another process greets as this node.
@@ -134,8 +138,8 @@ func (ln *localNode) logDuplicate(g greeting) {
 
 // failAsDuplicate stops this process because the leader has accepted another one as this node.
 func (ln *localNode) failAsDuplicate(why error) {
-	ln.fail(fmt.Errorf("%w: the leader has accepted another process as node %s: stop one of the two; if %s was restored from a copy, delete it and join as a new node: %w",
-		ErrCopy, ln.self.ID, ln.cfg.Dir, why))
+	ln.fail(fmt.Errorf("%w: the leader has accepted another process as node %s: %w. To join as another node, %s with a new --id",
+		ErrCopy, ln.self.ID, why, resetAdvice(ln.cfg.Dir)))
 }
 
 func (ln *localNode) checkCluster(addr, cluster string) error {
@@ -143,8 +147,8 @@ func (ln *localNode) checkCluster(addr, cluster string) error {
 	defer ln.mu.Unlock()
 	ours := ln.identity.ClusterID
 	if peer.RecoveredFrom(cluster, ours) {
-		return fmt.Errorf("%w: cluster %s at %s was recovered from cluster %s, to which %s belongs; delete the directory to join again",
-			ErrOtherCluster, cluster, addr, ours, ln.cfg.Dir)
+		return fmt.Errorf("%w: cluster %s at %s was recovered from cluster %s, to which %s belongs; to rejoin, %s",
+			ErrOtherCluster, cluster, addr, ours, ln.cfg.Dir, resetAdvice(ln.cfg.Dir))
 	}
 	if ours != "" && ours != cluster {
 		return fmt.Errorf("%w: %s belongs to node %s of cluster %s, but the node at %s is in cluster %s; correct the address, or use a different directory",
@@ -183,6 +187,12 @@ func (ln *localNode) identify(hasLog bool) error {
 	if err != nil {
 		return err
 	}
+	if ln.former != nil && id != nil && id.Phase != phaseJoining { // it has rejoined, or its former state was put back
+		if err := forgetFormer(ln.cfg.Dir); err != nil {
+			return err
+		}
+		ln.former = nil
+	}
 	if id != nil && id.Phase == phaseJoining && ln.cfg.ID != "" && ln.cfg.ID != id.NodeID && !hasLog {
 		ln.log.Warn("an earlier attempt to join under another ID did not finish; if CODIS.NODES lists that node, remove it",
 			"earlier", id.NodeID, "id", ln.cfg.ID)
@@ -190,7 +200,7 @@ func (ln *localNode) identify(hasLog bool) error {
 	}
 	if id == nil {
 		if hasLog {
-			return fmt.Errorf("%w: %s has a log but no identity", ErrDirectory, ln.cfg.Dir)
+			return fmt.Errorf("%w: %s has a log but no identity; to rejoin, %s", ErrDirectory, ln.cfg.Dir, resetAdvice(ln.cfg.Dir))
 		}
 		id = ln.newIdentity()
 	}
@@ -200,26 +210,31 @@ func (ln *localNode) identify(hasLog bool) error {
 	case ln.cfg.ID != "" && ln.cfg.ID != id.NodeID:
 		return fmt.Errorf("%w: %s belongs to node %s, not to %s", ErrDirectory, ln.cfg.Dir, id.NodeID, ln.cfg.ID)
 	case id.Phase == phaseRemoved:
-		return fmt.Errorf("%w: %s belongs to node %s of cluster %s; to rejoin, delete it and start with a join address",
-			ErrRemoved, ln.cfg.Dir, id.NodeID, id.ClusterID)
+		return fmt.Errorf("%w: %s belongs to node %s of cluster %s; to rejoin, %s",
+			ErrRemoved, ln.cfg.Dir, id.NodeID, id.ClusterID, resetAdvice(ln.cfg.Dir))
 	case id.Recovering != "":
 		return fmt.Errorf("%w: a recovery of %s was interrupted; run codis recover --dir %s again", ErrDirectory, ln.cfg.Dir, ln.cfg.Dir)
-	case id.Phase == phaseJoining && len(ln.cfg.Join) == 0:
+	case ln.former != nil && len(ln.former.Peers)+len(ln.cfg.Join) == 0:
+		return fmt.Errorf("%w: %s was reset and knows no other node; start it with --join and the address of a member", ErrDirectory, ln.cfg.Dir)
+	case id.Phase == phaseJoining && len(ln.cfg.Join) == 0 && ln.former == nil:
 		return fmt.Errorf("%w: %s belongs to node %s, which has not finished joining; specify the join address again",
 			ErrDirectory, ln.cfg.Dir, id.NodeID)
 	case id.Phase == phaseBootstrapping && len(ln.cfg.Join) > 0 && ln.cfg.BootstrapExpect == 0:
-		return fmt.Errorf("%w: %s belongs to node %s, which bootstrapped its own cluster; delete it to join another one",
-			ErrDirectory, ln.cfg.Dir, id.NodeID)
+		return fmt.Errorf("%w: %s belongs to node %s, which bootstrapped its own cluster; to join another one, %s",
+			ErrDirectory, ln.cfg.Dir, id.NodeID, resetAdvice(ln.cfg.Dir))
 	}
 	return ln.disk.setIdentity(*id)
 }
 
 func (ln *localNode) newIdentity() *identity {
 	id := &identity{NodeID: ln.cfg.ID, Incarnation: rand.Text(), Phase: phaseJoining}
+	if id.NodeID == "" && ln.former != nil {
+		id.NodeID = ln.former.NodeID
+	}
 	if id.NodeID == "" {
 		id.NodeID = "n-" + strings.ToLower(rand.Text()[:8])
 	}
-	if len(ln.cfg.Join) == 0 {
+	if len(ln.cfg.Join) == 0 && ln.former == nil {
 		id.ClusterID, id.Phase = newClusterID(), phaseBootstrapping
 	}
 	return id

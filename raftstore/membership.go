@@ -177,6 +177,8 @@ type Removal struct {
 	// Force removes the node even if too few voters answer, or if it may go on
 	// serving.
 	Force bool
+	// rejoins means that the node is about to return with its managed servers.
+	rejoins bool
 }
 
 func (ld *leadership) removeNode(ctx context.Context, r Removal) error {
@@ -192,9 +194,13 @@ func (ld *leadership) removeNode(ctx context.Context, r Removal) error {
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, ld.cfg.ProposeTimeout, ErrNoLeader)
 	defer cancel()
+	var body topology.Body = topology.NodeRemove{ID: id}
+	if r.rejoins && ld.state().Format >= topology.AdoptionFormat {
+		body = topology.NodeReset{ID: id}
+	}
 	// This does not use Propose, which waits until this node has applied the command:
 	// a node that is removed does not always learn that its removal was committed.
-	done, err := ld.proposer.commit(ctx, topology.Command{Who: cmp.Or(r.Who, "node "+ld.self.ID), Body: topology.NodeRemove{ID: id}})
+	done, err := ld.proposer.commit(ctx, topology.Command{Who: cmp.Or(r.Who, "node "+ld.self.ID), Body: body})
 	if err != nil {
 		return fmt.Errorf("remove node %s: %w", id, err)
 	}
@@ -211,6 +217,9 @@ func (ld *leadership) removeNode(ctx context.Context, r Removal) error {
 func (ld *leadership) checkRemoval(ctx context.Context, id string) error {
 	state := ld.state()
 	nodes := state.Nodes
+	if state.Fleet.Awaits(id) {
+		return nil
+	}
 	if _, ok := nodes[id]; !ok {
 		return &topology.Error{Code: topology.CodeNoNode, Message: fmt.Sprintf("there is no node %q", id), Hint: "see CODIS.NODES"}
 	}

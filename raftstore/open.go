@@ -34,7 +34,15 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 
 func (s *Store) open(ctx context.Context) error {
 	var err error
-	if s.local.disk, err = openDisk(s.cfg.Dir, s.cfg.LockTimeout); err != nil {
+	if s.local.former, err = readFormer(s.cfg.Dir); err != nil {
+		return err
+	}
+	if s.local.former != nil && s.local.former.Moving {
+		return fmt.Errorf("%w: a reset of %s was interrupted; %s", ErrDirectory, s.cfg.Dir, resetAdvice(s.cfg.Dir))
+	}
+	if s.local.disk, err = openDisk(s.cfg.Dir, s.cfg.LockTimeout); errors.Is(err, errDamaged) {
+		return fmt.Errorf("%w; to rejoin, %s", err, resetAdvice(s.cfg.Dir))
+	} else if err != nil {
 		return err
 	}
 	if s.logs, err = openLogs(s.cfg, raftFile, s.ctx.Done()); errors.Is(err, errDamaged) {
@@ -116,11 +124,13 @@ func (s *Store) openTable() error {
 
 // lostLog explains how to recover from a lost log.
 func (s *Store) lostLog(why error) error {
-	name := "it"
+	name := "unknown"
 	if id, err := s.local.disk.identity(); err == nil && id != nil {
 		name = id.NodeID
 	}
-	return fmt.Errorf("%w: %s, node %s: %w; the node cannot start. If other members are running, run CODIS.NODE REMOVE %s, delete %s, and start it with a join address. If no other member is left, run codis recover --dir %s", ErrLog, s.cfg.Dir, name, why, name, s.cfg.Dir, s.cfg.Dir)
+	return fmt.Errorf("%w: %s, node %s: %w; the node cannot start. If the other nodes have a quorum, or one of them was recovered, %s. "+
+		"Otherwise run codis recover on one node, preferably an undamaged one (here: codis recover --dir %s); see codis docs recovery",
+		ErrLog, s.cfg.Dir, name, why, resetAdvice(s.cfg.Dir), s.cfg.Dir)
 }
 
 func (s *Store) openPort() error {

@@ -72,6 +72,9 @@ type Recovery struct {
 
 // OpenRecovery reads a directory. Unless it fails, the caller must call Close.
 func OpenRecovery(cfg RecoveryConfig) (*Recovery, error) {
+	if err := checkNotReset(cfg.Dir); err != nil {
+		return nil, err
+	}
 	if _, err := os.Stat(filepath.Join(cfg.Dir, nodeFile)); err != nil {
 		return nil, fmt.Errorf("%w: %s is not a node's data directory: %w", ErrDirectory, cfg.Dir, err)
 	}
@@ -133,7 +136,7 @@ func (r *Recovery) identify() error {
 	case id == nil || id.Phase == phaseJoining || id.Phase == phaseBootstrapping:
 		return fmt.Errorf("%w: %s has never been a member of a cluster", ErrDirectory, r.cfg.Dir)
 	case id.Phase == phaseRemoved:
-		return fmt.Errorf("%w: %s belongs to node %s, which is no longer a cluster member", ErrRemoved, r.cfg.Dir, id.NodeID)
+		return fmt.Errorf("%w: %s belongs to node %s, which is no longer a cluster member; to rejoin, %s", ErrRemoved, r.cfg.Dir, id.NodeID, resetAdvice(r.cfg.Dir))
 	}
 	r.identity, r.NodeID, r.CutShort = *id, id.NodeID, id.Recovering != ""
 	return nil
@@ -207,7 +210,7 @@ func (r *Recovery) Close() error {
 		errs = append(errs, err)
 	}
 	if r.disk != nil {
-		errs = append(errs, r.disk.close())
+		errs = append(errs, restoreOwner(r.cfg.Dir, raftFile, snapshotsDir), r.disk.close())
 	}
 	return errors.Join(errs...)
 }

@@ -141,18 +141,12 @@ func TestMemberWithoutItsLog(t *testing.T) {
 			t.Fatal(err)
 		}
 		for range 2 { // the first start leaves nothing that the second one takes for a log
-			if err := n.tryOpen(); !errors.Is(err, ErrLog) || !strings.Contains(err.Error(), "CODIS.NODE REMOVE n3, delete "+n.cfg.Dir) {
+			if err := n.tryOpen(); !errors.Is(err, ErrLog) || !strings.Contains(err.Error(), "codis node reset --dir "+n.cfg.Dir+" --yes") {
 				t.Errorf("a log that is %s: %v", name, err)
 			}
 		}
 	}
-	if err := nodes[0].RemoveNode(t.Context(), Removal{ID: "n3"}); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.RemoveAll(n.cfg.Dir); err != nil {
-		t.Fatal(err)
-	}
-	n.cfg.Join = []string{nodes[0].client.Addr().String()}
+	n.reset()
 	n.open()
 	resptest.WaitFor(t, "the node to be back", func() bool { return settled(nodes...) })
 }

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"time"
 
 	"codis/raftstore/peer"
@@ -82,18 +80,8 @@ func (jn *joiner) redeemAt(ctx context.Context, addr, name, key string) (secret 
 	return string(answer), err
 }
 
-// saveSecret writes the file atomically.
 func saveSecret(path, secret string) error {
-	file, err := os.CreateTemp(filepath.Dir(path), ".secret-*") // its mode is 0600
-	if err != nil {
-		return fmt.Errorf("save the cluster secret: %w", err)
-	}
-	defer os.Remove(file.Name()) // it is gone when all went well
-	_, err = file.WriteString(secret)
-	if err = errors.Join(err, file.Sync(), file.Close()); err == nil {
-		err = os.Rename(file.Name(), path)
-	}
-	if err != nil {
+	if err := replaceFile(path, []byte(secret)); err != nil {
 		return fmt.Errorf("save the cluster secret in %s: %w", path, err)
 	}
 	return nil

@@ -23,12 +23,6 @@ const followInterval = 200 * time.Millisecond
 
 // serverCommands returns the subcommands of `codis server` that are not operations.
 func serverCommands() []*ucli.Command {
-	local := func(more ...ucli.Flag) []ucli.Flag {
-		return append([]ucli.Flag{
-			&ucli.StringFlag{Name: "dir", Usage: "The node's data directory, as for codis start [$CODIS_DIR]"},
-			&ucli.StringFlag{Name: config.FileFlag, Usage: "Read the directory from the node's config `FILE` [$CODIS_CONFIG]"},
-		}, more...)
-	}
 	return []*ucli.Command{
 		serverCommand(&ucli.Command{
 			Name: "wait", Usage: "Wait until the desired layout is reached and all replicas are in sync", Flags: commonFlags(defaultTimeout),
@@ -36,15 +30,23 @@ func serverCommands() []*ucli.Command {
 		}, (*session).awaitSettled),
 		serverCommand(&ucli.Command{
 			Name: "stop", Usage: "Shut down this machine's managed servers cleanly",
-			Flags: local(&ucli.DurationFlag{Name: "timeout", Value: 5 * time.Minute, Usage: "Fail if a server is still running after this duration"}),
+			Flags: localFlags(&ucli.DurationFlag{Name: "timeout", Value: 5 * time.Minute, Usage: "Fail if a server is still running after this duration"}),
 			Description: "Works whether or not the node is running. The servers stay down until codis server start or the node's next start.\n" +
 				"To avoid a failover, run codis node drain first.\n\nExamples:\n  codis server stop --dir /var/lib/codis",
 		}, (*session).stopServers),
 		serverCommand(&ucli.Command{
-			Name: "start", Usage: "Let this machine's node start its servers again after codis server stop", Flags: local(),
+			Name: "start", Usage: "Let this machine's node start its servers again after codis server stop", Flags: localFlags(),
 			Description: "Examples:\n  codis server start --dir /var/lib/codis",
 		}, (*session).resumeServers),
 	}
+}
+
+// localFlags returns the flags of a command that works on this machine's data directory.
+func localFlags(more ...ucli.Flag) []ucli.Flag {
+	return append([]ucli.Flag{
+		&ucli.StringFlag{Name: "dir", Usage: "The node's data directory, as for codis start [$CODIS_DIR]"},
+		&ucli.StringFlag{Name: config.FileFlag, Usage: "Read the directory from the node's config `FILE` [$CODIS_CONFIG]"},
+	}, more...)
 }
 
 func serverCommand(command *ucli.Command, run func(*session) error) *ucli.Command {
@@ -63,8 +65,12 @@ func serverCommand(command *ucli.Command, run func(*session) error) *ucli.Comman
 	return command
 }
 
+func (s *session) nodeConfig() (config.Config, error) {
+	return config.Load(config.Sources{Getenv: os.LookupEnv, Flag: func(name string) (string, bool) { return s.c.String(name), s.c.IsSet(name) }})
+}
+
 func (s *session) nodeDir() (string, error) {
-	cfg, err := config.Load(config.Sources{Getenv: os.LookupEnv, Flag: func(name string) (string, bool) { return s.c.String(name), s.c.IsSet(name) }})
+	cfg, err := s.nodeConfig()
 	if err != nil {
 		return "", err
 	}

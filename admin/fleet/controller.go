@@ -99,6 +99,8 @@ type term struct {
 	began time.Time
 	// down and unready say since when, by server ID.
 	down, unready map[string]time.Time
+	// awaited says since when, by node ID.
+	awaited map[string]time.Time
 	// failedStarts is keyed by address, so that the next attempt uses another port.
 	failedStarts map[string]failedStart
 	failedSteps  map[plan.Step]failedStep
@@ -182,12 +184,16 @@ func (t *term) round(ctx context.Context, v View) (p Progress) {
 	if time.Since(t.began) < s.Settings.Duration("lease") && len(v.Reports) < len(s.Nodes) {
 		return Progress{Activity: []string{"the new leader is collecting reports"}}
 	}
+	if moved, err := t.adopt(ctx, v); moved || err != nil {
+		return Progress{Activity: []string{updating(err)}}
+	}
 	if err := t.track(ctx, v); err != nil || t.cfg.Store.State().Fleet.Revision != s.Fleet.Revision {
 		return Progress{Activity: []string{updating(err)}}
 	}
 	if !s.Settings.Bool("server-automation") {
 		return Progress{Blocked: []string{errPaused.Message + "; " + errPaused.Hint}}
 	}
+	p.Activity = t.expireAwaited(ctx, s, time.Now())
 	if err := t.dispose(ctx, v); err != nil {
 		p.Activity = append(p.Activity, err.Error())
 	}

@@ -286,9 +286,18 @@ func (v View) checkLost(group int) error {
 		return operation.Refuse(topology.CodeNoGroup, "CODIS.SERVERS lists them", "group %d has no managed servers", group)
 	}
 	for _, server := range v.State.Groups[group].Servers {
-		lost := slices.ContainsFunc(v.State.Fleet.Servers, func(m topology.ManagedServer) bool { return m.Addr == server.Addr && v.orphaned(m) })
+		hint, lost := "if it is permanently lost, first remove its node or move its directory away", false
+		for _, m := range v.State.Fleet.Servers {
+			if m.Addr != server.Addr {
+				continue
+			}
+			claimed := slices.ContainsFunc(v.Machines(), func(node string) bool { return v.Reports[node].Claims[m.ID] != "" })
+			if lost = v.orphaned(m) && !claimed; v.State.Fleet.Awaits(m.Node) {
+				hint = fmt.Sprintf("reset and start node %s; if it is permanently lost, first run CODIS.NODE REMOVE %s", m.Node, m.Node)
+			}
+		}
 		if h := v.Health[server.Addr]; !lost || h.Failures == 0 {
-			return operation.Refuse(topology.CodeBusy, "if it is permanently lost, first remove its node or move its directory away", "server %s may still have the data of group %d", server.Addr, group)
+			return operation.Refuse(topology.CodeBusy, hint, "server %s may still have the data of group %d", server.Addr, group)
 		}
 	}
 	return nil

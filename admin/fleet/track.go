@@ -21,8 +21,7 @@ func (t *term) track(ctx context.Context, v View) error {
 		return t.setLayout(ctx, l, "")
 	}
 	for id, drain := range l.Drains {
-		_, member := v.State.Nodes[id]
-		if r, up := v.Reports[id]; !member || up && !drain.All && r.Process != drain.Process {
+		if r, up := v.Reports[id]; v.removed(id) || up && !drain.All && r.Process != drain.Process {
 			return t.setLayout(ctx, undrained(l, id), fmt.Sprintf("node %s was restarted or removed, which ends its drain", id))
 		}
 	}
@@ -88,14 +87,13 @@ func (t *term) trackZones(ctx context.Context, s *topology.State) error {
 // dispose advances the servers that are in no group toward their removal.
 func (t *term) dispose(ctx context.Context, v View) (err error) {
 	for _, m := range v.State.Fleet.Servers {
-		_, member := v.State.Nodes[m.Node]
 		_, up := v.Reports[m.Node]
 		switch {
 		case m.Phase == topology.ServerNew:
 			err = cmp.Or(t.abandon(ctx, v, m), err)
-		case m.Phase == topology.ServerDetached && (up || !member):
+		case m.Phase == topology.ServerDetached && (up || v.removed(m.Node)):
 			err = cmp.Or(t.retire(ctx, v, m), err)
-		case m.Phase == topology.ServerRetired && (v.Status(m).Removed || !member):
+		case m.Phase == topology.ServerRetired && (v.Status(m).Removed || v.removed(m.Node)):
 			err = cmp.Or(t.advance(ctx, m, topology.ServerForgotten), err)
 		}
 	}

@@ -44,8 +44,13 @@ func (v View) Status(m topology.ManagedServer) supervisor.Status {
 
 // orphaned reports whether a server's node was removed or has lost the server's directory.
 func (v View) orphaned(m topology.ManagedServer) bool {
-	_, member := v.State.Nodes[m.Node]
-	return !member || v.Status(m).Lost
+	return v.removed(m.Node) || v.Status(m).Lost
+}
+
+// removed reports whether a node has left the cluster and is not expected to return.
+func (v View) removed(node string) bool {
+	_, member := v.State.Nodes[node]
+	return !member && !v.State.Fleet.Awaits(node)
 }
 
 // Machines returns the IDs of the nodes that run servers or offer to, sorted.
@@ -130,10 +135,10 @@ func (v View) cluster() plan.Cluster {
 	}
 	index := map[string]int{}
 	for _, id := range v.Machines() {
-		node, member := v.State.Nodes[id]
-		if !member {
+		if v.removed(id) {
 			continue
 		}
+		node := v.State.Nodes[id]
 		report, up := v.Reports[id]
 		_, drained := f.Drains[id]
 		machine := plan.Machine{ID: id, Host: hostOf(node.Addr), Zone: node.Zone, Capacity: report.Capacity, Drained: drained, Problem: cmp.Or(report.Problem, v.failures[id])}
@@ -151,7 +156,7 @@ func (v View) cluster() plan.Cluster {
 	for _, m := range f.Servers {
 		if m.Active() {
 			members[m.Group] = append(members[m.Group], m)
-		} else if _, _, reattached := v.State.FindServer(m.Addr); !reattached && !v.orphaned(m) {
+		} else if !v.attached(m) && !v.orphaned(m) {
 			c.Machines[index[m.Node]].Stopping++
 		}
 	}

@@ -38,8 +38,9 @@ func (n *Node) checkExecutable(ctx context.Context, _ *config.Ports) error {
 // startFleet supervises this node's servers, and creates the controller that reconcile runs.
 func (n *Node) startFleet(context.Context, *config.Ports) error {
 	bind, _, _ := net.SplitHostPort(n.Config.Addr)
+	host, _, _ := net.SplitHostPort(n.Config.AdvertiseAddr)
 	servers, err := supervisor.New(supervisor.Config{
-		Node: n.store.ID(), Dir: n.Config.Dir, Executable: n.Config.Servers.Executable, Bind: bind,
+		Node: n.store.ID(), Dir: n.Config.Dir, Executable: n.Config.Servers.Executable, Bind: bind, Host: host,
 		Capacity: n.Config.Servers.Count, Port: n.Config.Servers.Port, TLS: n.Config.TLS.Files,
 		State: func() (*topology.State, bool) {
 			leased := n.store.Status().LeaseLeft > 0 // read first, so that the topology is no older than the lease

@@ -77,12 +77,14 @@ surviving node whose last log entry has the highest term, then the highest index
 Stop that node and run:
 
    codis recover --dir /var/lib/codis
-   codis start --dir /var/lib/codis --addr 10.0.0.1:19000
 
 The node becomes the only member of a cluster with a new ID. Keys are not touched.
+On each other machine, stop the node, run this command, and start the node as before:
+
+   codis node reset --dir /var/lib/codis --yes
+
 Topology changes that only the lost nodes had are lost, so check codis slots,
-codis groups and codis fsck afterwards. Other nodes must rejoin with empty
-directories and --join; nodes with old directories are rejected.
+codis groups and codis fsck afterwards.
 
 Without --yes, the command shows its plan and asks for confirmation.`
 
@@ -130,7 +132,7 @@ func run(ctx context.Context, p *raftstore.Recovery, d directory, t terms) error
 	if err := d.Commit(); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintf(t.out, "Done. Start node %s, then let the others join it with empty directories.\n", p.NodeID)
+	_, err := fmt.Fprintf(t.out, "Done. Start node %s as before. On each other machine, run codis node reset --dir DIR --yes, then start its node as before.\n", p.NodeID)
 	return err
 }
 
@@ -187,7 +189,11 @@ func consequences(p *raftstore.Recovery) string {
 		lines = append(lines, "Operations in progress resume from this node's state. If that is stale, keys may be on the wrong group: codis fsck finds them.")
 	}
 	if left := leftBehind(p); len(left) > 0 {
-		lines = append(lines, fmt.Sprintf("Removed nodes: %s. A node that returns is rejected and stops; delete its directory so that it can rejoin.", strings.Join(left, ", ")))
+		lines = append(lines, fmt.Sprintf("Removed nodes: %s. A node that returns is rejected and stops, until you run codis node reset on its machine.", strings.Join(left, ", ")))
+	}
+	if awaited := p.After.Fleet.Awaited; len(awaited) > 0 {
+		lines = append(lines, fmt.Sprintf("The managed servers of %s are adopted when those nodes rejoin. They are replaced only after server-replace-after (%s) or codis node remove.",
+			strings.Join(awaited, ", "), p.After.Settings.Text("server-replace-after")))
 	}
 	if p.Before.Settings.Text("on-quorum-loss") == "serve" {
 		lines = append(lines, "on-quorum-loss is serve: old nodes that are still running keep serving with the old topology. Stop them all first.")

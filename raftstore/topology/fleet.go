@@ -15,6 +15,9 @@ type Fleet struct {
 	Layout
 	// Servers are in the order of their creation.
 	Servers []ManagedServer `json:"servers,omitempty"`
+	// Awaited are the IDs of the nodes that a recovery or reset has removed, and that are expected to return with their
+	// servers. NodeRemove ends the wait.
+	Awaited []string `json:"awaited,omitempty"`
 }
 
 // Layout is what operators have requested.
@@ -167,6 +170,7 @@ func (f *Fleet) put(m ManagedServer) {
 // settleFleet runs after every command, so that a server's phase changes atomically with its group membership.
 // A server that an operator has detached keeps its data.
 func (s *State) settleFleet() {
+	s.settleAwaited()
 	for _, m := range s.Fleet.Servers {
 		switch attached := s.Groups[m.Group].serverAt(m.Addr) >= 0; {
 		case m.Phase == ServerNew && attached:

@@ -103,7 +103,7 @@ func (b NodeAnnounce) apply(s *State, _ Command, _ uint64) *Error {
 	return nil
 }
 
-// NodeRemove takes a node out of the cluster for good.
+// NodeRemove permanently removes a member, or a node in Fleet.Awaited.
 type NodeRemove struct {
 	ID string `json:"id"`
 }
@@ -114,13 +114,14 @@ func (b NodeRemove) describe(*State) string { return "node " + b.ID + " removed"
 
 func (b NodeRemove) apply(s *State, _ Command, _ uint64) *Error {
 	node, ok := s.Nodes[b.ID]
-	if !ok {
+	if !ok && !s.Fleet.Awaits(b.ID) {
 		return noNode(b.ID)
 	}
 	if node.Voter && s.Voters() == 1 {
 		return refuse(CodeBusy, "node %s is the last voter", b.ID).hint("a cluster needs at least one voter; add another node first")
 	}
 	delete(s.Nodes, b.ID)
+	s.Fleet.Awaited = slices.DeleteFunc(slices.Clone(s.Fleet.Awaited), func(id string) bool { return id == b.ID })
 	return nil
 }
 
@@ -242,6 +243,7 @@ func Recover(s *State, r Recovery) (*State, error) {
 		next.Groups[id] = g
 	}
 	left := slices.DeleteFunc(slices.Sorted(maps.Keys(s.Nodes)), func(id string) bool { return id == node.ID })
+	next.recoverFleet(left)
 	what := fmt.Sprintf("cluster %s recovered as %s from node %s at epoch %d; removed nodes: %s",
 		s.ClusterID, r.ClusterID, node.ID, s.Epoch, orNone(strings.Join(left, " ")))
 	next.History = appendBounded(next.History, Change{Epoch: r.Epoch, At: r.At, Who: clip(r.Who), What: clip(what)}, MaxHistory)

@@ -69,6 +69,26 @@ func (c Config) redisConf(s *topology.State, m topology.ManagedServer, dir direc
 	return text.String(), nil
 }
 
+// address returns the address that a server was last started with; empty if its config file is unreadable.
+func (d directory) address() string {
+	values := map[string]string{}
+	for line := range strings.Lines(d.read(confFile)) {
+		name, value, _ := strings.Cut(strings.TrimSpace(line), " ")
+		values[name] = strings.Trim(value, `"`)
+	}
+	host, port := values["replica-announce-ip"], values["replica-announce-port"]
+	if host == "" || port == "" {
+		return ""
+	}
+	return net.JoinHostPort(host, port)
+}
+
+// awaitsMove reports whether the node's host has changed, and the leader has yet to record a server's new address.
+func (c Config) awaitsMove(s *topology.State, m topology.ManagedServer) bool {
+	host, _, _ := net.SplitHostPort(m.Addr)
+	return s.Format >= topology.AdoptionFormat && c.Host != "" && host != c.Host
+}
+
 // committedConfig excludes a setting on trial, which might keep a server from starting.
 func committedConfig(s *topology.State) map[string]string { return s.Fleet.ConfigOf("") }
 

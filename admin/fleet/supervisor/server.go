@@ -36,6 +36,8 @@ type server struct {
 
 	// running is the result of the previous check, and stopping is set during a requested restart.
 	running, stopping bool
+	// addr is the address that the running process was started with; empty until it is read.
+	addr string
 	// exit is nil for an adopted process.
 	exit    <-chan string
 	started time.Time
@@ -55,8 +57,11 @@ func (v *server) check(ctx context.Context) (busy bool) {
 	v.PID, v.running, v.Release = pid, running, Release(v.dir.read(releaseFile))
 	v.Lost = !running && m.Phase != topology.ServerNew && v.dir.lacksData()
 	v.dir.rotateLog()
+	if pid > 0 && v.addr == "" {
+		v.addr = v.dir.address()
+	}
 	switch {
-	case !listed || m.Phase == topology.ServerDetached:
+	case !listed || m.Node != v.cfg.Node || m.Phase == topology.ServerDetached:
 	case m.Phase == topology.ServerRetired:
 		if current && !v.Removed {
 			v.fail(v.remove(m))
@@ -66,12 +71,17 @@ func (v *server) check(ctx context.Context) (busy bool) {
 		v.fail(fmt.Errorf("its data in %s is missing, so it is not started", v.dir))
 	case !running && stopped(filepath.Dir(string(v.dir))):
 		v.Error, v.backoff = errStopped.Error(), 0
+	case v.cfg.awaitsMove(s, m):
+		// Its recorded address may belong to another machine by now.
 	case !running:
 		// A wiped node replays old topologies, in which a server that now has data is still new.
 		if (current || m.Phase == topology.ServerMember) && time.Since(v.started) >= v.backoff {
 			v.fail(v.start(ctx, s, m))
 		}
 		return v.running
+	case current && v.addr != "" && v.addr != m.Addr:
+		v.fail(v.readdress(ctx, s, m))
+		return v.stopping
 	case current && s.Fleet.Task.Restarting == v.id && v.RunID != "" && s.Fleet.Task.RunID == v.RunID:
 		v.fail(v.restart(ctx, s, m))
 		return v.stopping
@@ -104,7 +114,7 @@ func (v *server) exited(m topology.ManagedServer) {
 		}
 		v.fail(fmt.Errorf("it exited%s: %s", status, v.dir.logTail()))
 	}
-	v.RunID, v.Revision, v.Rejected, v.stopping, v.applied = "", 0, "", false, nil
+	v.RunID, v.Revision, v.Rejected, v.stopping, v.applied, v.addr = "", 0, "", false, nil, ""
 }
 
 // prepare returns the executable and config file for a start, or why a start would fail.
@@ -144,6 +154,19 @@ func (v *server) restart(ctx context.Context, s *topology.State, m topology.Mana
 	if err := v.cfg.MayStop(ctx, s, m); err != nil {
 		v.log.Debug("the restart is postponed", "reason", err)
 		return nil
+	}
+	v.stopping = true
+	_, err := v.dir.terminate()
+	return err
+}
+
+// readdress stops a process that still listens on or announces its former address, so that it starts with the new one.
+func (v *server) readdress(ctx context.Context, s *topology.State, m topology.ManagedServer) error {
+	if !v.stopping {
+		if _, _, err := v.prepare(ctx, s, m); err != nil {
+			return err
+		}
+		v.log.Info("restarting a managed server at its new address", "former-server", v.addr)
 	}
 	v.stopping = true
 	_, err := v.dir.terminate()

@@ -40,6 +40,8 @@ type Config struct {
 	Node, Dir string
 	// Executable is the argument of FindBinary, and Bind the host that servers listen on.
 	Executable, Bind string
+	// Host is the host of the node's advertised address, at which its servers must be recorded.
+	Host string
 	// Capacity is how many servers the node may run, on ports from Port upward.
 	Capacity, Port int
 	TLS            secure.Files
@@ -55,6 +57,8 @@ type Config struct {
 // Report is what a node tells the leader about its servers.
 type Report struct {
 	Node string `json:"node"`
+	// Host is empty for a version that cannot adopt servers.
+	Host string `json:"host,omitempty"`
 	// Process changes with every start of the node.
 	Process  string  `json:"process"`
 	Capacity int     `json:"capacity"`
@@ -67,7 +71,9 @@ type Report struct {
 	DiskFull bool `json:"disk_full,omitempty"`
 	// Servers is keyed by ID. A server is absent until it has been checked.
 	Servers map[string]Status `json:"servers,omitempty"`
-	// Leftovers are directories of servers that the topology does not list. They are never touched.
+	// Claims has the directories of servers that the topology lists on other nodes, by ID. The leader may adopt them.
+	Claims map[string]Claim `json:"claims,omitempty"`
+	// Leftovers are the first few directories that no server uses. Their data is never touched.
 	Leftovers []string `json:"leftovers,omitempty"`
 }
 
@@ -111,7 +117,7 @@ func New(cfg Config) (*Supervisor, error) {
 	}
 	cfg.Logger = cfg.Logger.With("component", "supervisor")
 	return &Supervisor{cfg: cfg, root: root, minFreeDisk: minFreeDisk, report: Report{
-		Node: cfg.Node, Process: rand.Text(), Capacity: cfg.Capacity, Port: cfg.Port, Memory: machineMemory(), Servers: map[string]Status{},
+		Node: cfg.Node, Host: cfg.Host, Process: rand.Text(), Capacity: cfg.Capacity, Port: cfg.Port, Memory: machineMemory(), Servers: map[string]Status{},
 	}}, Resume(cfg.Dir)
 }
 
@@ -151,12 +157,8 @@ func (v *Supervisor) Refresh(ctx context.Context) {
 	if stopped(v.root) {
 		err = errStopped
 	}
-	names, _ := subdirectories(v.root) // a server reports an unreadable directory
-	s, _ = v.cfg.State()               // it must be at least as new as the directories
-	names = slices.DeleteFunc(names, func(id string) bool { m, _ := s.Fleet.Server(id); return v.owns(m) })
 	v.mu.Lock()
-	v.report.DiskFull = full
-	v.report.Release, v.report.Problem, v.report.Leftovers = binary.Release, errorText(err), names[:min(len(names), 10)]
+	v.report.Release, v.report.Problem, v.report.DiskFull = binary.Release, errorText(err), full
 	v.mu.Unlock()
 	v.cfg.Changed()
 }
@@ -173,6 +175,7 @@ func (v *Supervisor) owns(m topology.ManagedServer) bool { return m.Node == v.cf
 func (v *Supervisor) Run(ctx context.Context, changed <-chan struct{}) {
 	var all sync.WaitGroup
 	defer all.Wait()
+	all.Go(func() { v.watchDirectories(ctx) })
 	wake := map[string]chan struct{}{}
 	tick := time.NewTicker(idleInterval)
 	defer tick.Stop()
@@ -187,7 +190,7 @@ func (v *Supervisor) Run(ctx context.Context, changed <-chan struct{}) {
 			}
 		}
 		for id, signal := range wake {
-			if _, listed := s.Fleet.Server(id); !listed {
+			if m, _ := s.Fleet.Server(id); !v.owns(m) {
 				close(signal)
 				delete(wake, id)
 			} else if len(signal) == 0 {
@@ -208,8 +211,13 @@ func (v *Supervisor) Run(ctx context.Context, changed <-chan struct{}) {
 
 // supervise checks one server until wake is closed. Each has its own goroutine, so that a hung one delays no other.
 func (v *Supervisor) supervise(ctx context.Context, m topology.ManagedServer, wake <-chan struct{}) {
-	srv := &server{cfg: v.cfg, id: m.ID, dir: directory(filepath.Join(v.root, m.ID)), log: v.cfg.Logger.With("server", m.Addr, "group", m.Group)}
+	srv := &server{cfg: v.cfg, id: m.ID, dir: directory(filepath.Join(v.root, m.ID))}
 	for listed := true; listed; {
+		s, _ := v.cfg.State()
+		if now, _ := s.Fleet.Server(m.ID); v.owns(now) {
+			m = now
+		}
+		srv.log = v.cfg.Logger.With("server", m.Addr, "group", m.Group)
 		var soon <-chan time.Time
 		if srv.check(ctx) {
 			soon = time.After(busyInterval)

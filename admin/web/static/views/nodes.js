@@ -75,7 +75,7 @@ export function removeNode(n) {
     body: (form) => [
       h("ul", { class: "consequences" },
         h("li", {}, "The node leaves the cluster and stops serving when its lease expires. Its clients must reconnect to another node."),
-        h("li", {}, "Its managed servers are replaced on other nodes. To rejoin, the node needs an empty data directory.")),
+        h("li", {}, "Its managed servers are replaced on other nodes. To let it rejoin, run codis node reset on its machine.")),
       n.up !== false && callout("warning", h("p", {}, "This node is running. Stop it first, or force its removal.")),
       checkbox(form, "force", "Remove it even if it may still be running",
         "Waits for its lease to expire, so that it cannot keep serving."),

@@ -1,0 +1,120 @@
+package fleet
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strconv"
+	"time"
+
+	"codis/admin/fleet/supervisor"
+	"codis/migrate/probe"
+	"codis/raftstore/topology"
+)
+
+// adopt records the nodes and addresses at which the servers' directories are now, and reports whether any has changed.
+// It starts and removes nothing, so it also runs while the automation is paused.
+func (t *term) adopt(ctx context.Context, v View) (moved bool, err error) {
+	moves := v.moves()
+	if len(moves) == 0 {
+		return false, nil
+	}
+	if err := t.commit(ctx, topology.Command{ExpectEpoch: v.State.Epoch, Body: topology.ManagedMove{Servers: moves}}); err != nil {
+		return false, err
+	}
+	for _, move := range moves {
+		former, _ := v.State.Fleet.Server(move.ID)
+		t.log.Info("a managed server has moved", "id", move.ID, "node", move.Node, "server", move.Addr, "former-node", former.Node, "former-server", former.Addr)
+	}
+	return true, nil
+}
+
+// moves returns the servers whose recorded node or host is out of date. Each keeps its port if that is free.
+func (v View) moves() (moves []topology.ServerMove) {
+	if v.State.Format < topology.AdoptionFormat {
+		return nil
+	}
+	used := map[string]bool{}
+	for _, g := range v.State.Groups {
+		for _, server := range g.Servers {
+			used[server.Addr] = true
+		}
+	}
+	for _, m := range v.State.Fleet.Servers {
+		used[m.Addr] = true
+		move := topology.ServerMove{ID: m.ID, Node: v.holder(m), Addr: m.Addr}
+		if host := v.Reports[move.Node].Host; host != "" && m.Active() {
+			_, port, _ := net.SplitHostPort(m.Addr)
+			move.Addr = net.JoinHostPort(host, port)
+		}
+		_, member := v.State.Nodes[move.Node]
+		if member && (move.Node != m.Node || move.Addr != m.Addr) && (m.Phase == topology.ServerMember || !v.attached(m)) {
+			moves, used[m.Addr] = append(moves, move), false
+		}
+	}
+	var displaced []*topology.ServerMove
+	for i, move := range moves {
+		if used[move.Addr] { // such as by a machine that had this host before and is still down
+			displaced = append(displaced, &moves[i])
+		}
+		used[move.Addr] = true
+	}
+	for _, move := range displaced {
+		for port := v.Reports[move.Node].Port; used[move.Addr]; port++ {
+			move.Addr = net.JoinHostPort(hostOf(move.Addr), strconv.Itoa(port))
+		}
+		used[move.Addr] = true
+	}
+	return moves
+}
+
+// attached reports whether a server's address is in a group. An operator can attach a detached server as an external one.
+func (v View) attached(m topology.ManagedServer) bool {
+	_, _, attached := v.State.FindServer(m.Addr)
+	return attached
+}
+
+// holder returns the node that should run a server: the recorded one, unless it cannot and another has the directory.
+func (v View) holder(m topology.ManagedServer) string {
+	if _, up := v.Reports[m.Node]; up && !v.orphaned(m) {
+		return m.Node
+	}
+	// Servers outlive their nodes, so a directory without a process is only a copy while the server responds.
+	down := m.Phase == topology.ServerMember && v.Health[m.Addr].State == probe.StateDown
+	idle := down || m.Phase != topology.ServerMember && (v.orphaned(m) || v.State.Fleet.Awaits(m.Node))
+	usable := []supervisor.Claim{supervisor.ClaimRunning}
+	if idle {
+		usable = append(usable, supervisor.ClaimStopped)
+	}
+	if down && v.orphaned(m) { // the original cannot return
+		usable = append(usable, supervisor.ClaimOutdated)
+	}
+	for _, claim := range usable {
+		for _, node := range slices.Sorted(maps.Keys(v.Reports)) {
+			if v.Reports[node].Claims[m.ID] == claim {
+				return node
+			}
+		}
+	}
+	return m.Node
+}
+
+// expireAwaited gives up on the awaited nodes after server-replace-after, and otherwise describes the wait.
+func (t *term) expireAwaited(ctx context.Context, s *topology.State, now time.Time) (waiting []string) {
+	since, grace := map[string]time.Time{}, s.Settings.Duration("server-replace-after")
+	for _, id := range s.Fleet.Awaited {
+		if since[id] = t.awaited[id]; since[id].IsZero() {
+			since[id] = now
+		}
+		text := fmt.Sprintf("waiting for node %s to rejoin with its servers; if it is permanently lost, run CODIS.NODE REMOVE %s", id, id)
+		if grace > 0 && now.Sub(since[id]) > grace {
+			// The epoch protects a node that has just rejoined under this ID.
+			text = updating(t.commit(ctx, topology.Command{ExpectEpoch: s.Epoch, Body: topology.NodeRemove{ID: id}}))
+		}
+		waiting = append(waiting, text)
+	}
+	t.awaited = since
+	return waiting
+}

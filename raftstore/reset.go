@@ -1,0 +1,263 @@
+package raftstore
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+	"go.etcd.io/bbolt"
+
+	"codis/raftstore/topology"
+)
+
+// resetLockTimeout is how long a reset waits for a node that is just exiting.
+const resetLockTimeout = time.Second
+
+// raftState lists the entries of a directory that a reset sets aside.
+var raftState = []string{nodeFile, raftFile, snapshotsDir, spareFile}
+
+// Reset sets aside the Raft state of a stopped node, and leaves everything else in its directory alone. The node then
+// rejoins its cluster as a new member, in place of its former self.
+type Reset struct {
+	// NodeID is empty if the node's identity is unreadable.
+	NodeID string
+	// Peers are the client addresses of the other members that the node knew.
+	Peers []string
+	// Archive is the path of the subdirectory that receives the state.
+	Archive string
+
+	dir    string
+	former formerNode
+	// done means that an earlier reset has left nothing to move.
+	done bool
+}
+
+// PlanReset reads as much of a directory as is undamaged, and changes nothing. It returns ErrLocked while the node runs.
+func PlanReset(dir string) (*Reset, error) {
+	unlock, err := lockState(dir)
+	if err != nil {
+		return nil, err
+	}
+	unlock() // bbolt takes the same locks
+	r := &Reset{dir: dir}
+	earlier, err := readFormer(dir)
+	switch r.done = !slices.ContainsFunc(raftState, r.has); {
+	case err != nil && !errors.Is(err, errDamaged):
+		return nil, err
+	case earlier != nil:
+		r.former = *earlier
+	case r.done && !r.has(formerFile) && !r.has("servers"):
+		return nil, fmt.Errorf("%w: %s is not a node's data directory; pass the node's --dir or --config", ErrDirectory, dir)
+	}
+	id, state := readRemains(dir)
+	if id != nil && !slices.Contains(r.former.Incarnations, id.Incarnation) {
+		r.former.NodeID, r.former.Incarnations = id.NodeID, append(r.former.Incarnations, id.Incarnation)
+	}
+	// A node that has not rejoined since the last reset has no state worth keeping, and knows nothing new.
+	unused := earlier != nil && id != nil && id.Phase == phaseJoining && len(state.Nodes) == 0
+	if !r.former.Moving && len(state.Nodes) > 0 {
+		r.former.ClusterID, r.former.Peers = state.ClusterID, nil
+		for _, node := range state.Nodes {
+			if node.ID != r.former.NodeID {
+				r.former.Peers = append(r.former.Peers, node.Addr)
+			}
+		}
+		slices.Sort(r.former.Peers)
+	}
+	if r.done = r.done || unused; r.former.Archive == "" || !r.former.Moving && !r.done {
+		r.former.Archive = "raft-" + time.Now().UTC().Format("20060102-150405.000")
+	}
+	r.NodeID, r.Peers, r.Archive = r.former.NodeID, r.former.Peers, filepath.Join(dir, r.former.Archive)
+	return r, nil
+}
+
+func (r *Reset) has(name string) bool {
+	_, err := os.Lstat(filepath.Join(r.dir, name))
+	return err == nil
+}
+
+// Commit moves the files. If it is interrupted, the node does not start until the reset has been repeated.
+func (r *Reset) Commit() error {
+	unlock, err := lockState(r.dir)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	if !r.done {
+		r.former.Moving = true
+		if err := errors.Join(r.save(), os.MkdirAll(r.Archive, dirMode)); err != nil {
+			return err
+		}
+		for _, name := range raftState {
+			if err := os.Rename(filepath.Join(r.dir, name), filepath.Join(r.Archive, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
+				return err
+			}
+		}
+		if err := errors.Join(restoreOwner(r.dir, r.former.Archive), syncDir(r.Archive), syncDir(r.dir)); err != nil {
+			return err
+		}
+	}
+	r.former.Moving = false
+	return r.save()
+}
+
+func (r *Reset) save() error {
+	data, err := json.MarshalIndent(r.former, "", "\t")
+	if err == nil {
+		err = replaceFile(filepath.Join(r.dir, formerFile), data)
+	}
+	if err == nil { // it has no secrets, and the node may not be the directory's owner
+		err = os.Chmod(filepath.Join(r.dir, formerFile), 0o644)
+	}
+	if err != nil {
+		return fmt.Errorf("record the reset in %s: %w", r.dir, err)
+	}
+	return errors.Join(restoreOwner(r.dir, formerFile), syncDir(r.dir))
+}
+
+// lockState takes the locks that a running node holds, without reading the files, which may be damaged.
+func lockState(dir string) (unlock func(), err error) {
+	var files []*os.File
+	unlock = func() {
+		for _, f := range files {
+			_ = syscall.Flock(int(f.Fd()), syscall.LOCK_UN) // a concurrent fork would keep the lock beyond Close
+			f.Close()
+		}
+	}
+	for _, name := range []string{nodeFile, raftFile} {
+		f, err := os.Open(filepath.Join(dir, name))
+		if errors.Is(err, os.ErrNotExist) {
+			continue
+		}
+		if err == nil {
+			files, err = append(files, f), lockFile(f)
+		}
+		if err != nil {
+			unlock()
+			return nil, err
+		}
+	}
+	return unlock, nil
+}
+
+func lockFile(f *os.File) error {
+	for end := time.Now().Add(resetLockTimeout); ; time.Sleep(50 * time.Millisecond) { // flock has no timeout
+		err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+		if !errors.Is(err, syscall.EWOULDBLOCK) {
+			return err
+		}
+		if time.Now().After(end) {
+			return fmt.Errorf("%s: %w: stop the node first", filepath.Dir(f.Name()), ErrLocked)
+		}
+	}
+}
+
+// readRemains returns a directory's identity, or nil, and the newest state that its undamaged files yield.
+func readRemains(dir string) (id *identity, state *topology.State) {
+	options := &bbolt.Options{Timeout: resetLockTimeout, ReadOnly: true}
+	readable := func(path string) bool {
+		info, err := os.Stat(path)
+		return err == nil && info.Size() > 0 && checkPages(path, resetLockTimeout) == nil
+	}
+	if path := filepath.Join(dir, nodeFile); readable(path) {
+		if db, err := bbolt.Open(path, fileMode, options); err == nil {
+			d := &disk{db: db}
+			id, _ = d.identity()
+			state, _, _ = d.table()
+			db.Close()
+		}
+	}
+	state = cmp.Or(state, topology.NewState())
+	snapshots, _ := os.ReadDir(filepath.Join(dir, snapshotsDir))
+	for _, entry := range snapshots {
+		if f, err := os.Open(filepath.Join(dir, snapshotsDir, entry.Name(), "state.bin")); err == nil {
+			if saved, _, err := readSnapshot(f); err == nil && saved.Epoch > state.Epoch {
+				state = saved
+			}
+			f.Close()
+		}
+	}
+	if path := filepath.Join(dir, raftFile); readable(path) {
+		if logs, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: options}); err == nil {
+			defer logs.Close()
+			defer func() { _ = recover() }() // the store panics if the file lacks its buckets
+			state = replay(state, logs)
+		}
+	}
+	return id, state
+}
+
+// checkNotReset refuses to recover a directory whose state a reset has set aside, and says how to put it back.
+func checkNotReset(dir string) error {
+	former, err := readFormer(dir)
+	if err != nil || former == nil {
+		return err
+	}
+	if id, _ := readRemains(dir); id != nil && id.Phase != phaseJoining && !former.Moving {
+		return nil
+	}
+	if former.Moving {
+		return fmt.Errorf("%w: a reset of %s was interrupted; first finish it with codis node reset --dir %s --yes", ErrDirectory, dir, shellQuote(dir))
+	}
+	return fmt.Errorf("%w: %s was reset; recover another node, or first put its state back with: mv %s/* %s",
+		ErrDirectory, dir, shellQuote(filepath.Join(dir, former.Archive)), shellQuote(dir))
+}
+
+// resetAdvice is the remedy for a directory whose Raft state is of no further use.
+func resetAdvice(dir string) string {
+	return fmt.Sprintf("run codis node reset --dir %s --yes, which keeps all Redis data, and start the node", shellQuote(dir))
+}
+
+// shellQuote returns a path as one argument of a command that can be pasted into a shell.
+func shellQuote(path string) string {
+	if !strings.ContainsAny(path, " \t\n\"'\\$`&|;<>()[]{}*?!#~") {
+		return path
+	}
+	return "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
+}
+
+// restoreOwner gives the entries that root has created in a directory to its owner, as whom the node runs.
+func restoreOwner(dir string, names ...string) error {
+	info, err := os.Stat(dir)
+	if err != nil {
+		return err
+	}
+	owner := info.Sys().(*syscall.Stat_t)
+	if os.Geteuid() != 0 || owner.Uid == 0 {
+		return nil
+	}
+	root, err := os.OpenRoot(dir) // no link leads out of it
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	for _, name := range names {
+		err := fs.WalkDir(root.FS(), name, func(path string, _ fs.DirEntry, err error) error {
+			if err != nil {
+				return err
+			}
+			return root.Lchown(path, int(owner.Uid), int(owner.Gid))
+		})
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
+	}
+	return nil
+}
+
+func syncDir(dir string) error {
+	f, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
+}
