@@ -31,13 +31,20 @@ type site struct {
 	nodes map[string]*process
 	// executable is a wrapper script that all nodes use.
 	executable string
+	// binary is the version that new nodes run.
+	binary string
 }
 
 // newSite starts nodes n1, n2, ... with these capacities. Its timeouts tolerate a loaded machine.
 func newSite(t *testing.T, capacities ...int) *site {
 	t.Helper()
+	return newSiteOf(t, binary(t), capacities...)
+}
+
+func newSiteOf(t *testing.T, binary string, capacities ...int) *site {
+	t.Helper()
 	resptest.Needs(t, 6, 2)
-	s := &site{t: t, nodes: map[string]*process{}, executable: filepath.Join(t.TempDir(), "redis-server")}
+	s := &site{t: t, binary: binary, nodes: map[string]*process{}, executable: filepath.Join(t.TempDir(), "redis-server")}
 	s.install(`exec redis-server "$@"`)
 	for _, capacity := range capacities {
 		s.add(capacity)
@@ -81,7 +88,7 @@ func (s *site) add(capacity int, flags ...string) *process {
 	if len(s.nodes) > 0 {
 		flags = append(flags, "--join", s.addrs())
 	}
-	p := newProcess(s.t, binary(s.t), id, flags...)
+	p := newProcess(s.t, s.binary, id, flags...)
 	p.spec.Args[4] += ` "it's" é`
 	p.start(s.t)
 	s.nodes[id] = p

@@ -64,6 +64,16 @@ func (s *site) verifyIntact(before admin.Fleet) admin.Fleet {
 	return f
 }
 
+// verifyNotRestarted is verifyIntact, and also requires the same processes.
+func (s *site) verifyNotRestarted(before admin.Fleet) {
+	s.t.Helper()
+	for _, v := range attached(s.verifyIntact(before).Machines...) {
+		if !slices.ContainsFunc(attached(before.Machines...), func(old admin.ManagedServer) bool { return *old.PID == *v.PID }) {
+			s.t.Errorf("server %s was restarted", v.Addr)
+		}
+	}
+}
+
 func serverIDs(f admin.Fleet) (ids []string) {
 	for _, m := range f.Machines {
 		for _, v := range m.Servers {
@@ -140,11 +150,7 @@ func TestManagedQuorumRecovery(t *testing.T) {
 	}
 	n3.setFlag("--id", "renamed")
 	s.followRecoveryPage()
-	for _, v := range attached(s.verifyIntact(before).Machines...) {
-		if !slices.ContainsFunc(attached(before.Machines...), func(old admin.ManagedServer) bool { return *old.PID == *v.PID }) {
-			t.Errorf("server %s was restarted", v.Addr)
-		}
-	}
+	s.verifyNotRestarted(before)
 
 	s.powerOff("n1", "n2", "n3")
 	n2.damage(t, "node.db")
@@ -152,6 +158,30 @@ func TestManagedQuorumRecovery(t *testing.T) {
 	n3.setFlag("--id", "n3")
 	s.followRecoveryPage()
 	s.verifyIntact(before)
+}
+
+// TestManagedRecoveryWithLostMachines gives up on one machine by command, and on the other after server-replace-after.
+func TestManagedRecoveryWithLostMachines(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 0, 1, 1)
+	s.run("scale --groups 1 --replicas 1")
+	s.powerOff("n1", "n2", "n3")
+	n1 := s.nodes["n1"]
+	if code, out := runBinary(t, "recover", "--dir", n1.dir(), "--yes"); code != 0 {
+		t.Fatal(out)
+	}
+	n1.setFlag("--servers", "1")
+	n1.start(t)
+	s.await("the wait", func(f admin.Fleet) bool { return strings.Contains(fmt.Sprint(f.Activity), "NODE REMOVE n2") })
+	s.refuses("server recreate 1 --force", "node remove n")
+	s.run("node remove n2")
+	s.refuses("server recreate 1 --force", "node remove n3")
+	s.run("config set server-replace-after 1s")
+	waitFor(t, "permission to recreate the group", func() error {
+		_, err := try(t, n1.addr, "CODIS.SERVER", "RECREATE", "1", "FORCE")
+		return err
+	})
+	waitServes(t, n1)
 }
 
 // TestManagedServersFollowTheirNode changes the addresses of machines whose servers use the same port and have no replicas.

@@ -40,12 +40,17 @@ var (
 		newer:  [][]string{{"CODIS.USER", "SET", "reader", "on", ">hush", "%R~cache:*"}},
 		stored: []string{" running 64 ", " paused 4 ", " running 8 ", `"busy-after": "20s"`, "~shop:*"},
 	}
+	format6 = &release{
+		commit: "96f7fd7", format: 6,
+		newer:  [][]string{{"CODIS.CONFIG", "SET", "kept-copy-max-age", "1h"}},
+		stored: []string{" running 64 ", " paused 4 ", " running 8 ", `"busy-after": "20s"`, "~shop:*", "bull:"},
+	}
 )
 
 // forEachRelease runs a parallel subtest for each release.
 func forEachRelease(t *testing.T, test func(*testing.T, *release)) {
 	t.Parallel()
-	for _, r := range []*release{format4, format5} {
+	for _, r := range []*release{format4, format5, format6} {
 		t.Run(r.commit, func(t *testing.T) {
 			t.Parallel()
 			test(t, r)
@@ -154,6 +159,28 @@ func testUpgradeOfReleasedData(t *testing.T, r *release) {
 	}
 }
 
+// TestManagedUpgrade upgrades a managed cluster without restarting its servers. Their directories then survive a power cut,
+// after which one machine has a new address.
+func TestManagedUpgrade(t *testing.T) {
+	t.Parallel()
+	s := newSiteOf(t, format6.binary(t), 2, 2, 2)
+	s.run("scale --groups 2 --replicas 1")
+	s.fill()
+	before := s.settled()
+	for _, p := range s.nodes {
+		upgrade(t, p)
+	}
+	waitNewestFormat(t, s.nodes["n1"].addr)
+	s.verifyNotRestarted(before)
+
+	s.powerOff("n1", "n2", "n3")
+	s.nodes["n2"].setHost("127.0.0.2")
+	for _, p := range s.nodes {
+		p.start(t)
+	}
+	s.verifyIntact(before)
+}
+
 // waitReleasedData waits until a node has a lease, and returns what its table says of
 // groups, slots, settings and jobs.
 func waitReleasedData(t *testing.T, addr string) string {
@@ -169,7 +196,7 @@ func waitReleasedData(t *testing.T, addr string) string {
 	if err := json.Unmarshal([]byte(table(t, addr)), &export); err != nil {
 		t.Fatal(err)
 	}
-	text := fmt.Sprintf("%s\n%s\n%s\n%s\n", export["groups"], export["slots"], export["settings"], export["secrets_left_out"])
+	text := fmt.Sprintf("%s\n%s\n%s\n%s\n%s\n", export["groups"], export["slots"], export["settings"], export["secrets_left_out"], export["rules"])
 	var jobs []struct {
 		ID    uint64
 		State string
