@@ -1,7 +1,7 @@
 // Command chaos injects faults into a cluster of real nodes and servers under a recorded load,
 // and checks that no guarantee was broken. It has three scenarios: trial (crashes and partitions
-// during migrations), outage (power loss, restarts and failing disks) and managed (machine failures
-// while the nodes scale and restart their own servers).
+// during migrations), outage (power loss, restarts, misplaced servers and failing disks) and
+// managed (machine failures, address changes, upgrades and quorum loss with servers that the nodes run).
 //
 //	go run ./testdata/chaos [-scenario outage] [-seed 1] [-seeds 20] [-v]
 //

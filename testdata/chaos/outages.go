@@ -20,7 +20,7 @@ type outages struct {
 
 // run prints the result of each seed and returns the exit code.
 func (s outages) run(ctx context.Context) (code int) {
-	if s.first.NewerServer == "" && !s.first.Managed {
+	if s.first.NewerServer == "" {
 		var err error
 		if s.first.NewerServer, err = resptest.NewerPath(); err != nil {
 			fmt.Fprintln(os.Stderr, "chaos: skipping mixed server versions:", err)
@@ -47,7 +47,7 @@ func (s outages) run(ctx context.Context) (code int) {
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
-				fmt.Fprintf(os.Stderr, "chaos: outage seed=%d: %v\n", o.Seed, err)
+				fmt.Fprintf(os.Stderr, "chaos: seed=%d: %v\n", o.Seed, err)
 				code = 2
 				return
 			}

@@ -1,9 +1,14 @@
 package lab
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"net"
+	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"time"
 
@@ -13,70 +18,98 @@ import (
 	"codis/router/resp"
 )
 
-// Node is one codis node, which can be killed and started again with the same
-// ports and directory.
+// Node is a codis node that can be killed and restarted with the same ports and directory.
 type Node struct {
 	*child.Process
 	ID string
 	// Addr is for clients, PeerAddr for other nodes, HTTP for the HTTP port.
 	Addr, PeerAddr, HTTP string
-	// Port is that of Addr.
+	// Host and Port are the parts of Addr.
+	Host string
 	Port int
 	// Dir is its data directory.
 	Dir string
 
 	lab  *Lab
-	spec child.Spec
+	spec NodeSpec
+	// advertisePeer is the result of NodeSpec.AdvertisePeer.
+	advertisePeer string
+	// members is the list from SetMembers.
+	members []string
 }
 
 // NodeSpec says how to start a node.
 type NodeSpec struct {
 	ID string
+	// GeneratedID omits --id, so that ID names only the directory and the log.
+	GeneratedID bool
 	// Path is the program.
 	Path string
+	// Host is a loopback address. The default is 127.0.0.1.
+	Host string
+	// Ports are the client, peer and HTTP ports. By default, free ones are chosen.
+	Ports []int
 	// AdvertisePeer returns the address that other nodes are told, for the address on which
 	// the node listens. If it is nil, both are the same.
 	AdvertisePeer func(id, addr string) (string, error)
-	// Join is the client address of a member; empty: found a cluster.
+	// Join is the client address of a member. If it is empty, the node bootstraps a cluster.
 	Join string
 	// More is added to the command line.
 	More []string
 }
 
 // StartNode starts a node and waits until it answers PING.
-func (l *Lab) StartNode(ctx context.Context, s NodeSpec) (*Node, error) {
-	ports, err := FreePorts(3)
-	if err != nil {
-		return nil, err
-	}
-	n := &Node{ID: s.ID, lab: l, Port: ports[0], Addr: Address(ports[0]), PeerAddr: Address(ports[1]), HTTP: Address(ports[2])}
-	n.Dir = filepath.Join(l.Dir, "node-"+s.ID)
-	args := []string{"start", "--id", s.ID, "--dir", n.Dir,
-		"--addr", n.Addr, "--peer-addr", n.PeerAddr, "--http-addr", n.HTTP}
-	if s.AdvertisePeer != nil {
-		advertise, err := s.AdvertisePeer(s.ID, n.PeerAddr)
-		if err != nil {
+func (l *Lab) StartNode(ctx context.Context, s NodeSpec) (n *Node, err error) {
+	if s.Ports == nil {
+		if s.Ports, err = FreePorts(3); err != nil {
 			return nil, err
 		}
-		args = append(args, "--advertise-peer-addr", advertise)
 	}
-	if s.Join != "" {
-		args = append(args, "--join", s.Join)
+	n = &Node{ID: s.ID, Port: s.Ports[0], Dir: filepath.Join(l.Dir, "node-"+s.ID), lab: l, spec: s}
+	n.SetHost(cmp.Or(s.Host, "127.0.0.1"))
+	if s.AdvertisePeer != nil {
+		if n.advertisePeer, err = s.AdvertisePeer(s.ID, n.PeerAddr); err != nil {
+			return nil, err
+		}
 	}
-	n.spec = child.Spec{Name: "node " + s.ID, Path: s.Path, Args: append(args, s.More...)}
 	return n, n.Start(ctx)
 }
 
+// SetHost changes the IP address on which the node listens from its next start.
+func (n *Node) SetHost(host string) {
+	addr := func(i int) string { return net.JoinHostPort(host, strconv.Itoa(n.spec.Ports[i])) }
+	n.Host, n.Addr, n.PeerAddr, n.HTTP = host, addr(0), addr(1), addr(2)
+}
+
+// SetMembers lists the client addresses of all nodes for the next start, as a production
+// configuration does. The node then rejoins the cluster if it has lost its Raft state.
+func (n *Node) SetMembers(addrs []string) { n.members = addrs }
+
 // Start starts the process, also again after a Kill, and waits until it answers.
 func (n *Node) Start(ctx context.Context) (err error) {
-	n.Process, err = n.lab.Launch(ctx, n.Addr, n.spec)
+	args := []string{"start", "--dir", n.Dir, "--addr", n.Addr, "--peer-addr", n.PeerAddr, "--http-addr", n.HTTP}
+	if !n.spec.GeneratedID {
+		args = append(args, "--id", n.ID)
+	}
+	if n.advertisePeer != "" {
+		args = append(args, "--advertise-peer-addr", n.advertisePeer)
+	}
+	if n.members != nil {
+		args = append(args, "--bootstrap-expect", "3", "--join", strings.Join(n.members, ","))
+	} else if n.spec.Join != "" {
+		args = append(args, "--join", n.spec.Join)
+	}
+	n.Process, err = n.lab.Launch(ctx, n.Addr, child.Spec{Name: "node " + n.ID, Path: n.spec.Path, Args: append(args, n.spec.More...)})
 	return err
 }
 
-// Rejoin starts a node that has lost its directory. It replaces its former membership.
-func (n *Node) Rejoin(ctx context.Context, members []string) error {
-	n.spec.Args = append(n.spec.Args, "--bootstrap-expect", "3", "--join", strings.Join(members, ","))
-	return n.Start(ctx)
+// Command runs the node's program with other arguments and returns its output.
+func (n *Node) Command(ctx context.Context, args ...string) (string, error) {
+	out, err := exec.CommandContext(ctx, n.spec.Path, args...).CombinedOutput()
+	if err != nil {
+		err = fmt.Errorf("codis %s: %w: %s", strings.Join(args, " "), err, out)
+	}
+	return string(out), err
 }
 
 // Form makes groups, assigns them all slots, and waits until every node serves all of

@@ -2,6 +2,7 @@ package outage
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log"
@@ -21,15 +22,20 @@ const requestTimeout = 10 * time.Second
 
 // cluster is the system under test.
 type cluster struct {
-	plan   plan
-	lab    *lab.Lab
-	log    *log.Logger
-	nodes  []*lab.Node
-	groups []*group
+	plan      plan
+	lab       *lab.Lab
+	log       *log.Logger
+	nodes     []*lab.Node
+	groups    []*group
+	exchanges []*exchange
 	// epoch is that of the last history entry before the outage.
 	epoch int64
+	// ledgers has every data set of the run. It does not change once the clients have started.
+	ledgers  []*ledger
+	operator operator
+	kept     keptCopies
 
-	mu     sync.Mutex
+	mu     sync.Mutex           // also guards the addresses of the nodes
 	alerts map[string]time.Time // when each "severity code text" was last seen
 }
 
@@ -40,25 +46,28 @@ func (c *cluster) start(ctx context.Context, o Options) error {
 	if err := each(c.groups, func(g *group) error { return g.start(ctx, o) }); err != nil {
 		return err
 	}
-	if err := c.startNodes(ctx, o, nodeCount); err != nil {
-		return err
-	}
-	return c.form(ctx)
-}
-
-func (c *cluster) startNodes(ctx context.Context, o Options, count int, flags ...string) error {
-	for i := range count {
-		spec := lab.NodeSpec{ID: fmt.Sprint("n", i+1), Path: o.Codis, More: append([]string{"--loops", "1"}, flags...)}
-		if i > 0 {
-			spec.Join = c.nodes[0].Addr
-		}
-		n, err := c.lab.StartNode(ctx, spec)
-		if err != nil {
+	for range nodeCount {
+		if err := c.addNode(ctx, lab.NodeSpec{Path: o.Codis}); err != nil {
 			return err
 		}
+	}
+	if err := c.form(ctx); err != nil || !c.plan.fault.movesData() {
+		return err
+	}
+	return c.prepareExchanges(ctx, o)
+}
+
+// addNode starts the next node. The first one bootstraps the cluster.
+func (c *cluster) addNode(ctx context.Context, spec lab.NodeSpec) error {
+	spec.ID, spec.More = fmt.Sprint("n", len(c.nodes)+1), append(spec.More, "--loops", "1")
+	if len(c.nodes) > 0 {
+		spec.Join = c.nodes[0].Addr
+	}
+	n, err := c.lab.StartNode(ctx, spec)
+	if err == nil {
 		c.nodes = append(c.nodes, n)
 	}
-	return nil
+	return err
 }
 
 // form creates the groups and gives each a ledger in one of its slots.
@@ -79,11 +88,14 @@ func (c *cluster) form(ctx context.Context) error {
 	for _, row := range slots.Array { // start end phase group ...
 		g := c.groups[row.Array[3].Int-1]
 		g.ledger = &ledger{prefix: "ledger{" + resptest.Tag(int(row.Array[0].Int)) + "}", oneKey: g.plan.oneKey, acked: writes{}}
+		c.ledgers = append(c.ledgers, g.ledger)
 	}
 	return err
 }
 
 func (c *cluster) addrs() (addrs []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	for _, n := range c.nodes {
 		addrs = append(addrs, n.Addr)
 	}
@@ -108,18 +120,27 @@ func (c *cluster) leader(ctx context.Context) (*lab.Node, error) {
 
 // ask sends a command to the first node that executes it.
 func (c *cluster) ask(ctx context.Context, command ...string) (reply resp.Reply, err error) {
-	for _, n := range c.nodes {
-		if reply, err = ask(ctx, n.Addr, command...); err == nil {
+	for _, addr := range c.addrs() {
+		if reply, err = ask(ctx, addr, command...); err == nil {
 			break
 		}
 	}
 	return reply, err
 }
 
+// query is like ask, but decodes the command's JSON reply into v.
+func (c *cluster) query(ctx context.Context, v any, command ...string) error {
+	reply, err := c.ask(ctx, append([]string{"CODIS.JSON"}, command...)...)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(reply.Str, v)
+}
+
 // watchAlerts records the alerts of all nodes until ctx is cancelled.
 func (c *cluster) watchAlerts(ctx context.Context) {
 	for i := 0; sleep(ctx, 200*time.Millisecond); i++ {
-		info, _ := ask(ctx, c.nodes[i%len(c.nodes)].Addr, "CODIS.INFO") // a node that is down has no alerts
+		info, _ := ask(ctx, c.addrs()[i%len(c.nodes)], "CODIS.INFO") // a node that is down has no alerts
 		for name, alert := range resp.ParseInfo(info.Text()) {
 			if !strings.HasPrefix(name, "codis_warning_") {
 				continue

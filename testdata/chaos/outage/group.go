@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"codis/router/resp"
@@ -22,6 +23,8 @@ type group struct {
 	ledger   *ledger
 	evidence evidence
 	findings []Finding
+	// servedOrigin is the origin of foreign data that a client has read from this group.
+	servedOrigin atomic.Pointer[string]
 	// oldMaster is the master at the time of the outage.
 	oldMaster *server
 }

@@ -34,6 +34,10 @@ func (c *cluster) inject(ctx context.Context) error {
 	if err := c.takeDown(ctx, down); err != nil {
 		return err
 	}
+	c.operator.set(c.plan.operator)
+	if c.plan.fault.movesData() {
+		return c.restartMisplaced(ctx)
+	}
 	return c.restart(ctx, down)
 }
 

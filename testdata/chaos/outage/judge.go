@@ -12,13 +12,17 @@ type Kind string
 const (
 	// Lost means that an acknowledged write is missing although the cluster could have kept it.
 	Lost Kind = "lost"
+	// NotKept means that the cluster could discard a copy, but overwrote it without keeping its data.
+	NotKept Kind = "not-kept"
+	// Foreign means that data of another group or cluster was served, or overwritten without being kept.
+	Foreign Kind = "foreign"
 	// Underreported means that more writes were lost than CODIS.HISTORY says.
 	Underreported Kind = "underreported"
 	// Unreported means that the cluster does not mention a loss or a rollback at all.
 	Unreported Kind = "unreported"
 	// Stuck means that a group did not recover.
 	Stuck Kind = "stuck"
-	// NoWarning means that a risk was not shown before the outage.
+	// NoWarning means that a risk or a misplaced server was not reported.
 	NoWarning Kind = "no-warning"
 	// BadPromotion means that a diverged replica became the master without FORCE.
 	BadPromotion Kind = "bad-promotion"
@@ -49,7 +53,8 @@ type evidence struct {
 	acknowledged writes
 
 	forced  bool   // the operator chose the master
-	givenUp writes // what that choice discarded
+	givenUp writes // what that choice may discard
+	kept    writes // what the reported kept copies have
 
 	master        string
 	final         writes // what the master has at the end
@@ -65,17 +70,21 @@ func (e *evidence) judge() (findings []Finding) {
 		findings = append(findings, Finding{kind, fmt.Sprintf(format, args...)})
 	}
 	lost := e.lost()
-	if late := lost.sentAfter(e.crashedAt); len(late) > 0 {
+	unexcused := lost.without(e.givenUp.within(e.kept))
+	if late := unexcused.sentAfter(e.crashedAt); len(late) > 0 {
 		found(Lost, "master %s lacks %v acknowledged after the crash", e.master, late)
 	}
-	if e.durable && len(lost) > 0 && e.onlyMasterCrashed() {
-		found(Lost, "master %s lacks %v despite durability-replicas", e.master, lost)
+	if e.durable && len(unexcused) > 0 && e.onlyMasterCrashed() {
+		found(Lost, "master %s lacks %v despite durability-replicas", e.master, unexcused)
 	}
 	for _, s := range e.survivors {
+		// In an ordinary failover, asynchronous replication loses what the healthy replicas lack.
+		ordinary := (!s.live || s.diverged) && e.hasLiveReplica() && !e.durable
 		switch discarded := lost.within(s.has).without(e.givenUp); {
-		case len(discarded) == 0:
-		case (!s.live || s.diverged) && e.hasLiveReplica() && !e.durable:
-			// An ordinary failover: asynchronous replication loses what the healthy replicas lack.
+		case len(discarded) == 0 || ordinary:
+			if gone := lost.within(s.has).without(e.kept); len(gone) > 0 && !s.selfSyncing {
+				found(NotKept, "%v survived on %s, but are neither on master %s nor in a kept copy", gone, s.name, e.master)
+			}
 		case !s.selfSyncing:
 			found(Lost, "master %s lacks %v that survived on %s", e.master, discarded, s.name)
 		case !e.rollbackAlert:

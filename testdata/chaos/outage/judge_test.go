@@ -24,7 +24,10 @@ func TestJudge(t *testing.T) {
 	}{
 		"unavoidable loss":     {func(e *evidence, m, o *survivor) {}, nil},
 		"newer copy discarded": {func(e *evidence, m, o *survivor) { o.has = first(91) }, []Kind{Lost}},
-		"ordinary failover":    {func(e *evidence, m, o *survivor) { o.has, m.live = first(100), true }, nil},
+		"ordinary failover":    {func(e *evidence, m, o *survivor) { o.has, m.live, e.kept = first(100), true, first(100) }, nil},
+		"failover, no copy":    {func(e *evidence, m, o *survivor) { o.has, m.live = first(100), true }, []Kind{NotKept}},
+		"failover, short copy": {func(e *evidence, m, o *survivor) { o.has, m.live, e.kept = first(100), true, first(99) }, []Kind{NotKept}},
+		"copy is no excuse":    {func(e *evidence, m, o *survivor) { o.has, e.kept = first(100), first(100) }, []Kind{Lost}},
 		"durable failover":     {func(e *evidence, m, o *survivor) { e.durable, m.live = true, true }, []Kind{Lost}},
 		"live replica wiped":   {func(e *evidence, m, o *survivor) { o.has, o.live = first(100), true }, []Kind{Lost}},
 		"write after crash":    {func(e *evidence, m, o *survivor) { e.crashedAt = e.acknowledged[98] }, []Kind{Lost}},
@@ -33,7 +36,8 @@ func TestJudge(t *testing.T) {
 		"silent rollback":      {func(e *evidence, m, o *survivor) { o.has, o.selfSyncing = first(100), true }, []Kind{Unreported}},
 		"reported rollback":    {func(e *evidence, m, o *survivor) { o.has, o.selfSyncing, e.rollbackAlert = first(100), true, true }, nil},
 		"alert is no excuse":   {func(e *evidence, m, o *survivor) { o.has, e.rollbackAlert = first(100), true }, []Kind{Lost}},
-		"operator's choice":    {func(e *evidence, m, o *survivor) { o.has, e.givenUp = first(100), e.lost() }, nil},
+		"operator's choice":    {func(e *evidence, m, o *survivor) { o.has, e.givenUp, e.kept = first(100), e.lost(), e.lost() }, nil},
+		"forced, no copy":      {func(e *evidence, m, o *survivor) { o.has, e.givenUp = first(100), e.lost() }, []Kind{NotKept}},
 		"diverged promoted":    {func(e *evidence, m, o *survivor) { m.live, m.diverged = true, true }, []Kind{BadPromotion}},
 	}
 	for name, test := range tests {

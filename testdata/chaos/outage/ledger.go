@@ -64,8 +64,9 @@ type ledger struct {
 }
 
 // run writes through each node in turn until ctx is cancelled.
-func (l *ledger) run(ctx context.Context, nodes []string) {
+func (l *ledger) run(ctx context.Context, addrs func() []string) {
 	for i := 0; sleep(ctx, writeInterval); i++ {
+		nodes := addrs()
 		conn, err := dial(ctx, nodes[i%len(nodes)])
 		if err != nil {
 			continue

@@ -1,23 +1,20 @@
 package outage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"codis/admin"
 	"codis/admin/demo"
-	"codis/admin/fleet/supervisor"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
@@ -25,42 +22,81 @@ import (
 )
 
 const (
-	managedNodes = 4
+	managedNodes  = 4
+	roundsPerSeed = 3
 	// settleTimeout covers a failover, a replacement and the interrupted task.
 	settleTimeout = 3 * time.Minute
 )
 
-// managed is a cluster whose nodes run the servers.
+// managed is a cluster whose nodes run the servers. Each node is a machine with its own IP address.
 type managed struct {
 	*cluster
-	ledgers []*ledger
+	options Options
+	// givenUp has the lost writes that an earlier round was allowed to move to a kept copy.
+	givenUp map[*ledger]writes
 }
 
-var managedFaults = map[string]func(*managed, context.Context, *lab.Node) error{
-	"kill-servers": func(_ *managed, _ context.Context, n *lab.Node) error { return killServers(n) },
-	"kill-node":    func(_ *managed, ctx context.Context, n *lab.Node) error { n.Kill(); return n.Start(ctx) },
-	"reboot":       func(m *managed, ctx context.Context, n *lab.Node) error { return m.powerCycle(ctx, n) },
-	"power-loss":   func(m *managed, ctx context.Context, _ *lab.Node) error { return m.powerCycle(ctx, m.nodes...) },
-	"lose-disk":    (*managed).loseDisk,
+// managedFault is a failure of one machine, or one that begins with that machine.
+type managedFault struct {
+	name   string
+	inject func(*managed, context.Context, *lab.Node) error
+	// alone is set if the fault does not interrupt a task.
+	alone bool
+	// operator is the least attitude that the fault needs.
+	operator attitude
+	// asynchronous is set if the fault turns durability-replicas off while it lasts.
+	asynchronous bool
 }
 
-// round is a task, and the fault that interrupts it.
+// managedFaults is the rotation from which each seed takes the next roundsPerSeed faults.
+var managedFaults = []managedFault{
+	{name: "stale-promotion", inject: (*managed).loseBestCopy, alone: true, operator: impatient, asynchronous: true},
+	{name: "new-address", inject: (*managed).changeAddress},
+	{name: "kill-node", inject: (*managed).killNode},
+	{name: "upgrade", inject: (*managed).upgrade, alone: true, operator: impatient},
+	{name: "kill-servers", inject: func(_ *managed, _ context.Context, n *lab.Node) error { return killServers(n) }},
+	{name: "reboot", inject: func(m *managed, ctx context.Context, n *lab.Node) error { return powerCycle(ctx, n) }},
+	{name: "quorum-loss", inject: (*managed).loseQuorum, alone: true},
+	{name: "lose-disk", inject: (*managed).loseDisk},
+	{name: "swap-addresses", inject: (*managed).swapAddresses},
+	{name: "power-loss", inject: func(m *managed, ctx context.Context, _ *lab.Node) error { return powerCycle(ctx, m.nodes...) }},
+	{name: "write-off", inject: (*managed).writeOff, alone: true, operator: reckless},
+}
+
+// round is a fault, and the task that it interrupts.
 type round struct {
-	task, fault string
-	node        int
-	delay       time.Duration
+	managedFault
+	task  string
+	node  int
+	delay time.Duration
 }
 
 func (r round) String() string {
-	return fmt.Sprintf("%s (n%d) %v into %s", r.fault, r.node+1, r.delay, r.task)
+	text := fmt.Sprintf("%s (n%d)", r.name, r.node+1)
+	if r.task != "" {
+		text += fmt.Sprintf(" %v into %s", r.delay, r.task)
+	}
+	if r.operator != absent {
+		text += fmt.Sprintf(", %s operator", r.operator)
+	}
+	return text
 }
 
-// managedPlan has every fault once.
-func managedPlan(seed uint64) (rounds []round) {
-	random, faults := rand.New(rand.NewPCG(seed, 0)), slices.Sorted(maps.Keys(managedFaults))
+// managedPlan has every fault in any 4 consecutive seeds. Odd seeds are unattended where possible.
+func managedPlan(o Options) (rounds []round) {
+	random := rand.New(rand.NewPCG(o.Seed, 0))
 	tasks := []string{"CODIS.SCALE GROUPS 4", "CODIS.SERVER RESTART", "CODIS.SCALE GROUPS 2", "CODIS.SCALE REPLICAS 2", "CODIS.SCALE GROUPS 3 REPLICAS 1"}
-	for i, f := range random.Perm(len(faults)) {
-		rounds = append(rounds, round{tasks[i%len(tasks)], faults[f], random.IntN(managedNodes), time.Duration(random.IntN(2500)) * time.Millisecond})
+	task := random.IntN(len(tasks) - 1) // the last one would change nothing in a new cluster
+	for _, i := range random.Perm(roundsPerSeed) {
+		r := round{managedFault: managedFaults[(o.Seed*roundsPerSeed+uint64(i))%uint64(len(managedFaults))], node: random.IntN(managedNodes)}
+		if !r.alone {
+			r.task, r.delay = tasks[task%len(tasks)], time.Duration(random.IntN(2500))*time.Millisecond
+			task++
+		}
+		if o.Seed%2 == 0 {
+			r.operator = max(r.operator, hasty)
+		}
+		rounds = append(rounds, r)
 	}
 	return rounds
 }
@@ -71,8 +107,8 @@ func runManaged(ctx context.Context, c *cluster, o Options) (report Report, err 
 		return report, err
 	}
 	defer func() { err = errors.Join(err, janitor.Close()) }()
-	m := &managed{cluster: c}
-	if err := m.start(ctx, o); err != nil {
+	m, began := &managed{cluster: c, options: o, givenUp: map[*ledger]writes{}}, time.Now()
+	if err := m.start(ctx); err != nil {
 		return report, fmt.Errorf("start the cluster: %w", err)
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -81,36 +117,45 @@ func runManaged(ctx context.Context, c *cluster, o Options) (report Report, err 
 	defer cancel()
 	defer c.logHistory(ctx)
 	background.Go(func() { c.watchAlerts(ctx) })
+	background.Go(func() { c.operator.run(ctx) })
 	for slot := 64; slot < topology.SlotCount; slot += 128 {
 		l := &ledger{prefix: "ledger{" + resptest.Tag(slot) + "}", oneKey: true, acked: writes{}}
-		m.ledgers = append(m.ledgers, l)
-		background.Go(func() { l.run(ctx, c.addrs()) })
+		m.ledgers, m.givenUp[l] = append(m.ledgers, l), writes{}
+		background.Go(func() { l.run(ctx, c.addrs) })
 	}
-	for _, r := range managedPlan(o.Seed) {
-		c.log.Print(r)
-		if err := eventually(ctx, func() error { _, err := c.ask(ctx, strings.Fields(r.task)...); return err }); err != nil {
-			return report, fmt.Errorf("%s: %w", r.task, err)
+	var names []string
+	for _, r := range managedPlan(o) {
+		names = append(names, r.name)
+		if report, err = m.play(ctx, r); err != nil {
+			return report, fmt.Errorf("%v: %w", r, err)
 		}
-		sleep(ctx, r.delay)
-		if err := managedFaults[r.fault](m, ctx, c.nodes[r.node]); err != nil {
-			return report, fmt.Errorf("inject %v: %w", r, err)
-		}
-		if report = m.verify(ctx, r); len(report.Findings) > 0 {
+		if len(report.Findings) > 0 {
 			break
 		}
 	}
-	report.title = fmt.Sprint("managed seed=", o.Seed)
+	report.Forced = m.operator.count(anyForce)
+	report.title = fmt.Sprintf("managed seed=%d faults=%s time=%v", o.Seed, strings.Join(names, ","), time.Since(began).Round(time.Second))
+	c.log.Print(report)
 	return report, nil
 }
 
-func (m *managed) start(ctx context.Context, o Options) error {
+// start gives all machines the same ports, so that an exchange of IP addresses also exchanges servers.
+func (m *managed) start(ctx context.Context) error {
 	port, err := lab.FreeRange(32)
 	if err != nil {
 		return err
 	}
-	if err := m.startNodes(ctx, o, managedNodes, "--servers", "4", "--server-port", strconv.Itoa(port), "--redis-server", o.RedisServer); err != nil {
-		return err
+	for i := range managedNodes {
+		spec := lab.NodeSpec{Path: m.options.Codis, Host: host(i), Ports: []int{port, port + 1, port + 2}, GeneratedID: m.options.Seed/2%2 == 1,
+			More: []string{"--servers", "4", "--server-port", strconv.Itoa(port + 3), "--redis-server", m.executable(i)}}
+		if err := m.install(i, m.options.RedisServer); err != nil {
+			return err
+		}
+		if err := m.addNode(ctx, spec); err != nil {
+			return err
+		}
 	}
+	m.listMembers()
 	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
 	defer cancel()
 	if err := errors.Join(demo.WaitVoters(ctx, m.addrs()), demo.Scale(ctx, m.nodes[0].Addr, demo.Shape{Nodes: managedNodes, Groups: 3, Replicas: 1})); err != nil {
@@ -123,85 +168,106 @@ func (m *managed) start(ctx context.Context, o Options) error {
 	return err
 }
 
-// verify requires full redundancy without an operator, and every acknowledged write. The interrupted task may fail.
-func (m *managed) verify(ctx context.Context, r round) (report Report) {
-	err := m.settle(ctx)
+// play carries out a round. The cluster must return to full redundancy, but the interrupted task may fail.
+func (m *managed) play(ctx context.Context, r round) (Report, error) {
+	if err := each(m.ledgers, func(l *ledger) error { return l.await(ctx, 10) }); err != nil {
+		return Report{}, err
+	}
+	m.log.Print(r)
+	if r.task != "" {
+		if err := m.insist(ctx, strings.Fields(r.task)...); err != nil {
+			return Report{}, err
+		}
+		sleep(ctx, r.delay)
+	}
+	choices := m.operator.count(anyChoice)
+	m.operator.set(r.operator)
+	if err := r.inject(m, ctx, m.nodes[r.node]); err != nil {
+		return Report{}, err
+	}
+	stuck := m.settle(ctx)
+	m.operator.set(absent)
+	report, err := m.audit(ctx, r.asynchronous || m.operator.count(anyChoice) > choices)
+	if stuck = cmp.Or(stuck, err); stuck != nil {
+		report.Findings = append(report.Findings, Finding{Stuck, stuck.Error()})
+	}
+	for i, f := range report.Findings {
+		report.Findings[i].Text = fmt.Sprintf("%v: %s", r, f.Text)
+	}
+	return report, nil
+}
+
+// insist repeats a command until the cluster accepts it.
+func (m *managed) insist(ctx context.Context, command ...string) error {
+	return eventually(ctx, func() error { _, err := m.ask(ctx, command...); return err })
+}
+
+// audit requires every acknowledged write to be served. If the round may give up writes, a kept
+// copy suffices. Each write reached a disk that still exists, so none may vanish.
+func (m *managed) audit(ctx context.Context, mayGiveUp bool) (report Report, err error) {
+	deadline := time.Now().Add(alertTimeout) // the list of kept copies may trail the recovery
 	for _, l := range m.ledgers {
-		if err != nil {
-			break
-		}
 		acknowledged := l.acknowledged()
+		served, err := m.served(ctx, l)
+		if err != nil {
+			return report, err
+		}
+		lost := acknowledged.without(served)
+		var kept writes
+		_ = poll(ctx, time.Until(deadline), func() error {
+			if kept, err = m.kept.read(ctx, l); err == nil && len(lost.without(kept)) > 0 {
+				return errors.New("not kept")
+			}
+			return err
+		})
+		if err != nil {
+			return report, err
+		}
+		if mayGiveUp {
+			maps.Copy(m.givenUp[l], lost)
+		}
+		if missing := lost.without(m.givenUp[l]); len(missing) > 0 {
+			report.Findings = append(report.Findings, Finding{Lost, fmt.Sprintf("%s lacks %v", l.prefix, missing)})
+		} else if gone := lost.without(kept); len(gone) > 0 {
+			report.Findings = append(report.Findings, Finding{NotKept, fmt.Sprintf("%v of %s are neither served nor in a kept copy", gone, l.prefix)})
+		}
 		report.Acknowledged += len(acknowledged)
-		var fields resp.Reply
-		err = eventually(ctx, func() (err error) { fields, err = m.ask(ctx, "HKEYS", l.prefix); return err })
-		found := writes{}
-		for _, name := range fields.Array {
-			n, _ := strconv.Atoi(name.Text())
-			found[n] = time.Time{}
-		}
-		if lost := acknowledged.without(found); err == nil && len(lost) > 0 {
-			report.Lost += len(lost)
-			report.Findings = append(report.Findings, Finding{Lost, fmt.Sprintf("%v: %s lacks %v", r, l.prefix, lost)})
-		}
+		report.Lost += len(lost)
+		report.Kept += len(lost.within(kept))
 	}
-	if err != nil {
-		report.Findings = append(report.Findings, Finding{Stuck, fmt.Sprintf("%v: %v", r, err)})
+	return report, nil
+}
+
+// served returns the writes of l that a client can read.
+func (m *managed) served(ctx context.Context, l *ledger) (writes, error) {
+	var fields resp.Reply
+	err := eventually(ctx, func() (err error) { fields, err = m.ask(ctx, "HKEYS", l.prefix); return err })
+	found := writes{}
+	for _, name := range fields.Array {
+		n, _ := strconv.Atoi(name.Text())
+		found[n] = time.Time{}
 	}
-	return report
+	return found, err
 }
 
 // settle checks writes first, because the leader's view may still be from before the fault.
 func (m *managed) settle(ctx context.Context) error {
-	for deadline := time.Now().Add(settleTimeout); ; {
-		var f admin.Fleet
-		err := errors.Join(each(m.ledgers, func(l *ledger) error { return l.await(ctx, 40) }), demo.Query(ctx, m.nodes[0].Addr, &f, "CODIS.SERVERS"))
-		if !f.Settled {
-			err = errors.Join(err, fmt.Errorf("not settled: %q", slices.Concat(f.Activity, f.Blocked)))
-		}
-		if err == nil || time.Now().After(deadline) || ctx.Err() != nil {
-			return err
-		}
-	}
-}
-
-// killServers checks each process's working directory, because a pid file may be stale.
-func killServers(n *lab.Node) error {
-	root, err := filepath.EvalSymlinks(supervisor.Root(n.Dir))
-	files, _ := filepath.Glob(filepath.Join(root, "*", "redis.pid"))
-	for _, file := range files {
-		text, _ := os.ReadFile(file)
-		pid, _ := strconv.Atoi(strings.TrimSpace(string(text)))
-		if cwd, _ := os.Readlink(fmt.Sprintf("/proc/%d/cwd", pid)); cwd == filepath.Dir(file) {
-			_ = syscall.Kill(pid, syscall.SIGKILL) // it may have just exited
-		}
-	}
-	return err
-}
-
-func powerOff(ctx context.Context, nodes ...*lab.Node) error {
-	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
-	defer cancel()
-	return each(nodes, func(n *lab.Node) error {
-		n.Kill()
-		if err := killServers(n); err != nil {
-			return err
-		}
-		_, err := supervisor.Stop(ctx, n.Dir) // for a server that was just starting
-		return err
+	return poll(ctx, settleTimeout, func() error {
+		return errors.Join(each(m.ledgers, func(l *ledger) error { return l.await(ctx, 40) }), m.settled(ctx))
 	})
 }
 
-func (m *managed) powerCycle(ctx context.Context, nodes ...*lab.Node) error {
-	if err := powerOff(ctx, nodes...); err != nil {
+// settled checks that all machines are up and that the servers have the desired layout.
+func (m *managed) settled(ctx context.Context) error {
+	var f admin.Fleet
+	if err := m.query(ctx, &f, "CODIS.SERVERS"); err != nil {
 		return err
 	}
-	sleep(ctx, 6*time.Second) // long enough for a failover
-	return each(nodes, func(n *lab.Node) error { return n.Start(ctx) })
-}
-
-func (m *managed) loseDisk(ctx context.Context, n *lab.Node) error {
-	if err := errors.Join(powerOff(ctx, n), os.RemoveAll(n.Dir)); err != nil {
-		return err
+	if !f.Settled {
+		return fmt.Errorf("not settled: %q", slices.Concat(f.Activity, f.Blocked))
 	}
-	return n.Rejoin(ctx, m.addrs())
+	if up := slices.DeleteFunc(f.Machines, func(m admin.Machine) bool { return !m.Up }); len(up) != managedNodes {
+		return fmt.Errorf("%d of %d machines are up", len(up), managedNodes)
+	}
+	return nil
 }

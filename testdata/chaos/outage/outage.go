@@ -1,7 +1,7 @@
 // Package outage takes a cluster of real processes through one seeded outage: a power loss, a
-// restart, or a failing node disk. It then checks that the cluster recovered unattended, kept
-// every acknowledged write that a surviving copy had, and reported what it lost. It uses the
-// product only through its commands. Package trial covers migrations and partitions.
+// restart, a failing node disk, or a change of addresses. It then checks that the cluster recovered,
+// still has every acknowledged write that a surviving copy had, and reported what it lost. It uses
+// the product only through its commands. Package trial covers migrations and partitions.
 package outage
 
 import (
@@ -39,9 +39,17 @@ type Options struct {
 // Plan describes what a run with these options does.
 func (o Options) Plan() string {
 	if o.Managed {
-		return fmt.Sprintf("managed seed=%d %q", o.Seed, managedPlan(o.Seed))
+		return fmt.Sprintf("managed seed=%d %q", o.Seed, managedPlan(o))
 	}
 	return fmt.Sprintf("outage seed=%d %v", o.Seed, newPlan(o))
+}
+
+// servers returns the Redis executables of the run.
+func (o Options) servers() []string {
+	if o.NewerServer == "" {
+		return []string{o.RedisServer}
+	}
+	return []string{o.RedisServer, o.NewerServer}
 }
 
 // Report is the result of a run.
@@ -49,7 +57,9 @@ type Report struct {
 	Findings []Finding
 	// Acknowledged and Lost count writes. Lost includes unavoidable losses.
 	Acknowledged, Lost int
-	// Forced counts the groups that needed the operator.
+	// Kept counts the lost writes that are in a kept copy.
+	Kept int
+	// Forced counts the operator's successful commands with FORCE.
 	Forced int
 	// Dir holds the logs. It is empty if they were removed.
 	Dir string
@@ -58,7 +68,7 @@ type Report struct {
 }
 
 func (r Report) String() string {
-	text := fmt.Sprintf("%s acknowledged=%d lost=%d forced=%d violations=%d", r.title, r.Acknowledged, r.Lost, r.Forced, len(r.Findings))
+	text := fmt.Sprintf("%s acknowledged=%d lost=%d kept=%d forced=%d violations=%d", r.title, r.Acknowledged, r.Lost, r.Kept, r.Forced, len(r.Findings))
 	for _, f := range r.Findings {
 		text += fmt.Sprintf("\n  %s: %s", f.Kind, f.Text)
 	}
@@ -98,10 +108,11 @@ func Run(ctx context.Context, o Options) (report Report, err error) {
 	}
 	logger := log.New(io.MultiWriter(events, o.Out), fmt.Sprintf("seed %d ", o.Seed), log.Lmicroseconds)
 	c := &cluster{plan: newPlan(o), lab: l, log: logger, alerts: map[string]time.Time{}}
+	c.operator.cluster, c.kept.cluster, c.kept.programs = c, c, o.servers()
+	logger.Print(o.Plan())
 	if o.Managed {
 		return runManaged(ctx, c, o)
 	}
-	logger.Print(c.plan)
 	began := time.Now()
 	if err := c.start(ctx, o); err != nil {
 		return report, fmt.Errorf("start the cluster: %w", err)
@@ -114,10 +125,9 @@ func Run(ctx context.Context, o Options) (report Report, err error) {
 		report.Findings = append(report.Findings, g.findings...)
 		report.Acknowledged += len(g.ledger.acknowledged())
 		report.Lost += len(g.evidence.lost())
-		if g.evidence.forced {
-			report.Forced++
-		}
+		report.Kept += len(g.evidence.lost().within(g.evidence.kept))
 	}
+	report.Forced = c.operator.count(anyForce)
 	logger.Print(report)
 	return report, nil
 }
@@ -131,11 +141,15 @@ func (c *cluster) run(ctx context.Context) error {
 	defer c.logHistory(ctx)
 	background.Go(func() { c.watchAlerts(ctx) })
 	for _, g := range c.groups {
-		background.Go(func() { g.ledger.run(ctx, c.addrs()) })
+		background.Go(func() { g.ledger.run(ctx, c.addrs) })
+		if c.plan.fault.movesData() {
+			background.Go(func() { g.watchOrigin(ctx) })
+		}
 	}
 	if err := each(c.groups, func(g *group) error { return g.runPrelude(ctx) }); err != nil {
 		return fmt.Errorf("before the outage: %w", err)
 	}
+	background.Go(func() { c.operator.run(ctx) })
 	if err := c.inject(ctx); err != nil {
 		return fmt.Errorf("inject %s: %w", c.plan.fault, err)
 	}
@@ -157,8 +171,11 @@ func each[T any](items []T, f func(T) error) error {
 const waitTimeout = 40 * time.Second
 
 // eventually polls until check returns nil. After waitTimeout it returns the last error.
-func eventually(ctx context.Context, check func() error) error {
-	deadline := time.Now().Add(waitTimeout)
+func eventually(ctx context.Context, check func() error) error { return poll(ctx, waitTimeout, check) }
+
+// poll is like eventually, with another timeout.
+func poll(ctx context.Context, timeout time.Duration, check func() error) error {
+	deadline := time.Now().Add(timeout)
 	for {
 		if err := check(); err == nil || time.Now().After(deadline) || !sleep(ctx, 200*time.Millisecond) {
 			return err

@@ -17,10 +17,13 @@ const (
 	serverCrash  fault = "server-crash"  // the masters and some replicas lose power; the nodes keep their quorum
 	fullDisk     fault = "full-disk"     // the masters die while one node's disk writes fail
 	stalledDisk  fault = "stalled-disk"  // the masters die while one node's disk writes hang
+	addressSwap  fault = "address-swap"  // after a power loss, servers of different groups return at each other's addresses
+	addressReuse fault = "address-reuse" // after a power loss, servers from outside the cluster take over addresses
 )
 
 func (f fault) hitsDisk() bool       { return f == fullDisk || f == stalledDisk }
-func (f fault) hitsEverything() bool { return f == powerLoss || f == cleanRestart }
+func (f fault) movesData() bool      { return f == addressSwap || f == addressReuse }
+func (f fault) hitsEverything() bool { return f == powerLoss || f == cleanRestart || f.movesData() }
 
 // persistence is how a server stores its data.
 type persistence string
@@ -49,6 +52,8 @@ const (
 	loadTime = 6 * time.Second
 	// lagTime is how long before the outage a lagging replica is disconnected.
 	lagTime = 300 * time.Millisecond
+	// lateDelay keeps a server down until the operator has acted.
+	lateDelay = 20 * time.Second
 )
 
 // plan is everything that a seed decides.
@@ -56,10 +61,13 @@ type plan struct {
 	fault fault
 	// leader directs a disk fault at the leader instead of a follower. With serverCrash, it
 	// restarts the leader too.
-	leader     bool
+	leader bool
+	// operator runs the suggested commands. Unless it is absent, the masters return late.
+	operator   attitude
 	durability int
 	nodeDelays [nodeCount]time.Duration
 	groups     []groupPlan
+	exchanges  []exchangePlan
 }
 
 type groupPlan struct {
@@ -80,12 +88,14 @@ type serverPlan struct {
 	delay       time.Duration // how long it stays down
 }
 
-// rotation makes any 11 consecutive seeds cover every fault. Its length is odd, so the next
-// 11 repeat each fault with the other durability setting.
+// rotation makes any 17 consecutive seeds cover every fault. Its length is odd, so the next
+// 17 repeat each fault with the other durability setting.
 var rotation = []plan{
 	{fault: stalledDisk}, {fault: powerLoss}, {fault: serverCrash}, {fault: fullDisk}, {fault: powerLoss},
 	{fault: stalledDisk, leader: true}, {fault: cleanRestart}, {fault: serverCrash, leader: true},
 	{fault: fullDisk, leader: true}, {fault: powerLoss}, {fault: powerLoss},
+	{fault: addressSwap}, {fault: addressReuse}, {fault: powerLoss, operator: impatient},
+	{fault: addressSwap, operator: impatient}, {fault: addressReuse, operator: impatient}, {fault: serverCrash, operator: hasty},
 }
 
 func newPlan(o Options) plan {
@@ -95,8 +105,15 @@ func newPlan(o Options) plan {
 	for i := range p.nodeDelays {
 		p.nodeDelays[i] = drawDelay(random)
 	}
+	if p.fault.movesData() {
+		p.drawExchanges(random)
+		return p
+	}
 	for range groupCount {
 		g := p.drawGroup(random)
+		if p.operator != absent {
+			g.servers[g.master()].delay = lateDelay
+		}
 		switch {
 		case g.prelude != upgrade && g.prelude != divergence:
 		case o.NewerServer == "":
@@ -140,6 +157,69 @@ func (p plan) drawGroup(random *rand.Rand) groupPlan {
 	return g
 }
 
+// master returns the index of the server that is the master after the prelude, or is likely to be.
+func (g groupPlan) master() int {
+	if g.prelude == switchover || g.prelude == failover {
+		return 1
+	}
+	return 0
+}
+
+// position names a server by its indexes in the plan.
+type position struct{ group, server int }
+
+func (p position) String() string { return fmt.Sprintf("s%d%c", p.group+1, 'a'+p.server) }
+
+// outsiderKind is the kind of data on a server from outside the cluster.
+type outsiderKind string
+
+const (
+	unrelated    outsiderKind = "unrelated data"
+	otherCluster outsiderKind = "another cluster's data"
+)
+
+// exchangePlan names two servers that exchange their addresses: a and an outsider, or else a and b.
+type exchangePlan struct {
+	a, b     position
+	outsider outsiderKind
+}
+
+func (x exchangePlan) String() string {
+	if x.outsider != "" {
+		return fmt.Sprintf("a server with %s takes the address of %v", x.outsider, x.a)
+	}
+	return fmt.Sprintf("%v and %v swap addresses", x.a, x.b)
+}
+
+// drawExchanges plans an address fault. It hits the masters of groups 1 and 2, and any servers
+// of groups 3 and 4. Group 5 only loses power.
+func (p *plan) drawExchanges(random *rand.Rand) {
+	sizes := [...]int{1 + p.durability, pick(random, 2, 2, 3), 2}
+	kinds := [...]persistence{aof, pick(random, aof, aof, rdb), aof}
+	for i := range groupCount {
+		g := groupPlan{prelude: steady, oneKey: random.IntN(2) == 0}
+		for range sizes[i/2] {
+			tail := pick[time.Duration](random, 0, 0, 0, 3000) * time.Millisecond
+			g.servers = append(g.servers, serverPlan{persistence: kinds[i/2], crashes: true, tail: tail, delay: drawDelay(random)})
+		}
+		p.groups = append(p.groups, g)
+	}
+	p.exchanges = []exchangePlan{{a: position{0, 0}, b: position{1, 0}}}
+	for _, pair := range pick(random, [][2]int{{0, 0}}, [][2]int{{0, 1}}, [][2]int{{1, 1}}, [][2]int{{0, 0}, {1, 1}}) {
+		p.exchanges = append(p.exchanges, exchangePlan{a: position{2, pair[0]}, b: position{3, pair[1]}})
+	}
+	if p.fault == addressReuse {
+		swaps := p.exchanges[:2]
+		p.exchanges = nil
+		for _, x := range swaps {
+			if random.IntN(2) == 0 {
+				x.a, x.b = x.b, x.a
+			}
+			p.exchanges = append(p.exchanges, exchangePlan{a: x.a, outsider: unrelated}, exchangePlan{a: x.b, outsider: otherCluster})
+		}
+	}
+}
+
 func drawDelay(random *rand.Rand) time.Duration {
 	return pick[time.Duration](random, 0, 0, 300, 1000, 3000, 8000) * time.Millisecond
 }
@@ -151,6 +231,9 @@ func (p plan) title() string {
 	if p.leader {
 		name += "+leader"
 	}
+	if p.operator != absent {
+		name += "+" + p.operator.String()
+	}
 	return fmt.Sprintf("fault=%s durability=%d", name, p.durability)
 }
 
@@ -159,8 +242,11 @@ func (p plan) String() string {
 	for i, g := range p.groups {
 		text += fmt.Sprintf("\n  group %d: %s one-key=%t", i+1, g.prelude, g.oneKey)
 		for j, s := range g.servers {
-			text += fmt.Sprintf("\n    s%d%c: %v", i+1, 'a'+j, s)
+			text += fmt.Sprintf("\n    %v: %v", position{i, j}, s)
 		}
+	}
+	for _, x := range p.exchanges {
+		text += fmt.Sprint("\n  ", x)
 	}
 	return text
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strconv"
 	"time"
 
@@ -28,13 +29,21 @@ func (g *group) verify(ctx context.Context) error {
 		if !s.crashed() {
 			continue
 		}
+		if s.abandoned {
+			g.addSurvivor(s, nil)
+			continue
+		}
 		has, err := s.readImage(ctx, g.cluster.lab, g.ledger)
 		if err != nil {
 			return err
 		}
 		g.addSurvivor(s, has)
 	}
-	if err := g.awaitRecovery(ctx); err != nil {
+	err := g.awaitRecovery(ctx)
+	if origin := g.servedOrigin.Load(); origin != nil {
+		g.found(Foreign, "a client read the data of %s", *origin)
+	}
+	if err != nil {
 		g.found(Stuck, "not recovered %v after the last restart: %v; alert: %q", waitTimeout, err, g.alert(time.Now().Add(-alertAge), "^critical"))
 		return nil
 	}
@@ -45,6 +54,9 @@ func (g *group) verify(ctx context.Context) error {
 	e.durable, e.master, e.acknowledged = g.cluster.plan.durability > 0, master.name, g.ledger.acknowledged()
 	if e.final, err = g.ledger.read(ctx, master.Addr); err != nil {
 		return err
+	}
+	if g.cluster.operator.count(choiceFor(g.id)) > 0 && g.cluster.plan.operator != absent {
+		e.forced, e.givenUp = true, e.acknowledged
 	}
 	g.logf("recovered with master %s; lost %v", master.name, e.lost())
 	if err := g.awaitLossReport(ctx); err != nil {
@@ -62,15 +74,16 @@ func (g *group) addSurvivor(s *server, has writes) {
 		diverged: g.plan.prelude == divergence && !s.plan.newer, selfSyncing: s.plan.replicaOf && s.crashed()})
 }
 
-// awaitRecovery acts as the operator only if the cluster asks for it and has a reason to ask.
+// awaitRecovery waits until the group is served and in sync. If the plan has no operator, it
+// picks a copy if the cluster asks for that and has a reason to ask.
 func (g *group) awaitRecovery(ctx context.Context) error {
 	e, began := &g.evidence, time.Now()
 	return eventually(ctx, func() error {
 		err := g.served(ctx, g.cluster.addrs())
 		if err == nil {
-			return g.converged(ctx)
+			return errors.Join(g.reattach(ctx), g.converged(ctx))
 		}
-		if e.forced || time.Since(began) < operatorDelay || g.alert(time.Now().Add(-alertAge), decisionAlert) == "" {
+		if g.cluster.plan.operator != absent || e.forced || time.Since(began) < operatorDelay || g.alert(time.Now().Add(-alertAge), decisionAlert) == "" {
 			return err
 		}
 		if reason := e.ambiguity(); reason != "" {
@@ -78,6 +91,23 @@ func (g *group) awaitRecovery(ctx context.Context) error {
 			return errors.Join(err, g.force(ctx))
 		}
 		return err
+	})
+}
+
+// reattach adds the servers that the operator's commands have removed from the group.
+func (g *group) reattach(ctx context.Context) error {
+	if g.cluster.plan.operator == absent {
+		return nil
+	}
+	row, err := g.row(ctx)
+	if err != nil {
+		return err
+	}
+	return each(g.addrs(), func(addr string) error {
+		if slices.ContainsFunc(field(row, "servers").Array, func(s resp.Reply) bool { return field(s, "addr").Text() == addr }) {
+			return nil
+		}
+		return g.cluster.operator.execute(ctx, "CODIS.GROUP", "ATTACH", strconv.Itoa(g.id), addr, "FORCE")
 	})
 }
 
@@ -137,15 +167,14 @@ func (g *group) force(ctx context.Context) error {
 			best, verb = s, "PROMOTE"
 		}
 	}
-	g.logf("CODIS.GROUP %s %s FORCE", verb, best.name)
-	if _, err := g.cluster.ask(ctx, "CODIS.GROUP", verb, strconv.Itoa(g.id), best.Addr, "FORCE"); err != nil {
+	if err := g.cluster.operator.execute(ctx, "CODIS.GROUP", verb, strconv.Itoa(g.id), best.Addr, "FORCE"); err != nil {
 		return err
 	}
 	g.evidence.forced, g.evidence.givenUp = true, all.without(has[best])
 	return nil
 }
 
-// awaitLossReport reads the history and the alerts, which may trail the recovery.
+// awaitLossReport reads the history, the alerts and the kept copies, which may trail the recovery.
 func (g *group) awaitLossReport(ctx context.Context) (err error) {
 	e := &g.evidence
 	_ = eventually(ctx, func() error { // judge reports what is still missing after the timeout
@@ -153,10 +182,13 @@ func (g *group) awaitLossReport(ctx context.Context) (err error) {
 		if history, err = g.cluster.history(ctx); err != nil {
 			return err
 		}
+		if e.kept, err = g.cluster.kept.read(ctx, g.ledger); err != nil {
+			return err
+		}
 		e.reported = reportedLoss(history, g.id, g.cluster.epoch)
 		e.rollbackAlert = g.alert(e.crashedAt, rollbackAlert) != ""
 		for _, f := range e.judge() {
-			if f.Kind == Unreported {
+			if f.Kind == Unreported || f.Kind == NotKept {
 				return errors.New(f.Text)
 			}
 		}

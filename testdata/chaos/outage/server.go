@@ -23,6 +23,8 @@ type server struct {
 	synced map[string]int64
 	// image is a directory with its files as they were after the crash; empty if it stayed up.
 	image string
+	// abandoned is set if its data never returned to the cluster after the outage.
+	abandoned bool
 }
 
 func (s *server) crashed() bool { return s.image != "" }
