@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -10,10 +9,8 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"net"
 	"os"
 	"strconv"
-	"strings"
 	"time"
 
 	"codis/migrate/audit"
@@ -42,8 +39,7 @@ type snapshot struct {
 	// source is a healthy replica, so that the master need not fork, or else the master.
 	source *resp.Client
 	// stream is a replication connection to source.
-	stream net.Conn
-	r      *bufio.Reader
+	stream *stream.Snapshot
 
 	masterRunID string
 	pauseErr    error // why the master could not pause writes
@@ -75,17 +71,11 @@ func (s *snapshot) open(ctx context.Context, c Config) (err error) {
 	if err := s.awaitIdle(ctx); err != nil {
 		return err
 	}
-	stream, err := redis.Dial(ctx, c.target(s.source.Addr()))
+	conn, err := redis.Dial(ctx, c.target(s.source.Addr()))
 	if err != nil {
 		return err
 	}
-	// With this option, Redis 7 does not buffer the writes that follow the snapshot.
-	if _, err = stream.Do(ctx, "REPLCONF", "rdb-only", "1"); err != nil && !isRefusal(err) {
-		stream.Close()
-		return err
-	}
-	s.stream, err = stream.Detach()
-	s.r = bufio.NewReaderSize(s.stream, 1<<20)
+	s.stream, err = stream.NewSnapshot(ctx, conn)
 	return err
 }
 
@@ -191,9 +181,9 @@ func (s *snapshot) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	offset, err := s.fork(ctx)
+	offset, err := s.stream.Fork(ctx)
 	if err != nil {
-		return err
+		return s.explain(err)
 	}
 	if offset < master.Offset {
 		return fmt.Errorf("%w: server %s offered an older snapshot that it was saving for another replica", errAgain, s.source.Addr())
@@ -223,75 +213,22 @@ func (s *snapshot) begin(ctx context.Context) error {
 	return nil
 }
 
-// fork requests a full sync and returns the snapshot's replication offset.
-func (s *snapshot) fork(ctx context.Context) (offset int64, err error) {
-	deadline, _ := ctx.Deadline()
-	if err := s.stream.SetDeadline(deadline); err != nil {
-		return 0, err
-	}
-	// Without "capa eof" the server cannot sync disklessly, so it skips repl-diskless-sync-delay.
-	reply, err := stream.PSync(s.stream, "", 0)
-	if err != nil {
-		return 0, s.explain(err)
-	}
-	return reply.Offset, nil
-}
-
-// line returns the next non-empty line.
-func (s *snapshot) line() (string, error) {
-	for {
-		if err := s.stream.SetDeadline(time.Now().Add(idleLimit)); err != nil {
-			return "", err
-		}
-		line, err := s.r.ReadString('\n')
-		if err != nil {
-			return "", s.explain(err)
-		}
-		if line = strings.TrimSpace(line); line != "" {
-			return line, nil
-		}
-	}
-}
-
-var errClosed = errors.New("the server closed the connection; see its log")
-
 func (s *snapshot) explain(err error) error {
-	if errors.Is(err, io.EOF) {
-		err = errClosed
-	}
 	return fmt.Errorf("save the snapshot of server %s: %w", s.source.Addr(), err)
 }
 
 // write stores the snapshot and records its size and checksum.
-func (s *snapshot) write(ctx context.Context, c Config, m *meter) error {
+func (s *snapshot) write(ctx context.Context, c Config, m *meter) (err error) {
 	defer context.AfterFunc(ctx, func() { s.stream.Close() })()
-	line, err := s.line()
-	if err != nil {
-		return err
-	}
-	if s.file.Bytes, err = strconv.ParseInt(strings.TrimPrefix(line, "$"), 10, 64); err != nil {
-		return s.explain(fmt.Errorf("unexpected reply %.100q", line))
+	if s.file.Bytes, err = s.stream.Size(); err != nil {
+		return s.explain(err)
 	}
 	sum := sha256.New()
-	if err := c.writeFile(rdbName(s.group.ID), io.TeeReader(m.reader(ctx, readFunc(s.read), s.file.Bytes), sum)); err != nil {
+	if err := c.writeFile(rdbName(s.group.ID), io.TeeReader(m.reader(ctx, s.stream, s.file.Bytes), sum)); err != nil {
 		return s.explain(err)
 	}
 	s.file.SHA256 = hex.EncodeToString(sum.Sum(nil))
 	return nil
-}
-
-// read reads snapshot data. The size is known, so an end of the stream is an error.
-func (s *snapshot) read(p []byte) (int, error) {
-	if err := s.stream.SetDeadline(time.Now().Add(idleLimit)); err != nil {
-		return 0, err
-	}
-	n, err := s.r.Read(p)
-	if errors.Is(err, io.EOF) {
-		if err = errClosed; n > 0 {
-			err = nil // TLS can return the last bytes together with the end
-		}
-	}
-	return n, err
 }
 
 func (s *snapshot) note() string {

@@ -4,6 +4,7 @@ import "cmp"
 
 // Copy is the evidence about one server's data.
 type Copy struct {
+	// Addr is the server's key in Heartbeat.AOFs.
 	Addr string
 	// ReplID and Offset are its exact position, as a running replica or a snapshot knows it. ReplID is empty if unknown.
 	ReplID string
@@ -13,7 +14,7 @@ type Copy struct {
 	// Heartbeat and AOF are nil if it has none.
 	Heartbeat *Heartbeat
 	AOF       *AOF
-	// Expired counts the keys that expired since the restart. Each has made the AOF longer.
+	// Expired counts the keys and hash fields that expired since the restart. Each has made the AOF longer.
 	Expired int64
 	// Keys counts the keys of clients, and Persistent those among them without a TTL.
 	Keys, Persistent int64
@@ -47,6 +48,8 @@ const (
 	// selectSize is that of a SELECT, which a file may contain without the stream, and the reverse.
 	selectSize = int64(len("*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n"))
 	leastDel   = int64(len("*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n"))
+	// longDel is a generous size for the DEL or HDEL that records an expiry.
+	longDel = 256
 )
 
 // Compare orders two copies. Unless proven is true, they end within the same heartbeat interval and their order within
@@ -89,7 +92,9 @@ func compareUnmarked(a, b Copy) (order Order, proven bool) {
 // span bounds the offset at which a copy's writes end. It counts only commands that change data.
 type span struct {
 	least, most, estimate int64
-	known, byAOF          bool
+	// doubt is how much of the estimate may consist of expiries after the restart.
+	doubt        int64
+	known, byAOF bool
 }
 
 // end measures how far a copy extends beyond a heartbeat.
@@ -100,7 +105,7 @@ func (c Copy) end(h *Heartbeat) span {
 		// What the server had not yet received when it was sampled may include commands that no AOF stores.
 		s := span{least: at - selectSize, most: at + max(0, h.Offset-then.Offset), estimate: at, known: true, byAOF: true}
 		if c.Expired > 0 {
-			s.least = h.Offset
+			s.least, s.doubt = h.Offset, c.Expired*(longDel-leastDel)
 		}
 		return s
 	}
@@ -135,7 +140,12 @@ func compareEnds(a, b Copy, h *Heartbeat) (order Order, proven bool) {
 		return Older, true
 	case max(x.estimate, y.estimate)-min(x.estimate, y.estimate) > PingSize:
 		estimate = cmp.Compare(x.estimate, y.estimate)
-		if ahead, behind := sorted(x, y); h.Noisy && keys == 0 && behind.byAOF && !ahead.byAOF {
+		ahead, behind := sorted(x, y)
+		if ahead.estimate-ahead.doubt <= behind.estimate && !behind.idle(h) {
+			// The lead may be nothing but expiries. Without a difference in keys, trust the file that has fewer of them.
+			return orderOf(cmp.Or(keys, cmp.Compare(y.doubt, x.doubt), estimate)), false
+		}
+		if h.Noisy && keys == 0 && behind.byAOF && !ahead.byAOF {
 			return behind.yieldIfIdle(h, orderOf(estimate)), false // the lead may be nothing but noise
 		}
 	}
@@ -155,11 +165,14 @@ func sorted(x, y span) (ahead, behind span) {
 // yieldIfIdle compares with a copy that cannot be measured, such as a rewritten AOF. That copy is safe to prefer only if
 // this one ends with the heartbeat itself.
 func (s span) yieldIfIdle(h *Heartbeat, preferred Order) Order {
-	if s.estimate <= h.Offset+h.size()+PingSize {
+	if s.idle(h) {
 		return preferred
 	}
 	return Unknown
 }
+
+// idle reports whether a copy appears to end with the heartbeat itself.
+func (s span) idle(h *Heartbeat) bool { return s.estimate <= h.Offset+h.size()+PingSize }
 
 // Lacks reports whether a copy ends before the writes that preceded a heartbeat.
 func (c Copy) Lacks(h Heartbeat) bool {

@@ -23,6 +23,7 @@ func TestCompareNeverProvesTheWrongOrder(t *testing.T) {
 				lagging := stream[max(0, i-random.IntN(3))]
 				p.heartbeat = &Heartbeat{Epoch: 1, ReplID: "h", Offset: p.offset,
 					AOFs: map[string]AOF{"a": {Size: p.size, Offset: p.offset}, "b": {Size: lagging.size, Offset: lagging.offset}}}
+				n = p.heartbeat.size()
 				p.size += n
 			case kind > 3: // the others are PUBLISH
 				p.size, p.writes = p.size+n, p.writes+1
@@ -44,6 +45,9 @@ func TestCompareNeverProvesTheWrongOrder(t *testing.T) {
 		order, proven := Compare(a, b)
 		if reverse, _ := Compare(b, a); int(order)+int(reverse) != 2*int(Same) {
 			t.Fatalf("%v, reversed %v: %+v, %+v", order, reverse, a, b)
+		}
+		if (Lineage{Heartbeat: a.Heartbeat, Exact: []Point{{a.ReplID, a.Offset}}}).Contains(b) && aWrites < bWrites {
+			t.Fatalf("%d writes contain %d: %+v, %+v", aWrites, bWrites, a, b)
 		}
 		if proven {
 			proofs++
@@ -78,6 +82,26 @@ func TestCompareWithoutOffsets(t *testing.T) {
 	} {
 		if got, _ := Compare(tc.a, tc.b); got != tc.want {
 			t.Errorf("%s: got %v, want %v", name, got, tc.want)
+		}
+	}
+}
+
+// The master lacks the last 50 writes, but 300 expiries after its restart have made its AOF the longer one.
+func TestExpiriesDoNotWin(t *testing.T) {
+	h := &Heartbeat{Epoch: 5, ReplID: "h", Offset: 900, AOFs: map[string]AOF{"m": {Size: 900, Base: 9, Offset: 900}, "r": {Size: 900, Base: 9, Offset: 900}}}
+	for name, tc := range map[string]struct {
+		replicaWrites, masterKeys, replicaKeys int64
+		want                                   Order
+	}{
+		"new keys":                {50, 100, 150, Older},
+		"overwritten keys":        {50, 100, 100, Older},
+		"the master has more":     {50, 160, 150, Newer},
+		"the replica has no more": {0, 100, 100, Newer},
+	} {
+		master := Copy{Addr: "m", Heartbeat: h, Persistent: tc.masterKeys, Expired: 300, AOF: &AOF{Base: 9, Size: 900 + h.size() + 300*60}}
+		replica := Copy{Addr: "r", Heartbeat: h, Persistent: tc.replicaKeys, AOF: &AOF{Base: 9, Size: 900 + h.size() + tc.replicaWrites*40}}
+		if got, proven := Compare(master, replica); got != tc.want || proven {
+			t.Errorf("%s: got %v, proven %v; want an estimate of %v", name, got, proven, tc.want)
 		}
 	}
 }

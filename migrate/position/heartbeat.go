@@ -27,6 +27,23 @@ type Heartbeat struct {
 	Noisy bool `json:"noisy,omitempty"`
 	// Down lists the replicas that were down and disconnected from the master.
 	Down []string `json:"down,omitempty"`
+	// At is the leader's time in Unix milliseconds. It is only displayed.
+	At int64 `json:"at,omitempty"`
+	// Past has the last heartbeat under each earlier replication ID of this data, oldest first.
+	Past []Point `json:"past,omitempty"`
+}
+
+// Label returns a value for fence.HeartbeatKey that names the data's group but has no position.
+func Label(origin string) string {
+	text, _ := json.Marshal(map[string]string{"origin": origin})
+	return string(text)
+}
+
+// ParseLabel returns the origin in a heartbeat or a Label; empty if there is none.
+func ParseLabel(value string) string {
+	var h Heartbeat
+	_ = json.Unmarshal([]byte(value), &h) // any other value has no origin
+	return h.Origin
 }
 
 // AOF describes a server's append-only file at one moment. Sizes are in bytes.
