@@ -46,6 +46,7 @@ type Config struct {
 	Mover    Mover
 	Promoter Promoter
 	Redis    Redis
+	Safety   Safety
 	// Fleet controls the managed servers. It may be nil.
 	Fleet *fleet.Controller
 	// Health returns what the local prober saw of the redis-servers, by address. The role is
@@ -292,7 +293,7 @@ type none struct{}
 // Operations returns all operations, in the order of CODIS.HELP.
 func Operations() []*Operation {
 	var list []*Operation
-	for _, topic := range [][]Operation{infoOperations(), slotOperations(), nodeOperations(), drainOperations(), groupOperations(), scaleOperations(), serverOperations(), assignOperations(),
+	for _, topic := range [][]Operation{infoOperations(), slotOperations(), nodeOperations(), drainOperations(), groupOperations(), keptOperations(), scaleOperations(), serverOperations(), assignOperations(),
 		moveOperations(), colocateOperations(), suggestOperations(), jobOperations(), fsckOperations(), settingOperations(), userOperations(), historyOperations(), requestOperations(), importOperations(), backupOperations(), helpOperations()} {
 		for _, op := range topic {
 			op.Args = operation.ArgsOf(op.Do.Request, nil)

@@ -51,14 +51,19 @@ func groupOperations() []Operation {
 		Help: "Promote a replica to master",
 		About: "A switchover pauses the group's requests for a fraction of a second, loses no writes, and turns the\n" +
 			"old master into a replica. FORCE abandons the old master even if it is reachable: writes that the\n" +
-			"replica has not received are lost.",
-		Examples: []string{"codis group promote 1 10.0.0.4:6379", "codis group promote 1 10.0.0.4:6379 --force"},
+			"replica has not received are lost. It first shows each server's key count and age.",
+		Examples: []string{"codis group promote 1 10.0.0.4:6379", "codis group promote 1 10.0.0.4:6379 --force --dry-run", "codis group promote 1 10.0.0.4:6379 --force"},
 	}, {
 		Name: "CODIS.GROUP", Sub: "REPLACE", HTTP: "replace POST /groups/{id}/replace", Takes: TakesServers, Do: operation.Change((*Ops).groupReplace),
 		Help: "Replace a failed master with an empty or restored server",
 		About: "Use this when no replica can be promoted. The new server must be a master and may reuse the old\n" +
-			"address. Data missing from it is lost, and is also deleted from the old master if that returns.",
+			"address. Data missing from it is lost. If the old master returns, its data becomes a kept copy.",
 		Examples: []string{"codis group replace 1 10.0.0.5:6379 --force"},
+	}, {
+		Name: "CODIS.GROUP", Sub: "RESYNC", HTTP: "resync POST /groups/{id}/servers/{addr}/resync", Takes: TakesKeys, Do: operation.Change((*Ops).groupResync),
+		Help:     "Overwrite a server that was held back, and make it a replica",
+		About:    "Use this for the alerts foreign-data and resync-blocked. A copy of the server's data is kept first.",
+		Examples: []string{"codis group resync 1 10.0.0.4:6379", "codis group resync 1 10.0.0.4:6379 --force"},
 	}, {
 		Name: "CODIS.GROUP", Sub: "ACK", HTTP: "acknowledge POST /groups/{id}/ack", Do: operation.Change((*Ops).groupAck),
 		Help:     "Acknowledge a group's data-rollback alert",
@@ -306,18 +311,24 @@ func (o *Ops) release(ctx context.Context, done *Notes, t redis.Target) {
 type detachment struct {
 	ID    GroupID `words:"gid" json:"id" doc:"Group"`
 	Addr  Addr    `words:"addr" json:"addr" doc:"host:port"`
-	Force bool    `words:"[FORCE]" json:"force" doc:"Detach even the last replica of a group with slots"`
+	Force bool    `words:"[FORCE]" json:"force" doc:"Detach even the last replica of a group with slots, or one that may have newer data than its master"`
 }
 
 // groupDetach takes a replica out of its group. The server is left as it is, see release.
 func (o *Ops) groupDetach(ctx context.Context, who Caller, r detachment) (done Notes, err error) {
 	before, group, addr := o.cfg.Store.State(), int(r.ID), string(r.Addr)
+	var verdict failover.Assessment
 	err = o.changeGroup(ctx, who, group, func(state *topology.State, g topology.Group) (topology.Body, error) {
 		holder, _, known := state.FindServer(addr)
 		last := known && holder == group && addr != g.Master && len(g.Servers) == 2
 		if last && !r.Force && warning.SlotsPerGroup(state)[group] > 0 {
 			return nil, operation.Refuse(topology.CodeBusy, "attach another replica first, or use FORCE",
 				"server %s is the only replica of group %d, which would lose its redundancy", addr, group)
+		}
+		if known && holder == group && addr != g.Master {
+			if verdict = o.assess(ctx, group, failover.Step{Action: failover.StepDetach, Addr: addr, Force: r.Force}); verdict.Refusal != nil {
+				return nil, operation.Refuse(topology.CodeBusy, "wait until the group has a master, or use FORCE", "server %s may have the newest data of group %d: %v", addr, group, verdict.Refusal)
+			}
 		}
 		return topology.ServerDetach{Group: group, Addr: addr, Force: r.Force}, nil
 	})
@@ -333,6 +344,10 @@ func (o *Ops) groupDetach(ctx context.Context, who Caller, r detachment) (done N
 		done.Addf("server %s is managed: it will be stopped and replaced, and its directory is kept", addr)
 		return done, nil
 	}
+	if verdict.Keep && verdict.Lost[0].Err == nil { // with the group's credentials, it would copy its master
+		done.Addf("server %s was not reconfigured, because it may have data that the master lacks", addr)
+		return done, nil
+	}
 	done.Addf("server %s was not reconfigured: while it runs, it keeps replicating from its master", addr)
 	o.release(ctx, &done, redis.TargetFor(before, group, addr))
 	return done, nil
@@ -342,6 +357,11 @@ type promotion struct {
 	ID    GroupID `words:"gid" json:"id" doc:"Group"`
 	Addr  Addr    `words:"addr" json:"addr" doc:"host:port"`
 	Force bool    `words:"[FORCE]" json:"force" doc:"Promote even if a check fails; writes that only the old master has are lost"`
+	lossPreview
+}
+
+type lossPreview struct {
+	DryRun bool `words:"[DRYRUN]" json:"dry_run" doc:"Show each server's key count and age, and what would be lost, without changing anything"`
 }
 
 // Turned is the result of a change of a group's master.
@@ -354,6 +374,9 @@ type Turned struct {
 func (t Turned) Reply() any { return Notes{Notes: t.Notes} }
 
 func (o *Ops) groupPromote(ctx context.Context, who Caller, r promotion) (Turned, error) {
+	if r.DryRun {
+		return o.previewPromotion(ctx, int(r.ID), failover.Step{Addr: string(r.Addr), Force: r.Force})
+	}
 	readOnly := ""
 	if g, err := groupOf(o.cfg.Store.State(), int(r.ID)); err == nil && !r.Force { // which is for dead masters, and urgent
 		readOnly = o.readOnlyFor(ctx, g, string(r.Addr))
@@ -371,9 +394,13 @@ type replacement struct {
 	ID    GroupID `words:"gid" json:"id" doc:"Group"`
 	Addr  Addr    `words:"addr" json:"addr" doc:"host:port"`
 	Force bool    `words:"FORCE" json:"force" doc:"Confirm that data missing from this server will be lost"`
+	lossPreview
 }
 
 func (o *Ops) groupReplace(ctx context.Context, who Caller, r replacement) (Turned, error) {
+	if r.DryRun {
+		return o.previewPromotion(ctx, int(r.ID), failover.Step{Addr: string(r.Addr), Force: true})
+	}
 	if !r.Force {
 		return Turned{}, operation.Refuse(topology.CodeBadArg, fmt.Sprintf("confirm with CODIS.GROUP REPLACE %d %s FORCE", r.ID, r.Addr),
 			"any data missing from %s would be permanently lost to group %d", r.Addr, r.ID)
@@ -393,14 +420,31 @@ func (o *Ops) turned(group int, do func() (failover.Result, error)) (Turned, err
 	if done.Note != "" {
 		t.Notes = append(t.Notes, done.Note)
 	}
-	refusal := (*topology.Error)(nil)
+	return t, promoterError(err)
+}
+
+// promoterError gives an error of the failover controller its code. It returns nil for nil.
+func promoterError(err error) error {
 	switch {
 	case errors.Is(err, failover.ErrNotLeading), errors.Is(err, raftstore.ErrNotLeader):
-		return t, operation.Refuse(CodeNoLeader, "try again", "%v", err)
-	case err == nil, errors.As(err, &refusal), errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
-		return t, err
+		return operation.Refuse(CodeNoLeader, "try again", "%v", err)
+	case err == nil, errors.As(err, new(*topology.Error)), errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
+		return err
 	}
-	return t, operation.ServerError(err, "")
+	return operation.ServerError(err, "")
+}
+
+// previewPromotion describes a group's copies, and what promoting one of them would lose.
+func (o *Ops) previewPromotion(ctx context.Context, group int, step failover.Step) (Turned, error) {
+	if _, err := groupOf(o.cfg.Store.State(), group); err != nil {
+		return Turned{}, err
+	}
+	step.Action = failover.StepPromote
+	verdict := o.assess(ctx, group, step)
+	if verdict.Refusal == nil && len(verdict.Remain) > 0 {
+		verdict.Refusal = verdict.Remain[0].Err
+	}
+	return Turned{Notes: failover.Describe(verdict, step)}, promoterError(verdict.Refusal)
 }
 
 type acknowledgement struct {

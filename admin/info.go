@@ -87,7 +87,7 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 		Warnings: Warnings(Observation{
 			State: state, Status: status, Servers: health, Prospects: o.prospects(state, health), PeerSecret: o.cfg.PeerSecret,
 			Held: o.holds.Observe(state, now), Alarms: o.cfg.Promoter.Alarms(), Errors: o.errors(status.ID), TLSErrors: o.tlsErrors(),
-			Fleet: o.fleetWarnings(), Now: now,
+			Fleet: o.fleetWarnings(), Kept: o.keptCounts(), Now: now,
 		}),
 	}
 	v.Backup = orNull(state.Backup)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"codis/migrate/failover"
 	"codis/migrate/fence"
 	"codis/migrate/mover"
 	"codis/migrate/pipeline"
@@ -54,7 +55,7 @@ func (r *run) cleanUp(ctx context.Context, t task) error {
 	if index := r.indexes.usedBy(t.epoch); index != nil && conns[t.from] != nil && s.Groups[other].Promoted < t.epoch {
 		list = index.Copies(&slots)
 	}
-	dropped, err := mover.Drop(ctx, conns[other], list)
+	dropped, err := r.dropCopies(ctx, t, other, func() (int64, error) { return mover.Drop(ctx, conns[other], list) })
 	if err != nil {
 		return err
 	}
@@ -68,6 +69,32 @@ func (r *run) cleanUp(ctx context.Context, t task) error {
 	}
 	r.c.log.Info("deleted leftover copies of keys", "job", t.job, "epoch", t.epoch, "group", other, "keys", dropped)
 	return r.cleaned(ctx, t, t.epoch, other, s.Groups[other].Promoted)
+}
+
+// dropCopies calls drop, unless the keys at the source may be the only ones left.
+func (r *run) dropCopies(ctx context.Context, t task, group int, drop func() (int64, error)) (int64, error) {
+	if group == t.to {
+		return drop()
+	}
+	switch keep, err := r.keepsSource(ctx, t.to, t.epoch); {
+	case err != nil:
+		return 0, err
+	case !keep:
+		return drop()
+	}
+	_, err := r.c.propose(ctx, topology.GroupNote{Group: t.from, Text: fmt.Sprintf(
+		"the keys that job %d migrated to group %d were not deleted here, because that group may have lost them; CODIS.FSCK REPAIR RESCUE moves them again", t.job, t.to)})
+	return 0, err
+}
+
+// keepsSource reports whether a batch's target may have lost the migrated keys since the cutover. It returns an error
+// while that cannot be decided.
+func (r *run) keepsSource(ctx context.Context, target int, batch uint64) (bool, error) {
+	verdict := failover.Assess(ctx, r.c.store.State(), target, failover.Step{Action: failover.StepDeleteMigrated, Since: batch}, nil)
+	if verdict.Refusal != nil {
+		return false, fmt.Errorf("group %d: %w", target, verdict.Refusal)
+	}
+	return verdict.Keep, nil
 }
 
 // own takes a group's master over and connects to it.

@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"codis/migrate/mover"
 	"codis/migrate/redis"
 	"codis/migrate/stream"
+	"codis/migrate/tasks"
 	"codis/raftstore/topology"
 )
 
@@ -118,6 +120,9 @@ func (b *batch) carry(ctx context.Context, s *topology.State, unfollowed bool) (
 	}
 	if err := b.adopted(ctx); err != nil {
 		return err
+	}
+	if keep, err := b.keepsSource(ctx, b.to, b.epoch); keep || err != nil {
+		return cmp.Or(err, tasks.ErrStale) // cleanUp takes over
 	}
 	if b.mover.Followers() < len(s.Groups[b.from].Servers)-1 { // a replica that has reconnected needs the deletions, too
 		b.mover.SetFollowers(len(b.following(ctx, s, b.from)[b.from]))

@@ -43,6 +43,10 @@ func TestRequestsBecomeCommands(t *testing.T) {
 		{"DELETE /groups/2/servers/h:1?force=true", "", "CODIS.GROUP DETACH 2 h:1 FORCE"},
 		{"PUT /groups/2/servers/h:1/zone", `{"zone":"z 1"}`, "CODIS.GROUP ZONE 2 h:1 z 1"},
 		{"POST /groups/2/promote", `{"addr":"h:1"}`, "CODIS.GROUP PROMOTE 2 h:1"},
+		{"POST /groups/2/promote", `{"addr":"h:1","force":true,"dry_run":true}`, "CODIS.GROUP PROMOTE 2 h:1 FORCE DRYRUN"},
+		{"POST /groups/2/servers/h:1/resync", `{"force":true}`, "CODIS.GROUP RESYNC 2 h:1 FORCE"},
+		{"GET /kept", "", "CODIS.KEPT"},
+		{"DELETE /kept/c1", "", "CODIS.KEPT DEL c1"},
 		{"POST /groups/2/ack", `{}`, "CODIS.GROUP ACK 2"},
 		{"POST /groups/2/replace", `{"addr":"h:1","force":true}`, "CODIS.GROUP REPLACE 2 h:1 FORCE"},
 		{"DELETE /nodes/n2", "", "CODIS.NODE REMOVE n2"},
@@ -106,7 +110,7 @@ func TestRequestsBecomeCommands(t *testing.T) {
 		asked[path] = true
 	}
 	for _, rt := range routes() {
-		example := strings.NewReplacer("/jobs/{id}", "/jobs/7", "/groups/{id}", "/groups/2", "/nodes/{id}", "/nodes/n2", "{addr}", "h:1", "/users/{name}", "/users/ann", "/rules/{name}", "/rules/r").Replace(rt.pattern)
+		example := strings.NewReplacer("/jobs/{id}", "/jobs/7", "/groups/{id}", "/groups/2", "/kept/{id}", "/kept/c1", "/nodes/{id}", "/nodes/n2", "{addr}", "h:1", "/users/{name}", "/users/ann", "/rules/{name}", "/rules/r").Replace(rt.pattern)
 		if rt.forms != nil && !asked[rt.method+" "+example] {
 			t.Errorf("%s %s was not tried", rt.method, rt.pattern)
 		}

@@ -43,7 +43,12 @@ func (s *session) print(answer any, args []string) error {
 	switch a := answer.(type) {
 	case admin.Notes:
 		return s.printLines(append([]string{"OK"}, a.Notes...)...)
+	case admin.List[admin.KeptCopy]:
+		return s.printKept(a)
 	case admin.Turned:
+		if s.c.Bool("dry-run") {
+			return s.printLines(a.Notes...)
+		}
 		return s.printLines(append([]string{"OK"}, a.Notes...)...)
 	case admin.Token:
 		return s.printLines(a.Token) // alone, for a file

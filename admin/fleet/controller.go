@@ -53,6 +53,8 @@ type Config struct {
 	Reports func() map[string]supervisor.Report
 	Survey  func(context.Context) map[string]supervisor.Report
 	Health  func() map[string]probe.Health
+	// Held reports whether package failover keeps a server from replicating. It may be nil, and must not block.
+	Held func(addr string) bool
 	// Probe requests an immediate probe of servers.
 	Probe  func(addrs ...string)
 	Logger *slog.Logger
@@ -89,7 +91,7 @@ func (c *Controller) Progress() Progress {
 
 // View returns the current view. Only the leader has reports.
 func (c *Controller) View() View {
-	return View{State: c.cfg.Store.State(), Reports: c.cfg.Reports(), Health: c.cfg.Health(), gone: c.Progress().gone}
+	return View{State: c.cfg.Store.State(), Reports: c.cfg.Reports(), Health: c.cfg.Health(), gone: c.Progress().gone, held: c.cfg.Held}
 }
 
 // term is the working state of one leadership. Losing it only restarts timers.

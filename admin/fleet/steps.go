@@ -13,7 +13,6 @@ import (
 	"strings"
 
 	"codis/admin/fleet/plan"
-	"codis/admin/fleet/supervisor"
 	"codis/migrate/failover"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
@@ -37,10 +36,12 @@ func (t *term) execute(ctx context.Context, v View, c plan.Cluster, step plan.St
 	case plan.Attach:
 		return t.attach(ctx, s, m)
 	case plan.Promote:
-		if _, err := queryDurable(ctx, supervisor.Target(s, m)); err != nil {
+		purpose := c.SwitchoverPurpose(step.Group)
+		check := failover.Step{Action: failover.StepPromote, Addr: m.Addr, Durable: true, Optional: purpose == plan.Spreading}
+		if err := failover.Assess(ctx, s, m.Group, check, v.Health).Refusal; err != nil {
 			return postponed{err}
 		}
-		return t.ops.Promote(ctx, m, Author+" is "+c.SwitchoverPurpose(step.Group))
+		return t.ops.Promote(ctx, m, Author+" is "+purpose)
 	case plan.Restart:
 		l := s.Fleet.Layout
 		l.Task.Restarting = m.ID // see trackRestart
@@ -99,14 +100,11 @@ func (t *term) detach(ctx context.Context, v View, m topology.ManagedServer) err
 	if v.orphaned(m) && v.Condition(m) == plan.Unavailable {
 		replicas = 0 // it contributes nothing
 	}
-	if err := verifyWithout(ctx, s, m, replicas); err != nil {
-		return postponed{err}
+	verdict := failover.Assess(ctx, s, g.ID, failover.Step{Action: failover.StepDetach, Addr: m.Addr, Replicas: replicas, Durable: true}, v.Health)
+	if verdict.Refusal != nil {
+		return postponed{verdict.Refusal}
 	}
-	// A server that has been down since before the last promotion was never compared with the current master.
-	replID := recordOf(g, m.Addr).ReplID
-	uncompared := !v.Health[m.Addr].State.Alive() && replID != "" && replID != recordOf(g, g.Master).ReplID
-	keep := uncompared || forked(s, m) || g.Rollback != nil
-	return t.commit(ctx, topology.Command{ExpectGroupEpoch: g.Epoch, Body: topology.ManagedAdvance{ID: m.ID, To: topology.ServerDetached, Keep: keep}})
+	return t.commit(ctx, topology.Command{ExpectGroupEpoch: g.Epoch, Body: topology.ManagedAdvance{ID: m.ID, To: topology.ServerDetached, Keep: verdict.Keep}})
 }
 
 // forked reports whether a server is a former master that may have writes that were not replicated.
@@ -141,11 +139,11 @@ func (t *term) deleteGroup(ctx context.Context, s *topology.State, g topology.Gr
 		}
 		return err
 	}
-	master, err := redis.Inspect(ctx, redis.TargetFor(s, g.ID, g.Master))
-	if err != nil {
-		return err
+	verdict := failover.Assess(ctx, s, g.ID, failover.Step{Action: failover.StepDeleteGroup}, nil)
+	if verdict.Refusal != nil {
+		return verdict.Refusal
 	}
-	if master.ClientKeys() == 0 && master.RunID == recordOf(g, g.Master).RunID {
+	if !verdict.Keep {
 		command.Body = topology.ManagedGroupDel{GroupDel: topology.GroupDel{ID: g.ID}}
 	}
 	return t.commit(ctx, command)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"codis/migrate/failover"
 	"codis/migrate/probe"
 	"codis/raftstore/topology"
 )
@@ -143,12 +144,9 @@ func (t *term) retire(ctx context.Context, v View, m topology.ManagedServer) err
 		if v.problem(g) != "" && (g.Promotion != nil || v.Health[g.Master].State != probe.StateDown) {
 			return nil // about to be resolved
 		}
-		// A promotion since the detachment may have installed an older or empty master.
-		m.Keep = v.problem(g) != "" || g.Rollback != nil || g.Promoted > m.Detached
-		if !m.Keep {
-			if err := verifyWithout(ctx, s, m, 0); err != nil {
-				return err
-			}
+		verdict := failover.Assess(ctx, s, g.ID, failover.Step{Action: failover.StepDeleteDirectory, Since: m.Detached}, v.Health)
+		if m.Keep = verdict.Keep; verdict.Refusal != nil {
+			return verdict.Refusal
 		}
 	}
 	// No node may still read from it, or count it for durability-replicas.

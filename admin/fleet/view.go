@@ -27,6 +27,7 @@ type View struct {
 	gone, stalled map[string]bool
 	// failures has the error of each node on which a new server has just failed.
 	failures map[string]string
+	held     func(addr string) bool
 }
 
 // with returns the view under another layout.
@@ -113,6 +114,8 @@ func (v View) Condition(m topology.ManagedServer) plan.State {
 		return plan.Syncing
 	case m.Addr == g.Master && v.problem(g) == "", v.inSync(m):
 		return plan.Ready
+	case v.held != nil && v.held(m.Addr): // it is not syncing, so it must not hold back other groups
+		return plan.Behind
 	case !v.stalled[m.ID] && (h.State == probe.StateUnknown || h.State == probe.StateLoading || recorded != h.RunID && h.State.Alive()):
 		return plan.Syncing
 	case h.State == probe.StateUp || h.State == probe.StateSyncing:
@@ -185,7 +188,8 @@ func (v View) group(id int, members []topology.ManagedServer, machines map[strin
 			ID: m.ID, Machine: machines[m.Node], State: v.Condition(m), Outdated: slices.Contains(f.Task.Pending, m.ID),
 			Leaving: replaced || v.gone[m.ID] || f.Drains[m.Node].All,
 			Newer: slices.ContainsFunc(members, func(o topology.ManagedServer) bool {
-				return v.Status(o).Release != "" && !v.Status(o).Release.Reads(v.Status(m).Release)
+				own := cmp.Or(v.release(o.Addr), v.Status(o).Release) // after a restart, a report may be older than the probe
+				return own != "" && !own.Reads(cmp.Or(v.release(m.Addr), v.Status(m).Release))
 			}),
 		}
 		if v.orphaned(m) {

@@ -13,7 +13,6 @@ import (
 	"codis/admin/config"
 	"codis/admin/fleet"
 	"codis/admin/fleet/supervisor"
-	"codis/raftstore/topology"
 	"codis/router"
 )
 
@@ -42,17 +41,14 @@ func (n *Node) startFleet(context.Context, *config.Ports) error {
 	servers, err := supervisor.New(supervisor.Config{
 		Node: n.store.ID(), Dir: n.Config.Dir, Executable: n.Config.Servers.Executable, Bind: bind, Host: host,
 		Capacity: n.Config.Servers.Count, Port: n.Config.Servers.Port, TLS: n.Config.TLS.Files,
-		State: func() (*topology.State, bool) {
-			leased := n.store.Status().LeaseLeft > 0 // read first, so that the topology is no older than the lease
-			return n.store.State(), leased
-		},
+		State:   n.leasedState,
 		MayStop: fleet.MayStop, Changed: n.store.RenewNow, Logger: n.log,
 	})
 	if err != nil {
 		return err
 	}
 	n.supervisor.Store(servers)
-	n.fleet = fleet.New(fleet.Config{Store: n.store, Reports: n.serverReports, Survey: n.survey, Health: n.health, Probe: n.prober.Look, Logger: n.log})
+	n.fleet = fleet.New(fleet.Config{Store: n.store, Reports: n.serverReports, Survey: n.survey, Health: n.health, Held: n.held, Probe: n.prober.Look, Logger: n.log})
 	ctx, cancel := context.WithCancel(context.Background())
 	changed, unsubscribe := n.store.Subscribe()
 	var running sync.WaitGroup
@@ -65,6 +61,9 @@ func (n *Node) startFleet(context.Context, *config.Ports) error {
 	})
 	return nil
 }
+
+// held is a method because the failover controller is created after the fleet's.
+func (n *Node) held(addr string) bool { return n.promoter.Held(addr) }
 
 // reconcile runs while this node leads. A node can be elected before its operations exist.
 func (n *Node) reconcile(ctx context.Context) {
@@ -120,6 +119,9 @@ func (n *Node) freshServerReport() []byte {
 func (n *Node) answer(question [][]byte) []byte {
 	if string(question[0]) == questionServers {
 		return n.freshServerReport()
+	}
+	if len(question) == 2 && string(question[0]) == questionKept {
+		return n.answerKept(question[1])
 	}
 	if len(question) == 3 && string(question[0]) == questionClients {
 		return n.localClients(router.ClientFilter{User: string(question[1]), Text: string(question[2])})

@@ -31,6 +31,7 @@ import (
 	"codis/admin/config"
 	"codis/admin/fleet"
 	"codis/admin/fleet/supervisor"
+	"codis/admin/internal/kept"
 	"codis/admin/web"
 	"codis/migrate"
 	"codis/migrate/failover"
@@ -140,6 +141,7 @@ type Node struct {
 	api         lateHandler // passes requests to http
 	ops         atomic.Pointer[admin.Ops]
 	supervisor  atomic.Pointer[supervisor.Supervisor]
+	kept        atomic.Pointer[kept.Store]
 	closing     sync.Once
 	closed      error
 	stops       []stopStep
@@ -186,7 +188,7 @@ func Start(ctx context.Context, cfg config.Config, log *slog.Logger) (node *Node
 			_ = n.Close(closing) // the first error counts
 		}
 	}()
-	for _, step := range []func(context.Context, *config.Ports) error{n.checkExecutable, n.startHTTP, n.startStore, n.startProber, n.startMover, n.startFleet, n.registerBackupMetrics, n.startFailover, n.startTLSCheck, n.startRouter} {
+	for _, step := range []func(context.Context, *config.Ports) error{n.checkExecutable, n.startHTTP, n.startStore, n.startProber, n.startMover, n.startKept, n.startFleet, n.registerBackupMetrics, n.startFailover, n.startTLSCheck, n.startRouter} {
 		if err := step(ctx, p); err != nil {
 			return nil, err
 		}
@@ -302,6 +304,10 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	a.Health, a.Figures, a.Reports, a.Usage = n.health, n.figures, n.reports, n.usage
 	a.Affinities, a.ForgetAffinities = n.affinities, n.forgetAffinities
 	a.PeerSecret, a.TLSErrors, a.Logger = n.store.HasSecret(), n.tlsErrors, n.log
+	a.Safety = admin.Safety{Resync: n.promoter.Resync, Kept: n.keptCopies, DeleteKept: n.deleteKept, KeptCounts: n.keptCounts}
+	a.Safety.Assess = func(ctx context.Context, group int, step failover.Step) failover.Assessment {
+		return failover.Assess(ctx, n.store.State(), group, step, n.prober.Snapshot())
+	}
 	a.Commands = func(ctx context.Context) *command.Catalog {
 		if r := n.serving.Load(); r != nil {
 			return r.Commands(ctx)

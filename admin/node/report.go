@@ -33,6 +33,8 @@ type report struct {
 	LastReply *time.Duration `json:"last_reply,omitempty"`
 	// Servers is nil unless the node runs managed servers.
 	Servers *supervisor.Report `json:"servers,omitempty"`
+	// Kept is the number of its kept copies.
+	Kept int `json:"kept,omitempty"`
 }
 
 // received keeps the reports that the leader has read, since it asks for them several times a second, and each changes
@@ -69,7 +71,7 @@ func (r *received) read(texts map[string][]byte) map[string]report {
 // report returns this node's report as JSON.
 func (n *Node) report() []byte {
 	figures := n.figures()
-	text, err := json.Marshal(report{Stats: &figures, Down: n.silent(), Accounts: n.accounts(), TLSError: n.tlsError(), LastReply: n.lastReply(), Servers: n.serverReport()})
+	text, err := json.Marshal(report{Stats: &figures, Down: n.silent(), Accounts: n.accounts(), TLSError: n.tlsError(), LastReply: n.lastReply(), Servers: n.serverReport(), Kept: n.keptCount()})
 	if err != nil {
 		n.log.Error("cannot encode the status report", "error", err) // numbers always have one
 		return nil
@@ -213,7 +215,7 @@ func (n *Node) serverFigures() (list []api.ServerFigures) {
 func (n *Node) startFailover(context.Context, *config.Ports) error {
 	c := failover.DefaultConfig()
 	c.Store, c.Watcher, c.Poll, c.Accounts = n.store, n.prober, n.poll, n.accountsOfAll
-	c.Name, c.Logger = n.store.ID(), n.log
+	c.Keep, c.Name, c.Logger = n.keep, n.store.ID(), n.log
 	promoter, err := failover.New(c)
 	if err != nil {
 		return err

@@ -27,7 +27,7 @@ func (d *decision) care() {
 	if m.State.Alive() && m.Role == redis.RoleMaster && m.RunID == d.recorded.RunID {
 		d.guarded() // this may come first: the action itself asks the servers who they are
 	}
-	if m.Failures == 0 && (d.g.Promoted != 0 || hasHeartbeat(d.s, d.g)) {
+	if m.Failures == 0 && (d.g.Promoted != 0 || hasHeartbeat(d.s, d.g) || d.s.Format >= topology.IdentityFormat) {
 		d.add(action{step: stepKey, addr: d.g.Master}) // this one, too
 	}
 	if !m.At.After(d.o.since) || !m.State.Alive() || m.State == probe.StateDenied || m.State == probe.StateBusy || m.State == probe.StateLoading {
@@ -65,14 +65,14 @@ func (d *decision) compare() {
 		h := d.o.seen[server.Addr]
 		d.blocked(h)
 		for _, text := range doubts(server.Addr, h.Capabilities) {
-			d.notice("server-limits", "%s", text)
+			d.notice("server-limits", server.Addr, "%s", text)
 		}
 		for _, text := range watched(server.Addr, h.Capabilities) {
-			d.notice("sentinel", "%s", text)
+			d.notice("sentinel", server.Addr, "%s", text)
 		}
 		if server.Addr != d.g.Master {
 			for _, text := range differences(server.Addr, h.Capabilities, d.g.Master, d.master.Capabilities) {
-				d.notice("replica-differs", "%s", text)
+				d.notice("replica-differs", server.Addr, "%s", text)
 			}
 		}
 	}
@@ -80,10 +80,11 @@ func (d *decision) compare() {
 
 // careFor looks after a server that should be a replica.
 func (d *decision) careFor(h probe.Health) {
-	fork := d.forkOf(h.Addr)
+	fork := forkOf(d.g, h.Addr)
 	switch {
 	case h.RunID == d.master.RunID:
-		d.alarm("server-twice", "%s and its master %s are the same server; detach one of them", h.Addr, d.g.Master)
+		d.raise(Alarm{Code: "server-twice", Server: h.Addr, Text: fmt.Sprintf("%s and its master %s are the same server", h.Addr, d.g.Master)}.
+			WithChoice("", forceCommand("DETACH", d.g.ID, h.Addr)))
 	case d.boundFirst(fork, h):
 	case h.Role == redis.RoleMaster:
 		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "it reports the master role"})
@@ -91,6 +92,8 @@ func (d *decision) careFor(h probe.Health) {
 		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "its replication was suspended"})
 	case !d.follows(h):
 		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "it replicates from " + h.MasterAddr})
+	case !h.LinkUp && (fork != nil || d.o.rejoins[h.Addr].held(d.g, h.RunID)):
+		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "it may have writes that the master lacks"})
 	case !h.LinkUp && !h.Syncing && h.LinkDownFor > linkTimeout:
 		d.add(action{step: stepFollow, addr: h.Addr, reason: fmt.Sprintf("its replication link has been down for %v", h.LinkDownFor)})
 	case fork != nil:
@@ -113,10 +116,21 @@ func (d *decision) follows(h probe.Health) bool {
 	return h.MasterAddr == d.g.Master
 }
 
-func (d *decision) forkOf(addr string) *topology.Fork {
-	for i := len(d.g.Forks) - 1; i >= 0; i-- {
-		if d.g.Forks[i].Addr == addr {
-			return &d.g.Forks[i]
+// holds raises the alarms of the servers that must not connect to the master.
+func (d *decision) holds() {
+	for _, server := range d.g.Servers {
+		h, j := d.o.seen[server.Addr], d.o.rejoins[server.Addr]
+		if j.alarm != nil && j.held(d.g, h.RunID) && h.State.Alive() && !(h.LinkUp && h.Follows == d.g.Master) {
+			d.raise(*j.alarm)
+		}
+	}
+}
+
+// forkOf returns the latest divergence point of a former master; nil if there is none.
+func forkOf(g topology.Group, addr string) *topology.Fork {
+	for i := len(g.Forks) - 1; i >= 0; i-- {
+		if g.Forks[i].Addr == addr {
+			return &g.Forks[i]
 		}
 	}
 	return nil
@@ -135,7 +149,9 @@ func (d *decision) masterFollows() {
 			reason: fmt.Sprintf("an external client made the master a replica of %s, which replaced the group's data", m.MasterAddr)})
 		return
 	}
-	d.alarm("master-role", "an external client made its master %s a replica of %s, so it rejects writes and its data may have been replaced. %s, or run REPLICAOF NO ONE on %s to continue with its current data", d.g.Master, m.MasterAddr, d.promoteByHand(), d.g.Master)
+	d.raise(d.offerPromotion("if its current data is wrong", Alarm{Code: "master-role", Server: d.g.Master,
+		Text:   fmt.Sprintf("an external client made its master %s a replica of %s, so it rejects writes and its data may have been replaced", d.g.Master, m.MasterAddr),
+		Advice: fmt.Sprintf("to continue with its current data, run REPLICAOF NO ONE on %s", d.g.Master)}))
 }
 
 // record puts the present process of a server into the state, if that has changed.
@@ -167,18 +183,21 @@ func (d *decision) ofGroup(h probe.Health) bool {
 		})
 }
 
-// promoteByHand says what a person can do about a master that can't go on, as a
-// command that can be typed. It suggests the server with the most keys.
-func (d *decision) promoteByHand() string {
-	var able []probe.Health
+// offerPromotion adds each replica's key count to an alarm, and the command that promotes the one with the most keys.
+// It offers no replica with foreign data, and no empty one for a master that had keys.
+func (d *decision) offerPromotion(condition string, a Alarm) Alarm {
+	best := probe.Health{Load: probe.Load{Keys: -1}}
 	for _, other := range membersOf(d.g, d.o.seen) {
-		if other.addr != d.g.Master && other.fit(rule{force: true}) == nil {
-			able = append(able, d.o.seen[other.addr])
+		h := d.o.seen[other.addr]
+		if f, found := d.o.foreign[other.addr]; other.addr == d.g.Master || other.fit(rule{force: true}) != nil || found && f.runID == h.RunID {
+			continue
+		}
+		if a = a.WithEvidence(fmt.Sprintf("%s: %d keys", other.addr, h.Keys)); h.Keys > best.Keys {
+			best = h
 		}
 	}
-	if len(able) == 0 {
-		return "No other server of the group can be promoted now: start one"
+	if best.Keys > 0 || best.Keys == 0 && d.master.Keys == 0 {
+		return a.WithChoice(condition, forceCommand("PROMOTE", d.g.ID, best.Addr))
 	}
-	most := slices.MaxFunc(able, func(a, b probe.Health) int { return cmp.Compare(a.Keys, b.Keys) })
-	return fmt.Sprintf("Run CODIS.GROUP PROMOTE %d %s FORCE to promote the server with the most keys (%d)", d.g.ID, most.Addr, most.Keys)
+	return a
 }

@@ -39,6 +39,8 @@ type Config struct {
 	// Accounts returns what nodes have reported about replaced masters, by node ID. It
 	// may be nil. It is called like Poll.
 	Accounts func() map[string]Accounts
+	// Keep stores a copy of a server's data and returns its location. It may take long. If it is nil, no copies are kept.
+	Keep func(context.Context, Overwrite) (location string, err error)
 	// Name is this node's ID.
 	Name string
 	// Logger may be nil.
@@ -86,23 +88,6 @@ func (c Config) Validate() error {
 		}
 	}
 	return errors.Join(errs...)
-}
-
-// Alarm is something about a group that a person should look at.
-type Alarm struct {
-	Group int
-	// Server is the address of the affected server; empty if the alarm concerns the whole group.
-	Server string
-	// Code is a stable identifier. Text states the cause, without naming the group.
-	Code, Text string
-	// Evidence lists the observations behind the alarm, such as the key count of each copy.
-	Evidence []string
-	// Advice says what the operator should do, and Commands are the admin commands that do it, in order. Both may be empty.
-	Advice   string
-	Commands [][]string
-	// Notice says that something is less safe than it could be. Such an alarm stands
-	// as long as that is so, and gets no line in the history.
-	Notice bool
 }
 
 // Controller gives a group another master when the old one is gone or a person asks
@@ -181,6 +166,13 @@ func (c *Controller) Alarms() []Alarm {
 	return c.alarms
 }
 
+// Held reports whether a server is kept from replicating until an operator acts.
+func (c *Controller) Held(addr string) bool {
+	return slices.ContainsFunc(c.Alarms(), func(a Alarm) bool {
+		return a.Server == addr && slices.Contains([]string{"foreign-data", "resync-blocked", "replica-incompatible"}, a.Code)
+	})
+}
+
 // propose commits a command and returns its epoch. A refusal is an error.
 func (c *Controller) propose(ctx context.Context, command topology.Command) (uint64, error) {
 	if command.Who == "" {
@@ -223,13 +215,17 @@ type run struct {
 	written map[int]position.Heartbeat
 	// waiting says why a restarted master is not used.
 	waiting map[int]waiting
-	// rewrites and resynced are by server address. resynced has the process that was told to resynchronize.
+	// The next four are by server address.
 	rewrites map[string]rewrite
-	resynced map[string]string
+	repairs  map[string]repair
+	rejoins  map[string]rejoin
+	foreign  map[string]foreignProcess
 	// compared has the last comparison of a replica's contents with its master's, by address.
 	compared map[string]comparison
 	// guards are what has been done for the replicas of each group.
 	guards map[int]guard
+	// saves has how often each group's master has written its users to a file.
+	saves map[int]saveCount
 }
 
 // key names a sequence of actions of which only one runs at a time: a group's promotion, or
@@ -250,8 +246,8 @@ func newRun(c *Controller) *run {
 	return &run{
 		c: c, tasks: tasks.New[key](tasks.Config{Tick: c.cfg.Tick, Backoff: c.cfg.Backoff, MaxBackoff: c.cfg.MaxBackoff}), since: map[int]firstSeen{},
 		results: map[uint64]Result{}, noted: map[string]time.Time{}, failed: map[int]string{}, guards: map[int]guard{},
-		markers: map[int]*marker{}, written: map[int]position.Heartbeat{}, waiting: map[int]waiting{}, rewrites: map[string]rewrite{}, resynced: map[string]string{},
-		compared: map[string]comparison{},
+		markers: map[int]*marker{}, written: map[int]position.Heartbeat{}, waiting: map[int]waiting{}, rewrites: map[string]rewrite{}, repairs: map[string]repair{},
+		compared: map[string]comparison{}, rejoins: map[string]rejoin{}, foreign: map[string]foreignProcess{}, saves: map[int]saveCount{},
 	}
 }
 
@@ -262,13 +258,17 @@ func (r *run) start(ctx context.Context) {
 	var alarms []Alarm
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	maps.DeleteFunc(r.rejoins, func(addr string, j rejoin) bool {
+		h, listed := o.seen[addr]
+		return !listed || j.cleared && h.LinkUp && h.Follows == j.master.addr && h.At.After(j.at)
+	})
 	for _, id := range slices.Sorted(maps.Keys(s.Groups)) {
 		g := s.Groups[id]
 		if r.since[id].epoch != g.Epoch {
 			r.since[id] = firstSeen{g.Epoch, o.now}
 		}
 		o.since, o.unguarded = r.since[id].at, r.guards[id].whyNot(g)
-		o.waiting, o.rewrites = r.waiting[id], r.rewrites
+		o.waiting, o.rewrites, o.rejoins, o.foreign = r.waiting[id], r.rewrites, r.rejoins, r.foreign
 		actions, found := decide(s, g, o)
 		for _, a := range actions {
 			if text := r.failed[id]; text != "" && a.key() == (key{group: id}) {
@@ -280,7 +280,7 @@ func (r *run) start(ctx context.Context) {
 			if alarm.Notice {
 				continue
 			}
-			r.startAction(ctx, action{step: stepNote, group: id, addr: alarm.Code, reason: alarm.Text, level: slog.LevelWarn})
+			r.startAction(ctx, action{step: stepNote, group: id, addr: alarm.Code + alarm.Server, reason: alarm.String(), level: slog.LevelWarn})
 		}
 		alarms = append(alarms, found...)
 	}
@@ -307,11 +307,15 @@ func (r *run) forgetLocked(s *topology.State) {
 	}
 	maps.DeleteFunc(r.waiting, func(id int, _ waiting) bool { return gone(id) })
 	maps.DeleteFunc(r.guards, func(id int, _ guard) bool { return gone(id) })
+	maps.DeleteFunc(r.saves, func(id int, _ saveCount) bool { return gone(id) })
 }
 
 // work does one action. It keeps the reason why a promotion failed, for the alarms.
 func (r *run) work(ctx context.Context, a action) error {
 	err := r.do(ctx, a)
+	if errors.Is(err, errHeld) {
+		return nil // it has an alarm
+	}
 	failed := err != nil && ctx.Err() == nil && !errors.Is(err, tasks.ErrStale)
 	if a.key() == (key{group: a.group}) {
 		r.mu.Lock()
@@ -359,6 +363,9 @@ func (r *run) do(ctx context.Context, a action) error {
 		return err
 	case stepRecover:
 		return r.recoverGroup(ctx, a)
+	case stepIdentify:
+		r.inspectIdentity(ctx, a)
+		return nil
 	case stepSuspend:
 		r.suspend(ctx, a)
 		return nil

@@ -124,7 +124,7 @@ func TestFailoverNot(t *testing.T) {
 	}{
 		{"no replica", clusterSpec{}, nil, "it has no replica"},
 		{"priority 0", clusterSpec{replicas: 1, each: map[int][]string{1: {"--replica-priority", "0"}}}, nil, "replica-priority is 0"},
-		{"switched off", clusterSpec{replicas: 1, settings: []string{"failover", "no"}}, nil, "failover setting is no; restore the master, or run CODIS.GROUP PROMOTE 1 127.0.0.1:"},
+		{"switched off", clusterSpec{replicas: 1, settings: []string{"failover", "no"}}, nil, "failover setting is no; restore the master; if it is permanently lost, run CODIS.GROUP PROMOTE 1 127.0.0.1:"},
 		{"a replica that was promoted once", clusterSpec{replicas: 1, asleep: true}, func(c *cluster) {
 			c.others()[0].Do(c.tb, "REPLICAOF", "NO", "ONE")
 			for i := range 100 {
@@ -143,7 +143,7 @@ func TestFailoverNot(t *testing.T) {
 			if tc.spec.asleep {
 				c.wake()
 			}
-			if a := c.waitAlarm("failover-blocked"); !strings.Contains(a.Text, tc.want) {
+			if a := c.waitAlarm("failover-blocked"); !strings.Contains(a.String(), tc.want) {
 				t.Errorf("alarm %q", a.Text)
 			}
 			if g := c.group(); g.Master != c.first.Addr || g.Promotion != nil {
@@ -171,7 +171,7 @@ func TestFailoverOncePerInterval(t *testing.T) {
 	if next == c.first.Addr {
 		next = c.others()[1].Addr
 	}
-	if a := c.waitAlarm("failover-blocked"); !strings.Contains(a.Text, "failover-interval") || !strings.Contains(a.Text, "CODIS.GROUP PROMOTE 1 "+next+" FORCE") {
+	if a := c.waitAlarm("failover-blocked"); !strings.Contains(a.Text, "failover-interval") || !strings.Contains(a.String(), "CODIS.GROUP PROMOTE 1 "+next+" FORCE") {
 		t.Errorf("alarm %q", a.Text)
 	}
 	c.Must(topology.SettingSet{Name: "failover-interval", Value: "3s"}) // less than the minute that the alarm was about

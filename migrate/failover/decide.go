@@ -1,7 +1,6 @@
 package failover
 
 import (
-	"cmp"
 	"fmt"
 	"log/slog"
 	"time"
@@ -43,6 +42,8 @@ const (
 	stepDiverged
 	// stepRepair: resynchronize a diverged replica.
 	stepRepair
+	// stepIdentify: check whose data a new process has.
+	stepIdentify
 )
 
 func (s step) String() string {
@@ -75,6 +76,8 @@ func (s step) String() string {
 		return "record a diverged replica"
 	case stepRepair:
 		return "resynchronize a replica"
+	case stepIdentify:
+		return "identify a server's data"
 	}
 	return "unknown"
 }
@@ -96,6 +99,8 @@ type action struct {
 	fork   *topology.Fork         // of stepFollow, stepForget, stepBound
 	bound  topology.Bound         // of stepBound
 	level  slog.Level             // of stepNote
+	// request is nil unless an operator has requested a stepFollow.
+	request *resyncRequest
 }
 
 func (a action) key() key {
@@ -110,7 +115,7 @@ func (a action) key() key {
 		return key{group: a.group, addr: "guard"}
 	case stepRecord: // nodes wait for it, so it must not wait for the care of that server
 		return key{group: a.group, addr: "record " + a.addr}
-	case stepRecover, stepSuspend, stepDiverged, stepRepair:
+	case stepRecover, stepSuspend, stepDiverged, stepRepair, stepIdentify:
 		return key{group: a.group, addr: a.step.String() + " " + a.addr}
 	case stepNote:
 		return key{group: a.group, addr: "note " + a.addr}
@@ -123,7 +128,7 @@ func (a action) pause(c Config) time.Duration {
 	switch a.step {
 	case stepMaster, stepFollow:
 		return c.CareEvery
-	case stepKey, stepNote, stepGuard, stepSuspend, stepRepair:
+	case stepKey, stepNote, stepGuard, stepSuspend, stepRepair, stepIdentify:
 		return time.Second
 	case stepRecover:
 		return recoverEvery
@@ -147,8 +152,10 @@ type view struct {
 	unguarded string
 	// waiting is the outcome of the group's last stepRecover.
 	waiting waiting
-	// rewrites is by server address.
+	// The next three are by server address.
 	rewrites map[string]rewrite
+	rejoins  map[string]rejoin
+	foreign  map[string]foreignProcess
 }
 
 // decide returns what there is to do for a group, and the alarms about it. It is
@@ -157,6 +164,8 @@ func decide(s *topology.State, g topology.Group, o view) ([]action, []Alarm) {
 	d := &decision{s: s, g: g, o: o, master: o.seen[g.Master]}
 	d.recorded = g.Servers[indexOf(g, g.Master)]
 	d.bound()
+	d.identify()
+	d.holds()
 	d.diverged()
 	d.protect()
 	d.unpersisted()
@@ -168,7 +177,8 @@ func decide(s *topology.State, g topology.Group, o view) ([]action, []Alarm) {
 		d.down(judgment)
 	default:
 		if len(judgment.Suspect) > 0 {
-			d.alarm("observer-suspect", "its master %s is unreachable, but failover has not started: %s", g.Master, judgment)
+			d.raise(Alarm{Code: "observer-suspect", Server: g.Master, Text: fmt.Sprintf("its master %s is unreachable, but failover has not started: %s", g.Master, judgment),
+				Advice: "check the network of these nodes"})
 		}
 		d.care()
 	}
@@ -192,16 +202,12 @@ func (d *decision) add(a action) {
 	d.actions = append(d.actions, a)
 }
 
-func (d *decision) alarm(code, format string, args ...any) {
-	d.alarms = append(d.alarms, Alarm{Group: d.g.ID, Code: code, Text: fmt.Sprintf(format, args...)})
-}
-
 // down handles a master that is silent according to a majority.
 func (d *decision) down(j probe.Judgment) {
 	p := prospect(d.s, d.g, d.o)
 	if !p.Possible {
-		d.alarm("failover-blocked", "its master %s is down, but automatic failover is blocked: %s; restore the master, or run CODIS.GROUP PROMOTE %d %s FORCE", d.g.Master, p.Why,
-			d.g.ID, cmp.Or(p.Candidate, "addr"))
+		d.raise(d.offerPromotion("if it is permanently lost", Alarm{Code: "failover-blocked", Server: d.g.Master, Advice: "restore the master",
+			Text: fmt.Sprintf("its master %s is down, but automatic failover is blocked: %s", d.g.Master, p.Why)}))
 		return
 	}
 	d.add(action{step: stepBegin, kind: topology.PromotionFailover, addr: p.Candidate,

@@ -3,6 +3,7 @@ package failover
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"codis/migrate/probe"
 	"codis/migrate/redis"
@@ -27,18 +28,67 @@ func (d *decision) diverged() {
 }
 
 // lacksKeys reports whether a replica has fewer keys than its master at the same offset. A replica does not expire keys
-// itself, so this proves a divergence even after a restart has reset its error counter.
+// itself, so this shows a divergence even after a restart has reset its error counter. Hashes with expiring fields are
+// exempt: the master keeps one whose last field has expired until it reclaims it, while the replica may have deleted it.
 func lacksKeys(replica, master redis.Facts) bool {
-	return replica.LinkUp && !replica.Loading && replica.ReplID == master.ReplID && replica.Offset == master.Offset && replica.TotalKeys() < master.TotalKeys()
+	return sameOffset(replica, master) && replica.TotalKeys() < master.TotalKeys()-master.VolatileHashes
 }
 
-// compareKeyCounts records the replicas that lack keys, from the samples of a heartbeat.
-func (r *run) compareKeyCounts(ctx context.Context, g topology.Group, master resp.Info, replicas map[string]resp.Info) {
-	for addr, info := range replicas {
-		if !g.HasDiverged(addr) && lacksKeys(redis.ParseFacts(addr, info), redis.ParseFacts(g.Master, master)) {
+func sameOffset(replica, master redis.Facts) bool {
+	return replica.LinkUp && !replica.Loading && replica.ReplID == master.ReplID && replica.Offset == master.Offset
+}
+
+// deficitSamples is how many consecutive comparisons must find that a replica lacks keys.
+const deficitSamples = 3
+
+// deficit counts those comparisons for one process.
+type deficit struct {
+	runID   string
+	samples int
+}
+
+// compareKeyCounts records the replicas that keep lacking keys. infos has the INFO of the group's servers, by address.
+func (r *run) compareKeyCounts(ctx context.Context, m *marker, g topology.Group, infos map[string]resp.Info) {
+	master := redis.ParseFacts(g.Master, infos[g.Master])
+	for addr, info := range infos {
+		f := redis.ParseFacts(addr, info)
+		if !sameOffset(f, master) {
+			continue
+		}
+		d := m.deficits[addr]
+		if !lacksKeys(f, master) || d.runID != f.RunID {
+			d = deficit{runID: f.RunID}
+		}
+		if lacksKeys(f, master) {
+			d.samples++
+		}
+		if m.deficits[addr] = d; d.samples >= deficitSamples && !g.HasDiverged(addr) {
 			_ = r.do(ctx, action{step: stepDiverged, group: g.ID, addr: addr}) // the next heartbeat tries again
 		}
 	}
+}
+
+// The delay before another forced resynchronization of the same process doubles from minRepairDelay to maxRepairDelay.
+const (
+	minRepairDelay = 30 * time.Second
+	maxRepairDelay = 30 * time.Minute
+)
+
+// repair is the last forced resynchronization of a process.
+type repair struct {
+	runID string
+	at    time.Time
+	delay time.Duration
+	// running is set until the replica is connected again.
+	running bool
+}
+
+// next returns the record of a resynchronization that starts now, and whether it is due.
+func (last repair) next(runID string, now time.Time) (next repair, due bool) {
+	if last.runID != runID || now.Sub(last.at) > 2*maxRepairDelay {
+		last = repair{}
+	}
+	return repair{runID: runID, at: now, delay: min(max(2*last.delay, minRepairDelay), maxRepairDelay), running: true}, now.Sub(last.at) >= last.delay
 }
 
 // repair resynchronizes a connected, diverged replica once its error and eviction counters are zero. A replica that may be
@@ -64,19 +114,28 @@ func (r *run) resync(ctx context.Context, a action) error {
 		return err
 	}
 	r.mu.Lock()
-	ordered := r.resynced[a.addr] == now.RunID
-	delete(r.resynced, a.addr)
+	last := r.repairs[a.addr]
+	r.repairs[a.addr] = repair{runID: last.runID, at: last.at, delay: last.delay}
 	r.mu.Unlock()
-	if ordered {
+	if last.running && last.runID == now.RunID {
 		_, err := r.c.propose(ctx, topology.Command{Body: topology.ReplicaDiverged{Group: g.ID, Addr: a.addr, Repaired: true}})
 		return stale(err)
 	}
+	next, due := last.next(now.RunID, time.Now())
+	if !due {
+		return nil
+	}
+	if err := r.admit(ctx, &survey{s: s, g: g}, a, c); err != nil {
+		return err
+	}
+	step, cancel = context.WithTimeout(ctx, 2*r.c.cfg.StepTimeout)
+	defer cancel()
 	master := redis.TargetFor(s, g.ID, g.Master)
 	if err := r.send(step, c, order{epoch: g.Epoch, follow: &master, full: true, confirm: r.unchanged(a)}); err != nil {
 		return fmt.Errorf("resynchronize %s: %w", a.addr, err)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.resynced[a.addr] = now.RunID
+	r.repairs[a.addr] = next
 	return nil
 }

@@ -4,13 +4,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"codis/migrate/fence"
+	"codis/migrate/internal/safety"
 	"codis/migrate/position"
 	"codis/migrate/probe"
 	"codis/migrate/redis"
@@ -39,9 +38,26 @@ type dataCopy struct {
 	loaded int64
 	// identicalTo is the master's address if their contents were compared and found equal.
 	identicalTo string
+	// label names the group of its data; empty if it has none. foreign is nil if the data belongs to this group.
+	label   string
+	foreign *safety.Foreign
+	// release is its product and version, for messages.
+	release    string
+	configFile string
+	notDurable error
+	// dataset is the size of its keys in memory, and backlogStart the first offset in its backlog.
+	dataset, backlogStart int64
 }
 
 func (e evidence) master() dataCopy { return e.copies[indexOf(e.g, e.g.Master)] }
+
+func (e evidence) survey() *survey {
+	v := &survey{s: e.s, g: e.g, seen: e.seen, copies: map[string]dataCopy{}}
+	for _, c := range e.copies {
+		v.copies[c.addr] = c
+	}
+	return v
+}
 
 func (c dataCopy) readable() bool { return c.err == nil && !c.loading }
 
@@ -62,12 +78,12 @@ func (r *run) gather(ctx context.Context, s *topology.State, g topology.Group) e
 			}
 			ctx, cancel := context.WithTimeout(ctx, timeout)
 			defer cancel()
-			e.copies[i] = inspectCopy(ctx, redis.TargetFor(s, g.ID, server.Addr), g)
+			e.copies[i] = inspectCopy(ctx, s, g, server.Addr)
 		})
 	}
 	all.Wait()
-	// Heartbeats of another cluster count only if there are no others, as after `codis recover`.
-	ours := func(c dataCopy) bool { return c.at.Heartbeat != nil && c.at.Heartbeat.Origin == originOf(s, g) }
+	// Heartbeats of another cluster count only if there are no others, as after an import.
+	ours := func(c dataCopy) bool { return c.at.Heartbeat != nil && c.at.Heartbeat.Origin == s.Label(g.ID) }
 	for i, c := range e.copies {
 		if !ours(c) && slices.ContainsFunc(e.copies, ours) {
 			e.copies[i].at.Heartbeat = nil
@@ -76,7 +92,9 @@ func (r *run) gather(ctx context.Context, s *topology.State, g topology.Group) e
 	return e
 }
 
-func inspectCopy(ctx context.Context, t redis.Target, g topology.Group) dataCopy {
+// inspectCopy queries one server. A server with foreign data counts as unreachable, since the group's own may still return.
+func inspectCopy(ctx context.Context, s *topology.State, g topology.Group, addr string) dataCopy {
+	t := redis.TargetFor(s, g.ID, addr)
 	c, err := redis.Dial(ctx, t)
 	if err != nil {
 		return dataCopy{member: member{addr: t.Addr, err: err}}
@@ -94,18 +112,53 @@ func inspectCopy(ctx context.Context, t redis.Target, g topology.Group) dataCopy
 		return dataCopy{member: member{addr: t.Addr, err: redis.Explain(t.Addr, err)}}
 	}
 	promoted, _ := redis.ReadEpoch(replies[1]) // an unreadable key is no evidence
-	return newCopy(g, resp.ParseInfo(replies[0].Text()), position.Copy{Addr: t.Addr, Promoted: promoted, Heartbeat: position.ParseHeartbeat(replies[2].Text())})
+	info, stored := resp.ParseInfo(replies[0].Text()), ""
+	if replies[2].Err() == nil {
+		stored = replies[2].Text()
+	}
+	found := newCopy(s, g, redis.ParseFacts(addr, info), info, reserved{promoted: promoted, heartbeat: stored})
+	if found.readable() && found.runID != g.Servers[indexOf(g, addr)].RunID {
+		found.foreign = foreignData(s, g, found, func() (owners map[int]int) {
+			return sampleOwners(ctx, c, s, redis.ParseKeyspace(info))
+		})
+	}
+	if found.foreign != nil {
+		found.err = errors.New("it has " + found.foreign.Whose)
+	}
+	return found
 }
 
-// newCopy adds a server's INFO to the values of its reserved keys.
-func newCopy(g topology.Group, info resp.Info, at position.Copy) dataCopy {
-	f := redis.ParseFacts(at.Addr, info)
-	f.Promoted, f.HasHeartbeat = at.Promoted, at.Heartbeat != nil
+// reserved holds the values of a server's reserved keys.
+type reserved struct {
+	promoted  uint64
+	heartbeat string
+}
+
+// nameOf returns a server's name in heartbeats. The ID of a managed server survives a change of its address.
+func nameOf(s *topology.State, addr string) string {
+	if m, managed := managedAt(s, addr); managed && s.Format >= topology.IdentityFormat {
+		return m.ID
+	}
+	return addr
+}
+
+// newCopy combines a server's INFO with the values of its reserved keys.
+func newCopy(s *topology.State, g topology.Group, f redis.Facts, info resp.Info, keys reserved) dataCopy {
+	at := position.Copy{Addr: nameOf(s, f.Addr), Promoted: keys.promoted, Heartbeat: position.ParseHeartbeat(keys.heartbeat)}
+	if h := at.Heartbeat; h != nil {
+		h.Origin = topology.NormalizeLabel(h.Origin)
+		if _, older := h.AOFs[f.Addr]; older { // format 6 used addresses
+			at.Addr = f.Addr
+		}
+	}
+	f.Promoted, f.HasHeartbeat = at.Promoted, keys.heartbeat != ""
 	at.Keys, at.AOF = f.ClientKeys(), position.AOFOf(info)
-	at.Persistent = at.Keys - volatileKeys(info)
-	restarted, current := f.RunID != g.Servers[indexOf(g, at.Addr)].RunID, g.Servers[indexOf(g, g.Master)].ReplID
+	at.Persistent = at.Keys - f.VolatileKeys
+	restarted, current := f.RunID != g.Servers[indexOf(g, f.Addr)].RunID, g.Servers[indexOf(g, g.Master)].ReplID
+	removed := int64(0)
 	if restarted {
-		at.Expired = info.Int("expired_keys") + info.Int("evicted_keys")
+		removed = info.Int("expired_keys") + info.Int("evicted_keys")
+		at.Expired = removed + info.Int("expired_subkeys") + info.Int("expired_fields") // the names in Redis and Valkey
 		if at.AOF != nil && !f.AtLeast(7, 0) {
 			at.AOF.Base = 0 // these versions report the whole file as its base after loading it
 		}
@@ -121,19 +174,13 @@ func newCopy(g topology.Group, info resp.Info, at position.Copy) dataCopy {
 	if at.Promoted > g.Promoted || at.ReplID == current {
 		at.Promoted = g.Promoted
 	}
-	return dataCopy{member: memberFrom(f, nil), at: at, version: f.Version, loaded: at.Keys + at.Expired + info.Int("rdb_last_load_keys_expired")}
+	return dataCopy{
+		member: memberFrom(f, nil), at: at, version: f.Version, loaded: at.Keys + removed + info.Int("rdb_last_load_keys_expired"),
+		label: topology.NormalizeLabel(position.ParseLabel(keys.heartbeat)), release: f.Product + " " + cmp.Or(f.ProductVersion, f.Version),
+		configFile: info["config_file"], notDurable: notDurable(f.Addr, info),
+		dataset: info.Int("used_memory_dataset"), backlogStart: info.Int("repl_backlog_first_byte_offset"),
+	}
 }
 
 // synced reports whether a replica has been connected to a master since it started.
 func synced(r redis.Replication) bool { return r.Role == redis.RoleReplica && !r.NeverUp }
-
-// volatileKeys counts the keys with a TTL in all databases.
-func volatileKeys(info resp.Info) (total int64) {
-	for field, value := range info {
-		var keys, expires int64
-		if _, err := fmt.Sscanf(value, "keys=%d,expires=%d", &keys, &expires); err == nil && strings.HasPrefix(field, "db") {
-			total += expires
-		}
-	}
-	return total
-}

@@ -126,6 +126,7 @@ func (r *run) commitBound(ctx context.Context, a action) error {
 func (t *promoting) fork(ctx context.Context, now redis.Facts) (*topology.Fork, string) {
 	common, known := t.parted(now)
 	f := &topology.Fork{Addr: t.From, RunID: t.FromRunID, ReplID: t.from.ReplID, Offset: max(0, common), Epoch: t.Epoch, At: time.Now().UnixMilli()}
+	f.Forced = t.Force && t.s.Format >= topology.IdentityFormat
 	switch t.Kind {
 	case topology.PromotionReplace:
 		if t.To == t.From && t.s.Fleet.Manages(t.g.ID) { // how every managed master returns from a restart

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -29,9 +30,8 @@ import (
 const guardUser = "codis-replica"
 
 const (
-	// guardEvery is how often the user's password changes. If someone runs CONFIG
-	// REWRITE or ACL SAVE, the user gets into the master's file. A new process would
-	// then accept the password of that time.
+	// guardEvery is how often the user's password changes. It also changes after CONFIG REWRITE or ACL SAVE on the master,
+	// because a new process would accept the saved password.
 	guardEvery = time.Minute
 	// guardLinkTimeout is how long a replica may have no link before both sides are given
 	// the password again: someone may have removed it.
@@ -58,6 +58,8 @@ type guard struct {
 	password string
 	// known says that the process has the password.
 	known bool
+	// closed means that the password was removed from the process again; see closeGuard.
+	closed bool
 	// due is when the password has to change.
 	due time.Time
 	// written counts how often the password may have been written into the master's
@@ -117,7 +119,7 @@ func (gd guard) outdated(g topology.Group, o view) []probe.Health {
 		if server.Addr == g.Master || h.RunID == "" || h.Role != redis.RoleReplica || h.State != probe.StateUp && h.State != probe.StateSyncing {
 			continue
 		}
-		lost := want != "" && !h.LinkUp && h.At.After(t.at) && o.now.Sub(t.at) > guardLinkTimeout
+		lost := want != "" && !h.LinkUp && h.At.After(t.at) && (gd.closed || o.now.Sub(t.at) > guardLinkTimeout)
 		if t.runID != h.RunID || t.password != want || lost {
 			list = append(list, h)
 		}
@@ -146,13 +148,9 @@ func (d *decision) guarded() {
 	}
 	d.add(action{step: stepGuard, addr: d.g.Master})
 	if d.o.unguarded != "" {
-		d.notice("restart-unguarded", "its replicas are not protected from synchronizing with a master that restarts empty: %s. See the restart-guard setting for the requirements", d.o.unguarded)
+		d.raise(Alarm{Code: "restart-unguarded", Notice: true, Advice: "see the restart-guard setting for the requirements",
+			Text: "its replicas are not protected from synchronizing with a master that restarts empty: " + d.o.unguarded})
 	}
-}
-
-// notice adds an alarm that gets no line in the history.
-func (d *decision) notice(code, format string, args ...any) {
-	d.alarms = append(d.alarms, Alarm{Group: d.g.ID, Code: code, Text: fmt.Sprintf(format, args...), Notice: true})
 }
 
 // keepGuard makes sure that a group's replicas log in with credentials that only the
@@ -174,12 +172,12 @@ func (r *run) keepGuard(ctx context.Context, a action) error {
 	if first := gd.due.IsZero() && gd.written == 0; renew && !first {
 		gd.password, gd.refused = newPassword(), nil
 	}
-	list := gd.outdated(g, o)
-	if len(list) == 0 && !renew {
-		return nil
-	}
+	list := slices.DeleteFunc(gd.outdated(g, o), func(h probe.Health) bool { return !h.LinkUp && !r.mayConnect(ctx, s, g, h) })
 	ctx, cancel := context.WithTimeout(ctx, 2*r.c.cfg.StepTimeout)
 	defer cancel()
+	if len(list) == 0 && !renew {
+		return r.closeGuard(ctx, s, g, gd)
+	}
 	if on && gd.refused == nil {
 		// This is needed even if a replica has only lost its link: someone may have
 		// removed the user.
@@ -198,6 +196,66 @@ func (r *run) keepGuard(ctx context.Context, a action) error {
 	}
 	r.putGuard(g, gd)
 	return nil
+}
+
+// closeGuard removes the password from the master while no replica needs it, if a reconnection without the leader's check
+// could wipe a replica: when the master has no persistence and could restart from a rewritten config file, or when a
+// replica may be unable to load the master's data. Established links stay up.
+func (r *run) closeGuard(ctx context.Context, s *topology.State, g topology.Group, gd guard) error {
+	seen := r.c.cfg.Watcher.Snapshot()
+	master := seen[g.Master]
+	risky := master.Durable == redis.DurableNo && !master.NoConfigFile
+	for _, server := range g.Servers {
+		h := seen[server.Addr]
+		if server.Addr == g.Master || !h.State.Alive() {
+			continue
+		}
+		r.mu.Lock()
+		held := r.rejoins[h.Addr].held(g, h.RunID)
+		r.mu.Unlock()
+		if !held && !(h.LinkUp && h.Follows == g.Master && h.At.After(gd.given[h.Addr].at)) {
+			return nil
+		}
+		risky = risky || h.Product != master.Product || h.OlderThan(master.Capabilities)
+	}
+	if !risky || !gd.known || gd.closed || gd.refused != nil {
+		return nil
+	}
+	c, err := redis.Dial(ctx, redis.TargetFor(s, g.ID, g.Master))
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	if _, err := c.Do(ctx, "ACL", "SETUSER", guardUser, "resetpass"); err != nil {
+		return redis.Explain(g.Master, err)
+	}
+	gd.closed = true
+	r.putGuard(g, gd)
+	return nil
+}
+
+// commandStats is the query for countSaves.
+var commandStats = []string{"INFO", "commandstats"}
+
+// saveCount is how often a process has run the commands that write its users to a file.
+type saveCount struct {
+	runID string
+	calls int64
+}
+
+// countSaves records the count in a master's reply to commandStats, and reports whether it has changed.
+func (r *run) countSaves(g topology.Group, stats resp.Reply) (changed bool) {
+	now, info := saveCount{runID: masterProcess(g).runID}, resp.ParseInfo(stats.Text())
+	for _, name := range []string{"config|rewrite", "acl|save", "config"} { // Redis 6 does not count subcommands
+		var calls int64
+		_, _ = fmt.Sscanf(info["cmdstat_"+name], "calls=%d", &calls) // a command that never ran is absent
+		now.calls += calls
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	before := r.saves[g.ID]
+	r.saves[g.ID] = now
+	return before.runID == now.runID && before.calls != now.calls
 }
 
 // guardOf returns what has been done for a group's present master.
@@ -251,7 +309,7 @@ func (r *run) login(ctx context.Context, s *topology.State, g topology.Group) to
 		return plain
 	}
 	gd := r.guardOf(s, g)
-	if !gd.known && gd.refused == nil {
+	if (!gd.known || gd.closed) && gd.refused == nil {
 		if err := r.allow(ctx, s, g, &gd, keepOthers); err != nil {
 			r.c.log.Warn("cannot create the restart-guard user on the master", "group", g.ID, "server", g.Master, "error", err)
 		}
@@ -283,6 +341,11 @@ func (r *run) allow(ctx context.Context, s *topology.State, g topology.Group, gd
 	if runID != gd.runID {
 		return fmt.Errorf("server %s: its run ID differs from that of the recorded master", g.Master)
 	}
+	if !gd.known {
+		if stats, err := c.Do(ctx, commandStats...); err == nil {
+			r.countSaves(g, stats) // earlier files cannot have this password
+		}
+	}
 	// SYNC is how Valkey asks for the copy on a second connection (dual-channel-replication-enabled).
 	_, err = c.Do(ctx, "ACL", "SETUSER", guardUser, "on", string(others), hashOf(gd.password), "+psync", "+sync", "+replconf", "+ping")
 	if err != nil {
@@ -292,7 +355,7 @@ func (r *run) allow(ctx context.Context, s *topology.State, g topology.Group, gd
 		}
 		return err
 	}
-	gd.known = true
+	gd.known, gd.closed = true, false
 	return nil
 }
 

@@ -38,16 +38,17 @@ func hasHeartbeat(s *topology.State, g topology.Group) bool {
 	return len(g.Servers) > 1 && s.Format >= 6
 }
 
-func originOf(s *topology.State, g topology.Group) string {
-	return s.ClusterID + "/" + strconv.Itoa(g.ID)
-}
-
 // marker maintains the reserved keys of one group. One action uses it at a time.
 type marker struct {
 	conns map[string]*resp.Client
 	// last is the last heartbeat, and end the master's offset after it.
 	last position.Heartbeat
 	end  int64
+	// labels has the servers that were seen with the group's label, by address. labelOffset is an offset that includes it.
+	labels      map[string]labelSample
+	labelOffset int64
+	// deficits has when each replica was first seen to lack keys, by address.
+	deficits map[string]deficit
 }
 
 // mark writes the group key and the heartbeat at a group's master. FLUSHALL and eviction delete both, and
@@ -85,7 +86,7 @@ func (r *run) markOnce(ctx context.Context, m *marker, s *topology.State, g topo
 	seen := r.c.cfg.Watcher.Snapshot()
 	infos := m.sampleReplicas(ctx, s, g, seen) // first, so that no replica is ahead of the master's sample
 	master, recorded := redis.TargetFor(s, g.ID, g.Master), g.Servers[indexOf(g, g.Master)]
-	replies, err := m.send(ctx, master, []string{"INFO"}, []string{"GET", fence.HeartbeatKey})
+	replies, err := m.send(ctx, master, []string{"INFO"}, []string{"GET", fence.HeartbeatKey}, commandStats)
 	if err != nil {
 		return false, err
 	}
@@ -93,21 +94,40 @@ func (r *run) markOnce(ctx context.Context, m *marker, s *topology.State, g topo
 	if info["run_id"] != recorded.RunID || info["role"] != "master" || info["master_replid"] != recorded.ReplID {
 		return false, nil
 	}
+	if r.countSaves(g, replies[2]) {
+		r.renewGuard(g.ID)
+	}
 	if g.Promoted != 0 {
 		if _, err := m.send(ctx, master, []string{"EVAL", setKey, "1", fence.GroupKey, strconv.FormatUint(g.Promoted, 10)}); err != nil {
 			return false, err
 		}
 	}
-	if !hasHeartbeat(s, g) {
-		return true, nil
-	}
-	r.compareKeyCounts(ctx, g, info, infos)
 	infos[g.Master] = info
+	label, labelling := topology.NormalizeLabel(position.ParseLabel(stored)), s.Format >= topology.IdentityFormat
+	if labelling {
+		if err := r.recordIdentity(ctx, g, m.identity(s, g, infos, label)); err != nil {
+			return false, err
+		}
+	}
+	if !hasHeartbeat(s, g) {
+		if labelling && label != s.Label(g.ID) {
+			_, err = m.send(ctx, master, []string{"EVAL", setHeartbeat, "1", fence.HeartbeatKey, stored, position.Label(s.Label(g.ID))})
+		}
+		return true, err
+	}
+	r.compareKeyCounts(ctx, m, g, infos)
 	h, rewriting := newHeartbeat(s, g, infos)
-	h.Down = disconnected(g, seen, info)
+	h.Down = disconnected(s, g, seen, info)
 	h.Noisy = s.Settings.Int("durability-replicas") > 0 || h.NoisySince(m.last)
-	if later := position.ParseHeartbeat(stored); later != nil && later.Origin == h.Origin && later.Epoch > h.Epoch {
+	previous := position.ParseHeartbeat(stored)
+	if label != s.Label(g.ID) {
+		previous = nil
+	}
+	if previous != nil && previous.Epoch > h.Epoch {
 		return true, nil // another node leads
+	}
+	if labelling { // older nodes would miscalculate the heartbeat's size
+		h.Origin, h.At, h.Past = s.Label(g.ID), time.Now().UnixMilli(), previous.Continue(h.ReplID)
 	}
 	sameFiles := maps.EqualFunc(h.AOFs, m.last.AOFs, func(a, b position.AOF) bool { return a.Base == b.Base })
 	if h.Offset == m.end && h.Epoch == m.last.Epoch && sameFiles && slices.Equal(h.Down, m.last.Down) && stored == m.last.String() {
@@ -133,14 +153,14 @@ func (r *run) markOnce(ctx context.Context, m *marker, s *topology.State, g topo
 // begun, since a short rewrite ends before the next heartbeat.
 func newHeartbeat(s *topology.State, g topology.Group, infos map[string]resp.Info) (h position.Heartbeat, rewriting bool) {
 	master := infos[g.Master]
-	h = position.Heartbeat{Origin: originOf(s, g), Epoch: g.Epoch, ReplID: master["master_replid"], Offset: master.Int("master_repl_offset"), AOFs: map[string]position.AOF{}}
+	h = position.Heartbeat{Origin: s.ClusterID + "/" + strconv.Itoa(g.ID), Epoch: g.Epoch, ReplID: master["master_replid"], Offset: master.Int("master_repl_offset"), AOFs: map[string]position.AOF{}}
 	for addr, info := range infos {
 		switch file := position.AOFOf(info); {
 		case file == nil || info["master_replid"] != h.ReplID:
 		case info["aof_rewrite_in_progress"] == "1" && info.Int("aof_current_rewrite_time_sec") <= 1 || info["aof_rewrite_scheduled"] == "1":
 			rewriting = true
 		default:
-			h.AOFs[addr] = *file
+			h.AOFs[nameOf(s, addr)] = *file
 		}
 	}
 	return h, rewriting
@@ -148,13 +168,13 @@ func newHeartbeat(s *topology.State, g topology.Group, infos map[string]resp.Inf
 
 // disconnected returns the replicas that are down, if the others account for all of the master's connections. A replica
 // that only this node cannot reach may still be replicating.
-func disconnected(g topology.Group, seen map[string]probe.Health, master resp.Info) (down []string) {
+func disconnected(s *topology.State, g topology.Group, seen map[string]probe.Health, master resp.Info) (down []string) {
 	unexplained := len(redis.Followers(master))
 	for _, server := range g.Servers {
 		switch h := seen[server.Addr]; {
 		case server.Addr == g.Master:
 		case h.State == probe.StateDown:
-			down = append(down, server.Addr)
+			down = append(down, nameOf(s, server.Addr))
 		case h.State == probe.StateUp && h.LinkUp:
 			unexplained--
 		}
@@ -219,7 +239,7 @@ func (r *run) markerOf(group int) *marker {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.markers[group] == nil {
-		r.markers[group] = &marker{conns: map[string]*resp.Client{}}
+		r.markers[group] = &marker{conns: map[string]*resp.Client{}, deficits: map[string]deficit{}}
 	}
 	return r.markers[group]
 }

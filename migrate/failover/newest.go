@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"codis/migrate/position"
 	"codis/migrate/redis"
@@ -16,6 +15,8 @@ type verdict struct {
 	// winner is the next master. If it is empty, the group waits, and code is that of the alarm.
 	winner, code string
 	why          string
+	// absent is the server that the group waits for, if any.
+	absent string
 	// rollback is the evidence that even the winner lacks writes; empty if there is none.
 	rollback string
 }
@@ -28,19 +29,25 @@ func (e evidence) judge() verdict {
 		if master.loading && survived && automatic && e.rule.seen >= 0 && survivor.common(e.rule) >= e.rule.seen {
 			return verdict{winner: survivor.addr, why: "the master has restarted and is loading its data"}
 		}
-		return verdict{code: "master-restarted", why: fmt.Sprintf("its master %s has restarted and is not used until its data can be checked: %v", master.addr, master.unreadable())}
+		if master.foreign != nil && survived && automatic {
+			return verdict{winner: survivor.addr, why: "the server at the master's address has " + master.foreign.Whose}
+		}
+		if master.foreign != nil {
+			return verdict{code: "master-restarted", absent: master.addr, why: fmt.Sprintf("its master %s is missing, and another server is at that address", master.addr)}
+		}
+		return verdict{code: "master-restarted", absent: master.addr, why: fmt.Sprintf("its master %s has restarted and is not used until its data can be checked: %v", master.addr, master.unreadable())}
 	}
 	best, found := e.newest()
 	if survived && automatic && !e.outranked(survivor) {
 		best, found = survivor, true
 	}
 	switch absent := e.absent(best); {
-	case e.foreign(master) && (!found || best.addr == master.addr):
+	case e.strayed(master) && (!found || best.addr == master.addr):
 		return e.wait("master-role", "it has synchronized with %s, which is not in this group", master.MasterAddr)
 	case !survived && absent != nil && (master.at.Keys == 0 || master.at.ReplID == e.rule.replID && master.at.Offset < e.rule.seen || e.rollback(master) != ""):
-		return e.wait("master-empty", "it has older data than before, and %s may have newer data but is down or loading; recovery continues when it is up", absent.addr)
+		return e.waitFor(*absent, "master-empty", "it has older data than before, and ")
 	case !survived && absent != nil:
-		return e.wait("master-restarted", "%s may have newer data but is down or loading; recovery continues when it is up", absent.addr)
+		return e.waitFor(*absent, "master-restarted", "")
 	case !found:
 		return e.wait("master-restarted", "it is unknown which server has the newest data, so nothing is overwritten")
 	case best.addr == master.addr:
@@ -79,7 +86,7 @@ func (e evidence) outranked(survivor dataCopy) bool {
 	return slices.ContainsFunc(e.copies, func(c dataCopy) bool {
 		order, proven := compareCopies(c, survivor)
 		if c.addr == e.g.Master {
-			return proven && order.Covers() && !e.foreign(c)
+			return proven && order.Covers() && !e.strayed(c)
 		}
 		return proven && order == position.Newer && e.eligible(c) == nil
 	})
@@ -88,7 +95,7 @@ func (e evidence) outranked(survivor dataCopy) bool {
 // newest returns a readable copy that has the writes of all others. Among equals it prefers the master, then replicas
 // that can be promoted.
 func (e evidence) newest() (dataCopy, bool) {
-	readable := slices.DeleteFunc(slices.Clone(e.copies), func(c dataCopy) bool { return !c.readable() || e.foreign(c) })
+	readable := slices.DeleteFunc(slices.Clone(e.copies), func(c dataCopy) bool { return !c.readable() || e.strayed(c) })
 	rank := func(c dataCopy) int {
 		switch {
 		case c.addr == e.g.Master:
@@ -123,9 +130,9 @@ func (c dataCopy) mirrors(source dataCopy) bool {
 	return c.LinkUp && source.Role == redis.RoleMaster && c.ReplID == source.ReplID
 }
 
-// foreign reports whether a server has copied a master outside the group.
-func (e evidence) foreign(c dataCopy) bool {
-	if h := c.at.Heartbeat; !synced(c.Replication) || h != nil && h.Origin == originOf(e.s, e.g) {
+// strayed reports whether a server has copied a master outside the group.
+func (e evidence) strayed(c dataCopy) bool {
+	if h := c.at.Heartbeat; !synced(c.Replication) || h != nil && h.Origin == e.s.Label(e.g.ID) {
 		return false
 	}
 	return c.MasterAddr != nowhere && indexOf(e.g, c.MasterAddr) < 0 && !c.shares(e.rule.replID) && !slices.ContainsFunc(e.copies, c.mirrors)
@@ -149,7 +156,7 @@ func (e evidence) absent(best dataCopy) *dataCopy {
 	h := best.at.Heartbeat
 	recent := h != nil && (h.Epoch == e.g.Epoch || e.g.Promotion != nil) && (best.at.AOF != nil || e.written.Epoch != 0) && e.rollback(best) == ""
 	for _, c := range e.copies {
-		if !c.readable() && !(recent && slices.Contains(h.Down, c.addr)) {
+		if !c.readable() && !(recent && (slices.Contains(h.Down, c.addr) || slices.Contains(h.Down, nameOf(e.s, c.addr)))) {
 			return &c
 		}
 	}
@@ -195,22 +202,49 @@ func (e evidence) keysText(master dataCopy) string {
 }
 
 func (e evidence) wait(code, format string, args ...any) verdict {
-	return verdict{code: code, why: fmt.Sprintf("its master %s has restarted and is not used: %s; %s", e.g.Master, fmt.Sprintf(format, args...), e.choices())}
+	return verdict{code: code, why: fmt.Sprintf("its master %s has restarted and is not used: %s", e.g.Master, fmt.Sprintf(format, args...))}
 }
 
-// choices lists the commands with which an operator picks a copy.
-func (e evidence) choices() string {
-	var list []string
-	for _, c := range e.copies {
-		format := "CODIS.GROUP PROMOTE %d %s FORCE (%d keys)"
+func (e evidence) waitFor(absent dataCopy, code, prefix string) verdict {
+	state := "is down or loading"
+	if absent.foreign != nil {
+		state = "another server is at its address"
+	}
+	v := e.wait(code, "%s%s may have newer data but %s", prefix, absent.addr, state)
+	v.absent = absent.addr
+	return v
+}
+
+// alarm describes a verdict without a winner, and offers each copy: first the one that appears to be the newest.
+func (e evidence) alarm(v verdict) Alarm {
+	a, condition := Alarm{Code: v.code, Server: e.g.Master, Text: v.why}, ""
+	for _, c := range e.survey().group().Copies {
+		a = a.WithEvidence(c.String())
+	}
+	if v.absent != "" {
+		a.Advice, condition = fmt.Sprintf("recovery continues when %s is up with its data", v.absent), v.absent+" is permanently lost and "
+	}
+	if e.master().loading {
+		return a
+	}
+	copies := slices.DeleteFunc(slices.Clone(e.copies), func(c dataCopy) bool { return !c.readable() })
+	slices.SortStableFunc(copies, func(a, b dataCopy) int { return cmp.Compare(b.at.Keys, a.at.Keys) })
+	if newest, found := e.newest(); found {
+		copies = append([]dataCopy{newest}, slices.DeleteFunc(copies, func(c dataCopy) bool { return c.addr == newest.addr })...)
+	}
+	for i, c := range copies {
+		sub, data := "PROMOTE", fmt.Sprintf("the %d keys of %s", c.at.Keys, c.addr)
 		if c.addr == e.g.Master {
-			format = "CODIS.GROUP REPLACE %d %s FORCE (%d keys)"
+			sub = "REPLACE"
 		}
-		if c.readable() {
-			list = append(list, fmt.Sprintf(format, e.g.ID, c.addr, c.at.Keys))
+		if c.at.Keys == 0 {
+			data = "the empty server " + c.addr
+		}
+		if i == 0 || c.at.Keys > 0 {
+			a = a.WithChoice(fmt.Sprintf("if %sthe group should continue with %s", condition, data), forceCommand(sub, e.g.ID, c.addr))
 		}
 	}
-	return "to keep one copy and overwrite the others, run " + strings.Join(list, " or ")
+	return a
 }
 
 // unreadable returns why a server cannot report what it has.

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"codis/migrate/fence"
 	"codis/migrate/position"
@@ -172,7 +173,7 @@ func TestUnknownOrderOverwritesNothing(t *testing.T) {
 	probetest.Wait(t, c.prober, replica.Addr, "replication to be suspended", func(h probe.Health) bool { return h.MasterAddr == nowhere })
 	c.first.Restart(t)
 	c.wait("the operator's choices", func(topology.Group) bool {
-		text := c.waitAlarm("master-restarted").Text
+		text := c.waitAlarm("master-restarted").String()
 		return strings.Contains(text, "PROMOTE 1 "+replica.Addr+" FORCE") && strings.Contains(text, "REPLACE 1 "+c.first.Addr+" FORCE")
 	})
 	if a, b := c.first.Do(t, "GET", "key7"), replica.Do(t, "GET", "key7"); a != "v" || b != "newer" {
@@ -299,5 +300,21 @@ func TestIdenticalCopiesNeedNoOrder(t *testing.T) {
 	c.wake()
 	if c.waitRecovered() != c.first {
 		t.Errorf("history:\n%s", c.history())
+	}
+}
+
+func TestResynchronizationsBackOff(t *testing.T) {
+	var last repair
+	var starts []int
+	for second := range 300 {
+		if next, due := last.next("run", time.Unix(int64(second), 0)); due {
+			last, starts = next, append(starts, second)
+		}
+	}
+	if want := []int{0, 30, 90, 210}; !slices.Equal(starts, want) {
+		t.Errorf("got resynchronizations at %v s, want %v", starts, want)
+	}
+	if _, due := last.next("restarted", last.at); !due {
+		t.Error("a restarted replica has to wait")
 	}
 }

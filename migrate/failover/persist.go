@@ -31,13 +31,15 @@ func (d *decision) unpersisted() {
 		case h.NoConfigFile:
 			fileless = append(fileless, server.Addr)
 		case last.err != nil && last.runID == h.RunID:
-			d.alarms = append(d.alarms, Alarm{Group: d.g.ID, Code: "role-not-persisted", Notice: d.g.Promoted == 0, Text: fmt.Sprintf(
-				"the role of %s cannot be persisted (CONFIG REWRITE: %v); %s; allow CONFIG REWRITE, and make the config file and its directory writable for the server", server.Addr, last.err, risk)})
+			d.raise(Alarm{Code: "role-not-persisted", Server: server.Addr, Notice: d.g.Promoted == 0,
+				Text:   fmt.Sprintf("the role of %s cannot be persisted (CONFIG REWRITE: %v), so %s", server.Addr, last.err, risk),
+				Advice: "allow CONFIG REWRITE, and make the config file and its directory writable for the server"})
 		}
 	}
 	if fileless != nil {
-		d.notice("role-not-persisted", "the role of %s cannot be persisted (CONFIG REWRITE needs a config file); %s; start each server with a writable config file and without --replicaof",
-			strings.Join(fileless, ", "), risk)
+		d.raise(Alarm{Code: "role-not-persisted", Notice: true,
+			Text:   fmt.Sprintf("the role of %s cannot be persisted (CONFIG REWRITE needs a config file), so %s", strings.Join(fileless, ", "), risk),
+			Advice: "start each server with a writable config file and without --replicaof"})
 	}
 }
 
@@ -78,13 +80,16 @@ func (r *run) rewriteConfig(ctx context.Context, a action, server topology.Serve
 		return nil, fmt.Errorf("server %s is not the recorded process", a.addr)
 	}
 	g, cmds := s.Groups[a.group], [][]string{{"CONFIG", "REWRITE"}}
-	if gd := r.guardOf(s, g); a.addr == g.Master && gd.known {
+	if gd := r.guardOf(s, g); a.addr == g.Master && gd.known && !gd.closed {
 		// The password must not reach the file: a restarted process would accept its replicas.
 		cmds = [][]string{{"ACL", "SETUSER", guardUser, "resetpass"}, cmds[0], {"ACL", "SETUSER", guardUser, hashOf(gd.password)}}
 	}
-	replies, err := c.Pipeline(ctx, cmds...)
+	replies, err := c.Pipeline(ctx, append(cmds, commandStats)...)
 	if err != nil {
 		return nil, err
+	}
+	if a.addr == g.Master {
+		r.countSaves(g, replies[len(cmds)])
 	}
 	return replies[len(cmds)/2].Err(), nil
 }

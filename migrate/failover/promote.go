@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"codis/migrate/internal/safety"
 	"codis/migrate/redis"
 	"codis/migrate/tasks"
 	"codis/raftstore/topology"
@@ -83,10 +84,24 @@ func (c *Controller) promote(ctx context.Context, p Promote) (Result, error) {
 			}
 		}
 	}
+	if indexOf(g, p.Addr) >= 0 { // PromotionBegin refuses any other address
+		if err := r.checkPromotion(ctx, s, g, Step{Addr: p.Addr, Force: p.Force}); err != nil {
+			return Result{}, err
+		}
+	}
 	from := g.Servers[indexOf(g, g.Master)]
 	return r.await(ctx, topology.Command{Who: p.Who, ExpectGroupEpoch: g.Epoch, Body: topology.PromotionBegin{
 		Group: g.ID, Kind: kind, From: from.Addr, FromRunID: from.RunID, To: p.Addr, Force: p.Force, Reason: reason,
 	}})
+}
+
+// checkPromotion returns why a step's server must not become the master. It inspects only that server, because clients
+// may be waiting.
+func (r *run) checkPromotion(ctx context.Context, s *topology.State, g topology.Group, step Step) error {
+	step.Action = safety.Promote
+	v := &survey{s: s, g: withServer(g, step.Addr)}
+	v.inspect(ctx, step.Addr)
+	return v.check(step).Refusal
 }
 
 // Replace names an empty or restored server that takes the place of a lost master.
@@ -98,8 +113,7 @@ type Replace struct {
 
 // Replace makes a server the master of a group. The server must be a master, and no
 // replica of the group. Only a new process at the old master's address may have any
-// role. What the old master had and the new one lacks is lost, and is wiped at the
-// old one when it comes back.
+// role. If the old master returns, a copy of its data is kept, and it becomes a replica.
 func (c *Controller) Replace(ctx context.Context, p Replace) (Result, error) {
 	return c.unlessRecorded(p.Group, func() (Result, error) { return c.replace(ctx, p) })
 }
@@ -121,6 +135,11 @@ func (c *Controller) replace(ctx context.Context, p Replace) (Result, error) {
 	from := g.Servers[indexOf(g, g.Master)]
 	if facts.RunID == from.RunID {
 		return Result{}, &topology.Error{Code: topology.CodeBusy, Message: fmt.Sprintf("server %s is already the master of group %d and is reachable", p.Addr, g.ID)}
+	}
+	if _, _, member := s.FindServer(p.Addr); !member || indexOf(g, p.Addr) >= 0 { // PromotionBegin refuses a server of another group
+		if err := r.checkPromotion(ctx, s, g, Step{Addr: p.Addr, Force: true}); err != nil {
+			return Result{}, err
+		}
 	}
 	return r.await(ctx, topology.Command{Who: p.Who, ExpectGroupEpoch: g.Epoch, Body: topology.PromotionBegin{
 		Group: g.ID, Kind: topology.PromotionReplace, From: from.Addr, FromRunID: from.RunID, To: p.Addr, Reason: "requested by an operator, with FORCE",
@@ -270,6 +289,9 @@ func (r *run) begin(ctx context.Context, a action) error {
 			return fmt.Errorf("no replica can be promoted: %s", best)
 		}
 		to = best.addr
+		if err := r.checkPromotion(ctx, s, g, Step{Addr: to}); err != nil {
+			return err
+		}
 		// Check this before anybody has to wait for a promotion that can't succeed.
 		if err := r.checkFencesAt(ctx, s, g, to); err != nil {
 			return err

@@ -197,7 +197,7 @@ func TestSafetyF4AllStarted(t *testing.T) {
 // until a person types what the alarm says.
 func TestStartedAsReplicaOfAStranger(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, clusterSpec{})
+	c := newCluster(t, clusterSpec{asleep: true}) // so its data has no label yet
 	stranger := resptest.StartRedis(t)
 	c.write(20)
 	c.stop()
@@ -206,7 +206,7 @@ func TestStartedAsReplicaOfAStranger(t *testing.T) {
 	c.first.RestartWith(t, "--replicaof", "127.0.0.1", fmt.Sprint(stranger.Port))
 	probetest.Wait(t, c.prober, c.first.Addr, "the copy", func(h probe.Health) bool { return h.LinkUp })
 	c.wake()
-	if a := c.waitAlarm("master-role"); !strings.Contains(a.Text, "CODIS.GROUP REPLACE 1 "+c.first.Addr+" FORCE") {
+	if a := c.waitAlarm("master-role"); !strings.Contains(a.String(), "CODIS.GROUP REPLACE 1 "+c.first.Addr+" FORCE") {
 		t.Errorf("alarm %q", a.Text)
 	}
 	if g := c.group(); g.Servers[0].RunID != run || g.Promotion != nil {
@@ -309,13 +309,8 @@ func TestOtherClustersEpoch(t *testing.T) {
 		t.Errorf("group %+v, key %s", g, replica.Do(t, "GET", fence.GroupKey))
 	}
 	// The old master still has it.
-	advice := "CODIS.GROUP DETACH 1 " + c.first.Addr + " FORCE, then CODIS.GROUP ATTACH 1 " + c.first.Addr + " FORCE"
-	resptest.WaitFor(t, "advice", func() bool { return strings.Contains(c.history(), advice) })
-	c.Must(topology.ServerDetach{Group: 1, Addr: c.first.Addr, Force: true})
-	if err := follow(t, FollowRequest{Replica: Target(c.first), Master: Target(replica)}); err != nil {
-		t.Fatal(err)
-	}
-	c.Must(topology.ServerAttach{Group: 1, Server: topology.Server{Addr: c.first.Addr}})
+	resptest.WaitFor(t, "advice", func() bool { return strings.Contains(c.history(), "CODIS.GROUP RESYNC 1 "+c.first.Addr) })
+	resptest.WaitFor(t, "the advice to work", func() bool { return c.control.Resync(t.Context(), Resync{Group: 1, Addr: c.first.Addr}) == nil })
 	c.waitFollows(c.first.Addr)
 	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: c.first.Addr}); err != nil {
 		t.Errorf("back again: %v", err)

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"time"
 
+	"codis/migrate/internal/safety"
 	"codis/migrate/probe"
 	"codis/migrate/redis"
 	"codis/migrate/tasks"
@@ -28,13 +29,16 @@ func (d *decision) restarted() bool {
 	}
 	d.add(action{step: stepRecover, addr: d.g.Master})
 	if w := d.o.waiting; w.runID == d.master.RunID {
-		d.alarm(w.code, "%s", w.why)
+		d.raise(w.alarm)
 	}
 	return true
 }
 
 // waiting is why a restarted master process is not used.
-type waiting struct{ runID, code, why string }
+type waiting struct {
+	runID string
+	alarm Alarm
+}
 
 // recoverGroup compares the copies of a group whose master has restarted, and makes the newest one the master.
 func (r *run) recoverGroup(ctx context.Context, a action) error {
@@ -53,9 +57,9 @@ func (r *run) recoverGroup(ctx context.Context, a action) error {
 		v = e.judge()
 	}
 	if v.winner == "" {
-		r.setWaiting(g.ID, waiting{runID: e.seen[g.Master].RunID, code: v.code, why: v.why})
+		r.setWaiting(g.ID, waiting{runID: e.seen[g.Master].RunID, alarm: e.alarm(v)})
 		for _, c := range e.copies {
-			if c.err == nil && !c.loading && exposed(c.Replication) {
+			if (c.readable() || c.foreign != nil) && exposed(c.Replication) {
 				r.suspend(ctx, action{group: g.ID, epoch: g.Epoch, addr: c.addr})
 			}
 		}
@@ -63,8 +67,8 @@ func (r *run) recoverGroup(ctx context.Context, a action) error {
 	}
 	err := r.resume(ctx, e, v)
 	if err != nil {
-		r.setWaiting(g.ID, waiting{runID: master.runID, code: "master-restarted",
-			why: fmt.Sprintf("its master %s has restarted, and %s cannot take over: %v; %s", g.Master, v.winner, err, e.choices())})
+		r.setWaiting(g.ID, waiting{runID: master.runID, alarm: e.alarm(verdict{code: "master-restarted",
+			why: fmt.Sprintf("its master %s has restarted, and %s cannot take over: %v", g.Master, v.winner, err)})})
 	}
 	return stale(err)
 }
@@ -78,6 +82,9 @@ func (r *run) setWaiting(group int, w waiting) {
 // resume carries out a verdict that has a winner.
 func (r *run) resume(ctx context.Context, e evidence, v verdict) error {
 	g, master := e.g, e.master()
+	if err := e.survey().check(Step{Action: safety.Promote, Addr: v.winner}).Refusal; err != nil {
+		return err
+	}
 	if err := r.reportRollback(ctx, e, v.rollback); err != nil {
 		return err
 	}

@@ -91,7 +91,7 @@ func TestRestartEmptyReplicaAway(t *testing.T) {
 	c.others()[0].Kill()
 	probetest.Wait(t, c.prober, c.others()[0].Addr, "the loss of the replica", func(h probe.Health) bool { return h.State == probe.StateDown })
 	c.first.Restart(t)
-	if a := c.waitAlarm("master-empty"); !strings.Contains(a.Text, "REPLACE 1 "+c.first.Addr+" FORCE") {
+	if a := c.waitAlarm("master-empty"); !strings.Contains(a.String(), "REPLACE 1 "+c.first.Addr+" FORCE") {
 		t.Errorf("alarm %q", a.Text)
 	}
 	if g := c.group(); g.Servers[0].RunID != run || g.Promotion != nil {
@@ -114,7 +114,7 @@ func TestRestartEmptyFailoverOff(t *testing.T) {
 	c.write(20)
 	c.waitGuarded()
 	c.first.Restart(t)
-	if a := c.waitAlarm("master-empty"); !strings.Contains(a.Text, "PROMOTE 1 "+replica.Addr+" FORCE") {
+	if a := c.waitAlarm("master-empty"); !strings.Contains(a.String(), "PROMOTE 1 "+replica.Addr+" FORCE") {
 		t.Errorf("alarm %q", a.Text)
 	}
 	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: replica.Addr, Force: true}); err != nil {

@@ -24,6 +24,8 @@ type order struct {
 	epoch uint64
 	// follow is the server to follow; nil: be a master, and set the key.
 	follow *redis.Target
+	// standalone ends replication without setting the key.
+	standalone bool
 	// full forces a full resynchronization.
 	full bool
 	// confirm proves, after the key is watched, that this node still leads. Whoever
@@ -132,6 +134,9 @@ func (o order) watch(ctx context.Context, c *resp.Client) error {
 }
 
 func (o order) commands() ([][]string, error) {
+	if o.standalone {
+		return [][]string{{"MULTI"}, {"REPLICAOF", "NO", "ONE"}, {"EXEC"}}, nil
+	}
 	if o.follow == nil {
 		cmds := [][]string{{"MULTI"}, {"REPLICAOF", "NO", "ONE"},
 			{"EVAL", setKey, "1", fence.GroupKey, strconv.FormatUint(o.epoch, 10), strconv.FormatUint(o.overrule, 10)}, {"EXEC"}}
@@ -165,7 +170,7 @@ func (o order) outcome(addr string, replies []resp.Reply) error {
 		return fmt.Errorf("server %s: %w during the role change", addr, errFenced)
 	}
 	needed := done.Array
-	if o.follow == nil && len(needed) > 0 {
+	if o.follow == nil && !o.standalone && len(needed) > 0 {
 		// The server may refuse to set the key (min-replicas-to-write). Then it is set later, see care.
 		needed = needed[:len(needed)-1]
 	}
@@ -241,53 +246,6 @@ func (r *run) open(ctx context.Context, a action) (*topology.State, *resp.Client
 	return s, c, err
 }
 
-// makeFollow makes a server a replica of its group's master. A server that was the
-// master is first asked what it had, because following wipes its data.
-func (r *run) makeFollow(ctx context.Context, a action) error {
-	limit := 2 * r.c.cfg.StepTimeout
-	if a.fork != nil {
-		limit += countLimit
-	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	s, c, err := r.open(ctx, a)
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	g := s.Groups[a.group]
-	if a.fork != nil {
-		defer r.quieten(ctx, c)()
-	}
-	now, err := redis.Ask(ctx, c)
-	if err != nil {
-		return err
-	}
-	// The probes may not have noticed yet that the master has died or restarted. Then this server may have the newest copy.
-	if master := askMember(ctx, redis.TargetFor(s, g.ID, g.Master)); master.runID != masterProcess(g).runID {
-		r.c.cfg.Watcher.Look(g.Master)
-		return tasks.ErrStale
-	}
-	if a.fork != nil {
-		if err := r.measure(ctx, redis.TargetFor(s, g.ID, a.addr), replaced{g.ID, *a.fork, now}); err != nil {
-			return err
-		}
-	} else if now.MasterAddr != nowhere || !s.Fleet.Manages(g.ID) { // managed servers always start suspended
-		r.noteOnce(ctx, a.key(), slog.LevelWarn, fmt.Sprintf("server %s reconfigured as a replica of %s: %s", a.addr, g.Master, a.reason))
-	}
-	// The group's epoch is higher than that of every abandoned promotion. The server may
-	// have obeyed such a promotion all the same.
-	if err := r.order(ctx, c, g.ID, redis.TargetFor(s, g.ID, g.Master), r.login(ctx, s, g), g.Epoch); err != nil {
-		if f := (*fenced)(nil); errors.As(err, &f) && r.beyond(ctx, f.there) {
-			r.noteOnce(ctx, key{group: g.ID, addr: a.addr + " fenced"}, slog.LevelWarn, fmt.Sprintf("server %s cannot become a replica of %s: its epoch %d was set by another cluster; to add it and replace its data, run CODIS.GROUP DETACH %d %s FORCE, then CODIS.GROUP ATTACH %d %s FORCE", a.addr, g.Master, f.there, g.ID, a.addr, g.ID, a.addr))
-		}
-		return err
-	}
-	r.c.log.Info("reconfigured a server as a replica", "group", g.ID, "server", a.addr, "master", g.Master, "reason", a.reason)
-	r.c.cfg.Watcher.Look(a.addr)
-	return nil
-}
-
 // replaced is a former master, the fork where its history left the new one's, and
 // what it says now.
 type replaced struct {
@@ -296,9 +254,9 @@ type replaced struct {
 	now   redis.Facts
 }
 
-// measure records what a replaced master had that no other server has.
-func (r *run) measure(ctx context.Context, t redis.Target, old replaced) error {
-	m := topology.ForkMeasured{Group: old.group, Epoch: old.fork.Epoch}
+// measure counts what a former master has that no other server has.
+func measure(ctx context.Context, t redis.Target, old replaced) *topology.ForkMeasured {
+	m := &topology.ForkMeasured{Group: old.group, Epoch: old.fork.Epoch}
 	m.LostBytes, m.Note = old.lostBytes()
 	if m.LostBytes >= 0 && old.now.ReplID == old.fork.ReplID {
 		if lost, writes, err := countLost(ctx, t, old.fork); err != nil {
@@ -309,6 +267,10 @@ func (r *run) measure(ctx context.Context, t redis.Target, old replaced) error {
 			m.LostBytes, m.Lost = lost.to-lost.from, writes
 		}
 	}
+	return m
+}
+
+func (r *run) commitLoss(ctx context.Context, m topology.ForkMeasured) error {
 	if r.c.store.State().Admit(topology.Command{Body: m}) != nil { // older nodes know no count
 		m.Note, m.Lost = m.Lost.String()+"; "+m.Note, nil
 	}

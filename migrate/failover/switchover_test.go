@@ -9,7 +9,7 @@ func TestFirstGuardRoundKeepsThePassword(t *testing.T) {
 	t.Parallel()
 	followsProcesses(t)
 	c := newCluster(t, clusterSpec{replicas: 1, asleep: true})
-	r, g := &run{c: c.control, guards: map[int]guard{}}, c.group()
+	r, g := newRun(c.control), c.group()
 	login := r.login(t.Context(), c.State(), g) // what replicas get after a promotion
 	validAfterRound := func() bool {
 		t.Helper()

@@ -204,6 +204,8 @@ type Facts struct {
 	// what the server uses, in bytes.
 	Keys   map[int]int64
 	Memory int64
+	// VolatileKeys counts the keys with a TTL, and VolatileHashes the hashes that have a field with one.
+	VolatileKeys, VolatileHashes int64
 	// Followers are the replicas that follow it or are about to, as it knows them.
 	Followers []string
 	// ClockSkew is the server's clock minus this node's. It may be wrong by half a
@@ -219,12 +221,13 @@ type Facts struct {
 }
 
 // TotalKeys is the number of keys in all databases.
-func (f Facts) TotalKeys() int64 {
-	var n int64
-	for _, keys := range f.Keys {
-		n += keys
+func (f Facts) TotalKeys() int64 { return sum(f.Keys) }
+
+func sum(byDatabase map[int]int64) (total int64) {
+	for _, n := range byDatabase {
+		total += n
 	}
-	return n
+	return total
 }
 
 // ClientKeys leaves out the reserved keys that a server keeps after it has been in a group.
@@ -251,11 +254,16 @@ func ParseFacts(addr string, info resp.Info) Facts {
 		Followers:      followers(info, func(map[string]string) bool { return true }),
 	}
 	f.readMemory(info)
+	f.VolatileKeys = sum(keyspaceField(info, "expires"))
+	f.VolatileHashes = sum(keyspaceField(info, "subexpiry")) + sum(keyspaceField(info, "keys_with_volatile_items")) // Redis, Valkey
 	return f
 }
 
 // ParseKeyspace reads fields such as db0:keys=1,expires=0,avg_ttl=0.
-func ParseKeyspace(info resp.Info) map[int]int64 {
+func ParseKeyspace(info resp.Info) map[int]int64 { return keyspaceField(info, "keys") }
+
+// keyspaceField returns the positive values of one field of the keyspace section, by database.
+func keyspaceField(info resp.Info, name string) map[int]int64 {
 	keys := map[int]int64{}
 	for field, value := range info {
 		number, isDB := strings.CutPrefix(field, "db")
@@ -264,7 +272,7 @@ func ParseKeyspace(info resp.Info) map[int]int64 {
 			continue
 		}
 		for part := range strings.SplitSeq(value, ",") {
-			if count, ok := strings.CutPrefix(part, "keys="); ok {
+			if count, ok := strings.CutPrefix(part, name+"="); ok {
 				if n, err := strconv.ParseInt(count, 10, 64); err == nil && n > 0 {
 					keys[db] = n
 				}

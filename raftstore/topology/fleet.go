@@ -5,6 +5,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strings"
 )
 
 // FleetFormat is the format that introduced managed servers.
@@ -133,6 +134,11 @@ type ManagedServer struct {
 
 // Active reports whether the server should be running.
 func (m ManagedServer) Active() bool { return m.Phase == ServerNew || m.Phase == ServerMember }
+
+// RunsWith reports whether the config_file in a process's INFO is this server's.
+func (m ManagedServer) RunsWith(configFile string) bool {
+	return strings.HasSuffix(configFile, "/"+m.ID+"/redis.conf")
+}
 
 // Server returns the managed server with an ID.
 func (f Fleet) Server(id string) (ManagedServer, bool) {

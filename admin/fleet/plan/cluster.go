@@ -132,6 +132,9 @@ func (c Cluster) Describe(s Step) string {
 	return fmt.Sprintf("group %d: %s on %s", s.Group, verb, c.name(s.Machine))
 }
 
+// Spreading is the purpose of a switchover that only improves the balance.
+const Spreading = "spreading the masters"
+
 // SwitchoverPurpose says why Next has planned a Promote step for a group.
 func (c Cluster) SwitchoverPurpose(group int) string {
 	g := c.Groups[slices.IndexFunc(c.Groups, func(g Group) bool { return g.ID == group })]
@@ -144,7 +147,7 @@ func (c Cluster) SwitchoverPurpose(group int) string {
 	case master.Outdated:
 		return "restarting the servers"
 	}
-	return "spreading the masters"
+	return Spreading
 }
 
 func (c Cluster) name(machine int) string {

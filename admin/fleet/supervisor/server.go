@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"codis/migrate/redis"
@@ -241,5 +240,5 @@ func Target(s *topology.State, m topology.ManagedServer) redis.Target {
 
 // Serves reports whether an INFO reply comes from a managed server, rather than from another process at its address.
 func Serves(info resp.Info, m topology.ManagedServer) bool {
-	return strings.HasSuffix(info["config_file"], "/"+m.ID+"/"+confFile)
+	return m.RunsWith(info["config_file"])
 }

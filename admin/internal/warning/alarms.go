@@ -3,6 +3,7 @@ package warning
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 
 	"codis/migrate/failover"
@@ -18,7 +19,7 @@ func (c *collector) alarms() {
 			continue // server-down has the reason and the remedy
 		}
 		p := Problem{Level: LevelDegraded, Code: a.Code, Subject: Group(a.Group), Group: a.Group,
-			Cause: fmt.Sprintf("group %d: %s", a.Group, a.Text), Evidence: a.Evidence, Remedy: alarmRemedy(a)}
+			Cause: fmt.Sprintf("group %d: %s", a.Group, a.Text), Evidence: a.Evidence(), Remedy: alarmRemedy(a)}
 		if a.Server != "" {
 			p.Subject = Server(a.Server)
 		}
@@ -33,13 +34,27 @@ func (c *collector) alarms() {
 	}
 }
 
-// alarmRemedy makes commands conditional if one of them has FORCE, which always accepts a loss.
 func alarmRemedy(a failover.Alarm) Remedy {
 	r := Remedy{Advice: a.Advice}
-	if slices.ContainsFunc(a.Commands, func(c Command) bool { return slices.Contains(c, "FORCE") }) {
-		return r.Or("if you accept losing the data that only the overwritten servers have", a.Commands...)
+	for _, c := range a.Choices() {
+		if c.Condition == "" {
+			r = r.Run(c.Command)
+		} else {
+			r = r.Or(c.Condition, c.Command)
+		}
 	}
-	return r.Run(a.Commands...)
+	return r
+}
+
+// keptCopies reports the nodes that have kept copies.
+func (c *collector) keptCopies() {
+	for _, id := range slices.Sorted(maps.Keys(c.Kept)) {
+		if c.Kept[id] > 0 {
+			c.add(Problem{Level: LevelNotice, Code: "kept-copy", Subject: Node(id),
+				Cause:  fmt.Sprintf("node %s has kept the data of overwritten servers (copies: %d), which may include lost writes", id, c.Kept[id]),
+				Remedy: Advise("the manual's page kept shows how to get keys back; CODIS.KEPT lists the copies, which expire after %v", c.State.Settings.Duration("kept-copy-max-age"))})
+		}
+	}
 }
 
 // stopsMaster reports whether an alarm means that a group's master is not used, even if the server responds.

@@ -31,6 +31,8 @@ type Observation struct {
 	TLSErrors map[string]string
 	// Fleet are the warnings about server placement and managed servers.
 	Fleet []Warning
+	// Kept is the number of kept copies, by node ID.
+	Kept map[string]int
 	// Held is the pause duration of each batch, by epoch.
 	Held map[uint64]time.Duration
 }
@@ -47,6 +49,7 @@ func Derive(obs Observation) []Warning {
 	c.slots()
 	c.groups()
 	c.alarms()
+	c.keptCopies()
 	for _, w := range obs.Fleet {
 		w.Machine = c.outages[w.Subject]
 		c.list = append(c.list, w)

@@ -114,7 +114,7 @@ func TestRemediesFitTheSituation(t *testing.T) {
 		{"foreign master", external, func(s *scene) { s.Alarms = []failover.Alarm{{Group: 1, Server: "a:1", Code: "foreign-data"}} }, "critical foreign-data", "degraded"},
 		{"replica that is held back", external, func(s *scene) {
 			s.unlink()
-			s.Alarms = []failover.Alarm{{Group: 1, Server: "b:1", Code: "resync-blocked", Text: "x", Evidence: []string{"y"}, Advice: "z", Commands: [][]string{{"C", "FORCE"}}}}
+			s.Alarms = []failover.Alarm{failover.Alarm{Group: 1, Server: "b:1", Code: "resync-blocked", Text: "x", Advice: "z"}.WithEvidence("y").WithChoice("if you accept losing it", []string{"C", "FORCE"})}
 		}, "degraded resync-blocked: group 1: x; y; z; if you accept", "replica-link"},
 
 		{"rolling restart", managed, func(s *scene) { s.down("b:1"); s.State.Fleet.Task = restarting }, "notice server-down", "degraded"},

@@ -10,8 +10,11 @@ import (
 	"reflect"
 	"slices"
 
+	"codis/migrate/fence"
+	"codis/migrate/position"
 	"codis/raftstore/topology"
 	"codis/router/acl"
+	"codis/router/resp"
 	"codis/router/secure"
 )
 
@@ -69,6 +72,8 @@ type Table struct {
 	Roles   []Role
 	RunIDs  []string // empty where none is recorded
 	Health  []Health
+	// Relabel has, by group, the command that restores the label of its data after a flush.
+	Relabel map[int][]byte
 	// Members has the replicas that count for WAIT, by group.
 	Members map[int]Members
 	// Masters are the masters of all groups, Owners those of the groups that own slots.
@@ -128,6 +133,7 @@ func NewTable(s *topology.State, health map[string]Health, here Location) *Table
 		ReadFrom: parseReadFrom(s.Settings.Text("read-from")),
 		Users:    new(Users),
 		Members:  map[int]Members{},
+		Relabel:  map[int][]byte{},
 		Limits:   newLimits(s.Settings),
 	}
 	t.Stamps, t.Placement = s.Stamps, s.Placement()
@@ -149,6 +155,9 @@ func NewTable(s *topology.State, health map[string]Health, here Location) *Table
 		if group.Promotion != nil {
 			t.Promoting = append(t.Promoting, id)
 			t.addSwitchover(group)
+		}
+		if group.Identity != nil {
+			t.Relabel[id] = resp.AppendCommandStrings(nil, "EVAL", relabel, "1", fence.HeartbeatKey, position.Label(s.Label(id)))
 		}
 	}
 	owning := make(map[int]bool, len(routes))
@@ -188,6 +197,9 @@ func NewTable(s *topology.State, health map[string]Health, here Location) *Table
 	}
 	return t
 }
+
+// relabel is a script, because the connection may have selected another database.
+const relabel = "redis.pcall('SELECT',0) redis.pcall('SET',KEYS[1],ARGV[1],'NX')"
 
 // addSwitchover notes the candidate of a group's switchover.
 func (t *Table) addSwitchover(g topology.Group) {

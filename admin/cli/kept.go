@@ -1,0 +1,37 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"codis/admin"
+)
+
+// showLoss prints what a forced promotion will lose. The promotion itself reports any error, and older nodes have no preview.
+func (s *session) showLoss(op *admin.Operation, args []string) {
+	var preview admin.Turned
+	if _, err := s.answer(op, append(slices.Clone(args), "DRYRUN"), &preview); err == nil {
+		for _, line := range preview.Notes {
+			s.progress(inLines(line))
+		}
+	}
+}
+
+func (s *session) printKept(copies []admin.KeptCopy) error {
+	if len(copies) == 0 {
+		return s.printLines("no kept copies")
+	}
+	table, details := [][]string{{"ID", "NODE", "GROUP", "SERVER", "AT", "KEYS", "SIZE", "FORMAT"}}, ""
+	for _, c := range copies {
+		group := ""
+		if c.Group != 0 {
+			group = fmt.Sprint(c.Group)
+		}
+		table = append(table, []string{c.ID, c.Node, group, c.Server, moment(c.At), optional(c.Keys), size(&c.Bytes), c.Format})
+		details += fmt.Sprintf("\n%s\n  kept because %s\n", printable(c.Path), printable(c.Reason))
+	}
+	err := s.printTable(table, "AT", "SERVER", "SIZE")
+	_, failed := fmt.Fprint(s.out, details)
+	return errors.Join(err, failed)
+}

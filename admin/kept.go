@@ -1,0 +1,101 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"codis/admin/internal/kept"
+	"codis/admin/internal/operation"
+	"codis/migrate/failover"
+	"codis/raftstore/topology"
+)
+
+func keptOperations() []Operation {
+	return []Operation{{
+		Name: "CODIS.KEPT", HTTP: "keptCopies GET /kept", Do: operation.Read((*Ops).keptCopies),
+		Help: "List the kept copies of overwritten data",
+		About: "Before a server that may have data which its master lacks is overwritten, a node keeps that data as files\n" +
+			"that a Redis server can load. Copies on unreachable nodes are not listed. See codis docs kept.",
+		Examples: []string{"codis kept", "codis kept --json"},
+	}, {
+		Name: "CODIS.KEPT", Sub: "DEL", HTTP: "deleteKeptCopy DELETE /kept/{id}", Do: operation.Change((*Ops).keptDel),
+		Help:     "Permanently delete a kept copy",
+		Examples: []string{"codis kept del 20260301-041500-g2-k7qa"},
+	}}
+}
+
+// KeptCopy is the data that a server had before it was overwritten or removed.
+type KeptCopy = kept.Copy
+
+// Safety connects the operations to the check of destructive steps and to the kept copies. The zero value has neither.
+type Safety struct {
+	// Assess is failover.Assess for the current state, and Resync is failover.Controller.Resync.
+	Assess func(ctx context.Context, group int, step failover.Step) failover.Assessment
+	Resync func(context.Context, failover.Resync) error
+	// Kept returns the copies of all reachable nodes, and DeleteKept deletes one of them.
+	Kept       func(context.Context) []KeptCopy
+	DeleteKept func(ctx context.Context, id string) (found bool, err error)
+	// KeptCounts returns the number of copies by node ID, without blocking.
+	KeptCounts func() map[string]int
+}
+
+func (o *Ops) assess(ctx context.Context, group int, step failover.Step) failover.Assessment {
+	if o.cfg.Safety.Assess == nil {
+		return failover.Assessment{}
+	}
+	return o.cfg.Safety.Assess(ctx, group, step)
+}
+
+func (o *Ops) keptCounts() map[string]int {
+	if o.cfg.Safety.KeptCounts == nil {
+		return nil
+	}
+	return o.cfg.Safety.KeptCounts()
+}
+
+func (o *Ops) keptCopies(ctx context.Context, _ Caller, _ none) (List[KeptCopy], error) {
+	if o.cfg.Safety.Kept == nil {
+		return nil, nil
+	}
+	return o.cfg.Safety.Kept(ctx), nil
+}
+
+type keptDeletion struct {
+	ID string `words:"id" json:"id" doc:"Kept copy"`
+}
+
+func (o *Ops) keptDel(ctx context.Context, who Caller, r keptDeletion) (_ Notes, err error) {
+	found := false
+	if o.cfg.Safety.DeleteKept != nil && r.ID != "" {
+		found, err = o.cfg.Safety.DeleteKept(ctx, r.ID)
+	}
+	switch {
+	case err != nil:
+		return Notes{}, operation.Refuse(topology.CodeBusy, "", "%v", err)
+	case !found:
+		return Notes{}, operation.Refuse(topology.CodeBadArg, "CODIS.KEPT lists them", "no reachable node has the kept copy %s", operation.Quote(r.ID))
+	}
+	o.log.Warn("deleted a kept copy", "id", r.ID, "by", who.Name)
+	return Notes{}, nil
+}
+
+type resync struct {
+	ID    GroupID `words:"gid" json:"id" doc:"Group"`
+	Addr  Addr    `words:"addr" json:"addr" doc:"host:port"`
+	Force bool    `words:"[FORCE]" json:"force" doc:"Overwrite its data even if no copy can be kept, or if the data belongs to another group"`
+}
+
+func (o *Ops) groupResync(ctx context.Context, who Caller, r resync) (done Notes, err error) {
+	if _, err := groupOf(o.cfg.Store.State(), int(r.ID)); err != nil {
+		return done, err
+	}
+	if o.cfg.Safety.Resync == nil {
+		return done, promoterError(errors.ErrUnsupported)
+	}
+	if err := o.cfg.Safety.Resync(ctx, failover.Resync{Group: int(r.ID), Addr: string(r.Addr), Force: r.Force}); err != nil {
+		return done, promoterError(err)
+	}
+	done.Addf("%s replicates from its master; CODIS.GROUPS shows its progress, and CODIS.KEPT any copy of its former data", r.Addr)
+	return done, o.propose(ctx, who, topology.GroupNote{Group: int(r.ID), Text: fmt.Sprintf("an operator had %s resynchronized", r.Addr)})
+}

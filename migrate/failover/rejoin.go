@@ -1,0 +1,332 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"codis/migrate/internal/safety"
+	"codis/migrate/probe"
+	"codis/migrate/redis"
+	"codis/migrate/tasks"
+	"codis/raftstore/topology"
+	"codis/router/resp"
+)
+
+// A server that is not connected to its master is overwritten as soon as it connects. So it gets neither REPLICAOF nor the
+// restart guard's password before this check (SAFETY F10, F11):
+//
+//	disconnected ──the master has all of its writes───────────────────────────► connects
+//	     ├────────it may have others──► a copy is kept─────────────────────────► connects
+//	     │                              └─no room──► small, measured loss──────► connects
+//	     │                                           otherwise: resync-blocked
+//	     └────────foreign-data, replica-incompatible
+
+// Overwrite describes a server whose data is about to be replaced.
+type Overwrite struct {
+	Group  int
+	Server redis.Target
+	// ManagedID is empty unless it is a managed server with a complete AOF.
+	ManagedID string
+	// Keys counts the clients' keys. Bytes is their size in memory.
+	Keys, Bytes int64
+	Reason      string
+	// Prepare must be called before a snapshot is requested from the server.
+	Prepare func(context.Context) error
+}
+
+// keepTimeout bounds the transfer of a kept copy.
+const keepTimeout = time.Hour
+
+// rejoin is the progress of one process toward replicating from one master process. It ends when the link is up.
+type rejoin struct {
+	runID  string
+	master process
+	at     time.Time
+	// cleared means that its data was kept or given up. Otherwise it must not connect.
+	cleared bool
+	// alarm is nil unless it needs an operator.
+	alarm *Alarm
+}
+
+// held reports whether a server's current process must not connect to its master.
+func (j rejoin) held(g topology.Group, runID string) bool {
+	return j.runID == runID && j.master == masterProcess(g) && !j.cleared
+}
+
+func (r *run) setRejoin(g topology.Group, c dataCopy, j rejoin) {
+	j.runID, j.master, j.at = c.runID, masterProcess(g), time.Now()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.rejoins[c.addr] = j
+}
+
+func (r *run) endRejoin(addr string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.rejoins, addr)
+}
+
+func (r *run) rejoinOf(g topology.Group, c dataCopy) rejoin {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if j := r.rejoins[c.addr]; j.runID == c.runID && j.master == masterProcess(g) {
+		return j
+	}
+	return rejoin{}
+}
+
+// checkResync inspects a server and its master.
+func (r *run) checkResync(ctx context.Context, v *survey, step Step) Assessment {
+	v.seen = r.c.cfg.Watcher.Snapshot()
+	v.inspect(ctx, v.g.Master, step.Addr)
+	v.readFormats(ctx)
+	return v.check(step)
+}
+
+// mayConnect reports whether a disconnected replica may get the credentials for its master. Otherwise makeFollow takes over.
+func (r *run) mayConnect(ctx context.Context, s *topology.State, g topology.Group, h probe.Health) bool {
+	if g.Servers[indexOf(g, h.Addr)].RunID == "" && h.MasterAddr == g.Master {
+		return true // CheckAttach has accepted it, and its first synchronization is in progress
+	}
+	v := &survey{s: s, g: g}
+	verdict := r.checkResync(ctx, v, Step{Action: safety.Resync, Addr: h.Addr})
+	c := v.copies[h.Addr]
+	j := r.rejoinOf(g, c)
+	switch {
+	case errors.Is(verdict.Refusal, safety.ErrUnverified) || c.foreign == nil && !c.readable():
+		return false
+	case c.mirrors(v.copies[g.Master]), j.cleared && !errors.Is(verdict.Refusal, safety.ErrIncompatible):
+		return true
+	case verdict.Refusal == nil && !verdict.Keep:
+		r.endRejoin(c.addr)
+		return true
+	}
+	r.setRejoin(g, c, rejoin{alarm: j.alarm})
+	return false
+}
+
+// errHeld is returned when a server keeps its data until an operator acts.
+var errHeld = errors.New("it is not overwritten")
+
+// resyncRequest is an operator's request to overwrite a server.
+type resyncRequest struct{ force bool }
+
+// admit returns nil when a server may be overwritten. It keeps a copy of its data first, if necessary.
+func (r *run) admit(ctx context.Context, v *survey, a action, conn *resp.Client) error {
+	step := Step{Action: safety.Resync, Addr: a.addr, Full: a.step == stepRepair, Force: a.request != nil}
+	verdict := r.checkResync(ctx, v, step)
+	g, c := v.g, v.copies[a.addr]
+	switch {
+	case errors.Is(verdict.Refusal, safety.ErrUnverified): // the probes have not noticed yet, and this server may have the newest copy
+		r.c.cfg.Watcher.Look(g.Master)
+		return errors.Join(tasks.ErrStale, verdict.Refusal)
+	case errors.Is(verdict.Refusal, safety.ErrIncompatible):
+		r.setRejoin(g, c, rejoin{alarm: incompatibleAlarm(v, verdict, a.addr)})
+		return fmt.Errorf("%w: %w", errHeld, verdict.Refusal)
+	case errors.Is(verdict.Refusal, safety.ErrForeign):
+		if r.rejoinOf(g, c).cleared {
+			return nil // an operator has requested it
+		}
+		r.setRejoin(g, c, rejoin{}) // decision.identify raises the alarm
+		return fmt.Errorf("%w: %w", errHeld, verdict.Refusal)
+	case verdict.Refusal != nil:
+		return verdict.Refusal
+	case !verdict.Keep:
+		r.endRejoin(a.addr)
+		return nil
+	case r.c.cfg.Keep == nil || r.rejoinOf(g, c).cleared:
+		r.setRejoin(g, c, rejoin{cleared: true})
+		return nil
+	}
+	r.setRejoin(g, c, rejoin{alarm: r.rejoinOf(g, c).alarm})
+	reason := keepReason(verdict.Lost[0], g.Master)
+	location, err := r.keep(ctx, v, a, conn, reason)
+	switch dispensable := a.request == nil && verdict.Dispensable || a.request != nil && a.request.force; {
+	case err == nil:
+		r.c.note(ctx, g.ID, slog.LevelWarn, fmt.Sprintf("the %d keys of %s were kept in %s, because %s", c.at.Keys, a.addr, location, reason))
+	case ctx.Err() != nil || errors.Is(err, tasks.ErrStale):
+		return err
+	case dispensable:
+		r.c.note(ctx, g.ID, slog.LevelWarn, fmt.Sprintf("%s is overwritten without a kept copy (%v), although %s", a.addr, err, reason))
+	default:
+		alarm := Alarm{Code: "resync-blocked", Server: a.addr,
+			Text:   fmt.Sprintf("%s does not rejoin as a replica, because %s, and no copy of its data can be kept (%v)", a.addr, reason, err),
+			Advice: "free disk space, raise kept-copy-max-bytes, or allow PSYNC"}.
+			WithEvidence(copyLines(verdict, g.Master, a.addr)...).WithChoice("if you accept losing the data that only it has", forceCommand("RESYNC", g.ID, a.addr))
+		r.setRejoin(g, c, rejoin{alarm: &alarm})
+		return fmt.Errorf("%w: no copy of its data can be kept: %w", errHeld, err)
+	}
+	r.setRejoin(g, c, rejoin{cleared: true})
+	return nil
+}
+
+func keepReason(c safety.Copy, master string) string {
+	switch {
+	case c.Foreign != nil:
+		return "it had " + c.Foreign.Whose
+	case c.Fork.Measured && !c.Fork.Incomparable:
+		return fmt.Sprintf("it was the master and had %d writes that %s lacks", c.Fork.Writes, master)
+	case c.Fork.Forced:
+		return fmt.Sprintf("it was the master before a forced promotion and may have had writes that %s lacks", master)
+	case c.Fork.Exists:
+		return fmt.Sprintf("it was the master and may have had writes that %s lacks", master)
+	}
+	return fmt.Sprintf("it may have had writes that %s lacks", master)
+}
+
+func copyLines(a Assessment, addrs ...string) (lines []string) {
+	for _, c := range a.Copies {
+		for _, addr := range addrs {
+			if c.Addr == addr {
+				lines = append(lines, c.String())
+			}
+		}
+	}
+	return lines
+}
+
+func incompatibleAlarm(v *survey, verdict Assessment, addr string) *Alarm {
+	master := v.copies[v.g.Master]
+	a := Alarm{Code: "replica-incompatible", Server: addr,
+		Text:   fmt.Sprintf("%s (%s) cannot load the data of its master %s (%s), so it keeps its own and does not replicate", addr, v.copies[addr].release, master.addr, master.release),
+		Advice: "upgrade it to its master's version"}.WithEvidence(copyLines(verdict, master.addr, addr)...)
+	if m, managed := managedAt(v.s, addr); managed {
+		a.Advice = fmt.Sprintf("install %s on node %s", master.release, m.Node)
+		a = a.WithChoice("once that version is installed on every node", []string{"CODIS.SERVER", "RESTART"})
+	}
+	return &a
+}
+
+// keep stores a copy of a server's data, and returns where.
+func (r *run) keep(ctx context.Context, v *survey, a action, conn *resp.Client, reason string) (string, error) {
+	c := v.copies[a.addr]
+	o := Overwrite{Group: a.group, Server: redis.TargetFor(v.s, a.group, a.addr), Keys: c.at.Keys, Bytes: c.dataset, Reason: reason}
+	resumes := a.step != stepRepair && v.copyOf(v.g.Servers[indexOf(v.g, a.addr)]).Resumes // it would go on appending to its files
+	if m, managed := managedAt(v.s, a.addr); managed && m.RunsWith(c.configFile) && c.at.AOF != nil && c.notDurable == nil && !resumes {
+		o.ManagedID = m.ID
+	}
+	o.Prepare = func(ctx context.Context) error {
+		if c.Role != redis.RoleReplica || c.LinkUp {
+			return nil
+		}
+		// A replica without a link refuses PSYNC. The pause keeps the server from evicting keys as a master.
+		_ = r.quieten(ctx, conn) // it expires, or makeFollow ends it
+		return r.send(ctx, conn, order{epoch: a.epoch, standalone: true, confirm: r.unchanged(a)})
+	}
+	return r.c.cfg.Keep(ctx, o)
+}
+
+// makeFollow makes a server a replica of its group's master. A former master's lost writes are counted first.
+func (r *run) makeFollow(ctx context.Context, a action) error {
+	ctx, cancel := context.WithTimeout(ctx, keepTimeout)
+	defer cancel()
+	s, c, err := r.open(ctx, a)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	g := s.Groups[a.group]
+	v := &survey{s: s, g: g}
+	v.inspect(ctx, a.addr)
+	before := v.copies[a.addr]
+	if before.foreign == nil && !before.readable() {
+		return before.unreadable()
+	}
+	if before.foreign != nil {
+		a.fork = nil // the former master may still return
+	}
+	if a.fork != nil {
+		defer r.quieten(ctx, c)()
+		now, err := redis.Ask(ctx, c)
+		if err != nil {
+			return err
+		}
+		v.measured = measure(ctx, redis.TargetFor(s, g.ID, a.addr), replaced{g.ID, *a.fork, now})
+	}
+	held := r.admit(ctx, v, a, c)
+	// The divergence point stays in the state until the data is kept, so that the next leader knows about it.
+	if v.measured != nil && (held == nil || errors.Is(held, safety.ErrIncompatible)) {
+		if err := r.commitLoss(ctx, *v.measured); err != nil {
+			return err
+		}
+	}
+	if held != nil {
+		if errors.Is(held, errHeld) && exposed(before.Replication) {
+			r.suspend(ctx, a)
+		}
+		return held
+	}
+	if a.fork == nil && !before.awaits(s, g) {
+		r.noteOnce(ctx, a.key(), slog.LevelWarn, fmt.Sprintf("server %s reconfigured as a replica of %s: %s", a.addr, g.Master, a.reason))
+	}
+	if err := r.follow(ctx, s, a, v.copies[a.addr].runID); err != nil {
+		return err
+	}
+	r.c.log.Info("reconfigured a server as a replica", "group", g.ID, "server", a.addr, "master", g.Master, "reason", a.reason)
+	r.c.cfg.Watcher.Look(a.addr)
+	return nil
+}
+
+// awaits reports whether a server only waits for the leader's permission to replicate. Managed servers always start suspended.
+func (c dataCopy) awaits(s *topology.State, g topology.Group) bool {
+	return c.MasterAddr == nowhere && s.Fleet.Manages(g.ID)
+}
+
+// follow sends REPLICAOF to the admitted process. It connects again, because keeping a copy can take long.
+func (r *run) follow(ctx context.Context, s *topology.State, a action, runID string) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*r.c.cfg.StepTimeout)
+	defer cancel()
+	_, c, err := r.open(ctx, a)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	g := s.Groups[a.group]
+	master := redis.TargetFor(s, g.ID, g.Master)
+	if now, err := redis.AskRunID(ctx, c); err != nil || now != runID || askMember(ctx, master).runID != masterProcess(g).runID {
+		return errors.Join(tasks.ErrStale, err)
+	}
+	// The group's epoch is higher than that of every abandoned promotion, which the server may have applied.
+	err = r.order(ctx, c, g.ID, master, r.login(ctx, s, g), g.Epoch)
+	if f := (*fenced)(nil); errors.As(err, &f) && a.request != nil && r.beyond(ctx, f.there) {
+		err = r.order(ctx, c, g.ID, master, r.login(ctx, s, g), f.there)
+	} else if errors.As(err, &f) && r.beyond(ctx, f.there) {
+		r.noteOnce(ctx, key{group: g.ID, addr: a.addr + " fenced"}, slog.LevelWarn, fmt.Sprintf(
+			"server %s cannot become a replica of %s: its epoch %d was set by another cluster; to replace its data, run CODIS.GROUP RESYNC %d %s", a.addr, g.Master, f.there, g.ID, a.addr))
+	}
+	if err == nil {
+		_, _ = c.Do(ctx, "CLIENT", "UNPAUSE") // a pause would delay the replicated writes; it also expires
+	}
+	return err
+}
+
+// Resync names a server that an operator wants to replicate from its group's master.
+type Resync struct {
+	Group int
+	Addr  string
+	// Force overwrites its data even if no copy can be kept, or if the data belongs to another group.
+	Force bool
+}
+
+// Resync makes a server a replica although the controller would not overwrite it automatically. It keeps a copy of the
+// server's data first. Only the leader can do this.
+func (c *Controller) Resync(ctx context.Context, p Resync) error {
+	r, s, err := c.leadingWith(ctx, p.Group)
+	if err != nil {
+		return err
+	}
+	g := s.Groups[p.Group]
+	switch {
+	case indexOf(g, p.Addr) < 0:
+		return &topology.Error{Code: topology.CodeNoServer, Message: fmt.Sprintf("group %d has no server %s", g.ID, p.Addr), Hint: "see CODIS.GROUPS"}
+	case p.Addr == g.Master:
+		return &topology.Error{Code: topology.CodeBadArg, Message: fmt.Sprintf("server %s is the master of group %d", p.Addr, g.ID), Hint: "specify a replica"}
+	}
+	if f := inspectCopy(ctx, s, g, p.Addr).foreign; f != nil && f.Group != 0 && !p.Force {
+		return &topology.Error{Code: topology.CodeBusy, Message: fmt.Sprintf("server %s has %s", p.Addr, f.Whose), Hint: "start it at its own address, or use FORCE if that group does not need it"}
+	}
+	return r.makeFollow(ctx, action{step: stepFollow, group: g.ID, epoch: g.Epoch, addr: p.Addr, fork: forkOf(g, p.Addr), reason: "an operator requested it", request: &resyncRequest{force: p.Force}})
+}
