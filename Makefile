@@ -16,7 +16,8 @@ export PATH := $(PATH):$(CURDIR)/bin/tools
 export CODIS_TEST_SERVERS ?= $(CURDIR)/bin/servers
 
 # Tests that Redis 7.0 skips in whole or in part.
-LATEST_TESTS := TestEveryKeyedCommandIsKnown TestRandomWrites TestReplaysAnyType TestK5_FieldExpiresOnTarget TestK4_IdempotentProducers TestWAITAOF TestB13_UnreportedChanges TestGuardTwoChannels TestNamesTheDisk TestKeepsExpiries
+LATEST_TESTS := TestEveryKeyedCommandIsKnown TestRandomWrites TestReplaysAnyType TestK5_FieldExpiresOnTarget TestK4_IdempotentProducers TestWAITAOF TestB13_UnreportedChanges TestGuardTwoChannels TestNamesTheDisk TestKeepsExpiries \
+	TestExpiredFieldsDoNotWin TestExpiringFieldsAreNoDivergence
 # Tests in which goroutines share the most state: table changes, leases, elections, pub/sub and shutdown.
 RACE_TESTS   := ^Test(L[1-4]|F3|P[1-4]_|Loops|Stop|Drain|MetricsCount|SlowLog|Usage|ThreeNodes|KilledLeader|LeaderWork|Close|Reports|PauseResumeCancel|M_AllTypes)|UnderLoad
 
@@ -44,7 +45,7 @@ test-latest: ## Run LATEST_TESTS against Redis 8.8 and require each to pass (nee
 	test -x bin/servers/redis-8.8/bin/redis-server || \
 		micromamba create -qy -p "$(CURDIR)/bin/servers/redis-8.8" --override-channels -c conda-forge redis-server=8.8
 	PATH="$(CURDIR)/bin/servers/redis-8.8/bin:$$PATH" go test -v $(ARGS) -run "$$(echo $(LATEST_TESTS) | tr ' ' '|')" \
-		./router ./migrate/failover ./migrate/mover ./migrate/parts >bin/latest.log || { cat bin/latest.log; exit 1; }
+		./router ./migrate/failover ./migrate/mover ./migrate/parts ./admin/node >bin/latest.log || { cat bin/latest.log; exit 1; }
 	@! grep -e '--- SKIP' bin/latest.log
 	@for name in $(LATEST_TESTS); do grep -e "--- PASS: $$name " bin/latest.log || { echo "$$name did not run"; exit 1; }; done
 
