@@ -17,9 +17,9 @@ import (
 
 const maxPending = 128 // connections to the peer port that have not passed the challenge yet
 
-// Open starts a node. With an empty directory it bootstraps a cluster, or joins one if Join is set; otherwise it resumes
-// from the directory. It may return before the node is a member (see Status). An immediate refusal is returned as an error,
-// and a later one fails the store (see Failed).
+// Open starts a node. With a new directory it bootstraps a cluster, or joins one if Join is set. After a reset it rejoins,
+// and otherwise it resumes from the directory. It may return before the node is a member (see Status). An immediate
+// refusal is returned as an error, and a later one fails the store (see Failed).
 func Open(ctx context.Context, cfg Config) (*Store, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("raftstore: %w", err)
@@ -37,7 +37,7 @@ func (s *Store) open(ctx context.Context) error {
 	if s.local.former, err = readFormer(s.cfg.Dir); err != nil {
 		return err
 	}
-	if s.local.former != nil && s.local.former.Moving {
+	if s.local.former != nil && s.local.former.Moving != "" {
 		return fmt.Errorf("%w: a reset of %s was interrupted; %s", ErrDirectory, s.cfg.Dir, resetAdvice(s.cfg.Dir))
 	}
 	if s.local.disk, err = openDisk(s.cfg.Dir, s.cfg.LockTimeout); errors.Is(err, errDamaged) {

@@ -23,10 +23,10 @@ type formerNode struct {
 	Incarnations []string `json:"incarnations,omitempty"`
 	// Peers are the client addresses of the other members.
 	Peers []string `json:"peers,omitempty"`
-	// Archive is the subdirectory with the former Raft state.
-	Archive string `json:"archive"`
-	// Moving is set until all files are in Archive.
-	Moving bool `json:"moving,omitempty"`
+	// Archive is the subdirectory with the Raft state of the last membership.
+	Archive string `json:"archive,omitempty"`
+	// Moving is the subdirectory that an unfinished reset moves the files to.
+	Moving string `json:"moving,omitempty"`
 }
 
 // readFormer returns nil unless the directory was reset and has not rejoined.

@@ -32,13 +32,11 @@ type Reset struct {
 	NodeID string
 	// Peers are the client addresses of the other members that the node knew.
 	Peers []string
-	// Archive is the path of the subdirectory that receives the state.
+	// Archive is the path of the subdirectory that receives the state; empty if the directory has none to move.
 	Archive string
 
 	dir    string
 	former formerNode
-	// done means that an earlier reset has left nothing to move.
-	done bool
 }
 
 // PlanReset reads as much of a directory as is undamaged, and changes nothing. It returns ErrLocked while the node runs.
@@ -49,35 +47,40 @@ func PlanReset(dir string) (*Reset, error) {
 	}
 	unlock() // bbolt takes the same locks
 	r := &Reset{dir: dir}
-	earlier, err := readFormer(dir)
-	switch r.done = !slices.ContainsFunc(raftState, r.has); {
+	hasState := slices.ContainsFunc(raftState, r.has)
+	switch earlier, err := readFormer(dir); {
 	case err != nil && !errors.Is(err, errDamaged):
 		return nil, err
 	case earlier != nil:
 		r.former = *earlier
-	case r.done && !r.has(formerFile) && !r.has("servers"):
+	case !hasState && !r.has(formerFile) && !r.has("servers"):
 		return nil, fmt.Errorf("%w: %s is not a node's data directory; pass the node's --dir or --config", ErrDirectory, dir)
 	}
-	id, state := readRemains(dir)
-	if id != nil && !slices.Contains(r.former.Incarnations, id.Incarnation) {
-		r.former.NodeID, r.former.Incarnations = id.NodeID, append(r.former.Incarnations, id.Incarnation)
+	if hasState && r.former.Moving == "" {
+		r.former.Moving = "raft-" + time.Now().UTC().Format("20060102-150405.000")
+		r.former.learn(readRemains(dir))
 	}
-	// A node that has not rejoined since the last reset has no state worth keeping, and knows nothing new.
-	unused := earlier != nil && id != nil && id.Phase == phaseJoining && len(state.Nodes) == 0
-	if !r.former.Moving && len(state.Nodes) > 0 {
-		r.former.ClusterID, r.former.Peers = state.ClusterID, nil
-		for _, node := range state.Nodes {
-			if node.ID != r.former.NodeID {
-				r.former.Peers = append(r.former.Peers, node.Addr)
-			}
-		}
-		slices.Sort(r.former.Peers)
+	if r.NodeID, r.Peers = r.former.NodeID, r.former.Peers; r.former.Moving != "" {
+		r.Archive = filepath.Join(dir, r.former.Moving)
 	}
-	if r.done = r.done || unused; r.former.Archive == "" || !r.former.Moving && !r.done {
-		r.former.Archive = "raft-" + time.Now().UTC().Format("20060102-150405.000")
-	}
-	r.NodeID, r.Peers, r.Archive = r.former.NodeID, r.former.Peers, filepath.Join(dir, r.former.Archive)
 	return r, nil
+}
+
+// learn adds what a directory's Raft state says. That of a node that has not rejoined since its last reset has no peers.
+func (f *formerNode) learn(id *identity, state *topology.State) {
+	if id != nil {
+		f.NodeID, f.Incarnations = id.NodeID, append(f.Incarnations, id.Incarnation)
+	}
+	if len(state.Nodes) == 0 {
+		return
+	}
+	f.ClusterID, f.Archive, f.Peers = state.ClusterID, f.Moving, nil
+	for _, node := range state.Nodes {
+		if node.ID != f.NodeID {
+			f.Peers = append(f.Peers, node.Addr)
+		}
+	}
+	slices.Sort(f.Peers)
 }
 
 func (r *Reset) has(name string) bool {
@@ -92,21 +95,21 @@ func (r *Reset) Commit() error {
 		return err
 	}
 	defer unlock()
-	if !r.done {
-		r.former.Moving = true
-		if err := errors.Join(r.save(), os.MkdirAll(r.Archive, dirMode)); err != nil {
-			return err
-		}
-		for _, name := range raftState {
-			if err := os.Rename(filepath.Join(r.dir, name), filepath.Join(r.Archive, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
-				return err
-			}
-		}
-		if err := errors.Join(restoreOwner(r.dir, r.former.Archive), syncDir(r.Archive), syncDir(r.dir)); err != nil {
+	if err := r.save(); err != nil || r.Archive == "" {
+		return err
+	}
+	if err := os.MkdirAll(r.Archive, dirMode); err != nil {
+		return err
+	}
+	for _, name := range raftState {
+		if err := os.Rename(filepath.Join(r.dir, name), filepath.Join(r.Archive, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
 	}
-	r.former.Moving = false
+	if err := errors.Join(restoreOwner(r.dir, r.former.Moving), syncDir(r.Archive), syncDir(r.dir)); err != nil {
+		return err
+	}
+	r.former.Moving = ""
 	return r.save()
 }
 
@@ -202,11 +205,13 @@ func checkNotReset(dir string) error {
 	if err != nil || former == nil {
 		return err
 	}
-	if id, _ := readRemains(dir); id != nil && id.Phase != phaseJoining && !former.Moving {
-		return nil
-	}
-	if former.Moving {
+	switch id, _ := readRemains(dir); {
+	case former.Moving != "":
 		return fmt.Errorf("%w: a reset of %s was interrupted; first finish it with codis node reset --dir %s --yes", ErrDirectory, dir, shellQuote(dir))
+	case id != nil && id.Phase != phaseJoining:
+		return nil
+	case former.Archive == "":
+		return fmt.Errorf("%w: %s was reset and had no readable state; recover another node", ErrDirectory, dir)
 	}
 	return fmt.Errorf("%w: %s was reset; recover another node, or first put its state back with: mv %s/* %s",
 		ErrDirectory, dir, shellQuote(filepath.Join(dir, former.Archive)), shellQuote(dir))

@@ -57,7 +57,7 @@ func TestResetNodeReplacesItsMembership(t *testing.T) {
 		cluster := n.State().ClusterID
 		n.kill()
 		tt.prepare()
-		if first, again := n.reset(), n.reset(); first.Archive != again.Archive || !slices.Equal(first.Peers, again.Peers) {
+		if first, again := n.reset(), n.reset(); again.Archive != "" || !slices.Equal(first.Peers, again.Peers) {
 			t.Errorf("%s: the second reset is %+v, the first %+v", tt.name, again, first)
 		}
 		n.open()
@@ -148,7 +148,9 @@ func TestResetCanBeUndone(t *testing.T) {
 	n := nodes[0]
 	n.open().waitJoinError("no member of its former cluster")
 	n.kill()
+	n.overwrite(raftFile)
 	n.reset()
+	n.open().kill()
 	_, err := openRecovery(n)
 	if !errors.Is(err, ErrDirectory) {
 		t.Fatalf("got %v, want a refusal", err)

@@ -35,15 +35,23 @@ func (s *session) resetNode() error {
 	if len(r.Peers) > 0 {
 		next = fmt.Sprintf("Start it as before: it rejoins through %s or --join.", strings.Join(r.Peers, ", "))
 	}
-	node := strings.TrimSpace("node "+r.NodeID) + " in " + cfg.Dir
+	node := "the node"
+	if r.NodeID != "" {
+		node = "node " + r.NodeID
+	}
+	plan := fmt.Sprintf("The reset moves the Raft state of %s to %s.", node, r.Archive)
+	done := fmt.Sprintf("The Raft state of %s is now in %s.", node, r.Archive)
+	if r.Archive == "" {
+		plan = cfg.Dir + " has no Raft state to set aside."
+		done = plan
+	}
 	if !s.c.Bool("yes") {
-		return errors.Join(s.printLines(
-			fmt.Sprintf("This moves the Raft state of %s to %s. Redis data is not touched.", node, r.Archive),
+		return errors.Join(s.printLines(plan+" Redis data is not touched.",
 			"The node then needs a cluster to rejoin: the other nodes must have a quorum, or one of them must be recovered with codis recover.",
 		), errors.New("nothing was changed; pass --yes to reset the node"))
 	}
 	if err := r.Commit(); err != nil {
 		return err
 	}
-	return s.printLines(fmt.Sprintf("Reset %s. Its former Raft state is in %s, and Redis data was not touched.", node, r.Archive), next)
+	return s.printLines(done+" Redis data was not touched.", "The node is reset. "+next)
 }

@@ -101,16 +101,17 @@ func (v *Supervisor) scan(ctx context.Context, sizes map[string]growth, now time
 // claim returns the condition of a directory of m, and marks the directory if m runs elsewhere. The mark is stored,
 // because the original is down by the time the difference matters.
 func (d directory) claim(ctx context.Context, s *topology.State, m topology.ManagedServer) Claim {
-	running := d.locked() // a copy has the original's pid file, but not its lock
+	// A copy has the original's pid file, but not its lock.
+	original := func() bool { return d.locked() && d.address() == m.Addr }
 	switch {
 	case d.read(outdatedFile) != "":
 		return ClaimOutdated
-	case running && d.address() == m.Addr:
+	case original():
 		return ClaimRunning
-	case responds(ctx, s, m):
+	case responds(ctx, s, m) && !original(): // this node may have just adopted and started it
 		_ = d.write(outdatedFile, "This is a copy. The server has since run at "+m.Addr+".\n") // the next scan retries
 		return ClaimOutdated
-	case running:
+	case d.locked():
 		return ClaimRunning
 	}
 	return ClaimStopped
