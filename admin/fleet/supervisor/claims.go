@@ -21,7 +21,7 @@ const (
 	ClaimRunning Claim = "running"
 	// ClaimStopped means that the directory has data and no process.
 	ClaimStopped Claim = "stopped"
-	// ClaimOutdated means that the directory is a copy: its server has been seen running elsewhere.
+	// ClaimOutdated means that the directory is a copy: its server has been seen running elsewhere, or has moved since.
 	ClaimOutdated Claim = "outdated"
 )
 
@@ -101,18 +101,14 @@ func (v *Supervisor) scan(ctx context.Context, sizes map[string]growth, now time
 // claim returns the condition of a directory of m, and marks the directory if m runs elsewhere. The mark is stored,
 // because the original is down by the time the difference matters.
 func (d directory) claim(ctx context.Context, s *topology.State, m topology.ManagedServer) Claim {
-	// A copy has the original's pid file, but not its lock.
-	original := func() bool { return d.locked() && d.address() == m.Addr }
-	switch {
-	case d.read(outdatedFile) != "":
+	switch last := d.address(); {
+	case d.read(outdatedFile) != "", last != "" && last != m.Addr:
 		return ClaimOutdated
-	case original():
+	case d.locked(): // a copy has the original's pid file, but not its lock
 		return ClaimRunning
-	case responds(ctx, s, m) && !original(): // this node may have just adopted and started it
+	case responds(ctx, s, m) && !d.locked(): // this node may have just adopted and started it
 		_ = d.write(outdatedFile, "This is a copy. The server has since run at "+m.Addr+".\n") // the next scan retries
 		return ClaimOutdated
-	case d.locked():
-		return ClaimRunning
 	}
 	return ClaimStopped
 }

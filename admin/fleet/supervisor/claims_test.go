@@ -67,6 +67,8 @@ func TestCopyOfRunningServerStaysOutdated(t *testing.T) {
 		now = now.Add(2 * copyPause)
 		expect(v, want)
 	}
+	f.movePort() // another node has adopted the server, and is down
+	expect(original, "map[s:outdated] [s]")
 }
 
 func TestOnlyLeftoversAreCapped(t *testing.T) {
