@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"slices"
 	"strconv"
 	"time"
 
@@ -101,9 +102,18 @@ func (g *group) watchOrigin(ctx context.Context) {
 	for i := 0; sleep(ctx, 100*time.Millisecond); i++ {
 		reply, err := ask(ctx, g.cluster.addrs()[i%nodeCount], "GET", g.originKey())
 		if origin := string(reply.Str); err == nil && origin != "" && origin != g.origin() {
-			g.servedOrigin.Store(&origin)
+			g.cluster.operator.working.Lock() // an adoption may be in progress
+			if !slices.ContainsFunc(g.cluster.exchanges, func(x *exchange) bool { return x[0].group == g && g.cluster.adopted(x) }) {
+				g.servedOrigin.Store(&origin)
+			}
+			g.cluster.operator.working.Unlock()
 		}
 	}
+}
+
+// adopted reports whether the operator has told a group to serve an outsider's data instead of its own.
+func (c *cluster) adopted(x *exchange) bool {
+	return x[1].group == nil && c.operator.count(regexp.MustCompile(`^CODIS\.GROUP REPLACE \d+ `+regexp.QuoteMeta(x[0].Addr)+` FORCE$`)) > 0
 }
 
 // restartMisplaced restarts everything with the addresses exchanged, and later puts the servers back.
@@ -127,12 +137,13 @@ func (c *cluster) restartMisplaced(ctx context.Context) error {
 }
 
 func (x *exchange) readImages(ctx context.Context, l *lab.Lab) error {
-	for i, p := range x {
+	for i := range x {
+		p := &x[i]
 		has, err := p.readImage(ctx, l, p.ledger)
 		if err != nil {
 			return err
 		}
-		x[i].had = has.within(p.ledger.acknowledged())
+		p.had = has.within(p.ledger.acknowledged())
 	}
 	return nil
 }
@@ -171,9 +182,9 @@ func (c *cluster) awaitForeignAlerts(ctx context.Context) {
 }
 
 // putBack checks that the misplaced data still exists, and returns it to its own address. If a
-// server was overwritten, the exchange is permanent.
+// server was overwritten or adopted, the exchange is permanent.
 func (c *cluster) putBack(ctx context.Context, x *exchange) error {
-	intact := true
+	intact := !c.adopted(x)
 	for i, host := range x.members() {
 		guest := x[1-i]
 		var missing, kept writes
