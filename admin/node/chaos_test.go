@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"os"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -51,6 +52,27 @@ func TestOutage(t *testing.T) {
 	}
 	if len(report.Findings) > 0 {
 		t.Error(report)
+	}
+}
+
+// TestManagedChaos runs one seed of the managed scenario: the operator promotes a stale replica
+// while the master is down, a machine returns with a new address, and a node is killed.
+func TestManagedChaos(t *testing.T) {
+	resptest.Needs(t, 7, 0)
+	if testing.Short() {
+		t.Skip("takes a minute")
+	}
+	if runtime.GOOS != "linux" {
+		t.Skip("needs /proc and several loopback addresses")
+	}
+	report, err := outage.Run(t.Context(), outage.Options{Managed: true, Seed: 11, Codis: binary(t), RedisServer: "redis-server", Out: testWriter{t}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(report.Findings) > 0 {
+		t.Error(report)
+	} else if report.Forced == 0 || report.Kept == 0 {
+		t.Errorf("the run must force a promotion that discards writes: %v", report)
 	}
 }
 
