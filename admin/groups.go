@@ -101,6 +101,8 @@ type Group struct {
 	TurnText     string       `json:"-" resp:"turn"`
 	Lost         Text         `json:"lost" doc:"Most recent data loss from a promotion: the number of writes and their keys, if known"`
 	Servers      List[Server] `json:"servers"`
+	Unverified   Text         `json:"unverified,omitempty" resp:"-" doc:"Most recent promotion for which a loss is neither proven nor ruled out"`
+	Managed      bool         `json:"managed,omitempty" resp:"-" doc:"Whether nodes run the group's servers"`
 }
 
 // Prospect says whether a master would be replaced.
@@ -164,6 +166,7 @@ type Server struct {
 	Policy    Text    `json:"maxmemory_policy" doc:"Eviction policy"`
 	Evicted   *int64  `json:"evicted_keys" doc:"Keys evicted since the server started"`
 	Error     Text    `json:"error" resp:"-" doc:"Why the state is not up"`
+	Node      string  `json:"node,omitempty" resp:"-" doc:"The node that runs a managed server"`
 }
 
 // groups lists all groups by ID.
@@ -199,7 +202,8 @@ func groupsOf(s *topology.State, health map[string]probe.Health) List[Group] {
 	var list List[Group]
 	for _, id := range sortedKeys(s.Groups) {
 		g := s.Groups[id]
-		row := Group{ID: GroupID(id), Epoch: g.Epoch, Master: g.Master, Slots: owned[id], OwnAuth: g.Auth != nil, Lost: Text(lossText(g.Losses))}
+		row := Group{ID: GroupID(id), Epoch: g.Epoch, Master: g.Master, Slots: owned[id], OwnAuth: g.Auth != nil, Managed: s.Fleet.Manages(id),
+			Lost: lossText(g.Losses, lossProven), Unverified: lossText(g.Losses, lossUnknown)}
 		if g.Auth != nil {
 			row.User = Text(g.Auth.User)
 		}
@@ -210,6 +214,9 @@ func groupsOf(s *topology.State, health map[string]probe.Health) List[Group] {
 		for _, srv := range g.Servers {
 			h, seen := health[srv.Addr]
 			shown := serverOf(srv, g, h, seen)
+			if shown.Node = warning.ManagerOf(s, srv.Addr); shown.Node != "" && h.Err != nil {
+				shown.Error = Text(warning.Reason(h.Err))
+			}
 			if srv.Addr == g.Master {
 				row.Keys, row.Memory = shown.Keys, shown.Memory
 			}
@@ -260,17 +267,6 @@ func serverOf(srv topology.Server, g topology.Group, h probe.Health, seen bool) 
 		s.SyncRead, s.SyncTotal = &h.SyncRead, orNull(h.SyncTotal)
 	}
 	return s
-}
-
-// lossText describes in one line the last change of the master that lost something; empty
-// for none.
-func lossText(losses []topology.Loss) string {
-	for _, l := range slices.Backward(losses) {
-		if l.Bytes != 0 {
-			return operation.OneLine(fmt.Sprintf("promotion %d, replacing %s (%s): %s", l.Epoch, l.From, time.UnixMilli(l.At).UTC().Format(time.RFC3339), l))
-		}
-	}
-	return ""
 }
 
 // groupOf returns a group, or the error that there is none.

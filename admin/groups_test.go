@@ -237,10 +237,10 @@ func TestPromoteAndReplace(t *testing.T) {
 // TestLossText: the last loss is told with its time, since it may be long ago.
 func TestLossText(t *testing.T) {
 	losses := []topology.Loss{{Epoch: 3, From: "a:1", Bytes: 9}, {Epoch: 7, From: "a:2", At: 1_797_000_000_000, Bytes: 5}, {Epoch: 9, From: "a:1"}}
-	if got, want := lossText(losses), "promotion 7, replacing a:2 (2026-12-11T14:40:00Z): 5 bytes of writes"; got != want {
+	if got, want := lossText(losses, lossProven), Text("promotion 7, replacing a:2 (2026-12-11T14:40:00Z): 5 bytes of writes"); got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	if got := lossText(losses[2:]); got != "" {
+	if got := lossText(losses[2:], lossProven); got != "" {
 		t.Errorf("nothing was lost, but: %q", got)
 	}
 }

@@ -308,6 +308,9 @@ func failovers(groups []admin.Group) (lines []string) {
 		if g.Lost != "" {
 			lines = append(lines, fmt.Sprintf("group %d: data loss in %s", g.ID, g.Lost))
 		}
+		if g.Unverified != "" {
+			lines = append(lines, fmt.Sprintf("group %d: no acknowledged write is known to be lost in %s", g.ID, g.Unverified))
+		}
 	}
 	return lines
 }

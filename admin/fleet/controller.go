@@ -28,9 +28,10 @@ const (
 	busyInterval = 100 * time.Millisecond
 	idleInterval = time.Second
 	stepTimeout  = time.Minute
-	// A failed step is retried after retryAfter, and fails its task after failAfter.
-	retryAfter = time.Second
-	failAfter  = 30 * time.Second
+	// A failed step is retried after retryAfter, needs an operator after blockedAfter, and fails its task after failAfter.
+	blockedAfter = 5 * time.Second
+	retryAfter   = time.Second
+	failAfter    = 30 * time.Second
 	// stallAfter is when a full sync stops holding back the syncs of other groups.
 	stallAfter = time.Hour
 )
@@ -252,7 +253,11 @@ func (t *term) takeSteps(ctx context.Context, v View, c plan.Cluster, steps []pl
 			f.first = f.last
 			t.log.Warn("step failed; retrying", "step", text)
 		}
-		failed[step], p.Blocked = f, append(p.Blocked, text)
+		if failed[step] = f; f.last.Sub(f.first) < blockedAfter {
+			p.Activity = append(p.Activity, text)
+			continue
+		}
+		p.Blocked = append(p.Blocked, text)
 		if v.State.Fleet.Task.Running() && f.last.Sub(f.first) > failAfter {
 			_ = t.endTask(ctx, v.State.Fleet.Layout, topology.JobFailed, text) // the next round retries
 		}

@@ -38,6 +38,14 @@ func (p *page) showPlan() {
 	p.submitUntil("Show the plan", `document.querySelector("dialog .plan")`)
 }
 
+// offersNo checks that the view does not offer actions.
+func (p *page) offersNo(labels ...string) {
+	p.tb.Helper()
+	for _, label := range labels {
+		p.wait("no action "+label, "!"+find(label))
+	}
+}
+
 // copyCommand clicks Copy, and returns the copied text.
 func (p *page) copyCommand() string {
 	p.tb.Helper()
@@ -83,6 +91,12 @@ func TestPageManagesMachines(t *testing.T) {
 	p.showPlan()
 	p.press(kb.Escape)
 
+	p.offersNo("Remove… n3")
+	p.visit("groups")
+	p.wait("the groups", find("Migrate slots… from group 1"))
+	p.offersNo("Password… of group 1", "Attach server… to group 1", "Delete… group 1")
+	p.visit("machines")
+
 	p.click("Drain… n3")
 	p.showPlan()
 	p.confirm("Drain")
@@ -94,15 +108,13 @@ func TestPageManagesMachines(t *testing.T) {
 	p.wait("one alert", `document.querySelectorAll(".health > div > .callout").length === 1 && document.body.innerText.includes("Machine n3 is unreachable, with 2 Redis servers")`)
 	p.click("Details, and how to replace it")
 	p.review("outage")
-	const remedy = `CODIS\.(GROUP DETACH \d+|NODE REMOVE) \S+( FORCE)?`
-	p.wait("three remedies", `(window.remedies = document.body.textContent.match(/`+remedy+`/g))?.length === 3`)
-	commands := eval[[]string](p, "window.remedies.sort()")
+	p.wait("one remedy", `document.querySelectorAll(".health > div .command").length === 1`)
+	command := p.copyCommand()
 	p.visit("machines")
+	p.wait("the removal to be offered", find("Remove… n3"))
 	p.click("End drain… n3")
 	p.confirm("End drain")
-	for _, command := range commands {
-		s.run(strings.NewReplacer("codis.", "", "force", "--force").Replace(strings.ToLower(command)))
-	}
+	do(t, first.addr, strings.Fields(command)...)
 	if f := s.settled(); len(f.Machines) != 2 || len(attached(f.Machines...)) != 6 {
 		t.Errorf("after the remedies: %+v, want 6 servers on 2 machines", f)
 	}

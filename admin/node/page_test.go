@@ -244,6 +244,7 @@ func TestPageServers(t *testing.T) {
 	p.see("Failover ready")
 	master.Kill()
 	state(master.Addr, "alarm")
+	p.offersNo("Promote… "+master.Addr, "Delete… group 1")
 	role := func(addr, want string) {
 		t.Helper()
 		p.wait(addr+" to be a "+want, fmt.Sprintf(`[...document.querySelectorAll("tr")].some((row) => row.cells[0].textContent.includes(%q) && row.cells[1].textContent.includes(%q))`, addr, want))
@@ -341,7 +342,8 @@ func TestPageLooks(t *testing.T) {
 		p.check("load " + l.String())
 		p.shoot(dir, "load-"+l.String(), true)
 	}
-	names := []string{"Add group…", "Attach server… to group 1", "Detach… " + replica.Addr, "Promote… " + replica.Addr, "Password… of group 1", "Delete… group 1"}
+	names := []string{"Add group…", "Attach server… to group 1", "Detach… " + replica.Addr, "Promote… " + replica.Addr, "Password… of group 1", "Delete… group 9"}
+	do(t, c.addr(0), "CODIS.GROUP", "ADD", "9", resptest.StartRedis(t).Addr)
 	p.visit("groups")
 	for at, l := range slices.Concat(looks, looks)[:len(names)] {
 		p.dress(l)

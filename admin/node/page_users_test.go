@@ -108,6 +108,10 @@ func TestPageUsersAndKeys(t *testing.T) {
 	p.lacks("billing")
 	p.visit("users")
 	p.see("requires the role admin")
+	p.visit("nodes")
+	p.see("Add node…")
+	p.offersNo("Add node…")
+	p.visit("users")
 
 	p.click("Log out")
 	p.logIn("admin", "sesame")

@@ -89,7 +89,7 @@ func Unusable(s probe.State) bool {
 	return s != probe.StateUp && s != probe.StateUnknown && s != probe.StateSuspect
 }
 
-func (c *collector) managed(addr string) bool { return managerOf(c.State, addr) != "" }
+func (c *collector) managed(addr string) bool { return ManagerOf(c.State, addr) != "" }
 
 // master warns about a group's master.
 func (c *collector) master(g topology.Group, h probe.Health) {

@@ -45,7 +45,7 @@ func outagesOf(obs Observation) outages {
 		if h.State != probe.StateDown {
 			continue
 		}
-		if node := managerOf(obs.State, addr); node != "" {
+		if node := ManagerOf(obs.State, addr); node != "" {
 			o[Server(addr)] = o[Node(node)]
 		} else if !alive[hostOf(addr)] {
 			o[Server(addr)] = names[hostOf(addr)]
@@ -145,8 +145,8 @@ func managedServer(s *topology.State, addr string) (topology.ManagedServer, bool
 	return topology.ManagedServer{}, false
 }
 
-// managerOf returns the node that runs a server; empty for an external server.
-func managerOf(s *topology.State, addr string) string {
+// ManagerOf returns the node that runs a server; empty for an external server.
+func ManagerOf(s *topology.State, addr string) string {
 	m, _ := managedServer(s, addr)
 	return m.Node
 }

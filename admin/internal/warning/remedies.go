@@ -138,7 +138,7 @@ func (c *collector) bestReplica(g topology.Group) (addr string) {
 
 // startAdvice explains how a server that is down comes back.
 func (c *collector) startAdvice(addr string) string {
-	switch node := managerOf(c.State, addr); {
+	switch node := ManagerOf(c.State, addr); {
 	case node == "":
 		return "restart the server"
 	case c.State.Nodes[node].ID == "":
@@ -211,7 +211,7 @@ func (c *collector) divergedRemedy(g topology.Group, h probe.Health) Remedy {
 
 // deniedAdvice explains how to regain access to a server that rejects this node.
 func (c *collector) deniedAdvice(g topology.Group, h probe.Health) string {
-	node := managerOf(c.State, h.Addr)
+	node := ManagerOf(c.State, h.Addr)
 	var explained *redis.Error
 	switch {
 	case node != "" && errors.Is(h.Err, secure.ErrCertificate):
@@ -233,14 +233,18 @@ func (c *collector) deniedAdvice(g topology.Group, h probe.Health) string {
 	return fmt.Sprintf("set its credentials with CODIS.GROUP AUTH %d [user] password", g.ID)
 }
 
-// errorOf returns why a server is unusable, in parentheses. It omits the error's hint, which assumes an external server.
+// errorOf returns why a server is unusable, in parentheses.
 func errorOf(h probe.Health) string {
-	var explained *redis.Error
-	switch {
-	case h.Err == nil || h.State == probe.StateBusy:
+	if h.Err == nil || h.State == probe.StateBusy { // the remedy says that a script blocks it
 		return ""
-	case errors.As(h.Err, &explained):
-		return because(explained.Text)
 	}
-	return because(h.Err.Error())
+	return because(Reason(h.Err))
+}
+
+// Reason returns a probe's error without its hint, which assumes an external server.
+func Reason(err error) string {
+	if explained, ok := errors.AsType[*redis.Error](err); ok {
+		return explained.Text
+	}
+	return err.Error()
 }

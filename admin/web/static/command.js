@@ -17,3 +17,11 @@ export function command(text) {
   }
   return h("div", { class: "command" }, h("code", {}, text), button(copied === text ? "Copied" : "Copy", { click: copy }));
 }
+
+/**
+ * Quotes an admin command for redis-cli.
+ * @param {string[]} args
+ */
+export function commandLine(args) {
+  return args.map((arg) => (/^[\w:.@=+/-]+$/.test(arg) ? arg : JSON.stringify(arg))).join(" ");
+}

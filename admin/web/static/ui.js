@@ -40,12 +40,20 @@ export function card({ title, id = null, actions = null, kind = "", note = null 
 }
 
 // button describes a button. kind is primary, danger or quiet. of completes the
-// label for screen readers, where the label alone is not clear.
-export function button(label, { click = undefined, kind = "", name = null, disabled = undefined, of = null, type = "button" }) {
+// label for screen readers, where the label alone is not clear. role is the least role that may use it.
+export function button(label, { click = undefined, kind = "", name = null, disabled = undefined, of = null, type = "button", role = "read" }) {
+  const forbidden = !may(role);
   return h("button", {
-    type, class: `button ${kind ?? ""}`, disabled, "aria-label": of ? `${label} ${of}` : null,
+    type, class: `button ${kind ?? ""}`, disabled: disabled || forbidden, title: forbidden ? `Requires the role ${role}` : null, "aria-label": of ? `${label} ${of}` : null,
     on: click ? { click } : {},
   }, name && icon(name), h("span", {}, label));
+}
+
+const roles = ["read", "operate", "admin"];
+
+// may reports whether the user has at least a role. Without a login, there are no roles.
+export function may(role) {
+  return !store.session?.role || roles.indexOf(store.session.role) >= roles.indexOf(role) || role === "read";
 }
 
 const shapes = { ok: "check", notice: "info", warning: "warning", alarm: "alarm", idle: "info", busy: "jobs" };

@@ -52,10 +52,7 @@ const latest = (g) => store.data.groups?.find((one) => one.id === g.id) ?? g;
 export function deleteGroup(g) {
   openDialog({
     title: `Delete group ${g.id}`, danger: true, submit: "Delete group",
-    ready: () => latest(g).slots === 0,
-    body: () => (latest(g).slots > 0
-      ? callout("warning", h("p", {}, `Group ${g.id} owns ${plural(latest(g).slots, "slot")}. Migrate them to another group first.`))
-      : happens([`Removes the group and its ${plural(g.servers.length, "server")} from the cluster.`, "Managed servers are stopped. External servers keep running with their data and replication settings."])),
+    body: () => happens([`Removes the group and its ${plural(g.servers.length, "server")} from the cluster.`, "Managed servers are stopped. External servers keep running with their data and replication settings."]),
     run: async () => finished(`Group ${g.id} deleted.`, await remove(`/groups/${g.id}`)),
   });
 }

@@ -9,7 +9,7 @@ import { icon } from "../icons.js";
 import { moveCount } from "../plan.js";
 import { setting, store } from "../store.js";
 import { tens, twos } from "./overview.js";
-import { button, callout, card, choice, empty, Filter, groupClass, lamp, page, rangeChoice, table, withData } from "../ui.js";
+import { button, callout, card, choice, empty, Filter, groupClass, lamp, may, page, rangeChoice, table, withData } from "../ui.js";
 
 export const groups = {
   title: "Groups",
@@ -17,10 +17,10 @@ export const groups = {
   enter: () => filter.reset(),
   render: () => page({
     title: "Groups", lead: "A group is a master and its replicas. Each slot belongs to one group.",
-    actions: button("Add group…", { click: addGroup, kind: "primary", name: "plus" }),
+    actions: button("Add group…", { role: "operate", click: addGroup, kind: "primary", name: "plus" }),
   }, withData(["groups"], (list) => (store.route.id ? one(list, store.route.id) : list.length === 0
     ? empty({ name: "groups", title: "There are no groups yet", text: "A group needs one Redis server, or at least two for high availability." },
-      button("Add the first group…", { click: addGroup, kind: "primary" }), button("Import a topology…", { click: importTable }))
+      button("Add the first group…", { role: "operate", click: addGroup, kind: "primary" }), button("Import a topology…", { role: "admin", click: importTable }))
     : draw(list)))),
 };
 
@@ -71,7 +71,7 @@ const known = (value) => value !== null && value !== undefined;
 
 function reads() {
   const value = setting("read-from");
-  if (value === undefined) return null;
+  if (value === undefined || !may("admin")) return null;
   return h("div", { class: "strip", key: "reads" },
     choice({
       legend: "Read from", name: "reads", value, pick: setReads,
@@ -90,22 +90,23 @@ function group(g, all) {
       [plural(g.slots, "slot"), known(g.keys) && `${brief(g.keys)} ${g.keys === 1 ? "key" : "keys"}`, known(g.memory_bytes) && bytes(g.memory_bytes)].filter(Boolean).join(", ")),
     actions: [
       store.route.id === null && h("a", { class: "button quiet", href: `#/groups/${g.id}`, "aria-label": `Load of group ${g.id}` }, "Load"),
-      button("Attach server…", { click: () => attachServer(g), of: `to group ${g.id}` }),
-      g.slots > 0 && button("Migrate slots…", { click: () => moveCount({ from: g.id }), disabled: !spare, of: `from group ${g.id}` }),
-      button("Password…", { click: () => setAuth(g), kind: "quiet", of: `of group ${g.id}` }),
-      button("Delete…", { click: () => deleteGroup(g), kind: "quiet", of: `group ${g.id}` }),
+      !g.managed && button("Attach server…", { role: "operate", click: () => attachServer(g), of: `to group ${g.id}` }),
+      g.slots > 0 && button("Migrate slots…", { role: "operate", click: () => moveCount({ from: g.id }), disabled: !spare, of: `from group ${g.id}` }),
+      !g.managed && button("Password…", { role: "admin", click: () => setAuth(g), kind: "quiet", of: `of group ${g.id}` }),
+      g.slots === 0 && button("Delete…", { role: "operate", click: () => deleteGroup(g), kind: "quiet", of: `group ${g.id}` }),
     ],
   },
   g.turn && callout("warning", h("p", {}, `${turns[g.turn.kind] ?? g.turn.kind} from ${g.turn.from} to ${g.turn.to} in progress. Requests for this group are paused.`),
     g.turn.reason && h("p", { class: "note" }, g.turn.reason)),
   g.lost && h("p", { class: "note" }, `Data loss in ${g.lost}`),
+  g.unverified && h("p", { class: "note" }, `No acknowledged write is known to be lost in ${g.unverified}`),
   failover(g), servers(g), troubles(g));
 }
 
 // troubles lists why servers can't be used.
 function troubles(g) {
   return g.servers.filter((s) => s.error).map((s) => h("div", { class: "callout alarm", key: `trouble-${s.addr}` },
-    icon("alarm"), h("div", {}, h("p", {}, s.error.includes(s.addr) ? s.error : `${s.addr}: ${s.error}`))));
+    icon("alarm"), h("div", {}, h("p", {}, s.node || s.state === "diverged" ? `${s.addr}: ${s.error}` : s.error))));
 }
 
 const turns = { failover: "Failover", switchover: "Switchover", replace: "Master replacement" };
@@ -118,7 +119,7 @@ function failover(g) {
 
 const states = {
   up: ["ok", "Up"], syncing: ["warning", "Syncing"], busy: ["warning", "Busy with a script"], suspect: ["warning", "Suspect"], loading: ["warning", "Loading"], down: ["alarm", "Down"],
-  diverged: ["alarm", "Diverged"], denied: ["alarm", "Authentication failed"], unknown: ["idle", "Not probed yet"],
+  diverged: ["alarm", "Diverged"], denied: ["alarm", "Access denied"], unknown: ["idle", "Not probed yet"],
 };
 
 function servers(g) {
@@ -133,10 +134,17 @@ function servers(g) {
       { label: "Offset", numeric: true, cell: (s) => count(s.offset) },
       { label: "Memory", numeric: true, cell: (s) => bytes(s.memory_bytes) },
       { label: "Keys", numeric: true, cell: (s) => brief(s.keys) },
-      { label: "Zone", cell: (s) => h("button", { type: "button", class: "link", "aria-label": `Zone of ${s.addr}: ${s.zone || "none"}. Change it`, on: { click: () => setZone(g, s) } }, s.zone || "none") },
+      { label: "Zone", cell: (s) => zone(g, s) },
       { label: "Actions", silent: true, cell: (s) => serverActions(g, s) },
     ],
   });
+}
+
+// zone is editable unless a managed server inherits it from its node.
+function zone(g, s) {
+  const name = s.zone || "none";
+  if (s.node || !may("operate")) return name;
+  return h("button", { type: "button", class: "link", "aria-label": `Zone of ${s.addr}: ${name}. Change it`, on: { click: () => setZone(g, s) } }, name);
 }
 
 function state(s) {
@@ -151,9 +159,10 @@ function copied(s) {
 }
 
 function serverActions(g, s) {
-  if (s.role === "master") return s.state === "up" ? null : button("Replace…", { click: () => replaceMaster(g), kind: "quiet", of: s.addr });
+  if (g.turn) return null;
+  if (s.role === "master") return s.state !== "up" && !g.managed && button("Replace…", { role: "operate", click: () => replaceMaster(g), kind: "quiet", of: s.addr });
   return [
-    button("Promote…", { click: () => promoteServer(g, s), of: s.addr }),
-    button("Detach…", { click: () => detachServer(g, s), kind: "quiet", of: s.addr }),
+    ["up", "diverged"].includes(s.state) && button("Promote…", { role: "operate", click: () => promoteServer(g, s), of: s.addr }),
+    button("Detach…", { role: "operate", click: () => detachServer(g, s), kind: "quiet", of: s.addr }),
   ];
 }

@@ -74,11 +74,11 @@ function actions(job) {
   const verb = (word, then) => () => act(job, word, then);
   return h("div", { class: "actions end" },
     job.state === "paused"
-      ? button("Resume", { click: verb("resume", "resumed"), kind: "primary", of: `job ${job.id}` })
-      : button("Pause", { click: verb("pause", "will pause after the current batch"), of: `job ${job.id}` }),
-    job.reason?.includes("FORCE") && button("Force…", { click: () => force(job), kind: "danger", of: `job ${job.id}` }),
-    button("Limits…", { click: () => throttle(job), of: `job ${job.id}` }),
-    button("Cancel…", { click: () => cancel(job), kind: "quiet", of: `job ${job.id}` }));
+      ? button("Resume", { role: "operate", click: verb("resume", "resumed"), kind: "primary", of: `job ${job.id}` })
+      : button("Pause", { role: "operate", click: verb("pause", "will pause after the current batch"), of: `job ${job.id}` }),
+    job.reason?.includes("FORCE") && button("Force…", { role: "operate", click: () => force(job), kind: "danger", of: `job ${job.id}` }),
+    button("Limits…", { role: "operate", click: () => throttle(job), of: `job ${job.id}` }),
+    button("Cancel…", { role: "operate", click: () => cancel(job), kind: "quiet", of: `job ${job.id}` }));
 }
 
 async function act(job, verb, then) {

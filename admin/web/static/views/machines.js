@@ -6,7 +6,7 @@ import { h } from "../dom.js";
 import { bytes, plural } from "../format.js";
 import { Resource } from "../resource.js";
 import { button, callout, card, groupChip, lamp, page, withData } from "../ui.js";
-import { removeNode } from "./nodes.js";
+import { removeButton } from "./nodes.js";
 
 /**
  * @typedef {{addr: string, group: number, role: ?string, state: string, error: ?string, external?: boolean}} Server
@@ -40,9 +40,9 @@ function actions(f) {
   const disabled = !f.live || f.machines.length === 0 || f.task?.state === "running";
   const size = { groups: f.groups || f.machines.length, replicas: hasServers(f) ? f.replicas : Math.min(1, f.machines.length - 1) };
   return [
-    button("Restart servers…", { click: restart, disabled: disabled || !hasServers(f) }),
-    button("Add node…", { click: addNode, name: "plus" }),
-    button("Scale…", { click: () => scale(size), kind: "primary", disabled }),
+    button("Restart servers…", { role: "operate", click: restart, disabled: disabled || !hasServers(f) }),
+    button("Add node…", { role: "admin", click: addNode, name: "plus" }),
+    button("Scale…", { role: "operate", click: () => scale(size), kind: "primary", disabled }),
   ];
 }
 
@@ -61,7 +61,7 @@ function progress(f) {
     (running || f.activity.length > 0) && callout("notice",
       running && h("p", { class: "strong" }, `A ${task.kind} is running.`),
       f.activity.map((text) => h("p", {}, text)),
-      running && button("Stop…", { click: () => cancelTask(task.kind), of: `the ${task.kind}` })));
+      running && button("Stop…", { role: "operate", click: () => cancelTask(task.kind), of: `the ${task.kind}` })));
 }
 
 /** @param {string} addr */
@@ -104,9 +104,9 @@ function machineCard({ host, node, managed, servers }) {
   managed?.problem && callout("alarm", h("p", {}, managed.problem)),
   servers.length === 0 ? h("p", { class: "note" }, "No servers") : h("ul", {}, servers.toSorted((a, b) => a.group - b.group).map(serverRow)),
   node && h("div", { class: "actions" },
-    managed && !managed.drain && button("Drain…", { click: () => drain(node.id), of: node.id }),
-    managed?.drain && button("End drain…", { click: () => undrain(node.id), of: node.id }),
-    button("Remove…", { click: () => removeNode(node), kind: "quiet", of: node.id })));
+    managed && !managed.drain && button("Drain…", { role: "operate", click: () => drain(node.id), of: node.id }),
+    managed?.drain && button("End drain…", { role: "operate", click: () => undrain(node.id), of: node.id }),
+    removeButton(node)));
 }
 
 /**

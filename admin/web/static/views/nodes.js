@@ -5,13 +5,14 @@ import { post, remove, segment } from "../api.js";
 import { checkbox, finished, openDialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { brief, bytes, count, dash, micros, millis, span } from "../format.js";
+import { store } from "../store.js";
 import { button, callout, card, fact, lamp, page, table, withData } from "../ui.js";
 
 export const nodes = {
   title: "Nodes",
-  needs: ["nodes", "overview"],
+  needs: ["nodes", "overview", "groups"],
   render: () => page({ title: "Nodes", lead: "Clients can connect to any node. Up to five nodes are Raft voters, and one is the leader.",
-    actions: button("Add node…", { click: addNode, name: "plus" }) },
+    actions: button("Add node…", { role: "admin", click: addNode, name: "plus" }) },
     withData(["nodes", "overview"], (list, o) => [h("section", { class: "card flush", "aria-label": "Nodes", key: "nodes" }, table({
       caption: "Cluster nodes", rows: list, id: (n) => n.id, columns,
     })), o.raft && raft(o)])),
@@ -54,9 +55,15 @@ function state(n) {
 
 function actions(n) {
   return [
-    n.voter && n.role !== "leader" && button("Make leader…", { click: () => transfer(n), of: n.id }),
-    button("Remove…", { click: () => removeNode(n), kind: "quiet", of: n.id }),
+    n.voter && n.role !== "leader" && n.up !== false && button("Make leader…", { role: "operate", click: () => transfer(n), of: n.id }),
+    removeButton(n),
   ];
+}
+
+// removeButton is absent for the last node, and for one whose managed servers respond, which must be drained first.
+export function removeButton(n) {
+  const running = store.data.groups?.some((g) => g.servers.some((s) => s.node === n.id && s.state !== "down"));
+  return running === false && store.data.nodes?.length > 1 && button("Remove…", { role: "operate", click: () => removeNode(n), kind: "quiet", of: n.id });
 }
 
 function transfer(n) {
@@ -69,7 +76,7 @@ function transfer(n) {
   });
 }
 
-export function removeNode(n) {
+function removeNode(n) {
   openDialog({
     title: `Remove node ${n.id}`, danger: true, submit: "Remove",
     body: (form) => [

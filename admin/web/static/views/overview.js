@@ -5,7 +5,7 @@ import { h } from "../dom.js";
 import { chart, pickRange } from "../charts.js";
 import { ago, brief, bytes, count, dash, micros, plural, when } from "../format.js";
 import { card, callout, choice, fact, lamp, page, rangeChoice, tile, withData } from "../ui.js";
-import { byMachine, machineAlert } from "./outages.js";
+import { problems } from "./problems.js";
 import { redraw, store } from "../store.js";
 
 let scope = "cluster";
@@ -16,9 +16,6 @@ const healths = {
   critical: ["alarm", "Some keys are unavailable"],
   down: ["alarm", "All keys are unavailable"],
 };
-
-// levels maps the levels of warnings to those of lamps, the worst first.
-const levels = { alarm: "alarm", down: "alarm", critical: "alarm", warning: "warning", degraded: "warning", notice: "notice" };
 
 export const overview = {
   title: "Overview",
@@ -39,34 +36,9 @@ function warnings(o) {
       h("p", { class: "strong" }, "There are no servers yet."),
       h("p", {}, "Scale the cluster to let its nodes start Redis servers. ", h("a", { href: "#/machines" }, "Go to Machines")),
       h("p", {}, "Or add a group of your own servers, then assign slots to it. ", h("a", { href: "#/groups" }, "Go to Groups"))),
-    byMachine(urgent).map((list) => (list.length > 1 ? machineAlert(list) : warning(list[0]))),
+    problems(urgent),
     notices.length > 0 && h("details", { class: "more" },
-      h("summary", {}, plural(notices.length, "notice")), notices.map((w) => warning(w))));
-}
-
-// warning says what is wrong and what mends it in a line each. Between them a text has details, which open.
-function warning(w) {
-  const [what, ...rest] = w.text.split(/; (?![^()]*\))/);
-  const mends = rest.pop();
-  const [, said, aside] = what.match(/^(.*?)( \(.*; .*\).*)?$/s);
-  const between = [aside && what, ...rest].filter(Boolean);
-  return h("div", { key: w.code + said.split(" (")[0] }, callout(levels[w.level] ?? "warning",
-    h("p", { class: "strong" }, said), h("p", {}, mends && `${mends}. `, remedy(w)),
-    between.length > 0 && h("details", { class: "more" }, h("summary", {}, "Details"), between.map((text) => h("p", {}, text)))));
-}
-
-// The views with the buttons against a warning, by the first word of its code.
-const remedies = {
-  Groups: ["server", "master", "masters", "replica", "group", "failover", "memory", "refused", "observer", "restart"],
-  Machines: ["automation", "task", "supervisor", "shared"],
-  Slots: ["slots"], Jobs: ["job"], Nodes: ["node", "leader", "voters", "nonvoters", "disk", "unconfirmed", "versions"],
-};
-
-function remedy({ code, text }) {
-  const view = code === "no-replica" ? "Groups" : Object.keys(remedies).find((name) => remedies[name].includes(code.split("-")[0]));
-  const group = view === "Groups" && text.match(/\bgroup (\d+)/)?.[1];
-  if (group) return h("a", { href: `#/groups/${group}` }, `Go to group ${group}`);
-  return view && h("a", { href: `#/${view.toLowerCase()}` }, `Go to ${view}`);
+      h("summary", {}, plural(notices.length, "notice")), problems(notices)));
 }
 
 // errors lists what clients are refused, by code and by who refuses it.

@@ -32,7 +32,7 @@ export function rulesCard(epoch) {
   follow(epoch);
   return card({
     title: "Co-location rules", note: "The keys of a rule share one slot, so transactions and scripts can use them together.",
-    actions: [listed?.length !== 0 && button("Refresh", { click: load, kind: "quiet", of: "rules" }), button("Add rule…", { click: addRule })],
+    actions: [listed?.length !== 0 && button("Refresh", { click: load, kind: "quiet", of: "rules" }), button("Add rule…", { role: "operate", click: addRule })],
   }, listed instanceof Problem ? problemBox(listed) : listed?.length > 0 && table({
     caption: "Co-location rules", rows: listed, id: (r) => r.name,
     columns: [
@@ -47,7 +47,7 @@ export function rulesCard(epoch) {
         label: "Actions",
         cell: (r) => (r.job
           ? h("a", { href: `#/jobs/${r.job}` }, lamp("busy", r.state))
-          : button("Delete…", { click: () => deleteRule(r), kind: "quiet", of: `rule ${r.name}` })),
+          : button("Delete…", { role: "operate", click: () => deleteRule(r), kind: "quiet", of: `rule ${r.name}` })),
       },
     ],
   }));

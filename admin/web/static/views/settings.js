@@ -16,7 +16,7 @@ export const settings = {
     title: "Settings", lead: "Settings apply to all nodes and take effect immediately.",
     actions: [
       h("a", { class: "button", href: "/api/v1/export", download: "codis.json" }, "Export the topology"),
-      button("Import a topology…", { click: importTable }),
+      button("Import a topology…", { role: "admin", click: importTable }),
     ],
   }, withData(["settings"], (list) => {
     const rows = filter.keep(list, (row) => `${row.name} ${row.help}`);
@@ -30,7 +30,7 @@ export const settings = {
           { label: "Name", cell: (row) => h("code", {}, row.name) },
           { label: "Value", cell: value },
           { label: "Description", wide: true, cell: (row) => row.help },
-          { label: "Actions", silent: true, cell: (row) => button("Edit…", { click: () => editSetting(row), of: row.name }) },
+          { label: "Actions", silent: true, cell: (row) => button("Edit…", { role: "admin", click: () => editSetting(row), of: row.name }) },
         ],
       }))),
     ];

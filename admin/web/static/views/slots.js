@@ -22,8 +22,8 @@ export const slots = {
   render: () => page({
     title: "Slots", lead: "Each key hashes to one of 1,024 slots, and each slot belongs to one group.",
     actions: [
-      button("Migrate slots…", { click: () => moveCount(), name: "arrow", disabled: !several() }),
-      button("Rebalance…", { click: rebalance, kind: "primary", disabled: !several() }),
+      button("Migrate slots…", { role: "operate", click: () => moveCount(), name: "arrow", disabled: !several() }),
+      button("Rebalance…", { role: "operate", click: rebalance, kind: "primary", disabled: !several() }),
     ],
   }, withData(["slots", "groups"], draw)),
 };
@@ -40,7 +40,7 @@ function draw(answer, groups) {
   return [
     free > 0 && callout("warning",
       h("p", {}, `${plural(free, "slot")} ${free === 1 ? "has" : "have"} no group: requests for their keys fail.`),
-      button("Assign them…", { click: assignSlots })),
+      button("Assign them…", { role: "operate", click: assignSlots })),
     h("section", { class: "card", "aria-labelledby": "map-title", key: "map" },
       h("div", { class: "card-head" },
         h("div", {}, h("h2", { id: "map-title" }, "Map"), h("p", { class: "note" }, "Click or use the arrow keys; hold Shift to select a range.")),
@@ -90,7 +90,7 @@ function chosen(cells) {
       // Screen readers read out the focused cell by themselves, but not a range.
       h("span", { "aria-live": selected > 1 ? "polite" : "off" }, selected > 1 ? `${plural(selected, "slot")} selected: ${start}–${end}` : `Slot ${start} selected`),
       selected > 1 && button("Clear", { click: forget, kind: "quiet" }),
-      button("Migrate range…", { click: () => moveRange({ start, end, owner: cells[start].group }), name: "arrow", disabled: !several() })));
+      button("Migrate range…", { role: "operate", click: () => moveRange({ start, end, owner: cells[start].group }), name: "arrow", disabled: !several() })));
 }
 
 function lookup() {

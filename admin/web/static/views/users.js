@@ -18,7 +18,7 @@ export const users = {
   poll: () => list.load(),
   render: () => page({
     title: "Users", lead: "The built-in users default and admin are set by node options.",
-    actions: list.value && button("Add user…", { click: () => editUser(), kind: "primary", name: "plus" }),
+    actions: list.value && button("Add user…", { role: "admin", click: () => editUser(), kind: "primary", name: "plus" }),
   }, list.render((rows) => (rows.length === 0
     ? empty({ name: "users", title: "There are no users yet", text: "Give each application and operator its own password and permissions." })
     : h("section", { class: "card flush", "aria-label": "Users", key: "users" }, table({ caption: "Users", rows, id: (u) => u.name, columns }))))),
@@ -37,7 +37,7 @@ const columns = [
   { label: "Role", cell: (u) => u.role },
   { label: "ACL rules", wide: true, cell: (u) => h("code", {}, parse(u).rules) },
   { label: "Actions", silent: true, cell: (u) => [
-    button("Edit…", { click: () => editUser(u), of: u.name }), button("Delete…", { click: () => deleteUser(u), kind: "quiet", of: u.name }),
+    button("Edit…", { role: "admin", click: () => editUser(u), of: u.name }), button("Delete…", { role: "admin", click: () => deleteUser(u), kind: "quiet", of: u.name }),
   ] },
 ];
 

@@ -1,0 +1,46 @@
+package admin
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"codis/admin/internal/operation"
+	"codis/raftstore/topology"
+)
+
+// lossVerdict is what the measurement of a promotion proves.
+type lossVerdict int
+
+const (
+	lossless lossVerdict = iota
+	lossUnknown
+	lossProven
+)
+
+// verdictOf does not take the number of bytes as proof, because the stream also has heartbeats and expirations.
+func verdictOf(l topology.Loss) lossVerdict {
+	counted, bound := l.Writes, l.AtMost
+	noneAcknowledged := bound != nil && bound.Nodes > 0 && bound.Writes == 0
+	switch {
+	case l.Bytes == 0, counted != nil && counted.Writes+counted.Deletions == 0:
+		return lossless
+	case noneAcknowledged && bound.Silent == 0 && (counted == nil || counted.Writes == 0):
+		return lossless
+	case noneAcknowledged && bound.Silent == 0: // requests in flight, or clients that bypass the nodes
+		return lossUnknown
+	case counted != nil && counted.Writes > 0, counted == nil && l.Bytes > 0 && !noneAcknowledged:
+		return lossProven
+	}
+	return lossUnknown
+}
+
+// lossText describes in one line the last promotion with a verdict; empty if there is none.
+func lossText(losses []topology.Loss, verdict lossVerdict) Text {
+	for _, l := range slices.Backward(losses) {
+		if verdictOf(l) == verdict {
+			return Text(operation.OneLine(fmt.Sprintf("promotion %d, replacing %s (%s): %s", l.Epoch, l.From, time.UnixMilli(l.At).UTC().Format(time.RFC3339), l)))
+		}
+	}
+	return ""
+}
