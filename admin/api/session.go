@@ -218,6 +218,7 @@ type loginView struct {
 	CSRF      *string `json:"csrf"`
 	Token     *string `json:"token"`
 	ExpiresAt int64   `json:"expires_at"`
+	Role      string  `json:"role"`
 }
 
 // login opens a session.
@@ -241,7 +242,7 @@ func (a *API) login(w http.ResponseWriter, r *http.Request) error {
 		return problemf(http.StatusForbidden, codeForbid, "user %s has no role in the cluster", body.User).hinted("an admin can grant one: codis user set " + body.User + " role:read")
 	}
 	a.log.Info("logged in", "caller", r.RemoteAddr, "user", cmp.Or(body.User, adminUser), "bearer", body.Bearer)
-	v := loginView{ExpiresAt: s.expires.UnixMilli()}
+	v := loginView{ExpiresAt: s.expires.UnixMilli(), Role: a.roleOf(s).String()}
 	if body.Bearer {
 		v.Token = &token
 		return writeValue(w, http.StatusOK, v)

@@ -83,12 +83,19 @@ func freeServerPorts(t *testing.T) int {
 
 func (s *site) add(capacity int, flags ...string) *process {
 	s.t.Helper()
+	return s.addWith(capacity, func(*process) []string { return flags })
+}
+
+// addWith is add for flags that depend on the new node's addresses.
+func (s *site) addWith(capacity int, more func(*process) []string) *process {
+	s.t.Helper()
 	id := fmt.Sprint("n", len(s.nodes)+1)
-	flags = append([]string{"--servers", strconv.Itoa(capacity), "--server-port", strconv.Itoa(freeServerPorts(s.t)), "--redis-server", s.executable}, flags...)
+	flags := []string{"--servers", strconv.Itoa(capacity), "--server-port", strconv.Itoa(freeServerPorts(s.t)), "--redis-server", s.executable}
 	if len(s.nodes) > 0 {
 		flags = append(flags, "--join", s.addrs())
 	}
 	p := newProcess(s.t, s.binary, id, flags...)
+	p.spec.Args = append(p.spec.Args, more(p)...)
 	p.spec.Args[4] += ` "it's" é`
 	p.start(s.t)
 	s.nodes[id] = p
@@ -209,11 +216,20 @@ func attached(machines ...admin.Machine) (list []admin.ManagedServer) {
 	return slices.DeleteFunc(list, func(v admin.ManagedServer) bool { return v.Role == "" })
 }
 
+// password returns the managed servers' password, which only nodes with servers store.
+func (s *site) password() string {
+	for _, p := range s.nodes {
+		if text, err := os.ReadFile(filepath.Join(supervisor.Root(p.dir()), supervisor.PasswordFile)); err == nil {
+			return strings.TrimSpace(string(text))
+		}
+	}
+	return ""
+}
+
 // direct sends a command to a managed server.
 func (s *site) direct(addr string, args ...string) resp.Reply {
 	s.t.Helper()
-	password, _ := os.ReadFile(filepath.Join(supervisor.Root(s.nodes["n1"].dir()), supervisor.PasswordFile))
-	c, err := resp.Dial(s.t.Context(), resp.ClientOptions{Addr: addr, Password: strings.TrimSpace(string(password))})
+	c, err := resp.Dial(s.t.Context(), resp.ClientOptions{Addr: addr, Password: s.password()})
 	if err != nil {
 		s.t.Fatal(err)
 	}

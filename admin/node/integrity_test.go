@@ -2,8 +2,6 @@ package node_test
 
 import (
 	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -127,38 +125,6 @@ func TestRollbackAlert(t *testing.T) {
 	waitResult(t, c.addr(0), "codis_health:critical", "CODIS.INFO")
 	do(t, c.addr(0), "CODIS.GROUP", "ACK", "1")
 	waitResult(t, c.addr(0), "codis_health:ok", "CODIS.INFO")
-}
-
-// TestAlertOffersPromotion: the alert about a live but unusable master names a command, and that command works.
-func TestAlertOffersPromotion(t *testing.T) {
-	t.Parallel()
-	for _, fault := range []string{"MISCONF", "script"} {
-		t.Run(fault, func(t *testing.T) {
-			t.Parallel()
-			master := resptest.StartRedis(t, "--busy-reply-threshold", "10", "--save", "3600 1", "--repl-diskless-sync", "yes")
-			replica := master.StartReplica(t)
-			node := newCluster(t, 1, []string{master.Addr, replica.Addr}).addr(0)
-			command := []string{"CODIS.GROUP", "PROMOTE", "1", replica.Addr}
-			waitResult(t, node, "yes: to", "CODIS.GROUPS")
-			if fault == "script" {
-				command = append(command, "FORCE")
-				conn, err := master.Client(t).Detach()
-				if err != nil {
-					t.Fatal(err)
-				}
-				defer conn.Close()
-				fmt.Fprint(conn, "EVAL \"redis.call('SET','k','v') while true do end\" 0\r\n")
-			} else {
-				if err := os.Mkdir(filepath.Join(master.Dir, "dump.rdb"), 0o700); err != nil {
-					t.Fatal(err)
-				}
-				waitResult(t, master.Addr, "saving started", "BGSAVE")
-			}
-			waitResult(t, node, strings.Join(command, " "), "CODIS.INFO")
-			do(t, node, command...)
-			waitResult(t, node, "OK", "SET", "k", "v")
-		})
-	}
 }
 
 // TestHeartbeatIsInvisible: neither clients nor operators see the reserved keys.

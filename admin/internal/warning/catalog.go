@@ -46,6 +46,8 @@ var catalog = []Section{{"Nodes and quorum", []Entry{
 	{Code: "unconfirmed", Meaning: "The leader cannot commit to a majority", Remedy: "Check the logs and disks of the listed voters"},
 	{Code: "node-unreachable", Meaning: "The leader cannot reach a node", Remedy: removeLostNode, Commands: true},
 	{Code: "node-silent", Meaning: "A node has stopped renewing its lease", Remedy: removeLostNode, Commands: true},
+	{Code: "node-awaited", Meaning: "A quorum recovery or a reset has removed a node whose managed servers may still have data", Commands: true,
+		Remedy: "Run `codis node reset --dir DIR --yes` on its machine, and start it with `--join`. If the machine is permanently lost, run `codis node remove ID`"},
 	{Code: "node-behind", Meaning: "A running node has not adopted the current topology", Remedy: "Check its log and disk, or restart it"},
 	{Code: "disk", Meaning: "A node cannot write its Raft log", Remedy: "Free some space or repair the disk"},
 	{Code: "joining", Meaning: "The queried node is not a member yet", Remedy: "Its log shows what it is waiting for"},
@@ -114,7 +116,7 @@ var catalog = []Section{{"Nodes and quorum", []Entry{
 	{Code: "memory-overcommitted", Meaning: "The `maxmemory` of a node's servers exceeds its memory", Remedy: "Lower it with `codis server config set`, or add nodes", Commands: true},
 }}, {"Slots and migration", []Entry{
 	{Code: "slots-unassigned", Meaning: "Slots belong to no group", Remedy: "Run `codis assign auto`. If servers already have keys of these slots, assign each slot to the group that has them", Commands: true},
-	{Code: "slots-held", Meaning: "A migration has paused slots for longer than `hold-deadline`", Remedy: "Repair the node that has not acknowledged the pause, or cancel the job", Commands: true},
+	{Code: "slots-held", Meaning: "A migration has paused slots for longer than `hold-deadline`", Remedy: "Restore the quorum, or repair the leader's disk; the leader then ends the pause"},
 	{Code: "job-paused", Meaning: "A job is paused", Remedy: "Resume or cancel it", Commands: true},
 	{Code: "job-reason", Meaning: "A job is waiting", Remedy: "Fix the reported cause; the job then continues"},
 	{Code: "cross-slot", Meaning: "Commands or transactions use keys of several slots together", Remedy: addRule, Commands: true},

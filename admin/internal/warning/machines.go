@@ -41,6 +41,9 @@ func outagesOf(obs Observation) outages {
 			o[node] = names[host]
 		}
 	}
+	for _, id := range obs.State.Fleet.Awaited {
+		o[Node(id)] = id
+	}
 	for addr, h := range obs.Servers {
 		if h.State != probe.StateDown {
 			continue
@@ -104,6 +107,9 @@ func machineWarning(all []Warning) Warning {
 			p.Evidence = append(p.Evidence, joinNonEmpty("; ", w.Cause, strings.Join(w.Observations(), "; "), w.Remedy.Advice))
 		} else if w.Subject.Kind == "node" {
 			p.Evidence = append(p.Evidence, w.Observations()...)
+		}
+		if w.Code == "node-awaited" { // starting it is not enough
+			p.Remedy.Advice = w.Remedy.Advice
 		}
 		p.Remedy = p.Remedy.Run(w.Remedy.Commands...)
 		for _, a := range w.Remedy.Alternatives {

@@ -22,6 +22,11 @@ func (c *collector) nodes() {
 			c.unreachable(id)
 		}
 	}
+	for _, id := range c.State.Fleet.Awaited {
+		c.addOutage(c.withRemoval(Problem{Level: LevelDegraded, Code: "node-awaited", Subject: Node(id),
+			Cause:  fmt.Sprintf("node %s was removed by a recovery or reset, and its servers may still have data", id),
+			Remedy: Advise("to rejoin node %s with its servers, %s", id, resetAdvice)}, id), id)
+	}
 	versions := map[string]bool{}
 	for _, n := range c.State.Nodes {
 		versions[n.Version] = true
@@ -84,7 +89,7 @@ func (c *collector) withRemoval(p Problem, id string) Problem {
 			force, p.Evidence = true, append(p.Evidence, fmt.Sprintf("it has the master of group %d", m.Group))
 		}
 	}
-	p.Remedy = p.Remedy.Or(ifMachineLost, forceIf(force, Cmd("CODIS.NODE", "REMOVE", id)))
+	p.Remedy = p.Remedy.Or(ifMachineLost, forceIf(force && !c.State.Fleet.Awaits(id), Cmd("CODIS.NODE", "REMOVE", id)))
 	return p
 }
 

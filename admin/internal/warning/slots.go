@@ -56,7 +56,7 @@ func (c *collector) assignRemedy() Remedy {
 func (c *collector) jobs() {
 	deadline := c.State.Settings.Duration("hold-deadline")
 	for _, id := range slices.Sorted(maps.Keys(c.State.Jobs)) {
-		j, cancel := c.State.Jobs[id], Cmd("CODIS.JOB", id, "CANCEL")
+		j := c.State.Jobs[id]
 		if j.State.Finished() {
 			continue
 		}
@@ -64,7 +64,7 @@ func (c *collector) jobs() {
 		if j.State == topology.JobPaused {
 			c.add(Problem{Level: LevelNotice, Code: "job-paused", Subject: Job(id),
 				Cause:  fmt.Sprintf("job %d is paused with %d slots left%s", id, left, because(j.Reason)),
-				Remedy: Advise("resume it").Run(Cmd("CODIS.JOB", id, "RESUME")).Or("if it is no longer wanted", cancel)})
+				Remedy: Advise("resume it").Run(Cmd("CODIS.JOB", id, "RESUME")).Or("if it is no longer wanted", Cmd("CODIS.JOB", id, "CANCEL"))})
 		} else if j.Reason != "" {
 			c.add(Problem{Level: LevelNotice, Code: "job-reason", Subject: Job(id),
 				Cause: fmt.Sprintf("job %d (%s, %d slots left): %s", id, j.State, left, j.Reason), Remedy: Advise("it continues automatically once that is resolved")})
@@ -73,7 +73,7 @@ func (c *collector) jobs() {
 			if b.Phase == topology.BatchHolding && c.Held[b.Epoch] > deadline {
 				c.add(Problem{Level: LevelCritical, Code: "slots-held", Subject: Job(id),
 					Cause:  fmt.Sprintf("slots %s have been paused for %s, so their requests get -TRYAGAIN (job %d)", spans(b.Slots()), c.Held[b.Epoch].Round(time.Second), id),
-					Remedy: Advise("CODIS.NODES shows which node has not acknowledged epoch %d", b.Epoch).Or("if the migration can be repeated later", cancel)})
+					Remedy: Advise("the leader ends the pause as soon as it can commit; CODIS.NODES shows the leader, and which node has not acknowledged epoch %d", b.Epoch)})
 			}
 		}
 	}

@@ -93,7 +93,7 @@ async function begin() {
 
 onChange(draw);
 whenLoggedOut(leave);
-whenLoggedIn((answer) => enter({ ...store.session, logged_in: true, csrf: answer.csrf }));
+whenLoggedIn((answer) => enter({ ...store.session, logged_in: true, csrf: answer.csrf, role: answer.role }));
 whenSession((session) => {
   store.session = { ...session, node: store.session?.node };
   setToken(session.csrf ?? null);

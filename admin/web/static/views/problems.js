@@ -65,14 +65,14 @@ function link({ code, group, subject }) {
 
 /** @param {Warning[]} warnings */
 function machineAlert(warnings) {
-  const [{ machine }] = warnings;
+  const [{ machine, level }] = warnings;
   const servers = warnings.filter((w) => w.code === "server-down").length;
-  const critical = warnings.filter((w) => w.level !== "degraded");
-  const others = warnings.filter((w) => w.level === "degraded");
-  const lines = (/** @type {Warning} */ w) => [h("p", {}, w.cause ?? w.text), details(w)];
-  return h("div", { key: `machine ${machine}` }, callout(critical.length > 0 ? "alarm" : "warning",
+  const urgent = warnings.filter((w) => w.level !== "degraded" || w.code === "node-awaited");
+  const others = warnings.filter((w) => !urgent.includes(w));
+  const lines = (/** @type {Warning} */ w) => [h("p", { class: "strong" }, w.cause ?? w.text), details(w)];
+  return h("div", { key: `machine ${machine}` }, callout(levels[level] ?? "warning",
     h("p", { class: "strong" }, `Machine ${machine} is unreachable`, servers > 0 && `, with ${plural(servers, "Redis server")}`),
-    critical.map(lines),
+    urgent.map(lines),
     h("p", {}, "Check that the machine, its processes and its network are up. ", h("a", { href: "#/machines" }, "Go to Machines")),
     others.length > 0 && h("details", { class: "more" }, h("summary", {}, "Details, and how to replace it"), others.map(lines))));
 }

@@ -1,0 +1,223 @@
+package node_test
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"codis/admin/internal/warning"
+	"codis/raftstore/topology"
+	"codis/router/resp/resptest"
+)
+
+// remedyCase is a problem and one of its remedies.
+type remedyCase struct {
+	code string
+	// condition is part of the condition of the alternative to follow; empty for the unconditional commands.
+	condition string
+	// provoke starts a cluster, writes keys and causes the problem.
+	provoke func(*testing.T) *operator
+}
+
+var remedyCases = []remedyCase{
+	{"node-unreachable", "permanently lost", managedMachineLost},
+	{"node-silent", "permanently lost", servingNodeLost},
+	{"node-awaited", "permanently lost", quorumRecovered},
+	{"server-down", "the writes that", masterLostWithoutFailover},
+	{"server-down", "it is permanently lost", replicaLost},
+	{"server-down", "does not recover", managedReplicaStopped},
+	{"server-busy", "never finishes", masterRunsEndlessScript},
+	{"refused", "", masterCannotPersist},
+	{"replica-diverged", "same version", managedReplicaDiverged},
+	{"memory-high", "other groups have room", masterNearlyFull},
+	{"memory-full", "of memory for each server", managedMasterFull},
+	{"memory-overcommitted", "data fits", memoryOvercommitted},
+	{"no-replica", "has room", func(t *testing.T) *operator { return managed(newSite(t, 1, 1), 1, 0) }},
+	{"group-empty", "should hold data", withEmptyGroup},
+	{"group-empty", "no longer needed", withEmptyGroup},
+	{"shared-host", "has room", groupOnOneHost},
+	{"shared-zone", "has room", groupInOneZone},
+	{"data-rollback", "acceptable", groupRolledBack},
+	{"group-lost", "ALL keys", managedGroupLost},
+	{"automation-paused", "finished", automationPaused},
+	{"slots-unassigned", "", keysWithoutSlots},
+	{"slots-unassigned", "no server has keys", halfAssigned},
+	{"job-paused", "", jobPaused},
+	{"job-paused", "no longer wanted", jobPaused},
+	{"cross-slot", "needs this", crossSlotTraffic},
+	{"script-keys", "needs this", scriptWithUndeclaredKeys},
+}
+
+// TestRemedies provokes each problem, runs the commands that codis info prints, and checks that the problem clears and
+// that no key is lost.
+func TestRemedies(t *testing.T) {
+	t.Parallel()
+	for _, section := range warning.Catalog() {
+		for _, e := range section.Entries {
+			if tested := slices.ContainsFunc(remedyCases, func(c remedyCase) bool { return c.code == e.Code }); tested != e.Commands {
+				t.Errorf("%s: the catalog has Commands %v, but having a case is %v", e.Code, e.Commands, tested)
+			}
+		}
+	}
+	for _, c := range remedyCases {
+		t.Run(strings.TrimSpace(c.code+" "+c.condition), func(t *testing.T) {
+			t.Parallel()
+			o := c.provoke(t)
+			o.follow(c.code, c.condition)
+			o.verify(c.code)
+		})
+	}
+}
+
+// external starts one node with a filled group of external servers, and waits until any replica has the keys.
+func external(t *testing.T, servers ...*resptest.Server) (*operator, *cluster) {
+	c := newCluster(t, 1, addrsOf(servers))
+	o := (&operator{t: t, addr: c.addr(0)}).fill()
+	for _, replica := range servers[1:] {
+		waitResult(t, o.addr, "yes: to", "CODIS.GROUPS")
+		resptest.WaitFor(t, "the replica to have the keys", func() bool {
+			return c.nodes[0].Prober().Snapshot()[replica.Addr].Keys == int64(len(o.keys))
+		})
+	}
+	return o, c
+}
+
+func servingNodeLost(t *testing.T) *operator {
+	c := newCluster(t, 3, []string{resptest.StartRedis(t).Addr})
+	o := (&operator{t: t, addr: c.addr(0)}).fill()
+	o.admin("CODIS.CONFIG SET on-quorum-loss serve lease 3s")
+	c.stop(2)
+	return o
+}
+
+func masterLostWithoutFailover(t *testing.T) *operator {
+	servers := replicated(t, 1)
+	o, _ := external(t, servers...)
+	o.admin("CODIS.CONFIG SET failover no")
+	servers[0].Kill()
+	o.formerMaster = servers[0].Addr
+	return o
+}
+
+func replicaLost(t *testing.T) *operator {
+	servers := replicated(t, 1)
+	o, _ := external(t, servers...)
+	servers[1].Kill()
+	return o
+}
+
+func masterRunsEndlessScript(t *testing.T) *operator {
+	master := resptest.StartRedis(t, "--busy-reply-threshold", "10", "--repl-diskless-sync-delay", "0")
+	o, _ := external(t, master, master.StartReplica(t))
+	conn, err := master.Client(t).Detach()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.Close() })
+	fmt.Fprint(conn, "EVAL \"redis.call('SET','k','v') while true do end\" 0\r\n")
+	o.formerMaster = master.Addr
+	return o
+}
+
+func masterCannotPersist(t *testing.T) *operator {
+	master := resptest.StartRedis(t, "--save", "3600 1", "--repl-diskless-sync", "yes", "--repl-diskless-sync-delay", "0")
+	o, _ := external(t, master, master.StartReplica(t))
+	if err := os.Mkdir(filepath.Join(master.Dir, "dump.rdb"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	waitResult(t, master.Addr, "saving started", "BGSAVE")
+	return o
+}
+
+func withEmptyGroup(t *testing.T) *operator {
+	o, _ := external(t, resptest.StartRedis(t))
+	o.admin("CODIS.GROUP ADD 2 %s", resptest.StartRedis(t).Addr)
+	return o
+}
+
+// inflate adds 20 MB of values, spread over the slots.
+func (o *operator) inflate() {
+	for i := range 200 {
+		o.admin("SETRANGE big:%d 100000 x", i)
+	}
+}
+
+func masterNearlyFull(t *testing.T) *operator {
+	master := resptest.StartRedis(t)
+	o, c := external(t, master)
+	o.admin("CODIS.GROUP ADD 2 %s", resptest.StartRedis(t).Addr)
+	o.inflate()
+	var used int64
+	resptest.WaitFor(t, "the probe", func() bool {
+		h := c.nodes[0].Prober().Snapshot()[master.Addr]
+		used = h.Counted
+		return h.Keys == 400
+	})
+	master.Do(t, "CONFIG", "SET", "maxmemory", fmt.Sprint(used*100/93))
+	return o
+}
+
+// groupRolledBack restarts servers without config files in their roles from before a failover.
+func groupRolledBack(t *testing.T) *operator {
+	a := resptest.StartRedis(t, "--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0")
+	b := resptest.StartRedis(t, "--appendonly", "yes", "--replicaof", "127.0.0.1", fmt.Sprint(a.Port))
+	waitResult(t, b.Addr, "master_link_status:up", "INFO")
+	o, c := external(t, a, b)
+	a.Kill()
+	waitGroup(t, c, 0, "the failover", func(g topology.Group) bool { return g.Master == b.Addr })
+	waitResult(t, o.addr, "OK", "SET", "rolled-back", "v")
+	c.stop(0)
+	a.Restart(t)
+	b.Restart(t)
+	waitResult(t, b.Addr, "master_link_status:up", "INFO")
+	c.start(0)
+	return o
+}
+
+func keysWithoutSlots(t *testing.T) *operator {
+	master := resptest.StartRedis(t)
+	o := (&operator{t: t, addr: master.Addr}).fill()
+	o.addr = newCluster(t, 1).addr(0)
+	o.admin("CODIS.GROUP ADD 1 %s", master.Addr)
+	return o
+}
+
+func halfAssigned(t *testing.T) *operator {
+	o := &operator{t: t, addr: newCluster(t, 1).addr(0)}
+	o.admin("CODIS.GROUP ADD 1 %s", resptest.StartRedis(t).Addr)
+	o.admin("CODIS.GROUP ADD 2 %s", resptest.StartRedis(t).Addr)
+	o.admin("CODIS.ASSIGN 0 511 2")
+	o.write(resptest.Keys(50, "key", func(slot int) bool { return slot < 512 })...)
+	return o
+}
+
+func jobPaused(t *testing.T) *operator {
+	o := withEmptyGroup(t)
+	job := o.admin("CODIS.MIGRATE 0 511 2 KEYS 1").Int
+	o.admin("CODIS.JOB %d PAUSE", job)
+	o.admin("CODIS.JOB %d LIMIT KEYS 0", job)
+	return o
+}
+
+func crossSlotTraffic(t *testing.T) *operator {
+	o := withEmptyGroup(t)
+	o.write("rq:job:1", "rq:queue")
+	o.admin("MSETNX rq:job:1 a rq:queue b")
+	return o
+}
+
+func scriptWithUndeclaredKeys(t *testing.T) *operator {
+	o := withEmptyGroup(t)
+	o.keys = append(o.keys, "jobs:default")
+	waitFor(t, "the script to be noticed", func() error {
+		do(t, o.addr, "EVAL", "return redis.call('set', KEYS[1]..':default', 'jobs:default')", "1", "jobs")
+		if info := o.admin("CODIS.INFO").Text(); !strings.Contains(info, "script-keys") {
+			return fmt.Errorf("%s", info)
+		}
+		return nil
+	})
+	return o
+}
