@@ -1,11 +1,15 @@
 package node_test
 
 import (
+	"context"
 	"fmt"
+	"io"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"codis/admin/internal/warning"
@@ -30,6 +34,10 @@ var remedyCases = []remedyCase{
 	{"server-down", "it is permanently lost", replicaLost},
 	{"server-down", "does not recover", managedReplicaStopped},
 	{"server-busy", "never finishes", masterRunsEndlessScript},
+	{"server-twice", "", replicaAddressLeadsToMaster},
+	{"master-role", "current data is wrong", masterReplicatesFromOutsider},
+	{"master-restarted", "permanently lost", masterRestartsWithoutReplica},
+	{"master-empty", "continue with the 200 keys", masterRestartsEmpty},
 	{"refused", "", masterCannotPersist},
 	{"replica-diverged", "same version", managedReplicaDiverged},
 	{"memory-high", "other groups have room", masterNearlyFull},
@@ -119,6 +127,68 @@ func masterRunsEndlessScript(t *testing.T) *operator {
 	t.Cleanup(func() { conn.Close() })
 	fmt.Fprint(conn, "EVAL \"redis.call('SET','k','v') while true do end\" 0\r\n")
 	o.formerMaster = master.Addr
+	return o
+}
+
+// replicaAddressLeadsToMaster replaces the replica with a port forward.
+func replicaAddressLeadsToMaster(t *testing.T) *operator {
+	servers := replicated(t, 1)
+	o, _ := external(t, servers...)
+	servers[1].Kill()
+	listener, err := net.Listen("tcp", servers[1].Addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var forwarders sync.WaitGroup
+	t.Cleanup(forwarders.Wait)
+	context.AfterFunc(t.Context(), func() { listener.Close() })
+	forward := func(to, from net.Conn) {
+		defer context.AfterFunc(t.Context(), func() { from.Close() })()
+		_, _ = io.Copy(to, from)
+		to.Close()
+	}
+	forwarders.Go(func() {
+		for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
+			server, err := net.Dial("tcp", servers[0].Addr)
+			if err != nil {
+				client.Close()
+				continue
+			}
+			forwarders.Go(func() { forward(server, client) })
+			forwarders.Go(func() { forward(client, server) })
+		}
+	})
+	return o
+}
+
+// masterReplicatesFromOutsider breaks the replica's credentials, so that it does not copy the outsider's data too.
+func masterReplicatesFromOutsider(t *testing.T) *operator {
+	servers := replicated(t, 1)
+	o, c := external(t, servers...)
+	o.admin("CODIS.CONFIG SET failover no")
+	c.stop(0)
+	servers[1].Do(t, "CONFIG", "SET", "masterauth", "wrong")
+	servers[0].Do(t, "REPLICAOF", "127.0.0.1", fmt.Sprint(replicated(t, 0)[0].Port))
+	waitResult(t, servers[0].Addr, "master_link_status:up", "INFO")
+	c.start(0)
+	return o
+}
+
+func masterRestartsWithoutReplica(t *testing.T) *operator {
+	master := resptest.StartRedis(t, withAOF...)
+	replica := master.StartReplica(t, withAOF...)
+	o, _ := external(t, master, replica)
+	replica.Kill()
+	master.Restart(t)
+	return o
+}
+
+func masterRestartsEmpty(t *testing.T) *operator {
+	servers := replicated(t, 1)
+	o, _ := external(t, servers...)
+	o.admin("CODIS.CONFIG SET failover no")
+	waitResult(t, servers[1].Addr, "codis-replica", "CONFIG", "GET", "masteruser")
+	servers[0].Restart(t)
 	return o
 }
 

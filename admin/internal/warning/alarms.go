@@ -20,6 +20,9 @@ func (c *collector) alarms() {
 		}
 		p := Problem{Level: LevelDegraded, Code: a.Code, Subject: Group(a.Group), Group: a.Group,
 			Cause: fmt.Sprintf("group %d: %s", a.Group, a.Text), Evidence: a.Evidence(), Remedy: alarmRemedy(a)}
+		if a.Code == "failover-blocked" { // the leader does not find the master down, so it must not be abandoned
+			p.Remedy = Remedy{Advice: a.Advice}
+		}
 		if a.Server != "" {
 			p.Subject = Server(a.Server)
 		}

@@ -34,7 +34,7 @@ scripts can match them. This page is generated from the catalog of codes.
 | ~level~ | ~notice~, ~degraded~, ~critical~ or ~down~. The most severe level is the cluster's health; notices do not affect it |
 | ~subject~ | The cluster, or a node, group, server or job |
 | ~remedy.advice~ | What to do, including any action on a machine |
-| ~remedy.commands~ | Complete admin commands that are safe to run now, in order. They never have FORCE |
+| ~remedy.commands~ | Complete admin commands that are safe to run now, in order. They lose no data |
 | ~remedy.alternatives~ | Commands to run only if their ~condition~ holds, which the cluster cannot check. The condition states any data loss |
 | ~machine~ | The unreachable machine that causes the problem. The CLI and the dashboard show all such problems as one |
 | ~text~ | The cause, evidence and remedy as one sentence. A leader of an older version reports only this, ~level~, ~code~ and ~machine~ |
