@@ -105,7 +105,7 @@ func (m *managed) loseBestCopy(ctx context.Context, n *lab.Node) error {
 		return err
 	}
 	m.awaitOperator(ctx, anyChoice)
-	sleep(ctx, 2*time.Second) // the new master gets writes of its own
+	sleep(ctx, 2*reactionTime) // the new master gets writes of its own, and a hasty operator detaches the old one
 	return errors.Join(p.master.Start(ctx), m.insist(ctx, "CODIS.CONFIG", "SET", "durability-replicas", "1"))
 }
 
