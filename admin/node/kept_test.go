@@ -235,3 +235,39 @@ func TestManagedLosingCopyIsSetAside(t *testing.T) {
 		t.Errorf("%d of 2 keys were restored", got)
 	}
 }
+
+// TestPageKeptCopies forces the promotion of a replica that missed a write.
+func TestPageKeptCopies(t *testing.T) {
+	t.Parallel()
+	g := newGuarded(t, withAOF, 2)
+	master, replica := g.groups[0][0], g.groups[0][1]
+	g.do("CODIS.CONFIG", "SET", "failover", "no")
+	g.write("k", 5)
+	g.settle()
+	g.cutOff()
+	master.Do(t, "SET", "k5", "v")
+	master.Kill()
+	g.start(0)
+	p := openPage(t, startBrowser(t), g.http(0))
+	p.visit("groups")
+	p.see("Down")
+	p.click("Promote… " + replica.Addr)
+	p.clickOn(`document.getElementById("f-force")`)
+	p.click("Show what is lost")
+	p.see(replica.Addr + ": 5 keys")
+	p.review("force")
+	if g.nodes[0].Store().State().Groups[1].Master != master.Addr {
+		t.Fatal("the preview has promoted the replica")
+	}
+	p.confirm("Promote")
+	master.Restart(t)
+	c := awaitKept(t, g.addr(0))[0]
+	p.see(c.Reason)
+	p.review("kept")
+	p.click("Delete… " + c.ID)
+	p.confirm("Delete copy")
+	p.offersNo("Delete… " + c.ID)
+	if _, err := os.Stat(c.Path); err == nil {
+		t.Errorf("%s still exists", c.Path)
+	}
+}

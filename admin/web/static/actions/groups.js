@@ -89,12 +89,14 @@ export function attachServer(g) {
 
 export function detachServer(g, s) {
   const last = () => latest(g).servers.length === 2 && latest(g).slots > 0;
+  const masterless = () => latest(g).servers.some((one) => one.role === "master" && one.state !== "up");
   openDialog({
     title: `Detach ${s.addr}`, danger: true, submit: "Detach",
     body: (form) => [
       happens(["Removes the server from the cluster. An external server keeps running with its data; a managed one is stopped and replaced."],
         last() ? `Group ${g.id} will have no replica: losing its master loses its keys.` : null),
-      last() && checkbox(form, "force", "Detach the last replica anyway"),
+      masterless() && callout("warning", h("p", {}, "The master is not up, so this replica may have the group's newest data.")),
+      (last() || masterless()) && checkbox(form, "force", last() ? "Detach the last replica anyway" : "Detach it anyway"),
     ],
     run: async ({ values }) => finished(`${s.addr} is detached.`,
       await remove(`/groups/${g.id}/servers/${segment(s.addr)}${values.force ? "?force=true" : ""}`)),
@@ -117,7 +119,7 @@ export function promoteServer(g, s) {
   const master = g.servers.find((one) => one.role === "master");
   const dead = master?.state !== "up";
   openDialog({
-    title: `Promote ${s.addr}`, submit: "Promote", danger: dead,
+    title: `Promote ${s.addr}`, submit: (form) => (form.values.force ? forceLabel(form, s.addr, "Promote") : "Promote"), danger: dead,
     body: (form) => [
       happens([
         `${s.addr} becomes the master of group ${g.id}; ${master?.addr ?? "the old master"} becomes its replica.`,
@@ -125,11 +127,23 @@ export function promoteServer(g, s) {
         !dead && "The replica catches up first, so no acknowledged write is lost.",
       ], dead ? "The master is unreachable. Writes that this replica has not received are lost." : null),
       h("details", { class: "more", prop: { open: dead } }, h("summary", {}, "Force"),
-        checkbox(form, "force", "Promote it even if a check fails", "Writes that this replica has not received are permanently lost.")),
+        checkbox(form, "force", "Promote it even if a check fails", "Writes that this replica has not received are no longer served.")),
+      form.values.force && preview(form, s.addr),
     ],
-    run: async ({ values }) => turned(g, s.addr, await post(`/groups/${g.id}/promote`, { addr: s.addr, ...(values.force ? { force: true } : {}) })),
+    run: async (form) => (form.values.force ? force(form, g, "promote", s.addr) : turned(g, s.addr, await post(`/groups/${g.id}/promote`, { addr: s.addr }))),
   });
 }
+
+// force shows what a forced change of the master would lose, and makes the change on the second submit.
+async function force(form, g, action, addr) {
+  const request = (dry) => post(`/groups/${g.id}/${action}`, { addr, force: true, dry_run: dry });
+  if (previewed(form, addr)) return turned(g, addr, await request(false));
+  form.set({ preview: { addr, notes: (await request(true)).notes } });
+}
+
+const previewed = ({ values }, addr) => values.preview?.addr === addr;
+const preview = (form, addr) => previewed(form, addr) && h("div", { role: "status" }, happens(form.values.preview.notes));
+const forceLabel = (form, addr, label) => (previewed(form, addr) ? label : "Show what is lost");
 
 // turned describes the result of a change of the master.
 function turned(g, addr, { pause_ms: pause, lost_bytes: lost, notes }) {
@@ -140,7 +154,7 @@ function turned(g, addr, { pause_ms: pause, lost_bytes: lost, notes }) {
 
 export function replaceMaster(g) {
   openDialog({
-    title: `Replace the master of group ${g.id}`, submit: "Replace", danger: true,
+    title: `Replace the master of group ${g.id}`, submit: (form) => forceLabel(form, form.values.addr.trim(), "Replace"), danger: true,
     values: { addr: "" },
     ready: ({ values }) => values.addr.trim() !== "" && values.sure,
     body: (form) => [
@@ -149,7 +163,8 @@ export function replaceMaster(g) {
       `Any key in the group's ${plural(g.slots, "slot")} that is missing from the new server is lost.`),
       field({ label: "Server", id: "f-addr", help: "host:port" }, input(form, "addr", { help: true, autofocus: true, placeholder: "10.0.0.3:6379", spellcheck: "false" })),
       checkbox(form, "sure", "I accept losing the old master's data"),
+      preview(form, form.values.addr.trim()),
     ],
-    run: async ({ values }) => turned(g, values.addr.trim(), await post(`/groups/${g.id}/replace`, { addr: values.addr.trim(), force: true })),
+    run: (form) => force(form, g, "replace", form.values.addr.trim()),
   });
 }

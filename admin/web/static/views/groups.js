@@ -8,6 +8,7 @@ import { brief, bytes, count, dash, plural, span } from "../format.js";
 import { icon } from "../icons.js";
 import { moveCount } from "../plan.js";
 import { setting, store } from "../store.js";
+import { kept, keptCopies } from "./kept.js";
 import { tens, twos } from "./overview.js";
 import { button, callout, card, choice, empty, Filter, groupClass, lamp, may, page, rangeChoice, table, withData } from "../ui.js";
 
@@ -15,13 +16,15 @@ export const groups = {
   title: "Groups",
   needs: ["groups", "settings"],
   enter: () => filter.reset(),
+  every: 5_000,
+  poll: () => kept.load(),
   render: () => page({
     title: "Groups", lead: "A group is a master and its replicas. Each slot belongs to one group.",
     actions: button("Add group…", { role: "operate", click: addGroup, kind: "primary", name: "plus" }),
   }, withData(["groups"], (list) => (store.route.id ? one(list, store.route.id) : list.length === 0
     ? empty({ name: "groups", title: "There are no groups yet", text: "A group needs one Redis server, or at least two for high availability." },
       button("Add the first group…", { role: "operate", click: addGroup, kind: "primary" }), button("Import a topology…", { role: "admin", click: importTable }))
-    : draw(list)))),
+    : draw(list))), keptCopies(store.route.id)),
 };
 
 // Up to this many groups need no filter.
