@@ -309,7 +309,7 @@ func failovers(groups []admin.Group) (lines []string) {
 			lines = append(lines, fmt.Sprintf("group %d: data loss in %s", g.ID, g.Lost))
 		}
 		if g.Unverified != "" {
-			lines = append(lines, fmt.Sprintf("group %d: no acknowledged write is known to be lost in %s", g.ID, g.Unverified))
+			lines = append(lines, fmt.Sprintf("group %d: it is unknown whether writes were lost in %s", g.ID, g.Unverified))
 		}
 	}
 	return lines

@@ -102,7 +102,7 @@ function group(g, all) {
   g.turn && callout("warning", h("p", {}, `${turns[g.turn.kind] ?? g.turn.kind} from ${g.turn.from} to ${g.turn.to} in progress. Requests for this group are paused.`),
     g.turn.reason && h("p", { class: "note" }, g.turn.reason)),
   g.lost && h("p", { class: "note" }, `Data loss in ${g.lost}`),
-  g.unverified && h("p", { class: "note" }, `No acknowledged write is known to be lost in ${g.unverified}`),
+  g.unverified && h("p", { class: "note" }, `It is unknown whether writes were lost in ${g.unverified}`),
   failover(g), servers(g), troubles(g));
 }
 
