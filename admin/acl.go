@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"codis/admin/internal/operation"
+	"codis/raftstore/lease"
 	"codis/raftstore/topology"
 	"codis/router/acl"
 )
@@ -84,7 +85,7 @@ func (o *Ops) userSet(ctx context.Context, who Caller, r userSet) (Notes, error)
 	if user.Text() == was {
 		return Notes{}, nil
 	}
-	return Notes{}, o.propose(ctx, who, topology.UserSet{Name: r.Name, Rules: user.Text(), Was: was, Extended: user.Extended()})
+	return o.changeUser(ctx, who, topology.UserSet{Name: r.Name, Rules: user.Text(), Was: was, Extended: user.Extended()})
 }
 
 type userDelete struct {
@@ -96,5 +97,49 @@ func (o *Ops) userDelete(ctx context.Context, who Caller, r userDelete) (Notes, 
 	if !ok {
 		return Notes{}, operation.BadArg("user %s does not exist", operation.Quote(r.Name))
 	}
-	return Notes{}, o.propose(ctx, who, topology.UserSet{Name: r.Name, Was: was})
+	return o.changeUser(ctx, who, topology.UserSet{Name: r.Name, Was: was})
+}
+
+// changeUser commits a change and waits at a barrier, so that no node can hold a lease without having the change.
+func (o *Ops) changeUser(ctx context.Context, who Caller, change topology.UserSet) (Notes, error) {
+	if err := o.propose(ctx, who, change); err != nil {
+		return Notes{}, err
+	}
+	state := o.cfg.Store.State()
+	times := lease.TimesOf(state)
+	limit := times.Length * 3 / 2
+	if state.Settings.Text("on-quorum-loss") == lease.ServeAlways { // an unreachable node blocks the barrier indefinitely
+		limit = times.SilentAfter() + times.Renew
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(limit, o.cfg.Timeout))
+	defer cancel()
+	if _, err := o.cfg.Store.Barrier(ctx, state.Epoch); err != nil {
+		o.log.Warn("a change to a user has not reached every node", "user", change.Name, "error", err)
+		return Notes{Notes: []string{"the change is committed, but has not reached every node: " + err.Error()}}, nil
+	}
+	return Notes{}, nil
+}
+
+// asUser precedes a forwarded command with the name and acl.User.Credentials of its caller. Clients cannot send it.
+const asUser = "CODIS.AS"
+
+// withUser returns a command as it is forwarded. Nodes before format 7 do not know asUser.
+func (o *Ops) withUser(who Caller, args [][]byte) [][]byte {
+	if who.user == nil || o.cfg.Store.State().Format < 7 {
+		return args
+	}
+	return append([][]byte{[]byte(asUser), []byte(who.user.Name), []byte(who.user.Credentials())}, args...)
+}
+
+// recheck undoes withUser on the leader, whose version of the user replaces that of the forwarding node.
+func (o *Ops) recheck(who Caller, args [][]byte) (Caller, [][]byte, error) {
+	if !who.forwarded || len(args) < 3 || string(args[0]) != asUser {
+		return who, args, nil
+	}
+	name := string(args[1])
+	if who.user = o.User(name); who.user == nil || who.user.Credentials() != string(args[2]) {
+		return who, args[3:], operation.Refuse(CodeNoPerm, "log in again", "user %s was deleted, or its passwords have changed", operation.Quote(name))
+	}
+	who.role = who.user.Role
+	return who, args[3:], nil
 }

@@ -207,8 +207,10 @@ type Caller struct {
 	Name string
 	// forwarded says that another node passed the command on: it is never passed on again.
 	forwarded bool
-	// role is what the caller may do. The node that took the command has looked at it.
+	// role is what the caller may do with the cluster.
 	role acl.Role
+	// user is nil for a node password, and for a command that an older node has forwarded.
+	user *acl.User
 }
 
 // maxCaller bounds a caller's name in bytes, since each entry of the history holds one.

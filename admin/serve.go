@@ -78,7 +78,7 @@ func (c Caller) uses(node string) bool { return strings.HasSuffix(c.Name, viaNod
 
 func (o *Ops) as(who acl.Caller) Caller {
 	c := o.via(who.Name)
-	c.role = who.Role
+	c.role, c.user = who.Role, who.User
 	return c
 }
 
@@ -86,7 +86,11 @@ func (o *Ops) as(who acl.Caller) Caller {
 // CODIS.JSON gets the code, message and hint of an error as separate texts, so that it can
 // give them to programs as JSON.
 func (o *Ops) serve(ctx context.Context, who Caller, args [][]byte) []byte {
-	reply, err := o.run(ctx, who, args)
+	var reply []byte
+	who, args, err := o.recheck(who, args)
+	if err == nil {
+		reply, err = o.run(ctx, who, args)
+	}
 	if err == nil {
 		return reply
 	}
@@ -200,7 +204,7 @@ func (o *Ops) askLeader(ctx context.Context, who Caller, args [][]byte) ([]byte,
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaderLook)
 	defer cancel()
-	raw, err := o.cfg.Store.ForwardAdmin(ctx, who.Name, args)
+	raw, err := o.cfg.Store.ForwardAdmin(ctx, who.Name, o.withUser(who, args))
 	if err != nil {
 		return nil, false
 	}
@@ -223,7 +227,7 @@ func (o *Ops) learn(ctx context.Context, who Caller, command string, into any) b
 func (o *Ops) forward(ctx context.Context, who Caller, timeout time.Duration, args [][]byte) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	raw, err := o.cfg.Store.ForwardAdmin(ctx, who.Name, args)
+	raw, err := o.cfg.Store.ForwardAdmin(ctx, who.Name, o.withUser(who, args))
 	switch {
 	case errors.Is(err, raftstore.ErrNoLeader):
 		return nil, operation.Refuse(CodeNoLeader, warning.LeaderHint(o.cfg.Store.Status()), "there is no leader, so the cluster cannot accept changes")

@@ -43,26 +43,30 @@ const (
 
 // auth handles AUTH [user] password. The users are "default", users.Admin if it has a password, and
 // those of the cluster.
-func (lg *login) auth(s *session, cmd *command.Command, args [][]byte) {
+func (lg *login) auth(s *session, cmd *command.Command, args [][]byte) (taken bool) {
 	user, given := "default", args[1]
 	switch len(args) {
 	case 2:
 		if s.l.r.passwords.Load().Client == "" {
 			s.answer(cmd, []byte(noPassText))
-			return
+			return true
 		}
 	case 3:
 		user, given = string(args[1]), args[2]
 	default:
 		s.answer(cmd, []byte(syntaxText))
-		return
+		return true
+	}
+	if !s.l.canAuthenticate(user) {
+		return s.withoutLease(cmd)
 	}
 	if refusal := lg.checkPassword(s, user, given); refusal != nil {
 		s.answer(cmd, refusal)
 		lg.delay(s)
-		return
+		return true
 	}
 	s.answer(cmd, []byte(okText))
+	return true
 }
 
 // checkPassword authenticates the session, or returns the refusal. It takes the
@@ -120,17 +124,17 @@ func (s *session) reset() {
 }
 
 // hello handles HELLO [2|3 [AUTH user password] [SETNAME name]].
-func (s *session) hello(cmd *command.Command, args [][]byte) {
+func (s *session) hello(cmd *command.Command, args [][]byte) (taken bool) {
 	rest, protocol := args[1:], s.protocol
 	if len(rest) > 0 {
 		version, err := strconv.Atoi(string(rest[0]))
 		switch {
 		case err != nil:
 			s.answer(cmd, []byte("-ERR Protocol version is not an integer or out of range\r\n"))
-			return
+			return true
 		case version != 2 && version != 3 || version == 3 && !s.l.table.RESP3:
 			s.answer(cmd, []byte("-NOPROTO unsupported protocol version\r\n"))
-			return
+			return true
 		}
 		rest, protocol = rest[1:], resp.Protocol(version)
 	}
@@ -138,27 +142,30 @@ func (s *session) hello(cmd *command.Command, args [][]byte) {
 	for len(rest) > 0 {
 		switch option := rest[0]; {
 		case command.OptionIs(option, "AUTH") && len(rest) >= 3:
+			if !s.l.canAuthenticate(string(rest[1])) {
+				return s.withoutLease(cmd)
+			}
 			if refusal := s.login.checkPassword(s, string(rest[1]), rest[2]); refusal != nil {
 				s.answer(cmd, refusal)
 				s.login.delay(s)
-				return
+				return true
 			}
 			rest = rest[3:]
 		case command.OptionIs(option, "SETNAME") && len(rest) >= 2:
 			if !validName(rest[1]) {
 				s.answer(cmd, []byte(badNameText))
-				return
+				return true
 			}
 			name = string(rest[1])
 			rest = rest[2:]
 		default:
 			s.answer(cmd, resp.AppendError(nil, fmt.Sprintf("ERR Syntax error in HELLO option '%.64s'", option)))
-			return
+			return true
 		}
 	}
 	if s.login.user == userNone {
 		s.answer(cmd, []byte("-NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time\r\n"))
-		return
+		return true
 	}
 	if s.name, s.protocol = name, protocol; protocol != resp.RESP3 {
 		s.l.tracker.disable(s)
@@ -167,6 +174,7 @@ func (s *session) hello(cmd *command.Command, args [][]byte) {
 		"server", "redis", "version", s.l.r.table.Load().Version, "proto", max(int(protocol), 2), "id", s.id,
 		"mode", s.discovery.port.mode(), "role", "master", "modules", resp.List{},
 	}))
+	return true
 }
 
 // mayUse reports whether the session's user may send a request, and answers it if not. As in
@@ -247,7 +255,7 @@ func (lg *login) role(s *session) acl.Role {
 
 // asCaller is how the operations see the session.
 func (lg *login) asCaller(s *session) acl.Caller {
-	return acl.Caller{Name: lg.caller(s), Role: lg.role(s)}
+	return acl.Caller{Name: lg.caller(s), Role: lg.role(s), User: lg.account}
 }
 
 // visibleUser returns the user whose clients this one may see and stop; empty for all. Only who
@@ -263,11 +271,13 @@ func (lg *login) visibleUser() string {
 // revoked channels.
 func (l *loop) adoptUsers() {
 	for _, s := range l.sessions {
-		if s.login.account == nil {
+		was := s.login.account
+		if was == nil {
 			continue
 		}
-		if s.login.account = l.table.Users.ByName[s.login.account.Name]; s.login.account == nil {
-			s.login.user = userNone
+		// A node without a lease may have missed that the user was deleted and created again, or have accepted a revoked password.
+		if s.login.account = l.table.Users.ByName[was.Name]; s.login.account == nil || !l.leased() && s.login.account.Credentials() != was.Credentials() {
+			s.login = login{}
 			if s.pause&pauseBackground != 0 { // a user that deletes itself still gets the reply
 				s.close()
 			} else {

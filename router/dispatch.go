@@ -123,6 +123,8 @@ func (s *session) dispatchOther(args [][]byte) {
 		s.abort()
 	case string(name) == peerQuestion: // a node that joins has no password, only the secret
 		s.admin(args)
+	case s.unconfirmed() && bytes.HasPrefix(name, []byte(adminPrefix)):
+		s.answer(&codisCommand, []byte(unconfirmedText))
 	case s.login.user != userNone && bytes.HasPrefix(name, []byte(adminPrefix)):
 		s.admin(args)
 	case !s.allowed(nil):

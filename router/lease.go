@@ -3,11 +3,14 @@ package router
 import (
 	"codis/router/command"
 	"codis/router/internal/routing"
+	"codis/router/internal/users"
 )
 
 const (
-	noLeaseText   = "-CLUSTERDOWN this node has lost contact with the cluster: it has no lease, see CODIS.INFO\r\n"
-	leaseLostText = "-ERR lease lost, outcome unknown\r\n"
+	noLeaseText = "-CLUSTERDOWN this node has lost contact with the cluster: it has no lease, see CODIS.INFO\r\n"
+	// unconfirmedText replaces noLeaseText for cluster users, who cannot run CODIS.INFO then.
+	unconfirmedText = "-CLUSTERDOWN this node cannot confirm the cluster's users: it has no lease; use another node, or a node password\r\n"
+	leaseLostText   = "-ERR lease lost, outcome unknown\r\n"
 )
 
 // bound reports whether a command may only be served under a lease (SAFETY L1).
@@ -36,8 +39,43 @@ func (s *session) withoutLease(cmd *command.Command) (taken bool) {
 	if starting := !l.hadLease && l.table.Epoch > 0; starting && s.l.pauses.wait(s, s.waitingSince()) {
 		return false
 	}
-	s.answer(cmd, []byte(noLeaseText))
+	if cmd.Policy == command.PolicyLocal {
+		s.answer(cmd, []byte(unconfirmedText))
+	} else {
+		s.answer(cmd, []byte(noLeaseText))
+	}
 	return true
+}
+
+// A change to a user ends with a barrier, so a node that holds a lease has every acknowledged change. Without a lease, the
+// table's users count only if on-quorum-loss lets the node serve.
+
+// UsersConfirmed reports whether the node may rely on the users in its table.
+func (r *Router) UsersConfirmed() bool {
+	return r.cfg.Clock() < r.cfg.LeaseUntil() || r.hadLease.Load() && r.table.Load().Limits.QuorumLoss != routing.QuorumLossStop
+}
+
+// usersConfirmed is Router.UsersConfirmed for the time and table of this round.
+func (l *loop) usersConfirmed() bool {
+	return l.leased() || l.hadLease && l.table.Limits.QuorumLoss != routing.QuorumLossStop
+}
+
+// canAuthenticate reports whether the node can check a user's password now.
+func (l *loop) canAuthenticate(user string) bool {
+	return user == users.Default || user == users.Admin || l.usersConfirmed()
+}
+
+// unconfirmed reports whether the session's user may have been changed without this node's knowledge.
+func (s *session) unconfirmed() bool { return s.login.account != nil && !s.l.usersConfirmed() }
+
+// affectsOnlySession reports whether a local command neither shows nor changes the data, users or other clients. Refusing
+// SELECT or MULTI would change the meaning of the commands after it.
+func affectsOnlySession(cmd *command.Command) bool {
+	switch cmd.Local {
+	case command.LocalUnsubscribe, command.LocalInfo, command.LocalRole, command.LocalTime, command.LocalWhoAmI:
+		return true
+	}
+	return cmd.In("@transaction") || cmd.In("@connection") && !cmd.In("@dangerous")
 }
 
 // lapsed reports whether the lease has expired since the connection was asked for.

@@ -31,6 +31,9 @@ const (
 
 // local handles the commands that the proxy serves itself. Those that need other loops or servers use inBackground.
 func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
+	if s.unconfirmed() && !affectsOnlySession(cmd) {
+		return s.withoutLease(cmd)
+	}
 	switch cmd.Local {
 	case command.LocalPing:
 		switch {
@@ -92,12 +95,12 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 		}
 		s.answer(cmd, []byte(cmp.Or(refusal, okText)))
 	case command.LocalAuth:
-		s.login.auth(s, cmd, args)
+		return s.login.auth(s, cmd, args)
 	case command.LocalHello:
 		if s.pending > 0 { // another protocol uses other server connections
 			return s.awaitReplies()
 		}
-		s.hello(cmd, args)
+		return s.hello(cmd, args)
 	case command.LocalQuit:
 		s.answer(cmd, []byte(okText))
 		s.close()

@@ -404,7 +404,7 @@ func (r *Router) Ready() (ok bool, reason string) {
 		return false, "the node is shutting down"
 	case r.Addr() == "":
 		return false, "the node is starting"
-	case r.cfg.Clock() >= r.cfg.LeaseUntil() && (r.table.Load().Limits.QuorumLoss == routing.QuorumLossStop || !r.hadLease.Load()):
+	case !r.UsersConfirmed():
 		return false, "the node has no lease: it cannot reach the leader, or cannot apply the slot table"
 	case r.table.Load().Epoch == 0:
 		return false, "the node has no slot table yet: it has not joined a cluster"

@@ -49,6 +49,10 @@ func (a *API) admit(r *http.Request, rt *route) error {
 	}
 	s, bearer := a.find(r)
 	switch {
+	case s != nil && !a.confirmed(s.user):
+		if s = nil; !rt.open {
+			return errUnconfirmed()
+		}
 	case rt.open:
 	case s == nil:
 		return problemf(http.StatusUnauthorized, codeLogin, "authentication required").hinted("log in: POST " + Prefix + "/session")
@@ -87,16 +91,38 @@ func (a *API) roleOf(s *session) acl.Role {
 	if s.user == "" {
 		return acl.RoleAdmin
 	}
-	if user := a.cfg.Ops.User(s.user); user != nil && user.On {
+	if user := a.userOf(s); user != nil {
 		return user.Role
 	}
 	return acl.RoleNone
 }
 
+// userOf returns the cluster user of a session, or nil if that user was deleted or its passwords have changed.
+func (a *API) userOf(s *session) *acl.User {
+	if user := a.cfg.Ops.User(s.user); user != nil && user.Credentials() == s.credentials {
+		return user
+	}
+	return nil
+}
+
+// confirmed reports whether the node can authenticate a user now. The empty name stands for the node's password.
+func (a *API) confirmed(user string) bool {
+	return user == "" || a.cfg.UsersConfirmed == nil || a.cfg.UsersConfirmed()
+}
+
+func errUnconfirmed() error {
+	return problemf(http.StatusServiceUnavailable, codeNoLease, "this node cannot confirm the cluster's users: it has no lease").
+		hinted("use another node, or log in as admin with the node's password")
+}
+
 // caller is who asks, for the operations and their history.
 func (a *API) caller(r *http.Request) acl.Caller {
 	if s := sessionOf(r); s != nil && s.user != "" {
-		return acl.Caller{Name: s.user + "@" + r.RemoteAddr + " http", Role: a.roleOf(s)}
+		who := acl.Caller{Name: s.user + "@" + r.RemoteAddr + " http", User: a.userOf(s)}
+		if who.User != nil {
+			who.Role = who.User.Role
+		}
+		return who
 	}
 	return acl.Caller{Name: r.RemoteAddr + " http", Role: acl.RoleAdmin}
 }

@@ -52,7 +52,9 @@ type Config struct {
 	// Clients lists the connections of all nodes, and State returns the topology for the key inspector. Either may be nil.
 	Clients func(context.Context, router.ClientFilter) Clients
 	State   func() *topology.State
-	Logger  *slog.Logger
+	// UsersConfirmed reports whether the node may rely on Ops.User. It must not block; nil means always.
+	UsersConfirmed func() bool
+	Logger         *slog.Logger
 }
 
 // API serves /api/v1. It owns the goroutines of live updates.

@@ -74,7 +74,7 @@ func (a *API) follow(r *http.Request, s *stream, watcher *watcher) {
 				buf = watcher.append(buf, e)
 			}
 		case <-beat.C:
-			if login != nil && !(a.sessions.keep(login) && a.roleOf(login) >= acl.RoleRead) {
+			if login != nil && !a.sessions.keep(login) {
 				return
 			}
 			buf = append(buf[:0], ":\n\n"...)
@@ -83,7 +83,7 @@ func (a *API) follow(r *http.Request, s *stream, watcher *watcher) {
 		case <-r.Context().Done():
 			return
 		}
-		if s.send(buf) != nil {
+		if login != nil && (!a.confirmed(login.user) || a.roleOf(login) < acl.RoleRead) || s.send(buf) != nil {
 			return
 		}
 	}

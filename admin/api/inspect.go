@@ -39,7 +39,7 @@ func (a *API) inspectKey(w http.ResponseWriter, r *http.Request) error {
 	}
 	var user *acl.User
 	if s := sessionOf(r); s != nil && s.user != "" {
-		if user = a.cfg.Ops.User(s.user); user == nil {
+		if user = a.userOf(s); user == nil {
 			return problemf(http.StatusUnauthorized, codeLogin, "user %s was deleted", s.user)
 		}
 	}

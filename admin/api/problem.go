@@ -28,6 +28,7 @@ func (p *problem) Error() string { return p.Code + " " + p.Detail }
 const (
 	codeLogin    = "LOGIN"
 	codeForbid   = "FORBIDDEN"
+	codeNoLease  = "CLUSTERDOWN"
 	codeNotFound = "NOTFOUND"
 	codeMethod   = "METHOD"
 	codeType     = "MEDIATYPE"

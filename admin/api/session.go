@@ -29,7 +29,9 @@ const (
 type session struct {
 	// user is one of the cluster's; empty for who has given the node's password.
 	user string
-	csrf string
+	// credentials is acl.User.Credentials at the time of the login.
+	credentials string
+	csrf        string
 	// bearer says that the session's token travels in the Authorization header, not in a
 	// cookie.
 	bearer  bool
@@ -60,7 +62,7 @@ func newSessions(now func() time.Time) *sessions {
 
 // open makes a session and returns its token. If there are maxSessions already, it ends
 // the one that has not been used for the longest time.
-func (l *sessions) open(user string, bearer bool) (token string, s *session) {
+func (l *sessions) open(user *acl.User, bearer bool) (token string, s *session) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := l.now()
@@ -69,7 +71,10 @@ func (l *sessions) open(user string, bearer bool) (token string, s *session) {
 		l.endLocked(l.oldestLocked())
 	}
 	token = newToken()
-	s = &session{user: user, csrf: newToken(), bearer: bearer, expires: now.Add(maxAge), over: make(chan struct{}), used: now}
+	s = &session{csrf: newToken(), bearer: bearer, expires: now.Add(maxAge), over: make(chan struct{}), used: now}
+	if user != nil {
+		s.user, s.credentials = user.Name, user.Credentials()
+	}
 	l.live[sha256.Sum256([]byte(token))] = s
 	return token, s
 }
@@ -233,10 +238,14 @@ func (a *API) login(w http.ResponseWriter, r *http.Request) error {
 	if body.User == adminUser {
 		body.User = ""
 	}
-	if err := a.checkPassword(w, r, body); err != nil {
+	if !a.confirmed(body.User) {
+		return errUnconfirmed()
+	}
+	user, err := a.checkPassword(w, r, body)
+	if err != nil {
 		return err
 	}
-	token, s := a.sessions.open(body.User, body.Bearer)
+	token, s := a.sessions.open(user, body.Bearer)
 	if a.roleOf(s) < acl.RoleRead {
 		a.sessions.end(s)
 		return problemf(http.StatusForbidden, codeForbid, "user %s has no role in the cluster", body.User).hinted("an admin can grant one: codis user set " + body.User + " role:read")
@@ -252,26 +261,26 @@ func (a *API) login(w http.ResponseWriter, r *http.Request) error {
 	return writeValue(w, http.StatusOK, v)
 }
 
-// checkPassword delays the answer to a wrong password, longer each time for the same
-// host. Meanwhile it refuses other attempts of that host.
-func (a *API) checkPassword(w http.ResponseWriter, r *http.Request, given loginBody) error {
+// checkPassword returns the user who logs in, or nil for the node's password. It delays the answer to a wrong password,
+// longer each time for the same host. Meanwhile it refuses other attempts of that host.
+func (a *API) checkPassword(w http.ResponseWriter, r *http.Request, given loginBody) (*acl.User, error) {
 	if !a.attempts.begin(r.RemoteAddr) {
 		w.Header().Set("Retry-After", "5")
-		return problemf(http.StatusTooManyRequests, codeTooMany, "another login attempt is in progress").hinted("wait for it to finish")
+		return nil, problemf(http.StatusTooManyRequests, codeTooMany, "another login attempt is in progress").hinted("wait for it to finish")
 	}
 	defer a.attempts.end(r.RemoteAddr)
 	if given.User == "" && password.Equal([]byte(given.Password), *a.password.Load()) {
-		return nil
+		return nil, nil
 	}
 	if user := a.cfg.Ops.User(given.User); user != nil && user.Knows([]byte(given.Password)) {
-		return nil
+		return user, nil
 	}
 	a.log.Warn("wrong user or password", "caller", r.RemoteAddr)
 	select {
 	case <-time.After(a.failures.Next(r.RemoteAddr, time.Now())):
 	case <-r.Context().Done():
 	}
-	return problemf(http.StatusUnauthorized, codeLogin, "wrong user or password")
+	return nil, problemf(http.StatusUnauthorized, codeLogin, "wrong user or password")
 }
 
 // maxAttempts bounds the hosts that try to log in at the same time.

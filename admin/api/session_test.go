@@ -232,8 +232,8 @@ func TestChangesFromElsewhere(t *testing.T) {
 func TestSessionsEnd(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	l := newSessions(func() time.Time { return now })
-	idle, _ := l.open("", false)
-	busy, s := l.open("", false)
+	idle, _ := l.open(nil, false)
+	busy, s := l.open(nil, false)
 	for range int(maxAge/maxIdle) - 1 {
 		now = now.Add(maxIdle - time.Minute)
 		if l.find(busy) == nil {
@@ -255,7 +255,7 @@ func TestSessionsEnd(t *testing.T) {
 	var first string
 	for i := range maxSessions + 1 {
 		now = now.Add(time.Millisecond)
-		if token, _ := l.open("", false); i == 0 {
+		if token, _ := l.open(nil, false); i == 0 {
 			first = token
 		}
 	}

@@ -509,6 +509,10 @@ func (n *Node) startAPI(ops *admin.Ops) error {
 	a, err := api.New(api.Config{
 		Ops: ops, NodeID: n.store.ID(), Version: n.Config.Version, Password: pagePassword(n.Config), Logger: n.log, Servers: n.serverFigures,
 		Clients: n.clients, State: n.store.State,
+		UsersConfirmed: func() bool {
+			r := n.serving.Load()
+			return r != nil && r.UsersConfirmed()
+		},
 	})
 	if err != nil {
 		return err

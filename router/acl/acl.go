@@ -36,6 +36,8 @@ type Caller struct {
 	// Name is for the history.
 	Name string
 	Role Role
+	// User is nil for a client that logged in with a node password.
+	User *User
 }
 
 var roles = [...]string{"none", "read", "operate", "admin"}
@@ -342,6 +344,9 @@ func (u *User) Knows(password []byte) bool {
 	}
 	return u.On && (u.noPass || same == 1)
 }
+
+// Credentials returns a digest that changes whenever the passwords that the user can log in with do.
+func (u *User) Credentials() string { return Hash(fmt.Sprint(u.On, u.noPass, u.hashes)) }
 
 // KeyRules returns the user's key patterns as rules.
 func (u *User) KeyRules() []string {

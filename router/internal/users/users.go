@@ -72,10 +72,12 @@ func (list List) Serve(cmd *command.Command, args [][]byte) []byte {
 // Change translates ACL SETUSER or DELUSER into CODIS.USER commands, which it passes to run.
 func Change(before *routing.Users, cmd *command.Command, args [][]byte, run func(...[]byte) []byte) []byte {
 	if cmd.Name == "acl|setuser" {
-		if unchanged(before, args) {
-			return resp.AppendSimple(nil, "OK")
+		if !unchanged(before, args) {
+			if reply := run(append([][]byte{[]byte("CODIS.USER"), []byte("SET")}, args...)...); resp.IsError(reply) {
+				return reply
+			}
 		}
-		return run(append([][]byte{[]byte("CODIS.USER"), []byte("SET")}, args...)...)
+		return resp.AppendSimple(nil, "OK") // Redis's reply has no room for notes
 	}
 	deleted := 0
 	for _, name := range args {

@@ -1,0 +1,97 @@
+package node_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+
+	"codis/router/resp"
+	"codis/router/resp/resptest"
+)
+
+// protect gives running nodes the admin password "boss". Clients without a password keep their access to the data.
+func (c *cluster) protect() {
+	for i, n := range c.nodes {
+		c.cfgs[i].AdminPassword = "boss"
+		n.SetPasswords(c.cfgs[i])
+	}
+}
+
+// as sends one command as a user, and returns the reply or the error as text.
+func (c *cluster) as(node int, user, password string, args ...string) string {
+	client, err := resp.Dial(within(c.tb, patience), resp.ClientOptions{Addr: c.addr(node), User: user, Password: password})
+	if err != nil {
+		return err.Error()
+	}
+	defer client.Close()
+	reply, err := client.Do(within(c.tb, patience), args...)
+	if err != nil {
+		return err.Error()
+	}
+	return flat(reply)
+}
+
+// api sends a request with a bearer token, which may be empty.
+func (c *cluster) api(node int, token, method, path string, body any) (status int, text string) {
+	c.tb.Helper()
+	content, _ := json.Marshal(body)
+	r, err := http.NewRequestWithContext(within(c.tb, patience), method, "http://"+c.cfgs[node].HTTPAddr+"/api/v1"+path, bytes.NewReader(content))
+	if err != nil {
+		c.tb.Fatal(err)
+	}
+	r.Header.Set("Content-Type", "application/json")
+	r.Header.Set("Authorization", "Bearer "+token)
+	answer, err := http.DefaultClient.Do(r)
+	if err != nil {
+		c.tb.Fatal(err)
+	}
+	defer answer.Body.Close()
+	content, _ = io.ReadAll(answer.Body)
+	return answer.StatusCode, string(content)
+}
+
+func (c *cluster) token(node int, user, password string) (status int, token string) {
+	c.tb.Helper()
+	status, text := c.api(node, "", "POST", "/session", map[string]any{"user": user, "password": password, "bearer": true})
+	var session struct{ Token string }
+	_ = json.Unmarshal([]byte(text), &session) // a refusal has no token
+	return status, session.Token
+}
+
+func TestRestartedNodeDoesNotUseOutdatedUsers(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3, []string{resptest.StartRedis(t).Addr})
+	c.protect()
+	want := func(got, part string) {
+		t.Helper()
+		if !strings.Contains(got, part) {
+			t.Errorf("got %s, want %s", got, part)
+		}
+	}
+	create := func(name, password string) {
+		t.Helper()
+		want(c.as(0, "admin", "boss", "ACL", "SETUSER", name, "on", ">"+password, "~*", "+@all", "role:admin"), "OK")
+	}
+	create("ann", "old")
+	want(c.as(2, "ann", "old", "PING"), "PONG") // the change has reached every node
+	_, session := c.token(0, "ann", "old")
+	c.stop(2)
+	want(c.as(0, "admin", "boss", "ACL", "DELUSER", "ann"), "1")
+	create("bob", "new")
+
+	c.launch(2)
+	if status, _ := c.token(2, "ann", "old"); status != http.StatusServiceUnavailable && status != http.StatusUnauthorized {
+		t.Errorf("the deleted user's HTTP login: status %d", status)
+	}
+	want(c.as(2, "admin", "boss", "CODIS.SLOTS"), "1023")
+	want(c.as(2, "bob", "new", "SET", "k", "v"), "OK")
+	want(c.as(2, "ann", "old", "ACL", "SETUSER", "eve", "on", "nopass", "role:admin"), "WRONGPASS")
+
+	create("ann", "other")
+	if status, text := c.api(0, session, "GET", "/users", nil); session == "" || status != http.StatusUnauthorized {
+		t.Errorf("the session of a deleted user works for its namesake: %d %s", status, text)
+	}
+}
