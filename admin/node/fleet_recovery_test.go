@@ -172,7 +172,10 @@ func TestManagedRecoveryWithLostMachines(t *testing.T) {
 	}
 	n1.setFlag("--servers", "1")
 	n1.start(t)
-	s.await("the wait", func(f admin.Fleet) bool { return strings.Contains(fmt.Sprint(f.Activity), "NODE REMOVE n2") })
+	s.await("the servers to be probed and awaited", func(f admin.Fleet) bool {
+		unprobed := slices.ContainsFunc(attached(f.Machines...), func(v admin.ManagedServer) bool { return v.State != "unavailable" })
+		return !unprobed && strings.Contains(fmt.Sprint(f.Activity), "NODE REMOVE n2")
+	})
 	s.refuses("server recreate 1 --force", "node remove n")
 	s.run("node remove n2")
 	s.refuses("server recreate 1 --force", "node remove n3")
