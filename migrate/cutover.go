@@ -134,6 +134,9 @@ func (b *batch) end(ctx context.Context, held uint64, until time.Time) error {
 
 // commit switches the slots to the target.
 func (b *batch) commit(ctx context.Context) error {
+	if err := durable(b.c.store.State(), b.to, b.replicas); err != nil {
+		return err
+	}
 	cutover := topology.SlotsSwitch{Job: b.job, Epoch: b.epoch}
 	if b.c.store.State().Format >= 6 {
 		cutover.Target = b.mover.Replicated()

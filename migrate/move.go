@@ -25,6 +25,8 @@ type batch struct {
 	mover  *mover.Mover
 	only   mover.Filter
 	claims *claims // only in a rule job
+	// replicas are those of the target that the cutover waits for.
+	replicas []string
 	// setback is why the attempt before this one has failed, "" once this one has copied more keys than that.
 	setback string
 	// barrier and last are how long the last cut has waited for all nodes, and for the last keys.
@@ -153,12 +155,12 @@ func (b *batch) open(ctx context.Context, s *topology.State, name string, unfoll
 		cfg.List = index.Keys(&b.slots)
 	}
 	following := b.following(ctx, s, b.from, b.to)
-	cfg.Followers = len(following[b.from])
-	for _, addr := range following[b.to] {
+	cfg.Followers, b.replicas = len(following[b.from]), following[b.to]
+	for _, addr := range b.replicas {
 		cfg.Replicas = append(cfg.Replicas, b.c.options(s, b.to, addr, name))
 	}
 	for _, server := range s.Groups[b.to].Servers {
-		if server.Addr != cfg.To.Addr && !slices.Contains(following[b.to], server.Addr) {
+		if server.Addr != cfg.To.Addr && !slices.Contains(b.replicas, server.Addr) {
 			cfg.Lagging = append(cfg.Lagging, b.c.options(s, b.to, server.Addr, name))
 		}
 	}

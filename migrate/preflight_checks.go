@@ -21,8 +21,9 @@ type inspection struct {
 	state    *topology.State
 	pair     pairMoves
 	from, to redis.Facts
-	// replicas are the reachable replicas of the target.
+	// replicas are the reachable replicas of the target, and inSync the addresses of those that are replicating.
 	replicas []redis.Facts
+	inSync   []string
 	report   Report
 	// unfollowed says that the source does not let us follow its writes.
 	unfollowed bool
@@ -113,6 +114,8 @@ func (c *Controller) inspect(ctx context.Context, i *inspection) bool {
 				i.from = f
 			} else if server.Addr == g.Master {
 				i.to = f
+			} else if id == i.pair.to {
+				i.inSync = append(i.inSync, server.Addr)
 			}
 			if id == i.pair.to {
 				members = append(members, f)

@@ -1,8 +1,11 @@
 package migrate
 
 import (
+	"fmt"
 	"slices"
 	"strings"
+
+	"codis/raftstore/topology"
 )
 
 // checkReplicas checks that every reachable replica of the target can store what the source has, and reports whether they
@@ -20,7 +23,24 @@ func (i *inspection) checkReplicas() bool {
 			i.add("modules", ResultWarn, "replica %s lacks %s: slots with keys of module types are not migrated", f.Addr, strings.Join(missing, ", "))
 		}
 	}
+	if err := durable(i.state, g.ID, i.inSync); err != nil {
+		i.add("durability", ResultFail, "%v", err)
+	}
 	return i.report.Err() == nil
+}
+
+// durable fails unless enough of the given replicas count for durability-replicas in a group (SAFETY M5).
+func durable(s *topology.State, group int, replicas []string) error {
+	g, have := s.Groups[group], 0
+	for _, server := range g.Servers {
+		if slices.Contains(replicas, server.Addr) && !g.HasDiverged(server.Addr) {
+			have++
+		}
+	}
+	if want := s.Settings.Int("durability-replicas"); have < want {
+		return fmt.Errorf("durability-replicas is %d, but group %d has %d in sync; repair or attach a replica", want, group, have)
+	}
+	return nil
 }
 
 func (i *inspection) highestDatabase() (highest int) {

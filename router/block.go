@@ -218,7 +218,7 @@ func (w *blocked) resolveLastIDs(args [][]byte, keys []int) {
 	missing := len(wanted)
 	for _, i := range wanted {
 		ask := resp.AppendCommandStrings(nil, "XREVRANGE", string(args[keys[i]]), "+", "-", "COUNT", "1")
-		sent := w.send(w.entries[0].queue.slot, ask, func(reply []byte, _ bool) {
+		sent := w.send(w.entries[0].queue.slot, ask, ownReply, func(reply []byte, _ bool) {
 			if w.s.blocked != w {
 				return
 			}
@@ -297,7 +297,7 @@ func (w *blocked) attempt() {
 		}
 	}
 	for i, e := range w.entries {
-		if w.send(e.queue.slot, resp.AppendCommandStrings(nil, "EXISTS", e.queue.key.name), func(reply []byte, _ bool) {
+		if w.send(e.queue.slot, resp.AppendCommandStrings(nil, "EXISTS", e.queue.key.name), ownReply, func(reply []byte, _ bool) {
 			exists[i] = string(reply) != ":0\r\n"
 			answered()
 		}) {
@@ -347,7 +347,7 @@ func (w *blocked) take(e *waitEntry, next func()) {
 		next()
 	}
 	w.taking, w.slot = true, e.queue.slot
-	if !w.send(e.queue.slot, e.take, done) {
+	if !w.send(e.queue.slot, e.take, w.s.l.ifUnconfirmed(w.cmd, errorUnlessEmpty), done) {
 		done(nil, true)
 	}
 }
@@ -427,7 +427,7 @@ func withKey(key string, reply []byte) []byte {
 }
 
 // send sends an internal request in the client's protocol, or returns false. lost means that the server did not reply.
-func (w *blocked) send(slot int, frame []byte, done func(reply []byte, lost bool)) bool {
+func (w *blocked) send(slot int, frame []byte, unconfirmed unconfirmedReply, done func(reply []byte, lost bool)) bool {
 	l := w.s.l
 	if w.joint != nil {
 		slot = w.jointSlot
@@ -441,7 +441,7 @@ func (w *blocked) send(slot int, frame []byte, done func(reply []byte, lost bool
 		return false
 	}
 	t := l.newRequest(nil, uint8(w.cmd.Family))
-	t.takes, t.bound = true, l.bound(w.cmd)
+	t.unconfirmed, t.bound = unconfirmed, l.bound(w.cmd)
 	t.then = func(l *loop, t *request, reply []byte) {
 		lost := t.lost && !t.large  // a retry would be rejected too
 		if t.bound && !l.leased() { // the slot may have been given away meanwhile

@@ -36,6 +36,37 @@ func isWrite(cmd *command.Command) bool {
 	return !cmd.Flags.Has(command.FlagReadonly) && cmd.Flags&writes != 0
 }
 
+// unconfirmedReply is what a client gets for a write that too few replicas have acknowledged (COMMANDS C3).
+type unconfirmedReply uint8
+
+const (
+	alwaysError unconfirmedReply = iota
+	// errorUnlessEmpty is for requests whose empty reply means that they wrote nothing.
+	errorUnlessEmpty
+	ownReply
+)
+
+// ifUnconfirmed returns ownReply if a command's reply may be the only copy of the data that it consumed.
+func (l *loop) ifUnconfirmed(cmd *command.Command, otherwise unconfirmedReply) unconfirmedReply {
+	if cmd.Flags.Has(command.FlagTakes) && !l.table.Limits.DurableStrict {
+		return ownReply
+	}
+	return otherwise
+}
+
+// ifUnconfirmed is loop.ifUnconfirmed for the EXEC of some commands.
+func (tx *transaction) ifUnconfirmed(l *loop, commands []int) unconfirmedReply {
+	reply := ownReply
+	for _, i := range commands {
+		if c := &tx.commands[i]; c.denied == nil && isWrite(c.cmd) {
+			if reply = l.ifUnconfirmed(c.cmd, errorUnlessEmpty); reply == ownReply {
+				break
+			}
+		}
+	}
+	return reply
+}
+
 // readyDurable does what ready does, for the connection that takes durable writes.
 func (s *server) readyDurable(at poolKey) (*backend, error) {
 	b, err := s.connect(&s.durables, at)
@@ -115,15 +146,14 @@ func (b *backend) waited(info []byte) {
 	b.markDirty()
 }
 
-// releaseHeld completes the held writes, with text unless it is nil. Failed writes and pops keep their own replies, so
-// that no element is lost (COMMANDS C3).
+// releaseHeld completes the held writes, with text unless it is nil. Failed writes keep their own replies.
 func (b *backend) releaseHeld(text []byte) {
 	held := b.durable.held
 	b.durable.held = nil
 	for _, q := range held {
 		reply := q.reply
 		q.reply = nil
-		if text == nil || resp.IsError(reply) || q.whole().takes {
+		if u := q.whole().unconfirmed; text == nil || resp.IsError(reply) || u == ownReply || u == errorUnlessEmpty && isEmpty(reply) {
 			b.l.complete(q, reply)
 		} else {
 			b.l.complete(q, text)

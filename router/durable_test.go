@@ -124,6 +124,39 @@ func TestDurableShortage(t *testing.T) {
 	resptest.WaitFor(t, "the replica is back", func() bool { return w.do("SET", key, "5") == okText })
 }
 
+// TestDurableUnconfirmedReplies runs each kind of request in a group that has no replica.
+func TestDurableUnconfirmedReplies(t *testing.T) {
+	t.Parallel()
+	n := newPromoter(t, Config{}, "durability-replicas", "1", "durability-timeout", "10ms")
+	key := keysOf(n.r, 2, 1, "k")[0]
+	w := dialWire(t, n.r)
+	const refused = "-NOREPLICAS "
+	for _, strict := range []string{"no", "yes"} {
+		n.set("durability-strict", strict)
+		for _, c := range []struct{ commands, lenient, strict string }{
+			{"MULTI; RPUSH $ x; EXEC", refused, refused},
+			{"MULTI; LLEN $; RPUSH $ x; EXEC", refused, refused},
+			{"WATCH $; MULTI; RPUSH $ x; EXEC", refused, refused},
+			{"WATCH $; RPUSH $ x; MULTI; RPUSH $ x; EXEC", "*-1", "*-1"},
+			{"MULTI; LINDEX $ 0; EXEC", "*1\r\n$1\r\nx", "*1\r\n$1\r\nx"},
+			{"MULTI; RPUSH $ x; LPOP $; EXEC", "*2", refused},
+			{"MULTI; EVAL return(1) 1 $; EXEC", "*1", refused},
+			{"EVAL redis.call('RPUSH',KEYS[1],'x') 1 $", "$-1", refused},
+			{"LPOP $", "$1\r\nx", refused},
+			{"BLPOP $ 0", "*2", refused},
+			{"DEL $; BLPOP $ 0.05", "*-1", "*-1"},
+		} {
+			var got string
+			for command := range strings.SplitSeq(c.commands, "; ") {
+				got = w.do(strings.Fields(strings.ReplaceAll(command, "$", key))...)
+			}
+			if want := map[string]string{"no": c.lenient, "yes": c.strict}[strict]; !strings.HasPrefix(got, want) {
+				t.Errorf("durability-strict %s, %s: got %q, want %q", strict, c.commands, got, want)
+			}
+		}
+	}
+}
+
 // TestDurableOrder: sessions that write and read in long pipelines, while the setting
 // goes on and off, see their own writes in order.
 func TestDurableOrder(t *testing.T) {

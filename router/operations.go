@@ -122,7 +122,7 @@ func (s *session) newRequest(cmd *command.Command) *request {
 	q.command = cmd.ID
 	q.silent = s.silent()
 	q.bound = s.l.bound(cmd)
-	q.readonly, q.takes = cmd.Flags.Has(command.FlagReadonly), cmd.Flags.Has(command.FlagTakes)
+	q.readonly, q.unconfirmed = cmd.Flags.Has(command.FlagReadonly), s.l.ifUnconfirmed(cmd, alwaysError)
 	if s.waitsSince != 0 {
 		q.waited = s.l.now - s.waitsSince
 	}

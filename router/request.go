@@ -61,8 +61,8 @@ type request struct {
 	lost bool
 	// large is set if its size may be the reason.
 	large bool
-	// takes is set when the reply is all that is left of what the request has taken away.
-	takes bool
+	// unconfirmed selects the reply if too few replicas acknowledge the request.
+	unconfirmed unconfirmedReply
 	// readonly requests change nothing, however late they run. isWait marks the router's own
 	// requests after a batch of durable writes.
 	readonly, isWait bool

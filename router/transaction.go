@@ -374,7 +374,7 @@ func (t *txState) finishExec(s *session, q *request) func(reply []byte) {
 // send queues MULTI, the commands and EXEC, whose request is q. The first error before EXEC explains an EXECABORT.
 func (tx *transaction) send(b *backend, q *request, commands []int, done func(l *loop, reply []byte)) {
 	l := b.l
-	q.also, q.transaction = uint32(max(len(commands), 1)-1), true
+	q.also, q.transaction, q.unconfirmed = uint32(max(len(commands), 1)-1), true, tx.ifUnconfirmed(l, commands)
 	var refusal []byte
 	queuedReply := func(l *loop, part *request, reply []byte) {
 		if refusal == nil && !part.lost && resp.IsError(reply) { // without an answer, the transaction may have been done

@@ -119,7 +119,7 @@ func (tx *transaction) sendWatched(whole *request, parts []*txPart, answered fun
 // sendPart sends one part, and calls answered with the reply to EXEC.
 func (tx *transaction) sendPart(whole *request, p *txPart, answered func(p *txPart, reply []byte)) {
 	q := p.b.l.newRequest(nil, uint8(command.FamilyTransactions))
-	q.takes, q.bound, q.traced = true, whole.bound, whole.traced
+	q.bound, q.traced = whole.bound, whole.traced
 	tx.send(p.b, q, p.commands, func(l *loop, reply []byte) {
 		whole.lost = whole.lost || q.lost
 		answered(p, reply)

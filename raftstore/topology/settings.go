@@ -86,6 +86,8 @@ var definitions = []Setting{
 	{Name: "dump-restore", Kind: KindBool, Default: "yes", Help: "allow DUMP and RESTORE, which copy tools such as RedisShake and riot need"},
 	{Name: "durability-replicas", Kind: KindInt, Default: "0", Min: 0, Max: MaxServers,
 		Help: "number of replicas that must acknowledge a write; otherwise the client gets -NOREPLICAS"},
+	{Name: "durability-strict", Since: 7, Kind: KindBool, Default: "no",
+		Help: "also return -NOREPLICAS for unacknowledged scripts and commands that consume data, discarding their replies"},
 	{Name: "durability-timeout", Kind: KindDuration, Default: "1s", Min: int64(10 * time.Millisecond), Max: int64(time.Minute),
 		Help: "timeout for the acknowledgements required by durability-replicas"},
 	{Name: "failover", Kind: KindBool, Default: "yes",

@@ -29,6 +29,7 @@ type Limits struct {
 	DialTimeout              time.Duration
 	DrainDelay               time.Duration
 	DurableReplicas          int
+	DurableStrict            bool
 	DurableTimeout           time.Duration
 	HoldDeadline             time.Duration
 	HoldRequests             int
@@ -71,6 +72,7 @@ func newLimits(s topology.Settings) Limits {
 		DrainDelay:        s.Duration("drain-delay"),
 
 		DurableReplicas: s.Int("durability-replicas"),
+		DurableStrict:   s.Bool("durability-strict"),
 		DurableTimeout:  s.Duration("durability-timeout"),
 
 		HoldDeadline: s.Duration("hold-deadline"),
