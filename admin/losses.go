@@ -38,9 +38,14 @@ func verdictOf(l topology.Loss) lossVerdict {
 // lossText describes in one line the last promotion with a verdict; empty if there is none.
 func lossText(losses []topology.Loss, verdict lossVerdict) Text {
 	for _, l := range slices.Backward(losses) {
-		if verdictOf(l) == verdict {
-			return Text(operation.OneLine(fmt.Sprintf("promotion %d, replacing %s (%s): %s", l.Epoch, l.From, time.UnixMilli(l.At).UTC().Format(time.RFC3339), l)))
+		if verdictOf(l) != verdict {
+			continue
 		}
+		detail := l.String()
+		if l.Bytes < 0 && (l.AtMost == nil || l.AtMost.Writes == 0) { // there is no number to report
+			detail = "the former master's last writes could not be checked"
+		}
+		return Text(operation.OneLine(fmt.Sprintf("promotion %d, replacing %s (%s): %s", l.Epoch, l.From, time.UnixMilli(l.At).UTC().Format(time.RFC3339), detail)))
 	}
 	return ""
 }

@@ -118,8 +118,8 @@ groups:
           description: No node can reach the group's master. Its slots are unavailable until a replica is promoted or the master recovers.
           docs: codis docs failover
           runbook: >-
-            "codis groups" shows the servers and what blocks automatic failover. Restart the server if its data is intact. Otherwise promote a
-            replica with "codis group promote GID ADDR"; --force accepts and reports data loss.
+            "codis info" shows what blocks automatic failover, the key count of each copy, and the remedy. Force a promotion only if the
+            master is permanently lost.
       - alert: CodisFailoverNotPossible
         expr: max by (job, group) (codis_group_failover_possible) == 0 and max by (job, group) (codis_group_slots) > 0
         for: 5m
@@ -180,7 +180,7 @@ groups:
           summary: "Replica {{ $labels.server }} of cluster {{ $labels.job }} has diverged from its master"
           description: It rejected replicated commands, so it lacks data and cannot be promoted.
           docs: codis docs restarts
-          runbook: 'Give it the version and modules of its master, then restart it. "codis groups" shows the resynchronization.'
+          runbook: 'Give it the version and modules of its master, then follow the remedy that "codis info" shows.'
       - alert: CodisDataRollback
         expr: max by (job, group) (codis_group_rollback) == 1
         for: 1m

@@ -13,6 +13,9 @@ import (
 	"codis/router/secure"
 )
 
+// staleCount is the age from which a key count is shown with its age. Probes count keys only every few seconds.
+const staleCount = time.Second
+
 // masterRemedy returns the remedy for an unusable master.
 func (c *collector) masterRemedy(g topology.Group, h probe.Health) Remedy {
 	prospect := c.Prospects[g.ID]
@@ -66,7 +69,7 @@ func (c *collector) withPromotion(r Remedy, g topology.Group, addr, condition st
 // empty reports whether a replica has no keys although its master may have some.
 func (c *collector) empty(g topology.Group, h probe.Health) bool {
 	master := c.Servers[g.Master]
-	return h.Keys == 0 && (master.Keys != 0 || master.At.IsZero() || len(master.Runs) > 0)
+	return h.Emptied || h.Keys == 0 && (master.Keys != 0 || master.At.IsZero() || len(master.Runs) > 0)
 }
 
 func diverged(g topology.Group, addr string, h probe.Health) bool {
@@ -84,6 +87,8 @@ func (c *collector) copies(g topology.Group) (list []string) {
 			text = srv.Addr + " has an unknown number of keys"
 		case h.State != probe.StateUp:
 			text = fmt.Sprintf("%s had %d keys when it was last up", srv.Addr, h.Keys)
+		case !h.Told.IsZero() && c.Now.Sub(h.Told) > staleCount:
+			text = fmt.Sprintf("%s had %d keys %s ago", srv.Addr, h.Keys, c.Now.Sub(h.Told).Round(time.Second))
 		}
 		switch {
 		case c.hasAlarm(g.ID, srv.Addr, "foreign-data"):
