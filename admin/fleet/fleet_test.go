@@ -66,6 +66,21 @@ func TestWhenReplicaIsReplaced(t *testing.T) {
 	}
 }
 
+func TestRestartIsWithdrawnWithoutRedundancy(t *testing.T) {
+	for _, tt := range []struct {
+		durability, process string
+		want                bool
+	}{{"0", "b", false}, {"1", "b", true}, {"1", "restarted", false}} {
+		v := pair()
+		v.State.Settings["durability-replicas"] = tt.durability
+		v.State.Fleet.Task = topology.Task{Restarting: "b", RunID: "b"}
+		v.Reports["b"].Servers["b"] = supervisor.Status{RunID: tt.process}
+		if got := v.restartPostponed(v.State.Fleet.Servers[1]); got != tt.want {
+			t.Errorf("%+v: got %v", tt, got)
+		}
+	}
+}
+
 func TestPauseRefusesRequests(t *testing.T) {
 	v := pair()
 	v.State.Settings["server-automation"] = "no"

@@ -53,7 +53,7 @@ func (t *term) trackRestart(ctx context.Context, v View) error {
 	m, _ := v.State.Fleet.Server(l.Task.Restarting)
 	_, up := v.Reports[m.Node]
 	switch status := v.Status(m); {
-	case m.Phase != topology.ServerMember || v.State.Groups[m.Group].Master == m.Addr:
+	case m.Phase != topology.ServerMember || v.State.Groups[m.Group].Master == m.Addr || v.restartPostponed(m):
 		l.Task.Restarting, l.Task.RunID = "", ""
 	case status.Error != "":
 		return t.endTask(ctx, l, topology.JobFailed, fmt.Sprintf("server %s on node %s: %s", m.Addr, m.Node, status.Error))
@@ -71,6 +71,13 @@ func (t *term) trackRestart(ctx context.Context, v View) error {
 		return nil
 	}
 	return t.setLayout(ctx, l, "")
+}
+
+// restartPostponed reports whether the group has lost the redundancy for an ordered restart, so that MayStop refuses it. The
+// order must then be withdrawn, because it holds back every new server.
+func (v View) restartPostponed(m topology.ManagedServer) bool {
+	ordered := v.State.Fleet.Task.RunID
+	return ordered != "" && v.Status(m).RunID == ordered && v.needed(m, nil)
 }
 
 // trackZones gives each server the zone of its node.

@@ -230,14 +230,19 @@ func (v View) Drained(node string) bool {
 		if drain.All || m.Phase != topology.ServerMember {
 			return drain.All && (up || m.Active())
 		}
-		others := 0
-		for _, o := range f.Servers {
-			if _, drained := f.Drains[o.Node]; !drained && o.Group == m.Group && o.Active() && v.Condition(o) == plan.Ready {
-				others++
-			}
-		}
-		return v.State.Groups[m.Group].Master == m.Addr || others <= int(v.State.Settings.Int("durability-replicas"))
+		return v.State.Groups[m.Group].Master == m.Addr || v.needed(m, f.Drains)
 	})
+}
+
+// needed reports whether a group would refuse writes without a replica and the drained nodes.
+func (v View) needed(m topology.ManagedServer, drains map[string]topology.Drain) bool {
+	others := 0
+	for _, o := range v.State.Fleet.Servers {
+		if _, drained := drains[o.Node]; !drained && o.ID != m.ID && o.Group == m.Group && o.Active() && v.Condition(o) == plan.Ready {
+			others++
+		}
+	}
+	return others <= v.State.Settings.Int("durability-replicas")
 }
 
 // Settled reports whether nothing is left to do or to wait for.

@@ -251,6 +251,32 @@ func TestRoleNotPersisted(t *testing.T) {
 	}
 }
 
+// TestWinnerDoesNotCopyALoser: the master restarts as a replica of an older copy, which accepts it during the promotion.
+func TestWinnerDoesNotCopyALoser(t *testing.T) {
+	t.Parallel()
+	knowsItsPast(t)
+	c := newCluster(t, clusterSpec{replicas: 1, args: kept})
+	master, older := c.first, c.others()[0]
+	c.waitHeartbeat(nil)
+	powerLoss := disk(t, older)
+	master.Do(t, "SET", "last", "v")
+	c.waitHeartbeat(nil)
+	c.stop()
+	powerLoss()
+	older.RestartWith(t, "--replicaof", "no", "one")
+	older.Do(t, "ACL", "SETUSER", "default", "-psync", "-sync")
+	master.RestartWith(t, "--replicaof", "127.0.0.1", fmt.Sprint(older.Port))
+	c.barrier = func(uint64) ([]topology.Node, error) {
+		older.Do(t, "ACL", "SETUSER", "default", "+@all")
+		resptest.WaitFor(t, "the master to be synchronized or suspended", func() bool { return !exposed(MustInspect(t, Target(master)).Replication) })
+		return nil, nil
+	}
+	c.wake()
+	if got := c.waitRecovered().Do(t, "GET", "last"); got != "v" {
+		t.Errorf("the last write is %q", got)
+	}
+}
+
 // TestChainedReplicaIsRepointed: an old command line makes a replica copy the former master, where WAIT does not count it.
 func TestChainedReplicaIsRepointed(t *testing.T) {
 	t.Parallel()

@@ -52,6 +52,10 @@ func (r *run) recoverGroup(ctx context.Context, a action) error {
 	if master.runID == recorded.RunID {
 		return nil // the probe was out of date
 	}
+	if master.readable() && exposed(master.Replication) { // it could copy a former master between the verdict and its promotion
+		r.suspend(ctx, a)
+		e = r.gather(ctx, s, g)
+	}
 	v := e.judge()
 	if v.winner == "" && r.findIdentical(ctx, e) {
 		v = e.judge()
