@@ -52,6 +52,9 @@ func TestManagedLifecycle(t *testing.T) {
 			t.Fatalf("server %s is version %s", v.Addr, got)
 		}
 	}
+	if copies := keptCopies(t, s.nodes["n1"].addr); len(copies) > 0 {
+		t.Errorf("a rolling restart has kept %+v", copies)
+	}
 	s.install(`exec redis-server "$@"`)
 	s.refuses("server restart", "cannot read the data")
 	s.install(`exec "` + newer + `" "$@"`)

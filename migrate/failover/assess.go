@@ -191,7 +191,7 @@ func (v *survey) copyOf(server topology.Server) safety.Copy {
 	sameProcess, isMaster := c.runID == server.RunID, c.Role == redis.RoleMaster
 	if server.Addr == g.Master {
 		if isMaster && (sameProcess || server.RunID == "") {
-			out.Lineage.Current = c.ReplID
+			out.Lineage.Current, out.Lineage.Promoted = c.ReplID, c.at.Promoted
 		}
 		return out
 	}

@@ -18,6 +18,8 @@ type Point struct {
 type Lineage struct {
 	// Current is the replication ID of a running master, which has every write under it. Empty for other servers.
 	Current string
+	// Promoted is the promotion in that master's data.
+	Promoted uint64
 	// Exact are the offsets up to which the server has earlier streams.
 	Exact []Point
 	// Heartbeat is the server's last heartbeat; nil if it has none.
@@ -62,8 +64,11 @@ func (l Lineage) Contains(c Copy) bool {
 		return true
 	}
 	h := c.Heartbeat
-	if h == nil || c.Promoted > h.Epoch { // the copy may have writes of a master that wrote no heartbeat
+	if h == nil {
 		return false
+	}
+	if c.Promoted > h.Epoch { // the copy followed a master that had written no heartbeat yet, which must still be running
+		return c.Promoted == l.Promoted && Lineage{Exact: l.Exact}.Has(Point{h.ReplID, h.Offset})
 	}
 	if slices.ContainsFunc(l.heartbeats(), func(later Point) bool { return later.ReplID == h.ReplID && later.Offset > h.Offset }) {
 		return true // the copy ends before that heartbeat
