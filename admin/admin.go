@@ -207,7 +207,7 @@ type Caller struct {
 	Name string
 	// forwarded says that another node passed the command on: it is never passed on again.
 	forwarded bool
-	// role is what the caller may do with the cluster.
+	// role limits the caller's operations.
 	role acl.Role
 	// user is nil for a node password, and for a command that an older node has forwarded.
 	user *acl.User

@@ -14,7 +14,7 @@ func TestFeatureBoundaries(t *testing.T) {
 	t.Parallel()
 	core := strings.Fields("in inPos out unsent conn fifo head tail pause unpause enqueue shelve markDirty writeNow")
 	fset := token.NewFileSet()
-	for name := range strings.FieldsSeq(`block block_queue discovery hotcache pubsub pubsub_listener
+	for name := range strings.FieldsSeq(`block block_queue discovery hotcache pubsub pubsub_listener script_users
 		monitor scan scripts split tracking tracking_broadcast transaction transaction_split transaction_watch wait
 		locate script_guard script_sampler transaction_slots`) {
 		file, err := parser.ParseFile(fset, name+".go", nil, 0)

@@ -3,11 +3,7 @@ package router
 import (
 	"bytes"
 	"cmp"
-	"crypto/rand"
 	"fmt"
-	"slices"
-	"strings"
-	"time"
 
 	"codis/raftstore/topology"
 	"codis/router/acl"
@@ -22,9 +18,6 @@ import (
 //
 // The first command recreates a deleted user without permissions, so the script fails instead of running unrestricted.
 
-// userLifetime is how long a connection relies on a user before it defines it again.
-const userLifetime = int64(5 * time.Second)
-
 // scriptGuard makes a loop's scripts obey the caller's ACL, the settings and script-keys deny.
 type scriptGuard struct {
 	l *loop
@@ -32,19 +25,6 @@ type scriptGuard struct {
 	password, hash string
 	// failure is the last error in defining a user.
 	failure []byte
-}
-
-// scriptUsers are the users that one connection has defined.
-type scriptUsers struct {
-	// number is unique among a loop's open connections to the server. Each has its own users, whose keys change per call.
-	number     int
-	generation uint64
-	byCaller   map[*acl.User]scriptUser
-}
-
-type scriptUser struct {
-	name  string // empty if scripts run without a user
-	until int64
 }
 
 // run sends a script call.
@@ -93,13 +73,11 @@ func (g *scriptGuard) prepare(s *session, b *backend, cmd *command.Command, r *a
 	if limits.Flush && limits.DumpRestore && !limits.ConfineScripts && caller.Free() {
 		return nil, true, false
 	}
-	if b.users.generation != l.table.Generation {
-		b.users.generation, b.users.byCaller = l.table.Generation, map[*acl.User]scriptUser{}
-	}
-	user, known := b.users.byCaller[caller]
-	if l.now >= user.until {
+	user := b.users.byCaller[caller.Name]
+	known := user.until > 0 && user.generation == l.table.Generation
+	if !known || l.now >= user.until {
 		if step := fmt.Sprint("user ", b.srv.Addr, " ", l.table.Generation); !s.hasDone(step) {
-			g.define(b, caller, s.awaitStep(step))
+			g.refresh(b, caller, s.awaitStep(step))
 			return nil, false, false
 		}
 	}
@@ -120,62 +98,10 @@ func (g *scriptGuard) prepare(s *session, b *backend, cmd *command.Command, r *a
 	return [][]byte{resp.AppendCommandStrings(nil, set...), resp.AppendCommandStrings(nil, "AUTH", user.name, g.password)}, true, false
 }
 
-// define creates a caller's user on the server. Rules are sent one by one, since the server may lack some commands.
-func (g *scriptGuard) define(b *backend, caller *acl.User, done func()) {
-	l, limits, users := g.l, &g.l.table.Limits, b.users.byCaller
-	if g.password == "" {
-		g.password = rand.Text()
-		g.hash = "#" + acl.Hash(g.password)
-	}
-	for n := 1; b.users.number == 0; n++ {
-		if !slices.ContainsFunc(b.srv.allConns(), func(other *backend) bool { return other.users.number == n }) {
-			b.users.number = n
-		}
-	}
-	rules := append([]string{"reset"}, caller.ServerRules()...)
-	if !limits.Flush {
-		rules = append(rules, "-flushall", "-flushdb")
-	}
-	if !limits.DumpRestore {
-		rules = append(rules, "-dump", "-restore", "-restore-asking")
-	}
-	name := acl.ScriptUserPrefix + acl.Hash(fmt.Sprintln(l.r.cfg.NodeID, l.index, b.users.number, caller.Name))[:16]
-	var failure []byte
-	for _, rule := range rules {
-		b.request(resp.AppendCommandStrings(nil, "ACL", "SETUSER", name, rule), func(reply []byte) {
-			if failure == nil && resp.IsError(reply) && !isNeedless(rule, reply, l.table.Version) {
-				failure = bytes.Clone(reply)
-			}
-		})
-	}
-	b.request([]byte(pingFrame), func([]byte) {
-		defer done()
-		delete(users, caller)
-		switch {
-		case failure == nil:
-			users[caller] = scriptUser{name, l.now + userLifetime}
-		case isTransient(failure) || b.state == backendClosed:
-			g.failure = failure
-		case caller.Free() && !limits.ConfineScripts: // such scripts have always run on servers without ACL SETUSER
-			l.warn("flush-commands and dump-restore do not apply inside scripts, because the server refuses ACL SETUSER", "server", b.srv.Addr)
-			users[caller] = scriptUser{"", l.now + 12*userLifetime}
-		default:
-			g.failure = append([]byte("-NOPERM the script was not run, because the server refuses the ACL SETUSER that restricts it: "), failure[1:]...)
-		}
-	})
-}
-
-// isNeedless reports whether a rule has failed only because the server lacks what it is about. Redis 6 gives the same
-// error for denying a subcommand that it has.
-func isNeedless(rule string, reply []byte, version string) bool {
-	return rule == "allchannels" && !isTransient(reply) ||
-		bytes.Contains(reply, []byte("Unknown command or category")) && !(strings.Contains(rule, "|") && strings.HasPrefix(version, "6."))
-}
-
 // slotRules returns the key rules for script-keys deny: the caller's keys that share a hash tag or a rule with a declared key.
 func slotRules(caller *acl.User, p *topology.Placement, r *affinity.Request) []string {
 	if _, whole := p.DatabaseSlot(r.DB); whole {
-		return caller.KeyRules()
+		return caller.ServerKeyRules()
 	}
 	var names [][]byte
 	var globs []string

@@ -3,11 +3,14 @@ package node_test
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"io"
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
+	"codis/router/acl"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
@@ -22,12 +25,12 @@ func (c *cluster) protect() {
 
 // as sends one command as a user, and returns the reply or the error as text.
 func (c *cluster) as(node int, user, password string, args ...string) string {
-	client, err := resp.Dial(within(c.tb, patience), resp.ClientOptions{Addr: c.addr(node), User: user, Password: password})
+	client, err := resp.Dial(c.tb.Context(), resp.ClientOptions{Addr: c.addr(node), User: user, Password: password})
 	if err != nil {
 		return err.Error()
 	}
 	defer client.Close()
-	reply, err := client.Do(within(c.tb, patience), args...)
+	reply, err := client.Do(c.tb.Context(), args...)
 	if err != nil {
 		return err.Error()
 	}
@@ -38,7 +41,7 @@ func (c *cluster) as(node int, user, password string, args ...string) string {
 func (c *cluster) api(node int, token, method, path string, body any) (status int, text string) {
 	c.tb.Helper()
 	content, _ := json.Marshal(body)
-	r, err := http.NewRequestWithContext(within(c.tb, patience), method, "http://"+c.cfgs[node].HTTPAddr+"/api/v1"+path, bytes.NewReader(content))
+	r, err := http.NewRequestWithContext(c.tb.Context(), method, "http://"+c.cfgs[node].HTTPAddr+"/api/v1"+path, bytes.NewReader(content))
 	if err != nil {
 		c.tb.Fatal(err)
 	}
@@ -81,6 +84,7 @@ func TestRestartedNodeDoesNotUseOutdatedUsers(t *testing.T) {
 	c.stop(2)
 	want(c.as(0, "admin", "boss", "ACL", "DELUSER", "ann"), "1")
 	create("bob", "new")
+	time.Sleep(1400 * time.Millisecond) // the leader's replication backs off, so the node finds the leader before it gets the changes
 
 	c.launch(2)
 	if status, _ := c.token(2, "ann", "old"); status != http.StatusServiceUnavailable && status != http.StatusUnauthorized {
@@ -94,4 +98,28 @@ func TestRestartedNodeDoesNotUseOutdatedUsers(t *testing.T) {
 	if status, text := c.api(0, session, "GET", "/users", nil); session == "" || status != http.StatusUnauthorized {
 		t.Errorf("the session of a deleted user works for its namesake: %d %s", status, text)
 	}
+}
+
+func TestScriptUsersAreDeletedWithTheirCaller(t *testing.T) {
+	t.Parallel()
+	resptest.Needs(t, 7, 0)
+	server := resptest.StartRedis(t)
+	for _, name := range []string{"operator", acl.ScriptUserPrefix + "0123456789abcdef", acl.ScriptUser("bob", "removed-node", "0-1")} {
+		server.Do(t, "ACL", "SETUSER", name)
+	}
+	c := newCluster(t, 1, []string{server.Addr})
+	for _, name := range []string{"ann", "bob"} {
+		do(t, c.addr(0), "ACL", "SETUSER", name, "on", ">x", "~k", "+@all")
+		if got := c.as(0, name, "x", "EVAL", "return redis.call('incr', 'k')", "1", "k"); len(got) != 2 {
+			t.Fatal(got)
+		}
+	}
+	do(t, c.addr(0), "ACL", "DELUSER", "ann")
+	waitFor(t, "the script users to be deleted", func() error {
+		users := do(t, server.Addr, "ACL", "USERS")
+		if len(users.Array) != 3 || !containsAll(flat(users), []string{"default", "operator", acl.ScriptUser("bob", "n1", "")}) {
+			return errors.New(flat(users))
+		}
+		return nil
+	})
 }

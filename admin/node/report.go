@@ -232,6 +232,7 @@ func (n *Node) startFailover(context.Context, *config.Ports) error {
 		work.Go(func() { n.mover.Run(ctx) })
 		work.Go(func() { promoter.Run(ctx) })
 		work.Go(func() { n.reconcile(ctx) })
+		work.Go(func() { n.pruneScriptUsers(ctx) })
 		n.resignIfIsolated(ctx)
 		work.Wait()
 	})

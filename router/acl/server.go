@@ -1,12 +1,38 @@
 package acl
 
 import (
+	"iter"
+	"regexp"
 	"slices"
 	"strings"
 )
 
 // ScriptUserPrefix starts the names of the users that nodes create on servers to restrict scripts.
 const ScriptUserPrefix = "codis-script-"
+
+// ScriptUser returns the name of the server user for a caller's scripts on one connection of a node.
+func ScriptUser(caller, node, connection string) string {
+	return ScriptUserPrefix + scriptID(caller) + "-" + scriptID(node) + "-" + connection
+}
+
+func scriptID(name string) string { return Hash(name)[:12] }
+
+// ObsoleteScriptUsers returns those of a server's users that were created for scripts, but not by one of the nodes for one of
+// the callers or for Unrestricted.
+func ObsoleteScriptUsers(names []string, callers, nodes iter.Seq[string]) []string {
+	isCaller, isNode := map[string]bool{scriptID(Unrestricted.Name): true}, map[string]bool{}
+	for caller := range callers {
+		isCaller[scriptID(caller)] = true
+	}
+	for node := range nodes {
+		isNode[scriptID(node)] = true
+	}
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+		ids, ours := strings.CutPrefix(name, ScriptUserPrefix)
+		parts := strings.Split(ids, "-")
+		return !ours || len(parts) > 2 && isCaller[parts[0]] && isNode[parts[1]]
+	})
+}
 
 // Unrestricted stands for clients that have no ACL user.
 var Unrestricted, _ = Parse("", "on allkeys allchannels allcommands")
@@ -20,7 +46,36 @@ func (u *User) ServerRules() []string {
 			rules = append(rules, "&"+pattern)
 		}
 	}
-	return slices.Concat(rules, u.KeyRules(), u.rules)
+	return withoutQuotes(slices.Concat(rules, u.KeyRules(), u.rules))
+}
+
+// ServerKeyRules returns the key rules among ServerRules.
+func (u *User) ServerKeyRules() []string { return withoutQuotes(u.KeyRules()) }
+
+// quoteClasses match a quote without containing one. Each also matches NUL, which no class can exclude on every platform.
+var quoteClasses = map[byte]string{'"': "[^\x01-!#-\x7f\x80-\xff]", '\'': "[^\x01-&(-\x7f\x80-\xff]"}
+
+// withoutQuotes rewrites rules in place. CONFIG REWRITE saves them unquoted, and a server cannot parse such a file if one has a
+// quote. A quote in a class or a first argument has no replacement, so that rule is dropped, which allows less.
+func withoutQuotes(rules []string) []string {
+	for i, rule := range rules {
+		if strings.ContainsAny(rule, `'"`) && rule[0] != '+' {
+			rules[i] = replaceQuotes(rule)
+		}
+	}
+	return slices.DeleteFunc(rules, func(rule string) bool { return strings.ContainsAny(rule, `'"`) })
+}
+
+// globElement matches a class, an escaped byte or a quote.
+var globElement = regexp.MustCompile(`(?s)\[\^?(?:\\.|[^\]]-.|[^\]])*\]?|\\.|['"]`)
+
+func replaceQuotes(pattern string) string {
+	return globElement.ReplaceAllStringFunc(pattern, func(element string) string {
+		if class, ok := quoteClasses[element[len(element)-1]]; ok && element[0] != '[' {
+			return class
+		}
+		return element
+	})
 }
 
 // KeyRulesWithin returns key rules that limit the user to some names, and to some globs that end with "*". Globs have no
@@ -49,7 +104,7 @@ func (u *User) KeyRulesWithin(names [][]byte, globs []string) (rules []string) {
 		}
 	}
 	slices.Sort(rules)
-	return slices.Compact(rules)
+	return withoutQuotes(slices.Compact(rules))
 }
 
 // EscapeGlob returns a key pattern that matches a text. Rules cannot contain white space, which becomes a class.

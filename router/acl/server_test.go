@@ -206,3 +206,27 @@ func TestCheckDoesNotAllocate(t *testing.T) {
 		}
 	}
 }
+
+func TestQuotesAreReplacedWithoutAllowingMore(t *testing.T) {
+	t.Parallel()
+	random, kept := rand.New(rand.NewPCG(5, 6)), 0
+	for range 20000 {
+		pattern := randomText(random, 6, `a'"-*?[]^\`)
+		rules := withoutQuotes([]string{"~" + pattern})
+		if len(rules) == 0 {
+			if !strings.Contains(pattern, "[") {
+				t.Fatalf("%q was dropped", pattern)
+			}
+			continue
+		}
+		kept++
+		for range 20 {
+			if name := []byte(randomText(random, 3, `a'"-[]^\é`)); matches(pattern, name) != matches(rules[0][1:], name) {
+				t.Fatalf("%q and %q disagree on %q", pattern, rules[0], name)
+			}
+		}
+	}
+	if kept < 10000 {
+		t.Errorf("only %d patterns were kept", kept)
+	}
+}

@@ -1,0 +1,74 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"codis/migrate/redis"
+	"codis/raftstore/topology"
+	"codis/router/acl"
+)
+
+const (
+	// pruneGrace lets a deleted user's scripts finish: a server closes a shared connection whose current user is deleted.
+	pruneGrace = time.Second
+	// pruneEvery covers servers that were unreachable, or have loaded old users from their config file.
+	pruneEvery   = time.Minute
+	pruneTimeout = 5 * time.Second
+)
+
+// pruneScriptUsers deletes the servers' script users of deleted callers and removed nodes, until ctx ends. It starts with
+// format 7, because older nodes use names that identify neither.
+func (n *Node) pruneScriptUsers(ctx context.Context) {
+	tick := time.NewTicker(pruneGrace)
+	defer tick.Stop()
+	var previous string
+	var pruned time.Time
+	for {
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+		s := n.store.State()
+		owners := fmt.Sprint(slices.Sorted(maps.Keys(s.Users)), slices.Sorted(maps.Keys(s.Nodes)))
+		if owners != previous {
+			previous, pruned = owners, time.Time{}
+		} else if s.Format >= 7 && time.Since(pruned) >= pruneEvery {
+			var servers sync.WaitGroup
+			for _, server := range redis.Targets(s) {
+				servers.Go(func() {
+					if err := pruneServer(ctx, server, n.store.State); err != nil {
+						n.log.Debug("cannot delete obsolete script users", "server", server.Addr, "error", err)
+					}
+				})
+			}
+			servers.Wait()
+			pruned = time.Now()
+		}
+	}
+}
+
+func pruneServer(ctx context.Context, server redis.Target, state func() *topology.State) error {
+	ctx, cancel := context.WithTimeout(ctx, pruneTimeout)
+	defer cancel()
+	c, err := redis.Dial(ctx, server)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	list, err := c.Do(ctx, "ACL", "USERS")
+	var names []string
+	for _, name := range list.Array {
+		names = append(names, name.Text())
+	}
+	s := state() // after the list, so that it has the owner of every new user
+	if obsolete := acl.ObsoleteScriptUsers(names, maps.Keys(s.Users), maps.Keys(s.Nodes)); len(obsolete) > 0 {
+		_, err = c.Do(ctx, append([]string{"ACL", "DELUSER"}, obsolete...)...)
+	}
+	return err
+}
