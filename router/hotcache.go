@@ -222,10 +222,10 @@ func (r *Router) written(slot int) (sent uint32, settled bool) {
 		if !l.writes.Enabled.Load() {
 			return 0, false
 		}
-		answered += l.writes.Answered[slot].Load() // first, so that a concurrent write appears in flight
+		answered += l.writes.Answered.Of(slot) // first, so that a concurrent write appears in flight
 	}
 	for _, l := range r.loops {
-		sent += l.writes.Sent[slot].Load()
+		sent += l.writes.Sent.Of(slot)
 	}
 	return sent, sent == answered
 }

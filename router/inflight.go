@@ -11,6 +11,7 @@ import (
 	"codis/migrate/fence"
 	"codis/raftstore/topology"
 	"codis/router/affinity"
+	"codis/router/command"
 	"codis/router/internal/routing"
 	"codis/router/resp"
 )
@@ -50,7 +51,18 @@ func (l *loop) leave(q *request) {
 			l.writes.Answered.Add(int(slot))
 		}
 	}
-	q.slots = q.slots[:0]
+	if q.anyKey && q.counted {
+		l.writes.Answered.Add(everySlot)
+	}
+	q.slots, q.anyKey = q.slots[:0], false
+}
+
+// enterScript counts a script as a write to every hot key, unless it is confined to its slot.
+func (l *loop) enterScript(q *request, cmd *command.Command) {
+	if !q.anyKey && !cmd.Flags.Has(command.FlagReadonly) && !l.table.Limits.ConfineScripts {
+		q.anyKey = true
+		l.countSent(q, everySlot)
+	}
 }
 
 // unsettledConn is an aborted connection whose requests the server may still run, with their slots.
@@ -307,6 +319,9 @@ func (l *loop) countInflight() {
 				q.counted = true
 				for _, slot := range q.slots {
 					l.writes.Sent.Add(int(slot))
+				}
+				if q.anyKey {
+					l.writes.Sent.Add(everySlot)
 				}
 			}
 		}

@@ -73,17 +73,25 @@ func (r *Router) ForgetAffinities(ctx context.Context) {
 }
 
 func (r *Router) askAffinities(ctx context.Context, question string) affinity.Record {
-	all := r.affinities.Unsaved()
+	all := r.localAffinities(true)
 	if r.cfg.AskNodes == nil {
 		return all
 	}
 	ctx, cancel := context.WithTimeout(ctx, questionTimeout)
 	defer cancel()
-	for answer := range r.cfg.AskNodes(ctx, question) {
+	for answer := range r.cfg.AskNodes(ctx, question, "UNCHECKED") {
 		var one affinity.Record
 		if json.Unmarshal(answer, &one) == nil {
 			all = all.Merge(one)
 		}
 	}
 	return all
+}
+
+// localAffinities returns this node's part of Affinities. Older nodes do not ask for the unchecked scripts.
+func (r *Router) localAffinities(unchecked bool) affinity.Record {
+	if unchecked {
+		return r.affinities.Unchecked().Merge(r.affinities.Unsaved())
+	}
+	return r.affinities.Unsaved()
 }

@@ -71,7 +71,9 @@ type request struct {
 	transaction bool
 	// counted is set when it is a write which WriteCounts has.
 	counted bool
-	also    uint32
+	// anyKey is set while a script may write keys outside its slots.
+	anyKey bool
+	also   uint32
 	// slots are those in which the request counts as in flight.
 	slots []uint16
 	// waited is how long it had to wait before it could be dispatched, in ns.

@@ -481,7 +481,7 @@ func (r *Router) Answer(question [][]byte) []byte {
 	case string(question[0]) == questionForget:
 		r.scripts.Flush()
 	case string(question[0]) == questionAffinities:
-		answer, _ := json.Marshal(r.affinities.Unsaved())
+		answer, _ := json.Marshal(r.localAffinities(len(question) > 1))
 		return answer
 	case string(question[0]) == questionForgetAffinities:
 		r.affinities.Forget()

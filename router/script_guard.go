@@ -39,6 +39,11 @@ func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server
 	if !ready {
 		return taken
 	}
+	sample, ready := l.scriptSampler.start(s, b, r)
+	if !ready {
+		return false
+	}
+	frame = sample.prepare(b, frame)
 	if cmd.Flags.Has(command.FlagScript) {
 		l.scripts.ensureLoaded(b, r.Args[1])
 	}
@@ -46,6 +51,7 @@ func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server
 	if slot != noSlot {
 		l.enter(q, slot)
 	}
+	l.enterScript(q, cmd)
 	for _, step := range login {
 		b.request(step, func([]byte) {})
 	}
@@ -55,6 +61,8 @@ func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server
 	}
 	if l.table.Limits.ConfineScripts {
 		q.then = explainDenial
+	} else if sample != nil {
+		q.then = func(l *loop, q *request, reply []byte) { l.complete(q, sample.finish(reply)) }
 	}
 	if s.tracking != nil {
 		l.tracker.track(s, q, srv, s.tracking.keysOf(cmd, r.Args, r.Keys))
@@ -66,7 +74,7 @@ func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server
 // it needs one. cmd is the call or EXEC. Unless it is ready, the handler returns taken.
 func (g *scriptGuard) prepare(s *session, b *backend, cmd *command.Command, r *affinity.Request) (login [][]byte, ready, taken bool) {
 	l, limits := g.l, &g.l.table.Limits
-	if r.Cmd.Flags.Has(command.FlagScript) && !l.scripts.find(s, b, r.Args[1]) || !l.scriptSampler.ready(s, b.srv, r) {
+	if r.Cmd.Flags.Has(command.FlagScript) && !l.scripts.find(s, b, r.Args[1]) {
 		return nil, false, false
 	}
 	caller := cmp.Or(s.login.account, acl.Unrestricted)

@@ -1,36 +1,30 @@
 package router
 
 import (
-	"bytes"
-	"context"
-	"errors"
 	"hash/maphash"
-	"sync"
+	"regexp"
 	"time"
 
 	"codis/router/affinity"
-	"codis/router/internal/routing"
+	"codis/router/command"
+	"codis/router/internal/scripts"
 	"codis/router/resp"
 )
 
-// A sample is a MONITOR connection that is open for one script call (COMMANDS N5). The script is sent unchanged, so
-// functions are covered too, and other calls cost the server nothing.
+// A sampled script runs inside a scripts.Probe, and a sampled function under MONITOR (COMMANDS N5). Other calls are sent
+// unchanged.
 const (
 	// A loop samples the first calls of each script, and then one per sampleInterval.
 	firstSamples   = 16
 	sampleInterval = int64(time.Second)
 	// All its scripts share a budget of one sample per sampleCost, with bursts of sampleBurst.
-	sampleCost  = int64(100 * time.Millisecond)
-	sampleBurst = 500
-	// sampleDelay limits how long a call waits for MONITOR to start, and sampleTimeout how long that runs.
-	sampleDelay   = 250 * time.Millisecond
-	sampleTimeout = time.Second
-	// After a sample of maxSampleBytes, or a server's refusal, the script is left alone for sampleBackoff.
-	maxSampleBytes    = 1 << 20
-	sampleBackoff     = int64(time.Minute)
-	maxSampleCalls    = 32
+	sampleCost        = int64(100 * time.Millisecond)
+	sampleBurst       = 500
 	maxSampledScripts = 4096
-	sampleStep        = "sample"
+	// maxProbeBytes bounds the copy of a call, which is outside the memory budget.
+	maxProbeBytes = 16 << 20
+	// probeMargin is how much a probe may exceed largeRequest on a shared connection.
+	probeMargin = 32 << 10
 )
 
 var sampleSeed = maphash.MakeSeed()
@@ -41,114 +35,153 @@ type scriptSampler struct {
 	schedules map[uint64]*sampleSchedule
 	// paidUntil is when the budget will be full again.
 	paidUntil int64
+	// layouts is scripts.KeyLayouts of catalog.
+	layouts []byte
+	catalog *command.Catalog
 }
 
 type sampleSchedule struct {
 	taken int
 	next  int64
+	// compiled is the server's reply to Probe.CompileRequest.
+	compiled scripts.Compiled
+	// quickBytes is the size of the largest call of a function that was quick, or -1 after a slow one.
+	quickBytes int
 }
 
-// ready reports whether a script call may be sent now. If not, the session waits for a sample to start.
-func (sa *scriptSampler) ready(s *session, srv *server, r *affinity.Request) bool {
+// sample is a script call that is being observed.
+type sample struct {
+	// load precedes the call, and frame replaces it. Both may be nil.
+	load, frame []byte
+	// finish takes the server's reply and returns the client's.
+	finish func(reply []byte) []byte
+}
+
+// prepare sends what must precede a call, and returns the call. sa may be nil.
+func (sa *sample) prepare(b *backend, call []byte) []byte {
+	if sa == nil || sa.frame == nil {
+		return call
+	}
+	if sa.load != nil {
+		b.sendInternal(string(sa.load))
+	}
+	return sa.frame
+}
+
+// start returns the sample for a script call, or nil if it is sent unobserved. Unless it is ready, the session waits.
+func (sa *scriptSampler) start(s *session, b *backend, r *affinity.Request) (_ *sample, ready bool) {
 	l := sa.l
-	if _, whole := l.table.Placement.DatabaseSlot(r.DB); whole || !l.table.Limits.SampleScripts || len(l.current) > maxSampleBytes || s.hasDone(sampleStep) {
-		return true
+	if _, whole := l.table.Placement.DatabaseSlot(r.DB); whole || !l.table.Limits.SampleScripts {
+		return nil, true
 	}
-	schedule := sa.due(r)
-	if schedule == nil {
-		return true
+	schedule := sa.scheduleOf(r)
+	switch {
+	case l.now < schedule.next:
+		return nil, true
+	case !sa.affords(schedule):
+		return sa.skip(r, schedule), true
+	case r.Cmd.Flags.Has(command.FlagScriptText), r.Cmd.Flags.Has(command.FlagScript):
+		return sa.probe(s, b, r, schedule)
 	}
-	resume, script := s.awaitStep(sampleStep), bytes.Clone(r.Args[1])
-	l.r.spawn(func(ctx context.Context) {
-		start := sync.OnceFunc(func() { l.post(resume) })
-		defer start()
-		defer time.AfterFunc(sampleDelay, start).Stop()
-		size, err := sampleScript(ctx, l.r, srv.Target, script, start)
-		var refusal *resp.ServerError
-		refused := errors.As(err, &refusal) && (refusal.Code == "NOPERM" || refusal.Code == "ERR")
-		l.post(func() {
-			if refused {
-				l.warn("cannot check which keys scripts access; allow MONITOR on the server, or set script-keys allow", "error", err)
-			}
-			if refused || size >= maxSampleBytes {
-				schedule.next = l.now + sampleBackoff
-			}
-		})
-	})
-	return false
+	return sa.monitor(s, b.srv, r, schedule)
 }
 
-// due returns a call's schedule if it is to be sampled. The number of arguments often selects a script's branch.
-func (sa *scriptSampler) due(r *affinity.Request) *sampleSchedule {
-	now, id := sa.l.now, maphash.Bytes(sampleSeed, r.Args[1])+uint64(r.DB<<8+min(len(r.Args), 32))
-	schedule, burst := sa.schedules[id], int64(sampleBurst)
-	if schedule != nil && schedule.taken >= firstSamples {
-		burst /= 2 // the rest is for new scripts
-	}
-	if schedule != nil && now < schedule.next || sa.paidUntil > now+burst*sampleCost {
-		return nil
-	}
-	if schedule == nil {
+// scheduleOf returns a call's schedule. The number of arguments often selects a script's branch.
+func (sa *scriptSampler) scheduleOf(r *affinity.Request) *sampleSchedule {
+	id := maphash.Bytes(sampleSeed, r.Args[1]) + uint64(r.DB<<8+min(len(r.Args), 32))
+	if sa.schedules[id] == nil {
 		if sa.schedules == nil || len(sa.schedules) >= maxSampledScripts {
 			sa.schedules = map[uint64]*sampleSchedule{}
 		}
-		schedule = new(sampleSchedule)
-		sa.schedules[id] = schedule
+		sa.schedules[id] = new(sampleSchedule)
 	}
-	sa.paidUntil = max(sa.paidUntil, now) + sampleCost
-	if schedule.taken++; schedule.taken >= firstSamples {
-		schedule.next = now + sampleInterval
-	}
-	return schedule
+	return sa.schedules[id]
 }
 
-// sampleScript monitors a server until it has run a script, and records its undeclared keys. It returns the
-// number of bytes read.
-func sampleScript(ctx context.Context, r *Router, at routing.Target, script []byte, start func()) (size int, err error) {
-	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
-	defer cancel()
-	client, err := r.dialTool(ctx, at, 0)
-	if err != nil {
-		return 0, err
+func (sa *scriptSampler) affords(schedule *sampleSchedule) bool {
+	burst := int64(sampleBurst)
+	if schedule.taken > 0 {
+		burst /= 2 // the rest is for new scripts
 	}
-	defer client.Close()
-	if _, err := client.Do(ctx, "MONITOR"); err != nil {
-		return 0, err
-	}
-	start()
-	var run *affinity.ScriptRun
-	finish := func() {
-		if use, strayed := run.Use(); strayed {
-			r.affinities.Observe(use)
-		}
-		run = nil
-	}
-	defer finish()
-	for pinged, calls := false, 0; size < maxSampleBytes && calls <= maxSampleCalls; {
-		var reply resp.Reply
-		if run != nil && !pinged { // PONG will follow the script's last command
-			pinged = true
-			reply, err = client.Do(ctx, "PING")
-		} else {
-			reply, err = client.Receive(ctx)
-		}
-		line, ok := affinity.ParseLine(reply.Text())
-		if err != nil || !ok { // PONG
-			return size, err
-		}
-		size += len(reply.Str)
-		request := affinity.Parse(r.commands.Catalog(), line.DB, line.Args)
-		if line.Client == affinity.ScriptClient {
-			if run != nil && request != nil {
-				run.Access(request)
-			}
-			continue
-		}
-		if finish(); request == nil || !request.Cmd.RunsScript() || !bytes.Equal(line.Args[1], script) {
-			continue
-		}
-		run = affinity.NewScriptRun(r.table.Load().Placement, request)
-		calls++
-	}
-	return size, nil
+	return sa.paidUntil <= sa.l.now+burst*sampleCost
 }
+
+func (sa *scriptSampler) pay(schedule *sampleSchedule) {
+	sa.paidUntil = max(sa.paidUntil, sa.l.now) + sampleCost
+	if schedule.taken++; schedule.taken >= firstSamples {
+		schedule.next = sa.l.now + sampleInterval
+	}
+}
+
+// skip returns a sample that only notes that the script has run unchecked.
+func (sa *scriptSampler) skip(r *affinity.Request, schedule *sampleSchedule) *sample {
+	if schedule.taken > 0 {
+		schedule.next = sa.l.now + sampleCost
+	}
+	script := r.Script()
+	return &sample{finish: func(reply []byte) []byte {
+		if !wasRejected(reply) {
+			sa.l.r.affinities.Ran(script, false)
+		}
+		return reply
+	}}
+}
+
+// probe samples EVAL or EVALSHA.
+func (sa *scriptSampler) probe(s *session, b *backend, r *affinity.Request, schedule *sampleSchedule) (_ *sample, ready bool) {
+	l, text := sa.l, r.Args[1]
+	if r.Cmd.Flags.Has(command.FlagScript) {
+		text = l.r.scripts.Text(string(text))
+	}
+	limit := largeRequest + probeMargin
+	if s.path.large {
+		limit = maxProbeBytes
+	}
+	if text == nil || 2*len(text) > limit || len(l.current)+len(s.txn.frames()) > maxProbeBytes {
+		return sa.skip(r, schedule), true
+	}
+	probe, script := scripts.NewProbe(text, schedule.compiled), r.Script()
+	if step := "compile " + script.Name; schedule.compiled == "" && !s.hasDone(step) {
+		resume := s.awaitStep(step)
+		b.request(probe.CompileRequest(), func(reply []byte) {
+			if !resp.IsError(reply) {
+				schedule.compiled = scripts.Compiled(reply)
+			}
+			resume()
+		})
+		return nil, false
+	}
+	if schedule.compiled == scripts.SyntaxError {
+		schedule.next = l.now + sampleInterval
+		return nil, true
+	}
+	if known := l.r.commands.Catalog(); sa.layouts == nil || known != sa.catalog {
+		sa.layouts, sa.catalog = scripts.KeyLayouts(known), known
+	}
+	run := affinity.NewScriptRun(l.table.Placement, r)
+	load, frame := probe.Request(r.Args, sa.layouts, run.RulePrefix())
+	if sa.pay(schedule); schedule.compiled != scripts.Compiles && schedule.compiled != scripts.CompilesOnValkey || len(frame) > limit {
+		return sa.skip(r, schedule), true
+	}
+	null := s.protocol.AppendAs(nil, resp.AppendNull(nil))
+	return &sample{load, frame, func(reply []byte) []byte {
+		reply, report := probe.Unwrap(reply, null)
+		if report != nil {
+			run.AccessAll(sa.catalog, report.Commands)
+			l.r.affinities.Finish(run, !report.Partial)
+		} else if !wasRejected(reply) {
+			l.r.affinities.Ran(script, false)
+		}
+		return reply
+	}}, true
+}
+
+// wasRejected reports whether a reply shows that the server did not start a script.
+func wasRejected(reply []byte) bool {
+	return resp.IsError(reply) && !ranScript.Match(reply) && (isTransient(reply) || rejection.Match(reply))
+}
+
+var (
+	ranScript = regexp.MustCompile(`user_(script|function)`)
+	rejection = regexp.MustCompile(`^-(NOSCRIPT|NOPERM|OOM|READONLY|EXECABORT|ERR (Function not found|Can not|Unexpected|Invalid|Unknown|unknown|Could not find))`)
+)

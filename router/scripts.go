@@ -32,6 +32,15 @@ func (sl *scriptLoader) ensureLoaded(b *backend, sha []byte) {
 	}
 }
 
+// loadQueried loads the scripts that SCRIPT EXISTS asks about. A server that has only run their samples lacks them.
+func (sl *scriptLoader) loadQueried(b *backend, cmd *command.Command, args [][]byte) {
+	if cmd.Name == "script|exists" {
+		for _, sha := range args[2:] {
+			sl.ensureLoaded(b, sha)
+		}
+	}
+}
+
 // share caches the script of SCRIPT LOAD, or clears all nodes' caches for SCRIPT FLUSH. It also sends the command to
 // the replicas, without waiting. It returns false if the session must wait for the other nodes first.
 func (sl *scriptLoader) share(s *session, cmd *command.Command, args [][]byte, frame []byte) (ready bool) {

@@ -392,6 +392,7 @@ func (sp *splitter) broadcastAvailable(s *session, cmd *command.Command, args []
 	for _, b := range conns {
 		part := l.newRequest(nil, 0)
 		part.readonly, part.then = true, p.collect
+		l.scripts.loadQueried(b, cmd, args)
 		b.send(part, frame)
 	}
 	return true

@@ -115,6 +115,8 @@ type queued struct {
 	script []byte
 	// login switches to the user that its script runs as.
 	login [][]byte
+	// sample is set if its script is observed.
+	sample *sample
 	// denied is its reply if its permission was revoked after it was queued. It is not sent then.
 	denied []byte
 }
@@ -205,6 +207,8 @@ func (t *txState) queue(s *session, cmd *command.Command, args [][]byte, frame [
 	}
 	if cmd.Flags.Has(command.FlagScript) {
 		c.script = bytes.Clone(args[1])
+	} else if cmd.Flags.Has(command.FlagScriptText) {
+		s.l.scripts.evaluated.Add(&s.l.r.scripts, args[1])
 	}
 	if s.tracking != nil {
 		keys, _ := cmd.AppendKeys(s.l.keys[:0], args)
@@ -325,8 +329,11 @@ func (t *txState) prepareScript(s *session, cmd *command.Command, b *backend, tx
 	if !c.cmd.RunsScript() || c.denied != nil {
 		return true, false
 	}
-	if c.login, ready, taken = s.l.scriptGuard.prepare(s, b, cmd, tx.request(i)); taken {
+	r := tx.request(i)
+	if c.login, ready, taken = s.l.scriptGuard.prepare(s, b, cmd, r); taken {
 		t.reset(s)
+	} else if ready && c.sample == nil {
+		c.sample, ready = s.l.scriptSampler.start(s, b, r)
 	}
 	return ready, taken
 }
@@ -398,12 +405,15 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 		if slot := tx.commands[i].slot; slot != noSlot && !slices.Contains(q.slots, uint16(slot)) {
 			l.enter(q, slot)
 		}
+		if cmd := tx.commands[i].cmd; cmd.RunsScript() {
+			l.enterScript(q, cmd)
+		}
 	}
 	q.then = func(l *loop, q *request, reply []byte) {
 		switch {
 		case refusal != nil && resp.IsError(reply):
 			reply = append([]byte("-EXECABORT Transaction discarded because of: "), refusal...)
-		case len(edits.scans)+len(edits.hidden)+len(edits.denied) > 0:
+		case len(edits.changes)+len(edits.hidden) > 0:
 			reply = edits.apply(reply, b)
 		}
 		done(l, reply)
@@ -432,26 +442,25 @@ func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]b
 	}
 	dst = append(dst, multiFrame...)
 	for k, i := range commands {
-		if denied := tx.commands[i].denied; denied != nil { // PING is its placeholder
-			if edits.denied == nil {
-				edits.denied = map[int][]byte{}
-			}
-			dst, edits.denied[k+len(edits.hidden)] = append(dst, pingFrame...), denied
+		c := &tx.commands[i]
+		if denied := c.denied; denied != nil { // PING is its placeholder
+			dst = append(dst, pingFrame...)
+			edits.change(k, func([]byte) []byte { return denied })
 			continue
 		}
-		use(tx.commands[i].db, k)
-		for _, step := range tx.commands[i].login {
+		use(c.db, k)
+		for _, step := range c.login {
 			dst, edits.hidden = append(dst, step...), append(edits.hidden, k+len(edits.hidden))
 		}
-		dst = append(dst, tx.frame(i)...)
-		if tx.commands[i].login != nil {
-			dst, edits.hidden = appendLogout(dst, b), append(edits.hidden, k+1+len(edits.hidden))
+		if scan := c.scan; scan != nil {
+			edits.change(k, func(reply []byte) []byte { return scan.AppendReply(nil, reply, b.srv.runID) })
 		}
-		if c := tx.commands[i].scan; c != nil {
-			if edits.scans == nil {
-				edits.scans = map[int]*cursor.Element{}
-			}
-			edits.scans[k+len(edits.hidden)] = c
+		if c.sample != nil {
+			edits.change(k, c.sample.finish)
+		}
+		dst = append(dst, c.sample.prepare(b, tx.frame(i))...)
+		if c.login != nil {
+			dst, edits.hidden = appendLogout(dst, b), append(edits.hidden, k+1+len(edits.hidden))
 		}
 	}
 	use(b.key.db(), len(commands))
@@ -460,12 +469,18 @@ func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]b
 
 // replyEdits turns a server's reply to EXEC into the client's. Positions are those in the server's reply.
 type replyEdits struct {
-	// scans have cursors to translate.
-	scans map[int]*cursor.Element
+	// changes turn the reply to one command into the client's.
+	changes map[int]func(reply []byte) []byte
 	// hidden are the positions of the router's own commands, in order.
 	hidden []int
-	// denied are the errors that replace placeholders.
-	denied map[int][]byte
+}
+
+// change edits the reply to the client's command k, which is about to be appended.
+func (e *replyEdits) change(k int, edit func(reply []byte) []byte) {
+	if e.changes == nil {
+		e.changes = map[int]func([]byte) []byte{}
+	}
+	e.changes[k+len(e.hidden)] = edit
 }
 
 func (e replyEdits) apply(reply []byte, b *backend) []byte {
@@ -477,16 +492,14 @@ func (e replyEdits) apply(reply []byte, b *backend) []byte {
 	for i := 0; at < len(reply); i++ {
 		var element resp.ReplyScanner
 		n, _ := element.Next(reply[at:])
-		switch scan := e.scans[i]; {
+		switch edit := e.changes[i]; {
 		case n == 0:
 			return merge.AppendUnexpected(dst[:0])
 		case len(e.hidden) > 0 && e.hidden[0] == i:
 			e.hidden = e.hidden[1:]
 			checkLogout(b, reply[at:at+n])
-		case e.denied[i] != nil:
-			dst = append(dst, e.denied[i]...)
-		case scan != nil:
-			dst = scan.AppendReply(dst, reply[at:at+n], b.srv.runID)
+		case edit != nil:
+			dst = append(dst, edit(reply[at:at+n])...)
 		default:
 			dst = append(dst, reply[at:at+n]...)
 		}

@@ -17,6 +17,7 @@ type Recorder struct {
 	mu   sync.Mutex // for writers of view
 	view atomic.Pointer[view]
 	wake chan struct{}
+	scriptChecks
 }
 
 type view struct {
@@ -67,8 +68,9 @@ func (r *Recorder) Observe(u Use) {
 // Unsaved returns the observations that the replicated state lacks.
 func (r *Recorder) Unsaved() Record { return r.view.Load().unsaved }
 
-// Forget drops them.
+// Forget drops them, and the unchecked scripts.
 func (r *Recorder) Forget() {
+	r.forgetUnchecked()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.publish(r.view.Load().state, nil)

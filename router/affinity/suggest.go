@@ -18,6 +18,8 @@ type Suggestion struct {
 	Args [][]string
 	// Reason describes the traffic.
 	Reason string
+	// Advice says what to do if there are no commands.
+	Advice string
 	// Scripts access undeclared keys, so they go wrong without an error.
 	Scripts []string
 
@@ -32,7 +34,7 @@ func (s Suggestion) Command() string { return strings.Join(s.Commands, " and the
 
 func (s Suggestion) String() string {
 	if len(s.Commands) == 0 {
-		return s.Reason + "; no rule can keep these databases together"
+		return s.Reason + "; " + cmp.Or(s.Advice, "no rule can keep these databases together")
 	}
 	return s.Reason + "; run " + s.Command()
 }
@@ -43,11 +45,13 @@ func Suggest(state *topology.State, record Record) (list []Suggestion) {
 		return nil
 	}
 	placement := state.Placement()
-	var needs, byPrefix []Suggestion
+	var needs, byPrefix, unchecked []Suggestion
 	var batches Record
 	for _, a := range record {
 		switch {
 		case satisfied(a, placement, state.Settings):
+		case a.Kind == kindUnchecked:
+			unchecked = append(unchecked, uncheckedSuggestion(a))
 		case a.Kind == topology.AffinityBatch:
 			batches = append(batches, a)
 		default:
@@ -84,13 +88,13 @@ func Suggest(state *topology.State, record Record) (list []Suggestion) {
 			list[i].Reason = fmt.Sprintf("script %s accesses undeclared %s outside its slot", strings.Join(s.Scripts, ", "), describe(record.scriptKeys(s.keys)))
 		}
 	}
-	return appendSplit(list, batches)
+	return append(appendSplit(list, batches), unchecked...)
 }
 
 // scriptKeys returns the prefixes within a rule that scripts use.
 func (r Record) scriptKeys(rule []topology.KeyPrefix) (keys []topology.KeyPrefix) {
 	for _, a := range r {
-		if len(a.Scripts) > 0 && overlap(rule, a.Keys) {
+		if a.Kind == topology.AffinityScript && overlap(rule, a.Keys) {
 			keys = append(keys, a.Keys...)
 		}
 	}
@@ -115,7 +119,8 @@ func appendSplit(list []Suggestion, batches Record) []Suggestion {
 
 func satisfied(a topology.Affinity, p *topology.Placement, settings topology.Settings) bool {
 	splits := a.Kind == topology.AffinityTransaction || a.Kind == topology.AffinityBatch
-	if splits && settings.Text("transactions") == "split" || a.Kind == topology.AffinityScript && settings.Text("script-keys") == "allow" {
+	if splits && settings.Text("transactions") == "split" || a.Kind == topology.AffinityScript && settings.Text("script-keys") == "allow" ||
+		a.Kind == kindUnchecked && settings.Text("script-keys") != "warn" {
 		return true
 	}
 	slot := NoSlot

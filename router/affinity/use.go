@@ -2,6 +2,8 @@ package affinity
 
 import (
 	"bytes"
+	"strconv"
+	"strings"
 
 	"codis/raftstore/topology"
 	"codis/router/command"
@@ -112,14 +114,22 @@ type ScriptRun struct {
 	strayed   bool
 }
 
-// NewScriptRun starts with the EVAL, EVALSHA or FCALL.
-func NewScriptRun(p *topology.Placement, call *Request) *ScriptRun {
-	s := &ScriptRun{placement: p, use: Use{Kind: topology.AffinityScript, Keys: call.AppendKeys(nil), Script: printable(call.Args[1])}}
-	if call.Cmd.Flags.Has(command.FlagScriptText) {
-		s.use.Script = scripts.SHA(call.Args[1])
+// Script identifies the script of EVAL, EVALSHA or FCALL.
+func (r *Request) Script() Script {
+	switch {
+	case r.Cmd.Flags.Has(command.FlagScriptText):
+		return Script{scripts.SHA(r.Args[1]), r.DB}
+	case r.Cmd.Flags.Has(command.FlagScript):
+		return Script{strings.ToLower(printable(r.Args[1])), r.DB}
 	}
-	for _, key := range s.use.Keys {
-		s.declared[p.Slot(key.DB, key.Name)] = true
+	return Script{printable(r.Args[1]), r.DB}
+}
+
+// NewScriptRun starts with the EVAL, EVALSHA or FCALL, whose arguments it does not retain.
+func NewScriptRun(p *topology.Placement, call *Request) *ScriptRun {
+	s := &ScriptRun{placement: p, use: Use{Kind: topology.AffinityScript, Keys: call.AppendKeys(nil), Script: call.Script().Name}}
+	for i, key := range s.use.Keys {
+		s.declared[p.Slot(key.DB, key.Name)], s.use.Keys[i].Name = true, bytes.Clone(key.Name)
 	}
 	if len(call.Keys) == 0 { // only a database rule can route it
 		s.use.Keys = []Key{{DB: call.DB}}
@@ -145,6 +155,35 @@ func (s *ScriptRun) Access(r *Request) (strays bool) {
 	}
 	s.strayed = s.strayed || strays
 	return strays
+}
+
+// AccessAll adds commands that start in the script's database, and follows their SELECTs.
+func (s *ScriptRun) AccessAll(known *command.Catalog, commands [][][]byte) {
+	db := s.use.Keys[0].DB
+	for _, args := range commands {
+		switch r := Parse(known, db, args); {
+		case r == nil:
+		case r.Cmd.Local != command.LocalSelect:
+			s.Access(r)
+		default:
+			if n, err := strconv.Atoi(string(args[1])); err == nil && n >= 0 {
+				db = n
+			}
+		}
+	}
+}
+
+// RulePrefix returns the prefix by which a rule places the first declared key, or "".
+func (s *ScriptRun) RulePrefix() string {
+	key := s.use.Keys[0]
+	if _, rule := s.placement.Locate(key.DB, key.Name); rule != nil && len(rule.Except) == 0 {
+		for _, prefix := range rule.Prefixes {
+			if bytes.HasPrefix(topology.HashTag(key.Name), []byte(prefix)) {
+				return prefix
+			}
+		}
+	}
+	return ""
 }
 
 // Use returns the observation, if any command has left those slots. s may be nil.

@@ -13,16 +13,11 @@ type WriteCounts struct {
 	Sent, Answered SlotCounts
 }
 
-// SlotCounts has a counter for each slot.
-type SlotCounts [topology.SlotCount]atomic.Uint32
+// SlotCounts has a counter for each slot, and a last one for writes that can affect any.
+type SlotCounts [topology.SlotCount + 1]atomic.Uint32
 
 // Add counts a write to a slot, or to all slots for topology.SlotCount.
-func (c *SlotCounts) Add(slot int) {
-	if slot != topology.SlotCount {
-		c[slot].Add(1)
-		return
-	}
-	for i := range c {
-		c[i].Add(1)
-	}
-}
+func (c *SlotCounts) Add(slot int) { c[slot].Add(1) }
+
+// Of returns the number of writes that can affect a slot.
+func (c *SlotCounts) Of(slot int) uint32 { return c[slot].Load() + c[topology.SlotCount].Load() }

@@ -51,7 +51,7 @@ func (s *scriptList) add(sha string, text []byte) bool {
 	if s.texts == nil {
 		s.texts = make(map[string][]byte)
 	}
-	s.texts[sha] = append([]byte(nil), text...)
+	s.texts[sha] = append([]byte{}, text...)
 	s.order = append(s.order, sha)
 	s.bytes += len(text)
 	for len(s.order) > maxScripts || s.bytes > MaxBytes {

@@ -1,0 +1,157 @@
+package scripts
+
+import (
+	"bytes"
+	_ "embed"
+	"encoding/hex"
+	"fmt"
+	"math"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"codis/router/command"
+	"codis/router/resp"
+)
+
+//go:embed probe.lua
+var probeSource string
+
+var (
+	probeLine = strings.Join(strings.Fields(regexp.MustCompile(`(?m)^--.*$`).ReplaceAllString(probeSource, "")), " ")
+	errorMark = regexp.MustCompile(` codis-probe:(\d+):([0-9a-f]*);`)
+	tailCall  = regexp.MustCompile(`\breturn\s+[\w.]*call\s*\(`)
+)
+
+// replyMark follows the array header of a probe's reply.
+const replyMark = "$11\r\ncodis-probe\r\n"
+
+// Probe is a script that runs another one and also returns the names of the keys that it used (COMMANDS N5).
+type Probe struct {
+	script, text []byte
+}
+
+// NewProbe wraps a script. Its flags and line numbers stay the same.
+func NewProbe(script []byte, compiled Compiled) *Probe {
+	shebang, body := cutShebang(script)
+	alias := "redis"
+	if compiled == CompilesOnValkey {
+		alias = "server"
+	}
+	text := fmt.Appendf(nil, "%slocal script = function(redis, %s, ...) %s\nend %s", shebang, alias, body, probeLine)
+	return &Probe{bytes.Clone(script), text}
+}
+
+func cutShebang(script []byte) (shebang, body []byte) {
+	if !bytes.HasPrefix(script, []byte("#!")) {
+		return nil, script
+	}
+	end := bytes.IndexByte(script, '\n') + 1
+	return script[:end], script[end:]
+}
+
+// Compiled is the reply to CompileRequest.
+type Compiled string
+
+const (
+	SyntaxError Compiled = ":0\r\n"
+	Compiles    Compiled = ":2\r\n"
+	// CompilesOnValkey means that scripts can also call the API by the name "server".
+	CompilesOnValkey Compiled = ":3\r\n"
+)
+
+// CompileRequest returns a command that tests whether the script and the probe compile. Unlike SCRIPT LOAD, it leaves
+// neither in the server's cache.
+func (p *Probe) CompileRequest() []byte {
+	_, script := cutShebang(p.script)
+	_, text := cutShebang(p.text)
+	const test = "return loadstring(ARGV[1]) and (loadstring(ARGV[2]) and (rawget(_G, 'server') and 3 or 2) or 1) or 0"
+	return resp.AppendCommandStrings(nil, "EVAL", test, "0", string(script), string(text))
+}
+
+// KeyLayouts tells a probe the key positions of the commands. It reports the commands that are not listed with all
+// their arguments.
+func KeyLayouts(known *command.Catalog) (layouts []byte) {
+	for c := range known.All() {
+		switch {
+		case c.Subs != nil || strings.Contains(c.Name, "|") || c.Name == "move" || c.Name == "copy" || c.Flags.Has(command.FlagWholeDatabase):
+		case c.Policy == command.PolicyPublish || c.Name == "time" || c.Name == "echo" || c.Name == "ping":
+			layouts = fmt.Appendf(layouts, " %s:0,0,0", c.Name)
+		case c.First > 0 && c.Step > 0 && !c.Flags.Has(command.FlagMovableKeys):
+			layouts = fmt.Appendf(layouts, " %s:%d,%d,%d", c.Name, c.First, c.Last, c.Step)
+		}
+	}
+	return layouts
+}
+
+// Request returns the command that replaces a call of the script, and for EVALSHA the one that must precede it. The command
+// keeps its name, because the caller may be allowed no other. Keys without a hash tag that start with prefix are not reported.
+func (p *Probe) Request(call [][]byte, layouts []byte, prefix string) (load, frame []byte) {
+	args := append(slices.Clone(call), layouts, []byte(prefix))
+	if args[1] = p.text; command.Lookup(call[0]).Flags.Has(command.FlagScript) {
+		args[1], load = []byte(SHA(p.text)), resp.AppendCommandStrings(nil, "SCRIPT", "LOAD", string(p.text))
+	}
+	return load, resp.AppendCommand(nil, args...)
+}
+
+// Report lists what a script did.
+type Report struct {
+	// Commands use the same keys as the script did, in order.
+	Commands [][][]byte
+	// Partial is set if there were too many to list.
+	Partial bool
+}
+
+// Unwrap returns the reply that the script alone would have given. The report is nil if the script did not run to its end
+// or to an error of its own.
+func (p *Probe) Unwrap(reply, null []byte) ([]byte, *Report) {
+	if resp.IsError(reply) {
+		return p.unwrapError(reply)
+	}
+	count, header, ok := resp.ArrayLen(reply)
+	if !ok || !bytes.HasPrefix(reply[header:], []byte(replyMark)) {
+		return reply, nil
+	}
+	commands, result := resp.CutBulk(reply[header+len(replyMark):])
+	if count == 2 { // a Lua array ends at nil
+		result = null
+	}
+	return result, parseReport(commands)
+}
+
+// unwrapError removes the report from an error, and restores the script's digest and line number.
+func (p *Probe) unwrapError(reply []byte) (_ []byte, report *Report) {
+	if mark := errorMark.FindSubmatch(reply); mark != nil {
+		commands, _ := hex.DecodeString(string(mark[2]))
+		line := string(mark[1])
+		if line == "0" {
+			line = strconv.Itoa(p.lastTailCall())
+		}
+		own := regexp.MustCompile(`(user_script: ?)` + strconv.Itoa(2+bytes.Count(p.script, []byte("\n"))) + `\b`)
+		reply, report = own.ReplaceAll(bytes.Replace(reply, mark[0], nil, 1), []byte("${1}"+line)), parseReport(commands)
+	}
+	return bytes.ReplaceAll(reply, []byte(SHA(p.text)), []byte(SHA(p.script))), report
+}
+
+// lastTailCall returns the line of the script's last "return redis.call(".
+func (p *Probe) lastTailCall() int {
+	calls := tailCall.FindAllIndex(p.script, -1)
+	if calls == nil {
+		return 1
+	}
+	return 1 + bytes.Count(p.script[:calls[len(calls)-1][1]], []byte("\n"))
+}
+
+func parseReport(text []byte) *Report {
+	report := &Report{Partial: bytes.HasSuffix(text, []byte("!"))}
+	for len(text) > 0 && text[0] == '*' {
+		scanner := resp.Scanner{Limits: resp.Limits{MaxBulk: math.MaxInt, MaxArgs: math.MaxInt}}
+		n, err := scanner.Next(text)
+		if n == 0 || err != nil {
+			break
+		}
+		report.Commands, text = append(report.Commands, scanner.Args()), text[n:]
+	}
+	return report
+}

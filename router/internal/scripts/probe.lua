@@ -1,0 +1,98 @@
+-- Runs the function `script`, and reports the keys of its commands. See probe.go.
+-- Comments take whole lines, because the code is joined into one line.
+
+local prefix, layouts = table.remove(ARGV), table.remove(ARGV)
+local find, match, type, select = string.find, string.match, type, select
+local maxEntries, maxArg = 1000, 1024
+local report, entries, seen, declared, layoutOf, oneKey = {}, 0, {}, {}, {}, {}
+for _, key in ipairs(KEYS) do declared[key] = true end
+
+-- add reports a command, unless one with the same id is known.
+local function add(id, args)
+	if seen[id] or entries > maxEntries then return end
+	seen[id], entries = true, entries + 1
+	report[#report + 1] = '*' .. #args .. '\r\n'
+	for _, arg in ipairs(args) do report[#report + 1] = '$' .. #arg .. '\r\n' .. arg .. '\r\n' end
+end
+
+-- shorten keeps what decides the slot of a key, or else its beginning.
+local function shorten(arg)
+	if type(arg) ~= 'string' then return tostring(arg) end
+	if #arg <= maxArg or declared[arg] then return arg end
+	local tag = match(arg, '^[^{]*({[^}]+})')
+	if tag and (#tag <= maxArg or declared[string.sub(tag, 2, -2)] or find(KEYS[1] or '', tag, 1, true)) then return tag end
+	return string.sub(arg, 1, maxArg)
+end
+
+local selected = false
+local function addKey(key)
+	if entries > maxEntries then return end
+	key = shorten(key)
+	if not find(key, '{', 1, true) and prefix ~= '' and not selected and find(key, prefix, 1, true) == 1 then return end
+	local id = match(key, '^[^{]*{([^}]+)}') or key
+	if not seen[id] then add(id, {'exists', key}) end
+end
+
+local function addCommand(name, ...)
+	if type(name) ~= 'string' or entries > maxEntries then return end
+	local layout = layoutOf[name]
+	if not layout then
+		local _, at = find(layouts, ' ' .. string.lower(name) .. ':', 1, true)
+		layout = at and {match(layouts, '^(%d+),(-?%d+),(%d+)', at + 1)} or {}
+		for i = 1, #layout do layout[i] = tonumber(layout[i]) end
+		layoutOf[name], oneKey[name] = layout, layout[1] == 1 and layout[2] == 1
+	end
+	if layout[1] == 0 then return end
+	local args = {...}
+	if layout[1] then
+		local last = layout[2] < 0 and #args + 1 + layout[2] or math.min(layout[2], #args)
+		for i = layout[1], last, layout[3] do
+			if not seen[args[i]] then addKey(args[i]) end
+		end
+		return
+	end
+	for i = 1, select('#', ...) do args[i] = shorten(args[i]) end
+	table.insert(args, 1, name)
+	if string.lower(name) == 'select' then seen, selected = {}, true end
+	add('}{' .. table.concat(args, '}{'), args)
+end
+
+-- A command with one key that is already known costs two table lookups.
+local lastKey
+local function watch(call)
+	return function(...)
+		local name, key = ...
+		if not oneKey[name] then
+			lastKey = nil
+			addCommand(...)
+		elseif key ~= lastKey then
+			lastKey = key
+			if not seen[key] then addKey(key) end
+		end
+		return call(...)
+	end
+end
+local api = {}
+for name, value in pairs(redis) do api[name] = value end
+api.call, api.pcall = watch(redis.call), watch(redis.pcall)
+
+-- line is where the script failed, or 0 if a tail call has removed its frame.
+local line = 0
+local function lineAt(level) return tonumber(match(select(2, pcall(error, '', level + 2)), ':(%d+): $')) end
+local ok, result = xpcall(function() return script(api, api) end, function(failure)
+	local own = lineAt(1)
+	line = lineAt(2) or lineAt(3) or 0
+	if line == own then line = lineAt(2) ~= own and lineAt(4) or 0 end
+	return failure
+end)
+
+report = table.concat(report) .. (entries > maxEntries and '!' or '')
+if ok then return {'codis-probe', report, result} end
+if #report > 16384 then report = string.sub(report, 1, 16384) .. '!' end
+local mark = ' codis-probe:' .. line .. ':' .. string.gsub(report, '.', function(c) return string.format('%02x', string.byte(c)) end) .. ';'
+if type(result) == 'string' then
+	result = result .. mark
+elseif type(result) == 'table' and type(result.err) == 'string' then
+	result.err = result.err .. mark
+end
+error(result, 0)

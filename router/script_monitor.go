@@ -1,0 +1,132 @@
+package router
+
+import (
+	"context"
+	"errors"
+	"regexp"
+	"slices"
+	"sync"
+	"time"
+
+	"codis/router/affinity"
+	"codis/router/internal/routing"
+	"codis/router/resp"
+)
+
+// A function cannot be wrapped, because its library has state. It is observed with MONITOR, for which the server formats
+// every argument of every command. So only calls that are expected to be quick are sampled.
+const (
+	// monitorDelay limits how long a call waits for MONITOR to start, and monitorTimeout how long that runs.
+	monitorDelay   = 250 * time.Millisecond
+	monitorTimeout = 2 * time.Second
+	// quickCall is the longest round trip of a quick call, and slowCall the one after which a function is left alone for
+	// slowBackoff.
+	quickCall   = int64(20 * time.Millisecond)
+	slowCall    = int64(250 * time.Millisecond)
+	slowBackoff = int64(time.Minute)
+	// maxMonitoredBytes bounds the arguments of a sampled call.
+	maxMonitoredBytes = 1 << 20
+	maxMonitoredCalls = 32
+)
+
+var luaLoop = regexp.MustCompile(`\b(for|while|repeat)\b`)
+
+// monitor samples FCALL. A call is expected to be quick if one with arguments of that size was, or if its library has no loop.
+func (sa *scriptSampler) monitor(s *session, srv *server, r *affinity.Request, schedule *sampleSchedule) (_ *sample, ready bool) {
+	l, script, size := sa.l, r.Script(), 1
+	for _, arg := range r.Args[min(3+len(r.Keys), len(r.Args)):] {
+		size += len(arg)
+	}
+	if step := "monitor " + script.Name; size <= maxMonitoredBytes && schedule.quickBytes >= 0 && !s.hasDone(step) {
+		resume, name, quick := s.awaitStep(step), string(r.Args[1]), size <= schedule.quickBytes
+		l.r.spawn(func(ctx context.Context) {
+			waiting, start := context.WithTimeout(ctx, monitorDelay)
+			defer start()
+			var resumed sync.WaitGroup
+			resumed.Go(func() { <-waiting.Done(); l.post(resume) })
+			defer resumed.Wait()
+			err := l.r.monitorFunction(ctx, srv.Target, name, quick, start)
+			if refusal := new(*resp.ServerError); errors.As(err, refusal) {
+				l.post(func() {
+					l.warn("cannot check which keys functions access; allow MONITOR on the server, or set script-keys allow", "error", err)
+					schedule.next = l.now + slowBackoff
+				})
+			}
+			start()
+		})
+		return nil, false
+	}
+	sa.pay(schedule)
+	sent := l.now
+	return &sample{finish: func(reply []byte) []byte {
+		if wasRejected(reply) {
+			return reply
+		}
+		l.r.affinities.Ran(script, false)
+		switch took := l.now - sent; {
+		case took >= slowCall:
+			schedule.quickBytes, schedule.next = -1, l.now+slowBackoff
+		case took <= quickCall:
+			schedule.quickBytes = max(schedule.quickBytes, size)
+		default:
+			schedule.quickBytes = 0
+		}
+		return reply
+	}}, true
+}
+
+// monitorFunction monitors a server until it has run a function, and records its undeclared keys. It calls start once
+// MONITOR is active.
+func (r *Router) monitorFunction(ctx context.Context, at routing.Target, name string, quick bool, start func()) error {
+	ctx, cancel := context.WithTimeout(ctx, monitorTimeout)
+	defer cancel()
+	client, err := r.dialTool(ctx, at, 0)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	if !quick {
+		libraries, err := client.Do(ctx, "FUNCTION", "LIST", "WITHCODE")
+		if err != nil || !slices.ContainsFunc(libraries.Array, func(library resp.Reply) bool { return isLoopFree(library, name) }) {
+			return nil
+		}
+	}
+	if _, err := client.Do(ctx, "MONITOR"); err != nil {
+		return err
+	}
+	start()
+	var run *affinity.ScriptRun
+	for pinged, calls := false, 0; calls <= maxMonitoredCalls; {
+		var reply resp.Reply
+		if run != nil && !pinged { // PONG will follow the function's last command
+			pinged = true
+			reply, err = client.Do(ctx, "PING")
+		} else {
+			reply, err = client.Receive(ctx)
+		}
+		line, ok := affinity.ParseLine(reply.Text())
+		if run != nil && (err != nil || line.Client != affinity.ScriptClient) {
+			r.affinities.Finish(run, err == nil)
+			run = nil
+		}
+		if err != nil || !ok { // PONG
+			return nil
+		}
+		switch request := affinity.Parse(r.commands.Catalog(), line.DB, line.Args); {
+		case request == nil:
+		case run != nil:
+			run.Access(request)
+		case request.Cmd.RunsScript() && string(line.Args[1]) == name:
+			run = affinity.NewScriptRun(r.table.Load().Placement, request)
+			calls++
+		}
+	}
+	return nil
+}
+
+// isLoopFree reports whether an entry of FUNCTION LIST WITHCODE has a function, and no loop in its code.
+func isLoopFree(library resp.Reply, function string) bool {
+	const functionsAt, codeAt = 5, 7
+	return len(library.Array) > codeAt && !luaLoop.Match(library.Array[codeAt].Str) &&
+		slices.ContainsFunc(library.Array[functionsAt].Array, func(f resp.Reply) bool { return len(f.Array) > 1 && f.Array[1].Text() == function })
+}

@@ -1,0 +1,171 @@
+package router
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+
+	"codis/raftstore/topology"
+	"codis/router/internal/scripts"
+	"codis/router/resp"
+	"codis/router/resp/resptest"
+)
+
+func TestSampledScriptRepliesLikeRedis(t *testing.T) {
+	t.Parallel()
+	resptest.Needs(t, 7, 0)
+	r, _ := newCluster(t, 1, Config{})
+	routed, plain := dialWire(t, r), dialAddr(t, resptest.StartRedis(t).Addr)
+	same := func(args ...string) {
+		t.Helper()
+		if got, want := routed.do(args...), plain.do(args...); got != want {
+			t.Errorf("%.200q: got %.300q, want %.300q", args, got, want)
+		}
+	}
+	same("SET", "k", "text")
+	for _, protocol := range []string{"2", "3"} {
+		routed.do("HELLO", protocol)
+		plain.do("HELLO", protocol)
+		for _, script := range []string{
+			"", "return nil", "return false", "return true", "return 3.7", "return {1, {2, 'x'}, nil, 4}", "return {ok='fine'}", "return {err='MY error'}",
+			"return {#KEYS, #ARGV, ...}", "return ARGV -- comment", "return 1, 2", "redis.setresp(3) return {map={a=false}}", "return string.rep('x', 5e6)",
+			"return redis.call('incr', KEYS[1])", "local a = 1\nredis.call('incr', KEYS[1])\nreturn a", "\n\nreturn redis.call('incr', KEYS[1])\n",
+			"local function f()\nredis.call('nosuch')\nend\nf()", "return redis.pcall('incr', KEYS[1])", "return {pcall(redis.call, 'incr', KEYS[1])}",
+			"redis.call()", "redis.call('get', {})", "redis.call('get', KEYS[1]) redis.call('get')", "redis.call('mset', 1, nil, 2)", "redis.call('sort', nil, 1)",
+			"\nerror('mine')", "error({err='MY error'})", "\nreturn missing", "x = 1", "return script", "\nlocal t\nreturn t.x", "return (", "end x = function()",
+			"return redis.sha1hex('')", "return server.call('get', KEYS[1])", "#!lua flags=no-writes\nredis.call('set', KEYS[1], 1)", "#!lua\nreturn 1",
+		} {
+			sha := scripts.SHA([]byte(script))
+			same("EVAL", script, "1", "k", "a")
+			same("SCRIPT", "EXISTS", sha)
+			same("EVALSHA", sha, "1", "k")
+			same("MULTI")
+			same("EVAL_RO", script, "1", "k", "a", "b")
+			same("EXEC")
+		}
+	}
+	if got := suggested(t, r); strings.Contains(got, "could not be checked") {
+		t.Errorf("suggested %s", got)
+	}
+}
+
+func TestOneScriptCallIsEnoughToDetect(t *testing.T) {
+	t.Parallel()
+	r, _ := newCluster(t, 1, Config{})
+	setRules(r, jobsRule)
+	w := dialWire(t, r)
+	for _, c := range []struct{ key, script, arg, want string }{
+		{"big:a", "redis.call('set', 'big:b', ARGV[1])", strings.Repeat("x", 400<<10), "PREFIX big:"},
+		{"huge:a", "redis.call('mset', 'huge:b', ARGV[1])", strings.Repeat("x", 3<<20), "PREFIX huge:"},
+		{"late:a", "for i = 1, 2e4 do redis.call('incr', KEYS[1]) end redis.pcall('GET', 'late:b')", "", "PREFIX late:"},
+		{"fails:a", "local call = redis.call call('del', KEYS[1], 'fails:b') error('x')", "", "PREFIX fails:"},
+		{"many:a", "for i = 1, 5000 do redis.call('get', 'many:' .. i) end", "", "PREFIX many:"},
+		{"z:a", "redis.call('zunionstore', KEYS[1], 1, 'z:b')", "", "PREFIX z:"},
+		{"list:a", "redis.call('keys', 'list:*')", "", "PREFIX list:"},
+		{"db:a", "redis.call('select', 3) redis.call('get', 'db:b')", "", "PREFIX db:"},
+		{"{t}a", "for i = 1, 5000 do redis.call('get', '{t}' .. i) end", "", "[]"},
+		{"q:a", "for i = 1, 5000 do redis.call('get', 'q:' .. i) end", "", "[]"},
+		{"long:" + strings.Repeat("k", 2000), "redis.call('get', KEYS[1]) redis.call('publish', 'c', 'm')", "", "[]"},
+		{"s", "for i = 1, 2000 do redis.call('xread', 'count', i, 'streams', KEYS[1], 0) end", "", "could not be checked"},
+	} {
+		r.ForgetAffinities(t.Context())
+		w.do("EVAL", c.script, "1", c.key, c.arg)
+		got := suggested(t, r)
+		if !strings.Contains(got, c.want) {
+			t.Errorf("%s: suggested %s, want %s", c.script, got, c.want)
+		}
+	}
+}
+
+func TestSampleNeedsNoOtherPermission(t *testing.T) {
+	t.Parallel()
+	resptest.Needs(t, 7, 0)
+	r, _ := newCluster(t, 1, Config{})
+	changeState(r, func(s *topology.State) { s.Users = map[string]string{"app": "on nopass ~app:* +evalsha +incr"} })
+	w, sha := dialWire(t, r), scripts.SHA([]byte(relay))
+	w.wantPart(sha, "SCRIPT LOAD", relay)
+	w.wantPart("OK", "AUTH app x")
+	w.wantReply(":1\r\n", "EVALSHA", sha, "1", "app:a", "incr", "app:b")
+	if got := suggested(t, r); !strings.Contains(got, "PREFIX app:") {
+		t.Errorf("suggested %s", got)
+	}
+}
+
+// The server formats a script's commands only for MONITOR, which made a heavy script ten times slower.
+func TestHeavyScriptsAreNotMonitored(t *testing.T) {
+	t.Parallel()
+	resptest.Needs(t, 7, 0)
+	r, servers := newCluster(t, 1, Config{})
+	w := dialWire(t, r)
+	const heavy = "local v = string.rep('x', 1000) for i = 1, 2e4 do redis.call('set', KEYS[1], v) end"
+	w.wantPart("lib", "FUNCTION LOAD", "#!lua name=lib\nredis.register_function('heavy', function(KEYS) "+heavy+" end)")
+	w.wantPart("$-1", "EVAL", heavy, "1", "k")
+	w.wantPart("$-1", "FCALL heavy 1 k")
+	if stats := servers[0].Do(t, "INFO", "commandstats"); strings.Contains(stats, "cmdstat_monitor") {
+		t.Errorf("MONITOR was used:\n%s", stats)
+	}
+	if got := suggested(t, r); !strings.HasPrefix(got, "[script heavy has run, but could not be checked") {
+		t.Errorf("suggested %s", got)
+	}
+}
+
+func TestFunctionIsReportedUntilItIsChecked(t *testing.T) {
+	t.Parallel()
+	resptest.Needs(t, 7, 0)
+	r, servers := newCluster(t, 1, Config{Loops: 1})
+	w := dialWire(t, r)
+	w.wantPart("lib", "FUNCTION LOAD", "#!lua name=lib\nredis.register_function('f', function(keys) for i = 1, 2 do redis.call('incr', keys[1]) end end)")
+	w.wantPart("not found", "FCALL missing 1 k")
+	w.wantPart("$-1", "FCALL f 1 k")
+	if got := suggested(t, r); !strings.HasPrefix(got, "[script f has run") {
+		t.Errorf("suggested %s", got)
+	}
+	resptest.WaitFor(t, "a sample", func() bool {
+		servers[0].Do(t, "SET", "large", strings.Repeat("x", 1<<20))
+		w.do("FCALL", "f", "1", "k")
+		return suggested(t, r) == "[]"
+	})
+}
+
+func TestScriptWriteInvalidatesHotKeys(t *testing.T) {
+	t.Parallel()
+	resptest.Needs(t, 7, 0)
+	r, _ := newCluster(t, 1, Config{}, hotSettings...)
+	w := dialWire(t, r)
+	w.wantPart("lib", "FUNCTION LOAD", relayLibrary)
+	w.wantPart("OK", "SET app:hot 0")
+	for i, call := range []string{`EVAL "` + relay + `" 1 app:other %s`, `EVAL "` + relay + `" 0 %s`, "FCALL relay 1 app:other %s", "MULTI\r\nFCALL relay 0 %s\r\nEXEC"} {
+		untilKept(t, r, w, "GET", "app:hot")
+		lines := fmt.Sprintf(call, fmt.Sprint("SET app:hot ", i+1)) + "\r\n"
+		w.send(lines + "GET app:hot\r\n")
+		for range strings.Count(lines, "\n") {
+			w.read()
+		}
+		if got := w.read(); got != bulk(strconv.Itoa(i+1)) {
+			t.Errorf("after %q: got %q", lines, got)
+		}
+	}
+}
+
+// BenchmarkSampledScript compares the server's time for a script with that for its probe.
+func BenchmarkSampledScript(b *testing.B) {
+	w, layouts := dialAddr(b, resptest.StartRedis(b).Addr), scripts.KeyLayouts(nil)
+	for name, script := range map[string]string{
+		"small":    "return redis.call('incr', KEYS[1] .. 'n')",
+		"one-key":  "local v = string.rep('x', 1000) for i = 1, 2e4 do redis.call('xadd', KEYS[1], '*', 'f', v) end redis.call('del', KEYS[1])",
+		"counter":  "for i = 1, 2e4 do redis.call('incr', '{k}n') end",
+		"distinct": "for i = 1, 2e4 do redis.call('set', '{k}' .. i, i) end",
+	} {
+		call := [][]byte{[]byte("EVAL"), []byte(script), []byte("1"), []byte("{k}")}
+		_, sampled := scripts.NewProbe(call[1], scripts.Compiles).Request(call, layouts, "")
+		for kind, frame := range map[string][]byte{"plain": resp.AppendCommand(nil, call...), "sampled": sampled} {
+			b.Run(name+"/"+kind, func(b *testing.B) {
+				for b.Loop() {
+					w.send(string(frame))
+					w.read()
+				}
+			})
+		}
+	}
+}
