@@ -193,8 +193,9 @@ func TestAPI(t *testing.T) {
 	apiRefusals(a)
 	apiNodes(a, c)
 	apiSession(a)
-	a.answered["events"], a.answered["makeToken"] = true, true // see TestAPIEvents and TestToken
-	a.answered["acknowledge"] = true                           // it needs a rollback, see TestRollbackAlert
+	a.answered["events"], a.answered["makeToken"] = true, true      // see TestAPIEvents and TestToken
+	a.answered["acknowledge"] = true                                // it needs a rollback, see TestRollbackAlert
+	a.answered["deleteKeptCopy"], a.answered["resync"] = true, true // see TestForeignReplicaIsOverwrittenOnlyOnRequest
 	for _, id := range []string{"scale", "drain", "restartServers", "cancelTask", "recreateGroup", "setServerSetting"} {
 		a.answered[id] = true // they need managed servers, see site.api
 	}
@@ -215,7 +216,7 @@ func TestAPI(t *testing.T) {
 func apiReads(a *apiClient) {
 	a.tb.Helper()
 	for _, path := range []string{"/session", "/overview", "/slots", "/groups", "/nodes", "/jobs", "/settings", "/history", "/history?count=2",
-		"/slots/lookup?key=a&key=b", "/fsck", "/export", "/series", "/series/servers?group=1", "/requests", "/keys/big", "/openapi.json"} {
+		"/slots/lookup?key=a&key=b", "/fsck", "/export", "/series", "/series/servers?group=1", "/requests", "/keys/big", "/kept", "/openapi.json"} {
 		a.ask(200, "GET "+path, "")
 	}
 	a.ask(200, "GET /clients", "")

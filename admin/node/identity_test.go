@@ -71,11 +71,14 @@ func TestForeignReplicaIsOverwrittenOnlyOnRequest(t *testing.T) {
 			if replica.Do(t, "GET", "theirs") != "1" {
 				t.Fatal("the foreign data was overwritten")
 			}
-			g.do("CODIS.GROUP", "RESYNC", "1", replica.Addr)
+			api := newAPIClient(t, g.nodes[0])
+			api.ask(200, "POST /groups/1/servers/"+replica.Addr+"/resync", `{}`)
 			g.settle()
-			if c := awaitKept(t, g.addr(0))[0]; loadKept(t, c).Do(t, "GET", "theirs") != "1" || !strings.Contains(c.Reason, whose) {
+			c := awaitKept(t, g.addr(0))[0]
+			if loadKept(t, c).Do(t, "GET", "theirs") != "1" || !strings.Contains(c.Reason, whose) {
 				t.Errorf("got %+v", c)
 			}
+			api.ask(200, "DELETE /kept/"+c.ID, "")
 		})
 	}
 }
