@@ -32,7 +32,7 @@ func (ld *leadership) removePredecessor(ctx context.Context, node joinRequest) e
 		}
 		c.Close()
 		// With both its directory and its address taken over, the member cannot be serving without a lease.
-		removal := Removal{ID: old.ID, Who: "node " + node.ID + ", rejoining without its Raft state", Force: named && sameAddr, rejoins: true}
+		removal := Removal{ID: old.ID, Who: "node " + node.ID + ", rejoining without its Raft state", Force: named && sameAddr, rejoins: node.HasServers}
 		if err := ld.removeNode(ctx, removal); err != nil {
 			return permanent{err}
 		}

@@ -39,6 +39,9 @@ type Config struct {
 	// BootstrapExpect, if not 0, lets a new node create the cluster once this many new nodes,
 	// itself included, have found each other at Join and none has found a member.
 	BootstrapExpect int
+	// HasServers means that Dir holds managed servers. If this node replaces a member, the cluster then awaits that member's
+	// servers instead of replacing them.
+	HasServers bool
 	// Protection is how this node authenticates clients. It does not join a better protected cluster.
 	Protection topology.Protection
 	// ClientTLS has the certificate for join addresses that require one.

@@ -167,7 +167,8 @@ func (jn *joiner) requestJoin(ctx context.Context, through contact) ([]topology.
 	if err := jn.local.setCluster(through.cluster, phaseJoining); err != nil {
 		return nil, err
 	}
-	request := joinRequest{Node: jn.local.described(jn.format()), Format: int(jn.format()), Rejoins: jn.cfg.BootstrapExpect > 0, Unnamed: jn.cfg.ID == ""}
+	request := joinRequest{Node: jn.local.described(jn.format()), Format: int(jn.format()), Rejoins: jn.cfg.BootstrapExpect > 0, Unnamed: jn.cfg.ID == "",
+		HasServers: jn.cfg.HasServers}
 	if former := jn.local.former; former != nil {
 		request.Rejoins, request.Replaces = true, former.Incarnations
 		request.Unnamed = request.Unnamed && former.NodeID == ""
@@ -196,6 +197,8 @@ type joinRequest struct {
 	Unnamed bool `json:"unnamed,omitempty"`
 	// Replaces are the incarnations that the node's directory had before it was reset.
 	Replaces []string `json:"replaces,omitempty"`
+	// HasServers is Config.HasServers.
+	HasServers bool `json:"has_servers,omitempty"`
 }
 
 // check refuses a node whose version could not read the cluster's log.

@@ -187,6 +187,24 @@ func TestManagedRecoveryWithLostMachines(t *testing.T) {
 	waitServes(t, n1)
 }
 
+// TestWipedMachineIsNotAwaited: a machine returns with an empty disk, and so with another generated node ID.
+func TestWipedMachineIsNotAwaited(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 1, 0, 1)
+	s.run("scale --groups 1 --replicas 1")
+	s.fill()
+	waitResult(t, s.nodes["n1"].addr, "codis_voters:n1,n2,n3", "CODIS.INFO")
+	s.powerOff("n3")
+	n3 := s.nodes["n3"]
+	if err := os.RemoveAll(n3.dir()); err != nil {
+		t.Fatal(err)
+	}
+	n3.setFlag("--id", "")
+	n3.spec.Args = append(n3.spec.Args, "--bootstrap-expect", "2")
+	n3.start(t)
+	s.verifyIntact(s.await("a new replica", func(f admin.Fleet) bool { return f.Settled && machineOf(f, "n3").Node == "" }))
+}
+
 // TestManagedServersFollowTheirNode changes the addresses of machines whose servers use the same port and have no replicas.
 func TestManagedServersFollowTheirNode(t *testing.T) {
 	t.Parallel()

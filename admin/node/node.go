@@ -251,6 +251,7 @@ func (n *Node) startStore(ctx context.Context, p *config.Ports) error {
 	c.Secret, c.ClientPassword, c.Join = n.Config.Secret, n.Config.Password, n.Config.Join
 	c.Token, c.SecretFile = n.Config.Token, n.Config.OwnSecret()
 	c.ClientTLS = secure.Client{Files: n.Config.TLS.Files}
+	c.HasServers = supervisor.HasServers(n.Config.Dir)
 	c.BootstrapExpect, c.Protection = n.Config.BootstrapExpect, n.protection(n.Config)
 	c.Logger, c.Report = n.log, n.report
 	p.Peer.Close() // raftstore listens on this address from here on

@@ -59,6 +59,12 @@ func Resume(nodeDir string) error {
 	return os.RemoveAll(filepath.Join(Root(nodeDir), stoppedFile))
 }
 
+// HasServers reports whether a node's directory holds server directories.
+func HasServers(nodeDir string) bool {
+	names, _ := subdirectories(Root(nodeDir)) // New reports an unreadable directory
+	return len(names) > 0
+}
+
 func subdirectories(root string) (names []string, err error) {
 	entries, err := os.ReadDir(root)
 	for _, e := range entries {
