@@ -186,6 +186,24 @@ func TestOlderReplicaKeepsItsData(t *testing.T) {
 	}
 }
 
+// TestOlderLoserIsKept: a server that cannot rejoin may still have writes that the master lacks.
+func TestOlderLoserIsKept(t *testing.T) {
+	t.Parallel()
+	older, newer := resptest.StartRedis(t, withAOF...), resptest.StartNewer(t, withAOF...)
+	g := &guarded{t: t, cluster: newCluster(t, 1, []string{older.Addr, newer.Addr}), groups: [][]*resptest.Server{{older, newer}}}
+	g.settle()
+	g.cutOff()
+	older.Do(t, "SET", "unreplicated", "v")
+	older.Kill()
+	g.start(0)
+	g.awaitHistory("is the master")
+	older.Restart(t)
+	awaitWarning(t, g.addr(0), "replica-incompatible", older.Addr)
+	if c := awaitKept(t, g.addr(0))[0]; loadKept(t, c).Do(t, "GET", "unreplicated") != "v" {
+		t.Errorf("got %+v", c)
+	}
+}
+
 // TestDetachKeepsTheLastCopy: a replica is the only copy while its master is down or has restarted empty.
 func TestDetachKeepsTheLastCopy(t *testing.T) {
 	t.Parallel()

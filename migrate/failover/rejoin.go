@@ -47,6 +47,8 @@ type rejoin struct {
 	at     time.Time
 	// cleared means that its data was kept or given up. Otherwise it must not connect.
 	cleared bool
+	// kept means that a copy exists although the server cannot be overwritten yet.
+	kept bool
 	// alarm is nil unless it needs an operator.
 	alarm *Alarm
 }
@@ -104,7 +106,7 @@ func (r *run) mayConnect(ctx context.Context, s *topology.State, g topology.Grou
 		r.endRejoin(c.addr)
 		return true
 	}
-	r.setRejoin(g, c, rejoin{alarm: j.alarm})
+	r.setRejoin(g, c, rejoin{alarm: j.alarm, kept: j.kept})
 	return false
 }
 
@@ -124,7 +126,11 @@ func (r *run) admit(ctx context.Context, v *survey, a action, conn *resp.Client)
 		r.c.cfg.Watcher.Look(g.Master)
 		return errors.Join(tasks.ErrStale, verdict.Refusal)
 	case errors.Is(verdict.Refusal, safety.ErrIncompatible):
-		r.setRejoin(g, c, rejoin{alarm: incompatibleAlarm(v, verdict, a.addr)})
+		j := rejoin{alarm: incompatibleAlarm(v, verdict, a.addr), kept: r.rejoinOf(g, c).kept}
+		if r.setRejoin(g, c, j); verdict.Keep && !j.kept && r.c.cfg.Keep != nil { // an operator may replace it instead of upgrading it
+			j.kept = r.keep(ctx, v, a, conn, keepReason(verdict.Lost[0], g.Master)) == nil
+			r.setRejoin(g, c, j)
+		}
 		return fmt.Errorf("%w: %w", errHeld, verdict.Refusal)
 	case errors.Is(verdict.Refusal, safety.ErrForeign):
 		if r.rejoinOf(g, c).cleared {
@@ -143,10 +149,9 @@ func (r *run) admit(ctx context.Context, v *survey, a action, conn *resp.Client)
 	}
 	r.setRejoin(g, c, rejoin{alarm: r.rejoinOf(g, c).alarm})
 	reason := keepReason(verdict.Lost[0], g.Master)
-	location, err := r.keep(ctx, v, a, conn, reason)
+	err := r.keep(ctx, v, a, conn, reason)
 	switch dispensable := a.request == nil && verdict.Dispensable || a.request != nil && a.request.force; {
 	case err == nil:
-		r.c.note(ctx, g.ID, slog.LevelWarn, fmt.Sprintf("the %d keys of %s were kept in %s, because %s", c.at.Keys, a.addr, location, reason))
 	case ctx.Err() != nil || errors.Is(err, tasks.ErrStale):
 		return err
 	case dispensable:
@@ -200,8 +205,8 @@ func incompatibleAlarm(v *survey, verdict Assessment, addr string) *Alarm {
 	return &a
 }
 
-// keep stores a copy of a server's data, and returns where.
-func (r *run) keep(ctx context.Context, v *survey, a action, conn *resp.Client, reason string) (string, error) {
+// keep stores a copy of a server's data, and records that in the history.
+func (r *run) keep(ctx context.Context, v *survey, a action, conn *resp.Client, reason string) error {
 	c := v.copies[a.addr]
 	o := Overwrite{Group: a.group, Server: redis.TargetFor(v.s, a.group, a.addr), Keys: c.at.Keys, Bytes: c.dataset, Reason: reason}
 	resumes := a.step != stepRepair && v.copyOf(v.g.Servers[indexOf(v.g, a.addr)]).Resumes // it would go on appending to its files
@@ -216,7 +221,11 @@ func (r *run) keep(ctx context.Context, v *survey, a action, conn *resp.Client, 
 		_ = r.quieten(ctx, conn) // it expires, or makeFollow ends it
 		return r.send(ctx, conn, order{epoch: a.epoch, standalone: true, confirm: r.unchanged(a)})
 	}
-	return r.c.cfg.Keep(ctx, o)
+	location, err := r.c.cfg.Keep(ctx, o)
+	if err == nil {
+		r.c.note(ctx, a.group, slog.LevelWarn, fmt.Sprintf("the %d keys of %s were kept in %s, because %s", c.at.Keys, a.addr, location, reason))
+	}
+	return err
 }
 
 // makeFollow makes a server a replica of its group's master. A former master's lost writes are counted first.
