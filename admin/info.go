@@ -45,8 +45,8 @@ type Overview struct {
 	Recent List[topology.Change] `json:"recent" doc:"Recent changes and the last failover, newest first"`
 	Raft   Raft                  `json:"raft" doc:"Raft status of the queried node"`
 	Backup *topology.Backup      `json:"backup,omitempty" doc:"Last verified backup, if any"`
-	// text is the answer in the form of Redis's INFO.
-	text []byte
+	// text formats the overview like Redis's INFO. It runs after the overview has been redacted.
+	text func(Overview) []byte
 }
 
 // Raft is how a node stands in the consensus on the table.
@@ -70,7 +70,7 @@ type Counts struct {
 	JobsRunning   int `json:"jobs_running"`
 }
 
-func (v Overview) Reply() any { return v.text }
+func (v Overview) Reply() any { return v.text(v) }
 
 // overview tells how the cluster is. The leader knows the totals and some warnings. When
 // this node leads, or can't ask the leader, it computes the totals itself. So every node
@@ -122,7 +122,7 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 		}
 	}
 	v.Health = warning.Health(v.Warnings)
-	v.text = infoText(v, state, status, groups, jobs)
+	v.text = func(v Overview) []byte { return infoText(v, state, status, groups, jobs) }
 	return v, nil
 }
 

@@ -135,6 +135,7 @@ func (o *Ops) run(ctx context.Context, who Caller, args [][]byte) ([]byte, error
 	}
 	timeout := [...]time.Duration{TakesNodes: o.cfg.Timeout, TakesServers: o.cfg.AttachTimeout, TakesKeys: o.cfg.ScanTimeout}[op.Takes]
 	switch {
+	case op.Leader && !who.user.MayReadAll() && o.cfg.Store.State().Format < 7: // the leader would not redact its reply
 	case op.Leader:
 		if reply, ok := o.askLeader(ctx, who, args); ok {
 			return reply, nil
@@ -155,7 +156,8 @@ func (o *Ops) run(ctx context.Context, who Caller, args [][]byte) ([]byte, error
 	if op.Do.Change {
 		o.logChange(op, who, request, before, err)
 	}
-	if err != nil {
+	reader := redactor{user: who.user, args: words, rules: o.cfg.Store.State().Rules}
+	if answer, err = reader.apply(op, answer, err); err != nil {
 		return nil, err
 	}
 	if !asJSON {

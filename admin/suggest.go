@@ -28,8 +28,9 @@ func suggestOperations() []Operation {
 
 // Suggestion is one command that the observed traffic needs.
 type Suggestion struct {
-	Command Text   `json:"command" doc:"Quoted as for redis-cli; null if no rule can help"`
-	Reason  string `json:"reason" doc:"The observed traffic"`
+	Command   Text         `json:"command" doc:"Quoted as for redis-cli; null if no rule can help"`
+	Reason    string       `json:"reason" doc:"The observed traffic"`
+	Arguments List[string] `json:"arguments" resp:"-" doc:"The command as a list of unquoted arguments"`
 }
 
 // suggestions covers the replicated record and what the nodes have not yet added to it.
@@ -44,8 +45,8 @@ func (o *Ops) suggest(ctx context.Context, _ Caller, _ none) (list List[Suggesti
 		if len(s.Commands) == 0 {
 			list = append(list, Suggestion{Reason: s.String()})
 		}
-		for _, command := range s.Commands {
-			list = append(list, Suggestion{Text(command), s.Reason})
+		for i, command := range s.Commands {
+			list = append(list, Suggestion{Text(command), s.Reason, s.Args[i]})
 		}
 	}
 	return list, nil

@@ -2,10 +2,12 @@ package router
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 	"time"
 
+	"codis/internal/usertext"
 	"codis/router/acl"
 	"codis/router/command"
 	"codis/router/internal/routing"
@@ -201,6 +203,15 @@ func (lg *login) refusal(cmd *command.Command, args [][]byte) string {
 		return "NOPERM No permissions to access a channel"
 	}
 	return ""
+}
+
+// redact returns an error's text without the key names that the user may not read. Advice for a CROSSSLOT error derives
+// from the requests of all users.
+func (lg *login) redact(err error) string {
+	if lg.account.MayReadAll() || errors.Is(err, errReserved) {
+		return err.Error()
+	}
+	return usertext.Redact(err.Error(), lg.account.MayRead)
 }
 
 // allowed reports whether the session may run the command, and answers if not.

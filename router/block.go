@@ -144,7 +144,7 @@ func (w *blocked) checkKeys(args [][]byte, keys []int) (refusal []byte) {
 		w.jointSlot, err = w.s.l.locator.admit(&r)
 	}
 	if err != nil {
-		return resp.AppendError(nil, err.Error())
+		return resp.AppendError(nil, w.s.login.redact(err))
 	}
 	return nil
 }

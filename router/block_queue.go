@@ -223,7 +223,7 @@ func (bl *blocker) relocate() {
 			var err error
 			if w.jointSlot, err = l.locator.admit(w.joint); err != nil {
 				w.jointSlot = everySlot // has no route, so nothing more is taken
-				l.post(func() { w.end(resp.AppendError(nil, err.Error())) })
+				l.post(func() { w.end(resp.AppendError(nil, s.login.redact(err))) })
 			}
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"codis/raftstore/topology"
+	"codis/router/acl"
 	"codis/router/command"
 	"codis/router/internal/info"
 	"codis/router/internal/keyscan"
@@ -145,7 +146,7 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 	case command.LocalClientTracking:
 		return s.l.tracker.configure(s, cmd, args)
 	case command.LocalSlowLogGet, command.LocalSlowLogLen, command.LocalSlowLogReset:
-		s.answer(cmd, s.l.r.slowLog.Serve(cmd, args))
+		s.answer(cmd, s.l.r.slowLog.Serve(s.login.account, cmd, args))
 	default:
 		s.client(cmd, args)
 	}
@@ -166,7 +167,7 @@ func (s *session) parseDB(arg []byte) (db int, refusal string) {
 // describeNode handles INFO and CONFIG GET.
 func (s *session) describeNode(cmd *command.Command, args [][]byte) {
 	r, mode, args := s.l.r, s.discovery.port.mode(), cloneArgs(args)
-	seesServers := s.login.account == nil || s.login.account.MaySeeServers()
+	account := s.login.account
 	s.query(cmd, func(ctx context.Context) ([]byte, error) {
 		n := info.Node{
 			Node: r.nodeStats(), ID: r.cfg.NodeID, Addr: r.cfg.Addr, Unix: r.cfg.Unix, Mode: mode, Started: r.started,
@@ -176,8 +177,10 @@ func (s *session) describeNode(cmd *command.Command, args [][]byte) {
 		if cmd.Local == command.LocalConfigGet {
 			return n.ConfigGet(ctx, args[2:]), nil
 		}
-		if seesServers {
-			n.Admin = r.admin.ServeRESP
+		if account == nil || account.MaySeeServers() {
+			n.Admin = func(ctx context.Context, caller string, args [][]byte) []byte {
+				return r.admin.ServeAs(ctx, acl.Caller{Name: caller, Role: acl.RoleRead, User: account}, args)
+			}
 		}
 		return n.Info(ctx, args[1:]), nil
 	})

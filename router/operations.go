@@ -264,7 +264,7 @@ func (s *session) answerAs(cmd *command.Command, b []byte) {
 
 // fail replies with an error whose text starts with its code.
 func (s *session) fail(cmd *command.Command, err error) {
-	s.answer(cmd, resp.AppendError(nil, err.Error()))
+	s.answer(cmd, resp.AppendError(nil, s.login.redact(err)))
 }
 
 // failAt answers a request that can't be sent to its server.

@@ -250,7 +250,7 @@ func (t *txState) check(s *session, cmd *command.Command, args [][]byte) (slot i
 		slot, err = t.place(s.l, &affinity.Request{DB: t.open.db, Cmd: cmd, Args: args, Keys: keys})
 	}
 	if err != nil {
-		return 0, resp.AppendError(nil, err.Error())
+		return 0, resp.AppendError(nil, s.login.redact(err))
 	}
 	return slot, nil
 }
@@ -277,7 +277,7 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 		s.answer(cmd, s.nullArray())
 		return true
 	case tx.separated != nil:
-		s.answer(cmd, resp.AppendError(nil, t.deny(s, cmd, tx.separated.Error())))
+		s.answer(cmd, resp.AppendError(nil, t.deny(s, cmd, s.login.redact(tx.separated))))
 		return true
 	case tx.split:
 		return t.execSplit(s, cmd)

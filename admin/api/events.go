@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"net/http"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -32,11 +33,21 @@ func (a *API) events(w http.ResponseWriter, r *http.Request) error {
 		w.Header().Set("Retry-After", "5")
 		return problemf(http.StatusServiceUnavailable, codeTooMany, "%d event streams are already open", maxStreams).hinted("close some, or use another node")
 	}
-	watcher, ok := a.hub.watch()
+	h := a.hub
+	if who := a.caller(r); !who.User.MayReadAll() { // its events are redacted, so they cannot be shared
+		h = newHub(a.cfg.Ops)
+		h.user = who.User
+		ctx, cancel := context.WithCancel(a.ctx)
+		var running sync.WaitGroup
+		running.Go(func() { h.run(ctx) })
+		defer running.Wait()
+		defer cancel()
+	}
+	watcher, ok := h.watch()
 	if !ok {
 		return problemf(http.StatusServiceUnavailable, "STOPPING", "this node is stopping").hinted("use another node")
 	}
-	defer a.hub.leave(watcher)
+	defer h.leave(watcher)
 	if r.URL.Query().Get("changes") == "true" {
 		watcher.has = map[string]any{}
 	}
@@ -49,12 +60,12 @@ func (a *API) events(w http.ResponseWriter, r *http.Request) error {
 	if s.send([]byte(retryLine)) != nil {
 		return nil
 	}
-	a.follow(r, s, watcher)
+	a.follow(r, s, h, watcher)
 	return nil
 }
 
 // follow sends new events until the stream has to end.
-func (a *API) follow(r *http.Request, s *stream, watcher *watcher) {
+func (a *API) follow(r *http.Request, s *stream, h *hub, watcher *watcher) {
 	var over <-chan struct{}
 	login := sessionOf(r)
 	if login != nil {
@@ -70,7 +81,7 @@ func (a *API) follow(r *http.Request, s *stream, watcher *watcher) {
 				return
 			}
 			buf = buf[:0]
-			for _, e := range a.hub.take(watcher) {
+			for _, e := range h.take(watcher) {
 				buf = watcher.append(buf, e)
 			}
 		case <-beat.C:
@@ -83,10 +94,20 @@ func (a *API) follow(r *http.Request, s *stream, watcher *watcher) {
 		case <-r.Context().Done():
 			return
 		}
-		if login != nil && (!a.confirmed(login.user) || a.roleOf(login) < acl.RoleRead) || s.send(buf) != nil {
+		if login != nil && !a.mayFollow(login, h) || s.send(buf) != nil {
 			return
 		}
 	}
+}
+
+// mayFollow reports whether a session may still receive a hub's events.
+func (a *API) mayFollow(login *session, h *hub) bool {
+	if login.user == "" {
+		return true
+	}
+	user := a.userOf(login)
+	return user != nil && user.Role >= acl.RoleRead && a.confirmed(login.user) &&
+		(user.MayReadAll() || h.user != nil && slices.Equal(user.KeyRules(), h.user.KeyRules()))
 }
 
 // stream writes to a client, and fails when the client is too slow.
@@ -139,6 +160,8 @@ func topics() []topic {
 // answer only when it has changed.
 type hub struct {
 	ops Ops
+	// user is the reader for whom events are redacted, or nil.
+	user *acl.User
 	// wake gets a value when a watcher has come.
 	wake chan struct{}
 
@@ -314,7 +337,7 @@ func (h *hub) look(ctx context.Context, all bool) {
 	var slow sync.WaitGroup
 	for _, t := range topics() {
 		ask := func() {
-			if data, err := h.ops.JSON(ctx, acl.Caller{Name: "events", Role: acl.RoleRead}, t.words...); err == nil {
+			if data, err := h.ops.JSON(ctx, acl.Caller{Name: "events", Role: acl.RoleRead, User: h.user}, t.words...); err == nil {
 				h.publish(t.name, data)
 			}
 		}

@@ -50,3 +50,22 @@ func (s *session) printRuleChanged(c admin.RuleChanged) (err error) {
 	}
 	return errors.Join(err, s.printLines(fmt.Sprintf("Rule: %d keys, %s, in slot %d of group %d", c.Keys, size(&c.Bytes), c.Slot, c.Group), outlook))
 }
+
+// printSuggestions writes each reason, followed by its commands.
+func (s *session) printSuggestions(list []admin.Suggestion) error {
+	if len(list) == 0 {
+		return s.printLines("no suggestions")
+	}
+	var rows [][]string
+	for i, one := range list {
+		if i == 0 || one.Reason != list[i-1].Reason {
+			rows = append(rows, []string{inLines(one.Reason)})
+		}
+		if len(one.Arguments) > 0 {
+			rows = append(rows, []string{verbatim + CommandLine(one.Arguments)})
+		} else if one.Command != "" { // from an older node
+			rows = append(rows, []string{verbatim + inLines(string(one.Command))})
+		}
+	}
+	return s.printRows(rows, false)
+}

@@ -7,14 +7,14 @@ import (
 	"sync"
 
 	"codis/admin"
-	"codis/router/affinity"
+	"codis/internal/usertext"
 )
 
 // CommandLine returns the shell command that is equivalent to an admin command.
 func CommandLine(command []string) string {
 	op, args, err := admin.Find(operations(), command)
 	if err != nil { // from a newer node
-		return affinity.QuoteCommands([][]string{append([]string{"redis-cli"}, command...)})[0]
+		return usertext.Shell(append([]string{"redis-cli"}, command...)...)
 	}
 	line := slices.Concat([]string{"codis"}, pathOf(op))
 	if op.Sub != "" {
@@ -24,53 +24,75 @@ func CommandLine(command []string) string {
 		}
 		line, args = slices.Concat(line, args[:at], []string{sub}), args[at:]
 	}
-	for i := 0; i < len(args); i++ {
-		at := slices.IndexFunc(op.Args, func(a admin.Arg) bool { return a.Keyword != "" && a.Keyword == args[i] })
-		if at < 0 {
-			line = append(line, args[i])
-			continue
-		}
-		line = append(line, "--"+flagOf(op.Args[at]))
-		if op.Args[at].Type.Kind() != reflect.Bool && i+1 < len(args) { // a value is never a keyword
-			i++
-			line = append(line, args[i])
+	required := 0
+	for _, a := range op.Args {
+		if a.Keyword == "" && a.Required() {
+			required++
 		}
 	}
-	return affinity.QuoteCommands([][]string{line})[0]
+	required -= max(1, op.SubAt) - 1
+	var positional, flags []string
+	for i := 0; i < len(args); i++ {
+		at := slices.IndexFunc(op.Args, func(a admin.Arg) bool { return a.Keyword != "" && a.Keyword == args[i] })
+		if at < 0 || i < required {
+			positional = append(positional, args[i])
+			continue
+		}
+		flags = append(flags, "--"+flagOf(op.Args[at]))
+		if op.Args[at].Type.Kind() != reflect.Bool && i+1 < len(args) { // a value is never a keyword
+			i++
+			flags = append(flags, args[i])
+		}
+	}
+	if slices.ContainsFunc(positional, isFlag) {
+		return usertext.Shell(slices.Concat(line, flags, []string{"--"}, positional)...)
+	}
+	return usertext.Shell(slices.Concat(line, positional, flags)...)
 }
 
-// inLines replaces the commands in a node's text, which are written as in CODIS.HELP, by
-// command lines. It goes by the definitions of the operations: a command keeps its words,
-// and its options become flags. A text of a single word is a name or a value, and stays as
-// it is. So does a quoted word, which is somebody's argument.
+// inLines translates the admin commands and options in a node's message to command-line syntax. It is only for messages:
+// data, such as a key or a request, could look like an option. Text without a space, quoted text and names stay unchanged.
 func inLines(text string) string {
 	if !strings.Contains(text, " ") {
 		return text
 	}
-	words := strings.Split(text, " ")
-	for i := range words {
-		if strings.Trim(words[i], punctuation) == "CODIS.COLOCATE" {
-			ruleFlags(words[i:])
-		}
+	words := usertext.Split(text)
+	for i := 0; i < len(words); i++ {
 		core := strings.Trim(words[i], punctuation)
+		if i > 0 && slices.Contains(namedObjects, words[i-1]) && !strings.HasPrefix(core, "CODIS.") {
+			continue
+		}
 		if core == "*" && i > 0 && words[i-1] == "get" { // the shell would expand it
 			words[i] = strings.Replace(words[i], "*", "'*'", 1)
 		}
 		if line := lineOf(core, words[i:]); line != core {
 			words[i] = strings.Replace(words[i], core, line, 1)
 		}
+		if core == "CODIS.COLOCATE" {
+			i += ruleFlags(words[i+1:])
+		}
 	}
 	return strings.Join(slices.DeleteFunc(words, func(word string) bool { return word == gone }), " ")
 }
 
+// namedObjects are followed by a name that a user has chosen.
+var namedObjects = []string{"user", "rule", "script", "node", "zone"}
+
 // ruleKeywords are too common to be rewritten outside CODIS.COLOCATE ADD.
 var ruleKeywords = []string{"DB", "PREFIX", "GROUP"}
 
-// ruleFlags rewrites the options of a CODIS.COLOCATE ADD command.
-func ruleFlags(words []string) {
-	for i := 3; i < len(words) && slices.Contains(ruleKeywords, words[i]); i += 2 {
-		words[i] = "--" + strings.ToLower(words[i])
+// ruleFlags rewrites what follows CODIS.COLOCATE, and returns the number of tokens that are final.
+func ruleFlags(tokens []string) (n int) {
+	if len(tokens) < 2 || tokens[0] != "add" && tokens[0] != "del" {
+		return 0
 	}
+	for n = 2; n+1 < len(tokens) && slices.Contains(ruleKeywords, tokens[n]); n += 2 {
+		if _, value, after := usertext.Unquote(tokens[n+1]); tokens[n+1] != value+after {
+			tokens[n+1] = usertext.Shell(value) + after
+		}
+		tokens[n] = "--" + strings.ToLower(tokens[n])
+	}
+	return n
 }
 
 // punctuation may stand around a word. The line break is that of an error reply.

@@ -19,22 +19,24 @@ import (
 
 func TestInLines(t *testing.T) {
 	for text, want := range map[string]string{
-		"attach another one first, or say FORCE":                       "attach another one first, or say --force",
-		"wait for its end, or CODIS.JOB 178 CANCEL":                    "wait for its end, or codis job 178 cancel",
-		"CODIS.JOB 7 FORCE goes on":                                    "codis job 7 force goes on",
-		"say CODIS.GROUP ADD ... AUTH [user] password":                 "say codis group add ... --auth-user USER --auth-password PASSWORD",
-		"CODIS.REBALANCE WEIGHT 1 0 moves them":                        "codis rebalance --weight 1=0 moves them",
-		"see CODIS.CONFIG GET *":                                       "see codis config get '*'",
-		"CODIS.JOB 7 shows it":                                         "codis job 7 shows it",
-		"CODIS.GROUP PROMOTE 2 a:1 FORCE gives it up":                  "codis group promote 2 a:1 --force gives it up",
-		"delete them with CODIS.FSCK REPAIR ORPHANS":                   "delete them with codis fsck --repair --orphans",
-		"CODIS.FSCK REPAIR RESCUE takes them there":                    "codis fsck --repair --rescue takes them there",
-		"assign with CODIS.ASSIGN start end gid, or CODIS.ASSIGN AUTO": "assign with codis assign start end gid, or codis assign auto",
-		"CODIS.NODE REMOVE n2 FORCE":                                   "codis node remove n2 --force",
-		"DRYRUN shows all checks; with FORCE the job is made":          "--dry-run shows all checks; with --force the job is made",
-		`unexpected "FORCE", see CODIS.HELP`:                           `unexpected "FORCE", see codis --help`,
-		"FORCE":                                                        "FORCE",
-		"CODIS.JOBS":                                                   "CODIS.JOBS",
+		"attach another one first, or say FORCE":                                    "attach another one first, or say --force",
+		"wait for its end, or CODIS.JOB 178 CANCEL":                                 "wait for its end, or codis job 178 cancel",
+		"CODIS.JOB 7 FORCE goes on":                                                 "codis job 7 force goes on",
+		"say CODIS.GROUP ADD ... AUTH [user] password":                              "say codis group add ... --auth-user USER --auth-password PASSWORD",
+		"CODIS.REBALANCE WEIGHT 1 0 moves them":                                     "codis rebalance --weight 1=0 moves them",
+		"see CODIS.CONFIG GET *":                                                    "see codis config get '*'",
+		"CODIS.JOB 7 shows it":                                                      "codis job 7 shows it",
+		"CODIS.GROUP PROMOTE 2 a:1 FORCE gives it up":                               "codis group promote 2 a:1 --force gives it up",
+		"delete them with CODIS.FSCK REPAIR ORPHANS":                                "delete them with codis fsck --repair --orphans",
+		"CODIS.FSCK REPAIR RESCUE takes them there":                                 "codis fsck --repair --rescue takes them there",
+		"assign with CODIS.ASSIGN start end gid, or CODIS.ASSIGN AUTO":              "assign with codis assign start end gid, or codis assign auto",
+		"CODIS.NODE REMOVE n2 FORCE":                                                "codis node remove n2 --force",
+		"DRYRUN shows all checks; with FORCE the job is made":                       "--dry-run shows all checks; with --force the job is made",
+		`unexpected "FORCE", see CODIS.HELP`:                                        `unexpected "FORCE", see codis --help`,
+		`rule FORCE has key "a FORCE b"`:                                            `rule FORCE has key "a FORCE b"`,
+		`run CODIS.COLOCATE ADD KEYS PREFIX KEYS: PREFIX "it's\x21  \$a"; or FORCE`: `run codis colocate add KEYS --prefix KEYS: --prefix 'it'\''s!  $a'; or --force`,
+		"FORCE":      "FORCE",
+		"CODIS.JOBS": "CODIS.JOBS",
 	} {
 		if got := inLines(text); got != want {
 			t.Errorf("%q: got %q, want %q", text, got, want)
@@ -49,6 +51,8 @@ func TestCommandLine(t *testing.T) {
 		"codis server config set maxmemory 9mb":                     {"CODIS.SERVER.CONFIG", "SET", "maxmemory", "9mb"},
 		"codis scale --replicas 1":                                  {"CODIS.SCALE", "REPLICAS", "1"},
 		"codis colocate add a --db 1 --prefix FORCE --prefix 'a b'": {"CODIS.COLOCATE", "ADD", "a", "DB", "1", "PREFIX", "FORCE", "PREFIX", "a b"},
+		"codis colocate del FORCE --force":                          {"CODIS.COLOCATE", "DEL", "FORCE", "FORCE"},
+		"codis node remove --force -- -n":                           {"CODIS.NODE", "REMOVE", "-n", "FORCE"},
 		"redis-cli CODIS.FUTURE 1":                                  {"CODIS.FUTURE", "1"},
 	} {
 		if got := CommandLine(command); got != want {

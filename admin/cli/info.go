@@ -42,9 +42,6 @@ func (s *session) printInfo(o admin.Overview) error {
 		}
 		tail = append(tail, []string{ago(o.At - change.At), what})
 	}
-	for _, row := range slices.Concat(head, tail) {
-		row[1] = inLines(row[1])
-	}
 	for shown := len(problems); ; shown-- {
 		rows := slices.Concat(problems[:shown]...)
 		if shown < len(problems) {
@@ -72,7 +69,7 @@ func problemRows(w admin.Warning) [][]string {
 			rows = append(rows, []string{"", inLines(text)})
 		}
 		for _, c := range commands {
-			rows = append(rows, []string{"", "  " + CommandLine(c)})
+			rows = append(rows, []string{"", verbatim + CommandLine(c)})
 		}
 	}
 	for _, evidence := range w.Observations() {

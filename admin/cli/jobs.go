@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"codis/admin"
+	"codis/internal/usertext"
 	"codis/raftstore/topology"
 )
 
@@ -30,7 +31,7 @@ func jobTable(list []admin.Job) [][]string {
 			rate, eta = fmt.Sprint(j.KeysPerSecond), etaText(j.ETASeconds)
 		}
 		table = append(table, []string{fmt.Sprint(j.ID), j.Kind, stateOf(j), fmt.Sprintf("%d/%d", j.SlotsDone, j.SlotsTotal),
-			fmt.Sprint(j.Keys), size(&j.Bytes), rate, eta, moves, string(j.Reason)})
+			fmt.Sprint(j.Keys), size(&j.Bytes), rate, eta, moves, inLines(string(j.Reason))})
 	}
 	return table
 }
@@ -42,7 +43,7 @@ func jobRows(j admin.Job) [][]string {
 		ended = moment(*j.EndedAt)
 	}
 	rows := [][]string{
-		{"job", fmt.Sprint(j.ID)}, {"kind", j.Kind}, {"state", stateOf(j)}, {"reason", string(j.Reason)},
+		{"job", fmt.Sprint(j.ID)}, {"kind", j.Kind}, {"state", stateOf(j)}, {"reason", inLines(string(j.Reason))},
 		{"slots", fmt.Sprintf("%d of %d", j.SlotsDone, j.SlotsTotal)}, {"keys", fmt.Sprint(j.Keys)}, {"bytes", size(&j.Bytes)},
 		{"keys/s", fmt.Sprint(j.KeysPerSecond)}, {"left", etaText(j.ETASeconds)}, {"made", moment(j.CreatedAt) + " by " + j.Who}, {"ended", ended},
 	}
@@ -226,7 +227,7 @@ func (v *watchView) next(list []admin.Job, answer []byte) (text string, left int
 		}
 		line := progressLine(list[i])
 		if v.json {
-			line = string(raw[i])
+			line = terminalJSON(string(raw[i]))
 		} else if v.terminal {
 			line = cut(line, cmp.Or(v.width, usualWidth)-1)
 		}
@@ -272,7 +273,7 @@ func progressLine(j admin.Job) string {
 	if j.Reason != "" {
 		line += ": " + inLines(string(j.Reason))
 	}
-	return line
+	return usertext.Terminal(line)
 }
 
 // partOf returns how much of a job is done, from 0 to 1. Older nodes only tell the slots.

@@ -12,8 +12,10 @@ import (
 	"strings"
 	"time"
 	"unicode"
+	"unicode/utf16"
 
 	"codis/admin"
+	"codis/internal/usertext"
 	"codis/raftstore/topology"
 	"codis/router/bytesize"
 )
@@ -33,9 +35,23 @@ func (s *session) printJSON(answer []byte) error {
 	if err := indent(); err != nil {
 		return errReply("not JSON")
 	}
-	text.WriteByte('\n')
-	_, err := text.WriteTo(s.out)
+	_, err := fmt.Fprintln(s.out, terminalJSON(text.String()))
 	return err
+}
+
+// terminalJSON escapes the unprintable characters that JSON allows within strings.
+func terminalJSON(text string) string {
+	var b strings.Builder
+	for _, r := range text {
+		if r < unicode.MaxASCII || unicode.IsPrint(r) {
+			b.WriteRune(r)
+			continue
+		}
+		for _, unit := range utf16.AppendRune(nil, r) {
+			fmt.Fprintf(&b, `\u%04x`, unit)
+		}
+	}
+	return b.String()
 }
 
 // print writes an answer for people. One that is not known here becomes a plain table.
@@ -58,6 +74,8 @@ func (s *session) print(answer any, args []string) error {
 		return s.printRuleChanged(a)
 	case admin.List[admin.Rule]:
 		return s.printTable(ruleTable(a))
+	case admin.List[admin.Suggestion]:
+		return s.printSuggestions(a)
 	case admin.Planned:
 		return s.printPlanned(a)
 	case admin.Fleet:
@@ -88,6 +106,9 @@ func (s *session) print(answer any, args []string) error {
 		}
 		table := tableOf(reflect.ValueOf(a))
 		table[0][len(table[0])-1] = "DETAILS"
+		for i, f := range a {
+			table[i+1][len(table[0])-1] = inLines(f.Text)
+		}
 		return s.printTable(table)
 	case admin.Settings:
 		if len(a) == 0 {
@@ -160,11 +181,16 @@ func printable(text string) string {
 // printLines writes texts of a node, each in a line.
 func (s *session) printLines(lines ...string) error {
 	for _, line := range lines {
-		if _, err := fmt.Fprintln(s.out, inLines(strings.Join(strings.Fields(line), " "))); err != nil {
+		if _, err := fmt.Fprintln(s.out, usertext.Terminal(inLines(singleLine(line)))); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// singleLine replaces line breaks with spaces. Other white space may be part of a quoted name.
+func singleLine(text string) string {
+	return strings.Join(strings.FieldsFunc(strings.TrimSpace(text), func(r rune) bool { return r == '\r' || r == '\n' }), " ")
 }
 
 // printTable writes rows for people. The first row holds the heads. An empty cell becomes
@@ -179,7 +205,7 @@ func (s *session) printRows(rows [][]string, heads bool) error {
 	for at, row := range rows {
 		for i, cell := range row {
 			if !heads || at > 0 {
-				row[i] = cmp.Or(inLines(cell), "-")
+				row[i] = cmp.Or(cell, "-")
 			}
 		}
 	}
@@ -234,7 +260,7 @@ func (s *session) printMoved(m admin.Moved, by string) error {
 func checkTable(list []admin.Check) [][]string {
 	checks := [][]string{{"CHECK", "FROM", "TO", "RESULT", "DETAILS"}}
 	for _, c := range list {
-		checks = append(checks, []string{c.Name, optional(c.From), optional(c.To), c.Result, c.Text})
+		checks = append(checks, []string{c.Name, optional(c.From), optional(c.To), c.Result, inLines(c.Text)})
 	}
 	return checks
 }

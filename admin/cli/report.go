@@ -9,6 +9,7 @@ import (
 
 	ucli "github.com/urfave/cli/v2"
 
+	"codis/internal/usertext"
 	"codis/migrate/redis"
 	"codis/router/resp"
 )
@@ -63,7 +64,7 @@ func Report(w io.Writer, err error) (exitCode int) {
 	}
 	var own *Error
 	if !errors.As(err, &own) {
-		fmt.Fprintf(w, "codis: %v\n", err)
+		fmt.Fprintf(w, "codis: %s\n", terminalLines(err.Error()))
 		return ExitFailed
 	}
 	if own.JSON {
@@ -76,11 +77,20 @@ func Report(w io.Writer, err error) (exitCode int) {
 		// tell.
 		message := strings.TrimPrefix(own.Err.Error(), own.Code+" ")
 		text, _ := json.Marshal(map[string]body{"error": {Command: own.Command, Code: own.Code, Message: message}})
-		fmt.Fprintf(w, "%s\n", text)
+		fmt.Fprintf(w, "%s\n", terminalJSON(string(text)))
 	} else {
-		fmt.Fprintln(w, own.Error())
+		fmt.Fprintln(w, terminalLines(own.Error()))
 	}
 	return own.exitCode()
+}
+
+// terminalLines is usertext.Terminal for text that may have several lines.
+func terminalLines(text string) string {
+	lines := strings.Split(text, "\n")
+	for i, line := range lines {
+		lines[i] = usertext.Terminal(line)
+	}
+	return strings.Join(lines, "\n")
 }
 
 // OnUsageError is for the field OnUsageError of apps and commands. It turns errors of the
@@ -148,6 +158,6 @@ func (e hinting) Unwrap() error { return e.error }
 // oneLine is an error whose text has no line breaks, whatever a server put into it.
 type oneLine struct{ error }
 
-func (e oneLine) Error() string { return strings.Join(strings.Fields(e.error.Error()), " ") }
+func (e oneLine) Error() string { return singleLine(e.error.Error()) }
 
 func (e oneLine) Unwrap() error { return e.error }

@@ -18,6 +18,7 @@ import (
 
 	"codis/admin"
 	"codis/admin/textfile"
+	"codis/internal/usertext"
 	"codis/router/resp"
 	"codis/router/secure"
 )
@@ -75,7 +76,7 @@ func (s *session) show(op *admin.Operation, args []string) error {
 	if op.Do.Answer == reflect.TypeFor[admin.Export]() && !s.json {
 		reply, err := s.ask(op, args...)
 		if err == nil {
-			_, err = s.out.Write(reply.Str)
+			_, err = io.WriteString(s.out, terminalJSON(reply.Text()))
 		}
 		return err
 	}
@@ -95,10 +96,11 @@ func (s *session) show(op *admin.Operation, args []string) error {
 // progress writes a message to standard error: with --json, as one JSON object per line.
 func (s *session) progress(text string) {
 	if s.json {
-		_ = json.NewEncoder(s.c.App.ErrWriter).Encode(map[string]string{"progress": text})
+		line, _ := json.Marshal(map[string]string{"progress": text})
+		fmt.Fprintln(s.c.App.ErrWriter, terminalJSON(string(line)))
 		return
 	}
-	fmt.Fprintln(s.c.App.ErrWriter, text)
+	fmt.Fprintln(s.c.App.ErrWriter, terminalLines(text))
 }
 
 // dial connects to the first address that can be reached. When a node answers but refuses
@@ -223,7 +225,7 @@ func (s *session) repeat(look func() error) error {
 		case err != nil:
 			s.close()
 			s.client = nil
-			fmt.Fprintf(&text, "%s\n", oneLine{err})
+			fmt.Fprintf(&text, "%s\n", usertext.Terminal(oneLine{err}.Error()))
 		}
 		if _, err := fmt.Fprint(out, s.frame(text.String(), last)); err != nil {
 			return err

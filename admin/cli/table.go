@@ -8,6 +8,8 @@ import (
 	"unicode/utf8"
 
 	"golang.org/x/sys/unix"
+
+	"codis/internal/usertext"
 )
 
 const (
@@ -21,6 +23,13 @@ const (
 // holds the heads. Cells are cut to the width of their column. Those of the last column
 // go on in further lines.
 func (s screen) layout(rows [][]string, heads bool) string {
+	rows = slices.Clone(rows)
+	for i, row := range rows {
+		rows[i] = nil
+		for _, cell := range row {
+			rows[i] = append(rows[i], usertext.Terminal(cell))
+		}
+	}
 	widths := s.fit(rows)
 	var b strings.Builder
 	for i, row := range rows {
@@ -127,8 +136,21 @@ func ellipsis(text string, n int) string {
 	return string([]rune(text)[:n-1]) + "…"
 }
 
-// wrap divides a text into lines of at most n characters, between words if possible.
+// verbatim starts a cell that holds a command.
+const verbatim = "  "
+
+// wrap divides a text into lines of at most n characters, at spaces if possible. It does not divide commands with key
+// names: a shell would run the second line of a pasted command on its own.
 func wrap(text string, n int) (lines []string) {
+	if strings.HasPrefix(text, verbatim) {
+		return []string{text}
+	}
+	switch at := strings.Index(text, "codis colocate add "); {
+	case at == 0:
+		return []string{text}
+	case at > 0 && utf8.RuneCountInString(text) > n:
+		return append(wrap(strings.TrimRight(text[:at], " "), n), text[at:])
+	}
 	rest := []rune(text)
 	for len(rest) > n {
 		at := n

@@ -14,6 +14,8 @@ import (
 	"text/tabwriter"
 
 	urfave "github.com/urfave/cli/v2"
+
+	"codis/internal/usertext"
 )
 
 var (
@@ -146,7 +148,7 @@ func (r *Report) Print(w io.Writer) error {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "COUNT\tCOMMAND\tREASON\tEXAMPLE")
 	for _, f := range failures {
-		fmt.Fprintf(table, "%d\t%s\t%s\t%s\n", r.failures[f].count, f.command, f.why, r.failures[f].example)
+		fmt.Fprintf(table, "%d\t%s\t%s\t%s\n", r.failures[f].count, usertext.Terminal(f.command), usertext.Terminal(f.why), r.failures[f].example)
 	}
 	if len(r.Suggested) > 0 {
 		fmt.Fprintf(table, "\nCross-slot commands work while one group owns all slots. For more groups, run:\n\n%s\n", strings.Join(r.Suggested, "\n"))

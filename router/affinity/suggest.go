@@ -7,6 +7,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"codis/internal/usertext"
 	"codis/raftstore/topology"
 )
 
@@ -235,29 +236,15 @@ func freeName(text string, taken map[string]bool) string {
 	return name
 }
 
-// QuoteCommands returns each argument list as a line for redis-cli or a shell.
+// QuoteCommands returns each argument list as a line for redis-cli.
 func QuoteCommands(commands [][]string) (lines []string) {
 	for _, args := range commands {
-		quoted := make([]string, len(args))
-		for i, arg := range args {
-			quoted[i] = quote(arg)
-		}
-		lines = append(lines, strings.Join(quoted, " "))
+		lines = append(lines, usertext.Command(args))
 	}
 	return lines
 }
 
-// quote makes printable text one argument for redis-cli and for a shell.
-func quote(text string) string {
-	switch {
-	case !strings.ContainsFunc(text, func(r rune) bool { return isDelimiter(r) && !strings.ContainsRune(":._-/@=+", r) }):
-		return text
-	case strings.Contains(text, "'"):
-		return `"` + strings.NewReplacer(`"`, `\"`, "$", `\$`, "`", "\\`").Replace(text) + `"`
-	}
-	return "'" + text + "'"
-}
-
+// describe names prefixes in the form that usertext.Redact recognizes.
 func describe(keys []topology.KeyPrefix) string {
 	const shown = 3
 	var parts []string
@@ -266,9 +253,9 @@ func describe(keys []topology.KeyPrefix) string {
 		case p.Prefix == "":
 			parts = append(parts, fmt.Sprint("of database ", p.DB))
 		case p.DB > 0:
-			parts = append(parts, fmt.Sprint(p.Prefix, "* of database ", p.DB))
+			parts = append(parts, fmt.Sprint(usertext.Arg(p.Prefix), "* of database ", p.DB))
 		default:
-			parts = append(parts, p.Prefix+"*")
+			parts = append(parts, usertext.Arg(p.Prefix)+"*")
 		}
 	}
 	if len(keys) > shown {

@@ -19,9 +19,17 @@ export function command(text) {
 }
 
 /**
- * Quotes an admin command for redis-cli.
+ * Quotes an admin command for redis-cli, like usertext.Command. A shell that is given the line expands nothing.
  * @param {string[]} args
  */
 export function commandLine(args) {
-  return args.map((arg) => (/^[\w:.@=+/-]+$/.test(arg) ? arg : JSON.stringify(arg))).join(" ");
+  return args.map(quote).join(" ");
+}
+
+/** @param {string} arg */
+function quote(arg) {
+  if (/^(?!=)[\w:.@=+/-]+$/.test(arg)) return arg;
+  /** @param {string} text */
+  const hex = (text) => Array.from(new TextEncoder().encode(text), (byte) => `\\x${byte.toString(16).padStart(2, "0")}`).join("");
+  return `"${arg.replace(/[\\"$`]/g, "\\$&").replace(/!|(?! )[\p{C}\p{Z}]/gu, hex)}"`;
 }

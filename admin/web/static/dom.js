@@ -27,7 +27,7 @@ export function patch(parent, children) {
   const keyed = new Map();
   const free = [];
   for (const old of before) {
-    if (old.key === undefined) free.push(old);
+    if (old.key === undefined || keyed.has(old.key)) free.push(old); // hidden key names repeat
     else keyed.set(old.key, old);
   }
   for (const node of after) {

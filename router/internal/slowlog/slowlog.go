@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"codis/router/acl"
 	"codis/router/command"
 	"codis/router/resp"
 )
@@ -117,9 +118,9 @@ func cutHeader(b []byte) (int, []byte) {
 	return n, b[end+1:]
 }
 
-// Serve handles SLOWLOG GET, LEN and RESET. Client libraries accept only Redis's six fields, so the timing breakdown is
-// an extra argument of the logged command.
-func (g *Log) Serve(cmd *command.Command, args [][]byte) []byte {
+// Serve handles SLOWLOG GET, LEN and RESET for a user, which may be nil. Client libraries accept only Redis's six fields,
+// so the timing breakdown is an extra argument of the logged command.
+func (g *Log) Serve(reader *acl.User, cmd *command.Command, args [][]byte) []byte {
 	n := 10 // Redis's default
 	switch {
 	case cmd.Local == command.LocalSlowLogLen:
@@ -137,7 +138,7 @@ func (g *Log) Serve(cmd *command.Command, args [][]byte) []byte {
 	}
 	var rows resp.List
 	for _, e := range g.Newest(n) {
-		rows = append(rows, resp.List{e.id, e.At.Unix(), e.Total().Microseconds(), append(slices.Clip(e.Args), e.times()), e.Client, e.Name})
+		rows = append(rows, resp.List{e.id, e.At.Unix(), e.Total().Microseconds(), append(slices.Clip(reader.RedactRequest(e.Args)), e.times()), e.Client, e.Name})
 	}
 	return resp.Append(nil, rows)
 }

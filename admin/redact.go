@@ -1,0 +1,94 @@
+package admin
+
+import (
+	"reflect"
+	"slices"
+	"strings"
+
+	"codis/internal/usertext"
+	"codis/raftstore/topology"
+	"codis/router/acl"
+)
+
+// redactor hides the key names that a caller may not read. Every result and error of an operation passes through it, so
+// handlers ignore the caller's key patterns. It recognizes a field with the JSON name "key", a request in a field "args",
+// and the ways in which messages name keys (usertext.Redact).
+type redactor struct {
+	user *acl.User
+	// args are the caller's own arguments.
+	args []string
+	// failed is set for an error, which may quote part of an argument.
+	failed bool
+	// rules are configuration, which the role read may see.
+	rules []topology.Rule
+}
+
+// visible reports whether the caller may read a key, or knows the name anyway.
+func (r redactor) visible(name string) bool {
+	return r.user.MayRead(name) || slices.ContainsFunc(r.args, func(arg string) bool { return arg == name || r.failed && strings.Contains(arg, name) }) ||
+		slices.ContainsFunc(r.rules, func(rule topology.Rule) bool { return slices.Contains(rule.Prefixes, name) })
+}
+
+// apply returns a redacted copy of a handler's results.
+func (r redactor) apply(op *Operation, answer any, err error) (any, error) {
+	if r.user.MayReadAll() {
+		return answer, err
+	}
+	if r.failed = err != nil; r.failed {
+		return nil, r.copy(reflect.ValueOf(refusalOf(err)), "").Interface().(error)
+	}
+	if op.Name == "CODIS.HELP" || op.Name == "CODIS.EXPORT" { // they name no keys, and must stay intact
+		return answer, nil
+	}
+	return r.copy(reflect.ValueOf(answer), "").Interface(), nil
+}
+
+// copy returns a redacted copy of a value, which may share memory with the cluster state. field is its JSON name.
+func (r redactor) copy(v reflect.Value, field string) reflect.Value {
+	out := reflect.New(v.Type()).Elem()
+	out.Set(v)
+	if v.IsZero() {
+		return out
+	}
+	switch v.Kind() {
+	case reflect.String:
+		if field != "key" {
+			out.SetString(usertext.Redact(v.String(), r.visible))
+		} else if !r.visible(v.String()) {
+			out.SetString(usertext.Hidden)
+		}
+	case reflect.Pointer:
+		out.Set(r.copy(v.Elem(), field).Addr())
+	case reflect.Interface:
+		out.Set(r.copy(v.Elem(), field))
+	case reflect.Struct:
+		for i := range v.NumField() {
+			if f := v.Type().Field(i); f.IsExported() {
+				name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
+				out.Field(i).Set(r.copy(v.Field(i), name))
+			}
+		}
+	case reflect.Map:
+		out.Set(reflect.MakeMap(v.Type()))
+		for key, value := range v.Seq2() {
+			out.SetMapIndex(key, r.copy(value, field))
+		}
+	case reflect.Slice:
+		var args []string
+		if t := reflect.TypeOf(args); v.CanConvert(t) {
+			args = v.Convert(t).Interface().([]string)
+		}
+		switch {
+		case field == "args" && args != nil:
+			out.Set(reflect.ValueOf(r.user.RedactRequest(args)))
+		case len(args) > 0 && strings.HasPrefix(args[0], "CODIS.") && !strings.Contains(args[0], " "):
+			out.Set(reflect.ValueOf(usertext.RedactCommand(args, r.visible)))
+		default:
+			out.Set(reflect.MakeSlice(v.Type(), v.Len(), v.Len()))
+			for i := range v.Len() {
+				out.Index(i).Set(r.copy(v.Index(i), field))
+			}
+		}
+	}
+	return out
+}
