@@ -30,6 +30,7 @@ type pubsub struct {
 	channels  map[subscription]*channel
 	unused    []subscription    // see flushUnused
 	handovers map[int]*handover // by group
+	expiring  map[waitKey]int   // see expireAt
 }
 
 // subscriptions are those of one session.

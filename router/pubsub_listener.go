@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -283,59 +282,6 @@ func (ps *pubsub) settledEpoch(epoch uint64) uint64 {
 		}
 	}
 	return epoch
-}
-
-// The message on __keyspace@0__:key is the event, and the message on __keyevent@0__:event is the key.
-const (
-	eventPrefix = "__key"
-	expired     = "expired"
-)
-
-// isAuthoritative reports whether to forward a server's message. Each group and key has one source at a time.
-func (ps *pubsub) isAuthoritative(b *backend, channel, text []byte) bool {
-	kind, name, isEvent := bytes.Cut(channel, []byte("__:"))
-	isEvent = isEvent && bytes.HasPrefix(kind, []byte(eventPrefix))
-	what, key := text, name
-	if isEvent && bytes.HasPrefix(kind, []byte("__keyevent")) {
-		what, key = name, text
-	}
-	if isEvent && (fence.IsReserved(key) || !ps.ownsEvents(b.srv.Group, ps.l.table.Placement.Slot(eventDatabase(kind), key))) {
-		return false
-	}
-	h := ps.handovers[b.srv.Group]
-	switch {
-	case h == nil:
-		return true
-	case b.srv == h.from:
-		return !h.seen.from || isEvent && string(what) == expired // replicas report an expiry as a deletion
-	default:
-		return h.seen.to
-	}
-}
-
-// eventDatabase returns the number in "__keyspace@3".
-func eventDatabase(kind []byte) int {
-	db, _ := strconv.Atoi(string(kind[bytes.IndexByte(kind, '@')+1:]))
-	return max(db, 0)
-}
-
-// ownsEvents reports whether a group's events for a slot are forwarded. A migration's copies and deletions are not
-// (COMMANDS E2).
-func (ps *pubsub) ownsEvents(group, slot int) bool {
-	if h := ps.l.pauses.holds[slot]; h != nil {
-		return group == h.From.Group || h.arrived && group == h.To.Group
-	}
-	r := ps.l.table.Slots[slot]
-	return r != nil && r.Group == group
-}
-
-// cutOver starts forwarding the events of a migration's target, which now has all keys (COMMANDS E3).
-func (ps *pubsub) cutOver(group int, mark string) {
-	for _, h := range ps.l.pauses.holds {
-		if h.To.Group == group && fence.OwnerMark(h.Since) == mark {
-			h.arrived = true
-		}
-	}
 }
 
 // evictRecipients closes the subscribers that miss the message which starts with head.

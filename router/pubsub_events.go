@@ -1,0 +1,102 @@
+package router
+
+import (
+	"bytes"
+	"strconv"
+
+	"codis/migrate/fence"
+	"codis/router/internal/routing"
+	"codis/router/resp"
+)
+
+// The message on __keyspace@0__:key is the event, and the message on __keyevent@0__:event is the key.
+const (
+	eventPrefix = "__key"
+	expired     = "expired"
+)
+
+// isAuthoritative reports whether to forward a server's message. Each group and key has one source at a time.
+func (ps *pubsub) isAuthoritative(b *backend, channel, text []byte) bool {
+	kind, name, isEvent := bytes.Cut(channel, []byte("__:"))
+	isEvent = isEvent && bytes.HasPrefix(kind, []byte(eventPrefix))
+	what, key := text, name
+	if isEvent && bytes.HasPrefix(kind, []byte("__keyevent")) {
+		what, key = name, text
+	}
+	isExpiry := isEvent && string(what) == expired
+	if isEvent && (fence.IsReserved(key) || !ps.ownsEvent(b.srv.Group, eventDatabase(kind), key, isExpiry)) {
+		return false
+	}
+	h := ps.handovers[b.srv.Group]
+	switch {
+	case h == nil:
+		return true
+	case b.srv == h.from:
+		return !h.seen.from || isExpiry // replicas report an expiry as a deletion
+	default:
+		return h.seen.to
+	}
+}
+
+// eventDatabase returns the number in "__keyspace@3".
+func eventDatabase(kind []byte) int {
+	db, _ := strconv.Atoi(string(kind[bytes.IndexByte(kind, '@')+1:]))
+	return min(max(db, 0), maxDatabases-1)
+}
+
+// ownsEvent reports whether a group's event for a key is forwarded. A migration's copies and deletions are not (COMMANDS E2).
+func (ps *pubsub) ownsEvent(group, db int, key []byte, isExpiry bool) bool {
+	slot := ps.l.table.Placement.Slot(db, key)
+	// other is the route that may hold another copy of the key.
+	owns, other := false, ps.l.table.Slots[slot]
+	if h := ps.l.pauses.holds[slot]; h == nil {
+		owns = other != nil && other.Group == group
+	} else if owns, other = group == h.From.Group, h.To; !owns {
+		owns, other = h.arrived && group == h.To.Group, h.From
+	}
+	if !isExpiry {
+		return owns
+	}
+	if announcer, ok := ps.expiring[waitKey{db: db, name: string(key)}]; ok {
+		return announcer == group
+	}
+	if other != nil && other.Group != group {
+		announcer := other.Group
+		if owns {
+			announcer = group
+		}
+		ps.expireAt(other, waitKey{db: db, name: string(key)}, announcer)
+	}
+	return owns
+}
+
+// expireAt makes a group notice that its copy of a key has expired, and forwards only the announcer's event until that group's has
+// arrived. A server may otherwise notice an expiry long after the cutover (COMMANDS E4).
+func (ps *pubsub) expireAt(r *routing.Route, key waitKey, announcer int) {
+	srv := ps.l.servers[r.Master]
+	b, err := srv.ready(poolKey(key.db))
+	if err != nil {
+		return
+	}
+	if ps.expiring == nil {
+		ps.expiring = map[waitKey]int{}
+	}
+	ps.expiring[key] = announcer
+	forget := func([]byte) { delete(ps.expiring, key) }
+	b.request(resp.AppendCommandStrings(nil, "PTTL", key.name), func([]byte) {
+		if listener := srv.currentListener(); listener != nil {
+			listener.sendConfirmed(nil, forget)
+		} else {
+			forget(nil)
+		}
+	})
+}
+
+// cutOver starts forwarding the events of a migration's target, which now has all keys (COMMANDS E3).
+func (ps *pubsub) cutOver(group int, mark string) {
+	for _, h := range ps.l.pauses.holds {
+		if h.To.Group == group && fence.OwnerMark(h.Since) == mark {
+			h.arrived = true
+		}
+	}
+}
