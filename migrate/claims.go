@@ -58,7 +58,8 @@ func (b *batch) openClaims(ctx context.Context, s *topology.State, name string) 
 		err = b.dropReserved(ctx, c.target, b.task)
 	}
 	if err == nil {
-		c.follower, err = stream.Open(ctx, b.c.options(s, b.to, s.Groups[b.to].Master, toolName), c.written)
+		handler := stream.Handler{Written: c.written, Flushed: func(int) {}} // the mover detects a flush by its marker
+		c.follower, err = stream.Follow(ctx, b.c.options(s, b.to, s.Groups[b.to].Master, toolName), handler)
 	}
 	if err != nil && !errors.Is(err, stream.ErrRefused) {
 		c.target.Close()
@@ -164,17 +165,34 @@ func (c *claims) settle(ctx context.Context) {
 	defer context.AfterFunc(ctx, c.stop)() // the releaser may hold the lock
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	_ = c.sync(ctx) // it fails after a flush, or if the target is down
-	// A flush deletes the set, and the copies in flight may arrive after it.
-	placement := c.state.Placement()
-	for db, words := range c.latest {
-		if _, flushed, _ := partition(ctx, c.target, db, [][]byte{resp.AppendBulkString(nil, c.mark)}, "EXISTS"); len(flushed) > 0 {
-			hidden := slices.DeleteFunc(words, func(word []byte) bool {
-				return c.state.Slots[placement.Slot(db, pipeline.Text(word))].Group == c.groups[1]
-			})
-			_, _, _ = partition(ctx, c.target, db, hidden, "SADD", c.set)
-		}
+	_ = c.sync(ctx) // it fails after FLUSHALL, or if the target is down
+	for db := range c.latest {
+		_ = c.reclaim(ctx, db)
 	}
+}
+
+// Flushed implements mover.Config.Flushed.
+func (c *claims) Flushed(ctx context.Context, db int) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	ctx, cancel := withGrace(ctx)
+	defer cancel()
+	return c.reclaim(ctx, db)
+}
+
+// reclaim repeats the last Claim if the target's database was flushed. A flush deletes the set, and the copies in flight may
+// arrive after it.
+func (c *claims) reclaim(ctx context.Context, db int) error {
+	_, flushed, err := partition(ctx, c.target, db, [][]byte{resp.AppendBulkString(nil, c.mark)}, "EXISTS")
+	if err != nil || len(flushed) == 0 {
+		return err
+	}
+	placement := c.state.Placement()
+	c.latest[db] = slices.DeleteFunc(c.latest[db], func(word []byte) bool {
+		return c.state.Slots[placement.Slot(db, pipeline.Text(word))].Group == c.groups[1]
+	})
+	_, _, err = partition(ctx, c.target, db, c.latest[db], "SADD", c.set)
+	return err
 }
 
 // close ends the connections.

@@ -197,7 +197,9 @@ func TestM3_FlushesBeginAgain(t *testing.T) {
 			must(t, c.master(group).Client(t), "FLUSHALL")
 			must(t, c.master(1).Client(t), "SET", "new", "1")
 			want := contents(t, c.master(1))
-			c.waitReason(job, mover.ErrAgain.Error())
+			if group == 1 { // the target's databases are copied again without a restart
+				c.waitReason(job, mover.ErrAgain.Error())
+			}
 			c.goOn(job)
 			c.waitDone(job)
 			checkSame(t, "target", contents(t, c.master(2)), want)

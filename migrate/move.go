@@ -145,8 +145,9 @@ func (b *batch) open(ctx context.Context, s *topology.State, name string, unfoll
 		Placement: s.Placement(), Copied: b.count, Explain: func(reason string) { b.c.progressOf(b.job).say(b.taskKey, reason) },
 	}
 	cfg.MayEvict = func(policy string) bool { return mayEvict(b.c.store.State(), policy) }
+	cfg.Events = func() bool { return givesEvents(b.c.store.State()) }
 	if b.claims != nil {
-		cfg.Claim = b.claims.Claim
+		cfg.Claim, cfg.Flushed = b.claims.Claim, b.claims.Flushed
 	} else if !unfollowed {
 		index, err := b.index(ctx, s)
 		if err != nil {

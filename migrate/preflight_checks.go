@@ -56,7 +56,7 @@ func (c *Controller) checkPair(ctx context.Context, s *topology.State, p pairMov
 	}
 	defer to.Close()
 	for _, check := range []func(context.Context, *pipeline.Conn, *pipeline.Conn) error{
-		i.format, i.modules, i.databases, i.clocks, i.persistence, i.clients, i.searchIndexes,
+		i.format, i.modules, i.databases, i.clocks, i.persistence, i.clients, i.searchIndexes, i.backlog,
 	} {
 		if err := check(ctx, from, to); err != nil {
 			return i.report, false, err

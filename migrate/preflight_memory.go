@@ -43,7 +43,19 @@ func (m serverMemory) free() int64 {
 	return 1 << 62
 }
 
-// mayEvict reports whether a migration may make a target with this maxmemory-policy evict keys.
+// backlog warns if the replication backlog, which only the migration needs, can fill the source.
+func (i *inspection) backlog(ctx context.Context, from, _ *pipeline.Conn) error {
+	fields, err := from.Info(ctx)
+	source := serverMemory{from.Addr(), fields}
+	growth, free := source.info.Int("repl_backlog_size")-source.info.Int("repl_backlog_histlen"), source.free()
+	if err == nil && len(i.state.Groups[i.pair.from].Servers) == 1 && free > 0 && growth > free && !mayEvict(i.state, source.info["maxmemory_policy"]) {
+		i.add("backlog", ResultWarn, "%s has %s left below its maxmemory, and writes can add %s to the replication backlog that the migration starts; lower its repl-backlog-size, or raise maxmemory",
+			source.addr, bytesize.Format(free), bytesize.Format(growth))
+	}
+	return err
+}
+
+// mayEvict reports whether a migration may make a server with this maxmemory-policy evict keys.
 func mayEvict(s *topology.State, policy string) bool {
 	allowed := s.Settings.Text("migrate-eviction")
 	return allowed == "any" && policy != "noeviction" || allowed == "allkeys" && strings.HasPrefix(policy, "allkeys")

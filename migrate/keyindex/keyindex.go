@@ -66,7 +66,7 @@ var (
 func Open(ctx context.Context, cfg Config) (*Index, error) {
 	x := &Index{cfg: cfg, file: newSpool(cfg.Dir), scanning: make(chan struct{}, 1), cursor: "0", credit: baseCredit}
 	var err error
-	if x.follower, err = stream.Open(ctx, cfg.Source, x.recordWrite); err != nil {
+	if x.follower, err = stream.Follow(ctx, cfg.Source, stream.Handler{Written: x.recordWrite, Flushed: ignoreFlush}); err != nil {
 		x.fail(err)
 		return nil, err
 	}
@@ -103,6 +103,9 @@ func (x *Index) info(ctx context.Context) (resp.Info, error) {
 	defer c.Close()
 	return c.Info(ctx)
 }
+
+// ignoreFlush keeps the index, because listers may name deleted keys.
+func ignoreFlush(int) {}
 
 func (x *Index) recordWrite(w stream.Write) {
 	if w.Command == "del" || w.Command == "unlink" { // listers may name deleted keys

@@ -53,7 +53,7 @@ func (d *dirty) tracked() map[int][]parts.Key {
 // servers are the connections for a big key, with its database selected.
 func (m *Mover) servers(ctx context.Context, db int) (parts.Servers, error) {
 	s := parts.Servers{From: m.read, To: m.to, Mark: m.cfg.Mark, Age: m.age, Fits: m.format.limits.argument.check,
-		ExpireTime: m.source.AtLeast(7, 0), NoCounters: m.format.noCounters != "", Portable: m.noDump}
+		ExpireTime: m.source.AtLeast(7, 0), NoCounters: m.format.noCounters != "", Portable: m.noDump, ReadBytes: m.headroom.pageBytes()}
 	s.Reach = func(ctx context.Context, offset int64) error {
 		if m.follower == nil {
 			return nil
@@ -101,6 +101,7 @@ func (m *Mover) dropLost() {
 
 // roundBig brings the tracked keys up to date.
 func (m *Mover) roundBig(ctx context.Context) error {
+	m.dirty.forgetFlushed()
 	if err := m.claimTracked(ctx); err != nil {
 		return err
 	}
@@ -113,8 +114,8 @@ func (m *Mover) roundBig(ctx context.Context) error {
 		}
 		if err := m.roundChunks(ctx, at, b); errors.Is(err, parts.ErrAgain) {
 			m.lost(at.db, b.Key(), err, nil)
-		} else if err != nil {
-			return fmt.Errorf("key %s: %w", show(word(at.key)), again(err))
+		} else if err = m.checkFlush(at.db, err); err != nil {
+			return fmt.Errorf("key %s: %w", show(word(at.key)), err)
 		}
 	}
 	for db, r := range m.dirty.replays {
@@ -122,8 +123,8 @@ func (m *Mover) roundBig(ctx context.Context) error {
 		if err == nil {
 			err = r.Round(ctx, s)
 		}
-		if err != nil {
-			return again(err)
+		if err = m.checkFlush(db, err); err != nil {
+			return err
 		}
 	}
 	return m.dirty.err()
@@ -188,7 +189,7 @@ func (m *Mover) finishBig(ctx context.Context) error {
 			err = m.reach(ctx)
 		}
 		if err != nil || m.dirty.pending() > 0 { // an expiry, or a write after the deadline, may explain the difference
-			return again(err)
+			return m.checkFlush(db, err)
 		}
 		for k, why := range differ {
 			m.lost(db, k, fmt.Errorf("%w: %w", why, errUnverified), nil)

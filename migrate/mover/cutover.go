@@ -1,6 +1,7 @@
 package mover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -183,21 +184,19 @@ func (m *Mover) finish(ctx context.Context, until time.Time) error {
 			if err := m.finishBig(ctx); err != nil {
 				return err
 			}
-			if m.dirty.pending() == 0 {
-				break
+		}
+		if m.dirty.pending() == 0 {
+			if err := cmp.Or(m.dirty.err(), m.onReplicas(ctx, until)); err != nil {
+				return err
+			}
+			if err := m.stillMarked(ctx); err != nil || m.dirty.forgetFlushed() == nil {
+				return err
 			}
 		}
 		if !until.IsZero() && time.Now().After(until) {
 			return fmt.Errorf("%w: keys are still being copied", ErrLater)
 		}
 	}
-	if err := m.dirty.err(); err != nil {
-		return err
-	}
-	if err := m.onReplicas(ctx, until); err != nil {
-		return err
-	}
-	return m.stillMarked(ctx)
 }
 
 // Announce publishes at the target that it has all keys of a batch, which its epoch names, for nodes whose clients hear of
@@ -252,6 +251,9 @@ func (m *Mover) round(ctx context.Context) error {
 		}); err != nil {
 			return err
 		}
+	}
+	if err := m.recopy(ctx); err != nil {
+		return err
 	}
 	if m.dirty.chargeTracked(&m.work); m.overdrawn() {
 		return fmt.Errorf("%w: %w", ErrLater, m.work.blame())

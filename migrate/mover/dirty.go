@@ -34,6 +34,7 @@ type dirty struct {
 	names    int64                       // memory of keys
 	cost     int64                       // of copying keys, as far as their sizes are known
 	overflow bool                        // keys is incomplete
+	flushed  map[int]bool                // databases to be copied again
 
 	big       map[place]*parts.Copy
 	replays   map[int]*parts.Replay // by database
@@ -122,7 +123,7 @@ func (d *dirty) pending() int64 {
 	d.chargeTracked(&w)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return w.cost + d.cost
+	return w.cost + d.cost + keyCost*int64(len(d.flushed))
 }
 
 // chargeTracked adds the cost of updating the tracked keys.

@@ -1,6 +1,7 @@
 package mover
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -33,7 +34,7 @@ func (m *Mover) track(db int, k parts.Key, big, hot bool) bool {
 	d, at := &m.dirty, place{db, k.Name}
 	canChunk, canSnapshot := parts.Length(k.Kind) != "", m.canSnapshot(k)
 	// A list is dumped in blocks, so only its bytes matter.
-	stalls := big && (k.Kind != "list" || k.Size > m.cfg.Limits().Big.Bytes/4)
+	stalls := big && (k.Kind != "list" || k.Size > m.cfg.Limits().Big.Bytes/4) || !m.headroom.fits(k.Size)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	h, tracked := d.history[at], len(d.big)
@@ -41,6 +42,13 @@ func (m *Mover) track(db int, k parts.Key, big, hot bool) bool {
 		tracked += r.Len()
 	}
 	useful := hot && k.Size > hotBytes && tracked < maxTracked || k.Size > coldBytes && tracked < maxTracked/4
+	if !m.headroom.fits(k.Size) && canChunk && (k.Size > coldBytes || tracked < maxTracked/4) {
+		big = true
+	}
+	if !canChunk && k.Size > coldBytes && !m.headroom.permits(k.Size) {
+		d.failed = cmp.Or[error](d.failed, &KeyError{db, k.Name, m.headroom.refusal(k)})
+		return true
+	}
 	if !canChunk && !canSnapshot || !big && h.group == 0 && (!useful || m.follower == nil && m.held) {
 		if !hot {
 			return false
@@ -70,7 +78,7 @@ func (m *Mover) canSnapshot(k parts.Key) bool {
 	if parts.Length(k.Kind) == "" && k.Kind != "none" { // there is no other way, whatever its size
 		return !m.noDump && m.format.noModule == ""
 	}
-	return !m.noDump && k.Size <= max(maxSnapshot, m.cfg.Limits().Big.Bytes)
+	return !m.noDump && k.Size <= max(maxSnapshot, m.cfg.Limits().Big.Bytes) && (k.Size <= coldBytes || m.headroom.permits(k.Size))
 }
 
 func (m *Mover) replayLocked(db int) *parts.Replay {
@@ -108,6 +116,8 @@ func (m *Mover) lost(db int, k parts.Key, why error, partners []string) {
 		} else {
 			why = fmt.Errorf("%w; give the target the source's version, modules and limits, or delete the key", why)
 		}
+	case errors.Is(why, parts.ErrState) && !canSnapshot && !m.headroom.permits(k.Size):
+		h.failures, why = maxFailures, m.headroom.refusal(k)
 	case errors.Is(why, parts.ErrState) && !canSnapshot:
 		h.failures = maxFailures
 		why = fmt.Errorf("%w; that needs a target that reads the source's DUMP payloads, and migrate-big-bytes above %d", why, k.Size)

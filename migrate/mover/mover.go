@@ -77,11 +77,15 @@ type Config struct {
 	// Claim is set if the target may have matching keys of its own. It is called just before keys are written or deleted there.
 	// It fails if one of writes is such a key, and returns the deletions that concern copies.
 	Claim func(ctx context.Context, db int, writes, deletions [][]byte) (copies [][]byte, err error)
+	// Flushed, if set, is called before a database that was flushed on either server is copied again.
+	Flushed func(ctx context.Context, db int) error
 	// Confirm returns an error unless this node has led the cluster until now. It is called
 	// when all connections are there, and before anything is written.
 	Confirm func(ctx context.Context) error
-	// MayEvict reports whether a target with this maxmemory-policy may be filled to its limit. If nil, it is not watched.
+	// MayEvict reports whether a server with this maxmemory-policy may be filled to its limit. If nil, the target is not watched.
 	MayEvict func(policy string) bool
+	// Events reports whether clients receive keyspace notifications. It may be nil.
+	Events func() bool
 	// Limits returns the settings.
 	Limits func() Limits
 	// Wait blocks until so many keys and bytes may be copied. It is not called while clients
@@ -117,6 +121,7 @@ type Mover struct {
 	follower *stream.Follower
 	marked   map[int]bool
 	fitted   map[place]bool // see checkRoomForBig
+	lapsed   []page         // see noteLapsed
 
 	replicated *topology.Position // see Replicated
 
@@ -130,7 +135,7 @@ func Open(ctx context.Context, cfg Config) (_ *Mover, err error) {
 	if cfg.List == nil {
 		cfg.List = Scan(cfg.Match)
 	}
-	m := &Mover{cfg: cfg, marked: map[int]bool{}, dirty: dirty{match: cfg.Match}}
+	m := &Mover{cfg: cfg, marked: map[int]bool{}, dirty: dirty{match: cfg.Match, flushed: map[int]bool{}}}
 	defer func() {
 		if err != nil {
 			m.Close()
@@ -165,7 +170,11 @@ func Open(ctx context.Context, cfg Config) (_ *Mover, err error) {
 		return nil, err
 	}
 	if !cfg.Unfollowed {
-		if m.follower, err = stream.Open(ctx, cfg.From, m.dirty.written); err != nil {
+		handler := stream.Handler{Written: m.dirty.written}
+		if m.recopies() {
+			handler.Flushed = m.dirty.flush
+		}
+		if m.follower, err = stream.Follow(ctx, cfg.From, handler); err != nil {
 			return nil, err
 		}
 	}
@@ -247,16 +256,18 @@ func (m *Mover) mark(ctx context.Context, db int) error {
 	return err
 }
 
-// stillMarked checks that no database of the target was emptied.
+// stillMarked finds the databases of the target that were emptied.
 func (m *Mover) stillMarked(ctx context.Context) error {
 	for db := range m.marked {
 		if err := m.to.Select(ctx, db); err != nil {
 			return err
 		}
-		if r, err := m.to.One(ctx, "EXISTS", m.cfg.Mark); err != nil {
+		r, err := m.to.One(ctx, "EXISTS", m.cfg.Mark)
+		if err == nil && r.Int != 1 {
+			err = m.checkFlush(db, fmt.Errorf("%s: database %d: %w", m.cfg.To.Addr, db, pipeline.ErrUnmarked))
+		}
+		if err != nil {
 			return err
-		} else if r.Int != 1 {
-			return fmt.Errorf("%w: %s: database %d: %w", ErrAgain, m.cfg.To.Addr, db, pipeline.ErrUnmarked)
 		}
 	}
 	return nil

@@ -1,8 +1,8 @@
 package mover
 
 import (
-	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -100,8 +100,11 @@ func storyOfAFlush(t *trial, rule func(*trial, *Mover)) string {
 	m := t.copied(func(*Config) {})
 	t.do(t.to, "FLUSHALL")
 	rule(t, m)
-	if err := m.Finish(t.tb.Context(), time.Now().Add(resptest.Patience)); !errors.Is(err, ErrAgain) {
-		return fmt.Sprintf("the end of a copy that is gone: %v", err)
+	if err := m.Finish(t.tb.Context(), time.Now().Add(resptest.Patience)); err != nil {
+		t.tb.Fatal(err)
+	}
+	if got, want := t.do(t.to, "EXISTS "+strings.Join(t.tags(200), " ")).Int, int64(200); got != want {
+		return fmt.Sprintf("the target has %d of %d keys", got, want)
 	}
 	return ""
 }

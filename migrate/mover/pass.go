@@ -1,9 +1,8 @@
 package mover
 
 import (
+	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"strconv"
 	"sync"
 
@@ -73,10 +72,10 @@ func (m *Mover) pass(ctx context.Context, look func(ctx context.Context, emit fu
 		return nil
 	})
 	stages.Wait()
-	if cause := context.Cause(ctx); first == nil && cause != nil {
-		return cause
+	if err := cmp.Or(first, context.Cause(ctx)); err != nil {
+		return err
 	}
-	return first
+	return m.expireLapsed(ctx)
 }
 
 func send[T any](ctx context.Context, to chan<- T, v T) error {
@@ -109,20 +108,14 @@ func (m *Mover) pace(ctx context.Context, p page, items []item, to chan<- values
 	return send(ctx, to, values{p.db, items})
 }
 
-// again adds ErrAgain to the error of a target that was emptied.
-func again(err error) error {
-	if errors.Is(err, pipeline.ErrUnmarked) {
-		return fmt.Errorf("%w: %w", ErrAgain, err)
-	}
-	return err
-}
-
 // step returns how many keys are read at a time.
 func (m *Mover) step() int {
+	const shortString = 512
+	keys := min(pageKeys, int(m.headroom.pageBytes()/shortString))
 	if most := m.cfg.Limits().Most; most > 0 && !m.held {
-		return min(pageKeys, most)
+		return min(keys, most)
 	}
-	return pageKeys
+	return keys
 }
 
 // scanAll emits all keys.

@@ -25,7 +25,7 @@ func (m *Mover) checkRoom(ctx context.Context, target *pipeline.Conn, need int64
 		return err
 	}
 	const reserve = 50 // 2% stays free for the target's clients
-	if free := limit - limit/reserve - info.Int("used_memory") + info.Int("mem_not_counted_for_evict"); need > free {
+	if free := freeMemory(info) - limit/reserve; need > free {
 		return fmt.Errorf("the keys do not fit on %s (maxmemory %s, %s); raise maxmemory, or see the setting migrate-eviction",
 			target.Addr(), bytesize.Format(limit), info["maxmemory_policy"])
 	}

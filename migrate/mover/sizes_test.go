@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -60,11 +61,14 @@ func TestFindsALostMark(t *testing.T) {
 	t.Parallel()
 	trial := newTrial(t)
 	m := trial.copied(func(*Config) {})
-	if n := trial.do(trial.to, "DEL "+m.cfg.Mark).Int; n != 1 {
-		t.Fatalf("%d marks", n)
+	if n := trial.do(trial.to, "DEL "+m.cfg.Mark+" "+trial.tags(2)[1]).Int; n != 2 {
+		t.Fatalf("deleted %d of the mark and a copy", n)
 	}
 	trial.do(trial.from, fmt.Sprintf("SET %s new", trial.tags(1)[0]))
-	resptest.WantError(t, m.Finish(t.Context(), time.Now().Add(resptest.Patience)), ErrAgain)
+	err := m.Finish(t.Context(), time.Now().Add(resptest.Patience))
+	if got := trial.do(trial.to, "MGET "+strings.Join(trial.tags(2), " ")).Strings(); err != nil || fmt.Sprint(got) != "[new 1]" {
+		t.Errorf("the target has %q: %v", got, err)
+	}
 }
 
 // TestGivesWay: where keys are written as fast as they can be copied, the mover says so, and nobody waits for it.

@@ -22,7 +22,8 @@ type Transfer struct {
 	noDump         bool   // the target or one of its replicas cannot read the source's DUMP payloads
 	singly         bool   // each command has one key, because the destination may be sharded
 	relative       bool   // expiries are TTLs instead of Unix times, because the clocks may differ
-	skips          int    // the number of further pages that are read without checking for short strings
+	headroom       headroom
+	skips          int // the number of further pages that are read without checking for short strings
 }
 
 // NewTransfer returns a Transfer for Copy. Either connection may lead to a server, a Redis Cluster master or a Codis node.

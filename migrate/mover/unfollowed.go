@@ -18,6 +18,9 @@ func (m *Mover) precopy(ctx context.Context) error {
 		if err := m.read.Select(ctx, p.db); err != nil {
 			return err
 		}
+		if err := m.measureHeadroom(ctx); err != nil {
+			return err
+		}
 		askSizes(m.read, p.words)
 		replies, err := m.read.Do(ctx)
 		if err == nil {

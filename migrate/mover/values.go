@@ -43,6 +43,9 @@ func (m *Mover) fetch(ctx context.Context, p page, emit func([]item) error) erro
 		return err
 	}
 	for words := p.words; len(words) > 0; {
+		if err := m.measureHeadroom(ctx); err != nil {
+			return err
+		}
 		n := min(m.step(), len(words))
 		m.dirty.forgetBig(p.db, words[:n])
 		p.words = words[:n]
@@ -59,7 +62,7 @@ type sieve func(context.Context, page, []key) ([]key, error)
 
 // readPage emits the values of a page, except for its big keys.
 func (t *Transfer) readPage(ctx context.Context, p page, small sieve, emit func([]item) error) error {
-	items, others, err := t.short(ctx, p.words, int64(pageBytes/len(p.words)), p.volatile)
+	items, others, err := t.short(ctx, p.words, t.headroom.pageBytes()/int64(len(p.words)), p.volatile)
 	if err == nil {
 		err = emit(items)
 	}
@@ -135,7 +138,7 @@ func (t *Transfer) long(ctx context.Context, p page, words [][]byte, small sieve
 	}
 	for len(keys) > 0 {
 		n, bytes := 1, keys[0].size
-		for ; n < len(keys) && bytes+keys[n].size <= pageBytes; n++ {
+		for ; n < len(keys) && bytes+keys[n].size <= t.headroom.pageBytes(); n++ {
 			bytes += keys[n].size
 		}
 		items, err := t.whole(ctx, keys[:n], p.volatile)
@@ -269,6 +272,9 @@ func show(word []byte) string {
 
 // store writes values to the target, and deletes there what is gone.
 func (m *Mover) store(ctx context.Context, v values) error {
+	if m.dirty.isFlushed(v.db) {
+		return nil
+	}
 	c, limits := m.to, m.cfg.Limits()
 	if err := c.Select(ctx, v.db); err != nil {
 		return err
@@ -282,7 +288,10 @@ func (m *Mover) store(ctx context.Context, v values) error {
 	if err := m.claim(ctx, &v); err != nil {
 		return err
 	}
-	return m.write(ctx, v, m.cfg.Mark, limits)
+	if err := m.write(ctx, v, m.cfg.Mark, limits); err != nil {
+		return m.checkFlush(v.db, err)
+	}
+	return m.noteLapsed(ctx, v)
 }
 
 // write sends values to the selected database.
@@ -309,7 +318,7 @@ func (t *Transfer) write(ctx context.Context, v values, mark string, limits Limi
 	// is not evicted.
 	replies, err := c.DoMarked(ctx, mark)
 	if err != nil {
-		return again(err)
+		return err
 	}
 	for i, reply := range replies {
 		if resp.IsError(reply) {

@@ -184,7 +184,7 @@ func (r *Replay) Round(ctx context.Context, s Servers) error {
 		n, size := 1, missing[0].Size
 		for ; n < len(missing); n++ {
 			linked := missing[n].group != 0 && missing[n].group == missing[n-1].group
-			if size += missing[n].Size; size > snapshotBytes && !linked {
+			if size += missing[n].Size; size > s.limit(snapshotBytes) && !linked {
 				break
 			}
 		}

@@ -1,6 +1,7 @@
 package parts
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,7 +29,12 @@ type Servers struct {
 	ExpireTime, NoCounters bool
 	// Portable reports that the target or one of its replicas may lack the source's newer commands.
 	Portable bool
+	// ReadBytes, if set, bounds how much is read at a time, as far as a value can be divided.
+	ReadBytes int64
 }
+
+// limit lowers the size of a read to ReadBytes.
+func (s Servers) limit(bytes int64) int64 { return min(bytes, cmp.Or(s.ReadBytes, bytes)) }
 
 // fits adds ErrRejected to the result of Fits.
 func (s Servers) fits(size int64) error {
@@ -124,18 +130,41 @@ func exec(ctx context.Context, at *pipeline.Conn) ([][]byte, error) {
 }
 
 // atOffset runs the reads that queue adds in one transaction of the source. It returns their replies and replication offset,
-// once all earlier writes have been reported.
+// once all earlier writes have been reported. It may call queue repeatedly.
 func (s Servers) atOffset(ctx context.Context, queue func()) (offset int64, replies [][]byte, err error) {
 	s.From.Add("MULTI")
 	s.From.Add("INFO", "replication")
 	queue()
-	if replies, err = exec(ctx, s.From); err != nil {
+	replies, err = exec(ctx, s.From)
+	// A full server before Redis 7.2 queues no commands. A pipeline is as good if the offset is the same before and after it.
+	for try := 0; try < pipelineTries && outOfMemory(err); try++ {
+		s.From.Add("INFO", "replication")
+		queue()
+		s.From.Add("INFO", "replication")
+		all, failed := s.From.Do(ctx)
+		if last := len(all) - 1; failed != nil {
+			err = failed
+		} else if offsetOf(all[0]) == offsetOf(all[last]) {
+			replies, err = all[:last], nil
+		}
+	}
+	if err != nil {
 		return 0, nil, err
 	}
-	if offset, err = strconv.ParseInt(resp.ParseInfo(parsed(replies[0]).Text())["master_repl_offset"], 10, 64); err != nil {
+	if offset, err = strconv.ParseInt(offsetOf(replies[0]), 10, 64); err != nil {
 		return 0, nil, fmt.Errorf("%s: INFO has no replication offset: %w", s.From.Addr(), resp.ErrProtocol)
 	}
 	return offset, replies[1:], s.Reach(ctx, offset)
+}
+
+// pipelineTries is generous, since a server runs a pipeline without interruption if it arrives in one piece.
+const pipelineTries = 20
+
+func offsetOf(info []byte) string { return resp.ParseInfo(parsed(info).Text())["master_repl_offset"] }
+
+func outOfMemory(err error) bool {
+	se, ok := errors.AsType[*resp.ServerError](err)
+	return ok && se.Code == "OOM"
 }
 
 // parsed decodes a reply whose framing has been verified.

@@ -92,7 +92,7 @@ func (t *text) round(ctx context.Context, c *Copy, s Servers) (n int, err error)
 	t.shed()
 	c.mu.Unlock()
 	t.size = length.Int
-	for blocks := range slices.Chunk(slices.Sorted(maps.Keys(dirty)), textBytes/blockBytes) {
+	for blocks := range slices.Chunk(slices.Sorted(maps.Keys(dirty)), int(max(1, s.limit(textBytes)/blockBytes))) {
 		for _, block := range blocks {
 			s.From.AddKey("GETRANGE", c.name, decimal(block*blockBytes), decimal((block+1)*blockBytes-1))
 		}
@@ -130,7 +130,7 @@ func (t *text) begin(ctx context.Context, c *Copy, s Servers) error {
 	s.To.Word(c.name)
 	s.To.Raw(fmt.Appendf(nil, "$%d\r\n", t.size))
 	for at := int64(0); at < t.size; {
-		end := min(at+textBytes, t.size)
+		end := min(at+s.limit(textBytes), t.size)
 		s.From.AddKey("GETRANGE", c.name, decimal(at), decimal(end-1))
 		replies, err := s.From.Do(ctx)
 		if err != nil {

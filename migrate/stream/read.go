@@ -45,6 +45,7 @@ func (f *Follower) read(r *bufio.Reader, p *parser) {
 type parser struct {
 	scan    resp.Scanner
 	written func(Write)
+	flushed func(db int)
 	db      int // or unnamed
 	offset  int64
 	multi   int64 // see Write.Transaction
@@ -97,6 +98,12 @@ func (p *parser) command(args [][]byte) error {
 		p.db = db
 		return nil
 	case "flushall", "flushdb", "swapdb":
+		if c.Name == "flushdb" && p.flushed != nil {
+			if p.db != unnamed {
+				p.flushed(p.db)
+			}
+			return nil
+		}
 		return fmt.Errorf("%w: by %s", ErrUnclear, bytes.ToUpper(args[0]))
 	case "multi":
 		p.multi = p.offset

@@ -71,6 +71,18 @@ const (
 // reported, by calls of written on a goroutine of the Follower. It should return soon: a
 // server gives up a replica that does not read. o is for the connections; Close ends them.
 func Open(ctx context.Context, o resp.ClientOptions, written func(Write)) (*Follower, error) {
+	return Follow(ctx, o, Handler{Written: written})
+}
+
+// Handler receives what a Follower reads.
+type Handler struct {
+	Written func(Write)
+	// Flushed is called for FLUSHDB. If it is nil, that command ends the stream with ErrUnclear.
+	Flushed func(db int)
+}
+
+// Follow is Open with a Handler.
+func Follow(ctx context.Context, o resp.ClientOptions, h Handler) (*Follower, error) {
 	c, err := resp.Dial(ctx, o)
 	if err != nil {
 		return nil, err
@@ -87,7 +99,7 @@ func Open(ctx context.Context, o resp.ClientOptions, written func(Write)) (*Foll
 	}
 	timeout := firstAnswer
 	for try := 0; ; try++ {
-		f, err := open(ctx, c, o, from, timeout, written)
+		f, err := open(ctx, c, o, from, timeout, h)
 		if !errors.Is(err, errTurnedOver) || try == tries {
 			return f, err
 		}
@@ -130,7 +142,7 @@ func ask(ctx context.Context, c *resp.Client) (source, error) {
 	return s, nil
 }
 
-func open(ctx context.Context, c *resp.Client, o resp.ClientOptions, from source, timeout time.Duration, written func(Write)) (*Follower, error) {
+func open(ctx context.Context, c *resp.Client, o resp.ClientOptions, from source, timeout time.Duration, h Handler) (*Follower, error) {
 	at, err := position(ctx, c)
 	if err != nil {
 		return nil, err
@@ -166,8 +178,8 @@ func open(ctx context.Context, c *resp.Client, o resp.ClientOptions, from source
 	}
 	life, stop := context.WithCancel(context.Background())
 	f := &Follower{conn: conn, stop: stop, offset: at.offset, moved: make(chan struct{})}
-	p := newParser(written)
-	p.offset, p.db = at.offset, from.database
+	p := newParser(h.Written)
+	p.offset, p.db, p.flushed = at.offset, from.database, h.Flushed
 	commands := catalog{options: o, specs: map[string]keySpec{}}
 	p.lookUp = func(args [][]byte) ([][]byte, error) { return commands.keys(life, args) }
 	f.done.Go(func() {
