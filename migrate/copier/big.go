@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"codis/migrate/fence"
+	"codis/migrate/internal/dirtyset"
 	"codis/migrate/mover"
 	"codis/migrate/pipeline"
 	"codis/router/resp"
@@ -25,7 +26,7 @@ const (
 type bigKeys struct {
 	limits fence.Limits
 	// found are the big keys of the current pass. tracked changes only between passes.
-	found   dirty
+	found   dirtyset.Set
 	tracked map[place]trackedKey
 }
 
@@ -53,7 +54,7 @@ var errWhole = errors.New("the key cannot be copied in chunks")
 // copyBigKeys copies the big keys that the last pass has skipped.
 func (c *Copier) copyBigKeys(ctx context.Context) error {
 	w := &c.workers[0]
-	for key := range c.big.found.take() {
+	for key := range takePlaces(&c.big.found) {
 		p := page{db: key.db, keys: [][]byte{[]byte(key.key)}}
 		err := c.copyBig(ctx, w, key)
 		// Most keys are never written, so the first pass tracks none.
@@ -67,7 +68,7 @@ func (c *Copier) copyBigKeys(ctx context.Context) error {
 			return err
 		}
 	}
-	return nil
+	return c.big.found.Err()
 }
 
 // needsWhole reports whether a Mover has given up. A copy in one piece then either works or shows why nothing can.
@@ -97,7 +98,7 @@ func (c *Copier) copyBig(ctx context.Context, w *pair, key place) error {
 		err = t.Run(ctx)
 	}
 	for tries := 3; err == nil; tries-- {
-		if c.dirty.has(key) && !c.fenced.Load() {
+		if c.dirty.Has(key.db, key.key) && !c.fenced.Load() {
 			return nil // the next round continues
 		}
 		if err = t.Finish(ctx, time.Now().Add(finishLimit)); !errors.Is(err, mover.ErrLater) || tries == 0 {

@@ -5,16 +5,18 @@
 package copier
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"codis/migrate/internal/dirtyset"
 	"codis/migrate/mover"
-	"codis/migrate/pipeline"
 	"codis/migrate/redis"
 	"codis/migrate/stream"
 	"codis/migrate/writefence"
@@ -40,7 +42,7 @@ type Copier struct {
 	workers   []pair
 	format    mover.Format
 	big       bigKeys
-	dirty     dirty
+	dirty     dirtyset.Set
 	looked    time.Time // when both places were last looked at
 	monitor   monitor
 	functions libraries // as last copied
@@ -55,6 +57,7 @@ type Copier struct {
 
 	verifying      atomic.Bool
 	scanned, total atomic.Int64
+	inFlight       atomic.Int64 // keys of the current round
 	inStep         atomic.Bool
 	waits          atomic.Value // string
 }
@@ -150,7 +153,8 @@ func (c *Copier) Close() {
 
 // Progress may be called at any time.
 func (c *Copier) Progress() Progress {
-	return Progress{Verifying: c.verifying.Load(), Copied: c.scanned.Load(), Total: c.total.Load(), InStep: c.inStep.Load(), Behind: c.dirty.count(), Waits: c.waits.Load().(string)}
+	dirty, _ := c.dirty.Size()
+	return Progress{Verifying: c.verifying.Load(), Copied: c.scanned.Load(), Total: c.total.Load(), InStep: c.inStep.Load(), Behind: dirty + int(c.inFlight.Load()), Waits: c.waits.Load().(string)}
 }
 
 const (
@@ -205,14 +209,6 @@ func (c *Copier) prepareSwitchover(ctx context.Context) (verified bool, err erro
 		return false, err
 	}
 	return true, c.verify(ctx)
-}
-
-func (c *Copier) copyAll(ctx context.Context) error {
-	c.inStep.Store(false)
-	c.big.forgetAll()
-	err := c.copy(ctx, c.scan(c.from.masters()))
-	c.inStep.Store(err == nil)
-	return err
 }
 
 // recopy repairs a target that may have gone back to older values.
@@ -298,17 +294,18 @@ func (c *Copier) round(ctx context.Context) (n int, err error) {
 			return 0, err
 		}
 	}
-	set := c.dirty.take()
-	if len(set) == 0 {
-		return 0, nil
+	set, n := c.dirty.Take()
+	if err := c.overflowed(); err != nil || n == 0 {
+		return 0, err
 	}
-	pages := map[int][][]byte{}
-	for at := range set {
-		pages[at.db] = append(pages[at.db], []byte(at.key))
-	}
-	defer c.dirty.arrived()
-	return len(set), c.copy(ctx, func(_ context.Context, emit func(page) error) error {
-		for db, keys := range pages {
+	c.inFlight.Store(int64(n))
+	defer c.inFlight.Store(0)
+	return n, c.copy(ctx, func(_ context.Context, emit func(page) error) error {
+		for db, names := range set {
+			keys := make([][]byte, 0, len(names))
+			for name := range names {
+				keys = append(keys, []byte(name))
+			}
 			for part := range slices.Chunk(keys, pageKeys) {
 				if err := emit(page{db: db, keys: part}); err != nil {
 					return err
@@ -317,6 +314,15 @@ func (c *Copier) round(ctx context.Context) (n int, err error) {
 		}
 		return nil
 	})
+}
+
+// overflowed returns an error if the names of dirty keys were dropped.
+func (c *Copier) overflowed() error {
+	err := c.dirty.Err()
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%w: %w: %s", ErrAgain, err, cmp.Or(c.waits.Load().(string), "the source is written faster than it can be copied"))
 }
 
 // copy copies the keys that look emits, the big ones last.
@@ -331,7 +337,7 @@ func (c *Copier) copy(ctx context.Context, look keySource) error {
 			return ok
 		})
 		big, err := w.copy(ctx, p, c.format, c.big.limits)
-		c.big.found.add(p.db, append(big, tracked...))
+		c.big.found.AddAll(p.db, append(big, tracked...))
 		return err
 	}); err != nil {
 		return err
@@ -348,7 +354,7 @@ func (c *Copier) postpone(ctx context.Context, w *pair, p page, err error) error
 		return err
 	}
 	c.waits.Store(err.Error())
-	c.dirty.add(p.db, p.keys)
+	c.dirty.AddAll(p.db, p.keys)
 	return nil
 }
 
@@ -367,54 +373,6 @@ type keySource func(ctx context.Context, emit func(page) error) error
 
 // task processes a page on a worker.
 type task func(context.Context, *pair, page) error
-
-// scan returns a source of all client keys on some servers.
-func (c *Copier) scan(servers []redis.Target) keySource {
-	return func(ctx context.Context, emit func(page) error) error { return c.scanAll(ctx, servers, emit) }
-}
-
-func (c *Copier) scanAll(ctx context.Context, servers []redis.Target, emit func(page) error) error {
-	c.scanned.Store(0)
-	c.total.Store(0)
-	var conns []*pipeline.Conn
-	for _, t := range servers {
-		conn, err := dial(ctx, t)
-		if err != nil {
-			return err
-		}
-		defer conn.Close()
-		info, err := conn.Info(ctx, "keyspace")
-		if err != nil {
-			return err
-		}
-		for _, db := range pipeline.Databases(info) {
-			c.total.Add(db.Keys)
-		}
-		conns = append(conns, conn)
-	}
-	var scans sync.WaitGroup
-	errs := make([]error, len(conns))
-	for i, conn := range conns {
-		scans.Go(func() {
-			errs[i] = mover.Scan(mover.All)(ctx, conn, func(db pipeline.Database, words [][]byte) error {
-				for part := range slices.Chunk(words, pageKeys) {
-					// A node may read a key from another master than the one that was scanned.
-					p := page{db: db.Number, persistent: !db.Volatile && len(servers) == 1}
-					for _, word := range part {
-						p.keys = append(p.keys, pipeline.Text(word))
-					}
-					if err := emit(p); err != nil {
-						return err
-					}
-					c.scanned.Add(int64(len(part)))
-				}
-				return nil
-			})
-		})
-	}
-	scans.Wait()
-	return errors.Join(errs...)
-}
 
 // pass runs a task on the keys that look emits. In one pass a worker may write an older value of a key over a newer one of another
 // worker; then the key is dirty, and comes again in the next pass.
@@ -435,14 +393,7 @@ func (c *Copier) pass(ctx context.Context, look keySource, do task) error {
 			}
 		})
 	}
-	err := look(ctx, func(p page) error {
-		select {
-		case pages <- p:
-			return nil
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
-	})
+	err := look(ctx, func(p page) error { return send(ctx, pages, p) })
 	close(pages)
 	running.Wait()
 	if cause := context.Cause(ctx); cause != nil {
@@ -459,49 +410,16 @@ type place struct {
 
 func (p place) String() string { return fmt.Sprintf("%s in database %d", show([]byte(p.key)), p.db) }
 
-// dirty are the keys that have been written since they were last taken.
-type dirty struct {
-	mu       sync.Mutex
-	keys     map[place]struct{}
-	onTheWay int // keys that were taken, and have not all arrived
-}
-
-func (d *dirty) has(key place) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	_, ok := d.keys[key]
-	return ok
-}
-
-func (d *dirty) add(db int, keys [][]byte) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.keys == nil {
-		d.keys = map[place]struct{}{}
+// takePlaces empties a set, and yields its keys.
+func takePlaces(set *dirtyset.Set) iter.Seq[place] {
+	names, _ := set.Take()
+	return func(yield func(place) bool) {
+		for db, keys := range names {
+			for key := range keys {
+				if !yield(place{db, key}) {
+					return
+				}
+			}
+		}
 	}
-	for _, key := range keys {
-		d.keys[place{db, string(key)}] = struct{}{}
-	}
-}
-
-// count is how many keys are not at the target as they are at the source.
-func (d *dirty) count() int {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return len(d.keys) + d.onTheWay
-}
-
-func (d *dirty) take() map[place]struct{} {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	keys := d.keys
-	d.keys, d.onTheWay = nil, len(keys)
-	return keys
-}
-
-// arrived ends what take began.
-func (d *dirty) arrived() {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.onTheWay = 0
 }

@@ -108,6 +108,41 @@ func TestRunGoesOn(t *testing.T) {
 	}
 }
 
+// TestFullTargetBoundsTheDirtySet: the scan waits for a full target, and only an excess of writes ends the copy.
+func TestFullTargetBoundsTheDirtySet(t *testing.T) {
+	t.Parallel()
+	const keys = 20_000
+	for _, overflow := range []bool{false, true} {
+		from, to := resptest.StartRedis(t), resptest.StartRedis(t)
+		from.Do(t, "EVAL", "for i=1,ARGV[1] do redis.call('SET',string.rep('k',700)..i,i) end", "0", strconv.Itoa(keys))
+		c, err := Open(t.Context(), Config{From: at(from.Addr), To: at(to.Addr)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		to.Do(t, "CONFIG", "SET", "maxmemory", "1")
+		switchOver, ended := make(chan struct{}), make(chan error, 1)
+		go func() { // ends with the copy
+			_, err := c.Run(t.Context(), switchOver)
+			ended <- err
+		}()
+		resptest.WaitFor(t, "a round", func() bool { return c.inFlight.Load() > 0 && strings.Contains(c.Progress().Waits, "OOM") })
+		if p := c.Progress(); p.InStep || p.Copied == keys {
+			t.Errorf("the scan has not waited: %+v", p)
+		}
+		if overflow {
+			from.Do(t, "EVAL", "for i=1,65 do redis.call('SET',string.rep('k',2^20)..i,i) end", "0")
+			resptest.WantError(t, <-ended, ErrAgain, "exceed 64 MB")
+			continue
+		}
+		to.Do(t, "CONFIG", "SET", "maxmemory", "0")
+		close(switchOver)
+		if err := <-ended; err != nil || to.Do(t, "DBSIZE") != strconv.Itoa(keys) {
+			t.Errorf("the target has %s keys: %v", to.Do(t, "DBSIZE"), err)
+		}
+	}
+}
+
 // TestRunAwaitsTarget while it is away, though nothing is written, while it hangs, and while its disk fails.
 func TestRunAwaitsTarget(t *testing.T) {
 	t.Parallel()

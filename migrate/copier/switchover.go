@@ -139,7 +139,7 @@ func (c *Copier) written(w stream.Write) {
 	if fence.IsReserved(w.Key) {
 		return
 	}
-	c.dirty.add(w.DB, [][]byte{w.Key})
+	c.dirty.Add(w.DB, w.Key)
 	if !c.fenced.Load() {
 		return
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"codis/migrate/audit"
+	"codis/migrate/internal/dirtyset"
 	"codis/migrate/mover"
 	"codis/migrate/redis"
 	"codis/migrate/writefence"
@@ -87,11 +88,11 @@ func (c *Copier) verify(ctx context.Context) error {
 // difference counts the keys of some servers that exist on one side only. It ignores dirty keys,
 // which are copied again anyway.
 func (c *Copier) difference(ctx context.Context, servers []redis.Target, sides func(*pair) comparison) (n int, example place, err error) {
-	var suspects dirty
+	var suspects dirtyset.Set
 	if err := c.pass(ctx, c.scan(servers), func(ctx context.Context, w *pair, p page) error {
 		missing, unknown, err := sides(w).run(ctx, p.db, p.keys)
-		suspects.add(p.db, missing)
-		c.dirty.add(p.db, unknown)
+		suspects.AddAll(p.db, missing)
+		c.dirty.AddAll(p.db, unknown)
 		return err
 	}); err != nil {
 		return 0, example, err
@@ -100,8 +101,14 @@ func (c *Copier) difference(ctx context.Context, servers []redis.Target, sides f
 	if err := c.reach(ctx); err != nil {
 		return 0, example, err
 	}
-	for key := range suspects.take() {
-		if !c.dirty.has(key) {
+	if suspects.Err() != nil {
+		return 0, example, fmt.Errorf("%w: too many keys differ to list them", ErrIncomplete)
+	}
+	if err := c.overflowed(); err != nil {
+		return 0, example, err
+	}
+	for key := range takePlaces(&suspects) {
+		if !c.dirty.Has(key.db, key.key) {
 			n, example = n+1, key
 		}
 	}

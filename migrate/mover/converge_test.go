@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"codis/migrate/internal/dirtyset"
 	"codis/migrate/stream"
 	"codis/router/resp/resptest"
 )
@@ -124,7 +125,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	b.check(b.m.CatchUp(t.Context()))
 	b.finish()
 
-	for i := range maxNames >> 20 {
+	for i := range dirtyset.MaxBytes >> 20 {
 		b.m.dirty.written(stream.Write{Key: fmt.Appendf(nil, "{%s}%s%d", b.name, large, i)})
 	}
 	if len(b.m.dirty.take()) > 0 {

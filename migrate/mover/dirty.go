@@ -5,14 +5,12 @@ import (
 	"sync"
 
 	"codis/migrate/fence"
+	"codis/migrate/internal/dirtyset"
 	"codis/migrate/parts"
 	"codis/migrate/stream"
 )
 
 const (
-	// maxNames bounds the memory of the dirty set, in which a key takes nameOverhead bytes besides its name.
-	maxNames     = 64 << 20
-	nameOverhead = 48
 	// maxBacklog bounds the memory of all writes that tracked keys have recorded. It is checked after every backlogStep bytes.
 	maxBacklog  = 48 << 20
 	backlogStep = 4 << 20
@@ -29,12 +27,10 @@ type place struct {
 type dirty struct {
 	match Match
 
-	mu       sync.Mutex
-	keys     map[int]map[string]struct{} // to be read again, by database
-	names    int64                       // memory of keys
-	cost     int64                       // of copying keys, as far as their sizes are known
-	overflow bool                        // keys is incomplete
-	flushed  map[int]bool                // databases to be copied again
+	mu      sync.Mutex
+	keys    dirtyset.Set // to be read again
+	cost    int64        // of copying keys, as far as their sizes are known
+	flushed map[int]bool // databases to be copied again
 
 	big       map[place]*parts.Copy
 	replays   map[int]*parts.Replay // by database
@@ -58,7 +54,7 @@ func (d *dirty) written(w stream.Write) {
 		return
 	}
 	for _, arg := range w.Args {
-		d.unchecked += int64(len(arg)) + 2*nameOverhead
+		d.unchecked += int64(len(arg)) + 2*dirtyset.NameOverhead
 	}
 	if d.unchecked > backlogStep {
 		d.unchecked = 0
@@ -90,29 +86,17 @@ func (d *dirty) shedLocked() {
 }
 
 func (d *dirty) addLocked(db int, key []byte) {
-	if _, ok := d.keys[db][string(key)]; ok || d.overflow {
-		return
+	if d.keys.Add(db, key) {
+		d.cost += keyCost
 	}
-	if d.names += int64(len(key)) + nameOverhead; d.names > maxNames {
-		d.keys, d.overflow = nil, true
-		return
-	}
-	if d.keys == nil {
-		d.keys = map[int]map[string]struct{}{}
-	}
-	if d.keys[db] == nil {
-		d.keys[db] = map[string]struct{}{}
-	}
-	d.keys[db][string(key)] = struct{}{}
-	d.cost += keyCost
 }
 
 // err returns why the copy cannot be completed, or nil.
 func (d *dirty) err() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.overflow {
-		return fmt.Errorf("%w: %w: the names of the modified keys exceed %d MB", ErrAgain, ErrBusy, maxNames>>20)
+	if err := d.keys.Err(); err != nil {
+		return fmt.Errorf("%w: %w: %w", ErrAgain, ErrBusy, err)
 	}
 	return d.failed
 }
@@ -141,10 +125,10 @@ func (d *dirty) chargeTracked(w *work) {
 }
 
 // take returns the dirty keys, which are clean from now on.
-func (d *dirty) take() map[int]map[string]struct{} {
+func (d *dirty) take() dirtyset.Names {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	keys := d.keys
-	d.keys, d.names, d.cost = nil, 0, 0
+	keys, _ := d.keys.Take()
+	d.cost = 0
 	return keys
 }

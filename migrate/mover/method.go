@@ -61,7 +61,7 @@ func (m *Mover) track(db int, k parts.Key, big, hot bool) bool {
 	}
 	long := k.Kind == "string" && k.Size > coldBytes && !m.restores // DUMP would compress it
 	d.forgetLocked(db, []byte(k.Name))
-	delete(d.keys[db], k.Name)
+	d.keys.Delete(db, k.Name)
 	if !canChunk || canSnapshot && (h.snapshot || !stalls && !long && !h.chunks) {
 		m.replayLocked(db).Add(k, h.group)
 		return true

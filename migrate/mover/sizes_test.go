@@ -88,9 +88,8 @@ func TestGivesWay(t *testing.T) {
 			return err
 		}
 		resptest.WaitFor(t, "the mover hears of the writes", func() bool {
-			m.dirty.mu.Lock()
-			defer m.dirty.mu.Unlock()
-			return len(m.dirty.keys[0]) == len(tags)
+			n, _ := m.dirty.keys.Size()
+			return n == len(tags)
 		})
 		return nil
 	}
