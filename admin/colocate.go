@@ -22,7 +22,7 @@ func colocateOperations() []Operation {
 		Help: "Keep all keys with given prefixes, or of a database, in one slot",
 		About: "Transactions, scripts and multi-key commands then work on these keys as on a single Redis. A background\n" +
 			"job moves the existing keys, which stay readable and writable. See codis docs colocation.",
-		Examples: []string{"codis colocate add jobs --prefix bull: --dry-run", "codis colocate add celery --db 1"},
+		Examples: []string{"codis colocate add jobs --prefix bull: --dry-run", "codis colocate add celery --db 1", "codis colocate add jobs --prefix bull: --prefix rq: --replace"},
 	}, {
 		Name: "CODIS.COLOCATE", Sub: "DEL", HTTP: "deleteRule DELETE /colocation/rules/{name}", Takes: TakesKeys, Do: operation.Change((*Ops).ruleDel),
 		Help:     "Delete a co-location rule and distribute its keys across the groups",
@@ -113,6 +113,7 @@ type RuleAdd struct {
 	DB       *Database `words:"[DB n]" json:"db" doc:"Match only this database; without a prefix, all of its keys"`
 	Prefixes Prefixes  `words:"[PREFIX p ...]" json:"prefixes" doc:"Match keys that start with this literal text; may be repeated"`
 	Group    GroupID   `words:"[GROUP gid]" json:"group" doc:"Put the keys in this group; the default is the one with most of them, if it has room"`
+	Replace  bool      `words:"[REPLACE]" json:"replace" doc:"Replace the rules that have this name or some of these keys; the new rule must match all their keys"`
 	RuleOptions
 }
 
@@ -126,6 +127,7 @@ func (r RuleAdd) Validate() error { return topology.CheckRules([]topology.Rule{r
 type RuleDel struct {
 	Name string `words:"name" json:"name" doc:"Name of the rule"`
 	RuleOptions
+	Separate bool `words:"[SEPARATE]" json:"separate" doc:"Delete the rule even if applications use its keys together, which breaks those applications"`
 }
 
 // RuleChanged is the job that changes a rule, or for a dry run its plan.
@@ -165,7 +167,7 @@ type ruleChange struct {
 
 func (o *Ops) ruleAdd(ctx context.Context, who Caller, r RuleAdd) (RuleChanged, error) {
 	return o.changeRule(ctx, who, r.RuleOptions, func(ctx context.Context, s *topology.State) (best ruleChange, err error) {
-		add := topology.RuleAdd{Rule: r.rule(), Options: r.limits()}
+		add := topology.RuleAdd{Rule: r.rule(), Options: r.limits(), Replace: r.Replace}
 		if _, err := simulate(s, add); err != nil {
 			return best, err
 		}
@@ -213,8 +215,12 @@ func (o *Ops) ruleDel(ctx context.Context, who Caller, r RuleDel) (RuleChanged, 
 			return ruleChange{}, err
 		}
 		rule, _ := s.Rule(r.Name)
+		separated, err := o.ruleSeparation(ctx, rule, r.Separate)
+		if err != nil && !r.DryRun {
+			return ruleChange{}, err
+		}
 		sizes, notes := o.measureUnit(ctx, s, rule)
-		return ruleChange{del, rule.Slot, sizes, append(notes, o.preflightRule(ctx, s, del)...)}, nil
+		return ruleChange{del, rule.Slot, sizes, slices.Concat(separated, notes, o.preflightRule(ctx, s, del))}, nil
 	})
 }
 

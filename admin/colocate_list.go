@@ -28,15 +28,17 @@ type Rule struct {
 
 func (o *Ops) rules(ctx context.Context, _ Caller, _ none) (list List[Rule], _ error) {
 	s := o.cfg.Store.State()
-	placement, index, homes := s.Placement(), map[*topology.Rule]int{nil: -1}, map[int]bool{}
+	placement, index, homes := s.Placement(), map[*topology.Rule]int{}, map[int]bool{}
 	for i, r := range s.Rules {
-		index[&s.Rules[i]], homes[s.Slots[r.Slot].Group] = i, true
+		index[&s.Rules[i]], homes[s.Slots[r.Slot].Group] = i+1, true
 	}
 	delete(homes, 0)
 	loads, _ := o.sample(ctx, sortedKeys(homes), func(group int) keyspace.Survey {
 		return keyspace.Survey{Target: masterOf(s, group), Memory: true, Owns: func(i int) bool { return i >= 0 }, Classify: func(db int, key []byte) int {
-			_, by := placement.Locate(db, key)
-			return index[by]
+			if _, by := placement.Locate(db, key); index[by] > 0 {
+				return index[by] - 1
+			}
+			return -1
 		}}
 	})
 	job, _ := s.RuleJob()

@@ -33,11 +33,15 @@ type Suggestion struct {
 	Arguments List[string] `json:"arguments" resp:"-" doc:"The command as a list of unquoted arguments"`
 }
 
-// suggestions covers the replicated record and what the nodes have not yet added to it.
-func (o *Ops) suggestions(ctx context.Context) []affinity.Suggestion {
+// record returns the state, and its record with what the nodes have not yet added to it.
+func (o *Ops) record(ctx context.Context) (*topology.State, affinity.Record) {
 	unsaved := o.cfg.Affinities(ctx) // first, since they move into the state
 	state := o.cfg.Store.State()
-	return affinity.Suggest(state, affinity.Record(state.Affinities).Merge(unsaved))
+	return state, affinity.Record(state.Affinities).Merge(unsaved)
+}
+
+func (o *Ops) suggestions(ctx context.Context) []affinity.Suggestion {
+	return affinity.Suggest(o.record(ctx))
 }
 
 func (o *Ops) suggest(ctx context.Context, _ Caller, _ none) (list List[Suggestion], _ error) {
@@ -58,21 +62,37 @@ func (o *Ops) forget(ctx context.Context, who Caller, _ none) (done Notes, _ err
 }
 
 // separation returns a check for each set of keys that works together now, and may not after a job. On several groups
-// that concerns only scripts, since the other uses already fail. Unless it is permitted, err refuses the job.
+// that concerns only scripts and split transactions, since the other uses already fail. Unless it is permitted, err refuses the job.
 func (o *Ops) separation(ctx context.Context, job topology.JobCreate, permitted bool) (checks []migrate.Check, err error) {
 	state := o.cfg.Store.State()
 	if len(job.Moves) == 0 || state.SoleGroup(job.Moves...) != 0 {
 		return nil, nil
 	}
+	var texts []string
+	for _, s := range o.suggestions(ctx) {
+		if s.Unnoticed() || state.SoleGroup() != 0 {
+			texts = append(texts, s.String())
+		}
+	}
+	return separationChecks(texts, permitted)
+}
+
+// ruleSeparation is separation for deleting a rule. While one group owns all slots, that separates nothing.
+func (o *Ops) ruleSeparation(ctx context.Context, rule topology.Rule, permitted bool) ([]migrate.Check, error) {
+	state, record := o.record(ctx)
+	if reason := affinity.Need(state, record, rule); reason != "" && state.SoleGroup() == 0 {
+		return separationChecks([]string{reason}, permitted)
+	}
+	return nil, nil
+}
+
+func separationChecks(texts []string, permitted bool) (checks []migrate.Check, err error) {
 	result := migrate.ResultFail
 	if permitted {
 		result = migrate.ResultWarn
 	}
-	var texts []string
-	for _, s := range o.suggestions(ctx) {
-		if len(s.Scripts) > 0 || state.SoleGroup() != 0 {
-			checks, texts = append(checks, migrate.Check{Name: "colocation", Result: result, Text: s.String()}), append(texts, s.String())
-		}
+	for _, text := range texts {
+		checks = append(checks, migrate.Check{Name: "colocation", Result: result, Text: text})
 	}
 	if permitted || checks == nil {
 		return checks, nil

@@ -6,10 +6,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"time"
 
 	"codis/migrate/fence"
 	"codis/raftstore/topology"
 	"codis/router/affinity"
+	"codis/router/command"
 )
 
 var errWholeDatabase = errors.New("CROSSSLOT This command needs the whole database on one server: use a single group")
@@ -17,6 +19,31 @@ var errWholeDatabase = errors.New("CROSSSLOT This command needs the whole databa
 // locator finds the slots of a loop's requests, and records those that span slots.
 type locator struct {
 	l *loop
+	// nextRuled is when the use of each slot's rule is checked again.
+	nextRuled map[int]int64
+}
+
+// ruledInterval limits the cost of recording that rules are in use.
+const ruledInterval = int64(10 * time.Millisecond)
+
+// checksRuled reports whether a request in one slot is to be passed to recordRuled.
+func (lc *locator) checksRuled(slot int) bool {
+	if lc.l.table.Placement == nil || lc.l.now < lc.nextRuled[slot] {
+		return false
+	}
+	if lc.nextRuled == nil {
+		lc.nextRuled = map[int]int64{}
+	}
+	lc.nextRuled[slot] = lc.l.now + ruledInterval
+	return true
+}
+
+// recordRuled records a use in one slot if it would span slots without the rules, so that deleting them is refused.
+func (lc *locator) recordRuled(use affinity.Use) {
+	splits := use.Kind == topology.AffinityBatch && lc.l.table.Limits.SplitTransactions
+	if use.Kind = topology.AffinityRuled; !splits && use.Slot(nil) == everySlot {
+		lc.l.r.affinities.Observe(use)
+	}
 }
 
 // locate returns a request's slot, which is noSlot without keys and everySlot for keys in several slots.
@@ -33,6 +60,9 @@ func (lc *locator) locate(r *affinity.Request) (int, error) {
 func (lc *locator) admit(r *affinity.Request) (int, error) {
 	slot, err := lc.locate(r)
 	if slot != everySlot {
+		if err == nil && slot != noSlot {
+			lc.admitRuled(r, slot)
+		}
 		return slot, err
 	}
 	p, db := lc.l.table.Placement, r.DB // the closure must not move r to the heap
@@ -41,6 +71,16 @@ func (lc *locator) admit(r *affinity.Request) (int, error) {
 		refusal = errWholeDatabase
 	}
 	return slot, lc.span(affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys(make([]affinity.Key, 0, 16))}, cmp.Or(refusal, errCrossSlot))
+}
+
+// admitRuled is recordRuled for a request. Scripts under a database rule are not sampled, so they may use any key.
+func (lc *locator) admitRuled(r *affinity.Request, slot int) {
+	switch _, whole := lc.l.table.Placement.DatabaseSlot(r.DB); {
+	case whole && r.Cmd.RunsScript():
+		lc.recordRuled(affinity.Use{Keys: []affinity.Key{{DB: r.DB}}})
+	case (len(r.Keys) != 1 || r.Cmd.Flags.Has(command.FlagCheck)) && lc.checksRuled(slot):
+		lc.recordRuled(affinity.Use{Keys: r.AppendKeys(make([]affinity.Key, 0, 16))})
+	}
 }
 
 // span records a use of several slots. Unless one group owns all slots, it returns the refusal with a remedy.

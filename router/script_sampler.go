@@ -1,10 +1,13 @@
 package router
 
 import (
+	"bytes"
 	"hash/maphash"
 	"regexp"
+	"slices"
 	"time"
 
+	"codis/raftstore/topology"
 	"codis/router/affinity"
 	"codis/router/command"
 	"codis/router/internal/scripts"
@@ -86,9 +89,13 @@ func (sa *scriptSampler) start(s *session, b *backend, r *affinity.Request) (_ *
 	return sa.monitor(s, b.srv, r, schedule)
 }
 
-// scheduleOf returns a call's schedule. The number of arguments often selects a script's branch.
+// scheduleOf returns a call's schedule. The number of arguments often selects a script's branch, and a key that is
+// built from an ID in braces has another slot.
 func (sa *scriptSampler) scheduleOf(r *affinity.Request) *sampleSchedule {
 	id := maphash.Bytes(sampleSeed, r.Args[1]) + uint64(r.DB<<8+min(len(r.Args), 32))
+	if slices.ContainsFunc(r.Args[3+len(r.Keys):], looksTagged) {
+		id = ^id
+	}
 	if sa.schedules[id] == nil {
 		if sa.schedules == nil || len(sa.schedules) >= maxSampledScripts {
 			sa.schedules = map[uint64]*sampleSchedule{}
@@ -96,6 +103,11 @@ func (sa *scriptSampler) scheduleOf(r *affinity.Request) *sampleSchedule {
 		sa.schedules[id] = new(sampleSchedule)
 	}
 	return sa.schedules[id]
+}
+
+// looksTagged reports whether an argument has a hash tag, and is short and not JSON.
+func looksTagged(arg []byte) bool {
+	return len(arg) <= 256 && len(topology.HashTag(arg)) < len(arg) && bytes.IndexByte(arg, '"') < 0
 }
 
 func (sa *scriptSampler) affords(schedule *sampleSchedule) bool {

@@ -2,6 +2,7 @@ package router
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -75,6 +76,19 @@ func TestOneScriptCallIsEnoughToDetect(t *testing.T) {
 		if !strings.Contains(got, c.want) {
 			t.Errorf("%s: suggested %s, want %s", c.script, got, c.want)
 		}
+	}
+}
+
+func TestIDInBracesIsDetected(t *testing.T) {
+	t.Parallel()
+	r, _ := newCluster(t, 1, Config{})
+	setRules(r, jobsRule)
+	w := dialWire(t, r)
+	for _, id := range append(slices.Repeat([]string{"17"}, 2*firstSamples), "{3f2a}") {
+		w.wantPart(":", "EVAL", "return redis.call('incr', 'q:mail:' .. ARGV[1])", "1", "q:mail:wait", id)
+	}
+	if got := suggested(t, r); !strings.Contains(got, "ADD db0 DB 0") {
+		t.Errorf("suggested %s", got)
 	}
 }
 

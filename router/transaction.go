@@ -303,11 +303,8 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 		all[i] = i
 	}
 	q := s.newRequest(cmd)
-	if tx.slot == everySlot {
-		s.l.r.affinities.Observe(t.observe(len(all)).Use())
-		if t.watch != nil {
-			s.l.enter(q, t.watch.slot)
-		}
+	if t.record(s.l); tx.slot == everySlot && t.watch != nil {
+		s.l.enter(q, t.watch.slot)
 	}
 	finish := t.finishExec(s, q)
 	tx.send(b, q, all, func(_ *loop, reply []byte) { finish(reply) })

@@ -45,6 +45,18 @@ func (t *txState) observe(n int) *affinity.Transaction {
 	return observed
 }
 
+// record notes the keys of a transaction that is being sent, if they span slots or rely on a rule.
+func (t *txState) record(l *loop) {
+	switch tx := t.open; {
+	case tx.split || tx.slot == everySlot:
+		if use := t.observe(len(tx.commands)).Use(); use.Slot(l.table.Placement) == everySlot {
+			l.r.affinities.Observe(use)
+		}
+	case tx.slot != noSlot && l.locator.checksRuled(tx.slot):
+		l.locator.recordRuled(t.observe(len(tx.commands)).Use())
+	}
+}
+
 // relocate recomputes the slots if the layout has changed since the commands were queued.
 func (t *txState) relocate(l *loop) {
 	if t.open != nil && t.open.layout != l.table.Layout {

@@ -1,9 +1,11 @@
 package node_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
 
 	"codis/raftstore/topology"
@@ -72,4 +74,109 @@ func TestNewScriptPausesMigration(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// twoGroups returns a node whose slots are spread over two groups, and a function that runs a job to its end.
+func twoGroups(t *testing.T) (addr string, run func(line string)) {
+	c := newCluster(t, 1, []string{resptest.StartRedis(t).Addr}, []string{resptest.StartRedis(t).Addr})
+	return c.addr(0), func(line string) {
+		t.Helper()
+		job := do(t, c.addr(0), strings.Fields(line)...).Int
+		waitFor(t, line, func() error {
+			if j := c.nodes[0].Store().State().Jobs[uint64(job)]; j.State != topology.JobDone {
+				return fmt.Errorf("%+v", j)
+			}
+			return nil
+		})
+	}
+}
+
+func wantRefusal(t *testing.T, addr, line, want string) {
+	t.Helper()
+	if _, err := try(t, addr, strings.Fields(line)...); err == nil || !strings.Contains(err.Error(), want) {
+		t.Fatalf("%s: got %v, want %q", line, err, want)
+	}
+}
+
+func TestRuleInUseIsNotDeleted(t *testing.T) {
+	t.Parallel()
+	addr, run := twoGroups(t)
+	wantRefusal(t, addr, "RENAME before:a before:b", "CROSSSLOT")
+	for _, rule := range []string{"before PREFIX before:", "script PREFIX dramatiq", "command PREFIX c:", "multi PREFIX m:", "database DB 1", "idle PREFIX idle:"} {
+		run("CODIS.COLOCATE ADD " + rule)
+	}
+	if _, err := dialNode(t, addr).Pipeline(t.Context(), []string{"EVAL", "return redis.call('rpush', KEYS[1]..':default', 1)", "1", "dramatiq"},
+		[]string{"MSETNX", "c:a", "1", "c:b", "1"}, []string{"MULTI"}, []string{"INCR", "m:a"}, []string{"INCR", "m:b"}, []string{"EXEC"},
+		[]string{"MSETNX", "{idle:1}a", "1", "{idle:1}b", "1"}, []string{"SELECT", "1"}, []string{"EVAL", "return redis.call('get', 'x')", "0"}); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"before", "script", "command", "multi", "database"} {
+		wantRefusal(t, addr, "CODIS.COLOCATE DEL "+name+" FORCE", "rule "+name)
+	}
+	if plan := flat(do(t, addr, "CODIS.COLOCATE", "DEL", "script", "DRYRUN")); !strings.Contains(plan, "needs rule script") {
+		t.Errorf("the plan is %s", plan)
+	}
+	if left := do(t, addr, "CODIS.COLOCATE", "SUGGEST"); len(left.Array) > 0 {
+		t.Errorf("suggested: %s", flat(left))
+	}
+	run("CODIS.COLOCATE DEL idle")
+	run("CODIS.COLOCATE DEL script SEPARATE")
+}
+
+func TestSplitTransactionsAreStillProtected(t *testing.T) {
+	t.Parallel()
+	addr, run := twoGroups(t)
+	do(t, addr, "CODIS.CONFIG", "SET", "transactions", "split")
+	multi := func(first, second string) {
+		if _, err := dialNode(t, addr).Pipeline(t.Context(), []string{"MULTI"}, strings.Fields(first), strings.Fields(second), []string{"EXEC"}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	multi("MSET cache:a 1 cache:b 2", "EXPIRE cache:a 100")
+	run("CODIS.MIGRATE 0 9 2")
+	multi("DECRBY acct:1 5", "INCR acct:2")
+	wantRefusal(t, addr, "CODIS.MIGRATE 0 9 1", "ADD acct PREFIX acct:")
+	run("CODIS.MIGRATE 0 1023 1")
+	multi("DECRBY stock:1 5", "INCR stock:2")
+	wantRefusal(t, addr, "CODIS.REBALANCE", "ADD stock PREFIX stock:")
+}
+
+func TestRulesAreWidenedUnderLoad(t *testing.T) {
+	t.Parallel()
+	addr, run := twoGroups(t)
+	run("CODIS.COLOCATE ADD a PREFIX q:a: GROUP 1")
+	run("CODIS.COLOCATE ADD b PREFIX q:b: GROUP 2")
+	fill := []string{"MSET"}
+	for i := range 300 {
+		fill = append(fill, fmt.Sprintf("q:%c:%d", 'a'+i%3, i), "v")
+	}
+	do(t, addr, fill...)
+	wantRefusal(t, addr, "RENAME q:a:0 q:b:0", "run CODIS.COLOCATE ADD q PREFIX q: REPLACE")
+	wantRefusal(t, addr, "CODIS.COLOCATE ADD a PREFIX q:a:x REPLACE", "does not widen rule a")
+
+	ctx, stop := context.WithCancel(t.Context())
+	var load sync.WaitGroup
+	defer func() { stop(); load.Wait() }()
+	client := dialNode(t, addr)
+	load.Go(func() {
+		for n := int64(1); ctx.Err() == nil; n++ {
+			for _, queue := range []string{"q:a:", "q:b:"} {
+				reply, err := client.Do(t.Context(), "EVAL", "redis.call('incr', KEYS[2]) return redis.call('incr', KEYS[1]..'n')", "2", queue, queue+"count")
+				if err != nil || reply.Int != n {
+					t.Errorf("call %d on %s: got %d, %v", n, queue, reply.Int, err)
+					return
+				}
+			}
+		}
+	})
+	run("CODIS.COLOCATE ADD q PREFIX q: REPLACE KEYS 500")
+	run("CODIS.COLOCATE ADD q PREFIX q: PREFIX r: REPLACE GROUP 1")
+	run("CODIS.COLOCATE ADD q PREFIX q PREFIX r: REPLACE GROUP 2")
+	do(t, addr, "RENAME", "q:a:0", "r:0")
+	if got := do(t, addr, "DBSIZE").Int; got != 304 {
+		t.Errorf("got %d keys, want 304", got)
+	}
+	if rules := do(t, addr, "CODIS.COLOCATE", "LIST"); len(rules.Array) != 1 {
+		t.Errorf("rules: %s", flat(rules))
+	}
 }

@@ -1,5 +1,7 @@
 package topology
 
+import "slices"
+
 // Affinity records that an application uses keys of several slots together. Package router/affinity derives and
 // interprets it, so its heuristics are not part of the state machine.
 type Affinity struct {
@@ -21,6 +23,8 @@ const (
 	AffinityBatch AffinityKind = "batch"
 	// AffinityScript is a script that accessed a key outside the slots of its declared keys.
 	AffinityScript AffinityKind = "script"
+	// AffinityRuled is any such use whose keys share a slot only because of a rule. It needs format 7.
+	AffinityRuled AffinityKind = "ruled"
 )
 
 // KeyPrefix selects keys like a Rule. The empty prefix selects the whole database.
@@ -36,8 +40,14 @@ type AffinitiesSet struct {
 	Pause []JobSetState `json:"pause,omitempty"`
 }
 
-func (AffinitiesSet) word() string  { return "affinities-set" }
-func (AffinitiesSet) since() Format { return 6 }
+func (AffinitiesSet) word() string { return "affinities-set" }
+
+func (b AffinitiesSet) since() Format {
+	if slices.ContainsFunc(b.Affinities, func(a Affinity) bool { return a.Kind == AffinityRuled }) {
+		return 7
+	}
+	return 6
+}
 
 func (b AffinitiesSet) describe(s *State) string {
 	if len(b.Pause) > 0 {

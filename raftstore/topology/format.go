@@ -14,7 +14,7 @@ import (
 //	4  groups and their promotions, nodes, settings, jobs that move slots
 //	5  slots are copied, and then switched
 //	6  diverged replicas, rollbacks, and a heartbeat key at the servers; each node's Protection; co-location rules; managed servers; the last backup
-//	7  the identity of a group's data; kept copies; managed servers that change their node or address
+//	7  the identity of a group's data; kept copies; managed servers that change their node or address; widening and uses of rules
 //
 // Everything newer than oldestFormat says so: a body by its method since, a setting
 // by its field Since. A new field is left out of JSON while it is zero. What an

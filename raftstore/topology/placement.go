@@ -18,12 +18,31 @@ type Rule struct {
 	// Except is set while a job adds or deletes the rule. The rule does not apply to keys that would be in a slot of these
 	// groups without it.
 	Except []int `json:"except,omitempty"`
+	// Replaces is set while a job widens rules into this one. They still place the keys that Except leaves out.
+	Replaces []FormerRule `json:"replaces,omitempty"`
+}
+
+// FormerRule is a Rule that is being replaced.
+type FormerRule struct {
+	Name     string   `json:"name"`
+	DB       *int     `json:"db,omitempty"`
+	Prefixes []string `json:"prefixes"`
+	Slot     int      `json:"slot"`
+}
+
+func (r Rule) former() (rules []Rule) {
+	for _, f := range r.Replaces {
+		rules = append(rules, Rule{Name: f.Name, DB: f.DB, Prefixes: f.Prefixes, Slot: f.Slot})
+	}
+	return rules
 }
 
 // Placement maps keys to slots. It is immutable, and nil is the placement without rules.
 type Placement struct {
 	everywhere prefixTable
 	databases  []databaseRules
+	// replaced holds the rules of Rule.Replaces.
+	replaced *Placement
 }
 
 type databaseRules struct {
@@ -45,13 +64,16 @@ type prefixEntry struct {
 }
 
 // Placement compiles the state's rules. Callers should keep the result rather than call it for each key.
-func (s *State) Placement() *Placement {
-	if len(s.Rules) == 0 {
+func (s *State) Placement() *Placement { return s.compile(s.Rules) }
+
+func (s *State) compile(rules []Rule) *Placement {
+	if len(rules) == 0 {
 		return nil
 	}
 	p := &Placement{}
-	for i := range s.Rules {
-		r := &placedRule{Rule: &s.Rules[i]}
+	for i := range rules {
+		r := &placedRule{Rule: &rules[i]}
+		p.replaced = cmp.Or(p.replaced, s.compile(r.former()))
 		if len(r.Except) > 0 {
 			r.except = new([SlotCount]bool)
 			for slot := range s.Slots {
@@ -97,6 +119,9 @@ func (p *Placement) Locate(db int, key []byte) (slot int, by *Rule) {
 	tag := HashTag(key)
 	if slot = hashSlot(tag); p == nil {
 		return slot, nil
+	}
+	if p.replaced != nil {
+		slot, by = p.replaced.Locate(db, key)
 	}
 	layers := [2]*placedRule{p.everywhere.find(tag)}
 	if db < len(p.databases) {

@@ -14,11 +14,18 @@ import (
 type RuleAdd struct {
 	Rule    Rule       `json:"rule"`
 	Options JobOptions `json:"options"`
+	// Replace lets the rule take the place of narrower ones, which stay in effect until the job is done.
+	Replace bool `json:"replace,omitempty"`
 }
 
 func (b RuleAdd) word() string { return "rule-add" }
 
-func (b RuleAdd) since() Format { return 6 }
+func (b RuleAdd) since() Format {
+	if b.Replace || b.Rule.Replaces != nil {
+		return 7
+	}
+	return 6
+}
 
 func (b RuleAdd) describe(*State) string {
 	return fmt.Sprintf("job to add co-location rule %s in slot %d: %s", b.Rule.Name, b.Rule.Slot, b.Rule.scope())
@@ -26,10 +33,17 @@ func (b RuleAdd) describe(*State) string {
 
 func (b RuleAdd) apply(s *State, c Command, index uint64) *Error {
 	r := b.Rule
+	r.Except, r.Replaces = nil, nil
+	if b.Replace {
+		var err error
+		if r.Replaces, err = s.replacedBy(r); err != nil {
+			return asRefusal(err)
+		}
+		s.Rules = slices.DeleteFunc(slices.Clone(s.Rules), func(old Rule) bool { return slices.ContainsFunc(r.former(), old.same) })
+	}
 	if err := s.CheckRule(r); err != nil {
 		return asRefusal(err)
 	}
-	r.Except = nil
 	for _, slot := range s.Slots {
 		if slot.Group != s.Slots[r.Slot].Group && !slices.Contains(r.Except, slot.Group) {
 			r.Except = append(r.Except, slot.Group)
@@ -172,6 +186,9 @@ func (s *State) endRuleJob(j Job) {
 	}
 	if j.Kind == JobDistribute {
 		s.Rules = withoutRule(s.Rules, j.Rule)
+	} else if r, _ := s.Rule(j.Rule); r.Replaces != nil {
+		r.Replaces = nil
+		s.Rules = withRule(s.Rules, r)
 	}
 }
 
@@ -181,13 +198,13 @@ func (s *State) slotsGainingKeys(before *State) (slots []int) {
 		return nil
 	}
 	for _, r := range s.Rules {
-		if was, ok := before.Rule(r.Name); !ok || len(r.Except) < len(was.Except) {
+		if was, ok := before.Rule(r.Name); !ok || !r.same(was) || len(r.Except) < len(was.Except) {
 			slots = append(slots, r.Slot)
 		}
 	}
 	for _, was := range before.Rules {
 		r, ok := s.Rule(was.Name)
-		if ok && len(r.Except) <= len(was.Except) {
+		if ok = ok && r.same(was); ok && len(r.Except) <= len(was.Except) {
 			continue
 		}
 		for i, slot := range s.Slots {
@@ -209,7 +226,7 @@ func (s *State) checkRules(bad func(string, ...any)) {
 		if i > 0 && r.Name < s.Rules[i-1].Name {
 			bad("rule %s is out of order", r.Name)
 		}
-		if len(r.Except) > 0 && r.Name != j.Rule {
+		if len(r.Except)+len(r.Replaces) > 0 && r.Name != j.Rule {
 			bad("rule %s is partly in effect, but has no job", r.Name)
 		}
 	}

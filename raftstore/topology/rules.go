@@ -36,7 +36,38 @@ func (s *State) SameRules(other *State) bool {
 }
 
 func (r Rule) equal(o Rule) bool {
-	return r.Name == o.Name && r.Slot == o.Slot && r.database() == o.database() && slices.Equal(r.Prefixes, o.Prefixes) && slices.Equal(r.Except, o.Except)
+	return r.same(o) && slices.Equal(r.Except, o.Except) && slices.EqualFunc(r.former(), o.former(), Rule.same)
+}
+
+// same reports whether two rules differ at most in the progress of a job.
+func (r Rule) same(o Rule) bool {
+	return r.Name == o.Name && r.Slot == o.Slot && r.database() == o.database() && slices.Equal(r.Prefixes, o.Prefixes)
+}
+
+// covers reports whether r matches every key of a prefix rule.
+func (r Rule) covers(o Rule) bool {
+	if len(o.Prefixes) == 0 || r.DB != nil && r.database() != o.database() {
+		return false
+	}
+	return len(r.Prefixes) == 0 || !slices.ContainsFunc(o.Prefixes, func(p string) bool {
+		return !slices.ContainsFunc(r.Prefixes, func(wider string) bool { return strings.HasPrefix(p, wider) })
+	})
+}
+
+// replacedBy returns the rules that r would replace: those with its name or some of its keys. It refuses r unless it
+// matches all their keys.
+func (s *State) replacedBy(r Rule) (replaced []FormerRule, _ error) {
+	for _, old := range s.Rules {
+		if r.checkAgainst(old) == nil {
+			continue
+		}
+		if !r.covers(old) {
+			return nil, refuse(CodeBadArg, "the new rule does not widen rule %s, which matches %s", old.Name, old.scope()).
+				hint("include those keys, or first run CODIS.COLOCATE DEL %s", old.Name)
+		}
+		replaced = append(replaced, FormerRule{old.Name, old.DB, old.Prefixes, old.Slot})
+	}
+	return replaced, nil
 }
 
 const anyDatabase = -1
@@ -64,17 +95,21 @@ func withRule(rules []Rule, r Rule) []Rule {
 	if len(r.Except) == 0 {
 		r.Except = nil // as it is after decoding
 	}
-	rules = append(withoutRule(rules, r.Name), r)
+	rules = append(slices.DeleteFunc(slices.Clone(rules), func(o Rule) bool { return o.Name == r.Name }), r)
 	slices.SortFunc(rules, func(a, b Rule) int { return cmp.Compare(a.Name, b.Name) })
 	return rules
 }
 
+// withoutRule returns a sorted copy of rules in which one has given way to those that it replaces.
 func withoutRule(rules []Rule, name string) (rest []Rule) {
 	for _, r := range rules {
 		if r.Name != name {
 			rest = append(rest, r)
+		} else {
+			rest = append(rest, r.former()...)
 		}
 	}
+	slices.SortFunc(rest, func(a, b Rule) int { return cmp.Compare(a.Name, b.Name) })
 	return rest
 }
 
@@ -98,7 +133,7 @@ func CheckRules(rules []Rule) error {
 		}
 		for _, earlier := range rules[:i] {
 			if err := r.checkAgainst(earlier); err != nil {
-				return err.hint("see CODIS.COLOCATE LIST; to replace that rule, first run CODIS.COLOCATE DEL %s", earlier.Name)
+				return err.hint("see CODIS.COLOCATE LIST; add REPLACE to widen that rule, or first run CODIS.COLOCATE DEL %s", earlier.Name)
 			}
 		}
 	}
@@ -159,7 +194,7 @@ func overlapping(prefixes []string, p string) (string, bool) {
 
 // Unit selects the keys that a rule places once it is fully in effect. The rule need not be in the state.
 func (s *State) Unit(r Rule) func(db int, key []byte) bool {
-	r.Except = nil
+	r.Except, r.Replaces = nil, nil
 	complete := (&State{Rules: withRule(s.Rules, r)}).Placement()
 	return func(db int, key []byte) bool {
 		_, by := complete.Locate(db, key)
@@ -193,7 +228,12 @@ type RulesImport struct {
 
 func (b RulesImport) word() string { return "rules-import" }
 
-func (b RulesImport) since() Format { return 6 }
+func (b RulesImport) since() Format {
+	if slices.ContainsFunc(b.Rules, func(r Rule) bool { return r.Replaces != nil }) {
+		return 7
+	}
+	return 6
+}
 
 func (b RulesImport) describe(*State) string {
 	return fmt.Sprintf("%d co-location rules imported", len(b.Rules))
@@ -208,7 +248,7 @@ func (b RulesImport) apply(s *State, _ Command, _ uint64) *Error {
 	}
 	s.Rules = nil
 	for _, r := range b.Rules {
-		if len(r.Except) > 0 {
+		if len(r.Except)+len(r.Replaces) > 0 {
 			return refuse(CodeBadArg, "rule %s is only partly in effect", r.Name)
 		}
 		s.Rules = withRule(s.Rules, r)

@@ -47,11 +47,14 @@ func TestOverlappingAndInvalidRules(t *testing.T) {
 func TestRuleJobsAtRandom(t *testing.T) {
 	t.Parallel()
 	s, rng, one, moved := threeGroups(t).State(), rand.New(rand.NewPCG(1, 1)), 1, 0
-	rules := []topology.Rule{{Name: "a", Prefixes: []string{"1"}, Slot: 5}, {Name: "b", DB: &one, Slot: 400}, {Name: "c", Prefixes: []string{"2"}, Slot: 700}}
-	for range 4000 {
+	rules := []topology.Rule{{Name: "a", Prefixes: []string{"1"}, Slot: 5}, {Name: "b", DB: &one, Slot: 400}, {Name: "c", Prefixes: []string{"2"}, Slot: 700},
+		{Name: "a", Prefixes: []string{"1", "2"}, Slot: 950}, {Name: "d", Prefixes: []string{"1", "2", "3"}, Slot: 6}, {Name: "e", DB: new(0), Prefixes: []string{"3"}, Slot: 8},
+		{Name: "f", DB: new(0), Slot: 610}}
+	widened := 0
+	for range 8000 {
 		j, running := s.RuleJob()
 		r := rules[rng.IntN(len(rules))]
-		steps := []topology.Body{topology.RuleAdd{Rule: r}, topology.RuleDel{Name: r.Name}}
+		steps := []topology.Body{topology.RuleAdd{Rule: r, Replace: rng.IntN(4) > 0}, topology.RuleDel{Name: r.Name}}
 		if running {
 			steps = append(steps, topology.JobCreate{Kind: topology.JobMigrate, Moves: []topology.SlotMove{{From: 1, To: 2}}})
 		}
@@ -77,6 +80,12 @@ func TestRuleJobsAtRandom(t *testing.T) {
 		for i := range 80 {
 			db, key := i%2, []byte(strconv.Itoa(i/2))
 			was, is := before.Slot(db, key), after.Slot(db, key)
+			_, had := before.Locate(db, key)
+			if _, has := after.Locate(db, key); had != nil && has == nil {
+				if r, _ := s.Rule(j.Rule); slices.ContainsFunc(r.Replaces, func(old topology.FormerRule) bool { return old.Name == had.Name && old.Slot == had.Slot }) {
+					t.Fatalf("%#v: %s has lost its rule while that is widened", step, key)
+				}
+			}
 			if was != is && next.Stamps.Slots[is] <= s.Stamps.Now {
 				t.Fatalf("%#v: %s went to slot %d without a stamp", step, key, is)
 			}
@@ -86,9 +95,12 @@ func TestRuleJobsAtRandom(t *testing.T) {
 				}
 			}
 		}
+		if r, _ := s.Rule(j.Rule); r.Replaces != nil {
+			widened++
+		}
 		s = next
 	}
-	if moved < 100 {
-		t.Errorf("only %d keys moved", moved)
+	if moved < 100 || widened < 100 {
+		t.Errorf("only %d keys moved, and %d steps widened a rule", moved, widened)
 	}
 }

@@ -75,6 +75,19 @@ func parent(prefix string) string {
 //   - host:pid:nonce, as in Sidekiq, since the next process may run on another host.
 var unpredictable = regexp.MustCompile(`^[^:]*\x06\x16\d$|^[^:]+:\d+:[0-9a-f]{12}$`)
 
+// hasStrayTag reports whether braces take a key out of the namespace of the others, as for a job bull:mail:{3f2a}. Rules
+// match only the tag of such a key, and the next one has another.
+func hasStrayTag(key Key, keys []Key) bool {
+	tag := topology.HashTag(key.Name)
+	if len(tag) == len(key.Name) {
+		return false
+	}
+	namespace, family := firstSegment(printable(key.Name)), firstSegment(stem(printable(tag)))
+	return namespace != "" && slices.ContainsFunc(keys[:min(len(keys), maxPrefixes)], func(other Key) bool {
+		return firstSegment(printable(other.Name)) == namespace && firstSegment(stem(printable(topology.HashTag(other.Name)))) != family
+	})
+}
+
 // generalize returns prefixes that cover the keys and those that the same code will use next time. Keys with the same
 // first segment get their common prefix. A key that is alone in its namespace stands for all its siblings.
 func generalize(keys []Key) (prefixes []topology.KeyPrefix) {
@@ -82,7 +95,7 @@ func generalize(keys []Key) (prefixes []topology.KeyPrefix) {
 	noNamespace := slices.ContainsFunc(keys, func(k Key) bool { return !slices.Contains(k.Name, ':') })
 	for _, key := range keys {
 		name := stem(printable(topology.HashTag(key.Name)))
-		if noNamespace && unpredictable.Match(topology.HashTag(key.Name)) {
+		if noNamespace && unpredictable.Match(topology.HashTag(key.Name)) || hasStrayTag(key, keys) {
 			name = ""
 		}
 		family := topology.KeyPrefix{DB: key.DB, Prefix: firstSegment(name)}

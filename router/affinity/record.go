@@ -15,15 +15,26 @@ const (
 	maxScripts  = 3
 )
 
-// Record lists the keys that are used together. It is immutable, and entries of one kind do not overlap. It stays bounded
-// by widening prefixes, so it never loses an observation.
+// Record lists the keys that are used together. It is immutable, and entries of one kind do not overlap, except that those
+// with several databases are kept apart: they may have no remedy. It stays bounded by widening prefixes, so it never loses an
+// observation.
 type Record []topology.Affinity
 
 // Has reports whether an observation would add nothing. It does not allocate.
 func (r Record) Has(u Use) bool {
+	spans := slices.ContainsFunc(u.Keys, func(k Key) bool { return k.DB != u.Keys[0].DB })
 	return slices.ContainsFunc(r, func(a topology.Affinity) bool {
-		return a.Kind == u.Kind && coversKeys(a.Keys, u.Keys) && (u.Script == "" || names(a, u.Script))
+		return a.Kind == u.Kind && spansDatabases(a.Keys) == spans && coversKeys(a.Keys, u.Keys) && (u.Script == "" || names(a, u.Script))
 	})
+}
+
+// spansDatabases reports whether sorted prefixes are in several databases.
+func spansDatabases(keys []topology.KeyPrefix) bool {
+	return len(keys) > 0 && keys[0].DB != keys[len(keys)-1].DB
+}
+
+func sameClass(a, b topology.Affinity) bool {
+	return a.Kind == b.Kind && spansDatabases(a.Keys) == spansDatabases(b.Keys)
 }
 
 func names(a topology.Affinity, scripts ...string) bool {
@@ -32,7 +43,7 @@ func names(a topology.Affinity, scripts ...string) bool {
 
 func (r Record) includes(b topology.Affinity) bool {
 	return slices.ContainsFunc(r, func(a topology.Affinity) bool {
-		return a.Kind == b.Kind && coversAll(a.Keys, b.Keys) && names(a, b.Scripts...)
+		return sameClass(a, b) && coversAll(a.Keys, b.Keys) && names(a, b.Scripts...)
 	})
 }
 
@@ -71,7 +82,7 @@ func (r Record) Merge(other Record) Record {
 // insert joins an entry with all that it overlaps. It modifies r.
 func (r Record) insert(a topology.Affinity) Record {
 	r = slices.DeleteFunc(r, func(b topology.Affinity) bool {
-		joins := a.Kind == b.Kind && overlap(a.Keys, b.Keys)
+		joins := sameClass(a, b) && overlap(a.Keys, b.Keys)
 		if joins {
 			a.Keys, a.Scripts = minimal(slices.Concat(a.Keys, b.Keys)), joinScripts(b.Scripts, a.Scripts)
 		}

@@ -57,7 +57,7 @@ func (r *Recorder) SetState(s *topology.State) {
 
 // Observe records a use. It does not retain the key names.
 func (r *Recorder) Observe(u Use) {
-	if r.view.Load().all.Has(u) {
+	if v := r.view.Load(); v.all.Has(u) || u.Kind == topology.AffinityRuled && v.state.Format < 7 {
 		return
 	}
 	r.mu.Lock()
@@ -86,16 +86,16 @@ func (r *Recorder) Advice(u Use) string {
 	return ""
 }
 
-// endangered returns the running migrations that could take keys away from a newly detected script. Other uses do not
+// endangered returns the running migrations that could take keys away from a newly detected script or split transaction. Other uses do not
 // stop a job, because they fail with an error.
 func (v *view) endangered() (pause []topology.JobSetState) {
-	if !slices.ContainsFunc(Suggest(v.state, v.unsaved), func(s Suggestion) bool { return len(s.Scripts) > 0 }) {
+	if !slices.ContainsFunc(Suggest(v.state, v.unsaved), Suggestion.Unnoticed) {
 		return nil
 	}
 	for _, id := range slices.Sorted(maps.Keys(v.state.Jobs)) {
 		if j := v.state.Jobs[id]; j.State == topology.JobRunning && j.Rule == "" && !j.Options.Separate && v.state.SoleGroup(j.Moves...) == 0 {
 			pause = append(pause, topology.JobSetState{ID: id, State: topology.JobPaused,
-				Reason: "it may separate a script from its undeclared keys, see CODIS.COLOCATE SUGGEST"})
+				Reason: "it may separate the keys of a script or transaction, see CODIS.COLOCATE SUGGEST"})
 		}
 	}
 	return pause

@@ -28,7 +28,12 @@ type Suggestion struct {
 	// needed is false for a set of keys that stands only for existing rules, whose names are in replaces.
 	needed   bool
 	replaces []string
+	// split is set if transactions on the keys are split, although they are not cache batches.
+	split bool
 }
+
+// Unnoticed reports whether the traffic goes wrong without an error when its keys are in several groups.
+func (s Suggestion) Unnoticed() bool { return len(s.Scripts) > 0 || s.split }
 
 // Command returns the commands as part of a sentence.
 func (s Suggestion) Command() string { return strings.Join(s.Commands, " and then ") }
@@ -46,17 +51,32 @@ func Suggest(state *topology.State, record Record) (list []Suggestion) {
 		return nil
 	}
 	placement := state.Placement()
-	var needs, byPrefix, unchecked []Suggestion
+	var needs, byPrefix, remarks []Suggestion
 	var batches Record
+	record = slices.DeleteFunc(slices.Clone(record), func(a topology.Affinity) bool {
+		return a.Kind == topology.AffinityRuled || ignored(a, state.Settings) || placed(a.Keys, placement)
+	})
+	// inDatabaseRule reports whether a key's database has or gets a rule, which cannot include keys of another.
+	inDatabaseRule := func(key topology.KeyPrefix) bool {
+		return needsDatabase(key, placement) || slices.ContainsFunc(record, func(a topology.Affinity) bool {
+			return a.Kind != kindUnchecked && a.Kind != topology.AffinityBatch && slices.Equal(a.Keys, []topology.KeyPrefix{{DB: key.DB}})
+		})
+	}
 	for _, a := range record {
 		switch {
-		case satisfied(a, placement, state.Settings):
 		case a.Kind == kindUnchecked:
-			unchecked = append(unchecked, uncheckedSuggestion(a))
+			remarks = append(remarks, uncheckedSuggestion(a))
 		case a.Kind == topology.AffinityBatch:
 			batches = append(batches, a)
 		default:
-			needs = absorb(needs, Suggestion{keys: a.Keys, Scripts: a.Scripts, needed: true}, minimal)
+			split := a.Kind == topology.AffinityTransaction && state.Settings.Text("transactions") == "split"
+			s := Suggestion{keys: a.Keys, Scripts: a.Scripts, needed: true, split: split}
+			if !spansDatabases(a.Keys) || !slices.ContainsFunc(a.Keys, inDatabaseRule) {
+				needs = absorb(needs, s, minimal)
+			} else {
+				s.Reason = describe(s.keys) + " are used together across databases"
+				remarks = append(remarks, s)
+			}
 		}
 	}
 	taken := map[string]bool{}
@@ -75,6 +95,9 @@ func Suggest(state *topology.State, record Record) (list []Suggestion) {
 	}
 	for _, s := range slices.DeleteFunc(needs, wholeDatabase) {
 		byPrefix = absorb(byPrefix, s, oneScope)
+		if last := len(byPrefix) - 1; len(byPrefix[last].replaces) > 0 {
+			byPrefix = absorb(byPrefix[:last], byPrefix[last], func(keys []topology.KeyPrefix) []topology.KeyPrefix { return namespaces(oneScope(keys)) })
+		}
 	}
 	for i, s := range byPrefix {
 		if s.needed {
@@ -89,7 +112,31 @@ func Suggest(state *topology.State, record Record) (list []Suggestion) {
 			list[i].Reason = fmt.Sprintf("script %s accesses undeclared %s outside its slot", strings.Join(s.Scripts, ", "), describe(record.scriptKeys(s.keys)))
 		}
 	}
-	return append(appendSplit(list, batches), unchecked...)
+	return append(appendSplit(list, batches), remarks...)
+}
+
+// Need describes the recorded traffic that needs a rule, or returns "".
+func Need(state *topology.State, record Record, rule topology.Rule) string {
+	rest := topology.State{Rules: slices.DeleteFunc(slices.Clone(state.Rules), func(r topology.Rule) bool { return r.Name == rule.Name })}
+	without, own := rest.Placement(), prefixesOf(rule)
+	if own == nil {
+		own = []topology.KeyPrefix{{DB: *rule.DB}}
+	}
+	var keys []topology.KeyPrefix
+	var scripts []string
+	for _, a := range record {
+		// An entry that has outgrown the rule still stands for the keys within it.
+		if a.Kind != kindUnchecked && !ignored(a, state.Settings) && overlap(a.Keys, own) && !placed(a.Keys, without) {
+			keys, scripts = append(keys, a.Keys...), joinScripts(scripts, a.Scripts)
+		}
+	}
+	switch {
+	case keys == nil:
+		return ""
+	case len(scripts) > 0:
+		return fmt.Sprintf("script %s needs rule %s for its undeclared %s", strings.Join(scripts, ", "), rule.Name, describe(minimal(keys)))
+	}
+	return fmt.Sprintf("%s are used together, and need rule %s", describe(minimal(keys)), rule.Name)
 }
 
 // scriptKeys returns the prefixes within a rule that scripts use.
@@ -118,14 +165,21 @@ func appendSplit(list []Suggestion, batches Record) []Suggestion {
 		Reason: "transactions batch cache commands on " + describe(keys) + " across slots"})
 }
 
-func satisfied(a topology.Affinity, p *topology.Placement, settings topology.Settings) bool {
-	splits := a.Kind == topology.AffinityTransaction || a.Kind == topology.AffinityBatch
-	if splits && settings.Text("transactions") == "split" || a.Kind == topology.AffinityScript && settings.Text("script-keys") == "allow" ||
-		a.Kind == kindUnchecked && settings.Text("script-keys") != "warn" {
-		return true
+// ignored reports whether the settings accept that an entry's keys are in several groups.
+func ignored(a topology.Affinity, settings topology.Settings) bool {
+	switch a.Kind {
+	case topology.AffinityBatch:
+		return settings.Text("transactions") == "split"
+	case topology.AffinityScript:
+		return settings.Text("script-keys") == "allow"
 	}
+	return a.Kind == kindUnchecked && settings.Text("script-keys") != "warn"
+}
+
+// placed reports whether rules put all the keys in one slot.
+func placed(keys []topology.KeyPrefix, p *topology.Placement) bool {
 	slot := NoSlot
-	for _, key := range a.Keys {
+	for _, key := range keys {
 		_, rule := p.Locate(key.DB, []byte(key.Prefix))
 		if rule == nil {
 			return false
@@ -164,6 +218,7 @@ func absorb(list []Suggestion, s Suggestion, normalize func([]topology.KeyPrefix
 		}
 		o := list[at]
 		s.keys, s.Scripts, s.replaces = append(s.keys, o.keys...), joinScripts(s.Scripts, o.Scripts), append(s.replaces, o.replaces...)
+		s.split = s.split || o.split
 		list = slices.Delete(list, at, at+1)
 	}
 }
@@ -182,6 +237,21 @@ func oneScope(keys []topology.KeyPrefix) []topology.KeyPrefix {
 	return minimal(keys)
 }
 
+// namespaces replaces prefixes that share a namespace, such as bull:a: and bull:b:, with that namespace. A rule that
+// has proved too narrow is likely to meet more of them.
+func namespaces(keys []topology.KeyPrefix) []topology.KeyPrefix {
+	for i := 1; i < len(keys); i++ {
+		common := keys[i-1].Prefix
+		for !strings.HasPrefix(keys[i].Prefix, common) {
+			common = parent(common)
+		}
+		if end := strings.LastIndexByte(common, ':'); end > 0 {
+			keys[i].Prefix = common[:end+1]
+		}
+	}
+	return minimal(keys)
+}
+
 func inAllDatabases(keys []topology.KeyPrefix) (all []topology.KeyPrefix) {
 	for _, p := range keys {
 		all = append(all, topology.KeyPrefix{DB: anyDB, Prefix: p.Prefix})
@@ -189,35 +259,35 @@ func inAllDatabases(keys []topology.KeyPrefix) (all []topology.KeyPrefix) {
 	return all
 }
 
-// addDatabase returns the commands for a database rule, and the rules that it does not replace.
+// addDatabase returns the command for a database rule, and the rules that it does not replace.
 func (s Suggestion) addDatabase(rules []Suggestion, taken map[string]bool) (commands [][]string, kept []Suggestion) {
-	if len(s.keys) > 1 { // several databases
-		return nil, rules
-	}
 	db := s.keys[0].DB
-	for _, rule := range rules {
-		if len(rule.keys) > 0 && rule.keys[0].DB == db {
-			commands = append(commands, []string{"CODIS.COLOCATE", "DEL", rule.replaces[0]})
-		} else {
-			kept = append(kept, rule)
-		}
+	add := []string{"CODIS.COLOCATE", "ADD", freeName(fmt.Sprint("db", db), taken), "DB", fmt.Sprint(db)}
+	kept = slices.DeleteFunc(slices.Clone(rules), func(rule Suggestion) bool { return len(rule.keys) > 0 && rule.keys[0].DB == db })
+	if len(kept) < len(rules) {
+		add = append(add, "REPLACE")
 	}
-	return append(commands, []string{"CODIS.COLOCATE", "ADD", freeName(fmt.Sprint("db", db), taken), "DB", fmt.Sprint(db)}), kept
+	return [][]string{add}, kept
 }
 
-// addPrefixes returns the commands for a prefix rule. It omits DB 0 unless that avoids an overlap.
+// addPrefixes returns the command for a prefix rule. It omits DB 0 unless that avoids an overlap.
 func (s Suggestion) addPrefixes(others []Suggestion, taken map[string]bool) (commands [][]string) {
-	for _, name := range s.replaces {
-		commands = append(commands, []string{"CODIS.COLOCATE", "DEL", name})
+	add, wide := []string{"CODIS.COLOCATE", "ADD"}, inAllDatabases(s.keys)
+	if len(s.replaces) == 1 {
+		add = append(add, s.replaces[0])
+	} else {
+		add = append(add, freeName(s.keys[0].Prefix, taken))
 	}
-	add, wide := []string{"CODIS.COLOCATE", "ADD", freeName(s.keys[0].Prefix, taken)}, inAllDatabases(s.keys)
 	if db := s.keys[0].DB; db > 0 || slices.ContainsFunc(others, func(o Suggestion) bool { return overlap(wide, o.keys) }) {
 		add = append(add, "DB", fmt.Sprint(db))
 	}
 	for _, p := range s.keys {
 		add = append(add, "PREFIX", p.Prefix)
 	}
-	return append(commands, add)
+	if len(s.replaces) > 0 {
+		add = append(add, "REPLACE")
+	}
+	return [][]string{add}
 }
 
 // freeName derives an unused rule name from a text, and reserves it.

@@ -46,9 +46,17 @@ func TestSuggest(t *testing.T) {
 		{name: "two databases", traffic: "COPY a:1 b:1 DB 3", want: "ADD a PREFIX a: PREFIX b:"},
 		{name: "no remedy", traffic: "MOVE a:1 3", rules: rules{{Name: "x", DB: new(3)}}},
 		{name: "covered", traffic: "RENAME q:a:1 q:a:2", rules: rules{{Name: "q", Prefixes: []string{"q:"}}}},
-		{name: "overlap", traffic: "RENAME q:a q:b", rules: rules{{Name: "q", Prefixes: []string{"q:a", "z"}}}, want: "DEL q|ADD q-2 PREFIX q: PREFIX z"},
+		{name: "overlap", traffic: "RENAME q:a q:b", rules: rules{{Name: "q", Prefixes: []string{"q:a", "z"}}}, want: "ADD q PREFIX q: PREFIX z REPLACE"},
 		{name: "other database", traffic: "RENAME q:a q:b", rules: rules{{Name: "x", DB: new(1), Prefixes: []string{"q"}}}, want: "ADD q DB 0 PREFIX q:"},
-		{name: "database overlap", db: 1, traffic: "RENAME 1 2", rules: rules{{Name: "x", DB: new(1), Prefixes: []string{"q"}}}, want: "DEL x|ADD db1 DB 1"},
+		{name: "database overlap", db: 1, traffic: "RENAME 1 2", rules: rules{{Name: "x", DB: new(1), Prefixes: []string{"q"}}}, want: "ADD db1 DB 1 REPLACE"},
+		{name: "flow", traffic: "LLEN bull:a:1;LLEN bull:b:1", want: "ADD bull PREFIX bull: REPLACE",
+			rules: rules{{Name: "a", Prefixes: []string{"bull:a:"}, Slot: 1}, {Name: "b", Prefixes: []string{"bull:b:"}, Slot: 2}}},
+		{name: "ID in braces", traffic: "RENAME bull:mail:wait bull:mail:{3f2a}", rules: rules{{Name: "b", Prefixes: []string{"bull:"}}}, want: "ADD db0 DB 0"},
+		{name: "IDs in braces", db: 2, traffic: "RENAME job:{ab} job:{cd}", want: "ADD db2 DB 2"},
+		{name: "tags with a prefix", traffic: "RENAME job:{user1} job:{user2}", want: "ADD user PREFIX user"},
+		{name: "database and another", traffic: "RENAME 1 2|COPY a:1 b:1 DB 3", want: "ADD db0 DB 0"},
+		{name: "prefix and another database", traffic: "RENAME a:1 a:2|MOVE a:1 3", rules: rules{{Name: "x", DB: new(3)}}, want: "ADD a PREFIX a:"},
+		{name: "ID and another database", traffic: "RENAME a:1 a:2|MOVE 7 3", want: "ADD a PREFIX a:"},
 	} {
 		var record Record
 		for text := range strings.SplitSeq(c.traffic, "|") {

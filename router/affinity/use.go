@@ -2,6 +2,7 @@ package affinity
 
 import (
 	"bytes"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -16,6 +17,10 @@ type Key struct {
 	Name []byte
 }
 
+func (k Key) sameTag(other Key) bool {
+	return bytes.Equal(topology.HashTag(k.Name), topology.HashTag(other.Name))
+}
+
 // Keep copies as much of a key as a record needs.
 func Keep(db int, name []byte) Key {
 	tag := topology.HashTag(name)
@@ -27,6 +32,18 @@ type Use struct {
 	Kind   topology.AffinityKind
 	Keys   []Key
 	Script string
+}
+
+// Slot returns the slot of all the keys.
+func (u Use) Slot(p *topology.Placement) int {
+	slot := NoSlot
+	for _, key := range u.Keys {
+		if _, whole := p.DatabaseSlot(key.DB); key.Name == nil && !whole {
+			return SeveralSlots
+		}
+		slot = Join(slot, p.Slot(key.DB, key.Name))
+	}
+	return slot
 }
 
 // AppendKeys appends everything that Slot considers.
@@ -112,6 +129,8 @@ type ScriptRun struct {
 	use       Use
 	declared  [SeveralSlots + 1]bool
 	strayed   bool
+	// ruled is an undeclared key that only a rule puts in a declared slot.
+	ruled []Key
 }
 
 // Script identifies the script of EVAL, EVALSHA or FCALL.
@@ -151,6 +170,8 @@ func (s *ScriptRun) Access(r *Request) (strays bool) {
 	for _, key := range keys {
 		if scattered || key.Name == nil || !s.declared[s.placement.Slot(key.DB, key.Name)] {
 			s.use.Keys, strays = append(s.use.Keys, key), true
+		} else if s.ruled == nil && !slices.ContainsFunc(s.use.Keys, key.sameTag) {
+			s.ruled = []Key{key}
 		}
 	}
 	s.strayed = s.strayed || strays

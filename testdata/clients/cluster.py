@@ -6,6 +6,7 @@ import shlex
 import signal
 import subprocess
 import time
+from pathlib import Path
 
 
 def wait_for(what, condition, seconds=90):
@@ -72,9 +73,14 @@ class Cluster:
             self.apply(f"CODIS.GROUP PROMOTE {gid} {replica}")
 
     def fail_over(self):
-        """Kills the master that has the most keys."""
+        """Kills the master that has the most keys, and deletes its data. With all its writes, it would restart as the master."""
         self.await_replicas()
         group = max(json.loads(call(self.addr, "CODIS.JSON", "CODIS.GROUPS")), key=lambda g: g["keys"] or 0)
         machines = json.loads(call(self.addr, "CODIS.JSON", "CODIS.SERVERS"))["machines"]
-        os.kill(next(s["pid"] for m in machines for s in m["servers"] if s["addr"] == group["master"]), signal.SIGKILL)
+        pid = next(s["pid"] for m in machines for s in m["servers"] if s["addr"] == group["master"])
+        os.kill(pid, signal.SIGSTOP)
+        data = Path(f"/proc/{pid}/cwd").resolve()
+        for file in [*data.glob("*.rdb"), *data.glob("*.aof"), *data.glob("appendonlydir/*")]:
+            file.unlink()
+        os.kill(pid, signal.SIGKILL)
         wait_for("the failover", lambda: self.groups()[group["id"]]["master"] != group["master"])

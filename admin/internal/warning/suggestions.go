@@ -19,6 +19,8 @@ func (c *collector) suggestions() {
 		case len(one.Scripts) > 0:
 			p.Level = LevelDegraded
 			p.Cause += ", so it may use the wrong server"
+		case one.Unnoticed():
+			p.Cause += ", so their transactions are not atomic"
 		}
 		switch shown[p.Code]++; {
 		case shown[p.Code] > maxSuggestions+1:

@@ -86,7 +86,7 @@ func KeyLayouts(known *command.Catalog) (layouts []byte) {
 }
 
 // Request returns the command that replaces a call of the script, and for EVALSHA the one that must precede it. The command
-// keeps its name, because the caller may be allowed no other. Keys without a hash tag that start with prefix are not reported.
+// keeps its name, because the caller may be allowed no other. Of the keys that start with prefix, only one is reported.
 func (p *Probe) Request(call [][]byte, layouts []byte, prefix string) (load, frame []byte) {
 	args := append(slices.Clone(call), layouts, []byte(prefix))
 	if args[1] = p.text; command.Lookup(call[0]).Flags.Has(command.FlagScript) {

@@ -28,8 +28,8 @@ local selected = false
 local function addKey(key)
 	if entries > maxEntries then return end
 	key = shorten(key)
-	if not find(key, '{', 1, true) and prefix ~= '' and not selected and find(key, prefix, 1, true) == 1 then return end
 	local id = match(key, '^[^{]*{([^}]+)}') or key
+	if prefix ~= '' and not selected and not declared[key] and find(id, prefix, 1, true) == 1 then id = '}' end
 	if not seen[id] then add(id, {'exists', key}) end
 end
 

@@ -40,7 +40,7 @@ func (t *trial) toggleRule(ctx context.Context, rule topology.Rule, group int) {
 	command := []string{"CODIS.COLOCATE", "ADD", rule.Name, "FORCE", "GROUP", strconv.Itoa(group)}
 	switch _, exists := s.Rule(rule.Name); {
 	case exists:
-		command = []string{"CODIS.COLOCATE", "DEL", rule.Name, "FORCE"}
+		command = []string{"CODIS.COLOCATE", "DEL", rule.Name, "FORCE", "SEPARATE"}
 	case rule.DB != nil:
 		command = append(command, "DB", strconv.Itoa(*rule.DB))
 	default:
