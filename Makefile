@@ -17,7 +17,7 @@ export CODIS_TEST_SERVERS ?= $(CURDIR)/bin/servers
 
 # Tests that Redis 7.0 skips in whole or in part.
 LATEST_TESTS := TestEveryKeyedCommandIsKnown TestRandomWrites TestReplaysAnyType TestK5_FieldExpiresOnTarget TestK4_IdempotentProducers TestWAITAOF TestB13_UnreportedChanges TestGuardTwoChannels TestNamesTheDisk TestKeepsExpiries \
-	TestExpiredFieldsDoNotWin TestExpiringFieldsAreNoDivergence
+	TestExpiredFieldsDoNotWin TestExpiringFieldsAreNoDivergence TestE_ClassesOfTheServer
 # Tests in which goroutines share the most state: table changes, leases, elections, pub/sub and shutdown.
 RACE_TESTS   := ^Test(L[1-4]|F3|P[1-4]_|Loops|Stop|Drain|MetricsCount|SlowLog|Usage|ThreeNodes|KilledLeader|LeaderWork|Close|Reports|PauseResumeCancel|M_AllTypes)|UnderLoad
 

@@ -6,9 +6,11 @@ import (
 	"encoding/json"
 	"maps"
 	"path"
+	"slices"
 	"strings"
 	"sync"
 
+	"codis/admin/internal/backend"
 	"codis/admin/internal/operation"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
@@ -148,7 +150,23 @@ func (o *Ops) configSet(ctx context.Context, who Caller, r configSet) (Notes, er
 	if err := o.checkBackend(ctx, r.Settings); err != nil {
 		return Notes{}, err
 	}
+	if i := slices.IndexFunc(r.Settings, topology.SettingSet.HasNewEvents); i >= 0 {
+		if err := o.checkEvents(ctx, r.Settings[i]); err != nil {
+			return Notes{}, err
+		}
+	}
 	return Notes{}, o.propose(ctx, who, topology.SetAll(r.Settings))
+}
+
+// checkEvents refuses event classes that a master rejects.
+func (o *Ops) checkEvents(ctx context.Context, events topology.SettingSet) error {
+	s := o.cfg.Store.State()
+	for _, id := range sortedKeys(s.Groups) {
+		if err := backend.TrySetting(ctx, masterOf(s, id), events.Name, events.Value); err != nil {
+			return operation.BadArg("%s: the master of group %d does not accept %s: %v", events.Name, id, operation.Quote(events.Value), err)
+		}
+	}
+	return nil
 }
 
 type configReset struct {

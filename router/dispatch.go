@@ -250,6 +250,11 @@ func (s *session) forwardKeyed(cmd *command.Command, args [][]byte, slot int, sr
 	if keys != nil && q != nil {
 		s.l.tracker.track(s, q, srv, keys)
 	}
+	if cmd.Flags.Has(command.FlagLearned) && q != nil {
+		if b, err := s.connection(srv, cmd); err == nil {
+			s.l.scriptSampler.sampleModule(b, &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: s.l.keys})
+		}
+	}
 }
 
 // permitted checks the settings that switch commands on and off.

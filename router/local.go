@@ -166,24 +166,30 @@ func (s *session) parseDB(arg []byte) (db int, refusal string) {
 
 // describeNode handles INFO and CONFIG GET.
 func (s *session) describeNode(cmd *command.Command, args [][]byte) {
+	describe := s.description(cmd, args)
+	s.query(cmd, func(ctx context.Context) ([]byte, error) { return describe(ctx), nil })
+}
+
+// description returns the function that produces the reply of describeNode, in RESP3. It blocks.
+func (s *session) description(cmd *command.Command, args [][]byte) func(context.Context) []byte {
 	r, mode, args := s.l.r, s.discovery.port.mode(), cloneArgs(args)
 	account := s.login.account
-	s.query(cmd, func(ctx context.Context) ([]byte, error) {
+	return func(ctx context.Context) []byte {
 		n := info.Node{
 			Node: r.nodeStats(), ID: r.cfg.NodeID, Addr: r.cfg.Addr, Unix: r.cfg.Unix, Mode: mode, Started: r.started,
 			Loops: len(r.loops), Clients: r.clients.Load(), Masters: &r.samples, Snapshot: r.snapshot, Commands: r.commands.Catalog(),
 		}
 		_, n.Port, _ = net.SplitHostPort(r.Addr())
 		if cmd.Local == command.LocalConfigGet {
-			return n.ConfigGet(ctx, args[2:]), nil
+			return n.ConfigGet(ctx, args[2:])
 		}
 		if account == nil || account.MaySeeServers() {
 			n.Admin = func(ctx context.Context, caller string, args [][]byte) []byte {
 				return r.admin.ServeAs(ctx, acl.Caller{Name: caller, Role: acl.RoleRead, User: account}, args)
 			}
 		}
-		return n.Info(ctx, args[1:]), nil
-	})
+		return n.Info(ctx, args[1:])
+	}
 }
 
 const (

@@ -230,6 +230,25 @@ func (b *backend) sendInternal(frame string) {
 	b.request([]byte(frame), func([]byte) {})
 }
 
+// rewrite changes a client's command and its reply.
+type rewrite struct {
+	// load precedes the command, and frame replaces it. Both may be nil.
+	load, frame []byte
+	// finish takes the server's reply and returns the client's.
+	finish func(reply []byte) []byte
+}
+
+// prepare sends what must precede a command, and returns the frame to send. w may be nil.
+func (w *rewrite) prepare(b *backend, original []byte) []byte {
+	if w == nil || w.frame == nil {
+		return original
+	}
+	if w.load != nil {
+		b.sendInternal(string(w.load))
+	}
+	return w.frame
+}
+
 const pingFrame = "*1\r\n$4\r\nPING\r\n"
 
 // expectReply queues a request whose command is part of the next send.

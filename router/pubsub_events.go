@@ -9,20 +9,17 @@ import (
 	"codis/router/resp"
 )
 
-// The message on __keyspace@0__:key is the event, and the message on __keyevent@0__:event is the key.
 const (
-	eventPrefix = "__key"
-	expired     = "expired"
+	eventPrefix  = "__key"
+	subkeyPrefix = "__subkey"
+	expired      = "expired"
 )
 
 // isAuthoritative reports whether to forward a server's message. Each group and key has one source at a time.
 func (ps *pubsub) isAuthoritative(b *backend, channel, text []byte) bool {
 	kind, name, isEvent := bytes.Cut(channel, []byte("__:"))
-	isEvent = isEvent && bytes.HasPrefix(kind, []byte(eventPrefix))
-	what, key := text, name
-	if isEvent && bytes.HasPrefix(kind, []byte("__keyevent")) {
-		what, key = name, text
-	}
+	isEvent = isEvent && (bytes.HasPrefix(kind, []byte(eventPrefix)) || bytes.HasPrefix(kind, []byte(subkeyPrefix)))
+	what, key := splitEvent(kind, name, text)
 	isExpiry := isEvent && string(what) == expired
 	if isEvent && (fence.IsReserved(key) || !ps.ownsEvent(b.srv.Group, eventDatabase(kind), key, isExpiry)) {
 		return false
@@ -36,6 +33,28 @@ func (ps *pubsub) isAuthoritative(b *backend, channel, text []byte) bool {
 	default:
 		return h.seen.to
 	}
+}
+
+// splitEvent returns the event and the key of a notification on the channel kind__:name.
+func splitEvent(kind, name, text []byte) (what, key []byte) {
+	switch kind, _, _ = bytes.Cut(kind, []byte("@")); string(kind) {
+	case "__keyevent":
+		return name, text
+	case "__subkeyspace": // the text is event|fields
+		what, _, _ = bytes.Cut(text, []byte("|"))
+		return what, name
+	case "__subkeyevent": // the text is length:key|fields
+		length, rest, _ := bytes.Cut(text, []byte(":"))
+		n, _ := strconv.Atoi(string(length))
+		return name, rest[:max(0, min(n, len(rest)))]
+	case "__subkeyspaceitem": // the name is key\nfield
+		key, _, _ = bytes.Cut(name, []byte("\n"))
+		return text, key
+	case "__subkeyspaceevent": // the name is event|key
+		what, key, _ = bytes.Cut(name, []byte("|"))
+		return what, key
+	}
+	return text, name
 }
 
 // eventDatabase returns the number in "__keyspace@3".

@@ -190,7 +190,7 @@ func (ps *pubsub) mayComeFrom(sub subscription, group int) bool {
 	if !slices.ContainsFunc(ps.l.table.Owners, func(index int) bool { return ps.l.table.Targets[index].Group == group }) {
 		return false // nothing is published there
 	}
-	if sub.kind == toPattern && strings.ContainsAny(sub.name, `*?[\`) || strings.HasPrefix(sub.name, eventPrefix) {
+	if sub.kind == toPattern && strings.ContainsAny(sub.name, `*?[\`) || strings.HasPrefix(sub.name, eventPrefix) || strings.HasPrefix(sub.name, subkeyPrefix) {
 		return true
 	}
 	r := ps.l.table.Slots[topology.SlotOf([]byte(sub.name))]

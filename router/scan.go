@@ -17,12 +17,17 @@ import (
 // laterCount is the minimum COUNT for a partial round or a repeated call.
 const laterCount = 1000
 
+const (
+	invalidCursorText = "-ERR invalid cursor\r\n"
+	scanEndText       = "*2\r\n$1\r\n0\r\n*0\r\n"
+)
+
 // scanAll handles SCAN.
 func (s *session) scanAll(cmd *command.Command, args [][]byte) (taken bool) {
 	l, t := s.l, s.l.table.ForDatabase(s.db)
 	encoded, err := strconv.ParseUint(string(args[1]), 10, 64)
 	if err != nil {
-		s.answer(cmd, []byte("-ERR invalid cursor\r\n"))
+		s.answer(cmd, []byte(invalidCursorText))
 		return true
 	}
 	if len(t.Owners) == 0 {
@@ -43,10 +48,17 @@ func (s *session) scanAll(cmd *command.Command, args [][]byte) (taken bool) {
 	}
 	w, more := w.Next(t)
 	if !more {
-		s.answer(cmd, []byte("*2\r\n$1\r\n0\r\n*0\r\n"))
+		s.answer(cmd, []byte(scanEndText))
 		return true
 	}
-	p := &page{s: s, cmd: cmd, key: s.poolKey(), walk: w, from: w.Position, count: 10}
+	p := newPage(w, s.poolKey(), args)
+	p.s, p.cmd = s, cmd
+	p.ask(w.Position)
+	return true
+}
+
+func newPage(w cursor.Keyspace, key poolKey, args [][]byte) *page {
+	p := &page{key: key, walk: w, from: w.Position, count: 10}
 	p.options = cloneArgs(args[2:])
 	for i := 0; i+1 < len(p.options); i += 2 {
 		if command.OptionIs(p.options[i], "count") {
@@ -58,8 +70,7 @@ func (s *session) scanAll(cmd *command.Command, args [][]byte) (taken bool) {
 	if w.Partial() {
 		p.count = max(p.count, laterCount)
 	}
-	p.ask(w.Position)
-	return true
+	return p
 }
 
 // page is one SCAN call in progress.
@@ -77,9 +88,8 @@ type page struct {
 	q       *request
 }
 
-// ask sends SCAN to the group's master. It is repeated until the truncated cursor has advanced.
-func (p *page) ask(cursor uint64) {
-	s, l := p.s, p.s.l
+// request returns the SCAN for a server.
+func (p *page) request(cursor uint64) []byte {
 	options := p.options
 	count := []byte(strconv.Itoa(p.count))
 	if p.countAt > 0 {
@@ -88,13 +98,18 @@ func (p *page) ask(cursor uint64) {
 	} else {
 		options = append(options[:len(options):len(options)], []byte("COUNT"), count)
 	}
+	return resp.AppendCommand(nil, append([][]byte{[]byte("SCAN"), []byte(strconv.FormatUint(cursor, 10))}, options...)...)
+}
+
+// ask sends SCAN to the group's master. It is repeated until the truncated cursor has advanced.
+func (p *page) ask(cursor uint64) {
+	s, l, frame := p.s, p.s.l, p.request(cursor)
 	master := slices.IndexFunc(l.table.Targets, func(at routing.Target) bool { return at.Group == p.walk.Group })
 	for _, i := range l.table.Owners {
 		if l.table.Targets[i].Group == p.walk.Group {
 			master = i
 		}
 	}
-	frame := resp.AppendCommand(nil, append([][]byte{[]byte("SCAN"), []byte(strconv.FormatUint(cursor, 10))}, options...)...)
 	if master < 0 { // only between two round trips
 		l.complete(p.q, []byte("-TRYAGAIN the group was removed during SCAN; retry with the same cursor\r\n"))
 		return
@@ -115,24 +130,35 @@ func (p *page) ask(cursor uint64) {
 }
 
 func (p *page) answered(l *loop, q *request, reply []byte) {
+	if size := 2 * (len(p.found) + len(reply)); size > buffer.MaxPooled && !l.memory.makeRoom(size, size, q.sess) {
+		l.complete(q, []byte(merge.DroppedText))
+		return
+	}
+	t := l.table.ForDatabase(p.key.db())
+	switch next, failure := p.add(t, reply); {
+	case failure != nil:
+		l.complete(q, failure)
+	case next != 0 && !cursor.IsAhead(next, p.from):
+		p.count = max(p.count, laterCount)
+		p.ask(next)
+	default:
+		l.complete(q, p.reply(t, next))
+	}
+}
+
+// add collects the keys of a server's reply, and returns its cursor or the client's error.
+func (p *page) add(t *routing.Table, reply []byte) (next uint64, failure []byte) {
 	fields, header, ok := resp.ArrayLen(reply)
 	if !ok || fields != 2 {
-		l.complete(q, reply)
-		return
+		return 0, reply
 	}
 	position, rest := resp.CutBulk(reply[header:])
 	next, err := strconv.ParseUint(string(position), 10, 64)
 	keys, header, ok := resp.ArrayLen(rest)
 	if err != nil || !ok {
-		l.complete(q, merge.AppendUnexpected(nil))
-		return
+		return 0, merge.AppendUnexpected(nil)
 	}
-	t := l.table.ForDatabase(p.key.db())
 	rest = rest[header:]
-	if size := 2 * (len(p.found) + len(rest)); size > buffer.MaxPooled && !l.memory.makeRoom(size, size, q.sess) {
-		l.complete(q, []byte(merge.DroppedText))
-		return
-	}
 	p.found = slices.Grow(p.found, len(rest))
 	for range keys {
 		var key []byte
@@ -143,11 +169,11 @@ func (p *page) answered(l *loop, q *request, reply []byte) {
 			p.keys++
 		}
 	}
-	if next != 0 && !cursor.IsAhead(next, p.from) {
-		p.count = max(p.count, laterCount)
-		p.ask(next)
-		return
-	}
+	return next, nil
+}
+
+// reply returns the client's reply, with a cursor that continues at the server's next one.
+func (p *page) reply(t *routing.Table, next uint64) []byte {
 	w := p.walk
 	if w.Position = next; next == 0 {
 		w.Group++
@@ -157,7 +183,7 @@ func (p *page) answered(l *loop, q *request, reply []byte) {
 		cursor = w.Encode()
 	}
 	out := resp.AppendBulkString(resp.AppendArray(nil, 2), strconv.FormatUint(cursor, 10))
-	l.complete(q, append(resp.AppendArray(out, p.keys), p.found...))
+	return append(resp.AppendArray(out, p.keys), p.found...)
 }
 
 // scanKey sends HSCAN, SSCAN or ZSCAN to the master of its key.

@@ -32,7 +32,7 @@ const (
 var luaLoop = regexp.MustCompile(`\b(for|while|repeat)\b`)
 
 // monitor samples FCALL. A call is expected to be quick if one with arguments of that size was, or if its library has no loop.
-func (sa *scriptSampler) monitor(s *session, srv *server, r *affinity.Request, schedule *sampleSchedule) (_ *sample, ready bool) {
+func (sa *scriptSampler) monitor(s *session, srv *server, r *affinity.Request, schedule *sampleSchedule) (_ *rewrite, ready bool) {
 	l, script, size := sa.l, r.Script(), 1
 	for _, arg := range r.Args[min(3+len(r.Keys), len(r.Args)):] {
 		size += len(arg)
@@ -58,7 +58,7 @@ func (sa *scriptSampler) monitor(s *session, srv *server, r *affinity.Request, s
 	}
 	sa.pay(schedule)
 	sent := l.now
-	return &sample{finish: func(reply []byte) []byte {
+	return &rewrite{finish: func(reply []byte) []byte {
 		if wasRejected(reply) {
 			return reply
 		}

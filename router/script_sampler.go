@@ -52,32 +52,13 @@ type sampleSchedule struct {
 	quickBytes int
 }
 
-// sample is a script call that is being observed.
-type sample struct {
-	// load precedes the call, and frame replaces it. Both may be nil.
-	load, frame []byte
-	// finish takes the server's reply and returns the client's.
-	finish func(reply []byte) []byte
-}
-
-// prepare sends what must precede a call, and returns the call. sa may be nil.
-func (sa *sample) prepare(b *backend, call []byte) []byte {
-	if sa == nil || sa.frame == nil {
-		return call
-	}
-	if sa.load != nil {
-		b.sendInternal(string(sa.load))
-	}
-	return sa.frame
-}
-
 // start returns the sample for a script call, or nil if it is sent unobserved. Unless it is ready, the session waits.
-func (sa *scriptSampler) start(s *session, b *backend, r *affinity.Request) (_ *sample, ready bool) {
+func (sa *scriptSampler) start(s *session, b *backend, r *affinity.Request) (_ *rewrite, ready bool) {
 	l := sa.l
 	if _, whole := l.table.Placement.DatabaseSlot(r.DB); whole || !l.table.Limits.SampleScripts {
 		return nil, true
 	}
-	schedule := sa.scheduleOf(r)
+	schedule := sa.scheduleOf(r, r.Args[1])
 	switch {
 	case l.now < schedule.next:
 		return nil, true
@@ -91,9 +72,9 @@ func (sa *scriptSampler) start(s *session, b *backend, r *affinity.Request) (_ *
 
 // scheduleOf returns a call's schedule. The number of arguments often selects a script's branch, and a key that is
 // built from an ID in braces has another slot.
-func (sa *scriptSampler) scheduleOf(r *affinity.Request) *sampleSchedule {
-	id := maphash.Bytes(sampleSeed, r.Args[1]) + uint64(r.DB<<8+min(len(r.Args), 32))
-	if slices.ContainsFunc(r.Args[3+len(r.Keys):], looksTagged) {
+func (sa *scriptSampler) scheduleOf(r *affinity.Request, script []byte) *sampleSchedule {
+	id := maphash.Bytes(sampleSeed, script) + uint64(r.DB<<8+min(len(r.Args), 32))
+	if r.Cmd.RunsScript() && slices.ContainsFunc(r.Args[3+len(r.Keys):], looksTagged) {
 		id = ^id
 	}
 	if sa.schedules[id] == nil {
@@ -126,12 +107,12 @@ func (sa *scriptSampler) pay(schedule *sampleSchedule) {
 }
 
 // skip returns a sample that only notes that the script has run unchecked.
-func (sa *scriptSampler) skip(r *affinity.Request, schedule *sampleSchedule) *sample {
+func (sa *scriptSampler) skip(r *affinity.Request, schedule *sampleSchedule) *rewrite {
 	if schedule.taken > 0 {
 		schedule.next = sa.l.now + sampleCost
 	}
 	script := r.Script()
-	return &sample{finish: func(reply []byte) []byte {
+	return &rewrite{finish: func(reply []byte) []byte {
 		if !wasRejected(reply) {
 			sa.l.r.affinities.Ran(script, false)
 		}
@@ -140,7 +121,7 @@ func (sa *scriptSampler) skip(r *affinity.Request, schedule *sampleSchedule) *sa
 }
 
 // probe samples EVAL or EVALSHA.
-func (sa *scriptSampler) probe(s *session, b *backend, r *affinity.Request, schedule *sampleSchedule) (_ *sample, ready bool) {
+func (sa *scriptSampler) probe(s *session, b *backend, r *affinity.Request, schedule *sampleSchedule) (_ *rewrite, ready bool) {
 	l, text := sa.l, r.Args[1]
 	if r.Cmd.Flags.Has(command.FlagScript) {
 		text = l.r.scripts.Text(string(text))
@@ -176,7 +157,7 @@ func (sa *scriptSampler) probe(s *session, b *backend, r *affinity.Request, sche
 		return sa.skip(r, schedule), true
 	}
 	null := s.protocol.AppendAs(nil, resp.AppendNull(nil))
-	return &sample{load, frame, func(reply []byte) []byte {
+	return &rewrite{load, frame, func(reply []byte) []byte {
 		reply, report := probe.Unwrap(reply, null)
 		if report != nil {
 			run.AccessAll(sa.catalog, report.Commands)

@@ -346,11 +346,8 @@ func (sp *splitter) broadcast(s *session, cmd *command.Command, args [][]byte, f
 		if cmd.Join == command.JoinCount {
 			pieces[i].b.send(sp.newPart(q, len(pieces)+i), ownKeysFrame)
 		}
-		// Without its label, a server that restarts before the next heartbeat would have data of unknown origin.
-		if relabel := l.table.Relabel[pieces[i].b.srv.Group]; relabel != nil && cmd.Flags.Has(command.FlagFlush) {
-			extra := l.newRequest(nil, 0)
-			extra.readonly, extra.then = true, func(l *loop, q *request, _ []byte) { l.freeRequest(q) }
-			pieces[i].b.send(extra, relabel)
+		if cmd.Flags.Has(command.FlagFlush) {
+			pieces[i].b.relabel()
 		}
 	}
 	return true

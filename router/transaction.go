@@ -5,14 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"codis/router/acl"
 	"codis/router/affinity"
 	"codis/router/command"
 	"codis/router/internal/cursor"
-	"codis/router/internal/merge"
 	"codis/router/internal/routing"
 	"codis/router/resp"
 )
@@ -115,8 +113,8 @@ type queued struct {
 	script []byte
 	// login switches to the user that its script runs as.
 	login [][]byte
-	// sample is set if its script is observed.
-	sample *sample
+	// rewrite is set if it is not sent or answered as it is.
+	rewrite *rewrite
 	// denied is its reply if its permission was revoked after it was queued. It is not sent then.
 	denied []byte
 }
@@ -231,15 +229,15 @@ func (t *txState) queue(s *session, cmd *command.Command, args [][]byte, frame [
 func (t *txState) check(s *session, cmd *command.Command, args [][]byte) (slot int, refusal []byte) {
 	switch {
 	case cmd == nil && len(args[0]) > len(adminPrefix) && strings.EqualFold(string(args[0][:len(adminPrefix)]), adminPrefix):
-		return 0, notInTransaction(string(args[0]))
+		return 0, resp.AppendError(nil, notInTransaction(string(args[0])))
 	case cmd == nil:
 		return 0, command.AppendUnknown(nil, args)
 	case !cmd.CheckArity(len(args)):
 		return 0, cmd.AppendArityError(nil)
 	case !cmd.Supported():
 		return 0, cmd.AppendText(nil)
-	case !cmd.InTransactions():
-		return 0, notInTransaction(cmd.Name)
+	case !cmd.InTransactions() && !needsNode(cmd) && !needsDatabase(cmd), cmd.Name == "flushall" && !s.l.table.OneGroup:
+		return 0, resp.AppendError(nil, notInTransaction(cmd.Name))
 	}
 	if refusal := s.l.table.Limits.DisabledError(cmd); refusal != "" {
 		return 0, []byte(refusal)
@@ -255,8 +253,8 @@ func (t *txState) check(s *session, cmd *command.Command, args [][]byte) (slot i
 	return slot, nil
 }
 
-func notInTransaction(name string) []byte {
-	return resp.AppendError(nil, "ERR "+displayName(name)+" is not supported in a transaction by this proxy")
+func notInTransaction(name string) string {
+	return "ERR " + displayName(name) + " is not supported in a transaction by this proxy"
 }
 
 // exec sends the transaction to the master of its keys. During a pause, it waits as a whole (COMMANDS T3).
@@ -279,6 +277,8 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 	case tx.separated != nil:
 		s.answer(cmd, resp.AppendError(nil, t.deny(s, cmd, s.login.redact(tx.separated))))
 		return true
+	case !t.awaitInfo(s):
+		return false
 	case tx.split:
 		return t.execSplit(s, cmd)
 	}
@@ -297,7 +297,7 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 	}
 	all := make([]int, len(tx.commands))
 	for i := range all {
-		if ready, taken := t.prepareScript(s, cmd, b, tx, i); !ready {
+		if ready, taken := t.prepare(s, cmd, b, tx, i); !ready {
 			return taken
 		}
 		all[i] = i
@@ -320,17 +320,21 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 	return true
 }
 
-// prepareScript is scriptGuard.prepare for a queued command. It discards the transaction if it has replied.
-func (t *txState) prepareScript(s *session, cmd *command.Command, b *backend, tx *transaction, i int) (ready, taken bool) {
-	c := &tx.commands[i]
-	if !c.cmd.RunsScript() || c.denied != nil {
+// prepare does what must precede a queued command. It discards the transaction if it has replied.
+func (t *txState) prepare(s *session, cmd *command.Command, b *backend, tx *transaction, i int) (ready, taken bool) {
+	switch c := &tx.commands[i]; {
+	case c.denied != nil || c.cmd.InTransactions() && !c.cmd.RunsScript():
 		return true, false
+	case !c.cmd.RunsScript():
+		ready, taken = c.prepareServerWide(s, cmd, b, tx.request(i).Args)
+	default:
+		r := tx.request(i)
+		if c.login, ready, taken = s.l.scriptGuard.prepare(s, b, cmd, r); ready && c.rewrite == nil {
+			c.rewrite, ready = s.l.scriptSampler.start(s, b, r)
+		}
 	}
-	r := tx.request(i)
-	if c.login, ready, taken = s.l.scriptGuard.prepare(s, b, cmd, r); taken {
+	if taken {
 		t.reset(s)
-	} else if ready && c.sample == nil {
-		c.sample, ready = s.l.scriptSampler.start(s, b, r)
 	}
 	return ready, taken
 }
@@ -404,6 +408,8 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 		}
 		if cmd := tx.commands[i].cmd; cmd.RunsScript() {
 			l.enterScript(q, cmd)
+		} else if cmd.Flags.Has(command.FlagFlush) {
+			l.enter(q, everySlot)
 		}
 	}
 	q.then = func(l *loop, q *request, reply []byte) {
@@ -416,93 +422,13 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 		done(l, reply)
 	}
 	b.send(q, l.frame)
-}
-
-const (
-	multiFrame = "*1\r\n$5\r\nMULTI\r\n"
-	execFrame  = "*1\r\n$4\r\nEXEC\r\n"
-)
-
-func appendSelect(dst []byte, db int) []byte {
-	return resp.AppendCommandStrings(dst, "SELECT", strconv.Itoa(db))
-}
-
-// appendFrames writes MULTI, the commands and EXEC for a connection. It selects each command's database, and the
-// connection's own again at the end. That is inside the transaction, so that it cannot fail alone.
-func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]byte, replyEdits) {
-	var edits replyEdits
-	db := b.key.db()
-	use := func(next, written int) {
-		if next != db {
-			db, dst, edits.hidden = next, appendSelect(dst, next), append(edits.hidden, written+len(edits.hidden))
+	for _, i := range commands {
+		if cmd := tx.commands[i].cmd; cmd.Flags.Has(command.FlagFlush) {
+			b.relabel()
+		} else if cmd.Flags.Has(command.FlagLearned) {
+			l.scriptSampler.sampleModule(b, tx.request(i))
 		}
 	}
-	dst = append(dst, multiFrame...)
-	for k, i := range commands {
-		c := &tx.commands[i]
-		if denied := c.denied; denied != nil { // PING is its placeholder
-			dst = append(dst, pingFrame...)
-			edits.change(k, func([]byte) []byte { return denied })
-			continue
-		}
-		use(c.db, k)
-		for _, step := range c.login {
-			dst, edits.hidden = append(dst, step...), append(edits.hidden, k+len(edits.hidden))
-		}
-		if scan := c.scan; scan != nil {
-			edits.change(k, func(reply []byte) []byte { return scan.AppendReply(nil, reply, b.srv.runID) })
-		}
-		if c.sample != nil {
-			edits.change(k, c.sample.finish)
-		}
-		dst = append(dst, c.sample.prepare(b, tx.frame(i))...)
-		if c.login != nil {
-			dst, edits.hidden = appendLogout(dst, b), append(edits.hidden, k+1+len(edits.hidden))
-		}
-	}
-	use(b.key.db(), len(commands))
-	return append(dst, execFrame...), edits
-}
-
-// replyEdits turns a server's reply to EXEC into the client's. Positions are those in the server's reply.
-type replyEdits struct {
-	// changes turn the reply to one command into the client's.
-	changes map[int]func(reply []byte) []byte
-	// hidden are the positions of the router's own commands, in order.
-	hidden []int
-}
-
-// change edits the reply to the client's command k, which is about to be appended.
-func (e *replyEdits) change(k int, edit func(reply []byte) []byte) {
-	if e.changes == nil {
-		e.changes = map[int]func([]byte) []byte{}
-	}
-	e.changes[k+len(e.hidden)] = edit
-}
-
-func (e replyEdits) apply(reply []byte, b *backend) []byte {
-	count, at, ok := resp.ArrayLen(reply)
-	if !ok || count < 0 {
-		return reply
-	}
-	dst := resp.AppendArray(nil, count-len(e.hidden))
-	for i := 0; at < len(reply); i++ {
-		var element resp.ReplyScanner
-		n, _ := element.Next(reply[at:])
-		switch edit := e.changes[i]; {
-		case n == 0:
-			return merge.AppendUnexpected(dst[:0])
-		case len(e.hidden) > 0 && e.hidden[0] == i:
-			e.hidden = e.hidden[1:]
-			checkLogout(b, reply[at:at+n])
-		case edit != nil:
-			dst = append(dst, edit(reply[at:at+n])...)
-		default:
-			dst = append(dst, reply[at:at+n]...)
-		}
-		at += n
-	}
-	return dst
 }
 
 // revokedText and revokedReasons make up Redis's error for a revoked command in a transaction.

@@ -9,7 +9,9 @@ import (
 func (t *txState) place(l *loop, r *affinity.Request) (int, error) {
 	tx, splits := t.open, l.table.Limits.SplitTransactions
 	slot, err := l.locator.locate(r)
-	if slot == everySlot && r.Cmd.Policy != command.PolicySplit {
+	if slot == noSlot && needsDatabase(r.Cmd) {
+		slot, err = l.locator.locateDatabase(r)
+	} else if slot == everySlot && r.Cmd.Policy != command.PolicySplit {
 		_, err = l.locator.admit(r)
 	}
 	if err != nil || slot == noSlot {

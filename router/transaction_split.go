@@ -78,7 +78,7 @@ func (t *txState) parts(s *session, cmd *command.Command, tx *transaction) (part
 			}
 			at, parts = len(parts), append(parts, &txPart{b: b})
 		}
-		if ready, taken := t.prepareScript(s, cmd, parts[at].b, tx, i); !ready {
+		if ready, taken := t.prepare(s, cmd, parts[at].b, tx, i); !ready {
 			return nil, nil, taken
 		}
 		parts[at].commands = append(parts[at].commands, i)

@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -82,5 +83,34 @@ func TestE_SessionsLive(t *testing.T) {
 	}
 	if len(heard) != n+1 {
 		t.Errorf("%d keys are said to be gone, %d are", len(heard), n+1)
+	}
+}
+
+// TestE_ClassesOfTheServer sets the classes that only newer servers have, and expects the server's own answer and events.
+func TestE_ClassesOfTheServer(t *testing.T) {
+	t.Parallel()
+	plain := resptest.StartRedis(t)
+	c := newCluster(t, 1, []string{resptest.StartRedis(t).Addr}, []string{resptest.StartRedis(t).Addr})
+	for _, classes := range []string{"KEAoc", "KEQ", "KEASTIV"} {
+		_, want := try(t, plain.Addr, "CONFIG", "SET", "notify-keyspace-events", classes)
+		if _, got := try(t, c.addr(0), "CONFIG", "SET", "notify-keyspace-events", classes); (got == nil) != (want == nil) {
+			t.Fatalf("%s: got %v, want %v", classes, got, want)
+		}
+	}
+	if !strings.Contains(plain.Setting(t, "notify-keyspace-events"), "S") {
+		return // this server has no subkey events
+	}
+	for i := range 8 { // in both groups
+		key := fmt.Sprint("h|", i)
+		for _, channel := range []string{"__subkeyspace@0__:" + key, "__subkeyevent@0__:hset", "__subkeyspaceitem@0__:" + key + "\nf", "__subkeyspaceevent@0__:hset|" + key} {
+			listener := dialNode(t, c.addr(0))
+			if _, err := listener.Do(t.Context(), "SUBSCRIBE", channel); err != nil {
+				t.Fatal(err)
+			}
+			do(t, c.addr(0), "HSET", key, "f", "v")
+			if _, err := listener.Receive(within(t, patience)); err != nil {
+				t.Fatalf("%q: %v", channel, err)
+			}
+		}
 	}
 }

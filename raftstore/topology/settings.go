@@ -145,7 +145,7 @@ var definitions = []Setting{
 		Help: "maximum memory per node for all clients together; 0: a quarter of its RAM, cgroup limit or rlimit"},
 	{Name: "node-replace-after", Kind: KindDuration, Default: "0", Min: 0, Max: int64(365 * 24 * time.Hour),
 		Help: "time after which an unreachable voter is replaced by a learner, if three voters are reachable; 0: never"},
-	{Name: "notify-keyspace-events", Since: 5, Kind: KindText, Letters: "KEg$lshzxetdmnA",
+	{Name: "notify-keyspace-events", Since: 5, Kind: KindText, Letters: "$abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ",
 		Help: "keyspace events that clients can subscribe to, as in redis.conf, such as Ex; empty: each server's own setting"},
 	{Name: "on-quorum-loss", Kind: KindChoice, Default: "stop", Choices: []string{"stop", "reads", "serve"},
 		Help: "behavior of a node without a lease: reject commands with keys (stop), serve only reads (reads), or serve everything (serve), which blocks migrations while a node is unreachable"},

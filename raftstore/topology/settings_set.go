@@ -32,8 +32,16 @@ func (b SettingsSet) word() string { return "settings-set" }
 // since is the format of the setting. All versions refuse a setting that does not
 // exist.
 func (b SettingSet) since() Format {
+	if b.HasNewEvents() {
+		return 7
+	}
 	d, _ := FindSetting(b.Name)
 	return d.Since
+}
+
+// HasNewEvents reports whether b sets notify-keyspace-events to classes that Redis 7.0 and older formats lack.
+func (b SettingSet) HasNewEvents() bool {
+	return b.Name == "notify-keyspace-events" && strings.Trim(b.Value, "KEg$lshzxetdmnA") != ""
 }
 
 func (b SettingsSet) since() Format {

@@ -133,9 +133,11 @@ type ScriptRun struct {
 	ruled []Key
 }
 
-// Script identifies the script of EVAL, EVALSHA or FCALL.
+// Script identifies the script of EVAL, EVALSHA or FCALL. A module command stands for itself.
 func (r *Request) Script() Script {
 	switch {
+	case !r.Cmd.RunsScript():
+		return Script{strings.ToUpper(printable([]byte(r.Cmd.Name))), r.DB}
 	case r.Cmd.Flags.Has(command.FlagScriptText):
 		return Script{scripts.SHA(r.Args[1]), r.DB}
 	case r.Cmd.Flags.Has(command.FlagScript):

@@ -109,6 +109,7 @@ func (k *Catalog) learn(r *row) {
 
 func (k *Catalog) add(c *Command) {
 	c.Flags |= FlagLearned
+	c.completeSpecs()
 	c.apply(learnedDecision(c))
 	if c.Flags.Has(FlagWholeDatabase) {
 		c.specs, c.Key, c.First, c.Last, c.Step = nil, 0, 0, 0, 0
@@ -125,6 +126,25 @@ func (k *Catalog) add(c *Command) {
 		c.ID = uint16(k.lastID)
 	}
 	k.learned[c.Name] = c
+}
+
+// completeSpecs adds the keys that well-known modules do not declare, at least in some versions.
+func (c *Command) completeSpecs() {
+	keys := func(from, last int) keySpec {
+		return keySpec{flags: keyRO | keyAccess, begin: beginIndex, pos: from, find: findRange, lastKey: last, step: 1}
+	}
+	if c.First != 1 || c.Last != 1 || len(c.specs) != 1 {
+		return
+	}
+	switch c.Name {
+	case "cms.merge", "tdigest.merge": // destination numkeys source...
+		c.specs = append(c.specs, keySpec{flags: keyRO | keyAccess, begin: beginIndex, pos: 2, find: findKeynum, firstIn: 1, step: 1})
+		c.Key, c.Flags = 0, c.Flags|FlagMovableKeys
+	case "json.mget": // key... path
+		c.specs, c.Key, c.Last = []keySpec{keys(1, -2)}, 0, -2
+	case "ts.createrule", "ts.deleterule": // source destination
+		c.specs, c.Key, c.Last = append(c.specs, keys(2, 0)), 0, 2
+	}
 }
 
 // learnedDecision forwards a command only if its description shows that it is safe on a shared connection.

@@ -3,7 +3,9 @@
 package backend
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -44,6 +46,28 @@ func WithTimeFraction(ctx context.Context, part float64) (context.Context, conte
 		return context.WithCancel(ctx)
 	}
 	return context.WithTimeout(ctx, time.Duration(part*float64(time.Until(deadline))))
+}
+
+// TrySetting returns a server's error for a value of a parameter. The transaction restores the old value before any other
+// client can notice.
+func TrySetting(ctx context.Context, t redis.Target, name, value string) error {
+	client, err := redis.Dial(ctx, t)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	old, err := client.Do(ctx, "CONFIG", "GET", name)
+	if err != nil || len(old.Array) != 2 {
+		return cmp.Or(err, errors.New("unknown parameter"))
+	}
+	replies, err := client.Pipeline(ctx, []string{"MULTI"}, []string{"CONFIG", "SET", name, value}, []string{"CONFIG", "SET", name, old.Array[1].Text()}, []string{"EXEC"})
+	if err != nil {
+		return err
+	}
+	if results := replies[3].Array; len(results) > 0 {
+		return results[0].Err()
+	}
+	return replies[3].Err()
 }
 
 // SyncProgress describes the progress of a full sync.

@@ -1,0 +1,29 @@
+/* A module whose commands declare only their first key, as RedisBloom's CMS.MERGE does. Each returns the total length
+ * of the strings that its other arguments name. */
+#include <stddef.h>
+
+static void (*SetModuleAttribs)(void *, const char *, int, int);
+static int (*CreateCommand)(void *, const char *, void *, const char *, int, int, int);
+static void *(*OpenKey)(void *, void *, int);
+static void (*CloseKey)(void *);
+static size_t (*ValueLength)(void *);
+static int (*ReplyWithLongLong)(void *, long long);
+
+static int lengths(void *ctx, void **argv, int argc) {
+	long long total = 0;
+	for (int i = 2; i < argc; i++) {
+		void *key = OpenKey(ctx, argv[i], 1);
+		total += ValueLength(key);
+		CloseKey(key);
+	}
+	return ReplyWithLongLong(ctx, total);
+}
+
+int RedisModule_OnLoad(void *ctx) {
+	int (*get)(const char *, void *) = *(void **)ctx;
+#define LOAD(name) get("RedisModule_" #name, &name)
+	LOAD(SetModuleAttribs), LOAD(CreateCommand), LOAD(OpenKey), LOAD(CloseKey), LOAD(ValueLength), LOAD(ReplyWithLongLong);
+	SetModuleAttribs(ctx, "undeclared", 1, 1);
+	return CreateCommand(ctx, "cms.merge", lengths, "write", 1, 1, 1) || CreateCommand(ctx, "json.mget", lengths, "readonly", 1, 1, 1) ||
+	       CreateCommand(ctx, "other.merge", lengths, "write", 1, 1, 1);
+}

@@ -1,0 +1,95 @@
+package router
+
+import (
+	"strconv"
+
+	"codis/router/internal/merge"
+	"codis/router/resp"
+)
+
+const (
+	multiFrame = "*1\r\n$5\r\nMULTI\r\n"
+	execFrame  = "*1\r\n$4\r\nEXEC\r\n"
+)
+
+func appendSelect(dst []byte, db int) []byte {
+	return resp.AppendCommandStrings(dst, "SELECT", strconv.Itoa(db))
+}
+
+// appendFrames writes MULTI, the commands and EXEC for a connection. It selects each command's database, and the
+// connection's own again at the end. That is inside the transaction, so that it cannot fail alone.
+func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]byte, replyEdits) {
+	var edits replyEdits
+	db := b.key.db()
+	use := func(next, written int) {
+		if next != db {
+			db, dst, edits.hidden = next, appendSelect(dst, next), append(edits.hidden, written+len(edits.hidden))
+		}
+	}
+	dst = append(dst, multiFrame...)
+	for k, i := range commands {
+		c := &tx.commands[i]
+		if denied := c.denied; denied != nil { // PING is its placeholder
+			dst = append(dst, pingFrame...)
+			edits.change(k, func([]byte) []byte { return denied })
+			continue
+		}
+		use(c.db, k)
+		for _, step := range c.login {
+			dst, edits.hidden = append(dst, step...), append(edits.hidden, k+len(edits.hidden))
+		}
+		if scan := c.scan; scan != nil {
+			edits.change(k, func(reply []byte) []byte { return scan.AppendReply(nil, reply, b.srv.runID) })
+		}
+		if c.rewrite != nil {
+			edits.change(k, c.rewrite.finish)
+		}
+		dst = append(dst, c.rewrite.prepare(b, tx.frame(i))...)
+		if c.login != nil {
+			dst, edits.hidden = appendLogout(dst, b), append(edits.hidden, k+1+len(edits.hidden))
+		}
+	}
+	use(b.key.db(), len(commands))
+	return append(dst, execFrame...), edits
+}
+
+// replyEdits turns a server's reply to EXEC into the client's. Positions are those in the server's reply.
+type replyEdits struct {
+	// changes turn the reply to one command into the client's.
+	changes map[int]func(reply []byte) []byte
+	// hidden are the positions of the router's own commands, in order.
+	hidden []int
+}
+
+// change edits the reply to the client's command k, which is about to be appended.
+func (e *replyEdits) change(k int, edit func(reply []byte) []byte) {
+	if e.changes == nil {
+		e.changes = map[int]func([]byte) []byte{}
+	}
+	e.changes[k+len(e.hidden)] = edit
+}
+
+func (e replyEdits) apply(reply []byte, b *backend) []byte {
+	count, at, ok := resp.ArrayLen(reply)
+	if !ok || count < 0 {
+		return reply
+	}
+	dst := resp.AppendArray(nil, count-len(e.hidden))
+	for i := 0; at < len(reply); i++ {
+		var element resp.ReplyScanner
+		n, _ := element.Next(reply[at:])
+		switch edit := e.changes[i]; {
+		case n == 0:
+			return merge.AppendUnexpected(dst[:0])
+		case len(e.hidden) > 0 && e.hidden[0] == i:
+			e.hidden = e.hidden[1:]
+			checkLogout(b, reply[at:at+n])
+		case edit != nil:
+			dst = append(dst, edit(reply[at:at+n])...)
+		default:
+			dst = append(dst, reply[at:at+n]...)
+		}
+		at += n
+	}
+	return dst
+}

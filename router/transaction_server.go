@@ -1,0 +1,144 @@
+package router
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+
+	"codis/migrate/fence"
+	"codis/raftstore/topology"
+	"codis/router/affinity"
+	"codis/router/command"
+	"codis/router/internal/cursor"
+	"codis/router/resp"
+)
+
+// This file has the commands of a transaction that the node otherwise answers itself or sends to all masters (COMMANDS T6).
+
+// Scripts that hide the cluster's reserved keys.
+const (
+	countScript  = "return redis.call('dbsize') - redis.call('exists', unpack(ARGV))"
+	randomScript = "for i = 1, 100 do local k = redis.call('randomkey') if not k or k:sub(1, #ARGV[1]) ~= ARGV[1] then return k end end"
+)
+
+// needsDatabase reports whether a transaction can have the command only if its database is on one server.
+func needsDatabase(cmd *command.Command) bool {
+	return slices.Contains([]string{"keys", "scan", "randomkey", "dbsize", "flushdb", "flushall"}, cmd.Name)
+}
+
+// needsNode reports whether the node has a part in a queued command that any server can run.
+func needsNode(cmd *command.Command) bool {
+	return cmd.Name == "info" || cmd.Name == "script|load" || cmd.Name == "script|exists"
+}
+
+// locateDatabase returns the slot of a command for which needsDatabase is true.
+func (lc *locator) locateDatabase(r *affinity.Request) (int, error) {
+	refusal, use := errors.New(notInTransaction(r.Cmd.Name)), affinity.Use{Kind: topology.AffinityCommand, Keys: []affinity.Key{{DB: r.DB}}}
+	switch slot, whole := lc.l.table.Placement.DatabaseSlot(r.DB); {
+	case r.Cmd.Name == "flushall" && lc.l.table.OneGroup:
+		return everySlot, nil
+	case r.Cmd.Name == "flushall":
+		return 0, refusal
+	case whole:
+		lc.recordRuled(use)
+		return slot, nil
+	}
+	return everySlot, lc.span(use, fmt.Errorf("%w on several groups: use a single group", refusal))
+}
+
+// awaitInfo reports whether the queued INFO commands have their replies. They describe the node just before EXEC.
+func (t *txState) awaitInfo(s *session) (ready bool) {
+	for i := range t.open.commands {
+		c := &t.open.commands[i]
+		if c.cmd.Local != command.LocalInfo || c.rewrite != nil {
+			continue
+		}
+		l, protocol, describe, resume := s.l, s.protocol, s.description(c.cmd, t.open.request(i).Args), s.awaitStep("INFO")
+		l.r.spawn(func(ctx context.Context) {
+			reply := protocol.AppendAs(nil, describe(ctx))
+			l.post(func() {
+				c.rewrite = &rewrite{frame: []byte(pingFrame), finish: func([]byte) []byte { return reply }}
+				resume()
+			})
+		})
+		return false
+	}
+	return true
+}
+
+// prepareServerWide is prepare for the commands of needsDatabase and needsNode.
+func (c *queued) prepareServerWide(s *session, exec *command.Command, b *backend, args [][]byte) (ready, taken bool) {
+	unchanged := func(reply []byte) []byte { return reply }
+	switch c.cmd.Name {
+	case "flushdb", "flushall": // they concern the paused slots, too
+		return s.awaitSlot(exec, everySlot)
+	case "script|load":
+		s.l.r.scripts.AddLoaded(args[2])
+	case "script|exists":
+		s.l.scripts.loadQueried(b, c.cmd, args)
+	case "dbsize":
+		c.rewrite = &rewrite{frame: resp.AppendCommandStrings(nil, append([]string{"EVAL", countScript, "0"}, fence.CountPermanent()[1:]...)...), finish: unchanged}
+	case "randomkey":
+		c.rewrite = &rewrite{frame: resp.AppendCommandStrings(nil, "EVAL", randomScript, "0", fence.Prefix), finish: unchanged}
+	case "keys":
+		c.rewrite = &rewrite{finish: withoutReserved}
+	case "scan":
+		c.rewrite = scanOnce(s.l, c.db, args)
+	}
+	return true, false
+}
+
+// withoutReserved removes the reserved keys from the reply to KEYS.
+func withoutReserved(reply []byte) []byte {
+	count, header, ok := resp.ArrayLen(reply)
+	if !ok {
+		return reply
+	}
+	var keys []byte
+	for rest := reply[header:]; len(rest) > 0; {
+		var key []byte
+		if key, rest = resp.CutBulk(rest); fence.IsReserved(key) {
+			count--
+		} else {
+			keys = resp.AppendBulk(keys, key)
+		}
+	}
+	return append(resp.AppendArray(nil, count), keys...)
+}
+
+// scanOnce returns a SCAN whose cursors are those of SCAN outside a transaction. It cannot be repeated, so its COUNT is
+// large enough for a truncated cursor to advance.
+func scanOnce(l *loop, db int, args [][]byte) *rewrite {
+	encoded, err := strconv.ParseUint(string(args[1]), 10, 64)
+	if err != nil {
+		return &rewrite{frame: []byte(pingFrame), finish: func([]byte) []byte { return []byte(invalidCursorText) }}
+	}
+	t := l.table.ForDatabase(db)
+	w, ahead := cursor.ParseKeyspace(encoded, t)
+	if ahead {
+		w = cursor.Start(t)
+	}
+	w, more := w.Next(t)
+	if !more {
+		return &rewrite{frame: []byte(pingFrame), finish: func([]byte) []byte { return []byte(scanEndText) }}
+	}
+	p := newPage(w, poolKey(db), args)
+	p.count = max(p.count, laterCount)
+	return &rewrite{frame: p.request(w.Position), finish: func(reply []byte) []byte {
+		next, failure := p.add(t, reply)
+		if failure != nil {
+			return failure
+		}
+		return p.reply(t, next)
+	}}
+}
+
+// relabel restores a group's label after a flush. Without it, a server that restarts before the next heartbeat would have
+// data of unknown origin.
+func (b *backend) relabel() {
+	if frame := b.l.table.Relabel[b.srv.Group]; frame != nil {
+		b.request(frame, func([]byte) {})
+	}
+}
