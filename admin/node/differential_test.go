@@ -3,6 +3,7 @@ package node_test
 import (
 	"context"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"slices"
@@ -15,11 +16,11 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// FuzzLikeRedis runs a generated multi-client scenario against a node and a plain server, and compares every reply and the
-// final data. The low bits of the seed turn on a running migration and the hot-key cache.
+// FuzzLikeRedis runs a generated multi-client scenario against a node and a plain server, and compares every reply, the
+// keyspace events and the final data. The seed also draws the cluster's settings.
 func FuzzLikeRedis(f *testing.F) {
 	resptest.Needs(f, 7, 0)
-	for seed := range uint64(4) {
+	for seed := range uint64(8) {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, seed uint64) {
@@ -28,6 +29,7 @@ func FuzzLikeRedis(f *testing.F) {
 		for range 600 {
 			d.step()
 		}
+		d.compareEvents()
 		d.compareData()
 	})
 }
@@ -48,15 +50,32 @@ type twin struct {
 type differential struct {
 	t *testing.T
 	*rand.Rand
-	migrating            bool
+	features
+	listener             *twin
 	clients, subscribers []*twin
 	observer             *twin
 	serial               int
 	log                  []string
 }
 
+// features are the settings of one run.
+type features struct {
+	migrating, oneGroup, hotKeys, split, rule, events bool
+	scriptKeys                                        string
+	// restricted is the number of clients that log in as a restricted user.
+	restricted int
+}
+
+// drawFeatures takes the layout and the hot-key cache from the seed's low bits, so that a few seeds cover their combinations.
+func drawFeatures(seed uint64, r *rand.Rand) features {
+	return features{migrating: seed&1 != 0, hotKeys: seed&2 != 0, oneGroup: seed&5 == 4, split: r.IntN(2) == 0, rule: r.IntN(2) == 0, events: r.IntN(3) > 0,
+		scriptKeys: []string{"warn", "warn", "allow", "deny"}[r.IntN(4)], restricted: r.IntN(4)}
+}
+
 func newDifferential(t *testing.T, seed uint64) *differential {
-	d := &differential{t: t, Rand: rand.New(rand.NewPCG(seed, 0)), migrating: seed&1 != 0}
+	d := &differential{t: t, Rand: rand.New(rand.NewPCG(seed, 0))}
+	d.features = drawFeatures(seed, d.Rand)
+	t.Logf("%+v", d.features)
 	c, plain := &cluster{tb: t}, resptest.StartRedis(t)
 	cfg := newConfig(t)
 	cfg.Loops = 1 // only one event loop serves blocked clients in order
@@ -64,9 +83,20 @@ func newDifferential(t *testing.T, seed uint64) *differential {
 	t.Cleanup(func() { c.stop(0) })
 	c.start(0)
 	calm(t, c.addr(0))
-	form(t, c, []string{resptest.StartRedis(t).Addr}, []string{resptest.StartRedis(t).Addr})
-	do(t, c.addr(0), "CODIS.CONFIG", "SET", "flush-commands", "yes")
-	if seed&2 != 0 {
+	groups := [][]string{{resptest.StartRedis(t).Addr}}
+	if !d.oneGroup {
+		groups = append(groups, []string{resptest.StartRedis(t).Addr})
+	}
+	form(t, c, groups...)
+	do(t, c.addr(0), "CODIS.CONFIG", "SET", "flush-commands", "yes", "script-keys", d.scriptKeys)
+	if d.split {
+		do(t, c.addr(0), "CODIS.CONFIG", "SET", "transactions", "split")
+	}
+	if d.rule {
+		job := do(t, c.addr(0), "CODIS.COLOCATE", "ADD", "r", "PREFIX", "r:").Int
+		do(t, c.addr(0), "CODIS.JOB", fmt.Sprint(job), "WAIT", "60")
+	}
+	if d.hotKeys {
 		do(t, c.addr(0), "CODIS.CONFIG", "SET", "hot-key-cache", "1mb")
 		do(t, c.addr(0), "CODIS.CONFIG", "SET", "hot-key-reads", "1")
 	}
@@ -77,11 +107,18 @@ func newDifferential(t *testing.T, seed uint64) *differential {
 		return w
 	}
 	d.observer = connect("observer", 2)
-	d.same(d.observer, "ACL SETUSER limited on >secret ~{a}* ~{q}* &* +@all -@hash")
+	d.same(d.observer, "ACL SETUSER limited on >secret ~{a}* ~{q}* ~r:* &* +@all -@hash")
 	for i := range 8 {
 		d.clients = append(d.clients, connect(fmt.Sprint("client ", i), 2+i%2))
 	}
-	d.same(d.clients[0], "AUTH limited secret")
+	for _, w := range d.clients[:d.restricted] {
+		d.same(w, "AUTH limited secret")
+	}
+	if d.events {
+		d.same(d.observer, "CONFIG SET notify-keyspace-events KA")
+		d.listener = connect("listener", 2)
+		d.same(d.listener, "PSUBSCRIBE __keyspace@*")
+	}
 	for i, line := range []string{"SUBSCRIBE news", "PSUBSCRIBE n*"} {
 		d.subscribers = append(d.subscribers, connect("subscriber", 2+i))
 		d.same(d.subscribers[i], line)
@@ -228,9 +265,32 @@ func (d *differential) oneSlot() []string {
 	return d.pick("GET {a}?", "GET {a}?", "SET {a}? #", "INCR {a}?", "DEL {a}?", "HSET {a}h f? #", "HGET {a}h f?", "LPUSH {a}1 #", "SELECT ?", "SELECT ?", "SELECT 99", "PING")
 }
 
+// scriptSet sets the key that its first argument names.
+const scriptSet = `EVAL "return redis.call('set', ARGV[1], ARGV[2])" `
+
+// featured returns commands that behave as on a single server under the run's settings.
+func (d *differential) featured() []string {
+	templates := []string{scriptSet + "1 {a}0 {a}? #; GET {a}1", `EVAL "return {redis.call('incr', KEYS[1])}" 1 {a}?`, "MULTI; " + scriptSet + "1 {a}h {a}? #; GET {a}?; EXEC"}
+	if d.rule {
+		templates = append(templates, "SET r:0 #; RENAME r:0 r:1", "UNWATCH; MULTI; INCR r:?; MGET r:0 r:1; EXEC", scriptSet+"1 r:2 r:? #; GET r:?")
+	}
+	if d.split || d.oneGroup {
+		templates = append(templates, "UNWATCH; MULTI; SET {a}? #; MGET {b}? {c}?; INCR {b}?; EXEC")
+	}
+	if d.oneGroup {
+		templates = append(templates, "MULTI; SET {a}? #; DBSIZE; KEYS {a}1; SCRIPT LOAD return(#); EXEC")
+	}
+	if d.oneGroup && d.scriptKeys != "deny" {
+		templates = append(templates, "GET {a}1; "+scriptSet+"1 {q}x {a}1 #; GET {a}1")
+	}
+	return d.pick(templates...)
+}
+
 func (d *differential) pipeline() (lines []string) {
 	for range 1 + d.IntN(8) {
-		switch d.IntN(6) {
+		switch d.IntN(7) {
+		case 3:
+			lines = append(lines, d.featured()...)
 		case 0:
 			lines = append(lines, "MULTI")
 			for range d.IntN(4) {
@@ -279,9 +339,37 @@ func (d *differential) step() {
 	d.settle()
 }
 
+// compareEvents requires the same keyspace events for each key, in the same order.
+func (d *differential) compareEvents() {
+	if !d.events {
+		return
+	}
+	last := []string{"{a}end", "{b}end", "{c}end", "{q}end", "{r:0}end", "{r:1}end"}
+	for _, key := range last {
+		d.same(d.observer, "SET "+key+" 1")
+	}
+	collect := func(c *rawConn) map[string][]string {
+		events := map[string][]string{}
+		for slices.ContainsFunc(last, func(key string) bool { return events["__keyspace@0__:"+key] == nil }) {
+			message, _, _ := resp.ParseReply([]byte(d.read(c, 1)[0]))
+			// Redis 7.0 does not replicate a consumer that has read nothing, so the target of a migration may create it again.
+			if channel, event := message.Array[2].Text(), message.Array[3].Text(); !d.migrating || event != "xgroup-createconsumer" {
+				events[channel] = append(events[channel], event)
+			}
+		}
+		return events
+	}
+	got, want := collect(d.listener.node), collect(d.listener.plain)
+	for _, channel := range slices.Concat(slices.Collect(maps.Keys(got)), slices.Collect(maps.Keys(want))) {
+		if !slices.Equal(got[channel], want[channel]) {
+			d.fail("%s: got events %v, want %v", channel, got[channel], want[channel])
+		}
+	}
+}
+
 func (d *differential) compareData() {
 	for db := range 2 {
-		d.same(d.observer, fmt.Sprint("SELECT ", db), "MGET {a}0 {a}1 {b}0 {b}1 {c}0 {c}1", "HMGET {a}h f0 f1", "ZRANGE {q}z 0 -1", "XRANGE {q}s - +", "XPENDING {q}s g0", "XPENDING {q}s g1")
+		d.same(d.observer, fmt.Sprint("SELECT ", db), "MGET {a}0 {a}1 {b}0 {b}1 {c}0 {c}1 r:0 r:1", "HMGET {a}h f0 f1", "ZRANGE {q}z 0 -1", "XRANGE {q}s - +", "XPENDING {q}s g0", "XPENDING {q}s g1")
 		for _, list := range []string{"{a}1", "{q}hi", "{q}lo", "{q}in", "{q}out"} {
 			d.same(d.observer, "LRANGE "+list+" 0 -1")
 		}
