@@ -326,7 +326,9 @@ func (b *backend) Readable(data []byte) {
 		}
 		q, reply := b.fifo.pop(), data[used:used+n]
 		took := b.l.now - q.start
-		b.srv.stats.Observe(took, reply)
+		if !q.setup {
+			b.srv.stats.Observe(took, reply)
+		}
 		writes += answeredWrites(q, reply)
 		if took+q.waited >= b.l.slowerThan {
 			b.srv.noteSlow(q)

@@ -212,7 +212,7 @@ func (s *session) query(cmd *command.Command, work func(ctx context.Context) ([]
 func displayName(name string) string { return strings.ToUpper(strings.ReplaceAll(name, "|", " ")) }
 
 // request sends an internal command that changes no data, and passes its reply to done.
-func (b *backend) request(frame []byte, done func(reply []byte)) {
+func (b *backend) request(frame []byte, done func(reply []byte)) *request {
 	q := b.l.newRequest(nil, 0)
 	q.readonly = true
 	q.then = func(l *loop, q *request, reply []byte) {
@@ -220,6 +220,7 @@ func (b *backend) request(frame []byte, done func(reply []byte)) {
 		l.freeRequest(q)
 	}
 	b.send(q, frame)
+	return q
 }
 
 // sendInternal sends an internal command and ignores its reply.
@@ -227,7 +228,7 @@ func (b *backend) sendInternal(frame string) {
 	if len(frame) >= largeRequest && b.largeFor == 0 {
 		return // the server might close the connection
 	}
-	b.request([]byte(frame), func([]byte) {})
+	b.request([]byte(frame), func([]byte) {}).setup = true
 }
 
 // rewrite changes a client's command and its reply.

@@ -71,6 +71,8 @@ type request struct {
 	transaction bool
 	// counted is set when it is a write which WriteCounts has.
 	counted bool
+	// setup marks a command of the node that prepares a client's request. The server's metrics leave it out.
+	setup bool
 	// anyKey is set while a script may write keys outside its slots.
 	anyKey bool
 	also   uint32

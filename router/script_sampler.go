@@ -141,7 +141,7 @@ func (sa *scriptSampler) probe(s *session, b *backend, r *affinity.Request, sche
 				schedule.compiled = scripts.Compiled(reply)
 			}
 			resume()
-		})
+		}).setup = true
 		return nil, false
 	}
 	if schedule.compiled == scripts.SyntaxError {
@@ -155,6 +155,9 @@ func (sa *scriptSampler) probe(s *session, b *backend, r *affinity.Request, sche
 	load, frame := probe.Request(r.Args, sa.layouts, run.RulePrefix())
 	if sa.pay(schedule); schedule.compiled != scripts.Compiles && schedule.compiled != scripts.CompilesOnValkey || len(frame) > limit {
 		return sa.skip(r, schedule), true
+	}
+	if schedule.taken > 1 { // as EVAL would; but SCRIPT LOAD is never evicted, so not for scripts that are generated per call
+		l.scripts.ensureLoaded(b, []byte(script.Name))
 	}
 	null := s.protocol.AppendAs(nil, resp.AppendNull(nil))
 	return &rewrite{load, frame, func(reply []byte) []byte {
