@@ -70,3 +70,13 @@ func TestSplitCommandsInTransaction(t *testing.T) {
 		p.same(strings.Fields(line)...)
 	}
 }
+
+// A BullMQ flow is one transaction with a script for each queue.
+func TestRefusedTransactionNeedsOneRule(t *testing.T) {
+	t.Parallel()
+	r, _ := newCluster(t, 2, Config{})
+	w := dialWire(t, r)
+	w.wantPart("OK", "MULTI")
+	w.wantPart("CROSSSLOT", "EVAL s 2 bull:parent:id bull:parent:meta")
+	w.wantPart("run CODIS.COLOCATE ADD bull PREFIX bull:\r", "EVAL s 2 bull:child:id bull:child:meta")
+}

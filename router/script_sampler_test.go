@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"codis/raftstore/topology"
+	"codis/router/affinity"
 	"codis/router/internal/scripts"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
@@ -72,7 +73,7 @@ func TestOneScriptCallIsEnoughToDetect(t *testing.T) {
 	} {
 		r.ForgetAffinities(t.Context())
 		w.do("EVAL", c.script, "1", c.key, c.arg)
-		got := suggested(t, r)
+		got := fmt.Sprint(affinity.Suggest(&topology.State{Rules: []topology.Rule{jobsRule}}, r.Affinities(t.Context())))
 		if !strings.Contains(got, c.want) {
 			t.Errorf("%s: suggested %s, want %s", c.script, got, c.want)
 		}

@@ -97,6 +97,8 @@ type transaction struct {
 	frames   []byte
 	// user is the version of the user that the commands were last checked against.
 	user *acl.User
+	// refused has a key of each command that was refused for spanning slots.
+	refused []affinity.Key
 	// reads are the keys to track.
 	reads []string
 }

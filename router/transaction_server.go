@@ -108,7 +108,7 @@ func withoutReserved(reply []byte) []byte {
 	return append(resp.AppendArray(nil, count), keys...)
 }
 
-// scanOnce returns a SCAN whose cursors are those of SCAN outside a transaction. It cannot be repeated, so its COUNT is
+// scanOnce returns a SCAN with the same cursors as outside a transaction. It cannot be repeated, so its COUNT is
 // large enough for a truncated cursor to advance.
 func scanOnce(l *loop, db int, args [][]byte) *rewrite {
 	encoded, err := strconv.ParseUint(string(args[1]), 10, 64)

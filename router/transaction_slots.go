@@ -1,6 +1,9 @@
 package router
 
 import (
+	"slices"
+
+	"codis/raftstore/topology"
 	"codis/router/affinity"
 	"codis/router/command"
 )
@@ -12,6 +15,9 @@ func (t *txState) place(l *loop, r *affinity.Request) (int, error) {
 	if slot == noSlot && needsDatabase(r.Cmd) {
 		slot, err = l.locator.locateDatabase(r)
 	} else if slot == everySlot && r.Cmd.Policy != command.PolicySplit {
+		if !l.table.OneGroup {
+			t.recordRefused(l, r)
+		}
 		_, err = l.locator.admit(r)
 	}
 	if err != nil || slot == noSlot {
@@ -34,6 +40,18 @@ func (t *txState) place(l *loop, r *affinity.Request) (int, error) {
 
 // refusalContext is how many earlier commands are recorded with each one that is refused.
 const refusalContext = 16
+
+// recordRefused records a command that spans slots together with the earlier ones that did. They are not queued, so the
+// next attempt would otherwise need another rule.
+func (t *txState) recordRefused(l *loop, r *affinity.Request) {
+	tx := t.open
+	if len(r.Keys) == 0 || len(tx.refused) >= refusalContext {
+		return
+	}
+	if tx.refused = append(tx.refused, affinity.Keep(r.DB, r.Args[r.Keys[0]])); len(tx.refused) > 1 {
+		l.r.affinities.Observe(affinity.Use{Kind: topology.AffinityTransaction, Keys: r.AppendKeys(slices.Clone(tx.refused))})
+	}
+}
 
 // observe collects the watched keys and those of the first n commands.
 func (t *txState) observe(n int) *affinity.Transaction {

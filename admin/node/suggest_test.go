@@ -121,6 +121,9 @@ func TestRuleInUseIsNotDeleted(t *testing.T) {
 	}
 	run("CODIS.COLOCATE DEL idle")
 	run("CODIS.COLOCATE DEL script SEPARATE")
+	run("CODIS.MIGRATE 0 1023 1")
+	run("CODIS.COLOCATE DEL multi") // one group needs no rule
+	wantRefusal(t, addr, "CODIS.REBALANCE", "PREFIX m:")
 }
 
 func TestSplitTransactionsAreStillProtected(t *testing.T) {

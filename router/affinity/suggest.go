@@ -54,7 +54,8 @@ func Suggest(state *topology.State, record Record) (list []Suggestion) {
 	var needs, byPrefix, remarks []Suggestion
 	var batches Record
 	record = slices.DeleteFunc(slices.Clone(record), func(a topology.Affinity) bool {
-		return a.Kind == topology.AffinityRuled || ignored(a, state.Settings) || placed(a.Keys, placement)
+		return a.Kind == topology.AffinityRuled && slices.ContainsFunc(state.Rules, func(r topology.Rule) bool { return overlap(a.Keys, keysOf(r)) }) ||
+			ignored(a, state.Settings) || placed(a.Keys, placement)
 	})
 	// inDatabaseRule reports whether a key's database has or gets a rule, which cannot include keys of another.
 	inDatabaseRule := func(key topology.KeyPrefix) bool {
@@ -118,10 +119,7 @@ func Suggest(state *topology.State, record Record) (list []Suggestion) {
 // Need describes the recorded traffic that needs a rule, or returns "".
 func Need(state *topology.State, record Record, rule topology.Rule) string {
 	rest := topology.State{Rules: slices.DeleteFunc(slices.Clone(state.Rules), func(r topology.Rule) bool { return r.Name == rule.Name })}
-	without, own := rest.Placement(), prefixesOf(rule)
-	if own == nil {
-		own = []topology.KeyPrefix{{DB: *rule.DB}}
-	}
+	without, own := rest.Placement(), keysOf(rule)
 	var keys []topology.KeyPrefix
 	var scripts []string
 	for _, a := range record {
@@ -142,7 +140,7 @@ func Need(state *topology.State, record Record, rule topology.Rule) string {
 // scriptKeys returns the prefixes within a rule that scripts use.
 func (r Record) scriptKeys(rule []topology.KeyPrefix) (keys []topology.KeyPrefix) {
 	for _, a := range r {
-		if a.Kind == topology.AffinityScript && overlap(rule, a.Keys) {
+		if len(a.Scripts) > 0 && a.Kind != kindUnchecked && overlap(rule, a.Keys) {
 			keys = append(keys, a.Keys...)
 		}
 	}
@@ -170,10 +168,10 @@ func ignored(a topology.Affinity, settings topology.Settings) bool {
 	switch a.Kind {
 	case topology.AffinityBatch:
 		return settings.Text("transactions") == "split"
-	case topology.AffinityScript:
-		return settings.Text("script-keys") == "allow"
+	case kindUnchecked:
+		return settings.Text("script-keys") != "warn"
 	}
-	return a.Kind == kindUnchecked && settings.Text("script-keys") != "warn"
+	return (a.Kind == topology.AffinityScript || len(a.Scripts) > 0) && settings.Text("script-keys") == "allow"
 }
 
 // placed reports whether rules put all the keys in one slot.
@@ -204,6 +202,14 @@ func prefixesOf(rule topology.Rule) (keys []topology.KeyPrefix) {
 		keys = append(keys, topology.KeyPrefix{DB: db, Prefix: prefix})
 	}
 	return keys
+}
+
+// keysOf is prefixesOf, with the empty prefix for a database rule.
+func keysOf(rule topology.Rule) []topology.KeyPrefix {
+	if len(rule.Prefixes) == 0 {
+		return []topology.KeyPrefix{{DB: *rule.DB}}
+	}
+	return prefixesOf(rule)
 }
 
 // absorb adds s to the list, joined with all that must be in the same rule.
