@@ -6,6 +6,8 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -103,10 +105,12 @@ func TestRestartedNodeDoesNotUseOutdatedUsers(t *testing.T) {
 func TestScriptUsersAreDeletedWithTheirCaller(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
-	server := resptest.StartRedis(t)
+	server := resptest.StartRedis(t, resptest.WithFile)
 	for _, name := range []string{"operator", acl.ScriptUserPrefix + "0123456789abcdef", acl.ScriptUser("bob", "removed-node", "0-1")} {
 		server.Do(t, "ACL", "SETUSER", name)
 	}
+	server.Do(t, "ACL", "SETUSER", acl.ScriptUserPrefix+"0123456789abcdef", "~o'brien")
+	server.Do(t, "CONFIG", "REWRITE") // as after a switchover under an earlier version
 	c := newCluster(t, 1, []string{server.Addr})
 	for _, name := range []string{"ann", "bob"} {
 		do(t, c.addr(0), "ACL", "SETUSER", name, "on", ">x", "~k", "+@all")
@@ -120,6 +124,28 @@ func TestScriptUsersAreDeletedWithTheirCaller(t *testing.T) {
 		if len(users.Array) != 3 || !containsAll(flat(users), []string{"default", "operator", acl.ScriptUser("bob", "n1", "")}) {
 			return errors.New(flat(users))
 		}
+		if saved, err := os.ReadFile(filepath.Join(server.Dir, "redis.conf")); err != nil || bytes.Contains(saved, []byte("\nuser "+acl.ScriptUserPrefix+"0123")) {
+			return errors.Join(err, errors.New(string(saved)))
+		}
 		return nil
 	})
+	server.Restart(t)
+}
+
+func TestEventStreamEndsWithPermission(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	c.protect()
+	for _, change := range []string{"resetkeys", "role:none", "resetpass"} {
+		c.as(0, "admin", "boss", "ACL", "SETUSER", "ann", "on", ">x", "allkeys", "role:read")
+		_, token := c.token(0, "ann", "x")
+		events := c.events(0, token)
+		c.as(0, "admin", "boss", "ACL", "SETUSER", "ann", change)
+		c.as(0, "admin", "boss", "ACL", "SETUSER", "after-"+change, "off")
+		for events.Scan() {
+			if strings.Contains(events.Text(), "after-"+change) {
+				t.Fatalf("the stream continues after %s", change)
+			}
+		}
+	}
 }

@@ -13,8 +13,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// firstOverview returns the first overview event of a session's stream.
-func (c *cluster) firstOverview(node int, token string) string {
+// events returns the lines of a session's event stream.
+func (c *cluster) events(node int, token string) *bufio.Scanner {
 	c.tb.Helper()
 	r, err := http.NewRequestWithContext(c.tb.Context(), "GET", "http://"+c.cfgs[node].HTTPAddr+"/api/v1/events", nil)
 	if err != nil {
@@ -25,8 +25,16 @@ func (c *cluster) firstOverview(node int, token string) string {
 	if err != nil {
 		c.tb.Fatal(err)
 	}
-	defer answer.Body.Close()
-	for lines := bufio.NewScanner(answer.Body); lines.Scan(); {
+	c.tb.Cleanup(func() { answer.Body.Close() })
+	if answer.StatusCode != http.StatusOK {
+		c.tb.Fatal(answer.Status)
+	}
+	return bufio.NewScanner(answer.Body)
+}
+
+func (c *cluster) firstOverview(node int, token string) string {
+	c.tb.Helper()
+	for lines := c.events(node, token); lines.Scan(); {
 		if lines.Text() == "event: overview" && lines.Scan() {
 			return lines.Text()
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -67,8 +68,22 @@ func pruneServer(ctx context.Context, server redis.Target, state func() *topolog
 		names = append(names, name.Text())
 	}
 	s := state() // after the list, so that it has the owner of every new user
-	if obsolete := acl.ObsoleteScriptUsers(names, maps.Keys(s.Users), maps.Keys(s.Nodes)); len(obsolete) > 0 {
-		_, err = c.Do(ctx, append([]string{"ACL", "DELUSER"}, obsolete...)...)
+	obsolete := acl.ObsoleteScriptUsers(names, maps.Keys(s.Users), maps.Keys(s.Nodes))
+	if len(obsolete) == 0 {
+		return err
+	}
+	if _, err := c.Do(ctx, append([]string{"ACL", "DELUSER"}, obsolete...)...); err != nil || !slices.ContainsFunc(obsolete, isFromFormat6) {
+		return err
+	}
+	// If this process has saved such a user, the server may be unable to start until the file is rewritten.
+	stats, err := c.Do(ctx, "INFO", "commandstats")
+	if strings.Contains(stats.Text(), "cmdstat_config|rewrite:") {
+		_, err = c.Do(ctx, "CONFIG", "REWRITE")
 	}
 	return err
+}
+
+// isFromFormat6 reports whether a script user was created by a version that left quotes in its patterns.
+func isFromFormat6(name string) bool {
+	return !strings.Contains(strings.TrimPrefix(name, acl.ScriptUserPrefix), "-")
 }
