@@ -62,9 +62,10 @@ func (o *Ops) groupAdd(ctx context.Context, who Caller, r NewGroup) (done Notes,
 
 // Attach is a server that is to become a replica of a group.
 type Attach struct {
-	ID    GroupID `words:"gid" json:"id" doc:"Group"`
-	Addr  Addr    `words:"addr" json:"addr" doc:"host:port"`
-	Force bool    `words:"[FORCE]" json:"force" doc:"Overwrite the server's data, and detach it from its current master"`
+	ID     GroupID `words:"gid" json:"id" doc:"Group"`
+	Addr   Addr    `words:"addr" json:"addr" doc:"host:port"`
+	Force  bool    `words:"[FORCE]" json:"force" doc:"Overwrite the server's data, and detach it from its current master"`
+	DryRun bool    `words:"[DRYRUN]" json:"dry_run" doc:"Check the server and show what would be deleted, without changing anything"`
 }
 
 // groupAttach checks a server and adds it to a group as a replica. An empty master is
@@ -84,8 +85,8 @@ func (o *Ops) groupAttach(ctx context.Context, who Caller, r Attach) (done Notes
 		return done, operation.ServerError(err, "cannot query the group's master")
 	}
 	a.Master = &facts
-	if err := a.Add(ctx, addr); err != nil {
-		return done, err
+	if err := a.Add(ctx, addr); err != nil || r.DryRun {
+		return Notes{Notes: a.Notes}, err
 	}
 	if err := a.Replicate(ctx); err != nil {
 		return done, err

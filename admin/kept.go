@@ -84,11 +84,18 @@ type resync struct {
 	ID    GroupID `words:"gid" json:"id" doc:"Group"`
 	Addr  Addr    `words:"addr" json:"addr" doc:"host:port"`
 	Force bool    `words:"[FORCE]" json:"force" doc:"Overwrite its data even if no copy can be kept, or if the data belongs to another group"`
+	lossPreview
 }
 
 func (o *Ops) groupResync(ctx context.Context, who Caller, r resync) (done Notes, err error) {
 	if _, err := groupOf(o.cfg.Store.State(), int(r.ID)); err != nil {
 		return done, err
+	}
+	if r.DryRun {
+		step := failover.Step{Action: failover.StepResync, Addr: string(r.Addr), Full: true, Force: true}
+		verdict := o.assess(ctx, int(r.ID), step)
+		step.Force = r.Force
+		return Notes{Notes: failover.Describe(verdict, step)}, promoterError(verdict.Refusal)
 	}
 	if o.cfg.Safety.Resync == nil {
 		return done, promoterError(errors.ErrUnsupported)

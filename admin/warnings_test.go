@@ -155,7 +155,7 @@ func TestWarnings(t *testing.T) {
 		}, "critical", []string{"server-down", "server-down"}, "restart the server; if all copies are permanently lost, start an empty or restored server and use CODIS.GROUP REPLACE 1 addr FORCE"},
 		{"master down, a replica says that it is one", func(o *Observation) {
 			o.Servers["a:1"], o.Servers["a:2"], o.Prospects = health("down"), health("up master"), map[int]failover.Prospect{1: {Why: "a:2: it may lack writes"}}
-		}, "critical", []string{"server-down"}, "losing ALL keys of the group, because a:2 is empty, run CODIS.GROUP PROMOTE 1 a:2 FORCE"},
+		}, "critical", []string{"server-down"}, "losing every key of the group, because a:2 is empty, run CODIS.GROUP PROMOTE 1 a:2 FORCE"},
 		{"master down, a replica takes over later", func(o *Observation) {
 			o.Servers["a:1"], o.Prospects = health("down"), map[int]failover.Prospect{1: {Candidate: "a:2", Why: "the next failover may be in 53s"}}
 			o.Alarms = []failover.Alarm{{Group: 1, Code: "failover-blocked", Text: "the same"}}

@@ -308,7 +308,7 @@ func (v *verb) run(s *session, words []string) error {
 		return s.showImport(op, args)
 	case op.Do.Answer == reflect.TypeFor[admin.Planned]() && !s.c.Bool("dry-run") && !s.c.Bool("no-wait"):
 		return s.submitAndFollow(op, args)
-	case isOne[admin.Turned](v) && s.c.Bool("force") && !s.c.Bool("dry-run") && !s.json:
+	case op.Name == "CODIS.GROUP" && slices.Contains([]string{"PROMOTE", "REPLACE", "RESYNC", "ATTACH"}, op.Sub) && s.c.Bool("force") && !s.c.Bool("dry-run") && !s.json:
 		s.showLoss(op, args)
 	case op.Sub == "WAIT":
 		return s.waitFor(op, args, len(words) > 2)

@@ -8,9 +8,9 @@ import (
 	"codis/admin"
 )
 
-// showLoss prints what a forced promotion will lose. The promotion itself reports any error, and older nodes have no preview.
+// showLoss prints what a forced command will lose. The command itself reports any error, and older nodes have no preview.
 func (s *session) showLoss(op *admin.Operation, args []string) {
-	var preview admin.Turned
+	var preview admin.Notes
 	if _, err := s.answer(op, append(slices.Clone(args), "DRYRUN"), &preview); err == nil {
 		for _, line := range preview.Notes {
 			s.progress(inLines(line))

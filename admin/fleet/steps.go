@@ -60,7 +60,7 @@ func (t *term) create(ctx context.Context, v View, m topology.ManagedServer) err
 	s := t.cfg.Store.State()
 	for port := v.Reports[m.Node].Port; ; port++ {
 		m.Addr = net.JoinHostPort(hostOf(s.Nodes[m.Node].Addr), strconv.Itoa(port))
-		if _, failed := t.failedStarts[m.Addr]; !failed && !s.UsesAddr(m.Addr) {
+		if _, failed := t.failedStarts[m.Addr]; !failed && !s.UsesAddr(m.Addr) && !slices.Contains(v.Reports[m.Node].Occupied, m.Addr) {
 			m.ID, m.Phase = fmt.Sprintf("%d-%s", port, strings.ToLower(rand.Text()[:8])), topology.ServerNew
 			return t.commit(ctx, topology.Command{Body: topology.ManagedAdd{Server: m}})
 		}

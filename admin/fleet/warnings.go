@@ -77,7 +77,7 @@ func (v View) serverProblems(m topology.ManagedServer) (list []warning.Problem) 
 		list = append(list, warning.Problem{Level: warning.LevelCritical, Code: "group-lost", Subject: warning.Group(m.Group), Group: m.Group,
 			Cause: fmt.Sprintf("all servers of group %d have lost their data", m.Group),
 			Remedy: warning.Advise("restore their directories").
-				Or("if no copy exists and you accept losing ALL keys of the group", warning.Cmd("CODIS.SERVER", "RECREATE", m.Group, "FORCE"))})
+				Or("if no copy exists and you accept losing every key of the group", warning.Cmd("CODIS.SERVER", "RECREATE", m.Group, "FORCE"))})
 	}
 	return list
 }

@@ -71,6 +71,9 @@ func TestForeignReplicaIsOverwrittenOnlyOnRequest(t *testing.T) {
 			if replica.Do(t, "GET", "theirs") != "1" {
 				t.Fatal("the foreign data was overwritten")
 			}
+			if preview := flat(g.do("CODIS.GROUP", "RESYNC", "1", replica.Addr, "DRYRUN")); !strings.Contains(preview, "lost from "+replica.Addr+": all of its keys") {
+				t.Errorf("the preview is %s", preview)
+			}
 			api := newAPIClient(t, g.nodes[0])
 			api.ask(200, "POST /groups/1/servers/"+replica.Addr+"/resync", `{}`)
 			g.settle()
@@ -80,6 +83,91 @@ func TestForeignReplicaIsOverwrittenOnlyOnRequest(t *testing.T) {
 			}
 			api.ask(200, "DELETE /kept/"+c.ID, "")
 		})
+	}
+}
+
+func TestMasterOfARunningClusterIsRefused(t *testing.T) {
+	t.Parallel()
+	ours, theirs := newGuarded(t, nil, 1), newGuarded(t, nil, 1)
+	add := []string{"CODIS.GROUP", "ADD", "2", theirs.groups[0][0].Addr}
+	if _, err := try(t, ours.addr(0), add...); err == nil || !strings.Contains(err.Error(), theirs.nodes[0].Store().State().ClusterID) {
+		t.Fatalf("got %v", err)
+	}
+	theirs.stop(0)
+	waitFor(t, "the server to be accepted", func() error { _, err := try(t, ours.addr(0), add...); return err })
+}
+
+// migrate moves slots, and waits until the target's label records that.
+func (g *guarded) migrate(start, end, to int) {
+	g.t.Helper()
+	g.do("CODIS.JOB", fmt.Sprint(g.do("CODIS.MIGRATE", fmt.Sprint(start), fmt.Sprint(end), fmt.Sprint(to)).Int), "WAIT", "20")
+	received := fmt.Sprintf(`"received":%d`, g.nodes[0].Store().State().Groups[to].Received)
+	waitFor(g.t, "the label", func() error { return lacks(g.groups[to-1][0].Do(g.t, "GET", fence.HeartbeatKey), received) })
+}
+
+func TestDeletedGroupIsForeignToItsSuccessor(t *testing.T) {
+	t.Parallel()
+	g := newGuarded(t, withAOF, 1, 1)
+	server := g.groups[1][0]
+	g.write("k", 100)
+	restore := snapshotFiles(t, server)
+	g.migrate(512, 1023, 1)
+	g.do("CODIS.GROUP", "DEL", "2")
+	g.do("CODIS.GROUP", "ADD", "2", server.Addr)
+	g.migrate(0, 511, 2)
+	g.settle()
+	restore()
+	server.Restart(t)
+	awaitWarning(t, g.addr(0), "foreign-data", "a deleted group 2")
+}
+
+func TestSnapshotFromBeforeAMigrationIsARollback(t *testing.T) {
+	t.Parallel()
+	for _, saved := range []bool{true, false} {
+		g := newGuarded(t, nil, 1, 1)
+		server := g.groups[1][0]
+		g.write("k", 200)
+		server.Do(t, "SAVE")
+		if g.migrate(0, 200, 2); saved {
+			server.Do(t, "SAVE")
+		}
+		server.Restart(t)
+		if !saved {
+			awaitWarning(t, g.addr(0), "data-rollback", "predates the last migration")
+		} else if g.wantKeys("k", 200); strings.Contains(g.history(), "rolled back") {
+			t.Error(g.history())
+		}
+	}
+}
+
+// TestFlushAfterAPromotionIsNoRollback restarts the servers before the leader can write the reserved keys again.
+func TestFlushAfterAPromotionIsNoRollback(t *testing.T) {
+	t.Parallel()
+	g := newGuarded(t, withAOF, 2)
+	g.do("CODIS.GROUP", "PROMOTE", "1", g.groups[0][1].Addr)
+	g.settle()
+	g.do("FLUSHALL")
+	g.write("k", 20)
+	g.do("WAIT", "1", "0")
+	restores := []func(){snapshotFiles(t, g.groups[0][0]), snapshotFiles(t, g.groups[0][1])}
+	g.stop(0)
+	for i, s := range g.groups[0] {
+		restores[i]()
+		s.Restart(t)
+	}
+	g.start(0)
+	if g.wantKeys("k", 20); strings.Contains(g.history(), "rolled back") {
+		t.Error(g.history())
+	}
+}
+
+func TestForcedAttachShowsTheLoss(t *testing.T) {
+	t.Parallel()
+	g, other := newGuarded(t, nil, 1), resptest.StartRedis(t)
+	other.Do(t, "MSET", "a", "1", "b", "2")
+	code, out := runBinary(t, "group", "attach", "1", other.Addr, "--force", "--dry-run", "--addr", g.addr(0))
+	if code != 0 || !strings.Contains(out, "2 keys: they are DELETED") || other.Do(t, "GET", "a") != "1" || len(g.nodes[0].Store().State().Groups[1].Servers) != 1 {
+		t.Errorf("exit code %d:\n%s", code, out)
 	}
 }
 

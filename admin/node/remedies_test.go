@@ -53,7 +53,7 @@ var remedyCases = []remedyCase{
 	{"shared-host", "has room", groupOnOneHost},
 	{"shared-zone", "has room", groupInOneZone},
 	{"data-rollback", "acceptable", groupRolledBack},
-	{"group-lost", "ALL keys", managedGroupLost},
+	{"group-lost", "every key", managedGroupLost},
 	{"automation-paused", "finished", automationPaused},
 	{"slots-unassigned", "", keysWithoutSlots},
 	{"slots-unassigned", "no server has keys", halfAssigned},

@@ -131,6 +131,10 @@ type console struct {
 func run(ctx context.Context, cfg copier.Config, t console) error {
 	cfg.Report = func(text string) { t.out.Print(text) }
 	c, err := copier.Open(ctx, cfg)
+	if e, ok := errors.AsType[*redis.Error](err); ok && errors.Is(e, redis.ErrAuth) {
+		e.Hint = "pass it with --from-password, --to-password or --server-password"
+		return e
+	}
 	if err != nil {
 		return err
 	}

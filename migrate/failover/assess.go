@@ -27,6 +27,7 @@ type (
 // Values of Step.Action for other packages.
 const (
 	StepPromote         = safety.Promote
+	StepResync          = safety.Resync
 	StepDetach          = safety.Detach
 	StepStop            = safety.Stop
 	StepDeleteDirectory = safety.DeleteDirectory
@@ -85,12 +86,18 @@ func Describe(a Assessment, step Step) (lines []string) {
 	winner := a.Remain[0]
 	for _, c := range a.Lost {
 		what := "any writes that " + winner.Addr + " lacks"
-		if c.Keys > winner.Keys && winner.Keys >= 0 {
+		if winner.Foreign != nil || c.Foreign != nil {
+			what = "all of its keys"
+		} else if c.Keys > winner.Keys && winner.Keys >= 0 {
 			what = fmt.Sprintf("about %d keys that %s lacks", c.Keys-winner.Keys, winner.Addr)
 		}
-		lines = append(lines, fmt.Sprintf("lost from %s: %s; a copy of its data is kept before it is overwritten (CODIS.KEPT)", c.Addr, what))
+		kept := "a copy of its data is kept before it is overwritten (CODIS.KEPT)"
+		if step.Action == safety.Resync && step.Force {
+			kept += ", if there is room"
+		}
+		lines = append(lines, fmt.Sprintf("lost from %s: %s; %s", c.Addr, what, kept))
 	}
-	if !step.Force {
+	if !step.Force && step.Action == safety.Promote {
 		lines = append(lines, "a switchover loses nothing, and is refused unless "+winner.Addr+" can catch up")
 	} else if !a.Keep {
 		lines = append(lines, "no other server has writes that "+winner.Addr+" lacks")

@@ -41,6 +41,8 @@ type dataCopy struct {
 	// label names the group of its data; empty if it has none. foreign is nil if the data belongs to this group.
 	label   string
 	foreign *safety.Foreign
+	// received is the last cutover that its label records.
+	received uint64
 	// release is its product and version, for messages.
 	release    string
 	configFile string
@@ -174,9 +176,10 @@ func newCopy(s *topology.State, g topology.Group, f redis.Facts, info resp.Info,
 	if at.Promoted > g.Promoted || at.ReplID == current {
 		at.Promoted = g.Promoted
 	}
+	origin, received := position.ParseLabel(keys.heartbeat)
 	return dataCopy{
 		member: memberFrom(f, nil), at: at, version: f.Version, loaded: at.Keys + removed + info.Int("rdb_last_load_keys_expired"),
-		label: topology.NormalizeLabel(position.ParseLabel(keys.heartbeat)), release: f.Product + " " + cmp.Or(f.ProductVersion, f.Version),
+		label: topology.NormalizeLabel(origin), received: received, release: f.Product + " " + cmp.Or(f.ProductVersion, f.Version),
 		configFile: info["config_file"], notDurable: notDurable(f.Addr, info),
 		dataset: info.Int("used_memory_dataset"), backlogStart: info.Int("repl_backlog_first_byte_offset"),
 	}

@@ -132,6 +132,9 @@ func (t *promoting) fork(ctx context.Context, now redis.Facts) (*topology.Fork, 
 		if t.To == t.From && t.s.Fleet.Manages(t.g.ID) { // how every managed master returns from a restart
 			return nil, fmt.Sprintf("it has restarted with %d keys", t.keys)
 		}
+		if t.To == t.From {
+			return nil, fmt.Sprintf("it has %d keys; any other data of the group is no longer served", t.keys)
+		}
 		return nil, fmt.Sprintf("it has %d keys; any data that only %s had is lost", t.keys, t.From)
 	case topology.PromotionSwitchover:
 		if t.old == nil {

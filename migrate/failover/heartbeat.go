@@ -103,15 +103,16 @@ func (r *run) markOnce(ctx context.Context, m *marker, s *topology.State, g topo
 		}
 	}
 	infos[g.Master] = info
-	label, labelling := topology.NormalizeLabel(position.ParseLabel(stored)), s.Format >= topology.IdentityFormat
+	origin, _ := position.ParseLabel(stored)
+	label, labelling := topology.NormalizeLabel(origin), s.Format >= topology.IdentityFormat
 	if labelling {
 		if err := r.recordIdentity(ctx, g, m.identity(s, g, infos, label)); err != nil {
 			return false, err
 		}
 	}
 	if !hasHeartbeat(s, g) {
-		if labelling && label != s.Label(g.ID) {
-			_, err = m.send(ctx, master, []string{"EVAL", setHeartbeat, "1", fence.HeartbeatKey, stored, position.Label(s.Label(g.ID))})
+		if want := position.Label(s.Label(g.ID), g.Received); labelling && stored != want {
+			_, err = m.send(ctx, master, []string{"EVAL", setHeartbeat, "1", fence.HeartbeatKey, stored, want})
 		}
 		return true, err
 	}

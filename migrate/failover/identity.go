@@ -7,7 +7,6 @@ import (
 	"math"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"codis/migrate/fence"
@@ -41,8 +40,11 @@ func foreignData(s *topology.State, g topology.Group, c dataCopy, owners func() 
 	case c.at.Keys == 0, c.label != "" && g.Identity == nil:
 		return nil
 	case c.label != "":
-		cluster, group, _ := strings.Cut(c.label, "/")
-		return &safety.Foreign{Whose: fmt.Sprintf("the data of group %.8q of cluster %.40q", group, cluster)}
+		cluster, group := topology.SplitLabel(c.label)
+		if s.OwnsLabel(c.label) {
+			return &safety.Foreign{Whose: fmt.Sprint("the data of a deleted group ", group)}
+		}
+		return &safety.Foreign{Whose: fmt.Sprintf("the data of group %d of cluster %.40q", group, cluster)}
 	case managed, c.knownStream(g):
 		return nil
 	}
@@ -87,8 +89,7 @@ func (c dataCopy) knownStream(g topology.Group) bool {
 
 // groupOfLabel returns the existing group that a label names; 0 if there is none.
 func groupOfLabel(s *topology.State, label string) int {
-	_, number, _ := strings.Cut(label, "/")
-	id, _ := strconv.Atoi(number)
+	_, id := topology.SplitLabel(label)
 	if _, exists := s.Groups[id]; !exists || s.Label(id) != label {
 		return 0
 	}

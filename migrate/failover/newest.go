@@ -165,11 +165,11 @@ func (e evidence) absent(best dataCopy) *dataCopy {
 
 // rollback returns the evidence that a copy lacks writes that the group once had; empty if there is none.
 func (e evidence) rollback(c dataCopy) string {
-	had, migrated := e.hadKeys(), e.g.Migrated
+	had, evicted := e.hadKeys(), c.at.Promoted == 0 && c.at.Keys > 0 && e.seen[c.addr].Evicts()
 	switch h := c.at.Heartbeat; {
-	case c.at.Promoted < e.g.Promoted && (h == nil || h.Epoch < e.g.Promoted):
+	case c.at.Promoted < e.g.Promoted && (h == nil && !evicted || h != nil && h.Epoch < e.g.Promoted):
 		return fmt.Sprintf("the newest copy, at %s, predates the promotion of %s", c.addr, e.g.Master)
-	case migrated != nil && migrated.ReplID == e.rule.replID && c.at.AOF == nil && c.at.Lacks(position.Heartbeat{Epoch: e.g.Epoch, ReplID: migrated.ReplID, Offset: migrated.Offset}):
+	case e.predatesMigration(c):
 		return fmt.Sprintf("the newest copy, at %s, predates the last migration to this group; CODIS.FSCK REPAIR RESCUE recovers keys that the source still has", c.addr)
 	case e.written.ReplID == e.rule.replID && e.written.Epoch != 0 && c.at.Lacks(e.written):
 		return fmt.Sprintf("the newest copy, at %s, ends before offset %d, which the master had reached", c.addr, e.written.Offset)
@@ -184,6 +184,18 @@ func (e evidence) rollback(c dataCopy) string {
 		}
 	}
 	return ""
+}
+
+// predatesMigration reports whether a snapshot was saved before the last cutover to the group.
+func (e evidence) predatesMigration(c dataCopy) bool {
+	switch at := e.g.Migrated; {
+	case c.at.AOF != nil:
+		return false
+	case c.label != "" && c.at.Heartbeat == nil:
+		return c.received < e.g.Received
+	default:
+		return at != nil && at.ReplID == e.rule.replID && c.at.Lacks(position.Heartbeat{Epoch: e.g.Epoch, ReplID: at.ReplID, Offset: at.Offset})
+	}
 }
 
 // hadKeys returns how many keys the recorded master process was last seen with; -1 if this node never saw it.

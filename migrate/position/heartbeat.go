@@ -33,17 +33,24 @@ type Heartbeat struct {
 	Past []Point `json:"past,omitempty"`
 }
 
+// label is the value of fence.HeartbeatKey in a group without replicas.
+type label struct {
+	Origin string `json:"origin"`
+	// Received is the epoch of the last cutover to the group.
+	Received uint64 `json:"received,omitempty"`
+}
+
 // Label returns a value for fence.HeartbeatKey that names the data's group but has no position.
-func Label(origin string) string {
-	text, _ := json.Marshal(map[string]string{"origin": origin})
+func Label(origin string, received uint64) string {
+	text, _ := json.Marshal(label{origin, received})
 	return string(text)
 }
 
-// ParseLabel returns the origin in a heartbeat or a Label; empty if there is none.
-func ParseLabel(value string) string {
-	var h Heartbeat
-	_ = json.Unmarshal([]byte(value), &h) // any other value has no origin
-	return h.Origin
+// ParseLabel returns the origin in a heartbeat or a Label, and the latter's cutover; zero values if there is none.
+func ParseLabel(value string) (origin string, received uint64) {
+	var l label
+	_ = json.Unmarshal([]byte(value), &l) // any other value has no origin
+	return l.Origin, l.Received
 }
 
 // AOF describes a server's append-only file at one moment. Sizes are in bytes.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"codis/migrate/fence"
+	"codis/migrate/position"
 	"codis/router/resp"
 )
 
@@ -171,9 +172,10 @@ func ReadEpoch(r resp.Reply) (uint64, error) {
 // AskReserved adds the permanent reserved keys to a server's facts. A key that cannot be read counts as absent: the first
 // promotion will report the problem.
 func AskReserved(ctx context.Context, c *resp.Client, f *Facts) {
-	if r, err := c.Pipeline(ctx, []string{"GET", fence.GroupKey}, []string{"EXISTS", fence.HeartbeatKey}); err == nil {
+	if r, err := c.Pipeline(ctx, []string{"GET", fence.GroupKey}, []string{"GET", fence.HeartbeatKey}); err == nil {
 		f.Promoted, _ = ReadEpoch(r[0])
-		f.HasHeartbeat = r[1].Int == 1
+		f.HasHeartbeat = r[1].Err() == nil && !r[1].IsNil()
+		f.Label, _ = position.ParseLabel(r[1].Text())
 	}
 }
 
@@ -218,6 +220,8 @@ type Facts struct {
 	Promoted uint64
 	// HasHeartbeat says that a master has fence.HeartbeatKey.
 	HasHeartbeat bool
+	// Label names the cluster and group of a master's data; empty if it has none.
+	Label string
 }
 
 // TotalKeys is the number of keys in all databases.

@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 	"strings"
+
+	"codis/migrate/fence"
 )
 
 // watching are the commands of clients that look at a server, and not at its data.
@@ -31,14 +33,28 @@ func Users(list string) (users []string) {
 
 // AskUsers returns the Users of a server.
 func AskUsers(ctx context.Context, t Target) ([]string, error) {
+	list, err := clientList(ctx, t)
+	return Users(list), err
+}
+
+// HasNodes reports whether nodes of any cluster are connected to a server.
+func HasNodes(ctx context.Context, t Target) (bool, error) {
+	list, err := clientList(ctx, t)
+	return slices.ContainsFunc(strings.Fields(list), func(field string) bool {
+		_, isNode := fence.ParseOwner(strings.TrimPrefix(field, "name="))
+		return isNode
+	}), err
+}
+
+func clientList(ctx context.Context, t Target) (string, error) {
 	c, err := Dial(ctx, t)
 	if err != nil {
-		return nil, err
+		return "", err
 	}
 	defer c.Close()
 	list, err := c.Do(ctx, "CLIENT", "LIST")
 	if err != nil {
-		return nil, Explain(t.Addr, err)
+		return "", Explain(t.Addr, err)
 	}
-	return Users(list.Text()), nil
+	return list.Text(), nil
 }

@@ -35,7 +35,7 @@ func TestMoveRenamesEveryAddress(t *testing.T) {
 
 	next := mustApply(t, s, ManagedMove{Servers: []ServerMove{{ID: "a", Node: "n3", Addr: "z:1"}, {ID: "b", Node: "n2", Addr: "x:1"}}})
 	want := Group{
-		ID: 1, Epoch: next.Epoch, Master: "z:1", Servers: []Server{{Addr: "z:1", RunID: "a"}, {Addr: "x:1", RunID: "b"}},
+		ID: 1, Epoch: next.Epoch, Created: g.Created, Master: "z:1", Servers: []Server{{Addr: "z:1", RunID: "a"}, {Addr: "x:1", RunID: "b"}},
 		Promoted: 1, Forks: []Fork{{Addr: "x:1", Epoch: 1}}, Promotion: &Promotion{Epoch: g.Epoch, Kind: PromotionFailover, From: "z:1", To: "x:1"},
 		Diverged: []string{"x:1", "other:1"}, Identity: &Identity{Pending: []string{"z:1"}},
 	}

@@ -54,7 +54,7 @@ func (b GroupAdd) apply(s *State, _ Command, index uint64) *Error {
 	}
 	// The group is added before its servers are checked, so that a server that is
 	// named twice is found.
-	s.Groups[b.ID] = Group{ID: b.ID, Master: b.Servers[0].Addr, Auth: b.Auth}
+	s.Groups[b.ID] = Group{ID: b.ID, Master: b.Servers[0].Addr, Auth: b.Auth, Created: s.identityEpoch(index)}
 	for _, server := range b.Servers {
 		if err := (ServerAttach{Group: b.ID, Server: server}).apply(s, Command{}, index); err != nil {
 			return err

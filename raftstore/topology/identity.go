@@ -9,9 +9,37 @@ import (
 // IdentityFormat is the format from which the data of every group carries a label.
 const IdentityFormat Format = 7
 
-// Label returns the name that is stored with a group's data. It survives a quorum recovery.
+// Label returns the name that is stored with a group's data. It survives a quorum recovery, and differs for a later group
+// with the same ID.
 func (s *State) Label(group int) string {
-	return NormalizeLabel(s.ClusterID + "/" + strconv.Itoa(group))
+	label := NormalizeLabel(s.ClusterID + "/" + strconv.Itoa(group))
+	if created := s.Groups[group].Created; created != 0 {
+		label += "@" + strconv.FormatUint(created, 10)
+	}
+	return label
+}
+
+// SplitLabel returns the cluster ID and the group ID in a label.
+func SplitLabel(label string) (cluster string, group int) {
+	cluster, rest, _ := strings.Cut(NormalizeLabel(label), "/")
+	rest, _, _ = strings.Cut(rest, "@")
+	group, _ = strconv.Atoi(rest) // 0 is no group
+	return cluster, group
+}
+
+// OwnsLabel reports whether a label names a present or former group of this cluster.
+func (s *State) OwnsLabel(label string) bool {
+	cluster, _ := SplitLabel(label)
+	own, _ := SplitLabel(s.Label(0))
+	return cluster == own
+}
+
+// identityEpoch returns 0 while some node would not store the epoch.
+func (s *State) identityEpoch(epoch uint64) uint64 {
+	if s.Format < IdentityFormat {
+		return 0
+	}
+	return epoch
 }
 
 // NormalizeLabel removes the suffix that a quorum recovery appends to the cluster ID.

@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 )
@@ -148,7 +149,7 @@ func (b SlotsSwitch) describe(s *State) string {
 	return fmt.Sprintf("moved: %s (job %d)", describeMoves(batch.Ranges), b.Job)
 }
 
-func (b SlotsSwitch) apply(s *State, _ Command, _ uint64) *Error {
+func (b SlotsSwitch) apply(s *State, _ Command, index uint64) *Error {
 	j, at, err := s.batch(b.Job, b.Epoch, BatchHolding)
 	if err != nil {
 		return err
@@ -165,10 +166,9 @@ func (b SlotsSwitch) apply(s *State, _ Command, _ uint64) *Error {
 	} else {
 		s.serve(j, j.Batches[at], to)
 	}
-	if group := s.Groups[to]; b.Target != nil {
-		group.Migrated = b.Target
-		s.Groups[to] = group
-	}
+	group := s.Groups[to]
+	group.Migrated, group.Received = cmp.Or(b.Target, group.Migrated), s.identityEpoch(index)
+	s.Groups[to] = group
 	j.Progress.SlotsDone += countSlots(j.Batches[at].Ranges)
 	s.Jobs[j.ID] = j.withPhase(at, BatchCleaning)
 	return nil

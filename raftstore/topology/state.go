@@ -102,6 +102,9 @@ type Group struct {
 	Diverged []string `json:"diverged,omitempty"`
 	// Migrated is the master's position at the last cutover to this group.
 	Migrated *Position `json:"migrated,omitempty"`
+	// Created and Received are the epochs of the group's creation and of the last cutover to it; 0 before IdentityFormat.
+	Created  uint64 `json:"created,omitempty"`
+	Received uint64 `json:"received,omitempty"`
 	// Rollback is the last rollback, until an operator acknowledges it.
 	Rollback *Rollback `json:"rollback,omitempty"`
 	// Identity is nil until the leader has prepared to label the group's data.

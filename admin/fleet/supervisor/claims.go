@@ -88,10 +88,17 @@ func (v *Supervisor) scan(ctx context.Context, sizes map[string]growth, now time
 			claims[id] = claim
 		}
 	}
+	var occupied []string
+	for _, id := range leftovers {
+		dir := directory(filepath.Join(v.root, id))
+		if _, running := dir.process(); running {
+			occupied = append(occupied, dir.address())
+		}
+	}
 	leftovers = leftovers[:min(len(leftovers), maxLeftovers)]
 	v.mu.Lock()
-	changed := !maps.Equal(claims, v.report.Claims) || !slices.Equal(leftovers, v.report.Leftovers)
-	v.report.Claims, v.report.Leftovers = claims, leftovers
+	changed := !maps.Equal(claims, v.report.Claims) || !slices.Equal(leftovers, v.report.Leftovers) || !slices.Equal(occupied, v.report.Occupied)
+	v.report.Claims, v.report.Leftovers, v.report.Occupied = claims, leftovers, occupied
 	v.mu.Unlock()
 	if changed {
 		v.cfg.Changed()

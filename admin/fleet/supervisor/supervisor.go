@@ -75,6 +75,8 @@ type Report struct {
 	Claims map[string]Claim `json:"claims,omitempty"`
 	// Leftovers are the first few directories that no server uses. Their data is never touched.
 	Leftovers []string `json:"leftovers,omitempty"`
+	// Occupied are the addresses of the servers that still run in such directories.
+	Occupied []string `json:"occupied,omitempty"`
 }
 
 // Status is the condition of one server.

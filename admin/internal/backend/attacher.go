@@ -48,7 +48,23 @@ func (a *Attacher) Add(ctx context.Context, addr string) error {
 	if err != nil {
 		return operation.ServerError(err, "")
 	}
+	if err := a.checkUnused(ctx, facts); err != nil {
+		return err
+	}
 	return a.Accept(facts)
+}
+
+// checkUnused refuses the master of another running cluster. Restored data also has another cluster's label, but no nodes.
+func (a *Attacher) checkUnused(ctx context.Context, f redis.Facts) error {
+	cluster, _ := topology.SplitLabel(f.Label)
+	if f.Label == "" || a.Force || a.State.OwnsLabel(f.Label) {
+		return nil
+	}
+	if used, _ := redis.HasNodes(ctx, a.Target(f.Addr)); !used { // CLIENT LIST may be denied
+		return nil
+	}
+	return operation.Refuse(topology.CodeExists, "check the address; to take the server over, first delete its group there or stop that cluster's nodes",
+		"server %s is a master of the running cluster %s", f.Addr, operation.Quote(cluster))
 }
 
 // Accept checks a server that was already inspected.

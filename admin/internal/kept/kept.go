@@ -133,8 +133,8 @@ func (s *Store) Delete(id string) error {
 	if m, listed := state.Fleet.Server(id); listed {
 		return fmt.Errorf("%s may be the data of server %s, which is still in group %d", list[at].Path, m.Addr, m.Group)
 	}
-	if supervisor.Running(list[at].Path) {
-		return fmt.Errorf("a server is running in %s; shut it down first", list[at].Path)
+	if pid, running := supervisor.Running(list[at].Path); running {
+		return fmt.Errorf("a server is running in %s; first end its process %d on node %s with SIGTERM", list[at].Path, pid, s.cfg.Node)
 	}
 	return s.removeLocked(list[at])
 }

@@ -91,7 +91,7 @@ func TestRemediesFitTheSituation(t *testing.T) {
 		{"empty replica", external, func(s *scene) {
 			s.down("a:1")
 			s.server("b:1", func(h *probe.Health) { h.Keys = 0 })
-		}, "ALL keys of the group, because b:1 is empty", "has not received"},
+		}, "every key of the group, because b:1 is empty", "has not received"},
 		{"key counts", managed, func(s *scene) { s.down("a:1") }, "a:1 had 500 keys when it was last up; b:1 has 500 keys", "REPLACE"},
 		{"diverged replica", external, func(s *scene) {
 			s.down("a:1")

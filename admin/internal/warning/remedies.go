@@ -59,7 +59,7 @@ func (c *collector) withPromotion(r Remedy, g topology.Group, addr, condition st
 	loss := fmt.Sprintf("the writes that %s has not received", addr)
 	switch h := c.Servers[addr]; {
 	case c.empty(g, h):
-		loss = fmt.Sprintf("ALL keys of the group, because %s is empty", addr)
+		loss = fmt.Sprintf("every key of the group, because %s is empty", addr)
 	case diverged(g, addr, h):
 		loss = fmt.Sprintf("an unknown number of keys, because %s has diverged", addr)
 	}

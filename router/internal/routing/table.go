@@ -9,6 +9,7 @@ import (
 	"net"
 	"reflect"
 	"slices"
+	"strconv"
 
 	"codis/migrate/fence"
 	"codis/migrate/position"
@@ -72,7 +73,7 @@ type Table struct {
 	Roles   []Role
 	RunIDs  []string // empty where none is recorded
 	Health  []Health
-	// Relabel has, by group, the command that restores the label of its data after a flush.
+	// Relabel has, by group, the command that restores its label and its last promotion after a flush.
 	Relabel map[int][]byte
 	// Members has the replicas that count for WAIT, by group.
 	Members map[int]Members
@@ -157,7 +158,8 @@ func NewTable(s *topology.State, health map[string]Health, here Location) *Table
 			t.addSwitchover(group)
 		}
 		if group.Identity != nil {
-			t.Relabel[id] = resp.AppendCommandStrings(nil, "EVAL", relabel, "1", fence.HeartbeatKey, position.Label(s.Label(id)))
+			t.Relabel[id] = resp.AppendCommandStrings(nil, "EVAL", relabel, "2", fence.HeartbeatKey, fence.GroupKey,
+				position.Label(s.Label(id), group.Received), strconv.FormatUint(group.Promoted, 10))
 		}
 	}
 	owning := make(map[int]bool, len(routes))
@@ -199,7 +201,7 @@ func NewTable(s *topology.State, health map[string]Health, here Location) *Table
 }
 
 // relabel is a script, because the connection may have selected another database.
-const relabel = "redis.pcall('SELECT',0) redis.pcall('SET',KEYS[1],ARGV[1],'NX')"
+const relabel = "redis.pcall('SELECT',0) for i=1,2 do if ARGV[i]~='0' then redis.pcall('SET',KEYS[i],ARGV[i],'NX') end end"
 
 // addSwitchover notes the candidate of a group's switchover.
 func (t *Table) addSwitchover(g topology.Group) {
