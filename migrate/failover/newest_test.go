@@ -98,6 +98,7 @@ func newestWins(t *testing.T, c *cluster, scenario string) {
 	loseOlder := disk(t, older)
 	if strings.HasSuffix(scenario, "FLUSHALL") {
 		c.first.Do(t, "FLUSHALL")
+		c.first.Do(t, "SET", fence.HeartbeatKey, position.Label(c.State().Label(1), 0)) // as a node does
 		c.write(20)
 	}
 	for i := range 5 {
