@@ -11,7 +11,6 @@ import (
 	"codis/migrate/fence"
 	"codis/raftstore/topology"
 	"codis/router/affinity"
-	"codis/router/command"
 	"codis/router/internal/routing"
 	"codis/router/resp"
 )
@@ -58,8 +57,8 @@ func (l *loop) leave(q *request) {
 }
 
 // enterScript counts a script as a write to every hot key, unless it is confined to its slot.
-func (l *loop) enterScript(q *request, cmd *command.Command) {
-	if !q.anyKey && !cmd.Flags.Has(command.FlagReadonly) && !l.table.Limits.ConfineScripts {
+func (l *loop) enterScript(q *request, r *affinity.Request) {
+	if !q.anyKey && l.scriptSampler.mayWriteAnyKey(r) {
 		q.anyKey = true
 		l.countSent(q, everySlot)
 	}

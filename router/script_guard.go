@@ -51,7 +51,7 @@ func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server
 	if slot != noSlot {
 		l.enter(q, slot)
 	}
-	l.enterScript(q, cmd)
+	l.enterScript(q, r)
 	for _, step := range login {
 		b.request(step, func([]byte) {})
 	}

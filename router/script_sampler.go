@@ -46,6 +46,8 @@ type scriptSampler struct {
 type sampleSchedule struct {
 	taken int
 	next  int64
+	// confined is the result of scripts.IsConfined, once inspected is set.
+	confined, inspected bool
 	// compiled is the server's reply to Probe.CompileRequest.
 	compiled scripts.Compiled
 	// quickBytes is the size of the largest call of a function that was quick, or -1 after a slow one.
@@ -60,7 +62,7 @@ func (sa *scriptSampler) start(s *session, b *backend, r *affinity.Request) (_ *
 	}
 	schedule := sa.scheduleOf(r, r.Args[1])
 	switch {
-	case l.now < schedule.next:
+	case l.now < schedule.next || sa.isConfined(r, schedule):
 		return nil, true
 	case !sa.affords(schedule):
 		return sa.skip(r, schedule), true
@@ -84,6 +86,31 @@ func (sa *scriptSampler) scheduleOf(r *affinity.Request, script []byte) *sampleS
 		sa.schedules[id] = new(sampleSchedule)
 	}
 	return sa.schedules[id]
+}
+
+// isConfined reports whether a script is known to use only its declared keys.
+func (sa *scriptSampler) isConfined(r *affinity.Request, schedule *sampleSchedule) bool {
+	if !schedule.inspected {
+		text := sa.textOf(r)
+		schedule.confined, schedule.inspected = text != nil && scripts.IsConfined(text), true
+	}
+	return schedule.confined
+}
+
+// textOf returns the script of a call, or nil for a function or an unknown script.
+func (sa *scriptSampler) textOf(r *affinity.Request) []byte {
+	switch {
+	case r.Cmd.Flags.Has(command.FlagScriptText):
+		return r.Args[1]
+	case r.Cmd.Flags.Has(command.FlagScript):
+		return sa.l.r.scripts.Text(string(r.Args[1]))
+	}
+	return nil
+}
+
+// mayWriteAnyKey reports whether a call could change a hot key outside its slot.
+func (sa *scriptSampler) mayWriteAnyKey(r *affinity.Request) bool {
+	return !r.Cmd.Flags.Has(command.FlagReadonly) && !sa.l.table.Limits.ConfineScripts && (sa.l.hot == nil || !sa.isConfined(r, sa.scheduleOf(r, r.Args[1])))
 }
 
 // looksTagged reports whether an argument has a hash tag, and is short and not JSON.
@@ -122,10 +149,7 @@ func (sa *scriptSampler) skip(r *affinity.Request, schedule *sampleSchedule) *re
 
 // probe samples EVAL or EVALSHA.
 func (sa *scriptSampler) probe(s *session, b *backend, r *affinity.Request, schedule *sampleSchedule) (_ *rewrite, ready bool) {
-	l, text := sa.l, r.Args[1]
-	if r.Cmd.Flags.Has(command.FlagScript) {
-		text = l.r.scripts.Text(string(text))
-	}
+	l, text := sa.l, sa.textOf(r)
 	limit := largeRequest + probeMargin
 	if s.path.large {
 		limit = maxProbeBytes

@@ -38,6 +38,9 @@ func TestSampledScriptRepliesLikeRedis(t *testing.T) {
 			"\nerror('mine')", "error({err='MY error'})", "\nreturn missing", "x = 1", "return script", "\nlocal t\nreturn t.x", "return (", "end x = function()",
 			"return redis.sha1hex('')", "return server.call('get', KEYS[1])", "#!lua flags=no-writes\nredis.call('set', KEYS[1], 1)", "#!lua\nreturn 1",
 		} {
+			if script != "" {
+				script += " -- KEYS" // so that its text proves nothing
+			}
 			sha := scripts.SHA([]byte(script))
 			same("EVAL", script, "1", "k", "a")
 			same("SCRIPT", "EXISTS", sha)
@@ -113,7 +116,7 @@ func TestHeavyScriptsAreNotMonitored(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	r, servers := newCluster(t, 1, Config{})
 	w := dialWire(t, r)
-	const heavy = "local v = string.rep('x', 1000) for i = 1, 2e4 do redis.call('set', KEYS[1], v) end"
+	const heavy = "local k, v = KEYS[1], string.rep('x', 1000) for i = 1, 2e4 do redis.call('set', k, v) end"
 	w.wantPart("lib", "FUNCTION LOAD", "#!lua name=lib\nredis.register_function('heavy', function(KEYS) "+heavy+" end)")
 	w.wantPart("$-1", "EVAL", heavy, "1", "k")
 	w.wantPart("$-1", "FCALL heavy 1 k")
@@ -159,6 +162,22 @@ func TestScriptWriteInvalidatesHotKeys(t *testing.T) {
 		}
 		if got := w.read(); got != bulk(strconv.Itoa(i+1)) {
 			t.Errorf("after %q: got %q", lines, got)
+		}
+	}
+}
+
+func TestConfinedScriptIsSentUnchanged(t *testing.T) {
+	t.Parallel()
+	r, servers := newCluster(t, 1, Config{})
+	dialWire(t, r).wantPart(":0", "EVAL", `if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call("del", KEYS[1]) end return 0`, "1", "lock", "me")
+	if stats := servers[0].Do(t, "INFO", "commandstats"); !strings.Contains(stats, "cmdstat_eval:calls=1,") {
+		t.Errorf("the script was sampled:\n%s", stats)
+	}
+	for _, script := range []string{"redis.call('get', KEYS[1] .. 'x')", "redis.call('del', KEYS[1], 'x')", "redis.call('rename', KEYS[1], 'x')",
+		"redis.call('move', KEYS[1], 2)", "redis.call('sort', KEYS[1], 'by', 'w*')", "KEYS[1] = 'x' redis.call('get', KEYS[1])", "server.call('get', 'x')",
+		"_G['red' .. 'is'].call('get', 'x')", "redis.call('set', KEYS[1], redis.call('get', 'x'))", "redis.call('cms.merge', KEYS[1], 1, 'x')"} {
+		if scripts.IsConfined([]byte(script)) {
+			t.Errorf("%s counts as confined", script)
 		}
 	}
 }

@@ -409,7 +409,7 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 			l.enter(q, slot)
 		}
 		if cmd := tx.commands[i].cmd; cmd.RunsScript() {
-			l.enterScript(q, cmd)
+			l.enterScript(q, tx.request(i))
 		} else if cmd.Flags.Has(command.FlagFlush) {
 			l.enter(q, everySlot)
 		}

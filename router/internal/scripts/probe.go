@@ -21,11 +21,25 @@ var probeSource string
 var (
 	probeLine = strings.Join(strings.Fields(regexp.MustCompile(`(?m)^--.*$`).ReplaceAllString(probeSource, "")), " ")
 	errorMark = regexp.MustCompile(` codis-probe:(\d+):([0-9a-f]*);`)
-	tailCall  = regexp.MustCompile(`\breturn\s+[\w.]*call\s*\(`)
+	// declaredCall is a command on a declared key, and otherAccess all that could lead to another key.
+	declaredCall = regexp.MustCompile(`\bredis\.p?call\(\s*(?:'(\w+)'|"(\w+)")\s*,\s*KEYS\[\d+\]\s*[,)]`)
+	otherAccess  = regexp.MustCompile(`KEYS|redis|server|_G|load|fenv`)
+	tailCall     = regexp.MustCompile(`\breturn\s+[\w.]*call\s*\(`)
 )
 
 // replyMark follows the array header of a probe's reply.
 const replyMark = "$11\r\ncodis-probe\r\n"
+
+// IsConfined reports whether the text of a script proves that it uses only its declared keys: each of its commands has one
+// key, which is given as KEYS[n].
+func IsConfined(script []byte) bool {
+	for _, call := range declaredCall.FindAllSubmatch(script, -1) {
+		if c := command.Lookup(slices.Concat(call[1], call[2])); c == nil || c.Name == "move" || c.Key != 1 && !(c.Policy == command.PolicySplit && bytes.HasSuffix(call[0], []byte(")"))) {
+			return false
+		}
+	}
+	return !otherAccess.Match(declaredCall.ReplaceAll(script, []byte(" ")))
+}
 
 // Probe is a script that runs another one and also returns the names of the keys that it used (COMMANDS N5).
 type Probe struct {

@@ -72,9 +72,7 @@ local function watch(call)
 		return call(...)
 	end
 end
-local api = {}
-for name, value in pairs(redis) do api[name] = value end
-api.call, api.pcall = watch(redis.call), watch(redis.pcall)
+local api = setmetatable({call = watch(redis.call), pcall = watch(redis.pcall)}, {__index = redis})
 
 -- line is where the script failed, or 0 if a tail call has removed its frame.
 local line = 0
