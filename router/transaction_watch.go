@@ -24,6 +24,8 @@ type watch struct {
 	first affinity.Key
 	// layout is the one at the first WATCH. Under another, EXEC returns nil.
 	layout routing.Layout
+	// stamp is that of the table at the first WATCH.
+	stamp uint64
 	// since and lapses are the loop's time and lease lapse count at the first WATCH.
 	since  int64
 	lapses uint64
@@ -32,7 +34,16 @@ type watch struct {
 // valid reports whether srv has seen every change since WATCH, and the protocol is unchanged. If not, EXEC returns
 // nil, which is always safe. Running it on another master could lose updates.
 func (w *watch) valid(srv *server, protocol resp.Protocol) bool {
-	return w.b != nil && w.b.key.protocol() == protocol && w.b.state == backendReady && w.b.srv == srv && w.b.l.leased() && w.lapses == w.b.l.lapses
+	return w.b != nil && w.b.key.protocol() == protocol && w.b.state == backendReady && w.b.srv == srv && w.b.l.leased() && w.lapses == w.b.l.lapses && !w.moved()
+}
+
+// moved reports whether a watched slot has migrated since WATCH. It may have returned to the same server.
+func (w *watch) moved() bool {
+	stamps := &w.b.l.table.Stamps
+	if w.slot == everySlot {
+		return stamps.Now > w.stamp
+	}
+	return stamps.Slots[w.slot] > w.stamp
 }
 
 // watchedSlot returns the slot of the watched keys, or noSlot if there are none or the layout has changed.
@@ -84,7 +95,7 @@ func (t *txState) watchKeys(s *session, cmd *command.Command, args [][]byte, fra
 			s.failAt(cmd, srv, err)
 			return true
 		}
-		t.watch = &watch{b: b, first: affinity.Keep(s.db, args[1]), layout: l.table.Layout, since: l.now, lapses: l.lapses}
+		t.watch = &watch{b: b, first: affinity.Keep(s.db, args[1]), layout: l.table.Layout, stamp: l.table.Stamps.Now, since: l.now, lapses: l.lapses}
 	}
 	t.watch.slot = slot
 	t.watch.keys += len(keys)

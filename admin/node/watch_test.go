@@ -1,0 +1,22 @@
+package node_test
+
+import "testing"
+
+// The first server sees no change of a key that is created and deleted while its slot is elsewhere.
+func TestWatchFailsAfterSlotHasReturned(t *testing.T) {
+	t.Parallel()
+	addr, run := twoGroups(t)
+	run("CODIS.MIGRATE 0 1023 1")
+	watcher := dialNode(t, addr)
+	if _, err := watcher.Do(t.Context(), "WATCH", "k"); err != nil {
+		t.Fatal(err)
+	}
+	run("CODIS.MIGRATE 0 1023 2")
+	do(t, addr, "SET", "k", "1")
+	do(t, addr, "DEL", "k")
+	run("CODIS.MIGRATE 0 1023 1")
+	replies, err := watcher.Pipeline(t.Context(), []string{"MULTI"}, []string{"SET", "k", "2"}, []string{"EXEC"})
+	if err != nil || !replies[2].IsNil() {
+		t.Errorf("got %v, %v, want nil from EXEC", replies, err)
+	}
+}
