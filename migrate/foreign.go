@@ -45,7 +45,7 @@ const heldKeys = 5000
 // prepare checks what a batch depends on, and says how many slots it gets. Once for each job and target it also looks for
 // keys that are in the way, and deletes them if the job has consent. unfollowed says that the source can't be followed.
 func (r *run) prepare(ctx context.Context, s *topology.State, t *task) (unfollowed bool, err error) {
-	report, unfollowed, err := r.c.checkPair(ctx, s, pairMoves{from: t.from, to: t.to, moves: t.moves})
+	report, unfollowed, err := r.c.checkPair(ctx, s, pairMoves{from: t.from, to: t.to, moves: t.moves, job: s.Jobs[t.job]})
 	if err == nil {
 		err = report.Err()
 	}

@@ -25,7 +25,7 @@ type batch struct {
 	mover  *mover.Mover
 	only   mover.Filter
 	claims *claims // only in a rule job
-	// replicas are those of the target that the cutover waits for.
+	// replicas are the target's replicas that the cutover waits for.
 	replicas []string
 	// setback is why the attempt before this one has failed, "" once this one has copied more keys than that.
 	setback string

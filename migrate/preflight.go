@@ -67,6 +67,16 @@ func (r Report) Err() error {
 type pairMoves struct {
 	from, to int
 	moves    []topology.SlotMove
+	// job is empty for a migration that has not been created yet.
+	job topology.Job
+}
+
+func pairsOfJob(j topology.Job, moves []topology.SlotMove) []pairMoves {
+	pairs := pairsOf(moves)
+	for i := range pairs {
+		pairs[i].job = j
+	}
+	return pairs
 }
 
 func pairsOf(moves []topology.SlotMove) []pairMoves {
@@ -89,8 +99,19 @@ func pairsOf(moves []topology.SlotMove) []pairMoves {
 // Report.Err. If ctx ends while the keys of a target are looked through, the report has a
 // warning.
 func (c *Controller) Preflight(ctx context.Context, moves []topology.SlotMove) (Report, error) {
-	s := c.store.State()
-	pairs := pairsOf(moves)
+	return c.preflight(ctx, c.store.State(), pairsOf(moves))
+}
+
+// PreflightRule is Preflight for the rule job of s, a state that need not be committed.
+func (c *Controller) PreflightRule(ctx context.Context, s *topology.State) (Report, error) {
+	j, ok := s.RuleJob()
+	if !ok {
+		return nil, nil
+	}
+	return c.preflight(ctx, s, pairsOfJob(j, j.Moves))
+}
+
+func (c *Controller) preflight(ctx context.Context, s *topology.State, pairs []pairMoves) (Report, error) {
 	report, err := c.checkPairs(ctx, s, pairs)
 	if err != nil {
 		return report, err
@@ -107,6 +128,10 @@ func (c *Controller) Preflight(ctx context.Context, moves []topology.SlotMove) (
 		sample = maxSurvey
 	}
 	report = append(report, z.check(ctx, sample)...)
+	if len(pairs) > 0 && pairs[0].job.Rule != "" { // a rule's keys may already be on the target
+		names, err := c.checkNames(ctx, s, pairs[0].job, pairs)
+		return append(report, names), err
+	}
 	// One after the other: each reads the names of all keys of a target.
 	for _, p := range pairs {
 		check, err := c.checkLeftovers(ctx, s, p)

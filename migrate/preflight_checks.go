@@ -70,7 +70,11 @@ func (c *Controller) checkPair(ctx context.Context, s *topology.State, p pairMov
 func (i *inspection) stream(err error) error {
 	if errors.Is(err, stream.ErrRefused) {
 		i.unfollowed = true
-		i.add("stream", ResultWarn, "%v: slots are migrated a few at a time, and requests are paused while keys are copied; grant its ACL user PSYNC, REPLCONF and PUBLISH", err)
+		effect := "slots are migrated a few at a time, and requests are paused while keys are copied"
+		if i.pair.job.Rule != "" {
+			effect = "the job completes only if all its matching keys can be copied within one pause"
+		}
+		i.add("stream", ResultWarn, "%v: %s; grant its ACL user PSYNC, REPLCONF and PUBLISH", err, effect)
 		return nil
 	}
 	if err == nil {

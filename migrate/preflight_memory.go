@@ -100,8 +100,25 @@ func (z sizing) tight() bool {
 	return false
 }
 
-// check samples the migrating keys of each source, and returns one check for each pair and each migrating rule.
-func (z sizing) check(ctx context.Context, sample int64) (report Report) {
+// check compares the keys that move with the memory of their targets. It returns one check for each pair, followed by one for
+// each rule whose slot migrates.
+func (z sizing) check(ctx context.Context, sample int64) Report {
+	estimate, perKey := z.estimate, int64(0)
+	if len(z.pairs) > 0 && z.pairs[0].job.Rule != "" {
+		estimate, perKey, sample = z.estimateRule, claimBytes, min(10*sample, maxSurvey) // it counts all keys, not only matching ones
+	}
+	report, arriving := estimate(ctx, sample), map[int]int64{}
+	for _, c := range report[:len(z.pairs)] {
+		arriving[c.To] += c.Bytes + c.Keys*perKey
+	}
+	for i, c := range report[:len(z.pairs)] {
+		report[i].Result, report[i].Text = z.verdict(z.servers[c.To], int64(headroom*float64(arriving[c.To])))
+	}
+	return report
+}
+
+// estimate samples the migrating keys of each source.
+func (z sizing) estimate(ctx context.Context, sample int64) (report Report) {
 	leaving := map[int][]topology.SlotMove{}
 	for _, p := range z.pairs {
 		leaving[p.from] = append(leaving[p.from], p.moves...)
@@ -112,18 +129,13 @@ func (z sizing) check(ctx context.Context, sample int64) (report Report) {
 		sources.Go(func() { z.measure(ctx, moves, sample, &loads) })
 	}
 	sources.Wait()
-	arriving := map[int]int64{}
 	for _, p := range z.pairs {
 		c := Check{From: p.from, To: p.to, Name: CheckMemory}
 		for _, slot := range (topology.Batch{Ranges: p.moves}).Slots() {
 			c.Keys, c.Bytes = c.Keys+loads[slot].Keys, c.Bytes+loads[slot].Bytes
 		}
 		c.Bytes = min(c.Bytes, dataset(z.servers[p.from].info))
-		arriving[p.to] += c.Bytes
 		report = append(report, c)
-	}
-	for i, c := range report {
-		report[i].Result, report[i].Text = z.verdict(z.servers[c.To], int64(headroom*float64(arriving[c.To])))
 	}
 	for _, p := range z.pairs {
 		slots := slotsOf(p.moves)

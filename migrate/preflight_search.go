@@ -17,12 +17,12 @@ func (i *inspection) searchIndexes(ctx context.Context, from, to *pipeline.Conn)
 		return nil
 	}
 	placement, moving := i.state.Placement(), slotsOf(i.pair.moves)
-	job, ruleJob := i.state.RuleJob()
+	job := i.pair.job
 	rule, _ := i.state.Rule(job.Rule)
 	for db := range i.from.Keys {
 		slot, whole := placement.DatabaseSlot(db)
 		moves, together := !whole || moving[slot], whole
-		if ruleJob { // it moves the rule's keys, not slots
+		if job.Rule != "" { // it moves the rule's keys, not slots
 			moves = rule.DB == nil && !whole || rule.DB != nil && *rule.DB == db
 			together = job.Kind == topology.JobColocate && len(rule.Prefixes) == 0
 		}

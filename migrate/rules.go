@@ -35,10 +35,11 @@ func (r *run) prepareRule(ctx context.Context, s *topology.State, t *task) error
 	if t.moves = firstSlots(s.Pending(j), t.moves[0], topology.SlotCount); len(t.moves) == 0 {
 		return tasks.ErrStale
 	}
-	report, err := r.c.checkRuleRoom(ctx, s, j, pairsOf(t.moves), sampleKeys)
+	z, err := r.c.newSizing(ctx, s, pairsOfJob(j, t.moves)...)
 	if err != nil {
 		return err
 	}
+	report := z.check(ctx, sampleKeys/10)
 	if err := report.Err(); err != nil {
 		return err
 	}
@@ -49,54 +50,22 @@ func (r *run) prepareRule(ctx context.Context, s *topology.State, t *task) error
 	return err
 }
 
-// PreflightRule is Preflight for the rule job of s, a state that need not be committed.
-func (c *Controller) PreflightRule(ctx context.Context, s *topology.State) (report Report, err error) {
-	j, ok := s.RuleJob()
-	if !ok {
-		return nil, nil
-	}
-	pairs := pairsOf(j.Moves)
-	if report, err = c.checkPairs(ctx, s, pairs); err != nil || report.Err() != nil {
-		return report, err
-	}
-	for i, check := range report {
-		if check.Name == "stream" && check.Result == ResultWarn {
-			report[i].Text = "the source refuses replication, so the job completes only if all its matching keys can be copied within one pause; grant its ACL user PSYNC, REPLCONF and PUBLISH"
-		}
-	}
-	room, err := c.checkRuleRoom(ctx, s, j, pairs, 10*sampleKeys)
-	if err != nil {
-		return report, err
-	}
-	names, err := c.checkNames(ctx, s, j, pairs)
-	return append(append(report, room...), names), err
-}
-
-// checkRuleRoom compares the keys that move, estimated from a sample of each source, with the memory of the targets.
-func (c *Controller) checkRuleRoom(ctx context.Context, s *topology.State, j topology.Job, pairs []pairMoves, sample int64) (report Report, err error) {
-	z, err := c.newSizing(ctx, s, pairs...)
-	if err != nil {
-		return nil, err
-	}
-	arriving := map[int]int64{}
-	for _, p := range pairs {
+// estimateRule is sizing.estimate for a rule job.
+func (z sizing) estimateRule(ctx context.Context, sample int64) (report Report) {
+	for _, p := range z.pairs {
 		source := z.servers[p.from]
-		survey := keyspace.Matching(redis.TargetFor(s, p.from, source.addr), s.RuleKeys(j, p.from, p.to))
+		survey := keyspace.Matching(redis.TargetFor(z.state, p.from, source.addr), z.state.RuleKeys(p.job, p.from, p.to))
 		survey.MaxKeys = sample
 		if deadline, ok := ctx.Deadline(); ok { // leave time for the other checks
-			survey.Until = time.Now().Add(time.Until(deadline) / time.Duration(2*len(pairs)))
+			survey.Until = time.Now().Add(time.Until(deadline) / time.Duration(2*len(z.pairs)))
 		}
 		load, err := keyspace.Measure(ctx, survey)
 		if err != nil { // without MEMORY USAGE, assume that everything moves
 			load.Keys, load.Bytes = keyCount(source.info), dataset(source.info)
 		}
-		arriving[p.to] += load.Bytes + load.Keys*claimBytes
 		report = append(report, Check{From: p.from, To: p.to, Name: CheckMemory, Keys: load.Keys, Bytes: load.Bytes})
 	}
-	for i, check := range report {
-		report[i].Result, report[i].Text = z.verdict(z.servers[check.To], int64(headroom*float64(arriving[check.To])))
-	}
-	return report, nil
+	return report
 }
 
 // checkNames looks for names of the rule's keys that exist in two groups. At least one of two such keys is stranded, that is,

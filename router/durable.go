@@ -36,7 +36,7 @@ func isWrite(cmd *command.Command) bool {
 	return !cmd.Flags.Has(command.FlagReadonly) && cmd.Flags&writes != 0
 }
 
-// unconfirmedReply is what a client gets for a write that too few replicas have acknowledged (COMMANDS C3).
+// unconfirmedReply selects the reply to a write that too few replicas have acknowledged (COMMANDS C3).
 type unconfirmedReply uint8
 
 const (

@@ -58,13 +58,13 @@ func TestForeignReplicaIsOverwrittenOnlyOnRequest(t *testing.T) {
 			t.Parallel()
 			g := newGuarded(t, withAOF, 2)
 			g.write("k", 10)
-			replica, stranger := g.groups[0][1], resptest.StartRedis(t, withAOF...)
-			if stranger.Do(t, "SET", "theirs", "1"); label != "" {
-				stranger.Do(t, "SET", fence.HeartbeatKey, label)
+			replica, outsider := g.groups[0][1], resptest.StartRedis(t, withAOF...)
+			if outsider.Do(t, "SET", "theirs", "1"); label != "" {
+				outsider.Do(t, "SET", fence.HeartbeatKey, label)
 			}
-			stranger.Kill()
+			outsider.Kill()
 			replica.Kill()
-			swapFiles(t, replica, stranger)
+			swapFiles(t, replica, outsider)
 			replica.Restart(t)
 			awaitWarning(t, g.addr(0), "foreign-data", replica.Addr, whose)
 			g.awaitHistory(whose)

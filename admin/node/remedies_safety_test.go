@@ -10,11 +10,11 @@ import (
 
 // takeOver restarts a server with the files of an unrelated one, which fill has given keys.
 func takeOver(t *testing.T, s *resptest.Server, fill func(*operator)) {
-	stranger := resptest.StartRedis(t, withAOF...)
-	fill(&operator{t: t, addr: stranger.Addr})
-	stranger.Kill()
+	outsider := resptest.StartRedis(t, withAOF...)
+	fill(&operator{t: t, addr: outsider.Addr})
+	outsider.Kill()
 	s.Kill()
-	swapFiles(t, s, stranger)
+	swapFiles(t, s, outsider)
 	s.Restart(t)
 }
 

@@ -15,7 +15,7 @@ type Alarm struct {
 	Server string
 	// Code is a stable identifier. Text states the cause, without naming the group.
 	Code, Text string
-	// Advice says what the operator should do apart from admin commands; it may be empty.
+	// Advice describes the steps apart from admin commands; it may be empty.
 	Advice string
 	// Notice means that the group is only less safe than it could be. Such an alarm gets no history entry.
 	Notice bool

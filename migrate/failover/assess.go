@@ -20,7 +20,7 @@ import (
 type (
 	// Step is a step that can destroy data.
 	Step = safety.Step
-	// Assessment says which copies remain after a Step, what would be lost, and whether it may proceed.
+	// Assessment reports which copies remain after a Step, what would be lost, and whether it may proceed.
 	Assessment = safety.Verdict
 )
 

@@ -209,7 +209,7 @@ func incompatibleAlarm(v *survey, verdict Assessment, addr string) *Alarm {
 func (r *run) keep(ctx context.Context, v *survey, a action, conn *resp.Client, reason string) error {
 	c := v.copies[a.addr]
 	o := Overwrite{Group: a.group, Server: redis.TargetFor(v.s, a.group, a.addr), Keys: c.at.Keys, Bytes: c.dataset, Reason: reason}
-	resumes := a.step != stepRepair && v.copyOf(v.g.Servers[indexOf(v.g, a.addr)]).Resumes // it would go on appending to its files
+	resumes := a.step != stepRepair && v.copyOf(v.g.Servers[indexOf(v.g, a.addr)]).Resumes // it would keep appending to its files
 	if m, managed := managedAt(v.s, a.addr); managed && m.RunsWith(c.configFile) && c.at.AOF != nil && c.notDurable == nil && !resumes {
 		o.ManagedID = m.ID
 	}

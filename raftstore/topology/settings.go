@@ -134,7 +134,7 @@ var definitions = []Setting{
 	{Name: "migrate-bytes-per-second", Kind: KindBytes, Default: "0", Min: 0, Max: tib,
 		Help: "maximum migration throughput per job in bytes per second; 0: no limit"},
 	{Name: "migrate-eviction", Since: 6, Kind: KindChoice, Default: "allkeys", Choices: []string{"none", "allkeys", "any"},
-		Help: "which targets may evict keys to make room for a migration: none, those with an allkeys-* policy, or any"},
+		Help: "which servers may evict keys to make room for a migration: none, those with an allkeys-* policy, or any"},
 	{Name: "migrate-keys-per-second", Kind: KindInt, Default: "0", Min: 0, Max: 1 << 30,
 		Help: "maximum migration throughput per job in keys per second; 0: no limit"},
 	{Name: "migrate-parallel", Kind: KindInt, Default: "1", Min: 1, Max: 1024,

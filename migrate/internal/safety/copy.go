@@ -7,7 +7,7 @@ import (
 	"codis/migrate/position"
 )
 
-// Group is what is known about the copies of a group's data.
+// Group describes the copies of a group's data.
 type Group struct {
 	Master string
 	Copies []Copy
