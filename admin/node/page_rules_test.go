@@ -30,7 +30,10 @@ func TestPageManagesRules(t *testing.T) {
 	do(t, c.addr(0), "RENAME", "key:1", "key:2")
 	p.click("Delete… rule jobs")
 	p.click("Show the plan")
-	p.see("Rule: ")
+	p.see("are used together")
+	p.offersNo("Delete the rule")
+	p.click("Separate keys that are used together")
+	p.click("Show the plan")
 	p.click("Delete the rule")
 	resptest.WaitFor(t, "the deletion of the rule", func() bool { return len(do(t, c.addr(0), "CODIS.COLOCATE", "LIST").Array) == 0 })
 }

@@ -6,6 +6,7 @@ import { h } from "../dom.js";
 import { bytes, count, plural, span } from "../format.js";
 import { redraw } from "../store.js";
 import { button, card, field, groupChip, lamp, problemBox, table } from "../ui.js";
+import { separateOption } from "./suggestions.js";
 
 // Sizes cost a scan on the servers, so the list is not polled. It is loaded when the cluster state changes, at most this often.
 const reloadAfter = 5000;
@@ -71,16 +72,17 @@ function deleteRule(rule) {
   ruleDialog({
     title: `Delete rule ${rule.name}`, label: "Delete the rule", danger: true,
     body: () => h("p", {}, "Its keys are distributed across the groups. Transactions and scripts that use several of them will fail."),
-    send: (_, dry) => remove(`/colocation/rules/${segment(rule.name)}?dry_run=${dry}`),
+    send: ({ separate }, dry) => remove(`/colocation/rules/${segment(rule.name)}?dry_run=${dry}${separate ? "&separate=true" : ""}`),
   });
 }
 
 // ruleDialog shows a form, then its dry run, and then starts the job.
 function ruleDialog({ label, body, send, ...dialog }) {
   const plan = (form) => form.planFor === JSON.stringify(form.values) && form.plan;
+  const separates = (form) => form.values.separate !== undefined || form.plan?.checks.some((check) => check.name === "colocation" && check.result === "fail");
   openDialog({
     ...dialog,
-    body: (form) => [body(form), plan(form) && planView(form.plan)],
+    body: (form) => [body(form), plan(form) && planView(form.plan), separates(form) && separateOption(form)],
     submit: (form) => (plan(form).ready ? label : "Show the plan"),
     async run(form) {
       if (!plan(form).ready) {
