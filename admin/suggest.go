@@ -28,9 +28,10 @@ func suggestOperations() []Operation {
 
 // Suggestion is one command that the observed traffic needs.
 type Suggestion struct {
-	Command   Text         `json:"command" doc:"Quoted as for redis-cli; null if no rule can help"`
-	Reason    string       `json:"reason" doc:"The observed traffic"`
-	Arguments List[string] `json:"arguments" resp:"-" doc:"The command as a list of unquoted arguments"`
+	Command Text   `json:"command" doc:"Quoted as for redis-cli; null if no rule can help"`
+	Reason  string `json:"reason" doc:"The observed traffic"`
+	// Arguments is a pointer so that Suggestion stays comparable, as it was when it was released.
+	Arguments *[]string `json:"arguments,omitempty" resp:"-" doc:"The command as a list of unquoted arguments"`
 }
 
 // record returns the state, and its record with what the nodes have not yet added to it.
@@ -50,7 +51,7 @@ func (o *Ops) suggest(ctx context.Context, _ Caller, _ none) (list List[Suggesti
 			list = append(list, Suggestion{Reason: s.String()})
 		}
 		for i, command := range s.Commands {
-			list = append(list, Suggestion{Text(command), s.Reason, s.Args[i]})
+			list = append(list, Suggestion{Text(command), s.Reason, new([]string(s.Args[i]))})
 		}
 	}
 	return list, nil

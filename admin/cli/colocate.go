@@ -61,8 +61,8 @@ func (s *session) printSuggestions(list []admin.Suggestion) error {
 		if i == 0 || one.Reason != list[i-1].Reason {
 			rows = append(rows, []string{inLines(one.Reason)})
 		}
-		if len(one.Arguments) > 0 {
-			rows = append(rows, []string{verbatim + CommandLine(one.Arguments)})
+		if one.Arguments != nil {
+			rows = append(rows, []string{verbatim + CommandLine(*one.Arguments)})
 		} else if one.Command != "" { // from an older node
 			rows = append(rows, []string{verbatim + inLines(string(one.Command))})
 		}

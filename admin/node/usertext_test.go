@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -152,7 +153,7 @@ func TestUsersTextStaysText(t *testing.T) {
 		if err := json.Unmarshal([]byte(o.terminal("colocate", "suggest", "--json")), &list); err != nil || len(list) != 1 {
 			t.Fatalf("suggestions %+v, error %v", list, err)
 		}
-		args := list[0].Arguments
+		args := *cmp.Or(list[0].Arguments, new([]string))
 		if len(args) != 5 || args[3] != "PREFIX" { // the name has no prefix that a rule can use
 			continue
 		}

@@ -17,7 +17,7 @@ type Recorder struct {
 	mu   sync.Mutex // for writers of view
 	view atomic.Pointer[view]
 	wake chan struct{}
-	scriptChecks
+	*scriptChecks
 }
 
 type view struct {
@@ -28,7 +28,7 @@ type view struct {
 
 // NewRecorder returns an empty recorder.
 func NewRecorder() *Recorder {
-	r := &Recorder{wake: make(chan struct{}, 1)}
+	r := &Recorder{wake: make(chan struct{}, 1), scriptChecks: new(scriptChecks)}
 	r.publish(topology.NewState(), nil)
 	return r
 }
