@@ -111,7 +111,10 @@ func TestRemediesFitTheSituation(t *testing.T) {
 			s.Alarms = []failover.Alarm{{Group: 1, Code: "master-empty"}}
 		}, "may have data that the group needs", "DETACH"},
 		{"no leader", external, func(s *scene) { s.down("a:1"); s.Status.LeaderID = "" }, "require a leader", "PROMOTE"},
-		{"foreign master", external, func(s *scene) { s.Alarms = []failover.Alarm{{Group: 1, Server: "a:1", Code: "foreign-data"}} }, "critical foreign-data", "degraded"},
+		{"foreign master", external, func(s *scene) {
+			s.unlink()
+			s.Alarms = []failover.Alarm{{Group: 1, Server: "a:1", Code: "foreign-data"}}
+		}, "critical foreign-data", "degraded"},
 		{"replica that is held back", external, func(s *scene) {
 			s.unlink()
 			s.Alarms = []failover.Alarm{failover.Alarm{Group: 1, Server: "b:1", Code: "resync-blocked", Text: "x", Advice: "z"}.WithEvidence("y").WithChoice("if you accept losing it", []string{"C", "FORCE"})}

@@ -128,7 +128,7 @@ func (c *collector) master(g topology.Group, h probe.Health) {
 // replica warns about one of a group's replicas.
 func (c *collector) replica(g topology.Group, h probe.Health) {
 	p := Problem{Level: LevelDegraded, Subject: Server(h.Addr), Group: g.ID}
-	name, masterUp := fmt.Sprintf("the replica of group %d, %s,", g.ID, h.Addr), c.Servers[g.Master].State == probe.StateUp
+	name, masterUp := fmt.Sprintf("the replica of group %d, %s,", g.ID, h.Addr), c.Servers[g.Master].State == probe.StateUp && !c.masterUnused(g)
 	switch {
 	case Unusable(h.State):
 		p.Code, p.Cause = "server-"+h.State.String(), fmt.Sprintf("%s is %s%s", name, h.State, errorOf(h))
