@@ -157,7 +157,7 @@ func (i *inspection) modules(ctx context.Context, from, to *pipeline.Conn) error
 		names := map[string]bool{}
 		for _, e := range r.Array {
 			for j := 0; j+1 < len(e.Array); j += 2 {
-				if e.Array[j].Text() == "name" {
+				if e.Array[j].Text() == "name" && e.Array[j+1].Text() != "lua" { // Valkey's script engine has no data type
 					names[e.Array[j+1].Text()] = true
 				}
 			}

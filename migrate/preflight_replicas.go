@@ -13,7 +13,7 @@ import (
 func (i *inspection) checkReplicas() bool {
 	g := i.state.Groups[i.pair.to]
 	for _, f := range i.replicas {
-		missing := slices.DeleteFunc(slices.Clone(i.from.Modules), func(name string) bool { return slices.Contains(f.Modules, name) })
+		missing := slices.DeleteFunc(slices.Clone(i.from.Modules), func(name string) bool { return name == "lua" || slices.Contains(f.Modules, name) })
 		switch {
 		case f.Rejected > 0 || g.HasDiverged(f.Addr):
 			i.add("replicas", ResultFail, "replica %s has diverged from its master; repair it as CODIS.INFO describes, or CODIS.GROUP DETACH %d %s FORCE", f.Addr, g.ID, f.Addr)

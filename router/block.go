@@ -361,7 +361,7 @@ func (w *blocked) result(e *waitEntry, reply []byte, typed bool) []byte {
 		return nil
 	case !resp.IsError(reply) && w.withKey:
 		return withKey(e.queue.key.name, reply)
-	case !resp.IsError(reply), !w.validated:
+	case !resp.IsError(reply), !w.validated, bytes.HasPrefix(reply, []byte(unconfirmedPrefix)): // the last has consumed an element
 		return reply
 	case w.class.grouped && (wrongType || bytes.HasPrefix(reply, []byte("-NOGROUP"))):
 		return []byte(noGroupText)

@@ -36,6 +36,9 @@ func isWrite(cmd *command.Command) bool {
 	return !cmd.Flags.Has(command.FlagReadonly) && cmd.Flags&writes != 0
 }
 
+// unconfirmedPrefix starts the error for a write that too few replicas have acknowledged.
+const unconfirmedPrefix = "-NOREPLICAS the write was applied"
+
 // unconfirmedReply selects the reply to a write that too few replicas have acknowledged (COMMANDS C3).
 type unconfirmedReply uint8
 
@@ -131,7 +134,7 @@ func (b *backend) waited(info []byte) {
 	var shortage []byte
 	switch {
 	case !ok:
-		shortage = resp.AppendError(nil, fmt.Sprintf("NOREPLICAS the write was applied on group %d's master, but WAIT failed: %.200q; a failover may lose it", b.srv.Group, reply))
+		shortage = resp.AppendError(nil, fmt.Sprintf(unconfirmedPrefix[1:]+" on group %d's master, but WAIT failed: %.200q; a failover may lose it", b.srv.Group, reply))
 	case own >= want:
 	case counted >= asked && b.l.table.Limits.DurableReplicas > 0:
 		// Other replicas were faster. The held writes join the next batch, whose WAIT asks for more.
@@ -140,7 +143,7 @@ func (b *backend) waited(info []byte) {
 		b.writeNow(nil)
 		return
 	default:
-		shortage = resp.AppendError(nil, fmt.Sprintf("NOREPLICAS the write was applied on group %d's master, but only %d of %d replicas acknowledged it in time (durability-replicas, durability-timeout); a failover may lose it", b.srv.Group, own, want))
+		shortage = resp.AppendError(nil, fmt.Sprintf(unconfirmedPrefix[1:]+" on group %d's master, but only %d of %d replicas acknowledged it in time (durability-replicas, durability-timeout); a failover may lose it", b.srv.Group, own, want))
 	}
 	b.releaseHeld(shortage)
 	b.markDirty()

@@ -157,6 +157,20 @@ func TestDurableUnconfirmedReplies(t *testing.T) {
 	}
 }
 
+// TestStrictBlockedPopConsumesOneElement: the error ends the wait, or the client would drain the list.
+func TestStrictBlockedPopConsumesOneElement(t *testing.T) {
+	t.Parallel()
+	n := newPromoter(t, Config{}, "durability-replicas", "1", "durability-timeout", "10ms", "durability-strict", "yes")
+	key := keysOf(n.r, 2, 1, "k")[0]
+	consumer, producer := dialWire(t, n.r), dialWire(t, n.r)
+	consumer.send("BLPOP " + key + " 0\r\n")
+	resptest.WaitFor(t, "the client to block", func() bool { return strings.Contains(producer.do("INFO", "clients"), "blocked_clients:1") })
+	producer.do("RPUSH", key, "a", "b", "c")
+	if got, left := consumer.read(), producer.do("LLEN", key); !strings.HasPrefix(got, "-NOREPLICAS ") || left != ":2\r\n" {
+		t.Errorf("got %q, and a length of %q", got, left)
+	}
+}
+
 // TestDurableOrder: sessions that write and read in long pipelines, while the setting
 // goes on and off, see their own writes in order.
 func TestDurableOrder(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"codis/migrate/fence"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
@@ -65,7 +66,7 @@ func TestSlotsMoveUnderLoad(t *testing.T) {
 			t.Errorf("%s: got %s, %d increments were acknowledged", key, got, want)
 		}
 	}
-	if n := do(t, two.Addr, "DBSIZE").Int; n != 0 {
+	if n := clientKeys(t, two); n != 0 {
 		t.Errorf("%d keys are left at group 2: %v", n, do(t, two.Addr, "KEYS", "*").Strings())
 	}
 }
@@ -91,4 +92,10 @@ func runJob(tb testing.TB, c *cluster, m topology.SlotMove) {
 		return nil
 	})
 	tb.Logf("%s took %s", m, time.Since(start))
+}
+
+// clientKeys counts a server's keys without the group's label.
+func clientKeys(tb testing.TB, s *resptest.Server) int64 {
+	tb.Helper()
+	return do(tb, s.Addr, "EVAL", "return redis.call('DBSIZE')-redis.call('EXISTS',KEYS[1])", "1", fence.HeartbeatKey).Int
 }

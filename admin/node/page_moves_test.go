@@ -116,7 +116,7 @@ func TestPageMovesSlots(t *testing.T) {
 	p.click("Migrate slots…")
 	p.fill("f-count", "10")
 	p.seeJob(p.startJob("10 slots"), "done")
-	keys := do(t, one.Addr, "DBSIZE").Int + do(t, two.Addr, "DBSIZE").Int
+	keys := clientKeys(t, one) + clientKeys(t, two)
 	if keys != 3000 {
 		t.Errorf("the servers have %d keys", keys)
 	}

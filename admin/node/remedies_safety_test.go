@@ -79,7 +79,9 @@ func oneMachineUpgraded(t *testing.T) *operator {
 	}
 	reboot("n2")
 	o.await("replica-incompatible", func(found []admin.Warning) bool { return len(found) == 2 })
-	f = s.await("the servers", func(f admin.Fleet) bool { return len(attached(f.Machines...)) == 4 })
+	f = s.await("the drain to end", func(f admin.Fleet) bool {
+		return machineOf(f, "n2").Up && machineOf(f, "n2").Drain == ""
+	})
 	for _, v := range machineOf(f, "n2").Servers {
 		if keys := s.direct(v.Addr, "DBSIZE").Int; keys < 50 {
 			t.Fatalf("the older replica %s has %d keys", v.Addr, keys)

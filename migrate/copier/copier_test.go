@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"codis/migrate/redis"
+	"codis/router/resp"
 	"codis/router/resp/resptest"
 	"codis/router/secure"
 	"codis/router/secure/securetest"
@@ -140,6 +141,26 @@ func TestFullTargetBoundsTheDirtySet(t *testing.T) {
 		if err := <-ended; err != nil || to.Do(t, "DBSIZE") != strconv.Itoa(keys) {
 			t.Errorf("the target has %s keys: %v", to.Do(t, "DBSIZE"), err)
 		}
+	}
+}
+
+func TestNearlyFullSourceEvictsNothing(t *testing.T) {
+	t.Parallel()
+	resptest.Needs(t, 7, 0)
+	from, to := resptest.StartRedis(t, "--rdbcompression", "no"), resptest.StartRedis(t)
+	from.Do(t, "EVAL", `local v=string.rep('v',500) for i=1,10000 do
+		redis.call('HSET','hash',i,v) redis.call('RPUSH','list',v) redis.call('SET',i,v,'EX',9999) end`, "0")
+	limit := resp.ParseInfo(from.Do(t, "INFO", "memory")).Int("used_memory") + 3<<20
+	from.Do(t, "CONFIG", "SET", "maxmemory-policy", "allkeys-lru", "maxmemory", strconv.FormatInt(limit, 10))
+	c, err := Open(t.Context(), Config{From: at(from.Addr), To: at(to.Addr)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	now := make(chan struct{})
+	close(now)
+	if _, err := c.Run(t.Context(), now); err != nil || to.Do(t, "DBSIZE") != "10002" {
+		t.Errorf("the target has %s of 10002 keys: %v", to.Do(t, "DBSIZE"), err)
 	}
 }
 

@@ -2,6 +2,7 @@ package mover
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"codis/migrate/parts"
@@ -61,5 +62,19 @@ func (m *Mover) measureHeadroom(ctx context.Context) error {
 	}
 	info, err := m.read.Info(ctx, "memory")
 	m.headroom = headroomOf(info, m.cfg.MayEvict)
+	return err
+}
+
+// parallelTransfers is how many Transfers are assumed to read from one source.
+const parallelTransfers = 4
+
+// measureShare sets the headroom of a Transfer that no Mover drives. A source that denies INFO has no limit.
+func (t *Transfer) measureShare(ctx context.Context) error {
+	info, err := t.read.Info(ctx, "memory")
+	t.headroom = headroomOf(info, nil)
+	t.headroom.free /= parallelTransfers
+	if errors.As(err, new(*resp.ServerError)) {
+		return nil
+	}
 	return err
 }

@@ -113,6 +113,12 @@ func (t *Transfer) batch(ctx context.Context, b Batch, emit func([]item) error) 
 	if err := t.read.Select(ctx, b.DB); err != nil || len(b.Keys) == 0 {
 		return nil, err
 	}
+	if err := t.measureShare(ctx); err != nil {
+		return nil, err
+	}
+	if h := t.headroom; h.limited && b.Big != (fence.Limits{}) {
+		b.Big.Bytes = min(b.Big.Bytes, max(h.free/2, coldBytes))
+	}
 	p := page{db: b.DB, volatile: !b.Persistent, words: make([][]byte, len(b.Keys))}
 	for i, name := range b.Keys {
 		p.words[i] = resp.AppendBulk(make([]byte, 0, len(name)+10), name)

@@ -44,6 +44,8 @@ func (t *trial) checkLedger(parts map[uint64]lostPart) {
 	for _, e := range t.load.ledger {
 		u, lost := of[e.key]
 		switch {
+		case lost && e.there && !slices.ContainsFunc(t.watch.slotsOf(e.key, u.end), func(slot int) bool { return t.watch.owned(slot, u.group, u.begin, u.end) }):
+			t.rec.count("ledger: unreplicated writes migrated") // before the failover
 		case lost && e.there:
 			t.rec.found(Resurrected, nil, "%s in database %d is there, which %v has taken back", e.key, e.db, u)
 		case lost && e.outcome == failed:
