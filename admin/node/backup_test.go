@@ -121,9 +121,7 @@ func TestBackup(t *testing.T) {
 		}
 		return nil
 	})
-	if got, want := fresh[1].Do(t, "DBSIZE"), fresh[0].Do(t, "DBSIZE"); got != want {
-		t.Errorf("the replica has %s keys, its master %s", got, want)
-	}
+	resptest.WaitFor(t, "the replica to have its master's keys", func() bool { return fresh[1].Do(t, "DBSIZE") == fresh[0].Do(t, "DBSIZE") })
 	if info := fresh[0].Do(t, "INFO", "stats"); !containsAll(info, []string{"sync_full:0\r\n", "sync_partial_ok:1\r\n"}) {
 		t.Errorf("the new master had to copy its data to the replica: %s", info)
 	}

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"codis/migrate/fence"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
@@ -92,10 +91,4 @@ func runJob(tb testing.TB, c *cluster, m topology.SlotMove) {
 		return nil
 	})
 	tb.Logf("%s took %s", m, time.Since(start))
-}
-
-// clientKeys counts a server's keys without the group's label.
-func clientKeys(tb testing.TB, s *resptest.Server) int64 {
-	tb.Helper()
-	return do(tb, s.Addr, "EVAL", "return redis.call('DBSIZE')-redis.call('EXISTS',KEYS[1])", "1", fence.HeartbeatKey).Int
 }

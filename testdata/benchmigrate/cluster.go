@@ -138,8 +138,8 @@ func (b *bench) complete(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		// There may be one more key, which the last WAIT has left and which expires by itself.
-		if n.Int < want || n.Int > want+1 {
+		// The group's label is one more key, and the last WAIT may have left another.
+		if n.Int < want || n.Int > want+2 {
 			return fmt.Errorf("group %d has %d keys, not %d", i+1, n.Int, want)
 		}
 	}
