@@ -133,7 +133,7 @@ func (t *promoting) fork(ctx context.Context, now redis.Facts) (*topology.Fork, 
 			return nil, fmt.Sprintf("it has restarted with %d keys", t.keys)
 		}
 		if t.To == t.From {
-			return nil, fmt.Sprintf("it has %d keys; any other data of the group is no longer served", t.keys)
+			return nil, fmt.Sprintf("it has %d keys; any earlier writes that it lacks are lost", t.keys)
 		}
 		return nil, fmt.Sprintf("it has %d keys; any data that only %s had is lost", t.keys, t.From)
 	case topology.PromotionSwitchover:
