@@ -30,7 +30,10 @@ const (
 	probeMargin = 32 << 10
 )
 
-var sampleSeed = maphash.MakeSeed()
+var (
+	sampleSeed    = maphash.MakeSeed()
+	selectCommand = regexp.MustCompile(`(?i)["']select["']`)
+)
 
 // scriptSampler detects scripts that access keys outside their slots (script-keys warn).
 type scriptSampler struct {
@@ -48,6 +51,8 @@ type sampleSchedule struct {
 	next  int64
 	// confined is the result of scripts.IsConfined, once inspected is set.
 	confined, inspected bool
+	// selects means that the text mentions SELECT, the only way out of a database rule.
+	selects bool
 	// compiled is the server's reply to Probe.CompileRequest.
 	compiled scripts.Compiled
 	// quickBytes is the size of the largest call of a function that was quick, or -1 after a slow one.
@@ -57,12 +62,12 @@ type sampleSchedule struct {
 // start returns the sample for a script call, or nil if it is sent unobserved. Unless it is ready, the session waits.
 func (sa *scriptSampler) start(s *session, b *backend, r *affinity.Request) (_ *rewrite, ready bool) {
 	l := sa.l
-	if _, whole := l.table.Placement.DatabaseSlot(r.DB); whole || !l.table.Limits.SampleScripts {
+	if !l.table.Limits.SampleScripts {
 		return nil, true
 	}
 	schedule := sa.scheduleOf(r, r.Args[1])
-	switch {
-	case l.now < schedule.next || sa.isConfined(r, schedule):
+	switch _, whole := l.table.Placement.DatabaseSlot(r.DB); {
+	case l.now < schedule.next || sa.isConfined(r, schedule) || whole && !schedule.selects:
 		return nil, true
 	case !sa.affords(schedule):
 		return sa.skip(r, schedule), true
@@ -93,6 +98,7 @@ func (sa *scriptSampler) isConfined(r *affinity.Request, schedule *sampleSchedul
 	if !schedule.inspected {
 		text := sa.textOf(r)
 		schedule.confined, schedule.inspected = text != nil && scripts.IsConfined(text), true
+		schedule.selects = selectCommand.Match(text)
 	}
 	return schedule.confined
 }

@@ -203,3 +203,21 @@ func BenchmarkSampledScript(b *testing.B) {
 		}
 	}
 }
+
+func TestSelectOutOfADatabaseRuleIsDetected(t *testing.T) {
+	t.Parallel()
+	r, _ := newCluster(t, 1, Config{})
+	rule := topology.Rule{Name: "six", DB: new(6), Slot: 5}
+	setRules(r, rule)
+	w := dialWire(t, r)
+	w.do("SELECT", "6")
+	for _, c := range []struct{ script, want string }{
+		{"return redis.call('set', 'other', 1)", "[]"},
+		{"redis.call('SELECT', 7) return redis.call('set', KEYS[1], 1)", "across databases"},
+	} {
+		w.do("EVAL", c.script, "1", "k:0")
+		if got := fmt.Sprint(affinity.Suggest(&topology.State{Rules: []topology.Rule{rule}}, r.Affinities(t.Context()))); !strings.Contains(got, c.want) {
+			t.Errorf("%s: suggested %s, want %s", c.script, got, c.want)
+		}
+	}
+}
