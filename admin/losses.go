@@ -9,7 +9,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// lossVerdict is what the measurement of a promotion proves.
+// lossVerdict classifies the measured loss of a promotion.
 type lossVerdict int
 
 const (

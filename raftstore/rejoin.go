@@ -15,7 +15,7 @@ import (
 // formerFile holds a formerNode, from a reset until the node has rejoined.
 const formerFile = "rejoin.json"
 
-// formerNode is what a directory remembers about its membership after a reset. Fields that could not be read are empty.
+// formerNode records a directory's membership before a reset. Fields that could not be read are empty.
 type formerNode struct {
 	NodeID    string `json:"node_id,omitempty"`
 	ClusterID string `json:"cluster_id,omitempty"`

@@ -199,7 +199,7 @@ func readRemains(dir string) (id *identity, state *topology.State) {
 	return id, state
 }
 
-// checkNotReset refuses to recover a directory whose state a reset has set aside, and says how to put it back.
+// checkNotReset refuses to recover a directory whose state a reset has set aside, and explains how to restore it.
 func checkNotReset(dir string) error {
 	former, err := readFormer(dir)
 	if err != nil || former == nil {

@@ -244,7 +244,7 @@ func TestManagedLosingCopyIsSetAside(t *testing.T) {
 	if s.settled(); c.Format != "aof" || c.Node == masterNode(s.settled(), "n1", "n2") || do(t, addr, "EXISTS", "order:1").Int != 0 {
 		t.Fatalf("got %+v", c)
 	}
-	do(t, addr, "FLUSHALL") // the copy shares no file with the server any more
+	do(t, addr, "FLUSHALL") // the copy no longer shares a file with the server
 	steps := manualSteps(t, c, addr)
 	steps[0]()
 	steps[1]()

@@ -20,7 +20,7 @@ var jobSeeds = flag.Int("job-seeds", 6, "number of seeds of TestJobsUnderRandomS
 type jobRun struct {
 	t      *testing.T
 	random *rand.Rand
-	// clients are those of the cluster and of the plain server.
+	// clients connect to the cluster and to the plain server.
 	clients [2]*resp.Client
 	flushes bool
 }

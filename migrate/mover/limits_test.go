@@ -32,6 +32,7 @@ func TestOversizedValueNamesKeyAndSetting(t *testing.T) {
 
 func TestTransactionsFitTheQueryBuffer(t *testing.T) {
 	t.Parallel()
+	resptest.Needs(t, 7, 0) // compare reads PEXPIRETIME on both
 	trial := newTrial(t)
 	trial.to = resptest.StartNewer(t, "--enable-debug-command", "yes", "--"+bufferSetting, "1mb")
 	c := trial.client()

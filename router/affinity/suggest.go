@@ -19,7 +19,7 @@ type Suggestion struct {
 	Args [][]string
 	// Reason describes the traffic.
 	Reason string
-	// Advice says what to do if there are no commands.
+	// Advice is the remedy if there are no commands.
 	Advice string
 	// Scripts access undeclared keys, so they go wrong without an error.
 	Scripts []string

@@ -19,11 +19,11 @@ type Observation struct {
 	Now time.Time
 	// Servers is by address. The state of a server that is missing is unknown.
 	Servers map[string]probe.Health
-	// PeerSecret says that the peer port is protected by a cluster secret.
+	// PeerSecret is set if a cluster secret protects the peer port.
 	PeerSecret bool
 	// Prospects say by group ID whether a replica would be promoted; may be nil.
 	Prospects map[int]failover.Prospect
-	// Alarms are those of the groups. Only the leader has them.
+	// Alarms are the groups' alarms. Only the leader has them.
 	Alarms []failover.Alarm
 	// Errors are this node's client error rates, or all nodes' on the leader.
 	Errors []ErrorRate

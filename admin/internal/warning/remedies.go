@@ -240,7 +240,7 @@ func (c *collector) deniedAdvice(g topology.Group, h probe.Health) string {
 
 // errorOf returns why a server is unusable, in parentheses.
 func errorOf(h probe.Health) string {
-	if h.Err == nil || h.State == probe.StateBusy { // the remedy says that a script blocks it
+	if h.Err == nil || h.State == probe.StateBusy { // the remedy mentions the script
 		return ""
 	}
 	return because(Reason(h.Err))

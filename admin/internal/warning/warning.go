@@ -60,7 +60,7 @@ type Subject struct {
 	ID   string `json:"id" doc:"Node ID, group ID, server address or job ID; empty for the cluster"`
 }
 
-// Remedy says how to resolve a problem.
+// Remedy describes how to resolve a problem.
 type Remedy struct {
 	Advice       string        `json:"advice" doc:"What to do, including any action on a machine"`
 	Commands     []Command     `json:"commands,omitempty" doc:"Admin commands that are safe to run now, in order; each is a list of arguments"`

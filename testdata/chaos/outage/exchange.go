@@ -111,7 +111,7 @@ func (g *group) watchOrigin(ctx context.Context) {
 	}
 }
 
-// adopted reports whether the operator has told a group to serve an outsider's data instead of its own.
+// adopted reports whether the operator has made a group serve an outsider's data instead of its own.
 func (c *cluster) adopted(x *exchange) bool {
 	return x[1].group == nil && c.operator.count(regexp.MustCompile(`^CODIS\.GROUP REPLACE \d+ `+regexp.QuoteMeta(x[0].Addr)+` FORCE$`)) > 0
 }
