@@ -51,7 +51,7 @@ func TestIndexIsNotLeftBehind(t *testing.T) {
 			Rules: []topology.Rule{{Name: "jobs", Prefixes: []string{"q:"}}, {Name: "other", DB: new(1)}, {Name: "search", DB: new(0), Slot: slot}},
 			Jobs:  map[uint64]topology.Job{1: {Kind: topology.JobDistribute, Rule: deleted, State: topology.JobRunning}},
 		}
-		i := &inspection{state: state, pair: pairMoves{moves: []topology.SlotMove{{End: 9}}}}
+		i := &inspection{state: state, pair: pairMoves{moves: []topology.SlotMove{{End: 9}}, job: state.Jobs[1]}}
 		i.from.Modules, i.from.Keys = []string{"search"}, map[int]int64{0: 1}
 		if err := i.searchIndexes(t.Context(), server("a"), server()); err != nil {
 			t.Fatal(err)

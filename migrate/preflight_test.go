@@ -61,13 +61,13 @@ func TestMissingModuleWarns(t *testing.T) {
 		return c
 	}
 	none, lua := server("*0\r\n"), server("*1\r\n*4\r\n$4\r\nname\r\n$3\r\nlua\r\n$3\r\nver\r\n:1\r\n")
-	i := &inspection{}
-	for _, pair := range [][2]*pipeline.Conn{{lua, none}, {none, lua}, {lua, lua}} {
+	bloom, i := server("*1\r\n*2\r\n$4\r\nname\r\n$2\r\nbf\r\n"), &inspection{}
+	for _, pair := range [][2]*pipeline.Conn{{bloom, none}, {none, bloom}, {bloom, bloom}, {lua, none}} {
 		if err := i.modules(t.Context(), pair[0], pair[1]); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if r := i.report; r.Err() != nil || r[0].Result != ResultWarn || !strings.Contains(r[0].Text, "lacks lua") || r[1].Result != ResultOK || r[2].Result != ResultOK {
+	if r := i.report; r.Err() != nil || r[0].Result != ResultWarn || !strings.Contains(r[0].Text, "lacks bf") || r[1].Result != ResultOK || r[2].Result != ResultOK || r[3].Result != ResultOK {
 		t.Errorf("%+v", r)
 	}
 }
