@@ -74,7 +74,8 @@ func (t *trial) runMoves(ctx context.Context, mover int) {
 			continue
 		}
 		t.moves.turn.RLock()
-		reply, err := t.site.askAny(ctx, "CODIS.MIGRATE", strconv.Itoa(start), strconv.Itoa(start+length-1), strconv.Itoa(to), "FORCE")
+		// The leader would complete an abandoned request, and its job could then run during the audit.
+		reply, err := t.site.askAny(context.WithoutCancel(ctx), "CODIS.MIGRATE", strconv.Itoa(start), strconv.Itoa(start+length-1), strconv.Itoa(to), "FORCE")
 		if err != nil || reply.Kind != resp.KindInteger {
 			t.moves.turn.RUnlock()
 			t.rec.count("moves refused: " + codeOf(err))
