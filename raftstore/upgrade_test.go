@@ -41,8 +41,9 @@ func TestReleasedDirectories(t *testing.T) {
 	resptest.WaitFor(t, "the nodes to go on", func() bool { return settled(nodes...) && nodes[0].State().Format == topology.StateFormat })
 	checkReleased(t, nodes[0].State())
 	// The snapshot and the log behind it make the same of it as the last table.
-	published := nodes[0].State().Epoch // nodes may still be updating their records
-	if replayed := nodes[0].fsm.state; replayed.Epoch < published || replayed.Settings.Int("maxclients") != 777 {
+	published := nodes[0].State().Epoch                                                             // nodes may still be updating their records
+	resptest.WaitFor(t, "the replay", func() bool { return nodes[0].fsm.state.Epoch >= published }) // a table may be published ahead of it
+	if replayed := nodes[0].fsm.state; replayed.Settings.Int("maxclients") != 777 {
 		t.Errorf("replayed up to epoch %d, maxclients %s", replayed.Epoch, replayed.Settings.Text("maxclients"))
 	}
 	mustPropose(t, nodes[1], topology.JobSetState{ID: 1875, State: topology.JobRunning})
