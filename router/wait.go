@@ -123,7 +123,7 @@ func (w *wait) parse(args [][]byte, now int64) (refusal string) {
 	}
 	ms, err := strconv.ParseInt(string(args[last]), 10, 64)
 	switch {
-	case err != nil || ms > math.MaxInt64/int64(time.Millisecond)-now:
+	case err != nil || ms > (math.MaxInt64-now)/int64(time.Millisecond):
 		return notIntTimeoutText
 	case ms < 0:
 		return negativeText

@@ -3,6 +3,7 @@ package router
 import (
 	"strconv"
 	"testing"
+	"time"
 
 	"codis/raftstore/topology"
 	"codis/router/resp/resptest"
@@ -66,4 +67,15 @@ func TestWAITAOF(t *testing.T) {
 	p.same("WAITAOF", "0", "1", "10")
 	p.same("WAITAOF", "1", "0", "10")
 	p.same("WAITAOF", "2", "0", "10")
+}
+
+// TestWaitTimeoutAtAnyUptime: the loop's clock counts nanoseconds, and the timeout milliseconds.
+func TestWaitTimeoutAtAnyUptime(t *testing.T) {
+	t.Parallel()
+	const year = int64(365 * 24 * time.Hour)
+	for timeout, want := range map[string]string{"0": "", "86400000": "", "9223372036854": notIntTimeoutText} {
+		if got := new(wait).parse([][]byte{[]byte("WAIT"), []byte("1"), []byte(timeout)}, year); got != want {
+			t.Errorf("timeout %s: got %q, want %q", timeout, got, want)
+		}
+	}
 }
