@@ -292,6 +292,7 @@ func TestPromoteByForce(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1, settings: []string{"failover", "no"}, each: map[int][]string{1: {"--replica-priority", "0"}}})
 	replica := c.others()[0]
+	c.caughtUp() // Otherwise the note reports the bytes that the replica lacks.
 	c.first.Kill()
 	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: replica.Addr}); err == nil || !strings.Contains(err.Error(), "FORCE") {
 		t.Errorf("without force: %v", err)
