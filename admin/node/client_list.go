@@ -11,8 +11,8 @@ import (
 	"codis/router"
 )
 
-// questionClients asks a node for its clients. The arguments are the user and text of a router.ClientFilter.
-const questionClients = "CLIENTS"
+// requestClients requests a node's client list. Its arguments are the User and Text of a router.ClientFilter.
+const requestClients = "CLIENTS"
 
 const clientsTimeout = 3 * time.Second
 
@@ -21,7 +21,7 @@ type nodeClients struct {
 	router.ClientList
 }
 
-// clients lists the connections of all nodes, and names the nodes that did not reply.
+// clients lists the client connections of all nodes, and the nodes that did not reply.
 func (n *Node) clients(ctx context.Context, f router.ClientFilter) api.Clients {
 	all := api.Clients{ClientList: router.ClientList{Clients: []router.ClientInfo{}}, Missing: slices.Sorted(maps.Keys(n.store.State().Nodes))}
 	add := func(reply []byte) {
@@ -34,13 +34,13 @@ func (n *Node) clients(ctx context.Context, f router.ClientFilter) api.Clients {
 	add(n.localClients(f))
 	ctx, cancel := context.WithTimeout(ctx, clientsTimeout)
 	defer cancel()
-	for reply := range n.store.AskNodes(ctx, questionClients, f.User, f.Text) {
+	for reply := range n.store.AskNodes(ctx, requestClients, f.User, f.Text) {
 		add(reply)
 	}
 	return all
 }
 
-// localClients replies to questionClients, with nil if the router is not running.
+// localClients encodes the reply to requestClients. It returns nil if the router is not running.
 func (n *Node) localClients(f router.ClientFilter) []byte {
 	r := n.serving.Load()
 	if r == nil {

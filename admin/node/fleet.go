@@ -17,13 +17,13 @@ import (
 )
 
 const (
-	// questionServers asks a node for a fresh supervisor.Report.
-	questionServers = "SERVERS"
-	surveyTimeout   = 5 * time.Second
+	// requestServers requests a fresh supervisor.Report from a node.
+	requestServers = "SERVERS"
+	surveyTimeout  = 5 * time.Second
 )
 
-// checkExecutable fails the first start with --servers before the node joins a cluster. Later starts go ahead, since the
-// cluster needs the node's vote, and the problem becomes a warning.
+// checkExecutable fails the first start with --servers, before the node joins a cluster, if no server executable is found. Later
+// starts succeed with a warning, because the cluster needs the node's vote.
 func (n *Node) checkExecutable(ctx context.Context, _ *config.Ports) error {
 	if _, err := os.Stat(supervisor.Root(n.Config.Dir)); err == nil || n.Config.Servers.Count == 0 {
 		return nil
@@ -34,7 +34,7 @@ func (n *Node) checkExecutable(ctx context.Context, _ *config.Ports) error {
 	return nil
 }
 
-// startFleet supervises this node's servers, and creates the controller that reconcile runs.
+// startFleet starts the supervisor of this node's managed servers and creates the fleet controller.
 func (n *Node) startFleet(context.Context, *config.Ports) error {
 	bind, _, _ := net.SplitHostPort(n.Config.Addr)
 	host, _, _ := net.SplitHostPort(n.Config.AdvertiseAddr)
@@ -62,14 +62,14 @@ func (n *Node) startFleet(context.Context, *config.Ports) error {
 	return nil
 }
 
-// held is a method because the failover controller is created after the fleet's.
+// held resolves n.promoter at call time, because the failover controller is created after the fleet controller.
 func (n *Node) held(addr string) bool { return n.promoter.Held(addr) }
 
-// reconcile runs while this node leads. A node can be elected before its operations exist.
+// reconcile runs the fleet controller on the leader. It waits for n.ops first, because a node can be elected during startup.
 func (n *Node) reconcile(ctx context.Context) {
 	for n.ops.Load() == nil {
 		select {
-		case <-time.After(readyEvery):
+		case <-time.After(readyInterval):
 		case <-ctx.Done():
 			return
 		}
@@ -84,7 +84,7 @@ func (n *Node) serverReport() *supervisor.Report {
 	return nil
 }
 
-// serverReports omits the nodes that have stopped renewing their leases.
+// serverReports returns the supervisor reports by node ID, omitting nodes that have stopped renewing their leases.
 func (n *Node) serverReports() map[string]supervisor.Report {
 	leases, limit := n.store.Status().Nodes, n.store.State().Settings.Duration("lease")
 	all := map[string]supervisor.Report{}
@@ -96,12 +96,12 @@ func (n *Node) serverReports() map[string]supervisor.Report {
 	return all
 }
 
-// survey has all nodes check their executables, which an operator may have replaced a moment ago.
+// survey makes every node recheck its server executable, which an operator may have just replaced, and returns the reports.
 func (n *Node) survey(ctx context.Context) map[string]supervisor.Report {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 	all := n.serverReports()
-	for _, text := range append(slices.Collect(n.store.AskNodes(ctx, questionServers)), n.freshServerReport()) {
+	for _, text := range append(slices.Collect(n.store.AskNodes(ctx, requestServers)), n.freshServerReport()) {
 		if r := (supervisor.Report{}); json.Unmarshal(text, &r) == nil && r.Node != "" {
 			all[r.Node] = r
 		}
@@ -110,21 +110,21 @@ func (n *Node) survey(ctx context.Context) map[string]supervisor.Report {
 }
 
 func (n *Node) freshServerReport() []byte {
-	n.supervisor.Load().Refresh(context.Background()) // it has its own timeout
+	n.supervisor.Load().Refresh(context.Background()) // Refresh applies its own timeout
 	text, _ := json.Marshal(n.serverReport())
 	return text
 }
 
-// answer replies to another node's question.
-func (n *Node) answer(question [][]byte) []byte {
-	if string(question[0]) == questionServers {
+// serveRequest handles a request from another node.
+func (n *Node) serveRequest(request [][]byte) []byte {
+	if string(request[0]) == requestServers {
 		return n.freshServerReport()
 	}
-	if len(question) == 2 && string(question[0]) == questionKept {
-		return n.answerKept(question[1])
+	if len(request) == 2 && string(request[0]) == requestKept {
+		return n.serveKeptJSON(request[1])
 	}
-	if len(question) == 3 && string(question[0]) == questionClients {
-		return n.localClients(router.ClientFilter{User: string(question[1]), Text: string(question[2])})
+	if len(request) == 3 && string(request[0]) == requestClients {
+		return n.localClients(router.ClientFilter{User: string(request[1]), Text: string(request[2])})
 	}
-	return n.router.Answer(question)
+	return n.router.Answer(request)
 }

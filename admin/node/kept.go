@@ -17,26 +17,26 @@ import (
 )
 
 const (
-	// questionKept carries a keptRequest to the other nodes.
-	questionKept = "KEPT"
-	keptTimeout  = 3 * time.Second
+	// requestKept sends a JSON-encoded keptRequest to the other nodes.
+	requestKept = "KEPT"
+	keptTimeout = 3 * time.Second
 )
 
-// keptRequest lists a node's kept copies, unless it has a Delete or a SetAside.
+// keptRequest is an operation on a node's kept copies. If Delete and SetAside are empty, it lists them.
 type keptRequest struct {
-	// Delete is the ID of a copy, and SetAside that of a managed server.
+	// Delete is the ID of the copy to delete. SetAside is the ID of the managed server whose files to keep.
 	Delete   string    `json:"delete,omitempty"`
 	SetAside string    `json:"set_aside,omitempty"`
 	Copy     kept.Copy `json:"copy,omitzero"`
 }
 
-// keptReply is empty if the node does not have the copy or server.
+// keptReply is the reply to a keptRequest. It is empty if the node does not have the requested copy or server.
 type keptReply struct {
 	Copies []kept.Copy `json:"copies,omitempty"`
 	Error  string      `json:"error,omitempty"`
 }
 
-// startKept opens this node's kept copies, and deletes them when they expire.
+// startKept opens this node's store of kept copies and periodically deletes the expired copies.
 func (n *Node) startKept(context.Context, *config.Ports) error {
 	store, err := kept.Open(kept.Config{Node: n.store.ID(), Dir: n.Config.Dir, State: n.leasedState})
 	if err != nil {
@@ -61,7 +61,7 @@ func (n *Node) startKept(context.Context, *config.Ports) error {
 	return nil
 }
 
-// leasedState returns the topology, and whether a lease shows that it is current.
+// leasedState returns the topology and reports whether this node holds a lease, which proves that the topology is current.
 func (n *Node) leasedState() (*topology.State, bool) {
 	leased := n.store.Status().LeaseLeft > 0 // read first, so that the topology is no older than the lease
 	return n.store.State(), leased
@@ -86,23 +86,23 @@ func (n *Node) serveKept(r keptRequest) (reply keptReply) {
 	return reply
 }
 
-func (n *Node) answerKept(question []byte) []byte {
+func (n *Node) serveKeptJSON(request []byte) []byte {
 	var r keptRequest
-	if json.Unmarshal(question, &r) != nil {
+	if json.Unmarshal(request, &r) != nil {
 		return nil
 	}
 	text, _ := json.Marshal(n.serveKept(r))
 	return text
 }
 
-// queryKept sends a request to all reachable nodes. A request for one copy or server ends at the node that has it.
+// queryKept sends a request to all reachable nodes. A request for one copy or server returns as soon as its owner replies.
 func (n *Node) queryKept(ctx context.Context, r keptRequest) ([]kept.Copy, error) {
 	ctx, cancel := context.WithTimeout(ctx, keptTimeout)
 	defer cancel()
 	all := n.serveKept(r)
 	done := func() bool { return r.Delete+r.SetAside != "" && (all.Copies != nil || all.Error != "") }
-	if question, _ := json.Marshal(r); !done() {
-		for text := range n.store.AskNodes(ctx, questionKept, string(question)) {
+	if request, _ := json.Marshal(r); !done() {
+		for text := range n.store.AskNodes(ctx, requestKept, string(request)) {
 			var reply keptReply
 			_ = json.Unmarshal(text, &reply) // older versions have no copies
 			if all.Copies, all.Error = append(all.Copies, reply.Copies...), reply.Error; done() {
@@ -118,7 +118,7 @@ func (n *Node) queryKept(ctx context.Context, r keptRequest) ([]kept.Copy, error
 
 // keptCopies returns the copies of all reachable nodes, newest first.
 func (n *Node) keptCopies(ctx context.Context) []kept.Copy {
-	list, _ := n.queryKept(ctx, keptRequest{}) // listing has no errors
+	list, _ := n.queryKept(ctx, keptRequest{}) // listing cannot fail
 	slices.SortFunc(list, func(a, b kept.Copy) int { return cmp.Or(cmp.Compare(b.At, a.At), cmp.Compare(a.ID, b.ID)) })
 	return list
 }
@@ -128,7 +128,8 @@ func (n *Node) deleteKept(ctx context.Context, id string) (found bool, err error
 	return deleted != nil, err
 }
 
-// keep has a managed server's node set its files aside. For any other server, or if that fails, this node stores a snapshot.
+// keep preserves a server's data before it is overwritten. The node of a managed server sets the server's files aside. For an
+// external server, or if that fails, this node fetches a snapshot.
 func (n *Node) keep(ctx context.Context, o failover.Overwrite) (location string, err error) {
 	var copies []kept.Copy
 	if o.ManagedID != "" {
@@ -146,7 +147,7 @@ func (n *Node) keep(ctx context.Context, o failover.Overwrite) (location string,
 	return fmt.Sprintf("copy %s on node %s", copies[0].ID, copies[0].Node), nil
 }
 
-// keptCounts returns how many copies this node and those that report to it have, by node ID.
+// keptCounts returns the number of kept copies by node ID, for this node and the nodes that report to it.
 func (n *Node) keptCounts() map[string]int {
 	counts := map[string]int{}
 	for id, r := range n.received.read(n.store.Reports()) {

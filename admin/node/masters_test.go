@@ -38,7 +38,7 @@ func TestMasterDates(t *testing.T) {
 		{"another master", state(group(1, "a:2", "a:1", "a:3"), group(2, "b:1")), map[string]time.Time{"a:1": at(3), "a:2": at(3), "a:3": at(3), "b:1": at(1)}},
 		{"a group less", state(group(1, "a:2", "a:1", "a:3")), map[string]time.Time{"a:1": at(3), "a:2": at(3), "a:3": at(3)}},
 	} {
-		m.note(step.state, at(second))
+		m.record(step.state, at(second))
 		if got := m.dates(); !maps.Equal(got, step.want) {
 			t.Errorf("%s: %v, want %v", step.name, got, step.want)
 		}

@@ -1,8 +1,6 @@
-// Package node is one running node: it starts the replicated state (raftstore), the
-// watch over the redis-servers and the moving of slots (migrate), the operations (admin)
-// and the proxy (router), gives each what it needs of the others, and stops them in the
-// reverse order. The command `codis start` calls Run. Tests start several nodes in one
-// process.
+// Package node wires the components of a node together: the replicated state (raftstore), server probes, failover and slot
+// migration (migrate), the admin operations (admin) and the proxy (router). It starts them in dependency order and stops them in
+// reverse. The command `codis start` calls Run; tests call Start to run several nodes in one process.
 package node
 
 import (
@@ -45,36 +43,34 @@ import (
 	"codis/router/secure"
 )
 
-// closeTimeout bounds the graceful stop of a node. handOverTimeout bounds the part of it
-// in which another node takes over leadership.
+// closeTimeout bounds a graceful shutdown, and handOverTimeout the leadership transfer within it.
 const (
 	closeTimeout    = 20 * time.Second
 	handOverTimeout = 2 * time.Second
-	// readyEvery is how often a node that has just started looks whether it is ready.
-	readyEvery = 100 * time.Millisecond
+	// readyInterval is how often a starting node checks its readiness.
+	readyInterval = 100 * time.Millisecond
 )
 
-// Run runs a node until ctx ends or its store fails. It sets the process up for that, so
-// a process runs one such node. What comes through changes takes effect as far as a node
-// that runs can change, see SetPasswords.
+// Run runs a node until ctx is canceled or the store fails. It changes process-wide runtime settings, so a process must call it
+// only once. Each configuration received on changes reloads the passwords and the TLS certificate.
 func Run(ctx context.Context, cfg config.Config, changes <-chan config.Config, log *slog.Logger) error {
 	node, err := Start(ctx, cfg, log)
 	if err != nil {
 		return err
 	}
-	leaveProcessors(node.Config.Loops)
-	defer runtime.KeepAlive(leaveGarbage())
+	addProcessors(node.Config.Loops)
+	defer runtime.KeepAlive(newBallast())
 	go memory.Govern(ctx, node.router.MemoryBudget)
 	log.Info("serving", "id", node.store.Status().ID, "addr", node.Config.Addr, "peer-addr", node.Config.PeerAddr,
 		"http-addr", node.Config.HTTPAddr, "version", cfg.Version)
 	manager := newService()
-	looks := time.NewTicker(readyEvery)
-	defer looks.Stop()
+	readyChecks := time.NewTicker(readyInterval)
+	defer readyChecks.Stop()
 	for running := true; running; {
 		select {
-		case <-looks.C:
-			if manager.look(node.ready()); manager.ready {
-				looks.Stop()
+		case <-readyChecks.C:
+			if manager.update(node.ready()); manager.ready {
+				readyChecks.Stop()
 			}
 		case changed := <-changes:
 			manager.reload(func() {
@@ -91,7 +87,7 @@ func Run(ctx context.Context, cfg config.Config, changes <-chan config.Config, l
 		}
 	}
 	log.Info("stopping")
-	manager.tell("STOPPING=1")
+	manager.notify("STOPPING=1")
 	closing, cancel := context.WithTimeout(context.Background(), closeTimeout+node.drainDelay())
 	defer cancel()
 	err = errors.Join(err, node.Close(closing))
@@ -99,14 +95,14 @@ func Run(ctx context.Context, cfg config.Config, changes <-chan config.Config, l
 	return err
 }
 
-// SetPasswords takes the passwords of a configuration that was read again.
+// SetPasswords applies the passwords of a reloaded configuration.
 func (n *Node) SetPasswords(cfg config.Config) {
 	n.router.SetPasswords(router.Passwords{Client: cfg.Password, Admin: cfg.AdminPassword})
-	n.http.SetPassword(pagePassword(cfg))
+	n.http.SetPassword(dashboardPassword(cfg))
 	n.store.SetProtection(n.protection(cfg))
 }
 
-// protection describes this node's listeners with the passwords of cfg.
+// protection describes how this node's listeners are secured, given the passwords in cfg.
 func (n *Node) protection(cfg config.Config) topology.Protection {
 	return topology.Protection{
 		Known: true, Password: cfg.Password != "", AdminPassword: cfg.AdminPassword != "", Waived: cfg.AllowUnprotected,
@@ -114,12 +110,12 @@ func (n *Node) protection(cfg config.Config) topology.Protection {
 	}
 }
 
-// pagePassword opens the page and the HTTP API.
-func pagePassword(cfg config.Config) string { return cmp.Or(cfg.AdminPassword, cfg.Password) }
+// dashboardPassword returns the password of the dashboard and the HTTP API.
+func dashboardPassword(cfg config.Config) string { return cmp.Or(cfg.AdminPassword, cfg.Password) }
 
-// Node is one running node.
+// Node is a running Codis node.
 type Node struct {
-	// Config has the addresses that the node really listens on.
+	// Config is the effective configuration, including the addresses that were actually bound.
 	Config config.Config
 
 	log      *slog.Logger
@@ -128,17 +124,17 @@ type Node struct {
 	router   *router.Router
 	prober   *probe.Prober
 	masters  masterDates
-	received received
+	received reportCache
 	leads    atomic.Bool
 	mover    *migrate.Controller
 	promoter *failover.Controller
 	fleet    *fleet.Controller
-	serving  atomic.Pointer[router.Router] // set once router runs
-	// certificate is nil without one.
+	serving  atomic.Pointer[router.Router] // set once the router is running
+	// certificate is nil if no TLS certificate is configured.
 	certificate *secure.Certificate
-	badTLS      atomic.Pointer[error] // see checkTLS
+	badTLS      atomic.Pointer[error] // the last error of checkTLS
 	http        *api.API
-	api         lateHandler // passes requests to http
+	api         lateHandler // forwards requests to the http field
 	ops         atomic.Pointer[admin.Ops]
 	supervisor  atomic.Pointer[supervisor.Supervisor]
 	kept        atomic.Pointer[kept.Store]
@@ -147,7 +143,7 @@ type Node struct {
 	stops       []stopStep
 }
 
-// stopStep undoes one step of the start.
+// stopStep undoes one startup step.
 type stopStep struct {
 	name string
 	do   func(context.Context) error
@@ -157,8 +153,8 @@ func (n *Node) onStop(name string, do func(context.Context) error) {
 	n.stops = append(n.stops, stopStep{name: name, do: do})
 }
 
-// Start starts a node. It returns once the node answers clients, which may be before the
-// node has found its cluster. Unless Start fails, the caller must call Close.
+// Start starts a node. It returns once the node accepts clients, which may be before it has joined its cluster. If Start succeeds,
+// the caller must call Close.
 func Start(ctx context.Context, cfg config.Config, log *slog.Logger) (node *Node, err error) {
 	cfg, err = cfg.Complete()
 	if err != nil {
@@ -175,7 +171,7 @@ func Start(ctx context.Context, cfg config.Config, log *slog.Logger) (node *Node
 		return nil, err
 	}
 	defer p.Release()
-	if cfg.Unix != "" { // fail before a cluster is founded or joined
+	if cfg.Unix != "" { // fail before bootstrapping or joining a cluster
 		if p.Unix, err = router.ListenUnix(ctx, cfg.Unix); err != nil {
 			return nil, err
 		}
@@ -185,7 +181,7 @@ func Start(ctx context.Context, cfg config.Config, log *slog.Logger) (node *Node
 		if err != nil {
 			closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 			defer cancel()
-			_ = n.Close(closing) // the first error counts
+			_ = n.Close(closing) // the startup error takes precedence
 		}
 	}()
 	for _, step := range []func(context.Context, *config.Ports) error{n.checkExecutable, n.startHTTP, n.startStore, n.startProber, n.startMover, n.startKept, n.startFleet, n.registerBackupMetrics, n.startFailover, n.startTLSCheck, n.startRouter} {
@@ -196,12 +192,11 @@ func Start(ctx context.Context, cfg config.Config, log *slog.Logger) (node *Node
 	return n, nil
 }
 
-// drainDelay returns how long load balancers have to notice that the node stops.
+// drainDelay returns the time that load balancers get to notice a shutdown.
 func (n *Node) drainDelay() time.Duration { return n.store.State().Settings.Duration("drain-delay") }
 
-// Close stops the node: it stops being ready, hands leadership over, lets requests in
-// flight finish, and closes its parts. Close returns when all of them have stopped. A
-// second call returns the result of the first.
+// Close marks the node unready, transfers leadership, drains requests in flight and waits for every component to stop. Later calls
+// return the result of the first.
 func (n *Node) Close(ctx context.Context) error {
 	n.closing.Do(func() {
 		var errs []error
@@ -216,8 +211,8 @@ func (n *Node) Close(ctx context.Context) error {
 	return n.closed
 }
 
-// ready says whether clients should use this node, and if not, why. A node that cannot
-// write its Raft log turns unready immediately, so that clients leave before its lease expires.
+// ready reports whether clients should use this node, and the reason if not. A node that cannot write its Raft log becomes unready
+// immediately, so that clients leave before its lease expires.
 func (n *Node) ready() (bool, string) {
 	r := n.serving.Load()
 	if r == nil {
@@ -226,23 +221,22 @@ func (n *Node) ready() (bool, string) {
 	if err := n.store.DiskError(); err != nil {
 		return false, fmt.Sprintf("this node cannot write its Raft log: %v", err)
 	}
-	ok, why := r.Ready()
+	ok, reason := r.Ready()
 	st := n.store.Status()
 	if st.JoinError != nil {
 		return false, fmt.Sprintf("the node has not joined a cluster: %v", st.JoinError)
 	}
 	if !ok && st.LeaderID == "" && len(st.Voters) > 0 {
-		why += fmt.Sprintf("; an election needs %d of the %d voters running and connected", len(st.Voters)/2+1, len(st.Voters))
+		reason += fmt.Sprintf("; an election needs %d of the %d voters running and connected", len(st.Voters)/2+1, len(st.Voters))
 		for _, l := range st.Laggards {
 			if l.Silent {
-				why += ", and " + l.ID + " is unreachable"
+				reason += ", and " + l.ID + " is unreachable"
 			}
 		}
 	}
-	return ok, why
+	return ok, reason
 }
 
-// startStore opens the node's part of the replicated state.
 func (n *Node) startStore(ctx context.Context, p *config.Ports) error {
 	c := raftstore.DefaultConfig()
 	c.ID, c.Dir, c.Zone, c.Version = n.Config.ID, n.Config.Dir, n.Config.Zone, n.Config.Version
@@ -254,7 +248,7 @@ func (n *Node) startStore(ctx context.Context, p *config.Ports) error {
 	c.HasServers = supervisor.HasServers(n.Config.Dir)
 	c.BootstrapExpect, c.Protection = n.Config.BootstrapExpect, n.protection(n.Config)
 	c.Logger, c.Report = n.log, n.report
-	p.Peer.Close() // raftstore listens on this address from here on
+	p.Peer.Close() // raftstore binds this address next
 	store, err := raftstore.Open(ctx, c)
 	if err != nil {
 		return err
@@ -265,7 +259,6 @@ func (n *Node) startStore(ctx context.Context, p *config.Ports) error {
 	return nil
 }
 
-// startProber watches the redis-servers of the table.
 func (n *Node) startProber(context.Context, *config.Ports) error {
 	c := probe.DefaultConfig()
 	c.Name = "codis:" + n.store.ID() + ":probe"
@@ -283,8 +276,7 @@ func (n *Node) startProber(context.Context, *config.Ports) error {
 	return nil
 }
 
-// startMover creates the controller that moves slots. startFailover has it run while this
-// node leads.
+// startMover creates the migration controller. startFailover arranges for it to run on the leader.
 func (n *Node) startMover(context.Context, *config.Ports) error {
 	c := migrate.DefaultConfig()
 	c.Store, c.Name, c.Dir, c.Logger = n.store, n.store.ID(), n.Config.Dir, n.log
@@ -297,12 +289,11 @@ func (n *Node) startMover(context.Context, *config.Ports) error {
 	return nil
 }
 
-// startRouter creates the operations, their API and the router, and begins to serve
-// clients. startFollowing gives the router each new table.
+// startRouter creates the admin operations, the HTTP API and the router, and starts serving clients.
 func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	a := admin.DefaultConfig()
 	a.Store, a.Mover, a.Promoter, a.Fleet = n.store, n.mover, n.promoter, n.fleet
-	a.Health, a.Figures, a.Reports, a.Usage = n.health, n.figures, n.reports, n.usage
+	a.Health, a.Figures, a.Reports, a.Usage = n.health, n.stats, n.reports, n.usage
 	a.Affinities, a.ForgetAffinities = n.affinities, n.forgetAffinities
 	a.PeerSecret, a.TLSErrors, a.Logger = n.store.HasSecret(), n.tlsErrors, n.log
 	a.Safety = admin.Safety{Resync: n.promoter.Resync, Kept: n.keptCopies, DeleteKept: n.deleteKept, KeptCounts: n.keptCounts}
@@ -346,8 +337,8 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 		return err
 	}
 	n.router = r
-	n.store.SetNodeHandler(n.answer)
-	p.Client, p.TLS, p.Unix, p.Cluster, p.Sentinel = nil, nil, nil, nil, nil // the router owns them now
+	n.store.SetNodeHandler(n.serveRequest)
+	p.Client, p.TLS, p.Unix, p.Cluster, p.Sentinel = nil, nil, nil, nil, nil // the router now owns the listeners
 	n.onStop("the router", r.Stop)
 	if err := r.Start(ctx); err != nil {
 		return err
@@ -356,7 +347,7 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	if err := n.startMetrics(ctx); err != nil {
 		return err
 	}
-	n.startFollowing()
+	n.startWatcher()
 	n.onStop("leadership", n.handOver)
 	n.startPresence()
 	n.onStop("readiness", func(ctx context.Context) error {
@@ -368,19 +359,18 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	return nil
 }
 
-// startFollowing gives the router and the prober each new table, and the router each new
-// result of the probes.
-func (n *Node) startFollowing() {
+// startWatcher forwards topology changes to the router and the prober, and probe results to the router.
+func (n *Node) startWatcher() {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	// Subscribe to both before the first read, so that no change is missed.
-	changed, endChanged := n.store.Subscribe()
-	seen, endSeen := n.prober.Subscribe()
+	changed, unsubscribeState := n.store.Subscribe()
+	seen, unsubscribeProbes := n.prober.Subscribe()
 	n.adopt()
-	go func() { // ends with ctx; onStop waits
+	go func() {
 		defer close(done)
-		defer endChanged()
-		defer endSeen()
+		defer unsubscribeState()
+		defer unsubscribeProbes()
 		for {
 			select {
 			case <-changed:
@@ -403,15 +393,14 @@ func (n *Node) adopt() {
 	state := n.store.State()
 	n.Config.SetLevel(state.Settings.Text("log-level"))
 	n.router.SetState(state)
-	n.masters.note(state, time.Now())
+	n.masters.record(state, time.Now())
 	n.setPace()
 	n.prober.SetServers(redis.Targets(state))
 	n.router.SetHealth(healthForRouter(state, n.prober.Snapshot()))
 }
 
-// handOver transfers leadership to another voter, if one can be reached. It runs before
-// this node turns clients away: the cluster then has a leader at once, and not only after
-// an election timeout.
+// handOver transfers leadership to a reachable voter, if there is one. It runs before this node rejects clients, so that the
+// cluster does not have to wait for an election timeout.
 func (n *Node) handOver(ctx context.Context) error {
 	status := n.store.Status()
 	reachable := func(id string) bool { return id != status.ID && !slices.Contains(status.Unreachable, id) }
@@ -420,20 +409,21 @@ func (n *Node) handOver(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, handOverTimeout)
 	defer cancel()
-	// The error is ignored: the store tries again when it closes, and reports a failure.
+	// The store retries the transfer when it closes, and reports any failure then.
 	_ = n.store.TransferLeadership(ctx, "")
 	return nil
 }
 
-// setPace has the prober ask often what this node uses, see asksOften.
+// setPace updates the prober's timeouts and its set of frequently probed servers.
 func (n *Node) setPace() {
 	state := n.store.State()
-	n.prober.SetPace(probe.PatienceOf(state.Settings), asksOften(state, n.store.ID(), n.leads.Load()))
+	n.prober.SetPace(probe.PatienceOf(state.Settings), frequentlyProbed(state, n.store.ID(), n.leads.Load()))
 }
 
-// asksOften says which servers a node asks often; nil for all. The leader has to know all of them, and the other voters
-// whether a master is down. A node that reads from replicas, or waits for them, chooses among them itself.
-func asksOften(s *topology.State, id string, leads bool) func(addr string) bool {
+// frequentlyProbed returns a predicate for the servers that a node probes frequently, or nil for all servers. The leader needs the
+// state of every server, and the other voters need to know whether a master is down. A node that reads from replicas or waits for
+// them needs every server too, because it chooses among the replicas.
+func frequentlyProbed(s *topology.State, id string, leads bool) func(addr string) bool {
 	if leads || s.Settings.Text("read-from") != "master" || s.Settings.Int("durability-replicas") > 0 {
 		return nil
 	}
@@ -446,8 +436,8 @@ func asksOften(s *topology.State, id string, leads bool) func(addr string) bool 
 	return func(addr string) bool { return masters[addr] }
 }
 
-// healthForRouter says which servers can be read from, and which count for durability. A replica is usable only while it
-// follows the master that the table names.
+// healthForRouter derives from probe results which servers can serve reads and which count toward durability. A replica is usable
+// only while it replicates from its group's master.
 func healthForRouter(s *topology.State, seen map[string]probe.Health) map[string]router.Health {
 	maxLag := s.Settings.Bytes("replica-max-lag")
 	stopping := s.Fleet.AboutToStop()
@@ -469,9 +459,8 @@ func healthForRouter(s *topology.State, seen map[string]probe.Health) map[string
 	return health
 }
 
-// startHTTP serves health, metrics and the page. startAPI adds the API later. The HTTP
-// port opens first and closes last, so that the node can be watched while it starts and
-// stops.
+// startHTTP serves health checks, metrics and the dashboard; startAPI adds the API later. The HTTP port opens first and closes
+// last, so that startup and shutdown can be monitored.
 func (n *Node) startHTTP(_ context.Context, p *config.Ports) error {
 	n.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	page, err := web.New()
@@ -492,12 +481,12 @@ func (n *Node) startHTTP(_ context.Context, p *config.Ports) error {
 	server := admin.StartHTTP(ln, admin.NewHTTP(admin.HTTPConfig{
 		Gatherer: n.metrics, Ready: n.ready, Health: n.clusterHealth, API: &n.api, Page: page, Pprof: n.Config.Pprof,
 	}), n.log)
-	p.HTTP = nil // the server owns it now
+	p.HTTP = nil // the server now owns the listener
 	n.onStop("the HTTP listener", server.Close)
 	return nil
 }
 
-// clusterHealth is that of the cluster, or down until the node can tell.
+// clusterHealth returns the cluster's health status, or "down" while the node is starting.
 func (n *Node) clusterHealth(ctx context.Context) string {
 	if ops := n.ops.Load(); ops != nil {
 		return ops.Health(ctx)
@@ -505,10 +494,10 @@ func (n *Node) clusterHealth(ctx context.Context) string {
 	return "down"
 }
 
-// startAPI creates the HTTP API on top of ops, and has the HTTP port serve it.
+// startAPI creates the HTTP API and attaches it to the HTTP server.
 func (n *Node) startAPI(ops *admin.Ops) error {
 	a, err := api.New(api.Config{
-		Ops: ops, NodeID: n.store.ID(), Version: n.Config.Version, Password: pagePassword(n.Config), Logger: n.log, Servers: n.serverFigures,
+		Ops: ops, NodeID: n.store.ID(), Version: n.Config.Version, Password: dashboardPassword(n.Config), Logger: n.log, Servers: n.serverStats,
 		Clients: n.clients, State: n.store.State,
 		UsersConfirmed: func() bool {
 			r := n.serving.Load()
@@ -528,7 +517,7 @@ func (n *Node) startAPI(ops *admin.Ops) error {
 	return nil
 }
 
-// lateHandler passes requests to a handler that is set later. Until then it answers 503.
+// lateHandler forwards requests to a handler that is set later, and responds with 503 until then.
 type lateHandler struct{ handler atomic.Pointer[http.Handler] }
 
 func (l *lateHandler) serve(h http.Handler) { l.handler.Store(&h) }
@@ -545,31 +534,27 @@ func (l *lateHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_, _ = io.WriteString(w, `{"type":"about:blank","title":"Service Unavailable","status":503,"detail":"the node is starting","code":"STARTING"}`+"\n")
 }
 
-// leaveProcessors raises GOMAXPROCS by one for each event loop, unless the environment
-// sets it. An event loop that returns from its poll needs a free processor of the Go
-// runtime. Without the extra ones, other busy goroutines, such as those of a slot move,
-// could occupy all processors, and the loop would wait until one of them pauses.
-func leaveProcessors(loops int) {
+// addProcessors raises GOMAXPROCS by one per event loop, unless the environment sets it. An event loop that returns from its poll
+// needs an idle processor. Otherwise busy goroutines, such as those of a migration, could occupy every processor and delay the loop
+// until one of them yields.
+func addProcessors(loops int) {
 	if os.Getenv("GOMAXPROCS") == "" {
 		runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + loops)
 	}
 }
 
-// garbage is how many bytes of garbage may pile up before a collection, even when little
-// memory is in use.
-const garbage = 32 << 20
+// ballastSize is the amount of garbage, in bytes, that may accumulate before a collection even when the live heap is small.
+const ballastSize = 32 << 20
 
-// leaveGarbage allocates a ballast that the caller must keep alive. The runtime collects
-// garbage when the heap has doubled, and the ballast counts as heap. Without it, a small
-// heap would be collected many times a second while slots move. Each collection takes
-// some milliseconds on every core, and clients wait for that.
+// newBallast allocates a heap ballast, which the caller must keep alive. The runtime collects garbage whenever the heap doubles, so
+// a small heap would be collected many times per second during a migration, and each collection delays clients by several
+// milliseconds.
 //
-// The ballast is never touched, so it takes no physical memory. But it counts towards a
-// memory limit: where it would be a good part of that limit, leaveGarbage
-// returns nil. It also does so when the environment sets GOGC.
-func leaveGarbage() []byte {
-	if os.Getenv("GOGC") != "" || min(debug.SetMemoryLimit(-1), memory.Available()) < 16*garbage {
+// The ballast is never touched and uses no physical memory, but it counts toward a memory limit. newBallast therefore returns nil
+// if the limit is low, and also if GOGC is set.
+func newBallast() []byte {
+	if os.Getenv("GOGC") != "" || min(debug.SetMemoryLimit(-1), memory.Available()) < 16*ballastSize {
 		return nil
 	}
-	return make([]byte, garbage)
+	return make([]byte, ballastSize)
 }

@@ -7,8 +7,8 @@ import (
 	"codis/router/door"
 )
 
-// startPresence tells the other nodes whether this one serves clients. If it has a port for clients
-// that want to know the nodes, it also follows who else does.
+// startPresence announces to the other nodes whether this node serves clients. If the node has a cluster-mode or Sentinel port,
+// whose clients discover nodes, it also watches the other nodes' announcements.
 func (n *Node) startPresence() {
 	n.store.SetPresence(func() raftstore.Presence {
 		ready, _ := n.ready()
@@ -19,9 +19,9 @@ func (n *Node) startPresence() {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
-	go func() { // ends with ctx; onStop waits
+	go func() {
 		defer close(done)
-		n.store.WatchPresence(ctx, n.tellRouter)
+		n.store.WatchPresence(ctx, n.updateRouterNodes)
 	}()
 	n.onStop("the peer monitor", func(context.Context) error {
 		cancel()
@@ -30,8 +30,8 @@ func (n *Node) startPresence() {
 	})
 }
 
-// tellRouter gives the router the nodes that serve clients.
-func (n *Node) tellRouter(present map[string]raftstore.Presence) {
+// updateRouterNodes passes the list of serving nodes to the router.
+func (n *Node) updateRouterNodes(present map[string]raftstore.Presence) {
 	members := n.store.State().Nodes
 	var list []door.Node
 	for id, p := range present {

@@ -21,43 +21,41 @@ import (
 	"codis/router/affinity"
 )
 
-// report is what a node tells the leader with each renewal of its lease.
+// report is the status that a node sends to the leader with each lease renewal.
 type report struct {
 	Stats *admin.Figures `json:"stats,omitempty"`
 	Down  []probe.Down   `json:"down,omitempty"`
-	// Accounts is nil unless there was a failover for which the most that it can have lost
-	// is not known yet.
+	// Accounts is nil unless the write loss of a failover has yet to be bounded.
 	Accounts *failover.Accounts `json:"accounts,omitempty"`
 	// TLSError and LastReply are the results of tlsError and lastReply.
 	TLSError  string         `json:"tls_error,omitempty"`
 	LastReply *time.Duration `json:"last_reply,omitempty"`
 	// Servers is nil unless the node runs managed servers.
 	Servers *supervisor.Report `json:"servers,omitempty"`
-	// Kept is the number of its kept copies.
+	// Kept is the number of kept copies on the node.
 	Kept int `json:"kept,omitempty"`
 }
 
-// received keeps the reports that the leader has read, since it asks for them several times a second, and each changes
-// once a second.
-type received struct {
+// reportCache caches decoded reports. The leader reads them several times per second, but each changes only once per second.
+type reportCache struct {
 	mu   sync.Mutex // guards last
-	last map[string]receivedReport
+	last map[string]cachedReport
 }
 
-type receivedReport struct {
+type cachedReport struct {
 	text []byte
 	report
 }
 
-// read returns the reports by node ID. It leaves out those that this version can't read.
-func (r *received) read(texts map[string][]byte) map[string]report {
+// read decodes the reports by node ID, omitting any that this version cannot decode.
+func (r *reportCache) read(texts map[string][]byte) map[string]report {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	next, all := make(map[string]receivedReport, len(texts)), make(map[string]report, len(texts))
+	next, all := make(map[string]cachedReport, len(texts)), make(map[string]report, len(texts))
 	for id, text := range texts {
 		one, known := r.last[id]
 		if !known || !bytes.Equal(one.text, text) {
-			one = receivedReport{text: text}
+			one = cachedReport{text: text}
 			if err := json.Unmarshal(text, &one.report); err != nil {
 				continue
 			}
@@ -70,17 +68,16 @@ func (r *received) read(texts map[string][]byte) map[string]report {
 
 // report returns this node's report as JSON.
 func (n *Node) report() []byte {
-	figures := n.figures()
-	text, err := json.Marshal(report{Stats: &figures, Down: n.silent(), Accounts: n.accounts(), TLSError: n.tlsError(), LastReply: n.lastReply(), Servers: n.serverReport(), Kept: n.keptCount()})
+	stats := n.stats()
+	text, err := json.Marshal(report{Stats: &stats, Down: n.unreachableServers(), Accounts: n.accounts(), TLSError: n.tlsError(), LastReply: n.lastReply(), Servers: n.serverReport(), Kept: n.keptCount()})
 	if err != nil {
-		n.log.Error("cannot encode the status report", "error", err) // numbers always have one
+		n.log.Error("cannot encode the status report", "error", err) // not expected: the report holds only plain values
 		return nil
 	}
 	return text
 }
 
-// accounts returns what this node knows of the writes that replaced masters have
-// acknowledged.
+// accounts returns this node's counts of the writes that replaced masters acknowledged.
 func (n *Node) accounts() *failover.Accounts {
 	r := n.serving.Load()
 	if r == nil {
@@ -90,8 +87,7 @@ func (n *Node) accounts() *failover.Accounts {
 	return failover.AccountsOf(n.store.State(), drained, n.prober.Snapshot(), r.Acknowledged)
 }
 
-// accountsOfAll returns the accounts that the nodes have sent to this one, the leader, by
-// node ID.
+// accountsOfAll returns the write counts that the nodes have reported to the leader, by node ID.
 func (n *Node) accountsOfAll() map[string]failover.Accounts {
 	all := map[string]failover.Accounts{}
 	for id, r := range n.received.read(n.store.Reports()) {
@@ -110,8 +106,8 @@ func (n *Node) acknowledged(addr string) uint64 {
 	return 0
 }
 
-// figures returns the figures of this node. Before its router runs there is only Ready.
-func (n *Node) figures() admin.Figures {
+// stats returns this node's statistics. Only Ready is set until the router is running.
+func (n *Node) stats() admin.Figures {
 	ready, _ := n.ready()
 	r := n.serving.Load()
 	if r == nil {
@@ -120,7 +116,7 @@ func (n *Node) figures() admin.Figures {
 	f := r.Figures()
 	number := func(v float64) *float64 { return &v }
 	micros := func(d time.Duration) *float64 {
-		if d == 0 { // nothing was answered, so the latency is unknown and not 0
+		if d == 0 { // without requests, the latency is unknown rather than 0
 			return nil
 		}
 		return number(float64(d.Microseconds()))
@@ -134,7 +130,7 @@ func (n *Node) figures() admin.Figures {
 	}
 }
 
-// usage returns what clients ask for; nothing before the router runs.
+// usage returns command usage statistics, which are empty until the router is running.
 func (n *Node) usage(ctx context.Context) router.Usage {
 	if r := n.serving.Load(); r != nil {
 		return r.Usage(ctx)
@@ -155,14 +151,14 @@ func (n *Node) forgetAffinities(ctx context.Context) {
 	}
 }
 
-// errorRates names the groups of the servers that have answered errors.
+// errorRates sums the router's per-server error rates by error code and group.
 func (n *Node) errorRates(rates []router.ErrorRate) admin.List[admin.ErrorRate] {
 	state, list := n.store.State(), []admin.ErrorRate(nil)
 	for _, r := range rates {
 		e := admin.ErrorRate{Code: r.Code, PerSecond: r.PerSecond}
 		if id, _, known := state.FindServer(r.Server); known {
 			if r.Code == "MISCONF" && r.Server != state.Groups[id].Master {
-				continue // the warning would blame its successor
+				continue // the warning would blame the new master
 			}
 			group := int64(id)
 			e.Group = &group
@@ -172,20 +168,19 @@ func (n *Node) errorRates(rates []router.ErrorRate) admin.List[admin.ErrorRate] 
 	return admin.SumErrors(list)
 }
 
-// reports returns the figures that the nodes have sent to this one, the leader, by node
-// ID.
+// reports returns the statistics that the nodes have reported to the leader, by node ID.
 func (n *Node) reports() map[string]admin.Figures {
-	figures := map[string]admin.Figures{}
+	stats := map[string]admin.Figures{}
 	for id, r := range n.received.read(n.store.Reports()) {
 		if r.Stats != nil {
-			figures[id] = *r.Stats
+			stats[id] = *r.Stats
 		}
 	}
-	return figures
+	return stats
 }
 
-// serverFigures returns what the redis-servers have said to this node, for its charts.
-func (n *Node) serverFigures() (list []api.ServerFigures) {
+// serverStats returns the latest probed statistics of each server, for the dashboard charts.
+func (n *Node) serverStats() (list []api.ServerFigures) {
 	state, seen := n.store.State(), n.prober.Snapshot()
 	moving := map[int]int{}
 	for _, slot := range state.Shown() {
@@ -210,8 +205,7 @@ func (n *Node) serverFigures() (list []api.ServerFigures) {
 	return list
 }
 
-// startFailover creates the controller that changes masters. That controller and the
-// mover run while this node leads.
+// startFailover creates the failover controller and registers all leader-only work.
 func (n *Node) startFailover(context.Context, *config.Ports) error {
 	c := failover.DefaultConfig()
 	c.Store, c.Watcher, c.Poll, c.Accounts = n.store, n.prober, n.poll, n.accountsOfAll
@@ -236,11 +230,10 @@ func (n *Node) startFailover(context.Context, *config.Ports) error {
 		n.resignIfIsolated(ctx)
 		work.Wait()
 	})
-	// The leader must learn at once that this node finds a server down, and not only with
-	// the next renewal of the lease.
+	// Report a down server to the leader immediately instead of at the next lease renewal.
 	ctx, cancel := context.WithCancel(context.Background())
 	var watch sync.WaitGroup
-	watch.Go(func() { n.prober.WatchDown(ctx, n.patience, n.store.RenewNow) })
+	watch.Go(func() { n.prober.WatchDown(ctx, n.probeTimeouts, n.store.RenewNow) })
 	n.onStop("the server monitor", func(context.Context) error {
 		cancel()
 		watch.Wait()
@@ -249,20 +242,18 @@ func (n *Node) startFailover(context.Context, *config.Ports) error {
 	return nil
 }
 
-func (n *Node) patience() probe.Patience { return probe.PatienceOf(n.store.State().Settings) }
+func (n *Node) probeTimeouts() probe.Patience { return probe.PatienceOf(n.store.State().Settings) }
 
-// silent returns the servers that have not answered this node for half of down-after, for
-// its report to the leader. From these the leader recognizes a voter that has lost most
-// masters at once, and does not count its votes.
-func (n *Node) silent() []probe.Down {
+// unreachableServers returns the servers that have not replied to this node for half of down-after. The leader uses this list to
+// recognize a voter that has lost contact with most masters, and ignores that voter's votes.
+func (n *Node) unreachableServers() []probe.Down {
 	if n.serving.Load() == nil {
-		return nil // the prober may not be there yet
+		return nil // the prober may not exist yet
 	}
-	return probe.Silent(n.prober.Snapshot(), time.Now(), n.patience().Down/2)
+	return probe.Silent(n.prober.Snapshot(), time.Now(), n.probeTimeouts().Down/2)
 }
 
-// poll returns what the voters under a lease have reported to this node, the leader,
-// about silent servers.
+// poll returns the unreachable servers that each voter with a valid lease has reported to the leader.
 func (n *Node) poll() probe.Poll {
 	status := n.store.Status()
 	reports := n.received.read(n.store.Reports())
@@ -275,19 +266,18 @@ func (n *Node) poll() probe.Poll {
 	return p
 }
 
-// masterDates remembers when each group got the master that this node's table names. A
-// role that a server reported before that time is out of date.
+// masterDates records when each group's master last changed. A role that a server reported before that time is stale.
 type masterDates struct {
-	mu sync.Mutex // guards what follows
-	// masters has the master of each group, by the group's ID.
+	mu sync.Mutex // guards the fields below
+	// masters maps each group ID to the address of its master.
 	masters map[int]string
-	// since has, by the address of each server, the time at which its group got that master.
-	// The map is replaced and never modified, since dates hands it out.
+	// since maps each server address to the time of its group's last master change. The map is replaced rather than modified,
+	// because dates returns it to callers.
 	since map[string]time.Time
 }
 
-// note looks for groups whose master is another one than in the previous state.
-func (m *masterDates) note(s *topology.State, now time.Time) {
+// record sets the date of every group whose master differs from the previous state.
+func (m *masterDates) record(s *topology.State, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	masters, since := make(map[int]string, len(s.Groups)), make(map[string]time.Time, len(m.since))
@@ -305,19 +295,18 @@ func (m *masterDates) note(s *topology.State, now time.Time) {
 	m.masters, m.since = masters, since
 }
 
-// dates returns the time at which each server's group got its present master, by the
-// server's address. Servers that joined the group later are missing. The caller must not
-// modify the map.
+// dates returns the time of each group's last master change, by server address. Servers that joined their group later are omitted.
+// The caller must not modify the map.
 func (m *masterDates) dates() map[string]time.Time {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.since
 }
 
-// health returns what the prober saw of the redis-servers. A role that dates from before
-// the group got its present master is unknown.
+// health returns the latest probe results by server address. A role observed before the group's last master change is reported as
+// unknown.
 func (n *Node) health() map[string]probe.Health {
-	n.masters.note(n.store.State(), time.Now()) // the caller has read the table, which the node may not have adopted yet
+	n.masters.record(n.store.State(), time.Now()) // the caller may have read a topology that adopt has not seen yet
 	health, since := maps.Clone(n.prober.Show()), n.masters.dates()
 	for addr, h := range health {
 		if !h.At.After(since[addr]) {

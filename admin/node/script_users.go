@@ -17,13 +17,14 @@ import (
 const (
 	// pruneGrace lets a deleted user's scripts finish: a server closes a shared connection whose current user is deleted.
 	pruneGrace = time.Second
-	// pruneEvery covers servers that were unreachable, or have loaded old users from their config file.
-	pruneEvery   = time.Minute
-	pruneTimeout = 5 * time.Second
+	// pruneInterval is the period of pruning when nothing changes. It covers servers that were unreachable or have reloaded old
+	// users from their config file.
+	pruneInterval = time.Minute
+	pruneTimeout  = 5 * time.Second
 )
 
-// pruneScriptUsers deletes the servers' script users of deleted callers and removed nodes, until ctx ends. It starts with
-// format 7, because older nodes use names that identify neither.
+// pruneScriptUsers deletes the script users of deleted ACL users and removed nodes from all servers, until ctx is canceled. It
+// requires format 7, because the names that older nodes create identify neither the user nor the node.
 func (n *Node) pruneScriptUsers(ctx context.Context) {
 	tick := time.NewTicker(pruneGrace)
 	defer tick.Stop()
@@ -39,7 +40,7 @@ func (n *Node) pruneScriptUsers(ctx context.Context) {
 		owners := fmt.Sprint(slices.Sorted(maps.Keys(s.Users)), slices.Sorted(maps.Keys(s.Nodes)))
 		if owners != previous {
 			previous, pruned = owners, time.Time{}
-		} else if s.Format >= 7 && time.Since(pruned) >= pruneEvery {
+		} else if s.Format >= 7 && time.Since(pruned) >= pruneInterval {
 			var servers sync.WaitGroup
 			for _, server := range redis.Targets(s) {
 				servers.Go(func() {
@@ -67,7 +68,7 @@ func pruneServer(ctx context.Context, server redis.Target, state func() *topolog
 	for _, name := range list.Array {
 		names = append(names, name.Text())
 	}
-	s := state() // after the list, so that it has the owner of every new user
+	s := state() // read after the list, so that it contains the owner of every new user
 	obsolete := acl.ObsoleteScriptUsers(names, maps.Keys(s.Users), maps.Keys(s.Nodes))
 	if len(obsolete) == 0 {
 		return err
@@ -75,7 +76,7 @@ func pruneServer(ctx context.Context, server redis.Target, state func() *topolog
 	if _, err := c.Do(ctx, append([]string{"ACL", "DELUSER"}, obsolete...)...); err != nil || !slices.ContainsFunc(obsolete, isFromFormat6) {
 		return err
 	}
-	// If this process has saved such a user, the server may be unable to start until the file is rewritten.
+	// If the server has saved such a user to its config file, it may be unable to restart until the file is rewritten.
 	stats, err := c.Do(ctx, "INFO", "commandstats")
 	if strings.Contains(stats.Text(), "cmdstat_config|rewrite:") {
 		_, err = c.Do(ctx, "CONFIG", "REWRITE")

@@ -11,14 +11,14 @@ import (
 	"codis/router/secure"
 )
 
-// checkEvery is the interval of a node's checks of itself.
-const checkEvery = time.Second
+// checkInterval is the period of a node's self-checks.
+const checkInterval = time.Second
 
-// repeat calls check at that interval until ctx ends.
+// repeat calls check every checkInterval until ctx is canceled.
 func repeat(ctx context.Context, check func()) {
 	for {
 		select {
-		case <-time.After(checkEvery):
+		case <-time.After(checkInterval):
 			check()
 		case <-ctx.Done():
 			return
@@ -26,8 +26,8 @@ func repeat(ctx context.Context, check func()) {
 	}
 }
 
-// startTLSCheck watches the backend TLS files. Connections survive broken files, so without
-// this check nobody would notice them before the next restart.
+// startTLSCheck periodically validates the backend TLS files. Established connections survive broken files, so the problem would
+// otherwise go unnoticed until the next restart.
 func (n *Node) startTLSCheck(context.Context, *config.Ports) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	var watch sync.WaitGroup
@@ -52,7 +52,7 @@ func (n *Node) checkTLS() {
 	}
 }
 
-// tlsError returns what is wrong with this node's backend TLS files; empty for nothing.
+// tlsError returns the error in this node's backend TLS files, or "" if they are valid.
 func (n *Node) tlsError() string {
 	if err := n.badTLS.Load(); err != nil {
 		return (*err).Error()
@@ -60,7 +60,7 @@ func (n *Node) tlsError() string {
 	return ""
 }
 
-// tlsErrors returns the tlsError of this node and of those that report to it, by node ID.
+// tlsErrors returns the backend TLS errors by node ID, for this node and the nodes that report to it.
 func (n *Node) tlsErrors() map[string]string {
 	all := map[string]string{}
 	for id, r := range n.received.read(n.store.Reports()) {
@@ -70,7 +70,7 @@ func (n *Node) tlsErrors() map[string]string {
 	return all
 }
 
-// lastReply returns how long ago any server last served a probe of this node; nil if none does.
+// lastReply returns the time since any server last served a probe from this node, or nil if no server is reachable.
 func (n *Node) lastReply() (age *time.Duration) {
 	if n.serving.Load() == nil {
 		return nil // the prober may not exist yet
@@ -85,19 +85,19 @@ func (n *Node) lastReply() (age *time.Duration) {
 
 var errIsolated = errors.New("it cannot reach any Redis server, and another voter can")
 
-// isolatedChecks is the number of consecutive checks after which an isolated leader resigns.
-// Nodes do not notice at the same moment that servers stop or return.
+// isolatedChecks is the number of consecutive failed checks after which an isolated leader resigns. It exceeds 1 because nodes
+// notice a server's failure or recovery at different times.
 const isolatedChecks = 3
 
-// resignIfIsolated runs on the leader. Only the leader promotes replicas, so it must not stay
-// in office when a firewall or broken TLS files cut it off from the servers.
+// resignIfIsolated gives up leadership if a firewall or broken TLS files cut the leader off from all servers, because only the
+// leader can promote replicas.
 func (n *Node) resignIfIsolated(ctx context.Context) {
 	connected, checks := time.Now(), 0
 	repeat(ctx, func() {
 		if n.lastReply() != nil {
 			connected = time.Now()
 		}
-		if voter := n.connectedVoter(time.Since(connected) - checkEvery); voter == "" {
+		if voter := n.connectedVoter(time.Since(connected) - checkInterval); voter == "" {
 			checks = 0
 		} else if checks++; checks >= isolatedChecks {
 			n.store.Resign(ctx, voter, errIsolated)
@@ -105,8 +105,8 @@ func (n *Node) resignIfIsolated(ctx context.Context) {
 	})
 }
 
-// connectedVoter returns another voter with a lease that got a reply from a server within
-// the given time; empty if there is none.
+// connectedVoter returns another voter that holds a lease and got a reply from a server within the given duration, or "" if there
+// is none.
 func (n *Node) connectedVoter(within time.Duration) string {
 	status, reports := n.store.Status(), n.received.read(n.store.Reports())
 	for _, id := range status.Voters {

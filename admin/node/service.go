@@ -5,8 +5,7 @@ import (
 	"os"
 )
 
-// service tells the manager that has started this process, such as systemd, how the node is. The
-// protocol is that of sd_notify(3): lines in a datagram to the socket that NOTIFY_SOCKET names.
+// service reports the node's state to a service manager such as systemd, by sending sd_notify(3) datagrams to NOTIFY_SOCKET.
 type service struct {
 	socket string
 	ready  bool
@@ -15,12 +14,12 @@ type service struct {
 
 func newService() *service { return &service{socket: os.Getenv("NOTIFY_SOCKET")} }
 
-// tell sends a state. Nobody can help it if the manager does not take it.
-func (s *service) tell(state string) {
+// notify sends a state to the service manager. Errors are ignored, because there is no way to recover from them.
+func (s *service) notify(state string) {
 	if s.socket == "" {
 		return
 	}
-	conn, err := net.Dial("unixgram", s.socket) // an @ in front is the kernel's abstract namespace
+	conn, err := net.Dial("unixgram", s.socket) // a leading @ selects the abstract namespace
 	if err != nil {
 		return
 	}
@@ -28,23 +27,23 @@ func (s *service) tell(state string) {
 	_, _ = conn.Write([]byte(state))
 }
 
-// look tells when the node has become ready, and before that, why it is not.
-func (s *service) look(ready bool, why string) {
+// update notifies the service manager that the node is ready, or why it is not ready yet.
+func (s *service) update(ready bool, reason string) {
 	switch {
 	case ready:
 		s.ready = true
-		s.tell("READY=1\nSTATUS=serving")
-	case why != s.status:
-		s.status = why
-		s.tell("STATUS=" + why)
+		s.notify("READY=1\nSTATUS=serving")
+	case reason != s.status:
+		s.status = reason
+		s.notify("STATUS=" + reason)
 	}
 }
 
-// reload tells that a change of the configuration takes effect within do.
+// reload runs do between the RELOADING and READY notifications.
 func (s *service) reload(do func()) {
 	if s.ready {
-		s.tell("RELOADING=1")
-		defer s.tell("READY=1")
+		s.notify("RELOADING=1")
+		defer s.notify("READY=1")
 	}
 	do()
 }

@@ -11,7 +11,7 @@ func (n *Node) telemetry() telemetry.Config {
 	return telemetry.Config{Endpoint: n.Config.OTLP.Endpoint, NodeID: n.store.ID(), Version: n.Config.Version, Logger: n.log}
 }
 
-// startTraces has the router give a sample of its requests to the receiver of OpenTelemetry, if there is to be one.
+// startTraces makes the router export a sample of its requests over OTLP, if tracing is enabled.
 func (n *Node) startTraces(ctx context.Context, c *router.Config) error {
 	if n.Config.OTLP.TraceSample == 0 {
 		return nil
@@ -25,8 +25,8 @@ func (n *Node) startTraces(ctx context.Context, c *router.Config) error {
 	return nil
 }
 
-// startMetrics sends the metrics to the receiver of OpenTelemetry, if there is one. It stops before the router, so the last
-// ones are whole.
+// startMetrics exports metrics over OTLP, if an endpoint is configured. The exporter stops before the router, so that the final
+// export is complete.
 func (n *Node) startMetrics(ctx context.Context) error {
 	if !n.Config.OTLP.On() {
 		return nil

@@ -8,8 +8,7 @@ import (
 	"codis/testdata/lab"
 )
 
-// startCodis starts one node with one group for each backend, and waits until it serves
-// all slots.
+// startCodis starts one node with one group per backend, and waits until it serves all slots.
 func (b *bench) startCodis(ctx context.Context) (target, error) {
 	if err := b.build(ctx); err != nil {
 		return target{}, err
@@ -19,7 +18,7 @@ func (b *bench) startCodis(ctx context.Context) (target, error) {
 		return target{}, err
 	}
 	more := []string{"--loops", fmt.Sprint(b.loops), "--pprof"}
-	if b.secured() { // else versions without TLS can be measured, too
+	if b.secured() { // only when needed, so that versions without TLS can be measured too
 		more = append(more, "--tls-addr", fmt.Sprint(port), "--tls-cert-file", b.certificate, "--tls-key-file", b.certificate)
 	}
 	n, err := b.lab.StartNode(ctx, lab.NodeSpec{ID: fmt.Sprintf("bench%d", len(b.targets)), Path: b.codis,
@@ -35,7 +34,7 @@ func (b *bench) startCodis(ctx context.Context) (target, error) {
 	return t, lab.Form(ctx, []string{t.addr()}, groups)
 }
 
-// build builds the binary when none was given.
+// build builds the codis binary unless --codis names one.
 func (b *bench) build(ctx context.Context) (err error) {
 	if b.codis == "" {
 		b.codis, err = b.lab.BuildCodis(ctx)

@@ -16,12 +16,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// constant is a server that reads each packet with one system call and answers it with another, with bytes
-// that it knows beforehand. It waits and calls the kernel as codis does, but has no redis-server behind
-// it and looks at nothing. So it shows how far codis is from what can be had on the machine.
+// constant is a baseline server that reads each packet with one system call and writes a precomputed reply with another. It polls
+// the way codis does, but parses nothing and has no backend, so it shows the best result possible on this machine.
 const constant = "constant"
 
-// startConstant starts it as a process of its own, for the CPU time. Its values have size bytes.
+// startConstant starts the baseline server with values of size bytes. It runs as a separate process so that its CPU time can be
+// measured.
 func (b *bench) startConstant(ctx context.Context, size int) (target, error) {
 	port, err := lab.FreePort()
 	if err != nil {
@@ -44,8 +44,8 @@ func (b *bench) startConstant(ctx context.Context, size int) (target, error) {
 	})
 }
 
-// serveConstant answers what has two arguments, as GET has, with a value of size bytes, and everything else with
-// OK. A signal ends the process.
+// serveConstant replies to two-argument requests such as GET with a value of size bytes, and to all other requests with OK. It runs
+// until a signal kills the process.
 func serveConstant(port, size int) error {
 	signal.Reset()
 	epoll, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
@@ -68,9 +68,9 @@ func serveConstant(port, size int) error {
 	if err := watch(listener); err != nil {
 		return err
 	}
-	const most = 64 // requests in a packet
+	const maxRequests = 64 // maximum number of requests per packet
 	value, ok := resp.AppendBulk(nil, make([]byte, size)), []byte("+OK\r\n")
-	values, oks := bytes.Repeat(value, most), bytes.Repeat(ok, most)
+	values, oks := bytes.Repeat(value, maxRequests), bytes.Repeat(ok, maxRequests)
 	events, buf := make([]unix.EpollEvent, 256), make([]byte, 64<<10)
 	for {
 		n, _, errno := syscall.Syscall6(syscall.SYS_EPOLL_PWAIT, uintptr(epoll), uintptr(unsafe.Pointer(&events[0])), uintptr(len(events)), ^uintptr(0), 0, 0)
@@ -95,12 +95,12 @@ func serveConstant(port, size int) error {
 				_ = unix.Close(int(e.Fd))
 				continue
 			}
-			requests := min(bytes.Count(buf[:got], []byte("*")), most)
+			requests := min(bytes.Count(buf[:got], []byte("*")), maxRequests)
 			reply := oks[:requests*len(ok)]
 			if buf[1] == '2' {
 				reply = values[:requests*len(value)]
 			}
-			// Clients read each reply before they ask again, so the kernel has room.
+			// Clients read each reply before sending the next request, so the socket buffer has room.
 			_, _, _ = syscall.RawSyscall(syscall.SYS_WRITE, uintptr(e.Fd), uintptr(unsafe.Pointer(&reply[0])), uintptr(len(reply)))
 		}
 	}

@@ -11,8 +11,8 @@ import (
 	"codis/testdata/lab"
 )
 
-// exchange is a load that redis-benchmark has not: what several connections do together. begin opens
-// those of one client and returns its step, which is repeated and says how long it took.
+// exchange is a workload that redis-benchmark cannot generate, such as one in which several connections cooperate. begin opens the
+// connections of one client and returns its step, which runs one operation and returns the latency.
 type exchange struct {
 	clients int
 	begin   func(ctx context.Context, dial dialer, client int) (step, error)
@@ -29,7 +29,7 @@ func timed(f func() error) (time.Duration, error) {
 	return time.Since(start), err
 }
 
-// transaction is MULTI, five commands and EXEC in one piece, as most libraries send it.
+// transaction sends MULTI, five commands and EXEC in one write, as most client libraries do.
 func transaction(ctx context.Context, dial dialer, client int) (step, error) {
 	c, err := dial()
 	key := fmt.Sprintf("{tx%d}", client)
@@ -38,17 +38,17 @@ func transaction(ctx context.Context, dial dialer, client int) (step, error) {
 		return timed(func() error {
 			replies, err := c.Pipeline(ctx, cmds...)
 			if err == nil && len(replies[6].Array) != 5 {
-				err = fmt.Errorf("EXEC answered %v", replies[6])
+				err = fmt.Errorf("EXEC returned %v", replies[6])
 			}
 			return err
 		})
 	}, err
 }
 
-// settling is how long a client gets to wait in BRPOP before an element is pushed for it.
-const settling = 2 * time.Millisecond
+// blockDelay is the time that a client gets to block in BRPOP before an element is pushed.
+const blockDelay = 2 * time.Millisecond
 
-// wake is the time from LPUSH until a client that waits in BRPOP has the element.
+// wake measures the time from LPUSH until a client blocked in BRPOP receives the element.
 func wake(ctx context.Context, dial dialer, client int) (step, error) {
 	worker, err := dial()
 	if err != nil {
@@ -62,7 +62,7 @@ func wake(ctx context.Context, dial dialer, client int) (step, error) {
 			_, err := worker.Do(ctx, "BRPOP", key, "0")
 			got <- err
 		}()
-		time.Sleep(settling) // nothing tells that it waits
+		time.Sleep(blockDelay) // the server does not signal that the client is blocked
 		return timed(func() error {
 			if _, err := producer.Do(ctx, "LPUSH", key, "x"); err != nil {
 				return err
@@ -74,7 +74,7 @@ func wake(ctx context.Context, dial dialer, client int) (step, error) {
 
 const subscribers = 100
 
-// publish is the time from PUBLISH until all subscribers have the message.
+// publish measures the time from PUBLISH until all subscribers have received the message.
 func publish(ctx context.Context, dial dialer, _ int) (step, error) {
 	publisher, err := dial()
 	if err != nil {
@@ -104,7 +104,7 @@ func publish(ctx context.Context, dial dialer, _ int) (step, error) {
 	}, nil
 }
 
-// run lets all clients repeat their steps until there were n.
+// run executes a total of n steps, concurrently on all clients.
 func (x *exchange) run(ctx context.Context, addr string, n int) (s sample, err error) {
 	var clients []*resp.Client
 	defer func() {

@@ -18,58 +18,58 @@ const (
 	hotName  = "hot"
 	hotTitle = "GET of one key of 100 B, with hot-key-cache"
 	hotNodes = 3
-	hotSize  = 100 // bytes of the value
-	// maxSeen is the goal for the part of the reads that reaches the server, in percent. minOfLimit is that for the reads that a node
-	// answers in pipelines for each core that it uses, beside a server that does nothing else than to answer: see constant.
+	hotSize  = 100 // value size in bytes
+	// maxSeen is the highest acceptable percentage of reads that reach the server. minOfLimit is the lowest acceptable ratio of a
+	// node's pipelined reads per core to those of the constant server.
 	maxSeen, minOfLimit = 1.0, 0.8
 )
 
-// hotWay is a way to the key: the server itself, or some nodes that share the connections.
-type hotWay struct {
+// hotRoute is a way of reading the hot key: directly, or through nodes that share the connections.
+type hotRoute struct {
 	name    string
 	targets []target
 }
 
-// hotResult is the medians of a way.
+// hotResult holds the median results for one route and pipeline depth.
 type hotResult struct {
-	way      string
+	route    string
 	pipeline int
 	sample
 }
 
-// measureHot lets all connections read one key.
+// measureHot measures all connections reading the same key.
 func (b *bench) measureHot(ctx context.Context, r *report) error {
-	server, ways, err := b.startHot(ctx)
+	server, routes, err := b.startHot(ctx)
 	if err != nil {
 		return err
 	}
 	for _, pipeline := range []int{1, 16} {
-		samples := make([][]sample, len(ways))
+		samples := make([][]sample, len(routes))
 		for round := range b.rounds {
-			for i := range ways {
-				i = (i + round) % len(ways)
-				s, err := b.readHot(ctx, server, ways[i].targets, pipeline)
+			for i := range routes {
+				i = (i + round) % len(routes)
+				s, err := b.readHot(ctx, server, routes[i].targets, pipeline)
 				if err != nil {
-					return fmt.Errorf("%s: %w", ways[i].name, err)
+					return fmt.Errorf("%s: %w", routes[i].name, err)
 				}
 				samples[i] = append(samples[i], s)
 				fmt.Fprintf(os.Stderr, "%-8s round %d  %-9s  %8.0f ops/s  %6.2f us CPU/op  pipeline %d, %.3f %% at the server\n",
-					hotName, round+1, ways[i].name, s.ops, s.cpu, pipeline, 100*s.seen)
+					hotName, round+1, routes[i].name, s.ops, s.cpu, pipeline, 100*s.seen)
 			}
 		}
-		for i, way := range ways {
-			r.hot = append(r.hot, hotResult{way.name, pipeline, medians(samples[i])})
+		for i, route := range routes {
+			r.hot = append(r.hot, hotResult{route.name, pipeline, medians(samples[i])})
 		}
 	}
-	return b.profile(ctx, hotWorkload(b.requests, 16), ways[2].targets[0])
+	return b.profile(ctx, hotWorkload(b.requests, 16), routes[2].targets[0])
 }
 
 func hotWorkload(requests, pipeline int) workload {
 	return workload{name: hotName, test: "get", requests: requests, keys: 1, size: hotSize, pipeline: pipeline}
 }
 
-// startHot starts nodes with the cache, in front of a server of their own.
-func (b *bench) startHot(ctx context.Context) (server string, ways []hotWay, err error) {
+// startHot starts a dedicated server and nodes with the hot-key cache enabled.
+func (b *bench) startHot(ctx context.Context) (server string, routes []hotRoute, err error) {
 	if err := b.build(ctx); err != nil {
 		return "", nil, err
 	}
@@ -93,7 +93,7 @@ func (b *bench) startHot(ctx context.Context) (server string, ways []hotWay, err
 	if err := lab.Form(ctx, addrs, []demo.Group{{ID: 1, Servers: []string{redis.Addr}}}); err != nil {
 		return "", nil, err
 	}
-	if _, err := ask(ctx, addrs[0], "CODIS.CONFIG", "SET", "hot-key-cache", "64mb"); err != nil {
+	if _, err := query(ctx, addrs[0], "CODIS.CONFIG", "SET", "hot-key-cache", "64mb"); err != nil {
 		return "", nil, err
 	}
 	at := target{name: direct, port: redis.Port, proc: redis.Process}
@@ -104,27 +104,27 @@ func (b *bench) startHot(ctx context.Context) (server string, ways []hotWay, err
 	if err != nil {
 		return "", nil, err
 	}
-	return redis.Addr, []hotWay{{direct, []target{at}}, {constant, []target{limit}}, {"one node", nodes[:1]}, {fmt.Sprintf("%d nodes", hotNodes), nodes}}, nil
+	return redis.Addr, []hotRoute{{direct, []target{at}}, {constant, []target{limit}}, {"one node", nodes[:1]}, {fmt.Sprintf("%d nodes", hotNodes), nodes}}, nil
 }
 
-// readHot runs one round, shared out over the targets. A tenth more comes first, in which the key gets hot.
+// readHot runs one round across the targets, after a warm-up of a tenth as many requests that makes the key hot.
 func (b *bench) readHot(ctx context.Context, server string, targets []target, pipeline int) (sum sample, err error) {
 	requests := b.requests * min(pipeline, 5) / len(targets)
-	if _, err := b.shareOut(ctx, targets, hotWorkload(requests/10, pipeline)); err != nil {
+	if _, err := b.loadAll(ctx, targets, hotWorkload(requests/10, pipeline)); err != nil {
 		return sum, err
 	}
 	before, err := gets(ctx, server)
 	if err != nil {
 		return sum, err
 	}
-	sum, err = b.shareOut(ctx, targets, hotWorkload(requests, pipeline))
+	sum, err = b.loadAll(ctx, targets, hotWorkload(requests, pipeline))
 	after, counted := gets(ctx, server)
 	sum.seen = float64(after-before) / float64(requests*len(targets))
 	return sum, errors.Join(err, counted)
 }
 
-// shareOut loads all targets at once, each with its part of the connections.
-func (b *bench) shareOut(ctx context.Context, targets []target, w workload) (sum sample, err error) {
+// loadAll loads the targets concurrently, dividing the connections among them.
+func (b *bench) loadAll(ctx context.Context, targets []target, w workload) (sum sample, err error) {
 	part := *b
 	part.clients = max(b.clients/len(targets), 1)
 	samples, errs := make([]sample, len(targets)), make([]error, len(targets))
@@ -141,9 +141,9 @@ func (b *bench) shareOut(ctx context.Context, targets []target, w workload) (sum
 	return sum, errors.Join(errs...)
 }
 
-// gets is how many GETs a server has carried out.
+// gets returns the number of GET commands that a server has executed.
 func gets(ctx context.Context, addr string) (calls int, err error) {
-	info, err := ask(ctx, addr, "INFO", "commandstats")
+	info, err := query(ctx, addr, "INFO", "commandstats")
 	if err == nil {
 		if get, found := resp.ParseInfo(info.Text())["cmdstat_get"]; found {
 			_, err = fmt.Sscanf(get, "calls=%d,", &calls)
@@ -152,13 +152,13 @@ func gets(ctx context.Context, addr string) (calls int, err error) {
 	return calls, err
 }
 
-// hotTable compares what a node answers for each core that it uses with what the server does, and with what can be had.
+// hotTable compares a node's throughput per core with that of Redis and of the constant server.
 func (r *report) hotTable() lab.Table {
 	t := lab.Table{{hotTitle, "through", "ops/s", "CPU us/op", "p99 ms", "ops for each core / direct", "/ constant", "at the server", "goal"}}
 	var server, limit sample
 	for _, h := range r.hot {
-		line := []string{"pipeline " + fmt.Sprint(h.pipeline), h.way, fmt.Sprintf("%.0f", h.ops), fmt.Sprintf("%.2f", h.cpu), fmt.Sprintf("%.3f", h.p99), "", "", "", ""}
-		switch h.way {
+		line := []string{"pipeline " + fmt.Sprint(h.pipeline), h.route, fmt.Sprintf("%.0f", h.ops), fmt.Sprintf("%.2f", h.cpu), fmt.Sprintf("%.3f", h.p99), "", "", "", ""}
+		switch h.route {
 		case direct:
 			server = h.sample
 		case constant:
@@ -176,8 +176,8 @@ func (r *report) hotTable() lab.Table {
 	return t
 }
 
-// ask sends one command.
-func ask(ctx context.Context, addr string, args ...string) (resp.Reply, error) {
+// query sends one command on a new connection.
+func query(ctx context.Context, addr string, args ...string) (resp.Reply, error) {
 	c, err := resp.Dial(ctx, resp.ClientOptions{Addr: addr, Timeout: 10 * time.Second})
 	if err != nil {
 		return resp.Reply{}, err

@@ -16,9 +16,9 @@ const idleName = "idle"
 
 func idleTitle(n int) string { return fmt.Sprintf("%d idle connections, RSS each", n) }
 
-// measureIdle opens connections that send one PING each and then stay idle, and measures
-// by how much the process grows. Where it can be, all of them wait in BRPOP then. It starts new processes for that: an older one would
-// reuse memory from an earlier load, which would hide the growth.
+// measureIdle measures the memory per connection, first for connections that are idle after one PING and then, for codis, for
+// connections blocked in BRPOP. It starts new proxies, because a used one would reuse memory from earlier loads and hide the
+// growth.
 func (b *bench) measureIdle(ctx context.Context, r *report) error {
 	r.idleTitle = idleTitle(b.idle)
 	targets, err := b.startProxies(ctx)
@@ -80,8 +80,7 @@ func (b *bench) idleRSS(ctx context.Context, t target) (result idleResult, err e
 	return result, err
 }
 
-// grown is by how much the process has grown for each connection. It gets time to free what it needed
-// for a moment.
+// grown returns the RSS growth per connection, after a pause that lets the process release temporary memory.
 func (b *bench) grown(ctx context.Context, t target, before float64) (float64, error) {
 	select {
 	case <-ctx.Done():
@@ -92,10 +91,10 @@ func (b *bench) grown(ctx context.Context, t target, before float64) (float64, e
 	return (after - before) / float64(b.idle), err
 }
 
-// connections counts those that the redis-servers have.
+// connections returns the total number of client connections on the backends.
 func (b *bench) connections(ctx context.Context) (all int, err error) {
 	for _, addr := range b.redis {
-		info, err := ask(ctx, addr, "INFO", "clients")
+		info, err := query(ctx, addr, "INFO", "clients")
 		if err != nil {
 			return 0, err
 		}
@@ -103,7 +102,7 @@ func (b *bench) connections(ctx context.Context) (all int, err error) {
 		if err != nil {
 			return 0, err
 		}
-		all += n - 1 // without this one
+		all += n - 1 // excluding the connection that sent INFO
 	}
 	return all, nil
 }

@@ -1,9 +1,7 @@
-// Command bench measures codis beside twemproxy and a direct redis-server, and for clients with
-// TLS beside HAProxy. They take
-// turns in one run, and the medians of several rounds count, so that the ratios hold on a
-// noisy machine. The load comes from redis-benchmark, the CPU time from the kernel's
-// accounting of the proxy's process. bench starts everything that it measures on free
-// ports of this machine, and stops only that.
+// Command bench compares codis with twemproxy, with a direct connection to Redis and, for TLS clients, with HAProxy. The targets
+// alternate within one run and the report shows medians over several rounds, so that the ratios hold on a noisy machine.
+// redis-benchmark generates the load, and CPU time comes from the kernel's accounting of the proxy process. bench starts every
+// target itself, on free loopback ports.
 //
 //	go run ./testdata/bench [--rounds 3] [--only get-p1,set-p16] [--proxies twemproxy,codis] [--markdown]
 package main
@@ -21,7 +19,7 @@ import (
 	"codis/testdata/lab"
 )
 
-// options are the flags.
+// options holds the command-line flags.
 type options struct {
 	rounds      int
 	requests    int
@@ -36,7 +34,7 @@ type options struct {
 	markdown    bool
 	list        bool
 	pprofOut    string
-	// constantPort makes the process the server of constant.go.
+	// constantPort, if set, makes the process run serveConstant instead of a benchmark.
 	constantPort, constantSize int
 }
 
@@ -56,8 +54,8 @@ func parseFlags(args []string) (options, error) {
 	f.BoolVar(&o.markdown, "markdown", false, "print Markdown tables")
 	f.BoolVar(&o.list, "list", false, "list the workloads")
 	f.StringVar(&o.pprofOut, "pprof-out", "", "directory for one CPU profile of codis a workload; costs codis some speed")
-	f.IntVar(&o.constantPort, "serve-constant", 0, "only answer each packet at this port with a constant; bench starts itself so")
-	f.IntVar(&o.constantSize, "constant-size", 64, "bytes of that constant")
+	f.IntVar(&o.constantPort, "serve-constant", 0, "internal: run the constant-reply server on this port")
+	f.IntVar(&o.constantSize, "constant-size", 64, "internal: value size of the constant-reply server")
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
@@ -74,7 +72,7 @@ func parseFlags(args []string) (options, error) {
 
 func (o options) proxyList() []string { return strings.Split(o.proxies, ",") }
 
-// wants says whether --only names a workload, in full or by a prefix.
+// wants reports whether --only selects a workload, by its name or a prefix.
 func (o options) wants(name string) bool {
 	return o.only == "" || slices.ContainsFunc(strings.Split(o.only, ","), func(p string) bool {
 		return strings.HasPrefix(name, p)
@@ -99,7 +97,7 @@ func run(ctx context.Context, args []string) error {
 		fmt.Printf("%-12s %s\n", hotName, hotTitle)
 		return nil
 	}
-	// On Debian, nutcracker is in a directory that only root has in PATH.
+	// Debian installs nutcracker in a directory that is only on root's PATH.
 	os.Setenv("PATH", os.Getenv("PATH")+":/usr/local/sbin:/usr/sbin")
 	if err := lab.RaiseFileLimit(); err != nil {
 		return err

@@ -18,20 +18,20 @@ import (
 
 // sample is the result of one round of a workload against one target.
 type sample struct {
-	ops      float64 // operations a second
-	cpu      float64 // CPU time of the target's process for each operation, in microseconds
+	ops      float64 // operations per second
+	cpu      float64 // CPU time of the target process per operation, in microseconds
 	p50, p99 float64 // milliseconds
 	rss      float64 // bytes, at the end of the round
-	seen     float64 // the share of the reads that reached the server, where that is counted
+	seen     float64 // fraction of reads that reached the server (hot-key workload only)
 }
 
-// measure runs all rounds of a workload. The targets take turns, and each round begins
-// with another one. So a disturbance of some seconds does not hit one target only.
+// measure runs all rounds of a workload. The order of the targets rotates each round, so that a brief disturbance does not always
+// hit the same target.
 func (b *bench) measure(ctx context.Context, w workload, r *report) error {
-	targets := slices.DeleteFunc(slices.Clone(b.targets), func(t target) bool { return !w.can(t) })
+	targets := slices.DeleteFunc(slices.Clone(b.targets), func(t target) bool { return !w.supports(t) })
 	for _, t := range targets {
 		if w.exchange != nil || t.name == constant {
-			continue // no keys, or keys of its own
+			continue // no keys to preload
 		}
 		if out, err := b.redisBenchmark(ctx, t, w.fill()...).CombinedOutput(); err != nil {
 			return fmt.Errorf("fill through %s: %w: %s", t.name, err, out)
@@ -86,7 +86,7 @@ func (b *bench) round(ctx context.Context, w workload, t target) (s sample, err 
 	return s, err
 }
 
-// benchmark runs redis-benchmark.
+// benchmark runs one round of redis-benchmark and parses the result.
 func (b *bench) benchmark(ctx context.Context, w workload, t target) (sample, error) {
 	cmd := b.redisBenchmark(ctx, t, w.load(b.clients)...)
 	var stderr bytes.Buffer
@@ -102,7 +102,7 @@ func (b *bench) benchmark(ctx context.Context, w workload, t target) (sample, er
 	return s, err
 }
 
-// parseCSV reads what redis-benchmark prints: a header and one row.
+// parseCSV parses the output of redis-benchmark --csv: a header and one row.
 func parseCSV(out []byte) (sample, error) {
 	reader := csv.NewReader(bytes.NewReader(out))
 	reader.LazyQuotes = true
@@ -126,8 +126,7 @@ func parseCSV(out []byte) (sample, error) {
 	return s, nil
 }
 
-// profile saves a CPU profile of codis under one more round of the load, which does not
-// count.
+// profile saves a CPU profile of codis during an extra round, whose results are discarded.
 func (b *bench) profile(ctx context.Context, w workload, t target) error {
 	if b.pprofOut == "" {
 		return nil
@@ -146,7 +145,7 @@ func (b *bench) profile(ctx context.Context, w workload, t target) error {
 	}
 	err := download(ctx, fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%d", t.http, seconds), b.profilePath(w.name))
 	stopLoad()
-	_ = cmd.Wait() // it fails, since it was stopped
+	_ = cmd.Wait() // fails because the load was canceled
 	return err
 }
 

@@ -8,7 +8,7 @@ import (
 	"codis/testdata/lab"
 )
 
-// residentBytes is the resident set size of a process.
+// residentBytes returns the resident set size of a process.
 func residentBytes(pid int) (float64, error) {
 	kb, err := lab.ProcField(fmt.Sprintf("/proc/%d/status", pid), "VmRSS")
 	if err != nil {

@@ -24,15 +24,15 @@ type row struct {
 	medians  map[string]sample
 }
 
-// idleResult is what a connection costs: idle, and waiting in BRPOP, which atServers counts the servers' connections
-// for; 0 where that was not measured.
+// idleResult holds the memory per connection when idle (bytes) and when blocked in BRPOP (waiting), and the number of backend
+// connections in the blocked case (atServers). Unmeasured values are 0.
 type idleResult struct {
 	name           string
 	bytes, waiting float64
 	atServers      int
 }
 
-// add adds the medians of a workload's rounds, by target.
+// add records the medians of a workload's rounds for each target.
 func (r *report) add(w workload, samples map[string][]sample) {
 	row := row{workload: w, medians: map[string]sample{}}
 	for name, list := range samples {
@@ -41,7 +41,7 @@ func (r *report) add(w workload, samples map[string][]sample) {
 	r.rows = append(r.rows, row)
 }
 
-// medians takes the median of each figure.
+// medians returns the median of each field.
 func medians(list []sample) sample {
 	of := func(field func(sample) float64) float64 {
 		values := make([]float64, len(list))
@@ -60,8 +60,7 @@ func medians(list []sample) sample {
 	}
 }
 
-// write prints the report: the machine, then tables of the medians, of the ratios of
-// codis to twemproxy, of the idle connections, and of the hot key.
+// write prints the machine description and all non-empty tables.
 func (r *report) write(out io.Writer, markdown bool) error {
 	for _, line := range r.machine {
 		fmt.Fprintln(out, line)
@@ -94,8 +93,7 @@ func (r *report) medianTable() lab.Table {
 	return t
 }
 
-// ratioTable compares codis with twemproxy, or with HAProxy where that was measured, and the
-// ratios with the goals.
+// ratioTable compares codis with twemproxy, or with HAProxy for TLS workloads, and checks the ratios against the goals.
 func (r *report) ratioTable() lab.Table {
 	t := lab.Table{{"codis / the other proxy", "ops/s", "CPU/op", "p50", "p99", "goal"}}
 	for _, row := range r.rows {
@@ -113,9 +111,9 @@ func (r *report) ratioTable() lab.Table {
 	return t
 }
 
-// limitTable compares codis with a server that only answers.
+// limitTable compares codis with the constant server.
 func (r *report) limitTable() lab.Table {
-	t := lab.Table{{"codis / a constant answer", "CPU/op", "goal"}}
+	t := lab.Table{{"codis / constant reply", "CPU/op", "goal"}}
 	for _, row := range r.rows {
 		a, okA := row.medians[codis]
 		b, okB := row.medians[constant]
@@ -128,7 +126,7 @@ func (r *report) limitTable() lab.Table {
 
 func ratio(a, b float64) string { return fmt.Sprintf("%.2f", a/b) }
 
-// verdict names each goal and says whether it is reached.
+// verdict lists each goal and whether it was met.
 func (g goal) verdict(codis, other sample) string {
 	var parts []string
 	check := func(name string, limit, got float64, least bool) {
@@ -139,11 +137,11 @@ func (g goal) verdict(codis, other sample) string {
 		if least {
 			sign, ok = ">=", got >= limit
 		}
-		word := "ok"
+		result := "ok"
 		if !ok {
-			word = "MISSED"
+			result = "MISSED"
 		}
-		parts = append(parts, fmt.Sprintf("%s %s %.2f %s", name, sign, limit, word))
+		parts = append(parts, fmt.Sprintf("%s %s %.2f %s", name, sign, limit, result))
 	}
 	check("CPU", g.maxCPU, codis.cpu/other.cpu, false)
 	check("ops/s", g.minOps, codis.ops/other.ops, true)

@@ -12,8 +12,8 @@ import (
 	"codis/testdata/lab"
 )
 
-// startSecured starts what codis is measured beside when clients use TLS, which twemproxy does
-// not have: a redis-server, and HAProxy in front of another one.
+// startSecured adds the targets of the TLS workloads. twemproxy does not support TLS, so codis is compared with Redis itself and
+// with HAProxy in front of Redis.
 func (b *bench) startSecured(ctx context.Context) error {
 	for _, t := range b.targets {
 		if t.name == codis {

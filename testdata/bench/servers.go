@@ -12,7 +12,7 @@ import (
 	"codis/testdata/lab"
 )
 
-// The targets that can be measured.
+// Names of the targets.
 const (
 	direct    = "direct"
 	twemproxy = "twemproxy"
@@ -20,23 +20,23 @@ const (
 	haproxy   = "haproxy"
 )
 
-// bench is one run: its options, its processes and the targets.
+// bench holds the options, processes and targets of one run.
 type bench struct {
 	options
 	lab     *lab.Lab
 	redis   []string // addresses of the two backends
 	targets []target
-	// certificate is that of everybody who takes TLS.
+	// certificate is the path of the certificate and key that all TLS targets use.
 	certificate string
 }
 
-// target is an address to load, and the process whose CPU time counts.
+// target is an address to load and the process whose CPU time is measured.
 type target struct {
 	name string
 	port int
 	proc *child.Process
-	http string // where codis serves its profiles
-	// tls says that port takes TLS. tlsPort is that of a codis that takes both.
+	http string // address of the codis pprof endpoint
+	// tls reports whether port expects TLS. tlsPort is the additional TLS port of a codis node.
 	tls     bool
 	tlsPort int
 }
@@ -46,7 +46,7 @@ func (t target) pid() int     { return t.proc.PID() }
 
 func address(port int) string { return lab.Address(port) }
 
-// start starts two redis-servers and the proxies that were asked for.
+// start starts two backends and the selected proxies.
 func (b *bench) start(ctx context.Context) (err error) {
 	if b.certificate, err = b.lab.Certificate(); err != nil {
 		return err
@@ -79,12 +79,12 @@ func (b *bench) start(ctx context.Context) (err error) {
 	return b.startSecured(ctx)
 }
 
-// secured says whether a workload with TLS is wanted.
+// secured reports whether any selected workload uses TLS.
 func (b *bench) secured() bool {
 	return slices.ContainsFunc(workloads(b.options), func(w workload) bool { return w.tls && b.wants(w.name) })
 }
 
-// startProxies starts the proxies that were asked for, over the same backends.
+// startProxies starts the selected proxies in front of the same backends.
 func (b *bench) startProxies(ctx context.Context) ([]target, error) {
 	var targets []target
 	starters := map[string]func(context.Context) (target, error){twemproxy: b.startTwemproxy, codis: b.startCodis}

@@ -10,13 +10,12 @@ import (
 
 const (
 	largeValue = 1 << 20
-	// streamPause is the time between two values of a stream. It is the same for all targets: else
-	// the fastest would have the most beside its small requests.
+	// streamPause is the interval between reads of the large value. It is fixed, because the fastest target would otherwise get the
+	// heaviest background load.
 	streamPause = 5 * time.Millisecond
 )
 
-// stream reads a value of 1 MB again and again over one connection, until end is called. end returns
-// what went wrong.
+// stream repeatedly reads a 1 MB value over one connection until end is called. end returns the first error.
 func stream(ctx context.Context, addr string) (end func() error, err error) {
 	c, err := resp.Dial(ctx, resp.ClientOptions{Addr: addr, Timeout: 10 * time.Second})
 	if err != nil {

@@ -2,41 +2,41 @@ package main
 
 import "fmt"
 
-// workload is one kind of load, and the goal of codis for it.
+// workload describes a load and the performance goal for it.
 type workload struct {
 	name  string
 	title string
-	// requests is how many redis-benchmark sends a round.
+	// requests is the number of requests per round.
 	requests int
-	// keys is how many keys there are, and size the length of a value in bytes.
+	// keys is the number of keys, and size is the value size in bytes.
 	keys, size int
 	pipeline   int
 	// test is a built-in test of redis-benchmark; command is used when it is empty.
 	test    string
 	command []string
-	// resp3 has redis-benchmark speak RESP3. exchange is what is done instead of redis-benchmark.
-	// Both are measured without twemproxy, which can't do it.
+	// resp3 makes redis-benchmark use RESP3, and exchange replaces redis-benchmark. twemproxy supports neither kind of workload and
+	// is skipped.
 	resp3    bool
 	exchange *exchange
 	goal     goal
-	// besideLarge has another client read values of 1 MB meanwhile, see stream.
+	// besideLarge adds a client that reads 1 MB values in the background.
 	besideLarge bool
-	// limit is the goal for the CPU time against a server that only answers, see constant; 0 leaves it out.
+	// limit is the highest acceptable ratio of CPU time to that of the constant server. If it is 0, that server is not measured.
 	limit float64
-	// tls says that clients use TLS. The goal is then against HAProxy.
+	// tls makes clients use TLS. The goal is then relative to HAProxy.
 	tls bool
 }
 
-// can says whether a target can do it.
-func (w workload) can(t target) bool {
+// supports reports whether the workload can run against a target.
+func (w workload) supports(t target) bool {
 	return t.tls == w.tls && (t.name != constant || w.limit > 0) && (t.name != twemproxy || !w.resp3 && w.exchange == nil)
 }
 
 // goal bounds the ratios of codis to twemproxy; 0 means no goal.
 type goal struct {
-	maxCPU float64 // CPU per operation, at most
-	minOps float64 // operations a second, at least
-	maxP99 float64 // latency at the 99th percentile, at most
+	maxCPU float64 // maximum ratio of CPU time per operation
+	minOps float64 // minimum ratio of throughput
+	maxP99 float64 // maximum ratio of 99th percentile latency
 }
 
 func workloads(o options) []workload {
@@ -87,8 +87,8 @@ func (w workload) load(clients int) []string {
 	return append(args, w.command...)
 }
 
-// fill returns the arguments of redis-benchmark to write the keys before they are read.
-// It picks keys at random: with 8 writes for each key, about one in 3000 stays unwritten.
+// fill returns the redis-benchmark arguments that preload the keys. Keys are chosen at random, so with 8 writes per key about one
+// in 3000 is never written.
 func (w workload) fill() []string {
 	return []string{"-c", "20", "-n", fmt.Sprint(8 * w.keys), "-r", fmt.Sprint(w.keys),
 		"-d", fmt.Sprint(w.size), "-P", "4", "-t", "set"}

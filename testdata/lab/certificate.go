@@ -13,8 +13,7 @@ import (
 	"time"
 )
 
-// Certificate writes a certificate for this machine, which is its own authority, and its private
-// key, and returns the file that has both.
+// Certificate writes a self-signed CA certificate for 127.0.0.1 and its private key to one file, and returns the path.
 func (l *Lab) Certificate() (path string, err error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

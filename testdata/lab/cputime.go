@@ -9,9 +9,8 @@ import (
 	"time"
 )
 
-// CPUTime returns the CPU time that all threads of a process have used. It comes from the
-// scheduler, in nanoseconds, if the kernel shows that. Otherwise it comes from
-// /proc/PID/stat, in clock ticks of 10 ms.
+// CPUTime returns the total CPU time of a process's threads. It prefers the scheduler's nanosecond statistics, and falls back to
+// the 10 ms clock ticks of /proc/PID/stat.
 func CPUTime(pid int) (time.Duration, error) {
 	paths, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/schedstat", pid))
 	if err != nil || len(paths) == 0 {
@@ -21,7 +20,7 @@ func CPUTime(pid int) (time.Duration, error) {
 	for _, path := range paths {
 		text, err := os.ReadFile(path)
 		if os.IsNotExist(err) {
-			continue // the thread has ended
+			continue // the thread has exited
 		}
 		if err != nil {
 			return 0, err
@@ -42,8 +41,7 @@ func cpuTicks(pid int) (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
-	// The name in parentheses may hold spaces; utime and stime are the 12th and
-	// 13th fields after it.
+	// The command name in parentheses may contain spaces. utime and stime are the 12th and 13th fields after it.
 	fields := strings.Fields(string(text[strings.LastIndexByte(string(text), ')')+1:]))
 	if len(fields) < 13 {
 		return 0, fmt.Errorf("%s: %d fields", path, len(fields))

@@ -1,7 +1,5 @@
-// Package lab starts real redis-servers and real codis nodes for the programs under
-// testdata that measure them or inject faults. It provides free ports, a temporary
-// directory, and processes that do not outlive the caller. It checks nothing itself. The
-// benchmarks and the chaos test call it.
+// Package lab runs real Redis servers and Codis nodes for the cluster tests, the benchmarks and the chaos scenarios. It provides
+// free ports, a temporary directory, and processes that do not outlive the caller.
 package lab
 
 import (
@@ -25,13 +23,13 @@ const (
 	stopTimeout  = 10 * time.Second
 )
 
-// Lab owns a directory and the processes that were started in it.
+// Lab owns a temporary directory and the processes started in it.
 type Lab struct {
 	Dir   string
 	group *child.Group
 }
 
-// New makes a Lab with a directory of its own. Close must be called.
+// New creates a Lab with a new temporary directory. The caller must call Close.
 func New(name string) (*Lab, error) {
 	dir, err := os.MkdirTemp("", "codis-"+name+"-")
 	if err != nil {
@@ -51,8 +49,7 @@ func (l *Lab) Close(keep bool) error {
 	return os.RemoveAll(l.Dir)
 }
 
-// Launch starts a program that listens at addr and waits until it answers PING.
-// Its log is in the Lab's directory, named after it.
+// Launch starts a program and waits until it replies to PING on addr.
 func (l *Lab) Launch(ctx context.Context, addr string, s child.Spec) (*child.Process, error) {
 	p, err := l.Start(s)
 	if err != nil {
@@ -61,7 +58,7 @@ func (l *Lab) Launch(ctx context.Context, addr string, s child.Spec) (*child.Pro
 	return p, WaitUntil(ctx, p, func() error { return Ping(addr) })
 }
 
-// Start starts a program and does not wait until it answers.
+// Start starts a program without waiting for it. Its output is appended to a log file in the Lab's directory.
 func (l *Lab) Start(s child.Spec) (*child.Process, error) {
 	s.Log = filepath.Join(l.Dir, strings.ReplaceAll(s.Name, " ", "-")+".log")
 	return l.group.Start(s)
@@ -76,8 +73,7 @@ func (l *Lab) BuildCodis(ctx context.Context) (path string, err error) {
 	return path, nil
 }
 
-// WaitUntil polls until ready returns nil. It has to poll, since it waits for another
-// process.
+// WaitUntil polls ready until it returns nil. It fails if p exits or startTimeout passes.
 func WaitUntil(ctx context.Context, p *child.Process, ready func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -96,7 +92,7 @@ func WaitUntil(ctx context.Context, p *child.Process, ready func() error) error 
 	}
 }
 
-// Ping checks that a RESP server answers PING.
+// Ping checks that the RESP server at addr replies to PING.
 func Ping(addr string) error {
 	conn, err := net.DialTimeout("tcp", addr, time.Second)
 	if err != nil {
@@ -106,7 +102,7 @@ func Ping(addr string) error {
 	return PingOn(conn)
 }
 
-// PingOn is Ping on an open connection.
+// PingOn is like Ping, but uses an open connection.
 func PingOn(conn net.Conn) error {
 	if err := conn.SetDeadline(time.Now().Add(5 * time.Second)); err != nil {
 		return err
@@ -116,13 +112,12 @@ func PingOn(conn net.Conn) error {
 	}
 	line, err := bufio.NewReaderSize(conn, 64).ReadString('\n')
 	if err == nil && line != "+PONG\r\n" {
-		err = fmt.Errorf("PING answered %q", line)
+		err = fmt.Errorf("PING returned %q", line)
 	}
 	return err
 }
 
-// RaiseFileLimit lifts the soft limit of open files to the hard one, for this
-// process and its children.
+// RaiseFileLimit raises the soft limit on open files to the hard limit, for this process and its children.
 func RaiseFileLimit() error {
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// DescribeMachine describes the machine on which something was measured.
+// DescribeMachine returns the CPU model, core count, kernel version, Go version and date, for a benchmark report.
 func DescribeMachine(ctx context.Context) string {
 	model, err := ProcField("/proc/cpuinfo", "model name")
 	if err != nil {
@@ -20,7 +20,7 @@ func DescribeMachine(ctx context.Context) string {
 		time.Now().Format(time.DateOnly))
 }
 
-// Version returns the first line that a program prints about its version.
+// Version runs a program and returns the first line of its output.
 func Version(ctx context.Context, path string, args ...string) string {
 	out, err := exec.CommandContext(ctx, path, args...).CombinedOutput()
 	if err != nil {

@@ -10,14 +10,13 @@ import (
 	"syscall"
 )
 
-// Main is the main function of a program. It calls run with the arguments of the command
-// line, and a context that an interrupt ends. It prints an error after the program's name
-// and exits with code 1. A request for help is no error.
+// Main calls run with the command-line arguments and a context that SIGINT or SIGTERM cancels. If run returns an error other than
+// flag.ErrHelp, Main prints it and exits with status 1.
 func Main(name string, run func(ctx context.Context, args []string) error) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	err := run(ctx, os.Args[1:])
 	if cause := context.Cause(ctx); err != nil && cause != nil {
-		err = cause // it names the signal
+		err = cause // the cause names the signal
 	}
 	stop()
 	if err != nil && !errors.Is(err, flag.ErrHelp) {

@@ -22,43 +22,42 @@ import (
 type Node struct {
 	*child.Process
 	ID string
-	// Addr is for clients, PeerAddr for other nodes, HTTP for the HTTP port.
+	// Addr, PeerAddr and HTTP are the client, peer and HTTP addresses.
 	Addr, PeerAddr, HTTP string
 	// Host and Port are the parts of Addr.
 	Host string
 	Port int
-	// Dir is its data directory.
+	// Dir is the data directory.
 	Dir string
 
 	lab  *Lab
 	spec NodeSpec
 	// advertisePeer is the result of NodeSpec.AdvertisePeer.
 	advertisePeer string
-	// members is the list from SetMembers.
+	// members is the address list passed to SetMembers.
 	members []string
 }
 
-// NodeSpec says how to start a node.
+// NodeSpec describes how to start a node.
 type NodeSpec struct {
 	ID string
 	// GeneratedID omits --id, so that ID names only the directory and the log.
 	GeneratedID bool
-	// Path is the program.
+	// Path is the path of the codis executable.
 	Path string
 	// Host is a loopback address. The default is 127.0.0.1.
 	Host string
 	// Ports are the client, peer and HTTP ports. By default, free ones are chosen.
 	Ports []int
-	// AdvertisePeer returns the address that other nodes are told, for the address on which
-	// the node listens. If it is nil, both are the same.
+	// AdvertisePeer, if not nil, maps the node's peer listen address to the address that it advertises.
 	AdvertisePeer func(id, addr string) (string, error)
 	// Join is the client address of a member. If it is empty, the node bootstraps a cluster.
 	Join string
-	// More is added to the command line.
+	// More holds additional command-line arguments.
 	More []string
 }
 
-// StartNode starts a node and waits until it answers PING.
+// StartNode starts a node and waits until it replies to PING.
 func (l *Lab) StartNode(ctx context.Context, s NodeSpec) (n *Node, err error) {
 	if s.Ports == nil {
 		if s.Ports, err = FreePorts(3); err != nil {
@@ -85,7 +84,7 @@ func (n *Node) SetHost(host string) {
 // configuration does. The node then rejoins the cluster if it has lost its Raft state.
 func (n *Node) SetMembers(addrs []string) { n.members = addrs }
 
-// Start starts the process, also again after a Kill, and waits until it answers.
+// Start starts or restarts the process and waits until it replies to PING.
 func (n *Node) Start(ctx context.Context) (err error) {
 	args := []string{"start", "--dir", n.Dir, "--addr", n.Addr, "--peer-addr", n.PeerAddr, "--http-addr", n.HTTP}
 	if !n.spec.GeneratedID {
@@ -103,7 +102,7 @@ func (n *Node) Start(ctx context.Context) (err error) {
 	return err
 }
 
-// Command runs the node's program with other arguments and returns its output.
+// Command runs the node's executable with the given arguments and returns its combined output.
 func (n *Node) Command(ctx context.Context, args ...string) (string, error) {
 	out, err := exec.CommandContext(ctx, n.spec.Path, args...).CombinedOutput()
 	if err != nil {
@@ -112,9 +111,8 @@ func (n *Node) Command(ctx context.Context, args ...string) (string, error) {
 	return string(out), err
 }
 
-// Form makes groups, assigns them all slots, and waits until every node serves all of
-// them. A node that has just founded its cluster may not know the cluster's ID yet. Until
-// it does, it refuses changes, and Form tries again.
+// Form creates the groups, assigns all slots, and waits until every node serves them. It retries while a newly bootstrapped node
+// rejects changes because it does not know its cluster ID yet.
 func Form(ctx context.Context, nodes []string, groups []demo.Group) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()

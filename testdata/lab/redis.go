@@ -9,40 +9,37 @@ import (
 	"codis/admin/demo/child"
 )
 
-// Redis is one redis-server, which can be killed and started again with the same
-// port and directory.
+// Redis is a redis-server that can be killed and restarted with the same port and directory.
 type Redis struct {
 	*child.Process
-	// Addr is where it listens.
 	Addr string
 	Port int
-	// Conf is its configuration file, which CONFIG REWRITE writes; empty with NoConf.
+	// Conf is the path of the configuration file. It is empty if RedisSpec.NoConf is set.
 	Conf string
-	// Dir is its data directory.
+	// Dir is the data directory.
 	Dir string
 
 	lab  *Lab
 	spec child.Spec
 }
 
-// RedisSpec says how to start a redis-server.
+// RedisSpec describes how to start a redis-server.
 type RedisSpec struct {
-	// Name is for logs: "redis 1".
+	// Name identifies the server in logs and errors, for example "redis 1".
 	Name string
-	// Path is the program.
+	// Path is the path of the server executable.
 	Path string
-	// Dir is where the server gets a directory of its own for its data; empty means the
-	// Lab's.
+	// Dir is the parent of the server's data directory. The default is the Lab's directory.
 	Dir string
 	// From is a directory whose files are copied into the data directory before the first start.
 	From string
 	// NoConf starts the server without a configuration file, so that CONFIG REWRITE fails.
 	NoConf bool
-	// More is added to the command line. By default nothing is persisted.
+	// More holds additional command-line arguments. Persistence is off unless they enable it.
 	More []string
 }
 
-// StartRedis starts a redis-server and waits until it answers.
+// StartRedis starts a redis-server and waits until it replies to PING.
 func (l *Lab) StartRedis(ctx context.Context, s RedisSpec) (*Redis, error) {
 	port, err := FreePort()
 	if err != nil {
@@ -74,7 +71,7 @@ func (l *Lab) StartRedis(ctx context.Context, s RedisSpec) (*Redis, error) {
 	return r, r.Start(ctx)
 }
 
-// Start starts the process, also again after a Kill, and waits until it answers.
+// Start starts or restarts the process and waits until it replies to PING.
 func (r *Redis) Start(ctx context.Context) (err error) {
 	r.Process, err = r.lab.Launch(ctx, r.Addr, r.spec)
 	return err

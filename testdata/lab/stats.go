@@ -2,7 +2,7 @@ package lab
 
 import "slices"
 
-// Median returns the median of values, 0 for none.
+// Median returns the median of values, or 0 if there are none.
 func Median(values []float64) float64 {
 	sorted := slices.Sorted(slices.Values(values))
 	n := len(sorted)
@@ -12,8 +12,7 @@ func Median(values []float64) float64 {
 	return (sorted[(n-1)/2] + sorted[n/2]) / 2
 }
 
-// Percentile returns the value below which a share (such as 0.99) of the values lies, 0
-// for none. It sorts values.
+// Percentile returns the given quantile (such as 0.99) of values, or 0 if there are none. It sorts values in place.
 func Percentile[T ~int64 | ~float64](values []T, share float64) T {
 	if len(values) == 0 {
 		return 0

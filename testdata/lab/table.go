@@ -7,10 +7,10 @@ import (
 	"text/tabwriter"
 )
 
-// Table is rows of cells, the header first.
+// Table holds rows of cells. The first row is the header.
 type Table [][]string
 
-// Write prints a table, aligned or as Markdown.
+// Write prints the table as aligned text or as Markdown.
 func (t Table) Write(out io.Writer, markdown bool) error {
 	if markdown {
 		for i, cells := range t {
@@ -28,15 +28,15 @@ func (t Table) Write(out io.Writer, markdown bool) error {
 	return w.Flush()
 }
 
-// Verdict says whether a goal is reached: "0.97 >= 1.00 MISSED".
+// Verdict formats the comparison of a result with its goal, for example "0.97 >= 1.00 MISSED".
 func Verdict(got float64, sign string, limit float64) string {
 	ok := got <= limit
 	if sign == ">=" {
 		ok = got >= limit
 	}
-	word := "ok"
+	result := "ok"
 	if !ok {
-		word = "MISSED"
+		result = "MISSED"
 	}
-	return fmt.Sprintf("%.2f %s %.2f %s", got, sign, limit, word)
+	return fmt.Sprintf("%.2f %s %.2f %s", got, sign, limit, result)
 }
