@@ -1,5 +1,5 @@
-// Package fence has the names of the keys that the cluster itself keeps at redis-servers, and the names of its connections
-// there. Clients can neither see nor use such keys. It is a leaf without I/O.
+// Package fence defines the names of the cluster's reserved keys and of its connections to Redis servers. Clients can neither see
+// nor use reserved keys. The package does no I/O.
 package fence
 
 import (
@@ -7,76 +7,68 @@ import (
 	"strings"
 )
 
-// Prefix begins the names of all reserved keys. Clients may not use such names. It begins
-// with a zero byte, unlike names that people choose.
+// Prefix starts the name of every reserved key. Its leading zero byte makes collisions with application keys unlikely.
 const Prefix = "\x00codis:"
 
 const (
 	fencePrefix = Prefix + "fence:"
 
-	// OwnerChannel is where it is published that another server speaks for a group, or for slots, from
-	// here on. Nodes listen there while they have subscribers.
+	// OwnerChannel announces that another server has taken over a group or some slots. Nodes subscribe to it while they have
+	// subscribed clients.
 	OwnerChannel = Prefix + "owner"
 
-	// ProbeKey is written, with an expiry of seconds, to learn whether one server
-	// reads the values of another.
+	// ProbeKey is a short-lived key used to test whether one server can restore another's values.
 	ProbeKey = Prefix + "probe"
-	// GroupKey has the epoch of the last change of the group's master. It is in database 0 of every
-	// server of a group that has had one. Role commands are fenced with it.
+	// GroupKey stores the epoch of the group's last promotion and fences role changes. It is in database 0 of every server of a
+	// group that has had a promotion.
 	GroupKey = Prefix + "group"
-	// HeartbeatKey records how new a server's data is, see package position. It is in database 0 of every server of a
-	// group with replicas.
+	// HeartbeatKey records how recent a server's data is; see package position. It is in database 0 of every server of a group with
+	// replicas.
 	HeartbeatKey = Prefix + "heartbeat"
-	// TicketKey is in database 0 of a master whose orphans are being taken home. Its value
-	// is a name for them, and goes with the master's data. BroughtPrefix with that value
-	// behind it names a hash in each database of the masters that the orphans go to. It has
-	// the names of those that have arrived. See package keyspace.
+	// TicketKey is set in database 0 of a master whose orphaned keys are being rescued. Its value is a rescue ID that is replicated
+	// with the data. BroughtPrefix plus that ID names a journal hash in each database of the receiving masters, which lists the
+	// keys that have arrived. See package keyspace.
 	TicketKey     = Prefix + "ticket"
 	BroughtPrefix = Prefix + "brought:"
 )
 
-// CountPermanent returns the command that counts the reserved keys that stay at a server. Key counts leave them out.
+// CountPermanent returns the command that counts a server's permanent reserved keys, so that key counts can exclude them.
 func CountPermanent() []string { return []string{"EXISTS", GroupKey, HeartbeatKey} }
 
-// IsReserved says whether a key is one of ours, which clients may neither see nor
-// use.
+// IsReserved reports whether a key is reserved for the cluster and hidden from clients.
 func IsReserved(key []byte) bool {
 	return len(key) >= len(Prefix) && key[0] == 0 && string(key[:len(Prefix)]) == Prefix
 }
 
-// Kind is what a reserved key is for.
+// Kind is the purpose of a reserved key.
 type Kind uint8
 
 const (
-	// KindFence marks, at the group that slots go to, that they are being copied there. It is in
-	// every database that gets keys, and everything that a mover writes there writes it, too. Format 4
-	// had it on the source.
+	// KindFence is the marker that a migration keeps in each target database that receives keys. Every copy transaction also writes
+	// it. Format 4 stored it on the source.
 	KindFence Kind = iota + 1
-	// KindMoved is from format 4: the set of a slot's keys that had moved, at the group
-	// that the slot went to.
+	// KindMoved is a format 4 set, stored on the target, that lists the migrated keys of one slot.
 	KindMoved
-	// KindWait is from format 4; it expires by itself.
+	// KindWait is a format 4 key with a TTL.
 	KindWait
 	// KindProbe is ProbeKey.
 	KindProbe
-	// KindGroup is GroupKey; it stays.
+	// KindGroup is GroupKey, which is permanent.
 	KindGroup
-	// KindCopy, KindCopies and KindWanted are from format 4, for big keys; they expire by
-	// themselves.
+	// KindCopy, KindCopies and KindWanted are format 4 keys with a TTL, used to copy large keys.
 	KindCopy
 	KindCopies
 	KindWanted
-	// KindTicket is TicketKey, and KindBrought begins with BroughtPrefix. Both are deleted
-	// when all orphans are at home that can go there.
+	// KindTicket is TicketKey, and KindBrought is a key that starts with BroughtPrefix. Both are deleted when the rescue finishes.
 	KindTicket
 	KindBrought
-	// KindHeartbeat is HeartbeatKey; it stays.
+	// KindHeartbeat is HeartbeatKey, which is permanent.
 	KindHeartbeat
 	// KindClaims is ClaimsKey. Its epoch is the job's ID.
 	KindClaims
 )
 
-// Expires says whether keys of that kind expire by themselves.
+// Expires reports whether keys of this kind have a TTL.
 func (k Kind) Expires() bool {
 	switch k {
 	case KindWait, KindProbe, KindCopy, KindCopies, KindWanted:
@@ -94,17 +86,16 @@ func (k Kind) String() string {
 	return "unknown"
 }
 
-// Reserved is what the name of a reserved key says.
+// Reserved is the parsed name of a reserved key.
 type Reserved struct {
 	Kind Kind
-	// Slot is that of moved sets and copies, else -1.
+	// Slot is set for KindMoved and KindCopy, and is -1 otherwise.
 	Slot int
 	// Epoch is 0 for KindProbe, KindGroup, KindHeartbeat, KindTicket and KindBrought.
 	Epoch uint64
 }
 
-// ParseKey reads the name of a reserved key. ok is false for other names, and for names
-// with Prefix that this version does not use.
+// ParseKey parses the name of a reserved key. ok is false for ordinary keys and for reserved names that this version does not know.
 func ParseKey(key []byte) (r Reserved, ok bool) {
 	if !IsReserved(key) {
 		return Reserved{}, false
@@ -132,23 +123,24 @@ func ParseKey(key []byte) (r Reserved, ok bool) {
 	return parseFormat4(kind, rest)
 }
 
-// AppendFenceKey appends the name of a batch's KindFence.
+// AppendFenceKey appends the name of a batch's KindFence key to dst.
 func AppendFenceKey(dst []byte, epoch uint64) []byte {
 	return strconv.AppendUint(append(dst, fencePrefix...), epoch, 10)
 }
 
-// ClaimsKey names the set of keys that a co-location job has copied from a group to a database of its target.
+// ClaimsKey returns the name of the set that lists the keys that a co-location job has copied from a group. Each target database
+// has its own set.
 func ClaimsKey(job uint64, from int) string {
 	return Prefix + "claims:" + strconv.FormatUint(job, 10) + ":" + strconv.Itoa(from)
 }
 
-// Limits say which keys are large: those that take more memory, or have more elements. DUMP and RESTORE of such a key would
-// stop its servers for too long.
+// Limits defines the memory size and element count above which a key is large. DUMP and RESTORE of a large key would block a server
+// for too long.
 type Limits struct {
 	Bytes, Elements int64
 }
 
-// NamesOf returns the names of the reserved keys of a batch that do not expire.
+// NamesOf returns the names of the reserved keys that must be deleted when a batch finishes.
 func NamesOf(epoch uint64, slots []int) []string {
 	names := []string{string(AppendFenceKey(nil, epoch)), string(AppendWaitKey(nil, epoch))}
 	for _, slot := range slots {
@@ -157,5 +149,5 @@ func NamesOf(epoch uint64, slots []int) []string {
 	return names
 }
 
-// OwnerMark is what is published at the target of a move when it has all keys of a batch.
+// OwnerMark returns the message that is published on a migration's target once it has all keys of a batch.
 func OwnerMark(epoch uint64) string { return strconv.FormatUint(epoch, 10) }

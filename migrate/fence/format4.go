@@ -38,13 +38,13 @@ func parseFormat4(kind, rest string) (r Reserved, ok bool) {
 	return r, err == nil
 }
 
-// AppendMovedKey appends the name of a slot's KindMoved.
+// AppendMovedKey appends the name of a slot's KindMoved key to dst.
 func AppendMovedKey(dst []byte, slot int, epoch uint64) []byte {
 	dst = strconv.AppendInt(append(dst, Prefix+"moved:"...), int64(slot), 10)
 	return strconv.AppendUint(append(dst, ':'), epoch, 10)
 }
 
-// AppendWaitKey appends the name of a batch's KindWait.
+// AppendWaitKey appends the name of a batch's KindWait key to dst.
 func AppendWaitKey(dst []byte, epoch uint64) []byte {
 	return strconv.AppendUint(append(dst, Prefix+"wait:"...), epoch, 10)
 }

@@ -2,22 +2,20 @@ package fence
 
 import "strings"
 
-// Owner is the process of a node that has made a connection to a redis-server. The
-// connection's name there (CLIENT SETNAME) contains it. The leader ends the connections of
-// a node whose lease has run out, and a new process of a node ends those of the processes
-// before it.
+// Owner identifies the node process that opened a connection to a redis-server, and is encoded in the connection's name. The leader
+// uses it to kill the connections of a node whose lease has expired, and a restarted node uses it to kill those of its previous
+// processes.
 type Owner struct {
-	// Node is the node's ID. Token is the process's own.
+	// Node is the node ID. Token is unique to the process.
 	Node, Token string
 }
 
 const ownerPrefix = "codis:"
 
-// Name returns the name of the connection.
+// Name returns the name to pass to CLIENT SETNAME.
 func (o Owner) Name() string { return ownerPrefix + o.Node + "@" + o.Token }
 
-// ParseOwner reads a connection's name. It returns false for a name that no node has given.
-// Older processes gave no token.
+// ParseOwner parses a connection name. It returns false if the name was not set by a node. Older versions set no token.
 func ParseOwner(name string) (Owner, bool) {
 	rest, ok := strings.CutPrefix(name, ownerPrefix)
 	if !ok {

@@ -10,7 +10,7 @@ func TestOwner(t *testing.T) {
 	}{
 		{Owner{Node: "n1", Token: "ab12"}.Name(), Owner{Node: "n1", Token: "ab12"}, true},
 		{"codis:n1", Owner{Node: "n1"}, true},
-		{"codis:n1:probe", Owner{Node: "n1:probe"}, true}, // no node: a barrier has no quarrel with probes
+		{"codis:n1:probe", Owner{Node: "n1:probe"}, true}, // matches no node ID, so barriers do not kill probe connections
 		{"codis-tool", Owner{}, false},
 		{"", Owner{}, false},
 	} {

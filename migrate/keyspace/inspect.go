@@ -13,59 +13,53 @@ import (
 	"codis/router/resp"
 )
 
-// Place says what a key of a slot is to the server that has it.
+// Place classifies a key by the owner of its slot, relative to the server that stores the key.
 type Place uint8
 
 const (
-	// PlaceOwn: the server's group serves the slot, or moves it, or has just done so.
+	// PlaceOwn means that the server's group serves the slot, is migrating it, or has just migrated it.
 	PlaceOwn Place = iota
-	// PlaceForeign: another group serves the slot, so no client sees the key.
+	// PlaceForeign means that another group serves the slot, so clients cannot see the key.
 	PlaceForeign
-	// PlaceUnserved: no group serves the slot.
+	// PlaceUnserved means that no group serves the slot.
 	PlaceUnserved
 )
 
-// Question says what Inspect is to look for.
+// Question holds the parameters of Inspect. Its callbacks run on the goroutine that calls Inspect.
 type Question struct {
 	Target redis.Target
 	// Placement maps keys to slots.
 	Placement *topology.Placement
-	// MaxKeys says that a sample is enough: Inspect ends early after so many keys, or at the deadline of its context. 0
-	// means all keys.
+	// MaxKeys, if positive, makes Inspect stop after this many keys or at its context's deadline.
 	MaxKeys int64
-	// Databases is how many clients can use; 0 means all.
+	// Databases is the number of databases that clients can use; 0 means all.
 	Databases int
-	// Place says what a key of a slot is to the server. It is called once for each key. All
-	// these functions are called on Inspect's own goroutine.
+	// Place classifies a slot. It is called once per key.
 	Place func(slot int) Place
-	// Over says whether the batch of an epoch is over, so that nothing needs its reserved
-	// keys any more. Beyond says whether the cluster has not reached an epoch yet. Without
-	// them no reserved key is looked at.
+	// Over reports whether the batch of an epoch has finished and no longer needs its reserved keys. Beyond reports whether an
+	// epoch is higher than the cluster's. If they are nil, reserved keys are not inspected.
 	Over, Beyond func(epoch uint64) bool
 }
 
-// Findings is what Inspect found. SCAN may show a key twice while tables grow or
-// shrink, so the numbers of keys are "about".
+// Findings is the result of Inspect. Key counts are approximate, because SCAN may repeat keys during rehashing.
 type Findings struct {
-	// Keys is how many were looked at. Partial says that there are more, see Question.MaxKeys.
+	// Keys is the number of keys inspected. Partial is true if the scan stopped early; see Question.MaxKeys.
 	Keys              int64
 	Partial           bool
 	Foreign, Unserved Count
-	// Hidden are keys in databases that clients can't use.
+	// Hidden counts the keys in databases that clients cannot use.
 	Hidden Count
-	// Unknown are keys with reserved names that this version does not use.
+	// Unknown counts the reserved keys whose names this version does not recognize.
 	Unknown Count
-	// LeftOver has the reserved keys of moves that are over. Others has those of another
-	// cluster, to which the server belonged before; its group's key is among them.
+	// LeftOver lists the reserved keys of finished migrations. Others lists the reserved keys, including fence.GroupKey, of a
+	// cluster that the server previously belonged to.
 	LeftOver, Others []Reserved
-	// Ticket says that a rescue of the server's keys was not finished. Brought has the
-	// notes of keys that rescues have brought to the server.
+	// Ticket is true if a rescue of the server's keys was interrupted. Brought lists the rescue journals stored on the server.
 	Ticket  bool
 	Brought []Reserved
 }
 
-// Count is a number of keys, and one of them: quoted, cut to a length that can be
-// printed, and its database.
+// Count is a number of keys with one example, which is quoted and truncated for display. DB is the example's database.
 type Count struct {
 	Keys    int64
 	Example string
@@ -75,18 +69,18 @@ type Count struct {
 func (c *Count) add(key []byte, db int) {
 	c.Keys++
 	if c.Example == "" {
-		c.Example, c.DB = show(key), db
+		c.Example, c.DB = quoteKey(key), db
 	}
 }
 
-// Reserved is a reserved key in one database. Its epoch is in its name, or is its value.
+// Reserved is a reserved key in one database. Its epoch comes from its name or its value.
 type Reserved struct {
 	DB    int
 	Name  string
 	Epoch uint64
 }
 
-// Inspect looks at all keys of a server, in all databases. It changes nothing.
+// Inspect scans all databases of a server for misplaced and leftover keys. It does not modify the server.
 func Inspect(ctx context.Context, q Question) (Findings, error) {
 	c, err := redis.Dial(ctx, q.Target)
 	if err != nil {
@@ -110,7 +104,7 @@ func Inspect(ctx context.Context, q Question) (Findings, error) {
 	return found, nil
 }
 
-// add takes in a page. seen has the reserved keys so far, since SCAN may show them twice.
+// add classifies the keys of one page. seen deduplicates reserved keys, which SCAN may repeat.
 func (f *Findings) add(ctx context.Context, c *resp.Client, q Question, p Page, seen map[Reserved]bool) error {
 	f.Keys += int64(len(p.Keys))
 	for _, key := range p.Keys {
@@ -129,7 +123,7 @@ func (f *Findings) add(ctx context.Context, c *resp.Client, q Question, p Page, 
 		return nil
 	}
 	for _, name := range p.Reserved {
-		r, known, err := look(ctx, c, Reserved{DB: p.DB, Name: string(name)})
+		r, known, err := resolveEpoch(ctx, c, Reserved{DB: p.DB, Name: string(name)})
 		switch {
 		case err != nil:
 			return err
@@ -143,38 +137,38 @@ func (f *Findings) add(ctx context.Context, c *resp.Client, q Question, p Page, 
 	return nil
 }
 
-// exampleBytes is how much of an example key is shown.
+// exampleBytes is the maximum displayed length of an example key.
 const exampleBytes = 64
 
-// show quotes a key: keys are any bytes, of any length.
-func show(key []byte) string {
+// quoteKey quotes and truncates a key name for display.
+func quoteKey(key []byte) string {
 	if len(key) > exampleBytes {
 		return strconv.QuoteToASCII(string(key[:exampleBytes])) + "..."
 	}
 	return strconv.QuoteToASCII(string(key))
 }
 
-// addReserved adds a reserved key to the findings, unless it expires by itself.
+// addReserved adds a reserved key to the findings, unless it has a TTL.
 func (f *Findings) addReserved(r Reserved, q Question) {
 	switch {
 	case r.Name == fence.TicketKey:
 		f.Ticket = true
 	case strings.HasPrefix(r.Name, fence.BroughtPrefix):
 		f.Brought = append(f.Brought, r)
-	case r.Epoch == going, r.Name == fence.HeartbeatKey:
+	case r.Epoch == expiringEpoch, r.Name == fence.HeartbeatKey:
 	case q.Beyond(r.Epoch):
 		f.Others = append(f.Others, r)
-	case r.Name != fence.GroupKey && q.Over(r.Epoch): // the group's key stays
+	case r.Name != fence.GroupKey && q.Over(r.Epoch): // the group key is permanent
 		f.LeftOver = append(f.LeftOver, r)
 	}
 }
 
-// going stands for the epoch of a key that expires by itself. No log reaches it.
-const going = math.MaxUint64
+// expiringEpoch is the placeholder epoch of a key with a TTL. No Raft index reaches it.
+const expiringEpoch = math.MaxUint64
 
-// look finds out the epoch of a reserved key. known says that this version uses its name. A
-// key that should have an expiry and has none is treated like one that needs none.
-func look(ctx context.Context, c *resp.Client, r Reserved) (_ Reserved, known bool, err error) {
+// resolveEpoch fills in the epoch of a reserved key. known reports whether this version recognizes the name. A key that should have
+// a TTL but lacks one keeps its real epoch, so that it can be cleaned up.
+func resolveEpoch(ctx context.Context, c *resp.Client, r Reserved) (_ Reserved, known bool, err error) {
 	parsed, ok := fence.ParseKey([]byte(r.Name))
 	if !ok || parsed.Slot >= topology.SlotCount {
 		return r, false, nil
@@ -184,7 +178,7 @@ func look(ctx context.Context, c *resp.Client, r Reserved) (_ Reserved, known bo
 	case parsed.Kind == fence.KindGroup:
 		value, err := c.Do(ctx, "GET", r.Name)
 		if err != nil || value.IsNil() {
-			r.Epoch = going
+			r.Epoch = expiringEpoch
 			return r, true, err
 		}
 		r.Epoch, err = strconv.ParseUint(value.Text(), 10, 64)
@@ -192,7 +186,7 @@ func look(ctx context.Context, c *resp.Client, r Reserved) (_ Reserved, known bo
 	case parsed.Kind.Expires():
 		left, err := c.Do(ctx, "PTTL", r.Name)
 		if left.Int != -1 {
-			r.Epoch = going
+			r.Epoch = expiringEpoch
 		}
 		return r, true, err
 	}

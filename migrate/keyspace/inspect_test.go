@@ -12,18 +12,17 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// due is a context whose deadline passes when it is cancelled.
-type due struct{ context.Context }
+// deadlineContext reports DeadlineExceeded when it is cancelled.
+type deadlineContext struct{ context.Context }
 
-func (d due) Err() error {
+func (d deadlineContext) Err() error {
 	if d.Context.Err() == nil {
 		return nil
 	}
 	return context.DeadlineExceeded
 }
 
-// TestInspectSample: what is needed for a warning takes no longer than it may.
-func TestInspectSample(t *testing.T) {
+func TestInspectStopsAtKeyLimitOrDeadline(t *testing.T) {
 	t.Parallel()
 	s := newStore(t)
 	c := s.Client(t)
@@ -38,7 +37,7 @@ func TestInspectSample(t *testing.T) {
 	for _, db := range []string{"0", "5"} {
 		cmds = append(cmds, []string{"SELECT", db})
 		if db == "0" {
-			cmds = append(cmds, []string{"SET", fence.GroupKey, "5"}) // of no slot
+			cmds = append(cmds, []string{"SET", fence.GroupKey, "5"}) // reserved keys belong to no slot
 		}
 		for i := range 1500 {
 			key := fmt.Sprintf("key:%d\x00%s", i, db)
@@ -74,7 +73,7 @@ func TestInspectSample(t *testing.T) {
 		ctx, cancel := context.WithCancelCause(t.Context())
 		defer cancel(nil)
 		late := func(int) Place { cancel(context.DeadlineExceeded); return PlaceForeign }
-		got, err := Inspect(due{ctx}, Question{Target: s.target, Place: late, MaxKeys: 1 << 20})
+		got, err := Inspect(deadlineContext{ctx}, Question{Target: s.target, Place: late, MaxKeys: 1 << 20})
 		if err != nil || !got.Partial || got.Foreign.Keys == 0 {
 			t.Errorf("got %+v, %v, want what was counted until then", got, err)
 		}
@@ -91,14 +90,14 @@ func TestInspectSample(t *testing.T) {
 	})
 }
 
-func TestShowKey(t *testing.T) {
+func TestQuoteKey(t *testing.T) {
 	for _, tc := range []struct{ key, want string }{
 		{"user:1", `"user:1"`},
 		{"a\r\nb\x00\xff", `"a\r\nb\x00\xff"`},
 		{strings.Repeat("k", 64), `"` + strings.Repeat("k", 64) + `"`},
 		{strings.Repeat("k", 65), `"` + strings.Repeat("k", 64) + `"...`},
 	} {
-		if got := show([]byte(tc.key)); got != tc.want {
+		if got := quoteKey([]byte(tc.key)); got != tc.want {
 			t.Errorf("got %s, want %s", got, tc.want)
 		}
 	}

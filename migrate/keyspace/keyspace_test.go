@@ -16,7 +16,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// store is a redis-server with a password, and a way to fill it.
+// store is a password-protected redis-server.
 type store struct {
 	*resptest.Server
 	target redis.Target
@@ -46,7 +46,7 @@ func (s store) do(tb testing.TB, db int, commands ...[]string) string {
 	return text
 }
 
-// keyOf returns a key of a slot.
+// keyOf returns the nth test key of a slot.
 func keyOf(slot, n int) string {
 	return fmt.Sprintf("{%s}:%d", resptest.Tag(slot), n)
 }
@@ -75,7 +75,7 @@ func TestMeasure(t *testing.T) {
 		t.Errorf("keys: %+v", load)
 	}
 	if load.Scanned != 63 || load.Total != 63 {
-		t.Errorf("%d of %d were looked at, want 63", load.Scanned, load.Total)
+		t.Errorf("%d of %d were scanned, want 63", load.Scanned, load.Total)
 	}
 	if b := load.Slots[1].Bytes; b < 30_000 || b > 60_000 || load.Bytes != b+load.Slots[2].Bytes || load.Slots[2].Bytes < 30 {
 		t.Errorf("bytes: %+v", load)
@@ -95,9 +95,7 @@ func TestMeasure(t *testing.T) {
 	}
 }
 
-// TestMeasureSamples: of many keys some are looked at, and the rest is taken to be
-// like them.
-func TestMeasureSamples(t *testing.T) {
+func TestMeasureExtrapolatesFromASample(t *testing.T) {
 	t.Parallel()
 	s := newStore(t)
 	s.do(t, 0, []string{"EVAL", "for i=1,20000 do redis.call('SET','key:'..i,ARGV[1]) end", "0", strings.Repeat("x", 100)})
@@ -106,13 +104,13 @@ func TestMeasureSamples(t *testing.T) {
 		t.Fatal(err)
 	}
 	if load.Scanned < 5000 || load.Scanned > 8000 || load.Total != 20000 {
-		t.Errorf("%d of %d were looked at", load.Scanned, load.Total)
+		t.Errorf("%d of %d were scanned", load.Scanned, load.Total)
 	}
 	if load.Keys < 9000 || load.Keys > 11000 {
 		t.Errorf("about %d keys, want about 10000", load.Keys)
 	}
 	if per := load.Bytes / load.Keys; per < 100 || per > 250 {
-		t.Errorf("%d bytes a key", per)
+		t.Errorf("%d bytes per key", per)
 	}
 }
 
@@ -124,7 +122,7 @@ func TestInspect(t *testing.T) {
 		[]string{"SET", fenceKey(5), "5"}, []string{"SET", fenceKey(6), "6"}, []string{"SADD", movedKey(3, 5), "x"},
 		[]string{"SET", fence.Prefix + "later:1", "x"}, []string{"SET", fence.Prefix + "fence:x", "5"},
 		[]string{"SET", fence.ProbeKey, "1", "EX", "1000"}, []string{"SET", string(fence.AppendWaitKey(nil, 7)), "1", "EX", "1000"},
-		[]string{"SADD", fence.Prefix + "wanted:5", "x"}, []string{"SADD", fence.Prefix + "wanted:7", "x"}, // without an expiry
+		[]string{"SADD", fence.Prefix + "wanted:5", "x"}, []string{"SADD", fence.Prefix + "wanted:7", "x"}, // no TTL
 		[]string{"SET", fenceKey(99), "99"}, []string{"SET", fence.GroupKey, "98"}, []string{"SADD", movedKey(topology.SlotCount, 5), "x"},
 	)
 	s.do(t, 2, []string{"SET", keyOf(700, 0), "unserved"}, []string{"SADD", movedKey(3, 5), "x"}, []string{"SADD", movedKey(3, 7), "x"})
@@ -170,8 +168,8 @@ func TestInspect(t *testing.T) {
 	}
 }
 
-// TestDropOthers: what another cluster has left goes, a group's key becomes this one's;
-// not what this cluster has reached meanwhile, nor anything by a late request.
+// TestDropOthers checks that another cluster's reserved keys are deleted and its group key is reset, except for epochs that this
+// cluster has reached and for late requests.
 func TestDropOthers(t *testing.T) {
 	t.Parallel()
 	s := newStore(t)
@@ -216,13 +214,13 @@ func TestErrorsNameTheServer(t *testing.T) {
 	}
 }
 
-// guard is a Guard that counts.
+// guard is a Guard that records its calls.
 type guard struct {
 	left    time.Duration
 	refuse  error
 	entered int
 	inside  bool
-	ended   time.Time // the last Leave
+	ended   time.Time // time of the last Leave
 }
 
 func (g *guard) Enter() (Permit, error) {
@@ -248,7 +246,7 @@ func TestDeleteForeign(t *testing.T) {
 	if n, err := DeleteForeign(t.Context(), s.target, late); n != 0 || !errors.Is(err, errLate) || late.inside {
 		t.Errorf("late: %d, %v", n, err)
 	}
-	refusing := &guard{left: resptest.Patience, refuse: errors.New("a job has begun")}
+	refusing := &guard{left: resptest.Patience, refuse: errors.New("a job has started")}
 	if n, err := DeleteForeign(t.Context(), s.target, refusing); n != 2 || !errors.Is(err, refusing.refuse) {
 		t.Errorf("refused in database 4: %d, %v", n, err)
 	}
@@ -264,29 +262,29 @@ func TestDeleteForeign(t *testing.T) {
 	}
 }
 
-// stopping stops the server when it gives its permit.
-type stopping struct {
+// pausingGuard pauses the server when it grants a permit.
+type pausingGuard struct {
 	*guard
 	tb     testing.TB
 	server *resptest.Server
 	cancel context.CancelFunc
 }
 
-func (s *stopping) Enter() (Permit, error) {
+func (s *pausingGuard) Enter() (Permit, error) {
 	s.server.Pause(s.tb)
 	time.AfterFunc(50*time.Millisecond, s.cancel) // once the request is in the socket
 	return s.guard.Enter()
 }
 
-// TestPermitOutlivesTheRequest: a request without an answer may still be run, so the
-// permit is kept until it can't be any more, and then nothing is deleted by it.
+// TestPermitOutlivesTheRequest checks that the permit of a request without a reply is held until its deadline, and that the request
+// deletes nothing if it runs later.
 func TestPermitOutlivesTheRequest(t *testing.T) {
 	t.Parallel()
 	s := newStore(t)
 	s.do(t, 0, []string{"SET", keyOf(600, 0), "x"})
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	g := &stopping{guard: &guard{left: 300 * time.Millisecond}, tb: t, server: s.Server, cancel: cancel}
+	g := &pausingGuard{guard: &guard{left: 300 * time.Millisecond}, tb: t, server: s.Server, cancel: cancel}
 	began := time.Now()
 	if _, err := DeleteForeign(ctx, s.target, g); err == nil {
 		t.Error("no error")

@@ -12,44 +12,43 @@ import (
 	"codis/router/resp"
 )
 
-// Master is a group's master, and the Guard for changes of its keys.
+// Master is a group's master together with the Guard that permits changes to its keys.
 type Master struct {
 	Target redis.Target
 	Guard  Guard
 }
 
-// master is a connection to a Master.
+// master is an open connection to a Master.
 type master struct {
 	Master
 	c      *resp.Client
 	db     int
 	reader *mover.Transfer // see readerFor
-	// connected is how many replicas are connected. WAIT counts all of them, even those
-	// that do not belong to the group. replicas is how many must have what is written.
+	// connected is the number of connected replicas, all of which WAIT counts, including external ones. replicas is the number that
+	// must acknowledge each write.
 	connected, replicas int
 }
 
-// waitReplicas is how long replicas may take to have what was written. It is less than the
-// time that a call may take, or nobody would hear how many have it.
+// waitReplicas is the timeout of WAIT. It is shorter than the call timeout, so that the reply still arrives.
 const waitReplicas = 4 * time.Second
 
 // errReplicas is returned when replicas take longer than waitReplicas.
 var errReplicas = errors.New("no key is deleted until all replicas have acknowledged the writes; see CODIS.GROUPS")
 
-// master returns the connection to a group's master.
-func (b *bringer) master(ctx context.Context, group int) (*master, error) {
+// master returns the connection to a group's master, dialing it if necessary.
+func (b *rescuer) master(ctx context.Context, group int) (*master, error) {
 	if m := b.masters[group]; m != nil {
 		return m, nil
 	}
-	at, ok := b.Masters[group]
+	selectDB, ok := b.Masters[group]
 	if !ok {
 		return nil, fmt.Errorf("there is no group %d", group)
 	}
-	c, err := redis.Dial(ctx, at.Target)
+	c, err := redis.Dial(ctx, selectDB.Target)
 	if err != nil {
 		return nil, err
 	}
-	m := &master{Master: at, c: c}
+	m := &master{Master: selectDB, c: c}
 	r, err := c.Do(ctx, "INFO", "replication")
 	if err == nil {
 		m.connected, err = strconv.Atoi(resp.ParseInfo(r.Text())["connected_slaves"])
@@ -62,7 +61,7 @@ func (b *bringer) master(ctx context.Context, group int) (*master, error) {
 	return m, nil
 }
 
-func (b *bringer) close() {
+func (b *rescuer) close() {
 	if b.source != nil {
 		b.source.Close()
 	}
@@ -71,8 +70,8 @@ func (b *bringer) close() {
 	}
 }
 
-// at selects a database.
-func (m *master) at(ctx context.Context, db int) error {
+// selectDB selects a database unless it is already selected.
+func (m *master) selectDB(ctx context.Context, db int) error {
 	if m.db == db {
 		return nil
 	}
@@ -85,10 +84,10 @@ func (m *master) at(ctx context.Context, db int) error {
 
 // run runs a script in a database under a permit.
 func (m *master) run(ctx context.Context, db int, s script) (resp.Reply, error) {
-	if err := m.at(ctx, db); err != nil {
+	if err := m.selectDB(ctx, db); err != nil {
 		return resp.Reply{}, err
 	}
-	r, err := permitted(ctx, m.c, m.Guard, func(p Permit) script {
+	r, err := runPermitted(ctx, m.c, m.Guard, func(p Permit) script {
 		m.replicas = max(p.Replicas, m.connected)
 		return s
 	})
@@ -98,7 +97,7 @@ func (m *master) run(ctx context.Context, db int, s script) (resp.Reply, error) 
 	return r, err
 }
 
-// wait returns when all replicas have what this connection has written.
+// wait blocks until all replicas have acknowledged this connection's writes.
 func (m *master) wait(ctx context.Context) error {
 	if m.replicas == 0 {
 		return nil

@@ -14,25 +14,25 @@ import (
 	"codis/router/resp"
 )
 
-// Survey says what Measure counts.
+// Survey holds the parameters of Measure.
 type Survey struct {
 	Target redis.Target
 	// Placement maps keys to slots. Classify, if set, replaces it, to count by something other than slots.
 	Placement *topology.Placement
 	Classify  func(db int, key []byte) int
-	// Owns says which slots count. It is called on Measure's own goroutine.
+	// Owns reports whether a slot is counted. It runs on the goroutine that calls Measure.
 	Owns func(slot int) bool
-	// Memory asks for bytes too, which takes about five times as long.
+	// Memory also measures sizes, which takes about five times as long.
 	Memory bool
-	// MaxKeys is how many keys are looked at before the rest is extrapolated; 0 means all.
+	// MaxKeys is the number of keys scanned before the rest is extrapolated; 0 means all.
 	MaxKeys int64
-	// Until, if set, is when the rest is extrapolated at the latest.
+	// Until, if set, is the deadline after which the rest is extrapolated.
 	Until time.Time
-	// Biggest is how many of the keys that take most memory are wanted. It needs Memory.
+	// Biggest is the number of largest keys to report. It requires Memory.
 	Biggest int
 }
 
-// Matching returns a Survey of the number and memory of some keys.
+// Matching returns a Survey that measures the count and memory of the keys selected by match.
 func Matching(t redis.Target, match func(db int, key []byte) bool) Survey {
 	return Survey{Target: t, Memory: true, Owns: func(class int) bool { return class == 1 }, Classify: func(db int, key []byte) int {
 		if match(db, key) {
@@ -42,19 +42,18 @@ func Matching(t redis.Target, match func(db int, key []byte) bool) Survey {
 	}}
 }
 
-// Load is what a server holds.
+// Load is the result of Measure.
 type Load struct {
-	// GroupLoad has every slot of which a key was seen.
+	// GroupLoad includes every slot in which a key was found.
 	topology.GroupLoad
-	// Scanned of Total keys were looked at. If these are not all, the loads are estimates.
-	// SCAN goes through the keys in the order of their hashes, so the first ones are a fair
-	// sample.
+	// Scanned is the number of keys examined out of Total. If it is smaller, the loads are estimates. SCAN returns keys in hash
+	// order, so its first pages are an unbiased sample.
 	Scanned, Total int64
-	// Biggest has the largest key first.
+	// Biggest is sorted by size, largest first.
 	Biggest []BigKey
 }
 
-// BigKey is a key with the memory that it takes.
+// BigKey is a key and its memory usage.
 type BigKey struct {
 	Key   string `json:"key"`
 	Type  string `json:"type" doc:"type as reported by TYPE, such as hash"`
@@ -63,11 +62,10 @@ type BigKey struct {
 	Slot  int    `json:"slot"`
 }
 
-// Bigger orders keys by their memory.
+// Bigger is a comparison function that sorts keys by descending size.
 func Bigger(a, b BigKey) int { return cmp.Or(cmp.Compare(b.Bytes, a.Bytes), cmp.Compare(a.Key, b.Key)) }
 
-// Measure counts the keys of a server by slot, and the bytes that they take.
-// Reserved keys and keys of other groups' slots are left out.
+// Measure counts a server's keys and their memory usage by slot. It excludes reserved keys and slots that s.Owns rejects.
 func Measure(ctx context.Context, s Survey) (Load, error) {
 	c, err := redis.Dial(ctx, s.Target)
 	if err != nil {
@@ -105,7 +103,7 @@ func Measure(ctx context.Context, s Survey) (Load, error) {
 // sample holds the loads that are extrapolated to the unscanned part of a database.
 type sample map[int]topology.SlotLoad
 
-// outlier is the size from which a key stands only for itself.
+// outlier is the size in bytes from which a key is counted once instead of being extrapolated.
 const outlier = 4 << 20
 
 func (l *Load) addDatabase(ctx context.Context, c *resp.Client, s Survey, db int, keys int64) error {
@@ -141,7 +139,7 @@ func (s sample) add(slot int, more topology.SlotLoad) {
 // add counts one page.
 func (l *Load) add(ctx context.Context, c *resp.Client, s Survey, p Page, seen sample) error {
 	l.Scanned += int64(len(p.Keys) + len(p.Reserved))
-	var ask [][]string
+	var cmds [][]string
 	var slots []int
 	var names [][]byte
 	for _, key := range p.Keys {
@@ -150,10 +148,10 @@ func (l *Load) add(ctx context.Context, c *resp.Client, s Survey, p Page, seen s
 		}
 		seen.add(key.Slot, topology.SlotLoad{Keys: 1})
 		if s.Memory {
-			ask, slots, names = append(ask, []string{"MEMORY", "USAGE", string(key.Name)}), append(slots, key.Slot), append(names, key.Name)
+			cmds, slots, names = append(cmds, []string{"MEMORY", "USAGE", string(key.Name)}), append(slots, key.Slot), append(names, key.Name)
 		}
 	}
-	replies, err := c.Pipeline(ctx, ask...)
+	replies, err := c.Pipeline(ctx, cmds...)
 	if err != nil {
 		return err
 	}
@@ -165,29 +163,29 @@ func (l *Load) add(ctx context.Context, c *resp.Client, s Survey, p Page, seen s
 		if r.Int >= outlier {
 			into = l.Slots
 		}
-		into.add(slots[i], topology.SlotLoad{Bytes: r.Int}) // 0 for a key that was deleted meanwhile
+		into.add(slots[i], topology.SlotLoad{Bytes: r.Int}) // 0 if the key was deleted after the scan
 		if n := len(l.Biggest); s.Biggest > 0 && r.Int > 0 && (n < s.Biggest || r.Int > l.Biggest[n-1].Bytes) {
-			l.note(BigKey{Key: string(names[i]), Bytes: r.Int, DB: p.DB, Slot: slots[i]}, s.Biggest)
+			l.addBiggest(BigKey{Key: string(names[i]), Bytes: r.Int, DB: p.DB, Slot: slots[i]}, s.Biggest)
 		}
 	}
 	return nil
 }
 
-// note puts a key in its place among the biggest. SCAN may show one twice.
-func (l *Load) note(key BigKey, most int) {
+// addBiggest inserts a key into l.Biggest, replacing any duplicate that SCAN returned earlier.
+func (l *Load) addBiggest(key BigKey, limit int) {
 	l.Biggest = slices.DeleteFunc(l.Biggest, func(k BigKey) bool { return k.Key == key.Key && k.DB == key.DB })
 	at, _ := slices.BinarySearchFunc(l.Biggest, key, Bigger)
 	l.Biggest = slices.Insert(l.Biggest, at, key)
-	l.Biggest = l.Biggest[:min(len(l.Biggest), most)]
+	l.Biggest = l.Biggest[:min(len(l.Biggest), limit)]
 }
 
-// addTypes asks what the biggest keys are.
+// addTypes fills in the types of the biggest keys.
 func (l *Load) addTypes(ctx context.Context, c *resp.Client) error {
-	var ask [][]string
+	var cmds [][]string
 	for _, key := range l.Biggest {
-		ask = append(ask, []string{"SELECT", strconv.Itoa(key.DB)}, []string{"TYPE", key.Key})
+		cmds = append(cmds, []string{"SELECT", strconv.Itoa(key.DB)}, []string{"TYPE", key.Key})
 	}
-	replies, err := c.Pipeline(ctx, ask...)
+	replies, err := c.Pipeline(ctx, cmds...)
 	if err != nil {
 		return err
 	}

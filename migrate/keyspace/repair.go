@@ -13,9 +13,8 @@ import (
 	"codis/router/resp"
 )
 
-// DropReserved deletes reserved keys of batches that are over, and returns for how many it
-// has sent a deletion. It is safe at any time: the names contain the epoch, and an epoch
-// that is over is never used by another batch.
+// DropReserved deletes reserved keys of finished batches and returns the number of deletions sent. It is safe at any time, because
+// each name contains an epoch and epochs are never reused.
 func DropReserved(ctx context.Context, t redis.Target, list []Reserved) (int64, error) {
 	c, err := redis.Dial(ctx, t)
 	if err != nil {
@@ -38,70 +37,64 @@ func DropReserved(ctx context.Context, t redis.Target, list []Reserved) (int64, 
 	return dropped, nil
 }
 
-// Guard permits changes of keys in slots that the server's group does not serve. Without it
-// a move that begins meanwhile could bring such a slot to the group, and a request that was
-// sent before could delete what clients have just written.
+// Guard grants permission to modify keys in slots that the server's group does not serve. Without it, a concurrent migration could
+// bring such a slot to the group, and a delayed request could then delete new client writes.
 //
-// Enter and Leave are called in turn, by one goroutine.
+// A single goroutine calls Enter and Leave alternately.
 type Guard interface {
-	// Enter returns a Permit, which holds until Leave. Until then the node acknowledges no
-	// newer table, so a job that begins copies nothing. It could only after the node was taken
-	// for silent, and that takes longer than Permit.Left.
+	// Enter returns a Permit that is valid until Leave. In between, the node acknowledges no newer routing table, so a new job
+	// cannot start copying until the node's lease expires, which takes longer than Permit.Left.
 	Enter() (Permit, error)
 	Leave()
 }
 
-// Permit permits one request.
+// Permit authorizes one request.
 type Permit struct {
-	// Left is how much longer the server may run the request.
+	// Left is the time remaining for the server to execute the request.
 	Left time.Duration
-	// Foreign says whether another group serves a slot. Beyond says whether the cluster has
-	// not reached an epoch. Both are as of Enter.
+	// Foreign reports whether another group serves a slot. Beyond reports whether an epoch is higher than the cluster's. Both
+	// reflect the state at Enter.
 	Foreign func(slot int) bool
 	Beyond  func(epoch uint64) bool
 	// Placement maps keys to slots, as of Enter.
 	Placement *topology.Placement
-	// Epoch is that of the last change of the server's group, without a promotion that is under
-	// way.
+	// Epoch is the epoch of the last change to the server's group, excluding a promotion in progress.
 	Epoch uint64
-	// Replicas is how many the group has.
+	// Replicas is the number of replicas in the group.
 	Replicas int
 }
 
-// errLate is returned when a request has come to the server after the permit had ended.
+// errLate is returned when a request reached the server after its permit had expired.
 var errLate = errors.New("the repair request missed its deadline and changed nothing; try again")
 
-// late is what lateScript gives.
-const late = -1
+// lateReply is the reply of a script that missed its deadline.
+const lateReply = -1
 
-// lateScript begins every script that runs under a Permit. Its first ARGV is the deadline,
-// in Unix ms by the server's clock. After the deadline the script returns late and does
-// nothing.
-const lateScript = `local n=redis.call('TIME')
+// deadlineCheck starts every script that runs under a Permit. ARGV[1] is the deadline in Unix milliseconds on the server's clock.
+// After the deadline, the script does nothing and returns lateReply.
+const deadlineCheck = `local n=redis.call('TIME')
 if n[1]*1000+math.floor(n[2]/1000)>=tonumber(ARGV[1]) then return -1 end
 `
 
-// deleteScript: KEYS keys. It returns how many it has deleted.
-const deleteScript = lateScript + `local c=0
+// deleteScript deletes KEYS and returns the number deleted.
+const deleteScript = deadlineCheck + `local c=0
 for i=1,#KEYS do c=c+redis.call('UNLINK',KEYS[i]) end
 return c`
 
-// replaceScript: KEYS the key; ARGV deadline, the value that the key must have, the new
-// one. PERSIST is for servers that are out of memory: it is never refused, and after a
-// write the script is refused nothing.
-const replaceScript = lateScript + `redis.call('PERSIST',KEYS[1])
+// replaceScript sets KEYS[1] to ARGV[3] if its value is ARGV[2]. PERSIST makes it work on a server that is out of memory: that
+// command is never rejected, and a script is exempt from maxmemory after its first write.
+const replaceScript = deadlineCheck + `redis.call('PERSIST',KEYS[1])
 if redis.call('GET',KEYS[1])~=ARGV[2] then return 0 end
 redis.call('SET',KEYS[1],ARGV[3])
 return 1`
 
-// script is a request that is sent under a Permit. The deadline is put before args.
+// script is a request that is sent under a Permit. The deadline is prepended to args.
 type script struct {
 	text       string
 	keys, args [][]byte
 }
 
-// DeleteForeign deletes, in all databases, the keys of slots that another group
-// serves, and returns how many that were.
+// DeleteForeign deletes the keys of slots that other groups serve from all databases, and returns the number deleted.
 func DeleteForeign(ctx context.Context, t redis.Target, g Guard) (deleted int64, err error) {
 	c, err := redis.Dial(ctx, t)
 	if err != nil {
@@ -121,7 +114,7 @@ func DeleteForeign(ctx context.Context, t redis.Target, g Guard) (deleted int64,
 }
 
 func deletePage(ctx context.Context, c *resp.Client, p Page, g Guard) (int64, error) {
-	return count(ctx, c, g, func(permit Permit) script {
+	return runCounting(ctx, c, g, func(permit Permit) script {
 		s := script{text: deleteScript}
 		for _, key := range p.Keys {
 			if permit.Foreign(permit.Placement.Slot(p.DB, key.Name)) {
@@ -132,21 +125,17 @@ func deletePage(ctx context.Context, c *resp.Client, p Page, g Guard) (int64, er
 	})
 }
 
-// DropOthers deletes reserved keys of another cluster, and returns how many these were. A
-// group's key is not deleted, but gets an epoch of this cluster. A key is left alone if
-// this cluster has reached its epoch meanwhile.
+// DropOthers deletes reserved keys left by another cluster and returns their number. fence.GroupKey is reset to an epoch of this
+// cluster instead of being deleted. A key is kept if this cluster has reached its epoch in the meantime.
 //
-// No reserved key of this cluster is taken for such a key. Before a leader sets a fence, a
-// moved set or a group's key, it passes a barrier that follows the entry of the job or
-// promotion. So this node has acknowledged a table with that job or promotion. While there is a job,
-// the Guard gives no Permit. The epoch of a promotion is in the table, so it is not beyond it.
-// While the permit lasts no new job or promotion gets past its barrier, and after it the script
-// is late.
+// This cluster's own reserved keys are never mistaken for foreign ones. Before a leader writes a marker, a moved set or a group
+// key, it commits the job or promotion and completes a barrier, so this node has acknowledged a table that includes it. The Guard
+// grants no Permit during a job, and the epoch of a promotion in the table is not beyond the table. While a permit is held, no new
+// job or promotion can pass its barrier, and afterwards the script misses its deadline.
 //
-// There is one exception: the orders by which a leader puts roles back pass no barrier. So
-// the group's key may get a lower epoch than such an order has, but no lower one than that
-// of the last promotion. That is enough, since a leader confirms that it still leads before it
-// gives such an order (Confirm in package failover).
+// The one exception is the commands with which a leader restores roles, which pass no barrier. The group key may therefore be set
+// below the epoch of such a command, but never below that of the last promotion. This is sufficient, because a leader confirms its
+// leadership before sending one (see Confirm in package failover).
 func DropOthers(ctx context.Context, t redis.Target, list []Reserved, g Guard) (dropped int64, err error) {
 	c, err := redis.Dial(ctx, t)
 	if err != nil {
@@ -157,7 +146,7 @@ func DropOthers(ctx context.Context, t redis.Target, list []Reserved, g Guard) (
 		if _, err := c.Do(ctx, "SELECT", strconv.Itoa(r.DB)); err != nil {
 			return dropped, fmt.Errorf("database %d: %w", r.DB, err)
 		}
-		n, err := count(ctx, c, g, func(permit Permit) script { return r.drop(permit) })
+		n, err := runCounting(ctx, c, g, func(permit Permit) script { return r.drop(permit) })
 		if err != nil {
 			return dropped, err
 		}
@@ -166,8 +155,7 @@ func DropOthers(ctx context.Context, t redis.Target, list []Reserved, g Guard) (
 	return dropped, nil
 }
 
-// drop returns the script that removes a key of another cluster. It has no keys if the key
-// may be this cluster's own.
+// drop returns the script that removes another cluster's key. The script has no keys if the key may belong to this cluster.
 func (r Reserved) drop(permit Permit) script {
 	switch name := []byte(r.Name); {
 	case !permit.Beyond(r.Epoch):
@@ -180,17 +168,15 @@ func (r Reserved) drop(permit Permit) script {
 	}
 }
 
-// count is permitted for a script that returns a number.
-func count(ctx context.Context, c *resp.Client, g Guard, build func(Permit) script) (int64, error) {
-	r, err := permitted(ctx, c, g, build)
+// runCounting is like runPermitted for a script that returns an integer.
+func runCounting(ctx context.Context, c *resp.Client, g Guard, build func(Permit) script) (int64, error) {
+	r, err := runPermitted(ctx, c, g, build)
 	return r.Int, err
 }
 
-// permitted runs a script under a permit, and returns its reply. A script without keys is
-// not sent, and the reply is empty.
-func permitted(ctx context.Context, c *resp.Client, g Guard, build func(Permit) script) (resp.Reply, error) {
-	// The clock is read before the permit is: whatever time passes between them
-	// makes the deadline earlier.
+// runPermitted runs a script under a permit and returns its reply. A script without keys is not sent and yields an empty reply.
+func runPermitted(ctx context.Context, c *resp.Client, g Guard, build func(Permit) script) (resp.Reply, error) {
+	// Read the clock before acquiring the permit, so that any delay between the two only makes the deadline earlier.
 	now, err := clock(ctx, c)
 	if err != nil {
 		return resp.Reply{}, err
@@ -212,13 +198,12 @@ func permitted(ctx context.Context, c *resp.Client, g Guard, build func(Permit) 
 	r, err := c.DoBytes(ctx, args...)
 	switch {
 	case err != nil && !refused(err):
-		// The request may still be on its way. So the permit is kept until the deadline has
-		// passed at the server.
+		// The request may still be in flight, so hold the permit until the deadline has passed on the server.
 		time.Sleep(time.Until(entered.Add(permit.Left)))
 		return resp.Reply{}, err
 	case err != nil:
 		return resp.Reply{}, err
-	case r.Int == late:
+	case r.Int == lateReply:
 		return resp.Reply{}, fmt.Errorf("%s: %w", c.Addr(), errLate)
 	}
 	return r, nil

@@ -15,64 +15,56 @@ import (
 	"codis/router/resp"
 )
 
-// Rescue says which orphans are to go home. An orphan is a key of a slot that another group
-// serves.
+// Rescue holds the parameters of Bring. An orphan is a key stored in a group that does not serve its slot.
 type Rescue struct {
-	// From is the group that has the orphans. Masters has the masters of all groups, by the
-	// group's ID.
+	// From is the group that stores the orphans. Masters maps every group ID to its master.
 	From    int
 	Masters map[int]Master
-	// Owner returns the group that serves a slot, 0 for none. Once the table has changed so
-	// that this is wrong, no Guard gives a Permit any more.
+	// Owner returns the group that serves a slot, or 0. The Guards stop granting permits once a table change invalidates it.
 	Owner func(slot int) int
-	// Placement maps keys to slots, and is as stable as Owner.
+	// Placement maps keys to slots. It is valid for as long as Owner is.
 	Placement *topology.Placement
-	// Limits say which keys are too large to go.
+	// Limits defines which keys are too large to move.
 	Limits fence.Limits
-	// Progress is called now and then, with how many orphans have come home so far.
-	Progress func(home int64)
+	// Progress is called periodically with the number of keys moved so far.
+	Progress func(dest int64)
 }
 
-// Rescued is what became of the orphans.
+// Rescued is the result of Bring.
 type Rescued struct {
-	// Home is how many orphans are at their groups now, and deleted where they were.
+	// Home is the number of orphans that were moved to their owners and deleted from the source.
 	Home int64
-	// The others stay where they are. Taken are those whose owner has another key of that
-	// name. Big are those beyond the limits. Refused are those that the owner has refused,
-	// the first of them for the reason Why.
+	// The remaining orphans stay in place. Taken counts name conflicts on the owner, Big counts keys over the limits, and Refused
+	// counts keys that the owner rejected. Why is the reason for the first rejection.
 	Taken, Big, Refused Count
 	Why                 string
 }
 
 const (
-	// bringKeys and bringBytes bound what is on its way at a time. So they bound how long
-	// clients wait for a script: about a millisecond. The value that exceeds bringBytes is
-	// the last of its batch.
-	bringKeys  = 300
-	bringBytes = 1 << 20
+	// batchKeys and batchBytes bound one batch, so that its script blocks clients for only about a millisecond. A batch ends with
+	// the value that exceeds batchBytes.
+	batchKeys  = 300
+	batchBytes = 1 << 20
 )
 
-// These scripts run at an orphan's home. The first of KEYS is the note there, a hash with
-// the names of the orphans that have arrived. ARGV begin with the deadline and this run's
-// token, which is in the note too. PERSIST is for servers that are out of memory, as in
-// replaceScript.
+// These scripts run on the master that owns the orphans' slots. KEYS[1] is the journal, a hash of the names that have arrived. ARGV
+// starts with the deadline and this run's token, which the journal also stores. PERSIST bypasses maxmemory, as in replaceScript.
 const (
 	tokenField  = fence.Prefix + "token"
 	quotedToken = `'\0codis:token'`
 
-	// claimScript puts the token into the note, and returns the note's fields.
-	claimScript = lateScript + `redis.call('PERSIST',KEYS[1])
+	// claimScript stores the token in the journal and returns the journal's fields.
+	claimScript = deadlineCheck + `redis.call('PERSIST',KEYS[1])
 redis.call('HSET',KEYS[1],` + quotedToken + `,ARGV[2])
 return redis.call('HKEYS',KEYS[1])`
 
-	claimed     = -2 // by another run
-	mineOrLeave = lateScript + `if redis.call('HGET',KEYS[1],` + quotedToken + `)~=ARGV[2] then return -2 end
+	claimed    = -2 // another run has claimed the journal
+	tokenCheck = deadlineCheck + `if redis.call('HGET',KEYS[1],` + quotedToken + `)~=ARGV[2] then return -2 end
 `
-	// bringScript: KEYS keys, ARGV for each key a counted list of commands, each a counted
-	// list of arguments. For each key it returns 1 if a
-	// rescue has brought it, 0 if there is another key of that name, or an error's text.
-	// It avoids needless UNLINKs, since a script is exempt from maxmemory after its first write.
-	bringScript = mineOrLeave + `local out,a={},3
+	// storeScript writes KEYS[2:]. For each key, ARGV holds a length-prefixed list of commands, each a length-prefixed list of
+	// arguments. The result for a key is 1 if a rescue has stored it, 0 if the name is taken, or an error message. The script
+	// avoids needless UNLINKs, because its first write exempts it from maxmemory.
+	storeScript = tokenCheck + `local out,a={},3
 local function run(n) return redis.pcall(unpack(ARGV,a+1,a+n)) end
 for i=2,#KEYS do
 local s=redis.call('HEXISTS',KEYS[1],KEYS[i])
@@ -95,39 +87,38 @@ out[i-1]=s
 end
 return out`
 
-	// forgetScript: ARGV names.
-	forgetScript = mineOrLeave + `for i=3,#ARGV do redis.call('HDEL',KEYS[1],ARGV[i]) end
+	// forgetScript removes the names in ARGV[3:] from the journal.
+	forgetScript = tokenCheck + `for i=3,#ARGV do redis.call('HDEL',KEYS[1],ARGV[i]) end
 if redis.call('HLEN',KEYS[1])==1 then redis.call('UNLINK',KEYS[1]) end
 return 0`
 )
 
-// errClaimed is returned when a note does not have this run's token any more.
+// errClaimed is returned when a journal no longer holds this run's token.
 var errClaimed = errors.New("another repair has started, or the server was flushed")
 
-// Bring takes the orphans of a group's master home, in all databases, with their values and
-// expiries. It overwrites nothing. It deletes an orphan only when its owner's master and
-// all replicas there have it. After an error or a crash it can be called again.
+// Bring moves the orphans in all databases of a group's master to their owners, preserving values and TTLs. It overwrites nothing,
+// and deletes an orphan only after the owner's master and all its replicas have the key. It is safe to call again after an error or
+// a crash.
 func Bring(ctx context.Context, r Rescue) (Rescued, error) {
-	// The token has more than 64 bytes, so that Redis stores a note as a hash table.
-	// Otherwise each look at the note would go through all names.
-	b := bringer{Rescue: r, token: strings.Repeat(rand.Text(), 3), masters: map[int]*master{}}
+	// A token longer than 64 bytes forces Redis to store the journal as a hash table. Otherwise every lookup would be linear.
+	b := rescuer{Rescue: r, token: strings.Repeat(rand.Text(), 3), masters: map[int]*master{}}
 	defer b.close()
 	err := b.run(ctx)
-	return b.done, err
+	return b.result, err
 }
 
-// bringer is one run of Bring.
-type bringer struct {
+// rescuer holds the state of one call to Bring.
+type rescuer struct {
 	Rescue
 	token   string
-	note    []byte // the notes' name
+	journal []byte // name of the journal key
 	from    *master
-	source  *pipeline.Conn  // to the same server, for values
-	masters map[int]*master // connected ones, by group
-	done    Rescued
+	source  *pipeline.Conn  // second connection to the source, for reading values
+	masters map[int]*master // open connections by group ID
+	result  Rescued
 }
 
-func (b *bringer) run(ctx context.Context) (err error) {
+func (b *rescuer) run(ctx context.Context) (err error) {
 	if b.from, err = b.master(ctx, b.From); err != nil {
 		return err
 	}
@@ -136,7 +127,7 @@ func (b *bringer) run(ctx context.Context) (err error) {
 	}
 	for page, err := range Pages(ctx, b.from.c.Do) {
 		if err == nil {
-			err = b.page(ctx, page)
+			err = b.rescuePage(ctx, page)
 		}
 		if err != nil {
 			return err
@@ -146,19 +137,18 @@ func (b *bringer) run(ctx context.Context) (err error) {
 	return err
 }
 
-// ticketScript: KEYS the ticket; ARGV deadline, and its value if there is none.
-const ticketScript = lateScript + `redis.call('PERSIST',KEYS[1])
+// ticketScript sets the ticket KEYS[1] to ARGV[2] unless it exists, and returns its value.
+const ticketScript = deadlineCheck + `redis.call('PERSIST',KEYS[1])
 redis.call('SETNX',KEYS[1],ARGV[2])
 return redis.call('GET',KEYS[1])`
 
-// ticket gives the orphans a name, or finds the name that an interrupted run has given
-// them. In that case it first settles what that run has brought home.
-func (b *bringer) ticket(ctx context.Context) error {
+// ticket assigns a rescue ID to the source. If an interrupted run left one, ticket reuses it and first settles that run's journals.
+func (b *rescuer) ticket(ctx context.Context) error {
 	r, err := b.from.run(ctx, 0, script{text: ticketScript, keys: [][]byte{[]byte(fence.TicketKey)}, args: [][]byte{[]byte(b.token)}})
 	if err != nil {
 		return err
 	}
-	b.note = append([]byte(fence.BroughtPrefix), r.Str...)
+	b.journal = append([]byte(fence.BroughtPrefix), r.Str...)
 	if r.Text() == b.token {
 		return b.from.wait(ctx)
 	}
@@ -173,38 +163,38 @@ func (b *bringer) ticket(ctx context.Context) error {
 	return nil
 }
 
-// resume settles the orphans that the notes at a group's master name.
-func (b *bringer) resume(ctx context.Context, group int) error {
-	home, err := b.master(ctx, group)
+// resume settles the orphans listed in the journals on a group's master.
+func (b *rescuer) resume(ctx context.Context, group int) error {
+	dest, err := b.master(ctx, group)
 	if err != nil {
 		return err
 	}
-	sizes, err := databases(ctx, home.c.Do)
+	sizes, err := databases(ctx, dest.c.Do)
 	if err != nil {
 		return err
 	}
 	for _, db := range slices.Sorted(maps.Keys(sizes)) {
-		if err := home.at(ctx, db); err != nil {
+		if err := dest.selectDB(ctx, db); err != nil {
 			return err
 		}
-		if r, err := home.c.DoBytes(ctx, []byte("EXISTS"), b.note); err != nil {
+		if r, err := dest.c.DoBytes(ctx, []byte("EXISTS"), b.journal); err != nil {
 			return err
 		} else if r.Int == 0 {
 			continue
 		}
-		names, err := b.claim(ctx, home, db)
+		names, err := b.claim(ctx, dest, db)
 		if err != nil {
 			return err
 		}
-		if err := b.settle(ctx, home, db, names); err != nil {
+		if err := b.settle(ctx, dest, db, names); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// page takes the orphans of a page home.
-func (b *bringer) page(ctx context.Context, p Page) error {
+// rescuePage moves one SCAN page of orphaned keys to the groups that own their slots.
+func (b *rescuer) rescuePage(ctx context.Context, p Page) error {
 	b.from.db = p.DB
 	orphans := map[int][][]byte{}
 	for _, key := range p.Keys {
@@ -213,12 +203,12 @@ func (b *bringer) page(ctx context.Context, p Page) error {
 		}
 	}
 	for _, owner := range slices.Sorted(maps.Keys(orphans)) {
-		home, err := b.master(ctx, owner)
+		dest, err := b.master(ctx, owner)
 		if err != nil {
 			return err
 		}
-		for keys := range slices.Chunk(orphans[owner], bringKeys) {
-			if err := b.some(ctx, home, p.DB, keys); err != nil {
+		for keys := range slices.Chunk(orphans[owner], batchKeys) {
+			if err := b.rescueBatch(ctx, dest, p.DB, keys); err != nil {
 				return err
 			}
 		}
@@ -226,36 +216,35 @@ func (b *bringer) page(ctx context.Context, p Page) error {
 	return nil
 }
 
-// some moves one batch of orphans to their owner.
-func (b *bringer) some(ctx context.Context, home *master, db int, keys [][]byte) error {
-	// The note is claimed before the values are read. So a run that has read them earlier
-	// can't bring them any more.
-	names, err := b.claim(ctx, home, db)
+// rescueBatch moves one batch of orphans to their owner.
+func (b *rescuer) rescueBatch(ctx context.Context, dest *master, db int, keys [][]byte) error {
+	// Claim the journal before reading the values, so that a run that read them earlier can no longer store them.
+	names, err := b.claim(ctx, dest, db)
 	if err != nil {
 		return err
 	}
-	brought, err := b.carry(ctx, home, db, keys)
+	stored, err := b.transfer(ctx, dest, db, keys)
 	if err != nil {
 		return err
 	}
-	return b.settle(ctx, home, db, append(names, brought...))
+	return b.settle(ctx, dest, db, append(names, stored...))
 }
 
-// bring runs bringScript, and returns the names of the keys that a rescue has brought.
-func (b *bringer) bring(ctx context.Context, home *master, db int, s script) (brought [][]byte, err error) {
+// store runs storeScript and returns the names of the keys that this or an earlier run has stored.
+func (b *rescuer) store(ctx context.Context, dest *master, db int, s script) (stored [][]byte, err error) {
 	keys := s.keys[1:]
 	if len(keys) == 0 {
 		return nil, nil
 	}
-	r, err := home.run(ctx, db, s)
-	if errors.Is(err, errLate) { // the values took too long on the way
+	r, err := dest.run(ctx, db, s)
+	if errors.Is(err, errLate) { // the transfer outlasted the permit
 		for _, key := range keys {
 			b.refuse(key, db, err.Error())
 		}
 		return nil, nil
 	}
 	if err == nil && len(r.Array) != len(keys) {
-		err = fmt.Errorf("%s: EVAL: %w", home.c.Addr(), resp.ErrProtocol)
+		err = fmt.Errorf("%s: EVAL: %w", dest.c.Addr(), resp.ErrProtocol)
 	}
 	if err != nil {
 		return nil, err
@@ -265,23 +254,23 @@ func (b *bringer) bring(ctx context.Context, home *master, db int, s script) (br
 		case result.Kind != resp.KindInteger:
 			b.refuse(keys[i], db, strings.TrimPrefix(result.Text(), "-"))
 		case result.Int == 0:
-			b.done.Taken.add(keys[i], db)
+			b.result.Taken.add(keys[i], db)
 		default:
-			brought = append(brought, keys[i])
+			stored = append(stored, keys[i])
 		}
 	}
-	return brought, nil
+	return stored, nil
 }
 
-func (b *bringer) refuse(key []byte, db int, why string) {
-	if b.done.Refused.add(key, db); b.done.Why == "" {
-		b.done.Why = why
+func (b *rescuer) refuse(key []byte, db int, why string) {
+	if b.result.Refused.add(key, db); b.result.Why == "" {
+		b.result.Why = why
 	}
 }
 
-// claim puts this run's token into the note at a home, and returns the names in the note.
-func (b *bringer) claim(ctx context.Context, home *master, db int) (names [][]byte, err error) {
-	r, err := home.run(ctx, db, script{text: claimScript, keys: [][]byte{b.note}, args: [][]byte{[]byte(b.token)}})
+// claim stores this run's token in the owner's journal and returns the key names in the journal.
+func (b *rescuer) claim(ctx context.Context, dest *master, db int) (names [][]byte, err error) {
+	r, err := dest.run(ctx, db, script{text: claimScript, keys: [][]byte{b.journal}, args: [][]byte{[]byte(b.token)}})
 	for _, field := range r.Array {
 		if string(field.Str) != tokenField {
 			names = append(names, field.Str)
@@ -290,16 +279,15 @@ func (b *bringer) claim(ctx context.Context, home *master, db int) (names [][]by
 	return names, err
 }
 
-// settle deletes the orphans that the note at their home names, and then removes these
-// names from the note.
-func (b *bringer) settle(ctx context.Context, home *master, db int, names [][]byte) error {
+// settle deletes journaled orphans from the source, and then removes their names from the journal.
+func (b *rescuer) settle(ctx context.Context, dest *master, db int, names [][]byte) error {
 	if len(names) > 0 {
-		if err := home.wait(ctx); err != nil {
+		if err := dest.wait(ctx); err != nil {
 			return err
 		}
 		s := script{text: deleteScript}
 		for _, name := range names {
-			if b.Owner(b.Placement.Slot(db, name)) != b.From { // the slot may have come to From since
+			if b.Owner(b.Placement.Slot(db, name)) != b.From { // the slot may have migrated to From in the meantime
 				s.keys = append(s.keys, name)
 			}
 		}
@@ -307,13 +295,13 @@ func (b *bringer) settle(ctx context.Context, home *master, db int, names [][]by
 		if err != nil {
 			return err
 		}
-		b.done.Home += r.Int
-		b.Progress(b.done.Home)
-		// Otherwise a replica that still has them could be promoted.
+		b.result.Home += r.Int
+		b.Progress(b.result.Home)
+		// Wait for the deletions, or a replica that still has the orphans could be promoted.
 		if err := b.from.wait(ctx); err != nil {
 			return err
 		}
 	}
-	_, err := home.run(ctx, db, script{text: forgetScript, keys: [][]byte{b.note}, args: append([][]byte{[]byte(b.token)}, names...)})
+	_, err := dest.run(ctx, db, script{text: forgetScript, keys: [][]byte{b.journal}, args: append([][]byte{[]byte(b.token)}, names...)})
 	return err
 }

@@ -10,13 +10,13 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// hooked is a Guard that calls before each permit, with how many there were.
-type hooked struct {
+// hookedGuard calls before ahead of each permit, passing the number granted so far.
+type hookedGuard struct {
 	guard
 	before func(n int) error
 }
 
-func (h *hooked) Enter() (Permit, error) {
+func (h *hookedGuard) Enter() (Permit, error) {
 	if h.before != nil {
 		if err := h.before(h.entered); err != nil {
 			return Permit{}, err
@@ -25,23 +25,23 @@ func (h *hooked) Enter() (Permit, error) {
 	return h.guard.Enter()
 }
 
-// homes is group 1, whose slots begin at 0, and group 2, whose slots begin at 512.
-type homes struct {
+// twoGroups is a fixture in which group 1 owns the slots below 512 and group 2 owns the rest.
+type twoGroups struct {
 	stores map[int]store
-	guards map[int]*hooked
+	guards map[int]*hookedGuard
 }
 
-func newHomes(tb testing.TB) homes {
+func newTwoGroups(tb testing.TB) twoGroups {
 	tb.Helper()
-	h := homes{map[int]store{}, map[int]*hooked{}}
+	h := twoGroups{map[int]store{}, map[int]*hookedGuard{}}
 	for id := 1; id <= 2; id++ {
-		h.stores[id], h.guards[id] = newStore(tb), &hooked{guard: guard{left: resptest.Patience}}
+		h.stores[id], h.guards[id] = newStore(tb), &hookedGuard{guard: guard{left: resptest.Patience}}
 	}
 	return h
 }
 
-// rescue is one of group 1's orphans.
-func (h homes) rescue() Rescue {
+// rescue returns the parameters for rescuing group 1's orphans.
+func (h twoGroups) rescue() Rescue {
 	r := Rescue{From: 1, Masters: map[int]Master{}, Limits: fence.Limits{Bytes: 1 << 20, Elements: 1000},
 		Owner: func(slot int) int { return 1 + slot/512 }, Progress: func(int64) {}}
 	for id, s := range h.stores {
@@ -50,8 +50,8 @@ func (h homes) rescue() Rescue {
 	return r
 }
 
-// checkNoneReserved: a rescue that was not interrupted leaves nothing of its own behind.
-func (h homes) checkNoneReserved(tb testing.TB) {
+// checkNoneReserved checks that a completed rescue left no reserved keys behind.
+func (h twoGroups) checkNoneReserved(tb testing.TB) {
 	tb.Helper()
 	for id, s := range h.stores {
 		found, err := Inspect(tb.Context(), Question{Target: s.target, Place: func(int) Place { return PlaceOwn },
@@ -66,10 +66,10 @@ func TestBring(t *testing.T) {
 	t.Parallel()
 	expiry := "PEXPIRETIME"
 	if !resptest.ServerVersion(t).AtLeast(7, 0) {
-		expiry = "EXISTS" // to a millisecond it can't be asked for
+		expiry = "EXISTS" // PEXPIRETIME requires Redis 7
 	}
-	h := newHomes(t)
-	from, home := h.stores[1], h.stores[2]
+	h := newTwoGroups(t)
+	from, dest := h.stores[1], h.stores[2]
 	at := func(n int) string { return keyOf(600+n, 0) }
 	wrong := [][]string{
 		{"SET", at(0), "string", "PX", "987654"}, {"RPUSH", at(1), "a", "b"}, {"SADD", at(2), "a"}, {"ZADD", at(3), "1.5", "a"},
@@ -84,45 +84,45 @@ func TestBring(t *testing.T) {
 		return text
 	}
 	want := map[int]string{0: state(from, 0), 7: state(from, 7)}
-	many := 3*bringKeys + 7
+	many := 3*batchKeys + 7
 	from.do(t, 3, []string{"EVAL", "for i=1,ARGV[1] do redis.call('SET',KEYS[1]..i,i) end", "1", at(0), fmt.Sprint(many)})
 	from.do(t, 0, []string{"SET", keyOf(1, 0), "own"}, []string{"SET", at(10), "lost"}, []string{"SET", at(12), strings.Repeat("x", 2<<20)},
 		[]string{"EVAL", "for i=1,2000 do redis.call('SADD',KEYS[1],i) end", "1", at(11)})
-	home.do(t, 0, []string{"SET", at(10), "seen"})
+	dest.do(t, 0, []string{"SET", at(10), "seen"})
 
-	rescue, told := h.rescue(), int64(0)
-	rescue.Progress = func(home int64) { told = home }
+	rescue, reported := h.rescue(), int64(0)
+	rescue.Progress = func(dest int64) { reported = dest }
 	done, err := Bring(t.Context(), rescue)
-	if told != done.Home {
-		t.Errorf("%d keys came home, and the last that was told is %d", done.Home, told)
+	if reported != done.Home {
+		t.Errorf("%d keys were moved, but the last progress report was %d", done.Home, reported)
 	}
 	if err != nil || done.Home != int64(14+many) || done.Taken.Keys != 1 || done.Big.Keys != 2 || done.Refused.Keys != 0 {
 		t.Errorf("got %+v, %v", done, err)
 	}
 	for db, want := range want {
-		if got := state(home, db); got != want {
+		if got := state(dest, db); got != want {
 			t.Errorf("database %d: got\n%swant\n%s", db, got, want)
 		}
 	}
-	if got := home.do(t, 3, []string{"DBSIZE"}); got != fmt.Sprint(many) {
-		t.Errorf("%s of %d keys are at home", got, many)
+	if got := dest.do(t, 3, []string{"DBSIZE"}); got != fmt.Sprint(many) {
+		t.Errorf("%s of %d keys are on the owner", got, many)
 	}
-	if got := home.do(t, 0, []string{"GET", at(10)}); got != "seen" {
+	if got := dest.do(t, 0, []string{"GET", at(10)}); got != "seen" {
 		t.Errorf("the owner's key has %q", got)
 	}
 	if got := from.do(t, 0, []string{"EXISTS", keyOf(1, 0), at(10), at(11), at(12)}) + from.do(t, 0, []string{"DBSIZE"}) + from.do(t, 3, []string{"DBSIZE"}) +
 		from.do(t, 7, []string{"DBSIZE"}); got != "4400" {
-		t.Errorf("where they were: %s, want 4 keys in database 0, none elsewhere", got)
+		t.Errorf("on the source: %s, want 4 keys in database 0, none elsewhere", got)
 	}
 	h.checkNoneReserved(t)
 }
 
-// TestBringIsInterrupted: after an end at any step the next run finishes, and what clients
-// have deleted at home meanwhile does not come back.
+// TestBringIsInterrupted stops a rescue at every step. The next run must finish it without resurrecting keys that clients deleted
+// on the owner in between.
 func TestBringIsInterrupted(t *testing.T) {
 	t.Parallel()
-	h := newHomes(t)
-	from, home := h.stores[1], h.stores[2]
+	h := newTwoGroups(t)
+	from, dest := h.stores[1], h.stores[2]
 	errKilled := errors.New("killed")
 	deleted := 0
 	for step := 0; ; step++ {
@@ -141,20 +141,20 @@ func TestBringIsInterrupted(t *testing.T) {
 		if err != nil && !errors.Is(err, errKilled) {
 			t.Fatal(err)
 		}
-		wasHome := home.do(t, 2, []string{"DEL", gone}) == "1"
+		hadArrived := dest.do(t, 2, []string{"DEL", gone}) == "1"
 		for _, g := range h.guards {
 			g.before = nil
 		}
 		if _, err := Bring(t.Context(), h.rescue()); err != nil {
 			t.Fatalf("step %d: %v", step, err)
 		}
-		if wasHome {
+		if hadArrived {
 			deleted++
 		}
-		if there := home.do(t, 2, []string{"EXISTS", gone}) == "1"; there == wasHome {
-			t.Errorf("step %d: there: %v, and clients had deleted it: %v", step, there, wasHome)
+		if there := dest.do(t, 2, []string{"EXISTS", gone}) == "1"; there == hadArrived {
+			t.Errorf("step %d: there: %v, and clients had deleted it: %v", step, there, hadArrived)
 		}
-		if got := home.do(t, 2, []string{"GET", kept}); got != "a" {
+		if got := dest.do(t, 2, []string{"GET", kept}); got != "a" {
 			t.Errorf("step %d: the other key has %q", step, got)
 		}
 		if got := from.do(t, 2, []string{"DBSIZE"}); got != "0" {
@@ -170,14 +170,14 @@ func TestBringIsInterrupted(t *testing.T) {
 	}
 }
 
-// TestBringOverwritesNothing: clients write the key while it is on its way.
+// TestBringOverwritesNothing writes the key on its owner while the orphan is in transit.
 func TestBringOverwritesNothing(t *testing.T) {
 	t.Parallel()
-	h := newHomes(t)
+	h := newTwoGroups(t)
 	key := keyOf(600, 0)
 	h.stores[1].do(t, 0, []string{"SET", key, "old"})
 	h.guards[2].before = func(n int) error {
-		if n == 1 { // the value was read after the first
+		if n == 1 { // the value is read after the first permit
 			h.stores[2].do(t, 0, []string{"SET", key, "new"})
 		}
 		return nil
@@ -191,17 +191,16 @@ func TestBringOverwritesNothing(t *testing.T) {
 	}
 }
 
-// TestBringIsFenced: a run that was held up while another one did all of it, and clients
-// deleted the key, brings nothing back.
+// TestBringIsFenced checks that a delayed run does not resurrect a key that another run moved and a client then deleted.
 func TestBringIsFenced(t *testing.T) {
 	t.Parallel()
-	h := newHomes(t)
+	h := newTwoGroups(t)
 	key := keyOf(600, 0)
 	h.stores[1].do(t, 0, []string{"SET", key, "old"})
 	h.guards[2].before = func(n int) error {
 		if n == 1 {
 			other := h
-			other.guards = map[int]*hooked{1: {guard: guard{left: resptest.Patience}}, 2: {guard: guard{left: resptest.Patience}}}
+			other.guards = map[int]*hookedGuard{1: {guard: guard{left: resptest.Patience}}, 2: {guard: guard{left: resptest.Patience}}}
 			if done, err := Bring(t.Context(), other.rescue()); err != nil || done.Home != 1 {
 				t.Errorf("the other one: %+v, %v", done, err)
 			}
@@ -217,16 +216,16 @@ func TestBringIsFenced(t *testing.T) {
 	}
 }
 
-// TestBringWaitsForReplicas: an orphan is the only copy as long as one of them lacks it.
+// TestBringWaitsForReplicas checks that an orphan is kept until all of its owner's replicas have the key.
 func TestBringWaitsForReplicas(t *testing.T) {
 	t.Parallel()
-	h := newHomes(t)
-	from, home := h.stores[1], h.stores[2]
+	h := newTwoGroups(t)
+	from, dest := h.stores[1], h.stores[2]
 	key := keyOf(600, 0)
 	from.do(t, 0, []string{"SET", key, "x"})
-	replica := resptest.StartRedis(t, "--replicaof", "127.0.0.1", fmt.Sprint(home.Port), "--masterauth", "secret", "--masteruser", "default")
+	replica := resptest.StartRedis(t, "--replicaof", "127.0.0.1", fmt.Sprint(dest.Port), "--masterauth", "secret", "--masteruser", "default")
 	resptest.WaitFor(t, "replica", func() bool {
-		return strings.Contains(home.do(t, 0, []string{"INFO", "replication"}), "state=online")
+		return strings.Contains(dest.do(t, 0, []string{"INFO", "replication"}), "state=online")
 	})
 	replica.Pause(t)
 	if _, err := Bring(t.Context(), h.rescue()); !errors.Is(err, errReplicas) {
@@ -237,16 +236,16 @@ func TestBringWaitsForReplicas(t *testing.T) {
 	}
 	replica.Continue(t)
 	resptest.WaitFor(t, "the rest", func() bool { _, err := Bring(t.Context(), h.rescue()); return err == nil })
-	if got := from.do(t, 0, []string{"EXISTS", key}) + home.do(t, 0, []string{"GET", key}); got != "0x" {
+	if got := from.do(t, 0, []string{"EXISTS", key}) + dest.do(t, 0, []string{"GET", key}); got != "0x" {
 		t.Errorf("got %s", got)
 	}
 	h.checkNoneReserved(t)
 }
 
-// TestBringToAFullServer: the orphans stay, and the reason is told.
+// TestBringToAFullServer checks that rejected orphans stay in place and that the reason is reported.
 func TestBringToAFullServer(t *testing.T) {
 	t.Parallel()
-	h := newHomes(t)
+	h := newTwoGroups(t)
 	h.stores[1].do(t, 0, []string{"SET", keyOf(600, 0), "x"}, []string{"CONFIG", "SET", "maxmemory", "1"})
 	h.stores[2].do(t, 0, []string{"CONFIG", "SET", "maxmemory", "1"})
 	done, err := Bring(t.Context(), h.rescue())

@@ -19,13 +19,13 @@ func options(t redis.Target) resp.ClientOptions {
 	return resp.ClientOptions{Addr: t.Addr, User: t.Auth.User, Password: t.Auth.Password, TLS: t.TLS, Name: "codis-tool", Timeout: readTimeout}
 }
 
-// readerFor returns a reader of the orphans, in a format that a master can store.
-func (b *bringer) readerFor(ctx context.Context, home *master) (_ *mover.Transfer, err error) {
-	if home.reader != nil {
-		return home.reader, nil
+// readerFor returns a reader that encodes the orphans in a format that dest can store.
+func (b *rescuer) readerFor(ctx context.Context, dest *master) (_ *mover.Transfer, err error) {
+	if dest.reader != nil {
+		return dest.reader, nil
 	}
 	var dialects [2]mover.Dialect
-	for i, m := range []*master{b.from, home} {
+	for i, m := range []*master{b.from, dest} {
 		if dialects[i], err = mover.AskDialect(ctx, options(m.Target)); err != nil {
 			return nil, err
 		}
@@ -35,22 +35,22 @@ func (b *bringer) readerFor(ctx context.Context, home *master) (_ *mover.Transfe
 			return nil, err
 		}
 	}
-	home.reader, err = mover.NewReader(ctx, b.source, mover.Negotiate(dialects[:1], dialects[1:]))
-	return home.reader, err
+	dest.reader, err = mover.NewReader(ctx, b.source, mover.Negotiate(dialects[:1], dialects[1:]))
+	return dest.reader, err
 }
 
-// carry reads orphans with the copy engine and stores them on their owner. It returns the names of those that have arrived.
-// The engine's commands run inside bringScript, which makes them atomic with the existence check, the deadline and the note.
-func (b *bringer) carry(ctx context.Context, home *master, db int, keys [][]byte) (brought [][]byte, err error) {
-	reader, err := b.readerFor(ctx, home)
+// transfer reads orphans with the copy engine, stores them on their owner, and returns the names that arrived. The engine's
+// commands run inside storeScript, which makes them atomic with the existence check, the deadline and the journal.
+func (b *rescuer) transfer(ctx context.Context, dest *master, db int, keys [][]byte) (stored [][]byte, err error) {
+	reader, err := b.readerFor(ctx, dest)
 	if err != nil {
 		return nil, err
 	}
 	var names, args [][]byte
 	size := 0
 	flush := func() error {
-		some, err := b.bring(ctx, home, db, script{text: bringScript, keys: append([][]byte{b.note}, names...), args: append([][]byte{[]byte(b.token)}, args...)})
-		brought, names, args, size = append(brought, some...), nil, nil, 0
+		some, err := b.store(ctx, dest, db, script{text: storeScript, keys: append([][]byte{b.journal}, names...), args: append([][]byte{[]byte(b.token)}, args...)})
+		stored, names, args, size = append(stored, some...), nil, nil, 0
 		return err
 	}
 	big, err := reader.Read(ctx, mover.Batch{DB: db, Keys: keys, Big: b.Limits}, func(v mover.Value) error {
@@ -68,16 +68,16 @@ func (b *bringer) carry(ctx context.Context, home *master, db int, keys [][]byte
 				size += len(arg)
 			}
 		}
-		if size < bringBytes {
+		if size < batchBytes {
 			return nil
 		}
 		return flush()
 	})
 	for _, key := range big {
-		b.done.Big.add(key, db)
+		b.result.Big.add(key, db)
 	}
 	if err == nil {
 		err = flush()
 	}
-	return brought, err
+	return stored, err
 }

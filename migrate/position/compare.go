@@ -6,17 +6,17 @@ import "cmp"
 type Copy struct {
 	// Addr is the server's key in Heartbeat.AOFs.
 	Addr string
-	// ReplID and Offset are its exact position, as a running replica or a snapshot knows it. ReplID is empty if unknown.
+	// ReplID and Offset are the exact position, as reported by a running replica or a snapshot. ReplID is empty if unknown.
 	ReplID string
 	Offset int64
 	// Promoted is the epoch of the last promotion that the data is known to include.
 	Promoted uint64
-	// Heartbeat and AOF are nil if it has none.
+	// Heartbeat and AOF are nil if the server has none.
 	Heartbeat *Heartbeat
 	AOF       *AOF
-	// Expired counts the keys and hash fields that expired since the restart. Each has made the AOF longer.
+	// Expired counts the keys and hash fields that expired since the restart. Each expiry appends to the AOF.
 	Expired int64
-	// Keys counts the keys of clients, and Persistent those among them without a TTL.
+	// Keys counts the client keys, and Persistent counts the client keys without a TTL.
 	Keys, Persistent int64
 }
 
@@ -43,17 +43,17 @@ func orderOf(comparison int) Order { return Order(int(Same) + comparison) }
 
 // Sizes of commands in the replication stream and the AOF, in bytes.
 const (
-	// PingSize is that of a master's periodic PING. Every write is longer.
+	// PingSize is the size of a master's periodic PING. Every write is longer.
 	PingSize = int64(len("*1\r\n$4\r\nPING\r\n"))
-	// selectSize is that of a SELECT, which a file may contain without the stream, and the reverse.
+	// selectSize is the size of a SELECT, which may appear in only one of the AOF and the stream.
 	selectSize = int64(len("*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n"))
 	leastDel   = int64(len("*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n"))
 	// longDel is a generous size for the DEL or HDEL that records an expiry.
 	longDel = 256
 )
 
-// Compare orders two copies. Unless proven is true, they end within the same heartbeat interval and their order within
-// it is an estimate that the key counts do not contradict.
+// Compare orders two copies. If proven is false, both end within the same heartbeat interval, and the order is an estimate that the
+// key counts do not contradict.
 func Compare(a, b Copy) (order Order, proven bool) {
 	if a.ReplID != "" && a.ReplID == b.ReplID {
 		return orderOf(cmp.Compare(a.Offset, b.Offset)), true
@@ -97,12 +97,12 @@ type span struct {
 	known, byAOF bool
 }
 
-// end measures how far a copy extends beyond a heartbeat.
+// end estimates the offset at which a copy's writes end, relative to a heartbeat.
 func (c Copy) end(h *Heartbeat) span {
 	then, sampled := h.AOFs[c.Addr]
 	if growth, ok := c.AOF.since(then); sampled && ok {
 		at := then.Offset + growth - c.Expired*leastDel
-		// What the server had not yet received when it was sampled may include commands that no AOF stores.
+		// The data that the server had not yet received when it was sampled may include commands that no AOF stores.
 		s := span{least: at - selectSize, most: at + max(0, h.Offset-then.Offset), estimate: at, known: true, byAOF: true}
 		if c.Expired > 0 {
 			s.least, s.doubt = h.Offset, c.Expired*(longDel-leastDel)
@@ -114,7 +114,7 @@ func (c Copy) end(h *Heartbeat) span {
 		return span{least: min(h.Offset, c.Offset), most: c.Offset, estimate: c.Offset, known: true}
 	}
 	if c.ReplID != "" && c.Heartbeat != nil && c.Offset > h.Offset {
-		// The snapshot was saved again after a restart. That changes the replication ID, but the offset continues.
+		// The snapshot was saved again after a restart, which changes the replication ID but preserves the offset.
 		return span{least: h.Offset, most: c.Offset, estimate: c.Offset, known: true}
 	}
 	return span{}
@@ -133,7 +133,7 @@ func compareEnds(a, b Copy, h *Heartbeat) (order Order, proven bool) {
 		return x.yieldIfIdle(h, Older), false
 	case y.known && !x.known && a.AOF != nil:
 		return y.yieldIfIdle(h, Newer), false
-	case !x.known || !y.known: // such as a master's snapshot before Redis 7
+	case !x.known || !y.known: // for example, a master's snapshot before Redis 7
 	case x.least > y.most:
 		return Newer, true
 	case y.least > x.most:
@@ -142,11 +142,11 @@ func compareEnds(a, b Copy, h *Heartbeat) (order Order, proven bool) {
 		estimate = cmp.Compare(x.estimate, y.estimate)
 		ahead, behind := sorted(x, y)
 		if ahead.estimate-ahead.doubt <= behind.estimate && !behind.idle(h) {
-			// The lead may be nothing but expiries. Without a difference in keys, trust the file that has fewer of them.
+			// The lead may consist only of expiries. If the key counts are equal, prefer the file with fewer expiries.
 			return orderOf(cmp.Or(keys, cmp.Compare(y.doubt, x.doubt), estimate)), false
 		}
 		if h.Noisy && keys == 0 && behind.byAOF && !ahead.byAOF {
-			return behind.yieldIfIdle(h, orderOf(estimate)), false // the lead may be nothing but noise
+			return behind.yieldIfIdle(h, orderOf(estimate)), false // the lead may consist only of non-write commands
 		}
 	}
 	if keys != 0 && keys != estimate {
@@ -162,8 +162,8 @@ func sorted(x, y span) (ahead, behind span) {
 	return x, y
 }
 
-// yieldIfIdle compares with a copy that cannot be measured, such as a rewritten AOF. That copy is safe to prefer only if
-// this one ends with the heartbeat itself.
+// yieldIfIdle returns preferred if s ends at the heartbeat, and Unknown otherwise. Only then is it safe to prefer a copy that
+// cannot be measured, such as a rewritten AOF.
 func (s span) yieldIfIdle(h *Heartbeat, preferred Order) Order {
 	if s.idle(h) {
 		return preferred
@@ -171,7 +171,7 @@ func (s span) yieldIfIdle(h *Heartbeat, preferred Order) Order {
 	return Unknown
 }
 
-// idle reports whether a copy appears to end with the heartbeat itself.
+// idle reports whether the copy appears to contain no writes after the heartbeat.
 func (s span) idle(h *Heartbeat) bool { return s.estimate <= h.Offset+h.size()+PingSize }
 
 // Lacks reports whether a copy ends before the writes that preceded a heartbeat.

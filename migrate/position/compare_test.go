@@ -25,7 +25,7 @@ func TestCompareNeverProvesTheWrongOrder(t *testing.T) {
 					AOFs: map[string]AOF{"a": {Size: p.size, Offset: p.offset}, "b": {Size: lagging.size, Offset: lagging.offset}}}
 				n = p.heartbeat.size()
 				p.size += n
-			case kind > 3: // the others are PUBLISH
+			case kind > 3: // the remaining kinds model PUBLISH
 				p.size, p.writes = p.size+n, p.writes+1
 			}
 			p.offset += n

@@ -9,27 +9,26 @@ import (
 	"codis/router/resp"
 )
 
-// Heartbeat is the value of fence.HeartbeatKey. The leader writes it at a group's master, and it reaches replicas,
-// snapshots and append-only files like any other write. A copy with a later heartbeat has everything that a copy with an
-// earlier one has.
+// Heartbeat is the value of fence.HeartbeatKey. The leader writes it to a group's master, and it propagates to replicas, snapshots
+// and append-only files like any other write. A copy with a later heartbeat contains everything in a copy with an earlier one.
 type Heartbeat struct {
-	// Origin names the cluster and the group. Heartbeats of different origins have no order.
+	// Origin identifies the cluster and the group. Heartbeats of different origins are not comparable.
 	Origin string `json:"origin"`
 	// Epoch is the group's epoch. It increases whenever the master's process or replication ID changes.
 	Epoch uint64 `json:"epoch"`
 	// ReplID and Offset are the master's position just before the heartbeat.
 	ReplID string `json:"replid"`
 	Offset int64  `json:"offset"`
-	// AOFs has the servers' append-only files just before the heartbeat, by address. An AOF stores no offset, but grows
-	// by the same commands as the replication stream, so its size shows how much follows the heartbeat.
+	// AOFs describes each server's append-only file just before the heartbeat, by address. An AOF stores no offset, but it grows by
+	// the same commands as the replication stream, so its size shows how much data follows the heartbeat.
 	AOFs map[string]AOF `json:"aofs,omitempty"`
-	// Noisy says that the stream carries commands that no AOF stores, such as those of WAIT and PUBLISH.
+	// Noisy is true if the stream carries commands that no AOF stores, such as those caused by WAIT and PUBLISH.
 	Noisy bool `json:"noisy,omitempty"`
 	// Down lists the replicas that were down and disconnected from the master.
 	Down []string `json:"down,omitempty"`
 	// At is the leader's time in Unix milliseconds. It is only displayed.
 	At int64 `json:"at,omitempty"`
-	// Past has the last heartbeat under each earlier replication ID of this data, oldest first.
+	// Past lists the last heartbeat under each earlier replication ID of this data, oldest first.
 	Past []Point `json:"past,omitempty"`
 }
 
@@ -46,7 +45,7 @@ func Label(origin string, received uint64) string {
 	return string(text)
 }
 
-// ParseLabel returns the origin in a heartbeat or a Label, and the latter's cutover; zero values if there is none.
+// ParseLabel returns the origin stored in a heartbeat or label, and the cutover epoch stored in a label. Missing values are zero.
 func ParseLabel(value string) (origin string, received uint64) {
 	var l label
 	_ = json.Unmarshal([]byte(value), &l) // any other value has no origin
@@ -62,7 +61,7 @@ type AOF struct {
 	Offset int64 `json:"offset"`
 }
 
-// AOFOf reads a server's INFO. It returns nil if the server has no append-only file.
+// AOFOf extracts the AOF state from INFO. It returns nil if the server has no append-only file.
 func AOFOf(info resp.Info) *AOF {
 	if info["aof_enabled"] != "1" {
 		return nil
@@ -73,7 +72,7 @@ func AOFOf(info resp.Info) *AOF {
 // emptyBase is larger than a base file without keys, and smaller than one with a heartbeat.
 const emptyBase = 128
 
-// Empty reports whether there is no file, or one without any write.
+// Empty reports whether the file is missing or contains no writes.
 func (f *AOF) Empty() bool { return f == nil || f.Size <= emptyBase }
 
 // since returns how much the file has grown. ok is false if there is no file, or if it was rewritten.
@@ -87,7 +86,7 @@ func (f *AOF) since(then AOF) (growth int64, ok bool) {
 	return f.Size - then.Size, f.Size >= then.Size && f.Base <= then.Base
 }
 
-// ParseHeartbeat returns nil if the value is not a heartbeat.
+// ParseHeartbeat decodes a value of fence.HeartbeatKey. It returns nil if the value is not a heartbeat.
 func ParseHeartbeat(value string) *Heartbeat {
 	var h Heartbeat
 	if err := json.Unmarshal([]byte(value), &h); err != nil || h.Epoch == 0 {
@@ -110,7 +109,7 @@ func (h Heartbeat) NoisySince(earlier Heartbeat) bool {
 
 // String returns the value to store.
 func (h Heartbeat) String() string {
-	text, _ := json.Marshal(h) // strings and integers always have a JSON form
+	text, _ := json.Marshal(h) // cannot fail for strings and integers
 	return string(text)
 }
 

@@ -16,17 +16,17 @@ type Point struct {
 
 // Lineage describes the writes that a server is known to have.
 type Lineage struct {
-	// Current is the replication ID of a running master, which has every write under it. Empty for other servers.
+	// Current is the replication ID of a running master, which has every write under that ID. It is empty for other servers.
 	Current string
-	// Promoted is the promotion in that master's data.
+	// Promoted is the promotion epoch stored in the running master's data.
 	Promoted uint64
-	// Exact are the offsets up to which the server has earlier streams.
+	// Exact lists the offsets up to which the server has the writes of earlier replication IDs.
 	Exact []Point
-	// Heartbeat is the server's last heartbeat; nil if it has none.
+	// Heartbeat is the server's last heartbeat, or nil.
 	Heartbeat *Heartbeat
 }
 
-// Continue returns the Past of a heartbeat under replID that replaces h, which may be nil.
+// Continue returns the Past field for the heartbeat that succeeds h under replID. h may be nil.
 func (h *Heartbeat) Continue(replID string) []Point {
 	if h == nil {
 		return nil
@@ -67,13 +67,13 @@ func (l Lineage) Contains(c Copy) bool {
 	if h == nil {
 		return false
 	}
-	if c.Promoted > h.Epoch { // the copy followed a master that had written no heartbeat yet, which must still be running
+	if c.Promoted > h.Epoch { // the copy's master had not written a heartbeat yet, so it must be the running one
 		return c.Promoted == l.Promoted && Lineage{Exact: l.Exact}.Has(Point{h.ReplID, h.Offset})
 	}
 	if slices.ContainsFunc(l.heartbeats(), func(later Point) bool { return later.ReplID == h.ReplID && later.Offset > h.Offset }) {
 		return true // the copy ends before that heartbeat
 	}
-	c.Expired = 0 // their size is only an estimate
+	c.Expired = 0 // the size of the expiries is only an estimate
 	end := c.end(h)
 	return end.known && end.most <= h.Offset+h.size()+PingSize && l.Has(Point{h.ReplID, h.Offset})
 }

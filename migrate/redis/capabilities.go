@@ -12,77 +12,77 @@ import (
 	"codis/router/resp"
 )
 
-// Capabilities is what a server can do, how it is set, and what it allows this cluster's user. It is asked for when a
-// server is attached, and again when it has restarted. What a server does not tell is zero.
+// Capabilities describes a server's version, configuration and ACL restrictions. It is queried when the server is attached and
+// after each restart. Values that the server does not report are zero.
 type Capabilities struct {
-	// Product is "redis", or the first part of another server's own version field ("valkey" for valkey_version).
+	// Product is "redis", or the prefix of a fork's own version field, such as "valkey" for valkey_version.
 	Product string
-	// Version is redis_version, the version that the server is compatible with. Valkey always says 7.2.4 there, and has
-	// its own version in ProductVersion.
+	// Version is redis_version, the Redis version that the server is compatible with. Valkey always reports 7.2.4; its real version
+	// is in ProductVersion.
 	Version, ProductVersion string
-	// Port is the one that it listens on itself.
+	// Port is the server's own listening port.
 	Port int
-	// NoConfigFile says that it was started without one, so CONFIG REWRITE fails.
+	// NoConfigFile is true if the server was started without a config file, which makes CONFIG REWRITE fail.
 	NoConfigFile bool
-	// Modules are the names of its modules, sorted.
+	// Modules lists the names of the loaded modules in sorted order.
 	Modules []string
 	Settings
-	// Sentinels is how many Sentinels watch it.
+	// Sentinels is the number of Sentinels that monitor the server.
 	Sentinels int
-	// Denied is what its ACL forbids this cluster's user, of all that the cluster may need.
+	// Denied lists the commands that the cluster may need but the server's ACL forbids.
 	Denied []Denied
 }
 
-// Settings are those of its redis.conf that matter to the cluster.
+// Settings holds the redis.conf parameters that affect the cluster.
 type Settings struct {
-	// Known says that it lets us ask with CONFIG GET. MaxMemory and Policy are known in any case.
+	// Known is true if the server allows CONFIG GET. MaxMemory and Policy come from INFO and are always set.
 	Known bool
-	// MaxMemory is in bytes, 0 for no limit. Policy is what happens at the limit.
+	// MaxMemory is the memory limit in bytes, or 0 for no limit. Policy is the maxmemory-policy.
 	MaxMemory int64
 	Policy    string
 	Databases int
 	Durable   Durable
-	// MinReplicas is how many replicas a master needs to take writes.
+	// MinReplicas is the value of min-replicas-to-write.
 	MinReplicas int
-	// Backlog is how much of the history a master keeps for replicas, in bytes.
+	// Backlog is the size of the replication backlog in bytes.
 	Backlog int64
-	// MaxBulk is the longest value that it takes, and OutputLimit how many bytes of replies may wait on a connection; 0
-	// for no limit.
+	// MaxBulk is the maximum length of a value, and OutputLimit is the client output buffer limit. Both are in bytes; 0 means no
+	// limit.
 	MaxBulk, OutputLimit int64
-	// AnnounceIP and AnnouncePort are what a replica tells its master of itself, if they are set.
+	// AnnounceIP and AnnouncePort, if set, are the address that a replica advertises to its master.
 	AnnounceIP   string
 	AnnouncePort int
-	// HidesStale says that a replica refuses most commands while it has no link to its master.
+	// HidesStale is true if a replica rejects most commands while its replication link is down.
 	HidesStale bool
-	// Notifies says that it tells clients about writes.
+	// Notifies is true if keyspace notifications are enabled.
 	Notifies bool
-	// Syncs says that an append-only file, if there is one, is on the disk a second later.
+	// Syncs is true if the append-only file, when enabled, is fsynced at least once per second.
 	Syncs bool
 }
 
-// Durable says whether a server keeps its data on its disk.
+// Durable indicates whether a server persists its data to disk.
 type Durable uint8
 
 const (
-	// DurableUnknown: it does not let us ask.
+	// DurableUnknown means that the server denies CONFIG GET.
 	DurableUnknown Durable = iota
-	// DurableNo: it starts empty after it has ended.
+	// DurableNo means that the server restarts empty.
 	DurableNo
-	// DurableYes: it writes a log or snapshots.
+	// DurableYes means that the server writes an AOF or snapshots.
 	DurableYes
 )
 
-// Evicts says whether a server deletes keys that do not expire when it is full.
+// Evicts reports whether the server evicts keys without a TTL when it reaches maxmemory.
 func (s Settings) Evicts() bool { return s.MaxMemory > 0 && strings.HasPrefix(s.Policy, "allkeys-") }
 
-// settings says how each value of CONFIG GET is read.
+// settings maps each queried configuration parameter to its parser.
 var settings = []struct {
 	name string
 	read func(s *Settings, value string)
 }{
 	{"databases", func(s *Settings, value string) { s.Databases, _ = strconv.Atoi(value) }},
-	{"save", func(s *Settings, value string) { s.keeps(value != "") }},
-	{"appendonly", func(s *Settings, value string) { s.keeps(value == "yes") }},
+	{"save", func(s *Settings, value string) { s.notePersistence(value != "") }},
+	{"appendonly", func(s *Settings, value string) { s.notePersistence(value == "yes") }},
 	{"min-replicas-to-write", func(s *Settings, value string) { s.MinReplicas, _ = strconv.Atoi(value) }},
 	{"repl-backlog-size", func(s *Settings, value string) { s.Backlog = size(value) }},
 	{"proto-max-bulk-len", func(s *Settings, value string) { s.MaxBulk = size(value) }},
@@ -91,19 +91,19 @@ var settings = []struct {
 	{"replica-serve-stale-data", func(s *Settings, value string) { s.HidesStale = value == "no" }},
 	{"notify-keyspace-events", func(s *Settings, value string) { s.Notifies = value != "" }},
 	{"appendfsync", func(s *Settings, value string) { s.Syncs = value != "no" }},
-	// Such as "normal 0 0 0 slave 268435456 67108864 60 ...": the hard limit, the soft one, and its seconds.
+	// The value has the form "normal 0 0 0 slave 268435456 67108864 60 ...": class, hard limit, soft limit, seconds.
 	{"client-output-buffer-limit", func(s *Settings, value string) {
-		words := strings.Fields(value)
-		if at := slices.Index(words, "normal"); at >= 0 && at+2 < len(words) {
-			s.OutputLimit = size(words[at+1])
-			if soft := size(words[at+2]); soft > 0 && (s.OutputLimit == 0 || soft < s.OutputLimit) {
+		fields := strings.Fields(value)
+		if at := slices.Index(fields, "normal"); at >= 0 && at+2 < len(fields) {
+			s.OutputLimit = size(fields[at+1])
+			if soft := size(fields[at+2]); soft > 0 && (s.OutputLimit == 0 || soft < s.OutputLimit) {
 				s.OutputLimit = soft
 			}
 		}
 	}},
 }
 
-// readMemory reads what INFO memory says of the limit.
+// readMemory parses the memory limit and eviction policy from INFO memory.
 func (s *Settings) readMemory(info resp.Info) {
 	s.MaxMemory, s.Policy = info.Int("maxmemory"), info["maxmemory_policy"]
 }
@@ -113,7 +113,7 @@ func size(value string) int64 {
 	return n
 }
 
-func (s *Settings) keeps(yes bool) {
+func (s *Settings) notePersistence(yes bool) {
 	if yes {
 		s.Durable = DurableYes
 	} else if s.Durable == DurableUnknown {
@@ -121,32 +121,31 @@ func (s *Settings) keeps(yes bool) {
 	}
 }
 
-// Use is what the cluster needs a command for.
+// Use names the feature for which the cluster needs a command.
 type Use string
 
 const (
 	UseFailover Use = "failover"
-	// UseConfig: a server's role is kept over a restart, and its limits are set as those of the master that it replaces.
+	// UseConfig covers persisting a server's role across restarts and copying the old master's limits on promotion.
 	UseConfig Use = "configuration"
 	UseMove   Use = "moving slots"
-	// UseFollow: clients go on writing keys while these are copied.
+	// UseFollow covers reading the replication stream, which lets clients write to keys during their migration.
 	UseFollow Use = "moving slots while clients write"
 	UseGuard  Use = "restart-guard"
 )
 
-// Denied is a command that the server's ACL forbids.
+// Denied describes a command that the server's ACL forbids.
 type Denied struct {
 	Use Use
-	// Command is its name, with that of the subcommand if there is one. Key says that only the cluster's own keys are
-	// forbidden.
+	// Command is the command name, including any subcommand. Key is true if only access to the cluster's reserved keys is denied.
 	Command string
 	Key     bool
 }
 
-// UserRule is the rule for a user that may do all that the cluster needs.
+// UserRule is the ACL command that creates a user with every permission that the cluster needs.
 const UserRule = "ACL SETUSER codis on >PASSWORD ~* &* +@all"
 
-// needs are the commands that servers may forbid. GroupKey stands for all of the cluster's own keys.
+// needs lists the required commands that an ACL may forbid. GroupKey represents all reserved keys.
 var needs = []struct {
 	use  Use
 	args []string
@@ -174,10 +173,10 @@ var needs = []struct {
 	{UseMove, []string{"MSET", fence.ProbeKey, ""}},
 	{UseFollow, []string{"PUBLISH", "codis:stream", ""}},
 	{UseFollow, []string{"REPLCONF", "ACK", "0"}},
-	{UseFollow, []string{"PSYNC", "?", "-1"}}, // from Redis 7 on it is refused in a transaction, whatever the ACL says
+	{UseFollow, []string{"PSYNC", "?", "-1"}}, // Redis 7 and later reject PSYNC in a transaction regardless of the ACL
 }
 
-// AskCapabilities asks a server on an open connection. After an error the connection must be closed.
+// AskCapabilities queries a server's capabilities. After an error, the caller must close the connection.
 func AskCapabilities(ctx context.Context, c *resp.Client) (Capabilities, error) {
 	cmds := [][]string{{"EXEC"}, {"WATCH", fence.GroupKey}, {"UNWATCH"}, {"MULTI"}, {"DISCARD"}, {"INFO", "server"}, {"INFO", "memory"}, {"MODULE", "LIST"}}
 	for _, s := range settings {
@@ -200,20 +199,20 @@ func AskCapabilities(ctx context.Context, c *resp.Client) (Capabilities, error) 
 	caps.Sentinels = ReadSentinels(replies[len(cmds)-1])
 	for i, cmd := range cmds[:5] {
 		if key, denied := forbidden(replies[i]); denied {
-			caps.Denied = append(caps.Denied, Denied{Use: UseFailover, Command: nameOf(cmd), Key: key})
+			caps.Denied = append(caps.Denied, Denied{Use: UseFailover, Command: aclName(cmd), Key: key})
 		}
 	}
 	if replies[3].Err() != nil || replies[4].Err() != nil {
 		return caps, nil
 	}
-	denied, err := askDenied(ctx, c)
+	denied, err := queryDenied(ctx, c)
 	caps.Denied = append(caps.Denied, denied...)
 	return caps, err
 }
 
-// askDenied finds out what the server forbids, without doing any of it: it is all queued in a transaction, where the ACL
-// is applied at once, and then discarded. The commands are sent only when the transaction has begun for certain.
-func askDenied(ctx context.Context, c *resp.Client) ([]Denied, error) {
+// queryDenied finds the forbidden commands without executing any of them. It queues them in a transaction, where the ACL is checked
+// immediately, and then discards it. The commands are sent only after MULTI has succeeded.
+func queryDenied(ctx context.Context, c *resp.Client) ([]Denied, error) {
 	if _, err := c.Do(ctx, "MULTI"); err != nil {
 		return nil, err
 	}
@@ -231,14 +230,14 @@ func askDenied(ctx context.Context, c *resp.Client) ([]Denied, error) {
 	var all []Denied
 	for i, need := range needs {
 		if key, denied := forbidden(replies[i]); denied {
-			all = append(all, Denied{Use: need.use, Command: nameOf(need.args), Key: key})
+			all = append(all, Denied{Use: need.use, Command: aclName(need.args), Key: key})
 		}
 	}
 	return all, nil
 }
 
-// nameOf returns a command's name as ACL rules have it.
-func nameOf(args []string) string {
+// aclName returns a command's name as it appears in ACL rules.
+func aclName(args []string) string {
 	switch args[0] {
 	case "CLIENT", "CONFIG", "ACL", "MEMORY":
 		return strings.ToLower(args[0] + "|" + args[1])
@@ -246,16 +245,16 @@ func nameOf(args []string) string {
 	return strings.ToLower(args[0])
 }
 
-// forbidden says whether a reply is that of the ACL, and whether it is only about the keys.
+// forbidden reports whether a reply is an ACL error, and whether the error concerns only the keys.
 func forbidden(r resp.Reply) (key, denied bool) {
 	se := (*resp.ServerError)(nil)
-	if !errors.As(r.Err(), &se) || se.Code != "NOPERM" && !strings.Contains(se.Text, "NOPERM") { // EXEC says it in other words
+	if !errors.As(r.Err(), &se) || se.Code != "NOPERM" && !strings.Contains(se.Text, "NOPERM") { // EXEC wraps NOPERM in another error code
 		return false, false
 	}
 	return strings.Contains(se.Text, " key"), true
 }
 
-// Lacks says in words for people which rights are missing for a use; empty when there are none.
+// Lacks returns the ACL rules that are missing for a use, or "" if none are.
 func (c Capabilities) Lacks(use Use) string {
 	var commands []string
 	keys := ""
@@ -274,7 +273,7 @@ func (c Capabilities) Lacks(use Use) string {
 	return strings.Join(commands, " ")
 }
 
-// capabilitiesOf reads what INFO says of the version.
+// capabilitiesOf parses the product, version, port and config file from INFO.
 func capabilitiesOf(info resp.Info) Capabilities {
 	c := Capabilities{Product: "redis", Version: info["redis_version"], Port: int(info.Int("tcp_port"))}
 	if file, ok := info["config_file"]; ok {
@@ -301,13 +300,13 @@ func modulesOf(list resp.Reply) []string {
 	return names
 }
 
-// AtLeast says whether a server has what came with a version of Redis.
+// AtLeast reports whether the server is compatible with the given Redis version or a later one.
 func (c Capabilities) AtLeast(major, minor int) bool {
 	v, _ := ParseVersion(c.Version)
 	return !v.Less(Version{Major: major, Minor: minor})
 }
 
-// VersionText is the version for people: "7.0.15", "valkey 8.0.1 (redis 7.2.4)".
+// VersionText formats the version for display, such as "7.0.15" or "valkey 8.0.1 (redis 7.2.4)".
 func (c Capabilities) VersionText() string {
 	if c.ProductVersion == "" {
 		return c.Version
@@ -315,7 +314,7 @@ func (c Capabilities) VersionText() string {
 	return c.Product + " " + c.ProductVersion + " (redis " + c.Version + ")"
 }
 
-// OlderThan reports whether a server is of an older release series than another one, and so may not read its data.
+// OlderThan reports whether c belongs to an older release series than other, and so may be unable to load its data.
 func (c Capabilities) OlderThan(other Capabilities) bool {
 	own, theirs := c.Version, other.Version
 	if c.Product == other.Product && c.ProductVersion != "" {

@@ -9,7 +9,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-func mustAsk(tb testing.TB, t Target) Capabilities {
+func mustQuery(tb testing.TB, t Target) Capabilities {
 	tb.Helper()
 	c, err := Dial(tb.Context(), t)
 	if err != nil {
@@ -28,7 +28,7 @@ func TestCapabilities(t *testing.T) {
 	s := resptest.StartRedis(t, "--databases", "20", "--maxmemory", "30mb", "--maxmemory-policy", "allkeys-lru", "--appendonly", "yes",
 		"--min-replicas-to-write", "1", "--repl-backlog-size", "2mb", "--proto-max-bulk-len", "100mb", "--replica-serve-stale-data", "no",
 		"--client-output-buffer-limit", "normal", "8mb", "4mb", "10", "--notify-keyspace-events", "KEA")
-	c := mustAsk(t, target(s))
+	c := mustQuery(t, target(s))
 	want := Settings{Known: true, Databases: 20, MaxMemory: 30 << 20, Policy: "allkeys-lru", Durable: DurableYes, MinReplicas: 1, Backlog: 2 << 20,
 		MaxBulk: 100 << 20, OutputLimit: 4 << 20, HidesStale: true, Notifies: true, Syncs: true}
 	if c.Settings != want || !c.Evicts() {
@@ -38,19 +38,18 @@ func TestCapabilities(t *testing.T) {
 		t.Errorf("version %q, denied %v", c.Version, c.Denied)
 	}
 	if keys := s.Do(t, "DBSIZE"); keys != "0" {
-		t.Errorf("to ask has made %s keys", keys)
+		t.Errorf("the query created %s keys", keys)
 	}
 }
 
-// TestRights: what a user may not do is known without doing it, on masters and replicas.
-func TestRights(t *testing.T) {
+func TestDeniedCommandsAreDetectedWithoutRunningThem(t *testing.T) {
 	resptest.Needs(t, 6, 0)
 	t.Parallel()
 	master := resptest.StartRedis(t)
 	replica := master.StartReplica(t)
 	rule := strings.Fields(strings.Replace(UserRule, "PASSWORD", "pw", 1))
 	if !resptest.ServerVersion(t).AtLeast(6, 2) {
-		rule = slices.DeleteFunc(rule, func(word string) bool { return word == "&*" })
+		rule = slices.DeleteFunc(rule, func(arg string) bool { return arg == "&*" })
 	}
 	for _, s := range []*resptest.Server{master, replica} {
 		s.Do(t, rule...)
@@ -69,16 +68,16 @@ func TestRights(t *testing.T) {
 				set = append(set, "&*")
 			}
 			s.Do(t, set...)
-			c := mustAsk(t, Target{Addr: s.Addr, Auth: topology.Credentials{User: tc.name, Password: "pw"}})
+			c := mustQuery(t, Target{Addr: s.Addr, Auth: topology.Credentials{User: tc.name, Password: "pw"}})
 			if c.Lacks(UseFailover) != tc.failover || c.Lacks(UseConfig) != tc.config || c.Lacks(UseMove) != tc.move || c.Lacks(UseFollow) != tc.follow || c.Lacks(UseGuard) != tc.guard {
 				t.Errorf("%s: lacks %q, %q, %q, %q, %q", tc.name, c.Lacks(UseFailover), c.Lacks(UseConfig), c.Lacks(UseMove), c.Lacks(UseFollow), c.Lacks(UseGuard))
 			}
 		}
-		if c := mustAsk(t, Target{Addr: s.Addr, Auth: topology.Credentials{User: "codis", Password: "pw"}}); len(c.Denied) > 0 {
+		if c := mustQuery(t, Target{Addr: s.Addr, Auth: topology.Credentials{User: "codis", Password: "pw"}}); len(c.Denied) > 0 {
 			t.Errorf("%s is not enough: %v", UserRule, c.Denied)
 		}
 	}
 	if f := mustInspect(t, target(replica)); f.Role != RoleReplica || !f.LinkUp {
-		t.Errorf("to ask has changed the replica: %+v", f)
+		t.Errorf("the query changed the replica: %+v", f)
 	}
 }

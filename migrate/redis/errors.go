@@ -15,57 +15,54 @@ import (
 )
 
 var (
-	// ErrUnreachable is returned when no connection could be made or kept.
+	// ErrUnreachable is returned when the connection could not be established or was lost.
 	ErrUnreachable = errors.New("unreachable")
-	// ErrAuth is returned when the server wants a password and got none or a wrong
-	// one, or got one and has none set.
+	// ErrAuth is returned when the password is missing or wrong, or when one is sent to a server that has none.
 	ErrAuth = errors.New("authentication failed")
-	// ErrPermission is returned when the server's ACL forbids a command that is needed.
+	// ErrPermission is returned when the server's ACL forbids a required command.
 	ErrPermission = errors.New("permission denied")
-	// ErrRefused is returned when the server answers, but accepts no connections from
-	// here: protected mode, or too many clients.
+	// ErrRefused is returned when the server rejects the connection, for example because of protected mode or maxclients.
 	ErrRefused = errors.New("connection refused by the server")
-	// ErrLoading is returned when the server is still reading its data from disk.
+	// ErrLoading is returned when the server is still loading its data from disk.
 	ErrLoading = errors.New("loading")
 	// ErrBusy is returned when a script or a function blocks the server.
 	ErrBusy = errors.New("busy")
-	// ErrNotRedis is returned when what answers there is not a redis-server.
+	// ErrNotRedis is returned when the peer is not a redis-server.
 	ErrNotRedis = errors.New("not a redis-server")
 	// ErrClusterMode is returned when the server runs with cluster-enabled yes.
 	ErrClusterMode = errors.New("cluster mode is on")
-	// ErrSentinel is returned when a Sentinel answers there.
+	// ErrSentinel is returned when the peer is a Redis Sentinel.
 	ErrSentinel = errors.New("a sentinel")
 	// ErrVersion is returned when the server is older than MinVersion.
 	ErrVersion = errors.New("version too old")
-	// ErrCommand is returned when the server answered a command with an error for
-	// which there is no other sentinel here.
+	// ErrCommand is returned for an error reply that has no more specific sentinel error.
 	ErrCommand = errors.New("command failed")
 	// ErrNotMaster is returned when a replica is offered as a group's master.
 	ErrNotMaster = errors.New("not a master")
-	// ErrOtherMaster is returned when a replica follows a server other than the group's master.
+	// ErrOtherMaster is returned when a replica replicates from a server other than the group's master.
 	ErrOtherMaster = errors.New("replicates from another master")
-	// ErrDatabases is returned when a server has another number of databases than clients use.
+	// ErrDatabases is returned when a server's number of databases differs from the cluster's.
 	ErrDatabases = errors.New("databases differ")
-	// ErrHasKeys is returned when a server whose keys would be wiped is offered as a replica.
+	// ErrHasKeys is returned when attaching a server as a replica would wipe its keys.
 	ErrHasKeys = errors.New("not empty")
-	// ErrChain is returned when attaching would make a replica of a replica.
+	// ErrChain is returned when attaching would create a replica of a replica.
 	ErrChain = errors.New("chained replication")
 	// ErrSameServer is returned when a server is offered as its own replica.
 	ErrSameServer = errors.New("same server")
 	// ErrNoLink is returned when a replica has not connected to its master in time.
 	ErrNoLink = errors.New("replication link not up")
-	// ErrIncomplete is returned when a replica lacks keys of its master, though it has read all that this one has sent.
+	// ErrIncomplete is returned when a replica has caught up but still lacks some of its master's keys.
 	ErrIncomplete = errors.New("the copy lacks keys")
 )
 
-// Error says in words for people what is wrong with one server.
+// Error is a human-readable description of a problem with one server.
 type Error struct {
 	Addr string
-	// Kind is one of this package's sentinels.
+	// Kind is one of this package's sentinel errors.
 	Kind error
-	// Text says what is wrong, Hint what to do about it (may be empty).
+	// Text describes the problem. Hint, which may be empty, suggests a fix.
 	Text, Hint string
-	// Cause is what the network or the server said; may be nil.
+	// Cause is the underlying network or server error, or nil.
 	Cause error
 }
 
@@ -77,7 +74,7 @@ func (e *Error) Error() string {
 	return s
 }
 
-// Unwrap lets errors.Is find the sentinel as well as the cause.
+// Unwrap returns both the sentinel error and the cause.
 func (e *Error) Unwrap() []error {
 	if e.Cause == nil {
 		return []error{e.Kind}
@@ -87,7 +84,7 @@ func (e *Error) Unwrap() []error {
 
 const authHint = "set it with CODIS.GROUP ADD ... AUTH [user] password for a new group, CODIS.GROUP AUTH gid [user] password for an existing group, or CODIS.CONFIG SET backend-password for the whole cluster"
 
-// Explain turns what dialling or talking to a server returned into an *Error.
+// Explain converts a dial, I/O or server error into an *Error.
 func Explain(addr string, err error) error {
 	if own := (*Error)(nil); errors.As(err, &own) {
 		return err
@@ -119,15 +116,15 @@ func Explain(addr string, err error) error {
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE):
 		e.Text, e.Hint = "it closed the connection without a reply", "check that a redis-server listens there; if it requires TLS or a client certificate, see the settings backend-tls-*"
 	default:
-		// Error adds the address itself.
+		// Error.Error already prints the address.
 		e.Text = strings.TrimPrefix(err.Error(), addr+": ")
 		e.Hint = "check the address and the network, and that a redis-server listens there"
 	}
 	return e
 }
 
-// explainReply gives a meaning to an error reply. Redis's error codes are part of
-// its protocol. The text matters only where the code is just ERR.
+// explainReply classifies an error reply by its code, which is part of the Redis protocol. The message text is inspected only for
+// the generic ERR code.
 func explainReply(addr string, se *resp.ServerError) *Error {
 	e := &Error{Addr: addr, Cause: se}
 	text := strings.ToLower(se.Text)
@@ -153,7 +150,7 @@ func explainReply(addr string, se *resp.ServerError) *Error {
 			e.Kind, e.Text, e.Hint = ErrRefused, "it has reached its maxclients", "raise maxclients on the server, or close idle clients"
 		case strings.Contains(text, "without any password configured"), strings.Contains(text, "no password is set"):
 			e.Kind, e.Text, e.Hint = ErrAuth, "it has no password, but the cluster is configured with one", "set requirepass on the server, or clear the password: "+authHint
-		case strings.Contains(text, "invalid password"): // AUTH's only words before Redis 6
+		case strings.Contains(text, "invalid password"): // the AUTH error before Redis 6
 			e.Kind, e.Text, e.Hint = ErrAuth, "wrong password", authHint
 		}
 	}

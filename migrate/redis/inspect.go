@@ -13,13 +13,11 @@ import (
 	"codis/router/resp"
 )
 
-// masterProbeTimeout bounds the request to a replica's master. The master's address
-// may mean nothing on this host, and then the request only costs time.
+// masterProbeTimeout bounds the query to a replica's master, whose address may not be reachable from this host.
 const masterProbeTimeout = time.Second
 
-// Inspect asks a server who it is, and whether it can be used at all. If it answers
-// but can't be used, the error (an *Error) comes with the facts that it gave.
-// Inspect changes nothing on the server.
+// Inspect identifies a server and checks that the cluster can use it. If the server responds but is unusable, Inspect returns its
+// facts along with an *Error. It does not modify the server.
 func Inspect(ctx context.Context, t Target) (Facts, error) {
 	c, err := Dial(ctx, t)
 	if err != nil {
@@ -32,7 +30,7 @@ func Inspect(ctx context.Context, t Target) (Facts, error) {
 		return f, err
 	}
 	if f.Role == RoleReplica {
-		askMaster(ctx, t, &f)
+		queryMaster(ctx, t, &f)
 	} else {
 		AskReserved(ctx, c, &f)
 	}
@@ -42,14 +40,14 @@ func Inspect(ctx context.Context, t Target) (Facts, error) {
 	return f, nil
 }
 
-// Seen is what Inspect returns for one server.
+// Seen is the result of inspecting one server.
 type Seen struct {
 	Facts
 	Err error
 }
 
-// InspectAll inspects servers side by side, since one whose host is gone takes as long as a dial may. The answers are in the
-// order of the targets.
+// InspectAll inspects servers concurrently, because an unreachable host takes a full dial timeout. The results are in the order of
+// targets.
 func InspectAll(ctx context.Context, targets []Target) []Seen {
 	seen := make([]Seen, len(targets))
 	var all sync.WaitGroup
@@ -60,8 +58,8 @@ func InspectAll(ctx context.Context, targets []Target) []Seen {
 	return seen
 }
 
-// Ask asks a server on an open connection who it is, in one round trip. Of its capabilities it asks the version and the limit of its memory only. Its
-// errors are like those of Inspect.
+// Ask queries a server's facts in one round trip. Of the capabilities, it fills in only the version and the memory limit. It
+// returns the same errors as Inspect.
 func Ask(ctx context.Context, c *resp.Client) (Facts, error) {
 	addr, sent := c.Addr(), time.Now()
 	replies, err := c.Pipeline(ctx, []string{"PING"}, []string{"INFO"})
@@ -71,8 +69,8 @@ func Ask(ctx context.Context, c *resp.Client) (Facts, error) {
 	}
 	ping, info := replies[0], replies[1]
 	if err := info.Err(); err != nil {
-		// INFO is answered even while loading and while the master is away. So an error
-		// here is about access or a blocking script. Otherwise this is no redis-server.
+		// INFO works even while the server is loading or its master is down. An error therefore means denied access, a blocking
+		// script, or a peer that is not a redis-server.
 		e := Explain(addr, err).(*Error)
 		if e.Kind == ErrCommand {
 			e.Kind, e.Hint = ErrNotRedis, "check that a redis-server listens there"
@@ -84,12 +82,11 @@ func Ask(ctx context.Context, c *resp.Client) (Facts, error) {
 	if usec := fields.Int("server_time_usec"); usec > 0 {
 		f.ClockSkew, f.ClockKnown = time.UnixMicro(usec).Sub(sent.Add(rtt/2)), true
 	}
-	return f, usable(f, fields, ping.Err())
+	return f, checkUsable(f, fields, ping.Err())
 }
 
-// usable returns why a server can't be used, the most telling reason first; nil when
-// it can.
-func usable(f Facts, info resp.Info, ping error) error {
+// checkUsable returns the most specific reason why a server cannot be used, or nil.
+func checkUsable(f Facts, info resp.Info, ping error) error {
 	switch version, ok := ParseVersion(f.Version); {
 	case info["redis_mode"] == "sentinel", info["server_mode"] == "sentinel":
 		return &Error{Addr: f.Addr, Kind: ErrSentinel, Text: "it is a Sentinel, not a data server",
@@ -113,8 +110,8 @@ func usable(f Facts, info resp.Info, ping error) error {
 	case ErrLoading, ErrBusy, ErrAuth, ErrRefused:
 		return e
 	}
-	// -MASTERDOWN is a replica that waits for its master, which the facts say
-	// better. Others (PING forbidden or renamed) don't matter: INFO was answered.
+	// MASTERDOWN means that a replica is waiting for its master, which the facts already show. Other errors, such as a forbidden or
+	// renamed PING, are harmless because INFO succeeded.
 	return nil
 }
 
@@ -123,8 +120,7 @@ func notRedis(addr string) *Error {
 		Hint: "check the address: INFO has no redis_version and role"}
 }
 
-// IsCodis recognizes this program by the fields that it adds to INFO: a node that is
-// given as a backend would forward requests to itself.
+// IsCodis reports whether an INFO reply comes from a Codis node. A node attached as a backend would forward requests to itself.
 func IsCodis(info resp.Info) bool {
 	for field := range info {
 		if strings.HasPrefix(field, "codis_") {
@@ -134,10 +130,9 @@ func IsCodis(info resp.Info) bool {
 	return false
 }
 
-// askMaster asks a replica's master, at the address that the replica has for it.
-// Names and addresses of one server differ from host to host, but its run ID does
-// not. If the master can't be asked, the fields stay empty.
-func askMaster(ctx context.Context, t Target, f *Facts) {
+// queryMaster fills in the run ID and role of a replica's master, using the address that the replica reports. The run ID identifies
+// a server even when its address differs between hosts. If the master is unreachable, both fields stay empty.
+func queryMaster(ctx context.Context, t Target, f *Facts) {
 	ctx, cancel := context.WithTimeout(ctx, masterProbeTimeout)
 	defer cancel()
 	t.Addr = f.MasterAddr
@@ -154,8 +149,8 @@ func askMaster(ctx context.Context, t Target, f *Facts) {
 	f.MasterRunID, f.MasterRole = master.RunID, master.Role
 }
 
-// ReadEpoch reads the value of the group's key. It returns 0 if there is no key, or
-// if a replica without its master does not return it.
+// ReadEpoch parses the value of fence.GroupKey. It returns 0 if the key does not exist or a disconnected replica refuses to serve
+// it.
 func ReadEpoch(r resp.Reply) (uint64, error) {
 	if err := r.Err(); err != nil {
 		if se := (*resp.ServerError)(nil); errors.As(err, &se) && se.Code == "MASTERDOWN" {
@@ -169,8 +164,8 @@ func ReadEpoch(r resp.Reply) (uint64, error) {
 	return strconv.ParseUint(r.Text(), 10, 64)
 }
 
-// AskReserved adds the permanent reserved keys to a server's facts. A key that cannot be read counts as absent: the first
-// promotion will report the problem.
+// AskReserved adds the values of the permanent reserved keys to f. An unreadable key is treated as absent; the first promotion will
+// report the problem.
 func AskReserved(ctx context.Context, c *resp.Client, f *Facts) {
 	if r, err := c.Pipeline(ctx, []string{"GET", fence.GroupKey}, []string{"GET", fence.HeartbeatKey}); err == nil {
 		f.Promoted, _ = ReadEpoch(r[0])
@@ -187,44 +182,41 @@ func AskRunID(ctx context.Context, c *resp.Client) (string, error) {
 	return resp.ParseInfo(info.Text())["run_id"], nil
 }
 
-// Facts is what a server said about itself at one moment.
+// Facts is a snapshot of what a server reports about itself.
 type Facts struct {
-	// Addr is where it was asked.
+	// Addr is the address that was queried.
 	Addr string
-	// RunID changes with each start of the process.
+	// RunID changes every time the process starts.
 	RunID string
 	Capabilities
 	Replication
-	// MasterRunID and MasterRole are what the server at MasterAddr said when it was
-	// asked from here; empty when that address could not be asked.
+	// MasterRunID and MasterRole are reported by the server at MasterAddr. They are empty if it is unreachable from this node.
 	MasterRunID string
 	MasterRole  Role
-	// Loading says that it reads its data from disk: Keys are not complete.
+	// Loading is true while the server loads its data from disk, in which case Keys is incomplete.
 	Loading        bool
 	ClusterEnabled bool
-	// Keys is the number of keys by database; databases without keys are absent. Memory is
-	// what the server uses, in bytes.
+	// Keys is the number of keys in each non-empty database. Memory is used_memory in bytes.
 	Keys   map[int]int64
 	Memory int64
-	// VolatileKeys counts the keys with a TTL, and VolatileHashes the hashes that have a field with one.
+	// VolatileKeys counts the keys with a TTL, and VolatileHashes counts the hashes with field TTLs.
 	VolatileKeys, VolatileHashes int64
-	// Followers are the replicas that follow it or are about to, as it knows them.
+	// Followers lists the addresses of the connected replicas, including those that are still synchronizing.
 	Followers []string
-	// ClockSkew is the server's clock minus this node's. It may be wrong by half a
-	// round trip. ClockKnown is false for servers before 6.2, whose INFO has no clock.
+	// ClockSkew is the server's clock minus this node's, accurate to half a round trip. ClockKnown is false before Redis 6.2, whose
+	// INFO does not include the time.
 	ClockSkew  time.Duration
 	ClockKnown bool
-	// Promoted is the epoch in the group's key of a master: that of the last promotion that
-	// the master or its predecessor has obeyed, in this cluster or another one. It is
-	// 0 when there is no key.
+	// Promoted is the epoch stored in a master's fence.GroupKey, or 0 if there is none. It identifies the last promotion applied to
+	// this data, possibly by another cluster.
 	Promoted uint64
-	// HasHeartbeat says that a master has fence.HeartbeatKey.
+	// HasHeartbeat is true if a master has fence.HeartbeatKey.
 	HasHeartbeat bool
-	// Label names the cluster and group of a master's data; empty if it has none.
+	// Label identifies the cluster and group that a master's data belongs to. It is empty if the data is unlabeled.
 	Label string
 }
 
-// TotalKeys is the number of keys in all databases.
+// TotalKeys returns the number of keys in all databases.
 func (f Facts) TotalKeys() int64 { return sum(f.Keys) }
 
 func sum(byDatabase map[int]int64) (total int64) {
@@ -234,7 +226,7 @@ func sum(byDatabase map[int]int64) (total int64) {
 	return total
 }
 
-// ClientKeys leaves out the reserved keys that a server keeps after it has been in a group.
+// ClientKeys returns the number of keys, excluding the permanent reserved keys.
 func (f Facts) ClientKeys() int64 {
 	n := f.TotalKeys()
 	if f.Promoted != 0 {
@@ -246,8 +238,7 @@ func (f Facts) ClientKeys() int64 {
 	return max(0, n)
 }
 
-// ParseFacts reads the fields of INFO. They come from a socket, so nothing in them
-// is trusted. Missing fields stay zero.
+// ParseFacts parses an INFO reply, which it treats as untrusted input. Missing fields stay zero.
 func ParseFacts(addr string, info resp.Info) Facts {
 	f := Facts{
 		Addr: addr, RunID: info["run_id"], Capabilities: capabilitiesOf(info), Memory: info.Int("used_memory"),
@@ -255,7 +246,7 @@ func ParseFacts(addr string, info resp.Info) Facts {
 		Loading:        info["loading"] == "1",
 		ClusterEnabled: info["cluster_enabled"] == "1" || info["redis_mode"] == "cluster",
 		Keys:           ParseKeyspace(info),
-		Followers:      followers(info, func(map[string]string) bool { return true }),
+		Followers:      replicaAddrs(info, func(map[string]string) bool { return true }),
 	}
 	f.readMemory(info)
 	f.VolatileKeys = sum(keyspaceField(info, "expires"))
@@ -263,7 +254,7 @@ func ParseFacts(addr string, info resp.Info) Facts {
 	return f
 }
 
-// ParseKeyspace reads fields such as db0:keys=1,expires=0,avg_ttl=0.
+// ParseKeyspace returns the key count of each non-empty database, from INFO fields such as db0:keys=1,expires=0,avg_ttl=0.
 func ParseKeyspace(info resp.Info) map[int]int64 { return keyspaceField(info, "keys") }
 
 // keyspaceField returns the positive values of one field of the keyspace section, by database.

@@ -44,14 +44,14 @@ func TestInspectMasterAndReplica(t *testing.T) {
 		t.Errorf("replica: got %d databases", g.Databases)
 	}
 
-	t.Run("its master is gone", func(t *testing.T) {
+	t.Run("master is down", func(t *testing.T) {
 		m.Kill()
 		resptest.WaitFor(t, "the link to break", func() bool { return !mustInspect(t, target(r)).LinkUp })
 		if g := mustInspect(t, target(r)); g.MasterRunID != "" {
 			t.Errorf("got %+v", g)
 		}
 	})
-	t.Run("and it serves no stale data", func(t *testing.T) {
+	t.Run("master is down and stale reads are disabled", func(t *testing.T) {
 		r.Do(t, "CONFIG", "SET", "replica-serve-stale-data", "no")
 		if g := mustInspect(t, target(r)); g.Role != RoleReplica || g.LinkUp {
 			t.Errorf("got %+v", g)
@@ -67,10 +67,10 @@ func TestInspectAccess(t *testing.T) {
 	locked.Do(t, "ACL", "SETUSER", "modest", "on", ">pw", "~*", "+ping", "+info")
 	locked.Do(t, "ACL", "SETUSER", "blind", "on", ">pw", "~*", "+ping")
 	for _, tc := range []struct {
-		name   string
-		target Target
-		kind   error
-		words  []string
+		name       string
+		target     Target
+		kind       error
+		substrings []string
 	}{
 		{"no password needed", target(open), nil, nil},
 		{"password not needed but given", withPassword(open, "", "secret"), ErrAuth, []string{"has no password", "CODIS.GROUP AUTH"}},
@@ -83,7 +83,7 @@ func TestInspectAccess(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			f, err := Inspect(t.Context(), tc.target)
-			resptest.WantError(t, err, tc.kind, append(tc.words, tc.target.Addr)...)
+			resptest.WantError(t, err, tc.kind, append(tc.substrings, tc.target.Addr)...)
 			if err == nil && f.Role != RoleMaster {
 				t.Errorf("got %+v", f)
 			}
@@ -101,13 +101,13 @@ func TestInspectClusterMode(t *testing.T) {
 	}
 }
 
-func TestInspectBusyHungAndGone(t *testing.T) {
+func TestInspectBusyHungAndStoppedServer(t *testing.T) {
 	t.Parallel()
 	s := resptest.StartRedis(t, "--busy-reply-threshold", "10")
 	c := s.Client(t)
-	ended := make(chan struct{})
-	go func() { // ends with SCRIPT KILL below
-		defer close(ended)
+	done := make(chan struct{})
+	go func() { // stopped by SCRIPT KILL below
+		defer close(done)
 		_, _ = c.Do(context.WithoutCancel(t.Context()), "EVAL", "while true do end", "0")
 	}()
 	resptest.WaitFor(t, "the script to block", func() bool {
@@ -117,7 +117,7 @@ func TestInspectBusyHungAndGone(t *testing.T) {
 	_, err := Inspect(t.Context(), target(s))
 	resptest.WantError(t, err, ErrBusy, "SCRIPT KILL")
 	s.Do(t, "SCRIPT", "KILL")
-	<-ended
+	<-done
 
 	s.Pause(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
@@ -133,7 +133,7 @@ func TestInspectMaxClients(t *testing.T) {
 	t.Parallel()
 	s := resptest.StartRedis(t)
 	keep := s.Client(t)
-	resptest.WaitFor(t, "all other clients to be gone", func() bool {
+	resptest.WaitFor(t, "all other clients to disconnect", func() bool {
 		if _, err := keep.Do(t.Context(), "CONFIG", "SET", "maxclients", "1"); err != nil {
 			t.Fatal(err)
 		}
@@ -146,14 +146,14 @@ func TestInspectMaxClients(t *testing.T) {
 	})
 }
 
-func TestInspectStrangers(t *testing.T) {
+func TestInspectClassifiesUnusablePeers(t *testing.T) {
 	t.Parallel()
 	denied := "-DENIED Redis is running in protected mode because protected mode is enabled.\r\n"
 	for _, tc := range []struct {
-		name  string
-		fake  *resptest.Scripted
-		kind  error
-		words []string
+		name       string
+		fake       *resptest.Scripted
+		kind       error
+		substrings []string
 	}{
 		{"loading", resptest.FakeInfo(t, "-LOADING Redis is loading the dataset in memory\r\n", "redis_version:7.0.0", "role:master", "loading:1"), ErrLoading, []string{"loading"}},
 		{"loading by PING only", resptest.FakeInfo(t, "-LOADING Redis is loading the dataset in memory\r\n", "redis_version:7.0.0", "role:master"), ErrLoading, nil},
@@ -171,7 +171,7 @@ func TestInspectStrangers(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			_, err := Inspect(t.Context(), Target{Addr: tc.fake.Addr})
-			resptest.WantError(t, err, tc.kind, tc.words...)
+			resptest.WantError(t, err, tc.kind, tc.substrings...)
 		})
 	}
 }

@@ -1,6 +1,5 @@
-// Package redis knows one redis-server or valkey-server: how to connect to it, what it says of itself (Inspect), and what
-// its errors mean. It changes no data there. Package probe watches servers over time, and package failover gives them
-// their roles.
+// Package redis connects to a single redis-server or valkey-server, inspects it, and classifies its errors. It does not modify
+// data. Package probe monitors servers over time, and package failover assigns their roles.
 package redis
 
 import (
@@ -16,7 +15,7 @@ import (
 	"codis/router/secure"
 )
 
-// Target is a redis-server and the credentials for it.
+// Target holds the address and credentials of a redis-server.
 type Target struct {
 	// Addr is host:port.
 	Addr string
@@ -26,17 +25,15 @@ type Target struct {
 }
 
 const (
-	// dialTimeout and callTimeout bound one step of an operation that a person waits
-	// for. The caller's context may set a shorter limit.
+	// dialTimeout and callTimeout bound each step of an interactive operation. The caller's context may set a shorter limit.
 	dialTimeout = 3 * time.Second
 	callTimeout = 5 * time.Second
-	// ClientName is the name of such connections in a server's CLIENT LIST. They are
-	// not named codis:<node>, because a barrier ends connections with such names, and
-	// these may go on.
+	// ClientName identifies connections opened by Dial in CLIENT LIST. It differs from codis:<node> so that barriers do not kill
+	// these connections.
 	ClientName = "codis-tool"
 )
 
-// Dial connects and logs in, for an operation that someone waits for.
+// Dial connects and authenticates, with timeouts suitable for an interactive operation.
 func Dial(ctx context.Context, t Target) (*resp.Client, error) {
 	c, err := Connect(ctx, resp.ClientOptions{
 		Addr: t.Addr, User: t.Auth.User, Password: t.Auth.Password, Name: ClientName, TLS: t.TLS,
@@ -48,13 +45,11 @@ func Dial(ctx context.Context, t Target) (*resp.Client, error) {
 	return c, nil
 }
 
-// Connect is resp.Dial, but goes on if the server only refuses CLIENT SETNAME. The
-// name only helps people who read CLIENT LIST. That a user may not set it, or that a
-// script blocks the server, is no reason to fail.
+// Connect is like resp.Dial, but ignores a rejected CLIENT SETNAME. The name is only informational, so a denied permission or a
+// blocking script is no reason to fail.
 //
-// The command is sent alone, and its reply is awaited. A server in protected mode or
-// at its maxclients answers the first command, whatever it is, and closes the
-// connection. In a pipeline that answer would be lost with the connection.
+// The command is not pipelined. A server in protected mode or at maxclients replies to the first command with an error and closes
+// the connection, and a pipeline would lose that reply.
 func Connect(ctx context.Context, o resp.ClientOptions) (*resp.Client, error) {
 	name := o.Name
 	o.Name = ""
@@ -73,13 +68,12 @@ func Connect(ctx context.Context, o resp.ClientOptions) (*resp.Client, error) {
 	return c, nil
 }
 
-// TargetFor returns a server of a group with its credentials: the group's own, or
-// else those of the cluster's settings.
+// TargetFor returns the Target for a server of a group. It uses the group's credentials if it has any, and the cluster's otherwise.
 func TargetFor(s *topology.State, group int, addr string) Target {
 	return NewTarget(s, addr, s.Groups[group].Auth)
 }
 
-// NewTarget is TargetFor with a group's own credentials, nil for none.
+// NewTarget is like TargetFor, but takes the group's credentials directly; own may be nil.
 func NewTarget(s *topology.State, addr string, own *topology.Credentials) Target {
 	t := Target{Addr: addr, TLS: secure.ToServers(s.Settings.Text), Auth: topology.Credentials{
 		User: s.Settings.Text("backend-user"), Password: s.Settings.Text("backend-password"),
@@ -101,9 +95,8 @@ func Targets(s *topology.State) []Target {
 	return targets
 }
 
-// EndConnections ends the connections of nodes that have no lease any more, at one
-// server: what they sent before may still wait in the server's buffers. It returns
-// how many connections it has ended.
+// EndConnections kills the given nodes' connections to a server and returns the number killed. It is used for nodes whose leases
+// have expired, because their earlier requests may still be in the server's buffers.
 func EndConnections(ctx context.Context, t Target, nodes []string) (int, error) {
 	if len(nodes) == 0 {
 		return 0, nil
@@ -113,20 +106,20 @@ func EndConnections(ctx context.Context, t Target, nodes []string) (int, error) 
 		return 0, fmt.Errorf("close connections of unreachable nodes: %w", err)
 	}
 	defer c.Close()
-	return endConnections(ctx, c, nodes)
+	return killConnections(ctx, c, nodes)
 }
 
-// endConnections is EndConnections on an open connection.
-func endConnections(ctx context.Context, c *resp.Client, nodes []string) (int, error) {
+// killConnections is like EndConnections, but uses an open connection.
+func killConnections(ctx context.Context, c *resp.Client, nodes []string) (int, error) {
 	if len(nodes) == 0 {
 		return 0, nil
 	}
-	ended, err := c.EndNamed(ctx, func(name string) bool {
+	killed, err := c.EndNamed(ctx, func(name string) bool {
 		owner, ok := fence.ParseOwner(name)
 		return ok && slices.Contains(nodes, owner.Node)
 	})
 	if err != nil {
 		return 0, fmt.Errorf("close connections of unreachable nodes: %w", Explain(c.Addr(), err))
 	}
-	return ended, nil
+	return killed, nil
 }

@@ -124,8 +124,7 @@ func TestTargets(t *testing.T) {
 	}
 }
 
-// TestEndConnections: those of the silent nodes and no others.
-func TestEndConnections(t *testing.T) {
+func TestOnlyTheNamedNodesConnectionsAreKilled(t *testing.T) {
 	t.Parallel()
 	s := resptest.StartRedis(t)
 	dialNamed := func(name string) *resp.Client {
@@ -136,14 +135,14 @@ func TestEndConnections(t *testing.T) {
 		t.Cleanup(func() { c.Close() })
 		return c
 	}
-	silent, token, other, alike := dialNamed("codis:n1"), dialNamed("codis:n1@77"), dialNamed("codis:n2"), dialNamed("codis:n11")
+	expired, token, other, alike := dialNamed("codis:n1"), dialNamed("codis:n1@77"), dialNamed("codis:n2"), dialNamed("codis:n11")
 	tool := dialNamed("tool")
-	if n, err := endConnections(t.Context(), tool, []string{"n1"}); err != nil || n != 2 {
-		t.Errorf("%d ended, %v", n, err)
+	if n, err := killConnections(t.Context(), tool, []string{"n1"}); err != nil || n != 2 {
+		t.Errorf("%d killed, %v", n, err)
 	}
-	for name, c := range map[string]*resp.Client{"n1": silent, "n1@77": token} {
+	for name, c := range map[string]*resp.Client{"n1": expired, "n1@77": token} {
 		if _, err := c.Do(t.Context(), "PING"); err == nil {
-			t.Errorf("%s lives", name)
+			t.Errorf("%s is still connected", name)
 		}
 	}
 	for name, c := range map[string]*resp.Client{"n2": other, "n11": alike, "tool": tool} {

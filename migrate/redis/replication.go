@@ -13,53 +13,48 @@ import (
 // Replication is the replication section of a server's INFO.
 type Replication struct {
 	Role Role
-	// ReplID names the history of writes that Offset counts in bytes: two servers
-	// with the same ReplID have the same data up to the smaller Offset.
+	// ReplID identifies the replication stream, and Offset is the position in it in bytes. Two servers with the same ReplID have
+	// the same data up to the smaller Offset.
 	ReplID string
 	Offset int64
-	// ReplID2 names the history that this server had before its last promotion, or
-	// before it followed a promoted server. Up to Offset2 its data belongs to that
-	// history, too. It is empty when there is none.
+	// ReplID2 is the replication ID before the last promotion of this server or its master, or empty. The data up to Offset2 is
+	// also valid under that ID.
 	ReplID2 string
 	Offset2 int64
-	// Priority is the replica-priority that the operator has set: the lowest is
-	// promoted first, 0 never.
+	// Priority is the replica-priority setting. The lowest value is promoted first, and 0 is never promoted.
 	Priority int
-	// IdleFor is how long a replica's link has brought nothing; 0 when the link is
-	// down.
+	// IdleFor is the time since a replica last received data from its master, or 0 if the link is down.
 	IdleFor time.Duration
-	// MasterAddr is host:port as the replica was told it; the host may be a name
-	// or an address that means nothing elsewhere. Empty on a master.
+	// MasterAddr is the host:port that the replica is configured with, which may not be reachable from other hosts. It is empty on
+	// a master.
 	MasterAddr string
-	// LinkUp says that the replica is connected to its master and past its sync.
+	// LinkUp is true if the replica is connected to its master and has finished its initial synchronization.
 	LinkUp bool
-	// LinkDownFor is how long the link has been down; 0 when it is up or this is not
-	// known. NeverUp says that the link to this master has never been up.
+	// LinkDownFor is how long the link has been down, or 0 if it is up or the duration is unknown. NeverUp is true if the link to
+	// this master has never been up.
 	LinkDownFor time.Duration
 	NeverUp     bool
-	// Syncing says that a full copy is asked for or under way. A replica that its
-	// master refuses (wrong masterauth) asks over and over, and says so between
-	// its attempts. SyncRead and SyncTotal are the copy's bytes, 0 when the server
-	// does not know: a diskless copy has no known size.
+	// Syncing is true if a full resynchronization is requested or in progress. A replica with a wrong masterauth retries endlessly
+	// and reports this between attempts. SyncRead and SyncTotal measure the transfer in bytes and are 0 if unknown, as the total is
+	// for a diskless transfer.
 	Syncing             bool
 	SyncRead, SyncTotal int64
-	// Replicas is the number of servers that follow this one.
+	// Replicas is the number of connected replicas.
 	Replicas int
-	// Rejected counts the replicated commands that a replica has answered with an error. Emptied says that it has dropped
-	// its data for a full resynchronization that failed, but still reports its old replication ID. Both need all of INFO.
+	// Rejected counts the replicated commands that failed on a replica. Emptied is true if the replica dropped its data for a full
+	// resynchronization that failed, but still reports its old replication ID. Both fields require the full INFO output.
 	Rejected int64
 	Emptied  bool
 }
 
-// ParseReplication reads the fields of INFO replication. Missing or strange
-// fields give zero values: the bytes come from a socket.
+// ParseReplication parses INFO replication. Missing or malformed fields yield zero values.
 func ParseReplication(info resp.Info) Replication {
 	r := Replication{
 		ReplID:   info["master_replid"],
 		Replicas: int(info.Int("connected_slaves")),
 	}
 	if other := info["master_replid2"]; strings.Trim(other, "0") != "" {
-		// The field is the first offset that is not common.
+		// second_repl_offset is the first offset that the two streams do not share.
 		r.ReplID2, r.Offset2 = other, info.Int("second_repl_offset")-1
 	}
 	switch info["role"] {
@@ -68,15 +63,14 @@ func ParseReplication(info resp.Info) Replication {
 		r.Offset = info.Int("master_repl_offset")
 	case "slave", "replica":
 		r.Role = RoleReplica
-		// This is what the replica has applied. Its master_repl_offset is about the
-		// stream to its own replicas.
+		// slave_repl_offset is the applied offset. A replica's master_repl_offset describes the stream to its own replicas.
 		r.Offset = info.Int("slave_repl_offset")
 		r.MasterAddr = net.JoinHostPort(info["master_host"], info["master_port"])
 		r.LinkUp = info["master_link_status"] == "up"
 		r.Syncing = info["master_sync_in_progress"] == "1"
 		r.Rejected = info.Int("unexpected_error_replies")
 		r.Emptied = !r.LinkUp && r.Offset <= 1 && info.Int("master_repl_offset") > 1 && info["run_id"] != "" && len(ParseKeyspace(info)) == 0
-		r.Priority = 100 // Redis's default, for a server that does not say
+		r.Priority = 100 // the Redis default, used if the field is missing
 		if text, ok := info["slave_priority"]; ok {
 			r.Priority, _ = strconv.Atoi(text)
 		}
@@ -93,15 +87,15 @@ func ParseReplication(info resp.Info) Replication {
 	return r
 }
 
-// Followers returns the replicas that a master's WAIT may count, as host:port: those that are past their copy and tell how far
-// they are. What only reads the stream, as a move of slots does, tells nothing. Both are as the replica has announced them, or
-// as the master sees its connection.
+// Followers returns the host:port of each replica that WAIT may count: one that is online and acknowledges offsets. Stream readers
+// such as slot migrations acknowledge offset 0 and are excluded. The address is the one that the replica announced, or else that of
+// its connection.
 func Followers(info resp.Info) []string {
-	return followers(info, func(fields map[string]string) bool { return fields["state"] == "online" && fields["offset"] != "0" })
+	return replicaAddrs(info, func(fields map[string]string) bool { return fields["state"] == "online" && fields["offset"] != "0" })
 }
 
-// followers returns the replicas that are chosen by their fields.
-func followers(info resp.Info, chosen func(fields map[string]string) bool) []string {
+// replicaAddrs returns the addresses of the replicas whose INFO fields satisfy keep.
+func replicaAddrs(info resp.Info, keep func(fields map[string]string) bool) []string {
 	var list []string
 	for i := range info.Int("connected_slaves") {
 		fields := map[string]string{}
@@ -109,15 +103,15 @@ func followers(info resp.Info, chosen func(fields map[string]string) bool) []str
 			name, value, _ := strings.Cut(field, "=")
 			fields[name] = value
 		}
-		if chosen(fields) {
+		if keep(fields) {
 			list = append(list, net.JoinHostPort(fields["ip"], fields["port"]))
 		}
 	}
 	return list
 }
 
-// neverUp is longer than any link was down, in seconds. If a link was never up,
-// servers before 7.0 count from 1970, and newer ones say -1.
+// neverUp is a downtime in seconds that no real link reaches. For a link that was never up, servers before 7.0 report the time
+// since 1970, and newer ones report -1.
 const neverUp = 1_000_000_000
 
 // linkDownFor returns 0 and true for a link that was never up.
@@ -136,15 +130,12 @@ func AskReplication(ctx context.Context, c *resp.Client) (Replication, error) {
 	return ParseReplication(resp.ParseInfo(reply.Text())), nil
 }
 
-// Role is a redis-server's part in replication, as it says itself.
+// Role is the replication role that a server reports.
 type Role uint8
 
 const (
-	// RoleUnknown is the role of a server that has not said it.
 	RoleUnknown Role = iota
-	// RoleMaster takes writes.
 	RoleMaster
-	// RoleReplica follows another server.
 	RoleReplica
 )
 
@@ -159,5 +150,5 @@ func (r Role) String() string {
 	}
 }
 
-// WritesNeed is the setting for how many replicas a master needs to accept writes. Every version since 2.8 knows this name.
+// WritesNeed is the legacy name of min-replicas-to-write, which every version since Redis 2.8 accepts.
 const WritesNeed = "min-slaves-to-write"

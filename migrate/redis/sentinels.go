@@ -2,11 +2,11 @@ package redis
 
 import "codis/router/resp"
 
-// AskSentinels asks how many Sentinels watch a server, and ReadSentinels reads the reply: each is subscribed to this
-// channel at every server that it watches.
+// AskSentinels is the command that counts the Sentinels monitoring a server. Each Sentinel subscribes to this channel on every
+// server that it monitors.
 var AskSentinels = []string{"PUBSUB", "NUMSUB", "__sentinel__:hello"}
 
-// ReadSentinels returns 0 for a server that does not tell.
+// ReadSentinels parses the reply to AskSentinels. It returns 0 if the command failed.
 func ReadSentinels(r resp.Reply) int {
 	if r.Err() != nil || len(r.Array) != 2 {
 		return 0

@@ -8,11 +8,11 @@ import (
 	"codis/migrate/fence"
 )
 
-// watching are the commands of clients that look at a server, and not at its data.
-var watching = []string{"info", "config", "config|get", "client", "client|list", "slowlog", "slowlog|get", "latency", "latency|latest", "role", "command", "null"}
+// monitoringCommands are the commands that inspect a server without accessing its data.
+var monitoringCommands = []string{"info", "config", "config|get", "client", "client|list", "slowlog", "slowlog|get", "latency", "latency|latest", "role", "command", "null"}
 
-// Users reads a server's CLIENT LIST. It returns the clients that may use its data, as address and last command: all but
-// replicas, Sentinels, monitoring and this cluster's own connections.
+// Users parses CLIENT LIST output and returns the address and last command of each client that may access data. It excludes
+// replicas, Sentinels, monitoring tools and the cluster's own connections.
 func Users(list string) (users []string) {
 	for line := range strings.Lines(list) {
 		fields := map[string]string{}
@@ -21,7 +21,7 @@ func Users(list string) (users []string) {
 			fields[name] = value
 		}
 		switch command := strings.ToLower(fields["cmd"]); {
-		case strings.ContainsAny(fields["flags"], "SMO"), slices.Contains(watching, command):
+		case strings.ContainsAny(fields["flags"], "SMO"), slices.Contains(monitoringCommands, command):
 		case strings.HasPrefix(fields["name"], "codis"), strings.HasPrefix(fields["name"], "sentinel-"):
 		case strings.HasPrefix(fields["name"], "listener:") && strings.Contains(fields["name"], "@"): // a node's subscriptions
 		default:
@@ -31,7 +31,7 @@ func Users(list string) (users []string) {
 	return users
 }
 
-// AskUsers returns the Users of a server.
+// AskUsers runs CLIENT LIST on a server and returns the result of Users.
 func AskUsers(ctx context.Context, t Target) ([]string, error) {
 	list, err := clientList(ctx, t)
 	return Users(list), err

@@ -5,8 +5,7 @@ import (
 	"testing"
 )
 
-// TestUsers tells clients that use the data of a server from those that only look at it.
-func TestUsers(t *testing.T) {
+func TestUsersExcludesMonitoringClients(t *testing.T) {
 	t.Parallel()
 	const list = `id=3 addr=10.0.0.7:41234 fd=8 name= age=12 idle=0 flags=N db=0 sub=0 psub=0 multi=-1 qbuf=0 qbuf-free=32768 obl=0 oll=0 omem=0 events=r cmd=ping
 id=4 addr=10.0.0.8:41235 fd=9 name= age=12 idle=0 flags=S db=0 cmd=replconf

@@ -6,36 +6,35 @@ import (
 	"strings"
 )
 
-// MinVersion is the oldest redis-server that may be attached: 5.0 has RESTORE
-// ABSTTL, UNLINK, REPLICAOF, PSYNC2's second replication ID and scripts that
-// replicate by effect; everything newer has a fallback.
+// MinVersion is the oldest redis-server that may be attached. Redis 5.0 has RESTORE ABSTTL, UNLINK, REPLICAOF, PSYNC2 and script
+// effects replication. All newer features have fallbacks.
 var MinVersion = Version{Major: 5}
 
-// Version is a redis_version (or valkey_version). The zero value is unknown.
+// Version is a parsed redis_version or valkey_version. The zero value means unknown.
 type Version struct{ Major, Minor, Patch int }
 
-// ParseVersion reads as much of "7.0.15" as there is; junk after the numbers
-// ("255.255.255-dev", "8.0.0~rc1") is ignored. ok is false without a major number.
+// ParseVersion parses a version such as "7.0.15". The minor and patch numbers are optional, and suffixes such as "-dev" or "~rc1"
+// are ignored. ok is false if there is no major number.
 func ParseVersion(s string) (v Version, ok bool) {
 	parts := []*int{&v.Major, &v.Minor, &v.Patch}
-	for i, word := range strings.SplitN(s, ".", len(parts)) {
+	for i, part := range strings.SplitN(s, ".", len(parts)) {
 		end := 0
-		for end < len(word) && word[end] >= '0' && word[end] <= '9' {
+		for end < len(part) && part[end] >= '0' && part[end] <= '9' {
 			end++
 		}
-		n, err := strconv.Atoi(word[:end])
+		n, err := strconv.Atoi(part[:end])
 		if err != nil {
 			break
 		}
 		*parts[i], ok = n, true
-		if end < len(word) {
+		if end < len(part) {
 			break
 		}
 	}
 	return v, ok
 }
 
-// Less says whether v is older than w.
+// Less reports whether v is older than w.
 func (v Version) Less(w Version) bool {
 	if v.Major != w.Major {
 		return v.Major < w.Major
@@ -46,8 +45,8 @@ func (v Version) Less(w Version) bool {
 	return v.Patch < w.Patch
 }
 
-// OlderSeries says whether v is of an older series than w. Within a series, which is named by the first two numbers, Redis
-// keeps its file formats.
+// OlderSeries reports whether v has a lower major.minor version than w. Redis does not change its file formats within such a
+// series.
 func (v Version) OlderSeries(w Version) bool {
 	v.Patch, w.Patch = 0, 0
 	return v.Less(w)

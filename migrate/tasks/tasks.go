@@ -1,6 +1,5 @@
-// Package tasks runs what a leader has to do. Its caller decides, from the present state, which tasks there should be, and
-// is asked again whenever something may have changed. A Runner sees to the rest: of tasks with the same key only one runs
-// at a time, and one that has failed is tried again after a wait that grows. What the tasks are is up to the caller.
+// Package tasks runs the leader's background work. The caller derives the desired tasks from the current state, and is called again
+// whenever that state may have changed. A Runner runs at most one task per key and retries failures with exponential backoff.
 package tasks
 
 import (
@@ -12,19 +11,19 @@ import (
 	"time"
 )
 
-// ErrStale is returned by a task that found the state changed, so that it is not to be done any more. The caller is asked
-// again soon, and it is no failure.
+// ErrStale is returned by a task that a state change has made obsolete. It does not count as a failure, and the decide function
+// runs again soon.
 var ErrStale = errors.New("the state has changed")
 
-// Config says how often a Runner asks and tries again.
+// Config sets a Runner's polling and retry intervals.
 type Config struct {
-	// Tick is the longest time until the caller is asked again.
+	// Tick is the maximum interval between calls to the decide function.
 	Tick time.Duration
-	// Backoff is the wait after a first failure. It doubles with each further one, up to MaxBackoff.
+	// Backoff is the delay after the first failure. It doubles with each further failure, up to MaxBackoff.
 	Backoff, MaxBackoff time.Duration
 }
 
-// Validate returns what is wrong, and changes nothing.
+// Validate returns an error if the intervals are not positive or are inconsistent.
 func (c Config) Validate() error {
 	if c.Tick <= 0 || c.Backoff <= 0 || c.MaxBackoff < c.Backoff {
 		return fmt.Errorf("tasks: Tick %v, Backoff %v and MaxBackoff %v must be positive, and MaxBackoff at least Backoff", c.Tick, c.Backoff, c.MaxBackoff)
@@ -32,30 +31,30 @@ func (c Config) Validate() error {
 	return nil
 }
 
-// Task is one thing to do.
+// Task is a unit of work identified by Key.
 type Task[K comparable] struct {
 	Key K
-	// Rest is how long after a success no task with this key starts.
+	// Rest is the delay after a success before another task with this key may start.
 	Rest time.Duration
-	// Do runs on a goroutine of its own. It must return soon after ctx has ended.
+	// Do runs on its own goroutine and must return promptly when ctx is done.
 	Do func(ctx context.Context) error
 }
 
-// Runner runs tasks. It is used for one term of a leader.
+// Runner runs tasks for the duration of one leader term.
 type Runner[K comparable] struct {
 	cfg    Config
 	work   sync.WaitGroup
-	wake   chan struct{} // one slot: something has changed, or a task has ended
-	next   time.Time     // when the loop asks again at the latest; only the loop's goroutine uses it
-	mu     sync.Mutex    // guards what follows
+	wake   chan struct{} // capacity one; signals a state change or a finished task
+	next   time.Time     // deadline for the next call to decide; used only by Run's goroutine
+	mu     sync.Mutex    // guards the fields below
 	active map[K]bool
 	waits  map[K]wait
 }
 
-// wait says when a key may be used again.
+// wait records when a key's next task may start.
 type wait struct {
 	until time.Time
-	// backoff is the wait after the last failure; 0 after a success.
+	// backoff is the delay after the last failure, or 0 after a success.
 	backoff time.Duration
 }
 
@@ -64,9 +63,9 @@ func New[K comparable](cfg Config) *Runner[K] {
 	return &Runner[K]{cfg: cfg, wake: make(chan struct{}, 1), active: map[K]bool{}, waits: map[K]wait{}}
 }
 
-// Run calls decide until ctx ends: at once, then whenever one of the channels has a value, a task has ended, a wait is over,
-// or Tick has passed. decide runs on this goroutine and calls Start for all that is to be done at that moment. Run returns
-// when all tasks have ended.
+// Run calls decide immediately, and again whenever a channel receives a value, a task finishes, a delay expires or Tick elapses.
+// decide runs on the calling goroutine and calls Start for each task that should run. Run returns once ctx is done and all tasks
+// have finished.
 func (r *Runner[K]) Run(ctx context.Context, decide func(ctx context.Context), changed ...<-chan struct{}) {
 	defer r.work.Wait()
 	for _, ch := range changed {
@@ -77,7 +76,7 @@ func (r *Runner[K]) Run(ctx context.Context, decide func(ctx context.Context), c
 	for ctx.Err() == nil {
 		r.next = time.Now().Add(r.cfg.Tick)
 		decide(ctx)
-		r.forget()
+		r.prune()
 		timer.Reset(time.Until(r.next))
 		select {
 		case <-ctx.Done():
@@ -98,7 +97,7 @@ func (r *Runner[K]) forward(ctx context.Context, changed <-chan struct{}) {
 	}
 }
 
-// Wake has decide called again soon. It does not block, and any goroutine may call it.
+// Wake schedules another call to decide. It does not block and is safe for concurrent use.
 func (r *Runner[K]) Wake() {
 	select {
 	case r.wake <- struct{}{}:
@@ -106,7 +105,7 @@ func (r *Runner[K]) Wake() {
 	}
 }
 
-// Start starts a task, unless one with its key is under way or has to wait. Only decide may call it.
+// Start starts a task, unless its key is active or still delayed. Only decide may call it.
 func (r *Runner[K]) Start(ctx context.Context, t Task[K]) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -121,13 +120,13 @@ func (r *Runner[K]) Start(ctx context.Context, t Task[K]) {
 	}
 	r.active[t.Key] = true
 	r.work.Go(func() {
-		r.ended(t, t.Do(ctx))
+		r.finished(t, t.Do(ctx))
 		r.Wake()
 	})
 }
 
-// ended notes when the task's key may be used again.
-func (r *Runner[K]) ended(t Task[K], err error) {
+// finished records a task's result and the time at which its key may start again.
+func (r *Runner[K]) finished(t Task[K], err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.active, t.Key)
@@ -144,15 +143,15 @@ func (r *Runner[K]) ended(t Task[K], err error) {
 	r.waits[t.Key] = w
 }
 
-// forget drops waits that ended so long ago that their task is not wanted any more.
-func (r *Runner[K]) forget() {
+// prune drops delays that expired long ago, because their tasks are evidently no longer wanted.
+func (r *Runner[K]) prune() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	long := time.Now().Add(-2 * max(r.cfg.Tick, r.cfg.MaxBackoff))
 	maps.DeleteFunc(r.waits, func(key K, w wait) bool { return !r.active[key] && w.until.Before(long) })
 }
 
-// Active returns the keys of the tasks that are under way.
+// Active returns the keys of the running tasks.
 func (r *Runner[K]) Active() map[K]bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

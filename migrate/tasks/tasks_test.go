@@ -11,7 +11,7 @@ import (
 
 var testConfig = Config{Tick: time.Minute, Backoff: time.Second, MaxBackoff: 3 * time.Second}
 
-// run runs tasks until the test's body has returned.
+// run runs r until body returns.
 func run(decide func(context.Context), r *Runner[string], body func(), changed ...<-chan struct{}) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
@@ -24,12 +24,12 @@ func run(decide func(context.Context), r *Runner[string], body func(), changed .
 	<-ended
 }
 
-func TestFailureIsTriedAgainLaterAndLater(t *testing.T) {
+func TestRetriesBackOff(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name string
 		err  error
-		want []time.Duration // between the beginnings
+		want []time.Duration // intervals between starts
 	}{
 		{"failure", errors.New("no"), []time.Duration{time.Second, 2 * time.Second, 3 * time.Second, 3 * time.Second}},
 		{"stale", ErrStale, []time.Duration{time.Second / 4, time.Second / 4, time.Second / 4}},
@@ -38,17 +38,17 @@ func TestFailureIsTriedAgainLaterAndLater(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := New[string](testConfig)
-				begun := make(chan time.Time, 10)
+				started := make(chan time.Time, 10)
 				task := Task[string]{Key: "a", Rest: 10 * time.Second, Do: func(context.Context) error {
-					begun <- time.Now()
+					started <- time.Now()
 					return c.err
 				}}
 				run(func(ctx context.Context) { r.Start(ctx, task) }, r, func() {
-					last := <-begun
+					last := <-started
 					for i, want := range c.want {
-						now := <-begun
+						now := <-started
 						if got := now.Sub(last); got != want {
-							t.Errorf("beginning %d came %v after the one before, want %v", i+2, got, want)
+							t.Errorf("start %d came %v after the previous one, want %v", i+2, got, want)
 						}
 						last = now
 					}
@@ -62,14 +62,14 @@ func TestOneTaskForEachKey(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := New[string](testConfig)
-		var begun, asked atomic.Int32
+		var started, decisions atomic.Int32
 		release := make(chan struct{})
 		changed := make(chan struct{}, 1)
 		decide := func(ctx context.Context) {
-			asked.Add(1)
+			decisions.Add(1)
 			for _, key := range []string{"a", "b", "a"} {
 				r.Start(ctx, Task[string]{Key: key, Rest: time.Hour, Do: func(context.Context) error {
-					begun.Add(1)
+					started.Add(1)
 					<-release
 					return nil
 				}})
@@ -79,22 +79,21 @@ func TestOneTaskForEachKey(t *testing.T) {
 			synctest.Wait()
 			changed <- struct{}{}
 			synctest.Wait()
-			if begun.Load() != 2 || asked.Load() != 2 {
-				t.Errorf("%d tasks begun after %d questions, want 2 after 2", begun.Load(), asked.Load())
+			if started.Load() != 2 || decisions.Load() != 2 {
+				t.Errorf("%d tasks started after %d decisions, want 2 after 2", started.Load(), decisions.Load())
 			}
 			if active := r.Active(); !active["a"] || !active["b"] || len(active) != 2 {
 				t.Errorf("active: %v, want a and b", active)
 			}
 			close(release)
 			synctest.Wait()
-			if asked.Load() < 3 || len(r.Active()) != 0 {
-				t.Errorf("%d questions, %d active after the end of the tasks", asked.Load(), len(r.Active()))
+			if decisions.Load() < 3 || len(r.Active()) != 0 {
+				t.Errorf("%d decisions, %d active after the tasks finished", decisions.Load(), len(r.Active()))
 			}
 		}, changed)
 	})
 }
 
-// TestRunWaitsForTasks: what was begun as the leader must not go on when Run has returned.
 func TestRunWaitsForTasks(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -103,7 +102,7 @@ func TestRunWaitsForTasks(t *testing.T) {
 		run(func(ctx context.Context) {
 			r.Start(ctx, Task[string]{Key: "a", Do: func(ctx context.Context) error {
 				<-ctx.Done()
-				time.Sleep(time.Second) // it has something to tidy up
+				time.Sleep(time.Second) // simulates slow cleanup
 				ended.Store(true)
 				return ctx.Err()
 			}})
@@ -114,7 +113,7 @@ func TestRunWaitsForTasks(t *testing.T) {
 	})
 }
 
-func TestWaitsAreForgotten(t *testing.T) {
+func TestExpiredDelaysArePruned(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := New[string](testConfig)
@@ -126,7 +125,7 @@ func TestWaitsAreForgotten(t *testing.T) {
 			first = false
 		}, r, func() { time.Sleep(10 * time.Minute) })
 		if len(r.waits) != 0 {
-			t.Errorf("%d waits are kept for a task that nobody wants", len(r.waits))
+			t.Errorf("%d delays are kept for an unwanted task", len(r.waits))
 		}
 	})
 }
