@@ -14,8 +14,8 @@ import (
 	"codis/raftstore/topology"
 )
 
-// adopt records the nodes and addresses at which the servers' directories are now, and reports whether any has changed.
-// It starts and removes nothing, so it also runs while the automation is paused.
+// adopt records the current node and address of each server's directory, and reports whether any has changed. It starts and removes
+// nothing, so it also runs while the automation is paused.
 func (t *term) adopt(ctx context.Context, v View) (moved bool, err error) {
 	moves := v.moves()
 	if len(moves) == 0 {
@@ -56,7 +56,7 @@ func (v View) moves() (moves []topology.ServerMove) {
 	}
 	var displaced []*topology.ServerMove
 	for i, move := range moves {
-		if used[move.Addr] { // such as by a machine that had this host before and is still down
+		if used[move.Addr] { // for example by a machine that had this host before and is still down
 			displaced = append(displaced, &moves[i])
 		}
 		used[move.Addr] = true
@@ -76,7 +76,7 @@ func (v View) attached(m topology.ManagedServer) bool {
 	return attached
 }
 
-// holder returns the node that should run a server: the recorded one, unless it cannot and another has the directory.
+// holder returns the node that should run a server: the recorded one, unless it cannot and another node has the directory.
 func (v View) holder(m topology.ManagedServer) string {
 	if _, up := v.Reports[m.Node]; up && !v.orphaned(m) {
 		return m.Node
@@ -101,7 +101,7 @@ func (v View) holder(m topology.ManagedServer) string {
 	return m.Node
 }
 
-// expireAwaited gives up on the awaited nodes after server-replace-after, and otherwise describes the wait.
+// expireAwaited removes nodes that have not rejoined within server-replace-after, and describes the wait for the others.
 func (t *term) expireAwaited(ctx context.Context, s *topology.State, now time.Time) (waiting []string) {
 	since, grace := map[string]time.Time{}, s.Settings.Duration("server-replace-after")
 	for _, id := range s.Fleet.Awaited {

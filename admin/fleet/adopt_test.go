@@ -24,7 +24,7 @@ func TestWhenServersMove(t *testing.T) {
 	}
 	for _, tt := range []struct {
 		name   string
-		claim  supervisor.Claim // of node c, for server b
+		claim  supervisor.Claim // node c's claim on server b
 		change func(View)
 		want   string
 	}{

@@ -79,7 +79,7 @@ func (v View) beginTrial(r ConfigChange) (Change, error) {
 	return changeTo(l, ""), nil
 }
 
-// awaitConfig waits until the running servers among these have the current settings, and describes those that do not.
+// awaitConfig waits until the running servers have applied the current settings, and describes those that have not.
 func (c *Controller) awaitConfig(ctx context.Context, servers []topology.ManagedServer) []string {
 	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
 	defer cancel()

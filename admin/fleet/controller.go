@@ -32,7 +32,7 @@ const (
 	blockedAfter = 5 * time.Second
 	retryAfter   = time.Second
 	failAfter    = 30 * time.Second
-	// stallAfter is when a full sync stops holding back the syncs of other groups.
+	// stallAfter is how long a full sync may delay the syncs of other groups.
 	stallAfter = time.Hour
 )
 
@@ -47,7 +47,7 @@ type Operations struct {
 	Rebalance func(context.Context, topology.Task) (balanced bool, err error)
 }
 
-// Config holds what a Controller depends on.
+// Config holds the dependencies of a Controller.
 type Config struct {
 	Store *raftstore.Store
 	// Reports returns the last reports of the nodes that have a lease, without blocking. Survey requests new ones.
@@ -72,7 +72,7 @@ type Controller struct {
 
 // Progress is the outcome of the last round.
 type Progress struct {
-	// Activity lists what is being done or awaited, and Blocked what needs an operator.
+	// Activity lists the steps in progress and the pending conditions. Blocked lists the problems that need an operator.
 	Activity, Blocked []string
 	gone              map[string]bool
 }
@@ -95,14 +95,14 @@ func (c *Controller) View() View {
 	return View{State: c.cfg.Store.State(), Reports: c.cfg.Reports(), Health: c.cfg.Health(), gone: c.Progress().gone, held: c.cfg.Held}
 }
 
-// term is the working state of one leadership. Losing it only restarts timers.
+// term is the controller's state during one leadership term. Losing it only restarts timers.
 type term struct {
 	*Controller
 	ops   Operations
 	began time.Time
-	// down and unready say since when, by server ID.
+	// down and unready hold the time at which each server entered that condition, by server ID.
 	down, unready map[string]time.Time
-	// awaited says since when, by node ID.
+	// awaited holds the time at which the wait for each node started, by node ID.
 	awaited map[string]time.Time
 	// failedStarts is keyed by address, so that the next attempt uses another port.
 	failedStarts map[string]failedStart
@@ -120,7 +120,7 @@ type failedStep struct {
 	err         error
 }
 
-// Run reconciles until ctx ends, which it must when leadership is lost.
+// Run reconciles until ctx is done. The caller must cancel ctx when leadership is lost.
 func (c *Controller) Run(ctx context.Context, ops Operations) {
 	changed, unsubscribe := c.cfg.Store.Subscribe()
 	defer unsubscribe()
@@ -158,7 +158,7 @@ func (t *term) observe(v View, now time.Time) View {
 		unready[m.ID] = cmp.Or(t.unready[m.ID], now)
 		diskFull := v.Reports[m.Node].DiskFull // the server may run, but cannot finish a sync
 		v.stalled[m.ID] = diskFull || now.Sub(unready[m.ID]) > stallAfter
-		// A crash loop does not reset the timer, but a process that exists is never given up for being slow or loading.
+		// A crash loop does not reset the timer, but a running process is never replaced for being slow or loading.
 		failed := diskFull || !h.State.Alive() && status.PID == 0
 		if failed || status.Error != "" {
 			down[m.ID] = cmp.Or(t.down[m.ID], now)
@@ -264,7 +264,7 @@ func (t *term) takeSteps(ctx context.Context, v View, c plan.Cluster, steps []pl
 	}
 }
 
-// postponed is a condition that a step waits for without a limit.
+// postponed wraps a condition for which a step waits indefinitely.
 type postponed struct{ error }
 
 func (c *Controller) commit(ctx context.Context, command topology.Command) error {

@@ -63,7 +63,7 @@ func changeTo(l topology.Layout, format string, args ...any) Change {
 	return Change{LayoutSet: topology.LayoutSet{Layout: l, Note: fmt.Sprintf(format, args...)}}
 }
 
-// simulate adds the steps of a change, and refuses one that does not fit.
+// simulate adds the expected steps to a change, and returns an error if the layout does not fit.
 func (v View) simulate(change Change) (Change, error) {
 	c := v.with(change.Layout).cluster()
 	steps, err := plan.Simulate(c)
@@ -182,7 +182,7 @@ func (v View) memoryShare() (least int64) {
 	return least
 }
 
-// machineOf is the same for nodes that share their memory.
+// machineOf returns a name that is equal for nodes on the same machine, which share its memory.
 func machineOf(n topology.Node) string {
 	if host := hostOf(n.Addr); !net.ParseIP(host).IsLoopback() {
 		return host
@@ -228,7 +228,7 @@ func (v View) members() []topology.ManagedServer {
 	return slices.DeleteFunc(slices.Clone(v.State.Fleet.Servers), func(m topology.ManagedServer) bool { return m.Phase != topology.ServerMember })
 }
 
-// Cancel ends the running task. Completed steps are not undone, except that the previous number of replicas applies again.
+// Cancel cancels the running task. Completed steps are not undone, but the previous number of replicas applies again.
 func (v View) Cancel() (Change, error) {
 	l := v.State.Fleet.Layout
 	if !l.Task.Running() {
@@ -265,7 +265,7 @@ func (v View) Drain(r Drain) (Change, error) {
 	return change, nil
 }
 
-// Undrain ends a drain.
+// Undrain cancels a node's drain.
 func (v View) Undrain(node string) (Change, error) {
 	if _, drained := v.State.Fleet.Drains[node]; !drained {
 		return changeTo(v.State.Fleet.Layout, ""), nil

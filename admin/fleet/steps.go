@@ -18,7 +18,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// execute takes one step. Each is safe to repeat, or to abandon halfway.
+// execute executes one step. Every step is safe to repeat or to interrupt.
 func (t *term) execute(ctx context.Context, v View, c plan.Cluster, step plan.Step) error {
 	s := v.State
 	m, _ := s.Fleet.Server(step.Server)
@@ -67,7 +67,7 @@ func (t *term) create(ctx context.Context, v View, m topology.ManagedServer) err
 	}
 }
 
-// makeMaster ends the isolation of a server that has never been in a group.
+// makeMaster gives the master role to a new server, which starts as a suspended replica.
 func (t *term) makeMaster(ctx context.Context, m topology.ManagedServer) error {
 	if err := t.cfg.Store.Confirm(ctx); err != nil {
 		return err
@@ -98,7 +98,7 @@ func (t *term) detach(ctx context.Context, v View, m topology.ManagedServer) err
 	s, g := v.State, v.State.Groups[m.Group]
 	replicas := min(max(s.Fleet.Replicas, int(s.Settings.Int("durability-replicas"))), len(g.Servers)-2)
 	if v.orphaned(m) && v.Condition(m) == plan.Unavailable {
-		replicas = 0 // it contributes nothing
+		replicas = 0 // it holds no usable copy
 	}
 	verdict := failover.Assess(ctx, s, g.ID, failover.Step{Action: failover.StepDetach, Addr: m.Addr, Replicas: replicas, Durable: true}, v.Health)
 	if verdict.Refusal != nil {
@@ -134,7 +134,7 @@ func (t *term) deleteGroup(ctx context.Context, s *topology.State, g topology.Gr
 		err := t.commit(ctx, command)
 		for _, server := range g.Servers {
 			if err == nil && server.Addr != g.Master {
-				_ = failover.Release(ctx, redis.TargetFor(s, g.ID, server.Addr)) // it has no data that depends on this
+				_ = failover.Release(ctx, redis.TargetFor(s, g.ID, server.Addr)) // best effort: the group has no data left
 			}
 		}
 		return err

@@ -13,10 +13,10 @@ import (
 	"codis/raftstore/topology"
 )
 
-// track commits at most one change of the layout that follows from what has happened.
+// track updates the layout to reflect finished trials, drains, jobs and restarts. It commits at most one change per call.
 func (t *term) track(ctx context.Context, v View) error {
 	l := v.State.Fleet.Layout
-	if l.Trial.Server != "" && t.trial.TryLock() { // its leader failed
+	if l.Trial.Server != "" && t.trial.TryLock() { // left over from a previous leader
 		defer t.trial.Unlock()
 		l.Trial = topology.ConfigTrial{}
 		return t.setLayout(ctx, l, "")
@@ -47,7 +47,8 @@ func undrained(l topology.Layout, node string) topology.Layout {
 	return l
 }
 
-// trackRestart follows one restart: nodes stop reading from the replica, its node replaces the process, and it syncs.
+// trackRestart advances one server's restart: nodes stop reading from the replica, its node replaces the process, and it
+// resynchronizes.
 func (t *term) trackRestart(ctx context.Context, v View) error {
 	l := v.State.Fleet.Layout
 	m, _ := v.State.Fleet.Server(l.Task.Restarting)
@@ -73,14 +74,14 @@ func (t *term) trackRestart(ctx context.Context, v View) error {
 	return t.setLayout(ctx, l, "")
 }
 
-// restartPostponed reports whether the group has lost the redundancy for an ordered restart, so that MayStop refuses it. The
-// order must then be withdrawn, because it holds back every new server.
+// restartPostponed reports whether the group has lost the redundancy for a requested restart, so that MayStop refuses it. The
+// request must then be withdrawn, because it blocks every new server.
 func (v View) restartPostponed(m topology.ManagedServer) bool {
 	ordered := v.State.Fleet.Task.RunID
 	return ordered != "" && v.Status(m).RunID == ordered && v.needed(m, nil)
 }
 
-// trackZones gives each server the zone of its node.
+// trackZones sets each server's zone to that of its node.
 func (t *term) trackZones(ctx context.Context, s *topology.State) error {
 	for _, m := range s.Fleet.Servers {
 		g, zone := s.Groups[m.Group], s.Nodes[m.Node].Zone
@@ -121,7 +122,7 @@ func (t *term) abandon(ctx context.Context, v View, m topology.ManagedServer) er
 	wanted := f.Manages(m.Group) || !exists && slices.Contains(f.Task.Add, m.Group)
 	failure := v.Status(m).Error
 	for step, failed := range t.failedSteps {
-		if step.Server == m.ID && failed.last.Sub(failed.first) > failAfter { // such as a port that a firewall blocks
+		if step.Server == m.ID && failed.last.Sub(failed.first) > failAfter { // for example because a firewall blocks its port
 			failure = failed.err.Error()
 		}
 	}
@@ -140,8 +141,8 @@ func (t *term) abandon(ctx context.Context, v View, m topology.ManagedServer) er
 	return nil
 }
 
-// retire lets a node stop a detached server. Its machine may have been away for long, so whether its data is still
-// redundant is decided only now.
+// retire lets a node stop a detached server. The machine may have been down for a long time, so whether the data is still redundant
+// is decided only now.
 func (t *term) retire(ctx context.Context, v View, m topology.ManagedServer) error {
 	s := v.State
 	if _, _, attached := s.FindServer(m.Addr); attached {
@@ -149,7 +150,7 @@ func (t *term) retire(ctx context.Context, v View, m topology.ManagedServer) err
 	}
 	if g, exists := s.Groups[m.Group]; exists && !m.Keep && !v.orphaned(m) {
 		if v.problem(g) != "" && (g.Promotion != nil || v.Health[g.Master].State != probe.StateDown) {
-			return nil // about to be resolved
+			return nil // wait until the group has a verified master
 		}
 		verdict := failover.Assess(ctx, s, g.ID, failover.Step{Action: failover.StepDeleteDirectory, Since: m.Detached}, v.Health)
 		if m.Keep = verdict.Keep; verdict.Refusal != nil {

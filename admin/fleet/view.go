@@ -17,7 +17,7 @@ import (
 // maxLag is how far a replica that counts as ready may be behind, in bytes. MayStop makes the exact check.
 const maxLag = 64 << 20
 
-// View is what the leader knows at one moment. Its methods are pure.
+// View is a snapshot of the state, the nodes' reports and the probes. Its methods are pure.
 type View struct {
 	State *topology.State
 	// Reports is keyed by node ID, and Health by address.
@@ -114,7 +114,7 @@ func (v View) Condition(m topology.ManagedServer) plan.State {
 		return plan.Syncing
 	case m.Addr == g.Master && v.problem(g) == "", v.inSync(m):
 		return plan.Ready
-	case v.held != nil && v.held(m.Addr): // it is not syncing, so it must not hold back other groups
+	case v.held != nil && v.held(m.Addr): // it is not syncing, so it must not delay other groups
 		return plan.Behind
 	case !v.stalled[m.ID] && (h.State == probe.StateUnknown || h.State == probe.StateLoading || recorded != h.RunID && h.State.Alive()):
 		return plan.Syncing
@@ -245,7 +245,7 @@ func (v View) needed(m topology.ManagedServer, drains map[string]topology.Drain)
 	return others <= v.State.Settings.Int("durability-replicas")
 }
 
-// Settled reports whether nothing is left to do or to wait for.
+// Settled reports whether the managed servers match the layout and no task is running.
 func (v View) Settled() bool {
 	unsupervised := func(m topology.ManagedServer) bool {
 		return m.Active() && (v.Status(m).PID == 0 || v.Status(m).RunID != v.Health[m.Addr].RunID)

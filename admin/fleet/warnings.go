@@ -10,7 +10,7 @@ import (
 	"codis/router/bytesize"
 )
 
-// Warnings returns what needs an operator. Only the leader has any.
+// Warnings returns the problems that need an operator. It returns nil on followers.
 func (c *Controller) Warnings() (list []warning.Warning) {
 	if !c.cfg.Store.IsLeader() {
 		return nil

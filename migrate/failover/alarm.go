@@ -15,9 +15,9 @@ type Alarm struct {
 	Server string
 	// Code is a stable identifier. Text states the cause, without naming the group.
 	Code, Text string
-	// Advice describes the steps apart from admin commands; it may be empty.
+	// Advice describes manual steps other than admin commands. It may be empty.
 	Advice string
-	// Notice means that the group is only less safe than it could be. Such an alarm gets no history entry.
+	// Notice marks an alarm that reports only reduced safety. It is not recorded in the history.
 	Notice bool
 	// details is a pointer so that alarms are comparable.
 	details *details
@@ -28,7 +28,7 @@ type details struct {
 	choices  []Choice
 }
 
-// Choice is an admin command that ends a problem.
+// Choice is an admin command that resolves a problem.
 type Choice struct {
 	// Condition is a clause such as "if the master is permanently lost"; empty if the command is always safe.
 	Condition string
@@ -38,7 +38,7 @@ type Choice struct {
 // Evidence returns the observations behind the alarm, such as the key count of each copy.
 func (a Alarm) Evidence() []string { return cmp.Or(a.details, &details{}).evidence }
 
-// Choices returns the commands that end the problem, the preferred one first.
+// Choices returns the commands that resolve the problem, the preferred one first.
 func (a Alarm) Choices() []Choice { return cmp.Or(a.details, &details{}).choices }
 
 // WithEvidence returns the alarm with more observations.

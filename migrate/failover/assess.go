@@ -18,7 +18,7 @@ import (
 )
 
 type (
-	// Step is a step that can destroy data.
+	// Step is an operation that can destroy data.
 	Step = safety.Step
 	// Assessment reports which copies remain after a Step, what would be lost, and whether it may proceed.
 	Assessment = safety.Verdict
@@ -49,7 +49,7 @@ func Assess(ctx context.Context, s *topology.State, group int, step Step, seen m
 		g = withServer(g, step.Addr)
 	}
 	v := survey{s: s, g: g, seen: seen}
-	v.inspect(ctx, g.Master) // first, so that replicas can reach its offset
+	v.inspect(ctx, g.Master) // before the replicas, so that they can reach its offset
 	var others []string
 	for _, server := range g.Servers {
 		if server.Addr != g.Master && (server.Addr == step.Addr || step.Replicas > 0 || step.Action == safety.Promote) {
@@ -67,7 +67,7 @@ func Assess(ctx context.Context, s *topology.State, group int, step Step, seen m
 	}
 }
 
-// withServer returns a group that lists addr, which may be a replacement for its master.
+// withServer returns g with addr added if it is missing, as it is when it replaces the master.
 func withServer(g topology.Group, addr string) topology.Group {
 	if indexOf(g, addr) < 0 {
 		g.Servers = append(slices.Clip(g.Servers), topology.Server{Addr: addr})
@@ -155,7 +155,7 @@ func (v *survey) readFormats(ctx context.Context) {
 			continue
 		}
 		if conn, err := redis.Dial(ctx, redis.TargetFor(v.s, v.g.ID, addr)); err == nil {
-			v.formats[addr], _ = rdb.VersionOf(ctx, conn) // 0 is unknown
+			v.formats[addr], _ = rdb.VersionOf(ctx, conn) // 0 means unknown
 			conn.Close()
 		}
 	}
@@ -190,7 +190,7 @@ func (v *survey) copyOf(server topology.Server) safety.Copy {
 	}
 	out.Keys, out.Foreign, out.At, out.NotDurable = c.at.Keys, c.foreign, c.at, c.notDurable
 	out.Version, out.Format = c.release, v.formats[c.addr]
-	out.Diverged = c.diverged(rule{diverged: g.Diverged}) || c.Emptied
+	out.Diverged = c.diverged(criteria{diverged: g.Diverged}) || c.Emptied
 	out.Lineage = position.Lineage{Heartbeat: c.at.Heartbeat, Exact: []position.Point{{ReplID: c.at.ReplID, Offset: c.at.Offset}, {ReplID: c.ReplID2, Offset: c.Offset2}}}
 	if h := c.at.Heartbeat; h != nil && h.At != 0 {
 		out.Age = max(0, time.Since(time.UnixMilli(h.At)))
@@ -221,7 +221,8 @@ func (v *survey) forkOf(addr string) safety.Fork {
 	return out
 }
 
-// notDurable returns why a server's AOF is incomplete. After a full synchronization, it takes a rewrite to complete it.
+// notDurable returns an error if a server's AOF is incomplete. After a full synchronization, the AOF is complete only once it has
+// been rewritten.
 func notDurable(addr string, info resp.Info) error {
 	switch {
 	case info["aof_last_write_status"] == "err" || info["aof_last_bgrewrite_status"] == "err":

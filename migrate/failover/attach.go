@@ -11,27 +11,25 @@ import (
 	"codis/migrate/redis"
 )
 
-// Attach asks whether a server may join a group.
+// Attach is the input of CheckAttach.
 type Attach struct {
-	// Candidate is what Inspect returned for the server.
+	// Candidate is the result of redis.Inspect for the server to attach.
 	Candidate redis.Facts
-	// Master is what Inspect returned for the group's master; nil when the candidate
-	// is to be the master.
+	// Master is the result of redis.Inspect for the group's master. It is nil if the candidate is to become the master.
 	Master *redis.Facts
-	// Databases is how many clients use; 0 when that is not known.
+	// Databases is the number of databases that clients can select, or 0 if unknown.
 	Databases int
-	// Force says that a person accepts that the candidate loses its data or its
-	// present master.
+	// Force permits replacing the candidate's data or its current master.
 	Force bool
 }
 
-// Action is what has to be done to the candidate before it may be attached.
+// Action is the preparation that a candidate needs before it is attached.
 type Action uint8
 
 const (
-	// ActionNone: attach it as it is.
+	// ActionNone means that the candidate can be attached unchanged.
 	ActionNone Action = iota
-	// ActionFollow: make it follow the group's master, see BeginFollow.
+	// ActionFollow means that the candidate must first replicate from the group's master. See BeginFollow.
 	ActionFollow
 )
 
@@ -42,20 +40,18 @@ func (a Action) String() string {
 	return "none"
 }
 
-// Verdict is the answer when the server may be attached.
+// Verdict is the result of a successful CheckAttach.
 type Verdict struct {
 	Action Action
-	// Notes say what will be done. Warnings say what a person should look at. Each is
-	// one line of text, to be shown before the action.
+	// Notes describe the planned changes, and Warnings the problems that an operator should review. Each entry is one line.
 	Notes, Warnings []string
 }
 
-// CheckAttach decides, from facts alone, whether and how a server may join a group.
-// Its errors are *Error. It does not check that the server is in no other group: the
-// replicated state knows that.
+// CheckAttach decides whether and how a server may join a group. It does no I/O, and its errors are of type *redis.Error.
+// Membership in another group is checked by the replicated state, not here.
 func CheckAttach(a Attach) (Verdict, error) {
 	if a.Candidate.Loading {
-		// The numbers of keys, on which the verdict is based, are not complete.
+		// The verdict depends on key counts, which are incomplete while the server is loading.
 		return Verdict{}, &redis.Error{Addr: a.Candidate.Addr, Kind: redis.ErrLoading, Text: "it is still loading its data", Hint: "retry when loading has finished"}
 	}
 	if err := checkDatabases(a.Candidate, a.Databases); err != nil {
@@ -67,8 +63,7 @@ func CheckAttach(a Attach) (Verdict, error) {
 	return checkReplica(a.Candidate, *a.Master, a.Force)
 }
 
-// checkDatabases refuses a server with which clients would lose databases that they use, or one with keys in databases that
-// they can't select.
+// checkDatabases rejects a server that has fewer databases than the cluster, or keys in databases that clients cannot select.
 func checkDatabases(c redis.Facts, used int) error {
 	if used == 0 || !c.Known {
 		return nil
@@ -91,7 +86,7 @@ func checkMaster(c redis.Facts) (Verdict, error) {
 		return Verdict{}, &redis.Error{Addr: c.Addr, Kind: redis.ErrNotMaster, Text: "it is a replica of " + c.MasterAddr,
 			Hint: "specify " + c.MasterAddr + " as the master; REPLICAOF NO ONE would split a group that is in use"}
 	}
-	return Verdict{Warnings: remarks(c.Addr, c.Capabilities)}, nil
+	return Verdict{Warnings: attachWarnings(c.Addr, c.Capabilities)}, nil
 }
 
 func checkReplica(c, master redis.Facts, force bool) (Verdict, error) {
@@ -99,7 +94,7 @@ func checkReplica(c, master redis.Facts, force bool) (Verdict, error) {
 		return Verdict{}, &redis.Error{Addr: c.Addr, Kind: kind, Text: text, Hint: hint}
 	}
 	follow := func(format string, args ...any) (Verdict, error) {
-		return Verdict{Action: ActionFollow, Notes: []string{fmt.Sprintf(format, args...)}, Warnings: append(remarks(c.Addr, c.Capabilities), differences(c.Addr, c.Capabilities, master.Addr, master.Capabilities)...)}, nil
+		return Verdict{Action: ActionFollow, Notes: []string{fmt.Sprintf(format, args...)}, Warnings: append(attachWarnings(c.Addr, c.Capabilities), differences(c.Addr, c.Capabilities, master.Addr, master.Capabilities)...)}, nil
 	}
 	switch {
 	case master.Role != redis.RoleMaster:
@@ -115,7 +110,7 @@ func checkReplica(c, master redis.Facts, force bool) (Verdict, error) {
 	case c.Role != redis.RoleMaster:
 		return refuse(redis.ErrNotRedis, "its role is unknown", "retry the command")
 	}
-	// A master in its own right: its data is replaced when it is made to follow.
+	// The candidate is an independent master, so replication will replace its data.
 	switch keys := c.ClientKeys(); {
 	case keys == 0:
 		return follow("%s is an empty master and becomes a replica of %s", c.Addr, master.Addr)
@@ -127,11 +122,11 @@ func checkReplica(c, master redis.Facts, force bool) (Verdict, error) {
 	}
 }
 
-// checkFollower is about a candidate that is already a replica, of any server.
+// checkFollower checks a candidate that is already a replica of some server.
 func checkFollower(c, master redis.Facts, force bool) (Verdict, error) {
-	v := Verdict{Warnings: append(remarks(c.Addr, c.Capabilities), differences(c.Addr, c.Capabilities, master.Addr, master.Capabilities)...)}
-	switch lineageOf(c, master) {
-	case lineageOurs:
+	v := Verdict{Warnings: append(attachWarnings(c.Addr, c.Capabilities), differences(c.Addr, c.Capabilities, master.Addr, master.Capabilities)...)}
+	switch upstreamOf(c, master) {
+	case upstreamMaster:
 		switch {
 		case c.LinkUp:
 		case c.Syncing:
@@ -141,11 +136,11 @@ func checkFollower(c, master redis.Facts, force bool) (Verdict, error) {
 			v.Notes = append(v.Notes, fmt.Sprintf("%s replicates from %s but its link is down: its credentials are reapplied", c.Addr, master.Addr))
 		}
 		return v, nil
-	case lineageLikely:
+	case upstreamLikely:
 		v.Warnings = append(v.Warnings, fmt.Sprintf("%s replicates from %s, which this node cannot reach; the replication ID matches %s, so both are treated as the same server",
 			c.Addr, c.MasterAddr, master.Addr))
 		return v, nil
-	case lineageChain:
+	case upstreamChain:
 		if !force {
 			return Verdict{}, &redis.Error{Addr: c.Addr, Kind: redis.ErrChain, Text: "it replicates from " + c.MasterAddr + ", which is itself a replica",
 				Hint: "point it at " + master.Addr + " with REPLICAOF, or use FORCE"}
@@ -165,58 +160,55 @@ func checkFollower(c, master redis.Facts, force bool) (Verdict, error) {
 	return v, nil
 }
 
-// lineage says whom a replica follows, from the view of a group.
-type lineage uint8
+// upstream classifies the server from which a replica replicates.
+type upstream uint8
 
 const (
-	lineageOther  lineage = iota
-	lineageOurs           // the group's master, directly
-	lineageLikely         // the same history, through an address that can't be asked from here
-	lineageChain          // a replica
+	upstreamOther  upstream = iota
+	upstreamMaster          // the group's master
+	upstreamLikely          // same replication ID, at an address that this node cannot reach
+	upstreamChain           // another replica
 )
 
-func lineageOf(c, master redis.Facts) lineage {
-	sameHistory := c.LinkUp && c.ReplID != "" && c.ReplID == master.ReplID
+func upstreamOf(c, master redis.Facts) upstream {
+	sameStream := c.LinkUp && c.ReplID != "" && c.ReplID == master.ReplID
 	switch {
-	case c.LinkUp && !sameHistory:
-		// Whatever the address says: 127.0.0.1 is another server on another host.
-		return lineageOther
+	case c.LinkUp && !sameStream:
+		// The replication ID overrides the address, because 127.0.0.1 names a different server on each host.
+		return upstreamOther
 	case c.MasterRunID != "" && c.MasterRunID == master.RunID:
-		return lineageOurs
+		return upstreamMaster
 	case c.MasterRole == redis.RoleReplica:
-		return lineageChain
+		return upstreamChain
 	case c.MasterRunID == "" && c.MasterAddr == master.Addr:
-		return lineageOurs
-	case c.MasterRunID == "" && sameHistory:
-		return lineageLikely
+		return upstreamMaster
+	case c.MasterRunID == "" && sameStream:
+		return upstreamLikely
 	default:
-		// This holds even if the addresses are the same text: another server answered
-		// there.
-		return lineageOther
+		// Even if the addresses are equal, the run IDs show that the servers differ.
+		return upstreamOther
 	}
 }
 
-// forgetPromotion is a script. KEYS has the group's key. ARGV has the epoch that the key
-// must have, and the one that it gets. PERSIST is there for full servers, see
-// setKey.
+// forgetPromotion is a script that sets the group key, KEYS[1], to ARGV[2] if its value is ARGV[1]. See setKey for why it starts
+// with PERSIST.
 const forgetPromotion = `redis.call('PERSIST',KEYS[1])
 if redis.call('GET',KEYS[1])~=ARGV[1] then return 0 end
 redis.call('SET',KEYS[1],ARGV[2])
 return 1`
 
-// Forget names what another cluster has left at a master: a group's key with the
-// epoch Was. Epoch is the group's epoch in this cluster.
+// Forget is the input of ForgetPromotion. Was is the epoch that another cluster left in the master's group key, and Epoch is the
+// group's epoch in this cluster.
 type Forget struct {
 	Master     redis.Target
 	Was, Epoch uint64
 }
 
-// ForgetPromotion replaces the epoch that another cluster has left in the group's key of
-// a master by one of this cluster. It does nothing if the key has changed. Replicas
-// get the new key by replication. Without this the server would obey no order of
-// this cluster, which has not reached the other cluster's epoch yet. The key is not
-// deleted, because it still has to fence late orders of this cluster, from when the
-// server was in another group.
+// ForgetPromotion replaces another cluster's epoch in a master's group key with one of this cluster. Until then, the master and its
+// replicas reject all role changes, because this cluster's epochs are lower. It fails if the key has changed in the meantime.
+//
+// The key is overwritten rather than deleted, because it must still fence delayed role changes from a group that the server
+// belonged to earlier.
 func ForgetPromotion(ctx context.Context, f Forget) error {
 	c, err := redis.Dial(ctx, f.Master)
 	if err != nil {

@@ -18,7 +18,6 @@ func TestCheckAttach(t *testing.T) {
 	follower := redis.Facts{Addr: "c:1", Capabilities: caps, RunID: "run-c",
 		MasterRunID: "run-m", MasterRole: redis.RoleMaster, Keys: map[int]int64{0: 5},
 		Replication: redis.Replication{Role: redis.RoleReplica, ReplID: "hist-m", MasterAddr: "m:1", LinkUp: true}}
-	// with returns a copy of facts with changes.
 	with := func(f redis.Facts, change func(*redis.Facts)) redis.Facts { change(&f); return f }
 	loading := func(f *redis.Facts) { f.Loading = true }
 	keys := func(f *redis.Facts) { f.Keys = map[int]int64{0: 1, 3: 2} }
@@ -29,14 +28,14 @@ func TestCheckAttach(t *testing.T) {
 		master         *redis.Facts
 		force          bool
 		wantErr        error
-		words          []string // of the error
+		args           []string // substrings of the error
 		action         Action
-		note, warnings string // a part of the only one; "" means none
+		note, warnings string // a substring of the only line, or "" if none is expected
 	}{
 		{name: "master of a group", candidate: blank},
 		{name: "master of a group, with keys and replicas", candidate: with(master, keys)},
 		{name: "master that loads", candidate: with(blank, loading), wantErr: redis.ErrLoading},
-		{name: "replica as master", candidate: follower, wantErr: redis.ErrNotMaster, words: []string{"replica of m:1", "specify m:1 as the master"}},
+		{name: "replica as master", candidate: follower, wantErr: redis.ErrNotMaster, args: []string{"replica of m:1", "specify m:1 as the master"}},
 		{name: "replica as master, forced", candidate: follower, force: true, wantErr: redis.ErrNotMaster},
 
 		{name: "follows the master", candidate: follower, master: &master},
@@ -44,42 +43,42 @@ func TestCheckAttach(t *testing.T) {
 		{name: "follows the master, which it alone can reach", master: &master,
 			candidate: with(follower, func(f *redis.Facts) { f.MasterAddr, f.MasterRunID, f.MasterRole = "inner:1", "", redis.RoleUnknown }),
 			warnings:  "treated as the same server"},
-		{name: "same address, not to be asked", master: &master,
+		{name: "same address, unreachable", master: &master,
 			candidate: with(follower, func(f *redis.Facts) {
 				f.MasterRunID, f.MasterRole, f.LinkUp, f.Syncing = "", redis.RoleUnknown, false, true
 			}),
 			warnings: "still synchronizing"},
 		{name: "same address, another server", candidate: with(follower, func(f *redis.Facts) { f.MasterRunID = "run-x" }), master: &master, wantErr: redis.ErrOtherMaster},
-		{name: "same address and process, another history", candidate: with(follower, func(f *redis.Facts) { f.ReplID = "hist-x" }), master: &master,
-			wantErr: redis.ErrOtherMaster, words: []string{"its master address m:1 leads to a different server"}},
+		{name: "same address and process, another replication ID", candidate: with(follower, func(f *redis.Facts) { f.ReplID = "hist-x" }), master: &master,
+			wantErr: redis.ErrOtherMaster, args: []string{"its master address m:1 leads to a different server"}},
 		{name: "link down", candidate: with(follower, func(f *redis.Facts) { f.LinkUp = false }), master: &master,
 			action: ActionFollow, note: "its link is down"},
 		{name: "copies", candidate: with(follower, func(f *redis.Facts) { f.LinkUp, f.Syncing = false, true }), master: &master, warnings: "still synchronizing"},
 		{name: "loads", candidate: with(follower, loading), master: &master, wantErr: redis.ErrLoading},
 
-		{name: "follows another", master: &master, wantErr: redis.ErrOtherMaster, words: []string{"it replicates from x:1", "master m:1", "FORCE"},
+		{name: "follows another", master: &master, wantErr: redis.ErrOtherMaster, args: []string{"it replicates from x:1", "master m:1", "FORCE"},
 			candidate: with(follower, func(f *redis.Facts) { f.MasterAddr, f.MasterRunID, f.ReplID = "x:1", "run-x", "hist-x" })},
-		{name: "follows another that can't be asked", master: &master, wantErr: redis.ErrOtherMaster,
+		{name: "follows another that is unreachable", master: &master, wantErr: redis.ErrOtherMaster,
 			candidate: with(follower, func(f *redis.Facts) {
 				f.MasterAddr, f.MasterRunID, f.MasterRole, f.ReplID = "x:1", "", redis.RoleUnknown, "hist-x"
 			})},
-		{name: "had the master's history, link down", master: &master, wantErr: redis.ErrOtherMaster,
+		{name: "had the master's replication ID, link down", master: &master, wantErr: redis.ErrOtherMaster,
 			candidate: with(follower, func(f *redis.Facts) {
 				f.MasterAddr, f.MasterRunID, f.MasterRole, f.LinkUp = "x:1", "", redis.RoleUnknown, false
 			})},
 		{name: "follows another, forced", master: &master, force: true, action: ActionFollow, note: "its data is replaced",
 			candidate: with(follower, func(f *redis.Facts) { f.MasterAddr, f.MasterRunID, f.ReplID = "x:1", "run-x", "hist-x" })},
-		{name: "replica of a replica", master: &master, wantErr: redis.ErrChain, words: []string{"r:1, which is itself a replica"},
+		{name: "replica of a replica", master: &master, wantErr: redis.ErrChain, args: []string{"r:1, which is itself a replica"},
 			candidate: with(follower, func(f *redis.Facts) { f.MasterAddr, f.MasterRunID, f.MasterRole = "r:1", "run-r", redis.RoleReplica })},
 		{name: "replica of a replica, forced", master: &master, force: true, action: ActionFollow, note: "becomes a replica of m:1",
 			candidate: with(follower, func(f *redis.Facts) { f.MasterAddr, f.MasterRunID, f.MasterRole = "r:1", "run-r", redis.RoleReplica })},
 		{name: "has replicas", candidate: with(follower, func(f *redis.Facts) { f.Replicas = 2 }), master: &master, force: true,
-			wantErr: redis.ErrChain, words: []string{"2 replicas"}},
+			wantErr: redis.ErrChain, args: []string{"2 replicas"}},
 
 		{name: "empty master", candidate: blank, master: &master, action: ActionFollow, note: "c:1 is an empty master and becomes a replica of m:1"},
 		{name: "empty master of a former group", candidate: with(blank, func(f *redis.Facts) { f.Keys, f.Promoted = map[int]int64{0: 1}, 7 }), master: &master, action: ActionFollow, note: "c:1 is an empty master"},
 		{name: "empty master with replicas", candidate: with(blank, func(f *redis.Facts) { f.Replicas = 1 }), master: &master, wantErr: redis.ErrChain},
-		{name: "master with keys", candidate: with(blank, keys), master: &master, wantErr: redis.ErrHasKeys, words: []string{"3 keys", "FORCE"}},
+		{name: "master with keys", candidate: with(blank, keys), master: &master, wantErr: redis.ErrHasKeys, args: []string{"3 keys", "FORCE"}},
 		{name: "master with keys, forced", candidate: with(blank, keys), master: &master, force: true, action: ActionFollow, note: "3 keys: they are DELETED"},
 		{name: "the master itself", candidate: with(blank, func(f *redis.Facts) { f.RunID = "run-m" }), master: &master, force: true, wantErr: redis.ErrSameServer},
 		{name: "the group's master is a replica", candidate: blank, master: &follower, force: true, wantErr: redis.ErrChain},
@@ -96,7 +95,7 @@ func TestCheckAttach(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			v, err := CheckAttach(Attach{Candidate: tc.candidate, Master: tc.master, Force: tc.force})
-			resptest.WantError(t, err, tc.wantErr, tc.words...)
+			resptest.WantError(t, err, tc.wantErr, tc.args...)
 			if v.Action != tc.action {
 				t.Errorf("got action %v, want %v", v.Action, tc.action)
 			}
@@ -127,8 +126,7 @@ func TestOlderValkeyUnderNewer(t *testing.T) {
 	}
 }
 
-// TestAttachDatabases: clients can use all databases that servers have, so these must have as many.
-func TestAttachDatabases(t *testing.T) {
+func TestAttachChecksDatabases(t *testing.T) {
 	with := func(databases int, keys map[int]int64) redis.Facts {
 		return redis.Facts{Addr: "c:1", Replication: redis.Replication{Role: redis.RoleMaster}, Keys: keys,
 			Capabilities: redis.Capabilities{Version: "7.0.15", Settings: redis.Settings{Known: true, Databases: databases}}}
@@ -152,14 +150,14 @@ func TestAttachDatabases(t *testing.T) {
 	}
 }
 
-// TestAttachTellsOfSentinels: each Sentinel is subscribed to a channel of every server that it watches.
-func TestAttachTellsOfSentinels(t *testing.T) {
+// TestAttachWarnsAboutSentinels imitates a Sentinel, which subscribes to a channel on every server that it monitors.
+func TestAttachWarnsAboutSentinels(t *testing.T) {
 	t.Parallel()
 	s := resptest.StartRedis(t)
 	if _, err := s.Client(t).Do(t.Context(), "SUBSCRIBE", redis.AskSentinels[2]); err != nil {
 		t.Fatal(err)
 	}
-	v, err := CheckAttach(Attach{Candidate: MustInspect(t, redis.Target{Addr: s.Addr})})
+	v, err := CheckAttach(Attach{Candidate: mustInspect(t, redis.Target{Addr: s.Addr})})
 	if text := strings.Join(v.Warnings, "\n"); err != nil || !strings.Contains(text, s.Addr+" is monitored by Sentinels (1)") || !strings.Contains(text, "SENTINEL REMOVE") {
 		t.Errorf("got %q, %v", v.Warnings, err)
 	}

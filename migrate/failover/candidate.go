@@ -13,19 +13,19 @@ import (
 	"codis/router/bytesize"
 )
 
-// member is a server of a group, with what matters for the choice of a master.
+// member holds the facts about a server that decide whether it can be promoted.
 type member struct {
 	addr string
-	// err is why it can't be asked, or why it serves nothing; nil if neither is so.
+	// err is non-nil if the server is unreachable or cannot serve commands.
 	err     error
 	loading bool
 	runID   string
-	// memory is what it uses, and limit its maxmemory, which replicas ignore.
+	// memory is the server's used memory, and limit its maxmemory, which replicas do not enforce.
 	memory, limit int64
 	redis.Replication
 }
 
-// memberOf makes a member from what the Prober knows.
+// memberOf converts a probe result to a member.
 func memberOf(h probe.Health) member {
 	m := member{addr: h.Addr, loading: h.State == probe.StateLoading, runID: h.RunID, memory: h.Memory, limit: h.MaxMemory, Replication: h.Replication}
 	switch {
@@ -39,90 +39,82 @@ func memberOf(h probe.Health) member {
 	return m
 }
 
-// rule is what a candidate has to meet.
-type rule struct {
-	// replID is the recorded history of the group's master.
+// criteria are the requirements for a promotion candidate.
+type criteria struct {
+	// replID is the recorded replication ID of the group's master.
 	replID string
-	// age is how long a replica may have heard nothing from its master: the time for
-	// which the master has been silent, plus failover-max-link-down.
-	age time.Duration
-	// runs are the recorded run IDs of the group's servers. A recorded process has
-	// been in step with the master. For a process that has come back from its disk,
-	// nobody knows how old its data is. So it must have the history up to seen, the
-	// offset in replID at which the master was last seen; -1 when that is not known.
-	runs map[string]string
-	seen int64
-	// caps is what the group's servers can do, as far as it is known.
+	// maxLinkDown is how long a replica may have been disconnected: the master's downtime plus failover-max-link-down.
+	maxLinkDown time.Duration
+	// runIDs are the recorded run IDs, by address. A recorded process has been in sync with the master. A restarted one has data of
+	// unknown age, so it must have reached lastOffset, the master's last observed offset, which is -1 if unknown.
+	runIDs     map[string]string
+	lastOffset int64
+	// caps are the known capabilities of the servers, by address.
 	caps map[string]redis.Capabilities
-	// origin is the history that replID came from when the master was promoted. It is
-	// nil when that was longer ago than age.
+	// origin is the stream that the master replicated before its promotion. It is nil if the promotion is older than maxLinkDown.
 	origin *topology.Origin
-	// durable is durability-replicas: this many replicas have each write that was
-	// answered.
-	durable int
+	// durability is the durability-replicas setting: the number of replicas that have each acknowledged write.
+	durability int
 	// diverged are the replicas that are recorded as diverged.
 	diverged []string
-	// migrated is the master's position when it last received slots, or nil.
+	// migrated is the master's position at the last cutover to the group, or nil.
 	migrated *topology.Position
-	// volatile says that the master is known to write nothing to its disk.
+	// volatile reports that the master is known to have persistence disabled.
 	volatile bool
-	// force says that a person accepts a candidate that is behind, or of another
-	// history.
+	// force accepts a candidate that lags or has a different replication ID.
 	force bool
-	// midSync accepts a replica that is about to copy another history, but has not
-	// dropped its own data yet.
+	// midSync accepts a replica that has started a full synchronization but has not discarded its data yet.
 	midSync bool
 }
 
-// idleByNature is how long a replica may hear nothing from a master that is alive:
-// repl-ping-replica-period, 10 s by default.
-const idleByNature = 10 * time.Second
+// pingPeriod is the default repl-ping-replica-period, for which the link to a healthy master may be idle.
+const pingPeriod = 10 * time.Second
 
-// fit returns why a server can't be promoted; nil when it can be (SAFETY F2).
-func (m member) fit(r rule) error {
+// checkEligible returns an error if the server must not be promoted (SAFETY F2).
+func (m member) checkEligible(r criteria) error {
 	switch {
 	case m.err != nil:
 		return m.err
 	case m.loading:
 		return fmt.Errorf("it is loading its data")
-	case m.Syncing && !(r.midSync && (m.ReplID == r.replID || m.precedes(r))):
-		return notYet("its data is incomplete because a full synchronization is in progress")
+	case m.Syncing && !(r.midSync && (m.ReplID == r.replID || m.atOrigin(r))):
+		return transientError("its data is incomplete because a full synchronization is in progress")
 	case r.force:
 		return nil
-	case m.able(r) != nil:
-		return m.able(r)
-	case m.precedes(r) && m.restarted(r):
+	case m.checkCapable(r) != nil:
+		return m.checkCapable(r)
+	case m.atOrigin(r) && m.restarted(r):
 		return fmt.Errorf("it has restarted, and its data predates the last promotion")
-	case !m.shares(r.replID) && !m.precedes(r) && r.runs[m.addr] != "" && m.restarted(r):
-		return notYet("it has restarted and has not synchronized with its master since, so it may lack writes")
-	case !m.shares(r.replID) && !m.precedes(r):
-		return notYet(fmt.Sprintf("its replication ID (%s) does not match the master's (%s) yet; if this persists, check its log", short(m.ReplID), short(r.replID)))
-	case m.restarted(r) && !m.LinkUp && (r.seen < 0 || m.common(r)+slack < r.seen):
-		return fmt.Errorf("it has restarted and has not synchronized with its master since: %s", m.missing(r))
+	case !m.sharesStream(r.replID) && !m.atOrigin(r) && r.runIDs[m.addr] != "" && m.restarted(r):
+		return transientError("it has restarted and has not synchronized with its master since, so it may lack writes")
+	case !m.sharesStream(r.replID) && !m.atOrigin(r):
+		return transientError(fmt.Sprintf("its replication ID (%s) does not match the master's (%s) yet; if this persists, check its log", shortID(m.ReplID), shortID(r.replID)))
+	case m.restarted(r) && !m.LinkUp && (r.lastOffset < 0 || m.commonOffset(r)+slack < r.lastOffset):
+		return fmt.Errorf("it has restarted and has not synchronized with its master since: %s", m.describeLag(r))
 	case m.fromDisk(r) && !r.volatile:
-		return notYet("it has restarted, and the master's disk may have newer data")
-	case !m.LinkUp && r.migrated != nil && r.migrated.ReplID == r.replID && m.common(r) < r.migrated.Offset:
-		return notYet("it was disconnected during a migration to this group, and lacks the migrated keys")
-	case m.Role == redis.RoleReplica && !m.LinkUp && m.LinkDownFor > r.age:
+		return transientError("it has restarted, and the master's disk may have newer data")
+	case !m.LinkUp && r.migrated != nil && r.migrated.ReplID == r.replID && m.commonOffset(r) < r.migrated.Offset:
+		return transientError("it was disconnected during a migration to this group, and lacks the migrated keys")
+	case m.Role == redis.RoleReplica && !m.LinkUp && m.LinkDownFor > r.maxLinkDown:
 		return fmt.Errorf("its replication link has been down for %v", m.LinkDownFor)
-	case m.Role == redis.RoleReplica && m.LinkUp && m.IdleFor > r.age+idleByNature:
+	case m.Role == redis.RoleReplica && m.LinkUp && m.IdleFor > r.maxLinkDown+pingPeriod:
 		return fmt.Errorf("it has received nothing from its master for %v", m.IdleFor)
 	}
 	return nil
 }
 
-// able returns why a server is no safe master, however new its data is.
-func (m member) able(r rule) error {
+// checkCapable returns an error if the server would be an unsafe master, regardless of its offset.
+func (m member) checkCapable(r criteria) error {
 	switch {
 	case m.diverged(r):
 		return errDiverged
 	case m.Emptied:
-		return notYet("it discarded its data for a full resynchronization that has not completed")
+		return transientError("it discarded its data for a full resynchronization that has not completed")
 	case r.caps[m.addr].Lacks(redis.UseFailover) != "":
 		return fmt.Errorf("its ACL user lacks the permissions %s, which promotion requires", r.caps[m.addr].Lacks(redis.UseFailover))
-	case m.refusesOrders(r):
+	case m.rejectsRoleChange(r):
 		return fmt.Errorf("it rejects commands while its master is down (replica-serve-stale-data no), and its ACL user lacks the permissions %s to change that", r.caps[m.addr].Lacks(redis.UseConfig))
-	case m.full() && r.caps[m.addr].Evicts() && r.caps[m.addr].Lacks(redis.UseConfig) != "":
+	case m.overLimit() && r.caps[m.addr].Evicts() && r.caps[m.addr].Lacks(redis.UseConfig) != "":
 		return fmt.Errorf("it would evict keys once promoted: it uses %s, and its maxmemory is %s (%s)", bytesize.Format(m.memory), bytesize.Format(m.limit), r.caps[m.addr].Policy)
 	case m.Role == redis.RoleReplica && m.Priority == 0:
 		return fmt.Errorf("its replica-priority is 0, which excludes it from promotion")
@@ -130,46 +122,46 @@ func (m member) able(r rule) error {
 	return nil
 }
 
-// errDiverged is returned for a replica whose offset says nothing about its data (SAFETY F8).
+// errDiverged is returned for a replica whose offset does not reflect its data (SAFETY F8).
 var errDiverged = errors.New("it has diverged: it rejected replicated commands or lacks keys")
 
-func (m member) diverged(r rule) bool { return m.Rejected > 0 || slices.Contains(r.diverged, m.addr) }
-
-// fromDisk reports whether a server has restarted and has not been connected to a master since.
-func (m member) fromDisk(r rule) bool {
-	return m.restarted(r) && r.runs[m.addr] != "" && !synced(m.Replication)
+func (m member) diverged(r criteria) bool {
+	return m.Rejected > 0 || slices.Contains(r.diverged, m.addr)
 }
 
-// full says whether a server uses more than its maxmemory. A replica does if its master may hold more. Once it is the
-// master itself, it deletes keys or refuses writes, see promoting.makeRoom.
-func (m member) full() bool { return m.limit > 0 && m.memory > m.limit }
+// fromDisk reports whether a server has restarted and has not been connected to a master since.
+func (m member) fromDisk(r criteria) bool {
+	return m.restarted(r) && r.runIDs[m.addr] != "" && !synced(m.Replication)
+}
 
-// refusesOrders says whether a replica that has lost its master can't be ordered anything, see answerStale.
-func (m member) refusesOrders(r rule) bool {
+// overLimit reports whether the server exceeds its maxmemory. A replica can, because it does not enforce the limit. Once promoted,
+// it would evict keys or reject writes; see promoting.raisedLimit.
+func (m member) overLimit() bool { return m.limit > 0 && m.memory > m.limit }
+
+// rejectsRoleChange reports whether a replica would reject the promotion commands while its master is down. See withoutMaster.
+func (m member) rejectsRoleChange(r criteria) bool {
 	c := r.caps[m.addr]
 	return m.Role == redis.RoleReplica && c.HidesStale && c.Lacks(redis.UseConfig) != ""
 }
 
-// restarted says whether a server is another process than the recorded one, or
-// whether none is recorded yet.
-func (m member) restarted(r rule) bool {
-	run, known := r.runs[m.addr]
+// restarted reports whether the server's run ID differs from the recorded one, which may be empty.
+func (m member) restarted(r criteria) bool {
+	run, known := r.runIDs[m.addr]
 	return known && m.runID != run
 }
 
-// missing says how old a server's data is, for people.
-func (m member) missing(r rule) string {
-	if r.seen < 0 {
+// describeLag describes how much data the server lacks, for error messages.
+func (m member) describeLag(r criteria) string {
+	if r.lastOffset < 0 {
 		return "the age of its data is unknown"
 	}
-	return fmt.Sprintf("its replication offset is %d, and the master had reached %d", m.common(r), r.seen)
+	return fmt.Sprintf("its replication offset is %d, and the master had reached %d", m.commonOffset(r), r.lastOffset)
 }
 
-// shares says whether all of a server's data belongs to a history. Either the
-// server's replication ID names that history, or its second one does and it has
-// written nothing of its own since. A server that was promoted and has written is
-// another history, however high its offset is.
-func (m member) shares(replID string) bool {
+// sharesStream reports whether all of the server's data belongs to the replication stream replID. Either that is its current ID, or
+// it is its previous ID and the server has accepted no writes since. A server that was promoted and then written to has diverged,
+// however high its offset.
+func (m member) sharesStream(replID string) bool {
 	if replID == "" {
 		return false
 	}
@@ -179,37 +171,33 @@ func (m member) shares(replID string) bool {
 	return m.ReplID2 == replID && m.Offset <= m.Offset2+slack
 }
 
-// precedes says whether a server has everything that the master had when it was
-// promoted, but has not followed it since. Such a server has nothing of what the
-// master took in since then. It must not have more than the master had, either, if
-// clients were answered for that: those writes are lost already, and must stay lost.
-func (m member) precedes(r rule) bool {
+// atOrigin reports whether the server has everything that the master had at its promotion, but has not replicated from it since. It
+// must not have more, either: the failover lost those acknowledged writes, and they must not reappear.
+func (m member) atOrigin(r criteria) bool {
 	o := r.origin
-	if o == nil || m.shares(r.replID) || !m.shares(o.ReplID) {
+	if o == nil || m.sharesStream(r.replID) || !m.sharesStream(o.ReplID) {
 		return false
 	}
-	at := m.upTo(o.ReplID)
+	at := m.offsetIn(o.ReplID)
 	return at >= o.Offset && (o.Quiet || at <= o.Offset+slack)
 }
 
-// notYet is why a server can't be promoted now, but perhaps in a moment: after a
-// switchover the other replicas first have to follow the new master.
-type notYet string
+// transientError is a reason against a promotion that may soon pass, for example while replicas reconnect after a switchover.
+type transientError string
 
-func (why notYet) Error() string { return string(why) }
+func (why transientError) Error() string { return string(why) }
 
-// slack is how many bytes a server may write into its own history that are nobody's
-// data: the group's key, and what it tells its replicas when it is promoted.
+// slack is the number of bytes that a promotion may add to a replication stream without any client write: the group key and the
+// commands sent to replicas.
 const slack = 512
 
-// better says whether m should be promoted rather than n, if both are fit. First
-// comes the higher offset in the common history, since every byte belongs to a write
-// that a client was answered. Then come those that are not full, and the operator's priority.
-func (m member) better(n member, r rule) bool {
-	if a, b := m.common(r), n.common(r); a != b {
+// better reports whether m is a better candidate than n, given that both are eligible. The higher common offset wins, because it
+// covers more acknowledged writes. Ties go to a server within its maxmemory, then to the lower replica-priority.
+func (m member) better(n member, r criteria) bool {
+	if a, b := m.commonOffset(r), n.commonOffset(r); a != b {
 		return a > b
 	}
-	if a, b := m.full(), n.full(); a != b {
+	if a, b := m.overLimit(), n.overLimit(); a != b {
 		return b
 	}
 	if m.Priority != n.Priority {
@@ -218,32 +206,31 @@ func (m member) better(n member, r rule) bool {
 	return m.addr < n.addr
 }
 
-// common returns how much of the common history a server has. A history that comes
-// from another one goes on with its offsets.
-func (m member) common(r rule) int64 {
-	if m.precedes(r) {
+// commonOffset returns how much of the master's stream the server has. Offsets continue across a promotion, so those of the origin
+// stream are comparable.
+func (m member) commonOffset(r criteria) int64 {
+	if m.atOrigin(r) {
 		return r.origin.Offset
 	}
-	return m.upTo(r.replID)
+	return m.offsetIn(r.replID)
 }
 
-// upTo returns how much a server has of a history that it shares.
-func (m member) upTo(replID string) int64 {
+// offsetIn returns the server's offset in a stream that it shares.
+func (m member) offsetIn(replID string) int64 {
 	if m.ReplID2 == replID && m.ReplID != replID {
 		return min(m.Offset, m.Offset2)
 	}
 	return m.Offset
 }
 
-// choice is the server to be promoted, or the reasons why there is none.
+// choice is the selected candidate, and the reasons why other servers were rejected.
 type choice struct {
 	member
 	refused []string
 }
 
-// choose picks the candidate among a group's servers other than its master. It is
-// pure.
-func choose(g topology.Group, members []member, r rule) (choice, bool) {
+// choose selects the best promotion candidate among a group's replicas. It is pure.
+func choose(g topology.Group, members []member, r criteria) (choice, bool) {
 	var best choice
 	found := false
 	var refused []string
@@ -251,7 +238,7 @@ func choose(g topology.Group, members []member, r rule) (choice, bool) {
 		if m.addr == g.Master {
 			continue
 		}
-		if err := m.fit(r); err != nil {
+		if err := m.checkEligible(r); err != nil {
 			refused = append(refused, fmt.Sprintf("%s: %v", m.addr, err))
 			continue
 		}
@@ -259,46 +246,43 @@ func choose(g topology.Group, members []member, r rule) (choice, bool) {
 			best.member, found = m, true
 		}
 	}
-	if why := best.undurable(g, members, r); found && why != "" {
+	if why := best.durabilityRisk(g, members, r); found && why != "" {
 		found, refused = false, append(refused, why)
 	}
 	best.refused = refused
 	return best, found
 }
 
-// undurable says why the best candidate may lack a write that durability-replicas
-// promises. Either a server that is not fit has more, or so many servers can't be
-// asked that they may be those that have the write.
+// durabilityRisk returns why the candidate may lack a write that durability-replicas guarantees, or "" if it cannot. Either an
+// ineligible server has a higher offset, or enough servers are unreachable to hold all copies of such a write.
 //
-// The rule also holds for a candidate that precedes, which has nothing of what the
-// master took in since its promotion. A write of that time was answered only once it
-// was at durability-replicas replicas of the new master. The servers that can be asked
-// have no such write, and the others are fewer than durability-replicas. So none was
-// answered.
-func (c choice) undurable(g topology.Group, members []member, r rule) string {
-	if r.durable == 0 || r.force {
+// This also covers a candidate that is still at the origin. A write to the new master was acknowledged only after
+// durability-replicas replicas had it. If no reachable server has such a write and fewer than that many are unreachable, none was
+// acknowledged.
+func (c choice) durabilityRisk(g topology.Group, members []member, r criteria) string {
+	if r.durability == 0 || r.force {
 		return ""
 	}
-	away := 0
+	unreachable := 0
 	for _, m := range members {
 		switch {
 		case m.addr == g.Master:
-		case m.err != nil || m.loading || m.fromDisk(r) && !m.shares(r.replID):
-			away++
+		case m.err != nil || m.loading || m.fromDisk(r) && !m.sharesStream(r.replID):
+			unreachable++
 		case m.diverged(r): // its acknowledgements do not count
-		case m.shares(r.replID) && m.common(r) > c.common(r):
+		case m.sharesStream(r.replID) && m.commonOffset(r) > c.commonOffset(r):
 			return fmt.Sprintf("%s has writes that %s lacks, and durability-replicas guarantees them", m.addr, c.addr)
-		case c.precedes(r) && !m.shares(r.replID) && (!m.precedes(r) || m.restarted(r)):
-			away++ // it may have had what the master took since its promotion, and not know it
+		case c.atOrigin(r) && !m.sharesStream(r.replID) && (!m.atOrigin(r) || m.restarted(r)):
+			unreachable++ // it may have received writes from the new master before it restarted
 		}
 	}
-	if away >= r.durable {
-		return fmt.Sprintf("%d replicas are unreachable: with durability-replicas %d they may have writes that %s lacks", away, r.durable, c.addr)
+	if unreachable >= r.durability {
+		return fmt.Sprintf("%d replicas are unreachable: with durability-replicas %d they may have writes that %s lacks", unreachable, r.durability, c.addr)
 	}
 	return ""
 }
 
-// String says why there is no candidate.
+// String returns the reasons why there is no candidate.
 func (c choice) String() string {
 	if len(c.refused) == 0 {
 		return "it has no replica"
@@ -306,15 +290,15 @@ func (c choice) String() string {
 	return strings.Join(c.refused, "; ")
 }
 
-// short is enough of a replication ID to tell it from others.
-func short(id string) string {
+// shortID abbreviates a replication ID for messages.
+func shortID(id string) string {
 	if id == "" {
 		return "none"
 	}
 	return id[:min(len(id), 8)]
 }
 
-// memberFrom makes a member from what the server has said itself.
+// memberFrom converts the result of a direct query to a member.
 func memberFrom(f redis.Facts, err error) member {
 	return member{addr: f.Addr, err: err, loading: f.Loading, runID: f.RunID, memory: f.Memory, limit: f.MaxMemory, Replication: f.Replication}
 }

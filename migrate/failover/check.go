@@ -10,8 +10,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// check returns why the candidate can't be promoted. No node writes to the group at
-// this point.
+// check returns an error if the candidate cannot be promoted. It runs after the barrier, so no node is writing to the group.
 func (t *promoting) check(ctx context.Context) error {
 	if t.Kind == topology.PromotionReplace {
 		if t.before.Role != redis.RoleMaster && t.To != t.From {
@@ -34,12 +33,11 @@ func (t *promoting) check(ctx context.Context) error {
 	return nil
 }
 
-// checkChoice checks the candidate once more: by now others may have more, or the
-// candidate less.
+// checkChoice validates the candidate again, because offsets may have changed since it was chosen.
 func (t *promoting) checkChoice(ctx context.Context) error {
 	now := time.Now()
-	silence := now.Sub(time.UnixMilli(t.At)) + t.s.Settings.Duration("down-after")
-	r := ruleOf(t.s, t.g, t.run.c.cfg.Watcher.Snapshot(), since{now, silence})
+	down := now.Sub(time.UnixMilli(t.At)) + t.s.Settings.Duration("down-after")
+	r := criteriaFor(t.s, t.g, t.run.c.cfg.Watcher.Snapshot(), outage{now, down})
 	r.force = t.Force
 	if t.Kind == topology.PromotionFailover && !t.Force && hasRestarted(t.run.c.cfg.Watcher.Snapshot()[t.From], t.from) {
 		if v := t.run.gather(ctx, t.s, t.g).judge(); v.winner != t.To {
@@ -48,34 +46,31 @@ func (t *promoting) checkChoice(ctx context.Context) error {
 		return nil
 	}
 	if t.Kind != topology.PromotionFailover {
-		r.origin = nil // nothing may be lost
+		r.origin = nil // a switchover must be lossless
 	}
-	// Why the promotion was begun is not known here. If the master has restarted, the
-	// candidate may be about to follow it.
+	// The cause of the failover is not known here. If the master has restarted, the candidate may have started to synchronize with
+	// it.
 	r.midSync = t.Kind == topology.PromotionFailover
-	if err := t.before.fit(r); err != nil {
+	if err := t.before.checkEligible(r); err != nil {
 		return fmt.Errorf("server %s cannot be promoted: %w", t.To, err)
 	}
 	if t.Kind != topology.PromotionFailover || t.Force {
 		return nil
 	}
-	best, _ := choose(t.g, t.run.askMembers(ctx, t.s, t.g), r)
-	if best.addr != "" && best.addr != t.To && best.common(r) > t.before.common(r) {
+	best, _ := choose(t.g, t.run.queryMembers(ctx, t.s, t.g), r)
+	if best.addr != "" && best.addr != t.To && best.commonOffset(r) > t.before.commonOffset(r) {
 		return fmt.Errorf("%w: %s is ahead of %s", tasks.ErrStale, best.addr, t.To)
 	}
 	return nil
 }
 
-// pauseFor is how long the old master of a switchover lets writes wait. Nodes send
-// none, but others may, and keys that expire are writes, too. The pause ends by
-// itself.
+// pauseFor is the duration of the CLIENT PAUSE WRITE on the old master of a switchover. Nodes have stopped writing by then, but
+// external clients and key expiry have not.
 const pauseFor = 2 * time.Second
 
-// catchUp waits until the candidate has everything that the old master has. The old
-// master's stream may go on while nobody writes (PING, expiry). But what was written
-// before the hold is below the offset that it has now. It waits for no longer than half
-// of StepTimeout, 1 s by default: clients wait as well, and give up after hold-deadline,
-// 2 s by default.
+// catchUp waits until the candidate has reached the old master's current offset, which covers every write made before the pause.
+// The stream may keep growing with PINGs and expiries. The wait is limited to half of StepTimeout, 1 s by default, because paused
+// clients time out after hold-deadline, 2 s by default.
 func (t *promoting) catchUp(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, t.run.c.cfg.StepTimeout/2)
 	defer cancel()
@@ -86,7 +81,7 @@ func (t *promoting) catchUp(ctx context.Context) error {
 		}
 	}
 	_, err = t.old.Do(ctx, "CLIENT", "PAUSE", fmt.Sprint(pauseFor.Milliseconds()), "WRITE")
-	t.paused = err == nil // Redis has this from 6.2 on
+	t.paused = err == nil // requires Redis 6.2
 	master, err := redis.Ask(ctx, t.old)
 	if err != nil {
 		return err
@@ -94,7 +89,7 @@ func (t *promoting) catchUp(ctx context.Context) error {
 	if master.Role != redis.RoleMaster {
 		return fmt.Errorf("server %s: it is no longer a master", t.From)
 	}
-	if !t.before.shares(master.ReplID) {
+	if !t.before.sharesStream(master.ReplID) {
 		return fmt.Errorf("server %s does not share the replication ID of %s", t.To, t.From)
 	}
 	poll := time.NewTicker(2 * time.Millisecond)

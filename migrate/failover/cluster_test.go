@@ -16,14 +16,14 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// memory is a Store of one node: the real Apply without a log.
+// memory is a single-node Store that uses the real state machine without Raft.
 type memory struct {
 	*topologytest.Memory
-	mu sync.Mutex // guards what follows
-	// barrier, when set, is asked by Barrier; confirm by Confirm.
+	mu sync.Mutex // guards the fields below
+	// barrier and confirm, if set, replace the results of Barrier and Confirm.
 	barrier func(epoch uint64) ([]topology.Node, error)
 	confirm func() error
-	// applied, when set, is called with what was applied, before its proposer goes on.
+	// applied, if set, is called for each applied command before Propose returns.
 	applied func(topology.Body)
 }
 
@@ -37,22 +37,22 @@ func (m *memory) Propose(ctx context.Context, c topology.Command) (topology.Outc
 
 func (m *memory) Barrier(_ context.Context, epoch uint64) ([]topology.Node, error) {
 	m.mu.Lock()
-	ask := m.barrier
+	hook := m.barrier
 	m.mu.Unlock()
-	if ask == nil {
+	if hook == nil {
 		return nil, nil
 	}
-	return ask(epoch)
+	return hook(epoch)
 }
 
 func (m *memory) Confirm(context.Context) error {
 	m.mu.Lock()
-	ask := m.confirm
+	hook := m.confirm
 	m.mu.Unlock()
-	if ask == nil {
+	if hook == nil {
 		return nil
 	}
-	return ask()
+	return hook()
 }
 
 func (m *memory) group() topology.Group { return m.State().Groups[1] }
@@ -65,8 +65,7 @@ func (m *memory) history() string {
 	return out.String()
 }
 
-// cluster is a group of real servers, the first of them its master, and a controller
-// that is the only voter.
+// cluster is one group of real servers, with first as its initial master, and a controller that is the only voter.
 type cluster struct {
 	*memory
 	tb      testing.TB
@@ -75,31 +74,29 @@ type cluster struct {
 	first   *resptest.Server
 	control *Controller
 	stop    func()
-	held    *holdProxy // in front of the first replica, see clusterSpec.hold
+	held    *holdProxy // in front of the first replica; see clusterSpec.hold
 }
 
-// clusterSpec says what a cluster is to be like.
 type clusterSpec struct {
 	replicas int
-	// args are for all servers, each for one of them, by its number.
+	// args are passed to all servers, and each to the server with that index.
 	args []string
 	each map[int][]string
 	auth *topology.Credentials
-	// settings in turn: name and value.
+	// settings alternates names and values.
 	settings []string
 	config   func(*Config)
-	// asleep: the controller does not run yet.
+	// asleep leaves the controller stopped until wake is called.
 	asleep bool
-	// hold is a word that the network to the first replica keeps back when it comes there.
-	// "KEPT" is in the order that makes it the master.
+	// hold makes a proxy delay the first request to the first replica that contains this string. "KEPT" occurs in the promotion
+	// script.
 	hold string
 }
 
-// patiently is for a master that is to come back before it is replaced, however long that
-// takes, and also when it is seen while it loads its data.
-var patiently = []string{"failover", "no"}
+// noFailover lets a master restart and load its data without being replaced, however long that takes.
+var noFailover = []string{"failover", "no"}
 
-// newCluster starts servers, records them, and runs a controller.
+// newCluster starts the servers, adds them as group 1, and starts a controller.
 func newCluster(tb testing.TB, spec clusterSpec) *cluster {
 	tb.Helper()
 	c := &cluster{tb: tb, memory: &memory{Memory: topologytest.New(tb)}, servers: map[string]*resptest.Server{}}
@@ -122,12 +119,12 @@ func newCluster(tb testing.TB, spec clusterSpec) *cluster {
 		}
 		c.servers[t.Addr] = server
 		resptest.WaitFor(tb, "a link", func() bool { f, err := redis.Inspect(tb.Context(), t); return err == nil && (i == 0 || f.LinkUp) })
-		f := MustInspect(tb, t)
+		f := mustInspect(tb, t)
 		add.Servers = append(add.Servers, topology.Server{Addr: t.Addr, Version: f.Version, RunID: f.RunID, ReplID: f.ReplID})
 	}
-	master := MustInspect(tb, redis.TargetFor(&topology.State{Settings: topology.Settings{}, Groups: map[int]topology.Group{1: {Auth: spec.auth}}}, 1, all[0].Addr))
+	master := mustInspect(tb, redis.TargetFor(&topology.State{Settings: topology.Settings{}, Groups: map[int]topology.Group{1: {Auth: spec.auth}}}, 1, all[0].Addr))
 	for i := range add.Servers {
-		add.Servers[i].ReplID = master.ReplID // the first replica makes the master begin another history
+		add.Servers[i].ReplID = master.ReplID // the master takes a new replication ID when its first replica connects
 	}
 	for i := 0; i+1 < len(spec.settings); i += 2 {
 		c.Must(topology.SettingSet{Name: spec.settings[i], Value: spec.settings[i+1]})
@@ -149,7 +146,7 @@ func newCluster(tb testing.TB, spec clusterSpec) *cluster {
 	}
 	cfg.VotesEvery = 10 * time.Millisecond
 	cfg.Tick, cfg.CareEvery, cfg.MaxBackoff = 10*time.Millisecond, 100*time.Millisecond, 500*time.Millisecond
-	cfg.StepTimeout = 10 * time.Second // a machine that stands still for a moment is no reason to give a promotion up
+	cfg.StepTimeout = 10 * time.Second // a stalled test machine must not abort promotions
 	if spec.config != nil {
 		spec.config(&cfg)
 	}
@@ -161,7 +158,7 @@ func newCluster(tb testing.TB, spec clusterSpec) *cluster {
 	changed, unsubscribe := c.Subscribe()
 	ctx, cancel := context.WithCancel(context.Background())
 	var follow sync.WaitGroup
-	follow.Go(func() { // the prober watches what the table has
+	follow.Go(func() { // keeps the prober's servers in sync with the state
 		for {
 			select {
 			case <-changed:
@@ -175,7 +172,7 @@ func newCluster(tb testing.TB, spec clusterSpec) *cluster {
 	c.stop = func() {}
 	tb.Cleanup(func() { c.stop() })
 	for _, server := range add.Servers {
-		probetest.Wait(tb, c.prober, server.Addr, "a first look", func(h probe.Health) bool { return h.State == probe.StateUp && h.RunID != "" })
+		probetest.Wait(tb, c.prober, server.Addr, "a first probe", func(h probe.Health) bool { return h.State == probe.StateUp && h.RunID != "" })
 	}
 	if !spec.asleep {
 		c.wake()
@@ -183,7 +180,7 @@ func newCluster(tb testing.TB, spec clusterSpec) *cluster {
 	return c
 }
 
-// wake runs the controller; its stop ends it.
+// wake starts the controller, and sets c.stop to a function that stops it.
 func (c *cluster) wake() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var run sync.WaitGroup
@@ -193,7 +190,7 @@ func (c *cluster) wake() {
 	c.stop = func() { once.Do(func() { cancel(); run.Wait() }) }
 }
 
-// others are the servers of the group that are not its master.
+// others returns the group's replicas.
 func (c *cluster) others() []*resptest.Server {
 	var list []*resptest.Server
 	g := c.group()
@@ -207,7 +204,7 @@ func (c *cluster) others() []*resptest.Server {
 
 func (c *cluster) target(addr string) redis.Target { return redis.TargetFor(c.State(), 1, addr) }
 
-// wait waits until the state is as wanted.
+// wait waits until want accepts the group, and returns the group.
 func (c *cluster) wait(what string, want func(g topology.Group) bool) topology.Group {
 	c.tb.Helper()
 	deadline := time.Now().Add(resptest.Patience)
@@ -219,11 +216,11 @@ func (c *cluster) wait(what string, want func(g topology.Group) bool) topology.G
 		if time.Now().After(deadline) {
 			c.tb.Fatalf("timed out waiting for %s; group %+v, promotion %+v, alarms %v, history:\n%s", what, g, g.Promotion, c.control.Alarms(), c.history())
 		}
-		time.Sleep(5 * time.Millisecond) // a poll of the state
+		time.Sleep(5 * time.Millisecond) // polling interval
 	}
 }
 
-// waitAlarm waits for an alarm of a code.
+// waitAlarm waits for an alarm with the given code.
 func (c *cluster) waitAlarm(code string) Alarm {
 	c.tb.Helper()
 	var found Alarm
@@ -239,7 +236,7 @@ func (c *cluster) waitAlarm(code string) Alarm {
 	return found
 }
 
-// waitFollows waits until a server follows the group's master, in step.
+// waitFollows waits until a server is a connected replica of the group's master.
 func (c *cluster) waitFollows(addr string) {
 	c.tb.Helper()
 	c.wait(addr+" to follow the master", func(g topology.Group) bool {
@@ -252,8 +249,7 @@ func (c *cluster) waitFollows(addr string) {
 	})
 }
 
-// caughtUp waits until all replicas have what the master has. WAIT speaks for writes
-// of its own connection.
+// caughtUp waits until all replicas have the master's writes. It writes first, because WAIT covers only its own connection.
 func (c *cluster) caughtUp() {
 	c.tb.Helper()
 	at, want := c.servers[c.group().Master].Client(c.tb), fmt.Sprint(len(c.others()))
@@ -264,7 +260,7 @@ func (c *cluster) caughtUp() {
 	}
 }
 
-func MustInspect(tb testing.TB, t redis.Target) redis.Facts {
+func mustInspect(tb testing.TB, t redis.Target) redis.Facts {
 	tb.Helper()
 	f, err := redis.Inspect(tb.Context(), t)
 	if err != nil {
@@ -273,8 +269,8 @@ func MustInspect(tb testing.TB, t redis.Target) redis.Facts {
 	return f
 }
 
-func Target(s *resptest.Server) redis.Target { return redis.Target{Addr: s.Addr} }
+func targetOf(s *resptest.Server) redis.Target { return redis.Target{Addr: s.Addr} }
 
-func WithPassword(s *resptest.Server, user, password string) redis.Target {
+func withPassword(s *resptest.Server, user, password string) redis.Target {
 	return redis.Target{Addr: s.Addr, Auth: topology.Credentials{User: user, Password: password}}
 }

@@ -20,13 +20,13 @@ func describe(name, help string, labels []string) *prometheus.Desc {
 	return prometheus.NewDesc("codis_"+name, help, labels, nil)
 }
 
-// Servers, as this node's probes see them.
+// Per-server metrics, from this node's probes.
 var (
 	serverUpDesc     = describe("server_up", "1 if the server responds to this node and can serve requests in its role.", ofServer)
 	serverDownDesc   = describe("server_down", "1 if this node considers the server down after several failed probes.", ofServer)
 	serverMasterDesc = describe("server_master", "1 if the server is the configured master of its group.", ofServer)
 	roleWrongDesc    = describe("server_role_wrong", "1 if the server responds with a role other than its configured one.", ofServer)
-	silentDesc       = describe("server_silent_seconds", "Time for which the server has been unreachable from this node; 0 while it responds, absent before its first response.", ofServer)
+	downtimeDesc     = describe("server_silent_seconds", "Time for which the server has been unreachable from this node; 0 while it responds, absent before its first response.", ofServer)
 	probeDesc        = describe("server_probe_seconds", "Latency of the last successful probe.", ofServer)
 	linkDesc         = describe("server_link_up", "1 if the replica is connected to its master and has finished synchronizing.", ofServer)
 	keysDesc         = describe("server_keys", "Number of client keys on the server, in all databases; absent if unknown.", ofServer)
@@ -43,7 +43,7 @@ var (
 	lagDesc          = describe("server_lag_bytes", "Replication lag in bytes; absent if unknown.", ofServer)
 )
 
-// Groups, by the table and the probes.
+// Per-group metrics, from the topology and the probes.
 var (
 	groupMasterDesc    = describe("group_master_up", "1 if the group's master responds to this node.", ofGroup)
 	groupReplicasDesc  = describe("group_replicas_in_sync", "Number of reachable replicas that are connected to the group's master.", ofGroup)
@@ -56,8 +56,8 @@ var (
 	groupForksDesc     = describe("group_unmeasured_losses", "Number of former masters whose write loss is unknown because they have not returned.", ofGroup)
 )
 
-// NewCollector returns the metrics of servers and groups, for a registry. state
-// returns the table; it must not block.
+// NewCollector returns a Prometheus collector for the server and group metrics. state returns the current topology and must not
+// block.
 func NewCollector(p *probe.Prober, state func() *topology.State) prometheus.Collector {
 	return collector{p, state}
 }
@@ -67,7 +67,7 @@ type collector struct {
 	state  func() *topology.State
 }
 
-// Describe sends no descriptor: which servers there are is only known at scrape time.
+// Describe sends no descriptors, because the set of servers is known only at scrape time.
 func (c collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
@@ -122,7 +122,7 @@ func (out metrics) server(h probe.Health, isMaster bool, now time.Time, labels .
 	wrong := h.State.Alive() && (isMaster && h.Role == redis.RoleReplica || !isMaster && h.Role == redis.RoleMaster)
 	out.gauge(roleWrongDesc, number(wrong), labels...)
 	if !h.AliveAt.IsZero() {
-		out.gauge(silentDesc, h.Silence(now).Seconds(), labels...)
+		out.gauge(downtimeDesc, h.Silence(now).Seconds(), labels...)
 		out.gauge(probeDesc, h.RTT.Seconds(), labels...)
 	}
 	if h.Memory >= 0 {
@@ -146,7 +146,7 @@ func (out metrics) server(h probe.Health, isMaster bool, now time.Time, labels .
 	}
 }
 
-// promotion writes the metrics about changes of a group's master.
+// promotion emits the failover and switchover metrics of a group.
 func (out metrics) promotion(g topology.Group, now time.Time, label string) {
 	promoting := 0.0
 	if g.Promotion != nil {

@@ -16,7 +16,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// gathered is what a registry shows, by name and label values.
+// gathered returns a registry's samples, keyed by metric name and label values.
 func gathered(t *testing.T, registry *prometheus.Registry) map[string]float64 {
 	t.Helper()
 	families, err := registry.Gather()
@@ -48,7 +48,7 @@ func TestCollector(t *testing.T) {
 	m.Do(t, "MSET", "one", "1", fence.GroupKey, "5")
 	r := m.StartReplica(t)
 	rogue := resptest.StartRedis(t)
-	p := probetest.New(t, probetest.Quick(), Target(m), Target(r), Target(rogue))
+	p := probetest.New(t, probetest.Quick(), targetOf(m), targetOf(r), targetOf(rogue))
 	replid := probetest.WaitState(t, p, m.Addr, probe.StateUp).ReplID
 	s := topology.NewState()
 	s.Groups[7] = topology.Group{
@@ -62,7 +62,7 @@ func TestCollector(t *testing.T) {
 	probetest.WaitState(t, p, rogue.Addr, probe.StateUp)
 
 	var got map[string]float64
-	resptest.WaitFor(t, "a lag", func() bool { // it is not known while one of the two was not looked at for long
+	resptest.WaitFor(t, "a lag", func() bool { // the lag is unknown until both servers have recent probes
 		got = gathered(t, registry)
 		_, known := got["codis_server_lag_bytes 7 "+r.Addr]
 		return known
@@ -81,7 +81,7 @@ func TestCollector(t *testing.T) {
 		}
 	}
 	if promotion := got["codis_group_turn_seconds 7"]; promotion < 60 || promotion > 600 {
-		t.Errorf("the promotion has been under way for %v s", promotion)
+		t.Errorf("the promotion has been in progress for %v s", promotion)
 	}
 	for _, name := range []string{"codis_server_memory_bytes 7 " + m.Addr, "codis_server_persistent 7 " + m.Addr,
 		"codis_server_memory_limit_bytes 7 " + m.Addr, "codis_server_evicted_keys_total 7 " + m.Addr, "codis_server_cpu_seconds_total 7 " + m.Addr, "codis_server_clients 7 " + m.Addr, "codis_group_failover_possible 7"} {

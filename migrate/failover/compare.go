@@ -9,12 +9,12 @@ import (
 	"codis/router/bytesize"
 )
 
-// smallOutput is the output limit of normal clients below which a server may close connections of nodes: each of them has
-// the replies of many clients.
+// smallOutput is the client-output-buffer-limit below which a server may close a node's connection, which carries the replies of
+// many clients.
 const smallOutput = 256 << 20
 
-// doubts lists what a server forbids or limits that the cluster needs.
-func doubts(addr string, c redis.Capabilities) []string {
+// limitations describes the permissions and limits of a server that restrict the cluster.
+func limitations(addr string, c redis.Capabilities) []string {
 	var list []string
 	add := func(format string, args ...any) {
 		list = append(list, fmt.Sprintf("%s "+format, append([]any{addr}, args...)...))
@@ -38,13 +38,13 @@ func doubts(addr string, c redis.Capabilities) []string {
 	return list
 }
 
-// remarks are what to say of a server that is attached.
-func remarks(addr string, c redis.Capabilities) []string {
-	return append(doubts(addr, c), watched(addr, c)...)
+// attachWarnings returns the warnings to show when a server is attached.
+func attachWarnings(addr string, c redis.Capabilities) []string {
+	return append(limitations(addr, c), sentinelWarnings(addr, c)...)
 }
 
-// watched warns of Sentinels, which would give the group another master behind the cluster's back.
-func watched(addr string, c redis.Capabilities) []string {
+// sentinelWarnings warns if Sentinels monitor a server, because their failovers would conflict with the cluster's.
+func sentinelWarnings(addr string, c redis.Capabilities) []string {
 	if c.Sentinels == 0 {
 		return nil
 	}
@@ -52,7 +52,7 @@ func watched(addr string, c redis.Capabilities) []string {
 		addr, c.Sentinels)}
 }
 
-// differences lists what a replica has set otherwise than its master, so that clients would notice its promotion.
+// differences describes the settings in which a replica differs from its master and that would affect clients after its promotion.
 func differences(addr string, c redis.Capabilities, masterAddr string, m redis.Capabilities) []string {
 	var list []string
 	add := func(format string, args ...any) { list = append(list, fmt.Sprintf(format, args...)) }
@@ -68,7 +68,7 @@ func differences(addr string, c redis.Capabilities, masterAddr string, m redis.C
 	if lacks := slices.DeleteFunc(slices.Clone(m.Modules), func(name string) bool { return slices.Contains(c.Modules, name) }); len(lacks) > 0 {
 		add("%s lacks modules of its master %s: %s", addr, masterAddr, strings.Join(lacks, ", "))
 	}
-	if smaller(c.Settings, m.Settings) {
+	if hasLowerLimit(c.Settings, m.Settings) {
 		then := "it rejects writes earlier"
 		if c.Evicts() {
 			then = "it evicts keys earlier (" + c.Policy + ")"
@@ -95,12 +95,12 @@ func differences(addr string, c redis.Capabilities, masterAddr string, m redis.C
 	return list
 }
 
-// smaller says whether a server may hold less than another one.
-func smaller(c, m redis.Settings) bool {
+// hasLowerLimit reports whether c has a lower maxmemory than m.
+func hasLowerLimit(c, m redis.Settings) bool {
 	return c.MaxMemory > 0 && (m.MaxMemory == 0 || c.MaxMemory < m.MaxMemory)
 }
 
-// limitText writes a value of maxmemory.
+// limitText formats a maxmemory value.
 func limitText(bytes int64) string {
 	if bytes == 0 {
 		return "0 (no limit)"

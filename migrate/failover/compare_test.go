@@ -12,7 +12,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// fill makes 150 keys of 50 KB at the master.
+// fill writes 150 keys of 50 KB to the master.
 func (c *cluster) fill() {
 	c.tb.Helper()
 	value := strings.Repeat("v", 50<<10)
@@ -24,14 +24,14 @@ func (c *cluster) fill() {
 
 var tiny = []string{"--maxmemory", "4mb", "--maxmemory-policy", "allkeys-lru"}
 
-// TestPromoteSmaller: a replica ignores its maxmemory, and would delete keys the moment that it is the master.
-func TestPromoteSmaller(t *testing.T) {
+// TestPromotionEvictsNoKeys promotes a replica above its maxmemory, which it would start to enforce as a master.
+func TestPromotionEvictsNoKeys(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1, settings: quickly, each: map[int][]string{1: tiny}})
 	small := c.others()[0]
 	c.fill()
 	c.waitAlarm("replica-differs")
-	if _, err := c.first.Client(t).Do(t.Context(), "SUBSCRIBE", redis.AskSentinels[2]); err != nil { // as each Sentinel does
+	if _, err := c.first.Client(t).Do(t.Context(), "SUBSCRIBE", redis.AskSentinels[2]); err != nil { // as a Sentinel does
 		t.Fatal(err)
 	}
 	c.waitAlarm("sentinel")
@@ -49,8 +49,7 @@ func TestPromoteSmaller(t *testing.T) {
 	}
 }
 
-// TestFailoverPrefersTheLarger: of two replicas with the same data the one is promoted that has room for it.
-func TestFailoverPrefersTheLarger(t *testing.T) {
+func TestFailoverPrefersReplicaWithinMaxmemory(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 2, settings: quickly, asleep: true, each: map[int][]string{1: append(tiny, "--replica-priority", "1")}})
 	c.fill()
@@ -62,7 +61,7 @@ func TestFailoverPrefersTheLarger(t *testing.T) {
 	}
 }
 
-// TestFailoverWithoutStaleData: a replica that answers nothing while it has no master can be promoted, also while slots move.
+// TestFailoverWithoutStaleData promotes a replica that rejects commands while its master is down, during a migration.
 func TestFailoverWithoutStaleData(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 2, settings: quickly, args: []string{"--replica-serve-stale-data", "no"}})
@@ -82,8 +81,7 @@ func TestFailoverWithoutStaleData(t *testing.T) {
 	}
 }
 
-// TestFailoverWithoutRights: it is known before a master fails that its replica can't be promoted.
-func TestFailoverWithoutRights(t *testing.T) {
+func TestMissingPermissionsAreReportedEarly(t *testing.T) {
 	resptest.Needs(t, 6, 2)
 	t.Parallel()
 	for rule, lacks := range map[string]string{"~app:* +@all": "~*", "~* +@all -@admin": "+replicaof"} {
@@ -94,11 +92,11 @@ func TestFailoverWithoutRights(t *testing.T) {
 			replica := c.others()[0].Addr
 			probetest.Wait(t, c.prober, replica, "its rights", func(h probe.Health) bool { return h.Version != "" })
 			g := c.group()
-			p := prospect(c.State(), g, view{seen: c.prober.Snapshot()})
+			p := readiness(c.State(), g, view{seen: c.prober.Snapshot()})
 			if p.Possible || !strings.Contains(p.Why, lacks) {
 				t.Errorf("got %+v, want that %s is missing", p, lacks)
 			}
-			v, err := CheckAttach(Attach{Candidate: MustInspect(t, c.target(g.Master))})
+			v, err := CheckAttach(Attach{Candidate: mustInspect(t, c.target(g.Master))})
 			if err != nil || len(v.Warnings) == 0 || !strings.Contains(v.Warnings[0], lacks) || !strings.Contains(v.Warnings[0], redis.UserRule) {
 				t.Errorf("attach warns %q, %v", v.Warnings, err)
 			}

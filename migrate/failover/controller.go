@@ -1,6 +1,6 @@
-// Package failover gives groups other masters: a Controller on the leader does it when a master has died or a person asks
-// for it, and keeps all other servers in the roles that the table gives them. It also takes servers into groups
-// (CheckAttach, BeginFollow). Package probe tells it how the servers are.
+// Package failover provides high availability for groups. On the leader, a Controller promotes a replica when a master fails or an
+// operator requests it, and keeps all other servers in their configured roles. Admin operations use CheckAttach and BeginFollow to
+// add servers to groups. Failure detection is left to package probe.
 package failover
 
 import (
@@ -21,23 +21,21 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Watcher is what this node sees of the servers; a Prober is one. Several goroutines
-// call its methods at the same time. They do not block.
+// Watcher provides this node's probe results; *probe.Prober implements it. Its methods are called concurrently and must not block.
 type Watcher interface {
 	Snapshot() map[string]probe.Health
 	Subscribe() (<-chan struct{}, func())
-	// Look makes it probe servers at once.
+	// Look requests an immediate probe of the servers.
 	Look(addrs ...string)
 }
 
-// Config is what a Controller needs.
+// Config holds the dependencies and timeouts of a Controller.
 type Config struct {
 	Store   tasks.Store
 	Watcher Watcher
-	// Poll returns the current votes. It is called each Tick and must not block.
+	// Poll returns the voters' current reports. It must not block.
 	Poll func() probe.Poll
-	// Accounts returns what nodes have reported about replaced masters, by node ID. It
-	// may be nil. It is called like Poll.
+	// Accounts returns the nodes' write counts for former masters, by node ID. It may be nil, and must not block.
 	Accounts func() map[string]Accounts
 	// Keep stores a copy of a server's data and returns its location. It may take long. If it is nil, no copies are kept.
 	Keep func(context.Context, Overwrite) (location string, err error)
@@ -45,19 +43,18 @@ type Config struct {
 	Name string
 	// Logger may be nil.
 	Logger *slog.Logger
-	// Tick is how often everything is checked when nothing has changed. VotesEvery is how
-	// often Poll is asked whether a voter has lost a server.
+	// Tick is the interval at which groups are checked when nothing changes. VotesEvery is the interval at which Poll is checked
+	// for unreachable servers.
 	Tick, VotesEvery time.Duration
 	// StepTimeout bounds one exchange with a server while clients may be waiting.
 	StepTimeout time.Duration
-	// Backoff is the wait after a first failure; it doubles up to MaxBackoff.
+	// Backoff is the delay after a first failure. It doubles up to MaxBackoff.
 	Backoff, MaxBackoff time.Duration
-	// CareEvery is the shortest time between two changes of one server's role that no
-	// person asked for.
+	// CareEvery is the minimum interval between two automatic role changes of one server process.
 	CareEvery time.Duration
 }
 
-// DefaultConfig sets everything but Store, Watcher, Poll and Name.
+// DefaultConfig returns the default timeouts. The caller must set Store, Watcher, Poll and Name.
 func DefaultConfig() Config {
 	return Config{
 		Tick: time.Second, VotesEvery: 100 * time.Millisecond, StepTimeout: 2 * time.Second,
@@ -72,7 +69,7 @@ func (c Config) accounts() map[string]Accounts {
 	return c.Accounts()
 }
 
-// Validate returns everything that is wrong with a Config, as one error.
+// Validate returns all problems of the configuration as one error.
 func (c Config) Validate() error {
 	var errs []error
 	for what, missing := range map[string]bool{"store": c.Store == nil, "watcher": c.Watcher == nil, "poll": c.Poll == nil, "name": c.Name == ""} {
@@ -90,22 +87,20 @@ func (c Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// Controller gives a group another master when the old one is gone or a person asks
-// for it, and keeps the servers in the roles that the table gives them. Pure
-// functions decide (decide), and other code acts. It keeps nothing that the next
+// Controller performs failovers and switchovers, and keeps servers in their configured roles. It holds no state that the next
 // leader would need.
 type Controller struct {
 	cfg   Config
 	store tasks.Store
 	log   *slog.Logger
 
-	mu     sync.Mutex    // guards what follows
-	run    *run          // nil while this node does not lead
-	begun  chan struct{} // closed while there is a run
+	mu     sync.Mutex    // guards the fields below
+	run    *run          // nil unless this node is the leader
+	begun  chan struct{} // closed while run is set
 	alarms []Alarm
 }
 
-// New returns a Controller that does nothing before Run.
+// New returns a Controller, which is idle until Run is called.
 func New(cfg Config) (*Controller, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("failover: %w", err)
@@ -116,9 +111,8 @@ func New(cfg Config) (*Controller, error) {
 	return &Controller{begun: make(chan struct{}), cfg: cfg, store: cfg.Store, log: cfg.Logger.With("component", "failover")}, nil
 }
 
-// Run works until ctx ends, and returns when everything that it has begun has ended.
-// It should run on the leader only. It does no harm on a node that has lost
-// leadership and does not know it yet.
+// Run reconciles the groups until ctx is done, and waits for its steps to finish. Call it on the leader. It is safe on a deposed
+// leader, because all role changes are fenced.
 func (c *Controller) Run(ctx context.Context) {
 	r := newRun(c)
 	c.mu.Lock()
@@ -143,7 +137,7 @@ func (c *Controller) Run(ctx context.Context) {
 	}
 }
 
-// watchVotes has everything checked again while a voter gets no answer from a server.
+// watchVotes wakes the runner while any voter reports an unreachable server.
 func (r *run) watchVotes(ctx context.Context) {
 	ticker := time.NewTicker(r.c.cfg.VotesEvery)
 	defer ticker.Stop()
@@ -159,7 +153,7 @@ func (r *run) watchVotes(ctx context.Context) {
 	}
 }
 
-// Alarms returns what a person should look at; nil on a node that does not lead.
+// Alarms returns the problems that need an operator. It returns nil on followers.
 func (c *Controller) Alarms() []Alarm {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -173,7 +167,7 @@ func (c *Controller) Held(addr string) bool {
 	})
 }
 
-// propose commits a command and returns its epoch. A refusal is an error.
+// propose commits a command and returns its epoch. A rejected command is returned as an error.
 func (c *Controller) propose(ctx context.Context, command topology.Command) (uint64, error) {
 	if command.Who == "" {
 		command.Who = "leader " + c.cfg.Name
@@ -186,8 +180,7 @@ func (c *Controller) propose(ctx context.Context, command topology.Command) (uin
 	return outcome.Epoch, err
 }
 
-// note logs a text and writes it into the history. If the history can't be written,
-// the log says so.
+// note logs a message and records it in the history.
 func (c *Controller) note(ctx context.Context, group int, level slog.Level, text string) {
 	c.log.Log(ctx, level, "group event", "group", group, "note", text)
 	if _, err := c.propose(ctx, topology.Command{Body: topology.GroupNote{Group: group, Text: text}}); err != nil && ctx.Err() == nil {
@@ -195,7 +188,7 @@ func (c *Controller) note(ctx context.Context, group int, level slog.Level, text
 	}
 }
 
-// run is the work of a Controller in one term of leadership.
+// run is the state of a Controller during one leadership term.
 type run struct {
 	c     *Controller
 	tasks *tasks.Runner[key]
@@ -211,7 +204,7 @@ type run struct {
 	// noted is when a line was last written into the history; see noteOnce.
 	noted map[string]time.Time
 	// markers write the heartbeats. written has the last one that followed writes.
-	markers map[int]*marker
+	markers map[int]*heartbeatWriter
 	written map[int]position.Heartbeat
 	// waiting says why a restarted master is not used.
 	waiting map[int]waiting
@@ -246,7 +239,7 @@ func newRun(c *Controller) *run {
 	return &run{
 		c: c, tasks: tasks.New[key](tasks.Config{Tick: c.cfg.Tick, Backoff: c.cfg.Backoff, MaxBackoff: c.cfg.MaxBackoff}), since: map[int]firstSeen{},
 		results: map[uint64]Result{}, noted: map[string]time.Time{}, failed: map[int]string{}, guards: map[int]guard{},
-		markers: map[int]*marker{}, written: map[int]position.Heartbeat{}, waiting: map[int]waiting{}, rewrites: map[string]rewrite{}, repairs: map[string]repair{},
+		markers: map[int]*heartbeatWriter{}, written: map[int]position.Heartbeat{}, waiting: map[int]waiting{}, rewrites: map[string]rewrite{}, repairs: map[string]repair{},
 		compared: map[string]comparison{}, rejoins: map[string]rejoin{}, foreign: map[string]foreignProcess{}, saves: map[int]saveCount{},
 	}
 }
@@ -299,7 +292,7 @@ func (r *run) forgetLocked(s *topology.State) {
 	gone := func(id int) bool { _, ok := s.Groups[id]; return !ok }
 	maps.DeleteFunc(r.since, func(id int, _ firstSeen) bool { return gone(id) })
 	for id, m := range r.markers {
-		if gone(id) && !r.tasks.Active()[action{step: stepKey, group: id}.key()] {
+		if gone(id) && !r.tasks.Active()[action{step: stepHeartbeat, group: id}.key()] {
 			m.close()
 			delete(r.markers, id)
 			delete(r.written, id)
@@ -314,7 +307,7 @@ func (r *run) forgetLocked(s *topology.State) {
 func (r *run) work(ctx context.Context, a action) error {
 	err := r.do(ctx, a)
 	if errors.Is(err, errHeld) {
-		return nil // it has an alarm
+		return nil // reported by an alarm
 	}
 	failed := err != nil && ctx.Err() == nil && !errors.Is(err, tasks.ErrStale)
 	if a.key() == (key{group: a.group}) {
@@ -344,7 +337,7 @@ func (r *run) do(ctx context.Context, a action) error {
 		}
 		return stale(err)
 	case stepMaster:
-		return r.putBackMaster(ctx, a)
+		return r.restoreMaster(ctx, a)
 	case stepFollow:
 		return r.makeFollow(ctx, a)
 	case stepNote:
@@ -375,10 +368,10 @@ func (r *run) do(ctx context.Context, a action) error {
 	case stepRepair:
 		return r.resync(ctx, a)
 	}
-	return r.mark(ctx, a)
+	return r.writeHeartbeat(ctx, a)
 }
 
-// stale adds tasks.ErrStale to a refusal that says that the state has changed.
+// stale wraps an error in tasks.ErrStale if it was caused by a concurrent state change.
 func stale(err error) error {
 	if errors.Is(err, &topology.Error{Code: topology.CodeStale}) || errors.Is(err, &topology.Error{Code: topology.CodeBusy}) {
 		return errors.Join(tasks.ErrStale, err)
@@ -386,9 +379,8 @@ func stale(err error) error {
 	return err
 }
 
-// noteOnce writes a line about a server, or about a kind of alarm, into the history,
-// unless the same line was written recently. Lines that differ only in numbers are
-// the same.
+// noteOnce records a message in the history unless it was recorded in the last ten minutes. Messages that differ only in digits
+// count as equal.
 func (r *run) noteOnce(ctx context.Context, about key, level slog.Level, text string) {
 	key := strings.Map(func(c rune) rune {
 		if c >= '0' && c <= '9' {

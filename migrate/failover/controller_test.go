@@ -17,21 +17,20 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// quickly makes a master down after half a second.
+// quickly declares a master down after half a second.
 var quickly = []string{"down-after", "500ms", "busy-after", "500ms"}
 
-// TestFailoverOfAKilledMaster: the replica with the highest offset is promoted, the
-// other one follows it, the old master comes back as a replica, and what it had alone
-// is told.
+// TestFailoverOfAKilledMaster checks that the replica with the highest offset is promoted, that the other servers replicate from
+// it, and that the loss is recorded.
 func TestFailoverOfAKilledMaster(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 2, settings: quickly})
 	c.first.Do(t, "SET", "k", "v")
 	c.caughtUp()
-	// One replica hears nothing any more; the other one gets one more write.
+	// Only one replica receives the last write.
 	behind, ahead := c.others()[0], c.others()[1]
 	behind.Pause(t)
-	c.first.Do(t, "CLIENT", "KILL", "TYPE", "replica") // what it was sent would wait for it
+	c.first.Do(t, "CLIENT", "KILL", "TYPE", "replica") // discards the stream buffered for the paused replica
 	c.first.Do(t, "SET", "k", "w")
 	resptest.WaitFor(t, "the write at one replica", func() bool { return ahead.Do(t, "GET", "k") == "w" })
 	probetest.Wait(t, c.prober, c.first.Addr, "the write", func(h probe.Health) bool { return h.Offset > 0 })
@@ -61,22 +60,21 @@ func TestFailoverOfAKilledMaster(t *testing.T) {
 	}
 }
 
-// TestFailoverOfAHungMaster: one that was only stopped comes back with its writes;
-// their bytes are counted.
+// TestFailoverOfAHungMaster checks that the unreplicated writes of a suspended master are counted when it returns.
 func TestFailoverOfAHungMaster(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1, settings: quickly})
 	replica := c.others()[0]
 	c.first.Do(t, "SET", "k", "v")
 	c.caughtUp()
-	// The replica hears nothing of the last writes.
+	// The replica misses the last writes.
 	replica.Pause(t)
-	c.first.Do(t, "CLIENT", "KILL", "TYPE", "replica") // what it was sent would wait for it
-	before := MustInspect(t, redis.Target{Addr: c.first.Addr}).Offset
+	c.first.Do(t, "CLIENT", "KILL", "TYPE", "replica") // discards the stream buffered for the paused replica
+	before := mustInspect(t, redis.Target{Addr: c.first.Addr}).Offset
 	for i := range 20 {
 		c.first.Do(t, "SET", fmt.Sprint("late", i), "w")
 	}
-	lost := MustInspect(t, redis.Target{Addr: c.first.Addr}).Offset - before
+	lost := mustInspect(t, redis.Target{Addr: c.first.Addr}).Offset - before
 	c.first.Pause(t)
 	replica.Continue(t)
 	g := c.wait("a failover", func(g topology.Group) bool { return g.Master == replica.Addr && g.Promotion == nil })
@@ -95,12 +93,11 @@ func TestFailoverOfAHungMaster(t *testing.T) {
 	}
 }
 
-// TestFailoverWithPasswords: backends with AUTH, also between them.
 func TestFailoverWithPasswords(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 2, settings: quickly, args: []string{"--requirepass", "pw", "--masterauth", "pw"}, auth: &topology.Credentials{Password: "pw"}})
 	for _, s := range c.others() {
-		s.Do(t, "CONFIG", "SET", "masterauth", "old") // as after a change of passwords
+		s.Do(t, "CONFIG", "SET", "masterauth", "old") // as after a password change
 	}
 	c.first.Kill()
 	g := c.wait("a failover", func(g topology.Group) bool { return g.Master != c.first.Addr && g.Promotion == nil })
@@ -113,8 +110,7 @@ func TestFailoverWithPasswords(t *testing.T) {
 	c.waitFollows(c.first.Addr)
 }
 
-// TestFailoverNot: what stands against it, and that it is told.
-func TestFailoverNot(t *testing.T) {
+func TestBlockedFailoverRaisesAlarm(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		name string
@@ -154,7 +150,6 @@ func TestFailoverNot(t *testing.T) {
 	}
 }
 
-// TestFailoverOncePerInterval: the second failover of a group waits.
 func TestFailoverOncePerInterval(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 2, settings: quickly})
@@ -174,18 +169,17 @@ func TestFailoverOncePerInterval(t *testing.T) {
 	if a := c.waitAlarm("failover-blocked"); !strings.Contains(a.Text, "failover-interval") || !strings.Contains(a.String(), "CODIS.GROUP PROMOTE 1 "+next+" FORCE") {
 		t.Errorf("alarm %q", a.Text)
 	}
-	c.Must(topology.SettingSet{Name: "failover-interval", Value: "3s"}) // less than the minute that the alarm was about
+	c.Must(topology.SettingSet{Name: "failover-interval", Value: "3s"}) // shorter than the default of one minute
 	g = c.wait("the next one", func(g topology.Group) bool { return g.Master != second && g.Promotion == nil })
 	if apart := time.Duration(g.FailoverAt-first) * time.Millisecond; apart < 3*time.Second {
 		t.Errorf("it came after %s", apart)
 	}
 }
 
-// TestSwitchover: nothing is lost, and the old master goes on as a replica without a
-// full copy.
+// TestSwitchover checks that no write is lost and that the old master needs no full resynchronization.
 func TestSwitchover(t *testing.T) {
 	t.Parallel()
-	// A PING of the old master to its replicas in the middle would cost a full copy.
+	// A PING from the old master during the switchover would force a full resynchronization.
 	c := newCluster(t, clusterSpec{replicas: 2, args: []string{"--repl-ping-replica-period", "3600"}})
 	c.first.Do(t, "SET", "k", "v")
 	to := c.others()[1]
@@ -206,7 +200,7 @@ func TestSwitchover(t *testing.T) {
 	if stats := to.Do(t, "INFO", "stats"); !strings.Contains(stats, "sync_full:0") {
 		t.Errorf("a replica has copied everything: %s", stats)
 	}
-	// And back, which is as any other.
+	// Switch back.
 	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: c.first.Addr}); err != nil {
 		t.Fatal(err)
 	}
@@ -220,8 +214,7 @@ func TestSwitchover(t *testing.T) {
 	}
 }
 
-// TestSwitchoverNot: what a switchover refuses leaves everything as it was.
-func TestSwitchoverNot(t *testing.T) {
+func TestRefusedSwitchoverChangesNothing(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1})
 	replica := c.others()[0]
@@ -261,8 +254,7 @@ func TestSwitchoverNot(t *testing.T) {
 	}
 }
 
-// TestPromoteAtNewLeader: a node is known to lead before its controller has begun, and
-// who asks then is not turned away.
+// TestPromoteAtNewLeader checks that a request waits for a new leader's controller to start.
 func TestPromoteAtNewLeader(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1, asleep: true})
@@ -275,7 +267,7 @@ func TestPromoteAtNewLeader(t *testing.T) {
 	select {
 	case err := <-done:
 		t.Fatalf("answered before it began: %v", err)
-	case <-time.After(50 * time.Millisecond): // nothing may come
+	case <-time.After(50 * time.Millisecond): // Promote must still be waiting
 	}
 	c.wake()
 	if err := <-done; err != nil {
@@ -286,13 +278,12 @@ func TestPromoteAtNewLeader(t *testing.T) {
 	}
 }
 
-// TestPromoteByForce: a dead master without automatic failover, a replica that has
-// copied nothing of late.
+// TestPromoteByForce promotes an ineligible replica of a dead master while automatic failover is off.
 func TestPromoteByForce(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1, settings: []string{"failover", "no"}, each: map[int][]string{1: {"--replica-priority", "0"}}})
 	replica := c.others()[0]
-	c.caughtUp() // Otherwise the note reports the bytes that the replica lacks.
+	c.caughtUp() // otherwise the note reports the bytes that the replica lacks
 	c.first.Kill()
 	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: replica.Addr}); err == nil || !strings.Contains(err.Error(), "FORCE") {
 		t.Errorf("without force: %v", err)
@@ -307,19 +298,18 @@ func TestPromoteByForce(t *testing.T) {
 	replica.Do(t, "SET", "k", "v")
 }
 
-// TestReplace: an empty server in the place of a dead master, and one under the old
-// address.
+// TestReplace substitutes a new server for a dead master, which becomes its replica when it returns.
 func TestReplace(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{})
 	c.first.Do(t, "SET", "k", "v")
 	if _, err := c.control.Replace(t.Context(), Replace{Group: 1, Addr: c.first.Addr}); err == nil || !strings.Contains(err.Error(), "is reachable") {
-		t.Errorf("by itself: %v", err)
+		t.Errorf("by the same process: %v", err)
 	}
 	c.first.Kill()
 	fresh := resptest.StartRedis(t)
 	fresh.Do(t, "SET", "restored", "1")
-	fresh.Do(t, "SET", fence.GroupKey, "4000000") // it was in another cluster
+	fresh.Do(t, "SET", fence.GroupKey, "4000000") // left by another cluster
 	c.servers[fresh.Addr] = fresh
 	result, err := c.control.Replace(t.Context(), Replace{Group: 1, Addr: fresh.Addr, Who: "someone"})
 	if err != nil {
@@ -335,14 +325,12 @@ func TestReplace(t *testing.T) {
 	}
 }
 
-// TestFailoverWhileAReplicaLoads: a replica that reads its data from its disk when the
-// master dies is not promoted, whatever it was before.
-func TestFailoverWhileAReplicaLoads(t *testing.T) {
+func TestLoadingReplicaIsNotPromoted(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
 	loads := []string{"--key-load-delay", "150000", "--loading-process-events-interval-bytes", "1024", "--rdbcompression", "no", "--replica-priority", "1"}
 	c := newCluster(t, clusterSpec{replicas: 2, settings: quickly, each: map[int][]string{1: loads}})
-	fill(t, c.first.Addr, 50) // 7.5 s
+	fill(t, c.first.Addr, 50) // takes 7.5 s to load
 	c.caughtUp()
 	loading, whole := c.others()[0], c.others()[1]
 	loading.Do(t, "SAVE")
@@ -361,8 +349,7 @@ func TestFailoverWhileAReplicaLoads(t *testing.T) {
 	}
 }
 
-// TestFailoverIsAWarning: who reads only warnings learns of a failover.
-func TestFailoverIsAWarning(t *testing.T) {
+func TestFailoverIsLoggedAsWarning(t *testing.T) {
 	t.Parallel()
 	seen := resptest.NewLog()
 	c := newCluster(t, clusterSpec{replicas: 1, config: func(c *Config) { c.Logger = slog.New(seen) }})
@@ -374,7 +361,7 @@ func TestFailoverIsAWarning(t *testing.T) {
 	}
 }
 
-// TestBusyMasterStays: a script of several times down-after costs a group nothing but the time, and the history names it.
+// TestBusyMasterStays checks that a script that outlasts down-after causes no failover and is named in the history.
 func TestBusyMasterStays(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1, settings: []string{"down-after", "500ms"}})

@@ -14,35 +14,35 @@ import (
 type step uint8
 
 const (
-	// stepPromote: go on with the promotion that is in the state.
+	// stepPromote continues the promotion that is recorded in the state.
 	stepPromote step = iota + 1
-	// stepBegin: begin a promotion that no person asked for.
+	// stepBegin starts an automatic failover.
 	stepBegin
-	// stepRecord: record in the state what is seen of a server.
+	// stepRecord records a server's run ID, replication ID and version in the state.
 	stepRecord
-	// stepMaster: someone made the master a replica; make it the master again.
+	// stepMaster restores the role of a master that an external client has made a replica.
 	stepMaster
-	// stepFollow: make a server a replica of the master.
+	// stepFollow makes a server a replica of the master.
 	stepFollow
-	// stepForget: record that what a replaced master had can't be told any more.
+	// stepForget records that a former master's lost writes can no longer be counted.
 	stepForget
-	// stepNote: write an alarm into the history.
+	// stepNote records a message in the history.
 	stepNote
-	// stepBound: record how much a failover has lost at most.
+	// stepBound records an upper bound on the writes lost in a failover.
 	stepBound
-	// stepKey: make sure that the master has the group key and a recent heartbeat.
-	stepKey
-	// stepGuard: make sure that the replicas follow the process that is the master.
+	// stepHeartbeat writes the group key and a heartbeat on the master.
+	stepHeartbeat
+	// stepGuard binds the replicas to the master's current process.
 	stepGuard
-	// stepRecover: find the newest copy after the master has restarted.
+	// stepRecover finds the newest copy after the master has restarted.
 	stepRecover
-	// stepSuspend: keep a restarted replica from copying whatever comes back as its master.
+	// stepSuspend keeps a restarted replica from synchronizing with an unverified master.
 	stepSuspend
-	// stepDiverged: record that a replica has rejected replicated commands.
+	// stepDiverged records that a replica has rejected replicated commands.
 	stepDiverged
-	// stepRepair: resynchronize a diverged replica.
+	// stepRepair resynchronizes a diverged replica.
 	stepRepair
-	// stepIdentify: check whose data a new process has.
+	// stepIdentify checks whose data a new process has.
 	stepIdentify
 )
 
@@ -64,7 +64,7 @@ func (s step) String() string {
 		return "record an alert"
 	case stepBound:
 		return "estimate write loss"
-	case stepKey:
+	case stepHeartbeat:
 		return "maintain the group key"
 	case stepGuard:
 		return "maintain the restart guard"
@@ -86,19 +86,19 @@ func (s step) String() string {
 type action struct {
 	step  step
 	group int
-	// epoch is the group's.
+	// epoch is the group's epoch at the time of the decision.
 	epoch uint64
-	// addr is the server that changes.
+	// addr is the server that the step acts on.
 	addr string
-	// process is the one at addr.
+	// process identifies the process at addr.
 	process process
-	// reason is why, for people.
+	// reason explains the step in logs and in the history.
 	reason string
-	kind   topology.PromotionKind // of stepBegin
-	server topology.Server        // of stepRecord
-	fork   *topology.Fork         // of stepFollow, stepForget, stepBound
-	bound  topology.Bound         // of stepBound
-	level  slog.Level             // of stepNote
+	kind   topology.PromotionKind // for stepBegin
+	server topology.Server        // for stepRecord
+	fork   *topology.Fork         // for stepFollow, stepForget and stepBound
+	bound  topology.Bound         // for stepBound
+	level  slog.Level             // for stepNote
 	// request is nil unless an operator has requested a stepFollow.
 	request *resyncRequest
 }
@@ -107,13 +107,13 @@ func (a action) key() key {
 	switch a.step {
 	case stepPromote, stepBegin:
 		return key{group: a.group}
-	case stepKey:
+	case stepHeartbeat:
 		return key{group: a.group, addr: "key"}
 	case stepBound:
 		return key{group: a.group, addr: fmt.Sprint("bound ", a.fork.Epoch)}
 	case stepGuard:
 		return key{group: a.group, addr: "guard"}
-	case stepRecord: // nodes wait for it, so it must not wait for the care of that server
+	case stepRecord: // nodes wait for this step, so role changes must not delay it
 		return key{group: a.group, addr: "record " + a.addr}
 	case stepRecover, stepSuspend, stepDiverged, stepRepair, stepIdentify:
 		return key{group: a.group, addr: a.step.String() + " " + a.addr}
@@ -123,12 +123,12 @@ func (a action) key() key {
 	return key{group: a.group, addr: a.addr, process: a.process}
 }
 
-// pause returns how long no action with the same key follows.
+// pause returns the minimum interval between two actions with the same key.
 func (a action) pause(c Config) time.Duration {
 	switch a.step {
 	case stepMaster, stepFollow:
 		return c.CareEvery
-	case stepKey, stepNote, stepGuard, stepSuspend, stepRepair, stepIdentify:
+	case stepHeartbeat, stepNote, stepGuard, stepSuspend, stepRepair, stepIdentify:
 		return time.Second
 	case stepRecover:
 		return recoverEvery
@@ -136,7 +136,7 @@ func (a action) pause(c Config) time.Duration {
 	return 0
 }
 
-// view is everything that is known at one moment.
+// view is a snapshot of the inputs of decide.
 type view struct {
 	seen map[string]probe.Health
 	poll probe.Poll
@@ -158,14 +158,13 @@ type view struct {
 	foreign  map[string]foreignProcess
 }
 
-// decide returns what there is to do for a group, and the alarms about it. It is
-// pure.
+// decide returns the actions and alarms for a group. It is pure.
 func decide(s *topology.State, g topology.Group, o view) ([]action, []Alarm) {
 	d := &decision{s: s, g: g, o: o, master: o.seen[g.Master]}
 	d.recorded = g.Servers[indexOf(g, g.Master)]
 	d.bound()
 	d.identify()
-	d.holds()
+	d.reportHeld()
 	d.diverged()
 	d.protect()
 	d.unpersisted()
@@ -180,7 +179,7 @@ func decide(s *topology.State, g topology.Group, o view) ([]action, []Alarm) {
 			d.raise(Alarm{Code: "observer-suspect", Server: g.Master, Text: fmt.Sprintf("its master %s is unreachable, but failover has not started: %s", g.Master, judgment),
 				Advice: "check the network of these nodes"})
 		}
-		d.care()
+		d.maintainRoles()
 	}
 	return d.actions, d.alarms
 }
@@ -202,9 +201,9 @@ func (d *decision) add(a action) {
 	d.actions = append(d.actions, a)
 }
 
-// down handles a master that is silent according to a majority.
+// down handles a master that a majority of the voters cannot reach.
 func (d *decision) down(j probe.Judgment) {
-	p := prospect(d.s, d.g, d.o)
+	p := readiness(d.s, d.g, d.o)
 	if !p.Possible {
 		d.raise(d.offerPromotion("if it is permanently lost", Alarm{Code: "failover-blocked", Server: d.g.Master, Advice: "restore the master",
 			Text: fmt.Sprintf("its master %s is down, but automatic failover is blocked: %s", d.g.Master, p.Why)}))
@@ -214,28 +213,28 @@ func (d *decision) down(j probe.Judgment) {
 		reason: fmt.Sprintf("%d of %d voters cannot reach the master", j.Say, d.o.poll.Voters)})
 }
 
-// Prospect says whether a group's master would be replaced if it died now.
+// Prospect is a group's failover readiness: whether its master would be replaced if it failed now.
 type Prospect struct {
 	Possible bool
-	// Candidate is the server that would be promoted. If Possible is false, it is one
-	// that a person could promote; empty if there is none.
+	// Candidate is the server that would be promoted. If Possible is false, it is a server that an operator could promote, or
+	// empty.
 	Candidate string
-	// Why says what prevents a failover, or that nothing does.
+	// Why describes what blocks a failover, or names the candidate.
 	Why string
 }
 
-// Prospects returns the prospect of every group, as this node sees it. It uses the
-// same function as decide, but no votes.
+// Prospects returns the failover readiness of every group, by group ID, according to this node's probes. It applies the same
+// criteria as a real failover, but ignores votes.
 func Prospects(s *topology.State, seen map[string]probe.Health, now time.Time) map[int]Prospect {
 	all := make(map[int]Prospect, len(s.Groups))
 	for id, g := range s.Groups {
-		all[id] = prospect(s, g, view{seen: seen, now: now})
+		all[id] = readiness(s, g, view{seen: seen, now: now})
 	}
 	return all
 }
 
-func prospect(s *topology.State, g topology.Group, o view) Prospect {
-	best, ok := choose(g, membersOf(g, o.seen), ruleOf(s, g, o.seen, since{now: o.now}))
+func readiness(s *topology.State, g topology.Group, o view) Prospect {
+	best, ok := choose(g, membersOf(g, o.seen), criteriaFor(s, g, o.seen, outage{now: o.now}))
 	interval := s.Settings.Duration("failover-interval")
 	next := time.UnixMilli(g.FailoverAt).Add(interval).Sub(o.now)
 	switch {
@@ -245,32 +244,32 @@ func prospect(s *topology.State, g topology.Group, o view) Prospect {
 		return Prospect{Why: best.String()}
 	case !s.Settings.Bool("failover"):
 		return Prospect{Candidate: best.addr, Why: "the failover setting is no"}
-	case g.FailoverAt != 0 && next > 0 && next <= 2*interval: // later than that, a clock was wrong
+	case g.FailoverAt != 0 && next > 0 && next <= 2*interval: // a longer wait is caused by clock skew
 		return Prospect{Candidate: best.addr, Why: fmt.Sprintf("the group's last failover was less than %s ago (failover-interval), and the next is allowed in %s", interval, max(time.Second, next.Round(time.Second)))}
 	}
 	return Prospect{Possible: true, Candidate: best.addr, Why: "to " + best.addr}
 }
 
-// since is a moment, and how long a master has been silent by then at least.
-type since struct {
-	now     time.Time
-	silence time.Duration
+// outage is the current time and a lower bound on the master's downtime.
+type outage struct {
+	now      time.Time
+	downtime time.Duration
 }
 
-// ruleOf returns the rule for candidates of a group, from what is seen of its servers.
-func ruleOf(s *topology.State, g topology.Group, seen map[string]probe.Health, gone since) rule {
+// criteriaFor derives the criteria for a group's promotion candidates from the state and the probes.
+func criteriaFor(s *topology.State, g topology.Group, seen map[string]probe.Health, down outage) criteria {
 	master, recorded := seen[g.Master], g.Servers[indexOf(g, g.Master)]
-	gone.silence = max(gone.silence, absence(master, recorded, gone.now))
-	r := rule{replID: recorded.ReplID, migrated: g.Migrated, age: gone.silence + s.Settings.Duration("failover-max-link-down"), seen: -1, runs: map[string]string{}, caps: map[string]redis.Capabilities{},
-		durable: s.Settings.Int("durability-replicas"), diverged: g.Diverged, volatile: master.Durable == redis.DurableNo}
+	down.downtime = max(down.downtime, downtime(master, recorded, down.now))
+	r := criteria{replID: recorded.ReplID, migrated: g.Migrated, maxLinkDown: down.downtime + s.Settings.Duration("failover-max-link-down"), lastOffset: -1, runIDs: map[string]string{}, caps: map[string]redis.Capabilities{},
+		durability: s.Settings.Int("durability-replicas"), diverged: g.Diverged, volatile: master.Durable == redis.DurableNo}
 	for _, server := range g.Servers {
-		r.runs[server.Addr], r.caps[server.Addr] = server.RunID, seen[server.Addr].Capabilities
+		r.runIDs[server.Addr], r.caps[server.Addr] = server.RunID, seen[server.Addr].Capabilities
 	}
 	if run, ok := master.Run(recorded.RunID); ok && run.ReplID == recorded.ReplID {
-		r.seen = run.Offset
+		r.lastOffset = run.Offset
 	}
-	// The difference may be negative, since a clock may have been wrong.
-	if o := g.Origin; o != nil && gone.now.Sub(time.UnixMilli(o.At)).Abs() <= r.age {
+	// Clock skew can make the difference negative.
+	if o := g.Origin; o != nil && down.now.Sub(time.UnixMilli(o.At)).Abs() <= r.maxLinkDown {
 		r.origin = o
 	}
 	return r
@@ -286,7 +285,7 @@ func membersOf(g topology.Group, seen map[string]probe.Health) []member {
 	return members
 }
 
-// masters returns the masters of the groups that have slots.
+// masters returns the masters of the groups that own slots.
 func masters(s *topology.State) []string {
 	owns := map[int]bool{}
 	for _, slot := range s.Slots {
@@ -301,8 +300,7 @@ func masters(s *topology.State) []string {
 	return list
 }
 
-// indexOf returns the index of a server in a group; -1 if the group does not have
-// it.
+// indexOf returns the index of a server in a group, or -1.
 func indexOf(g topology.Group, addr string) int {
 	for i, server := range g.Servers {
 		if server.Addr == addr {
@@ -312,12 +310,11 @@ func indexOf(g topology.Group, addr string) int {
 	return -1
 }
 
-// absence returns how long the recorded process of a master has not been heard.
-// Either the server is silent, or another process is in its place.
-func absence(master probe.Health, recorded topology.Server, now time.Time) time.Duration {
-	silence := master.Silence(now)
+// downtime returns how long the recorded master process has been unreachable or replaced by another process.
+func downtime(master probe.Health, recorded topology.Server, now time.Time) time.Duration {
+	unreachable := master.Silence(now)
 	if run, ok := master.Run(recorded.RunID); ok && master.RunID != recorded.RunID && !run.At.IsZero() {
-		return max(silence, now.Sub(run.At))
+		return max(unreachable, now.Sub(run.At))
 	}
-	return silence
+	return unreachable
 }

@@ -11,7 +11,7 @@ import (
 	"codis/raftstore/topology/topologytest"
 )
 
-// largeCluster is a healthy cluster of 100 groups of two servers.
+// largeCluster returns a healthy cluster of 100 groups with two servers each.
 func largeCluster(tb testing.TB) (*topology.State, map[string]probe.Health) {
 	m := &memory{Memory: topologytest.New(tb)}
 	seen := map[string]probe.Health{}
@@ -33,7 +33,7 @@ func largeCluster(tb testing.TB) (*topology.State, map[string]probe.Health) {
 	return m.State(), seen
 }
 
-// BenchmarkDecide is what a leader does each time that it looks at a healthy cluster.
+// BenchmarkDecide measures one round of decisions for a healthy cluster.
 func BenchmarkDecide(b *testing.B) {
 	s, seen := largeCluster(b)
 	o := view{masters: masters(s), seen: seen, poll: probe.Poll{Voters: 3, Votes: []probe.Vote{{Node: "n1"}, {Node: "n2"}, {Node: "n3"}}}, now: time.Now()}

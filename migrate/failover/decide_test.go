@@ -16,29 +16,28 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestCare: what people do to servers behind the table's back is put back, and told.
-func TestCare(t *testing.T) {
+func TestManualRoleChangesAreReverted(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 2})
-	stranger := resptest.StartRedis(t)
+	external := resptest.StartRedis(t)
 	one, two := c.others()[0], c.others()[1]
 	c.first.Do(t, "SET", "k", "v")
 	c.caughtUp()
 
 	one.Do(t, "REPLICAOF", "NO", "ONE")
 	c.waitFollows(one.Addr)
-	two.Do(t, "REPLICAOF", "127.0.0.1", fmt.Sprint(stranger.Port))
+	two.Do(t, "REPLICAOF", "127.0.0.1", fmt.Sprint(external.Port))
 	c.waitFollows(two.Addr)
 	c.wait("both in the history", func(topology.Group) bool {
-		return strings.Contains(c.history(), one.Addr+" reconfigured as a replica of "+c.first.Addr) && strings.Contains(c.history(), "it replicates from "+stranger.Addr)
+		return strings.Contains(c.history(), one.Addr+" reconfigured as a replica of "+c.first.Addr) && strings.Contains(c.history(), "it replicates from "+external.Addr)
 	})
 
-	// A change of roles by hand: the master comes back with what was written meanwhile.
+	// Swap the roles manually. The configured master is restored, with the writes made in the meantime.
 	one.Do(t, "REPLICAOF", "NO", "ONE")
-	one.Do(t, "SET", "k", "by hand")
+	one.Do(t, "SET", "k", "manually")
 	c.first.Do(t, "REPLICAOF", "127.0.0.1", fmt.Sprint(one.Port))
 	c.wait("the master to be put back", func(g topology.Group) bool {
-		return MustInspect(t, redis.Target{Addr: c.first.Addr}).Role == redis.RoleMaster && strings.Contains(c.history(), "is the master again")
+		return mustInspect(t, redis.Target{Addr: c.first.Addr}).Role == redis.RoleMaster && strings.Contains(c.history(), "is the master again")
 	})
 	for _, s := range c.others() {
 		c.waitFollows(s.Addr)
@@ -47,15 +46,15 @@ func TestCare(t *testing.T) {
 		t.Errorf("group %+v", g)
 	}
 
-	// A new process under a replica's address is recorded.
+	// A restarted replica is recorded.
 	run := c.group().Servers[1].RunID
 	one.Restart(t)
 	c.waitFollows(one.Addr)
 	c.wait("the new process to be recorded", func(g topology.Group) bool { return g.Servers[1].RunID != run })
 }
 
-// TestDetachedIsLeftAlone: a server that leaves its group while it is about to be made a
-// replica there gets no order of that group any more: it may be in another one.
+// TestDetachedIsLeftAlone checks that a pending role change is dropped when its server is detached, because the server may join
+// another group.
 func TestDetachedIsLeftAlone(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1})
@@ -75,13 +74,12 @@ func TestDetachedIsLeftAlone(t *testing.T) {
 	resptest.WaitFor(t, "the order to end", func() bool {
 		return !run.tasks.Active()[key{group: 1, addr: replica.Addr}]
 	})
-	if f := MustInspect(t, Target(replica)); f.Role != redis.RoleMaster {
+	if f := mustInspect(t, targetOf(replica)); f.Role != redis.RoleMaster {
 		t.Errorf("it was made a replica of %s", f.MasterAddr)
 	}
 }
 
-// TestKeyComesBack: FLUSHALL takes the group's key along.
-func TestKeyComesBack(t *testing.T) {
+func TestGroupKeyIsRestoredAfterFlush(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1})
 	to := c.others()[0]
@@ -93,8 +91,8 @@ func TestKeyComesBack(t *testing.T) {
 	resptest.WaitFor(t, "the key", func() bool { return to.Do(t, "GET", fence.GroupKey) == want })
 }
 
-// TestNextLeaderGoesOn: a leader has died at each step of a promotion.
-func TestNextLeaderGoesOn(t *testing.T) {
+// TestNextLeaderResumesPromotion starts a controller before and after the candidate has applied a recorded promotion.
+func TestNextLeaderResumesPromotion(t *testing.T) {
 	t.Parallel()
 	for _, promoted := range []bool{false, true} {
 		t.Run(fmt.Sprintf("promoted %v", promoted), func(t *testing.T) {
@@ -107,7 +105,7 @@ func TestNextLeaderGoesOn(t *testing.T) {
 			c.Must(topology.PromotionBegin{Group: 1, Kind: topology.PromotionFailover, From: c.first.Addr, FromRunID: c.group().Servers[0].RunID, To: to.Addr, Reason: "test"})
 			epoch := c.group().Promotion.Epoch
 			if promoted {
-				if err := giveOrder(t, to, order{epoch: epoch}); err != nil {
+				if err := changeRole(t, to, roleChange{epoch: epoch}); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -125,15 +123,15 @@ func TestNextLeaderGoesOn(t *testing.T) {
 	}
 }
 
-// TestAbandonedPromotion: a candidate that obeyed a promotion which was then given up becomes a
-// replica again, although it has a later epoch than its master.
+// TestAbandonedPromotion checks that a candidate that applied an aborted promotion becomes a replica again, although its epoch is
+// higher than its master's.
 func TestAbandonedPromotion(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1, asleep: true})
 	to := c.others()[0]
 	c.Must(topology.PromotionBegin{Group: 1, Kind: topology.PromotionSwitchover, From: c.first.Addr, FromRunID: c.group().Servers[0].RunID, To: to.Addr, Reason: "test"})
 	epoch := c.group().Promotion.Epoch
-	if err := giveOrder(t, to, order{epoch: epoch}); err != nil {
+	if err := changeRole(t, to, roleChange{epoch: epoch}); err != nil {
 		t.Fatal(err)
 	}
 	c.Must(topology.PromotionAbandon{Group: 1, Epoch: epoch, Reason: "test"})
@@ -144,11 +142,11 @@ func TestAbandonedPromotion(t *testing.T) {
 	}
 }
 
-// migrating begins to move slots to another group, and returns the epoch of the batch.
+// migrating starts a format 4 migration to a new group, and returns the batch's epoch.
 func (c *cluster) migrating() uint64 {
 	c.tb.Helper()
 	other := resptest.StartRedis(c.tb)
-	f := MustInspect(c.tb, redis.Target{Addr: other.Addr})
+	f := mustInspect(c.tb, redis.Target{Addr: other.Addr})
 	c.Must(topology.GroupAdd{ID: 2, Servers: []topology.Server{{Addr: other.Addr, RunID: f.RunID, ReplID: f.ReplID, Version: f.Version}}})
 	moves := []topology.SlotMove{{Start: 3, End: 5, From: 1, To: 2}}
 	c.Must(topology.JobCreate{Kind: topology.JobMigrate, Moves: moves})
@@ -165,13 +163,13 @@ func (c *cluster) migrating() uint64 {
 	}
 	c.Must(topology.SlotsMigrate{Job: job, Epoch: epoch})
 	for _, replica := range c.others() {
-		resptest.WaitFor(c.tb, "the fences", func() bool { return MustInspect(c.tb, redis.Target{Addr: replica.Addr}).Keys[15] == 1 })
+		resptest.WaitFor(c.tb, "the fences", func() bool { return mustInspect(c.tb, redis.Target{Addr: replica.Addr}).Keys[15] == 1 })
 	}
 	return epoch
 }
 
-// TestSafetyF6Fences: in the middle of a move a replica without the fence is too old.
-func TestSafetyF6Fences(t *testing.T) {
+// TestReplicaWithoutFenceIsNotPromoted covers SAFETY F6.
+func TestReplicaWithoutFenceIsNotPromoted(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1, settings: quickly, asleep: true})
 	replica, epoch := c.others()[0], c.migrating()
@@ -195,20 +193,19 @@ func TestSafetyF6Fences(t *testing.T) {
 	c.wait("a failover", func(g topology.Group) bool { return g.Master == replica.Addr && g.Promotion == nil })
 }
 
-// TestReplicaInSyncIsNoted: a replica that was blank is shown while it copies, and the
-// history says when it has all of its master's data.
+// TestReplicaInSyncIsNoted checks that a new replica is reported as syncing, and that the history records when it is in sync.
 func TestReplicaInSyncIsNoted(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
 	seen := resptest.NewLog()
 	c := newCluster(t, clusterSpec{config: func(c *Config) { c.Logger = slog.New(seen) }})
 	fill(t, c.first.Addr, 300)
-	c.first.Do(t, "CONFIG", "SET", "rdbcompression", "no", "rdb-key-save-delay", "10000") // 3 s, and bytes from the first on
+	c.first.Do(t, "CONFIG", "SET", "rdbcompression", "no", "rdb-key-save-delay", "10000") // streams for 3 s, starting immediately
 	blank := resptest.StartRedis(t)
-	if _, err := BeginFollow(t.Context(), FollowRequest{Replica: Target(blank), Master: Target(c.first)}); err != nil {
+	if _, err := BeginFollow(t.Context(), FollowRequest{Replica: targetOf(blank), Master: targetOf(c.first)}); err != nil {
 		t.Fatal(err)
 	}
-	f := MustInspect(t, Target(blank))
+	f := mustInspect(t, targetOf(blank))
 	c.servers[blank.Addr] = blank
 	c.Must(topology.ServerAttach{Group: 1, Server: topology.Server{Addr: blank.Addr, Version: f.Version}})
 	probetest.Wait(t, c.prober, blank.Addr, "the copy to be seen", func(h probe.Health) bool { return h.State == probe.StateSyncing && h.SyncRead > 0 })
@@ -218,9 +215,9 @@ func TestReplicaInSyncIsNoted(t *testing.T) {
 	probetest.Wait(t, c.prober, blank.Addr, "the end of the copy", func(h probe.Health) bool { return h.LinkUp && !h.Copying && !h.Synced.IsZero() })
 	want := "server " + blank.Addr + " finished synchronizing with its master " + c.first.Addr + " and is in sync"
 	c.wait("a line of the history", func(topology.Group) bool { return strings.Contains(c.history(), want) })
-	c.wait("its history to be recorded", func(g topology.Group) bool { return g.Servers[1].ReplID == g.Servers[0].ReplID })
+	c.wait("its replication ID to be recorded", func(g topology.Group) bool { return g.Servers[1].ReplID == g.Servers[0].ReplID })
 	if n := strings.Count(c.history(), want); n != 1 {
-		t.Errorf("it is told %d times:\n%s", n, c.history())
+		t.Errorf("recorded %d times:\n%s", n, c.history())
 	}
 	if got := seen.Level(want); got != "INFO" {
 		t.Errorf("good news has level %q", got)

@@ -41,14 +41,14 @@ func sameOffset(replica, master redis.Facts) bool {
 // deficitSamples is how many consecutive comparisons must find that a replica lacks keys.
 const deficitSamples = 3
 
-// deficit counts those comparisons for one process.
+// deficit counts the consecutive comparisons in which one replica process lacked keys.
 type deficit struct {
 	runID   string
 	samples int
 }
 
 // compareKeyCounts records the replicas that keep lacking keys. infos has the INFO of the group's servers, by address.
-func (r *run) compareKeyCounts(ctx context.Context, m *marker, g topology.Group, infos map[string]resp.Info) {
+func (r *run) compareKeyCounts(ctx context.Context, m *heartbeatWriter, g topology.Group, infos map[string]resp.Info) {
 	master := redis.ParseFacts(g.Master, infos[g.Master])
 	for addr, info := range infos {
 		f := redis.ParseFacts(addr, info)
@@ -63,7 +63,7 @@ func (r *run) compareKeyCounts(ctx context.Context, m *marker, g topology.Group,
 			d.samples++
 		}
 		if m.deficits[addr] = d; d.samples >= deficitSamples && !g.HasDiverged(addr) {
-			_ = r.do(ctx, action{step: stepDiverged, group: g.ID, addr: addr}) // the next heartbeat tries again
+			_ = r.do(ctx, action{step: stepDiverged, group: g.ID, addr: addr}) // retried with the next heartbeat
 		}
 	}
 }
@@ -131,7 +131,7 @@ func (r *run) resync(ctx context.Context, a action) error {
 	step, cancel = context.WithTimeout(ctx, 2*r.c.cfg.StepTimeout)
 	defer cancel()
 	master := redis.TargetFor(s, g.ID, g.Master)
-	if err := r.send(step, c, order{epoch: g.Epoch, follow: &master, full: true, confirm: r.unchanged(a)}); err != nil {
+	if err := r.send(step, c, roleChange{epoch: g.Epoch, follow: &master, full: true, confirm: r.unchanged(a)}); err != nil {
 		return fmt.Errorf("resynchronize %s: %w", a.addr, err)
 	}
 	r.mu.Lock()

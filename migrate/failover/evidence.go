@@ -17,12 +17,12 @@ import (
 	"codis/router/resp"
 )
 
-// evidence is everything that is known about the data of a group whose master has restarted.
+// evidence describes all copies of a group's data after its master has restarted.
 type evidence struct {
 	s    *topology.State
 	g    topology.Group
 	seen map[string]probe.Health
-	rule rule
+	rule criteria
 	// copies is parallel to g.Servers.
 	copies []dataCopy
 	// written is this leader's last heartbeat that followed writes. Its Epoch is 0 if there is none.
@@ -34,20 +34,20 @@ type dataCopy struct {
 	member
 	at      position.Copy
 	version string
-	// loaded is the number of keys that it had when it started, including those that have expired since.
+	// loaded is the number of keys at startup, including those that have expired since.
 	loaded int64
 	// identicalTo is the master's address if their contents were compared and found equal.
 	identicalTo string
 	// label names the group of its data; empty if it has none. foreign is nil if the data belongs to this group.
 	label   string
 	foreign *safety.Foreign
-	// received is the last cutover that its label records.
+	// received is the epoch of the last cutover that the label records.
 	received uint64
-	// release is its product and version, for messages.
+	// release is the product and version, for messages.
 	release    string
 	configFile string
 	notDurable error
-	// dataset is the size of its keys in memory, and backlogStart the first offset in its backlog.
+	// dataset is the size of the keys in memory, and backlogStart the first offset in the backlog.
 	dataset, backlogStart int64
 }
 
@@ -63,10 +63,11 @@ func (e evidence) survey() *survey {
 
 func (c dataCopy) readable() bool { return c.err == nil && !c.loading }
 
-// gather queries all servers of a group. Probes are too old for this: a second of writes decides the order.
+// gather queries all servers of a group. Probe results are not fresh enough, because the last second of writes decides which copy
+// is newest.
 func (r *run) gather(ctx context.Context, s *topology.State, g topology.Group) evidence {
 	e := evidence{s: s, g: g, seen: r.c.cfg.Watcher.Snapshot(), copies: make([]dataCopy, len(g.Servers))}
-	e.rule = ruleOf(s, g, e.seen, since{now: time.Now()})
+	e.rule = criteriaFor(s, g, e.seen, outage{now: time.Now()})
 	e.rule.midSync = true // a replica keeps its data until it begins to load the master's
 	r.mu.Lock()
 	e.written = r.written[g.ID]

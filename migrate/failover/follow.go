@@ -15,52 +15,47 @@ import (
 )
 
 const (
-	// followPoll is how often a replica is asked for its progress.
+	// followPoll is the interval at which a replica's progress is polled.
 	followPoll = 100 * time.Millisecond
-	// followSteady is how many checks in a row must find a copy under way before it is
-	// believed, as long as no byte has arrived. A master may save for minutes before
-	// it sends. But a replica that is refused looks the same for moments, many times a
-	// second.
+	// followSteady is how many consecutive polls must report a synchronization that has transferred no bytes yet. A master may take
+	// minutes to save before it sends, but a replica that is being rejected briefly reports the same state many times per second.
 	followSteady = 10
 )
 
-// FollowRequest says who is to follow whom.
+// FollowRequest names a replica and the master from which it should replicate.
 type FollowRequest struct {
 	Replica, Master redis.Target
-	// Progress, if set, is called after each check of the replica, on the caller's
-	// goroutine. It must not block for long.
+	// Progress, if set, is called on the caller's goroutine after each poll. It must not block for long.
 	Progress func(FollowProgress)
 }
 
-// FollowProgress is how far a replica is.
+// FollowProgress is the synchronization progress of a replica.
 type FollowProgress struct {
 	// Elapsed is the time since REPLICAOF.
 	Elapsed time.Duration
-	// Looks is how many checks in a row have found a copy under way.
+	// Looks is the number of consecutive polls that found a synchronization in progress.
 	Looks int
 	redis.Replication
 }
 
-// copying says that a copy is really under way.
+// copying reports whether a full synchronization is certainly in progress.
 func (p FollowProgress) copying() bool {
 	return p.Syncing && (p.SyncTotal > 0 || p.SyncRead > 0 || p.Looks >= followSteady)
 }
 
-// Done says that the link is up and the copy done.
+// Done reports whether the link is up and the synchronization is complete.
 func (p FollowProgress) Done() bool { return p.LinkUp && !p.Syncing }
 
-// BeginFollow makes one server the replica of another. It returns when the copy is
-// done or under way, since a large one takes longer than a person waits. If ctx ends
-// first, it returns the reason. The replica's data is replaced; the caller has to
-// decide whether it may be (CheckAttach). After an error REPLICAOF may still be in
-// force, and then the replica goes on trying.
+// BeginFollow makes one server a replica of another, which replaces its data; see CheckAttach. It returns once the synchronization
+// is complete or in progress, because a large one can take very long. If ctx is done first, the error names the likely cause. After
+// an error, REPLICAOF may remain in effect, and the replica keeps retrying.
 func BeginFollow(ctx context.Context, r FollowRequest) (FollowProgress, error) {
 	none := FollowProgress{}
 	host, port, err := net.SplitHostPort(r.Master.Addr)
 	if err != nil {
 		return none, &redis.Error{Addr: r.Master.Addr, Kind: redis.ErrUnreachable, Text: "not a host:port address", Cause: err}
 	}
-	// A master that can't be used would make a replica drop its data for nothing.
+	// Check the master first, so that the replica does not discard its data in vain.
 	master, err := redis.Inspect(ctx, r.Master)
 	if err != nil {
 		return none, err
@@ -85,29 +80,25 @@ func BeginFollow(ctx context.Context, r FollowRequest) (FollowProgress, error) {
 	if _, err := c.Do(ctx, "REPLICAOF", host, port); err != nil {
 		return none, redis.Explain(r.Replica.Addr, err)
 	}
-	progress, err := waitLink(ctx, r, wait{denied: denied, begun: true})
+	progress, err := waitLink(ctx, r, linkWait{denied: denied, begun: true})
 	if err != nil {
 		return progress, err
 	}
-	// This keeps the role over a restart if the server has a configuration file.
-	// Sentinel does the same. Without a file nothing can be done.
+	// Persist the role, as Sentinel does. This fails harmlessly on a server without a config file.
 	_, _ = c.Do(ctx, "CONFIG", "REWRITE")
 	return progress, nil
 }
 
-// AwaitCopy returns when a replica's link is up and its copy is done. If ctx ends
-// first, it returns how far the replica is, and an error.
+// AwaitCopy waits until a replica's link is up and its synchronization is complete. If ctx is done first, it returns the progress
+// so far and an error.
 func AwaitCopy(ctx context.Context, r FollowRequest) (FollowProgress, error) {
-	return waitLink(ctx, r, wait{})
+	return waitLink(ctx, r, linkWait{})
 }
 
-// setMasterAuth gives the replica the credentials for its master, or removes those
-// that the master would refuse. Its error is not fatal: where CONFIG is forbidden,
-// the file may have the right values already. The error is reported if the link
-// stays down.
+// setMasterAuth sets or clears a replica's credentials for its master. A failure is not fatal, because a server that forbids CONFIG
+// may already have them in its config file. Callers report the error only if the link stays down.
 func setMasterAuth(ctx context.Context, c *resp.Client, login topology.Credentials) error {
-	// Redis has masteruser from version 6 on. Before that, clearing it fails, which
-	// does no harm.
+	// masteruser requires Redis 6. Failing to clear it on older servers is harmless.
 	if err := configSet(ctx, c, "masteruser", login.User); err != nil && login.User != "" {
 		return fmt.Errorf("its masteruser could not be set (%w)", err)
 	}
@@ -117,22 +108,22 @@ func setMasterAuth(ctx context.Context, c *resp.Client, login topology.Credentia
 	return nil
 }
 
-// setMasterTLS tells the replica whether its master takes TLS. Where the cluster uses none, that
-// is left as it is. Its error is no more fatal than that of setMasterAuth.
+// setMasterTLS sets tls-replication to match the master, unless the cluster does not use backend TLS. As with setMasterAuth, a
+// failure is not fatal.
 func setMasterTLS(ctx context.Context, c *resp.Client, master redis.Target) error {
 	if !master.TLS.On {
 		return nil
 	}
 	value := "yes"
 	if master.TLS.Optional {
-		asked, err := redis.Dial(ctx, master)
+		probeConn, err := redis.Dial(ctx, master)
 		if err != nil {
 			return err
 		}
-		if !asked.Secured() {
+		if !probeConn.Secured() {
 			value = "no"
 		}
-		asked.Close()
+		probeConn.Close()
 	}
 	if err := configSet(ctx, c, "tls-replication", value); err != nil && value == "yes" {
 		return fmt.Errorf("its tls-replication could not be set (%w)", err)
@@ -140,8 +131,8 @@ func setMasterTLS(ctx context.Context, c *resp.Client, master redis.Target) erro
 	return nil
 }
 
-// configSet replaces the server's error by its text without the value: a server
-// whose CONFIG was renamed repeats the arguments of the unknown command.
+// configSet runs CONFIG SET and removes the value from any error. A server whose CONFIG command was renamed echoes the arguments,
+// which may include a password.
 func configSet(ctx context.Context, c *resp.Client, name, value string) error {
 	_, err := c.Do(ctx, "CONFIG", "SET", name, value)
 	if err == nil {
@@ -154,18 +145,17 @@ func configSet(ctx context.Context, c *resp.Client, name, value string) error {
 	return errors.New(text)
 }
 
-// wait is what waitLink waits for.
-type wait struct {
-	// denied is why what it needs for the link could not be set; nil when it was.
+// linkWait holds the options of waitLink.
+type linkWait struct {
+	// denied is the error from configuring the replica's credentials or TLS, if any.
 	denied error
-	// begun: it is enough that a copy is under way.
+	// begun makes waitLink return as soon as a synchronization is in progress.
 	begun bool
 }
 
-// waitLink checks the replica until its link is up. A replica may not answer for
-// long while it drops its old data or loads the copy. So a check that fails is
-// repeated on a new connection, as long as ctx lasts.
-func waitLink(ctx context.Context, r FollowRequest, w wait) (FollowProgress, error) {
+// waitLink polls a replica until its link is up. A replica can be unresponsive while it flushes or loads data, so a failed poll is
+// retried on a new connection until ctx is done.
+func waitLink(ctx context.Context, r FollowRequest, w linkWait) (FollowProgress, error) {
 	var c *resp.Client
 	defer func() {
 		if c != nil {
@@ -188,7 +178,7 @@ func waitLink(ctx context.Context, r FollowRequest, w wait) (FollowProgress, err
 				if !now.Syncing {
 					last.Looks = 0
 				}
-				if done, err := r.look(last); done || err != nil || w.begun && last.copying() {
+				if done, err := r.report(last); done || err != nil || w.begun && last.copying() {
 					return last, err
 				}
 			} else if se := (*resp.ServerError)(nil); !errors.As(err, &se) {
@@ -205,8 +195,8 @@ func waitLink(ctx context.Context, r FollowRequest, w wait) (FollowProgress, err
 	}
 }
 
-// look reports progress and says whether the replica has arrived.
-func (r FollowRequest) look(now FollowProgress) (done bool, err error) {
+// report calls the Progress callback and reports whether the replica is in sync.
+func (r FollowRequest) report(now FollowProgress) (done bool, err error) {
 	if r.Progress != nil {
 		r.Progress(now)
 	}
@@ -216,7 +206,7 @@ func (r FollowRequest) look(now FollowProgress) (done bool, err error) {
 	return now.Done(), nil
 }
 
-// noLink names the most likely reason why the link is not up.
+// noLink returns an error with the most likely reason why the link is down.
 func noLink(ctx context.Context, r FollowRequest, last FollowProgress, denied error) *redis.Error {
 	e := &redis.Error{Addr: r.Replica.Addr, Kind: redis.ErrNoLink, Cause: context.Cause(ctx)}
 	after := last.Elapsed.Round(100 * time.Millisecond)

@@ -12,7 +12,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// follow makes a replica and waits for its copy.
+// follow makes a server a replica and waits until it is in sync.
 func follow(t *testing.T, r FollowRequest) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), resptest.Patience)
@@ -24,7 +24,7 @@ func follow(t *testing.T, r FollowRequest) error {
 	return err
 }
 
-// followOnce gives a replica time for one look at its link.
+// followOnce calls BeginFollow and cancels it after the first poll.
 func followOnce(t *testing.T, r FollowRequest) error {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -40,51 +40,51 @@ func TestFollow(t *testing.T) {
 	m.Do(t, "SET", "k", "v")
 	r.Do(t, "CONFIG", "SET", "masterauth", "left over from another master")
 
-	var looks []FollowProgress
-	if err := follow(t, FollowRequest{Replica: Target(r), Master: Target(m),
-		Progress: func(p FollowProgress) { looks = append(looks, p) }}); err != nil {
+	var polls []FollowProgress
+	if err := follow(t, FollowRequest{Replica: targetOf(r), Master: targetOf(m),
+		Progress: func(p FollowProgress) { polls = append(polls, p) }}); err != nil {
 		t.Fatal(err)
 	}
 	if got := r.Do(t, "GET", "k"); got != "v" {
 		t.Errorf("got %q from the replica", got)
 	}
-	if n := len(looks); n == 0 || !looks[n-1].LinkUp {
-		t.Errorf("got progress %+v, want the last one to say that the link is up", looks)
+	if n := len(polls); n == 0 || !polls[n-1].LinkUp {
+		t.Errorf("got progress %+v, want the last one to say that the link is up", polls)
 	}
-	f, g := MustInspect(t, Target(m)), MustInspect(t, Target(r))
+	f, g := mustInspect(t, targetOf(m)), mustInspect(t, targetOf(r))
 	if v, err := CheckAttach(Attach{Candidate: g, Master: &f}); err != nil || v.Action != ActionNone {
 		t.Errorf("got %+v, %v", v, err)
 	}
 
 	t.Run("is kept over a restart", func(t *testing.T) {
-		// This server has no configuration file: it is enough that it was asked.
+		// The server has no config file, so only the attempt can be checked.
 		if stats := r.Do(t, "INFO", "commandstats"); !strings.Contains(stats, "cmdstat_config|rewrite:calls=1") && resptest.ServerVersion(t).AtLeast(7, 0) {
 			t.Errorf("CONFIG REWRITE was not called:\n%s", stats)
 		}
 	})
 	t.Run("again", func(t *testing.T) {
-		if err := follow(t, FollowRequest{Replica: Target(r), Master: Target(m)}); err != nil {
+		if err := follow(t, FollowRequest{Replica: targetOf(r), Master: targetOf(m)}); err != nil {
 			t.Error(err)
 		}
 	})
 	t.Run("itself", func(t *testing.T) {
-		err := follow(t, FollowRequest{Replica: Target(m), Master: Target(m)})
+		err := follow(t, FollowRequest{Replica: targetOf(m), Master: targetOf(m)})
 		resptest.WantError(t, err, redis.ErrSameServer)
 	})
 	t.Run("a replica", func(t *testing.T) {
 		third := resptest.StartRedis(t)
-		err := follow(t, FollowRequest{Replica: Target(third), Master: Target(r)})
+		err := follow(t, FollowRequest{Replica: targetOf(third), Master: targetOf(r)})
 		resptest.WantError(t, err, redis.ErrNotMaster, r.Addr)
-		if f := MustInspect(t, Target(third)); f.Role != redis.RoleMaster {
+		if f := mustInspect(t, targetOf(third)); f.Role != redis.RoleMaster {
 			t.Errorf("got %v: it was touched", f.Role)
 		}
-		f, g := MustInspect(t, Target(m)), chain(t, third.Addr, r.Addr)
+		f, g := mustInspect(t, targetOf(m)), chain(t, third.Addr, r.Addr)
 		_, err = CheckAttach(Attach{Candidate: g, Master: &f})
 		resptest.WantError(t, err, redis.ErrChain, third.Addr, r.Addr)
 	})
 }
 
-// chain makes a replica of a replica and returns its facts once its link is up.
+// chain makes addr a replica of another replica, and returns its facts once its link is up.
 func chain(t *testing.T, addr, master string) redis.Facts {
 	t.Helper()
 	c, err := redis.Dial(t.Context(), redis.Target{Addr: addr})
@@ -98,7 +98,7 @@ func chain(t *testing.T, addr, master string) redis.Facts {
 	}
 	var f redis.Facts
 	resptest.WaitFor(t, "the chained link", func() bool {
-		f = MustInspect(t, redis.Target{Addr: addr})
+		f = mustInspect(t, redis.Target{Addr: addr})
 		return f.LinkUp
 	})
 	return f
@@ -110,27 +110,27 @@ func TestFollowWithPassword(t *testing.T) {
 	m := resptest.StartRedis(t, "--requirepass", "secret")
 	m.Do(t, "ACL", "SETUSER", "codis", "on", ">pw", "~*", "&*", "+@all")
 	r := resptest.StartRedis(t, "--requirepass", "other")
-	if err := follow(t, FollowRequest{Replica: WithPassword(r, "", "other"), Master: WithPassword(m, "codis", "pw")}); err != nil {
+	if err := follow(t, FollowRequest{Replica: withPassword(r, "", "other"), Master: withPassword(m, "codis", "pw")}); err != nil {
 		t.Fatal(err)
 	}
-	if f := MustInspect(t, WithPassword(r, "", "other")); !f.LinkUp || f.MasterRunID != "" {
-		t.Errorf("got %+v: want a link up, and a master that can't be asked with the replica's password", f)
+	if f := mustInspect(t, withPassword(r, "", "other")); !f.LinkUp || f.MasterRunID != "" {
+		t.Errorf("got %+v: want a link up, and a master that is unreachable with the replica's password", f)
 	}
 
 	t.Run("wrong password", func(t *testing.T) {
 		blank := resptest.StartRedis(t)
-		err := follow(t, FollowRequest{Replica: Target(blank), Master: WithPassword(m, "", "wr0ng-one")})
+		err := follow(t, FollowRequest{Replica: targetOf(blank), Master: withPassword(m, "", "wr0ng-one")})
 		resptest.WantError(t, err, redis.ErrAuth, m.Addr)
 		if strings.Contains(err.Error(), "wr0ng-one") {
 			t.Errorf("the password is in the error: %v", err)
 		}
-		if f := MustInspect(t, Target(blank)); f.Role != redis.RoleMaster {
+		if f := mustInspect(t, targetOf(blank)); f.Role != redis.RoleMaster {
 			t.Errorf("got %v: it was touched", f.Role)
 		}
 	})
 	t.Run("CONFIG is renamed", func(t *testing.T) {
 		blank := resptest.StartRedis(t, "--rename-command", "CONFIG", "")
-		err := followOnce(t, FollowRequest{Replica: Target(blank), Master: WithPassword(m, "", "secret")})
+		err := followOnce(t, FollowRequest{Replica: targetOf(blank), Master: withPassword(m, "", "secret")})
 		resptest.WantError(t, err, redis.ErrNoLink, "masterauth could not be set", "unknown command")
 		if strings.Contains(err.Error(), "secret") {
 			t.Errorf("the password is in the error: %v", err)
@@ -139,7 +139,7 @@ func TestFollowWithPassword(t *testing.T) {
 	t.Run("masterauth can't be set", func(t *testing.T) {
 		blank := resptest.StartRedis(t)
 		blank.Do(t, "ACL", "SETUSER", "noconfig", "on", ">pw", "~*", "+@all", "-config")
-		err := followOnce(t, FollowRequest{Replica: WithPassword(blank, "noconfig", "pw"), Master: WithPassword(m, "", "secret")})
+		err := followOnce(t, FollowRequest{Replica: withPassword(blank, "noconfig", "pw"), Master: withPassword(m, "", "secret")})
 		resptest.WantError(t, err, redis.ErrNoLink, "masterauth could not be set", "NOPERM")
 		if strings.Contains(err.Error(), "secret") {
 			t.Errorf("the password is in the error: %v", err)
@@ -147,7 +147,7 @@ func TestFollowWithPassword(t *testing.T) {
 	})
 }
 
-func TestFollowSaysWhy(t *testing.T) {
+func TestFollowErrorsNameTheCause(t *testing.T) {
 	t.Parallel()
 	t.Run("master hangs", func(t *testing.T) {
 		t.Parallel()
@@ -155,14 +155,14 @@ func TestFollowSaysWhy(t *testing.T) {
 		m.Pause(t)
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		defer cancel()
-		_, err := BeginFollow(ctx, FollowRequest{Replica: Target(r), Master: Target(m)})
+		_, err := BeginFollow(ctx, FollowRequest{Replica: targetOf(r), Master: targetOf(m)})
 		resptest.WantError(t, err, redis.ErrUnreachable, m.Addr)
 	})
 	t.Run("copy takes long", func(t *testing.T) {
 		t.Parallel()
 		m, r := resptest.StartRedis(t, "--rdb-key-save-delay", "10000"), resptest.StartRedis(t)
-		fill(t, m.Addr, 600) // 6 s
-		request := FollowRequest{Replica: Target(r), Master: Target(m)}
+		fill(t, m.Addr, 600) // takes 6 s to save
+		request := FollowRequest{Replica: targetOf(r), Master: targetOf(m)}
 		if _, err := BeginFollow(t.Context(), request); err != nil {
 			t.Fatal(err)
 		}
@@ -178,10 +178,10 @@ func TestFollowSaysWhy(t *testing.T) {
 	})
 	t.Run("master is not reached from the replica", func(t *testing.T) {
 		t.Parallel()
-		// It answers like a master, and refuses replicas.
+		// The fake reports the master role but rejects replicas.
 		m := resptest.FakeInfo(t, "+PONG\r\n", "redis_version:7.0.0", "role:master", "run_id:x")
 		r := resptest.StartRedis(t)
-		err := followOnce(t, FollowRequest{Replica: Target(r), Master: redis.Target{Addr: m.Addr}})
+		err := followOnce(t, FollowRequest{Replica: targetOf(r), Master: redis.Target{Addr: m.Addr}})
 		resptest.WantError(t, err, redis.ErrNoLink, "no link to "+m.Addr, "firewall")
 	})
 }
@@ -201,8 +201,8 @@ func fill(t *testing.T, addr string, n int) {
 
 func TestNoLinkReasons(t *testing.T) {
 	denied := errors.New("its masterauth could not be set (CONFIG SET forbidden)")
-	progress := func(looks int, r redis.Replication) FollowProgress {
-		return FollowProgress{Elapsed: 3210 * time.Millisecond, Looks: looks, Replication: r}
+	progress := func(polls int, r redis.Replication) FollowProgress {
+		return FollowProgress{Elapsed: 3210 * time.Millisecond, Looks: polls, Replication: r}
 	}
 	for _, tc := range []struct {
 		name   string
@@ -222,23 +222,23 @@ func TestNoLinkReasons(t *testing.T) {
 	}
 }
 
-// TestBeginFollow: it returns while the copy is under way, and AwaitCopy at its end.
+// TestBeginFollow checks that BeginFollow returns during the synchronization, and AwaitCopy after it.
 func TestBeginFollow(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
 	m, r := resptest.StartRedis(t, "--rdb-key-save-delay", "10000"), resptest.StartRedis(t)
-	fill(t, m.Addr, 300) // 3 s
+	fill(t, m.Addr, 300) // takes 3 s to save
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	request := FollowRequest{Replica: Target(r), Master: Target(m)}
+	request := FollowRequest{Replica: targetOf(r), Master: targetOf(m)}
 	p, err := BeginFollow(ctx, request)
 	if err != nil || p.Done() || !p.Syncing {
-		t.Fatalf("got %+v, %v, want a copy that is under way", p, err)
+		t.Fatalf("got %+v, %v, want a copy that is in progress", p, err)
 	}
 	soon, cancelSoon := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancelSoon()
 	if p, err := AwaitCopy(soon, request); err == nil || p.Done() {
-		t.Errorf("got %+v, %v, want that the copy goes on", p, err)
+		t.Errorf("got %+v, %v, want an unfinished synchronization", p, err)
 	}
 	if p, err := AwaitCopy(ctx, request); err != nil || !p.Done() {
 		t.Errorf("got %+v, %v, want the end of the copy", p, err)

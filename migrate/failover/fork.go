@@ -11,25 +11,23 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Account is what a node reports about the writes that a replaced master has
-// answered to it.
+// Account is a node's count of the writes that a former master acknowledged to it.
 type Account struct {
 	Addr string `json:"addr"`
-	// Acknowledged is how many writes that were in all.
+	// Acknowledged is the total number of acknowledged writes.
 	Acknowledged uint64       `json:"acknowledged"`
 	Marks        []probe.Mark `json:"marks"`
 }
 
-// Accounts are the accounts of one node. The node had drained up to Epoch before it
-// made them. So it gets no more answers to writes from masters that were replaced
-// before that epoch.
+// Accounts is one node's report on former masters. The node had drained up to Epoch beforehand, so the counts for masters that were
+// replaced before that epoch are final.
 type Accounts struct {
 	Epoch   uint64    `json:"epoch"`
 	Masters []Account `json:"masters"`
 }
 
-// AccountsOf returns what a node has to report about the replaced masters of a
-// state. epoch is how far the node has drained; it must be read before the rest.
+// AccountsOf returns this node's report on the former masters in s, or nil if there are none. epoch is the epoch up to which the
+// node has drained, and must be read before the other arguments.
 func AccountsOf(s *topology.State, epoch uint64, seen map[string]probe.Health, acknowledged func(addr string) uint64) *Accounts {
 	all := &Accounts{Epoch: epoch}
 	for _, g := range s.Groups {
@@ -45,8 +43,7 @@ func AccountsOf(s *topology.State, epoch uint64, seen map[string]probe.Health, a
 	return all
 }
 
-// of returns the node's account of the master that a fork replaced; false when there
-// is none yet.
+// of returns the node's final account for the former master of f, and whether there is one yet.
 func (a Accounts) of(f topology.Fork) (Account, bool) {
 	at := slices.IndexFunc(a.Masters, func(m Account) bool { return m.Addr == f.Addr })
 	if at < 0 || a.Epoch < f.Epoch {
@@ -55,11 +52,10 @@ func (a Accounts) of(f topology.Fork) (Account, bool) {
 	return a.Masters[at], true
 }
 
-// lost returns how many of the writes that the node was answered the fork has lost
-// at most; false when the node can't tell.
+// lost returns an upper bound on the node's acknowledged writes that were lost at f, and whether the bound is known.
 func (a Accounts) lost(f topology.Fork) (int64, bool) {
-	master, said := a.of(f)
-	if !said {
+	master, reported := a.of(f)
+	if !reported {
 		return 0, false
 	}
 	known, safe := false, uint64(0)
@@ -74,8 +70,7 @@ func (a Accounts) lost(f topology.Fork) (int64, bool) {
 	return int64(master.Acknowledged - safe), true
 }
 
-// boundOf adds up what the nodes have reported, and counts the nodes that can't
-// tell.
+// boundOf sums the bounds of all nodes, and counts the nodes without one.
 func boundOf(nodes map[string]topology.Node, accounts map[string]Accounts, f topology.Fork) topology.Bound {
 	var b topology.Bound
 	for id := range nodes {
@@ -89,8 +84,7 @@ func boundOf(nodes map[string]topology.Node, accounts map[string]Accounts, f top
 	return b
 }
 
-// bound records how many answered writes a failover has lost at most. It waits until
-// all nodes have reported what they know, or have had enough time for it.
+// bound plans recording an upper bound on the writes lost in a failover, once all nodes have reported or two leases have passed.
 func (d *decision) bound() {
 	if d.g.Promotion != nil {
 		return
@@ -99,21 +93,20 @@ func (d *decision) bound() {
 		if f.AtMost != nil {
 			continue
 		}
-		said := true
+		reported := true
 		for id := range d.s.Nodes {
 			_, ok := d.o.accounts[id].of(f)
-			said = said && ok
+			reported = reported && ok
 		}
-		if late := d.o.now.Sub(time.UnixMilli(f.At)) > 2*d.s.Settings.Duration("lease"); said || late {
+		if late := d.o.now.Sub(time.UnixMilli(f.At)) > 2*d.s.Settings.Duration("lease"); reported || late {
 			d.add(action{step: stepBound, fork: &f, bound: boundOf(d.s.Nodes, d.o.accounts, f)})
 		}
 	}
 }
 
-// boundFirst says whether the bound of a fork has to be recorded before the server
-// is cared for. That is so when what the replaced master had can't be counted any
-// more. The bound takes a moment, and could not be found out later.
-func (d *decision) boundFirst(f *topology.Fork, h probe.Health) bool {
+// awaitsBound reports whether a former master must not be reconfigured before its loss bound is recorded. That is the case if its
+// lost writes can no longer be counted exactly, because reconfiguring it discards the divergence point.
+func (d *decision) awaitsBound(f *topology.Fork, h probe.Health) bool {
 	return f != nil && f.AtMost == nil && h.ReplID != f.ReplID
 }
 
@@ -122,14 +115,14 @@ func (r *run) commitBound(ctx context.Context, a action) error {
 	return stale(err)
 }
 
-// fork returns where the histories part, and what that means in words.
+// fork returns the divergence point between the old and the new master, and a description of the loss.
 func (t *promoting) fork(ctx context.Context, now redis.Facts) (*topology.Fork, string) {
-	common, known := t.parted(now)
+	common, known := t.divergencePoint(now)
 	f := &topology.Fork{Addr: t.From, RunID: t.FromRunID, ReplID: t.from.ReplID, Offset: max(0, common), Epoch: t.Epoch, At: time.Now().UnixMilli()}
 	f.Forced = t.Force && t.s.Format >= topology.IdentityFormat
 	switch t.Kind {
 	case topology.PromotionReplace:
-		if t.To == t.From && t.s.Fleet.Manages(t.g.ID) { // how every managed master returns from a restart
+		if t.To == t.From && t.s.Fleet.Manages(t.g.ID) { // every managed master returns from a restart this way
 			return nil, fmt.Sprintf("it has restarted with %d keys", t.keys)
 		}
 		if t.To == t.From {
@@ -138,7 +131,7 @@ func (t *promoting) fork(ctx context.Context, now redis.Facts) (*topology.Fork, 
 		return nil, fmt.Sprintf("it has %d keys; any data that only %s had is lost", t.keys, t.From)
 	case topology.PromotionSwitchover:
 		if t.old == nil {
-			return nil, "" // another leader had begun it, and waited
+			return nil, "" // a previous leader has already waited for the candidate
 		}
 		if master, err := redis.AskReplication(ctx, t.old); err == nil && master.ReplID == t.from.ReplID && master.Offset <= f.Offset {
 			return nil, ""
@@ -160,28 +153,27 @@ func (t *promoting) fork(ctx context.Context, now redis.Facts) (*topology.Fork, 
 	return f, fmt.Sprintf("at least %d bytes of acknowledged writes were lost", f.Seen-f.Offset)
 }
 
-// parted returns up to which offset the promoted candidate has the old master's
-// history. That is not known for a candidate of another history, one that was restored
-// from an AOF, or one that has diverged.
-func (t *promoting) parted(now redis.Facts) (offset int64, known bool) {
+// divergencePoint returns the offset up to which the promoted candidate has the old master's stream. It is unknown if the candidate
+// has a different replication ID, was restored from an AOF, or has diverged.
+func (t *promoting) divergencePoint(now redis.Facts) (offset int64, known bool) {
 	o := t.g.Origin
 	switch {
-	case t.before.diverged(rule{diverged: t.g.Diverged}), t.before.Emptied:
+	case t.before.diverged(criteria{diverged: t.g.Diverged}), t.before.Emptied:
 		return 0, false
 	case now.ReplID2 == t.from.ReplID:
 		return now.Offset2, true
 	case o != nil && now.ReplID2 == o.ReplID:
 		return min(now.Offset2, o.Offset), true
-	case o != nil && now.ReplID == o.ReplID: // the master before the old one is the master again
+	case o != nil && now.ReplID == o.ReplID: // the previous master is promoted again
 		return min(now.Offset, o.Offset), true
 	}
-	if t.before.ReplID2 == t.from.ReplID { // it followed a server that had been promoted
+	if t.before.ReplID2 == t.from.ReplID { // it replicated from another promoted server
 		return min(t.before.Offset, t.before.Offset2), true
 	}
 	return 0, false
 }
 
-// lost returns Result.LostBytes, as far as the fork tells it.
+// lost returns Result.LostBytes for a divergence point, which may be nil.
 func (t *promoting) lost(f *topology.Fork) int64 {
 	switch {
 	case f == nil && t.Kind == topology.PromotionSwitchover:

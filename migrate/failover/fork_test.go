@@ -8,11 +8,11 @@ import (
 	"codis/raftstore/topology"
 )
 
-func Mark(replID string, offset int64, acknowledged uint64) probe.Mark {
+func mark(replID string, offset int64, acknowledged uint64) probe.Mark {
 	return probe.Mark{ReplID: replID, Offset: offset, Acknowledged: acknowledged}
 }
 
-// TestAccountsLost: how much of what a node was answered may be behind a fork.
+// TestAccountsLost checks one node's bound on its acknowledged writes after a divergence point.
 func TestAccountsLost(t *testing.T) {
 	t.Parallel()
 	fork := topology.Fork{Addr: "a", ReplID: "h", Offset: 100, Epoch: 7}
@@ -20,15 +20,15 @@ func TestAccountsLost(t *testing.T) {
 		epoch uint64
 		all   uint64
 		marks []probe.Mark
-		want  int64 // -1: not known
+		want  int64 // -1 if unknown
 	}{
-		"what came behind the last safe mark": {7, 50, []probe.Mark{Mark("h", 80, 30), Mark("h", 100, 40), Mark("h", 101, 45)}, 10},
-		"nothing":                             {9, 40, []probe.Mark{Mark("h", 100, 40)}, 0},
-		"it may still be answered":            {6, 50, []probe.Mark{Mark("h", 80, 30)}, -1},
-		"the replica was too far behind":      {7, 50, []probe.Mark{Mark("h", 101, 45)}, -1},
-		"of another history":                  {7, 50, []probe.Mark{Mark("g", 80, 30)}, -1},
-		"it never looked":                     {7, 50, nil, -1},
-		"it has begun anew":                   {7, 10, []probe.Mark{Mark("h", 80, 30)}, -1},
+		"what came behind the last safe mark": {7, 50, []probe.Mark{mark("h", 80, 30), mark("h", 100, 40), mark("h", 101, 45)}, 10},
+		"nothing":                             {9, 40, []probe.Mark{mark("h", 100, 40)}, 0},
+		"it may still be answered":            {6, 50, []probe.Mark{mark("h", 80, 30)}, -1},
+		"the replica was too far behind":      {7, 50, []probe.Mark{mark("h", 101, 45)}, -1},
+		"another replication ID":              {7, 50, []probe.Mark{mark("g", 80, 30)}, -1},
+		"never probed":                        {7, 50, nil, -1},
+		"the node has restarted":              {7, 10, []probe.Mark{mark("h", 80, 30)}, -1},
 	} {
 		a := Accounts{Epoch: tt.epoch, Masters: []Account{{Addr: "b", Acknowledged: 999}, {Addr: "a", Acknowledged: tt.all, Marks: tt.marks}}}
 		got, ok := a.lost(fork)
@@ -40,17 +40,17 @@ func TestAccountsLost(t *testing.T) {
 		}
 	}
 	if n, ok := (Accounts{Epoch: 9}).lost(fork); ok {
-		t.Errorf("a node that says nothing of it: %d", n)
+		t.Errorf("a node that has not reported: %d", n)
 	}
 }
 
-// TestBoundDecision: the bound is told when all nodes have, or have had the time.
+// TestBoundDecision checks that the bound is recorded once all nodes have reported or the wait has timed out.
 func TestBoundDecision(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	fork := topology.Fork{Addr: "a", ReplID: "h", Offset: 100, Epoch: 7, At: now.UnixMilli()}
 	s := &topology.State{Format: 4, Settings: topology.Settings{}, Nodes: map[string]topology.Node{"n1": {}, "n2": {}}}
-	one := Accounts{Epoch: 7, Masters: []Account{{Addr: "a", Acknowledged: 9, Marks: []probe.Mark{Mark("h", 90, 5)}}}}
+	one := Accounts{Epoch: 7, Masters: []Account{{Addr: "a", Acknowledged: 9, Marks: []probe.Mark{mark("h", 90, 5)}}}}
 	for name, tt := range map[string]struct {
 		accounts  map[string]Accounts
 		after     time.Duration
@@ -58,9 +58,9 @@ func TestBoundDecision(t *testing.T) {
 		known     *topology.Bound
 		want      *topology.Bound
 	}{
-		"all have told":         {map[string]Accounts{"n1": one, "n2": one}, 0, nil, nil, &topology.Bound{Writes: 8, Nodes: 2}},
+		"all have reported":     {map[string]Accounts{"n1": one, "n2": one}, 0, nil, nil, &topology.Bound{Writes: 8, Nodes: 2}},
 		"one has not yet":       {map[string]Accounts{"n1": one}, time.Second, nil, nil, nil},
-		"one can't tell":        {map[string]Accounts{"n1": one, "n2": {Epoch: 7, Masters: []Account{{Addr: "a", Acknowledged: 9}}}}, 0, nil, nil, &topology.Bound{Writes: 4, Nodes: 1, Silent: 1}},
+		"one has no marks":      {map[string]Accounts{"n1": one, "n2": {Epoch: 7, Masters: []Account{{Addr: "a", Acknowledged: 9}}}}, 0, nil, nil, &topology.Bound{Writes: 4, Nodes: 1, Silent: 1}},
 		"one does not":          {map[string]Accounts{"n1": one}, time.Hour, nil, nil, &topology.Bound{Writes: 4, Nodes: 1, Silent: 1}},
 		"it is known":           {map[string]Accounts{"n1": one, "n2": one}, 0, nil, &topology.Bound{}, nil},
 		"in the next promotion": {map[string]Accounts{"n1": one, "n2": one}, 0, &topology.Promotion{}, nil, nil},

@@ -35,7 +35,7 @@ func checkFences(ctx context.Context, c *resp.Client, s *topology.State, group i
 	return nil
 }
 
-// hasFences looks for the batch's fence in every database that nodes use.
+// hasFences checks that the batch's fence key exists in every database.
 func hasFences(ctx context.Context, c *resp.Client, b topology.Batch) error {
 	get := []string{"GET", string(fence.AppendFenceKey(nil, b.Epoch))}
 	return eachDatabase(ctx, c, get, func(db int, r resp.Reply) error {
@@ -46,9 +46,8 @@ func hasFences(ctx context.Context, c *resp.Client, b topology.Batch) error {
 	})
 }
 
-// hasMovedSets looks for the sets of migrated keys. These sets are always made in database 0, and
-// in each other database that will get keys. If a database has one of them, it must
-// have all.
+// hasMovedSets checks the sets of migrated keys. They always exist in database 0, and in each other database that receives keys. A
+// database must have all of them or none.
 func hasMovedSets(ctx context.Context, c *resp.Client, b topology.Batch) error {
 	exists := []string{"EXISTS"}
 	for _, slot := range b.Slots() {
@@ -62,9 +61,8 @@ func hasMovedSets(ctx context.Context, c *resp.Client, b topology.Batch) error {
 	})
 }
 
-// eachDatabase sends the same command in every database that the server has, and
-// selects the first one again at the end.
-func eachDatabase(ctx context.Context, c *resp.Client, command []string, look func(db int, r resp.Reply) error) error {
+// eachDatabase runs a command in every database, passes each reply to check, and selects database 0 again.
+func eachDatabase(ctx context.Context, c *resp.Client, command []string, check func(db int, r resp.Reply) error) error {
 	cmds := make([][]string, 0, 2*databasesUsed+1)
 	for db := range databasesUsed {
 		cmds = append(cmds, []string{"SELECT", strconv.Itoa(db)}, command)
@@ -75,13 +73,13 @@ func eachDatabase(ctx context.Context, c *resp.Client, command []string, look fu
 	}
 	for db := range databasesUsed {
 		if replies[2*db].Err() != nil {
-			break // it has no more
+			break // the server has no more databases
 		}
 		r := replies[2*db+1]
 		if err := r.Err(); err != nil {
 			return redis.Explain(c.Addr(), err)
 		}
-		if err := look(db, r); err != nil {
+		if err := check(db, r); err != nil {
 			return err
 		}
 	}

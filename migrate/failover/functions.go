@@ -14,23 +14,20 @@ import (
 	"codis/router/resp"
 )
 
-// functionsTimeout bounds reading the functions of one server, and loading functions
-// into one.
+// functionsTimeout bounds reading or loading the function libraries of one server.
 const functionsTimeout = time.Second
 
-// Functions is what GiveFunctions has found and done. It has names of libraries.
+// Functions is the result of GiveFunctions.
 type Functions struct {
-	// From is the group whose libraries counted as those of the cluster; 0 when there
-	// is no other group.
+	// From is the group from which the libraries were read, or 0 if there is no other group.
 	From int
-	// Loaded were missing, and were loaded. Different exist with other code. Extra do
-	// not exist in the other group. Different and Extra were left as they are.
+	// Loaded names the libraries that were missing and have been loaded. Different names those with other code, and Extra those
+	// that group From lacks; neither kind was changed.
 	Loaded, Different, Extra []string
 }
 
-// GiveFunctions loads into a group's master the function libraries that it lacks and
-// the other groups have. Clients load libraries into all groups at once (FUNCTION
-// LOAD), which a new master has missed. Its replicas get them from it.
+// GiveFunctions copies missing function libraries from another group to a group's master. FUNCTION LOAD reaches only the groups
+// that exist at the time, so a new master lacks earlier libraries.
 func GiveFunctions(ctx context.Context, s *topology.State, group int) (Functions, error) {
 	g, ok := s.Groups[group]
 	if !ok {
@@ -39,14 +36,13 @@ func GiveFunctions(ctx context.Context, s *topology.State, group int) (Functions
 	return giveFunctions(ctx, redis.TargetFor(s, group, g.Master), functionSources(s, group))
 }
 
-// functionSource is a group that can be asked which functions the cluster has.
+// functionSource is a group from which function libraries can be read.
 type functionSource struct {
 	group  int
 	master redis.Target
 }
 
-// functionSources returns the other groups. Those that serve slots come first,
-// because clients have reached them.
+// functionSources returns all other groups. Those that own slots come first, because they have received every FUNCTION LOAD.
 func functionSources(s *topology.State, group int) []functionSource {
 	owns := map[int]bool{}
 	for _, slot := range s.Slots {
@@ -69,7 +65,7 @@ func functionSources(s *topology.State, group int) []functionSource {
 	return sources
 }
 
-// giveFunctions asks one source after another, until one answers.
+// giveFunctions copies the libraries from the first source that responds.
 func giveFunctions(ctx context.Context, to redis.Target, sources []functionSource) (Functions, error) {
 	var errs []error
 	for _, source := range sources {
@@ -85,8 +81,7 @@ func giveFunctions(ctx context.Context, to redis.Target, sources []functionSourc
 	return Functions{}, errors.Join(errs...)
 }
 
-// give loads the wanted libraries that a server lacks, and records how the others
-// differ.
+// give loads the wanted libraries that a server lacks, and records which others differ.
 func (f *Functions) give(ctx context.Context, to redis.Target, wanted map[string]string) error {
 	ctx, cancel := context.WithTimeout(ctx, functionsTimeout)
 	defer cancel()
@@ -95,19 +90,19 @@ func (f *Functions) give(ctx context.Context, to redis.Target, wanted map[string
 		return err
 	}
 	defer c.Close()
-	there, err := libraries(ctx, c)
+	existing, err := libraries(ctx, c)
 	if err != nil {
 		return err
 	}
-	for _, name := range slices.Sorted(maps.Keys(there)) {
+	for _, name := range slices.Sorted(maps.Keys(existing)) {
 		if code, ok := wanted[name]; !ok {
 			f.Extra = append(f.Extra, name)
-		} else if code != there[name] {
+		} else if code != existing[name] {
 			f.Different = append(f.Different, name)
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(wanted)) {
-		if _, ok := there[name]; ok {
+		if _, ok := existing[name]; ok {
 			continue
 		}
 		if _, err := c.Do(ctx, "FUNCTION", "LOAD", wanted[name]); err != nil {
@@ -118,7 +113,7 @@ func (f *Functions) give(ctx context.Context, to redis.Target, wanted map[string
 	return nil
 }
 
-// String returns what a person should know, in one line; empty if there is nothing.
+// String returns a one-line summary for the operator, or "" if there is nothing to report.
 func (f Functions) String() string {
 	var parts []string
 	add := func(names []string, format string, args ...any) {

@@ -9,13 +9,12 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// library is the code of a function library with one function of the same name.
+// library returns the code of a library with one function of the same name.
 func library(name, result string) string {
 	return fmt.Sprintf("#!lua name=%s\nredis.register_function('%s', function() return '%s' end)", name, name, result)
 }
 
-// TestGiveFunctions: a new master gets the libraries that it lacks, and what it has is
-// left as it is and told.
+// TestGiveFunctions checks that missing libraries are loaded, and that existing ones are reported but not changed.
 func TestGiveFunctions(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
@@ -31,7 +30,7 @@ func TestGiveFunctions(t *testing.T) {
 		s.Groups[id] = topology.Group{ID: id, Master: server.Addr}
 	}
 	dead.Kill()
-	for _, wantLoaded := range [][]string{{"a", "c"}, nil} { // the second time there is nothing to do
+	for _, wantLoaded := range [][]string{{"a", "c"}, nil} { // the second call has nothing to load
 		got, err := GiveFunctions(t.Context(), s, 3)
 		if err != nil || got.From != 2 || !slices.Equal(got.Loaded, wantLoaded) ||
 			!slices.Equal(got.Different, []string{"b"}) || !slices.Equal(got.Extra, []string{"mine"}) {
@@ -43,7 +42,7 @@ func TestGiveFunctions(t *testing.T) {
 			t.Errorf("function %s: got %q, want %q", name, got, want)
 		}
 	}
-	t.Run("nobody to ask", func(t *testing.T) {
+	t.Run("no source", func(t *testing.T) {
 		delete(s.Groups, 2)
 		if got, err := GiveFunctions(t.Context(), s, 3); err == nil {
 			t.Errorf("got %+v, want the error of the only other group's master", got)
@@ -55,8 +54,7 @@ func TestGiveFunctions(t *testing.T) {
 	})
 }
 
-// TestFunctionSources: those that serve slots are asked first.
-func TestFunctionSources(t *testing.T) {
+func TestFunctionSourcesPreferGroupsWithSlots(t *testing.T) {
 	s := topology.NewState()
 	for id := 1; id <= 4; id++ {
 		s.Groups[id] = topology.Group{ID: id, Master: fmt.Sprint(id)}

@@ -18,28 +18,26 @@ import (
 	"codis/router/resp"
 )
 
-// guardUser is the ACL user with which replicas log in to their master. It exists in
-// the running process of the master and nowhere else. A master that has restarted
-// does not know it and refuses its replicas. So they keep what they have, until it
-// is known what the new process has. A replica drops its data when a copy arrives,
-// not when it is refused. And changing its credentials with CONFIG SET does not
-// break a link that is up.
+// guardUser is the ACL user with which replicas authenticate to their master. It exists only in the master's running process, so a
+// restarted master rejects its replicas, and they keep their data until the copies have been compared. This relies on two
+// properties of Redis: a replica discards its data only when a snapshot arrives, and changing its credentials does not break an
+// established link.
 //
-// The password is in the memory of the leader and of the replicas. It is never
-// replicated or logged, and masters get a hash. A new leader makes another one.
+// The password is kept in the memory of the leader and the replicas. It is never replicated or logged, and masters receive only its
+// hash. Each leader generates a new one.
 const guardUser = "codis-replica"
 
 const (
 	// guardEvery is how often the user's password changes. It also changes after CONFIG REWRITE or ACL SAVE on the master,
 	// because a new process would accept the saved password.
 	guardEvery = time.Minute
-	// guardLinkTimeout is how long a replica may have no link before both sides are given
-	// the password again: someone may have removed it.
+	// guardLinkTimeout is how long a replica's link may be down before the password is set again on both sides, in case it was
+	// removed.
 	guardLinkTimeout = 3 * time.Second
 )
 
-// process is a master's process since its last promotion. An earlier password may be
-// in its file, since care and promotions have that file rewritten.
+// process identifies a server process during one promotion epoch. A promotion requires a new guard password, because it rewrites
+// config files that may then contain the old one.
 type process struct {
 	addr, runID string
 	promoted    uint64
@@ -49,34 +47,31 @@ func masterProcess(g topology.Group) process {
 	return process{addr: g.Master, runID: g.Servers[indexOf(g, g.Master)].RunID, promoted: g.Promoted}
 }
 
-// guard is what this leader has done to make a group's replicas follow a process,
-// not an address. It is a value; its maps are never modified.
+// guard is the state of a group's restart guard, which binds replicas to the master's process instead of its address. It is copied
+// by value, and its map is never modified.
 type guard struct {
 	process
-	// password is that of guardUser. It is random, and besides this leader only the
-	// replicas know it.
+	// password is the random password of guardUser.
 	password string
-	// known says that the process has the password.
-	known bool
-	// closed means that the password was removed from the process again; see closeGuard.
+	// installed reports whether the password has been set on the master.
+	installed bool
+	// closed reports whether the password has been removed from the master again; see closeGuard.
 	closed bool
-	// due is when the password has to change.
+	// due is the time of the next password rotation.
 	due time.Time
-	// written counts how often the password may have been written into the master's
-	// file.
+	// written counts how often the password may have been saved in the master's config file.
 	written int
-	// given has the credentials of each replica, by address.
-	given map[string]given
-	// refused is why the process does not accept the user; nil when there is no known
-	// reason. If it is set, the replicas get the credentials of the group.
+	// logins holds the credentials that were set on each replica, by address.
+	logins map[string]replicaLogin
+	// refused is the error with which the master rejected the ACL user, if any. Replicas then use the group's own credentials.
 	refused error
 }
 
-// given is the credentials that a replica has got.
-type given struct {
+// replicaLogin records the credentials that were set on a replica.
+type replicaLogin struct {
 	runID, password string
 	at              time.Time
-	// refused is why it could not get them.
+	// refused is the error with which the replica rejected them, if any.
 	refused error
 }
 
@@ -91,14 +86,13 @@ func newPassword() string {
 	return hex.EncodeToString(bits[:])
 }
 
-// hashOf returns the hash of a password as ACL SETUSER takes it. So the password
-// appears in no error and no log.
+// hashOf returns a password's hash in the syntax of ACL SETUSER, which keeps the password out of errors and logs.
 func hashOf(password string) string {
 	sum := sha256.Sum256([]byte(password))
 	return "#" + hex.EncodeToString(sum[:])
 }
 
-// login returns the credentials for replicas. plain are the group's own.
+// login returns the credentials for replicas. It falls back to plain, the group's own credentials.
 func (gd guard) login(plain topology.Credentials) topology.Credentials {
 	if gd.password == "" || gd.refused != nil {
 		return plain
@@ -106,16 +100,16 @@ func (gd guard) login(plain topology.Credentials) topology.Credentials {
 	return topology.Credentials{User: guardUser, Password: gd.password}
 }
 
-// renew says whether a new password is due. A refusal is tried again then, too.
+// renew reports whether a rotation is due. A rotation also retries after a refusal.
 func (gd guard) renew(now time.Time) bool { return !now.Before(gd.due) }
 
-// outdated returns the replicas that still have to get their credentials, as far
-// as they answer. Servers that say that they are masters are left to care.
+// outdated returns the reachable replicas that need their credentials set. Servers that report the master role are left to
+// maintainReplica.
 func (gd guard) outdated(g topology.Group, o view) []probe.Health {
 	want := gd.login(topology.Credentials{}).Password
 	var list []probe.Health
 	for _, server := range g.Servers {
-		h, t := o.seen[server.Addr], gd.given[server.Addr]
+		h, t := o.seen[server.Addr], gd.logins[server.Addr]
 		if server.Addr == g.Master || h.RunID == "" || h.Role != redis.RoleReplica || h.State != probe.StateUp && h.State != probe.StateSyncing {
 			continue
 		}
@@ -127,21 +121,20 @@ func (gd guard) outdated(g topology.Group, o view) []probe.Health {
 	return list
 }
 
-// whyNot returns why replicas of a group follow an address; empty when there is no
-// known reason.
+// whyNot returns why the guard does not protect a group, or "" if no problem is known.
 func (gd guard) whyNot(g topology.Group) string {
 	if gd.refused != nil {
 		return gd.refused.Error()
 	}
 	for _, server := range g.Servers {
-		if t := gd.given[server.Addr]; t.refused != nil {
+		if t := gd.logins[server.Addr]; t.refused != nil {
 			return t.refused.Error()
 		}
 	}
 	return ""
 }
 
-// guarded makes the group's replicas follow the process that is its master.
+// guarded plans the maintenance of the restart guard, and raises a notice if the guard is unavailable.
 func (d *decision) guarded() {
 	if len(d.g.Servers) < 2 || d.recorded.RunID == "" {
 		return
@@ -153,10 +146,8 @@ func (d *decision) guarded() {
 	}
 }
 
-// keepGuard makes sure that a group's replicas log in with credentials that only the
-// recorded process of their master knows. With the setting restart-guard off, they
-// get the group's credentials. As long as there is nothing to change, it contacts no
-// server.
+// keepGuard ensures that a group's replicas authenticate with credentials that only the recorded master process accepts. If
+// restart-guard is off, they get the group's own credentials. It contacts no server unless something must change.
 func (r *run) keepGuard(ctx context.Context, a action) error {
 	s := r.c.store.State()
 	g, ok := s.Groups[a.group]
@@ -179,8 +170,7 @@ func (r *run) keepGuard(ctx context.Context, a action) error {
 		return r.closeGuard(ctx, s, g, gd)
 	}
 	if on && gd.refused == nil {
-		// This is needed even if a replica has only lost its link: someone may have
-		// removed the user.
+		// Repeat this even if a replica has only lost its link, because the user may have been deleted.
 		if err := r.allow(ctx, s, g, &gd, keepOthers); err != nil {
 			return err
 		}
@@ -190,7 +180,7 @@ func (r *run) keepGuard(ctx context.Context, a action) error {
 		gd.due = o.now.Add(guardEvery)
 		if gd.refused == nil {
 			if err := r.allow(ctx, s, g, &gd, dropOthers); err != nil {
-				return err // it stays due
+				return err // the rotation remains due
 			}
 		}
 	}
@@ -213,12 +203,12 @@ func (r *run) closeGuard(ctx context.Context, s *topology.State, g topology.Grou
 		r.mu.Lock()
 		held := r.rejoins[h.Addr].held(g, h.RunID)
 		r.mu.Unlock()
-		if !held && !(h.LinkUp && h.Follows == g.Master && h.At.After(gd.given[h.Addr].at)) {
+		if !held && !(h.LinkUp && h.Follows == g.Master && h.At.After(gd.logins[h.Addr].at)) {
 			return nil
 		}
 		risky = risky || h.Product != master.Product || h.OlderThan(master.Capabilities)
 	}
-	if !risky || !gd.known || gd.closed || gd.refused != nil {
+	if !risky || !gd.installed || gd.closed || gd.refused != nil {
 		return nil
 	}
 	c, err := redis.Dial(ctx, redis.TargetFor(s, g.ID, g.Master))
@@ -237,7 +227,7 @@ func (r *run) closeGuard(ctx context.Context, s *topology.State, g topology.Grou
 // commandStats is the query for countSaves.
 var commandStats = []string{"INFO", "commandstats"}
 
-// saveCount is how often a process has run the commands that write its users to a file.
+// saveCount is the number of times that a process has run a command that writes its ACL users to a file.
 type saveCount struct {
 	runID string
 	calls int64
@@ -258,7 +248,7 @@ func (r *run) countSaves(g topology.Group, stats resp.Reply) (changed bool) {
 	return before.runID == now.runID && before.calls != now.calls
 }
 
-// guardOf returns what has been done for a group's present master.
+// guardOf returns the guard for a group's current master process, creating it if necessary.
 func (r *run) guardOf(s *topology.State, g topology.Group) guard {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -275,7 +265,7 @@ func (r *run) guardOf(s *topology.State, g topology.Group) guard {
 	return gd
 }
 
-// putGuard stores what was done, unless the group has another master by now.
+// putGuard stores a guard, unless the group's master process has changed in the meantime.
 func (r *run) putGuard(g topology.Group, gd guard) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -288,8 +278,7 @@ func (r *run) putGuard(g topology.Group, gd guard) {
 	r.guards[g.ID] = gd
 }
 
-// renewGuard makes a group's password change soon, because it was written into a
-// file.
+// renewGuard schedules a password rotation because the password may have been written to a file.
 func (r *run) renewGuard(group int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -300,16 +289,15 @@ func (r *run) renewGuard(group int) {
 	}
 }
 
-// login returns the credentials for a server that is to follow a group's master. If
-// the master does not answer, it gets the password later, and refuses its
-// replicas until then.
+// login returns the credentials for a new replica of a group's master. If the master is unreachable, it receives the password later
+// and rejects its replicas until then.
 func (r *run) login(ctx context.Context, s *topology.State, g topology.Group) topology.Credentials {
 	plain := redis.TargetFor(s, g.ID, g.Master).Auth
 	if !s.Settings.Bool("restart-guard") || masterProcess(g).runID == "" {
 		return plain
 	}
 	gd := r.guardOf(s, g)
-	if (!gd.known || gd.closed) && gd.refused == nil {
+	if (!gd.installed || gd.closed) && gd.refused == nil {
 		if err := r.allow(ctx, s, g, &gd, keepOthers); err != nil {
 			r.c.log.Warn("cannot create the restart-guard user on the master", "group", g.ID, "server", g.Master, "error", err)
 		}
@@ -318,16 +306,16 @@ func (r *run) login(ctx context.Context, s *topology.State, g topology.Group) to
 	return gd.login(plain)
 }
 
-// passwords says what happens to the earlier passwords of the user.
+// passwords is the ACL SETUSER rule that keeps or drops the user's earlier passwords.
 type passwords string
 
 const (
-	keepOthers passwords = "on" // which changes nothing
+	keepOthers passwords = "on" // a no-op rule
 	dropOthers passwords = "resetpass"
 )
 
-// allow makes the user in the process that is recorded as the master, and in no
-// other. It is no error if the process does not permit that.
+// allow creates guardUser on the recorded master process, and never on another process at that address. A missing permission is
+// stored in gd.refused instead of being returned.
 func (r *run) allow(ctx context.Context, s *topology.State, g topology.Group, gd *guard, others passwords) error {
 	c, err := redis.Dial(ctx, redis.TargetFor(s, g.ID, g.Master))
 	if err != nil {
@@ -341,12 +329,12 @@ func (r *run) allow(ctx context.Context, s *topology.State, g topology.Group, gd
 	if runID != gd.runID {
 		return fmt.Errorf("server %s: its run ID differs from that of the recorded master", g.Master)
 	}
-	if !gd.known {
+	if !gd.installed {
 		if stats, err := c.Do(ctx, commandStats...); err == nil {
-			r.countSaves(g, stats) // earlier files cannot have this password
+			r.countSaves(g, stats) // files saved before now cannot contain this password
 		}
 	}
-	// SYNC is how Valkey asks for the copy on a second connection (dual-channel-replication-enabled).
+	// Valkey's dual-channel replication sends SYNC on a second connection.
 	_, err = c.Do(ctx, "ACL", "SETUSER", guardUser, "on", string(others), hashOf(gd.password), "+psync", "+sync", "+replconf", "+ping")
 	if err != nil {
 		err = redis.Explain(g.Master, err)
@@ -355,19 +343,18 @@ func (r *run) allow(ctx context.Context, s *topology.State, g topology.Group, gd
 		}
 		return err
 	}
-	gd.known, gd.closed = true, false
+	gd.installed, gd.closed = true, false
 	return nil
 }
 
-// giveLogins gives replicas their credentials, all at the same time. A replica that
-// does not answer gets them when it does.
+// giveLogins sets the credentials on the listed replicas concurrently. An unreachable replica is retried in a later round.
 func (r *run) giveLogins(ctx context.Context, s *topology.State, g topology.Group, gd *guard, list []probe.Health) {
 	plain := redis.TargetFor(s, g.ID, g.Master).Auth
 	login := gd.login(plain)
 	var mu sync.Mutex // guards all
-	all := maps.Clone(gd.given)
+	all := maps.Clone(gd.logins)
 	if all == nil {
-		all = map[string]given{}
+		all = map[string]replicaLogin{}
 	}
 	var wg sync.WaitGroup
 	for _, h := range list {
@@ -386,31 +373,29 @@ func (r *run) giveLogins(ctx context.Context, s *topology.State, g topology.Grou
 		})
 	}
 	wg.Wait()
-	gd.given = all
+	gd.logins = all
 }
 
-// giveLogin gives one replica its credentials. If the replica has a link, the link stays
-// up. The credentials are written into the replica's file only when the user
-// changes. The password in the file is soon out of date, but it still does its job:
-// a master that has restarted refuses that user.
-func giveLogin(ctx context.Context, t redis.Target, login, plain topology.Credentials) (given, error) {
+// giveLogin sets the credentials on one replica without breaking its link. It rewrites the config file only when the user name
+// changes. The saved password soon becomes outdated, but that is enough: a restarted master rejects the user with any password.
+func giveLogin(ctx context.Context, t redis.Target, login, plain topology.Credentials) (replicaLogin, error) {
 	c, err := redis.Dial(ctx, t)
 	if err != nil {
-		return given{}, err
+		return replicaLogin{}, err
 	}
 	defer c.Close()
 	runID, err := redis.AskRunID(ctx, c)
 	if err != nil {
-		return given{}, err
+		return replicaLogin{}, err
 	}
-	now := given{runID: runID, password: login.Password, at: time.Now()}
+	now := replicaLogin{runID: runID, password: login.Password, at: time.Now()}
 	user, err := c.Do(ctx, "CONFIG", "GET", "masteruser")
 	if se := (*resp.ServerError)(nil); errors.As(err, &se) {
 		now.refused = redis.Explain(t.Addr, err)
 		return now, nil
 	}
 	if err != nil {
-		return given{}, redis.Explain(t.Addr, err)
+		return replicaLogin{}, redis.Explain(t.Addr, err)
 	}
 	if len(user.Array) != 2 {
 		now.refused = &redis.Error{Addr: t.Addr, Kind: redis.ErrVersion, Text: "it does not support masteruser, which requires Redis 6"}
@@ -430,8 +415,8 @@ func giveLogin(ctx context.Context, t redis.Target, login, plain topology.Creden
 	return now, nil
 }
 
-// Release gives a server that has left its group the group's own credentials, if it
-// had followed a process. With them it can follow its master at any time.
+// Release restores the group's own credentials on a server that has left its group, so that it can reconnect to its master without
+// the restart guard.
 func Release(ctx context.Context, server redis.Target) error {
 	t, err := giveLogin(ctx, server, server.Auth, server.Auth)
 	if err != nil {

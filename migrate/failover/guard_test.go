@@ -19,16 +19,16 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// followsProcesses skips where servers have no ACL.
-func followsProcesses(tb testing.TB) {
+// needsACL skips the test on servers without ACLs.
+func needsACL(tb testing.TB) {
 	tb.Helper()
-	f := MustInspect(tb, redis.Target{Addr: resptest.StartRedis(tb).Addr})
+	f := mustInspect(tb, redis.Target{Addr: resptest.StartRedis(tb).Addr})
 	if v, _ := redis.ParseVersion(f.Version); v.Less(redis.Version{Major: 6}) {
 		tb.Skipf("Redis %s has no ACL", f.Version)
 	}
 }
 
-// guard is what the controller has done, waited for until wanted.
+// guard waits until want accepts the group's restart guard, and returns it.
 func (c *cluster) guard(what string, want func(gd guard) bool) guard {
 	c.tb.Helper()
 	var found guard
@@ -45,17 +45,16 @@ func (c *cluster) guard(what string, want func(gd guard) bool) guard {
 	return found
 }
 
-// waitGuarded waits until all replicas follow the process that is the master, and
-// nothing else is known there any more.
+// waitGuarded waits until all replicas have the current password and the master accepts no other.
 func (c *cluster) waitGuarded() guard {
 	c.tb.Helper()
 	return c.guard("the replicas to follow a process", func(gd guard) bool {
 		g := c.group()
-		if gd.process != masterProcess(g) || !gd.known || gd.due.IsZero() {
+		if gd.process != masterProcess(g) || !gd.installed || gd.due.IsZero() {
 			return false
 		}
 		for _, s := range c.others() {
-			if t := gd.given[s.Addr]; t.password != gd.password || t.refused != nil {
+			if t := gd.logins[s.Addr]; t.password != gd.password || t.refused != nil {
 				return false
 			}
 		}
@@ -63,7 +62,7 @@ func (c *cluster) waitGuarded() guard {
 	})
 }
 
-// waitRefused waits until a server has refused replicas of the guard.
+// waitRefused waits until a server has rejected a login as guardUser.
 func waitRefused(tb testing.TB, s *resptest.Server) {
 	tb.Helper()
 	c := s.Client(tb)
@@ -78,18 +77,17 @@ func waitRefused(tb testing.TB, s *resptest.Server) {
 	})
 }
 
-// linked says whether a replica's link is up.
+// linked reports whether a replica's link is up.
 func linked(tb testing.TB, s *resptest.Server) bool {
 	now, err := redis.AskReplication(tb.Context(), s.Client(tb))
 	return err == nil && now.LinkUp && now.Role == redis.RoleReplica
 }
 
-// TestSafetyF4FollowsProcess: a master comes back with nothing while nobody looks. Its
-// replicas do not copy that; the one that is promoted then has everything. Without the
-// guard it is all gone by then.
-func TestSafetyF4FollowsProcess(t *testing.T) {
+// TestGuardProtectsReplicasFromEmptyMaster restarts a master empty while no controller runs (SAFETY F4). With the guard, the
+// replicas keep their data; without it, they lose it.
+func TestGuardProtectsReplicasFromEmptyMaster(t *testing.T) {
 	t.Parallel()
-	followsProcesses(t)
+	needsACL(t)
 	for _, on := range []string{"yes", "no"} {
 		t.Run("restart-guard "+on, func(t *testing.T) {
 			t.Parallel()
@@ -122,11 +120,10 @@ func TestSafetyF4FollowsProcess(t *testing.T) {
 	}
 }
 
-// TestSafetyF4RestartLoop: masters are killed and at once started again with nothing,
-// over and over, while the controller does its work.
-func TestSafetyF4RestartLoop(t *testing.T) {
+// TestRepeatedEmptyRestartsLoseNothing kills each new master and immediately restarts it empty (SAFETY F4).
+func TestRepeatedEmptyRestartsLoseNothing(t *testing.T) {
 	t.Parallel()
-	followsProcesses(t)
+	needsACL(t)
 	c := newCluster(t, clusterSpec{replicas: 2})
 	c.write(20)
 	for round := range 6 {
@@ -137,7 +134,7 @@ func TestSafetyF4RestartLoop(t *testing.T) {
 		old := c.group().Master
 		began := time.Now()
 		c.servers[old].Kill()
-		// A replica leaves what it has copied there.
+		// Remove the snapshot from the server's last full synchronization.
 		if err := os.Remove(filepath.Join(c.servers[old].Dir, "dump.rdb")); err != nil && !errors.Is(err, os.ErrNotExist) {
 			t.Fatal(err)
 		}
@@ -152,11 +149,11 @@ func TestSafetyF4RestartLoop(t *testing.T) {
 	}
 }
 
-// TestSafetyF4RestartLate: nobody looks for so long that a replica's link is down for longer
-// than one may be that takes over. The process that it followed has been gone as long.
-func TestSafetyF4RestartLate(t *testing.T) {
+// TestLateRecoveryPromotesReplica lets the replica's link stay down beyond failover-max-link-down. It is still eligible, because
+// its master process has been gone for equally long (SAFETY F4).
+func TestLateRecoveryPromotesReplica(t *testing.T) {
 	t.Parallel()
-	followsProcesses(t)
+	needsACL(t)
 	c := newCluster(t, clusterSpec{replicas: 1, settings: []string{"failover-max-link-down", "1s"}})
 	replica := c.others()[0]
 	c.write(20)
@@ -171,12 +168,11 @@ func TestSafetyF4RestartLate(t *testing.T) {
 	}
 }
 
-// TestGuardMasterWithData: a master that has come back with what it had gets its
-// replicas again.
+// TestGuardMasterWithData checks that replicas reconnect to a master that restarts with its data.
 func TestGuardMasterWithData(t *testing.T) {
 	t.Parallel()
-	followsProcesses(t)
-	c := newCluster(t, clusterSpec{replicas: 2, args: []string{"--appendonly", "yes", "--appendfsync", "always"}, settings: patiently})
+	needsACL(t)
+	c := newCluster(t, clusterSpec{replicas: 2, args: []string{"--appendonly", "yes", "--appendfsync", "always"}, settings: noFailover})
 	c.write(20)
 	c.waitHeartbeat(nil)
 	gd := c.waitGuarded()
@@ -192,16 +188,16 @@ func TestGuardMasterWithData(t *testing.T) {
 	}
 }
 
-// TestGuardPutBack: what people do to the user, and restarts of replicas, are put right;
-// the links that are there stay.
-func TestGuardPutBack(t *testing.T) {
+// TestGuardIsRestored deletes the user, changes a replica's password and restarts a replica. The first two need no full
+// resynchronization.
+func TestGuardIsRestored(t *testing.T) {
 	t.Parallel()
-	followsProcesses(t)
+	needsACL(t)
 	c := newCluster(t, clusterSpec{replicas: 2})
 	c.write(20)
 	c.waitGuarded()
 	before := fullSyncs(t, c.first)
-	c.first.Do(t, "ACL", "DELUSER", guardUser) // which ends the links, too
+	c.first.Do(t, "ACL", "DELUSER", guardUser) // also closes the replication links
 	for _, s := range c.others() {
 		c.waitFollows(s.Addr)
 	}
@@ -213,7 +209,7 @@ func TestGuardPutBack(t *testing.T) {
 	if now := fullSyncs(t, c.first); now != before {
 		t.Errorf("full copies: %s before, %s now", before, now)
 	}
-	// As from a file with a password of long ago.
+	// Restart with an outdated password, as from an old config file.
 	c.others()[0].RestartWith(t, "--replicaof", "127.0.0.1", fmt.Sprint(c.first.Port), "--masteruser", guardUser, "--masterauth", "old")
 	c.waitFollows(c.others()[0].Addr)
 }
@@ -223,11 +219,11 @@ func fullSyncs(tb testing.TB, s *resptest.Server) string {
 	return resp.ParseInfo(s.Do(tb, "INFO", "stats"))["sync_full"]
 }
 
-// TestGuardRewritten: the user gets into the master's file. When that is read again, its
-// password has changed, and no link has ended for it.
+// TestGuardRewritten checks that a password saved in the master's config file is rotated without breaking the link, and is useless
+// after a restart.
 func TestGuardRewritten(t *testing.T) {
 	t.Parallel()
-	followsProcesses(t)
+	needsACL(t)
 	c := newCluster(t, clusterSpec{replicas: 1})
 	replica := c.others()[0]
 	c.write(20)
@@ -257,10 +253,10 @@ func TestGuardRewritten(t *testing.T) {
 	}
 }
 
-// TestGuardTwoChannels: where servers copy on a second connection, the user may do that.
+// TestGuardTwoChannels checks that the guard user may use dual-channel replication.
 func TestGuardTwoChannels(t *testing.T) {
 	t.Parallel()
-	followsProcesses(t)
+	needsACL(t)
 	option := ""
 	probe := resptest.StartRedis(t).Client(t)
 	for _, name := range []string{"dual-channel-replication-enabled", "repl-rdb-channel"} {
@@ -277,16 +273,15 @@ func TestGuardTwoChannels(t *testing.T) {
 	replica := c.others()[0]
 	replica.RestartWith(t, "--replicaof", "127.0.0.1", fmt.Sprint(c.first.Port))
 	c.waitGuarded()
-	replica.Do(t, "REPLICAOF", "NO", "ONE") // care has it copy everything
+	replica.Do(t, "REPLICAOF", "NO", "ONE") // makes the controller start a full synchronization
 	replica.Do(t, "FLUSHALL")
 	resptest.WaitFor(t, "a copy", func() bool { return linked(t, replica) && replica.Do(t, "GET", "key7") == "v" })
 }
 
-// TestGuardOff: switched off, replicas log in as anybody, also one that was told
-// otherwise by a file; no link ends for it. And on again.
+// TestGuardOff turns restart-guard off and on. The replicas' credentials follow without a full resynchronization.
 func TestGuardOff(t *testing.T) {
 	t.Parallel()
-	followsProcesses(t)
+	needsACL(t)
 	pw := topology.Credentials{Password: "pw"}
 	c := newCluster(t, clusterSpec{replicas: 2, args: []string{"--requirepass", "pw", "--masterauth", "pw"}, auth: &pw})
 	c.write(20)
@@ -314,13 +309,13 @@ func TestGuardOff(t *testing.T) {
 	}
 }
 
-// TestGuardForbidden: where we may not use ACL, replicas follow as ever, and a notice
-// says so, which is not repeated in the history.
+// TestGuardForbidden checks that without ACL permissions, replication and failover still work, and a notice is raised but not
+// recorded in the history.
 func TestGuardForbidden(t *testing.T) {
 	t.Parallel()
-	followsProcesses(t)
+	needsACL(t)
 	args := []string{"--user", "tool", "on", ">pw", "~*", "&*", "+@all", "-acl"}
-	if f := MustInspect(t, redis.Target{Addr: resptest.StartRedis(t).Addr}); strings.HasPrefix(f.Version, "6.0") {
+	if f := mustInspect(t, redis.Target{Addr: resptest.StartRedis(t).Addr}); strings.HasPrefix(f.Version, "6.0") {
 		args = slices.DeleteFunc(args, func(arg string) bool { return arg == "&*" })
 	}
 	c := newCluster(t, clusterSpec{replicas: 1, auth: &topology.Credentials{User: "tool", Password: "pw"}, args: args, settings: quickly})
@@ -339,11 +334,10 @@ func TestGuardForbidden(t *testing.T) {
 	}
 }
 
-// TestGuardSwitchover: after a switchover the old master goes on where it is, by the
-// new one's user, and there and back the password is never the same again.
+// TestGuardSwitchover checks that every switchover generates a new password and that all replicas reconnect.
 func TestGuardSwitchover(t *testing.T) {
 	t.Parallel()
-	followsProcesses(t)
+	needsACL(t)
 	c := newCluster(t, clusterSpec{replicas: 2})
 	c.write(20)
 	seen := map[string]bool{c.waitGuarded().password: true}
@@ -363,8 +357,7 @@ func TestGuardSwitchover(t *testing.T) {
 	}
 }
 
-// TestGuardOf: each process, and each reign of one, has a password of its own; what was
-// done for another is not kept.
+// TestGuardOf checks that each process and promotion gets its own password, and that updates for an earlier one are ignored.
 func TestGuardOf(t *testing.T) {
 	g := topology.Group{ID: 1, Master: "m:1", Servers: []topology.Server{{Addr: "m:1", RunID: "r1"}, {Addr: "r:1", RunID: "r2"}}}
 	s := &topology.State{Settings: topology.Settings{}}
@@ -396,8 +389,7 @@ func TestGuardOf(t *testing.T) {
 	}
 }
 
-// TestUntold: who is told what.
-func TestUntold(t *testing.T) {
+func TestGuardFindsOutdatedReplicas(t *testing.T) {
 	now := time.Now()
 	g := topology.Group{ID: 1, Master: "m:1", Servers: []topology.Server{{Addr: "m:1", RunID: "m"}, {Addr: "r:1"}}}
 	up := probe.Health{State: probe.StateUp, RunID: "r", At: now, Replication: redis.Replication{Role: redis.RoleReplica, LinkUp: true}}
@@ -406,9 +398,9 @@ func TestUntold(t *testing.T) {
 	of := func(change func(*probe.Health)) probe.Health { h := up; change(&h); return h }
 	on := guard{process: masterProcess(g), password: "p"}
 	knows := on
-	knows.given = map[string]given{"r:1": {runID: "r", password: "p", at: now.Add(-guardLinkTimeout / 2)}}
+	knows.logins = map[string]replicaLogin{"r:1": {runID: "r", password: "p", at: now.Add(-guardLinkTimeout / 2)}}
 	long := on
-	long.given = map[string]given{"r:1": {runID: "r", password: "p", at: now.Add(-2 * guardLinkTimeout)}}
+	long.logins = map[string]replicaLogin{"r:1": {runID: "r", password: "p", at: now.Add(-2 * guardLinkTimeout)}}
 	refused := knows
 	refused.refused = errors.New("no")
 	for _, tc := range []struct {
@@ -417,18 +409,18 @@ func TestUntold(t *testing.T) {
 		h    probe.Health
 		want bool
 	}{
-		{"never told", on, up, true},
-		{"told", knows, up, false},
-		{"told, another process", knows, of(func(h *probe.Health) { h.RunID = "other" }), true},
-		{"told of another password", guard{process: on.process, password: "q", given: knows.given}, up, true},
+		{"no credentials yet", on, up, true},
+		{"up to date", knows, up, false},
+		{"restarted", knows, of(func(h *probe.Health) { h.RunID = "other" }), true},
+		{"has an old password", guard{process: on.process, password: "q", logins: knows.logins}, up, true},
 		{"no link since a moment", knows, down, false},
 		{"no link for long", long, down, true},
-		{"a link, told long ago", long, up, false},
-		{"not looked at since", long, of(func(h *probe.Health) { h.LinkUp, h.At = false, now.Add(-3*guardLinkTimeout) }), false},
-		{"away", on, of(func(h *probe.Health) { h.State = probe.StateDown }), false},
+		{"connected, with old credentials", long, up, false},
+		{"not probed since", long, of(func(h *probe.Health) { h.LinkUp, h.At = false, now.Add(-3*guardLinkTimeout) }), false},
+		{"down", on, of(func(h *probe.Health) { h.State = probe.StateDown }), false},
 		{"says it is a master", on, of(func(h *probe.Health) { h.Role = redis.RoleMaster }), false},
 		{"switched off", guard{}, up, true},
-		{"switched off, done", guard{given: map[string]given{"r:1": {runID: "r"}}}, down, false},
+		{"switched off, done", guard{logins: map[string]replicaLogin{"r:1": {runID: "r"}}}, down, false},
 		{"forbidden by now", refused, up, true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -440,10 +432,9 @@ func TestUntold(t *testing.T) {
 	}
 }
 
-// TestGuardOtherProcess: the user is made at no process but the recorded one.
-func TestGuardOtherProcess(t *testing.T) {
+func TestGuardSkipsUnrecordedProcess(t *testing.T) {
 	t.Parallel()
-	followsProcesses(t)
+	needsACL(t)
 	c := newCluster(t, clusterSpec{replicas: 1, asleep: true})
 	c.first.Restart(t)
 	r := newRun(c.control)
@@ -451,7 +442,7 @@ func TestGuardOtherProcess(t *testing.T) {
 	gd := r.guardOf(s, s.Groups[1])
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	if err := r.allow(ctx, s, s.Groups[1], &gd, keepOthers); err == nil || gd.known {
+	if err := r.allow(ctx, s, s.Groups[1], &gd, keepOthers); err == nil || gd.installed {
 		t.Errorf("allowed: %v", err)
 	}
 	if user, err := c.first.Client(t).Do(t.Context(), "ACL", "GETUSER", guardUser); err != nil || !user.IsNil() {

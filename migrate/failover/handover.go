@@ -9,19 +9,20 @@ import (
 	"codis/router/resp"
 )
 
-// Succession is a handover from a running master outside the cluster to its replica, Heir. It brings in the data of servers
+// Succession is a handover from a running master outside the cluster, Old, to its replica, Heir. It imports the data of servers
 // that are too old for the cluster or must stay unchanged.
 type Succession struct{ Old, Heir redis.Target }
 
 // Standing is the progress of a handover.
 type Standing struct {
-	// Behind is how many bytes of the old master's stream the candidate lacks. It counts only if the candidate's link is up.
+	// Behind is the candidate's replication lag in bytes. It is valid only while the link is up.
 	Behind int64
-	// Heir is the candidate's replication.
+	// Heir is the replication state of the promotion candidate.
 	Heir redis.Replication
-	// Sentinels watch the old master. They would soon make the candidate its replica again, and what it has got since would be lost.
+	// Sentinels is the number of Sentinels that monitor the old master. They would demote the candidate again and discard its new
+	// writes.
 	Sentinels int
-	// Users are the clients that may still write at the old master, see redis.Users.
+	// Users lists the clients that may still write to the old master; see redis.Users.
 	Users []string
 }
 
@@ -74,7 +75,7 @@ func inspectHandover(ctx context.Context, old, candidate *resp.Client) (s Standi
 	if r, err := old.Do(ctx, redis.AskSentinels...); err == nil {
 		s.Sentinels = redis.ReadSentinels(r)
 	}
-	from, keys, err := askCopy(ctx, old)
+	from, keys, err := queryOffsetAndKeys(ctx, old)
 	if err != nil {
 		return s, err
 	}
@@ -82,7 +83,7 @@ func inspectHandover(ctx context.Context, old, candidate *resp.Client) (s Standi
 		return s, &redis.Error{Addr: old.Addr(), Kind: redis.ErrNotMaster, Text: "it is itself a replica of " + from.MasterAddr}
 	}
 	var copied int64
-	if s.Heir, copied, err = askCopy(ctx, candidate); err != nil {
+	if s.Heir, copied, err = queryOffsetAndKeys(ctx, candidate); err != nil {
 		return s, err
 	}
 	s.Behind = max(0, from.Offset-s.Heir.Offset)
@@ -93,8 +94,8 @@ func inspectHandover(ctx context.Context, old, candidate *resp.Client) (s Standi
 	return s, nil
 }
 
-// askCopy returns how far a server is in its stream, and how many keys it has at that point.
-func askCopy(ctx context.Context, c *resp.Client) (redis.Replication, int64, error) {
+// queryOffsetAndKeys returns a server's replication state and its key count at that offset.
+func queryOffsetAndKeys(ctx context.Context, c *resp.Client) (redis.Replication, int64, error) {
 	reply, err := c.Do(ctx, "INFO")
 	if err != nil {
 		return redis.Replication{}, 0, redis.Explain(c.Addr(), err)
@@ -107,7 +108,7 @@ func askCopy(ctx context.Context, c *resp.Client) (redis.Replication, int64, err
 	return redis.ParseReplication(info), keys, nil
 }
 
-// catchUpTimeout is how long the candidate may take for what was written just before.
+// catchUpTimeout is how long the candidate may take to replicate the last writes.
 const catchUpTimeout = 2 * time.Second
 
 // Succeed promotes the replacement once it has all of the old master's writes. The caller fences the old master first.
@@ -143,6 +144,6 @@ func takeOver(ctx context.Context, old, candidate *resp.Client) error {
 	if _, err := candidate.Do(ctx, "REPLICAOF", "NO", "ONE"); err != nil {
 		return redis.Explain(candidate.Addr(), err)
 	}
-	_, _ = candidate.Do(ctx, "CONFIG", "REWRITE") // keeps the role over a restart, where there is a file
+	_, _ = candidate.Do(ctx, "CONFIG", "REWRITE") // persists the role if the server has a config file
 	return nil
 }

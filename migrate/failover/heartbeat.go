@@ -32,14 +32,14 @@ const (
 	settleTries    = 10
 )
 
-// hasHeartbeat reports whether a group has copies to order. Nodes that do not know format 6 would count the key as a
-// client's.
+// hasHeartbeat reports whether a group needs heartbeats, which order its copies. Nodes older than format 6 would count the
+// heartbeat as a client key.
 func hasHeartbeat(s *topology.State, g topology.Group) bool {
 	return len(g.Servers) > 1 && s.Format >= 6
 }
 
-// marker maintains the reserved keys of one group. One action uses it at a time.
-type marker struct {
+// heartbeatWriter maintains the reserved keys of one group. Only one step uses it at a time.
+type heartbeatWriter struct {
 	conns map[string]*resp.Client
 	// last is the last heartbeat, and end the master's offset after it.
 	last position.Heartbeat
@@ -47,14 +47,14 @@ type marker struct {
 	// labels has the servers that were seen with the group's label, by address. labelOffset is an offset that includes it.
 	labels      map[string]labelSample
 	labelOffset int64
-	// deficits has when each replica was first seen to lack keys, by address.
+	// deficits tracks the replicas that lack keys, by address.
 	deficits map[string]deficit
 }
 
-// mark writes the group key and the heartbeat at a group's master. FLUSHALL and eviction delete both, and
-// min-replicas-to-write may have refused them. Only the recorded process gets them: at a restarted one they would make
-// old data look current.
-func (r *run) mark(ctx context.Context, a action) error {
+// writeHeartbeat writes the group key and the heartbeat on a group's master. It repeats both, because FLUSHALL and eviction delete
+// them and min-replicas-to-write can reject them. Only the recorded process gets them: on a restarted one they would make old data
+// look current.
+func (r *run) writeHeartbeat(ctx context.Context, a action) error {
 	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
 	defer cancel()
 	for range settleTries {
@@ -65,9 +65,9 @@ func (r *run) mark(ctx context.Context, a action) error {
 		}
 		m := r.markerOf(g.ID)
 		m.keepOnly(g)
-		settled, err := r.markOnce(ctx, m, s, g)
+		settled, err := r.writeOnce(ctx, m, s, g)
 		if err != nil {
-			// No backoff: heartbeats must resume as soon as the master accepts writes. Its state has its own warnings.
+			// No backoff: heartbeats must resume as soon as the master accepts writes. Other warnings report the master's state.
 			r.c.log.Debug("cannot write the reserved keys", "group", g.ID, "server", g.Master, "error", err)
 		}
 		if settled || err != nil {
@@ -81,8 +81,8 @@ func (r *run) mark(ctx context.Context, a action) error {
 	return nil
 }
 
-// markOnce reports whether the heartbeat describes the same AOFs as the one before.
-func (r *run) markOnce(ctx context.Context, m *marker, s *topology.State, g topology.Group) (settled bool, err error) {
+// writeOnce writes one heartbeat, and reports whether it describes the same AOFs as the previous one.
+func (r *run) writeOnce(ctx context.Context, m *heartbeatWriter, s *topology.State, g topology.Group) (settled bool, err error) {
 	seen := r.c.cfg.Watcher.Snapshot()
 	infos := m.sampleReplicas(ctx, s, g, seen) // first, so that no replica is ahead of the master's sample
 	master, recorded := redis.TargetFor(s, g.ID, g.Master), g.Servers[indexOf(g, g.Master)]
@@ -125,7 +125,7 @@ func (r *run) markOnce(ctx context.Context, m *marker, s *topology.State, g topo
 		previous = nil
 	}
 	if previous != nil && previous.Epoch > h.Epoch {
-		return true, nil // another node leads
+		return true, nil // written by a newer leader
 	}
 	if labelling { // older nodes would miscalculate the heartbeat's size
 		h.Origin, h.At, h.Past = s.Label(g.ID), time.Now().UnixMilli(), previous.Continue(h.ReplID)
@@ -187,7 +187,7 @@ func disconnected(s *topology.State, g topology.Group, seen map[string]probe.Hea
 }
 
 // sampleReplicas returns the INFO of the reachable replicas, by address.
-func (m *marker) sampleReplicas(ctx context.Context, s *topology.State, g topology.Group, seen map[string]probe.Health) map[string]resp.Info {
+func (m *heartbeatWriter) sampleReplicas(ctx context.Context, s *topology.State, g topology.Group, seen map[string]probe.Health) map[string]resp.Info {
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()
 	infos := map[string]resp.Info{}
@@ -202,8 +202,8 @@ func (m *marker) sampleReplicas(ctx context.Context, s *topology.State, g topolo
 	return infos
 }
 
-// send runs commands on the kept connection to a server. Until it fails, its calls reach the same process.
-func (m *marker) send(ctx context.Context, t redis.Target, cmds ...[]string) (replies []resp.Reply, err error) {
+// send runs commands on a cached connection. Until the connection fails, all calls therefore reach the same process.
+func (m *heartbeatWriter) send(ctx context.Context, t redis.Target, cmds ...[]string) (replies []resp.Reply, err error) {
 	c := m.conns[t.Addr]
 	if c == nil {
 		if c, err = redis.Dial(ctx, t); err != nil {
@@ -225,7 +225,7 @@ func (m *marker) send(ctx context.Context, t redis.Target, cmds ...[]string) (re
 }
 
 // keepOnly closes the connections to servers that are not in the group.
-func (m *marker) keepOnly(g topology.Group) {
+func (m *heartbeatWriter) keepOnly(g topology.Group) {
 	for addr, c := range m.conns {
 		if indexOf(g, addr) < 0 {
 			c.Close()
@@ -234,13 +234,13 @@ func (m *marker) keepOnly(g topology.Group) {
 	}
 }
 
-func (m *marker) close() { m.keepOnly(topology.Group{}) }
+func (m *heartbeatWriter) close() { m.keepOnly(topology.Group{}) }
 
-func (r *run) markerOf(group int) *marker {
+func (r *run) markerOf(group int) *heartbeatWriter {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.markers[group] == nil {
-		r.markers[group] = &marker{conns: map[string]*resp.Client{}, deficits: map[string]deficit{}}
+		r.markers[group] = &heartbeatWriter{conns: map[string]*resp.Client{}, deficits: map[string]deficit{}}
 	}
 	return r.markers[group]
 }

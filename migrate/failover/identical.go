@@ -36,14 +36,15 @@ return digest`
 
 var errDifferent = errors.New("the contents differ")
 
-// comparison is the outcome for a pair of processes. No client writes to either while their group waits.
+// comparison caches the result of comparing two processes. It remains valid, because no client writes to a group that is waiting
+// for recovery.
 type comparison struct {
 	master, replica string
 	identical       bool
 }
 
-// findIdentical marks the copies whose order is unknown but whose contents equal the master's, so that the order does not
-// matter. It reports whether there are any.
+// findIdentical marks the copies that cannot be ordered but have the same contents as the master, and reports whether there are
+// any.
 func (r *run) findIdentical(ctx context.Context, e evidence) (found bool) {
 	master := e.master()
 	for i, c := range e.copies {

@@ -157,7 +157,7 @@ func (d *decision) foreignAlarm(c safety.Copy) Alarm {
 	}
 	masterUsable := d.master.State == probe.StateUp && d.master.RunID == d.recorded.RunID
 	switch {
-	case c.Foreign.Group != 0 && c.Keys > 0: // that group may need it
+	case c.Foreign.Group != 0 && c.Keys > 0: // the other group may need this data, so no command is offered
 	case c.Addr == d.g.Master:
 		a = a.WithChoice("if the group should serve this data instead of its own", forceCommand("REPLACE", d.g.ID, c.Addr))
 	case masterUsable:
@@ -194,9 +194,9 @@ type labelSample struct {
 	at              time.Time
 }
 
-// identity returns the exceptions that apply to a group now. infos has its servers' INFO by address, and found is the label
-// at the master, which is about to be replaced unless it is the group's.
-func (m *marker) identity(s *topology.State, g topology.Group, infos map[string]resp.Info, found string) *topology.Identity {
+// identity returns the servers whose files may lack the group's label. infos holds their INFO by address. found is the master's
+// current label, which is about to be replaced unless it is the group's.
+func (m *heartbeatWriter) identity(s *topology.State, g topology.Group, infos map[string]resp.Info, found string) *topology.Identity {
 	master, next := redis.ParseFacts(g.Master, infos[g.Master]), &topology.Identity{}
 	labelled := found == s.Label(g.ID)
 	if !labelled || m.labels == nil {
@@ -225,7 +225,7 @@ func (m *marker) identity(s *topology.State, g topology.Group, infos map[string]
 }
 
 // savedLabel reports whether a server would restart with the label, or else without keys.
-func (m *marker) savedLabel(f redis.Facts, info resp.Info, hasLabel bool) bool {
+func (m *heartbeatWriter) savedLabel(f redis.Facts, info resp.Info, hasLabel bool) bool {
 	aof := info["aof_enabled"] == "1"
 	switch {
 	case info["rdb_bgsave_in_progress"] != "0" || f.Syncing || aof && notDurable(f.Addr, info) != nil:
@@ -246,7 +246,7 @@ func (m *marker) savedLabel(f redis.Facts, info resp.Info, hasLabel bool) bool {
 	return info["rdb_last_save_time"] != first.lastSave
 }
 
-// recordIdentity commits a group's exceptions if they have changed. It must succeed before a former label is replaced.
+// recordIdentity commits a group's Identity if it has changed. It must succeed before a former label is replaced.
 func (r *run) recordIdentity(ctx context.Context, g topology.Group, next *topology.Identity) error {
 	if next.Equal(g.Identity) {
 		return nil

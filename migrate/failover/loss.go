@@ -20,23 +20,21 @@ import (
 )
 
 const (
-	// maxCounted bounds how much of a replaced master's history is read, in bytes. The
-	// backlog has 1 MB unless it is configured otherwise.
+	// maxCounted is the maximum number of backlog bytes read from a former master. The default backlog is 1 MB.
 	maxCounted = 64 << 20
-	// countLimit bounds the time for reading it.
+	// countLimit bounds the time for reading the backlog.
 	countLimit = 5 * time.Second
-	// quietFor is how long a replaced master takes no writes, while they are counted
-	// and it is made a replica. The pause ends by itself.
-	quietFor = 2 * countLimit
+	// writePause is how long writes are paused on a former master while its lost writes are counted and it is demoted.
+	writePause = 2 * countLimit
 )
 
-// quieten keeps new writes away from a replaced master while its history is counted.
-// What nodes have sent to it and given up is dropped. Other clients and expiry have
-// to wait. If this fails, the count covers what was there when it began.
-func (r *run) quieten(ctx context.Context, c *resp.Client) (resume func()) {
-	_, ended := c.EndNamed(ctx, func(name string) bool { _, ours := fence.ParseOwner(name); return ours })
-	_, paused := c.Do(ctx, "CLIENT", "PAUSE", strconv.FormatInt(quietFor.Milliseconds(), 10), "WRITE") // from 6.2 on
-	if err := errors.Join(ended, paused); err != nil {
+// pauseWrites keeps new writes off a former master while its backlog is counted. It closes node connections, which drops their
+// abandoned requests, and pauses external clients and expiry. If that fails, the count covers only the writes made before it
+// started.
+func (r *run) pauseWrites(ctx context.Context, c *resp.Client) (resume func()) {
+	_, closed := c.EndNamed(ctx, func(name string) bool { _, ours := fence.ParseOwner(name); return ours })
+	_, paused := c.Do(ctx, "CLIENT", "PAUSE", strconv.FormatInt(writePause.Milliseconds(), 10), "WRITE") // requires Redis 6.2
+	if err := errors.Join(closed, paused); err != nil {
 		r.c.log.Warn("the former master may still accept writes while lost writes are counted", "server", c.Addr(), "error", err)
 	}
 	if paused != nil {
@@ -45,40 +43,39 @@ func (r *run) quieten(ctx context.Context, c *resp.Client) (resume func()) {
 	return func() { _ = c.Undo(ctx, []string{"CLIENT", "UNPAUSE"}) }
 }
 
-// part is the part of a master's history that no other server has: the bytes after
-// offset from, up to and including offset to.
-type part struct{ from, to int64 }
+// offsetRange is the part of a replication stream after offset from, up to and including offset to.
+type offsetRange struct{ from, to int64 }
 
-// countLost reads the part of a replaced master's history after the fork, as a
-// replica would, and counts the writes in it. It changes nothing at the server.
-func countLost(ctx context.Context, t redis.Target, f topology.Fork) (part, *topology.LostWrites, error) {
+// countLost reads a former master's backlog after the divergence point with PSYNC, and counts the writes in it. It does not modify
+// the server.
+func countLost(ctx context.Context, t redis.Target, f topology.Fork) (offsetRange, *topology.LostWrites, error) {
 	ctx, cancel := context.WithTimeout(ctx, countLimit)
 	defer cancel()
 	c, err := redis.Dial(ctx, t)
 	if err != nil {
-		return part{}, nil, err
+		return offsetRange{}, nil, err
 	}
 	defer c.Close()
 	reply, err := c.Do(ctx, "INFO")
 	if err != nil {
-		return part{}, nil, redis.Explain(t.Addr, err)
+		return offsetRange{}, nil, redis.Explain(t.Addr, err)
 	}
 	info := resp.ParseInfo(reply.Text())
-	lost, err := findPart(info, f)
+	lost, err := lostRange(info, f)
 	if err != nil {
-		return part{}, nil, err
+		return offsetRange{}, nil, err
 	}
 	if lost.to == lost.from {
 		return lost, &topology.LostWrites{}, nil
 	}
-	stream, err := openHistory(ctx, c, f.ReplID, lost)
+	stream, err := openBacklog(ctx, c, f.ReplID, lost)
 	if err != nil {
-		return part{}, nil, err
+		return offsetRange{}, nil, err
 	}
 	defer stream.Close()
 	writes, err := readLost(io.LimitReader(stream, lost.to-lost.from), newLostCount(redis.ParseKeyspace(info)))
 	if err != nil {
-		return part{}, nil, fmt.Errorf("server %s: read replication backlog: %w", t.Addr, err)
+		return offsetRange{}, nil, fmt.Errorf("server %s: read replication backlog: %w", t.Addr, err)
 	}
 	return lost, writes, nil
 }
@@ -90,36 +87,34 @@ func readLost(stream io.Reader, count *lostCount) (*topology.LostWrites, error) 
 	return count.result()
 }
 
-// findPart returns that part, or why it can't be read. It has to be checked first,
-// because a server that is asked for a part that it does not have makes a whole
-// snapshot instead.
-func findPart(info resp.Info, f topology.Fork) (part, error) {
+// lostRange returns the range after the divergence point, or an error if the backlog does not cover it. The check must precede
+// PSYNC, which would otherwise start a full synchronization.
+func lostRange(info resp.Info, f topology.Fork) (offsetRange, error) {
 	r := redis.ParseReplication(info)
-	lost := part{from: f.Offset, to: r.Offset}
+	lost := offsetRange{from: f.Offset, to: r.Offset}
 	first := info.Int("repl_backlog_first_byte_offset")
 	switch {
 	case r.Role != redis.RoleMaster || r.ReplID != f.ReplID:
-		return part{}, errors.New("its replication ID has changed")
-	case lost.to < lost.from: // no replica has more than its master
-		return part{}, errors.New("it started a new replication stream when it restarted, and the new master continues the previous one")
+		return offsetRange{}, errors.New("its replication ID has changed")
+	case lost.to < lost.from: // a replica cannot be ahead of its master
+		return offsetRange{}, errors.New("it started a new replication stream when it restarted, and the new master continues the previous one")
 	case lost.to == lost.from:
 		return lost, nil
 	case info.Int("repl_backlog_active") != 1 || first > lost.from+1 || first+info.Int("repl_backlog_histlen") <= lost.to:
-		return part{}, errors.New("its backlog (repl-backlog-size) no longer covers the divergence point")
+		return offsetRange{}, errors.New("its backlog (repl-backlog-size) no longer covers the divergence point")
 	case lost.to-lost.from > maxCounted:
-		return part{}, fmt.Errorf("the lost writes exceed %d MB", maxCounted>>20)
+		return offsetRange{}, fmt.Errorf("the lost writes exceed %d MB", maxCounted>>20)
 	}
 	return lost, nil
 }
 
-// openHistory asks a master for a part of its history. The connection can't be used
-// for anything else after that.
-func openHistory(ctx context.Context, c *resp.Client, replID string, lost part) (net.Conn, error) {
+// openBacklog requests a range of a master's backlog, and returns the connection from which to read it. c is unusable afterwards.
+func openBacklog(ctx context.Context, c *resp.Client, replID string, lost offsetRange) (net.Conn, error) {
 	conn, err := c.Detach()
 	if err != nil {
 		return nil, err
 	}
-	err = askHistory(ctx, conn, replID, lost)
+	err = requestBacklog(ctx, conn, replID, lost)
 	if err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("server %s: %w", c.Addr(), err)
@@ -127,7 +122,7 @@ func openHistory(ctx context.Context, c *resp.Client, replID string, lost part) 
 	return conn, nil
 }
 
-func askHistory(ctx context.Context, conn net.Conn, replID string, lost part) error {
+func requestBacklog(ctx context.Context, conn net.Conn, replID string, lost offsetRange) error {
 	if deadline, ok := ctx.Deadline(); ok {
 		if err := conn.SetDeadline(deadline); err != nil {
 			return err
@@ -143,8 +138,7 @@ func askHistory(ctx context.Context, conn net.Conn, replID string, lost part) er
 // errTorn is returned for a stream that ends within a command or a transaction.
 var errTorn = errors.New("truncated replication stream")
 
-// eachCommand reads a stream of commands to its end. It keeps no more than the
-// command that it is reading, so do must not keep args.
+// eachCommand calls do for each command of a stream. The buffer is reused, so do must not retain args.
 func eachCommand(stream io.Reader, do func(args [][]byte)) error {
 	scanner := resp.Scanner{Limits: resp.DefaultLimits()}
 	var buf []byte
@@ -177,32 +171,28 @@ func eachCommand(stream io.Reader, do func(args [][]byte)) error {
 	}
 }
 
-// lostCount counts the writes in a part of a replication stream. It leaves out what
-// writes no data (PING, SELECT, PUBLISH). It also leaves out what touches reserved
-// keys, with everything in the same transaction: only our own scripts do that,
-// clients can't. Deletions are counted separately, since expiry, eviction and the
-// mover write the same commands. So what clients have lost, answered or not, is
-// between the writes alone and the sum of both.
+// lostCount counts the writes in a part of a replication stream. It skips commands that change no data, such as PING, SELECT and
+// PUBLISH, and transactions that touch reserved keys, which only the cluster can send. Deletions are counted separately, because
+// expiry, eviction and migrations also produce them. The number of lost client writes therefore lies between writes and writes plus
+// deletions.
 type lostCount struct {
-	// db is the selected database; -1 before the stream has named one.
+	// db is the selected database, or -1 if unknown.
 	db int
-	// multi says that the stream is within a transaction. The commands of the
-	// transaction are in pending until it ends.
+	// multi is set inside a transaction, whose commands are collected in pending until EXEC.
 	multi   bool
 	pending count
 	all     count
 }
 
-// count is a number of writes, and the first distinct keys in it.
+// count holds a number of writes and the first distinct keys that they touch.
 type count struct {
-	ours              bool // it touches a reserved key
+	reserved          bool // touches a reserved key
 	writes, deletions int64
 	written, deleted  []topology.LostKey
 }
 
-// newLostCount begins a count. keys are the server's numbers of keys by database.
-// The stream need not name the database of its first commands. If all keys are in
-// one database now, that one is assumed.
+// newLostCount returns an empty count. keys holds the server's key count by database. The stream may not start with SELECT, so if
+// only one database has keys, that database is assumed.
 func newLostCount(keys map[int]int64) *lostCount {
 	c := &lostCount{db: -1}
 	if len(keys) == 1 {
@@ -250,27 +240,26 @@ func (c *lostCount) add(args [][]byte) {
 	c.all.join(one)
 }
 
-// changes says whether a command that a master passes on changes data. Scripts
-// count, because some servers pass on the script itself instead of its effects.
+// changes reports whether a replicated command modifies data. Scripts count, because some servers replicate the script instead of
+// its effects.
 func changes(row *command.Command) bool {
 	return row.Flags.Has(command.FlagWrite) || slices.Contains([]string{"eval", "evalsha", "fcall"}, row.Name)
 }
 
-// deletes says whether a command may be there because a key, or a field, has
-// expired.
+// deletes reports whether a command may result from the expiry of a key or hash field.
 func deletes(row *command.Command, args [][]byte) bool {
 	return row != nil && (row.Name == "del" || row.Name == "unlink" || row.Name == "hdel" && len(args) == 3)
 }
 
-// countOf counts one command. row is nil for a command of a module.
+// countOf returns the count for one command. row is nil for a module command.
 func countOf(row *command.Command, args [][]byte, db int) count {
 	var keys []topology.LostKey
 	one := count{}
 	for _, key := range keysOf(row, args) {
-		one.ours = one.ours || fence.IsReserved(key)
+		one.reserved = one.reserved || fence.IsReserved(key)
 		keys = addKey(keys, topology.LostKey{DB: db, Key: key[:min(len(key), topology.MaxLostKey)]})
 	}
-	for i := range keys { // args belong to the reader
+	for i := range keys { // the reader reuses args
 		keys[i].Key = bytes.Clone(keys[i].Key)
 	}
 	if deletes(row, args) {
@@ -296,7 +285,7 @@ func keysOf(row *command.Command, args [][]byte) [][]byte {
 	return keys
 }
 
-// addKey adds a key if it is new and there is room.
+// addKey appends a key unless it is already listed or the list is full.
 func addKey(keys []topology.LostKey, key topology.LostKey) []topology.LostKey {
 	if len(keys) >= topology.MaxLostKeys || slices.ContainsFunc(keys, func(k topology.LostKey) bool {
 		return k.DB == key.DB && bytes.Equal(k.Key, key.Key)
@@ -308,13 +297,13 @@ func addKey(keys []topology.LostKey, key topology.LostKey) []topology.LostKey {
 
 // join adds a transaction, or a single command, unless it touches a reserved key.
 func (t *count) join(one count) {
-	if !one.ours {
+	if !one.reserved {
 		t.merge(one)
 	}
 }
 
 func (t *count) merge(one count) {
-	t.ours = t.ours || one.ours
+	t.reserved = t.reserved || one.reserved
 	t.writes += one.writes
 	t.deletions += one.deletions
 	for _, key := range one.written {

@@ -17,12 +17,12 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// encodeStream encodes commands, each the words of a line.
+// encodeStream encodes each line as a command with space-separated arguments.
 func encodeStream(lines ...string) string {
 	var out []byte
 	for _, line := range lines {
-		words := strings.Fields(strings.ReplaceAll(line, "<reserved>", fence.GroupKey))
-		out = resp.AppendCommandStrings(out, words...)
+		args := strings.Fields(strings.ReplaceAll(line, "<reserved>", fence.GroupKey))
+		out = resp.AppendCommandStrings(out, args...)
 	}
 	return string(out)
 }
@@ -35,7 +35,6 @@ func keyTexts(w *topology.LostWrites) []string {
 	return texts
 }
 
-// TestLostCount: what counts in a part of a replication stream.
 func TestLostCount(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("k", 100)
@@ -83,8 +82,8 @@ func TestLostCount(t *testing.T) {
 	}
 }
 
-// history is a master with a replica, so that it keeps a history.
-func history(tb testing.TB, args ...string) (master, replica *resptest.Server, t redis.Target) {
+// startPair starts a master and a replica, so that the master has a backlog.
+func startPair(tb testing.TB, args ...string) (master, replica *resptest.Server, t redis.Target) {
 	tb.Helper()
 	master, replica = resptest.StartRedis(tb, args...), resptest.StartRedis(tb, args...)
 	t.Addr = master.Addr
@@ -112,24 +111,23 @@ func dialTarget(tb testing.TB, t redis.Target) *resp.Client {
 	return c
 }
 
-// TestLostAtServer: a real server's history is counted from a fork on, also behind a
-// password, and what a client's commands become there.
+// TestLostAtServer counts a real server's backlog after a divergence point, with and without a password.
 func TestLostAtServer(t *testing.T) {
 	t.Parallel()
 	for _, args := range [][]string{nil, {"--requirepass", "pw", "--masterauth", "pw"}} {
-		_, _, target := history(t, args...)
+		_, _, target := startPair(t, args...)
 		c := dialTarget(t, target)
-		do := func(words ...string) {
-			if _, err := c.Do(t.Context(), words...); err != nil {
+		do := func(args ...string) {
+			if _, err := c.Do(t.Context(), args...); err != nil {
 				t.Fatal(err)
 			}
 		}
 		do("SET", "before", "v")
-		f := MustInspect(t, target)
+		f := mustInspect(t, target)
 		fork := topology.Fork{Addr: target.Addr, ReplID: f.ReplID, Offset: f.Offset}
 		do("SET", "a", "1")
 		do("GET", "a")
-		do("SET", "a", "2", "NX") // changes nothing
+		do("SET", "a", "2", "NX") // not replicated, because the key exists
 		do("EVAL", "redis.call('SET',KEYS[1],'1') redis.call('INCR',KEYS[1])", "1", "b")
 		do("PUBLISH", "channel", "m")
 		do("MULTI")
@@ -141,7 +139,7 @@ func TestLostAtServer(t *testing.T) {
 		do("SET", "large", strings.Repeat("v", 1<<20/2))
 		do("DEL", "large")
 		do("SET", fence.GroupKey, "7")
-		end := MustInspect(t, target).Offset
+		end := mustInspect(t, target).Offset
 		lost, got, err := countLost(t.Context(), target, fork)
 		if err != nil {
 			t.Fatal(err)
@@ -156,20 +154,19 @@ func TestLostAtServer(t *testing.T) {
 	}
 }
 
-// TestLostNotOfTheMover: what a move was bringing to the master is none of the writes that
-// clients have lost with it: its old group has it still.
-func TestLostNotOfTheMover(t *testing.T) {
+// TestMigratedKeysAreNotCountedAsLost checks that a migration's writes are skipped, because the source group still has those keys.
+func TestMigratedKeysAreNotCountedAsLost(t *testing.T) {
 	t.Parallel()
-	master, _, target := history(t)
+	master, _, target := startPair(t)
 	c := dialTarget(t, target)
-	do := func(words ...[]byte) {
+	do := func(args ...[]byte) {
 		t.Helper()
-		if _, err := c.DoBytes(t.Context(), words...); err != nil {
-			t.Fatalf("%q: %v", words, err)
+		if _, err := c.DoBytes(t.Context(), args...); err != nil {
+			t.Fatalf("%q: %v", args, err)
 		}
 	}
 	do([]byte("SET"), []byte("there"), []byte("v"))
-	f := MustInspect(t, target)
+	f := mustInspect(t, target)
 	fork := topology.Fork{Addr: target.Addr, ReplID: f.ReplID, Offset: f.Offset}
 	mark := string(fence.AppendFenceKey(nil, 9))
 	do([]byte("SET"), []byte(mark), []byte("1"))
@@ -197,13 +194,12 @@ func TestLostNotOfTheMover(t *testing.T) {
 	}
 }
 
-// TestLostNotThere: a history that does not reach back is not asked for, which would
-// make the server copy all it has.
-func TestLostNotThere(t *testing.T) {
+// TestShortBacklogIsNotRequested checks that countLost sends no PSYNC that would start a full synchronization.
+func TestShortBacklogIsNotRequested(t *testing.T) {
 	t.Parallel()
-	master, replica, target := history(t, "--repl-backlog-size", "16384")
-	replica.Kill() // it would have to copy all, too
-	f := MustInspect(t, target)
+	master, replica, target := startPair(t, "--repl-backlog-size", "16384")
+	replica.Kill() // otherwise it would cause a full synchronization itself
+	f := mustInspect(t, target)
 	fork := topology.Fork{Addr: target.Addr, ReplID: f.ReplID, Offset: f.Offset}
 	for range 40 {
 		master.Do(t, "SET", "k", strings.Repeat("v", 4096))
@@ -224,14 +220,14 @@ func TestLostNotThere(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	ahead := fork
-	ahead.Offset = MustInspect(t, target).Offset + 1<<20
+	ahead.Offset = mustInspect(t, target).Offset + 1<<20
 	if _, _, err := countLost(t.Context(), target, ahead); err == nil || !strings.Contains(err.Error(), "started a new replication stream") {
-		t.Errorf("a process that has started anew: got %v", err)
+		t.Errorf("a process that has restarted: got %v", err)
 	}
 	if after := copies(); after != before {
 		t.Errorf("full copies: %s, then %s", before, after)
 	}
-	fork.Offset = MustInspect(t, target).Offset
+	fork.Offset = mustInspect(t, target).Offset
 	if lost, got, err := countLost(t.Context(), target, fork); err != nil || got.Writes != 0 || lost.to != lost.from {
 		t.Errorf("nothing is lost: %+v %+v %v", lost, got, err)
 	}
@@ -242,31 +238,31 @@ func TestLostNotThere(t *testing.T) {
 	}
 }
 
-// TestLostWhileItIsWritten: a stranger goes on writing to a replaced master until that
-// is a replica. Not one of its writes comes behind the count.
-func TestLostWhileItIsWritten(t *testing.T) {
+// TestLossCountCoversExternalWriter lets an external client write to a former master until it is demoted. Every acknowledged write
+// must be counted.
+func TestLossCountCoversExternalWriter(t *testing.T) {
 	resptest.Needs(t, 6, 2)
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1, settings: quickly})
 	c.caughtUp()
-	stranger := c.first.Client(t)
+	external := c.first.Client(t)
 	c.first.Pause(t)
 	c.wait("a failover", func(g topology.Group) bool { return g.Master != c.first.Addr && g.Promotion == nil })
-	answered := make(chan int, 1)
+	acknowledged := make(chan int, 1)
 	ctx, cancel := context.WithTimeout(t.Context(), resptest.Patience)
 	defer cancel()
-	go func() { // ends when the server is a replica
+	go func() { // exits when the server is demoted
 		n := 0
 		for {
-			if _, err := stranger.Do(ctx, "INCR", "n"); err != nil {
-				answered <- n
+			if _, err := external.Do(ctx, "INCR", "n"); err != nil {
+				acknowledged <- n
 				return
 			}
 			n++
 		}
 	}()
 	c.first.Continue(t)
-	n := <-answered
+	n := <-acknowledged
 	c.waitFollows(c.first.Addr)
 	l := c.group().Losses
 	if len(l) != 1 || l[0].Writes == nil || l[0].Writes.Writes != int64(n) || n == 0 {
@@ -274,34 +270,34 @@ func TestLostWhileItIsWritten(t *testing.T) {
 	}
 }
 
-// TestSwitchoverPastWhichOneWrites: what somebody has written to the old master itself, while
-// the new one took over, is counted before the old one becomes a replica.
-func TestSwitchoverPastWhichOneWrites(t *testing.T) {
+// TestSwitchoverCountsExternalWrites checks that writes made directly to the old master during a switchover are counted before it
+// is demoted.
+func TestSwitchoverCountsExternalWrites(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 6, 2) // CLIENT UNPAUSE
 	c := newCluster(t, clusterSpec{replicas: 1, hold: "KEPT"})
 	promoted := make(chan error, 1)
-	go func() { // ends with the promotion; read below
+	go func() { // exits when the promotion finishes
 		_, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: c.held.addr})
 		promoted <- err
 	}()
 	c.held.waitHeld(t)
-	stranger := c.first.Client(t)
+	external := c.first.Client(t)
 	c.first.Do(t, "CLIENT", "UNPAUSE")
 	ended := make(chan struct{})
-	go func() { // ends when the server is a replica
+	go func() { // exits when the server is demoted
 		defer close(ended)
 		for err := error(nil); err == nil; {
-			_, err = stranger.Do(t.Context(), "INCR", "stranger")
+			_, err = external.Do(t.Context(), "INCR", "external")
 		}
 	}()
-	resptest.WaitFor(t, "a write", func() bool { return c.first.Do(t, "GET", "stranger") != "" })
+	resptest.WaitFor(t, "a write", func() bool { return c.first.Do(t, "GET", "external") != "" })
 	c.held.free()
 	if err := <-promoted; err != nil {
 		t.Fatal(err)
 	}
 	c.wait("the old master to be measured", func(g topology.Group) bool { return len(g.Losses) == 1 })
-	if l := c.group().Losses[0]; l.Writes == nil || l.Writes.Writes == 0 || string(l.Writes.Keys[0].Key) != "stranger" {
+	if l := c.group().Losses[0]; l.Writes == nil || l.Writes.Writes == 0 || string(l.Writes.Keys[0].Key) != "external" {
 		t.Errorf("lost: %s", l)
 	}
 	c.waitFollows(c.first.Addr)

@@ -10,9 +10,9 @@ import (
 	"codis/migrate/redis"
 )
 
-// verdict says how a group continues after its master has restarted.
+// verdict is the decision on how a group continues after its master has restarted.
 type verdict struct {
-	// winner is the next master. If it is empty, the group waits, and code is that of the alarm.
+	// winner is the next master. If it is empty, the group waits, and code is the alarm's code.
 	winner, code string
 	why          string
 	// absent is the server that the group waits for, if any.
@@ -26,7 +26,7 @@ func (e evidence) judge() verdict {
 	master, automatic := e.master(), e.s.Settings.Bool("failover")
 	survivor, survived := e.survivor()
 	if !master.readable() {
-		if master.loading && survived && automatic && e.rule.seen >= 0 && survivor.common(e.rule) >= e.rule.seen {
+		if master.loading && survived && automatic && e.rule.lastOffset >= 0 && survivor.commonOffset(e.rule) >= e.rule.lastOffset {
 			return verdict{winner: survivor.addr, why: "the master has restarted and is loading its data"}
 		}
 		if master.foreign != nil && survived && automatic {
@@ -44,7 +44,7 @@ func (e evidence) judge() verdict {
 	switch absent := e.absent(best); {
 	case e.strayed(master) && (!found || best.addr == master.addr):
 		return e.wait("master-role", "it has synchronized with %s, which is not in this group", master.MasterAddr)
-	case !survived && absent != nil && (master.at.Keys == 0 || master.at.ReplID == e.rule.replID && master.at.Offset < e.rule.seen || e.rollback(master) != ""):
+	case !survived && absent != nil && (master.at.Keys == 0 || master.at.ReplID == e.rule.replID && master.at.Offset < e.rule.lastOffset || e.rollback(master) != ""):
 		return e.waitFor(*absent, "master-empty", "it has older data than before, and ")
 	case !survived && absent != nil:
 		return e.waitFor(*absent, "master-restarted", "")
@@ -75,7 +75,7 @@ func (e evidence) survivor() (dataCopy, bool) {
 		members[i] = c.member
 	}
 	best, found := choose(e.g, members, e.rule)
-	if !found || best.fromDisk(e.rule) || best.precedes(e.rule) {
+	if !found || best.fromDisk(e.rule) || best.atOrigin(e.rule) {
 		return dataCopy{}, false
 	}
 	return e.copies[indexOf(e.g, best.addr)], true
@@ -92,8 +92,8 @@ func (e evidence) outranked(survivor dataCopy) bool {
 	})
 }
 
-// newest returns a readable copy that has the writes of all others. Among equals it prefers the master, then replicas
-// that can be promoted.
+// newest returns a readable copy that has the writes of all others. Among equals it prefers the master, then replicas that can be
+// promoted.
 func (e evidence) newest() (dataCopy, bool) {
 	readable := slices.DeleteFunc(slices.Clone(e.copies), func(c dataCopy) bool { return !c.readable() || e.strayed(c) })
 	rank := func(c dataCopy) int {
@@ -130,29 +130,29 @@ func (c dataCopy) mirrors(source dataCopy) bool {
 	return c.LinkUp && source.Role == redis.RoleMaster && c.ReplID == source.ReplID
 }
 
-// strayed reports whether a server has copied a master outside the group.
+// strayed reports whether a server has synchronized with a master outside the group.
 func (e evidence) strayed(c dataCopy) bool {
 	if h := c.at.Heartbeat; !synced(c.Replication) || h != nil && h.Origin == e.s.Label(e.g.ID) {
 		return false
 	}
-	return c.MasterAddr != nowhere && indexOf(e.g, c.MasterAddr) < 0 && !c.shares(e.rule.replID) && !slices.ContainsFunc(e.copies, c.mirrors)
+	return c.MasterAddr != nowhere && indexOf(e.g, c.MasterAddr) < 0 && !c.sharesStream(e.rule.replID) && !slices.ContainsFunc(e.copies, c.mirrors)
 }
 
-// eligible returns why a replica cannot be promoted automatically, however new its data is.
+// eligible returns an error if a replica cannot be promoted automatically, regardless of its offset.
 func (e evidence) eligible(c dataCopy) error {
 	switch {
 	case !c.readable():
 		return c.unreadable()
-	case e.rule.runs[c.addr] == "" && c.at.Heartbeat == nil && !c.shares(e.rule.replID):
+	case e.rule.runIDs[c.addr] == "" && c.at.Heartbeat == nil && !c.sharesStream(e.rule.replID):
 		return errors.New("it has never been in sync with the master")
 	}
-	return c.able(e.rule)
+	return c.checkCapable(e.rule)
 }
 
 // absent returns a server that cannot be queried and may have newer data than best; nil if there is none.
 func (e evidence) absent(best dataCopy) *dataCopy {
-	// A replica that was down at the last heartbeat is older. A snapshot's heartbeat may be far from the last. A promotion
-	// has raised the epoch itself, after this was checked.
+	// A replica that was down at the last heartbeat is older. That holds only for a recent heartbeat, and the one in a snapshot may
+	// be old. A promotion in progress has raised the epoch after this check first passed.
 	h := best.at.Heartbeat
 	recent := h != nil && (h.Epoch == e.g.Epoch || e.g.Promotion != nil) && (best.at.AOF != nil || e.written.Epoch != 0) && e.rollback(best) == ""
 	for _, c := range e.copies {
@@ -200,7 +200,7 @@ func (e evidence) predatesMigration(c dataCopy) bool {
 
 // hadKeys returns how many keys the recorded master process was last seen with; -1 if this node never saw it.
 func (e evidence) hadKeys() int64 {
-	if run, ok := e.seen[e.g.Master].Run(e.rule.runs[e.g.Master]); ok {
+	if run, ok := e.seen[e.g.Master].Run(e.rule.runIDs[e.g.Master]); ok {
 		return run.Keys
 	}
 	return -1
@@ -259,7 +259,7 @@ func (e evidence) alarm(v verdict) Alarm {
 	return a
 }
 
-// unreadable returns why a server cannot report what it has.
+// unreadable returns why a server's data cannot be inspected.
 func (m member) unreadable() error {
 	if m.err == nil {
 		return errors.New("it is loading its data")

@@ -21,7 +21,7 @@ import (
 func (c *cluster) waitHeartbeat(want func(h *position.Heartbeat) bool) {
 	c.tb.Helper()
 	master := c.servers[c.group().Master]
-	offset := MustInspect(c.tb, Target(master)).Offset
+	offset := mustInspect(c.tb, targetOf(master)).Offset
 	master.Do(c.tb, "PUBLISH", "tick", "")
 	c.wait("a heartbeat", func(g topology.Group) bool {
 		h := position.ParseHeartbeat(master.Do(c.tb, "GET", fence.HeartbeatKey))
@@ -29,7 +29,7 @@ func (c *cluster) waitHeartbeat(want func(h *position.Heartbeat) bool) {
 			return false
 		}
 		for addr, seen := range c.prober.Snapshot() {
-			if _, ok := h.AOFs[addr]; !ok && len(h.Down) == 0 && seen.LinkUp && askMember(c.tb.Context(), c.target(addr)).err == nil && c.servers[addr].Setting(c.tb, "appendonly") == "yes" {
+			if _, ok := h.AOFs[addr]; !ok && len(h.Down) == 0 && seen.LinkUp && queryMember(c.tb.Context(), c.target(addr)).err == nil && c.servers[addr].Setting(c.tb, "appendonly") == "yes" {
 				return false
 			}
 		}
@@ -37,7 +37,7 @@ func (c *cluster) waitHeartbeat(want func(h *position.Heartbeat) bool) {
 	})
 }
 
-// disk saves a server's files as a power loss would leave them now. The result kills the server and puts them back.
+// disk saves a server's files as a power loss would leave them now. The returned function kills the server and restores them.
 func disk(tb testing.TB, s *resptest.Server) (powerLoss func()) {
 	tb.Helper()
 	if s.Setting(tb, "appendonly") == "no" {
@@ -62,16 +62,16 @@ func disk(tb testing.TB, s *resptest.Server) (powerLoss func()) {
 func (c *cluster) waitRecovered() *resptest.Server {
 	c.tb.Helper()
 	return c.servers[c.wait("the group to recover", func(g topology.Group) bool {
-		return g.Promotion == nil && askMember(c.tb.Context(), c.target(g.Master)).runID == masterProcess(g).runID
+		return g.Promotion == nil && queryMember(c.tb.Context(), c.target(g.Master)).runID == masterProcess(g).runID
 	}).Master]
 }
 
-// TestSafetyF4NewestWins: the newest copy wins unattended after everything has restarted, for each mix of persistence.
-// The last writes only overwrite a value, so key counts say nothing, and no heartbeat need separate the copies.
-func TestSafetyF4NewestWins(t *testing.T) {
+// TestNewestCopyWins restarts all servers, for each mix of persistence, and expects the newest copy to win without an operator
+// (SAFETY F4). The last writes only overwrite a value, so neither key counts nor heartbeats need to differ.
+func TestNewestCopyWins(t *testing.T) {
 	t.Parallel()
-	knowsItsPast(t)
-	modes := map[string][]string{"rdb": nil, "aof": kept}
+	needsSavedOffset(t)
+	modes := map[string][]string{"rdb": nil, "aof": durableArgs}
 	for _, masterMode := range []string{"rdb", "aof"} {
 		for _, replicaMode := range []string{"rdb", "aof"} {
 			for _, scenario := range []string{"master newer", "replica newer", "replica newer by a heartbeat", "replica newer and alive", "replica newer after FLUSHALL", "replica newer, restarted twice"} {
@@ -134,11 +134,11 @@ func newestWins(t *testing.T, c *cluster, scenario string) {
 	}
 }
 
-// TestRestartedMasterBeatsLaggingReplica: a replica that stayed up but missed writes does not overwrite them.
+// TestRestartedMasterBeatsLaggingReplica checks that a replica that stayed up but missed writes does not overwrite them.
 func TestRestartedMasterBeatsLaggingReplica(t *testing.T) {
 	t.Parallel()
-	followsProcesses(t)
-	c := newCluster(t, clusterSpec{replicas: 1, args: kept})
+	needsACL(t)
+	c := newCluster(t, clusterSpec{replicas: 1, args: durableArgs})
 	replica := c.others()[0]
 	c.write(20)
 	c.waitGuarded()
@@ -158,14 +158,14 @@ func TestRestartedMasterBeatsLaggingReplica(t *testing.T) {
 	}
 }
 
-// TestUnknownOrderOverwritesNothing: copies without a position are left to the operator, and a replica without the
-// restart guard is kept from copying the master meanwhile.
+// TestUnknownOrderOverwritesNothing checks that copies without a position are left to the operator, and that an unguarded replica
+// is suspended in the meantime.
 func TestUnknownOrderOverwritesNothing(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, clusterSpec{replicas: 1, args: kept, asleep: true})
+	c := newCluster(t, clusterSpec{replicas: 1, args: durableArgs, asleep: true})
 	replica := c.others()[0]
 	c.write(20)
-	waitKept(t, replica)
+	waitAOF(t, replica)
 	lose := disk(t, c.first)
 	c.overwrite(20)
 	lose()
@@ -186,10 +186,10 @@ func TestUnknownOrderOverwritesNothing(t *testing.T) {
 	c.waitFollows(c.first.Addr)
 }
 
-// TestRestartWithAReplicaLongDown: a replica that was down before the master's last heartbeat is not waited for.
+// TestRestartWithAReplicaLongDown checks that recovery does not wait for a replica that was down at the master's last heartbeat.
 func TestRestartWithAReplicaLongDown(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, clusterSpec{replicas: 1, args: kept})
+	c := newCluster(t, clusterSpec{replicas: 1, args: durableArgs})
 	c.write(20)
 	c.others()[0].Kill()
 	c.waitHeartbeat(func(h *position.Heartbeat) bool { return len(h.Down) == 1 })
@@ -199,10 +199,10 @@ func TestRestartWithAReplicaLongDown(t *testing.T) {
 	}
 }
 
-// TestRollbackOfAllCopies: if every copy lacks writes that the leader has seen, the group recovers with an alert.
+// TestRollbackOfAllCopies checks that a group recovers with an alert if every copy lacks writes that the leader has observed.
 func TestRollbackOfAllCopies(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, clusterSpec{replicas: 1, args: []string{"--save", "3600 1"}, settings: patiently})
+	c := newCluster(t, clusterSpec{replicas: 1, args: []string{"--save", "3600 1"}, settings: noFailover})
 	replica := c.others()[0]
 	c.write(20)
 	c.waitHeartbeat(nil)
@@ -219,17 +219,17 @@ func TestRollbackOfAllCopies(t *testing.T) {
 	}
 }
 
-// TestRoleNotPersisted: the warning stands while CONFIG REWRITE fails, also under a new leader, and ends with its cause.
+// TestRoleNotPersisted checks that the warning lasts while CONFIG REWRITE fails, also under a new leader, and clears afterwards.
 func TestRoleNotPersisted(t *testing.T) {
 	t.Parallel()
-	followsProcesses(t)
+	needsACL(t)
 	c := newCluster(t, clusterSpec{replicas: 1, args: []string{resptest.WithFile}, asleep: true})
 	replica := c.others()[0]
 	file := filepath.Join(replica.Dir, "redis.conf")
 	if err := os.Remove(file); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Symlink(file, file); err != nil { // a loop, since permissions do not stop root
+	if err := os.Symlink(file, file); err != nil { // a symlink loop, because file permissions do not stop root
 		t.Fatal(err)
 	}
 	c.wake()
@@ -252,11 +252,11 @@ func TestRoleNotPersisted(t *testing.T) {
 	}
 }
 
-// TestWinnerDoesNotCopyALoser: the master restarts as a replica of an older copy, which accepts it during the promotion.
+// TestWinnerDoesNotCopyALoser restarts the master as a replica of an older copy, which accepts it during the promotion.
 func TestWinnerDoesNotCopyALoser(t *testing.T) {
 	t.Parallel()
-	knowsItsPast(t)
-	c := newCluster(t, clusterSpec{replicas: 1, args: kept})
+	needsSavedOffset(t)
+	c := newCluster(t, clusterSpec{replicas: 1, args: durableArgs})
 	master, older := c.first, c.others()[0]
 	c.waitHeartbeat(nil)
 	powerLoss := disk(t, older)
@@ -269,7 +269,7 @@ func TestWinnerDoesNotCopyALoser(t *testing.T) {
 	master.RestartWith(t, "--replicaof", "127.0.0.1", fmt.Sprint(older.Port))
 	c.barrier = func(uint64) ([]topology.Node, error) {
 		older.Do(t, "ACL", "SETUSER", "default", "+@all")
-		resptest.WaitFor(t, "the master to be synchronized or suspended", func() bool { return !exposed(MustInspect(t, Target(master)).Replication) })
+		resptest.WaitFor(t, "the master to be synchronized or suspended", func() bool { return !exposed(mustInspect(t, targetOf(master)).Replication) })
 		return nil, nil
 	}
 	c.wake()
@@ -278,7 +278,7 @@ func TestWinnerDoesNotCopyALoser(t *testing.T) {
 	}
 }
 
-// TestChainedReplicaIsRepointed: an old command line makes a replica copy the former master, where WAIT does not count it.
+// TestChainedReplicaIsRepointed checks that a replica of a replica, which WAIT does not count, is pointed at the master.
 func TestChainedReplicaIsRepointed(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 2, asleep: true})
@@ -289,7 +289,7 @@ func TestChainedReplicaIsRepointed(t *testing.T) {
 	probetest.Wait(t, c.prober, chained.Addr, "a direct link", func(h probe.Health) bool { return h.LinkUp && h.MasterAddr == c.first.Addr })
 }
 
-// TestMissingKeysAreADivergence: the replica's error counter was reset before any probe saw it.
+// TestMissingKeysAreADivergence checks that a replica that lacks keys is repaired even if its error counter is zero.
 func TestMissingKeysAreADivergence(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1, each: map[int][]string{1: {"--replica-read-only", "no"}}})
@@ -301,10 +301,10 @@ func TestMissingKeysAreADivergence(t *testing.T) {
 	}
 }
 
-// TestDeletionsAreNoRollback: an AOF with fewer keys than the last probe saw has recorded their deletion.
+// TestDeletionsAreNoRollback checks that an AOF that recorded deletions is not mistaken for lost data.
 func TestDeletionsAreNoRollback(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, clusterSpec{args: kept})
+	c := newCluster(t, clusterSpec{args: durableArgs})
 	c.write(20)
 	c.first.Do(t, "FLUSHALL")
 	c.first.Restart(t)
@@ -313,15 +313,16 @@ func TestDeletionsAreNoRollback(t *testing.T) {
 	}
 }
 
-// TestIdenticalCopiesNeedNoOrder: AOFs without heartbeats, as an earlier version leaves them, recover unattended if equal.
+// TestIdenticalCopiesNeedNoOrder checks that equal AOFs without heartbeats, as earlier versions leave them, recover without an
+// operator.
 func TestIdenticalCopiesNeedNoOrder(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, clusterSpec{replicas: 1, args: kept, asleep: true})
+	c := newCluster(t, clusterSpec{replicas: 1, args: durableArgs, asleep: true})
 	replica := c.others()[0]
 	c.first.Do(t, "EVAL", `for i=1,600 do redis.call('HSET','h','f'..i,i) redis.call('SADD','s','m'..i) redis.call('ZADD','z',i,i)
 		redis.call('RPUSH','l',i) redis.call('SET','k'..i,i,'EX',9000) end redis.call('SELECT',3) redis.call('XADD','x','1-1','f','v')`, "0")
 	c.write(20)
-	waitKept(t, replica)
+	waitAOF(t, replica)
 	replica.Restart(t)
 	c.first.Restart(t)
 	c.wake()

@@ -52,7 +52,7 @@ func (r *run) persistRoles(ctx context.Context, a action) {
 		r.mu.Lock()
 		last := r.rewrites[server.Addr]
 		r.mu.Unlock()
-		// A master that was never promoted still has the role that it was started with.
+		// A master that was never promoted is still in its startup role.
 		inRole := server.Addr == g.Master && g.Promoted != 0 && h.Role == redis.RoleMaster || h.LinkUp && h.Follows == g.Master
 		if !inRole || h.State != probe.StateUp || h.RunID != server.RunID || h.NoConfigFile ||
 			last.process == now && (last.err == nil || time.Since(last.at) < r.c.cfg.CareEvery) {
@@ -80,7 +80,7 @@ func (r *run) rewriteConfig(ctx context.Context, a action, server topology.Serve
 		return nil, fmt.Errorf("server %s is not the recorded process", a.addr)
 	}
 	g, cmds := s.Groups[a.group], [][]string{{"CONFIG", "REWRITE"}}
-	if gd := r.guardOf(s, g); a.addr == g.Master && gd.known && !gd.closed {
+	if gd := r.guardOf(s, g); a.addr == g.Master && gd.installed && !gd.closed {
 		// The password must not reach the file: a restarted process would accept its replicas.
 		cmds = [][]string{{"ACL", "SETUSER", guardUser, "resetpass"}, cmds[0], {"ACL", "SETUSER", guardUser, hashOf(gd.password)}}
 	}

@@ -16,34 +16,30 @@ import (
 	"codis/router/resp"
 )
 
-// ErrNotLeading is returned when a promotion is asked for at a node that does not lead.
+// ErrNotLeading is returned when an operation that requires the leader is called on a follower.
 var ErrNotLeading = errors.New("this node is not the leader")
 
-// Promote names the replica that is to be the master of a group.
+// Promote is a request to make a replica the master of its group.
 type Promote struct {
 	Group int
 	Addr  string
-	// Force accepts the replica as it is. The old master is given up, even if it
-	// answers, and what the replica lacks is lost.
+	// Force skips the eligibility checks and abandons the old master, even if it is reachable. Writes that the replica lacks are
+	// lost.
 	Force bool
 	Who   string
 	// Reason explains a switchover in the history. The default is that an operator requested it.
 	Reason string
 }
 
-// Promote makes a replica the master of its group. It returns when that is done, or
-// with the reason why it can't be done. Without Force nothing is lost: the replica
-// gets everything that was acknowledged before the old master stops. Only the leader
-// can do this.
+// Promote makes a replica the master of its group, and waits for the result. Without Force this is a switchover, which loses no
+// acknowledged write. It must be called on the leader.
 func (c *Controller) Promote(ctx context.Context, p Promote) (Result, error) {
-	return c.unlessRecorded(p.Group, func() (Result, error) { return c.promote(ctx, p) })
+	return c.retryIfStale(p.Group, func() (Result, error) { return c.promote(ctx, p) })
 }
 
-// unlessRecorded repeats an operation on a group that was refused only because the
-// records of the group's servers had changed meanwhile. That happens after a change
-// of the master: the new one has a new history, and its replicas have it a moment
-// later.
-func (c *Controller) unlessRecorded(group int, do func() (Result, error)) (Result, error) {
+// retryIfStale repeats an operation that failed only because the group's server records changed in the meantime. That is common
+// after a promotion, when the replicas' new replication ID is recorded.
+func (c *Controller) retryIfStale(group int, do func() (Result, error)) (Result, error) {
 	for {
 		before := c.store.State().Groups[group]
 		result, err := do()
@@ -55,8 +51,7 @@ func (c *Controller) unlessRecorded(group int, do func() (Result, error)) (Resul
 	}
 }
 
-// leadingWith returns the work under way on this leader, and the state, which has
-// the group.
+// leadingWith returns the current run and state, or an error if this node is not the leader or the group does not exist.
 func (c *Controller) leadingWith(ctx context.Context, group int) (*run, *topology.State, error) {
 	r, err := c.lead(ctx)
 	if err != nil {
@@ -78,7 +73,7 @@ func (c *Controller) promote(ctx context.Context, p Promote) (Result, error) {
 	kind, reason := topology.PromotionFailover, "requested by an operator, with FORCE"
 	if !p.Force {
 		kind, reason = topology.PromotionSwitchover, cmp.Or(p.Reason, "requested by an operator")
-		if p.Addr != g.Master { // which PromotionBegin refuses, whether it answers or not
+		if p.Addr != g.Master { // PromotionBegin rejects the master itself, reachable or not
 			if err := r.ready(ctx, s, g, p.Addr); err != nil {
 				return Result{}, err
 			}
@@ -95,7 +90,7 @@ func (c *Controller) promote(ctx context.Context, p Promote) (Result, error) {
 	}})
 }
 
-// checkPromotion returns why a step's server must not become the master. It inspects only that server, because clients
+// checkPromotion returns an error if the step's server must not become the master. It inspects only that server, because clients
 // may be waiting.
 func (r *run) checkPromotion(ctx context.Context, s *topology.State, g topology.Group, step Step) error {
 	step.Action = safety.Promote
@@ -104,18 +99,17 @@ func (r *run) checkPromotion(ctx context.Context, s *topology.State, g topology.
 	return v.check(step).Refusal
 }
 
-// Replace names an empty or restored server that takes the place of a lost master.
+// Replace is a request to substitute an empty or restored server for a lost master.
 type Replace struct {
 	Group int
 	Addr  string
 	Who   string
 }
 
-// Replace makes a server the master of a group. The server must be a master, and no
-// replica of the group. Only a new process at the old master's address may have any
-// role. If the old master returns, a copy of its data is kept, and it becomes a replica.
+// Replace makes a server the master of a group. The server must have the master role, unless it is a new process at the old
+// master's address. If the old master returns, a copy of its data is kept, and it becomes a replica.
 func (c *Controller) Replace(ctx context.Context, p Replace) (Result, error) {
-	return c.unlessRecorded(p.Group, func() (Result, error) { return c.replace(ctx, p) })
+	return c.retryIfStale(p.Group, func() (Result, error) { return c.replace(ctx, p) })
 }
 
 func (c *Controller) replace(ctx context.Context, p Replace) (Result, error) {
@@ -147,12 +141,10 @@ func (c *Controller) replace(ctx context.Context, p Replace) (Result, error) {
 	}})
 }
 
-// beginLimit is how long a newly elected node may take to begin its work, or to end
-// the work of its previous term.
+// beginLimit is how long a newly elected leader may take to stop its previous run and start a new one.
 const beginLimit = 5 * time.Second
 
-// lead returns the work under way. It waits a little for it, because a leader is
-// asked as soon as it is known.
+// lead returns the current run. It waits up to beginLimit, because requests can reach a new leader before Run has started.
 func (c *Controller) lead(ctx context.Context) (*run, error) {
 	ctx, cancel := context.WithTimeout(ctx, beginLimit)
 	defer cancel()
@@ -180,42 +172,41 @@ func (c *Controller) leading() (*run, error) {
 	return c.run, nil
 }
 
-// readyFor is how long a replica may take to come near its master before a
-// switchover begins. nearly is how near it has to be, in bytes.
+// A switchover starts once the replica lags by at most maxSwitchoverLag bytes, and fails if that takes longer than readyTimeout.
 const (
-	readyFor = 10 * time.Second
-	nearly   = 1 << 20
+	readyTimeout     = 10 * time.Second
+	maxSwitchoverLag = 1 << 20
 )
 
-// ready waits until a switchover would be short: silent nodes have lost their
-// leases, and the replica is near its master.
+// ready waits until a switchover would pause clients only briefly: the leases of unreachable nodes have expired, and the replica's
+// lag is small.
 func (r *run) ready(ctx context.Context, s *topology.State, g topology.Group, addr string) error {
-	ctx, cancel := context.WithTimeout(ctx, barrierLimit(s)+readyFor)
+	ctx, cancel := context.WithTimeout(ctx, barrierLimit(s)+readyTimeout)
 	defer cancel()
 	if indexOf(g, addr) < 0 {
 		return &topology.Error{Code: topology.CodeNoServer, Message: fmt.Sprintf("group %d has no server %s", g.ID, addr), Hint: "see CODIS.GROUPS"}
 	}
 	for {
-		master := askMember(ctx, redis.TargetFor(s, g.ID, g.Master))
+		master := queryMember(ctx, redis.TargetFor(s, g.ID, g.Master))
 		if master.err != nil {
 			return fmt.Errorf("the master is unreachable: %w; CODIS.GROUP PROMOTE %d %s FORCE replaces it and discards its unreplicated writes", master.err, g.ID, addr)
 		}
-		candidate := askMember(ctx, redis.TargetFor(s, g.ID, addr))
-		rule := ruleOf(s, g, r.c.cfg.Watcher.Snapshot(), since{now: time.Now()})
+		candidate := queryMember(ctx, redis.TargetFor(s, g.ID, addr))
+		rule := criteriaFor(s, g, r.c.cfg.Watcher.Snapshot(), outage{now: time.Now()})
 		rule.replID, rule.origin = master.ReplID, nil
-		unfit := candidate.fit(rule)
+		unfit := candidate.checkEligible(rule)
 		behind := master.Offset - candidate.Offset
 		switch {
-		case unfit == nil && candidate.full() && (master.limit == 0 || candidate.limit < master.limit):
+		case unfit == nil && candidate.overLimit() && (master.limit == 0 || candidate.limit < master.limit):
 			return fmt.Errorf("server %s uses %s, more than its maxmemory of %s, while its master has %s: run CONFIG SET maxmemory on it first; FORCE promotes it with the master's limit",
 				addr, bytesize.Format(candidate.memory), bytesize.Format(candidate.limit), limitText(master.limit))
-		case unfit == nil && behind <= nearly:
-			return r.withAll(ctx, s)
-		case unfit != nil && !errors.As(unfit, new(notYet)):
+		case unfit == nil && behind <= maxSwitchoverLag:
+			return r.awaitNodes(ctx, s)
+		case unfit != nil && !errors.As(unfit, new(transientError)):
 			return fmt.Errorf("server %s cannot be promoted: %w", addr, unfit)
 		}
 		select {
-		case <-time.After(50 * time.Millisecond): // servers send no notice
+		case <-time.After(50 * time.Millisecond): // servers send no notification
 		case <-ctx.Done():
 			if unfit != nil {
 				return fmt.Errorf("server %s cannot be promoted: %w", addr, unfit)
@@ -225,15 +216,15 @@ func (r *run) ready(ctx context.Context, s *topology.State, g topology.Group, ad
 	}
 }
 
-// withAll returns when every node follows the table, or has no lease.
-func (r *run) withAll(ctx context.Context, s *topology.State) error {
+// awaitNodes waits until every node has applied the state or lost its lease.
+func (r *run) awaitNodes(ctx context.Context, s *topology.State) error {
 	if _, err := r.c.store.Barrier(ctx, s.Epoch); err != nil {
 		return fmt.Errorf("wait for all nodes: %w", err)
 	}
 	return nil
 }
 
-// await begins a promotion and waits for its end. Run carries it out.
+// await commits the start of a promotion, which Run then executes, and waits for its result.
 func (r *run) await(ctx context.Context, begin topology.Command) (Result, error) {
 	changed, unsubscribe := r.c.store.Subscribe()
 	defer unsubscribe()
@@ -261,7 +252,7 @@ func (r *run) resultOf(group int, epoch uint64) (Result, error) {
 	r.mu.Lock()
 	result, ok := r.results[epoch]
 	r.mu.Unlock()
-	if !ok { // another leader has ended the promotion
+	if !ok { // another leader finished the promotion
 		result = Result{}
 		if g.Promoted != epoch {
 			result.Err = errors.New("it was aborted, see CODIS.HISTORY")
@@ -273,8 +264,7 @@ func (r *run) resultOf(group int, epoch uint64) (Result, error) {
 	return Result{}, fmt.Errorf("the promotion was aborted, %s is still the master: %w", g.Master, result.Err)
 }
 
-// begin begins a promotion that no person asked for, and carries it through. It asks the
-// servers once more, since what the Prober knows may be a second old.
+// begin starts and executes an automatic promotion. It queries the servers again, because probe results may be a second old.
 func (r *run) begin(ctx context.Context, a action) error {
 	s := r.c.store.State()
 	g, ok := s.Groups[a.group]
@@ -283,8 +273,8 @@ func (r *run) begin(ctx context.Context, a action) error {
 	}
 	to := a.addr
 	if a.kind == topology.PromotionFailover {
-		rule := ruleOf(s, g, r.c.cfg.Watcher.Snapshot(), since{now: time.Now()})
-		best, ok := choose(g, r.askMembers(ctx, s, g), rule)
+		rule := criteriaFor(s, g, r.c.cfg.Watcher.Snapshot(), outage{now: time.Now()})
+		best, ok := choose(g, r.queryMembers(ctx, s, g), rule)
 		if !ok {
 			return fmt.Errorf("no replica can be promoted: %s", best)
 		}
@@ -292,7 +282,7 @@ func (r *run) begin(ctx context.Context, a action) error {
 		if err := r.checkPromotion(ctx, s, g, Step{Addr: to}); err != nil {
 			return err
 		}
-		// Check this before anybody has to wait for a promotion that can't succeed.
+		// Check the fences before clients are paused for a promotion that cannot succeed.
 		if err := r.checkFencesAt(ctx, s, g, to); err != nil {
 			return err
 		}
@@ -318,22 +308,22 @@ func (r *run) checkFencesAt(ctx context.Context, s *topology.State, g topology.G
 	return r.checkFencesOn(ctx, c, s, g.ID)
 }
 
-// checkFencesOn is checkFences with an error for people, also for a replica without its master.
+// checkFencesOn is checkFences with a user-facing error. It also works on a replica whose master is down.
 func (r *run) checkFencesOn(ctx context.Context, c *resp.Client, s *topology.State, group int) error {
-	return tooOld(group, c.Addr(), withoutMaster(ctx, c, func() error { return checkFences(ctx, c, s, group) }))
+	return explainFences(group, c.Addr(), withoutMaster(ctx, c, func() error { return checkFences(ctx, c, s, group) }))
 }
 
-// tooOld explains an error of checkFences; err may be nil.
-func tooOld(group int, addr string, err error) error {
+// explainFences adds a remedy to an error from checkFences. err may be nil.
+func explainFences(group int, addr string, err error) error {
 	if err == nil {
 		return nil
 	}
 	return fmt.Errorf("the data on server %s predates the migration in progress: %w; CODIS.GROUP PROMOTE %d %s FORCE promotes it anyway", addr, err, group, addr)
 }
 
-// askMembers asks all servers of a group but its master, at the same time. A server
-// that is down gets less time than the others, since clients are waiting.
-func (r *run) askMembers(ctx context.Context, s *topology.State, g topology.Group) []member {
+// queryMembers queries a group's replicas concurrently. A server that is known to be down gets a shorter timeout, because clients
+// are waiting.
+func (r *run) queryMembers(ctx context.Context, s *topology.State, g topology.Group) []member {
 	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
 	defer cancel()
 	shortly, cancelShortly := context.WithTimeout(ctx, r.c.cfg.StepTimeout/4)
@@ -350,14 +340,14 @@ func (r *run) askMembers(ctx context.Context, s *topology.State, g topology.Grou
 		if !seen[server.Addr].State.Alive() {
 			ctx = shortly
 		}
-		all.Go(func() { members[i] = askMember(ctx, redis.TargetFor(s, g.ID, server.Addr)) })
+		all.Go(func() { members[i] = queryMember(ctx, redis.TargetFor(s, g.ID, server.Addr)) })
 	}
 	all.Wait()
 	return members
 }
 
-// askMember asks one server what it is.
-func askMember(ctx context.Context, t redis.Target) member {
+// queryMember returns the current role and replication state of a server.
+func queryMember(ctx context.Context, t redis.Target) member {
 	c, err := redis.Dial(ctx, t)
 	if err != nil {
 		return member{addr: t.Addr, err: err}

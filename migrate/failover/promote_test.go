@@ -18,11 +18,11 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// kept is what servers need to come back with what they had.
-var kept = []string{"--appendonly", "yes", "--appendfsync", "always"}
+// durableArgs make a server persist every write.
+var durableArgs = []string{"--appendonly", "yes", "--appendfsync", "always"}
 
-// waitKept waits until what a server has copied is in its log.
-func waitKept(tb testing.TB, s *resptest.Server) {
+// waitAOF waits until a server's AOF contains the data from its last synchronization.
+func waitAOF(tb testing.TB, s *resptest.Server) {
 	tb.Helper()
 	c := s.Client(tb)
 	resptest.WaitFor(tb, "a log at "+s.Addr, func() bool {
@@ -35,8 +35,8 @@ func waitKept(tb testing.TB, s *resptest.Server) {
 	})
 }
 
-// asDone calls do as soon as the next promotion is committed, before anything else happens.
-func (c *cluster) asDone(do func()) {
+// onPromotionDone arranges for do to be called when a promotion is committed, before the controller continues.
+func (c *cluster) onPromotionDone(do func()) {
 	c.applied = func(b topology.Body) {
 		if _, ok := b.(topology.PromotionDone); ok {
 			do()
@@ -44,16 +44,16 @@ func (c *cluster) asDone(do func()) {
 	}
 }
 
-// TestSafetyF3PromotedIsKept: a new master is killed at the moment from which on nodes
-// use it, and started again as its file says. It is a master, with what it was written.
-func TestSafetyF3PromotedIsKept(t *testing.T) {
+// TestPromotedRoleSurvivesCrash kills a new master as soon as nodes could use it. Restarted from its config file, it must still be
+// a master and have its writes (SAFETY F3).
+func TestPromotedRoleSurvivesCrash(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, clusterSpec{replicas: 1, args: append(kept, resptest.WithFile), asleep: true})
+	c := newCluster(t, clusterSpec{replicas: 1, args: append(durableArgs, resptest.WithFile), asleep: true})
 	to := c.others()[0]
 	c.write(20)
-	waitKept(t, to)
-	to.Do(t, "CONFIG", "REWRITE") // it is a replica in its file
-	c.asDone(func() {
+	waitAOF(t, to)
+	to.Do(t, "CONFIG", "REWRITE") // saves the replica role
+	c.onPromotionDone(func() {
 		to.Do(t, "SET", "later", "x")
 		to.Kill()
 	})
@@ -64,7 +64,7 @@ func TestSafetyF3PromotedIsKept(t *testing.T) {
 	c.stop()
 	run := c.group().Servers[1].RunID
 	to.Restart(t)
-	if f := MustInspect(t, Target(to)); f.Role != redis.RoleMaster || to.Do(t, "GET", "later") != "x" {
+	if f := mustInspect(t, targetOf(to)); f.Role != redis.RoleMaster || to.Do(t, "GET", "later") != "x" {
 		t.Errorf("it came back as %+v", f)
 	}
 	c.wake()
@@ -77,18 +77,17 @@ func TestSafetyF3PromotedIsKept(t *testing.T) {
 	}
 }
 
-// promoteAndKill makes the only replica the master, writes to it and kills it, before
-// anything else is done that a switchover does. The old master is not made its replica
-// unless told is set.
-func promoteAndKill(t *testing.T, c *cluster, given bool) *resptest.Server {
+// promoteAndKill promotes the only replica, writes to it, and kills it before the switchover's follow-up steps. The old master is
+// demoted only if demote is set.
+func promoteAndKill(t *testing.T, c *cluster, demote bool) *resptest.Server {
 	t.Helper()
 	to := c.others()[0]
 	c.write(20)
-	waitKept(t, to)
-	if !given {
+	waitAOF(t, to)
+	if !demote {
 		c.confirm = func() error { return errors.New("it does not lead") }
 	}
-	c.asDone(func() {
+	c.onPromotionDone(func() {
 		to.Do(t, "SET", "later", "x")
 		to.Kill()
 	})
@@ -96,8 +95,8 @@ func promoteAndKill(t *testing.T, c *cluster, given bool) *resptest.Server {
 	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: to.Addr}); err != nil {
 		t.Fatal(err)
 	}
-	if given {
-		resptest.WaitFor(t, "the order to the old master", func() bool { return MustInspect(t, Target(c.first)).Role == redis.RoleReplica })
+	if demote {
+		resptest.WaitFor(t, "the order to the old master", func() bool { return mustInspect(t, targetOf(c.first)).Role == redis.RoleReplica })
 	}
 	c.stop()
 	c.memory.mu.Lock()
@@ -106,19 +105,18 @@ func promoteAndKill(t *testing.T, c *cluster, given bool) *resptest.Server {
 	return to
 }
 
-// TestSafetyF4StartedAsReplica: a new master that has no file to keep its role in is
-// killed, and started as a replica of the old one, as its command line says. It has all
-// that it had, so it is the master again.
-func TestSafetyF4StartedAsReplica(t *testing.T) {
+// TestMasterRestartedAsReplicaIsRestored restarts a new master with an old command line that makes it a replica. It has all its
+// data, so it becomes the master again (SAFETY F4).
+func TestMasterRestartedAsReplicaIsRestored(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, clusterSpec{replicas: 1, args: kept, asleep: true})
+	c := newCluster(t, clusterSpec{replicas: 1, args: durableArgs, asleep: true})
 	to := promoteAndKill(t, c, true)
 	run := c.group().Servers[1].RunID
 	to.RestartWith(t, "--replicaof", "127.0.0.1", fmt.Sprint(c.first.Port))
 	c.wake()
 	c.wait("the new process to be recorded", func(g topology.Group) bool { return g.Servers[1].RunID != run })
 	g := c.group()
-	if g.Master != to.Addr || g.Promotion != nil || MustInspect(t, Target(to)).Role != redis.RoleMaster {
+	if g.Master != to.Addr || g.Promotion != nil || mustInspect(t, targetOf(to)).Role != redis.RoleMaster {
 		t.Errorf("group %+v, history:\n%s", g, c.history())
 	}
 	c.waitFollows(c.first.Addr)
@@ -127,9 +125,8 @@ func TestSafetyF4StartedAsReplica(t *testing.T) {
 	}
 }
 
-// TestSafetyF4StartedAsReplicaEmpty: the same one comes back with nothing, and the old
-// master, which has been in step with it, has everything.
-func TestSafetyF4StartedAsReplicaEmpty(t *testing.T) {
+// TestMasterRestartedAsEmptyReplicaIsReplaced checks that the old master, which is in sync, takes over again (SAFETY F4).
+func TestMasterRestartedAsEmptyReplicaIsReplaced(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1})
 	to := c.others()[0]
@@ -148,12 +145,11 @@ func TestSafetyF4StartedAsReplicaEmpty(t *testing.T) {
 	}
 }
 
-// TestSafetyF4StartedAsReplicaCopied: the new master comes back as a replica of the old
-// one, which is a master still, and has copied it before anybody looks. What it was
-// written is nowhere any more: the old master has all the rest, and the loss is told.
-func TestSafetyF4StartedAsReplicaCopied(t *testing.T) {
+// TestOverwrittenMasterIsReportedAsRollback lets a restarted new master synchronize with the old one before the controller runs.
+// Its writes are lost, and an alert must say so (SAFETY F4).
+func TestOverwrittenMasterIsReportedAsRollback(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, clusterSpec{replicas: 1, args: kept, asleep: true})
+	c := newCluster(t, clusterSpec{replicas: 1, args: durableArgs, asleep: true})
 	to := promoteAndKill(t, c, false)
 	run := c.group().Servers[1].RunID
 	to.RestartWith(t, "--replicaof", "127.0.0.1", fmt.Sprint(c.first.Port))
@@ -167,14 +163,13 @@ func TestSafetyF4StartedAsReplicaCopied(t *testing.T) {
 	}
 }
 
-// TestSafetyF4AllStarted: master and replica are started again by command lines in which
-// it is the other way round. What they have is the same, and all there is.
-func TestSafetyF4AllStarted(t *testing.T) {
+// TestSwappedRolesAfterRestartLoseNothing restarts both servers with their roles reversed (SAFETY F4).
+func TestSwappedRolesAfterRestartLoseNothing(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, clusterSpec{replicas: 1, args: kept})
+	c := newCluster(t, clusterSpec{replicas: 1, args: durableArgs})
 	replica := c.others()[0]
 	c.write(20)
-	waitKept(t, replica)
+	waitAOF(t, replica)
 	c.stop()
 	c.first.Kill()
 	replica.Restart(t)
@@ -193,17 +188,17 @@ func TestSafetyF4AllStarted(t *testing.T) {
 	}
 }
 
-// TestStartedAsReplicaOfAStranger: what is not of the group is not taken for its data,
-// until a person types what the alarm says.
-func TestStartedAsReplicaOfAStranger(t *testing.T) {
+// TestExternalDataIsNotServed checks that a master that has synchronized with an external server is used only after the command in
+// the alarm.
+func TestExternalDataIsNotServed(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, clusterSpec{asleep: true}) // so its data has no label yet
-	stranger := resptest.StartRedis(t)
+	c := newCluster(t, clusterSpec{asleep: true}) // so that its data has no label yet
+	external := resptest.StartRedis(t)
 	c.write(20)
 	c.stop()
 	run := c.group().Servers[0].RunID
-	fill(t, stranger.Addr, 30)
-	c.first.RestartWith(t, "--replicaof", "127.0.0.1", fmt.Sprint(stranger.Port))
+	fill(t, external.Addr, 30)
+	c.first.RestartWith(t, "--replicaof", "127.0.0.1", fmt.Sprint(external.Port))
 	probetest.Wait(t, c.prober, c.first.Addr, "the copy", func(h probe.Health) bool { return h.LinkUp })
 	c.wake()
 	if a := c.waitAlarm("master-role"); !strings.Contains(a.String(), "CODIS.GROUP REPLACE 1 "+c.first.Addr+" FORCE") {
@@ -215,19 +210,19 @@ func TestStartedAsReplicaOfAStranger(t *testing.T) {
 	if _, err := c.control.Replace(t.Context(), Replace{Group: 1, Addr: c.first.Addr, Who: "someone"}); err != nil {
 		t.Fatal(err)
 	}
-	if f := MustInspect(t, Target(c.first)); f.Role != redis.RoleMaster || f.RunID != c.group().Servers[0].RunID {
+	if f := mustInspect(t, targetOf(c.first)); f.Role != redis.RoleMaster || f.RunID != c.group().Servers[0].RunID {
 		t.Errorf("it is %+v, group %+v", f, c.group())
 	}
 }
 
-// TestSafetyF2MasterOfAMoment: a new master dies for good before anybody follows it. The
-// old one, told to follow it or not, has all that it had been promoted with.
-func TestSafetyF2MasterOfAMoment(t *testing.T) {
+// TestOldMasterTakesOverFromShortLivedMaster kills a new master before any server replicates from it. The old master, demoted or
+// not, has everything up to the promotion (SAFETY F2).
+func TestOldMasterTakesOverFromShortLivedMaster(t *testing.T) {
 	t.Parallel()
 	for _, given := range []bool{false, true} {
-		t.Run(fmt.Sprintf("told %v", given), func(t *testing.T) {
+		t.Run(fmt.Sprintf("demoted %v", given), func(t *testing.T) {
 			t.Parallel()
-			c := newCluster(t, clusterSpec{replicas: 1, settings: quickly, args: kept, asleep: true})
+			c := newCluster(t, clusterSpec{replicas: 1, settings: quickly, args: durableArgs, asleep: true})
 			to := promoteAndKill(t, c, given)
 			c.wake()
 			g := c.wait("the old master to be it again", func(g topology.Group) bool { return g.Master == c.first.Addr && g.Promotion == nil })
@@ -236,49 +231,49 @@ func TestSafetyF2MasterOfAMoment(t *testing.T) {
 			}
 			to.Restart(t)
 			c.waitFollows(to.Addr)
-			c.wait("the loss to be told", func(g topology.Group) bool { return len(g.Forks) == 0 })
+			c.wait("the loss to be recorded", func(g topology.Group) bool { return len(g.Forks) == 0 })
 		})
 	}
 }
 
-// TestForgetPromotion: what another cluster has left at a master is seen, and makes room for
-// this cluster's epoch if it is still that, at the replica too.
+// TestForgetPromotion checks that another cluster's epoch is replaced only if it is unchanged, and that the new epoch is
+// replicated.
 func TestForgetPromotion(t *testing.T) {
 	t.Parallel()
 	m, r := resptest.StartRedis(t), resptest.StartRedis(t)
 	m.Do(t, "SET", fence.GroupKey, "4711")
-	if err := follow(t, FollowRequest{Replica: Target(r), Master: Target(m)}); err != nil {
+	if err := follow(t, FollowRequest{Replica: targetOf(r), Master: targetOf(m)}); err != nil {
 		t.Fatal(err)
 	}
-	if f := MustInspect(t, Target(m)); f.Promoted != 4711 {
+	if f := mustInspect(t, targetOf(m)); f.Promoted != 4711 {
 		t.Errorf("the master's epoch is %d", f.Promoted)
 	}
-	if err := ForgetPromotion(t.Context(), Forget{Master: Target(m), Was: 4710, Epoch: 12}); err == nil || !strings.Contains(err.Error(), "another cluster") {
+	if err := ForgetPromotion(t.Context(), Forget{Master: targetOf(m), Was: 4710, Epoch: 12}); err == nil || !strings.Contains(err.Error(), "another cluster") {
 		t.Errorf("another epoch than the one that was seen: %v", err)
 	}
 	if got := m.Do(t, "GET", fence.GroupKey); got != "4711" {
 		t.Errorf("another epoch than the one that was seen is gone, %q is there", got)
 	}
-	if err := ForgetPromotion(t.Context(), Forget{Master: Target(m), Was: 4711, Epoch: 12}); err != nil {
+	if err := ForgetPromotion(t.Context(), Forget{Master: targetOf(m), Was: 4711, Epoch: 12}); err != nil {
 		t.Fatal(err)
 	}
 	resptest.WaitFor(t, "the replica's key", func() bool { return r.Do(t, "GET", fence.GroupKey) == "12" })
-	// An order of this cluster from before the server was in this group.
-	if err := giveOrder(t, m, order{epoch: 11, follow: &redis.Target{Addr: r.Addr}}); !errors.Is(err, errFenced) {
+	// A delayed role change from the server's previous group must still be fenced.
+	if err := changeRole(t, m, roleChange{epoch: 11, follow: &redis.Target{Addr: r.Addr}}); !errors.Is(err, errFenced) {
 		t.Errorf("a late order: %v", err)
 	}
-	if err := giveOrder(t, r, order{epoch: 13}); err != nil {
+	if err := changeRole(t, r, roleChange{epoch: 13}); err != nil {
 		t.Errorf("the replica can't be promoted: %v", err)
 	}
 }
 
-// TestForgetPromotionWhenFull: a master that is out of memory is the one that is to be replaced.
+// TestForgetPromotionWhenFull checks that the epoch is also replaced on a master that is out of memory.
 func TestForgetPromotionWhenFull(t *testing.T) {
 	t.Parallel()
 	m := resptest.StartRedis(t)
 	m.Do(t, "SET", fence.GroupKey, "4711")
 	m.Do(t, "CONFIG", "SET", "maxmemory", "1")
-	if err := ForgetPromotion(t.Context(), Forget{Master: Target(m), Was: 4711, Epoch: 12}); err != nil {
+	if err := ForgetPromotion(t.Context(), Forget{Master: targetOf(m), Was: 4711, Epoch: 12}); err != nil {
 		t.Fatal(err)
 	}
 	if got := m.Do(t, "GET", fence.GroupKey); got != "12" {
@@ -286,8 +281,7 @@ func TestForgetPromotionWhenFull(t *testing.T) {
 	}
 }
 
-// TestOtherClustersEpoch: a group whose servers know an epoch of another cluster gets
-// another master only on a person's word, and the errors say which words those are.
+// TestOtherClustersEpoch checks that only FORCE overrides another cluster's epoch, and that the errors name the commands to run.
 func TestOtherClustersEpoch(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1})
@@ -297,7 +291,7 @@ func TestOtherClustersEpoch(t *testing.T) {
 	_, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: replica.Addr})
 	if !errors.Is(err, errFenced) || !strings.Contains(err.Error(), "then run CODIS.FSCK REPAIR") ||
 		!strings.Contains(err.Error(), "CODIS.GROUP PROMOTE 1 "+replica.Addr+" FORCE") {
-		t.Errorf("without a word: %v", err)
+		t.Errorf("without FORCE: %v", err)
 	}
 	if g := c.group(); g.Master != c.first.Addr {
 		t.Fatalf("%s is the master", g.Master)
@@ -308,7 +302,7 @@ func TestOtherClustersEpoch(t *testing.T) {
 	if g := c.group(); g.Master != replica.Addr || replica.Do(t, "GET", fence.GroupKey) != strconv.FormatUint(g.Promoted, 10) {
 		t.Errorf("group %+v, key %s", g, replica.Do(t, "GET", fence.GroupKey))
 	}
-	// The old master still has it.
+	// The old master still has the other cluster's epoch.
 	resptest.WaitFor(t, "advice", func() bool { return strings.Contains(c.history(), "CODIS.GROUP RESYNC 1 "+c.first.Addr) })
 	resptest.WaitFor(t, "the advice to work", func() bool { return c.control.Resync(t.Context(), Resync{Group: 1, Addr: c.first.Addr}) == nil })
 	c.waitFollows(c.first.Addr)
@@ -317,8 +311,8 @@ func TestOtherClustersEpoch(t *testing.T) {
 	}
 }
 
-// TestLaterPromotionIsNotOverruled: the epoch of a promotion of this cluster, which this leader has
-// not heard of because it leads no more, is not another cluster's, whoever says FORCE.
+// TestLaterPromotionIsNotOverruled checks that a deposed leader does not mistake its successor's epoch for another cluster's, even
+// with FORCE.
 func TestLaterPromotionIsNotOverruled(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1})
@@ -336,8 +330,9 @@ func TestLaterPromotionIsNotOverruled(t *testing.T) {
 	}
 }
 
-// TestPutsSettingsBack: what an order changes for a moment is as it was, also when the term of the leader ends meanwhile.
-func TestPutsSettingsBack(t *testing.T) {
+// TestTemporarySettingsAreRestored checks that settings lifted for a role change are restored even if leadership is lost in the
+// meantime.
+func TestTemporarySettingsAreRestored(t *testing.T) {
 	t.Parallel()
 	s := resptest.StartRedis(t, "--maxmemory", "104857600", "--replica-serve-stale-data", "no")
 	for _, test := range []struct {
@@ -345,8 +340,8 @@ func TestPutsSettingsBack(t *testing.T) {
 		do   func(ctx context.Context, c *resp.Client, end func() error) error
 	}{
 		{"maxmemory", func(ctx context.Context, c *resp.Client, end func() error) error {
-			o := order{epoch: 1, follow: &redis.Target{Addr: s.Addr}, confirm: func(context.Context) error { return end() }}
-			return newRun(&Controller{log: slog.New(slog.DiscardHandler)}).orderFull(ctx, c, o)
+			o := roleChange{epoch: 1, follow: &redis.Target{Addr: s.Addr}, confirm: func(context.Context) error { return end() }}
+			return newRun(&Controller{log: slog.New(slog.DiscardHandler)}).sendWithoutLimit(ctx, c, o)
 		}},
 		{"replica-serve-stale-data", func(ctx context.Context, c *resp.Client, end func() error) error {
 			tries := 0

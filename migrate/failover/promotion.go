@@ -21,19 +21,18 @@ import (
 
 // Result is the outcome of a promotion.
 type Result struct {
-	// Err is why the promotion was given up; nil when it is done.
+	// Err is the reason why the promotion was aborted, or nil if it succeeded.
 	Err error
-	// Pause is how long the group's slots were on hold.
+	// Pause is how long the group's requests were paused.
 	Pause time.Duration
-	// Note is what a person should know, such as what is lost; may be empty.
+	// Note is a message for the operator, such as a description of the lost writes. It may be empty.
 	Note string
-	// LostBytes is how many bytes of acknowledged writes are lost at least, as far as
-	// that is known before the old master comes back; -1 when it is not known.
+	// LostBytes is a lower bound on the acknowledged writes that were lost, in bytes of the replication stream. It is -1 if no
+	// bound is known before the old master returns.
 	LostBytes int64
 }
 
-// promotion carries the promotion of a group through to its end. This leader may have begun
-// it, or an earlier one, so every step may have been done already.
+// promotion executes the group's current promotion. A previous leader may have started it, so every step must be idempotent.
 func (r *run) promotion(ctx context.Context, group int) error {
 	s := r.c.store.State()
 	g, ok := s.Groups[group]
@@ -55,7 +54,7 @@ func (r *run) promotion(ctx context.Context, group int) error {
 	if err == nil {
 		result = Result{Pause: time.Since(t.began), Note: done.Note, LostBytes: t.lost(done.Fork)}
 		done.PauseMS = result.Pause.Milliseconds()
-		r.remember(t.Epoch, result) // before the commit, which may wake up those who wait for it
+		r.remember(t.Epoch, result) // before the commit, which wakes the waiters
 		_, err = r.c.propose(ctx, topology.Command{Who: t.Who, Body: done})
 		if err != nil {
 			return fmt.Errorf("%s: complete promotion %d: %w", t.describe(), t.Epoch, err)
@@ -64,16 +63,16 @@ func (r *run) promotion(ctx context.Context, group int) error {
 		t.durations.done("commit")
 		level := slog.LevelInfo
 		if t.Kind != topology.PromotionSwitchover {
-			level = slog.LevelWarn // something was lost, or may have been
+			level = slog.LevelWarn // writes may have been lost
 		}
 		r.c.log.Log(ctx, level, "promoted a new master", "group", group, "epoch", t.Epoch, "kind", string(t.Kind), "from", t.From, "to", t.To,
 			"held", result.Pause.Round(time.Millisecond), "steps", t.durations.String(), "note", done.Note)
 		r.remember(t.Epoch, result)
-		t.after(ctx, done.Fork != nil)
+		t.finish(ctx, done.Fork != nil)
 		return nil
 	}
-	if ctx.Err() != nil || t.obeyed {
-		return err // the next leader goes on, or this one: if the candidate is gone by then, the promotion is given up
+	if ctx.Err() != nil || t.applied {
+		return err // retried by this or the next leader, which aborts the promotion if the candidate is down by then
 	}
 	r.remember(t.Epoch, Result{Err: err})
 	if _, abandoned := r.c.propose(ctx, topology.Command{Who: t.Who, Body: topology.PromotionAbandon{Group: group, Epoch: t.Epoch, Reason: err.Error()}}); abandoned != nil {
@@ -82,7 +81,7 @@ func (r *run) promotion(ctx context.Context, group int) error {
 	return fmt.Errorf("%s: %w", t.describe(), err)
 }
 
-// remember keeps a promotion's result for those who wait for it.
+// remember stores a promotion's result for await.
 func (r *run) remember(epoch uint64, result Result) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -92,8 +91,7 @@ func (r *run) remember(epoch uint64, result Result) {
 	r.results[epoch] = result
 }
 
-// barrierLimit is long enough for a barrier that has to wait for a node's lease to
-// end, after that node has failed to drain.
+// barrierLimit returns a timeout that lets a barrier outlast the lease of a node that has failed to drain.
 func barrierLimit(s *topology.State) time.Duration {
 	return 2*s.Settings.Duration("lease") + s.Settings.Duration("backend-timeout") + time.Second
 }
@@ -108,15 +106,15 @@ type promoting struct {
 	began     time.Time
 	durations durations
 
-	silent    []string // nodes without a lease
-	candidate *resp.Client
-	early     *resp.Client // to the old master of a switchover, made during the barrier
-	old       *resp.Client // the same connection, from catchUp on
-	paused    bool
-	obeyed    bool   // the candidate has been promoted by this promotion
-	before    member // the candidate before its promotion
-	keys      int64  // how many keys it had then
-	raised    string // what has become of its maxmemory, for the note
+	unreachable []string // nodes without a lease
+	candidate   *resp.Client
+	early       *resp.Client // to the old master of a switchover, dialed during the barrier
+	old         *resp.Client // the same connection, once catchUp has taken it
+	paused      bool
+	applied     bool   // the candidate has applied this promotion
+	before      member // the candidate before its promotion
+	keys        int64  // its key count at that time
+	raised      string // describes a change of its maxmemory, for the note
 }
 
 func (t *promoting) describe() string {
@@ -128,10 +126,10 @@ func (t *promoting) close() {
 	if t.old != nil {
 		t.old.Close()
 	}
-	t.hangUpEarly()
+	t.closeEarly()
 }
 
-// resume ends the pause of the old master. The pause would also end by itself.
+// resume lifts the old master's write pause before it expires.
 func (t *promoting) resume() {
 	if t.paused {
 		_ = t.old.Undo(context.Background(), []string{"CLIENT", "UNPAUSE"})
@@ -141,8 +139,7 @@ func (t *promoting) resume() {
 
 func (t *promoting) target(addr string) redis.Target { return redis.TargetFor(t.s, t.g.ID, addr) }
 
-// change makes the candidate the master. It returns the command that has to be
-// committed then.
+// change makes the candidate the master, and returns the command that completes the promotion.
 func (t *promoting) change(ctx context.Context) (topology.PromotionDone, error) {
 	none := topology.PromotionDone{}
 	if err := t.barrier(ctx); err != nil {
@@ -157,36 +154,35 @@ func (t *promoting) change(ctx context.Context) (topology.PromotionDone, error) 
 			return none, err
 		}
 	}
-	if err := t.hangUpCandidate(ctx); err != nil {
+	if err := t.disconnectCandidate(ctx); err != nil {
 		return none, err
 	}
-	if err := t.hangUpAll(ctx); err != nil {
+	if err := t.disconnectOthers(ctx); err != nil {
 		return none, err
 	}
 	t.durations.done("close connections")
-	if there, err := t.isDone(ctx); err != nil {
+	if done, err := t.isDone(ctx); err != nil {
 		return none, err
-	} else if !there {
+	} else if !done {
 		if err := t.check(ctx); err != nil {
 			return none, err
 		}
 		t.durations.done("offsets")
 		if err := t.promote(ctx); err != nil {
-			// The candidate may have obeyed all the same. The promotion is only given up if it
-			// has not.
-			if t.candidate.Close(); errors.Is(err, errFenced) || errors.Is(err, errUnsent) || !t.hasObeyed(ctx) {
+			// The candidate may have applied the role change despite the error. Abort only if it has not.
+			if t.candidate.Close(); errors.Is(err, errFenced) || errors.Is(err, errUnsent) || !t.hasApplied(ctx) {
 				return none, fmt.Errorf("promote: %w", err)
 			}
 		}
 	}
-	t.obeyed = true
+	t.applied = true
 	t.durations.done("promote")
 	defer t.durations.done("persist its role")
 	return t.outcome(ctx)
 }
 
-// barrier waits until all nodes have drained. Clients wait for each step of a
-// switchover, so it also connects to both servers meanwhile.
+// barrier waits until all nodes have drained. For a switchover it also dials both servers in the meantime, which shortens the
+// pause.
 func (t *promoting) barrier(ctx context.Context) error {
 	var dials sync.WaitGroup
 	var candidateErr error
@@ -194,30 +190,28 @@ func (t *promoting) barrier(ctx context.Context) error {
 	defer cancel()
 	if t.Kind == topology.PromotionSwitchover {
 		dials.Go(func() { t.candidate, candidateErr = redis.Dial(dialing, t.target(t.To)) })
-		dials.Go(func() { t.early, _ = redis.Dial(dialing, t.target(t.From)) }) // catchUp tries again
+		dials.Go(func() { t.early, _ = redis.Dial(dialing, t.target(t.From)) }) // catchUp dials again if this fails
 	}
 	began := time.Now()
-	silent, err := t.run.c.store.Barrier(ctx, t.Epoch)
+	unreachable, err := t.run.c.store.Barrier(ctx, t.Epoch)
 	dials.Wait()
-	if time.Since(began) >= keptIdle && candidateErr == nil {
-		t.hangUpEarly()
+	if time.Since(began) >= minIdleTimeout && candidateErr == nil {
+		t.closeEarly()
 	}
 	if err != nil {
 		return fmt.Errorf("wait for all nodes: %w", err)
 	}
-	for _, node := range silent {
-		t.silent = append(t.silent, node.ID)
+	for _, node := range unreachable {
+		t.unreachable = append(t.unreachable, node.ID)
 	}
 	return candidateErr
 }
 
-// keptIdle is how long a server certainly keeps an idle connection, even with the
-// shortest timeout that can be set.
-const keptIdle = time.Second
+// minIdleTimeout is the shortest idle timeout that a server can be configured with.
+const minIdleTimeout = time.Second
 
-// hangUpEarly closes the connections that barrier has made. They are made again
-// where they are needed.
-func (t *promoting) hangUpEarly() {
+// closeEarly closes the connections that barrier has dialed. Later steps dial again.
+func (t *promoting) closeEarly() {
 	for _, c := range []**resp.Client{&t.candidate, &t.early} {
 		if *c != nil {
 			(*c).Close()
@@ -226,11 +220,9 @@ func (t *promoting) hangUpEarly() {
 	}
 }
 
-// hangUpCandidate ends all connections of nodes at the candidate. They are idle,
-// since every node has drained. But the candidate may have been the master before.
-// What a node, or an earlier process of it, sent then and gave up may still be on
-// its way there.
-func (t *promoting) hangUpCandidate(ctx context.Context) error {
+// disconnectCandidate closes all node connections on the candidate. They are idle, because every node has drained. But if the
+// candidate was the master earlier, writes that a node abandoned then may still be in flight.
+func (t *promoting) disconnectCandidate(ctx context.Context) error {
 	_, err := t.candidate.EndNamed(ctx, func(name string) bool { _, ours := fence.ParseOwner(name); return ours })
 	if err != nil {
 		return fmt.Errorf("close node connections: %w", redis.Explain(t.To, err))
@@ -238,43 +230,41 @@ func (t *promoting) hangUpCandidate(ctx context.Context) error {
 	return nil
 }
 
-// hangUpAll ends the connections of silent nodes at all other servers that matter
-// from now on. It does not wait long for a replica that does not answer, since
-// clients are waiting. Whatever such a replica does counts only after it has been
-// asked again.
-func (t *promoting) hangUpAll(ctx context.Context) error {
-	if len(t.silent) == 0 {
+// disconnectOthers closes the connections of unreachable nodes on the group's other servers. Replicas get a short timeout, because
+// clients are waiting and an unresponsive replica is queried again before it is used.
+func (t *promoting) disconnectOthers(ctx context.Context) error {
+	if len(t.unreachable) == 0 {
 		return nil
 	}
 	var all sync.WaitGroup
-	var ended atomic.Int64
+	var closed atomic.Int64
 	var atMaster error
 	for _, server := range t.g.Servers {
 		switch {
 		case server.Addr == t.To || server.Addr == t.From && t.Kind.Abandons():
 		case server.Addr == t.From:
-			all.Go(func() { atMaster = t.hangUpAt(ctx, server.Addr, &ended) })
+			all.Go(func() { atMaster = t.disconnectAt(ctx, server.Addr, &closed) })
 		default:
 			all.Go(func() {
 				ctx, cancel := context.WithTimeout(ctx, t.run.c.cfg.StepTimeout/4)
 				defer cancel()
-				_ = t.hangUpAt(ctx, server.Addr, &ended)
+				_ = t.disconnectAt(ctx, server.Addr, &closed)
 			})
 		}
 	}
 	all.Wait()
-	t.run.c.log.Warn("closed connections of unreachable nodes", "group", t.g.ID, "nodes", t.silent, "connections", ended.Load())
+	t.run.c.log.Warn("closed connections of unreachable nodes", "group", t.g.ID, "nodes", t.unreachable, "connections", closed.Load())
 	return atMaster
 }
 
-// hangUpAt ends connections of silent nodes at one server, and counts them.
-func (t *promoting) hangUpAt(ctx context.Context, addr string, ended *atomic.Int64) error {
-	n, err := redis.EndConnections(ctx, t.target(addr), t.silent)
-	ended.Add(int64(n))
+// disconnectAt closes the connections of unreachable nodes on one server, and adds their number to closed.
+func (t *promoting) disconnectAt(ctx context.Context, addr string, closed *atomic.Int64) error {
+	n, err := redis.EndConnections(ctx, t.target(addr), t.unreachable)
+	closed.Add(int64(n))
 	return err
 }
 
-// isDone says whether this promotion has promoted the candidate already.
+// isDone reports whether the candidate has already applied this promotion.
 func (t *promoting) isDone(ctx context.Context) (bool, error) {
 	f, err := redis.Ask(ctx, t.candidate)
 	if err != nil {
@@ -285,34 +275,32 @@ func (t *promoting) isDone(ctx context.Context) (bool, error) {
 	if f.Role != redis.RoleMaster {
 		return false, nil
 	}
-	there, err := t.epochAt(ctx, t.candidate)
-	return there == t.Epoch, err
+	stored, err := t.epochAt(ctx, t.candidate)
+	return stored == t.Epoch, err
 }
 
-// hasObeyed asks the candidate on a new connection whether it has been promoted.
-func (t *promoting) hasObeyed(ctx context.Context) bool {
+// hasApplied checks on a new connection whether the candidate has applied this promotion.
+func (t *promoting) hasApplied(ctx context.Context) bool {
 	c, err := redis.Dial(ctx, t.target(t.To))
 	if err != nil {
 		return false
 	}
 	t.candidate = c
-	there, err := t.epochAt(ctx, c)
-	return err == nil && there == t.Epoch
+	stored, err := t.epochAt(ctx, c)
+	return err == nil && stored == t.Epoch
 }
 
-// isWhatItWas says whether the promoted candidate still has the history that it had
-// when it was checked, and at least as much of it. It may have copied another
-// process just before the promotion.
-func (t *promoting) isWhatItWas(now redis.Facts) bool {
-	if now.ReplID == t.before.ReplID { // it was a master
+// keptItsData reports whether the promoted candidate still has the stream and offset that were checked. It may have synchronized
+// with a restarted master just before its promotion.
+func (t *promoting) keptItsData(now redis.Facts) bool {
+	if now.ReplID == t.before.ReplID { // it was already a master
 		return now.ReplID2 == t.before.ReplID2
 	}
 	return now.ReplID2 == t.before.ReplID && now.Offset2 >= t.before.Offset
 }
 
-// origin returns the history that the candidate was promoted in. It returns nil if
-// the candidate was a master before this promotion: it may have left that history long
-// ago, and have written since.
+// origin returns the stream and offset at which the candidate was promoted. It returns nil if the candidate was already a master,
+// because it may have accepted writes since it left that stream.
 func (t *promoting) origin(now redis.Facts) *topology.Origin {
 	here := t.before.Role == redis.RoleReplica && now.ReplID2 == t.before.ReplID
 	byLeaderBefore := t.before.ReplID == now.ReplID && now.ReplID2 == t.from.ReplID && !t.Force
@@ -322,12 +310,10 @@ func (t *promoting) origin(now redis.Facts) *topology.Origin {
 	return &topology.Origin{ReplID: now.ReplID2, Offset: now.Offset2}
 }
 
-// keepRole has the promoted candidate write its role into its configuration file. Nodes
-// use the new master only after that. Otherwise a master that is killed now, and
-// started from its old file, would follow the old master and drop what had been written
-// to it. A server without a file, or one that forbids CONFIG, is promoted all the same;
-// see decision.unpersisted.
-func (t *promoting) keepRole(ctx context.Context) error {
+// persistRole saves the candidate's new role in its config file before nodes use it. Otherwise, if it crashed and restarted from
+// the old file, it would replicate from the old master and discard its writes. A server that has no config file or forbids CONFIG
+// is promoted anyway; see decision.unpersisted.
+func (t *promoting) persistRole(ctx context.Context) error {
 	_, err := t.candidate.Do(ctx, "CONFIG", "REWRITE")
 	if se := (*resp.ServerError)(nil); errors.As(err, &se) {
 		t.run.c.log.Warn("cannot persist the master's role", "group", t.g.ID, "server", t.To, "reason", err)
@@ -336,10 +322,9 @@ func (t *promoting) keepRole(ctx context.Context) error {
 	return err
 }
 
-// outcome asks the promoted candidate what it is now, and returns the command that
-// ends the promotion.
+// outcome inspects the promoted candidate, and returns the command that completes the promotion.
 func (t *promoting) outcome(ctx context.Context) (topology.PromotionDone, error) {
-	err := t.keepRole(ctx)
+	err := t.persistRole(ctx)
 	var f redis.Facts
 	if err == nil {
 		f, err = redis.Ask(ctx, t.candidate)
@@ -350,10 +335,10 @@ func (t *promoting) outcome(ctx context.Context) (topology.PromotionDone, error)
 	if f.Role != redis.RoleMaster {
 		return topology.PromotionDone{}, fmt.Errorf("server %s: it was promoted, but reports being a replica of %s", t.To, f.MasterAddr)
 	}
-	if t.Kind != topology.PromotionReplace && !t.Force && !t.isWhatItWas(f) {
-		t.obeyed = false // it must not be tried again: the promotion is given up
+	if t.Kind != topology.PromotionReplace && !t.Force && !t.keptItsData(f) {
+		t.applied = false // abort instead of retrying
 		return topology.PromotionDone{}, fmt.Errorf("server %s: it lost data during the promotion: it was at offset %d of %s, but was promoted at %d of %s",
-			t.To, t.before.Offset, short(t.before.ReplID), f.Offset2, short(f.ReplID2))
+			t.To, t.before.Offset, shortID(t.before.ReplID), f.Offset2, shortID(f.ReplID2))
 	}
 	done := topology.PromotionDone{Group: t.g.ID, Epoch: t.Epoch,
 		Server: topology.Server{Addr: t.To, Version: f.Version, RunID: f.RunID, ReplID: f.ReplID}}
@@ -380,9 +365,8 @@ func (t *promoting) olderReplicas(master redis.Facts) (note string) {
 	return note
 }
 
-// functions gives the function libraries of the other groups to a master that does
-// not have the old one's history. While the group is on hold, clients load none. If
-// this fails, the note says so: it is no reason to go without a master.
+// functions copies the other groups' function libraries to a master that may lack them, and returns a note. Clients cannot load
+// functions while the group is paused. A failure is only noted, because the group needs a master regardless.
 func (t *promoting) functions(ctx context.Context) string {
 	seen := t.run.c.cfg.Watcher.Snapshot()
 	sources := slices.DeleteFunc(functionSources(t.s, t.g.ID), func(source functionSource) bool { return !seen[source.master.Addr].State.Alive() })
@@ -396,30 +380,29 @@ func (t *promoting) functions(ctx context.Context) string {
 	return ""
 }
 
-// promote orders the candidate to be the master. If another cluster's epoch is in
-// the way, only a promotion that a person asked for may overrule it: it may be the epoch
-// of a cluster that was recovered from this one.
+// promote sends the role change to the candidate. Only a forced promotion overrides another cluster's epoch, because that cluster
+// may have been recovered from this one and still be running.
 func (t *promoting) promote(ctx context.Context) error {
-	o := order{epoch: t.Epoch, limit: t.room()}
+	o := roleChange{epoch: t.Epoch, limit: t.raisedLimit()}
 	err := o.run(ctx, t.candidate)
 	var f *fenced
-	if !errors.As(err, &f) || !t.run.beyond(ctx, f.there) {
+	if !errors.As(err, &f) || !t.run.isForeignEpoch(ctx, f.stored) {
 		return err
 	}
 	if t.Force || t.Kind == topology.PromotionReplace {
-		t.run.c.log.Warn("overriding another cluster's epoch", "group", t.g.ID, "server", t.To, "epoch", f.there)
-		o.overrule = f.there
+		t.run.c.log.Warn("overriding another cluster's epoch", "group", t.g.ID, "server", t.To, "epoch", f.stored)
+		o.overrule = f.stored
 		return o.run(ctx, t.candidate)
 	}
 	return fmt.Errorf("%w; that epoch was set by another cluster, to which %s belonged: stop that cluster's nodes, then run CODIS.FSCK REPAIR if the group's master is reachable, or CODIS.GROUP PROMOTE %d %s FORCE if not", err, t.To, t.g.ID, t.To)
 }
 
-// room returns the limit that the candidate's memory gets, if its own is below what it holds and what its master may hold.
-// As a replica it ignores its limit. As the master it would delete keys at once, or refuse writes.
-func (t *promoting) room() *int64 {
+// raisedLimit returns the old master's maxmemory if the candidate exceeds its own lower limit, and otherwise nil. A replica does
+// not enforce the limit, but once promoted it would evict keys or reject writes.
+func (t *promoting) raisedLimit() *int64 {
 	seen := t.run.c.cfg.Watcher.Snapshot()
 	candidate, master := seen[t.To].Capabilities, seen[t.From].Capabilities
-	if t.Kind == topology.PromotionReplace || !t.before.full() || master.Version != "" && !smaller(candidate.Settings, master.Settings) ||
+	if t.Kind == topology.PromotionReplace || !t.before.overLimit() || master.Version != "" && !hasLowerLimit(candidate.Settings, master.Settings) ||
 		!candidate.Known || candidate.Lacks(redis.UseConfig) != "" {
 		return nil
 	}
@@ -427,7 +410,7 @@ func (t *promoting) room() *int64 {
 	return &master.MaxMemory
 }
 
-// epochAt reads the group's key.
+// epochAt returns the epoch in a server's group key.
 func (t *promoting) epochAt(ctx context.Context, c *resp.Client) (uint64, error) {
 	r, err := c.Do(ctx, "GET", fence.GroupKey)
 	if se := (*resp.ServerError)(nil); err != nil && !errors.As(err, &se) {
@@ -440,16 +423,15 @@ func (t *promoting) epochAt(ctx context.Context, c *resp.Client) (uint64, error)
 	return epoch, nil
 }
 
-// after does what can wait until clients are served again. parted says that the old master
-// has written on.
-func (t *promoting) after(ctx context.Context, parted bool) {
+// finish runs the steps that need not delay clients. diverged reports whether the old master accepted writes that the new one
+// lacks.
+func (t *promoting) finish(ctx context.Context, diverged bool) {
 	ctx, cancel := context.WithTimeout(ctx, 2*t.run.c.cfg.StepTimeout)
 	defer cancel()
-	if t.Kind == topology.PromotionSwitchover && t.old != nil && !parted {
-		// Do this at once: as long as nothing else is in its stream, the old master can
-		// go on from where it is. Later it would have to copy everything. If something is,
-		// makeFollow first counts the writes in it, which only a master tells.
-		err := t.run.order(ctx, t.old, t.g.ID, t.target(t.To), t.login(ctx), t.Epoch)
+	if t.Kind == topology.PromotionSwitchover && t.old != nil && !diverged {
+		// Demote the old master immediately: while nothing is added to its stream, a partial resynchronization is enough. If it has
+		// diverged, makeFollow must first count its lost writes, which requires the master role.
+		err := t.run.replicateFrom(ctx, t.old, t.g.ID, t.target(t.To), t.login(ctx), t.Epoch)
 		t.resume()
 		if err != nil {
 			t.run.c.log.Warn("cannot demote the old master yet", "group", t.g.ID, "server", t.From, "error", err)
@@ -471,14 +453,13 @@ func (t *promoting) login(ctx context.Context) topology.Credentials {
 	return t.target(t.To).Auth
 }
 
-// durations are how long the steps of a promotion took, in their order. They show what made a
-// pause too long.
+// durations records how long each step of a promotion took, to diagnose long pauses.
 type durations struct {
 	last time.Time
 	text []string
 }
 
-// done adds a step, with the time since the last call.
+// done records a step with the time since the previous call.
 func (l *durations) done(step string) {
 	now := time.Now()
 	l.text = append(l.text, step+" "+now.Sub(l.last).Round(100*time.Microsecond).String())

@@ -21,10 +21,9 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestSafetyF2CandidateLosesItsData: a master restarts empty, and its replica copies
-// that after it has been looked at, and before it is promoted. Nothing can bring the
-// data back; but an empty server is not taken for what was looked at.
-func TestSafetyF2CandidateLosesItsData(t *testing.T) {
+// TestPromotionAbortsIfCandidateLosesItsData lets the candidate synchronize with an empty, restarted master between its check and
+// its promotion. The data is lost, but the promotion must not report success (SAFETY F2).
+func TestPromotionAbortsIfCandidateLosesItsData(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1, settings: quickly, asleep: true, hold: "KEPT"})
 	replica := c.others()[0]
@@ -46,9 +45,8 @@ func TestSafetyF2CandidateLosesItsData(t *testing.T) {
 	}
 }
 
-// TestSafetyF7ClockAhead: the last failover was written down by a leader whose clock
-// was a day ahead.
-func TestSafetyF7ClockAhead(t *testing.T) {
+// TestClockSkewDoesNotBlockFailover uses a last failover that was recorded by a leader whose clock was a day ahead (SAFETY F7).
+func TestClockSkewDoesNotBlockFailover(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	m := &memory{Memory: topologytest.New(t)}
@@ -57,25 +55,25 @@ func TestSafetyF7ClockAhead(t *testing.T) {
 	seen := map[string]probe.Health{"127.0.0.1:2": {Addr: "127.0.0.1:2", State: probe.StateUp, RunID: "b", Replication: replica("", 5).Replication}}
 	for ago, want := range map[time.Duration]bool{-24 * time.Hour: true, -time.Second: false, time.Second: false, 61 * time.Second: true} {
 		g.FailoverAt = now.Add(-ago).UnixMilli()
-		if p := prospect(s, g, view{seen: seen, now: now}); p.Possible != want {
+		if p := readiness(s, g, view{seen: seen, now: now}); p.Possible != want {
 			t.Errorf("a failover %s ago: %+v", ago, p)
 		}
 	}
 }
 
-// TestSafetyF3Recovered: the directory that a cluster was recovered from does not know
-// of a promotion, whose epoch the servers know. They are put back into its roles.
-func TestSafetyF3Recovered(t *testing.T) {
+// TestRecoveredClusterRestoresItsRoles recovers a cluster from a state that predates a promotion. The servers must return to the
+// recorded roles without losing writes (SAFETY F3).
+func TestRecoveredClusterRestoresItsRoles(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1, asleep: true})
 	promoted := c.others()[0]
 	c.first.Do(t, "SET", "k", "v")
 	c.caughtUp()
-	if err := giveOrder(t, promoted, order{epoch: c.State().Epoch + 100}); err != nil {
+	if err := changeRole(t, promoted, roleChange{epoch: c.State().Epoch + 100}); err != nil {
 		t.Fatal(err)
 	}
 	c.first.Do(t, "REPLICAOF", "127.0.0.1", fmt.Sprint(promoted.Port))
-	resptest.WaitFor(t, "the promotion that is not known", func() bool { return MustInspect(t, redis.Target{Addr: c.first.Addr}).LinkUp })
+	resptest.WaitFor(t, "the promotion that is not known", func() bool { return mustInspect(t, redis.Target{Addr: c.first.Addr}).LinkUp })
 	promoted.Do(t, "SET", "k", "newer")
 	resptest.WaitFor(t, "the write", func() bool { return c.first.Do(t, "GET", "k") == "newer" })
 	after, err := topology.Recover(c.State(), topology.Recovery{NodeID: "n1", ClusterID: "c2", Epoch: c.State().Epoch + 1_000_000})
@@ -90,10 +88,9 @@ func TestSafetyF3Recovered(t *testing.T) {
 	}
 }
 
-// TestSafetyF3LateWriteOfANode: a node's write was under way to a server that was the
-// master then. The node has given it up, and its packets come after the server has
-// been a replica and is the master again: it must not run. The mutant lets it.
-func TestSafetyF3LateWriteOfANode(t *testing.T) {
+// TestDelayedWriteIsDropped delays a node's write until its server has been demoted and promoted again. The write must not run,
+// except in the mutant (SAFETY F3).
+func TestDelayedWriteIsDropped(t *testing.T) {
 	t.Parallel()
 	for _, mutant := range []bool{false, true} {
 		t.Run(fmt.Sprintf("mutant %v", mutant), func(t *testing.T) {
@@ -102,7 +99,7 @@ func TestSafetyF3LateWriteOfANode(t *testing.T) {
 			network := newHoldProxy(t, c.first.Addr, "late-write")
 			name := fence.Owner{Node: "n2", Token: "t"}.Name()
 			if mutant {
-				name = "n2" // by which no node's connection is known
+				name = "n2" // not recognized as a node connection
 			}
 			node, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: network.addr, Name: name})
 			if err != nil {
@@ -110,8 +107,8 @@ func TestSafetyF3LateWriteOfANode(t *testing.T) {
 			}
 			defer node.Close()
 			var write sync.WaitGroup
-			var answer error
-			write.Go(func() { _, answer = node.Do(context.Background(), "SET", "k", "late-write") })
+			var writeErr error
+			write.Go(func() { _, writeErr = node.Do(context.Background(), "SET", "k", "late-write") })
 			network.waitHeld(t)
 			for _, addr := range []string{c.others()[0].Addr, c.first.Addr} {
 				if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: addr}); err != nil {
@@ -123,14 +120,14 @@ func TestSafetyF3LateWriteOfANode(t *testing.T) {
 			network.free()
 			write.Wait()
 			if got := c.first.Do(t, "GET", "k"); (got == "newer") == mutant {
-				t.Errorf("the key is %q, the late write got %v", got, answer)
+				t.Errorf("the key is %q, the late write got %v", got, writeErr)
 			}
 		})
 	}
 }
 
-// TestSwitchoverDialsWhileNodesDrain: the time for it is not added to the pause. After a
-// barrier so long that a server has hung up, servers are dialled again.
+// TestSwitchoverDialsWhileNodesDrain checks that dialing overlaps the barrier, and is repeated if a long barrier lets the
+// connections time out.
 func TestSwitchoverDialsWhileNodesDrain(t *testing.T) {
 	t.Parallel()
 	for _, long := range []bool{false, true} {
@@ -138,11 +135,11 @@ func TestSwitchoverDialsWhileNodesDrain(t *testing.T) {
 			t.Parallel()
 			c := newCluster(t, clusterSpec{replicas: 1, asleep: true, args: []string{"--timeout", "1"}})
 			to := c.others()[0]
-			// On the controller's goroutine, which no failure of the test may end.
+			// This runs on the controller's goroutine, so it must not call t.Fatal.
 			becomes := func(there func() bool) bool {
 				deadline := time.Now().Add(10 * time.Second)
 				for !there() && time.Now().Before(deadline) {
-					time.Sleep(5 * time.Millisecond) // servers tell nobody
+					time.Sleep(5 * time.Millisecond) // servers send no notification
 				}
 				return there()
 			}
@@ -155,7 +152,7 @@ func TestSwitchoverDialsWhileNodesDrain(t *testing.T) {
 					return nil, nil
 				}
 				if !becomes(func() bool { return dialled(c.first) && dialled(to) }) {
-					return nil, errors.New("nobody has dialled")
+					return nil, errors.New("the servers were not dialed")
 				}
 				if long && !becomes(func() bool { return !dialled(c.first) && !dialled(to) }) {
 					return nil, errors.New("the servers keep the connections")
@@ -173,21 +170,20 @@ func TestSwitchoverDialsWhileNodesDrain(t *testing.T) {
 	}
 }
 
-// TestSwitchoverWithAHungReplicaAndASilentNode: connections of a silent node are ended at
-// servers that answer; one that hangs keeps nobody waiting, and no failover from its end.
-func TestSwitchoverWithAHungReplicaAndASilentNode(t *testing.T) {
+// TestHungReplicaDoesNotDelayPromotion checks that closing an unreachable node's connections does not wait for a hung replica.
+func TestHungReplicaDoesNotDelayPromotion(t *testing.T) {
 	t.Parallel()
 	for _, crash := range []bool{false, true} {
 		t.Run(fmt.Sprintf("the master is gone %v", crash), func(t *testing.T) {
 			t.Parallel()
-			const step = 4 * time.Second // who waits for the server that hangs takes so long, a promotion half of it
+			const step = 4 * time.Second // the pause would be at least this long if the promotion waited for the hung replica
 			c := newCluster(t, clusterSpec{replicas: 2, settings: quickly, asleep: true, config: func(cfg *Config) { cfg.StepTimeout = step }})
 			c.barrier = func(uint64) ([]topology.Node, error) { return []topology.Node{{ID: "n2"}}, nil }
 			to, hung := c.others()[0], c.others()[1]
 			c.caughtUp()
 			hung.Pause(t)
 			defer hung.Continue(t)
-			probetest.Wait(t, c.prober, hung.Addr, "its silence", func(h probe.Health) bool { return h.State == probe.StateDown })
+			probetest.Wait(t, c.prober, hung.Addr, "it to be down", func(h probe.Health) bool { return h.State == probe.StateDown })
 			if crash {
 				c.first.Kill()
 				c.wake()
@@ -203,7 +199,7 @@ func TestSwitchoverWithAHungReplicaAndASilentNode(t *testing.T) {
 				t.Fatal(c.history())
 			}
 			if ms, err := strconv.Atoi(held[1]); err != nil || time.Duration(ms)*time.Millisecond >= step {
-				t.Errorf("slots were on hold for %s ms: somebody has waited for the server that hangs", held[1])
+				t.Errorf("slots were on hold for %s ms: the promotion waited for the hung replica", held[1])
 			}
 		})
 	}

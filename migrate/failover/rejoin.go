@@ -28,9 +28,9 @@ import (
 type Overwrite struct {
 	Group  int
 	Server redis.Target
-	// ManagedID is empty unless it is a managed server with a complete AOF.
+	// ManagedID is empty unless the server is a managed server with a complete AOF.
 	ManagedID string
-	// Keys counts the clients' keys. Bytes is their size in memory.
+	// Keys is the number of client keys, and Bytes their size in memory.
 	Keys, Bytes int64
 	Reason      string
 	// Prepare must be called before a snapshot is requested from the server.
@@ -40,16 +40,16 @@ type Overwrite struct {
 // keepTimeout bounds the transfer of a kept copy.
 const keepTimeout = time.Hour
 
-// rejoin is the progress of one process toward replicating from one master process. It ends when the link is up.
+// rejoin tracks one server process until it replicates from one master process.
 type rejoin struct {
 	runID  string
 	master process
 	at     time.Time
-	// cleared means that its data was kept or given up. Otherwise it must not connect.
+	// cleared reports that the server's data has been kept or may be discarded. Until then, the server must not connect.
 	cleared bool
-	// kept means that a copy exists although the server cannot be overwritten yet.
+	// kept reports that a copy exists although the server cannot be overwritten yet.
 	kept bool
-	// alarm is nil unless it needs an operator.
+	// alarm is nil unless an operator must act.
 	alarm *Alarm
 }
 
@@ -116,13 +116,13 @@ var errHeld = errors.New("it is not overwritten")
 // resyncRequest is an operator's request to overwrite a server.
 type resyncRequest struct{ force bool }
 
-// admit returns nil when a server may be overwritten. It keeps a copy of its data first, if necessary.
+// admit returns nil if a server may be overwritten. It first keeps a copy of the server's data if necessary.
 func (r *run) admit(ctx context.Context, v *survey, a action, conn *resp.Client) error {
 	step := Step{Action: safety.Resync, Addr: a.addr, Full: a.step == stepRepair, Force: a.request != nil}
 	verdict := r.checkResync(ctx, v, step)
 	g, c := v.g, v.copies[a.addr]
 	switch {
-	case errors.Is(verdict.Refusal, safety.ErrUnverified): // the probes have not noticed yet, and this server may have the newest copy
+	case errors.Is(verdict.Refusal, safety.ErrUnverified): // the master has changed since the last probe, so this server may have the newest copy
 		r.c.cfg.Watcher.Look(g.Master)
 		return errors.Join(tasks.ErrStale, verdict.Refusal)
 	case errors.Is(verdict.Refusal, safety.ErrIncompatible):
@@ -218,8 +218,8 @@ func (r *run) keep(ctx context.Context, v *survey, a action, conn *resp.Client, 
 			return nil
 		}
 		// A replica without a link refuses PSYNC. The pause keeps the server from evicting keys as a master.
-		_ = r.quieten(ctx, conn) // it expires, or makeFollow ends it
-		return r.send(ctx, conn, order{epoch: a.epoch, standalone: true, confirm: r.unchanged(a)})
+		_ = r.pauseWrites(ctx, conn) // it expires, or makeFollow ends it
+		return r.send(ctx, conn, roleChange{epoch: a.epoch, standalone: true, confirm: r.unchanged(a)})
 	}
 	location, err := r.c.cfg.Keep(ctx, o)
 	if err == nil {
@@ -248,12 +248,12 @@ func (r *run) makeFollow(ctx context.Context, a action) error {
 		a.fork = nil // the former master may still return
 	}
 	if a.fork != nil {
-		defer r.quieten(ctx, c)()
+		defer r.pauseWrites(ctx, c)()
 		now, err := redis.Ask(ctx, c)
 		if err != nil {
 			return err
 		}
-		v.measured = measure(ctx, redis.TargetFor(s, g.ID, a.addr), replaced{g.ID, *a.fork, now})
+		v.measured = measure(ctx, redis.TargetFor(s, g.ID, a.addr), formerMaster{g.ID, *a.fork, now})
 	}
 	held := r.admit(ctx, v, a, c)
 	// The divergence point stays in the state until the data is kept, so that the next leader knows about it.
@@ -268,7 +268,7 @@ func (r *run) makeFollow(ctx context.Context, a action) error {
 		}
 		return held
 	}
-	if a.fork == nil && !before.awaits(s, g) {
+	if a.fork == nil && !before.awaitsLeader(s, g) {
 		r.noteOnce(ctx, a.key(), slog.LevelWarn, fmt.Sprintf("server %s reconfigured as a replica of %s: %s", a.addr, g.Master, a.reason))
 	}
 	if err := r.follow(ctx, s, a, v.copies[a.addr].runID); err != nil {
@@ -279,8 +279,9 @@ func (r *run) makeFollow(ctx context.Context, a action) error {
 	return nil
 }
 
-// awaits reports whether a server only waits for the leader's permission to replicate. Managed servers always start suspended.
-func (c dataCopy) awaits(s *topology.State, g topology.Group) bool {
+// awaitsLeader reports whether a server only waits for the leader's permission to replicate. Managed servers always start
+// suspended.
+func (c dataCopy) awaitsLeader(s *topology.State, g topology.Group) bool {
 	return c.MasterAddr == nowhere && s.Fleet.Manages(g.ID)
 }
 
@@ -295,16 +296,16 @@ func (r *run) follow(ctx context.Context, s *topology.State, a action, runID str
 	defer c.Close()
 	g := s.Groups[a.group]
 	master := redis.TargetFor(s, g.ID, g.Master)
-	if now, err := redis.AskRunID(ctx, c); err != nil || now != runID || askMember(ctx, master).runID != masterProcess(g).runID {
+	if now, err := redis.AskRunID(ctx, c); err != nil || now != runID || queryMember(ctx, master).runID != masterProcess(g).runID {
 		return errors.Join(tasks.ErrStale, err)
 	}
 	// The group's epoch is higher than that of every abandoned promotion, which the server may have applied.
-	err = r.order(ctx, c, g.ID, master, r.login(ctx, s, g), g.Epoch)
-	if f := (*fenced)(nil); errors.As(err, &f) && a.request != nil && r.beyond(ctx, f.there) {
-		err = r.order(ctx, c, g.ID, master, r.login(ctx, s, g), f.there)
-	} else if errors.As(err, &f) && r.beyond(ctx, f.there) {
+	err = r.replicateFrom(ctx, c, g.ID, master, r.login(ctx, s, g), g.Epoch)
+	if f := (*fenced)(nil); errors.As(err, &f) && a.request != nil && r.isForeignEpoch(ctx, f.stored) {
+		err = r.replicateFrom(ctx, c, g.ID, master, r.login(ctx, s, g), f.stored)
+	} else if errors.As(err, &f) && r.isForeignEpoch(ctx, f.stored) {
 		r.noteOnce(ctx, key{group: g.ID, addr: a.addr + " fenced"}, slog.LevelWarn, fmt.Sprintf(
-			"server %s cannot become a replica of %s: its epoch %d was set by another cluster; to replace its data, run CODIS.GROUP RESYNC %d %s", a.addr, g.Master, f.there, g.ID, a.addr))
+			"server %s cannot become a replica of %s: its epoch %d was set by another cluster; to replace its data, run CODIS.GROUP RESYNC %d %s", a.addr, g.Master, f.stored, g.ID, a.addr))
 	}
 	if err == nil {
 		_, _ = c.Do(ctx, "CLIENT", "UNPAUSE") // a pause would delay the replicated writes; it also expires

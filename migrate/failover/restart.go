@@ -16,7 +16,7 @@ import (
 // recoverEvery is how often the copies of a group are compared while it waits for a server or an operator.
 const recoverEvery = 250 * time.Millisecond
 
-// hasRestarted reports whether another process than the recorded one answers at a server's address.
+// hasRestarted reports whether the process at a server's address differs from the recorded one.
 func hasRestarted(h probe.Health, recorded topology.Server) bool {
 	return recorded.RunID != "" && h.RunID != "" && h.RunID != recorded.RunID && h.State.Alive() && h.State != probe.StateDenied
 }
@@ -34,7 +34,7 @@ func (d *decision) restarted() bool {
 	return true
 }
 
-// waiting is why a restarted master process is not used.
+// waiting is the alarm that explains why a restarted master process is not used yet.
 type waiting struct {
 	runID string
 	alarm Alarm
@@ -52,7 +52,7 @@ func (r *run) recoverGroup(ctx context.Context, a action) error {
 	if master.runID == recorded.RunID {
 		return nil // the probe was out of date
 	}
-	if master.readable() && exposed(master.Replication) { // it could copy a former master between the verdict and its promotion
+	if master.readable() && exposed(master.Replication) { // it could synchronize with a former master between the verdict and its promotion
 		r.suspend(ctx, a)
 		e = r.gather(ctx, s, g)
 	}
@@ -83,7 +83,7 @@ func (r *run) setWaiting(group int, w waiting) {
 	r.waiting[group] = w
 }
 
-// resume carries out a verdict that has a winner.
+// resume executes a verdict that has a winner.
 func (r *run) resume(ctx context.Context, e evidence, v verdict) error {
 	g, master := e.g, e.master()
 	if err := e.survey().check(Step{Action: safety.Promote, Addr: v.winner}).Refusal; err != nil {
@@ -136,8 +136,8 @@ func exposed(r redis.Replication) bool {
 	return r.Role == redis.RoleReplica && !r.LinkUp && r.MasterAddr != nowhere
 }
 
-// protect suspends restarted replicas while the master is unreachable. They may have lost the restart guard, and the
-// master may come back with less data.
+// protect suspends restarted replicas while the master is unreachable. They may have lost the restart guard, and the master may
+// return with less data.
 func (d *decision) protect() {
 	if d.master.Failures == 0 || d.g.Promotion != nil {
 		return
@@ -149,8 +149,8 @@ func (d *decision) protect() {
 	}
 }
 
-// suspend stops a server from replicating, unless the restart guard already does. decision.careFor undoes it once the
-// group has a master. A failure is only logged, since the next round tries again.
+// suspend stops a server from replicating, unless the restart guard already does. decision.maintainReplica resumes replication once
+// the group has a master. A failure is only logged, because the next round retries.
 func (r *run) suspend(ctx context.Context, a action) {
 	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
 	defer cancel()
@@ -162,7 +162,7 @@ func (r *run) suspend(ctx context.Context, a action) {
 	if user, err := c.Do(ctx, "CONFIG", "GET", "masteruser"); err == nil && len(user.Array) == 2 && user.Array[1].Text() == guardUser {
 		return
 	}
-	if err := r.send(ctx, c, order{epoch: a.epoch, follow: &redis.Target{Addr: nowhere}, confirm: r.unchanged(a)}); err != nil {
+	if err := r.send(ctx, c, roleChange{epoch: a.epoch, follow: &redis.Target{Addr: nowhere}, confirm: r.unchanged(a)}); err != nil {
 		r.c.log.Debug("cannot suspend replication", "group", a.group, "server", a.addr, "error", err)
 		return
 	}
@@ -170,7 +170,7 @@ func (r *run) suspend(ctx context.Context, a action) {
 	r.c.cfg.Watcher.Look(a.addr)
 }
 
-// unchanged returns a check that this node still leads, and that the group is as it was when an action was decided.
+// unchanged returns a function that checks that this node is still the leader and that the group's epoch is still the action's.
 func (r *run) unchanged(a action) func(context.Context) error {
 	return func(ctx context.Context) error {
 		if err := r.c.store.Confirm(ctx); err != nil {

@@ -15,33 +15,30 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// knowsItsPast skips where a restarted master does not tell up to which offset of its
-// former history it has its data.
-func knowsItsPast(tb testing.TB) {
+// needsSavedOffset skips the test on servers that lose their replication offset when they restart as a master.
+func needsSavedOffset(tb testing.TB) {
 	tb.Helper()
-	f := MustInspect(tb, redis.Target{Addr: resptest.StartRedis(tb).Addr})
+	f := mustInspect(tb, redis.Target{Addr: resptest.StartRedis(tb).Addr})
 	if v, _ := redis.ParseVersion(f.Version); v.Less(redis.Version{Major: 7}) {
-		tb.Skipf("Redis %s does not keep its history over a restart as a master", f.Version)
+		tb.Skipf("Redis %s does not keep its replication ID over a restart as a master", f.Version)
 	}
 }
 
-// overwrite gives the keys of write another value, which the replicas have, too.
+// overwrite changes the values of the keys created by write, and waits for the replicas.
 func (c *cluster) overwrite(keys int) {
 	c.tb.Helper()
 	for i := range keys {
 		c.first.Do(c.tb, "SET", fmt.Sprint("key", i), "newer")
 	}
 	c.caughtUp()
-	offset := MustInspect(c.tb, redis.Target{Addr: c.first.Addr}).Offset
+	offset := mustInspect(c.tb, redis.Target{Addr: c.first.Addr}).Offset
 	probetest.Wait(c.tb, c.prober, c.first.Addr, "the offset", func(h probe.Health) bool { return h.Offset >= offset })
 }
 
-// TestSafetyF4RestartOlder: a master comes back from an old snapshot with as many keys
-// as it had, of which the replica has newer values. It may be copying the old ones
-// already, or be what the master says that it follows.
-func TestSafetyF4RestartOlder(t *testing.T) {
+// TestMasterFromOldSnapshotIsReplaced restarts a master with the same keys but older values than its replica (SAFETY F4).
+func TestMasterFromOldSnapshotIsReplaced(t *testing.T) {
 	t.Parallel()
-	knowsItsPast(t)
+	needsSavedOffset(t)
 	for _, how := range []string{"as it was", "while the replica copies it", "as a replica"} {
 		t.Run(how, func(t *testing.T) {
 			t.Parallel()
@@ -51,7 +48,7 @@ func TestSafetyF4RestartOlder(t *testing.T) {
 }
 
 func restartOlder(t *testing.T, how string) {
-	// Nothing keeps the replica from copying what has come back.
+	// Without the guard, the replica can synchronize with the restarted master.
 	c := newCluster(t, clusterSpec{replicas: 1, settings: []string{"restart-guard", "no"}})
 	replica := c.others()[0]
 	c.write(20)
@@ -72,7 +69,7 @@ func restartOlder(t *testing.T, how string) {
 		c.wake()
 	}
 	c.wait("a process to be recorded", func(g topology.Group) bool {
-		return g.Promotion == nil && (g.Promoted != 0 || g.Servers[0].RunID == MustInspect(t, redis.Target{Addr: c.first.Addr}).RunID)
+		return g.Promotion == nil && (g.Promoted != 0 || g.Servers[0].RunID == mustInspect(t, redis.Target{Addr: c.first.Addr}).RunID)
 	})
 	if g := c.group(); g.Master != replica.Addr || !strings.Contains(c.history(), "older") {
 		t.Errorf("master %s, history:\n%s", g.Master, c.history())
@@ -85,11 +82,11 @@ func restartOlder(t *testing.T, how string) {
 	}
 }
 
-// TestSafetyF4RestartOlderReplicaAway: the replica with the newer values is away when the
-// master comes back from an old snapshot. It is waited for, and promoted.
-func TestSafetyF4RestartOlderReplicaAway(t *testing.T) {
+// TestRecoveryWaitsForNewerReplica restarts a master from an old snapshot while the replica with the newer values is down (SAFETY
+// F4).
+func TestRecoveryWaitsForNewerReplica(t *testing.T) {
 	t.Parallel()
-	knowsItsPast(t)
+	needsSavedOffset(t)
 	c := newCluster(t, clusterSpec{replicas: 1, settings: quickly})
 	replica := c.others()[0]
 	c.write(20)
@@ -110,11 +107,10 @@ func TestSafetyF4RestartOlderReplicaAway(t *testing.T) {
 	}
 }
 
-// TestSafetyF4RestartBeforeFork: a master that was promoted comes back from a snapshot of
-// the time before that, with as many keys; the other replica has newer values.
-func TestSafetyF4RestartBeforeFork(t *testing.T) {
+// TestSnapshotBeforePromotionLoses restarts a promoted master from a snapshot that predates its promotion (SAFETY F4).
+func TestSnapshotBeforePromotionLoses(t *testing.T) {
 	t.Parallel()
-	knowsItsPast(t)
+	needsSavedOffset(t)
 	c := newCluster(t, clusterSpec{replicas: 2})
 	second, other := c.others()[0], c.others()[1]
 	c.write(20)
@@ -139,7 +135,7 @@ func TestSafetyF4RestartBeforeFork(t *testing.T) {
 	}
 }
 
-// save makes a server write its RDB, when it has done with the one for a replica.
+// save runs SAVE, waiting for any background save to finish first.
 func save(tb testing.TB, s *resptest.Server) {
 	tb.Helper()
 	c := s.Client(tb)
@@ -152,8 +148,7 @@ func save(tb testing.TB, s *resptest.Server) {
 	})
 }
 
-// restartSlowly restarts a server that takes its time to load; the returned function
-// waits until it is done.
+// restartSlowly restarts a server in the background, and returns a function that waits until it has loaded its data.
 func restartSlowly(tb testing.TB, s *resptest.Server) (loaded func()) {
 	var restart sync.WaitGroup
 	restart.Go(func() { s.Restart(tb) })
@@ -161,11 +156,10 @@ func restartSlowly(tb testing.TB, s *resptest.Server) (loaded func()) {
 	return restart.Wait
 }
 
-// TestSafetyF4RestartEmptyReplicaLoads: the only server that has the data is loading
-// it when the master comes back with nothing.
-func TestSafetyF4RestartEmptyReplicaLoads(t *testing.T) {
+// TestRecoveryWaitsForLoadingReplica restarts a master empty while the only server with the data is loading it (SAFETY F4).
+func TestRecoveryWaitsForLoadingReplica(t *testing.T) {
 	t.Parallel()
-	resptest.Needs(t, 6, 2) // loading-process-events-interval-bytes
+	resptest.Needs(t, 6, 2) // for loading-process-events-interval-bytes
 	c := newCluster(t, clusterSpec{replicas: 1, settings: quickly,
 		each: map[int][]string{1: {"--key-load-delay", "150000", "--loading-process-events-interval-bytes", "1024", "--rdbcompression", "no"}}})
 	replica := c.others()[0]
@@ -195,9 +189,8 @@ func TestSafetyF4RestartEmptyReplicaLoads(t *testing.T) {
 	}
 }
 
-// TestSafetyF4RestartEmptyNewLeader: a leader that has never seen the former process
-// does not take an empty one for it while a replica is away.
-func TestSafetyF4RestartEmptyNewLeader(t *testing.T) {
+// TestNewLeaderDistrustsEmptyMaster checks that a leader that never saw the old process still waits for the replica (SAFETY F4).
+func TestNewLeaderDistrustsEmptyMaster(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1, settings: quickly, asleep: true})
 	c.write(20)
@@ -221,7 +214,7 @@ func TestSafetyF4RestartEmptyNewLeader(t *testing.T) {
 	}
 }
 
-// forget makes the prober that of a node that has just started.
+// forget resets the prober, as if its node had just started.
 func (c *cluster) forget(tb testing.TB) {
 	tb.Helper()
 	c.prober.SetServers(nil)
@@ -229,12 +222,11 @@ func (c *cluster) forget(tb testing.TB) {
 	resptest.WaitFor(tb, "nothing to be known", func() bool { return c.prober.Snapshot()[c.first.Addr].RunID == "" })
 }
 
-// TestSafetyF2RestartedReplica: a replica that has come back from an old snapshot, and
-// has not been in step with its master since, is not promoted by itself, whether it
-// says that it is a replica or not.
-func TestSafetyF2RestartedReplica(t *testing.T) {
+// TestRestartedReplicaIsNotPromoted checks that a replica restored from an old snapshot is not promoted automatically, whichever
+// role it reports (SAFETY F2).
+func TestRestartedReplicaIsNotPromoted(t *testing.T) {
 	t.Parallel()
-	knowsItsPast(t)
+	needsSavedOffset(t)
 	for _, follows := range []bool{false, true} {
 		t.Run(fmt.Sprintf("follows %v", follows), func(t *testing.T) {
 			t.Parallel()
@@ -266,9 +258,8 @@ func TestSafetyF2RestartedReplica(t *testing.T) {
 	}
 }
 
-// TestRestartBeforePromotion: a server is promoted while its disk has not got what it has
-// copied, and comes back with that: as many keys, and old values. The key that was set when
-// it was promoted tells, and the other server, which has all, is promoted.
+// TestRestartBeforePromotion restarts a promoted server from an AOF with the same keys but old values. The missing group key shows
+// that it is outdated, so the other server is promoted.
 func TestRestartBeforePromotion(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1, args: []string{"--appendonly", "yes", "--appendfsync", "always"}})
@@ -294,7 +285,7 @@ func TestRestartBeforePromotion(t *testing.T) {
 			t.Errorf("%s has %q", server.Addr, got)
 		}
 	}
-	// One that is seen while it loads is replaced before it can tell what it has.
+	// A master that is probed while it is loading is replaced before its data can be compared.
 	if h := c.history(); !strings.Contains(h, "its data is older") && !strings.Contains(h, "is loading its data") {
 		t.Errorf("history:\n%s", h)
 	}

@@ -13,7 +13,7 @@ import (
 	"codis/raftstore/topology/topologytest"
 )
 
-// write makes keys at a group's master and waits for its replicas.
+// write creates keys on the group's first master and waits for its replicas.
 func (c *cluster) write(keys int) {
 	c.tb.Helper()
 	for i := range keys {
@@ -25,8 +25,9 @@ func (c *cluster) write(keys int) {
 	probetest.Wait(c.tb, c.prober, c.first.Addr, "the keys", func(h probe.Health) bool { return h.Keys >= int64(keys) })
 }
 
-// TestSafetyF4RestartEmpty: a master comes back empty, and its replica is promoted before it copies that.
-func TestSafetyF4RestartEmpty(t *testing.T) {
+// TestEmptyMasterIsReplaced checks that the replica is promoted before it can synchronize with a master that restarts empty (SAFETY
+// F4).
+func TestEmptyMasterIsReplaced(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1})
 	replica := c.others()[0]
@@ -39,10 +40,9 @@ func TestSafetyF4RestartEmpty(t *testing.T) {
 	}
 }
 
-// TestRestartWithAll: a master that has kept its data goes on being it.
-func TestRestartWithAll(t *testing.T) {
+func TestMasterRestartedWithItsDataStays(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, clusterSpec{replicas: 1, args: []string{"--appendonly", "yes", "--appendfsync", "always"}, settings: patiently})
+	c := newCluster(t, clusterSpec{replicas: 1, args: []string{"--appendonly", "yes", "--appendfsync", "always"}, settings: noFailover})
 	c.write(20)
 	c.waitHeartbeat(nil)
 	run := c.group().Servers[0].RunID
@@ -57,23 +57,22 @@ func TestRestartWithAll(t *testing.T) {
 		t.Errorf("the replica has %q", got)
 	}
 	replica.Restart(t)
-	for _, news := range []string{"its master " + c.first.Addr + " has restarted, and no other server has newer data", "its replica " + replica.Addr + " has restarted"} {
-		c.wait(news, func(topology.Group) bool { return strings.Contains(c.history(), news) })
-		if n := strings.Count(c.history(), news); n != 1 {
-			t.Errorf("it is told %d times:\n%s", n, c.history())
+	for _, event := range []string{"its master " + c.first.Addr + " has restarted, and no other server has newer data", "its replica " + replica.Addr + " has restarted"} {
+		c.wait(event, func(topology.Group) bool { return strings.Contains(c.history(), event) })
+		if n := strings.Count(c.history(), event); n != 1 {
+			t.Errorf("recorded %d times:\n%s", n, c.history())
 		}
 	}
 }
 
-// TestRestartEmptyAlone: where nobody has more, the group goes on with what there is,
-// and says so.
+// TestRestartEmptyAlone checks that a group without replicas continues with its empty master and reports the loss.
 func TestRestartEmptyAlone(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{})
 	c.write(20)
 	c.first.Restart(t)
 	g := c.wait("its new process to be taken", func(g topology.Group) bool { return g.Promoted != 0 && g.Promotion == nil })
-	if want := MustInspect(t, redis.Target{Addr: c.first.Addr}).RunID; g.Servers[0].RunID != want || g.Master != c.first.Addr {
+	if want := mustInspect(t, redis.Target{Addr: c.first.Addr}).RunID; g.Servers[0].RunID != want || g.Master != c.first.Addr {
 		t.Errorf("group %+v, run ID %s", g, want)
 	}
 	if !strings.Contains(c.history(), "with 0 keys where it had 20, and no other server") {
@@ -81,9 +80,9 @@ func TestRestartEmptyAlone(t *testing.T) {
 	}
 }
 
-// TestRestartEmptyReplicaAway: the replica that is away may have it all: nothing is
-// used until a person says so.
-func TestRestartEmptyReplicaAway(t *testing.T) {
+// TestEmptyMasterWaitsForDownReplica checks that an empty master is used only on an operator's command while a replica may have the
+// data.
+func TestEmptyMasterWaitsForDownReplica(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1})
 	c.write(20)
@@ -105,10 +104,10 @@ func TestRestartEmptyReplicaAway(t *testing.T) {
 	}
 }
 
-// TestRestartEmptyFailoverOff: what may not be done by itself is asked for.
+// TestRestartEmptyFailoverOff checks that with failover off, the alarm offers the promotion instead.
 func TestRestartEmptyFailoverOff(t *testing.T) {
 	t.Parallel()
-	followsProcesses(t)
+	needsACL(t)
 	c := newCluster(t, clusterSpec{replicas: 1, settings: []string{"failover", "no"}})
 	replica := c.others()[0]
 	c.write(20)
@@ -125,7 +124,7 @@ func TestRestartEmptyFailoverOff(t *testing.T) {
 	}
 }
 
-// TestOriginAge: the history of before a promotion counts for as long as a link may be down.
+// TestOriginAge checks that a replica of the previous stream stays eligible only for as long as a link may be down.
 func TestOriginAge(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
@@ -139,13 +138,13 @@ func TestOriginAge(t *testing.T) {
 			"127.0.0.1:2": {Addr: "127.0.0.1:2", State: probe.StateUp, RunID: "b", Replication: old},
 		}
 		g.Origin = &topology.Origin{ReplID: "h0", Offset: 100, At: now.Add(-ago).UnixMilli(), Quiet: true}
-		if p := prospect(s, g, view{seen: seen, now: now}); p.Possible != want {
-			t.Errorf("a promotion %s ago, the master silent for 3s: %+v", ago, p)
+		if p := readiness(s, g, view{seen: seen, now: now}); p.Possible != want {
+			t.Errorf("a promotion %s ago, the master down for 3s: %+v", ago, p)
 		}
 	}
 }
 
-// TestRecordDoesNotWait: a process is recorded at once that care has just made a master.
+// TestRecordDoesNotWait checks that recording a restored master is not delayed by CareEvery.
 func TestRecordDoesNotWait(t *testing.T) {
 	t.Parallel()
 	put, record := action{step: stepMaster, addr: "a"}, action{step: stepRecord, addr: "a"}

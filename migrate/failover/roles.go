@@ -16,68 +16,58 @@ import (
 	"codis/router/resp"
 )
 
-// order is one change of a server's role. Each server obeys only orders of the
-// highest epoch (SAFETY F3). The group's key has that epoch. The key is watched from
-// before it is read until the role changes.
-type order struct {
-	// epoch is that of the promotion, or of the group's last change.
+// roleChange is a fenced change of a server's replication role. A server applies it only if its group key holds no higher epoch
+// (SAFETY F3). The key is watched from before it is read until the transaction runs.
+type roleChange struct {
+	// epoch is the epoch of the promotion, or of the group's last change.
 	epoch uint64
-	// follow is the server to follow; nil: be a master, and set the key.
+	// follow is the server to replicate from. If it is nil, the server becomes a master and its group key is set.
 	follow *redis.Target
-	// standalone ends replication without setting the key.
+	// standalone stops replication without setting the key.
 	standalone bool
 	// full forces a full resynchronization.
 	full bool
-	// confirm proves, after the key is watched, that this node still leads. Whoever
-	// leads after that changes the key of the server that it promotes, so the
-	// transaction fails. This is needed where data may be wiped.
+	// confirm is called after WATCH and checks that this node is still the leader. A later leader changes the key on the server
+	// that it promotes, which aborts the transaction. It is required whenever data may be overwritten.
 	confirm func(context.Context) error
-	// overrule is an epoch of another cluster that the key may have. A promotion
-	// replaces it. 0 means none. See promoting.promote.
+	// overrule is another cluster's epoch that the promotion may replace, or 0. See promoting.promote.
 	overrule uint64
-	// limit is the maxmemory that the server gets together with its role as the master, in bytes, 0 for none; nil leaves it as
-	// it is.
+	// limit, if not nil, is the maxmemory in bytes to set together with the master role. 0 means no limit.
 	limit *int64
 }
 
-// errFenced is returned when a server has obeyed a later promotion, or has obeyed one
-// while the order was under way. The order has not changed the server.
+// errFenced is returned when a server has applied a later promotion, before or during the role change. The server was not modified.
 var errFenced = errors.New("fenced by a later promotion")
 
-// errUnsent is returned when an order was given up before anything was sent that
-// changes a role.
+// errUnsent is returned when a role change failed before any modifying command was sent.
 var errUnsent = errors.New("nothing was changed")
 
-// fenced is the errFenced for a key with a higher epoch than the order's.
+// fenced is the errFenced that is returned when the group key holds a higher epoch.
 type fenced struct {
-	addr         string
-	there, order uint64
+	addr          string
+	stored, epoch uint64
 }
 
 func (f *fenced) Error() string {
-	return fmt.Sprintf("server %s: %v: epoch %d, not %d", f.addr, errFenced, f.there, f.order)
+	return fmt.Sprintf("server %s: %v: epoch %d, not %d", f.addr, errFenced, f.stored, f.epoch)
 }
 
 func (f *fenced) Unwrap() error { return errFenced }
 
-// setKey is a script. KEYS has the group's key. ARGV has the epoch, and the epoch of
-// another cluster that may be replaced. It sets the key if there is none, or one of
-// an earlier promotion. This has to be a script, because a replica takes no write into a
-// transaction, not even after REPLICAOF NO ONE. PERSIST comes first, because it is a
-// write that a full server does not refuse, and once a script has written, none of
-// its writes is refused.
+// setKey is a script that sets the group key, KEYS[1], to the epoch ARGV[1] if the key is missing, is lower, or equals ARGV[2],
+// another cluster's epoch. It must be a script, because a replica refuses to queue a write in MULTI, even after REPLICAOF NO ONE.
+// It starts with PERSIST, a write that is allowed above maxmemory, because Redis rejects none of a script's writes after the first.
 const setKey = `redis.call('PERSIST',KEYS[1])
 local e=redis.call('GET',KEYS[1])
 if e and e~=ARGV[2] and tonumber(e)>=tonumber(ARGV[1]) then return {ok='KEPT'} end
 return redis.call('SET',KEYS[1],ARGV[1])`
 
-// run gives the order on a connection that nothing else uses meanwhile.
-func (o order) run(ctx context.Context, c *resp.Client) error {
+// run applies the role change. It needs exclusive use of the connection.
+func (o roleChange) run(ctx context.Context, c *resp.Client) error {
 	return withoutMaster(ctx, c, func() error { return o.attempt(ctx, c) })
 }
 
-// withoutMaster calls do. A replica that has lost its master may refuse that (replica-serve-stale-data no). Then it has to
-// answer for as long as do takes, and do is called again.
+// withoutMaster calls do. If the server replies MASTERDOWN, it calls do again with replica-serve-stale-data temporarily enabled.
 func withoutMaster(ctx context.Context, c *resp.Client, do func() error) error {
 	err := do()
 	if se := (*resp.ServerError)(nil); !errors.As(err, &se) || se.Code != "MASTERDOWN" {
@@ -91,7 +81,7 @@ func withoutMaster(ctx context.Context, c *resp.Client, do func() error) error {
 	return do()
 }
 
-func (o order) attempt(ctx context.Context, c *resp.Client) error {
+func (o roleChange) attempt(ctx context.Context, c *resp.Client) error {
 	if err := o.watch(ctx, c); err != nil {
 		return fmt.Errorf("%w: %w", errUnsent, err)
 	}
@@ -111,8 +101,8 @@ func (o order) attempt(ctx context.Context, c *resp.Client) error {
 	return o.outcome(c.Addr(), replies)
 }
 
-// watch watches the key, and returns an error if a later promotion has set it.
-func (o order) watch(ctx context.Context, c *resp.Client) error {
+// watch sends WATCH for the group key, and returns an error if a later promotion has set it.
+func (o roleChange) watch(ctx context.Context, c *resp.Client) error {
 	replies, err := c.Pipeline(ctx, []string{"WATCH", fence.GroupKey}, []string{"GET", fence.GroupKey})
 	if err != nil {
 		return redis.Explain(c.Addr(), err)
@@ -123,17 +113,17 @@ func (o order) watch(ctx context.Context, c *resp.Client) error {
 	if err := replies[1].Err(); err != nil {
 		return redis.Explain(c.Addr(), err)
 	}
-	there, err := redis.ReadEpoch(replies[1])
+	stored, err := redis.ReadEpoch(replies[1])
 	if err != nil {
 		return redis.Explain(c.Addr(), err)
 	}
-	if there > o.epoch && there != o.overrule {
-		return &fenced{addr: c.Addr(), there: there, order: o.epoch}
+	if stored > o.epoch && stored != o.overrule {
+		return &fenced{addr: c.Addr(), stored: stored, epoch: o.epoch}
 	}
 	return nil
 }
 
-func (o order) commands() ([][]string, error) {
+func (o roleChange) commands() ([][]string, error) {
 	if o.standalone {
 		return [][]string{{"MULTI"}, {"REPLICAOF", "NO", "ONE"}, {"EXEC"}}, nil
 	}
@@ -149,14 +139,14 @@ func (o order) commands() ([][]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	if o.full { // a master takes a new replication ID, which no other server can continue
+	if o.full { // REPLICAOF NO ONE assigns a new replication ID, which rules out a partial resynchronization
 		return [][]string{{"MULTI"}, {"REPLICAOF", "NO", "ONE"}, {"REPLICAOF", host, port}, {"EXEC"}}, nil
 	}
 	return [][]string{{"MULTI"}, {"REPLICAOF", host, port}, {"EXEC"}}, nil
 }
 
-// outcome reads the replies of commands.
-func (o order) outcome(addr string, replies []resp.Reply) error {
+// outcome checks the replies to the transaction.
+func (o roleChange) outcome(addr string, replies []resp.Reply) error {
 	for _, r := range replies[:len(replies)-1] {
 		if err := r.Err(); err != nil {
 			return redis.Explain(addr, err)
@@ -171,7 +161,7 @@ func (o order) outcome(addr string, replies []resp.Reply) error {
 	}
 	needed := done.Array
 	if o.follow == nil && !o.standalone && len(needed) > 0 {
-		// The server may refuse to set the key (min-replicas-to-write). Then it is set later, see care.
+		// Setting the key can fail with min-replicas-to-write. The next heartbeat then sets it.
 		needed = needed[:len(needed)-1]
 	}
 	for _, r := range needed {
@@ -182,42 +172,40 @@ func (o order) outcome(addr string, replies []resp.Reply) error {
 	return nil
 }
 
-// order makes a server a replica of its group's master, and keeps it so over a
-// restart. login are the credentials for the master.
-func (r *run) order(ctx context.Context, c *resp.Client, group int, master redis.Target, login topology.Credentials, epoch uint64) error {
+// replicateFrom makes a server a replica of its group's master and persists that role. login holds the credentials for the master.
+func (r *run) replicateFrom(ctx context.Context, c *resp.Client, group int, master redis.Target, login topology.Credentials, epoch uint64) error {
 	if err := setMasterAuth(ctx, c, login); err != nil && login != master.Auth {
-		_ = setMasterAuth(ctx, c, master.Auth) // where CONFIG is forbidden, its file may have them
+		_ = setMasterAuth(ctx, c, master.Auth) // if CONFIG is forbidden, the config file may have them
 	}
-	_ = setMasterTLS(ctx, c, master) // the same
+	_ = setMasterTLS(ctx, c, master) // likewise
 	confirm := func(ctx context.Context) error {
 		if err := r.c.store.Confirm(ctx); err != nil {
 			return err
 		}
-		// A server that was detached meanwhile may be in another group by now.
+		// A server that was detached in the meantime may belong to another group now.
 		if g, ok := r.c.store.State().Groups[group]; !ok || g.Promotion != nil || g.Master != master.Addr || indexOf(g, c.Addr()) < 0 {
 			return tasks.ErrStale
 		}
 		return nil
 	}
-	if err := r.send(ctx, c, order{epoch: epoch, follow: &master, confirm: confirm}); err != nil {
+	if err := r.send(ctx, c, roleChange{epoch: epoch, follow: &master, confirm: confirm}); err != nil {
 		return err
 	}
 	_, _ = c.Do(ctx, "CONFIG", "REWRITE") // persistRoles retries and reports a failure
 	return nil
 }
 
-// send orders a server to replicate, even if it is out of memory and so takes no transaction.
-func (r *run) send(ctx context.Context, c *resp.Client, o order) error {
+// send applies a role change, even on a server that rejects transactions because it is out of memory.
+func (r *run) send(ctx context.Context, c *resp.Client, o roleChange) error {
 	err := o.run(ctx, c)
 	if se := (*resp.ServerError)(nil); errors.As(err, &se) && (se.Code == "OOM" || se.Code == "EXECABORT") {
-		return r.orderFull(ctx, c, o)
+		return r.sendWithoutLimit(ctx, c, o)
 	}
 	return err
 }
 
-// orderFull gives an order to a server that is out of memory. It lifts the server's
-// limit meanwhile.
-func (r *run) orderFull(ctx context.Context, c *resp.Client, o order) error {
+// sendWithoutLimit applies a role change with the server's maxmemory temporarily lifted.
+func (r *run) sendWithoutLimit(ctx context.Context, c *resp.Client, o roleChange) error {
 	limit, err := c.Do(ctx, "CONFIG", "GET", "maxmemory")
 	if err != nil || len(limit.Array) != 2 {
 		return fmt.Errorf("server %s is out of memory, and its limit cannot be read: %w", c.Addr(), err)
@@ -233,9 +221,8 @@ func (r *run) orderFull(ctx context.Context, c *resp.Client, o order) error {
 	return o.run(ctx, c)
 }
 
-// open connects to the server of an action, and returns the current state with the
-// connection. It returns tasks.ErrStale if the group has changed since the action was
-// decided.
+// open dials the server of an action, and returns the current state and the connection. It returns tasks.ErrStale if the group has
+// changed since the action was planned.
 func (r *run) open(ctx context.Context, a action) (*topology.State, *resp.Client, error) {
 	s := r.c.store.State()
 	g, ok := s.Groups[a.group]
@@ -246,16 +233,15 @@ func (r *run) open(ctx context.Context, a action) (*topology.State, *resp.Client
 	return s, c, err
 }
 
-// replaced is a former master, the fork where its history left the new one's, and
-// what it says now.
-type replaced struct {
+// formerMaster holds a former master's divergence point and its current state.
+type formerMaster struct {
 	group int
 	fork  topology.Fork
 	now   redis.Facts
 }
 
-// measure counts what a former master has that no other server has.
-func measure(ctx context.Context, t redis.Target, old replaced) *topology.ForkMeasured {
+// measure counts the writes that only a former master has.
+func measure(ctx context.Context, t redis.Target, old formerMaster) *topology.ForkMeasured {
 	m := &topology.ForkMeasured{Group: old.group, Epoch: old.fork.Epoch}
 	m.LostBytes, m.Note = old.lostBytes()
 	if m.LostBytes >= 0 && old.now.ReplID == old.fork.ReplID {
@@ -271,7 +257,7 @@ func measure(ctx context.Context, t redis.Target, old replaced) *topology.ForkMe
 }
 
 func (r *run) commitLoss(ctx context.Context, m topology.ForkMeasured) error {
-	if r.c.store.State().Admit(topology.Command{Body: m}) != nil { // older nodes know no count
+	if r.c.store.State().Admit(topology.Command{Body: m}) != nil { // older nodes do not support the count
 		m.Note, m.Lost = m.Lost.String()+"; "+m.Note, nil
 	}
 	if _, err := r.c.propose(ctx, topology.Command{Body: m}); err != nil {
@@ -280,10 +266,8 @@ func (r *run) commitLoss(ctx context.Context, m topology.ForkMeasured) error {
 	return nil
 }
 
-// lostBytes returns how much of its replication stream a replaced master had that no
-// other server has, in bytes, according to the server itself; -1: not known. It also
-// returns how that was found out.
-func (old replaced) lostBytes() (int64, string) {
+// lostBytes returns how many bytes of its replication stream only the former master has, or -1 if unknown, and an explanation.
+func (old formerMaster) lostBytes() (int64, string) {
 	f, now := old.fork, old.now
 	least := ""
 	if f.Seen > f.Offset {
@@ -293,15 +277,15 @@ func (old replaced) lostBytes() (int64, string) {
 	case now.ReplID == f.ReplID && (now.RunID == f.RunID || now.Role == redis.RoleMaster):
 		return max(0, now.Offset-f.Offset), fmt.Sprintf("%s was at offset %d, the new master at %d", f.Addr, now.Offset, f.Offset)
 	case now.ReplID2 == f.ReplID:
-		// It was restarted, and has found its data up to this offset on its disk. It may have acknowledged more.
+		// The server restarted from a snapshot at this offset, and may have acknowledged more.
 		return -1,
 			fmt.Sprintf("%s restarted from data saved at offset %d, the new master was at %d%s", f.Addr, now.Offset2, f.Offset, least)
 	}
 	return -1, fmt.Sprintf("%s restarted without its replication offset%s", f.Addr, least)
 }
 
-// putBackMaster makes the group's master a master again.
-func (r *run) putBackMaster(ctx context.Context, a action) error {
+// restoreMaster restores the master role of a group's master.
+func (r *run) restoreMaster(ctx context.Context, a action) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*r.c.cfg.StepTimeout)
 	defer cancel()
 	s, c, err := r.open(ctx, a)
@@ -310,7 +294,7 @@ func (r *run) putBackMaster(ctx context.Context, a action) error {
 	}
 	defer c.Close()
 	g := s.Groups[a.group]
-	if err := (order{epoch: g.Epoch}).run(ctx, c); err != nil {
+	if err := (roleChange{epoch: g.Epoch}).run(ctx, c); err != nil {
 		return err
 	}
 	_, _ = c.Do(ctx, "CONFIG", "REWRITE")
@@ -320,10 +304,8 @@ func (r *run) putBackMaster(ctx context.Context, a action) error {
 	return nil
 }
 
-// beyond says whether an epoch that was read at a server is one that this cluster
-// had not reached then. A promotion of this cluster is in the log before its key is at a
-// server. So it is also before the entry that confirms that this node leads, and has
-// been applied with that entry.
-func (r *run) beyond(ctx context.Context, epoch uint64) bool {
+// isForeignEpoch reports whether an epoch read from a server was set by another cluster. This cluster commits a promotion before it
+// writes the key, so once Confirm has returned, the state includes every epoch that this cluster could have written.
+func (r *run) isForeignEpoch(ctx context.Context, epoch uint64) bool {
 	return r.c.store.Confirm(ctx) == nil && epoch > r.c.store.State().Epoch
 }

@@ -18,16 +18,15 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// holdProxy passes connections on. The first of them on which a word comes is kept back from
-// there on, until it is let go: a slow network.
+// holdProxy is a TCP proxy that delays the first connection that sends a given string, until free is called.
 type holdProxy struct {
 	addr string
-	held chan struct{} // closed when the word has come
-	// free lets it go. It may be called again.
+	held chan struct{} // closed when the string arrives
+	// free releases the connection. It is idempotent.
 	free func()
 }
 
-// waitHeld waits until the word has come.
+// waitHeld waits until a connection is being delayed.
 func (p *holdProxy) waitHeld(tb testing.TB) {
 	tb.Helper()
 	select {
@@ -37,7 +36,7 @@ func (p *holdProxy) waitHeld(tb testing.TB) {
 	}
 }
 
-func newHoldProxy(tb testing.TB, to, word string) *holdProxy {
+func newHoldProxy(tb testing.TB, to, trigger string) *holdProxy {
 	tb.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -53,16 +52,16 @@ func newHoldProxy(tb testing.TB, to, word string) *holdProxy {
 		defer client.Close()
 		server, err := net.Dial("tcp", to)
 		if err != nil {
-			return // it is down
+			return // the server is down
 		}
 		defer server.Close()
 		defer context.AfterFunc(ctx, func() { client.Close(); server.Close() })()
-		all.Go(func() { // the replies
+		all.Go(func() { // copies the replies
 			defer client.Close()
 			copyAll(client, server, nil)
 		})
 		copyAll(server, client, func(data []byte) {
-			if bytes.Contains(data, []byte(word)) {
+			if bytes.Contains(data, []byte(trigger)) {
 				once.Do(func() { close(p.held); <-free })
 			}
 		})
@@ -79,12 +78,12 @@ func newHoldProxy(tb testing.TB, to, word string) *holdProxy {
 	return p
 }
 
-func copyAll(to, from net.Conn, look func([]byte)) {
+func copyAll(to, from net.Conn, inspect func([]byte)) {
 	buf := make([]byte, 4096)
 	for {
 		n, err := from.Read(buf)
-		if n > 0 && look != nil {
-			look(buf[:n])
+		if n > 0 && inspect != nil {
+			inspect(buf[:n])
 		}
 		if n > 0 {
 			if _, werr := to.Write(buf[:n]); werr != nil {
@@ -97,10 +96,9 @@ func copyAll(to, from net.Conn, look func([]byte)) {
 	}
 }
 
-// TestSafetyF3LateOrder: a REPLICAOF of a leader that was replaced arrives after the
-// next leader has promoted that very server. It changes nothing. Without the epoch
-// (the mutant) it wipes the true master.
-func TestSafetyF3LateOrder(t *testing.T) {
+// TestDelayedRoleChangeIsFenced delivers a deposed leader's REPLICAOF after the next leader has promoted the server. It must have
+// no effect; the unfenced mutant wipes the master (SAFETY F3).
+func TestDelayedRoleChangeIsFenced(t *testing.T) {
 	t.Parallel()
 	for _, mutant := range []bool{false, true} {
 		t.Run(fmt.Sprintf("mutant %v", mutant), func(t *testing.T) {
@@ -114,18 +112,18 @@ func TestSafetyF3LateOrder(t *testing.T) {
 			}
 			defer c.Close()
 			late := make(chan error, 1)
-			go func() { // ends with the order; read below
-				o := order{epoch: 10, follow: &redis.Target{Addr: old.Addr}}
+			go func() { // exits when the role change returns
+				o := roleChange{epoch: 10, follow: &redis.Target{Addr: old.Addr}}
 				if !mutant {
 					late <- o.run(t.Context(), c)
 					return
 				}
-				cmds, _ := o.commands() // without the watch
+				cmds, _ := o.commands() // skips WATCH
 				_, err := c.Pipeline(t.Context(), cmds...)
 				late <- err
 			}()
 			proxy.waitHeld(t)
-			if err := giveOrder(t, server, order{epoch: 20}); err != nil {
+			if err := changeRole(t, server, roleChange{epoch: 20}); err != nil {
 				t.Fatal(err)
 			}
 			server.Do(t, "SET", "k", "acknowledged")
@@ -151,7 +149,7 @@ func TestSafetyF3LateOrder(t *testing.T) {
 	}
 }
 
-func giveOrder(tb testing.TB, s *resptest.Server, o order) error {
+func changeRole(tb testing.TB, s *resptest.Server, o roleChange) error {
 	tb.Helper()
 	c, err := redis.Dial(tb.Context(), redis.Target{Addr: s.Addr})
 	if err != nil {
@@ -161,34 +159,34 @@ func giveOrder(tb testing.TB, s *resptest.Server, o order) error {
 	return o.run(tb.Context(), c)
 }
 
-// TestOrders: each server obeys orders of the highest epoch only, also a full one, and
-// one whose key is gone; nothing is sent when leadership can't be confirmed.
-func TestOrders(t *testing.T) {
+// TestRoleChanges checks that servers apply only the highest epoch, also when they are out of memory or lack the key, and that a
+// deposed leader sends nothing.
+func TestRoleChanges(t *testing.T) {
 	t.Parallel()
 	a, b := resptest.StartRedis(t), resptest.StartRedis(t)
-	must := func(what string, s *resptest.Server, o order, want error) {
+	must := func(what string, s *resptest.Server, o roleChange, want error) {
 		t.Helper()
-		if err := giveOrder(t, s, o); !errors.Is(err, want) {
+		if err := changeRole(t, s, o); !errors.Is(err, want) {
 			t.Errorf("%s: got %v, want %v", what, err, want)
 		}
 	}
-	must("promote a", a, order{epoch: 5}, nil)
+	must("promote a", a, roleChange{epoch: 5}, nil)
 	if got := a.Do(t, "GET", fence.GroupKey); got != "5" {
 		t.Errorf("the key is %q", got)
 	}
-	must("an earlier promotion", a, order{epoch: 4}, errFenced)
-	must("an earlier promotion to follow", a, order{epoch: 4, follow: &redis.Target{Addr: b.Addr}}, errFenced)
-	must("the same once more", a, order{epoch: 5}, nil)
-	must("b follows a", b, order{epoch: 5, follow: &redis.Target{Addr: a.Addr}}, nil)
+	must("an earlier promotion", a, roleChange{epoch: 4}, errFenced)
+	must("an earlier promotion to follow", a, roleChange{epoch: 4, follow: &redis.Target{Addr: b.Addr}}, errFenced)
+	must("the same once more", a, roleChange{epoch: 5}, nil)
+	must("b follows a", b, roleChange{epoch: 5, follow: &redis.Target{Addr: a.Addr}}, nil)
 	resptest.WaitFor(t, "the key at b", func() bool { return b.Do(t, "GET", fence.GroupKey) == "5" })
-	must("b has it from a", b, order{epoch: 4, follow: &redis.Target{Addr: a.Addr}}, errFenced)
+	must("b has it from a", b, roleChange{epoch: 4, follow: &redis.Target{Addr: a.Addr}}, errFenced)
 	deposed := errors.New("deposed")
-	must("no leader any more", b, order{epoch: 6, confirm: func(context.Context) error { return deposed }}, deposed)
-	must("nothing was sent then", b, order{epoch: 6, confirm: func(context.Context) error { return deposed }}, errUnsent)
+	must("deposed leader", b, roleChange{epoch: 6, confirm: func(context.Context) error { return deposed }}, deposed)
+	must("nothing was sent then", b, roleChange{epoch: 6, confirm: func(context.Context) error { return deposed }}, errUnsent)
 	a.Do(t, "FLUSHALL")
-	must("the key is gone, which says nothing", a, order{epoch: 5}, nil)
-	must("b is promoted", b, order{epoch: 7}, nil)
-	// Full, and without eviction: what its order is to wipe does not stand in its way.
+	must("missing key", a, roleChange{epoch: 5}, nil)
+	must("b is promoted", b, roleChange{epoch: 7}, nil)
+	// A server that is out of memory must still accept the role change.
 	a.Do(t, "CONFIG", "SET", "maxmemory", "1")
 	table := &memory{Memory: topologytest.New(t)}
 	table.Must(topology.GroupAdd{ID: 1, Servers: []topology.Server{{Addr: b.Addr}, {Addr: a.Addr}}})
@@ -198,10 +196,10 @@ func TestOrders(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if err := r.order(t.Context(), c, 1, redis.Target{Addr: b.Addr}, topology.Credentials{}, 8); err != nil {
+	if err := r.replicateFrom(t.Context(), c, 1, redis.Target{Addr: b.Addr}, topology.Credentials{}, 8); err != nil {
 		t.Errorf("a full server: %v", err)
 	}
-	if limit := a.Setting(t, "maxmemory"); limit != "1" || MustInspect(t, redis.Target{Addr: a.Addr}).Role != redis.RoleReplica {
+	if limit := a.Setting(t, "maxmemory"); limit != "1" || mustInspect(t, redis.Target{Addr: a.Addr}).Role != redis.RoleReplica {
 		t.Errorf("a full server has not obeyed, or has maxmemory %s", limit)
 	}
 }

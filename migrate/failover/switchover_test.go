@@ -7,10 +7,10 @@ import (
 
 func TestFirstGuardRoundKeepsThePassword(t *testing.T) {
 	t.Parallel()
-	followsProcesses(t)
+	needsACL(t)
 	c := newCluster(t, clusterSpec{replicas: 1, asleep: true})
 	r, g := newRun(c.control), c.group()
-	login := r.login(t.Context(), c.State(), g) // what replicas get after a promotion
+	login := r.login(t.Context(), c.State(), g) // the credentials that replicas get after a promotion
 	validAfterRound := func() bool {
 		t.Helper()
 		if err := r.keepGuard(t.Context(), action{group: g.ID, epoch: g.Epoch}); err != nil {

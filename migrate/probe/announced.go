@@ -8,9 +8,9 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Announced returns the host:port under which a group's master lists each replica, by the replica's address in the table.
-// Behind address translation the master sees another host than this node. A connected replica is then recognized by its
-// port, and the result is ":port" unless exactly one of the master's other replicas has that port.
+// Announced returns the host:port under which a group's master lists each replica, keyed by the replica's configured address.
+// Behind NAT, the master sees a different host than this node does. A connected replica is then matched by its port, and the result
+// is ":port" unless exactly one of the master's remaining replicas has that port.
 func Announced(g topology.Group, seen map[string]Health) map[string]string {
 	master := seen[g.Master]
 	names, left := map[string]string{}, slices.Clone(master.Followers)
@@ -42,8 +42,8 @@ func Announced(g topology.Group, seen map[string]Health) map[string]string {
 	return names
 }
 
-// hasPortOf reports whether a master may list a replica with the port of addr. That is the port in its INFO or, if it
-// replicates over a separate TLS port, the one that nodes connect to.
+// hasPortOf reports whether a master may list this replica with the port of addr. That is the port in its INFO or, if it replicates
+// over a separate TLS port, the one that nodes connect to.
 func (h Health) hasPortOf(addr string) bool {
 	_, port, _ := net.SplitHostPort(addr)
 	_, own := h.announced()
@@ -51,7 +51,7 @@ func (h Health) hasPortOf(addr string) bool {
 	return port == own || port == dialed
 }
 
-// announced returns how a replica is known to its master.
+// announced returns the address that a replica announces to its master.
 func (h Health) announced() (ip, port string) {
 	ip, port = h.IP, strconv.Itoa(h.Port)
 	if h.AnnounceIP != "" {

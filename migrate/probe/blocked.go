@@ -7,13 +7,13 @@ import (
 	"time"
 )
 
-// Blocked is the command that kept a server from answering, where the server tells.
+// Blocked describes a command that made a server unresponsive.
 type Blocked struct {
-	// Command is its beginning.
+	// Command is the start of the command, quoted.
 	Command string
-	// Took is how long it ran, or has run so far.
+	// Took is how long the command ran, or has run so far.
 	Took time.Duration
-	// Seen is when this node learned of it.
+	// Seen is when this node detected the command.
 	Seen time.Time
 }
 
@@ -21,22 +21,22 @@ func (b Blocked) String() string {
 	return fmt.Sprintf("%s, which took %s", b.Command, b.Took.Round(10*time.Millisecond))
 }
 
-// slowest is how many entries of a server's slow log are looked at, and commandWords and commandBytes how much of a command
-// is shown: the rest may be data.
+// slowest is the number of slow log entries to read. commandArgs and commandBytes limit how much of a command is shown, because the
+// rest may be user data.
 const (
 	slowest      = "32"
-	commandWords = 2
+	commandArgs  = 2
 	commandBytes = 64
 )
 
-// askBlocked asks a server that did not answer since a moment, and does now, what kept it from that.
-func (w *watch) askBlocked(ctx context.Context, since time.Time) Blocked {
+// querySlowLog returns the slowest command that a server finished after since, when it became unresponsive.
+func (w *watch) querySlowLog(ctx context.Context, since time.Time) Blocked {
 	r, err := w.conn.Do(ctx, "SLOWLOG", "GET", slowest)
 	if err != nil {
 		return Blocked{}
 	}
 	var found Blocked
-	for _, entry := range r.Array { // number, time of its beginning, microseconds, arguments
+	for _, entry := range r.Array { // ID, start time, microseconds, arguments
 		if len(entry.Array) < 4 {
 			continue
 		}
@@ -49,8 +49,9 @@ func (w *watch) askBlocked(ctx context.Context, since time.Time) Blocked {
 	return found
 }
 
-// askRunning asks a server that a function blocks which one it is. Redis tells that from 7.0 on, but not of a script.
-func (w *watch) askRunning(ctx context.Context) Blocked {
+// queryRunningFunction returns the function that is blocking a server. Redis 7.0 and later report this for functions, but not for
+// scripts.
+func (w *watch) queryRunningFunction(ctx context.Context) Blocked {
 	r, err := w.conn.Do(ctx, "FUNCTION", "STATS")
 	if err != nil || len(r.Array) < 2 {
 		return Blocked{}
@@ -71,9 +72,9 @@ func (w *watch) askRunning(ctx context.Context) Blocked {
 	return found
 }
 
-func commandText(words []string) string {
-	text := strings.Join(words[:min(len(words), commandWords)], " ")
-	if len(text) > commandBytes || len(words) > commandWords {
+func commandText(args []string) string {
+	text := strings.Join(args[:min(len(args), commandArgs)], " ")
+	if len(text) > commandBytes || len(args) > commandArgs {
 		text = text[:min(len(text), commandBytes)] + " ..."
 	}
 	return fmt.Sprintf("%q", text)

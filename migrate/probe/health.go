@@ -8,39 +8,38 @@ import (
 	"codis/raftstore/topology"
 )
 
-// State is how a server looks from this node.
+// State is a server's condition as observed by this node.
 //
-//	             answer                       answer
+//	              reply                        reply
 //	Unknown ───────────────► Up │ Loading │ ◄───────── Suspect ──────► Down
 //	   │                     Syncing │ Busy │            ▲   DownFailures  │
 //	   │                     Denied ─────────────────────┘   in a row      │
-//	   └──────────► Suspect      ▲        no answer                        │
-//	    no answer                └─────────────────────────────────────────┘
-//	                                            answer
+//	   └──────────► Suspect      ▲        no reply                         │
+//	    no reply                 └─────────────────────────────────────────┘
+//	                                            reply
 //
-// Any reply is an answer, errors too: -BUSY, -LOADING and -MASTERDOWN come from
-// a process that is alive.
+// Error replies count too: -BUSY, -LOADING and -MASTERDOWN come from a live process.
 type State uint8
 
 const (
-	// StateUnknown: not asked yet.
+	// StateUnknown means that the server has not been probed yet.
 	StateUnknown State = iota
-	// StateUp: it answers and serves what its role lets it serve.
+	// StateUp means that the server responds and serves the commands that its role permits.
 	StateUp
-	// StateLoading: it reads its data from disk, or what its master sent.
+	// StateLoading means that the server is loading data from disk or from its master.
 	StateLoading
-	// StateSyncing: a replica that copies its master's data; what it has is old.
+	// StateSyncing means that a replica is in a full synchronization, so its data is stale.
 	StateSyncing
-	// StateBusy: a script blocks it.
+	// StateBusy means that a script is blocking the server.
 	StateBusy
-	// StateDenied: it answers, but not to us: wrong password, ACL, protected mode, maxclients.
+	// StateDenied means that the server rejects this node, because of its password, ACL, protected mode or maxclients.
 	StateDenied
-	// StateSuspect: it gave no answer, but not often enough to be called down.
+	// StateSuspect means that fewer than DownFailures consecutive probes have failed.
 	StateSuspect
-	// StateDown: it gave no answer DownFailures times in a row.
+	// StateDown means that DownFailures consecutive probes have failed.
 	StateDown
-	// StateHung: the same, but it accepts connections, and Patience.Busy is not over. People are
-	// told that it is busy, since it most often is.
+	// StateHung is like StateDown, but the server accepts connections and Patience.Busy has not elapsed. It is displayed as "busy",
+	// the most common cause.
 	StateHung
 )
 
@@ -53,7 +52,7 @@ func (s State) String() string {
 	return "unknown"
 }
 
-// Alive says that the server's last probe was answered, whatever the answer.
+// Alive reports whether the last probe got a reply, even an error.
 func (s State) Alive() bool {
 	switch s {
 	case StateUp, StateLoading, StateSyncing, StateBusy, StateDenied:
@@ -63,85 +62,75 @@ func (s State) Alive() bool {
 	}
 }
 
-// LagUnknown is the LagBytes of a server whose lag is not known.
+// LagUnknown is the value of LagBytes if the lag cannot be computed.
 const LagUnknown int64 = -1
 
-// Health is what the Prober knows of one server. It is a value: copy it freely.
+// Health is the result of probing one server. It is safe to copy.
 type Health struct {
 	Addr  string
 	State State
-	// Since is when State began.
+	// Since is when the server entered State.
 	Since time.Time
-	// AliveAt is when it last answered anything. At is when the INFO was sent that it
-	// last answered, so Replication is not older. The answer may come late, when the
-	// server has another role by then. Both are zero when there was no answer.
+	// AliveAt is the time of the last reply. At is when the last successful INFO was sent, so Replication is at least that recent.
+	// Both are zero before the first reply.
 	AliveAt, At time.Time
-	// RTT is how long the last answered probe took.
+	// RTT is the round-trip time of the last successful probe.
 	RTT time.Duration
-	// Failures is the number of probes without an answer in a row.
+	// Failures is the number of consecutive probes without a reply.
 	Failures int
-	// Began is when this node began to watch it.
+	// Began is when this node started to probe the server.
 	Began time.Time
-	// RunID is as of the last connection; a process that restarts loses its connections,
-	// so it is not older than the process.
+	// RunID is read on each new connection. A restart closes all connections, so it identifies the current process.
 	RunID string
-	// Capabilities are not older than the process, either, and zero until they are known.
+	// Capabilities describe the current process, and are zero until they have been read.
 	redis.Capabilities
-	// Runs are the processes that were seen there before the present one, oldest
-	// first. It is never modified.
+	// Runs are the earlier processes seen at this address, oldest first. The slice must not be modified.
 	Runs []Run
-	// Copying says that it has begun to copy its master's data and has not been seen
-	// in sync since. Synced is when it was first seen in sync after its last copy.
+	// Copying reports that a full synchronization has started and not yet completed. Synced is when the last one was seen to
+	// complete.
 	Copying bool
 	Synced  time.Time
 	Load
 	redis.Replication
-	// IP is its address as this node sees it. Followers are the replicas that follow it, see
-	// redis.Followers. They are never modified.
+	// IP is the server's IP address as this node sees it. Followers lists its replicas, see redis.Followers, and must not be
+	// modified.
 	IP        string
 	Followers []string
-	// Marks are from its time as a master, oldest first. It is never modified.
+	// Marks were recorded while the server was a master, oldest first. The slice must not be modified.
 	Marks []Mark
-	// asReplica is a mark from when it was last seen as a replica.
+	// asReplica is the mark from the last probe that found a replica.
 	asReplica Mark
-	// still is for how long this node has stood still since AliveAt. It is no silence of
-	// the server.
-	still time.Duration
-	// asked is the earliest time of which the first probe without an answer tells something. A server that is asked seldom
-	// may have been alive for long after AliveAt.
-	asked time.Time
-	// Follows is the address, as it was given to the Prober, of the master that a
-	// replica shares its history with; empty when no watched master has it, or
-	// more than one. Unlike MasterAddr it can be compared with a group's master.
+	// suspended is how long this node itself was suspended since AliveAt. It does not count as downtime.
+	suspended time.Duration
+	// coveredFrom is the earliest time to which the first failed probe applies. A server that is probed rarely may have been alive
+	// long after AliveAt.
+	coveredFrom time.Time
+	// Follows is the configured address of the master whose replication ID this replica has. It is empty unless exactly one probed
+	// master has that ID. Unlike MasterAddr, it can be compared with a group's master.
 	Follows string
-	// LagBytes is how far a replica is behind the master that it follows, in bytes of
-	// the replication stream. It is LagUnknown when that is not known, and 0 on a
-	// master.
+	// LagBytes is a replica's lag in bytes of the replication stream, or LagUnknown. It is 0 for a master.
 	LagBytes int64
-	// CannotPersist says that it refuses writes with MISCONF.
+	// CannotPersist reports that the server rejects writes with MISCONF.
 	CannotPersist bool
-	// Blocked is the last command that kept it from answering, as far as it is known.
+	// Blocked is the last command known to have blocked the server.
 	Blocked Blocked
-	// Contact is how far the last probe came, if there was no answer.
+	// Contact is the outcome of the connection attempt if the last probe failed.
 	Contact Contact
-	// Err is why State is not StateUp; nil when it is.
+	// Err explains a State other than StateUp.
 	Err error
 }
 
-// Load is what a server holds and does. Evicted, Hits, Misses and CPU are counted since its start.
+// Load holds a server's size and activity. Evicted, Hits, Misses and CPU are totals since its start.
 type Load struct {
-	// Keys is the number of clients' keys in all databases, Memory what the server uses, in
-	// bytes; -1 while not known.
+	// Keys is the number of client keys in all databases, and Memory the used memory in bytes. Both are -1 until they are known.
 	Keys, Memory int64
-	// Counted is the part of Memory that maxmemory limits, which is not that of buffers for
-	// replicas and the append-only file.
+	// Counted is the part of Memory that maxmemory limits, which excludes replication and AOF buffers.
 	Counted int64
 	Evicted int64
-	// OpsPerSecond is its own figure, which also counts commands of the cluster. Hits and
-	// Misses are those of reads.
+	// OpsPerSecond includes the cluster's own commands. Hits and Misses count keyspace lookups.
 	OpsPerSecond, Clients, Hits, Misses int64
 	CPU                                 time.Duration
-	// Told is when it was asked for this.
+	// Told is when these values were requested.
 	Told time.Time
 }
 
@@ -150,18 +139,17 @@ func (h Health) Diverged(g topology.Group) bool {
 	return h.Addr != g.Master && h.Rejected > 0 || g.HasDiverged(h.Addr)
 }
 
-// Run is one process of a server, as it was last seen.
+// Run is the last observed state of one server process.
 type Run struct {
 	RunID, ReplID string
 	Offset, Keys  int64
 	At            time.Time
 }
 
-// maxRuns bounds how many earlier processes of one server are remembered.
+// maxRuns is the number of earlier processes that are remembered per server.
 const maxRuns = 8
 
-// Run returns what is known of a process of this server, the present one or an
-// earlier one.
+// Run returns the last observed state of the current or an earlier process of this server.
 func (h Health) Run(runID string) (Run, bool) {
 	if h.RunID == runID && runID != "" {
 		return Run{RunID: h.RunID, ReplID: h.ReplID, Offset: h.Offset, Keys: h.Keys, At: h.At}, true
@@ -174,9 +162,8 @@ func (h Health) Run(runID string) (Run, bool) {
 	return Run{}, false
 }
 
-// Silence returns how long a server has given no answer; 0 when the last probe was
-// answered. If no probe has failed there is no silence, however long ago the last
-// answer was: then it was this node that did not ask.
+// Silence returns how long the server has been unreachable. It is 0 unless the last probe failed, however old the last reply is,
+// because a gap between probes is no evidence of downtime.
 func (h Health) Silence(now time.Time) time.Duration {
 	if h.Failures == 0 {
 		return 0
@@ -185,14 +172,14 @@ func (h Health) Silence(now time.Time) time.Duration {
 	if since.IsZero() {
 		since = h.Began
 	}
-	if h.asked.After(since) {
-		since = h.asked
+	if h.coveredFrom.After(since) {
+		since = h.coveredFrom
 	}
-	return max(0, now.Sub(since)-h.still)
+	return max(0, now.Sub(since)-h.suspended)
 }
 
-// FreshReplica says whether reads of keys of the given master may be sent here:
-// a replica of just this master, in sync, at most maxLag bytes behind it.
+// FreshReplica reports whether the server can serve reads for master: it is an in-sync replica of that master and lags by at most
+// maxLag bytes.
 func (h Health) FreshReplica(master string, maxLag int64) bool {
 	return h.State == StateUp && h.Role == redis.RoleReplica && h.LinkUp && !h.Syncing && h.Rejected == 0 &&
 		master != "" && h.Follows == master &&
@@ -203,43 +190,39 @@ func (h Health) FreshReplica(master string, maxLag int64) bool {
 type observation struct {
 	at  time.Time
 	rtt time.Duration
-	// asked is one interval before the probe, see Health.
-	asked time.Time
-	// still is for how long this node stood still before the probe, while it waited for an
-	// answer.
-	still time.Duration
-	// blocked is the command that keeps the server from answering, or did until now.
+	// coveredFrom is one interval before the probe; see Health.
+	coveredFrom time.Time
+	// suspended is how long this node was suspended while it waited for a reply.
+	suspended time.Duration
+	// blocked is the command that is blocking the server, or did until now.
 	blocked Blocked
-	// contact is how far the probe came without an answer.
+	// contact is the outcome of the connection attempt if there was no reply.
 	contact Contact
-	// err is why there was no answer, or the error that was the answer, if there is a
-	// State for it.
+	// err is the reason why there was no reply, or the error reply that determines state.
 	err error
-	// answer is the state that the answer stands for; StateUnknown when there was no
-	// answer.
-	answer State
-	// ip is the peer's, and followers are those in replication.
+	// state is derived from the reply. It is StateUnknown if there was none.
+	state State
+	// ip is the server's IP address, and followers are the replicas that it lists.
 	ip        string
 	followers []string
-	// replication is nil when INFO was not answered.
+	// replication is nil if INFO failed.
 	replication *redis.Replication
-	// acknowledged is what Config.Acknowledged returned before the probe was
-	// sent.
+	// acknowledged is the result of Config.Acknowledged before the probe was sent.
 	acknowledged uint64
-	// load is nil unless this probe asked for it, and so are the server's maxmemory and policy.
+	// load, maxMemory and policy are set only by a full probe.
 	load      *Load
 	maxMemory int64
 	policy    string
 	sentinels *int
 	// cannotPersist is nil unless this probe sent a PING.
 	cannotPersist *bool
-	// runID is empty unless this probe asked for it, and capabilities nil.
+	// runID and capabilities are set only if this probe queried them.
 	runID        string
 	capabilities *redis.Capabilities
 }
 
-// counted says whether the probe has found the number of keys. While a server loads, keys are still to come.
-func (o observation) counted() bool { return o.load != nil && o.answer == StateUp }
+// counted reports whether the probe has a final key count. The count is incomplete while a server is loading.
+func (o observation) counted() bool { return o.load != nil && o.state == StateUp }
 
 // sent returns when the probe was sent.
 func (o observation) sent() time.Time { return o.at.Add(-o.rtt) }
@@ -252,7 +235,7 @@ func (h Health) restarted(before Health) Health {
 	return h
 }
 
-// differs says whether others have to know soon what has changed. Offsets and other figures change with each probe.
+// differs reports whether a change must be published promptly. It ignores offsets and metrics, which change with every probe.
 func (h Health) differs(before Health) bool {
 	a, b := h.Replication, before.Replication
 	return h.State != before.State || h.RunID != before.RunID || h.Contact != before.Contact || h.Version != before.Version || (a.Rejected > 0) != (b.Rejected > 0) ||
@@ -273,18 +256,17 @@ func (h Health) copied() Health {
 	return h
 }
 
-// after is the state machine: it returns the health after one more observation. It
-// is pure.
+// after is the state transition function: it returns the health after one more observation. It is pure.
 func (h Health) after(o observation, downFailures int, timeouts Patience) Health {
 	next := h
 	next.Err = o.err
-	if o.answer == StateUnknown {
+	if o.state == StateUnknown {
 		if h.Failures == 0 {
-			next.asked = o.asked
+			next.coveredFrom = o.coveredFrom
 		}
 		next.Failures++
 		next.CannotPersist = false
-		next.still += o.still
+		next.suspended += o.suspended
 		next.Contact = o.contact
 		next.State = StateSuspect
 		switch {
@@ -295,8 +277,8 @@ func (h Health) after(o observation, downFailures int, timeouts Patience) Health
 			next.State = StateDown
 		}
 	} else {
-		next.Failures, next.still, next.Contact = 0, 0, ContactNone
-		next.State = o.answer
+		next.Failures, next.suspended, next.Contact = 0, 0, ContactNone
+		next.State = o.state
 		next.AliveAt, next.RTT = o.at, o.rtt
 	}
 	if o.replication != nil {
@@ -304,7 +286,7 @@ func (h Health) after(o observation, downFailures int, timeouts Patience) Health
 		if next.State == StateUp && next.Syncing {
 			next.State = StateSyncing
 		}
-		next = next.copied().marked(o)
+		next = next.copied().withMark(o)
 	}
 	if o.runID != "" {
 		if was := h.RunID; was != "" && was != o.runID {
@@ -337,26 +319,21 @@ func (h Health) after(o observation, downFailures int, timeouts Patience) Health
 	return next
 }
 
-// Mark relates the history of a master to the writes that it has answered. Before a
-// probe was sent, the master had answered Acknowledged writes to this node. The
-// probe found it at Offset. So a server that has the history up to Offset has these
-// writes. Writes that were answered after the last such mark count as lost, so the
-// bound may be too high by the writes between two probes.
+// Mark relates a master's replication offset to the writes that it has acknowledged to this node. The first Acknowledged writes all
+// precede Offset, so a replica that has reached Offset has them. Writes after the last such mark count as lost, so a loss bound can
+// be too high by the writes between two probes.
 type Mark struct {
 	ReplID       string `json:"replid"`
 	Offset       int64  `json:"offset"`
 	Acknowledged uint64 `json:"acknowledged"`
 }
 
-// maxMarks bounds how many marks of a history are kept. So it is also how many
-// probes a replica may be behind.
+// maxMarks is the number of marks kept per replication ID, and thus how many probes a replica may lag for a bound to be known.
 const maxMarks = 16
 
-// marked adds a mark of a master. A new history begins with a mark from before the
-// promotion, if there is one: a replica has answered no writes. The marks of the
-// history before are kept, because a process that restarts has a new history, and
-// its loss is asked for after that.
-func (h Health) marked(o observation) Health {
+// withMark records a mark. The marks for a new replication ID start with one from before the promotion, if possible, because a
+// replica acknowledges no writes. Those for the previous ID are kept, because a restart changes the ID before the loss is computed.
+func (h Health) withMark(o observation) Health {
 	if h.ReplID == "" {
 		return h
 	}

@@ -14,33 +14,33 @@ var t0 = time.Unix(1_700_000_000, 0)
 func at(seconds float64) time.Time { return t0.Add(time.Duration(seconds * float64(time.Second))) }
 
 func TestHealthAfter(t *testing.T) {
-	silent := observation{err: errors.New("no answer")}
-	answer := func(s State) observation { return observation{answer: s} }
-	syncing := observation{answer: StateUp, replication: &redis.Replication{Role: redis.RoleReplica, Syncing: true}}
+	failed := observation{err: errors.New("no answer")}
+	reply := func(s State) observation { return observation{state: s} }
+	syncing := observation{state: StateUp, replication: &redis.Replication{Role: redis.RoleReplica, Syncing: true}}
 
 	for _, tc := range []struct {
 		name     string
-		steps    []observation // one a second, from t0
+		steps    []observation // one per second, from t0
 		want     State
 		since    float64 // seconds
 		failures int
 	}{
 		{"never asked", nil, StateUnknown, -1, 0},
-		{"first answer", []observation{answer(StateUp)}, StateUp, 0, 0},
-		{"stays up", []observation{answer(StateUp), answer(StateUp)}, StateUp, 0, 0},
-		{"first silence", []observation{silent}, StateSuspect, 0, 1},
-		{"one silence", []observation{answer(StateUp), silent}, StateSuspect, 1, 1},
-		{"two silences", []observation{answer(StateUp), silent, silent}, StateDown, 2, 2},
-		{"stays down", []observation{answer(StateUp), silent, silent, silent}, StateDown, 2, 3},
-		{"answer between silences", []observation{answer(StateUp), silent, answer(StateUp), silent}, StateSuspect, 3, 1},
-		{"back from down", []observation{silent, silent, answer(StateUp)}, StateUp, 2, 0},
-		{"busy is alive", []observation{answer(StateUp), answer(StateBusy), answer(StateBusy)}, StateBusy, 1, 0},
-		{"loading is alive", []observation{silent, silent, answer(StateLoading)}, StateLoading, 2, 0},
-		{"denied is alive", []observation{silent, answer(StateDenied)}, StateDenied, 1, 0},
-		{"busy between silences", []observation{silent, answer(StateBusy), silent}, StateSuspect, 2, 1},
-		{"full copy", []observation{answer(StateUp), syncing}, StateSyncing, 1, 0},
-		{"full copy over", []observation{syncing, {answer: StateUp, replication: &redis.Replication{Role: redis.RoleReplica, LinkUp: true}}}, StateUp, 1, 0},
-		{"loading what it copied", []observation{syncing, {answer: StateLoading, replication: &redis.Replication{Syncing: true}}}, StateLoading, 1, 0},
+		{"first answer", []observation{reply(StateUp)}, StateUp, 0, 0},
+		{"stays up", []observation{reply(StateUp), reply(StateUp)}, StateUp, 0, 0},
+		{"first failure", []observation{failed}, StateSuspect, 0, 1},
+		{"one failure", []observation{reply(StateUp), failed}, StateSuspect, 1, 1},
+		{"two failures", []observation{reply(StateUp), failed, failed}, StateDown, 2, 2},
+		{"stays down", []observation{reply(StateUp), failed, failed, failed}, StateDown, 2, 3},
+		{"answer between failures", []observation{reply(StateUp), failed, reply(StateUp), failed}, StateSuspect, 3, 1},
+		{"back from down", []observation{failed, failed, reply(StateUp)}, StateUp, 2, 0},
+		{"busy is alive", []observation{reply(StateUp), reply(StateBusy), reply(StateBusy)}, StateBusy, 1, 0},
+		{"loading is alive", []observation{failed, failed, reply(StateLoading)}, StateLoading, 2, 0},
+		{"denied is alive", []observation{failed, reply(StateDenied)}, StateDenied, 1, 0},
+		{"busy between failures", []observation{failed, reply(StateBusy), failed}, StateSuspect, 2, 1},
+		{"full copy", []observation{reply(StateUp), syncing}, StateSyncing, 1, 0},
+		{"full copy over", []observation{syncing, {state: StateUp, replication: &redis.Replication{Role: redis.RoleReplica, LinkUp: true}}}, StateUp, 1, 0},
+		{"loading what it copied", []observation{syncing, {state: StateLoading, replication: &redis.Replication{Syncing: true}}}, StateLoading, 1, 0},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			var h Health
@@ -61,12 +61,11 @@ func TestHealthAfter(t *testing.T) {
 	}
 }
 
-// What was known stays known while a server can't be asked: a busy master is
-// still a master.
+// TestHealthKeepsFacts checks that the role and version are retained while a server is busy or unreachable.
 func TestHealthKeepsFacts(t *testing.T) {
-	h := Health{}.after(observation{at: at(0), answer: StateUp, runID: "r1", capabilities: &redis.Capabilities{Version: "7.0.15"},
+	h := Health{}.after(observation{at: at(0), state: StateUp, runID: "r1", capabilities: &redis.Capabilities{Version: "7.0.15"},
 		replication: &redis.Replication{Role: redis.RoleMaster, ReplID: "h", Offset: 10}}, 2, Patience{})
-	for i, o := range []observation{{answer: StateBusy}, {err: errors.New("x")}, {err: errors.New("x")}} {
+	for i, o := range []observation{{state: StateBusy}, {err: errors.New("x")}, {err: errors.New("x")}} {
 		o.at = at(float64(i + 1))
 		h = h.after(o, 2, Patience{})
 		if h.Role != redis.RoleMaster || h.Offset != 10 || h.RunID != "r1" || h.Version != "7.0.15" || !h.At.Equal(at(0)) {
@@ -78,9 +77,9 @@ func TestHealthKeepsFacts(t *testing.T) {
 	}
 }
 
-// A late answer tells what the server was when it was asked, or later, and that it lives now.
-func TestLateAnswer(t *testing.T) {
-	h := Health{}.after(observation{at: at(3), rtt: 2 * time.Second, answer: StateUp, replication: &redis.Replication{Role: redis.RoleReplica}}, 2, Patience{})
+// TestLateReply checks that a late reply dates the role to the request, and liveness to the reply.
+func TestLateReply(t *testing.T) {
+	h := Health{}.after(observation{at: at(3), rtt: 2 * time.Second, state: StateUp, replication: &redis.Replication{Role: redis.RoleReplica}}, 2, Patience{})
 	if !h.At.Equal(at(1)) || !h.AliveAt.Equal(at(3)) {
 		t.Errorf("its role is of %v, want 1 s; it was alive at %v, want 3 s", h.At.Sub(t0), h.AliveAt.Sub(t0))
 	}
@@ -106,7 +105,7 @@ func TestFreshReplica(t *testing.T) {
 		{"denied", func(h *Health) { h.State = StateDenied }, false},
 		{"a master", func(h *Health) { h.Role, h.LagBytes = redis.RoleMaster, 0 }, false},
 		{"follows another", func(h *Health) { h.Follows = "x:1" }, false},
-		{"follows nobody known", func(h *Health) { h.Follows = "" }, false},
+		{"follows an unknown master", func(h *Health) { h.Follows = "" }, false},
 		{"not asked yet", func(h *Health) { *h = Health{LagBytes: LagUnknown} }, false},
 	} {
 		h := good
@@ -133,7 +132,7 @@ func TestStateNames(t *testing.T) {
 }
 
 func masterAt(seconds float64, replID string, offset int64) observation {
-	return observation{at: at(seconds), answer: StateUp, replication: &redis.Replication{Role: redis.RoleMaster, ReplID: replID, Offset: offset}}
+	return observation{at: at(seconds), state: StateUp, replication: &redis.Replication{Role: redis.RoleMaster, ReplID: replID, Offset: offset}}
 }
 
 func TestTrackOffsetAt(t *testing.T) {
@@ -146,12 +145,12 @@ func TestTrackOffsetAt(t *testing.T) {
 		{"one observation", []observation{masterAt(0, "a", 100)}, 5, 100},
 		{"at the last", []observation{masterAt(0, "a", 100), masterAt(1, "a", 200)}, 1, 200},
 		{"between", []observation{masterAt(0, "a", 100), masterAt(1, "a", 200)}, 0.5, 150},
-		{"after: goes on as before", []observation{masterAt(0, "a", 100), masterAt(1, "a", 200)}, 1.5, 250},
+		{"after: extrapolated", []observation{masterAt(0, "a", 100), masterAt(1, "a", 200)}, 1.5, 250},
 		{"before", []observation{masterAt(1, "a", 100), masterAt(2, "a", 200)}, 0, 100},
 		{"last two count", []observation{masterAt(0, "a", 0), masterAt(1, "a", 1000), masterAt(2, "a", 1000)}, 3, 1000},
 		{"new history", []observation{masterAt(0, "a", 100), masterAt(1, "b", 300)}, 2, 300},
 		{"went backwards", []observation{masterAt(0, "a", 100), masterAt(1, "a", 50)}, 2, 50},
-		{"silence", []observation{masterAt(0, "a", 100), masterAt(1, "a", 200), {at: at(2)}}, 1, 200},
+		{"a failed probe", []observation{masterAt(0, "a", 100), masterAt(1, "a", 200), {at: at(2)}}, 1, 200},
 		{"no longer a master", []observation{masterAt(0, "a", 100), {at: at(1), replication: &redis.Replication{Role: redis.RoleReplica, ReplID: "a"}}}, 1, 0},
 	} {
 		var tr track
@@ -164,7 +163,7 @@ func TestTrackOffsetAt(t *testing.T) {
 	}
 }
 
-func TestRelate(t *testing.T) {
+func TestComputeLag(t *testing.T) {
 	master := func(addr, replID string, seconds float64, offset int64) (Health, track) {
 		h := Health{Addr: addr, State: StateUp, At: at(seconds), Replication: redis.Replication{Role: redis.RoleMaster, ReplID: replID, Offset: offset}}
 		return h, track{}.after(masterAt(seconds, replID, offset))
@@ -186,7 +185,7 @@ func TestRelate(t *testing.T) {
 	} {
 		healths[h.Addr] = h
 	}
-	relate(healths, tracks, 3*time.Second)
+	computeLag(healths, tracks, 3*time.Second)
 
 	for addr, want := range map[string]struct {
 		follows string
@@ -201,13 +200,12 @@ func TestRelate(t *testing.T) {
 	}
 }
 
-// TestMarks: a bounded number of marks is kept of a master's history, and of the one before,
-// which a process that has restarted no longer tells of.
+// TestMarks checks that a bounded number of marks is kept for the current and the previous replication ID.
 func TestMarks(t *testing.T) {
 	t.Parallel()
 	h := Health{}
 	see := func(role redis.Role, replID string, offset int64, acknowledged uint64) {
-		h = h.after(observation{answer: StateUp, acknowledged: acknowledged, replication: &redis.Replication{Role: role, ReplID: replID, Offset: offset}}, 2, Patience{})
+		h = h.after(observation{state: StateUp, acknowledged: acknowledged, replication: &redis.Replication{Role: role, ReplID: replID, Offset: offset}}, 2, Patience{})
 	}
 	see(redis.RoleMaster, "g", 5, 1)
 	for i := range maxMarks + 3 {
@@ -224,9 +222,9 @@ func TestMarks(t *testing.T) {
 	}
 }
 
-// TestMarksOfAMoment: a master that is killed before it was looked at twice has a mark from
-// before its promotion, if it went on in the history that it had as a replica.
-func TestMarksOfAMoment(t *testing.T) {
+// TestMarkFromBeforePromotion checks that a newly promoted master gets an initial mark only if it continues the stream that it
+// replicated.
+func TestMarkFromBeforePromotion(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		was, now redis.Replication
@@ -239,8 +237,8 @@ func TestMarksOfAMoment(t *testing.T) {
 		"never a copy":  {redis.Replication{Role: redis.RoleReplica, ReplID: "g"}, redis.Replication{Role: redis.RoleMaster, ReplID: "h", Offset: 150}, []Mark{mark("h", 150, 9)}},
 		"no replica ID": {redis.Replication{Role: redis.RoleReplica}, redis.Replication{Role: redis.RoleMaster, ReplID: "h", Offset: 150}, []Mark{mark("h", 150, 9)}},
 	} {
-		h := Health{}.after(observation{answer: StateUp, acknowledged: 7, replication: &tt.was}, 2, Patience{})
-		h = h.after(observation{answer: StateUp, acknowledged: 9, replication: &tt.now}, 2, Patience{})
+		h := Health{}.after(observation{state: StateUp, acknowledged: 7, replication: &tt.was}, 2, Patience{})
+		h = h.after(observation{state: StateUp, acknowledged: 9, replication: &tt.now}, 2, Patience{})
 		if !slices.Equal(h.Marks, tt.want) {
 			t.Errorf("%s: marks %v, want %v", name, h.Marks, tt.want)
 		}

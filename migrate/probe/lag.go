@@ -7,8 +7,7 @@ import (
 	"codis/migrate/redis"
 )
 
-// track has the replication offsets of a master at its last observations, oldest first. They reach back to those of
-// replicas that are asked seldom.
+// track holds a master's recent replication offsets, oldest first. It reaches back far enough for replicas that are probed rarely.
 type track struct {
 	replID  string
 	samples []sample // never modified
@@ -19,7 +18,7 @@ type sample struct {
 	offset int64
 }
 
-// after adds an observation of a master. A new history starts a new track.
+// after adds an observation of a master. A new replication ID starts a new track.
 func (t track) after(o observation) track {
 	if o.replication == nil {
 		return t
@@ -31,7 +30,7 @@ func (t track) after(o observation) track {
 	if o.replication.ReplID != t.replID || now.offset < t.last().offset {
 		return track{replID: o.replication.ReplID, samples: []sample{now}}
 	}
-	t.samples = append(slices.Clone(t.samples[max(0, len(t.samples)-seldom):]), now)
+	t.samples = append(slices.Clone(t.samples[max(0, len(t.samples)-slowFactor):]), now)
 	return t
 }
 
@@ -49,10 +48,8 @@ func (t track) last() sample {
 	return t.samples[len(t.samples)-1]
 }
 
-// offsetAt estimates the offset at a moment, on straight lines through the observations.
-// This is needed because servers are probed at different times within a second, and a
-// second's writes can be more than the lag in question. For a moment before the first
-// observation it returns the offset of that.
+// offsetAt estimates the offset at a given time by linear interpolation. Servers are probed at different moments, and one second of
+// writes can exceed the lag being measured. For a time before the first sample it returns that sample's offset.
 func (t track) offsetAt(at time.Time) int64 {
 	behind, _ := slices.BinarySearchFunc(t.samples, at, func(s sample, at time.Time) int { return s.at.Compare(at) })
 	if behind = min(behind, len(t.samples)-1); behind < 1 {
@@ -66,11 +63,10 @@ func (t track) offsetAt(at time.Time) int64 {
 	return from.offset + int64(float64(at.Sub(from.at))/float64(span)*float64(to.offset-from.offset))
 }
 
-// relate sets Follows and LagBytes of every server from what all of them have said.
-// If a master's observation and the replica's own are more than maxAge apart, there
-// is no lag: writes may have been made that this node can't know of. It is pure.
-func relate(healths map[string]Health, tracks map[string]track, maxAge time.Duration) {
-	masters := make(map[string]string, len(healths)) // replid -> address, "" when two claim it
+// computeLag sets Follows and LagBytes for every server. The lag is unknown if the observations of a replica and its master are
+// more than maxAge apart.
+func computeLag(healths map[string]Health, tracks map[string]track, maxAge time.Duration) {
+	masters := make(map[string]string, len(healths)) // replication ID to address, or "" if two masters have the ID
 	for addr, h := range healths {
 		if h.Role != redis.RoleMaster || h.ReplID == "" {
 			continue

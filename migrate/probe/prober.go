@@ -1,6 +1,6 @@
-// Package probe watches all redis-servers from one node (Prober), and judges from what all voters see whether a server is
-// down (Poll). Reads from replicas, failovers, and what people are shown of servers are based on it. It changes nothing at
-// servers.
+// Package probe detects server failures. A Prober monitors all Redis servers from one node, and Poll.Judge decides from the reports
+// of all voters whether a server is down. Failover, replica reads and status displays use the results. Probes never modify a
+// server.
 package probe
 
 import (
@@ -16,13 +16,12 @@ import (
 	"codis/migrate/redis"
 )
 
-// lagMaxIntervals is how many probe intervals the observations of a replica and its
-// master may be apart. If they are further apart, no lag is computed.
+// lagMaxIntervals is the maximum number of probe intervals between the observations of a replica and its master for which a lag is
+// computed.
 const lagMaxIntervals = 3
 
-// Prober watches servers. One goroutine and one connection per server do the probes,
-// and one goroutine publishes the results as immutable snapshots. Its methods may be
-// called from any goroutine.
+// Prober monitors servers, with one goroutine and one connection each, and publishes the results as immutable snapshots. It is safe
+// for concurrent use.
 type Prober struct {
 	cfg      Config
 	log      *slog.Logger
@@ -30,25 +29,23 @@ type Prober struct {
 	stop     context.CancelFunc
 	wg       sync.WaitGroup
 	snapshot atomic.Pointer[map[string]Health]
-	// interval and timeout are those of cfg, or shorter ones (see SetPace), in
-	// nanoseconds.
+	// interval and timeout are the effective values in nanoseconds. SetPace may make them shorter than those in cfg.
 	interval, timeout atomic.Int64
-	// changed is one-slot: there is something to publish soon. What is not urgent waits for
-	// some more.
+	// changed signals, with capacity one, that a snapshot must be published promptly.
 	changed chan struct{}
 
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the fields below
 	closed bool
-	// timeouts is zero while nobody has set it. Then a server is down after DownFailures.
+	// timeouts is zero until SetPace is called. Until then, only DownFailures decides when a server is down.
 	timeouts Patience
-	// often says which servers are asked often, see SetPace. shown is when people last looked.
-	often   func(addr string) bool
-	shown   time.Time
-	watches map[string]*watch
-	subs    map[chan struct{}]struct{}
+	// frequent selects the servers that are probed at the full rate; see SetPace. shown is the time of the last call to Show.
+	frequent func(addr string) bool
+	shown    time.Time
+	watches  map[string]*watch
+	subs     map[chan struct{}]struct{}
 }
 
-// New starts a prober that watches nothing yet. The caller must call Close.
+// New starts a Prober without servers. The caller must call Close.
 func New(cfg Config) (*Prober, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -70,10 +67,8 @@ func New(cfg Config) (*Prober, error) {
 	return p, nil
 }
 
-// SetServers sets which servers to watch, by address. If an address is there twice,
-// the last target counts. A server that stays keeps its connection, or gets a new
-// one if its credentials have changed. What is known of it is kept in both cases.
-// SetServers does not wait for probes.
+// SetServers sets the servers to probe, without waiting for results. If an address occurs twice, the last target wins. A server
+// that remains keeps its health, and also its connection unless its credentials have changed.
 func (p *Prober) SetServers(targets []redis.Target) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -101,31 +96,30 @@ func (p *Prober) SetServers(targets []redis.Target) {
 	notify(p.changed)
 }
 
-// seldom is how many intervals pass between two probes of a server that this node only shows to people, and shownFor is
-// for how long after that it is asked as often as the others.
+// Servers that this node does not depend on are probed only once per slowFactor intervals, except for shownFor after a call to
+// Show.
 const (
-	seldom   = 10
-	shownFor = 10 * time.Second
+	slowFactor = 10
+	shownFor   = 10 * time.Second
 )
 
-// SetPace says when a server is down, and which servers have to be asked often: nil for all. Probes are then frequent enough
-// to find that out: there are three of them in Patience.Down, of which two may have failed. The others are asked seldom, so
-// that the load of the servers does not grow with the number of nodes.
-func (p *Prober) SetPace(timeouts Patience, often func(addr string) bool) {
+// SetPace sets the failure timeouts, and selects the servers to probe at the full rate; nil selects all. That rate is at least
+// three probes per Patience.Down. Other servers are probed rarely, so that their load does not grow with the number of nodes.
+func (p *Prober) SetPace(timeouts Patience, frequent func(addr string) bool) {
 	p.interval.Store(int64(min(p.cfg.Interval, timeouts.Down/3)))
 	p.timeout.Store(int64(min(p.cfg.Timeout, timeouts.Down/3)))
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.timeouts, p.often = timeouts, often
+	p.timeouts, p.frequent = timeouts, frequent
 	for addr, w := range p.watches {
-		was := w.often
-		if w.often = p.oftenLocked(addr); w.often && !was {
-			notify(w.look)
+		was := w.frequent
+		if w.frequent = p.frequentLocked(addr); w.frequent && !was {
+			notify(w.wake)
 		}
 	}
 }
 
-func (p *Prober) oftenLocked(addr string) bool { return p.often == nil || p.often(addr) }
+func (p *Prober) frequentLocked(addr string) bool { return p.frequent == nil || p.frequent(addr) }
 
 // intervalOf returns the time between two probes of a server.
 func (p *Prober) intervalOf(w *watch) time.Duration {
@@ -136,21 +130,21 @@ func (p *Prober) intervalOf(w *watch) time.Duration {
 
 func (p *Prober) intervalLocked(w *watch, now time.Time) time.Duration {
 	interval, _ := p.pace()
-	if w.often || w.health.State == StateSuspect || now.Sub(p.shown) < shownFor {
+	if w.frequent || w.health.State == StateSuspect || now.Sub(p.shown) < shownFor {
 		return interval
 	}
-	return seldom * interval
+	return slowFactor * interval
 }
 
-// Show is Snapshot for people. While they look, all servers are asked often.
+// Show is like Snapshot, for status displays. It also probes all servers at the full rate for the next ten seconds.
 func (p *Prober) Show() map[string]Health {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
 	if now.Sub(p.shown) >= shownFor {
 		for _, w := range p.watches {
-			if !w.often {
-				notify(w.look)
+			if !w.frequent {
+				notify(w.wake)
 			}
 		}
 	}
@@ -158,13 +152,13 @@ func (p *Prober) Show() map[string]Health {
 	return p.Snapshot()
 }
 
-// Look has servers probed at once. If a probe is under way, another one follows it.
+// Look requests an immediate probe of the servers. If one is in flight, another follows it.
 func (p *Prober) Look(addrs ...string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, addr := range addrs {
 		if w, ok := p.watches[addr]; ok {
-			notify(w.look)
+			notify(w.wake)
 		}
 	}
 }
@@ -174,19 +168,17 @@ func (p *Prober) pace() (interval, timeout time.Duration) {
 }
 
 func (p *Prober) startLocked(t redis.Target, h Health, tr track) {
-	w := &watch{prober: p, target: t, health: h, track: tr, backoff: p.cfg.Interval, look: make(chan struct{}, 1), often: p.oftenLocked(t.Addr)}
+	w := &watch{prober: p, target: t, health: h, track: tr, backoff: p.cfg.Interval, wake: make(chan struct{}, 1), frequent: p.frequentLocked(t.Addr)}
 	ctx, cancel := context.WithCancel(p.ctx)
 	w.cancel = cancel
 	p.watches[t.Addr] = w
 	p.wg.Go(func() { w.run(ctx) })
 }
 
-// Snapshot returns what is known of each watched server, by address. It must not be
-// modified.
+// Snapshot returns the health of each server, by address. The map must not be modified.
 func (p *Prober) Snapshot() map[string]Health { return *p.snapshot.Load() }
 
-// Subscribe returns a channel that holds a value when there is a newer snapshot than
-// the last one read, and a function that ends the subscription.
+// Subscribe returns a channel that is signaled when a new snapshot is available, and a function that cancels the subscription.
 func (p *Prober) Subscribe() (<-chan struct{}, func()) {
 	ch := make(chan struct{}, 1)
 	p.mu.Lock()
@@ -199,8 +191,7 @@ func (p *Prober) Subscribe() (<-chan struct{}, func()) {
 	}
 }
 
-// Close ends all probes and returns after the last goroutine. The last snapshot can
-// still be read. Close may be called more than once.
+// Close stops all probes and waits for their goroutines. The last snapshot remains readable. Close is idempotent.
 func (p *Prober) Close() {
 	p.mu.Lock()
 	p.closed = true
@@ -209,8 +200,7 @@ func (p *Prober) Close() {
 	p.wg.Wait()
 }
 
-// report takes in the outcome of a probe and returns the new health. Outcomes of a
-// watch that was replaced are dropped.
+// report applies the outcome of a probe and returns the new health. It ignores a watch that has been replaced.
 func (p *Prober) report(w *watch, o observation) Health {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -226,11 +216,11 @@ func (p *Prober) report(w *watch, o observation) Health {
 	return w.health
 }
 
-// publish makes snapshots: at most one per PublishEvery when a server has changed, and one in
-// ten times as long in any case, for offsets and other figures.
+// publish creates snapshots: at most one per PublishEvery after a state change, and one per ten such periods for offsets and
+// metrics.
 func (p *Prober) publish() {
-	figures := time.NewTicker(10 * p.cfg.PublishEvery)
-	defer figures.Stop()
+	metrics := time.NewTicker(10 * p.cfg.PublishEvery)
+	defer metrics.Stop()
 	pause := time.NewTimer(0)
 	defer pause.Stop()
 	for {
@@ -243,7 +233,7 @@ func (p *Prober) publish() {
 		case <-p.ctx.Done():
 			return
 		case <-p.changed:
-		case <-figures.C:
+		case <-metrics.C:
 		}
 		p.publishOnce()
 		pause.Reset(p.cfg.PublishEvery)
@@ -262,14 +252,14 @@ func (p *Prober) publishOnce() {
 	subs := maps.Clone(p.subs)
 	p.mu.Unlock()
 
-	relate(healths, tracks, lagMaxIntervals*max(interval, p.cfg.Interval))
+	computeLag(healths, tracks, lagMaxIntervals*max(interval, p.cfg.Interval))
 	p.snapshot.Store(&healths)
 	for ch := range subs {
 		notify(ch)
 	}
 }
 
-// notify fills a one-slot channel without ever waiting for its reader.
+// notify signals a channel of capacity one without blocking.
 func notify(ch chan struct{}) {
 	select {
 	case ch <- struct{}{}:
@@ -277,32 +267,27 @@ func notify(ch chan struct{}) {
 	}
 }
 
-// Config says how servers are watched.
+// Config holds the settings of a Prober.
 type Config struct {
 	// Name is the name of the connections in CLIENT LIST.
 	Name string
-	// Interval is the time between two probes of one server, Timeout the longest
-	// that a dial or a probe may take.
+	// Interval is the time between two probes of one server. Timeout bounds a dial or a probe.
 	Interval, Timeout time.Duration
-	// DownFailures is how many probes in a row must get no answer before a server
-	// counts as down.
+	// DownFailures is the number of consecutive failed probes after which a server is down.
 	DownFailures int
-	// MaxBackoff is the longest time between two attempts to connect to a server that
-	// is down or denies access. The first attempts are Interval apart; then the time
-	// doubles.
+	// MaxBackoff is the maximum delay between attempts to connect to a server that is down or denies access. The delay starts at
+	// Interval and doubles.
 	MaxBackoff time.Duration
-	// PublishEvery is the shortest time between two snapshots: changes of hundreds of
-	// servers share one, instead of each making its own.
+	// PublishEvery is the minimum interval between two snapshots, so that simultaneous changes of many servers share one.
 	PublishEvery time.Duration
-	// Acknowledged returns how many writes a server has answered to this node. The
-	// server has carried out all of them. It is nil if nobody counts. Several
-	// goroutines call it at the same time, and it must not block.
+	// Acknowledged returns the number of writes that a server has acknowledged to this node. It may be nil. It is called
+	// concurrently and must not block.
 	Acknowledged func(addr string) uint64
-	// Logger gets one line for each change of a server's state; nil means none.
+	// Logger receives a line for each state change of a server. It may be nil.
 	Logger *slog.Logger
 }
 
-// DefaultConfig probes each server each second.
+// DefaultConfig returns a Config that probes each server once per second.
 func DefaultConfig() Config {
 	return Config{
 		Name:         "codis-probe",
@@ -314,7 +299,7 @@ func DefaultConfig() Config {
 	}
 }
 
-// Validate returns what is wrong, and changes nothing.
+// Validate returns all problems of the configuration as one error.
 func (c Config) Validate() error {
 	var errs []error
 	for _, d := range []struct {

@@ -12,38 +12,35 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Vote is what a voter with a lease has reported: the servers that do not answer it.
+// Vote is one voter's report of the servers that it cannot reach.
 type Vote struct {
 	Node string
 	Down []Down
 }
 
-// Poll is the votes of one moment.
+// Poll is a snapshot of the voters' reports.
 type Poll struct {
-	// Voters is how many voters the cluster has, whether they vote here or not.
+	// Voters is the total number of voters, including those without a report.
 	Voters int
-	// Votes are those of voters that have a lease and have reported to this leader.
+	// Votes are the reports from voters that hold a lease from this leader.
 	Votes []Vote
 }
 
-// suspectFactor limits how long a voter may be suspected to be cut off itself,
-// because most masters fell silent to it at once. The limit is this many times
-// down-after. No condition may keep a group without a master for ever (SAFETY F7).
+// suspectFactor limits how long, in multiples of down-after, a voter that lost most masters simultaneously is ignored as probably
+// partitioned. No condition may leave a group without a master forever (SAFETY F7).
 const suspectFactor = 10
 
-// Judgment is what a poll says of one server.
+// Judgment is the result of Poll.Judge for one server.
 type Judgment struct {
-	// Down says that the server is down according to a majority of all voters, each with a
-	// lease, or that its port refuses all voters.
+	// Down reports that a majority of all voters cannot reach the server, or that it refuses connections from all of them.
 	Down bool
-	// Say is how many voters say so, and Needed is the majority.
+	// Say is the number of voters that report the server down, and Needed the size of a majority.
 	Say, Needed int
-	// Suspect are the voters that say so, but to which most masters fell silent at
-	// once. They may be cut off themselves, and do not count.
+	// Suspect lists the voters that are ignored because they lost most masters simultaneously and may be partitioned.
 	Suspect []string
 }
 
-// String returns the judgment in words for people.
+// String describes the judgment for operators.
 func (v Judgment) String() string {
 	text := fmt.Sprintf("%d of the %d required voters report it down", v.Say, v.Needed)
 	if len(v.Suspect) > 0 {
@@ -52,17 +49,16 @@ func (v Judgment) String() string {
 	return text
 }
 
-// Judge says whether a server is down. masters are the masters of all groups with
-// slots. It is pure.
+// Judge decides whether a server is down. masters lists the masters of all groups that own slots. It is pure.
 func (p Poll) Judge(addr string, masters []string, timeouts Patience) Judgment {
 	v := Judgment{Needed: p.Voters/2 + 1}
 	refused := 0
 	for _, vote := range p.Votes {
 		d := vote.of(addr)
-		if d.Contact == ContactRefused && d.silence() >= timeouts.refused() {
+		if d.Contact == ContactRefused && d.downtime() >= timeouts.refusalGrace() {
 			refused++
 		}
-		if d.silence() < timeouts.with(d.Contact) {
+		if d.downtime() < timeouts.timeoutFor(d.Contact) {
 			continue
 		}
 		if d.Contact == ContactNone && vote.suspect(masters, timeouts.Down) {
@@ -76,7 +72,7 @@ func (p Poll) Judge(addr string, masters []string, timeouts Patience) Judgment {
 	return v
 }
 
-// of returns what a vote says of a server; the zero Down when it answers.
+// of returns the vote's entry for a server, or the zero Down if the server is reachable.
 func (v Vote) of(addr string) Down {
 	for _, d := range v.Down {
 		if d.Addr == addr {
@@ -86,88 +82,87 @@ func (v Vote) of(addr string) Down {
 	return Down{}
 }
 
-// suspect says whether most masters, and more than one, have recently become unreachable
-// for this voter. Half of down-after is enough here: servers that die together are
-// not found silent at the same moment.
+// suspect reports whether this voter has recently lost contact with most masters, and with more than one. Half of down-after
+// suffices, because simultaneous failures are not detected at the same moment.
 func (v Vote) suspect(masters []string, downAfter time.Duration) bool {
-	silent := 0
+	unreachable := 0
 	for _, addr := range masters {
 		d := v.of(addr)
-		if s := d.silence(); d.Contact == ContactNone && s >= downAfter/2 && s < suspectFactor*downAfter {
-			silent++
+		if s := d.downtime(); d.Contact == ContactNone && s >= downAfter/2 && s < suspectFactor*downAfter {
+			unreachable++
 		}
 	}
-	return silent > 1 && 2*silent > len(masters)
+	return unreachable > 1 && 2*unreachable > len(masters)
 }
 
-// Contact is how far a probe comes that gets no answer.
+// Contact is the outcome of the connection attempt of a failed probe.
 type Contact string
 
 const (
-	// ContactNone: nothing comes back. The host is gone, or the network to it.
+	// ContactNone means that the attempt timed out, so the host or the network is down.
 	ContactNone Contact = ""
-	// ContactRefused: the host refuses the connection, so there is no process.
+	// ContactRefused means that the host refused the connection, so no process is listening.
 	ContactRefused Contact = "refused"
-	// ContactAccepted: the host accepts the connection, so there is a process, which is busy or hangs.
+	// ContactAccepted means that the connection was accepted, so the process is busy or hung.
 	ContactAccepted Contact = "accepted"
 )
 
-// Patience is how long a server may give no answer before it is down.
+// Patience holds the timeouts after which an unresponsive server is down.
 type Patience struct {
-	// Down is for servers that accept no connection, Busy for those that do.
+	// Down applies to servers that accept no connection, and Busy to those that do.
 	Down, Busy time.Duration
 }
 
-// PatienceOf returns the cluster's settings.
+// PatienceOf returns the timeouts from the down-after and busy-after settings.
 func PatienceOf(s topology.Settings) Patience {
 	return Patience{Down: s.Duration("down-after"), Busy: s.Duration("busy-after")}
 }
 
-func (p Patience) with(c Contact) time.Duration {
+func (p Patience) timeoutFor(c Contact) time.Duration {
 	if c == ContactAccepted {
 		return max(p.Down, p.Busy)
 	}
 	return p.Down
 }
 
-// refused is how long a server's port may refuse all voters. A process that is started again at once needs less.
-func (p Patience) refused() time.Duration { return p.Down / 2 }
+// refusalGrace is how long every voter may get "connection refused" before the server counts as down. It is enough for an immediate
+// restart.
+func (p Patience) refusalGrace() time.Duration { return p.Down / 2 }
 
-// Down is a server that does not answer a node.
+// Down describes a server that a node cannot reach.
 type Down struct {
 	Addr string `json:"addr"`
-	// RunID is that of the process that was last heard.
+	// RunID is the run ID of the last process that replied.
 	RunID string `json:"run_id"`
-	// MS is for how long it has been silent, in milliseconds.
+	// MS is how long the server has been unreachable, in milliseconds.
 	MS int64 `json:"ms"`
-	// Contact is how far the node's last probe came.
+	// Contact is the outcome of the node's last connection attempt.
 	Contact Contact `json:"contact,omitempty"`
 }
 
-func (d Down) silence() time.Duration { return time.Duration(d.MS) * time.Millisecond }
+func (d Down) downtime() time.Duration { return time.Duration(d.MS) * time.Millisecond }
 
-// maxDown bounds a report. The longest silences are kept.
+// maxDown is the maximum number of servers in a report. Those with the longest downtime are kept.
 const maxDown = 300
 
-// Silent lists the servers that have been silent for at least that long. It is pure.
+// Silent returns the servers that have been unreachable for atLeast or longer. It is pure.
 func Silent(seen map[string]Health, now time.Time, atLeast time.Duration) []Down {
 	var list []Down
 	for addr, h := range seen {
-		if silence := h.Silence(now); silence > 0 && silence >= atLeast {
-			list = append(list, Down{Addr: addr, RunID: h.RunID, MS: silence.Milliseconds(), Contact: h.Contact})
+		if downtime := h.Silence(now); downtime > 0 && downtime >= atLeast {
+			list = append(list, Down{Addr: addr, RunID: h.RunID, MS: downtime.Milliseconds(), Contact: h.Contact})
 		}
 	}
 	slices.SortFunc(list, func(a, b Down) int { return cmp.Or(cmp.Compare(b.MS, a.MS), cmp.Compare(a.Addr, b.Addr)) })
 	return list[:min(len(list), maxDown)]
 }
 
-// WatchDown runs until ctx ends. It calls crossed whenever a server has become down in this
-// node's eyes, or its port has refused for long enough to matter, or it answers again after
-// that. It calls timeouts before each check. Both are called on this goroutine.
+// WatchDown calls crossed whenever a server exceeds a failure timeout on this node, or recovers afterwards. It calls timeouts
+// before each check. Both run on the caller's goroutine. It returns when ctx is done.
 func (p *Prober) WatchDown(ctx context.Context, timeouts func() Patience, crossed func()) {
 	changed, cancel := p.Subscribe()
 	defer cancel()
-	known := map[string]time.Duration{} // the limits that servers have crossed
+	known := map[string]time.Duration{} // the longest timeout that each server has exceeded
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -181,14 +176,14 @@ func (p *Prober) WatchDown(ctx context.Context, timeouts func() Patience, crosse
 		over := map[string]time.Duration{}
 		next := time.Minute
 		for addr, h := range p.Snapshot() {
-			silence := h.Silence(now)
-			for _, limit := range []time.Duration{limits.refused(), limits.with(h.Contact)} {
+			downtime := h.Silence(now)
+			for _, limit := range []time.Duration{limits.refusalGrace(), limits.timeoutFor(h.Contact)} {
 				switch {
-				case silence == 0 || limit == limits.refused() && h.Contact != ContactRefused:
-				case silence >= limit:
+				case downtime == 0 || limit == limits.refusalGrace() && h.Contact != ContactRefused:
+				case downtime >= limit:
 					over[addr] = limit
 				default:
-					next = min(next, limit-silence)
+					next = min(next, limit-downtime)
 				}
 			}
 		}

@@ -6,18 +6,18 @@ import (
 	"time"
 )
 
-// saw makes a vote: name, and the silent servers with their seconds.
-func saw(node string, silent ...any) Vote {
+// vote builds a node's vote from pairs of an address and its downtime in seconds.
+func vote(node string, pairs ...any) Vote {
 	v := Vote{Node: node}
-	for i := 0; i < len(silent); i += 2 {
-		v.Down = append(v.Down, Down{Addr: silent[i].(string), MS: int64(silent[i+1].(float64) * 1000)})
+	for i := 0; i < len(pairs); i += 2 {
+		v.Down = append(v.Down, Down{Addr: pairs[i].(string), MS: int64(pairs[i+1].(float64) * 1000)})
 	}
 	return v
 }
 
-// TestSafetyF1Judge: a majority of all voters, each of them under lease and not
-// suspected to be cut off itself, makes a server down.
-func TestSafetyF1Judge(t *testing.T) {
+// TestMajorityDecidesThatServerIsDown checks that only a majority of all voters counts, excluding those that may be partitioned
+// (SAFETY F1).
+func TestMajorityDecidesThatServerIsDown(t *testing.T) {
 	t.Parallel()
 	two, four := []string{"a", "b"}, []string{"a", "b", "c", "d"}
 	for _, tc := range []struct {
@@ -28,25 +28,25 @@ func TestSafetyF1Judge(t *testing.T) {
 		say     int
 		suspect string
 	}{
-		{"nobody votes", Poll{3, nil}, two, false, 0, "[]"},
-		{"nobody misses it", Poll{3, []Vote{saw("n1"), saw("n2"), saw("n3")}}, two, false, 0, "[]"},
-		{"one of three", Poll{3, []Vote{saw("n1", "a", 9.0), saw("n2"), saw("n3")}}, two, false, 1, "[]"},
-		{"two of three", Poll{3, []Vote{saw("n1", "a", 9.0), saw("n2", "a", 3.0)}}, two, true, 2, "[]"},
-		{"two of three, one too short", Poll{3, []Vote{saw("n1", "a", 9.0), saw("n2", "a", 2.9)}}, two, false, 1, "[]"},
-		{"all that are under lease are no majority", Poll{5, []Vote{saw("n1", "a", 9.0), saw("n2", "a", 9.0)}}, two, false, 2, "[]"},
-		{"three of five", Poll{5, []Vote{saw("n1", "a", 9.0), saw("n2", "a", 9.0), saw("n3", "a", 9.0)}}, two, true, 3, "[]"},
-		{"two of four", Poll{4, []Vote{saw("n1", "a", 9.0), saw("n2", "a", 9.0)}}, two, false, 2, "[]"},
-		{"one alone", Poll{1, []Vote{saw("n1", "a", 3.0)}}, []string{"a"}, true, 1, "[]"},
-		{"another server", Poll{1, []Vote{saw("n1", "b", 3.0)}}, two, false, 0, "[]"},
-		{"half of the masters", Poll{1, []Vote{saw("n1", "a", 3.0, "b", 3.0)}}, four, true, 1, "[]"},
-		{"most masters at once", Poll{1, []Vote{saw("n1", "a", 3.0, "b", 3.0, "c", 3.0)}}, four, false, 0, "[n1]"},
-		{"both masters at once", Poll{1, []Vote{saw("n1", "a", 3.0, "b", 1.6)}}, two, false, 0, "[n1]"},
-		{"the other only hiccups", Poll{1, []Vote{saw("n1", "a", 3.0, "b", 1.4)}}, two, true, 1, "[]"},
-		{"the other is long dead", Poll{1, []Vote{saw("n1", "a", 3.0, "b", 30.0)}}, two, true, 1, "[]"},
-		{"suspected for long enough", Poll{1, []Vote{saw("n1", "a", 30.0, "b", 30.0)}}, two, true, 1, "[]"},
-		{"one voter is cut off", Poll{3, []Vote{saw("n1", "a", 3.0, "b", 3.0), saw("n2", "a", 3.0), saw("n3", "a", 3.0)}}, two, true, 2, "[n1]"},
-		{"one cut off, one sees it dead", Poll{3, []Vote{saw("n1", "a", 3.0, "b", 3.0), saw("n2", "a", 3.0), saw("n3")}}, two, false, 1, "[n1]"},
-		{"replicas are no masters", Poll{1, []Vote{saw("n1", "a", 3.0, "x", 3.0, "y", 3.0, "z", 3.0)}}, four, true, 1, "[]"},
+		{"no votes", Poll{3, nil}, two, false, 0, "[]"},
+		{"no voter reports it", Poll{3, []Vote{vote("n1"), vote("n2"), vote("n3")}}, two, false, 0, "[]"},
+		{"one of three", Poll{3, []Vote{vote("n1", "a", 9.0), vote("n2"), vote("n3")}}, two, false, 1, "[]"},
+		{"two of three", Poll{3, []Vote{vote("n1", "a", 9.0), vote("n2", "a", 3.0)}}, two, true, 2, "[]"},
+		{"two of three, one too short", Poll{3, []Vote{vote("n1", "a", 9.0), vote("n2", "a", 2.9)}}, two, false, 1, "[]"},
+		{"all that are under lease are no majority", Poll{5, []Vote{vote("n1", "a", 9.0), vote("n2", "a", 9.0)}}, two, false, 2, "[]"},
+		{"three of five", Poll{5, []Vote{vote("n1", "a", 9.0), vote("n2", "a", 9.0), vote("n3", "a", 9.0)}}, two, true, 3, "[]"},
+		{"two of four", Poll{4, []Vote{vote("n1", "a", 9.0), vote("n2", "a", 9.0)}}, two, false, 2, "[]"},
+		{"one alone", Poll{1, []Vote{vote("n1", "a", 3.0)}}, []string{"a"}, true, 1, "[]"},
+		{"another server", Poll{1, []Vote{vote("n1", "b", 3.0)}}, two, false, 0, "[]"},
+		{"half of the masters", Poll{1, []Vote{vote("n1", "a", 3.0, "b", 3.0)}}, four, true, 1, "[]"},
+		{"most masters simultaneously", Poll{1, []Vote{vote("n1", "a", 3.0, "b", 3.0, "c", 3.0)}}, four, false, 0, "[n1]"},
+		{"both masters simultaneously", Poll{1, []Vote{vote("n1", "a", 3.0, "b", 1.6)}}, two, false, 0, "[n1]"},
+		{"the other only hiccups", Poll{1, []Vote{vote("n1", "a", 3.0, "b", 1.4)}}, two, true, 1, "[]"},
+		{"the other is long dead", Poll{1, []Vote{vote("n1", "a", 3.0, "b", 30.0)}}, two, true, 1, "[]"},
+		{"suspected for long enough", Poll{1, []Vote{vote("n1", "a", 30.0, "b", 30.0)}}, two, true, 1, "[]"},
+		{"one voter is cut off", Poll{3, []Vote{vote("n1", "a", 3.0, "b", 3.0), vote("n2", "a", 3.0), vote("n3", "a", 3.0)}}, two, true, 2, "[n1]"},
+		{"one cut off, one sees it dead", Poll{3, []Vote{vote("n1", "a", 3.0, "b", 3.0), vote("n2", "a", 3.0), vote("n3")}}, two, false, 1, "[n1]"},
+		{"replicas are no masters", Poll{1, []Vote{vote("n1", "a", 3.0, "x", 3.0, "y", 3.0, "z", 3.0)}}, four, true, 1, "[]"},
 	} {
 		got := tc.poll.Judge("a", tc.masters, Patience{Down: 3 * time.Second})
 		if got.Down != tc.down || got.Say != tc.say || fmt.Sprint(got.Suspect) != tc.suspect {
@@ -55,10 +55,10 @@ func TestSafetyF1Judge(t *testing.T) {
 	}
 }
 
-// TestJudgeByContact: who still accepts connections gets more time, and whose port refuses all voters less.
+// TestJudgeByContact checks that a server that accepts connections gets more time, and one that refuses all voters less.
 func TestJudgeByContact(t *testing.T) {
 	t.Parallel()
-	patience := Patience{Down: 3 * time.Second, Busy: 15 * time.Second}
+	timeouts := Patience{Down: 3 * time.Second, Busy: 15 * time.Second}
 	saw := func(contact Contact, seconds ...float64) Poll {
 		p := Poll{Voters: 3}
 		for i, s := range seconds {
@@ -77,36 +77,35 @@ func TestJudgeByContact(t *testing.T) {
 		"dead to all for 1.5 s":             {saw(ContactRefused, 1.5, 1.6, 1.7), true},
 		"dead to all for a moment":          {saw(ContactRefused, 1.5, 1.4, 1.7), false},
 		"all masters are gone to the nodes": {saw(ContactNone, 3, 3, 3), false},
-		"nobody votes":                      {Poll{}, false},
+		"no votes":                          {Poll{}, false},
 	} {
-		if got := tc.poll.Judge("a", []string{"a", "b"}, patience); got.Down != tc.want {
+		if got := tc.poll.Judge("a", []string{"a", "b"}, timeouts); got.Down != tc.want {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
 }
 
-// TestSilenceOfANodeThatStoodStill: that time does not count until the next answer.
-func TestSilenceOfANodeThatStoodStill(t *testing.T) {
+func TestSuspensionIsNotDowntime(t *testing.T) {
 	t.Parallel()
-	h := Health{}.after(observation{at: at(0), answer: StateUp}, 2, Patience{})
-	h = h.after(observation{at: at(5), still: 4 * time.Second}, 2, Patience{})
+	h := Health{}.after(observation{at: at(0), state: StateUp}, 2, Patience{})
+	h = h.after(observation{at: at(5), suspended: 4 * time.Second}, 2, Patience{})
 	if got := h.Silence(at(6)); got != 2*time.Second {
-		t.Errorf("silent for %v, want 2s", got)
+		t.Errorf("down for %v, want 2s", got)
 	}
-	h = h.after(observation{at: at(7), answer: StateUp}, 2, Patience{}).after(observation{at: at(9)}, 2, Patience{})
+	h = h.after(observation{at: at(7), state: StateUp}, 2, Patience{}).after(observation{at: at(9)}, 2, Patience{})
 	if got := h.Silence(at(10)); got != 3*time.Second {
-		t.Errorf("later silent for %v, want 3s", got)
+		t.Errorf("later down for %v, want 3s", got)
 	}
 }
 
-func TestSilent(t *testing.T) {
+func TestListUnreachableServers(t *testing.T) {
 	t.Parallel()
 	seen := map[string]Health{
 		"up":     {Addr: "up", State: StateUp, AliveAt: at(0)},
 		"short":  {Addr: "short", State: StateSuspect, AliveAt: at(9), Failures: 1, RunID: "s"},
 		"long":   {Addr: "long", State: StateDown, AliveAt: at(2), Failures: 5, RunID: "l"},
 		"never":  {Addr: "never", State: StateDown, Began: at(5), Failures: 5},
-		"asleep": {Addr: "asleep", State: StateUp, AliveAt: at(1)}, // it was not asked: this node slept
+		"asleep": {Addr: "asleep", State: StateUp, AliveAt: at(1)}, // not probed, because this node was suspended
 	}
 	got := fmt.Sprint(Silent(seen, at(10), 3*time.Second))
 	if want := "[{long l 8000 } {never  5000 }]"; got != want {

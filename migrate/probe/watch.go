@@ -16,39 +16,35 @@ import (
 	"codis/router/secure"
 )
 
-// watch is the Prober's view of one server. Only run uses conn and backoff. The
-// Prober's mutex guards health, track and often.
+// watch probes one server. The Prober's mutex guards health, track and frequent; only run uses the other mutable fields.
 type watch struct {
-	prober *Prober
-	target redis.Target
-	cancel context.CancelFunc
-	look   chan struct{} // one-slot: probe now
-	health Health
-	track  track
-	often  bool // see SetPace
+	prober   *Prober
+	target   redis.Target
+	cancel   context.CancelFunc
+	wake     chan struct{} // requests an immediate probe
+	health   Health
+	track    track
+	frequent bool // see SetPace
 
 	conn  *resp.Client
-	fresh bool // the run ID was not read on conn yet
-	// capable says that the capabilities were read on conn.
+	fresh bool // the run ID has not been read on conn yet
+	// capable reports whether the capabilities have been read on conn.
 	capable bool
-	probes  int // on conn
-	// uncounted says that the number of keys was not read on conn yet.
+	probes  int // sent on conn
+	// uncounted reports that the key count has not been read on conn yet.
 	uncounted bool
-	// master says that the last probe found a master.
+	// master reports whether the last probe found a master.
 	master bool
-	// steady says that the last probe found the server up.
+	// steady reports whether the last probe found the server up.
 	steady  bool
 	backoff time.Duration
-	// stuck is when the server began to give no answer, or to say that it is busy, though it has connections; zero while it
-	// answers.
+	// stuck is when the server became hung or busy. It is zero while the server responds normally.
 	stuck time.Time
 }
 
-// run probes until ctx ends. It begins at a random moment and then keeps its rhythm.
-// That spreads the probes of many servers, and of many nodes at one server, over the
-// interval.
+// run probes the server until ctx is done. A random initial delay spreads the probes of many servers and nodes over the interval.
 func (w *watch) run(ctx context.Context) {
-	defer w.hangUp()
+	defer w.disconnect()
 	interval, _ := w.prober.pace()
 	timer := time.NewTimer(rand.N(interval))
 	defer timer.Stop()
@@ -57,7 +53,7 @@ func (w *watch) run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-w.look:
+		case <-w.wake:
 		case <-timer.C:
 		}
 		start := time.Now()
@@ -75,10 +71,8 @@ func (w *watch) run(ctx context.Context) {
 	}
 }
 
-// log logs a change of state. Only what a person may have to act on is a warning,
-// and its end is an Info line. Other changes can go on for ever: a replica that its
-// master refuses goes from up to syncing and back, and a slow server becomes suspect
-// again and again.
+// log logs a state change. Only states that may need an operator are warnings, and recovery from them is logged as info. Other
+// transitions can repeat indefinitely, for example for a slow server or a rejected replica.
 func (w *watch) log(ctx context.Context, h Health, was State) {
 	bad := func(s State) bool { return s == StateDown || s == StateDenied }
 	level := slog.LevelDebug
@@ -95,8 +89,7 @@ func (w *watch) log(ctx context.Context, h Health, was State) {
 	w.prober.log.Log(ctx, level, "server state changed", args...)
 }
 
-// pause is the time to the next probe: the rest of the interval, or the dial
-// back-off for a server that is down or denies us.
+// pause returns the delay until the next probe: the rest of the interval, or a backoff if the server is down or denies access.
 func (w *watch) pause(s State, spent time.Duration) time.Duration {
 	interval, _ := w.prober.pace()
 	if s != StateDown && s != StateHung && s != StateDenied {
@@ -104,37 +97,34 @@ func (w *watch) pause(s State, spent time.Duration) time.Duration {
 		interval = w.prober.intervalOf(w)
 		return max(interval-spent, interval/10)
 	}
-	// Up to a tenth less, so that many nodes do not dial a returning server at once.
+	// Jitter keeps many nodes from dialing a returning server simultaneously.
 	d := w.backoff - rand.N(w.backoff/10+1)
 	w.backoff = min(2*w.backoff, w.prober.cfg.MaxBackoff)
 	return d
 }
 
-// probe asks the server how it is. A timer ends each attempt in time. If one without
-// an answer has taken longer, it was this node that stood still, perhaps together with
-// the server, as on one host that is busy. That says nothing of the server, so it is
-// asked again.
+// probe probes the server once. If a failed attempt overran its timeout, this node was suspended, perhaps together with the server
+// on an overloaded host. The result is then meaningless, so the attempt is repeated.
 func (w *watch) probe(ctx context.Context) observation {
 	interval, timeout := w.prober.pace()
 	begin := time.Now()
 	o := w.attempt(ctx, timeout)
-	if took := time.Since(begin); o.answer == StateUnknown && took > timeout+timeout/4 && ctx.Err() == nil {
+	if took := time.Since(begin); o.state == StateUnknown && took > timeout+timeout/4 && ctx.Err() == nil {
 		o = w.attempt(ctx, timeout)
-		o.still = took
+		o.suspended = took
 	}
-	o.asked = begin.Add(-interval)
+	o.coveredFrom = begin.Add(-interval)
 	return o
 }
 
-// attempt is one round trip. If there is no connection, it connects first.
+// attempt performs one round trip, dialing first if necessary.
 func (w *watch) attempt(ctx context.Context, timeout time.Duration) observation {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	kept := w.conn != nil
 	o := w.try(ctx)
 	if kept && w.conn == nil && ctx.Err() == nil && !timedOut(o.err) {
-		// A connection that was closed between probes (timeout setting, CLIENT KILL, a
-		// quick restart) says little. A new one says more.
+		// The connection may have been closed between probes by an idle timeout, CLIENT KILL or a quick restart, so try a new one.
 		o = w.try(ctx)
 	}
 	return o
@@ -150,26 +140,25 @@ func (w *watch) try(ctx context.Context) observation {
 			return o
 		}
 	}
-	q := w.questions()
+	q := w.queries()
 	cmds := make([][]string, len(q))
 	for i := range q {
 		cmds[i] = q[i].args
 	}
 	acknowledged := uint64(0)
 	if count := w.prober.cfg.Acknowledged; count != nil {
-		acknowledged = count(w.target.Addr) // before the probe is sent, see Mark
+		acknowledged = count(w.target.Addr) // before the probe is sent; see Mark
 	}
 	sent := time.Now()
 	replies, err := w.conn.Pipeline(ctx, cmds...)
 	o := observation{at: time.Now(), acknowledged: acknowledged, ip: w.conn.IP()}
 	o.rtt = o.at.Sub(sent)
 	if err != nil || len(replies) != len(cmds) {
-		// After a timeout the late reply would be taken for that of the next request. So
-		// the connection can't be used again.
-		w.hangUp()
+		// After a timeout, the late reply would be mistaken for that of the next request, so the connection cannot be reused.
+		w.disconnect()
 		o.contact, o.err = contactOf(err), redis.Explain(w.target.Addr, err)
 		if o.contact == ContactAccepted {
-			w.gotStuck(sent)
+			w.markStuck(sent)
 		}
 		return o
 	}
@@ -179,31 +168,30 @@ func (w *watch) try(ctx context.Context) observation {
 	if o.load != nil {
 		o.load.Told = sent
 	}
-	if o.answer == StateUp && (!w.capable || w.probes%capabilitiesEvery == 0) {
+	if o.state == StateUp && (!w.capable || w.probes%capabilitiesEvery == 0) {
 		caps, err := redis.AskCapabilities(ctx, w.conn)
 		if err != nil {
-			w.hangUp()
-			return o // the server is up, whatever this means
+			w.disconnect()
+			return o // the server is up regardless
 		}
 		o.capabilities, w.capable = &caps, true
 	}
 	switch {
-	case o.answer == StateBusy:
-		w.gotStuck(sent)
-		o.blocked = w.askRunning(ctx)
-	case o.answer == StateUp && !w.stuck.IsZero():
-		o.blocked, w.stuck = w.askBlocked(ctx, w.stuck), time.Time{}
+	case o.state == StateBusy:
+		w.markStuck(sent)
+		o.blocked = w.queryRunningFunction(ctx)
+	case o.state == StateUp && !w.stuck.IsZero():
+		o.blocked, w.stuck = w.querySlowLog(ctx, w.stuck), time.Time{}
 	}
 	w.probes++
 	w.fresh, w.uncounted = w.fresh && o.runID == "", w.uncounted && !o.counted()
-	if o.answer == StateDenied {
-		w.hangUp()
+	if o.state == StateDenied {
+		w.disconnect()
 	}
 	return o
 }
 
-// dial connects and logs in. If that fails, the observation is the outcome of the
-// probe.
+// dial connects and authenticates. On failure, it returns the outcome of the probe.
 func (w *watch) dial(ctx context.Context) (observation, bool) {
 	cfg := w.prober.cfg
 	_, timeout := w.prober.pace()
@@ -213,28 +201,28 @@ func (w *watch) dial(ctx context.Context) (observation, bool) {
 	})
 	if err != nil {
 		o := observation{at: time.Now(), contact: contactOf(err)}
-		o.answer, o.err = answerOf(w.target.Addr, err)
+		o.state, o.err = stateOf(w.target.Addr, err)
 		return o, false
 	}
 	w.conn, w.fresh, w.capable, w.uncounted, w.probes = c, true, false, true, 0
 	return observation{}, true
 }
 
-func (w *watch) gotStuck(at time.Time) {
+func (w *watch) markStuck(at time.Time) {
 	if w.stuck.IsZero() {
 		w.stuck = at
 	}
 }
 
-func (w *watch) hangUp() {
+func (w *watch) disconnect() {
 	if w.conn != nil {
 		w.conn.Close()
 		w.conn = nil
 	}
 }
 
-// contactOf returns how far a probe has come that ended with an error. As long as nobody has reset a connection, a process
-// has it. If its host is gone, the next attempt to connect shows that.
+// contactOf classifies the error of a failed probe. An established connection counts as accepted; if the host is down, the next
+// dial shows that.
 func contactOf(err error) Contact {
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED):
@@ -245,12 +233,11 @@ func contactOf(err error) Contact {
 	return ContactAccepted
 }
 
-// answerOf returns the state that an error stands for, and the error in words. The
-// state is StateUnknown if the server has not answered.
-func answerOf(addr string, err error) (State, error) {
+// stateOf returns the state that an error implies, and a user-facing error. The state is StateUnknown if the server did not reply.
+func stateOf(addr string, err error) (State, error) {
 	reason := redis.Explain(addr, err)
 	if errors.Is(err, secure.ErrCertificate) || errors.Is(err, secure.ErrPlain) || secure.Refused(err) {
-		return StateDenied, reason // another master would not mend that
+		return StateDenied, reason // a failover would not fix this
 	}
 	if se := (*resp.ServerError)(nil); !errors.As(err, &se) {
 		return StateUnknown, reason
@@ -265,54 +252,53 @@ func answerOf(addr string, err error) (State, error) {
 	}
 }
 
-// figuresEvery says that one of so many frequent probes asks for more than the replication: what the server holds and does, and
-// whether it serves commands.
-const figuresEvery = 5
+// fullProbeEvery is the number of probes between two that also read the server's load and send PING.
+const fullProbeEvery = 5
 
-// capabilitiesEvery says that one of so many probes asks again what the server can do: somebody may have set it anew.
+// capabilitiesEvery is the number of probes after which the capabilities are read again, because the configuration may have
+// changed.
 const capabilitiesEvery = 300
 
-// question is one command of a probe, and who reads its reply.
-type question struct {
+// query is one command of a probe and the function that reads its reply.
+type query struct {
 	args []string
 	read func(o *observation, addr string, r resp.Reply)
 }
 
-// questions returns the questions of the next probe. INFO says most and is read
-// first. The error of PING is read after it, since it may say better why the server
-// serves nothing.
-func (w *watch) questions() []question {
+// queries returns the commands of the next probe. PING is read after INFO, because its error is more specific about why the server
+// cannot serve commands.
+func (w *watch) queries() []query {
 	interval, _ := w.prober.pace()
-	full := w.fresh || w.uncounted || w.probes%figuresEvery == 0 || w.prober.intervalOf(w) > interval
-	q := []question{{[]string{"INFO", "replication"}, (*observation).readReplication}}
+	full := w.fresh || w.uncounted || w.probes%fullProbeEvery == 0 || w.prober.intervalOf(w) > interval
+	q := []query{{[]string{"INFO", "replication"}, (*observation).readReplication}}
 	if full {
-		q = []question{{[]string{"INFO"}, (*observation).readAll}, {fence.CountPermanent(), (*observation).readReserved}}
+		q = []query{{[]string{"INFO"}, (*observation).readAll}, {fence.CountPermanent(), (*observation).readReserved}}
 	} else if !w.master {
 		q[0].args = []string{"INFO"} // for Replication.Rejected
 	}
-	if !w.steady || w.probes%figuresEvery == 0 {
-		q = append(q, question{[]string{"PING"}, (*observation).readPing})
+	if !w.steady || w.probes%fullProbeEvery == 0 {
+		q = append(q, query{[]string{"PING"}, (*observation).readPing})
 	}
-	if w.probes%figuresEvery == 0 {
-		q = append(q, question{redis.AskSentinels, (*observation).readSentinels})
+	if w.probes%fullProbeEvery == 0 {
+		q = append(q, query{redis.AskSentinels, (*observation).readSentinels})
 	}
 	return q
 }
 
 func (o *observation) readReplication(addr string, r resp.Reply) { o.readInfo(addr, r) }
 
-// readInfo reads what both forms of INFO have, and returns all fields.
+// readInfo reads the replication fields, which both forms of INFO include, and returns all fields.
 func (o *observation) readInfo(addr string, r resp.Reply) resp.Info {
 	if err := r.Err(); err != nil {
-		// INFO is answered while loading and without a master. So an error means that
-		// the server refuses this node, or that a script blocks it for everyone.
-		o.answer, o.err = answerOf(addr, err)
+		// INFO works while a server is loading or has lost its master, so an error means that access is denied or a script is
+		// blocking it.
+		o.state, o.err = stateOf(addr, err)
 		return nil
 	}
 	info := resp.ParseInfo(r.Text())
 	found := redis.ParseReplication(info)
 	o.replication, o.followers = &found, redis.Followers(info)
-	o.answer = StateUp
+	o.state = StateUp
 	return info
 }
 
@@ -333,7 +319,7 @@ func (o *observation) readAll(addr string, r resp.Reply) {
 	o.load, o.maxMemory, o.policy = &load, info.Int("maxmemory"), info["maxmemory_policy"]
 }
 
-// seconds reads a number of seconds with a fraction; 0 if it is none.
+// seconds parses a fractional number of seconds. It returns 0 for invalid input.
 func seconds(text string) time.Duration {
 	n, err := strconv.ParseFloat(text, 64)
 	if err != nil {
@@ -346,10 +332,9 @@ func (o *observation) readPing(addr string, r resp.Reply) {
 	se := (*resp.ServerError)(nil)
 	o.cannotPersist = new(errors.As(r.Err(), &se) && se.Code == "MISCONF")
 	if err := r.Err(); err != nil && o.replication != nil {
-		// Only an error that stops other commands, too, counts. LinkUp covers
-		// -MASTERDOWN, and a PING that is forbidden or renamed means nothing.
-		if answer, reason := answerOf(addr, err); answer == StateLoading || answer == StateBusy {
-			o.answer, o.err = answer, reason
+		// Only errors that affect other commands count. LinkUp covers -MASTERDOWN, and a forbidden or renamed PING is irrelevant.
+		if state, reason := stateOf(addr, err); state == StateLoading || state == StateBusy {
+			o.state, o.err = state, reason
 		}
 	}
 }

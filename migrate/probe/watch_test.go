@@ -33,12 +33,12 @@ func TestProberReplicas(t *testing.T) {
 	if h := p.Snapshot()[m.Addr]; h.State != probe.StateUp || h.Role != redis.RoleMaster || h.LagBytes != 0 {
 		t.Errorf("got %+v", h)
 	}
-	// Its master is not watched: nothing is known of how far behind it is.
+	// Its master is not probed, so its lag is unknown.
 	if h := probetest.WaitState(t, p, stray.Addr, probe.StateUp); !h.LinkUp || h.Follows != "" || h.LagBytes != probe.LagUnknown {
 		t.Errorf("got %+v", h)
 	}
 
-	// A replica that stops reading falls behind; its master's offset goes on.
+	// A paused replica falls behind, and then catches up.
 	big := strings.Repeat("x", 1<<20)
 	r.Pause(t)
 	probetest.WaitState(t, p, r.Addr, probe.StateDown)
@@ -50,25 +50,25 @@ func TestProberReplicas(t *testing.T) {
 		return h.Offset > 4<<20 && h.FreshReplica(m.Addr, 100)
 	})
 
-	// The master goes: the link breaks, and no read may go there.
+	// When the master dies, the link breaks and the replica must not serve reads.
 	m.Kill()
 	probetest.WaitState(t, p, m.Addr, probe.StateDown)
 	probetest.Wait(t, p, r.Addr, "a broken link", func(h probe.Health) bool { return h.State == probe.StateUp && !h.LinkUp })
-	// It comes back empty, under another run id and history.
+	// The master restarts empty, with a new run ID and replication ID.
 	before := p.Snapshot()[m.Addr].RunID
 	m.Restart(t)
 	probetest.Wait(t, p, m.Addr, "another run id", func(h probe.Health) bool { return h.State == probe.StateUp && h.RunID != before })
 	probetest.Wait(t, p, r.Addr, "a new link", func(h probe.Health) bool { return h.FreshReplica(m.Addr, 100) })
 
-	// Another master for the replica: it is fresh, but not for this group.
+	// A replica of another master is not fresh for this group.
 	p.SetServers([]redis.Target{target(m), target(r), target(other)})
 	r.Do(t, "REPLICAOF", "127.0.0.1", fmt.Sprint(other.Port))
 	h = probetest.Wait(t, p, r.Addr, "its new master", func(h probe.Health) bool { return h.Follows == other.Addr })
 	if h.FreshReplica(m.Addr, 1<<30) {
-		t.Errorf("got %+v: it does not follow %s any more", h, m.Addr)
+		t.Errorf("got %+v: it no longer follows %s", h, m.Addr)
 	}
 	if _, ok := p.Snapshot()[stray.Addr]; ok {
-		t.Error("a server that is not watched any more is in the snapshot")
+		t.Error("a server that is no longer probed is in the snapshot")
 	}
 }
 
@@ -102,14 +102,14 @@ func TestProberBusy(t *testing.T) {
 	probetest.WaitState(t, p, s.Addr, probe.StateUp)
 	c := s.Client(t)
 	ended := make(chan struct{})
-	go func() { // ends with SCRIPT KILL below
+	go func() { // exits after SCRIPT KILL below
 		defer close(ended)
 		_, _ = c.Do(context.WithoutCancel(t.Context()), "EVAL", "while true do end", "0")
 	}()
 	if h := probetest.WaitState(t, p, s.Addr, probe.StateBusy); h.Role != redis.RoleMaster || !errors.Is(h.Err, redis.ErrBusy) {
 		t.Errorf("got %+v", h)
 	}
-	// Also who meets it busy, on a first connection, takes it for alive.
+	// A prober that first connects while the server is busy also treats it as alive.
 	p2 := probetest.New(t, probetest.Quick(), target(s))
 	probetest.WaitState(t, p2, s.Addr, probe.StateBusy)
 	s.Do(t, "SCRIPT", "KILL")
@@ -118,8 +118,8 @@ func TestProberBusy(t *testing.T) {
 	probetest.Wait(t, p2, s.Addr, "run id", func(h probe.Health) bool { return h.State == probe.StateUp && h.RunID != "" })
 }
 
-// TestHung: who accepts connections is busy for a time of its own, who refuses them is down at once, and so is whose host is
-// gone. A server that was blocked says by what.
+// TestHung checks that a server that accepts connections is reported as hung, with the blocking command, while a dead or
+// unreachable one is down.
 func TestHung(t *testing.T) {
 	t.Parallel()
 	busy, dead, gone := resptest.StartRedis(t, "--slowlog-log-slower-than", "100000"), resptest.StartRedis(t), resptest.StartRedis(t)
@@ -132,7 +132,7 @@ func TestHung(t *testing.T) {
 	dead.Kill()
 	client := busy.Client(t)
 	blocked := make(chan error, 1)
-	go func() { // ends with the script
+	go func() { // exits with the script
 		_, err := client.Do(context.Background(), "EVAL", "local t=redis.call('TIME')[1]+0 while redis.call('TIME')[1]-t<3 do end", "1", "secret-key")
 		blocked <- err
 	}()
@@ -166,10 +166,9 @@ func TestProberLogin(t *testing.T) {
 	}
 }
 
-// SAFETY F.1: -BUSY, -LOADING, -MASTERDOWN are signs of life, and so is every
-// other answer. Of fakes, since a real server loads only for as long as it must;
-// TestProberBusy has the real -BUSY.
-func TestSafetyF1SignsOfLife(t *testing.T) {
+// TestAnyReplyMeansAlive covers SAFETY F1. It uses fakes, because a real server cannot be kept loading; TestProberBusy covers a
+// real -BUSY.
+func TestAnyReplyMeansAlive(t *testing.T) {
 	t.Parallel()
 	replica := []string{"role:slave", "master_host:127.0.0.1", "master_port:1", "master_link_status:down", "master_replid:a"}
 	for _, tc := range []struct {
@@ -203,8 +202,8 @@ func TestSafetyF1SignsOfLife(t *testing.T) {
 	}
 }
 
-// A connection that the server closes between two probes is not a failure.
-func TestProberKeepsUpOverHangUps(t *testing.T) {
+// TestClosedConnectionIsNoFailure checks that the server may close the connection between two probes.
+func TestClosedConnectionIsNoFailure(t *testing.T) {
 	t.Parallel()
 	f := resptest.FakeInfo(t, "+PONG\r\n", "role:master", "master_replid:a")
 	p := probetest.New(t, probetest.Quick(), redis.Target{Addr: f.Addr})
@@ -219,16 +218,16 @@ func TestProberKeepsUpOverHangUps(t *testing.T) {
 	}
 }
 
-// A probe in the middle of which this node stood still says nothing of the server.
-func TestProberStoodStill(t *testing.T) {
+// TestSuspendedProbeIsRepeated checks that a probe during which this node was suspended does not count as a failure.
+func TestSuspendedProbeIsRepeated(t *testing.T) {
 	t.Parallel()
 	f := resptest.FakeInfo(t, "+PONG\r\n", "role:master", "master_replid:a")
 	var still atomic.Bool
 	cfg := probetest.Quick()
 	cfg.Timeout = 300 * time.Millisecond
-	cfg.Acknowledged = func(string) uint64 { // called within the probe
+	cfg.Acknowledged = func(string) uint64 { // called during the probe
 		if still.CompareAndSwap(true, false) {
-			time.Sleep(2 * cfg.Timeout) // as a virtual machine whose host is busy
+			time.Sleep(2 * cfg.Timeout) // simulates a stalled virtual machine
 		}
 		return 0
 	}
@@ -250,25 +249,25 @@ func TestProberBacksOff(t *testing.T) {
 	begin := time.Now()
 	p := probetest.New(t, cfg, redis.Target{Addr: f.Addr})
 	probetest.WaitState(t, p, f.Addr, probe.StateDenied)
-	time.Sleep(300 * time.Millisecond) // what is counted is what happens in a time
-	// 10, 20, 40, 80, 160 ms: 6 or 7 probes of 4 commands, where 30 would be without back-off.
+	time.Sleep(300 * time.Millisecond) // the test counts probes over a period
+	// Delays of 10, 20, 40, 80 and 160 ms give 6 or 7 probes of 4 commands, instead of 30 without backoff.
 	n, took := dials.Load()/4, time.Since(begin)
 	if n > int64(took/cfg.Interval)/3 {
 		t.Errorf("got %d probes in %v", n, took)
 	}
 }
 
-// Serial: it looks at all goroutines of the process.
+// TestCloseLeavesNothing is not parallel, because it inspects all goroutines of the process.
 func TestCloseLeavesNothing(t *testing.T) {
 	resptest.CheckLeaks(t)
 	s := resptest.StartRedis(t)
 	hung := resptest.StartRedis(t)
 	targets := []redis.Target{target(s), target(hung), {Addr: "127.0.0.1:1"}}
-	for i := range 100 { // nothing listens there
+	for i := range 100 { // nothing listens on these ports
 		targets = append(targets, redis.Target{Addr: fmt.Sprint("127.0.0.1:", 2+i), Auth: topology.Credentials{Password: "p"}})
 	}
 	cfg := probetest.Quick()
-	cfg.Timeout = time.Minute // Close may not wait for it
+	cfg.Timeout = time.Minute // Close must not wait for this
 	p := probetest.New(t, cfg, targets...)
 	probetest.WaitState(t, p, hung.Addr, probe.StateUp)
 	hung.Pause(t)
@@ -335,8 +334,8 @@ func withPassword(s *resptest.Server, user, password string) redis.Target {
 	return redis.Target{Addr: s.Addr, Auth: topology.Credentials{User: user, Password: password}}
 }
 
-// TestSeldom: what a node does not use costs the servers little, until people look at it.
-func TestSeldom(t *testing.T) {
+// TestUnusedServersAreProbedRarely checks the reduced rate, and that Show restores the full one.
+func TestUnusedServersAreProbedRarely(t *testing.T) {
 	t.Parallel()
 	used, other := resptest.StartRedis(t), resptest.StartRedis(t)
 	cfg := probetest.Quick()
@@ -344,28 +343,28 @@ func TestSeldom(t *testing.T) {
 	p.SetPace(probe.Patience{Down: time.Minute}, func(addr string) bool { return addr == used.Addr })
 	p.SetServers([]redis.Target{target(used), target(other)})
 	for _, s := range []*resptest.Server{used, other} {
-		probetest.Wait(t, p, s.Addr, "the first look", func(h probe.Health) bool { return h.Version != "" })
+		probetest.Wait(t, p, s.Addr, "the first probe", func(h probe.Health) bool { return h.Version != "" })
 	}
-	asked := func(s *resptest.Server) int64 {
+	commands := func(s *resptest.Server) int64 {
 		return resp.ParseInfo(s.Do(t, "INFO", "stats")).Int("total_commands_processed")
 	}
-	often, seldom := asked(used), asked(other)
-	time.Sleep(time.Second) // what is counted is over time
-	often, seldom = asked(used)-often, asked(other)-seldom
-	if seldom == 0 || 5*seldom > often {
-		t.Errorf("%d commands in a second, and %d at a server that is only shown", often, seldom)
+	frequent, rare := commands(used), commands(other)
+	time.Sleep(time.Second) // the test counts commands over a period
+	frequent, rare = commands(used)-frequent, commands(other)-rare
+	if rare == 0 || 5*rare > frequent {
+		t.Errorf("%d commands in a second, and %d at a server that is only shown", frequent, rare)
 	}
 	var last time.Time
-	probetest.Wait(t, p, other.Addr, "two looks in a row while people look", func(h probe.Health) bool {
+	probetest.Wait(t, p, other.Addr, "two probes at the full rate", func(h probe.Health) bool {
 		p.Show()
 		gap := h.At.Sub(last)
 		last = h.At
-		return gap > 0 && gap < 5*cfg.Interval // where it was ten
+		return gap > 0 && gap < 5*cfg.Interval // the reduced rate is one per ten intervals
 	})
 }
 
-// TestSeldomSilence: a server that was not asked for long has not been silent for long when it gives no answer.
-func TestSeldomSilence(t *testing.T) {
+// TestDowntimeExcludesUnprobedTime checks that the gap before a rare probe does not count as downtime.
+func TestDowntimeExcludesUnprobedTime(t *testing.T) {
 	t.Parallel()
 	s := resptest.StartRedis(t)
 	cfg := probetest.Quick()
@@ -374,13 +373,13 @@ func TestSeldomSilence(t *testing.T) {
 	p.SetPace(probe.Patience{Down: time.Minute}, func(string) bool { return false })
 	p.SetServers([]redis.Target{target(s)})
 	probetest.WaitState(t, p, s.Addr, probe.StateUp)
-	time.Sleep(5 * cfg.Interval) // nobody asks it
+	time.Sleep(5 * cfg.Interval) // lets time pass without a probe
 	killed := time.Now()
 	s.Kill()
 	p.Look(s.Addr)
-	h := probetest.Wait(t, p, s.Addr, "silence", func(h probe.Health) bool { return h.Failures > 0 })
+	h := probetest.Wait(t, p, s.Addr, "a failed probe", func(h probe.Health) bool { return h.Failures > 0 })
 	now := time.Now()
-	if silence, most := h.Silence(now), now.Sub(killed)+cfg.Interval; silence > most {
-		t.Errorf("silent for %v, while it was killed %v ago", silence, now.Sub(killed))
+	if downtime, most := h.Silence(now), now.Sub(killed)+cfg.Interval; downtime > most {
+		t.Errorf("down for %v, while it was killed %v ago", downtime, now.Sub(killed))
 	}
 }

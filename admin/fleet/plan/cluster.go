@@ -1,5 +1,5 @@
-// Package plan decides where managed servers run and which steps lead there. It is pure: package fleet describes the
-// cluster, executes the steps of Next, and uses Simulate for dry runs and to refuse what cannot fit.
+// Package plan decides where managed servers run, and computes the steps toward that layout. It is pure: package fleet describes
+// the cluster, executes the steps from Next, and uses Simulate for dry runs and to reject layouts that do not fit.
 package plan
 
 import (
@@ -17,7 +17,7 @@ type Cluster struct {
 	Replicas, Durability int
 	// Rebalance means that the slots are not distributed yet.
 	Rebalance bool
-	// SpreadServers and SpreadMasters permit moves that only improve the balance.
+	// SpreadServers and SpreadMasters permit steps that only improve the balance.
 	SpreadServers, SpreadMasters bool
 }
 
@@ -39,7 +39,7 @@ type Group struct {
 	Master string
 	// Servers are in the order of their creation.
 	Servers []Server
-	// Problem is why the group must be left alone, such as an unreachable master.
+	// Problem is why the group must not be changed, such as an unreachable master.
 	Problem string
 	// Empty groups have no slots, so their full syncs cost nothing.
 	Empty bool
@@ -49,7 +49,7 @@ type Group struct {
 	Unfit map[int]bool
 }
 
-// NoMachine is the Machine of a server that no node supervises any more.
+// NoMachine is the Machine of a server that no node supervises.
 const NoMachine = -1
 
 // Server is a server of a group.
@@ -72,17 +72,17 @@ type Server struct {
 type State uint8
 
 const (
-	// Starting: its node has not started it yet.
+	// Starting means that the server's node has not started it yet.
 	Starting State = iota
-	// Started: it runs, but is not in its group yet.
+	// Started means that the server is running but not yet in its group.
 	Started
-	// Syncing: it is restarting, loading or in its first full sync.
+	// Syncing means that the server is restarting, loading, or in its first full sync.
 	Syncing
-	// Ready: it is the master, or connected and caught up.
+	// Ready means that the server is the master, or a replica that is in sync.
 	Ready
-	// Behind: it responds, but is not caught up.
+	// Behind means that the server responds but is not in sync.
 	Behind
-	// Unavailable: it is down or does not respond.
+	// Unavailable means that the server is down or unreachable.
 	Unavailable
 )
 
@@ -112,7 +112,7 @@ const (
 	DeleteGroup
 )
 
-// Step is one change.
+// Step is one change to the cluster.
 type Step struct {
 	Action         Action
 	Group, Machine int
@@ -135,11 +135,11 @@ func (c Cluster) Describe(s Step) string {
 // Spreading is the purpose of a switchover that only improves the balance.
 const Spreading = "spreading the masters"
 
-// SwitchoverPurpose says why Next has planned a Promote step for a group.
+// SwitchoverPurpose returns the reason why Next has planned a Promote step for a group.
 func (c Cluster) SwitchoverPurpose(group int) string {
 	g := c.Groups[slices.IndexFunc(c.Groups, func(g Group) bool { return g.ID == group })]
 	switch master := g.server(g.Master); {
-	case master == nil: // external
+	case master == nil: // an external master
 	case master.Machine != NoMachine && c.Machines[master.Machine].Drained:
 		return "draining " + c.name(master.Machine)
 	case master.Leaving:

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// Round is what can be done now. The cluster has converged if all fields are empty.
+// Round is the result of Next. The cluster has converged if all fields are empty.
 type Round struct {
 	Steps []Step
 	// Waiting describes conditions that are expected to pass.
@@ -21,11 +21,11 @@ func (r Round) Converged() bool { return len(r.Steps)+len(r.Waiting)+len(r.NoRoo
 type planner struct {
 	Cluster
 	Round
-	// used and masters count by machine.
+	// used and masters count the servers and the masters on each machine.
 	used, masters []int
 	// syncing is set while a full sync of a group with slots is in progress or planned.
 	syncing bool
-	// restarting is the group whose turn it is in a rolling restart.
+	// restarting is the ID of the current group of a rolling restart.
 	restarting int
 }
 
@@ -154,14 +154,14 @@ func (p *planner) successor(g *Group, state State) (best *Server) {
 	return best
 }
 
-// grow adds servers: all at once to an empty group, otherwise one at a time in the whole cluster.
+// grow adds servers: all together for an empty group, and otherwise one at a time across the cluster.
 func (p *planner) grow(g *Group, missing int) {
 	if !g.Empty {
 		if s := g.find(func(s Server) bool { return s.State < Ready }); s != nil {
 			p.wait(g, s)
 		}
 		if p.syncing {
-			return // the group that syncs has a step or waits
+			return // the syncing group already has a step or a wait
 		}
 		missing = 1
 	}
@@ -183,7 +183,7 @@ func (p *planner) create(g *Group, machine int, replaces string) {
 	p.syncing = p.syncing || !g.Empty
 }
 
-// restart restarts the replicas of a complete group, and then turns its master into one.
+// restart restarts the replicas of a complete group, and then demotes its master so that it can be restarted too.
 func (p *planner) restart(g *Group) {
 	next := g.find(func(s Server) bool { return outdated(s) && s.State == Behind })
 	if next == nil {

@@ -61,8 +61,8 @@ func (p *planner) place(g *Group) int {
 	return best
 }
 
-// makeRoom helps a group that is already on every machine with room. It searches breadth-first for a chain of moves that
-// frees a place elsewhere, and starts the move at the chain's free end.
+// makeRoom handles a group that already has a server on every machine with free capacity. It searches breadth-first for a chain of
+// server relocations that frees capacity on another machine, and plans the first one.
 func (p *planner) makeRoom() {
 	var queue []int
 	seen := make([]bool, len(p.Machines))

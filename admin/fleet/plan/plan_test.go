@@ -191,7 +191,7 @@ func disturb(c *Cluster, random *rand.Rand) bool {
 	return false
 }
 
-// TestArbitraryStates combines failures and requests freely. The leader must neither panic, nor loop, nor call it done.
+// TestArbitraryStates combines random failures and requests. The planner must not panic, loop, or report convergence too early.
 func TestArbitraryStates(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(20000) {
@@ -255,7 +255,7 @@ func TestGroupWithoutConfirmedMasterIsLeftAlone(t *testing.T) {
 	}
 }
 
-func TestRefusalSaysWhatIsMissing(t *testing.T) {
+func TestRefusalNamesTheShortage(t *testing.T) {
 	t.Parallel()
 	c := newCluster(9, 9)
 	c.Machines[1].Problem = "unreachable"

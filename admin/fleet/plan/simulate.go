@@ -10,8 +10,8 @@ import (
 // maxSteps bounds the work of one simulation.
 const maxSteps = 50_000
 
-// Simulate returns all steps until the cluster has converged, assuming that each succeeds and that unavailable servers
-// return. Its error says what is missing if the layout does not fit. It does not modify c.
+// Simulate returns all steps until the cluster has converged, assuming that each succeeds and that unavailable servers return. If
+// the layout does not fit, the error describes the shortage. It does not modify c.
 func Simulate(c Cluster) ([]Step, error) {
 	c = c.recovered()
 	var steps []Step
@@ -31,7 +31,7 @@ func Simulate(c Cluster) ([]Step, error) {
 	return nil, fmt.Errorf("the change takes more than %d steps; make it in smaller parts", maxSteps)
 }
 
-// recovered returns a copy in which nothing is left to wait for.
+// recovered returns a copy of the cluster in which all transient conditions have passed.
 func (c Cluster) recovered() Cluster {
 	c.Machines, c.Groups = slices.Clone(c.Machines), slices.Clone(c.Groups)
 	for i := range c.Machines {

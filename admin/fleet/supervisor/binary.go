@@ -24,7 +24,7 @@ func (r Release) parse() (product string, v redis.Version) {
 	return product, v
 }
 
-// Reads reports whether r can load the files and the replication stream of another release. An empty one has no data.
+// Reads reports whether r can load the files and the replication stream of another release. An empty release stands for no data.
 func (r Release) Reads(data Release) bool {
 	product, version := r.parse()
 	dataProduct, dataVersion := data.parse()
@@ -95,7 +95,7 @@ func lookPath(name string) (string, error) {
 	return filepath.Abs(path)
 }
 
-// environment withholds the node's secrets and its systemd socket.
+// environment returns the node's environment without its secrets and its systemd socket.
 func environment() []string {
 	return slices.DeleteFunc(os.Environ(), func(v string) bool {
 		return strings.HasPrefix(v, "CODIS_") || strings.HasPrefix(v, "NOTIFY_SOCKET=")

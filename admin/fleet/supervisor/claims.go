@@ -41,10 +41,10 @@ type growth struct {
 	at   time.Time
 }
 
-// watchDirectories reports the directories that are not those of this node's servers, until ctx ends.
+// watchDirectories reports the server directories that do not belong to this node, until ctx is done.
 func (v *Supervisor) watchDirectories(ctx context.Context) {
 	sizes := map[string]growth{}
-	names, _ := subdirectories(v.root) // a server reports an unreadable directory
+	names, _ := subdirectories(v.root) // errors are reported when a server is checked
 	for _, id := range names {
 		sizes[id] = growth{size: directory(filepath.Join(v.root, id)).size()}
 	}
@@ -61,7 +61,7 @@ func (v *Supervisor) watchDirectories(ctx context.Context) {
 // scan updates the claims and leftovers of the report.
 func (v *Supervisor) scan(ctx context.Context, sizes map[string]growth, now time.Time) {
 	names, _ := subdirectories(v.root)
-	s, current := v.cfg.State() // it must be at least as new as the directories
+	s, current := v.cfg.State() // read second, so that the state is at least as new as the directories
 	if !current {
 		return // a node that has just rejoined does not know its servers yet
 	}

@@ -89,7 +89,7 @@ func (c Config) awaitsMove(s *topology.State, m topology.ManagedServer) bool {
 	return s.Format >= topology.AdoptionFormat && c.Host != "" && host != c.Host
 }
 
-// committedConfig excludes a setting on trial, which might keep a server from starting.
+// committedConfig returns the server settings without one that is on trial, which might keep a server from starting.
 func committedConfig(s *topology.State) map[string]string { return s.Fleet.ConfigOf("") }
 
 func (c Config) useTLS(s *topology.State) (bool, error) {

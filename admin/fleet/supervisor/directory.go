@@ -130,7 +130,7 @@ func (d directory) start(executable, conf string) (<-chan string, error) {
 		return nil, err
 	}
 	exit := make(chan string, 1)
-	go func() { // ends with the server, which may outlive the node
+	go func() { // exits with the server, which may outlive the node
 		_ = cmd.Wait()
 		exit <- cmd.ProcessState.String()
 	}()

@@ -143,7 +143,7 @@ func (v *server) start(ctx context.Context, s *topology.State, m topology.Manage
 	return nil
 }
 
-// restart stops a replica for a rolling restart. The order may be old, so its conditions are checked again.
+// restart stops a replica for a rolling restart. The request may be old, so its conditions are checked again.
 func (v *server) restart(ctx context.Context, s *topology.State, m topology.ManagedServer) error {
 	if !v.stopping {
 		if _, _, err := v.prepare(ctx, s, m); err != nil {

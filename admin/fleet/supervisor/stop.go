@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// stoppedFile keeps a running node from restarting its servers. It is empty, so that a full disk can still take it.
+// stoppedFile keeps a running node from restarting its servers. It is empty, so that it can be created on a full disk.
 const stoppedFile = "stopped"
 
 // Root returns the directory that holds a node's servers.

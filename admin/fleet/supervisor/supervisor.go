@@ -1,6 +1,6 @@
-// Package supervisor runs the managed Redis servers of one node: it starts, adopts, configures and stops them as the
-// replicated state says, and reports on them. It never assigns a role, and leaves the servers running when it ends.
-// Package node runs it, and package fleet reads its reports on the leader.
+// Package supervisor runs the managed Redis servers of one node: it starts, adopts, configures and stops them according to the
+// replicated state, and reports their status. It never assigns a role, and leaves the servers running when it stops. Package node
+// runs it, and package fleet reads its reports on the leader.
 package supervisor
 
 import (
@@ -34,7 +34,7 @@ const (
 	PasswordFile = "password"
 )
 
-// Config is the node's own configuration. No path comes from anywhere else.
+// Config is the node's local configuration. All paths come from here, never from the replicated state.
 type Config struct {
 	// Node and Dir are the node's ID and data directory.
 	Node, Dir string
@@ -54,7 +54,7 @@ type Config struct {
 	Logger  *slog.Logger
 }
 
-// Report is what a node tells the leader about its servers.
+// Report is the status of a node's servers, as sent to the leader.
 type Report struct {
 	Node string `json:"node"`
 	// Host is empty for a version that cannot adopt servers.
@@ -108,7 +108,7 @@ type Supervisor struct {
 	report Report
 }
 
-// New returns a Supervisor, and ends the effect of an earlier Stop.
+// New returns a Supervisor, and undoes an earlier Stop.
 func New(cfg Config) (*Supervisor, error) {
 	root, err := filepath.Abs(Root(cfg.Dir))
 	if err == nil && cfg.Capacity > 0 {
@@ -123,7 +123,7 @@ func New(cfg Config) (*Supervisor, error) {
 	}}, Resume(cfg.Dir)
 }
 
-// Report returns the current report without blocking; nil if the node has nothing to do with managed servers.
+// Report returns the current report without blocking. It returns nil if the node neither runs nor offers managed servers.
 func (v *Supervisor) Report() *Report {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -165,7 +165,7 @@ func (v *Supervisor) Refresh(ctx context.Context) {
 	v.cfg.Changed()
 }
 
-// diskFull is false for a file system that does not report its size.
+// diskFull reports whether less than minFreeDisk is available. It is false for a file system that does not report its size.
 func (v *Supervisor) diskFull() bool {
 	var disk unix.Statfs_t
 	return unix.Statfs(v.root, &disk) == nil && disk.Blocks > 0 && uint64(disk.Bavail)*uint64(disk.Bsize) < v.minFreeDisk
@@ -173,7 +173,7 @@ func (v *Supervisor) diskFull() bool {
 
 func (v *Supervisor) owns(m topology.ManagedServer) bool { return m.Node == v.cfg.Node }
 
-// Run supervises the servers until ctx ends. changed signals a new topology.
+// Run supervises the servers until ctx is done. changed signals a new topology.
 func (v *Supervisor) Run(ctx context.Context, changed <-chan struct{}) {
 	var all sync.WaitGroup
 	defer all.Wait()
@@ -225,7 +225,7 @@ func (v *Supervisor) supervise(ctx context.Context, m topology.ManagedServer, wa
 			soon = time.After(busyInterval)
 		}
 		if ctx.Err() != nil {
-			return // an interrupted check says nothing about the server
+			return // an interrupted check has no valid result
 		}
 		v.mu.Lock()
 		before := v.report.Servers[m.ID]

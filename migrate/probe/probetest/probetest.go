@@ -1,4 +1,4 @@
-// Package probetest has what tests need to watch servers.
+// Package probetest provides Prober helpers for tests.
 package probetest
 
 import (
@@ -10,8 +10,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// Quick is a prober's configuration for tests: it looks ten to fifty times as often as by
-// default, but is as patient.
+// Quick returns a Config that probes and publishes much more often than the default, with the same timeouts.
 func Quick() probe.Config {
 	cfg := probe.DefaultConfig()
 	cfg.Interval = 20 * time.Millisecond
@@ -19,7 +18,7 @@ func Quick() probe.Config {
 	return cfg
 }
 
-// New returns a Prober that watches servers until the test ends.
+// New returns a Prober that is closed when the test finishes.
 func New(tb testing.TB, cfg probe.Config, targets ...redis.Target) *probe.Prober {
 	tb.Helper()
 	p, err := probe.New(cfg)
@@ -31,7 +30,7 @@ func New(tb testing.TB, cfg probe.Config, targets ...redis.Target) *probe.Prober
 	return p
 }
 
-// Wait waits by subscription until a server's health is as wanted.
+// Wait waits until want accepts a server's health, and returns that health.
 func Wait(tb testing.TB, p *probe.Prober, addr, what string, want func(probe.Health) bool) probe.Health {
 	tb.Helper()
 	changed, cancel := p.Subscribe()
@@ -50,7 +49,7 @@ func Wait(tb testing.TB, p *probe.Prober, addr, what string, want func(probe.Hea
 	}
 }
 
-// WaitState waits until a server has a state.
+// WaitState waits until a server is in the given state.
 func WaitState(tb testing.TB, p *probe.Prober, addr string, want probe.State) probe.Health {
 	tb.Helper()
 	return Wait(tb, p, addr, want.String(), func(h probe.Health) bool { return h.State == want })

@@ -12,62 +12,59 @@ import (
 	"codis/raftstore/topology"
 )
 
-// linkTimeout is how long a replica may be without a link before it is ordered again
-// who its master is, and how to log in.
+// linkTimeout is how long a replica's link may be down before its master address and credentials are set again.
 const linkTimeout = 10 * time.Second
 
-// syncedNews is for how long it is reported that a replica has copied all of its
-// master's data, or what has blocked a server.
-const syncedNews = 5 * time.Second
+// eventWindow is how long a completed synchronization or a blocking command remains eligible for a history entry.
+const eventWindow = 5 * time.Second
 
-// care keeps the servers in the roles that the table gives them. It ignores what was
-// seen before the group got its present epoch.
-func (d *decision) care() {
+// maintainRoles keeps the servers in their configured roles. It ignores probes that predate the group's current epoch.
+func (d *decision) maintainRoles() {
 	m := d.master
 	if m.State.Alive() && m.Role == redis.RoleMaster && m.RunID == d.recorded.RunID {
-		d.guarded() // this may come first: the action itself asks the servers who they are
+		d.guarded() // needs no fresh probe, because the step queries the servers itself
 	}
 	if m.Failures == 0 && (d.g.Promoted != 0 || hasHeartbeat(d.s, d.g) || d.s.Format >= topology.IdentityFormat) {
-		d.add(action{step: stepKey, addr: d.g.Master}) // this one, too
+		d.add(action{step: stepHeartbeat, addr: d.g.Master}) // likewise
 	}
 	if !m.At.After(d.o.since) || !m.State.Alive() || m.State == probe.StateDenied || m.State == probe.StateBusy || m.State == probe.StateLoading {
 		return
 	}
 	switch {
 	case m.Role == redis.RoleReplica:
-		d.masterFollows()
+		d.handleDemotedMaster()
 		return
 	case m.Role != redis.RoleMaster:
 		return
 	case m.RunID != d.recorded.RunID || m.ReplID != d.recorded.ReplID:
 		d.record(m)
-		return // replicas are compared with what is recorded
+		return // replicas are compared with the recorded master
 	}
-	d.compare()
+	d.checkSettings()
 	for _, server := range d.g.Servers {
 		if h := d.o.seen[server.Addr]; server.Addr != d.g.Master && h.At.After(d.o.since) &&
 			(h.State == probe.StateUp || h.State == probe.StateSyncing) && h.RunID != "" {
-			d.careFor(h)
+			d.maintainReplica(h)
 		}
 	}
 }
 
-// blocked notes which command kept a server from answering.
-func (d *decision) blocked(h probe.Health) {
-	if d.o.now.Sub(h.Blocked.Seen) < syncedNews {
+// noteBlocked records the command that recently blocked a server.
+func (d *decision) noteBlocked(h probe.Health) {
+	if d.o.now.Sub(h.Blocked.Seen) < eventWindow {
 		d.add(action{step: stepNote, addr: h.Addr + " blocked", level: slog.LevelWarn, reason: fmt.Sprintf("server %s was blocked by %s", h.Addr, h.Blocked)})
 	}
 }
 
-// compare shows what the group's servers forbid, and what they have set otherwise than the master.
-func (d *decision) compare() {
+// checkSettings raises notices for missing permissions, Sentinels, and replica settings that differ from the master's.
+func (d *decision) checkSettings() {
 	for _, server := range d.g.Servers {
 		h := d.o.seen[server.Addr]
-		d.blocked(h)
-		for _, text := range doubts(server.Addr, h.Capabilities) {
+		d.noteBlocked(h)
+		for _, text := range limitations(server.Addr, h.Capabilities) {
 			d.notice("server-limits", server.Addr, "%s", text)
 		}
-		for _, text := range watched(server.Addr, h.Capabilities) {
+		for _, text := range sentinelWarnings(server.Addr, h.Capabilities) {
 			d.notice("sentinel", server.Addr, "%s", text)
 		}
 		if server.Addr != d.g.Master {
@@ -78,14 +75,14 @@ func (d *decision) compare() {
 	}
 }
 
-// careFor looks after a server that should be a replica.
-func (d *decision) careFor(h probe.Health) {
+// maintainReplica plans the steps for a server that should be a replica.
+func (d *decision) maintainReplica(h probe.Health) {
 	fork := forkOf(d.g, h.Addr)
 	switch {
 	case h.RunID == d.master.RunID:
 		d.raise(Alarm{Code: "server-twice", Server: h.Addr, Text: fmt.Sprintf("%s and its master %s are the same server", h.Addr, d.g.Master)}.
 			WithChoice("", forceCommand("DETACH", d.g.ID, h.Addr)))
-	case d.boundFirst(fork, h):
+	case d.awaitsBound(fork, h):
 	case h.Role == redis.RoleMaster:
 		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "it reports the master role"})
 	case h.MasterAddr == nowhere:
@@ -99,25 +96,24 @@ func (d *decision) careFor(h probe.Health) {
 	case fork != nil:
 		d.add(action{step: stepForget, addr: h.Addr, fork: fork, reason: h.Addr + " became a replica before it could be inspected"})
 	case h.LinkUp:
-		d.record(h) // in step with the master: see rule.runs
+		d.record(h) // a recorded process has been in sync; see criteria.runIDs
 		d.repair(h)
-		if d.o.now.Sub(h.Synced) < syncedNews {
+		if d.o.now.Sub(h.Synced) < eventWindow {
 			d.add(action{step: stepNote, addr: h.Addr, reason: fmt.Sprintf("server %s finished synchronizing with its master %s and is in sync", h.Addr, d.g.Master)})
 		}
 	}
 }
 
-// follows says whether a replica follows the group's master, by whatever address the
-// replica knows it.
+// follows reports whether a replica replicates from the group's master, under any of its addresses.
 func (d *decision) follows(h probe.Health) bool {
-	if h.LinkUp && indexOf(d.g, h.MasterAddr) < 0 { // a replica of a replica has the master's replication ID, too
+	if h.LinkUp && indexOf(d.g, h.MasterAddr) < 0 { // a chained replica also has the master's replication ID
 		return h.Follows == d.g.Master || h.ReplID == d.master.ReplID
 	}
 	return h.MasterAddr == d.g.Master
 }
 
-// holds raises the alarms of the servers that must not connect to the master.
-func (d *decision) holds() {
+// reportHeld raises the alarms of servers that must not connect to the master.
+func (d *decision) reportHeld() {
 	for _, server := range d.g.Servers {
 		h, j := d.o.seen[server.Addr], d.o.rejoins[server.Addr]
 		if j.alarm != nil && j.held(d.g, h.RunID) && h.State.Alive() && !(h.LinkUp && h.Follows == d.g.Master) {
@@ -136,15 +132,15 @@ func forkOf(g topology.Group, addr string) *topology.Fork {
 	return nil
 }
 
-// masterFollows handles a master that someone has made a replica. It becomes the master
-// again if its data is still the group's.
-func (d *decision) masterFollows() {
+// handleDemotedMaster handles a master that an external client has made a replica. The master is restored if it still has the
+// group's data.
+func (d *decision) handleDemotedMaster() {
 	m := d.master
-	if d.ofGroup(m) && (!m.Syncing || m.ReplID == d.recorded.ReplID) {
+	if d.hasGroupData(m) && (!m.Syncing || m.ReplID == d.recorded.ReplID) {
 		d.add(action{step: stepMaster, addr: d.g.Master, reason: "an external client made it a replica of " + m.MasterAddr})
 		return
 	}
-	if p := prospect(d.s, d.g, d.o); p.Possible {
+	if p := readiness(d.s, d.g, d.o); p.Possible {
 		d.add(action{step: stepBegin, kind: topology.PromotionFailover, addr: p.Candidate,
 			reason: fmt.Sprintf("an external client made the master a replica of %s, which replaced the group's data", m.MasterAddr)})
 		return
@@ -154,7 +150,7 @@ func (d *decision) masterFollows() {
 		Advice: fmt.Sprintf("to continue with its current data, run REPLICAOF NO ONE on %s", d.g.Master)}))
 }
 
-// record puts the present process of a server into the state, if that has changed.
+// record plans an update of a server's recorded process, if that has changed.
 func (d *decision) record(h probe.Health) {
 	at := indexOf(d.g, h.Addr)
 	was := d.g.Servers[at]
@@ -166,17 +162,16 @@ func (d *decision) record(h probe.Health) {
 	if server == was {
 		return
 	}
-	news := ""
+	event := ""
 	if was.RunID != "" && was.RunID != h.RunID {
-		news = fmt.Sprintf("its replica %s has restarted and is replicating from the master", h.Addr)
+		event = fmt.Sprintf("its replica %s has restarted and is replicating from the master", h.Addr)
 	}
-	d.add(action{step: stepRecord, addr: h.Addr, server: server, reason: news})
+	d.add(action{step: stepRecord, addr: h.Addr, server: server, reason: event})
 }
 
-// ofGroup says whether a server's data belongs to the group's history. Either it
-// still has the recorded history, or it has followed a server of the group that was
-// promoted by hand.
-func (d *decision) ofGroup(h probe.Health) bool {
+// hasGroupData reports whether a server's data belongs to the group: it has the recorded replication ID, or it replicates from a
+// group member that was promoted manually.
+func (d *decision) hasGroupData(h probe.Health) bool {
 	return h.ReplID == d.recorded.ReplID || h.ReplID2 == d.recorded.ReplID ||
 		slices.ContainsFunc(membersOf(d.g, d.o.seen), func(other member) bool {
 			return other.ReplID == h.ReplID && other.ReplID2 == d.recorded.ReplID
@@ -189,7 +184,7 @@ func (d *decision) offerPromotion(condition string, a Alarm) Alarm {
 	best := probe.Health{Load: probe.Load{Keys: -1}}
 	for _, other := range membersOf(d.g, d.o.seen) {
 		h := d.o.seen[other.addr]
-		if f, found := d.o.foreign[other.addr]; other.addr == d.g.Master || other.fit(rule{force: true}) != nil || found && f.runID == h.RunID {
+		if f, found := d.o.foreign[other.addr]; other.addr == d.g.Master || other.checkEligible(criteria{force: true}) != nil || found && f.runID == h.RunID {
 			continue
 		}
 		if a = a.WithEvidence(fmt.Sprintf("%s: %d keys", other.addr, h.Keys)); h.Keys > best.Keys {
