@@ -1,8 +1,7 @@
-// Command codis is one node of a Codis cluster (a RESP proxy and a Raft peer in one
-// process), and also the command-line tool for such nodes.
+// Command codis runs a node of a Codis cluster (a RESP proxy and a Raft peer in one process) and administers such nodes.
 //
-// This file is the command line: it puts the commands together, turns signals into the
-// end of a context, and errors into exit codes. A node itself is package admin/node.
+// This file assembles the subcommands, cancels their context on a signal and maps errors to exit codes. Package admin/node
+// implements the node.
 package main
 
 import (
@@ -33,7 +32,7 @@ func main() {
 	defer cancel()
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
-	go func() { // ends with the process
+	go func() { // runs until the process exits
 		<-signals
 		cancel()
 		<-signals
@@ -45,7 +44,7 @@ func main() {
 // errUsage is returned when the command line is invalid.
 var errUsage = errors.New("invalid usage")
 
-// run is the whole program except for signals and os.Exit. It returns the exit code.
+// run executes a command line and returns its exit code.
 func run(ctx context.Context, args []string, out, errOut io.Writer) int {
 	err := newApp(out, errOut).RunContext(ctx, args)
 	for _, usage := range []error{errUsage, config.ErrInvalid, demo.ErrInvalid, recovery.ErrUsage, docs.ErrNoPage, traffic.ErrUsage, transfer.ErrUsage} {
@@ -68,7 +67,7 @@ func newApp(out, errOut io.Writer) *urfave.App {
 		// The library's own flag prints a different format than the version command.
 		HideVersion: true,
 		Flags:       []urfave.Flag{&urfave.BoolFlag{Name: "version", Aliases: []string{"v"}, Usage: "Print the version", DisableDefaultText: true}},
-		// run decides the exit code.
+		// Disable the library's call to os.Exit: run chooses the exit code.
 		ExitErrHandler: func(*urfave.Context, error) {},
 		OnUsageError: func(_ *urfave.Context, err error, _ bool) error {
 			return fmt.Errorf("%w: %w; put flags after the command; see codis --help", errUsage, err)
@@ -91,7 +90,7 @@ func newApp(out, errOut io.Writer) *urfave.App {
 	return app
 }
 
-// serve is `codis start`.
+// serve implements `codis start`.
 func serve(ctx context.Context, cfg config.Config, c *urfave.Context) error {
 	cfg.Version = versionText()
 	out, file, err := cfg.LogOutput(c.App.ErrWriter)
@@ -101,7 +100,7 @@ func serve(ctx context.Context, cfg config.Config, c *urfave.Context) error {
 	log := cfg.Logger(config.NewLogQueue(out))
 	hangUps, changes := make(chan os.Signal, 1), make(chan config.Config, 1)
 	signal.Notify(hangUps, syscall.SIGHUP)
-	go func() { // ends with the process
+	go func() { // runs until the process exits
 		for range hangUps {
 			changed, err := config.FromCLI(c)
 			if err = errors.Join(file.Reopen(), err); err != nil {
@@ -114,7 +113,7 @@ func serve(ctx context.Context, cfg config.Config, c *urfave.Context) error {
 	return node.Run(ctx, cfg, changes, log)
 }
 
-// version is set by the linker. It may be empty, see versionText.
+// version is set by the linker. If it is empty, versionText uses the build information.
 var version string
 
 func versionCommand() *urfave.Command {
@@ -128,8 +127,7 @@ func versionCommand() *urfave.Command {
 	}
 }
 
-// versionText returns the version that the linker has set, or else the one that the build
-// has recorded.
+// versionText returns the version set by the linker, falling back to the module version or VCS revision.
 func versionText() string {
 	if version != "" {
 		return version

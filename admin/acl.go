@@ -39,7 +39,7 @@ func (o *Ops) users(context.Context, Caller, none) (List[User], error) {
 	var list List[User]
 	for _, name := range sortedKeys(texts) {
 		row := User{Name: name, Rules: texts[name]}
-		if user, err := acl.Parse(name, texts[name]); err == nil { // else another version has made it
+		if user, err := acl.Parse(name, texts[name]); err == nil { // parsing can fail for rules written by another version
 			row.Role = user.Role.String()
 		}
 		list = append(list, row)
@@ -47,7 +47,7 @@ func (o *Ops) users(context.Context, Caller, none) (List[User], error) {
 	return list, nil
 }
 
-// User returns a user, nil if there is none.
+// User returns the named user, or nil if it does not exist or its rules cannot be parsed.
 func (o *Ops) User(name string) *acl.User {
 	text, ok := o.cfg.Store.State().Users[name]
 	if !ok {
@@ -61,8 +61,8 @@ func (o *Ops) User(name string) *acl.User {
 }
 
 type userSet struct {
-	Name  string   `words:"name" json:"name" doc:"User"`
-	Rules []string `words:"[rule ...]" json:"rules" doc:"ACL SETUSER rules and role:..."`
+	Name  string   `syntax:"name" json:"name" doc:"User"`
+	Rules []string `syntax:"[rule ...]" json:"rules" doc:"ACL SETUSER rules and role:..."`
 }
 
 func (r userSet) Validate() error {
@@ -72,7 +72,7 @@ func (r userSet) Validate() error {
 	return nil
 }
 
-// userSet adds rules to those that a user has.
+// userSet creates a user, or appends rules to an existing one.
 func (o *Ops) userSet(ctx context.Context, who Caller, r userSet) (Notes, error) {
 	was := o.cfg.Store.State().Users[r.Name]
 	user, err := acl.Change(r.Name, was, r.Rules)
@@ -89,7 +89,7 @@ func (o *Ops) userSet(ctx context.Context, who Caller, r userSet) (Notes, error)
 }
 
 type userDelete struct {
-	Name string `words:"name" json:"name" doc:"User"`
+	Name string `syntax:"name" json:"name" doc:"User"`
 }
 
 func (o *Ops) userDelete(ctx context.Context, who Caller, r userDelete) (Notes, error) {
@@ -100,7 +100,7 @@ func (o *Ops) userDelete(ctx context.Context, who Caller, r userDelete) (Notes, 
 	return o.changeUser(ctx, who, topology.UserSet{Name: r.Name, Was: was})
 }
 
-// changeUser commits a change and waits at a barrier, so that no node can hold a lease without having the change.
+// changeUser commits a change and waits at a barrier, so that every node with a lease has applied it.
 func (o *Ops) changeUser(ctx context.Context, who Caller, change topology.UserSet) (Notes, error) {
 	if err := o.propose(ctx, who, change); err != nil {
 		return Notes{}, err
@@ -120,10 +120,10 @@ func (o *Ops) changeUser(ctx context.Context, who Caller, change topology.UserSe
 	return Notes{}, nil
 }
 
-// asUser precedes a forwarded command with the name and acl.User.Credentials of its caller. Clients cannot send it.
+// asUser is a command prefix that carries the caller's name and acl.User.Credentials to the leader. Clients cannot send it.
 const asUser = "CODIS.AS"
 
-// withUser returns a command as it is forwarded. Nodes before format 7 do not know asUser.
+// withUser prefixes a command with asUser for forwarding. Nodes before format 7 do not support the prefix.
 func (o *Ops) withUser(who Caller, args [][]byte) [][]byte {
 	if who.user == nil || o.cfg.Store.State().Format < 7 {
 		return args
@@ -131,7 +131,7 @@ func (o *Ops) withUser(who Caller, args [][]byte) [][]byte {
 	return append([][]byte{[]byte(asUser), []byte(who.user.Name), []byte(who.user.Credentials())}, args...)
 }
 
-// recheck undoes withUser on the leader, whose version of the user replaces that of the forwarding node.
+// recheck strips the asUser prefix on the leader, and authorizes the caller again with the leader's copy of the user.
 func (o *Ops) recheck(who Caller, args [][]byte) (Caller, [][]byte, error) {
 	if !who.forwarded || len(args) < 3 || string(args[0]) != asUser {
 		return who, args, nil

@@ -23,10 +23,10 @@ func TestLeaderRechecksForwardedCaller(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, admintest.NewServers())
-			c.mustAsk(t, "CODIS.USER", "SET", "ann", "on", ">old", "role:admin")
+			c.mustSend(t, "CODIS.USER", "SET", "ann", "on", ">old", "role:admin")
 			follower := c.nodes["n3"].ops
 			stale := acl.Caller{Name: "ann@client", Role: acl.RoleAdmin, User: follower.User("ann")}
-			c.mustAsk(t, append([]string{"CODIS.USER"}, tt.change...)...)
+			c.mustSend(t, append([]string{"CODIS.USER"}, tt.change...)...)
 			_, err := follower.JSON(t.Context(), stale, "CODIS.USER", "SET", "eve", "role:admin")
 			if created := follower.User("eve") != nil; created != tt.allowed || !created && !errors.Is(err, &topology.Error{Code: CodeNoPerm}) {
 				t.Errorf("created is %t, error %v", created, err)

@@ -1,12 +1,8 @@
-// Package admin is the one set of operations with which people and programs look at a
-// cluster and change it. Each is defined once (Operation): its request, its answer, the
-// method of Ops that carries it out, and a few words for people. The ways in follow from
-// the definitions: CODIS.* over RESP (ServeRESP), JSON over HTTP (admin/api) and the
-// command line (admin/cli, a RESP client of any node). The package also serves health
-// checks and metrics.
+// Package admin implements the operations that inspect and change a cluster. Each [Operation] is defined once, by its request type,
+// result type, handler and help text. All interfaces are derived from these definitions: the CODIS.* commands over RESP
+// (ServeRESP), JSON over HTTP (admin/api) and the command line (admin/cli). The package also serves health checks and metrics.
 //
-// The router calls ServeRESP for clients, and raftstore calls ServeForwarded for commands
-// that other nodes passed on to the leader.
+// The router calls ServeRESP for clients, and raftstore calls ServeForwarded for commands that other nodes forward to the leader.
 package admin
 
 import (
@@ -40,7 +36,7 @@ import (
 	"codis/router/command"
 )
 
-// Config holds what Ops stands on. Store, Mover and Promoter are required.
+// Config holds the dependencies and timeouts of Ops. Store, Mover and Promoter are required.
 type Config struct {
 	Store    Store
 	Mover    Mover
@@ -49,42 +45,39 @@ type Config struct {
 	Safety   Safety
 	// Fleet controls the managed servers. It may be nil.
 	Fleet *fleet.Controller
-	// Health returns what the local prober saw of the redis-servers, by address. The role is
-	// unknown where it dates from before the group got its present master.
+	// Health returns the local probe results by server address. A server's role is unknown if it was observed before the group's
+	// latest promotion.
 	Health func() map[string]probe.Health
-	// Figures returns what this node reports of itself. Reports returns what the nodes have
-	// reported to this one, by ID, and nil when it does not lead. None of them may block.
+	// Figures returns this node's metrics. Reports returns the metrics reported to the leader by node ID, or nil on a follower.
+	// Neither may block.
 	Figures func() Figures
 	Reports func() map[string]Figures
 	// TLSErrors returns Observation.TLSErrors without blocking. It may be nil.
 	TLSErrors func() map[string]string
-	// Usage returns what clients ask for. It asks the other nodes.
+	// Usage collects command statistics from all nodes.
 	Usage func(context.Context) router.Usage
-	// Affinities returns the uses of keys that nodes have observed but not yet saved. ForgetAffinities drops them.
+	// Affinities returns the multi-key usage that nodes have observed but not yet committed. ForgetAffinities discards it.
 	Affinities       func(context.Context) affinity.Record
 	ForgetAffinities func(context.Context)
-	// PeerSecret says that the peer port is protected by a cluster secret; a
-	// warning stands until it is.
+	// PeerSecret reports whether a cluster secret protects the peer port. A warning is raised if it does not.
 	PeerSecret bool
-	// Timeout bounds an operation that only the nodes take part in.
+	// Timeout limits operations that involve only Codis nodes.
 	Timeout time.Duration
-	// AttachTimeout bounds an operation that talks to redis-servers, the first
-	// synchronization of a new replica included.
+	// AttachTimeout limits operations that contact Redis servers, including a new replica's initial sync.
 	AttachTimeout time.Duration
-	// ScanTimeout bounds an operation that reads all keys of redis-servers.
+	// ScanTimeout limits operations that scan all keys of a server.
 	ScanTimeout time.Duration
-	// Commands returns the commands that ACL rules may name. It may be nil, for the built-in ones.
+	// Commands returns the commands that ACL rules may name. If it is nil, the built-in table is used.
 	Commands func(ctx context.Context) *command.Catalog
-	// PreflightTimeout bounds the checks before a job is made.
+	// PreflightTimeout limits the checks that precede the creation of a job.
 	PreflightTimeout time.Duration
-	// CountTimeout bounds the search for foreign keys after a change, and
-	// CountLimit how many keys of a server are looked at.
+	// CountTimeout limits the scan for orphaned keys after a change. CountLimit is the maximum number of keys scanned per server.
 	CountTimeout time.Duration
 	CountLimit   int64
 	Logger       *slog.Logger
 }
 
-// DefaultConfig returns a Config that lacks only Store, Mover and Promoter.
+// DefaultConfig returns the default configuration. The caller must set Store, Mover and Promoter.
 func DefaultConfig() Config {
 	return Config{
 		Redis: Redis{
@@ -111,7 +104,7 @@ func DefaultConfig() Config {
 	}
 }
 
-// Validate checks c across its fields and changes nothing.
+// Validate reports missing dependencies and invalid limits.
 func (c Config) Validate() error {
 	switch {
 	case c.Store == nil || c.Mover == nil || c.Promoter == nil:
@@ -126,9 +119,8 @@ func (c Config) Validate() error {
 	return nil
 }
 
-// Store is the replicated state: a raftstore.Store, or in tests the tables of several nodes
-// without Raft. Any goroutine may call the methods, and calls may overlap. Those without a
-// context do not block.
+// Store is the replicated cluster state, implemented by raftstore.Store and by a fake without Raft in tests. Its methods are safe
+// for concurrent use. Methods without a context do not block.
 type Store interface {
 	State() *topology.State
 	Status() raftstore.Status
@@ -136,7 +128,7 @@ type Store interface {
 	Propose(ctx context.Context, c topology.Command) (topology.Outcome, error)
 	Subscribe() (changed <-chan struct{}, end func())
 	WaitEpoch(ctx context.Context, epoch uint64) error
-	// ForwardAdmin has the leader run args, at most once, and returns its raw RESP reply.
+	// ForwardAdmin runs a command on the leader at most once, and returns the raw RESP reply.
 	ForwardAdmin(ctx context.Context, caller string, args [][]byte) ([]byte, error)
 	RemoveNode(ctx context.Context, r raftstore.Removal) error
 	TransferLeadership(ctx context.Context, id string) error
@@ -145,36 +137,35 @@ type Store interface {
 	Acked(epoch uint64)
 }
 
-// Mover carries out the jobs of the state: a migrate.Controller, or a fault of a test.
+// Mover runs migration jobs. It is implemented by migrate.Controller and by fakes in tests.
 type Mover interface {
 	Preflight(ctx context.Context, moves []topology.SlotMove) (migrate.Report, error)
 	Live(job uint64) (topology.JobProgress, bool)
 }
 
-// Promoter changes the masters of groups: a failover.Controller, or a fault of a test.
+// Promoter performs switchovers and replaces failed masters. It is implemented by failover.Controller and by fakes in tests.
 type Promoter interface {
 	Promote(ctx context.Context, r failover.Promote) (failover.Result, error)
 	Replace(ctx context.Context, r failover.Replace) (failover.Result, error)
 	Alarms() []failover.Alarm
 }
 
-// Ops is the set of operations. Its methods may be called by any goroutine, any
-// number at a time, and may block on the network until their context ends.
+// Ops executes admin operations. Its methods are safe for concurrent use, and may block on the network until their context is done.
 type Ops struct {
 	cfg        Config
 	log        *slog.Logger
 	operations []*Operation
-	// repair is locked while a repair runs. acks holds back acknowledgements while a repair
-	// deletes keys. holds remembers since when slots have been on hold.
+	// repair serializes repairs. acks delays topology acknowledgements while a repair deletes keys. holds tracks how long slots
+	// have been paused.
 	repair sync.Mutex
 	acks   ackGate
 	holds  warning.PauseTracker
-	// progress is what was told of jobs.
+	// progress keeps the reported progress of jobs monotonic.
 	progress progress
-	health   lastHealth
+	health   healthCache
 }
 
-// New returns the operations over cfg, or an error that says what cfg lacks.
+// New returns an Ops, or an error if cfg is invalid.
 func New(cfg Config) (*Ops, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -184,11 +175,11 @@ func New(cfg Config) (*Ops, error) {
 	return o, nil
 }
 
-// Subscribe returns a channel that gets a value after the table has changed, and a
-// function that ends the subscription. It does not block.
+// Subscribe returns a channel that is signalled after each topology change, and a function that cancels the subscription. It does
+// not block.
 func (o *Ops) Subscribe() (changed <-chan struct{}, end func()) { return o.cfg.Store.Subscribe() }
 
-// KnownHost says whether a node of the cluster advertises this host name.
+// KnownHost reports whether any node of the cluster advertises the host name.
 func (o *Ops) KnownHost(name string) bool {
 	for _, n := range o.cfg.Store.State().Nodes {
 		for _, addr := range []string{n.HTTPAddr, n.Addr} {
@@ -200,24 +191,22 @@ func (o *Ops) KnownHost(name string) bool {
 	return false
 }
 
-// Caller is who asks.
+// Caller identifies the client that issued a command.
 type Caller struct {
-	// Name is for the history: the client's address and name, and the node that took the
-	// command.
+	// Name is recorded in the change history. It includes the client's address and name, and the node that received the command.
 	Name string
-	// forwarded says that another node passed the command on: it is never passed on again.
+	// forwarded is set if another node forwarded the command, which must not be forwarded again.
 	forwarded bool
 	// role limits the caller's operations.
 	role acl.Role
-	// user is nil for a node password, and for a command that an older node has forwarded.
+	// user is nil if the client authenticated with a node password, or if an older node forwarded the command.
 	user *acl.User
 }
 
-// maxCaller bounds a caller's name in bytes, since each entry of the history holds one.
+// maxCaller is the maximum length of a caller's name in bytes. Every history entry stores such a name.
 const maxCaller = 128
 
-// newCaller makes a Caller of text from outside. It keeps printable characters only, and
-// at most maxCaller bytes.
+// newCaller returns a Caller for an untrusted name, stripped of unprintable characters and truncated to maxCaller bytes.
 func newCaller(name string) Caller {
 	name = strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {
@@ -231,7 +220,7 @@ func newCaller(name string) Caller {
 	return Caller{Name: name, role: acl.RoleAdmin}
 }
 
-// propose commits one change and returns topology's refusal as an error.
+// propose commits a change. It returns an error if the state machine rejects the change.
 func (o *Ops) propose(ctx context.Context, who Caller, body topology.Body) error {
 	return o.commit(ctx, topology.Command{Who: who.Name, Body: body})
 }
@@ -244,15 +233,13 @@ func (o *Ops) commit(ctx context.Context, c topology.Command) error {
 	return out.Err()
 }
 
-// maxLooks bounds how often changeGroup decides.
-const maxLooks = 10
+// maxGroupAttempts is the maximum number of attempts in changeGroup.
+const maxGroupAttempts = 10
 
-// changeGroup commits a change that decide makes from the present state of a group. The
-// leader may record news about a group's servers at any time. If the group has changed
-// between the decision and the commit, changeGroup calls decide again with the new state.
-// An error of decide ends it.
+// changeGroup commits the change that decide computes from a group's current state. The leader may update the group's servers at
+// any time, so changeGroup calls decide again if the group changed before the commit. An error from decide is returned immediately.
 func (o *Ops) changeGroup(ctx context.Context, who Caller, id int, decide func(*topology.State, topology.Group) (topology.Body, error)) error {
-	for look := 1; ; look++ {
+	for attempt := 1; ; attempt++ {
 		state := o.cfg.Store.State()
 		g, err := groupOf(state, id)
 		if err != nil {
@@ -263,40 +250,39 @@ func (o *Ops) changeGroup(ctx context.Context, who Caller, id int, decide func(*
 			return err
 		}
 		err = o.commit(ctx, topology.Command{Who: who.Name, ExpectGroupEpoch: g.Epoch, Body: body})
-		if !errors.Is(err, &topology.Error{Code: topology.CodeStale}) || o.cfg.Store.State().Groups[id].Epoch == g.Epoch || look == maxLooks {
+		if !errors.Is(err, &topology.Error{Code: topology.CodeStale}) || o.cfg.Store.State().Groups[id].Epoch == g.Epoch || attempt == maxGroupAttempts {
 			return err
 		}
 	}
 }
 
-// Codes that start an error reply, beside those of topology. Every refusal of
-// this package is a *topology.Error, so that one set of codes is known to users.
+// Error codes in addition to those of package topology. This package rejects commands with a *topology.Error, so that users see a
+// single set of codes.
 const (
-	// CodeNoLeader: the cluster has no leader, so nothing can be changed.
+	// CodeNoLeader means that the cluster has no leader and cannot accept changes.
 	CodeNoLeader topology.Code = "NOLEADER"
-	// CodeUnknown: the change may have been made or not.
+	// CodeUnknown means that the change may or may not have been applied.
 	CodeUnknown topology.Code = "UNKNOWN"
-	// CodeNoPerm: the caller is not the operator.
+	// CodeNoPerm means that the caller lacks the required role.
 	CodeNoPerm topology.Code = "NOPERM"
-	// CodeServer: a redis-server is not fit for what was asked.
+	// CodeServer means that a Redis server is unreachable or unsuitable for the operation.
 	CodeServer = operation.CodeServer
 )
 
-// sortedKeys returns the keys of m in ascending order, so that every reply and
-// every export lists things in the same order.
+// sortedKeys returns the keys of m in ascending order, which keeps replies and exports deterministic.
 func sortedKeys[K cmp.Ordered, V any](m map[K]V) []K { return slices.Sorted(maps.Keys(m)) }
 
 // sorted returns a sorted copy of list.
 func sorted(list []string) []string { return slices.Sorted(slices.Values(list)) }
 
-// none is the request of an operation without arguments.
+// none is the request type of operations without arguments.
 type none struct{}
 
 // Operations returns all operations, in the order of CODIS.HELP.
 func Operations() []*Operation {
 	var list []*Operation
 	for _, topic := range [][]Operation{infoOperations(), slotOperations(), nodeOperations(), drainOperations(), groupOperations(), keptOperations(), scaleOperations(), serverOperations(), assignOperations(),
-		moveOperations(), colocateOperations(), suggestOperations(), jobOperations(), fsckOperations(), settingOperations(), userOperations(), historyOperations(), requestOperations(), importOperations(), backupOperations(), helpOperations()} {
+		migrateOperations(), colocateOperations(), suggestOperations(), jobOperations(), fsckOperations(), settingOperations(), userOperations(), historyOperations(), requestOperations(), importOperations(), backupOperations(), helpOperations()} {
 		for _, op := range topic {
 			op.Args = operation.ArgsOf(op.Do.Request, nil)
 			list = append(list, &op)

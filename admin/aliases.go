@@ -48,9 +48,9 @@ const (
 	ExportFormat  = importer.ExportFormat
 )
 
-// Find returns the operation that a command names, and its arguments.
-func Find(operations []*Operation, words []string) (*Operation, []string, error) {
-	return operation.Find(operations, words)
+// Find returns the operation that a command invokes, and the remaining arguments.
+func Find(operations []*Operation, args []string) (*Operation, []string, error) {
+	return operation.Find(operations, args)
 }
 
 // Warnings derives the warnings of an observation, most severe first.

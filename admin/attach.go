@@ -12,12 +12,12 @@ import (
 	"codis/raftstore/topology"
 )
 
-// NewGroup is a group to be made.
+// NewGroup is the request of CODIS.GROUP ADD.
 type NewGroup struct {
-	ID      GroupID `words:"gid" json:"id" doc:"Group ID; defaults to the next one"`
-	Servers []Addr  `words:"master [replica ...]" json:"servers" doc:"host:port of each server, master first"`
-	Force   bool    `words:"[FORCE]" json:"force" doc:"Overwrite the replicas' data, and detach them from their current masters"`
-	Auth    *Auth   `words:"[AUTH [user] password]" json:"auth" doc:"Use these server credentials instead of the cluster's defaults"`
+	ID      GroupID `syntax:"gid" json:"id" doc:"Group ID; defaults to the next one"`
+	Servers []Addr  `syntax:"master [replica ...]" json:"servers" doc:"host:port of each server, master first"`
+	Force   bool    `syntax:"[FORCE]" json:"force" doc:"Overwrite the replicas' data, and detach them from their current masters"`
+	Auth    *Auth   `syntax:"[AUTH [user] password]" json:"auth" doc:"Use these server credentials instead of the cluster's defaults"`
 }
 
 func (r NewGroup) Validate() error {
@@ -32,8 +32,8 @@ func (r NewGroup) Validate() error {
 	return nil
 }
 
-// groupAdd checks servers and makes a group of them. Servers that are to be replicas, but
-// are still empty masters, are first made to follow the master. No slot is assigned.
+// groupAdd validates the servers and creates a group without slots. Intended replicas that are still empty masters are first
+// configured to replicate from the master.
 func (o *Ops) groupAdd(ctx context.Context, who Caller, r NewGroup) (done Notes, err error) {
 	state, group, own := o.cfg.Store.State(), int(r.ID), r.Auth.credentials()
 	if _, ok := state.Groups[group]; ok {
@@ -56,20 +56,20 @@ func (o *Ops) groupAdd(ctx context.Context, who Caller, r NewGroup) (done Notes,
 	o.recordReplIDs(ctx, who, a, group)
 	done.Notes = append(a.Notes, done.Notes...)
 	o.noteFunctions(ctx, &done, group)
-	o.noteForeign(ctx, &done, o.cfg.Store.State(), group)
+	o.noteOrphans(ctx, &done, o.cfg.Store.State(), group)
 	return done, nil
 }
 
-// Attach is a server that is to become a replica of a group.
+// Attach is the request of CODIS.GROUP ATTACH.
 type Attach struct {
-	ID     GroupID `words:"gid" json:"id" doc:"Group"`
-	Addr   Addr    `words:"addr" json:"addr" doc:"host:port"`
-	Force  bool    `words:"[FORCE]" json:"force" doc:"Overwrite the server's data, and detach it from its current master"`
-	DryRun bool    `words:"[DRYRUN]" json:"dry_run" doc:"Check the server and show what would be deleted, without changing anything"`
+	ID     GroupID `syntax:"gid" json:"id" doc:"Group"`
+	Addr   Addr    `syntax:"addr" json:"addr" doc:"host:port"`
+	Force  bool    `syntax:"[FORCE]" json:"force" doc:"Overwrite the server's data, and detach it from its current master"`
+	DryRun bool    `syntax:"[DRYRUN]" json:"dry_run" doc:"Check the server and show what would be deleted, without changing anything"`
 }
 
-// groupAttach checks a server and adds it to a group as a replica. An empty master is
-// first made to follow the group's master.
+// groupAttach validates a server and adds it to a group as a replica. An empty master is first configured to replicate from the
+// group's master.
 func (o *Ops) groupAttach(ctx context.Context, who Caller, r Attach) (done Notes, err error) {
 	state, addr := o.cfg.Store.State(), string(r.Addr)
 	g, err := groupOf(state, int(r.ID))
@@ -99,9 +99,8 @@ func (o *Ops) groupAttach(ctx context.Context, who Caller, r Attach) (done Notes
 	return Notes{Notes: a.Notes}, nil
 }
 
-// attach adds a server to a group. The server was checked against the master that the
-// group had in before, so attach refuses if that has changed. A new replication ID alone
-// does not mean another master: a master gets one with its first replica.
+// attach adds a server to a group. The server was validated against the master in before, so attach fails if the master has changed
+// since. A new replication ID alone is not such a change: a master generates one when its first replica connects.
 func (o *Ops) attach(ctx context.Context, who Caller, before topology.Group, server topology.Server) error {
 	return o.changeGroup(ctx, who, before.ID, func(_ *topology.State, g topology.Group) (topology.Body, error) {
 		if !sameMaster(before, g) {
@@ -111,7 +110,7 @@ func (o *Ops) attach(ctx context.Context, who Caller, before topology.Group, ser
 	})
 }
 
-// sameMaster says whether a group still has the same process as its master.
+// sameMaster reports whether the same server process is the master in both versions of a group.
 func sameMaster(before, now topology.Group) bool {
 	runID := func(g topology.Group) string {
 		for _, srv := range g.Servers {
@@ -124,10 +123,9 @@ func sameMaster(before, now topology.Group) bool {
 	return now.Promotion == nil && now.Promoted == before.Promoted && now.Master == before.Master && runID(now) == runID(before)
 }
 
-// recordReplIDs brings the table up to date with the servers' histories: a master begins a new one
-// with its first replica, and a replica has it at the end of its copy. The leader would
-// notice within a second or so, but if the master died before that, no replica could be
-// shown to have its data. An error is ignored for that reason.
+// recordReplIDs commits the servers' current replication IDs. A master generates a new ID when its first replica connects, and the
+// replica adopts it after the sync. The leader would notice within about a second, but if the master died before then, no replica
+// could be shown to have its data. Errors are ignored because the leader records the IDs eventually.
 func (o *Ops) recordReplIDs(ctx context.Context, who Caller, a *backend.Attacher, group int) {
 	known := []topology.Server{{Addr: a.Master.Addr, RunID: a.Master.RunID, ReplID: a.Master.ReplID}}
 	for i, srv := range a.Servers() {
@@ -146,7 +144,7 @@ func (o *Ops) recordReplIDs(ctx context.Context, who Caller, a *backend.Attacher
 		_ = o.changeGroup(ctx, who, group, func(_ *topology.State, g topology.Group) (topology.Body, error) {
 			i := slices.IndexFunc(g.Servers, func(srv topology.Server) bool { return srv.Addr == before.Addr })
 			if i < 0 || g.Promotion != nil || g.Master != a.Master.Addr || g.Servers[i].ReplID != before.ReplID || facts.ReplID == before.ReplID {
-				return nil, errMovedOn
+				return nil, errObsolete
 			}
 			srv := g.Servers[i]
 			srv.RunID, srv.ReplID = facts.RunID, facts.ReplID
@@ -155,5 +153,5 @@ func (o *Ops) recordReplIDs(ctx context.Context, who Caller, a *backend.Attacher
 	}
 }
 
-// errMovedOn is returned when there is nothing to record any more.
-var errMovedOn = errors.New("already recorded, or the group has changed")
+// errObsolete aborts an update that is no longer needed.
+var errObsolete = errors.New("already recorded, or the group has changed")

@@ -7,7 +7,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// backupOperations are the cluster's part of `codis backup`.
+// backupOperations returns the operations that `codis backup` calls.
 func backupOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.BACKUP", Sub: "ACCESS", Admin: true, Do: operation.Read((*Ops).backupAccess),
@@ -18,8 +18,8 @@ func backupOperations() []Operation {
 	}}
 }
 
-// BackupAccess lets a backup on any host read the managed servers. It needs the admin role, which can
-// already obtain the whole replicated state with a join token.
+// BackupAccess holds the credentials with which a backup on any host reads the managed servers. It requires the admin role, which
+// can already obtain the whole replicated state with a join token.
 type BackupAccess struct {
 	operation.Named
 	Groups   List[int] `json:"groups"`
@@ -37,7 +37,7 @@ func (o *Ops) backupAccess(context.Context, Caller, none) (access BackupAccess, 
 }
 
 type backupDone struct {
-	Location string `words:"location" json:"location" doc:"Host and directory"`
+	Location string `syntax:"location" json:"location" doc:"Host and directory"`
 }
 
 func (o *Ops) backupDone(ctx context.Context, who Caller, r backupDone) (Notes, error) {

@@ -15,7 +15,7 @@ import (
 	"codis/router/resp"
 )
 
-// cluster is three nodes over servers that fail on demand.
+// cluster is a simulated three-node cluster with fault injection for its servers.
 type cluster struct {
 	*admintest.Cluster
 	servers  *admintest.Servers
@@ -47,7 +47,7 @@ func newCluster(tb testing.TB, servers *admintest.Servers) *cluster {
 	return c
 }
 
-// fakeMover says what a script tells it, and moves nothing by itself.
+// fakeMover returns scripted results and never migrates anything.
 type fakeMover struct {
 	checks []migrate.Check
 	err    error
@@ -70,50 +70,50 @@ func (m *fakeMover) Live(job uint64) (topology.JobProgress, bool) {
 	return p, ok
 }
 
-// ask sends one command and returns the reply.
-func ask(tb testing.TB, n *node, command string) resp.Reply {
+// send runs a space-separated command on a node and returns the reply.
+func send(tb testing.TB, n *node, command string) resp.Reply {
 	tb.Helper()
 	var args []string
 	for _, arg := range split(command) {
 		args = append(args, string(arg))
 	}
-	return n.ask(tb, args...)
+	return n.send(tb, args...)
 }
 
-func (n *node) ask(tb testing.TB, args ...string) resp.Reply {
+func (n *node) send(tb testing.TB, args ...string) resp.Reply {
 	tb.Helper()
-	var words [][]byte
+	var argv [][]byte
 	for _, arg := range args {
-		words = append(words, []byte(arg))
+		argv = append(argv, []byte(arg))
 	}
-	raw := n.ops.ServeRESP(tb.Context(), "10.0.0.9:5000", words)
+	raw := n.ops.ServeRESP(tb.Context(), "10.0.0.9:5000", argv)
 	reply, size, err := resp.ParseReply(raw)
 	if err != nil || size != len(raw) {
-		tb.Fatalf("%q: the reply is no RESP: %q", args, raw)
+		tb.Fatalf("%q: the reply is not valid RESP: %q", args, raw)
 	}
 	return reply
 }
 
-// ask runs a command at n2, which forwards changes, and returns the reply.
-func (c *cluster) ask(tb testing.TB, args ...string) resp.Reply {
+// send runs a command on the follower n2, which forwards changes, and returns the reply.
+func (c *cluster) send(tb testing.TB, args ...string) resp.Reply {
 	tb.Helper()
-	return c.nodes["n2"].ask(tb, args...)
+	return c.nodes["n2"].send(tb, args...)
 }
 
-func (c *cluster) mustAsk(tb testing.TB, args ...string) resp.Reply {
+func (c *cluster) mustSend(tb testing.TB, args ...string) resp.Reply {
 	tb.Helper()
-	reply := c.ask(tb, args...)
+	reply := c.send(tb, args...)
 	if err := reply.Err(); err != nil {
 		tb.Fatalf("%s: %v", args[0], err)
 	}
 	return reply
 }
 
-// health is what a prober sees of a server: its state, then its role, "link" for a link
-// that is up, and "refused" for an error.
-func health(words string) (h probe.Health) {
-	for word := range strings.FieldsSeq(words) {
-		switch word {
+// health builds a probe result from space-separated tokens: a state, a role, "link" for a replication link that is up, and
+// "refused" for an error.
+func health(spec string) (h probe.Health) {
+	for token := range strings.FieldsSeq(spec) {
+		switch token {
 		case "master":
 			h.Role = redis.RoleMaster
 		case "replica":
@@ -121,10 +121,10 @@ func health(words string) (h probe.Health) {
 		case "link":
 			h.LinkUp = true
 		case "refused":
-			h.Err = errors.New(word)
+			h.Err = errors.New(token)
 		}
 		for state := probe.StateUnknown; state <= probe.StateDown; state++ {
-			if state.String() == word {
+			if state.String() == token {
 				h.State = state
 			}
 		}

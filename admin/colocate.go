@@ -45,13 +45,13 @@ type RuleChecker interface {
 
 var _ RuleChecker = (*migrate.Controller)(nil)
 
-// Database is the number of a database.
+// Database is a Redis database number.
 type Database int
 
-func (d *Database) ParseArg(word string) error {
-	n, err := strconv.Atoi(word)
+func (d *Database) ParseArg(arg string) error {
+	n, err := strconv.Atoi(arg)
 	if err != nil || n < 0 || n >= topology.MaxDatabases {
-		return operation.BadArg("database %s is not a number from 0 to %d", operation.Quote(word), topology.MaxDatabases-1)
+		return operation.BadArg("database %s is not a number from 0 to %d", operation.Quote(arg), topology.MaxDatabases-1)
 	}
 	*d = Database(n)
 	return nil
@@ -60,16 +60,16 @@ func (d *Database) ParseArg(word string) error {
 // Prefixes are literal key prefixes. The list ends at the next option, so a prefix that is spelled like one needs its own PREFIX.
 type Prefixes []string
 
-func (p *Prefixes) ParseArgs(words []string) (n int, err error) {
+func (p *Prefixes) ParseArgs(args []string) (n int, err error) {
 	options := operation.ArgsOf(reflect.TypeFor[RuleAdd](), nil)
-	for ; n < len(words); n++ {
-		if n > 0 && slices.ContainsFunc(options, func(a operation.Arg) bool { return a.Keyword != "" && strings.EqualFold(a.Keyword, words[n]) }) {
+	for ; n < len(args); n++ {
+		if n > 0 && slices.ContainsFunc(options, func(a operation.Arg) bool { return a.Keyword != "" && strings.EqualFold(a.Keyword, args[n]) }) {
 			break
 		}
-		if n > 0 && strings.HasPrefix(words[n], "--") { // a mistyped DRYRUN must not start a job
-			return n, operation.BadArg("unexpected %s; if it is a prefix, put PREFIX before it", operation.Quote(words[n]))
+		if n > 0 && strings.HasPrefix(args[n], "--") { // a mistyped DRYRUN must not start a job
+			return n, operation.BadArg("unexpected %s; if it is a prefix, put PREFIX before it", operation.Quote(args[n]))
 		}
-		*p = append(*p, words[n])
+		*p = append(*p, args[n])
 	}
 	if n == 0 {
 		return 0, operation.BadArg("PREFIX needs a value")
@@ -85,35 +85,35 @@ func (p *Prefixes) UnmarshalJSON(text []byte) error {
 	return err
 }
 
-func (p *Prefixes) FormatArgs() (words []string) {
+func (p *Prefixes) FormatArgs() (args []string) {
 	for i, prefix := range *p {
 		if i > 0 {
-			words = append(words, "PREFIX")
+			args = append(args, "PREFIX")
 		}
-		words = append(words, prefix)
+		args = append(args, prefix)
 	}
-	return words
+	return args
 }
 
 // RuleOptions are the options of a job that adds or deletes a rule.
 type RuleOptions struct {
 	Preview
-	Force          bool  `words:"[FORCE]" json:"force" doc:"Create the job even if a check fails; it waits until all checks pass"`
-	KeysPerSecond  Keys  `words:"[KEYS n]" json:"keys_per_second" doc:"Migrate at most N keys per second; 0 uses the cluster setting"`
-	BytesPerSecond Bytes `words:"[BYTES n]" json:"bytes_per_second" doc:"Migrate at most N bytes per second, such as 2mb; 0 uses the cluster setting"`
+	Force          bool  `syntax:"[FORCE]" json:"force" doc:"Create the job even if a check fails; it waits until all checks pass"`
+	KeysPerSecond  Keys  `syntax:"[KEYS n]" json:"keys_per_second" doc:"Migrate at most N keys per second; 0 uses the cluster setting"`
+	BytesPerSecond Bytes `syntax:"[BYTES n]" json:"bytes_per_second" doc:"Migrate at most N bytes per second, such as 2mb; 0 uses the cluster setting"`
 }
 
 func (r RuleOptions) limits() topology.JobOptions {
 	return topology.JobOptions{KeysPerSecond: int64(r.KeysPerSecond), BytesPerSecond: int64(r.BytesPerSecond)}
 }
 
-// RuleAdd adds a co-location rule.
+// RuleAdd is the request of CODIS.COLOCATE ADD.
 type RuleAdd struct {
-	Name     string    `words:"name" json:"name" doc:"Name of the rule"`
-	DB       *Database `words:"[DB n]" json:"db" doc:"Match only this database; without a prefix, all of its keys"`
-	Prefixes Prefixes  `words:"[PREFIX p ...]" json:"prefixes" doc:"Match keys that start with this literal text; may be repeated"`
-	Group    GroupID   `words:"[GROUP gid]" json:"group" doc:"Put the keys in this group; the default is the one with most of them, if it has room"`
-	Replace  bool      `words:"[REPLACE]" json:"replace" doc:"Replace the rules that have this name or some of these keys; the new rule must match all their keys"`
+	Name     string    `syntax:"name" json:"name" doc:"Name of the rule"`
+	DB       *Database `syntax:"[DB n]" json:"db" doc:"Match only this database; without a prefix, all of its keys"`
+	Prefixes Prefixes  `syntax:"[PREFIX p ...]" json:"prefixes" doc:"Match keys that start with this literal text; may be repeated"`
+	Group    GroupID   `syntax:"[GROUP gid]" json:"group" doc:"Put the keys in this group; the default is the one with most of them, if it has room"`
+	Replace  bool      `syntax:"[REPLACE]" json:"replace" doc:"Replace the rules that have this name or some of these keys; the new rule must match all their keys"`
 	RuleOptions
 }
 
@@ -123,14 +123,14 @@ func (r RuleAdd) rule() topology.Rule {
 
 func (r RuleAdd) Validate() error { return topology.CheckRules([]topology.Rule{r.rule()}) }
 
-// RuleDel deletes a co-location rule.
+// RuleDel is the request of CODIS.COLOCATE DEL.
 type RuleDel struct {
-	Name string `words:"name" json:"name" doc:"Name of the rule"`
+	Name string `syntax:"name" json:"name" doc:"Name of the rule"`
 	RuleOptions
-	Separate bool `words:"[SEPARATE]" json:"separate" doc:"Delete the rule even if applications use its keys together, which breaks those applications"`
+	Separate bool `syntax:"[SEPARATE]" json:"separate" doc:"Delete the rule even if applications use its keys together, which breaks those applications"`
 }
 
-// RuleChanged is the job that changes a rule, or for a dry run its plan.
+// RuleChanged is the result of a rule change: the new job, or the plan for a dry run.
 type RuleChanged struct {
 	*RulePlan
 	*JobMade
@@ -143,7 +143,7 @@ func (c RuleChanged) Reply() any {
 	return c.Job
 }
 
-// RulePlan is what adding or deleting a rule would do.
+// RulePlan describes the effect of adding or deleting a rule.
 type RulePlan struct {
 	operation.Named
 	Ready     bool        `json:"ready" doc:"Whether no check failed"`
@@ -157,11 +157,11 @@ type RulePlan struct {
 	Checks    List[Check] `json:"checks"`
 }
 
-// ruleChange is a checked command that adds or deletes a rule.
+// ruleChange is a validated command that adds or deletes a rule.
 type ruleChange struct {
 	body   topology.Body
 	slot   int
-	sizes  map[int]keyspace.Load // of the matching keys, by group
+	sizes  map[int]keyspace.Load // size of the matching keys, by group
 	checks migrate.Report
 }
 
@@ -177,7 +177,7 @@ func (o *Ops) ruleAdd(ctx context.Context, who Caller, r RuleAdd) (RuleChanged, 
 				notes = append(notes, migrate.Check{Name: "prefix", Result: migrate.ResultWarn, Text: fmt.Sprintf("prefix %q is literal: its * is not a wildcard", prefix)})
 			}
 		}
-		for _, group := range homesFor(s, sizes) {
+		for _, group := range rankGroups(s, sizes) {
 			var ok bool
 			if add.Rule.Slot, ok = s.SlotForRule(group); !ok || r.Group != 0 && group != int(r.Group) {
 				continue
@@ -197,8 +197,8 @@ func (o *Ops) ruleAdd(ctx context.Context, who Caller, r RuleAdd) (RuleChanged, 
 	})
 }
 
-// homesFor orders the groups by preference for a new rule: most of its data first, then fewest rules.
-func homesFor(s *topology.State, sizes map[int]keyspace.Load) []int {
+// rankGroups orders the groups by suitability for a new rule: most matching data first, then fewest rules.
+func rankGroups(s *topology.State, sizes map[int]keyspace.Load) []int {
 	rules := map[int]int{}
 	for _, r := range s.Rules {
 		rules[s.Slots[r.Slot].Group]++
@@ -224,7 +224,7 @@ func (o *Ops) ruleDel(ctx context.Context, who Caller, r RuleDel) (RuleChanged, 
 	})
 }
 
-// simulate returns the state that a command would lead to.
+// simulate returns the state that would result from a command.
 func simulate(s *topology.State, body topology.Body) (*topology.State, error) {
 	next, outcome := topology.Apply(s, s.Epoch+1, topology.Command{Body: body})
 	return next, outcome.Err()
@@ -256,7 +256,7 @@ func (o *Ops) changeRule(ctx context.Context, who Caller, r RuleOptions, plan fu
 	if r.DryRun {
 		return RuleChanged{RulePlan: change.plan(s, r.limits())}, nil
 	}
-	if err := refusal(change.checks); err != nil && !r.Force {
+	if err := checksError(change.checks); err != nil && !r.Force {
 		return RuleChanged{}, err
 	}
 	out, err := o.cfg.Store.Propose(ctx, topology.Command{Who: who.Name, Body: change.body})

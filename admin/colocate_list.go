@@ -60,11 +60,11 @@ func (o *Ops) rules(ctx context.Context, _ Caller, _ none) (list List[Rule], _ e
 }
 
 type ruleLookup struct {
-	DB   Database `words:"db" json:"db" doc:"Database number"`
-	Keys []string `words:"key [key ...]" json:"key" doc:"A key; may be repeated"`
+	DB   Database `syntax:"db" json:"db" doc:"Database number"`
+	Keys []string `syntax:"key [key ...]" json:"key" doc:"A key; may be repeated"`
 }
 
-// KeyRule is the place of a key, and the rule that put it there.
+// KeyRule is a key's slot and group, and the co-location rule that matches the key, if any.
 type KeyRule struct {
 	Key   string   `json:"key" resp:"-"`
 	Slot  SlotID   `json:"slot"`
@@ -96,7 +96,7 @@ func (o *Ops) measureUnit(ctx context.Context, s *topology.State, r topology.Rul
 	return loads, nil
 }
 
-// sample surveys groups in parallel within CountTimeout. It leaves out those that fail, and returns one of their errors.
+// sample surveys groups in parallel within CountTimeout. It omits the groups that fail, and returns one of their errors.
 func (o *Ops) sample(ctx context.Context, groups []int, of func(group int) keyspace.Survey) (loads map[int]keyspace.Load, failed error) {
 	ctx, cancel := context.WithTimeout(ctx, o.cfg.CountTimeout)
 	defer cancel()

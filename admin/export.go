@@ -32,27 +32,27 @@ func (o *Ops) export(context.Context, Caller, none) (Export, error) {
 	return importer.ExportOf(o.cfg.Store.State()), nil
 }
 
-// Document is a text in JSON, which may come from another version or from Codis 3.
+// Document is the raw JSON input of an import. It may come from another version or from Codis 3.
 type Document string
 
-// UnmarshalJSON keeps the text as it is.
+// UnmarshalJSON stores the input without decoding it.
 func (d *Document) UnmarshalJSON(text []byte) error {
 	*d = Document(text)
 	return nil
 }
 
 type importRequest struct {
-	Text   Document `words:"json" json:"-" doc:"An Export, optionally with passwords added to groups and settings"`
-	DryRun bool     `words:"[DRYRUN]" json:"dry_run" doc:"Check the import without changing anything"`
-	// CutOver is for masters of the text that are replicas of others, or have replicas in the place of which they are too old.
-	CutOver bool `words:"[CUTOVER]" json:"cut_over" doc:"Promote replicas to replace external masters once those have no clients"`
-	// NoWait lets the caller do the waiting, so that a cutover cannot outlive the caller.
-	NoWait bool `words:"[NOWAIT]" json:"no_wait" doc:"Fail instead of waiting if the cutover is blocked; in a dry run, list only what blocks it"`
+	Text   Document `syntax:"json" json:"-" doc:"An Export, optionally with passwords added to groups and settings"`
+	DryRun bool     `syntax:"[DRYRUN]" json:"dry_run" doc:"Check the import without changing anything"`
+	// CutOver is required if a listed master replicates from an external server, or is too old and must be replaced by its replica.
+	CutOver bool `syntax:"[CUTOVER]" json:"cut_over" doc:"Promote replicas to replace external masters once those have no clients"`
+	// NoWait leaves retrying to the caller, so that a cutover cannot outlive the caller.
+	NoWait bool `syntax:"[NOWAIT]" json:"no_wait" doc:"Fail instead of waiting if the cutover is blocked; in a dry run, list only what blocks it"`
 }
 
 func (r importRequest) dry() bool { return r.DryRun }
 
-// Validate refuses a text that no version could import, before it goes to the leader.
+// Validate rejects unparseable input before it is forwarded to the leader.
 func (r importRequest) Validate() error {
 	_, err := importer.Parse([]byte(r.Text))
 	return err
@@ -66,7 +66,7 @@ func (o *Ops) importCluster(ctx context.Context, who Caller, q importRequest) (N
 	r.Dry, r.CutOver, r.NoWait = q.DryRun, q.CutOver, q.NoWait
 	im := importer.Importer{
 		Redis: o.cfg.Redis, Log: o.log, CutOverTimeout: o.cfg.ScanTimeout / 2,
-		State: o.cfg.Store.State, LoadFunctions: o.noteFunctions, NoteOrphans: o.noteAllForeign,
+		State: o.cfg.Store.State, LoadFunctions: o.noteFunctions, NoteOrphans: o.noteAllOrphans,
 		Propose: func(ctx context.Context, body topology.Body) error { return o.propose(ctx, who, body) },
 	}
 	return im.Run(ctx, r)
@@ -79,7 +79,7 @@ func ParseExport(data []byte) (Export, error) {
 		err = r.Validate()
 	}
 	if err != nil {
-		return Export{}, errors.New(refusalOf(err).Message)
+		return Export{}, errors.New(codedError(err).Message)
 	}
 	return r.Export, nil
 }

@@ -30,30 +30,29 @@ func fsckOperations() []Operation {
 	}}
 }
 
-// FindingKind says what was found. Its words are stable, for programs.
+// FindingKind classifies a Finding. Its values are stable, so programs may rely on them.
 type FindingKind string
 
 const (
-	// FindUnassigned: slots that no group serves.
+	// FindUnassigned reports slots that no group owns.
 	FindUnassigned FindingKind = "slots-unassigned"
-	// FindOrphans: keys on a master whose slots another group serves.
+	// FindOrphans reports keys on a master whose slots belong to another group.
 	FindOrphans FindingKind = "orphans"
-	// FindUnserved: keys on a master whose slots no group serves.
+	// FindUnserved reports keys that clients cannot reach, such as keys in unassigned slots.
 	FindUnserved FindingKind = "keys-unserved"
-	// FindLeftOver: reserved keys of moves that are over.
+	// FindLeftOver reports reserved keys left by finished migrations.
 	FindLeftOver FindingKind = "left-over"
-	// FindOthers: reserved keys of another cluster, to which a master belonged before.
+	// FindOthers reports reserved keys of a cluster to which the master previously belonged.
 	FindOthers FindingKind = "other-cluster"
-	// FindUnknown: keys with reserved names that this version does not use.
+	// FindUnknown reports keys with reserved names that this version does not use.
 	FindUnknown FindingKind = "reserved-unknown"
-	// FindRescue: a master whose rescue was interrupted near its end, when no orphan was
-	// left.
+	// FindRescue reports a rescue that was interrupted after it had moved the last orphaned key.
 	FindRescue FindingKind = "rescue-unfinished"
-	// FindUnread: a master whose keys could not be read, or not all of them.
+	// FindUnread reports a master whose keys could not be scanned completely.
 	FindUnread FindingKind = "not-read"
 )
 
-// Finding is something that is not as it should be.
+// Finding is a problem detected by CODIS.FSCK.
 type Finding struct {
 	Kind     FindingKind `json:"kind" enum:"slots-unassigned,orphans,keys-unserved,left-over,other-cluster,reserved-unknown,rescue-unfinished,not-read"`
 	Group    *GroupID    `json:"group"`
@@ -69,16 +68,14 @@ func (f Finding) group() int {
 	return int(*f.Group)
 }
 
-// fsck reads the keys of all masters. It looks for keys that no client sees, for reserved
-// keys that moves have left behind, and for slots without a group. It changes nothing.
-// Slots may move meanwhile: a key counts as misplaced only if neither the table before
-// the search nor the one after it has a place for it.
+// fsck scans all masters for unreachable keys and leftover reserved keys, and reports unassigned slots. It is read-only. Migrations
+// may run concurrently: a key counts as orphaned only if it is misplaced in the topologies both before and after the scan.
 func (o *Ops) fsck(ctx context.Context, _ Caller, _ none) (List[Finding], error) {
 	report, _ := o.inspectAll(ctx)
 	return report, nil
 }
 
-// inspectAll returns the report, and what was found at each group's master, by group ID.
+// inspectAll returns the report and the raw findings by group ID.
 func (o *Ops) inspectAll(ctx context.Context) (List[Finding], map[int]keyspace.Findings) {
 	state := o.cfg.Store.State()
 	ids := sortedKeys(state.Groups)
@@ -87,7 +84,7 @@ func (o *Ops) inspectAll(ctx context.Context) (List[Finding], map[int]keyspace.F
 	unserved := make([]slotSet, len(ids))
 	var wg sync.WaitGroup
 	for i, id := range ids {
-		wg.Go(func() { // ends with ctx
+		wg.Go(func() {
 			found[i], errs[i] = o.cfg.Redis.InspectKeys(ctx, keyspace.Question{
 				Target: masterOf(state, id), Databases: databases, Placement: state.Placement(),
 				Place: func(slot int) keyspace.Place {
@@ -95,11 +92,11 @@ func (o *Ops) inspectAll(ctx context.Context) (List[Finding], map[int]keyspace.F
 					unserved[i][slot] = unserved[i][slot] || place == keyspace.PlaceUnserved
 					return place
 				},
-				Over:   func(epoch uint64) bool { return isOver(state, epoch) },
+				Over:   func(epoch uint64) bool { return batchFinished(state, epoch) },
 				Beyond: func(epoch uint64) bool { return epoch > o.cfg.Store.State().Epoch },
 			})
-			// Keys of this cluster's newest epochs may have been found before this node's table
-			// had reached these epochs. They are no other cluster's.
+			// The scan may have seen keys of this cluster's newest epochs before this node applied those epochs. Do not attribute
+			// such keys to another cluster.
 			now := o.cfg.Store.State().Epoch
 			found[i].Others = slices.DeleteFunc(found[i].Others, func(r keyspace.Reserved) bool { return r.Epoch <= now })
 			if errs[i] == nil && rulesChanged(state, o.cfg.Store.State()) {
@@ -109,7 +106,7 @@ func (o *Ops) inspectAll(ctx context.Context) (List[Finding], map[int]keyspace.F
 	}
 	wg.Wait()
 	if errors.Join(errs...) == nil && !slices.ContainsFunc(found, func(f keyspace.Findings) bool { return f.Ticket }) {
-		for i := range found { // no rescue is unfinished, so nothing needs these notes any more
+		for i := range found { // no rescue is unfinished, so the rescue markers are obsolete
 			found[i].LeftOver = append(found[i].LeftOver, found[i].Brought...)
 		}
 	}
@@ -140,11 +137,10 @@ func rulesChanged(before, after *topology.State) bool {
 	return !before.SameRules(after)
 }
 
-// slotAt is a key's slot, and the group on whose master the key is.
+// slotAt identifies a key's slot and the group whose master stores the key.
 type slotAt struct{ slot, group int }
 
-// placeOf says whether a key is where it belongs, by the table before the search and the
-// present one.
+// placeOf classifies a key's location, using both the topology from before the scan and the current one.
 func (o *Ops) placeOf(before *topology.State, at slotAt) keyspace.Place {
 	place := keyspace.PlaceUnserved
 	for _, s := range []*topology.State{before, o.cfg.Store.State()} {
@@ -159,10 +155,9 @@ func (o *Ops) placeOf(before *topology.State, at slotAt) keyspace.Place {
 	return place
 }
 
-// isOver says whether the move batch of an epoch has ended. The table may be old: a batch
-// that began later does not count as ended, and a batch that has ended never begins
-// again.
-func isOver(s *topology.State, epoch uint64) bool {
+// batchFinished reports whether the migration batch with the given epoch has finished. It is safe on a stale state: later batches
+// count as unfinished, and a finished batch never restarts.
+func batchFinished(s *topology.State, epoch uint64) bool {
 	if epoch > s.Epoch {
 		return false
 	}
@@ -174,7 +169,7 @@ func isOver(s *topology.State, epoch uint64) bool {
 	return true
 }
 
-// findingsOf describes what was found on a group's master.
+// findingsOf converts the scan results of a group's master into report entries.
 func findingsOf(g topology.Group, f keyspace.Findings, unserved slotSet) List[Finding] {
 	var report List[Finding]
 	add := func(kind FindingKind, count int64, format string, args ...any) {
@@ -203,8 +198,8 @@ func findingsOf(g topology.Group, f keyspace.Findings, unserved slotSet) List[Fi
 
 type slotSet [topology.SlotCount]bool
 
-// adviseRanges is how many ranges of slots a finding names.
-const adviseRanges = 3
+// maxAdvisedRanges is the maximum number of slot ranges listed in a finding.
+const maxAdvisedRanges = 3
 
 // advice returns the commands that assign slots to the group that has their keys.
 // CODIS.ASSIGN AUTO might give them to other groups.
@@ -219,14 +214,14 @@ func (s *slotSet) advice(group int) string {
 		for end+1 < len(s) && s[end+1] {
 			end++
 		}
-		if ranges++; ranges <= adviseRanges {
+		if ranges++; ranges <= maxAdvisedRanges {
 			commands = append(commands, fmt.Sprintf("CODIS.ASSIGN %d %d %d", start, end, group))
 		}
 		start = end
 	}
 	text := strings.Join(commands, ", ")
-	if ranges > adviseRanges {
-		text += fmt.Sprintf(", and %d more ranges", ranges-adviseRanges)
+	if ranges > maxAdvisedRanges {
+		text += fmt.Sprintf(", and %d more ranges", ranges-maxAdvisedRanges)
 	}
 	return text + " would serve them here"
 }

@@ -83,7 +83,7 @@ func groupOperations() []Operation {
 	}}
 }
 
-// Group is what is shown of a group.
+// Group is a row of CODIS.GROUPS.
 type Group struct {
 	operation.Named
 	ID      GroupID `json:"id"`
@@ -94,7 +94,7 @@ type Group struct {
 	User    Text    `json:"user"`
 	Keys    *int64  `json:"keys" resp:"-" doc:"Key count of the master"`
 	Memory  *int64  `json:"memory_bytes" resp:"-" doc:"Key count of the master"`
-	// RESP has the next two as texts.
+	// RESP replies carry Failover and Turn as strings, in FailoverText and TurnText.
 	Failover     *Prospect    `json:"failover" resp:"-" doc:"Whether automatic failover is currently possible"`
 	FailoverText string       `json:"-" resp:"failover"`
 	Turn         *Promotion   `json:"turn" resp:"-" doc:"Failover, switchover or replacement in progress"`
@@ -105,13 +105,13 @@ type Group struct {
 	Managed      bool         `json:"managed,omitempty" resp:"-" doc:"Whether nodes run the group's servers"`
 }
 
-// Prospect says whether a master would be replaced.
+// Prospect is a group's failover readiness: whether its master could be replaced automatically, and why.
 type Prospect struct {
 	Possible bool   `json:"possible"`
 	Why      string `json:"why"`
 }
 
-// String returns yes or no and the reason; empty when that is not known.
+// String returns "yes" or "no" followed by the reason, or "" if p is nil.
 func (p *Prospect) String() string {
 	switch {
 	case p == nil:
@@ -122,7 +122,7 @@ func (p *Prospect) String() string {
 	return "no: " + operation.OneLine(p.Why)
 }
 
-// Promotion is a change of a group's master.
+// Promotion describes a failover, switchover or replacement in progress.
 type Promotion struct {
 	Kind   string `json:"kind" enum:"failover,switchover,replace"`
 	From   string `json:"from"`
@@ -131,7 +131,7 @@ type Promotion struct {
 	Reason string `json:"reason"`
 }
 
-// String describes it in one line; empty for none.
+// String returns a one-line description, or "" if p is nil.
 func (p *Promotion) String() string {
 	if p == nil {
 		return ""
@@ -139,8 +139,7 @@ func (p *Promotion) String() string {
 	return operation.OneLine(fmt.Sprintf("%s from %s to %s: %s", p.Kind, p.From, p.To, p.Reason))
 }
 
-// Server is what is shown of a redis-server: what the table has, and what the local
-// prober saw.
+// Server combines a Redis server's topology entry with the local probe result.
 type Server struct {
 	operation.Named
 	Addr    string `json:"addr"`
@@ -149,7 +148,7 @@ type Server struct {
 	Version string `json:"version"`
 	RunID   string `json:"run_id"`
 	ReplID  string `json:"replid"`
-	// RESP has nil for a state that is not known, and the link as a number.
+	// RESP replies use Seen, which is nil if the state is unknown, and LinkUp, which is encoded as an integer.
 	State     string  `json:"state" resp:"-" enum:"unknown,up,loading,syncing,busy,denied,suspect,down,diverged" doc:"State as seen by the queried node"`
 	Seen      *string `json:"-" resp:"state"`
 	Link      Text    `json:"link" resp:"-" enum:"up,down" doc:"Replication link status"`
@@ -169,12 +168,12 @@ type Server struct {
 	Node      string  `json:"node,omitempty" resp:"-" doc:"The node that runs a managed server"`
 }
 
-// groups lists all groups by ID.
+// groups lists all groups in ID order.
 func (o *Ops) groups(context.Context, Caller, none) (List[Group], error) {
 	state, health := o.cfg.Store.State(), o.cfg.Health()
-	list, prospects := groupsOf(state, health), o.prospects(state, health)
+	list, readiness := groupsOf(state, health), o.failoverReadiness(state, health)
 	for i := range list {
-		if p, ok := prospects[int(list[i].ID)]; ok {
+		if p, ok := readiness[int(list[i].ID)]; ok {
 			if !p.Possible && p.Candidate != "" {
 				p.Why += "; the candidate is " + p.Candidate
 			}
@@ -185,18 +184,18 @@ func (o *Ops) groups(context.Context, Caller, none) (List[Group], error) {
 	return list, nil
 }
 
-// prospects says of each group whether its master would be replaced if it died.
-func (o *Ops) prospects(s *topology.State, health map[string]probe.Health) map[int]failover.Prospect {
-	prospects := failover.Prospects(s, health, time.Now())
+// failoverReadiness reports, by group ID, whether a failover would be possible if the master failed now.
+func (o *Ops) failoverReadiness(s *topology.State, health map[string]probe.Health) map[int]failover.Prospect {
+	readiness := failover.Prospects(s, health, time.Now())
 	if o.cfg.Store.Status().LeaderID == "" {
-		for id := range prospects {
-			prospects[id] = failover.Prospect{Why: "there is no leader to start one; see CODIS.INFO"}
+		for id := range readiness {
+			readiness[id] = failover.Prospect{Why: "there is no leader to start one; see CODIS.INFO"}
 		}
 	}
-	return prospects
+	return readiness
 }
 
-// groupsOf joins the table and the health of its servers. It is pure.
+// groupsOf combines the topology with the probe results.
 func groupsOf(s *topology.State, health map[string]probe.Health) List[Group] {
 	owned := warning.SlotsPerGroup(s)
 	var list List[Group]
@@ -269,7 +268,7 @@ func serverOf(srv topology.Server, g topology.Group, h probe.Health, seen bool) 
 	return s
 }
 
-// groupOf returns a group, or the error that there is none.
+// groupOf returns a group, or a NOGROUP error.
 func groupOf(s *topology.State, id int) (topology.Group, error) {
 	g, ok := s.Groups[id]
 	if !ok {
@@ -279,10 +278,10 @@ func groupOf(s *topology.State, id int) (topology.Group, error) {
 }
 
 type groupDeletion struct {
-	ID GroupID `words:"gid" json:"id" doc:"Group"`
+	ID GroupID `syntax:"gid" json:"id" doc:"Group"`
 }
 
-// groupDel removes a group. Its servers are left as they are, see release.
+// groupDel removes a group. Its servers keep their data and roles; see release.
 func (o *Ops) groupDel(ctx context.Context, who Caller, r groupDeletion) (done Notes, err error) {
 	before := o.cfg.Store.State()
 	if err := o.propose(ctx, who, topology.GroupDel{ID: int(r.ID)}); err != nil {
@@ -297,7 +296,7 @@ func (o *Ops) groupDel(ctx context.Context, who Caller, r groupDeletion) (done N
 	return done, nil
 }
 
-// release lets a replica that has left its group go on following its master.
+// release restores the replication credentials of a replica that has left its group, so that it keeps replicating from its master.
 func (o *Ops) release(ctx context.Context, done *Notes, t redis.Target) {
 	if err := o.cfg.Redis.Release(ctx, t); err != nil {
 		done.Addf("warning: run CONFIG SET masteruser and masterauth on %s before reusing it as a replica: the cluster could not restore these settings (%v)", t.Addr, err)
@@ -305,12 +304,12 @@ func (o *Ops) release(ctx context.Context, done *Notes, t redis.Target) {
 }
 
 type detachment struct {
-	ID    GroupID `words:"gid" json:"id" doc:"Group"`
-	Addr  Addr    `words:"addr" json:"addr" doc:"host:port"`
-	Force bool    `words:"[FORCE]" json:"force" doc:"Detach even the last replica of a group with slots, or one that may have newer data than its master"`
+	ID    GroupID `syntax:"gid" json:"id" doc:"Group"`
+	Addr  Addr    `syntax:"addr" json:"addr" doc:"host:port"`
+	Force bool    `syntax:"[FORCE]" json:"force" doc:"Detach even the last replica of a group with slots, or one that may have newer data than its master"`
 }
 
-// groupDetach takes a replica out of its group. The server is left as it is, see release.
+// groupDetach removes a replica from its group. The server keeps its data and role; see release.
 func (o *Ops) groupDetach(ctx context.Context, who Caller, r detachment) (done Notes, err error) {
 	before, group, addr := o.cfg.Store.State(), int(r.ID), string(r.Addr)
 	var verdict failover.Assessment
@@ -340,7 +339,7 @@ func (o *Ops) groupDetach(ctx context.Context, who Caller, r detachment) (done N
 		done.Addf("server %s is managed: it will be stopped and replaced, and its directory is kept", addr)
 		return done, nil
 	}
-	if verdict.Keep && verdict.Lost[0].Err == nil { // with the group's credentials, it would copy its master
+	if verdict.Keep && verdict.Lost[0].Err == nil { // restoring its credentials would let a sync overwrite its data
 		done.Addf("server %s was not reconfigured, because it may have data that the master lacks", addr)
 		return done, nil
 	}
@@ -350,17 +349,17 @@ func (o *Ops) groupDetach(ctx context.Context, who Caller, r detachment) (done N
 }
 
 type promotion struct {
-	ID    GroupID `words:"gid" json:"id" doc:"Group"`
-	Addr  Addr    `words:"addr" json:"addr" doc:"host:port"`
-	Force bool    `words:"[FORCE]" json:"force" doc:"Promote even if a check fails; writes that only the old master has are lost"`
+	ID    GroupID `syntax:"gid" json:"id" doc:"Group"`
+	Addr  Addr    `syntax:"addr" json:"addr" doc:"host:port"`
+	Force bool    `syntax:"[FORCE]" json:"force" doc:"Promote even if a check fails; writes that only the old master has are lost"`
 	lossPreview
 }
 
 type lossPreview struct {
-	DryRun bool `words:"[DRYRUN]" json:"dry_run" doc:"Show each server's key count and age, and what would be lost, without changing anything"`
+	DryRun bool `syntax:"[DRYRUN]" json:"dry_run" doc:"Show each server's key count and age, and what would be lost, without changing anything"`
 }
 
-// Turned is the result of a change of a group's master.
+// Turned is the result of a promotion or a master replacement.
 type Turned struct {
 	PauseMS   int64        `json:"pause_ms" doc:"How long the group's requests were paused"`
 	LostBytes *int64       `json:"lost_bytes" doc:"Lower bound on lost acknowledged writes; null if unknown"`
@@ -374,10 +373,10 @@ func (o *Ops) groupPromote(ctx context.Context, who Caller, r promotion) (Turned
 		return o.previewPromotion(ctx, int(r.ID), failover.Step{Addr: string(r.Addr), Force: r.Force})
 	}
 	readOnly := ""
-	if g, err := groupOf(o.cfg.Store.State(), int(r.ID)); err == nil && !r.Force { // which is for dead masters, and urgent
-		readOnly = o.readOnlyFor(ctx, g, string(r.Addr))
+	if g, err := groupOf(o.cfg.Store.State(), int(r.ID)); err == nil && !r.Force { // FORCE is for dead masters and must not wait for this query
+		readOnly = o.directClientsNote(ctx, g, string(r.Addr))
 	}
-	t, err := o.turned(int(r.ID), func() (failover.Result, error) {
+	t, err := o.runPromotion(int(r.ID), func() (failover.Result, error) {
 		return o.cfg.Promoter.Promote(ctx, failover.Promote{Group: int(r.ID), Addr: string(r.Addr), Force: r.Force, Who: who.Name})
 	})
 	if err == nil && readOnly != "" {
@@ -387,9 +386,9 @@ func (o *Ops) groupPromote(ctx context.Context, who Caller, r promotion) (Turned
 }
 
 type replacement struct {
-	ID    GroupID `words:"gid" json:"id" doc:"Group"`
-	Addr  Addr    `words:"addr" json:"addr" doc:"host:port"`
-	Force bool    `words:"FORCE" json:"force" doc:"Confirm that data missing from this server will be lost"`
+	ID    GroupID `syntax:"gid" json:"id" doc:"Group"`
+	Addr  Addr    `syntax:"addr" json:"addr" doc:"host:port"`
+	Force bool    `syntax:"FORCE" json:"force" doc:"Confirm that data missing from this server will be lost"`
 	lossPreview
 }
 
@@ -401,12 +400,12 @@ func (o *Ops) groupReplace(ctx context.Context, who Caller, r replacement) (Turn
 		return Turned{}, operation.Refuse(topology.CodeBadArg, fmt.Sprintf("confirm with CODIS.GROUP REPLACE %d %s FORCE", r.ID, r.Addr),
 			"any data missing from %s would be permanently lost to group %d", r.Addr, r.ID)
 	}
-	return o.turned(int(r.ID), func() (failover.Result, error) {
+	return o.runPromotion(int(r.ID), func() (failover.Result, error) {
 		return o.cfg.Promoter.Replace(ctx, failover.Replace{Group: int(r.ID), Addr: string(r.Addr), Who: who.Name})
 	})
 }
 
-func (o *Ops) turned(group int, do func() (failover.Result, error)) (Turned, error) {
+func (o *Ops) runPromotion(group int, do func() (failover.Result, error)) (Turned, error) {
 	if _, err := groupOf(o.cfg.Store.State(), group); err != nil {
 		return Turned{}, err
 	}
@@ -419,7 +418,7 @@ func (o *Ops) turned(group int, do func() (failover.Result, error)) (Turned, err
 	return t, promoterError(err)
 }
 
-// promoterError gives an error of the failover controller its code. It returns nil for nil.
+// promoterError attaches an error code to an error from the failover controller. It returns nil if err is nil.
 func promoterError(err error) error {
 	switch {
 	case errors.Is(err, failover.ErrNotLeading), errors.Is(err, raftstore.ErrNotLeader):
@@ -430,7 +429,7 @@ func promoterError(err error) error {
 	return operation.ServerError(err, "")
 }
 
-// previewPromotion describes a group's copies, and what promoting one of them would lose.
+// previewPromotion describes the data on each of a group's servers, and what the promotion would lose.
 func (o *Ops) previewPromotion(ctx context.Context, group int, step failover.Step) (Turned, error) {
 	if _, err := groupOf(o.cfg.Store.State(), group); err != nil {
 		return Turned{}, err
@@ -444,7 +443,7 @@ func (o *Ops) previewPromotion(ctx context.Context, group int, step failover.Ste
 }
 
 type acknowledgement struct {
-	ID GroupID `words:"gid" json:"id" doc:"Group"`
+	ID GroupID `syntax:"gid" json:"id" doc:"Group"`
 }
 
 func (o *Ops) groupAck(ctx context.Context, who Caller, r acknowledgement) (Notes, error) {
@@ -452,28 +451,28 @@ func (o *Ops) groupAck(ctx context.Context, who Caller, r acknowledgement) (Note
 }
 
 type groupAuth struct {
-	ID   GroupID `words:"gid" json:"id" doc:"Group"`
-	Auth `words:"[user] password"`
+	ID   GroupID `syntax:"gid" json:"id" doc:"Group"`
+	Auth `syntax:"[user] password"`
 }
 
-// Auth is credentials for redis-servers. An empty password stands for the cluster's own.
+// Auth holds credentials for Redis servers. An empty password selects the cluster's default credentials.
 type Auth struct {
 	User     string `json:"user,omitempty" doc:"Optional user name"`
 	Password string `json:"password,omitempty" doc:"If empty, the cluster's default credentials apply"`
 }
 
-func (a *Auth) ParseArgs(words []string) (int, error) {
-	if len(words) > 2 {
-		return 0, operation.BadArg("AUTH takes [user] password, got %d arguments", len(words))
+func (a *Auth) ParseArgs(args []string) (int, error) {
+	if len(args) > 2 {
+		return 0, operation.BadArg("AUTH takes [user] password, got %d arguments", len(args))
 	}
-	*a = Auth{Password: words[len(words)-1]}
-	if len(words) == 2 {
-		a.User = words[0]
+	*a = Auth{Password: args[len(args)-1]}
+	if len(args) == 2 {
+		a.User = args[0]
 	}
 	if a.User != "" && a.Password == "" {
 		return 0, operation.BadArg("AUTH has a user and an empty password")
 	}
-	return len(words), nil
+	return len(args), nil
 }
 
 func (a *Auth) FormatArgs() []string {
@@ -483,7 +482,7 @@ func (a *Auth) FormatArgs() []string {
 	return []string{a.User, a.Password}
 }
 
-// credentials returns nil for the cluster's own.
+// credentials returns the group-specific credentials, or nil for the cluster's defaults.
 func (a *Auth) credentials() *topology.Credentials {
 	if a == nil || a.Password == "" {
 		return nil
@@ -491,8 +490,8 @@ func (a *Auth) credentials() *topology.Credentials {
 	return &topology.Credentials{User: a.User, Password: a.Password}
 }
 
-// groupAuth sets what AUTH takes at a group's servers. It refuses credentials
-// that none of them takes, since they would stop the whole group at once.
+// groupAuth sets the credentials for a group's servers. It rejects credentials that no server accepts, because they would make the
+// whole group unavailable.
 func (o *Ops) groupAuth(ctx context.Context, who Caller, r groupAuth) (done Notes, err error) {
 	own := r.credentials()
 	err = o.changeGroup(ctx, who, int(r.ID), func(state *topology.State, g topology.Group) (topology.Body, error) {
@@ -515,19 +514,19 @@ func (o *Ops) groupAuth(ctx context.Context, who Caller, r groupAuth) (done Note
 	return done, err
 }
 
-// Zone says where a server runs.
+// Zone is the request of CODIS.GROUP ZONE.
 type Zone struct {
-	ID   GroupID `words:"gid" json:"id" doc:"Group"`
-	Addr Addr    `words:"addr" json:"addr" doc:"host:port"`
-	Zone string  `words:"zone" json:"zone" doc:"Zone name; empty clears it"`
+	ID   GroupID `syntax:"gid" json:"id" doc:"Group"`
+	Addr Addr    `syntax:"addr" json:"addr" doc:"host:port"`
+	Zone string  `syntax:"zone" json:"zone" doc:"Zone name; empty clears it"`
 }
 
-// groupZone records where a server runs, for reads from the nearest replica.
+// groupZone records a server's zone, which is used to route reads to the nearest replica.
 func (o *Ops) groupZone(ctx context.Context, who Caller, r Zone) (Notes, error) {
 	return Notes{}, o.changeGroup(ctx, who, int(r.ID), func(_ *topology.State, g topology.Group) (topology.Body, error) {
 		for _, srv := range g.Servers {
 			if srv.Addr == string(r.Addr) {
-				srv.Zone = r.Zone // the rest as it is recorded now
+				srv.Zone = r.Zone // keep the other fields as currently recorded
 				return topology.ServerUpdate{Group: g.ID, Server: srv}, nil
 			}
 		}
@@ -535,12 +534,12 @@ func (o *Ops) groupZone(ctx context.Context, who Caller, r Zone) (Notes, error) 
 	})
 }
 
-// readOnlyFor returns a note on clients that use a group's master past the nodes, and will get errors when it is not the master
-// any more; "" where there are none.
-func (o *Ops) readOnlyFor(ctx context.Context, g topology.Group, next string) string {
+// directClientsNote returns a warning about clients that are connected directly to a group's master and will get READONLY errors
+// after a switchover. It returns "" if there are none.
+func (o *Ops) directClientsNote(ctx context.Context, g topology.Group, next string) string {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	users, _ := o.cfg.Redis.Users(ctx, redis.NewTarget(o.cfg.Store.State(), g.Master, g.Auth)) // a dead master has none
+	users, _ := o.cfg.Redis.Users(ctx, redis.NewTarget(o.cfg.Store.State(), g.Master, g.Auth)) // an unreachable master has no clients to warn about
 	if len(users) == 0 || g.Master == next {
 		return ""
 	}

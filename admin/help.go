@@ -25,7 +25,7 @@ func helpOperations() []Operation {
 		Name: "CODIS.PEER", Do: operation.Read((*Ops).peer),
 		Help: "Show the cluster ID, node ID and peer address, for joining nodes",
 	}, {
-		Name: jsonName, Do: operation.Read((*Ops).nothing),
+		Name: jsonName, Do: operation.Read((*Ops).jsonPlaceholder),
 		Help: "Run a CODIS command and return JSON in the format of the HTTP API",
 	}, {
 		Name: "CODIS.HELP", Do: operation.Read((*Ops).help),
@@ -34,13 +34,13 @@ func helpOperations() []Operation {
 }
 
 type historyRequest struct {
-	Count Count `words:"[count]" json:"count" doc:"Maximum number of entries"`
+	Count Count `syntax:"[count]" json:"count" doc:"Maximum number of entries"`
 }
 
-// defaultHistory is how many changes are listed when no number is given.
+// defaultHistory is the default number of entries that CODIS.HISTORY returns.
 const defaultHistory = 20
 
-// history lists the last changes, newest first.
+// history lists recent changes, newest first.
 func (o *Ops) history(_ context.Context, _ Caller, r historyRequest) (List[topology.Change], error) {
 	all := o.cfg.Store.State().News()
 	list := slices.Clone(all[len(all)-min(int(cmp.Or(r.Count, defaultHistory)), len(all)):])
@@ -48,28 +48,27 @@ func (o *Ops) history(_ context.Context, _ Caller, r historyRequest) (List[topol
 	return list, nil
 }
 
-// Peer is what a node that wants to join must know before the handshake.
+// Peer is the information that a joining node needs before the peer handshake.
 type Peer struct {
 	ClusterID string `json:"cluster_id"`
 	NodeID    string `json:"node_id"`
 	PeerAddr  string `json:"peer_addr"`
 }
 
-// peer answers a joiner, which asks before it has any credentials.
+// peer replies to a joining node, which has no credentials yet.
 func (o *Ops) peer(context.Context, Caller, none) (Peer, error) {
 	cluster, node, addr := o.cfg.Store.PeerInfo()
 	return Peer{ClusterID: cluster, NodeID: node, PeerAddr: addr}, nil
 }
 
 type jsonRequest struct {
-	Command []string `words:"command [word ...]"`
+	Command []string `syntax:"command [word ...]"`
 }
 
-// nothing is never called: run carries out the command behind CODIS.JSON.
-func (o *Ops) nothing(context.Context, Caller, jsonRequest) (none, error) { return none{}, nil }
+// jsonPlaceholder is never called: run executes the command that follows CODIS.JSON.
+func (o *Ops) jsonPlaceholder(context.Context, Caller, jsonRequest) (none, error) { return none{}, nil }
 
-// help returns the text of CODIS.HELP, line by line: the operations, then how replies
-// look, then the settings.
+// help returns the lines of CODIS.HELP: the operations, the reply conventions and the settings.
 func (o *Ops) help(context.Context, Caller, none) (List[string], error) {
 	var lines List[string]
 	for _, op := range o.operations {
@@ -108,29 +107,29 @@ func (o *Ops) help(context.Context, Caller, none) (List[string], error) {
 	return lines, nil
 }
 
-// rowsOf says how the rows of an answer look; empty for an answer without rows.
-func rowsOf(answer reflect.Type) string {
-	if answer == reflect.TypeFor[Slots]() {
-		answer = reflect.TypeFor[List[SlotRange]]()
+// rowsOf describes the row format of a result type. It returns "" if the type has no rows.
+func rowsOf(result reflect.Type) string {
+	if result == reflect.TypeFor[Slots]() {
+		result = reflect.TypeFor[List[SlotRange]]()
 	}
-	if answer.Kind() != reflect.Slice || answer.Elem().Kind() != reflect.Struct || answer.Implements(reflect.TypeFor[operation.Replier]()) {
+	if result.Kind() != reflect.Slice || result.Elem().Kind() != reflect.Struct || result.Implements(reflect.TypeFor[operation.Replier]()) {
 		return ""
 	}
-	row := answer.Elem()
+	row := result.Elem()
 	if operation.IsNamed(row) {
 		return "name-value pairs"
 	}
-	var words []string
+	var columns []string
 	for i := range row.NumField() {
 		f := row.Field(i)
 		if f.Tag.Get("resp") == "-" {
 			continue
 		}
-		word := f.Tag.Get("json")
+		column := f.Tag.Get("json")
 		if f.Type.Kind() == reflect.Pointer {
-			word += "|nil"
+			column += "|nil"
 		}
-		words = append(words, word)
+		columns = append(columns, column)
 	}
-	return strings.Join(words, " ")
+	return strings.Join(columns, " ")
 }

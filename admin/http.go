@@ -15,23 +15,21 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// HTTPConfig holds what the HTTP handler shows.
+// HTTPConfig holds the data sources and handlers of the HTTP port.
 type HTTPConfig struct {
-	// Gatherer is where /metrics comes from.
+	// Gatherer supplies /metrics.
 	Gatherer prometheus.Gatherer
-	// Ready says whether the node has the table and serves; if not, why. It is
-	// called by any goroutine and must not block.
+	// Ready reports whether the node can serve requests and, if not, why. It is called concurrently and must not block.
 	Ready func() (ready bool, reason string)
-	// Health says how the cluster is, see Ops.Health.
+	// Health returns the cluster's health; see Ops.Health.
 	Health func(context.Context) string
-	// API answers below /api/, and has methods and limits of its own. Page answers every
-	// path that nothing else answers.
+	// API serves /api/ and enforces its own methods and limits. Page serves the dashboard on all unmatched paths.
 	API, Page http.Handler
-	// Pprof opens /debug/pprof.
+	// Pprof enables /debug/pprof.
 	Pprof bool
 }
 
-// Limits of everything except the API. These requests need no body.
+// Limits for all endpoints except the API.
 const (
 	maxHTTPBody   = 64 << 10
 	maxScrapes    = 4
@@ -39,8 +37,8 @@ const (
 	plainText     = "text/plain; charset=utf-8"
 )
 
-// NewHTTP returns the handler of the HTTP port: /healthz, /readyz, /health.svg, /metrics, the API, the
-// page and, when asked for, /debug/pprof. Except for the API, it takes GET and HEAD only.
+// NewHTTP returns the handler for /healthz, /readyz, /health.svg, /metrics, the API, the dashboard and, if enabled, /debug/pprof.
+// All endpoints except the API accept only GET and HEAD.
 func NewHTTP(cfg HTTPConfig) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/", cfg.Page)
@@ -70,7 +68,7 @@ func NewHTTP(cfg HTTPConfig) http.Handler {
 	return all
 }
 
-// readOnly refuses all methods but GET and HEAD, and bounds the body of a request.
+// readOnly rejects all methods except GET and HEAD, and limits the size of the request body.
 func readOnly(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("X-Content-Type-Options", "nosniff")
@@ -85,20 +83,19 @@ func readOnly(next http.Handler) http.Handler {
 	})
 }
 
-// text returns a handler that answers with one plain text.
+// text returns a handler that writes a fixed plain-text response.
 func text(status int, body string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", plainText)
 		w.WriteHeader(status)
 		if r.Method != http.MethodHead {
-			// The only possible error is that the client has gone.
+			// A write error means that the client has disconnected.
 			_, _ = io.WriteString(w, body)
 		}
 	}
 }
 
-// Deadlines of the HTTP listener. The write deadline leaves room for a pprof
-// profile of a minute, the longest answer there is.
+// Limits of the HTTP server. The write timeout allows for the slowest response, a one-minute pprof profile.
 const (
 	httpReadHeaderTimeout = 5 * time.Second
 	httpReadTimeout       = 15 * time.Second
@@ -107,17 +104,17 @@ const (
 	httpMaxHeaderBytes    = 16 << 10
 )
 
-// HTTPServer is a running HTTP listener. It owns the goroutine that accepts.
+// HTTPServer is a running HTTP listener. It owns the accept goroutine.
 type HTTPServer struct {
 	server *http.Server
 	addr   net.Addr
 	done   chan struct{}
-	// err is what ended the accept loop; it is read after done is closed.
+	// err is the error that stopped the accept loop. It is valid after done is closed.
 	err error
 }
 
-// StartHTTP serves h on ln, which it then owns. If the listener fails, it logs that at
-// once, since nobody may be waiting for the error.
+// StartHTTP serves h on ln and takes ownership of ln. A listener failure is logged immediately, because Close may be called much
+// later.
 func StartHTTP(ln net.Listener, h http.Handler, logger *slog.Logger) *HTTPServer {
 	logger = logger.With("component", "http")
 	s := &HTTPServer{
@@ -133,7 +130,7 @@ func StartHTTP(ln net.Listener, h http.Handler, logger *slog.Logger) *HTTPServer
 		addr: ln.Addr(),
 		done: make(chan struct{}),
 	}
-	go s.accept(ln, logger) // ends when Close shuts the server down; Close waits for it
+	go s.accept(ln, logger) // Close stops this goroutine and waits for it
 	return s
 }
 
@@ -148,8 +145,8 @@ func (s *HTTPServer) accept(ln net.Listener, logger *slog.Logger) {
 	logger.Error("listener stopped", "addr", s.addr.String(), "error", err)
 }
 
-// Close stops accepting, waits for the requests in flight until ctx ends, then
-// cuts them. It may be called again, and returns after the accept goroutine.
+// Close stops accepting connections, waits for requests in flight until ctx is done, and then aborts them. It is idempotent, and
+// returns after the accept goroutine has exited.
 func (s *HTTPServer) Close(ctx context.Context) error {
 	err := s.server.Shutdown(ctx)
 	if err != nil {

@@ -27,7 +27,7 @@ func startHTTP(t *testing.T, cfg HTTPConfig) string {
 	s := StartHTTP(ln, NewHTTP(cfg), slog.New(slog.NewTextHandler(io.Discard, nil)))
 	t.Cleanup(func() {
 		http.DefaultClient.CloseIdleConnections()
-		// t.Context is over by now. Close may be called twice.
+		// t.Context is already cancelled here. Call Close twice to check that it is idempotent.
 		for range 2 {
 			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 			defer cancel()
@@ -87,7 +87,7 @@ func TestHTTP(t *testing.T) {
 	}
 }
 
-func TestHTTPCloseCutsWhatHangs(t *testing.T) {
+func TestHTTPCloseAbortsHungRequests(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

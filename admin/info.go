@@ -23,10 +23,10 @@ func infoOperations() []Operation {
 }
 
 type infoRequest struct {
-	Local bool `words:"[LOCAL]" json:"local" doc:"Do not query the leader, like INFO"`
+	Local bool `syntax:"[LOCAL]" json:"local" doc:"Do not query the leader, like INFO"`
 }
 
-// Overview is the cluster at a glance, as one node sees it.
+// Overview is one node's summary of the cluster, the result of CODIS.INFO.
 type Overview struct {
 	ClusterID    string        `json:"cluster_id"`
 	NodeID       string        `json:"node_id" doc:"The queried node"`
@@ -49,7 +49,7 @@ type Overview struct {
 	text func(Overview) []byte
 }
 
-// Raft is how a node stands in the consensus on the table.
+// Raft is a node's Raft status.
 type Raft struct {
 	Role          string `json:"role" enum:"leader,follower,candidate,learner,stopped"`
 	Term          uint64 `json:"term"`
@@ -58,7 +58,7 @@ type Raft struct {
 	LastContactMS *int64 `json:"last_contact_ms" doc:"Time since the last contact with the leader; null if there was none"`
 }
 
-// Counts says how many there are of what.
+// Counts holds the numbers of nodes, groups, servers, slots and jobs.
 type Counts struct {
 	Nodes         int `json:"nodes"`
 	Voters        int `json:"voters"`
@@ -72,9 +72,8 @@ type Counts struct {
 
 func (v Overview) Reply() any { return v.text(v) }
 
-// overview tells how the cluster is. The leader knows the totals and some warnings. When
-// this node leads, or can't ask the leader, it computes the totals itself. So every node
-// warns of a node that only the leader misses.
+// overview summarizes the cluster. A follower takes the totals and additional warnings from the leader, so every node warns about a
+// node that only the leader cannot reach. If the leader is unreachable, the follower computes the totals itself.
 func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview, error) {
 	state, status, health, now := o.cfg.Store.State(), o.cfg.Store.Status(), o.cfg.Health(), time.Now()
 	groups := groupsOf(state, health)
@@ -85,7 +84,7 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 		Counts: Counts{Nodes: len(state.Nodes), Voters: len(status.Voters), Groups: len(groups), SlotsTotal: topology.SlotCount,
 			SlotsAssigned: topology.SlotCount - state.Unassigned()},
 		Warnings: Warnings(Observation{
-			State: state, Status: status, Servers: health, Prospects: o.prospects(state, health), PeerSecret: o.cfg.PeerSecret,
+			State: state, Status: status, Servers: health, Prospects: o.failoverReadiness(state, health), PeerSecret: o.cfg.PeerSecret,
 			Held: o.holds.Observe(state, now), Alarms: o.cfg.Promoter.Alarms(), Errors: o.errors(status.ID), TLSErrors: o.tlsErrors(),
 			Fleet: o.fleetWarnings(), Kept: o.keptCounts(), Now: now,
 		}),
@@ -110,7 +109,7 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 	v.Counts.JobsRunning = len(jobs)
 	if !r.Local {
 		var leaders Overview
-		if o.learn(ctx, who, "CODIS.INFO", &leaders) {
+		if o.queryLeaderJSON(ctx, who, "CODIS.INFO", &leaders) {
 			v.Totals = leaders.Totals
 			v.Warnings = warning.Merge(v.Warnings, leaders.Warnings)
 		} else if nodes, err := o.nodes(ctx, Caller{forwarded: true}, none{}); err == nil {
@@ -126,10 +125,10 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 	return v, nil
 }
 
-// maxRecent is how many of the last changes are shown.
+// maxRecent is the number of recent changes in the overview.
 const maxRecent = 4
 
-// recent returns the last changes, and the last failover, the latest first.
+// recent returns the latest changes and the latest failover, newest first.
 func recent(s *topology.State) (list List[topology.Change]) {
 	failover := int64(0)
 	for _, g := range s.Groups {
@@ -143,7 +142,7 @@ func recent(s *topology.State) (list List[topology.Change]) {
 	return list
 }
 
-// errors returns which errors clients get, at this node and at those that report to it.
+// errors sums the client error rates of this node and of the nodes that report to it.
 func (o *Ops) errors(self string) List[ErrorRate] {
 	reports := o.cfg.Reports()
 	lists := make([][]ErrorRate, 0, len(reports)+1)
@@ -155,7 +154,7 @@ func (o *Ops) errors(self string) List[ErrorRate] {
 	add(o.cfg.Figures())
 	leases, limit := o.cfg.Store.Status().Nodes, o.cfg.Store.State().Settings.Duration("lease")
 	for id, f := range reports {
-		if id != self && leases[id].Age <= limit { // what a dead node has said last is no longer so
+		if id != self && leases[id].Age <= limit { // ignore the stale report of a dead node
 			add(f)
 		}
 	}
@@ -169,11 +168,11 @@ func (o *Ops) tlsErrors() map[string]string {
 	return o.cfg.TLSErrors()
 }
 
-// sumOf adds up a figure of all groups, nil when one is not known.
-func sumOf(groups []Group, figure func(Group) *int64) *int64 {
+// sumOf sums a metric over all groups. It returns nil if any value is unknown.
+func sumOf(groups []Group, metric func(Group) *int64) *int64 {
 	var sum int64
 	for _, g := range groups {
-		n := figure(g)
+		n := metric(g)
 		if n == nil {
 			return nil
 		}
@@ -182,10 +181,9 @@ func sumOf(groups []Group, figure func(Group) *int64) *int64 {
 	return &sum
 }
 
-// infoText returns the overview in the form of Redis's INFO: sections, and lines of name
-// and value. Lists have one numbered line for each member. The router appends the text to
-// its own INFO, so every name has the prefix codis_, and none can be mistaken for one of
-// Redis's. Titles are one word, as Redis's are: the Lua client fails on others.
+// infoText formats the overview like Redis's INFO, with one numbered line per list element. The router appends the text to its own
+// INFO reply, so every field has the prefix codis_ to avoid collisions. Section titles contain no spaces, which the Lua client
+// cannot parse.
 func infoText(v Overview, state *topology.State, status raftstore.Status, groups []Group, jobs []Job) []byte {
 	var text []byte
 	section := func(title string) {
@@ -260,7 +258,7 @@ func infoText(v Overview, state *topology.State, status raftstore.Status, groups
 	return text
 }
 
-// orNull returns nil for the zero value.
+// orNull returns a pointer to v, or nil if v is the zero value.
 func orNull[T comparable](v T) *T {
 	var zero T
 	if v == zero {
@@ -269,7 +267,7 @@ func orNull[T comparable](v T) *T {
 	return &v
 }
 
-// known returns nil for a number below 0.
+// known returns a pointer to n, or nil if n is negative, which means unknown.
 func known[T int | int64](n T) *int64 {
 	if n < 0 {
 		return nil

@@ -46,7 +46,7 @@ func jobOperations() []Operation {
 	}}
 }
 
-// Job is what is shown of a job.
+// Job is a row of CODIS.JOBS.
 type Job struct {
 	operation.Named
 	ID            uint64                  `json:"id"`
@@ -72,23 +72,22 @@ type Job struct {
 	Rule          string                  `json:"rule,omitempty" resp:"-" doc:"The co-location rule that is added or deleted; only its keys move, and the slots keep their owners"`
 }
 
-// JobOptions are a job's own limits.
+// JobOptions holds a job's consent flag and rate limits.
 type JobOptions struct {
 	Consent        bool  `json:"consent"`
 	KeysPerSecond  int64 `json:"keys_per_second" resp:"keys-limit" doc:"Limit in keys per second; 0 uses the cluster setting"`
 	BytesPerSecond int64 `json:"bytes_per_second" resp:"bytes-limit" doc:"Limit in bytes per second; 0 uses the cluster setting"`
 }
 
-// Batch is slots that are being moved together.
+// Batch is a set of slots that migrate together.
 type Batch struct {
 	Epoch  uint64                  `json:"epoch"`
 	Phase  string                  `json:"phase" enum:"holding,migrating,cleaning"`
 	Ranges List[topology.SlotMove] `json:"ranges"`
 }
 
-// jobs lists the unfinished jobs and the last finished ones, the newest first. On the
-// node that moves slots the progress is current. On other nodes it is what that node
-// reported last.
+// jobs lists the unfinished and recently finished jobs, newest first. Progress is live on the node that runs the migrations; other
+// nodes show its last committed report.
 func (o *Ops) jobs(context.Context, Caller, none) (List[Job], error) {
 	state := o.cfg.Store.State()
 	var list List[Job]
@@ -99,7 +98,7 @@ func (o *Ops) jobs(context.Context, Caller, none) (List[Job], error) {
 }
 
 type jobRequest struct {
-	ID JobID `words:"id" json:"id" doc:"Job"`
+	ID JobID `syntax:"id" json:"id" doc:"Job"`
 }
 
 func (o *Ops) job(_ context.Context, _ Caller, r jobRequest) (Job, error) {
@@ -118,16 +117,15 @@ func jobOf(s *topology.State, id JobID) (topology.Job, error) {
 	return j, nil
 }
 
-// jobView shows a job with the mover's current progress, if this node moves it. It leaves
-// out what no longer applies: the rate of a job that is paused, and the reason why a job
-// that is done could not go on at some time.
+// jobView converts a job for display, using live progress if this node runs it. It omits obsolete values: the rate of a paused job,
+// and the reason why a completed job was once blocked.
 func (o *Ops) jobView(j topology.Job) Job {
 	p, finished := j.Progress, j.State.Finished()
 	live, known := topology.JobProgress{}, false
 	if !finished {
 		live, known = o.cfg.Mover.Live(j.ID)
 	}
-	if known { // the mover's state may be a moment older than ours, but never newer
+	if known { // the mover's slot counts may lag behind the replicated state
 		live.SlotsTotal, live.SlotsDone = p.SlotsTotal, p.SlotsDone
 		p = live
 	}
@@ -145,7 +143,7 @@ func (o *Ops) jobView(j topology.Job) Job {
 		v.KeysLeft = new(int64)
 	}
 	if len(j.Batches) > 0 {
-		if why := hungUp(o.cfg.Store.State(), j, o.cfg.Health()); why != "" { // its rate is that of the last seconds
+		if why := stallReason(o.cfg.Store.State(), j, o.cfg.Health()); why != "" { // the measured rate predates the stall
 			v.Reason, v.KeysPerSecond, v.ETASeconds = Text(why), 0, nil
 		}
 	}
@@ -154,12 +152,12 @@ func (o *Ops) jobView(j topology.Job) Job {
 	if j.State == topology.JobPaused {
 		v.KeysPerSecond, v.ETASeconds = 0, nil
 	}
-	if j.State == topology.JobDone && j.Kind != topology.JobReverse { // whose reason says why the job exists
+	if j.State == topology.JobDone && j.Kind != topology.JobReverse { // a reverse job's reason explains why it was created
 		v.Reason = ""
 	}
 	for _, b := range j.Batches {
 		phase := b.Phase
-		if phase == topology.BatchCopying { // programs know it by this word
+		if phase == topology.BatchCopying { // the released name of this phase
 			phase = topology.BatchMigrating
 		}
 		v.Batches = append(v.Batches, Batch{Epoch: b.Epoch, Phase: string(phase), Ranges: b.Ranges})
@@ -167,9 +165,9 @@ func (o *Ops) jobView(j topology.Job) Job {
 	return v
 }
 
-// hungUp says which master keeps all batches of a job from getting on, "" if none does. The mover may be in the middle of a
-// request to it, and says nothing of it yet.
-func hungUp(s *topology.State, j topology.Job, health map[string]probe.Health) (why string) {
+// stallReason names an unusable master if every batch of a job depends on one, and otherwise returns "". The mover may still be
+// waiting for that master's reply, and so has not reported the problem yet.
+func stallReason(s *topology.State, j topology.Job, health map[string]probe.Health) (why string) {
 	for _, b := range j.Batches {
 		why = ""
 		from, to := b.Pair()
@@ -185,19 +183,19 @@ func hungUp(s *topology.State, j topology.Job, health map[string]probe.Health) (
 	return why
 }
 
-// maxETA is the longest time left that is told, in seconds. A job that gets on so slowly
-// waits for something, and the time would only say for how long it has.
+// maxETA is the longest reported estimate of the remaining time, in seconds. A job that would take longer is stalled, so its
+// estimate is meaningless.
 const maxETA = 7 * 24 * 3600
 
-// progress is how much of each unfinished job is done, by ID. How many keys are left is
-// estimated, so what has been told is remembered: progress never runs backwards.
+// progress remembers the reported fraction of each unfinished job, by ID. The number of remaining keys is an estimate, so progress
+// could otherwise decrease.
 type progress struct {
-	mu   sync.Mutex
-	told map[uint64]float64
+	mu       sync.Mutex
+	reported map[uint64]float64
 }
 
-// of goes by slots. Since many slots arrive at the same time, it also goes by keys where it
-// is known how many are left.
+// of returns the completed fraction of a job. Slots finish in large batches, so it also uses the key counts when the number of
+// remaining keys is known.
 func (p *progress) of(j Job, finished bool) *float64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -206,39 +204,36 @@ func (p *progress) of(j Job, finished bool) *float64 {
 		part = 1
 	}
 	if finished {
-		delete(p.told, j.ID)
+		delete(p.reported, j.ID)
 		return &part
 	}
 	if j.KeysLeft != nil && *j.KeysLeft > 0 {
 		part = max(part, float64(j.Keys)/float64(j.Keys+*j.KeysLeft))
 	}
-	part = max(math.Floor(part*1000)/1000, p.told[j.ID])
-	if p.told == nil {
-		p.told = map[uint64]float64{}
+	part = max(math.Floor(part*1000)/1000, p.reported[j.ID])
+	if p.reported == nil {
+		p.reported = map[uint64]float64{}
 	}
-	p.told[j.ID] = part
+	p.reported[j.ID] = part
 	return &part
 }
 
 type jobWait struct {
-	ID     JobID   `words:"id" json:"id"`
-	AtMost Seconds `words:"seconds" json:"seconds" doc:"How long to wait"`
+	ID     JobID   `syntax:"id" json:"id"`
+	AtMost Seconds `syntax:"seconds" json:"seconds" doc:"How long to wait"`
 }
 
-// catchUp is how long jobWait waits for a job that was made on another node to be in this
-// node's table.
-const catchUp = time.Second
+// jobCatchUp is how long jobWait waits for this node to apply a job that was created through another node.
+const jobCatchUp = time.Second
 
-// jobWait returns the job when it has ended, or in its present state when the time is
-// over.
+// jobWait waits until a job finishes or the timeout expires, and returns the job's state.
 func (o *Ops) jobWait(ctx context.Context, _ Caller, r jobWait) (Job, error) {
 	wait, cancel := context.WithTimeout(ctx, time.Duration(float64(r.AtMost)*float64(time.Second)))
 	defer cancel()
 	if uint64(r.ID) > o.cfg.Store.State().Epoch {
-		// A job's ID is the epoch that made it. A higher one than this node's may be on its way
-		// here.
-		look, done := context.WithTimeout(wait, catchUp)
-		_ = o.cfg.Store.WaitEpoch(look, uint64(r.ID)) // a job that is still missing is an error below
+		// A job's ID is the epoch that created it, so this node may not have applied the job yet.
+		catchUp, done := context.WithTimeout(wait, jobCatchUp)
+		_ = o.cfg.Store.WaitEpoch(catchUp, uint64(r.ID)) // jobOf reports the error if the job is still missing
 		done()
 	}
 	changed, end := o.cfg.Store.Subscribe()
@@ -259,8 +254,7 @@ func (o *Ops) jobWait(ctx context.Context, _ Caller, r jobWait) (Job, error) {
 	}
 }
 
-// jobPause keeps a job from beginning further slots. Those under way stay as they are,
-// and their keys are served.
+// jobPause stops a job from starting further slots. Slots in progress keep their state and remain available.
 func (o *Ops) jobPause(ctx context.Context, who Caller, r jobRequest) (Notes, error) {
 	return Notes{}, o.propose(ctx, who, topology.JobSetState{ID: uint64(r.ID), State: topology.JobPaused})
 }
@@ -269,8 +263,7 @@ func (o *Ops) jobResume(ctx context.Context, who Caller, r jobRequest) (Notes, e
 	return Notes{}, o.propose(ctx, who, topology.JobSetState{ID: uint64(r.ID), State: topology.JobRunning})
 }
 
-// jobCancel keeps a job from moving further slots. Slots that have been moved stay where
-// they are. Slots that are being moved go back.
+// jobCancel cancels a job. Migrated slots stay on the target, and slots in progress are rolled back.
 func (o *Ops) jobCancel(ctx context.Context, who Caller, r jobRequest) (done Notes, err error) {
 	if err := o.propose(ctx, who, topology.JobSetState{ID: uint64(r.ID), State: topology.JobCancelling}); err != nil {
 		return done, err
@@ -294,8 +287,8 @@ func slotsOf(moves []topology.SlotMove) (n int) {
 	return n
 }
 
-// jobForce lets the mover make the record of which keys have moved anew, which a server has
-// lost: every key that the target has counts as moved.
+// jobForce lets the mover rebuild the record of migrated keys after a server has lost it. Every key on the target then counts as
+// migrated.
 func (o *Ops) jobForce(ctx context.Context, who Caller, r jobRequest) (done Notes, err error) {
 	if err := o.propose(ctx, who, topology.JobForce{ID: uint64(r.ID)}); err != nil {
 		return done, err
@@ -304,12 +297,11 @@ func (o *Ops) jobForce(ctx context.Context, who Caller, r jobRequest) (done Note
 	return done, nil
 }
 
-// Limits say how many keys and bytes a second a job may move. What is left out stays as it
-// is.
+// Limits is the request of CODIS.JOB LIMIT. Omitted limits are unchanged.
 type Limits struct {
-	ID             JobID  `words:"id" json:"id" doc:"Job"`
-	KeysPerSecond  *Keys  `words:"[KEYS n]" json:"keys_per_second" doc:"Migrate at most N keys per second; 0 uses the cluster setting"`
-	BytesPerSecond *Bytes `words:"[BYTES n]" json:"bytes_per_second" doc:"Migrate at most N bytes per second, such as 2mb; 0 uses the cluster setting"`
+	ID             JobID  `syntax:"id" json:"id" doc:"Job"`
+	KeysPerSecond  *Keys  `syntax:"[KEYS n]" json:"keys_per_second" doc:"Migrate at most N keys per second; 0 uses the cluster setting"`
+	BytesPerSecond *Bytes `syntax:"[BYTES n]" json:"bytes_per_second" doc:"Migrate at most N bytes per second, such as 2mb; 0 uses the cluster setting"`
 }
 
 func (r Limits) Validate() error {
@@ -319,7 +311,7 @@ func (r Limits) Validate() error {
 	return nil
 }
 
-// jobLimit changes a job's limits. They apply at once, also to the slots under way.
+// jobLimit changes a job's rate limits. They apply immediately, including to slots in progress.
 func (o *Ops) jobLimit(ctx context.Context, who Caller, r Limits) (Notes, error) {
 	j, err := jobOf(o.cfg.Store.State(), r.ID)
 	if err != nil {

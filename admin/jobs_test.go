@@ -18,23 +18,23 @@ import (
 	"codis/raftstore/topology"
 )
 
-// newMoving is a cluster of two groups with all slots, and a job.
-func newMoving(t *testing.T) *cluster {
+// newAssignedCluster returns a cluster whose slots are divided between two groups.
+func newAssignedCluster(t *testing.T) *cluster {
 	t.Helper()
 	c := newCluster(t, admintest.NewServers())
 	for _, command := range []string{"CODIS.GROUP ADD 1 127.0.0.1:7000", "CODIS.GROUP ADD 2 127.0.0.1:7001", "CODIS.ASSIGN AUTO"} {
-		if r := ask(t, c.nodes["n1"], command); r.Err() != nil {
+		if r := send(t, c.nodes["n1"], command); r.Err() != nil {
 			t.Fatal(r.Err())
 		}
 	}
 	return c
 }
 
-func TestJobWaitEndsWithTheJob(t *testing.T) {
-	c := newMoving(t)
-	job := ask(t, c.nodes["n2"], "CODIS.MIGRATE 0 9 2").Int
+func TestJobWaitReturnsWhenJobFinishes(t *testing.T) {
+	c := newAssignedCluster(t)
+	job := send(t, c.nodes["n2"], "CODIS.MIGRATE 0 9 2").Int
 	done := make(chan Job, 1)
-	go func() { // the test waits for it
+	go func() {
 		j, err := c.nodes["n3"].ops.jobWait(t.Context(), Caller{}, jobWait{ID: JobID(job), AtMost: 60})
 		if err != nil {
 			t.Error(err)
@@ -43,10 +43,10 @@ func TestJobWaitEndsWithTheJob(t *testing.T) {
 	}()
 	select {
 	case <-done:
-		t.Fatal("it did not wait")
-	case <-time.After(20 * time.Millisecond): // nothing shall happen
+		t.Fatal("jobWait returned early")
+	case <-time.After(20 * time.Millisecond): // jobWait must still be blocked
 	}
-	if r := ask(t, c.nodes["n1"], fmt.Sprintf("CODIS.JOB %d CANCEL", job)); r.Err() != nil {
+	if r := send(t, c.nodes["n1"], fmt.Sprintf("CODIS.JOB %d CANCEL", job)); r.Err() != nil {
 		t.Fatal(r.Err())
 	}
 	select {
@@ -55,14 +55,14 @@ func TestJobWaitEndsWithTheJob(t *testing.T) {
 			t.Errorf("the job is %s", j.State)
 		}
 	case <-time.After(10 * time.Second):
-		t.Fatal("it goes on waiting")
+		t.Fatal("jobWait is still blocked")
 	}
 	if n := len(c.Watchers); n != 0 {
 		t.Errorf("%d subscriptions are left", n)
 	}
 }
 
-// TestJobNamesAHungMaster: the mover may wait for its answer, and has no reason to tell yet.
+// TestJobNamesAHungMaster checks that a job reports a hung master while the mover is still waiting for its reply.
 func TestJobNamesAHungMaster(t *testing.T) {
 	servers := map[string]probe.Health{"a:1": {State: probe.StateUp}, "b:1": {State: probe.StateHung}, "c:1": {State: probe.StateUp}}
 	s := topology.NewState()
@@ -77,20 +77,20 @@ func TestJobNamesAHungMaster(t *testing.T) {
 		batches []topology.Batch
 		want    string
 	}{
-		{"nothing under way", nil, ""},
+		{"no batch in progress", nil, ""},
 		{"its target", []topology.Batch{batch(1, 2)}, "the master of group 2, b:1, is busy"},
 		{"its source", []topology.Batch{batch(2, 3)}, "the master of group 2, b:1, is busy"},
-		{"others get on", []topology.Batch{batch(1, 2), batch(1, 3)}, ""},
+		{"another batch makes progress", []topology.Batch{batch(1, 2), batch(1, 3)}, ""},
 	} {
-		if got := hungUp(s, topology.Job{Batches: tt.batches}, servers); got != tt.want {
+		if got := stallReason(s, topology.Job{Batches: tt.batches}, servers); got != tt.want {
 			t.Errorf("%s: %q, want %q", tt.name, got, tt.want)
 		}
 	}
 }
 
-func TestJobWaitGivesUp(t *testing.T) {
-	c := newMoving(t)
-	job := JobID(ask(t, c.nodes["n1"], "CODIS.MIGRATE 0 9 2").Int)
+func TestJobWaitTimesOut(t *testing.T) {
+	c := newAssignedCluster(t)
+	job := JobID(send(t, c.nodes["n1"], "CODIS.MIGRATE 0 9 2").Int)
 	j, err := c.nodes["n1"].ops.jobWait(t.Context(), Caller{}, jobWait{ID: job, AtMost: 0.001})
 	if err != nil || j.State != string(topology.JobRunning) {
 		t.Errorf("got %s, %v", j.State, err)
@@ -102,10 +102,10 @@ func TestJobWaitGivesUp(t *testing.T) {
 	}
 }
 
-// TestAcksWaitForDeletions: SAFETY L3 for the repair. A table that is acknowledged
-// while keys are deleted by an older one would let a move begin under its hands.
+// TestAcksWaitForDeletions checks safety rule L3 for repairs. Acknowledging a new topology while keys are deleted under an older
+// one would let a migration start concurrently.
 func TestAcksWaitForDeletions(t *testing.T) {
-	c := newMoving(t)
+	c := newAssignedCluster(t)
 	n1 := c.nodes["n1"]
 	keys := c.servers.List["127.0.0.1:7000"]
 	keys.Slots[600] = 3
@@ -118,7 +118,7 @@ func TestAcksWaitForDeletions(t *testing.T) {
 		}
 	}
 	n1.ops.Acked(7)
-	if r := ask(t, n1, "CODIS.FSCK REPAIR ORPHANS"); len(r.Array) != 1 || r.Array[0].Array[3].Int != 3 {
+	if r := send(t, n1, "CODIS.FSCK REPAIR ORPHANS"); len(r.Array) != 1 || r.Array[0].Array[3].Int != 3 {
 		t.Fatalf("got %+v", r)
 	}
 	if want := []uint64{7, 41}; !slices.Equal(n1.Acks, want) {
@@ -126,9 +126,10 @@ func TestAcksWaitForDeletions(t *testing.T) {
 	}
 }
 
-// TestRepairTakesAnotherClustersKeys: as if it were orphans, with tables unacknowledged.
-func TestRepairTakesAnotherClustersKeys(t *testing.T) {
-	c := newMoving(t)
+// TestRepairDeletesAnotherClustersKeys checks that another cluster's reserved keys are deleted like orphans, with acknowledgements
+// withheld.
+func TestRepairDeletesAnotherClustersKeys(t *testing.T) {
+	c := newAssignedCluster(t)
 	n1 := c.nodes["n1"]
 	keys := c.servers.List["127.0.0.1:7000"]
 	keys.Reserved = []keyspace.Reserved{{Name: "fence", Epoch: 4000}, {Name: "group", Epoch: 4001}}
@@ -137,29 +138,29 @@ func TestRepairTakesAnotherClustersKeys(t *testing.T) {
 			t.Errorf("acknowledged while keys are taken away: %v", n1.Acks)
 		}
 	}
-	if r := ask(t, n1, "CODIS.FSCK"); len(r.Array) != 1 || r.Array[0].Array[0].Text() != "other-cluster" || r.Array[0].Array[2].Int != 2 ||
+	if r := send(t, n1, "CODIS.FSCK"); len(r.Array) != 1 || r.Array[0].Array[0].Text() != "other-cluster" || r.Array[0].Array[2].Int != 2 ||
 		!strings.Contains(r.Array[0].Array[4].Text(), "CODIS.FSCK REPAIR") {
 		t.Errorf("got %+v", r)
 	}
-	if r := ask(t, n1, "CODIS.FSCK REPAIR"); len(r.Array) != 1 || r.Array[0].Array[3].Int != 2 {
+	if r := send(t, n1, "CODIS.FSCK REPAIR"); len(r.Array) != 1 || r.Array[0].Array[3].Int != 2 {
 		t.Errorf("got %+v", r)
 	}
-	if r := ask(t, n1, "CODIS.FSCK"); len(r.Array) != 0 {
+	if r := send(t, n1, "CODIS.FSCK"); len(r.Array) != 0 {
 		t.Errorf("got %+v", r)
 	}
 }
 
 func TestDeletionStopsWhenAJobBegins(t *testing.T) {
-	c := newMoving(t)
+	c := newAssignedCluster(t)
 	n1 := c.nodes["n1"]
 	keys := c.servers.List["127.0.0.1:7000"]
 	keys.Slots[600], keys.Slots[601] = 3, 4
 	keys.Entered = func() {
 		if len(c.Table.Jobs) == 0 {
-			ask(t, n1, "CODIS.MIGRATE 601 601 1")
+			send(t, n1, "CODIS.MIGRATE 601 601 1")
 		}
 	}
-	r := ask(t, n1, "CODIS.FSCK REPAIR ORPHANS")
+	r := send(t, n1, "CODIS.FSCK REPAIR ORPHANS")
 	if len(r.Array) != 1 || r.Array[0].Array[3].Int != 3 || !strings.Contains(r.Array[0].Array[4].Text(), "before an error: BUSY job") {
 		t.Errorf("got %+v", r)
 	}
@@ -171,8 +172,8 @@ func TestDeletionStopsWhenAJobBegins(t *testing.T) {
 	}
 }
 
-func TestDeletionStopsWhenTheServerIsAnotherGroups(t *testing.T) {
-	c := newMoving(t)
+func TestDeletionStopsWhenMasterChanges(t *testing.T) {
+	c := newAssignedCluster(t)
 	n1 := c.nodes["n1"]
 	keys := c.servers.List["127.0.0.1:7000"]
 	keys.Slots[600], keys.Slots[601] = 3, 4
@@ -181,7 +182,7 @@ func TestDeletionStopsWhenTheServerIsAnotherGroups(t *testing.T) {
 		group.Master = "127.0.0.1:7005"
 		c.Table.Groups[1] = group
 	}
-	if r := ask(t, n1, "CODIS.FSCK REPAIR ORPHANS"); len(r.Array) != 1 || !strings.Contains(r.Array[0].Array[4].Text(), "STALE 127.0.0.1:7000 is no longer") {
+	if r := send(t, n1, "CODIS.FSCK REPAIR ORPHANS"); len(r.Array) != 1 || !strings.Contains(r.Array[0].Array[4].Text(), "STALE 127.0.0.1:7000 is no longer") {
 		t.Errorf("got %+v", r)
 	}
 	if keys.Slots[601] != 4 {
@@ -189,14 +190,14 @@ func TestDeletionStopsWhenTheServerIsAnotherGroups(t *testing.T) {
 	}
 }
 
-// TestRescueStops: it writes keys as a client does, so what would make clients wait, or
-// go elsewhere, ends it; and acknowledgements wait for its requests.
-func TestRescueStops(t *testing.T) {
+// TestRescueStopsOnTopologyChange checks that a rescue, which writes keys like a client, stops on any change that would pause or
+// reroute clients, and that it withholds acknowledgements.
+func TestRescueStopsOnTopologyChange(t *testing.T) {
 	for _, tt := range []struct {
 		name, want string
 		change     func(c *cluster)
 	}{
-		{"a job", "BUSY job", func(c *cluster) { ask(t, c.nodes["n1"], "CODIS.MIGRATE 601 601 1") }},
+		{"a job", "BUSY job", func(c *cluster) { send(t, c.nodes["n1"], "CODIS.MIGRATE 601 601 1") }},
 		{"slots that have moved", "STALE slots", func(c *cluster) { c.Table.Slots[700].Group = 1 }},
 		{"another master", "STALE 127.0.0.1:7001", func(c *cluster) {
 			group := c.Table.Groups[2]
@@ -211,7 +212,7 @@ func TestRescueStops(t *testing.T) {
 		{"another leader", "NOLEADER", func(c *cluster) { c.Leader = "n2" }},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			c := newMoving(t)
+			c := newAssignedCluster(t)
 			n1 := c.nodes["n1"]
 			keys := c.servers.List["127.0.0.1:7000"]
 			keys.Slots[600], keys.Slots[601] = 3, 4
@@ -219,12 +220,12 @@ func TestRescueStops(t *testing.T) {
 				if n1.ops.Acked(40); len(n1.Acks) != 0 {
 					t.Errorf("acknowledged while keys are written: %v", n1.Acks)
 				}
-				state := *c.Table // the table that the rescue goes by is not modified
+				state := *c.Table // copy the state, so that the rescue's snapshot stays unchanged
 				state.Groups = maps.Clone(state.Groups)
 				c.Table = &state
 				tt.change(c)
 			}
-			r := ask(t, n1, "CODIS.FSCK REPAIR RESCUE")
+			r := send(t, n1, "CODIS.FSCK REPAIR RESCUE")
 			if len(r.Array) != 1 || r.Array[0].Array[3].Int != 3 || !strings.Contains(r.Array[0].Array[4].Text(), "resume with CODIS.FSCK REPAIR RESCUE: "+tt.want) {
 				t.Errorf("got %+v", r)
 			}
@@ -236,18 +237,17 @@ func TestRescueStops(t *testing.T) {
 }
 
 func TestOneRepairAtATime(t *testing.T) {
-	c := newMoving(t)
+	c := newAssignedCluster(t)
 	n1 := c.nodes["n1"]
 	n1.ops.repair.Lock()
-	if r := ask(t, n1, "CODIS.FSCK REPAIR"); !strings.HasPrefix(r.Text(), "BUSY a repair is already in progress") {
+	if r := send(t, n1, "CODIS.FSCK REPAIR"); !strings.HasPrefix(r.Text(), "BUSY a repair is already in progress") {
 		t.Errorf("two at a time: %q", r.Text())
 	}
 	n1.ops.repair.Unlock()
 }
 
-// TestHoldsAreTimed: the table has no clock, so the time of a hold counts from the
-// first look at it.
-func TestHoldsAreTimed(t *testing.T) {
+// TestPauseTrackerTimesPauses checks that a pause is timed from its first observation, since the topology has no timestamp for it.
+func TestPauseTrackerTimesPauses(t *testing.T) {
 	s := topology.NewState()
 	batch := func(epoch uint64, phase topology.BatchPhase) topology.Batch {
 		return topology.Batch{Epoch: epoch, Phase: phase, Ranges: []topology.SlotMove{{Start: 1, End: 1, From: 1, To: 2}}}
@@ -257,10 +257,10 @@ func TestHoldsAreTimed(t *testing.T) {
 	start := time.Unix(1000, 0)
 	set(batch(5, topology.BatchHolding), batch(6, topology.BatchMigrating))
 	if got := w.Observe(s, start); len(got) != 1 || got[5] != 0 {
-		t.Errorf("first look: %v", got)
+		t.Errorf("first observation: %v", got)
 	}
 	if got := w.Observe(s, start.Add(3*time.Second)); got[5] != 3*time.Second {
-		t.Errorf("second look: %v", got)
+		t.Errorf("second observation: %v", got)
 	}
 	set(batch(9, topology.BatchHolding))
 	if got := w.Observe(s, start.Add(4*time.Second)); len(got) != 1 || got[9] != 0 {
@@ -272,19 +272,19 @@ func TestHoldsAreTimed(t *testing.T) {
 	}
 }
 
-func TestIsOver(t *testing.T) {
+func TestBatchFinished(t *testing.T) {
 	s := topology.NewState()
 	s.Epoch = 10
 	s.Jobs = map[uint64]topology.Job{4: {ID: 4, Batches: []topology.Batch{{Epoch: 6}}}}
 	for epoch, want := range map[uint64]bool{5: true, 6: false, 10: true, 11: false} {
-		if got := isOver(s, epoch); got != want {
+		if got := batchFinished(s, epoch); got != want {
 			t.Errorf("epoch %d: %t, want %t", epoch, got, want)
 		}
 	}
 }
 
-// TestNoJobWhileACheckFails: a job that could not move is refused with what to do,
-// FORCE makes it, and consent answers the check that asks for it.
+// TestNoJobWhileACheckFails checks that a failed preflight check rejects the job with a hint, that FORCE overrides it, and that
+// CONSENT satisfies the check for existing keys.
 func TestNoJobWhileACheckFails(t *testing.T) {
 	failed := migrate.Check{From: 1, To: 2, Name: "memory", Result: migrate.ResultFail, Text: "1 MB left: raise maxmemory"}
 	keys := migrate.Check{From: 1, To: 2, Name: migrate.CheckKeys, Result: migrate.ResultFail, Text: "the target has 3 keys: start the job with consent"}
@@ -292,27 +292,27 @@ func TestNoJobWhileACheckFails(t *testing.T) {
 		name, command string
 		checks        []migrate.Check
 		err           error
-		refusal       []string // parts of it; nil for a job
+		refusal       []string // expected substrings of the error; nil if a job is created
 	}{
-		{"all is well", "CODIS.MIGRATE 0 9 2", []migrate.Check{{Name: "servers", Result: migrate.ResultOK}}, nil, nil},
+		{"all checks pass", "CODIS.MIGRATE 0 9 2", []migrate.Check{{Name: "servers", Result: migrate.ResultOK}}, nil, nil},
 		{"a warning", "CODIS.MIGRATE 0 9 2", []migrate.Check{{Name: "persistence", Result: migrate.ResultWarn}}, nil, nil},
 		{"one fails", "CODIS.MIGRATE 0 9 2", []migrate.Check{failed}, nil, []string{"SERVER", "group 1 to 2: memory: 1 MB left: raise maxmemory", "FORCE"}},
 		{"by count", "CODIS.MIGRATE COUNT 3 1 2", []migrate.Check{failed}, nil, []string{"raise maxmemory"}},
 		{"rebalance", "CODIS.REBALANCE WEIGHT 1 0", []migrate.Check{failed}, nil, []string{"raise maxmemory"}},
 		{"forced", "CODIS.MIGRATE 0 9 2 force", []migrate.Check{failed}, nil, nil},
 		{"rebalance forced", "CODIS.REBALANCE FORCE WEIGHT 1 0 KEYS 5", []migrate.Check{failed}, nil, nil},
-		{"keys are there", "CODIS.MIGRATE 0 9 2", []migrate.Check{keys}, nil, []string{"consent"}},
-		{"keys are there, and may go", "CODIS.MIGRATE 0 9 2 CONSENT", []migrate.Check{keys}, nil, nil},
-		{"no look was possible", "CODIS.MIGRATE 0 9 2", []migrate.Check{}, errors.New("group 2: no answer"), []string{"preflight: group 2: no answer"}},
+		{"target has keys", "CODIS.MIGRATE 0 9 2", []migrate.Check{keys}, nil, []string{"consent"}},
+		{"target has keys, with consent", "CODIS.MIGRATE 0 9 2 CONSENT", []migrate.Check{keys}, nil, nil},
+		{"preflight error", "CODIS.MIGRATE 0 9 2", []migrate.Check{}, errors.New("group 2: no answer"), []string{"preflight: group 2: no answer"}},
 		{"many fail", "CODIS.MIGRATE 0 9 2", []migrate.Check{failed, keys, {Name: "a", Result: migrate.ResultFail}, {Name: "b", Result: migrate.ResultFail}}, nil,
 			[]string{"raise maxmemory", "and 1 more"}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			c := newMoving(t)
+			c := newAssignedCluster(t)
 			for _, n := range c.nodes {
 				n.mover.checks, n.mover.err = tt.checks, tt.err
 			}
-			r := ask(t, c.nodes["n2"], tt.command)
+			r := send(t, c.nodes["n2"], tt.command)
 			if jobs := len(c.Table.Jobs); (jobs == 1) != (tt.refusal == nil) || (r.Err() == nil) != (tt.refusal == nil) {
 				t.Fatalf("%d jobs, answer %q", jobs, r.Text())
 			}
@@ -325,7 +325,7 @@ func TestNoJobWhileACheckFails(t *testing.T) {
 	}
 }
 
-// boundedMover says whether what it is asked for has a bound in time.
+// boundedMover records whether Preflight was called with a deadline.
 type boundedMover struct {
 	fakeMover
 	bounded bool
@@ -336,8 +336,8 @@ func (m *boundedMover) Preflight(ctx context.Context, _ []topology.SlotMove) (mi
 	return nil, nil
 }
 
-func TestChecksBeforeAJobHaveABound(t *testing.T) {
-	c := newMoving(t)
+func TestPreflightHasDeadline(t *testing.T) {
+	c := newAssignedCluster(t)
 	ops, mover := c.nodes["n1"].ops, &boundedMover{}
 	ops.cfg.Mover = mover
 	if _, err := ops.migrate(t.Context(), Caller{}, Migrate{Start: 0, End: 9, Group: 2}); err != nil || !mover.bounded {
@@ -345,7 +345,7 @@ func TestChecksBeforeAJobHaveABound(t *testing.T) {
 	}
 }
 
-// TestRescuedText: whatever stays, and why it ended, comes with what to do.
+// TestRescuedText checks that the report explains skipped keys and failures, and suggests a next step.
 func TestRescuedText(t *testing.T) {
 	t.Parallel()
 	some := keyspace.Count{Keys: 2, Example: `"k"`, DB: 3}
@@ -353,7 +353,7 @@ func TestRescuedText(t *testing.T) {
 		name string
 		done keyspace.Rescued
 		err  error
-		want []string // behind the first words
+		want []string // expected substrings after the common prefix
 	}{
 		{"all", keyspace.Rescued{Home: 7}, nil, nil},
 		{"taken", keyspace.Rescued{Home: 7, Taken: some}, nil, []string{`2 were skipped, such as "k" in database 3: the key already exists`, "CODIS.FSCK REPAIR ORPHANS"}},
@@ -374,7 +374,7 @@ func TestRescuedText(t *testing.T) {
 	}
 }
 
-// TestUnservedAdvice: a finding names the slots, as commands that can be typed.
+// TestUnservedAdvice checks that unassigned slots are reported as runnable commands.
 func TestUnservedAdvice(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {

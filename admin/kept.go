@@ -25,10 +25,10 @@ func keptOperations() []Operation {
 	}}
 }
 
-// KeptCopy is the data that a server had before it was overwritten or removed.
+// KeptCopy is a saved copy of a server's data from before it was overwritten or removed.
 type KeptCopy = kept.Copy
 
-// Safety connects the operations to the check of destructive steps and to the kept copies. The zero value has neither.
+// Safety provides the data-loss assessment of destructive steps and access to the kept copies. The zero value disables both.
 type Safety struct {
 	// Assess is failover.Assess for the current state, and Resync is failover.Controller.Resync.
 	Assess func(ctx context.Context, group int, step failover.Step) failover.Assessment
@@ -62,7 +62,7 @@ func (o *Ops) keptCopies(ctx context.Context, _ Caller, _ none) (List[KeptCopy],
 }
 
 type keptDeletion struct {
-	ID string `words:"id" json:"id" doc:"Kept copy"`
+	ID string `syntax:"id" json:"id" doc:"Kept copy"`
 }
 
 func (o *Ops) keptDel(ctx context.Context, who Caller, r keptDeletion) (_ Notes, err error) {
@@ -81,9 +81,9 @@ func (o *Ops) keptDel(ctx context.Context, who Caller, r keptDeletion) (_ Notes,
 }
 
 type resync struct {
-	ID    GroupID `words:"gid" json:"id" doc:"Group"`
-	Addr  Addr    `words:"addr" json:"addr" doc:"host:port"`
-	Force bool    `words:"[FORCE]" json:"force" doc:"Overwrite its data even if no copy can be kept, or if the data belongs to another group"`
+	ID    GroupID `syntax:"gid" json:"id" doc:"Group"`
+	Addr  Addr    `syntax:"addr" json:"addr" doc:"host:port"`
+	Force bool    `syntax:"[FORCE]" json:"force" doc:"Overwrite its data even if no copy can be kept, or if the data belongs to another group"`
 	lossPreview
 }
 

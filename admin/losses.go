@@ -18,7 +18,8 @@ const (
 	lossProven
 )
 
-// verdictOf does not take the number of bytes as proof, because the stream also has heartbeats and expirations.
+// verdictOf classifies a loss. A byte count alone is not proof of lost writes, because the replication stream also carries
+// heartbeats and expirations.
 func verdictOf(l topology.Loss) lossVerdict {
 	counted, bound := l.Writes, l.AtMost
 	noneAcknowledged := bound != nil && bound.Nodes > 0 && bound.Writes == 0
@@ -27,7 +28,7 @@ func verdictOf(l topology.Loss) lossVerdict {
 		return lossless
 	case noneAcknowledged && bound.Silent == 0 && (counted == nil || counted.Writes == 0):
 		return lossless
-	case noneAcknowledged && bound.Silent == 0: // requests in flight, or clients that bypass the nodes
+	case noneAcknowledged && bound.Silent == 0: // the writes were in flight, or came from clients that bypass the nodes
 		return lossUnknown
 	case counted != nil && counted.Writes > 0, counted == nil && l.Bytes > 0 && !noneAcknowledged:
 		return lossProven
@@ -35,7 +36,7 @@ func verdictOf(l topology.Loss) lossVerdict {
 	return lossUnknown
 }
 
-// lossText describes in one line the last promotion with a verdict; empty if there is none.
+// lossText describes the latest promotion with the given verdict in one line. It returns "" if there is none.
 func lossText(losses []topology.Loss, verdict lossVerdict) Text {
 	for _, l := range slices.Backward(losses) {
 		if verdictOf(l) != verdict {

@@ -16,7 +16,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-func moveOperations() []Operation {
+func migrateOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.MIGRATE", HTTP: "migrate POST /migrations", Takes: TakesKeys, Do: operation.Change((*Ops).migrate),
 		Help: "Migrate slots and their keys to a group",
@@ -36,32 +36,32 @@ func moveOperations() []Operation {
 	}}
 }
 
-// Preview asks for the plan of a job instead of the job.
+// Preview is the DRYRUN option, which returns a plan instead of creating a job.
 type Preview struct {
-	DryRun bool `words:"[DRYRUN]" json:"dry_run" doc:"Show the plan and its checks without changing anything"`
+	DryRun bool `syntax:"[DRYRUN]" json:"dry_run" doc:"Show the plan and its checks without changing anything"`
 }
 
 func (p Preview) dry() bool { return p.DryRun }
 
-// MoveOptions are the options of every job.
+// MoveOptions are the options common to all slot migrations.
 type MoveOptions struct {
-	Consent        bool  `words:"[CONSENT]" json:"consent" flag:"delete-target-keys" doc:"Delete keys of these slots that already exist on the target, where clients cannot reach them"`
-	Force          bool  `words:"[FORCE]" json:"force" doc:"Create the job even if a check fails; it waits until all checks pass"`
-	Separate       bool  `words:"[SEPARATE]" json:"separate" doc:"Migrate even if that separates keys that applications use together, which breaks those applications"`
-	KeysPerSecond  Keys  `words:"[KEYS n]" json:"keys_per_second" doc:"Migrate at most N keys per second; 0 uses the cluster setting"`
-	BytesPerSecond Bytes `words:"[BYTES n]" json:"bytes_per_second" doc:"Migrate at most N bytes per second, such as 2mb; 0 uses the cluster setting"`
+	Consent        bool  `syntax:"[CONSENT]" json:"consent" flag:"delete-target-keys" doc:"Delete keys of these slots that already exist on the target, where clients cannot reach them"`
+	Force          bool  `syntax:"[FORCE]" json:"force" doc:"Create the job even if a check fails; it waits until all checks pass"`
+	Separate       bool  `syntax:"[SEPARATE]" json:"separate" doc:"Migrate even if that separates keys that applications use together, which breaks those applications"`
+	KeysPerSecond  Keys  `syntax:"[KEYS n]" json:"keys_per_second" doc:"Migrate at most N keys per second; 0 uses the cluster setting"`
+	BytesPerSecond Bytes `syntax:"[BYTES n]" json:"bytes_per_second" doc:"Migrate at most N bytes per second, such as 2mb; 0 uses the cluster setting"`
 }
 
-// Moved is the answer of an operation that makes a job: the job, or for a dry run the plan.
+// Moved is the result of a migration request: the new job, or the plan for a dry run.
 type Moved struct {
 	*Plan
 	*JobMade
 }
 
-// JobMade names a job.
+// JobMade identifies a newly created job.
 type JobMade struct {
 	Job *uint64 `json:"job" doc:"Null when there is nothing to do"`
-	// The RESP reply is the job's ID alone.
+	// Warnings appear only in JSON. The RESP reply is just the job ID.
 	Warnings List[Check] `json:"warnings,omitempty" doc:"The checks that did not pass, as a dry run reports them"`
 }
 
@@ -72,7 +72,7 @@ func (m Moved) Reply() any {
 	return m.Job
 }
 
-// Plan is what a job would do.
+// Plan describes what a migration job would do.
 type Plan struct {
 	operation.Named
 	Slots   int                     `json:"slots" doc:"Number of slots to migrate"`
@@ -85,8 +85,7 @@ type Plan struct {
 	Seconds int64                   `json:"duration_s" resp:"duration" doc:"Estimated duration in seconds, within the rate limits"`
 }
 
-// Share is a group's part of the slots, and of the keys or bytes where these are shared
-// out, now and once the moves are made.
+// Share is a group's slot count before and after a job. It includes the group's load when balancing by keys or memory.
 type Share struct {
 	ID        GroupID `json:"id"`
 	SlotsNow  int     `json:"slots_now"`
@@ -95,7 +94,7 @@ type Share struct {
 	LoadThen  *int64  `json:"load_then"`
 }
 
-// Check is one thing that was looked at before a move, for one or two groups.
+// Check is the result of one preflight check, for one group or a pair of groups.
 type Check struct {
 	From   *GroupID `json:"from"`
 	To     *GroupID `json:"to"`
@@ -104,11 +103,11 @@ type Check struct {
 	Text   string   `json:"text"`
 }
 
-// Migrate moves a range of slots to a group. Slots that it has already stay out of the job.
+// Migrate is the request of CODIS.MIGRATE. Slots that the target already owns are skipped.
 type Migrate struct {
-	Start SlotID  `words:"start" json:"start"`
-	End   SlotID  `words:"end" json:"end" doc:"Included"`
-	Group GroupID `words:"gid" json:"group" doc:"Target group"`
+	Start SlotID  `syntax:"start" json:"start"`
+	End   SlotID  `syntax:"end" json:"end" doc:"Included"`
+	Group GroupID `syntax:"gid" json:"group" doc:"Target group"`
 	Preview
 	MoveOptions
 }
@@ -125,9 +124,9 @@ func (o *Ops) migrate(ctx context.Context, who Caller, r Migrate) (Moved, error)
 }
 
 type migrateCount struct {
-	Count Count   `words:"n" json:"count" doc:"Number of slots to take from the source group, highest-numbered first"`
-	From  GroupID `words:"from-gid" json:"from"`
-	To    GroupID `words:"to-gid" json:"to"`
+	Count Count   `syntax:"n" json:"count" doc:"Number of slots to take from the source group, highest-numbered first"`
+	From  GroupID `syntax:"from-gid" json:"from"`
+	To    GroupID `syntax:"to-gid" json:"to"`
 	Preview
 	MoveOptions
 }
@@ -141,20 +140,20 @@ func (o *Ops) migrateCount(ctx context.Context, who Caller, r migrateCount) (Mov
 	return o.move(ctx, who, r.Preview, r.MoveOptions, topology.JobCreate{Kind: topology.JobMigrate, Moves: moves}, sharesOf(state, moves, topology.RebalanceInput{}), nil)
 }
 
-// Rebalance distributes the slots anew.
+// Rebalance is the request of CODIS.REBALANCE.
 type Rebalance struct {
 	Preview
-	By      By      `words:"[BY slots|keys|memory]" json:"by" enum:"slots,keys,memory" doc:"Balance by slots, keys or memory"`
-	Weights Weights `words:"[WEIGHT gid w ...]" json:"weights" doc:"Set group weights; the default is 1, and 0 drains a group"`
+	By      By      `syntax:"[BY slots|keys|memory]" json:"by" enum:"slots,keys,memory" doc:"Balance by slots, keys or memory"`
+	Weights Weights `syntax:"[WEIGHT gid w ...]" json:"weights" doc:"Set group weights; the default is 1, and 0 drains a group"`
 	MoveOptions
 }
 
-// By says what is shared out.
+// By is the quantity to balance: slots, keys or memory.
 type By string
 
-func (b *By) ParseArg(word string) error {
+func (b *By) ParseArg(arg string) error {
 	for _, by := range []topology.RebalanceBy{topology.BySlots, topology.ByKeys, topology.ByMemory} {
-		if strings.EqualFold(word, string(by)) {
+		if strings.EqualFold(arg, string(by)) {
 			*b = By(by)
 			return nil
 		}
@@ -162,27 +161,27 @@ func (b *By) ParseArg(word string) error {
 	return operation.BadArg("BY takes slots, keys or memory")
 }
 
-// Weights are by group ID. Groups that are not there have weight 1. Weight 0 drains a group.
+// Weights maps group IDs to weights. The default weight is 1, and weight 0 drains a group.
 type Weights map[int]int
 
-func (w *Weights) ParseArgs(words []string) (n int, err error) {
+func (w *Weights) ParseArgs(args []string) (n int, err error) {
 	if *w == nil {
 		*w = Weights{}
 	}
-	for ; n < len(words); n += 2 {
-		if _, err := strconv.Atoi(words[n]); err != nil {
+	for ; n < len(args); n += 2 {
+		if _, err := strconv.Atoi(args[n]); err != nil {
 			break
 		}
 		var id GroupID
-		if err := id.ParseArg(words[n]); err != nil {
+		if err := id.ParseArg(args[n]); err != nil {
 			return n, err
 		}
-		if n+1 == len(words) {
-			return n, operation.BadArg("WEIGHT has group %s without a weight", operation.Quote(words[n]))
+		if n+1 == len(args) {
+			return n, operation.BadArg("WEIGHT has group %s without a weight", operation.Quote(args[n]))
 		}
-		weight, err := strconv.Atoi(words[n+1])
+		weight, err := strconv.Atoi(args[n+1])
 		if err != nil || weight < 0 || weight > topology.MaxWeight {
-			return n, operation.BadArg("weight %s of group %d is not a number from 0 to %d", operation.Quote(words[n+1]), id, topology.MaxWeight)
+			return n, operation.BadArg("weight %s of group %d is not a number from 0 to %d", operation.Quote(args[n+1]), id, topology.MaxWeight)
 		}
 		if _, twice := (*w)[int(id)]; twice {
 			return n, operation.BadArg("group %d has two weights", id)
@@ -195,21 +194,21 @@ func (w *Weights) ParseArgs(words []string) (n int, err error) {
 	return n, nil
 }
 
-func (w *Weights) FormatArgs() (words []string) {
+func (w *Weights) FormatArgs() (args []string) {
 	for _, id := range sortedKeys(*w) {
-		words = append(words, strconv.Itoa(id), strconv.Itoa((*w)[id]))
+		args = append(args, strconv.Itoa(id), strconv.Itoa((*w)[id]))
 	}
-	return words
+	return args
 }
 
-// rebalance makes a job that distributes the slots with the fewest moves. It makes none
-// when nothing needs to move.
+// rebalance creates a job that balances the groups by migrating as few slots as possible. It creates none if they are already
+// balanced.
 func (o *Ops) rebalance(ctx context.Context, who Caller, r Rebalance) (Moved, error) {
 	state := o.cfg.Store.State()
 	in := topology.RebalanceInput{By: cmp.Or(topology.RebalanceBy(r.By), topology.BySlots), Weights: r.Weights}
 	var checks []migrate.Check
 	if in.By != topology.BySlots {
-		// Find mistakes that do not depend on the loads before the loads are measured.
+		// Validate the request before the expensive load measurement.
 		if _, err := topology.PlanRebalance(state, topology.RebalanceInput{By: topology.BySlots, Weights: r.Weights}); err != nil {
 			return Moved{}, err
 		}
@@ -218,7 +217,7 @@ func (o *Ops) rebalance(ctx context.Context, who Caller, r Rebalance) (Moved, er
 			return Moved{}, err
 		}
 	}
-	if r.By == "" && len(state.Rules) > 0 { // a failed measurement leaves the balance by slots
+	if r.By == "" && len(state.Rules) > 0 { // if the measurement fails, balance by slots
 		if load, measured, err := o.measure(ctx, state, topology.ByMemory); err == nil && hasLargeUnit(state, load) {
 			in.By, in.Load = topology.ByMemory, load
 			checks = append(measured, migrate.Check{Name: "balance", Result: migrate.ResultWarn, Text: "balancing by memory, because co-location rules hold much of the data"})
@@ -249,13 +248,13 @@ func hasLargeUnit(s *topology.State, loads map[int]topology.GroupLoad) bool {
 	return units >= 16<<20 && 10*units*int64(len(loads)) >= all
 }
 
-// measure reads what all groups hold, all at the same time.
+// measure surveys the load of all groups concurrently.
 func (o *Ops) measure(ctx context.Context, s *topology.State, by topology.RebalanceBy) (map[int]topology.GroupLoad, []migrate.Check, error) {
 	ids := sortedKeys(s.Groups)
 	loads, errs := make([]keyspace.Load, len(ids)), make([]error, len(ids))
 	var wg sync.WaitGroup
 	for i, id := range ids {
-		wg.Go(func() { // ends with ctx
+		wg.Go(func() {
 			loads[i], errs[i] = o.cfg.Redis.Measure(ctx, keyspace.Survey{
 				Target: masterOf(s, id), Placement: s.Placement(), Memory: by == topology.ByMemory, MaxKeys: o.cfg.CountLimit,
 				Owns: func(slot int) bool { return s.Slots[slot].Group == id },
@@ -282,20 +281,20 @@ func (o *Ops) measure(ctx context.Context, s *topology.State, by topology.Rebala
 	return found, checks, nil
 }
 
-// masterOf returns the server that has a group's keys.
+// masterOf returns the connection target of a group's master.
 func masterOf(s *topology.State, group int) redis.Target {
 	return redis.TargetFor(s, group, s.Groups[group].Master)
 }
 
-// move makes a job when all checks allow it. For a dry run it returns the plan instead.
+// move runs the preflight checks and creates a job if they pass. For a dry run it returns the plan instead.
 func (o *Ops) move(ctx context.Context, who Caller, p Preview, r MoveOptions, job topology.JobCreate, shares []Share, checks []migrate.Check) (Moved, error) {
 	job.Options = topology.JobOptions{KeysPerSecond: int64(r.KeysPerSecond), BytesPerSecond: int64(r.BytesPerSecond), Consent: r.Consent}
-	job.Options.Separate = r.Separate && o.cfg.Store.State().Format >= 6 // older formats never pause a job for it
+	job.Options.Separate = r.Separate && o.cfg.Store.State().Format >= 6 // in older formats, separating keys never pauses a job
 	separated, err := o.separation(ctx, job, r.Separate)
 	checks = append(checks, separated...)
 	if p.DryRun {
 		checks = append(checks, o.preflight(ctx, job)...)
-		plan := &Plan{Slots: slotsOf(job.Moves), Ready: refusal(checks) == nil, Moves: job.Moves, Groups: shares}
+		plan := &Plan{Slots: slotsOf(job.Moves), Ready: checksError(checks) == nil, Moves: job.Moves, Groups: shares}
 		total, duration := migrate.Report(checks).Estimate(o.cfg.Store.State(), job.Options)
 		plan.Keys, plan.Bytes, plan.Seconds = total.Keys, total.Bytes, int64(duration.Seconds())
 		for _, c := range checks {
@@ -306,10 +305,10 @@ func (o *Ops) move(ctx context.Context, who Caller, p Preview, r MoveOptions, jo
 	if err != nil {
 		return Moved{}, err
 	}
-	look, done := context.WithTimeout(ctx, o.cfg.PreflightTimeout)
-	checks = append(checks, o.preflight(look, job)...)
+	limited, done := context.WithTimeout(ctx, o.cfg.PreflightTimeout)
+	checks = append(checks, o.preflight(limited, job)...)
 	done()
-	if err := refusal(checks); err != nil && !r.Force {
+	if err := checksError(checks); err != nil && !r.Force {
 		return Moved{}, err
 	}
 	made := &JobMade{}
@@ -333,9 +332,8 @@ func checkOf(c migrate.Check) Check {
 	return Check{From: orNull(GroupID(c.From)), To: orNull(GroupID(c.To)), Name: c.Name, Result: string(c.Result), Text: c.Text}
 }
 
-// preflight returns the Mover's checks. If they could not be made, that is one more
-// failed check. If the job has consent to delete keys at the target, the check for such
-// keys only warns.
+// preflight returns the Mover's checks, plus a failed check if they could not be run. With CONSENT, existing keys on the target
+// cause only a warning.
 func (o *Ops) preflight(ctx context.Context, job topology.JobCreate) []migrate.Check {
 	if len(job.Moves) == 0 {
 		return nil
@@ -353,11 +351,11 @@ func (o *Ops) preflight(ctx context.Context, job topology.JobCreate) []migrate.C
 	return checks
 }
 
-// refusedChecks is how many failed checks a refusal names.
-const refusedChecks = 3
+// maxListedChecks is the maximum number of failed checks listed in an error.
+const maxListedChecks = 3
 
-// refusal says which checks failed; nil when none did.
-func refusal(checks []migrate.Check) error {
+// checksError returns an error that lists the failed checks, or nil if none failed.
+func checksError(checks []migrate.Check) error {
 	var texts []string
 	for _, c := range checks {
 		if c.Result != migrate.ResultFail {
@@ -374,17 +372,16 @@ func refusal(checks []migrate.Check) error {
 	if texts == nil {
 		return nil
 	}
-	if n := len(texts); n > refusedChecks {
-		texts = append(texts[:refusedChecks], fmt.Sprintf("and %d more", n-refusedChecks))
+	if n := len(texts); n > maxListedChecks {
+		texts = append(texts[:maxListedChecks], fmt.Sprintf("and %d more", n-maxListedChecks))
 	}
 	return operation.Refuse(CodeServer, "DRYRUN shows all checks; FORCE creates the job now, and it starts once they pass",
 		"no job was created because a check failed: %s", strings.Join(texts, "; "))
 }
 
-// sharesOf computes each group's part of the slots before and after the moves, and its
-// part of the loads that PlanRebalance used. It is pure.
+// sharesOf computes each group's slot count and load before and after the migrations.
 func sharesOf(s *topology.State, moves []topology.SlotMove, in topology.RebalanceInput) []Share {
-	load := func(slot int) int64 { // what is shared out, if not the slots themselves
+	load := func(slot int) int64 { // in the unit being balanced
 		one := in.Load[s.Slots[slot].Group].Slots[slot]
 		if in.By == topology.ByMemory {
 			return one.Bytes

@@ -36,7 +36,7 @@ func nodeOperations() []Operation {
 	}}
 }
 
-// Node is what is shown of a node.
+// Node is a row of CODIS.NODES.
 type Node struct {
 	operation.Named
 	ID       string `json:"id"`
@@ -49,7 +49,7 @@ type Node struct {
 	Version  string `json:"version"`
 	JoinedAt int64  `json:"joined_at" doc:"Unix milliseconds"`
 	Self     bool   `json:"self" doc:"Whether this is the queried node"`
-	// What only the leader knows.
+	// The lease fields are known only to the leader.
 	RenewedMSAgo *int64  `json:"renewed_ms_ago" resp:"renewed-ms" doc:"Time since the last lease renewal; this and the next three fields are null if the leader is unreachable"`
 	AckedEpoch   *uint64 `json:"acked_epoch" resp:"acked" doc:"Topology epoch that the node uses"`
 	LeaseLeftMS  *int64  `json:"lease_left_ms" resp:"lease-ms"`
@@ -57,9 +57,8 @@ type Node struct {
 	Figures
 }
 
-// Figures are the statistics that a node reports of itself, over the last seconds. They
-// travel as JSON with the renewals of leases. Values that the node does not know are
-// null.
+// Figures holds a node's self-reported metrics for the last few seconds. They are sent as JSON with each lease renewal. Unknown
+// values are nil.
 type Figures struct {
 	Ready           *bool    `json:"ready" doc:"Self-reported, like the following fields; null until the node reports"`
 	OpsPerSecond    *float64 `json:"ops_per_second" doc:"Requests per second over the last few seconds"`
@@ -69,31 +68,31 @@ type Figures struct {
 	Clients         *float64 `json:"clients" doc:"Client connections"`
 	MemoryBytes     *float64 `json:"memory_bytes" resp:"memory" doc:"Resident memory of the node"`
 	UptimeSeconds   *float64 `json:"uptime_s" resp:"uptime"`
-	// Errors are a pointer, so that Figures can be compared.
+	// Errors is a pointer so that Figures stays comparable.
 	Errors *List[ErrorRate] `json:"errors" doc:"Error replies by code, most frequent first"`
 }
 
-// nodes lists all nodes by ID. It asks the leader for what only the leader knows.
+// nodes lists all nodes in ID order. A follower queries the leader for leases and metrics.
 func (o *Ops) nodes(ctx context.Context, who Caller, _ none) (List[Node], error) {
 	state, status := o.cfg.Store.State(), o.cfg.Store.Status()
 	reports, leaders := o.cfg.Reports(), map[string]Node{}
 	if status.Nodes == nil {
 		var rows []Node
-		o.learn(ctx, who, "CODIS.NODES", &rows) // without an answer these fields are not known
+		o.queryLeaderJSON(ctx, who, "CODIS.NODES", &rows) // on failure, the leader's fields stay null
 		for _, n := range rows {
 			leaders[n.ID] = n
 		}
 	}
 	var list List[Node]
 	for _, id := range sortedKeys(state.Nodes) {
-		n, told := state.Nodes[id], leaders[id]
+		n, fromLeader := state.Nodes[id], leaders[id]
 		row := Node{ID: id, Role: "nonvoter", Voter: n.Voter, Addr: n.Addr, PeerAddr: n.PeerAddr, HTTPAddr: n.HTTPAddr, Zone: n.Zone,
 			Version: n.Version, JoinedAt: n.JoinedAt, Self: id == status.ID,
-			RenewedMSAgo: told.RenewedMSAgo, AckedEpoch: told.AckedEpoch, LeaseLeftMS: told.LeaseLeftMS, Up: told.Up, Figures: told.Figures}
+			RenewedMSAgo: fromLeader.RenewedMSAgo, AckedEpoch: fromLeader.AckedEpoch, LeaseLeftMS: fromLeader.LeaseLeftMS, Up: fromLeader.Up, Figures: fromLeader.Figures}
 		switch {
 		case id == status.LeaderID:
 			row.Role = "leader"
-		case n.Voter: // by the table: Raft's configuration names a voter before it is settled
+		case n.Voter: // use the topology: Raft's configuration lists a voter before its promotion is final
 			row.Role = "voter"
 		}
 		if lease, ok := status.Nodes[id]; ok {
@@ -106,7 +105,7 @@ func (o *Ops) nodes(ctx context.Context, who Caller, _ none) (List[Node], error)
 		if row.Self {
 			row.Figures = o.cfg.Figures()
 		}
-		if row.Up != nil && !*row.Up { // what it has said last is no longer so
+		if row.Up != nil && !*row.Up { // a dead node's last report is stale
 			row.Figures = Figures{}
 		}
 		list = append(list, row)
@@ -114,8 +113,7 @@ func (o *Ops) nodes(ctx context.Context, who Caller, _ none) (List[Node], error)
 	return list, nil
 }
 
-// Totals sums up the Figures of all nodes. Percentiles can't be added up, so they are
-// those of the worst node.
+// Totals aggregates the metrics of all nodes. Percentiles cannot be summed, so they come from the slowest node.
 type Totals struct {
 	Nodes           int             `json:"nodes" doc:"Number of nodes included"`
 	OpsPerSecond    *float64        `json:"ops_per_second" doc:"Requests per second over the last few seconds"`
@@ -129,7 +127,7 @@ type Totals struct {
 	Errors          List[ErrorRate] `json:"errors" doc:"Error replies by code, most frequent first"`
 }
 
-// TotalsOf sums up the figures of the nodes that have reported some. It is pure.
+// TotalsOf aggregates the metrics of the nodes that have reported any.
 func TotalsOf(nodes []Node) *Totals {
 	t := &Totals{}
 	sum := func(a, b float64) float64 { return a + b }
@@ -162,8 +160,8 @@ func TotalsOf(nodes []Node) *Totals {
 }
 
 type nodeRemoval struct {
-	ID    string `words:"id" json:"id" doc:"Node"`
-	Force bool   `words:"[FORCE]" json:"force" doc:"Remove the node even if it runs managed servers, if the rest would lose quorum, or if it is unreachable and on-quorum-loss is serve; still requires a leader"`
+	ID    string `syntax:"id" json:"id" doc:"Node"`
+	Force bool   `syntax:"[FORCE]" json:"force" doc:"Remove the node even if it runs managed servers, if the rest would lose quorum, or if it is unreachable and on-quorum-loss is serve; still requires a leader"`
 }
 
 func (o *Ops) nodeRemove(ctx context.Context, who Caller, r nodeRemoval) (done Notes, err error) {
@@ -200,7 +198,7 @@ func (o *Ops) nodeRemove(ctx context.Context, who Caller, r nodeRemoval) (done N
 }
 
 type nodeTransfer struct {
-	ID string `words:"id" json:"id" doc:"Node"`
+	ID string `syntax:"id" json:"id" doc:"Node"`
 }
 
 func (o *Ops) nodeTransfer(ctx context.Context, _ Caller, r nodeTransfer) (done Notes, err error) {
@@ -214,14 +212,14 @@ func (o *Ops) nodeTransfer(ctx context.Context, _ Caller, r nodeTransfer) (done 
 	return done, o.cfg.Store.TransferLeadership(ctx, r.ID)
 }
 
-// How long a token can be used.
+// The default and maximum lifetimes of a join token.
 const (
 	tokenTime    = time.Hour
 	maxTokenTime = 7 * 24 * time.Hour
 )
 
 type nodeToken struct {
-	Valid string `words:"[VALID time]" json:"valid" doc:"Expire the token after this duration, such as 15m; default 1h, maximum 168h"`
+	Valid string `syntax:"[VALID time]" json:"valid" doc:"Expire the token after this duration, such as 15m; default 1h, maximum 168h"`
 }
 
 func (r nodeToken) Validate() error {
@@ -234,7 +232,7 @@ func (r nodeToken) Validate() error {
 	return nil
 }
 
-// Token is a token that was just made.
+// Token is a newly created join token.
 type Token struct {
 	operation.Named
 	Token string `json:"token" doc:"Value for the new node's --token"`
@@ -246,7 +244,7 @@ func (o *Ops) nodeToken(ctx context.Context, who Caller, r nodeToken) (Token, er
 		return Token{}, operation.BadArg("this single-machine cluster has no secret, so a new node needs only --join")
 	}
 	valid := tokenTime
-	if d, err := time.ParseDuration(r.Valid); err == nil { // check has looked at it
+	if d, err := time.ParseDuration(r.Valid); err == nil { // fails only if Valid is empty; Validate has checked it
 		valid = d
 	}
 	made := Token{Token: topology.NewToken(rand.Text()), Until: time.Now().Add(valid).UnixMilli()}
@@ -260,7 +258,7 @@ func (o *Ops) nodeToken(ctx context.Context, who Caller, r nodeToken) (Token, er
 	return made, nil
 }
 
-// knownNode returns an error for an ID that no node has.
+// knownNode returns a NONODE error if the node does not exist.
 func (o *Ops) knownNode(id string) error {
 	if _, ok := o.cfg.Store.State().Nodes[id]; !ok {
 		return operation.Refuse(topology.CodeNoNode, "CODIS.NODES lists them", "node %s does not exist", operation.Quote(id))

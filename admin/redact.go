@@ -10,37 +10,37 @@ import (
 	"codis/router/acl"
 )
 
-// redactor hides the key names that a caller may not read. Every result and error of an operation passes through it, so
-// handlers ignore the caller's key patterns. It recognizes a field with the JSON name "key", a request in a field "args",
-// and the ways in which messages name keys (usertext.Redact).
+// redactor hides the key names that a caller may not read. Every result and error of an operation passes through it, so handlers
+// can ignore the caller's key patterns. It recognizes keys in the JSON field "key", requests in the JSON field "args", and keys
+// quoted in messages (see usertext.Redact).
 type redactor struct {
 	user *acl.User
 	// args are the caller's own arguments.
 	args []string
 	// failed is set for an error, which may quote part of an argument.
 	failed bool
-	// rules are configuration, which the role read may see.
+	// rules are the co-location rules. Their prefixes are configuration, and so are visible to the read role.
 	rules []topology.Rule
 }
 
-// visible reports whether the caller may read a key, or knows the name anyway.
+// visible reports whether the caller may read a key, or already knows its name.
 func (r redactor) visible(name string) bool {
 	return r.user.MayRead(name) || slices.ContainsFunc(r.args, func(arg string) bool { return arg == name || r.failed && strings.Contains(arg, name) }) ||
 		slices.ContainsFunc(r.rules, func(rule topology.Rule) bool { return slices.Contains(rule.Prefixes, name) })
 }
 
 // apply returns a redacted copy of a handler's results.
-func (r redactor) apply(op *Operation, answer any, err error) (any, error) {
+func (r redactor) apply(op *Operation, result any, err error) (any, error) {
 	if r.user.MayReadAll() {
-		return answer, err
+		return result, err
 	}
 	if r.failed = err != nil; r.failed {
-		return nil, r.copy(reflect.ValueOf(refusalOf(err)), "").Interface().(error)
+		return nil, r.copy(reflect.ValueOf(codedError(err)), "").Interface().(error)
 	}
-	if op.Name == "CODIS.HELP" || op.Name == "CODIS.EXPORT" { // they name no keys, and must stay intact
-		return answer, nil
+	if op.Name == "CODIS.HELP" || op.Name == "CODIS.EXPORT" { // these contain no key names, and must stay intact
+		return result, nil
 	}
-	return r.copy(reflect.ValueOf(answer), "").Interface(), nil
+	return r.copy(reflect.ValueOf(result), "").Interface(), nil
 }
 
 // copy returns a redacted copy of a value, which may share memory with the cluster state. field is its JSON name.

@@ -14,11 +14,11 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Repair says what to do about orphans: keys of slots that another group serves.
+// Repair is the request of CODIS.FSCK REPAIR. Orphans are keys in slots that another group owns.
 type Repair struct {
-	Rescue  bool `words:"[RESCUE|" json:"rescue" doc:"Also move orphaned keys to the group that owns them, unless the key already exists there"`
-	Orphans bool `words:"ORPHANS]" json:"orphans" doc:"Also delete orphaned keys, which may be the only copies"`
-	Force   bool `words:"[FORCE]" json:"force" doc:"Move or delete orphaned keys even if a script is known to use them"`
+	Rescue  bool `syntax:"[RESCUE|" json:"rescue" doc:"Also move orphaned keys to the group that owns them, unless the key already exists there"`
+	Orphans bool `syntax:"ORPHANS]" json:"orphans" doc:"Also delete orphaned keys, which may be the only copies"`
+	Force   bool `syntax:"[FORCE]" json:"force" doc:"Move or delete orphaned keys even if a script is known to use them"`
 }
 
 func (r Repair) Validate() error {
@@ -28,10 +28,8 @@ func (r Repair) Validate() error {
 	return nil
 }
 
-// fsckRepair deletes reserved keys that moves, or another cluster, have left behind. On
-// demand it also moves orphans to the groups that serve their slots, or deletes them. It
-// refuses while a job is unfinished, and stops when one begins. The report says what was
-// found, and how much of it was repaired.
+// fsckRepair deletes reserved keys left by migrations or by another cluster. On request, it also moves orphans to their owners or
+// deletes them. It fails if a job is unfinished, and stops if one starts. The report lists the findings and the repaired counts.
 func (o *Ops) fsckRepair(ctx context.Context, _ Caller, r Repair) (List[Finding], error) {
 	if !o.repair.TryLock() {
 		return nil, operation.Refuse(topology.CodeBusy, "retry when it has finished", "a repair is already in progress")
@@ -74,8 +72,7 @@ func (o *Ops) fsckRepair(ctx context.Context, _ Caller, r Repair) (List[Finding]
 	return report, nil
 }
 
-// noJob returns an error while a job is unfinished, since slots may then move at any
-// time.
+// noJob returns an error if any job is unfinished, because slots could then migrate at any time.
 func noJob(s *topology.State) error {
 	for _, id := range sortedKeys(s.Jobs) {
 		if j := s.Jobs[id]; !j.State.Finished() {
@@ -86,27 +83,24 @@ func noJob(s *topology.State) error {
 	return nil
 }
 
-// maxPermit bounds a Permit. A move that begins meanwhile has to wait that long.
+// maxPermit is the maximum lifetime of a Permit, and so the longest that a repair can delay a new migration.
 const maxPermit = time.Second
 
-// errNoLease is returned by a Guard when its node has no lease.
 var errNoLease = operation.Refuse(CodeNoLeader, "retry when CODIS.INFO shows a lease", "this node has no lease")
 
-// orphanGuard lets a repair delete keys under the rules for a client's request (SAFETY
-// L): the node must have a lease, and acknowledges no newer table before the deletion is
-// done.
+// orphanGuard fences a repair like a client request (safety rules L): the node must hold a lease, and acknowledges no newer
+// topology until the deletion has finished.
 type orphanGuard struct {
 	o      *Ops
 	group  int
 	master string
-	// start is set for a rescue, which also writes keys. A rescue continues only while the
-	// slots and rules are as they were at its start, the group keeps its master, and this node leads.
-	// So a new leader can begin another rescue.
+	// start is the initial state of a rescue, which also writes keys, and is nil otherwise. A rescue continues only while the
+	// slots, rules and master are unchanged and this node is the leader, so a new leader can safely start another.
 	start *topology.State
 }
 
-// Enter implements Guard. It closes the gate before it reads the table. So it sees every
-// table that was acknowledged before, and the acknowledgement of a later one waits.
+// Enter implements keyspace.Guard. It closes the gate before reading the state, so it sees every topology acknowledged so far, and
+// later acknowledgements are delayed.
 func (g *orphanGuard) Enter() (keyspace.Permit, error) {
 	g.o.acks.close()
 	permit, err := g.permit()
@@ -140,36 +134,34 @@ func (g *orphanGuard) permit() (keyspace.Permit, error) {
 	}
 	p := keyspace.Permit{Placement: state.Placement(), Left: min(left, maxPermit), Epoch: group.Epoch, Replicas: len(group.Servers) - 1}
 	if group.Promotion != nil {
-		p.Epoch = group.Promoted // the promotion's own epoch would say that the promotion is done
+		p.Epoch = group.Promoted // using the pending promotion's epoch would mark it as complete
 	}
 	p.Foreign = func(slot int) bool { return state.Slots[slot].Group != 0 && state.Slots[slot].Group != g.group }
-	// The epochs of groups and moves are written at servers only after a barrier, when all nodes have
-	// the promotion or the job in their tables. So this node's table has reached every one of its own
-	// cluster that can be found there.
+	// Group and migration epochs are written to servers only after a barrier, when every node has applied the promotion or job. An
+	// epoch beyond this node's state therefore belongs to another cluster.
 	p.Beyond = func(epoch uint64) bool { return epoch > state.Epoch }
 	return p, nil
 }
 
-// Leave implements Guard.
+// Leave implements keyspace.Guard.
 func (g *orphanGuard) Leave() { g.o.acks.open() }
 
-// rescueTold is how often the log says how far a rescue is.
-const rescueTold = 10 * time.Second
+// rescueLogInterval is the time between progress messages of a rescue.
+const rescueLogInterval = 10 * time.Second
 
-// rescue moves the orphans of a group to the groups that serve their slots in the table
-// by. It returns the finding with the result.
-func (o *Ops) rescue(ctx context.Context, by *topology.State, f Finding) Finding {
+// rescue moves a group's orphans to the groups that own their slots in state. It returns the finding, updated with the result.
+func (o *Ops) rescue(ctx context.Context, state *topology.State, f Finding) Finding {
 	from := f.group()
-	r := keyspace.Rescue{From: from, Placement: by.Placement(), Masters: map[int]keyspace.Master{}, Owner: func(slot int) int { return by.Slots[slot].Group },
-		Limits: fence.Limits{Bytes: by.Settings.Bytes("migrate-big-bytes"), Elements: int64(by.Settings.Int("migrate-big-elements"))}}
-	for id, g := range by.Groups {
-		r.Masters[id] = keyspace.Master{Target: masterOf(by, id), Guard: &orphanGuard{o: o, group: id, master: g.Master, start: by}}
+	r := keyspace.Rescue{From: from, Placement: state.Placement(), Masters: map[int]keyspace.Master{}, Owner: func(slot int) int { return state.Slots[slot].Group },
+		Limits: fence.Limits{Bytes: state.Settings.Bytes("migrate-big-bytes"), Elements: int64(state.Settings.Int("migrate-big-elements"))}}
+	for id, g := range state.Groups {
+		r.Masters[id] = keyspace.Master{Target: masterOf(state, id), Guard: &orphanGuard{o: o, group: id, master: g.Master, start: state}}
 	}
-	told := time.Now()
-	r.Progress = func(home int64) {
-		if time.Since(told) >= rescueTold {
-			told = time.Now()
-			o.log.Info("moving orphaned keys", "group", from, "keys", home)
+	logged := time.Now()
+	r.Progress = func(moved int64) {
+		if time.Since(logged) >= rescueLogInterval {
+			logged = time.Now()
+			o.log.Info("moving orphaned keys", "group", from, "keys", moved)
 		}
 	}
 	done, err := o.cfg.Redis.Bring(ctx, r)
@@ -178,12 +170,11 @@ func (o *Ops) rescue(ctx context.Context, by *topology.State, f Finding) Finding
 	if f.Kind == FindRescue && err == nil {
 		f.Repaired = f.Count
 	}
-	f.Text = rescuedText(done, by.Groups[from].Master, err)
+	f.Text = rescuedText(done, state.Groups[from].Master, err)
 	return f
 }
 
-// rescuedText says what became of the keys of a master, and what to do about those that stay
-// there.
+// rescuedText summarizes a rescue, with advice for the keys that were skipped.
 func rescuedText(r keyspace.Rescued, master string, err error) string {
 	parts := []string{fmt.Sprintf("%s: %d keys were moved to the groups that own their slots", master, r.Home)}
 	stay := func(n keyspace.Count, format string, args ...any) {
@@ -202,25 +193,24 @@ func rescuedText(r keyspace.Rescued, master string, err error) string {
 	return strings.Join(parts, "; ")
 }
 
-// ackGate passes on this node's acknowledgements of new tables. While a repair deletes
-// keys by the present table, it holds them back, and then passes on only the newest. That
-// stops slot moves: a job copies nothing before all nodes have acknowledged a table that has it.
+// ackGate forwards this node's topology acknowledgements. While a repair deletes keys, it withholds them, and afterwards forwards
+// only the newest. This blocks migrations, because a job copies nothing until all nodes have acknowledged it.
 type ackGate struct {
 	pass func(epoch uint64)
 
 	mu      sync.Mutex
 	closed  bool
-	waiting uint64 // the newest epoch that came while it was closed, 0 for none
+	waiting uint64 // newest withheld epoch, or 0
 }
 
-// Acked passes on the router's acknowledgement of a table. It does not block.
+// Acked forwards the router's acknowledgement of a topology epoch, unless a repair is withholding it. It does not block.
 func (o *Ops) Acked(epoch uint64) {
 	if !o.acks.hold(epoch) {
 		o.acks.pass(epoch)
 	}
 }
 
-// hold says whether an acknowledgement has to wait, and remembers it if so.
+// hold records the acknowledgement and returns true if the gate is closed.
 func (g *ackGate) hold(epoch uint64) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -230,7 +220,7 @@ func (g *ackGate) hold(epoch uint64) bool {
 	return g.closed
 }
 
-// close makes acknowledgements wait until open.
+// close withholds acknowledgements until open is called.
 func (g *ackGate) close() {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -7,18 +7,18 @@ import (
 	"codis/admin/internal/operation"
 )
 
-// TestAnswersNameEachValueOnce: clients of RESP tell the values of an answer by their names.
-func TestAnswersNameEachValueOnce(t *testing.T) {
+// TestReplyFieldNamesAreUnique checks that RESP clients can identify each value of a reply by its name.
+func TestReplyFieldNamesAreUnique(t *testing.T) {
 	for _, op := range Operations() {
-		answer := op.Do.Answer
-		for answer != nil && (answer.Kind() == reflect.Pointer || answer.Kind() == reflect.Slice) {
-			answer = answer.Elem()
+		result := op.Do.Answer
+		for result != nil && (result.Kind() == reflect.Pointer || result.Kind() == reflect.Slice) {
+			result = result.Elem()
 		}
-		if answer == nil || answer.Kind() != reflect.Struct || !operation.IsNamed(answer) || answer.Implements(reflect.TypeFor[operation.Replier]()) {
+		if result == nil || result.Kind() != reflect.Struct || !operation.IsNamed(result) || result.Implements(reflect.TypeFor[operation.Replier]()) {
 			continue
 		}
 		seen := map[string]bool{}
-		for i, field := range operation.AppendFields(nil, reflect.Zero(answer), true) {
+		for i, field := range operation.AppendFields(nil, reflect.Zero(result), true) {
 			if name := field.String(); i%2 == 0 && seen[name] {
 				t.Errorf("%s has two values named %s", op.Name, name)
 			} else if i%2 == 0 {

@@ -27,7 +27,7 @@ func requestOperations() []Operation {
 	}}
 }
 
-// Requests is what clients ask for.
+// Requests holds the cluster's command statistics, hot keys and slow requests.
 type Requests struct {
 	operation.Named
 	Commands List[router.CommandUse]  `json:"commands" doc:"Commands from the last few seconds, sorted by time spent"`
@@ -42,13 +42,13 @@ func (o *Ops) requests(ctx context.Context, _ Caller, _ none) (Requests, error) 
 }
 
 type bigKeysRequest struct {
-	Count Count `words:"[count]" json:"count" doc:"Number of keys to list; default 20"`
+	Count Count `syntax:"[count]" json:"count" doc:"Number of keys to list; default 20"`
 }
 
-// defaultBigKeys is how many keys are listed when no number is given, and maxBigKeys how many there may be.
+// The default and maximum numbers of keys that CODIS.BIGKEYS returns.
 const defaultBigKeys, maxBigKeys = 20, 1000
 
-// bigKeys lists the biggest keys that clients see.
+// bigKeys lists the largest keys, excluding orphans.
 func (o *Ops) bigKeys(ctx context.Context, _ Caller, r bigKeysRequest) (List[keyspace.BigKey], error) {
 	state, count := o.cfg.Store.State(), int(cmp.Or(r.Count, defaultBigKeys))
 	if count > maxBigKeys {
@@ -58,7 +58,7 @@ func (o *Ops) bigKeys(ctx context.Context, _ Caller, r bigKeysRequest) (List[key
 	loads, errs := make([]keyspace.Load, len(ids)), make([]error, len(ids))
 	var wg sync.WaitGroup
 	for i, id := range ids {
-		wg.Go(func() { // ends with ctx
+		wg.Go(func() {
 			loads[i], errs[i] = o.cfg.Redis.Measure(ctx, keyspace.Survey{
 				Target: masterOf(state, id), Placement: state.Placement(), Memory: true, Biggest: count, Owns: func(slot int) bool { return state.Slots[slot].Group == id },
 			})

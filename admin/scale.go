@@ -27,10 +27,10 @@ func scaleOperations() []Operation {
 
 // Scale is the desired size of the cluster.
 type Scale struct {
-	Groups   *Count        `words:"[GROUPS n]" json:"groups" doc:"Total number of groups, including external ones; default: unchanged"`
-	Replicas *ReplicaCount `words:"[REPLICAS n]" json:"replicas" doc:"Replicas per managed group; default: unchanged, initially 1"`
-	Convert  bool          `words:"[CONVERT]" json:"convert" doc:"Migrate all slots of external groups to managed groups, and delete the external groups"`
-	Separate bool          `words:"[SEPARATE]" json:"separate" doc:"Migrate even if that separates keys that applications use together, which breaks those applications"`
+	Groups   *Count        `syntax:"[GROUPS n]" json:"groups" doc:"Total number of groups, including external ones; default: unchanged"`
+	Replicas *ReplicaCount `syntax:"[REPLICAS n]" json:"replicas" doc:"Replicas per managed group; default: unchanged, initially 1"`
+	Convert  bool          `syntax:"[CONVERT]" json:"convert" doc:"Migrate all slots of external groups to managed groups, and delete the external groups"`
+	Separate bool          `syntax:"[SEPARATE]" json:"separate" doc:"Migrate even if that separates keys that applications use together, which breaks those applications"`
 	Preview
 }
 
@@ -47,10 +47,10 @@ type ReplicaCount int
 // maxReplicas leaves room in a group for temporary replicas.
 const maxReplicas = topology.MaxServers / 2
 
-func (c *ReplicaCount) ParseArg(word string) error {
-	n, err := strconv.Atoi(word)
+func (c *ReplicaCount) ParseArg(arg string) error {
+	n, err := strconv.Atoi(arg)
 	if err != nil || n < 0 || n > maxReplicas {
-		return operation.BadArg("%s is not a number of replicas from 0 to %d", operation.Quote(word), maxReplicas)
+		return operation.BadArg("%s is not a number of replicas from 0 to %d", operation.Quote(arg), maxReplicas)
 	}
 	*c = ReplicaCount(n)
 	return nil
@@ -77,7 +77,7 @@ func (o *Ops) scale(ctx context.Context, who Caller, r Scale) (Planned, error) {
 	})
 }
 
-// checkScale runs the checks of the later rebalance that are possible before any server is started.
+// checkScale runs those preflight checks of the eventual rebalance that need no new server.
 func (o *Ops) checkScale(ctx context.Context, v fleet.View, l topology.Layout) error {
 	if !l.Task.Rebalance || v.State.Unassigned() > 0 {
 		return nil
@@ -97,10 +97,10 @@ func (o *Ops) checkScale(ctx context.Context, v fleet.View, l topology.Layout) e
 	}
 	ctx, cancel := context.WithTimeout(ctx, o.cfg.PreflightTimeout)
 	defer cancel()
-	return withoutForce(refusal(o.preflight(ctx, job)))
+	return withoutForce(checksError(o.preflight(ctx, job)))
 }
 
-// withoutForce drops the hint of a failed preflight, which names options that CODIS.SCALE lacks.
+// withoutForce removes the hint from a preflight error, because it mentions options that CODIS.SCALE lacks.
 func withoutForce(err error) error {
 	if e := (*topology.Error)(nil); errors.As(err, &e) && e.Code == CodeServer {
 		return operation.Refuse(CodeServer, "", "%s", e.Message)

@@ -20,10 +20,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the recorded output")
 
-// TestScenarios runs the scripts of testdata/scenario and compares the replies
-// with the recorded ones. In a script, "n2> COMMAND" asks a node, "! WORDS"
-// changes the surroundings (see surroundings), "#" starts a comment, and all
-// other lines are output.
+// TestScenarios runs the scripts in testdata/scenario and compares the replies with the recorded ones. In a script, "n2> COMMAND"
+// sends a command to a node, "! ARGS" is a directive (see applyDirective), "#" starts a comment, and all other lines are output.
 func TestScenarios(t *testing.T) {
 	files, err := filepath.Glob("testdata/scenario/*.txt")
 	if err != nil || len(files) == 0 {
@@ -60,13 +58,13 @@ func runScript(t *testing.T, script string) string {
 			out.WriteString(line + "\n")
 		case strings.HasPrefix(line, "! "):
 			out.WriteString(line + "\n")
-			surroundings(t, cluster, servers, strings.Fields(line)[1:])
+			applyDirective(t, cluster, servers, strings.Fields(line)[1:])
 		case isCommand && cluster.nodes[node] != nil:
 			out.WriteString(line + "\n")
 			raw := cluster.nodes[node].ops.ServeRESP(t.Context(), "10.0.0.9:5000", split(command))
 			reply, n, err := resp.ParseReply(raw)
 			if err != nil || n != len(raw) {
-				t.Fatalf("%s: the reply is no RESP: %q", line, raw)
+				t.Fatalf("%s: the reply is not valid RESP: %q", line, raw)
 			}
 			render(&out, reply, 0)
 		}
@@ -74,70 +72,70 @@ func runScript(t *testing.T, script string) string {
 	return out.String()
 }
 
-// surroundings changes what is around the operations: who leads, how servers are.
-func surroundings(t *testing.T, c *cluster, s *admintest.Servers, words []string) {
+// applyDirective changes the simulated environment, such as the leader or a server's state.
+func applyDirective(t *testing.T, c *cluster, s *admintest.Servers, args []string) {
 	t.Helper()
-	switch words[0] {
+	switch args[0] {
 	case "leader": // leader n2|none
-		c.Leader = strings.TrimPrefix(words[1], "none")
+		c.Leader = strings.TrimPrefix(args[1], "none")
 	case "forward-fails": // forward-fails n2
-		c.nodes[words[1]].ForwardErr = errors.New("broken pipe")
+		c.nodes[args[1]].ForwardErr = errors.New("broken pipe")
 	case "state": // state addr down
-		s.List[words[1]].Health = health(words[2] + " refused")
+		s.List[args[1]].Health = health(args[2] + " refused")
 	case "password": // password addr text
-		s.List[words[1]].Password = words[2]
+		s.List[args[1]].Password = args[2]
 	case "keys": // keys addr key ...
-		s.List[words[1]].Keys = words[2:]
+		s.List[args[1]].Keys = args[2:]
 	case "follows": // follows addr master
-		s.List[words[1]].Follows = words[2]
+		s.List[args[1]].Follows = args[2]
 	case "same-as": // same-as addr addr
-		s.List[words[1]].RunID = s.List[words[2]].RunID
-	case "hold", "migrate", "release", "done", "clean", "report": // a step of the mover: see cluster.mover
-		c.mover(t, words)
+		s.List[args[1]].RunID = s.List[args[2]].RunID
+	case "hold", "migrate", "release", "done", "clean", "report": // see cluster.moverStep
+		c.moverStep(t, args)
 	case "live": // live n1 job keys rate
-		p := topology.JobProgress{KeysPerSecond: float64(mustNumber(t, words[4])), Keys: mustNumber(t, words[3]), ETA: 7}
-		c.nodes[words[1]].mover.live = map[uint64]topology.JobProgress{uint64(mustNumber(t, words[2])): p}
+		p := topology.JobProgress{KeysPerSecond: float64(mustNumber(t, args[4])), Keys: mustNumber(t, args[3]), ETA: 7}
+		c.nodes[args[1]].mover.live = map[uint64]topology.JobProgress{uint64(mustNumber(t, args[2])): p}
 	case "check": // check name result text-with-dashes
 		for _, n := range c.nodes {
-			n.mover.checks = append(n.mover.checks, migrate.Check{From: 1, To: 2, Name: words[1], Result: migrate.Result(words[2]), Text: words[3]})
+			n.mover.checks = append(n.mover.checks, migrate.Check{From: 1, To: 2, Name: args[1], Result: migrate.Result(args[2]), Text: args[3]})
 		}
 	case "slot-keys": // slot-keys addr slot count
-		s.List[words[1]].Slots[int(mustNumber(t, words[2]))] = mustNumber(t, words[3])
+		s.List[args[1]].Slots[int(mustNumber(t, args[2]))] = mustNumber(t, args[3])
 	case "left-over": // left-over addr slot epoch
-		r := keyspace.Reserved{Name: "moved:" + words[2], Epoch: uint64(mustNumber(t, words[3]))}
-		s.List[words[1]].Reserved = append(s.List[words[1]].Reserved, r)
+		r := keyspace.Reserved{Name: "moved:" + args[2], Epoch: uint64(mustNumber(t, args[3]))}
+		s.List[args[1]].Reserved = append(s.List[args[1]].Reserved, r)
 	case "unreadable": // unreadable addr
-		s.List[words[1]].KeysErr = errors.New(words[1] + ": SCAN: broken pipe")
+		s.List[args[1]].KeysErr = errors.New(args[1] + ": SCAN: broken pipe")
 	case "lease": // lease n2 0s
-		d, err := time.ParseDuration(words[2])
+		d, err := time.ParseDuration(args[2])
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.nodes[words[1]].Left = d
+		c.nodes[args[1]].Left = d
 	default:
-		t.Fatalf("unknown words in the script: %q", words)
+		t.Fatalf("unknown directive: %q", args)
 	}
 }
 
-func mustNumber(tb testing.TB, word string) int64 {
+func mustNumber(tb testing.TB, arg string) int64 {
 	tb.Helper()
-	n, err := strconv.ParseInt(word, 10, 64)
+	n, err := strconv.ParseInt(arg, 10, 64)
 	if err != nil {
 		tb.Fatal(err)
 	}
 	return n
 }
 
-// split makes arguments of words; "" is an empty one.
+// split splits a command at spaces. Two double quotes denote an empty argument.
 func split(command string) [][]byte {
 	var args [][]byte
-	for word := range strings.FieldsSeq(command) {
-		args = append(args, []byte(strings.ReplaceAll(word, `""`, "")))
+	for arg := range strings.FieldsSeq(command) {
+		args = append(args, []byte(strings.ReplaceAll(arg, `""`, "")))
 	}
 	return args
 }
 
-// render writes a reply as a tree, one value a line with the mark of its type.
+// render writes a reply as a tree, one value per line, each prefixed with its RESP type.
 func render(out *strings.Builder, r resp.Reply, depth int) {
 	indent := strings.Repeat("  ", depth+1)
 	switch r.Kind {
@@ -162,18 +160,18 @@ func render(out *strings.Builder, r resp.Reply, depth int) {
 	}
 }
 
-// mover is a step of a mover in a script: hold, migrate, release, done or clean.
-func (c *cluster) mover(t *testing.T, words []string) {
+// moverStep commits one step of a migration: hold, migrate, release, done, clean or report.
+func (c *cluster) moverStep(t *testing.T, args []string) {
 	t.Helper()
 	var job, start, end uint64
-	if _, err := fmt.Sscan(words[1], &job); err != nil {
+	if _, err := fmt.Sscan(args[1], &job); err != nil {
 		t.Fatal(err)
 	}
 	var body topology.Body
-	switch words[0] {
+	switch args[0] {
 	case "hold": // hold job start end
-		_, err := fmt.Sscan(words[2], &start)
-		_, err2 := fmt.Sscan(words[3], &end)
+		_, err := fmt.Sscan(args[2], &start)
+		_, err2 := fmt.Sscan(args[3], &end)
 		if err := errors.Join(err, err2); err != nil {
 			t.Fatal(err)
 		}
@@ -192,14 +190,14 @@ func (c *cluster) mover(t *testing.T, words []string) {
 	case "report": // report job keys rate reason-with-dashes
 		var keys int64
 		var rate float64
-		_, err := fmt.Sscan(words[2], &keys)
-		_, err2 := fmt.Sscan(words[3], &rate)
+		_, err := fmt.Sscan(args[2], &keys)
+		_, err2 := fmt.Sscan(args[3], &rate)
 		if err := errors.Join(err, err2); err != nil {
 			t.Fatal(err)
 		}
 		reason := ""
-		if len(words) > 4 {
-			reason = words[4]
+		if len(args) > 4 {
+			reason = args[4]
 		}
 		body = topology.JobReport{ID: job, Progress: topology.JobProgress{Keys: keys, Bytes: 10 * keys, KeysPerSecond: rate, ETA: 12}, Reason: reason}
 	default:
@@ -210,7 +208,7 @@ func (c *cluster) mover(t *testing.T, words []string) {
 		body = map[string]topology.Body{
 			"migrate": topology.SlotsMigrate{Job: job, Epoch: epoch}, "release": topology.SlotsRelease{Job: job, Epoch: epoch},
 			"done": topology.SlotsDone{Job: job, Epoch: epoch}, "clean": topology.SlotsCleaned{Job: job, Epoch: epoch},
-		}[words[0]]
+		}[args[0]]
 	}
 	if err := c.Apply(topology.Command{Who: "mover", Body: body}).Err(); err != nil {
 		t.Fatal(err)

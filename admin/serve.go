@@ -16,32 +16,28 @@ import (
 	"codis/router/resp"
 )
 
-// forwardGrace is how much longer a node waits for the leader's answer than the leader
-// may take, so that the caller sees the leader's own error and not a timeout.
+// forwardGrace extends a follower's timeout beyond the leader's, so that the caller gets the leader's error instead of a timeout.
 const forwardGrace = 3 * time.Second
 
-// leaderLook bounds a question to the leader that this node can also answer itself, but
-// less well.
-const leaderLook = 2 * time.Second
+// leaderQueryTimeout limits a query to the leader for which this node has a local fallback.
+const leaderQueryTimeout = 2 * time.Second
 
-// jsonName is the command that asks for the answer of the command behind it as JSON.
+// jsonName is the command prefix that requests a JSON reply.
 const jsonName = "CODIS.JSON"
 
-// ServeRESP runs one CODIS.* command and returns the whole reply. caller is who asks, for
-// the history. If this node does not lead, it passes a change on to the leader, once.
-// ServeRESP blocks until the reply is there or ctx ends.
+// ServeRESP runs a CODIS.* command and returns the encoded reply. caller identifies the client in the change history. A follower
+// forwards changes to the leader once. ServeRESP blocks until the reply is ready or ctx is done.
 func (o *Ops) ServeRESP(ctx context.Context, caller string, args [][]byte) []byte {
 	return o.serve(ctx, o.via(caller), args)
 }
 
-// ServeAs is ServeRESP for a caller who may not do everything.
+// ServeAs is like ServeRESP, but enforces the caller's role.
 func (o *Ops) ServeAs(ctx context.Context, who acl.Caller, args [][]byte) []byte {
 	return o.serve(ctx, o.as(who), args)
 }
 
-// ServeForwarded runs a command that another node passed on to this one, the
-// leader. It returns an array of the table's epoch and the reply in a bulk, so
-// that the other node can wait for the change before it answers its client.
+// ServeForwarded runs a command that another node forwarded to the leader. It returns an array of the current epoch and the encoded
+// reply, so that the other node can wait for that epoch before it replies to its client.
 func (o *Ops) ServeForwarded(ctx context.Context, caller string, args [][]byte) []byte {
 	who := newCaller(caller)
 	who.forwarded = true
@@ -50,30 +46,29 @@ func (o *Ops) ServeForwarded(ctx context.Context, caller string, args [][]byte) 
 	return resp.AppendBulk(out, reply)
 }
 
-// JSON runs one CODIS.* command as ServeAs does, also when another node leads, and
-// returns its answer as JSON. Its error is always a *topology.Error.
-func (o *Ops) JSON(ctx context.Context, who acl.Caller, words ...string) (json.RawMessage, error) {
+// JSON is like ServeAs, but returns the result as JSON. Errors are always of type *topology.Error.
+func (o *Ops) JSON(ctx context.Context, who acl.Caller, command ...string) (json.RawMessage, error) {
 	args := [][]byte{[]byte(jsonName)}
-	for _, word := range words {
-		args = append(args, []byte(word))
+	for _, arg := range command {
+		args = append(args, []byte(arg))
 	}
 	reply, err := o.run(ctx, o.as(who), args)
 	if err != nil {
-		return nil, refusalOf(err)
+		return nil, codedError(err)
 	}
 	r, _, err := resp.ParseReply(reply)
 	if err != nil {
-		return nil, refusalOf(err)
+		return nil, codedError(err)
 	}
 	return r.Str, nil
 }
 
-// via names who asks this node.
+// via returns a Caller whose name records that the client is connected to this node.
 func (o *Ops) via(caller string) Caller { return newCaller(caller + viaNode + o.cfg.Store.Status().ID) }
 
 const viaNode = " via "
 
-// uses says whether the caller is a client of a node.
+// uses reports whether the caller is connected to the given node.
 func (c Caller) uses(node string) bool { return strings.HasSuffix(c.Name, viaNode+node) }
 
 func (o *Ops) as(who acl.Caller) Caller {
@@ -82,9 +77,8 @@ func (o *Ops) as(who acl.Caller) Caller {
 	return c
 }
 
-// serve returns the reply to a command, also for an error. A node that has forwarded a
-// CODIS.JSON gets the code, message and hint of an error as separate texts, so that it can
-// give them to programs as JSON.
+// serve runs a command and encodes its result or error. For a forwarded CODIS.JSON, an error is encoded as an array of code,
+// message and hint, so that the forwarding node can return it as structured JSON.
 func (o *Ops) serve(ctx context.Context, who Caller, args [][]byte) []byte {
 	var reply []byte
 	who, args, err := o.recheck(who, args)
@@ -94,30 +88,30 @@ func (o *Ops) serve(ctx context.Context, who Caller, args [][]byte) []byte {
 	if err == nil {
 		return reply
 	}
-	refusal := refusalOf(err)
-	if who.forwarded && asksJSON(args) {
+	refusal := codedError(err)
+	if who.forwarded && wantsJSON(args) {
 		return operation.AppendReply(nil, []string{string(refusal.Code), refusal.Message, refusal.Hint})
 	}
 	return resp.AppendError(nil, refusal.Error())
 }
 
-func asksJSON(args [][]byte) bool {
+func wantsJSON(args [][]byte) bool {
 	return len(args) > 0 && strings.EqualFold(string(args[0]), jsonName)
 }
 
-// run carries out a command, here or at the leader.
+// run executes a command locally or forwards it to the leader.
 func (o *Ops) run(ctx context.Context, who Caller, args [][]byte) ([]byte, error) {
-	words := make([]string, len(args))
+	argv := make([]string, len(args))
 	for i, arg := range args {
-		words[i] = string(arg)
+		argv[i] = string(arg)
 	}
-	asJSON := asksJSON(args)
-	if asJSON && len(words) > 1 {
-		if words = words[1:]; strings.EqualFold(words[0], jsonName) {
+	asJSON := wantsJSON(args)
+	if asJSON && len(argv) > 1 {
+		if argv = argv[1:]; strings.EqualFold(argv[0], jsonName) {
 			return nil, operation.BadArg("%s cannot be nested", jsonName)
 		}
 	}
-	op, words, err := Find(o.operations, words)
+	op, argv, err := Find(o.operations, argv)
 	if who.role == acl.RoleNone {
 		return nil, operation.Refuse(CodeNoPerm, "an admin can grant one: CODIS.USER SET <name> role:read", "this user has no role in the cluster")
 	}
@@ -128,8 +122,8 @@ func (o *Ops) run(ctx context.Context, who Caller, args [][]byte) ([]byte, error
 		return nil, operation.Refuse(CodeNoPerm, "run AUTH user <password> as admin or a user with this role; on the command line, use --user and CODIS_PASSWORD",
 			"%s requires the role %s, but this client has the role %s", op.Words(), op.Role(), who.role)
 	}
-	// Mistakes in the words are answered here; only what can work goes to the leader.
-	request, err := op.Read(words)
+	// Parse the arguments locally, so that only valid commands are forwarded.
+	request, err := op.Read(argv)
 	if err != nil {
 		return nil, err
 	}
@@ -137,7 +131,7 @@ func (o *Ops) run(ctx context.Context, who Caller, args [][]byte) ([]byte, error
 	switch {
 	case op.Leader && !who.user.MayReadAll() && o.cfg.Store.State().Format < 7: // the leader would not redact its reply
 	case op.Leader:
-		if reply, ok := o.askLeader(ctx, who, args); ok {
+		if reply, ok := o.queryLeader(ctx, who, args); ok {
 			return reply, nil
 		}
 	case !op.Do.Change || o.cfg.Store.IsLeader():
@@ -146,29 +140,29 @@ func (o *Ops) run(ctx context.Context, who Caller, args [][]byte) ([]byte, error
 	default:
 		return o.forward(ctx, who, timeout+forwardGrace, args)
 	}
-	if op.Do.Change || op.Takes != TakesNodes { // other reads are quick, or have a limit of their own
+	if op.Do.Change || op.Takes != TakesNodes { // other reads are fast, or have their own timeout
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
 	before := o.cfg.Store.State().Epoch
-	answer, err := op.Do.Run(ctx, o, who, request)
+	result, err := op.Do.Run(ctx, o, who, request)
 	if op.Do.Change {
 		o.logChange(op, who, request, before, err)
 	}
-	reader := redactor{user: who.user, args: words, rules: o.cfg.Store.State().Rules}
-	if answer, err = reader.apply(op, answer, err); err != nil {
+	reader := redactor{user: who.user, args: argv, rules: o.cfg.Store.State().Rules}
+	if result, err = reader.apply(op, result, err); err != nil {
 		return nil, err
 	}
 	if !asJSON {
-		return operation.AppendReply(nil, answer), nil
+		return operation.AppendReply(nil, result), nil
 	}
-	text, err := json.Marshal(answer)
+	text, err := json.Marshal(result)
 	return resp.AppendBulk(nil, text), err
 }
 
-// logChange logs what a command has changed, in the words of the history, which holds no
-// secrets. Some commands change nothing in the table, and a dry run nothing at all.
+// logChange logs a command's effects using its history entries, which contain no secrets. Some commands add no entry, and dry runs
+// are not logged.
 func (o *Ops) logChange(op *Operation, who Caller, request any, before uint64, err error) {
 	log := o.log.With("command", op.Words(), "caller", who.Name)
 	if err != nil {
@@ -189,7 +183,7 @@ func (o *Ops) logChange(op *Operation, who Caller, request any, before uint64, e
 		log.Info("command completed")
 		return
 	}
-	const shown = 5 // an import changes hundreds of things
+	const shown = 5 // an import can add hundreds of entries
 	text := strings.Join(what[:min(shown, len(what))], "; ")
 	if len(what) > shown {
 		text += fmt.Sprintf("; and %d more", len(what)-shown)
@@ -197,26 +191,26 @@ func (o *Ops) logChange(op *Operation, who Caller, request any, before uint64, e
 	log.Info("change applied", "what", text, "epoch", state.Epoch)
 }
 
-// askLeader has the leader answer a command that changes nothing. It returns false when
-// the leader gave no answer or an error, and when this node leads.
-func (o *Ops) askLeader(ctx context.Context, who Caller, args [][]byte) ([]byte, bool) {
+// queryLeader runs a read-only command on the leader. It returns false if the leader is unreachable or replies with an error, or if
+// this node is the leader.
+func (o *Ops) queryLeader(ctx context.Context, who Caller, args [][]byte) ([]byte, bool) {
 	status := o.cfg.Store.Status()
 	if who.forwarded || status.LeaderID == "" || status.LeaderID == status.ID {
 		return nil, false
 	}
-	ctx, cancel := context.WithTimeout(ctx, leaderLook)
+	ctx, cancel := context.WithTimeout(ctx, leaderQueryTimeout)
 	defer cancel()
 	raw, err := o.cfg.Store.ForwardAdmin(ctx, who.Name, o.withUser(who, args))
 	if err != nil {
 		return nil, false
 	}
 	_, reply, err := unwrap(raw)
-	return reply, err == nil && !resp.IsError(reply) && (!asksJSON(args) || refusalIn(reply) == nil)
+	return reply, err == nil && !resp.IsError(reply) && (!wantsJSON(args) || errorInJSONReply(reply) == nil)
 }
 
-// learn asks the leader for the answer of a command that changes nothing.
-func (o *Ops) learn(ctx context.Context, who Caller, command string, into any) bool {
-	reply, ok := o.askLeader(ctx, who, [][]byte{[]byte(jsonName), []byte(command)})
+// queryLeaderJSON runs a read-only command on the leader and decodes its JSON result. It reports whether it succeeded.
+func (o *Ops) queryLeaderJSON(ctx context.Context, who Caller, command string, into any) bool {
+	reply, ok := o.queryLeader(ctx, who, [][]byte{[]byte(jsonName), []byte(command)})
 	if !ok {
 		return false
 	}
@@ -224,8 +218,8 @@ func (o *Ops) learn(ctx context.Context, who Caller, command string, into any) b
 	return err == nil && json.Unmarshal(r.Str, into) == nil
 }
 
-// forward passes the whole command on to the leader. It answers only when this node's own
-// table has the change, so that the client reads its own write here.
+// forward sends a command to the leader. It returns only after this node has applied the change, which gives the client
+// read-your-writes consistency.
 func (o *Ops) forward(ctx context.Context, who Caller, timeout time.Duration, args [][]byte) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -233,7 +227,7 @@ func (o *Ops) forward(ctx context.Context, who Caller, timeout time.Duration, ar
 	switch {
 	case errors.Is(err, raftstore.ErrNoLeader):
 		return nil, operation.Refuse(CodeNoLeader, warning.LeaderHint(o.cfg.Store.Status()), "there is no leader, so the cluster cannot accept changes")
-	case errors.Is(err, raftstore.ErrRemoved): // it answers for a moment longer
+	case errors.Is(err, raftstore.ErrRemoved): // a removed node serves briefly before it stops
 		return nil, operation.Refuse(CodeNoLeader, "use another node", "%v, so it cannot accept changes", err)
 	case err != nil:
 		return nil, operation.Refuse(CodeUnknown, "the change may have been applied; check CODIS.HISTORY before retrying",
@@ -244,18 +238,18 @@ func (o *Ops) forward(ctx context.Context, who Caller, timeout time.Duration, ar
 		return nil, operation.Refuse(CodeUnknown, "check CODIS.HISTORY before retrying", "invalid reply from the leader: %v", err)
 	}
 	if err := o.cfg.Store.WaitEpoch(ctx, epoch); err != nil {
-		// The change is made all the same; only this node's table is behind.
+		// The change is committed; only this node is lagging.
 		o.log.Warn("a forwarded change is not yet applied locally", "epoch", epoch, "error", err)
 	}
-	if asksJSON(args) {
-		if err := refusalIn(reply); err != nil {
+	if wantsJSON(args) {
+		if err := errorInJSONReply(reply); err != nil {
 			return nil, err
 		}
 	}
 	return reply, nil
 }
 
-// unwrap reads what ServeForwarded wrote.
+// unwrap decodes the output of ServeForwarded.
 func unwrap(raw []byte) (epoch uint64, reply []byte, err error) {
 	r, n, err := resp.ParseReply(raw)
 	switch {
@@ -267,9 +261,8 @@ func unwrap(raw []byte) (epoch uint64, reply []byte, err error) {
 	return uint64(r.Array[0].Int), r.Array[1].Str, nil
 }
 
-// refusalIn returns the refusal in the leader's reply to CODIS.JSON, or nil when the
-// reply is an answer.
-func refusalIn(reply []byte) error {
+// errorInJSONReply returns the error encoded in the leader's reply to CODIS.JSON, or nil if the command succeeded.
+func errorInJSONReply(reply []byte) error {
 	r, _, err := resp.ParseReply(reply)
 	switch {
 	case err != nil:
@@ -283,14 +276,14 @@ func refusalIn(reply []byte) error {
 	}
 }
 
-// refusalOf gives every error a code.
-func refusalOf(err error) *topology.Error {
+// codedError converts any error into a *topology.Error.
+func codedError(err error) *topology.Error {
 	var refusal *topology.Error
 	switch {
 	case errors.As(err, &refusal):
-		told := *refusal // with the text that wraps it
-		told.Message = strings.Replace(err.Error(), refusal.Error(), refusal.Message, 1)
-		return &told
+		wrapped := *refusal // copy it, to add the text of the wrapping errors
+		wrapped.Message = strings.Replace(err.Error(), refusal.Error(), refusal.Message, 1)
+		return &wrapped
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), errors.Is(err, raftstore.ErrNoLeader), errors.Is(err, raftstore.ErrUnconfirmed):
 		return &topology.Error{Code: CodeUnknown, Message: err.Error(), Hint: "the change may still be applied; check CODIS.HISTORY before retrying"}
 	default:

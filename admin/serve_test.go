@@ -19,10 +19,10 @@ import (
 	"codis/router/resp"
 )
 
-func TestForwardWaitsForItsOwnTable(t *testing.T) {
+func TestForwardWaitsForLocalApply(t *testing.T) {
 	c := newCluster(t, admintest.NewServers())
 	n2 := c.nodes["n2"]
-	if r := ask(t, n2, "CODIS.CONFIG SET timeout 5m"); r.Text() != "OK" {
+	if r := send(t, n2, "CODIS.CONFIG SET timeout 5m"); r.Text() != "OK" {
 		t.Fatalf("got %q", r.Text())
 	}
 	if n2.Forwards != 1 {
@@ -37,10 +37,10 @@ func TestForwardWaitsForItsOwnTable(t *testing.T) {
 	}
 }
 
-func TestMistakesAreNotForwarded(t *testing.T) {
+func TestInvalidCommandsAreNotForwarded(t *testing.T) {
 	c := newCluster(t, admintest.NewServers())
 	for _, command := range []string{"CODIS.ASSIGN 9 3 1", "CODIS.GROUP ADD x", "CODIS.NOPE", "CODIS.CONFIG SET timeout"} {
-		if r := ask(t, c.nodes["n2"], command); r.Err() == nil {
+		if r := send(t, c.nodes["n2"], command); r.Err() == nil {
 			t.Errorf("%s: no error", command)
 		}
 	}
@@ -49,12 +49,11 @@ func TestMistakesAreNotForwarded(t *testing.T) {
 	}
 }
 
-// TestRemovedNodeChangesNothing: a node that was removed answers for a moment longer, and doesn't leave it open whether it
-// has made a change.
+// TestRemovedNodeChangesNothing checks that a removed node that is still serving rejects changes with NOLEADER rather than UNKNOWN.
 func TestRemovedNodeChangesNothing(t *testing.T) {
 	c := newCluster(t, admintest.NewServers())
 	c.nodes["n2"].ForwardErr = raftstore.ErrRemoved
-	got := ask(t, c.nodes["n2"], "CODIS.CONFIG SET timeout 5m").Text()
+	got := send(t, c.nodes["n2"], "CODIS.CONFIG SET timeout 5m").Text()
 	if want := "NOLEADER this node was removed from the cluster, so it cannot accept changes: use another node"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -75,7 +74,7 @@ func TestForwardedCommandIsNeverForwardedAgain(t *testing.T) {
 	}
 }
 
-func TestUnwrapRefusesOtherForms(t *testing.T) {
+func TestUnwrapRejectsMalformedReplies(t *testing.T) {
 	for _, raw := range []string{"", "+OK\r\n", "*2\r\n:1\r\n", "*1\r\n:1\r\n", "*2\r\n$1\r\n1\r\n$1\r\nx\r\n", "*2\r\n:1\r\n$1\r\nx\r\n+OK\r\n"} {
 		if _, _, err := unwrap([]byte(raw)); err == nil {
 			t.Errorf("%q: no error", raw)
@@ -83,7 +82,7 @@ func TestUnwrapRefusesOtherForms(t *testing.T) {
 	}
 }
 
-func TestErrorsOfTheStore(t *testing.T) {
+func TestStoreErrorsGetCodes(t *testing.T) {
 	tests := []struct {
 		name string
 		err  error
@@ -117,7 +116,7 @@ func TestNoSecretInLogs(t *testing.T) {
 		"CODIS.CONFIG SET backend-password HUNTER", "CODIS.CONFIG SET backend-pasword HUNTER",
 	} {
 		if raw := ops.ServeRESP(t.Context(), "x", split(command)); bytes.Contains(raw, []byte("HUNTER")) {
-			t.Errorf("%s: the reply tells: %q", command, raw)
+			t.Errorf("%s: the reply leaks the password: %q", command, raw)
 		}
 	}
 	if !strings.Contains(text.String(), "CONFIG SET") || strings.Contains(text.String(), "HUNTER") {
@@ -146,25 +145,24 @@ func TestKeysOfUnassignedSlotsAreNoted(t *testing.T) {
 	servers := admintest.NewServers()
 	servers.List["127.0.0.1:7000"].Keys = []string{"foo", "bar"}
 	c := newCluster(t, servers)
-	r := ask(t, c.nodes["n1"], "CODIS.GROUP ADD 1 127.0.0.1:7000")
+	r := send(t, c.nodes["n1"], "CODIS.GROUP ADD 1 127.0.0.1:7000")
 	if len(r.Array) != 2 || !strings.Contains(r.Array[1].Text(), "about 2 keys in unassigned slots") {
 		t.Errorf("got %q", r.Strings())
 	}
 }
 
-// TestLineBreaksOfServers: what a redis-server says can't add lines to INFO.
-func TestLineBreaksOfServers(t *testing.T) {
+func TestServerErrorCannotInjectInfoLines(t *testing.T) {
 	servers := admintest.NewServers()
 	c := newCluster(t, servers)
-	ask(t, c.nodes["n1"], "CODIS.GROUP ADD 1 127.0.0.1:7000")
+	send(t, c.nodes["n1"], "CODIS.GROUP ADD 1 127.0.0.1:7000")
 	servers.List["127.0.0.1:7000"].Health = probe.Health{State: probe.StateDenied, Err: errors.New("no\r\ncodis_health:ok")}
-	text := ask(t, c.nodes["n1"], "CODIS.INFO").Text()
+	text := send(t, c.nodes["n1"], "CODIS.INFO").Text()
 	if !strings.Contains(text, "(no codis_health:ok)") || strings.Count(text, "\ncodis_health:") != 1 {
 		t.Errorf("got %q", text)
 	}
 }
 
-// TestParallel is for the race detector: all operations at once.
+// TestParallel runs operations concurrently, for the race detector.
 func TestParallel(t *testing.T) {
 	c := newCluster(t, admintest.NewServers())
 	var wg sync.WaitGroup
@@ -187,8 +185,8 @@ func TestParallel(t *testing.T) {
 	}
 }
 
-// FuzzServeRESP: whatever the words are, the answer is exactly one reply, and
-// the state stays sound (the fake cluster checks its invariants at each change).
+// FuzzServeRESP checks that any arguments produce exactly one reply. The fake cluster checks the state's invariants after each
+// change.
 func FuzzServeRESP(f *testing.F) {
 	for _, row := range Operations() {
 		f.Add([]byte(row.Words() + " 1 127.0.0.1:7000 127.0.0.1:7001"))
@@ -204,25 +202,25 @@ func FuzzServeRESP(f *testing.F) {
 		if len(line) == 0 {
 			args = nil
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond) // it may be a WAIT
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond) // CODIS.JOB WAIT would block
 		defer cancel()
 		for _, node := range []string{"n1", "n2"} {
 			raw := c.nodes[node].ops.ServeRESP(ctx, "x", args)
 			if _, n, err := resp.ParseReply(raw); err != nil || n != len(raw) {
-				t.Fatalf("%q: the answer is not one reply: %q", line, raw)
+				t.Fatalf("%q: expected exactly one reply: %q", line, raw)
 			}
 		}
 	})
 }
 
-// TestLogSaysWhatChanged: the line of a change is what the history says of it.
-func TestLogSaysWhatChanged(t *testing.T) {
+// TestLogDescribesChanges checks that the log describes a change with the text of its history entry.
+func TestLogDescribesChanges(t *testing.T) {
 	c := newCluster(t, admintest.NewServers())
 	var log strings.Builder
 	c.nodes["n1"].ops.log = slog.New(slog.NewTextHandler(&log, nil))
-	ask(t, c.nodes["n1"], "CODIS.CONFIG SET timeout 7m")
-	ask(t, c.nodes["n1"], "CODIS.CONFIG SET backend-password hush")
-	ask(t, c.nodes["n1"], "CODIS.NODE TRANSFER n2")
+	send(t, c.nodes["n1"], "CODIS.CONFIG SET timeout 7m")
+	send(t, c.nodes["n1"], "CODIS.CONFIG SET backend-password hush")
+	send(t, c.nodes["n1"], "CODIS.NODE TRANSFER n2")
 	for _, want := range []string{`what="setting timeout is \"7m\""`, `what="setting backend-password changed"`, `msg="command completed" command="CODIS.NODE TRANSFER"`} {
 		if !strings.Contains(log.String(), want) {
 			t.Errorf("no %s in\n%s", want, &log)
@@ -233,19 +231,19 @@ func TestLogSaysWhatChanged(t *testing.T) {
 	}
 }
 
-// TestRoles is the table of all operations and roles.
+// TestRoles checks authorization for every combination of operation and role.
 func TestRoles(t *testing.T) {
 	t.Parallel()
-	c := newMoving(t)
+	c := newAssignedCluster(t)
 	for _, op := range Operations() {
-		words := []string{op.Name, "1", "1"}
+		args := []string{op.Name, "1", "1"}
 		if op.Sub != "" {
-			words[max(op.SubAt, 1)] = op.Sub
+			args[max(op.SubAt, 1)] = op.Sub
 		}
 		for role := acl.RoleNone; role <= acl.RoleAdmin; role++ {
-			raw := c.nodes["n1"].ops.ServeAs(t.Context(), acl.Caller{Name: "x", Role: role}, split(strings.Join(words, " ")))
+			raw := c.nodes["n1"].ops.ServeAs(t.Context(), acl.Caller{Name: "x", Role: role}, split(strings.Join(args, " ")))
 			if refused := bytes.HasPrefix(raw, []byte("-NOPERM ")); refused != (role < op.Role()) {
-				t.Errorf("%s as %s: %q", strings.Join(words, " "), role, raw)
+				t.Errorf("%s as %s: %q", strings.Join(args, " "), role, raw)
 			}
 		}
 	}
@@ -266,24 +264,24 @@ func TestConfigValidate(t *testing.T) {
 		cfg := n1.ops.cfg
 		change(&cfg)
 		if _, err := New(cfg); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want a word about %s", err, want)
+			t.Errorf("got %v, want an error about %s", err, want)
 		}
 	}
 }
 
-// TestOverviewHasWhatTheLeaderKnows: a node that does not lead shows the leader's
-// warnings, in JSON with everybody's figures, and its own where the leader can't be asked.
-func TestOverviewHasWhatTheLeaderKnows(t *testing.T) {
+// TestOverviewIncludesLeaderData checks that a follower shows the leader's warnings and cluster-wide metrics, and falls back to its
+// own if the leader is unreachable.
+func TestOverviewIncludesLeaderData(t *testing.T) {
 	servers := admintest.NewServers()
 	c := newCluster(t, servers)
 	for _, command := range []string{"CODIS.GROUP ADD 1 127.0.0.1:7000", "CODIS.ASSIGN AUTO"} {
-		if r := ask(t, c.nodes["n1"], command); r.Err() != nil {
+		if r := send(t, c.nodes["n1"], command); r.Err() != nil {
 			t.Fatal(r.Err())
 		}
 	}
 	n1, n2 := c.nodes["n1"].ops, c.nodes["n2"].ops
 	rate := 7.0
-	n1.cfg.PeerSecret = false // a warning that n2 has not
+	n1.cfg.PeerSecret = false // raises a warning only on n1
 	n1.cfg.Reports = func() map[string]Figures { return map[string]Figures{"n2": {OpsPerSecond: &rate}} }
 	n1.cfg.Figures = func() Figures { return Figures{OpsPerSecond: &rate} }
 	n2.cfg.Figures = n1.cfg.Figures
@@ -295,31 +293,31 @@ func TestOverviewHasWhatTheLeaderKnows(t *testing.T) {
 			}
 		}
 	}
-	text := ask(t, c.nodes["n2"], "CODIS.JSON CODIS.INFO").Text()
+	text := send(t, c.nodes["n2"], "CODIS.JSON CODIS.INFO").Text()
 	has(text, `"node_id":"n2"`, `"code":"no-secret"`, `"totals":{"nodes":2,"ops_per_second":14`)
 	if n := strings.Count(text, `"code":"no-replica"`); n != 1 {
-		t.Errorf("what both know stands there %d times", n)
+		t.Errorf("the shared warning appears %d times", n)
 	}
-	has(ask(t, c.nodes["n2"], "CODIS.INFO").Text(), "node_id:n2", "notice no-secret")
-	if text := ask(t, c.nodes["n2"], "CODIS.INFO local").Text(); strings.Contains(text, "no-secret") {
-		t.Errorf("the leader was asked: %s", text)
+	has(send(t, c.nodes["n2"], "CODIS.INFO").Text(), "node_id:n2", "notice no-secret")
+	if text := send(t, c.nodes["n2"], "CODIS.INFO local").Text(); strings.Contains(text, "no-secret") {
+		t.Errorf("LOCAL queried the leader: %s", text)
 	}
-	if r := ask(t, c.nodes["n2"], "CODIS.INFO all"); r.Err() == nil || !strings.Contains(r.Text(), "LOCAL") {
+	if r := send(t, c.nodes["n2"], "CODIS.INFO all"); r.Err() == nil || !strings.Contains(r.Text(), "LOCAL") {
 		t.Errorf("got %s", r.Text())
 	}
 	c.Leader = ""
-	text = ask(t, c.nodes["n2"], "CODIS.JSON CODIS.INFO").Text()
+	text = send(t, c.nodes["n2"], "CODIS.JSON CODIS.INFO").Text()
 	has(text, `"health":"degraded"`, `"code":"no-leader"`, `"totals":{"nodes":1,"ops_per_second":7`)
 	if strings.Contains(text, "no-secret") {
-		t.Errorf("nobody could know of it: %s", text)
+		t.Errorf("unexpected warning from the leader: %s", text)
 	}
 }
 
-func TestKeysOfMasters(t *testing.T) {
+func TestSumOfGroupMetrics(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
 		groups []Group
-		want   int64 // -1: not known
+		want   int64 // -1 means unknown
 	}{
 		{"none", nil, 0},
 		{"all", []Group{{Keys: known(3)}, {Keys: known(4)}}, 7},

@@ -173,8 +173,8 @@ func (o *Ops) serverCancel(ctx context.Context, who Caller, _ none) (Notes, erro
 }
 
 type serverRecreation struct {
-	ID    GroupID `words:"gid" json:"id" doc:"Group"`
-	Force bool    `words:"FORCE" json:"force" doc:"Confirm that all keys of the group are lost"`
+	ID    GroupID `syntax:"gid" json:"id" doc:"Group"`
+	Force bool    `syntax:"FORCE" json:"force" doc:"Confirm that all keys of the group are lost"`
 }
 
 func (o *Ops) serverRecreate(ctx context.Context, who Caller, r serverRecreation) (Planned, error) {
@@ -190,9 +190,9 @@ func (o *Ops) serverConfigGet(_ context.Context, _ Caller, r configGet) (Setting
 }
 
 type serverSetting struct {
-	Name  string `words:"name" json:"name" doc:"Setting, as in redis.conf"`
-	Value string `words:"value" json:"value"`
-	Force bool   `words:"[FORCE]" json:"force" doc:"Accept a maxmemory below the current usage, which evicts keys or rejects writes"`
+	Name  string `syntax:"name" json:"name" doc:"Setting, as in redis.conf"`
+	Value string `syntax:"value" json:"value"`
+	Force bool   `syntax:"[FORCE]" json:"force" doc:"Accept a maxmemory below the current usage, which evicts keys or rejects writes"`
 }
 
 func (o *Ops) serverConfigSet(ctx context.Context, who Caller, r serverSetting) (Notes, error) {
@@ -205,9 +205,9 @@ func (o *Ops) serverConfigSet(ctx context.Context, who Caller, r serverSetting) 
 }
 
 type nodeDrain struct {
-	ID    string `words:"id" json:"id" doc:"Node"`
-	All   bool   `words:"[ALL]" json:"all" doc:"Move all of its servers to other nodes, and delete their directories"`
-	Force bool   `words:"[FORCE]" json:"force" doc:"Start even if the other nodes lack the room to complete the drain"`
+	ID    string `syntax:"id" json:"id" doc:"Node"`
+	All   bool   `syntax:"[ALL]" json:"all" doc:"Move all of its servers to other nodes, and delete their directories"`
+	Force bool   `syntax:"[FORCE]" json:"force" doc:"Start even if the other nodes lack the room to complete the drain"`
 	Preview
 }
 
@@ -222,7 +222,7 @@ func (o *Ops) nodeDrain(ctx context.Context, who Caller, r nodeDrain) (Planned, 
 }
 
 type nodeUndrain struct {
-	ID string `words:"id" json:"id" doc:"Node"`
+	ID string `syntax:"id" json:"id" doc:"Node"`
 }
 
 func (o *Ops) nodeUndrain(ctx context.Context, who Caller, r nodeUndrain) (Notes, error) {

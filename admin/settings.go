@@ -34,10 +34,10 @@ func settingOperations() []Operation {
 }
 
 type configGet struct {
-	Pattern string `words:"pattern" json:"pattern" doc:"A glob, such as client-*"`
+	Pattern string `syntax:"pattern" json:"pattern" doc:"A glob, such as client-*"`
 }
 
-// Setting is a setting and its value. A secret's value is never given.
+// Setting is a setting's definition and current value. The value of a secret is omitted.
 type Setting struct {
 	Name    string       `json:"name"`
 	Value   *string      `json:"value" doc:"Null for a secret"`
@@ -51,7 +51,7 @@ type Setting struct {
 	Secret  bool         `json:"secret"`
 }
 
-// String returns the value for people.
+// String returns the value for display, masking secrets.
 func (s Setting) String() string {
 	switch {
 	case s.Value != nil:
@@ -62,19 +62,19 @@ func (s Setting) String() string {
 	return ""
 }
 
-// Settings are settings, by name.
+// Settings is a list of settings, sorted by name.
 type Settings []Setting
 
-// Reply answers names and values in turn.
+// Reply returns alternating names and values, like CONFIG GET.
 func (s Settings) Reply() any {
-	words := []string{}
+	pairs := []string{}
 	for _, one := range s {
-		words = append(words, one.Name, one.String())
+		pairs = append(pairs, one.Name, one.String())
 	}
-	return words
+	return pairs
 }
 
-// configGet lists the settings whose names match a glob pattern, by name.
+// configGet lists the settings whose names match a glob pattern.
 func (o *Ops) configGet(_ context.Context, _ Caller, r configGet) (Settings, error) {
 	settings := o.cfg.Store.State().Settings
 	return matchSettings(r.Pattern, topology.Definitions(), func(d topology.Setting) string { return settings.Text(d.Name) })
@@ -103,30 +103,30 @@ func matchSettings(pattern string, definitions []topology.Setting, valueOf func(
 }
 
 type configSet struct {
-	Settings Assignments `words:"name value [name value ...]" json:"-" doc:"Values by name"`
+	Settings Assignments `syntax:"name value [name value ...]" json:"-" doc:"Values by name"`
 }
 
-// Assignments are settings with new values.
+// Assignments is a list of settings and their new values.
 type Assignments []topology.SettingSet
 
-func (a *Assignments) ParseArgs(words []string) (int, error) {
-	if len(words)%2 != 0 {
+func (a *Assignments) ParseArgs(args []string) (int, error) {
+	if len(args)%2 != 0 {
 		return 0, operation.BadArg("expected name-value pairs, but the last name has no value")
 	}
-	for i := 0; i < len(words); i += 2 {
-		*a = append(*a, topology.SettingSet{Name: strings.ToLower(words[i]), Value: words[i+1]})
+	for i := 0; i < len(args); i += 2 {
+		*a = append(*a, topology.SettingSet{Name: strings.ToLower(args[i]), Value: args[i+1]})
 	}
-	return len(words), nil
+	return len(args), nil
 }
 
-func (a *Assignments) FormatArgs() (words []string) {
+func (a *Assignments) FormatArgs() (args []string) {
 	for _, s := range *a {
-		words = append(words, s.Name, s.Value)
+		args = append(args, s.Name, s.Value)
 	}
-	return words
+	return args
 }
 
-// UnmarshalJSON reads values by name.
+// UnmarshalJSON decodes an object that maps setting names to values.
 func (a *Assignments) UnmarshalJSON(text []byte) error {
 	var values map[string]string
 	if err := json.Unmarshal(text, &values); err != nil {
@@ -141,8 +141,8 @@ func (a *Assignments) UnmarshalJSON(text []byte) error {
 	return nil
 }
 
-// configSet changes settings on every node, all at once or none. It refuses
-// a change that would shut all nodes out of servers which they can use now.
+// configSet changes cluster settings atomically. It rejects a change that would lock the nodes out of servers that they can
+// currently use.
 func (o *Ops) configSet(ctx context.Context, who Caller, r configSet) (Notes, error) {
 	if err := topology.CheckSettings(r.Settings); err != nil {
 		return Notes{}, err
@@ -170,20 +170,19 @@ func (o *Ops) checkEvents(ctx context.Context, events topology.SettingSet) error
 }
 
 type configReset struct {
-	Names []string `words:"name [name ...]" json:"names" doc:"Settings"`
+	Names []string `syntax:"name [name ...]" json:"names" doc:"Settings"`
 }
 
 func (o *Ops) configReset(ctx context.Context, who Caller, r configReset) (Notes, error) {
 	var defaults Assignments
 	for _, name := range r.Names {
-		d, _ := topology.FindSetting(strings.ToLower(name)) // configSet refuses one that there is not
+		d, _ := topology.FindSetting(strings.ToLower(name)) // configSet rejects unknown names
 		defaults = append(defaults, topology.SettingSet{Name: strings.ToLower(name), Value: d.Default})
 	}
 	return o.configSet(ctx, who, configSet{Settings: defaults})
 }
 
-// checkBackend refuses a change of how redis-servers are reached that would shut all nodes out of a
-// group: of the cluster's credentials, or of TLS. Other settings pass.
+// checkBackend rejects a change to the backend credentials or TLS settings that would make a group unreachable.
 func (o *Ops) checkBackend(ctx context.Context, settings []topology.SettingSet) error {
 	now := o.cfg.Store.State()
 	next := *now
@@ -196,21 +195,21 @@ func (o *Ops) checkBackend(ctx context.Context, settings []topology.SettingSet) 
 	refused := make([]error, len(ids))
 	var wg sync.WaitGroup
 	for i, id := range ids {
-		wg.Go(func() { refused[i] = reach{o.cfg.Redis, now, &next}.check(ctx, now.Groups[id]) })
+		wg.Go(func() { refused[i] = accessChange{o.cfg.Redis, now, &next}.check(ctx, now.Groups[id]) })
 	}
 	wg.Wait()
 	return cmp.Or(refused...)
 }
 
-// reach is a change of how servers are reached.
-type reach struct {
+// accessChange holds the states before and after a change to the backend connection settings.
+type accessChange struct {
 	redis     Redis
 	now, next *topology.State
 }
 
-// check refuses a change when no server of a group can be used with it, while one can be used
-// as things are. When none can, the group can't be used anyway, and the change does no harm.
-func (r reach) check(ctx context.Context, g topology.Group) error {
+// check fails if a group has a usable server now but would have none after the change. A group that is already unusable does not
+// block the change.
+func (r accessChange) check(ctx context.Context, g topology.Group) error {
 	try := func(s *topology.State) (err error) {
 		for _, srv := range g.Servers {
 			if _, err = r.redis.Inspect(ctx, redis.TargetFor(s, g.ID, srv.Addr)); err == nil {
@@ -220,7 +219,7 @@ func (r reach) check(ctx context.Context, g topology.Group) error {
 		return err
 	}
 	now, next := redis.TargetFor(r.now, g.ID, ""), redis.TargetFor(r.next, g.ID, "")
-	if now.Auth.Password == "" && next.Auth.Password == "" { // a user without a password stands for no credentials at all
+	if now.Auth.Password == "" && next.Auth.Password == "" { // without a password, the user name is not used
 		now.Auth = next.Auth
 	}
 	if now == next {

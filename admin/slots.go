@@ -27,8 +27,8 @@ func slotOperations() []Operation {
 }
 
 type slotsRequest struct {
-	Start *SlotID `words:"[start" json:"start" doc:"The first slot"`
-	End   *SlotID `words:"end]" json:"end" doc:"The last slot"`
+	Start *SlotID `syntax:"[start" json:"start" doc:"The first slot"`
+	End   *SlotID `syntax:"end]" json:"end" doc:"The last slot"`
 }
 
 func (r slotsRequest) Validate() error {
@@ -41,13 +41,13 @@ func (r slotsRequest) Validate() error {
 	return checkRange(*r.Start, *r.End)
 }
 
-// Slots is a part of the table, in slot order.
+// Slots is a section of the slot table, in slot order.
 type Slots struct {
 	Epoch  uint64          `json:"epoch"`
 	Ranges List[SlotRange] `json:"ranges" doc:"Adjacent slots with identical state form one range"`
 }
 
-// SlotRange is neighbouring slots that are equal in everything.
+// SlotRange is a run of adjacent slots with identical state.
 type SlotRange struct {
 	Start  SlotID   `json:"start"`
 	End    SlotID   `json:"end" doc:"Included"`
@@ -61,7 +61,7 @@ type SlotRange struct {
 
 func (s Slots) Reply() any { return s.Ranges }
 
-// slots lists the rows of the table that touch a range, cut to it.
+// slots lists the slot ranges, clipped to the requested range.
 func (o *Ops) slots(_ context.Context, _ Caller, r slotsRequest) (Slots, error) {
 	first, last := 0, topology.SlotCount-1
 	if r.Start != nil {
@@ -79,10 +79,10 @@ func (o *Ops) slots(_ context.Context, _ Caller, r slotsRequest) (Slots, error) 
 }
 
 type slotRequest struct {
-	Keys []string `words:"key [key ...]" json:"key" doc:"A key; may be repeated"`
+	Keys []string `syntax:"key [key ...]" json:"key" doc:"A key; may be repeated"`
 }
 
-// KeySlot is where a key is served, if it is.
+// KeySlot is a key's slot, with its group and master if the slot is assigned.
 type KeySlot struct {
 	Key    string   `json:"key" resp:"-"`
 	Slot   SlotID   `json:"slot"`
@@ -114,11 +114,11 @@ func assignOperations() []Operation {
 	}}
 }
 
-// Assign gives a range of unassigned slots to a group.
+// Assign is the request of CODIS.ASSIGN.
 type Assign struct {
-	Start SlotID  `words:"start" json:"start"`
-	End   SlotID  `words:"end" json:"end" doc:"Included"`
-	Group GroupID `words:"gid" json:"group"`
+	Start SlotID  `syntax:"start" json:"start"`
+	End   SlotID  `syntax:"end" json:"end" doc:"Included"`
+	Group GroupID `syntax:"gid" json:"group"`
 }
 
 func (r Assign) Validate() error { return checkRange(r.Start, r.End) }
@@ -147,32 +147,31 @@ func (o *Ops) assignAuto(ctx context.Context, who Caller, _ none) (done Notes, e
 	return Notes{Notes: append(done.Notes, more.Notes...)}, err
 }
 
-// assignRanges also warns when a master holds keys that are now another group's.
+// assignRanges assigns slots, and warns if a master stores keys that now belong to another group.
 func (o *Ops) assignRanges(ctx context.Context, who Caller, ranges []topology.SlotRange) (done Notes, err error) {
 	owned := warning.SlotsPerGroup(o.cfg.Store.State())
 	if err := o.propose(ctx, who, topology.SlotsAssign{Ranges: ranges}); err != nil {
 		return done, err
 	}
-	var owners []int // that had no slots before
+	var owners []int // groups that get their first slots
 	for _, r := range ranges {
 		if owned[r.Group] == 0 && !slices.Contains(owners, r.Group) {
 			owners = append(owners, r.Group)
 		}
 	}
 	o.noteFunctions(ctx, &done, owners...)
-	o.noteAllForeign(ctx, &done, o.cfg.Store.State())
+	o.noteAllOrphans(ctx, &done, o.cfg.Store.State())
 	return done, nil
 }
 
-// noteAllForeign runs noteForeign for every group of a table, all at the same time, so
-// that a slow group takes no time from the others. The table may be the one that an
-// import would make.
-func (o *Ops) noteAllForeign(ctx context.Context, done *Notes, state *topology.State) {
+// noteAllOrphans runs noteOrphans for all groups concurrently, so that a slow group does not use up the others' time. state may be
+// the simulated result of an import.
+func (o *Ops) noteAllOrphans(ctx context.Context, done *Notes, state *topology.State) {
 	ids := sortedKeys(state.Groups)
 	notes := make([]Notes, len(ids))
 	var wg sync.WaitGroup
 	for i, id := range ids {
-		wg.Go(func() { o.noteForeign(ctx, &notes[i], state, id) }) // ends after CountTimeout
+		wg.Go(func() { o.noteOrphans(ctx, &notes[i], state, id) }) // bounded by CountTimeout
 	}
 	wg.Wait()
 	for _, of := range notes {
@@ -180,10 +179,9 @@ func (o *Ops) noteAllForeign(ctx context.Context, done *Notes, state *topology.S
 	}
 }
 
-// noteForeign warns when a group's master holds keys that no client will find: keys of
-// slots that another group serves, or that nobody serves yet. The search ends after
-// CountTimeout. Whatever it finds, the change before it stays.
-func (o *Ops) noteForeign(ctx context.Context, done *Notes, state *topology.State, group int) {
+// noteOrphans adds a warning if a group's master stores keys that clients cannot reach, because their slots belong to another group
+// or are unassigned. The scan is limited to CountTimeout, and never undoes the preceding change.
+func (o *Ops) noteOrphans(ctx context.Context, done *Notes, state *topology.State, group int) {
 	ctx, cancel := context.WithTimeout(ctx, o.cfg.CountTimeout)
 	defer cancel()
 	g, ok := state.Groups[group]
@@ -217,14 +215,12 @@ func (o *Ops) noteForeign(ctx context.Context, done *Notes, state *topology.Stat
 	}
 }
 
-// functionsBarrier bounds the wait until all nodes know a group. A node that does not
-// know it yet would not load into it the function libraries that clients load at the same
-// time.
+// functionsBarrier limits the wait for all nodes to learn of a group. Until then, a node would omit the group when a client loads a
+// function library.
 const functionsBarrier = time.Second
 
-// noteFunctions loads the function libraries of the other groups into groups that have
-// joined the cluster or serve their first slots. If that fails, it adds a warning. The
-// change before it stays.
+// noteFunctions copies the other groups' function libraries to groups that were just added or got their first slots. A failure adds
+// a warning, but does not undo the preceding change.
 func (o *Ops) noteFunctions(ctx context.Context, done *Notes, groups ...int) {
 	ctx, cancel := context.WithTimeout(ctx, o.cfg.CountTimeout)
 	defer cancel()
@@ -234,8 +230,7 @@ func (o *Ops) noteFunctions(ctx context.Context, done *Notes, groups ...int) {
 			continue
 		}
 		adopted, cancel := context.WithTimeout(ctx, functionsBarrier)
-		// The error is ignored: a node that does not answer loses its lease, and then serves
-		// nobody.
+		// Ignore the error: an unresponsive node loses its lease and stops serving clients.
 		_, _ = o.cfg.Store.Barrier(adopted, state.Epoch)
 		cancel()
 		switch given, err := o.cfg.Redis.GiveFunctions(ctx, state, id); {
@@ -247,7 +242,7 @@ func (o *Ops) noteFunctions(ctx context.Context, done *Notes, groups ...int) {
 	}
 }
 
-// checkRange refuses a range of slots whose end comes first.
+// checkRange rejects a reversed slot range.
 func checkRange(start, end SlotID) error {
 	if start > end {
 		return operation.BadArg("the range %d to %d is reversed: give the lower slot first", start, end)

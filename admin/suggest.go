@@ -26,17 +26,17 @@ func suggestOperations() []Operation {
 	}}
 }
 
-// Suggestion is one command that the observed traffic needs.
+// Suggestion is a co-location command that the observed traffic requires.
 type Suggestion struct {
 	Command Text   `json:"command" doc:"Quoted as for redis-cli; null if no rule can help"`
 	Reason  string `json:"reason" doc:"The observed traffic"`
-	// Arguments is a pointer so that Suggestion stays comparable, as it was when it was released.
+	// Arguments is a pointer so that Suggestion stays comparable, which is part of its released API.
 	Arguments *[]string `json:"arguments,omitempty" resp:"-" doc:"The command as a list of unquoted arguments"`
 }
 
-// record returns the state, and its record with what the nodes have not yet added to it.
+// record returns the state and its affinity record, merged with the nodes' uncommitted observations.
 func (o *Ops) record(ctx context.Context) (*topology.State, affinity.Record) {
-	unsaved := o.cfg.Affinities(ctx) // first, since they move into the state
+	unsaved := o.cfg.Affinities(ctx) // read these first, or observations committed in between would be missed
 	state := o.cfg.Store.State()
 	return state, affinity.Record(state.Affinities).Merge(unsaved)
 }
@@ -62,8 +62,9 @@ func (o *Ops) forget(ctx context.Context, who Caller, _ none) (done Notes, _ err
 	return done, o.propose(ctx, who, topology.AffinitiesSet{})
 }
 
-// separation returns a check for each set of keys that works together now, and may not after a job. On several groups
-// that concerns only scripts and split transactions, since the other uses already fail. Unless it is permitted, err refuses the job.
+// separation returns a check for each set of keys that are used together and that the job could separate. With several groups, only
+// scripts and split transactions are affected, since other cross-slot uses already fail. Unless permitted is set, it also returns
+// an error that rejects the job.
 func (o *Ops) separation(ctx context.Context, job topology.JobCreate, permitted bool) (checks []migrate.Check, err error) {
 	state := o.cfg.Store.State()
 	if len(job.Moves) == 0 || state.SoleGroup(job.Moves...) != 0 {
@@ -78,7 +79,7 @@ func (o *Ops) separation(ctx context.Context, job topology.JobCreate, permitted 
 	return separationChecks(texts, permitted)
 }
 
-// ruleSeparation is separation for deleting a rule. While one group owns all slots, that separates nothing.
+// ruleSeparation is like separation, for the deletion of a rule. Nothing is separated while one group owns all slots.
 func (o *Ops) ruleSeparation(ctx context.Context, rule topology.Rule, permitted bool) ([]migrate.Check, error) {
 	state, record := o.record(ctx)
 	if reason := affinity.Need(state, record, rule); reason != "" && state.SoleGroup() == 0 {
@@ -98,14 +99,14 @@ func separationChecks(texts []string, permitted bool) (checks []migrate.Check, e
 	if permitted || checks == nil {
 		return checks, nil
 	}
-	if len(texts) > refusedChecks {
-		texts = append(texts[:refusedChecks], "CODIS.COLOCATE SUGGEST shows the rest")
+	if len(texts) > maxListedChecks {
+		texts = append(texts[:maxListedChecks], "CODIS.COLOCATE SUGGEST shows the rest")
 	}
 	return checks, operation.Refuse(topology.CodeBusy, "",
 		"no job was created because it would separate keys that are used together (SEPARATE overrides this): %s", strings.Join(texts, " ; "))
 }
 
-// protectScriptKeys refuses to move or delete orphans while a script may be using them where they are.
+// protectScriptKeys refuses to move or delete orphans that a script may still be using in place.
 func (o *Ops) protectScriptKeys(ctx context.Context, r Repair) error {
 	if r.Force || !r.Rescue && !r.Orphans {
 		return nil

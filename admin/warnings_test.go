@@ -15,8 +15,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// healthy is an observation that gives no warning: three voters, and two groups
-// of two servers with all slots.
+// healthy returns an observation without warnings: three voters, and two groups of two servers that own all slots.
 func healthy() Observation {
 	s := topology.NewState()
 	s.ClusterID, s.Format = "c0ffee", topology.StateFormat
@@ -42,12 +41,12 @@ func healthy() Observation {
 	}
 }
 
-// warningTest changes what is healthy.
+// warningTest modifies the healthy observation and lists the expected warnings.
 type warningTest struct {
 	name   string
 	change func(*Observation)
 	health string
-	// want are the codes in order, text a part of the first one's text.
+	// want lists the expected codes in order. text is a substring of the first warning.
 	want []string
 	text string
 }
@@ -95,7 +94,7 @@ func TestWarnings(t *testing.T) {
 			o.Status.Unconfirmed, o.Status.Laggards = 12*time.Second, []raftstore.Laggard{{ID: "n2", Why: "no space left on device"}}
 		}, "degraded", []string{"unconfirmed", "disk"}, "leader n1 has been unable to commit to a majority (2 of 3) of the voters for 12s, so changes fail and leases expire; " +
 			"node n2 cannot write to its disk (no space left on device)"},
-		{"nothing is confirmed, silent ones", func(o *Observation) {
+		{"nothing is confirmed, unreachable voters", func(o *Observation) {
 			o.Status.Unconfirmed, o.Status.Laggards = 12*time.Second, []raftstore.Laggard{{ID: "n2", Silent: true, Why: "i/o timeout"}, {ID: "n3"}}
 		}, "degraded", []string{"unconfirmed"}, "node n2 is unreachable (i/o timeout); node n3 is not storing log entries, see its log"},
 		{"confirmed late", func(o *Observation) {
@@ -105,7 +104,7 @@ func TestWarnings(t *testing.T) {
 			o.Status.Laggards = []raftstore.Laggard{{ID: "n2", Why: "no space left on device"}}
 		}, "degraded",
 			[]string{"disk"}, "node n2 cannot write its Raft log and gets no lease: no space left on device; free some space"},
-		{"no leader, who is missing", func(o *Observation) {
+		{"no leader, names unreachable voters", func(o *Observation) {
 			o.Status.LeaderID, o.Status.Laggards = "", []raftstore.Laggard{{ID: "n2", Silent: true, Why: "connection refused"}}
 		}, "degraded", []string{"no-leader"}, "node n2 is unreachable (connection refused); if they are permanently lost"},
 		{"an older version", func(o *Observation) { o.State.Format = 2 }, "ok", []string{"upgrade"}, "format 2"},
@@ -113,16 +112,16 @@ func TestWarnings(t *testing.T) {
 		{"no prober", func(o *Observation) { o.Servers = nil }, "ok", nil, ""},
 		{"not joined", func(o *Observation) { o.Status.Joined = false }, "degraded", []string{"joining"}, "node n1"},
 		{"no leader", func(o *Observation) { o.Status.LeaderID = "" }, "degraded", []string{"no-leader"}, "(2 of 3) of the voters n1, n2, n3"},
-		{"no leader, nobody known", func(o *Observation) { o.Status.LeaderID, o.Status.Voters = "", nil }, "degraded", []string{"no-leader"}, "start the other nodes"},
-		{"leader silent", func(o *Observation) { o.Status.LastContact = 7 * time.Second }, "degraded", []string{"leader-silent"}, "for 7s"},
+		{"no leader, no known voters", func(o *Observation) { o.Status.LeaderID, o.Status.Voters = "", nil }, "degraded", []string{"no-leader"}, "start the other nodes"},
+		{"leader unresponsive", func(o *Observation) { o.Status.LastContact = 7 * time.Second }, "degraded", []string{"leader-silent"}, "for 7s"},
 		{"leader late", func(o *Observation) { o.Status.LastContact = time.Second }, "ok", nil, ""},
-		{"leader never heard", func(o *Observation) { o.Status.LastContact = -1 }, "ok", nil, ""},
+		{"leader never contacted", func(o *Observation) { o.Status.LastContact = -1 }, "ok", nil, ""},
 		{"node removed", func(o *Observation) { o.Status.Removed, o.Status.Joined = true, false }, "degraded", []string{"removed"}, "node n1"},
 		{"node unreachable", func(o *Observation) { o.Status.Unreachable = []string{"n3", "n2"} }, "degraded",
 			[]string{"node-unreachable", "node-unreachable"}, "node n2 (n2:19000) is unreachable from the leader"},
-		{"one of three voters is away", func(o *Observation) { o.Status.Unreachable = []string{"n2"} }, "degraded", []string{"node-unreachable"},
+		{"one of three voters is unreachable", func(o *Observation) { o.Status.Unreachable = []string{"n2"} }, "degraded", []string{"node-unreachable"},
 			"is unreachable from the leader; one more voter failure would lose quorum; restart it"},
-		{"one of five voters is away", func(o *Observation) {
+		{"one of five voters is unreachable", func(o *Observation) {
 			o.Status.Voters, o.Status.Unreachable = []string{"n1", "n2", "n3", "n4", "n5"}, []string{"n2"}
 		}, "degraded", []string{"node-unreachable"}, "is unreachable from the leader; restart it"},
 		{"neither leader nor lease", func(o *Observation) { o.Status.LeaderID, o.Status.LeaseLeft = "", 0 }, "critical", []string{"no-leader", "no-lease"}, "there is no leader"},
@@ -147,13 +146,13 @@ func TestWarnings(t *testing.T) {
 		{"master down, a replica takes over", func(o *Observation) {
 			o.Servers["a:1"], o.Prospects = health("down"), map[int]failover.Prospect{1: {Possible: true, Why: "to a:2"}}
 		}, "critical", []string{"server-down"}, "automatic failover starts when a majority of the voters finds it down (to a:2); no action is needed"},
-		{"master down, no replica is fit", func(o *Observation) {
+		{"master down, no eligible replica", func(o *Observation) {
 			o.Servers["a:1"], o.Prospects = health("down"), map[int]failover.Prospect{1: {Why: "a:2: it is loading"}}
 		}, "critical", []string{"server-down"}, "automatic failover is not possible: a:2: it is loading; restart the server; if the master is permanently lost and you accept losing the writes that a:2 has not received, run CODIS.GROUP PROMOTE 1 a:2 FORCE"},
 		{"master and replica down", func(o *Observation) {
 			o.Servers["a:1"], o.Servers["a:2"], o.Prospects = health("down"), health("down"), map[int]failover.Prospect{1: {Why: "a:2: it is down"}}
 		}, "critical", []string{"server-down", "server-down"}, "restart the server; if all copies are permanently lost, start an empty or restored server and use CODIS.GROUP REPLACE 1 addr FORCE"},
-		{"master down, a replica says that it is one", func(o *Observation) {
+		{"master down, the replica claims to be a master", func(o *Observation) {
 			o.Servers["a:1"], o.Servers["a:2"], o.Prospects = health("down"), health("up master"), map[int]failover.Prospect{1: {Why: "a:2: it may lack writes"}}
 		}, "critical", []string{"server-down"}, "losing every key of the group, because a:2 is empty, run CODIS.GROUP PROMOTE 1 a:2 FORCE"},
 		{"master down, a replica takes over later", func(o *Observation) {
@@ -164,7 +163,7 @@ func TestWarnings(t *testing.T) {
 			o.State.Groups[1] = topology.Group{ID: 1, Master: "a:1", Servers: []topology.Server{{Addr: "a:1"}}}
 			o.Servers["a:1"], o.Prospects = health("down"), map[int]failover.Prospect{1: {Why: "it has no replica"}}
 		}, "critical", []string{"server-down", "no-replica"}, "automatic failover is not possible: it has no replica; restart the server; if all copies are permanently lost, start an empty or restored server and use CODIS.GROUP REPLACE 1 addr FORCE"},
-		{"master down, a promotion is under way", func(o *Observation) {
+		{"master down, promotion in progress", func(o *Observation) {
 			g := o.State.Groups[1]
 			g.Promotion = &topology.Promotion{To: "a:2"}
 			o.State.Groups[1], o.Servers["a:1"] = g, health("down")
@@ -205,7 +204,7 @@ func TestWarnings(t *testing.T) {
 			o.Alarms = []failover.Alarm{{Group: 1, Code: "restart-unguarded", Text: "x", Notice: true}}
 		}, "ok", []string{"restart-unguarded"}, "group 1: x"},
 		{"writes are refused", refused(2, "OOM", 120), "critical", []string{"memory-full"}, "group 2 rejects writes because its master b:1 is out of memory (maxmemory 0 B, -OOM 120 per second); raise its limit"},
-		{"nobody writes to a full master", memory("noeviction", 101), "critical", []string{"memory-full"}, "(maxmemory 100 MB)"},
+		{"full master without writes", memory("noeviction", 101), "critical", []string{"memory-full"}, "(maxmemory 100 MB)"},
 		{"a master is nearly full", memory("noeviction", 95), "ok", []string{"memory-high"}, "(95 % of maxmemory 100 MB)"},
 		{"a full cache", memory("allkeys-lru", 100), "ok", nil, ""},
 		{"no limit", memory("noeviction", 0), "ok", nil, ""},
@@ -216,7 +215,7 @@ func TestWarnings(t *testing.T) {
 			o.Servers["a:1"], o.Servers["b:1"] = health("down"), health("denied")
 		}, "down", []string{"masters-down", "server-down", "server-denied"}, "all keys are unavailable"},
 	}
-	tests = append(tests, moveWarnings()...)
+	tests = append(tests, migrationWarnings()...)
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			obs := healthy()
@@ -240,7 +239,8 @@ func TestWarnings(t *testing.T) {
 	}
 }
 
-// checkAgainstCatalog also checks that each command is complete, and that only conditional ones have FORCE.
+// checkAgainstCatalog checks that a warning matches its catalog entry, that its commands parse, and that only conditional ones use
+// FORCE.
 func checkAgainstCatalog(t *testing.T, w Warning) {
 	t.Helper()
 	commands := w.Remedy.Commands
@@ -264,14 +264,14 @@ func checkAgainstCatalog(t *testing.T, w Warning) {
 	}
 }
 
-// leases is what the leader knows of leases.
+// leases holds this node's remaining lease and the leader's view of all leases.
 type leases struct {
 	Left  time.Duration
 	Nodes map[string]raftstore.NodeLease
 }
 
-// moveWarnings are the cases of leases, jobs and holds.
-func moveWarnings() []warningTest {
+// migrationWarnings returns the test cases for leases, jobs and paused slots.
+func migrationWarnings() []warningTest {
 	lease := func(l leases) func(*Observation) {
 		return func(o *Observation) { o.Status.LeaseLeft, o.Status.Nodes = l.Left, l.Nodes }
 	}
@@ -298,7 +298,7 @@ func moveWarnings() []warningTest {
 			o.Held = map[uint64]time.Duration{8: d}
 		}
 	}
-	// behind: n2 has not adopted the last changes, whose epochs are far above.
+	// behind makes n2 lag by the given number of changes.
 	behind := func(changes int) func(*Observation) {
 		return func(o *Observation) {
 			lease(nodes(time.Second))(o)
@@ -317,15 +317,15 @@ func moveWarnings() []warningTest {
 		{"no lease before the node has joined", func(o *Observation) { lease(leases{})(o); o.Status.Joined = false }, "degraded", []string{"joining"}, ""},
 		{"all renew", lease(nodes(2 * time.Second)), "ok", nil, ""},
 		{"one is behind", behind(21), "degraded", []string{"node-behind"}, "node n2 (n2:19000) renews its lease but uses topology epoch 79 instead of 100"},
-		{"one has not heard of the last change yet", behind(1), "ok", nil, ""},
+		{"one lags by a single change", behind(1), "ok", nil, ""},
 		{"one has just died", func(o *Observation) { behind(21)(o); o.Status.Unreachable = []string{"n2"} }, "degraded", []string{"node-unreachable"}, "n2"},
 		{"one has died", func(o *Observation) { lease(nodes(9 * time.Second))(o); o.Status.Unreachable = []string{"n2"} }, "degraded", []string{"node-unreachable"}, "n2"},
 		{"one has died and may serve", func(o *Observation) {
 			set("on-quorum-loss", "serve", lease(nodes(9*time.Second)))(o)
 			o.Status.Unreachable = []string{"n2"}
 		}, "degraded", []string{"node-unreachable", "node-silent"}, "is unreachable from the leader"},
-		{"one is silent", lease(nodes(9 * time.Second)), "degraded", []string{"node-silent"}, "node n2 (n2:19000) has not renewed its lease for 9s"},
-		{"one is silent and serves", set("on-quorum-loss", "serve", lease(nodes(9*time.Second))), "degraded", []string{"node-silent"}, "blocks all migrations"},
+		{"one stops renewing", lease(nodes(9 * time.Second)), "degraded", []string{"node-silent"}, "node n2 (n2:19000) has not renewed its lease for 9s"},
+		{"one stops renewing and serves", set("on-quorum-loss", "serve", lease(nodes(9*time.Second))), "degraded", []string{"node-silent"}, "blocks all migrations"},
 		{"job", job(topology.Job{State: topology.JobRunning}), "ok", nil, ""},
 		{"job with a reason", job(topology.Job{State: topology.JobRunning, Reason: "no replica"}), "ok", []string{"job-reason"}, "job 7 (running, 7 slots left): no replica"},
 		{"finished job", job(topology.Job{State: topology.JobFailed, Reason: "x"}), "ok", nil, ""},

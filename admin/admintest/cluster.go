@@ -1,6 +1,5 @@
-// Package admintest has what tests of the operations stand on: the replicated state of
-// several nodes in one process, and redis-servers that fail on demand. The real ones are
-// under the operations in the tests of admin/node.
+// Package admintest provides fakes for testing admin operations: the replicated state of several nodes in one process, and
+// simulated Redis servers with fault injection. The tests in admin/node use real nodes and servers.
 package admintest
 
 import (
@@ -17,35 +16,35 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Cluster is the table of several nodes: the real topology.Apply without Raft.
+// Cluster simulates several nodes that share one state. It runs the real topology.Apply without Raft.
 type Cluster struct {
 	mu sync.Mutex
-	// Table is the state that all nodes have. Leader is a node's ID, "" for none.
+	// Table is the shared state. Leader is the leader's node ID, or "" if there is no leader.
 	Table  *topology.State
 	Leader string
 	Nodes  map[string]*Node
 	index  uint64
-	// Watchers are the subscriptions.
+	// Watchers holds the active subscriptions.
 	Watchers map[chan struct{}]bool
 }
 
-// Node is the Store of one node.
+// Node implements admin.Store for one node of a Cluster.
 type Node struct {
 	*Cluster
 	ID string
-	// Serve answers commands that other nodes pass on to this one.
+	// Serve handles commands that other nodes forward to this node.
 	Serve func(ctx context.Context, caller string, args [][]byte) []byte
-	// Silent is for how long the leader has not heard of the node, for longer than usual.
-	Silent time.Duration
-	// Left is what is left of the lease. Acks are the epochs that were acknowledged.
+	// RenewalDelay is added to the time since the node's last lease renewal.
+	RenewalDelay time.Duration
+	// Left is the remaining lease time. Acks records the acknowledged epochs.
 	Left time.Duration
 	Acks []uint64
-	// Waited is the last epoch that WaitEpoch was asked for, and Forwards how often a command
-	// was passed on. ForwardErr and ProposeErr are what that fails with.
+	// Waited records the last epoch passed to WaitEpoch, and Forwards counts the calls of ForwardAdmin. ForwardErr and ProposeErr,
+	// if set, make ForwardAdmin and Propose fail.
 	Waited                 uint64
 	Forwards               int
 	ForwardErr, ProposeErr error
-	// Proposing is called before each proposal, nil for nothing.
+	// Proposing, if set, is called before each proposal.
 	Proposing func()
 }
 
@@ -68,7 +67,7 @@ func NewCluster(tb testing.TB) *Cluster {
 	return c
 }
 
-// MustApply changes the table.
+// MustApply applies a command, and fails the test if it is rejected.
 func (c *Cluster) MustApply(tb testing.TB, body topology.Body) {
 	tb.Helper()
 	if err := c.Apply(topology.Command{Who: "test", Body: body}).Err(); err != nil {
@@ -76,7 +75,7 @@ func (c *Cluster) MustApply(tb testing.TB, body topology.Body) {
 	}
 }
 
-// Apply changes the table, and checks that it stays sound.
+// Apply applies a command, and panics if the new state violates an invariant.
 func (c *Cluster) Apply(cmd topology.Command) topology.Outcome {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -97,14 +96,14 @@ func (c *Cluster) Apply(cmd topology.Command) topology.Outcome {
 	return out
 }
 
-// State returns the table.
+// State returns the current state.
 func (c *Cluster) State() *topology.State {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.Table
 }
 
-// Subscribe returns a channel that gets a value when the table has changed.
+// Subscribe returns a channel that is signalled after each change, and a function that cancels the subscription.
 func (c *Cluster) Subscribe() (<-chan struct{}, func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -117,14 +116,14 @@ func (c *Cluster) Subscribe() (<-chan struct{}, func()) {
 	}
 }
 
-// IsLeader says whether the node leads.
+// IsLeader reports whether the node is the leader.
 func (n *Node) IsLeader() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.Leader == n.ID
 }
 
-// Status tells how the node stands. The leader knows of all leases.
+// Status returns the node's simulated Raft status. The leader's includes all leases.
 func (n *Node) Status() raftstore.Status {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -137,7 +136,7 @@ func (n *Node) Status() raftstore.Status {
 	}
 	for i, id := range slices.Sorted(maps.Keys(n.Table.Nodes)) {
 		if st.Nodes != nil {
-			st.Nodes[id] = raftstore.NodeLease{Age: n.Nodes[id].Silent + time.Duration(i)*100*time.Millisecond, Acked: n.Table.Epoch, Left: n.Nodes[id].Left}
+			st.Nodes[id] = raftstore.NodeLease{Age: n.Nodes[id].RenewalDelay + time.Duration(i)*100*time.Millisecond, Acked: n.Table.Epoch, Left: n.Nodes[id].Left}
 		}
 		if n.Table.Nodes[id].Voter {
 			st.Voters = append(st.Voters, id)
@@ -148,7 +147,7 @@ func (n *Node) Status() raftstore.Status {
 	return st
 }
 
-// Propose changes the table.
+// Propose applies a command immediately.
 func (n *Node) Propose(_ context.Context, c topology.Command) (topology.Outcome, error) {
 	if n.ProposeErr != nil {
 		return topology.Outcome{}, n.ProposeErr
@@ -159,7 +158,7 @@ func (n *Node) Propose(_ context.Context, c topology.Command) (topology.Outcome,
 	return n.Apply(c), nil
 }
 
-// WaitEpoch returns at once, since all nodes have the same table.
+// WaitEpoch records the epoch and returns immediately, since all nodes share one state.
 func (n *Node) WaitEpoch(_ context.Context, epoch uint64) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -167,7 +166,7 @@ func (n *Node) WaitEpoch(_ context.Context, epoch uint64) error {
 	return nil
 }
 
-// ForwardAdmin has the leader answer.
+// ForwardAdmin runs a command on the leader.
 func (n *Node) ForwardAdmin(ctx context.Context, caller string, args [][]byte) ([]byte, error) {
 	n.mu.Lock()
 	leader, err := n.Nodes[n.Leader], n.ForwardErr
@@ -182,7 +181,7 @@ func (n *Node) ForwardAdmin(ctx context.Context, caller string, args [][]byte) (
 	return leader.Serve(ctx, caller, args), nil
 }
 
-// RemoveNode takes a node out; the leader only by force, and the first of the others leads then.
+// RemoveNode removes a node. Removing the leader requires Force, and transfers leadership to the node with the lowest ID.
 func (n *Node) RemoveNode(ctx context.Context, r raftstore.Removal) error {
 	leads := r.ID == n.Leader
 	if leads && !r.Force {
@@ -202,21 +201,21 @@ func (n *Node) TransferLeadership(_ context.Context, id string) error {
 	return nil
 }
 
-// PeerInfo is what a node that joins must know.
+// PeerInfo implements admin.Store.
 func (n *Node) PeerInfo() (clusterID, nodeID, peerAddr string) {
 	state := n.State()
 	return state.ClusterID, n.ID, state.Nodes[n.ID].PeerAddr
 }
 
-// Barrier returns at once, since all nodes have the same table.
+// Barrier returns immediately, since all nodes share one state.
 func (n *Node) Barrier(context.Context, uint64) ([]topology.Node, error) { return nil, nil }
 
 // Acked records an acknowledgement.
 func (n *Node) Acked(epoch uint64) { n.Acks = append(n.Acks, epoch) }
 
-// Promoter records what it is asked for, and fails with Err.
+// Promoter is a fake admin.Promoter that records its calls and returns Result and Err.
 type Promoter struct {
-	Asked  []string
+	Calls  []string
 	Result failover.Result
 	Err    error
 	Alarm  []failover.Alarm
@@ -224,13 +223,13 @@ type Promoter struct {
 
 // Promote implements admin.Promoter.
 func (p *Promoter) Promote(_ context.Context, r failover.Promote) (failover.Result, error) {
-	p.Asked = append(p.Asked, fmt.Sprintf("promote %d %s %v by %s", r.Group, r.Addr, r.Force, r.Who))
+	p.Calls = append(p.Calls, fmt.Sprintf("promote %d %s %v by %s", r.Group, r.Addr, r.Force, r.Who))
 	return p.Result, p.Err
 }
 
 // Replace implements admin.Promoter.
 func (p *Promoter) Replace(_ context.Context, r failover.Replace) (failover.Result, error) {
-	p.Asked = append(p.Asked, fmt.Sprintf("replace %d %s", r.Group, r.Addr))
+	p.Calls = append(p.Calls, fmt.Sprintf("replace %d %s", r.Group, r.Addr))
 	return p.Result, p.Err
 }
 

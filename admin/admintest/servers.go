@@ -15,43 +15,42 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Servers are redis-servers, by address. Its methods are the functions of admin.Redis.
+// Servers simulates Redis servers, keyed by address. Its methods implement the functions of admin.Redis.
 type Servers struct {
 	mu   sync.Mutex
 	List map[string]*Server
-	// Copying are the replicas whose copies have no end.
+	// Copying holds the replicas whose sync never finishes.
 	Copying map[string]redis.Replication
-	// Functions are the libraries that GiveFunctions loads, by group. FunctionsErr is why it
-	// fails.
+	// Functions holds the library that GiveFunctions loads, by group. FunctionsErr, if set, makes GiveFunctions fail.
 	Functions    map[int]string
 	FunctionsErr error
-	// Released are the servers that may follow without the cluster; ReleaseErr is why not.
+	// Released records the servers passed to Release, which returns ReleaseErr.
 	Released   []string
 	ReleaseErr error
-	// Following is called when a server is made a replica, nil for nothing.
+	// Following, if set, is called when a server is made a replica.
 	Following func()
 }
 
-// Server is one redis-server.
+// Server is a simulated Redis server.
 type Server struct {
 	Password, RunID string
-	// Follows is the master's address, "" for a master.
+	// Follows is the address of the server's master, or "" if the server is a master.
 	Follows string
-	// Keys are those that InspectKeys and Inspect see. Slots has numbers of keys by slot, for
-	// the functions of migrate/keyspace, and Reserved the reserved ones.
+	// Keys holds the keys that Inspect and InspectKeys report. Slots holds key counts by slot for the fakes of migrate/keyspace,
+	// and Reserved holds the reserved keys.
 	Keys     []string
 	Slots    map[int]int64
 	Reserved []keyspace.Reserved
-	// KeysErr is why its keys can't be read. Entered is called within each permit.
+	// KeysErr, if set, makes key scans fail. Entered, if set, is called while each permit is held.
 	KeysErr error
 	Entered func()
 	Health  probe.Health
-	// Promoted is the epoch of another cluster; ForgetErr is why it can't be replaced.
+	// Promoted is the promotion epoch left by another cluster. ForgetErr, if set, makes ForgetPromotion fail.
 	Promoted  uint64
 	ForgetErr error
-	// FollowErr is why it can't be made a replica.
+	// FollowErr, if set, makes BeginFollow fail.
 	FollowErr error
-	// Standing is what its heir has to wait for.
+	// Standing is the handover status reported while this server is the old master.
 	Standing failover.Standing
 }
 
@@ -66,7 +65,7 @@ func NewServers() *Servers {
 	return s
 }
 
-// Fill sets the fields of an admin.Redis to the methods of their names.
+// Fill sets each field of an *admin.Redis to the method of s with the same name.
 func (s *Servers) Fill(redis any) {
 	fields, methods := reflect.ValueOf(redis).Elem(), reflect.ValueOf(s)
 	for i := range fields.NumField() {
@@ -74,7 +73,7 @@ func (s *Servers) Fill(redis any) {
 	}
 }
 
-// Inspect asks a server what it is.
+// Inspect returns a server's simulated identity and role, after checking the password.
 func (s *Servers) Inspect(_ context.Context, t redis.Target) (redis.Facts, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -111,13 +110,13 @@ func (s *Servers) BeginFollow(_ context.Context, r failover.FollowRequest) (fail
 	return failover.FollowProgress{Replication: redis.Replication{Role: redis.RoleReplica, LinkUp: true}}, nil
 }
 
-// AwaitCopy waits for what copies for ever until there is no more time.
+// AwaitCopy simulates a sync that never finishes: it blocks until ctx is done.
 func (s *Servers) AwaitCopy(ctx context.Context, r failover.FollowRequest) (failover.FollowProgress, error) {
 	<-ctx.Done()
 	return failover.FollowProgress{Replication: s.Copying[r.Replica.Addr]}, ctx.Err()
 }
 
-// Stand tells how far an heir is.
+// Stand reports the status of a handover from an external master.
 func (s *Servers) Stand(_ context.Context, q failover.Succession) (failover.Standing, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -126,7 +125,7 @@ func (s *Servers) Stand(_ context.Context, q failover.Succession) (failover.Stan
 	return standing, nil
 }
 
-// Succeed makes an heir a master.
+// Succeed promotes the candidate of a handover.
 func (s *Servers) Succeed(_ context.Context, q failover.Succession) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -134,7 +133,7 @@ func (s *Servers) Succeed(_ context.Context, q failover.Succession) error {
 	return nil
 }
 
-// Users are the clients that use a server past the nodes.
+// Users returns the clients that are connected directly to a server.
 func (s *Servers) Users(_ context.Context, t redis.Target) ([]string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -144,7 +143,7 @@ func (s *Servers) Users(_ context.Context, t redis.Target) ([]string, error) {
 	return nil, fmt.Errorf("server %s: connection refused", t.Addr)
 }
 
-// Release records who may follow without the cluster.
+// Release records the server in Released.
 func (s *Servers) Release(_ context.Context, t redis.Target) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -152,7 +151,7 @@ func (s *Servers) Release(_ context.Context, t redis.Target) error {
 	return s.ReleaseErr
 }
 
-// ForgetPromotion replaces the epoch of another cluster.
+// ForgetPromotion overwrites the promotion epoch left by another cluster.
 func (s *Servers) ForgetPromotion(_ context.Context, f failover.Forget) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -166,7 +165,7 @@ func (s *Servers) ForgetPromotion(_ context.Context, f failover.Forget) error {
 	return nil
 }
 
-// GiveFunctions says that it has loaded the group's library.
+// GiveFunctions reports the group's entry in Functions as loaded.
 func (s *Servers) GiveFunctions(_ context.Context, _ *topology.State, group int) (f failover.Functions, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -176,7 +175,7 @@ func (s *Servers) GiveFunctions(_ context.Context, _ *topology.State, group int)
 	return f, s.FunctionsErr
 }
 
-// Health is what a prober sees.
+// Health returns simulated probe results.
 func (s *Servers) Health() map[string]probe.Health {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -207,7 +206,7 @@ func (s *Servers) Measure(_ context.Context, q keyspace.Survey) (keyspace.Load, 
 	return load, srv.KeysErr
 }
 
-// InspectKeys finds the keys of Slots and Reserved that are where they do not belong.
+// InspectKeys reports the misplaced and leftover keys in Slots, Keys and Reserved.
 func (s *Servers) InspectKeys(_ context.Context, q keyspace.Question) (f keyspace.Findings, err error) {
 	srv := s.List[q.Target.Addr]
 	add := func(slot int, n int64, example string) {
@@ -243,7 +242,7 @@ func (s *Servers) DropReserved(_ context.Context, t redis.Target, list []keyspac
 	return int64(len(list)), nil
 }
 
-// permitted does something within a permit.
+// permitted calls do while holding a permit from g.
 func (srv *Server) permitted(g keyspace.Guard, do func(keyspace.Permit)) error {
 	permit, err := g.Enter()
 	if err != nil {
@@ -271,7 +270,7 @@ func (s *Servers) DropOthers(_ context.Context, t redis.Target, list []keyspace.
 	return dropped, err
 }
 
-// DeleteForeign deletes keys slot by slot.
+// DeleteForeign deletes orphaned keys, with one permit per slot.
 func (s *Servers) DeleteForeign(_ context.Context, t redis.Target, g keyspace.Guard) (deleted int64, err error) {
 	srv := s.List[t.Addr]
 	for _, slot := range slices.Sorted(maps.Keys(srv.Slots)) {
@@ -287,7 +286,7 @@ func (s *Servers) DeleteForeign(_ context.Context, t redis.Target, g keyspace.Gu
 	return deleted, nil
 }
 
-// Bring takes keys home slot by slot, where the owner has none of that slot.
+// Bring moves orphaned keys to their owners, one slot at a time. It skips slots in which the owner already has keys.
 func (s *Servers) Bring(_ context.Context, r keyspace.Rescue) (done keyspace.Rescued, err error) {
 	from := s.List[r.Masters[r.From].Target.Addr]
 	for _, slot := range slices.Sorted(maps.Keys(from.Slots)) {
@@ -295,13 +294,13 @@ func (s *Servers) Bring(_ context.Context, r keyspace.Rescue) (done keyspace.Res
 		if owner == 0 || owner == r.From {
 			continue
 		}
-		home := s.List[r.Masters[owner].Target.Addr]
+		dest := s.List[r.Masters[owner].Target.Addr]
 		if err := from.permitted(r.Masters[owner].Guard, func(keyspace.Permit) {
-			if home.Slots[slot] > 0 {
+			if dest.Slots[slot] > 0 {
 				done.Taken = keyspace.Count{Keys: done.Taken.Keys + from.Slots[slot], Example: fmt.Sprintf(`"key-of-%d"`, slot)}
 				return
 			}
-			home.Slots[slot], done.Home = from.Slots[slot], done.Home+from.Slots[slot]
+			dest.Slots[slot], done.Home = from.Slots[slot], done.Home+from.Slots[slot]
 			delete(from.Slots, slot)
 		}); err != nil {
 			return done, err

@@ -12,32 +12,29 @@ import (
 	"codis/router/acl"
 )
 
-// headerCSRF is the header that a change must have when its session came with a cookie.
+// headerCSRF carries the CSRF token, which is required for changes in cookie-based sessions.
 const headerCSRF = "X-CSRF-Token"
 
-// sessionKey is the key of the session in a request's context.
+// sessionKey is the context key of a request's session.
 type sessionKey struct{}
 
-// sessionOf returns the session of a request, nil when there is none.
+// sessionOf returns the session of a request, or nil.
 func sessionOf(r *http.Request) *session {
 	s, _ := r.Context().Value(sessionKey{}).(*session)
 	return s
 }
 
-// admit says whether a request may be answered.
+// admit authorizes a request, and attaches its session to its context.
 //
-// With a password, every route needs a session, except those that are marked open.
+// With a password, every route that is not marked open requires a session.
 //
-// Without a password, everyone who reaches the port may read, as with RESP, but only this
-// machine may change. The Host header must then be a name of this cluster. Otherwise
-// another site could point a name of its own at this node, and a browser would let that
-// site's scripts talk to it (DNS rebinding).
+// Without a password, anyone who reaches the port may read, as with RESP, but only local requests may make changes. The Host header
+// must then name this cluster, which prevents DNS rebinding.
 //
-// Changes for pages of other sites are refused in any case, as far as the browser marks
-// them. Where it does not (old ones, and all without TLS), the token of the session is
-// what such a page lacks.
+// Changes that the browser marks as cross-site are always rejected. Old browsers and connections without TLS send no such mark, and
+// are protected by the CSRF token instead.
 func (a *API) admit(r *http.Request, rt *route) error {
-	if change(r) {
+	if isChange(r) {
 		switch r.Header.Get("Sec-Fetch-Site") {
 		case "", "same-origin", "none":
 		default:
@@ -45,7 +42,7 @@ func (a *API) admit(r *http.Request, rt *route) error {
 		}
 	}
 	if *a.password.Load() == "" {
-		return a.admitAll(r)
+		return a.admitWithoutPassword(r)
 	}
 	s, bearer := a.find(r)
 	switch {
@@ -56,7 +53,7 @@ func (a *API) admit(r *http.Request, rt *route) error {
 	case rt.open:
 	case s == nil:
 		return problemf(http.StatusUnauthorized, codeLogin, "authentication required").hinted("log in: POST " + Prefix + "/session")
-	case change(r) && !bearer && !s.hasCSRF(r.Header.Get(headerCSRF)):
+	case isChange(r) && !bearer && !s.hasCSRF(r.Header.Get(headerCSRF)):
 		return problemf(http.StatusForbidden, codeForbid, "the header %s is missing or wrong", headerCSRF).hinted("GET " + Prefix + "/session returns the token")
 	}
 	if s != nil {
@@ -65,12 +62,11 @@ func (a *API) admit(r *http.Request, rt *route) error {
 	return nil
 }
 
-// change says whether a request could change something.
-func change(r *http.Request) bool { return r.Method != http.MethodGet && r.Method != http.MethodHead }
+// isChange reports whether the request's method can modify state.
+func isChange(r *http.Request) bool { return r.Method != http.MethodGet && r.Method != http.MethodHead }
 
-// find returns the session of a request, and whether its token came as a bearer token. A
-// token is only valid in the way for which it was made, since changes need a CSRF token
-// only with a cookie.
+// find returns the session of a request, and whether it used a bearer token. Bearer tokens and cookies are not interchangeable,
+// because only cookies require a CSRF token.
 func (a *API) find(r *http.Request) (s *session, bearer bool) {
 	token, bearer := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	if !bearer {
@@ -86,7 +82,7 @@ func (a *API) find(r *http.Request) (s *session, bearer bool) {
 	return s, bearer
 }
 
-// roleOf returns what the user of a session may do at present.
+// roleOf returns the current role of a session's user.
 func (a *API) roleOf(s *session) acl.Role {
 	if s.user == "" {
 		return acl.RoleAdmin
@@ -115,7 +111,7 @@ func errUnconfirmed() error {
 		hinted("use another node, or log in as admin with the node's password")
 }
 
-// caller is who asks, for the operations and their history.
+// caller returns the identity under which a request's operations run.
 func (a *API) caller(r *http.Request) acl.Caller {
 	if s := sessionOf(r); s != nil && s.user != "" {
 		who := acl.Caller{Name: s.user + "@" + r.RemoteAddr + " http", User: a.userOf(s)}
@@ -127,14 +123,14 @@ func (a *API) caller(r *http.Request) acl.Caller {
 	return acl.Caller{Name: r.RemoteAddr + " http", Role: acl.RoleAdmin}
 }
 
-// admitAll is admit for a node without a password.
-func (a *API) admitAll(r *http.Request) error {
+// admitWithoutPassword implements admit for a node without a password.
+func (a *API) admitWithoutPassword(r *http.Request) error {
 	host := hostOf(r.Host)
-	if !literal(host) && !a.cfg.Ops.KnownHost(host) {
+	if !isLiteralHost(host) && !a.cfg.Ops.KnownHost(host) {
 		return problemf(http.StatusForbidden, codeForbid, "%q is not a host name of this cluster", host).
 			hinted("use an IP address, localhost or the host of --advertise-http-addr; with a password, any name is accepted")
 	}
-	if !change(r) {
+	if !isChange(r) {
 		return nil
 	}
 	if why := notLocal(r); why != "" {
@@ -144,11 +140,9 @@ func (a *API) admitAll(r *http.Request) error {
 	return nil
 }
 
-// notLocal says why a request does not come from this machine, or may not; empty if it
-// does. The connection does not tell: a proxy on this machine connects from here for
-// everybody. What gives it away is a header that it adds, the Host that its client asked
-// for, the Origin of the page where it sends a Host of its own, or HTTP/1.0, which only
-// proxies speak (nginx by default).
+// notLocal returns the reason why a request may not be local, or "" if it is local. The peer address is not enough, because a
+// reverse proxy on this machine connects from loopback. A proxy is detected by a forwarding header, a non-local Host, an Origin
+// that differs from Host, or HTTP/1.0 (the default of nginx).
 func notLocal(r *http.Request) string {
 	origin := r.Header.Get("Origin")
 	switch {
@@ -162,16 +156,15 @@ func notLocal(r *http.Request) string {
 		return "this request came through a proxy (it uses HTTP/1.0)"
 	}
 	for name := range r.Header {
-		if slices.Contains(forwarding, name) || strings.HasPrefix(name, "X-Forwarded-") {
+		if slices.Contains(proxyHeaders, name) || strings.HasPrefix(name, "X-Forwarded-") {
 			return "this request came through a proxy: it has the header " + name
 		}
 	}
 	return ""
 }
 
-// forwarding are the headers, beside X-Forwarded-*, by which proxies tell that they are
-// there.
-var forwarding = []string{"Forwarded", "Via", "X-Real-Ip", "X-Client-Ip", "X-Original-Host", "X-Envoy-External-Address"}
+// proxyHeaders lists the headers, other than X-Forwarded-*, that reveal a proxy.
+var proxyHeaders = []string{"Forwarded", "Via", "X-Real-Ip", "X-Client-Ip", "X-Original-Host", "X-Envoy-External-Address"}
 
 // hostOf returns a host without its port.
 func hostOf(hostport string) string {
@@ -181,9 +174,8 @@ func hostOf(hostport string) string {
 	return strings.Trim(hostport, "[]")
 }
 
-// literal says whether a host name is an address or localhost, which no other site can
-// point at this node.
-func literal(host string) bool {
+// isLiteralHost reports whether host is an IP address or localhost, which are immune to DNS rebinding.
+func isLiteralHost(host string) bool {
 	_, err := netip.ParseAddr(host)
 	return err == nil || host == "localhost"
 }
@@ -193,7 +185,7 @@ func loopback(hostport string) bool {
 	return err == nil && ip.Unmap().IsLoopback()
 }
 
-// localAddr returns the address at which the request came in.
+// localAddr returns the local address on which the request arrived.
 func localAddr(r *http.Request) string {
 	if addr, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok {
 		return addr.String()

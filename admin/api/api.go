@@ -1,10 +1,9 @@
-// Package api is the HTTP skin of the operations: every CODIS.* command as JSON under
-// /api/v1, sessions for people and programs, and live updates as server-sent events.
+// Package api serves the admin operations over HTTP: every CODIS.* command as JSON under /api/v1, login sessions, and live updates
+// as server-sent events.
 //
-// A request becomes the words of one command, and admin.Ops runs these as it does for
-// RESP. So both have one grammar, one set of checks and one history. This package adds
-// what belongs to HTTP: routes, bodies, status codes, problems (RFC 9457), sessions and
-// limits. admin/node mounts it, and the web page is its client.
+// Each request is converted into one command, which admin.Ops runs as it does for RESP, so both protocols share their grammar,
+// validation and history. This package adds routes, request bodies, status codes, problem details (RFC 9457), sessions and limits.
+// Package admin/node mounts it, and the dashboard is its client.
 package api
 
 import (
@@ -23,36 +22,34 @@ import (
 	"codis/router/password"
 )
 
-// Ops is the set of operations. Its methods are called by any number of goroutines at a
-// time. They block on the network until their context ends, unless they say otherwise.
+// Ops runs admin operations. Its methods must be safe for concurrent use. Unless noted otherwise, they may block on the network
+// until their context is done.
 type Ops interface {
-	// JSON runs one CODIS.* command, if the caller's role allows it, and returns its answer, or a
-	// *topology.Error.
-	JSON(ctx context.Context, who acl.Caller, words ...string) (json.RawMessage, error)
-	// User returns a user of the cluster, nil if there is none. It does not block.
+	// JSON runs a CODIS.* command if the caller's role allows it, and returns its result or a *topology.Error.
+	JSON(ctx context.Context, who acl.Caller, args ...string) (json.RawMessage, error)
+	// User returns a cluster user, or nil if it does not exist. It does not block.
 	User(name string) *acl.User
-	// Subscribe returns a channel that gets a value after the table has changed, and a
-	// function that ends the subscription. It does not block.
+	// Subscribe returns a channel that is signalled after each topology change, and a function that cancels the subscription. It
+	// does not block.
 	Subscribe() (changed <-chan struct{}, end func())
-	// KnownHost says whether a node of the cluster advertises this host name. It does not
-	// block.
+	// KnownHost reports whether any node advertises the host name. It does not block.
 	KnownHost(host string) bool
 }
 
-// Config holds what the API stands on.
+// Config holds the dependencies of the API.
 type Config struct {
 	Ops Ops
-	// NodeID and Version are told to everyone who asks for a session.
+	// NodeID and Version are returned by GET /session, which needs no login.
 	NodeID, Version string
-	// Password opens a session that may do everything. When it is empty, everyone may read, and this machine may
-	// also change.
+	// Password grants a session with the admin role. If it is empty, anyone may read and local requests may make changes.
 	Password string
-	// Servers returns what the redis-servers have said of themselves. It must not block; nil means that nobody knows.
+	// Servers returns the latest metrics of the Redis servers. It may be nil, and must not block.
 	Servers func() []ServerFigures
 	// Clients lists the connections of all nodes, and State returns the topology for the key inspector. Either may be nil.
 	Clients func(context.Context, router.ClientFilter) Clients
 	State   func() *topology.State
-	// UsersConfirmed reports whether the node may rely on Ops.User. It must not block; nil means always.
+	// UsersConfirmed reports whether Ops.User is known to be up to date. It must not block. If it is nil, users are always
+	// confirmed.
 	UsersConfirmed func() bool
 	Logger         *slog.Logger
 }
@@ -68,16 +65,16 @@ type API struct {
 	hub      *hub
 	document func() []byte
 	series   series
-	password atomic.Pointer[string] // begins as that of cfg
-	// streams holds one value for each client that gets events. Its capacity is their limit.
+	password atomic.Pointer[string] // initially cfg.Password
+	// streams is a semaphore that limits the number of event streams.
 	streams chan struct{}
-	// ctx ends with Close.
+	// ctx is cancelled by Close.
 	ctx     context.Context
 	stop    context.CancelFunc
 	running sync.WaitGroup
 }
 
-// Prefix is where the API is.
+// Prefix is the path prefix of all API routes.
 const Prefix = "/api/v1"
 
 // New starts the API. Close must be called.
@@ -93,21 +90,20 @@ func New(cfg Config) (*API, error) {
 	a.password.Store(&cfg.Password)
 	a.mux = a.newMux(routes())
 	a.ctx, a.stop = context.WithCancel(context.Background())
-	// Both end with ctx, and Close waits for them.
+	// Close cancels both goroutines and waits for them.
 	a.running.Go(func() { a.hub.run(a.ctx) })
 	a.running.Go(func() { a.series.run(a.ctx, cfg) })
 	return a, nil
 }
 
-// SetPassword changes the password. Sessions that were opened with another one end.
+// SetPassword changes the password. If it differs from the current one, all sessions are closed.
 func (a *API) SetPassword(password string) {
 	if *a.password.Swap(&password) != password {
 		a.sessions.endAll()
 	}
 }
 
-// Close ends all live updates with their requests, and cancels changes under way. It may
-// be called again.
+// Close stops all event streams and cancels changes in progress. It is idempotent.
 func (a *API) Close() {
 	a.stop()
 	a.running.Wait()
@@ -123,10 +119,10 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	a.mux.ServeHTTP(w, r)
 }
 
-// writeJSON answers with a body that is JSON already.
+// writeJSON writes a response whose body is already encoded.
 func writeJSON(w http.ResponseWriter, status int, body []byte) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	// The only possible error is that the client has gone.
+	// A write error means that the client has disconnected.
 	_, _ = w.Write(append(body, '\n'))
 }

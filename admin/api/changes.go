@@ -7,38 +7,37 @@ import (
 	"strconv"
 )
 
-// A stream that asked for changes gets each answer once, and then only what has changed in
-// it, as an event whose name ends in changedSuffix. Its data has the form of the answer: of
-// an object the members that have changed, of a list an object with the elements that have,
-// by index. A list of another length comes whole, as does everything else.
+// changedSuffix marks the names of delta events. A stream opened with ?changes=true gets each result once in full, and then only
+// deltas. The delta of an object contains its changed members. The delta of a list is an object with the changed elements, keyed by
+// index. Scalars, and lists whose length has changed, are sent in full.
 const changedSuffix = "-changes"
 
-// tolerance is how far a reader's number may be off: by so much, or by a share of it.
+// tolerance is the permitted error of a number on the client, as an absolute amount and as a fraction.
 type tolerance struct{ by, share float64 }
 
-// restless are numbers that change all the time while nothing happens. They come when they are off by more than their
-// tolerance, or with another member of their object. The time of the overview shows the reader that the stream lives.
-var restless = map[string]tolerance{
+// volatileFields lists the numbers that change constantly even in an idle cluster. Each is sent only if it exceeds its tolerance or
+// another member of its object changes. The overview's timestamp doubles as a liveness signal.
+var volatileFields = map[string]tolerance{
 	"at": {by: 3000}, "age_ms": {by: 2000}, "renewed_ms_ago": {by: 2000}, "lease_left_ms": {by: 2000}, "last_contact_ms": {by: 2000}, "commit_index": {by: 100}, "applied_index": {by: 100}, "uptime_s": {by: 60},
-	"memory_bytes": {by: 1 << 20, share: 0.05}, "data_bytes": {by: 1 << 20, share: 0.05}, // of a server without clients, too
-	"offset": {by: 200}, "lag_bytes": {by: 200}, // masters send their replicas 14 bytes each 10 s
+	"memory_bytes": {by: 1 << 20, share: 0.05}, "data_bytes": {by: 1 << 20, share: 0.05}, // memory usage fluctuates even without clients
+	"offset": {by: 200}, "lag_bytes": {by: 200}, // masters send a 14-byte PING every 10 s
 }
 
-// parse reads an answer, which is JSON that this node has written itself.
+// parse decodes a JSON result produced by this node.
 func parse(data []byte) (tree any) {
 	decoder := json.NewDecoder(bytes.NewReader(data))
 	decoder.UseNumber()
-	_ = decoder.Decode(&tree) // of what is no JSON there are no changes: it is sent whole
+	_ = decoder.Decode(&tree) // invalid JSON yields nil, and so is sent in full
 	return tree
 }
 
-// changesOf returns what a reader who has one tree needs to have the other. has is what the
-// reader then has, which may differ from now in restless numbers. changed is false if it needs
-// nothing, and whole says that the change has no form, as when members of an object are gone.
+// changesOf computes the delta from was to now. has is the client's value after applying the delta, which may differ from now in
+// volatile fields. changed is false if the delta is empty. whole is true if no delta can express the change, as when an object has
+// lost members.
 func changesOf(was, now any) (changes, has any, changed, whole bool) {
 	switch now := now.(type) {
 	case map[string]any:
-		if _, list := was.([]any); list { // the reader would take the members for elements
+		if _, list := was.([]any); list { // the client would mistake the members for list indexes
 			return nil, now, true, true
 		}
 		was, same := was.(map[string]any)
@@ -54,7 +53,7 @@ func changesOf(was, now any) (changes, has any, changed, whole bool) {
 		var left []string
 		for name, value := range now {
 			before, there := was[name]
-			if there && restless[name].allows(before, value) {
+			if there && volatileFields[name].allows(before, value) {
 				left = append(left, name)
 				continue
 			}
@@ -90,13 +89,13 @@ func changesOf(was, now any) (changes, has any, changed, whole bool) {
 		return found, has, len(found) > 0, false
 	}
 	switch was.(type) {
-	case map[string]any, []any: // can't be compared
+	case map[string]any, []any: // not comparable with !=
 		return now, now, true, false
 	}
 	return now, now, was != now, false
 }
 
-// allows says whether two numbers differ by no more than the tolerance; never without one.
+// allows reports whether two numbers are within the tolerance. The zero tolerance allows nothing.
 func (t tolerance) allows(was, now any) bool {
 	a, isNumber := was.(json.Number)
 	b, isToo := now.(json.Number)

@@ -94,7 +94,7 @@ func TestRequestsBecomeCommands(t *testing.T) {
 	}
 	ops := newFakeOps()
 	s, _ := newServer(t, ops, "")
-	asked := map[string]bool{}
+	commands := map[string]bool{}
 	for _, tt := range tests {
 		t.Run(tt.request+" "+tt.body, func(t *testing.T) {
 			method, path, _ := strings.Cut(tt.request, " ")
@@ -107,20 +107,20 @@ func TestRequestsBecomeCommands(t *testing.T) {
 			}
 		})
 		path, _, _ := strings.Cut(tt.request, "?")
-		asked[path] = true
+		commands[path] = true
 	}
 	for _, rt := range routes() {
 		example := strings.NewReplacer("/jobs/{id}", "/jobs/7", "/groups/{id}", "/groups/2", "/kept/{id}", "/kept/c1", "/nodes/{id}", "/nodes/n2", "{addr}", "h:1", "/users/{name}", "/users/ann", "/rules/{name}", "/rules/r").Replace(rt.pattern)
-		if rt.forms != nil && !asked[rt.method+" "+example] {
+		if rt.forms != nil && !commands[rt.method+" "+example] {
 			t.Errorf("%s %s was not tried", rt.method, rt.pattern)
 		}
 	}
 	if !slices.ContainsFunc(ops.callers, func(c string) bool { return strings.HasSuffix(c, " http") }) {
-		t.Errorf("the history will not tell that HTTP was used: %q", ops.callers[0])
+		t.Errorf("the caller name does not mention HTTP: %q", ops.callers[0])
 	}
 }
 
-func TestRequestsThatAreRefused(t *testing.T) {
+func TestInvalidRequestsAreRejected(t *testing.T) {
 	tests := []struct {
 		name, request, body string
 		status              int
@@ -139,8 +139,8 @@ func TestRequestsThatAreRefused(t *testing.T) {
 		{"both forms", "POST /migrations", `{"start":0,"end":9,"group":1,"count":4}`, 400, "either start, end, group"},
 		{"neither form", "POST /migrations", `{}`, 400, "either start, end, group"},
 		{"auto and a range", "POST /slots/assign", `{"auto":true,"start":1}`, 400, "expected either start, end, group, or auto"},
-		{"a key word for an address", "POST /groups", `{"id":2,"servers":["h:1","AUTH","x"]}`, 400, `"AUTH" is not host:port`},
-		{"a key word for a weight's group", "POST /rebalance", `{"weights":{"DRYRUN":1}}`, 400, `field "weights": the value has the wrong type (number DRYRUN)`},
+		{"a keyword as an address", "POST /groups", `{"id":2,"servers":["h:1","AUTH","x"]}`, 400, `"AUTH" is not host:port`},
+		{"a keyword as a weight's group", "POST /rebalance", `{"weights":{"DRYRUN":1}}`, 400, `field "weights": the value has the wrong type (number DRYRUN)`},
 		{"nothing to change", "PATCH /jobs/7", `{}`, 400, "expected KEYS n, BYTES n or both"},
 		{"no settings", "PATCH /settings", `{}`, 400, "expected at least one setting"},
 		{"bad force", "DELETE /nodes/n2?force=maybe", "", 400, "expected true or false"},
@@ -159,8 +159,8 @@ func TestRequestsThatAreRefused(t *testing.T) {
 			if p := r.problem(t); r.StatusCode != tt.status || !strings.Contains(p.Detail, tt.detail) {
 				t.Errorf("got %d %q, want %d %q", r.StatusCode, p.Detail, tt.status, tt.detail)
 			}
-			if asked := ops.take(); len(asked) != 0 {
-				t.Errorf("it was asked all the same: %q", asked)
+			if commands := ops.take(); len(commands) != 0 {
+				t.Errorf("the rejected request still ran: %q", commands)
 			}
 		})
 	}

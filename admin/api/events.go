@@ -13,18 +13,18 @@ import (
 	"codis/router/acl"
 )
 
-// Bounds of streams.
+// Limits of event streams.
 const (
 	maxStreams = 64
-	// heartbeat is how often a stream sends a comment when there is no event. streamWrite
-	// bounds each write to a client. retryLine tells the client when to connect again.
+	// heartbeat is the interval of keep-alive comments. streamWrite limits each write to a client. retryLine sets the client's
+	// reconnection delay.
 	heartbeat   = 15 * time.Second
 	streamWrite = 10 * time.Second
 	retryLine   = "retry: 2000\n\n"
 )
 
-// events sends server-sent events. Each is named after the GET request whose answer it
-// carries. The stream ends when the client goes, its session is over, or the node stops.
+// events streams server-sent events, each named after the GET route whose result it carries. The stream ends when the client
+// disconnects, its session expires or the node stops.
 func (a *API) events(w http.ResponseWriter, r *http.Request) error {
 	select {
 	case a.streams <- struct{}{}:
@@ -53,9 +53,8 @@ func (a *API) events(w http.ResponseWriter, r *http.Request) error {
 	}
 	s := &stream{w: w, control: http.NewResponseController(w)}
 	w.Header().Set("Content-Type", "text/event-stream")
-	w.Header().Set("X-Accel-Buffering", "no") // tells proxies not to buffer the events
-	// The whole request has been read, and a stream has no end, so the listener's read
-	// deadline must not apply.
+	w.Header().Set("X-Accel-Buffering", "no") // disables buffering in reverse proxies
+	// The request has been read and the stream is unbounded, so clear the listener's read deadline.
 	_ = s.control.SetReadDeadline(time.Time{})
 	if s.send([]byte(retryLine)) != nil {
 		return nil
@@ -64,7 +63,7 @@ func (a *API) events(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// follow sends new events until the stream has to end.
+// follow sends events until the client, the session or the hub closes.
 func (a *API) follow(r *http.Request, s *stream, h *hub, watcher *watcher) {
 	var over <-chan struct{}
 	login := sessionOf(r)
@@ -120,49 +119,47 @@ func (s *stream) send(text []byte) error {
 	if len(text) == 0 {
 		return nil
 	}
-	_ = s.control.SetWriteDeadline(time.Now().Add(streamWrite)) // only connections of tests have no deadlines
+	_ = s.control.SetWriteDeadline(time.Now().Add(streamWrite)) // fails only on test connections, which lack deadlines
 	if _, err := s.w.Write(text); err != nil {
 		return err
 	}
 	return s.control.Flush()
 }
 
-// lookEvery is how often all topics are read while somebody watches. changeGap is the
-// least time between two looks, however often the table changes.
+// pollInterval is how often all topics are polled while there are watchers. minPollGap is the minimum time between polls, however
+// often the topology changes.
 const (
-	lookEvery = time.Second
-	changeGap = 100 * time.Millisecond
+	pollInterval = time.Second
+	minPollGap   = 100 * time.Millisecond
 )
 
-// topic is one kind of event: the answer of the GET of the same name.
+// topic is a kind of event. It carries the result of the GET route with the same name.
 type topic struct {
-	name  string
-	words []string
-	// slow says that another node is asked, which may take long. table says that the answer
-	// of a slow topic also changes with the table.
+	name string
+	args []string
+	// slow marks a topic that queries the leader. table marks a slow topic that must also be polled on each topology change.
 	slow, table bool
 }
 
-// topics are in the order in which a new watcher gets them.
+// topics returns all topics, in the order in which a new watcher receives them.
 func topics() []topic {
 	return []topic{
-		{name: "slots", words: []string{"CODIS.SLOTS"}},
-		{name: "groups", words: []string{"CODIS.GROUPS"}},
-		{name: "settings", words: []string{"CODIS.CONFIG", "GET", "*"}},
-		{name: "history", words: []string{"CODIS.HISTORY", "100"}},
-		{name: "overview", words: []string{"CODIS.INFO"}, slow: true},
-		{name: "nodes", words: []string{"CODIS.NODES"}, slow: true},
-		{name: "jobs", words: []string{"CODIS.JOBS"}, slow: true, table: true},
+		{name: "slots", args: []string{"CODIS.SLOTS"}},
+		{name: "groups", args: []string{"CODIS.GROUPS"}},
+		{name: "settings", args: []string{"CODIS.CONFIG", "GET", "*"}},
+		{name: "history", args: []string{"CODIS.HISTORY", "100"}},
+		{name: "overview", args: []string{"CODIS.INFO"}, slow: true},
+		{name: "nodes", args: []string{"CODIS.NODES"}, slow: true},
+		{name: "jobs", args: []string{"CODIS.JOBS"}, slow: true, table: true},
 	}
 }
 
-// hub reads the topics once for all watchers, and only while there are some. It sends an
-// answer only when it has changed.
+// hub polls the topics on behalf of all watchers, and only while there are any. It publishes a result only if it has changed.
 type hub struct {
 	ops Ops
 	// user is the reader for whom events are redacted, or nil.
 	user *acl.User
-	// wake gets a value when a watcher has come.
+	// wake is signalled when a watcher is added.
 	wake chan struct{}
 
 	mu       sync.Mutex
@@ -172,17 +169,16 @@ type hub struct {
 	watchers map[*watcher]bool
 }
 
-// event is one message.
+// event is a server-sent event.
 type event struct {
 	name string
 	data json.RawMessage
 	id   uint64
-	// tree is data, parsed when a stream needs it.
+	// tree returns the decoded data. It parses lazily, and only once.
 	tree func() any
 }
 
-// append writes the event in the form that the HTML standard defines for server-sent
-// events.
+// append encodes the event in the text/event-stream format.
 func (e event) append(dst []byte) []byte {
 	dst = append(dst, "id: "...)
 	dst = strconv.AppendUint(dst, e.id, 10)
@@ -193,19 +189,17 @@ func (e event) append(dst []byte) []byte {
 	return append(dst, "\n\n"...)
 }
 
-// watcher is one stream. It keeps only the newest event of each topic, so that a slow
-// reader costs no memory.
+// watcher is the hub's state for one stream. It keeps only the newest event per topic, so that a slow client uses bounded memory.
 type watcher struct {
-	// ready gets a value when pending has events. It is closed when the hub ends.
+	// ready is signalled when pending has events, and closed when the hub stops.
 	ready   chan struct{}
 	pending map[string]event // guarded by the hub's mu
-	// has is what the reader has of each topic; nil for one who wants whole answers. Only
-	// the stream's goroutine uses it.
+	// has is the client's current value of each topic, or nil if the client wants full results. Only the stream's goroutine uses
+	// it.
 	has map[string]any
 }
 
-// append writes an event in the form that the reader wants; nothing if there is no change
-// for it.
+// append encodes an event in full or as a delta, as the client requested. It skips an empty delta.
 func (w *watcher) append(dst []byte, e event) []byte {
 	if w.has == nil {
 		return e.append(dst)
@@ -222,7 +216,7 @@ func (w *watcher) append(dst []byte, e event) []byte {
 	}
 	data, err := json.Marshal(changes)
 	if err != nil {
-		return e.append(dst) // what came from JSON always has that form
+		return e.append(dst) // unreachable: decoded JSON can always be encoded
 	}
 	return event{name: e.name + changedSuffix, data: data, id: e.id}.append(dst)
 }
@@ -231,8 +225,7 @@ func newHub(ops Ops) *hub {
 	return &hub{ops: ops, wake: make(chan struct{}, 1), latest: map[string]event{}, watchers: map[*watcher]bool{}}
 }
 
-// watch begins a stream, which first gets the latest known events. It returns false when
-// the hub has ended.
+// watch registers a watcher, which starts with the latest events. It returns false if the hub has stopped.
 func (h *hub) watch() (*watcher, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -240,7 +233,7 @@ func (h *hub) watch() (*watcher, bool) {
 		return nil, false
 	}
 	if len(h.watchers) == 0 {
-		clear(h.latest) // these date from when somebody last watched
+		clear(h.latest) // stale, because nothing is polled without watchers
 	}
 	w := &watcher{ready: make(chan struct{}, 1), pending: map[string]event{}}
 	for name, e := range h.latest {
@@ -252,14 +245,14 @@ func (h *hub) watch() (*watcher, bool) {
 	return w, true
 }
 
-// leave ends a stream.
+// leave unregisters a watcher.
 func (h *hub) leave(w *watcher) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.watchers, w)
 }
 
-// take returns what a stream has not sent yet.
+// take returns and clears a watcher's pending events.
 func (h *hub) take(w *watcher) []event {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -273,7 +266,7 @@ func (h *hub) take(w *watcher) []event {
 	return list
 }
 
-// publish gives an answer to all streams if it has changed.
+// publish sends a result to all watchers if it has changed.
 func (h *hub) publish(name string, data json.RawMessage) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -295,12 +288,12 @@ func (h *hub) watched() bool {
 	return len(h.watchers) > 0
 }
 
-// run reads the topics until ctx ends.
+// run polls the topics until ctx is done.
 func (h *hub) run(ctx context.Context) {
 	defer h.close()
 	changed, end := h.ops.Subscribe()
 	defer end()
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for all := true; ; {
 		for !h.watched() {
@@ -311,9 +304,9 @@ func (h *hub) run(ctx context.Context) {
 				return
 			}
 		}
-		h.look(ctx, all)
+		h.poll(ctx, all)
 		select {
-		case <-time.After(changeGap):
+		case <-time.After(minPollGap):
 		case <-ctx.Done():
 			return
 		}
@@ -330,28 +323,27 @@ func (h *hub) run(ctx context.Context) {
 	}
 }
 
-// look reads all topics, or only those that follow from the table. Topics that this node
-// can answer come first. Those that need the leader follow, all at the same time, since
-// the leader may be the node that does not answer.
-func (h *hub) look(ctx context.Context, all bool) {
+// poll reads all topics, or only those that depend on the topology. Topics that need the leader are read concurrently and after the
+// local ones, so that an unreachable leader does not delay the rest.
+func (h *hub) poll(ctx context.Context, all bool) {
 	var slow sync.WaitGroup
 	for _, t := range topics() {
-		ask := func() {
-			if data, err := h.ops.JSON(ctx, acl.Caller{Name: "events", Role: acl.RoleRead, User: h.user}, t.words...); err == nil {
+		query := func() {
+			if data, err := h.ops.JSON(ctx, acl.Caller{Name: "events", Role: acl.RoleRead, User: h.user}, t.args...); err == nil {
 				h.publish(t.name, data)
 			}
 		}
 		switch {
 		case !t.slow:
-			ask()
+			query()
 		case all || t.table:
-			slow.Go(ask) // ends with ctx, or when the leader has not answered in time
+			slow.Go(query) // bounded by ctx and by the timeout of leader queries
 		}
 	}
 	slow.Wait()
 }
 
-// close ends all streams.
+// close terminates all streams.
 func (h *hub) close() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -362,7 +354,7 @@ func (h *hub) close() {
 	clear(h.watchers)
 }
 
-// notify puts a value into a channel with one place, unless there is one already.
+// notify signals a channel of capacity one without blocking.
 func notify(c chan struct{}) {
 	select {
 	case c <- struct{}{}:

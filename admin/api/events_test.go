@@ -12,9 +12,9 @@ import (
 	"codis/router/resp/resptest"
 )
 
-const patience = resptest.Patience
+const testTimeout = resptest.Patience
 
-// listener reads a stream.
+// listener reads an event stream.
 type listener struct {
 	response *http.Response
 	lines    *bufio.Scanner
@@ -37,13 +37,13 @@ func newListener(t *testing.T, s *httptest.Server, path string, cookies ...*http
 	if response.StatusCode != 200 || response.Header.Get("Content-Type") != "text/event-stream" {
 		t.Fatalf("got %d %s", response.StatusCode, response.Header.Get("Content-Type"))
 	}
-	// A stream that says nothing is cut, so that the test ends.
-	timer := time.AfterFunc(patience, func() { response.Body.Close() })
+	// Close a stalled stream, so that the test cannot hang.
+	timer := time.AfterFunc(testTimeout, func() { response.Body.Close() })
 	t.Cleanup(func() { timer.Stop() })
 	return &listener{response: response, lines: bufio.NewScanner(response.Body)}
 }
 
-// next returns the next event, false at the end.
+// next returns the next event, or false at the end of the stream.
 func (l *listener) next() (name, data string, ok bool) {
 	for l.lines.Scan() {
 		line := l.lines.Text()
@@ -59,7 +59,7 @@ func (l *listener) next() (name, data string, ok bool) {
 	return "", "", false
 }
 
-// mustNext reads until an event of a name comes.
+// mustNext skips to the next event with the given name, and returns its data.
 func (l *listener) mustNext(t *testing.T, want string) string {
 	t.Helper()
 	for {
@@ -73,10 +73,10 @@ func (l *listener) mustNext(t *testing.T, want string) string {
 	}
 }
 
-func TestEventsAreTheAnswersOfGETs(t *testing.T) {
+func TestEventsMatchGETResponses(t *testing.T) {
 	ops := newFakeOps()
 	for _, topic := range topics() {
-		ops.set(strings.Join(topic.words, " "), fmt.Sprintf(`{"of":%q}`, topic.name))
+		ops.set(strings.Join(topic.args, " "), fmt.Sprintf(`{"of":%q}`, topic.name))
 	}
 	s, _ := newServer(t, ops, "")
 	l := newListener(t, s, "/events")
@@ -91,14 +91,14 @@ func TestEventsAreTheAnswersOfGETs(t *testing.T) {
 		}
 		seen[name] = data
 		if r := send(t, s, request{method: "GET", path: "/" + name}); strings.TrimSpace(string(r.body)) != data {
-			t.Errorf("%s: got %s, the GET says %s", name, data, r.body)
+			t.Errorf("%s: got %s, GET returns %s", name, data, r.body)
 		}
 	}
 	ops.set("CODIS.SLOTS", `{"of":"change"}`)
 	if name, data, ok := l.next(); name != "slots" || data != `{"of":"change"}` || !ok {
 		t.Errorf("after the change: %s %s %v", name, data, ok)
 	}
-	// Who comes later gets what is known at once.
+	// A late subscriber immediately gets the latest events.
 	if got := newListener(t, s, "/events").mustNext(t, "slots"); got != `{"of":"change"}` {
 		t.Errorf("a second stream begins with %s", got)
 	}
@@ -126,7 +126,7 @@ func TestEventsEndWithTheAPI(t *testing.T) {
 	l := newListener(t, s, "/events")
 	l.mustNext(t, "jobs")
 	a.Close()
-	a.Close() // twice is fine
+	a.Close() // Close is idempotent
 	for ok := true; ok; {
 		_, _, ok = l.next()
 	}
@@ -154,8 +154,7 @@ func TestStreamsAreBounded(t *testing.T) {
 	newListener(t, s, "/events").mustNext(t, "slots")
 }
 
-// TestSlowReaderHasTheNewestOnly: what a stream has not sent costs one event a topic.
-func TestSlowReaderHasTheNewestOnly(t *testing.T) {
+func TestSlowReaderGetsOnlyNewestEvents(t *testing.T) {
 	h := newHub(newFakeOps())
 	w, _ := h.watch()
 	for i := range 1000 {
@@ -167,6 +166,6 @@ func TestSlowReaderHasTheNewestOnly(t *testing.T) {
 		t.Errorf("got %d events: %+v", len(got), got)
 	}
 	if again := h.take(w); len(again) != 0 {
-		t.Errorf("they come again: %+v", again)
+		t.Errorf("events were delivered twice: %+v", again)
 	}
 }

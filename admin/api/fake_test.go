@@ -15,20 +15,19 @@ import (
 	"codis/router/acl"
 )
 
-// fakeOps records the commands that it is asked for; the real operations are behind
-// the API in the tests of admin/node.
+// fakeOps records commands and returns scripted results. The tests in admin/node use the real operations.
 type fakeOps struct {
 	mu       sync.Mutex
-	asked    []string
+	commands []string
 	callers  []string
-	users    map[string]string // their rules
-	answers  map[string]string // by command; others are answered with {"notes":[]}
+	users    map[string]string // ACL rules by user name
+	results  map[string]string // by command; the default is {"notes":[]}
 	err      error
 	watchers map[chan struct{}]bool
 }
 
 func newFakeOps() *fakeOps {
-	return &fakeOps{answers: map[string]string{"CODIS.GROUPS": `[{"id":1},{"id":4}]`}, watchers: map[chan struct{}]bool{}}
+	return &fakeOps{results: map[string]string{"CODIS.GROUPS": `[{"id":1},{"id":4}]`}, watchers: map[chan struct{}]bool{}}
 }
 
 func (o *fakeOps) User(name string) *acl.User {
@@ -39,21 +38,21 @@ func (o *fakeOps) User(name string) *acl.User {
 	return user
 }
 
-func (o *fakeOps) JSON(ctx context.Context, who acl.Caller, words ...string) (json.RawMessage, error) {
+func (o *fakeOps) JSON(ctx context.Context, who acl.Caller, args ...string) (json.RawMessage, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	command := strings.Join(words, " ")
+	command := strings.Join(args, " ")
 	if caller := who.Name; caller != "events" {
-		o.asked = append(o.asked, command)
+		o.commands = append(o.commands, command)
 		o.callers = append(o.callers, caller)
 	}
 	if o.err != nil {
 		return nil, o.err
 	}
-	if text, ok := o.answers[command]; ok {
+	if text, ok := o.results[command]; ok {
 		return json.RawMessage(text), nil
 	}
 	return json.RawMessage(`{"notes":[]}`), nil
@@ -73,26 +72,26 @@ func (o *fakeOps) Subscribe() (<-chan struct{}, func()) {
 
 func (o *fakeOps) KnownHost(host string) bool { return host == "codis.example" }
 
-// set changes an answer and says that the table has changed.
-func (o *fakeOps) set(command, answer string) {
+// set changes a command's result and signals a topology change.
+func (o *fakeOps) set(command, result string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.answers[command] = answer
+	o.results[command] = result
 	for changed := range o.watchers {
 		notify(changed)
 	}
 }
 
-// take returns what was asked for since the last time.
+// take returns and clears the recorded commands.
 func (o *fakeOps) take() []string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	asked := o.asked
-	o.asked = nil
-	return asked
+	commands := o.commands
+	o.commands = nil
+	return commands
 }
 
-// newServer is a real listener on loopback with the API over ops.
+// newServer serves the API on a loopback port.
 func newServer(tb testing.TB, ops *fakeOps, password string) (*httptest.Server, *API) {
 	tb.Helper()
 	a, err := New(Config{Ops: ops, NodeID: "n1", Version: "1.0.0", Password: password,
@@ -108,18 +107,18 @@ func newServer(tb testing.TB, ops *fakeOps, password string) (*httptest.Server, 
 	return s, a
 }
 
-// answered is a response that has been read.
-type answered struct {
+// testResponse is an HTTP response with its body.
+type testResponse struct {
 	*http.Response
 	body []byte
 }
 
-// problem reads the body as a problem.
-func (r answered) problem(tb testing.TB) problem {
+// problem decodes and validates the body as a problem.
+func (r testResponse) problem(tb testing.TB) problem {
 	tb.Helper()
 	var p problem
 	if got := r.Header.Get("Content-Type"); got != "application/problem+json" {
-		tb.Fatalf("the answer is %s: %s", got, r.body)
+		tb.Fatalf("the content type is %s: %s", got, r.body)
 	}
 	decoder := json.NewDecoder(bytes.NewReader(r.body))
 	decoder.DisallowUnknownFields()
@@ -129,7 +128,7 @@ func (r answered) problem(tb testing.TB) problem {
 	return p
 }
 
-// request is one request; what is empty is left out.
+// request describes an HTTP request. Empty fields are omitted.
 type request struct {
 	method, path, body string
 	header             map[string]string
@@ -137,8 +136,8 @@ type request struct {
 	cookies            []*http.Cookie
 }
 
-// send sends it, as JSON unless a header says otherwise.
-func send(tb testing.TB, s *httptest.Server, q request) answered {
+// send performs a request. The content type is JSON unless q overrides it.
+func send(tb testing.TB, s *httptest.Server, q request) testResponse {
 	tb.Helper()
 	r, err := http.NewRequestWithContext(tb.Context(), q.method, s.URL+Prefix+q.path, strings.NewReader(q.body))
 	if err != nil {
@@ -163,5 +162,5 @@ func send(tb testing.TB, s *httptest.Server, q request) answered {
 	if err != nil {
 		tb.Fatal(err)
 	}
-	return answered{Response: response, body: body}
+	return testResponse{Response: response, body: body}
 }

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// FuzzRequests: whatever comes, the answer is JSON, and a refusal is a problem.
+// FuzzRequests checks that every response is JSON, and that every error is a problem.
 func FuzzRequests(f *testing.F) {
 	for _, rt := range routes() {
 		path := strings.NewReplacer("{id}", "1", "{addr}", "h:1").Replace(rt.pattern)
@@ -32,7 +32,7 @@ func FuzzRequests(f *testing.F) {
 		a.ServeHTTP(w, r)
 		ops.take()
 		switch got := w.Header().Get("Content-Type"); {
-		case w.Code == http.StatusNoContent || w.Code/100 == 3: // a log-out, or a path that is not clean
+		case w.Code == http.StatusNoContent || w.Code/100 == 3: // a logout, or a redirect to the cleaned path
 		case w.Code/100 == 2 && got != "application/json", w.Code/100 > 3 && got != "application/problem+json":
 			t.Errorf("status %d with %q", w.Code, got)
 		case !json.Valid(w.Body.Bytes()):

@@ -16,7 +16,7 @@ type Clients struct {
 	Missing admin.List[string] `json:"missing" doc:"Nodes that are unreachable or run an older version"`
 }
 
-// showClients follows CLIENT LIST: without the role operate, a user sees only its own connections.
+// showClients lists client connections. As with CLIENT LIST, a user without the operate role sees only its own.
 func (a *API) showClients(w http.ResponseWriter, r *http.Request) error {
 	if a.cfg.Clients == nil {
 		return problemf(http.StatusNotFound, codeNotFound, "this node has no client list")
@@ -43,7 +43,7 @@ func (a *API) inspectKey(w http.ResponseWriter, r *http.Request) error {
 			return problemf(http.StatusUnauthorized, codeLogin, "user %s was deleted", s.user)
 		}
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), takes[admin.TakesNodes])
+	ctx, cancel := context.WithTimeout(r.Context(), timeouts[admin.TakesNodes])
 	defer cancel()
 	key, err := inspect.Read(ctx, a.cfg.State, user, request)
 	if err != nil {

@@ -13,20 +13,19 @@ import (
 	"codis/raftstore/topology"
 )
 
-// own describes what is no operation: sessions, live updates, and errors.
+// baseDocument describes the parts of the API that are not operations: sessions, live updates and errors.
 //
 //go:embed openapi.json
-var own []byte
+var baseDocument []byte
 
-// object is an object of the document.
+// object is a JSON object in the OpenAPI document.
 type object = map[string]any
 
-// describe returns the description of the API in OpenAPI 3.1: own, and what follows from
-// the definitions of the operations.
+// describe returns the OpenAPI 3.1 document: baseDocument plus the routes derived from the operations.
 func describe() []byte {
 	var doc object
-	if err := json.Unmarshal(own, &doc); err != nil {
-		panic(err) // the file is part of the program, and every test reads it
+	if err := json.Unmarshal(baseDocument, &doc); err != nil {
+		panic(err) // the embedded file is covered by tests
 	}
 	d := describer{paths: doc["paths"].(object), schemas: doc["components"].(object)["schemas"].(object)}
 	d.named(reflect.TypeFor[Clients](), "")
@@ -38,7 +37,7 @@ func describe() []byte {
 	}
 	text, err := json.Marshal(doc)
 	if err != nil {
-		panic(err) // texts, numbers and maps always have a JSON form
+		panic(err) // strings, numbers and maps always encode
 	}
 	return text
 }
@@ -48,8 +47,8 @@ func (a *API) showDocument(w http.ResponseWriter, _ *http.Request) error {
 	return nil
 }
 
-// replicated is the package of the types that are also in the table. Their numbers are told
-// by their names.
+// replicated is the import path of the replicated state's types. Their integer fields are untyped, so the schema is chosen by field
+// name.
 var replicated = reflect.TypeFor[topology.SlotMove]().PkgPath()
 
 var numbers = map[string]reflect.Type{
@@ -71,12 +70,12 @@ func (d *describer) route(rt *route) {
 	for _, form := range rt.forms {
 		for _, arg := range form.Args {
 			t := arg.Type
-			if t.Kind() == reflect.Pointer { // it may be left out, which is not null
+			if t.Kind() == reflect.Pointer { // optional, but not nullable
 				t = t.Elem()
 			}
 			schema := d.named(t, arg.Tag)
 			switch {
-			case whole(arg):
+			case isWholeBody(arg):
 				body = nil
 				about["requestBody"] = d.content(d.named(arg.Type, arg.Tag))
 			case strings.Contains(rt.pattern, "{"+arg.Name+"}"):
@@ -107,10 +106,10 @@ func (d *describer) route(rt *route) {
 		}
 		about["requestBody"] = d.content(schema)
 	}
-	answer := d.content(d.named(op.Do.Answer, ""))
-	answer["description"] = "Success"
+	result := d.content(d.named(op.Do.Answer, ""))
+	result["description"] = "Success"
 	responses := object{"default": object{"$ref": "#/components/responses/Problem"}}
-	responses[map[bool]string{true: "201", false: "200"}[rt.id == addGroup]] = answer
+	responses[map[bool]string{true: "201", false: "200"}[rt.id == addGroup]] = result
 	if startsJob(op.Do.Answer) {
 		made := d.content(ref("JobMade"))
 		made["description"], made["headers"] = "The created job", object{"Location": object{"schema": object{"type": "string"}}}
@@ -128,7 +127,7 @@ func startsJob(reply reflect.Type) bool {
 	return reply == reflect.TypeFor[admin.Moved]() || reply == reflect.TypeFor[admin.RuleChanged]()
 }
 
-// tagOf returns the topic of a path.
+// tagOf returns the OpenAPI tag of a path.
 func tagOf(pattern string) string {
 	switch first := strings.Split(pattern, "/")[1]; first {
 	case "slots", "groups", "nodes", "jobs", "settings":
@@ -145,7 +144,7 @@ func (d *describer) content(schema object) object {
 	return object{"content": object{"application/json": object{"schema": schema}}}
 }
 
-// named returns the schema of a type. That of an exported struct has a name of its own.
+// named returns the schema of a type. An exported struct becomes a reference to a named schema.
 func (d *describer) named(t reflect.Type, tag reflect.StructTag) object {
 	if t.Kind() == reflect.Slice && t.Elem().Kind() == reflect.Struct && t != reflect.TypeFor[admin.Assignments]() {
 		return object{"type": "array", "items": d.named(t.Elem(), "")}
@@ -164,13 +163,13 @@ func (d *describer) named(t reflect.Type, tag reflect.StructTag) object {
 		return d.schema(t, tag)
 	}
 	if d.schemas[name] == nil {
-		d.schemas[name] = object{} // it may be inside itself
+		d.schemas[name] = object{} // a placeholder stops recursion in self-referential types
 		d.schemas[name] = d.schema(t, "")
 	}
 	return ref(name)
 }
 
-// schema returns the schema of a value. tag has what the type does not say.
+// schema returns the inline schema of a type. tag supplies the enum values and the description.
 func (d *describer) schema(t reflect.Type, tag reflect.StructTag) object {
 	s := object{}
 	null := t.Kind() == reflect.Pointer
@@ -221,10 +220,10 @@ func (d *describer) schema(t reflect.Type, tag reflect.StructTag) object {
 		kind = "object"
 	}
 	s["type"] = kind
-	if words := tag.Get("enum"); words != "" {
+	if enum := tag.Get("enum"); enum != "" {
 		var values []any
-		for word := range strings.SplitSeq(words, ",") {
-			values = append(values, word)
+		for value := range strings.SplitSeq(enum, ",") {
+			values = append(values, value)
 		}
 		if null {
 			values = append(values, nil)
@@ -240,7 +239,7 @@ func (d *describer) schema(t reflect.Type, tag reflect.StructTag) object {
 	return s
 }
 
-// fields adds the fields of a struct, and of those that it embeds.
+// fields adds the fields of a struct, including embedded ones, to properties.
 func (d *describer) fields(t reflect.Type, properties object, required *[]string) {
 	for i := range t.NumField() {
 		f := t.Field(i)

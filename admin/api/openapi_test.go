@@ -7,7 +7,7 @@ import (
 	"github.com/getkin/kin-openapi/openapi3"
 )
 
-// mustDocument is the document, which must be a valid one.
+// mustDocument loads and validates the OpenAPI document.
 func mustDocument(t *testing.T) *openapi3.T {
 	t.Helper()
 	doc, err := openapi3.NewLoader().LoadFromData(describe())
@@ -20,11 +20,10 @@ func mustDocument(t *testing.T) *openapi3.T {
 	return doc
 }
 
-// TestDocumentHasTheRoutes: what is answered is documented and the other way round,
-// and so is whether it needs a session.
-func TestDocumentHasTheRoutes(t *testing.T) {
+// TestDocumentMatchesRoutes checks that the document lists exactly the served routes, and agrees on which require a session.
+func TestDocumentMatchesRoutes(t *testing.T) {
 	doc := mustDocument(t)
-	var documented, answered []string
+	var documented, served []string
 	for path, item := range doc.Paths.Map() {
 		for method, op := range item.Operations() {
 			line := method + " " + path
@@ -39,18 +38,18 @@ func TestDocumentHasTheRoutes(t *testing.T) {
 		if rt.open {
 			line += " open"
 		}
-		answered = append(answered, line)
+		served = append(served, line)
 	}
 	slices.Sort(documented)
-	slices.Sort(answered)
-	for _, line := range answered {
+	slices.Sort(served)
+	for _, line := range served {
 		if !slices.Contains(documented, line) {
 			t.Errorf("not documented: %s", line)
 		}
 	}
 	for _, line := range documented {
-		if !slices.Contains(answered, line) {
-			t.Errorf("not answered: %s", line)
+		if !slices.Contains(served, line) {
+			t.Errorf("not served: %s", line)
 		}
 	}
 }

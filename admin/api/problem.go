@@ -10,8 +10,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// problem is an error in the form of RFC 9457, with the code and the hint of a CODIS.*
-// refusal. Handlers return it as an error.
+// problem is an RFC 9457 problem detail, extended with the code and hint of a CODIS.* error. Handlers return it as an error.
 type problem struct {
 	Type   string `json:"type"`
 	Title  string `json:"title"`
@@ -24,7 +23,7 @@ type problem struct {
 // Error implements error.
 func (p *problem) Error() string { return p.Code + " " + p.Detail }
 
-// Codes of problems that come from HTTP and not from a CODIS.* command.
+// Codes of problems that originate in the HTTP layer.
 const (
 	codeLogin    = "LOGIN"
 	codeForbid   = "FORBIDDEN"
@@ -36,18 +35,18 @@ const (
 	codeTooMany  = "TOOMANY"
 )
 
-// problemf makes a problem with a status and a code.
+// problemf returns a problem with a formatted detail message.
 func problemf(status int, code, format string, args ...any) *problem {
 	return &problem{Type: "about:blank", Title: http.StatusText(status), Status: status, Code: code, Detail: fmt.Sprintf(format, args...)}
 }
 
-// hinted adds a hint what to do.
+// hinted sets the suggested next step and returns p.
 func (p *problem) hinted(hint string) *problem {
 	p.Hint = hint
 	return p
 }
 
-// statusOf returns the HTTP status for the code of a refusal.
+// statusOf maps an error code to an HTTP status.
 func statusOf(code topology.Code) int {
 	switch code {
 	case topology.CodeNoGroup, topology.CodeNoServer, topology.CodeNoNode, topology.CodeNoJob, topology.CodeNoRule:
@@ -69,7 +68,7 @@ func statusOf(code topology.Code) int {
 	}
 }
 
-// problemOf turns any error into a problem.
+// problemOf converts any error into a problem.
 func problemOf(err error) *problem {
 	var p *problem
 	if errors.As(err, &p) {
@@ -82,14 +81,14 @@ func problemOf(err error) *problem {
 	return problemf(http.StatusInternalServerError, "ERR", "%s", err)
 }
 
-// writeProblem answers with an error.
+// writeProblem writes an error response.
 func writeProblem(w http.ResponseWriter, err error) {
 	p := problemOf(err)
 	body, err := json.Marshal(p)
 	if err != nil {
-		body = []byte(`{}`) // can't happen: texts and numbers always have a JSON form
+		body = []byte(`{}`) // unreachable: strings and numbers always encode
 	}
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.WriteHeader(p.Status)
-	_, _ = w.Write(append(body, '\n')) // the only possible error is that the client has gone
+	_, _ = w.Write(append(body, '\n')) // an error means that the client has disconnected
 }

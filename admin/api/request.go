@@ -19,18 +19,16 @@ import (
 	"codis/raftstore/topology"
 )
 
-// maxBody bounds a body, in bytes.
+// maxBody is the maximum size of a request body in bytes.
 const maxBody = 1 << 20
 
 func badRequest(format string, args ...any) *problem {
 	return problemf(http.StatusBadRequest, "BADARG", format, args...)
 }
 
-// takeBody checks the media type of a body and bounds its size. A request that may change
-// something must declare JSON even if its body is empty. A page of another site can't
-// make a browser send that header without a preflight request, which this API does not
-// allow.
-func takeBody(w http.ResponseWriter, r *http.Request) error {
+// limitBody checks the media type of a request body and limits its size. A modifying request must declare JSON even if its body is
+// empty: browsers send that header cross-site only after a CORS preflight, which this API never approves.
+func limitBody(w http.ResponseWriter, r *http.Request) error {
 	if hasBody(r) {
 		kind, _, err := mime.ParseMediaType(r.Header.Get("Content-Type"))
 		if err != nil || kind != "application/json" {
@@ -46,18 +44,17 @@ func hasBody(r *http.Request) bool {
 	return r.Method == http.MethodPost || r.Method == http.MethodPut || r.Method == http.MethodPatch
 }
 
-// decode reads a body into v: one JSON object with no unknown fields. An empty body counts
-// as an empty object.
+// decode reads a JSON object without unknown fields from the request body. An empty body counts as an empty object.
 func decode(r *http.Request, v any) error {
 	text, err := readBody(r)
 	if err != nil {
 		return err
 	}
-	return strict(text, v)
+	return decodeStrict(text, v)
 }
 
-// strict reads one JSON value with no unknown fields.
-func strict(text []byte, v any) error {
+// decodeStrict decodes exactly one JSON value, and rejects unknown fields.
+func decodeStrict(text []byte, v any) error {
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	decoder.DisallowUnknownFields()
 	if err := decoder.Decode(v); err != nil {
@@ -76,7 +73,7 @@ func strict(text []byte, v any) error {
 	return nil
 }
 
-// readBody reads the whole body, which takeBody has bounded.
+// readBody reads the whole request body, whose size limitBody has limited.
 func readBody(r *http.Request) ([]byte, error) {
 	text, err := io.ReadAll(r.Body)
 	var large *http.MaxBytesError
@@ -91,9 +88,8 @@ func readBody(r *http.Request) ([]byte, error) {
 	return text, nil
 }
 
-// wordsOf returns the command for a request. The arguments are in the path, and in the body
-// or the query, by the names that the operation gives them.
-func (a *API) wordsOf(r *http.Request, rt *route) ([]string, error) {
+// commandOf converts a request into a command. It takes the arguments by name from the path, and from the body or the query.
+func (a *API) commandOf(r *http.Request, rt *route) ([]string, error) {
 	texts := maps.Clone(rt.defaults)
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
@@ -110,8 +106,8 @@ func (a *API) wordsOf(r *http.Request, rt *route) ([]string, error) {
 		if body, err = readBody(r); err != nil {
 			return nil, err
 		}
-		if !slices.ContainsFunc(rt.forms[0].Args, whole) {
-			if err := strict(body, &fields); err != nil {
+		if !slices.ContainsFunc(rt.forms[0].Args, isWholeBody) {
+			if err := decodeStrict(body, &fields); err != nil {
 				return nil, err
 			}
 		}
@@ -131,23 +127,22 @@ func (a *API) wordsOf(r *http.Request, rt *route) ([]string, error) {
 			return nil, err
 		}
 	}
-	words, err := op.Write(request.Interface())
-	if refusal := (*topology.Error)(nil); errors.As(err, &refusal) { // whatever its code is, it is about the request
+	args, err := op.Write(request.Interface())
+	if refusal := (*topology.Error)(nil); errors.As(err, &refusal) { // any rejection here is the client's fault
 		err = badRequest("%s", refusal.Message).hinted(refusal.Hint)
 	}
-	return words, err
+	return args, err
 }
 
-// whole says whether an argument is the whole body, and not one of its fields.
-func whole(arg admin.Arg) bool { return arg.Name == "" || arg.Name == "-" }
+// isWholeBody reports whether an argument is the entire request body rather than one of its fields.
+func isWholeBody(arg admin.Arg) bool { return arg.Name == "" || arg.Name == "-" }
 
-// set reads an argument from the path or the query, from a field of the body, or from all
-// of it.
+// set decodes an argument from the path, the query, a field of the body or the entire body.
 func set(arg admin.Arg, request reflect.Value, texts []string, field json.RawMessage, body []byte) error {
 	into := arg.Field(request)
 	switch {
-	case whole(arg):
-		return strict(body, into.Addr().Interface())
+	case isWholeBody(arg):
+		return decodeStrict(body, into.Addr().Interface())
 	case texts != nil && arg.Type.Kind() == reflect.Bool:
 		value, err := strconv.ParseBool(texts[0])
 		if err != nil {
@@ -157,15 +152,15 @@ func set(arg admin.Arg, request reflect.Value, texts []string, field json.RawMes
 	case texts != nil:
 		return arg.Read(request, texts)
 	case field != nil:
-		if err := strict(field, into.Addr().Interface()); err != nil {
+		if err := decodeStrict(field, into.Addr().Interface()); err != nil {
 			return badRequest("field %q: %s", arg.Name, strings.TrimPrefix(problemOf(err).Detail, "request body: "))
 		}
 	}
 	return nil
 }
 
-// form returns the operation that has all the arguments of a request. One without
-// arguments, beside others, is asked for by its own name.
+// form returns the route's operation whose arguments match the request. If a route has several operations, one without arguments is
+// selected by a field with its name, such as "auto".
 func (rt *route) form(r *http.Request, texts url.Values, fields map[string]json.RawMessage) (*admin.Operation, error) {
 	known, wants := map[string]bool{}, []string{}
 	for _, op := range rt.forms {
@@ -178,7 +173,7 @@ func (rt *route) form(r *http.Request, texts url.Values, fields map[string]json.
 		}
 		for _, arg := range op.Args {
 			known[arg.Name], own[arg.Name] = true, true
-			if arg.Required() && !whole(arg) {
+			if arg.Required() && !isWholeBody(arg) {
 				need(arg.Name)
 			}
 		}
@@ -203,19 +198,17 @@ func (rt *route) form(r *http.Request, texts url.Values, fields map[string]json.
 	return nil, badRequest("expected either %s", strings.Join(wants, ", or "))
 }
 
-// checkQuery refuses unknown parameters of a change: one that is misspelt must not be
-// ignored.
+// checkQuery rejects unknown query parameters in a modifying request, so that a typo is not ignored.
 func checkQuery(r *http.Request, known map[string]bool) error {
 	for name := range r.URL.Query() {
-		if !known[name] && change(r) {
+		if !known[name] && isChange(r) {
 			return badRequest("unknown parameter %q", name)
 		}
 	}
 	return nil
 }
 
-// freeGroup returns the ID above all others. If two requests get the same one, the second
-// fails, since the group exists by then.
+// freeGroup returns the highest group ID plus one. If concurrent requests get the same ID, the second fails with EXISTS.
 func (a *API) freeGroup(r *http.Request) (json.RawMessage, error) {
 	text, err := a.cfg.Ops.JSON(r.Context(), a.caller(r), "CODIS.GROUPS")
 	if err != nil {

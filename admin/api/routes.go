@@ -14,31 +14,31 @@ import (
 	"codis/admin"
 )
 
-// route is one method of one path.
+// route is an HTTP method and path pattern.
 type route struct {
 	method, pattern string
-	// handle answers requests that are not an operation. open needs no session.
+	// handle serves a route that is not an admin operation. An open route needs no session.
 	handle func(a *API, w http.ResponseWriter, r *http.Request) error
 	open   bool
 
-	// id names a route of an operation in the document. forms are the operations of which a
-	// request is one, told apart by its fields. defaults are for parameters that are left out.
+	// id is the OpenAPI operation ID. forms lists the operations that share the route, distinguished by their request fields.
+	// defaults supplies omitted parameters.
 	id       string
 	forms    []*admin.Operation
 	defaults url.Values
 }
 
-// How long requests may take. The operations have shorter limits of their own, so that
-// the client sees their errors and not a timeout of HTTP.
-var takes = [...]time.Duration{admin.TakesNodes: 30 * time.Second, admin.TakesServers: 90 * time.Second, admin.TakesKeys: 11 * time.Minute}
+// timeouts limits requests by kind of operation. The operations have shorter timeouts, so that clients see their errors instead of
+// an HTTP timeout.
+var timeouts = [...]time.Duration{admin.TakesNodes: 30 * time.Second, admin.TakesServers: 90 * time.Second, admin.TakesKeys: 11 * time.Minute}
 
-// writeGrace is the time for writing the answer.
+// writeGrace is the extra time allowed for writing the response.
 const writeGrace = 10 * time.Second
 
-// addGroup is the route that makes a group.
+// addGroup is the ID of the route that creates a group.
 const addGroup = "addGroup"
 
-// routes returns all routes of the API: its own, and those of the operations.
+// routes returns the API's built-in routes and those derived from the operations.
 func routes() []*route {
 	list := []*route{
 		{method: "GET", pattern: "/session", handle: (*API).showSession, open: true},
@@ -53,15 +53,15 @@ func routes() []*route {
 	}
 	byID := map[string]*route{}
 	for _, op := range admin.Operations() {
-		words := strings.Fields(op.HTTP)
-		if len(words) == 0 {
+		fields := strings.Fields(op.HTTP)
+		if len(fields) == 0 {
 			continue
 		}
-		rt := byID[words[0]]
+		rt := byID[fields[0]]
 		if rt == nil {
-			path, query, _ := strings.Cut(words[2], "?")
-			rt = &route{id: words[0], method: words[1], pattern: path}
-			rt.defaults, _ = url.ParseQuery(query) // TestRequestsBecomeCommands has them all
+			path, query, _ := strings.Cut(fields[2], "?")
+			rt = &route{id: fields[0], method: fields[1], pattern: path}
+			rt.defaults, _ = url.ParseQuery(query) // TestRequestsBecomeCommands covers every default
 			byID[rt.id] = rt
 			list = append(list, rt)
 		}
@@ -70,8 +70,7 @@ func routes() []*route {
 	return list
 }
 
-// newMux returns a mux for the routes. It answers unknown paths and wrong methods with
-// problems.
+// newMux returns a mux for the routes. Unknown paths and methods get problem responses.
 func (a *API) newMux(list []*route) *http.ServeMux {
 	methods := map[string]map[string]*route{}
 	for _, rt := range list {
@@ -86,7 +85,7 @@ func (a *API) newMux(list []*route) *http.ServeMux {
 		mux.HandleFunc(Prefix+pattern, func(w http.ResponseWriter, r *http.Request) {
 			method := r.Method
 			if method == http.MethodHead {
-				method = http.MethodGet // the server leaves the body out
+				method = http.MethodGet // net/http omits the body
 			}
 			rt, ok := by[method]
 			if !ok {
@@ -105,35 +104,34 @@ func (a *API) newMux(list []*route) *http.ServeMux {
 	return mux
 }
 
-// serve runs one request of a route.
+// serve handles a request for a route.
 func (a *API) serve(w http.ResponseWriter, r *http.Request, rt *route) error {
 	if err := a.admit(r, rt); err != nil {
 		return err
 	}
-	if err := takeBody(w, r); err != nil {
+	if err := limitBody(w, r); err != nil {
 		return err
 	}
-	lasts := takes[admin.TakesNodes]
+	timeout := timeouts[admin.TakesNodes]
 	if rt.forms != nil {
-		lasts = takes[rt.forms[0].Takes]
+		timeout = timeouts[rt.forms[0].Takes]
 	}
-	// The listener's write deadline is too short for some routes. Only connections of tests
-	// have no deadlines.
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(lasts + writeGrace))
+	// The listener's write deadline is too short for some routes. The call fails only on test connections, which lack deadlines.
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(timeout + writeGrace))
 	if rt.handle != nil {
 		return rt.handle(a, w, r)
 	}
-	words, err := a.wordsOf(r, rt)
+	args, err := a.commandOf(r, rt)
 	if err != nil {
 		return err
 	}
 	ctx := r.Context()
-	if change(r) {
-		ctx = a.ctx // a change must not stop half done when the client goes
+	if isChange(r) {
+		ctx = a.ctx // a client disconnect must not leave a change half applied
 	}
-	ctx, cancel := context.WithTimeout(ctx, lasts)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	answer, err := a.cfg.Ops.JSON(ctx, a.caller(r), words...)
+	result, err := a.cfg.Ops.JSON(ctx, a.caller(r), args...)
 	if err != nil {
 		return err
 	}
@@ -144,11 +142,11 @@ func (a *API) serve(w http.ResponseWriter, r *http.Request, rt *route) error {
 	switch {
 	case rt.id == addGroup:
 		status = http.StatusCreated
-		w.Header().Set("Location", Prefix+"/groups/"+words[2])
-	case startsJob(rt.forms[0].Do.Answer) && json.Unmarshal(answer, &made) == nil && made.Job != nil:
+		w.Header().Set("Location", Prefix+"/groups/"+args[2])
+	case startsJob(rt.forms[0].Do.Answer) && json.Unmarshal(result, &made) == nil && made.Job != nil:
 		status = http.StatusAccepted
 		w.Header().Set("Location", fmt.Sprintf("%s/jobs/%d", Prefix, *made.Job))
 	}
-	writeJSON(w, status, answer)
+	writeJSON(w, status, result)
 	return nil
 }

@@ -10,9 +10,8 @@ import (
 	"testing"
 )
 
-// TestClientThatGoes: a change goes on to its end, as it does for RESP clients, instead of
-// being left half done; what only looks is broken off.
-func TestClientThatGoes(t *testing.T) {
+// TestDisconnectCancelsOnlyReads checks that a change runs to completion after its client disconnects, as with RESP.
+func TestDisconnectCancelsOnlyReads(t *testing.T) {
 	a, err := New(Config{Ops: newFakeOps(), Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)

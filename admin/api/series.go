@@ -13,24 +13,23 @@ import (
 	"codis/router/acl"
 )
 
-// A node keeps figures of the last hour and day in memory: its own and those of all nodes together, 2 times 720 samples of 72
-// bytes, and those of redis-servers, 2 times 180 samples of 64 bytes for each.
+// Sampling intervals. A node keeps an hour and a day of metrics in memory: 2 x 720 samples of 72 bytes for itself and the cluster,
+// and 2 x 180 samples of 64 bytes per Redis server.
 const (
 	sampleEvery = 5 * time.Second
-	// serversEvery is how many samples of nodes there are for one of servers.
+	// serversEvery is the number of node samples per server sample.
 	serversEvery = 4
-	// firstSample is the time after the start until the first sample, when the node has
-	// figures.
+	// firstSample is the delay before the first sample, which gives the node time to collect metrics.
 	firstSample = time.Second
 )
 
-// seriesNames are the names of a sample's numbers, in order. The last two are of the whole cluster.
+// seriesNames lists the metrics of a sample in order. The last two exist only for the cluster.
 var seriesNames = [...]string{"ops_per_second", "p50_us", "p99_us", "clients", "memory_bytes", "errors_per_second", "slots_moving", "promotions"}
 
-// figures are the numbers of a sample; NaN stands for an unknown one.
-type figures [len(seriesNames)]float32
+// metrics holds the values of a sample. NaN means unknown.
+type metrics [len(seriesNames)]float32
 
-func numbersOf(list ...*float64) (n figures) {
+func numbersOf(list ...*float64) (n metrics) {
 	for i := range n {
 		n[i] = float32(math.NaN())
 		if i < len(list) && list[i] != nil {
@@ -40,18 +39,17 @@ func numbersOf(list ...*float64) (n figures) {
 	return n
 }
 
-// sample is the figures at one time, in Unix milliseconds.
+// sample holds the metrics at one time, given in Unix milliseconds.
 type sample struct {
 	at            int64
-	node, cluster figures
+	node, cluster metrics
 }
 
-// sampleOf takes the figures from what the nodes report. If a running node is missing
-// from the sum, the sum counts as unknown: it would look like a drop in load that never
-// happened. It is pure.
+// sampleOf builds a sample from the nodes' reports. If a running node has not reported, the cluster totals are unknown, because a
+// partial sum would look like a drop in load.
 func sampleOf(nodes []admin.Node, at time.Time) sample {
 	s := sample{at: at.UnixMilli(), node: numbersOf(), cluster: numbersOf()}
-	if t := admin.TotalsOf(nodes); !slices.ContainsFunc(nodes, untold) {
+	if t := admin.TotalsOf(nodes); !slices.ContainsFunc(nodes, unreported) {
 		s.cluster = numbersOf(t.OpsPerSecond, t.P50Micros, t.P99Micros, t.Clients, t.MemoryBytes, t.ErrorsPerSecond)
 	}
 	for _, n := range nodes {
@@ -62,13 +60,13 @@ func sampleOf(nodes []admin.Node, at time.Time) sample {
 	return s
 }
 
-// untold says that a node may be serving, but its figures are not known: its report is
-// late, or there is no leader that has it.
-func untold(n admin.Node) bool {
+// unreported reports whether a node may be serving without its metrics being known, because its report is late or there is no
+// leader.
+func unreported(n admin.Node) bool {
 	return n.Figures == (admin.Figures{}) && (n.Up == nil || *n.Up)
 }
 
-// meanOfNodes makes one sample of several. It is pure.
+// meanOfNodes averages several samples into one.
 func meanOfNodes(list []sample) sample {
 	mean := sample{at: list[len(list)-1].at}
 	var node, cluster [][]float32
@@ -80,17 +78,17 @@ func meanOfNodes(list []sample) sample {
 	return mean
 }
 
-// series are the figures of the last hour and day.
+// series holds the metrics of the last hour and day.
 type series struct {
-	nodes   *past[sample]
-	servers *past[serverSample]
+	nodes   *timeline[sample]
+	servers *timeline[serverSample]
 }
 
 func newSeries() series {
-	return series{nodes: newPast(sampleEvery, meanOfNodes), servers: newPast(serversEvery*sampleEvery, meanOfServers)}
+	return series{nodes: newTimeline(sampleEvery, meanOfNodes), servers: newTimeline(serversEvery*sampleEvery, meanOfServers)}
 }
 
-// run takes samples until ctx ends.
+// run takes samples until ctx is done.
 func (s *series) run(ctx context.Context, cfg Config) {
 	tick := time.NewTicker(firstSample)
 	defer tick.Stop()
@@ -119,7 +117,7 @@ func (s *series) run(ctx context.Context, cfg Config) {
 	}
 }
 
-// showSeries answers with one array for each number, in JSON.
+// showSeries responds with one JSON array per metric.
 func (a *API) showSeries(w http.ResponseWriter, r *http.Request) error {
 	want, err := spanOf(r)
 	if err != nil {
@@ -131,15 +129,15 @@ func (a *API) showSeries(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// appendSeries writes samples as JSON.
+// appendSeries encodes samples as JSON.
 func appendSeries(dst []byte, list []sample, step time.Duration) []byte {
 	dst = append(dst, `{"step_ms":`...)
 	dst = strconv.AppendInt(dst, step.Milliseconds(), 10)
 	dst = appendArray(append(dst, `,"at":`...), list, func(dst []byte, s sample) []byte { return strconv.AppendInt(dst, s.at, 10) })
 	for _, part := range []struct {
 		name string
-		of   func(*sample) *figures
-	}{{"node", func(s *sample) *figures { return &s.node }}, {"cluster", func(s *sample) *figures { return &s.cluster }}} {
+		of   func(*sample) *metrics
+	}{{"node", func(s *sample) *metrics { return &s.node }}, {"cluster", func(s *sample) *metrics { return &s.cluster }}} {
 		dst = append(append(append(dst, `,"`...), part.name...), `":{`...)
 		for i, name := range seriesNames {
 			if i > 0 {
@@ -164,7 +162,7 @@ func appendArray[T any](dst []byte, list []T, one func([]byte, T) []byte) []byte
 	return append(dst, ']')
 }
 
-// appendNumber writes null for NaN and infinity, which JSON does not have.
+// appendNumber encodes NaN and infinity, which JSON lacks, as null.
 func appendNumber(dst []byte, n float32) []byte {
 	if v := float64(n); math.IsNaN(v) || math.IsInf(v, 0) {
 		return append(dst, "null"...)

@@ -16,21 +16,21 @@ type seriesView struct {
 	Cluster map[string][]*float64 `json:"cluster"`
 }
 
-// TestPastKeepsAnHourAndADay: the samples of a day are means of those of an hour.
-func TestPastKeepsAnHourAndADay(t *testing.T) {
+// TestTimelineKeepsAnHourAndADay checks both retention periods, and that the day series averages the hour series.
+func TestTimelineKeepsAnHourAndADay(t *testing.T) {
 	s := newSeries()
-	most := int64(time.Hour / sampleEvery)
-	for i := range perDay*most + 2*perDay {
+	capacity := int64(time.Hour / sampleEvery)
+	for i := range perDay*capacity + 2*perDay {
 		one := sample{at: i + 1}
 		one.cluster[0], one.cluster[1] = float32(i%perDay), float32(math.NaN())
 		s.nodes.add(one)
 	}
 	hour, step := s.nodes.of(false)
-	if last := perDay*most + 2*perDay; int64(len(hour)) != most || hour[0].at != last-most+1 || hour[most-1].at != last || step != sampleEvery {
+	if last := perDay*capacity + 2*perDay; int64(len(hour)) != capacity || hour[0].at != last-capacity+1 || hour[capacity-1].at != last || step != sampleEvery {
 		t.Errorf("hour: %d samples from %d each %v", len(hour), hour[0].at, step)
 	}
 	day, step := s.nodes.of(true)
-	if int64(len(day)) != most || day[0].at != 3*perDay || step*time.Duration(most) != 24*time.Hour {
+	if int64(len(day)) != capacity || day[0].at != 3*perDay || step*time.Duration(capacity) != 24*time.Hour {
 		t.Errorf("day: %d samples from %d each %v", len(day), day[0].at, step)
 	}
 	if mean := day[7].cluster; mean[0] != float32(perDay-1)/2 || !math.IsNaN(float64(mean[1])) {
@@ -38,8 +38,8 @@ func TestPastKeepsAnHourAndADay(t *testing.T) {
 	}
 }
 
-// TestServerSeries: counters become rates, a server that has started again or was not heard has none, and another master
-// is noticed.
+// TestServerSeries checks that counters become rates, that restarted and unreachable servers have no rates, and that promotions are
+// counted.
 func TestServerSeries(t *testing.T) {
 	at := func(s int64) time.Time { return time.Unix(s, 0) }
 	first := []ServerFigures{
@@ -68,7 +68,7 @@ func TestServerSeries(t *testing.T) {
 	}
 	for _, tt := range []struct {
 		addr, name string
-		want       float64 // below 0: not known
+		want       float64 // negative means unknown
 	}{
 		{"a:1", "ops_per_second", 9}, {"a:1", "evicted_per_second", 2}, {"a:1", "hit_rate", 0.75}, {"a:1", "cpu", 0.5}, {"a:1", "master", 0},
 		{"b:1", "ops_per_second", 8}, {"b:1", "cpu", -1}, {"b:1", "hit_rate", -1}, {"b:1", "master", 1}, {"b:1", "slots_moving", 3},
@@ -80,7 +80,7 @@ func TestServerSeries(t *testing.T) {
 		}
 	}
 	if n := one.list[2].numbers[0]; !math.IsNaN(float64(n)) {
-		t.Errorf("a server that was not heard since has %v operations a second", n)
+		t.Errorf("a server without a new reading has %v operations per second", n)
 	}
 }
 
@@ -89,7 +89,7 @@ func TestSeriesShowsWhatIsKnown(t *testing.T) {
 	nodes := []admin.Node{
 		{Self: true, Figures: admin.Figures{OpsPerSecond: number(1.5), P99Micros: number(10), Clients: number(2)}},
 		{Figures: admin.Figures{OpsPerSecond: number(2), P99Micros: number(30)}},
-		{Up: new(bool)}, // it is gone
+		{Up: new(bool)}, // a node that is down
 	}
 	var v seriesView
 	text := appendSeries(nil, []sample{sampleOf(nodes, time.UnixMilli(7)), sampleOf(nil, time.UnixMilli(8))}, sampleEvery)
@@ -112,9 +112,9 @@ func TestSeriesShowsWhatIsKnown(t *testing.T) {
 		{"own rate", value(v.Node["ops_per_second"], 0), 1.5},
 		{"sum of rates", value(v.Cluster["ops_per_second"], 0), 3.5},
 		{"worst percentile", value(v.Cluster["p99_us"], 0), 30.0},
-		{"clients of those who tell", value(v.Cluster["clients"], 0), 2.0},
+		{"clients of reporting nodes", value(v.Cluster["clients"], 0), 2.0},
 		{"not known", value(v.Node["memory_bytes"], 0), nil},
-		{"nobody tells", value(v.Cluster["ops_per_second"], 1), nil},
+		{"no reports", value(v.Cluster["ops_per_second"], 1), nil},
 	} {
 		if tt.got != tt.want {
 			t.Errorf("%s: got %v, want %v", tt.name, tt.got, tt.want)
@@ -125,20 +125,20 @@ func TestSeriesShowsWhatIsKnown(t *testing.T) {
 	}
 }
 
-// TestSeriesHasGaps: a sum without a node that is there is not known.
+// TestSeriesHasGaps checks that a total is unknown if a running node has not reported.
 func TestSeriesHasGaps(t *testing.T) {
 	ops, up, down := 100.0, true, false
-	told := func(n admin.Node) admin.Node { n.Figures = admin.Figures{OpsPerSecond: &ops}; return n }
+	reported := func(n admin.Node) admin.Node { n.Figures = admin.Figures{OpsPerSecond: &ops}; return n }
 	for _, tt := range []struct {
 		name  string
 		nodes []admin.Node
 		want  any
 	}{
-		{"all have told", []admin.Node{told(admin.Node{Self: true, Up: &up}), told(admin.Node{Up: &up})}, 200.0},
-		{"a report is late", []admin.Node{told(admin.Node{Self: true, Up: &up}), {Up: &up}}, nil},
-		{"there is no leader", []admin.Node{told(admin.Node{Self: true}), {}}, nil},
-		{"a node is down", []admin.Node{told(admin.Node{Self: true, Up: &up}), {Up: &down}}, 100.0},
-		{"the only node", []admin.Node{told(admin.Node{Self: true})}, 100.0},
+		{"all have reported", []admin.Node{reported(admin.Node{Self: true, Up: &up}), reported(admin.Node{Up: &up})}, 200.0},
+		{"a report is late", []admin.Node{reported(admin.Node{Self: true, Up: &up}), {Up: &up}}, nil},
+		{"there is no leader", []admin.Node{reported(admin.Node{Self: true}), {}}, nil},
+		{"a node is down", []admin.Node{reported(admin.Node{Self: true, Up: &up}), {Up: &down}}, 100.0},
+		{"the only node", []admin.Node{reported(admin.Node{Self: true})}, 100.0},
 	} {
 		var v seriesView
 		if err := json.Unmarshal(appendSeries(nil, []sample{sampleOf(tt.nodes, time.UnixMilli(1))}, sampleEvery), &v); err != nil {

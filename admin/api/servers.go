@@ -9,41 +9,42 @@ import (
 	"time"
 )
 
-// ServerFigures are what a redis-server has said of itself. Those from Evicted on are counted since its start.
+// ServerFigures holds a Redis server's metrics. Evicted, Hits, Misses and CPU are cumulative since the server started.
 type ServerFigures struct {
 	Addr  string
 	Group int
-	// Master says that the table names it as its group's master. Moving is how many slots are on their way from its group.
+	// Master reports whether the server is its group's master in the topology. Moving is the number of slots migrating out of its
+	// group.
 	Master bool
 	Moving int
-	// At is when it was asked; zero if it has not answered.
+	// At is the time of the last successful probe, or zero if there was none.
 	At time.Time
-	// Lag is NaN while it is not known.
+	// Lag is NaN if unknown.
 	Ops, Clients, Memory, MaxMemory, Lag float64
 	Evicted, Hits, Misses                float64
 	CPU                                  time.Duration
 }
 
-// serverNames are the names of a server's numbers, in order.
+// serverNames lists the metrics of a server sample in order.
 var serverNames = [...]string{"ops_per_second", "clients", "memory_bytes", "maxmemory_bytes", "lag_bytes", "evicted_per_second", "hit_rate", "cpu", "master", "slots_moving"}
 
 type serverNumbers [len(serverNames)]float32
 
-// serverSample is the numbers of all servers at one time, by address.
+// serverSample holds the metrics of all servers at one time, sorted by address.
 type serverSample struct {
 	at   int64
-	list []serverSeen
+	list []serverPoint
 }
 
-type serverSeen struct {
+type serverPoint struct {
 	addr    string
 	group   int
 	numbers serverNumbers
 }
 
-func bySeen(a, b serverSeen) int { return cmp.Compare(a.addr, b.addr) }
+func byAddr(a, b serverPoint) int { return cmp.Compare(a.addr, b.addr) }
 
-// serverSampleOf compares what servers have said with what they had said before. It is pure.
+// serverSampleOf builds a sample from two consecutive readings of the servers.
 func serverSampleOf(before, now []ServerFigures, at time.Time) serverSample {
 	s := serverSample{at: at.UnixMilli()}
 	for _, f := range now {
@@ -51,17 +52,17 @@ func serverSampleOf(before, now []ServerFigures, at time.Time) serverSample {
 		if i := slices.IndexFunc(before, func(b ServerFigures) bool { return b.Addr == f.Addr }); i >= 0 {
 			was = before[i]
 		}
-		s.list = append(s.list, serverSeen{addr: f.Addr, group: f.Group, numbers: f.numbers(was)})
+		s.list = append(s.list, serverPoint{addr: f.Addr, group: f.Group, numbers: f.numbers(was)})
 	}
-	slices.SortFunc(s.list, bySeen)
+	slices.SortFunc(s.list, byAddr)
 	return s
 }
 
-// numbers are those of a server since it had said was.
+// numbers returns a server's metrics, with rates computed since the reading was.
 func (f ServerFigures) numbers(was ServerFigures) (n serverNumbers) {
 	unknown := math.NaN()
 	evicted, hits, cpu := unknown, unknown, unknown
-	if span := f.At.Sub(was.At).Seconds(); span > 0 && !was.At.IsZero() && f.CPU >= was.CPU { // else it has started again
+	if span := f.At.Sub(was.At).Seconds(); span > 0 && !was.At.IsZero() && f.CPU >= was.CPU { // a lower CPU time means that the server has restarted
 		evicted, cpu = (f.Evicted-was.Evicted)/span, (f.CPU-was.CPU).Seconds()/span
 		if reads := f.Hits + f.Misses - was.Hits - was.Misses; reads > 0 {
 			hits = (f.Hits - was.Hits) / reads
@@ -72,7 +73,7 @@ func (f ServerFigures) numbers(was ServerFigures) (n serverNumbers) {
 		list[8] = 1
 	}
 	for i, v := range list {
-		if i < 8 && !f.At.After(was.At) { // it was not heard since
+		if i < 8 && !f.At.After(was.At) { // no new reading since the last sample
 			v = unknown
 		}
 		n[i] = float32(v)
@@ -80,7 +81,7 @@ func (f ServerFigures) numbers(was ServerFigures) (n serverNumbers) {
 	return n
 }
 
-// changesOfServers returns how many slots are on the move, and how many groups have got another master. It is pure.
+// changesOfServers returns the number of migrating slots, and the number of groups whose master has changed.
 func changesOfServers(before, now []ServerFigures) (moving, promotions float32) {
 	groups := map[int]bool{}
 	for _, f := range now {
@@ -95,14 +96,14 @@ func changesOfServers(before, now []ServerFigures) (moving, promotions float32) 
 	return moving, promotions
 }
 
-// meanOfServers makes one sample of several. It is pure.
+// meanOfServers averages several samples into one.
 func meanOfServers(list []serverSample) serverSample {
 	last := list[len(list)-1]
 	mean := serverSample{at: last.at, list: slices.Clone(last.list)}
 	for i := range mean.list {
 		var of [][]float32
 		for _, s := range list {
-			if at, found := slices.BinarySearchFunc(s.list, mean.list[i], bySeen); found {
+			if at, found := slices.BinarySearchFunc(s.list, mean.list[i], byAddr); found {
 				of = append(of, s.list[at].numbers[:])
 			}
 		}
@@ -111,7 +112,7 @@ func meanOfServers(list []serverSample) serverSample {
 	return mean
 }
 
-// showServers answers with one array for each number of each server of a group, in JSON.
+// showServers responds with one JSON array per metric for each server of a group.
 func (a *API) showServers(w http.ResponseWriter, r *http.Request) error {
 	group, err := strconv.Atoi(r.URL.Query().Get("group"))
 	if err != nil {
@@ -127,7 +128,7 @@ func (a *API) showServers(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// appendServers writes samples as JSON.
+// appendServers encodes the samples of one group as JSON.
 func appendServers(dst []byte, list []serverSample, group int, step time.Duration) []byte {
 	dst = strconv.AppendInt(append(dst, `{"step_ms":`...), step.Milliseconds(), 10)
 	dst = appendArray(append(dst, `,"at":`...), list, func(dst []byte, s serverSample) []byte { return strconv.AppendInt(dst, s.at, 10) })
@@ -145,14 +146,14 @@ func appendServers(dst []byte, list []serverSample, group int, step time.Duratio
 		if i > 0 {
 			dst = append(dst, ',')
 		}
-		dst = append(strconv.AppendQuote(dst, addr), ":{"...) // an address has no other characters than JSON and Go write alike
+		dst = append(strconv.AppendQuote(dst, addr), ":{"...) // Go and JSON quoting agree for addresses
 		for at, name := range serverNames {
 			if at > 0 {
 				dst = append(dst, ',')
 			}
 			dst = append(append(append(dst, '"'), name...), `":`...)
 			dst = appendArray(dst, list, func(dst []byte, s serverSample) []byte {
-				if i, found := slices.BinarySearchFunc(s.list, serverSeen{addr: addr}, bySeen); found {
+				if i, found := slices.BinarySearchFunc(s.list, serverPoint{addr: addr}, byAddr); found {
 					return appendNumber(dst, s.list[i].numbers[at])
 				}
 				return append(dst, "null"...)

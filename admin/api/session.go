@@ -16,39 +16,35 @@ import (
 	"codis/router/password"
 )
 
-// Bounds of sessions. They live in the memory of one node: other nodes do not know
-// them, and a restart ends them.
+// Limits of sessions. Sessions are local to one node, and do not survive a restart.
 const (
 	maxSessions = 256
-	// maxIdle ends a session that is not used. maxAge ends every session.
+	// A session expires after maxIdle without use, and after maxAge in any case.
 	maxIdle = time.Hour
 	maxAge  = 12 * time.Hour
 )
 
 // session is one login.
 type session struct {
-	// user is one of the cluster's; empty for who has given the node's password.
+	// user is the name of a cluster user, or "" for a login with the node's password.
 	user string
 	// credentials is acl.User.Credentials at the time of the login.
 	credentials string
 	csrf        string
-	// bearer says that the session's token travels in the Authorization header, not in a
-	// cookie.
+	// bearer is set if the token is sent in the Authorization header rather than in a cookie.
 	bearer  bool
 	expires time.Time
-	// over is closed when the session ends. used is when the session was last used; the
-	// mutex of sessions guards it.
+	// over is closed when the session ends. used is the time of the last use, guarded by sessions.mu.
 	over chan struct{}
 	used time.Time
 }
 
-// hasCSRF compares in constant time.
+// hasCSRF reports whether token is the session's CSRF token, in constant time.
 func (s *session) hasCSRF(token string) bool {
 	return subtle.ConstantTimeCompare([]byte(token), []byte(s.csrf)) == 1
 }
 
-// sessions keeps sessions by the hash of their tokens. So neither the keys in memory nor
-// the time of a lookup tell anything about a token.
+// sessions indexes sessions by the hash of their token, so that neither memory contents nor lookup timing reveal a token.
 type sessions struct {
 	now func() time.Time
 
@@ -60,8 +56,7 @@ func newSessions(now func() time.Time) *sessions {
 	return &sessions{now: now, live: map[[sha256.Size]byte]*session{}}
 }
 
-// open makes a session and returns its token. If there are maxSessions already, it ends
-// the one that has not been used for the longest time.
+// open creates a session and returns its token. At maxSessions, it evicts the least recently used session.
 func (l *sessions) open(user *acl.User, bearer bool) (token string, s *session) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -87,8 +82,7 @@ func (l *sessions) endAll() {
 	}
 }
 
-// find returns the session of a token, nil when there is none. The call counts as use of
-// the session.
+// find returns the session of a token, or nil, and resets its idle timer.
 func (l *sessions) find(token string) *session {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -106,7 +100,7 @@ func (l *sessions) find(token string) *session {
 	return s
 }
 
-// keep says whether a session is still valid, and counts as use of it.
+// keep reports whether a session is still valid, and resets its idle timer.
 func (l *sessions) keep(s *session) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -123,7 +117,6 @@ func (l *sessions) keep(s *session) bool {
 	return true
 }
 
-// end ends a session.
 func (l *sessions) end(s *session) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -166,12 +159,12 @@ func (l *sessions) endLocked(key [sha256.Size]byte) {
 // newToken returns 256 random bits as text.
 func newToken() string {
 	var bits [32]byte
-	_, _ = rand.Read(bits[:]) // it never returns an error
+	_, _ = rand.Read(bits[:]) // never fails
 	return base64.RawURLEncoding.EncodeToString(bits[:])
 }
 
-// cookieName returns a name with the port in it: browsers share cookies among all ports
-// of a host, and several nodes may run on one.
+// cookieName returns a cookie name that includes the port. Browsers share cookies across the ports of a host, which may run several
+// nodes.
 func cookieName(r *http.Request) string {
 	_, port, err := net.SplitHostPort(localAddr(r))
 	if err != nil {
@@ -195,7 +188,7 @@ type nodeView struct {
 	Version string `json:"version"`
 }
 
-// showSession tells whether the caller is logged in, and which CSRF token changes need.
+// showSession returns the caller's login status and CSRF token.
 func (a *API) showSession(w http.ResponseWriter, r *http.Request) error {
 	v := sessionView{LoginRequired: *a.password.Load() != "", Node: nodeView{ID: a.cfg.NodeID, Version: a.cfg.Version}}
 	if s := sessionOf(r); s != nil {
@@ -208,14 +201,14 @@ func (a *API) showSession(w http.ResponseWriter, r *http.Request) error {
 	return writeValue(w, http.StatusOK, v)
 }
 
-// adminUser is who gives the node's password. Naming it is as good as naming nobody.
+// adminUser is the user name for the node's password. It is equivalent to an empty name.
 const adminUser = "admin"
 
 type loginBody struct {
-	// User is one of the cluster's; empty for adminUser.
+	// User is the name of a cluster user. Empty means adminUser.
 	User     string `json:"user"`
 	Password string `json:"password"`
-	// Bearer asks for a token instead of a cookie.
+	// Bearer requests a token instead of a cookie.
 	Bearer bool `json:"bearer"`
 }
 
@@ -226,7 +219,7 @@ type loginView struct {
 	Role      string  `json:"role"`
 }
 
-// login opens a session.
+// login authenticates the caller and opens a session.
 func (a *API) login(w http.ResponseWriter, r *http.Request) error {
 	var body loginBody
 	if err := decode(r, &body); err != nil {
@@ -261,8 +254,8 @@ func (a *API) login(w http.ResponseWriter, r *http.Request) error {
 	return writeValue(w, http.StatusOK, v)
 }
 
-// checkPassword returns the user who logs in, or nil for the node's password. It delays the answer to a wrong password,
-// longer each time for the same host. Meanwhile it refuses other attempts of that host.
+// checkPassword returns the authenticated user, or nil for the node's password. It delays the response to a wrong password,
+// increasingly so for repeated failures from one host, and rejects that host's other attempts during the delay.
 func (a *API) checkPassword(w http.ResponseWriter, r *http.Request, given loginBody) (*acl.User, error) {
 	if !a.attempts.begin(r.RemoteAddr) {
 		w.Header().Set("Retry-After", "5")
@@ -283,10 +276,10 @@ func (a *API) checkPassword(w http.ResponseWriter, r *http.Request, given loginB
 	return nil, problemf(http.StatusUnauthorized, codeLogin, "wrong user or password")
 }
 
-// maxAttempts bounds the hosts that try to log in at the same time.
+// maxAttempts is the maximum number of hosts with a login attempt in progress.
 const maxAttempts = 64
 
-// attempts lets each host try one password at a time.
+// attempts limits each host to one login attempt at a time.
 type attempts struct {
 	mu    sync.Mutex
 	hosts map[string]bool
@@ -318,8 +311,7 @@ func (a *API) logout(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// cookie returns a cookie for this node's API only. Scripts can't read it, and browsers
-// don't send it with requests of other sites.
+// cookie returns a session cookie that is scoped to the API, hidden from scripts and omitted from cross-site requests.
 func (a *API) cookie(r *http.Request, token string, maxAge int) *http.Cookie {
 	return &http.Cookie{Name: cookieName(r), Value: token, Path: Prefix, MaxAge: maxAge,
 		HttpOnly: true, SameSite: http.SameSiteStrictMode, Secure: r.TLS != nil}

@@ -16,7 +16,7 @@ import (
 
 const secret = "correct horse"
 
-// mustLogin opens a session with a cookie.
+// mustLogin opens a cookie-based session, and returns the cookie and the CSRF token.
 func mustLogin(t *testing.T, s *httptest.Server) (*http.Cookie, string) {
 	t.Helper()
 	r := send(t, s, request{method: "POST", path: "/session", body: `{"password":"` + secret + `"}`})
@@ -100,8 +100,7 @@ func TestWrongPassword(t *testing.T) {
 	}
 }
 
-// TestGuessingIsSlow: each wrong password costs more, and nothing is gained by asking
-// twice at a time.
+// TestGuessingIsSlow checks that failed logins are increasingly delayed, and that concurrent attempts are rejected.
 func TestGuessingIsSlow(t *testing.T) {
 	s, a := newServer(t, newFakeOps(), secret)
 	for range 2 {
@@ -113,7 +112,7 @@ func TestGuessingIsSlow(t *testing.T) {
 		t.Errorf("the third wrong password cost %v", took)
 	}
 	if !a.attempts.begin("127.0.0.1:1") {
-		t.Fatal("an attempt goes on for ever")
+		t.Fatal("the previous attempt was never released")
 	}
 	r := send(t, s, request{method: "POST", path: "/session", body: `{"password":"` + secret + `"}`})
 	if p := r.problem(t); r.StatusCode != 429 || p.Code != codeTooMany || r.Header.Get("Retry-After") == "" {
@@ -155,17 +154,17 @@ func TestWithoutAPassword(t *testing.T) {
 	}
 }
 
-// TestProxyOnThisMachine: a proxy connects from loopback for everybody, so without a
-// password nothing can be changed through it. With one, people can log in through it.
-func TestProxyOnThisMachine(t *testing.T) {
+// TestLocalProxyNeedsPassword checks that changes through a reverse proxy on loopback are rejected without a password, and accepted
+// after a login.
+func TestLocalProxyNeedsPassword(t *testing.T) {
 	const public = "dashboard.example"
 	proxies := map[string]func(*httputil.ProxyRequest){
-		"keeps the Host":         func(r *httputil.ProxyRequest) { r.Out.Host = "10.0.0.1:8080" },
-		"says for whom it asks":  func(r *httputil.ProxyRequest) { r.SetXForwarded() },
-		"says it in another way": func(r *httputil.ProxyRequest) { r.Out.Header.Set("X-Real-IP", "10.0.0.9") },
-		"says that it is there":  func(r *httputil.ProxyRequest) { r.Out.Header.Set("Via", "1.1 cache") },
-		"says nothing, a page":   func(r *httputil.ProxyRequest) { r.Out.Header.Set("Origin", "https://"+public) },
-		"says nothing, a page that is marked": func(r *httputil.ProxyRequest) {
+		"keeps the Host":       func(r *httputil.ProxyRequest) { r.Out.Host = "10.0.0.1:8080" },
+		"sets X-Forwarded-For": func(r *httputil.ProxyRequest) { r.SetXForwarded() },
+		"sets X-Real-IP":       func(r *httputil.ProxyRequest) { r.Out.Header.Set("X-Real-IP", "10.0.0.9") },
+		"sets Via":             func(r *httputil.ProxyRequest) { r.Out.Header.Set("Via", "1.1 cache") },
+		"passes only Origin":   func(r *httputil.ProxyRequest) { r.Out.Header.Set("Origin", "https://"+public) },
+		"passes Origin and Sec-Fetch-Site": func(r *httputil.ProxyRequest) {
 			r.Out.Header.Set("Origin", "https://"+public)
 			r.Out.Header.Set("Sec-Fetch-Site", "same-origin")
 		},
@@ -178,7 +177,7 @@ func TestProxyOnThisMachine(t *testing.T) {
 				t.Fatal(err)
 			}
 			s := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
-				r.SetURL(to) // with the node's Host, as nginx does
+				r.SetURL(to) // rewrites Host to the node's address, as nginx does
 				rewrite(r)
 			}})
 			defer s.Close()
@@ -194,8 +193,8 @@ func TestProxyOnThisMachine(t *testing.T) {
 	}
 }
 
-// TestOldHTTP: only proxies speak HTTP/1.0, nginx among them, which may add no header.
-func TestOldHTTP(t *testing.T) {
+// TestHTTP10IsTreatedAsProxied checks that HTTP/1.0 does not count as local, because nginx uses it and may add no header.
+func TestHTTP10IsTreatedAsProxied(t *testing.T) {
 	s, _ := newServer(t, newFakeOps(), "")
 	for version, want := range map[string]string{"1.0": "403", "1.1": "200"} {
 		conn, err := net.Dial("tcp", s.Listener.Addr().String())
@@ -204,15 +203,14 @@ func TestOldHTTP(t *testing.T) {
 		}
 		defer conn.Close()
 		fmt.Fprintf(conn, "POST %s/jobs/1/pause HTTP/%s\r\nHost: %s\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n", Prefix, version, s.Listener.Addr())
-		answer, err := io.ReadAll(conn)
-		if fields := strings.Fields(string(answer)); err != nil || len(fields) < 2 || fields[1] != want {
-			t.Errorf("HTTP/%s: got %q, %v, want status %s", version, answer, err, want)
+		result, err := io.ReadAll(conn)
+		if fields := strings.Fields(string(result)); err != nil || len(fields) < 2 || fields[1] != want {
+			t.Errorf("HTTP/%s: got %q, %v, want status %s", version, result, err, want)
 		}
 	}
 }
 
-// TestChangesFromElsewhere: without a password only this machine may change.
-func TestChangesFromElsewhere(t *testing.T) {
+func TestRemoteChangesNeedPassword(t *testing.T) {
 	_, a := newServer(t, newFakeOps(), "")
 	for method, want := range map[string]int{"GET": 200, "POST": 403} {
 		r := httptest.NewRequest(method, Prefix+"/slots", nil)
@@ -229,7 +227,7 @@ func TestChangesFromElsewhere(t *testing.T) {
 	}
 }
 
-func TestSessionsEnd(t *testing.T) {
+func TestSessionsExpire(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	l := newSessions(func() time.Time { return now })
 	idle, _ := l.open(nil, false)
@@ -237,20 +235,20 @@ func TestSessionsEnd(t *testing.T) {
 	for range int(maxAge/maxIdle) - 1 {
 		now = now.Add(maxIdle - time.Minute)
 		if l.find(busy) == nil {
-			t.Fatal("a session that is used is over")
+			t.Fatal("an active session has expired")
 		}
 	}
 	if l.find(idle) != nil {
-		t.Error("an idle session lives")
+		t.Error("the idle session has not expired")
 	}
 	now = s.expires
 	if l.find(busy) != nil || l.keep(s) {
-		t.Error("a session lives for ever")
+		t.Error("the session outlives maxAge")
 	}
 	select {
 	case <-s.over:
 	default:
-		t.Error("its streams go on")
+		t.Error("the expired session was not closed")
 	}
 	var first string
 	for i := range maxSessions + 1 {

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// merge is what a reader does with changes.
+// merge applies a delta, as a client does.
 func merge(was, changes any) any {
 	found, plain := changes.(map[string]any)
 	if !plain {
@@ -37,8 +37,8 @@ func merge(was, changes any) any {
 	return changes
 }
 
-// TestChangesAreEnough: a reader who merges changes has what the node has.
-func TestChangesAreEnough(t *testing.T) {
+// TestDeltasReproduceState checks that a client that applies all deltas ends up with the node's value.
+func TestDeltasReproduceState(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	group := func(i int) string {
 		servers := make([]string, random.IntN(3))
@@ -72,7 +72,7 @@ func TestChangesAreEnough(t *testing.T) {
 	}
 }
 
-// TestIdleClusterSendsNothing: times that go on are no news, until they are off by much.
+// TestIdleClusterSendsNothing checks that volatile fields are sent only when they exceed their tolerance.
 func TestIdleClusterSendsNothing(t *testing.T) {
 	ops := newFakeOps()
 	groups := func(age, keys int) string {
@@ -92,7 +92,7 @@ func TestIdleClusterSendsNothing(t *testing.T) {
 		{groups(900, 5), ""},
 		{groups(1900, 5), ""},
 		{groups(2100, 5), `event: groups-changes` + "\n" + `data: {"99":{"servers":{"0":{"age_ms":2100}}}}`},
-		{groups(2200, 6), `event: groups-changes` + "\n" + `data: {"99":{"servers":{"0":{"age_ms":2200,"keys":6}}}}`}, // which costs little
+		{groups(2200, 6), `event: groups-changes` + "\n" + `data: {"99":{"servers":{"0":{"age_ms":2200,"keys":6}}}}`}, // age_ms is sent along with another change
 		{groups(2300, 6), ""},
 		{`{}`, "event: groups\ndata: {}"},
 		{`{"a":1}`, `event: groups-changes` + "\n" + `data: {"a":1}`},

@@ -37,7 +37,7 @@ type Config struct {
 	// Groups, if set, makes Restore distribute the slots evenly over these groups instead of the
 	// backup's. Each lists its master and then its replicas.
 	Groups [][]string
-	// Auth is for external servers.
+	// Auth holds the credentials for external servers.
 	Auth topology.Credentials
 	// Ask sends a command to a node of the cluster and returns the reply as JSON.
 	Ask func(ctx context.Context, command ...string) ([]byte, error)
@@ -68,7 +68,7 @@ func (c Config) target(addr string) redis.Target {
 
 func tlsOf(e admin.Export) secure.Client { return secure.ToServers(topology.Settings(e.Settings).Text) }
 
-// group is a group of an admin.Export.
+// group is the backup's view of a group in an admin.Export.
 type group struct {
 	ID       int
 	Master   string

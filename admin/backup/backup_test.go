@@ -15,11 +15,11 @@ import (
 	"codis/router/secure/securetest"
 )
 
-// TestRefusals: what can't become a whole backup, or is none, is refused before any server is
-// asked. What goes well is tested with real servers, by TestBackup in admin/node.
-func TestRefusals(t *testing.T) {
+// TestPreconditionsAreCheckedFirst checks that invalid backups and restores fail before any server is contacted. TestBackup in
+// admin/node covers the successful cases.
+func TestPreconditionsAreCheckedFirst(t *testing.T) {
 	t.Parallel()
-	answers := func(jobs, export string) func(context.Context, ...string) ([]byte, error) {
+	replies := func(jobs, export string) func(context.Context, ...string) ([]byte, error) {
 		return func(_ context.Context, command ...string) ([]byte, error) {
 			return []byte(map[string]string{"CODIS.JOBS": jobs, "CODIS.EXPORT": export}[command[0]]), nil
 		}
@@ -32,27 +32,27 @@ func TestRefusals(t *testing.T) {
 		do   func(context.Context, Config) ([]string, error)
 		c    Config
 		is   error
-		says string
+		text string
 	}{
-		"slots move":     {do: Save, c: Config{Dir: t.TempDir(), Ask: answers(`[{"id": 7, "batches": [{"epoch": 1}]}]`, "")}, is: ErrMoving, says: "codis job 7 wait"},
-		"no groups":      {do: Save, c: Config{Dir: t.TempDir(), Ask: answers(`[{"id": 7, "batches": []}]`, `{"groups": []}`)}, says: "no groups"},
-		"disk away":      {do: Save, c: Config{Dir: filepath.Join(used, "mnt", "monday")}, is: os.ErrNotExist, says: "mount its disk"},
-		"directory used": {do: Save, c: Config{Dir: used}, is: ErrNotEmpty, says: used},
-		"broken off":     {do: Restore, c: Config{Dir: used}, is: os.ErrNotExist, says: "no backup"},
+		"migrating":      {do: Save, c: Config{Dir: t.TempDir(), Ask: replies(`[{"id": 7, "batches": [{"epoch": 1}]}]`, "")}, is: ErrMoving, text: "codis job 7 wait"},
+		"no groups":      {do: Save, c: Config{Dir: t.TempDir(), Ask: replies(`[{"id": 7, "batches": []}]`, `{"groups": []}`)}, text: "no groups"},
+		"unmounted":      {do: Save, c: Config{Dir: filepath.Join(used, "mnt", "monday")}, is: os.ErrNotExist, text: "mount its disk"},
+		"directory used": {do: Save, c: Config{Dir: used}, is: ErrNotEmpty, text: used},
+		"incomplete":     {do: Restore, c: Config{Dir: used}, is: os.ErrNotExist, text: "no backup"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			_, err := row.do(t.Context(), row.c)
-			if err == nil || row.is != nil && !errors.Is(err, row.is) || !strings.Contains(err.Error(), row.says) {
-				t.Errorf("got %v, want %v with %q", err, row.is, row.says)
+			if err == nil || row.is != nil && !errors.Is(err, row.is) || !strings.Contains(err.Error(), row.text) {
+				t.Errorf("got %v, want %v with %q", err, row.is, row.text)
 			}
 		})
 	}
 }
 
-// TestBusyServer: a server that rewrites its append-only file begins its copy later than the others. Their data would be of
-// different moments.
-func TestBusyServer(t *testing.T) {
+// TestBusyServerCausesRetry checks that a server whose AOF rewrite delays its snapshot fails the attempt, since the groups'
+// snapshots would be inconsistent.
+func TestBusyServerCausesRetry(t *testing.T) {
 	t.Parallel()
 	server := resptest.StartRedis(t)
 	server.Do(t, "EVAL", "for i = 1, 2000 do redis.call('SET', i, i) end", "0")
@@ -66,10 +66,10 @@ func TestBusyServer(t *testing.T) {
 	if err := beginAll(t.Context(), []*snapshot{s}); !errors.Is(err, errAgain) {
 		t.Errorf("got %v", err)
 	}
-	_, _ = server.Client(t).Do(t.Context(), "SHUTDOWN", "NOSAVE") // ends the rewriting, too, and gives no answer
+	_, _ = server.Client(t).Do(t.Context(), "SHUTDOWN", "NOSAVE") // also stops the rewrite; there is no reply
 }
 
-// TestTLS: servers that are reached with TLS give their data, and get it back, with TLS.
+// TestTLS checks a backup and restore with servers that use TLS.
 func TestTLS(t *testing.T) {
 	t.Parallel()
 	files := securetest.NewAuthority(t).Issue(t, nil)

@@ -31,7 +31,7 @@ func (c Config) claim() (release func(), err error) {
 	if err != nil {
 		return nil, err
 	}
-	// A file system without locks can take a new backup, but cannot show that an old one has died.
+	// Without file locks, a new backup is allowed, but a leftover one cannot be proven dead.
 	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil && (leftover || errors.Is(err, unix.EWOULDBLOCK)) {
 		lock.Close()
 		return nil, fmt.Errorf("%s: %w: another backup is writing to it (lock: %v)", c.Dir, ErrNotEmpty, err)

@@ -29,7 +29,7 @@ type feed struct {
 	listener *net.TCPListener
 	// certificate is nil for a connection without TLS.
 	certificate *secure.Certificate
-	// secret is the server's temporary masterauth. It keeps other clients from reading the data.
+	// secret is the server's temporary masterauth. It prevents other clients from reading the data.
 	secret string
 }
 
@@ -42,7 +42,7 @@ type payload struct {
 
 // newFeed listens on the local address that routes to a server.
 func newFeed(server string) (*feed, error) {
-	route, err := net.Dial("udp", server) // sends nothing
+	route, err := net.Dial("udp", server) // only resolves the route; sends no packet
 	if err != nil {
 		return nil, err
 	}
@@ -136,8 +136,7 @@ type requests struct {
 	buf  []byte
 }
 
-// next returns the arguments of the next request. A server that loads data sends empty lines
-// meanwhile.
+// next returns the arguments of the next request, skipping the empty lines that a server sends while it loads data.
 func (r *requests) next() ([]string, error) {
 	for {
 		n, err := r.scan.Next(r.buf)
@@ -145,13 +144,13 @@ func (r *requests) next() ([]string, error) {
 			return nil, err
 		}
 		if n > 0 {
-			var words []string
+			var args []string
 			for _, arg := range r.scan.Args() {
-				words = append(words, string(arg))
+				args = append(args, string(arg))
 			}
 			r.buf = r.buf[:copy(r.buf, r.buf[n:])]
-			if words != nil {
-				return words, nil
+			if args != nil {
+				return args, nil
 			}
 			continue
 		}

@@ -16,7 +16,7 @@ func (c Config) reportf(format string, args ...any) {
 	}
 }
 
-// step runs work and reports its progress if it takes longer than a moment.
+// step runs work, and reports its progress periodically if it takes more than two seconds.
 func (c Config) step(name string, work func(*meter) error) error {
 	var m meter
 	done, start := make(chan error), time.Now()

@@ -28,7 +28,7 @@ import (
 // loads each file in turn, and the copy engine reads its keys into one temporary RDB file per new group. Those are then
 // restored like any backup, with the same verification and rollback.
 type resharder struct {
-	// old and files are the backup's files and the new ones. was and now map slots to their groups.
+	// old and files are the backup's files and the new files. was and now map each slot to its old and new group.
 	old, files []*dataFile
 	was, now   []int
 	placement  *topology.Placement
@@ -36,7 +36,7 @@ type resharder struct {
 	libraries  map[string]string
 }
 
-// regroup replaces the groups, slots and files of a backup. The new files are empty until run has filled them.
+// regroup replaces the groups, slots and files of a backup. The new files are empty until reshard fills them.
 func (b *contents) regroup(groups [][]string) (*resharder, error) {
 	if len(groups) > topology.SlotCount {
 		return nil, fmt.Errorf("%d groups cannot share %d slots", len(groups), topology.SlotCount)
@@ -65,7 +65,7 @@ func (b *contents) regroup(groups [][]string) (*resharder, error) {
 	return r, setGroups(&b.table, rows)
 }
 
-// setGroups goes through JSON, because the type of an export's groups is private.
+// setGroups sets an export's groups by way of JSON, because their type is unexported.
 func setGroups(e *admin.Export, rows []map[string]any) error {
 	text, err := json.Marshal(rows)
 	return errors.Join(err, json.Unmarshal(text, &e.Groups))
@@ -119,7 +119,7 @@ func (r *restorer) split(ctx context.Context, s *server, f *dataFile, m *meter) 
 	return err
 }
 
-// read distributes what a server has loaded. The server is still a replica, so nothing changes or expires.
+// read distributes the data that a server has loaded. The server is still a replica, so no key changes or expires.
 func (r *resharder) read(ctx context.Context, s *server) error {
 	loaded, err := audit.Take(ctx, s.target)
 	if err != nil {
@@ -208,7 +208,7 @@ func (r *resharder) readFunctions(ctx context.Context, c *pipeline.Conn) error {
 	return err
 }
 
-// start begins the new files, unless that has been done.
+// start creates the writers of the new files on its first call.
 func (r *resharder) start(version int) {
 	for _, f := range r.files[len(r.writers):] {
 		f.format.Version, r.writers = version, append(r.writers, rdb.NewWriter(f.temporary, version))
@@ -229,7 +229,7 @@ func (r *resharder) add(file, db int, v mover.Value) error {
 	return r.writers[file].Key(db, v.Key(), payload, expiry)
 }
 
-// finish adds the functions to every file. The version is used if there was no key.
+// finish adds the functions to every file and closes its writer. version is the RDB version to use if no key was written.
 func (r *resharder) finish(version int) (err error) {
 	r.start(version)
 	for i, w := range r.writers {

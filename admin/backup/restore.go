@@ -41,20 +41,20 @@ func Restore(ctx context.Context, c Config) ([]string, error) {
 		}
 		return nil, r.rollBack(ctx, err)
 	}
-	// The leader would finish an abandoned import, so from here on the result is awaited.
+	// The leader would finish an abandoned import, so ignore cancellation from here on.
 	return r.commit(context.WithoutCancel(ctx))
 }
 
-// restorer is one run of Restore.
+// restorer holds the state of one Restore call.
 type restorer struct {
 	Config
 	backup *contents
-	// resharder is nil if the groups are the backup's.
+	// resharder is nil when restoring onto the backup's own groups.
 	resharder *resharder
 	// document is the argument of CODIS.IMPORT.
 	document string
-	// servers are all servers of cluster.json, and loaded those that receive a file. Replicas
-	// load the file themselves, which saves a full sync from their master.
+	// servers lists all servers in cluster.json, and loaded those that receive a file. Replicas load the file directly, which saves
+	// a full sync from their master.
 	servers, loaded []*server
 }
 
@@ -106,7 +106,7 @@ func (r *restorer) prepare(ctx context.Context) (err error) {
 	return nil
 }
 
-// importDocument returns the table with the servers' credentials added.
+// importDocument returns the exported topology with the servers' credentials added.
 func (r *restorer) importDocument() (string, error) {
 	e := r.backup.table
 	if e.Settings = maps.Clone(e.Settings); e.Settings == nil {
@@ -167,11 +167,11 @@ func (r *restorer) audit(ctx context.Context) error {
 func (r *restorer) commit(ctx context.Context) ([]string, error) {
 	var done admin.Notes
 	if err := r.step("creating the groups (cannot be interrupted)", func(*meter) error {
-		answer, err := r.Ask(ctx, "CODIS.IMPORT", r.document)
+		reply, err := r.Ask(ctx, "CODIS.IMPORT", r.document)
 		if err != nil {
 			return err
 		}
-		return json.Unmarshal(answer, &done)
+		return json.Unmarshal(reply, &done)
 	}); err != nil {
 		if refusal := (*resp.ServerError)(nil); errors.As(err, &refusal) && refusal.Code != string(admin.CodeUnknown) {
 			if _, _, state := r.export(ctx); errors.Is(state, errNoGroups) {

@@ -81,7 +81,7 @@ func TestRestoreAllowsForExpiredKeys(t *testing.T) {
 	}
 }
 
-// The data is deleted only if the cluster is known not to serve it.
+// TestRestoreAfterFailedImport checks that restored data is deleted only if the cluster is known not to serve it.
 func TestRestoreAfterFailedImport(t *testing.T) {
 	t.Parallel()
 	source := resptest.StartRedis(t)

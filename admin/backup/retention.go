@@ -29,7 +29,7 @@ func Create(ctx context.Context, c Config) ([]string, error) {
 	notes, err := Save(ctx, c)
 	if err != nil {
 		if c.Keep > 0 {
-			_ = os.Remove(c.Dir) // only if it is empty
+			_ = os.Remove(c.Dir) // succeeds only if the directory is empty
 		}
 		return nil, err
 	}
@@ -77,7 +77,7 @@ func (c Config) prune(older []Config) (notes []string) {
 	return notes
 }
 
-// clusterID is empty unless the directory has a readable, complete backup.
+// clusterID returns the cluster ID of a complete, readable backup, and otherwise "".
 func (c Config) clusterID() string {
 	var e admin.Export
 	if text, err := os.ReadFile(c.path(tableFile)); err != nil || json.Unmarshal(text, &e) != nil {
@@ -86,7 +86,7 @@ func (c Config) clusterID() string {
 	return e.ClusterID
 }
 
-// remove first marks the backup as incomplete, so that the next run finishes an interrupted removal.
+// remove deletes a backup. It first marks the backup as incomplete, so that the next run finishes an interrupted removal.
 func (c Config) remove() error {
 	entries, err := os.ReadDir(c.Dir)
 	if err != nil {
@@ -103,7 +103,7 @@ func (c Config) remove() error {
 	return c.removeIncomplete()
 }
 
-// removeIncomplete fails if the backup is complete or still being written.
+// removeIncomplete deletes an incomplete backup. It fails if the backup is complete or still being written.
 func (c Config) removeIncomplete() error {
 	release, err := c.claim()
 	if err != nil {

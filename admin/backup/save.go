@@ -14,8 +14,8 @@ import (
 	"codis/migrate/audit"
 )
 
-// tries limits how often Save starts over because the table changed or a server was busy.
-const tries = 5
+// maxAttempts limits how often Save restarts because the topology changed or a server was busy.
+const maxAttempts = 5
 
 // errAgain is returned when another attempt may succeed.
 var errAgain = errors.New("try again")
@@ -48,7 +48,7 @@ func Save(ctx context.Context, c Config) ([]string, error) {
 	return notes, nil
 }
 
-// saver is one run of Save.
+// saver holds the state of one Save call.
 type saver struct {
 	Config
 	// excluded holds the replicas that must not be used, with the reason.
@@ -68,7 +68,7 @@ func (s *saver) close() {
 func (s *saver) run(ctx context.Context) error {
 	if err := s.step("waiting for the servers to finish running saves and start their snapshots", func(*meter) error {
 		err := s.begin(ctx)
-		for try := 1; errors.Is(err, errAgain) && try < tries+len(s.excluded); try++ {
+		for try := 1; errors.Is(err, errAgain) && try < maxAttempts+len(s.excluded); try++ {
 			s.close()
 			err = s.begin(ctx)
 		}
@@ -111,9 +111,8 @@ func (s *saver) writeJSON(name string, v any) error {
 	return s.writeFile(name, bytes.NewReader(append(text, '\n')))
 }
 
-// begin starts a snapshot of every group at the same instant, and reads the table and the users
-// of that instant. An equal table before and after proves that nothing changed: every step of a
-// failover or a migration waits until all nodes have applied it.
+// begin starts a snapshot of every group at the same instant, and reads the topology and users of that instant. Equal topologies
+// before and after prove that nothing changed, because every step of a failover or migration waits until all nodes have applied it.
 func (s *saver) begin(ctx context.Context) error {
 	before, e, err := s.export(ctx)
 	if err != nil {
@@ -154,7 +153,8 @@ func (s *saver) begin(ctx context.Context) error {
 	return err
 }
 
-// managedAccess fails without the admin role and on older nodes. The backup then tries Config.Auth.
+// managedAccess fetches the password of the managed servers. It fails without the admin role and on older nodes, in which case the
+// backup uses Config.Auth.
 func (s *saver) managedAccess(ctx context.Context, e admin.Export) (access admin.BackupAccess, err error) {
 	if len(e.SecretsLeftOut) == 0 {
 		return access, nil
@@ -195,7 +195,7 @@ func (s *saver) checkSources(ctx context.Context) error {
 	return nil
 }
 
-// export returns the cluster's table, raw and parsed. It fails during a migration.
+// export returns the cluster's topology, raw and parsed. It fails during a migration.
 func (c Config) export(ctx context.Context) (text []byte, e admin.Export, err error) {
 	if text, err = c.Ask(ctx, "CODIS.JOBS"); err != nil {
 		return nil, e, err

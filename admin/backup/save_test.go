@@ -42,19 +42,19 @@ func TestSaveSkipsDivergedReplica(t *testing.T) {
 
 	bad.Do(t, "CONFIG", "RESETSTAT")
 	c := newConfig(t, servers{master, bad})
-	ask := c.Ask
+	query := c.Ask
 	c.Ask = func(ctx context.Context, command ...string) ([]byte, error) {
-		if command[0] == "CODIS.GROUPS" { // only the cluster's record shows it now
+		if command[0] == "CODIS.GROUPS" { // now only the cluster's record reveals the divergence
 			return []byte(`[{"servers":[{"addr":"` + bad.Addr + `","state":"diverged"}]}]`), nil
 		}
-		return ask(ctx, command...)
+		return query(ctx, command...)
 	}
 	if notes, err := Save(t.Context(), c); err != nil || !strings.Contains(notes[0], "from "+master.Addr) {
 		t.Errorf("got %q and %v, want a snapshot from the master", notes, err)
 	}
 
 	diverge(t, master, bad, "new")
-	bad.Do(t, "CONFIG", "RESETSTAT") // only the key count shows it now
+	bad.Do(t, "CONFIG", "RESETSTAT") // now only the key count reveals the divergence
 	wantSource(master, master, bad)
 }
 

@@ -39,10 +39,9 @@ type server struct {
 	settings map[string]string
 
 	feed *feed
-	// staging means that the server holds file only so that it can be read.
+	// staging is set while the server holds file temporarily, for resharding.
 	staging bool
-	// filled means that the server may hold restored data. rewritten means that its config file
-	// may name its master.
+	// filled is set if the server may hold restored data. rewritten is set if its config file may name its master.
 	filled, rewritten bool
 	notes             []string
 }
@@ -242,8 +241,8 @@ func (s *server) load(ctx context.Context, path string, m *meter) (err error) {
 	return s.compare(ctx)
 }
 
-// compare runs while the server is still a replica. A replica does not expire keys, so its counts
-// equal the manifest's however old the backup is.
+// compare checks the loaded key counts against the manifest. It must run while the server is still a replica, which expires no
+// keys, so that the counts match however old the backup is.
 func (s *server) compare(ctx context.Context) error {
 	now, err := audit.Take(ctx, s.target)
 	if err != nil {

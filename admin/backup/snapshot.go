@@ -36,7 +36,7 @@ type snapshot struct {
 	// excluded holds the replicas that must not be used, with the reason.
 	excluded map[string]error
 	master   *resp.Client
-	// source is a healthy replica, so that the master need not fork, or else the master.
+	// source is a healthy replica if there is one, which spares the master a fork, and otherwise the master.
 	source *resp.Client
 	// stream is a replication connection to source.
 	stream *stream.Snapshot
@@ -104,7 +104,7 @@ func checkReplica(now audit.Sample, replID string) error {
 	return now.Diverged()
 }
 
-// awaitIdle waits until the source has no child process: it runs only one at a time.
+// awaitIdle waits until the source has no child process, because Redis runs only one at a time.
 func (s *snapshot) awaitIdle(ctx context.Context) error {
 	for {
 		r, err := s.source.Do(ctx, "INFO", "persistence")
@@ -133,8 +133,8 @@ func (s *snapshot) close() {
 	}
 }
 
-// beginAll starts all snapshots while every master has paused writes. The pauses start after the
-// timeout does and are equally long, so they outlast it.
+// beginAll starts all snapshots while every master has paused writes. The timeout and the pauses are equally long, and the pauses
+// start later, so they cannot expire first.
 func beginAll(ctx context.Context, snapshots []*snapshot) error {
 	tooSlow := fmt.Errorf("%w: the servers took more than %v to start their snapshots", errAgain, maxPause)
 	ctx, cancel := context.WithTimeout(ctx, maxPause)
@@ -163,7 +163,7 @@ func beginAll(ctx context.Context, snapshots []*snapshot) error {
 	return err
 }
 
-// begin makes the source fork with everything that the master has now, and records its key counts.
+// begin waits for the source to reach the master's offset, makes it fork, and records its key counts.
 func (s *snapshot) begin(ctx context.Context) error {
 	master, err := audit.Read(ctx, s.master)
 	if err != nil {

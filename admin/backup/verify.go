@@ -47,7 +47,7 @@ type dataFile struct {
 	// Memory is the size of the dataset on the source.
 	Memory int64 `json:"memory_bytes"`
 
-	// unlisted means that there is no manifest, so only Group and Bytes are known.
+	// unlisted is set if there is no manifest, in which case only Group and Bytes are known.
 	unlisted bool
 	format   rdb.File // set by checkFile
 	// temporary holds the data of a file that a resharder has written.
@@ -179,7 +179,7 @@ func (b *contents) withoutManifest() {
 	}
 }
 
-// match checks that the table still has the groups and slots that were backed up.
+// match checks that the topology file still has the groups and slots that were backed up.
 func (b *contents) match(m *manifest) error {
 	for _, g := range b.table.Groups {
 		at := slices.IndexFunc(m.Files, func(f *dataFile) bool { return f.Group == g.ID })

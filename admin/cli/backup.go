@@ -14,8 +14,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// backupCommands are `codis backup` and `codis restore`. Beside a node they talk to the
-// redis-servers themselves.
+// backupCommands returns `codis backup` and `codis restore`, which connect to the Redis servers as well as to a node.
 func backupCommands() []*ucli.Command {
 	flags := append([]ucli.Flag{
 		&ucli.StringFlag{Name: "server-user", Usage: "Authenticate to the Redis servers as `USER`"},
@@ -26,18 +25,18 @@ func backupCommands() []*ucli.Command {
 			Name: name, Category: "operations", Usage: usage, ArgsUsage: "DIR", Description: about, Flags: flags,
 			SkipFlagParsing: true, HideHelpCommand: true,
 			Action: func(c *ucli.Context) error {
-				words, help, err := ParseArgs(c)
+				args, help, err := ParseArgs(c)
 				if help {
 					ucli.HelpPrinter(c.App.Writer, ucli.CommandHelpTemplate, c.Command)
 					return nil
 				}
-				if err == nil && len(words) != 1 {
+				if err == nil && len(args) != 1 {
 					err = usagef("expected DIR")
 				}
 				s := &session{c: c, out: c.App.Writer, json: c.Bool("json"), screen: screenOf(c.App.Writer, os.Getenv)}
 				defer s.close()
 				if err == nil {
-					err = s.backup(words[0], do)
+					err = s.backup(args[0], do)
 				}
 				if err == nil {
 					return nil
@@ -101,7 +100,7 @@ func (s *session) backup(dir string, do func(context.Context, backup.Config) ([]
 			if err != nil {
 				return nil, err
 			}
-			reply, err := s.askContext(ctx, op, append([]string{"CODIS.JSON"}, command...)...)
+			reply, err := s.sendContext(ctx, op, append([]string{"CODIS.JSON"}, command...)...)
 			return reply.Str, err
 		},
 	})

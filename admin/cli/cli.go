@@ -1,7 +1,6 @@
-// Package cli is the command line of the operations. Its commands, their flags and what
-// they print follow from the definitions in package admin. It sends them over RESP to any
-// node, and decides nothing. The main package adds Commands to its app, passes the error of
-// the app to Report, and exits with the code that Report returns.
+// Package cli implements the command line for the admin operations. Its commands, flags and output are derived from the definitions
+// in package admin. It sends each command over RESP to any node, and contains no cluster logic. Package main adds Commands to its
+// app, passes the app's error to Report, and exits with the resulting code.
 package cli
 
 import (
@@ -20,8 +19,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Commands returns the subcommands, in the order of the help. Each call returns
-// new ones.
+// Commands returns newly allocated subcommands, in the order of the help text.
 func Commands() []*ucli.Command {
 	root := &ucli.Command{}
 	for _, v := range verbs() {
@@ -50,7 +48,7 @@ func familyAt(c *ucli.Command, path []string) *ucli.Command {
 	return c
 }
 
-// listSubcommands adds their names to the summary of a family.
+// listSubcommands appends the names of a command's subcommands to its summary, recursively.
 func listSubcommands(c *ucli.Command) {
 	var names []string
 	for _, sub := range c.Subcommands {
@@ -62,7 +60,7 @@ func listSubcommands(c *ucli.Command) {
 	}
 }
 
-// pathOf returns the command-line words of an operation's name.
+// pathOf converts an operation's name into a subcommand path.
 func pathOf(op *admin.Operation) []string { return strings.Split(strings.ToLower(op.Name), ".")[1:] }
 
 // familyHelp describes the commands that only have subcommands.
@@ -71,7 +69,7 @@ var familyHelp = map[string]string{
 	"colocate": "Manage co-location rules", "server": "Maintain managed servers", "server config": "Configure managed servers",
 }
 
-// newFamily returns a command that only holds others.
+// newFamily returns a command that only groups subcommands.
 func newFamily(path []string) *ucli.Command {
 	return &ucli.Command{Name: path[len(path)-1], Usage: familyHelp[strings.Join(path, " ")], HideHelpCommand: true, OnUsageError: OnUsageError, Action: func(c *ucli.Context) error {
 		if c.Args().Present() {
@@ -84,15 +82,14 @@ func newFamily(path []string) *ucli.Command {
 	}}
 }
 
-// verb is a command that talks to a node: an operation, or several that share their first
-// word.
+// verb is a subcommand that contacts a node. It covers one operation, or several with the same name.
 type verb struct {
-	// names are "group" and "add", or "slots".
+	// names is the subcommand path, such as ["group", "add"] or ["slots"].
 	names []string
 	forms []*admin.Operation
 }
 
-// verbs returns all commands that talk to a node, in the order of the operations.
+// verbs returns all subcommands that contact a node, in the order of the operations.
 func verbs() []*verb {
 	var list []*verb
 	operations := admin.Operations()
@@ -112,23 +109,22 @@ func verbs() []*verb {
 	return list
 }
 
-// unlisted says that people have no use for an operation.
+// unlisted reports whether an operation is internal, and so has no subcommand.
 func unlisted(op *admin.Operation) bool {
 	return op.Name == "CODIS.PEER" || op.Name == "CODIS.JSON" || op.Name == "CODIS.BACKUP"
 }
 
-// isOne says whether a verb is an operation of this type of answer.
-func isOne[T any](v *verb) bool { return v.forms[0].Do.Answer == reflect.TypeFor[T]() }
+// hasResult reports whether the verb's result has type T.
+func hasResult[T any](v *verb) bool { return v.forms[0].Do.Answer == reflect.TypeFor[T]() }
 
-// watched says whether --watch can show a verb again and again: it shows something, needs
-// no words, and asks for nothing that takes long.
-func (v *verb) watched() bool {
+// watchable reports whether the verb supports --watch: it must be a fast read without required arguments.
+func (v *verb) watchable() bool {
 	op := v.forms[0]
-	return !op.Do.Change && op.Takes == admin.TakesNodes && !isOne[admin.Export](v) &&
+	return !op.Do.Change && op.Takes == admin.TakesNodes && !hasResult[admin.Export](v) &&
 		!slices.ContainsFunc(op.Args, func(a admin.Arg) bool { return a.Required() })
 }
 
-// command makes the ucli.Command of a verb.
+// command builds the verb's ucli.Command.
 func (v *verb) command() *ucli.Command {
 	op := v.forms[0]
 	usage, description := op.Help, []string{}
@@ -141,7 +137,7 @@ func (v *verb) command() *ucli.Command {
 			}
 		}
 		if form.About != "" {
-			description = append(description, inLines(form.About))
+			description = append(description, toCLISyntax(form.About))
 		}
 		examples = append(examples, form.Examples...)
 	}
@@ -164,14 +160,14 @@ func (v *verb) command() *ucli.Command {
 	return &ucli.Command{
 		Name: v.names[len(v.names)-1], Usage: usage, ArgsUsage: v.usage(), Description: strings.Join(description, "\n\n"),
 		Flags: append(v.flags(), commonFlags(timeout)...),
-		// ParseArgs reads the flags: the library's own parser allows none among the words, and
-		// would take the key "help" for a command.
+		// ParseArgs parses the flags instead. The library's parser allows no flags after positional arguments, and would mistake a
+		// key named "help" for a command.
 		SkipFlagParsing: true, HideHelpCommand: true,
 		Action: v.action,
 	}
 }
 
-// usage returns the grammar of all forms.
+// usage returns the syntax of all forms of the verb.
 func (v *verb) usage() string {
 	var forms []string
 	for _, op := range v.forms {
@@ -180,18 +176,18 @@ func (v *verb) usage() string {
 	return strings.Join(slices.DeleteFunc(forms, func(form string) bool { return form == "" }), " | ")
 }
 
-// grammar returns the words of a form, without its options.
+// grammar returns the syntax of one form, without its options.
 func (v *verb) grammar(op *admin.Operation) string {
-	words := []string{strings.Join(pathOf(op), " ")}
+	parts := []string{strings.Join(pathOf(op), " ")}
 	for _, a := range op.Args {
 		switch {
 		case a.Keyword != "":
 		case a.Type == reflect.TypeFor[admin.Document]():
-			words = append(words, "FILE|-")
+			parts = append(parts, "FILE|-")
 		case fallback(op, a) != "" || a.Type == reflect.TypeFor[admin.Seconds]():
-			words = append(words, "["+strings.ToUpper(a.Grammar)+"]")
+			parts = append(parts, "["+strings.ToUpper(a.Grammar)+"]")
 		default:
-			words = append(words, strings.ToUpper(a.Grammar))
+			parts = append(parts, strings.ToUpper(a.Grammar))
 		}
 	}
 	if op.Sub != "" {
@@ -199,16 +195,16 @@ func (v *verb) grammar(op *admin.Operation) string {
 		if op.Flag {
 			sub = "--" + sub
 		}
-		words = slices.Insert(words, max(1, op.SubAt), sub)
+		parts = slices.Insert(parts, max(1, op.SubAt), sub)
 	}
-	return strings.Join(words, " ")
+	return strings.Join(parts, " ")
 }
 
-// fallback returns what the HTTP API takes for an argument that is left out; the command
-// line does so for those that an operation needs.
+// fallback returns the HTTP API's default for a required argument, which the command line also uses. It returns "" if there is
+// none.
 func fallback(op *admin.Operation, a admin.Arg) string {
 	_, query, _ := strings.Cut(op.HTTP, "?")
-	values, _ := url.ParseQuery(query) // without defaults it is empty
+	values, _ := url.ParseQuery(query) // empty if the route has no defaults
 	if !a.Required() {
 		return ""
 	}
@@ -241,21 +237,21 @@ func (v *verb) flags() (list []ucli.Flag) {
 				add(&ucli.GenericFlag{Name: name, Usage: a.Doc, Value: new(repeated)})
 			case reflect.TypeFor[bool]():
 				if a.Tag.Get("flag") != "" {
-					add(&ucli.BoolFlag{Name: strings.ToLower(a.Keyword), Aliases: []string{name}, Usage: inLines(a.Doc)})
+					add(&ucli.BoolFlag{Name: strings.ToLower(a.Keyword), Aliases: []string{name}, Usage: toCLISyntax(a.Doc)})
 				} else if a.Keyword != "" {
-					add(&ucli.BoolFlag{Name: name, Usage: inLines(a.Doc)})
+					add(&ucli.BoolFlag{Name: name, Usage: toCLISyntax(a.Doc)})
 				}
 			default:
 				if a.Keyword != "" {
-					add(&ucli.StringFlag{Name: name, Usage: inLines(a.Doc)})
+					add(&ucli.StringFlag{Name: name, Usage: toCLISyntax(a.Doc)})
 				}
 			}
 		}
 	}
-	if isOne[admin.Planned](v) {
+	if hasResult[admin.Planned](v) {
 		add(&ucli.BoolFlag{Name: "no-wait", Usage: "Return once the work has started, instead of showing its progress"})
 	}
-	if v.watched() {
+	if v.watchable() {
 		list = append(list,
 			&ucli.BoolFlag{Name: "watch", Usage: "Refresh continuously; without a terminal, print only when the output changes"},
 			&ucli.DurationFlag{Name: "interval", Value: time.Second, Usage: "Refresh interval for --watch"})
@@ -275,9 +271,9 @@ func flagOf(a admin.Arg) string {
 	return strings.ToLower(a.Keyword)
 }
 
-// action reads the words, runs the verb, and turns its error into an *Error for Report.
+// action parses the arguments, runs the verb, and converts a failure into an *Error for Report.
 func (v *verb) action(c *ucli.Context) error {
-	words, help, err := ParseArgs(c)
+	args, help, err := ParseArgs(c)
 	if help {
 		ucli.HelpPrinter(c.App.Writer, ucli.CommandHelpTemplate, c.Command)
 		return nil
@@ -285,7 +281,7 @@ func (v *verb) action(c *ucli.Context) error {
 	s := &session{c: c, out: c.App.Writer, json: c.Bool("json"), screen: screenOf(c.App.Writer, os.Getenv)}
 	defer s.close()
 	if err == nil {
-		err = v.run(s, words)
+		err = v.run(s, args)
 	}
 	if err == nil {
 		return nil
@@ -293,38 +289,38 @@ func (v *verb) action(c *ucli.Context) error {
 	return explain(c, err)
 }
 
-func (v *verb) run(s *session, words []string) error {
-	op, args, err := v.args(s, words)
+func (v *verb) run(s *session, args []string) error {
+	op, command, err := v.buildCommand(s, args)
 	if err != nil {
 		return err
 	}
-	watch := v.watched() && s.c.Bool("watch")
+	watch := v.watchable() && s.c.Bool("watch")
 	switch {
-	case watch && isOne[admin.List[admin.Job]](v):
+	case watch && hasResult[admin.List[admin.Job]](v):
 		return s.watch(op)
 	case op.Name == "CODIS.IMPORT" && s.c.Bool("cut-over") && !s.c.Bool("dry-run") && !s.c.Bool("no-wait"):
-		return s.cutOver(op, args)
+		return s.cutOver(op, command)
 	case op.Name == "CODIS.IMPORT":
-		return s.showImport(op, args)
+		return s.showImport(op, command)
 	case op.Do.Answer == reflect.TypeFor[admin.Planned]() && !s.c.Bool("dry-run") && !s.c.Bool("no-wait"):
-		return s.submitAndFollow(op, args)
+		return s.submitAndFollow(op, command)
 	case op.Name == "CODIS.GROUP" && slices.Contains([]string{"PROMOTE", "REPLACE", "RESYNC", "ATTACH"}, op.Sub) && s.c.Bool("force") && !s.c.Bool("dry-run") && !s.json:
-		s.showLoss(op, args)
+		s.showLoss(op, command)
 	case op.Sub == "WAIT":
-		return s.waitFor(op, args, len(words) > 2)
+		return s.waitFor(op, command, len(args) > 2)
 	case watch:
 		s.compact = true
-		return s.repeat(func() error { return s.show(op, args) })
+		return s.repeat(func() error { return s.show(op, command) })
 	}
-	return s.show(op, args)
+	return s.show(op, command)
 }
 
-// args returns the operation that is asked for, and its command.
-func (v *verb) args(s *session, words []string) (*admin.Operation, []string, error) {
-	if v.forms[0].Do.Request == reflect.TypeFor[admin.RuleAdd]() && s.c.IsSet("prefix") && len(words) > 1 {
-		words = slices.Insert(words, 1, "PREFIX") // --prefix a b, as in RESP
+// buildCommand returns the operation that the command line selects, and the RESP command to send.
+func (v *verb) buildCommand(s *session, args []string) (*admin.Operation, []string, error) {
+	if v.forms[0].Do.Request == reflect.TypeFor[admin.RuleAdd]() && s.c.IsSet("prefix") && len(args) > 1 {
+		args = slices.Insert(args, 1, "PREFIX") // --prefix a b, as in RESP
 	}
-	command := append([]string{v.forms[0].Name}, words...)
+	command := append([]string{v.forms[0].Name}, args...)
 	for _, op := range v.forms {
 		if sub := strings.ToLower(op.Sub); len(v.names) > 1 {
 			command = slices.Insert(command, 1, op.Sub)
@@ -344,7 +340,7 @@ func (v *verb) args(s *session, words []string) (*admin.Operation, []string, err
 			command, rest = append(command, value), append(rest, value)
 		}
 	}
-	if _, err := op.Read(rest); errors.Is(err, &topology.Error{Code: "ERR"}) { // a wrong number of words
+	if _, err := op.Read(rest); errors.Is(err, &topology.Error{Code: "ERR"}) { // wrong number of arguments
 		return nil, nil, usagef("expected %s", cmp.Or(v.usage(), "no arguments"))
 	}
 	if command, err = s.fill(op, command); err != nil {
@@ -366,7 +362,7 @@ func (v *verb) args(s *session, words []string) (*admin.Operation, []string, err
 	return op, command, nil
 }
 
-// option appends an option whose flag was given.
+// option appends an option to command if its flag is set.
 func (s *session) option(a admin.Arg, command []string) ([]string, error) {
 	name := flagOf(a)
 	switch {
@@ -408,7 +404,7 @@ func (s *session) option(a admin.Arg, command []string) ([]string, error) {
 	return command, nil
 }
 
-// fill reads what the words of a command name: a file, or a secret in the standard input.
+// fill replaces arguments that refer to a file or to standard input with their contents.
 func (s *session) fill(op *admin.Operation, command []string) (_ []string, err error) {
 	last := len(command) - 1
 	for _, a := range op.Args {

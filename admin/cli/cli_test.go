@@ -19,34 +19,32 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the recorded output")
 
-// result is what a command line left behind.
+// result holds a command's output and exit code.
 type result struct {
 	out, err string
 	code     int
 }
 
 // run runs one command line in this process, as the main package does.
-func run(tb testing.TB, stdin string, words ...string) result {
+func run(tb testing.TB, stdin string, args ...string) result {
 	tb.Helper()
 	var out, errs bytes.Buffer
 	app := &ucli.App{
 		Name: "codis", Reader: strings.NewReader(stdin), Writer: &out, ErrWriter: &errs, Commands: Commands(),
 		ExitErrHandler: func(*ucli.Context, error) {}, OnUsageError: OnUsageError,
 	}
-	code := Report(&errs, app.RunContext(tb.Context(), append([]string{"codis"}, words...)))
+	code := Report(&errs, app.RunContext(tb.Context(), append([]string{"codis"}, args...)))
 	return result{out: out.String(), err: errs.String(), code: code}
 }
 
-// present is the time of an overview; other times are those of the fake node's clock,
-// which began in 2023.
+// present matches the current time in an overview. past matches ages based on the fake node's clock, which starts in 2023.
 var (
 	present = regexp.MustCompile(`"at": 1(7[1-9]|[89]\d)\d{10}`)
 	past    = regexp.MustCompile(`\d{4}d ago`)
 )
 
-// TestScripts runs the scripts of testdata and compares what is printed with
-// what was recorded. "$ codis ..." is a command line, "|" before it sets its
-// standard input, "#" starts a comment; "! " marks the standard error.
+// TestScripts runs the scripts in testdata and compares the output with the recorded one. "$ codis ..." is a command line, a
+// preceding "|" line is its standard input, "#" starts a comment, and "! " marks standard error.
 func TestScripts(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
@@ -89,11 +87,11 @@ func runScript(t *testing.T, script string) string {
 			stdin = line[2:] + "\n"
 		case strings.HasPrefix(line, "$ codis"):
 			fmt.Fprintf(&out, "%s\n", line)
-			words := strings.Fields(strings.TrimPrefix(line, "$ codis"))
-			for i := range words {
-				words[i] = strings.ReplaceAll(words[i], `""`, "")
+			args := strings.Fields(strings.TrimPrefix(line, "$ codis"))
+			for i := range args {
+				args[i] = strings.ReplaceAll(args[i], `""`, "")
 			}
-			r := run(t, stdin, words...)
+			r := run(t, stdin, args...)
 			stdin = ""
 			for text := range strings.Lines(r.out) {
 				fmt.Fprintf(&out, "  %s\n", strings.TrimRight(text, " \n"))
@@ -109,8 +107,7 @@ func runScript(t *testing.T, script string) string {
 	return out.String()
 }
 
-// TestJSONIsJSON runs everything that can be printed as JSON.
-func TestJSONIsJSON(t *testing.T) {
+func TestJSONOutputIsValid(t *testing.T) {
 	t.Setenv("CODIS_ADDR", startNode(t, ""))
 	for _, line := range []string{
 		"info", "slots", "slot a b", "nodes", "groups", "group add 1 h:7000 h:7001", "assign auto", "assign 0 1 1", "groups", "info",
@@ -135,7 +132,7 @@ func TestAddrList(t *testing.T) {
 	dead := ln.Addr().String()
 	live := startNode(t, "")
 	server := resptest.StartRedis(t).Addr
-	ln.Close() // not before, or one of them could get its port
+	ln.Close() // close it only now, so that neither server can reuse its port
 	tests := []struct {
 		name, addr string
 		code       int
@@ -162,13 +159,13 @@ func TestPassword(t *testing.T) {
 	addr := startNode(t, "HUNTER1")
 	tests := []struct {
 		name, env string
-		words     []string
+		args      []string
 		code      int
 		want      string
 	}{
 		{"none", "", nil, 1, "CODIS_PASSWORD"},
 		{"flag", "", []string{"--password", "HUNTER1"}, 0, ""},
-		{"flag before the words", "HUNTER9", []string{"--password=HUNTER1"}, 0, ""},
+		{"flag overrides the environment", "HUNTER9", []string{"--password=HUNTER1"}, 0, ""},
 		{"environment", "HUNTER1", nil, 0, ""},
 		{"hint for a wrong one", "HUNTER9", nil, 1, "--user admin"},
 		{"wrong", "HUNTER9", nil, 1, "wrong user or password"},
@@ -176,27 +173,27 @@ func TestPassword(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Setenv("CODIS_PASSWORD", tt.env)
-			for _, words := range [][]string{{"nodes"}, {"config", "set", "timeout", "1m"}} {
-				r := run(t, "", append(append(words, "--addr", addr), tt.words...)...)
+			for _, args := range [][]string{{"nodes"}, {"config", "set", "timeout", "1m"}} {
+				r := run(t, "", append(append(args, "--addr", addr), tt.args...)...)
 				if r.code != tt.code || !strings.Contains(r.err, tt.want) {
-					t.Errorf("%v: got %d %q, want %d %q", words, r.code, r.err, tt.code, tt.want)
+					t.Errorf("%v: got %d %q, want %d %q", args, r.code, r.err, tt.code, tt.want)
 				}
 				if strings.Contains(r.out+r.err, "HUNTER") {
-					t.Errorf("the password is told: %q %q", r.out, r.err)
+					t.Errorf("the output leaks the password: %q %q", r.out, r.err)
 				}
 			}
 		})
 	}
 }
 
-// TestLostAnswer: nobody may believe that a change was not made.
-func TestLostAnswer(t *testing.T) {
+// TestLostReplyWarnsOnlyForChanges checks that a change whose reply is lost is reported as possibly applied.
+func TestLostReplyWarnsOnlyForChanges(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	done := make(chan struct{})
-	go func() { // ends with the listener; the test waits for it
+	go func() { // exits when the listener is closed
 		defer close(done)
 		for {
 			conn, err := ln.Accept()
@@ -222,8 +219,8 @@ func TestLostAnswer(t *testing.T) {
 	}
 }
 
-// TestStrangeReplies: a node of another version, or another program, answers.
-func TestStrangeReplies(t *testing.T) {
+// TestUnexpectedReplies checks that replies from another version or another program produce output or an error.
+func TestUnexpectedReplies(t *testing.T) {
 	for _, reply := range []string{"+OK\r\n", ":1\r\n", "*1\r\n:1\r\n", "*1\r\n*1\r\n:1\r\n", "*-1\r\n", "$2\r\n{x\r\n", "*1\r\n*2\r\n+servers\r\n+x\r\n"} {
 		addr := startScripted(t, reply)
 		for _, line := range []string{"info", "slots", "slot a", "nodes", "groups", "history", "config get", "export", "assign auto"} {
@@ -235,7 +232,7 @@ func TestStrangeReplies(t *testing.T) {
 	}
 }
 
-// startScripted answers every request with the same bytes.
+// startScripted starts a server that sends the same reply to every request.
 func startScripted(tb testing.TB, reply string) (addr string) {
 	tb.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -243,7 +240,7 @@ func startScripted(tb testing.TB, reply string) (addr string) {
 		tb.Fatal(err)
 	}
 	done := make(chan struct{})
-	go func() { // ends with the listener; the cleanup waits for it
+	go func() { // exits when the listener is closed
 		defer close(done)
 		for {
 			conn, err := ln.Accept()

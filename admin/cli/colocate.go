@@ -59,12 +59,12 @@ func (s *session) printSuggestions(list []admin.Suggestion) error {
 	var rows [][]string
 	for i, one := range list {
 		if i == 0 || one.Reason != list[i-1].Reason {
-			rows = append(rows, []string{inLines(one.Reason)})
+			rows = append(rows, []string{toCLISyntax(one.Reason)})
 		}
 		if one.Arguments != nil {
 			rows = append(rows, []string{verbatim + CommandLine(*one.Arguments)})
 		} else if one.Command != "" { // from an older node
-			rows = append(rows, []string{verbatim + inLines(string(one.Command))})
+			rows = append(rows, []string{verbatim + toCLISyntax(string(one.Command))})
 		}
 	}
 	return s.printRows(rows, false)

@@ -11,7 +11,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// The scripts ask the program itself what may come next, so they never get out of date.
+// The completion scripts call the program for candidates, so they never become outdated.
 var (
 	//go:embed completion/codis.bash
 	bashScript string
@@ -23,7 +23,7 @@ var (
 
 var shells = []string{"bash", "zsh", "fish"}
 
-// completionCommand prints the script that makes a shell complete codis's words.
+// completionCommand returns the command that prints a shell completion script.
 func completionCommand() *ucli.Command {
 	return &ucli.Command{
 		Name: "completion", Usage: "Print a shell completion script", ArgsUsage: "bash | zsh | fish",
@@ -43,15 +43,14 @@ func completionCommand() *ucli.Command {
 	}
 }
 
-// completeCommand is what the scripts run. It takes the words of a command line, of which
-// the last may be unfinished, and prints what that word may become. Each line has a word,
-// a tab and a description. It asks no node.
+// completeCommand returns the hidden command that the scripts call. Given a partial command line, it prints the completions of the
+// last argument, one per line, each followed by a tab and a description. It does not contact a node.
 func completeCommand() *ucli.Command {
 	return &ucli.Command{
 		Name: "__complete", Hidden: true, SkipFlagParsing: true, HideHelpCommand: true,
 		Action: func(c *ucli.Context) error {
 			for _, w := range complete(c.App.Commands, c.Args().Slice()) {
-				if _, err := fmt.Fprintf(c.App.Writer, "%s\t%s\n", w.word, w.about); err != nil {
+				if _, err := fmt.Fprintf(c.App.Writer, "%s\t%s\n", w.text, w.about); err != nil {
 					return err
 				}
 			}
@@ -60,61 +59,61 @@ func completeCommand() *ucli.Command {
 	}
 }
 
-// candidate is a word that may come next.
-type candidate struct{ word, about string }
+// candidate is a possible completion and its description.
+type candidate struct{ text, about string }
 
-// complete returns the words that the last of words may become.
-func complete(commands []*ucli.Command, words []string) []candidate {
-	if len(words) == 0 {
+// complete returns the completions of the last argument.
+func complete(commands []*ucli.Command, args []string) []candidate {
+	if len(args) == 0 {
 		return nil
 	}
-	before, last := words[:len(words)-1], words[len(words)-1]
-	at := place{commands: commands}
+	before, last := args[:len(args)-1], args[len(args)-1]
+	at := position{commands: commands}
 	for i := 0; i < len(before); i++ {
 		i += at.take(before[i])
 		if i >= len(before) {
-			return nil // the last word is the value of a flag
+			return nil // the last argument is a flag's value
 		}
 	}
-	return slices.DeleteFunc(at.next(last), func(c candidate) bool { return !strings.HasPrefix(c.word, last) })
+	return slices.DeleteFunc(at.next(last), func(c candidate) bool { return !strings.HasPrefix(c.text, last) })
 }
 
-// place is the position that a command line has reached.
-type place struct {
-	// commands are those that may come next. command is the one that was named last.
+// position is the parser state after part of a command line.
+type position struct {
+	// commands holds the subcommands that may follow. command is the most recent subcommand.
 	commands []*ucli.Command
 	command  *ucli.Command
 	name     []string
-	// words counts the words after the command's name.
-	words int
+	// args counts the positional arguments after the command name.
+	args int
 }
 
-// take moves past a word. It returns how many of the following words belong to it.
-func (p *place) take(word string) int {
-	if isFlag(word) {
-		if f := p.flag(word); f != nil && !strings.Contains(word, "=") {
+// take consumes an argument, and returns the number of following arguments that are its values.
+func (p *position) take(arg string) int {
+	if isFlag(arg) {
+		if f := p.flag(arg); f != nil && !strings.Contains(arg, "=") {
 			if _, isBool := f.(*ucli.BoolFlag); !isBool {
 				return 1
 			}
 		}
 		return 0
 	}
-	at := slices.IndexFunc(p.commands, func(c *ucli.Command) bool { return c.HasName(word) })
+	at := slices.IndexFunc(p.commands, func(c *ucli.Command) bool { return c.HasName(arg) })
 	if at < 0 {
-		p.words++
+		p.args++
 		p.commands = nil
 		return 0
 	}
-	p.command, p.name = p.commands[at], append(p.name, word)
+	p.command, p.name = p.commands[at], append(p.name, arg)
 	p.commands = p.command.Subcommands
 	return 0
 }
 
-func (p *place) flag(word string) ucli.Flag {
+func (p *position) flag(arg string) ucli.Flag {
 	if p.command == nil {
 		return nil
 	}
-	name, _, _ := strings.Cut(strings.TrimLeft(word, "-"), "=")
+	name, _, _ := strings.Cut(strings.TrimLeft(arg, "-"), "=")
 	at := slices.IndexFunc(p.command.Flags, func(f ucli.Flag) bool { return slices.Contains(f.Names(), name) })
 	if at < 0 {
 		return nil
@@ -122,10 +121,9 @@ func (p *place) flag(word string) ucli.Flag {
 	return p.command.Flags[at]
 }
 
-// next lists what may come at this position: flags if the word begins like one, else
-// commands and words.
-func (p *place) next(word string) (list []candidate) {
-	if strings.HasPrefix(word, "-") {
+// next lists the candidates at this position: flags if arg starts with a hyphen, and otherwise subcommands and values.
+func (p *position) next(arg string) (list []candidate) {
+	if strings.HasPrefix(arg, "-") {
 		if p.command == nil {
 			return []candidate{{"--help", "Show help"}}
 		}
@@ -150,14 +148,14 @@ func (p *place) next(word string) (list []candidate) {
 	if p.name == nil {
 		return list
 	}
-	return append(list, choicesOf(p.name, p.words)...)
+	return append(list, choicesOf(p.name, p.args)...)
 }
 
-// choicesOf returns the words that the grammar of a verb lists for a position.
-func choicesOf(names []string, place int) (list []candidate) {
-	if names[0] == "completion" && place == 0 {
+// choicesOf returns the fixed values that a verb accepts at an argument position.
+func choicesOf(names []string, index int) (list []candidate) {
+	if names[0] == "completion" && index == 0 {
 		for _, shell := range shells {
-			list = append(list, candidate{word: shell})
+			list = append(list, candidate{text: shell})
 		}
 	}
 	for _, v := range verbs() {
@@ -165,11 +163,11 @@ func choicesOf(names []string, place int) (list []candidate) {
 			continue
 		}
 		for _, op := range v.forms {
-			if op.Sub != "" && !op.Flag && len(names) == 1 && place == max(1, op.SubAt)-1 {
+			if op.Sub != "" && !op.Flag && len(names) == 1 && index == max(1, op.SubAt)-1 {
 				list = append(list, candidate{strings.ToLower(op.Sub), op.Help})
 			}
 		}
-		if names[0] == "config" && place == 0 {
+		if names[0] == "config" && index == 0 {
 			for _, d := range topology.Definitions() {
 				list = append(list, candidate{d.Name, d.Help})
 			}

@@ -13,7 +13,7 @@ func TestComplete(t *testing.T) {
 		"group --help at":             {"attach"},
 		"groups --":                   {"--watch", "--interval", "--addr", "--user", "--password", "--tls", "--cacert", "--cert", "--key", "--sni", "--timeout", "--json", "--help"},
 		"groups --j":                  {"--json"},
-		"nodes --addr ":               nil, // a value
+		"nodes --addr ":               nil, // a flag's value
 		"nodes --addr=h:1 --wa":       {"--watch"},
 		"job 42 re":                   {"resume"},
 		"job ":                        nil,
@@ -27,7 +27,7 @@ func TestComplete(t *testing.T) {
 	} {
 		var got []string
 		for _, c := range complete(Commands(), strings.Split(line, " ")) {
-			got = append(got, c.word)
+			got = append(got, c.text)
 		}
 		if !slices.Equal(got, want) {
 			t.Errorf("%q: got %q, want %q", line, got, want)
@@ -39,10 +39,10 @@ func FuzzComplete(f *testing.F) {
 	f.Add("group att")
 	f.Add("nodes --addr")
 	f.Fuzz(func(t *testing.T, line string) {
-		words := strings.Split(line, " ")
-		for _, c := range complete(Commands(), words) {
-			if !strings.HasPrefix(c.word, words[len(words)-1]) {
-				t.Errorf("%q: %q is not what was begun", line, c.word)
+		args := strings.Split(line, " ")
+		for _, c := range complete(Commands(), args) {
+			if !strings.HasPrefix(c.text, args[len(args)-1]) {
+				t.Errorf("%q: %q does not match the prefix", line, c.text)
 			}
 		}
 	})

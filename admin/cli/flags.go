@@ -12,13 +12,13 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Defaults of the common flags. An answer may take a minute, since CODIS.GROUP ATTACH
-// waits that long for a replica's first synchronization.
+// Defaults of the common flags. The timeout exceeds a minute because CODIS.GROUP ATTACH waits that long for a replica's initial
+// sync.
 const (
 	defaultAddr    = "127.0.0.1:19000"
 	defaultTimeout = 90 * time.Second
 	dialTimeout    = 3 * time.Second
-	// scanTimeout is how long an answer may take when the nodes read all keys for it.
+	// scanTimeout is the default timeout of operations that scan all keys.
 	scanTimeout = 11 * time.Minute
 )
 
@@ -41,17 +41,17 @@ func commonFlags(timeout time.Duration) []ucli.Flag {
 	}
 }
 
-// ParseArgs separates flags from words, which may come in any order. Everything after
-// "--" is a word. "-" and negative numbers are words, too.
-func ParseArgs(c *ucli.Context) (words []string, help bool, err error) {
+// ParseArgs sets the flags and returns the positional arguments, which may be interleaved with them. "-", negative numbers and
+// everything after "--" are positional.
+func ParseArgs(c *ucli.Context) (positional []string, help bool, err error) {
 	args := c.Args().Slice()
 	for i := 0; i < len(args); i++ {
 		arg := args[i]
 		if arg == "--" {
-			return append(words, args[i+1:]...), false, nil
+			return append(positional, args[i+1:]...), false, nil
 		}
 		if !isFlag(arg) {
-			words = append(words, arg)
+			positional = append(positional, arg)
 			continue
 		}
 		name, value, hasValue := strings.Cut(strings.TrimLeft(arg, "-"), "=")
@@ -71,18 +71,17 @@ func ParseArgs(c *ucli.Context) (words []string, help bool, err error) {
 				return nil, false, usagef("flag --%s needs a value", name)
 			}
 		}
-		// The library's error repeats the value. That shows no secret: flags for secrets take
-		// any text, so Set never refuses it.
+		// The library's error includes the value. That cannot leak a secret, because secret flags accept any string.
 		for _, alias := range c.Command.Flags[at].Names() {
 			if err := c.Set(alias, value); err != nil {
 				return nil, false, usagef("flag --%s: %v", name, err)
 			}
 		}
 	}
-	return words, false, nil
+	return positional, false, nil
 }
 
-// isFlag says whether an argument is a flag and not a word.
+// isFlag reports whether an argument is a flag.
 func isFlag(arg string) bool {
 	return len(arg) > 1 && arg[0] == '-' && (arg[1] < '0' || arg[1] > '9')
 }
@@ -119,7 +118,7 @@ func valuesOf(d topology.Setting) string {
 	return kind + "; default: " + cmp.Or(d.Default, "empty")
 }
 
-// brief shortens the text of a time.Duration by parts that are zero: 1m0s becomes 1m.
+// brief drops trailing zero units from a formatted duration: 1m0s becomes 1m.
 func brief(t string) string {
 	for _, zero := range [][2]string{{"m0s", "m"}, {"h0m", "h"}} {
 		if rest, ok := strings.CutSuffix(t, zero[0]); ok {

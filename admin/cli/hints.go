@@ -50,38 +50,38 @@ func CommandLine(command []string) string {
 	return usertext.Shell(slices.Concat(line, positional, flags)...)
 }
 
-// inLines translates the admin commands and options in a node's message to command-line syntax. It is only for messages:
-// data, such as a key or a request, could look like an option. Text without a space, quoted text and names stay unchanged.
-func inLines(text string) string {
+// toCLISyntax translates the admin commands and options in a node's message to command-line syntax. It must not be applied to data,
+// such as a key, which could look like an option. Text without a space, quoted text and names are unchanged.
+func toCLISyntax(text string) string {
 	if !strings.Contains(text, " ") {
 		return text
 	}
-	words := usertext.Split(text)
-	for i := 0; i < len(words); i++ {
-		core := strings.Trim(words[i], punctuation)
-		if i > 0 && slices.Contains(namedObjects, words[i-1]) && !strings.HasPrefix(core, "CODIS.") {
+	tokens := usertext.Split(text)
+	for i := 0; i < len(tokens); i++ {
+		core := strings.Trim(tokens[i], punctuation)
+		if i > 0 && slices.Contains(namedObjects, tokens[i-1]) && !strings.HasPrefix(core, "CODIS.") {
 			continue
 		}
-		if core == "*" && i > 0 && words[i-1] == "get" { // the shell would expand it
-			words[i] = strings.Replace(words[i], "*", "'*'", 1)
+		if core == "*" && i > 0 && tokens[i-1] == "get" { // quote it, or the shell would expand it
+			tokens[i] = strings.Replace(tokens[i], "*", "'*'", 1)
 		}
-		if line := lineOf(core, words[i:]); line != core {
-			words[i] = strings.Replace(words[i], core, line, 1)
+		if line := translateToken(core, tokens[i:]); line != core {
+			tokens[i] = strings.Replace(tokens[i], core, line, 1)
 		}
 		if core == "CODIS.COLOCATE" {
-			i += ruleFlags(words[i+1:])
+			i += ruleFlags(tokens[i+1:])
 		}
 	}
-	return strings.Join(slices.DeleteFunc(words, func(word string) bool { return word == gone }), " ")
+	return strings.Join(slices.DeleteFunc(tokens, func(token string) bool { return token == merged }), " ")
 }
 
-// namedObjects are followed by a name that a user has chosen.
+// namedObjects lists the nouns that are followed by a user-chosen name.
 var namedObjects = []string{"user", "rule", "script", "node", "zone"}
 
 // ruleKeywords are too common to be rewritten outside CODIS.COLOCATE ADD.
 var ruleKeywords = []string{"DB", "PREFIX", "GROUP"}
 
-// ruleFlags rewrites what follows CODIS.COLOCATE, and returns the number of tokens that are final.
+// ruleFlags rewrites the tokens that follow CODIS.COLOCATE, and returns how many need no further translation.
 func ruleFlags(tokens []string) (n int) {
 	if len(tokens) < 2 || tokens[0] != "add" && tokens[0] != "del" {
 		return 0
@@ -95,18 +95,18 @@ func ruleFlags(tokens []string) (n int) {
 	return n
 }
 
-// punctuation may stand around a word. The line break is that of an error reply.
+// punctuation lists the characters that may surround a token, including the CRLF of an error reply.
 const punctuation = "(),.;:\r\n"
 
-// gone stands for a word that has become a part of another one.
-const gone = "\x00"
+// merged marks a token that has been merged into an earlier one.
+const merged = "\x00"
 
-// operations are in a variable, since texts are many.
+// operations caches the operation list, which is consulted for every token of a message.
 var operations = sync.OnceValue(admin.Operations)
 
-// lineOf returns what stands for the first of words on the command line. It may change
-// those that follow.
-func lineOf(core string, words []string) string {
+// translateToken returns the command-line form of core, the first of tokens without its punctuation. It may modify the following
+// tokens.
+func translateToken(core string, tokens []string) string {
 	line := core
 	for _, op := range operations() {
 		if at := max(1, op.SubAt); op.Name == core && !unlisted(op) {
@@ -114,12 +114,12 @@ func lineOf(core string, words []string) string {
 			if core == "CODIS.HELP" {
 				line = "codis --help"
 			}
-			if at < len(words) && op.Sub != "" && strings.Trim(words[at], punctuation) == op.Sub {
+			if at < len(tokens) && op.Sub != "" && strings.Trim(tokens[at], punctuation) == op.Sub {
 				sub := strings.ToLower(op.Sub)
 				if op.Flag {
 					sub = "--" + sub
 				}
-				words[at] = strings.Replace(words[at], op.Sub, sub, 1)
+				tokens[at] = strings.Replace(tokens[at], op.Sub, sub, 1)
 			}
 		}
 		for _, a := range op.Args {
@@ -127,12 +127,12 @@ func lineOf(core string, words []string) string {
 				continue
 			}
 			switch flag := "--" + flagOf(a); {
-			case a.Type == reflect.TypeFor[admin.Weights]() && len(words) > 2 && words[0] == core:
-				line, words[1], words[2] = flag+" "+words[1]+"="+words[2], gone, gone
+			case a.Type == reflect.TypeFor[admin.Weights]() && len(tokens) > 2 && tokens[0] == core:
+				line, tokens[1], tokens[2] = flag+" "+tokens[1]+"="+tokens[2], merged, merged
 			case a.Type != reflect.TypeFor[*admin.Auth]():
 				line = flag
-			case len(words) > 2 && words[1] == "[user]":
-				line, words[1], words[2] = flag+"-user USER", flag+"-password", strings.Replace(words[2], "password", "PASSWORD", 1)
+			case len(tokens) > 2 && tokens[1] == "[user]":
+				line, tokens[1], tokens[2] = flag+"-user USER", flag+"-password", strings.Replace(tokens[2], "password", "PASSWORD", 1)
 			}
 			return line
 		}

@@ -17,7 +17,7 @@ import (
 	ucli "github.com/urfave/cli/v2"
 )
 
-func TestInLines(t *testing.T) {
+func TestToCLISyntax(t *testing.T) {
 	for text, want := range map[string]string{
 		"attach another one first, or say FORCE":                                    "attach another one first, or say --force",
 		"wait for its end, or CODIS.JOB 178 CANCEL":                                 "wait for its end, or codis job 178 cancel",
@@ -38,7 +38,7 @@ func TestInLines(t *testing.T) {
 		"FORCE":      "FORCE",
 		"CODIS.JOBS": "CODIS.JOBS",
 	} {
-		if got := inLines(text); got != want {
+		if got := toCLISyntax(text); got != want {
 			t.Errorf("%q: got %q, want %q", text, got, want)
 		}
 	}
@@ -61,7 +61,7 @@ func TestCommandLine(t *testing.T) {
 	}
 }
 
-// hints are the texts in the sources of what a node says, by where they are.
+// hints returns the string literals that a node may send as messages, keyed by source position.
 func hints(t *testing.T) map[string]string {
 	t.Helper()
 	found := map[string]string{}
@@ -82,7 +82,7 @@ func hints(t *testing.T) map[string]string {
 			}
 			ast.Inspect(file, func(n ast.Node) bool {
 				if lit, ok := n.(*ast.BasicLit); ok && lit.Kind == token.STRING {
-					if text, err := strconv.Unquote(lit.Value); err == nil && strings.Contains(text, " ") && !strings.Contains(text, "words:\"") {
+					if text, err := strconv.Unquote(lit.Value); err == nil && strings.Contains(text, " ") && !strings.Contains(text, "syntax:\"") {
 						found[files.Position(lit.Pos()).String()] = text
 					}
 				}
@@ -97,11 +97,10 @@ func hints(t *testing.T) map[string]string {
 	return found
 }
 
-// TestHintsAreLines: every hint in the sources comes out as a command line that exists,
-// with flags that it has.
-func TestHintsAreLines(t *testing.T) {
+// TestHintsTranslateToValidCommands checks that every hint in the source translates to an existing command with valid flags.
+func TestHintsTranslateToValidCommands(t *testing.T) {
 	left := regexp.MustCompile(`CODIS\.[A-Z]+|\b(FORCE|CONSENT|DRYRUN|ORPHANS|RESCUE|REPAIR|CANCEL|RESUME)\b`)
-	shouted := regexp.MustCompile(`^[A-Z]{4,}$`) // as an option of RESP is
+	shouted := regexp.MustCompile(`^[A-Z]{4,}$`) // looks like a RESP option
 	line := regexp.MustCompile(`codis ([a-z]+)((?: [^\s;:,(]+)*)`)
 	commands := map[string]*ucli.Command{}
 	for _, c := range append(Commands(), recovery.Command()) {
@@ -110,30 +109,30 @@ func TestHintsAreLines(t *testing.T) {
 	lines := 0
 	for at, text := range hints(t) {
 		if !left.MatchString(text) || strings.Contains(text, "may follow") || strings.Contains(text, "is not DRYRUN") {
-			continue // the last two are for words that the command line does not pass on
+			continue // the last two concern arguments that the CLI never sends
 		}
-		got := inLines(text)
+		got := toCLISyntax(text)
 		if rest := left.FindString(got); rest != "" && rest != "CODIS.JSON" && rest != "CODIS.PEER" {
 			t.Errorf("%s: %q is left in %q", at, rest, got)
 		}
 		for _, m := range line.FindAllStringSubmatch(got, -1) {
 			lines++
-			words := strings.Fields(m[2])
+			args := strings.Fields(m[2])
 			c := commands[m[1]]
-			if c != nil && len(c.Subcommands) > 0 && len(words) > 0 {
-				c = c.Command(words[0])
+			if c != nil && len(c.Subcommands) > 0 && len(args) > 0 {
+				c = c.Command(args[0])
 			}
 			if c == nil {
 				t.Errorf("%s: there is no command %q", at, m[0])
 				continue
 			}
-			for _, word := range words {
-				if shouted.MatchString(word) && word != "USER" && word != "PASSWORD" {
-					t.Errorf("%s: %q has %s", at, m[0], word)
+			for _, arg := range args {
+				if shouted.MatchString(arg) && arg != "USER" && arg != "PASSWORD" {
+					t.Errorf("%s: %q has %s", at, m[0], arg)
 				}
-				flag, isFlag := strings.CutPrefix(word, "--")
+				flag, isFlag := strings.CutPrefix(arg, "--")
 				if isFlag && !slices.ContainsFunc(c.Flags, func(f ucli.Flag) bool { return slices.Contains(f.Names(), flag) }) {
-					t.Errorf("%s: %q has no flag %s", at, m[0], word)
+					t.Errorf("%s: %q has no flag %s", at, m[0], arg)
 				}
 			}
 		}

@@ -29,7 +29,7 @@ func (s *session) cutOver(op *admin.Operation, args []string) error {
 	deadline := time.Now().Add(min(cutOverLimit, s.c.Duration("timeout")))
 	for reported := (time.Time{}); ; {
 		var blockers admin.Notes
-		_, err := s.answer(op, slices.Concat(args, []string{"DRYRUN", "NOWAIT"}), &blockers)
+		_, err := s.queryJSON(op, slices.Concat(args, []string{"DRYRUN", "NOWAIT"}), &blockers)
 		var refusal *resp.ServerError
 		switch {
 		case ctx.Err() != nil:

@@ -12,23 +12,23 @@ import (
 	"codis/admin/internal/warning"
 )
 
-// healths say what the health of a cluster means for clients.
-var healths = map[string]string{
+// healthSummaries explains what each health status means for clients.
+var healthSummaries = map[string]string{
 	"ok": "all keys are served", "degraded": "all keys are served, but something needs attention", "critical": "some keys are unavailable, or data is at risk", "down": "all keys are unavailable",
 }
 
-// printInfo answers the questions of somebody who is paged: are clients all right, what is wrong, what has just happened. On a
-// terminal it fits the screen.
+// printInfo prints the overview for an on-call operator: client impact, current problems and recent events. On a terminal, the
+// output is shortened to fit the screen.
 func (s *session) printInfo(o admin.Overview) error {
-	head := append([][]string{{o.Health, healths[o.Health]}}, clientRows(o.Totals)...)
+	heading := append([][]string{{o.Health, healthSummaries[o.Health]}}, clientRows(o.Totals)...)
 	c := o.Counts
 	cluster := fmt.Sprintf("%d nodes, leader %s; %d groups, %d servers; %d of %d slots", c.Nodes, cmp.Or(string(o.LeaderID), "none"), c.Groups, c.Servers, c.SlotsAssigned, c.SlotsTotal)
 	if c.SlotsMoving > 0 {
 		cluster += fmt.Sprintf(", %d migrating", c.SlotsMoving)
 	}
-	head = append(head, []string{"cluster", cluster})
+	heading = append(heading, []string{"cluster", cluster})
 	if b := o.Backup; b != nil {
-		head = append(head, []string{"backup", ago(o.At-b.At) + ", " + b.Location})
+		heading = append(heading, []string{"backup", ago(o.At-b.At) + ", " + b.Location})
 	}
 	var problems [][][]string
 	for _, w := range warning.ByMachine(o.Warnings) {
@@ -37,8 +37,8 @@ func (s *session) printInfo(o admin.Overview) error {
 	var tail [][]string
 	for _, change := range o.Recent {
 		what := change.What
-		if s.screen.terminal { // codis history has all of it
-			what = ellipsis(what, max(narrowestLast, s.screen.width-len("long ago")-2*columnGap))
+		if s.screen.terminal { // codis history shows the full text
+			what = ellipsis(what, max(minLastWidth, s.screen.width-len("long ago")-2*columnGap))
 		}
 		tail = append(tail, []string{ago(o.At - change.At), what})
 	}
@@ -47,8 +47,8 @@ func (s *session) printInfo(o admin.Overview) error {
 		if shown < len(problems) {
 			rows = append(rows, []string{"more", fmt.Sprintf("%d others: codis info | more", len(problems)-shown)})
 		}
-		text := s.screen.layout(spaced(head, rows, tail), false)
-		if s.screen.height == 0 || shown <= 1 || strings.Count(text, "\n") < s.screen.height { // one line is for the prompt
+		text := s.screen.layout(spaced(heading, rows, tail), false)
+		if s.screen.height == 0 || shown <= 1 || strings.Count(text, "\n") < s.screen.height { // leave one line for the prompt
 			_, err := io.WriteString(s.out, text)
 			return err
 		}
@@ -58,15 +58,15 @@ func (s *session) printInfo(o admin.Overview) error {
 // problemRows shows a problem's cause, evidence and advice, and each command on its own line for copying.
 func problemRows(w admin.Warning) [][]string {
 	if w.Remedy == nil { // from an older node
-		return [][]string{{string(w.Level), inLines(w.Text)}}
+		return [][]string{{string(w.Level), toCLISyntax(w.Text)}}
 	}
-	rows := [][]string{{string(w.Level), inLines(w.Cause)}}
+	rows := [][]string{{string(w.Level), toCLISyntax(w.Cause)}}
 	add := func(text string, commands []warning.Command) {
 		if len(commands) > 0 {
 			text += ":"
 		}
 		if text != "" {
-			rows = append(rows, []string{"", inLines(text)})
+			rows = append(rows, []string{"", toCLISyntax(text)})
 		}
 		for _, c := range commands {
 			rows = append(rows, []string{"", verbatim + CommandLine(c)})
@@ -82,7 +82,7 @@ func problemRows(w admin.Warning) [][]string {
 	return rows
 }
 
-// spaced puts an empty line between parts that have rows.
+// spaced joins the non-empty parts with blank rows.
 func spaced(parts ...[][]string) (rows [][]string) {
 	for _, part := range parts {
 		if len(rows) > 0 && len(part) > 0 {
@@ -93,10 +93,10 @@ func spaced(parts ...[][]string) (rows [][]string) {
 	return rows
 }
 
-// maxErrors is how many kinds of errors are shown.
+// maxErrors is the maximum number of error codes shown.
 const maxErrors = 4
 
-// clientRows say how clients fare.
+// clientRows returns the rows for request rate, latency and errors.
 func clientRows(t *admin.Totals) [][]string {
 	if t == nil || t.OpsPerSecond == nil {
 		return [][]string{{"clients", "no metrics available"}}
@@ -118,7 +118,7 @@ func clientRows(t *admin.Totals) [][]string {
 	return rows
 }
 
-// ago writes how long ago something was, in its largest unit.
+// ago formats an age in its largest unit.
 func ago(ms int64) string {
 	d := max(0, time.Duration(ms)*time.Millisecond)
 	switch {
@@ -132,13 +132,13 @@ func ago(ms int64) string {
 	return fmt.Sprintf("%dd ago", d/(24*time.Hour))
 }
 
-// printRaft writes what the node that answers says of Raft and of its lease. CODIS.INFO has that in Redis's form.
+// printRaft prints the queried node's Raft and lease status, taken from the text of CODIS.INFO.
 func (s *session) printRaft() error {
 	op, _, err := admin.Find(operations(), []string{"CODIS.INFO"})
 	if err != nil {
 		return err
 	}
-	info, err := s.ask(op, op.Name)
+	info, err := s.send(op, op.Name)
 	if err != nil {
 		return err
 	}

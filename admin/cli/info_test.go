@@ -13,7 +13,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// TestInfoFitsTheScreen: a night on which much is wrong fits 80 x 24, the worst first and with its remedy.
+// TestInfoFitsTheScreen checks that an overview with many problems fits 80x24, and starts with the worst problem and its remedy.
 func TestInfoFitsTheScreen(t *testing.T) {
 	number := func(v float64) *float64 { return &v }
 	group := int64(7)

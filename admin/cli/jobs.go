@@ -15,11 +15,10 @@ import (
 	"codis/raftstore/topology"
 )
 
-// finished says whether a job has ended. It does not look at the state, which may be a
-// word of a newer version.
+// finished reports whether a job has ended. It ignores the state name, which a newer version may have extended.
 func finished(j admin.Job) bool { return j.EndedAt != nil }
 
-// jobTable returns the jobs as a table for people.
+// jobTable formats jobs as a table.
 func jobTable(list []admin.Job) [][]string {
 	table := [][]string{{"JOB", "KIND", "STATE", "SLOTS", "KEYS", "BYTES", "KEYS/S", "ETA", "MOVES", "REASON"}}
 	for _, j := range list {
@@ -31,21 +30,21 @@ func jobTable(list []admin.Job) [][]string {
 			rate, eta = fmt.Sprint(j.KeysPerSecond), etaText(j.ETASeconds)
 		}
 		table = append(table, []string{fmt.Sprint(j.ID), j.Kind, stateOf(j), fmt.Sprintf("%d/%d", j.SlotsDone, j.SlotsTotal),
-			fmt.Sprint(j.Keys), size(&j.Bytes), rate, eta, moves, inLines(string(j.Reason))})
+			fmt.Sprint(j.Keys), size(&j.Bytes), rate, eta, moves, toCLISyntax(string(j.Reason))})
 	}
 	return table
 }
 
-// jobRows returns all of one job.
+// jobRows formats the details of one job.
 func jobRows(j admin.Job) [][]string {
 	ended := ""
 	if j.EndedAt != nil {
-		ended = moment(*j.EndedAt)
+		ended = timestamp(*j.EndedAt)
 	}
 	rows := [][]string{
-		{"job", fmt.Sprint(j.ID)}, {"kind", j.Kind}, {"state", stateOf(j)}, {"reason", inLines(string(j.Reason))},
+		{"job", fmt.Sprint(j.ID)}, {"kind", j.Kind}, {"state", stateOf(j)}, {"reason", toCLISyntax(string(j.Reason))},
 		{"slots", fmt.Sprintf("%d of %d", j.SlotsDone, j.SlotsTotal)}, {"keys", fmt.Sprint(j.Keys)}, {"bytes", size(&j.Bytes)},
-		{"keys/s", fmt.Sprint(j.KeysPerSecond)}, {"left", etaText(j.ETASeconds)}, {"made", moment(j.CreatedAt) + " by " + j.Who}, {"ended", ended},
+		{"keys/s", fmt.Sprint(j.KeysPerSecond)}, {"left", etaText(j.ETASeconds)}, {"made", timestamp(j.CreatedAt) + " by " + j.Who}, {"ended", ended},
 	}
 	if j.Rule != "" {
 		rows = append(rows, []string{"rule", j.Rule})
@@ -59,10 +58,10 @@ func jobRows(j admin.Job) [][]string {
 	return rows
 }
 
-// maxMoveTexts bounds how many moves a line shows.
+// maxMoveTexts is the maximum number of slot ranges shown on one line.
 const maxMoveTexts = 3
 
-// moveTexts writes moves in short: 0-9:1>2 for slots 0 to 9 from group 1 to group 2.
+// moveTexts formats slot migrations compactly: 0-9:1>2 means slots 0 to 9 from group 1 to group 2.
 func moveTexts(moves []topology.SlotMove) string {
 	var texts []string
 	for i, m := range moves {
@@ -75,7 +74,7 @@ func moveTexts(moves []topology.SlotMove) string {
 	return strings.Join(texts, " ")
 }
 
-// pairTexts writes all moves. Consecutive moves between the same two groups share a text.
+// pairTexts formats all slot migrations, combining consecutive ranges between the same two groups.
 func pairTexts(moves []topology.SlotMove) (texts []string) {
 	var spans []string
 	for i, m := range moves {
@@ -88,7 +87,7 @@ func pairTexts(moves []topology.SlotMove) (texts []string) {
 	return texts
 }
 
-// etaText writes seconds, empty when they are not known.
+// etaText formats a number of seconds, or returns "" if it is unknown.
 func etaText(eta *int64) string {
 	if eta == nil {
 		return ""
@@ -96,12 +95,11 @@ func etaText(eta *int64) string {
 	return (time.Duration(*eta) * time.Second).String()
 }
 
-// waitStep bounds the time that one question waits for its answer: many networks drop
-// connections that are silent for longer.
+// waitStep limits each WAIT request, because many networks drop connections that are idle for longer.
 const waitStep = 20 * time.Second
 
-// waitFor waits for a job's end. The last word of its command are the seconds to wait; if
-// they are not limited, it waits as long as it takes.
+// waitFor waits for a job to finish. If limited is set, the last argument of command is the timeout in seconds; otherwise there is
+// no timeout.
 func (s *session) waitFor(op *admin.Operation, command []string, limited bool) error {
 	ctx, last := s.c.Context, len(command)-1
 	if limited {
@@ -120,7 +118,7 @@ func (s *session) waitFor(op *admin.Operation, command []string, limited bool) e
 		}
 		command[last] = strconv.FormatFloat(step.Seconds(), 'f', 3, 64)
 		var j admin.Job
-		text, err := s.answer(op, command, &j)
+		text, err := s.queryJSON(op, command, &j)
 		switch {
 		case err != nil:
 			return err
@@ -141,8 +139,7 @@ func (s *session) waitFor(op *admin.Operation, command []string, limited bool) e
 	}
 }
 
-// watch shows the unfinished jobs until none is left. Jobs that end meanwhile are
-// shown once more.
+// watch shows the unfinished jobs until none is left. A job that finishes is shown in its final state.
 func (s *session) watch(op *admin.Operation) error {
 	interval := s.c.Duration("interval")
 	if interval <= 0 {
@@ -153,7 +150,7 @@ func (s *session) watch(op *admin.Operation) error {
 	defer tick.Stop()
 	for {
 		var list []admin.Job
-		text, err := s.answer(op, []string{"CODIS.JOBS"}, &list)
+		text, err := s.queryJSON(op, []string{"CODIS.JOBS"}, &list)
 		if s.interrupted() {
 			return nil
 		}
@@ -174,33 +171,30 @@ func (s *session) watch(op *admin.Operation) error {
 	}
 }
 
-// interrupted says whether a signal has ended the watch, which is the usual end.
+// interrupted reports whether a signal has cancelled the command, which is the normal way to stop a watch.
 func (s *session) interrupted() bool { return errors.Is(s.c.Context.Err(), context.Canceled) }
 
-// watchView turns the successive states of jobs into text to print. On a terminal, new
-// lines overwrite the last ones. Otherwise it prints a line for each job that has
-// changed.
+// watchView renders successive job lists. On a terminal it overwrites its previous output. Otherwise it prints a line for each job
+// that has changed.
 type watchView struct {
 	terminal, json bool
-	// width is that of the terminal; 0 means usualWidth. Lines are cut to it, since a line
-	// that wraps can't be overwritten.
+	// width is the terminal width; 0 means defaultWidth. Lines are truncated to it, because a wrapped line cannot be overwritten.
 	width int
-	// shown are the jobs that were unfinished at some time. lines is how many lines were
-	// printed last. last is what was printed last for each job.
+	// shown lists the jobs that have been seen unfinished. lines is the height of the previous output. last holds the previous line
+	// of each job.
 	shown []uint64
 	lines int
 	last  map[uint64]string
 }
 
-// next returns the text to print for a list of jobs, and how many of them are unfinished.
-// answer is the same list as JSON.
-func (v *watchView) next(list []admin.Job, answer []byte) (text string, left int) {
+// next returns the output for a list of jobs, and the number of unfinished jobs. reply is the same list as JSON.
+func (v *watchView) next(list []admin.Job, reply []byte) (text string, left int) {
 	var raw []json.RawMessage
 	if v.json {
-		_ = json.Unmarshal(answer, &raw) // it was read before
+		_ = json.Unmarshal(reply, &raw) // the caller has already decoded it
 	}
 	at := map[uint64]int{}
-	for i := len(list) - 1; i >= 0; i-- { // the oldest first
+	for i := len(list) - 1; i >= 0; i-- { // oldest first
 		j := list[i]
 		at[j.ID] = i
 		if finished(j) {
@@ -217,7 +211,7 @@ func (v *watchView) next(list []admin.Job, answer []byte) (text string, left int
 	}
 	var out strings.Builder
 	if v.terminal && v.lines > 0 {
-		fmt.Fprintf(&out, "\x1b[%dA", v.lines) // up to the first line
+		fmt.Fprintf(&out, "\x1b[%dA", v.lines) // move the cursor up to the first line
 	}
 	v.lines = 0
 	for _, id := range v.shown {
@@ -229,7 +223,7 @@ func (v *watchView) next(list []admin.Job, answer []byte) (text string, left int
 		if v.json {
 			line = terminalJSON(string(raw[i]))
 		} else if v.terminal {
-			line = cut(line, cmp.Or(v.width, usualWidth)-1)
+			line = cut(line, cmp.Or(v.width, defaultWidth)-1)
 		}
 		switch {
 		case v.terminal:
@@ -241,16 +235,16 @@ func (v *watchView) next(list []admin.Job, answer []byte) (text string, left int
 		v.last[id] = line
 	}
 	if v.terminal {
-		out.WriteString("\x1b[J") // remove the lines of jobs that are no longer in the list
+		out.WriteString("\x1b[J") // erase the lines of jobs that are no longer listed
 	}
 	return out.String(), left
 }
 
-// barWidth is in characters.
+// barWidth is the width of a progress bar in characters.
 const barWidth = 20
 
-// idleLine is the text when no job is under way. It shows the last job, since a small
-// move may be done before a person has typed the next command.
+// idleLine returns the output when no job is running. It includes the latest job, because a small migration can finish before the
+// user starts watching.
 func idleLine(list []admin.Job) string {
 	if len(list) == 0 {
 		return "no active jobs\n"
@@ -260,7 +254,7 @@ func idleLine(list []admin.Job) string {
 
 // progressLine describes a job in one line.
 func progressLine(j admin.Job) string {
-	part := partOf(j)
+	part := fractionDone(j)
 	done := int(part * barWidth)
 	line := fmt.Sprintf("job %d %s %s [%s%s] %3d%% %d/%d slots, %d keys, %s", j.ID, j.Kind, stateOf(j),
 		strings.Repeat("#", done), strings.Repeat(".", barWidth-done), int(100*part), j.SlotsDone, j.SlotsTotal, j.Keys, size(&j.Bytes))
@@ -271,20 +265,20 @@ func progressLine(j admin.Job) string {
 		}
 	}
 	if j.Reason != "" {
-		line += ": " + inLines(string(j.Reason))
+		line += ": " + toCLISyntax(string(j.Reason))
 	}
 	return usertext.Terminal(line)
 }
 
-// partOf returns how much of a job is done, from 0 to 1. Older nodes only tell the slots.
-func partOf(j admin.Job) float64 {
+// fractionDone returns a job's progress from 0 to 1. Older nodes report only slot counts.
+func fractionDone(j admin.Job) float64 {
 	if j.Progress != nil {
 		return min(max(*j.Progress, 0), 1)
 	}
 	return min(float64(max(j.SlotsDone, 0))/float64(max(j.SlotsTotal, 1)), 1)
 }
 
-// stateOf returns a job's state in a word.
+// stateOf returns a job's state for display.
 func stateOf(j admin.Job) string {
 	if j.Blocked {
 		return "blocked"
@@ -292,7 +286,7 @@ func stateOf(j admin.Job) string {
 	return j.State
 }
 
-// cut shortens a text to n characters.
+// cut truncates text to n characters.
 func cut(text string, n int) string {
 	if runes := []rune(text); len(runes) > n {
 		return string(runes[:n-3]) + "..."

@@ -7,7 +7,7 @@ import (
 	"codis/admin"
 )
 
-// TestWatchView: a terminal's lines are overwritten, a file's are added to.
+// TestWatchView checks that output is overwritten on a terminal and appended to a file.
 func TestWatchView(t *testing.T) {
 	eta := int64(75)
 	running := func(id uint64, done int) admin.Job {
@@ -17,11 +17,11 @@ func TestWatchView(t *testing.T) {
 	done := func(id uint64) admin.Job {
 		return admin.Job{ID: id, Kind: "migrate", State: "done", SlotsTotal: 40, SlotsDone: 40, EndedAt: &eta}
 	}
-	looks := [][]admin.Job{
+	polls := [][]admin.Job{
 		{running(8, 0), running(7, 10), done(5)},
 		{running(8, 0), running(7, 20), done(5)},
 		{running(9, 0), running(8, 0), done(7), done(5)},
-		{done(9), done(8), done(5)}, // 7 is forgotten
+		{done(9), done(8), done(5)}, // job 7 has dropped out of the list
 	}
 	bar := func(id string, state, rest string) string { return "job " + id + " migrate " + state + " [" + rest }
 	run7a := bar("7", "running", "#############.......]  65% 10/40 slots, 1000 keys, 0 B, 7 keys/s, 1m15s left\n")
@@ -48,13 +48,13 @@ func TestWatchView(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			tt.view.last = map[uint64]string{}
-			for i, look := range looks {
-				text, left := tt.view.next(look, nil)
+			for i, jobs := range polls {
+				text, left := tt.view.next(jobs, nil)
 				if text != tt.want[i] {
-					t.Errorf("look %d: got\n%q, want\n%q", i, text, tt.want[i])
+					t.Errorf("poll %d: got\n%q, want\n%q", i, text, tt.want[i])
 				}
 				if want := []int{2, 2, 2, 0}[i]; left != want {
-					t.Errorf("look %d: %d are left, want %d", i, left, want)
+					t.Errorf("poll %d: %d are left, want %d", i, left, want)
 				}
 			}
 		})

@@ -11,9 +11,9 @@ import (
 // showLoss prints what a forced command will lose. The command itself reports any error, and older nodes have no preview.
 func (s *session) showLoss(op *admin.Operation, args []string) {
 	var preview admin.Notes
-	if _, err := s.answer(op, append(slices.Clone(args), "DRYRUN"), &preview); err == nil {
+	if _, err := s.queryJSON(op, append(slices.Clone(args), "DRYRUN"), &preview); err == nil {
 		for _, line := range preview.Notes {
-			s.progress(inLines(line))
+			s.progress(toCLISyntax(line))
 		}
 	}
 }
@@ -28,7 +28,7 @@ func (s *session) printKept(copies []admin.KeptCopy) error {
 		if c.Group != 0 {
 			group = fmt.Sprint(c.Group)
 		}
-		table = append(table, []string{c.ID, c.Node, group, c.Server, moment(c.At), optional(c.Keys), size(&c.Bytes), c.Format})
+		table = append(table, []string{c.ID, c.Node, group, c.Server, timestamp(c.At), optional(c.Keys), size(&c.Bytes), c.Format})
 		details += fmt.Sprintf("\n%s\n  kept because %s\n", printable(c.Path), printable(c.Reason))
 	}
 	err := s.printTable(table, "AT", "SERVER", "SIZE")

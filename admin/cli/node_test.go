@@ -19,8 +19,8 @@ import (
 	"codis/raftstore/topology"
 )
 
-// startNode serves the real operations, over the table of three nodes without Raft and
-// redis-servers that are always fine, on a free port. With a password it asks for AUTH.
+// startNode serves the real operations on a free port, backed by a simulated cluster and healthy simulated servers. If password is
+// set, clients must authenticate.
 func startNode(tb testing.TB, password string) (addr string) {
 	tb.Helper()
 	cfg, nodes, servers := admin.DefaultConfig(), admintest.NewCluster(tb).Nodes, admintest.NewServers()
@@ -37,7 +37,7 @@ func startNode(tb testing.TB, password string) (addr string) {
 		}
 		return servers.Inspect(ctx, redis.Target{Addr: t.Addr})
 	}
-	cfg.Redis.InspectKeys = disorder
+	cfg.Redis.InspectKeys = fakeFindings
 	cfg.Redis.Bring = func(context.Context, keyspace.Rescue) (keyspace.Rescued, error) {
 		return keyspace.Rescued{Home: 1, Taken: keyspace.Count{Keys: 1, Example: `"user:1"`}}, nil
 	}
@@ -66,7 +66,7 @@ func startNode(tb testing.TB, password string) (addr string) {
 		case password != "" && conn.Context() == nil:
 			conn.WriteError("NOAUTH Authentication required.")
 		case strings.HasSuffix(string(cmd.Args[len(cmd.Args)-1]), "666"):
-			conn.Close() // what a node that dies in the middle looks like
+			conn.Close() // simulate a node that crashes during a command
 		default:
 			conn.WriteRaw(first.ServeRESP(context.Background(), "10.0.0.9:5000", cmd.Args))
 		}
@@ -77,7 +77,7 @@ func startNode(tb testing.TB, password string) (addr string) {
 	}
 	server := redcon.NewServer(ln.Addr().String(), handle, nil, nil)
 	var wg sync.WaitGroup
-	wg.Go(func() { _ = server.Serve(ln) }) // ends with the listener
+	wg.Go(func() { _ = server.Serve(ln) }) // exits when the listener is closed
 	tb.Cleanup(func() {
 		_ = ln.Close()
 		wg.Wait()
@@ -85,8 +85,8 @@ func startNode(tb testing.TB, password string) (addr string) {
 	return ln.Addr().String()
 }
 
-// disorder finds something at 10.0.0.1:6379 that is not as it should be.
-func disorder(_ context.Context, q keyspace.Question) (f keyspace.Findings, err error) {
+// fakeFindings reports leftover and orphaned keys on 10.0.0.1:6379.
+func fakeFindings(_ context.Context, q keyspace.Question) (f keyspace.Findings, err error) {
 	if q.Target.Addr != "10.0.0.1:6379" {
 		return f, nil
 	}
@@ -97,7 +97,7 @@ func disorder(_ context.Context, q keyspace.Question) (f keyspace.Findings, err 
 	return f, nil
 }
 
-// mover moves four slots of a job, or half of them, each time that somebody looks at it.
+// mover is a fake admin.Mover. Each call of Live migrates half of the job's slots, and at least four.
 type mover struct{ store *admintest.Node }
 
 func (m *mover) Preflight(_ context.Context, moves []topology.SlotMove) (migrate.Report, error) {

@@ -20,17 +20,17 @@ import (
 	"codis/router/bytesize"
 )
 
-// errReply returns the error for an answer whose form this version does not know.
+// errReply returns the error for a reply in an unrecognized format.
 func errReply(what string) error {
 	return fmt.Errorf("unexpected reply format (%s); check that the node runs the same version as this program", what)
 }
 
-// printJSON writes an answer as JSON.
-func (s *session) printJSON(answer []byte) error {
+// printJSON prints a JSON reply, indented unless s.compact is set.
+func (s *session) printJSON(reply []byte) error {
 	var text bytes.Buffer
-	indent := func() error { return json.Indent(&text, answer, "", "  ") }
+	indent := func() error { return json.Indent(&text, reply, "", "  ") }
 	if s.compact {
-		indent = func() error { return json.Compact(&text, answer) }
+		indent = func() error { return json.Compact(&text, reply) }
 	}
 	if err := indent(); err != nil {
 		return errReply("not JSON")
@@ -54,9 +54,9 @@ func terminalJSON(text string) string {
 	return b.String()
 }
 
-// print writes an answer for people. One that is not known here becomes a plain table.
-func (s *session) print(answer any, args []string) error {
-	switch a := answer.(type) {
+// print prints a result in human-readable form. Types without a specific layout become a generic table.
+func (s *session) print(result any, args []string) error {
+	switch a := result.(type) {
 	case admin.Notes:
 		return s.printLines(append([]string{"OK"}, a.Notes...)...)
 	case admin.List[admin.KeptCopy]:
@@ -67,7 +67,7 @@ func (s *session) print(answer any, args []string) error {
 		}
 		return s.printLines(append([]string{"OK"}, a.Notes...)...)
 	case admin.Token:
-		return s.printLines(a.Token) // alone, for a file
+		return s.printLines(a.Token) // print only the token, so that it can be redirected to a file
 	case admin.Moved:
 		return s.printMoved(a, s.c.String("by"))
 	case admin.RuleChanged:
@@ -95,7 +95,7 @@ func (s *session) print(answer any, args []string) error {
 	case admin.List[topology.Change]:
 		table := [][]string{{"EPOCH", "AT", "AUTHOR", "CHANGE"}}
 		for _, c := range a {
-			table = append(table, []string{fmt.Sprint(c.Epoch), moment(c.At), c.Who, c.What})
+			table = append(table, []string{fmt.Sprint(c.Epoch), timestamp(c.At), c.Who, c.What})
 		}
 		return s.printTable(table)
 	case admin.Requests:
@@ -107,7 +107,7 @@ func (s *session) print(answer any, args []string) error {
 		table := tableOf(reflect.ValueOf(a))
 		table[0][len(table[0])-1] = "DETAILS"
 		for i, f := range a {
-			table[i+1][len(table[0])-1] = inLines(f.Text)
+			table[i+1][len(table[0])-1] = toCLISyntax(f.Text)
 		}
 		return s.printTable(table)
 	case admin.Settings:
@@ -120,13 +120,12 @@ func (s *session) print(answer any, args []string) error {
 		}
 		return s.printTable(table)
 	}
-	return s.printTable(tableOf(reflect.ValueOf(answer)))
+	return s.printTable(tableOf(reflect.ValueOf(result)))
 }
 
-// verdict returns an error, and so exit code 1, for an answer that says that something is
-// not in order.
-func verdict(answer any) error {
-	list, _ := answer.(admin.List[admin.Finding])
+// verdict returns an error, and so causes exit code 1, if the result has unrepaired FSCK findings.
+func verdict(result any) error {
+	list, _ := result.(admin.List[admin.Finding])
 	open := 0
 	for _, f := range list {
 		if f.Repaired < f.Count {
@@ -139,8 +138,7 @@ func verdict(answer any) error {
 	return fmt.Errorf("%d of %d findings are not repaired", open, len(list))
 }
 
-// tableOf returns any list of structs as a table, and any struct as one of a row. The heads
-// are the names of the fields in JSON.
+// tableOf formats a struct or a slice of structs as a table, with the JSON field names as headers.
 func tableOf(v reflect.Value) [][]string {
 	rows := []reflect.Value{v}
 	t := v.Type()
@@ -153,13 +151,13 @@ func tableOf(v reflect.Value) [][]string {
 	if t.Kind() != reflect.Struct {
 		return [][]string{{"ANSWER"}, {fmt.Sprint(v)}}
 	}
-	var heads []string
+	var header []string
 	for i := range t.NumField() {
-		heads = append(heads, strings.ToUpper(strings.ReplaceAll(t.Field(i).Tag.Get("json"), "_", " ")))
+		header = append(header, strings.ToUpper(strings.ReplaceAll(t.Field(i).Tag.Get("json"), "_", " ")))
 	}
-	table := [][]string{heads}
+	table := [][]string{header}
 	for _, row := range rows {
-		cells := make([]string, len(heads))
+		cells := make([]string, len(header))
 		for i := range cells {
 			if field := reflect.Indirect(row.Field(i)); field.IsValid() {
 				cells[i] = printable(fmt.Sprint(field))
@@ -170,7 +168,7 @@ func tableOf(v reflect.Value) [][]string {
 	return table
 }
 
-// printable quotes a text that could break a table or a terminal.
+// printable quotes text that contains unprintable characters, which could corrupt a table or the terminal.
 func printable(text string) string {
 	if strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) }) {
 		return strconv.Quote(text)
@@ -178,10 +176,10 @@ func printable(text string) string {
 	return text
 }
 
-// printLines writes texts of a node, each in a line.
+// printLines prints messages from a node, one per line.
 func (s *session) printLines(lines ...string) error {
 	for _, line := range lines {
-		if _, err := fmt.Fprintln(s.out, usertext.Terminal(inLines(singleLine(line)))); err != nil {
+		if _, err := fmt.Fprintln(s.out, usertext.Terminal(toCLISyntax(singleLine(line)))); err != nil {
 			return err
 		}
 	}
@@ -193,23 +191,22 @@ func singleLine(text string) string {
 	return strings.Join(strings.FieldsFunc(strings.TrimSpace(text), func(r rune) bool { return r == '\r' || r == '\n' }), " ")
 }
 
-// printTable writes rows for people. The first row holds the heads. An empty cell becomes
-// a dash, so that programs can split the columns, too. While the screen is too narrow,
-// the columns in spare are left out, one after the other; --json has them all.
+// printTable prints a table whose first row is the header. Empty cells become dashes, so that scripts can split the columns. If the
+// screen is too narrow, the columns named in spare are dropped in order.
 func (s *session) printTable(rows [][]string, spare ...string) error {
 	return s.printRows(s.screen.narrow(rows, spare), true)
 }
 
-// printRows writes rows; heads says whether the first one has the columns' names.
-func (s *session) printRows(rows [][]string, heads bool) error {
+// printRows prints aligned rows. If header is set, the first row holds the column names.
+func (s *session) printRows(rows [][]string, header bool) error {
 	for at, row := range rows {
 		for i, cell := range row {
-			if !heads || at > 0 {
+			if !header || at > 0 {
 				row[i] = cmp.Or(cell, "-")
 			}
 		}
 	}
-	_, err := io.WriteString(s.out, s.screen.layout(rows, heads))
+	_, err := io.WriteString(s.out, s.screen.layout(rows, header))
 	return err
 }
 
@@ -225,8 +222,7 @@ func (s *session) printJobMade(m *admin.JobMade) error {
 	return s.printLines(lines...)
 }
 
-// printMoved writes the job that was made, or the tables of a dry run. by says what is
-// shared out: slots, keys or memory.
+// printMoved prints the new job, or the plan of a dry run. by is the quantity being balanced: slots, keys or memory.
 func (s *session) printMoved(m admin.Moved, by string) error {
 	if m.Plan == nil || m.Slots == 0 {
 		return s.printJobMade(cmp.Or(m.JobMade, &admin.JobMade{}))
@@ -260,7 +256,7 @@ func (s *session) printMoved(m admin.Moved, by string) error {
 func checkTable(list []admin.Check) [][]string {
 	checks := [][]string{{"CHECK", "FROM", "TO", "RESULT", "DETAILS"}}
 	for _, c := range list {
-		checks = append(checks, []string{c.Name, optional(c.From), optional(c.To), c.Result, inLines(c.Text)})
+		checks = append(checks, []string{c.Name, optional(c.From), optional(c.To), c.Result, toCLISyntax(c.Text)})
 	}
 	return checks
 }
@@ -314,7 +310,7 @@ func groupTable(groups []admin.Group) [][]string {
 	return table
 }
 
-// memory writes what a server uses, and of how much.
+// memory formats a server's memory usage and limit.
 func memory(srv admin.Server) string {
 	if srv.Memory == nil || srv.MaxMemory == nil || *srv.MaxMemory == 0 {
 		return size(srv.Memory)
@@ -322,8 +318,7 @@ func memory(srv admin.Server) string {
 	return size(srv.Memory) + "/" + size(srv.MaxMemory)
 }
 
-// failovers says of each group whether its master would be replaced if it died now, and what
-// the last change of a master lost.
+// failovers describes each group's failover readiness and its most recent data loss.
 func failovers(groups []admin.Group) (lines []string) {
 	for _, g := range groups {
 		if g.Turn != nil {
@@ -341,7 +336,7 @@ func failovers(groups []admin.Group) (lines []string) {
 	return lines
 }
 
-// span writes a range of slots, or a single one.
+// span formats a slot range or a single slot.
 func span[T int | admin.SlotID](start, end T) string {
 	if start == end {
 		return fmt.Sprint(start)
@@ -349,7 +344,7 @@ func span[T int | admin.SlotID](start, end T) string {
 	return fmt.Sprintf("%d-%d", start, end)
 }
 
-// optional writes a value, empty when it is not known.
+// optional formats a value, or returns "" if it is nil.
 func optional[T any](v *T) string {
 	if v == nil {
 		return ""
@@ -357,7 +352,7 @@ func optional[T any](v *T) string {
 	return fmt.Sprint(*v)
 }
 
-// either returns one of two words, or an empty text when b is not known.
+// either returns yes or no depending on *b, or "" if b is nil.
 func either(b *bool, yes, no string) string {
 	switch {
 	case b == nil:
@@ -368,7 +363,7 @@ func either(b *bool, yes, no string) string {
 	return no
 }
 
-// rounded writes a figure as a whole number, empty when it is not known.
+// rounded formats a number without decimals, or returns "" if it is nil.
 func rounded(f *float64) string {
 	if f == nil {
 		return ""
@@ -384,5 +379,5 @@ func size(n *int64) string {
 	return bytesize.Format(*n)
 }
 
-// moment writes Unix milliseconds for people, in UTC.
-func moment(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
+// timestamp formats Unix milliseconds as RFC 3339 in UTC.
+func timestamp(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }

@@ -14,36 +14,35 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// shared is a buffer that a test reads while a command writes.
-type shared struct {
+// syncBuffer is a buffer that a test reads while a command writes to it.
+type syncBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 }
 
-func (s *shared) Write(b []byte) (int, error) {
+func (s *syncBuffer) Write(b []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.text.Write(b)
 }
 
-func (s *shared) String() string {
+func (s *syncBuffer) String() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.text.String()
 }
 
-// TestWatch: where there is no terminal a look is printed when it differs from the
-// last one, with --json in one line, until the command is interrupted.
+// TestWatch checks that, without a terminal, --watch prints each changed result until it is interrupted, on one line with --json.
 func TestWatch(t *testing.T) {
 	addr := startNode(t, "")
 	for _, flags := range [][]string{nil, {"--json"}} {
 		ctx, interrupt := context.WithCancel(t.Context())
-		var out shared
+		var out syncBuffer
 		var errs bytes.Buffer
 		app := &ucli.App{Name: "codis", Writer: &out, ErrWriter: &errs, Commands: Commands(), ExitErrHandler: func(*ucli.Context, error) {}}
 		ended := make(chan int, 1)
-		words := append([]string{"codis", "groups", "--watch", "--interval", "5ms", "--addr", addr}, flags...)
-		go func() { ended <- Report(&errs, app.RunContext(ctx, words)) }() // ends with ctx; waited for below
+		args := append([]string{"codis", "groups", "--watch", "--interval", "5ms", "--addr", addr}, flags...)
+		go func() { ended <- Report(&errs, app.RunContext(ctx, args)) }()
 		waitText(t, &out, func(text string) bool { return text != "" })
 		first := out.String()
 		id := map[bool]string{true: "1", false: "2"}[flags == nil]
@@ -57,7 +56,7 @@ func TestWatch(t *testing.T) {
 		}
 		if flags == nil {
 			if rest := strings.TrimPrefix(out.String(), first); !strings.HasPrefix(rest, "\nGROUP ") {
-				t.Errorf("the second look is %q", rest)
+				t.Errorf("the second result is %q", rest)
 			}
 			continue
 		}
@@ -69,13 +68,13 @@ func TestWatch(t *testing.T) {
 	}
 }
 
-func waitText(t *testing.T, out *shared, good func(string) bool) {
+func waitText(t *testing.T, out *syncBuffer, good func(string) bool) {
 	t.Helper()
 	for deadline := time.Now().Add(resptest.Patience); !good(out.String()); {
 		if time.Now().After(deadline) {
 			t.Fatalf("the output is %q", out.String())
 		}
-		time.Sleep(2 * time.Millisecond) // the output of a command that runs beside
+		time.Sleep(2 * time.Millisecond) // poll the output of the concurrent command
 	}
 }
 

@@ -16,26 +16,25 @@ import (
 
 // Exit codes of the commands.
 const (
-	// ExitFailed: the operation failed or was refused.
+	// ExitFailed means that the operation failed or was rejected.
 	ExitFailed = 1
-	// ExitUsage: the command line is wrong, whatever the cluster's state is.
+	// ExitUsage means that the command line is invalid, regardless of the cluster's state.
 	ExitUsage = 2
 )
 
-// Error is what a command returns when it did not succeed.
+// Error is the error type of a failed command.
 type Error struct {
 	// Command is the full name, such as "codis group add".
 	Command string
-	// Code is the first word of the node's error. It is CLIENT or USAGE when this program
-	// found the error itself.
+	// Code is the node's error code, or CLIENT or USAGE for an error detected locally.
 	Code string
-	// Err says what failed, on what, and what to do.
+	// Err describes the failure and the next step.
 	Err error
-	// JSON says that --json was given.
+	// JSON is set if --json was given.
 	JSON bool
 }
 
-// Error returns the text for people.
+// Error returns the message, prefixed with the command name.
 func (e *Error) Error() string { return e.Command + ": " + e.Err.Error() }
 
 // Unwrap returns the cause.
@@ -49,15 +48,14 @@ func (e *Error) exitCode() int {
 	return ExitFailed
 }
 
-// Codes of errors that no node has sent.
+// Codes of errors that are detected locally.
 const (
 	codeClient = "CLIENT"
 	codeUsage  = "USAGE"
 )
 
-// Report writes the error that an app returned to w, which is the standard error. It
-// returns the exit code: 0 for no error, 1 when the operation failed, 2 when the command
-// line was wrong.
+// Report writes an app's error to w, normally standard error. It returns the exit code: 0 for success, 1 if the operation failed
+// and 2 for invalid usage.
 func Report(w io.Writer, err error) (exitCode int) {
 	if err == nil {
 		return 0
@@ -73,8 +71,7 @@ func Report(w io.Writer, err error) (exitCode int) {
 			Code    string `json:"code"`
 			Message string `json:"message"`
 		}
-		// Strings always have a JSON form. If the standard error is closed, there is nobody to
-		// tell.
+		// Strings always encode, and a failure to write to standard error cannot be reported.
 		message := strings.TrimPrefix(own.Err.Error(), own.Code+" ")
 		text, _ := json.Marshal(map[string]body{"error": {Command: own.Command, Code: own.Code, Message: message}})
 		fmt.Fprintf(w, "%s\n", terminalJSON(string(text)))
@@ -93,18 +90,18 @@ func terminalLines(text string) string {
 	return strings.Join(lines, "\n")
 }
 
-// OnUsageError is for the field OnUsageError of apps and commands. It turns errors of the
-// library's own parser into wrong usage.
+// OnUsageError converts errors from the library's flag parser into usage errors. It is meant for the OnUsageError field of apps and
+// commands.
 func OnUsageError(c *ucli.Context, err error, _ bool) error { return explain(c, usagef("%v", err)) }
 
-// usageError is the error of a wrong command line.
+// usageError reports an invalid command line.
 type usageError struct{ text string }
 
 func (e *usageError) Error() string { return e.text }
 
 func usagef(format string, args ...any) error { return &usageError{text: fmt.Sprintf(format, args...)} }
 
-// explain turns the error of a verb into an *Error.
+// explain wraps a command's error in an *Error.
 func explain(c *ucli.Context, err error) error {
 	e := &Error{Command: c.App.Name, Code: codeClient, Err: err, JSON: c.Bool("json")}
 	if c.Command != nil && c.Command.HelpName != "" {
@@ -121,11 +118,11 @@ func explain(c *ucli.Context, err error) error {
 		case "NOAUTH", "WRONGPASS":
 			e.Err = withPasswordHint(err)
 		case "ERR":
-			// Keep the address in the text: this may be the wrong node, or no node at all.
+			// Keep the address in the message: the peer may be the wrong node, or not a node at all.
 		default:
 			e.Err = server
 		}
-		e.Err = hinting{e.Err}
+		e.Err = cliSyntaxError{e.Err}
 	}
 	e.Err = oneLine{e.Err}
 	return e
@@ -148,14 +145,14 @@ func withPasswordHint(err error) error {
 	return fmt.Errorf("%w Pass the Redis servers' password with --server-password or CODIS_SERVER_PASSWORD", err)
 }
 
-// hinting is an error of a node, with its hints as command lines.
-type hinting struct{ error }
+// cliSyntaxError wraps a node's error, and translates its hints to command-line syntax.
+type cliSyntaxError struct{ error }
 
-func (e hinting) Error() string { return inLines(e.error.Error()) }
+func (e cliSyntaxError) Error() string { return toCLISyntax(e.error.Error()) }
 
-func (e hinting) Unwrap() error { return e.error }
+func (e cliSyntaxError) Unwrap() error { return e.error }
 
-// oneLine is an error whose text has no line breaks, whatever a server put into it.
+// oneLine wraps an error, and removes any line breaks from its message.
 type oneLine struct{ error }
 
 func (e oneLine) Error() string { return singleLine(e.error.Error()) }

@@ -9,10 +9,10 @@ import (
 	"codis/admin"
 )
 
-// maxSlow is how many slow requests are shown to people, so that what stands above them stays on the screen.
+// maxSlow limits the slow requests shown, so that the preceding tables stay on the screen.
 const maxSlow = 10
 
-// printRequests writes what clients ask for as up to three tables.
+// printRequests prints tables of commands, hot keys and slow requests, omitting empty ones.
 func (s *session) printRequests(r admin.Requests) error {
 	if len(r.Commands)+len(r.Keys)+len(r.Slow) == 0 {
 		return s.printLines("no recent requests")
@@ -34,7 +34,7 @@ func (s *session) printRequests(r admin.Requests) error {
 	}
 	slow := [][]string{{"AT", "TOOK", "QUEUED", "SERVER", "REPLY", "NODE", "CLIENT", "BY", "SLOW REQUEST"}}
 	for _, q := range r.Slow[:min(len(r.Slow), maxSlow)] {
-		slow = append(slow, []string{moment(q.At), micros(q.TookMicros), micros(q.QueuedMicros), micros(q.ServerMicros), micros(q.ReplyMicros), q.Node, q.Client, q.Server,
+		slow = append(slow, []string{timestamp(q.At), micros(q.TookMicros), micros(q.QueuedMicros), micros(q.ServerMicros), micros(q.ReplyMicros), q.Node, q.Client, q.Server,
 			printable(strings.Join(q.Args, " "))})
 	}
 	var errs []error

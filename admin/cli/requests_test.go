@@ -9,7 +9,7 @@ import (
 	"codis/router"
 )
 
-// TestPrintRequests: the latest slow requests leave room for the commands and keys above them, and no key harms a terminal.
+// TestPrintRequests checks that the list of slow requests is limited, and that keys are escaped for the terminal.
 func TestPrintRequests(t *testing.T) {
 	r := admin.Requests{
 		Commands: admin.List[router.CommandUse]{{Command: "get", PerSecond: 1234, MeanMicros: 250, ErrorsPerSecond: 2.5}},

@@ -77,7 +77,7 @@ func (s *session) nodeDir() (string, error) {
 	return cfg.Dir, checkNodeDir(cfg.Dir)
 }
 
-// checkNodeDir keeps a wrong directory from looking like a node without servers.
+// checkNodeDir verifies that dir is a node's data directory, so that a wrong path is not mistaken for a node without servers.
 func checkNodeDir(dir string) error {
 	for _, path := range []string{supervisor.Root(dir), filepath.Join(dir, "node.db")} {
 		if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
@@ -115,7 +115,7 @@ func (s *session) resumeServers() error {
 // submitAndFollow starts a task or drain, and shows its progress until it ends.
 func (s *session) submitAndFollow(op *admin.Operation, args []string) error {
 	var p admin.Planned
-	if _, err := s.answer(op, args, &p); err != nil {
+	if _, err := s.queryJSON(op, args, &p); err != nil {
 		return err
 	}
 	return s.follow(func(f admin.Fleet) (bool, error) {
@@ -170,7 +170,7 @@ func (s *session) follow(ended func(admin.Fleet) (bool, error)) error {
 	var replied time.Time
 	for {
 		var f admin.Fleet
-		text, err := s.answer(op, command, &f)
+		text, err := s.queryJSON(op, command, &f)
 		switch {
 		case s.interrupted():
 			return errors.New("interrupted; the work continues in the background, see codis servers")
@@ -194,7 +194,7 @@ func (s *session) follow(ended func(admin.Fleet) (bool, error)) error {
 		if lines := slices.Concat(f.Activity, f.Blocked); !slices.Contains(lines, fleet.Updating) {
 			for _, line := range lines {
 				if !slices.Contains(shown, line) {
-					s.progress(inLines(line))
+					s.progress(toCLISyntax(line))
 				}
 			}
 			shown = lines

@@ -23,25 +23,23 @@ import (
 	"codis/router/secure"
 )
 
-// session is one run of a verb: where to print, and the connection, which is
-// opened when it is first needed.
+// session holds the output settings and the lazily opened connection of one command invocation.
 type session struct {
 	c    *ucli.Context
 	out  io.Writer
 	json bool
-	// compact prints JSON in one line.
+	// compact selects single-line JSON.
 	compact bool
 	screen  screen
 	client  *resp.Client
 }
 
-// ask sends a command. One that changes something is sent only once: when the answer is
-// lost, nobody knows here whether the change was made.
-func (s *session) ask(op *admin.Operation, args ...string) (resp.Reply, error) {
-	return s.askContext(s.c.Context, op, args...)
+// send sends a command once. A change is never retried, because its outcome is unknown if the reply is lost.
+func (s *session) send(op *admin.Operation, args ...string) (resp.Reply, error) {
+	return s.sendContext(s.c.Context, op, args...)
 }
 
-func (s *session) askContext(ctx context.Context, op *admin.Operation, args ...string) (resp.Reply, error) {
+func (s *session) sendContext(ctx context.Context, op *admin.Operation, args ...string) (resp.Reply, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.c.Duration("timeout"))
 	defer cancel()
 	if s.client == nil {
@@ -61,36 +59,35 @@ func (s *session) askContext(ctx context.Context, op *admin.Operation, args ...s
 	return reply, nodeError{err}
 }
 
-// answer asks for an answer as JSON, which every node gives, and reads it into v.
-func (s *session) answer(op *admin.Operation, args []string, v any) (text []byte, err error) {
-	reply, err := s.ask(op, append([]string{"CODIS.JSON"}, args...)...)
+// queryJSON runs a command with CODIS.JSON, which every version supports, and decodes the result into v.
+func (s *session) queryJSON(op *admin.Operation, args []string, v any) (text []byte, err error) {
+	reply, err := s.send(op, append([]string{"CODIS.JSON"}, args...)...)
 	if err == nil && json.Unmarshal(reply.Str, v) != nil {
 		err = errReply("not JSON")
 	}
 	return reply.Str, err
 }
 
-// show carries out an operation and prints its answer: as a table for people, or as JSON
-// as the HTTP API gives it.
+// show runs an operation and prints its result, as a table or as JSON in the format of the HTTP API.
 func (s *session) show(op *admin.Operation, args []string) error {
 	if op.Do.Answer == reflect.TypeFor[admin.Export]() && !s.json {
-		reply, err := s.ask(op, args...)
+		reply, err := s.send(op, args...)
 		if err == nil {
 			_, err = io.WriteString(s.out, terminalJSON(reply.Text()))
 		}
 		return err
 	}
-	answer := reflect.New(op.Do.Answer)
-	text, err := s.answer(op, args, answer.Interface())
+	result := reflect.New(op.Do.Answer)
+	text, err := s.queryJSON(op, args, result.Interface())
 	if err != nil {
 		return err
 	}
 	if s.json {
 		err = s.printJSON(text)
 	} else {
-		err = s.print(answer.Elem().Interface(), args)
+		err = s.print(result.Elem().Interface(), args)
 	}
-	return errors.Join(err, verdict(answer.Elem().Interface()))
+	return errors.Join(err, verdict(result.Elem().Interface()))
 }
 
 // progress writes a message to standard error: with --json, as one JSON object per line.
@@ -103,8 +100,7 @@ func (s *session) progress(text string) {
 	fmt.Fprintln(s.c.App.ErrWriter, terminalLines(text))
 }
 
-// dial connects to the first address that can be reached. When a node answers but refuses
-// the password, dial tries no other one, since all nodes have the same password.
+// dial connects to the first reachable node. If a node rejects the password, dial tries no other, since all nodes share it.
 func (s *session) dial(ctx context.Context) (*resp.Client, error) {
 	addrs, err := NodeAddrs(s.c)
 	if err != nil {
@@ -131,10 +127,8 @@ func (s *session) dial(ctx context.Context) (*resp.Client, error) {
 	return nil, fmt.Errorf("no node is reachable (%s); check that it is running, that --addr or CODIS_ADDR is its client address, and whether it needs --tls and --cacert", strings.Join(failed, "; "))
 }
 
-// dialNode connects and makes sure that the node answers, since a node that hangs still
-// accepts connections. It asks CODIS.PEER, which a node answers even when it has too many
-// clients. PING would not do: a node that is stopping answers it with an error, for load
-// balancers.
+// dialNode connects and verifies that the node responds, since a hung node still accepts connections. It sends CODIS.PEER, which
+// works even at the client limit. PING is unsuitable, because a stopping node fails it for the benefit of load balancers.
 func (s *session) dialNode(ctx context.Context, addr string) (*resp.Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
@@ -154,19 +148,19 @@ func (s *session) dialNode(ctx context.Context, addr string) (*resp.Client, erro
 	return client, nil
 }
 
-// close ends the connection, if there is one.
+// close closes the connection, if any.
 func (s *session) close() {
 	if s.client != nil {
-		// The error does not matter: all commands have been answered.
+		// All replies have been received, so a close error is irrelevant.
 		_ = s.client.Close()
 	}
 }
 
-// secret returns a password that was given as a word; "-" reads it from the
-// standard input, so that it gets neither into the shell's history nor into ps.
-func (s *session) secret(word string) (string, error) {
-	if word != "-" {
-		return word, nil
+// secret resolves a password argument. "-" reads the password from standard input, which keeps it out of the shell history and the
+// process list.
+func (s *session) secret(arg string) (string, error) {
+	if arg != "-" {
+		return arg, nil
 	}
 	line, err := bufio.NewReader(s.c.App.Reader).ReadString('\n')
 	if err != nil && (!errors.Is(err, io.EOF) || line == "") {
@@ -176,7 +170,7 @@ func (s *session) secret(word string) (string, error) {
 	return strings.TrimRight(text, "\n"), err
 }
 
-// maxImport bounds the text, in bytes. A cluster of a thousand groups needs less.
+// maxImport is the maximum size of an import file in bytes. It is enough for a thousand groups.
 const maxImport = 4 << 20
 
 // readText reads a file, or the standard input for "-".
@@ -200,11 +194,9 @@ func (s *session) readText(path string) (string, error) {
 	return string(text), nil
 }
 
-// repeat runs a verb until it is interrupted. A terminal shows only the latest result.
-// Otherwise each result that differs from the one before is printed below it, with --json
-// in one line. An error is printed, and the verb is tried again, since the node may come
-// back.
-func (s *session) repeat(look func() error) error {
+// repeat calls refresh periodically until it is interrupted. A terminal shows only the latest result. Otherwise each changed result
+// is appended, on one line with --json. After the first call, errors are printed and retried, since the node may recover.
+func (s *session) repeat(refresh func() error) error {
 	interval := s.c.Duration("interval")
 	if interval <= 0 {
 		return usagef("--interval must be positive")
@@ -216,7 +208,7 @@ func (s *session) repeat(look func() error) error {
 	for first := true; ; first = false {
 		var text bytes.Buffer
 		s.out = &text
-		err := look()
+		err := refresh()
 		switch {
 		case s.interrupted():
 			return nil
@@ -239,11 +231,11 @@ func (s *session) repeat(look func() error) error {
 	}
 }
 
-// frame returns what to print for a result. last is the result before it.
+// frame returns the output for a result, given the previous result.
 func (s *session) frame(text, last string) string {
 	switch {
 	case s.screen.terminal && !s.json:
-		// Overwrite line by line, so that nothing flickers.
+		// Overwrite line by line to avoid flicker.
 		return "\x1b[H" + strings.ReplaceAll(text, "\n", "\x1b[K\n") + "\x1b[J"
 	case text == last:
 		return ""

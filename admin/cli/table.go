@@ -14,15 +14,14 @@ import (
 
 const (
 	columnGap = 2
-	// narrowest is the least width to which a column is cut. narrowestLast is that of the
-	// last column, which is wrapped and not cut.
-	narrowest, narrowestLast = 8, 16
+	// minColumnWidth is the minimum width of a truncated column. minLastWidth is the minimum width of the last column, which wraps
+	// instead.
+	minColumnWidth, minLastWidth = 8, 16
 )
 
-// layout returns rows as columns that fit the screen. If heads is set, the first row
-// holds the heads. Cells are cut to the width of their column. Those of the last column
-// go on in further lines.
-func (s screen) layout(rows [][]string, heads bool) string {
+// layout aligns rows in columns that fit the screen. If header is set, the first row is the header. Cells are truncated to their
+// column's width, except in the last column, where they wrap.
+func (s screen) layout(rows [][]string, header bool) string {
 	rows = slices.Clone(rows)
 	for i, row := range rows {
 		rows[i] = nil
@@ -36,7 +35,7 @@ func (s screen) layout(rows [][]string, heads bool) string {
 		last := len(row) - 1
 		for at, cell := range row[:max(last, 0)] {
 			cell = ellipsis(cell, widths[at])
-			s.cell(&b, cell, heads && i == 0)
+			s.cell(&b, cell, header && i == 0)
 			pad(&b, widths[at]+columnGap-utf8.RuneCountInString(cell))
 		}
 		if last < 0 {
@@ -51,15 +50,15 @@ func (s screen) layout(rows [][]string, heads bool) string {
 			if n > 0 {
 				pad(&b, indent)
 			}
-			s.cell(&b, line, heads && i == 0)
+			s.cell(&b, line, header && i == 0)
 			b.WriteByte('\n')
 		}
 	}
 	return b.String()
 }
 
-func (s screen) cell(b *strings.Builder, text string, head bool) {
-	if head && s.colours {
+func (s screen) cell(b *strings.Builder, text string, heading bool) {
+	if heading && s.colours {
 		b.WriteString(bold + text + plain)
 		return
 	}
@@ -68,8 +67,7 @@ func (s screen) cell(b *strings.Builder, text string, head bool) {
 
 func pad(b *strings.Builder, n int) { b.WriteString(strings.Repeat(" ", max(n, 0))) }
 
-// fit returns the widths of the columns. If the cells need more than the screen has, fit
-// narrows the widest column again and again until they fit.
+// fit returns the column widths. It repeatedly narrows the widest column until the rows fit the screen.
 func (s screen) fit(rows [][]string) []int {
 	var widths []int
 	for _, row := range rows {
@@ -87,28 +85,27 @@ func (s screen) fit(rows [][]string) []int {
 	for ; s.width > 0 && total > s.width; total-- {
 		widest := -1
 		for at, w := range widths {
-			least := narrowest
+			least := minColumnWidth
 			if at == len(widths)-1 {
-				least = narrowestLast
+				least = minLastWidth
 			}
 			if w > least && (widest < 0 || w >= widths[widest]) {
 				widest = at
 			}
 		}
 		if widest < 0 {
-			break // the screen is too narrow for so many columns
+			break // every column is at its minimum width
 		}
 		widths[widest]--
 	}
 	return widths
 }
 
-// narrow removes columns while the rows are too wide for the screen. It removes those
-// whose heads are in spare, in that order.
+// narrow drops the columns named in spare, in order, until the rows fit the screen.
 func (s screen) narrow(rows [][]string, spare []string) [][]string {
-	for _, head := range spare {
-		at := slices.Index(rows[0], head)
-		if s.width == 0 || at < 0 || needed(rows) <= s.width {
+	for _, heading := range spare {
+		at := slices.Index(rows[0], heading)
+		if s.width == 0 || at < 0 || fullWidth(rows) <= s.width {
 			continue
 		}
 		for i, row := range rows {
@@ -118,8 +115,8 @@ func (s screen) narrow(rows [][]string, spare []string) [][]string {
 	return rows
 }
 
-// needed returns how wide the rows are when nothing is cut.
-func needed(rows [][]string) int {
+// fullWidth returns the width of the rows without truncation.
+func fullWidth(rows [][]string) int {
 	widths := screen{}.fit(rows)
 	total := columnGap * (len(widths) - 1)
 	for _, w := range widths {
@@ -128,7 +125,7 @@ func needed(rows [][]string) int {
 	return total
 }
 
-// ellipsis cuts a text to n characters.
+// ellipsis truncates text to n characters.
 func ellipsis(text string, n int) string {
 	if utf8.RuneCountInString(text) <= n {
 		return text
@@ -136,11 +133,11 @@ func ellipsis(text string, n int) string {
 	return string([]rune(text)[:n-1]) + "…"
 }
 
-// verbatim starts a cell that holds a command.
+// verbatim is the prefix of a cell that holds a command and must not be wrapped.
 const verbatim = "  "
 
-// wrap divides a text into lines of at most n characters, at spaces if possible. It does not divide commands with key
-// names: a shell would run the second line of a pasted command on its own.
+// wrap splits text into lines of at most n characters, at spaces if possible. It never splits a command that contains key names,
+// because a shell would run the second line of a pasted command separately.
 func wrap(text string, n int) (lines []string) {
 	if strings.HasPrefix(text, verbatim) {
 		return []string{text}
@@ -166,27 +163,25 @@ func wrap(text string, n int) (lines []string) {
 	return append(lines, string(rest))
 }
 
-// screen describes where the output goes.
+// screen describes the output device.
 type screen struct {
-	// terminal says that the output is a terminal, where text can be overwritten. colours
-	// says that it may also be coloured: neither NO_COLOR nor TERM=dumb forbids that.
+	// terminal is set if the output is a terminal. colours is set if, in addition, neither NO_COLOR nor TERM=dumb disables colour.
 	terminal, colours bool
 	// width is in characters, and height in lines; 0 means no limit.
 	width, height int
 }
 
-// usualWidth is the width of a terminal that does not tell its own.
-const usualWidth = 80
+// defaultWidth is used for a terminal that does not report its width.
+const defaultWidth = 80
 
-// screenOf describes where out goes. COLUMNS overrides the width of the terminal, and
-// also applies where there is none.
+// screenOf inspects the output device. COLUMNS overrides the width, even if out is not a terminal.
 func screenOf(out any, getenv func(string) string) screen {
 	var s screen
 	if f, ok := out.(*os.File); ok {
 		if size, err := unix.IoctlGetWinsize(int(f.Fd()), unix.TIOCGWINSZ); err == nil {
 			s.terminal, s.width, s.height = true, int(size.Col), int(size.Row)
 			if s.width == 0 {
-				s.width = usualWidth
+				s.width = defaultWidth
 			}
 		}
 	}
@@ -206,19 +201,18 @@ const (
 	plain  = "\x1b[0m"
 )
 
-// wordColours are the colours of words that fill a whole cell. They only help the eye,
-// since the word says the same.
-var wordColours = map[string]string{
+// statusColours maps cell contents to colours. Colour is only a visual aid, and carries no extra information.
+var statusColours = map[string]string{
 	"up": green, "ok": green, "ready": green, "done": green, "leader": green,
 	"suspect": yellow, "loading": yellow, "syncing": yellow, "busy": yellow, "warn": yellow, "warning": yellow, "holding": yellow,
 	"migrating": yellow, "paused": yellow, "cancelling": yellow, "degraded": yellow, "not ready": yellow, "unassigned": yellow,
 	"critical": red, "down": red, "denied": red, "fail": red, "failed": red, "alarm": red,
 }
 
-// paint colours a word.
-func (s screen) paint(word string) string {
-	if colour := wordColours[word]; s.colours && colour != "" {
-		return colour + word + plain
+// paint colours a cell that holds a known status.
+func (s screen) paint(cell string) string {
+	if colour := statusColours[cell]; s.colours && colour != "" {
+		return colour + cell + plain
 	}
-	return word
+	return cell
 }

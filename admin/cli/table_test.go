@@ -23,7 +23,7 @@ func TestLayout(t *testing.T) {
 		screen screen
 		want   string
 	}{
-		{"as wide as may be", screen{}, "" +
+		{"unlimited width", screen{}, "" +
 			"ID  ADDR                                WHAT\n" +
 			"1   redis-master.example.internal:6379  the server has not answered for three seconds\n" +
 			"22  h:1                                 élan\n"},
@@ -64,7 +64,7 @@ func TestNarrow(t *testing.T) {
 		width int
 		want  []string
 	}{
-		{"as wide as may be", 0, table()[0]},
+		{"unlimited width", 0, table()[0]},
 		{"wide enough", 46, table()[0]},
 		{"one is left out", 45, []string{"ID", "ADDR", "UP", "HTTP"}},
 		{"another one is", 39, []string{"ID", "ADDR", "UP"}},
@@ -120,8 +120,7 @@ func TestScreenOf(t *testing.T) {
 	}
 }
 
-// FuzzLayout: no cell breaks a line that has room for the narrowest columns, and
-// nothing of the last column is lost.
+// FuzzLayout checks that no line exceeds the screen width, and that wrapping loses none of the last column.
 func FuzzLayout(f *testing.F) {
 	f.Add("a", "b c d", 40)
 	f.Add("ééééééééééééééééééééé", "x  y", 30)
@@ -129,7 +128,7 @@ func FuzzLayout(f *testing.F) {
 		if !utf8.ValidString(first) || !utf8.ValidString(last) || strings.ContainsAny(first+last, "\n\r") {
 			t.Skip()
 		}
-		width = narrowest + columnGap + narrowestLast + max(0, min(width, 200))
+		width = minColumnWidth + columnGap + minLastWidth + max(0, min(width, 200))
 		text := screen{width: width}.layout([][]string{{first, last}}, false)
 		for line := range strings.Lines(text) {
 			if n := utf8.RuneCountInString(strings.TrimRight(line, "\n")); n > width {

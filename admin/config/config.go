@@ -1,7 +1,5 @@
-// Package config holds the configuration of one node and the rules for its values. They
-// come from flags, environment variables and a config file; a flag overrides a variable,
-// and a variable overrides the file. Settings of the whole cluster are not here, since
-// they live in the replicated state. `codis start` reads it.
+// Package config loads and validates the startup configuration of one node for `codis start`. Flags override environment variables,
+// which override the config file. Cluster-wide settings are part of the replicated state instead.
 package config
 
 import (
@@ -21,50 +19,44 @@ import (
 	"codis/admin/textfile"
 )
 
-// ErrInvalid is returned, wrapped, when a value is missing, malformed or against a rule.
-// The text says which one, and what to do.
+// ErrInvalid is wrapped by all errors about missing or invalid values. The wrapping error names the value and the fix.
 var ErrInvalid = errors.New("invalid configuration")
 
 // Config is the configuration of one node.
 type Config struct {
-	// ID names the node; empty means the one kept in Dir, or a new one.
+	// ID is the node ID. If it is empty, the ID stored in Dir is used, or a new one is generated.
 	ID string
-	// Dir keeps the node's identity and its part of the replicated state.
+	// Dir is the data directory, which stores the node's identity and Raft state.
 	Dir string
-	// Addr, PeerAddr and HTTPAddr are the addresses that the node listens on for
-	// clients, for other nodes and for HTTP. Port 0 picks a free one.
+	// Addr, PeerAddr and HTTPAddr are the listen addresses for clients, other nodes and HTTP. Port 0 selects a free port.
 	Addr, PeerAddr, HTTPAddr string
-	// Unix is the path of a further socket for clients; empty means none.
+	// Unix is the path of an optional Unix socket for clients.
 	Unix string
-	// ClusterAddr and SentinelAddr are the addresses for clients in cluster mode and for those
-	// that ask a Sentinel; empty means none.
+	// ClusterAddr and SentinelAddr are optional listen addresses for Redis Cluster and Sentinel clients.
 	ClusterAddr, SentinelAddr string
-	// TLS says which certificate the node has, and where it is used.
+	// TLS configures the node's certificate and the listeners that use it.
 	TLS TLS
-	// The advertised addresses are those by which clients and other nodes connect.
+	// The advertised addresses are the ones that clients and other nodes dial.
 	AdvertiseAddr, AdvertisePeerAddr, AdvertiseHTTPAddr string
-	// Join lists client addresses of members of the cluster to join. A node that was a
-	// member before needs none.
+	// Join lists client addresses of members of the cluster to join. An existing member does not need it.
 	Join []string
-	// BootstrapExpect is the number of new nodes at Join that create a cluster if they find none; 0 means never.
+	// BootstrapExpect is the number of new nodes in Join that bootstrap a cluster if none exists. Zero disables this.
 	BootstrapExpect int
-	// AllowUnprotected accepts that this node lacks client authentication that other nodes have.
+	// AllowUnprotected lets this node run without the client authentication that other nodes require.
 	AllowUnprotected bool
-	// Secret is shared by all nodes; without it a node listens on loopback only.
+	// Secret is the cluster secret, shared by all nodes. Without it, a node may listen only on loopback.
 	Secret string
 	// SecretFile is the file from which Complete reads Secret.
 	SecretFile string
-	// Token lets a new node join that has no Secret: it gets that from the cluster, and keeps it in
-	// OwnSecret. TokenFile is the file from which Complete reads Token.
+	// Token is a join token, with which a new node obtains the secret and stores it in OwnSecret. TokenFile is the file from which
+	// Complete reads Token.
 	Token, TokenFile string
-	// Password is the one that clients must give with AUTH; empty means that they need none.
+	// Password, if set, is required from clients with AUTH.
 	Password string
-	// AdminPassword is the operator's password. It opens the HTTP API and the page; there,
-	// an empty one means Password. Over RESP it is needed for changes; there, an empty one
-	// means that every client may make them. AdminPasswordFile is the file from which
-	// Complete reads it.
+	// AdminPassword protects cluster administration. If it is empty, the HTTP API and the dashboard use Password, and any RESP
+	// client may make changes. AdminPasswordFile is the file from which Complete reads it.
 	AdminPassword, AdminPasswordFile string
-	// Zone is where the node runs, for reads from the nearest replica.
+	// Zone is the node's availability zone, used to route reads to the nearest replica.
 	Zone string
 	// Servers configures managed servers.
 	Servers Servers
@@ -72,27 +64,26 @@ type Config struct {
 	Loops int
 	// LogLevel is debug, info, warn or error; LogFormat is text or json.
 	LogLevel, LogFormat string
-	// Level is that of the Logger while the node runs, see SetLevel. No flag sets it.
+	// Level holds the current level of the Logger; see SetLevel. It has no flag.
 	Level *slog.LevelVar
-	// LogFile takes the log instead of the standard error.
+	// LogFile, if set, receives the log instead of standard error.
 	LogFile string
-	// OTLP says where metrics and traces are sent.
+	// OTLP configures the export of metrics and traces.
 	OTLP OTLP
 	// Pprof serves Go profiles on the HTTP address.
 	Pprof bool
-	// Version is that of the program, which the node tells others. No flag sets it.
+	// Version is the program version that the node reports to the cluster. It has no flag.
 	Version string
 }
 
-// DefaultConfig returns the defaults; Complete fills in those that depend on
-// other values.
+// DefaultConfig returns the static defaults. Complete fills in the derived ones.
 func DefaultConfig() Config {
 	return Config{Dir: "codis-data", Addr: "127.0.0.1:19000", LogLevel: "info", LogFormat: "text", Level: new(slog.LevelVar), Servers: Servers{Port: 7100}}
 }
 
 var idPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,63}$`)
 
-// Validate checks a complete Config and changes nothing.
+// Validate checks a completed Config.
 func (c Config) Validate() error {
 	return errors.Join(c.validateNames(), c.validateAddresses(), c.validateToken(), c.validateBootstrap(), c.validateExposure(), c.validateServers(), c.TLS.validate(), c.OTLP.validate())
 }
@@ -132,7 +123,7 @@ func (c Config) validateNames() error {
 	if c.Loops < 0 {
 		errs = append(errs, invalid("loops", strconv.Itoa(c.Loops), "expected 0 (half of the cores) or more"))
 	}
-	// The kernel's sockaddr_un holds 108 bytes, the last one a zero; 104 on BSDs.
+	// sockaddr_un holds 108 bytes on Linux and 104 on the BSDs, including the terminating zero.
 	if len(c.Unix) > 103 {
 		errs = append(errs, invalid("unix", c.Unix, "a socket path is limited to 103 bytes"))
 	}
@@ -145,32 +136,32 @@ func (c Config) validateNames() error {
 	return errors.Join(errs...)
 }
 
-// named is an address with the flag that sets it.
-type named struct{ flag, addr string }
+// flagAddr is an address and the name of the flag that sets it.
+type flagAddr struct{ flag, addr string }
 
-func (c Config) bound() []named {
-	all := []named{{"addr", c.Addr}, {"peer-addr", c.PeerAddr}, {"http-addr", c.HTTPAddr}}
-	for _, door := range []named{{"tls-addr", c.TLS.Addr}, {"cluster-addr", c.ClusterAddr}, {"sentinel-addr", c.SentinelAddr}} {
-		if door.addr != "" && !(door.flag == "tls-addr" && c.OnlyTLS()) {
-			all = append(all, door)
+func (c Config) bound() []flagAddr {
+	all := []flagAddr{{"addr", c.Addr}, {"peer-addr", c.PeerAddr}, {"http-addr", c.HTTPAddr}}
+	for _, optional := range []flagAddr{{"tls-addr", c.TLS.Addr}, {"cluster-addr", c.ClusterAddr}, {"sentinel-addr", c.SentinelAddr}} {
+		if optional.addr != "" && !(optional.flag == "tls-addr" && c.OnlyTLS()) {
+			all = append(all, optional)
 		}
 	}
 	return all
 }
 
-// Reached returns the address by which clients reach ClusterAddr or SentinelAddr: its port, on
-// the host of AdvertiseAddr. It is empty if there is no such address.
-func (c Config) Reached(door string) string {
+// Reached returns the advertised form of ClusterAddr or SentinelAddr: the port of addr on the host of AdvertiseAddr. It returns ""
+// if addr is empty or invalid.
+func (c Config) Reached(addr string) string {
 	host, _, err := net.SplitHostPort(c.AdvertiseAddr)
-	_, port, doorErr := net.SplitHostPort(door)
-	if err != nil || doorErr != nil {
+	_, port, addrErr := net.SplitHostPort(addr)
+	if err != nil || addrErr != nil {
 		return ""
 	}
 	return net.JoinHostPort(host, port)
 }
 
-func (c Config) advertised() []named {
-	return []named{{"advertise-addr", c.AdvertiseAddr}, {"advertise-peer-addr", c.AdvertisePeerAddr}, {"advertise-http-addr", c.AdvertiseHTTPAddr}}
+func (c Config) advertised() []flagAddr {
+	return []flagAddr{{"advertise-addr", c.AdvertiseAddr}, {"advertise-peer-addr", c.AdvertisePeerAddr}, {"advertise-http-addr", c.AdvertiseHTTPAddr}}
 }
 
 func (c Config) validateAddresses() error {
@@ -210,9 +201,8 @@ func (c Config) validateAddresses() error {
 	return errors.Join(errs...)
 }
 
-// validateExposure keeps a node without a secret on loopback. On the peer port one forged
-// message could stop the cluster for good, and on the client port anyone could change the
-// table.
+// validateExposure restricts a node without a secret to loopback. Otherwise one forged message on the peer port could halt the
+// cluster permanently, and anyone could change the topology through the client port.
 func (c Config) validateExposure() error {
 	if c.Secret != "" || c.Token != "" {
 		return nil
@@ -226,15 +216,15 @@ func (c Config) validateExposure() error {
 	return nil
 }
 
-// errList is returned when an address is a list. Operators may set CODIS_ADDR to a list
-// for the commands that ask nodes, and codis start reads that variable too.
+// errList is returned for a list of addresses. Operators may set CODIS_ADDR to a list for the admin commands, but codis start reads
+// the same variable.
 var errList = errors.New("expected one listen address, got a list; codis start reads CODIS_ADDR as its listen address, so unset it or pass the flag")
 
 func invalid(flag, value, why string) error {
 	return fmt.Errorf("%w: --%s %q: %s", ErrInvalid, flag, value, why)
 }
 
-// split divides an address into host and port, and checks the port.
+// split splits an address into host and port, and validates the port.
 func split(addr string) (host string, port int, err error) {
 	host, text, err := net.SplitHostPort(addr)
 	if strings.Contains(addr, ",") {
@@ -250,8 +240,7 @@ func split(addr string) (host string, port int, err error) {
 	return host, port, nil
 }
 
-// loopback says whether a host can be reached from this machine only. Names other than
-// localhost do not count: their addresses may change.
+// loopback reports whether host is a loopback address or localhost. Other names do not qualify, because DNS records can change.
 func loopback(host string) bool {
 	ip := net.ParseIP(host)
 	return host == "localhost" || ip != nil && ip.IsLoopback()
@@ -262,14 +251,13 @@ func wildcard(host string) bool {
 	return host == "" || ip != nil && ip.IsUnspecified()
 }
 
-// The default ports are this far above the client port.
+// Offsets of the default peer and HTTP ports from the client port.
 const (
 	peerPortOffset = 10000
 	httpPortOffset = 20000
 )
 
-// Complete reads the files of secrets, fills in the values that depend on others, and
-// validates the result. Completing a complete Config changes nothing.
+// Complete reads the secret files, fills in derived values and validates the result. It is idempotent.
 func (c Config) Complete() (Config, error) {
 	if err := errors.Join(c.readOwnSecret(), c.readSecrets()); err != nil {
 		return Config{}, err
@@ -306,15 +294,15 @@ func (c Config) Complete() (Config, error) {
 		}
 	}
 	if c.Loops == 0 {
-		c.Loops = max(1, runtime.GOMAXPROCS(0)/2) // in a container that is its quota
+		c.Loops = max(1, runtime.GOMAXPROCS(0)/2) // GOMAXPROCS reflects a container's CPU quota
 	}
 	return c, c.Validate()
 }
 
-// OwnSecret is the file in Dir that holds the secret which the node got for its token.
+// OwnSecret returns the path of the file that stores the secret obtained with a join token.
 func (c Config) OwnSecret() string { return filepath.Join(c.Dir, "secret") }
 
-// readOwnSecret reads OwnSecret if no secret is given. The token has done its work then.
+// readOwnSecret reads OwnSecret unless a secret is configured. If the file exists, the token is no longer needed and is cleared.
 func (c *Config) readOwnSecret() error {
 	if c.Secret != "" || c.SecretFile != "" {
 		return nil
@@ -330,8 +318,7 @@ func (c *Config) readOwnSecret() error {
 	return nil
 }
 
-// readSecrets reads secrets from their files. It clears the names of the files, so that a
-// second call does nothing.
+// readSecrets reads secrets from their files. It clears the file names, so that a second call has no effect.
 func (c *Config) readSecrets() error {
 	for _, f := range []struct {
 		flag         string
@@ -359,8 +346,7 @@ func (c *Config) readSecrets() error {
 	return nil
 }
 
-// Bound returns the Config with the ports that were really bound, where the port was 0.
-// This also applies to the advertised addresses.
+// Bound returns a copy of c in which port 0, in listen and advertised addresses, is replaced with the port actually bound.
 func (c Config) Bound(client, peer, http string) Config {
 	for _, a := range []struct {
 		bind, advertise *string
@@ -370,7 +356,7 @@ func (c Config) Bound(client, peer, http string) Config {
 	} {
 		_, port, err := net.SplitHostPort(a.real)
 		if err != nil {
-			continue // can't happen: the address comes from package net
+			continue // unreachable: the address comes from a listener
 		}
 		host, old, err := split(*a.bind)
 		if err == nil && old == 0 {
@@ -383,16 +369,16 @@ func (c Config) Bound(client, peer, http string) Config {
 	return c
 }
 
-// SetLevel changes what the Logger logs, by a value of LogLevel, which has been checked, or of the setting log-level.
+// SetLevel changes the Logger's level. name is a valid LogLevel or a value of the log-level setting.
 func (c Config) SetLevel(name string) {
 	var level slog.Level
-	if err := level.UnmarshalText([]byte(name)); err != nil { // start
+	if err := level.UnmarshalText([]byte(name)); err != nil { // the value "start" restores the configured level
 		_ = level.UnmarshalText([]byte(c.LogLevel))
 	}
 	c.Level.Set(level)
 }
 
-// Logger returns the logger that the Config asks for.
+// Logger returns a logger with the configured format and level.
 func (c Config) Logger(out io.Writer) *slog.Logger {
 	c.SetLevel(c.LogLevel)
 	options := &slog.HandlerOptions{Level: c.Level}

@@ -23,7 +23,7 @@ func TestComplete(t *testing.T) {
 		name  string
 		in    func(*Config)
 		check func(Config) bool
-		err   string // what the error must contain; empty means none
+		err   string // expected substring of the error; empty for success
 	}{
 		{"defaults", func(*Config) {}, func(c Config) bool {
 			return c.PeerAddr == "127.0.0.1:29000" && c.HTTPAddr == "127.0.0.1:39000" && c.AdvertiseAddr == c.Addr && c.Loops >= 1
@@ -43,8 +43,8 @@ func TestComplete(t *testing.T) {
 		{"a list of nodes", func(c *Config) { c.Addr = "127.0.0.1:19000,127.0.0.1:19001" }, nil, "reads CODIS_ADDR as its listen address"},
 		{"exposed peer port", func(c *Config) { c.PeerAddr = "10.1.2.3:1" }, nil, "--peer-addr"},
 		{"exposed HTTP port", func(c *Config) { c.HTTPAddr = ":1" }, nil, "--http-addr"},
-		{"exposed ports of their own", func(c *Config) { c.SentinelAddr = "10.1.2.3:26379" }, nil, `--sentinel-addr "10.1.2.3:26379": a non-loopback address requires a cluster secret`},
-		{"name of unknown meaning", func(c *Config) { c.Addr = "db1:19000" }, nil, "a non-loopback address requires a cluster secret"},
+		{"exposed Sentinel port", func(c *Config) { c.SentinelAddr = "10.1.2.3:26379" }, nil, `--sentinel-addr "10.1.2.3:26379": a non-loopback address requires a cluster secret`},
+		{"host name without a secret", func(c *Config) { c.Addr = "db1:19000" }, nil, "a non-loopback address requires a cluster secret"},
 		{"wildcard without advertised address", func(c *Config) { c.Addr, c.Secret = "0.0.0.0:19000", "s" }, nil, "set --advertise-addr"},
 		{"no peer port left", func(c *Config) { c.Addr = "127.0.0.1:60000" }, nil, "set --peer-addr"},
 		{"no HTTP port left", func(c *Config) { c.Addr = "127.0.0.1:50000" }, nil, "set --http-addr"},
@@ -62,9 +62,9 @@ func TestComplete(t *testing.T) {
 		{"exposed with a token", func(c *Config) { c.Addr, c.Token, c.Join = "10.1.2.3:19000", "t", []string{"10.1.2.4:19000"} }, func(c Config) bool { return c.Token == "t" }, ""},
 		{"token after the first start", func(c *Config) { c.Dir, c.TokenFile = filepath.Dir(secretFile), "/no/such/file" }, func(c Config) bool { return c.Secret == "from file\n" }, ""},
 		{"token and secret", func(c *Config) { c.Token, c.Secret, c.Join = "t", "s", []string{"127.0.0.1:1"} }, nil, "--token and --secret are mutually exclusive"},
-		{"token for nothing", func(c *Config) { c.Token = "t" }, nil, "--token needs --join"},
+		{"token without join", func(c *Config) { c.Token = "t" }, nil, "--token needs --join"},
 		{"two secrets", func(c *Config) { c.Secret, c.SecretFile = "s", secretFile }, nil, "mutually exclusive"},
-		{"secret file is away", func(c *Config) { c.SecretFile = secretFile + "x" }, nil, "--secret-file"},
+		{"missing secret file", func(c *Config) { c.SecretFile = secretFile + "x" }, nil, "--secret-file"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -100,7 +100,7 @@ func TestSecretIsNotInErrors(t *testing.T) {
 	}
 }
 
-// TestSetLevel: a logger follows while it is in use, also those made of it before.
+// TestSetLevel checks that a level change affects existing loggers, including derived ones.
 func TestSetLevel(t *testing.T) {
 	t.Parallel()
 	c := DefaultConfig()
@@ -132,7 +132,7 @@ func TestBound(t *testing.T) {
 	}
 }
 
-// load runs Load with maps for flags and environment and a config file's text.
+// load calls Load with the given flags, environment and config file contents.
 func load(t *testing.T, flags, env map[string]string, file string) (Config, error) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "codis.conf")
@@ -213,9 +213,8 @@ unix ""
 	}
 }
 
-// TestFilesAsTheyAreSaved: a config file and a secret mean the same however an editor saves
-// them.
-func TestFilesAsTheyAreSaved(t *testing.T) {
+// TestFileEncodings checks that config and secret files are read correctly with any encoding and line ending.
+func TestFileEncodings(t *testing.T) {
 	const file = "password \"two # words\" # said\nzone ä\n"
 	wide := func(text string) string {
 		var b strings.Builder
@@ -226,7 +225,7 @@ func TestFilesAsTheyAreSaved(t *testing.T) {
 	}
 	for name, save := range map[string]func(string) string{
 		"clean":    func(text string) string { return text },
-		"a mark":   func(text string) string { return "\ufeff" + text },
+		"BOM":      func(text string) string { return "\ufeff" + text },
 		"CRLF":     func(text string) string { return strings.ReplaceAll(text, "\n", "\r\n") },
 		"CR":       func(text string) string { return strings.ReplaceAll(text, "\n", "\r") },
 		"UTF-16":   wide,
@@ -246,8 +245,8 @@ func TestFilesAsTheyAreSaved(t *testing.T) {
 	}
 }
 
-// TestLoopsByQuota: the runtime knows what a container may use, the machine has more.
-func TestLoopsByQuota(t *testing.T) {
+// TestLoopsFollowGOMAXPROCS checks that the default honours a container's CPU quota rather than the machine's core count.
+func TestLoopsFollowGOMAXPROCS(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(4 * runtime.NumCPU()))
 	if c, err := DefaultConfig().Complete(); err != nil || c.Loops != 2*runtime.NumCPU() {
 		t.Errorf("%d loops, %v", c.Loops, err)
@@ -295,7 +294,7 @@ func FuzzParseFile(f *testing.F) {
 	})
 }
 
-// TestExample: the example has every value, and says the defaults.
+// TestExample checks that the example lists every option with its correct default.
 func TestExample(t *testing.T) {
 	t.Parallel()
 	example := Example()
@@ -321,12 +320,12 @@ func TestExample(t *testing.T) {
 		}
 	}
 	if len(set) < 5 {
-		t.Errorf("it says the defaults %q only", set)
+		t.Errorf("the example has only these defaults: %q", set)
 	}
 }
 
-// TestReceiverOfOTLP: the flag names a receiver of OpenTelemetry, else the standard variables do.
-func TestReceiverOfOTLP(t *testing.T) {
+// TestOTLPReceiver checks that the flag takes precedence over the standard OpenTelemetry variables.
+func TestOTLPReceiver(t *testing.T) {
 	type m = map[string]string
 	for _, c := range []struct {
 		name       string
@@ -339,7 +338,7 @@ func TestReceiverOfOTLP(t *testing.T) {
 		{"standard variable", m{"trace-sample": "100"}, m{"OTEL_EXPORTER_OTLP_METRICS_ENDPOINT": "http://b:4318"}, OTLP{Variables: true, TraceSample: 100}, ""},
 		{"disabled", m{}, m{"OTEL_EXPORTER_OTLP_ENDPOINT": "http://b:4318", "OTEL_SDK_DISABLED": "true"}, OTLP{}, ""},
 		{"no URL", m{"otlp-endpoint": "a:4318"}, m{}, OTLP{}, "expected a URL such as"},
-		{"traces for nobody", m{"trace-sample": "100"}, m{}, OTLP{}, "--otlp-endpoint"},
+		{"traces without a receiver", m{"trace-sample": "100"}, m{}, OTLP{}, "--otlp-endpoint"},
 		{"negative", m{"otlp-endpoint": "http://a:4318", "trace-sample": "-1"}, m{}, OTLP{}, "--trace-sample"},
 	} {
 		cfg, err := load(t, c.flags, c.env, "")

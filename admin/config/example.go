@@ -2,14 +2,13 @@ package config
 
 import "strings"
 
-// Example returns a config file with every value that there is, as comments. A value that is
-// needed loses its #.
+// Example returns a config file that lists every option, commented out.
 func Example() string {
 	var text strings.Builder
 	text.WriteString("# Codis node configuration: one \"name value\" per line, with the names from codis start --help.\n" +
 		"# For cluster-wide settings, see codis config.\n")
 	for _, f := range fields() {
-		usage, _, _ := strings.Cut(f.usage, ". Flags appear in the process list") // here nobody can
+		usage, _, _ := strings.Cut(f.usage, ". Flags appear in the process list") // the warning does not apply to a file
 		text.WriteString("\n# " + usage + "\n# Default: " + f.fallback + "\n#" + f.name)
 		if !strings.Contains(f.fallback, " ") && f.fallback != "none" && f.fallback != "generated" && !strings.HasPrefix(f.fallback, "--") {
 			text.WriteString(" " + f.fallback)

@@ -14,8 +14,8 @@ import (
 func Flags() []cli.Flag {
 	flags := []cli.Flag{&cli.StringFlag{Name: FileFlag, Usage: "Config file with one \"flag-name value\" per line [$CODIS_CONFIG]"}}
 	for _, f := range fields() {
-		// The help shows the variable, but the cli library does not read it. Load does, so that
-		// an error can say where a value came from.
+		// The help text mentions the variable, but Load reads it rather than the cli library, so that an error can name the value's
+		// source.
 		usage := f.usage + " [$" + f.env() + "]"
 		if f.boolean {
 			flags = append(flags, &cli.BoolFlag{Name: f.name, Usage: usage, DefaultText: f.fallback})
@@ -26,8 +26,7 @@ func Flags() []cli.Flag {
 	return flags
 }
 
-// FromCLI loads and completes the Config of a command whose flags are Flags. When it is
-// called again, files may have changed.
+// FromCLI loads and completes the Config of a command that uses Flags. Each call reads the files again.
 func FromCLI(c *cli.Context) (Config, error) {
 	boolean := map[string]bool{}
 	for _, f := range fields() {
@@ -102,12 +101,12 @@ SIGTERM or Ctrl-C stops the node gracefully; a second signal stops it immediatel
 SIGHUP reloads the certificate and passwords from their files and from --config,
 and reopens the log file.`
 
-// field is one value that can be given: as the flag --name, as the environment
-// variable CODIS_NAME, and as a line "name value" of the config file.
+// field is a configuration option. It can be set with the flag --name, the environment variable CODIS_NAME, or the line "name
+// value" in the config file.
 type field struct {
 	name     string
 	usage    string
-	fallback string // the default, as help shows it
+	fallback string // the default shown in the help
 	boolean  bool
 	set      func(*Config, string) error
 }
@@ -117,7 +116,7 @@ func (f field) env() string {
 	return "CODIS_" + strings.ToUpper(strings.ReplaceAll(f.name, "-", "_"))
 }
 
-// fields returns the table of all values.
+// fields returns the table of all options.
 func fields() []field {
 	d := DefaultConfig()
 	return []field{

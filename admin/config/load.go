@@ -12,8 +12,7 @@ import (
 	"codis/admin/textfile"
 )
 
-// Sources is where values come from. The order is flag, environment, file, default: the
-// first that has a value counts.
+// Sources supplies configuration values. The precedence is flags, environment variables, config file, defaults.
 type Sources struct {
 	// Flag returns the value of a flag and whether it was given.
 	Flag func(name string) (string, bool)
@@ -24,7 +23,7 @@ type Sources struct {
 // FileFlag is the flag that names the config file.
 const FileFlag = "config"
 
-// Load reads all sources. Complete has to follow.
+// Load reads all sources. The caller must then call Complete.
 func Load(s Sources) (Config, error) {
 	c := DefaultConfig()
 	table := fields()
@@ -58,7 +57,7 @@ func Load(s Sources) (Config, error) {
 	return c, nil
 }
 
-// LocalAddr returns the address at which local clients reach the node that a config file describes.
+// LocalAddr returns the address at which local clients can reach the node configured by a file.
 func LocalAddr(path string) (string, error) {
 	c := DefaultConfig()
 	if err := c.loadFile(path, fields()); err != nil {
@@ -96,8 +95,8 @@ func (c *Config) loadFile(path string, table []field) error {
 	return nil
 }
 
-// unquote returns what a value means. What people write in other formats, and what would
-// become a part of a password here, is refused.
+// unquote parses a value. It rejects syntax from other formats, such as single quotes or a trailing comment, which would otherwise
+// become part of a password.
 func unquote(value string) (string, error) {
 	if quoted, is := strings.CutPrefix(value, `"`); is {
 		inner, rest, closed := strings.Cut(quoted, `"`)
@@ -125,9 +124,8 @@ type line struct {
 	name, value string
 }
 
-// parseFile reads a simple form of the format of redis.conf: one "name value" a line. A
-// line that begins with # is a comment. A value may stand in double quotes, which keep
-// spaces and #. Each name may occur only once.
+// parseFile parses a subset of the redis.conf format, with one "name value" per line. Lines that start with # are comments. Double
+// quotes preserve spaces and # in a value. Duplicate names are an error.
 func parseFile(text string) ([]line, error) {
 	var lines []line
 	seen := map[string]int{}

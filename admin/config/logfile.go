@@ -7,8 +7,7 @@ import (
 	"sync"
 )
 
-// LogFile is the file that the log goes to. It may be moved away while it is written, as
-// logrotate does: Reopen then begins a new one.
+// LogFile is a log file that supports rotation: after the file has been renamed, Reopen creates a new one.
 type LogFile struct {
 	path string
 
@@ -16,8 +15,7 @@ type LogFile struct {
 	file *os.File // guarded by mu
 }
 
-// LogOutput returns where the log goes: to the LogFile of --log-file, or else to standard,
-// and then the LogFile is nil.
+// LogOutput returns the log destination: the file named by --log-file, or otherwise standard and a nil *LogFile.
 func (c Config) LogOutput(standard io.Writer) (io.Writer, *LogFile, error) {
 	if c.LogFile == "" {
 		return standard, nil, nil
@@ -26,8 +24,7 @@ func (c Config) LogOutput(standard io.Writer) (io.Writer, *LogFile, error) {
 	return l, l, l.Reopen()
 }
 
-// Reopen opens the file anew. If that fails, the log goes on in the old one. A nil LogFile
-// does nothing.
+// Reopen reopens the file. On failure, logging continues to the old file. It does nothing if l is nil.
 func (l *LogFile) Reopen() error {
 	if l == nil {
 		return nil
@@ -39,7 +36,7 @@ func (l *LogFile) Reopen() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.file != nil {
-		_ = l.file.Close() // each line has been written by then
+		_ = l.file.Close() // writes are unbuffered, so nothing can be lost
 	}
 	l.file = file
 	return nil

@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	logTimeout = 250 * time.Millisecond // how long a caller waits for its line
+	logTimeout = 250 * time.Millisecond // how long a caller waits for its line to be written
 	logBacklog = 4096                   // lines kept while the output is stalled
 )
 
@@ -30,7 +30,7 @@ func NewLogQueue(out io.Writer) *LogQueue {
 	q := &LogQueue{lines: make(chan logLine, logBacklog)}
 	go func() {
 		for line := range q.lines {
-			_, _ = out.Write(line.text) // there is nowhere to report it
+			_, _ = out.Write(line.text) // a log error cannot be reported anywhere
 			q.pending.Add(-1)
 			close(line.written)
 		}

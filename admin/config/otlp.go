@@ -6,17 +6,17 @@ import (
 	"strings"
 )
 
-// OTLP says where a node sends its metrics and traces by OpenTelemetry's protocol.
+// OTLP configures the export of metrics and traces with the OpenTelemetry protocol.
 type OTLP struct {
-	// Endpoint is the URL of the receiver. Variables says that there is none, but that the standard variables of
-	// OpenTelemetry name a receiver.
+	// Endpoint is the receiver's URL. Variables is set if Endpoint is empty but the standard OpenTelemetry environment variables
+	// name a receiver.
 	Endpoint  string
 	Variables bool
-	// TraceSample is how many requests there are for each one that is traced; 0 for no traces.
+	// TraceSample traces one in this many requests. Zero disables tracing.
 	TraceSample int
 }
 
-// On says whether there is a receiver.
+// On reports whether a receiver is configured.
 func (o OTLP) On() bool { return o.Endpoint != "" || o.Variables }
 
 func (o OTLP) validate() error {
@@ -34,7 +34,7 @@ func (o OTLP) validate() error {
 	return nil
 }
 
-// otlpVariables says whether the standard variables of OpenTelemetry name a receiver.
+// otlpVariables reports whether the standard OpenTelemetry environment variables name a receiver.
 func otlpVariables(getenv func(string) (string, bool)) bool {
 	if disabled, _ := getenv("OTEL_SDK_DISABLED"); strings.EqualFold(disabled, "true") {
 		return false

@@ -11,26 +11,24 @@ import (
 	"time"
 )
 
-// Ports holds the listeners of a node from the check whether their addresses are free
-// until their servers take them over. Reserve leaves Unix nil; the caller may set it. TLS, Cluster
-// and Sentinel are nil if the node has no such port.
+// Ports holds a node's listeners until their servers take ownership. Reserve leaves Unix nil, for the caller to set. TLS, Cluster
+// and Sentinel are nil unless configured.
 type Ports struct{ Client, TLS, Peer, HTTP, Unix, Cluster, Sentinel net.Listener }
 
-// Release closes the listeners that nobody has taken over.
+// Release closes all listeners.
 func (p *Ports) Release() {
 	for _, l := range []net.Listener{p.Client, p.TLS, p.Peer, p.HTTP, p.Unix, p.Cluster, p.Sentinel} {
 		if l != nil {
-			l.Close() // those that were taken over are closed already
+			l.Close() // harmless if its server has already closed it
 		}
 	}
 }
 
-// Reserve listens on all addresses of a node before anything else is touched. It replaces
-// port 0 by the real port, which other nodes must be told.
+// Reserve opens all listeners of a node before anything else is started. It replaces port 0 in cfg with the actual port, which is
+// advertised to other nodes.
 //
-// The kernel may have lent a port to an outgoing connection. Reserve waits for such a
-// port, except for that of HTTP, which opens later, when it is free: a node that restarts
-// should serve and vote meanwhile.
+// If a port is in use as an ephemeral port, Reserve waits for it. The HTTP port is the exception: it opens in the background, so
+// that a restarting node can serve and vote in the meantime.
 func Reserve(ctx context.Context, cfg *Config, log *slog.Logger) (*Ports, error) {
 	p := &Ports{}
 	for _, want := range []struct {
@@ -43,7 +41,7 @@ func Reserve(ctx context.Context, cfg *Config, log *slog.Logger) (*Ports, error)
 		}
 		log := log.With("flag", want.flag)
 		l, err := tryListen(ctx, want.addr)
-		if errors.Is(err, errLent) {
+		if errors.Is(err, errEphemeral) {
 			if want.to == &p.HTTP {
 				l, err = newLateListener(ctx, want.addr, log)
 			} else {
@@ -52,8 +50,8 @@ func Reserve(ctx context.Context, cfg *Config, log *slog.Logger) (*Ports, error)
 		}
 		if err != nil {
 			p.Release()
-			if errors.Is(err, errLent) {
-				return nil, fmt.Errorf("%s %s: %w for %v; %s", want.flag, want.addr, err, portPatience, lentAdvice(want.addr))
+			if errors.Is(err, errEphemeral) {
+				return nil, fmt.Errorf("%s %s: %w for %v; %s", want.flag, want.addr, err, portTimeout, ephemeralAdvice(want.addr))
 			}
 			if errors.Is(err, syscall.EADDRINUSE) {
 				return nil, fmt.Errorf("%s %s: the port is in use by another process; stop it or choose another port", want.flag, want.addr)
@@ -77,26 +75,25 @@ func Reserve(ctx context.Context, cfg *Config, log *slog.Logger) (*Ports, error)
 	return p, nil
 }
 
-// errLent is returned when a port is in use although nobody listens on it.
-var errLent = errors.New("the port is in use as an ephemeral port")
+// errEphemeral is returned when a port is in use but has no listener.
+var errEphemeral = errors.New("the port is in use as an ephemeral port")
 
-// lentAdvice says how to avoid this for good.
-func lentAdvice(addr string) string {
+// ephemeralAdvice explains how to avoid conflicts with ephemeral ports.
+func ephemeralAdvice(addr string) string {
 	_, port, _ := net.SplitHostPort(addr)
 	return fmt.Sprintf("choose a port outside /proc/sys/net/ipv4/ip_local_port_range, or reserve this one: "+
 		"sysctl -w net.ipv4.ip_local_reserved_ports=%s (a list)", port)
 }
 
-// stillWaiting is how often listen logs that it waits.
-const stillWaiting = 10 * time.Second
+// waitLogInterval is the time between log messages while listen waits for a port.
+const waitLogInterval = 10 * time.Second
 
-// portPatience is how long listen waits for a port that the kernel has lent to an
-// outgoing connection. Such a connection can keep the port for a minute after its end.
-const portPatience = 70 * time.Second
+// portTimeout is how long listen waits for a port that is in use as an ephemeral port. A closed connection can hold its port for a
+// minute in TIME_WAIT.
+const portTimeout = 70 * time.Second
 
-// tryListen listens on addr. It returns errLent when the port is in use and nobody
-// listens on it: the default ports are in the range from which the kernel takes ports for
-// outgoing connections.
+// tryListen listens on addr. It returns errEphemeral if the port is in use without a listener, which can happen because some
+// default ports are in the kernel's ephemeral range.
 func tryListen(ctx context.Context, addr string) (net.Listener, error) {
 	var lc net.ListenConfig
 	l, err := lc.Listen(ctx, "tcp", addr)
@@ -107,26 +104,26 @@ func tryListen(ctx context.Context, addr string) (net.Listener, error) {
 		conn.Close()
 		return nil, err
 	}
-	return nil, errLent
+	return nil, errEphemeral
 }
 
-// listen listens on addr, and waits for the port if it is lent.
+// listen listens on addr, waiting up to portTimeout while the port is in use as an ephemeral port.
 func listen(ctx context.Context, addr string, log *slog.Logger) (net.Listener, error) {
-	var said time.Time
-	for end := time.Now().Add(portPatience); ; {
+	var logged time.Time
+	for end := time.Now().Add(portTimeout); ; {
 		l, err := tryListen(ctx, addr)
-		if !errors.Is(err, errLent) {
-			if err == nil && !said.IsZero() {
+		if !errors.Is(err, errEphemeral) {
+			if err == nil && !logged.IsZero() {
 				log.Info("the port is free now", "addr", addr)
 			}
 			return l, err
 		}
 		if time.Now().After(end) {
-			return nil, errLent
+			return nil, errEphemeral
 		}
-		if time.Since(said) >= stillWaiting {
-			said = time.Now()
-			log.Warn("waiting for the port, which is in use as an ephemeral port", "addr", addr, "advice", lentAdvice(addr))
+		if time.Since(logged) >= waitLogInterval {
+			logged = time.Now()
+			log.Warn("waiting for the port, which is in use as an ephemeral port", "addr", addr, "advice", ephemeralAdvice(addr))
 		}
 		select {
 		case <-ctx.Done():
@@ -136,12 +133,11 @@ func listen(ctx context.Context, addr string, log *slog.Logger) (net.Listener, e
 	}
 }
 
-// lateListener stands for a listener whose port the kernel has lent to an outgoing
-// connection. Accept waits for the port and then opens it.
+// lateListener is a listener for a port that is currently in use as an ephemeral port. Accept waits for the port and then opens it.
 type lateListener struct {
 	addr net.Addr
 	log  *slog.Logger
-	// ctx ends when Close is called.
+	// ctx is cancelled by Close.
 	ctx    context.Context
 	cancel context.CancelFunc
 
@@ -155,7 +151,7 @@ func newLateListener(ctx context.Context, addr string, log *slog.Logger) (*lateL
 		return nil, err
 	}
 	l := &lateListener{addr: resolved, log: log}
-	// ctx is for the start of the node only, and the listener outlives that.
+	// ctx covers only the node's startup, which the listener outlives.
 	l.ctx, l.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	return l, nil
 }
@@ -174,10 +170,10 @@ func (l *lateListener) Accept() (net.Conn, error) {
 	return opened.Accept()
 }
 
-// open waits for the port, however long that takes.
+// open waits for the port without a timeout.
 func (l *lateListener) open() (net.Listener, error) {
 	opened, err := listen(l.ctx, l.addr.String(), l.log)
-	for errors.Is(err, errLent) {
+	for errors.Is(err, errEphemeral) {
 		opened, err = listen(l.ctx, l.addr.String(), l.log)
 	}
 	if err != nil {
@@ -193,7 +189,7 @@ func (l *lateListener) open() (net.Listener, error) {
 	return opened, nil
 }
 
-// Close implements net.Listener. It also ends a call of Accept that waits for the port.
+// Close implements net.Listener. It also interrupts an Accept that is waiting for the port.
 func (l *lateListener) Close() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -13,7 +13,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// logText is what was logged, for a test that reads while it is written.
+// logText collects log output that a test reads concurrently.
 type logText struct {
 	mu   sync.Mutex
 	text bytes.Buffer // guarded by mu
@@ -31,10 +31,9 @@ func (l *logText) String() string {
 	return l.text.String()
 }
 
-// lend makes an outgoing connection, and returns its local address: one of loopback
-// that nothing else on the machine uses, since ports linger with every address that
-// had them.
-func lend(t *testing.T) (addr string, end func()) {
+// occupyPort opens an outgoing connection and returns its local address. It uses an otherwise unused loopback IP, so that lingering
+// sockets of other tests cannot hold the same address.
+func occupyPort(t *testing.T) (addr string, end func()) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -47,18 +46,17 @@ func lend(t *testing.T) (addr string, end func()) {
 		t.Skip("only Linux has all of 127.0.0.0/8: ", err)
 	}
 	end = func() {
-		_ = c.(*net.TCPConn).SetLinger(0) // so that the port does not linger either
+		_ = c.(*net.TCPConn).SetLinger(0) // avoid TIME_WAIT
 		c.Close()
 	}
 	t.Cleanup(end)
 	return c.LocalAddr().String(), end
 }
 
-// TestLentPort: a port that the kernel has lent is waited for, and the log says so,
-// with a way out.
-func TestLentPort(t *testing.T) {
+// TestReserveWaitsForEphemeralPort checks that Reserve waits for the port and logs how to avoid the conflict.
+func TestReserveWaitsForEphemeralPort(t *testing.T) {
 	t.Parallel()
-	addr, end := lend(t)
+	addr, end := occupyPort(t)
 	cfg := DefaultConfig()
 	cfg.Addr, cfg.PeerAddr, cfg.HTTPAddr = "127.0.0.1:0", addr, "127.0.0.1:0"
 	var log logText
@@ -77,7 +75,7 @@ func TestLentPort(t *testing.T) {
 		select {
 		case r := <-done:
 			t.Fatalf("it did not wait: %v", r.err)
-		case <-time.After(10 * time.Millisecond): // the log has no event
+		case <-time.After(10 * time.Millisecond): // poll the log
 		}
 	}
 	end()
@@ -94,10 +92,10 @@ func TestLentPort(t *testing.T) {
 	}
 }
 
-// TestLentHTTPPort: a node does not wait for its HTTP port, which opens when it can.
-func TestLentHTTPPort(t *testing.T) {
+// TestHTTPPortOpensLate checks that startup does not wait for the HTTP port, which opens once it is free.
+func TestHTTPPortOpensLate(t *testing.T) {
 	t.Parallel()
-	addr, end := lend(t)
+	addr, end := occupyPort(t)
 	cfg := DefaultConfig()
 	cfg.Addr, cfg.PeerAddr, cfg.HTTPAddr = "127.0.0.1:0", "127.0.0.1:0", addr
 	ctx, cancel := context.WithCancel(t.Context())
@@ -109,7 +107,7 @@ func TestLentHTTPPort(t *testing.T) {
 	if cfg.HTTPAddr != addr {
 		t.Errorf("the address became %s, want %s", cfg.HTTPAddr, addr)
 	}
-	cancel() // the start is over
+	cancel() // startup is complete
 	accepted := make(chan error, 2)
 	go func() {
 		for range 2 {
@@ -123,7 +121,7 @@ func TestLentHTTPPort(t *testing.T) {
 	end()
 	var c net.Conn
 	resptest.WaitFor(t, "the port to be opened when it is free", func() bool {
-		c, err = net.Dial("tcp", addr) // without a limit: what is given up may be accepted all the same
+		c, err = net.Dial("tcp", addr) // no timeout: an abandoned dial could still be accepted
 		return err == nil
 	})
 	defer c.Close()
@@ -136,10 +134,9 @@ func TestLentHTTPPort(t *testing.T) {
 	}
 }
 
-// TestLentHTTPPortClosed: a listener that waits for its port ends when it is closed.
-func TestLentHTTPPortClosed(t *testing.T) {
+func TestCloseInterruptsLateListener(t *testing.T) {
 	t.Parallel()
-	addr, _ := lend(t)
+	addr, _ := occupyPort(t)
 	l, err := newLateListener(t.Context(), addr, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
@@ -155,8 +152,7 @@ func TestLentHTTPPortClosed(t *testing.T) {
 	}
 }
 
-// TestAddressOfAnotherMachine: who gives the address of a node to join where this one
-// listens is told so.
+// TestAddressOfAnotherMachine checks the error for a listen address that is not local, a common mix-up with --join.
 func TestAddressOfAnotherMachine(t *testing.T) {
 	cfg := DefaultConfig()
 	cfg.Addr, cfg.PeerAddr, cfg.HTTPAddr = "192.0.2.1:0", "127.0.0.1:0", "127.0.0.1:0" // TEST-NET-1

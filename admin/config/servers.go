@@ -12,9 +12,9 @@ const maxServers = 48
 
 // Servers configures the Redis servers that the node runs.
 type Servers struct {
-	// Count is how many it may run, on ports from Port upward.
+	// Count is the maximum number of servers. They use consecutive ports starting at Port.
 	Count, Port int
-	// Executable is empty for redis-server or valkey-server from PATH.
+	// Executable is the server binary. If it is empty, redis-server or valkey-server is looked up in PATH.
 	Executable string
 }
 

@@ -8,23 +8,22 @@ import (
 	"codis/router/secure"
 )
 
-// TLS is what a node is told of TLS. Its flags have the names of redis.conf, as far as these
-// fit. Nodes among themselves need nothing of it, and how servers are reached is a setting of
-// the whole cluster.
+// TLS holds a node's certificate settings for clients and HTTP. The flag names follow redis.conf where possible. Connections
+// between nodes do not use these settings, and TLS to the Redis servers is a cluster-wide setting.
 type TLS struct {
 	Files secure.Files
-	// Addr takes clients that use TLS. When it is that of Config.Addr, there is no other port.
+	// Addr is the listen address for TLS clients. If it equals Config.Addr, there is no plaintext port.
 	Addr string
-	// HTTP makes the HTTP address one for HTTPS.
+	// HTTP enables HTTPS on the HTTP address.
 	HTTP bool
 	// AuthClients is yes, optional or no.
 	AuthClients string
 }
 
-// OnlyTLS says that clients must use TLS.
+// OnlyTLS reports whether clients must use TLS.
 func (c Config) OnlyTLS() bool { return c.TLS.Addr != "" && c.TLS.Addr == c.Addr }
 
-// complete fills in what depends on other values; host is that of the clients' address.
+// complete fills in derived values. host is the host of the client address.
 func (t *TLS) complete(host string) {
 	if _, err := strconv.Atoi(t.Addr); err == nil {
 		t.Addr = net.JoinHostPort(host, t.Addr)
@@ -37,7 +36,7 @@ func (t *TLS) complete(host string) {
 	}
 }
 
-// Clients says whether clients need certificates.
+// Clients returns the client certificate policy.
 func (t TLS) Clients() secure.Clients {
 	switch t.AuthClients {
 	case "yes":

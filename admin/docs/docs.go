@@ -26,7 +26,7 @@ var ErrNoPage = errors.New("no such page")
 
 // Page is one page of the manual.
 type Page struct {
-	// Name is that of the file, without its extension.
+	// Name is the file name without its extension.
 	Name string
 	// Title is the page's first heading, and Text the whole page in Markdown.
 	Title, Text string
@@ -44,7 +44,7 @@ func Pages() []Page {
 	for i, name := range order {
 		text, err := files.ReadFile(name + ".md")
 		if err != nil {
-			panic(err) // the binary was built without it
+			panic(err) // order lists a page that is not embedded
 		}
 		title, _, _ := strings.Cut(strings.TrimPrefix(string(text), "# "), "\n")
 		pages[i] = Page{Name: name, Title: title, Text: string(text)}

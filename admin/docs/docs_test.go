@@ -16,7 +16,7 @@ var (
 	id   = regexp.MustCompile(`id="([^"]+)"`)
 )
 
-// TestLinks: what the README and the pages point at is there.
+// TestLinks checks that all links in the README and the manual resolve.
 func TestLinks(t *testing.T) {
 	t.Parallel()
 	root := filepath.Join("..", "..")
@@ -45,7 +45,7 @@ func TestLinks(t *testing.T) {
 		}
 	}
 	if lines := strings.Count(string(readme), "\n"); lines > 120 {
-		t.Errorf("the README has %d lines: what is looked up belongs into these pages", lines)
+		t.Errorf("the README has %d lines: move reference material into the manual", lines)
 	}
 }
 
@@ -77,7 +77,7 @@ func TestClients(t *testing.T) {
 	}
 }
 
-// TestPages: every file is a page, and every page has a title and sections to link to.
+// TestPages checks that every file is listed as a page, and has a title and uniquely named sections.
 func TestPages(t *testing.T) {
 	t.Parallel()
 	pages := Pages()
@@ -97,7 +97,7 @@ func TestPages(t *testing.T) {
 	}
 }
 
-// TestPrint is `codis docs`.
+// TestPrint checks the output of `codis docs`.
 func TestPrint(t *testing.T) {
 	t.Parallel()
 	var list, page strings.Builder
@@ -124,7 +124,7 @@ func TestReleasedPages(t *testing.T) {
 	}
 }
 
-// TestUserRule: the rights that servers are asked for are those that the manual names.
+// TestUserRule checks that the manual documents the ACL rule that Codis requires on the servers.
 func TestUserRule(t *testing.T) {
 	t.Parallel()
 	for _, p := range Pages() {

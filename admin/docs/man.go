@@ -9,7 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// man writes the page codis(1), from the same definitions as --help.
+// man writes the codis(1) man page, from the same definitions as --help.
 func man(out io.Writer, app *cli.App) error {
 	m := &manual{shared: sharedFlags(app.Commands)}
 	m.line(`.TH CODIS 1`)
@@ -38,7 +38,7 @@ type manual struct {
 	shared []string
 }
 
-// sharedFlags returns the flags that most commands have. They are described once.
+// sharedFlags returns the flags that many commands have, so that they are described only once.
 func sharedFlags(commands []*cli.Command) []string {
 	count := map[string]int{}
 	var shared []string
@@ -54,8 +54,7 @@ func sharedFlags(commands []*cli.Command) []string {
 	return shared
 }
 
-// describe returns a flag and its text, with a tab between them. Defaults of times differ, and
-// are left out.
+// describe returns a flag and its usage, separated by a tab. It omits the defaults of durations, which vary by command.
 func describe(f cli.Flag) string {
 	text := f.String()
 	if _, ok := f.(*cli.DurationFlag); ok {
@@ -99,7 +98,7 @@ func (m *manual) flag(text string) {
 
 func (m *manual) line(text string) { fmt.Fprintln(m, text) }
 
-// text writes text that is no markup, whatever it begins with.
+// text writes literal text, escaping anything that roff would interpret.
 func (m *manual) text(text string) {
 	for line := range strings.Lines(text) {
 		if line = strings.TrimRight(line, "\n"); line != "" && (line[0] == '.' || line[0] == '\'') {

@@ -23,7 +23,7 @@ import (
 type Request struct {
 	Key string `json:"key"`
 	DB  int    `json:"db"`
-	// Escaped means that Key contains escapes such as \xff, because JSON cannot carry binary names.
+	// Escaped is set if Key contains escapes such as \xff, because JSON cannot carry binary names.
 	Escaped bool `json:"escaped"`
 }
 
@@ -48,7 +48,7 @@ func Read(ctx context.Context, state func() *topology.State, user *acl.User, r R
 	if err != nil {
 		return Key{}, err
 	}
-	if fence.IsReserved([]byte(name)) { // these can hold copies of other keys
+	if fence.IsReserved([]byte(name)) { // reserved keys can hold copies of other keys
 		return Key{}, operation.BadArg("keys that begin with %q are reserved for slot migration", fence.Prefix)
 	}
 	in := inspection{user: user, name: name}
@@ -102,17 +102,17 @@ type inspection struct {
 }
 
 // permit returns an error unless the user may send a command.
-func (in *inspection) permit(words ...string) error {
+func (in *inspection) permit(args ...string) error {
 	if in.user == nil {
 		return nil
 	}
-	args := make([][]byte, len(words))
-	for i, word := range words {
-		args[i] = []byte(word)
+	argv := make([][]byte, len(args))
+	for i, arg := range args {
+		argv[i] = []byte(arg)
 	}
-	c := command.Lookup(args[0]).Resolve(args)
+	c := command.Lookup(argv[0]).Resolve(argv)
 	name := strings.ToUpper(strings.ReplaceAll(c.Name, "|", " "))
-	switch in.user.Check(c, args) {
+	switch in.user.Check(c, argv) {
 	case acl.Allowed:
 		return nil
 	case acl.DeniedKey:
@@ -142,12 +142,12 @@ func (in *inspection) read(ctx context.Context, master redis.Target, db int) (er
 }
 
 // integer returns the reply to a command, or nil if it is denied or fails.
-func (in *inspection) integer(ctx context.Context, words ...string) *int64 {
-	if err := in.permit(words...); err != nil {
+func (in *inspection) integer(ctx context.Context, args ...string) *int64 {
+	if err := in.permit(args...); err != nil {
 		in.note(err)
 		return nil
 	}
-	reply, err := in.client.Do(ctx, words...)
+	reply, err := in.client.Do(ctx, args...)
 	if in.note(err); reply.Kind != resp.KindInteger {
 		return nil
 	}

@@ -12,7 +12,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// newState returns a topology with one real server, which has run these commands.
+// newState starts a server, runs the commands on it, and returns a topology in which it owns all slots.
 func newState(t *testing.T, commands ...string) func() *topology.State {
 	t.Helper()
 	addr := resptest.StartRedis(t).Addr

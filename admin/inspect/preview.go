@@ -18,9 +18,9 @@ import (
 // Limits of a preview.
 const (
 	maxRows = 50
-	// maxText bounds a string or an element, in bytes.
+	// maxText is the maximum number of bytes shown of a string or an element.
 	maxText = 4 << 10
-	// maxReply bounds what is read from the server, where a single element can have 512 MB.
+	// maxReply is the maximum number of bytes read from the server, where a single element can be 512 MB.
 	maxReply = 64 << 10
 )
 
@@ -30,7 +30,7 @@ type reader struct {
 	command []string
 	// width is the number of strings per element; 0 for a stream, where it varies.
 	width int
-	// scans means that the reply starts with a cursor.
+	// scans is set if the reply starts with a cursor.
 	scans bool
 }
 
@@ -83,16 +83,16 @@ func (in *inspection) preview(ctx context.Context) error {
 }
 
 // fetch sends a command, and returns the first maxReply bytes of its reply.
-func (in *inspection) fetch(ctx context.Context, words []string) (resp.Reply, error) {
+func (in *inspection) fetch(ctx context.Context, args []string) (resp.Reply, error) {
 	conn, err := in.client.Detach()
 	if err != nil {
 		return resp.Reply{}, err
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	request := resp.AppendArray(nil, len(words))
-	for _, word := range words {
-		request = resp.AppendBulkString(request, word)
+	request := resp.AppendArray(nil, len(args))
+	for _, arg := range args {
+		request = resp.AppendBulkString(request, arg)
 	}
 	if _, err := conn.Write(request); err != nil {
 		return resp.Reply{}, err

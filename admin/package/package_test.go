@@ -1,5 +1,4 @@
-// Package packaging holds the tests of what is installed beside the binary. `make package-test`
-// installs the packages themselves.
+// Package packaging tests the files that are installed alongside the binary. `make package-test` installs the packages themselves.
 package packaging
 
 import (
@@ -22,7 +21,7 @@ func read(t *testing.T, path string) string {
 	return string(text)
 }
 
-// TestUnit: systemd understands every line of the unit, and finds the service well confined.
+// TestUnit checks that the systemd units are valid, and that the service is well sandboxed.
 func TestUnit(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("systemd-analyze"); err != nil {
@@ -44,14 +43,14 @@ func TestUnit(t *testing.T) {
 		t.Errorf("%v: %s", err, out)
 	}
 	path := filepath.Join(dir, "codis.service")
-	// Of 100, where 0 is best. Above 20 somebody has taken a wall away.
+	// The exposure score ranges from 0 (best) to 100. A score above 20 means that a restriction was removed.
 	if out, err := exec.CommandContext(t.Context(), "systemd-analyze", "security", "--offline=true", "--threshold=20", path).CombinedOutput(); err != nil {
 		t.Errorf("%v: %s", err, out)
 	}
 }
 
-// TestNames: the manifests set variables, and the unit and they give flags, that the node has.
-func TestNames(t *testing.T) {
+// TestOptionNames checks that the unit and the manifest use only flags and variables that exist.
+func TestOptionNames(t *testing.T) {
 	t.Parallel()
 	known := config.Example() + "\n#user" // the CLI reads CODIS_USER
 	for _, file := range []string{"codis.service", "kubernetes.yaml"} {
@@ -70,7 +69,7 @@ func TestNames(t *testing.T) {
 	}
 }
 
-// TestScripts: a shell can read them, and the one in the manifest.
+// TestScripts checks the syntax of the shell scripts, including the one embedded in the manifest.
 func TestScripts(t *testing.T) {
 	t.Parallel()
 	_, script, _ := strings.Cut(read(t, "kubernetes.yaml"), "- |\n")

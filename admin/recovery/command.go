@@ -1,6 +1,5 @@
-// Package recovery is `codis recover`: it turns one surviving directory into a cluster of
-// its own after the majority of the voters was lost for good. It shows the state before
-// and after, and asks for confirmation. raftstore does the work.
+// Package recovery implements `codis recover`, which turns one surviving data directory into a new cluster after a permanent loss
+// of quorum. It shows the state before and after, and prompts for confirmation. Package raftstore performs the recovery.
 package recovery
 
 import (
@@ -25,23 +24,21 @@ import (
 )
 
 var (
-	// ErrUsage is returned when the command line is wrong.
+	// ErrUsage is returned for an invalid command line.
 	ErrUsage = errors.New("invalid usage")
-	// ErrNotNeeded is returned when the node of the directory is the only voter.
+	// ErrNotNeeded is returned when the node is already the only voter.
 	ErrNotNeeded = errors.New("nothing to recover")
-	// ErrRunning is returned when other members of the cluster answer.
+	// ErrRunning is returned when other members of the cluster are reachable.
 	ErrRunning = errors.New("other nodes of the cluster are running")
-	// ErrNotConfirmed is returned when the question was answered with anything but
-	// the cluster's ID.
+	// ErrNotConfirmed is returned when the user does not enter the cluster ID at the prompt.
 	ErrNotConfirmed = errors.New("not confirmed, nothing was changed")
 )
 
-// directory is that of a node that is stopped. Its methods are called one after another.
-// Tests have one that fails.
+// directory is the data directory of a stopped node. Its methods are called sequentially. Tests substitute one that fails.
 type directory interface {
-	// Running returns the other members that answer. It takes a few seconds at most.
+	// Running returns the other members that are reachable. It blocks for at most a few seconds.
 	Running(ctx context.Context) []topology.Node
-	// Commit carries out the recovery.
+	// Commit performs the recovery.
 	Commit() error
 }
 
@@ -60,12 +57,12 @@ func Command() *cli.Command {
 				return fmt.Errorf("%w: codis recover takes no arguments, got %q", ErrUsage, c.Args().First())
 			}
 			r, err := raftstore.OpenRecovery(raftstore.RecoveryConfig{
-				Dir: c.String("dir"), Who: who(), Logger: slog.New(slog.DiscardHandler), LockTimeout: time.Second, PeerTimeout: 3 * time.Second,
+				Dir: c.String("dir"), Who: author(), Logger: slog.New(slog.DiscardHandler), LockTimeout: time.Second, PeerTimeout: 3 * time.Second,
 			})
 			if err != nil {
 				return err
 			}
-			err = run(c.Context, r, r, terms{dir: c.String("dir"), out: c.App.Writer, in: c.App.Reader, yes: c.Bool("yes")})
+			err = run(c.Context, r, r, invocation{dir: c.String("dir"), out: c.App.Writer, in: c.App.Reader, yes: c.Bool("yes")})
 			return errors.Join(err, r.Close())
 		},
 	}
@@ -88,8 +85,8 @@ codis groups and codis fsck afterwards.
 
 Without --yes, the command shows its plan and asks for confirmation.`
 
-// who returns the person's name for the history.
-func who() string {
+// author returns the user and host name to record in the change history.
+func author() string {
 	name := "someone"
 	if u, err := user.Current(); err == nil {
 		name = u.Username
@@ -100,16 +97,16 @@ func who() string {
 	return "codis recover by " + name
 }
 
-// terms say what the person has said, and how to talk to him.
-type terms struct {
+// invocation holds the command's options and its input and output streams.
+type invocation struct {
 	dir string
 	out io.Writer
 	in  io.Reader
 	yes bool
 }
 
-// run carries out the recovery p of a directory.
-func run(ctx context.Context, p *raftstore.Recovery, d directory, t terms) error {
+// run shows the recovery plan p, checks that it is safe, and commits it after confirmation.
+func run(ctx context.Context, p *raftstore.Recovery, d directory, t invocation) error {
 	if err := show(t, p, time.Now()); err != nil {
 		return err
 	}
@@ -125,7 +122,7 @@ func run(ctx context.Context, p *raftstore.Recovery, d directory, t terms) error
 			"so that two clusters do not manage the same servers", ErrRunning, strings.Join(names, ", "))
 	}
 	if !t.yes {
-		if err := ask(t, p.Before.ClusterID); err != nil {
+		if err := confirm(t, p.Before.ClusterID); err != nil {
 			return err
 		}
 	}
@@ -136,8 +133,8 @@ func run(ctx context.Context, p *raftstore.Recovery, d directory, t terms) error
 	return err
 }
 
-// ask returns nil when the person has typed the cluster's ID.
-func ask(t terms, clusterID string) error {
+// confirm prompts for the cluster ID, and returns nil if the user enters it.
+func confirm(t invocation, clusterID string) error {
 	if _, err := fmt.Fprintf(t.out, "Type the cluster ID, %s, to continue: ", clusterID); err != nil {
 		return err
 	}
@@ -151,8 +148,8 @@ func ask(t terms, clusterID string) error {
 	return nil
 }
 
-// show writes the state before and after, side by side, and the consequences.
-func show(t terms, p *raftstore.Recovery, now time.Time) error {
+// show prints the states before and after the recovery side by side, followed by the consequences.
+func show(t invocation, p *raftstore.Recovery, now time.Time) error {
 	fmt.Fprintf(t.out, "%s is the directory of node %s.\n\n", t.dir, p.NodeID)
 	w := tabwriter.NewWriter(t.out, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "\tBEFORE\tAFTER")
@@ -167,7 +164,7 @@ func show(t terms, p *raftstore.Recovery, now time.Time) error {
 		{"slots", func(s *topology.State) string {
 			return fmt.Sprintf("%d of %d assigned", topology.SlotCount-s.Unassigned(), topology.SlotCount)
 		}},
-		{"in progress", underWay},
+		{"in progress", inProgress},
 	} {
 		fmt.Fprintf(w, "%s\t%s\t%s\n", row.name, row.of(p.Before), row.of(p.After))
 	}
@@ -182,13 +179,13 @@ func show(t terms, p *raftstore.Recovery, now time.Time) error {
 	return err
 }
 
-// consequences says what a person has to know before confirming.
+// consequences returns the warnings that the user must read before confirming.
 func consequences(p *raftstore.Recovery) string {
 	lines := []string{"Topology changes that only other nodes had are lost. Check codis slots, codis groups and codis fsck afterwards."}
-	if underWay(p.Before) != "nothing" {
+	if inProgress(p.Before) != "nothing" {
 		lines = append(lines, "Operations in progress resume from this node's state. If that is stale, keys may be on the wrong group: codis fsck finds them.")
 	}
-	if left := leftBehind(p); len(left) > 0 {
+	if left := removedNodes(p); len(left) > 0 {
 		lines = append(lines, fmt.Sprintf("Removed nodes: %s. A node that returns is rejected and stops, until you run codis node reset on its machine.", strings.Join(left, ", ")))
 	}
 	if awaited := p.After.Fleet.Awaited; len(awaited) > 0 {
@@ -204,7 +201,7 @@ func consequences(p *raftstore.Recovery) string {
 	return strings.Join(lines, "\n")
 }
 
-func leftBehind(p *raftstore.Recovery) []string {
+func removedNodes(p *raftstore.Recovery) []string {
 	var left []string
 	for _, id := range slices.Sorted(maps.Keys(p.Before.Nodes)) {
 		if _, stays := p.After.Nodes[id]; !stays {
@@ -233,8 +230,8 @@ func groups(s *topology.State) string {
 	return fmt.Sprintf("%d with %d servers", len(s.Groups), servers)
 }
 
-// underWay lists the unfinished jobs and the groups that are getting another master.
-func underWay(s *topology.State) string {
+// inProgress lists the unfinished jobs and promotions.
+func inProgress(s *topology.State) string {
 	var list []string
 	for _, id := range slices.Sorted(maps.Keys(s.Jobs)) {
 		if job := s.Jobs[id]; !job.State.Finished() {

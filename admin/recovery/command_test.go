@@ -11,7 +11,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// fake is a directory that does what a test says.
+// fake is a scripted directory.
 type fake struct {
 	plan      *raftstore.Recovery
 	running   []topology.Node
@@ -22,7 +22,7 @@ type fake struct {
 func (f *fake) Running(context.Context) []topology.Node { return f.running }
 func (f *fake) Commit() error                           { f.committed = f.failure == nil; return f.failure }
 
-// plan is that of node n2 of three.
+// plan returns a recovery plan for node n2 of a three-node cluster.
 func plan(tb testing.TB) *raftstore.Recovery {
 	tb.Helper()
 	s := topology.NewState()
@@ -72,21 +72,21 @@ func TestRun(t *testing.T) {
 		"yes":                   {dir: fake{plan: plan(t)}, yes: true},
 		"another ID":            {dir: fake{plan: plan(t)}, typed: "c0ffee-r1\n", want: ErrNotConfirmed},
 		"yes, typed":            {dir: fake{plan: plan(t)}, typed: "yes\n", want: ErrNotConfirmed},
-		"nobody there":          {dir: fake{plan: plan(t)}, want: ErrNotConfirmed},
+		"no input":              {dir: fake{plan: plan(t)}, want: ErrNotConfirmed},
 		"others run":            {dir: fake{plan: plan(t), running: []topology.Node{{ID: "n3", Addr: "10.0.0.3:19000"}}}, yes: true, want: ErrRunning},
 		"the only voter":        {dir: fake{plan: alone}, yes: true, want: ErrNotNeeded},
 		"the only one, damaged": {dir: fake{plan: damaged}, yes: true},
-		"cut short before":      {dir: fake{plan: begun}, yes: true},
+		"interrupted earlier":   {dir: fake{plan: begun}, yes: true},
 		"it fails":              {dir: fake{plan: plan(t), failure: broken}, yes: true, want: broken},
 	} {
 		var out strings.Builder
 		d := c.dir
-		err := run(t.Context(), d.plan, &d, terms{out: &out, in: strings.NewReader(c.typed), yes: c.yes})
+		err := run(t.Context(), d.plan, &d, invocation{out: &out, in: strings.NewReader(c.typed), yes: c.yes})
 		if !errors.Is(err, c.want) || d.committed != (c.want == nil) {
 			t.Errorf("%s: %v, committed %v", name, err, d.committed)
 		}
 		if done := strings.Contains(out.String(), "Done."); done != (c.want == nil) {
-			t.Errorf("%s: it says\n%s", name, &out)
+			t.Errorf("%s: output\n%s", name, &out)
 		}
 	}
 }
@@ -95,7 +95,7 @@ func TestShow(t *testing.T) {
 	t.Parallel()
 	p := plan(t)
 	var out strings.Builder
-	if err := show(terms{dir: "/data/n2", out: &out}, p, p.Written.Add(90*time.Second)); err != nil {
+	if err := show(invocation{dir: "/data/n2", out: &out}, p, p.Written.Add(90*time.Second)); err != nil {
 		t.Fatal(err)
 	}
 	for _, want := range []string{

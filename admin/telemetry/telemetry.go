@@ -1,6 +1,6 @@
-// Package telemetry sends the metrics of a node, and traces of some requests, to a receiver of OpenTelemetry's protocol, OTLP,
-// over HTTP. Package node starts it when the configuration names a receiver. What goes wrong on the way is logged once, and
-// costs neither clients nor more than a fixed amount of memory.
+// Package telemetry exports a node's metrics and sampled request traces with the OpenTelemetry protocol (OTLP) over HTTP. Package
+// node starts it if a receiver is configured. An export failure is logged once per outage, never delays clients, and uses bounded
+// memory.
 package telemetry
 
 import (
@@ -20,20 +20,21 @@ import (
 	"go.opentelemetry.io/otel/sdk/resource"
 )
 
-// closeTimeout bounds how long a node that stops waits for the receiver to take what is left.
+// closeTimeout limits the final flush when a node stops.
 const closeTimeout = 2 * time.Second
 
-// Config says where to send, and for whom.
+// Config identifies the receiver and the exporting node.
 type Config struct {
-	// Endpoint is the receiver's URL, to which /v1/metrics and /v1/traces are added. When it is empty, the standard variables
-	// of OpenTelemetry name the receiver. In either case they say the rest: headers, intervals, certificates and so on.
+	// Endpoint is the receiver's base URL, to which /v1/metrics and /v1/traces are appended. If it is empty, the standard
+	// OpenTelemetry environment variables supply it. They always supply the other options, such as headers, intervals and
+	// certificates.
 	Endpoint string
-	// NodeID and Version become attributes of the resource.
+	// NodeID and Version are exported as resource attributes.
 	NodeID, Version string
 	Logger          *slog.Logger
 }
 
-// resource says whose metrics and traces they are. OTEL_SERVICE_NAME and OTEL_RESOURCE_ATTRIBUTES override it.
+// resource returns the attributes that identify this node. OTEL_SERVICE_NAME and OTEL_RESOURCE_ATTRIBUTES override them.
 func (c Config) resource(ctx context.Context) (*resource.Resource, error) {
 	r, err := resource.New(ctx, resource.WithTelemetrySDK(), resource.WithAttributes(
 		attribute.String("service.name", "codis"),
@@ -46,8 +47,8 @@ func (c Config) resource(ctx context.Context) (*resource.Resource, error) {
 	return r, nil
 }
 
-// StartMetrics sends what a Gatherer has, each minute or as OTEL_METRIC_EXPORT_INTERVAL says. The caller must call stop,
-// which sends the last figures.
+// StartMetrics exports a Gatherer's metrics every minute, or at OTEL_METRIC_EXPORT_INTERVAL. The caller must call stop, which
+// flushes the final values.
 func StartMetrics(ctx context.Context, c Config, from prometheus.Gatherer) (stop func(context.Context) error, err error) {
 	owner, err := c.resource(ctx)
 	if err != nil {
@@ -71,12 +72,12 @@ func StartMetrics(ctx context.Context, c Config, from prometheus.Gatherer) (stop
 	return func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 		defer cancel()
-		_ = provider.Shutdown(ctx) // an outage has been logged
+		_ = provider.Shutdown(ctx) // metricExporter has already logged any failure
 		return nil
 	}, nil
 }
 
-// metricExporter logs outages instead of returning errors, each of which the SDK would write to the standard error.
+// metricExporter logs outages instead of returning errors, each of which the SDK would print to standard error.
 type metricExporter struct {
 	metric.Exporter
 	outage outage
@@ -88,7 +89,7 @@ func (e *metricExporter) Export(ctx context.Context, metrics *metricdata.Resourc
 	return nil
 }
 
-// outage logs when a receiver begins to fail, and when it works again.
+// outage logs when exports start to fail, and when they recover.
 type outage struct {
 	log     *slog.Logger
 	what    string

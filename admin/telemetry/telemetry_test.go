@@ -16,7 +16,7 @@ import (
 	"codis/router"
 )
 
-// TestVariables: the standard variables of OpenTelemetry name the receiver, what it wants to be told, and the service.
+// TestVariables checks that the standard OpenTelemetry variables set the endpoint, headers and service name.
 func TestVariables(t *testing.T) {
 	var mu sync.Mutex
 	seen := map[string]string{}
@@ -54,8 +54,8 @@ func TestVariables(t *testing.T) {
 	}
 }
 
-// TestSilentReceiver: a receiver that never answers keeps neither requests nor the end of the node waiting, and the log says so.
-func TestSilentReceiver(t *testing.T) {
+// TestUnresponsiveReceiver checks that a hung receiver blocks neither requests nor shutdown, and is logged.
+func TestUnresponsiveReceiver(t *testing.T) {
 	t.Parallel()
 	over := make(chan struct{})
 	to := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { <-over }))
@@ -66,7 +66,7 @@ func TestSilentReceiver(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for range 5000 { // more than there is room for
+	for range 5000 { // enough to overflow the queue
 		tracer.Trace(router.Trace{Command: "GET", Began: time.Now(), Ended: time.Now()})
 	}
 	_ = tracer.Close(t.Context())

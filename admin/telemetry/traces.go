@@ -15,8 +15,8 @@ import (
 	"codis/router"
 )
 
-// Tracer sends traces of requests. Of those that the receiver does not take in time it keeps 2048 spans, or as many as
-// OTEL_BSP_MAX_QUEUE_SIZE says, and drops the rest.
+// Tracer exports request traces. If the receiver falls behind, it queues up to 2048 spans (OTEL_BSP_MAX_QUEUE_SIZE) and drops the
+// rest.
 type Tracer struct {
 	spans    trace.Tracer
 	provider *sdk.TracerProvider
@@ -42,17 +42,17 @@ func StartTraces(ctx context.Context, c Config) (*Tracer, error) {
 	return &Tracer{spans: provider.Tracer("codis/router"), provider: provider, to: to}, nil
 }
 
-// Close sends what is left, as far as the receiver takes it within closeTimeout.
+// Close flushes the queued spans, waiting at most closeTimeout.
 func (t *Tracer) Close(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, t.to.abort)()
-	_ = t.provider.Shutdown(context.WithoutCancel(ctx)) // returns once its goroutine has ended, soon after abort
+	_ = t.provider.Shutdown(context.WithoutCancel(ctx)) // waits for the batcher goroutine, which abort unblocks
 	return nil
 }
 
-// Trace sends one request as a span named for its command. Spans within it are the time in the queue, at each server, and until
-// the reply was written to the client. It does not block.
+// Trace exports a request as a span named after its command, with child spans for queueing, each server round trip and writing the
+// reply. It does not block.
 func (t *Tracer) Trace(r router.Trace) {
 	name := attribute.String("db.operation.name", r.Command)
 	ctx, whole := t.spans.Start(context.Background(), r.Command, trace.WithTimestamp(r.Began), trace.WithSpanKind(trace.SpanKindServer),
@@ -61,9 +61,9 @@ func (t *Tracer) Trace(r router.Trace) {
 	if len(r.Servers) == 0 {
 		return
 	}
-	asked, replied := r.Servers[0].Asked, r.Servers[len(r.Servers)-1].Replied
+	sent, replied := r.Servers[0].Asked, r.Servers[len(r.Servers)-1].Replied
 	_, queue := t.spans.Start(ctx, "queue", trace.WithTimestamp(r.Began))
-	queue.End(trace.WithTimestamp(asked))
+	queue.End(trace.WithTimestamp(sent))
 	for _, s := range r.Servers {
 		_, span := t.spans.Start(ctx, "server", trace.WithTimestamp(s.Asked), trace.WithSpanKind(trace.SpanKindClient),
 			trace.WithAttributes(append(address(s.Addr), attribute.String("db.system.name", "redis"), name)...))
@@ -88,7 +88,7 @@ func address(addr string) []attribute.KeyValue {
 	return []attribute.KeyValue{attribute.String("server.address", host), attribute.Int("server.port", n)}
 }
 
-// spanExporter logs outages, see metricExporter.
+// spanExporter logs outages, like metricExporter.
 type spanExporter struct {
 	sdk.SpanExporter
 	outage outage

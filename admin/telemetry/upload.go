@@ -20,20 +20,20 @@ import (
 	"codis/router/secure"
 )
 
-// uploadTimeout is the standard's for one request to a receiver.
+// uploadTimeout is the default request timeout of the OTLP specification.
 const uploadTimeout = 10 * time.Second
 
-// uploader posts traces. The package for that, otlptracehttp, would bring gRPC along, which nothing here uses.
+// uploader posts traces over HTTP. It replaces otlptracehttp, which would add a dependency on gRPC.
 type uploader struct {
 	url     string
 	headers http.Header
 	http    *http.Client
-	// aborted ends when abort is called: then uploads fail at once.
+	// aborted is cancelled by abort, after which uploads fail immediately.
 	aborted context.Context
 	abort   context.CancelFunc
 }
 
-// variable returns a standard variable of OpenTelemetry, of which there is one for traces and one for everything.
+// variable returns an OTLP environment variable, preferring the trace-specific form to the general one.
 func variable(name string) string {
 	return cmp.Or(os.Getenv("OTEL_EXPORTER_OTLP_TRACES_"+name), os.Getenv("OTEL_EXPORTER_OTLP_"+name))
 }
@@ -85,9 +85,9 @@ func (u *uploader) Stop(context.Context) error {
 	return nil
 }
 
-// UploadTraces implements otlptrace.Client. What the receiver does not take is dropped.
+// UploadTraces implements otlptrace.Client. Rejected spans are dropped, not retried.
 func (u *uploader) UploadTraces(ctx context.Context, spans []*tracepb.ResourceSpans) error {
-	body, err := proto.Marshal(&tracepb.TracesData{ResourceSpans: spans}) // the same bytes as an ExportTraceServiceRequest
+	body, err := proto.Marshal(&tracepb.TracesData{ResourceSpans: spans}) // wire-compatible with ExportTraceServiceRequest
 	if err != nil {
 		return err
 	}

@@ -29,7 +29,7 @@ func (a *advisor) observe(c call) {
 	if r == nil && command.IsSearch(string(c.args[0])) && c.db < topology.MaxDatabases {
 		a.record = a.record.With(affinity.Use{Kind: topology.AffinityCommand, Keys: []affinity.Key{{DB: c.db}}})
 	}
-	if r == nil || slices.ContainsFunc(r.Keys, c.cut) {
+	if r == nil || slices.ContainsFunc(r.Keys, c.truncated) {
 		return
 	}
 	if c.client == fromScript {
@@ -42,7 +42,7 @@ func (a *advisor) observe(c call) {
 		a.script = affinity.NewScriptRun(nil, r)
 	}
 	slot := r.Slot(nil)
-	if slot == affinity.SeveralSlots && r.Cmd.Policy != command.PolicySplit && !slices.Contains(oneByOne, r.Cmd.Name) {
+	if slot == affinity.SeveralSlots && r.Cmd.Policy != command.PolicySplit && !slices.Contains(polledCommands, r.Cmd.Name) {
 		a.record = a.record.With(affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys(nil)})
 	}
 	if c.client != "" {

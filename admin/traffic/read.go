@@ -13,26 +13,27 @@ import (
 	"codis/router/affinity"
 )
 
-// call is one command.
+// call is one captured command.
 type call struct {
 	args [][]byte
-	// client is the address of who sent it, where that is known.
+	// client is the sender's address, if known.
 	client string
 	db     int
 }
 
-// fromScript is the client of what a script does.
+// fromScript is the client name of commands issued by scripts.
 const fromScript = affinity.ScriptClient
 
-// cutOff is how SLOWLOG ends a long argument.
-var cutOff = regexp.MustCompile(`\.\.\. \(\d+ more (bytes|arguments)\)$`)
+// truncationSuffix matches the suffix that SLOWLOG appends to a truncated argument.
+var truncationSuffix = regexp.MustCompile(`\.\.\. \(\d+ more (bytes|arguments)\)$`)
 
-// cut says that only the beginning of an argument is known. That is enough where it has a tag.
-func (c call) cut(i int) bool {
-	return cutOff.Match(c.args[i]) && !bytes.Contains(c.args[i], []byte("}"))
+// truncated reports whether an argument is truncated so that its slot is unknown. A complete hash tag is enough to determine the
+// slot.
+func (c call) truncated(i int) bool {
+	return truncationSuffix.Match(c.args[i]) && !bytes.Contains(c.args[i], []byte("}"))
 }
 
-// read passes on all commands of a text in which MONITOR or SLOWLOG GET has printed them. Other lines are passed over.
+// read calls each for every command in the output of MONITOR or SLOWLOG GET. It ignores other lines.
 func read(in io.Reader, each func(call)) error {
 	lines := bufio.NewReaderSize(textfile.NewReader(in), 1<<16)
 	var slow slowlog
@@ -41,7 +42,7 @@ func read(in io.Reader, each func(call)) error {
 		if strings.IndexByte(line, 0) >= 0 {
 			return textfile.ErrNotText
 		}
-		whole := err == nil // the last line is cut off where MONITOR was stopped, and no command then
+		whole := err == nil // stopping MONITOR can leave an incomplete last line
 		line = strings.TrimRight(line, " \t\r\n")
 		if m, ok := affinity.ParseLine(line); ok {
 			each(call{args: m.Args, client: m.Client, db: m.DB})
@@ -58,11 +59,11 @@ func read(in io.Reader, each func(call)) error {
 	}
 }
 
-// unquote returns what redis-cli has put into quotes.
-func unquote(word string) []byte {
-	text, err := strconv.Unquote(word)
+// unquote decodes a string that redis-cli has quoted.
+func unquote(quoted string) []byte {
+	text, err := strconv.Unquote(quoted)
 	if err != nil {
-		text = strings.Trim(word, `"`)
+		text = strings.Trim(quoted, `"`)
 	}
 	return []byte(text)
 }

@@ -7,13 +7,13 @@ import (
 	"strings"
 )
 
-// slowlog collects what SLOWLOG GET has printed, in one of three ways: for people, as lists with numbers; raw, which is what
-// redis-cli writes into a file; or as JSON.
+// slowlog collects the output of SLOWLOG GET in one of redis-cli's three formats: numbered lists (on a terminal), raw (when
+// redirected) or JSON.
 type slowlog struct{ lines []string }
 
 func (s *slowlog) add(line string) { s.lines = append(s.lines, line) }
 
-// end passes on the commands.
+// end parses the collected lines and calls each for every command.
 func (s *slowlog) end(each func(call)) {
 	entries := s.json()
 	if entries == nil {
@@ -48,13 +48,13 @@ func (s *slowlog) json() (entries [][]string) {
 	return entries
 }
 
-// argsField is where an entry has its arguments: behind its ID, its time and how long it took.
+// argsField is the index of the arguments in an entry, after the ID, timestamp and duration.
 const argsField = 3
 
-// item is the number of an element, with its bracket.
+// item matches the number that precedes a list element, such as "2) ".
 var item = regexp.MustCompile(`^ *([0-9]+)\) `)
 
-// numbered reads lists with numbers. The column of a bracket tells the depth: a number stands in line with those of its list.
+// numbered parses nested numbered lists. The column of the closing parenthesis determines an element's depth.
 func (s *slowlog) numbered() (entries [][]string) {
 	var columns, path []int
 	for _, line := range s.lines {
@@ -92,10 +92,10 @@ var (
 	address = regexp.MustCompile(`^(\S+:[0-9]+|/\S+)$`)
 )
 
-// raw reads one element a line. An entry begins with its ID, one less than that of the entry before, its time and how long it
-// took.
+// raw parses the format with one element per line. An entry starts with its ID, which is one less than the previous entry's,
+// followed by its timestamp and duration.
 func (s *slowlog) raw() (entries [][]string) {
-	lines := append(s.lines, "") // an editor may have removed the last name, which is empty
+	lines := append(s.lines, "") // an editor may have removed the final, empty client name
 	begins := func(i int) bool {
 		return i+argsField < len(lines) && number.MatchString(lines[i]) && len(lines[i+1]) >= 9 && number.MatchString(lines[i+1]) && number.MatchString(lines[i+2])
 	}
@@ -112,7 +112,7 @@ func (s *slowlog) raw() (entries [][]string) {
 		}
 		entries = append(entries, lines[start+argsField:end])
 	}
-	if len(entries) > 0 && withClient(entries[0]) { // since Redis 4 an entry ends with the client's address and name
+	if len(entries) > 0 && withClient(entries[0]) { // since Redis 4, an entry ends with the client's address and name
 		for i, args := range entries {
 			if withClient(args) {
 				entries[i] = args[:len(args)-2]
@@ -124,7 +124,7 @@ func (s *slowlog) raw() (entries [][]string) {
 
 func withClient(args []string) bool { return len(args) > 2 && address.MatchString(args[len(args)-2]) }
 
-// follows says whether an entry with the second ID comes after that with the first one.
+// follows reports whether the entry id directly follows the entry before, given that IDs descend.
 func follows(before, id string) bool {
 	a, _ := strconv.ParseInt(before, 10, 64)
 	b, _ := strconv.ParseInt(id, 10, 64)

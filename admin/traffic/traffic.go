@@ -1,5 +1,5 @@
-// Package traffic is `codis check-traffic`: it reads the commands of an application, as MONITOR or SLOWLOG GET of a redis-server
-// has shown them, and lists those that would fail at this cluster. It asks no node and no server.
+// Package traffic implements `codis check-traffic`. It reads an application's commands from the output of MONITOR or SLOWLOG GET,
+// and lists the ones that Codis would reject. It works offline.
 package traffic
 
 import (
@@ -19,9 +19,9 @@ import (
 )
 
 var (
-	// ErrUsage is returned when the command line is wrong.
+	// ErrUsage is returned for an invalid command line.
 	ErrUsage = errors.New("invalid usage")
-	// ErrNoCommands is returned for a text in which there are none.
+	// ErrNoCommands is returned if the input contains no commands.
 	ErrNoCommands = errors.New("no commands found: expected redis-cli output of MONITOR or SLOWLOG GET")
 )
 
@@ -61,16 +61,16 @@ undeclared keys, and transactions that span slots.`,
 	}
 }
 
-// Report is what would become of the commands.
+// Report is the result of checking a capture.
 type Report struct {
-	// Commands is how many were read.
+	// Commands is the number of commands read.
 	Commands int
 	failures map[failure]*found
-	// Suggested are the commands that make the cross-slot traffic work.
+	// Suggested lists the admin commands that would make the cross-slot traffic work.
 	Suggested []string
 }
 
-// failure is one kind of error.
+// failure identifies a class of failing commands by name and reason.
 type failure struct{ command, why string }
 
 type found struct {
@@ -86,20 +86,20 @@ func (r *Report) Failures() (n int) {
 	return n
 }
 
-// Check reads commands until the end.
+// Check reads a capture until EOF and reports the commands that would fail.
 func Check(in io.Reader) (*Report, error) {
 	r := &Report{failures: map[failure]*found{}}
-	j := judge{clients: map[string]*client{}}
+	j := checker{clients: map[string]*client{}}
 	a := advisor{open: map[string]*transaction{}}
 	err := read(in, func(c call) {
-		if internal(c.args[0]) {
+		if isInternal(c.args[0]) {
 			return
 		}
 		if c.client != fromScript {
 			r.Commands++
 		}
 		a.observe(c)
-		if command, why := j.judge(c); why != "" {
+		if command, why := j.check(c); why != "" {
 			r.add(failure{command, why}, c.args)
 		}
 	})
@@ -117,25 +117,25 @@ func (r *Report) add(f failure, args [][]byte) {
 	r.failures[f].count++
 }
 
-// exampleOf returns the beginning of a command, in one line.
+// exampleOf formats the start of a command on one line.
 func exampleOf(args [][]byte) string {
-	const most = 60
-	var words []string
+	const maxLen = 60
+	var parts []string
 	for _, arg := range args {
-		word := string(arg)
-		if word == "" || strings.ContainsFunc(word, func(r rune) bool { return r <= ' ' || r > '~' }) {
-			word = fmt.Sprintf("%q", word)
+		part := string(arg)
+		if part == "" || strings.ContainsFunc(part, func(r rune) bool { return r <= ' ' || r > '~' }) {
+			part = fmt.Sprintf("%q", part)
 		}
-		words = append(words, word)
+		parts = append(parts, part)
 	}
-	if text := strings.Join(words, " "); len(text) > most {
-		return text[:most] + "..."
+	if text := strings.Join(parts, " "); len(text) > maxLen {
+		return text[:maxLen] + "..."
 	} else {
 		return text
 	}
 }
 
-// Print writes a table, what is most frequent first.
+// Print writes the failures as a table, most frequent first.
 func (r *Report) Print(w io.Writer) error {
 	if len(r.failures) == 0 {
 		_, err := fmt.Fprintf(w, "%d commands, and none would fail\n", r.Commands)

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/text/encoding/unicode"
 )
 
-// captures are what redis-cli prints of the same commands, and what is found in them.
+// captures holds the expected results for each file in testdata.
 var captures = map[string]struct {
 	commands int
 	failures []string
@@ -63,7 +63,7 @@ func checkReport(t *testing.T, text, name string) {
 	}
 }
 
-// TestCheck reads what redis-cli prints, as it is and as people and Windows save it.
+// TestCheck checks each capture in several encodings and with common editing artefacts.
 func TestCheck(t *testing.T) {
 	t.Parallel()
 	for name := range captures {
@@ -74,12 +74,12 @@ func TestCheck(t *testing.T) {
 			t.Fatal(err)
 		}
 		for form, text := range map[string]string{
-			"as printed": text, "of Windows": windows, "UTF-16": utf16, "with a mark": "\ufeff" + text,
+			"as printed": text, "CRLF": windows, "UTF-16": utf16, "BOM": "\ufeff" + text,
 			"without its last line break": strings.TrimRight(text, "\n"),
-			"with spaces behind it":       strings.ReplaceAll(text, "\n", "  \n"),
-			"behind the prompt":           "127.0.0.1:6379> command\n" + text,
+			"trailing spaces":             strings.ReplaceAll(text, "\n", "  \n"),
+			"after a prompt":              "127.0.0.1:6379> command\n" + text,
 		} {
-			if form == "behind the prompt" && strings.HasSuffix(name, ".json") {
+			if form == "after a prompt" && strings.HasSuffix(name, ".json") {
 				continue
 			}
 			t.Run(name+" "+form, func(t *testing.T) { checkReport(t, text, name) })
@@ -87,8 +87,8 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-// TestCheckCutOff: MONITOR is stopped in the middle of a line, and SLOWLOG cuts long arguments off.
-func TestCheckCutOff(t *testing.T) {
+// TestCheckTruncatedInput checks an incomplete last MONITOR line and arguments truncated by SLOWLOG.
+func TestCheckTruncatedInput(t *testing.T) {
 	t.Parallel()
 	const line = `1.5 [0 127.0.0.1:1] "get" "a"` + "\n"
 	r, err := Check(strings.NewReader(line + `1.6 [0 127.0.0.1:1] "smove" "a" "b`))
@@ -97,7 +97,7 @@ func TestCheckCutOff(t *testing.T) {
 	}
 	long := strings.Repeat("x", 128) + "... (72 more bytes)"
 	for args, want := range map[string]int{
-		`"` + long + `" "b" "c"`:       0, // nobody knows
+		`"` + long + `" "b" "c"`:       0, // the slot of the first key is unknown
 		`"{a}` + long + `" "b" "c"`:    1,
 		`"{a}` + long + `" "{a}b" "c"`: 0,
 	} {
@@ -117,7 +117,7 @@ func TestCheckRefuses(t *testing.T) {
 	}
 }
 
-// FuzzCheck: whatever is in a file, it is read or refused.
+// FuzzCheck checks that any input yields either a printable report or an error.
 func FuzzCheck(f *testing.F) {
 	for _, text := range []string{"1.5 [0 lua] \"get\" \"a\"\n", " 1) 1) (integer) 9\n    4) 1) \"get\"\n       2) \"a\"\n", "9\n1527243131\n3\nget\na\n", `[[9,1,2,["get","a"]]]`} {
 		f.Add(text)

@@ -1,4 +1,4 @@
-// Package transfer is `codis copy`: it shows people what package migrate/copier does.
+// Package transfer implements `codis copy`, the command-line front end of package migrate/copier.
 package transfer
 
 import (
@@ -21,7 +21,7 @@ import (
 	"codis/router/secure"
 )
 
-// ErrUsage is returned when the command line is wrong.
+// ErrUsage is returned for an invalid command line.
 var ErrUsage = errors.New("invalid usage")
 
 const about = `FROM and TO are each HOST:PORT or a redis:// or rediss:// URL of a redis-server, a Sentinel,
@@ -81,7 +81,7 @@ func action(c *urfave.Context) error {
 	}
 	ctx, stop := cli.Interruptible(c.Context)
 	defer stop()
-	err = run(ctx, cfg, console{in: c.App.Reader, out: log.New(c.App.Writer, "", 0), atOnce: c.Bool("switch-over")})
+	err = run(ctx, cfg, console{in: c.App.Reader, out: log.New(c.App.Writer, "", 0), immediate: c.Bool("switch-over")})
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return fmt.Errorf("interrupted without a switchover: %w; to retry, empty the target and copy again", err)
@@ -124,8 +124,8 @@ func configOf(c *urfave.Context, args []string) (cfg copier.Config, err error) {
 type console struct {
 	in  io.Reader
 	out *log.Logger // serializes progress and warnings
-	// atOnce switches over without waiting for Enter.
-	atOnce bool
+	// immediate selects a switchover without waiting for Enter.
+	immediate bool
 }
 
 func run(ctx context.Context, cfg copier.Config, t console) error {
@@ -145,7 +145,7 @@ func run(ctx context.Context, cfg copier.Config, t console) error {
 		t.out.Printf("warning: stop clients that use scripts (EVAL) before you switch over: %s is older than Redis 7, where scripts bypass the write block", from)
 	}
 	switchOver := make(chan struct{})
-	if t.atOnce {
+	if t.immediate {
 		close(switchOver)
 	} else {
 		go func() { // exits with the process: a read of standard input cannot be cancelled
@@ -156,7 +156,7 @@ func run(ctx context.Context, cfg copier.Config, t console) error {
 	}
 	ctx, stop := context.WithCancel(ctx)
 	var reporter sync.WaitGroup
-	reporter.Go(func() { tell(ctx, t, c) })
+	reporter.Go(func() { reportProgress(ctx, t, c) })
 	fenced, err := c.Run(ctx, switchOver)
 	stop()
 	reporter.Wait()
@@ -168,8 +168,8 @@ func run(ctx context.Context, cfg copier.Config, t console) error {
 	return nil
 }
 
-// tell prints how far the copy is, whenever that has changed.
-func tell(ctx context.Context, t console, c *copier.Copier) {
+// reportProgress periodically prints the progress of the copy if it has changed.
+func reportProgress(ctx context.Context, t console, c *copier.Copier) {
 	last := ""
 	for every := time.Second; ; every = min(2*every, 10*time.Second) {
 		select {
@@ -177,14 +177,14 @@ func tell(ctx context.Context, t console, c *copier.Copier) {
 			return
 		case <-time.After(every):
 		}
-		if text := textOf(c.Progress(), t.atOnce); text != last {
+		if text := textOf(c.Progress(), t.immediate); text != last {
 			t.out.Print(text)
 			last = text
 		}
 	}
 }
 
-func textOf(p copier.Progress, atOnce bool) (text string) {
+func textOf(p copier.Progress, immediate bool) (text string) {
 	switch {
 	case p.Verifying:
 		return fmt.Sprintf("verified %d of %d keys", p.Copied, p.Total)
@@ -195,7 +195,7 @@ func textOf(p copier.Progress, atOnce bool) (text string) {
 	default:
 		text = "in sync"
 	}
-	if p.InStep && !atOnce {
+	if p.InStep && !immediate {
 		text += "; press Enter to switch over"
 	}
 	if p.Waits != "" {

@@ -9,16 +9,13 @@ import (
 	"codis/admin/docs"
 )
 
-// manualPrefix is where the pages of the manual are; the first one is also at the prefix
-// itself.
+// manualPrefix is the URL prefix of the manual. The prefix itself serves the first page.
 const manualPrefix = "/docs/"
 
-// toPage finds links from one page to another, which are links between files where the
-// Markdown is read.
+// toPage matches links to other pages, which refer to .md files in the Markdown source.
 var toPage = regexp.MustCompile(`href="([a-z0-9]+)\.md(#[^"]*)?"`)
 
-// addManual puts the pages of the manual into h. frame is the file that surrounds each of
-// them, and base the address of the assets.
+// addManual renders the manual's pages into h. frame is the page template, and base is the URL prefix of the assets.
 func (h *Handler) addManual(frame, base string) error {
 	pages := docs.Pages()
 	for i, p := range pages {
@@ -37,14 +34,14 @@ func (h *Handler) addManual(frame, base string) error {
 	return nil
 }
 
-// tableOrHeading finds the tables of a page and the headings above them.
+// tableOrHeading matches table start tags and section headings, and tag matches any HTML tag.
 var (
 	tableOrHeading = regexp.MustCompile(`<table>|<h[12][^>]*>(.*?)</h[12]>`)
 	tag            = regexp.MustCompile(`<[^>]*>`)
 )
 
-// withTables gives each table what people need who can't see it: its section's heading as
-// a caption, and the scope of its columns. Wide ones scroll by themselves.
+// withTables makes tables accessible to screen readers, by adding the section heading as a caption and a scope to column headers.
+// It also lets wide tables scroll.
 func withTables(text string) string {
 	heading := ""
 	text = tableOrHeading.ReplaceAllStringFunc(text, func(found string) string {
@@ -57,7 +54,7 @@ func withTables(text string) string {
 	return strings.NewReplacer("</table>", "</table></div>", "<th></th>", "<td></td>", "<th>", `<th scope="col">`).Replace(text)
 }
 
-// links lists the pages, of which one is open.
+// links renders the navigation list, marking the page named open as current.
 func links(pages []docs.Page, open string) string {
 	var list strings.Builder
 	for _, p := range pages {

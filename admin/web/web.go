@@ -1,7 +1,6 @@
-// Package web is the web page that every node serves, and the manual beside it. Its static
-// files are inside the binary, and talk only to the HTTP API of the same node. The package
-// knows no operation and has no state: what the page shows and does comes from admin/api,
-// and the manual from admin/docs. admin/node mounts it.
+// Package web serves the dashboard and the manual. The static files are embedded in the binary, and call only the HTTP API of the
+// same node. The package is stateless: all data and operations come from admin/api, and the manual from admin/docs. Package
+// admin/node mounts it.
 package web
 
 import (
@@ -30,24 +29,23 @@ const (
 	assetPrefix = "/assets/"
 )
 
-// policy confines the page to its own files and its own node. So text from outside, such
-// as the name of a server, can't run as a script, and nothing is sent to another host.
+// policy is the Content Security Policy. It restricts scripts and requests to the same origin, so untrusted text such as a server
+// name cannot run as a script or send data elsewhere.
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data: http: https:; connect-src 'self'; " +
 	"frame-ancestors 'none'; base-uri 'none'; form-action 'self'"
 
-// Handler serves the page at /, its files below /assets/, and the manual below /docs/.
+// Handler serves the dashboard at /, its assets under /assets/, and the manual under /docs/.
 type Handler struct {
-	// files is by request path.
+	// files is keyed by request path.
 	files map[string]file
 }
 
-// file is one response, ready to be sent.
+// file is a precomputed response.
 type file struct {
-	plain, packed []byte // packed is nil where gzip does not make it smaller
+	plain, packed []byte // packed is nil if gzip does not reduce the size
 	kind, tag     string
-	// lasting files have an address that changes with their content, so browsers may cache
-	// them for ever.
-	lasting bool
+	// immutable is set if the URL contains a content hash, so browsers may cache the file indefinitely.
+	immutable bool
 }
 
 // New prepares the embedded files. It fails only if the binary was built from an
@@ -98,9 +96,8 @@ func readAll(content fs.FS) (map[string][]byte, error) {
 	return raw, err
 }
 
-// digest returns a hash of the content of all files. It is part of every file's address:
-// modules import each other by relative names, so all addresses must change when one file
-// does.
+// digest returns a hash of all files, which is part of every asset URL. Modules import each other by relative path, so all URLs
+// must change when any file does.
 func digest(raw map[string][]byte) string {
 	sum := sha256.New()
 	for _, name := range sortedNames(raw) {
@@ -110,8 +107,7 @@ func digest(raw map[string][]byte) string {
 	return hex.EncodeToString(sum.Sum(nil))[:16]
 }
 
-// preload returns links to all modules, so that a browser fetches them all at once and
-// not one import after the other.
+// preload returns preload links for all modules, so that the browser fetches them in parallel instead of import by import.
 func preload(base string, raw map[string][]byte) string {
 	var links []string
 	for _, name := range sortedNames(raw) {
@@ -131,14 +127,14 @@ func sortedNames(raw map[string][]byte) []string {
 	return names
 }
 
-func newFile(name string, body []byte, lasting bool) file {
+func newFile(name string, body []byte, immutable bool) file {
 	sum := sha256.Sum256(body)
-	return file{plain: body, packed: pack(body), kind: contentType(name), tag: `"` + hex.EncodeToString(sum[:8]) + `"`, lasting: lasting}
+	return file{plain: body, packed: pack(body), kind: contentType(name), tag: `"` + hex.EncodeToString(sum[:8]) + `"`, immutable: immutable}
 }
 
 func contentType(name string) string {
 	switch path.Ext(name) {
-	case ".js": // systems differ in the type that their tables give it
+	case ".js": // system MIME tables disagree on this type
 		return "text/javascript; charset=utf-8"
 	case "":
 		return "text/plain; charset=utf-8"
@@ -160,7 +156,7 @@ func pack(body []byte) []byte {
 	return packed.Bytes()
 }
 
-// ServeHTTP answers GET and HEAD.
+// ServeHTTP serves GET and HEAD requests.
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	head := w.Header()
 	setSecurity(head)
@@ -192,29 +188,29 @@ func (f file) serve(w http.ResponseWriter, r *http.Request) {
 	head.Set("Content-Type", f.kind)
 	head.Set("Vary", "Accept-Encoding")
 	head.Set("Cache-Control", "no-cache")
-	if f.lasting {
+	if f.immutable {
 		head.Set("Cache-Control", "public, max-age=31536000, immutable")
 	}
 	tag := f.tag
-	if f.packed != nil && takesGzip(r.Header.Get("Accept-Encoding")) {
+	if f.packed != nil && acceptsGzip(r.Header.Get("Accept-Encoding")) {
 		head.Set("Content-Encoding", "gzip")
 		body, tag = f.packed, strings.TrimSuffix(f.tag, `"`)+`-gzip"`
 	}
 	head.Set("ETag", tag)
-	if knows(r.Header.Get("If-None-Match"), tag) {
+	if matchesETag(r.Header.Get("If-None-Match"), tag) {
 		head.Del("Content-Encoding")
 		w.WriteHeader(http.StatusNotModified)
 		return
 	}
 	head.Set("Content-Length", strconv.Itoa(len(body)))
 	if r.Method != http.MethodHead {
-		// The only possible error is that the client has gone.
+		// A write error means that the client has disconnected.
 		_, _ = w.Write(body)
 	}
 }
 
-// takesGzip says whether Accept-Encoding names gzip with a weight above 0.
-func takesGzip(accept string) bool {
+// acceptsGzip reports whether an Accept-Encoding header lists gzip with a non-zero weight.
+func acceptsGzip(accept string) bool {
 	for part := range strings.SplitSeq(accept, ",") {
 		name, parameters, _ := strings.Cut(part, ";")
 		if strings.TrimSpace(name) != "gzip" {
@@ -227,8 +223,8 @@ func takesGzip(accept string) bool {
 	return false
 }
 
-// knows says whether If-None-Match contains tag.
-func knows(match, tag string) bool {
+// matchesETag reports whether an If-None-Match header matches tag.
+func matchesETag(match, tag string) bool {
 	for part := range strings.SplitSeq(match, ",") {
 		if part = strings.TrimPrefix(strings.TrimSpace(part), "W/"); part == tag || part == "*" {
 			return true

@@ -14,7 +14,7 @@ import (
 	"testing/fstest"
 )
 
-// maxPage is what the whole page may weigh on its way to a browser.
+// maxPage is the size budget of the dashboard, in compressed bytes.
 const maxPage = 150 << 10
 
 func newTestHandler(tb testing.TB) *Handler {
@@ -26,7 +26,7 @@ func newTestHandler(tb testing.TB) *Handler {
 	return h
 }
 
-func ask(h http.Handler, method, target string, header http.Header) *http.Response {
+func request(h http.Handler, method, target string, header http.Header) *http.Response {
 	r := httptest.NewRequest(method, target, nil)
 	for name, values := range header {
 		r.Header[name] = values
@@ -47,10 +47,10 @@ func readBody(tb testing.TB, r *http.Response) string {
 
 var asset = regexp.MustCompile(`(?:href|src)="([^"]+)"`)
 
-// assets lists the addresses that the page names, those of modules included.
+// assets returns the URLs that the index page references, including modules.
 func assets(tb testing.TB, h http.Handler) (list []string) {
 	tb.Helper()
-	for _, match := range asset.FindAllStringSubmatch(readBody(tb, ask(h, "GET", "/", nil)), -1) {
+	for _, match := range asset.FindAllStringSubmatch(readBody(tb, request(h, "GET", "/", nil)), -1) {
 		if !strings.HasPrefix(match[1], "#") {
 			list = append(list, match[1])
 		}
@@ -66,7 +66,7 @@ func TestPageAndAssets(t *testing.T) {
 		t.Fatalf("the page names %d files: %q", len(list), list)
 	}
 	for _, address := range list {
-		r := ask(h, "GET", address, nil)
+		r := request(h, "GET", address, nil)
 		if r.StatusCode != http.StatusOK || r.ContentLength == 0 {
 			t.Errorf("%s: %s, %d bytes", address, r.Status, r.ContentLength)
 		}
@@ -80,8 +80,8 @@ func TestPageAndAssets(t *testing.T) {
 	}
 }
 
-// TestEveryAnswerIsGuarded: also what is not there and what is not allowed.
-func TestEveryAnswerIsGuarded(t *testing.T) {
+// TestEveryResponseHasSecurityHeaders checks the headers of both successful and error responses.
+func TestEveryResponseHasSecurityHeaders(t *testing.T) {
 	t.Parallel()
 	h := newTestHandler(t)
 	for _, c := range []struct {
@@ -98,7 +98,7 @@ func TestEveryAnswerIsGuarded(t *testing.T) {
 		{"change", "POST", "/", 405},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			r := ask(h, c.method, c.target, nil)
+			r := request(h, c.method, c.target, nil)
 			if r.StatusCode != c.want {
 				t.Errorf("got %s, want %d", r.Status, c.want)
 			}
@@ -119,13 +119,13 @@ func TestEveryAnswerIsGuarded(t *testing.T) {
 func TestCompressionAndTags(t *testing.T) {
 	t.Parallel()
 	h := newTestHandler(t)
-	plain := ask(h, "GET", "/", nil)
+	plain := request(h, "GET", "/", nil)
 	text := readBody(t, plain)
 	for _, c := range []struct {
 		accept string
 		packed bool
 	}{{"gzip, deflate, br", true}, {"br;q=1.0, gzip;q=0.2", true}, {"gzip;q=0", false}, {"gzip; q=0.0, *", false}, {"identity", false}, {"", false}} {
-		r := ask(h, "GET", "/", http.Header{"Accept-Encoding": {c.accept}})
+		r := request(h, "GET", "/", http.Header{"Accept-Encoding": {c.accept}})
 		if got := r.Header.Get("Content-Encoding") == "gzip"; got != c.packed {
 			t.Errorf("%q: gzip is %v, want %v", c.accept, got, c.packed)
 			continue
@@ -134,18 +134,18 @@ func TestCompressionAndTags(t *testing.T) {
 			t.Errorf("%q: another text", c.accept)
 		}
 		if r.Header.Get("Vary") != "Accept-Encoding" {
-			t.Errorf("%q: caches are not told that answers differ", c.accept)
+			t.Errorf("%q: the Vary header is missing", c.accept)
 		}
-		again := ask(h, "GET", "/", http.Header{"Accept-Encoding": {c.accept}, "If-None-Match": {r.Header.Get("ETag")}})
+		again := request(h, "GET", "/", http.Header{"Accept-Encoding": {c.accept}, "If-None-Match": {r.Header.Get("ETag")}})
 		if again.StatusCode != http.StatusNotModified || readBody(t, again) != "" {
-			t.Errorf("%q: asked again: %s", c.accept, again.Status)
+			t.Errorf("%q: conditional request: %s", c.accept, again.Status)
 		}
 	}
-	packed := ask(h, "GET", "/", http.Header{"Accept-Encoding": {"gzip"}})
+	packed := request(h, "GET", "/", http.Header{"Accept-Encoding": {"gzip"}})
 	if packed.Header.Get("ETag") == plain.Header.Get("ETag") {
 		t.Error("both forms have one tag")
 	}
-	if r := ask(h, "GET", "/", http.Header{"If-None-Match": {`"other"`}}); r.StatusCode != http.StatusOK {
+	if r := request(h, "GET", "/", http.Header{"If-None-Match": {`"other"`}}); r.StatusCode != http.StatusOK {
 		t.Errorf("another tag: %s", r.Status)
 	}
 }
@@ -163,23 +163,22 @@ func unpack(tb testing.TB, text string) string {
 	return string(out)
 }
 
-// TestWeight: all that a browser fetches, compressed as browsers ask for it.
-func TestWeight(t *testing.T) {
+// TestSizeBudget checks the compressed size of everything that a browser fetches.
+func TestSizeBudget(t *testing.T) {
 	t.Parallel()
 	h := newTestHandler(t)
 	var raw, sent int64
 	for _, address := range append(assets(t, h), "/") {
-		raw += ask(h, "GET", address, nil).ContentLength
-		sent += ask(h, "GET", address, http.Header{"Accept-Encoding": {"gzip"}}).ContentLength
+		raw += request(h, "GET", address, nil).ContentLength
+		sent += request(h, "GET", address, http.Header{"Accept-Encoding": {"gzip"}}).ContentLength
 	}
 	t.Logf("the page weighs %d bytes, %d as sent", raw, sent)
 	if sent > maxPage {
-		t.Errorf("%d bytes are sent, at most %d are meant to be", sent, maxPage)
+		t.Errorf("%d bytes are sent, at most %d are allowed", sent, maxPage)
 	}
 }
 
-// TestAddressFollowsContent: a changed file changes the address of all, since
-// modules import each other by relative names.
+// TestAddressFollowsContent checks that changing one file changes all asset URLs, since modules import each other by relative path.
 func TestAddressFollowsContent(t *testing.T) {
 	t.Parallel()
 	build := func(body string) []string {
@@ -197,11 +196,11 @@ func TestAddressFollowsContent(t *testing.T) {
 		t.Errorf("got %q, %q, %q", one, same, other)
 	}
 	if _, err := newHandler(fstest.MapFS{"main.js": {}}); err == nil {
-		t.Error("a page without index.html was taken")
+		t.Error("a page without index.html was accepted")
 	}
 }
 
-// ownSources are the page's files but for the library's.
+// ownSources returns the dashboard's files, excluding the uPlot library.
 func ownSources(tb testing.TB) map[string]string {
 	tb.Helper()
 	content, err := fs.Sub(static, "static")
@@ -223,8 +222,7 @@ func ownSources(tb testing.TB) map[string]string {
 
 var imported = regexp.MustCompile(`(?m)^import .*from "([^"]+)";$`)
 
-// TestImportsLead: every import names a file that is there.
-func TestImportsLead(t *testing.T) {
+func TestImportsResolve(t *testing.T) {
 	t.Parallel()
 	sources := ownSources(t)
 	seen := 0
@@ -241,8 +239,7 @@ func TestImportsLead(t *testing.T) {
 	}
 }
 
-// TestNothingMakesMarkup holds what keeps names from becoming markup or code, and
-// the page from asking other hosts.
+// TestNothingMakesMarkup checks that the sources use no API that could turn text into markup or code, and reference no other host.
 func TestNothingMakesMarkup(t *testing.T) {
 	t.Parallel()
 	forbidden := regexp.MustCompile(`innerHTML|outerHTML|insertAdjacentHTML|document\.write|DOMParser|srcdoc|\beval\(|new Function|javascript:|style="|\son[a-z]+="`)

@@ -13,7 +13,7 @@ import (
 //	keys a:*, 'b c'*                        prefixes, quoted by Arg
 //	CODIS.COLOCATE ADD a PREFIX a: ...      a Command, whose rule is named after its first prefix
 
-// Hidden replaces text that the reader may not see. It is not a valid rule name, so a command that has it is refused.
+// Hidden replaces text that the reader may not see. It is not a valid rule name, so a command that contains it is rejected.
 const Hidden = "(hidden)"
 
 const ruleCommand = "CODIS.COLOCATE"
@@ -47,7 +47,7 @@ func Unquote(token string) (before, text, after string) {
 	for rest := m[2][1:]; rest != "" && rest[0] != '"'; {
 		r, multibyte, tail, err := strconv.UnquoteChar(rest, '"')
 		switch {
-		case err != nil: // such as \$
+		case err != nil: // an escape that Go lacks, such as \$
 			b, tail = append(b, rest[1:min(2, len(rest))]...), rest[min(2, len(rest)):]
 		case multibyte:
 			b = append(b, string(r)...)
@@ -62,7 +62,7 @@ func Unquote(token string) (before, text, after string) {
 // Redact hides the key names and prefixes in a message that are not visible. Anything in double quotes counts as a key
 // name, except the value of a setting.
 func Redact(message string, visible func(name string) bool) string {
-	if !strings.Contains(message, " ") { // a name or a value
+	if !strings.Contains(message, " ") { // a bare name or value, not a message
 		return message
 	}
 	tokens := Split(message)

@@ -1,5 +1,5 @@
-// Package usertext keeps text from users, such as key names, from being interpreted where it is shown. It quotes such text
-// for redis-cli, shells and terminals, and finds it again in messages. Package acl decides who may see it.
+// Package usertext quotes untrusted text, such as key names, for redis-cli, shells and terminals, and locates such text in messages
+// for redaction. Package acl decides who may see it.
 package usertext
 
 import (
@@ -9,8 +9,8 @@ import (
 	"unicode/utf8"
 )
 
-// Command returns an argument list as a line for redis-cli. Messages use this form. A shell that is given the line
-// expands and runs nothing, but does not decode its \x escapes.
+// Command formats an argument list as a line for redis-cli, the form used in messages. The line is safe to paste into a shell,
+// although a shell does not decode its \x escapes.
 func Command(args []string) string { return join(args, Arg) }
 
 // Arg quotes one argument of Command.
@@ -46,10 +46,10 @@ func Shell(args ...string) string {
 	})
 }
 
-// Terminal replaces the bytes of everything but printable characters with escapes such as \x1b.
+// Terminal replaces unprintable characters with escapes such as \x1b.
 func Terminal(text string) string { return escape(text, "") }
 
-// escape is Terminal, and also replaces the characters in more.
+// escape is like Terminal, but also escapes the characters in more.
 func escape(text, more string) string {
 	var b strings.Builder
 	for text != "" {

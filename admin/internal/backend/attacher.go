@@ -30,8 +30,8 @@ type Attacher struct {
 // Member is a server that has passed the checks.
 type Member struct {
 	Facts       redis.Facts
-	Reconfigure bool // it needs REPLICAOF
-	Syncing     bool // its initial sync is in progress
+	Reconfigure bool // the server needs REPLICAOF
+	Syncing     bool // the initial sync is in progress
 }
 
 // Target returns the connection parameters for addr.
@@ -112,7 +112,8 @@ func (a *Attacher) Replicate(ctx context.Context) error {
 	return cmp.Or(errs...)
 }
 
-// replicateOne inspects the replica again after a completed sync, which changes its replication ID.
+// replicateOne starts replication on one member. If the sync has completed, it inspects the member again, because its replication
+// ID has changed.
 func (a *Attacher) replicateOne(ctx context.Context, j *Member) error {
 	progress, err := a.Redis.BeginFollow(ctx, a.link(*j))
 	if err != nil {
@@ -168,7 +169,7 @@ func (a *Attacher) AwaitSync(ctx context.Context) {
 	a.Notes = append(a.Notes, slices.DeleteFunc(notes, func(note string) bool { return note == "" })...)
 }
 
-// databases returns how many databases clients can use now; 0 while that is not known.
+// databases returns the number of databases available to clients, or 0 if it is unknown.
 func (a *Attacher) databases() int {
 	if n, known := a.State.Databases(); known {
 		return n
@@ -214,8 +215,7 @@ func (a *Attacher) Adopt(ctx context.Context, done *operation.Notes, committed *
 	done.Addf("group %d: %s belonged to another cluster; make sure that cluster's nodes are stopped", group, a.Master.Addr)
 }
 
-// sameServer finds a process in the table by its run ID: one redis-server can be
-// reached under several addresses.
+// sameServer looks up a server in the topology by run ID, because one process can have several addresses.
 func sameServer(s *topology.State, runID string) (group int, addr string, ok bool) {
 	if runID == "" {
 		return 0, "", false

@@ -17,8 +17,8 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Redis holds the functions that reach Redis servers; tests replace them to inject faults.
-// Calls may overlap, and block until their context ends.
+// Redis holds the functions that contact Redis servers, so that tests can inject faults. They must be safe for concurrent use, and
+// may block until their context is done.
 type Redis struct {
 	Inspect                func(context.Context, redis.Target) (redis.Facts, error)
 	BeginFollow, AwaitCopy func(context.Context, failover.FollowRequest) (failover.FollowProgress, error)
@@ -48,8 +48,8 @@ func WithTimeFraction(ctx context.Context, part float64) (context.Context, conte
 	return context.WithTimeout(ctx, time.Duration(part*float64(time.Until(deadline))))
 }
 
-// TrySetting returns a server's error for a value of a parameter. The transaction restores the old value before any other
-// client can notice.
+// TrySetting checks whether a server accepts a configuration value. It restores the old value in the same transaction, so no other
+// client can observe the change.
 func TrySetting(ctx context.Context, t redis.Target, name, value string) error {
 	client, err := redis.Dial(ctx, t)
 	if err != nil {

@@ -27,11 +27,11 @@ type codis3 struct {
 
 type codis3Group struct {
 	ID int `json:"id"`
-	// Servers has the master first.
+	// Servers lists the master first.
 	Servers []struct {
 		Addr string `json:"server"`
 		Zone string `json:"datacenter"`
-		// Reads says that the proxies send reads there.
+		// Reads is set if the proxies route reads to this server.
 		Reads bool `json:"replica_group"`
 	} `json:"servers"`
 	Promoting struct {
@@ -73,7 +73,7 @@ func readCodis3(text []byte) (Import, error) {
 }
 
 func (r *Import) codis3Groups(groups []codis3Group) error {
-	var reads, primary, empty []string // groups whose replicas get reads or not, and those without servers
+	var reads, primary, empty []string // IDs of groups with replica reads, without replica reads, and without servers
 	for _, g := range groups {
 		if g.Promoting.State != "" {
 			return operation.BadArg("group %d has a promotion in progress; dump the configuration again when that has finished", g.ID)

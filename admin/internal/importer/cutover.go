@@ -142,7 +142,7 @@ func (im *Importer) progress(ctx context.Context, h *handover) (failover.Standin
 		return now, err
 	}
 	s, err := im.Redis.Sample(ctx, h.Heir)
-	if err == nil && s.Evicts() && s.Used > s.MaxMemory { // only a replica ignores the limit
+	if err == nil && s.Evicts() && s.Used > s.MaxMemory { // possible because replicas do not enforce maxmemory
 		err = fmt.Errorf("%w: %s uses %s and would evict keys once promoted (%s); raise its maxmemory", audit.ErrEvicts, s.Addr, bytesize.Format(s.Used), s.Limit())
 	}
 	return now, err
@@ -194,7 +194,7 @@ func (im *Importer) awaitReady(ctx context.Context, handovers []handover) error 
 			im.Log.Info("import is waiting", "for", strings.Join(waits, "; "))
 		}
 		select {
-		case <-time.After(cutOverPoll): // the servers do not notify
+		case <-time.After(cutOverPoll): // poll, because the servers send no notification
 		case <-ctx.Done():
 			return cutOverBlocked(waits)
 		}

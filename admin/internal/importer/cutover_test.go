@@ -15,11 +15,11 @@ import (
 // TestAwaitReady checks that a timeout during a query still reports what blocked the cutover.
 func TestAwaitReady(t *testing.T) {
 	t.Parallel()
-	asked := 0
+	queries := 0
 	im := &Importer{Log: slog.New(slog.DiscardHandler)}
 	admintest.NewServers().Fill(&im.Redis)
 	im.Redis.Stand = func(ctx context.Context, _ failover.Succession) (failover.Standing, error) {
-		if asked++; asked > 1 {
+		if queries++; queries > 1 {
 			<-ctx.Done()
 			return failover.Standing{}, ctx.Err()
 		}

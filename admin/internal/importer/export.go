@@ -9,7 +9,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// ExportFormat is the version of the format in which Export is written.
+// ExportFormat is the current version of the Export format.
 const ExportFormat = 1
 
 // Export describes a cluster without its data and secrets, in a stable order.
@@ -20,7 +20,7 @@ type Export struct {
 	Groups    []exportGroup        `json:"groups"`
 	Slots     []topology.SlotRange `json:"slots"`
 	Rules     []topology.Rule      `json:"rules,omitempty"`
-	// Settings holds what differs from the defaults.
+	// Settings holds the settings that differ from their defaults.
 	Settings map[string]string `json:"settings"`
 	Nodes    []exportNode      `json:"nodes"`
 	// SecretsLeftOut names the secrets that must be set manually.
@@ -56,7 +56,7 @@ type exportNode struct {
 func (e Export) Reply() any {
 	text, err := json.MarshalIndent(e, "", "  ")
 	if err != nil {
-		return nil // can't happen: texts and numbers always have a JSON form
+		return nil // unreachable: strings and numbers always encode
 	}
 	return append(text, '\n')
 }
@@ -89,7 +89,7 @@ func ExportOf(s *topology.State) Export {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.Settings)) {
-		// A name that this version does not know might be a secret of a newer one.
+		// Treat unknown settings as secrets, since they may come from a newer version.
 		if d, known := topology.FindSetting(name); !known || d.Secret {
 			e.SecretsLeftOut = append(e.SecretsLeftOut, "setting "+name)
 			continue

@@ -18,7 +18,7 @@ func (im *Importer) promote(ctx context.Context, done *operation.Notes, handover
 	if err == nil {
 		err = im.eachHandover(handovers, func(h *handover) (string, error) {
 			err := im.Redis.Succeed(ctx, h.Succession)
-			if h.promoted = err == nil; err != nil { // perhaps only the reply was lost
+			if h.promoted = err == nil; err != nil { // the promotion may have succeeded, with only its reply lost
 				now, _ := im.Redis.Sample(context.WithoutCancel(ctx), h.Heir)
 				h.promoted = now.Role == redis.RoleMaster
 			}
@@ -43,7 +43,7 @@ func (im *Importer) promote(ctx context.Context, done *operation.Notes, handover
 func (im *Importer) fenceOldMaster(ctx context.Context, h *handover) (note string, err error) {
 	fence, err := im.Redis.PrepareFence(ctx, h.Old)
 	if errors.Is(err, writefence.ErrUnsupported) {
-		// It has no clients, so nothing is lost unless one reconnects.
+		// The old master has no clients, so no write is lost unless one reconnects.
 		return fmt.Sprintf("warning: %s, which still accepts writes because it does not allow CONFIG; keep clients away from it", h), nil
 	} else if err != nil {
 		return "", err

@@ -185,7 +185,7 @@ func (im *Importer) commit(ctx context.Context, r Import, groups []*backend.Atta
 			return err
 		}
 	}
-	// Each master waits some seconds for further replicas before it copies its data.
+	// Start all syncs concurrently, because each master waits several seconds for further replicas first.
 	errs := make([]error, len(groups))
 	var all sync.WaitGroup
 	for i, a := range groups {

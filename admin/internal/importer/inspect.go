@@ -140,7 +140,7 @@ func findCandidate(ctx context.Context, a *backend.Attacher, g *exportGroup, old
 	}
 	listed := len(addrs)
 	addrs = append(addrs, old.Followers...)
-	runs := map[string]bool{} // the text may have a name, and the master the address of the same server
+	runs := map[string]bool{} // the file may list a server by name, and its master by IP address
 	for i := 0; i < len(addrs); i++ {
 		facts, err := a.Redis.Inspect(ctx, a.Target(addrs[i]))
 		if err != nil || runs[facts.RunID] {
@@ -170,7 +170,7 @@ func (im *Importer) noteDirectClients(ctx context.Context, done *operation.Notes
 	users := make([][]string, len(groups))
 	var wg sync.WaitGroup
 	for i, a := range groups {
-		wg.Go(func() { users[i], _ = im.Redis.Users(ctx, a.Target(a.Master.Addr)) }) // a preflight says why the query fails
+		wg.Go(func() { users[i], _ = im.Redis.Users(ctx, a.Target(a.Master.Addr)) }) // ignore errors, which a migration's preflight reports
 	}
 	wg.Wait()
 	clients, masters, example := 0, 0, ""

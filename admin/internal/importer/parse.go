@@ -91,7 +91,7 @@ func (r Import) Validate() error {
 	return topology.CheckRules(r.Rules)
 }
 
-// auth returns a group's own credentials, nil for none.
+// auth returns the group-specific credentials, or nil.
 func (g exportGroup) auth() *topology.Credentials {
 	if g.User == "" && g.Password == "" {
 		return nil

@@ -42,7 +42,7 @@ type Copy struct {
 	Reason string `json:"reason"`
 }
 
-// Config holds what a Store depends on.
+// Config holds the dependencies of a Store.
 type Config struct {
 	// Node and Dir are the node's ID and data directory.
 	Node, Dir string
@@ -72,7 +72,7 @@ func Open(cfg Config) (*Store, error) {
 	s := &Store{cfg: cfg, root: filepath.Join(dir, "kept")}
 	for _, name := range subdirectories(s.root) {
 		if strings.HasPrefix(name, partialPrefix) {
-			_ = os.RemoveAll(filepath.Join(s.root, name)) // it only wastes space
+			_ = os.RemoveAll(filepath.Join(s.root, name)) // a failure only wastes space
 		}
 	}
 	s.copies()
@@ -107,7 +107,7 @@ func (s *Store) leftovers() (list []Copy) {
 		m, listed := state.Fleet.Server(id)
 		_, member := state.Nodes[m.Node]
 		info, err := os.Stat(path)
-		// A directory whose node is no member is about to be adopted.
+		// A directory whose node is not a member is about to be adopted.
 		if !current || err != nil || listed && (m.Node == s.cfg.Node || !member) {
 			continue
 		}
@@ -151,7 +151,7 @@ func (s *Store) removeLocked(c Copy) error {
 }
 
 func subdirectories(dir string) (names []string) {
-	entries, _ := os.ReadDir(dir) // most nodes have none
+	entries, _ := os.ReadDir(dir) // the directory usually does not exist
 	for _, e := range entries {
 		if e.IsDir() && e.Name() != "lost+found" {
 			names = append(names, e.Name())

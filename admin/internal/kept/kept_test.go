@@ -13,7 +13,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// newStore returns a store with room for three copies of add.
+// newStore returns a store with room for three of the copies that add creates.
 func newStore(t *testing.T) (*Store, *topology.State) {
 	state := topology.NewState()
 	state.Settings["kept-copy-max-bytes"] = "3500"

@@ -11,13 +11,13 @@ import (
 )
 
 const (
-	// protectedAge is how long a copy is never deleted for lack of space, so that an operator can react to it.
+	// protectedAge is the minimum age at which a copy may be deleted for lack of space. It gives operators time to react.
 	protectedAge = 24 * time.Hour
-	// maxReserve bounds the free space that copies leave for the Raft log and the servers. It is a tenth of a smaller disk.
+	// maxReserve caps the free space reserved for the Raft log and the servers, which is otherwise a tenth of the disk.
 	maxReserve = 1 << 30
 )
 
-// room returns how many more bytes of copies fit; negative if the existing ones exceed a limit.
+// room returns the bytes available for further copies. It is negative if the existing copies exceed a limit.
 func (s *Store) room(copies []Copy) (int64, error) {
 	var disk unix.Statfs_t
 	if err := unix.Statfs(s.cfg.Dir, &disk); err != nil {
@@ -59,7 +59,7 @@ func (s *Store) reserve(size int64) (release func(), err error) {
 	}, nil
 }
 
-// oldest returns the oldest unprotected copies that together free need bytes, or as many as there are.
+// oldest selects the oldest unprotected copies until they free need bytes or none is left.
 func oldest(copies []Copy, need int64, now time.Time) (victims []Copy, freed int64) {
 	for _, c := range copies {
 		if freed < need && now.Sub(time.UnixMilli(c.At)) > protectedAge {

@@ -29,8 +29,8 @@ func Describe(o failover.Overwrite) Copy {
 	}
 }
 
-// SetAside keeps the AOF of one of this node's managed servers. It makes hard links, which take no time: a full
-// synchronization writes new files and only unlinks the old ones.
+// SetAside keeps the AOF of one of this node's managed servers. Hard links suffice and are instant, because a full sync writes new
+// files and only unlinks the old ones.
 func (s *Store) SetAside(server string, c Copy) (Copy, error) {
 	state, _ := s.cfg.State()
 	if m, _ := state.Fleet.Server(server); m.Node != s.cfg.Node {
@@ -77,7 +77,7 @@ func checkManifest(aof string) error {
 	return errors.Join(err, syncDirectory(aof))
 }
 
-// Fetch keeps a snapshot of any server.
+// Fetch keeps an RDB snapshot of any server, obtained over the replication protocol.
 func (s *Store) Fetch(ctx context.Context, o failover.Overwrite) (Copy, error) {
 	c := Describe(o)
 	c.Format = "rdb"

@@ -12,10 +12,10 @@ import (
 
 // Arg is one argument of an operation: a field of its request.
 type Arg struct {
-	// Grammar is its part of CODIS.HELP, such as "gid", "[FORCE]" or "[KEYS n]". Keyword is
-	// the first word of an option; other arguments are positional.
+	// Grammar is the argument's syntax in CODIS.HELP, such as "gid", "[FORCE]" or "[KEYS n]". Keyword is an option's keyword, and
+	// is empty for positional arguments.
 	Grammar, Keyword string
-	// Name is its name in HTTP, and Doc says what it means.
+	// Name is the argument's name in the HTTP API, and Doc is its description.
 	Name, Doc string
 	Type      reflect.Type
 	Tag       reflect.StructTag
@@ -26,7 +26,7 @@ type Arg struct {
 func ArgsOf(t reflect.Type, index []int) (list []Arg) {
 	for i := range t.NumField() {
 		f, at := t.Field(i), append(slices.Clone(index), i)
-		grammar := f.Tag.Get("words")
+		grammar := f.Tag.Get("syntax")
 		if grammar == "" {
 			if f.Anonymous {
 				list = append(list, ArgsOf(f.Type, at)...)
@@ -34,22 +34,22 @@ func ArgsOf(t reflect.Type, index []int) (list []Arg) {
 			continue
 		}
 		a := Arg{Grammar: grammar, Name: f.Tag.Get("json"), Doc: f.Tag.Get("doc"), Type: f.Type, Tag: f.Tag, index: at}
-		if word, _, _ := strings.Cut(strings.Trim(grammar, "[]|"), " "); word == strings.ToUpper(word) {
-			a.Keyword = word
+		if first, _, _ := strings.Cut(strings.Trim(grammar, "[]|"), " "); first == strings.ToUpper(first) {
+			a.Keyword = first
 		}
 		list = append(list, a)
 	}
 	return list
 }
 
-// Field returns the argument in a request, to be set.
+// Field returns the request's field for this argument.
 func (a *Arg) Field(request reflect.Value) reflect.Value { return request.FieldByIndex(a.index) }
 
 // Read parses the argument into a request.
-func (a *Arg) Read(request reflect.Value, words []string) error {
-	n, err := parseArg(a.Field(request), words)
-	if err == nil && n < len(words) {
-		return BadArg("unexpected %s", Quote(words[n]))
+func (a *Arg) Read(request reflect.Value, args []string) error {
+	n, err := parseArg(a.Field(request), args)
+	if err == nil && n < len(args) {
+		return BadArg("unexpected %s", Quote(args[n]))
 	}
 	return err
 }
@@ -65,19 +65,19 @@ func (a *Arg) optional() bool {
 // multiArg and singleArg are field types that parse themselves. ParseArgs returns the number consumed.
 type (
 	multiArg interface {
-		ParseArgs(words []string) (int, error)
+		ParseArgs(args []string) (int, error)
 		FormatArgs() []string
 	}
-	singleArg interface{ ParseArg(word string) error }
+	singleArg interface{ ParseArg(arg string) error }
 )
 
 // parseArg sets v and returns the number of arguments consumed: at least one, except for a bool.
-func parseArg(v reflect.Value, words []string) (int, error) {
+func parseArg(v reflect.Value, args []string) (int, error) {
 	switch to := v.Addr().Interface().(type) {
 	case multiArg:
-		return to.ParseArgs(words)
+		return to.ParseArgs(args)
 	case singleArg:
-		return 1, to.ParseArg(words[0])
+		return 1, to.ParseArg(args[0])
 	}
 	switch v.Kind() {
 	case reflect.Bool:
@@ -85,22 +85,22 @@ func parseArg(v reflect.Value, words []string) (int, error) {
 		return 0, nil
 	case reflect.Pointer:
 		v.Set(reflect.New(v.Type().Elem()))
-		return parseArg(v.Elem(), words)
+		return parseArg(v.Elem(), args)
 	case reflect.Slice:
-		v.Set(reflect.MakeSlice(v.Type(), len(words), len(words)))
-		for i := range words {
-			if _, err := parseArg(v.Index(i), words[i:]); err != nil {
+		v.Set(reflect.MakeSlice(v.Type(), len(args), len(args)))
+		for i := range args {
+			if _, err := parseArg(v.Index(i), args[i:]); err != nil {
 				return 0, err
 			}
 		}
-		return len(words), nil
+		return len(args), nil
 	}
-	v.SetString(words[0])
+	v.SetString(args[0])
 	return 1, nil
 }
 
 // formatArg formats and validates v.
-func formatArg(v reflect.Value) (words []string, err error) {
+func formatArg(v reflect.Value) (args []string, err error) {
 	if v.Kind() == reflect.Pointer {
 		v = v.Elem()
 	}
@@ -108,12 +108,12 @@ func formatArg(v reflect.Value) (words []string, err error) {
 	into.Elem().Set(v)
 	switch from := into.Interface().(type) {
 	case multiArg:
-		words = from.FormatArgs()
-		_, err := reflect.New(v.Type()).Interface().(multiArg).ParseArgs(words)
-		return words, err
+		args = from.FormatArgs()
+		_, err := reflect.New(v.Type()).Interface().(multiArg).ParseArgs(args)
+		return args, err
 	case singleArg:
-		word := fmt.Sprint(v.Interface())
-		return []string{word}, from.ParseArg(word)
+		arg := fmt.Sprint(v.Interface())
+		return []string{arg}, from.ParseArg(arg)
 	}
 	switch v.Kind() {
 	case reflect.Bool:
@@ -124,9 +124,9 @@ func formatArg(v reflect.Value) (words []string, err error) {
 			if err != nil {
 				return nil, err
 			}
-			words = append(words, own...)
+			args = append(args, own...)
 		}
-		return words, nil
+		return args, nil
 	}
 	return []string{v.String()}, nil
 }
@@ -147,10 +147,10 @@ type (
 	Seconds float64
 )
 
-func (s *SlotID) ParseArg(word string) error {
-	n, err := strconv.Atoi(word)
+func (s *SlotID) ParseArg(arg string) error {
+	n, err := strconv.Atoi(arg)
 	if err != nil {
-		return BadArg("slot %s is not a number", Quote(word))
+		return BadArg("slot %s is not a number", Quote(arg))
 	}
 	if n < 0 || n >= topology.SlotCount {
 		return BadArg("slot %d is out of range, slots are 0 to %d", n, topology.SlotCount-1)
@@ -159,10 +159,10 @@ func (s *SlotID) ParseArg(word string) error {
 	return nil
 }
 
-func (g *GroupID) ParseArg(word string) error {
-	n, err := strconv.Atoi(word)
+func (g *GroupID) ParseArg(arg string) error {
+	n, err := strconv.Atoi(arg)
 	if err != nil {
-		return BadArg("group %s is not a number", Quote(word))
+		return BadArg("group %s is not a number", Quote(arg))
 	}
 	if n < 1 || n > topology.MaxGroupID {
 		return BadArg("group %d is out of range, groups are 1 to %d", n, topology.MaxGroupID)
@@ -171,52 +171,52 @@ func (g *GroupID) ParseArg(word string) error {
 	return nil
 }
 
-func (j *JobID) ParseArg(word string) error {
-	id, err := strconv.ParseUint(word, 10, 64)
+func (j *JobID) ParseArg(arg string) error {
+	id, err := strconv.ParseUint(arg, 10, 64)
 	if err != nil {
-		return BadArg("job %s is not a number", Quote(word))
+		return BadArg("job %s is not a number", Quote(arg))
 	}
 	*j = JobID(id)
 	return nil
 }
 
-func (a *Addr) ParseArg(word string) error {
-	*a = Addr(word)
-	return topology.CheckAddr(word)
+func (a *Addr) ParseArg(arg string) error {
+	*a = Addr(arg)
+	return topology.CheckAddr(arg)
 }
 
-func (c *Count) ParseArg(word string) error {
-	n, err := strconv.Atoi(word)
+func (c *Count) ParseArg(arg string) error {
+	n, err := strconv.Atoi(arg)
 	if err != nil || n < 1 {
-		return BadArg("%s is not a positive integer", Quote(word))
+		return BadArg("%s is not a positive integer", Quote(arg))
 	}
 	*c = Count(n)
 	return nil
 }
 
-func (k *Keys) ParseArg(word string) error {
-	n, err := strconv.ParseInt(word, 10, 64)
+func (k *Keys) ParseArg(arg string) error {
+	n, err := strconv.ParseInt(arg, 10, 64)
 	if err != nil || n < 0 {
-		return BadArg("%s is not a number of keys", Quote(word))
+		return BadArg("%s is not a number of keys", Quote(arg))
 	}
 	*k = Keys(n)
 	return nil
 }
 
-func (b *Bytes) ParseArg(word string) error {
-	n, ok := topology.ParseBytes(word)
+func (b *Bytes) ParseArg(arg string) error {
+	n, ok := topology.ParseBytes(arg)
 	if !ok {
-		return BadArg("%s is not a size, such as 2mb", Quote(word))
+		return BadArg("%s is not a size, such as 2mb", Quote(arg))
 	}
 	*b = Bytes(n)
 	return nil
 }
 
-func (s *Seconds) ParseArg(word string) error {
+func (s *Seconds) ParseArg(arg string) error {
 	const day = 24 * 60 * 60
-	n, err := strconv.ParseFloat(word, 64)
+	n, err := strconv.ParseFloat(arg, 64)
 	if err != nil || !(n >= 0 && n <= day) {
-		return BadArg("%s is not a number of seconds up to %d", Quote(word), day)
+		return BadArg("%s is not a number of seconds up to %d", Quote(arg), day)
 	}
 	*s = Seconds(n)
 	return nil

@@ -29,16 +29,16 @@ func ServerError(err error, tried string) error {
 	return Refuse(CodeServer, "", "%s: %v", tried, err)
 }
 
-// maxQuoted bounds how much of a bad argument an error repeats.
+// maxQuoted is the maximum number of bytes of an argument that an error repeats.
 const maxQuoted = 64
 
 // Quote escapes and truncates an argument for an error message.
-func Quote(word string) string {
-	if len(word) > maxQuoted {
-		return strconv.Quote(word[:maxQuoted]) + "..."
+func Quote(arg string) string {
+	if len(arg) > maxQuoted {
+		return strconv.Quote(arg[:maxQuoted]) + "..."
 	}
-	return strconv.Quote(word)
+	return strconv.Quote(arg)
 }
 
-// shown is Quote without the quotation marks, as in Redis errors.
-func shown(word string) string { return strings.ReplaceAll(Quote(word), `"`, "") }
+// quoteBare is like Quote, but omits the quotation marks, as Redis errors do.
+func quoteBare(arg string) string { return strings.ReplaceAll(Quote(arg), `"`, "") }

@@ -37,11 +37,11 @@ type Operation struct {
 type Takes uint8
 
 const (
-	// TakesNodes: only nodes take part.
+	// TakesNodes is for operations that involve only Codis nodes.
 	TakesNodes Takes = iota
-	// TakesServers: it talks to redis-servers.
+	// TakesServers is for operations that contact Redis servers.
 	TakesServers
-	// TakesKeys: it reads all keys of redis-servers.
+	// TakesKeys is for operations that scan all keys.
 	TakesKeys
 )
 
@@ -49,8 +49,8 @@ const (
 type Method struct {
 	// Change marks a handler that must run on the leader.
 	Change bool
-	// Request is a struct whose fields have tags. "words" is the field's part of the grammar,
-	// "json" its name in HTTP, and "doc" says what it means. Answer is what it returns.
+	// Request is the request struct. The field tags "syntax", "json" and "doc" give each argument's syntax, HTTP name and
+	// description. Answer is the result type.
 	Request, Answer reflect.Type
 	Run             func(ctx context.Context, receiver, caller, request any) (any, error)
 }
@@ -69,7 +69,7 @@ func Change[O, C, R, A any](do func(O, context.Context, C, R) (A, error)) Method
 	return m
 }
 
-// Role returns the least role that may use the operation.
+// Role returns the minimum role required for the operation.
 func (op *Operation) Role() acl.Role {
 	switch {
 	case op.Admin:
@@ -80,55 +80,55 @@ func (op *Operation) Role() acl.Role {
 	return acl.RoleRead
 }
 
-// Words returns the operation's name.
+// Words returns the operation's full name, including its subcommand.
 func (op *Operation) Words() string { return strings.TrimSpace(op.Name + " " + op.Sub) }
 
 // Grammar returns the operation's line in CODIS.HELP.
 func (op *Operation) Grammar() string {
-	words := []string{op.Name}
+	parts := []string{op.Name}
 	for _, a := range op.Args {
-		words = append(words, a.Grammar)
+		parts = append(parts, a.Grammar)
 	}
 	if op.Sub != "" {
-		words = slices.Insert(words, op.subIndex(), op.Sub)
+		parts = slices.Insert(parts, op.subIndex(), op.Sub)
 	}
-	return strings.ReplaceAll(strings.Join(words, " "), "| ", "|")
+	return strings.ReplaceAll(strings.Join(parts, " "), "| ", "|")
 }
 
 func (op *Operation) subIndex() int { return max(op.SubAt, 1) }
 
 // Find returns the operation of a command, and its arguments.
-func Find(operations []*Operation, words []string) (*Operation, []string, error) {
-	if len(words) == 0 {
+func Find(operations []*Operation, args []string) (*Operation, []string, error) {
+	if len(args) == 0 {
 		return nil, nil, Refuse("ERR", "", "empty command")
 	}
 	var plain *Operation
-	var late []string // subs that come after the first argument
+	var late []string // subcommands that follow the first argument
 	named := false
 	for _, op := range operations {
-		if !strings.EqualFold(words[0], op.Name) {
+		if !strings.EqualFold(args[0], op.Name) {
 			continue
 		}
 		named = true
 		if op.Sub == "" {
 			plain = op
-		} else if at := op.subIndex(); len(words) > at && strings.EqualFold(words[at], op.Sub) {
-			return op, slices.Concat(words[1:at], words[at+1:]), nil
+		} else if at := op.subIndex(); len(args) > at && strings.EqualFold(args[at], op.Sub) {
+			return op, slices.Concat(args[1:at], args[at+1:]), nil
 		} else if at > 1 {
 			late = append(late, op.Sub)
 		}
 	}
 	switch {
-	case plain != nil && late != nil && len(words) > 2:
-		return nil, nil, unexpected(words[2], late)
+	case plain != nil && late != nil && len(args) > 2:
+		return nil, nil, unexpected(args[2], late)
 	case plain != nil:
-		return plain, words[1:], nil
+		return plain, args[1:], nil
 	case !named:
-		return nil, nil, Refuse("ERR", "", "unknown CODIS command '%s', try CODIS.HELP", shown(words[0]))
-	case len(words) == 1:
-		return nil, nil, Arity(words[0])
+		return nil, nil, Refuse("ERR", "", "unknown CODIS command '%s', try CODIS.HELP", quoteBare(args[0]))
+	case len(args) == 1:
+		return nil, nil, Arity(args[0])
 	}
-	return nil, nil, Refuse("ERR", "", "unknown subcommand '%s' of %s, try CODIS.HELP", shown(words[1]), strings.ToUpper(shown(words[0])))
+	return nil, nil, Refuse("ERR", "", "unknown subcommand '%s' of %s, try CODIS.HELP", quoteBare(args[1]), strings.ToUpper(quoteBare(args[0])))
 }
 
 // Arity returns Redis's error for a wrong number of arguments.
@@ -137,36 +137,36 @@ func Arity(name string) error {
 }
 
 // Read parses command arguments into a request.
-func (op *Operation) Read(words []string) (any, error) {
+func (op *Operation) Read(args []string) (any, error) {
 	request := reflect.New(op.Do.Request).Elem()
 	for _, a := range op.Args {
 		switch {
 		case a.Keyword != "":
 			continue
-		case len(words) == 0 && !a.optional():
+		case len(args) == 0 && !a.optional():
 			return nil, Arity(op.Words())
-		case len(words) == 0 || a.optional() && op.option(words[0]) != nil:
+		case len(args) == 0 || a.optional() && op.option(args[0]) != nil:
 			continue
 		}
-		n, err := parseArg(a.Field(request), op.before(words))
+		n, err := parseArg(a.Field(request), op.before(args))
 		if err != nil {
 			return nil, err
 		}
-		words = words[n:]
+		args = args[n:]
 	}
-	for len(words) > 0 { // options come in any order
-		a := op.option(words[0])
+	for len(args) > 0 { // options may appear in any order
+		a := op.option(args[0])
 		if a == nil {
-			return nil, op.unexpected(words[0])
+			return nil, op.unexpected(args[0])
 		}
-		if len(words) == 1 && a.Type.Kind() != reflect.Bool {
+		if len(args) == 1 && a.Type.Kind() != reflect.Bool {
 			return nil, BadArg("%s needs a value: %s", a.Keyword, strings.Trim(a.Grammar, "[]"))
 		}
-		n, err := parseArg(a.Field(request), words[1:])
+		n, err := parseArg(a.Field(request), args[1:])
 		if err != nil {
 			return nil, err
 		}
-		words = words[1+n:]
+		args = args[1+n:]
 	}
 	return request.Interface(), check(request.Interface())
 }
@@ -180,66 +180,66 @@ func check(request any) error {
 }
 
 // before returns the arguments up to the next option, and at least one.
-func (op *Operation) before(words []string) []string {
-	for i := 1; i < len(words); i++ {
-		if op.option(words[i]) != nil {
-			return words[:i]
+func (op *Operation) before(args []string) []string {
+	for i := 1; i < len(args); i++ {
+		if op.option(args[i]) != nil {
+			return args[:i]
 		}
 	}
-	return words
+	return args
 }
 
 // option returns the option with this keyword, or nil.
-func (op *Operation) option(word string) *Arg {
+func (op *Operation) option(arg string) *Arg {
 	for i, a := range op.Args {
-		if a.Keyword != "" && strings.EqualFold(a.Keyword, word) {
+		if a.Keyword != "" && strings.EqualFold(a.Keyword, arg) {
 			return &op.Args[i]
 		}
 	}
 	return nil
 }
 
-// unexpected returns the error for a word that is no option.
-func (op *Operation) unexpected(word string) error {
-	var may []string
+// unexpected returns the error for an argument that is not a known option.
+func (op *Operation) unexpected(arg string) error {
+	var expected []string
 	for _, a := range op.Args {
 		if a.Keyword != "" {
-			may = append(may, a.Keyword)
+			expected = append(expected, a.Keyword)
 		}
 	}
-	if may == nil {
+	if expected == nil {
 		return Arity(op.Words())
 	}
-	return unexpected(word, may)
+	return unexpected(arg, expected)
 }
 
-func unexpected(word string, may []string) error {
-	if last := len(may) - 1; last > 0 {
-		may = []string{strings.Join(may[:last], ", ") + " or " + may[last]}
+func unexpected(arg string, expected []string) error {
+	if last := len(expected) - 1; last > 0 {
+		expected = []string{strings.Join(expected[:last], ", ") + " or " + expected[last]}
 	}
-	return BadArg("unexpected %s, expected %s", Quote(word), may[0])
+	return BadArg("unexpected %s, expected %s", Quote(arg), expected[0])
 }
 
 // Write formats a request as a command. It validates every argument, so none is mistaken for an option.
 func (op *Operation) Write(request any) ([]string, error) {
 	v := reflect.ValueOf(request)
-	words := []string{op.Name}
+	args := []string{op.Name}
 	for _, a := range op.Args {
 		field := a.Field(v)
 		if field.IsZero() && (a.Keyword != "" || a.optional()) {
 			continue
 		}
 		if a.Keyword != "" {
-			words = append(words, a.Keyword)
+			args = append(args, a.Keyword)
 		}
 		own, err := formatArg(field)
 		if err != nil {
 			return nil, err
 		}
-		words = append(words, own...)
+		args = append(args, own...)
 	}
 	if op.Sub != "" {
-		words = slices.Insert(words, op.subIndex(), op.Sub)
+		args = slices.Insert(args, op.subIndex(), op.Sub)
 	}
-	return words, check(request)
+	return args, check(request)
 }

@@ -27,7 +27,7 @@ type Replier interface{ Reply() any }
 // simple is encoded as a RESP simple string.
 type simple string
 
-// List is a list that JSON writes as [] when it is empty.
+// List is a slice that encodes as [] rather than null in JSON when empty.
 type List[T any] []T
 
 // MarshalJSON implements json.Marshaler.
@@ -38,7 +38,7 @@ func (l List[T]) MarshalJSON() ([]byte, error) {
 	return json.Marshal([]T(l))
 }
 
-// Text is a text that is null in JSON when it is empty.
+// Text is a string that encodes as null in JSON when empty.
 type Text string
 
 // MarshalJSON implements json.Marshaler.
@@ -50,7 +50,7 @@ func (t Text) MarshalJSON() ([]byte, error) {
 }
 
 // AppendReply encodes a result as RESP. Slices and structs become arrays.
-func AppendReply(dst []byte, answer any) []byte { return appendValue(dst, reflect.ValueOf(answer)) }
+func AppendReply(dst []byte, result any) []byte { return appendValue(dst, reflect.ValueOf(result)) }
 
 func appendValue(dst []byte, v reflect.Value) []byte {
 	if !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil() {
@@ -136,7 +136,7 @@ func (n *Notes) Addf(format string, args ...any) {
 	n.Notes = append(n.Notes, fmt.Sprintf(format, args...))
 }
 
-// Reply answers OK, or an array of OK and the notes when there are some.
+// Reply returns OK, or an array of OK and the notes if there are any.
 func (n Notes) Reply() any {
 	if len(n.Notes) == 0 {
 		return simple("OK")

@@ -16,11 +16,11 @@ func (c *collector) alarms() {
 	for _, a := range c.Alarms {
 		g := c.State.Groups[a.Group]
 		if a.Code == "failover-blocked" && c.Servers[g.Master].State == probe.StateDown {
-			continue // server-down has the reason and the remedy
+			continue // the server-down warning already gives the reason and the remedy
 		}
 		p := Problem{Level: LevelDegraded, Code: a.Code, Subject: Group(a.Group), Group: a.Group,
 			Cause: fmt.Sprintf("group %d: %s", a.Group, a.Text), Evidence: a.Evidence(), Remedy: alarmRemedy(a)}
-		if a.Code == "failover-blocked" { // the leader does not find the master down, so it must not be abandoned
+		if a.Code == "failover-blocked" { // the master is up from the leader's view, so do not suggest abandoning it
 			p.Remedy = Remedy{Advice: a.Advice}
 		}
 		if a.Server != "" {

@@ -5,7 +5,7 @@ type Entry struct {
 	Code, Meaning string
 	// Remedy applies to external servers, and to managed ones unless Managed is set.
 	Remedy, Managed string
-	// Commands means that the remedy can include admin commands. TestRemedies in admin/node must then run them.
+	// Commands is set if the remedy can include admin commands. TestRemedies in admin/node must then run them.
 	Commands bool
 }
 

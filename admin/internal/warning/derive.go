@@ -11,25 +11,25 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Observation is all that warnings are derived from.
+// Observation is the input from which warnings are derived.
 type Observation struct {
 	State  *topology.State
 	Status raftstore.Status
 	// Now is the time of the observation.
 	Now time.Time
-	// Servers is by address. The state of a server that is missing is unknown.
+	// Servers holds the probe results by address. Missing servers have an unknown state.
 	Servers map[string]probe.Health
 	// PeerSecret is set if a cluster secret protects the peer port.
 	PeerSecret bool
-	// Prospects say by group ID whether a replica would be promoted; may be nil.
+	// Prospects holds the failover readiness by group ID. It may be nil.
 	Prospects map[int]failover.Prospect
 	// Alarms are the groups' alarms. Only the leader has them.
 	Alarms []failover.Alarm
 	// Errors are this node's client error rates, or all nodes' on the leader.
 	Errors []ErrorRate
-	// TLSErrors says by node ID why its backend TLS files are unusable; empty if they are valid.
+	// TLSErrors holds, by node ID, the reason why a node's backend TLS files are unusable, or "" if they are valid.
 	TLSErrors map[string]string
-	// Fleet are the warnings about server placement and managed servers.
+	// Fleet holds the warnings about server placement and managed servers.
 	Fleet []Warning
 	// Kept is the number of kept copies, by node ID.
 	Kept map[string]int
@@ -75,9 +75,9 @@ type collector struct {
 
 func (c *collector) add(p Problem) { c.addOutage(p, "") }
 
-// addOutage adds a problem that an unreachable machine causes. The machine may be empty.
+// addOutage adds a problem and attributes it to an unreachable machine, unless machine is empty.
 func (c *collector) addOutage(p Problem, machine string) {
-	if c.Status.LeaderID == "" && len(p.Remedy.Commands)+len(p.Remedy.Alternatives) > 0 { // they would be refused
+	if c.Status.LeaderID == "" && len(p.Remedy.Commands)+len(p.Remedy.Alternatives) > 0 { // admin commands fail without a leader
 		p.Remedy = Remedy{Advice: joinNonEmpty("; ", p.Remedy.Advice, "admin commands require a leader")}
 	}
 	w := p.Warning()
@@ -85,7 +85,7 @@ func (c *collector) addOutage(p Problem, machine string) {
 	c.list = append(c.list, w)
 }
 
-// backup reports nothing for a cluster that was never backed up, such as a cache.
+// backup warns about an overdue backup. It ignores clusters that were never backed up, such as caches.
 func (c *collector) backup() {
 	last, limit := time.UnixMilli(c.State.Backup.At), c.State.Settings.Duration("backup-max-age")
 	if c.State.Backup.At != 0 && limit != 0 && c.Now.Sub(last) > limit {
@@ -131,7 +131,7 @@ func reportedBy(leader, local []Warning, w Warning) bool {
 	return surplus >= 0
 }
 
-// heldBack are the codes of a replica that the leader deliberately keeps from replicating.
+// heldBack lists the codes that mean that the leader deliberately prevents a replica from replicating.
 var heldBack = []string{"foreign-data", "resync-blocked", "replica-incompatible"}
 
 // finish drops the symptoms of a replica that is held back, and puts the most severe warnings first.

@@ -79,7 +79,7 @@ func TestRemediesFitTheSituation(t *testing.T) {
 		name    string
 		managed bool
 		change  func(*scene)
-		// want and never are parts of the summary.
+		// want must appear in the summary, and never must not.
 		want, never string
 	}{
 		{"managed server is down", managed, func(s *scene) { s.down("b:1") }, "node n2 restarts it automatically", "restart the server"},
@@ -155,7 +155,7 @@ func TestMerge(t *testing.T) {
 		local, leader []Warning
 		want          []string
 	}{
-		{"same problem in other words", []Warning{current("disk", "a", "own")},
+		{"same problem, different text", []Warning{current("disk", "a", "own")},
 			[]Warning{current("disk", "a", "1"), current("disk", "b", "2"), current("refused", "a", "3")}, []string{"1", "2", "3"}},
 		{"local problem", []Warning{current("disk", "a", "own")}, []Warning{current("disk", "b", "1")}, []string{"1", "own"}},
 		{"symptom of the leader's alarm", []Warning{current("replica-link", "a", "own")}, []Warning{current("foreign-data", "a", "1")}, []string{"1"}},

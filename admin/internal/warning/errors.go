@@ -8,14 +8,14 @@ import (
 	"codis/admin/internal/operation"
 )
 
-// ErrorRate is how often clients get an error.
+// ErrorRate is the rate at which clients receive one error code.
 type ErrorRate struct {
 	Code      string  `json:"code" doc:"Error code"`
 	Group     *int64  `json:"group" doc:"Group whose servers returned the error; null for errors from the nodes"`
 	PerSecond float64 `json:"per_second"`
 }
 
-// String describes it in a few words.
+// String returns a short description of the rate.
 func (e ErrorRate) String() string {
 	who := "the nodes"
 	if e.Group != nil {
@@ -31,7 +31,7 @@ func perSecond(rate float64) string {
 	return fmt.Sprintf("%.0f", rate)
 }
 
-// SumErrors adds up error rates by code and group, the highest first. It is pure.
+// SumErrors sums error rates by code and group, highest first.
 func SumErrors(lists ...[]ErrorRate) operation.List[ErrorRate] {
 	var sum operation.List[ErrorRate]
 	for _, e := range slices.Concat(lists...) {

@@ -136,7 +136,7 @@ func (c *collector) replica(g topology.Group, h probe.Health) {
 		if c.lastLiveServer(g) {
 			p.Evidence = []string{fmt.Sprintf("if %s fails now, no failover is possible", g.Master)}
 		}
-	case h.State != probe.StateUp, !masterUp: // too early to warn, or it is reconfigured once the master is back
+	case h.State != probe.StateUp, !masterUp: // too early to warn, or the replica will be reconfigured when the master returns
 	case h.Role == redis.RoleMaster:
 		p.Code, p.Cause = "replica-role", name+" reports that it is a master"
 		p.Remedy = Advise("its role is restored automatically within seconds")

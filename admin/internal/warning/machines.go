@@ -108,7 +108,7 @@ func machineWarning(all []Warning) Warning {
 		} else if w.Subject.Kind == "node" {
 			p.Evidence = append(p.Evidence, w.Observations()...)
 		}
-		if w.Code == "node-awaited" { // starting it is not enough
+		if w.Code == "node-awaited" { // starting the node is not enough
 			p.Remedy.Advice = w.Remedy.Advice
 		}
 		p.Remedy = p.Remedy.Run(w.Remedy.Commands...)

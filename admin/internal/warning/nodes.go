@@ -153,7 +153,7 @@ func (c *collector) leases() {
 		case n.Fenced && n.Age <= limit && !unreachable:
 			c.add(Problem{Level: LevelDegraded, Code: "node-behind", Subject: Node(id),
 				Cause: name + " lost its lease because it has not adopted the current slot table", Remedy: Advise("check its log and disk, or restart it")})
-		case c.State.Nodes[id].ID == "", unreachable && loss != "serve": // node-unreachable covers it
+		case c.State.Nodes[id].ID == "", unreachable && loss != "serve": // already reported as node-unreachable
 		case n.Age > limit:
 			effect := "migrations wait until its lease expires"
 			if loss == "serve" {
@@ -169,7 +169,7 @@ func (c *collector) leases() {
 	}
 }
 
-// leaseNeeds returns what a node without a lease waits for.
+// leaseNeeds returns the condition under which a node without a lease will get one.
 func leaseNeeds(st raftstore.Status) string {
 	if st.DiskError != nil {
 		return "it can write its Raft log again"

@@ -35,7 +35,7 @@ func (c *collector) plannedWork(g topology.Group, h probe.Health) string {
 	case added && reconnecting && (age < settleTime || h.Copying && age < initialSyncTime):
 		return "the initial sync of a new server"
 	case c.Status.LeaderID != c.Status.ID && c.Status.LeaderID != "" && c.layoutChanging():
-		// The leader has seen the step end before this node's next probe. Merge adds any real problem.
+		// The leader may see a step finish before this node's next probe. Merge adds any real problem.
 		return "server maintenance"
 	}
 	return ""

@@ -11,13 +11,13 @@ import (
 )
 
 const (
-	// silentAfter is how long the leader must have been silent before there is a warning.
-	silentAfter = 5 * time.Second
+	// leaderContactLimit is the time without contact with the leader that triggers a warning.
+	leaderContactLimit = 5 * time.Second
 	// unconfirmedAfter is the commit delay that triggers a warning. It is shorter than the default lease.
 	unconfirmedAfter = 3 * time.Second
 )
 
-// resetAdvice rejoins a node without touching the data of its servers.
+// resetAdvice explains how to rejoin a node without touching the data of its servers.
 const resetAdvice = "stop it, run codis node reset --dir DIR --yes on its machine, and start it with --join"
 
 // raft warns about the quorum as this node sees it.
@@ -43,12 +43,12 @@ func (c *collector) raft() {
 	if st.LeaderID == "" {
 		level := LevelDegraded
 		if st.Joined && st.LeaseLeft <= 0 && c.State.Settings.Text("on-quorum-loss") != "serve" {
-			level = LevelCritical // it is the cause of no-lease, so it must sort first
+			level = LevelCritical // no-leader causes no-lease, so it must sort first
 		}
 		c.add(Problem{Level: level, Code: "no-leader", Subject: Cluster(),
 			Cause:  "there is no leader: changes are impossible, and nodes stop serving data when their leases expire (setting on-quorum-loss)",
 			Remedy: Advise("%s", LeaderHint(st))})
-	} else if st.LastContact > silentAfter {
+	} else if st.LastContact > leaderContactLimit {
 		c.add(Problem{Level: LevelDegraded, Code: "leader-silent", Subject: Node(st.ID),
 			Cause:  fmt.Sprintf("node %s has had no contact with the leader %s for %s, so its topology may be stale", st.ID, st.LeaderID, st.LastContact.Round(time.Second)),
 			Remedy: Advise("check the network between their peer ports")})
@@ -112,7 +112,7 @@ func (c *collector) disk(id, why string) {
 		Remedy: Advise("free some space or repair the disk, and the node recovers automatically")})
 }
 
-// reportsDisk reports whether another running node has reported a disk failure to this one, the leader.
+// reportsDisk reports whether another running node has reported a disk failure to the leader.
 func (c *collector) reportsDisk(id string) bool {
 	n := c.Status.Nodes[id]
 	return id != c.Status.ID && n.Disk != "" && n.Age <= c.State.Settings.Duration("lease")

@@ -10,7 +10,7 @@ import (
 	"codis/router/bytesize"
 )
 
-// nearlyFull is the share of maxmemory from which there is a notice.
+// nearlyFull is the fraction of maxmemory that triggers a notice.
 const nearlyFull = 0.9
 
 // refusals warns about requests that servers reject because of their own state.
@@ -95,7 +95,7 @@ func (c *collector) memory(g topology.Group, refused float64) {
 		return
 	}
 	p.Remedy = Advise("raise its limit with CONFIG SET maxmemory on the group's servers, or add a group")
-	if c.managed(g.Master) { // CONFIG SET would not last
+	if c.managed(g.Master) { // the node would revert a direct CONFIG SET
 		p.Remedy = Advise("raise its limit, or add groups with CODIS.SCALE")
 		if wanted := max(h.MaxMemory, h.Counted) * 3 / 2; wanted > 0 {
 			size := fmt.Sprintf("%dmb", wanted>>20+1)

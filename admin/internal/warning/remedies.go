@@ -18,7 +18,7 @@ const staleCount = time.Second
 
 // masterRemedy returns the remedy for an unusable master.
 func (c *collector) masterRemedy(g topology.Group, h probe.Health) Remedy {
-	prospect := c.Prospects[g.ID]
+	readiness := c.Prospects[g.ID]
 	switch {
 	case g.Promotion != nil:
 		return Advise("%s is being promoted; no action is needed", g.Promotion.To)
@@ -35,17 +35,17 @@ func (c *collector) masterRemedy(g topology.Group, h probe.Health) Remedy {
 		return r
 	case h.State == probe.StateDenied:
 		return Advise("it is running, so there is no automatic failover; %s", c.deniedAdvice(g, h))
-	case prospect.Possible:
-		return Advise("automatic failover starts when a majority of the voters finds it down (%s); no action is needed", prospect.Why)
+	case readiness.Possible:
+		return Advise("automatic failover starts when a majority of the voters finds it down (%s); no action is needed", readiness.Why)
 	}
 	if addr := c.stillReplicating(g, h); addr != "" {
 		return Advise("%s still receives data from it, so it is running; check its address and the network", addr)
 	}
 	r := Advise("%s", c.startAdvice(h.Addr))
-	if prospect.Why != "" {
-		r.Advice = "automatic failover is not possible: " + prospect.Why + "; " + r.Advice
+	if readiness.Why != "" {
+		r.Advice = "automatic failover is not possible: " + readiness.Why + "; " + r.Advice
 	}
-	switch addr := cmp.Or(prospect.Candidate, c.lastResort(g)); {
+	switch addr := cmp.Or(readiness.Candidate, c.lastResort(g)); {
 	case addr != "" && !c.hasAlarm(g.ID, addr, "foreign-data"):
 		return c.withPromotion(r, g, addr, "if the master is permanently lost")
 	case !c.managed(h.Addr):
@@ -141,7 +141,7 @@ func (c *collector) bestReplica(g topology.Group) (addr string) {
 	return addr
 }
 
-// startAdvice explains how a server that is down comes back.
+// startAdvice explains how to restart a server that is down.
 func (c *collector) startAdvice(addr string) string {
 	switch node := ManagerOf(c.State, addr); {
 	case node == "":
@@ -195,7 +195,8 @@ func (c *collector) mayDetach(g topology.Group) bool {
 	return g.Promotion == nil && c.Servers[g.Master].State == probe.StateUp && !c.masterUnused(g)
 }
 
-// detach has FORCE if the replica is the last one, or will be once the others that are down are detached.
+// detach returns the command that detaches a replica. It includes FORCE if the replica is the last one, or will be once the other
+// failed replicas are detached.
 func (c *collector) detach(g topology.Group, addr string) Command {
 	return forceIf(len(g.Servers) == 2 || c.lastLiveServer(g), Cmd("CODIS.GROUP", "DETACH", g.ID, addr))
 }

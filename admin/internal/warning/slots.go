@@ -34,7 +34,8 @@ func (c *collector) slots() {
 	c.add(p)
 }
 
-// assignRemedy is unconditional only if no assignment can hide existing keys, which CODIS.ASSIGN does not migrate.
+// assignRemedy returns the remedy for unassigned slots. It recommends a command unconditionally only if that cannot hide existing
+// keys, which CODIS.ASSIGN does not migrate.
 func (c *collector) assignRemedy() Remedy {
 	assign, empty := Cmd("CODIS.ASSIGN", "AUTO"), true
 	for _, g := range c.State.Groups {
@@ -82,7 +83,7 @@ func (c *collector) jobs() {
 // MaxSpans limits the number of ranges in a message.
 const MaxSpans = 8
 
-// spans writes ascending slot numbers as ranges: 0-3, 7, 9-12.
+// spans formats ascending slot numbers as ranges: 0-3, 7, 9-12.
 func spans(slots []int) string {
 	var parts []string
 	for i := 0; i < len(slots); {

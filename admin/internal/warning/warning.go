@@ -15,13 +15,13 @@ import (
 type Level string
 
 const (
-	// LevelNotice: everything is served, but something is less safe than it could be.
+	// LevelNotice means that all keys are served, but safety could be improved.
 	LevelNotice Level = "notice"
-	// LevelDegraded: everything is served, but redundancy is reduced or changes are impossible.
+	// LevelDegraded means that all keys are served, but redundancy is reduced or changes are impossible.
 	LevelDegraded Level = "degraded"
-	// LevelCritical: some keys are unavailable, or data is at risk.
+	// LevelCritical means that some keys are unavailable, or data is at risk.
 	LevelCritical Level = "critical"
-	// LevelDown: no key is served.
+	// LevelDown means that no key is served.
 	LevelDown Level = "down"
 )
 
@@ -146,7 +146,7 @@ func Server(addr string) Subject { return Subject{Kind: "server", ID: addr} }
 // Job returns the subject for a job ID.
 func Job(id uint64) Subject { return Subject{Kind: "job", ID: strconv.FormatUint(id, 10)} }
 
-// Warning returns the problem with its text.
+// Warning builds the Warning for a problem, including its text.
 func (p Problem) Warning() Warning {
 	evidence := slices.DeleteFunc(append([]string{}, p.Evidence...), func(e string) bool { return e == "" })
 	return Warning{Level: p.Level, Code: p.Code, Subject: p.Subject, Group: p.Group, Cause: p.Cause, Evidence: &evidence}.withRemedy(p.Remedy)

@@ -1,6 +1,6 @@
-// Command schema reads Kubernetes manifests by the types of the API, as strictly as
-// `kubectl apply --validate=strict`: an unknown field, one that is there twice, or a value of
-// another type is an error. It is a module of its own, so that the product does not need these.
+// Command schema validates Kubernetes manifests against the API types, as strictly as `kubectl apply --validate=strict`: unknown
+// fields, duplicate fields and type mismatches are errors. It is a separate module, so that Codis does not depend on the Kubernetes
+// libraries.
 package main
 
 import (

@@ -8,27 +8,27 @@ import (
 	"time"
 )
 
-// past keeps samples of the last hour and of the last day in memory. A restart loses them.
-type past[T any] struct {
-	// every is the time between two samples of the hour, and count how many there are. Those of the day are means of perDay
-	// others, and as many.
+// timeline keeps the samples of the last hour and the last day in memory. A restart discards them.
+type timeline[T any] struct {
+	// every is the interval between samples in the hour series, and count is the capacity of each series. A sample in the day
+	// series is the mean of perDay samples from the hour series.
 	every time.Duration
 	count int
 	mean  func([]T) T
 
-	mu        sync.Mutex // guards what follows
+	mu        sync.Mutex // guards the fields below
 	hour, day ring[T]
 	added     int
 }
 
 const perDay = 24
 
-func newPast[T any](every time.Duration, mean func([]T) T) *past[T] {
-	return &past[T]{every: every, count: int(time.Hour / every), mean: mean}
+func newTimeline[T any](every time.Duration, mean func([]T) T) *timeline[T] {
+	return &timeline[T]{every: every, count: int(time.Hour / every), mean: mean}
 }
 
-// add keeps one more sample of the hour, and now and then one of the day.
-func (p *past[T]) add(one T) {
+// add appends a sample to the hour series, and every perDay calls appends their mean to the day series.
+func (p *timeline[T]) add(one T) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.hour.add(one, p.count)
@@ -38,8 +38,8 @@ func (p *past[T]) add(one T) {
 	}
 }
 
-// of returns the samples of the last day or hour, the oldest first, and the time between two of them.
-func (p *past[T]) of(day bool) ([]T, time.Duration) {
+// of returns the day or hour series, oldest first, and its sampling interval.
+func (p *timeline[T]) of(day bool) ([]T, time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if day {
@@ -48,27 +48,27 @@ func (p *past[T]) of(day bool) ([]T, time.Duration) {
 	return p.hour.all(), p.every
 }
 
-// ring has the last values.
+// ring is a circular buffer.
 type ring[T any] struct {
 	list []T
-	next int // where the next one goes once the ring is full
+	next int // index to overwrite once the ring is full
 }
 
-func (r *ring[T]) add(one T, most int) {
-	if len(r.list) < most {
+func (r *ring[T]) add(one T, capacity int) {
+	if len(r.list) < capacity {
 		r.list = append(r.list, one)
 		return
 	}
 	r.list[r.next] = one
-	r.next = (r.next + 1) % most
+	r.next = (r.next + 1) % capacity
 }
 
-// all returns them, the oldest first.
+// all returns the values, oldest first.
 func (r *ring[T]) all() []T {
 	return append(append(make([]T, 0, len(r.list)), r.list[r.next:]...), r.list[:r.next]...)
 }
 
-// setMean sets each number to the mean of those in list that are known.
+// setMean sets each element of numbers to the mean of the corresponding elements in list, ignoring NaN.
 func setMean(numbers []float32, list [][]float32) {
 	for i := range numbers {
 		sum, known := 0.0, 0
@@ -81,7 +81,7 @@ func setMean(numbers []float32, list [][]float32) {
 	}
 }
 
-// span is what somebody asks for: the samples of the last day or hour, after a time in Unix milliseconds.
+// span selects the samples of the last day or hour that are newer than since, in Unix milliseconds.
 type span struct {
 	day   bool
 	since int64

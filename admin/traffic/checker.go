@@ -10,7 +10,7 @@ import (
 	"codis/router/command"
 )
 
-// Why a command would fail, where the command's own text does not say it.
+// Failure reasons that do not come from the command table.
 const (
 	whyUnknown     = "unknown command; it works if the servers have it, see codis docs modules"
 	whySlots       = "keys in different slots: use a common hash tag, as in {user1}:a and {user1}:b"
@@ -21,11 +21,11 @@ const (
 // noSlot is the slot of commands without keys.
 const noSlot = -1
 
-// judge finds out what becomes of commands. It knows what has gone before.
-type judge struct {
-	// clients are those in a transaction, or with a key that they watch.
+// checker determines which commands of a capture would fail. It tracks transactions and scripts across commands.
+type checker struct {
+	// clients holds the clients that are in a transaction or watching keys.
 	clients map[string]*client
-	// script is the last one: what scripts do comes right behind them.
+	// script is the most recent script. MONITOR lists a script's commands directly after it.
 	script struct {
 		name   string
 		run    *affinity.ScriptRun
@@ -33,14 +33,14 @@ type judge struct {
 	}
 }
 
-// client is one that has sent MULTI or WATCH.
+// client is the state of a client that has sent MULTI or WATCH.
 type client struct {
 	slot          int
 	multi, failed bool
 }
 
-// judge returns the command that would fail and why, or nothing.
-func (j *judge) judge(c call) (name, why string) {
+// check returns the name of the failing command and the reason. The reason is empty if the call would succeed.
+func (j *checker) check(c call) (name, why string) {
 	row := command.Lookup(c.args[0])
 	if row != nil {
 		row = row.Resolve(c.args)
@@ -61,7 +61,7 @@ func (j *judge) judge(c call) (name, why string) {
 		j.script.name, j.script.run, j.script.failed = name, affinity.NewScriptRun(nil, r), why != ""
 	}
 	if r != nil && row.Policy == command.PolicySplit {
-		slot = r.Slot(nil) // in a transaction, it is not split by default
+		slot = r.Slot(nil) // commands in a transaction are not split by default
 	}
 	if why == "" {
 		why = j.transaction(row, c.client, slot)
@@ -69,20 +69,20 @@ func (j *judge) judge(c call) (name, why string) {
 	return name, why
 }
 
-// inScript judges what a script does: where it runs follows from the keys that it declares.
-func (j *judge) inScript(row *command.Command, c call) (name, why string) {
+// inScript checks a command issued by a script against the slot of the script's declared keys.
+func (j *checker) inScript(row *command.Command, c call) (name, why string) {
 	if row == nil || j.script.run == nil || j.script.failed {
 		return "", ""
 	}
 	if r := affinity.Parse(nil, c.db, c.args); r == nil || !j.script.run.Access(r) {
 		return "", ""
 	}
-	j.script.failed = true // once for each run
+	j.script.failed = true // report each script run only once
 	return j.script.name, whyScript
 }
 
-// transaction judges a command by what the same client has sent before.
-func (j *judge) transaction(row *command.Command, from string, slot int) (why string) {
+// transaction checks a command against the slot of its client's open transaction.
+func (j *checker) transaction(row *command.Command, from string, slot int) (why string) {
 	if from == "" {
 		return ""
 	}
@@ -107,25 +107,25 @@ func (j *judge) transaction(row *command.Command, from string, slot int) (why st
 	if now.slot == slot && slot != affinity.SeveralSlots || now.failed {
 		return ""
 	}
-	now.failed = true // once for each transaction
+	now.failed = true // report each transaction only once
 	return whyTransaction
 }
 
-// oneByOne are the commands whose keys are asked one after another, whatever their slots are.
-var oneByOne = []string{"blpop", "brpop", "bzpopmin", "bzpopmax"}
+// polledCommands lists the blocking commands whose keys the router polls individually, so they may span slots.
+var polledCommands = []string{"blpop", "brpop", "bzpopmin", "bzpopmax"}
 
-// slotOf returns the slot of a command's keys, or why there is none.
+// slotOf returns the slot of a command's keys, or the reason why they cannot be routed.
 func slotOf(row *command.Command, c call) (slot int, why string) {
 	if !row.CheckArity(len(c.args)) {
-		return noSlot, "" // it has failed where it comes from
+		return noSlot, "" // the command also failed on the original server
 	}
 	keys, err := row.AppendKeys(nil, c.args)
-	if err != nil || len(keys) == 0 || row.Policy == command.PolicySplit || slices.Contains(oneByOne, row.Name) {
+	if err != nil || len(keys) == 0 || row.Policy == command.PolicySplit || slices.Contains(polledCommands, row.Name) {
 		return noSlot, ""
 	}
 	slot = topology.SlotOf(c.args[keys[0]])
 	for _, key := range keys[1:] {
-		if c.cut(key) || c.cut(keys[0]) {
+		if c.truncated(key) || c.truncated(keys[0]) {
 			continue
 		}
 		if topology.SlotOf(c.args[key]) != slot {
@@ -138,8 +138,8 @@ func slotOf(row *command.Command, c call) (slot int, why string) {
 	return slot, ""
 }
 
-// internal says whether a command is one of the servers and proxies among themselves: no application sends it.
-func internal(name []byte) bool {
+// isInternal reports whether a command is replication or Codis 3 migration traffic, which no application sends.
+func isInternal(name []byte) bool {
 	name = bytes.ToLower(name)
 	for _, own := range []string{"slotsmgrt", "slotsrestore", "slotsdel", "slotscheck", "replconf", "psync", "sync"} {
 		if bytes.HasPrefix(name, []byte(own)) {

@@ -10,57 +10,55 @@ import (
 	"codis/raftstore/topology"
 )
 
-// answer asks for an answer as JSON.
-func answer[T any](t *testing.T, n *node, command string) (v T) {
+// queryJSON runs a command and decodes its JSON result.
+func queryJSON[T any](t *testing.T, n *node, command string) (v T) {
 	t.Helper()
-	if err := json.Unmarshal([]byte(ask(t, n, "CODIS.JSON "+command).Text()), &v); err != nil {
+	if err := json.Unmarshal([]byte(send(t, n, "CODIS.JSON "+command).Text()), &v); err != nil {
 		t.Fatalf("%s: %v", command, err)
 	}
 	return v
 }
 
-// TestDeadNodeSaysNothing: what a node has reported last does not count once it is dead.
-func TestDeadNodeSaysNothing(t *testing.T) {
+func TestDeadNodeMetricsAreIgnored(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, admintest.NewServers())
 	ready, rate, errors := true, 7.0, List[ErrorRate]{{Code: "ERR", PerSecond: 7}}
-	told := Figures{Ready: &ready, OpsPerSecond: &rate, Errors: &errors}
-	c.nodes["n1"].ops.cfg.Figures = func() Figures { return told }
-	c.nodes["n1"].ops.cfg.Reports = func() map[string]Figures { return map[string]Figures{"n2": told, "n3": told} }
-	c.Nodes["n3"].Silent = time.Minute
-	nodes := answer[[]Node](t, c.nodes["n1"], "CODIS.NODES")
+	metrics := Figures{Ready: &ready, OpsPerSecond: &rate, Errors: &errors}
+	c.nodes["n1"].ops.cfg.Figures = func() Figures { return metrics }
+	c.nodes["n1"].ops.cfg.Reports = func() map[string]Figures { return map[string]Figures{"n2": metrics, "n3": metrics} }
+	c.Nodes["n3"].RenewalDelay = time.Minute
+	nodes := queryJSON[[]Node](t, c.nodes["n1"], "CODIS.NODES")
 	if n := nodes[1]; !*n.Up || n.Ready == nil || !*n.Ready {
 		t.Errorf("n2 lives: %+v", n)
 	}
 	if n := nodes[2]; *n.Up || n.Figures != (Figures{}) {
 		t.Errorf("n3 is dead: %+v", n)
 	}
-	if totals := answer[Overview](t, c.nodes["n1"], "CODIS.INFO").Totals; totals.Nodes != 2 || *totals.OpsPerSecond != 14 || totals.Errors[0].PerSecond != 14 {
+	if totals := queryJSON[Overview](t, c.nodes["n1"], "CODIS.INFO").Totals; totals.Nodes != 2 || *totals.OpsPerSecond != 14 || totals.Errors[0].PerSecond != 14 {
 		t.Errorf("totals: %+v", totals)
 	}
 }
 
-// TestSlotsOfADeadMaster: they are not served, whatever the table says.
-func TestSlotsOfADeadMaster(t *testing.T) {
+func TestSlotsOfDeadMasterAreDown(t *testing.T) {
 	t.Parallel()
 	servers := admintest.NewServers()
 	c := newCluster(t, servers)
 	for _, command := range []string{"CODIS.GROUP ADD 1 127.0.0.1:7000", "CODIS.GROUP ADD 2 127.0.0.1:7001", "CODIS.ASSIGN AUTO"} {
-		if r := ask(t, c.nodes["n1"], command); r.Err() != nil {
+		if r := send(t, c.nodes["n1"], command); r.Err() != nil {
 			t.Fatal(r.Err())
 		}
 	}
 	servers.List["127.0.0.1:7001"].Health.State = probe.StateDown
-	for _, r := range answer[Slots](t, c.nodes["n1"], "CODIS.SLOTS").Ranges {
+	for _, r := range queryJSON[Slots](t, c.nodes["n1"], "CODIS.SLOTS").Ranges {
 		if want := *r.Group == 2; r.Down != want {
 			t.Errorf("slots of group %d: down %v, want %v", *r.Group, r.Down, want)
 		}
 	}
 }
 
-// TestProgressOfAJob: it never runs backwards, a job that does not get on says so, and
-// nobody is told to wait for years.
-func TestProgressOfAJob(t *testing.T) {
+// TestJobProgress checks that progress never decreases, that a stalled job is reported as blocked, and that implausibly long
+// estimates are omitted.
+func TestJobProgress(t *testing.T) {
 	t.Parallel()
 	mover := &fakeMover{}
 	ops := &Ops{cfg: Config{Mover: mover}}
@@ -74,7 +72,7 @@ func TestProgressOfAJob(t *testing.T) {
 		blocked bool
 	}{
 		{topology.JobProgress{Keys: 500, KeysPerSecond: 10, ETA: 50}, "", 0.5, 50, false},
-		{topology.JobProgress{Keys: 500, KeysPerSecond: 10, ETA: 150}, "", 0.5, 150, false}, // more keys than it looked
+		{topology.JobProgress{Keys: 500, KeysPerSecond: 10, ETA: 150}, "", 0.5, 150, false}, // the estimate of remaining keys has grown
 		{topology.JobProgress{Keys: 500, KeysPerSecond: 0.001, ETA: 190_339_631}, "no replica", 0.5, 0, true},
 		{topology.JobProgress{Keys: 500, ETA: -1}, "no replica", 0.5, 0, true},
 		{topology.JobProgress{Keys: 900, KeysPerSecond: 10, ETA: 10}, "no replica", 0.9, 10, false},
@@ -92,7 +90,7 @@ func TestProgressOfAJob(t *testing.T) {
 		last = *v.Progress
 	}
 	j.State = topology.JobCancelled
-	if v := ops.jobView(j); *v.Progress != 0.1 || len(ops.progress.told) != 0 {
-		t.Errorf("cancelled: progress %v, remembered %v", *v.Progress, ops.progress.told)
+	if v := ops.jobView(j); *v.Progress != 0.1 || len(ops.progress.reported) != 0 {
+		t.Errorf("cancelled: progress %v, remembered %v", *v.Progress, ops.progress.reported)
 	}
 }
