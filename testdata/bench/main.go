@@ -95,6 +95,10 @@ func run(ctx context.Context, args []string) error {
 		}
 		fmt.Printf("%-12s %s\n", idleName, idleTitle(o.idle))
 		fmt.Printf("%-12s %s\n", hotName, hotTitle)
+		fmt.Printf("%-12s %s\n", lightName, lightTitle)
+		for _, w := range controlWorkloads {
+			fmt.Printf("%-12s %s\n", w.name(), w.title())
+		}
 		return nil
 	}
 	// Debian installs nutcracker in a directory that is only on root's PATH.
@@ -127,6 +131,23 @@ func run(ctx context.Context, args []string) error {
 	if o.wants(hotName) {
 		if err := b.measureHot(ctx, &r); err != nil {
 			return fmt.Errorf("%s: %w", hotName, err)
+		}
+	}
+	if o.wants(lightName) {
+		if err := b.measureLight(ctx, &r); err != nil {
+			return fmt.Errorf("%s: %w", lightName, err)
+		}
+	}
+	for _, t := range b.targets {
+		if rss, err := residentBytes(t.pid()); err == nil && t.name == codis && !t.tls && len(r.rows) > 0 {
+			r.addControl("after the workloads", "codis RSS MB", rss/(1<<20), 50)
+		}
+	}
+	for _, w := range controlWorkloads {
+		if o.wants(w.name()) && slices.Contains(o.proxyList(), codis) {
+			if err := b.measureControl(ctx, w, &r); err != nil {
+				return fmt.Errorf("%s: %w", w.name(), err)
+			}
 		}
 	}
 	return r.write(os.Stdout, o.markdown)

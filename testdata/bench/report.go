@@ -17,6 +17,7 @@ type report struct {
 	idleTitle string
 	idle      []idleResult
 	hot       []hotResult
+	control   lab.Table
 }
 
 type row struct {
@@ -66,7 +67,7 @@ func (r *report) write(out io.Writer, markdown bool) error {
 		fmt.Fprintln(out, line)
 	}
 	fmt.Fprintln(out)
-	for _, t := range []lab.Table{r.medianTable(), r.ratioTable(), r.limitTable(), r.idleTable(), r.hotTable()} {
+	for _, t := range []lab.Table{r.medianTable(), r.ratioTable(), r.limitTable(), r.idleTable(), r.hotTable(), r.control} {
 		if len(t) < 2 {
 			continue
 		}
