@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// AdoptionFormat is the format from which managed servers can change their node and address.
+// AdoptionFormat is the first format in which managed servers can change their node and address.
 const AdoptionFormat Format = 7
 
 // ServerMove is the new node and address of a managed server.
@@ -16,14 +16,14 @@ type ServerMove struct {
 	Addr string `json:"addr"`
 }
 
-// ManagedMove records where the directories of managed servers are now. All moves apply together, so that servers can
-// swap addresses. A server keeps its role and everything else that its group has recorded about it.
+// ManagedMove records the new locations of managed servers. All changes apply atomically, so that servers can swap addresses. Each
+// server keeps its role and the rest of its group's record of it.
 type ManagedMove struct {
 	Servers []ServerMove `json:"servers"`
 }
 
-func (ManagedMove) word() string  { return "managed-move" }
-func (ManagedMove) since() Format { return AdoptionFormat }
+func (ManagedMove) typeName() string { return "managed-move" }
+func (ManagedMove) since() Format    { return AdoptionFormat }
 
 func (b ManagedMove) describe(s *State) string {
 	var parts []string
@@ -52,7 +52,7 @@ func (b ManagedMove) apply(s *State, _ Command, index uint64) *Error {
 			}
 			renamed[m.Group][m.Addr] = move.Addr
 		}
-		// The decision to delete a directory was made about the one on the former node.
+		// Keep the directory: the decision to delete it applied to the copy on the former node.
 		m.Keep = m.Keep || m.Phase != ServerMember && m.Node != move.Node
 		m.Node, m.Addr = move.Node, move.Addr
 		s.Fleet.put(m)
@@ -97,7 +97,7 @@ func (r renames) addr(former string) string {
 	return former
 }
 
-// list renames addresses, and drops those of detached servers that now belong to another one.
+// list renames addrs. It drops a detached server's address if another server has taken it.
 func (r renames) list(addrs []string) (list []string) {
 	taken := map[string]bool{}
 	for _, addr := range r {
@@ -111,7 +111,7 @@ func (r renames) list(addrs []string) (list []string) {
 	return list
 }
 
-// group returns g with the new addresses. Losses are history, and keep the address of their time.
+// group returns g with the new addresses. Losses are historical records and keep their original address.
 func (r renames) group(g Group) Group {
 	g.Master, g.Diverged = r.addr(g.Master), r.list(g.Diverged)
 	g.Servers, g.Forks = slices.Clone(g.Servers), slices.Clone(g.Forks)
@@ -134,14 +134,14 @@ func (r renames) group(g Group) Group {
 	return g
 }
 
-// NodeReset removes a member that is about to rejoin without its Raft state. Unlike NodeRemove, it awaits the node's
-// managed servers.
+// NodeReset removes a member that is about to rejoin without its Raft state. Unlike NodeRemove, it adds the node to Fleet.Awaited,
+// so that its managed servers are not replaced.
 type NodeReset struct {
 	ID string `json:"id"`
 }
 
-func (NodeReset) word() string  { return "node-reset" }
-func (NodeReset) since() Format { return AdoptionFormat }
+func (NodeReset) typeName() string { return "node-reset" }
+func (NodeReset) since() Format    { return AdoptionFormat }
 
 func (b NodeReset) describe(s *State) string { return NodeRemove(b).describe(s) }
 
@@ -156,7 +156,7 @@ func (b NodeReset) apply(s *State, c Command, index uint64) *Error {
 // Awaits reports whether a node is no longer a member, but is expected to return with its servers.
 func (f Fleet) Awaits(node string) bool { return slices.Contains(f.Awaited, node) }
 
-// settleAwaited forgets the awaited nodes that have rejoined, or that have no servers left.
+// settleAwaited removes nodes from Fleet.Awaited once they have rejoined or have no servers left.
 func (s *State) settleAwaited() {
 	var awaited []string
 	for _, id := range s.Fleet.Awaited {
@@ -168,11 +168,11 @@ func (s *State) settleAwaited() {
 	s.Fleet.Awaited = awaited
 }
 
-// recoverFleet awaits the nodes that a recovery has removed.
+// recoverFleet adds the nodes that a recovery has removed to Fleet.Awaited.
 func (s *State) recoverFleet(removed []string) {
 	s.Fleet.Awaited = slices.Concat(s.Fleet.Awaited, removed)
 	if s.settleAwaited(); s.Fleet.Awaited != nil {
-		s.Format = max(s.Format, AdoptionFormat) // the only member supports it
+		s.Format = max(s.Format, AdoptionFormat) // safe, because the only remaining member supports this format
 	}
 	for _, m := range s.Fleet.Servers {
 		// The state may be stale: a server that it lists as new may have become a master.

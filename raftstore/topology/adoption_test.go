@@ -89,7 +89,7 @@ func TestRemovedNodesAreAwaited(t *testing.T) {
 			NodeJoin{Node: s.Nodes["n2"]}, NodeRemove{ID: "n2"}, ManagedMove{Servers: []ServerMove{{"b", "n1", "x:2"}, {"c", "n1", "x:3"}}},
 		} {
 			if got := mustApply(t, awaiting, end).Fleet.Awaited; got != nil {
-				t.Errorf("after %s: %v are still awaited", end.word(), got)
+				t.Errorf("after %s: %v are still awaited", end.typeName(), got)
 			}
 		}
 	}

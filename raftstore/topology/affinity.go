@@ -7,11 +7,11 @@ import "slices"
 type Affinity struct {
 	Kind AffinityKind `json:"kind"`
 	Keys []KeyPrefix  `json:"keys"`
-	// Scripts has the SHA1 digests or function names of some of the scripts.
+	// Scripts is a sample of the SHA1 digests or function names of the scripts involved.
 	Scripts []string `json:"scripts,omitempty"`
 }
 
-// AffinityKind is how keys were used together.
+// AffinityKind classifies how keys were used together.
 type AffinityKind string
 
 const (
@@ -19,11 +19,11 @@ const (
 	AffinityCommand AffinityKind = "command"
 	// AffinityTransaction is a transaction that the setting "transactions split" could run, though not atomically.
 	AffinityTransaction AffinityKind = "transaction"
-	// AffinityBatch is such a transaction that only reads or writes cache entries, and so needs no atomicity.
+	// AffinityBatch is a multi-slot transaction that only reads or writes cache entries, and so needs no atomicity.
 	AffinityBatch AffinityKind = "batch"
 	// AffinityScript is a script that accessed a key outside the slots of its declared keys.
 	AffinityScript AffinityKind = "script"
-	// AffinityRuled is any such use whose keys share a slot only because of a rule. It needs format 7.
+	// AffinityRuled is a multi-key operation whose keys share a slot only because of a co-location rule. It needs format 7.
 	AffinityRuled AffinityKind = "ruled"
 )
 
@@ -33,14 +33,14 @@ type KeyPrefix struct {
 	Prefix string `json:"prefix"`
 }
 
-// AffinitiesSet replaces State.Affinities. Writers that add to them set Command.ExpectEpoch.
+// AffinitiesSet replaces State.Affinities. A read-modify-write must set Command.ExpectEpoch.
 type AffinitiesSet struct {
 	Affinities []Affinity `json:"affinities,omitempty"`
-	// Pause has the migrations that must stop because of them.
+	// Pause lists the migration jobs to pause because they would separate these keys.
 	Pause []JobSetState `json:"pause,omitempty"`
 }
 
-func (AffinitiesSet) word() string { return "affinities-set" }
+func (AffinitiesSet) typeName() string { return "affinities-set" }
 
 func (b AffinitiesSet) since() Format {
 	if slices.ContainsFunc(b.Affinities, func(a Affinity) bool { return a.Kind == AffinityRuled }) {
@@ -69,7 +69,7 @@ func (b AffinitiesSet) apply(s *State, c Command, index uint64) *Error {
 	return nil
 }
 
-// SoleGroup returns the group that owns all slots after the moves, or 0 if there is none.
+// SoleGroup returns the group that would own all slots after applying moves, or 0 if there is none.
 func (s *State) SoleGroup(moves ...SlotMove) int {
 	slots := s.Slots
 	for _, m := range moves {

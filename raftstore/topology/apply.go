@@ -5,28 +5,23 @@ import (
 	"maps"
 )
 
-// Bounds of what the state remembers.
 const (
-	// MaxHistory is how many changes are kept.
+	// MaxHistory is the maximum length of State.History.
 	MaxHistory = 500
-	// MaxRequests is how many outcomes are kept. So it is also how many commands may
-	// come between a command and its retry.
+	// MaxRequests is the maximum length of State.Requests. A retry is deduplicated only within this number of commands.
 	MaxRequests = 512
 )
 
-// NewState returns the state before the first command. That command sets the
-// cluster's format.
+// NewState returns the empty state to which the first command, ClusterInit, is applied.
 func NewState() *State {
 	return &State{
 		Format: oldestFormat, Groups: map[int]Group{}, Nodes: map[string]Node{}, Jobs: map[uint64]Job{}, Settings: Settings{},
 	}
 }
 
-// Apply returns the state after a command, and the outcome of the command. index is
-// that of the command's log entry. Apply is a pure function: the same arguments give
-// the same results on every node. s is not modified. A refused command changes
-// nothing but Requests. A command whose RequestID is already in Requests changes
-// nothing at all, and gets the outcome that it got the first time.
+// Apply returns the state after c, the log entry at index, and the command's outcome. It is deterministic and does not modify s. A
+// refused command changes only Requests. A command whose RequestID is already in Requests changes nothing and gets its original
+// outcome.
 func Apply(s *State, index uint64, c Command) (*State, Outcome) {
 	if first, ok := s.outcomeOf(c.RequestID); ok {
 		return s, first
@@ -49,15 +44,14 @@ func Apply(s *State, index uint64, c Command) (*State, Outcome) {
 			next.History = appendBounded(next.History, Change{Epoch: index, At: c.At, Who: clip(c.Who), What: clip(what)}, MaxHistory)
 		}
 	}
-	// Refusals are remembered, too: if a command was sent twice, the second copy must
-	// not succeed after the first one was answered with an error.
+	// Record refusals too: a duplicate must not succeed after the original was refused.
 	if c.RequestID != "" {
 		next.Requests = appendBounded(next.Requests, outcome, MaxRequests)
 	}
 	return next, outcome
 }
 
-// check refuses what is wrong whatever the body is.
+// check validates the preconditions common to all commands.
 func (s *State) check(index uint64, c Command) *Error {
 	switch {
 	case c.Body == nil:
@@ -80,7 +74,7 @@ func (s *State) outcomeOf(requestID string) (Outcome, bool) {
 	if requestID == "" {
 		return Outcome{}, false
 	}
-	// Search the newest first: a retry comes soon.
+	// Search newest first, since retries follow the original closely.
 	for i := len(s.Requests) - 1; i >= 0; i-- {
 		if s.Requests[i].RequestID == requestID {
 			return s.Requests[i], true
@@ -89,9 +83,8 @@ func (s *State) outcomeOf(requestID string) (Outcome, bool) {
 	return Outcome{}, false
 }
 
-// clone copies what bodies may change in place: the slots and the maps. Slices
-// inside groups and jobs, History and Requests are shared. They are replaced, never
-// written to.
+// clone copies the slots and maps, which commands modify in place. Slices are shared with s, so commands must replace them instead
+// of modifying them.
 func (s *State) clone() *State {
 	next := *s
 	next.Groups, next.Nodes, next.Settings = maps.Clone(s.Groups), maps.Clone(s.Nodes), maps.Clone(s.Settings)
@@ -118,31 +111,30 @@ func appendBounded[T any](items []T, item T, limit int) []T {
 	return append(append(make([]T, 0, len(items)+1), items...), item)
 }
 
-// Code is the first word of a refusal. It is meant for programs.
+// Code is the machine-readable prefix of an error reply.
 type Code string
 
 const (
-	// CodeOK: the command was applied.
+	// CodeOK means that the command was applied.
 	CodeOK Code = ""
-	// CodeBadArg: an argument is invalid, whatever the state is.
+	// CodeBadArg means that an argument is invalid regardless of the state.
 	CodeBadArg Code = "BADARG"
-	// CodeNoGroup, CodeNoServer, CodeNoNode and CodeNoJob: what the command names is not there.
+	// CodeNoGroup, CodeNoServer, CodeNoNode and CodeNoJob mean that the named object does not exist.
 	CodeNoGroup  Code = "NOGROUP"
 	CodeNoServer Code = "NOSERVER"
 	CodeNoNode   Code = "NONODE"
 	CodeNoJob    Code = "NOJOB"
-	// CodeExists: what the command would make exists already.
+	// CodeExists means that the object to create already exists.
 	CodeExists Code = "EXISTS"
-	// CodeBusy: what the command would change is in use.
+	// CodeBusy means that the object to change is in use.
 	CodeBusy Code = "BUSY"
-	// CodeStale: the command was made for a state that has changed since.
+	// CodeStale means that the state has changed since the command was prepared.
 	CodeStale Code = "STALE"
-	// CodeUpgrade: some nodes run a version that does not know the command.
+	// CodeUpgrade means that some nodes run a version that does not support the command.
 	CodeUpgrade Code = "UPGRADE"
 )
 
-// Outcome is what became of a command. It is part of the replicated state, so
-// that a command that arrives twice gets the first answer again.
+// Outcome is the result of a command. It is replicated, so that a duplicate command gets the original result.
 type Outcome struct {
 	RequestID string `json:"request_id"`
 	// Epoch is the epoch of the state after the command.
@@ -161,15 +153,15 @@ func (o Outcome) Err() error {
 	return &Error{Code: o.Code, Message: o.Message, Hint: o.Hint}
 }
 
-// Error is a refusal: the state was not changed.
+// Error describes why a command was refused. The state is unchanged.
 type Error struct {
 	Code    Code
 	Message string
-	// Hint says what to do about it; may be empty.
+	// Hint is an optional suggestion for fixing the problem.
 	Hint string
 }
 
-// Error puts the code first, as replies on the wire do.
+// Error formats e like a RESP error reply, with the code first.
 func (e *Error) Error() string {
 	text := string(e.Code) + " " + e.Message
 	if e.Hint != "" {
@@ -188,7 +180,7 @@ func refuse(code Code, format string, args ...any) *Error {
 	return &Error{Code: code, Message: fmt.Sprintf(format, args...)}
 }
 
-// hint returns the refusal with advice added.
+// hint sets e.Hint and returns e.
 func (e *Error) hint(format string, args ...any) *Error {
 	e.Hint = fmt.Sprintf(format, args...)
 	return e

@@ -11,10 +11,10 @@ type BackupDone struct {
 	Location string `json:"location"`
 }
 
-func (BackupDone) word() string  { return "backup-done" }
-func (BackupDone) since() Format { return 6 }
+func (BackupDone) typeName() string { return "backup-done" }
+func (BackupDone) since() Format    { return 6 }
 
-// Frequent backups would push failovers out of the bounded history.
+// describe adds no history entry, because frequent backups would push failovers out of the bounded history.
 func (BackupDone) describe(*State) string { return "" }
 
 func (b BackupDone) apply(s *State, c Command, _ uint64) *Error {

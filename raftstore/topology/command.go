@@ -14,47 +14,39 @@ const CommandFormat = 1
 // MaxCommandSize bounds an encoded command, in bytes.
 const MaxCommandSize = 1 << 20
 
-// ErrUnknownCommand is returned when bytes of the log are not a command that this
-// version fully knows: the format, the type word or a field is unknown. A node that
-// skipped the command would go on with another state than its peers, so it has to
-// stop instead.
+// ErrUnknownCommand is returned for a log entry with an unknown format, type or field. The node must stop, because skipping the
+// entry would make its state diverge from its peers'.
 var ErrUnknownCommand = errors.New("unknown command")
 
-// ErrNotText is returned when a command holds text that is not UTF-8: it would
-// come back from the log as something else.
+// ErrNotText is returned for a command that contains invalid UTF-8, which would not survive JSON encoding.
 var ErrNotText = errors.New("text is not valid UTF-8")
 
-// Command is one entry of the Raft log: a change of the state, and who asks.
+// Command is a Raft log entry: a state change and its metadata.
 type Command struct {
-	// RequestID names this request; a command that is retried keeps it.
+	// RequestID identifies the request across retries.
 	RequestID string
-	// Who asks, for the history: a client's address and user, or a node.
+	// Who identifies the requester in the history: a client's address and user, or a node.
 	Who string
-	// At is in Unix milliseconds, by the clock of the proposer.
+	// At is the proposer's time in Unix milliseconds.
 	At int64
-	// ExpectEpoch and ExpectGroupEpoch, if not 0, say of which epoch the state, or the
-	// group that the body names, still has to be. Otherwise the command is refused as
-	// STALE.
+	// ExpectEpoch and ExpectGroupEpoch, if nonzero, are the required epochs of the state and of the group that Body names. On a
+	// mismatch, the command is refused as STALE.
 	ExpectEpoch      uint64
 	ExpectGroupEpoch uint64
-	// Body is the change itself.
-	Body Body
+	Body             Body
 }
 
-// Body is one kind of change: the types of this package whose names are verbs
-// after a noun, such as GroupAdd and SlotsAssign.
+// Body is a state change, such as GroupAdd or SlotsAssign.
 type Body interface {
-	// word is the type word in the log.
-	word() string
-	// apply changes s, which is the caller's own copy, or refuses. On refusal s
-	// is thrown away.
+	// typeName returns the name that identifies the type in the log.
+	typeName() string
+	// apply modifies s, a private copy that the caller discards on error.
 	apply(s *State, c Command, index uint64) *Error
-	// describe is the line of the history, "" for none; s is the state after the
-	// command. It never holds a secret.
+	// describe returns the history entry, or "" for none, given the state after the command. The text must not contain secrets.
 	describe(s *State) string
 }
 
-// wireCommand is Command as it is written.
+// wireCommand is the JSON encoding of Command.
 type wireCommand struct {
 	Format           int             `json:"format"`
 	Type             string          `json:"type"`
@@ -73,33 +65,31 @@ func (c Command) Encode() ([]byte, error) {
 	}
 	body, err := json.Marshal(c.Body)
 	if err != nil {
-		return nil, fmt.Errorf("encode command %s: %w", c.Body.word(), err)
+		return nil, fmt.Errorf("encode command %s: %w", c.Body.typeName(), err)
 	}
 	data, err := json.Marshal(wireCommand{
-		Format: CommandFormat, Type: c.Body.word(), RequestID: c.RequestID, Who: c.Who, At: c.At,
+		Format: CommandFormat, Type: c.Body.typeName(), RequestID: c.RequestID, Who: c.Who, At: c.At,
 		ExpectEpoch: c.ExpectEpoch, ExpectGroupEpoch: c.ExpectGroupEpoch, Body: body,
 	})
 	if err != nil {
-		return nil, fmt.Errorf("encode command %s: %w", c.Body.word(), err)
+		return nil, fmt.Errorf("encode command %s: %w", c.Body.typeName(), err)
 	}
-	// encoding/json writes this escape for bytes that are not UTF-8, and for
-	// nothing else.
+	// encoding/json emits this escape only for invalid UTF-8.
 	if bytes.Contains(data, []byte(`\ufffd`)) {
-		return nil, fmt.Errorf("encode command %s: %w", c.Body.word(), ErrNotText)
+		return nil, fmt.Errorf("encode command %s: %w", c.Body.typeName(), ErrNotText)
 	}
 	if len(data) > MaxCommandSize {
-		return nil, fmt.Errorf("encode command %s: %d bytes, the limit is %d", c.Body.word(), len(data), MaxCommandSize)
+		return nil, fmt.Errorf("encode command %s: %d bytes, the limit is %d", c.Body.typeName(), len(data), MaxCommandSize)
 	}
 	return data, nil
 }
 
-// DecodeCommand reads what Encode wrote. Every error is an ErrUnknownCommand.
+// DecodeCommand is the inverse of Encode. All errors wrap ErrUnknownCommand.
 func DecodeCommand(data []byte) (Command, error) {
 	if len(data) > MaxCommandSize {
 		return Command{}, fmt.Errorf("%w: %d bytes", ErrUnknownCommand, len(data))
 	}
-	// The format and the type are looked at before the rest, so that the error
-	// names them when a newer version wrote the entry.
+	// Decode the format and type first, so that the error can name them if a newer version wrote the entry.
 	var head struct {
 		Format int    `json:"format"`
 		Type   string `json:"type"`
@@ -125,7 +115,7 @@ func DecodeCommand(data []byte) (Command, error) {
 	}, nil
 }
 
-// decoders is the table of the bodies by type word.
+// decoders maps each type name to the decoder of its Body.
 var decoders = tableOf(
 	bodyOf[ClusterInit](), bodyOf[NodeJoin](), bodyOf[NodeAnnounce](), bodyOf[NodeRemove](), bodyOf[NodeSetVoter](), bodyOf[FormatRaise](),
 	bodyOf[GroupAdd](), bodyOf[GroupDel](), bodyOf[GroupAuth](),
@@ -145,13 +135,13 @@ var decoders = tableOf(
 type bodyDecoder func(data []byte) (Body, error)
 
 type bodyRow struct {
-	word   string
-	decode bodyDecoder
+	typeName string
+	decode   bodyDecoder
 }
 
 func bodyOf[B Body]() bodyRow {
 	var zero B
-	return bodyRow{word: zero.word(), decode: func(data []byte) (Body, error) {
+	return bodyRow{typeName: zero.typeName(), decode: func(data []byte) (Body, error) {
 		var body B
 		err := decodeStrict(data, &body)
 		return body, err
@@ -161,12 +151,12 @@ func bodyOf[B Body]() bodyRow {
 func tableOf(rows ...bodyRow) map[string]bodyDecoder {
 	table := make(map[string]bodyDecoder, len(rows))
 	for _, row := range rows {
-		table[row.word] = row.decode
+		table[row.typeName] = row.decode
 	}
 	return table
 }
 
-// decodeStrict refuses unknown fields, and anything after the value.
+// decodeStrict unmarshals JSON, rejecting unknown fields and trailing data.
 func decodeStrict(data []byte, into any) error {
 	d := json.NewDecoder(bytes.NewReader(data))
 	d.DisallowUnknownFields()

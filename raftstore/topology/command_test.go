@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// bodies is one of each, with every field set.
+// bodies returns one value of each Body type, with every field set.
 func bodies() []Body {
 	node := Node{ID: "n1", Incarnation: "i1", Addr: "127.0.0.1:1", PeerAddr: "127.0.0.1:2", HTTPAddr: "127.0.0.1:3", Zone: "z", Version: "1", Voter: true, JoinedAt: 5}
 	node.Protection = Protection{Known: true, Password: true, AdminPassword: true, Certificates: true, Waived: true}
@@ -55,14 +55,14 @@ func TestCommandRoundTrip(t *testing.T) {
 		want := Command{RequestID: "r", Who: "w", At: 7, ExpectEpoch: 8, ExpectGroupEpoch: 9, Body: body}
 		data, err := want.Encode()
 		if err != nil {
-			t.Fatalf("%s: %v", body.word(), err)
+			t.Fatalf("%s: %v", body.typeName(), err)
 		}
 		got, err := DecodeCommand(data)
 		if err != nil {
-			t.Fatalf("%s: %v", body.word(), err)
+			t.Fatalf("%s: %v", body.typeName(), err)
 		}
 		if !reflect.DeepEqual(got, want) {
-			t.Errorf("%s: got %+v, want %+v", body.word(), got, want)
+			t.Errorf("%s: got %+v, want %+v", body.typeName(), got, want)
 		}
 	}
 }
@@ -78,7 +78,7 @@ func TestCommandNeverShowsSecrets(t *testing.T) {
 	} {
 		_, outcome := Apply(s, 2, Command{Body: body})
 		if strings.Contains(body.describe(s)+outcome.Message+outcome.Hint, "hush") {
-			t.Errorf("%s: %q %q", body.word(), body.describe(s), outcome.Message)
+			t.Errorf("%s: %q %q", body.typeName(), body.describe(s), outcome.Message)
 		}
 	}
 }
@@ -106,10 +106,10 @@ func TestDecodeRefuses(t *testing.T) {
 		"not JSON":       `timeout`,
 		"another format": `{"format":2,"type":"group-del","request_id":"r","body":{"id":1}}`,
 		"another type":   `{"format":1,"type":"group-bake","request_id":"r","body":{"id":1}}`,
-		"a field more":   `{"format":1,"type":"group-del","request_id":"r","body":{"id":1},"urgent":true}`,
+		"unknown field":  `{"format":1,"type":"group-del","request_id":"r","body":{"id":1},"urgent":true}`,
 		"no body":        `{"format":1,"type":"group-del","request_id":"r"}`,
-		"something more": `{"format":1,"type":"group-del","request_id":"r","body":{"id":1}} {}`,
-		"another word":   `{"format":1,"type":"job-set-state","request_id":"r","body":{"id":1,"state":"asleep"}}`,
+		"trailing data":  `{"format":1,"type":"group-del","request_id":"r","body":{"id":1}} {}`,
+		"unknown state":  `{"format":1,"type":"job-set-state","request_id":"r","body":{"id":1,"state":"asleep"}}`,
 		"another kind":   `{"format":1,"type":"job-create","request_id":"r","body":{"kind":"burn","moves":[],"options":{}}}`,
 		"a huge number":  `{"format":1,"type":"group-del","request_id":"r","body":{"id":99999999999999999999}}`,
 	} {
@@ -119,8 +119,8 @@ func TestDecodeRefuses(t *testing.T) {
 	}
 }
 
-// FuzzApply decodes and applies any bytes: no panic, the invariants hold, the
-// given state is left alone, and every state can be written and read back.
+// FuzzApply checks that applying any decodable command preserves the invariants, does not modify the input state, and yields a
+// state that can be encoded and decoded.
 func FuzzApply(f *testing.F) {
 	for _, body := range bodies() {
 		data, err := Command{RequestID: "r", Body: body}.Encode()
@@ -154,7 +154,7 @@ func FuzzApply(f *testing.F) {
 				t.Fatal("the given state was changed")
 			}
 			if err := next.CheckInvariants(); err != nil {
-				t.Fatalf("%s: %v", c.Body.word(), err)
+				t.Fatalf("%s: %v", c.Body.typeName(), err)
 			}
 			if outcome.Err() == nil && next.Epoch != s.Epoch+1 {
 				t.Fatalf("applied, but epoch %d", next.Epoch)

@@ -21,7 +21,7 @@ type Fleet struct {
 	Awaited []string `json:"awaited,omitempty"`
 }
 
-// Layout is what operators have requested.
+// Layout is the operator's desired configuration of the managed servers.
 type Layout struct {
 	// Revision is the epoch of the last LayoutSet; 0 before the first.
 	Revision uint64 `json:"revision,omitempty"`
@@ -55,7 +55,7 @@ type Drain struct {
 	Process string `json:"process,omitempty"`
 }
 
-// TaskKind names an operation on managed servers that takes many steps.
+// TaskKind identifies a multi-step operation on managed servers.
 type TaskKind string
 
 const (
@@ -74,7 +74,7 @@ type Task struct {
 	// State is JobRunning, JobDone, JobCancelled or JobFailed.
 	State  JobState `json:"state"`
 	Reason string   `json:"reason,omitempty"`
-	// Add are the groups to create or recreate, and Remove those to empty and delete.
+	// Add lists the groups to create or recreate, and Remove the groups to drain and delete.
 	Add    []int `json:"add,omitempty"`
 	Remove []int `json:"remove,omitempty"`
 	// Rebalance is set until the slots are distributed. Separate permits separating keys that are used together.
@@ -84,7 +84,8 @@ type Task struct {
 	PriorReplicas int `json:"prior_replicas,omitempty"`
 	// Pending are the IDs of the servers that still need a restart.
 	Pending []string `json:"pending,omitempty"`
-	// Restarting is the ID of the server whose process RunID must stop. Naming the process makes the order idempotent.
+	// Restarting is the ID of the server being restarted. Only the process with RunID is stopped, which makes the request
+	// idempotent.
 	Restarting string `json:"restarting,omitempty"`
 	RunID      string `json:"run_id,omitempty"`
 }
@@ -104,9 +105,9 @@ func (t Task) Ended(state JobState, reason string) Task {
 type ServerPhase string
 
 const (
-	// ServerNew has never been in a group. Only in this phase may its node start it without data.
+	// ServerNew has never been in a group. This is the only phase in which its node may start it without data.
 	ServerNew ServerPhase = "new"
-	// ServerMember is in its group.
+	// ServerMember is attached to its group.
 	ServerMember ServerPhase = "member"
 	// ServerDetached has left its group. Its node neither starts nor stops it.
 	ServerDetached ServerPhase = "detached"
@@ -118,24 +119,24 @@ const (
 
 // ManagedServer is a Redis server that a node runs.
 type ManagedServer struct {
-	// ID names its directory, and is never reused.
+	// ID is the name of the server's directory. It is never reused.
 	ID    string      `json:"id"`
 	Node  string      `json:"node"`
 	Addr  string      `json:"addr"`
 	Group int         `json:"group"`
 	Phase ServerPhase `json:"phase"`
-	// Replaces is the ID of the server that leaves once this one is in sync.
+	// Replaces is the ID of the server to remove once this one is in sync.
 	Replaces string `json:"replaces,omitempty"`
-	// Detached is the epoch at which the leader detached it.
+	// Detached is the epoch at which the leader detached the server.
 	Detached uint64 `json:"detached,omitempty"`
-	// Keep means that its directory may hold data that no other server has.
+	// Keep prevents deletion of the server's directory, which may hold the only copy of some data.
 	Keep bool `json:"keep,omitempty"`
 }
 
 // Active reports whether the server should be running.
 func (m ManagedServer) Active() bool { return m.Phase == ServerNew || m.Phase == ServerMember }
 
-// RunsWith reports whether the config_file in a process's INFO is this server's.
+// RunsWith reports whether configFile, the config_file field of INFO, belongs to this server.
 func (m ManagedServer) RunsWith(configFile string) bool {
 	return strings.HasSuffix(configFile, "/"+m.ID+"/redis.conf")
 }
@@ -157,7 +158,7 @@ func (f Fleet) Manages(group int) bool {
 	return slices.ContainsFunc(f.Servers, func(m ManagedServer) bool { return m.Group == group && m.Phase == ServerMember })
 }
 
-// AboutToStop returns the addresses of the servers that a restart or drain will take down. Nodes do not read from such replicas.
+// AboutToStop returns the addresses of the servers that a restart or drain will stop. Nodes do not route reads to them.
 func (f Fleet) AboutToStop() map[string]bool {
 	addrs := map[string]bool{}
 	for _, m := range f.Servers {
@@ -225,7 +226,7 @@ type LayoutSet struct {
 	Note string `json:"note,omitempty"`
 }
 
-func (LayoutSet) word() string             { return "layout-set" }
+func (LayoutSet) typeName() string         { return "layout-set" }
 func (LayoutSet) since() Format            { return FleetFormat }
 func (b LayoutSet) describe(*State) string { return b.Note }
 
@@ -241,13 +242,13 @@ func (b LayoutSet) apply(s *State, _ Command, index uint64) *Error {
 	return nil
 }
 
-// ManagedAdd has a node start an empty server.
+// ManagedAdd instructs a node to start an empty server.
 type ManagedAdd struct {
 	Server ManagedServer `json:"server"`
 }
 
-func (ManagedAdd) word() string  { return "managed-add" }
-func (ManagedAdd) since() Format { return FleetFormat }
+func (ManagedAdd) typeName() string { return "managed-add" }
+func (ManagedAdd) since() Format    { return FleetFormat }
 
 func (b ManagedAdd) describe(*State) string {
 	return fmt.Sprintf("group %d: node %s starts server %s", b.Server.Group, b.Server.Node, b.Server.Addr)
@@ -274,7 +275,7 @@ func (s *State) UsesAddr(addr string) bool {
 	return attached || slices.ContainsFunc(s.Fleet.Servers, func(m ManagedServer) bool { return m.Addr == addr })
 }
 
-// ManagedAdvance moves a server toward its removal. To ServerDetached also detaches it from its group.
+// ManagedAdvance advances a server to its next phase of removal. Advancing to ServerDetached also detaches it from its group.
 type ManagedAdvance struct {
 	ID string      `json:"id"`
 	To ServerPhase `json:"to"`
@@ -282,8 +283,8 @@ type ManagedAdvance struct {
 	Keep bool `json:"keep,omitempty"`
 }
 
-func (ManagedAdvance) word() string  { return "managed-advance" }
-func (ManagedAdvance) since() Format { return FleetFormat }
+func (ManagedAdvance) typeName() string { return "managed-advance" }
+func (ManagedAdvance) since() Format    { return FleetFormat }
 
 func (b ManagedAdvance) describe(s *State) string {
 	switch m, _ := s.Fleet.Server(b.ID); {
@@ -324,8 +325,8 @@ func (b ManagedAdvance) apply(s *State, c Command, index uint64) *Error {
 // ManagedGroupDel is GroupDel for a group that was found to have no keys, so that its directories can be deleted.
 type ManagedGroupDel struct{ GroupDel }
 
-func (ManagedGroupDel) word() string  { return "managed-group-del" }
-func (ManagedGroupDel) since() Format { return FleetFormat }
+func (ManagedGroupDel) typeName() string { return "managed-group-del" }
+func (ManagedGroupDel) since() Format    { return FleetFormat }
 
 func (b ManagedGroupDel) apply(s *State, c Command, index uint64) *Error {
 	for _, m := range s.Fleet.Servers {

@@ -29,10 +29,10 @@ var serverSettings = []Setting{
 	{Name: "slowlog-max-len", Kind: KindInt, Default: "128", Max: 1 << 20},
 }
 
-// ServerSettings returns the settings of managed servers that operators can change. It must not be modified.
+// ServerSettings returns the managed-server settings that operators can change. The caller must not modify the result.
 func ServerSettings() []Setting { return serverSettings }
 
-// CheckServerSetting returns why managed servers cannot have a setting.
+// CheckServerSetting returns an error if the setting or value is not allowed on managed servers.
 func CheckServerSetting(name, value string) error {
 	for _, d := range serverSettings {
 		if d.Name != name {

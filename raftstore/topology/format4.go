@@ -19,7 +19,7 @@ type SlotsHold struct {
 	Moves []SlotMove `json:"moves"`
 }
 
-func (b SlotsHold) word() string { return "slots-hold" }
+func (b SlotsHold) typeName() string { return "slots-hold" }
 
 func (b SlotsHold) describe(*State) string { return "" }
 
@@ -42,7 +42,7 @@ type SlotsMigrate struct {
 	Seen uint64 `json:"seen,omitempty"`
 }
 
-func (b SlotsMigrate) word() string { return "slots-migrate" }
+func (b SlotsMigrate) typeName() string { return "slots-migrate" }
 
 func (b SlotsMigrate) describe(*State) string { return "" }
 
@@ -54,7 +54,7 @@ func (b SlotsMigrate) apply(s *State, _ Command, _ uint64) *Error {
 	if j.State == JobCancelling && j.Batches[at].Was == 0 {
 		return refuse(CodeStale, "job %d is being cancelled", j.ID)
 	}
-	// The fences may have been set at masters that have been replaced since.
+	// The fences may have been set on masters that have since been replaced.
 	if err := s.promotedSince(j.Batches[at].Ranges[0], max(b.Epoch, b.Seen)); err != nil {
 		return err
 	}
@@ -65,14 +65,14 @@ func (b SlotsMigrate) apply(s *State, _ Command, _ uint64) *Error {
 	return nil
 }
 
-// SlotsDone ends the migration of a batch: no key is left at From, and To serves the
-// slots. The batch is BatchCleaning until SlotsCleaned.
+// SlotsDone completes the migration of a batch: From has no keys left, and To serves the slots. The batch remains BatchCleaning
+// until SlotsCleaned.
 type SlotsDone struct {
 	Job   uint64 `json:"job"`
 	Epoch uint64 `json:"epoch"`
 }
 
-func (b SlotsDone) word() string { return "slots-done" }
+func (b SlotsDone) typeName() string { return "slots-done" }
 
 func (b SlotsDone) describe(s *State) string {
 	batch, _ := s.Jobs[b.Job].Batch(b.Epoch)
@@ -103,7 +103,7 @@ type SlotsReverse struct {
 	Epoch uint64 `json:"epoch"`
 }
 
-func (b SlotsReverse) word() string { return "slots-reverse" }
+func (b SlotsReverse) typeName() string { return "slots-reverse" }
 
 func (b SlotsReverse) describe(s *State) string {
 	batch, _ := s.Jobs[b.Job].Batch(s.Epoch)
@@ -134,19 +134,19 @@ func (b SlotsReverse) apply(s *State, _ Command, index uint64) *Error {
 	j.Batches = append(slices.Delete(slices.Clone(j.Batches), at, at+1), back)
 	j.Back = slices.DeleteFunc(slices.Clone(j.Back), func(m SlotMove) bool { return reversed[m.Start] })
 	if len(j.Back) == 0 {
-		j.Back = nil // nil, as it is after decoding
+		j.Back = nil // match the decoded form
 	}
 	s.Jobs[j.ID] = j
 	return nil
 }
 
-// JobForce is an operator's request to continue a job whose servers have lost the sets of migrated keys. The keys that exist
-// decide instead, so deleted keys or old values may reappear. It applies once, to the batches in progress.
+// JobForce is an operator's request to continue a job whose servers have lost the sets of migrated keys. Any key that exists on the
+// target then counts as migrated, so deleted keys or old values may reappear. It applies once, to the batches in progress.
 type JobForce struct {
 	ID uint64 `json:"id"`
 }
 
-func (b JobForce) word() string { return "job-force" }
+func (b JobForce) typeName() string { return "job-force" }
 
 func (b JobForce) describe(*State) string {
 	return fmt.Sprintf("job %d goes on by force, whatever its servers have lost", b.ID)
@@ -163,7 +163,7 @@ func (b JobForce) apply(s *State, _ Command, index uint64) *Error {
 		if batch.Phase == BatchMigrating || batch.Phase == BatchHolding && batch.Was != 0 {
 			j.Batches[i].Forced, forced = index, true
 		}
-		forced = forced || batch.Phase == BatchCopying // it needs no word: what is lost is copied again
+		forced = forced || batch.Phase == BatchCopying // a copying batch needs no flag: lost keys are copied again
 	}
 	if !forced {
 		return refuse(CodeBusy, "job %d has no batch in progress that can be forced", j.ID).hint("see CODIS.JOB %d", j.ID)
@@ -176,15 +176,15 @@ func (b JobForce) apply(s *State, _ Command, index uint64) *Error {
 type SlotsForced struct {
 	Job   uint64 `json:"job"`
 	Epoch uint64 `json:"epoch"`
-	// Word is the Batch.Forced that was carried out: a later one is for a later loss.
+	// Word is the value of Batch.Forced that was handled. A different value means that the job was forced again.
 	Word uint64 `json:"word"`
 }
 
-func (b SlotsForced) word() string { return "slots-forced" }
+func (b SlotsForced) typeName() string { return "slots-forced" }
 
 func (b SlotsForced) describe(s *State) string {
 	batch, _ := s.Jobs[b.Job].Batch(b.Epoch)
-	return fmt.Sprintf("by force: what is at group %d counts as moved: %s (job %d)", batch.setsAt(), describeMoves(batch.Ranges), b.Job)
+	return fmt.Sprintf("by force: what is at group %d counts as moved: %s (job %d)", batch.originalTarget(), describeMoves(batch.Ranges), b.Job)
 }
 
 func (b SlotsForced) apply(s *State, _ Command, _ uint64) *Error {
@@ -201,9 +201,8 @@ func (b SlotsForced) apply(s *State, _ Command, _ uint64) *Error {
 	return nil
 }
 
-// goesTo says whether a batch has the groups of the job's move: in this order, or
-// swapped if the batch was reversed.
-func (b Batch) goesTo(plan SlotMove) bool {
+// matchesPlan reports whether the batch has the source and target of plan, swapped if the batch was reversed.
+func (b Batch) matchesPlan(plan SlotMove) bool {
 	from, to := b.Pair()
 	if b.Was != 0 {
 		from, to = to, from
@@ -211,9 +210,8 @@ func (b Batch) goesTo(plan SlotMove) bool {
 	return plan.From == from && plan.To == to
 }
 
-// setsAt returns the group that the job's moves lead to. It is the one that knows
-// which keys were moved, even when the batch goes back.
-func (b Batch) setsAt() int {
+// originalTarget returns the target group before any reversal. That group stores the sets of migrated keys.
+func (b Batch) originalTarget() int {
 	from, to := b.Pair()
 	if b.Was != 0 {
 		return from

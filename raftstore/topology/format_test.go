@@ -16,15 +16,13 @@ import (
 
 var updateFormat = flag.Bool("update-format", false, "write the vocabulary of the newest format to testdata")
 
-// formatFile holds the vocabulary of a format; -update-format writes that of the
-// newest, to be committed with the last change before a release.
+// formatFile returns the path of a format's recorded vocabulary. Run -update-format before a release to record the newest format.
 func formatFile(f Format) string {
 	return filepath.Join("testdata", "formats", fmt.Sprintf("%d.txt", f))
 }
 
-// vocabulary lists what a version can read: each field of each command and of the
-// state, and each setting with what it may be. A type that contains itself is cut
-// short.
+// vocabulary lists every command field, state field and setting that this version can read. Nested types are expanded to a fixed
+// depth.
 func vocabulary() []string {
 	var lines []string
 	var walk func(path string, t reflect.Type, depth int)
@@ -42,7 +40,7 @@ func vocabulary() []string {
 		}
 	}
 	for _, body := range bodies() {
-		walk("command "+body.word(), reflect.TypeOf(body), 4)
+		walk("command "+body.typeName(), reflect.TypeOf(body), 4)
 	}
 	walk("state", reflect.TypeFor[State](), 4)
 	for _, d := range Definitions() {
@@ -52,7 +50,7 @@ func vocabulary() []string {
 	return slices.Compact(lines)
 }
 
-// fieldsOf goes through the fields of a struct, those of an embedded one as its own.
+// fieldsOf iterates over a struct's exported fields, including promoted ones.
 func fieldsOf(t reflect.Type) func(yield func(reflect.StructField) bool) {
 	return func(yield func(reflect.StructField) bool) {
 		for _, f := range reflect.VisibleFields(t) {
@@ -63,10 +61,8 @@ func fieldsOf(t reflect.Type) func(yield func(reflect.StructField) bool) {
 	}
 }
 
-// TestFormatVocabulary holds what is new against the vocabulary of each older format:
-// a command, or a field that is set, or a setting, which a format does not know,
-// has to need a newer one. Nodes of an older version are in the same cluster and stop
-// at what they can't read.
+// TestFormatVocabulary checks that every command, field and setting missing from an older format requires a newer one. Otherwise
+// older nodes in the cluster would stop at an entry that they cannot read.
 func TestFormatVocabulary(t *testing.T) {
 	if *updateFormat {
 		path := formatFile(StateFormat)
@@ -77,7 +73,7 @@ func TestFormatVocabulary(t *testing.T) {
 	for format := oldestFormat; format <= StateFormat; format++ {
 		text, err := os.ReadFile(formatFile(format))
 		if errors.Is(err, os.ErrNotExist) && format == StateFormat && format > oldestFormat {
-			continue // it is not released yet
+			continue // not released yet
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -87,7 +83,7 @@ func TestFormatVocabulary(t *testing.T) {
 			if slices.Contains(old, line) {
 				continue
 			}
-			if why := newWord(line, format); why != "" {
+			if why := missingVersionGate(line, format); why != "" {
 				t.Errorf("%q is not in format %d, %s", line, format, why)
 			}
 		}
@@ -99,9 +95,8 @@ func TestFormatVocabulary(t *testing.T) {
 	}
 }
 
-// newWord says what is wrong with a line of the vocabulary that a format does not
-// have.
-func newWord(line string, format Format) string {
+// missingVersionGate returns a complaint if a vocabulary line that format lacks is not restricted to newer formats.
+func missingVersionGate(line string, format Format) string {
 	kind, rest, _ := strings.Cut(line, " ")
 	switch kind {
 	case "setting":
@@ -110,16 +105,15 @@ func newWord(line string, format Format) string {
 			return fmt.Sprintf("so its row must have Since: %d", format+1)
 		}
 	case "command":
-		word, path, _ := strings.Cut(rest, ".")
+		typeName, path, _ := strings.Cut(rest, ".")
 		for _, body := range bodies() {
-			if body.word() != word || word == (FormatRaise{}).word() {
+			if body.typeName() != typeName || typeName == (FormatRaise{}).typeName() {
 				continue
 			}
 			if path == "" && (Command{Body: zeroOf(body)}).Needs() <= format {
 				return fmt.Sprintf("so its since() must be %d", format+1)
 			}
-			// Of a field: with it the body needs a newer format, without it, it may not
-			// be written at all.
+			// A new field must require a newer format when set, and be omitted when zero.
 			if path != "" && (Command{Body: body}).Needs() <= format {
 				return fmt.Sprintf("so since() must be %d where it is set", format+1)
 			}
@@ -135,10 +129,9 @@ func newWord(line string, format Format) string {
 	return ""
 }
 
-// TestNewWordsAreFound: words that came without a newer format are not let through.
-func TestNewWordsAreFound(t *testing.T) {
+func TestUngatedAdditionsAreDetected(t *testing.T) {
 	for _, line := range []string{"setting timeout: duration  0 0", "command group-add", "command group-add.speed"} {
-		if newWord(line, StateFormat) == "" {
+		if missingVersionGate(line, StateFormat) == "" {
 			t.Errorf("%s: not found", line)
 		}
 	}
@@ -146,15 +139,14 @@ func TestNewWordsAreFound(t *testing.T) {
 
 func zeroOf(body Body) Body { return reflect.New(reflect.TypeOf(body)).Elem().Interface().(Body) }
 
-// TestOldStateStaysOld: what commands of an older format make of a state of that
-// format has no word that it does not know.
+// TestOldStateStaysOld checks that old commands add no new fields to a state of the oldest format.
 func TestOldStateStaysOld(t *testing.T) {
 	text, err := os.ReadFile(formatFile(oldestFormat))
 	if err != nil {
 		t.Fatal(err)
 	}
 	s := moving(t).clone()
-	s.Format, s.Stamps = oldestFormat, Stamps{} // which older members have not made
+	s.Format, s.Stamps = oldestFormat, Stamps{} // the oldest format has no stamps
 	s = mustApply(t, s, SettingSet{Name: "timeout", Value: "5s"})
 	for _, path := range pathsOf(mustEncode(t, s)) {
 		if !strings.Contains("\n"+string(text), "\n"+path+"\n") {
@@ -166,7 +158,7 @@ func TestOldStateStaysOld(t *testing.T) {
 // trial is a command that needs the newest format.
 type trial struct{}
 
-func (trial) word() string                         { return "trial" }
+func (trial) typeName() string                     { return "trial" }
 func (trial) since() Format                        { return StateFormat }
 func (trial) describe(*State) string               { return "" }
 func (trial) apply(*State, Command, uint64) *Error { return nil }
@@ -200,9 +192,7 @@ func TestAdmit(t *testing.T) {
 	}
 }
 
-// TestRaiseBeyond: a version stops at the entry that raises the cluster to a format
-// which it does not know.
-func TestRaiseBeyond(t *testing.T) {
+func TestUnsupportedFormatIsRejected(t *testing.T) {
 	for _, text := range []string{
 		fmt.Sprintf(`{"format":1,"type":"format-raise","request_id":"r","body":{"format":%d}}`, StateFormat+1),
 		`{"format":1,"type":"format-raise","request_id":"r","body":{"format":"3"}}`,
@@ -213,15 +203,14 @@ func TestRaiseBeyond(t *testing.T) {
 	}
 }
 
-// pathsOf returns the paths of all fields in an encoded state, as vocabulary has them.
+// pathsOf returns the paths of all fields in an encoded state, in the notation of vocabulary.
 func pathsOf(encoded string) []string {
 	var whole any
 	if err := json.Unmarshal([]byte(encoded), &whole); err != nil {
 		panic(err)
 	}
 	found := map[string]bool{}
-	// Maps by ID have keys that are no words: those of the state's own fields that
-	// are maps.
+	// The keys of these maps are IDs, not field names.
 	byID := []string{"state.groups", "state.nodes", "state.jobs", "state.settings"}
 	var walk func(path string, value any)
 	walk = func(path string, value any) {

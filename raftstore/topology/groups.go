@@ -10,18 +10,18 @@ import (
 const (
 	// MaxGroupID is the highest group ID, as in Codis.
 	MaxGroupID = 9999
-	// MaxServers is how many servers a group may have.
+	// MaxServers is the maximum number of servers in a group.
 	MaxServers = 64
 )
 
-// GroupAdd makes a group of servers; the first one is the master.
+// GroupAdd creates a group. The first server is the master.
 type GroupAdd struct {
 	ID      int          `json:"id"`
 	Servers []Server     `json:"servers"`
 	Auth    *Credentials `json:"auth,omitempty"`
 }
 
-func (b GroupAdd) word() string { return "group-add" }
+func (b GroupAdd) typeName() string { return "group-add" }
 
 func (b GroupAdd) since() Format {
 	newest := oldestFormat
@@ -52,8 +52,7 @@ func (b GroupAdd) apply(s *State, _ Command, index uint64) *Error {
 	if err := checkCredentials(b.Auth); err != nil {
 		return err
 	}
-	// The group is added before its servers are checked, so that a server that is
-	// named twice is found.
+	// Add the group before attaching its servers, so that a duplicate address is detected.
 	s.Groups[b.ID] = Group{ID: b.ID, Master: b.Servers[0].Addr, Auth: b.Auth, Created: s.identityEpoch(index)}
 	for _, server := range b.Servers {
 		if err := (ServerAttach{Group: b.ID, Server: server}).apply(s, Command{}, index); err != nil {
@@ -63,12 +62,12 @@ func (b GroupAdd) apply(s *State, _ Command, index uint64) *Error {
 	return nil
 }
 
-// GroupDel removes a group that owns no slot. Its servers are left as they are.
+// GroupDel removes a group that owns no slots. It does not modify the servers.
 type GroupDel struct {
 	ID int `json:"id"`
 }
 
-func (b GroupDel) word() string { return "group-del" }
+func (b GroupDel) typeName() string { return "group-del" }
 
 func (b GroupDel) describe(*State) string { return fmt.Sprintf("group %d deleted", b.ID) }
 
@@ -77,11 +76,11 @@ func (b GroupDel) apply(s *State, c Command, _ uint64) *Error {
 	if err != nil {
 		return err
 	}
-	if err := group.promoting(); err != nil {
+	if err := group.checkNotPromoting(); err != nil {
 		return err
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Jobs)) {
-		if j := s.Jobs[id]; !j.State.Finished() && j.names(b.ID) {
+		if j := s.Jobs[id]; !j.State.Finished() && j.involves(b.ID) {
 			return refuse(CodeBusy, "group %d is in use by job %d", b.ID, id).hint("wait for the job to finish (see CODIS.JOB %d), or run CODIS.JOB %d CANCEL", id, id)
 		}
 	}
@@ -93,14 +92,13 @@ func (b GroupDel) apply(s *State, c Command, _ uint64) *Error {
 	return nil
 }
 
-// GroupAuth sets the credentials for the group's servers. nil means that the
-// cluster's settings apply again.
+// GroupAuth sets the credentials for a group's servers. A nil Auth reverts to the cluster's settings.
 type GroupAuth struct {
 	Group int          `json:"group"`
 	Auth  *Credentials `json:"auth,omitempty"`
 }
 
-func (b GroupAuth) word() string { return "group-auth" }
+func (b GroupAuth) typeName() string { return "group-auth" }
 
 func (b GroupAuth) describe(*State) string {
 	switch {
@@ -131,7 +129,7 @@ type ServerAttach struct {
 	Server Server `json:"server"`
 }
 
-func (b ServerAttach) word() string { return "server-attach" }
+func (b ServerAttach) typeName() string { return "server-attach" }
 
 func (b ServerAttach) since() Format { return b.Server.since() }
 
@@ -159,17 +157,16 @@ func (b ServerAttach) apply(s *State, c Command, index uint64) *Error {
 	return nil
 }
 
-// ServerDetach takes a replica out of its group. The server is left as it is.
+// ServerDetach removes a replica from its group. It does not modify the server.
 type ServerDetach struct {
 	Group int    `json:"group"`
 	Addr  string `json:"addr"`
-	// Force detaches the server although slots of the group are moving. The move waits
-	// for all replicas of the group, so one that is gone for good would keep it from
-	// finishing.
+	// Force detaches the server even during a format 4 migration, which waits for all replicas and would never finish with a
+	// permanently lost one.
 	Force bool `json:"force,omitempty"`
 }
 
-func (b ServerDetach) word() string { return "server-detach" }
+func (b ServerDetach) typeName() string { return "server-detach" }
 
 func (b ServerDetach) describe(*State) string {
 	return fmt.Sprintf("group %d: server %s detached", b.Group, b.Addr)
@@ -181,19 +178,19 @@ func (b ServerDetach) apply(s *State, c Command, index uint64) *Error {
 		return err
 	}
 	if group.Promotion != nil && (group.Promotion.From == b.Addr || group.Promotion.To == b.Addr) {
-		return group.promoting()
+		return group.checkNotPromoting()
 	}
 	if group.Master == b.Addr {
 		return refuse(CodeBusy, "server %s is the master of group %d", b.Addr, group.ID).
 			hint("promote another server with CODIS.GROUP PROMOTE %d addr, or delete a group without slots with CODIS.GROUP DEL %d", group.ID, group.ID)
 	}
-	// Before format 5 a move went on only while all replicas followed.
-	if job, moving := s.underWay(group.ID); moving && !b.Force && s.Format < 5 {
+	// Before format 5, a migration needed every replica to be in sync.
+	if job, moving := s.activeJob(group.ID); moving && !b.Force && s.Format < 5 {
 		return refuse(CodeBusy, "job %d is migrating slots of group %d", job, group.ID).
 			hint("wait for the job to finish, or run CODIS.JOB %d CANCEL; if the server is permanently lost, run CODIS.GROUP DETACH %d %s FORCE", job, group.ID, b.Addr)
 	}
 	group.Servers = slices.Delete(slices.Clone(group.Servers), at, at+1)
-	// Nobody looks at a detached server any more, so what it lost can't be measured.
+	// A detached server is no longer probed, so its lost writes cannot be measured.
 	if group.Forks = slices.DeleteFunc(slices.Clone(group.Forks), func(f Fork) bool { return f.Addr == b.Addr }); len(group.Forks) == 0 {
 		group.Forks = nil
 	}
@@ -202,14 +199,13 @@ func (b ServerDetach) apply(s *State, c Command, index uint64) *Error {
 	return nil
 }
 
-// ServerUpdate records what was seen of a server: its version, run ID, replication
-// ID and zone.
+// ServerUpdate records a server's observed version, run ID, replication ID and zone.
 type ServerUpdate struct {
 	Group  int    `json:"group"`
 	Server Server `json:"server"`
 }
 
-func (b ServerUpdate) word() string { return "server-update" }
+func (b ServerUpdate) typeName() string { return "server-update" }
 
 func (b ServerUpdate) since() Format { return b.Server.since() }
 
@@ -230,7 +226,7 @@ func (b ServerUpdate) apply(s *State, c Command, index uint64) *Error {
 		return err
 	}
 	if b.Server.Addr == group.Master && b.Server.ReplID != group.Servers[at].ReplID {
-		group.Origin = nil // it belongs to the history that was recorded before
+		group.Origin = nil // it describes the previous replication ID
 	}
 	group.Servers = slices.Clone(group.Servers)
 	group.Servers[at] = b.Server
@@ -239,7 +235,7 @@ func (b ServerUpdate) apply(s *State, c Command, index uint64) *Error {
 	return nil
 }
 
-// FindServer returns the group that a server is in.
+// FindServer returns the server at addr and the ID of its group.
 func (s *State) FindServer(addr string) (group int, server Server, ok bool) {
 	for id, g := range s.Groups {
 		for _, candidate := range g.Servers {
@@ -251,8 +247,7 @@ func (s *State) FindServer(addr string) (group int, server Server, ok bool) {
 	return 0, Server{}, false
 }
 
-// group returns the group that a command names. It refuses if the group has changed
-// since the command was made.
+// group returns the group with the given ID. It fails if the group's epoch does not match c.ExpectGroupEpoch.
 func (s *State) group(id int, c Command) (Group, *Error) {
 	group, ok := s.Groups[id]
 	if !ok {
@@ -295,7 +290,7 @@ func (v Server) check() *Error {
 	if err := CheckAddr(v.Addr); err != nil {
 		return asRefusal(err)
 	}
-	return checkWords(word{"zone", v.Zone}, word{"version", v.Version}, word{"run ID", v.RunID}, word{"replication ID", v.ReplID})
+	return checkFields(field{"zone", v.Zone}, field{"version", v.Version}, field{"run ID", v.RunID}, field{"replication ID", v.ReplID})
 }
 
 func checkCredentials(auth *Credentials) *Error {
@@ -307,17 +302,16 @@ func checkCredentials(auth *Credentials) *Error {
 	case len(auth.Password) > maxSecretLength:
 		return refuse(CodeBadArg, "the password has more than %d bytes", maxSecretLength)
 	}
-	return checkWords(word{"user", auth.User})
+	return checkFields(field{"user", auth.User})
 }
 
-// GroupNote adds a line about a group to the history: something that the leader has
-// found or done, but that does not change the state.
+// GroupNote adds an entry about a group to the history without otherwise changing the state.
 type GroupNote struct {
 	Group int    `json:"group"`
 	Text  string `json:"text"`
 }
 
-func (b GroupNote) word() string { return "group-note" }
+func (b GroupNote) typeName() string { return "group-note" }
 
 func (b GroupNote) describe(*State) string { return fmt.Sprintf("group %d: %s", b.Group, b.Text) }
 

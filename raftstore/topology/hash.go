@@ -6,11 +6,9 @@ import (
 	"hash/crc32"
 )
 
-// SlotOf returns the slot of a key: CRC-32 (IEEE) of its hash tag, or of the whole
-// key when it has none, modulo SlotCount. The tag is the text between the first '{'
-// and the next '}'. An empty tag hashes the empty string, which is slot 0. Redis
-// Cluster would hash the whole key in that case. Codis does not, and the data of
-// existing Codis clusters must stay where it is.
+// SlotOf returns the slot of a key: the CRC-32 (IEEE) of its hash tag, or of the whole key if it has none, modulo SlotCount. The
+// tag is the text between the first '{' and the next '}'. Unlike in Redis Cluster, an empty tag hashes to slot 0, for compatibility
+// with existing Codis data.
 //
 // SlotOf ignores co-location rules; Placement.Slot applies them.
 func SlotOf(key []byte) int { return hashSlot(HashTag(key)) }
@@ -32,9 +30,8 @@ func hashSlot(key []byte) int {
 	return int(shortCRC(key) % SlotCount)
 }
 
-// vectorLength is the length from which hash/crc32 uses vector instructions. Up to
-// 15 bytes it goes byte by byte, and most keys are that short. So shorter keys are
-// hashed here, eight and four bytes at a time.
+// vectorLength is the input length at which hash/crc32 starts to use vector instructions. It processes typical short keys one byte
+// at a time, so shortCRC handles those eight or four bytes at a time.
 const vectorLength = 64
 
 func shortCRC(key []byte) uint32 {

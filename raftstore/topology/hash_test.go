@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// TestSlotOfGolden compares with the answers of Codis's own server.
+// TestSlotOfGolden compares SlotOf with slots computed by the original codis-server.
 func TestSlotOfGolden(t *testing.T) {
 	data, err := os.ReadFile("testdata/codis-slots.tsv")
 	if err != nil {
@@ -56,7 +56,7 @@ func TestSlotOfTags(t *testing.T) {
 	}
 }
 
-func TestSlotOfAllocates(t *testing.T) {
+func TestSlotOfDoesNotAllocate(t *testing.T) {
 	key := []byte("user:{1000}:profile")
 	if n := testing.AllocsPerRun(100, func() { SlotOf(key) }); n != 0 {
 		t.Errorf("%v allocations, want 0", n)
@@ -75,8 +75,7 @@ func BenchmarkSlotOf(b *testing.B) {
 	}
 }
 
-// TestShortCRC compares with hash/crc32 at every length on both sides of the
-// border between the two ways.
+// TestShortCRC compares SlotOf with hash/crc32 for key lengths below and above vectorLength.
 func TestShortCRC(t *testing.T) {
 	key := make([]byte, 2*vectorLength)
 	for i := range key {

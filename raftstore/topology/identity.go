@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// IdentityFormat is the format from which the data of every group carries a label.
+// IdentityFormat is the first format in which each group's data carries a label.
 const IdentityFormat Format = 7
 
 // Label returns the name that is stored with a group's data. It survives a quorum recovery, and differs for a later group
@@ -23,7 +23,7 @@ func (s *State) Label(group int) string {
 func SplitLabel(label string) (cluster string, group int) {
 	cluster, rest, _ := strings.Cut(NormalizeLabel(label), "/")
 	rest, _, _ = strings.Cut(rest, "@")
-	group, _ = strconv.Atoi(rest) // 0 is no group
+	group, _ = strconv.Atoi(rest) // 0 if malformed
 	return cluster, group
 }
 
@@ -34,7 +34,7 @@ func (s *State) OwnsLabel(label string) bool {
 	return cluster == own
 }
 
-// identityEpoch returns 0 while some node would not store the epoch.
+// identityEpoch returns epoch, or 0 before IdentityFormat, when older nodes would not store it.
 func (s *State) identityEpoch(epoch uint64) uint64 {
 	if s.Format < IdentityFormat {
 		return 0
@@ -76,7 +76,7 @@ type GroupIdentity struct {
 	Identity Identity `json:"identity"`
 }
 
-func (GroupIdentity) word() string           { return "group-identity" }
+func (GroupIdentity) typeName() string       { return "group-identity" }
 func (GroupIdentity) since() Format          { return IdentityFormat }
 func (GroupIdentity) describe(*State) string { return "" }
 

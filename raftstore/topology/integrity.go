@@ -14,7 +14,7 @@ type ReplicaDiverged struct {
 	Repaired bool   `json:"repaired,omitempty"`
 }
 
-func (b ReplicaDiverged) word() string { return "replica-diverged" }
+func (b ReplicaDiverged) typeName() string { return "replica-diverged" }
 
 func (b ReplicaDiverged) since() Format { return 6 }
 
@@ -76,7 +76,7 @@ type GroupRollback struct {
 	Evidence string `json:"evidence,omitempty"`
 }
 
-func (b GroupRollback) word() string { return "group-rollback" }
+func (b GroupRollback) typeName() string { return "group-rollback" }
 
 func (b GroupRollback) since() Format { return 6 }
 

@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// CheckInvariants returns everything that is wrong with a state. Apply keeps all
-// invariants. Tests check them after each step, and a node checks what it restores.
+// CheckInvariants returns all invariant violations in s. Apply preserves the invariants; tests check them after each command, and
+// nodes when decoding a state.
 func (s *State) CheckInvariants() error {
 	var errs []error
 	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
@@ -36,12 +36,11 @@ func (s *State) CheckInvariants() error {
 	if err := s.Settings.checkTogether(); err != nil {
 		bad("settings: %w", err)
 	}
-	s.checkMemory(bad)
+	s.checkHistory(bad)
 	return errors.Join(errs...)
 }
 
-// checkSlots: a slot has an owner exactly when it is not unassigned, the groups
-// that it names exist, and a slot that moves is in a batch at the same step.
+// checkSlots verifies that every assigned slot has an existing owner, and that every paused or migrating slot is in a batch.
 func (s *State) checkSlots(bad func(string, ...any)) {
 	for i, slot := range s.Slots {
 		if slot.Phase == PhaseUnassigned {
@@ -71,7 +70,7 @@ func (s *State) checkSlots(bad func(string, ...any)) {
 	}
 }
 
-// checkGroups: a server is in one group once, and the master is one of its servers.
+// checkGroups verifies that each server is in exactly one group, and that each group contains its master.
 func (s *State) checkGroups(bad func(string, ...any)) {
 	owner := map[string]int{}
 	for id, group := range s.Groups {
@@ -102,7 +101,7 @@ func (s *State) checkGroups(bad func(string, ...any)) {
 	}
 }
 
-// checkNodes: a cluster has between 1 and MaxVoters voters.
+// checkNodes verifies that the nodes are valid and that 1 to MaxVoters of them vote.
 func (s *State) checkNodes(bad func(string, ...any)) {
 	for id, node := range s.Nodes {
 		if id != node.ID {
@@ -117,9 +116,8 @@ func (s *State) checkNodes(bad func(string, ...any)) {
 	}
 }
 
-// checkMemory: history and outcomes are bounded and in order, and each request has
-// only one outcome.
-func (s *State) checkMemory(bad func(string, ...any)) {
+// checkHistory verifies that History is bounded and ordered, and that Requests is bounded and has no duplicates.
+func (s *State) checkHistory(bad func(string, ...any)) {
 	if len(s.History) > MaxHistory || len(s.Requests) > MaxRequests {
 		bad("%d changes and %d outcomes are kept", len(s.History), len(s.Requests))
 	}
@@ -137,7 +135,7 @@ func (s *State) checkMemory(bad func(string, ...any)) {
 	}
 }
 
-// checkRanges: all moves of all jobs are ranges of slots between two groups.
+// checkRanges verifies the slot ranges of all jobs and batches.
 func (s *State) checkRanges(bad func(string, ...any)) {
 	for id, j := range s.Jobs {
 		if err := checkMoves(j.Moves); err != nil && (j.Rule == "" || len(j.Moves) > 0) {
@@ -156,8 +154,8 @@ func (s *State) checkRanges(bad func(string, ...any)) {
 	}
 }
 
-// checkJobs: an unfinished job shares its slots with no other job, and has something
-// left to do. Each of its slots is where its batches say. Finished jobs are bounded.
+// checkJobs verifies that unfinished jobs have work left and disjoint slots that agree with their batches, and that the number of
+// finished jobs is bounded.
 func (s *State) checkJobs(bad func(string, ...any)) {
 	var owner [SlotCount]uint64
 	finished := 0
@@ -187,7 +185,7 @@ func (s *State) checkJobs(bad func(string, ...any)) {
 	}
 }
 
-// checkSelf: what must be true of a job whatever the slots are.
+// checkSelf verifies the job invariants that do not depend on the slots.
 func (j Job) checkSelf(bad func(string, ...any)) {
 	kinds := []JobKind{JobMigrate, JobRebalance, JobReverse}
 	if j.Rule != "" {
@@ -219,7 +217,7 @@ func (j Job) checkSelf(bad func(string, ...any)) {
 	}
 }
 
-// checkMovesOf: what must be true of an unfinished job and the slots.
+// checkMovesOf verifies that an unfinished job agrees with the slot table.
 func (s *State) checkMovesOf(j Job, bad func(string, ...any)) {
 	var plan [SlotCount]SlotMove
 	done := 0
@@ -252,8 +250,7 @@ func (s *State) checkMovesOf(j Job, bad func(string, ...any)) {
 	s.checkBatches(j, plan, bad)
 }
 
-// checkBatches: batches are in order. A slot is in at most one of them, goes where
-// the job's moves say, and is at the batch's step.
+// checkBatches verifies that a job's batches are ordered and disjoint, follow its plan, and agree with the phases of their slots.
 func (s *State) checkBatches(j Job, plan [SlotCount]SlotMove, bad func(string, ...any)) {
 	var batchOf [SlotCount]uint64
 	last := j.ID
@@ -268,10 +265,10 @@ func (s *State) checkBatches(j Job, plan [SlotCount]SlotMove, bad func(string, .
 				bad("slot %d is in batch %d and in batch %d", i, batchOf[i], b.Epoch)
 			}
 			batchOf[i] = b.Epoch
-			if !b.goesTo(plan[i]) {
+			if !b.matchesPlan(plan[i]) {
 				bad("job %d, batch %d: slot %d does not go from group %d to group %d", j.ID, b.Epoch, i, from, to)
 			}
-			if !b.fits(s.Slots[i], j.ID) {
+			if !b.agreesWith(s.Slots[i], j.ID) {
 				bad("job %d, batch %d is %s, but slot %d is %+v", j.ID, b.Epoch, b.Phase, i, s.Slots[i])
 			}
 		}
@@ -288,8 +285,8 @@ func (s *State) checkBatches(j Job, plan [SlotCount]SlotMove, bad func(string, .
 	}
 }
 
-// fits says whether a slot of a batch is at the batch's step.
-func (b Batch) fits(slot Slot, job uint64) bool {
+// agreesWith reports whether the state of a slot in the batch is consistent with the batch's phase.
+func (b Batch) agreesWith(slot Slot, job uint64) bool {
 	from, to := b.Pair()
 	moving := Slot{Group: from, Target: to, Epoch: b.Epoch, Job: job, Reverse: b.Was != 0}
 	switch b.Phase {

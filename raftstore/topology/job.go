@@ -5,11 +5,10 @@ import (
 	"slices"
 )
 
-// MaxFinishedJobs is how many finished jobs are remembered.
+// MaxFinishedJobs is the number of finished jobs that the state retains.
 const MaxFinishedJobs = 32
 
-// SlotMove is a range of slots, both ends included, that goes from one group to
-// another.
+// SlotMove is an inclusive range of slots to migrate from one group to another.
 type SlotMove struct {
 	Start int `json:"start"`
 	End   int `json:"end"`
@@ -17,10 +16,10 @@ type SlotMove struct {
 	To    int `json:"to"`
 }
 
-// Len returns how many slots the move has.
+// Len returns the number of slots in the range.
 func (m SlotMove) Len() int { return m.End - m.Start + 1 }
 
-// String is how the history and refusals write a move.
+// String formats m for the history and for error messages.
 func (m SlotMove) String() string {
 	if m.Start == m.End {
 		return fmt.Sprintf("slot %d from group %d to group %d", m.Start, m.From, m.To)
@@ -28,53 +27,47 @@ func (m SlotMove) String() string {
 	return fmt.Sprintf("slots %d-%d from group %d to group %d", m.Start, m.End, m.From, m.To)
 }
 
-// Job is a plan of moves and how far it got. Its slots are reserved: no other
-// unfinished job may have any of them. What is left to do is not stored, but follows
-// from the slots. A slot of Moves still has to be moved while From serves it and no
-// batch has it. It has been moved when To serves it.
+// Job is a migration plan and its progress. No slot is in two unfinished jobs. The remaining work is derived from the slot table: a
+// slot in Moves is pending while From serves it and it is in no batch, and done once To serves it.
 type Job struct {
-	// ID is the Raft index of the entry that made the job.
+	// ID is the Raft index of the entry that created the job.
 	ID    uint64     `json:"id"`
 	Kind  JobKind    `json:"kind"`
 	State JobState   `json:"state"`
 	Moves []SlotMove `json:"moves"`
 	// Rule names the co-location rule that the job adds or deletes. No slot changes its owner then; see rule_jobs.go.
 	Rule string `json:"rule,omitempty"`
-	// Back has the moves that a new job will undo when this cancelled job ends; see
-	// JobSetState.
+	// Back lists the slots that a new job will migrate back once this cancelled job finishes; see JobSetState.
 	Back    []SlotMove `json:"back,omitempty"`
 	Options JobOptions `json:"options"`
-	// Batches are the batches under way, in the order of their epochs.
+	// Batches are the batches in progress, ordered by epoch.
 	Batches  []Batch     `json:"batches,omitempty"`
 	Progress JobProgress `json:"progress"`
-	// Reason says why the job makes no progress, or why it is in its state. It may be
-	// empty.
+	// Reason optionally explains the job's state or lack of progress.
 	Reason string `json:"reason,omitempty"`
-	// Who asked for the job.
+	// Who identifies the requester.
 	Who string `json:"who,omitempty"`
-	// CreatedAt and EndedAt are in Unix milliseconds, by the clocks of proposers;
-	// EndedAt is 0 while the job is unfinished.
+	// CreatedAt and EndedAt are the proposers' times in Unix milliseconds. EndedAt is 0 until the job finishes.
 	CreatedAt int64 `json:"created_at"`
 	EndedAt   int64 `json:"ended_at,omitempty"`
-	// EndEpoch is the Raft index of the entry that finished the job, 0 before.
+	// EndEpoch is the Raft index of the entry that finished the job, or 0.
 	EndEpoch uint64 `json:"end_epoch,omitempty"`
 }
 
-// JobOptions are a job's own limits.
+// JobOptions holds a job's rate limits and permissions.
 type JobOptions struct {
-	// KeysPerSecond and BytesPerSecond limit the mover. 0 means that the settings
-	// migrate-keys-per-second and migrate-bytes-per-second apply.
+	// KeysPerSecond and BytesPerSecond limit the migration rate. If 0, the settings migrate-keys-per-second and
+	// migrate-bytes-per-second apply.
 	KeysPerSecond  int64 `json:"keys_per_second,omitempty"`
 	BytesPerSecond int64 `json:"bytes_per_second,omitempty"`
-	// Consent allows the mover to delete keys of the slots that were at the target
-	// before the move, where no client can reach them.
+	// Consent allows the job to delete keys of its slots that already exist on the target, where clients cannot reach them.
 	Consent bool `json:"consent,omitempty"`
 	// Separate allows the job to separate keys that are used together.
 	Separate bool `json:"separate,omitempty"`
 }
 
-// JobProgress is how far a job got. Apply maintains SlotsTotal and SlotsDone. The
-// rest is what the leader reported last.
+// JobProgress describes a job's progress. Apply maintains SlotsTotal and SlotsDone; the other fields come from the leader's last
+// JobReport.
 type JobProgress struct {
 	SlotsTotal int   `json:"slots_total"`
 	SlotsDone  int   `json:"slots_done"`
@@ -82,35 +75,33 @@ type JobProgress struct {
 	Bytes      int64 `json:"bytes"`
 	// KeysPerSecond is the recent rate.
 	KeysPerSecond float64 `json:"keys_per_second"`
-	// ETA is the expected time to the end, in seconds; -1: not known.
+	// ETA is the estimated remaining time in seconds, or -1 if unknown.
 	ETA int64 `json:"eta"`
-	// At is when this was reported, in Unix milliseconds.
+	// At is the time of the report in Unix milliseconds.
 	At int64 `json:"at"`
 }
 
-// Batch is a set of slots of a job that go through the steps of a move together.
+// Batch is a subset of a job's slots that migrate together.
 type Batch struct {
 	// Epoch is the Raft index of the entry that started the batch. It names the reserved keys and fences all later steps.
 	Epoch uint64     `json:"epoch"`
 	Phase BatchPhase `json:"phase"`
 	// Ranges all have the same From and the same To.
 	Ranges []SlotMove `json:"ranges"`
-	// Was is the epoch that the batch had before it was reversed; 0 if it was not. The
-	// ranges of a reversed batch go from the target of the job's moves back to their
-	// source.
+	// Was is the batch's epoch before it was reversed, or 0 if it was not. A reversed batch has From and To swapped relative to the
+	// job.
 	Was uint64 `json:"was,omitempty"`
-	// Forced is the epoch of the JobForce entry that still has to be carried out; 0 if
-	// there is none.
+	// Forced is the epoch of a JobForce that has not been handled yet, or 0.
 	Forced uint64 `json:"forced,omitempty"`
 }
 
-// Pair returns the groups of the batch.
+// Pair returns the batch's source and target groups.
 func (b Batch) Pair() (from, to int) { return b.Ranges[0].From, b.Ranges[0].To }
 
 // Slots returns the numbers of the batch's slots.
 func (b Batch) Slots() []int { return slotsIn(b.Ranges) }
 
-// Batch returns the batch of an epoch.
+// Batch returns the job's batch with the given epoch.
 func (j Job) Batch(epoch uint64) (Batch, bool) {
 	at := j.batchAt(epoch)
 	if at < 0 {
@@ -123,13 +114,12 @@ func (j Job) batchAt(epoch uint64) int {
 	return slices.IndexFunc(j.Batches, func(b Batch) bool { return b.Epoch == epoch })
 }
 
-// names says whether a group takes part in the job.
-func (j Job) names(group int) bool {
+// involves reports whether group is a source or target of the job.
+func (j Job) involves(group int) bool {
 	return slices.ContainsFunc(j.Moves, func(m SlotMove) bool { return m.From == group || m.To == group })
 }
 
-// Pending returns the moves of a job that have not begun, in the job's order. It is
-// empty for a finished job.
+// Pending returns the slot ranges that j has not started to migrate, in plan order. It returns nil for a finished job.
 func (s *State) Pending(j Job) []SlotMove {
 	if j.State.Finished() {
 		return nil
@@ -149,7 +139,8 @@ func (s *State) Pending(j Job) []SlotMove {
 	return pending
 }
 
-// MovesAt says whether a batch under way takes a slot from or to a group, which may have keys of it that it does not serve.
+// MovesAt reports whether a batch in progress migrates slot from or to group. If so, the group may store keys of the slot without
+// serving them.
 func (s *State) MovesAt(slot, group int) bool {
 	for _, j := range s.Jobs {
 		for _, b := range j.Batches {
@@ -163,7 +154,7 @@ func (s *State) MovesAt(slot, group int) bool {
 	return false
 }
 
-// inBatches says for each slot whether it is in a batch.
+// inBatches reports, for each slot, whether it is in one of the job's batches.
 func (j Job) inBatches() (busy [SlotCount]bool) {
 	for _, b := range j.Batches {
 		for _, i := range b.Slots() {
@@ -173,7 +164,7 @@ func (j Job) inBatches() (busy [SlotCount]bool) {
 	return busy
 }
 
-// reserved returns for each slot the unfinished job that has it, 0 for none.
+// reserved maps each slot to the ID of the unfinished job that includes it, or to 0.
 func (s *State) reserved() (jobs [SlotCount]uint64) {
 	for id, j := range s.Jobs {
 		if j.State.Finished() || j.Rule != "" {
@@ -186,8 +177,8 @@ func (s *State) reserved() (jobs [SlotCount]uint64) {
 	return jobs
 }
 
-// Bringing returns how many slots unfinished jobs leave at a group or bring there, and the first of these jobs. No plan
-// can take these slots away.
+// Bringing returns the number of slots in unfinished jobs that will end up in group, and the oldest such job. A new plan cannot
+// migrate these slots.
 func (s *State) Bringing(group int) (slots int, job uint64) {
 	jobs, owners := s.reserved(), s.destinations()
 	for i, id := range jobs {
@@ -201,8 +192,7 @@ func (s *State) Bringing(group int) (slots int, job uint64) {
 	return slots, job
 }
 
-// destinations returns for each slot the group that will own it when all jobs have
-// finished; 0 for none.
+// destinations maps each slot to its owner after all jobs have finished, or to 0 if it is unassigned.
 func (s *State) destinations() (groups [SlotCount]int) {
 	for i, slot := range s.Slots {
 		groups[i] = slot.Group
@@ -236,8 +226,7 @@ func (s *State) destinations() (groups [SlotCount]int) {
 	return groups
 }
 
-// appendMove adds a slot to moves. If the last move ends just before the slot and
-// has the same groups, it is extended.
+// appendMove adds a slot to moves, extending the last range if it is adjacent and has the same source and target.
 func appendMove(moves []SlotMove, slot, from, to int) []SlotMove {
 	if last := len(moves) - 1; last >= 0 && moves[last].End == slot-1 && moves[last].From == from && moves[last].To == to {
 		moves[last].End = slot
@@ -256,7 +245,6 @@ func slotsIn(moves []SlotMove) []int {
 	return slots
 }
 
-// countSlots returns how many slots moves have.
 func countSlots(moves []SlotMove) int {
 	count := 0
 	for _, m := range moves {
@@ -265,15 +253,15 @@ func countSlots(moves []SlotMove) int {
 	return count
 }
 
-// JobKind says what a job was made for.
+// JobKind identifies the purpose of a job.
 type JobKind string
 
 const (
-	// JobMigrate moves the slots that a person has named.
+	// JobMigrate migrates the slots that an operator has specified.
 	JobMigrate JobKind = "migrate"
-	// JobRebalance carries out a plan of PlanRebalance.
+	// JobRebalance executes a plan from PlanRebalance.
 	JobRebalance JobKind = "rebalance"
-	// JobReverse moves back what a cancelled job had begun to move.
+	// JobReverse migrates back the slots that were in flight when a job was cancelled.
 	JobReverse JobKind = "reverse"
 	// JobColocate gathers the keys of a new co-location rule.
 	JobColocate JobKind = "colocate"
@@ -281,31 +269,30 @@ const (
 	JobDistribute JobKind = "distribute"
 )
 
-// JobState says what is happening to a job.
+// JobState is the lifecycle state of a job.
 //
 //	running <--JobSetState--> paused
-//	running, paused --the last batch is cleaned, no move is left--> done
-//	running, paused --JobSetState--> cancelling --the last batch is cleaned--> cancelled
+//	running, paused --last batch cleaned, nothing pending--> done
+//	running, paused --JobSetState--> cancelling --last batch cleaned--> cancelled
 //	running, paused --JobSetState, no batch in progress--> failed
 type JobState string
 
 const (
-	// JobRunning: the leader moves slots.
+	// JobRunning means that the leader is migrating slots.
 	JobRunning JobState = "running"
-	// JobPaused: no further batch begins. Those under way stay as they are, and
-	// requests for their keys are still served.
+	// JobPaused means that batches neither start nor advance. Requests are still served.
 	JobPaused JobState = "paused"
-	// JobCancelling: no more batches start, and those that are not switched yet are released.
+	// JobCancelling means that no more batches start, and that batches before their cutover are released.
 	JobCancelling JobState = "cancelling"
-	// JobDone: all slots are at their targets.
+	// JobDone means that all slots have migrated.
 	JobDone JobState = "done"
-	// JobCancelled: slots whose move had not begun stay where they were.
+	// JobCancelled means that the job was stopped and its pending slots stayed with their source.
 	JobCancelled JobState = "cancelled"
-	// JobFailed: the leader gave up; Reason says why.
+	// JobFailed means that the leader aborted the job; see Job.Reason.
 	JobFailed JobState = "failed"
 )
 
-// Finished says whether a job has ended. Nothing changes it after that.
+// Finished reports whether s is a terminal state.
 func (s JobState) Finished() bool { return s == JobDone || s == JobCancelled || s == JobFailed }
 
 // BatchPhase is the migration step that a batch has reached.
@@ -317,33 +304,32 @@ func (s JobState) Finished() bool { return s == JobDone || s == JobCancelled || 
 type BatchPhase string
 
 const (
-	// BatchHolding: the slots are PhaseHolding, nodes let requests wait.
+	// BatchHolding means that requests for the slots are paused (PhaseHolding).
 	BatchHolding BatchPhase = "holding"
-	// BatchCopying: To gets copies of the slots' keys, and From serves the slots. See SlotsCopy.
+	// BatchCopying means that keys are being copied to the target while the source serves the slots.
 	BatchCopying BatchPhase = "copying"
-	// BatchMigrating: the slots are PhaseMigrating. See format4.go.
+	// BatchMigrating means that the slots are in PhaseMigrating; see format4.go.
 	BatchMigrating BatchPhase = "migrating"
-	// BatchCleaning: one group serves the slots. Their keys in the other group, and the batch's reserved keys, are being deleted.
+	// BatchCleaning means that leftover keys on the non-owning group, and the batch's reserved keys, are being deleted.
 	BatchCleaning BatchPhase = "cleaning"
 )
 
-// UnmarshalText implements encoding.TextUnmarshaler. A word of a newer version is
-// an error, as it is for a Phase.
+// UnmarshalText implements encoding.TextUnmarshaler. It rejects unknown values.
 func (k *JobKind) UnmarshalText(text []byte) error {
-	return decodeWord(k, text, JobMigrate, JobRebalance, JobReverse, JobColocate, JobDistribute)
+	return decodeEnum(k, text, JobMigrate, JobRebalance, JobReverse, JobColocate, JobDistribute)
 }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (s *JobState) UnmarshalText(text []byte) error {
-	return decodeWord(s, text, JobRunning, JobPaused, JobCancelling, JobDone, JobCancelled, JobFailed)
+	return decodeEnum(s, text, JobRunning, JobPaused, JobCancelling, JobDone, JobCancelled, JobFailed)
 }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (p *BatchPhase) UnmarshalText(text []byte) error {
-	return decodeWord(p, text, BatchCopying, BatchHolding, BatchMigrating, BatchCleaning)
+	return decodeEnum(p, text, BatchCopying, BatchHolding, BatchMigrating, BatchCleaning)
 }
 
-func decodeWord[T ~string](into *T, text []byte, known ...T) error {
+func decodeEnum[T ~string](into *T, text []byte, known ...T) error {
 	if !slices.Contains(known, T(text)) {
 		return fmt.Errorf("unknown value %q", clip(string(text)))
 	}

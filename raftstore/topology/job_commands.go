@@ -9,8 +9,7 @@ import (
 	"unicode"
 )
 
-// JobCreate makes a job that is running at once. The job's ID is the epoch of the
-// outcome.
+// JobCreate creates and starts a job. The job's ID is the epoch of the outcome.
 type JobCreate struct {
 	Kind    JobKind    `json:"kind"`
 	Moves   []SlotMove `json:"moves"`
@@ -24,7 +23,7 @@ func (b JobCreate) since() Format {
 	return oldestFormat
 }
 
-func (b JobCreate) word() string { return "job-create" }
+func (b JobCreate) typeName() string { return "job-create" }
 
 func (b JobCreate) describe(*State) string {
 	return fmt.Sprintf("job to %s %d slots: %s", b.Kind, countSlots(b.Moves), describeMoves(b.Moves))
@@ -47,15 +46,14 @@ func (b JobCreate) apply(s *State, c Command, index uint64) *Error {
 	return nil
 }
 
-// addJob stores a job as running, with nothing done yet.
+// addJob stores j as a running job with no progress.
 func (s *State) addJob(j Job) {
 	j.State = JobRunning
 	j.Progress = JobProgress{SlotsTotal: countSlots(j.Moves), ETA: -1, At: j.CreatedAt}
 	s.Jobs[j.ID] = j
 }
 
-// checkMovable says why moves can't be a job: From must serve every slot, To must
-// exist, and no other job may have the slot.
+// checkMovable verifies that From serves every slot, that To exists, and that no other job includes the slots.
 func (s *State) checkMovable(moves []SlotMove) *Error {
 	if err := cmp.Or(checkMoves(moves), s.noRuleJob()); err != nil {
 		return err
@@ -88,8 +86,8 @@ func (e *Error) awaitJob(job uint64) *Error {
 	return e.hint("wait for the job to finish (see CODIS.JOB %d), or run CODIS.JOB %d CANCEL", job, job)
 }
 
-// checkMoves refuses moves that are wrong in every state: no ranges, equal groups,
-// or a slot that is there twice.
+// checkMoves performs the checks that need no state: there is at least one range, source and target differ, and no slot is listed
+// twice.
 func checkMoves(moves []SlotMove) *Error {
 	if len(moves) == 0 || len(moves) > SlotCount {
 		return refuse(CodeBadArg, "expected 1 to %d slot ranges, got %d", SlotCount, len(moves))
@@ -119,7 +117,7 @@ func checkSlotRange(start, end int) *Error {
 	return nil
 }
 
-// describeMoves is the text of moves for the history.
+// describeMoves formats moves for the history.
 func describeMoves(moves []SlotMove) string {
 	text := ""
 	for i, m := range moves {
@@ -134,21 +132,18 @@ func describeMoves(moves []SlotMove) string {
 	return text
 }
 
-// JobSetState pauses, resumes, cancels or gives up a job: State is running, paused,
-// cancelling or failed. A job gets the other states by itself, when its last batch
-// is cleaned.
+// JobSetState pauses, resumes, cancels or fails a job. A job becomes done or cancelled automatically when its last batch is
+// cleaned.
 //
-// If a job is cancelled while a batch migrates, the slots of the batch move back:
-// the leader reverses the batch, see SlotsReverse. If the batch has finished before
-// that, the entry that finishes the job makes another job for these slots, of kind
-// reverse. Slots that were moved earlier stay where they are.
+// Cancelling a job reverses its batches in BatchMigrating; see SlotsReverse. If such a batch completes first, a new JobReverse job
+// migrates its slots back. Slots that migrated earlier stay on the target.
 type JobSetState struct {
 	ID     uint64   `json:"id"`
 	State  JobState `json:"state"`
 	Reason string   `json:"reason,omitempty"`
 }
 
-func (b JobSetState) word() string { return "job-set-state" }
+func (b JobSetState) typeName() string { return "job-set-state" }
 
 func (b JobSetState) describe(s *State) string {
 	text := fmt.Sprintf("job %d is %s", b.ID, s.Jobs[b.ID].State)
@@ -183,16 +178,15 @@ func (b JobSetState) apply(s *State, c Command, index uint64) *Error {
 	return nil
 }
 
-// JobReport records what the leader reports about a job. Progress.SlotsTotal and
-// Progress.SlotsDone are ignored. If Progress.At is 0, the command's At is used. The
-// report leaves no line in the history.
+// JobReport records a job's progress without adding to the history. Progress.SlotsTotal and Progress.SlotsDone are ignored, and
+// Progress.At defaults to Command.At.
 type JobReport struct {
 	ID       uint64      `json:"id"`
 	Progress JobProgress `json:"progress"`
 	Reason   string      `json:"reason,omitempty"`
 }
 
-func (b JobReport) word() string { return "job-report" }
+func (b JobReport) typeName() string { return "job-report" }
 
 func (b JobReport) describe(*State) string { return "" }
 
@@ -218,7 +212,7 @@ func (p JobProgress) check() *Error {
 	return nil
 }
 
-// unfinished returns a job, unless it has finished.
+// unfinished returns the job with the given ID, or an error if it is missing or finished.
 func (s *State) unfinished(id uint64) (Job, *Error) {
 	j, ok := s.Jobs[id]
 	if !ok {
@@ -230,7 +224,7 @@ func (s *State) unfinished(id uint64) (Job, *Error) {
 	return j, nil
 }
 
-// settle stores a job, and finishes it when there is nothing left to do.
+// settle stores j, and finishes it if no work remains.
 func (s *State) settle(j Job, c Command, index uint64) {
 	s.Jobs[j.ID] = j
 	switch {
@@ -275,7 +269,7 @@ func noJob(id uint64) *Error {
 	return refuse(CodeNoJob, "there is no job %d", id).hint("see CODIS.JOBS")
 }
 
-// plainText makes text fit for one line of a table.
+// plainText replaces control characters with spaces and truncates text to fit a table cell.
 func plainText(text string) string {
 	return clip(strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) || unicode.IsSpace(r) {
@@ -285,15 +279,14 @@ func plainText(text string) string {
 	}, text))
 }
 
-// JobLimit sets how many keys and bytes per second an unfinished job may move. 0
-// means that the settings apply.
+// JobLimit sets the rate limits of an unfinished job. A zero limit reverts to the cluster setting.
 type JobLimit struct {
 	ID             uint64 `json:"id"`
 	KeysPerSecond  int64  `json:"keys_per_second"`
 	BytesPerSecond int64  `json:"bytes_per_second"`
 }
 
-func (b JobLimit) word() string { return "job-limit" }
+func (b JobLimit) typeName() string { return "job-limit" }
 
 func (b JobLimit) describe(*State) string {
 	limit := func(n int64, of string) string {

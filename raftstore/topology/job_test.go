@@ -10,10 +10,10 @@ import (
 	"testing"
 )
 
-// chooser makes the choices of a random walk: *rand.Rand, or the bytes of a fuzzer.
+// chooser is the source of randomness for a walk: a *rand.Rand or fuzzer input.
 type chooser interface{ IntN(n int) int }
 
-// fuzzBytes is a chooser; when the bytes are used up it answers 0.
+// fuzzBytes is a chooser that consumes fuzzer input, and returns 0 once it is exhausted.
 type fuzzBytes struct{ data []byte }
 
 func (f *fuzzBytes) IntN(n int) int {
@@ -25,13 +25,12 @@ func (f *fuzzBytes) IntN(n int) int {
 	return b % n
 }
 
-// walk applies random commands, most of which make sense, to a cluster of four
-// groups, and checks after each of them what must hold of any.
+// walk applies random, mostly valid commands to a cluster of four groups, and checks the invariants after each.
 type walk struct {
 	tb    testing.TB
 	pick  chooser
 	state *State
-	// past are commands of before, that come again.
+	// past holds earlier commands for replay.
 	past []Command
 	done int
 }
@@ -52,7 +51,7 @@ func (w *walk) step() {
 	w.done++
 	c := Command{RequestID: fmt.Sprintf("w%d", w.done), Who: "walk", At: int64(w.done), Body: w.body()}
 	if len(w.past) > 0 && w.pick.IntN(8) == 0 {
-		// A command of before, as it was or as a request of its own.
+		// Replay an earlier command, with its original request ID or a new one.
 		if late := w.past[w.pick.IntN(len(w.past))]; w.pick.IntN(2) == 0 {
 			c = late
 		} else {
@@ -80,16 +79,15 @@ func (w *walk) apply(c Command) Outcome {
 	return outcome
 }
 
-// sameTable compares all but the memory of requests.
+// sameTable reports whether two states are equal except for Requests.
 func sameTable(a, b *State) bool {
 	x, y := *a, *b
 	x.Requests, y.Requests = nil, nil
 	return reflect.DeepEqual(x, y)
 }
 
-// checkSafe: a slot changes its owner only by the end of a migration, from the
-// group that it was fenced at to the one that has the keys; it begins to migrate
-// only from a hold; and its epoch is its own.
+// checkSafe verifies that slots make only legal transitions: the owner changes only when a migration completes or is reversed,
+// migration starts only from PhaseHolding, and each pause has a new epoch.
 func (w *walk) checkSafe(before, after *State, body Body) {
 	for i := range before.Slots {
 		was, is := before.Slots[i], after.Slots[i]
@@ -116,12 +114,12 @@ func (w *walk) checkSafe(before, after *State, body Body) {
 
 func (w *walk) group() int { return 7 + w.pick.IntN(5) }
 
-// body makes up a change. Numbers are picked from what is there, mostly.
+// body returns a random command, usually about an existing job or group.
 func (w *walk) body() Body {
 	ids := slices.Sorted(maps.Keys(w.state.Jobs))
 	var job Job
 	if len(ids) > 0 {
-		// The newest are most often unfinished.
+		// Prefer recent jobs, which are more likely to be unfinished.
 		job = w.state.Jobs[ids[len(ids)-1-w.pick.IntN(min(4, len(ids)))]]
 	}
 	var epoch uint64
@@ -177,8 +175,7 @@ func (w *walk) create() Body {
 	return JobCreate{Kind: JobMigrate, Moves: []SlotMove{{Start: start, End: end, From: w.group(), To: w.group()}}}
 }
 
-// finish does what a leader does, by nothing but the state, until all jobs are at
-// their ends: no state needs a hand.
+// finish acts as the leader and drives all jobs to completion from the state alone. It fails if a job is stuck.
 func (w *walk) finish() {
 	for range 10 * SlotCount {
 		body := nextStep(w.state)
@@ -190,7 +187,7 @@ func (w *walk) finish() {
 			w.tb.Fatalf("%+v: %v", body, err)
 		}
 	}
-	w.tb.Fatal("jobs don't come to an end")
+	w.tb.Fatal("jobs do not finish")
 }
 
 func nextStep(s *State) Body {
@@ -263,9 +260,8 @@ func FuzzWalk(f *testing.F) {
 	})
 }
 
-// TestLateCommands: whatever point a move has reached, each step of before, sent
-// again by a leader that does not know better, is refused.
-func TestLateCommands(t *testing.T) {
+// TestLateCommandsAreRefused checks that repeating any earlier migration step, as a deposed leader might, is refused as STALE.
+func TestLateCommandsAreRefused(t *testing.T) {
 	s := mustApply(t, newWalk(t, rand.New(rand.NewPCG(1, 1))).state, JobCreate{Kind: JobMigrate, Moves: []SlotMove{{Start: 0, End: 3, From: 7, To: 8}}})
 	job := s.Epoch
 	hold := SlotsHold{Job: job, Moves: []SlotMove{{Start: 0, End: 1, From: 7, To: 8}}}
@@ -283,27 +279,27 @@ func TestLateCommands(t *testing.T) {
 	}
 }
 
-// TestM1_SourceServesUntilTheSwitch: while slots are copied and while they are on hold, their group is the source. They can't
-// be switched unless clients wait.
-func TestM1_SourceServesUntilTheSwitch(t *testing.T) {
+// TestSourceServesUntilCutover checks rule M1: the source owns the slots while they are copied and paused, and only paused slots
+// can be switched.
+func TestSourceServesUntilCutover(t *testing.T) {
 	s := mustApply(t, newWalk(t, rand.New(rand.NewPCG(1, 1))).state, JobCreate{Kind: JobMigrate, Moves: []SlotMove{{Start: 0, End: 3, From: 7, To: 8}}})
 	job := s.Epoch
 	s = mustApply(t, s, SlotsCopy{Job: job, Moves: []SlotMove{{Start: 0, End: 1, From: 7, To: 8}}})
 	epoch := s.Epoch
 	if _, outcome := Apply(s, s.Epoch+1, Command{Body: SlotsSwitch{Job: job, Epoch: epoch}}); outcome.Err() == nil || s.Slots[0].Group != 7 {
-		t.Errorf("slots that nobody holds are switched: %+v", s.Slots[0])
+		t.Errorf("unpaused slots were switched: %+v", s.Slots[0])
 	}
 	if s = mustApply(t, s, SlotsCut{Job: job, Epoch: epoch}); s.Slots[0].Group != 7 || s.HeldBy(0) == 0 {
-		t.Errorf("behind the cut: %+v", s.Slots[0])
+		t.Errorf("after the cut: %+v", s.Slots[0])
 	}
 	if s = mustApply(t, s, SlotsSwitch{Job: job, Epoch: epoch}); s.Slots[0].Group != 8 || s.HeldBy(0) != 0 {
-		t.Errorf("behind the switch: %+v", s.Slots[0])
+		t.Errorf("after the switch: %+v", s.Slots[0])
 	}
 }
 
-// TestM6_SlotsWaitForTheirKeys: whether a batch was switched or given up, its slots can't move again, in either direction,
-// before the keys at the other group are deleted.
-func TestM6_SlotsWaitForTheirKeys(t *testing.T) {
+// TestSlotsCannotMigrateBeforeCleanup checks rule M6: the slots of a switched or released batch cannot migrate again until its
+// leftover keys are deleted.
+func TestSlotsCannotMigrateBeforeCleanup(t *testing.T) {
 	there, back := SlotMove{Start: 0, End: 1, From: 7, To: 8}, SlotMove{Start: 0, End: 1, From: 8, To: 7}
 	for _, switched := range []bool{false, true} {
 		s := mustApply(t, newWalk(t, rand.New(rand.NewPCG(1, 1))).state, JobCreate{Kind: JobMigrate, Moves: []SlotMove{{Start: 0, End: 3, From: 7, To: 8}}})
@@ -327,8 +323,7 @@ func TestM6_SlotsWaitForTheirKeys(t *testing.T) {
 	}
 }
 
-// TestFinishedJobsAreBounded: the ones that ended first are forgotten, not the ones
-// that began first.
+// TestFinishedJobsAreBounded checks that jobs are dropped in order of completion, not creation.
 func TestFinishedJobsAreBounded(t *testing.T) {
 	s := newWalk(t, rand.New(rand.NewPCG(1, 1))).state
 	s = mustApply(t, s, JobCreate{Kind: JobMigrate, Moves: []SlotMove{{Start: 0, End: 0, From: 7, To: 8}}})
@@ -346,8 +341,8 @@ func TestFinishedJobsAreBounded(t *testing.T) {
 	}
 }
 
-// moving returns a state with a job, 11, that has a batch at each step: 12 is being
-// cleaned, 15 migrates, 17 is held; and with a job, 18, that is done.
+// moving returns a state in which job 11 has a batch in each phase (12 cleaning, 15 migrating, 17 holding), and job 18 has
+// finished.
 func moving(tb testing.TB) *State {
 	tb.Helper()
 	s := initialised(tb)
@@ -379,8 +374,7 @@ func moving(tb testing.TB) *State {
 	return s
 }
 
-// TestJobInvariantsFind: each of these states is wrong, and is found to be.
-func TestJobInvariantsFind(t *testing.T) {
+func TestCorruptJobsViolateInvariants(t *testing.T) {
 	job := func(s *State, change func(*Job)) {
 		j := s.Jobs[11]
 		j.Batches, j.Moves = slices.Clone(j.Batches), slices.Clone(j.Moves)
@@ -390,10 +384,10 @@ func TestJobInvariantsFind(t *testing.T) {
 		change(&j)
 		s.Jobs[11] = j
 	}
-	for name, spoil := range map[string]func(*State){
+	for name, corrupt := range map[string]func(*State){
 		"held slot of no batch":       func(s *State) { s.Slots[20] = s.Slots[8] },
 		"held slot goes nowhere":      func(s *State) { s.Slots[8].Target = 0 },
-		"held slot goes home":         func(s *State) { s.Slots[8].Target = 7 },
+		"held slot targets its owner": func(s *State) { s.Slots[8].Target = 7 },
 		"held slot of another epoch":  func(s *State) { s.Slots[8].Epoch = 15 },
 		"held slot of no job":         func(s *State) { s.Slots[8].Job = 0 },
 		"slot migrates too soon":      func(s *State) { s.Slots[8].Phase = PhaseMigrating },
@@ -405,24 +399,24 @@ func TestJobInvariantsFind(t *testing.T) {
 		"serving with a job":          func(s *State) { s.Slots[0].Job = 11 },
 		"moved behind the job's back": func(s *State) { s.Slots[15].Group = 8 },
 		"job under another ID":        func(s *State) { s.Jobs[10] = s.Jobs[11] },
-		"job of later":                func(s *State) { s.Epoch = 10 },
+		"job from a future epoch":     func(s *State) { s.Epoch = 10 },
 		"slot in two jobs": func(s *State) {
 			s.Jobs[13] = Job{ID: 13, Kind: JobMigrate, State: JobRunning, Moves: []SlotMove{{Start: 19, End: 19, From: 7, To: 9}}, Progress: JobProgress{SlotsTotal: 1}}
 		},
-		"no moves":             func(s *State) { job(s, func(j *Job) { j.Moves = nil }) },
-		"huge moves":           func(s *State) { job(s, func(j *Job) { j.Moves[0].End = 1 << 60 }) },
-		"huge batch":           func(s *State) { job(s, func(j *Job) { j.Batches[0].Ranges[0].End = 1 << 60 }) },
-		"huge way back":        func(s *State) { job(s, func(j *Job) { j.Back = []SlotMove{{Start: 0, End: 1 << 60}} }) },
-		"empty batch":          func(s *State) { job(s, func(j *Job) { j.Batches[0].Ranges = nil }) },
-		"unknown kind":         func(s *State) { job(s, func(j *Job) { j.Kind = "" }) },
-		"unknown state":        func(s *State) { job(s, func(j *Job) { j.State = "" }) },
-		"unknown batch phase":  func(s *State) { job(s, func(j *Job) { j.Batches[0].Phase = "" }) },
-		"batch at its end":     func(s *State) { job(s, func(j *Job) { j.Batches[1].Phase = BatchCleaning }) },
-		"batch lost":           func(s *State) { job(s, func(j *Job) { j.Batches = j.Batches[1:2] }) },
-		"batches out of order": func(s *State) { job(s, func(j *Job) { j.Batches[0].Epoch = 16 }) },
-		"batch of later":       func(s *State) { job(s, func(j *Job) { j.Batches[0].Epoch = 99 }) },
-		"batch twice":          func(s *State) { job(s, func(j *Job) { j.Batches[0].Ranges = j.Batches[1].Ranges }) },
-		"batch of other slots": func(s *State) { job(s, func(j *Job) { j.Batches[0].Ranges[0].End = 30 }) },
+		"no moves":                  func(s *State) { job(s, func(j *Job) { j.Moves = nil }) },
+		"huge moves":                func(s *State) { job(s, func(j *Job) { j.Moves[0].End = 1 << 60 }) },
+		"huge batch":                func(s *State) { job(s, func(j *Job) { j.Batches[0].Ranges[0].End = 1 << 60 }) },
+		"huge way back":             func(s *State) { job(s, func(j *Job) { j.Back = []SlotMove{{Start: 0, End: 1 << 60}} }) },
+		"empty batch":               func(s *State) { job(s, func(j *Job) { j.Batches[0].Ranges = nil }) },
+		"unknown kind":              func(s *State) { job(s, func(j *Job) { j.Kind = "" }) },
+		"unknown state":             func(s *State) { job(s, func(j *Job) { j.State = "" }) },
+		"unknown batch phase":       func(s *State) { job(s, func(j *Job) { j.Batches[0].Phase = "" }) },
+		"batch at its end":          func(s *State) { job(s, func(j *Job) { j.Batches[1].Phase = BatchCleaning }) },
+		"batch lost":                func(s *State) { job(s, func(j *Job) { j.Batches = j.Batches[1:2] }) },
+		"batches out of order":      func(s *State) { job(s, func(j *Job) { j.Batches[0].Epoch = 16 }) },
+		"batch from a future epoch": func(s *State) { job(s, func(j *Job) { j.Batches[0].Epoch = 99 }) },
+		"batch twice":               func(s *State) { job(s, func(j *Job) { j.Batches[0].Ranges = j.Batches[1].Ranges }) },
+		"batch of other slots":      func(s *State) { job(s, func(j *Job) { j.Batches[0].Ranges[0].End = 30 }) },
 		"batch of two pairs": func(s *State) {
 			job(s, func(j *Job) {
 				j.Batches[0].Ranges = append(j.Batches[0].Ranges, SlotMove{Start: 19, End: 19, From: 7, To: 9})
@@ -447,8 +441,8 @@ func TestJobInvariantsFind(t *testing.T) {
 		if err := s.CheckInvariants(); err != nil {
 			t.Fatal(err)
 		}
-		if spoil(s); s.CheckInvariants() == nil {
-			t.Errorf("%s: not found", name)
+		if corrupt(s); s.CheckInvariants() == nil {
+			t.Errorf("%s: not detected", name)
 		}
 	}
 }
@@ -471,7 +465,7 @@ func TestReservedSlots(t *testing.T) {
 	}
 }
 
-func TestSettingsTogether(t *testing.T) {
+func TestLeaseMustSpanTwoRenewals(t *testing.T) {
 	s := initialised(t)
 	if _, outcome := Apply(s, s.Epoch+1, Command{Body: SettingSet{Name: "lease", Value: "1500ms"}}); !errors.Is(outcome.Err(), &Error{Code: CodeBadArg}) {
 		t.Errorf("lease below two renewals: %v", outcome.Err())
@@ -487,8 +481,7 @@ func TestSettingsTogether(t *testing.T) {
 	}
 }
 
-// TestBringing: a group that is to be drained keeps what unfinished jobs bring there.
-func TestBringing(t *testing.T) {
+func TestBringingCountsIncomingSlots(t *testing.T) {
 	s := mustApply(t, initialised(t), GroupAdd{ID: 8, Servers: []Server{{Addr: "127.0.0.1:8888"}}})
 	s = mustApply(t, s, GroupAdd{ID: 9, Servers: []Server{{Addr: "127.0.0.1:9999"}}})
 	from := s.Slots[0].Group

@@ -8,50 +8,44 @@ import (
 )
 
 const (
-	// MaxLosses is how many losses a group remembers.
+	// MaxLosses is the maximum length of Group.Losses.
 	MaxLosses = 4
-	// MaxLostKeys is how many keys of a loss are named, and MaxLostKey how many bytes
-	// of each name.
+	// MaxLostKeys is the maximum number of keys recorded per loss, and MaxLostKey the maximum bytes per key.
 	MaxLostKeys = 10
 	MaxLostKey  = 64
 )
 
-// Loss is what a promotion lost, as far as that could be told when the old master was
-// back.
+// Loss describes the writes lost in a promotion, as measured when the old master returned.
 type Loss struct {
-	// Epoch is that of the promotion, From is its old master, and At is when the loss was
-	// measured, in Unix milliseconds.
+	// Epoch identifies the promotion, From is the old master, and At is the time of the measurement in Unix milliseconds.
 	Epoch uint64 `json:"epoch"`
 	From  string `json:"from"`
 	At    int64  `json:"at"`
-	// Bytes is how many bytes of the replication stream are lost; -1: not known.
+	// Bytes is the number of lost bytes of the replication stream, or -1 if unknown.
 	Bytes int64 `json:"bytes"`
-	// Writes are the commands in those bytes; nil when they could not be counted.
+	// Writes summarizes the lost commands. It is nil if they could not be counted.
 	Writes *LostWrites `json:"writes,omitempty"`
-	// AtMost bounds how many of them had been answered. It is nil if the loss was
-	// measured before the bound was known.
+	// AtMost is an upper bound on the acknowledged writes lost. It is nil if the loss was measured before the bound was known.
 	AtMost *Bound `json:"at_most,omitempty"`
 	Note   string `json:"note,omitempty"`
 }
 
-// LostWrites counts the commands in the part of a replication stream that no other
-// server has. The number of writes by clients is between Writes and Writes +
-// Deletions.
+// LostWrites counts the commands in the unreplicated tail of a replication stream. The number of client writes is between Writes
+// and Writes + Deletions.
 type LostWrites struct {
-	// Writes is how many commands change data of clients, as the server passed them on
-	// to its replicas: a script or a transaction counts as the commands in it.
+	// Writes is the number of replicated commands that modify client data. Each command of a script or transaction counts
+	// separately.
 	Writes int64 `json:"writes"`
-	// Deletions is how many commands delete keys. Clients may have sent them, but the
-	// server also writes them for keys that have expired, were evicted or had moved.
+	// Deletions is the number of delete commands. It includes those that the server generates for expired, evicted and migrated
+	// keys.
 	Deletions int64 `json:"deletions"`
-	// Keys are the first distinct keys, those of Writes before those of Deletions; at
-	// most MaxLostKeys.
+	// Keys holds up to MaxLostKeys distinct keys, written keys before deleted ones.
 	Keys []LostKey `json:"keys,omitempty"`
 }
 
-// LostKey is the name of a key, cut after MaxLostKey bytes.
+// LostKey is a key name, truncated to MaxLostKey bytes.
 type LostKey struct {
-	// DB is the database; -1: not known.
+	// DB is the database number, or -1 if unknown.
 	DB  int    `json:"db"`
 	Key []byte `json:"key"`
 }
@@ -72,7 +66,7 @@ func (k LostKey) database() string {
 	return strconv.Itoa(k.DB)
 }
 
-// String returns the counts in words, followed by the keys.
+// String formats the counts, followed by the keys.
 func (w *LostWrites) String() string {
 	text := fmt.Sprintf("%d writes", w.Writes)
 	if w.Writes == 1 {
@@ -93,7 +87,7 @@ func (w *LostWrites) String() string {
 // String describes the loss without naming the promotion.
 func (l Loss) String() string { return reworded.Replace(l.stored()) }
 
-// stored returns the frozen text for the history; see reworded.
+// stored returns the text for State.History, which must not change between versions; see reworded.
 func (l Loss) stored() string {
 	var parts []string
 	switch {
@@ -134,17 +128,15 @@ func (l Loss) check() *Error {
 	return nil
 }
 
-// Bound is how many answered writes a promotion has lost at most. The nodes that passed
-// the answers on have counted them.
+// Bound is an upper bound on the acknowledged writes lost in a promotion, as counted by the nodes that relayed the replies.
 type Bound struct {
 	Writes int64 `json:"writes"`
-	// Nodes is how many nodes have counted, Silent how many could not tell.
+	// Nodes is the number of nodes that reported a count.
 	Nodes  int `json:"nodes"`
-	Silent int `json:"silent"`
+	Silent int `json:"silent"` // number of unreachable nodes
 }
 
-// whyAtMost explains the number to people: of the writes between two probes, all
-// those count whose place in the history is not known.
+// whyAtMost explains the bound to operators: every write between two probes counts if its replication offset is unknown.
 const whyAtMost = " (an upper bound, counted from one probe of the old master to the next: most likely fewer)"
 
 func (b *Bound) String() string { return reworded.Replace(b.stored()) }
@@ -168,15 +160,15 @@ func (b *Bound) check() *Error {
 	return nil
 }
 
-// ForkBounded records how many answered writes a promotion lost at most.
+// ForkBounded records an upper bound on the acknowledged writes lost in a promotion.
 type ForkBounded struct {
 	Group int `json:"group"`
-	// Epoch is the fork's.
+	// Epoch identifies the Fork.
 	Epoch  uint64 `json:"epoch"`
 	AtMost Bound  `json:"at_most"`
 }
 
-func (b ForkBounded) word() string { return "fork-bounded" }
+func (b ForkBounded) typeName() string { return "fork-bounded" }
 
 func (b ForkBounded) describe(*State) string {
 	return fmt.Sprintf("group %d: change of master %d: %s", b.Group, b.Epoch, b.AtMost.stored())
@@ -196,26 +188,25 @@ func (b ForkBounded) apply(s *State, c Command, _ uint64) *Error {
 	}
 	group.Forks = slices.Clone(group.Forks)
 	group.Forks[at].AtMost = &b.AtMost
-	s.Groups[group.ID] = group // its epoch stays, see ForkMeasured
+	s.Groups[group.ID] = group // the group's epoch is unchanged; see ForkMeasured
 	return nil
 }
 
-// ForkMeasured records what a replaced master had that the new one does not have.
-// That can be told once the old master has come back. It may also record that this
-// can't be told.
+// ForkMeasured records the writes that a replaced master had but the new master lacks, or that they cannot be determined. The
+// leader proposes it when the old master returns.
 type ForkMeasured struct {
 	Group int `json:"group"`
-	// Epoch is the fork's.
+	// Epoch identifies the Fork.
 	Epoch uint64 `json:"epoch"`
-	// LostBytes is how many bytes of the replication stream are lost; -1: not known.
+	// LostBytes is the number of lost bytes of the replication stream, or -1 if unknown.
 	LostBytes int64 `json:"lost_bytes"`
-	// Lost are the writes in those bytes; nil when they could not be counted.
+	// Lost summarizes the lost commands. It is nil if they could not be counted.
 	Lost *LostWrites `json:"lost,omitempty"`
-	// Note says more, such as why the loss is not known.
+	// Note adds detail, such as why the loss is unknown.
 	Note string `json:"note,omitempty"`
 }
 
-func (b ForkMeasured) word() string { return "fork-measured" }
+func (b ForkMeasured) typeName() string { return "fork-measured" }
 
 func (b ForkMeasured) describe(*State) string {
 	l := Loss{Bytes: b.LostBytes, Writes: b.Lost, Note: b.Note}
@@ -239,10 +230,9 @@ func (b ForkMeasured) apply(s *State, c Command, _ uint64) *Error {
 		return err
 	}
 	group.Losses = appendBounded(group.Losses, l, MaxLosses)
-	// The group's epoch stays the same: nothing has changed that a command may have
-	// been checked against.
+	// Leave the group's epoch unchanged, since no command's precondition depends on this record.
 	if group.Forks = slices.Delete(slices.Clone(group.Forks), at, at+1); len(group.Forks) == 0 {
-		group.Forks = nil // nil, as it is after decoding
+		group.Forks = nil // match the decoded form
 	}
 	s.Groups[group.ID] = group
 	return nil

@@ -13,7 +13,7 @@ type SlotsCopy struct {
 	Moves []SlotMove `json:"moves"`
 }
 
-func (b SlotsCopy) word() string { return "slots-copy" }
+func (b SlotsCopy) typeName() string { return "slots-copy" }
 
 func (b SlotsCopy) since() Format { return 5 }
 
@@ -77,7 +77,7 @@ type SlotsCut struct {
 	Epoch uint64 `json:"epoch"`
 }
 
-func (b SlotsCut) word() string { return "slots-cut" }
+func (b SlotsCut) typeName() string { return "slots-cut" }
 
 func (b SlotsCut) since() Format { return 5 }
 
@@ -105,7 +105,7 @@ type SlotsResume struct {
 	Epoch uint64 `json:"epoch"`
 }
 
-func (b SlotsResume) word() string { return "slots-resume" }
+func (b SlotsResume) typeName() string { return "slots-resume" }
 
 func (b SlotsResume) since() Format { return 5 }
 
@@ -131,7 +131,7 @@ type SlotsSwitch struct {
 	Target *Position `json:"target,omitempty"`
 }
 
-func (b SlotsSwitch) word() string { return "slots-switch" }
+func (b SlotsSwitch) typeName() string { return "slots-switch" }
 
 func (b SlotsSwitch) since() Format {
 	if b.Target != nil {
@@ -181,9 +181,10 @@ type SlotsRelease struct {
 	Epoch uint64 `json:"epoch"`
 }
 
-func (b SlotsRelease) word() string { return "slots-release" }
+func (b SlotsRelease) typeName() string { return "slots-release" }
 
-// A failing batch is retried indefinitely, which would flood the history. The job's Reason reports it instead.
+// describe adds no history entry: a failing batch is retried indefinitely and would flood the history. Job.Reason reports the
+// failure instead.
 func (b SlotsRelease) describe(*State) string { return "" }
 
 func (b SlotsRelease) apply(s *State, _ Command, _ uint64) *Error {
@@ -206,7 +207,7 @@ type SlotsCleaned struct {
 	Epoch uint64 `json:"epoch"`
 }
 
-func (b SlotsCleaned) word() string { return "slots-cleaned" }
+func (b SlotsCleaned) typeName() string { return "slots-cleaned" }
 
 func (b SlotsCleaned) describe(s *State) string {
 	j := s.Jobs[b.Job]
@@ -228,7 +229,7 @@ func (b SlotsCleaned) apply(s *State, c Command, index uint64) *Error {
 		return err
 	}
 	if j.Batches = slices.Delete(slices.Clone(j.Batches), at, at+1); len(j.Batches) == 0 {
-		j.Batches = nil // nil, as it is after decoding
+		j.Batches = nil // match the decoded form
 	}
 	s.settle(j, c, index)
 	return nil
@@ -247,8 +248,8 @@ func (s *State) promotedSince(m SlotMove, epoch uint64) *Error {
 	return nil
 }
 
-// batch returns the batch that a step is about. It refuses if the batch is in none of
-// the expected phases: the command is late then, or was sent twice.
+// batch returns a job and the index of its batch with the given epoch. It fails unless the batch is in one of phases, which rejects
+// late and duplicate commands.
 func (s *State) batch(job, epoch uint64, phases ...BatchPhase) (Job, int, *Error) {
 	j, err := s.unfinished(job)
 	if err != nil {
@@ -264,22 +265,22 @@ func (s *State) batch(job, epoch uint64, phases ...BatchPhase) (Job, int, *Error
 	return j, at, nil
 }
 
-// serve lets a group serve the slots of a batch.
+// serve assigns the slots that a batch pauses to group and resumes their requests.
 func (s *State) serve(j Job, b Batch, group int) {
 	for _, i := range s.PausedBy(j, b) {
 		s.Slots[i] = Slot{Phase: PhaseServing, Group: group}
 	}
 }
 
-// withPhase returns the job with one batch in another phase.
+// withPhase returns a copy of j with the batch at the given index set to phase.
 func (j Job) withPhase(at int, phase BatchPhase) Job {
 	j.Batches = slices.Clone(j.Batches)
 	j.Batches[at].Phase = phase
 	return j
 }
 
-// underWay returns the first unfinished job that has a batch from or to a group.
-func (s *State) underWay(group int) (job uint64, ok bool) {
+// activeJob returns the oldest job that has a batch from or to group.
+func (s *State) activeJob(group int) (job uint64, ok bool) {
 	for id, j := range s.Jobs {
 		for _, b := range j.Batches {
 			if from, to := b.Pair(); (from == group || to == group) && (!ok || id < job) {

@@ -7,19 +7,18 @@ import (
 	"strings"
 )
 
-// MaxVoters is how many nodes count for the quorum. Further nodes are learners.
+// MaxVoters is the maximum number of voting nodes. Additional nodes are learners.
 const MaxVoters = 5
 
-// ClusterInit is the first command of a cluster: its ID and its first node.
+// ClusterInit is the first command of a cluster. It sets the cluster ID and adds the first node.
 type ClusterInit struct {
 	ClusterID string `json:"cluster_id"`
 	Node      Node   `json:"node"`
-	// Format is the newest format that the founding node knows, and the one that the
-	// cluster uses.
+	// Format is the cluster's initial format, the newest that the first node supports.
 	Format Format `json:"format,omitempty"`
 }
 
-func (b ClusterInit) word() string { return "cluster-init" }
+func (b ClusterInit) typeName() string { return "cluster-init" }
 
 func (b ClusterInit) describe(*State) string {
 	return fmt.Sprintf("cluster %s started by node %s", b.ClusterID, b.Node.ID)
@@ -32,7 +31,7 @@ func (b ClusterInit) apply(s *State, c Command, _ uint64) *Error {
 	if b.ClusterID == "" {
 		return refuse(CodeBadArg, "the cluster ID is empty")
 	}
-	if err := checkWords(word{"cluster ID", b.ClusterID}); err != nil {
+	if err := checkFields(field{"cluster ID", b.ClusterID}); err != nil {
 		return err
 	}
 	if err := b.Node.check(); err != nil {
@@ -46,13 +45,12 @@ func (b ClusterInit) apply(s *State, c Command, _ uint64) *Error {
 	return nil
 }
 
-// NodeJoin adds a node. It starts without a vote. Joining twice with the same
-// incarnation is fine: the second time brings the addresses up to date.
+// NodeJoin adds a node as a learner. Repeating it with the same incarnation updates the node's addresses.
 type NodeJoin struct {
 	Node Node `json:"node"`
 }
 
-func (b NodeJoin) word() string { return "node-join" }
+func (b NodeJoin) typeName() string { return "node-join" }
 
 func (b NodeJoin) describe(*State) string {
 	return fmt.Sprintf("node %s joined at %s", b.Node.ID, b.Node.Addr)
@@ -75,12 +73,12 @@ func (b NodeJoin) apply(s *State, c Command, index uint64) *Error {
 	return nil
 }
 
-// NodeAnnounce brings a node's addresses, zone, version and protection up to date.
+// NodeAnnounce updates a node's addresses, zone, version and protection.
 type NodeAnnounce struct {
 	Node Node `json:"node"`
 }
 
-func (b NodeAnnounce) word() string { return "node-announce" }
+func (b NodeAnnounce) typeName() string { return "node-announce" }
 
 func (b NodeAnnounce) describe(*State) string {
 	return fmt.Sprintf("node %s is at %s, peers at %s, version %s", b.Node.ID, b.Node.Addr, b.Node.PeerAddr, b.Node.Version)
@@ -108,7 +106,7 @@ type NodeRemove struct {
 	ID string `json:"id"`
 }
 
-func (b NodeRemove) word() string { return "node-remove" }
+func (b NodeRemove) typeName() string { return "node-remove" }
 
 func (b NodeRemove) describe(*State) string { return "node " + b.ID + " removed" }
 
@@ -125,16 +123,15 @@ func (b NodeRemove) apply(s *State, _ Command, _ uint64) *Error {
 	return nil
 }
 
-// NodeSetVoter records that a node counts for the quorum, or no longer does. It
-// follows Raft's own configuration, which is what really decides.
+// NodeSetVoter records whether a node votes. It mirrors the Raft configuration, which is authoritative.
 type NodeSetVoter struct {
 	ID    string `json:"id"`
 	Voter bool   `json:"voter"`
-	// Reason is for the history; it may be empty.
+	// Reason is an optional explanation for the history.
 	Reason string `json:"reason,omitempty"`
 }
 
-func (b NodeSetVoter) word() string { return "node-set-voter" }
+func (b NodeSetVoter) typeName() string { return "node-set-voter" }
 
 func (b NodeSetVoter) describe(*State) string {
 	if b.Voter {
@@ -163,7 +160,7 @@ func (b NodeSetVoter) apply(s *State, _ Command, _ uint64) *Error {
 	return nil
 }
 
-// Voters returns how many nodes count for the quorum.
+// Voters returns the number of voting nodes.
 func (s *State) Voters() int {
 	count := 0
 	for _, node := range s.Nodes {
@@ -178,7 +175,7 @@ func noNode(id string) *Error {
 	return refuse(CodeNoNode, "there is no node %q", clip(id)).hint("see CODIS.NODES")
 }
 
-// CheckNode says why a node can't be part of a state.
+// CheckNode returns an error if any field of n is invalid.
 func CheckNode(n Node) error {
 	if err := n.check(); err != nil {
 		return err
@@ -204,26 +201,24 @@ func (n Node) check() *Error {
 			return asRefusal(err)
 		}
 	}
-	return checkWords(word{"incarnation", n.Incarnation}, word{"zone", n.Zone}, word{"version", n.Version})
+	return checkFields(field{"incarnation", n.Incarnation}, field{"zone", n.Zone}, field{"version", n.Version})
 }
 
-// Recovery describes how a cluster goes on from what one node knows, after the
-// majority of its voters was lost for good.
+// Recovery holds the parameters for rebuilding a cluster from one node's state after permanent quorum loss.
 type Recovery struct {
-	// NodeID is that node; it is the only member afterwards, and a voter.
+	// NodeID is the surviving node, which becomes the only member and voter.
 	NodeID string
-	// ClusterID is the new ID: to the old members this is another cluster.
+	// ClusterID is the new cluster ID. It prevents former members from reconnecting.
 	ClusterID string
-	// Epoch is that of the new state. It must be higher than any epoch that the lost
-	// nodes may have used: servers remember epochs, and late commands of old leaders
-	// must not pass for new ones.
+	// Epoch is the epoch of the new state. It must exceed any epoch that the lost nodes may have used, because servers are fenced
+	// by epoch and must reject late commands from former leaders.
 	Epoch uint64
-	// Who did it, and when, in Unix milliseconds.
+	// Who and At are the operator and the time in Unix milliseconds, for the history.
 	Who string
 	At  int64
 }
 
-// Recover returns the state with which the cluster goes on. s is not modified.
+// Recover returns the initial state of the recovered cluster. It does not modify s.
 func Recover(s *State, r Recovery) (*State, error) {
 	node, ok := s.Nodes[r.NodeID]
 	switch {
@@ -237,8 +232,7 @@ func Recover(s *State, r Recovery) (*State, error) {
 	node.Voter = true
 	next.Nodes = map[string]Node{node.ID: node}
 	for id, g := range next.Groups {
-		// The lost nodes may have changed the master since. The group's epoch fences the
-		// orders that put servers into their roles.
+		// The lost nodes may have promoted another master. Raise the group's epoch, which fences role changes on its servers.
 		g.Epoch = r.Epoch
 		next.Groups[id] = g
 	}

@@ -18,7 +18,8 @@ type Rule struct {
 	// Except is set while a job adds or deletes the rule. The rule does not apply to keys that would be in a slot of these
 	// groups without it.
 	Except []int `json:"except,omitempty"`
-	// Replaces is set while a job widens rules into this one. They still place the keys that Except leaves out.
+	// Replaces lists the narrower rules that a running job is merging into this one. They still apply to the keys that Except
+	// excludes.
 	Replaces []FormerRule `json:"replaces,omitempty"`
 }
 

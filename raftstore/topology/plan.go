@@ -5,10 +5,9 @@ import (
 	"slices"
 )
 
-// PlanAssignAuto spreads the unassigned slots over all groups. Afterwards the groups
-// own numbers of slots that are as equal as they can be without moving any. The
-// ranges are in slot order. There are fewer of them than groups and runs of
-// unassigned slots together. It returns nothing when no slot is unassigned.
+// PlanAssignAuto distributes the unassigned slots so that the groups' slot counts become as even as possible without migration. The
+// ranges are in slot order, and number fewer than the groups plus the runs of unassigned slots. It returns nil if all slots are
+// assigned.
 func PlanAssignAuto(s *State) ([]SlotRange, error) {
 	free := s.Unassigned()
 	if free == 0 {
@@ -21,7 +20,7 @@ func PlanAssignAuto(s *State) ([]SlotRange, error) {
 	quota := s.fill(groups, free)
 
 	var plan []SlotRange
-	next := 0 // index into groups of the one that is being filled
+	next := 0 // index of the group being filled
 	for i, slot := range s.Slots {
 		if slot.Phase != PhaseUnassigned {
 			continue
@@ -39,8 +38,8 @@ func PlanAssignAuto(s *State) ([]SlotRange, error) {
 	return plan, nil
 }
 
-// fill returns how many of the free slots each group gets. Each slot goes to the
-// group that would own the fewest; of equals, to the first.
+// fill returns the number of free slots to assign to each group. Each slot goes to the group with the fewest, with ties going to
+// the first.
 func (s *State) fill(groups []int, free int) []int {
 	owned, quota := make([]int, len(groups)), make([]int, len(groups))
 	for _, id := range s.destinations() {
@@ -61,9 +60,8 @@ func (s *State) fill(groups []int, free int) []int {
 	return quota
 }
 
-// PlanMigrate returns the moves that bring the slots from start to end, both
-// included, to a group, in slot order. Slots that are there already are left out;
-// it is an error if all of them are, if a slot is unassigned, or if a job has one.
+// PlanMigrate plans the migration of slots start through end to a group, in slot order. It skips slots that the group already owns.
+// It fails if the group owns all of them, or if any is unassigned or in a job.
 func PlanMigrate(s *State, start, end, to int) ([]SlotMove, error) {
 	if err := checkSlotRange(start, end); err != nil {
 		return nil, err
@@ -92,12 +90,11 @@ func PlanMigrate(s *State, start, end, to int) ([]SlotMove, error) {
 	return moves, nil
 }
 
-// MigrateCount is how many slots are to go from one group to another.
+// MigrateCount is a request to migrate Count slots from one group to another.
 type MigrateCount struct{ Count, From, To int }
 
-// PlanMigrateCount returns the moves that bring Count slots of one group to another.
-// It takes the highest slots, in slot order, so that what stays is in one piece. It
-// is an error if the group has fewer slots than that outside of jobs.
+// PlanMigrateCount plans the migration of the source's m.Count highest slots, so that its remaining slots stay contiguous. It fails
+// if the source has too few slots outside of jobs.
 func PlanMigrateCount(s *State, m MigrateCount) ([]SlotMove, error) {
 	for _, id := range []int{m.From, m.To} {
 		if _, ok := s.Groups[id]; !ok {
@@ -130,7 +127,7 @@ func PlanMigrateCount(s *State, m MigrateCount) ([]SlotMove, error) {
 // MaxWeight is the highest weight of a group.
 const MaxWeight = 10000
 
-// RebalanceBy says what the groups get equal amounts of.
+// RebalanceBy selects the quantity that a rebalance equalizes.
 type RebalanceBy string
 
 const (
@@ -142,34 +139,29 @@ const (
 	ByMemory RebalanceBy = "memory"
 )
 
-// RebalanceInput is the input of PlanRebalance besides the state.
+// RebalanceInput holds the parameters of PlanRebalance.
 type RebalanceInput struct {
 	By RebalanceBy
-	// Weights are by group; the default is 1. A group of weight 2 gets twice the share
-	// of a group of weight 1. A group of weight 0 is drained: all its slots leave.
+	// Weights maps group IDs to relative shares. The default is 1, and 0 drains the group.
 	Weights map[int]int
-	// Load is by group. ByKeys and ByMemory need the load of every group that has
-	// slots.
+	// Load is keyed by group ID. ByKeys and ByMemory require an entry for every group that owns slots.
 	Load map[int]GroupLoad
 }
 
-// GroupLoad is what a group holds.
+// GroupLoad is the amount of data in a group.
 type GroupLoad struct {
 	Keys, Bytes int64
-	// Slots has the load of single slots, as far as it is known. The rest of Keys and
-	// Bytes counts as spread evenly over the group's other slots.
+	// Slots holds the known per-slot loads. The rest of Keys and Bytes is assumed to be spread evenly over the group's other slots.
 	Slots map[int]SlotLoad
 }
 
-// SlotLoad is what a slot holds.
+// SlotLoad is the amount of data in a slot.
 type SlotLoad struct{ Keys, Bytes int64 }
 
-// PlanRebalance returns the moves that share out all assigned slots by weight. It
-// moves as few slots as possible, or as little of what they hold, in few ranges. The
-// same input gives the same plan. It returns nothing when no slot needs to move.
+// PlanRebalance returns a deterministic plan that distributes the assigned slots by weight. It minimizes the slots or data
+// migrated, and prefers few ranges. It returns nil if the groups are already balanced.
 //
-// Slots of unfinished jobs count for the group that they go to, and are not in the
-// plan.
+// Slots in unfinished jobs count toward their target and are excluded from the plan.
 func PlanRebalance(s *State, in RebalanceInput) ([]SlotMove, error) {
 	r, err := newRebalance(s, in.Weights)
 	if err != nil {

@@ -5,80 +5,72 @@ import (
 	"slices"
 )
 
-// PromotionKind says why and how a group gets another master.
+// PromotionKind identifies why and how a group's master changes.
 type PromotionKind string
 
 const (
-	// PromotionFailover: the old master is silent. Nothing is sent to it any more. What it
-	// had acknowledged, but not replicated, is lost.
+	// PromotionFailover replaces an unreachable master. Writes that it acknowledged but did not replicate are lost.
 	PromotionFailover PromotionKind = "failover"
-	// PromotionSwitchover: a person asked for it. Both servers are alive, and nothing is
-	// lost.
+	// PromotionSwitchover is an operator-requested handover between two live servers. No writes are lost.
 	PromotionSwitchover PromotionKind = "switchover"
-	// PromotionReplace: a person puts an empty or restored server in the place of a lost
-	// master. It may be a new process at the old address.
+	// PromotionReplace is an operator-requested replacement of a lost master by an empty or restored server, possibly at the same
+	// address.
 	PromotionReplace PromotionKind = "replace"
 )
 
-// Abandons says whether a promotion of this kind gives up the old master: nodes then
-// break off their requests there, instead of waiting for the answers.
+// Abandons reports whether nodes abort their in-flight requests to the old master instead of waiting for the replies.
 func (k PromotionKind) Abandons() bool { return k == PromotionFailover || k == PromotionReplace }
 
-// Promotion is a change of a group's master under way. While it is there, every slot
-// that the group owns or is the target of is on hold (SAFETY F2, F3).
+// Promotion is a change of master in progress. Requests for the group's slots are paused until it completes.
 //
-//	PromotionBegin --(all nodes have stopped, the candidate is promoted)--> PromotionDone: To is the master
-//	          --(it can't be done)------------------------------------> PromotionAbandon: From stays the master
+//	PromotionBegin --nodes drained, candidate promoted--> PromotionDone: To is the master
+//	               --promotion impossible---------------> PromotionAbandon: From stays the master
 type Promotion struct {
-	// Epoch is the Raft index of the PromotionBegin entry. Role commands are fenced with
-	// it: a server that has obeyed a later promotion obeys no earlier one.
+	// Epoch is the Raft index of the PromotionBegin entry. It fences role changes: a server that has applied a later promotion
+	// rejects earlier ones.
 	Epoch uint64        `json:"epoch"`
 	Kind  PromotionKind `json:"kind"`
 	// From is the address of the old master, FromRunID its recorded run ID.
 	From      string `json:"from"`
 	FromRunID string `json:"from_run_id"`
-	// To is the candidate.
+	// To is the address of the candidate.
 	To string `json:"to"`
-	// Force says that a person accepts the candidate as it is.
+	// Force means that an operator accepts the candidate even if it lacks data.
 	Force bool `json:"force,omitempty"`
-	// Joined says that PromotionBegin added To to the group. PromotionAbandon removes it again.
+	// Joined means that PromotionBegin added To to the group, so PromotionAbandon must remove it.
 	Joined bool `json:"joined,omitempty"`
-	// Who asked for the promotion. At is when, in Unix milliseconds by the proposer's
-	// clock.
+	// Who identifies the requester, and At is the proposer's time in Unix milliseconds.
 	Who string `json:"who"`
 	At  int64  `json:"at"`
-	// Reason is why, for people.
+	// Reason is a human-readable explanation.
 	Reason string `json:"reason"`
 }
 
-// MaxForks bounds how many forks a group remembers.
+// MaxForks is the maximum length of Group.Forks.
 const MaxForks = 16
 
-// Fork is a master that was replaced. What it wrote after Offset is nowhere else.
-// How much that was can be told when it comes back.
+// Fork records the point at which a replaced master diverged from its successor. Its writes after Offset are lost, and are measured
+// when it returns.
 type Fork struct {
 	// Addr is the address of the old master, and RunID its recorded run ID.
 	Addr  string `json:"addr"`
 	RunID string `json:"run_id"`
-	// ReplID is the replication ID of the common history, and Offset the last byte of
-	// it that the new master has.
+	// ReplID is the replication ID that both servers shared, and Offset is the last byte that the new master received under it.
 	ReplID string `json:"replid"`
 	Offset int64  `json:"offset"`
-	// Seen is the highest offset at which the old master was seen; 0 when unknown.
+	// Seen is the highest offset observed on the old master, or 0 if unknown.
 	Seen int64 `json:"seen,omitempty"`
-	// Epoch is that of the promotion. At is when the promotion ended, in Unix milliseconds.
+	// Epoch identifies the promotion, and At is its completion time in Unix milliseconds.
 	Epoch uint64 `json:"epoch"`
 	At    int64  `json:"at"`
-	// AtMost bounds how many answered writes are lost; nil until that is known.
+	// AtMost is an upper bound on the acknowledged writes lost, or nil if not yet known.
 	AtMost *Bound `json:"at_most,omitempty"`
 	// Forced means that an operator requested the promotion with FORCE.
 	Forced bool `json:"forced,omitempty"`
 }
 
-// HeldBy returns the epoch of the entry since which requests of a slot wait; 0 when
-// they do not wait. That entry is of the slot's own batch, or the earliest
-// promotion of a group that serves the slot. Once everything that was in flight at that
-// entry has drained, it has drained for later promotions, too.
+// HeldBy returns the epoch of the entry that paused requests for slot, or 0 if they are not paused. That entry started either the
+// slot's batch or a promotion in its group. Draining the requests in flight at that epoch also suffices for any later promotion.
 func (s *State) HeldBy(slot int) uint64 {
 	switch is := s.Slots[slot]; is.Phase {
 	case PhaseHolding, PhaseMigrating:
@@ -89,7 +81,7 @@ func (s *State) HeldBy(slot int) uint64 {
 	return 0
 }
 
-// promotionEpoch returns the epoch of the promotion under way; 0 when there is none.
+// promotionEpoch returns the epoch of the promotion in progress, or 0.
 func (g Group) promotionEpoch() uint64 {
 	if g.Promotion == nil {
 		return 0
@@ -97,8 +89,7 @@ func (g Group) promotionEpoch() uint64 {
 	return g.Promotion.Epoch
 }
 
-// promotion returns a group, if its promotion has that epoch. Otherwise the command is
-// late, and is refused.
+// promotion returns a group whose current promotion has the given epoch. It refuses late commands as STALE.
 func (s *State) promotion(id int, epoch uint64, c Command) (Group, *Error) {
 	group, err := s.group(id, c)
 	if err != nil {
@@ -110,8 +101,8 @@ func (s *State) promotion(id int, epoch uint64, c Command) (Group, *Error) {
 	return group, nil
 }
 
-// promoting refuses what can't be done while a group gets another master.
-func (g Group) promoting() *Error {
+// checkNotPromoting returns a BUSY error if the group has a promotion in progress.
+func (g Group) checkNotPromoting() *Error {
 	if g.Promotion == nil {
 		return nil
 	}
@@ -119,13 +110,12 @@ func (g Group) promoting() *Error {
 		hint("retry in a few seconds; CODIS.GROUPS shows the progress")
 }
 
-// serverAt returns the index of a server in the group; -1 if the group does not have
-// it.
+// serverAt returns the index of addr in g.Servers, or -1.
 func (g Group) serverAt(addr string) int {
 	return slices.IndexFunc(g.Servers, func(server Server) bool { return server.Addr == addr })
 }
 
-// checkPromotion: what must be true of a group's promotion, and of those that were.
+// checkPromotion verifies a group's current promotion and the records of past ones.
 func (s *State) checkPromotion(g Group, bad func(string, ...any)) {
 	if g.Promoted > g.Epoch {
 		bad("group %d has epoch %d, but was promoted at %d", g.ID, g.Epoch, g.Promoted)
@@ -165,7 +155,7 @@ func (s *State) checkPromotion(g Group, bad func(string, ...any)) {
 	}
 }
 
-// check says why a group can't have this promotion.
+// check returns an error if the promotion is invalid for g.
 func (t Promotion) check(g Group) *Error {
 	switch {
 	case !slices.Contains([]PromotionKind{PromotionFailover, PromotionSwitchover, PromotionReplace}, t.Kind):
@@ -179,7 +169,7 @@ func (t Promotion) check(g Group) *Error {
 	case t.Joined && t.Kind != PromotionReplace:
 		return refuse(CodeBadArg, "a promotion of kind %s cannot add a server", t.Kind)
 	}
-	return checkWords(word{"run ID", t.FromRunID})
+	return checkFields(field{"run ID", t.FromRunID})
 }
 
 func (f Fork) check() *Error {
@@ -192,15 +182,14 @@ func (f Fork) check() *Error {
 	if err := f.AtMost.check(); err != nil {
 		return err
 	}
-	return checkWords(word{"run ID", f.RunID}, word{"replication ID", f.ReplID})
+	return checkFields(field{"run ID", f.RunID}, field{"replication ID", f.ReplID})
 }
 
 func describePromotion(group int, t *Promotion) string {
 	return fmt.Sprintf("group %d: %s from %s to %s", group, t.Kind, t.From, t.To)
 }
 
-// PromotionBegin announces that a group gets another master. It is committed before the
-// first command goes to a server, and puts the group's slots on hold.
+// PromotionBegin starts a promotion and pauses the group's slots. It is committed before any command is sent to a server.
 type PromotionBegin struct {
 	Group int           `json:"group"`
 	Kind  PromotionKind `json:"kind"`
@@ -210,12 +199,11 @@ type PromotionBegin struct {
 	To        string `json:"to"`
 	Force     bool   `json:"force,omitempty"`
 	Reason    string `json:"reason"`
-	// Server is for PromotionReplace only. It describes To, if the group does not have that
-	// server yet or has an older process at its address.
+	// Server describes To in a PromotionReplace if it is not yet in the group, or is a new process at a known address.
 	Server *Server `json:"server,omitempty"`
 }
 
-func (b PromotionBegin) word() string { return "turn-begin" }
+func (b PromotionBegin) typeName() string { return "turn-begin" }
 
 func (b PromotionBegin) since() Format {
 	if b.Server == nil {
@@ -237,7 +225,7 @@ func (b PromotionBegin) apply(s *State, c Command, index uint64) *Error {
 	if err != nil {
 		return err
 	}
-	if err := group.promoting(); err != nil {
+	if err := group.checkNotPromoting(); err != nil {
 		return err
 	}
 	promotion := &Promotion{
@@ -266,15 +254,15 @@ func (b PromotionBegin) apply(s *State, c Command, index uint64) *Error {
 	return nil
 }
 
-// PromotionAbandon gives up a promotion: the old master stays, and the slots are served again.
-// It is only for a promotion of which no server can have obeyed a command.
+// PromotionAbandon aborts a promotion: the old master keeps its role, and requests resume. It is safe only if no server can have
+// executed a command of the promotion.
 type PromotionAbandon struct {
 	Group  int    `json:"group"`
 	Epoch  uint64 `json:"epoch"`
 	Reason string `json:"reason"`
 }
 
-func (b PromotionAbandon) word() string { return "turn-abandon" }
+func (b PromotionAbandon) typeName() string { return "turn-abandon" }
 
 func (b PromotionAbandon) describe(s *State) string {
 	return fmt.Sprintf("group %d: change of master %d is given up: %s", b.Group, b.Epoch, b.Reason)
@@ -294,25 +282,24 @@ func (b PromotionAbandon) apply(s *State, c Command, index uint64) *Error {
 	return nil
 }
 
-// PromotionDone ends a promotion: To is the master, the slots are served again.
+// PromotionDone completes a promotion: To becomes the master, and requests resume.
 type PromotionDone struct {
 	Group int    `json:"group"`
 	Epoch uint64 `json:"epoch"`
 	// Server describes To after its promotion.
 	Server Server `json:"server"`
-	// Fork is where the histories of the old and the new master part. It is nil when
-	// the old master had nothing more, and follows the new one.
+	// Fork is the divergence point of the old and new masters. It is nil if the old master had no extra writes and replicates from
+	// the new one.
 	Fork *Fork `json:"fork,omitempty"`
-	// Origin is the history in which To was promoted; nil when To was a master before.
-	// Apply sets its At and Quiet from the promotion.
+	// Origin is To's replication position when it was promoted, or nil if it was already a master. Apply fills in At and Quiet.
 	Origin *Origin `json:"origin,omitempty"`
-	// PauseMS is how long the slots were on hold, as the leader measured it.
+	// PauseMS is the time for which requests were paused, as measured by the leader.
 	PauseMS int64 `json:"pause_ms"`
-	// Note is what a person should know, such as what is lost; may be empty.
+	// Note is an optional remark for operators, such as a warning about lost data.
 	Note string `json:"note,omitempty"`
 }
 
-func (b PromotionDone) word() string { return "turn-done" }
+func (b PromotionDone) typeName() string { return "turn-done" }
 
 func (b PromotionDone) since() Format {
 	if b.Fork != nil && b.Fork.Forced {
@@ -361,33 +348,31 @@ func (b PromotionDone) apply(s *State, c Command, index uint64) *Error {
 		}
 		fork := *b.Fork
 		if promotion.Kind == PromotionSwitchover {
-			fork.AtMost = &Bound{} // it waited until the new master had every answered write
+			fork.AtMost = &Bound{} // a switchover waits until the new master has every acknowledged write
 		}
 		group.Forks = appendBounded(group.Forks, fork, MaxForks)
 	}
 	if promotion.Kind == PromotionFailover && !promotion.Force {
 		group.FailoverAt = c.At
 	}
-	group.Origin, group.Diverged = promotion.from(b.Origin, c.At), group.divergedWithout(promotion.To)
+	group.Origin, group.Diverged = promotion.stampOrigin(b.Origin, c.At), group.divergedWithout(promotion.To)
 	group.Master, group.Promotion, group.Promoted, group.Epoch = promotion.To, nil, promotion.Epoch, index
 	s.Groups[group.ID] = group
 	return nil
 }
 
-// Origin tells where the history of a promoted master comes from. With the promotion
-// the old history got a new name, a new replication ID. A server that has the old
-// history up to Offset has everything that the master had at its promotion. The
-// origin is dropped when the master's replication ID changes once more. Servers that
-// follow the master since then count their offsets in the newest history, and of the
-// others nobody can tell whether they had followed the master before.
+// Origin is a master's replication position at its promotion, which gave it a new replication ID. A server that has reached Offset
+// under the previous ID has all the data that the master had then.
+//
+// The origin is dropped when the master's replication ID changes again. Connected replicas then report the newest ID, and for other
+// servers it is unknown whether they ever replicated from this master.
 type Origin struct {
-	// ReplID is the old history, and Offset the last byte of it that the master has.
+	// ReplID is the previous replication ID, and Offset is the last byte that the master received under it.
 	ReplID string `json:"replid"`
 	Offset int64  `json:"offset"`
-	// At is when the promotion ended, in Unix milliseconds.
+	// At is the completion time of the promotion in Unix milliseconds.
 	At int64 `json:"at"`
-	// Quiet says that the promotion was a switchover: whatever other servers have after
-	// Offset, no client was answered for it.
+	// Quiet means that the promotion was a switchover, so no write after Offset under the previous ID was acknowledged.
 	Quiet bool `json:"quiet,omitempty"`
 }
 
@@ -398,12 +383,11 @@ func (o *Origin) check() *Error {
 	case o.ReplID == "" || o.Offset < 0:
 		return refuse(CodeBadArg, "invalid previous replication ID %q at offset %d", clip(o.ReplID), o.Offset)
 	}
-	return checkWords(word{"replication ID", o.ReplID})
+	return checkFields(field{"replication ID", o.ReplID})
 }
 
-// from returns the origin of the master that a promotion has made, with the time and the
-// kind of the promotion.
-func (t Promotion) from(o *Origin, at int64) *Origin {
+// stampOrigin returns a copy of o with At and Quiet set for this promotion.
+func (t Promotion) stampOrigin(o *Origin, at int64) *Origin {
 	if o == nil {
 		return nil
 	}

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// promotion makes up a step of a promotion that may fit.
+// promotion returns a random, possibly valid promotion command.
 func (w *walk) promotion() Body {
 	group := w.state.Groups[w.group()]
 	if group.Promotion == nil && w.pick.IntN(4) > 0 {
@@ -45,8 +45,7 @@ func (w *walk) promotion() Body {
 	return done
 }
 
-// promoting returns the state of initialised with a second server in its group, and
-// a promotion to it under way.
+// promoting returns a state in which group 7 has completed a failover and has a switchover in progress.
 func promoting(tb testing.TB) *State {
 	tb.Helper()
 	s := mustApply(tb, initialised(tb), ServerAttach{Group: 7, Server: Server{Addr: "127.0.0.1:7778", RunID: "b"}})
@@ -57,30 +56,30 @@ func promoting(tb testing.TB) *State {
 	return mustApply(tb, s, PromotionBegin{Group: 7, Kind: PromotionSwitchover, From: "127.0.0.1:7778", FromRunID: "b", To: master.Addr, Reason: "back"})
 }
 
-func TestPromotionInvariantsFind(t *testing.T) {
-	for name, spoil := range map[string]func(*Group){
-		"of another master":     func(g *Group) { g.Promotion.From = "127.0.0.1:1" },
-		"to nowhere":            func(g *Group) { g.Promotion.To = "127.0.0.1:1" },
-		"to itself":             func(g *Group) { g.Promotion.To = g.Master },
-		"of no kind":            func(g *Group) { g.Promotion.Kind = "" },
-		"of later":              func(g *Group) { g.Promotion.Epoch = 99 },
-		"of before the last":    func(g *Group) { g.Promoted = g.Promotion.Epoch },
-		"joined by a person":    func(g *Group) { g.Promotion.Joined = true },
-		"promoted later":        func(g *Group) { g.Promoted, g.Promotion = 99, nil },
-		"fork of no promotion":  func(g *Group) { g.Forks[0].Epoch = 0 },
-		"fork of later":         func(g *Group) { g.Forks[0].Epoch = g.Promoted + 1 },
-		"fork behind the start": func(g *Group) { g.Forks[0].Offset = -1 },
-		"fork of no server":     func(g *Group) { g.Forks[0].Addr = "" },
-		"fork of a bad bound":   func(g *Group) { g.Forks[0].AtMost = &Bound{Writes: -1} },
-		"loss of a bad bound":   func(g *Group) { g.Losses = []Loss{{AtMost: &Bound{Silent: -1}}} },
-		"origin of no history":  func(g *Group) { g.Origin = &Origin{} },
-		"origin of before it":   func(g *Group) { g.Origin = &Origin{ReplID: "r", Offset: -1} },
-		"one fork twice":        func(g *Group) { g.Forks = append(g.Forks, g.Forks[0]) },
-		"too many forks":        func(g *Group) { g.Forks = make([]Fork, MaxForks+1) },
-		"too many losses":       func(g *Group) { g.Losses = make([]Loss, MaxLosses+1) },
-		"loss of less than -1":  func(g *Group) { g.Losses = []Loss{{Bytes: -2}} },
-		"writes in no bytes":    func(g *Group) { g.Losses = []Loss{{Bytes: -1, Writes: &LostWrites{}}} },
-		"fewer than no writes":  func(g *Group) { g.Losses = []Loss{{Writes: &LostWrites{Writes: -1}}} },
+func TestCorruptPromotionsViolateInvariants(t *testing.T) {
+	for name, corrupt := range map[string]func(*Group){
+		"of another master":               func(g *Group) { g.Promotion.From = "127.0.0.1:1" },
+		"to nowhere":                      func(g *Group) { g.Promotion.To = "127.0.0.1:1" },
+		"to itself":                       func(g *Group) { g.Promotion.To = g.Master },
+		"of no kind":                      func(g *Group) { g.Promotion.Kind = "" },
+		"future epoch":                    func(g *Group) { g.Promotion.Epoch = 99 },
+		"of before the last":              func(g *Group) { g.Promoted = g.Promotion.Epoch },
+		"joined in a switchover":          func(g *Group) { g.Promotion.Joined = true },
+		"promoted later":                  func(g *Group) { g.Promoted, g.Promotion = 99, nil },
+		"fork of no promotion":            func(g *Group) { g.Forks[0].Epoch = 0 },
+		"fork from a future epoch":        func(g *Group) { g.Forks[0].Epoch = g.Promoted + 1 },
+		"fork behind the start":           func(g *Group) { g.Forks[0].Offset = -1 },
+		"fork of no server":               func(g *Group) { g.Forks[0].Addr = "" },
+		"fork of a bad bound":             func(g *Group) { g.Forks[0].AtMost = &Bound{Writes: -1} },
+		"loss of a bad bound":             func(g *Group) { g.Losses = []Loss{{AtMost: &Bound{Silent: -1}}} },
+		"origin without a replication ID": func(g *Group) { g.Origin = &Origin{} },
+		"origin with a negative offset":   func(g *Group) { g.Origin = &Origin{ReplID: "r", Offset: -1} },
+		"one fork twice":                  func(g *Group) { g.Forks = append(g.Forks, g.Forks[0]) },
+		"too many forks":                  func(g *Group) { g.Forks = make([]Fork, MaxForks+1) },
+		"too many losses":                 func(g *Group) { g.Losses = make([]Loss, MaxLosses+1) },
+		"loss of less than -1":            func(g *Group) { g.Losses = []Loss{{Bytes: -2}} },
+		"writes in no bytes":              func(g *Group) { g.Losses = []Loss{{Bytes: -1, Writes: &LostWrites{}}} },
+		"fewer than no writes":            func(g *Group) { g.Losses = []Loss{{Writes: &LostWrites{Writes: -1}}} },
 		"a long lost key": func(g *Group) {
 			g.Losses = []Loss{{Writes: &LostWrites{Keys: []LostKey{{Key: make([]byte, MaxLostKey+1)}}}}}
 		},
@@ -93,15 +92,14 @@ func TestPromotionInvariantsFind(t *testing.T) {
 		g := s.Groups[7]
 		promotion := *g.Promotion
 		g.Promotion, g.Forks = &promotion, append([]Fork(nil), g.Forks...)
-		spoil(&g)
+		corrupt(&g)
 		if s.Groups[7] = g; s.CheckInvariants() == nil {
-			t.Errorf("%s: not found", name)
+			t.Errorf("%s: not detected", name)
 		}
 	}
 }
 
-// TestLosses: what promotions lost is kept, the last ones.
-func TestLosses(t *testing.T) {
+func TestRecentLossesAreRetained(t *testing.T) {
 	s := promoting(t)
 	promotion := s.Groups[7].Promotion.Epoch
 	fork := Fork{Addr: "127.0.0.1:7778", ReplID: "r", Offset: 9}
@@ -134,8 +132,8 @@ func TestLosses(t *testing.T) {
 	}
 }
 
-// TestOrigin: a group knows the history that its master was promoted in, of the last promotion.
-func TestOrigin(t *testing.T) {
+// TestOriginTracksLastPromotion checks when Group.Origin is set, kept and cleared.
+func TestOriginTracksLastPromotion(t *testing.T) {
 	s := promoting(t)
 	promotion := s.Groups[7].Promotion
 	done := PromotionDone{Group: 7, Epoch: promotion.Epoch, Server: Server{Addr: promotion.To, RunID: "a", ReplID: "q"}, Origin: &Origin{ReplID: "p", Offset: 9, At: 1}}
@@ -154,9 +152,9 @@ func TestOrigin(t *testing.T) {
 		server Server
 		keeps  bool
 	}{
-		"the master's history goes on": {Server{Addr: promotion.To, RunID: "a", ReplID: "q", Version: "7.2.0"}, true},
-		"a replica has another":        {Server{Addr: promotion.From, ReplID: "other"}, true},
-		"the master has another":       {Server{Addr: promotion.To, RunID: "c", ReplID: "other"}, false},
+		"master keeps its ID":    {Server{Addr: promotion.To, RunID: "a", ReplID: "q", Version: "7.2.0"}, true},
+		"replica changes its ID": {Server{Addr: promotion.From, ReplID: "other"}, true},
+		"master changes its ID":  {Server{Addr: promotion.To, RunID: "c", ReplID: "other"}, false},
 	} {
 		if got := apply(ServerUpdate{Group: 7, Server: tt.server}).Groups[7].Origin; (got != nil) != tt.keeps {
 			t.Errorf("%s: %+v", name, got)
@@ -174,8 +172,7 @@ func TestOrigin(t *testing.T) {
 	}
 }
 
-// TestSwitchoverBound: a planned one has waited for all that was answered.
-func TestSwitchoverBound(t *testing.T) {
+func TestSwitchoverLosesNoAcknowledgedWrites(t *testing.T) {
 	s := promoting(t)
 	promotion := s.Groups[7].Promotion
 	fork := &Fork{Addr: promotion.From, ReplID: "r", Epoch: promotion.Epoch}

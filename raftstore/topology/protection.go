@@ -25,9 +25,8 @@ func (p Protection) Union(other Protection) Protection {
 	}
 }
 
-// Lacks names what a node needs to match the required protection, whether waived or not.
-// A password substitutes for client certificates but not the reverse, because certificates
-// do not protect the HTTP port.
+// Lacks returns the flags that a node needs to match the required protection, ignoring Waived. A password substitutes for client
+// certificates but not the reverse, because certificates do not protect the HTTP port.
 func (p Protection) Lacks(required Protection) (flags []string) {
 	switch {
 	case !p.Known:

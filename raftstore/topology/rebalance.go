@@ -6,17 +6,15 @@ import (
 	"slices"
 )
 
-// rebalance is a plan in the making. Groups are indexes into ids.
+// rebalance is the working state of PlanRebalance. It identifies groups by their index in ids.
 type rebalance struct {
 	ids     []int // ascending
 	weights []int
-	// owner is the group that will have the slot when all jobs have finished; -1 for
-	// none. target is the group that the plan sends the slot to; it is owner if the
-	// slot stays.
+	// owner is each slot's group after all jobs have finished, or -1. target is its group after the plan.
 	owner, target [SlotCount]int
-	// fixed slots can't be in the plan: unassigned, or in a job.
+	// fixed marks the slots that cannot be planned because they are unassigned or in a job.
 	fixed [SlotCount]bool
-	// load is how much a slot holds of what is shared out.
+	// load is each slot's number of keys or bytes.
 	load [SlotCount]float64
 }
 
@@ -71,13 +69,11 @@ func (r *rebalance) moves(s *State) []SlotMove {
 	return moves
 }
 
-// bySlots plans so that each group gets its share of the slots, rounded down or up.
-// No plan that does so has fewer moves: see quotas.
+// bySlots gives each group its share of the slots, rounded up or down, migrating as few slots as possible.
 func (r *rebalance) bySlots() {
 	have := r.count(func(int) bool { return true })
 	quotas := r.quotas(have)
-	// The slots with the highest numbers leave. So what is left of a group stays in
-	// one piece, and so does what leaves.
+	// Migrate the highest slots, which keeps both the remaining and the migrated slots contiguous.
 	var leaving []int
 	for i := SlotCount - 1; i >= 0; i-- {
 		if g := r.owner[i]; g >= 0 && !r.fixed[i] && have[g] > quotas[g] {
@@ -96,9 +92,8 @@ func (r *rebalance) bySlots() {
 	}
 }
 
-// quotas returns how many slots each group gets in the end: its share, rounded down.
-// The slots that are left over go, one each, to groups that have more than that
-// already, because each of those saves a move.
+// quotas returns each group's final slot count: its share rounded down, plus at most one leftover slot. Leftovers go first to
+// groups above their share, since each saves a migration.
 func (r *rebalance) quotas(have []int) []int {
 	quotas := r.count(func(slot int) bool { return r.fixed[slot] })
 	active := make([]int, len(r.ids))
@@ -115,8 +110,8 @@ func (r *rebalance) quotas(have []int) []int {
 				slots -= quotas[g]
 			}
 		}
-		// If jobs bring more than its share to a group, it keeps that, and the others
-		// share the rest. This can't happen to all of them: there are not so many slots.
+		// A group whose fixed slots exceed its share keeps them, and the other groups share the rest. At least one group always
+		// remains active.
 		before := len(active)
 		active = slices.DeleteFunc(active, func(g int) bool { return quotas[g] > slots*r.weights[g]/weights })
 		if len(active) < before {
@@ -139,7 +134,7 @@ func (r *rebalance) quotas(have []int) []int {
 	}
 }
 
-// count returns how many slots of each group meet a condition.
+// count returns the number of slots per group that satisfy a predicate.
 func (r *rebalance) count(of func(slot int) bool) []int {
 	counts := make([]int, len(r.ids))
 	for i, g := range r.owner {

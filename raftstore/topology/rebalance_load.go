@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// setLoads sets what each slot holds.
+// setLoads fills in r.load from the input.
 func (r *rebalance) setLoads(s *State, in RebalanceInput) error {
 	pick := func(keys, bytes int64) float64 {
 		if in.By == ByMemory {
@@ -38,44 +38,39 @@ func (r *rebalance) setLoads(s *State, in RebalanceInput) error {
 	return nil
 }
 
-// balance is how far the groups are from their shares.
+// balance tracks each group's deviation from its share.
 type balance struct {
 	*rebalance
-	// over is how much more than its share a group has; below 0, how much it lacks.
+	// over is each group's load minus its share.
 	over []float64
-	// slack is how far a group may be from its share, either way.
+	// slack is each group's tolerated deviation in either direction.
 	slack []float64
 	// epsilon is the largest possible rounding error in sums of loads.
 	epsilon float64
-	// gives and takes say which side of the plan a group is on. No group is on both
-	// sides while there is another way.
+	// gives and takes mark the plan's sources and targets. A group is both only as a last resort.
 	gives, takes []bool
-	// slots counts the slots of each group, by plan.
+	// slots is each group's slot count after the plan.
 	slots []int
 }
 
-// byLoad plans so that each group gets its share of the load. It may be off by the
-// load of an average slot or by 1 %, whichever is more. The plan moves as little
-// load as possible, in few ranges. Slots that are heavier than average may fit
-// nowhere; then a group stays beyond its slack.
+// byLoad gives each group its share of the load, to within one average slot or 1%, whichever is larger. It minimizes the load
+// migrated and prefers few ranges. A group may miss this tolerance if its heavy slots fit nowhere.
 func (r *rebalance) byLoad() {
 	b := r.newBalance()
 	b.pickHeaviest()
 	b.inRuns()
 }
 
-// pickHeaviest plans slot by slot. First the slots of drained groups leave, whatever
-// they hold. Then the heaviest slot that fits goes from the group furthest above its
-// share to the group furthest below, as long as that improves the balance.
+// pickHeaviest plans greedily. After emptying the drained groups, it repeatedly migrates the heaviest slot that fits from the most
+// overloaded group to the most underloaded one.
 //
-// If all slots hold the same, no plan that is as balanced has fewer moves. For
-// unequal slots, the fewest moves are a knapsack problem: tests by brute force
-// sometimes find a plan with one move less.
+// The result is optimal if all slots have equal load. Otherwise this is a knapsack problem, and brute force sometimes needs one
+// slot fewer.
 func (b *balance) pickHeaviest() {
 	b.drain()
 	for b.step() {
 	}
-	// A group that both gives and takes costs extra moves, so this is the last resort.
+	// As a last resort, let a group be both source and target, which costs extra migrations.
 	clear(b.gives)
 	clear(b.takes)
 	for b.step() {
@@ -108,9 +103,8 @@ func (r *rebalance) newBalance() *balance {
 	return b
 }
 
-// drain plans to move all slots away from groups of weight 0, the heaviest first,
-// each to the group that lacks most. An empty slot goes to the group with the fewest
-// slots for its weight.
+// drain assigns the slots of zero-weight groups, heaviest first, to the most underloaded group. An empty slot goes to the group
+// with the fewest slots for its weight.
 func (b *balance) drain() {
 	var leaving []int
 	for i, g := range b.owner {
@@ -134,7 +128,7 @@ func (b *balance) drain() {
 	}
 }
 
-// move plans a slot to go to a group, or to stay when that is its owner.
+// move sets a slot's planned target and updates the balance.
 func (b *balance) move(slot, to int) {
 	from := b.target[slot]
 	b.over[from] -= b.load[slot]
@@ -144,13 +138,13 @@ func (b *balance) move(slot, to int) {
 	b.target[slot] = to
 }
 
-// step plans one more move, if a group is beyond its slack and some slot helps.
+// step adds one slot to the plan if that helps a group outside its slack, and reports whether it did.
 func (b *balance) step() bool {
 	givers, takers := b.sides()
 	for _, from := range givers {
 		for _, to := range takers {
 			if b.over[from] <= b.slack[from]+b.epsilon && b.over[to] >= -b.slack[to]-b.epsilon {
-				continue // both are fine
+				continue // both are within their slack
 			}
 			if slot := b.pick(from, to); slot >= 0 {
 				b.move(slot, to)
@@ -162,8 +156,7 @@ func (b *balance) step() bool {
 	return false
 }
 
-// sides returns the groups above their shares and those below, in both cases the
-// furthest first.
+// sides returns the groups above and below their shares, each sorted by decreasing deviation.
 func (b *balance) sides() (givers, takers []int) {
 	for g, w := range b.weights {
 		switch {
@@ -179,8 +172,8 @@ func (b *balance) sides() (givers, takers []int) {
 	return givers, takers
 }
 
-// pick returns the heaviest slot that one group can give another without taking
-// either beyond its slack on the other side; of equal slots, the last; -1: none.
+// pick returns the heaviest slot that can migrate between two groups without either overshooting its slack, or -1. Ties go to the
+// highest slot.
 func (b *balance) pick(from, to int) int {
 	limit := min(b.over[from]+b.slack[from], b.slack[to]-b.over[to]) + b.epsilon
 	best := -1
@@ -195,8 +188,7 @@ func (b *balance) pick(from, to int) int {
 	return best
 }
 
-// straighten reduces the number of ranges: among the slots that leave one group and
-// hold the same, the lowest go to the first target.
+// straighten reduces the number of ranges by sorting the targets of equally loaded slots that leave the same group.
 func (r *rebalance) straighten() {
 	type class struct {
 		from int

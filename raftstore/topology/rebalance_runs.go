@@ -2,10 +2,8 @@ package topology
 
 import "slices"
 
-// inRuns reduces the number of ranges in the plan. It moves as much load as before
-// and leaves the groups as balanced. But instead of single slots that fit, each
-// group gives its highest slots, in a row. That may take more slots, but not more
-// load.
+// compareWithGreedy reduces the number of ranges in the plan by migrating contiguous runs of each source's highest slots instead of scattered
+// ones. This may migrate more slots, but preserves the balance and the load migrated.
 func (b *balance) inRuns() {
 	b.straighten()
 	best := b.target
@@ -19,20 +17,15 @@ func (b *balance) inRuns() {
 	b.target = best
 }
 
-// room says how to treat the ends of runs, which are off by a part of a slot. Which
-// way is best depends on how unequal the slots are, so several are tried.
+// room controls the rounding of runs to whole slots. The best values depend on how uneven the slots are, so compareWithGreedy tries several.
 type room struct {
-	// slack is the part of its slack by which the planned amounts may leave a group
-	// off its share.
+	// slack is the fraction of each group's slack that the planned amounts may use.
 	slack float64
-	// carry is how much of what one group has given too little or too much the next
-	// group makes up for.
+	// carry is the fraction of one source's rounding error that the next source compensates for.
 	carry float64
 }
 
-// runs plans moves of the same amounts in runs that are as long as possible. ok says
-// whether this leaves no group further from its share than its slack allows, or than
-// the plan does.
+// runs replans the same amounts of load as contiguous runs. ok reports whether the result is acceptable; see asGood.
 func (b *balance) runs(r room) (target [SlotCount]int, ok bool) {
 	give, take, ok := b.amounts(r.slack)
 	if !ok {
@@ -55,8 +48,8 @@ func (b *balance) runs(r room) (target [SlotCount]int, ok bool) {
 	return target, ok && b.asGood(target)
 }
 
-// deal distributes the leaving slots to groups, in proportion to what these take. A
-// slot goes to the group in whose part of the total the slot's middle lies.
+// deal splits the leaving slots among the targets in proportion to take. Each slot goes to the target whose portion contains its
+// midpoint.
 func (b *balance) deal(leaving []int, take []float64) (target [SlotCount]int, ok bool) {
 	target = b.owner
 	var takers []int
@@ -85,9 +78,8 @@ func (b *balance) deal(leaving []int, take []float64) (target [SlotCount]int, ok
 	return target, true
 }
 
-// amounts returns what each group gives and takes in the plan. It changes these
-// amounts so that each group ends up within a part of its slack. ok is false if a
-// group both gives and takes.
+// amounts returns the load that each group gives and takes, adjusted so that it ends within the given fraction of its slack. ok is
+// false if a group both gives and takes.
 func (b *balance) amounts(part float64) (give, take []float64, ok bool) {
 	n := len(b.ids)
 	give, take = make([]float64, n), make([]float64, n)
@@ -112,9 +104,8 @@ func (b *balance) amounts(part float64) (give, take []float64, ok bool) {
 	return give, take, true
 }
 
-// highest returns the highest slots of a group that hold an amount together, or come
-// as close to it as possible; for a drained group, all its slots. A slot that is too
-// heavy stays. Empty slots go along if they lie between others.
+// highest returns group g's highest slots whose total load is closest to amount, or all its slots if it is being drained. It skips
+// overly heavy slots, and includes empty slots between chosen ones.
 func (b *balance) highest(g int, amount float64) []int {
 	var slots, empty []int
 	for i := SlotCount - 1; i >= 0; i-- {
@@ -139,14 +130,13 @@ func (b *balance) highest(g int, amount float64) []int {
 	return slots
 }
 
-// asGood says whether other targets are as good as the plan's. Every group must be
-// within its slack, or as near to its share as in the plan, and the moved load must
-// be the plan's, give or take that slack.
+// asGood reports whether target is as good as the current plan: each group is within its slack or no further from its share, and
+// the extra load migrated is within the total slack.
 func (b *balance) asGood(target [SlotCount]int) bool {
 	over, more := slices.Clone(b.over), 0.0
 	for i, to := range target {
 		if to < 0 {
-			continue // nobody has it
+			continue // unassigned
 		}
 		over[b.target[i]] -= b.load[i]
 		over[to] += b.load[i]
@@ -167,14 +157,13 @@ func (b *balance) asGood(target [SlotCount]int) bool {
 	return more <= b.epsilon
 }
 
-// ranges counts the moves, where consecutive slots with the same groups are one
-// move.
+// ranges returns the number of SlotMoves needed to reach target.
 func (b *balance) ranges(target [SlotCount]int) int {
 	count := 0
 	for i, to := range target {
 		moves := to != b.owner[i]
-		goesOn := i > 0 && to == target[i-1] && b.owner[i] == b.owner[i-1]
-		if moves && !goesOn {
+		continues := i > 0 && to == target[i-1] && b.owner[i] == b.owner[i-1]
+		if moves && !continues {
 			count++
 		}
 	}

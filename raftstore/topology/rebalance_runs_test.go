@@ -6,9 +6,8 @@ import (
 	"testing"
 )
 
-// TestRebalanceInRuns: where slots hold about the same, as those of hashed keys do, or
-// most hold nothing, what leaves a group is one range or so, the groups are as balanced
-// as with the heaviest slots one by one, and what is moved is not more than that.
+// TestRebalanceInRuns checks that for evenly loaded or mostly empty slots, the plan has few ranges, yet is as balanced as the
+// greedy plan and migrates no more data.
 func TestRebalanceInRuns(t *testing.T) {
 	random := rand.New(rand.NewPCG(9, 10))
 	noisy := func(percent int) func() int64 {
@@ -39,15 +38,15 @@ func TestRebalanceInRuns(t *testing.T) {
 					if drained {
 						in.Weights[1] = 0
 					}
-					inRuns(t, s, in)
+					compareWithGreedy(t, s, in)
 				})
 			}
 		}
 	}
 }
 
-// inRuns holds the plan for a state against the one that picks the heaviest slots.
-func inRuns(t *testing.T, s *State, in RebalanceInput) {
+// compareWithGreedy compares the result of PlanRebalance with that of pickHeaviest.
+func compareWithGreedy(t *testing.T, s *State, in RebalanceInput) {
 	t.Helper()
 	r, err := newRebalance(s, in.Weights)
 	if err != nil {

@@ -9,8 +9,7 @@ import (
 	"testing"
 )
 
-// owned returns a state with n slots, 0 to n-1, dealt out to groups 1 and up at
-// random; the other slots are unassigned.
+// owned returns a state in which the first n slots are randomly assigned to groups and the rest are unassigned.
 func owned(tb testing.TB, random *rand.Rand, n, groups int) *State {
 	tb.Helper()
 	s := initialised(tb).clone()
@@ -19,7 +18,7 @@ func owned(tb testing.TB, random *rand.Rand, n, groups int) *State {
 		addr := fmt.Sprintf("127.0.0.1:%d", 7000+id)
 		s.Groups[id] = Group{ID: id, Epoch: 1, Master: addr, Servers: []Server{{Addr: addr}}}
 	}
-	// Some groups get more than others.
+	// Skew the distribution toward one group.
 	favourite := 1 + random.IntN(groups)
 	for i := range n {
 		group := 1 + random.IntN(groups)
@@ -45,8 +44,8 @@ func randomWeights(random *rand.Rand, groups int) map[int]int {
 	return weights
 }
 
-// fewest tries every way to deal out the first n slots, and returns the fewest moves
-// of those that are good; -1 for none.
+// fewest returns, by brute force, the minimum number of migrations that yields a good assignment of the first n slots, or -1 if
+// there is none.
 func fewest(s *State, n, groups int, good func(owner []int) bool) int {
 	owner := make([]int, n)
 	best := -1
@@ -73,11 +72,11 @@ func fewest(s *State, n, groups int, good func(owner []int) bool) int {
 	return best
 }
 
-// after returns the owners of the first n slots when a plan is done.
+// after returns the owners of the first n slots after executing plan.
 func after(tb testing.TB, s *State, n int, plan []SlotMove) []int {
 	tb.Helper()
 	if len(plan) > 0 {
-		// Whatever is planned can be a job.
+		// Every plan must be accepted as a job.
 		mustApply(tb, s, JobCreate{Kind: JobRebalance, Moves: plan})
 	}
 	owner := make([]int, n)
@@ -92,7 +91,7 @@ func after(tb testing.TB, s *State, n int, plan []SlotMove) []int {
 	return owner
 }
 
-// TestRebalanceBySlotsIsMinimal compares plans with the best of all.
+// TestRebalanceBySlotsIsMinimal compares plans with the brute-force optimum.
 func TestRebalanceBySlotsIsMinimal(t *testing.T) {
 	random := rand.New(rand.NewPCG(5, 6))
 	for range 400 {
@@ -137,8 +136,7 @@ func TestRebalanceBySlotsIsMinimal(t *testing.T) {
 	}
 }
 
-// TestRebalanceByLoadIsMinimal does so for loads. Where all slots hold the same the
-// plan must be the best one; for unequal ones it may be a move or so behind.
+// TestRebalanceByLoadIsMinimal checks that plans are optimal for equal slot loads, and nearly optimal otherwise.
 func TestRebalanceByLoadIsMinimal(t *testing.T) {
 	for name, unequal := range map[string]bool{"equal": false, "unequal": true} {
 		t.Run(name, func(t *testing.T) {
@@ -174,7 +172,7 @@ func TestRebalanceByLoadIsMinimal(t *testing.T) {
 				want := fewest(s, n, groups, good)
 				got := after(t, s, n, plan)
 				switch moves := countSlots(plan); {
-				case want < 0: // there is no way; the drained groups are empty all the same
+				case want < 0: // no balanced plan exists, but drained groups must still be empty
 					for i, id := range got {
 						if w, ok := in.Weights[id]; ok && w == 0 {
 							t.Errorf("slot %d is left at group %d", i, id)
@@ -198,11 +196,11 @@ func TestRebalanceByLoadIsMinimal(t *testing.T) {
 	}
 }
 
-// beyondSlack returns by how much a group is beyond its slack, if the first slots
-// have these owners: at most 0 when it is as balanced as a plan has to be.
+// beyondSlack returns the largest amount by which a group exceeds its slack under the given assignment. The result is at most 0 if
+// the assignment is balanced.
 func beyondSlack(r *rebalance, owner []int) float64 {
 	b := r.newBalance()
-	defer copy(r.target[:], r.owner[:]) // b plans in r
+	defer copy(r.target[:], r.owner[:]) // b.move modifies r.target
 	for i, id := range owner {
 		if b.weights[id-1] == 0 {
 			return math.Inf(1)
@@ -216,10 +214,8 @@ func beyondSlack(r *rebalance, owner []int) float64 {
 	return worst
 }
 
-// TestRebalanceBig tries whole tables: the groups come near their shares, the plan is
-// the same the second time, nothing is left to do when it is done, and it has few
-// ranges.
-func TestRebalanceBig(t *testing.T) {
+// TestRebalanceFullTable checks that plans for all 1024 slots are balanced, deterministic and stable, and have few ranges.
+func TestRebalanceFullTable(t *testing.T) {
 	random := rand.New(rand.NewPCG(9, 10))
 	for _, by := range []RebalanceBy{BySlots, ByKeys, ByMemory} {
 		for range 20 {
@@ -243,7 +239,7 @@ func TestRebalanceBig(t *testing.T) {
 			if limit := 5 * groups; len(plan) > limit {
 				t.Errorf("%s: %d ranges for %d groups", by, len(plan), groups)
 			}
-			// What the slots hold goes with them.
+			// Apply the plan, keeping each slot's load.
 			next := *s
 			slots := map[int]SlotLoad{}
 			r, _ := newRebalance(s, in.Weights)
@@ -258,7 +254,7 @@ func TestRebalanceBig(t *testing.T) {
 			for id := range s.Groups {
 				then.Load[id] = GroupLoad{Slots: slots}
 			}
-			// Heavy slots may fit nowhere; then a group stays as it is.
+			// Allow for a heavy slot that fits nowhere.
 			if worst := beyondSlack(r, owner); by != BySlots && worst > slices.Max(r.load[:]) {
 				t.Errorf("%s: %d groups, weights %v: %f beyond the slack", by, groups, in.Weights, worst)
 			}
@@ -270,7 +266,7 @@ func TestRebalanceBig(t *testing.T) {
 	}
 }
 
-// TestRebalanceBesideJobs: slots of jobs count where they go and are left alone.
+// TestRebalanceBesideJobs checks that slots in unfinished jobs count toward their target and are not planned again.
 func TestRebalanceBesideJobs(t *testing.T) {
 	random := rand.New(rand.NewPCG(11, 12))
 	for seed := range uint64(15) {

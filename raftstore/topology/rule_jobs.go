@@ -14,11 +14,11 @@ import (
 type RuleAdd struct {
 	Rule    Rule       `json:"rule"`
 	Options JobOptions `json:"options"`
-	// Replace lets the rule take the place of narrower ones, which stay in effect until the job is done.
+	// Replace allows the rule to replace narrower rules, which stay in effect until the job is done.
 	Replace bool `json:"replace,omitempty"`
 }
 
-func (b RuleAdd) word() string { return "rule-add" }
+func (b RuleAdd) typeName() string { return "rule-add" }
 
 func (b RuleAdd) since() Format {
 	if b.Replace || b.Rule.Replaces != nil {
@@ -59,7 +59,7 @@ type RuleDel struct {
 	Options JobOptions `json:"options"`
 }
 
-func (b RuleDel) word() string { return "rule-del" }
+func (b RuleDel) typeName() string { return "rule-del" }
 
 func (b RuleDel) since() Format { return 6 }
 
@@ -107,7 +107,7 @@ func (s *State) noRuleJob() *Error {
 	return nil
 }
 
-// ruleMoves returns the moves of the peers that a rule job has not switched yet.
+// ruleMoves returns the slot ranges of the peers that a rule job has not switched yet.
 func (s *State) ruleMoves(j Job) (moves []SlotMove) {
 	r, _ := s.Rule(j.Rule)
 	home := s.Slots[r.Slot].Group
@@ -170,8 +170,8 @@ func (s *State) switchRule(j Job, b Batch) {
 	s.serve(j, b, from)
 }
 
-// endRuleJob follows up on a finished rule job. One that did not complete is undone by the opposite job, so that no rule
-// stays partly in effect.
+// endRuleJob finalizes the rules after a rule job. If the job did not complete, it starts the opposite job, so that no rule stays
+// partly in effect.
 func (s *State) endRuleJob(j Job) {
 	if j.State != JobDone {
 		undo := Job{ID: j.EndEpoch, Kind: JobColocate, Rule: j.Rule, Options: j.Options, Who: j.Who, CreatedAt: j.EndedAt}
@@ -216,7 +216,7 @@ func (s *State) slotsGainingKeys(before *State) (slots []int) {
 	return slots
 }
 
-// checkRules: the rules are valid and sorted, and only that of the rule job is partly in effect.
+// checkRules verifies that the rules are valid and sorted, and that only a rule with a running job is partly in effect.
 func (s *State) checkRules(bad func(string, ...any)) {
 	if err := CheckRules(s.Rules); err != nil {
 		bad("rules: %w", err)
@@ -232,7 +232,8 @@ func (s *State) checkRules(bad func(string, ...any)) {
 	}
 }
 
-// checkRuleJob: an unfinished rule job runs alone, has work left, and has at most one batch, whose phase its slots share.
+// checkRuleJob verifies that an unfinished rule job runs alone, has work left, and has at most one batch, which agrees with its
+// slots.
 func (s *State) checkRuleJob(j Job, bad func(string, ...any)) {
 	for id, other := range s.Jobs {
 		if id != j.ID && !other.State.Finished() {
@@ -247,7 +248,7 @@ func (s *State) checkRuleJob(j Job, bad func(string, ...any)) {
 		bad("job %d is %s with %d batches", j.ID, j.State, len(j.Batches))
 	}
 	for _, b := range j.Batches {
-		if !j.coversPeer(b) || slices.ContainsFunc(s.PausedBy(j, b), func(i int) bool { return !b.fits(s.Slots[i], j.ID) }) {
+		if !j.coversPeer(b) || slices.ContainsFunc(s.PausedBy(j, b), func(i int) bool { return !b.agreesWith(s.Slots[i], j.ID) }) {
 			bad("job %d, batch %d does not agree with the slots", j.ID, b.Epoch)
 		}
 	}

@@ -10,13 +10,13 @@ import (
 )
 
 const (
-	// MaxPrefixes bounds the prefixes of all rules together.
+	// MaxPrefixes is the maximum total number of prefixes in all rules.
 	MaxPrefixes = 1000
-	// MaxPrefixLength is in bytes.
+	// MaxPrefixLength is the maximum length of a prefix in bytes.
 	MaxPrefixLength = 256
 )
 
-// CodeNoRule: the named co-location rule does not exist.
+// CodeNoRule means that the named co-location rule does not exist.
 const CodeNoRule Code = "NORULE"
 
 var ruleName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}$`)
@@ -93,14 +93,14 @@ func (r Rule) scope() string {
 // withRule returns a sorted copy of rules in which r is added or replaced.
 func withRule(rules []Rule, r Rule) []Rule {
 	if len(r.Except) == 0 {
-		r.Except = nil // as it is after decoding
+		r.Except = nil // match the decoded form
 	}
 	rules = append(slices.DeleteFunc(slices.Clone(rules), func(o Rule) bool { return o.Name == r.Name }), r)
 	slices.SortFunc(rules, func(a, b Rule) int { return cmp.Compare(a.Name, b.Name) })
 	return rules
 }
 
-// withoutRule returns a sorted copy of rules in which one has given way to those that it replaces.
+// withoutRule returns a sorted copy of rules with the named rule removed and the rules that it replaced restored.
 func withoutRule(rules []Rule, name string) (rest []Rule) {
 	for _, r := range rules {
 		if r.Name != name {
@@ -113,7 +113,7 @@ func withoutRule(rules []Rule, name string) (rest []Rule) {
 	return rest
 }
 
-// CheckRule returns why a rule cannot be added to the existing ones, or nil.
+// CheckRule returns an error if r is invalid or conflicts with an existing rule.
 func (s *State) CheckRule(r Rule) error {
 	if n, known := s.Databases(); known && r.database() >= n {
 		return refuse(CodeBadArg, "database %d is out of range, databases are 0 to %d", *r.DB, n-1)
@@ -192,7 +192,7 @@ func overlapping(prefixes []string, p string) (string, bool) {
 	return "", false
 }
 
-// Unit selects the keys that a rule places once it is fully in effect. The rule need not be in the state.
+// Unit returns a predicate for the keys that r places once it is fully in effect. The rule need not be in the state.
 func (s *State) Unit(r Rule) func(db int, key []byte) bool {
 	r.Except, r.Replaces = nil, nil
 	complete := (&State{Rules: withRule(s.Rules, r)}).Placement()
@@ -202,8 +202,8 @@ func (s *State) Unit(r Rule) func(db int, key []byte) bool {
 	}
 }
 
-// SlotForRule picks the group's slot that is farthest from those of other rules. Units then migrate independently, and
-// spread over the groups when ranges of slots do. ok is false if the group has no slots.
+// SlotForRule picks the group's slot that is farthest from the slots of other rules, so that migrating a slot range tends to spread
+// the rules over the groups. ok is false if the group has no slots.
 func (s *State) SlotForRule(group int) (slot int, ok bool) {
 	best := -1
 	for i := range s.Slots {
@@ -226,7 +226,7 @@ type RulesImport struct {
 	Rules []Rule `json:"rules"`
 }
 
-func (b RulesImport) word() string { return "rules-import" }
+func (b RulesImport) typeName() string { return "rules-import" }
 
 func (b RulesImport) since() Format {
 	if slices.ContainsFunc(b.Rules, func(r Rule) bool { return r.Replaces != nil }) {

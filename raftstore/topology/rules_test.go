@@ -42,8 +42,8 @@ func TestOverlappingAndInvalidRules(t *testing.T) {
 	}
 }
 
-// TestRuleJobsAtRandom checks that a key changes its group only at the switch of a batch that selects and has paused it, and
-// that SCAN is told of every change of its slot.
+// TestRuleJobsAtRandom checks that a key changes group only at the cutover of a batch that selects and has paused it, and that
+// every change of its slot is stamped for SCAN.
 func TestRuleJobsAtRandom(t *testing.T) {
 	t.Parallel()
 	s, rng, one, moved := threeGroups(t).State(), rand.New(rand.NewPCG(1, 1)), 1, 0

@@ -16,8 +16,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the recorded output of testdata/*.txt")
 
-// TestScenarios runs the scripts of testdata. A script is a list of steps, each a
-// line of input, a line of dashes, and the recorded output up to an empty line.
+// TestScenarios runs the scripts in testdata. Each step is an input line, a line of dashes, and the expected output up to an empty
+// line.
 func TestScenarios(t *testing.T) {
 	paths, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(paths) == 0 {
@@ -101,11 +101,10 @@ func (w *world) step(line string) string {
 	return w.apply(verb, rest)
 }
 
-// apply runs a command: its type word, options such as id=r1 and group-epoch=5,
-// and its body in JSON.
-func (w *world) apply(word, rest string) string {
+// apply runs a command given as its type name, options such as id=r1 or group-epoch=5, and its JSON body.
+func (w *world) apply(typeName, rest string) string {
 	w.index++
-	wire := wireCommand{Format: CommandFormat, Type: word, RequestID: fmt.Sprintf("r%d", w.index), Who: "test", At: int64(w.index) * 1000}
+	wire := wireCommand{Format: CommandFormat, Type: typeName, RequestID: fmt.Sprintf("r%d", w.index), Who: "test", At: int64(w.index) * 1000}
 	for !strings.HasPrefix(rest, "{") {
 		option, tail, ok := strings.Cut(rest, " ")
 		name, value, _ := strings.Cut(option, "=")
@@ -142,14 +141,14 @@ func (w *world) run(c Command) string {
 	before := mustEncode(w.tb, w.state)
 	next, outcome := Apply(w.state, w.index, c)
 	if after := mustEncode(w.tb, w.state); after != before {
-		w.tb.Errorf("%s changed the state that it was given", c.Body.word())
+		w.tb.Errorf("%s changed the state that it was given", c.Body.typeName())
 	}
 	again, repeated := Apply(next, w.index+1, c)
 	if c.RequestID != "" && (again != next || repeated != outcome) {
-		w.tb.Errorf("%s applied twice: outcome %+v, first %+v", c.Body.word(), repeated, outcome)
+		w.tb.Errorf("%s applied twice: outcome %+v, first %+v", c.Body.typeName(), repeated, outcome)
 	}
 	if err := next.CheckInvariants(); err != nil {
-		w.tb.Errorf("after %s: %v", c.Body.word(), err)
+		w.tb.Errorf("after %s: %v", c.Body.typeName(), err)
 	}
 	w.state = next
 	if err := outcome.Err(); err != nil {
@@ -191,7 +190,7 @@ func (w *world) groups() string {
 	return out.String()
 }
 
-// held lists the slots for which requests wait.
+// held lists the paused slots.
 func (w *world) held() string {
 	var held []string
 	for slot := range w.state.Slots {

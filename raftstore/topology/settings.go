@@ -9,7 +9,7 @@ import (
 	"unicode/utf8"
 )
 
-// maxSecretLength is also the limit of Redis for a password, in bytes.
+// maxSecretLength is the maximum length of a text setting in bytes. It matches Redis's password limit.
 const maxSecretLength = 512
 
 // SettingKind is the type of a setting's value.
@@ -18,26 +18,26 @@ type SettingKind string
 const (
 	// KindText is any text.
 	KindText SettingKind = "text"
-	// KindChoice is one word of a list.
+	// KindChoice is one of Setting.Choices.
 	KindChoice SettingKind = "choice"
 	// KindBool is yes or no.
 	KindBool SettingKind = "yes/no"
-	// KindInt is a whole number.
+	// KindInt is an integer.
 	KindInt SettingKind = "number"
 	// KindBytes is a size: 1048576, 1024kb, 1mb.
 	KindBytes SettingKind = "size"
-	// KindDuration is a time: 500ms, 5s, 1m; 0 where it may be off.
+	// KindDuration is a duration such as 500ms, 5s or 1m.
 	KindDuration SettingKind = "duration"
 )
 
-// Setting is one row of the table of settings.
+// Setting defines a cluster-wide setting.
 type Setting struct {
 	Name    string
 	Kind    SettingKind
 	Default string
-	// Choices are the words of a KindChoice.
+	// Choices lists the valid values of a KindChoice.
 	Choices []string
-	// Letters are the only ones that a KindText may have; empty for any.
+	// Letters, if not empty, lists the characters allowed in a KindText.
 	Letters string
 	// Min and Max bound numbers, bytes, and durations in nanoseconds.
 	Min, Max int64
@@ -188,7 +188,7 @@ var definitions = []Setting{
 		Help: "handling of a transaction that spans slots: reject it (one-slot), or run one transaction per group (split)"},
 }
 
-// Definitions returns the table of settings, by name. It is not to be modified.
+// Definitions returns all settings, sorted by name. The caller must not modify the result.
 func Definitions() []Setting { return definitions }
 
 // FindSetting returns the definition of a setting.
@@ -200,7 +200,7 @@ func FindSetting(name string) (Setting, bool) {
 	return definitions[at], true
 }
 
-// CheckSetting says why a setting can't have a value.
+// CheckSetting returns an error if the setting is unknown or the value is invalid.
 func CheckSetting(name, value string) error {
 	d, ok := FindSetting(name)
 	if !ok {
@@ -242,8 +242,7 @@ func (d Setting) check(value string) error {
 	return nil
 }
 
-// Bounds returns the smallest and the largest value as they are written. Both are
-// empty if the setting is not a number.
+// Bounds returns the formatted minimum and maximum values, or empty strings if the setting is not numeric.
 func (d Setting) Bounds() (low, high string) {
 	switch d.Kind {
 	case KindInt, KindBytes, KindDuration:
@@ -269,7 +268,7 @@ func (d Setting) checkText(value string) error {
 	return nil
 }
 
-// number reads a value of one of the kinds that are numbers.
+// number parses the value of a numeric setting.
 func (d Setting) number(value string) (int64, bool) {
 	switch d.Kind {
 	case KindInt:
@@ -294,13 +293,13 @@ func (d Setting) format(number int64) string {
 	return strconv.FormatInt(number, 10)
 }
 
-// byteUnits are those of redis.conf: kb is 1024, k is 1000.
+// byteUnits lists the size suffixes of redis.conf, where kb is 1024 and k is 1000.
 var byteUnits = []struct {
 	suffix string
 	size   int64
 }{{"kb", 1 << 10}, {"mb", 1 << 20}, {"gb", 1 << 30}, {"k", 1e3}, {"m", 1e6}, {"g", 1e9}, {"b", 1}, {"", 1}}
 
-// ParseBytes reads a size as it is written in redis.conf: 4096, 64kb, 10mb, 1gb.
+// ParseBytes parses a size in redis.conf syntax, such as 4096, 64kb or 1gb.
 func ParseBytes(text string) (int64, bool) {
 	text = strings.ToLower(text)
 	for _, unit := range byteUnits {
@@ -317,7 +316,7 @@ func ParseBytes(text string) (int64, bool) {
 	return 0, false
 }
 
-// formatBytes writes a size in the largest unit that keeps it whole.
+// formatBytes formats a size in the largest unit that divides it evenly.
 func formatBytes(size int64) string {
 	for _, unit := range slices.Backward(byteUnits[:3]) { // gb, mb, kb
 		if size != 0 && size%unit.size == 0 {
@@ -327,12 +326,10 @@ func formatBytes(size int64) string {
 	return strconv.FormatInt(size, 10)
 }
 
-// Settings has the settings that were changed, by name. Its getters return the
-// default of all others. They panic on a name that is not in the table, which is a
-// programming error.
+// Settings maps names to non-default values. Its getters fall back to the default, and panic on an unknown name.
 type Settings map[string]string
 
-// Text returns a setting as it was written.
+// Text returns a setting's unparsed value.
 func (s Settings) Text(name string) string {
 	if value, ok := s[name]; ok {
 		return value
@@ -344,16 +341,16 @@ func (s Settings) Text(name string) string {
 	return d.Default
 }
 
-// Bool returns a KindBool.
+// Bool returns the value of a KindBool setting.
 func (s Settings) Bool(name string) bool { return s.Text(name) == "yes" }
 
-// Int returns a KindInt.
+// Int returns the value of a KindInt setting.
 func (s Settings) Int(name string) int { return int(s.value(name)) }
 
-// Bytes returns a KindBytes, in bytes.
+// Bytes returns the value of a KindBytes setting in bytes.
 func (s Settings) Bytes(name string) int64 { return s.value(name) }
 
-// Duration returns a KindDuration.
+// Duration returns the value of a KindDuration setting.
 func (s Settings) Duration(name string) time.Duration { return time.Duration(s.value(name)) }
 
 func (s Settings) value(name string) int64 {

@@ -12,13 +12,12 @@ type SettingSet struct {
 	Value string `json:"value"`
 }
 
-// SettingsSet sets several settings, either all of them or none.
+// SettingsSet changes several settings atomically.
 type SettingsSet struct {
 	Settings []SettingSet `json:"settings"`
 }
 
-// SetAll returns the body that sets all settings of a list. A single one gets a
-// SettingSet, which every version knows.
+// SetAll returns a command that changes all listed settings. For a single setting it uses SettingSet, which every version supports.
 func SetAll(list []SettingSet) Body {
 	if len(list) == 1 {
 		return list[0]
@@ -26,11 +25,11 @@ func SetAll(list []SettingSet) Body {
 	return SettingsSet{Settings: list}
 }
 
-func (b SettingSet) word() string  { return "setting-set" }
-func (b SettingsSet) word() string { return "settings-set" }
+func (b SettingSet) typeName() string  { return "setting-set" }
+func (b SettingsSet) typeName() string { return "settings-set" }
 
-// since is the format of the setting. All versions refuse a setting that does not
-// exist.
+// since returns the format that introduced the setting or value. Unknown settings need no format, because every version refuses
+// them.
 func (b SettingSet) since() Format {
 	if b.HasNewEvents() {
 		return 7
@@ -78,8 +77,7 @@ func (b SettingsSet) apply(s *State, _ Command, _ uint64) *Error {
 	return s.Settings.set(b.Settings)
 }
 
-// set changes all settings of a list, and only then checks whether they fit
-// together.
+// set applies all changes before checking the settings for mutual consistency.
 func (s Settings) set(list []SettingSet) *Error {
 	if err := CheckSettings(list); err != nil {
 		return asRefusal(err)
@@ -94,8 +92,7 @@ func (s Settings) set(list []SettingSet) *Error {
 	return s.checkTogether()
 }
 
-// CheckSettings says why a list can't be set: a value is invalid, or a name is in
-// the list twice.
+// CheckSettings returns an error if list has an invalid value or a duplicate name.
 func CheckSettings(list []SettingSet) error {
 	named := make(map[string]bool, len(list))
 	for _, one := range list {
@@ -110,9 +107,8 @@ func CheckSettings(list []SettingSet) error {
 	return nil
 }
 
-// checkTogether refuses settings that contradict each other. A lease has to be
-// renewed at least twice while it lasts: otherwise the first late answer would end
-// it.
+// checkTogether rejects inconsistent settings. A lease must span at least two renewal intervals, or a single late reply would let
+// it expire.
 func (s Settings) checkTogether() *Error {
 	if lease, renew := s.Duration("lease"), s.Duration("lease-renew"); renew > lease/2 {
 		return refuse(CodeBadArg, "lease-renew %s must be at most half of lease %s", renew, lease).

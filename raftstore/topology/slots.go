@@ -2,23 +2,22 @@ package topology
 
 import "fmt"
 
-// SlotRange is a range of slots, both ends included, and a group for them.
+// SlotRange is an inclusive range of slots and the group to assign them to.
 type SlotRange struct {
 	Start int `json:"start"`
 	End   int `json:"end"`
 	Group int `json:"group"`
 }
 
-// Len returns how many slots the range has.
+// Len returns the number of slots in the range.
 func (r SlotRange) Len() int { return r.End - r.Start + 1 }
 
-// SlotsAssign gives unassigned slots to groups, either all of them or none. No data
-// moves.
+// SlotsAssign atomically assigns unassigned slots to groups. It migrates no data.
 type SlotsAssign struct {
 	Ranges []SlotRange `json:"ranges"`
 }
 
-func (b SlotsAssign) word() string { return "slots-assign" }
+func (b SlotsAssign) typeName() string { return "slots-assign" }
 
 func (b SlotsAssign) describe(*State) string {
 	text := "slots assigned:"
@@ -57,16 +56,16 @@ func (b SlotsAssign) apply(s *State, c Command, _ uint64) *Error {
 type SlotRow struct {
 	Start, End int
 	Phase      Phase
-	// Group is 0 and Master empty while the slots are unassigned.
+	// Group and Master are zero for unassigned slots.
 	Group  int
 	Master string
-	// Target and Job are 0 unless the slots move.
+	// Target and Job are 0 unless the slots are migrating.
 	Target int
 	Job    uint64
 }
 
-// Shown returns the slots as people see them: those whose keys are being copied are
-// migrating, with the target and the job of the move, though only their group serves them.
+// Shown returns the slots for display. Slots whose keys are being copied appear as migrating, with their target and job, although
+// only the source serves them.
 func (s *State) Shown() [SlotCount]Slot {
 	shown := s.Slots
 	for id, j := range s.Jobs {
@@ -84,7 +83,7 @@ func (s *State) Shown() [SlotCount]Slot {
 	return shown
 }
 
-// Ranges returns the rows of the whole table, in slot order, without gaps.
+// Ranges returns rows that cover all slots, in slot order.
 func (s *State) Ranges() []SlotRow {
 	var rows []SlotRow
 	slots := s.Shown()
@@ -100,7 +99,7 @@ func (s *State) Ranges() []SlotRow {
 	return rows
 }
 
-// Unassigned returns how many slots no group owns.
+// Unassigned returns the number of unassigned slots.
 func (s *State) Unassigned() int {
 	count := 0
 	for _, slot := range s.Slots {

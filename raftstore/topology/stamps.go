@@ -2,20 +2,19 @@ package topology
 
 import "maps"
 
-// Stamps say when something has happened that endangers a scan over the keys of the cluster: a
-// slot has got another owner or keys from other slots, or a group another process as master, whose keys are in another
-// order. They are numbers of a counter of their own, since epochs are too large for the cursors
-// of SCAN.
+// Stamps records the events that invalidate SCAN cursors: a slot changing owner or gaining keys, and a group getting a new master
+// process, which iterates keys in a different order. Stamps come from a separate counter, because epochs are too large to fit in a
+// cursor.
 type Stamps struct {
-	// Now is the newest one; it only grows.
+	// Now is the latest stamp. It never decreases.
 	Now uint64 `json:"now"`
-	// Slots and Groups have the stamps of those to which something has happened.
+	// Slots and Groups hold the stamp of the last event for each affected slot and group.
 	Slots  map[int]uint64 `json:"slots,omitempty"`
 	Groups map[int]uint64 `json:"groups,omitempty"`
 }
 
-// restamp compares the state with the one before it. All members of a cluster must do so alike,
-// so it begins with the format that brought it.
+// restamp updates s.Stamps with the changes since before. It does nothing before format 5, so that all members compute the same
+// state.
 func (s *State) restamp(before *State) {
 	if s.Format < 5 {
 		return
@@ -45,7 +44,7 @@ func (s *State) restamp(before *State) {
 	}
 }
 
-// stamped returns the stamps with a new one for each of ids. Published maps are never changed.
+// stamped returns a copy of stamps in which each of ids maps to now.
 func stamped(stamps map[int]uint64, ids []int, now uint64) map[int]uint64 {
 	next := maps.Clone(stamps)
 	if next == nil {
@@ -57,7 +56,7 @@ func stamped(stamps map[int]uint64, ids []int, now uint64) map[int]uint64 {
 	return next
 }
 
-// process is the address and the run ID of the group's master.
+// process returns the address and run ID of the group's master.
 func (g Group) process() [2]string {
 	for _, server := range g.Servers {
 		if server.Addr == g.Master {

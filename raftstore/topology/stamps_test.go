@@ -2,8 +2,7 @@ package topology
 
 import "testing"
 
-// TestStamps: each slot with another owner and each new process as master gets a newer stamp,
-// and nothing else does.
+// TestStamps checks that only a change of slot owner or master process creates a stamp.
 func TestStamps(t *testing.T) {
 	s := NewState()
 	apply := func(body Body) {

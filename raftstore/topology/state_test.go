@@ -25,7 +25,7 @@ func TestDecodeStateRefuses(t *testing.T) {
 	for name, text := range map[string]string{
 		"nothing":        "",
 		"a newer format": strings.Replace(good, fmt.Sprintf(`"format":%d`, StateFormat), fmt.Sprintf(`"format":%d`, StateFormat+1), 1),
-		"a field more":   strings.Replace(good, `{`, `{"plans":{},`, 1),
+		"unknown field":  strings.Replace(good, `{`, `{"plans":{},`, 1),
 		"a newer phase":  strings.Replace(good, `"serving"`, `"moving"`, 1),
 		"a broken table": strings.Replace(good, `"group":7`, `"group":8`, 1),
 		"cut short":      good[:len(good)/2],
@@ -36,7 +36,7 @@ func TestDecodeStateRefuses(t *testing.T) {
 	}
 }
 
-func TestMemoryIsBounded(t *testing.T) {
+func TestHistoryAndRequestsAreBounded(t *testing.T) {
 	s := initialised(t)
 	for i := range MaxHistory + MaxRequests {
 		s, _ = Apply(s, s.Epoch+1, Command{RequestID: fmt.Sprint(i), Body: SettingSet{Name: "maxclients", Value: fmt.Sprint(i + 1)}})
@@ -49,8 +49,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	}
 }
 
-// TestPlanAssignAuto tries tables with holes: every free slot is planned, the
-// groups end up as equal as can be, and there are few ranges.
+// TestPlanAssignAuto checks that all gaps in a slot table are assigned, evenly and in few ranges.
 func TestPlanAssignAuto(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	for range 200 {
@@ -84,7 +83,7 @@ func TestPlanAssignAuto(t *testing.T) {
 	}
 }
 
-// checkEven: a group that got slots has at most one more than any other group.
+// checkEven verifies that a group that received slots has at most one more than any other group.
 func checkEven(t *testing.T, before, after *State) {
 	t.Helper()
 	least := SlotCount
@@ -112,31 +111,31 @@ func TestRangesCoverAll(t *testing.T) {
 	}
 }
 
-func TestCheckInvariantsFinds(t *testing.T) {
-	for name, spoil := range map[string]func(*State){
-		"slot of no group":  func(s *State) { s.Slots[5].Group = 9 },
-		"unassigned, owned": func(s *State) { s.Slots[500].Group = 7 },
-		"serving, moving":   func(s *State) { s.Slots[5].Target = 7 },
-		"master not in it":  func(s *State) { s.Groups[7] = Group{ID: 7, Epoch: 1, Master: "x:1"} },
-		"group of later":    func(s *State) { g := s.Groups[7]; g.Epoch = 99; s.Groups[7] = g },
+func TestCorruptStatesViolateInvariants(t *testing.T) {
+	for name, corrupt := range map[string]func(*State){
+		"slot of no group":          func(s *State) { s.Slots[5].Group = 9 },
+		"unassigned, owned":         func(s *State) { s.Slots[500].Group = 7 },
+		"serving, moving":           func(s *State) { s.Slots[5].Target = 7 },
+		"master not in it":          func(s *State) { s.Groups[7] = Group{ID: 7, Epoch: 1, Master: "x:1"} },
+		"group from a future epoch": func(s *State) { g := s.Groups[7]; g.Epoch = 99; s.Groups[7] = g },
 		"server twice": func(s *State) {
 			s.Groups[8] = Group{ID: 8, Epoch: 1, Master: s.Groups[7].Master, Servers: s.Groups[7].Servers}
 		},
-		"no voter":           func(s *State) { clear(s.Nodes) },
-		"node under another": func(s *State) { s.Nodes["n5"] = s.Nodes["n0"] },
-		"bad setting":        func(s *State) { s.Settings["timeout"] = "soon" },
-		"unknown setting":    func(s *State) { s.Settings["speed"] = "11" },
-		"history of later":   func(s *State) { s.History = []Change{{Epoch: 99}} },
-		"no cluster":         func(s *State) { s.ClusterID = "" },
-		"another format":     func(s *State) { s.Format = 1 },
-		"one request twice":  func(s *State) { s.Requests = []Outcome{{RequestID: "r"}, {RequestID: "r"}} },
+		"no voter":                    func(s *State) { clear(s.Nodes) },
+		"node under another":          func(s *State) { s.Nodes["n5"] = s.Nodes["n0"] },
+		"bad setting":                 func(s *State) { s.Settings["timeout"] = "soon" },
+		"unknown setting":             func(s *State) { s.Settings["speed"] = "11" },
+		"history from a future epoch": func(s *State) { s.History = []Change{{Epoch: 99}} },
+		"no cluster":                  func(s *State) { s.ClusterID = "" },
+		"another format":              func(s *State) { s.Format = 1 },
+		"one request twice":           func(s *State) { s.Requests = []Outcome{{RequestID: "r"}, {RequestID: "r"}} },
 	} {
 		s := initialised(t).clone()
 		if err := s.CheckInvariants(); err != nil {
 			t.Fatal(err)
 		}
-		if spoil(s); s.CheckInvariants() == nil {
-			t.Errorf("%s: not found", name)
+		if corrupt(s); s.CheckInvariants() == nil {
+			t.Errorf("%s: not detected", name)
 		}
 	}
 }
@@ -158,8 +157,7 @@ func mustApply(tb testing.TB, s *State, body Body) *State {
 	return next
 }
 
-// FuzzDecodeJobs reads a state with any bytes for its jobs: what is taken holds the
-// invariants, comes back the same, and can be gone on with.
+// FuzzDecodeJobs checks that any jobs accepted by DecodeState survive a round trip and can be driven to completion.
 func FuzzDecodeJobs(f *testing.F) {
 	whole := mustEncode(f, moving(f))
 	from := strings.Index(whole, `"jobs":`) + len(`"jobs":`)

@@ -8,15 +8,15 @@ import (
 	"unicode/utf8"
 )
 
-// Limits of the texts in a state, in bytes.
+// Maximum lengths of strings in the state, in bytes.
 const (
 	maxIDLength   = 64
 	maxAddrLength = 300
 	maxTextLength = 256
 )
 
-// CheckNodeID says why an ID can't name a node: 1 to 64 letters, digits, dots,
-// dashes and underscores, so that it is a word in every table and file name.
+// CheckNodeID returns an error unless id consists of 1 to 64 letters, digits, dots, dashes and underscores, which are safe in
+// tables and file names.
 func CheckNodeID(id string) error {
 	if id == "" || len(id) > maxIDLength {
 		return refuse(CodeBadArg, "node ID %q must have 1 to %d characters", clip(id), maxIDLength)
@@ -29,7 +29,7 @@ func CheckNodeID(id string) error {
 	return nil
 }
 
-// CheckAddr says why a text is not host:port.
+// CheckAddr returns an error if addr is not a valid host:port.
 func CheckAddr(addr string) error {
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil || host == "" || len(addr) > maxAddrLength || !isWord(host) {
@@ -41,30 +41,28 @@ func CheckAddr(addr string) error {
 	return nil
 }
 
-// isWord says whether a text has no space and no control character.
+// isWord reports whether text is valid UTF-8 without spaces or control characters.
 func isWord(text string) bool {
 	return !strings.ContainsFunc(text, func(r rune) bool {
 		return unicode.IsSpace(r) || unicode.IsControl(r) || r == utf8.RuneError
 	})
 }
 
-// word is a text that has to be one word. what says what the text is.
-type word struct{ what, text string }
+// field is a value to validate and its name in error messages.
+type field struct{ name, text string }
 
-// checkWords refuses texts that would break a table: too long, or with spaces or
-// control characters. An empty text is fine. The order counts: the refusal is
-// replicated, so it must be the same on every node.
-func checkWords(words ...word) *Error {
-	for _, w := range words {
+// checkFields rejects values that are too long or contain spaces or control characters. Empty values are valid. Fields are checked
+// in order, because the error is replicated and must be the same on every node.
+func checkFields(fields ...field) *Error {
+	for _, w := range fields {
 		if len(w.text) > maxTextLength || !isWord(w.text) {
-			return refuse(CodeBadArg, "%s %q must be one word of at most %d characters", w.what, clip(w.text), maxTextLength)
+			return refuse(CodeBadArg, "%s %q must be one word of at most %d characters", w.name, clip(w.text), maxTextLength)
 		}
 	}
 	return nil
 }
 
-// clip shortens a text for messages and for the history. It does not split a
-// character.
+// clip truncates text to maxTextLength at a character boundary.
 func clip(text string) string {
 	if len(text) <= maxTextLength {
 		return text
@@ -76,7 +74,7 @@ func clip(text string) string {
 	return text + "..."
 }
 
-// asRefusal passes on the *Error of a Check function.
+// asRefusal converts the result of a Check function back to *Error.
 func asRefusal(err error) *Error {
 	if err == nil {
 		return nil

@@ -10,34 +10,31 @@ import (
 )
 
 const (
-	// MaxTokens is how many tokens a cluster remembers.
+	// MaxTokens is the maximum number of stored join tokens.
 	MaxTokens = 1000
-	// tokenMemory is for how long a token is remembered after it has run out, so that who uses it
-	// then is told why it is refused.
-	tokenMemory = 24 * time.Hour
-	tokenName   = 8 // bytes
+	// tokenRetention is how long an expired token is kept, so that using it yields a specific error.
+	tokenRetention  = 24 * time.Hour
+	tokenNameLength = 8 // bytes
 )
 
-// Token lets one node join. The text that a person gets is not here, only its name and its key.
+// Token is the stored form of a single-use join token. The token's text is never stored.
 type Token struct {
-	// Key is a hash of the text. Nodes prove with it to each other that they know the token, but
-	// nobody can join with it alone.
+	// Key is a hash of the token's text. It authenticates the handshake, but is not enough to join.
 	Key string `json:"key"`
-	// Until is when it runs out, in Unix milliseconds.
+	// Until is the expiry time in Unix milliseconds.
 	Until int64 `json:"until"`
-	// Node and Incarnation are of the node that has used it; empty before.
+	// Node and Incarnation identify the node that redeemed the token, if any.
 	Node        string `json:"node,omitempty"`
 	Incarnation string `json:"incarnation,omitempty"`
 }
 
-// NewToken makes the text of a token of random text. It begins with a name, which is a hash of the
-// rest: so a mistyped one is noticed where it is typed.
+// NewToken builds a token from a random string. Its prefix, the token's name, is a checksum that lets typos be detected locally.
 func NewToken(random string) string {
 	random = strings.ToLower(random)
-	return hashOfToken("name", random)[:tokenName] + "-" + random
+	return hashOfToken("name", random)[:tokenNameLength] + "-" + random
 }
 
-// ReadToken returns the name and the key of a token, or an error for a text that is none.
+// ReadToken returns a token's name and key, or an error if it is malformed.
 func ReadToken(text string) (name, key string, err error) {
 	name, random, _ := strings.Cut(text, "-")
 	if random == "" || NewToken(random) != text {
@@ -51,31 +48,31 @@ func hashOfToken(label, random string) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// TokenAdd makes a token.
+// TokenAdd stores a new join token.
 type TokenAdd struct {
 	Name  string `json:"name"`
 	Key   string `json:"key"`
 	Until int64  `json:"until"`
 }
 
-func (b TokenAdd) word() string  { return "token-add" }
-func (b TokenAdd) since() Format { return 5 }
+func (b TokenAdd) typeName() string { return "token-add" }
+func (b TokenAdd) since() Format    { return 5 }
 
 func (b TokenAdd) describe(*State) string {
 	return fmt.Sprintf("token %s made, with which a node can join until %s", b.Name, atMinute(b.Until))
 }
 
 func (b TokenAdd) apply(s *State, c Command, _ uint64) *Error {
-	if err := checkWords(word{"token", b.Name}, word{"key", b.Key}); err != nil {
+	if err := checkFields(field{"token", b.Name}, field{"key", b.Key}); err != nil {
 		return err
 	}
 	tokens := map[string]Token{}
 	maps.Copy(tokens, s.Tokens)
-	maps.DeleteFunc(tokens, func(_ string, t Token) bool { return t.Until+tokenMemory.Milliseconds() < c.At })
+	maps.DeleteFunc(tokens, func(_ string, t Token) bool { return t.Until+tokenRetention.Milliseconds() < c.At })
 	if _, taken := tokens[b.Name]; taken {
 		return refuse(CodeExists, "token %s already exists", b.Name)
 	}
-	if len(b.Name) != tokenName || len(b.Key) != 2*sha256.Size {
+	if len(b.Name) != tokenNameLength || len(b.Key) != 2*sha256.Size {
 		return refuse(CodeBadArg, "invalid token")
 	}
 	if len(tokens) >= MaxTokens {
@@ -86,23 +83,22 @@ func (b TokenAdd) apply(s *State, c Command, _ uint64) *Error {
 	return nil
 }
 
-// TokenUse gives a token to the node that has shown it. The same node may use it again: it may not
-// have got the answer.
+// TokenUse redeems a token for a node. The same node may redeem it again, in case the reply was lost.
 type TokenUse struct {
 	Name        string `json:"name"`
 	Node        string `json:"node"`
 	Incarnation string `json:"incarnation"`
 }
 
-func (b TokenUse) word() string  { return "token-use" }
-func (b TokenUse) since() Format { return 5 }
+func (b TokenUse) typeName() string { return "token-use" }
+func (b TokenUse) since() Format    { return 5 }
 
 func (b TokenUse) describe(*State) string {
 	return fmt.Sprintf("token %s used by node %s", b.Name, b.Node)
 }
 
 func (b TokenUse) apply(s *State, c Command, _ uint64) *Error {
-	if err := checkWords(word{"node", b.Node}, word{"incarnation", b.Incarnation}); err != nil {
+	if err := checkFields(field{"node", b.Node}, field{"incarnation", b.Incarnation}); err != nil {
 		return err
 	}
 	token, known := s.Tokens[b.Name]

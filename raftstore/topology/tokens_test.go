@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestMistypedToken: each single mistake in a token is noticed, without asking a node.
+// TestMistypedToken checks that the checksum detects every single-character error.
 func TestMistypedToken(t *testing.T) {
 	token := NewToken("ABCDEFGHIJKLMNOPQRSTUVWXYZ")
 	name, key, err := ReadToken(token)

@@ -5,26 +5,24 @@ import (
 	"maps"
 )
 
-// MaxUsers is how many users a cluster can have, and maxRules how long the words of one may be,
-// in bytes.
+// MaxUsers is the maximum number of users, and maxRules the maximum size of one user's ACL rules in bytes.
 const (
 	MaxUsers = 1000
 	maxRules = 64 << 10
 )
 
-// UserSet makes, changes or removes a user.
+// UserSet creates, updates or removes a user.
 type UserSet struct {
 	Name string `json:"name"`
-	// Rules are words of Redis's ACL, with passwords as hashes. Package router/acl reads them.
-	// Empty: the user is removed.
+	// Rules are Redis ACL rules with hashed passwords, parsed by package router/acl. An empty string removes the user.
 	Rules string `json:"rules,omitempty"`
-	// Was is what the user had. Else of two changes at a time one would be lost.
+	// Was must equal the user's current rules, which prevents lost updates.
 	Was string `json:"was,omitempty"`
 	// Extended marks rules that need format 6. An older node would lock the user out.
 	Extended bool `json:"extended,omitempty"`
 }
 
-func (b UserSet) word() string { return "user-set" }
+func (b UserSet) typeName() string { return "user-set" }
 
 func (b UserSet) since() Format {
 	if b.Extended {
@@ -44,7 +42,7 @@ func (b UserSet) describe(*State) string {
 }
 
 func (b UserSet) apply(s *State, _ Command, _ uint64) *Error {
-	if err := checkWords(word{"user", b.Name}); err != nil {
+	if err := checkFields(field{"user", b.Name}); err != nil {
 		return err
 	}
 	switch {

@@ -1,4 +1,4 @@
-// Package topologytest has a table for tests of those who read and change one.
+// Package topologytest provides an in-memory cluster state for tests.
 package topologytest
 
 import (
@@ -9,18 +9,17 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Memory is the replicated state of one node, n1: real commands, written, read and applied as
-// on a node, but no log. Its invariants are checked after each command.
+// Memory is the state of a single-node cluster without a Raft log. It encodes, decodes and applies real commands, and checks the
+// invariants after each.
 type Memory struct {
 	tb testing.TB
 
-	// mu guards what follows.
 	mu      sync.Mutex
 	state   *topology.State
 	changed map[chan struct{}]bool
 }
 
-// New returns the table of a new cluster.
+// New returns the state of a new cluster whose only node is n1.
 func New(tb testing.TB) *Memory {
 	tb.Helper()
 	m := &Memory{tb: tb, state: topology.NewState(), changed: map[chan struct{}]bool{}}
@@ -30,14 +29,14 @@ func New(tb testing.TB) *Memory {
 	return m
 }
 
-// State returns the table. It must not be modified.
+// State returns the current state, which must not be modified.
 func (m *Memory) State() *topology.State {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.state
 }
 
-// Replace puts another table in the place of this one, as a recovery does.
+// Replace substitutes the whole state, as a recovery does.
 func (m *Memory) Replace(state *topology.State) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -45,7 +44,7 @@ func (m *Memory) Replace(state *topology.State) {
 	m.notifyLocked()
 }
 
-// Subscribe is that of raftstore.Store.
+// Subscribe behaves like raftstore.Store.Subscribe.
 func (m *Memory) Subscribe() (<-chan struct{}, func()) {
 	c := make(chan struct{}, 1)
 	m.mu.Lock()
@@ -97,7 +96,7 @@ func (m *Memory) Propose(ctx context.Context, c topology.Command) (topology.Outc
 	return outcome, nil
 }
 
-// Must applies a command that has to be accepted, and returns its epoch.
+// Must applies a command and returns its epoch. It fails the test if the command is refused.
 func (m *Memory) Must(body topology.Body) uint64 {
 	m.tb.Helper()
 	outcome, err := m.Propose(context.Background(), topology.Command{Who: "test", Body: body})

@@ -46,7 +46,7 @@ var (
 // News returns the history for display, oldest change first. It omits server metadata updates, except for zone changes:
 // a restart has its own entry.
 func (s *State) News() []Change {
-	news := make([]Change, 0, len(s.History))
+	changes := make([]Change, 0, len(s.History))
 	zones, nothing := map[string]string{}, (&Bound{Nodes: 1}).stored()
 	for _, c := range s.History {
 		if m := recordedText.FindStringSubmatch(c.What); m != nil {
@@ -59,16 +59,16 @@ func (s *State) News() []Change {
 				c.What = server + "in no zone"
 			}
 		}
-		if m := unknownText.FindStringSubmatch(c.What); m != nil && slices.ContainsFunc(news, func(before Change) bool { return before.What == m[1]+m[2]+": "+nothing }) {
+		if m := unknownText.FindStringSubmatch(c.What); m != nil && slices.ContainsFunc(changes, func(before Change) bool { return before.What == m[1]+m[2]+": "+nothing }) {
 			c.What = m[0] + ", but " + nothing + strings.TrimPrefix(c.What, m[0])
 		}
 		if what, ok := strings.CutPrefix(c.What, "job to "); ok {
 			c.What = fmt.Sprintf("job %d to %s", c.Epoch, what)
 		}
-		news = append(news, c)
+		changes = append(changes, c)
 	}
-	for i := range news {
-		news[i].What = reworded.Replace(news[i].What)
+	for i := range changes {
+		changes[i].What = reworded.Replace(changes[i].What)
 	}
-	return news
+	return changes
 }

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestNews: each entry says what has happened, and what the leader records for itself is left out.
+// TestNews checks that history entries are reworded for display and that metadata updates are omitted.
 func TestNews(t *testing.T) {
 	update := func(run, zone string) Body {
 		return ServerUpdate{Group: 1, Server: Server{Addr: "a:1", Version: "7.0.15", RunID: run, Zone: zone}}
