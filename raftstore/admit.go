@@ -14,9 +14,8 @@ import (
 	"codis/raftstore/topology"
 )
 
-// removePredecessor runs on the leader. It removes the member that a new node was before it lost its Raft state,
-// provided that the member answers nowhere. The new node names that member's incarnation, or answers at its peer address.
-// It then joins without a vote, like any other.
+// removePredecessor removes the member that a joining node was before it lost its Raft state, provided that the member is
+// unreachable. The new node must name that member's incarnation or listen at its peer address. It runs on the leader.
 func (ld *leadership) removePredecessor(ctx context.Context, node joinRequest) error {
 	for _, old := range ld.state().Nodes {
 		named, sameAddr := slices.Contains(node.Replaces, old.Incarnation), old.PeerAddr == node.PeerAddr
@@ -73,8 +72,7 @@ func (ld *leadership) serveJoin(ctx context.Context, conn redcon.Conn, args [][]
 // admit adds a node to the table and returns all members. It runs on the leader.
 func (ld *leadership) admit(ctx context.Context, node joinRequest) ([]topology.Node, error) {
 	if ld.leases.Load() == nil {
-		// A new leader may not know yet that the ID is free again, or what format the
-		// cluster goes by.
+		// A new leader may not have applied the entries that freed the ID or raised the format.
 		return nil, ErrNotLeader
 	}
 	if err := node.check(ld.state().Format); err != nil {
@@ -93,8 +91,7 @@ func (ld *leadership) admit(ctx context.Context, node joinRequest) ([]topology.N
 		return nil, permanent{ld.refuseTakenID(ctx, old)}
 	}
 	if voters, learners := ld.servers(); !member && slices.Contains(slices.Concat(voters, learners), node.ID) {
-		// The new node would inherit the vote of the old one, which counts for entries
-		// that the new one never had.
+		// The new node would inherit the old one's vote without having its log entries.
 		return nil, fmt.Errorf("a removed node %s is still in the Raft configuration: try again shortly", node.ID)
 	}
 	data, err := topology.Command{Who: "node " + node.ID, At: time.Now().UnixMilli(), Body: topology.NodeJoin{Node: node.Node}}.Encode()

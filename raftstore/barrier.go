@@ -10,21 +10,21 @@ import (
 	"codis/raftstore/topology"
 )
 
-func (ld *leadership) barrier(ctx context.Context, epoch uint64) (silent []topology.Node, err error) {
+func (ld *leadership) barrier(ctx context.Context, epoch uint64) (unreachable []topology.Node, err error) {
 	leases := ld.leases.Load()
 	if leases == nil {
 		return nil, ErrNotLeader
 	}
-	silent, err = leases.barrier(ctx, epoch)
+	unreachable, err = leases.barrier(ctx, epoch)
 	if err != nil {
 		return nil, fmt.Errorf("barrier of epoch %d: %w", epoch, err)
 	}
-	return silent, nil
+	return unreachable, nil
 }
 
 func (b *leases) barrier(ctx context.Context, epoch uint64) ([]topology.Node, error) {
 	began := b.leader.now()
-	// The epoch has to be one of this term or an earlier one; see lease.Ledger.
+	// The epoch must belong to this term or an earlier one; see lease.Ledger.
 	if err := b.leader.waitEpoch(ctx, epoch); err != nil {
 		if ctx.Err() != nil {
 			err = fmt.Errorf("%w: the leader has only reached epoch %d: %w", ErrBarrier, b.leader.state().Epoch, b.timedOut(ctx, began))
@@ -59,7 +59,7 @@ func (b *leases) decide(began int64, epoch uint64) (lease.Verdict, int64) {
 	return b.ledger.Decide(q), q.Now
 }
 
-// instants are when a barrier began, and when the ledger last decided about it.
+// instants holds the times of a barrier's start and of its last verdict.
 type instants struct{ began, now int64 }
 
 // timeoutError describes an expired context for operators. errors.Is still finds the cause.
@@ -82,7 +82,7 @@ func (b *leases) timedOut(ctx context.Context, began int64) error {
 func (b *leases) wait(ctx context.Context, changed <-chan struct{}, v lease.Verdict, at instants) error {
 	var later <-chan time.Time
 	if v.Next > 0 {
-		// A little more: Go's clock may be faster than Boottime.
+		// Add a millisecond, since Go's clock may run faster than Boottime.
 		timer := time.NewTimer(time.Duration(v.Next-at.now) + time.Millisecond)
 		defer timer.Stop()
 		later = timer.C

@@ -12,18 +12,18 @@ import (
 	"codis/router/resp/resptest"
 )
 
-func TestL4Barrier(t *testing.T) {
+func TestBarrierWaitsForDrainingNode(t *testing.T) {
 	t.Parallel()
 	c := newLeased(t, 3, 2*time.Second, nil)
 	leader := leaderOf(t, c.nodes)
 	for range 5 {
 		begin := time.Now()
-		if silent := barrier(t, leader, c.hold(c.nodes[1])); silent != "" {
-			t.Errorf("silent: %s", silent)
+		if unreachable := barrier(t, leader, c.hold(c.nodes[1])); unreachable != "" {
+			t.Errorf("unacknowledged: %s", unreachable)
 		}
 		t.Logf("hold and barrier took %s", time.Since(begin))
 	}
-	// One whose router drains, but which is not silent, is waited for.
+	// The barrier waits for a reachable node whose router is still draining.
 	slow := others(c.nodes, leader)[0]
 	epoch := c.hold(leader)
 	c.routers[slow.cfg.ID].limit.Store(epoch)
@@ -39,10 +39,10 @@ func TestL4Barrier(t *testing.T) {
 		t.Error("a node that drains has lost its lease")
 	}
 	c.routers[slow.cfg.ID].limit.Store(epoch)
-	if silent := barrier(t, leader, epoch); silent != "" {
-		t.Errorf("silent: %s", silent)
+	if unreachable := barrier(t, leader, epoch); unreachable != "" {
+		t.Errorf("unacknowledged: %s", unreachable)
 	}
-	// An epoch that is not there yet.
+	// A barrier for a future epoch times out.
 	ctx, cancel = context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if _, err := leader.Barrier(ctx, epoch+1000); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "the leader has only reached epoch") {
@@ -50,11 +50,11 @@ func TestL4Barrier(t *testing.T) {
 	}
 }
 
-// TestL4SilentMember: a barrier goes on without a node that is cut off, once no
-// lease of it lives; the node gets none again before it has adopted the table.
-func TestL4SilentMember(t *testing.T) {
+// TestBarrierOutlastsPartitionedMember checks rule L4: a barrier completes without a partitioned node once its lease has expired,
+// and the node gets no new lease until it adopts the table.
+func TestBarrierOutlastsPartitionedMember(t *testing.T) {
 	t.Parallel()
-	// With a lease that is long compared with what a busy machine takes.
+	// Use a lease that is long compared with scheduling delays on a busy machine.
 	c := newLeased(t, 3, 3*time.Second, nil)
 	leader := leaderOf(t, c.nodes)
 	victim := others(c.nodes, leader)[0]
@@ -64,19 +64,19 @@ func TestL4SilentMember(t *testing.T) {
 	c.links.set(victim.cfg.ID, true)
 	epoch := c.hold(leader)
 	renewed := victim.RenewedAt()
-	silent := barrier(t, leader, epoch)
+	unreachable := barrier(t, leader, epoch)
 	now := c.now()
 	if victim.LeaseUntil() > now || now < renewed+int64(3300*time.Millisecond) {
 		t.Errorf("after the barrier the lease of %s has %s, it was renewed %s ago",
 			victim.cfg.ID, time.Duration(victim.LeaseUntil()-now), time.Duration(now-renewed))
 	}
-	if silent != victim.cfg.ID {
-		t.Errorf("silent: %q, want %s", silent, victim.cfg.ID)
+	if unreachable != victim.cfg.ID {
+		t.Errorf("unacknowledged: %q, want %s", unreachable, victim.cfg.ID)
 	}
-	// Back, but with the old table.
+	// Heal the partition while the router still has the old table.
 	c.links.set(victim.cfg.ID, false)
-	heard := func() bool { return leader.Status().Nodes[victim.cfg.ID].Age < time.Second }
-	resptest.WaitFor(t, "the node to be heard", heard)
+	reported := func() bool { return leader.Status().Nodes[victim.cfg.ID].Age < time.Second }
+	resptest.WaitFor(t, "the node to report", reported)
 	if err := victim.WaitEpoch(t.Context(), epoch); err != nil {
 		t.Fatal(err)
 	}
@@ -88,31 +88,30 @@ func TestL4SilentMember(t *testing.T) {
 	}
 	router.limit.Store(^uint64(0))
 	c.waitLease(victim)
-	if silent := barrier(t, leader, c.hold(leader)); silent != "" {
-		t.Errorf("silent: %s", silent)
+	if unreachable := barrier(t, leader, c.hold(leader)); unreachable != "" {
+		t.Errorf("unacknowledged: %s", unreachable)
 	}
 }
 
-// leaderChange has gone on to a next leader while a node was lost to the cluster.
+// leaderChange names a partitioned node and the leader elected after its partition.
 type leaderChange struct{ lost, next *node }
 
-// wantLeaseOver has the next leader finish a barrier: the lease of the lost node is over
-// then.
+// wantLeaseOver checks that a barrier on the next leader outlasts the lost node's lease.
 func (c *leased) wantLeaseOver(t *testing.T, l leaderChange) {
 	t.Helper()
 	resptest.WaitFor(t, "leases from the next leader", func() bool { return l.next.leadership.leases.Load() != nil })
-	silent := barrier(t, l.next, c.hold(l.next))
+	unreachable := barrier(t, l.next, c.hold(l.next))
 	if l.lost.LeaseUntil() > c.now() {
 		t.Errorf("after the barrier the lease of %s has %s", l.lost.cfg.ID, time.Duration(l.lost.LeaseUntil()-c.now()))
 	}
-	if silent != l.lost.cfg.ID {
-		t.Errorf("silent: %q, want %s", silent, l.lost.cfg.ID)
+	if unreachable != l.lost.cfg.ID {
+		t.Errorf("unacknowledged: %q, want %s", unreachable, l.lost.cfg.ID)
 	}
 }
 
-// TestL4RemovedMember: one that is cut off and removed may serve for as long as its
-// lease lives, also when another leader has removed it.
-func TestL4RemovedMember(t *testing.T) {
+// TestBarrierOutlastsRemovedMember checks rule L4: a barrier waits for the lease of a partitioned node that an earlier leader
+// removed.
+func TestBarrierOutlastsRemovedMember(t *testing.T) {
 	t.Parallel()
 	c := newLeased(t, 3, 4*time.Second, nil)
 	leader := leaderOf(t, c.nodes)
@@ -127,8 +126,8 @@ func TestL4RemovedMember(t *testing.T) {
 	c.wantLeaseOver(t, leaderChange{lost: victim, next: next})
 }
 
-// TestL4NewLeader assumes that every lease lives.
-func TestL4NewLeader(t *testing.T) {
+// TestNewLeaderAssumesLiveLeases checks rule L4: a barrier waits for leases that an earlier leader granted.
+func TestNewLeaderAssumesLiveLeases(t *testing.T) {
 	t.Parallel()
 	c := newLeased(t, 3, 4*time.Second, nil)
 	leader := leaderOf(t, c.nodes)
@@ -140,9 +139,9 @@ func TestL4NewLeader(t *testing.T) {
 	c.wantLeaseOver(t, leaderChange{lost: victim, next: next})
 }
 
-// TestL4ServedBefore: once all have adopted that on-quorum-loss is no longer serve, a dead
-// node holds no barrier up, though the next leader has never heard it.
-func TestL4ServedBefore(t *testing.T) {
+// TestBarrierAfterServeModeEnded checks that a dead node does not block a new leader's barrier if all nodes had adopted the end of
+// "on-quorum-loss serve".
+func TestBarrierAfterServeModeEnded(t *testing.T) {
 	t.Parallel()
 	c := newLeased(t, 3, time.Second, nil)
 	mustPropose(t, c.nodes[0], lossIs("serve"))
@@ -157,14 +156,13 @@ func TestL4ServedBefore(t *testing.T) {
 	rest := others(c.nodes, dead)
 	leader := leaderOf(t, rest)
 	resptest.WaitFor(t, "the leader to grant leases", func() bool { return leader.leadership.leases.Load() != nil })
-	if silent := barrier(t, leader, c.hold(leader)); silent != dead.cfg.ID {
-		t.Errorf("silent: %q", silent)
+	if unreachable := barrier(t, leader, c.hold(leader)); unreachable != dead.cfg.ID {
+		t.Errorf("unacknowledged: %q", unreachable)
 	}
 }
 
-// TestL4ClosedNode: one that was stopped in order has given its lease back, leader
-// or not: nobody waits for it.
-func TestL4ClosedNode(t *testing.T) {
+// TestBarrierSkipsClosedNode checks that a barrier does not wait for the lease of a follower or leader that shut down cleanly.
+func TestBarrierSkipsClosedNode(t *testing.T) {
 	t.Parallel()
 	for name, choose := range map[string]func(nodes []*node, leader *node) *node{
 		"a follower": func(nodes []*node, leader *node) *node { return others(nodes, leader)[0] },
@@ -179,18 +177,18 @@ func TestL4ClosedNode(t *testing.T) {
 			leader := leaderOf(t, rest)
 			resptest.WaitFor(t, "leases from the leader", func() bool { return leader.leadership.leases.Load() != nil })
 			begin := time.Now()
-			if silent := barrier(t, leader, c.hold(leader)); silent != gone.cfg.ID {
-				t.Errorf("silent: %q, want %s", silent, gone.cfg.ID)
+			if unreachable := barrier(t, leader, c.hold(leader)); unreachable != gone.cfg.ID {
+				t.Errorf("unacknowledged: %q, want %s", unreachable, gone.cfg.ID)
 			}
-			if took := time.Since(begin); took > patience/2 {
+			if took := time.Since(begin); took > testTimeout/2 {
 				t.Errorf("the barrier took %s", took)
 			}
 		})
 	}
 }
 
-// TestL3AckBySnapshot: a node whose table jumps over the hold acknowledges it too.
-func TestL3AckBySnapshot(t *testing.T) {
+// TestSnapshotAcknowledgesBarrier checks rule L3 for a node that skips the barrier's entry by restoring a snapshot.
+func TestSnapshotAcknowledgesBarrier(t *testing.T) {
 	t.Parallel()
 	c := newLeased(t, 3, 2*time.Second, func(cfg *Config) {
 		cfg.SnapshotThreshold, cfg.TrailingLogs, cfg.SnapshotInterval = 16, 4, 50*time.Millisecond
@@ -210,17 +208,16 @@ func TestL3AckBySnapshot(t *testing.T) {
 	away.open()
 	c.route(away)
 	c.waitLease(away)
-	if silent := barrier(t, leader, epoch); silent != "" {
-		t.Errorf("silent: %s", silent)
+	if unreachable := barrier(t, leader, epoch); unreachable != "" {
+		t.Errorf("unacknowledged: %s", unreachable)
 	}
 	if away.fsm.past.Opening(0, away.State()).Blind == 0 {
 		t.Error("the node was not given a snapshot")
 	}
 }
 
-// TestL4LongerLease: a lease that was granted before the setting was lowered counts
-// in full.
-func TestL4LongerLease(t *testing.T) {
+// TestBarrierOutlastsLongerLease checks rule L4 for a lease granted before the lease setting was lowered.
+func TestBarrierOutlastsLongerLease(t *testing.T) {
 	t.Parallel()
 	c := newLeased(t, 3, 4*time.Second, nil)
 	leader := leaderOf(t, c.nodes)
@@ -231,8 +228,8 @@ func TestL4LongerLease(t *testing.T) {
 	} {
 		mustPropose(t, leader, body)
 	}
-	if silent := barrier(t, leader, leader.State().Epoch); silent != victim.cfg.ID {
-		t.Errorf("silent: %q, want %s", silent, victim.cfg.ID)
+	if unreachable := barrier(t, leader, leader.State().Epoch); unreachable != victim.cfg.ID {
+		t.Errorf("unacknowledged: %q, want %s", unreachable, victim.cfg.ID)
 	}
 	if left := victim.LeaseUntil() - c.now(); left > 0 {
 		t.Errorf("after the barrier the lease of the node that is cut off has %s", time.Duration(left))

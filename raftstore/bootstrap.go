@@ -21,11 +21,11 @@ import (
 // formingCluster is the cluster ID under which new nodes authenticate to each other.
 const formingCluster = "forming"
 
-// roster is what a new node with Config.BootstrapExpect tells the others.
+// roster is the message that new nodes exchange when Config.BootstrapExpect is set.
 type roster struct {
 	Node   topology.Node `json:"node"`
 	Expect int           `json:"expect"`
-	// Found lists the rosterName of each new node that it has found, itself included, sorted.
+	// Found is the sorted rosterName of each new node that the sender has found, including itself.
 	Found []string `json:"found"`
 }
 
@@ -42,7 +42,7 @@ type formation struct {
 	exists bool              // a cluster was seen, so this process never bootstraps
 }
 
-// surveyResult is what answered at a join address: a member, a new node, or neither.
+// surveyResult describes the node at a join address: a member (cluster), a new node (roster), or neither (err).
 type surveyResult struct {
 	addr, cluster string
 	roster        roster
@@ -101,9 +101,9 @@ func (jn *joiner) survey(ctx context.Context) []surveyResult {
 	defer cancel()
 	addrs := jn.addresses()
 	seen := make([]surveyResult, len(addrs))
-	var asked sync.WaitGroup
+	var queries sync.WaitGroup
 	for i, addr := range addrs {
-		asked.Go(func() {
+		queries.Go(func() {
 			found, err := jn.peers.lookUp(ctx, addr)
 			seen[i] = surveyResult{addr: addr, cluster: found.cluster, err: err}
 			if errors.Is(err, errNewNode) && jn.local.former == nil {
@@ -111,7 +111,7 @@ func (jn *joiner) survey(ctx context.Context) []surveyResult {
 			}
 		})
 	}
-	asked.Wait()
+	queries.Wait()
 	return seen
 }
 
@@ -128,7 +128,7 @@ func (jn *joiner) fetchRoster(ctx context.Context, at contact) (r roster, err er
 	return r, err
 }
 
-// elect updates the roster. It returns nil if self must bootstrap now, or else what it waits for.
+// elect updates the roster. It returns nil if self must bootstrap now, and otherwise the reason for waiting.
 func (f *formation) elect(self string, expect int, seen []surveyResult) error {
 	var absent []string
 	var errs []error

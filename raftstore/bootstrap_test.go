@@ -16,7 +16,7 @@ func expecting(t *testing.T, ids ...string) (nodes []*node) {
 		nodes, join = append(nodes, n), append(join, n.cfg.ClientAdvertise)
 	}
 	for _, n := range nodes {
-		hasty(&n.cfg)
+		fastElections(&n.cfg)
 		n.cfg.Join, n.cfg.BootstrapExpect = join, 3
 	}
 	return nodes
@@ -36,8 +36,8 @@ func (n *node) waitJoinError(text string) {
 	})
 }
 
-// TestBootstrapAndRejoin: one cluster forms. After a full stop, its leader starts first with
-// an empty directory, and ends up in the same cluster in place of its former self.
+// TestBootstrapAndRejoin checks that the nodes form one cluster, and that after a full stop a wiped leader that starts first
+// rejoins that cluster.
 func TestBootstrapAndRejoin(t *testing.T) {
 	t.Parallel()
 	for name, ids := range map[string][]string{"named": {"n3", "n2", "n1"}, "generated IDs": {"", "", ""}, "more than expected": {"a", "b", "c", "d", "e"}} {

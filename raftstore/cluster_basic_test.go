@@ -48,7 +48,7 @@ func TestThreeNodes(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)
 	for i, n := range nodes {
-		// Whoever is asked: its own table has the change when Propose returns.
+		// Propose provides read-your-writes on every node.
 		outcome := mustPropose(t, n, group(i+1))
 		if _, ok := n.State().Groups[i+1]; !ok || n.State().Epoch < outcome.Epoch {
 			t.Errorf("%s does not have its own change", n.cfg.ID)
@@ -57,14 +57,14 @@ func TestThreeNodes(t *testing.T) {
 	sameTables(t, nodes...)
 }
 
-// TestAskNodes: every other node answers, and one that can't is left out.
+// TestAskNodes checks that all other nodes are queried and that failing ones are skipped.
 func TestAskNodes(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)
-	ask := func() int {
+	request := func() int {
 		var got []string
-		for answer := range nodes[0].AskNodes(t.Context(), "WHO", "there") {
-			got = append(got, string(answer))
+		for reply := range nodes[0].AskNodes(t.Context(), "WHO", "there") {
+			got = append(got, string(reply))
 		}
 		slices.Sort(got)
 		if want := []string{"n2 there", "n3 there"}; !slices.Equal(got, want[:len(got)]) {
@@ -73,13 +73,13 @@ func TestAskNodes(t *testing.T) {
 		return len(got)
 	}
 	for i, n := range nodes[:2] {
-		n.SetNodeHandler(func(question [][]byte) []byte { return fmt.Appendf(nil, "n%d %s", i+1, question[1]) })
+		n.SetNodeHandler(func(query [][]byte) []byte { return fmt.Appendf(nil, "n%d %s", i+1, query[1]) })
 	}
-	if n := ask(); n != 1 {
+	if n := request(); n != 1 {
 		t.Errorf("%d answers, and the third node does not answer yet", n)
 	}
-	nodes[2].SetNodeHandler(func(question [][]byte) []byte { return fmt.Appendf(nil, "n3 %s", question[1]) })
-	if n := ask(); n != 2 {
+	nodes[2].SetNodeHandler(func(query [][]byte) []byte { return fmt.Appendf(nil, "n3 %s", query[1]) })
+	if n := request(); n != 2 {
 		t.Errorf("%d answers", n)
 	}
 }
@@ -98,7 +98,7 @@ func TestSixNodes(t *testing.T) {
 			t.Errorf("the role of %s is %s", learner, n.Status().Role)
 		}
 	}
-	// A voter that leaves makes room for the learner.
+	// Removing a voter promotes the learner.
 	gone := others(nodes, leaderOf(t, nodes))[0]
 	if gone.cfg.ID == learner {
 		gone = others(nodes, leaderOf(t, nodes))[1]
@@ -140,7 +140,7 @@ func TestProposeTwice(t *testing.T) {
 
 func TestNoLeader(t *testing.T) {
 	t.Parallel()
-	nodes := newClusterWith(t, 3, func(cfg *Config) { hasty(cfg); cfg.ProposeTimeout = time.Second })
+	nodes := newClusterWith(t, 3, func(cfg *Config) { fastElections(cfg); cfg.ProposeTimeout = time.Second })
 	nodes[0].kill()
 	nodes[1].kill()
 	resptest.WaitFor(t, "the lonely node to notice", func() bool { return nodes[2].leaderID() == "" })
@@ -151,14 +151,14 @@ func TestNoLeader(t *testing.T) {
 		t.Errorf("an admin command without a majority: %v", err)
 	}
 	if len(nodes[2].State().Nodes) != 3 {
-		t.Error("the table is not served any more")
+		t.Error("the table is no longer served")
 	}
 }
 
-// TestRestartInAnyOrder: killed at once, back in every order, with the same table.
+// TestRestartInAnyOrder checks that the table survives a full crash for several restart orders.
 func TestRestartInAnyOrder(t *testing.T) {
 	t.Parallel()
-	nodes := newClusterWith(t, 3, hasty)
+	nodes := newClusterWith(t, 3, fastElections)
 	mustPropose(t, nodes[0], group(1))
 	for round, order := range [][]int{{0, 1, 2}, {2, 0, 1}, {1, 2, 0}} {
 		mustPropose(t, nodes[round], setting(round+1))
@@ -180,7 +180,7 @@ func TestRestartInAnyOrder(t *testing.T) {
 
 func TestKilledLeader(t *testing.T) {
 	t.Parallel()
-	nodes := newClusterWith(t, 3, hasty)
+	nodes := newClusterWith(t, 3, fastElections)
 	for round := range 3 {
 		leader := leaderOf(t, nodes)
 		leader.kill()
@@ -192,11 +192,10 @@ func TestKilledLeader(t *testing.T) {
 	sameTables(t, nodes...)
 }
 
-// TestNeverBack: the published epoch only grows, also while a restarted node
-// replays its log.
-func TestNeverBack(t *testing.T) {
+// TestEpochNeverDecreases checks the published epoch while a restarted node replays its log.
+func TestEpochNeverDecreases(t *testing.T) {
 	t.Parallel()
-	nodes := newClusterWith(t, 3, hasty)
+	nodes := newClusterWith(t, 3, fastElections)
 	for i := range 20 {
 		mustPropose(t, nodes[i%3], setting(i+1))
 	}
@@ -213,7 +212,7 @@ func TestNeverBack(t *testing.T) {
 	if last < want {
 		t.Errorf("epoch %d after the restart, %d before", last, want)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	proposed := make(chan error, 1)
 	go func() {
@@ -278,7 +277,7 @@ func TestTransferLeadership(t *testing.T) {
 		t.Errorf("%s leads, want %s", got.cfg.ID, target.cfg.ID)
 	}
 	if err := target.TransferLeadership(t.Context(), "n9"); err == nil {
-		t.Error("leadership was handed to nobody")
+		t.Error("leadership was transferred to an unknown node")
 	}
 	if err := target.TransferLeadership(t.Context(), ""); err != nil {
 		t.Fatal(err)
@@ -288,8 +287,7 @@ func TestTransferLeadership(t *testing.T) {
 	}
 }
 
-// TestCloseHandsOver: after SIGTERM of the leader the others need no election
-// timeout.
+// TestCloseHandsOver checks that closing the leader transfers leadership without an election timeout.
 func TestCloseHandsOver(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)

@@ -23,9 +23,9 @@ import (
 	"codis/router/resp/resptest"
 )
 
-const patience = resptest.Patience
+const testTimeout = resptest.Patience
 
-// node is a Store with a client port that answers CODIS.PEER, as the router does.
+// node is a Store with a client port that serves CODIS.PEER, as the router does.
 type node struct {
 	*Store
 	tb     testing.TB
@@ -34,9 +34,8 @@ type node struct {
 	store  atomic.Pointer[Store]
 }
 
-// testConfig has a new directory, and times for a node that looks often and waits long: an
-// election, or a node that is taken for dead, is what a test has done, and not the work of
-// a machine that stands still for a moment.
+// testConfig returns a Config with a new directory, short polling intervals and long timeouts, so that a stall on a busy machine
+// causes no elections.
 func testConfig(tb testing.TB, id string) Config {
 	cfg := DefaultConfig()
 	cfg.ID, cfg.Dir = id, filepath.Join(tb.TempDir(), id)
@@ -45,7 +44,7 @@ func testConfig(tb testing.TB, id string) Config {
 	cfg.PeerTimeout, cfg.ReconcileInterval = 5*time.Second, 100*time.Millisecond
 	cfg.RetryMin, cfg.RetryMax = 10*time.Millisecond, 200*time.Millisecond
 	cfg.DiskTimeout = 500 * time.Millisecond
-	cfg.LockTimeout = 2 * time.Second // a process that is just being started has copies of all open files
+	cfg.LockTimeout = 2 * time.Second // a concurrently forked process briefly inherits the lock
 	cfg.Logger = slog.New(slog.NewTextHandler(io.Discard, nil))
 	if testing.Verbose() && os.Getenv("RAFTSTORE_TEST_LOG") != "" {
 		cfg.Logger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelInfo})).With("node", id)
@@ -53,8 +52,7 @@ func testConfig(tb testing.TB, id string) Config {
 	return cfg
 }
 
-// newNode makes a node that is not open yet. Its client port is there already,
-// since others may be told to join at it.
+// newNode returns an unopened node. Its client port is already listening, so that it can serve as a join address.
 func newNode(tb testing.TB, id string, join ...*node) *node {
 	tb.Helper()
 	n := &node{tb: tb, cfg: testConfig(tb, id)}
@@ -66,7 +64,7 @@ func newNode(tb testing.TB, id string, join ...*node) *node {
 	return n
 }
 
-// listen opens a client port that knows CODIS.PEER.
+// listen opens a client port that serves CODIS.PEER.
 func (n *node) listen() {
 	n.tb.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -89,7 +87,7 @@ func (n *node) listen() {
 	go server.Serve(ln) // ends when ln is closed
 }
 
-// open opens the store; it must succeed.
+// open opens the store, and fails the test on error.
 func (n *node) open() *node {
 	n.tb.Helper()
 	if err := n.tryOpen(); err != nil {
@@ -104,19 +102,19 @@ func (n *node) tryOpen() error {
 		return err
 	}
 	n.Store = store
-	n.cfg.PeerAddr = store.self.PeerAddr // a node keeps its port, unless a test says otherwise
+	n.cfg.PeerAddr = store.self.PeerAddr // reuse the port after a restart
 	n.store.Store(store)
 	return nil
 }
 
-// kill stops without handing anything over, as kill -9 does.
+// kill stops the node without transferring leadership or releasing its lease, like SIGKILL.
 func (n *node) kill() {
 	n.tb.Helper()
 	if n.Store == nil {
 		return
 	}
 	n.store.Store(nil)
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	if err := n.Store.stop(ctx); err != nil {
 		n.tb.Errorf("kill %s: %v", n.cfg.ID, err)
@@ -124,11 +122,11 @@ func (n *node) kill() {
 	n.Store = nil
 }
 
-// close is what SIGTERM does.
+// close shuts the node down cleanly, like SIGTERM.
 func (n *node) close() {
 	n.tb.Helper()
 	n.store.Store(nil)
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	if err := n.Store.Close(ctx); err != nil {
 		n.tb.Errorf("close %s: %v", n.cfg.ID, err)
@@ -142,9 +140,8 @@ func newCluster(tb testing.TB, size int) []*node {
 	return newClusterWith(tb, size, func(*Config) {})
 }
 
-// hasty has short times for tests that wait for an election. Such a test has to do with any
-// leader, at any time: a busy machine causes elections, too.
-func hasty(cfg *Config) {
+// fastElections shortens Raft's timeouts. A test that uses it must tolerate leader changes at any time.
+func fastElections(cfg *Config) {
 	cfg.HeartbeatTimeout, cfg.ElectionTimeout, cfg.LeaseTimeout = 250*time.Millisecond, 250*time.Millisecond, 200*time.Millisecond
 }
 
@@ -154,7 +151,7 @@ func newClusterWith(tb testing.TB, size int, change func(*Config)) []*node {
 	for i := range size {
 		n := newNode(tb, fmt.Sprintf("n%d", i+1))
 		if i > 0 {
-			// At different nodes, so that joins are forwarded.
+			// Join through different nodes, to exercise forwarding.
 			n.cfg.Join = []string{nodes[(i-1)%len(nodes)].client.Addr().String()}
 		}
 		change(&n.cfg)
@@ -164,8 +161,7 @@ func newClusterWith(tb testing.TB, size int, change func(*Config)) []*node {
 	return nodes
 }
 
-// settled says whether all nodes agree that all of them are members, with as many
-// voters as there can be.
+// settled reports whether the nodes agree on the epoch, the membership and the full number of voters.
 func settled(nodes ...*node) bool {
 	voters := min(len(nodes), topology.MaxVoters)
 	epoch := nodes[0].State().Epoch
@@ -201,7 +197,7 @@ func leaderOf(tb testing.TB, nodes []*node) *node {
 	return leader
 }
 
-// others returns the nodes without one of them.
+// others returns nodes with one node omitted.
 func others(nodes []*node, without *node) []*node {
 	var rest []*node
 	for _, n := range nodes {
@@ -212,10 +208,10 @@ func others(nodes []*node, without *node) []*node {
 	return rest
 }
 
-// mustPropose has a command applied through a node.
+// mustPropose commits a command through n, and fails the test if it is refused.
 func mustPropose(tb testing.TB, n *node, body topology.Body) topology.Outcome {
 	tb.Helper()
-	ctx, cancel := context.WithTimeout(tb.Context(), patience)
+	ctx, cancel := context.WithTimeout(tb.Context(), testTimeout)
 	defer cancel()
 	outcome, err := n.Propose(ctx, topology.Command{Who: "test", Body: body})
 	if err == nil {
@@ -239,7 +235,7 @@ func group(id int) topology.Body {
 	return topology.GroupAdd{ID: id, Servers: []topology.Server{{Addr: fmt.Sprintf("127.0.0.1:%d", 7000+id)}}}
 }
 
-// tableOf returns the table as bytes.
+// tableOf returns the node's encoded table.
 func tableOf(tb testing.TB, n *node) string {
 	tb.Helper()
 	data, err := n.State().Encode()
@@ -269,10 +265,10 @@ func sameTables(tb testing.TB, nodes ...*node) string {
 	return want
 }
 
-// errCut is what a connection through a link that is cut answers.
+// errCut is returned by connections to or from a partitioned node.
 var errCut = errors.New("the link is cut")
 
-// links says which nodes a test has cut off from all others.
+// links records which nodes are partitioned from all others.
 type links struct {
 	mu  sync.Mutex
 	cut map[string]bool // guarded by mu
@@ -315,30 +311,29 @@ func (c cuttableConn) Write(p []byte) (int, error) {
 // leased is a cluster whose nodes have leases.
 type leased struct {
 	tb      testing.TB
-	now     func() int64 // the clock of all its nodes
+	now     func() int64 // the clock shared by all nodes
 	nodes   []*node
 	links   *links
 	routers map[string]*router
 }
 
-// router is what raftstore sees of a router: it adopts tables. It goes through
-// restarts of its node.
+// router is a fake router that acknowledges tables.
 type router struct {
-	limit atomic.Uint64 // the last epoch that it adopts
+	limit atomic.Uint64 // the highest epoch to acknowledge
 	stop  context.CancelFunc
 	done  chan struct{}
 }
 
-// wakingClock is Boottime without the times for which the machine stood still: a short lease
-// would run out then, and every node would look silent. It runs until the test ends.
-func wakingClock(tb testing.TB) func() int64 {
+// stallFreeClock returns a clock that skips periods in which the machine stalled, so that short leases do not expire spuriously. It
+// runs until the test ends.
+func stallFreeClock(tb testing.TB) func() int64 {
 	const step, most = 2 * time.Millisecond, 20 * time.Millisecond
 	var now atomic.Int64
 	now.Store(Boottime())
 	var running sync.WaitGroup
 	running.Go(func() {
 		for last := time.Now(); tb.Context().Err() == nil; {
-			time.Sleep(step) // it is a clock
+			time.Sleep(step) // the clock's tick
 			passed := time.Since(last)
 			last = last.Add(passed)
 			now.Add(int64(min(passed, most)))
@@ -348,10 +343,10 @@ func wakingClock(tb testing.TB) func() int64 {
 	return now.Load
 }
 
-// newLeased starts nodes with a short lease. change sees each node's configuration.
+// newLeased starts a cluster with the given lease length. change, if set, adjusts each node's configuration.
 func newLeased(tb testing.TB, size int, length time.Duration, change func(*Config)) *leased {
 	tb.Helper()
-	c := &leased{tb: tb, now: wakingClock(tb), links: &links{cut: map[string]bool{}}, routers: map[string]*router{}}
+	c := &leased{tb: tb, now: stallFreeClock(tb), links: &links{cut: map[string]bool{}}, routers: map[string]*router{}}
 	c.nodes = newClusterWith(tb, size, func(cfg *Config) {
 		id := cfg.ID
 		cfg.seams.wrap = func(to string, conn net.Conn) net.Conn {
@@ -362,8 +357,7 @@ func newLeased(tb testing.TB, size int, length time.Duration, change func(*Confi
 			change(cfg)
 		}
 	})
-	// Before there is a router nobody gets a lease, so none has the longer one from
-	// before.
+	// Change the settings before starting the routers, so that no lease of the default length is granted.
 	changes := []topology.Body{
 		topology.SettingSet{Name: "lease-renew", Value: (length / 10).String()}, topology.SettingSet{Name: "lease", Value: length.String()},
 	}
@@ -415,23 +409,23 @@ func (c *leased) waitLease(n *node) {
 	resptest.WaitFor(c.tb, "a lease of "+n.cfg.ID, func() bool { return n.LeaseUntil() > c.now() })
 }
 
-// hold makes a new epoch.
+// hold commits a change and returns its epoch.
 func (c *leased) hold(through *node) uint64 {
 	c.tb.Helper()
 	return mustPropose(c.tb, through, setting(int(through.State().Epoch%1000)+1)).Epoch
 }
 
-// barrier must go on, and returns the IDs of the silent ones.
+// barrier runs a barrier that must succeed, and returns the IDs of the nodes that did not acknowledge it.
 func barrier(tb testing.TB, leader *node, epoch uint64) string {
 	tb.Helper()
-	ctx, cancel := context.WithTimeout(tb.Context(), patience)
+	ctx, cancel := context.WithTimeout(tb.Context(), testTimeout)
 	defer cancel()
-	silent, err := leader.Barrier(ctx, epoch)
+	unreachable, err := leader.Barrier(ctx, epoch)
 	if err != nil {
 		tb.Fatal(err)
 	}
 	var ids []string
-	for _, n := range silent {
+	for _, n := range unreachable {
 		ids = append(ids, n.ID)
 	}
 	return strings.Join(ids, " ")

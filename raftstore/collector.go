@@ -9,12 +9,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Collector returns the metrics of this store, for a registry.
+// Collector returns a Prometheus collector for the store's metrics.
 func (s *Store) Collector() prometheus.Collector { return collector{s} }
 
 type collector struct{ store *Store }
 
-// commitTimes measure what the leader commits.
+// commitTimes holds the leader's commit latency histograms.
 type commitTimes struct {
 	// change is for commands, lease for the entries that renewals wait for.
 	change, lease prometheus.Observer
@@ -30,19 +30,18 @@ func newCommitTimes() commitTimes {
 	return commitTimes{change: all.WithLabelValues("change"), lease: all.WithLabelValues("lease"), all: all}
 }
 
-// metric is one row of the table of metrics. If ok is false, this node does not know
-// the value, and the metric is left out.
+// metric defines one metric. It is omitted from a scrape if value returns false.
 type metric struct {
 	desc  *prometheus.Desc
 	kind  prometheus.ValueType
 	value func(l sample) (value float64, ok bool)
 }
 
-// sample is what the rows are computed from. It is gathered once per scrape.
+// sample is the data from which metrics are computed, gathered once per scrape.
 type sample struct {
 	*Store
 	Status
-	// first and last are the log's bounds; 0 when they can't be read.
+	// first and last are the log's first and last indexes, or 0 if unreadable.
 	first, last uint64
 	disk        unix.Statfs_t
 	diskErr     error
@@ -113,8 +112,7 @@ var metrics = []metric{
 	counter("refused_connections_total", "Total connections to the peer port that failed authentication.", func(l sample) float64 { return float64(l.peers.port.Strangers()) }),
 }
 
-// unleased counts the nodes of the table that have no lease as far as the leader
-// knows.
+// unleased returns the number of members that the leader knows to have no lease.
 func unleased(l sample) (float64, bool) {
 	if l.Role != RoleLeader || l.Status.Nodes == nil {
 		return 0, false

@@ -10,7 +10,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// gathered is what a registry shows, by name, of metrics with one series.
+// gathered lints a registry's metrics and returns them keyed by name and label values.
 func gathered(t *testing.T, registry *prometheus.Registry) map[string]*dto.Metric {
 	t.Helper()
 	families, err := registry.Gather()
@@ -39,9 +39,9 @@ func TestCollector(t *testing.T) {
 	resptest.WaitFor(t, "a cluster of one", func() bool { return settled(n) })
 	registry := prometheus.NewPedanticRegistry()
 	registry.MustRegister(n.Collector())
-	n.Acked(n.State().Epoch) // a lease needs it
+	n.Acked(n.State().Epoch) // required for a lease
 	resptest.WaitFor(t, "a lease", func() bool { return n.LeaseUntil() > n.now() })
-	// The observer hears of it from Raft in its own time.
+	// Raft's observations arrive asynchronously.
 	resptest.WaitFor(t, "the leader to be counted", func() bool {
 		return gathered(t, registry)["codis_raft_leader_changes_total"].GetCounter().GetValue() >= 1
 	})
@@ -66,8 +66,7 @@ func TestCollector(t *testing.T) {
 	}
 }
 
-// TestAppliedCatchesUp: entries for leases say nothing to the FSM; they are not to
-// look like a node that falls behind.
+// TestAppliedCatchesUp checks that lease entries, which bypass the FSM, do not appear as replication lag.
 func TestAppliedCatchesUp(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n1").open()

@@ -12,7 +12,7 @@ import (
 	"codis/router/secure"
 )
 
-// Config configures a Store. DefaultConfig sets the times.
+// Config configures a Store. Start from DefaultConfig.
 type Config struct {
 	// ID names this node. If it is empty, the ID in Dir is used, or a random one if
 	// Dir is new.
@@ -21,17 +21,15 @@ type Config struct {
 	Dir string
 	// PeerAddr is the address to bind for peers, host:port.
 	PeerAddr string
-	// PeerAdvertise, ClientAdvertise and HTTPAdvertise are the addresses that other
-	// nodes are told. An empty PeerAdvertise means the address that was bound. An
-	// empty HTTPAdvertise means that there is no HTTP listener.
+	// PeerAdvertise, ClientAdvertise and HTTPAdvertise are the addresses announced to other nodes. PeerAdvertise defaults to the
+	// bound address. HTTPAdvertise is empty if there is no HTTP listener.
 	PeerAdvertise, ClientAdvertise, HTTPAdvertise string
 	// Zone and Version describe this node to the others.
 	Zone, Version string
-	// Secret is the secret that all nodes of the cluster share. It may be empty on
-	// loopback only, which main checks.
+	// Secret is shared by all nodes of the cluster. The caller must ensure that it is empty only on loopback.
 	Secret string
-	// Token is what a new node joins with that has no Secret. It gets the secret for it, and keeps
-	// that in SecretFile. The caller reads it from there when the node starts again.
+	// Token is a join token, which a new node without a Secret redeems for it. The secret is saved in SecretFile, from which the
+	// caller loads it on later starts.
 	Token, SecretFile string
 	// Join lists client addresses of any nodes of the cluster to join. A directory
 	// that is already a member needs none.
@@ -44,45 +42,38 @@ type Config struct {
 	HasServers bool
 	// Protection is how this node authenticates clients. It does not join a better protected cluster.
 	Protection topology.Protection
-	// ClientTLS has the certificate for join addresses that require one.
+	// ClientTLS holds the client certificate for join addresses that require one.
 	ClientTLS secure.Client
-	// ClientPassword is the password for AUTH at the addresses of Join. It is only
-	// sent where a node asks for it.
+	// ClientPassword is the AUTH password for the Join addresses. It is sent only to nodes that require one.
 	ClientPassword string
 	Logger         *slog.Logger
-	// Report, if set, is called before each renewal of the lease. Its result is sent
-	// to the leader with the renewal. It has at most MaxReport bytes, and this package
-	// does not interpret it. Report is called from one goroutine and must not block.
+	// Report, if set, returns an opaque health report of at most MaxReport bytes to send with each lease renewal. It is called from
+	// one goroutine and must not block.
 	Report func() []byte
 
-	// HeartbeatTimeout, ElectionTimeout and LeaseTimeout are Raft's: the time without
-	// a leader before a vote, the time for a vote, and the time after which a leader
-	// without a majority steps down. LeaseTimeout <= HeartbeatTimeout <=
-	// ElectionTimeout must hold.
+	// HeartbeatTimeout, ElectionTimeout and LeaseTimeout are Raft's timeouts: for a follower to start an election, for a candidate
+	// to retry, and for a leader without a quorum to step down. LeaseTimeout <= HeartbeatTimeout <= ElectionTimeout must hold.
 	HeartbeatTimeout, ElectionTimeout, LeaseTimeout time.Duration
-	// CommitTimeout is how often a leader without new entries tells each follower what is committed, at least half as often.
-	// They hear of changes of the table at once, see spreader.
+	// CommitTimeout is the interval, randomized up to twice this value, at which an idle leader sends its commit index. State
+	// changes are announced immediately; see spreader.
 	CommitTimeout time.Duration
 	// PeerTimeout bounds dialing a peer and each of Raft's messages.
 	PeerTimeout time.Duration
 	// ProposeTimeout bounds Propose and ForwardAdmin, unless their context is
 	// shorter.
 	ProposeTimeout time.Duration
-	// ReconcileInterval is how often the leader compares Raft's configuration
-	// with the table, besides when it is told that something has changed.
+	// ReconcileInterval is the interval at which the leader compares Raft's configuration with the table. It also does so after
+	// each change.
 	ReconcileInterval time.Duration
 	// RetryMin and RetryMax bound the back-off of joining and announcing.
 	RetryMin, RetryMax time.Duration
-	// LockTimeout is how long to wait for another process to let go of Dir.
+	// LockTimeout is how long to wait for another process to release Dir.
 	LockTimeout time.Duration
-	// DiskTimeout is how long one write of the log may take on a leader. After that
-	// the leader stops sending to its followers. So a node with a working disk takes
-	// over before the leases end, which this leader can't renew.
+	// DiskTimeout is how long a log write may take before a leader stops sending heartbeats. A node with a working disk then takes
+	// over before the leases expire.
 	DiskTimeout time.Duration
-	// SnapshotThreshold and SnapshotInterval say when Raft makes a snapshot and cuts
-	// the log: after that many entries, checked once per interval. TrailingLogs
-	// entries stay in the log, so that a follower that is a little behind needs no
-	// snapshot.
+	// SnapshotThreshold is the number of new entries that triggers a snapshot, checked every SnapshotInterval. TrailingLogs entries
+	// are kept after compaction, so that a slightly lagging follower needs no snapshot.
 	SnapshotThreshold, TrailingLogs uint64
 	SnapshotInterval                time.Duration
 
@@ -97,11 +88,11 @@ type seams struct {
 	wrap func(id string, c net.Conn) net.Conn
 	// beforeEntry is called before the leader writes an entry for renewals.
 	beforeEntry func(context.Context) error
-	// format, if not 0, is the newest format that this node says it knows.
+	// format, if not 0, overrides the newest format that this node claims to support.
 	format topology.Format
 }
 
-// DefaultConfig returns a Config without names and addresses.
+// DefaultConfig returns the default timeouts and limits. The caller must set the directory and addresses.
 func DefaultConfig() Config {
 	return Config{
 		Logger:            slog.Default(),
@@ -122,7 +113,7 @@ func DefaultConfig() Config {
 	}
 }
 
-// Validate returns everything that is wrong, as one error. It changes nothing.
+// Validate returns an error that lists all problems with c.
 func (c Config) Validate() error {
 	var errs []error
 	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }

@@ -13,7 +13,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// copyOf makes a node with a copy of another one's directory, which is stopped.
+// copyOf returns a node with a copy of the stopped node n's directory.
 func copyOf(t *testing.T, n *node) *node {
 	t.Helper()
 	copied := newNode(t, n.cfg.ID)
@@ -47,8 +47,7 @@ func (l *logs) count(text string) int {
 	return strings.Count(l.text.String(), text)
 }
 
-// TestCopyDoesNotStart: a copy of the directory of a node that runs is refused at
-// once, and the node that runs says so too.
+// TestCopyDoesNotStart checks that a copy of a running node's directory fails to open, and that the original logs the conflict.
 func TestCopyDoesNotStart(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)
@@ -61,13 +60,13 @@ func TestCopyDoesNotStart(t *testing.T) {
 	if err := copied.tryOpen(); !errors.Is(err, ErrCopy) || !strings.Contains(err.Error(), n.cfg.ClientAdvertise) {
 		t.Errorf("the copy: %v", err)
 	}
-	resptest.WaitFor(t, "the original to tell", func() bool { return log.contains(copied.cfg.ClientAdvertise) })
+	resptest.WaitFor(t, "the original to log the copy", func() bool { return log.contains(copied.cfg.ClientAdvertise) })
 	resptest.WaitFor(t, "all to be well", func() bool { return settled(nodes...) })
 }
 
-// TestCopyIsFoundOut: a copy that could not find the original when it started is found
-// out by the leader; one of the two stops, the other one is told.
-func TestCopyIsFoundOut(t *testing.T) {
+// TestLeaderDetectsCopy checks that if a copy misses the original at startup, the leader stops exactly one of them and notifies the
+// other.
+func TestLeaderDetectsCopy(t *testing.T) {
 	t.Parallel()
 	c := newLeased(t, 3, 2*time.Second, nil)
 	nodes := c.nodes
@@ -77,7 +76,7 @@ func TestCopyIsFoundOut(t *testing.T) {
 	var log logs
 	n.cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	copied.cfg.Logger = n.cfg.Logger
-	// Where the table says, there is nobody for the copy, and nobody for the original.
+	// Change the original's address, so that neither process finds the other through the table.
 	n.cfg.PeerAddr = "127.0.0.1:0"
 	c.route(n.open())
 	switch err := copied.tryOpen(); {
@@ -92,6 +91,6 @@ func TestCopyIsFoundOut(t *testing.T) {
 	if copied.Store != nil && errors.Is(n.Err(), ErrCopy) && errors.Is(copied.Err(), ErrCopy) {
 		t.Error("both have stopped")
 	}
-	resptest.WaitFor(t, "the other one to be told", func() bool { return log.contains("with a copy of this node's directory") })
+	resptest.WaitFor(t, "the other one to be notified", func() bool { return log.contains("with a copy of this node's directory") })
 	mustPropose(t, nodes[0], setting(1))
 }

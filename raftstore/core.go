@@ -46,13 +46,12 @@ func (co *core) waitEpoch(ctx context.Context, epoch uint64) error {
 	return co.wait(ctx, func() bool { return co.state().Epoch >= epoch })
 }
 
-// waitApplied returns when this node's FSM has applied a log entry.
+// waitApplied blocks until this node's FSM has applied the entry at index.
 func (co *core) waitApplied(ctx context.Context, index uint64) error {
 	return co.wait(ctx, func() bool { return co.table.applied.Load() >= index })
 }
 
-// wait also returns, with an error, when the store closes or fails: nothing is
-// applied after that.
+// wait blocks until done returns true, ctx ends, or the store closes or fails.
 func (co *core) wait(ctx context.Context, done func() bool) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -75,13 +74,12 @@ func (co *core) err() error {
 func (co *core) fail(err error) {
 	co.failOnce.Do(func() {
 		co.failure = err
-		co.cancel(err) // first: whoever hears of the failure finds the store stopped
+		co.cancel(err) // before closing failed, so that its receivers see a stopped store
 		close(co.failed)
 		co.lease.End()
 		co.log.Error("this node has stopped participating in the cluster", "error", err)
 		future := co.stopRaft()
-		// The wait also closes the transport: peers are then refused, instead of waiting
-		// for answers.
+		// Waiting on the future also closes the transport, so that peers fail fast instead of timing out.
 		co.spawn(func() { _ = future.Error() })
 	})
 }
@@ -118,7 +116,7 @@ func (co *core) bootstrap() error {
 	return nil
 }
 
-// format returns the newest format that this node knows.
+// format returns the newest format that this node supports.
 func (co *core) format() topology.Format {
 	if f := co.cfg.seams.format; f != 0 {
 		return f
@@ -161,14 +159,14 @@ func (co *core) await(ctx context.Context, future raft.Future) error {
 	if co.ctx.Err() != nil {
 		return permanent{ErrClosed}
 	}
-	answered := make(chan error, 1)
+	done := make(chan error, 1)
 	go func() {
 		err := future.Error()
 		co.transport.committed.all()
-		answered <- err
+		done <- err
 	}()
 	select {
-	case err := <-answered:
+	case err := <-done:
 		if errors.Is(err, raft.ErrRaftShutdown) {
 			return permanent{ErrClosed}
 		}
@@ -180,7 +178,7 @@ func (co *core) await(ctx context.Context, future raft.Future) error {
 	}
 }
 
-// now is Boottime, or the clock of a test.
+// now returns Boottime, unless a test has replaced the clock.
 func (co *core) now() int64 {
 	if co.cfg.seams.now != nil {
 		return co.cfg.seams.now()
@@ -188,7 +186,7 @@ func (co *core) now() int64 {
 	return Boottime()
 }
 
-// servers returns the IDs of Raft's configuration.
+// servers returns the sorted IDs in Raft's latest configuration.
 func (co *core) servers() (voters, nonvoters []string) {
 	future := co.raft.GetConfiguration()
 	if future.Error() != nil {

@@ -30,19 +30,16 @@ type discovery struct {
 // greeting is what peers exchange: their identity, their epoch, and the announcements that they have received.
 type greeting struct {
 	announcement
-	// Run names the process.
+	// Run is the sender's random process ID.
 	Run   string         `json:"run,omitempty"`
 	Epoch uint64         `json:"epoch"`
 	Heard []announcement `json:"heard,omitempty"`
-	// Table is set in an answer only. It has the nodes of the answering node's table,
-	// if that is newer than the table of the node that greeted.
+	// Table lists the responder's members if its table is newer than the requester's. It is set only in replies.
 	Table []topology.Node `json:"table,omitempty"`
-	// Removed is set in an answer only. It says that the node that greeted is neither
-	// in Raft's configuration nor in a table that is at least as new as its own.
-	// Another node may have its ID by now.
+	// Removed means that the requester is in neither Raft's configuration nor a table at least as new as its own. It is set only in
+	// replies.
 	Removed bool `json:"removed,omitempty"`
-	// Copied is set in an answer of the leader only. It says that another process
-	// already speaks for the node that greeted.
+	// Copied means that the leader has already accepted another process as the requester. It is set only in replies.
 	Copied bool `json:"twin,omitempty"`
 }
 
@@ -58,8 +55,7 @@ func (ds *discovery) announce() {
 		if settled {
 			pause = ds.cfg.RetryMin
 		}
-		// A settled node looks again when its table changes, and after RetryMax to see
-		// whether it still has a leader.
+		// Even when settled, check every RetryMax that there is still a leader.
 		wait := pause
 		if settled {
 			wait = ds.cfg.RetryMax
@@ -122,8 +118,8 @@ func (ds *discovery) greetAll() {
 			continue
 		}
 		greeted.Go(func() {
-			var answer greeting
-			if err := ds.peers.callJSON(ctx, &answer, id, "ANNOUNCE", encodeMessage(ds.newGreeting())); !ds.handleReply(ctx, answer, err) {
+			var reply greeting
+			if err := ds.peers.callJSON(ctx, &reply, id, "ANNOUNCE", encodeMessage(ds.newGreeting())); !ds.handleReply(ctx, reply, err) {
 				missed.Store(true)
 			}
 		})
@@ -133,43 +129,43 @@ func (ds *discovery) greetAll() {
 		return
 	}
 	for _, addr := range ds.cfg.Join {
-		answer, err := ds.greetAt(ctx, addr)
-		ds.handleReply(ctx, answer, err)
+		reply, err := ds.greetAt(ctx, addr)
+		ds.handleReply(ctx, reply, err)
 	}
 }
 
 // greetAt greets the node at a client address.
-func (ds *discovery) greetAt(ctx context.Context, addr string) (answer greeting, err error) {
+func (ds *discovery) greetAt(ctx context.Context, addr string) (reply greeting, err error) {
 	found, err := ds.peers.lookUpMember(ctx, addr)
 	if err != nil {
-		return answer, err
+		return reply, err
 	}
 	c, err := ds.peers.port.Dial(ctx, found.peerAddr, peer.Identity{ID: found.node}, peer.KindRPC)
 	if err != nil {
-		return answer, err
+		return reply, err
 	}
 	defer c.Close()
-	err = callOn(ctx, c, &answer, "ANNOUNCE", encodeMessage(ds.newGreeting()))
-	return answer, err
+	err = callOn(ctx, c, &reply, "ANNOUNCE", encodeMessage(ds.newGreeting()))
+	return reply, err
 }
 
 // handleReply processes the reply to a greeting and reports whether there was one.
-func (ds *discovery) handleReply(ctx context.Context, answer greeting, err error) bool {
+func (ds *discovery) handleReply(ctx context.Context, reply greeting, err error) bool {
 	if err != nil {
 		if ctx.Err() == nil {
 			ds.log.Debug("cannot reach a peer", "error", err)
 		}
 		return false
 	}
-	if answer.Removed {
+	if reply.Removed {
 		ds.local.leave(ErrRemoved)
 		return true
 	}
-	if answer.Copied {
+	if reply.Copied {
 		ds.local.failAsDuplicate(lease.ErrCopy)
 		return true
 	}
-	ds.learn(answer)
+	ds.learn(reply)
 	return true
 }
 
@@ -177,8 +173,7 @@ func (ds *discovery) newGreeting() greeting {
 	return greeting{announcement: announcement{Node: ds.self, Starts: ds.local.current().Starts}, Run: ds.local.runID, Epoch: ds.state().Epoch, Heard: ds.peers.addresses.known()}
 }
 
-// learn records where nodes are. It also records what the greeting node has heard of
-// others, since every address is verified when it is used.
+// learn records the addresses in a greeting. Second-hand ones are safe to use, because the handshake verifies each peer.
 func (ds *discovery) learn(g greeting) {
 	ds.peers.addresses.learnTable(g.Table...)
 	for _, seen := range append(g.Heard, g.announcement) {
@@ -188,7 +183,7 @@ func (ds *discovery) learn(g greeting) {
 	}
 }
 
-// serveAnnounce answers a greeting.
+// serveAnnounce handles ANNOUNCE.
 func (ds *discovery) serveAnnounce(_ context.Context, conn redcon.Conn, args [][]byte) (any, error) {
 	var g greeting
 	if len(args) != 1 || json.Unmarshal(args[0], &g) != nil || callerOf(conn) != g.Node.ID {
@@ -196,31 +191,29 @@ func (ds *discovery) serveAnnounce(_ context.Context, conn redcon.Conn, args [][
 	}
 	ds.local.logDuplicate(g)
 	state := ds.state()
-	answer := ds.newGreeting()
+	reply := ds.newGreeting()
 	if known := state.Nodes[g.Node.ID]; known.Incarnation != g.Node.Incarnation {
-		// An older table proves nothing: it may be from before that node joined. A table
-		// in which another directory has this ID does prove it: the ID is only given
-		// away when Raft's configuration no longer has this node.
-		answer.Removed = state.Epoch >= g.Epoch && (known.ID != "" || ds.gone(g.Node.ID))
-		return answer, nil
+		// An older table proves nothing, since it may predate the node's join. A reassigned ID proves the removal, because an ID is
+		// reused only after it has left Raft's configuration.
+		reply.Removed = state.Epoch >= g.Epoch && (known.ID != "" || ds.gone(g.Node.ID))
+		return reply, nil
 	}
-	// A copy that can't find the leader does not ask for a lease, but it still greets.
+	// A copy that cannot find the leader sends no renewals, but still sends greetings.
 	if leases := ds.leadership.leases.Load(); leases != nil && leases.refusesCopy(g) {
-		answer.Copied = true
-		return answer, nil
+		reply.Copied = true
+		return reply, nil
 	}
 	if state.Epoch > g.Epoch {
-		answer.Table = slices.Collect(maps.Values(state.Nodes))
+		reply.Table = slices.Collect(maps.Values(state.Nodes))
 	}
 	ds.learn(g)
-	return answer, nil
+	return reply, nil
 }
 
 // announcement is a node's description of itself, including its addresses.
 type announcement struct {
 	Node topology.Node `json:"node"`
-	// Starts counts how often the node's data directory was started. The announcement with
-	// the higher count is newer, no matter which nodes have passed it on.
+	// Starts is the number of times the node's directory has been opened. It orders announcements regardless of who relayed them.
 	Starts uint64 `json:"starts"`
 }
 
@@ -229,10 +222,10 @@ type announcement struct {
 type addresses struct {
 	table *table
 
-	// mu guards what follows.
+	// mu guards the fields below.
 	mu        sync.Mutex
-	announced map[string]announcement  // by the nodes themselves
-	reported  map[string]topology.Node // in the tables of peers
+	announced map[string]announcement  // from the nodes' own announcements
+	reported  map[string]topology.Node // from peers' tables
 	// initial is the table at startup, and logged the result of applying the rest of the log to it.
 	initial, logged *topology.State
 }
@@ -241,7 +234,7 @@ func newAddresses(t *table) *addresses {
 	return &addresses{table: t, announced: map[string]announcement{}, reported: map[string]topology.Node{}}
 }
 
-// learn remembers announcements, the newest of each node.
+// learn stores the newest announcement of each node.
 func (a *addresses) learn(announcements ...announcement) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -300,15 +293,14 @@ func replay(state *topology.State, logs raft.LogStore) *topology.State {
 	return state
 }
 
-// known returns the announcements, so that this node can pass them on.
+// known returns the stored announcements, for relaying to peers.
 func (a *addresses) known() []announcement {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return slices.Collect(maps.Values(a.announced))
 }
 
-// find returns what is known of a node, one record per address. If the table has the
-// node, records of another incarnation are left out.
+// find returns one record for each known address of a node. For a member, it omits records of other incarnations.
 func (a *addresses) find(id string) []topology.Node {
 	a.mu.Lock()
 	defer a.mu.Unlock()

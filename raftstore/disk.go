@@ -19,27 +19,24 @@ import (
 	"codis/raftstore/topology"
 )
 
-// phase says how far a directory has got.
+// phase is the membership state of a data directory.
 //
 //	(empty) --no Join--> bootstrapping --> member --> removed
 //	(empty) --Join-----> joining ---------> member, or bootstrapping with BootstrapExpect
 type phase string
 
 const (
-	// phaseBootstrapping: this node starts a cluster of its own. Raft may or may
-	// not have its first configuration yet.
+	// phaseBootstrapping means that the node is creating a cluster. Raft may not have its first configuration yet.
 	phaseBootstrapping phase = "bootstrapping"
-	// phaseJoining: this node has asked to join, and has no answer yet. Raft's log
-	// is empty.
+	// phaseJoining means that the node is waiting to be admitted. Its Raft log is empty.
 	phaseJoining phase = "joining"
-	// phaseMember: a member for good.
+	// phaseMember means that the node has joined a cluster.
 	phaseMember phase = "member"
-	// phaseRemoved: CODIS.NODE REMOVE named this node, or the cluster was recovered
-	// without it. It can rejoin after a reset.
+	// phaseRemoved means that the node was removed, or that its cluster was recovered without it. It can rejoin after a reset.
 	phaseRemoved phase = "removed"
 )
 
-// identity says which node a directory belongs to.
+// identity records the node and cluster that a directory belongs to.
 type identity struct {
 	Format      int    `json:"format"`
 	ClusterID   string `json:"cluster_id"`
@@ -48,7 +45,7 @@ type identity struct {
 	Phase       phase  `json:"phase"`
 	// Recovering is the cluster ID that a recovery is about to give the directory.
 	Recovering string `json:"recovering,omitempty"`
-	// Starts counts how often the directory was opened.
+	// Starts is the number of times the directory has been opened.
 	Starts uint64 `json:"starts"`
 }
 
@@ -58,8 +55,7 @@ type savedTable struct {
 	Log   logMark         `json:"log"`
 }
 
-// logMark is how far Raft had come when the table was saved. A log that does not reach as far
-// is an older copy.
+// logMark is Raft's progress when the table was saved. A log that ends earlier must be an outdated copy.
 type logMark struct {
 	Term      uint64 `json:"term"`
 	Committed uint64 `json:"committed"`
@@ -80,11 +76,10 @@ var (
 	tableKey    = []byte("table")
 )
 
-// disk is node.db: what a node knows about itself, besides Raft's data. The open
-// file locks the directory.
+// disk wraps node.db, which stores the node's identity and last table. Opening it locks the directory.
 type disk struct{ db *bbolt.DB }
 
-// openDisk opens or makes the directory and its node.db.
+// openDisk opens node.db, creating it and the directory if needed.
 func openDisk(dir string, lockTimeout time.Duration) (*disk, error) {
 	if err := os.MkdirAll(dir, dirMode); err != nil {
 		return nil, fmt.Errorf("create directory: %w", err)
@@ -110,7 +105,7 @@ func openDisk(dir string, lockTimeout time.Duration) (*disk, error) {
 	return &disk{db: db}, nil
 }
 
-// replaceFile writes a file atomically, for its owner only.
+// replaceFile atomically writes a file that only its owner can read.
 func replaceFile(path string, data []byte) error {
 	file, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*")
 	if err != nil {
@@ -127,13 +122,13 @@ func replaceFile(path string, data []byte) error {
 // errDamaged is returned when a file of the Raft state cannot be read.
 var errDamaged = errors.New("the file is damaged")
 
-// checkPages reads all of a file of bbolt. If a page makes no sense, bbolt would end the
-// process, from a goroutine of its own.
+// checkPages reads a whole bbolt file to detect corruption. Otherwise bbolt would panic on a bad page in a goroutine of its own,
+// where the panic cannot be recovered.
 func checkPages(path string, lockTimeout time.Duration) (err error) {
 	if info, err := os.Stat(path); err != nil || info.Size() == 0 {
-		return nil // it is made
+		return nil // a new file
 	}
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // a file that was cut short
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // a truncated file faults in mmap
 	defer func() {
 		if cause := recover(); cause != nil {
 			err = fmt.Errorf("%s: %w: %v", path, errDamaged, cause)
@@ -150,7 +145,7 @@ func checkPages(path string, lockTimeout time.Duration) (err error) {
 	return db.View(func(tx *bbolt.Tx) error {
 		return tx.ForEach(func(_ []byte, bucket *bbolt.Bucket) error {
 			return bucket.ForEach(func(_, value []byte) error {
-				_ = bytes.Count(value, []byte{0}) // it may be on further pages
+				_ = bytes.Count(value, []byte{0}) // touch the value's overflow pages
 				return nil
 			})
 		})
@@ -159,7 +154,7 @@ func checkPages(path string, lockTimeout time.Duration) (err error) {
 
 func (d *disk) close() error { return d.db.Close() }
 
-// identity returns nil when the directory is new.
+// identity returns the stored identity, or nil for a new directory.
 func (d *disk) identity() (*identity, error) {
 	var id identity
 	found, err := d.get(identityKey, &id)
@@ -177,8 +172,7 @@ func (d *disk) setIdentity(id identity) error {
 	return d.put(identityKey, id)
 }
 
-// forget makes the directory new again. It is only for a node that has never been a
-// member.
+// forget deletes the stored identity. It must not be used once the node has been a member.
 func (d *disk) forget() error {
 	return d.db.Update(func(tx *bbolt.Tx) error {
 		bucket := tx.Bucket(nodeBucket)
@@ -189,7 +183,7 @@ func (d *disk) forget() error {
 	})
 }
 
-// table returns the last table; nil when there is none.
+// table returns the saved table, or nil if there is none.
 func (d *disk) table() (*topology.State, logMark, error) {
 	var saved savedTable
 	found, err := d.get(tableKey, &saved)
@@ -248,50 +242,44 @@ func (d *disk) put(key []byte, value any) error {
 	return nil
 }
 
-// saveAfter is the delay between publishing a table and writing it to disk. Changes
-// seldom come alone, and encoding a table takes a millisecond, for which clients of
-// a slot on hold would have to wait, with many nodes on a machine for each of them.
+// saveAfter is the delay between publishing a table and saving it. Changes come in bursts, and encoding a table takes a millisecond
+// per node, which would prolong a cutover.
 const saveAfter = 500 * time.Millisecond
 
-// saver keeps the last published table on disk, so that a restarted node has one
-// until Raft has caught up. It writes in the background: neither a change nor those
-// who wait for it wait for this disk. That is safe: what is committed is in Raft's
-// log, and no process serves keys by a table before it has had a lease, whatever
-// on-quorum-loss is.
+// saver writes the last published table to disk in the background, for use after a restart until Raft has caught up. Saving late is
+// safe: committed entries are in the Raft log, and a process serves no keys before its first lease, regardless of on-quorum-loss.
 type saver struct {
 	disk *disk
 	log  *slog.Logger
-	next atomic.Pointer[topology.State] // the table to write; nil: none
-	due  chan struct{}                  // one slot: there is something to write
+	next atomic.Pointer[topology.State] // the table to write, or nil
+	due  chan struct{}                  // one slot; signals that next is set
 
-	// progress returns how far Raft has come. It is set before run begins, and so is
-	// saved, which is on disk.
+	// progress returns Raft's current position, and saved mirrors the disk. Both are set before run starts.
 	progress func() logMark
 	saved    savedState
 }
 
 type savedState struct {
-	*topology.State // nil: there is none
+	*topology.State // nil if nothing was saved
 	logMark
 }
 
-// markEvery is how often the progress of Raft is written while the table stays the same.
+// markEvery is the interval at which Raft's progress is saved while the table is unchanged.
 const markEvery = time.Minute
 
 func newSaver(d *disk, log *slog.Logger) *saver {
 	return &saver{disk: d, log: log, due: make(chan struct{}, 1), progress: func() logMark { return logMark{} }}
 }
 
-// put has a table written soon. The table must be newer than those before. put does
-// not block.
+// put schedules a table to be saved, without blocking. The table must be newer than earlier ones.
 func (v *saver) put(state *topology.State) {
 	v.next.Store(state)
 	poke(v.due)
 }
 
-// run writes until the context ends.
+// run saves tables until ctx ends.
 func (v *saver) run(ctx context.Context) {
-	var later <-chan time.Time // set while something waits to be written
+	var later <-chan time.Time // non-nil while a write is pending
 	again := time.NewTicker(markEvery)
 	defer again.Stop()
 	for {
@@ -313,8 +301,7 @@ func (v *saver) run(ctx context.Context) {
 	}
 }
 
-// flush writes the waiting table, if there is one. Only one goroutine may call it at
-// a time.
+// flush writes the pending table, if any. It is not safe for concurrent use.
 func (v *saver) flush() {
 	if state := v.next.Swap(nil); state != nil {
 		v.write(state)
@@ -323,7 +310,7 @@ func (v *saver) flush() {
 
 func (v *saver) write(state *topology.State) {
 	mark := v.progress()
-	// After a start Raft finds out only step by step what is committed.
+	// Never lower the mark: after a restart, Raft relearns its commit index gradually.
 	mark.Term, mark.Committed = max(mark.Term, v.saved.Term), max(mark.Committed, v.saved.Committed)
 	if err := v.disk.setTable(state, mark); err != nil {
 		v.log.Error("cannot save the cluster state", "epoch", state.Epoch, "error", err)

@@ -14,7 +14,7 @@ import (
 
 func lossIs(mode string) topology.Body { return settingOf("on-quorum-loss", mode) }
 
-// TestSaver: several changes are written once, the last of them.
+// TestSaver checks that a burst of tables causes one delayed write, of the last table.
 func TestSaver(t *testing.T) {
 	d, err := openDisk(filepath.Join(t.TempDir(), "n1"), time.Second)
 	if err != nil {

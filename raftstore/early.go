@@ -7,15 +7,15 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Clients of a slot on hold wait for every node, and most of many nodes are learners. Nobody counts on what those have
-// stored. So a learner gets an entry when it is committed, is told so by the same message, and publishes the table before
-// its disk has the entry. What it tells Raft does not change: that it has stored an entry, it says when that is true.
+// Paused requests wait for every node, and in a large cluster most nodes are learners, whose storage does not count toward commits.
+// So the leader sends a learner each entry together with its commit, and the learner publishes the table before writing the entry
+// to disk. It still acknowledges the entry to Raft only after storing it.
 
-// togetherFor is how long entries for a learner wait at most until they are committed.
-const togetherFor = 50 * time.Millisecond
+// learnerCommitWait is the maximum time that entries for a learner are held back until they commit.
+const learnerCommitWait = 50 * time.Millisecond
 
-// together returns when the entries of a message to a learner are committed, and has the message say so.
-func (t *transport) together(id raft.ServerID, m *raft.AppendEntriesRequest) {
+// awaitCommit delays a message to a learner until its entries are committed, and updates its commit index.
+func (t *transport) awaitCommit(id raft.ServerID, m *raft.AppendEntriesRequest) {
 	r := t.raft.Load()
 	if r == nil || slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(s raft.Server) bool {
 		return s.ID == id && s.Suffrage == raft.Voter
@@ -23,7 +23,7 @@ func (t *transport) together(id raft.ServerID, m *raft.AppendEntriesRequest) {
 		return
 	}
 	last := m.Entries[len(m.Entries)-1].Index
-	late := time.NewTimer(togetherFor)
+	late := time.NewTimer(learnerCommitWait)
 	defer late.Stop()
 	for {
 		next := t.committed.next()
@@ -36,19 +36,19 @@ func (t *transport) together(id raft.ServerID, m *raft.AppendEntriesRequest) {
 			return
 		}
 	}
-	// Read after the index: in a later term it may be another entry that is committed there.
+	// Check the term after the index: in a later term, a different entry may be committed at that index.
 	if r.CurrentTerm() == m.Term {
 		m.LeaderCommitIndex = max(m.LeaderCommitIndex, last)
 	}
 }
 
-// earlyLog is Raft's log. It has tables published that are known to be committed when their entries come.
+// earlyLog wraps Raft's log to publish already committed entries before storing them.
 type earlyLog struct {
 	*raft.LogCache
 	fsm *fsm
-	// committed is how far the leader has committed entries, as it said with those that are stored next.
+	// committed is the leader's commit index, as sent with the entries to be stored next.
 	committed uint64
-	// last is the last entry for the FSM that was stored in this run; 0 for none.
+	// last is the index of the last FSM entry that this process has stored, or 0.
 	last uint64
 }
 
@@ -58,14 +58,14 @@ func (l *earlyLog) StageCommitIndex(index uint64) error {
 	return nil
 }
 
-// GetCommitIndex implements raft.CommitTrackingLogStore: nothing of it is kept.
+// GetCommitIndex implements raft.CommitTrackingLogStore. The commit index is not persisted.
 func (l *earlyLog) GetCommitIndex() (uint64, error) { return 0, nil }
 
 // StoreLogs implements raft.LogStore.
 func (l *earlyLog) StoreLogs(entries []*raft.Log) error {
-	// Only if the FSM has applied all that came before. It does nothing then until these entries are stored.
+	// Publish early only if the FSM has applied all earlier entries. It then stays idle until these are stored.
 	if l.last != 0 && l.last == l.fsm.table.applied.Load() {
-		l.fsm.foresee(entries, l.committed)
+		l.fsm.publishEarly(entries, l.committed)
 	}
 	if err := l.LogCache.StoreLogs(entries); err != nil {
 		return err

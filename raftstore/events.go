@@ -22,8 +22,7 @@ type raftEvents struct {
 
 // observe is the goroutine that consumes Raft's observations.
 func (ev *raftEvents) observe() {
-	// When the channel is full, Raft drops observations. Whoever waits for a leader
-	// therefore also looks again after a moment.
+	// Raft drops observations when the channel is full, so code that waits for a leader must also poll.
 	events := make(chan raft.Observation, 256)
 	observer := raft.NewObserver(events, false, func(o *raft.Observation) bool {
 		switch o.Data.(type) {
@@ -82,7 +81,7 @@ func (ev *raftEvents) resetUnreachable() {
 }
 
 func (ev *raftEvents) unreachableNodes() []string {
-	members := ev.state().Nodes // a heartbeat to a node that was removed may fail after it has left
+	members := ev.state().Nodes // ignore failed heartbeats to removed nodes
 	ev.mu.Lock()
 	defer ev.mu.Unlock()
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(ev.unreachable)), func(id string) bool { return members[id].ID == "" })

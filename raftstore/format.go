@@ -26,7 +26,7 @@ func (ld *leadership) raiseFormat(ctx context.Context) error {
 	c := topology.Command{ExpectEpoch: state.Epoch, Body: topology.FormatRaise{Format: min(known, ld.format())}}
 	err := ld.commitCommand(ctx, c)
 	if errors.Is(err, &topology.Error{Code: topology.CodeStale}) {
-		return nil // something else was changed: look again
+		return nil // the state has changed; the next round retries
 	}
 	if err != nil {
 		return fmt.Errorf("upgrade the cluster to format %d: %w", known, err)
@@ -55,7 +55,7 @@ func (b *leases) formats(state *topology.State) (known topology.Format, outdated
 	return known, outdated
 }
 
-// namingOutdated adds to a refusal the names of the nodes that have to be upgraded.
+// namingOutdated adds the nodes that need upgrading to the hint of an UPGRADE refusal.
 func (ld *leadership) namingOutdated(err error) error {
 	var refusal *topology.Error
 	leases := ld.leases.Load()

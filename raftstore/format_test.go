@@ -12,18 +12,18 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// ofFormat makes a node say that it knows a format and no newer one.
+// ofFormat makes a node claim that f is the newest format it supports.
 func ofFormat(f topology.Format) func(*Config) {
 	return func(cfg *Config) { cfg.seams.format = f }
 }
 
-// newest returns a change that only the newest format knows.
+// newest returns a command that needs the newest format.
 func newest() topology.Body { return topology.ManagedMove{} }
 
-// refusalOf is the answer to that change through a node, which must refuse it.
+// refusalOf proposes newest() through n and returns the text of the expected UPGRADE error.
 func refusalOf(t *testing.T, n *node) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	outcome, err := n.Propose(ctx, topology.Command{Who: "test", Body: newest()})
 	if err == nil {
@@ -35,27 +35,26 @@ func refusalOf(t *testing.T, n *node) string {
 	return err.Error()
 }
 
-// TestFormatFollowsTheNodes: a cluster of older nodes refuses what they don't know,
-// by name, as long as one of them is there, and goes by the newer format once the
-// last one is upgraded; one that is older then is not let in.
+// TestFormatFollowsTheNodes checks that new commands are refused, naming the outdated nodes, until all nodes are upgraded, and that
+// an old node cannot join afterward.
 func TestFormatFollowsTheNodes(t *testing.T) {
 	t.Parallel()
 	nodes := newClusterWith(t, 3, ofFormat(topology.StateFormat-1))
 	for i, n := range nodes {
 		for j, other := range nodes {
-			// A restarted node is silent until it has been heard in the present term.
+			// A restarted node counts as outdated until it has reported in the current term.
 			if err := refusalOf(t, other); j >= i && !strings.Contains(err, other.cfg.ID) {
 				t.Errorf("with %d nodes upgraded, %s is not named: %v", i, other.cfg.ID, err)
 			}
 		}
 		if got := nodes[0].State().Format; got != topology.StateFormat-1 {
-			t.Errorf("with %d nodes upgraded, the cluster goes by format %d", i, got)
+			t.Errorf("with %d nodes upgraded, the cluster uses format %d", i, got)
 		}
-		mustPropose(t, n, setting(i+1)) // the rest goes on
+		mustPropose(t, n, setting(i+1)) // other commands still work
 		n.close()
 		n.cfg.seams.format = 0
 		n.open()
-		resptest.WaitFor(t, "the node to be back, and a leader that hears all", func() bool {
+		resptest.WaitFor(t, "the node to be back, and a leader with a ledger", func() bool {
 			return settled(nodes...) && slices.ContainsFunc(nodes, func(n *node) bool { return n.leadership.leases.Load() != nil })
 		})
 	}
@@ -71,8 +70,8 @@ func TestFormatFollowsTheNodes(t *testing.T) {
 	}
 }
 
-// TestFormatWaitsForTheSilent: who can't be asked may be of an older version.
-func TestFormatWaitsForTheSilent(t *testing.T) {
+// TestFormatWaitsForUnreachableNode checks that an unreachable node blocks the upgrade until it is removed.
+func TestFormatWaitsForUnreachableNode(t *testing.T) {
 	t.Parallel()
 	nodes := newClusterWith(t, 3, ofFormat(topology.StateFormat-1))
 	nodes[2].kill()
@@ -81,7 +80,7 @@ func TestFormatWaitsForTheSilent(t *testing.T) {
 		n.cfg.seams.format = 0
 		n.open()
 	}
-	resptest.WaitFor(t, "the silent one to be named, and nobody else", func() bool {
+	resptest.WaitFor(t, "only the unreachable node to be named", func() bool {
 		err := refusalOf(t, nodes[0])
 		return strings.Contains(err, "n3 (unreachable, last seen with version 1.0)") && !strings.Contains(err, "n2 (")
 	})
@@ -91,10 +90,9 @@ func TestFormatWaitsForTheSilent(t *testing.T) {
 	if err := nodes[0].RemoveNode(t.Context(), Removal{ID: "n3", Force: true}); err != nil {
 		t.Fatal(err)
 	}
-	resptest.WaitFor(t, "the others to go on", func() bool { return nodes[1].State().Format == topology.StateFormat })
+	resptest.WaitFor(t, "the others to upgrade", func() bool { return nodes[1].State().Format == topology.StateFormat })
 }
 
-// TestNewClusterHasTheNewestFormat: the founder knows no older nodes.
 func TestNewClusterHasTheNewestFormat(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n1").open()

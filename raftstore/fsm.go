@@ -16,54 +16,51 @@ import (
 	"codis/raftstore/topology"
 )
 
-// snapshotFormat is the version of snapshot.
+// snapshotFormat is the version of the snapshot encoding.
 const snapshotFormat = 1
 
-// maxSnapshot bounds what Restore reads, in bytes.
+// maxSnapshot is the maximum size of a snapshot in bytes.
 const maxSnapshot = 256 << 20
 
-// fsm applies committed entries to the topology. Raft calls it from one goroutine.
+// fsm applies committed entries to the cluster state. Raft calls it from one goroutine.
 //
-// An unknown entry stops it for good: no later entry is applied, no snapshot is
-// made, and failed is closed. If it skipped the entry, this node would go on with
-// another state than its peers.
+// An unknown entry stops it permanently, because skipping the entry would make this node diverge. It then applies nothing, takes no
+// snapshots, and closes failed.
 type fsm struct {
 	saver *saver
 	table *table
 	log   *slog.Logger
 
-	// state and applied are written by Raft's goroutine only. While entries are
-	// replayed they are behind what the table publishes.
+	// state and applied are written only by Raft's FSM goroutine. During log replay they lag behind the published table.
 	state   *topology.State
 	applied uint64
-	// saved is the epoch of the last table that the saver got.
+	// saved is the epoch of the last table passed to the saver.
 	saved uint64
-	// last is the last command that was worked out. A foreseen one is applied soon after.
+	// last caches the most recent step, so that an entry published early is not computed twice.
 	last step
 
-	// servers are the IDs in Raft's last committed configuration; nil while none is
-	// known. Raft itself only returns its latest configuration, which may still be
-	// taken back.
+	// servers holds the IDs in Raft's last committed configuration, or nil if unknown. Raft exposes only its latest configuration,
+	// which may be uncommitted.
 	servers atomic.Pointer[[]string]
 
-	// past is what this node must know if it becomes the leader; see the type.
+	// past tracks outstanding leases, in case this node becomes the leader.
 	past lease.Past
 	now  func() int64
 
-	// busy says that entries are being applied.
+	// busy is set while entries are being applied.
 	busy atomic.Bool
 
 	stopped atomic.Pointer[error]
 	failed  chan struct{}
 }
 
-// applied is what Raft's future returns for an applied command.
+// applied is the response of Raft's future for a command.
 type applied struct {
 	Index   uint64
 	Outcome topology.Outcome
 }
 
-// step is what a command has made of a state.
+// step is the result of applying one command to a state.
 type step struct {
 	before, after *topology.State
 	applied
@@ -84,16 +81,17 @@ func (f *fsm) err() error {
 // Apply implements raft.FSM.
 func (f *fsm) Apply(entry *raft.Log) any { return f.ApplyBatch([]*raft.Log{entry})[0] }
 
-// ApplyBatch implements raft.BatchingFSM: a batch is published once. Every answer is an applied or an error.
+// ApplyBatch implements raft.BatchingFSM. It publishes the table once per batch. The result for each command is an applied or an
+// error.
 func (f *fsm) ApplyBatch(entries []*raft.Log) []any {
 	f.busy.Store(true)
 	defer f.busy.Store(false)
-	answers := make([]any, len(entries))
+	replies := make([]any, len(entries))
 	for i, entry := range entries {
-		answers[i] = f.apply(entry)
+		replies[i] = f.apply(entry)
 	}
 	f.publish()
-	return answers
+	return replies
 }
 
 func (f *fsm) apply(entry *raft.Log) any {
@@ -101,9 +99,9 @@ func (f *fsm) apply(entry *raft.Log) any {
 		return err
 	}
 	if entry.Type != raft.LogCommand {
-		// An entry of Raft's own does not change the table, but it counts as applied.
+		// Raft's internal entries leave the table unchanged, but count as applied.
 		if entry.Type == raft.LogConfiguration {
-			// Raft has decoded it before, in the same way, so it can't panic here.
+			// This cannot panic, because Raft has already decoded the entry.
 			f.setServers(serverIDs(raft.DecodeConfiguration(entry.Data)))
 		}
 		f.applied = entry.Index
@@ -120,7 +118,7 @@ func (f *fsm) apply(entry *raft.Log) any {
 	return taken.applied
 }
 
-// step works out a command.
+// step computes the result of a command entry without publishing it.
 func (f *fsm) step(before *topology.State, entry *raft.Log) (step, error) {
 	if f.last.before == before && f.last.Index == entry.Index {
 		return f.last, nil
@@ -134,10 +132,10 @@ func (f *fsm) step(before *topology.State, entry *raft.Log) (step, error) {
 	return f.last, nil
 }
 
-// foresee publishes the table that committed entries lead to, before they are applied. Raft's main goroutine may call it while
-// this FSM has nothing to do, with the entries that come next. The table is not saved yet: a node does not start with a log that
-// lacks the entry of its table.
-func (f *fsm) foresee(entries []*raft.Log, committed uint64) {
+// publishEarly publishes the result of committed entries before Raft applies them. Raft's main goroutine may call it with the next
+// entries while the FSM is idle. It does not save the table, because a node refuses to start if its log lacks the saved table's
+// entry.
+func (f *fsm) publishEarly(entries []*raft.Log, committed uint64) {
 	state := f.state
 	for _, entry := range entries {
 		if entry.Index > committed || f.err() != nil {
@@ -148,7 +146,7 @@ func (f *fsm) foresee(entries []*raft.Log, committed uint64) {
 		}
 		taken, err := f.step(state, entry)
 		if err != nil {
-			break // apply stops this node
+			break // apply will report the error
 		}
 		state = taken.after
 	}
@@ -186,7 +184,7 @@ func (f *fsm) publish() {
 	f.table.advance(f.state, f.applied)
 }
 
-// snapshot is what a snapshot file holds.
+// snapshot is the JSON content of a snapshot file.
 type snapshot struct {
 	Format  int             `json:"format"`
 	Applied uint64          `json:"applied"`
@@ -244,7 +242,7 @@ func readSnapshot(source io.Reader) (*topology.State, snapshot, error) {
 	return state, s, nil
 }
 
-// pendingSnapshot is written by a goroutine of Raft while the FSM goes on.
+// pendingSnapshot is a captured state that Raft persists concurrently with the FSM.
 type pendingSnapshot struct {
 	state   *topology.State
 	applied uint64
@@ -272,12 +270,11 @@ func (p *pendingSnapshot) write(w io.Writer) error {
 // Release implements raft.FSMSnapshot.
 func (p *pendingSnapshot) Release() {}
 
-// table is the published state, which every reader on this node sees. It never goes
-// back: after a restart it begins with the last table from before, while Raft
-// replays older entries into the FSM.
+// table holds the state published to all readers on this node. Its epoch never decreases: after a restart it starts from the saved
+// table while Raft replays older entries.
 type table struct {
 	state   atomic.Pointer[topology.State]
-	applied atomic.Uint64 // index of the last entry that the FSM has applied in this run
+	applied atomic.Uint64 // index of the last entry that this process has applied
 	changed broadcast
 
 	// mu guards subscribers.
@@ -291,8 +288,7 @@ func newTable(state *topology.State) *table {
 	return t
 }
 
-// advance publishes a state unless it is older. Only the FSM calls it, before or after each
-// batch.
+// advance publishes state if it is newer, and records the applied index. Only the FSM calls it.
 func (t *table) advance(state *topology.State, applied uint64) {
 	newer := state.Epoch > t.state.Load().Epoch
 	if newer {
@@ -305,8 +301,7 @@ func (t *table) advance(state *topology.State, applied uint64) {
 	}
 }
 
-// subscribe returns a channel of one slot that gets a value when the state has
-// changed, and a function that ends the subscription.
+// subscribe returns a one-slot channel that signals state changes, and a function to unsubscribe.
 func (t *table) subscribe() (<-chan struct{}, func()) {
 	c := make(chan struct{}, 1)
 	t.mu.Lock()
@@ -342,7 +337,7 @@ func (t *table) wait(ctx context.Context, done func() bool) error {
 	}
 }
 
-// broadcast wakes up everyone who waits. Its zero value is ready.
+// broadcast wakes all waiting goroutines. The zero value is ready to use.
 type broadcast struct {
 	mu sync.Mutex
 	c  chan struct{}

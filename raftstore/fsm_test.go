@@ -44,15 +44,15 @@ func begin(tb testing.TB) []byte {
 
 func TestFSMBatch(t *testing.T) {
 	f := newTestFSM(t)
-	answers := f.ApplyBatch([]*raft.Log{
+	replies := f.ApplyBatch([]*raft.Log{
 		{Index: 2, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "n1"}, {ID: "n2"}}})},
 		{Index: 3, Type: raft.LogCommand, Data: begin(t)},
 		{Index: 4, Type: raft.LogCommand, Data: encode(t, topology.GroupDel{ID: 1})},
 		{Index: 5, Type: raft.LogCommand, Data: encode(t, setting(7))},
 	})
 	for i, want := range []topology.Code{"", "", topology.CodeNoGroup, ""} {
-		if i > 0 && answers[i].(applied).Outcome.Code != want {
-			t.Errorf("answer %d: %+v, want code %q", i, answers[i], want)
+		if i > 0 && replies[i].(applied).Outcome.Code != want {
+			t.Errorf("answer %d: %+v, want code %q", i, replies[i], want)
 		}
 	}
 	if got := f.knownServers(); !slices.Equal(got, []string{"n1", "n2"}) {
@@ -68,8 +68,7 @@ func TestFSMBatch(t *testing.T) {
 	}
 }
 
-// TestFSMReplay: entries that were applied before a restart change nothing that
-// is published.
+// TestFSMReplay checks that replaying old entries does not change the published table.
 func TestFSMReplay(t *testing.T) {
 	f := newTestFSM(t)
 	log := []*raft.Log{
@@ -98,7 +97,7 @@ func TestFSMStops(t *testing.T) {
 	if err, _ := f.Apply(&raft.Log{Index: 2, Type: raft.LogCommand, Data: []byte("{}")}).(error); !errors.Is(err, topology.ErrUnknownCommand) {
 		t.Fatalf("error %v", err)
 	}
-	// Nothing behind it is applied, or written to a snapshot.
+	// Later entries are neither applied nor snapshotted.
 	f.Apply(&raft.Log{Index: 3, Type: raft.LogCommand, Data: encode(t, setting(1))})
 	if f.applied != 1 || f.state.Epoch != 1 {
 		t.Errorf("applied %d, epoch %d", f.applied, f.state.Epoch)
@@ -109,11 +108,11 @@ func TestFSMStops(t *testing.T) {
 	select {
 	case <-f.failed:
 	default:
-		t.Error("nobody was told")
+		t.Error("the failure was not signaled")
 	}
 }
 
-// sink is a raft.SnapshotSink in memory.
+// sink is an in-memory raft.SnapshotSink.
 type sink struct {
 	bytes.Buffer
 	cancelled bool
@@ -132,7 +131,7 @@ func TestFSMSnapshot(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.Apply(&raft.Log{Index: 3, Type: raft.LogCommand, Data: encode(t, setting(1))}) // not part of it
+	f.Apply(&raft.Log{Index: 3, Type: raft.LogCommand, Data: encode(t, setting(1))}) // must not appear in the snapshot
 	var out sink
 	if err := snap.Persist(&out); err != nil {
 		t.Fatal(err)
@@ -157,9 +156,9 @@ func TestFSMSnapshot(t *testing.T) {
 	}
 }
 
-// TestSnapshotKeepsThePast: a leader to come that has a snapshot, after a restart or as a
-// new node, knows that somebody may still serve without a lease, or under a longer one.
-func TestSnapshotKeepsThePast(t *testing.T) {
+// TestSnapshotKeepsOutstandingLeases checks that a node restored from a snapshot knows that peers may be serving without a lease or
+// under a longer one.
+func TestSnapshotKeepsOutstandingLeases(t *testing.T) {
 	f := newTestFSM(t)
 	for i, data := range [][]byte{
 		begin(t), encode(t, lossIs("serve")), encode(t, lossIs("stop")), encode(t, settingOf("lease", "60s")), encode(t, settingOf("lease", "5s")),
@@ -187,7 +186,7 @@ func TestSnapshotKeepsThePast(t *testing.T) {
 	}
 }
 
-// FuzzFSM: no bytes of the log or of a snapshot make it panic or break the table.
+// FuzzFSM checks that arbitrary log entries and snapshots neither panic nor violate the invariants.
 func FuzzFSM(f *testing.F) {
 	f.Add(begin(f))
 	f.Add(encode(f, setting(1)))
@@ -207,8 +206,8 @@ func FuzzFSM(f *testing.F) {
 	})
 }
 
-// TestGone: only a committed configuration counts, and none is known at first.
-func TestGone(t *testing.T) {
+// TestGoneUsesCommittedConfiguration checks that a node counts as removed only once that configuration has committed.
+func TestGoneUsesCommittedConfiguration(t *testing.T) {
 	s := &core{fsm: newTestFSM(t)}
 	if s.gone("n2") {
 		t.Error("gone before any configuration is known")

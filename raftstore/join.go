@@ -29,12 +29,12 @@ func (jn *joiner) checkJoin(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, jn.cfg.HeartbeatTimeout)
 	defer cancel()
 	errs := make([]error, len(jn.cfg.Join))
-	var asked sync.WaitGroup
+	var queries sync.WaitGroup
 	for i, addr := range jn.cfg.Join {
 		if addr == jn.cfg.ClientAdvertise {
-			continue // this node does not answer yet
+			continue // this node is not listening yet
 		}
-		asked.Go(func() {
+		queries.Go(func() {
 			switch found, err := jn.peers.lookUp(ctx, addr); {
 			case err != nil, found.cluster == jn.local.current().ClusterID:
 			case peer.RecoveredFrom(found.cluster, jn.local.current().ClusterID):
@@ -45,7 +45,7 @@ func (jn *joiner) checkJoin(ctx context.Context) error {
 			}
 		})
 	}
-	asked.Wait()
+	queries.Wait()
 	return errors.Join(errs...)
 }
 
@@ -57,7 +57,7 @@ func (jn *joiner) beginJoin(ctx context.Context) error {
 		return nil
 	}
 	if jn.cfg.BootstrapExpect > 0 {
-		// The first attempt cannot be awaited: new nodes answer each other only after Open.
+		// Do not wait for the first attempt: new nodes respond to each other only after Open returns.
 		jn.forming.found, jn.forming.exists = map[string]string{}, jn.local.current().ClusterID != "" || jn.cfg.Token != ""
 		if !jn.forming.exists {
 			jn.peers.port.SetCluster(formingCluster)
@@ -67,8 +67,7 @@ func (jn *joiner) beginJoin(ctx context.Context) error {
 		return nil
 	}
 	try := func(ctx context.Context) error { return jn.joinAny(ctx, jn.cfg.Join) }
-	// The leader needs this long to find out whether the node that has the same ID is
-	// running.
+	// Give the leader time to probe an existing node with the same ID.
 	ctx, cancel := context.WithTimeout(ctx, 2*jn.cfg.PeerTimeout)
 	defer cancel()
 	err := try(ctx)
@@ -188,11 +187,10 @@ const forwarded = "FORWARDED"
 // joinRequest is the argument of JOIN.
 type joinRequest struct {
 	topology.Node
-	// Format is the newest topology.Format that the node knows. It may be unknown
-	// here.
+	// Format is the newest topology.Format that the node supports. It may be unknown to the receiver.
 	Format int `json:"format,omitempty"`
-	// Rejoins asks to replace the member with this node's ID and peer address. Unnamed says
-	// that the ID was generated, so only the address can match.
+	// Rejoins requests replacing the member with this node's ID and peer address. Unnamed means that the ID was generated, so only
+	// the address can match.
 	Rejoins bool `json:"rejoins,omitempty"`
 	Unnamed bool `json:"unnamed,omitempty"`
 	// Replaces are the incarnations that the node's directory had before it was reset.
@@ -211,11 +209,11 @@ func (n joinRequest) check(cluster topology.Format) error {
 	return nil
 }
 
-// asTopologyError turns the refusal of another node into a topology.Error.
+// asTopologyError converts a peer's error reply to a *topology.Error.
 func asTopologyError(err error) error {
-	var answer *resp.ServerError
-	if !errors.As(err, &answer) {
+	var reply *resp.ServerError
+	if !errors.As(err, &reply) {
 		return err
 	}
-	return &topology.Error{Code: topology.Code(answer.Code), Message: trimCode(answer)}
+	return &topology.Error{Code: topology.Code(reply.Code), Message: trimCode(reply)}
 }

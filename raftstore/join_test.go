@@ -25,7 +25,7 @@ func TestDirectoryInUse(t *testing.T) {
 	}
 }
 
-func TestDirectoryOfAnother(t *testing.T) {
+func TestDirectoryKeepsItsIdentity(t *testing.T) {
 	t.Parallel()
 	a, b := newNode(t, "a1").open(), newNode(t, "b1").open()
 	resptest.WaitFor(t, "two clusters", func() bool { return settled(a) && settled(b) })
@@ -71,7 +71,7 @@ func TestIDTaken(t *testing.T) {
 	if err := living.tryOpen(); !errors.Is(err, ErrJoinRefused) || !strings.Contains(err.Error(), "which is running") {
 		t.Errorf("the ID of a living node: %v", err)
 	}
-	// Refused, the directory may be used for another name.
+	// After a refusal, the directory can be reused with another ID.
 	living.cfg.ID = "n3"
 	living.open()
 	all := append(nodes, living)
@@ -89,21 +89,21 @@ func TestIDTaken(t *testing.T) {
 	resptest.WaitFor(t, "the ID to be used again", func() bool { return settled(nodes[0], living, dead) })
 }
 
-// silentConn takes everything and passes nothing on.
-type silentConn struct{ net.Conn }
+// blackholeConn discards all writes.
+type blackholeConn struct{ net.Conn }
 
-func (silentConn) Write(p []byte) (int, error) { return len(p), nil }
+func (blackholeConn) Write(p []byte) (int, error) { return len(p), nil }
 
-// TestIDOfAVoter: while Raft's configuration still has a voter that was removed, no other
-// directory gets its ID, and with it a vote that counts entries which it never had.
-func TestIDOfAVoter(t *testing.T) {
+// TestRemovedVoterIDIsNotInherited checks that a new directory cannot take a removed voter's ID, and with it the vote, while Raft's
+// configuration still lists that voter.
+func TestRemovedVoterIDIsNotInherited(t *testing.T) {
 	t.Parallel()
 	nodes := newClusterWith(t, 3, func(cfg *Config) {
-		// The leader waits for an answer of n4 then, and changes no configuration.
+		// Block the leader's reconciliation on its status query to n4.
 		cfg.PeerTimeout = 3 * time.Second
 		cfg.seams.wrap = func(id string, c net.Conn) net.Conn {
 			if id == "n4" {
-				return silentConn{c}
+				return blackholeConn{c}
 			}
 			return c
 		}
@@ -125,8 +125,7 @@ func TestIDOfAVoter(t *testing.T) {
 	}
 }
 
-// TestJoinBeforeCatchingUp: a leader that has not applied all that was committed may not know
-// that an ID is free again. It refuses nobody for good.
+// TestJoinBeforeCatchingUp checks that a new leader, which may not know that an ID was freed, refuses joins only temporarily.
 func TestJoinBeforeCatchingUp(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n1").open()
@@ -142,7 +141,7 @@ func TestJoinBeforeCatchingUp(t *testing.T) {
 	}
 }
 
-// TestIDTakenLater: the refusal comes when the join address answers at last.
+// TestIDTakenLater checks that a refusal after Open has returned fails the store.
 func TestIDTakenLater(t *testing.T) {
 	t.Parallel()
 	first := newNode(t, "n1")
@@ -153,8 +152,8 @@ func TestIDTakenLater(t *testing.T) {
 	first.open()
 	select {
 	case <-joiner.Failed():
-	case <-time.After(patience):
-		t.Fatal("the node goes on")
+	case <-time.After(testTimeout):
+		t.Fatal("the node keeps running")
 	}
 	if err := joiner.Err(); !errors.Is(err, ErrJoinRefused) {
 		t.Errorf("error %v", err)
@@ -163,7 +162,7 @@ func TestIDTakenLater(t *testing.T) {
 
 func TestJoinWaits(t *testing.T) {
 	t.Parallel()
-	first := newNode(t, "n1") // its client port is there, but it does not answer yet
+	first := newNode(t, "n1") // listening, but not open yet
 	gone := newNode(t, "gone")
 	gone.client.Close()
 	joiner := newNode(t, "n2", gone, first).open()
@@ -177,14 +176,14 @@ func TestJoinWaits(t *testing.T) {
 	resptest.WaitFor(t, "the joiner to get in", func() bool { return settled(first, joiner) })
 }
 
-// TestJoinAgain: the node dies between its question and the answer.
-func TestJoinAgain(t *testing.T) {
+// TestJoinResumesAfterCrash simulates a crash between sending JOIN and receiving the reply.
+func TestJoinResumesAfterCrash(t *testing.T) {
 	t.Parallel()
 	first := newNode(t, "n1").open()
 	joiner := newNode(t, "n2", first).open()
 	resptest.WaitFor(t, "both", func() bool { return settled(first, joiner) })
 	joiner.kill()
-	// As if the answer had never been read.
+	// Rewind the directory to before the reply.
 	d, err := openDisk(joiner.cfg.Dir, time.Second)
 	if err != nil {
 		t.Fatal(err)
@@ -211,9 +210,8 @@ func TestJoinAgain(t *testing.T) {
 	}
 }
 
-// TestWipedDisk: under its old ID a node without its data is a stranger; under a
-// new one, at the same addresses, it is welcome.
-func TestWipedDisk(t *testing.T) {
+// TestWipedNodeNeedsNewID checks that a wiped node is refused under its old ID, but can join under a new one at the same addresses.
+func TestWipedNodeNeedsNewID(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)
 	leader := leaderOf(t, nodes)
@@ -241,20 +239,20 @@ func TestWrongSecret(t *testing.T) {
 	first := newNode(t, "n1").open()
 	resptest.WaitFor(t, "a cluster of one", func() bool { return settled(first) })
 	before := first.State().Epoch
-	stranger := newNode(t, "n2", first)
-	stranger.cfg.Secret = "guess"
-	stranger.open()
-	resptest.WaitFor(t, "the stranger to be refused", func() bool { return first.peers.port.Strangers() > 1 })
-	if stranger.Status().Joined || first.State().Epoch != before {
+	outsider := newNode(t, "n2", first)
+	outsider.cfg.Secret = "guess"
+	outsider.open()
+	resptest.WaitFor(t, "the wrong secret to be refused", func() bool { return first.peers.port.Strangers() > 1 })
+	if outsider.Status().Joined || first.State().Epoch != before {
 		t.Error("a node with another secret has got in")
 	}
-	stranger.kill()
-	stranger.cfg.Secret = first.cfg.Secret
-	stranger.open()
-	resptest.WaitFor(t, "the right secret to be let in", func() bool { return settled(first, stranger) })
+	outsider.kill()
+	outsider.cfg.Secret = first.cfg.Secret
+	outsider.open()
+	resptest.WaitFor(t, "the right secret to be let in", func() bool { return settled(first, outsider) })
 }
 
-// TestClientPassword: a join address may ask for AUTH before CODIS.PEER.
+// TestClientPassword checks joining through an address that requires AUTH before CODIS.PEER.
 func TestClientPassword(t *testing.T) {
 	t.Parallel()
 	first := newNode(t, "n1").open()
@@ -285,14 +283,14 @@ func TestClientPassword(t *testing.T) {
 	resptest.WaitFor(t, "both", func() bool { return settled(first, joiner) })
 }
 
-// shortly is a context for what can't succeed.
+// shortly returns a context with a short timeout, for calls that are expected to fail.
 func shortly(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// TestLookUpAtARedisServer: people mix the addresses of nodes and of servers up.
+// TestLookUpAtARedisServer checks the error for a join address that is a Redis server.
 func TestLookUpAtARedisServer(t *testing.T) {
 	t.Parallel()
 	server := resptest.StartRedis(t)

@@ -64,8 +64,7 @@ func (ld *leadership) lead(ctx context.Context) {
 	ld.logLeadership(slog.LevelInfo, "this node became the leader", "term", term)
 	defer func() { ld.logLeadership(slog.LevelInfo, "this node is no longer the leader", "term", term) }()
 	ld.events.resetUnreachable()
-	// Deferred calls run in reverse order: no lease is granted any more while this
-	// waits for the work.
+	// Deferred calls run in reverse order, so leases stop being granted before waiting for the work.
 	var work sync.WaitGroup
 	defer work.Wait()
 	defer ld.leases.Store(nil)
@@ -181,8 +180,7 @@ func (ld *leadership) applyChange(ctx context.Context, c change) error {
 	return fmt.Errorf("unknown change %s", c)
 }
 
-// findPromotion picks the first of these learners that is reachable and has caught up. No other may count towards the
-// quorum.
+// findPromotion picks the first of the learners that is reachable and has caught up, since a lagging voter would weaken the quorum.
 func (ld *leadership) findPromotion(ctx context.Context, ids []string) (change, bool) {
 	target := ld.table.applied.Load()
 	for _, id := range ids {
@@ -203,7 +201,7 @@ func (ld *leadership) setWork(work func(ctx context.Context)) {
 	ld.wake()
 }
 
-// startWork starts the work if one is set, and reports whether one is.
+// startWork starts the function set by SetLeaderWork, and reports whether there is one.
 func (ld *leadership) startWork(term context.Context, running *sync.WaitGroup) bool {
 	work := ld.work.Load()
 	if work == nil {
@@ -221,7 +219,7 @@ func (ld *leadership) confirm(ctx context.Context) error {
 	if leases == nil {
 		return ErrNotLeader
 	}
-	// Nothing is shared with renewals: these wait for each other, and slots, or a group without a master, would wait with them.
+	// Commit a separate entry instead of joining the renewal window, which would prolong cutovers and failovers.
 	if err := ld.proposer.commitEntry(ctx); err != nil {
 		if ctx.Err() != nil {
 			return fmt.Errorf("confirm leadership: %w", context.Cause(ctx))
@@ -259,7 +257,8 @@ func (ld *leadership) transfer(ctx context.Context, id string) error {
 // errDiskSlow is why a leader with a working but slow disk resigns.
 var errDiskSlow = errors.New("writes to its Raft log are slow")
 
-// resignEvery keeps leadership from circulating when all nodes have the same problem.
+// resignEvery is the minimum interval between resignations. It keeps leadership from circulating when all nodes have the same
+// problem.
 const resignEvery = time.Minute
 
 func (ld *leadership) resign(ctx context.Context, to string, why error) {
@@ -290,8 +289,7 @@ func (ld *leadership) handOver(ctx context.Context, id string) error {
 	if err := ld.await(ctx, future); err != nil {
 		return err
 	}
-	// The others need a moment to elect a leader. Until this node knows the new
-	// leader, what it forwards would come back to it.
+	// Wait until the new leader is known. Until then, forwarded commands would loop back to this node.
 	for {
 		changed := ld.events.leaderChanged.next()
 		if leader := ld.leaderID(); leader != "" && leader != ld.self.ID {

@@ -10,8 +10,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestLeaderWork: it runs on the leader and nowhere else, in every term, after what
-// earlier leaders have committed, and never twice at once on a node.
+// TestLeaderWork checks that the work runs in every term, only on the leader, and never concurrently with itself.
 func TestLeaderWork(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)
@@ -28,7 +27,7 @@ func TestLeaderWork(t *testing.T) {
 			}
 			starts.Add(1)
 			<-ctx.Done()
-			time.Sleep(20 * time.Millisecond) // it takes a moment to stop
+			time.Sleep(20 * time.Millisecond) // simulate a slow shutdown
 			ends.Add(1)
 			running[i].Add(-1)
 		})
@@ -55,7 +54,7 @@ func TestLeaderWork(t *testing.T) {
 	}
 }
 
-// TestLeaderWorkSeesTheTable: a new leader's work sees what was committed before.
+// TestLeaderWorkSeesTheTable checks that a new leader's work sees all earlier commits.
 func TestLeaderWorkSeesTheTable(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)
@@ -69,7 +68,7 @@ func TestLeaderWorkSeesTheTable(t *testing.T) {
 		select {
 		case epoch := <-seen:
 			return epoch
-		case <-time.After(patience):
+		case <-time.After(testTimeout):
 			t.Fatal("no work")
 			return 0
 		}
@@ -87,7 +86,7 @@ func TestLeaderWorkSeesTheTable(t *testing.T) {
 	}
 }
 
-// TestLeaderWorkSetLate: also when the node leads already.
+// TestLeaderWorkSetLate checks that work set on a current leader starts without a new term.
 func TestLeaderWorkSetLate(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n1").open()
@@ -96,13 +95,12 @@ func TestLeaderWorkSetLate(t *testing.T) {
 	n.SetLeaderWork(func(ctx context.Context) { close(began); <-ctx.Done() })
 	select {
 	case <-began:
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Fatal("no work")
 	}
 }
 
-// TestConfirm: the leader confirms, a follower does not, and neither does a leader
-// that reaches no majority.
+// TestConfirm checks that Confirm succeeds only on a leader with a quorum.
 func TestConfirm(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)
@@ -125,16 +123,15 @@ func TestConfirm(t *testing.T) {
 	}
 }
 
-// TestCommitIsTold: followers hear of a change before Raft's CommitTimeout has passed, and no entry is written for that.
-// Nobody has a lease here, so that no other entry tells them; on a busy machine one of
-// many changes is enough.
-func TestCommitIsTold(t *testing.T) {
+// TestFollowersLearnCommitsPromptly checks that followers learn of a commit before CommitTimeout and without an extra entry. No
+// leases are granted, so no other entry carries the commit index. One fast round suffices on a busy machine.
+func TestFollowersLearnCommitsPromptly(t *testing.T) {
 	t.Parallel()
 	const commitTimeout = 2 * time.Second
 	nodes := newClusterWith(t, 3, func(cfg *Config) {
 		cfg.CommitTimeout = commitTimeout
 	})
-	leader, quickest := leaderOf(t, nodes), patience
+	leader, quickest := leaderOf(t, nodes), testTimeout
 	mustPropose(t, leader, setting(100))
 	log := leader.raft.LastIndex()
 	for i := 0; i < 10 && quickest >= commitTimeout/2; i++ {
@@ -150,6 +147,6 @@ func TestCommitIsTold(t *testing.T) {
 		}
 	}
 	if quickest >= commitTimeout/2 {
-		t.Errorf("followers hear of a change after %s at best", quickest)
+		t.Errorf("followers learn of a change after %s at best", quickest)
 	}
 }

@@ -14,25 +14,23 @@ import (
 	"codis/raftstore/topology"
 )
 
-// renewalWindow is how long a renewal waits for others, to share one entry of the
-// log with them.
+// renewalWindow is how long a renewal waits for others to share its log entry.
 const renewalWindow = 20 * time.Millisecond
 
-// leases is the leader's side of leases in one term: the ledger, the lock for it,
-// and the log entries that renewals wait for.
+// leases grants leases for one term. It wraps the ledger with a lock and commits the entries that renewals wait for.
 type leases struct {
 	leader *leadership
-	// term is the number of the term. ctx ends with the term, or a little later.
+	// term is the Raft term. ctx is cancelled shortly after the term ends.
 	term uint64
 	ctx  context.Context
-	// changed wakes barriers when a node has been heard.
+	// changed wakes barriers after each message from a node.
 	changed broadcast
 
-	// mu guards what follows.
+	// mu guards the fields below.
 	mu     sync.Mutex
 	ledger *lease.Ledger
 	open   *round // the round that renewals can still join; nil if there is none
-	// reports are what members have reported in this term.
+	// reports holds the members' health reports from this term.
 	reports reports
 }
 
@@ -56,9 +54,8 @@ func (ld *leadership) openLedger(ctx context.Context, term uint64) error {
 	return nil
 }
 
-// check returns ErrNotLeader when the term is over. Raft learns of a later term
-// before it writes or commits an entry of it. So everything that was committed or
-// applied here before a successful check is of this term or an earlier one.
+// check returns ErrNotLeader if the term is over. Raft adopts a new term before it writes or commits that term's entries, so after
+// a successful check, everything applied so far belongs to this term or an earlier one.
 func (b *leases) check() error {
 	if b.leader.raft.CurrentTerm() == b.term {
 		return nil
@@ -66,7 +63,7 @@ func (b *leases) check() error {
 	return ErrNotLeader
 }
 
-// record notes that a node was heard, and what it said.
+// record stores a node's message in the ledger and wakes barriers.
 func (b *leases) record(r lease.Renewal) error {
 	now, member := b.leader.now(), b.leader.state().Nodes[r.ID]
 	b.mu.Lock()
@@ -81,13 +78,13 @@ func (b *leases) record(r lease.Renewal) error {
 	return err
 }
 
-// renew grants a lease, or returns why it can't.
+// renew grants a lease or returns the reason for refusing it.
 func (b *leases) renew(ctx context.Context, r lease.Renewal) (granted, error) {
 	arrived := b.leader.now()
 	if err := b.record(r); err != nil {
 		return granted{}, err
 	}
-	// If the renewal can be refused already, no entry is needed.
+	// Refuse early if possible, to avoid writing an entry.
 	if err := b.grant(arrived, 0, r); err != nil {
 		return granted{}, err
 	}
@@ -96,9 +93,8 @@ func (b *leases) renew(ctx context.Context, r lease.Renewal) (granted, error) {
 	if err := b.confirm(ctx); err != nil {
 		return granted{}, err
 	}
-	// Read the state only now. This node has applied everything that was committed
-	// before the entry, such as the removal of the node that asks, or a new lease
-	// length.
+	// Read the state only after the entry has committed, so that it includes any earlier removal of the requester or change of the
+	// lease length.
 	length := lease.TimesOf(b.leader.state()).Length
 	err := b.grant(arrived, length, r)
 	return granted{Lease: length, Copied: b.copied(r), Adopted: b.adopted()}, err
@@ -126,7 +122,7 @@ func (b *leases) refusesCopy(g greeting) bool {
 	return b.ledger.RefusesCopy(b.leader.now(), lease.Renewal{ID: g.Node.ID, Incarnation: g.Node.Incarnation, Starts: g.Starts, Run: g.Run})
 }
 
-// copied says whether a process with a copy of the node's directory was refused just now.
+// copied reports whether a process with a copy of the node's directory was recently refused.
 func (b *leases) copied(r lease.Renewal) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -147,9 +143,8 @@ func (b *leases) giveBack(r lease.Renewal) error {
 	return nil
 }
 
-// confirm waits for a log entry that is written after the call and in this term. It
-// returns when that entry is committed and all entries before it are applied here.
-// So no other leader had committed an entry of a later term when the call began.
+// confirm waits until an entry written after the call has committed in this term, and all earlier entries are applied. This proves
+// that no later leader had committed anything when the call began.
 func (b *leases) confirm(ctx context.Context) error {
 	b.mu.Lock()
 	r := b.open
@@ -173,7 +168,7 @@ func (b *leases) confirm(ctx context.Context) error {
 	}
 }
 
-// write waits until the window has closed, writes the entry, and waits for it.
+// write waits for the renewal window to close and then commits the round's entry.
 func (b *leases) write(r *round) {
 	defer close(r.done)
 	window := time.NewTimer(renewalWindow)
@@ -182,15 +177,14 @@ func (b *leases) write(r *round) {
 	case <-window.C:
 	case <-b.ctx.Done():
 	}
-	// From here on no renewal can join the round: the entry must be written after
-	// every renewal in it has arrived.
+	// Close the round first: the entry must be written after all of its renewals have arrived.
 	b.mu.Lock()
 	b.open = nil
 	b.mu.Unlock()
 	r.err = b.leader.proposer.commitEntry(b.ctx)
 }
 
-// nodes returns what Status says about the lease of each member.
+// nodes returns each member's lease status.
 func (b *leases) nodes(state *topology.State) map[string]NodeLease {
 	now := b.leader.now()
 	b.mu.Lock()
@@ -207,7 +201,7 @@ func (b *leases) nodes(state *topology.State) map[string]NodeLease {
 	return found
 }
 
-// MaxReport bounds what one renewal may carry of a node's observations, in bytes.
+// MaxReport is the maximum size in bytes of the health report in a renewal.
 const MaxReport = 64 << 10
 
 func (ld *leadership) reports() map[string][]byte {
@@ -227,8 +221,7 @@ func (ld *leadership) reports() map[string][]byte {
 	return found
 }
 
-// reports are the last reports, by data directory. A report is dropped when its
-// process ends.
+// reports holds each holder's last health report, until the reporting process exits.
 type reports map[lease.Holder]lastReport
 
 type lastReport struct {
@@ -236,7 +229,7 @@ type lastReport struct {
 	starts uint64
 }
 
-// record keeps the report in a message of a member. Only renewals carry one.
+// record stores the report in a message, if any. Only renewals carry one.
 func (b reports) record(r lease.Renewal) {
 	switch {
 	case len(r.Report) > MaxReport:
@@ -256,7 +249,7 @@ func (b reports) forget(r lease.Renewal) {
 
 // handleLease handles RENEW, ACK and GIVEBACK on the leader.
 func (ld *leadership) handleLease(ctx context.Context, verb string, r lease.Renewal) (granted, error) {
-	if verb == "RENEW" { // even before this node grants leases: that may have to wait for this very disk
+	if verb == "RENEW" { // record this even before the ledger is open, since opening it may be blocked by that disk
 		ld.peers.contacts.noteDisk(r)
 	}
 	leases := ld.leases.Load()
@@ -274,7 +267,7 @@ func (ld *leadership) handleLease(ctx context.Context, verb string, r lease.Rene
 	return granted{}, errArguments
 }
 
-// serveLease returns the handler for one of the messages about leases.
+// serveLease returns the RPC handler for RENEW, ACK or GIVEBACK.
 func (ld *leadership) serveLease(verb string) func(context.Context, redcon.Conn, [][]byte) (any, error) {
 	return func(ctx context.Context, conn redcon.Conn, args [][]byte) (any, error) {
 		var r lease.Renewal

@@ -113,22 +113,21 @@ func (ln *localNode) checkDuplicate(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, ln.cfg.HeartbeatTimeout)
 	defer cancel()
 	self := peer.Identity{ID: ln.identity.NodeID, Incarnation: ln.identity.Incarnation}
-	// This node's own port is not open yet. So whoever answers is another process,
-	// even if the address leads back to this machine.
+	// This node's port is not open yet, so any response comes from another process.
 	c, err := peer.Visit(ctx, ln.peerConfig(), ln.identity.ClusterID, known.PeerAddr, self)
 	if err != nil {
-		return nil // most likely, nobody is there
+		return nil // most likely nothing is listening
 	}
 	defer c.Close()
 	hello := greeting{Run: ln.runID, announcement: announcement{Starts: ln.identity.Starts, Node: topology.Node{
 		ID: self.ID, Incarnation: self.Incarnation, Addr: ln.cfg.ClientAdvertise, PeerAddr: ln.cfg.PeerAddr,
 	}}}
-	_, _ = peer.Call(ctx, c, "ANNOUNCE", encodeMessage(hello)) // so that the other process logs the conflict, too
+	_, _ = peer.Call(ctx, c, "ANNOUNCE", encodeMessage(hello)) // make the other process log the conflict too
 	return fmt.Errorf("%w: node %s is running at %s (peer address %s); stop it first. To join as another node, %s with a new --id",
 		ErrCopy, self.ID, known.Addr, known.PeerAddr, resetAdvice(ln.cfg.Dir))
 }
 
-// logDuplicate logs that another process greets as this node.
+// logDuplicate logs an error if a greeting comes from another process with this node's identity.
 func (ln *localNode) logDuplicate(g greeting) {
 	if g.Node.ID == ln.self.ID && g.Node.Incarnation == ln.self.Incarnation && g.Run != ln.runID {
 		ln.log.Error("rejected another process that was started with a copy of this node's directory", "id", ln.self.ID,

@@ -12,21 +12,18 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// raftLogger writes Raft's log lines to slog. Raft's informational lines do not help
-// a person who runs a proxy, so they become debug lines. This package itself logs
-// the events that matter.
+// raftLogger adapts Raft's logging to slog. It demotes informational messages to debug level, because this package logs the events
+// that matter to operators.
 type raftLogger struct {
 	hclog.Logger // a null logger, for the methods that Raft does not call
 	out          *slog.Logger
-	// quiet says when all lines become debug lines: before the node is a member,
-	// because Raft complains that it has no peers, and while Raft stops, because it
-	// complains about its connections.
+	// quiet reports whether to demote all messages to debug level. Raft logs spurious errors before the node has joined and during
+	// shutdown.
 	quiet func() bool
 	seen  *repeats
 }
 
-// repeats remembers which lines were written lately: Raft repeats its complaints
-// about a peer that is away many times a second.
+// repeats rate-limits log messages. Raft reports an unreachable peer many times per second.
 type repeats struct {
 	mu   sync.Mutex
 	last map[string]time.Time // guarded by mu
@@ -37,7 +34,7 @@ const (
 	maxRepeats  = 256
 )
 
-// fresh says whether a line has not been written for a while.
+// fresh reports whether line has not been logged within repeatAfter, and records it if so.
 func (r *repeats) fresh(line string, now time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -51,21 +48,20 @@ func (r *repeats) fresh(line string, now time.Time) bool {
 	return true
 }
 
-// newQuietRaftLogger is for work on a directory while its node does not run.
+// newQuietRaftLogger returns a debug-only logger for offline operations on a directory.
 func newQuietRaftLogger(log *slog.Logger) hclog.Logger {
 	return &raftLogger{Logger: hclog.NewNullLogger(), out: log, seen: &repeats{last: map[string]time.Time{}}, quiet: func() bool { return true }}
 }
 
-// loweredLevels lowers the level of lines that matter less than Raft assumes. They are
-// about what happens whenever a node joins or leadership is handed over, or about a
-// peer that is away, which is not an error of this node.
+// loweredLevels demotes messages that are routine during joins and leadership transfers, or that concern an unreachable peer rather
+// than this node.
 var loweredLevels = map[string]slog.Level{
 	"appendEntries rejected, sending older logs":   slog.LevelDebug,
 	"peer has newer term, stopping replication":    slog.LevelDebug,
-	"failed to commit logs":                        slog.LevelDebug, // logStore tells
-	"heartbeat timeout reached, starting election": slog.LevelDebug, // "there is no leader" was said
-	"skipping application of old log":              slog.LevelDebug, // earlyLog keeps no commit index, so each start has this
-	"failed to contact":                            slog.LevelDebug, // failed heartbeats say more
+	"failed to commit logs":                        slog.LevelDebug, // logStore logs the cause
+	"heartbeat timeout reached, starting election": slog.LevelDebug, // duplicates "there is no leader"
+	"skipping application of old log":              slog.LevelDebug, // logged at each start, because earlyLog keeps no commit index
+	"failed to contact":                            slog.LevelDebug, // duplicates the heartbeat failures
 	"failed to heartbeat to":                       slog.LevelWarn,
 	"failed to appendEntries to":                   slog.LevelWarn,
 	"failed to make requestVote RPC":               slog.LevelWarn,
@@ -91,10 +87,10 @@ func (l *raftLogger) Log(level hclog.Level, msg string, args ...any) {
 		severity = min(severity, less)
 	}
 	if slices.Contains(args, any(raft.ErrLogNotFound)) {
-		severity = slog.LevelDebug // a node that joins gets a snapshot for the entries that are gone
+		severity = slog.LevelDebug // a joining node gets a snapshot instead of compacted entries
 	}
 	if severity > slog.LevelDebug {
-		// The first argument is the peer that a line is about, if it is about one.
+		// Rate-limit per peer, which is the first attribute if there is one.
 		line := msg
 		if len(args) >= 2 {
 			line = fmt.Sprint(msg, args[1])

@@ -21,7 +21,7 @@ func TestRaftLogger(t *testing.T) {
 	for range 5 {
 		l.Error("failed to heartbeat to", "peer", "n2", "error", "x")
 		l.Error("failed to heartbeat to", "peer", "n3", "error", "x")
-		l.Error("failed to get log", "index", 1, "error", raft.ErrLogNotFound) // of a node that joins
+		l.Error("failed to get log", "index", 1, "error", raft.ErrLogNotFound) // routine when a node joins
 		l.With("a", 1).Named("b").Info("chatter")
 	}
 	quiet = true

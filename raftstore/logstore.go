@@ -16,38 +16,35 @@ import (
 	bolterrors "go.etcd.io/bbolt/errors"
 )
 
-// logStore is Raft's log on disk, with its term and its vote. It notices when a
-// write hangs or is refused.
+// logStore stores Raft's log, term and vote, and detects writes that hang or fail.
 type logStore struct {
 	*raftboltdb.BoltStore
 	limit time.Duration
-	// rest is how long after a refusal this node does not stand for election.
+	// rest is how long this node abstains from elections after a failed write.
 	rest time.Duration
-	// began is when the current write began, in Unix nanoseconds; 0 when there is
-	// none. Raft writes from one goroutine at a time.
+	// began is the start of the current write in Unix nanoseconds, or 0. Raft writes from one goroutine at a time.
 	began atomic.Int64
-	// termless is since when a new term has been waiting to be stored, in Unix
-	// nanoseconds; 0 when none is.
-	termless atomic.Int64
+	// termPending is the time of the first attempt to store a new term in Unix nanoseconds, or 0 once it is stored.
+	termPending atomic.Int64
 	// slowWrites counts consecutive writes that took longer than slowAfter.
 	slowWrites atomic.Int64
 	slowAfter  time.Duration
-	// refused is when a write was last refused, in Unix nanoseconds.
+	// refused is the time of the last failed write in Unix nanoseconds.
 	refused atomic.Int64
 	// before, if set, is called in each write. Tests use it to make a write hang or
 	// fail.
 	before atomic.Pointer[func() error]
 	// fault is why the last write failed; nil if it succeeded.
 	fault atomic.Pointer[error]
-	// closing is closed when nobody waits for Raft any more.
+	// closing is closed when the store shuts down.
 	closing <-chan struct{}
-	// snapshots are those of the same directory.
+	// snapshots is the snapshot store in the same directory.
 	snapshots *snapshotStore
 	log       *slog.Logger
 }
 
-// openLogs opens the log of a directory, in the file of that name. When closing is closed, the wait for a disk
-// that refuses a term ends. closing may be nil where no term is written.
+// openLogs opens the named log file in cfg.Dir. Closing the channel aborts the retries of SetUint64; it may be nil if no term will
+// be written.
 func openLogs(cfg Config, name string, closing <-chan struct{}) (*logStore, error) {
 	path := filepath.Join(cfg.Dir, name)
 	if err := checkPages(path, cfg.LockTimeout); err != nil {
@@ -55,8 +52,7 @@ func openLogs(cfg Config, name string, closing <-chan struct{}) (*logStore, erro
 	}
 	store, err := raftboltdb.New(raftboltdb.Options{
 		Path: path,
-		// The free list is rebuilt at start, which is quick for a log of this size,
-		// instead of being written with each entry.
+		// Rebuild the free list at startup, which is fast for a small log, instead of writing it with each entry.
 		BoltOptions:             &bbolt.Options{Timeout: cfg.LockTimeout, NoFreelistSync: true, FreelistType: bbolt.FreelistMapType},
 		MsgpackUseNewTimeFormat: true,
 	})
@@ -72,21 +68,18 @@ func openLogs(cfg Config, name string, closing <-chan struct{}) (*logStore, erro
 	}, nil
 }
 
-// restAfterRefusal is for how many election timeouts a node does not stand for
-// election after its disk has refused a write. Raft would let it stand at once, and
-// it would often win, since a vote takes less room than an entry. After this time it
-// does stand again: the disks of all nodes may have been full, and there may be room
-// by now.
+// restAfterRefusal is the number of election timeouts for which a node abstains from elections after a failed write. It could
+// otherwise win, since storing a vote needs less space than an entry. The pause is limited because every node's disk may have been
+// full.
 const restAfterRefusal = 5
 
-// stalled says whether a write has been under way for too long. For a term, all
-// attempts count as one write.
+// stalled reports whether the current write has exceeded the disk timeout. All attempts to store a term count as one write.
 func (l *logStore) stalled() bool { return l.stalledFor(l.limit) }
 
 func (l *logStore) stalledFor(limit time.Duration) bool {
 	now := time.Now().UnixNano()
-	began, termless := l.began.Load(), l.termless.Load()
-	return began != 0 && now-began > int64(limit) || termless != 0 && now-termless > int64(limit)
+	began, termPending := l.began.Load(), l.termPending.Load()
+	return began != 0 && now-began > int64(limit) || termPending != 0 && now-termPending > int64(limit)
 }
 
 // failedAfter is the number of disk timeouts after which a stalled write counts as a disk
@@ -105,31 +98,28 @@ func (l *logStore) failure() error {
 // slow reports whether the last few writes were all slow.
 func (l *logStore) slow() bool { return l.slowWrites.Load() >= 3 }
 
-// unfit says whether the last write was refused, and not long ago.
+// unfit reports whether the last write failed recently enough that this node must not stand for election.
 func (l *logStore) unfit() bool {
 	return l.refusal() != nil && time.Now().UnixNano()-l.refused.Load() < int64(l.rest)
 }
 
-// termKey is where Raft keeps its term.
+// termKey is the key under which Raft stores its term.
 var termKey = []byte("CurrentTerm")
 
-// termRetry is the pause before a term that the disk has refused is written again.
+// termRetry is the interval between attempts to store a term.
 const termRetry = 100 * time.Millisecond
 
-// SetUint64 implements raft.StableStore. Raft ends the process when it can't store
-// its term. A full disk is no reason for that: this waits until there is room, and
-// the others see a node whose disk hangs. Raft must not go on without the term: a
-// node that has forgotten a term may follow the leader of an older one. When the
-// node closes, the calling goroutine ends here: it has promised nothing, and Raft
-// counts it as stopped.
+// SetUint64 implements raft.StableStore. Raft panics if it cannot store its term, so this method retries until the disk has space,
+// and peers see a stalled node. Continuing without the term would be unsafe: the node could follow an older leader after a restart.
+// On shutdown, the calling goroutine exits here, before Raft can act on the term.
 func (l *logStore) SetUint64(key []byte, value uint64) error {
 	if bytes.Equal(key, termKey) {
-		l.termless.CompareAndSwap(0, time.Now().UnixNano())
+		l.termPending.CompareAndSwap(0, time.Now().UnixNano())
 	}
 	for {
 		err := l.write(func() error { return l.BoltStore.SetUint64(key, value) })
 		if err == nil {
-			l.termless.Store(0)
+			l.termPending.Store(0)
 			return nil
 		}
 		l.note(err)
@@ -137,7 +127,7 @@ func (l *logStore) SetUint64(key []byte, value uint64) error {
 			return err
 		}
 		select {
-		case <-time.After(termRetry): // nothing tells when the disk has room again
+		case <-time.After(termRetry): // poll, since there is no event for free space
 		case <-l.closing:
 			runtime.Goexit()
 		}
@@ -171,15 +161,14 @@ func (l *logStore) write(store func() error) error {
 	return store()
 }
 
-// DeleteRange implements raft.LogStore. Raft would keep a few entries before the newest
-// snapshot. This keeps all since the oldest one, so that the log goes on from there if the
-// newest is damaged; and all there are while there is only one.
+// DeleteRange implements raft.LogStore. Compaction keeps all entries after the oldest snapshot, or all entries if there is only one
+// snapshot, so that the node survives damage to the newest.
 func (l *logStore) DeleteRange(first, last uint64) error {
 	end, err := l.LastIndex()
 	if err != nil {
 		return err
 	}
-	if last < end { // not an end that another leader has written otherwise
+	if last < end { // compaction, as opposed to truncating a conflicting suffix
 		kept, err := l.snapshots.List()
 		if err != nil || len(kept) < snapshotsKept {
 			return err
@@ -192,9 +181,8 @@ func (l *logStore) DeleteRange(first, last uint64) error {
 	return l.BoltStore.DeleteRange(first, last)
 }
 
-// note logs once when the disk begins to refuse writes, and once when it takes them
-// again. One line per failure would be too many: every second or two Raft tries,
-// fails, loses leadership and stands again.
+// note records the result of a write. It logs only transitions between success and failure, because Raft retries every second or
+// two.
 func (l *logStore) note(err error) {
 	if err == nil {
 		if l.fault.Swap(nil) != nil {
@@ -208,7 +196,7 @@ func (l *logStore) note(err error) {
 	}
 }
 
-// refusal returns why the disk refuses writes; nil when it takes them.
+// refusal returns the error of the last write, or nil.
 func (l *logStore) refusal() error {
 	if err := l.fault.Load(); err != nil {
 		return *err

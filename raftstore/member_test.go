@@ -18,7 +18,7 @@ func TestRemoveNode(t *testing.T) {
 	leader := leaderOf(t, nodes)
 	gone, stays := others(nodes, leader)[0], others(nodes, leader)[1]
 	term := leader.Status().Term
-	// Through a follower.
+	// Send the request through a follower.
 	if err := stays.RemoveNode(t.Context(), Removal{ID: gone.cfg.ID, Who: "someone"}); err != nil {
 		t.Fatal(err)
 	}
@@ -41,7 +41,7 @@ func TestRemoveNode(t *testing.T) {
 	if now := leaderOf(t, rest); now != leader || now.Status().Term != term {
 		t.Errorf("the removal disturbed the rest: %s leads term %d, it was %s in term %d", now.cfg.ID, now.Status().Term, leader.cfg.ID, term)
 	}
-	// Its directory says so too.
+	// The removal persists across a restart.
 	gone.kill()
 	if err := gone.tryOpen(); !errors.Is(err, ErrRemoved) {
 		t.Errorf("the removed node starts again: %v", err)
@@ -53,7 +53,7 @@ func TestRemoveNode(t *testing.T) {
 
 func TestRemoveLeader(t *testing.T) {
 	t.Parallel()
-	nodes := newClusterWith(t, 3, hasty)
+	nodes := newClusterWith(t, 3, fastElections)
 	leader := leaderOf(t, nodes)
 	if err := leader.RemoveNode(t.Context(), Removal{ID: leader.cfg.ID}); err != nil {
 		t.Fatal(err)
@@ -64,8 +64,7 @@ func TestRemoveLeader(t *testing.T) {
 	mustPropose(t, rest[0], group(1))
 }
 
-// TestRemovedWhileDown: the node finds out when it comes back, and the others are
-// not disturbed.
+// TestRemovedWhileDown checks that a node learns of its removal when it returns, without triggering an election.
 func TestRemovedWhileDown(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)
@@ -86,7 +85,7 @@ func TestRemovedWhileDown(t *testing.T) {
 	}
 }
 
-// TestReplacedWhileDown: the same when another directory has its name by then.
+// TestReplacedWhileDown is like TestRemovedWhileDown, but another node has taken the ID.
 func TestReplacedWhileDown(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)
@@ -106,7 +105,7 @@ func TestReplacedWhileDown(t *testing.T) {
 
 func TestRemoveNeedsMajority(t *testing.T) {
 	t.Parallel()
-	nodes := newClusterWith(t, 3, hasty)
+	nodes := newClusterWith(t, 3, fastElections)
 	leader := leaderOf(t, nodes)
 	dead, living := others(nodes, leader)[0], others(nodes, leader)[1]
 	dead.kill()
@@ -128,8 +127,7 @@ func TestRemoveNeedsMajority(t *testing.T) {
 	mustPropose(t, living, group(1))
 }
 
-// TestNodesThatWere: nodes tell each other of places. Those of nodes that have left do not go round for ever.
-func TestNodesThatWere(t *testing.T) {
+func TestAddressesOfNonMembersAreBounded(t *testing.T) {
 	t.Parallel()
 	member := topology.Node{ID: "n1", PeerAddr: "127.0.0.1:1"}
 	state := topology.NewState()
@@ -148,11 +146,10 @@ func TestNodesThatWere(t *testing.T) {
 	}
 }
 
-// TestNewAddress: one node after another comes back with all of its addresses changed,
-// without being told of any other node.
+// TestNewAddress restarts each node in turn with new addresses and no join list.
 func TestNewAddress(t *testing.T) {
 	t.Parallel()
-	nodes := newClusterWith(t, 3, hasty)
+	nodes := newClusterWith(t, 3, fastElections)
 	for _, moved := range nodes {
 		old := moved.cfg.PeerAddr
 		moved.kill()
@@ -178,11 +175,10 @@ func TestNewAddress(t *testing.T) {
 	}
 }
 
-// TestAllMoved: every node comes back at another address; join addresses are all
-// that still leads to any of them.
-func TestAllMoved(t *testing.T) {
+// TestAllAddressesChange checks that nodes find each other through the join addresses when all peer addresses change.
+func TestAllAddressesChange(t *testing.T) {
 	t.Parallel()
-	nodes := newClusterWith(t, 3, hasty)
+	nodes := newClusterWith(t, 3, fastElections)
 	for _, n := range nodes {
 		n.kill()
 		n.cfg.PeerAddr = "127.0.0.1:0"
@@ -206,9 +202,8 @@ func TestAllMoved(t *testing.T) {
 	sameTables(t, nodes...)
 }
 
-// TestLaggard: a node that was away for longer than the log reaches back, and one
-// that joins later, get a snapshot.
-func TestLaggard(t *testing.T) {
+// TestCatchUpFromSnapshot checks that a lagging node and a new node both catch up after the log was compacted.
+func TestCatchUpFromSnapshot(t *testing.T) {
 	t.Parallel()
 	var nodes []*node
 	for i, id := range []string{"n1", "n2", "n3", "n4"} {
@@ -237,12 +232,12 @@ func TestLaggard(t *testing.T) {
 	resptest.WaitFor(t, "the joiner to catch up", func() bool { return settled(nodes...) })
 	want := sameTables(t, nodes...)
 
-	// The snapshot is also what a restart begins with.
+	// A restart restores the same table from the snapshot.
 	for _, n := range nodes {
 		n.kill()
 	}
 	for _, n := range nodes {
-		hasty(&n.cfg)
+		fastElections(&n.cfg)
 		n.open()
 		if got := tableOf(t, n); got != want {
 			t.Errorf("%s begins with another table", n.cfg.ID)
@@ -252,9 +247,9 @@ func TestLaggard(t *testing.T) {
 	sameTables(t, nodes...)
 }
 
-// TestRemoveOfANodeThatServes: one that does not answer, and may serve without a lease,
-// needs a person's word, since moves do not wait for it any more (SAFETY L2).
-func TestRemoveOfANodeThatServes(t *testing.T) {
+// TestRemovingServingNodeNeedsForce checks rule L2: removing an unreachable node that may serve without a lease requires FORCE,
+// because migrations stop waiting for it.
+func TestRemovingServingNodeNeedsForce(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)
 	leader := leaderOf(t, nodes)

@@ -17,7 +17,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// verb is a kind of change of the membership.
+// verb is a kind of membership change.
 type verb string
 
 const (
@@ -29,7 +29,7 @@ const (
 	recordLearner verb = "record as learner"
 )
 
-// change is one step that brings the table and Raft's configuration together.
+// change is one step in reconciling Raft's configuration with the table.
 type change struct {
 	verb verb
 	id   string
@@ -37,9 +37,8 @@ type change struct {
 
 func (c change) String() string { return string(c.verb) + " " + c.id }
 
-// nextChange compares the nodes of the table with Raft's servers and returns the
-// first change that they need to agree. Removals come first, to make room. self, the
-// leader, is removed last, because it stops leading then.
+// nextChange returns the next step in reconciling Raft's servers with the table's nodes. Removals come first, to free voter seats.
+// The leader, self, is removed last, because that ends its leadership.
 func nextChange(self string, nodes map[string]topology.Node, servers []raft.Server) (change, bool) {
 	voter, known := map[string]bool{}, map[string]bool{}
 	for _, server := range servers {
@@ -93,25 +92,24 @@ func promotable(nodes map[string]topology.Node, servers []raft.Server) []string 
 	return ids
 }
 
-// minLiveVoters is how many voters must be live, besides the one that is replaced.
-// Fewer could not afford to lose another one.
+// minLiveVoters is the number of live voters required to replace an unreachable one. Fewer could not tolerate another failure.
 const minLiveVoters = 3
 
-// liveness is what the leader knows about which nodes are live.
+// liveness is the leader's view of which nodes are reachable.
 type liveness struct {
 	// self is the leader.
 	self string
-	// silent is how long ago each node was last heard in this term.
-	silent map[string]time.Duration
-	// live is the longest silence of a node that counts as live.
+	// age is the time since each node's last message in this term.
+	age map[string]time.Duration
+	// live is the age below which a node counts as live.
 	live time.Duration
-	// after is the silence after which a voter is replaced; 0: never.
+	// after is the age at which a voter is replaced, or 0 for never.
 	after time.Duration
 }
 
 func (a liveness) isLive(id string) bool {
-	silence, known := a.silent[id]
-	return id == a.self || known && silence < a.live
+	age, known := a.age[id]
+	return id == a.self || known && age < a.live
 }
 
 // replaceable returns the demotion of the voter that has been unreachable longest beyond the limit, if a live learner can
@@ -133,7 +131,7 @@ func (a liveness) replaceable(nodes map[string]topology.Node, servers []raft.Ser
 		default:
 			voters++
 			// A node that is not in the table is removed anyway.
-			if silence, known := a.silent[id]; member && known && silence >= max(a.after, a.live) {
+			if age, known := a.age[id]; member && known && age >= max(a.after, a.live) {
 				lost = append(lost, id)
 			}
 		}
@@ -141,19 +139,19 @@ func (a liveness) replaceable(nodes map[string]topology.Node, servers []raft.Ser
 	if len(lost) == 0 || !spare || live < minLiveVoters || 2*live <= voters {
 		return change{}, false
 	}
-	slices.SortFunc(lost, func(x, y string) int { return cmp.Or(cmp.Compare(a.silent[y], a.silent[x]), cmp.Compare(x, y)) })
+	slices.SortFunc(lost, func(x, y string) int { return cmp.Or(cmp.Compare(a.age[y], a.age[x]), cmp.Compare(x, y)) })
 	return change{demote, lost[0]}, true
 }
 
-// liveness returns what the ledger says about which nodes are live.
+// liveness builds a liveness from the ledger.
 func (ld *leadership) liveness(state *topology.State) liveness {
 	a := liveness{
-		self: ld.self.ID, silent: map[string]time.Duration{},
+		self: ld.self.ID, age: map[string]time.Duration{},
 		live: lease.TimesOf(state).SilentAfter(), after: state.Settings.Duration("node-replace-after"),
 	}
 	if leases := ld.leases.Load(); leases != nil {
 		for id, lease := range leases.nodes(state) {
-			a.silent[id] = lease.Age
+			a.age[id] = lease.Age
 		}
 	}
 	return a
@@ -163,19 +161,18 @@ func (ld *leadership) liveness(state *topology.State) liveness {
 func (ld *leadership) demotionReason(id string) string {
 	state := ld.state()
 	a := ld.liveness(state)
-	if silence := a.silent[id]; a.after > 0 && silence >= a.after {
-		return "unreachable for " + silence.Round(time.Second).String() + ", see node-replace-after"
+	if age := a.age[id]; a.after > 0 && age >= a.after {
+		return "unreachable for " + age.Round(time.Second).String() + ", see node-replace-after"
 	}
 	return ""
 }
 
-// Removal says which node is to be removed.
+// Removal holds the parameters of RemoveNode.
 type Removal struct {
 	ID string
-	// Who asks for the removal, for the history; empty means this node.
+	// Who identifies the requester in the history. It defaults to this node.
 	Who string
-	// Force removes the node even if too few voters answer, or if it may go on
-	// serving.
+	// Force removes the node even if too few voters are reachable, or if it may be serving without a lease.
 	Force bool
 	// rejoins means that the node is about to return with its managed servers.
 	rejoins bool
@@ -187,7 +184,7 @@ func (ld *leadership) removeNode(ctx context.Context, r Removal) error {
 		return err
 	}
 	if id == ld.self.ID && ld.isLeader() {
-		// This gives the others a leader at once. The removal works without it, too.
+		// Transfer leadership first to avoid an election timeout. The removal works either way.
 		if err := ld.handOver(ctx, ""); err != nil {
 			ld.log.Warn("cannot transfer leadership before the removal", "error", err)
 		}
@@ -198,8 +195,7 @@ func (ld *leadership) removeNode(ctx context.Context, r Removal) error {
 	if r.rejoins && ld.state().Format >= topology.AdoptionFormat {
 		body = topology.NodeReset{ID: id}
 	}
-	// This does not use Propose, which waits until this node has applied the command:
-	// a node that is removed does not always learn that its removal was committed.
+	// Do not wait for the local apply as Propose does: a removed node may never learn that its removal committed.
 	done, err := ld.proposer.commit(ctx, topology.Command{Who: cmp.Or(r.Who, "node "+ld.self.ID), Body: body})
 	if err != nil {
 		return fmt.Errorf("remove node %s: %w", id, err)
@@ -231,28 +227,28 @@ func (ld *leadership) checkRemoval(ctx context.Context, id string) error {
 	if !nodes[id].Voter {
 		return nil
 	}
-	var asked sync.WaitGroup
+	var queries sync.WaitGroup
 	var mu sync.Mutex
-	var silent []string
+	var unreachable []string
 	left := 0
 	for other, node := range nodes {
 		if other == id || !node.Voter {
 			continue
 		}
 		left++
-		asked.Go(func() {
+		queries.Go(func() {
 			if _, err := ld.peers.status(ctx, other); err != nil {
 				mu.Lock()
 				defer mu.Unlock()
-				silent = append(silent, other)
+				unreachable = append(unreachable, other)
 			}
 		})
 	}
-	asked.Wait()
-	if answering := left - len(silent); left > 0 && answering <= left/2 {
-		slices.Sort(silent)
+	queries.Wait()
+	if reachable := left - len(unreachable); left > 0 && reachable <= left/2 {
+		slices.Sort(unreachable)
 		return fmt.Errorf("remove node %s: %w: of %d voters only %d are reachable (unreachable: %s); restore or remove those first, or use FORCE",
-			id, ErrMajority, left, answering, strings.Join(silent, ", "))
+			id, ErrMajority, left, reachable, strings.Join(unreachable, ", "))
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ import (
 
 func TestNextChange(t *testing.T) {
 	for name, c := range map[string]struct {
-		table, raft string // "a! b": a votes, b learns
+		table, raft string // in "a! b", a is a voter and b a learner
 		want        string
 	}{
 		"nothing to do":                {"a! b! c", "a! b! c", ""},
@@ -60,8 +60,7 @@ func TestPromotable(t *testing.T) {
 	}
 }
 
-// TestMembershipConverges: from any difference, in a bounded number of steps, to
-// the nodes of the table.
+// TestMembershipConverges checks that any Raft configuration converges to the table in a bounded number of steps.
 func TestMembershipConverges(t *testing.T) {
 	for pattern := range 1 << 10 {
 		nodes, servers := map[string]topology.Node{}, []raft.Server{{ID: "z", Suffrage: raft.Voter}}
@@ -131,28 +130,28 @@ func TestReplaceable(t *testing.T) {
 	t.Parallel()
 	const s = time.Second
 	for name, c := range map[string]struct {
-		raft   string // as in TestNextChange; a leads
-		silent map[string]time.Duration
-		after  time.Duration
-		want   string
+		raft  string // as in TestNextChange; a leads
+		age   map[string]time.Duration
+		after time.Duration
+		want  string
 	}{
-		"all are there":                {"a! b! c! d! e! f", nil, time.Minute, ""},
-		"off":                          {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Hour}, 0, ""},
-		"silent for long":              {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Minute}, time.Minute, "demote to learner b"},
-		"not long enough":              {"a! b! c! d! e! f", map[string]time.Duration{"b": 59 * s}, time.Minute, ""},
-		"the longest silence first":    {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Minute, "c": time.Hour}, time.Minute, "demote to learner c"},
-		"nobody to take its place":     {"a! b! c! d! e!", map[string]time.Duration{"b": time.Hour}, time.Minute, ""},
-		"the learner is silent too":    {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Hour, "f": 3 * s}, time.Minute, ""},
-		"the learner is not a member":  {"a! b! c! d! e! z", map[string]time.Duration{"b": time.Hour}, time.Minute, ""},
-		"two of three would be left":   {"a! b! c! f", map[string]time.Duration{"b": time.Hour}, time.Minute, ""},
-		"three of four":                {"a! b! c! d! f", map[string]time.Duration{"b": time.Hour}, time.Minute, "demote to learner b"},
-		"two of five":                  {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Hour, "c": time.Hour, "d": time.Hour}, time.Minute, ""},
-		"a learner is not replaced":    {"a! b! c! d! e! f", map[string]time.Duration{"f": time.Hour}, time.Minute, ""},
-		"silence, no lease, is a must": {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Second}, time.Millisecond, ""},
+		"all are there":                  {"a! b! c! d! e! f", nil, time.Minute, ""},
+		"off":                            {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Hour}, 0, ""},
+		"unreachable for long":           {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Minute}, time.Minute, "demote to learner b"},
+		"not long enough":                {"a! b! c! d! e! f", map[string]time.Duration{"b": 59 * s}, time.Minute, ""},
+		"longest unreachable first":      {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Minute, "c": time.Hour}, time.Minute, "demote to learner c"},
+		"no learner available":           {"a! b! c! d! e!", map[string]time.Duration{"b": time.Hour}, time.Minute, ""},
+		"the learner is unreachable too": {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Hour, "f": 3 * s}, time.Minute, ""},
+		"the learner is not a member":    {"a! b! c! d! e! z", map[string]time.Duration{"b": time.Hour}, time.Minute, ""},
+		"two of three would be left":     {"a! b! c! f", map[string]time.Duration{"b": time.Hour}, time.Minute, ""},
+		"three of four":                  {"a! b! c! d! f", map[string]time.Duration{"b": time.Hour}, time.Minute, "demote to learner b"},
+		"two of five":                    {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Hour, "c": time.Hour, "d": time.Hour}, time.Minute, ""},
+		"a learner is not replaced":      {"a! b! c! d! e! f", map[string]time.Duration{"f": time.Hour}, time.Minute, ""},
+		"a live voter is never replaced": {"a! b! c! d! e! f", map[string]time.Duration{"b": time.Second}, time.Millisecond, ""},
 	} {
-		a := liveness{self: "a", silent: map[string]time.Duration{"b": 0, "c": 0, "d": 0, "e": 0, "f": 0}, live: 2 * s, after: c.after}
-		for id, silence := range c.silent {
-			a.silent[id] = silence
+		a := liveness{self: "a", age: map[string]time.Duration{"b": 0, "c": 0, "d": 0, "e": 0, "f": 0}, live: 2 * s, after: c.after}
+		for id, age := range c.age {
+			a.age[id] = age
 		}
 		got, ok := a.replaceable(parseTable("a! b! c! d! e! f"), parseServers(c.raft))
 		text := ""
@@ -163,16 +162,15 @@ func TestReplaceable(t *testing.T) {
 			t.Errorf("%s: %q, want %q", name, text, c.want)
 		}
 	}
-	// Nobody knows how long a node has been silent that is not in the ledger yet.
+	// A node missing from the ledger has no known age, so it is not replaced.
 	a := liveness{self: "a", live: 2 * s, after: time.Minute}
 	if got, ok := a.replaceable(parseTable("a! b! c! d! e! f"), parseServers("a! b! c! d! e! f")); ok {
 		t.Errorf("in a new term: %s", got)
 	}
 }
 
-// TestReplaceSilentVoter: with node-replace-after a learner takes the place of a voter
-// that is gone, and that one is a learner when it is back.
-func TestReplaceSilentVoter(t *testing.T) {
+// TestUnreachableVoterIsReplaced checks that with node-replace-after, a learner replaces a dead voter, which returns as a learner.
+func TestUnreachableVoterIsReplaced(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 6)
 	mustPropose(t, nodes[0], settingOf("lease-renew", "100ms"))

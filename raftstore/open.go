@@ -15,7 +15,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-const maxPending = 128 // connections to the peer port that have not passed the challenge yet
+const maxPending = 128 // maximum unauthenticated connections to the peer port
 
 // Open starts a node. With a new directory it bootstraps a cluster, or joins one if Join is set. After a reset it rejoins,
 // and otherwise it resumes from the directory. It may return before the node is a member (see Status). An immediate
@@ -53,7 +53,7 @@ func (s *Store) open(ctx context.Context) error {
 	if s.logs.snapshots, err = openSnapshots(s.cfg.Dir, s.log, s.newRaftLogger()); err != nil {
 		return err
 	}
-	for _, name := range []string{nodeFile, raftFile, snapshotsDir} { // there may be more in the directory, which is not ours
+	for _, name := range []string{nodeFile, raftFile, snapshotsDir} { // leave other files in the directory alone
 		if err := makePrivate(filepath.Join(s.cfg.Dir, name)); err != nil {
 			return fmt.Errorf("%s in %s contains passwords, but access cannot be restricted to its owner: %w", name, s.cfg.Dir, err)
 		}
@@ -188,7 +188,7 @@ func (s *Store) raftConfig() *raft.Config {
 	c.SnapshotThreshold, c.SnapshotInterval, c.TrailingLogs = s.cfg.SnapshotThreshold, s.cfg.SnapshotInterval, s.cfg.TrailingLogs
 	c.Logger = s.newRaftLogger()
 	c.NoLegacyTelemetry = true
-	c.RestoreCommittedLogs = true // only with this it tells earlyLog what is committed
+	c.RestoreCommittedLogs = true // makes Raft call earlyLog.StageCommitIndex
 	// A removed node stops Raft itself, in fail, which Close can wait for.
 	c.ShutdownOnRemove = false
 	return c
@@ -237,8 +237,7 @@ func (s *Store) stopAll(ctx context.Context) error {
 	}
 	errs = append(errs, within(ctx, "goroutines", func() error { s.wg.Wait(); return nil }))
 	if err := errors.Join(errs...); err != nil {
-		// Something still runs and may write, so the files stay open until the process
-		// ends.
+		// A goroutine may still be writing, so leave the files open until the process exits.
 		return err
 	}
 	if s.logs != nil {
@@ -253,10 +252,10 @@ func (s *Store) stopAll(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// within waits for stop, but not longer than the context.
+// within runs stop and waits for it until ctx ends.
 func within(ctx context.Context, what string, stop func() error) error {
 	done := make(chan error, 1)
-	// This goroutine may outlive the context: nobody can wait for a disk that hangs.
+	// This goroutine may outlive ctx if the disk hangs.
 	go func() { done <- stop() }()
 	select {
 	case err := <-done:
@@ -277,8 +276,8 @@ func (s *Store) newTransport() *transport {
 			Logger:  s.newRaftLogger(),
 			Stream:  &streamLayer{Listener: s.peers.port.Raft(), peers: s.peers},
 			MaxPool: keptConnections,
-			// No pipelining: all messages go through AppendEntries below. There is
-			// nothing to gain at a few commands a second.
+			// Disable pipelining, so that all messages pass through transport.AppendEntries. It gains nothing at a few commands per
+			// second.
 			MaxRPCsInFlight:         1,
 			Timeout:                 s.cfg.PeerTimeout,
 			MsgpackUseNewTimeFormat: true,
@@ -286,7 +285,7 @@ func (s *Store) newTransport() *transport {
 		stalled: s.logs.stalled, unfit: s.logs.unfit, contacts: &s.peers.contacts,
 	}
 	t.commits.send = func(id raft.ServerID, m *raft.AppendEntriesRequest) {
-		if !t.stalled() { // if it gets lost, Raft tells the follower later
+		if !t.stalled() { // best effort: Raft resends the commit index later
 			_ = t.NetworkTransport.AppendEntries(id, raft.ServerAddress(id), m, &raft.AppendEntriesResponse{})
 		}
 	}

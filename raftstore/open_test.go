@@ -12,9 +12,9 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestCloseLeavesNothing is not parallel: it looks at all goroutines.
+// TestCloseLeavesNothing checks for goroutine leaks, so it must not run in parallel.
 func TestCloseLeavesNothing(t *testing.T) {
-	before := ours()
+	before := storeGoroutines()
 	nodes := newCluster(t, 3)
 	orphan := newNode(t, "n9", nodes[0])
 	orphan.cfg.Secret = "guess"
@@ -22,22 +22,22 @@ func TestCloseLeavesNothing(t *testing.T) {
 	mustPropose(t, nodes[1], group(1))
 	nodes[0].close()
 	nodes[1].kill()
-	nodes[2].close() // without a majority it has nobody to hand over to
+	nodes[2].close() // cannot transfer leadership without a quorum
 	orphan.close()
 	for _, n := range append(nodes, orphan) {
 		n.client.Close()
 	}
-	deadline := time.Now().Add(patience)
-	for len(ours()) > len(before) {
+	deadline := time.Now().Add(testTimeout)
+	for len(storeGoroutines()) > len(before) {
 		if time.Now().After(deadline) {
-			t.Fatalf("goroutines are left:\n%s", strings.Join(ours(), "\n\n"))
+			t.Fatalf("goroutines are left:\n%s", strings.Join(storeGoroutines(), "\n\n"))
 		}
-		time.Sleep(10 * time.Millisecond) // redcon ends its connections' goroutines in its own time
+		time.Sleep(10 * time.Millisecond) // redcon's goroutines exit asynchronously
 	}
 }
 
-// ours returns the stacks of goroutines of this module and of what it runs.
-func ours() []string {
+// storeGoroutines returns the stacks of the goroutines of this package and its libraries.
+func storeGoroutines() []string {
 	buf := make([]byte, 4<<20)
 	var found []string
 	for stack := range strings.SplitSeq(string(buf[:runtime.Stack(buf, true)]), "\n\n") {
@@ -68,16 +68,16 @@ func TestCloseTwice(t *testing.T) {
 	if _, err := store.ForwardAdmin(t.Context(), "x", [][]byte{[]byte("X")}); !errors.Is(err, ErrClosed) {
 		t.Errorf("forward: %v", err)
 	}
-	store.Status() // still answers
+	store.Status() // must not panic
 }
 
-// TestCloseIsBounded: a disk that hangs does not keep the process from ending.
+// TestCloseIsBounded checks that Close returns at its deadline while the disk hangs.
 func TestCloseIsBounded(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n1").open()
 	resptest.WaitFor(t, "a cluster of one", func() bool { return settled(n) })
-	let := make(chan struct{})
-	hang := func() error { <-let; return nil }
+	release := make(chan struct{})
+	hang := func() error { <-release; return nil }
 	n.logs.before.Store(&hang)
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
@@ -90,9 +90,9 @@ func TestCloseIsBounded(t *testing.T) {
 	if err := n.Store.Close(ctx); err == nil {
 		t.Error("closed without complaint")
 	}
-	if took := time.Since(begin); took > patience/2 {
+	if took := time.Since(begin); took > testTimeout/2 {
 		t.Errorf("closing took %s", took)
 	}
-	close(let)
+	close(release)
 	n.Store = nil
 }

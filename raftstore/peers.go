@@ -24,7 +24,7 @@ type peerClient struct {
 	contacts  contacts
 }
 
-// contact is what a node answers to CODIS.PEER.
+// contact is a node's reply to CODIS.PEER.
 type contact struct {
 	cluster, node, peerAddr string
 	client                  resp.ClientOptions // how its client port was reached, without a password
@@ -45,18 +45,18 @@ func (pc *peerClient) lookUp(ctx context.Context, addr string) (contact, error) 
 	ctx, cancel := context.WithTimeout(ctx, pc.cfg.PeerTimeout)
 	defer cancel()
 	options := resp.ClientOptions{Addr: addr}
-	answer, err := askClientPort(ctx, options, "CODIS.PEER")
+	reply, err := queryClientPort(ctx, options, "CODIS.PEER")
 	if err != nil && ctx.Err() == nil && !errors.As(err, new(*resp.DialError)) && !errors.As(err, new(*resp.ServerError)) {
 		options.TLS = pc.cfg.ClientTLS
 		options.TLS.On, options.TLS.Unverified = true, true
-		if answer, err = askClientPort(ctx, options, "CODIS.PEER"); secure.Refused(err) {
+		if reply, err = queryClientPort(ctx, options, "CODIS.PEER"); secure.Refused(err) {
 			return contact{}, fmt.Errorf("%s requires a client certificate from its CA: check --tls-cert-file and --tls-key-file (%w)", addr, err)
 		}
 	}
 	if errors.Is(err, resp.ErrAuth) && pc.cfg.ClientPassword != "" {
 		login := options
 		login.Password, login.TLS.Unverified = pc.cfg.ClientPassword, false
-		answer, err = askClientPort(ctx, login, "CODIS.PEER")
+		reply, err = queryClientPort(ctx, login, "CODIS.PEER")
 	}
 	if server := (*resp.ServerError)(nil); errors.As(err, &server) && server.UnknownCommand() {
 		return contact{}, fmt.Errorf("%s does not support CODIS commands: check that it is a codis node and not a redis-server (%w)", addr, err)
@@ -64,11 +64,11 @@ func (pc *peerClient) lookUp(ctx context.Context, addr string) (contact, error) 
 	if err != nil {
 		return contact{}, err
 	}
-	words := answer.Strings()
-	if len(words) != 3 || topology.CheckAddr(words[2]) != nil {
+	fields := reply.Strings()
+	if len(fields) != 3 || topology.CheckAddr(fields[2]) != nil {
 		return contact{}, fmt.Errorf("%s is not a codis node: unexpected reply to CODIS.PEER", addr)
 	}
-	found := contact{cluster: words[0], node: words[1], peerAddr: words[2], client: options}
+	found := contact{cluster: fields[0], node: fields[1], peerAddr: fields[2], client: options}
 	if found.cluster == "" {
 		return found, fmt.Errorf("%s: node %s %w", addr, found.node, errNewNode)
 	}
@@ -93,19 +93,19 @@ func (pc *peerClient) status(ctx context.Context, id string) (peerStatus, error)
 	return status, err
 }
 
-// call runs one command at a node. It makes a new connection for each command: if a
-// pooled one broke, nobody could tell whether the command was run.
+// call runs one command on a peer. It dials a new connection each time, because a failure on a pooled one would leave the outcome
+// unknown.
 func (pc *peerClient) call(ctx context.Context, id string, args ...string) ([]byte, error) {
 	c, err := pc.dial(ctx, id, peer.KindRPC)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errNotSent, err)
 	}
 	defer c.Close()
-	answer, err := peer.Call(ctx, c, args...)
+	reply, err := peer.Call(ctx, c, args...)
 	if err != nil {
 		return nil, fmt.Errorf("node %s: %w", id, err)
 	}
-	return answer, nil
+	return reply, nil
 }
 
 // callJSON is call with a JSON reply.
@@ -167,7 +167,7 @@ func (pc *peerClient) dialFirst(ctx context.Context, records []topology.Node, ki
 		dials.Go(func() {
 			conn, err := pc.dialNode(ctx, node, kind)
 			if results[i] = (result{conn, err}); err == nil {
-				cancel() // the others give up
+				cancel() // abort the other dials
 			}
 		})
 	}
@@ -190,7 +190,7 @@ func (pc *peerClient) dialFirst(ctx context.Context, records []topology.Node, ki
 	return nil, errors.Join(errs...)
 }
 
-func askClientPort(ctx context.Context, options resp.ClientOptions, command string) (resp.Reply, error) {
+func queryClientPort(ctx context.Context, options resp.ClientOptions, command string) (resp.Reply, error) {
 	c, err := resp.Dial(ctx, options)
 	if err != nil {
 		return resp.Reply{}, err
@@ -211,7 +211,7 @@ func callOn(ctx context.Context, c net.Conn, into any, args ...string) error {
 	return nil
 }
 
-// encodeMessage returns the JSON of an RPC argument, which consists of strings and numbers.
+// encodeMessage returns the JSON of an RPC argument. It panics if message cannot be encoded.
 func encodeMessage(message any) string {
 	text, err := json.Marshal(message)
 	if err != nil {

@@ -25,12 +25,11 @@ type presenceService struct {
 	changed broadcast
 }
 
-// Presence is what peers need to know in order to redirect clients to a node.
+// Presence is the information that peers need to redirect clients to a node.
 type Presence struct {
-	// Serves says that clients are served.
+	// Serves reports whether the node is serving clients.
 	Serves bool `json:"serves"`
-	// ClusterAddr and SentinelAddr are the addresses for clients in these modes; empty where the
-	// node has no such port.
+	// ClusterAddr and SentinelAddr are the addresses of the node's cluster-mode and Sentinel ports, or empty.
 	ClusterAddr  string `json:"cluster_addr,omitempty"`
 	SentinelAddr string `json:"sentinel_addr,omitempty"`
 }
@@ -50,13 +49,12 @@ func (ps *presenceService) current() Presence {
 	return Presence{}
 }
 
-// next returns this node's presence once it differs from what the caller knows, and
-// after presenceInterval in any case.
+// next returns this node's encoded presence as soon as it differs from known, or after presenceInterval.
 func (ps *presenceService) next(ctx context.Context, known string) []byte {
 	end := time.After(presenceInterval)
 	for last := false; ; {
 		changed := ps.changed.next()
-		text, _ := json.Marshal(ps.current()) // it has no value that can't be written
+		text, _ := json.Marshal(ps.current()) // cannot fail
 		if last || string(text) != known {
 			return text
 		}
@@ -108,7 +106,7 @@ func (ps *presenceService) watch(ctx context.Context, notify func(map[string]Pre
 	}
 }
 
-// presences are the members that answer.
+// presences holds the presence of each reachable member.
 type presences struct {
 	notify func(map[string]Presence)
 	mu     sync.Mutex // guards at, and keeps the calls of notify in order
@@ -133,10 +131,10 @@ func (ps *presenceService) watchNode(ctx context.Context, id string, w *presence
 	var conn net.Conn
 	var known string
 	for fresh := true; ctx.Err() == nil; {
-		answer, p, err := ps.poll(ctx, id, &conn, known)
+		reply, p, err := ps.poll(ctx, id, &conn, known)
 		if err == nil {
 			w.set(id, p, true)
-			known, fresh = answer, false
+			known, fresh = reply, false
 			continue
 		}
 		if conn != nil {
@@ -160,7 +158,7 @@ func (ps *presenceService) watchNode(ctx context.Context, id string, w *presence
 }
 
 // poll sends one long poll, dialing conn if needed.
-func (ps *presenceService) poll(ctx context.Context, id string, conn *net.Conn, known string) (answer string, p Presence, err error) {
+func (ps *presenceService) poll(ctx context.Context, id string, conn *net.Conn, known string) (reply string, p Presence, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, 2*presenceInterval, errTimeout)
 	defer cancel()
 	if *conn == nil {
@@ -171,7 +169,7 @@ func (ps *presenceService) poll(ctx context.Context, id string, conn *net.Conn, 
 	}
 	text, err := peer.Call(ctx, *conn, "PRESENCE", known)
 	var refused *resp.ServerError
-	if errors.As(err, &refused) { // a version that has no such ports, and serves all the same
+	if errors.As(err, &refused) { // an older version without PRESENCE; assume that it serves
 		select {
 		case <-time.After(presenceInterval):
 		case <-ctx.Done():

@@ -56,8 +56,7 @@ func (pr *proposer) commit(ctx context.Context, c topology.Command) (applied, er
 	}
 	var done applied
 	err = pr.withLeader(ctx, func(leader string) error {
-		// A leader that does not answer may have been replaced long ago. So don't wait
-		// for it longer than this, but ask whoever leads by then.
+		// Limit each attempt, because an unresponsive leader may already have been replaced.
 		ctx, cancel := context.WithTimeout(ctx, pr.cfg.PeerTimeout)
 		defer cancel()
 		var err error
@@ -74,12 +73,12 @@ func (pr *proposer) commit(ctx context.Context, c topology.Command) (applied, er
 	return done, err
 }
 
-// permanent wraps an error that neither another try nor another leader can cure.
+// permanent wraps an error that must not be retried.
 type permanent struct{ error }
 
 func (p permanent) Unwrap() error { return p.error }
 
-// firstPause is the first of withLeader's pauses. Each is twice as long as the last one.
+// firstPause is the initial delay of withLeader's exponential backoff.
 const firstPause = 5 * time.Millisecond
 
 // withLeader calls try until it succeeds, fails permanently, or ctx ends. It retries after a leader change or a backoff.
@@ -105,7 +104,7 @@ func (pr *proposer) withLeader(ctx context.Context, try func(leader string) erro
 		case isCode(err, codeUnknown):
 			return err
 		case ctx.Err() == nil || errors.Is(last, ErrNoLeader):
-			last = err // once the context has ended, errors only say that
+			last = err // after ctx has ended, keep the earlier, more specific error
 		}
 		select {
 		case <-changed:
@@ -120,14 +119,14 @@ func (pr *proposer) withLeader(ctx context.Context, try func(leader string) erro
 	}
 }
 
-// applyHere commits an encoded command; only the leader can.
+// applyHere commits an encoded command. It fails unless this node is the leader.
 func (pr *proposer) applyHere(ctx context.Context, data []byte) (applied, error) {
 	// A leader must not write an entry that it could not read back.
 	c, err := topology.DecodeCommand(data)
 	if err != nil {
 		return applied{}, permanent{err}
 	}
-	// Nor one that another member could not read.
+	// Every other member must be able to read it too.
 	if err := pr.state().Admit(c); err != nil {
 		return applied{}, permanent{pr.explainUpgrade(err)}
 	}
@@ -135,19 +134,19 @@ func (pr *proposer) applyHere(ctx context.Context, data []byte) (applied, error)
 		return applied{}, err
 	}
 	began := time.Now()
-	future := pr.raft.Apply(data, pr.cfg.PeerTimeout) // the timeout is needed while a write hangs: Raft takes no entry then, and knows no context
+	future := pr.raft.Apply(data, pr.cfg.PeerTimeout) // Raft takes no context, and blocks here while a write hangs
 	if err := pr.await(ctx, pr.waiting.watch(future)); err != nil {
 		return applied{}, pr.whyUnconfirmed(ctx, err)
 	}
 	pr.commits.change.Observe(time.Since(began).Seconds())
 	pr.spawn(func() { pr.transport.commits.spread(future.Index(), pr.raft.CurrentTerm()) })
-	switch answer := future.Response().(type) {
+	switch reply := future.Response().(type) {
 	case applied:
-		return answer, nil
+		return reply, nil
 	case error:
-		return applied{}, permanent{answer}
+		return applied{}, permanent{reply}
 	default:
-		return applied{}, permanent{fmt.Errorf("unexpected state machine result %T", answer)}
+		return applied{}, permanent{fmt.Errorf("unexpected state machine result %T", reply)}
 	}
 }
 
@@ -159,7 +158,7 @@ func (pr *proposer) whyUnconfirmed(ctx context.Context, err error) error {
 	return pr.unconfirmed()
 }
 
-// unconfirmed returns ErrUnconfirmed with what is known of the reason.
+// unconfirmed returns ErrUnconfirmed with any known cause.
 func (pr *proposer) unconfirmed() error {
 	return fmt.Errorf("%w: node %s is the leader%s", ErrUnconfirmed, pr.self.ID, pr.describeDelay())
 }
@@ -196,16 +195,16 @@ func (pr *proposer) describeDelay() string {
 func (pr *proposer) forwardAdmin(ctx context.Context, caller string, args [][]byte) ([]byte, error) {
 	search, cancel := context.WithTimeoutCause(ctx, pr.cfg.ProposeTimeout, ErrNoLeader)
 	defer cancel()
-	var answer []byte
+	var reply []byte
 	err := pr.withLeader(search, func(leader string) error {
 		var err error
-		answer, err = pr.forwardTo(ctx, leader, caller, args)
+		reply, err = pr.forwardTo(ctx, leader, caller, args)
 		if err == nil || errors.Is(err, errNotSent) || isCode(err, codeNotLeader) || errors.Is(err, ErrNotLeader) {
 			return err
 		}
 		return permanent{err}
 	})
-	return answer, err
+	return reply, err
 }
 
 func (pr *proposer) forwardTo(ctx context.Context, leader, caller string, args [][]byte) ([]byte, error) {
@@ -216,11 +215,11 @@ func (pr *proposer) forwardTo(ctx context.Context, leader, caller string, args [
 		}
 		return (*handler)(ctx, caller, args), nil
 	}
-	words := []string{"ADMIN", caller}
+	command := []string{"ADMIN", caller}
 	for _, arg := range args {
-		words = append(words, string(arg))
+		command = append(command, string(arg))
 	}
-	reply, err := pr.peers.call(ctx, leader, words...)
+	reply, err := pr.peers.call(ctx, leader, command...)
 	var refusal *resp.ServerError
 	if err != nil && !errors.Is(err, errNotSent) && !errors.As(err, &refusal) {
 		return nil, fmt.Errorf("the leader did not reply, so the command may or may not have run: %w", err)
@@ -254,7 +253,7 @@ func (w *commitWait) end(err error) {
 	}
 }
 
-// lasts returns how long entries have been waiting; 0 when none waits.
+// lasts returns how long entries have been pending without a commit, or 0 if none is pending.
 func (w *commitWait) lasts() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -264,7 +263,7 @@ func (w *commitWait) lasts() time.Duration {
 	return time.Since(w.since)
 }
 
-// watchedFuture ends the wait of its entry in Error, which must be called once.
+// watchedFuture marks its entry as no longer pending when Error returns. Error must be called exactly once.
 type watchedFuture struct {
 	raft.Future
 	wait *commitWait

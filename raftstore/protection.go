@@ -11,7 +11,7 @@ import (
 	"codis/router/resp"
 )
 
-// described returns this node as a table of the given format records it.
+// described returns this node's table entry for the given format.
 func (ln *localNode) described(format topology.Format) topology.Node {
 	node := ln.self
 	if format >= topology.ProtectionFormat {
@@ -28,7 +28,7 @@ func requiredBy(ctx context.Context, c net.Conn, member contact) (topology.Prote
 		return status.Required, err
 	}
 	// Older versions do not report it, but their client port shows whether it needs a password.
-	_, err := askClientPort(ctx, member.client, "PING")
+	_, err := queryClientPort(ctx, member.client, "PING")
 	if errors.As(err, new(*resp.ServerError)) {
 		return topology.Protection{Password: errors.Is(err, resp.ErrAuth)}, nil
 	}

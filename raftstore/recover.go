@@ -21,44 +21,36 @@ import (
 	"codis/router/secure"
 )
 
-// epochsAhead is how far a recovered cluster jumps ahead of the end of the log. The
-// lost nodes may have written entries that this directory does not have. The indexes
-// of those entries are epochs, which servers still hold in fences. The jump is more
-// than they can have written in thirty years.
+// epochsAhead is how far a recovery advances the log index. The lost nodes may have written later entries, whose indexes servers
+// still hold as fencing epochs. The jump exceeds thirty years of writes.
 const epochsAhead = 1_000_000_000
 
-// RecoveryConfig says which directory is to be recovered.
+// RecoveryConfig configures OpenRecovery.
 type RecoveryConfig struct {
 	Dir string
-	// Who runs the recovery, for the history.
+	// Who identifies the operator in the history.
 	Who    string
 	Logger *slog.Logger
-	// LockTimeout is how long to wait for another process to let go of Dir, and
-	// PeerTimeout for an answer of another member.
+	// LockTimeout is how long to wait for another process to release Dir, and PeerTimeout how long to wait for other members to
+	// respond.
 	LockTimeout, PeerTimeout time.Duration
 }
 
-// Recovery turns the directory of a stopped node into a cluster of its own. It is
-// for the case that the majority of the voters is lost for good. Nothing is changed
-// before Commit.
+// Recovery turns the directory of a stopped node into a single-node cluster after permanent quorum loss. Nothing changes until
+// Commit.
 type Recovery struct {
 	// NodeID is the ID of the node that the directory belongs to.
 	NodeID string
-	// Before is the state that the node knows, including all of its log. After is the
-	// state that the new cluster begins with.
+	// Before is the node's state after applying its whole log. After is the new cluster's initial state.
 	Before, After *topology.State
-	// LastIndex and LastTerm are those of the node's last entry. Of several
-	// directories, the one with the highest term knows most; among equal terms, the
-	// one with the highest index.
+	// LastIndex and LastTerm identify the node's last entry. The most up-to-date directory has the highest term, and then the
+	// highest index.
 	LastIndex, LastTerm uint64
-	// Written is when that entry was made, by the clock of the leader at that time. If
-	// only a snapshot has the entry, it is the modification time of the log's file.
+	// Written is the leader's timestamp on the last entry, or the log file's modification time if the entry is only in a snapshot.
 	Written time.Time
-	// Damaged is why Before is the last table that the node had published: nothing better can
-	// be read. It is nil when the log is whole.
+	// Damaged describes the damage to the log, or is nil if it is intact. If set, Before is the node's last saved table.
 	Damaged error
-	// CutShort says that an earlier recovery was interrupted. Before may then be what
-	// that recovery made.
+	// CutShort reports whether an earlier recovery was interrupted. Before may then be that recovery's result.
 	CutShort bool
 
 	cfg       RecoveryConfig
@@ -97,7 +89,7 @@ func (r *Recovery) open() error {
 	if r.table, r.mark, err = r.disk.table(); err != nil {
 		return err
 	}
-	for _, name := range []string{raftFile, nodeFile} { // the log may be gone
+	for _, name := range []string{raftFile, nodeFile} { // the log may be missing
 		if info, err := os.Stat(filepath.Join(cfg.Dir, name)); err == nil {
 			r.Written = info.ModTime()
 			break
@@ -113,14 +105,14 @@ func (r *Recovery) open() error {
 		return err
 	}
 	r.logs.snapshots = r.snapshots
-	// This does the same as Commit, but on stores that keep nothing.
+	// Do a dry run of Commit on stores that discard writes.
 	if err := r.run(dryLogs{r.logs}, drySnapshots{r.snapshots}); err != nil {
 		return fmt.Errorf("read %s: %w", cfg.Dir, err)
 	}
 	return nil
 }
 
-// spareFile is an empty log, in the place of one that can't be opened, until Close.
+// spareFile is a temporary empty log that stands in for a damaged one until Close.
 const spareFile = "recover.db"
 
 func (r *Recovery) openLogs(name string) (*logStore, error) {
@@ -142,41 +134,39 @@ func (r *Recovery) identify() error {
 	return nil
 }
 
-// Running asks the other members, at their client addresses, and returns those that
-// answer. If some do, a recovery is not needed, and it is not safe while they run.
+// Running returns the other members that respond at their client addresses. A recovery is unsafe while any of them runs.
 func (r *Recovery) Running(ctx context.Context) []topology.Node {
 	ctx, cancel := context.WithTimeout(ctx, r.cfg.PeerTimeout)
 	defer cancel()
-	var asked sync.WaitGroup
+	var queries sync.WaitGroup
 	var mu sync.Mutex
 	var running []topology.Node
 	for id, node := range r.Before.Nodes {
 		if id == r.NodeID {
 			continue
 		}
-		asked.Go(func() {
+		queries.Go(func() {
 			options := resp.ClientOptions{Addr: node.Addr}
-			answer, err := askClientPort(ctx, options, "CODIS.PEER")
+			reply, err := queryClientPort(ctx, options, "CODIS.PEER")
 			if err != nil && !errors.As(err, new(*resp.DialError)) && !errors.As(err, new(*resp.ServerError)) {
 				options.TLS.On = true
-				answer, err = askClientPort(ctx, options, "CODIS.PEER")
+				reply, err = queryClientPort(ctx, options, "CODIS.PEER")
 			}
-			words := answer.Strings()
-			// Who has TLS is there, though this program may not know its authority.
-			if errors.Is(err, secure.ErrCertificate) || err == nil && len(words) == 3 && words[0] == r.Before.ClusterID && words[1] == id {
+			fields := reply.Strings()
+			// A certificate error also proves that the node is running.
+			if errors.Is(err, secure.ErrCertificate) || err == nil && len(fields) == 3 && fields[0] == r.Before.ClusterID && fields[1] == id {
 				mu.Lock()
 				defer mu.Unlock()
 				running = append(running, node)
 			}
 		})
 	}
-	asked.Wait()
+	queries.Wait()
 	slices.SortFunc(running, func(a, b topology.Node) int { return strings.Compare(a.ID, b.ID) })
 	return running
 }
 
-// Commit makes the directory a cluster of its own. If it is interrupted, the node
-// does not start until the recovery has been run again.
+// Commit performs the recovery. If it is interrupted, the node refuses to start until the recovery is repeated.
 func (r *Recovery) Commit() error {
 	id := r.identity
 	id.Recovering = r.After.ClusterID
@@ -191,8 +181,7 @@ func (r *Recovery) Commit() error {
 	if err := r.run(r.logs, r.snapshots); err != nil {
 		return fmt.Errorf("recover %s: %w", r.cfg.Dir, err)
 	}
-	// Until the node has read the snapshot, it uses its last table. That must not be
-	// the old cluster's.
+	// Replace the saved table too, since the node uses it until the snapshot is loaded.
 	if err := r.disk.setTable(r.After, logMark{}); err != nil {
 		return err
 	}
@@ -215,8 +204,7 @@ func (r *Recovery) Close() error {
 	return errors.Join(errs...)
 }
 
-// run reads the snapshot and the log. It replaces them by a snapshot of the
-// recovered state, with this node as Raft's only server.
+// run replaces the snapshot and log with a snapshot of the recovered state, in which this node is the only Raft server.
 func (r *Recovery) run(logs raft.LogStore, snapshots raft.SnapshotStore) error {
 	if err := r.findEnd(); err != nil {
 		return err
@@ -247,7 +235,7 @@ func (r *Recovery) run(logs raft.LogStore, snapshots raft.SnapshotStore) error {
 	return snapshot.Persist(sink)
 }
 
-// replaceLog puts an empty log in the place of a damaged one.
+// replaceLog replaces a damaged log with an empty one.
 func (r *Recovery) replaceLog() error {
 	if err := r.logs.Close(); err != nil {
 		return err
@@ -278,7 +266,7 @@ func (r *Recovery) findEnd() error {
 	}
 	var entry raft.Log
 	if r.logs.GetLog(last, &entry) != nil {
-		return nil // run finds out that the log is damaged
+		return nil // run will detect the damage
 	}
 	r.LastIndex, r.LastTerm = last, entry.Term
 	if !entry.AppendedAt.IsZero() {
@@ -291,7 +279,7 @@ func (r *Recovery) findEnd() error {
 type recoveryFSM struct {
 	recovery *Recovery
 	state    *topology.State
-	err      error // RecoverCluster does not look at what Apply returns
+	err      error // RecoverCluster ignores the result of Apply
 }
 
 // Apply implements raft.FSM.
@@ -321,8 +309,7 @@ func (f *recoveryFSM) Snapshot() (raft.FSMSnapshot, error) {
 	if f.err != nil {
 		return nil, f.err
 	}
-	// After an interruption, the next recovery uses the cluster ID that the first one
-	// had chosen.
+	// After an interruption, reuse the cluster ID that the first attempt chose.
 	cluster := r.identity.Recovering
 	if cluster == "" {
 		cluster = peer.NextGeneration(f.state.ClusterID)
@@ -345,7 +332,7 @@ func (s aheadSnapshots) Create(version raft.SnapshotVersion, index, term uint64,
 	return s.SnapshotStore.Create(version, index+epochsAhead, term, c, configIndex, t)
 }
 
-// dryLogs and drySnapshots can be read, but keep nothing that is written.
+// dryLogs and drySnapshots pass reads through and discard writes.
 type dryLogs struct{ raft.LogStore }
 
 // DeleteRange implements raft.LogStore.

@@ -19,7 +19,7 @@ import (
 
 func openRecovery(n *node) (*Recovery, error) {
 	return OpenRecovery(RecoveryConfig{
-		Dir: n.cfg.Dir, Who: "test", Logger: n.cfg.Logger, LockTimeout: n.cfg.LockTimeout, PeerTimeout: patience,
+		Dir: n.cfg.Dir, Who: "test", Logger: n.cfg.Logger, LockTimeout: n.cfg.LockTimeout, PeerTimeout: testTimeout,
 	})
 }
 
@@ -36,11 +36,9 @@ func mustRecover(t *testing.T, n *node) *Recovery {
 	return r
 }
 
-// TestRecover: the directory of one follower is enough to go on with all that it
-// knew. The others, when one comes back, are told, stop, and stay stopped.
+// TestRecover checks that one follower's directory recovers the whole state, and that a returning former member stops permanently.
 func TestRecover(t *testing.T) {
 	t.Parallel()
-	// Snapshots of all of the log on one run, of none of it on the other.
 	for name, threshold := range map[string]uint64{"from the log": 1 << 20, "from a snapshot": 4} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -79,7 +77,7 @@ func TestRecover(t *testing.T) {
 
 			returning.cfg.Join = nil
 			returning.open()
-			resptest.WaitFor(t, "the old member to be told", func() bool { return errors.Is(returning.Err(), ErrLeftBehind) })
+			resptest.WaitFor(t, "the old member to be notified", func() bool { return errors.Is(returning.Err(), ErrLeftBehind) })
 			returning.local.checkMembership() // may run concurrently with the removal
 			returning.kill()
 			if err := returning.tryOpen(); !errors.Is(err, ErrRemoved) {
@@ -90,10 +88,10 @@ func TestRecover(t *testing.T) {
 			}
 			returning.cfg.Join = []string{survivor.client.Addr().String()}
 			returning.open()
-			resptest.WaitFor(t, "the old member to join anew", func() bool { return settled(survivor, returning) })
+			resptest.WaitFor(t, "the old member to rejoin", func() bool { return settled(survivor, returning) })
 			sameTables(t, survivor, returning)
 
-			// Everything holds through another restart and another recovery.
+			// The state survives a restart and a second recovery.
 			survivor.kill()
 			returning.kill()
 			if again := mustRecover(t, returning); again.After.ClusterID != r.Before.ClusterID+"-r2" {
@@ -109,8 +107,8 @@ func TestRecover(t *testing.T) {
 	}
 }
 
-// TestTwoOldMembersReturn: even as a majority of the old cluster they don't go on,
-// since they look for the one that was recovered.
+// TestTwoOldMembersReturn checks that former members stop when they reach the recovered node, even if they form a majority of the
+// old cluster.
 func TestTwoOldMembersReturn(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)
@@ -128,44 +126,43 @@ func TestTwoOldMembersReturn(t *testing.T) {
 		n.open()
 	}
 	for _, n := range nodes[1:] {
-		resptest.WaitFor(t, n.cfg.ID+" to be told", func() bool { return errors.Is(n.Err(), ErrLeftBehind) })
+		resptest.WaitFor(t, n.cfg.ID+" to be notified", func() bool { return errors.Is(n.Err(), ErrLeftBehind) })
 	}
 	if got := len(nodes[0].State().Nodes); got != 1 {
 		t.Errorf("%d nodes", got)
 	}
 }
 
-// TestRecoverLooksFirst: looking changes nothing, and a recovery that was cut short
-// can only be finished.
-func TestRecoverLooksFirst(t *testing.T) {
+// TestRecoveryDryRunAndResume checks that OpenRecovery changes nothing, and that an interrupted recovery must be completed.
+func TestRecoveryDryRunAndResume(t *testing.T) {
 	t.Parallel()
-	nodes := newClusterWith(t, 2, hasty)
+	nodes := newClusterWith(t, 2, fastElections)
 	n := nodes[0]
 	n.kill()
-	look, err := openRecovery(n)
+	dryRun, err := openRecovery(n)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if running := look.Running(t.Context()); len(running) != 1 || running[0].ID != "n2" {
+	if running := dryRun.Running(t.Context()); len(running) != 1 || running[0].ID != "n2" {
 		t.Errorf("running: %v", running)
 	}
-	look.Before.Nodes["n2"] = topology.Node{ID: "n2", Addr: listenTLS(t)}
-	if running := look.Running(t.Context()); len(running) != 1 {
+	dryRun.Before.Nodes["n2"] = topology.Node{ID: "n2", Addr: listenTLS(t)}
+	if running := dryRun.Running(t.Context()); len(running) != 1 {
 		t.Errorf("a node that takes nothing but TLS is not seen")
 	}
-	if len(look.Before.Nodes) != 2 || len(look.After.Nodes) != 1 || look.LastIndex == 0 || look.LastTerm == 0 || time.Since(look.Written) > time.Hour {
-		t.Errorf("%+v", look)
+	if len(dryRun.Before.Nodes) != 2 || len(dryRun.After.Nodes) != 1 || dryRun.LastIndex == 0 || dryRun.LastTerm == 0 || time.Since(dryRun.Written) > time.Hour {
+		t.Errorf("%+v", dryRun)
 	}
-	id := look.identity
-	if err := look.Close(); err != nil {
+	id := dryRun.identity
+	if err := dryRun.Close(); err != nil {
 		t.Fatal(err)
 	}
 	again, err := openRecovery(n)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !again.Written.Equal(look.Written) {
-		t.Errorf("the last entry is of %v, and of %v at the second look", look.Written, again.Written)
+	if !again.Written.Equal(dryRun.Written) {
+		t.Errorf("the last entry is of %v, and of %v at the second look", dryRun.Written, again.Written)
 	}
 	if err := again.Close(); err != nil {
 		t.Fatal(err)
@@ -186,7 +183,7 @@ func TestRecoverLooksFirst(t *testing.T) {
 		t.Errorf("open: %v", err)
 	}
 	nodes[1].kill()
-	// The second time it is cut short when all is done but the last step.
+	// The second round simulates an interruption just before the last step.
 	for range 2 {
 		if r := mustRecover(t, n); r.After.ClusterID != "chosen-r1" || !r.CutShort {
 			t.Errorf("recovered as %s, cut short before: %v", r.After.ClusterID, r.CutShort)
@@ -203,7 +200,7 @@ func TestRecoverLooksFirst(t *testing.T) {
 	resptest.WaitFor(t, "the node to lead", func() bool { return settled(n) })
 }
 
-// TestRecoverRefuses: what is not the directory of a stopped member.
+// TestRecoverRefuses checks that an empty or locked directory cannot be recovered.
 func TestRecoverRefuses(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n1")
@@ -217,9 +214,8 @@ func TestRecoverRefuses(t *testing.T) {
 	}
 }
 
-// TestL4RecoveredWaitsForOldLeases: proxies of the old cluster may hold leases that
-// the survivor knows nothing of: no barrier goes on before those are over.
-func TestL4RecoveredWaitsForOldLeases(t *testing.T) {
+// TestRecoveredNodeWaitsForOldLeases checks rule L4 after a recovery: barriers wait for leases that former members may still hold.
+func TestRecoveredNodeWaitsForOldLeases(t *testing.T) {
 	t.Parallel()
 	const length = 2 * time.Second
 	c := newLeased(t, 3, length, nil)
@@ -231,18 +227,18 @@ func TestL4RecoveredWaitsForOldLeases(t *testing.T) {
 	begin := time.Now()
 	c.route(n.open())
 	resptest.WaitFor(t, "the survivor to lead", n.IsLeader)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	resptest.WaitFor(t, "a barrier", func() bool {
 		_, err := n.Barrier(ctx, n.State().Epoch)
 		return err == nil
 	})
 	if took := time.Since(begin); took < length+lease.Margin(length)-50*time.Millisecond {
-		t.Errorf("a barrier went on after %v", took)
+		t.Errorf("a barrier completed after %v", took)
 	}
 }
 
-// listenTLS opens a port that takes nothing but TLS, and returns its address.
+// listenTLS opens a TLS-only port and returns its address.
 func listenTLS(t *testing.T) string {
 	t.Helper()
 	certificate, err := secure.Open(securetest.NewAuthority(t).Issue(t, nil), slog.New(slog.DiscardHandler))
@@ -254,7 +250,7 @@ func listenTLS(t *testing.T) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { ln.Close() })
-	go func() { // ends with the port
+	go func() { // exits when ln is closed
 		for {
 			conn, err := ln.Accept()
 			if err != nil {

@@ -19,7 +19,7 @@ const formerFile = "rejoin.json"
 type formerNode struct {
 	NodeID    string `json:"node_id,omitempty"`
 	ClusterID string `json:"cluster_id,omitempty"`
-	// Incarnations are those under which the cluster may still list the directory.
+	// Incarnations lists the directory's former incarnations, which the cluster may still have as members.
 	Incarnations []string `json:"incarnations,omitempty"`
 	// Peers are the client addresses of the other members.
 	Peers []string `json:"peers,omitempty"`

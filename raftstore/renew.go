@@ -26,15 +26,14 @@ type renewer struct {
 	copied           atomic.Bool   // the leader has reported a process with a copy of the directory
 }
 
-// granted is the answer to a renewal.
+// granted is the reply to a renewal.
 type granted struct {
 	// Lease is how long the lease lasts, counted from when the renewal was sent. The
 	// node subtracts its margin.
 	Lease time.Duration `json:"lease"`
-	// Copied says that another process with a copy of the node's directory has asked
-	// too, and was refused.
+	// Copied means that a process with a copy of the node's directory was refused a lease.
 	Copied bool `json:"twin,omitempty"`
-	// Adopted is the epoch of a table that every member has adopted; see past.adopted.
+	// Adopted is an epoch that every member has adopted; see lease.Past.Adopted.
 	Adopted uint64 `json:"adopted,omitempty"`
 }
 
@@ -67,7 +66,7 @@ func (rn *renewer) keepLease() {
 		}
 		next := sent + int64(untilRenewal(time.Now().Add(time.Duration(sent-rn.now())), times.Renew))
 		if err != nil {
-			// Try again soon, but not more often than an entry can be committed.
+			// Retry soon, but leave time for an entry to commit.
 			next = rn.now() + int64(min(times.Renew, rn.cfg.RetryMin))
 		}
 		if until := rn.lease.Until(); held && until < next {
@@ -105,18 +104,18 @@ func (rn *renewer) renewOnce(leaderChanged <-chan struct{}, sent int64, times le
 	}
 	ctx, cancel := rn.untilLeaderChange(leaderChanged, max(times.Renew, times.Length/3))
 	defer cancel()
-	answer, err := rn.messageLeader(ctx, "RENEW", nil)
+	reply, err := rn.messageLeader(ctx, "RENEW", nil)
 	if errors.Is(err, lease.ErrCopy) || isCode(err, codeCopy) {
 		rn.local.failAsDuplicate(err)
 	}
 	if err != nil {
 		return err
 	}
-	if told := rn.copied.Swap(answer.Copied); answer.Copied && !told {
+	if reported := rn.copied.Swap(reply.Copied); reply.Copied && !reported {
 		rn.log.Error("another process was started with a copy of this node's directory; it was refused a lease", "id", rn.self.ID, "directory", rn.cfg.Dir)
 	}
-	rn.lease.Extend(sent, answer.Lease)
-	rn.fsm.past.Adopted(answer.Adopted)
+	rn.lease.Extend(sent, reply.Lease)
+	rn.fsm.past.Adopted(reply.Adopted)
 	return nil
 }
 
@@ -133,7 +132,7 @@ func (rn *renewer) untilLeaderChange(leaderChanged <-chan struct{}, limit time.D
 	return ctx, cancel
 }
 
-// errTimeout is returned when the leader has not answered in time.
+// errTimeout is returned when the leader does not reply in time.
 var errTimeout = errors.New("timed out waiting for the leader")
 
 // sendAcks is the goroutine that reports the router's adopted epoch to each leader.
@@ -142,17 +141,17 @@ func (rn *renewer) sendAcks() {
 		leader string
 		epoch  uint64
 	}
-	var told message
+	var reported message
 	conn := ackConn{peers: rn.peers}
 	defer conn.close()
 	for {
 		changed := rn.events.leaderChanged.next()
 		due := message{rn.leaderID(), rn.lease.Acked()}
 		var again <-chan time.Time
-		if due.leader != "" && due.epoch > 0 && due != told {
+		if due.leader != "" && due.epoch > 0 && due != reported {
 			ctx, cancel := rn.untilLeaderChange(changed, rn.cfg.PeerTimeout)
 			if _, err := rn.messageLeader(ctx, "ACK", &conn); err == nil {
-				told = due
+				reported = due
 			} else {
 				again = time.After(rn.cfg.RetryMin)
 			}
@@ -187,10 +186,10 @@ func (rn *renewer) release(ctx context.Context) {
 }
 
 // messageLeader sends an idempotent lease message to the leader. acks is the connection for an ACK, and otherwise nil.
-func (rn *renewer) messageLeader(ctx context.Context, verb string, acks *ackConn) (answer granted, err error) {
+func (rn *renewer) messageLeader(ctx context.Context, verb string, acks *ackConn) (reply granted, err error) {
 	leader, r := rn.leaderID(), rn.renewal()
 	if leader == "" {
-		return answer, ErrNoLeader
+		return reply, ErrNoLeader
 	}
 	if verb == "RENEW" {
 		r.Report = rn.report()
@@ -199,10 +198,10 @@ func (rn *renewer) messageLeader(ctx context.Context, verb string, acks *ackConn
 		return rn.leadership.handleLease(ctx, verb, r)
 	}
 	if acks != nil {
-		return answer, acks.send(ctx, leader, encodeMessage(r))
+		return reply, acks.send(ctx, leader, encodeMessage(r))
 	}
-	err = rn.peers.callJSON(ctx, &answer, leader, verb, encodeMessage(r))
-	return answer, err
+	err = rn.peers.callJSON(ctx, &reply, leader, verb, encodeMessage(r))
+	return reply, err
 }
 
 func (rn *renewer) acknowledge(epoch uint64) {
@@ -221,13 +220,13 @@ func (rn *renewer) acknowledge(epoch uint64) {
 type ackConn struct {
 	peers  *peerClient
 	leader string
-	conn   net.Conn // nil: there is none
+	conn   net.Conn // nil if not connected
 }
 
 // reusedConnTimeout is how long to wait on a reused connection, which may be dead, before dialing again.
 const reusedConnTimeout = 250 * time.Millisecond
 
-// send tells the leader what this node has acknowledged.
+// send delivers an acknowledgement to the leader, redialing if the connection has failed.
 func (a *ackConn) send(ctx context.Context, leader, text string) (err error) {
 	if a.leader == leader && a.conn != nil {
 		limit, cancel := context.WithTimeout(ctx, reusedConnTimeout)
@@ -260,7 +259,7 @@ func (a *ackConn) close() {
 	}
 }
 
-// report is what this node sends with a renewal.
+// report returns the health report to send with a renewal.
 func (rn *renewer) report() []byte {
 	if rn.cfg.Report == nil {
 		return nil

@@ -18,20 +18,20 @@ import (
 
 func TestBoottime(t *testing.T) {
 	before, began := Boottime(), time.Now()
-	time.Sleep(20 * time.Millisecond) // it is a clock that is tested
+	time.Sleep(20 * time.Millisecond) // the clock itself is under test
 	if got, want := Boottime()-before, int64(time.Since(began)); before <= 0 || got < int64(20*time.Millisecond) || got > want+int64(time.Second) {
-		t.Errorf("Boottime went on by %d ns, Go's clock by %d", got, want)
+		t.Errorf("Boottime advanced by %d ns, Go's clock by %d", got, want)
 	}
 }
 
-func TestL1EveryNodeGetsALease(t *testing.T) {
+func TestEveryNodeGetsALease(t *testing.T) {
 	t.Parallel()
 	c := newLeased(t, 3, time.Second, nil)
 	leader := leaderOf(t, c.nodes)
 	for _, n := range c.nodes {
 		first := n.RenewedAt()
 		resptest.WaitFor(t, "renewals", func() bool { return n.RenewedAt() > first })
-		resptest.WaitFor(t, "a lease of 900ms from the sending", func() bool { // the next renewal may come between the two
+		resptest.WaitFor(t, "a lease of 900ms from the sending", func() bool { // retry, since a renewal may complete between the two reads
 			return n.LeaseUntil()-n.RenewedAt() == int64(900*time.Millisecond)
 		})
 		status := n.Status()
@@ -42,7 +42,7 @@ func TestL1EveryNodeGetsALease(t *testing.T) {
 			t.Errorf("%s, which does not lead, knows of %v", n.cfg.ID, status.Nodes)
 		}
 		seen, ok := leader.Status().Nodes[n.cfg.ID]
-		if !ok || seen.Acked == 0 || seen.Left <= 0 || seen.Age > patience {
+		if !ok || seen.Acked == 0 || seen.Left <= 0 || seen.Age > testTimeout {
 			t.Errorf("the leader knows of %s: %+v", n.cfg.ID, seen)
 		}
 	}
@@ -53,31 +53,30 @@ func TestL1EveryNodeGetsALease(t *testing.T) {
 	}
 }
 
-// TestL1NoLeaseWithoutATable: a router that has not adopted the leader's table does
-// not serve.
-func TestL1NoLeaseWithoutATable(t *testing.T) {
+// TestNoLeaseBeforeAdoptingTable checks rule L1: a node gets no lease until its router has adopted the leader's table.
+func TestNoLeaseBeforeAdoptingTable(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n1").open()
 	resptest.WaitFor(t, "a cluster of one", func() bool { return settled(n) })
 	resptest.WaitFor(t, "the ledger", func() bool { return n.leadership.leases.Load() != nil })
-	n.Acked(1) // that of the first entry, which is not a table
+	n.Acked(1) // Raft's first entry, which precedes any table
 	resptest.WaitFor(t, "the acknowledgement", func() bool { return n.Status().Nodes["n1"].Acked > 0 })
 	if _, err := n.leadership.leases.Load().renew(t.Context(), n.renewer.renewal()); !errors.Is(err, lease.ErrBehind) || n.LeaseUntil() != 0 {
 		t.Errorf("error %v, lease until %d", err, n.LeaseUntil())
 	}
 	n.Acked(n.State().Epoch)
 	resptest.WaitFor(t, "a lease", func() bool { return n.LeaseUntil() > Boottime() })
-	n.Acked(1) // lower ones change nothing
+	n.Acked(1) // a lower epoch is ignored
 	if got := n.lease.Acked(); got != n.State().Epoch {
 		t.Errorf("acknowledged %d", got)
 	}
 }
 
-// TestL1GrantedAfterAnEntry: a renewal is granted after an entry that was written
-// after it arrived, and not by one that is on its way already.
-func TestL1GrantedAfterAnEntry(t *testing.T) {
+// TestLeaseNeedsLaterEntry checks rule L1: a renewal is granted only by an entry written after its arrival, not by one already in
+// flight.
+func TestLeaseNeedsLaterEntry(t *testing.T) {
 	t.Parallel()
-	entries, let := make(chan struct{}), make(chan struct{})
+	entries, release := make(chan struct{}), make(chan struct{})
 	gate := func(ctx context.Context) error {
 		select {
 		case entries <- struct{}{}:
@@ -85,26 +84,26 @@ func TestL1GrantedAfterAnEntry(t *testing.T) {
 			return ctx.Err()
 		}
 		select {
-		case <-let:
+		case <-release:
 			return nil
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 	n := newNode(t, "n1")
-	n.cfg.seams.beforeEntry, n.cfg.PeerTimeout = gate, patience
+	n.cfg.seams.beforeEntry, n.cfg.PeerTimeout = gate, testTimeout
 	n.open()
 	resptest.WaitFor(t, "the ledger", func() bool { return n.leadership.leases.Load() != nil })
 	leases := n.leadership.leases.Load()
 	r := n.renewer.renewal()
 	r.Acked = n.State().Epoch
-	ask := func() chan error {
-		answer := make(chan error, 1)
+	request := func() chan error {
+		reply := make(chan error, 1)
 		go func() {
 			_, err := leases.renew(context.Background(), r)
-			answer <- err
+			reply <- err
 		}()
-		return answer
+		return reply
 	}
 	written := func(renewal chan error) {
 		t.Helper()
@@ -112,19 +111,19 @@ func TestL1GrantedAfterAnEntry(t *testing.T) {
 		case <-entries:
 		case err := <-renewal:
 			t.Fatalf("answered without an entry of its own: %v", err)
-		case <-time.After(patience):
+		case <-time.After(testTimeout):
 			t.Fatal("no entry")
 		}
 	}
-	first := ask()
-	written(first) // not written yet, but closed to others
-	second := ask()
+	first := request()
+	written(first) // the round is closed, but its entry is not written yet
+	second := request()
 	select {
 	case err := <-first:
 		t.Fatalf("granted before the entry: %v", err)
-	case <-time.After(3 * renewalWindow): // nothing may happen
+	case <-time.After(3 * renewalWindow): // the renewal must still be blocked
 	}
-	let <- struct{}{}
+	release <- struct{}{}
 	if err := <-first; err != nil {
 		t.Fatal(err)
 	}
@@ -134,47 +133,46 @@ func TestL1GrantedAfterAnEntry(t *testing.T) {
 		t.Fatalf("granted by an entry from before it arrived: %v", err)
 	default:
 	}
-	let <- struct{}{}
+	release <- struct{}{}
 	if err := <-second; err != nil {
 		t.Fatal(err)
 	}
-	// Those of one window share an entry.
-	var answers []chan error
+	// Renewals in the same window share an entry.
+	var replies []chan error
 	for range 20 {
-		answers = append(answers, ask())
+		replies = append(replies, request())
 	}
 	count := 0
-	for len(answers) > 0 {
+	for len(replies) > 0 {
 		select {
 		case <-entries:
 			count++
-			let <- struct{}{}
-		case err := <-answers[0]:
+			release <- struct{}{}
+		case err := <-replies[0]:
 			if err != nil {
 				t.Error(err)
 			}
-			answers = answers[1:]
-		case <-time.After(patience):
+			replies = replies[1:]
+		case <-time.After(testTimeout):
 			t.Fatal("no answer")
 		}
 	}
 	if count > 10 {
-		t.Errorf("%d entries for 20 renewals at once", count)
+		t.Errorf("%d entries for 20 concurrent renewals", count)
 	}
 }
 
-// TestL1RunsFromTheSending: a lease counts from when it was asked for, however late the answer
-// is.
-func TestL1RunsFromTheSending(t *testing.T) {
+// TestLeaseCountsFromRequest checks rule L1: a lease starts when it is requested, however late the reply is.
+func TestLeaseCountsFromRequest(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n1").open()
 	resptest.WaitFor(t, "a table", func() bool { return n.leadership.leases.Load() != nil && settled(n) })
-	// There is to be one renewal only: the next one is sent after the answer, too.
+	// Allow only one renewal, since a second would be sent after the reply.
 	mustPropose(t, n, topology.SettingsSet{Settings: []topology.SettingSet{{Name: "lease", Value: "5m"}, {Name: "lease-renew", Value: "1m"}}})
 	var written atomic.Int64
 	slow := func() error {
 		written.Store(Boottime())
-		time.Sleep(50 * time.Millisecond) // a slow disk, and so a slow answer
+		time.Sleep(50 * time.Millisecond) // a slow disk delays the reply
 		return nil
 	}
 	n.logs.before.Store(&slow)
@@ -185,22 +183,21 @@ func TestL1RunsFromTheSending(t *testing.T) {
 	}
 }
 
-// TestMutants breaks what the ledger relies on, see package lease.
+// TestMutants checks that tests detect violations of the assumptions documented on lease.Ledger.
 func TestMutants(t *testing.T) {
 	t.Parallel()
 	resptest.Mutants(t, []resptest.Mutant{
-		{Name: "the node counts its lease from the answer", File: "renew.go", Old: "rn.lease.Extend(sent, answer.Lease)", New: "if MUTANT { sent = rn.now() }; rn.lease.Extend(sent, answer.Lease)",
-			Caught: []string{"-test.run=TestL1RunsFromTheSending"}},
+		{Name: "the node counts its lease from the reply", File: "renew.go", Old: "rn.lease.Extend(sent, reply.Lease)", New: "if MUTANT { sent = rn.now() }; rn.lease.Extend(sent, reply.Lease)",
+			Caught: []string{"-test.run=TestLeaseCountsFromRequest"}},
 		{Name: "a renewal is granted by an entry from before it", File: "leases.go", Old: "	b.open = nil\n", New: "	if !MUTANT { b.open = nil }\n",
-			Caught: []string{"-test.run=TestL1GrantedAfterAnEntry"}},
+			Caught: []string{"-test.run=TestLeaseNeedsLaterEntry"}},
 		{Name: "a leader grants leases in a later term", File: "leases.go", Old: "CurrentTerm() == b.term", New: "CurrentTerm() == b.term || MUTANT",
-			Caught: []string{"-test.run=TestL1DeposedLeaderGrantsNothing"}},
+			Caught: []string{"-test.run=TestDeposedLeaderGrantsNothing"}},
 	})
 }
 
-// TestL1DeposedLeaderGrantsNothing: not even one that does not know it yet, as its
-// leases does not.
-func TestL1DeposedLeaderGrantsNothing(t *testing.T) {
+// TestDeposedLeaderGrantsNothing checks rule L1: the ledger of a past term grants no leases and completes no barriers.
+func TestDeposedLeaderGrantsNothing(t *testing.T) {
 	t.Parallel()
 	c := newLeased(t, 3, 2*time.Second, nil)
 	leader := leaderOf(t, c.nodes)
@@ -216,7 +213,7 @@ func TestL1DeposedLeaderGrantsNothing(t *testing.T) {
 			t.Errorf("renewal of %s: %v", n.cfg.ID, err)
 		}
 	}
-	// A later term of the same leader does not make the old leases good again.
+	// Re-electing the same node does not revive its old ledger.
 	resptest.WaitFor(t, "leases from the next leader", func() bool { return next.leadership.leases.Load() != nil })
 	if err := next.TransferLeadership(t.Context(), leader.cfg.ID); err != nil {
 		t.Fatal(err)
@@ -230,10 +227,10 @@ func TestL1DeposedLeaderGrantsNothing(t *testing.T) {
 	}
 }
 
-// TestL1CutOffNodeLosesItsLease in time, and has it back soon after the link is.
-func TestL1CutOffNodeLosesItsLease(t *testing.T) {
+// TestPartitionedNodeLosesLease checks that a lease expires on time during a partition, and returns afterward.
+func TestPartitionedNodeLosesLease(t *testing.T) {
 	t.Parallel()
-	c := newLeased(t, 3, time.Second, hasty)
+	c := newLeased(t, 3, time.Second, fastElections)
 	for _, victim := range []*node{others(c.nodes, leaderOf(t, c.nodes))[0], leaderOf(t, c.nodes)} {
 		c.links.set(victim.cfg.ID, true)
 		cut := c.now()
@@ -252,21 +249,20 @@ func TestL1CutOffNodeLosesItsLease(t *testing.T) {
 	}
 }
 
-// TestLeasesOutlastAHangingDisk: a leader whose disk hangs renews no lease, so another one
-// has to lead before those that there are end: all nodes would stop serving.
+// TestLeasesOutlastAHangingDisk checks that with the default timeouts, a leader with a hung disk is replaced before the leases
+// expire.
 func TestLeasesOutlastAHangingDisk(t *testing.T) {
 	cfg, times := DefaultConfig(), lease.TimesOf(topology.NewState())
-	// Raft waits for up to twice the HeartbeatTimeout before it looks for another leader.
+	// Raft waits up to twice HeartbeatTimeout before starting an election.
 	takes := cfg.DiskTimeout + 2*cfg.HeartbeatTimeout
 	if shortest := times.Length - lease.Margin(times.Length) - times.Renew; takes > shortest {
 		t.Errorf("another node leads after %s, leases may end after %s", takes, shortest)
 	}
 }
 
-// TestL1NoLeaseAfterTheEnd: neither a closed store nor a removed one has a lease.
-func TestL1NoLeaseAfterTheEnd(t *testing.T) {
+func TestStoppedNodeHasNoLease(t *testing.T) {
 	t.Parallel()
-	c := newLeased(t, 3, time.Second, hasty)
+	c := newLeased(t, 3, time.Second, fastElections)
 	leader := leaderOf(t, c.nodes)
 	removed, closed := others(c.nodes, leader)[0], others(c.nodes, leader)[1]
 	if err := leader.RemoveNode(t.Context(), Removal{ID: removed.cfg.ID}); err != nil {
@@ -283,9 +279,9 @@ func TestL1NoLeaseAfterTheEnd(t *testing.T) {
 	}
 }
 
-// TestAckLine: acknowledgements keep their connection; one that is broken, or dead
-// without a word, is replaced within the same try.
-func TestAckLine(t *testing.T) {
+// TestAckConnectionIsReused checks that acknowledgements share a connection, and that a closed or unresponsive one is replaced
+// within the same attempt.
+func TestAckConnectionIsReused(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)
 	leader := leaderOf(t, nodes)
@@ -293,16 +289,16 @@ func TestAckLine(t *testing.T) {
 	if follower == leader {
 		follower = nodes[1]
 	}
-	line := ackConn{peers: follower.peers}
+	acks := ackConn{peers: follower.peers}
 	ack := func() error {
-		_, err := follower.renewer.messageLeader(t.Context(), "ACK", &line)
+		_, err := follower.renewer.messageLeader(t.Context(), "ACK", &acks)
 		return err
 	}
-	defer line.close()
+	defer acks.close()
 	send := func() net.Conn {
 		t.Helper()
 		resptest.WaitFor(t, "an acknowledgement", func() bool { return ack() == nil })
-		return line.conn
+		return acks.conn
 	}
 	first := send()
 	if second := send(); second != first {
@@ -316,12 +312,12 @@ func TestAckLine(t *testing.T) {
 	}
 	dead, other := net.Pipe()
 	defer other.Close()
-	line.close()
-	line.conn = dead
+	acks.close()
+	acks.conn = dead
 	if err := ack(); err != nil {
 		t.Errorf("over a dead connection: %v", err)
 	}
-	if line.conn == dead {
+	if acks.conn == dead {
 		t.Error("the dead connection was kept")
 	}
 }
@@ -333,8 +329,7 @@ func reporter(cfg *Config) {
 	cfg.Report = func() []byte { return fmt.Appendf(nil, "%s %d", id, count.Add(1)) }
 }
 
-// TestReports: the leader, and nobody else, has the last report of every member,
-// its own too, and a new leader gets them anew.
+// TestReports checks that only the leader has the members' reports, including its own, and that a new leader collects them again.
 func TestReports(t *testing.T) {
 	t.Parallel()
 	nodes := newClusterWith(t, 3, reporter)
@@ -355,13 +350,13 @@ func TestReports(t *testing.T) {
 	}
 }
 
-// TestRenewNow: what is to be told at once is told long before the next renewal.
+// TestRenewNow checks that RenewNow delivers a report before the next scheduled renewal.
 func TestRenewNow(t *testing.T) {
 	t.Parallel()
 	nodes := newClusterWith(t, 2, reporter)
 	leader := leaderOf(t, nodes)
 	sender := others(nodes, leader)[0]
-	// The lease is longer than the test: no other renewal can be what is seen.
+	// Use an interval longer than the test, so that no scheduled renewal occurs.
 	mustPropose(t, leader, settingOf("lease", "10m"))
 	mustPropose(t, leader, settingOf("lease-renew", "1m"))
 	report := func() string { return string(leader.Reports()[sender.cfg.ID]) }
@@ -373,13 +368,13 @@ func TestRenewNow(t *testing.T) {
 	}
 }
 
-// TestNodesRenewTogether: whenever a node had to renew its lease, the next time it does so with the others.
+// TestNodesRenewTogether checks that renewals realign after unscheduled ones.
 func TestNodesRenewTogether(t *testing.T) {
 	t.Parallel()
 	c := newLeased(t, 3, 5*time.Second, nil)
 	for _, n := range c.nodes {
 		n.RenewNow()
-		time.Sleep(100 * time.Millisecond) // moments that are apart
+		time.Sleep(100 * time.Millisecond) // stagger the renewals
 	}
 	resptest.WaitFor(t, "renewals at the same moment", func() bool {
 		var sent []int64
@@ -390,10 +385,9 @@ func TestNodesRenewTogether(t *testing.T) {
 	})
 }
 
-// TestReportsAreKeptByProcess: a pure look at what is kept and what is not.
 func TestReportsAreKeptByProcess(t *testing.T) {
 	t.Parallel()
-	tell := func(starts uint64, text string) lease.Renewal {
+	message := func(starts uint64, text string) lease.Renewal {
 		return lease.Renewal{ID: "n1", Incarnation: "i", Starts: starts, Report: []byte(text)}
 	}
 	me := lease.Holder{ID: "n1", Incarnation: "i"}
@@ -401,12 +395,12 @@ func TestReportsAreKeptByProcess(t *testing.T) {
 		do   func(reports)
 		want string
 	}{
-		"the last one counts":                {func(b reports) { b.record(tell(1, "a")); b.record(tell(1, "b")) }, "b"},
-		"an acknowledgement changes nothing": {func(b reports) { b.record(tell(1, "a")); b.record(tell(1, "")) }, "a"},
-		"a new process begins anew":          {func(b reports) { b.record(tell(1, "a")); b.record(tell(2, "")) }, ""},
-		"a process that has ended":           {func(b reports) { b.record(tell(1, "a")); b.forget(tell(1, "")) }, ""},
-		"the end of the one before":          {func(b reports) { b.record(tell(2, "a")); b.forget(tell(1, "")) }, "a"},
-		"too long":                           {func(b reports) { b.record(tell(1, "a")); b.record(tell(1, string(make([]byte, MaxReport+1)))) }, "a"},
+		"the last one counts":                {func(b reports) { b.record(message(1, "a")); b.record(message(1, "b")) }, "b"},
+		"an acknowledgement changes nothing": {func(b reports) { b.record(message(1, "a")); b.record(message(1, "")) }, "a"},
+		"a new process drops the report":     {func(b reports) { b.record(message(1, "a")); b.record(message(2, "")) }, ""},
+		"a process that has ended":           {func(b reports) { b.record(message(1, "a")); b.forget(message(1, "")) }, ""},
+		"the end of the one before":          {func(b reports) { b.record(message(2, "a")); b.forget(message(1, "")) }, "a"},
+		"too long":                           {func(b reports) { b.record(message(1, "a")); b.record(message(1, string(make([]byte, MaxReport+1)))) }, "a"},
 	} {
 		b := reports{}
 		c.do(b)
@@ -416,7 +410,7 @@ func TestReportsAreKeptByProcess(t *testing.T) {
 	}
 }
 
-// TestReportTooLong: it is dropped, and the lease is renewed all the same.
+// TestReportTooLong checks that an oversized report is dropped without blocking the renewal.
 func TestReportTooLong(t *testing.T) {
 	t.Parallel()
 	c := newLeased(t, 1, time.Second, func(cfg *Config) {

@@ -25,8 +25,8 @@ const resetLockTimeout = time.Second
 // raftState lists the entries of a directory that a reset sets aside.
 var raftState = []string{nodeFile, raftFile, snapshotsDir, spareFile}
 
-// Reset sets aside the Raft state of a stopped node, and leaves everything else in its directory alone. The node then
-// rejoins its cluster as a new member, in place of its former self.
+// Reset archives the Raft state of a stopped node and leaves the rest of its directory untouched. The node then rejoins its cluster
+// as a new member that replaces the old one.
 type Reset struct {
 	// NodeID is empty if the node's identity is unreadable.
 	NodeID string
@@ -66,7 +66,8 @@ func PlanReset(dir string) (*Reset, error) {
 	return r, nil
 }
 
-// learn adds what a directory's Raft state says. That of a node that has not rejoined since its last reset has no peers.
+// learn updates f from a directory's identity and state. A node that has not rejoined since its last reset has an empty state, so
+// its recorded peers are kept.
 func (f *formerNode) learn(id *identity, state *topology.State) {
 	if id != nil {
 		f.NodeID, f.Incarnations = id.NodeID, append(f.Incarnations, id.Incarnation)
@@ -230,7 +231,8 @@ func shellQuote(path string) string {
 	return "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
 }
 
-// restoreOwner gives the entries that root has created in a directory to its owner, as whom the node runs.
+// restoreOwner changes the owner of the named entries to the directory's owner, who runs the node. It does nothing unless run as
+// root.
 func restoreOwner(dir string, names ...string) error {
 	info, err := os.Stat(dir)
 	if err != nil {
@@ -240,7 +242,7 @@ func restoreOwner(dir string, names ...string) error {
 	if os.Geteuid() != 0 || owner.Uid == 0 {
 		return nil
 	}
-	root, err := os.OpenRoot(dir) // no link leads out of it
+	root, err := os.OpenRoot(dir) // do not follow symlinks out of dir
 	if err != nil {
 		return err
 	}

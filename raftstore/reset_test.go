@@ -37,7 +37,7 @@ func (n *node) overwrite(names ...string) {
 
 func TestResetNodeReplacesItsMembership(t *testing.T) {
 	t.Parallel()
-	nodes := newClusterWith(t, 3, hasty)
+	nodes := newClusterWith(t, 3, fastElections)
 	n := nodes[0] // it bootstrapped the cluster, and has no join address
 	if _, err := PlanReset(n.cfg.Dir); !errors.Is(err, ErrLocked) {
 		t.Fatalf("while the node runs: %v", err)

@@ -18,34 +18,33 @@ import (
 	"codis/router/resp"
 )
 
-// peerStatus is what a node tells a peer about itself.
+// peerStatus is the reply to STATUS.
 type peerStatus struct {
 	Node    topology.Node `json:"node"`
 	Leader  string        `json:"leader"`
-	Applied uint64        `json:"applied"` // by its FSM
-	Epoch   uint64        `json:"epoch"`   // of the table that it serves
-	// Required is the protection that it expects of a new node.
+	Applied uint64        `json:"applied"` // last index applied by the FSM
+	Epoch   uint64        `json:"epoch"`   // epoch of the published table
+	// Required is the protection that the node expects of a new member.
 	Required topology.Protection `json:"required,omitzero"`
 }
 
-// startRPC serves what nodes ask each other, on connections of the peer port that
-// have passed the challenge:
+// startRPC serves these commands on authenticated peer connections:
 //
 //	STATUS                       -> peerStatus
-//	JOIN node [FORWARDED]        -> the nodes of the cluster
+//	JOIN node [FORWARDED]        -> the cluster's nodes
 //	ROSTER                       -> roster; between new nodes
 //	ANNOUNCE greeting            -> greeting
-//	PROPOSE command              -> applied; by the leader only
-//	ADMIN caller arg [arg ...]   -> the raw reply; by the leader only
-//	ASK question                 -> the answer of the node's router, see AskNodes
-//	RENEW renewal                -> granted; by the leader only
-//	ACK renewal                  -> an empty granted; by the leader only
-//	GIVEBACK renewal             -> an empty granted; by the leader only
-//	PRESENCE known               -> Presence, when it is another one than the known, and after a second
+//	PROPOSE command              -> applied; leader only
+//	ADMIN caller arg [arg ...]   -> the raw reply; leader only
+//	ASK query                    -> the router's reply; see AskNodes
+//	RENEW renewal                -> granted; leader only
+//	ACK renewal                  -> an empty granted; leader only
+//	GIVEBACK renewal             -> an empty granted; leader only
+//	PRESENCE known               -> Presence, once it differs from known or after a second
 //
-// And to a node that has only a token:
+// A node that has only a token can send:
 //
-//	REDEEM token incarnation     -> the cluster's secret
+//	REDEEM token incarnation     -> the cluster secret
 func (s *Store) startRPC() {
 	s.serveRPC(s.peers.port.RPC(), handlers{
 		"status": s.serveStatus, "join": s.leadership.serveJoin, "announce": s.discovery.serveAnnounce, "propose": s.proposer.servePropose, "admin": s.proposer.serveAdmin,
@@ -57,33 +56,32 @@ func (s *Store) startRPC() {
 
 type handlers map[string]func(context.Context, redcon.Conn, [][]byte) (any, error)
 
-// serveRPC answers commands on the connections of a listener.
+// serveRPC serves commands on a listener's connections.
 func (s *Store) serveRPC(from net.Listener, commands handlers) {
 	mux := redcon.NewServeMux()
 	for name, handle := range commands {
 		mux.HandleFunc(name, func(conn redcon.Conn, cmd redcon.Command) {
-			answer, err := handle(s.ctx, conn, cmd.Args[1:])
-			reply(conn, answer, err)
+			reply, err := handle(s.ctx, conn, cmd.Args[1:])
+			writeReply(conn, reply, err)
 		})
 	}
 	server := redcon.NewServer(s.peers.port.Addr(), mux.ServeRESP, nil, nil)
 	s.spawn(func() {
-		// It ends when the port closes its listener.
+		// Serve returns when the port is closed.
 		if err := server.Serve(from); err != nil {
 			s.log.Error("the peer RPC server stopped", "error", err)
 		}
 	})
 }
 
-// errArguments is answered to a peer of another version.
+// errArguments is returned for a malformed request, typically from another version.
 var errArguments = errors.New("invalid arguments")
 
-// reply writes an answer: bytes as they are, anything else in JSON. An error
-// begins with a code word.
-func reply(conn redcon.Conn, answer any, err error) {
-	raw, isRaw := answer.([]byte)
+// writeReply writes a []byte result verbatim, any other result as JSON, and an error with its code.
+func writeReply(conn redcon.Conn, reply any, err error) {
+	raw, isRaw := reply.([]byte)
 	if err == nil && !isRaw {
-		raw, err = json.Marshal(answer)
+		raw, err = json.Marshal(reply)
 	}
 	var refusal *topology.Error
 	switch {
@@ -112,68 +110,68 @@ func (s *Store) serveStatus(context.Context, redcon.Conn, [][]byte) (any, error)
 // callerOf returns the ID of the node that a connection comes from.
 func callerOf(conn redcon.Conn) string { return peer.From(conn.NetConn()) }
 
-// Code words of the peer RPC, besides those of topology.
+// Error codes of the peer RPC, in addition to topology.Code.
 const (
-	codeNotLeader = "NOTLEADER" // the peer does not lead
+	codeNotLeader = "NOTLEADER" // the peer is not the leader
 	codeUnknown   = "UNKNOWN"   // the peer does not know the command
 	codeCopy      = "TWIN"      // lease.ErrCopy
 )
 
-// isCode says whether a peer answered with that code word.
+// isCode reports whether err is an error reply with the given code.
 func isCode(err error, code string) bool {
-	var answer *resp.ServerError
-	return errors.As(err, &answer) && answer.Code == code
+	var reply *resp.ServerError
+	return errors.As(err, &reply) && reply.Code == code
 }
 
-// trimCode returns an error reply's text without its code word.
-func trimCode(answer *resp.ServerError) string {
-	return strings.TrimPrefix(answer.Text, answer.Code+" ")
+// trimCode returns an error reply's text without its code.
+func trimCode(reply *resp.ServerError) string {
+	return strings.TrimPrefix(reply.Text, reply.Code+" ")
 }
 
 // NodeHandler handles a query from another node. It is called from one goroutine per connection.
-type NodeHandler func(question [][]byte) []byte
+type NodeHandler func(query [][]byte) []byte
 
 // SetNodeHandler sets the handler for queries sent by AskNodes.
-func (s *Store) SetNodeHandler(handler NodeHandler) { s.answers.Store(&handler) }
+func (s *Store) SetNodeHandler(handler NodeHandler) { s.nodeHandler.Store(&handler) }
 
-func (s *Store) serveAsk(_ context.Context, _ redcon.Conn, question [][]byte) (any, error) {
-	handler := s.answers.Load()
+func (s *Store) serveAsk(_ context.Context, _ redcon.Conn, query [][]byte) (any, error) {
+	handler := s.nodeHandler.Load()
 	switch {
-	case len(question) == 0:
+	case len(query) == 0:
 		return nil, errArguments
 	case handler == nil:
 		return nil, errors.New("the node is starting")
 	}
-	return (*handler)(question), nil
+	return (*handler)(query), nil
 }
 
 // AskNodes queries all other nodes concurrently and yields their replies as they arrive. It skips nodes that do not reply
 // before ctx ends, and those that support only format 4.
-func (s *Store) AskNodes(ctx context.Context, question ...string) iter.Seq[[]byte] {
+func (s *Store) AskNodes(ctx context.Context, query ...string) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		ctx, cancel := context.WithCancel(ctx)
-		var asking sync.WaitGroup
-		defer asking.Wait()
+		var queries sync.WaitGroup
+		defer queries.Wait()
 		defer cancel()
-		answers := make(chan []byte)
+		replies := make(chan []byte)
 		missing := 0
 		for id := range s.state().Nodes {
 			if id == s.self.ID {
 				continue
 			}
 			missing++
-			asking.Go(func() {
-				answer, _ := s.peers.call(ctx, id, append([]string{"ASK"}, question...)...) // nil on failure
+			queries.Go(func() {
+				reply, _ := s.peers.call(ctx, id, append([]string{"ASK"}, query...)...) // nil on failure
 				select {
-				case answers <- answer:
+				case replies <- reply:
 				case <-ctx.Done():
 				}
 			})
 		}
 		for ; missing > 0; missing-- {
 			select {
-			case answer := <-answers:
-				if answer != nil && !yield(answer) {
+			case reply := <-replies:
+				if reply != nil && !yield(reply) {
 					return
 				}
 			case <-ctx.Done():

@@ -17,24 +17,22 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// snapshotStore is the snapshots of a directory, without those that are damaged: Raft takes
-// the newest, also to send it to a follower. Together with the log, which reaches back to the
-// oldest that is kept (logStore.DeleteRange), one damaged snapshot does no harm.
+// snapshotStore hides damaged snapshots from Raft, which would otherwise restore the newest one or send it to followers. The log
+// reaches back to the oldest retained snapshot (see logStore.DeleteRange), so one damaged snapshot is harmless.
 type snapshotStore struct {
 	raft.SnapshotStore
 	dir string
 	log *slog.Logger
 
 	mu      sync.Mutex
-	damaged map[string]bool // guarded by mu: those that were logged, by ID
+	damaged map[string]bool // guarded by mu; IDs already logged as damaged
 }
 
 const (
 	snapshotsKept = 2
-	snapshotsDir  = "snapshots" // as package raft has it
+	snapshotsDir  = "snapshots" // fixed by package raft
 	metaFile      = "meta.json"
-	// sumFile has the checksum of metaFile, which itself has that of the state. Snapshots of
-	// format 4 have none.
+	// sumFile holds the checksum of metaFile, which in turn holds the state's checksum. Format 4 snapshots lack it.
 	sumFile = "meta.sum"
 )
 
@@ -55,7 +53,7 @@ func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	var whole []*raft.SnapshotMeta
 	for _, meta := range all {
 		if err := s.check(meta); err != nil {
-			s.tellDamaged(meta.ID, err)
+			s.logDamaged(meta.ID, err)
 			continue
 		}
 		whole = append(whole, meta)
@@ -68,7 +66,7 @@ func (s *snapshotStore) check(meta *raft.SnapshotMeta) error {
 		return fmt.Errorf("%s records term %d, index %d", metaFile, meta.Term, meta.Index)
 	}
 	sum, err := os.ReadFile(filepath.Join(s.dir, meta.ID, sumFile))
-	if err == nil && len(sum) > 0 { // it is empty if the power was cut before it was on the disk
+	if err == nil && len(sum) > 0 { // a power loss can leave the file empty
 		var now []byte
 		if now, err = s.sum(meta.ID); err == nil && string(now) != string(sum) {
 			err = fmt.Errorf("checksum mismatch in %s", metaFile)
@@ -89,7 +87,7 @@ func (s *snapshotStore) sum(id string) ([]byte, error) {
 	return fmt.Appendf(nil, "%x\n", sha256.Sum256(text)), err
 }
 
-func (s *snapshotStore) tellDamaged(id string, err error) {
+func (s *snapshotStore) logDamaged(id string, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.damaged[id] {
@@ -107,7 +105,7 @@ func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 	return snapshotSink{sink, s}, nil
 }
 
-// snapshotSink adds the checksum, and keeps the snapshot private: it has passwords in it.
+// snapshotSink adds sumFile to a snapshot and restricts its permissions, since it contains passwords.
 type snapshotSink struct {
 	raft.SnapshotSink
 	store *snapshotStore
@@ -128,7 +126,7 @@ func (s snapshotSink) Close() error {
 	return makePrivate(filepath.Join(s.store.dir, s.ID()))
 }
 
-// writeSynced writes a file, and returns when the disk has it.
+// writeSynced writes a file and fsyncs it.
 func writeSynced(path string, text []byte) error {
 	file, err := os.OpenFile(path, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, fileMode)
 	if err != nil {
@@ -138,7 +136,7 @@ func writeSynced(path string, text []byte) error {
 	return errors.Join(err, file.Sync(), file.Close())
 }
 
-// makePrivate leaves a file, or a directory with all that is in it, to its owner.
+// makePrivate recursively removes group and other permissions from path.
 func makePrivate(path string) error {
 	path, err := filepath.EvalSymlinks(path)
 	if err != nil {
@@ -159,9 +157,8 @@ func makePrivate(path string) error {
 	})
 }
 
-// reaches returns an error if a directory has less of Raft's data than its node had: others
-// count on the votes that the node has given, and on the entries that it has stored. If it
-// began again, it would help to elect a leader without them.
+// reaches returns an error if the log is behind the saved table and mark. Peers rely on the votes and entries that this node has
+// stored, so starting without them could elect a leader that lacks committed entries.
 func (l *logStore) reaches(state *topology.State, mark logMark) error {
 	hasLog, err := raft.HasExistingState(l, l, l.snapshots)
 	if err != nil {
@@ -184,11 +181,10 @@ func (l *logStore) reaches(state *topology.State, mark logMark) error {
 	return nil
 }
 
-// checkWhole returns the index of the last entry, in the log or in a snapshot. The log has to
-// go on from the newest snapshot without a gap.
+// checkWhole verifies that the log continues from the newest snapshot without a gap, and returns the last index.
 func (l *logStore) checkWhole() (end uint64, err error) {
 	defer func() {
-		if cause := recover(); cause != nil { // bbolt panics where a page makes no sense
+		if cause := recover(); cause != nil { // bbolt panics on a corrupt page
 			err = fmt.Errorf("%s is damaged: %v", raftFile, cause)
 		}
 	}()

@@ -13,12 +13,12 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// withSnapshots makes snapshots often and keeps little of the log.
+// withSnapshots configures frequent snapshots and a short log.
 func withSnapshots(cfg *Config) {
 	cfg.SnapshotThreshold, cfg.TrailingLogs, cfg.SnapshotInterval = 8, 2, 10*time.Millisecond
 }
 
-// snapshotsOf are the directories of a node's snapshots, the newest last.
+// snapshotsOf returns a node's snapshot directories, newest last.
 func snapshotsOf(t *testing.T, n *node) []string {
 	t.Helper()
 	found, err := filepath.Glob(filepath.Join(n.cfg.Dir, snapshotsDir, "*-*-*[0-9]"))
@@ -28,7 +28,7 @@ func snapshotsOf(t *testing.T, n *node) []string {
 	return found
 }
 
-// stoppedWithSnapshots is the only node of a cluster, with a log that was cut, and its table.
+// stoppedWithSnapshots returns a stopped single-node cluster with a compacted log, and its encoded table.
 func stoppedWithSnapshots(t *testing.T) (n *node, table string) {
 	t.Helper()
 	n = newClusterWith(t, 1, withSnapshots)[0]
@@ -58,8 +58,8 @@ func flip(t *testing.T, path string, at float64) {
 	}
 }
 
-// TestDamagedSnapshot: whatever happens to the newest snapshot, the node goes on from the one
-// before and the log, and so does a recovery.
+// TestDamagedSnapshot checks that both startup and recovery fall back to the previous snapshot and the log if the newest snapshot
+// is damaged.
 func TestDamagedSnapshot(t *testing.T) {
 	t.Parallel()
 	original, want := stoppedWithSnapshots(t)
@@ -91,15 +91,15 @@ func TestDamagedSnapshot(t *testing.T) {
 		resptest.WaitFor(t, "the node to lead, with all of its log applied", func() bool { return n.leadership.leases.Load() != nil })
 		replayed := n.fsm
 		n.kill()
-		// What it says of itself is new, the rest is what the log made of the older snapshot.
+		// The node's own entry has changed, so compare only a setting from the replayed log.
 		if got := replayed.state.Settings.Text("maxclients"); !strings.Contains(want, `"maxclients":"`+got+`"`) {
-			t.Errorf("%s: went on with maxclients %s", name, got)
+			t.Errorf("%s: restored maxclients %s", name, got)
 		}
 	}
 }
 
-// TestPowerLoss: the checksum comes last, so a power cut may leave its file empty. The snapshot is whole.
-func TestPowerLoss(t *testing.T) {
+// TestEmptyChecksumIsAccepted checks that a snapshot stays valid if a power loss left its checksum file empty.
+func TestEmptyChecksumIsAccepted(t *testing.T) {
 	t.Parallel()
 	n, _ := stoppedWithSnapshots(t)
 	for _, dir := range snapshotsOf(t, n) {
@@ -116,8 +116,8 @@ func TestPowerLoss(t *testing.T) {
 	}
 }
 
-// TestMemberWithoutItsLog: a node that has lost what it had promised does not start, says what
-// to do, and that works.
+// TestMemberWithoutItsLog checks that a node with a missing or outdated log refuses to start, and that the suggested reset fixes
+// it.
 func TestMemberWithoutItsLog(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)
@@ -140,7 +140,7 @@ func TestMemberWithoutItsLog(t *testing.T) {
 		if err := lose(); err != nil {
 			t.Fatal(err)
 		}
-		for range 2 { // the first start leaves nothing that the second one takes for a log
+		for range 2 { // the first attempt must not leave a file that passes for a log
 			if err := n.tryOpen(); !errors.Is(err, ErrLog) || !strings.Contains(err.Error(), "codis node reset --dir "+n.cfg.Dir+" --yes") {
 				t.Errorf("a log that is %s: %v", name, err)
 			}
@@ -151,14 +151,13 @@ func TestMemberWithoutItsLog(t *testing.T) {
 	resptest.WaitFor(t, "the node to be back", func() bool { return settled(nodes...) })
 }
 
-// TestRecoverWithoutALog: if nothing else is left, a cluster goes on from the last table that
-// one node had published.
+// TestRecoverWithoutALog checks that recovery falls back to the node's saved table.
 func TestRecoverWithoutALog(t *testing.T) {
 	t.Parallel()
 	for name, lose := range map[string]func(dir string) error{
 		"no log":          func(dir string) error { return os.Remove(filepath.Join(dir, raftFile)) },
 		"a log cut short": func(dir string) error { return os.Truncate(filepath.Join(dir, raftFile), 8<<10) },
-		"a damaged log": func(dir string) error { // all but bbolt's own two pages
+		"a damaged log": func(dir string) error { // corrupt all but bbolt's two meta pages
 			text, err := os.ReadFile(filepath.Join(dir, raftFile))
 			for i := 2 * os.Getpagesize(); i < len(text); i++ {
 				text[i] ^= 0x55
@@ -178,8 +177,8 @@ func TestRecoverWithoutALog(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if r.Damaged == nil { // Commit replaces the log, and looks again
-			t.Errorf("%s: nobody is told", name)
+		if r.Damaged == nil { // check before Commit, which resets Damaged
+			t.Errorf("%s: the damage is not reported", name)
 		}
 		if err := errors.Join(r.Commit(), r.Close()); err != nil {
 			t.Fatal(err)
@@ -193,8 +192,8 @@ func TestRecoverWithoutALog(t *testing.T) {
 	}
 }
 
-// TestFilesArePrivate: passwords are in them. What an older version has left open is mended, and so is what Raft writes. What
-// else is in the directory stays as it is, and so does the directory itself: somebody may have named /tmp.
+// TestFilesArePrivate checks that the Raft files, which contain passwords, become owner-only at startup. Other files and the
+// directory itself, which could be /tmp, keep their modes.
 func TestFilesArePrivate(t *testing.T) {
 	t.Parallel()
 	n, _ := stoppedWithSnapshots(t)

@@ -6,20 +6,19 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// spreader tells followers at once what is committed. Raft does so with the next entry or after its CommitTimeout, and
-// clients of a slot on hold would wait for that twice. It sends what Raft would send then, a message without entries, so
-// no disk has to write for it.
+// spreader notifies followers of a commit immediately. Raft would wait for the next entry or for CommitTimeout, which a cutover
+// would incur twice. The notification is an AppendEntries without entries, so it causes no disk write.
 type spreader struct {
 	send func(raft.ServerID, *raft.AppendEntriesRequest)
 
 	mu sync.Mutex
-	// term is the last one in which this node has led, and committed an entry that was committed by then.
+	// term is the last term in which this node was the leader, and committed is the highest index known to be committed.
 	term, committed uint64
-	// has is, by follower, a message that names the last entry that it has stored in this term.
+	// has holds, for each follower, an empty message positioned at the last entry that it has stored in this term.
 	has map[raft.ServerID]raft.AppendEntriesRequest
 }
 
-// enterLocked returns false for a term that is over. What its followers have stored may have been replaced since.
+// enterLocked switches to term if it is new. It returns false for a past term, whose entries may have been overwritten.
 func (s *spreader) enterLocked(term uint64) bool {
 	if term > s.term {
 		s.term, s.has = term, map[raft.ServerID]raft.AppendEntriesRequest{}
@@ -27,7 +26,7 @@ func (s *spreader) enterLocked(term uint64) bool {
 	return term == s.term
 }
 
-// stored notes that a follower has stored the entries of a message. If they are committed already, it is told so.
+// stored records that a follower has stored a message's entries, and notifies it if they are already committed.
 func (s *spreader) stored(id raft.ServerID, m *raft.AppendEntriesRequest) {
 	last := m.Entries[len(m.Entries)-1]
 	now := *m
@@ -44,15 +43,15 @@ func (s *spreader) stored(id raft.ServerID, m *raft.AppendEntriesRequest) {
 	}
 }
 
-// spread tells the followers that have an entry that it is committed. term is the current one.
+// spread notifies the followers that have stored index that it is committed. term is the current term.
 func (s *spreader) spread(index, term uint64) {
 	var all sync.WaitGroup
 	s.mu.Lock()
 	if s.enterLocked(term) {
 		s.committed = max(s.committed, index)
 		for id, m := range s.has {
-			if m.PrevLogEntry >= index && m.LeaderCommitIndex < index { // learners know, see transport.together
-				m.LeaderCommitIndex = min(s.committed, m.PrevLogEntry) // up to there it has what we have
+			if m.PrevLogEntry >= index && m.LeaderCommitIndex < index { // learners already know; see transport.awaitCommit
+				m.LeaderCommitIndex = min(s.committed, m.PrevLogEntry) // the logs match up to PrevLogEntry
 				all.Go(func() { s.send(id, &m) })
 			}
 		}

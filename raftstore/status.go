@@ -8,23 +8,23 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Role is what a node is in its cluster.
+// Role is a node's Raft role.
 type Role string
 
 const (
-	// RoleLeader: commands go through this node.
+	// RoleLeader is the node that commits commands.
 	RoleLeader Role = "leader"
-	// RoleFollower: a voter that follows the leader.
+	// RoleFollower is a voter that replicates from the leader.
 	RoleFollower Role = "follower"
-	// RoleCandidate: a voter without a leader, which stands for election.
+	// RoleCandidate is a voter that is standing for election.
 	RoleCandidate Role = "candidate"
-	// RoleLearner: follows the leader without a vote.
+	// RoleLearner is a node that replicates without a vote.
 	RoleLearner Role = "learner"
-	// RoleStopped: the node no longer takes part; see Store.Err.
+	// RoleStopped is a node that has closed or failed; see Store.Err.
 	RoleStopped Role = "stopped"
 )
 
-// Status is how a node sees its cluster.
+// Status is a node's view of its cluster.
 type Status struct {
 	ID   string
 	Role Role
@@ -32,50 +32,43 @@ type Status struct {
 	// is known.
 	LeaderID, LeaderAddr string
 	Term, CommitIndex    uint64
-	// AppliedIndex is the last entry that the FSM has applied. While entries are
-	// replayed after a restart, it may be behind what the table shows. Entries that
-	// the FSM does not get, such as those for leases, count once all entries before
-	// them are applied.
+	// AppliedIndex is the index of the last applied entry. It may lag behind the table during log replay. Entries that bypass the
+	// FSM, such as those for leases, count once all earlier entries are applied.
 	AppliedIndex uint64
 	// Voters and Nonvoters are the IDs of Raft's configuration, sorted.
 	Voters, Nonvoters []string
-	// LastContact is how long ago the leader was last heard. It is 0 on the leader
-	// itself, and -1 if no leader has been heard yet.
+	// LastContact is the time since the leader's last message. It is 0 on the leader, and -1 before the first contact.
 	LastContact time.Duration
-	// Unreachable are the nodes whose heartbeats fail; only the leader knows.
+	// Unreachable lists the nodes whose heartbeats fail. It is set only on the leader.
 	Unreachable []string
-	// Unconfirmed is how long entries of this leader have been waiting without a
-	// majority storing any of them; 0 if none waits, and on other nodes.
+	// Unconfirmed is how long the leader's entries have been pending without a commit. It is 0 if none is pending, and on other
+	// nodes.
 	Unconfirmed time.Duration
-	// Laggards are the voters that, as this node has recently seen as leader or
-	// candidate, do not answer or do not store entries.
+	// Laggards lists the voters that this node, as leader or candidate, recently found unreachable or unable to store entries.
 	Laggards []Laggard
-	// LeaseLeft is how long this node may still serve if its lease is not renewed; 0
-	// when it has no lease.
+	// LeaseLeft is the time until this node's lease expires, or 0 if it has none.
 	LeaseLeft time.Duration
-	// Nodes is what the leader knows of the leases of all nodes, by ID; nil elsewhere.
+	// Nodes holds each member's lease status by ID. It is set only on the leader.
 	Nodes map[string]NodeLease
-	// Joined says whether this node has been in the table.
+	// Joined reports whether this node has appeared in the table.
 	Joined bool
-	// JoinError is what a node that has not joined is waiting for; nil if unknown.
+	// JoinError is the error of the last join attempt, if the node has not joined.
 	JoinError error
 	// DiskError is the result of Store.DiskError.
 	DiskError error
-	// Removed says whether this node was removed from its cluster.
+	// Removed reports whether this node was removed from its cluster.
 	Removed bool
 }
 
-// NodeLease is what the leader knows of one node of the table.
+// NodeLease is the leader's view of one member's lease.
 type NodeLease struct {
-	// Age is how long ago the node was last heard, with a renewal or an
-	// acknowledgement. If it has not been heard in this term, it is the time since the
-	// term began.
+	// Age is the time since the node's last renewal or acknowledgement, or since the start of the term if there was none.
 	Age time.Duration
 	// Acked is the epoch of the table that the node's router has adopted; 0 when it
 	// has not reported one in this term.
 	Acked uint64
-	// Left is how long a lease of the node may still live. The leader adds a margin,
-	// so this is longer than what the node itself counts.
+	// Left is the maximum remaining lifetime of the node's lease. It includes a margin for clock drift, so it exceeds the node's
+	// own value.
 	Left time.Duration
 	// Disk is the DiskError that the node last reported; empty for none.
 	Disk string
@@ -87,7 +80,7 @@ type NodeLease struct {
 // current one is stalled. It returns nil for a working disk, and does not block.
 func (s *Store) DiskError() error { return s.logs.failure() }
 
-// Status returns how this node sees its cluster.
+// Status returns this node's view of its cluster.
 func (s *Store) Status() Status {
 	state := s.state()
 	status := Status{

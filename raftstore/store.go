@@ -1,9 +1,9 @@
-// Package raftstore replicates the topology among the nodes. It runs hashicorp/raft
-// over the authenticated port of package peer, applies committed commands to
-// topology.State, publishes the result, and keeps Raft's own configuration in step
-// with the nodes of the table. It decides nothing about slots, groups or servers:
-// that is the job of package topology. main opens one Store per node; the router
-// reads State, and the admin operations call Propose.
+// Package raftstore replicates the cluster state among the nodes. It runs hashicorp/raft over the authenticated port of package
+// peer, applies committed commands to topology.State, publishes the result, and reconciles Raft's configuration with the members.
+// The meaning of commands is left to package topology. Each node opens one Store; the router reads State, and admin operations call
+// Propose.
+//
+// In this package, "the table" means the published topology.State.
 package raftstore
 
 import (
@@ -29,10 +29,10 @@ type Store struct {
 	joiner     *joiner
 	discovery  *discovery
 
-	saver     *saver
-	answers   atomic.Pointer[NodeHandler]
-	closeOnce sync.Once
-	closed    chan struct{}
+	saver       *saver
+	nodeHandler atomic.Pointer[NodeHandler]
+	closeOnce   sync.Once
+	closed      chan struct{}
 }
 
 func newStore(cfg Config) *Store {
@@ -88,7 +88,7 @@ func (s *Store) PeerInfo() (clusterID, nodeID, peerAddr string) {
 // cause. State still returns the last table, but the process should stop.
 func (s *Store) Failed() <-chan struct{} { return s.failed }
 
-// Err returns why the store has failed, or nil.
+// Err returns the error that made the store fail, or nil.
 func (s *Store) Err() error { return s.err() }
 
 // watch is the goroutine that checks this node's membership in each new table and detects FSM failure.
@@ -120,7 +120,7 @@ func (s *Store) watch() {
 //
 // It returns ErrNotLeader unless this node stays the leader. A deposed leader that has not noticed yet gets a correct
 // result, but its next action may be too late. If ctx ends first, the error is ErrBarrier and names the blocking nodes.
-func (s *Store) Barrier(ctx context.Context, epoch uint64) (silent []topology.Node, err error) {
+func (s *Store) Barrier(ctx context.Context, epoch uint64) (unreachable []topology.Node, err error) {
 	return s.leadership.barrier(ctx, epoch)
 }
 
@@ -176,7 +176,7 @@ func (s *Store) Propose(ctx context.Context, c topology.Command) (topology.Outco
 }
 
 // ForwardAdmin runs an admin command on the leader as caller, at most once, and returns the raw RESP reply. If the leader
-// does not reply, the error says that the outcome is unknown. ctx limits the command, and ProposeTimeout the wait for a
+// does not reply, the error reports an unknown outcome. ctx limits the command, and ProposeTimeout the wait for a
 // leader.
 func (s *Store) ForwardAdmin(ctx context.Context, caller string, args [][]byte) ([]byte, error) {
 	return s.proposer.forwardAdmin(ctx, caller, args)

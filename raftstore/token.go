@@ -34,10 +34,10 @@ func (jn *joiner) redeem(ctx context.Context) error {
 		if final(err) {
 			return err
 		}
-		if why == nil || ctx.Err() == nil { // a call that was cut short says less than the one before
+		if why == nil || ctx.Err() == nil { // a timeout is less informative than the previous error
 			why = err
 		}
-		select { // the nodes that were asked may not have heard of the token yet
+		select { // the token may not have replicated to those nodes yet
 		case <-time.After(jn.cfg.RetryMin):
 		case <-ctx.Done():
 			if errors.Is(why, peer.ErrToken) {
@@ -48,7 +48,7 @@ func (jn *joiner) redeem(ctx context.Context) error {
 	}
 }
 
-// redeemAnywhere asks at each address of Join.
+// redeemAnywhere tries to redeem the token at each join address.
 func (jn *joiner) redeemAnywhere(ctx context.Context, name, key string) (secret string, err error) {
 	var errs []error
 	for _, addr := range jn.cfg.Join {
@@ -73,11 +73,11 @@ func (jn *joiner) redeemAt(ctx context.Context, addr, name, key string) (secret 
 		return "", err
 	}
 	defer c.Close()
-	answer, err := peer.Call(ctx, c, "REDEEM", jn.cfg.Token, jn.local.current().Incarnation)
+	reply, err := peer.Call(ctx, c, "REDEEM", jn.cfg.Token, jn.local.current().Incarnation)
 	if refused(err) {
 		return "", jn.local.abandonJoin(err)
 	}
-	return string(answer), err
+	return string(reply), err
 }
 
 func saveSecret(path, secret string) error {

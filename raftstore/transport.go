@@ -16,16 +16,14 @@ import (
 	"codis/raftstore/peer"
 )
 
-// errDiskRefuses is why this node does not stand for election.
+// errDiskRefuses fails this node's vote requests while its disk is not writable.
 var errDiskRefuses = errors.New("its disk is not writable")
 
-// errDiskStalled is why a node whose disk hangs neither sends nor accepts
-// heartbeats.
+// errDiskStalled fails incoming and outgoing heartbeats while a disk write hangs.
 var errDiskStalled = errors.New("a disk write is stalled")
 
-// streamLayer gives Raft the connections of the peer port. Raft uses a server's ID
-// as its address. So Raft's configuration stays right when a node moves, and two
-// servers never have the same address.
+// streamLayer connects Raft to the peer port. Raft addresses servers by node ID, so its configuration stays valid when a node's
+// address changes, and addresses never collide.
 type streamLayer struct {
 	net.Listener
 	peers *peerClient
@@ -47,27 +45,23 @@ func (l *streamLayer) Dial(address raft.ServerAddress, timeout time.Duration) (n
 	return l.peers.dial(ctx, string(address), peer.KindRaft)
 }
 
-// transport is Raft's network transport. It stops sending while a write of the log
-// hangs. A leader whose disk hangs is stuck in that write and can't step down, but
-// other goroutines send its heartbeats. Those would keep the followers from electing
-// a leader that works.
+// transport wraps Raft's network transport to stop sending while a log write hangs. A leader stuck in a write cannot step down, and
+// its heartbeats, sent by other goroutines, would prevent an election.
 type transport struct {
 	*raft.NetworkTransport
 	stalled func() bool
-	// unfit says that this node must not stand for election; see logStore.unfit.
+	// unfit reports whether this node must not stand for election; see logStore.unfit.
 	unfit func() bool
-	// contacts records how other nodes answer.
+	// contacts records the outcome of messages to other nodes.
 	contacts *contacts
 	commits  spreader
-	raft     atomic.Pointer[raft.Raft] // nil while it starts
-	// committed wakes up who waits for entries to be committed.
+	raft     atomic.Pointer[raft.Raft] // nil during startup
+	// committed wakes goroutines that wait for entries to commit.
 	committed broadcast
 }
 
-// SetHeartbeatHandler implements raft.Transport. Raft handles each heartbeat on the
-// goroutine of its connection, even while its main loop hangs in a write. Those
-// goroutines would hang as well, and the leader would open one more connection each
-// time.
+// SetHeartbeatHandler implements raft.Transport. It rejects heartbeats while a write hangs. Otherwise their handlers would block
+// too, and the leader would open a new connection for each.
 func (t *transport) SetHeartbeatHandler(handle func(raft.RPC)) {
 	t.NetworkTransport.SetHeartbeatHandler(func(rpc raft.RPC) {
 		if t.stalled() {
@@ -78,12 +72,12 @@ func (t *transport) SetHeartbeatHandler(handle func(raft.RPC)) {
 	})
 }
 
-// keptConnections is how many connections to a node Raft keeps for its next messages.
+// keptConnections is the size of Raft's connection pool per node.
 const keptConnections = 2
 
-// again sends a message once more when its connection has ended. Raft does not notice that the process at the other end of a
-// kept connection is gone, and a node that was just restarted would miss a vote. All of these messages may come twice.
-func again(send func() error) error {
+// retryStale retries an idempotent RPC that failed on a closed pooled connection. Raft does not detect those, so a restarted node
+// would miss a vote.
+func retryStale(send func() error) error {
 	err := send()
 	for range keptConnections {
 		if !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, syscall.EPIPE) {
@@ -96,7 +90,7 @@ func again(send func() error) error {
 
 // TimeoutNow implements raft.Transport.
 func (t *transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
-	return again(func() error { return t.NetworkTransport.TimeoutNow(id, target, args, resp) })
+	return retryStale(func() error { return t.NetworkTransport.TimeoutNow(id, target, args, resp) })
 }
 
 // RequestPreVote implements raft.WithPreVote.
@@ -104,7 +98,7 @@ func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, 
 	if t.unfit() {
 		return errDiskRefuses
 	}
-	err := again(func() error { return t.NetworkTransport.RequestPreVote(id, target, args, resp) })
+	err := retryStale(func() error { return t.NetworkTransport.RequestPreVote(id, target, args, resp) })
 	t.contacts.note(id, err, nil)
 	return err
 }
@@ -114,7 +108,7 @@ func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, arg
 	if t.unfit() {
 		return errDiskRefuses
 	}
-	err := again(func() error { return t.NetworkTransport.RequestVote(id, target, args, resp) })
+	err := retryStale(func() error { return t.NetworkTransport.RequestVote(id, target, args, resp) })
 	t.contacts.note(id, err, nil)
 	return err
 }
@@ -125,7 +119,7 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 		return errDiskStalled
 	}
 	if len(args.Entries) > 0 {
-		t.together(id, args)
+		t.awaitCommit(id, args)
 	}
 	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
 	var stored *bool
@@ -139,16 +133,14 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 	return err
 }
 
-// Laggard is a voter that delays whatever needs a majority, as this node saw it at
-// their last contact.
+// Laggard is a voter that, at the last contact, was not contributing to the quorum.
 type Laggard struct {
 	ID string
-	// Silent says that the voter does not answer. Otherwise it answers, but does not
-	// store entries.
+	// True if the voter is unreachable, and false if it responds but does not store entries.
 	Silent bool
-	// Why is empty when it is not known.
+	// Why describes the cause, if known.
 	Why string
-	// Reason classifies Why for a silent voter.
+	// Reason classifies Why for an unreachable voter.
 	Reason LaggardReason
 }
 
@@ -178,38 +170,37 @@ func reasonOf(err error) LaggardReason {
 	return ReasonUnknown
 }
 
-// contactFor is how long the last contact with a node counts. A leader contacts each
-// node at least every ten heartbeats, a candidate at each election.
+// contactFor is how long a lastContact stays valid. A leader contacts each node at least every ten heartbeats, and a candidate at
+// each election.
 const contactFor = 15 * time.Second
 
-// lastContact is how this node's last contact with another node went.
+// lastContact is the outcome of the last message to another node.
 type lastContact struct {
-	at      time.Time // of the last message
-	silent  error     // why it got no answer; nil when it got one
-	refuses bool      // the last entries that were sent were not stored
-	disk    string    // why the other node's disk refuses its log, as that node says; empty when it does not
+	at      time.Time // when the message completed
+	err     error     // nil if the node replied
+	refuses bool      // the node did not store the last entries
+	disk    string    // the disk error that the node has reported, if any
 }
 
-// contacts are the last contacts with the other nodes, by ID.
+// contacts tracks the last contact with each node.
 type contacts struct {
 	mu  sync.Mutex
 	met map[string]lastContact // guarded by mu
 }
 
-// note records how a message went. err is nil if it was answered. stored says
-// whether the entries in it were stored; it is nil if there were none.
+// note records the outcome of a message. stored reports whether its entries were stored, and is nil if it had none.
 func (c *contacts) note(id raft.ServerID, err error, stored *bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	m := c.met[string(id)]
-	m.at, m.silent = time.Now(), err
+	m.at, m.err = time.Now(), err
 	if stored != nil && err == nil {
 		m.refuses = !*stored
 	}
 	c.met[string(id)] = m
 }
 
-// noteDisk records what a node says about its disk when it renews its lease.
+// noteDisk records the disk error in a node's renewal.
 func (c *contacts) noteDisk(r lease.Renewal) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -218,7 +209,7 @@ func (c *contacts) noteDisk(r lease.Renewal) {
 	c.met[r.ID] = m
 }
 
-// laggards returns those of the voters that hold entries up, in the order of the voters.
+// laggards returns the voters that are unreachable or not storing entries, in the given order.
 func (c *contacts) laggards(voters []string) []Laggard {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -227,8 +218,8 @@ func (c *contacts) laggards(voters []string) []Laggard {
 		m := c.met[id]
 		switch {
 		case time.Since(m.at) > contactFor:
-		case m.silent != nil:
-			found = append(found, Laggard{ID: id, Silent: true, Why: m.silent.Error(), Reason: reasonOf(m.silent)})
+		case m.err != nil:
+			found = append(found, Laggard{ID: id, Silent: true, Why: m.err.Error(), Reason: reasonOf(m.err)})
 		case m.refuses || m.disk != "":
 			found = append(found, Laggard{ID: id, Why: m.disk})
 		}

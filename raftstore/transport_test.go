@@ -14,8 +14,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestRestartedNodeIsReached: who has led before still has connections to a process that is gone. The next election must not
-// miss a vote for that.
+// TestRestartedNodeIsReached checks that a former leader's stale pooled connections do not lose a vote request.
 func TestRestartedNodeIsReached(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)
@@ -28,16 +27,14 @@ func TestRestartedNodeIsReached(t *testing.T) {
 	restarted.open()
 	id := raft.ServerID(restarted.cfg.ID)
 	from := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(first.cfg.ID), Addr: []byte(first.cfg.ID)}
-	ask := &raft.RequestPreVoteRequest{RPCHeader: from, Term: 1} // nobody is elected by it
-	if err := first.transport.RequestPreVote(id, raft.ServerAddress(id), ask, &raft.RequestPreVoteResponse{}); err != nil {
+	request := &raft.RequestPreVoteRequest{RPCHeader: from, Term: 1} // too old a term to win
+	if err := first.transport.RequestPreVote(id, raft.ServerAddress(id), request, &raft.RequestPreVoteResponse{}); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestLaggardWithFullDisk: of two voters the follower's disk is full. The leader goes on
-// leading, knows that nothing is confirmed and who holds it up and why, and says so to
-// whoever wants a change. An election would leave the two without a leader: the follower
-// can't keep its term.
+// TestLaggardWithFullDisk checks that when the follower of two voters has a full disk, the leader stays and names the cause in its
+// status and errors. An election would fail, because the follower cannot store a term.
 func TestLaggardWithFullDisk(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 2)
@@ -69,29 +66,28 @@ func TestLaggardWithFullDisk(t *testing.T) {
 	resptest.WaitFor(t, "all to be well again", allWell)
 }
 
-// TestWaitsWithFewEntries: while no majority stores its entries, the leader makes no further ones for the nodes that ask for
-// leases: there would be many by the morning.
-func TestWaitsWithFewEntries(t *testing.T) {
+// TestLogDoesNotGrowWithoutQuorum checks that renewals append no entries while earlier ones cannot commit.
+func TestLogDoesNotGrowWithoutQuorum(t *testing.T) {
 	t.Parallel()
-	var asked atomic.Int64
+	var attempts atomic.Int64
 	c := newLeased(t, 2, time.Second, func(cfg *Config) {
 		cfg.PeerTimeout = time.Second
-		cfg.seams.beforeEntry = func(context.Context) error { asked.Add(1); return nil }
+		cfg.seams.beforeEntry = func(context.Context) error { attempts.Add(1); return nil }
 	})
 	leader := leaderOf(t, c.nodes)
 	full := func() error { return errors.New("no space left on device") }
 	others(c.nodes, leader)[0].logs.before.Store(&full)
 	resptest.WaitFor(t, "a long time without a majority", func() bool { return leader.Status().Unconfirmed > leader.cfg.PeerTimeout })
-	end, before := int64(0), asked.Load()
+	end, before := int64(0), attempts.Load()
 	resptest.WaitFor(t, "further requests", func() bool {
 		if last, err := leader.logs.LastIndex(); err != nil {
 			t.Fatal(err)
-		} else if end == 0 || asked.Load() < before+2 { // what was on its way
+		} else if end == 0 || attempts.Load() < before+2 { // allow for entries already in flight
 			end = int64(last)
 		} else if int64(last) > end {
 			t.Fatalf("%d entries more", int64(last)-end)
 		}
-		return asked.Load() > before+6
+		return attempts.Load() > before+6
 	})
 	fine := func() error { return nil }
 	others(c.nodes, leader)[0].logs.before.Store(&fine)
@@ -100,9 +96,8 @@ func TestWaitsWithFewEntries(t *testing.T) {
 	}
 }
 
-// TestSilentLaggard: of two voters one is gone, and the other one, which stands for
-// election, names it.
-func TestSilentLaggard(t *testing.T) {
+// TestUnreachableVoterIsNamed checks that a candidate reports the dead voter that it needs for a quorum.
+func TestUnreachableVoterIsNamed(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 2)
 	leader := leaderOf(t, nodes)

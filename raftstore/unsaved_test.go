@@ -8,7 +8,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestQuorumWithUnsavedTable: two of three voters elect a leader although their saved tables lack each other.
+// TestQuorumWithUnsavedTable checks that two of three voters elect a leader even if each is missing from the other's saved table.
 func TestQuorumWithUnsavedTable(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"joined", "replaced"} {
@@ -31,14 +31,14 @@ func TestQuorumWithUnsavedTable(t *testing.T) {
 			nodes[0].kill()
 			for i, table := range []*topology.State{saved, topology.NewState()} {
 				n := nodes[i+1]
-				d, err := openDisk(n.cfg.Dir, patience)
+				d, err := openDisk(n.cfg.Dir, testTimeout)
 				if err != nil {
 					t.Fatal(err)
 				}
 				if err := errors.Join(d.setTable(table, logMark{}), d.close()); err != nil {
 					t.Fatal(err)
 				}
-				hasty(&n.cfg)
+				fastElections(&n.cfg)
 				n.cfg.Join = nil
 				n.open()
 			}

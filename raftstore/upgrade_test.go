@@ -12,8 +12,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// releasedDirectories unpacks what the nodes of a released version have left behind, one
-// directory a node.
+// releasedDirectories unpacks an archive of data directories written by a released version.
 func releasedDirectories(t *testing.T, archive string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -23,24 +22,23 @@ func releasedDirectories(t *testing.T, archive string) string {
 	return dir
 }
 
-// TestReleasedDirectories: this version goes on from the directories of format 4,
-// their last tables, their snapshots and the logs behind those, and lets the cluster go by
-// the newest format.
+// TestReleasedDirectories checks that this version starts from format 4 tables, snapshots and logs, and upgrades the cluster to the
+// newest format.
 func TestReleasedDirectories(t *testing.T) {
 	t.Parallel()
 	dir := releasedDirectories(t, "format4.tar.gz")
 	nodes := []*node{newNode(t, "n1"), newNode(t, "n2"), newNode(t, "n3")}
 	for i, n := range nodes {
 		n.cfg.Dir = filepath.Join(dir, n.cfg.ID)
-		n.cfg.Join = []string{nodes[(i+1)%3].client.Addr().String(), nodes[(i+2)%3].client.Addr().String()} // all of them have moved
+		n.cfg.Join = []string{nodes[(i+1)%3].client.Addr().String(), nodes[(i+2)%3].client.Addr().String()} // all addresses have changed
 		if saved := savedTableOf(t, n); saved.Format != 4 {
 			t.Fatalf("%s has format %d", n.cfg.ID, saved.Format)
 		}
 		checkReleased(t, n.open().State())
 	}
-	resptest.WaitFor(t, "the nodes to go on", func() bool { return settled(nodes...) && nodes[0].State().Format == topology.StateFormat })
+	resptest.WaitFor(t, "the nodes to upgrade", func() bool { return settled(nodes...) && nodes[0].State().Format == topology.StateFormat })
 	checkReleased(t, nodes[0].State())
-	// The snapshot and the log behind it make the same of it as the last table.
+	// Replaying the snapshot and log must reproduce the saved table.
 	published := nodes[0].State().Epoch                                                             // nodes may still be updating their records
 	resptest.WaitFor(t, "the replay", func() bool { return nodes[0].fsm.state.Epoch >= published }) // a table may be published ahead of it
 	if replayed := nodes[0].fsm.state; replayed.Settings.Int("maxclients") != 777 {
@@ -60,7 +58,7 @@ func TestReleasedDirectories(t *testing.T) {
 	resptest.WaitFor(t, "the nodes to be back", func() bool { return settled(nodes...) })
 }
 
-// savedTableOf reads the last table of a directory that nobody has open.
+// savedTableOf reads the saved table of a stopped node.
 func savedTableOf(t *testing.T, n *node) *topology.State {
 	t.Helper()
 	d, err := openDisk(n.cfg.Dir, n.cfg.LockTimeout)
@@ -75,7 +73,7 @@ func savedTableOf(t *testing.T, n *node) *topology.State {
 	return state
 }
 
-// checkReleased looks for what is to be there, see testdata/upgrade/README.md.
+// checkReleased verifies the state described in testdata/upgrade/README.md.
 func checkReleased(t *testing.T, s *topology.State) {
 	t.Helper()
 	one, two := s.Groups[1], s.Groups[2]
@@ -97,8 +95,7 @@ func checkReleased(t *testing.T, s *topology.State) {
 	}
 }
 
-// TestBrokenDirectory: what is not a directory of this or an earlier version is
-// refused, and left as it is.
+// TestBrokenDirectory checks that a directory without node.db is refused.
 func TestBrokenDirectory(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n1")

@@ -1,7 +1,6 @@
-// Package lease says when a node may serve: a node's own lease, the leader's ledger of the
-// leases of all nodes, and what must be remembered of earlier terms. It is pure: tables and
-// times come in from outside. raftstore carries the messages and commits the entries that the
-// ledger relies on.
+// Package lease decides when a node may serve clients. It holds a node's own Lease, the leader's Ledger of all leases, and the Past
+// that a new leader needs from earlier terms. It is pure: callers pass in states and times. Package raftstore sends the messages
+// and commits the log entries that the ledger relies on.
 package lease
 
 import (
@@ -12,28 +11,27 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Lease is a node's own right to serve, as far as the node knows. Readers take no lock.
-// Times are the node's Boottime. The zero value is no lease.
+// Lease is a node's local view of its right to serve. Reads are lock-free, and times are the node's Boottime. The zero value holds
+// no lease.
 type Lease struct {
 	until   atomic.Int64
 	renewed atomic.Int64
 	acked   atomic.Uint64
 
-	mu   sync.Mutex
-	over bool // guarded by mu: no lease is taken any more
+	mu    sync.Mutex
+	ended bool // guarded by mu; set by End
 }
 
-// Until returns until when the node may serve; 0 when it may not.
+// Until returns the lease's expiry time, or 0 if there is no lease.
 func (l *Lease) Until() int64 { return l.until.Load() }
 
-// RenewedAt returns when the renewal was sent that led to this lease; 0 before the first.
+// RenewedAt returns the send time of the last granted renewal, or 0.
 func (l *Lease) RenewedAt() int64 { return l.renewed.Load() }
 
 // Acked returns the epoch of the table that the router has adopted.
 func (l *Lease) Acked() uint64 { return l.acked.Load() }
 
-// Ack records that the router has adopted the table of an epoch. It returns false if it had
-// adopted that one or a later one before.
+// Ack records that the router has adopted the table of an epoch, and reports whether that epoch is newer than the previous one.
 func (l *Lease) Ack(epoch uint64) bool {
 	for {
 		old := l.acked.Load()
@@ -46,48 +44,45 @@ func (l *Lease) Ack(epoch uint64) bool {
 	}
 }
 
-// Extend stores a lease that was granted for a renewal, which was sent at the given time. Of
-// two leases, the one that was asked for last counts, so that a shorter lease setting takes
-// effect.
+// Extend records a lease granted for a renewal sent at the given time. The most recently sent renewal wins even if it expires
+// earlier, so that lowering the lease setting takes effect.
 func (l *Lease) Extend(sent int64, length time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.over || sent < l.renewed.Load() {
+	if l.ended || sent < l.renewed.Load() {
 		return
 	}
 	l.renewed.Store(sent)
 	l.until.Store(sent + int64(length-Margin(length)))
 }
 
-// End gives up the lease for good.
+// End permanently releases the lease.
 func (l *Lease) End() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.over = true
+	l.ended = true
 	l.until.Store(0)
 }
 
-// Left returns how long the lease still runs.
+// Left returns the time until the lease expires.
 func (l *Lease) Left(now int64) time.Duration { return max(0, time.Duration(l.until.Load()-now)) }
 
-// Times are the settings of leases. Renew is at most half of Length.
+// Times holds the lease settings. Renew is at most half of Length.
 type Times struct{ Length, Renew time.Duration }
 
-// TimesOf returns those of a table.
+// TimesOf returns the lease settings of a state.
 func TimesOf(state *topology.State) Times {
 	return Times{Length: state.Settings.Duration("lease"), Renew: state.Settings.Duration("lease-renew")}
 }
 
-// SilentAfter is the silence after which a member that holds up a barrier gets no further
-// lease. It is shorter than a lease. The barrier has to wait for the member's last lease
-// anyway, so this does not delay it.
+// SilentAfter returns how long a member that blocks a barrier may be unreachable before its renewals are refused. This is shorter
+// than a lease, which the barrier must wait out anyway, so it adds no delay.
 func (t Times) SilentAfter() time.Duration { return max(t.Length/2, 2*t.Renew) }
 
-// Margin is what a node subtracts from its lease and the leader adds to it, because their
-// clocks may run at different speeds.
+// Margin returns the allowance for clock drift, which a node subtracts from its lease and the leader adds to it.
 func Margin(length time.Duration) time.Duration { return length / 10 }
 
-// graceEnd returns when a lease is certainly over, given when its renewal arrived.
+// graceEnd returns the time by which a lease has certainly expired, given the arrival time of its renewal.
 func graceEnd(arrived int64, length time.Duration) int64 {
 	return arrived + int64(length+Margin(length))
 }

@@ -10,51 +10,46 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Holder is what a lease is granted to: one data directory. Several processes may
-// run with it, one after the other; Account.starts tells them apart.
+// Holder identifies the data directory to which a lease is granted. Renewal.Starts distinguishes the successive processes that use
+// the directory.
 type Holder struct{ ID, Incarnation string }
 
-// HolderOf returns the data directory of a node.
+// HolderOf returns the Holder for a node.
 func HolderOf(n topology.Node) Holder { return Holder{n.ID, n.Incarnation} }
 
-// Renewal is what a node says when it asks for a lease, or acknowledges a table.
+// Renewal is the message with which a node requests a lease or acknowledges a table.
 type Renewal struct {
 	ID          string `json:"id"`
 	Incarnation string `json:"incarnation"`
-	// Starts counts how often the directory was started. It tells which process
-	// speaks.
+	// Starts is the number of times the directory has been opened. It identifies the sending process.
 	Starts uint64 `json:"starts"`
-	// Run is chosen at random by each process. Two processes that began with copies of
-	// one directory have the same Starts, but not the same Run.
+	// Run is a random per-process ID. It distinguishes processes started from copies of one directory, which have the same Starts.
 	Run string `json:"run,omitempty"`
-	// Acked is the epoch of the table that the router of that process has adopted.
+	// Acked is the epoch of the table that the sender's router has adopted.
 	Acked uint64 `json:"acked"`
 	// Applied is the epoch of the table that the node has published. It is ahead of Acked
 	// while the router drains. Older versions send 0.
 	Applied uint64 `json:"applied,omitempty"`
-	// Report is what the process has observed. The ledger does not look at it.
+	// Report is the sender's health report, which is opaque to the ledger.
 	Report []byte `json:"report,omitempty"`
-	// Format is the newest topology.Format that the node knows. The leader may not
-	// know that one.
+	// Format is the newest topology.Format that the node supports. It may be unknown to the leader.
 	Format int `json:"format,omitempty"`
-	// Disk is why the node cannot write its log; empty if it can.
+	// Disk is the error that prevents the node from writing its log, or empty.
 	Disk string `json:"disk,omitempty"`
 }
 
-// Holder returns the data directory that the renewal speaks for.
+// Holder returns the sender's Holder.
 func (r Renewal) Holder() Holder { return Holder{r.ID, r.Incarnation} }
 
-// Account is what the leader knows of one holder.
+// Account is the leader's record of one holder.
 type Account struct {
-	// Heard is when the holder was last heard; if never, the beginning of the term.
+	// Heard is the time of the holder's last message, or the start of the term if there was none.
 	Heard int64
-	// Acked is the epoch of the table that its router has adopted; 0 when it has not
-	// said so in this term.
+	// Acked is the epoch of the table that the holder's router has adopted, or 0 if not reported in this term.
 	Acked uint64
-	// Until is from when on no lease of it is valid, whatever its clock says.
+	// Until is the time by which all of the holder's leases have expired, allowing for clock drift.
 	Until int64
-	// Format is the newest format that the last process heard knows; 0 when none has
-	// been heard in this term.
+	// Format is the newest format that the holder supports, or 0 if not reported in this term.
 	Format topology.Format
 	// Disk is the last Renewal.Disk.
 	Disk string
@@ -66,19 +61,19 @@ type Account struct {
 	awaitedAt int64
 
 	node   topology.Node
-	starts uint64 // of the last process that was heard
-	run    string // Run of that process
-	// copied is when another process with a copy of the directory was last refused.
+	starts uint64 // Renewal.Starts of the current process
+	run    string // Renewal.Run of the current process
+	// copied is the last time that a process with a copy of the directory was refused.
 	copied int64
-	// need is the epoch that it must acknowledge before it gets another lease: a
-	// barrier has gone on without it, or is about to.
-	need uint64
-	over bool  // that process has given its lease back
-	left int64 // when a barrier first found it gone from the table; 0: it is a member
+	// need is the epoch that the holder must acknowledge before its next lease, because a barrier has completed without it or is
+	// about to.
+	need     uint64
+	released bool  // the current process has released its lease
+	left     int64 // when a barrier first found the holder removed; 0 for a member
 }
 
 // Fenced reports whether the holder's lease has expired because it missed a barrier.
-func (a Account) Fenced(now int64) bool { return !a.over && a.Until <= now && a.Acked < a.need }
+func (a Account) Fenced(now int64) bool { return !a.released && a.Until <= now && a.Acked < a.need }
 
 // deadline returns when a member that has not acknowledged a barrier's table stops getting
 // leases. Renewals alone must not postpone that, or one stuck node would block every failover.
@@ -93,48 +88,38 @@ func (a Account) deadline(q Question) int64 {
 	return min(a.Heard, since) + int64(q.SilentAfter)
 }
 
-// Ledger is what the leader knows of all leases in one term. Times are the leader's
-// Boottime. The caller must hold a lock.
+// Ledger is the leader's record of all leases in one term. Times are the leader's Boottime. It is not safe for concurrent use.
 //
-// The ledger is correct because of two facts. First, a lease runs from when its
-// renewal was SENT, which is before the renewal arrived. Second, a renewal is
-// granted only when an entry is committed that was written after the renewal
-// arrived. An earlier leader can't have committed such an entry for a renewal that
-// arrived after this leader's first entry. So all leases of earlier terms were asked
-// for before the ledger was opened. Both facts hold within one term only. If there
-// was another term in between, the ledger is useless, even to the same leader.
+// Its correctness rests on two facts. First, a node counts its lease from sending the renewal, which precedes the renewal's
+// arrival. Second, a renewal is granted only after committing an entry written after its arrival, which an earlier leader cannot do
+// once this leader's first entry is committed. So all leases of earlier terms were requested before the ledger was opened. A ledger
+// is therefore valid for one term only, even if the same node is re-elected.
 type Ledger struct {
-	// floor is the epoch that every holder must have acknowledged before it gets a
-	// lease. All barriers that have gone on, in this term or before, were of that
-	// epoch or an earlier one. So a barrier of a leader that was deposed without
-	// knowing it is still correct, if its epoch is of that leader's own term or an
-	// earlier one: in a later term nobody gets a lease without having acknowledged
-	// that epoch.
+	// floor is the epoch that every holder must acknowledge before it gets a lease. No completed barrier, in this or an earlier
+	// term, has a higher epoch. This also keeps a barrier correct on a leader that was deposed without noticing, provided that its
+	// epoch is from that leader's term or earlier.
 	floor uint64
-	// blind is until when a node that is not in the ledger may hold a lease.
+	// blind is the time until which a node missing from the ledger may hold a lease.
 	blind    int64
 	accounts map[Holder]*Account
 }
 
-// Opening is what a term begins with. It is read after the first entry of that term
-// has been applied.
+// Opening is the input for a new term's Ledger. It must be read after the term's first entry has been applied.
 type Opening struct {
 	Now   int64
 	Epoch uint64
-	// Lease is the setting.
+	// Lease is the value of the lease setting.
 	Lease time.Duration
-	// Members are the nodes of the table; Left are those that were removed.
+	// Members are the current nodes, and Left the recently removed ones.
 	Members []topology.Node
 	Left    []Departure
-	// Longer is until when leases may live that were granted while the setting was
-	// higher.
+	// Longer is the latest expiry of leases granted before the lease setting was lowered.
 	Longer int64
-	// Blind is until when leases may live of nodes that this node has never seen in a
-	// table.
+	// Blind is the latest expiry of leases held by nodes that this node has never seen in a table.
 	Blind int64
 }
 
-// Open begins a ledger. It assumes that every member has just got a lease.
+// Open returns a new ledger that assumes every member has just received a lease.
 func Open(o Opening) *Ledger {
 	l := &Ledger{floor: o.Epoch, blind: o.Blind, accounts: map[Holder]*Account{}}
 	until := max(graceEnd(o.Now, o.Lease), o.Longer)
@@ -150,13 +135,10 @@ func Open(o Opening) *Ledger {
 var (
 	// ErrNotMember is returned when a holder is not in the table.
 	ErrNotMember = errors.New("this node is not a cluster member")
-	// ErrOldRun is returned when a later process of the same directory was heard, or
-	// this one has given its lease back.
+	// ErrOldRun is returned to a process that has released its lease or was superseded by a later one with the same directory.
 	ErrOldRun = errors.New("the lease of this process has ended")
-	// ErrCopy is returned to a process when another one speaks for its directory: one
-	// that was started later, or one that was heard first. Both claim the same vote
-	// and the same lease. The ledger counts those once, so only one process may have
-	// them.
+	// ErrCopy is returned to a process when another one, started later or seen first, is using a copy of its directory. The two
+	// would share one vote and one lease, so only one may continue.
 	ErrCopy = fmt.Errorf("%w: another process is running with a copy of its directory", ErrOldRun)
 	// ErrBehind is returned when a node must adopt a newer table before it serves.
 	ErrBehind = errors.New("the node must acknowledge a newer cluster state first")
@@ -164,8 +146,7 @@ var (
 	ErrDisk = errors.New("the node cannot write its Raft log")
 )
 
-// Record notes that a holder was heard, and what it has acknowledged. member is the
-// holder's entry in the table.
+// Record updates a holder's account from a message. member is the holder's entry in the table.
 func (l *Ledger) Record(now int64, r Renewal, member topology.Node) error {
 	if HolderOf(member) != r.Holder() {
 		return ErrNotMember
@@ -179,18 +160,16 @@ func (l *Ledger) Record(now int64, r Renewal, member topology.Node) error {
 		l.accounts[r.Holder()] = a
 	}
 	if r.Starts > a.starts {
-		// This is a new process. The one before it has ended, and what that one had
-		// acknowledged does not count for the new one.
-		a.starts, a.run, a.over, a.Acked = r.Starts, r.Run, false, 0
+		// A new process does not inherit its predecessor's acknowledgements.
+		a.starts, a.run, a.released, a.Acked = r.Starts, r.Run, false, 0
 	}
 	a.node, a.Heard, a.Acked, a.Format = member, now, max(a.Acked, r.Acked), topology.Format(r.Format)
 	a.applied, a.Disk = r.Applied, r.Disk
 	return nil
 }
 
-// RefusesCopy says whether another process speaks for the directory: one that was started
-// later, or one of the same start that was heard first. That process is to be told, see
-// Copied.
+// RefusesCopy reports whether another process is already accepted for r's directory: one with a higher Starts, or with the same
+// Starts and seen first. It records the conflict for Copied.
 func (l *Ledger) RefusesCopy(now int64, r Renewal) bool {
 	a := l.accounts[r.Holder()]
 	if a == nil || r.Starts > a.starts || r.Starts == a.starts && r.Run == a.run {
@@ -200,16 +179,16 @@ func (l *Ledger) RefusesCopy(now int64, r Renewal) bool {
 	return true
 }
 
-// copiedFor is how long the other process is told of a copy. Its answers may be lost.
+// copiedFor is how long Copied reports a conflict, since individual replies may be lost.
 const copiedFor = 10 * time.Second
 
-// Copied says whether a process with a copy of the directory was refused a short time ago.
+// Copied reports whether a process with a copy of h's directory was recently refused.
 func (l *Ledger) Copied(now int64, h Holder) bool {
 	a := l.accounts[h]
 	return a != nil && a.copied != 0 && now < a.copied+int64(copiedFor)
 }
 
-// Account returns what is known of a holder.
+// Account returns a copy of the holder's account.
 func (l *Ledger) Account(h Holder) (Account, bool) {
 	if a := l.accounts[h]; a != nil {
 		return *a, true
@@ -217,15 +196,14 @@ func (l *Ledger) Account(h Holder) (Account, bool) {
 	return Account{}, false
 }
 
-// Grant decides whether to grant a renewal that arrived at the given time. A lease
-// is in the ledger before anybody hears of it. Grant is called twice: with a length
-// of 0 when the renewal has been recorded, and again after the entry is committed.
+// Grant decides on a renewal that arrived at the given time, and records the lease before the caller replies. It is called twice:
+// with length 0 after Record, to refuse early, and with the real length after the log entry has committed.
 func (l *Ledger) Grant(arrived int64, length time.Duration, r Renewal, member topology.Node) error {
 	if HolderOf(member) != r.Holder() {
 		return ErrNotMember
 	}
 	a := l.accounts[r.Holder()]
-	if a == nil || a.starts != r.Starts || a.over {
+	if a == nil || a.starts != r.Starts || a.released {
 		return ErrOldRun
 	}
 	if r.Disk != "" {
@@ -254,15 +232,14 @@ func (l *Ledger) Adopted(members map[string]topology.Node) uint64 {
 	return least
 }
 
-// GiveBack records that a process has stopped serving and will not ask for another
-// lease.
+// GiveBack records that a process has stopped serving and released its lease.
 func (l *Ledger) GiveBack(now int64, r Renewal) {
 	if a := l.accounts[r.Holder()]; a != nil && a.starts == r.Starts {
-		a.over, a.Until = true, min(a.Until, now)
+		a.released, a.Until = true, min(a.Until, now)
 	}
 }
 
-// Question is what a barrier asks the ledger.
+// Question holds the parameters of a barrier, for Decide.
 type Question struct {
 	Now   int64
 	Epoch uint64
@@ -273,34 +250,31 @@ type Question struct {
 	SilentAfter time.Duration
 	// DrainFor is the additional time for a member that has the table and is finishing requests.
 	DrainFor time.Duration
-	// ServesBelow is an epoch: a node that has only acknowledged an earlier table may
-	// serve without a lease. 0 means that no node does. See the setting
-	// on-quorum-loss.
+	// ServesBelow is the epoch below which a node may be serving without a lease, because of the setting on-quorum-loss. It is 0 if
+	// no node can be.
 	ServesBelow uint64
 }
 
-// Verdict is the answer to a question.
+// Verdict is the result of Decide.
 type Verdict struct {
 	Done bool
-	// Silent are the nodes that have not acknowledged the table, hold no lease, and
-	// get none before they have acknowledged it. They are sorted by ID.
+	// Nodes that have not acknowledged the table, sorted by ID. They hold no lease and get none until they acknowledge it.
 	Silent []topology.Node
-	// Waiting says who holds the barrier up, and why.
+	// Waiting describes each node that blocks the barrier.
 	Waiting []string
-	// Next is when the verdict may change although no node was heard; 0: never.
+	// Next is the earliest time at which the verdict may change without a new message, or 0 for never.
 	Next int64
 }
 
-// waitUntil notes that the verdict may change at a time.
+// waitUntil lowers v.Next to at.
 func (v *Verdict) waitUntil(at int64) {
 	if v.Next == 0 || at < v.Next {
 		v.Next = at
 	}
 }
 
-// Decide says whether a barrier may go on. Members that miss their deadline
-// get no further lease. Once the barrier is done, nobody gets one who has not
-// acknowledged the epoch.
+// Decide reports whether a barrier is complete. Members that miss their deadline get no further lease. After completion, every
+// holder must acknowledge the epoch before it gets a lease.
 func (l *Ledger) Decide(q Question) Verdict {
 	l.forgetLeft(q)
 	var v Verdict
@@ -324,13 +298,12 @@ func (l *Ledger) Decide(q Question) Verdict {
 	return v
 }
 
-// weigh adds to a verdict a holder that has not acknowledged the epoch.
+// weigh updates the verdict for a holder that has not acknowledged the epoch.
 func (l *Ledger) weigh(v *Verdict, q Question, h Holder, a *Account) {
 	member, known := q.Members[h.ID]
 	left := !known || HolderOf(member) != h
-	// A node that has no lease and can't get one serves nothing, even if it is
-	// heard.
-	idle := a.over || a.Until <= q.Now && a.Acked < max(a.need, l.floor)
+	// A node that has no lease and cannot get one is not serving, even if it is reachable.
+	idle := a.released || a.Until <= q.Now && a.Acked < max(a.need, l.floor)
 	if a.Acked >= a.awaited {
 		a.awaited, a.awaitedAt = q.Epoch, q.Now
 	}
@@ -341,22 +314,20 @@ func (l *Ledger) weigh(v *Verdict, q Question, h Holder, a *Account) {
 	}
 	a.need = max(a.need, q.Epoch)
 	switch {
-	case a.Acked < q.ServesBelow && !left && !a.over:
+	case a.Acked < q.ServesBelow && !left && !a.released:
 		v.Waiting = append(v.Waiting, fmt.Sprintf("%s is unreachable and may be serving without a lease, because on-quorum-loss is or was %s: restore it, or stop it permanently and run CODIS.NODE REMOVE %s FORCE", h.ID, ServeAlways, h.ID))
 	case a.Until > q.Now:
 		v.Waiting = append(v.Waiting, fmt.Sprintf("%s is unreachable, and its lease may be valid for another %s", h.ID, seconds(a.Until-q.Now)))
 		v.waitUntil(a.Until)
 	case left && known && a.Until <= q.Began:
-		// It lost its lease before the barrier began, and another node has its ID by
-		// now.
+		// The lease expired before the barrier began, and another node has since taken the ID.
 	default:
 		v.Silent = append(v.Silent, a.node)
 	}
 }
 
-// forgetLeft drops nodes that left long ago (see departedFor). Otherwise every
-// barrier of a long term would end the connections of all nodes that were ever
-// removed.
+// forgetLeft drops nodes that were removed more than departedFor ago. Otherwise every barrier in a long term would kill the
+// connections of every node ever removed.
 func (l *Ledger) forgetLeft(q Question) {
 	for h, a := range l.accounts {
 		switch {

@@ -11,11 +11,11 @@ import (
 	"codis/raftstore/topology"
 )
 
-// testLease is the lease of the tests of the ledger. 11 s are 1.1 of it.
+// testLease is the lease length in ledger tests. With the margin, the leader waits 11 s.
 const testLease = 10 * time.Second
 
-// scene is a ledger, its table and its clock, for tests that read like a story:
-// times are in seconds, nodes are letters, an incarnation is the number behind it.
+// scene holds a ledger and its members for scenario tests. Times are in seconds, and a node is named by a letter followed by an
+// optional incarnation number.
 type scene struct {
 	tb      testing.TB
 	ledger  *Ledger
@@ -27,12 +27,12 @@ type scene struct {
 
 func at(seconds float64) int64 { return int64(seconds * float64(time.Second)) }
 
-// nodeNamed makes a node of "a" or "a2".
+// nodeNamed returns the node for a name such as "a" or "a2".
 func nodeNamed(name string) topology.Node {
 	return topology.Node{ID: name[:1], Incarnation: "i" + name[1:]}
 }
 
-// newScene opens a ledger at 0 with the table of epoch 10.
+// newScene opens a ledger at time 0 and epoch 10.
 func newScene(tb testing.TB, members string, change ...func(*Opening)) *scene {
 	s := &scene{tb: tb, members: map[string]topology.Node{}, starts: map[string]uint64{}}
 	o := Opening{Epoch: 10, Lease: testLease}
@@ -53,7 +53,7 @@ func (s *scene) renewal(name string, acked uint64) Renewal {
 	return Renewal{ID: n.ID, Incarnation: n.Incarnation, Starts: s.starts[name], Acked: acked}
 }
 
-// renew has a renewal arrive and its entry committed at once.
+// renew records and grants a renewal, as if its log entry committed instantly.
 func (s *scene) renew(now float64, name string, acked uint64) error {
 	r := s.renewal(name, acked)
 	if err := s.ledger.Record(at(now), r, s.members[r.ID]); err != nil {
@@ -88,7 +88,7 @@ func (s *scene) join(name string) {
 	s.members[n.ID] = n
 }
 
-// barrier asks for the barrier of an epoch that began at 0.
+// barrier returns the formatted verdict on a barrier that began at time 0.
 func (s *scene) barrier(now float64, epoch uint64) string {
 	v := s.ledger.Decide(Question{
 		Now: at(now), Epoch: epoch, Members: s.members, SilentAfter: testLease / 2, DrainFor: 10 * testLease, ServesBelow: s.served,
@@ -117,27 +117,27 @@ func (s *scene) wantRefused(err, want error) {
 	}
 }
 
-// ledgerStories are the rules of SAFETY.md L1 and L4, one story each.
-var ledgerStories = []struct {
+// ledgerScenarios has one scenario for each consequence of the lease and barrier rules, L1 and L4.
+var ledgerScenarios = []struct {
 	name string
-	tell func(s *scene)
+	run  func(s *scene)
 	open func(o *Opening)
 }{
-	{name: "all acknowledge", tell: func(s *scene) {
+	{name: "all acknowledge", run: func(s *scene) {
 		s.mustRenew(1, 10, "a", "b", "c")
 		s.ack(2, 20, "a", "b")
 		s.wantBarrier(2, 20, "waits for c has acknowledged only epoch 10, next 6")
 		s.ack(3, 21, "c")
 		s.wantBarrier(3, 20, "done")
 	}},
-	{name: "a member that drains is renewed and waited for", tell: func(s *scene) {
+	{name: "a member that drains is renewed and waited for", run: func(s *scene) {
 		for now := 1.0; now < 30; now++ {
 			s.mustRenew(now, 20, "a", "b")
 			s.mustRenew(now, 10, "c")
 			s.wantBarrier(now, 20, fmt.Sprintf("waits for c has acknowledged only epoch 10, next %g", now+5))
 		}
 	}},
-	{name: "a silent member's lease is waited for", tell: func(s *scene) {
+	{name: "an unreachable member's lease is waited for", run: func(s *scene) {
 		s.mustRenew(1, 10, "c")
 		s.ack(2, 20, "a", "b")
 		s.wantBarrier(5, 20, "waits for c has acknowledged only epoch 10, next 6")
@@ -145,7 +145,7 @@ var ledgerStories = []struct {
 		s.wantBarrier(11.9, 20, "waits for c is unreachable, and its lease may be valid for another 100ms, next 12")
 		s.wantBarrier(12, 20, "done c")
 	}},
-	{name: "a silent member is not renewed meanwhile", tell: func(s *scene) {
+	{name: "an unreachable member is not renewed meanwhile", run: func(s *scene) {
 		s.mustRenew(1, 10, "c")
 		s.ack(2, 20, "a", "b")
 		s.wantBarrier(7, 20, "waits for c is unreachable, and its lease may be valid for another 5s, next 12")
@@ -153,48 +153,48 @@ var ledgerStories = []struct {
 		s.wantBarrier(8, 20, "waits for c is unreachable, and its lease may be valid for another 4s, next 12")
 		s.wantBarrier(12, 20, "done c")
 	}},
-	{name: "a silent member that is back and acknowledges", tell: func(s *scene) {
+	{name: "an unreachable member that is back and acknowledges", run: func(s *scene) {
 		s.mustRenew(1, 10, "c")
 		s.ack(2, 20, "a", "b")
 		s.wantBarrier(7, 20, "waits for c is unreachable, and its lease may be valid for another 5s, next 12")
 		s.mustRenew(8, 20, "c")
 		s.wantBarrier(8, 20, "done")
 	}},
-	{name: "who missed a barrier is renewed only after it has acknowledged", tell: func(s *scene) {
+	{name: "a node that missed a barrier is renewed only after it has acknowledged", run: func(s *scene) {
 		s.ack(2, 20, "a", "b")
 		s.wantBarrier(11, 20, "done c")
 		s.wantRefused(s.renew(12, "c", 10), ErrBehind)
 		s.mustRenew(13, 20, "c")
 	}},
-	{name: "a node that joins after a barrier needs it", tell: func(s *scene) {
+	{name: "a node that joins after a barrier needs it", run: func(s *scene) {
 		s.ack(2, 20, "a", "b", "c")
 		s.wantBarrier(2, 20, "done")
 		s.join("d")
 		s.wantRefused(s.renew(3, "d", 0), ErrBehind)
 		s.mustRenew(4, 20, "d")
 	}},
-	{name: "a node that joins during a barrier, without a lease", tell: func(s *scene) {
+	{name: "a node that joins during a barrier, without a lease", run: func(s *scene) {
 		s.join("d")
 		s.ack(2, 20, "a", "b", "c")
 		s.wantRefused(s.renew(2, "d", 0), ErrBehind)
 		s.wantBarrier(3, 20, "done d")
 	}},
-	{name: "a node that joins during a barrier, with a lease", tell: func(s *scene) {
+	{name: "a node that joins during a barrier, with a lease", run: func(s *scene) {
 		s.join("d")
 		s.ack(2, 20, "a", "b", "c")
 		s.mustRenew(2, 10, "d")
 		s.wantBarrier(3, 20, "waits for d has acknowledged only epoch 10, next 7")
 	}},
-	{name: "a new leader assumes that every lease lives", tell: func(s *scene) {
+	{name: "a new leader assumes that every lease lives", run: func(s *scene) {
 		s.ack(1, 20, "a", "b")
 		s.wantBarrier(5, 20, "waits for c is unreachable, and its lease may be valid for another 6s, next 11")
 		s.wantBarrier(11, 20, "done c")
 	}},
-	{name: "a new leader renews only who has its table", tell: func(s *scene) {
+	{name: "a new leader renews only nodes that have its table", run: func(s *scene) {
 		s.wantRefused(s.renew(1, "a", 9), ErrBehind)
 		s.mustRenew(1, 10, "a")
 	}},
-	{name: "a member that was removed in this term", tell: func(s *scene) {
+	{name: "a member that was removed in this term", run: func(s *scene) {
 		s.mustRenew(3, 10, "c")
 		s.remove("c")
 		s.wantRefused(s.renew(4, "c", 10), ErrNotMember)
@@ -202,7 +202,7 @@ var ledgerStories = []struct {
 		s.wantBarrier(5, 20, "waits for c is unreachable, and its lease may be valid for another 9s, next 14")
 		s.wantBarrier(14, 20, "done c")
 	}},
-	{name: "a member that was removed while its renewal waited for the entry", tell: func(s *scene) {
+	{name: "a member that was removed while its renewal waited for the entry", run: func(s *scene) {
 		r := s.renewal("c", 10)
 		s.wantRefused(s.ledger.Record(at(1), r, s.members["c"]), nil)
 		s.remove("c")
@@ -210,12 +210,12 @@ var ledgerStories = []struct {
 	}},
 	{name: "a member that was removed in an earlier term",
 		open: func(o *Opening) { o.Left = []Departure{{Node: nodeNamed("d"), Until: at(7)}} },
-		tell: func(s *scene) {
+		run: func(s *scene) {
 			s.ack(1, 20, "a", "b", "c")
 			s.wantBarrier(1, 20, "waits for d is unreachable, and its lease may be valid for another 6s, next 7")
 			s.wantBarrier(7, 20, "done d")
 		}},
-	{name: "somebody else has the name of a removed member", tell: func(s *scene) {
+	{name: "another node has the ID of a removed member", run: func(s *scene) {
 		s.mustRenew(1, 10, "c")
 		s.remove("c")
 		s.join("c2")
@@ -224,7 +224,7 @@ var ledgerStories = []struct {
 		s.wantBarrier(2, 20, "waits for c is unreachable, and its lease may be valid for another 10s, next 12")
 		s.wantBarrier(12, 20, "done c")
 	}},
-	{name: "a member that was removed is forgotten after a while", tell: func(s *scene) {
+	{name: "a member that was removed is forgotten after a while", run: func(s *scene) {
 		s.ack(1, 20, "a", "b")
 		s.remove("c")
 		hour := departedFor.Seconds()
@@ -240,18 +240,18 @@ var ledgerStories = []struct {
 			o.Now = at(-100)
 			o.Left = []Departure{{Node: nodeNamed("c9"), At: at(-100), Until: at(-90)}, {Node: nodeNamed("d"), At: at(-100), Until: at(-90)}}
 		},
-		tell: func(s *scene) {
+		run: func(s *scene) {
 			s.ack(1, 20, "a", "b", "c")
 			s.wantBarrier(1, 20, "done d")
 		}},
-	{name: "a new process has acknowledged nothing", tell: func(s *scene) {
+	{name: "a new process has acknowledged nothing", run: func(s *scene) {
 		s.mustRenew(1, 30, "a", "b", "c")
 		s.wantBarrier(1, 30, "done")
 		s.starts["c"]++
 		s.wantRefused(s.renew(2, "c", 25), ErrBehind)
 		s.mustRenew(3, 30, "c")
 	}},
-	{name: "a message of an earlier process", tell: func(s *scene) {
+	{name: "a message of an earlier process", run: func(s *scene) {
 		s.starts["c"] = 2
 		s.mustRenew(1, 10, "c")
 		s.starts["c"] = 1
@@ -259,7 +259,7 @@ var ledgerStories = []struct {
 		s.ack(2, 20, "a", "b")
 		s.wantBarrier(2, 20, "waits for c has acknowledged only epoch 10, next 6")
 	}},
-	{name: "two processes with copies of one directory", tell: func(s *scene) {
+	{name: "two processes with copies of one directory", run: func(s *scene) {
 		original, twin := s.renewal("c", 10), s.renewal("c", 10)
 		original.Starts, original.Run, twin.Starts, twin.Run = 1, "x", 1, "y"
 		for _, r := range []Renewal{original, original} {
@@ -269,15 +269,15 @@ var ledgerStories = []struct {
 		}
 		s.wantRefused(s.ledger.Record(at(2), twin, s.members["c"]), ErrCopy)
 		if !s.ledger.Copied(at(11), original.Holder()) || s.ledger.Copied(at(13), original.Holder()) {
-			s.tb.Errorf("nobody tells the first one")
+			s.tb.Errorf("the first process is not notified")
 		}
-		twin.Starts++ // it is started once more, or the first one is: the last one counts
+		twin.Starts++ // the most recently started process wins
 		if err := s.ledger.Record(at(3), twin, s.members["c"]); err != nil {
 			s.tb.Errorf("a later start: %v", err)
 		}
 		s.wantRefused(s.ledger.Record(at(4), original, s.members["c"]), ErrCopy)
 	}},
-	{name: "a lease that was given back is not waited for", tell: func(s *scene) {
+	{name: "a lease that was given back is not waited for", run: func(s *scene) {
 		s.mustRenew(1, 10, "c")
 		s.ledger.GiveBack(at(2), s.renewal("c", 10))
 		s.ack(2, 20, "a", "b")
@@ -286,31 +286,31 @@ var ledgerStories = []struct {
 		s.starts["c"]++
 		s.mustRenew(3, 20, "c")
 	}},
-	{name: "a leader that was given a snapshot", open: func(o *Opening) { o.Blind = at(8) }, tell: func(s *scene) {
+	{name: "a leader that was given a snapshot", open: func(o *Opening) { o.Blind = at(8) }, run: func(s *scene) {
 		s.ack(1, 20, "a", "b", "c")
 		s.wantBarrier(1, 20, "waits for the leader was just elected, and a node unknown to it may hold a lease for another 7s, next 8")
 		s.wantBarrier(8, 20, "done")
 	}},
-	{name: "leases that are longer than the setting", open: func(o *Opening) { o.Longer = at(33) }, tell: func(s *scene) {
+	{name: "leases that are longer than the setting", open: func(o *Opening) { o.Longer = at(33) }, run: func(s *scene) {
 		s.ack(1, 20, "a", "b")
 		s.wantBarrier(20, 20, "waits for c is unreachable, and its lease may be valid for another 13s, next 33")
 		s.wantBarrier(33, 20, "done c")
 	}},
-	{name: "a silent member that serves without a lease", tell: func(s *scene) {
+	{name: "an unreachable member that serves without a lease", run: func(s *scene) {
 		s.served = 15
 		s.ack(1, 20, "a", "b")
 		s.mustRenew(1, 14, "c")
 		s.wantBarrier(500, 20, "waits for c is unreachable and may be serving without a lease, because on-quorum-loss is or was serve: restore it, or stop it permanently and run CODIS.NODE REMOVE c FORCE, next 0")
-		s.remove("c") // a person says that it is gone
+		s.remove("c") // an operator confirms that it has stopped
 		s.wantBarrier(500, 20, "done c")
 	}},
-	{name: "one that has heard that it may not", tell: func(s *scene) {
+	{name: "a member that has adopted the end of serve mode", run: func(s *scene) {
 		s.served = 15
 		s.ack(1, 20, "a", "b")
 		s.mustRenew(1, 15, "c")
 		s.wantBarrier(500, 20, "done c")
 	}},
-	{name: "a member without a lease that never adopts a table", tell: func(s *scene) {
+	{name: "a member without a lease that never adopts a table", run: func(s *scene) {
 		s.ack(1, 20, "a", "b")
 		for now := 1.0; now < 11; now++ {
 			s.wantRefused(s.renew(now, "c", 3), ErrBehind)
@@ -318,7 +318,7 @@ var ledgerStories = []struct {
 		s.wantBarrier(10.5, 20, "waits for c has acknowledged only epoch 3, next 15")
 		s.wantBarrier(11, 20, "done c")
 	}},
-	{name: "two barriers at once", tell: func(s *scene) {
+	{name: "two concurrent barriers", run: func(s *scene) {
 		s.mustRenew(1, 20, "c")
 		s.ack(1, 30, "a", "b")
 		s.wantBarrier(2, 20, "done")
@@ -328,19 +328,19 @@ var ledgerStories = []struct {
 	}},
 }
 
-func TestL1L4Ledger(t *testing.T) {
-	for _, story := range ledgerStories {
-		t.Run(story.name, func(t *testing.T) {
+func TestLedgerScenarios(t *testing.T) {
+	for _, scenario := range ledgerScenarios {
+		t.Run(scenario.name, func(t *testing.T) {
 			var changes []func(*Opening)
-			if story.open != nil {
-				changes = append(changes, story.open)
+			if scenario.open != nil {
+				changes = append(changes, scenario.open)
 			}
-			story.tell(newScene(t, "a b c", changes...))
+			scenario.run(newScene(t, "a b c", changes...))
 		})
 	}
 }
 
-func TestPast(t *testing.T) {
+func TestPastTracksOutstandingLeases(t *testing.T) {
 	state := func(epoch uint64, members, lease, loss string) *topology.State {
 		s := topology.NewState()
 		s.Epoch, s.Settings = epoch, topology.Settings{"lease": lease, "on-quorum-loss": loss}
@@ -369,7 +369,7 @@ func TestPast(t *testing.T) {
 	for _, d := range o.Left {
 		left = append(left, fmt.Sprintf("%s%s %g", d.Node.ID, d.Node.Incarnation, float64(d.Until)/1e9))
 	}
-	// b2 left when the lease was 10 s again, but may hold a longer one.
+	// b2 was removed after the lease was lowered to 10 s, but may still hold a longer one.
 	if want := []string{"ci 111", "bi 112", "bi2 112"}; !slices.Equal(left, want) {
 		t.Errorf("left %v, want %v", left, want)
 	}
@@ -386,7 +386,7 @@ func TestPast(t *testing.T) {
 	if o := p.Opening(at(21), tables[4]); o.Blind != at(31) || len(o.Left) != 4 {
 		t.Errorf("after a snapshot: %+v", o)
 	}
-	// What nobody can need any more is forgotten.
+	// Departures are bounded in number and age.
 	for i := range 2 * maxDepartures {
 		p.Note(at(30), state(1, "a", "10s", "stop"), state(uint64(i), "", "10s", "stop"))
 	}

@@ -11,36 +11,34 @@ import (
 	"codis/raftstore/topology"
 )
 
-// This is a model of a cluster around the real ledger and the real past: a log,
-// nodes with clocks of their own, messages that take their time, leaders that do not
-// know that they were replaced, nodes that are cut off, restarted, removed. After
-// each step it checks what leases are for: once a barrier has gone on, nobody who
-// has not adopted its table has a lease.
+// This file simulates a cluster around the real Ledger and Past, with drifting clocks, delayed messages, stale leaders, partitions,
+// restarts and removals. After each step it checks that no node holds a lease without having adopted the table of every completed
+// barrier.
 
 // simNode is one data directory.
 type simNode struct {
 	node   topology.Node
-	rate   float64 // of its clock
+	rate   float64 // clock speed
 	zero   int64
 	starts uint64
-	cut    bool // no message leaves or reaches it
+	cut    bool // partitioned from all other nodes
 	next   time.Duration
-	slow   time.Duration // until then the router adopts nothing
+	slow   time.Duration // the router adopts no table before this time
 
-	applied int // entries of the log
+	applied int // number of log entries applied
 	past    Past
-	saved   uint64 // what a new process begins with
-	acked   uint64 // by the router of this process
+	saved   uint64 // the epoch that a restarted process starts from
+	acked   uint64 // the epoch that the router has adopted
 	lease   Lease
 }
 
-// simLeader is one term. It ends when another begins, but it may not know.
+// simLeader is the leader of one term. It may keep acting after a later term has begun.
 type simLeader struct {
 	on      *simNode
 	ledger  *Ledger
-	barrier uint64 // that is under way; 0: none
+	barrier uint64 // epoch of the barrier in progress, or 0
 	began   int64
-	applied int // of its own term, and earlier ones
+	applied int // entries applied from its own and earlier terms
 }
 
 type simEvent struct {
@@ -53,21 +51,20 @@ type sim struct {
 	broken  rules
 	now     time.Duration
 	log     []*topology.State // index i is the table of epoch i+1
-	witness Past              // of who has seen all of it, and makes the snapshots
+	witness Past              // sees every entry, and provides the snapshots
 	nodes   map[Holder]*simNode
-	leaders []*simLeader // the last one is the real one
+	leaders []*simLeader // the last is the current leader
 	events  []simEvent
-	passed  uint64 // the highest epoch of which a barrier has gone on
-	counts  struct{ grants, barriers, silent, terms int }
+	passed  uint64 // the highest epoch of a completed barrier
+	counts  struct{ grants, barriers, unreachable, terms int }
 	names   int
 }
 
-// rules are those that are kept outside of this package, by whoever carries its messages. The
-// model can break them.
+// rules selects which of the caller's obligations the model violates.
 type rules struct {
-	noEntry    bool // a renewal is granted without an entry committed after it
-	fromAnswer bool // the node counts its lease from the answer
-	anyTerm    bool // what is committed or applied in a later term counts in an earlier one
+	noEntry   bool // grant a renewal without committing an entry after it
+	fromReply bool // count the lease from the reply instead of the request
+	anyTerm   bool // let entries of a later term count for an earlier one
 }
 
 func newSim(seed uint64, broken rules) *sim {
@@ -85,7 +82,7 @@ func newSim(seed uint64, broken rules) *sim {
 
 func (s *sim) table() *topology.State { return s.log[len(s.log)-1] }
 
-// write appends a table to the log. Only the real leader can.
+// write appends a table to the log on behalf of the current leader.
 func (s *sim) write(change func(*topology.State)) {
 	next := *s.table()
 	next.Epoch++
@@ -129,7 +126,7 @@ func (s *sim) apply(n *simNode, snapshot bool) {
 	n.applied = len(s.log)
 }
 
-// elect begins a term on a member that is not cut off.
+// elect starts a new term on a random member that is not partitioned.
 func (s *sim) elect() {
 	var able []*simNode
 	for _, id := range sortedIDs(s.table().Nodes) {
@@ -155,7 +152,7 @@ func (s *sim) after(d time.Duration, do func()) {
 	s.events = append(s.events, simEvent{s.now + d, do})
 }
 
-// delay is that of a message: mostly short, sometimes more than a lease.
+// delay returns a random message latency, which occasionally exceeds a lease.
 func (s *sim) delay() time.Duration {
 	if s.rand.IntN(20) == 0 {
 		return time.Duration(s.rand.Int64N(int64(3 * time.Second)))
@@ -163,7 +160,7 @@ func (s *sim) delay() time.Duration {
 	return time.Duration(s.rand.Int64N(int64(20 * time.Millisecond)))
 }
 
-// tableAt is what a leader's node knows: a deposed one has nothing new.
+// tableAt returns a leader's view of the table, which is frozen once it is deposed.
 func (s *sim) tableAt(l *simLeader) *topology.State {
 	if s.real(l) {
 		s.apply(l.on, false)
@@ -175,12 +172,12 @@ func (s *sim) tableAt(l *simLeader) *topology.State {
 	return s.log[l.applied-1]
 }
 
-// commits says whether an entry that a leader has written is committed.
+// commits reports whether l can commit an entry.
 func (s *sim) commits(l *simLeader) bool {
 	return s.real(l) || s.broken.anyTerm && s.leaders[len(s.leaders)-1].on == l.on
 }
 
-// renew is one renewal, from the sending to the answer.
+// renew simulates one renewal round trip.
 func (s *sim) renew(n *simNode, l *simLeader) {
 	sent, starts := n.clock(s.now), n.starts
 	r := Renewal{ID: n.node.ID, Incarnation: n.node.Incarnation, Starts: starts, Acked: n.acked}
@@ -204,7 +201,7 @@ func (s *sim) renew(n *simNode, l *simLeader) {
 				if n.starts != starts || n.cut {
 					return
 				}
-				if s.broken.fromAnswer {
+				if s.broken.fromReply {
 					sent = n.clock(s.now)
 				}
 				n.lease.Extend(sent, length)
@@ -213,7 +210,7 @@ func (s *sim) renew(n *simNode, l *simLeader) {
 	})
 }
 
-// adopt is what the router does with a newer table, some time later.
+// adopt makes the node's router adopt its latest table after a delay.
 func (s *sim) adopt(n *simNode) {
 	epoch, starts := n.saved, n.starts
 	s.after(s.delay(), func() {
@@ -230,7 +227,7 @@ func (s *sim) restart(n *simNode) {
 	n.slow = s.now + time.Duration(s.rand.Int64N(int64(2*time.Second)))
 }
 
-// pick returns one of the nodes that ever were.
+// pick returns a random recent node, which may have been removed.
 func (s *sim) pick() *simNode {
 	var all []*simNode
 	for i := 1; i <= s.names; i++ {
@@ -244,7 +241,7 @@ func (s *sim) pick() *simNode {
 	return all[s.rand.IntN(len(all))]
 }
 
-// step is 10 ms of the model.
+// step advances the simulation by 10 ms.
 func (s *sim) step() error {
 	s.now += 10 * time.Millisecond
 	s.disturb()
@@ -299,7 +296,7 @@ func (s *sim) disturb() {
 	}
 	if l := s.leaders[s.rand.IntN(len(s.leaders))]; l.barrier == 0 && s.rand.IntN(50) == 0 {
 		if s.real(l) {
-			s.write(func(*topology.State) {}) // the hold
+			s.write(func(*topology.State) {}) // the entry that pauses slots
 		}
 		l.barrier, l.began = s.tableAt(l).Epoch, l.on.clock(s.now)
 	}
@@ -317,7 +314,7 @@ func (s *sim) decide(l *simLeader) {
 	if v.Done {
 		s.passed = max(s.passed, l.barrier)
 		s.counts.barriers++
-		s.counts.silent += len(v.Silent)
+		s.counts.unreachable += len(v.Silent)
 		l.barrier = 0
 	}
 }
@@ -325,7 +322,7 @@ func (s *sim) decide(l *simLeader) {
 func (s *sim) check() error {
 	for _, n := range s.nodes {
 		if n.lease.Until() > n.clock(s.now) && n.acked < s.passed {
-			return fmt.Errorf("after %s: %s/%s has a lease and has adopted %d, a barrier of %d has gone on",
+			return fmt.Errorf("after %s: %s/%s has a lease and has adopted %d, a barrier of %d has completed",
 				s.now, n.node.ID, n.node.Incarnation, n.acked, s.passed)
 		}
 	}
@@ -342,7 +339,7 @@ func sortedIDs(nodes map[string]topology.Node) []string {
 	return ids
 }
 
-// runSim runs the model with so many seeds, until one fails.
+// runSim runs the model for a range of seeds, and stops at the first failure.
 func runSim(broken rules, first, seeds uint64) (total *sim, err error) {
 	total = &sim{}
 	for seed := first; seed < first+seeds; seed++ {
@@ -354,33 +351,33 @@ func runSim(broken rules, first, seeds uint64) (total *sim, err error) {
 		}
 		total.counts.grants += s.counts.grants
 		total.counts.barriers += s.counts.barriers
-		total.counts.silent += s.counts.silent
+		total.counts.unreachable += s.counts.unreachable
 		total.counts.terms += s.counts.terms
 	}
 	return total, nil
 }
 
-var firstSeed = flag.Uint64("seed", 0, "the first seed of TestL1L4Model")
+var firstSeed = flag.Uint64("seed", 0, "the first seed of TestModelKeepsBarriersSafe")
 
-func TestL1L4Model(t *testing.T) {
+func TestModelKeepsBarriersSafe(t *testing.T) {
 	t.Parallel()
 	total, err := runSim(rules{}, *firstSeed, 10)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("%+v", total.counts)
-	if c := total.counts; c.grants < 1000 || c.barriers < 100 || c.silent < 20 || c.terms < 20 {
+	if c := total.counts; c.grants < 1000 || c.barriers < 100 || c.unreachable < 20 || c.terms < 20 {
 		t.Errorf("the model does not do much: %+v", c)
 	}
 }
 
-// TestL1L4ModelBroken: the model notices when a rule is broken that others have to keep.
-func TestL1L4ModelBroken(t *testing.T) {
+// TestModelDetectsBrokenRules checks that the model fails when a caller's obligation is violated.
+func TestModelDetectsBrokenRules(t *testing.T) {
 	t.Parallel()
 	for name, broken := range map[string]rules{
-		"a lease without an entry":          {noEntry: true},
-		"a lease that runs from the answer": {fromAnswer: true},
-		"a leader that mixes terms":         {anyTerm: true},
+		"a lease without an entry":         {noEntry: true},
+		"a lease that runs from the reply": {fromReply: true},
+		"a leader that mixes terms":        {anyTerm: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -5,9 +5,8 @@ import (
 	"testing"
 )
 
-// TestStuckMember: a member renews every second but never acknowledges, while each barrier
-// is retried with a newer epoch. It is refused from its deadline on, and the barrier finishes
-// exactly when its last lease has expired.
+// TestStuckMember checks that a member that renews but never acknowledges is refused after its deadline, even if the barrier is
+// retried with newer epochs. The barrier completes exactly when the member's last lease expires.
 func TestStuckMember(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
@@ -36,7 +35,7 @@ func TestStuckMember(t *testing.T) {
 			if !errors.Is(err, tt.refusal) {
 				t.Errorf("last renewal: got %v, want %v", err, tt.refusal)
 			}
-			// After recovering it has a lease, and the full time for the next barrier.
+			// After recovering, the member gets a lease and a fresh deadline for the next barrier.
 			s.mustRenew(200, 1000, "a")
 			s.wantBarrier(200, 1001, "waits for a has acknowledged only epoch 1000, next 205")
 		})

@@ -9,7 +9,7 @@ import (
 	"codis/router/resp"
 )
 
-// maxReply bounds what Call reads, in bytes.
+// maxReply is the maximum size of a reply in bytes.
 const maxReply = 64 << 20
 
 // Call sends one command on a connection of KindRPC and returns the text of its reply. An
@@ -18,7 +18,7 @@ func Call(ctx context.Context, c net.Conn, args ...string) ([]byte, error) {
 	stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	if _, err := c.Write(resp.AppendCommandStrings(nil, args...)); err != nil {
-		return nil, explain(ctx, args[0], err)
+		return nil, callError(ctx, args[0], err)
 	}
 	var scanner resp.ReplyScanner
 	buf := make([]byte, 0, 4096)
@@ -31,7 +31,7 @@ func Call(ctx context.Context, c net.Conn, args ...string) ([]byte, error) {
 		}
 		n, err := c.Read(buf[len(buf):cap(buf)])
 		if err != nil {
-			return nil, explain(ctx, args[0], err)
+			return nil, callError(ctx, args[0], err)
 		}
 		buf = buf[:len(buf)+n]
 		end, err := scanner.Next(buf)
@@ -48,7 +48,7 @@ func Call(ctx context.Context, c net.Conn, args ...string) ([]byte, error) {
 	}
 }
 
-func explain(ctx context.Context, step string, err error) error {
+func callError(ctx context.Context, step string, err error) error {
 	if cause := context.Cause(ctx); cause != nil {
 		err = cause
 	}

@@ -15,21 +15,20 @@ import (
 	"time"
 )
 
-// Nodes that share a secret encrypt what they say with TLS, and need no files for it. Each
-// process makes a certificate of its own. The challenge, which only who knows the secret can
-// pass, tells each side the hash of the other's. So there is nothing that expires, and nobody
-// can step in between after the challenge.
+// Nodes that share a secret encrypt their traffic with TLS. Each process generates its own certificate, and the authenticated
+// handshake carries the hashes of both. So no certificate file can expire, and a man in the middle cannot take over after the
+// handshake.
 //
-// Nodes of format 4 don't know of this. A newer one marks its nonce, and C asks for TLS
-// where it finds the mark. Nobody on the way can add or remove it, since both MACs cover it.
+// Format 4 nodes do not support TLS. A newer server marks its nonce, and the client requests TLS if it sees the mark. Both MACs
+// cover the nonce, which prevents a downgrade.
 
-// withTLS is added to the kind of a connection that goes on with TLS after the challenge.
+// withTLS is a flag on the connection kind that requests TLS after the handshake.
 const withTLS = 0x20
 
 // errCertificate is returned when the other side's certificate is not the announced one.
 var errCertificate = errors.New("the certificate differs from the one announced in the handshake")
 
-// ownCertificate is that of this process.
+// ownCertificate is this process's certificate and its SHA-256 hash.
 type ownCertificate struct {
 	tls.Certificate
 	hash string
@@ -40,7 +39,7 @@ func newCertificate() (ownCertificate, error) {
 	if err != nil {
 		return ownCertificate{}, err
 	}
-	// Its dates are not looked at: clocks may be wrong.
+	// The validity period is never checked, because clocks may be wrong.
 	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().AddDate(100, 0, 0)}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
 	if err != nil {
@@ -54,13 +53,13 @@ func hashOf(der []byte) string {
 	return string(sum[:])
 }
 
-// config accepts one certificate only.
+// config returns a TLS configuration that accepts only the certificate with the given hash.
 func (c ownCertificate) config(theirs string) *tls.Config {
 	return &tls.Config{
 		Certificates: []tls.Certificate{c.Certificate},
 		MinVersion:   tls.VersionTLS13, CurvePreferences: []tls.CurveID{tls.X25519}, SessionTicketsDisabled: true,
 		ClientAuth:         tls.RequireAnyClientCert,
-		InsecureSkipVerify: true, // no authority has signed it; VerifyConnection knows its hash
+		InsecureSkipVerify: true, // self-signed; VerifyConnection pins its hash
 		VerifyConnection: func(s tls.ConnectionState) error {
 			if len(s.PeerCertificates) == 0 || hashOf(s.PeerCertificates[0].Raw) != theirs {
 				return errCertificate
@@ -70,8 +69,7 @@ func (c ownCertificate) config(theirs string) *tls.Config {
 	}
 }
 
-// encrypt does the handshake on a connection that has passed the challenge. The deadline of the
-// challenge still holds.
+// encrypt performs the TLS handshake on an authenticated connection, under the deadline already set.
 func encrypt(secured *tls.Conn) (net.Conn, error) {
 	if err := secured.Handshake(); err != nil {
 		return nil, fmt.Errorf("encrypt: %w", err)
@@ -79,8 +77,7 @@ func encrypt(secured *tls.Conn) (net.Conn, error) {
 	return secured, nil
 }
 
-// markedNonce returns a nonce that says that this node knows TLS: its second half is a hash of
-// the first.
+// markedNonce returns a nonce that advertises TLS support: its second half is a hash of the first.
 func markedNonce() (nonce [nonceSize]byte) {
 	fresh := newNonce()
 	copy(nonce[:], fresh[:nonceSize/2])

@@ -16,20 +16,19 @@ import (
 	"time"
 )
 
-// The challenge, all integers big-endian, S the side that accepted:
+// The handshake between the dialing client C and the accepting server S:
 //
-//	S -> C   nonce of S, 32 bytes
-//	C -> S   version, kind, nonce of C, then cluster ID, own ID, wanted ID, wanted
-//	         incarnation, each with a length byte; MAC of all of it and of S's nonce
-//	S -> C   verdict; own ID and incarnation with length bytes; MAC of that and of
-//	         all that was sent before
+//	S -> C   S's nonce, 32 bytes
+//	C -> S   version, kind, C's nonce; cluster ID, C's ID, wanted ID and wanted
+//	         incarnation, each with a length byte; MAC of this message and S's nonce
+//	S -> C   verdict; S's ID and incarnation, each with a length byte; MAC of
+//	         this message and all earlier ones
 //
-// Where both know TLS, each adds the hash of its certificate to its names, and TLS follows
-// (encrypt.go). A node that has no secret yet adds the name of a token (KindToken).
+// If both sides support TLS, each appends its certificate hash to its strings, and TLS follows (encrypt.go). For KindToken, C also
+// appends the token's name.
 //
-// Each MAC is an HMAC-SHA256 with the secret as key, or that of the token. It begins with a
-// label of its side, so that a message of one side can't be sent back as the other side's. S
-// sends its second message only after C's MAC was right.
+// Each MAC is an HMAC-SHA256 keyed with the secret or the token's key. It covers a per-side label, which prevents reflection. S
+// sends its second message only after verifying C's MAC.
 const (
 	version   = 1
 	nonceSize = 32
@@ -39,7 +38,7 @@ const (
 	labelServer = "codis peer server 1"
 )
 
-// verdict is what S answers to a peer that has proven that it knows the secret.
+// verdict is the server's response to an authenticated client.
 type verdict byte
 
 const (
@@ -47,46 +46,43 @@ const (
 	verdictOtherCluster
 	verdictOtherNode
 	verdictOtherVersion
-	// verdictRecovered: C's cluster was recovered, and S belongs to the recovered one.
+	// verdictRecovered means that the server's cluster was recovered from the client's.
 	verdictRecovered
 )
 
 var (
-	// ErrRefused is returned when the other side ended the challenge: it has
-	// another secret, or it is not a node at all.
+	// ErrRefused is returned when the peer aborts the handshake, because it has a different secret or is not a node.
 	ErrRefused = errors.New("the peer rejected the handshake: check that this is a codis peer port and that both nodes use the same secret")
-	// ErrToken is returned when the other side does not know this side's token, or is no node.
+	// ErrToken is returned when the peer does not recognize the token or is not a node.
 	ErrToken = errors.New("the cluster does not recognize this token")
-	// ErrSecret is returned when the other side could not prove that it knows the
-	// secret.
+	// ErrSecret is returned when the peer fails to prove that it knows the secret.
 	ErrSecret = errors.New("wrong secret, or not a codis node")
-	// ErrOtherCluster is returned when the other side is a node of another cluster.
+	// ErrOtherCluster is returned when the peer belongs to another cluster.
 	ErrOtherCluster = errors.New("the peer belongs to another cluster")
 	// ErrRecovered is returned when this node's cluster was recovered without it, and
 	// the other side belongs to the recovered cluster.
 	ErrRecovered = errors.New("the cluster was recovered without this node")
 	// ErrOtherNode is returned when another node is at the address.
 	ErrOtherNode = errors.New("another node is at this address")
-	// ErrVersion is returned when the other side speaks another version of the
-	// challenge.
+	// ErrVersion is returned when the peer uses another version of the handshake.
 	ErrVersion = errors.New("the peer uses a different version of the peer protocol")
 )
 
-// hello is C's message.
+// hello is the client's handshake message.
 type hello struct {
 	kind                                byte
 	nonce                               [nonceSize]byte
 	cluster, from, wanted, wantedIncarn string
-	// certificate is the hash of C's, if kind says that TLS follows.
+	// certificate is the hash of the client's certificate, if kind has withTLS.
 	certificate string
 	// token is the name of a token, if kind is KindToken.
 	token string
 }
 
-// Kind returns the kind without what is said of TLS.
+// Kind returns the connection kind without the withTLS flag.
 func (h *hello) Kind() Kind { return Kind(h.kind &^ withTLS) }
 
-// names returns the texts of a hello, in their order.
+// names returns the string fields in wire order.
 func (h *hello) names() []*string {
 	names := []*string{&h.cluster, &h.from, &h.wanted, &h.wantedIncarn}
 	if h.kind&withTLS != 0 {
@@ -110,7 +106,7 @@ func (h hello) append(dst []byte) ([]byte, error) {
 	return dst, nil
 }
 
-// challenge is S's side. It returns the connection to go on with, and what C has said.
+// challenge runs the server side of the handshake. It returns the authenticated connection and the client's hello.
 func (p *Port) challenge(raw net.Conn) (net.Conn, hello, error) {
 	if err := raw.SetDeadline(time.Now().Add(p.cfg.HandshakeTimeout)); err != nil {
 		return nil, hello{}, err
@@ -135,16 +131,16 @@ func (p *Port) challenge(raw net.Conn) (net.Conn, hello, error) {
 		return nil, hello{}, ErrSecret
 	}
 	v := p.judge(text[0], h)
-	answer := []byte{byte(v)}
+	reply := []byte{byte(v)}
 	names := []string{p.cfg.Self.ID, p.cfg.Self.Incarnation}
 	if h.kind&withTLS != 0 {
 		names = append(names, p.own.hash)
 	}
 	for _, name := range names {
-		answer = append(append(answer, byte(len(name))), name...)
+		reply = append(append(reply, byte(len(name))), name...)
 	}
-	answer = append(answer, macOf(key, labelServer, nonce[:], text, answer)...)
-	if _, err := raw.Write(answer); err != nil {
+	reply = append(reply, macOf(key, labelServer, nonce[:], text, reply)...)
+	if _, err := raw.Write(reply); err != nil {
 		return nil, hello{}, err
 	}
 	if v != verdictWelcome {
@@ -158,7 +154,7 @@ func (p *Port) challenge(raw net.Conn) (net.Conn, hello, error) {
 	return raw, h, raw.SetDeadline(time.Time{})
 }
 
-// keyFor returns what C has to know.
+// keyFor returns the MAC key for a client: the secret or a token's key.
 func (p *Port) keyFor(h hello) ([]byte, error) {
 	if h.Kind() != KindToken {
 		return p.cfg.Secret, nil
@@ -173,7 +169,7 @@ func (p *Port) keyFor(h hello) ([]byte, error) {
 	return key, nil
 }
 
-// judge decides about a peer that has proven that it knows the secret.
+// judge decides whether to accept an authenticated client.
 func (p *Port) judge(theirs byte, h hello) verdict {
 	self, cluster := p.cfg.Self, p.clusterID.Load()
 	switch {
@@ -189,7 +185,7 @@ func (p *Port) judge(theirs byte, h hello) verdict {
 	return verdictWelcome
 }
 
-// introduce is C's side. It returns the connection to go on with.
+// introduce runs the client side of the handshake and returns the authenticated connection.
 func (p *Port) introduce(raw net.Conn, to Identity, kind Kind) (net.Conn, error) {
 	cluster := p.clusterID.Load()
 	if cluster == nil {
@@ -206,7 +202,7 @@ func (p *Port) introduce(raw net.Conn, to Identity, kind Kind) (net.Conn, error)
 		kind: byte(kind), nonce: newNonce(),
 		cluster: *cluster, from: p.cfg.Self.ID, wanted: to.ID, wantedIncarn: to.Incarnation, token: p.cfg.Token,
 	}
-	secured := len(p.cfg.Secret) > 0 && isMarked(nonce[:]) // without a secret all is on one machine
+	secured := len(p.cfg.Secret) > 0 && isMarked(nonce[:]) // a cluster without a secret is loopback-only
 	if kind == KindToken && !secured {
 		return nil, ErrVersion
 	}
@@ -243,15 +239,15 @@ func (p *Port) introduce(raw net.Conn, to Identity, kind Kind) (net.Conn, error)
 	return raw, raw.SetDeadline(time.Time{})
 }
 
-// readVerdict also reads the names that come with it.
+// readVerdict reads and verifies the server's response, and stores its strings in names.
 func (p *Port) readVerdict(raw net.Conn, nonce, text []byte, names []string) (verdict, error) {
-	answer := make([]byte, 1, 1+3*256)
-	if _, err := io.ReadFull(raw, answer); err != nil {
+	reply := make([]byte, 1, 1+3*256)
+	if _, err := io.ReadFull(raw, reply); err != nil {
 		return 0, refused(err)
 	}
 	for i := range names {
 		var err error
-		if answer, names[i], err = readName(raw, answer); err != nil {
+		if reply, names[i], err = readName(raw, reply); err != nil {
 			return 0, refused(err)
 		}
 	}
@@ -259,10 +255,10 @@ func (p *Port) readVerdict(raw net.Conn, nonce, text []byte, names []string) (ve
 	if _, err := io.ReadFull(raw, mac[:]); err != nil {
 		return 0, refused(err)
 	}
-	if !hmac.Equal(mac[:], macOf(p.cfg.Secret, labelServer, nonce, text, answer)) {
+	if !hmac.Equal(mac[:], macOf(p.cfg.Secret, labelServer, nonce, text, reply)) {
 		return 0, ErrSecret
 	}
-	return verdict(answer[0]), nil
+	return verdict(reply[0]), nil
 }
 
 func readHello(r io.Reader) (hello, []byte, error) {
@@ -280,7 +276,7 @@ func readHello(r io.Reader) (hello, []byte, error) {
 	return h, text, nil
 }
 
-// readName reads a text with a length byte, and appends both to seen.
+// readName reads a length-prefixed string, and appends its raw bytes to seen.
 func readName(r io.Reader, seen []byte) ([]byte, string, error) {
 	var buf [256]byte
 	if _, err := io.ReadFull(r, buf[:1]); err != nil {
@@ -293,12 +289,12 @@ func readName(r io.Reader, seen []byte) ([]byte, string, error) {
 	return append(seen, buf[:1+length]...), string(buf[1 : 1+length]), nil
 }
 
-// macOf returns the MAC of some parts.
+// macOf returns the HMAC of a label and a list of parts.
 func macOf(key []byte, label string, parts ...[]byte) []byte {
 	h := hmac.New(sha256.New, key)
 	h.Write([]byte(label))
 	for _, part := range parts {
-		// The lengths distinguish lists of parts that are equal when joined.
+		// Length prefixes make the concatenation unambiguous.
 		h.Write(binary.BigEndian.AppendUint32(nil, uint32(len(part))))
 		h.Write(part)
 	}
@@ -329,10 +325,8 @@ func refused(err error) error {
 	return err
 }
 
-// When a cluster has lost its majority and is recovered from one directory, its ID
-// changes: "-r" and a number are appended to the old one. So the old members, which
-// may still come back, no longer belong to the cluster, but it can tell them that it
-// was recovered.
+// generationMark separates a cluster's original ID from its number of quorum recoveries. The changed ID excludes former members,
+// and the common prefix lets them learn of the recovery.
 const generationMark = "-r"
 
 // NextGeneration returns the ID that a cluster gets when it is recovered.
@@ -355,7 +349,7 @@ func generation(cluster string) (origin string, number int) {
 	return cluster[:at], number
 }
 
-// RecoveredFrom says whether a cluster is a recovery of another one, directly or not.
+// RecoveredFrom reports whether cluster descends from old through one or more recoveries.
 func RecoveredFrom(cluster, old string) bool {
 	origin, number := generation(cluster)
 	oldOrigin, oldNumber := generation(old)

@@ -1,10 +1,8 @@
-// Package peer is the port on which nodes of a cluster talk to each other: one
-// listener and one dialer, both behind a challenge that proves knowledge of the
-// cluster's secret, and encrypts what follows. It returns connections of two kinds, for Raft and for RPC.
-// What is said on them is up to raftstore, the only caller.
+// Package peer implements the port between the nodes of a cluster. Its listener and dialer authenticate each other with the cluster
+// secret and encrypt the connection. Package raftstore, the only caller, defines the messages.
 //
-// An unauthenticated client gets 32 random bytes and nothing else, whatever it sends: one forged
-// AppendEntries with a huge term would stop a cluster for good.
+// An unauthenticated client receives 32 random bytes and nothing else, because one forged AppendEntries with a huge term would stop
+// a cluster permanently.
 package peer
 
 import (
@@ -18,16 +16,15 @@ import (
 	"time"
 )
 
-// Kind says what a connection is for.
+// Kind identifies the protocol spoken on a connection.
 type Kind byte
 
 const (
 	// KindRaft carries hashicorp/raft's own messages.
 	KindRaft Kind = 'R'
-	// KindRPC carries commands of this project, as RESP.
+	// KindRPC carries raftstore's RESP commands.
 	KindRPC Kind = 'C'
-	// KindToken is for a node that is to get the secret. It proves that it knows a token, and
-	// not the secret.
+	// KindToken lets a joining node redeem a token for the secret. It authenticates with the token's key.
 	KindToken Kind = 'T'
 )
 
@@ -43,23 +40,21 @@ type Config struct {
 	Addr string
 	// Secret is the cluster's secret; it may be empty.
 	Secret []byte
-	// Token is the name of a token, if Secret is the key of that instead. It is for Visit.
+	// Token is the name of a join token, for Visit. If set, Secret is that token's key.
 	Token string
-	// TokenKey returns the key of a token, nil for one that is not known.
+	// TokenKey returns a token's key, or nil if the token is unknown.
 	TokenKey func(name string) []byte
 	// Self is this node.
 	Self Identity
-	// HandshakeTimeout bounds the challenge, dialing not included.
+	// HandshakeTimeout limits the handshake, excluding the dial.
 	HandshakeTimeout time.Duration
-	// MaxPending bounds the connections that have not passed the challenge yet. Beyond
-	// that, each new one takes the place of another one, which is closed.
+	// MaxPending is the maximum number of unauthenticated connections. At the limit, each new connection evicts an existing one.
 	MaxPending int
 	Logger     *slog.Logger
 }
 
-// Port is the peer port of one node. One goroutine accepts connections, and each
-// connection that has not passed the challenge yet has its own. Close waits for all
-// of them.
+// Port is a node's peer port. It runs one goroutine to accept connections and one per handshake in progress, and Close waits for
+// all of them.
 type Port struct {
 	cfg       Config
 	ln        net.Listener
@@ -69,10 +64,10 @@ type Port struct {
 	newcomers *queue
 
 	rejected atomic.Uint64
-	lastLog  atomic.Int64 // Unix seconds of the last line about an unauthenticated client
+	lastLog  atomic.Int64 // when a rejection was last logged, in Unix seconds
 
 	wg sync.WaitGroup
-	// mu guards what follows.
+	// mu guards the fields below.
 	mu      sync.Mutex
 	closed  bool
 	pending map[net.Conn]struct{}
@@ -102,20 +97,19 @@ func Listen(cfg Config) (*Port, error) {
 // Addr returns the address that was bound.
 func (p *Port) Addr() string { return p.ln.Addr().String() }
 
-// SetCluster says which cluster this node is in, or is about to join.
+// SetCluster sets the ID of the cluster that this node belongs to or is joining.
 func (p *Port) SetCluster(id string) { p.clusterID.Store(&id) }
 
-// Raft returns a listener for the connections of KindRaft that have passed the
-// challenge. Closing it closes neither the port nor its connections.
+// Raft returns a listener for authenticated KindRaft connections. Closing it closes neither the port nor its connections.
 func (p *Port) Raft() net.Listener { return p.raft }
 
 // RPC is like Raft, for KindRPC.
 func (p *Port) RPC() net.Listener { return p.rpc }
 
-// Newcomers is like Raft, for KindToken: who comes here has proven that it knows a token, and no more.
+// Newcomers is like Raft, for KindToken. Its clients have proven only that they know a token's key.
 func (p *Port) Newcomers() net.Listener { return p.newcomers }
 
-// Strangers returns how many connections have failed the challenge.
+// Strangers returns the number of connections that failed the handshake.
 func (p *Port) Strangers() uint64 { return p.rejected.Load() }
 
 // Close closes the listener and every connection, dialed ones too.
@@ -137,7 +131,7 @@ func (p *Port) Close() error {
 	for c := range conns {
 		c.Close()
 	}
-	// Close them before the wait: a goroutine may be handing a connection over.
+	// Close the queues before waiting, since a goroutine may be blocked in put.
 	p.raft.Close()
 	p.rpc.Close()
 	p.newcomers.Close()
@@ -152,7 +146,7 @@ func (p *Port) accept() {
 			return
 		}
 		if err != nil {
-			// Most likely there are no file descriptors left: wait until some are closed.
+			// Probably out of file descriptors; wait for some to be released.
 			p.cfg.Logger.Warn("cannot accept a peer connection", "error", err)
 			time.Sleep(50 * time.Millisecond)
 			continue
@@ -165,9 +159,8 @@ func (p *Port) accept() {
 	}
 }
 
-// addPending registers a connection that has to pass the challenge. When there are
-// too many, it closes one of the others: an unauthenticated client that opens connections and says
-// nothing must not keep the peers out. It returns false when the port is closed.
+// addPending registers an unauthenticated connection, evicting another at the limit so that idle clients cannot lock peers out. It
+// returns false if the port is closed.
 func (p *Port) addPending(raw net.Conn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -185,9 +178,9 @@ func (p *Port) addPending(raw net.Conn) bool {
 	return true
 }
 
-// welcome challenges one connection and passes it on.
+// welcome authenticates a connection and passes it to the listener for its kind.
 func (p *Port) welcome(raw net.Conn) {
-	conn, said, err := p.challenge(raw)
+	conn, greeting, err := p.challenge(raw)
 	p.mu.Lock()
 	delete(p.pending, raw)
 	p.mu.Unlock()
@@ -196,11 +189,11 @@ func (p *Port) welcome(raw net.Conn) {
 		p.logRejected(raw, err)
 		return
 	}
-	c := p.track(conn, said.from)
+	c := p.track(conn, greeting.from)
 	if c == nil {
 		return
 	}
-	queue := map[Kind]*queue{KindRaft: p.raft, KindRPC: p.rpc, KindToken: p.newcomers}[said.Kind()]
+	queue := map[Kind]*queue{KindRaft: p.raft, KindRPC: p.rpc, KindToken: p.newcomers}[greeting.Kind()]
 	if !queue.put(c) {
 		c.Close()
 	}
@@ -216,8 +209,7 @@ func (p *Port) logRejected(raw net.Conn, err error) {
 	p.cfg.Logger.Warn("rejected a connection to the peer port", "from", raw.RemoteAddr().String(), "reason", err, "refused_so_far", count)
 }
 
-// Dial connects to the node with that identity at an address where it is expected.
-// An empty incarnation matches any. If another node answers there, Dial fails.
+// Dial connects to addr and fails unless the node there has the given identity. An empty incarnation matches any.
 func (p *Port) Dial(ctx context.Context, addr string, to Identity, kind Kind) (net.Conn, error) {
 	raw, err := p.dial(ctx, addr, to, kind)
 	if err != nil {
@@ -276,7 +268,7 @@ func (p *Port) track(raw net.Conn, from string) *conn {
 	return c
 }
 
-// conn is a connection that has passed the challenge.
+// conn is an authenticated connection.
 type conn struct {
 	net.Conn
 	port *Port
@@ -313,7 +305,7 @@ func newQueue(addr net.Addr) *queue {
 	return &queue{addr: addr, conns: make(chan net.Conn), done: make(chan struct{})}
 }
 
-// put hands a connection to Accept; false when the listener is closed.
+// put passes a connection to Accept. It returns false if the listener is closed.
 func (q *queue) put(c net.Conn) bool {
 	select {
 	case q.conns <- c:

@@ -15,7 +15,7 @@ import (
 	"github.com/tidwall/redcon"
 )
 
-// newPort opens a port of a cluster; its RPC connections echo their arguments.
+// newPort opens a port whose RPC server echoes its arguments.
 func newPort(tb testing.TB, id, cluster, secret string) *Port {
 	tb.Helper()
 	p, err := Listen(Config{
@@ -85,8 +85,8 @@ func TestDial(t *testing.T) {
 	}
 }
 
-// TestToken: who knows a token gets to newcomers' commands, encrypted, and to nothing else.
-func TestToken(t *testing.T) {
+// TestTokenReachesOnlyNewcomers checks that a token grants an encrypted connection to the Newcomers listener and nothing else.
+func TestTokenReachesOnlyNewcomers(t *testing.T) {
 	t.Parallel()
 	server := newPort(t, "s", "c1", "hush")
 	server.cfg.TokenKey = func(name string) []byte { return map[string][]byte{"t1": []byte("key")}[name] }
@@ -116,9 +116,8 @@ var errAny = errors.New("any error")
 
 func unwrap(c net.Conn) net.Conn { return c.(*conn).Conn }
 
-// TestFirstRelease: its nodes know nothing of TLS. They are understood, and so are nodes that
-// talk to them, without it.
-func TestFirstRelease(t *testing.T) {
+// TestPeersWithoutTLS checks plaintext interoperability with format 4 nodes in both directions.
+func TestPeersWithoutTLS(t *testing.T) {
 	t.Parallel()
 	server, client := newPort(t, "s", "c1", "hush"), newPort(t, "a", "c1", "hush")
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -140,8 +139,8 @@ func TestFirstRelease(t *testing.T) {
 			return
 		}
 		io.ReadFull(c, make([]byte, macSize))
-		answer := []byte{byte(verdictWelcome), 1, 's', 3, 'i', '-', 's'}
-		c.Write(append(answer, macOf(server.cfg.Secret, labelServer, nonce[:], text, answer)...))
+		reply := []byte{byte(verdictWelcome), 1, 's', 3, 'i', '-', 's'}
+		c.Write(append(reply, macOf(server.cfg.Secret, labelServer, nonce[:], text, reply)...))
 		io.Copy(c, c)
 	}()
 	conn, err := client.Dial(t.Context(), ln.Addr().String(), Identity{ID: "s"}, KindRPC)
@@ -179,8 +178,8 @@ func TestFirstRelease(t *testing.T) {
 	}
 }
 
-// TestSteppingIn: who takes over a connection after the challenge has the wrong certificate.
-func TestSteppingIn(t *testing.T) {
+// TestHijackedConnectionIsRejected checks that TLS fails with a certificate other than the announced one.
+func TestHijackedConnectionIsRejected(t *testing.T) {
 	t.Parallel()
 	p, other := newPort(t, "s", "c1", "hush"), newPort(t, "a", "c1", "guess")
 	a, b := net.Pipe()
@@ -203,7 +202,7 @@ func newOwn(t *testing.T) ownCertificate {
 	return own
 }
 
-func TestNotReady(t *testing.T) {
+func TestDialFailsBeforeSetCluster(t *testing.T) {
 	t.Parallel()
 	server, client := newPort(t, "s", "", "hush"), newPort(t, "a", "c1", "hush")
 	if _, err := client.Dial(t.Context(), server.Addr(), Identity{ID: "s"}, KindRaft); !errors.Is(err, ErrOtherCluster) {
@@ -221,13 +220,13 @@ func TestNotReady(t *testing.T) {
 	}
 }
 
-// TestImpostor: whoever listens at a peer's address must prove that it knows the
-// secret, and can't do so with what it was sent.
-func TestImpostor(t *testing.T) {
+// TestImpostorIsRejected checks that a server without the secret cannot complete the handshake, even by reflecting the client's
+// message.
+func TestImpostorIsRejected(t *testing.T) {
 	t.Parallel()
 	client := newPort(t, "a", "c1", "hush")
-	for name, answer := range map[string]func(hello []byte) []byte{
-		"silence":   func([]byte) []byte { return nil },
+	for name, reply := range map[string]func(hello []byte) []byte{
+		"no reply":  func([]byte) []byte { return nil },
 		"made up":   func([]byte) []byte { return append([]byte{1, 1, 's', 3, 'i', '-', 's'}, make([]byte, macSize)...) },
 		"sent back": func(hello []byte) []byte { return hello },
 		"MAC reused": func(hello []byte) []byte {
@@ -247,7 +246,7 @@ func TestImpostor(t *testing.T) {
 			c.Write(make([]byte, nonceSize))
 			buf := make([]byte, 1024)
 			n, _ := c.Read(buf)
-			c.Write(answer(buf[:n]))
+			c.Write(reply(buf[:n]))
 		}()
 		if conn, err := client.Dial(t.Context(), ln.Addr().String(), Identity{ID: "s"}, KindRaft); err == nil {
 			conn.Close()
@@ -257,8 +256,7 @@ func TestImpostor(t *testing.T) {
 	}
 }
 
-// TestReplay: what a peer has sent once opens no second connection.
-func TestReplay(t *testing.T) {
+func TestReplayedHandshakeIsRejected(t *testing.T) {
 	t.Parallel()
 	server, client := newPort(t, "s", "c1", "hush"), newPort(t, "a", "c1", "hush")
 	proxy, recorded := record(t, server.Addr())
@@ -283,7 +281,7 @@ func TestReplay(t *testing.T) {
 	}
 }
 
-// record is a proxy that tells what the first client has sent.
+// record starts a proxy to target and returns its address and a channel with the bytes that its first client sent.
 func record(t *testing.T, target string) (string, <-chan []byte) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -311,8 +309,7 @@ func record(t *testing.T, target string) (string, <-chan []byte) {
 	return ln.Addr().String(), out
 }
 
-// TestChangedOnTheWay: no byte of the challenge can be changed.
-func TestChangedOnTheWay(t *testing.T) {
+func TestMACCoversEveryByte(t *testing.T) {
 	t.Parallel()
 	p := newPort(t, "s", "c1", "hush")
 	text, err := hello{kind: byte(KindRaft), nonce: newNonce(), cluster: "c1", from: "a", wanted: "s"}.append(nil)
@@ -333,7 +330,7 @@ func TestChangedOnTheWay(t *testing.T) {
 	}
 }
 
-func TestCallEnds(t *testing.T) {
+func TestCallHonorsDeadline(t *testing.T) {
 	t.Parallel()
 	a, b := net.Pipe()
 	defer b.Close()
@@ -348,16 +345,16 @@ func TestCallEnds(t *testing.T) {
 func TestClose(t *testing.T) {
 	t.Parallel()
 	server, client := newPort(t, "s", "c1", "hush"), newPort(t, "a", "c1", "hush")
-	// Nobody takes this one: Close must not wait for that.
+	// This connection is never accepted, which must not block Close.
 	conn, err := client.Dial(t.Context(), server.Addr(), Identity{ID: "s"}, KindRaft)
 	if err != nil {
 		t.Fatal(err)
 	}
-	silent, err := net.Dial("tcp", server.Addr())
+	idle, err := net.Dial("tcp", server.Addr())
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer silent.Close()
+	defer idle.Close()
 	if err := server.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -373,7 +370,7 @@ func TestClose(t *testing.T) {
 	}
 }
 
-// FuzzChallenge: no bytes of a stranger pass, or make it panic, or get an answer.
+// FuzzChallenge checks that arbitrary input never authenticates, and receives nothing but the nonce.
 func FuzzChallenge(f *testing.F) {
 	text, _ := hello{kind: byte(KindRaft), cluster: "c1", from: "a", wanted: "s"}.append(nil)
 	f.Add(append(text, make([]byte, macSize)...))
@@ -390,15 +387,15 @@ func FuzzChallenge(f *testing.F) {
 		done := make(chan error, 1)
 		go func() { _, _, err := p.challenge(limited{b, bytes.NewReader(data)}); b.Close(); done <- err }()
 		if err := <-done; err == nil {
-			t.Fatal("a stranger has passed")
+			t.Fatal("an unauthenticated client has passed")
 		}
-		if answer := <-got; len(answer) > nonceSize {
-			t.Fatalf("a stranger got %d bytes", len(answer))
+		if reply := <-got; len(reply) > nonceSize {
+			t.Fatalf("an unauthenticated client got %d bytes", len(reply))
 		}
 	})
 }
 
-// limited is a connection whose input ends.
+// limited is a connection that reads from in.
 type limited struct {
 	net.Conn
 	in io.Reader
@@ -406,7 +403,7 @@ type limited struct {
 
 func (l limited) Read(b []byte) (int, error) { return l.in.Read(b) }
 
-// TestLengthsDoNotWrap: a length beyond an int is an error, not the number that is left when its upper bits are gone.
+// TestLengthsDoNotWrap checks that a RESP length that overflows an int is a protocol error.
 func TestLengthsDoNotWrap(t *testing.T) {
 	t.Parallel()
 	server, client := newPort(t, "s", "c1", "hush"), newPort(t, "a", "c1", "hush")

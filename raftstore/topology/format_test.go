@@ -89,7 +89,7 @@ func TestFormatVocabulary(t *testing.T) {
 		}
 		for _, line := range old {
 			if !slices.Contains(vocabulary(), line) {
-				t.Errorf("%q of format %d is not known any more: old logs can't be read", line, format)
+				t.Errorf("%q of format %d is no longer supported: old logs cannot be read", line, format)
 			}
 		}
 	}

@@ -477,7 +477,7 @@ func TestLeaseMustSpanTwoRenewals(t *testing.T) {
 	}
 	s = mustApply(t, s, SettingsSet{Settings: []SettingSet{{Name: "lease-renew", Value: "1s"}, {Name: "lease", Value: "2s"}}})
 	if lease, renew := s.Settings.Text("lease"), s.Settings.Text("lease-renew"); lease != "2s" || renew != "1s" {
-		t.Errorf("both at once: lease %s, lease-renew %s", lease, renew)
+		t.Errorf("both together: lease %s, lease-renew %s", lease, renew)
 	}
 }
 

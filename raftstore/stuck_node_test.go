@@ -9,11 +9,11 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// passBarrier waits until one of the nodes leads and finishes a barrier of a new table.
+// passBarrier retries until the leader among nodes completes a barrier for a new table.
 func (c *leased) passBarrier(t *testing.T, nodes []*node) {
 	t.Helper()
 	resptest.WaitFor(t, "a barrier to finish", func() bool {
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 		defer cancel()
 		leader := leaderOf(t, nodes)
 		_, err := leader.Barrier(ctx, c.hold(leader))
@@ -29,7 +29,7 @@ func TestFailedDiskBlocksNoBarrier(t *testing.T) {
 	}{{"full follower", false, false}, {"stalled follower", false, true}, {"full leader", true, false}, {"stalled leader", true, true}} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
-			c := newLeased(t, 3, time.Second, hasty)
+			c := newLeased(t, 3, time.Second, fastElections)
 			sick := leaderOf(t, c.nodes)
 			if !tt.leads {
 				sick = others(c.nodes, sick)[0]

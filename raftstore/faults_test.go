@@ -19,11 +19,9 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestStrangersChangeNothing: whatever a stranger sends to the peer port, it gets
-// a nonce at most, and term, leader and table stay. The last case is the one that
-// matters most: an AppendEntries with a huge term, as Raft's own transport sends
-// it, would depose the leader for good.
-func TestStrangersChangeNothing(t *testing.T) {
+// TestUnauthenticatedInputChangesNothing checks that arbitrary input to the peer port receives at most a nonce and affects neither
+// term nor leader. That includes an AppendEntries with a huge term, which would depose the leader permanently.
+func TestUnauthenticatedInputChangesNothing(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)
 	leader := leaderOf(t, nodes)
@@ -40,8 +38,8 @@ func TestStrangersChangeNothing(t *testing.T) {
 		"a forged append":     forgedAppend(t),
 	} {
 		for _, n := range nodes {
-			if got := throwAt(t, n.self.PeerAddr, payload); len(got) > 32 {
-				t.Errorf("%s: the stranger got %d bytes", name, len(got))
+			if got := sendRaw(t, n.self.PeerAddr, payload); len(got) > 32 {
+				t.Errorf("%s: an unauthenticated client got %d bytes", name, len(got))
 			}
 		}
 	}
@@ -53,27 +51,27 @@ func TestStrangersChangeNothing(t *testing.T) {
 	if strings.Contains(tableOf(t, leader), table) {
 		t.Error("the command after the attack was not applied")
 	}
-	resptest.WaitFor(t, "strangers to be counted", func() bool { return leader.peers.port.Strangers() >= 8 })
+	resptest.WaitFor(t, "rejections to be counted", func() bool { return leader.peers.port.Strangers() >= 8 })
 }
 
-// throwAt sends bytes and returns everything that comes back.
-func throwAt(t *testing.T, addr string, payload []byte) []byte {
+// sendRaw sends payload to addr and returns the whole response.
+func sendRaw(t *testing.T, addr string, payload []byte) []byte {
 	t.Helper()
 	c, err := net.Dial("tcp", addr)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if err := c.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(testTimeout)); err != nil {
 		t.Fatal(err)
 	}
-	c.Write(payload) // the other side may have hung up already
+	c.Write(payload) // the server may already have closed the connection
 	c.(*net.TCPConn).CloseWrite()
-	got, _ := io.ReadAll(c) // a reset is an end too
+	got, _ := io.ReadAll(c) // a reset counts as EOF
 	return got
 }
 
-// forgedAppend returns what Raft's own transport writes for such a message.
+// forgedAppend returns the wire encoding of an AppendEntries with a huge term.
 func forgedAppend(t *testing.T) []byte {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -109,8 +107,7 @@ func forgedAppend(t *testing.T) []byte {
 	return payload
 }
 
-// TestCrowdOfStrangers: connections that say nothing don't keep the peers out.
-func TestCrowdOfStrangers(t *testing.T) {
+func TestIdleConnectionsDoNotLockOutPeers(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n1").open()
 	for range 2 * maxPending {
@@ -124,20 +121,19 @@ func TestCrowdOfStrangers(t *testing.T) {
 	resptest.WaitFor(t, "a peer to get through", func() bool { return settled(n, joiner) })
 }
 
-// TestUnknownEntryStops: a node that does not understand an entry of the log stops
-// loudly, before that entry, and does not come back until it does.
+// TestUnknownEntryStops checks that a node fails at an unknown log entry without changing its table, also after a restart.
 func TestUnknownEntryStops(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n1").open()
 	resptest.WaitFor(t, "a cluster of one", func() bool { return settled(n) })
 	mustPropose(t, n, group(1))
 	want := tableOf(t, n)
-	// What a newer leader might have written.
+	// Simulate an entry from a newer leader.
 	n.raft.Apply([]byte(`{"format":1,"type":"slots-teleport","request_id":"r","body":{}}`), 0)
 	select {
 	case <-n.Failed():
-	case <-time.After(patience):
-		t.Fatal("the node goes on")
+	case <-time.After(testTimeout):
+		t.Fatal("the node keeps running")
 	}
 	if !errors.Is(n.Err(), topology.ErrUnknownCommand) || !strings.Contains(n.Err().Error(), "slots-teleport") {
 		t.Errorf("error %v", n.Err())
@@ -152,74 +148,72 @@ func TestUnknownEntryStops(t *testing.T) {
 	n.open()
 	select {
 	case <-n.Failed():
-	case <-time.After(patience):
-		t.Fatal("the restarted node goes on")
+	case <-time.After(testTimeout):
+		t.Fatal("the restarted node keeps running")
 	}
 	if got := tableOf(t, n); got != want {
 		t.Error("the table has changed after the restart")
 	}
 }
 
-// TestHangingDisk: a leader that can't write any more is replaced by one that can.
-func TestHangingDisk(t *testing.T) {
+func TestLeaderWithHangingDiskIsReplaced(t *testing.T) {
 	t.Parallel()
-	nodes := newClusterWith(t, 3, hasty)
+	nodes := newClusterWith(t, 3, fastElections)
 	leader := leaderOf(t, nodes)
-	let := make(chan struct{})
-	hang := func() error { <-let; return nil }
+	release := make(chan struct{})
+	hang := func() error { <-release; return nil }
 	leader.logs.before.Store(&hang)
 	defer func() {
 		select {
-		case <-let:
+		case <-release:
 		default:
-			close(let)
+			close(release)
 		}
 	}()
 	rest := others(nodes, leader)
-	mustPropose(t, rest[0], group(1)) // hangs at the old leader first
+	mustPropose(t, rest[0], group(1)) // the first attempt hangs on the old leader
 	if rest[0].leaderID() == leader.cfg.ID {
 		t.Error("the leader with the hanging disk still leads")
 	}
-	close(let)
+	close(release)
 	resptest.WaitFor(t, "the old leader to follow", func() bool { return !leader.IsLeader() && leader.State().Groups[1].ID == 1 })
 	sameTables(t, nodes...)
 }
 
-// TestHangingDiskAlone: everyone who asks for a change gets an answer in time, not only the
-// first one, whose entry it is that hangs, and is told what to look at.
-func TestHangingDiskAlone(t *testing.T) {
+// TestHangingDiskFailsProposals checks that on a single node with a hung disk, every proposal fails in time with an error that
+// names the disk.
+func TestHangingDiskFailsProposals(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n1")
 	n.cfg.PeerTimeout, n.cfg.ProposeTimeout = time.Second, 2*time.Second
 	n.open()
 	resptest.WaitFor(t, "a cluster of one", func() bool { return settled(n) })
-	let := make(chan struct{})
-	hang := func() error { <-let; return nil }
+	release := make(chan struct{})
+	hang := func() error { <-release; return nil }
 	n.logs.before.Store(&hang)
-	defer close(let)
-	answers := make(chan error)
+	defer close(release)
+	replies := make(chan error)
 	for i := range 2 {
 		go func() {
 			_, err := n.Propose(t.Context(), topology.Command{Body: setting(i + 1)})
-			answers <- err
+			replies <- err
 		}()
 	}
 	for range 2 {
 		select {
-		case err := <-answers:
+		case err := <-replies:
 			if !errors.Is(err, ErrUnconfirmed) || !strings.Contains(err.Error(), "is stalled") {
 				t.Errorf("a change: %v", err)
 			}
-		case <-time.After(patience):
+		case <-time.After(testTimeout):
 			t.Fatal("no answer")
 		}
 	}
 }
 
-// TestFailingDisk: the same for a disk that is full.
-func TestFailingDisk(t *testing.T) {
+func TestLeaderWithFullDiskIsReplaced(t *testing.T) {
 	t.Parallel()
-	nodes := newClusterWith(t, 3, hasty)
+	nodes := newClusterWith(t, 3, fastElections)
 	leader := leaderOf(t, nodes)
 	full := func() error { return errors.New("no space left on device") }
 	leader.logs.before.Store(&full)
@@ -233,9 +227,9 @@ func TestFailingDisk(t *testing.T) {
 	sameTables(t, nodes...)
 }
 
-// TestTermNotKept: a follower whose disk takes nothing is asked for a new term. Raft would
-// end the process; it waits, silent, and goes on when there is room, with the term kept.
-func TestTermNotKept(t *testing.T) {
+// TestUnstoredTermIsRetried checks that a follower that cannot store a new term stalls instead of panicking, and stores the term
+// once its disk recovers.
+func TestUnstoredTermIsRetried(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)
 	leader := leaderOf(t, nodes)
@@ -247,10 +241,10 @@ func TestTermNotKept(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustPropose(t, rest[1], group(1))
-	resptest.WaitFor(t, "the term to be waited for", func() bool { return rest[0].logs.termless.Load() != 0 })
-	resptest.WaitFor(t, "the node to fall silent", rest[0].logs.stalled)
+	resptest.WaitFor(t, "the term to be waited for", func() bool { return rest[0].logs.termPending.Load() != 0 })
+	resptest.WaitFor(t, "the node to stall", rest[0].logs.stalled)
 	if now := rest[0].Status(); now.Term != term || now.DiskError == nil {
-		t.Errorf("term %d goes on as %d, disk error %v", term, now.Term, now.DiskError)
+		t.Errorf("term %d advanced to %d, disk error %v", term, now.Term, now.DiskError)
 	}
 	fine := func() error { return nil }
 	rest[0].logs.before.Store(&fine)
@@ -260,9 +254,7 @@ func TestTermNotKept(t *testing.T) {
 	}
 }
 
-// TestCloseWithoutTerm: a node that waits for room for a term is stopped meanwhile, at
-// once, and with nothing left over.
-func TestCloseWithoutTerm(t *testing.T) {
+func TestCloseInterruptsTermRetry(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)
 	leader := leaderOf(t, nodes)
@@ -272,19 +264,18 @@ func TestCloseWithoutTerm(t *testing.T) {
 	if err := leader.TransferLeadership(t.Context(), rest[1].cfg.ID); err != nil {
 		t.Fatal(err)
 	}
-	resptest.WaitFor(t, "the term to be waited for", func() bool { return rest[0].logs.termless.Load() != 0 })
-	ctx, cancel := context.WithTimeout(t.Context(), patience/2)
+	resptest.WaitFor(t, "the term to be waited for", func() bool { return rest[0].logs.termPending.Load() != 0 })
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout/2)
 	defer cancel()
 	if err := rest[0].Store.Close(ctx); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestFullDiskRests: a node whose disk has just refused a write does not stand for
-// election, which it could win, and does so after a while.
-func TestFullDiskRests(t *testing.T) {
+// TestFullDiskDelaysCandidacy checks that a node abstains from elections for a limited time after a failed write.
+func TestFullDiskDelaysCandidacy(t *testing.T) {
 	t.Parallel()
-	nodes := newClusterWith(t, 3, hasty)
+	nodes := newClusterWith(t, 3, fastElections)
 	leader := leaderOf(t, nodes)
 	rest := others(nodes, leader)
 	leader.kill()
@@ -298,13 +289,12 @@ func TestFullDiskRests(t *testing.T) {
 	}
 }
 
-// TestFullDiskAlone: a single node whose disk is full has nobody to hand over to. It says
-// so once, not at each of Raft's attempts, tells callers why nothing can be changed,
-// and goes on by itself when there is room again.
-func TestFullDiskAlone(t *testing.T) {
+// TestSingleNodeSurvivesFullDisk checks that a single node with a full disk logs the failure once, reports it to callers, and
+// recovers automatically.
+func TestSingleNodeSurvivesFullDisk(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n1")
-	hasty(&n.cfg)
+	fastElections(&n.cfg)
 	var log logs
 	n.cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	n.cfg.ProposeTimeout = 2 * time.Second
@@ -319,7 +309,7 @@ func TestFullDiskAlone(t *testing.T) {
 	}
 	resptest.WaitFor(t, "some attempts", func() bool { return attempts.Load() > 5 })
 	if err := n.Status().DiskError; err == nil {
-		t.Error("the status does not tell")
+		t.Error("the status has no disk error")
 	}
 	for line, most := range map[string]int{"the disk refuses the log": 1, "there is no leader": 1, "no longer leads": 1, "level=ERROR": 2} {
 		if got := log.count(line); got > most {
@@ -331,7 +321,7 @@ func TestFullDiskAlone(t *testing.T) {
 	resptest.WaitFor(t, "the node to lead again", func() bool { return n.IsLeader() && n.Status().DiskError == nil })
 	mustPropose(t, n, setting(2))
 	if log.count("the Raft log is writable again") != 1 {
-		t.Error("the end is not told")
+		t.Error("the recovery is not logged")
 	}
 }
 

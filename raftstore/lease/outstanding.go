@@ -12,41 +12,34 @@ import (
 type Departure struct {
 	Node topology.Node
 	At   int64 // when this node applied the removal
-	// Until is when its last lease has certainly ended.
+	// Until is the time by which its last lease has expired.
 	Until int64
 }
 
-// Past is what this node remembers of earlier tables, in case it becomes the leader:
-// there may be valid leases that the current table tells nothing about. Every node
-// keeps its own past, by its own Boottime. A node applies an entry only after it was
-// committed, so what it remembers never expires too early.
+// Past tracks leases that may still be valid but that the current table no longer implies, for use if this node becomes the leader.
+// Times are the local Boottime. Entries are applied only after they commit, so the recorded expiry times are never too early.
 type Past struct {
-	// mu guards what follows. The FSM writes, the leader reads.
+	// mu guards the fields below. The FSM writes them and the leader reads them.
 	mu   sync.Mutex
 	left []Departure // oldest first
-	// longer is until when leases may live that were granted while the setting was
-	// higher.
+	// longer is the latest expiry of leases granted before the lease setting was lowered.
 	longer int64
-	// blind is until when leases may live of nodes that were added and removed in
-	// tables which this node has never seen.
+	// blind is the latest expiry of leases held by nodes that were added and removed in entries that this node skipped.
 	blind int64
-	// served is the epoch at which on-quorum-loss was last changed from serve to
-	// another value. It is 0 if that never happened, or if every member has adopted
-	// that table since.
+	// served is the epoch at which on-quorum-loss last changed from "serve" to another value. It is reset to 0 once every member
+	// has adopted that table.
 	served uint64
 }
 
-// Kept is the part of a past that snapshots keep. A node that starts from a
-// snapshot never sees the entries that the snapshot replaces.
+// Kept is the part of Past that is stored in snapshots, since a node that restores a snapshot never sees the entries it replaces.
 type Kept struct {
-	// Longer is for how much longer leases may live that were granted while the
-	// setting was higher.
+	// Longer is the remaining lifetime of leases granted before the lease setting was lowered.
 	Longer time.Duration `json:"longer,omitempty"`
-	// Served is past.served.
+	// Served is Past.served.
 	Served uint64 `json:"served,omitempty"`
 }
 
-// Kept returns what a snapshot is to keep.
+// Kept returns the data to store in a snapshot.
 func (p *Past) Kept(now int64) Kept {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -54,14 +47,13 @@ func (p *Past) Kept(now int64) Kept {
 }
 
 const (
-	// maxDepartures bounds how many removed nodes are remembered. departedFor is how
-	// long barriers still return a removed node, so that its connections at the
-	// servers concerned are ended.
+	// maxDepartures is the maximum number of removed nodes tracked. departedFor is how long barriers keep returning a removed node,
+	// so that callers kill its server connections.
 	maxDepartures = 256
 	departedFor   = time.Hour
 )
 
-// Note records the step from one table to the next.
+// Note records the transition from one table to the next.
 func (p *Past) Note(now int64, before, after *topology.State) {
 	if before == after {
 		return
@@ -97,8 +89,7 @@ func (p *Past) Jumped(now int64, before, after *topology.State, kept Kept) {
 	p.blind = max(p.blind, longer, graceEnd(now, TimesOf(after).Length))
 }
 
-// Adopted records that every member has adopted the table of this epoch: none of
-// them serves by an older one any more.
+// Adopted records that every member has adopted the table of the given epoch.
 func (p *Past) Adopted(epoch uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -107,7 +98,7 @@ func (p *Past) Adopted(epoch uint64) {
 	}
 }
 
-// Opening returns what a new leader begins its term with.
+// Opening returns the input for a new term's Ledger.
 func (p *Past) Opening(now int64, state *topology.State) Opening {
 	p.mu.Lock()
 	defer p.mu.Unlock()
