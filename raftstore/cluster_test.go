@@ -134,6 +134,30 @@ func (n *node) close() {
 	n.Store = nil
 }
 
+// waitFailed waits until the store has failed.
+func (n *node) waitFailed() {
+	n.tb.Helper()
+	select {
+	case <-n.Failed():
+	case <-time.After(testTimeout):
+		n.tb.Fatal("the node keeps running")
+	}
+}
+
+// fillDisk makes log writes fail until repairDisk.
+func (n *node) fillDisk() {
+	n.logs.before.Store(new(func() error { return errors.New("no space left on device") }))
+}
+
+func (n *node) repairDisk() { n.logs.before.Store(nil) }
+
+// hangDisk blocks log writes until release is called.
+func (n *node) hangDisk() (release func()) {
+	released := make(chan struct{})
+	n.logs.before.Store(new(func() error { <-released; return nil }))
+	return sync.OnceFunc(func() { close(released) })
+}
+
 // newCluster starts nodes n1, n2, ..., all members.
 func newCluster(tb testing.TB, size int) []*node {
 	tb.Helper()

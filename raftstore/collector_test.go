@@ -35,8 +35,7 @@ func gathered(t *testing.T, registry *prometheus.Registry) map[string]*dto.Metri
 
 func TestCollector(t *testing.T) {
 	t.Parallel()
-	n := newNode(t, "n1").open()
-	resptest.WaitFor(t, "a cluster of one", func() bool { return settled(n) })
+	n := newCluster(t, 1)[0]
 	registry := prometheus.NewPedanticRegistry()
 	registry.MustRegister(n.Collector())
 	n.Acked(n.State().Epoch) // required for a lease
@@ -69,8 +68,7 @@ func TestCollector(t *testing.T) {
 // TestAppliedCatchesUp checks that lease entries, which bypass the FSM, do not appear as replication lag.
 func TestAppliedCatchesUp(t *testing.T) {
 	t.Parallel()
-	n := newNode(t, "n1").open()
-	resptest.WaitFor(t, "a cluster of one", func() bool { return settled(n) })
+	n := newCluster(t, 1)[0]
 	for range 3 {
 		if err := n.proposer.commitEntry(t.Context()); err != nil {
 			t.Fatal(err)

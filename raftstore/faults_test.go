@@ -124,17 +124,12 @@ func TestIdleConnectionsDoNotLockOutPeers(t *testing.T) {
 // TestUnknownEntryStops checks that a node fails at an unknown log entry without changing its table, also after a restart.
 func TestUnknownEntryStops(t *testing.T) {
 	t.Parallel()
-	n := newNode(t, "n1").open()
-	resptest.WaitFor(t, "a cluster of one", func() bool { return settled(n) })
+	n := newCluster(t, 1)[0]
 	mustPropose(t, n, group(1))
 	want := tableOf(t, n)
 	// Simulate an entry from a newer leader.
 	n.raft.Apply([]byte(`{"format":1,"type":"slots-teleport","request_id":"r","body":{}}`), 0)
-	select {
-	case <-n.Failed():
-	case <-time.After(testTimeout):
-		t.Fatal("the node keeps running")
-	}
+	n.waitFailed()
 	if !errors.Is(n.Err(), topology.ErrUnknownCommand) || !strings.Contains(n.Err().Error(), "slots-teleport") {
 		t.Errorf("error %v", n.Err())
 	}
@@ -146,11 +141,7 @@ func TestUnknownEntryStops(t *testing.T) {
 	}
 	n.kill()
 	n.open()
-	select {
-	case <-n.Failed():
-	case <-time.After(testTimeout):
-		t.Fatal("the restarted node keeps running")
-	}
+	n.waitFailed()
 	if got := tableOf(t, n); got != want {
 		t.Error("the table has changed after the restart")
 	}
@@ -160,22 +151,14 @@ func TestLeaderWithHangingDiskIsReplaced(t *testing.T) {
 	t.Parallel()
 	nodes := newClusterWith(t, 3, fastElections)
 	leader := leaderOf(t, nodes)
-	release := make(chan struct{})
-	hang := func() error { <-release; return nil }
-	leader.logs.before.Store(&hang)
-	defer func() {
-		select {
-		case <-release:
-		default:
-			close(release)
-		}
-	}()
+	release := leader.hangDisk()
+	defer release()
 	rest := others(nodes, leader)
 	mustPropose(t, rest[0], group(1)) // the first attempt hangs on the old leader
 	if rest[0].leaderID() == leader.cfg.ID {
 		t.Error("the leader with the hanging disk still leads")
 	}
-	close(release)
+	release()
 	resptest.WaitFor(t, "the old leader to follow", func() bool { return !leader.IsLeader() && leader.State().Groups[1].ID == 1 })
 	sameTables(t, nodes...)
 }
@@ -188,10 +171,8 @@ func TestHangingDiskFailsProposals(t *testing.T) {
 	n.cfg.PeerTimeout, n.cfg.ProposeTimeout = time.Second, 2*time.Second
 	n.open()
 	resptest.WaitFor(t, "a cluster of one", func() bool { return settled(n) })
-	release := make(chan struct{})
-	hang := func() error { <-release; return nil }
-	n.logs.before.Store(&hang)
-	defer close(release)
+	release := n.hangDisk()
+	defer release()
 	replies := make(chan error)
 	for i := range 2 {
 		go func() {
@@ -215,15 +196,13 @@ func TestLeaderWithFullDiskIsReplaced(t *testing.T) {
 	t.Parallel()
 	nodes := newClusterWith(t, 3, fastElections)
 	leader := leaderOf(t, nodes)
-	full := func() error { return errors.New("no space left on device") }
-	leader.logs.before.Store(&full)
+	leader.fillDisk()
 	rest := others(nodes, leader)
 	mustPropose(t, rest[0], group(1))
 	if rest[0].leaderID() == leader.cfg.ID {
 		t.Error("the leader with the full disk still leads")
 	}
-	fine := func() error { return nil }
-	leader.logs.before.Store(&fine)
+	leader.repairDisk()
 	sameTables(t, nodes...)
 }
 
@@ -234,8 +213,7 @@ func TestUnstoredTermIsRetried(t *testing.T) {
 	nodes := newCluster(t, 3)
 	leader := leaderOf(t, nodes)
 	rest := others(nodes, leader)
-	full := func() error { return errors.New("no space left on device") }
-	rest[0].logs.before.Store(&full)
+	rest[0].fillDisk()
 	term := rest[0].Status().Term
 	if err := leader.TransferLeadership(t.Context(), rest[1].cfg.ID); err != nil {
 		t.Fatal(err)
@@ -246,8 +224,7 @@ func TestUnstoredTermIsRetried(t *testing.T) {
 	if now := rest[0].Status(); now.Term != term || now.DiskError == nil {
 		t.Errorf("term %d advanced to %d, disk error %v", term, now.Term, now.DiskError)
 	}
-	fine := func() error { return nil }
-	rest[0].logs.before.Store(&fine)
+	rest[0].repairDisk()
 	sameTables(t, nodes...)
 	if kept, err := rest[0].logs.GetUint64(termKey); err != nil || kept != rest[0].Status().Term || kept <= term || rest[0].logs.stalled() {
 		t.Errorf("term %d is kept, it was %d, and is %d: %v", kept, term, rest[0].Status().Term, err)
@@ -259,8 +236,7 @@ func TestCloseInterruptsTermRetry(t *testing.T) {
 	nodes := newCluster(t, 3)
 	leader := leaderOf(t, nodes)
 	rest := others(nodes, leader)
-	full := func() error { return errors.New("no space left on device") }
-	rest[0].logs.before.Store(&full)
+	rest[0].fillDisk()
 	if err := leader.TransferLeadership(t.Context(), rest[1].cfg.ID); err != nil {
 		t.Fatal(err)
 	}
@@ -316,8 +292,7 @@ func TestSingleNodeSurvivesFullDisk(t *testing.T) {
 			t.Errorf("%d lines with %q after %d attempts:\n%s", got, line, attempts.Load(), &log.text)
 		}
 	}
-	fine := func() error { return nil }
-	n.logs.before.Store(&fine)
+	n.repairDisk()
 	resptest.WaitFor(t, "the node to lead again", func() bool { return n.IsLeader() && n.Status().DiskError == nil })
 	mustPropose(t, n, setting(2))
 	if log.count("the Raft log is writable again") != 1 {

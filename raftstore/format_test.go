@@ -95,8 +95,7 @@ func TestFormatWaitsForUnreachableNode(t *testing.T) {
 
 func TestNewClusterHasTheNewestFormat(t *testing.T) {
 	t.Parallel()
-	n := newNode(t, "n1").open()
-	resptest.WaitFor(t, "a cluster of one", func() bool { return settled(n) })
+	n := newCluster(t, 1)[0]
 	if got := n.State().Format; got != topology.StateFormat {
 		t.Errorf("format %d", got)
 	}

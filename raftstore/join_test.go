@@ -150,11 +150,7 @@ func TestIDTakenLater(t *testing.T) {
 		t.Errorf("status before joining: %+v", status)
 	}
 	first.open()
-	select {
-	case <-joiner.Failed():
-	case <-time.After(testTimeout):
-		t.Fatal("the node keeps running")
-	}
+	joiner.waitFailed()
 	if err := joiner.Err(); !errors.Is(err, ErrJoinRefused) {
 		t.Errorf("error %v", err)
 	}
@@ -182,28 +178,17 @@ func TestJoinResumesAfterCrash(t *testing.T) {
 	first := newNode(t, "n1").open()
 	joiner := newNode(t, "n2", first).open()
 	resptest.WaitFor(t, "both", func() bool { return settled(first, joiner) })
+	id := joiner.local.current()
 	joiner.kill()
+
 	// Rewind the directory to before the reply.
-	d, err := openDisk(joiner.cfg.Dir, time.Second)
-	if err != nil {
-		t.Fatal(err)
-	}
-	id, err := d.identity()
-	if err != nil {
-		t.Fatal(err)
-	}
 	id.Phase = phaseJoining
-	if err := errors.Join(d.setIdentity(*id), d.close()); err != nil {
-		t.Fatal(err)
-	}
+	joiner.storeIdentity(id)
 	joiner.open()
 	resptest.WaitFor(t, "both again", func() bool { return settled(first, joiner) })
 
 	joiner.kill()
-	d, _ = openDisk(joiner.cfg.Dir, time.Second)
-	if err := errors.Join(d.setIdentity(*id), d.close()); err != nil {
-		t.Fatal(err)
-	}
+	joiner.storeIdentity(id)
 	joiner.cfg.Join = nil
 	if err := joiner.tryOpen(); !errors.Is(err, ErrDirectory) || !strings.Contains(err.Error(), "specify the join address again") {
 		t.Errorf("without a join address: %v", err)
@@ -236,8 +221,7 @@ func TestWipedNodeNeedsNewID(t *testing.T) {
 
 func TestWrongSecret(t *testing.T) {
 	t.Parallel()
-	first := newNode(t, "n1").open()
-	resptest.WaitFor(t, "a cluster of one", func() bool { return settled(first) })
+	first := newCluster(t, 1)[0]
 	before := first.State().Epoch
 	outsider := newNode(t, "n2", first)
 	outsider.cfg.Secret = "guess"

@@ -89,8 +89,7 @@ func TestLeaderWorkSeesTheTable(t *testing.T) {
 // TestLeaderWorkSetLate checks that work set on a current leader starts without a new term.
 func TestLeaderWorkSetLate(t *testing.T) {
 	t.Parallel()
-	n := newNode(t, "n1").open()
-	resptest.WaitFor(t, "a cluster of one", func() bool { return settled(n) })
+	n := newCluster(t, 1)[0]
 	began := make(chan struct{})
 	n.SetLeaderWork(func(ctx context.Context) { close(began); <-ctx.Done() })
 	select {

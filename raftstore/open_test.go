@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"codis/raftstore/topology"
-	"codis/router/resp/resptest"
 )
 
 // TestCloseLeavesNothing checks for goroutine leaks, so it must not run in parallel.
@@ -74,11 +73,8 @@ func TestCloseTwice(t *testing.T) {
 // TestCloseIsBounded checks that Close returns at its deadline while the disk hangs.
 func TestCloseIsBounded(t *testing.T) {
 	t.Parallel()
-	n := newNode(t, "n1").open()
-	resptest.WaitFor(t, "a cluster of one", func() bool { return settled(n) })
-	release := make(chan struct{})
-	hang := func() error { <-release; return nil }
-	n.logs.before.Store(&hang)
+	n := newCluster(t, 1)[0]
+	release := n.hangDisk()
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	if _, err := n.Propose(ctx, topology.Command{Body: setting(1)}); err == nil {
@@ -93,6 +89,6 @@ func TestCloseIsBounded(t *testing.T) {
 	if took := time.Since(begin); took > testTimeout/2 {
 		t.Errorf("closing took %s", took)
 	}
-	close(release)
+	release()
 	n.Store = nil
 }

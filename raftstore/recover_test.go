@@ -23,6 +23,18 @@ func openRecovery(n *node) (*Recovery, error) {
 	})
 }
 
+// storeIdentity overwrites the identity of a stopped node.
+func (n *node) storeIdentity(id identity) {
+	n.tb.Helper()
+	d, err := openDisk(n.cfg.Dir, time.Second)
+	if err == nil {
+		err = errors.Join(d.setIdentity(id), d.close())
+	}
+	if err != nil {
+		n.tb.Fatal(err)
+	}
+}
+
 // mustRecover runs a recovery of a stopped node.
 func mustRecover(t *testing.T, n *node) *Recovery {
 	t.Helper()
@@ -171,14 +183,8 @@ func TestRecoveryDryRunAndResume(t *testing.T) {
 	resptest.WaitFor(t, "the node to be back", func() bool { return settled(nodes...) })
 	n.kill()
 
-	d, err := openDisk(n.cfg.Dir, time.Second)
-	if err != nil {
-		t.Fatal(err)
-	}
 	id.Recovering = "chosen-r1"
-	if err := errors.Join(d.setIdentity(id), d.close()); err != nil {
-		t.Fatal(err)
-	}
+	n.storeIdentity(id)
 	if err := n.tryOpen(); !errors.Is(err, ErrDirectory) || !strings.Contains(err.Error(), "interrupted") {
 		t.Errorf("open: %v", err)
 	}
@@ -188,12 +194,7 @@ func TestRecoveryDryRunAndResume(t *testing.T) {
 		if r := mustRecover(t, n); r.After.ClusterID != "chosen-r1" || !r.CutShort {
 			t.Errorf("recovered as %s, cut short before: %v", r.After.ClusterID, r.CutShort)
 		}
-		if d, err = openDisk(n.cfg.Dir, time.Second); err != nil {
-			t.Fatal(err)
-		}
-		if err := errors.Join(d.setIdentity(id), d.close()); err != nil {
-			t.Fatal(err)
-		}
+		n.storeIdentity(id)
 	}
 	mustRecover(t, n)
 	n.open()

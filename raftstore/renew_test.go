@@ -56,8 +56,7 @@ func TestEveryNodeGetsALease(t *testing.T) {
 // TestNoLeaseBeforeAdoptingTable checks rule L1: a node gets no lease until its router has adopted the leader's table.
 func TestNoLeaseBeforeAdoptingTable(t *testing.T) {
 	t.Parallel()
-	n := newNode(t, "n1").open()
-	resptest.WaitFor(t, "a cluster of one", func() bool { return settled(n) })
+	n := newCluster(t, 1)[0]
 	resptest.WaitFor(t, "the ledger", func() bool { return n.leadership.leases.Load() != nil })
 	n.Acked(1) // Raft's first entry, which precedes any table
 	resptest.WaitFor(t, "the acknowledgement", func() bool { return n.Status().Nodes["n1"].Acked > 0 })

@@ -45,8 +45,7 @@ func TestLaggardWithFullDisk(t *testing.T) {
 		return st.Unconfirmed < time.Second && len(st.Laggards) == 0
 	}
 	resptest.WaitFor(t, "all to be well", allWell)
-	full := func() error { return errors.New("no space left on device") }
-	follower.logs.before.Store(&full)
+	follower.fillDisk()
 	refused := make(chan error, 1)
 	go func() {
 		_, err := leader.Propose(t.Context(), topology.Command{Body: setting(1)})
@@ -61,8 +60,7 @@ func TestLaggardWithFullDisk(t *testing.T) {
 	if !errors.Is(err, ErrUnconfirmed) || errors.Is(err, ErrNoLeader) || !strings.Contains(err.Error(), "node "+follower.cfg.ID+" is not storing log entries (no space left on device)") {
 		t.Errorf("a change: %v", err)
 	}
-	fine := func() error { return nil }
-	follower.logs.before.Store(&fine)
+	follower.repairDisk()
 	resptest.WaitFor(t, "all to be well again", allWell)
 }
 
@@ -75,8 +73,7 @@ func TestLogDoesNotGrowWithoutQuorum(t *testing.T) {
 		cfg.seams.beforeEntry = func(context.Context) error { attempts.Add(1); return nil }
 	})
 	leader := leaderOf(t, c.nodes)
-	full := func() error { return errors.New("no space left on device") }
-	others(c.nodes, leader)[0].logs.before.Store(&full)
+	others(c.nodes, leader)[0].fillDisk()
 	resptest.WaitFor(t, "a long time without a majority", func() bool { return leader.Status().Unconfirmed > leader.cfg.PeerTimeout })
 	end, before := int64(0), attempts.Load()
 	resptest.WaitFor(t, "further requests", func() bool {
@@ -89,8 +86,7 @@ func TestLogDoesNotGrowWithoutQuorum(t *testing.T) {
 		}
 		return attempts.Load() > before+6
 	})
-	fine := func() error { return nil }
-	others(c.nodes, leader)[0].logs.before.Store(&fine)
+	others(c.nodes, leader)[0].repairDisk()
 	for _, n := range c.nodes {
 		c.waitLease(n)
 	}

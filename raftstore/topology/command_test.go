@@ -170,15 +170,12 @@ func FuzzApply(f *testing.F) {
 func initialised(tb testing.TB) *State {
 	tb.Helper()
 	s := NewState()
-	for i, body := range []Body{
+	for _, body := range []Body{
 		ClusterInit{ClusterID: "c1", Node: Node{ID: "n0", Incarnation: "i0", Addr: "127.0.0.1:1", PeerAddr: "127.0.0.1:2"}, Format: StateFormat},
 		GroupAdd{ID: 7, Servers: []Server{{Addr: "127.0.0.1:7777"}}},
 		SlotsAssign{Ranges: []SlotRange{{Start: 0, End: 99, Group: 7}}},
 	} {
-		var outcome Outcome
-		if s, outcome = Apply(s, uint64(i+1), Command{Body: body}); outcome.Err() != nil {
-			tb.Fatal(outcome.Err())
-		}
+		s = mustApply(tb, s, body)
 	}
 	return s
 }

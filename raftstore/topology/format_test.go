@@ -34,9 +34,10 @@ func vocabulary() []string {
 		if t.Kind() != reflect.Struct || depth == 0 {
 			return
 		}
-		for f := range fieldsOf(t) {
-			name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
-			walk(path+"."+name, f.Type, depth-1)
+		for _, f := range reflect.VisibleFields(t) {
+			if name, _, _ := strings.Cut(f.Tag.Get("json"), ","); f.IsExported() && !f.Anonymous {
+				walk(path+"."+name, f.Type, depth-1)
+			}
 		}
 	}
 	for _, body := range bodies() {
@@ -48,17 +49,6 @@ func vocabulary() []string {
 	}
 	slices.Sort(lines)
 	return slices.Compact(lines)
-}
-
-// fieldsOf iterates over a struct's exported fields, including promoted ones.
-func fieldsOf(t reflect.Type) func(yield func(reflect.StructField) bool) {
-	return func(yield func(reflect.StructField) bool) {
-		for _, f := range reflect.VisibleFields(t) {
-			if f.IsExported() && !f.Anonymous && !yield(f) {
-				return
-			}
-		}
-	}
 }
 
 // TestFormatVocabulary checks that every command, field and setting missing from an older format requires a newer one. Otherwise

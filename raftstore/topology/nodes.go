@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -239,14 +240,7 @@ func Recover(s *State, r Recovery) (*State, error) {
 	left := slices.DeleteFunc(slices.Sorted(maps.Keys(s.Nodes)), func(id string) bool { return id == node.ID })
 	next.recoverFleet(left)
 	what := fmt.Sprintf("cluster %s recovered as %s from node %s at epoch %d; removed nodes: %s",
-		s.ClusterID, r.ClusterID, node.ID, s.Epoch, orNone(strings.Join(left, " ")))
+		s.ClusterID, r.ClusterID, node.ID, s.Epoch, cmp.Or(strings.Join(left, " "), "no node"))
 	next.History = appendBounded(next.History, Change{Epoch: r.Epoch, At: r.At, Who: clip(r.Who), What: clip(what)}, MaxHistory)
 	return next, next.CheckInvariants()
-}
-
-func orNone(text string) string {
-	if text == "" {
-		return "no node"
-	}
-	return text
 }

@@ -5,14 +5,7 @@ import "testing"
 // TestStamps checks that only a change of slot owner or master process creates a stamp.
 func TestStamps(t *testing.T) {
 	s := NewState()
-	apply := func(body Body) {
-		t.Helper()
-		next, outcome := Apply(s, s.Epoch+1, Command{Who: "test", Body: body})
-		if err := outcome.Err(); err != nil {
-			t.Fatalf("%T: %v", body, err)
-		}
-		s = next
-	}
+	apply := func(body Body) { s = mustApply(t, s, body) }
 	apply(ClusterInit{ClusterID: "c", Format: StateFormat, Node: Node{ID: "n1", Incarnation: "i", Addr: "127.0.0.1:1", PeerAddr: "127.0.0.1:2", HTTPAddr: "127.0.0.1:3", Voter: true}})
 	apply(GroupAdd{ID: 1, Servers: []Server{{Addr: "127.0.0.1:7001", Version: "7.0.15", RunID: "a"}}})
 	apply(GroupAdd{ID: 2, Servers: []Server{{Addr: "127.0.0.1:7002", Version: "7.0.15", RunID: "b"}}})
