@@ -20,6 +20,9 @@ LATEST_TESTS := TestEveryKeyedCommandIsKnown TestRandomWrites TestReplaysAnyType
 	TestExpiredFieldsDoNotWin TestExpiringFieldsAreNoDivergence TestE_ClassesOfTheServer
 # Tests in which goroutines share the most state: table changes, leases, elections, pub/sub and shutdown.
 RACE_TESTS   := ^Test(L[1-4]|F3|P[1-4]_|Loops|Stop|Drain|MetricsCount|SlowLog|Usage|ThreeNodes|KilledLeader|LeaderWork|Close|Reports|PauseResumeCancel|M_AllTypes)|UnderLoad
+RACE_TESTS   := $(RACE_TESTS)|^Test(BarrierWaitsForDrainingNode|BarrierOutlastsPartitionedMember|BarrierOutlastsRemovedMember|BarrierOutlastsLongerLease|BarrierAfterServeModeEnded|BarrierSkipsClosedNode)
+RACE_TESTS   := $(RACE_TESTS)|^Test(NewLeaderAssumesLiveLeases|SnapshotAcknowledgesBarrier|RecoveredNodeWaitsForOldLeases|EveryNodeGetsALease|NoLeaseBeforeAdoptingTable)
+RACE_TESTS   := $(RACE_TESTS)|^Test(LeaseNeedsLaterEntry|LeaseCountsFromRequest|DeposedLeaderGrantsNothing|PartitionedNodeLosesLease)
 
 .PHONY: build package package-test demo test test-latest race race-core race-cluster compat fuzz bench bench-migrate clients chaos suite lint lint-scripts fmt deps test-deps newer-server generate
 
