@@ -162,7 +162,7 @@ func batchFinished(s *topology.State, epoch uint64) bool {
 		return false
 	}
 	for _, j := range s.Jobs {
-		if _, underWay := j.Batch(epoch); underWay || j.ID == epoch && j.Rule != "" && !j.State.Finished() {
+		if _, inProgress := j.Batch(epoch); inProgress || j.ID == epoch && j.Rule != "" && !j.State.Finished() {
 			return false
 		}
 	}

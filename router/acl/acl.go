@@ -1,6 +1,5 @@
-// Package acl says who may do what: with data in the words of Redis's ACL, and with the cluster
-// by a role. A user is a text of such words. The replicated state keeps it, the router and the
-// operations read it.
+// Package acl implements user permissions: Redis ACL rules for data access, and a role for cluster administration. Each user is
+// stored in the replicated state as a string of rules, which the router and the admin operations parse.
 package acl
 
 import (
@@ -17,23 +16,23 @@ import (
 	"codis/router/command"
 )
 
-// Role is what a user may do with the cluster. Each includes those before it.
+// Role is a user's level of access to cluster administration. Each role includes the lower ones.
 type Role uint8
 
 const (
-	// RoleNone: nothing.
+	// RoleNone allows no admin operation.
 	RoleNone Role = iota
-	// RoleRead: look at it.
+	// RoleRead allows inspecting the cluster.
 	RoleRead
-	// RoleOperate: what is needed from day to day: groups, moves of slots, promotions.
+	// RoleOperate also allows routine changes: managing groups, migrating slots and promoting replicas.
 	RoleOperate
-	// RoleAdmin: everything, users and settings too.
+	// RoleAdmin allows everything, including managing users and settings.
 	RoleAdmin
 )
 
-// Caller is a client that asks for an operation on the cluster.
+// Caller identifies the client of an admin operation.
 type Caller struct {
-	// Name is for the history.
+	// Name is recorded in the change history.
 	Name string
 	Role Role
 	// User is nil for a client that logged in with a node password.
@@ -44,18 +43,18 @@ var roles = [...]string{"none", "read", "operate", "admin"}
 
 func (r Role) String() string { return roles[r] }
 
-// User is one user. It never changes.
+// User is a parsed ACL user. It is immutable.
 type User struct {
 	Name string
 	Role Role
-	// On says whether the user can log in.
+	// On reports whether the user is enabled.
 	On       bool
 	noPass   bool
 	hashes   []string     // SHA-256 of the passwords, in hex
-	keys     []keyPattern // allKeys stands alone
-	channels []string     // patterns; "*" stands alone
-	// rules are those for commands, in their order. The first is +@all or -@all. allowed is what
-	// they come to, by Command.ID.
+	keys     []keyPattern // allKeys, if present, is the only element
+	channels []string     // patterns; "*", if present, is the only element
+	// rules holds the command rules in order, starting with +@all or -@all. allowed is the resulting bit set, indexed by
+	// Command.ID.
 	rules   []string
 	allowed [(command.MaxID + 64) / 64]uint64
 	// firstArgs holds rules such as +select|0, by Command.ID.
@@ -81,20 +80,20 @@ var (
 	errUnknown  = errors.New("unknown command or category")
 )
 
-// ErrRule is returned, wrapped, for a word that can't be a rule.
+// ErrRule is wrapped by all errors about an invalid rule.
 var ErrRule = errors.New("error in ACL SETUSER modifier")
 
 // Parse returns the user that a text of space-separated rules describes.
 func Parse(name, text string) (*User, error) { return Change(name, text, nil) }
 
-// Change returns the user that was describes, after further rules. Each of those is one argument
-// of ACL SETUSER and is never split, so a password may contain any bytes.
+// Change returns the user described by the stored text was, with rules applied on top. Each rule is one argument of ACL SETUSER and
+// is never split, so a password may contain any bytes.
 func Change(name, was string, rules []string) (*User, error) {
 	return ChangeWith(nil, name, was, rules)
 }
 
-// ChangeWith is Change with rules that may name learned commands and categories. Those in was need not be known, because
-// a node learns them only after it has loaded the users.
+// ChangeWith is like Change, but rules may also name commands and categories in known. Unknown names in was are accepted, because a
+// node learns commands only after it has loaded the users.
 func ChangeWith(known *command.Catalog, name, was string, rules []string) (*User, error) {
 	u, stored := &User{Name: name, rules: []string{"-@all"}}, strings.Fields(was)
 	for i, rule := range append(stored, rules...) {
@@ -103,22 +102,22 @@ func ChangeWith(known *command.Catalog, name, was string, rules []string) (*User
 			continue
 		}
 		if err != nil {
-			return nil, fmt.Errorf("%w '%s': %w", ErrRule, shown(rule), err)
+			return nil, fmt.Errorf("%w '%s': %w", ErrRule, maskPassword(rule), err)
 		}
 	}
 	return u, nil
 }
 
-// shown hides passwords, also where several rules were passed as one argument.
-func shown(rule string) string {
+// maskPassword hides any password in a rule, even if several rules were passed as one argument.
+func maskPassword(rule string) string {
 	if at := strings.IndexAny(rule, "><"); at >= 0 {
 		return rule[:at+1] + "***"
 	}
 	return rule
 }
 
-func (u *User) apply(word string) error {
-	switch command.OptionName([]byte(word)) {
+func (u *User) apply(rule string) error {
+	switch command.OptionName([]byte(rule)) {
 	case "on":
 		u.On = true
 	case "off":
@@ -143,15 +142,15 @@ func (u *User) apply(word string) error {
 		return u.addRule(false, "@all")
 	case "sanitize-payload", "clearselectors", "alldbs": // always in effect
 	default:
-		if word != "" {
-			return u.applyValue(word[0], word[1:])
+		if rule != "" {
+			return u.applyValue(rule[0], rule[1:])
 		}
 	}
 	return nil
 }
 
 func (u *User) applyValue(kind byte, value string) error {
-	// Everything but a password is stored as it is, in space-separated text inside JSON.
+	// Rules other than passwords are stored verbatim, separated by spaces, in a JSON string.
 	if kind != '>' && kind != '<' && kind != '(' && (!utf8.ValidString(value) || strings.ContainsFunc(value, unicode.IsSpace)) {
 		return errors.New("a rule must be valid UTF-8 without white space; pass each rule as its own argument")
 	}
@@ -190,7 +189,7 @@ func (u *User) applyValue(kind byte, value string) error {
 	return nil
 }
 
-// Hash returns a password as it is kept.
+// Hash returns the stored form of a password: its SHA-256 digest in hex.
 func Hash(password string) string {
 	sum := sha256.Sum256([]byte(password))
 	return hex.EncodeToString(sum[:])
@@ -312,30 +311,30 @@ func (u *User) addRule(allow bool, what string) (err error) {
 	return err
 }
 
-// Text returns the user in words, as ACL LIST does. Parse makes the same user of it.
+// Text returns the user's rules, as in ACL LIST. Parse restores the same user from them.
 func (u *User) Text() string {
-	words := []string{"off"}
+	rules := []string{"off"}
 	if u.On {
-		words[0] = "on"
+		rules[0] = "on"
 	}
 	if u.noPass {
-		words = append(words, "nopass")
+		rules = append(rules, "nopass")
 	}
 	for _, list := range []struct {
 		sign   string
 		values []string
 	}{{"#", u.hashes}, {"", u.KeyRules()}, {"&", u.channels}, {"", u.rules}} {
 		for _, value := range list.values {
-			words = append(words, list.sign+value)
+			rules = append(rules, list.sign+value)
 		}
 	}
 	if u.Role != RoleNone {
-		words = append(words, "role:"+u.Role.String())
+		rules = append(rules, "role:"+u.Role.String())
 	}
-	return strings.Join(words, " ")
+	return strings.Join(rules, " ")
 }
 
-// Knows says whether the user can log in with a password. It takes the same time whatever that is.
+// Knows reports whether the user can log in with the password. The comparison takes constant time.
 func (u *User) Knows(password []byte) bool {
 	given := []byte(Hash(string(password)))
 	same := 0
@@ -345,7 +344,7 @@ func (u *User) Knows(password []byte) bool {
 	return u.On && (u.noPass || same == 1)
 }
 
-// Credentials returns a digest that changes whenever the passwords that the user can log in with do.
+// Credentials returns a digest that changes whenever the set of valid passwords changes.
 func (u *User) Credentials() string { return Hash(fmt.Sprint(u.On, u.noPass, u.hashes)) }
 
 // KeyRules returns the user's key patterns as rules.
@@ -367,18 +366,18 @@ func (u *User) Extended() bool {
 		})
 }
 
-// Fields returns what ACL GETUSER tells, names and values in turn.
+// Fields returns the contents of the reply to ACL GETUSER.
 func (u *User) Fields() (flags, passwords []string, rest [][2]string) {
 	flags = strings.Fields(u.Text())[:1]
 	if u.noPass {
 		flags = append(flags, "nopass")
 	}
 	prefixed := func(sign string, list []string) string {
-		words := make([]string, len(list))
+		rules := make([]string, len(list))
 		for i, one := range list {
-			words[i] = sign + one
+			rules[i] = sign + one
 		}
-		return strings.Join(words, " ")
+		return strings.Join(rules, " ")
 	}
 	return flags, u.hashes, [][2]string{{"commands", strings.Join(u.rules, " ")}, {"keys", strings.Join(u.KeyRules(), " ")}, {"channels", prefixed("&", u.channels)}, {"role", u.Role.String()}}
 }

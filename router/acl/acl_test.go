@@ -10,7 +10,7 @@ import (
 func TestText(t *testing.T) {
 	t.Parallel()
 	hash := Hash("secret")
-	for words, want := range map[string]string{
+	for rules, want := range map[string]string{
 		"":                                    "off -@all",
 		"on >secret ~app:* &news +@read +set": "on #" + hash + " ~app:* &news -@all +@read +set",
 		"ON ALLKEYS allchannels +@all nopass": "on nopass ~* &* +@all",
@@ -30,19 +30,19 @@ func TestText(t *testing.T) {
 		"%R~a %w~b %W~a +SELECT|0":            "off ~a %W~b -@all +select|0",
 		"role:chief":                          "role:operate",
 	} {
-		u, err := Change("ann", "", strings.Fields(words))
+		u, err := Change("ann", "", strings.Fields(rules))
 		if err != nil {
 			if !strings.Contains(err.Error(), want) {
-				t.Errorf("%q: %v, want %q", words, err, want)
+				t.Errorf("%q: %v, want %q", rules, err, want)
 			}
 			continue
 		}
 		if got := u.Text(); got != want {
-			t.Errorf("%q: got %q, want %q", words, got, want)
+			t.Errorf("%q: got %q, want %q", rules, got, want)
 		}
 		again, err := Parse("ann", u.Text())
 		if err != nil || again.Text() != u.Text() || again.allowed != u.allowed {
-			t.Errorf("%q is not the same when it is read again: %v", words, err)
+			t.Errorf("%q is not the same when it is read again: %v", rules, err)
 		}
 	}
 }

@@ -42,7 +42,7 @@ func (u *User) granted(c *command.Command) bool {
 		return u.allowed[c.ID/64]&(1<<(c.ID%64)) != 0
 	}
 	for _, rule := range slices.Backward(u.rules) {
-		// Many modules declare no categories, so denials also go by the command's flags.
+		// Many modules declare no categories, so -@write and -@read also match the command's flags.
 		if covers(rule[1:], c) || rule == "-@write" && c.Flags.Has(command.FlagWrite) || rule == "-@read" && c.Flags.Has(command.FlagReadonly) {
 			return rule[0] == '+'
 		}
@@ -54,7 +54,7 @@ func (u *User) grantedFirstArg(c *command.Command, args [][]byte) bool {
 	return len(args) > 1 && slices.ContainsFunc(u.firstArgs[c.ID], func(arg string) bool { return command.OptionIs(args[1], arg) })
 }
 
-// meetsConditions checks the commands that could otherwise be used to get around other rules.
+// meetsConditions applies extra requirements to commands that could otherwise bypass the user's rules.
 func (u *User) meetsConditions(c *command.Command) bool {
 	switch {
 	case c.Flags.Has(command.FlagWholeDatabase) || c.Local == command.LocalMonitor:
@@ -72,7 +72,7 @@ func (u *User) meetsConditions(c *command.Command) bool {
 // MaySeeServers reports whether commands other than CODIS.* may show the user the cluster's topology.
 func (u *User) MaySeeServers() bool { return u.Role >= RoleRead || u.Free() }
 
-// Free reports whether the user may use all commands on all keys and channels.
+// Free reports whether the user is unrestricted, that is, may use all commands, keys and channels.
 func (u *User) Free() bool {
 	return slices.Equal(u.rules, []string{"+@all"}) && u.MayTouchAll() && slices.Equal(u.channels, []string{"*"})
 }
@@ -95,7 +95,7 @@ func (u *User) mayUseKeys(c *command.Command, args [][]byte) bool {
 	return true
 }
 
-// mayAccess follows Redis: a single pattern has to grant everything that is needed.
+// mayAccess reports whether the user has the needed permissions on a key. As in Redis, a single pattern must grant all of them.
 func (u *User) mayAccess(key []byte, need command.Access) bool {
 	return slices.ContainsFunc(u.keys, func(p keyPattern) bool { return p.access&need == need && matches(p.glob, key) })
 }
@@ -116,14 +116,15 @@ func (u *User) mayUseChannels(c *command.Command, args [][]byte) bool {
 	return true
 }
 
-// MayHear reports whether the user may use a channel. A pattern must equal one of the user's own.
+// MayHear reports whether the user may publish or subscribe to a channel. If pattern is set, channel is a PSUBSCRIBE pattern, which
+// must equal one of the user's patterns.
 func (u *User) MayHear(channel []byte, pattern bool) bool {
 	return slices.ContainsFunc(u.channels, func(own string) bool {
 		return own == "*" || pattern && own == string(channel) || !pattern && matches(own, channel)
 	})
 }
 
-// matches follows Redis, where only the empty pattern matches the empty name.
+// matches reports whether a glob matches a name. As in Redis, only the empty pattern matches the empty name.
 func matches(pattern string, name []byte) bool {
 	if len(name) == 0 {
 		return pattern == ""

@@ -7,7 +7,7 @@ import (
 	"codis/router/command"
 )
 
-// MayReadAll reports whether the user may read every key. A nil user stands for a node password, which may.
+// MayReadAll reports whether the user may read every key. It is true for a nil user, which represents a node password.
 func (u *User) MayReadAll() bool {
 	return u == nil || slices.ContainsFunc(u.keys, func(p keyPattern) bool { return p.glob == "*" && p.access&command.AccessRead != 0 })
 }

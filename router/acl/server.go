@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// ScriptUserPrefix starts the names of the users that nodes create on servers to restrict scripts.
+// ScriptUserPrefix is the name prefix of the users that nodes create on servers to restrict scripts.
 const ScriptUserPrefix = "codis-script-"
 
 // ScriptUser returns the name of the server user for a caller's scripts on one connection of a node.
@@ -17,8 +17,8 @@ func ScriptUser(caller, node, connection string) string {
 
 func scriptID(name string) string { return Hash(name)[:12] }
 
-// ObsoleteScriptUsers returns those of a server's users that were created for scripts, but not by one of the nodes for one of
-// the callers or for Unrestricted.
+// ObsoleteScriptUsers returns the script users among names whose caller or node no longer exists. Unrestricted always counts as a
+// caller.
 func ObsoleteScriptUsers(names []string, callers, nodes iter.Seq[string]) []string {
 	isCaller, isNode := map[string]bool{scriptID(Unrestricted.Name): true}, map[string]bool{}
 	for caller := range callers {
@@ -34,7 +34,7 @@ func ObsoleteScriptUsers(names []string, callers, nodes iter.Seq[string]) []stri
 	})
 }
 
-// Unrestricted stands for clients that have no ACL user.
+// Unrestricted represents clients that have no ACL user.
 var Unrestricted, _ = Parse("", "on allkeys allchannels allcommands")
 
 // ServerRules returns the user's permissions as rules for a server's ACL SETUSER.
@@ -55,8 +55,9 @@ func (u *User) ServerKeyRules() []string { return withoutQuotes(u.KeyRules()) }
 // quoteClasses match a quote without containing one. Each also matches NUL, which no class can exclude on every platform.
 var quoteClasses = map[byte]string{'"': "[^\x01-!#-\x7f\x80-\xff]", '\'': "[^\x01-&(-\x7f\x80-\xff]"}
 
-// withoutQuotes rewrites rules in place. CONFIG REWRITE saves them unquoted, and a server cannot parse such a file if one has a
-// quote. A quote in a class or a first argument has no replacement, so that rule is dropped, which allows less.
+// withoutQuotes removes quote characters from rules, in place. CONFIG REWRITE saves rules unquoted, and the server could not parse
+// the resulting file. A quote inside a class or a first argument has no equivalent, so such a rule is dropped, which only reduces
+// permissions.
 func withoutQuotes(rules []string) []string {
 	for i, rule := range rules {
 		if strings.ContainsAny(rule, `'"`) && rule[0] != '+' {
@@ -78,8 +79,8 @@ func replaceQuotes(pattern string) string {
 	})
 }
 
-// KeyRulesWithin returns key rules that limit the user to some names, and to some globs that end with "*". Globs have no
-// general intersection, so the rules may allow less than both do.
+// KeyRulesWithin returns key rules that restrict the user to the given names and to the given globs, which end in "*". Globs cannot
+// be intersected in general, so the result may be stricter than the exact intersection.
 func (u *User) KeyRulesWithin(names [][]byte, globs []string) (rules []string) {
 	for _, own := range u.keys {
 		add := func(glob string) { rules = append(rules, keyPattern{glob, own.access}.String()) }
@@ -107,7 +108,7 @@ func (u *User) KeyRulesWithin(names [][]byte, globs []string) (rules []string) {
 	return withoutQuotes(slices.Compact(rules))
 }
 
-// EscapeGlob returns a key pattern that matches a text. Rules cannot contain white space, which becomes a class.
+// EscapeGlob returns a key pattern that matches text literally. White space, which rules cannot contain, becomes a character class.
 func EscapeGlob(text string) string {
 	glob := make([]byte, 0, len(text))
 	for _, c := range []byte(text) {

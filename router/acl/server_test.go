@@ -35,7 +35,8 @@ func randomRule(random *rand.Rand) string {
 		">two\u00a0allkeys", ">a allcommands", ">\xff\x00", "")
 }
 
-// misread are examples for which some servers check other keys than they use. Check goes by the keys that are used.
+// misread lists the examples for which some servers check different keys than they use. Check uses the keys that are actually
+// accessed.
 var misread = []string{"GEORADIUS k 1 2 3 m COUNT STORE STORE d", "PFMERGE d", "SORT k STORE limit STORE a",
 	"XREAD STREAMS a b 0", "XREADGROUP COUNT 1 GROUP g STREAMS STREAMS a >"}
 
@@ -68,7 +69,7 @@ func resolve(request []string) (*command.Command, [][]byte) {
 	return command.Lookup(args[0]).Resolve(args), args
 }
 
-// compare gives generated users to a server, and compares ACL DRYRUN with Check on the stored form of each user.
+// compare creates generated users on a server, and compares ACL DRYRUN with Check on the stored form of each user.
 func compare(t *testing.T, server *resptest.Server, users int, generate func() (rules []string, requests [][]string)) {
 	client, outcomes := server.Client(t), map[bool]int{}
 	for range users {

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Line is a command as MONITOR shows it.
+// Line is a parsed line of MONITOR output.
 type Line struct {
 	DB int
 	// Client is an address, or ScriptClient.
@@ -13,12 +13,12 @@ type Line struct {
 	Args   [][]byte
 }
 
-// ScriptClient is the client of a script's commands. They directly follow the call.
+// ScriptClient is the client name that MONITOR shows for a script's commands, which directly follow the script call.
 const ScriptClient = "lua"
 
-// ParseLine reads `1339518083.107412 [0 127.0.0.1:60866] "get" "x"`.
+// ParseLine parses a line such as `1339518083.107412 [0 127.0.0.1:60866] "get" "x"`.
 func ParseLine(text string) (line Line, ok bool) {
-	head, words, ok := strings.Cut(text, `] "`)
+	head, args, ok := strings.Cut(text, `] "`)
 	seconds, from, isHead := strings.Cut(strings.TrimLeft(head, " \t"), " [")
 	number, client, hasClient := strings.Cut(from, " ")
 	db, err := strconv.ParseUint(number, 10, 31)
@@ -26,13 +26,13 @@ func ParseLine(text string) (line Line, ok bool) {
 		return line, false
 	}
 	line.DB, line.Client = int(db), client
-	for rest := `"` + words; rest != ""; rest = strings.TrimLeft(rest, " ") {
-		word, err := strconv.QuotedPrefix(rest)
+	for rest := `"` + args; rest != ""; rest = strings.TrimLeft(rest, " ") {
+		quoted, err := strconv.QuotedPrefix(rest)
 		if err != nil {
 			return line, false
 		}
-		arg, _ := strconv.Unquote(word)
-		line.Args, rest = append(line.Args, []byte(arg)), rest[len(word):]
+		arg, _ := strconv.Unquote(quoted)
+		line.Args, rest = append(line.Args, []byte(arg)), rest[len(quoted):]
 	}
 	return line, true
 }

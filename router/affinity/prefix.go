@@ -11,12 +11,12 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Key names are read as segments of letters and digits, between delimiters.
+// Key names are parsed as segments of letters and digits, separated by delimiters.
 
 const (
 	maxPrefixBytes = 96
 	digits         = "0123456789"
-	// anyDB is the database of a rule that applies to all.
+	// anyDB marks a rule that applies to all databases.
 	anyDB = -1
 )
 
@@ -24,7 +24,7 @@ func isDelimiter(r rune) bool {
 	return r < utf8.RuneSelf && !unicode.IsLetter(r) && !unicode.IsDigit(r)
 }
 
-// printable returns the beginning of a name that can be stored as text and used in a rule.
+// printable returns the longest prefix of a name that can be stored as text and used in a rule.
 func printable(name []byte) string {
 	text := string(name[:min(len(name), maxPrefixBytes)])
 	if end := strings.IndexFunc(text, func(r rune) bool { return r == utf8.RuneError || !unicode.IsPrint(r) || strings.ContainsRune(`{}\`, r) }); end >= 0 {
@@ -33,8 +33,8 @@ func printable(name []byte) string {
 	return text
 }
 
-// isID reports whether a segment looks generated: a number, part of a UUID, a digest or a random token. A first segment
-// needs more evidence, since without it no prefix is left.
+// isID reports whether a segment looks generated: a number, part of a UUID, a digest or a random token. The test is stricter for
+// the first segment, because dropping it would leave no prefix.
 func isID(segment string, first bool) bool {
 	mixed := strings.ContainsAny(strings.TrimRight(segment, digits), digits)
 	return segment != "" && strings.Trim(segment, digits) == "" ||
@@ -49,7 +49,7 @@ func firstSegment(name string) string {
 	return name
 }
 
-// stem cuts a name before its first ID, or before a final counter.
+// stem truncates a name before its first ID, or before a trailing counter.
 func stem(name string) string {
 	for at := 0; at < len(name); {
 		segment := firstSegment(name[at:])
@@ -75,8 +75,8 @@ func parent(prefix string) string {
 //   - host:pid:nonce, as in Sidekiq, since the next process may run on another host.
 var unpredictable = regexp.MustCompile(`^[^:]*\x06\x16\d$|^[^:]+:\d+:[0-9a-f]{12}$`)
 
-// hasStrayTag reports whether braces take a key out of the namespace of the others, as for a job bull:mail:{3f2a}. Rules
-// match only the tag of such a key, and the next one has another.
+// hasStrayTag reports whether a hash tag separates a key from the namespace of the other keys, as in bull:mail:{3f2a}. Rules match
+// only the tag, which differs for every such key.
 func hasStrayTag(key Key, keys []Key) bool {
 	tag := topology.HashTag(key.Name)
 	if len(tag) == len(key.Name) {
@@ -88,8 +88,8 @@ func hasStrayTag(key Key, keys []Key) bool {
 	})
 }
 
-// generalize returns prefixes that cover the keys and those that the same code will use next time. Keys with the same
-// first segment get their common prefix. A key that is alone in its namespace stands for all its siblings.
+// generalize returns prefixes that cover the keys, as well as the keys that the same code is likely to use next. Keys with the same
+// first segment are reduced to their common prefix. A key that is alone in its namespace is widened to include its siblings.
 func generalize(keys []Key) (prefixes []topology.KeyPrefix) {
 	families := map[topology.KeyPrefix][]string{}
 	noNamespace := slices.ContainsFunc(keys, func(k Key) bool { return !slices.Contains(k.Name, ':') })

@@ -7,20 +7,20 @@ import (
 )
 
 const (
-	// manySiblings is the number of prefixes that are replaced by their common parent.
+	// manySiblings is the number of sibling prefixes at which they are replaced by their common parent.
 	manySiblings = 4
-	// maxPrefixes bounds one entry, and maxOfKind the prefixes of all entries of a kind.
+	// maxPrefixes limits the prefixes of one entry, and maxOfKind limits the total over all entries of a kind.
 	maxPrefixes = 32
 	maxOfKind   = 2 * topology.MaxDatabases
 	maxScripts  = 3
 )
 
-// Record lists the keys that are used together. It is immutable, and entries of one kind do not overlap, except that those
-// with several databases are kept apart: they may have no remedy. It stays bounded by widening prefixes, so it never loses an
-// observation.
+// Record lists the sets of keys that are used together. It is immutable. Entries of one kind do not overlap, except that entries
+// spanning several databases are kept separate because they may have no remedy. A Record stays bounded by widening prefixes, so it
+// never loses an observation.
 type Record []topology.Affinity
 
-// Has reports whether an observation would add nothing. It does not allocate.
+// Has reports whether the record already covers an observation. It does not allocate.
 func (r Record) Has(u Use) bool {
 	spans := slices.ContainsFunc(u.Keys, func(k Key) bool { return k.DB != u.Keys[0].DB })
 	return slices.ContainsFunc(r, func(a topology.Affinity) bool {
@@ -47,7 +47,7 @@ func (r Record) includes(b topology.Affinity) bool {
 	})
 }
 
-// With returns the record with another observation.
+// With returns the record extended by an observation.
 func (r Record) With(u Use) Record {
 	if r.Has(u) {
 		return r
@@ -79,7 +79,7 @@ func (r Record) Merge(other Record) Record {
 	return r
 }
 
-// insert joins an entry with all that it overlaps. It modifies r.
+// insert adds an entry, merged with all entries that it overlaps. It modifies r.
 func (r Record) insert(a topology.Affinity) Record {
 	r = slices.DeleteFunc(r, func(b topology.Affinity) bool {
 		joins := sameClass(a, b) && overlap(a.Keys, b.Keys)

@@ -11,10 +11,10 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Recorder holds a node's observations until they are in the replicated state. It is safe for concurrent use, and takes
-// no lock for a use that it already knows.
+// Recorder holds a node's observations until they are committed to the replicated state. It is safe for concurrent use, and takes
+// no lock for a use that it has already recorded.
 type Recorder struct {
-	mu   sync.Mutex // for writers of view
+	mu   sync.Mutex // serializes updates of view
 	view atomic.Pointer[view]
 	wake chan struct{}
 	*scriptChecks
@@ -68,7 +68,7 @@ func (r *Recorder) Observe(u Use) {
 // Unsaved returns the observations that the replicated state lacks.
 func (r *Recorder) Unsaved() Record { return r.view.Load().unsaved }
 
-// Forget drops them, and the unchecked scripts.
+// Forget discards the unsaved observations and the unchecked scripts.
 func (r *Recorder) Forget() {
 	r.forgetUnchecked()
 	r.mu.Lock()
@@ -86,8 +86,8 @@ func (r *Recorder) Advice(u Use) string {
 	return ""
 }
 
-// endangered returns the running migrations that could take keys away from a newly detected script or split transaction. Other uses do not
-// stop a job, because they fail with an error.
+// endangered returns pause commands for the running migrations that could separate the keys of a newly detected script or split
+// transaction. Other uses do not pause a job, because they fail visibly.
 func (v *view) endangered() (pause []topology.JobSetState) {
 	if !slices.ContainsFunc(Suggest(v.state, v.unsaved), Suggestion.Unnoticed) {
 		return nil
@@ -104,7 +104,8 @@ func (v *view) endangered() (pause []topology.JobSetState) {
 // saveInterval limits the rate of a node's proposals.
 const saveInterval = 500 * time.Millisecond
 
-// Save proposes new observations until ctx ends. They stay unsaved until SetState shows them, so failures are retried.
+// Save proposes new observations until ctx is done. They count as unsaved until SetState sees them in the state, so failures are
+// retried.
 func (r *Recorder) Save(ctx context.Context, propose func(context.Context, topology.Command) (topology.Outcome, error)) {
 	for {
 		select {

@@ -1,5 +1,5 @@
-// Package affinity finds out which keys an application uses together, and which co-location rules it therefore needs.
-// It has no I/O. The router, the admin operations and check-traffic share it, so they give the same advice.
+// Package affinity detects which keys an application uses together, and suggests the co-location rules that it needs. It does no
+// I/O. The router, the admin operations and check-traffic share it, so they give the same advice.
 package affinity
 
 import (
@@ -9,13 +9,13 @@ import (
 	"codis/router/command"
 )
 
-// These values stand in for a slot number.
+// Special slot values for requests without keys, and with keys in several slots.
 const (
 	NoSlot       = -1
 	SeveralSlots = topology.SlotCount
 )
 
-// Join returns the slot of two sets of keys together.
+// Join returns the slot of the union of two key sets, given the slot of each.
 func Join(a, b int) int {
 	switch {
 	case a == NoSlot:
@@ -26,7 +26,7 @@ func Join(a, b int) int {
 	return SeveralSlots
 }
 
-// Request is a command in a database. Keys are the positions of its keys in Args.
+// Request is a parsed command and its database. Keys holds the indexes of its keys in Args.
 type Request struct {
 	DB   int
 	Cmd  *command.Command
@@ -34,8 +34,8 @@ type Request struct {
 	Keys []int
 }
 
-// Slot returns the slot of everything that the request names, including SORT's patterns and the destination of MOVE
-// and COPY. A script without keys belongs to the slot of its database, if a rule gives that one.
+// Slot returns the slot of all keys that the request names, including SORT's patterns and the destination of MOVE and COPY. A
+// script without keys belongs to its database's slot, if a rule assigns one.
 func (r *Request) Slot(p *topology.Placement) int {
 	slot := NoSlot
 	if len(r.Keys) == 0 {

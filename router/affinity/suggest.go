@@ -13,7 +13,7 @@ import (
 
 // Suggestion is a change that lets some of the recorded traffic work on several groups.
 type Suggestion struct {
-	// Commands are run in order, quoted as for redis-cli. There are none if no rule can help.
+	// Commands lists the commands to run in order, quoted as for redis-cli. It is empty if no rule can help.
 	Commands []string
 	// Args are the unquoted arguments of each of the Commands.
 	Args [][]string
@@ -21,18 +21,18 @@ type Suggestion struct {
 	Reason string
 	// Advice is the remedy if there are no commands.
 	Advice string
-	// Scripts access undeclared keys, so they go wrong without an error.
+	// Scripts names the scripts that access undeclared keys, and so would misbehave without an error.
 	Scripts []string
 
 	keys []topology.KeyPrefix
-	// needed is false for a set of keys that stands only for existing rules, whose names are in replaces.
+	// needed is false for an entry that only represents existing rules. replaces holds the names of those rules.
 	needed   bool
 	replaces []string
 	// split is set if transactions on the keys are split, although they are not cache batches.
 	split bool
 }
 
-// Unnoticed reports whether the traffic goes wrong without an error when its keys are in several groups.
+// Unnoticed reports whether the traffic would misbehave without an error if its keys were in several groups.
 func (s Suggestion) Unnoticed() bool { return len(s.Scripts) > 0 || s.split }
 
 // Command returns the commands as part of a sentence.
@@ -57,7 +57,8 @@ func Suggest(state *topology.State, record Record) (list []Suggestion) {
 		return a.Kind == topology.AffinityRuled && slices.ContainsFunc(state.Rules, func(r topology.Rule) bool { return overlap(a.Keys, keysOf(r)) }) ||
 			ignored(a, state.Settings) || placed(a.Keys, placement)
 	})
-	// inDatabaseRule reports whether a key's database has or gets a rule, which cannot include keys of another.
+	// inDatabaseRule reports whether a key's database has or needs a database rule. Such a rule cannot include keys of another
+	// database.
 	inDatabaseRule := func(key topology.KeyPrefix) bool {
 		return needsDatabase(key, placement) || slices.ContainsFunc(record, func(a topology.Affinity) bool {
 			return a.Kind != kindUnchecked && a.Kind != topology.AffinityBatch && slices.Equal(a.Keys, []topology.KeyPrefix{{DB: key.DB}})
@@ -123,7 +124,7 @@ func Need(state *topology.State, record Record, rule topology.Rule) string {
 	var keys []topology.KeyPrefix
 	var scripts []string
 	for _, a := range record {
-		// An entry that has outgrown the rule still stands for the keys within it.
+		// An entry that is wider than the rule still covers the rule's keys.
 		if a.Kind != kindUnchecked && !ignored(a, state.Settings) && overlap(a.Keys, own) && !placed(a.Keys, without) {
 			keys, scripts = append(keys, a.Keys...), joinScripts(scripts, a.Scripts)
 		}
@@ -204,7 +205,7 @@ func prefixesOf(rule topology.Rule) (keys []topology.KeyPrefix) {
 	return keys
 }
 
-// keysOf is prefixesOf, with the empty prefix for a database rule.
+// keysOf is like prefixesOf, but returns the empty prefix for a database rule.
 func keysOf(rule topology.Rule) []topology.KeyPrefix {
 	if len(rule.Prefixes) == 0 {
 		return []topology.KeyPrefix{{DB: *rule.DB}}
@@ -212,7 +213,7 @@ func keysOf(rule topology.Rule) []topology.KeyPrefix {
 	return prefixesOf(rule)
 }
 
-// absorb adds s to the list, joined with all that must be in the same rule.
+// absorb adds s to the list, merged with all entries that must share its rule.
 func absorb(list []Suggestion, s Suggestion, normalize func([]topology.KeyPrefix) []topology.KeyPrefix) []Suggestion {
 	for {
 		s.keys = normalize(slices.Clone(s.keys))
@@ -229,8 +230,8 @@ func absorb(list []Suggestion, s Suggestion, normalize func([]topology.KeyPrefix
 	}
 }
 
-// unqualified reports whether the keys have no namespace. Nothing tells their applications apart, so they get one rule:
-// a queue may use "jobs" and "unacked" together only after a worker has died.
+// unqualified reports whether the keys have no namespace. Such keys cannot be attributed to separate applications, so they share
+// one rule: a queue might use "jobs" and "unacked" together only after a worker has died.
 func (s Suggestion) unqualified() bool {
 	return !slices.ContainsFunc(s.keys, func(p topology.KeyPrefix) bool { return strings.Contains(p.Prefix, ":") })
 }
@@ -243,8 +244,8 @@ func oneScope(keys []topology.KeyPrefix) []topology.KeyPrefix {
 	return minimal(keys)
 }
 
-// namespaces replaces prefixes that share a namespace, such as bull:a: and bull:b:, with that namespace. A rule that
-// has proved too narrow is likely to meet more of them.
+// namespaces replaces prefixes that share a namespace, such as bull:a: and bull:b:, with that namespace. A rule that has proved too
+// narrow once is likely to need further prefixes.
 func namespaces(keys []topology.KeyPrefix) []topology.KeyPrefix {
 	for i := 1; i < len(keys); i++ {
 		common := keys[i-1].Prefix
@@ -320,7 +321,7 @@ func QuoteCommands(commands [][]string) (lines []string) {
 	return lines
 }
 
-// describe names prefixes in the form that usertext.Redact recognizes.
+// describe formats prefixes in the form that usertext.Redact recognizes.
 func describe(keys []topology.KeyPrefix) string {
 	const shown = 3
 	var parts []string

@@ -11,7 +11,7 @@ import (
 
 const uuid = "9f1c2b7e-55aa-4c0d-8e21-0a1b2c3d4e5f"
 
-// transaction observes commands that are separated by semicolons.
+// transaction returns the observation for a semicolon-separated list of commands.
 func transaction(db int, text string) Use {
 	var t Transaction
 	for line := range strings.SplitSeq(text, ";") {

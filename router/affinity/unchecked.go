@@ -11,7 +11,7 @@ import (
 // kindUnchecked marks the entries of Recorder.Unchecked. They are never saved, because a later sample removes them.
 const kindUnchecked topology.AffinityKind = "unchecked"
 
-// maxKnownScripts bounds scriptChecks.
+// maxKnownScripts is the maximum number of scripts that scriptChecks tracks.
 const maxKnownScripts = 8192
 
 // Script is a script's SHA1 or a function's name, in a database.
@@ -20,13 +20,13 @@ type Script struct {
 	DB   int
 }
 
-// scriptChecks knows which scripts have run on a node, and whether any of their calls was checked.
+// scriptChecks tracks which scripts have run on a node, and whether any of their calls was checked.
 type scriptChecks struct {
 	mu      sync.Mutex
 	checked map[Script]bool
 }
 
-// Ran notes a call of a script.
+// Ran records a call of a script.
 func (c *scriptChecks) Ran(s Script, checked bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -34,7 +34,7 @@ func (c *scriptChecks) Ran(s Script, checked bool) {
 		c.checked = map[Script]bool{}
 	}
 	if _, known := c.checked[s]; !known && len(c.checked) >= maxKnownScripts {
-		for other, done := range c.checked { // an unchecked one goes only if another takes its place
+		for other, done := range c.checked { // evict an unchecked script only for another unchecked one
 			if done || !checked {
 				delete(c.checked, other)
 				break

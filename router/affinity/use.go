@@ -21,7 +21,7 @@ func (k Key) sameTag(other Key) bool {
 	return bytes.Equal(topology.HashTag(k.Name), topology.HashTag(other.Name))
 }
 
-// Keep copies as much of a key as a record needs.
+// Keep returns a copy of the part of a key that a record needs.
 func Keep(db int, name []byte) Key {
 	tag := topology.HashTag(name)
 	return Key{db, bytes.Clone(tag[:min(len(tag), maxPrefixBytes)])}
@@ -46,7 +46,7 @@ func (u Use) Slot(p *topology.Placement) int {
 	return slot
 }
 
-// AppendKeys appends everything that Slot considers.
+// AppendKeys appends all keys that Slot takes into account.
 func (r *Request) AppendKeys(dst []Key) []Key {
 	if r.Cmd.Flags.Has(command.FlagWholeDatabase) {
 		return append(dst, Key{DB: r.DB})
@@ -74,7 +74,7 @@ func (r *Request) listsKeys() bool {
 	return false
 }
 
-// listedPrefix returns the literal beginning of the pattern of KEYS or SCAN.
+// listedPrefix returns the literal prefix of the pattern of KEYS or SCAN.
 func (r *Request) listedPrefix() []byte {
 	var pattern []byte
 	for i := 0; i+1 < len(r.Args); i += 2 {
@@ -88,7 +88,8 @@ func (r *Request) listedPrefix() []byte {
 	return pattern
 }
 
-// Transaction collects the keys of a transaction, and tells a cache's batch from one that needs atomicity.
+// Transaction collects the keys of a transaction, and distinguishes a batch of cache commands from a transaction that needs
+// atomicity.
 type Transaction struct {
 	keys            []Key
 	atomic, batches bool
@@ -123,17 +124,17 @@ func (t *Transaction) Use() Use {
 	return Use{Kind: topology.AffinityTransaction, Keys: t.keys}
 }
 
-// ScriptRun follows the commands of one script call.
+// ScriptRun tracks the commands of one script call.
 type ScriptRun struct {
 	placement *topology.Placement
 	use       Use
 	declared  [SeveralSlots + 1]bool
 	strayed   bool
-	// ruled is an undeclared key that only a rule puts in a declared slot.
+	// ruled holds an undeclared key that is in a declared slot only because of a rule.
 	ruled []Key
 }
 
-// Script identifies the script of EVAL, EVALSHA or FCALL. A module command stands for itself.
+// Script identifies the script of EVAL, EVALSHA or FCALL. A module command is identified by its name.
 func (r *Request) Script() Script {
 	switch {
 	case !r.Cmd.RunsScript():
@@ -146,7 +147,7 @@ func (r *Request) Script() Script {
 	return Script{printable(r.Args[1]), r.DB}
 }
 
-// NewScriptRun starts with the EVAL, EVALSHA or FCALL, whose arguments it does not retain.
+// NewScriptRun starts tracking an EVAL, EVALSHA or FCALL. It does not retain the arguments.
 func NewScriptRun(p *topology.Placement, call *Request) *ScriptRun {
 	s := &ScriptRun{placement: p, use: Use{Kind: topology.AffinityScript, Keys: call.AppendKeys(nil), Script: call.Script().Name}}
 	for i, key := range s.use.Keys {
@@ -158,7 +159,7 @@ func NewScriptRun(p *topology.Placement, call *Request) *ScriptRun {
 	return s
 }
 
-// Access adds a command of the script, and reports whether it leaves the slots of the declared keys.
+// Access records a command of the script, and reports whether it uses keys outside the declared keys' slots.
 func (s *ScriptRun) Access(r *Request) (strays bool) {
 	if _, whole := s.placement.DatabaseSlot(r.DB); whole && r.DB == s.use.Keys[0].DB || r.DB >= topology.MaxDatabases {
 		return false
@@ -209,7 +210,7 @@ func (s *ScriptRun) RulePrefix() string {
 	return ""
 }
 
-// Use returns the observation, if any command has left those slots. s may be nil.
+// Use returns the observation, and reports whether any command left the declared keys' slots. s may be nil.
 func (s *ScriptRun) Use() (u Use, strayed bool) {
 	if s == nil {
 		return u, false
@@ -217,7 +218,7 @@ func (s *ScriptRun) Use() (u Use, strayed bool) {
 	return s.use, s.strayed
 }
 
-// Parse returns nil for a request that a server would reject.
+// Parse resolves a command and finds its keys. It returns nil for a request that a server would reject.
 func Parse(known *command.Catalog, db int, args [][]byte) *Request {
 	cmd := known.Find(args)
 	if cmd == nil || !cmd.CheckArity(len(args)) {

@@ -7,9 +7,9 @@ import "bytes"
 type Access uint8
 
 const (
-	// AccessRead returns or copies a key's data.
+	// AccessRead is needed to return or copy a key's data.
 	AccessRead Access = 1 << iota
-	// AccessWrite inserts, updates or deletes it.
+	// AccessWrite is needed to insert, update or delete a key's data.
 	AccessWrite
 )
 
@@ -39,7 +39,7 @@ func (c *Command) ReadsByPattern(args [][]byte) bool {
 	return false
 }
 
-// keyFlags returns what the request does with its nth key.
+// keyFlags returns the access flags of the request's nth key.
 func (c *Command) keyFlags(request [][]byte, nth int) keyFlags {
 	switch {
 	case c.Name == "set":
@@ -51,7 +51,7 @@ func (c *Command) keyFlags(request [][]byte, nth int) keyFlags {
 	case nth == 0:
 		return c.specs[0].flags
 	}
-	// The commands with an extractor have one kind of further keys.
+	// In commands with an extractor, all keys after the first have the same flags.
 	return c.specs[len(c.specs)-1].flags &^ keyIncomplete
 }
 
@@ -68,7 +68,7 @@ func (c *Command) specOf(request [][]byte, nth int) *keySpec {
 	return last
 }
 
-// setKeyFlags: SET reads its key only with GET.
+// setKeyFlags returns the key flags of SET, which reads its key only with the GET option.
 func setKeyFlags(request [][]byte) keyFlags {
 	for _, arg := range request[3:] {
 		if OptionIs(arg, "get") {
@@ -78,7 +78,7 @@ func setKeyFlags(request [][]byte) keyFlags {
 	return keyOW | keyUpdate
 }
 
-// bitfieldKeyFlags: BITFIELD with nothing but GET writes nothing.
+// bitfieldKeyFlags returns the key flags of BITFIELD, which is read-only if it has only GET operations.
 func bitfieldKeyFlags(c *Command, request [][]byte) keyFlags {
 	for _, option := range c.Options(request) {
 		if option != "get" && option != "overflow" {

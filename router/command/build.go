@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// row is what a server tells of a command. The generated table consists of rows, and so
-// do the tables that are written by hand. The policy is added by decide.
+// row is a server's description of a command. Both the generated and the handwritten tables consist of rows. decide adds the
+// policy.
 type row struct {
 	name              string
 	arity             int
@@ -19,24 +19,24 @@ type row struct {
 	subs              []row
 }
 
-// info is what only COMMAND's replies show.
+// info holds the fields that are used only in replies to COMMAND.
 type info struct {
 	acl  string // categories, separated by spaces
 	tips []string
 
 	summary, since, group, complexity string
-	deprecatedSince, replacedBy       string // deprecated when not empty
+	deprecatedSince, replacedBy       string // empty unless deprecated
 	syscmd                            bool   // internal to servers
 }
 
 var (
-	// all are the commands sorted by name. It never changes.
+	// all holds the commands, sorted by name. It is immutable.
 	all = build()
-	// byName finds them by name.
+	// byName indexes all by name.
 	byName = newIndex(all)
 )
 
-// build joins the generated rows, the hand-written ones and the policies.
+// build combines the generated and handwritten rows, and applies the policies.
 func build() []*Command {
 	commands := make([]*Command, 0, len(generated)+len(newer)+len(codisOwn))
 	for _, rows := range [][]row{generated, newer, codisOwn} {
@@ -61,21 +61,21 @@ func build() []*Command {
 			c.Flags |= FlagKeyOnly
 		}
 	}
-	giveIDs(commands)
+	assignIDs(commands)
 	return commands
 }
 
-// Every returns all rows, each followed by its sub-commands.
+// Every returns all built-in commands, each followed by its subcommands.
 func Every() iter.Seq[*Command] { return rows(all) }
 
-// Categories returns those of Redis's ACL that the command is in, such as @read.
+// Categories returns the command's ACL categories, such as @read.
 func (c *Command) Categories() iter.Seq[string] { return strings.FieldsSeq(c.info.acl) }
 
-// In says whether the command is in a category of Redis's ACL, such as @read.
+// In reports whether the command is in an ACL category, such as @read.
 func (c *Command) In(category string) bool { return hasWord(c.info.acl, category) }
 
-// giveIDs numbers the rows.
-func giveIDs(commands []*Command) {
+// assignIDs numbers the commands and subcommands, starting at 1.
+func assignIDs(commands []*Command) {
 	id := 0
 	for c := range rows(commands) {
 		if id++; id > MaxID {
@@ -85,7 +85,7 @@ func giveIDs(commands []*Command) {
 	}
 }
 
-// rows are the given commands, each followed by its sub-commands.
+// rows yields the given commands, each followed by its subcommands.
 func rows(commands []*Command) iter.Seq[*Command] {
 	return func(yield func(*Command) bool) {
 		for _, c := range commands {
@@ -98,7 +98,7 @@ func rows(commands []*Command) iter.Seq[*Command] {
 	}
 }
 
-// All are the rows of the table, sub-commands included, by ID.
+// All returns all built-in commands and subcommands in ID order.
 func All() iter.Seq[*Command] { return rows(all) }
 
 func newCommand(r *row) *Command {
@@ -117,8 +117,8 @@ func newCommand(r *row) *Command {
 	return c
 }
 
-// onlyKey returns the index of a command's key when it has exactly one, at a
-// fixed place that every request which passes CheckArity has.
+// onlyKey returns the index of a command's key if every request that passes CheckArity has exactly one key at a fixed position.
+// Otherwise it returns 0.
 func onlyKey(c *Command) int {
 	if c.extract != nil || len(c.specs) != 1 {
 		return 0
@@ -138,7 +138,7 @@ func sortByName(commands []*Command) {
 
 func compareName(c *Command, name string) int { return strings.Compare(c.Name, name) }
 
-// container returns what stands before the '|' in a sub-command's name.
+// container returns the part of a subcommand's name before the '|'.
 func container(name string) string {
 	before, _, _ := strings.Cut(name, "|")
 	return before

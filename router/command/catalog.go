@@ -10,12 +10,13 @@ import (
 	"codis/router/resp"
 )
 
-// Catalog is the built-in table plus the commands that servers have reported. It is immutable, and nil is the table alone.
+// Catalog is the built-in table plus the commands that servers have reported. It is immutable. A nil Catalog holds only the
+// built-in table.
 type Catalog struct {
 	// learned is keyed by Name, subcommands included. A row that has a built-in name applies only to requests that the
 	// built-in arity rejects.
 	learned map[string]*Command
-	// added are the top-level rows that the table lacks, sorted by name.
+	// added holds the top-level commands that the built-in table lacks, sorted by name.
 	added  []*Command
 	lastID int
 }
@@ -121,7 +122,7 @@ func (k *Catalog) add(c *Command) {
 	}
 	if old := k.learned[c.Name]; old != nil {
 		c.ID = old.ID
-	} else if k.lastID < MaxID { // further commands have no statistics of their own
+	} else if k.lastID < MaxID { // beyond MaxID, commands get no separate statistics
 		k.lastID++
 		c.ID = uint16(k.lastID)
 	}
@@ -155,7 +156,7 @@ func learnedDecision(c *Command) decision {
 	switch top := container(c.Name); {
 	case c.Flags.Has(FlagBlocking) || c.In("@blocking"):
 		return never(name, "it could block a connection that clients share")
-	case name == "FT._LIST": // flagged as administrative, but only reads
+	case name == "FT._LIST": // flagged as administrative, but read-only
 	case c.Flags&(FlagAdmin|FlagPubSub|FlagNoAuth|FlagProtected) != 0, c.In("@admin"), c.In("@connection"), c.In("@pubsub"),
 		c.In("@transaction"), c.In("@scripting"), top == "ft.config", top == "ft.debug", strings.HasPrefix(top, "_"):
 		return never(name, runOnServer)
@@ -186,7 +187,7 @@ func (c *Command) findsAllKeys() bool {
 	return movable || !c.Flags.Has(FlagMovableKeys)
 }
 
-// parseRows reads the reply to COMMAND. Categories came with Redis 6; key specs and subcommands with Redis 7.
+// parseRows parses the reply to COMMAND. Categories were added in Redis 6, and key specs and subcommands in Redis 7.
 func parseRows(reply resp.Reply) (rows []row) {
 	for _, one := range reply.Array {
 		var f [10]resp.Reply

@@ -2,7 +2,7 @@ package command
 
 import "testing"
 
-// tagSlot is a slot rule for tests: Codis's hash tag, the first byte its slot.
+// tagSlot is a simple slot function for tests: the first byte of the key's hash tag.
 func tagSlot(key []byte) int {
 	for i, b := range key {
 		if b == '{' {
@@ -33,9 +33,9 @@ func TestCheck(t *testing.T) {
 		{"hash fields in the slot", "SORT {a}k BY {a}w_*->f GET {a}o_*->g", nil},
 		{"weights anywhere", "SORT {a}k BY w_*", errSortBy},
 		{"weights of another tag", "SORT {a}k BY {b}w_*", errSortBy},
-		{"tag behind the star", "SORT {a}k BY w_*{a}", errSortBy},
+		{"tag after the star", "SORT {a}k BY w_*{a}", errSortBy},
 		{"star in the tag", "SORT {a}k BY {a*}w", errSortBy},
-		{"tag closed behind the star", "SORT {a}k BY {*}w", errSortBy},
+		{"tag closed after the star", "SORT {a}k BY {*}w", errSortBy},
 		{"brace closed before it is opened", "SORT {a}k BY }{a*}", errSortBy},
 		{"the plain key's own name as a tag", "SORT a BY {a}w_*", nil},
 		{"objects anywhere", "SORT {a}k GET o_*", errSortGet},
@@ -43,7 +43,7 @@ func TestCheck(t *testing.T) {
 		{"elements themselves", "SORT {a}k GET #", nil},
 		{"objects without a star are nil", "SORT {a}k GET o", nil},
 		{"first of two", "SORT {a}k BY w_* GET o_*", errSortBy},
-		{"behind LIMIT", "SORT {a}k LIMIT BY w_* GET o_*", errSortGet},
+		{"after LIMIT", "SORT {a}k LIMIT BY w_* GET o_*", errSortGet},
 		{"a key that is called BY", "SORT {a}k STORE BY DESC", nil},
 		{"by and a zero byte", "SORT {a}k by\x00 w_*", errSortBy},
 		{"option without its argument", "SORT {a}k BY", nil},
@@ -63,7 +63,7 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-// TestBlockOption: the option is found where the server takes it for one.
+// TestBlockOption checks that BLOCK is recognized only where the server treats it as an option.
 func TestBlockOption(t *testing.T) {
 	for request, want := range map[string]int{
 		"XREAD STREAMS a 0":                                0,

@@ -1,10 +1,7 @@
-// Package command holds the table of commands: one row for each command with all that the
-// proxy knows of it (arity, flags, where the keys are, what to do with it), the lookup of
-// a row by name, the extraction of keys, and the replies of COMMAND. The facts are
-// generated from the replies of a real server; the policy is written by hand (see
-// DESIGN.md). The package does no I/O, starts no goroutine and changes nothing after
-// start-up, so every event loop may call every function. The router uses it for each
-// request. Package migrate/failover uses it to find out which commands write.
+// Package command holds the command table, with one row per Redis command: its arity, flags, key positions and routing policy. It
+// also looks up commands by name, extracts keys and builds the replies to COMMAND. The facts are generated from a real server's
+// replies, and the policies are handwritten (see DESIGN.md). The package does no I/O and is immutable after initialization, so it
+// is safe for concurrent use. The router uses it for every request, and migrate/failover uses it to identify writes.
 package command
 
 import (
@@ -13,36 +10,33 @@ import (
 	"codis/router/resp"
 )
 
-// Policy says what the proxy does with a command. The zero value refuses, so that a row
-// without a decision is never forwarded.
+// Policy selects how the proxy handles a command. The zero value refuses, so that an unclassified command is never forwarded.
 type Policy uint8
 
 const (
-	// PolicyRefuse is answered with Command.Text.
+	// PolicyRefuse replies with the error in Command.Text.
 	PolicyRefuse Policy = iota
-	// PolicyRoute goes whole to the group of its keys' slot. A command with
-	// FlagNoMandatoryKeys may have no key (EVAL with numkeys 0): such a
-	// request is treated as PolicyAny.
+	// PolicyRoute forwards the request to the group that owns its keys' slot. A request without keys, possible with
+	// FlagNoMandatoryKeys, is treated as PolicyAny.
 	PolicyRoute
-	// PolicySplit is divided over the groups of its keys, and its replies are
-	// joined in request order by Command.Join.
+	// PolicySplit splits the request by the groups of its keys, and merges the replies according to Command.Join.
 	PolicySplit
-	// PolicyBroadcast goes to the master of every group, joined by Command.Join.
+	// PolicyBroadcast sends the request to every master, and merges the replies according to Command.Join.
 	PolicyBroadcast
-	// PolicyAny goes to any one master: all of them give the same answer.
+	// PolicyAny sends the request to any one master, since all give the same reply.
 	PolicyAny
-	// PolicyLocal is answered by the proxy itself, see Command.Local.
+	// PolicyLocal is handled by the proxy itself; see Command.Local.
 	PolicyLocal
-	// PolicyBlock waits for an element of one of its keys.
+	// PolicyBlock blocks until one of the request's keys has an element.
 	PolicyBlock
-	// PolicyScan goes over the masters, one call after another.
+	// PolicyScan iterates over the masters across successive calls.
 	PolicyScan
-	// PolicyPublish goes to the master of its channel's slot.
+	// PolicyPublish forwards the request to the master of its channel's slot.
 	PolicyPublish
-	// PolicyExec and PolicyWatch are EXEC and WATCH.
+	// PolicyExec and PolicyWatch handle EXEC and WATCH.
 	PolicyExec
 	PolicyWatch
-	// PolicyWait asks the masters that the client has written to.
+	// PolicyWait queries the masters that the client has written to.
 	PolicyWait
 )
 
@@ -50,25 +44,23 @@ var policyNames = [...]string{"refuse", "route", "split", "broadcast", "any", "l
 
 func (p Policy) String() string { return nameOf(policyNames[:], int(p)) }
 
-// Join says how the replies of a split or broadcast command become one.
-// An error reply of any part is the reply of the whole, whatever the Join.
+// Join selects how the replies of a split or broadcast command are merged. If any part fails, its error is the merged reply.
 type Join uint8
 
 const (
-	// JoinNone is for commands that have one reply.
+	// JoinNone is for commands that are not split or broadcast.
 	JoinNone Join = iota
-	// JoinArray puts one array element per key in request order (MGET).
+	// JoinArray returns one array element per key, in request order (MGET).
 	JoinArray
-	// JoinOK answers +OK when every part did (MSET, FLUSHALL).
+	// JoinOK returns +OK if every part succeeded (MSET, FLUSHALL).
 	JoinOK
-	// JoinSum adds integers (DEL).
+	// JoinSum sums integer replies (DEL).
 	JoinSum
-	// JoinCount adds the integers of the first half of the parts, less those of the second
-	// (DBSIZE, less the keys that the cluster itself keeps).
+	// JoinCount sums the first half of the replies and subtracts the second half (DBSIZE minus the cluster's reserved keys).
 	JoinCount
-	// JoinSame answers with the reply that all parts have in common (SCRIPT LOAD).
+	// JoinSame requires identical replies, and returns one of them (SCRIPT LOAD).
 	JoinSame
-	// JoinMin is the element-wise minimum of arrays of integers (SCRIPT EXISTS).
+	// JoinMin returns the element-wise minimum of integer arrays (SCRIPT EXISTS).
 	JoinMin
 )
 
@@ -76,15 +68,13 @@ var joinNames = [...]string{"-", "array", "ok", "sum", "count", "same", "min"}
 
 func (j Join) String() string { return nameOf(joinNames[:], int(j)) }
 
-// Command is one row of the table. Rows are immutable and live as long as the
-// process: callers keep pointers to them.
+// Command is one row of the table. Rows are immutable, so callers may keep pointers to them.
 type Command struct {
-	// Name is lower case; a sub-command is "container|sub", as in Redis.
+	// Name is in lower case. A subcommand is named "container|sub", as in Redis.
 	Name string
-	// ID is from 1 to MaxID, for arrays that are indexed by command.
+	// ID is in the range 1 to MaxID, for indexing per-command arrays.
 	ID uint16
-	// Arity counts the arguments with the name: exact when positive, at
-	// least -Arity when negative. Sub-commands count the container's name too.
+	// Arity is the number of arguments, including the command and subcommand names. A negative value means at least -Arity.
 	Arity  int
 	Flags  Flags
 	Policy Policy
@@ -92,18 +82,16 @@ type Command struct {
 	Local  Local
 	Family Family
 
-	// Key is the index of the command's key, if it always has exactly one, at a fixed
-	// place. Else it is 0, and AppendKeys finds the keys. A request that passes
-	// CheckArity has this argument.
+	// Key is the index of the command's key if it always has exactly one at a fixed position, which CheckArity then guarantees to
+	// exist. Otherwise Key is 0, and AppendKeys finds the keys.
 	Key int
-	// First, Last and Step are the legacy key range of COMMAND's reply. Last counts from
-	// the end when negative. The range does not cover all keys of every command; only
-	// AppendKeys does.
+	// First, Last and Step are the legacy key range in the reply to COMMAND. A negative Last counts from the end. The range misses
+	// some keys of some commands, so use AppendKeys for routing.
 	First, Last, Step int
 
-	// Text is the error text ("ERR ...", without '-' and CRLF) of PolicyRefuse.
+	// Text is the error message for PolicyRefuse ("ERR ..."), without the leading '-' and CRLF.
 	Text string
-	// Subs are the sub-commands of a container, sorted by name.
+	// Subs holds a container's subcommands, sorted by name.
 	Subs []*Command
 
 	specs   []keySpec
@@ -114,11 +102,10 @@ type Command struct {
 	info    *info
 }
 
-// MaxID is the largest Command.ID that there may be.
+// MaxID is the largest possible Command.ID.
 const MaxID = 1023
 
-// CheckArity reports whether the command takes requests of n arguments, the name
-// included. If not, AppendArityError makes the reply.
+// CheckArity reports whether the command accepts n arguments, including its name. If not, AppendArityError builds the reply.
 func (c *Command) CheckArity(n int) bool {
 	if c.Arity >= 0 {
 		return n == c.Arity
@@ -126,10 +113,8 @@ func (c *Command) CheckArity(n int) bool {
 	return n >= -c.Arity
 }
 
-// Resolve returns the row that serves args: the sub-command's when c is a
-// container, else c itself. It returns nil for an unknown sub-command, to be
-// answered with AppendUnknown. A container's name alone gives the container,
-// whose CheckArity then fails (or passes, for COMMAND).
+// Resolve returns the row for a request: the subcommand's row if c is a container, and otherwise c. It returns nil for an unknown
+// subcommand; see AppendUnknown. A container's name alone resolves to the container, which fails CheckArity except for COMMAND.
 func (c *Command) Resolve(args [][]byte) *Command {
 	if c.Subs == nil || len(args) < 2 {
 		return c
@@ -142,13 +127,12 @@ func (c *Command) Resolve(args [][]byte) *Command {
 	return nil
 }
 
-// Supported reports whether the proxy serves the command in any form. COMMAND
-// lists these and no others.
+// Supported reports whether the proxy serves the command in any form. COMMAND lists only supported commands.
 func (c *Command) Supported() bool {
 	return c.Policy != PolicyRefuse
 }
 
-// InTransactions reports whether the command may stand between MULTI and EXEC.
+// InTransactions reports whether the command is allowed between MULTI and EXEC.
 func (c *Command) InTransactions() bool {
 	switch c.Policy {
 	case PolicyRoute, PolicySplit, PolicyAny, PolicyPublish, PolicyBlock: // servers do not block in a transaction
@@ -164,12 +148,11 @@ func nameOf(names []string, i int) string {
 	return "invalid"
 }
 
-// Flags is a set of properties of a command. The low ones are the server's
-// own, in the order in which its COMMAND reply names them; those from
-// FlagDumpRestore up are this proxy's and are not shown to clients.
+// Flags is a set of command properties. The low bits are the server's flags, in the order of its reply to COMMAND. FlagDumpRestore
+// and higher bits are internal to the proxy.
 type Flags uint64
 
-// The server's flags.
+// Flags reported by the server.
 const (
 	FlagWrite Flags = 1 << iota
 	FlagReadonly
@@ -187,8 +170,7 @@ const (
 	FlagFast
 	FlagNoAuth
 	FlagMayReplicate
-	// FlagNoMandatoryKeys marks the commands that may come without any key
-	// (EVAL with numkeys 0).
+	// FlagNoMandatoryKeys marks commands that may have no keys, such as EVAL with numkeys 0.
 	FlagNoMandatoryKeys
 	FlagProtected
 	FlagNoAsyncLoading
@@ -197,43 +179,41 @@ const (
 	FlagMovableKeys
 )
 
-// The proxy's flags.
+// Flags internal to the proxy.
 const (
-	// FlagDumpRestore marks what the setting dump-restore switches on.
+	// FlagDumpRestore marks commands that require the setting dump-restore.
 	FlagDumpRestore Flags = 1 << (iota + 40)
-	// FlagFlush marks what the setting flush-commands switches off.
+	// FlagFlush marks commands that require the setting flush-commands.
 	FlagFlush
-	// FlagCheck marks commands whose arguments Check must see: others need
-	// not pay for the call.
+	// FlagCheck marks commands whose arguments must be validated with Check. Callers can skip the call for other commands.
 	FlagCheck
-	// FlagTakes marks commands whose reply may be all that is left of what they have taken
-	// away, or have marked as taken.
+	// FlagTakes marks commands that remove or claim data, so that their reply may be its only copy.
 	FlagTakes
-	// FlagMaster marks reads that a master has to answer, whatever read-from says.
+	// FlagMaster marks reads that must be served by a master, regardless of read-from.
 	FlagMaster
-	// FlagCursor marks the scans of one key: their cursor is that of one process.
+	// FlagCursor marks HSCAN, SSCAN and ZSCAN, whose cursors are valid for only one server process.
 	FlagCursor
-	// FlagScript marks those that run a script by its SHA1.
+	// FlagScript marks commands that run a script by its SHA1.
 	FlagScript
-	// FlagMayBlock marks those that wait if they have the option BLOCK.
+	// FlagMayBlock marks commands that block if given the BLOCK option.
 	FlagMayBlock
-	// FlagScriptText marks those that bring their script along.
+	// FlagScriptText marks commands that carry the source of a script.
 	FlagScriptText
-	// FlagActsInMulti marks what acts at once after MULTI, instead of being queued.
+	// FlagActsInMulti marks commands that run immediately after MULTI instead of being queued.
 	FlagActsInMulti
-	// FlagWhileSubscribed marks what a RESP2 client that subscribes may send.
+	// FlagWhileSubscribed marks commands that a subscribed RESP2 client may send.
 	FlagWhileSubscribed
-	// FlagQueued marks local commands that servers answer in a transaction.
+	// FlagQueued marks local commands that are forwarded to the server inside a transaction.
 	FlagQueued
-	// FlagKeyOnly marks reads whose reply depends on their one key alone: not on chance, the time or the server.
+	// FlagKeyOnly marks reads whose reply depends only on their single key, and not on randomness, time or the server.
 	FlagKeyOnly
-	// FlagLearned marks rows that a server has reported, see Catalog.
+	// FlagLearned marks commands that were learned from a server; see Catalog.
 	FlagLearned
 	// FlagWholeDatabase marks commands that may use any key of the database, such as FT.SEARCH.
 	FlagWholeDatabase
 )
 
-// serverFlagNames is in bit order.
+// serverFlagNames lists the names of the server's flags in bit order.
 var serverFlagNames = [...]string{
 	"write", "readonly", "denyoom", "module", "admin", "pubsub", "noscript",
 	"blocking", "loading", "stale", "skip_monitor", "skip_slowlog", "asking",
@@ -246,8 +226,7 @@ const serverFlags = Flags(1<<len(serverFlagNames) - 1)
 // Has reports whether all flags of want are set.
 func (f Flags) Has(want Flags) bool { return f&want == want }
 
-// appendNames appends the names of the bits that are set, as a set of
-// simple strings in bit order.
+// appendNames appends the names of the set bits, in bit order, as a RESP set of simple strings.
 func appendNames(dst []byte, names []string, set uint64) []byte {
 	dst = resp.AppendSet(dst, bits.OnesCount64(set))
 	for ; set != 0; set &= set - 1 {
@@ -256,8 +235,8 @@ func appendNames(dst []byte, names []string, set uint64) []byte {
 	return dst
 }
 
-// Family is a bounded set of labels for metrics: a command's own name would
-// make too many series, and a client could make more of them.
+// Family is a group of commands, used as a metric label. Labelling by command name would create too many series, and would let
+// clients create more.
 type Family uint8
 
 const (
@@ -285,7 +264,7 @@ const (
 	NumFamilies = int(FamilyCodis) + 1
 )
 
-// familyNames are the server's own group names in COMMAND DOCS, in order.
+// familyNames lists the group names of COMMAND DOCS, indexed by Family.
 var familyNames = [...]string{
 	"other", "string", "bitmap", "hash", "list", "set", "sorted-set", "stream",
 	"geo", "hyperloglog", "vector_set", "generic", "scripting", "pubsub",
@@ -294,8 +273,7 @@ var familyNames = [...]string{
 
 func (f Family) String() string { return nameOf(familyNames[:], int(f)) }
 
-// familyOf returns the family of a group name, FamilyOther for one that is
-// not known here.
+// familyOf returns the family of a group name, or FamilyOther if it is unknown.
 func familyOf(group string) Family {
 	for i, name := range familyNames {
 		if name == group {
@@ -305,15 +283,14 @@ func familyOf(group string) Family {
 	return FamilyOther
 }
 
-// Local names the commands that the proxy answers itself, one value per
-// command or sub-command.
+// Local identifies the handler of a command that the proxy serves itself.
 type Local uint8
 
 const (
 	LocalNone Local = iota
-	// LocalHelp is the HELP of a container: AppendHelp answers it.
+	// LocalHelp is a container's HELP subcommand, served by AppendHelp.
 	LocalHelp
-	// LocalCommand is COMMAND with all its sub-commands: AppendCommandReply.
+	// LocalCommand is COMMAND and its subcommands, served by AppendCommandReply.
 	LocalCommand
 	LocalPing
 	LocalEcho
@@ -321,10 +298,9 @@ const (
 	LocalTime
 	LocalReset
 	LocalInfo
-	// LocalRole answers as a master without replicas: the proxy takes writes.
-	// CODIS.GROUPS shows the roles of the servers.
+	// LocalRole reports a master without replicas, because the proxy accepts writes. CODIS.GROUPS shows the servers' roles.
 	LocalRole
-	// LocalSubscribe and LocalUnsubscribe have three commands each.
+	// LocalSubscribe and LocalUnsubscribe each cover the channel, pattern and shard variants.
 	LocalSubscribe
 	LocalUnsubscribe
 	LocalPubSubChannels
@@ -335,10 +311,10 @@ const (
 	LocalKeys
 	LocalRandomKey
 	LocalKillScript
-	// LocalUsers has ACL SETUSER, DELUSER, GETUSER, LIST and USERS.
+	// LocalUsers covers ACL SETUSER, DELUSER, GETUSER, LIST and USERS.
 	LocalUsers
 	LocalCategories
-	// LocalEmptyArray and LocalEmptyMap answer tools that ask for what only a server can have.
+	// LocalEmptyArray and LocalEmptyMap return empty replies to tools that request server-only data.
 	LocalEmptyArray
 	LocalEmptyMap
 	LocalModules
@@ -353,7 +329,7 @@ const (
 	LocalReadonly
 	LocalReadwrite
 	LocalConfigGet
-	// LocalConfigSet is for one parameter only, that applications set.
+	// LocalConfigSet supports only notify-keyspace-events, which applications set.
 	LocalConfigSet
 	LocalClientID
 	LocalClientGetName
@@ -373,7 +349,7 @@ const (
 	LocalSlowLogGet
 	LocalSlowLogLen
 	LocalSlowLogReset
-	// Codis's own commands, which no server's table has.
+	// Commands specific to Codis 3, which Redis does not have.
 	LocalSlotsHashKey
 	LocalSlotsInfo
 	LocalSlotsScan
@@ -395,13 +371,12 @@ var localNames = [numLocals]string{
 
 func (l Local) String() string { return nameOf(localNames[:], int(l)) }
 
-// checker looks at the arguments of one request.
+// checker validates the arguments of a request.
 type checker func(c *Command, args [][]byte, slotOf func(key []byte) int) error
 
-// Check finds requests that the proxy can't serve because of their arguments, which the
-// table can't tell: SORT with patterns that may name keys of other slots, XREAD with
-// BLOCK. The error is the text for the client. Only commands with FlagCheck have such a
-// check; slotOf gives the slot of a key. It never panics, whatever the arguments are.
+// Check rejects requests that the proxy cannot serve because of their arguments, such as SORT with patterns that may name keys in
+// other slots. The error's text is the reply for the client. Only commands with FlagCheck can fail. slotOf maps a key to its slot.
+// Check does not panic on any arguments.
 func (c *Command) Check(args [][]byte, slotOf func(key []byte) int) error {
 	if c.check == nil {
 		return nil

@@ -4,10 +4,10 @@ import (
 	"strings"
 )
 
-// decisions holds the decision on each command that is not simply routed by its keys. A
-// sub-command without an entry has its container's.
+// decisions holds the policy of each command that is not simply routed by its keys. A subcommand without an entry inherits its
+// container's.
 var decisions = map[string]decision{
-	// Keys in several slots: divided into one request for each group, and joined.
+	// Split into one request per group.
 	"mget":   {policy: PolicySplit, join: JoinArray},
 	"mset":   {policy: PolicySplit, join: JoinOK},
 	"del":    {policy: PolicySplit, join: JoinSum},
@@ -15,7 +15,7 @@ var decisions = map[string]decision{
 	"exists": {policy: PolicySplit, join: JoinSum},
 	"touch":  {policy: PolicySplit, join: JoinSum},
 
-	// On every master.
+	// Broadcast to every master.
 	"dbsize":           {policy: PolicyBroadcast, join: JoinCount},
 	"flushall":         {policy: PolicyBroadcast, join: JoinOK, flags: FlagFlush},
 	"flushdb":          {policy: PolicyBroadcast, join: JoinOK, flags: FlagFlush},
@@ -27,19 +27,19 @@ var decisions = map[string]decision{
 	"function|flush":   {policy: PolicyBroadcast, join: JoinOK},
 	"function|restore": {policy: PolicyBroadcast, join: JoinOK},
 
-	// On any master: all know the same.
+	// Sent to any master, since all give the same reply.
 	"function|list":  {policy: PolicyAny},
 	"function|dump":  {policy: PolicyAny},
 	"function|stats": {policy: PolicyAny},
 	"lolwut":         {policy: PolicyAny},
 
-	// Routed, but with a check of the arguments or a setting.
+	// Routed, subject to an argument check or a setting.
 	"sort":    {policy: PolicyRoute, check: checkSort},
 	"sort_ro": {policy: PolicyRoute, check: checkSort},
 	"dump":    {policy: PolicyRoute, flags: FlagDumpRestore},
 	"restore": {policy: PolicyRoute, flags: FlagDumpRestore},
 
-	// Answered by the proxy.
+	// Served by the proxy.
 	"ping":            {policy: PolicyLocal, local: LocalPing, flags: FlagQueued | FlagWhileSubscribed},
 	"echo":            {policy: PolicyLocal, local: LocalEcho, flags: FlagQueued},
 	"quit":            {policy: PolicyLocal, local: LocalQuit, flags: FlagActsInMulti | FlagWhileSubscribed},
@@ -77,14 +77,14 @@ var decisions = map[string]decision{
 	"blmove": {policy: PolicyBlock}, "brpoplpush": {policy: PolicyBlock},
 	"bzpopmin": {policy: PolicyBlock}, "bzpopmax": {policy: PolicyBlock}, "bzmpop": {policy: PolicyBlock},
 
-	// Tools ask when they connect.
+	// Sent by tools when they connect.
 	"module|list":       {policy: PolicyLocal, local: LocalModules},
 	"latency|latest":    {policy: PolicyLocal, local: LocalEmptyArray},
 	"latency|history":   {policy: PolicyLocal, local: LocalEmptyArray},
 	"latency|histogram": {policy: PolicyLocal, local: LocalEmptyMap},
 	"acl|whoami":        {policy: PolicyLocal, local: LocalWhoAmI},
 
-	// The users of the cluster.
+	// Management of the cluster's users.
 	"acl|setuser": {policy: PolicyLocal, local: LocalUsers}, "acl|deluser": {policy: PolicyLocal, local: LocalUsers},
 	"acl|getuser": {policy: PolicyLocal, local: LocalUsers}, "acl|list": {policy: PolicyLocal, local: LocalUsers},
 	"acl|users": {policy: PolicyLocal, local: LocalUsers}, "acl|cat": {policy: PolicyLocal, local: LocalCategories},
@@ -112,7 +112,7 @@ var decisions = map[string]decision{
 
 	"monitor": {policy: PolicyLocal, local: LocalMonitor},
 
-	// The key space as a whole.
+	// Commands on the whole keyspace.
 	"scan":      {policy: PolicyScan},
 	"keys":      {policy: PolicyLocal, local: LocalKeys},
 	"randomkey": {policy: PolicyLocal, local: LocalRandomKey},
@@ -130,7 +130,7 @@ var decisions = map[string]decision{
 	"cluster": {policy: PolicyRefuse, text: noCluster},
 	"asking":  {policy: PolicyRefuse, text: noCluster},
 
-	// Containers whose other sub-commands are above.
+	// Defaults for the subcommands that are not listed above.
 	"client":   never("this CLIENT subcommand", "see CLIENT HELP for the supported subcommands"),
 	"script":   never("this SCRIPT subcommand", "see SCRIPT HELP for the supported subcommands"),
 	"function": never("this FUNCTION subcommand", "see FUNCTION HELP for the supported subcommands"),
@@ -150,8 +150,7 @@ var decisions = map[string]decision{
 	"memory|purge":        never("MEMORY PURGE", runOnServer),
 	"memory|stats":        never("MEMORY STATS", runOnServer),
 
-	// Commands for a single server, which would break the cluster or reveal its secrets
-	// if they were forwarded.
+	// Server administration commands, which would break the cluster or reveal its secrets if forwarded.
 	"acl":            never("this ACL subcommand", "see ACL HELP for the supported subcommands"),
 	"bgrewriteaof":   never("BGREWRITEAOF", runOnServer),
 	"bgsave":         never("BGSAVE", runOnServer),
@@ -174,24 +173,24 @@ var decisions = map[string]decision{
 	"sync":           never("SYNC", replicateServer),
 }
 
-// marks are flags of commands that are routed by their keys.
-var marks = map[string]Flags{
+// extraFlags holds the proxy's additional flags for commands with keys.
+var extraFlags = map[string]Flags{
 	"lpop": FlagTakes, "rpop": FlagTakes, "lmpop": FlagTakes, "lmove": FlagTakes, "rpoplpush": FlagTakes,
 	"blpop": FlagTakes, "brpop": FlagTakes, "blmpop": FlagTakes, "blmove": FlagTakes, "brpoplpush": FlagTakes,
 	"bzpopmin": FlagTakes, "bzpopmax": FlagTakes, "bzmpop": FlagTakes,
 	"spop": FlagTakes, "zpopmin": FlagTakes, "zpopmax": FlagTakes, "zmpop": FlagTakes,
 	"getdel": FlagTakes, "getset": FlagTakes, "hgetdel": FlagTakes,
 	"xread": FlagMayBlock, "xreadgroup": FlagMayBlock | FlagTakes, "xclaim": FlagTakes, "xautoclaim": FlagTakes,
-	// Queues are often made of scripts.
+	// Scripts often implement queues, so their replies may hold the only copy of an element.
 	"eval": FlagTakes | FlagScriptText, "eval_ro": FlagScriptText, "evalsha": FlagTakes | FlagScript, "fcall": FlagTakes,
 
-	// The replicas have their elements in another order.
+	// A cursor is not valid on a replica, which orders its elements differently.
 	"hscan": FlagCursor | FlagMaster, "sscan": FlagCursor | FlagMaster, "zscan": FlagCursor | FlagMaster,
 	// A replica may lack scripts that its master has.
 	"evalsha_ro": FlagMaster | FlagScript,
 }
 
-// The second half of refusals: why, or what to do instead.
+// Explanations used in the error messages of refused commands.
 const (
 	runOnServer     = "run it directly on a server, see CODIS.GROUPS for the addresses"
 	replicateServer = "replicate from a server, not from the proxy"
@@ -200,14 +199,13 @@ const (
 	noCluster = "ERR This instance has cluster support disabled"
 )
 
-// never is the decision on a command that will not be supported.
+// never returns the decision for an unsupported command.
 func never(what, because string) decision {
 	return decision{policy: PolicyRefuse, text: strings.Join([]string{
 		"ERR ", what, " is not supported by this proxy: ", because}, "")}
 }
 
-// decision is the hand-written part of a row: what the proxy does with the
-// command. flags are added to the server's.
+// decision is the handwritten part of a row. Its flags are added to the server's.
 type decision struct {
 	policy Policy
 	join   Join
@@ -217,16 +215,15 @@ type decision struct {
 	check  checker
 }
 
-// decide sets the policy of c and of its sub-commands. A command that has keys is routed
-// by them unless decisions says something else. A command without keys needs an entry
-// there, and is refused without one.
+// decide sets the policy of c and its subcommands. A command with keys is routed by them unless decisions overrides that. A command
+// without keys is refused unless it has an entry in decisions.
 func decide(c *Command) {
 	d, found := decisions[c.Name]
 	if !found && c.HasKeys() {
 		d.policy = PolicyRoute
 	}
 	c.apply(d)
-	c.Flags |= marks[c.Name]
+	c.Flags |= extraFlags[c.Name]
 	served := PolicyRefuse
 	for _, sub := range c.Subs {
 		own, found := decisions[sub.Name]
@@ -243,8 +240,7 @@ func decide(c *Command) {
 	if served == PolicyRefuse {
 		return
 	}
-	// The container's name alone never passes CheckArity, COMMAND excepted:
-	// its policy only says that it serves something.
+	// Except for COMMAND, a container's name alone never passes CheckArity, so its policy only marks it as supported.
 	c.Policy, c.Text = served, ""
 	for _, sub := range c.Subs {
 		if sub.Name == c.Name+"|help" && !sub.Supported() {
@@ -265,9 +261,9 @@ func (c *Command) apply(d decision) {
 	}
 }
 
-// cacheable lists the commands that get FlagKeyOnly. Each reads one key, is deterministic, and
-// depends only on data whose every change invalidates the key. The server's flags cannot tell:
-// XINFO is read-only, but changes to consumer groups send no invalidation.
+// cacheable lists the commands that get FlagKeyOnly. Each reads one key, is deterministic, and depends only on data whose every
+// change invalidates the key. The server's flags are not sufficient: XINFO is read-only, but changes to consumer groups send no
+// invalidation.
 const cacheable = `type get getrange substr strlen digest getbit bitcount bitpos bitfield_ro
 	hget hmget hgetall hkeys hvals hlen hexists hstrlen
 	lindex llen lpos lrange

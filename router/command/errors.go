@@ -6,17 +6,15 @@ import (
 	"codis/router/resp"
 )
 
-// Error is an error reply's text with its code word, without '-' and CRLF.
-// It is what the client gets, so most are a server's own words.
+// Error is the text of an error reply, including its code but without the leading '-' and CRLF. Most texts match the server's.
 type Error string
 
 func (e Error) Error() string { return string(e) }
 
 const (
-	// ErrNoKeys is returned when a command that must have keys has none.
+	// ErrNoKeys is returned when a command that requires keys has none.
 	ErrNoKeys = Error("ERR Invalid arguments specified for command")
-	// ErrSyntax is returned when a request can't be parsed far enough to
-	// find a key.
+	// ErrSyntax is returned when a request cannot be parsed far enough to find a key.
 	ErrSyntax = Error("ERR syntax error")
 )
 
@@ -24,22 +22,20 @@ func (c *Command) arityError() Error {
 	return Error("ERR wrong number of arguments for '" + c.Name + "' command")
 }
 
-// AppendArityError appends the whole error reply to a request that failed
-// CheckArity.
+// AppendArityError appends the error reply for a request that failed CheckArity.
 func (c *Command) AppendArityError(dst []byte) []byte {
 	return resp.AppendError(dst, string(c.arityError()))
 }
 
-// AppendText appends the whole error reply of a command that is refused.
+// AppendText appends the error reply for a refused command.
 func (c *Command) AppendText(dst []byte) []byte {
 	return resp.AppendError(dst, c.Text)
 }
 
-// echoLimit bounds what an error repeats of a request, as the server does.
+// echoLimit is the maximum number of request bytes that an error repeats, as in Redis.
 const echoLimit = 128
 
-// AppendUnknown appends the whole error reply to a request for which Lookup
-// or Resolve returned nil, in the server's own words.
+// AppendUnknown appends Redis's error reply for a request for which Lookup or Resolve returned nil.
 func AppendUnknown(dst []byte, args [][]byte) []byte {
 	if len(args) == 0 {
 		return resp.AppendError(dst, "ERR unknown command ''")
@@ -64,8 +60,7 @@ func AppendUnknown(dst []byte, args [][]byte) []byte {
 	return resp.AppendError(dst, string(text))
 }
 
-// clip returns what C's %.*s prints of b: up to n bytes, and no further than
-// the first zero byte.
+// clip truncates b to n bytes or at the first zero byte, like C's %.*s.
 func clip(b []byte, n int) []byte {
 	if len(b) > n {
 		b = b[:n]

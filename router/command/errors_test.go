@@ -10,9 +10,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// answerOf is what the proxy says of a request before it would forward it:
-// the error reply, or nothing.
-func answerOf(args [][]byte) string {
+// localError returns the error reply that the proxy sends instead of forwarding a request, or "".
+func localError(args [][]byte) string {
 	c := Lookup(args[0])
 	if c != nil {
 		c = c.Resolve(args)
@@ -29,8 +28,8 @@ func answerOf(args [][]byte) string {
 	return ""
 }
 
-// TestErrorsAsServer compares refusals with a real server's, word for word.
-func TestErrorsAsServer(t *testing.T) {
+// TestErrorsMatchServer checks that error replies are identical to a real server's.
+func TestErrorsMatchServer(t *testing.T) {
 	resptest.Reference(t)
 	requests := []string{
 		// unknown names
@@ -39,11 +38,11 @@ func TestErrorsAsServer(t *testing.T) {
 		"GET\r\nX a\r\nb", "GE\x00T a\x00b c", "restore\rasking a b", "sort\x7fro a",
 		"CONFIG NOSUCH", "OBJECT " + strings.Repeat("s", 200) + " k", "config g\net",
 		"CONFIG|GET x", "XINFO foo", "codis.nosuch",
-		// numbers of arguments
+		// wrong number of arguments
 		"GET", "get a b", "SET k", "MGET", "CONFIG", "CONFIG GET", "object encoding",
 		"XGROUP CREATE k", "COMMAND COUNT x", "EVAL s", "MSET a 1 b", "MSETNX a 1 b", "MSET a",
 		"XINFO", "XREAD STREAMS a", "HMSET k",
-		// numbers of keys
+		// invalid numkeys
 		"EVAL s x", "EVAL s -1", "EVAL s 2 a", "EVAL s 9223372036854775807 a", "EVAL s 9223372036854775808 a",
 		"EVAL s 01 a", "EVAL s +1 a", `EVAL s ""`, "EVAL s -0", "EVAL s -9223372036854775808", "EVAL s 1",
 		"EVALSHA SHA x", "EVALSHA SHA -1", "EVALSHA SHA 2 a", "EVAL_RO s x", "EVAL_RO s -3", "EVALSHA_RO SHA 2 a",
@@ -54,11 +53,11 @@ func TestErrorsAsServer(t *testing.T) {
 		"SINTERCARD x a", "SINTERCARD 0 a", "SINTERCARD -5 a", "SINTERCARD 3 a b",
 		"LMPOP x a LEFT", "LMPOP 0 a LEFT", "LMPOP 5 a LEFT", "ZMPOP x a MIN", "ZMPOP 0 a MIN", "ZMPOP 7 a MIN",
 		"LMPOP 18446744073709551617 a LEFT",
-		// no keys to be found
+		// no key can be found
 		"XREAD COUNT 1 a", "XREAD a b c", "XREAD COUNT 2 STREAMS",
 	}
 	client := newServer(t)
-	// A server looks for the script or function before it looks at numkeys.
+	// The server looks up the script or function before it validates numkeys.
 	sha, err := client.Do(context.Background(), "SCRIPT", "LOAD", "return 1")
 	if err != nil {
 		t.Fatal(err)
@@ -75,13 +74,13 @@ func TestErrorsAsServer(t *testing.T) {
 			t.Errorf("%.60q: the server answers %s, %v", line, show(reply), err)
 			continue
 		}
-		if got := answerOf(args); got != "-"+want.Text+"\r\n" {
+		if got := localError(args); got != "-"+want.Text+"\r\n" {
 			t.Errorf("%.60q:\n got %q\nwant %q", line, got, want.Text)
 		}
 	}
 }
 
-// rawArguments splits at spaces only: a request may have line ends inside.
+// rawArguments splits a request at spaces only, so arguments may contain line breaks.
 func rawArguments(line string) (args [][]byte) {
 	for _, word := range strings.Split(strings.TrimRight(line, " "), " ") {
 		if word == `""` {
@@ -92,9 +91,8 @@ func rawArguments(line string) (args [][]byte) {
 	return args
 }
 
-// TestRefusalsSayWhatToDo: every refused command has a text that names it and
-// says more than that.
-func TestRefusalsSayWhatToDo(t *testing.T) {
+// TestRefusalsExplainThemselves checks that the error of every refused command names the command and gives a reason.
+func TestRefusalsExplainThemselves(t *testing.T) {
 	forEach(func(c *Command) {
 		if c.Supported() {
 			if c.Text != "" {

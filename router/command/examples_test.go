@@ -14,7 +14,7 @@ import (
 type example struct {
 	line    string
 	request [][]byte
-	keys    []string // as written behind =>
+	keys    []string // the expected keys, listed after =>
 	written bool
 }
 
@@ -35,7 +35,7 @@ func readExamples(tb testing.TB) (examples []example) {
 	return examples
 }
 
-// arguments splits a request at its spaces; "" stands for an empty argument.
+// arguments splits a request at white space. Two double quotes denote an empty argument.
 func arguments(request string) (args [][]byte) {
 	for word := range strings.FieldsSeq(request) {
 		if word == `""` {
@@ -58,9 +58,8 @@ func resolve(tb testing.TB, args [][]byte) *Command {
 	return c
 }
 
-// TestKeysAsServer compares the keys of every example with those that a real
-// server finds, together with what is done with them.
-func TestKeysAsServer(t *testing.T) {
+// TestKeysMatchServer compares the keys and key flags of every example with a real server's.
+func TestKeysMatchServer(t *testing.T) {
 	resptest.Reference(t)
 	client := newServer(t)
 	for _, e := range readExamples(t) {
@@ -80,20 +79,20 @@ func TestKeysAsServer(t *testing.T) {
 			}
 			continue
 		}
-		ask := append([][]byte{[]byte("COMMAND"), []byte("GETKEYSANDFLAGS")}, e.request...)
-		want, err := client.DoBytes(context.Background(), ask...)
+		query := append([][]byte{[]byte("COMMAND"), []byte("GETKEYSANDFLAGS")}, e.request...)
+		want, err := client.DoBytes(context.Background(), query...)
 		if err != nil {
 			t.Errorf("%s: the server: %v", e.line, err)
 			continue
 		}
-		got := mustParse(t, AppendCommandReply(nil, ask))
+		got := mustParse(t, AppendCommandReply(nil, query))
 		if show(got) != show(want) {
 			t.Errorf("%s:\n got %s\nwant %s", e.line, show(got), show(want))
 		}
 	}
 }
 
-// TestEveryKeyedCommandHasExample keeps the comparison above complete.
+// TestEveryKeyedCommandHasExample ensures that TestKeysMatchServer covers every command with keys.
 func TestEveryKeyedCommandHasExample(t *testing.T) {
 	seen := make(map[*Command]bool)
 	for _, e := range readExamples(t) {
@@ -106,7 +105,7 @@ func TestEveryKeyedCommandHasExample(t *testing.T) {
 	})
 }
 
-// forEach calls see with every row of the table.
+// forEach calls see for every command and subcommand.
 func forEach(see func(c *Command)) {
 	for _, c := range all {
 		see(c)
@@ -133,7 +132,7 @@ func mustParse(tb testing.TB, reply []byte) resp.Reply {
 	return r
 }
 
-// show writes a reply with the kinds of all its parts.
+// show formats a reply, including the kind of each element.
 func show(r resp.Reply) string {
 	kind := ""
 	switch r.Kind {

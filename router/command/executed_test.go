@@ -8,17 +8,16 @@ import (
 	"codis/router/resp"
 )
 
-// TestKeysAsExecuted runs the requests for which COMMAND GETKEYS is wrong, and
-// looks at what the server did: the keys that it wrote must be among those
-// that were found. This is why sort.go, geo.go and stream.go exist.
+// TestKeysAsExecuted runs requests for which COMMAND GETKEYS is wrong, and checks that the extractors find the keys that the server
+// actually writes.
 func TestKeysAsExecuted(t *testing.T) {
 	client := newServer(t)
 	ctx := context.Background()
 	for _, test := range []struct {
 		name, setUp, request string
-		written              string // exists afterwards
-		untouched            string // does not
-		reply                string // or: what the reply shows
+		written              string // key that must exist afterwards
+		untouched            string // key that must not exist afterwards
+		reply                string // expected substring of the reply
 	}{
 		{name: "the last STORE of SORT", setUp: "RPUSH k 1 2",
 			request: "SORT k STORE limit STORE a", written: "a", untouched: "limit"},

@@ -11,8 +11,8 @@ const (
 		"put the hash tag of the sorted key before the *")
 )
 
-// sortKeys finds the sorted key, and the key of the last STORE, which is the one that the
-// server uses. SORT_RO refuses STORE.
+// sortKeys finds the key to sort and the destination of the last STORE, which is the one the server uses. SORT_RO does not allow
+// STORE.
 func sortKeys(c *Command, dst []int, args [][]byte) ([]int, error) {
 	if len(args) < 2 {
 		return dst, c.arityError()
@@ -33,27 +33,24 @@ func sortKeys(c *Command, dst []int, args [][]byte) ([]int, error) {
 	return append(dst, store+1), nil
 }
 
-// checkSort refuses patterns that may name keys of other slots. The server that sorts
-// does not have those keys: it would treat them as missing, without an error.
+// checkSort rejects patterns that may name keys in other slots. The server would treat such keys as missing, without an error.
 func checkSort(c *Command, args [][]byte, slotOf func(key []byte) int) error {
 	for at, option := range c.Options(args) {
 		switch {
 		case option == "": // the server rejects the request
 			return nil
-		case option == "by" && !patternStays(args[at+1], slotOf, slotOf(args[1])):
+		case option == "by" && !patternStaysInSlot(args[at+1], slotOf, slotOf(args[1])):
 			return errSortBy
-		case option == "get" && !patternStays(args[at+1], slotOf, slotOf(args[1])):
+		case option == "get" && !patternStaysInSlot(args[at+1], slotOf, slotOf(args[1])):
 			return errSortGet
 		}
 	}
 	return nil
 }
 
-// patternStays reports whether every key that pattern can name is in slot. Without a '*'
-// it names none: BY then means not to sort, GET # is the element itself, and any other
-// GET is nil. With a '*', each element is put in its place. Then the slot is certain only
-// if a complete hash tag stands before it.
-func patternStays(pattern []byte, slotOf func(key []byte) int, slot int) bool {
+// patternStaysInSlot reports whether every key that a SORT pattern can name is in slot. A pattern without '*' names no key.
+// Otherwise each element replaces the '*', so the slot is certain only if a complete hash tag precedes it.
+func patternStaysInSlot(pattern []byte, slotOf func(key []byte) int, slot int) bool {
 	star := bytes.IndexByte(cString(pattern), '*')
 	if star < 0 {
 		return true
@@ -65,9 +62,8 @@ func patternStays(pattern []byte, slotOf func(key []byte) int, slot int) bool {
 	return slotOf(pattern) == slot
 }
 
-// xreadKeys finds the keys: the first half of what follows STREAMS. The other half are
-// IDs. If the number is odd, the server refuses the request, and any of the keys leads to
-// a server.
+// xreadKeys finds the keys, which are the first half of the arguments after STREAMS. If the count is odd, the request is still
+// routed, so that the server reports the error.
 func xreadKeys(c *Command, dst []int, args [][]byte) ([]int, error) {
 	first := c.Option(args, "streams") + 1
 	if first == 1 {
@@ -80,10 +76,8 @@ func xreadKeys(c *Command, dst []int, args [][]byte) ([]int, error) {
 	return dst, nil
 }
 
-// georadiusKeys finds the key, and the key of every STORE and STOREDIST. The server uses
-// the last of these, COMMAND GETKEYS tells the first of each. Here all of them count: a
-// request that names several must have them all in one slot, so it is right whichever the
-// server uses.
+// georadiusKeys finds the source key and the destinations of all STORE and STOREDIST options. The server uses the last destination,
+// while COMMAND GETKEYS reports the first. Requiring all of them to share a slot is correct in either case.
 func georadiusKeys(c *Command, dst []int, args [][]byte) ([]int, error) {
 	if len(args) < 2 {
 		return dst, c.arityError()
@@ -97,8 +91,8 @@ func georadiusKeys(c *Command, dst []int, args [][]byte) ([]int, error) {
 	return dst, nil
 }
 
-// migrateKeys serves COMMAND GETKEYS only: the proxy refuses MIGRATE. The key is args[3].
-// If that is empty, the keys follow KEYS.
+// migrateKeys finds the keys of MIGRATE: args[3] or, if that is empty, the arguments after KEYS. It is used only for COMMAND
+// GETKEYS, because the proxy refuses MIGRATE.
 func migrateKeys(c *Command, dst []int, args [][]byte) ([]int, error) {
 	if len(args) < 6 {
 		return dst, ErrNoKeys

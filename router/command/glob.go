@@ -1,23 +1,22 @@
 package command
 
-// Glob matches text with a glob pattern of the server's kind: * ? [a-z] [^a-z] and \ before a
-// literal. Unlike the server's function it goes back to the last * only, so that no client's
-// pattern takes more than len(pattern) * len(text) steps.
+// Glob reports whether text matches a Redis glob pattern: *, ?, [a-z], [^a-z] and backslash escapes. Unlike Redis, it backtracks
+// only to the last *, so no pattern takes more than len(pattern) * len(text) steps.
 func Glob(pattern, text string) bool { return matches(glob{unchanged}, pattern, text) }
 
-// GlobBytes is Glob for an argument of a request. It does not allocate.
+// GlobBytes is like Glob, for a byte slice. It does not allocate.
 func GlobBytes(pattern string, text []byte) bool { return matches(glob{unchanged}, pattern, text) }
 
 func unchanged(c byte) byte { return c }
 
-// globFold is Glob in any case; text is lower case.
+// globFold is a case-insensitive Glob. text must be in lower case.
 func globFold(pattern, text string) bool { return matches(glob{lower}, pattern, text) }
 
-// glob compares the bytes of a pattern after fold.
+// glob is a matcher that applies fold to each pattern byte before comparing it.
 type glob struct{ fold func(c byte) byte }
 
 func matches[T string | []byte](g glob, pattern string, text T) bool {
-	star, rest := -1, 0 // where to try again when the part after the last * fails
+	star, rest := -1, 0 // backtracking positions: the last * in pattern, and its match in text
 	p, t := 0, 0
 	for t < len(text) {
 		if p < len(pattern) && pattern[p] == '*' {
@@ -42,8 +41,7 @@ func matches[T string | []byte](g glob, pattern string, text T) bool {
 	return p == len(pattern)
 }
 
-// one matches one byte of text with the element at pattern[p], and returns the index
-// after that element.
+// one matches a byte against the element at pattern[p], and returns the index after that element.
 func (g glob) one(pattern string, p int, c byte) (next int, ok bool) {
 	if p == len(pattern) {
 		return p, false
@@ -61,8 +59,7 @@ func (g glob) one(pattern string, p int, c byte) (next int, ok bool) {
 	return p + 1, g.fold(pattern[p]) == c
 }
 
-// class matches c with the class whose '[' is before p. A class without
-// its ']' ends with the pattern.
+// class matches c against the character class whose contents start at p. An unterminated class extends to the end of the pattern.
 func (g glob) class(pattern string, p int, c byte) (next int, ok bool) {
 	negated := p < len(pattern) && pattern[p] == '^'
 	if negated {

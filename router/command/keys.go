@@ -4,11 +4,10 @@ import (
 	"strings"
 )
 
-// extractor finds the keys of a command whose key specs are incomplete, or do not always
-// agree with the server's own parser of that command.
+// extractor finds the keys of a command whose key specs are incomplete or disagree with the server's own parser.
 type extractor func(c *Command, dst []int, args [][]byte) ([]int, error)
 
-// extractors maps names of commands to their extractors, which are in extract.go.
+// extractors maps command names to their extractors.
 var extractors = map[string]extractor{
 	"sort":              sortKeys,
 	"sort_ro":           sortKeys,
@@ -19,15 +18,11 @@ var extractors = map[string]extractor{
 	"migrate":           migrateKeys,
 }
 
-// AppendKeys appends the indexes in args of all keys of the command, and returns the
-// extended slice. args is the whole request with the name, and has passed CheckArity. A
-// command without keys gives no keys and no error, and so does one with
-// FlagNoMandatoryKeys that came without any.
+// AppendKeys appends the indexes of the request's keys to dst. args is the whole request, including the name, and must have passed
+// CheckArity. A command without keys, or one with FlagNoMandatoryKeys that was given none, yields no keys and no error.
 //
-// If a request is wrong in some other way, its keys are still found where there are any,
-// so that the server can tell the client what is wrong. If there is no usable key, the
-// error is what the server would answer, to be sent as it is, and dst is returned
-// unchanged. No arguments make it panic.
+// If a request is otherwise invalid but has keys, they are still returned, so that the server can report the error. If there is no
+// usable key, AppendKeys returns dst unchanged and the server's error text. It does not panic on any arguments.
 func (c *Command) AppendKeys(dst []int, args [][]byte) ([]int, error) {
 	if c.Key != 0 {
 		if c.Key >= len(args) {
@@ -72,23 +67,22 @@ func (c *Command) HasKeys() bool {
 	return false
 }
 
-// keySpec tells where a command's keys are, as a server's COMMAND reply does: begin says
-// where the first key is, find where the others are.
+// keySpec is a key specification from the reply to COMMAND. begin locates the first key, and find locates the rest.
 type keySpec struct {
 	notes string
 	flags keyFlags
 
 	begin   beginKind
 	pos     int    // beginIndex: index of the first key
-	keyword string // beginKeyword: the key follows this argument,
-	from    int    // looked for from here; backwards from the end when negative
+	keyword string // beginKeyword: the argument that precedes the first key
+	from    int    // beginKeyword: index at which the search starts; negative searches backwards
 
 	find    findKind
-	lastKey int // findRange: the last key, from the first one; from the end when negative
-	step    int // both: distance of two keys
-	limit   int // findRange with lastKey -1: the keys are 1/limit of what is left
-	numIdx  int // findKeynum: index of the number of keys, from the first one
-	firstIn int // findKeynum: index of the first key, likewise
+	lastKey int // findRange: last key relative to the first; negative counts from the end
+	step    int // distance between keys
+	limit   int // findRange with lastKey -1: keys are 1/limit of the remaining arguments
+	numIdx  int // findKeynum: index of the key count, relative to the begin position
+	firstIn int // findKeynum: index of the first key, relative to the begin position
 }
 
 type beginKind uint8
@@ -111,7 +105,7 @@ const (
 
 var findNames = [...]string{"unknown", "range", "keynum"}
 
-// keyFlags says what a command does with a key.
+// keyFlags describes how a command accesses a key.
 type keyFlags uint16
 
 const (
@@ -132,7 +126,7 @@ const (
 	keyVariable
 )
 
-// keyFlagNames is in bit order, which is the order of the server's reply.
+// keyFlagNames lists the flag names in bit order, which matches the server's reply.
 var keyFlagNames = [...]string{
 	"RO", "RW", "OW", "RM", "access", "update", "insert", "delete",
 	"not_key", "incomplete", "variable_flags",
@@ -183,8 +177,7 @@ func (s *keySpec) appendKeys(c *Command, dst []int, args [][]byte) ([]int, error
 	return dst, nil
 }
 
-// afterKeyword returns the index of the argument after s.keyword, 0 when the keyword is
-// not there.
+// afterKeyword returns the index of the argument after s.keyword, or 0 if the keyword is absent.
 func (s *keySpec) afterKeyword(args [][]byte) int {
 	if s.from >= 0 {
 		for i := s.from; i < len(args)-1; i++ {
@@ -202,14 +195,13 @@ func (s *keySpec) afterKeyword(args [][]byte) int {
 	return 0
 }
 
-// numkeysErrors are the texts with which a server refuses the argument that
-// counts the keys. They differ from command to command.
+// numkeysErrors holds the server's error texts for an invalid numkeys argument, which vary by command.
 type numkeysErrors struct {
-	min                      int64 // the smallest count that is taken
+	min                      int64 // smallest valid count
 	notInteger, few, tooMany string
 }
 
-// numkeysErrorsOf returns the texts of c, if it has such an argument.
+// numkeysErrorsOf returns the numkeys error texts of c.
 func numkeysErrorsOf(c *Command) numkeysErrors {
 	const notInteger = "ERR value is not an integer or out of range"
 	switch {
@@ -232,8 +224,7 @@ const (
 	numkeysFew      = "ERR numkeys should be greater than 0"
 )
 
-// appendCountedKeys appends the indexes of as many keys as the argument at
-// count says, the first of them at first.
+// appendCountedKeys appends the indexes of the keys that start at first. args[count] gives their number.
 func (c *Command) appendCountedKeys(dst []int, args [][]byte, count, first, step int) ([]int, error) {
 	if count >= len(args) || step < 1 {
 		return dst, c.arityError()
@@ -256,8 +247,7 @@ func (c *Command) appendCountedKeys(dst []int, args [][]byte, count, first, step
 	return dst, nil
 }
 
-// parseInt reads a decimal integer as strictly as the server does: no spaces,
-// no plus sign, no leading zero, and within 64 bits.
+// parseInt parses a decimal integer as strictly as the server: no spaces, plus sign or leading zeros, and within 64 bits.
 func parseInt(b []byte) (int64, bool) {
 	if len(b) == 1 && b[0] == '0' {
 		return 0, true

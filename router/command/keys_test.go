@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestKeyIsTheOnlyKey: the fast path says what the key specs say.
+// TestKeyIsTheOnlyKey checks that the Command.Key fast path agrees with the key specs.
 func TestKeyIsTheOnlyKey(t *testing.T) {
 	simple := 0
 	forEach(func(c *Command) {
@@ -30,8 +30,7 @@ func TestKeyIsTheOnlyKey(t *testing.T) {
 	}
 }
 
-// TestKeysOfOptions: a word is an option where the server takes it for one.
-// It reads options as C strings, so that a zero byte ends them.
+// TestKeysOfOptions checks that options are recognized as the server does, which compares them as C strings.
 func TestKeysOfOptions(t *testing.T) {
 	for _, test := range []struct {
 		name, request string
@@ -43,7 +42,7 @@ func TestKeysOfOptions(t *testing.T) {
 		{"longer word", "SORT k STORES d", []int{1}},
 		{"store without a key", "SORT k STORE", []int{1}},
 		{"read-only takes no store", "SORT_RO k STORE d", []int{1}},
-		{"behind an unknown option", "SORT k FOO STORE d", []int{1}},
+		{"after an unknown option", "SORT k FOO STORE d", []int{1}},
 		{"streams and a zero byte", "XREAD streams\x00 a 0", []int{2}},
 		{"storedist and a zero byte", "GEORADIUS k 1 2 3 m StoreDist\x00 d", []int{1, 7}},
 		{"store at the place of the unit", "GEORADIUS k 1 2 3 STORE d", []int{1}},
@@ -66,8 +65,8 @@ func TestAppendKeysKeepsWhatIsThere(t *testing.T) {
 	}
 }
 
-// FuzzRequest gives any arguments to every function that takes a request from
-// the wire. None may panic, and keys are always arguments.
+// FuzzRequest passes arbitrary arguments to every function that handles requests. None may panic or return a key index that is out
+// of range.
 func FuzzRequest(f *testing.F) {
 	for _, e := range readExamples(f) {
 		f.Add(bytes.Join(e.request, []byte{'\n'}))
@@ -87,8 +86,7 @@ func FuzzRequest(f *testing.F) {
 		if c == nil {
 			return
 		}
-		// Resolved or not, and whatever their number is: a caller that forgets
-		// CheckArity gets an error, not a panic.
+		// Try both rows and skip CheckArity: a caller that forgets it must get an error, not a panic.
 		for _, row := range []*Command{c, c.Resolve(args)} {
 			if row == nil {
 				continue

@@ -5,12 +5,11 @@ import (
 	"math/bits"
 )
 
-// Lookup finds a row by its name in any case, sub-commands excepted: see Resolve. It
-// returns nil when there is none, and does not allocate.
+// Lookup finds a top-level command by its case-insensitive name; see Resolve for subcommands. It returns nil if there is none, and
+// does not allocate.
 //
-// It runs for every request, so it does not use a Go map. A name is folded to lower case
-// as at most three machine words, which are hashed by two multiplications and compared by
-// three comparisons.
+// Lookup runs for every request, so it avoids a Go map. It folds the name into at most three machine words, which take two
+// multiplications to hash and three comparisons to compare.
 func Lookup(name []byte) *Command {
 	if len(name) == 0 || len(name) > maxName {
 		return nil
@@ -28,49 +27,48 @@ func Lookup(name []byte) *Command {
 }
 
 const (
-	maxName   = 24 // three words
-	indexBits = 10 // about four times the number of commands: few collisions
+	maxName   = 24 // three machine words
+	indexBits = 10 // about four slots per command, which keeps collisions rare
 	indexSize = 1 << indexBits
 )
 
-// words is a folded name: its first, middle and last eight bytes, which
-// overlap, and its length. Equal words are equal names.
-type words struct{ head, middle, tail, length uint64 }
+// foldedName is a lower-cased name packed into its first, middle and last eight bytes, which may overlap, and its length. Two
+// values are equal exactly if the names are.
+type foldedName struct{ head, middle, tail, length uint64 }
 
-func nameKey(name []byte) words {
+func nameKey(name []byte) foldedName {
 	n := len(name)
 	switch {
 	case n > 16:
-		return words{
+		return foldedName{
 			fold(binary.LittleEndian.Uint64(name)),
 			fold(binary.LittleEndian.Uint64(name[8:])),
 			fold(binary.LittleEndian.Uint64(name[n-8:])),
 			uint64(n),
 		}
 	case n >= 8:
-		return words{
+		return foldedName{
 			head:   fold(binary.LittleEndian.Uint64(name)),
 			tail:   fold(binary.LittleEndian.Uint64(name[n-8:])),
 			length: uint64(n),
 		}
 	case n >= 4:
 		low, high := binary.LittleEndian.Uint32(name), binary.LittleEndian.Uint32(name[n-4:])
-		return words{head: fold(uint64(low) | uint64(high)<<32), length: uint64(n)}
+		return foldedName{head: fold(uint64(low) | uint64(high)<<32), length: uint64(n)}
 	}
-	// One to three bytes: the first, the middle one and the last.
+	// For one to three bytes, the first, middle and last bytes cover the name.
 	w := uint64(name[0]) | uint64(name[n/2])<<8 | uint64(name[n-1])<<16
-	return words{head: fold(w), length: uint64(n)}
+	return foldedName{head: fold(w), length: uint64(n)}
 }
 
-func (w words) hash() uint64 {
+func (w foldedName) hash() uint64 {
 	const odd = 0x9e3779b97f4a7c15 // 2^64 / golden ratio
 	high, low := bits.Mul64(w.head^odd, (w.tail+w.middle*3+w.length)^(odd>>1))
 	return ((high ^ low) * odd) >> (64 - indexBits)
 }
 
-// fold changes the ASCII capitals among the eight bytes of w to lower case, and leaves
-// every other byte alone. Or-ing in 0x20 everywhere would make '\r' a '-', and an unknown
-// name a known one.
+// fold lower-cases the ASCII letters among the eight bytes of w. Setting bit 0x20 in every byte would be wrong: it turns '\r' into
+// '-', so an unknown name could match a known one.
 func fold(w uint64) uint64 {
 	const ones = 0x0101010101010101
 	low := w &^ (0x80 * ones)
@@ -80,12 +78,11 @@ func fold(w uint64) uint64 {
 	return w | capital>>2
 }
 
-// index is an open-addressed hash table that is never full. A slot holds the
-// name itself, so that a hit touches one line of cache.
+// index is an open-addressed hash table that is never full. Each slot stores the name inline, so that a hit touches one cache line.
 type index [indexSize]indexSlot
 
 type indexSlot struct {
-	key     words
+	key     foldedName
 	command *Command
 }
 
@@ -102,7 +99,7 @@ func newIndex(commands []*Command) *index {
 	return ix
 }
 
-// equalFold compares b with the lower-case ASCII text want in any case.
+// equalFold reports whether b equals want, ignoring ASCII case.
 func equalFold(b []byte, want string) bool {
 	if len(b) != len(want) {
 		return false

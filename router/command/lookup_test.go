@@ -23,7 +23,7 @@ func TestLookupFindsEveryCommand(t *testing.T) {
 	}
 }
 
-// byPlainSearch is Lookup without its cleverness.
+// byPlainSearch is a linear reference implementation of Lookup.
 func byPlainSearch(name string) *Command {
 	for _, c := range all {
 		if len(c.Name) == len(name) && equalFold([]byte(name), c.Name) {

@@ -4,9 +4,8 @@ import (
 	"strings"
 )
 
-// newer are commands that servers newer than the generated table have, taken
-// from their documentation. They are routed whatever the server's version is:
-// an older one answers by itself that it doesn't know them.
+// newer lists commands from server versions after the generated table, taken from their documentation. They are routed regardless
+// of the server's version; an older server rejects them itself.
 var newer = []row{
 	// Redis 7.2.
 	{
@@ -63,7 +62,7 @@ var newer = []row{
 	newerVector("vsim", -4, FlagReadonly, "Returns elements by vector similarity."),
 }
 
-// newerSubs are newer sub-commands of containers that the generated table has.
+// newerSubs lists newer subcommands of containers in the generated table.
 var newerSubs = []row{
 	{
 		name: "client|setinfo", arity: 4, flags: FlagNoScript | FlagLoading | FlagStale,
@@ -83,7 +82,7 @@ var newerArities = map[string]int{"zrank": -3, "zrevrank": -3, "command|getkeys"
 
 const expiresFields = FlagWrite | FlagDenyOOM | FlagFast
 
-// newerInfo is what differs among newer commands whose only key is the first argument.
+// newerInfo describes a newer command whose only key is its first argument.
 type newerInfo struct {
 	flags                 Flags
 	group, since, summary string
@@ -97,7 +96,7 @@ func newerVector(name string, arity int, flags Flags, summary string) row {
 	return newerOne(name, arity, newerInfo{flags | FlagModule, "vector_set", "8.0.0", summary})
 }
 
-// newerOne returns the row of such a command.
+// newerOne returns the row of a newer command whose only key is its first argument.
 func newerOne(name string, arity int, i newerInfo) row {
 	access, speed, use := "@write", "@slow", keyRW|keyUpdate
 	if i.flags.Has(FlagReadonly) {
@@ -121,8 +120,7 @@ func newerOne(name string, arity int, i newerInfo) row {
 	}
 }
 
-// codisOwn are the commands that only Codis's server and proxy have. CODIS.* is not here:
-// the router handles that prefix itself.
+// codisOwn lists the commands specific to Codis 3. CODIS.* commands are absent, because the router handles that prefix itself.
 var codisOwn = []row{
 	{
 		name: "slotshashkey", arity: -2, flags: FlagReadonly | FlagFast,

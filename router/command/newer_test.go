@@ -13,7 +13,7 @@ func TestAritiesMatchServer(t *testing.T) {
 	for name, start := range map[string]func(testing.TB, ...string) *resptest.Server{"default": resptest.StartRedis, "newer": resptest.StartNewer} {
 		t.Run(name, func(t *testing.T) {
 			resptest.Needs(t, 7, 0)
-			for _, top := range ask(t, start(t).Client(t)).Array {
+			for _, top := range query(t, start(t).Client(t)).Array {
 				for _, row := range append([]resp.Reply{top}, top.Array[9].Array...) {
 					ours, theirs := (*Catalog)(nil).find(row.Array[0].Str), Command{Arity: int(row.Array[1].Int)}
 					if ours == nil || ours.Flags.Has(FlagModule) && theirs.Arity == -1 { // a module need not declare its arities

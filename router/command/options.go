@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-// This file is the option parser of the router, the ACL checks and the replication stream.
-// It follows the server's rules: names are compared as C strings in any ASCII case, an
-// option's value is never taken for an option, and the last of a repeated option counts.
+// This file implements the option parser shared by the router, the ACL checks and the replication stream. It follows the server's
+// rules: names are compared as C strings, ignoring ASCII case; an option's value is never treated as an option; and the last
+// occurrence of an option wins.
 
-// OptionIs reports whether the server would take arg for the option name. Anything after a
-// zero byte is ignored, so "store\x00x" is STORE.
+// OptionIs reports whether the server would interpret arg as the named option. Anything after a zero byte is ignored, so
+// "store\x00x" is STORE.
 func OptionIs(arg []byte, name string) bool {
 	if len(arg) > len(name) && arg[len(name)] == 0 {
 		arg = arg[:len(name)]
@@ -20,7 +20,7 @@ func OptionIs(arg []byte, name string) bool {
 	return equalFold(arg, name)
 }
 
-// OptionName returns the lower-case name of the option that the server would take arg for.
+// OptionName returns arg as the server interprets an option name: lower-cased, and cut at the first zero byte.
 func OptionName(arg []byte) string {
 	name := bytes.Clone(cString(arg))
 	for i, c := range name {
@@ -34,7 +34,7 @@ func cString(arg []byte) []byte {
 	return before
 }
 
-// grammar describes the options of a command. They start at the argument first.
+// grammar describes the options of a command, which start at the index first.
 type grammar struct {
 	first   int
 	options []option
@@ -57,7 +57,7 @@ var (
 	fieldsGrammar = grammar{2, []option{{"fields", allValues}}}
 )
 
-// grammars has the commands whose options matter to the proxy.
+// grammars holds the grammar of each command whose options matter to the proxy.
 var grammars = map[string]grammar{
 	"sort": sortGrammar, "sort_ro": sortGrammar,
 	"xread": xreadGrammar, "xreadgroup": xreadGrammar,
@@ -152,7 +152,7 @@ func (c *Command) ParseStreamRead(args [][]byte) (StreamRead, error) {
 	return read, nil
 }
 
-// milliseconds clamps to about a century, so that adding the result to a time cannot overflow.
+// milliseconds converts ms to a duration. It clamps the result to about a century, so that adding it to a time cannot overflow.
 func milliseconds(ms int64) time.Duration {
 	return min(time.Duration(max(ms, 0)), math.MaxInt64/3/time.Millisecond) * time.Millisecond
 }

@@ -11,7 +11,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite testdata/table.golden")
 
-// TestTable pins what was decided on every command.
+// TestTable pins the policy of every command in a golden file.
 func TestTable(t *testing.T) {
 	var out strings.Builder
 	forEach(func(c *Command) {
@@ -44,7 +44,7 @@ func TestTable(t *testing.T) {
 	got, lines := strings.Split(out.String(), "\n"), strings.Split(string(want), "\n")
 	for i := range min(len(got), len(lines)) {
 		if got[i] != lines[i] {
-			t.Fatalf("line %d:\n got %s\nwant %s\n(after a look at every change: go test -run TestTable -update)", i+1, got[i], lines[i])
+			t.Fatalf("line %d:\n got %s\nwant %s\n(review the change, then run: go test -run TestTable -update)", i+1, got[i], lines[i])
 		}
 	}
 	if len(got) != len(lines) {
@@ -52,8 +52,7 @@ func TestTable(t *testing.T) {
 	}
 }
 
-// TestEveryDecisionIsUsed: a name that no server has would be a typing error,
-// and the command that was meant would go undecided.
+// TestEveryDecisionIsUsed catches misspelt names, which would leave the intended command unclassified.
 func TestEveryDecisionIsUsed(t *testing.T) {
 	names := make(map[string]bool)
 	forEach(func(c *Command) { names[c.Name] = true })
@@ -69,23 +68,21 @@ func TestEveryDecisionIsUsed(t *testing.T) {
 	}
 }
 
-// TestNothingIsUndecided: a command without keys has a decision, one way or
-// the other; "no decision" is the refusal that names only the command.
+// TestNothingIsUndecided checks that no command falls back to the generic refusal, which means that it has no decision.
 func TestNothingIsUndecided(t *testing.T) {
 	forEach(func(c *Command) {
 		if c.Text == "ERR '"+c.Name+"' is not supported by this proxy" {
-			t.Errorf("%s: nobody decided", c.Name)
+			t.Errorf("%s has no policy", c.Name)
 		}
 	})
 }
 
-// TestSharedConnectionsStayClean: what would change the state of a connection
-// to a server, stop it, or turn it into a stream, must never reach one, for
-// many clients share it.
+// TestSharedConnectionsStayClean checks that no command that changes, blocks or takes over a connection is forwarded, since many
+// clients share each server connection.
 func TestSharedConnectionsStayClean(t *testing.T) {
-	harmless := []string{ // routed though in such a category
-		"xread", "xreadgroup", // BLOCK is left out
-		"sort", "sort_ro", "restore", "flushall", "flushdb", // dangerous for the data only
+	harmless := []string{ // routed despite their categories
+		"xread", "xreadgroup", // the BLOCK option is removed
+		"sort", "sort_ro", "restore", "flushall", "flushdb", // dangerous to data, not to the connection
 	}
 	forEach(func(c *Command) {
 		reaches := c.Supported() && !slices.Contains([]Policy{PolicyLocal, PolicyExec, PolicyWatch, PolicyBlock, PolicyPublish, PolicyScan, PolicyWait}, c.Policy)
@@ -103,8 +100,8 @@ func TestSharedConnectionsStayClean(t *testing.T) {
 	})
 }
 
-// TestPoliciesAreWhole: each policy has what the router needs for it.
-func TestPoliciesAreWhole(t *testing.T) {
+// TestPoliciesAreConsistent checks that each row has the fields that its policy requires.
+func TestPoliciesAreConsistent(t *testing.T) {
 	locals := make(map[Local]string)
 	forEach(func(c *Command) {
 		if c.Subs != nil && c.Name != "command" {

@@ -10,15 +10,13 @@ import (
 	"codis/router/resp"
 )
 
-// AppendCommandReply appends the reply to COMMAND and all its sub-commands
-// (LocalCommand), in the form that a server sends to a RESP3 client. It lists only what
-// the proxy supports, so that clients can find out what they may use. GETKEYS answers for
-// every command of the table.
+// AppendCommandReply appends the RESP3 reply to COMMAND or one of its subcommands. It lists only the commands that the proxy
+// supports, so that clients can discover them. GETKEYS works for every command in the table.
 func AppendCommandReply(dst []byte, args [][]byte) []byte {
 	return (*Catalog)(nil).AppendReply(dst, args)
 }
 
-// AppendReply is AppendCommandReply with the learned commands.
+// AppendReply is like AppendCommandReply, but includes the learned commands.
 func (k *Catalog) AppendReply(dst []byte, args [][]byte) []byte {
 	c := Lookup([]byte("command")).Resolve(args)
 	if c == nil {
@@ -40,17 +38,16 @@ func (k *Catalog) AppendReply(dst []byte, args [][]byte) []byte {
 	case "command|list":
 		return k.appendList(dst, args[2:])
 	case "command|getkeys":
-		return k.appendGetKeys(dst, keysQuestion{request: args[2:]})
+		return k.appendGetKeys(dst, getKeysRequest{request: args[2:]})
 	case "command|getkeysandflags":
-		return k.appendGetKeys(dst, keysQuestion{request: args[2:], flags: true})
+		return k.appendGetKeys(dst, getKeysRequest{request: args[2:], flags: true})
 	case "command|help":
 		return AppendHelp(dst, c)
 	}
 	return k.appendAll(dst, resp.AppendArray, everyInfo(), (*Command).appendInfo)
 }
 
-// everyInfo and everyDoc are made when they are first asked for, and kept: some client
-// libraries ask for one of them at each start, and they are large.
+// everyInfo and everyDoc cache the large replies to COMMAND and COMMAND DOCS, which some client libraries request on every start.
 var (
 	everyInfo = sync.OnceValue(func() []byte { return appendEach(nil, resp.AppendArray, supported(all), (*Command).appendInfo) })
 	everyDoc  = sync.OnceValue(func() []byte { return appendEach(nil, resp.AppendMap, supported(all), (*Command).appendDoc) })
@@ -81,8 +78,8 @@ func supported(commands []*Command) []*Command {
 	return slices.DeleteFunc(slices.Clone(commands), func(c *Command) bool { return !c.Supported() })
 }
 
-// find returns the row of a name as COMMAND INFO takes it, "config|get" for a
-// sub-command, if it is supported.
+// find returns the row for a name in the form of COMMAND INFO, such as "config|get". It returns nil unless the command is
+// supported.
 func (k *Catalog) find(name []byte) *Command {
 	container, sub, isSub := bytes.Cut(name, []byte{'|'})
 	c := cmp.Or(Lookup(container), k.named(container))
@@ -98,7 +95,7 @@ func (k *Catalog) find(name []byte) *Command {
 	return c
 }
 
-// appendInfos answers COMMAND INFO. A name that is not supported gives nil.
+// appendInfos appends the reply to COMMAND INFO, with a null for each unsupported name.
 func (k *Catalog) appendInfos(dst []byte, names [][]byte) []byte {
 	if len(names) == 0 {
 		return k.appendAll(dst, resp.AppendArray, everyInfo(), (*Command).appendInfo)
@@ -114,7 +111,7 @@ func (k *Catalog) appendInfos(dst []byte, names [][]byte) []byte {
 	return dst
 }
 
-// appendInfo appends a command's element of COMMAND's reply: ten fields.
+// appendInfo appends a command's ten-field entry in the reply to COMMAND.
 func (c *Command) appendInfo(dst []byte) []byte {
 	dst = resp.Append(resp.AppendArray(dst, 10), c.Name, c.Arity)
 	dst = appendNames(dst, serverFlagNames[:], uint64(c.Flags&serverFlags))
@@ -127,12 +124,12 @@ func (c *Command) appendInfo(dst []byte) []byte {
 	}
 	subs := supported(c.Subs)
 	if len(subs) == 0 {
-		return resp.AppendSet(dst, 0) // as a server does
+		return resp.AppendSet(dst, 0) // Redis sends an empty set here, not an array
 	}
 	return appendEach(dst, resp.AppendArray, subs, (*Command).appendInfo)
 }
 
-// appendReply appends the description of a key spec: names and values in turn.
+// appendReply appends the key spec as a map.
 func (s *keySpec) appendReply(dst []byte) []byte {
 	if s.notes == "" {
 		dst = resp.AppendMap(dst, 3)
@@ -165,8 +162,7 @@ func appendStatusSet(dst []byte, members []string) []byte {
 	return dst
 }
 
-// appendDocs answers COMMAND DOCS: names and descriptions in turn. A name
-// that is not supported is left out, as a server leaves out unknown ones.
+// appendDocs appends the reply to COMMAND DOCS. It omits unsupported names, as Redis omits unknown ones.
 func (k *Catalog) appendDocs(dst []byte, names [][]byte) []byte {
 	if len(names) == 0 {
 		return k.appendAll(dst, resp.AppendMap, everyDoc(), (*Command).appendDoc)
@@ -180,8 +176,7 @@ func (k *Catalog) appendDocs(dst []byte, names [][]byte) []byte {
 	return appendEach(dst, resp.AppendMap, found, (*Command).appendDoc)
 }
 
-// appendDoc appends a command's name and its description, which is a server's
-// without "arguments" and "history" (see DESIGN.md).
+// appendDoc appends a command's name and documentation, without the "arguments" and "history" fields (see DESIGN.md).
 func (c *Command) appendDoc(dst []byte) []byte {
 	docFlags := c.info.docFlags()
 	texts := nonEmpty("summary", c.info.summary, "since", c.info.since, "group", c.info.group, "complexity", c.info.complexity)
@@ -221,8 +216,7 @@ func nonEmpty(pairs ...string) (kept []string) {
 	return kept
 }
 
-// appendList answers COMMAND LIST [FILTERBY MODULE|ACLCAT|PATTERN value] with
-// the names of commands and sub-commands.
+// appendList appends the reply to COMMAND LIST [FILTERBY MODULE|ACLCAT|PATTERN value].
 func (k *Catalog) appendList(dst []byte, filter [][]byte) []byte {
 	keep := func(*Command) bool { return true }
 	if len(filter) > 0 {
@@ -231,7 +225,7 @@ func (k *Catalog) appendList(dst []byte, filter [][]byte) []byte {
 		}
 		switch value := filter[2]; {
 		case OptionIs(filter[1], "module"):
-			keep = func(*Command) bool { return false } // nothing here says which module
+			keep = func(*Command) bool { return false } // the table does not record module names
 		case OptionIs(filter[1], "aclcat"):
 			category := "@" + OptionName(value)
 			keep = func(c *Command) bool { return hasWord(c.info.acl, category) }
@@ -261,13 +255,13 @@ func hasWord(words, want string) bool {
 	return false
 }
 
-// keysQuestion is COMMAND GETKEYS, or GETKEYSANDFLAGS when flags is set.
-type keysQuestion struct {
+// getKeysRequest is a COMMAND GETKEYS request, or GETKEYSANDFLAGS if flags is set.
+type getKeysRequest struct {
 	request [][]byte
 	flags   bool
 }
 
-func (k *Catalog) appendGetKeys(dst []byte, q keysQuestion) []byte {
+func (k *Catalog) appendGetKeys(dst []byte, q getKeysRequest) []byte {
 	c := k.Find(q.request)
 	switch {
 	case c == nil:
@@ -294,8 +288,7 @@ func (k *Catalog) appendGetKeys(dst []byte, q keysQuestion) []byte {
 	return dst
 }
 
-// AppendHelp appends the reply to the HELP of a container: the sub-commands that are
-// supported. c is the row of that HELP (LocalHelp, or COMMAND's).
+// AppendHelp appends the reply to a container's HELP, which lists the supported subcommands. c is the row of the HELP subcommand.
 func AppendHelp(dst []byte, c *Command) []byte {
 	name := container(c.Name)
 	parent := Lookup([]byte(name))

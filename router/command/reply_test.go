@@ -12,7 +12,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// reply is the decoded answer to COMMAND with further arguments.
+// reply returns the proxy's decoded reply to COMMAND with the given arguments.
 func reply(tb testing.TB, args ...string) resp.Reply {
 	tb.Helper()
 	request := [][]byte{[]byte("COMMAND")}
@@ -22,7 +22,7 @@ func reply(tb testing.TB, args ...string) resp.Reply {
 	return mustParse(tb, AppendCommandReply(nil, request))
 }
 
-// newServer starts a server and connects to it in RESP3, which tells more than RESP2.
+// newServer starts a server and connects with RESP3, whose replies carry more type information.
 func newServer(tb testing.TB) *resp.Client {
 	tb.Helper()
 	client := resptest.StartRedis(tb).Client(tb)
@@ -32,7 +32,7 @@ func newServer(tb testing.TB) *resp.Client {
 	return client
 }
 
-func ask(tb testing.TB, client *resp.Client, args ...string) resp.Reply {
+func query(tb testing.TB, client *resp.Client, args ...string) resp.Reply {
 	tb.Helper()
 	r, err := client.Do(context.Background(), append([]string{"COMMAND"}, args...)...)
 	if refusal := (*resp.ServerError)(nil); errors.As(err, &refusal) {
@@ -43,12 +43,11 @@ func ask(tb testing.TB, client *resp.Client, args ...string) resp.Reply {
 	return r
 }
 
-// TestCommandInfoAsServer compares each element of COMMAND's reply with a
-// real server's, less the sub-commands that the proxy does not support.
-func TestCommandInfoAsServer(t *testing.T) {
+// TestCommandInfoMatchesServer compares each entry of COMMAND with a real server's, ignoring unsupported subcommands.
+func TestCommandInfoMatchesServer(t *testing.T) {
 	resptest.Reference(t)
 	want := make(map[string]resp.Reply)
-	for _, element := range ask(t, newServer(t)).Array {
+	for _, element := range query(t, newServer(t)).Array {
 		name := element.Array[0].Text()
 		element.Array[9] = supportedOnly(element.Array[9], 1)
 		for _, row := range append([]resp.Reply{element}, element.Array[9].Array...) {
@@ -69,7 +68,7 @@ func TestCommandInfoAsServer(t *testing.T) {
 		if !known {
 			continue
 		}
-		// Sub-commands of newer servers.
+		// Ignore subcommands that only newer servers have.
 		element.Array[9] = knownOnly(element.Array[9], server.Array[9])
 		if show(element) != show(server) {
 			t.Errorf("%s:\n got %s\nwant %s", name, show(element), show(server))
@@ -81,12 +80,11 @@ func TestCommandInfoAsServer(t *testing.T) {
 	}
 }
 
-// TestCommandDocsAsServer does the same for COMMAND DOCS, less the fields that
-// are left out.
-func TestCommandDocsAsServer(t *testing.T) {
+// TestCommandDocsMatchServer compares COMMAND DOCS with a real server's, ignoring the omitted fields.
+func TestCommandDocsMatchServer(t *testing.T) {
 	resptest.Reference(t)
 	want := make(map[string]resp.Reply)
-	server := ask(t, newServer(t), "DOCS")
+	server := query(t, newServer(t), "DOCS")
 	for i := 0; i < len(server.Array); i += 2 {
 		want[server.Array[i].Text()] = shortDoc(server.Array[i+1])
 	}
@@ -102,7 +100,7 @@ func TestCommandDocsAsServer(t *testing.T) {
 	}
 }
 
-// shortDoc leaves out of a server's description what ours has not.
+// shortDoc removes the fields that the proxy omits from a server's documentation entry.
 func shortDoc(doc resp.Reply) resp.Reply {
 	short := resp.Reply{Kind: resp.KindMap}
 	for i := 0; i < len(doc.Array); i += 2 {
@@ -124,8 +122,7 @@ func shortDoc(doc resp.Reply) resp.Reply {
 	return short
 }
 
-// supportedOnly returns the sub-commands that the proxy supports, sorted.
-// Each takes width elements, and the first has its name or begins with it.
+// supportedOnly returns the supported subcommands, sorted by name. Each occupies width elements, the first of which holds its name.
 func supportedOnly(subs resp.Reply, width int) resp.Reply {
 	var kept [][]resp.Reply
 	for sub := range slices.Chunk(subs.Array, width) {
@@ -139,7 +136,7 @@ func supportedOnly(subs resp.Reply, width int) resp.Reply {
 	return resp.Reply{Kind: subs.Kind, Array: slices.Concat(kept...)}
 }
 
-// knownOnly returns the elements of subs that have the name of one in known.
+// knownOnly returns the elements of subs whose names appear in known.
 func knownOnly(subs, known resp.Reply) resp.Reply {
 	return resp.Reply{Kind: subs.Kind, Array: slices.DeleteFunc(subs.Array, func(sub resp.Reply) bool {
 		return !slices.ContainsFunc(known.Array, func(k resp.Reply) bool { return nameOfReply(k) == nameOfReply(sub) })
@@ -153,9 +150,8 @@ func nameOfReply(r resp.Reply) string {
 	return r.Text()
 }
 
-// TestCommandRepliesAsServer compares what needs no filter: errors, and
-// answers about single commands.
-func TestCommandRepliesAsServer(t *testing.T) {
+// TestCommandRepliesMatchServer compares errors and single-command replies, which must match exactly.
+func TestCommandRepliesMatchServer(t *testing.T) {
 	resptest.Reference(t)
 	client := newServer(t)
 	for _, line := range []string{
@@ -172,14 +168,13 @@ func TestCommandRepliesAsServer(t *testing.T) {
 		"GETKEYSANDFLAGS bitop and d a b",
 	} {
 		args := strings.Split(line, " ")
-		if got, want := show(reply(t, args...)), show(ask(t, client, args...)); got != want {
+		if got, want := show(reply(t, args...)), show(query(t, client, args...)); got != want {
 			t.Errorf("COMMAND %s:\n got %s\nwant %s", line, got, want)
 		}
 	}
 }
 
-// TestCommandListsWhatIsSupported: LIST and COUNT agree with the table, and
-// with a server's categories.
+// TestCommandListsWhatIsSupported checks that LIST and COUNT agree with the table and with a server's categories.
 func TestCommandListsWhatIsSupported(t *testing.T) {
 	client := newServer(t)
 	var want []string
@@ -207,9 +202,9 @@ func TestCommandListsWhatIsSupported(t *testing.T) {
 			t.Errorf("%s is listed, and not supported", name)
 		}
 	}
-	known := ask(t, client, "LIST").Strings()
+	known := query(t, client, "LIST").Strings()
 	for _, category := range []string{"write", "geo", "DANGEROUS", "fast", "connection"} {
-		server := ask(t, client, "LIST", "FILTERBY", "ACLCAT", category).Strings()
+		server := query(t, client, "LIST", "FILTERBY", "ACLCAT", category).Strings()
 		server = slices.DeleteFunc(server, func(name string) bool { return (*Catalog)(nil).find([]byte(name)) == nil })
 		slices.Sort(server)
 		ours := reply(t, "LIST", "FILTERBY", "ACLCAT", category).Strings()

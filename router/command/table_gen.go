@@ -3,7 +3,7 @@
 
 package command
 
-// generated are the commands of the server that was asked, sorted by name.
+// generated lists the commands of the reference server, sorted by name.
 var generated = []row{
 	{
 		name: "acl", arity: -2,

@@ -9,34 +9,33 @@ import (
 	"codis/router/resp"
 )
 
-// ClusterSlots is how many slots clients in cluster mode know. They hash keys in another way than
-// Codis does, and it does not matter.
+// ClusterSlots is the number of slots that Redis Cluster clients use. Their hash function differs from Codis's, which is harmless
+// because any node serves any key.
 const ClusterSlots = 16384
 
 const noNodeText = "-CLUSTERDOWN no node has a lease now, see CODIS.NODES\r\n"
 
-// share returns the first slot of the i-th node, which is also the end of the one before it.
-func (n *Nodes) share(i int) int { return i * ClusterSlots / len(n.cluster) }
+// firstSlot returns the first cluster slot assigned to the i-th node.
+func (n *Nodes) firstSlot(i int) int { return i * ClusterSlots / len(n.cluster) }
 
-// Redirect returns where the node self sends a client that has to ask for the nodes again: to itself,
-// since it serves all slots, or to the slot's node if it serves none. It is empty without nodes.
+// Redirect returns the address to which node self redirects a client that must refresh its slot map: its own if it is listed, since
+// it serves all slots, and otherwise that of the slot's node. It returns "" if there are no nodes.
 func (n *Nodes) Redirect(self string, slot int) (addr string) {
 	for i, node := range n.cluster {
 		if node.ID == self {
 			return node.ClusterAddr
 		}
-		if n.share(i) <= slot {
+		if n.firstSlot(i) <= slot {
 			addr = node.ClusterAddr
 		}
 	}
 	return addr
 }
 
-// Cluster answers CLUSTER as the node self, in RESP3; nil stands for what this proxy does not do.
-// The request has the right number of arguments.
+// Cluster returns node self's RESP3 reply to CLUSTER, or nil for an unsupported subcommand. The caller must have checked the arity.
 func (n *Nodes) Cluster(self string, args [][]byte) []byte {
-	word := strings.ToLower(string(args[1]))
-	switch word {
+	sub := strings.ToLower(string(args[1]))
+	switch sub {
 	case "keyslot":
 		return resp.AppendInt(nil, int64(KeySlot(args[2])))
 	case "myid":
@@ -50,9 +49,9 @@ func (n *Nodes) Cluster(self string, args [][]byte) []byte {
 			return []byte(noNodeText)
 		}
 	}
-	switch word {
+	switch sub {
 	case "slots", "shards":
-		return resp.Append(nil, n.ranges(word == "shards"))
+		return resp.Append(nil, n.ranges(sub == "shards"))
 	case "nodes":
 		return resp.AppendVerbatim(nil, n.describe(self))
 	case "info":
@@ -67,7 +66,7 @@ func (n *Nodes) ranges(shards bool) (rows resp.List) {
 	for i, node := range n.cluster {
 		host, port := hostPort(node.ClusterAddr)
 		number, _ := strconv.Atoi(port)
-		first, last := n.share(i), n.share(i+1)-1
+		first, last := n.firstSlot(i), n.firstSlot(i+1)-1
 		if shards {
 			master := resp.Map{"port", number, "replication-offset", 0, "id", node.name(), "ip", host, "endpoint", host, "role", "master", "health", "online"}
 			rows = append(rows, resp.Map{"slots", resp.List{first, last}, "nodes", resp.List{master}})
@@ -78,7 +77,7 @@ func (n *Nodes) ranges(shards bool) (rows resp.List) {
 	return rows
 }
 
-// describe is the text of CLUSTER NODES.
+// describe returns the text of CLUSTER NODES.
 func (n *Nodes) describe(self string) string {
 	var b strings.Builder
 	for i, node := range n.cluster {
@@ -87,13 +86,12 @@ func (n *Nodes) describe(self string) string {
 			flags = "myself,master"
 		}
 		_, port := hostPort(node.ClusterAddr)
-		fmt.Fprintf(&b, "%s %s@%s %s - 0 0 1 connected %d-%d\n", node.name(), node.ClusterAddr, port, flags, n.share(i), n.share(i+1)-1)
+		fmt.Fprintf(&b, "%s %s@%s %s - 0 0 1 connected %d-%d\n", node.name(), node.ClusterAddr, port, flags, n.firstSlot(i), n.firstSlot(i+1)-1)
 	}
 	return b.String()
 }
 
-// KeySlot returns the slot that clients in cluster mode have for a key: CRC-16 (XMODEM) of its
-// hash tag. Unlike that of Codis, an empty tag is none.
+// KeySlot returns a key's Redis Cluster slot, from the CRC-16 (XMODEM) of its hash tag. Unlike in Codis, an empty tag is ignored.
 func KeySlot(key []byte) int {
 	if open := bytes.IndexByte(key, '{'); open >= 0 {
 		if length := bytes.IndexByte(key[open+1:], '}'); length > 0 {

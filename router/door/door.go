@@ -1,7 +1,6 @@
-// Package door says where clients in cluster mode, and clients of Sentinel, find the nodes: it
-// writes the replies to CLUSTER and SENTINEL. Any node serves any key, so what they are told only
-// has to share them out, and to leave out who does not serve. The rules are COMMANDS D1 to D6. The
-// package does no I/O; the router gives it the nodes, and the requests of these clients.
+// Package door implements node discovery for Redis Cluster and Sentinel clients: it builds the replies to CLUSTER and SENTINEL. Any
+// node serves any key, so the replies only need to balance the clients and omit unavailable nodes (rules D1 to D6 in COMMANDS.md).
+// The package does no I/O; the router supplies the node list and the requests.
 package door
 
 import (
@@ -15,24 +14,24 @@ import (
 // Node is one node that serves clients.
 type Node struct {
 	ID string
-	// Addr is where all clients connect, ClusterAddr where those in cluster mode do, and
-	// SentinelAddr where the node answers like a Sentinel. The last two may be empty.
+	// Addr is the main client address. ClusterAddr and SentinelAddr are the optional addresses for Redis Cluster and Sentinel
+	// clients.
 	Addr, ClusterAddr, SentinelAddr string
 }
 
-// name is how Redis names a node of a cluster, and a Sentinel: 40 hexadecimal digits.
+// name returns the node's ID in the format of Redis Cluster and Sentinel: 40 hexadecimal digits.
 func (n Node) name() string {
 	sum := sha1.Sum([]byte(n.ID))
 	return hex.EncodeToString(sum[:])
 }
 
-// Nodes are the nodes that serve clients. They never change.
+// Nodes is an immutable set of the nodes that serve clients.
 type Nodes struct {
-	// all is sorted by ID; cluster are those of them with a ClusterAddr.
+	// all is sorted by ID. cluster is the subset that has a ClusterAddr.
 	all, cluster []Node
 }
 
-// NewNodes takes the list over.
+// NewNodes returns the set of the listed nodes. It takes ownership of list.
 func NewNodes(list []Node) *Nodes {
 	slices.SortFunc(list, func(a, b Node) int { return cmp.Compare(a.ID, b.ID) })
 	n := &Nodes{all: list}
@@ -44,10 +43,10 @@ func NewNodes(list []Node) *Nodes {
 	return n
 }
 
-// Equal says whether clients are told the same.
+// Equal reports whether both sets have the same nodes and addresses.
 func (n *Nodes) Equal(other *Nodes) bool { return slices.Equal(n.all, other.all) }
 
-// hostPort divides an address of a node, which was checked when it was configured.
+// hostPort splits a node address, which the configuration has already validated.
 func hostPort(addr string) (host, port string) {
 	host, port, _ = net.SplitHostPort(addr)
 	return host, port

@@ -16,7 +16,7 @@ func nodes(n int) *Nodes {
 	return NewNodes(list)
 }
 
-// TestKeySlot: the values are those of Redis's cluster specification, and of redis-server.
+// TestKeySlot uses values from the Redis Cluster specification and from redis-server.
 func TestKeySlot(t *testing.T) {
 	t.Parallel()
 	for key, want := range map[string]int{"123456789": 12739, "foo": 12182, "": 0, "{foo}bar": 12182, "a{foo}{bar}": 12182, "{}foo": 9500} {
@@ -26,8 +26,8 @@ func TestKeySlot(t *testing.T) {
 	}
 }
 
-// TestD3_Shares: each slot has one node, and no node much more than another.
-func TestD3_Shares(t *testing.T) {
+// TestClusterSlotsAreDividedEvenly checks rule D3: each slot has exactly one node, and the shares are similar.
+func TestClusterSlotsAreDividedEvenly(t *testing.T) {
 	t.Parallel()
 	for n := 1; n < 8; n++ {
 		reply, _, err := resp.ParseReply(nodes(n).Cluster("n1", [][]byte{[]byte("CLUSTER"), []byte("Slots")}))
@@ -48,8 +48,9 @@ func TestD3_Shares(t *testing.T) {
 	}
 }
 
-// TestD5_Hosts: hosts are shared out, and only those of a node that goes are told another one.
-func TestD5_Hosts(t *testing.T) {
+// TestSentinelHostsAreBalancedAndStable checks rule D5: hosts are spread over the nodes, and only those of a departing node are
+// reassigned.
+func TestSentinelHostsAreBalancedAndStable(t *testing.T) {
 	t.Parallel()
 	three, two := nodes(3), nodes(2)
 	hosts := map[string]int{}
@@ -59,7 +60,7 @@ func TestD5_Hosts(t *testing.T) {
 		hosts[was.ID]++
 		message := two.Switch(three, host, "m")
 		if (was.ID == "n3") != (message != "") {
-			t.Errorf("%s was told %s, then %q", host, was.ID, message)
+			t.Errorf("%s was assigned %s, then received %q", host, was.ID, message)
 		}
 		if want := "m 127.0.0.1 3 127.0.0.1 "; was.ID == "n3" && !strings.HasPrefix(message, want) {
 			t.Errorf("got %q, want %q", message, want)

@@ -10,15 +10,15 @@ import (
 	"codis/router/resp"
 )
 
-// AnyMaster is the name that SENTINEL MASTERS gives: some libraries look for theirs there. All other
-// commands take any name.
+// AnyMaster is the master name that SENTINEL MASTERS reports, where some libraries search for theirs. All other commands accept any
+// name.
 const AnyMaster = "mymaster"
 
-// SwitchChannel is where Sentinels tell that a master has changed.
+// SwitchChannel is the channel on which Sentinels announce a new master.
 const SwitchChannel = "+switch-master"
 
-// NodeFor returns the node that a client's host is to use: the same whoever is asked, and another
-// one for few hosts when a node comes or goes. Without nodes it has no address.
+// NodeFor returns the node assigned to a client host, or the zero Node if there are none. It uses rendezvous hashing, so all nodes
+// agree, and few hosts are reassigned when a node joins or leaves.
 func (n *Nodes) NodeFor(host string) Node {
 	var best Node
 	var most [sha1.Size]byte
@@ -30,8 +30,8 @@ func (n *Nodes) NodeFor(host string) Node {
 	return best
 }
 
-// Switch is the message that a client on that host is to use another node than it was told before;
-// empty if it is not.
+// Switch returns the +switch-master message for a host whose assigned node differs from the one in before. It returns "" if the
+// node is unchanged.
 func (n *Nodes) Switch(before *Nodes, host, master string) string {
 	was, is := before.NodeFor(host), n.NodeFor(host)
 	if is.Addr == was.Addr || is.Addr == "" {
@@ -45,31 +45,31 @@ func (n *Nodes) Switch(before *Nodes, host, master string) string {
 	return strings.Join([]string{master, oldHost, oldPort, newHost, newPort}, " ")
 }
 
-// Sentinel answers SENTINEL as the node self to a client on a host, in RESP3. nil stands for the
-// null array, which each protocol writes in its own way.
+// Sentinel returns node self's RESP3 reply to a SENTINEL command from host. A nil result means the null array, whose encoding
+// depends on the protocol.
 func (n *Nodes) Sentinel(self, host string, args [][]byte) []byte {
-	word, named := "", len(args) == 3
+	sub, named := "", len(args) == 3
 	if len(args) > 1 {
-		word = strings.ToLower(string(args[1]))
+		sub = strings.ToLower(string(args[1]))
 	}
 	node := n.NodeFor(host)
 	switch {
-	case word == "myid" && len(args) == 2:
+	case sub == "myid" && len(args) == 2:
 		return resp.AppendBulkString(nil, Node{ID: self}.name())
-	case word == "masters" && len(args) == 2:
+	case sub == "masters" && len(args) == 2:
 		if node.Addr == "" {
 			return resp.AppendArray(nil, 0)
 		}
 		return n.appendMaster(resp.AppendArray(nil, 1), AnyMaster, node)
-	case word == "get-master-addr-by-name" && named:
+	case sub == "get-master-addr-by-name" && named:
 		if node.Addr == "" {
 			return nil
 		}
 		host, port := hostPort(node.Addr)
 		return resp.AppendBulkString(resp.AppendBulkString(resp.AppendArray(nil, 2), host), port)
-	case word == "master" && named && node.Addr != "":
+	case sub == "master" && named && node.Addr != "":
 		return n.appendMaster(nil, string(args[2]), node)
-	case word == "sentinels" && named:
+	case sub == "sentinels" && named:
 		others := n.sentinels(self)
 		b := resp.AppendArray(nil, len(others))
 		for _, other := range others {
@@ -77,17 +77,17 @@ func (n *Nodes) Sentinel(self, host string, args [][]byte) []byte {
 			b = resp.Append(b, resp.Map{"name", other.name(), "ip", host, "port", port, "runid", other.name(), "flags", "sentinel"})
 		}
 		return b
-	case (word == "replicas" || word == "slaves") && named:
+	case (sub == "replicas" || sub == "slaves") && named:
 		return resp.AppendArray(nil, 0)
-	case word == "ckquorum" && named && node.Addr != "":
+	case sub == "ckquorum" && named && node.Addr != "":
 		return resp.AppendSimple(nil, fmt.Sprintf("OK %d usable Sentinels. Quorum and failover authorization can be reached", len(n.sentinels(self))+1))
-	case (word == "master" || word == "ckquorum") && named:
+	case (sub == "master" || sub == "ckquorum") && named:
 		return []byte("-ERR No such master with that name\r\n")
 	}
-	return resp.AppendError(nil, fmt.Sprintf("ERR Unknown sentinel subcommand '%.128s' or invalid arguments: this Codis node implements only Sentinel's address discovery", word))
+	return resp.AppendError(nil, fmt.Sprintf("ERR Unknown sentinel subcommand '%.128s' or invalid arguments: this Codis node implements only Sentinel's address discovery", sub))
 }
 
-// sentinels are the other nodes that answer like Sentinels.
+// sentinels returns the other nodes that have a Sentinel port.
 func (n *Nodes) sentinels(self string) []Node {
 	return slices.DeleteFunc(slices.Clone(n.all), func(node Node) bool { return node.ID == self || node.SentinelAddr == "" })
 }

@@ -1,4 +1,4 @@
-// Package memory finds out how much memory the process may use, and keeps the Go heap within a budget.
+// Package memory determines how much memory the process may use, and keeps the Go heap within a budget.
 package memory
 
 import (
@@ -29,7 +29,7 @@ var Available = sync.OnceValue(func() int64 {
 	return int64(min(least, rlimit(unix.RLIMIT_DATA, idleData), addressSpace()))
 })
 
-// idleData is about what an idle node has mapped. Resource limits count mappings, not resident pages.
+// idleData is the approximate size of an idle node's data mappings. Resource limits count mappings, not resident pages.
 const idleData = 192 << 20
 
 // rlimit returns a resource limit, reduced if the idle process takes more than a quarter of it.
@@ -53,7 +53,7 @@ func Govern(ctx context.Context, budget func() int64) {
 	for ticks, last := time.Tick(100*time.Millisecond), configured; ; {
 		live := read("/gc/heap/live:bytes")
 		if limit := min(max(idle+budget()/4*5, live+live/8+headroom), configured); limit != last {
-			debug.SetMemoryLimit(limit) // stops the world
+			debug.SetMemoryLimit(limit) // stops the world, so call it only on a change
 			last = limit
 		}
 		select {

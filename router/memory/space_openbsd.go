@@ -2,5 +2,5 @@ package memory
 
 import "math"
 
-// OpenBSD has no limit on the address space.
+// addressSpace reports no limit, because OpenBSD lacks RLIMIT_AS.
 func addressSpace() uint64 { return math.MaxUint64 }

@@ -1,5 +1,5 @@
-// Package password compares passwords in constant time, and makes guessing slow. The
-// router uses it for AUTH, the HTTP API for its sessions.
+// Package password compares passwords in constant time and throttles failed attempts. The router uses it for AUTH, and the HTTP API
+// for logins.
 package password
 
 import (
@@ -11,24 +11,22 @@ import (
 )
 
 const (
-	// A wrong password costs firstDelay, then twice as much each time.
+	// The delay after a wrong password starts at firstDelay, and doubles with each failure up to maxDelay.
 	firstDelay = 50 * time.Millisecond
 	maxDelay   = 5 * time.Second
 	// forgiveAfter is how long a host's failures are remembered.
 	forgiveAfter = time.Minute
-	// maxRemembered bounds the hosts that are remembered.
+	// maxRemembered is the maximum number of hosts tracked.
 	maxRemembered = 4096
 )
 
-// Equal says whether two passwords are the same. It takes the same time whatever they
-// are.
+// Equal reports whether two passwords are equal, in constant time.
 func Equal(given []byte, want string) bool {
 	a, b := sha256.Sum256(given), sha256.Sum256([]byte(want))
 	return subtle.ConstantTimeCompare(a[:], b[:]) == 1
 }
 
-// Failures counts wrong passwords by the client's host. The zero value is ready; its
-// methods may be called by any goroutine.
+// Failures counts failed logins by client host. The zero value is ready to use, and is safe for concurrent use.
 type Failures struct {
 	mu    sync.Mutex
 	hosts map[string]failure
@@ -39,8 +37,7 @@ type failure struct {
 	last  time.Time
 }
 
-// Next counts a wrong password from addr, host:port, and returns how long that client has
-// to be kept waiting for it.
+// Next records a failed login from addr (host:port), and returns how long to delay the reply.
 func (f *Failures) Next(addr string, now time.Time) time.Duration {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {

@@ -6,15 +6,14 @@ import (
 	"time"
 )
 
-// TestWrongPasswordsCost: the delay of a host doubles with each wrong password up to
-// a bound, is forgotten after a while, and is another host's business only there.
-func TestWrongPasswordsCost(t *testing.T) {
+// TestFailureDelayDoubles checks that a host's delay doubles up to a limit, expires, and does not affect other hosts.
+func TestFailureDelayDoubles(t *testing.T) {
 	t.Parallel()
 	var f Failures
 	now := time.Unix(1000, 0)
 	want := firstDelay
 	for i := range 20 {
-		// The port is another one each time: what counts is the host.
+		// Vary the port, since only the host counts.
 		if got := f.Next(fmt.Sprintf("10.0.0.1:%d", i), now); got != want {
 			t.Fatalf("failure %d costs %v, want %v", i+1, got, want)
 		}

@@ -56,8 +56,7 @@ func Append(dst []byte, values ...any) []byte {
 	return dst
 }
 
-// AppendArray appends the header of an array of n elements, or of a request of
-// n arguments. The elements are to follow.
+// AppendArray appends the header of an array of n elements, or of a request with n arguments. The caller appends the elements.
 func AppendArray(dst []byte, n int) []byte { return appendHeader(dst, '*', int64(n)) }
 
 // AppendBulk appends a bulk string.
@@ -83,8 +82,7 @@ func AppendNil(dst []byte) []byte { return append(dst, "$-1\r\n"...) }
 // AppendSimple appends a status reply such as +OK. CR and LF in s become spaces.
 func AppendSimple(dst []byte, s string) []byte { return appendLine(dst, '+', s) }
 
-// AppendError appends an error reply. text starts with the code word, usually
-// "ERR". CR and LF in it become spaces.
+// AppendError appends an error reply. text starts with the error code, usually "ERR". CR and LF in it become spaces.
 func AppendError(dst []byte, text string) []byte { return appendLine(dst, '-', text) }
 
 func appendHeader(dst []byte, kind byte, n int64) []byte {
@@ -107,11 +105,10 @@ func appendLine(dst []byte, kind byte, s string) []byte {
 	return append(dst, '\r', '\n')
 }
 
-// Protocol is the version of RESP in which a client is answered. Every value but RESP3
-// stands for RESP2.
+// Protocol is a client's RESP version. Any value other than RESP3 means RESP2.
 type Protocol uint8
 
-// RESP3 is what clients ask for with HELLO 3.
+// RESP3 is the protocol that clients select with HELLO 3.
 const RESP3 Protocol = 3
 
 // AppendMap appends the header of a map of n names and values (RESP3).
@@ -120,23 +117,22 @@ func AppendMap(dst []byte, n int) []byte { return appendHeader(dst, '%', int64(n
 // AppendSet appends the header of a set of n elements (RESP3).
 func AppendSet(dst []byte, n int) []byte { return appendHeader(dst, '~', int64(n)) }
 
-// AppendPush appends the header of a message of n elements that answers nothing (RESP3).
+// AppendPush appends the header of a push message with n elements (RESP3).
 func AppendPush(dst []byte, n int) []byte { return appendHeader(dst, '>', int64(n)) }
 
-// AppendNull appends the null of RESP3.
+// AppendNull appends the RESP3 null.
 func AppendNull(dst []byte) []byte { return append(dst, "_\r\n"...) }
 
-// AppendVerbatim appends a text that is for people (RESP3).
+// AppendVerbatim appends a verbatim string in the "txt" format (RESP3).
 func AppendVerbatim(dst []byte, text string) []byte {
 	dst = appendHeader(dst, '=', int64(len(text)+len("txt:")))
 	dst = append(append(dst, "txt:"...), text...)
 	return append(dst, '\r', '\n')
 }
 
-// AppendAs appends a reply that was written for RESP3 with the functions of this package, as
-// the protocol has it. In RESP2 maps, sets and pushes are arrays, and a verbatim text is a bulk
-// string. The replies of servers can't be changed like this: RESP2 has two nulls, and numbers
-// and maps that are written in more than one way.
+// AppendAs appends a RESP3 reply built with this package, converted to protocol p. In RESP2, maps, sets and pushes become arrays,
+// and verbatim strings become bulk strings. It must not be used for servers' replies, whose RESP2 form is ambiguous: RESP2 has two
+// nulls, and several encodings of numbers and maps.
 func (p Protocol) AppendAs(dst, reply []byte) []byte {
 	if p == RESP3 {
 		return append(dst, reply...)

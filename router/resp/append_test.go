@@ -54,7 +54,7 @@ func BenchmarkAppendInt(b *testing.B) {
 	}
 }
 
-// TestAppendAs: what is written for RESP3 has the form of RESP2 for clients that speak it.
+// TestAppendAs checks the conversion of RESP3 replies for RESP2 clients.
 func TestAppendAs(t *testing.T) {
 	reply := AppendMap(nil, 2)
 	reply = AppendBulkString(reply, "%1\r\n")

@@ -2,10 +2,9 @@ package resp
 
 import "bytes"
 
-// BulkSize returns how many bytes the bulk string at the start of buf takes, 0
-// when there is something else.
+// BulkSize returns the encoded size of the bulk string or null at the start of buf, or 0 if there is none.
 func BulkSize(buf []byte) int {
-	if len(buf) >= 3 && buf[0] == '_' { // the null of RESP3
+	if len(buf) >= 3 && buf[0] == '_' { // RESP3 null
 		return 3
 	}
 	if len(buf) < 4 || buf[0] != '$' {

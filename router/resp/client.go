@@ -16,47 +16,42 @@ import (
 )
 
 var (
-	// ErrClosed is returned when a Client is used after Close, Detach, or an
-	// error that has left its connection between two replies.
+	// ErrClosed is returned when a Client is used after Close, Detach, or an error that left its connection unusable.
 	ErrClosed = errors.New("connection is closed")
-	// ErrUnread is returned by Detach and Exchange when the server has sent more than was
-	// asked for.
+	// ErrUnread is returned by Detach and Exchange when the server has sent more replies than were requested.
 	ErrUnread = errors.New("unread bytes are buffered")
 )
 
-// Client is a blocking connection to one server, for tools, controllers, probes
-// and connection set-up. It is for one goroutine at a time. Every error names
-// the server's address and the command, never an argument: an argument may be
-// a password.
+// Client is a blocking connection to one server, for tools, controllers, probes and connection setup. It is not safe for concurrent
+// use. Errors name the server's address and the command, but never an argument, which could be a password.
 type Client struct {
 	options ClientOptions
 	addr    string
 	timeout time.Duration
 	conn    net.Conn
-	broken  error // why conn can't be used any more
+	broken  error // why conn is no longer usable
 
 	in   []byte // received but not yet returned
 	size int    // bytes in the previous replies, to size the next buffer
 	out  []byte // reused between calls
 }
 
-// Addr is the address that was dialled.
+// Addr returns the address that was dialled.
 func (c *Client) Addr() string { return c.addr }
 
-// IP is the address of the peer, as this host sees it; empty for a Unix socket.
+// IP returns the peer's IP address, or "" for a Unix socket.
 func (c *Client) IP() string {
 	host, _, _ := net.SplitHostPort(c.conn.RemoteAddr().String())
 	return host
 }
 
-// Secured says whether the connection uses TLS.
+// Secured reports whether the connection uses TLS.
 func (c *Client) Secured() bool {
 	_, secured := c.conn.(*tls.Conn)
 	return secured
 }
 
-// Do sends a command and waits for its reply. An error reply is returned with
-// an error that wraps a *ServerError.
+// Do sends a command and waits for its reply. For an error reply, it also returns an error that wraps a *ServerError.
 func (c *Client) Do(ctx context.Context, args ...string) (Reply, error) {
 	if len(args) == 0 {
 		return Reply{}, fmt.Errorf("%s: empty command", c.addr)
@@ -65,7 +60,7 @@ func (c *Client) Do(ctx context.Context, args ...string) (Reply, error) {
 	return c.one(ctx, strings.ToUpper(args[0]))
 }
 
-// DoBytes is Do for arguments that are bytes.
+// DoBytes is like Do, for byte-slice arguments.
 func (c *Client) DoBytes(ctx context.Context, args ...[]byte) (Reply, error) {
 	if len(args) == 0 {
 		return Reply{}, fmt.Errorf("%s: empty command", c.addr)
@@ -74,8 +69,8 @@ func (c *Client) DoBytes(ctx context.Context, args ...[]byte) (Reply, error) {
 	return c.one(ctx, strings.ToUpper(string(args[0])))
 }
 
-// Pipeline sends all commands and waits for all replies. Error replies are returned among
-// the replies; err is not nil only when the connection fails.
+// Pipeline sends all commands and waits for all replies. Error replies are returned as replies; the error is non-nil only if the
+// connection fails.
 func (c *Client) Pipeline(ctx context.Context, cmds ...[]string) ([]Reply, error) {
 	if len(cmds) == 0 {
 		return nil, nil
@@ -90,28 +85,27 @@ func (c *Client) Pipeline(ctx context.Context, cmds ...[]string) ([]Reply, error
 	return c.exchange(ctx, "pipeline of "+strings.ToUpper(cmds[0][0]), len(cmds))
 }
 
-// undoTimeout bounds Undo.
+// undoTimeout limits the duration of Undo.
 const undoTimeout = time.Second
 
-// Undo sends commands that take back what the client has done before, such as a setting for the time of an operation. It does
-// so on a new connection, and also if ctx has ended: that has closed this one if it was in use.
+// Undo sends commands that revert an earlier change, such as a temporary setting. It works even after ctx is done, and uses a new
+// connection, because cancellation may have closed this one.
 func (c *Client) Undo(ctx context.Context, cmds ...[]string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 	defer cancel()
-	anew, err := Dial(ctx, c.options)
+	fresh, err := Dial(ctx, c.options)
 	if err != nil {
 		return err
 	}
-	defer anew.Close()
-	replies, err := anew.Pipeline(ctx, cmds...)
+	defer fresh.Close()
+	replies, err := fresh.Pipeline(ctx, cmds...)
 	for _, r := range replies {
 		err = errors.Join(err, r.Err())
 	}
 	return err
 }
 
-// Detach hands the raw connection over, with no deadline set. The Client can't
-// be used after it.
+// Detach returns the underlying connection with its deadline cleared. The Client is unusable afterwards.
 func (c *Client) Detach() (net.Conn, error) {
 	if c.broken != nil {
 		return nil, fmt.Errorf("%s: detach: %w", c.addr, c.broken)
@@ -126,8 +120,7 @@ func (c *Client) Detach() (net.Conn, error) {
 	return c.conn, nil
 }
 
-// Close closes the connection. It does nothing after Detach, and nothing the
-// second time.
+// Close closes the connection. It is idempotent, and has no effect after Detach.
 func (c *Client) Close() error {
 	if c.broken != nil {
 		return nil
@@ -136,7 +129,7 @@ func (c *Client) Close() error {
 	return c.conn.Close()
 }
 
-// Receive waits for the next message of a channel that the client has subscribed to.
+// Receive waits for the next message on a subscribed channel.
 func (c *Client) Receive(ctx context.Context) (Reply, error) {
 	c.out = c.out[:0]
 	return c.one(ctx, "message")
@@ -192,7 +185,7 @@ func (c *Client) fail(ctx context.Context, err error) error {
 		return err
 	}
 	c.conn.Close()
-	err = plain(ctx, err)
+	err = simplifyError(ctx, err)
 	c.broken = fmt.Errorf("%w: %w", ErrClosed, err)
 	return err
 }
@@ -223,12 +216,12 @@ func (c *Client) roundTrip(ctx context.Context, requests []byte, n int) ([][]byt
 	wait := c.write(requests)
 	replies, err := c.read(n)
 	if err != nil {
-		c.conn.Close() // ends the writer
+		c.conn.Close() // unblocks the writer
 	}
 	werr := wait()
 	if err == nil && werr != nil && n > 0 && IsError(replies[n-1]) {
-		// A server that refuses the connection sends the reason, and does not read the
-		// commands.
+		// A server that rejects the connection sends an error without reading the commands, so report its reply instead of the
+		// write error.
 		c.conn.Close()
 		c.broken = fmt.Errorf("%w: %w", ErrClosed, werr)
 		return replies, nil
@@ -239,12 +232,11 @@ func (c *Client) roundTrip(ctx context.Context, requests []byte, n int) ([][]byt
 	return replies, err
 }
 
-// smallWrite fits the socket buffers of any system.
+// smallWrite is a size that fits the socket buffers of any system.
 const smallWrite = 16 << 10
 
-// write sends requests and returns a function that waits until they are sent. A large
-// pipeline is sent while replies are read: a server that stops reading until its
-// replies are taken would wait for us, and we for it.
+// write sends requests, and returns a function that waits until they are sent. A large pipeline is written concurrently with
+// reading: otherwise a server that stops reading until its replies are consumed would cause a deadlock.
 func (c *Client) write(requests []byte) (wait func() error) {
 	if len(requests) <= smallWrite {
 		_, err := c.conn.Write(requests)
@@ -258,7 +250,7 @@ func (c *Client) write(requests []byte) (wait func() error) {
 	return func() error { return <-done }
 }
 
-// maxReadAhead bounds the buffer that is allocated before its bytes have arrived.
+// maxReadAhead limits how much buffer space is allocated before the data has arrived.
 const maxReadAhead = 4 << 20
 
 // read returns n complete replies. They point into buffers that are never overwritten, so they need no copy.
@@ -292,13 +284,13 @@ func (c *Client) read(n int) ([][]byte, error) {
 	return frames, nil
 }
 
-// plain removes the address from an error of package net, since our errors have it
-// already. If the context has ended, it returns the context's reason instead.
-func plain(ctx context.Context, err error) error {
+// simplifyError strips the address from an error of package net, because the caller adds it. If ctx is done, it returns the
+// context's cause instead.
+func simplifyError(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); cause != nil {
 		return cause
 	}
-	// The connection's deadline may be seen before the context's.
+	// The connection's deadline can fire just before the context's.
 	if d, ok := ctx.Deadline(); ok && errors.Is(err, os.ErrDeadlineExceeded) && !time.Now().Before(d) {
 		<-ctx.Done()
 		return context.Cause(ctx)
@@ -316,9 +308,8 @@ func plain(ctx context.Context, err error) error {
 	return err
 }
 
-// EndNamed closes the connections at the server whose name (CLIENT SETNAME) is chosen,
-// and returns how many there were. After that the server runs nothing that they have
-// sent, not even what has waited in its buffers.
+// EndNamed kills the server's client connections whose name (CLIENT SETNAME) satisfies chosen, and returns their number. Afterwards
+// the server runs none of their commands, including buffered ones.
 func (c *Client) EndNamed(ctx context.Context, chosen func(name string) bool) (int, error) {
 	list, err := c.Do(ctx, "CLIENT", "LIST")
 	if err != nil {
@@ -334,7 +325,7 @@ func (c *Client) EndNamed(ctx context.Context, chosen func(name string) bool) (i
 	if err != nil {
 		return 0, err
 	}
-	for _, r := range replies { // a reply of 0 means that it was gone already
+	for _, r := range replies { // a reply of 0 means that the connection was already closed
 		if err := r.Err(); err != nil {
 			return 0, fmt.Errorf("%s: CLIENT KILL: %w", c.addr, err)
 		}
@@ -342,7 +333,7 @@ func (c *Client) EndNamed(ctx context.Context, chosen func(name string) bool) (i
 	return len(kills), nil
 }
 
-// idAndName reads a line of CLIENT LIST: names and values with = between them.
+// idAndName extracts the id and name fields from a line of CLIENT LIST.
 func idAndName(line string) (id, name string) {
 	for field := range strings.FieldsSeq(line) {
 		switch key, value, _ := strings.Cut(field, "="); key {
@@ -355,10 +346,10 @@ func idAndName(line string) (id, name string) {
 	return id, name
 }
 
-// Info is the fields of INFO. They come from a server, so a field may be missing or strange.
+// Info holds the fields of a reply to INFO. Fields may be missing or malformed.
 type Info map[string]string
 
-// Int returns the number in a field; 0 when there is none.
+// Int returns a field's integer value, or 0 if it is missing or malformed.
 func (i Info) Int(field string) int64 {
 	n, err := strconv.ParseInt(strings.TrimSpace(i[field]), 10, 64)
 	if err != nil {
@@ -367,8 +358,7 @@ func (i Info) Int(field string) int64 {
 	return n
 }
 
-// ParseInfo reads the text of INFO: lines "name:value", comments and empty lines
-// left out.
+// ParseInfo parses the "name:value" lines of a reply to INFO, skipping comments and empty lines.
 func ParseInfo(text string) Info {
 	fields := make(Info)
 	for line := range strings.Lines(text) {

@@ -52,7 +52,7 @@ func TestClientCommands(t *testing.T) {
 func TestClientPipeline(t *testing.T) {
 	c := resptest.StartRedis(t).Client(t)
 	cmds := [][]string{{"SET", "k", strings.Repeat("x", 10_000)}, {"LPUSH", "k", "x"}}
-	for range 5000 { // far more than the sockets' buffers hold, both ways
+	for range 5000 { // far more than the socket buffers hold, in both directions
 		cmds = append(cmds, []string{"ECHO", strings.Repeat("y", 1000)}, []string{"GET", "k"})
 	}
 	cmds = append(cmds, []string{"INCR", "n"})
@@ -97,7 +97,7 @@ func TestDialErrors(t *testing.T) {
 	open := resptest.StartRedis(t)
 	renamed := resptest.StartRedis(t, "--rename-command", "AUTH", "")
 	old := scripted(t, "-ERR wrong number of arguments for 'auth' command\r\n")
-	nobody := net.JoinHostPort("127.0.0.1", strconv.Itoa(resptest.FreePort(t)))
+	closedPort := net.JoinHostPort("127.0.0.1", strconv.Itoa(resptest.FreePort(t)))
 	const secret = "open-sesame"
 	tests := []struct {
 		name string
@@ -112,7 +112,7 @@ func TestDialErrors(t *testing.T) {
 		{"no AUTH", resp.ClientOptions{Addr: renamed.Addr, User: "bob", Password: secret}, ": AUTH: ERR unknown command 'AUTH'", false},
 		{"password missing", resp.ClientOptions{Addr: locked.Addr, DB: 1}, ": SELECT: ", true},
 		{"no such DB", resp.ClientOptions{Addr: open.Addr, DB: 99}, ": SELECT: ERR DB index is out of range", false},
-		{"nobody there", resp.ClientOptions{Addr: nobody, Password: secret}, nobody + ": dial: connect: connection refused", false},
+		{"connection refused", resp.ClientOptions{Addr: closedPort, Password: secret}, closedPort + ": dial: connect: connection refused", false},
 		{"no socket", resp.ClientOptions{Addr: "unix:/nonexistent/s"}, "unix:/nonexistent/s: dial: ", false},
 	}
 	for _, tt := range tests {
@@ -133,8 +133,8 @@ func TestDialErrors(t *testing.T) {
 	}
 }
 
-// scripted is a server that answers the first bytes it gets with text, and then
-// closes: for faults that a real one can't be asked for.
+// scripted starts a server that replies to the first bytes of each connection with text, and then closes it. It simulates faults
+// that a real server cannot produce.
 func scripted(t *testing.T, text string) (addr string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -142,7 +142,7 @@ func scripted(t *testing.T, text string) (addr string) {
 		t.Fatal(err)
 	}
 	done := make(chan struct{})
-	go func() { // ends when the listener is closed
+	go func() { // exits when the listener is closed
 		defer close(done)
 		for {
 			conn, err := l.Accept()
@@ -175,7 +175,7 @@ func dial(t *testing.T, o resp.ClientOptions) *resp.Client {
 func TestClientFaults(t *testing.T) {
 	resptest.CheckLeaks(t)
 	tests := []struct{ name, reply, want string }{
-		{"closes at once", "", "the server closed the connection"},
+		{"closes immediately", "", "the server closed the connection"},
 		{"closes inside a reply", "$10\r\nabc", "the server closed the connection"},
 		{"not Redis", "HTTP/1.1 400 Bad Request\r\n\r\n", "unknown reply type 'H'"},
 		{"deep reply", strings.Repeat("*1\r\n", 1000) + ":1\r\n", "nested too deep"},
@@ -192,7 +192,7 @@ func TestClientFaults(t *testing.T) {
 	}
 }
 
-// A server that is full says so and closes, without reading what we send.
+// TestClientRefused checks that the error of a server at maxclients is reported, even though it closes without reading the request.
 func TestClientRefused(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

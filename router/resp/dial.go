@@ -12,11 +12,10 @@ import (
 	"codis/router/secure"
 )
 
-// ErrAuth is returned, wrapped, when a server refuses the user and password, or
-// asks for them.
+// ErrAuth is wrapped by the errors for rejected or missing credentials.
 var ErrAuth = errors.New("not authenticated")
 
-// DialError is returned, wrapped or not, when no connection could be made.
+// DialError reports a failure to connect. It may be wrapped.
 type DialError struct {
 	Addr string
 	Err  error
@@ -26,30 +25,28 @@ func (e *DialError) Error() string { return e.Addr + ": dial: " + e.Err.Error() 
 
 func (e *DialError) Unwrap() error { return e.Err }
 
-// ClientOptions say how to reach a server.
+// ClientOptions configures a connection to a server.
 type ClientOptions struct {
 	// Addr is host:port, or unix:/path.
 	Addr string
-	// User and Password are for AUTH; without a User only the Password is sent,
-	// without a Password no AUTH.
+	// User and Password are sent with AUTH. User is optional, and AUTH is skipped if Password is empty.
 	User, Password string
-	// TLS says how to use it; by default it is not used.
+	// TLS configures TLS, which is off by default.
 	TLS secure.Client
-	// Name is given to CLIENT SETNAME when it is not empty.
+	// Name, if set, is sent with CLIENT SETNAME.
 	Name string
-	// DB is selected when it is not 0.
+	// DB, if non-zero, is selected with SELECT.
 	DB int
-	// Protocol is asked for with HELLO when it is RESP3.
+	// Protocol, if it is RESP3, is negotiated with HELLO.
 	Protocol Protocol
 	// DialTimeout bounds the time to connect; 0 means 5 s. The TLS handshake gets the longer of the two timeouts,
 	// because it waits for a busy server.
 	DialTimeout time.Duration
-	// Timeout bounds each call, the set-up commands included; 0 leaves it to
-	// the context.
+	// Timeout limits each call, including the setup commands. If it is zero, only the context applies.
 	Timeout time.Duration
 }
 
-// Dial connects and does AUTH, CLIENT SETNAME and SELECT as asked.
+// Dial connects, and sends AUTH, CLIENT SETNAME, SELECT and HELLO as configured.
 func Dial(ctx context.Context, o ClientOptions) (*Client, error) {
 	if o.DialTimeout <= 0 {
 		o.DialTimeout = 5 * time.Second
@@ -57,7 +54,7 @@ func Dial(ctx context.Context, o ClientOptions) (*Client, error) {
 	first := o
 	first.TLS.On = o.TLS.On && !o.TLS.Optional
 	c, err := first.connect(ctx)
-	if err == nil && o.TLS.Optional && !c.answers(ctx) {
+	if err == nil && o.TLS.Optional && !c.acceptsPlaintext(ctx) {
 		c.Close()
 		c, err = o.connect(ctx)
 	}
@@ -80,7 +77,7 @@ func (o ClientOptions) connect(ctx context.Context) (*Client, error) {
 	d := net.Dialer{Timeout: o.DialTimeout}
 	conn, err := d.DialContext(ctx, network, addr)
 	if err != nil {
-		return nil, &DialError{Addr: o.Addr, Err: plain(ctx, err)}
+		return nil, &DialError{Addr: o.Addr, Err: simplifyError(ctx, err)}
 	}
 	c := &Client{addr: o.Addr, timeout: o.Timeout, conn: conn}
 	if !o.TLS.On {
@@ -94,8 +91,8 @@ func (o ClientOptions) connect(ctx context.Context) (*Client, error) {
 	return c, nil
 }
 
-// answers says whether the server talks without TLS. One that wants it closes the connection.
-func (c *Client) answers(ctx context.Context) bool {
+// acceptsPlaintext reports whether the server replies without TLS. A server that requires TLS closes the connection.
+func (c *Client) acceptsPlaintext(ctx context.Context) bool {
 	_, err := c.Do(ctx, "PING")
 	return err == nil || errors.As(err, new(*ServerError))
 }
@@ -128,8 +125,8 @@ func (c *Client) setUp(ctx context.Context, o ClientOptions) error {
 	return nil
 }
 
-// explainAuth says what a refused AUTH means. The server's own text goes through redact,
-// since a server that does not know AUTH repeats its arguments.
+// explainAuth adds an explanation to a failed AUTH. It redacts the server's message, because a server without the AUTH command
+// echoes its arguments.
 func explainAuth(o ClientOptions, err error) error {
 	var se *ServerError
 	if !errors.As(err, &se) {
@@ -150,8 +147,7 @@ func explainAuth(o ClientOptions, err error) error {
 	return fmt.Errorf("%s: AUTH: %s: %w: %w", o.Addr, hint, ErrAuth, refusal)
 }
 
-// redact removes the password, and the arguments that a server repeats, from an error
-// text.
+// redact removes the password and any echoed arguments from an error message.
 func redact(text, password string) string {
 	text, _, _ = strings.Cut(text, ", with args beginning with")
 	return strings.ReplaceAll(text, password, "***")

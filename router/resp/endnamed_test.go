@@ -9,7 +9,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestEndNamed: the connections that are named are ended, the others are left alone.
+// TestEndNamed checks that only the matching connections are killed.
 func TestEndNamed(t *testing.T) {
 	t.Parallel()
 	server := resptest.StartRedis(t)

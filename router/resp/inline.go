@@ -2,8 +2,7 @@ package resp
 
 import "bytes"
 
-// walkInline reads a request that is a plain line, as typed into telnet. The
-// line ends with LF; a CR before it belongs to the end.
+// walkInline parses an inline request, as typed into telnet. The line ends with LF or CRLF.
 func (s *Scanner) walkInline(buf []byte) (n int, err error) {
 	most := min(len(buf), s.Limits.MaxInline+1)
 	i := bytes.IndexByte(buf[s.seek:most], '\n')
@@ -26,10 +25,9 @@ func (s *Scanner) walkInline(buf []byte) (n int, err error) {
 	return end + 1, nil
 }
 
-// splitArgs splits a line into words, by the rules of Redis's sdssplitargs: "double
-// quotes" with \n \r \t \b \a \xHH and \any, 'single quotes' with \'. A quote may open
-// inside a word; a closing one must end it. Words without quotes are slices of line.
-// Unlike in C, a NUL byte does not end the line.
+// splitArgs splits a line into arguments like Redis's sdssplitargs. Double quotes support \n, \r, \t, \b, \a, \xHH and escaped
+// literals, and single quotes support \'. A quote may open inside an argument, but a closing quote must end it. Unquoted arguments
+// are slices of line. Unlike in C, a NUL byte does not end the line.
 func splitArgs(dst [][]byte, line []byte) ([][]byte, error) {
 	for {
 		line = bytes.TrimLeft(line, " \t\n\v\f\r")
@@ -45,42 +43,41 @@ func splitArgs(dst [][]byte, line []byte) ([][]byte, error) {
 			line = line[end:]
 			continue
 		}
-		// The word gets memory that grows as it is read: a line may hold thousands of
-		// words.
-		word, size := unquote(append([]byte{}, line[:end]...), line[end+1:], line[end])
+		// Grow the buffer as needed instead of sizing it by the line, which may hold thousands of arguments.
+		arg, size := unquote(append([]byte{}, line[:end]...), line[end+1:], line[end])
 		line = line[end+1+max(size, 0):]
 		if size < 0 || len(line) > 0 && !isSpace(line[0]) {
 			return dst[:0], errQuotes
 		}
-		dst = append(dst, word)
+		dst = append(dst, arg)
 	}
 }
 
-// unquote appends what stands before the closing quote to word. size counts
-// the bytes read, the quote included, and is negative when there is none.
-func unquote(word, s []byte, quote byte) (_ []byte, size int) {
+// unquote appends the unescaped text before the closing quote to arg. size is the number of bytes consumed, including the quote, or
+// -1 if the quote is missing.
+func unquote(arg, s []byte, quote byte) (_ []byte, size int) {
 	for i := 0; i < len(s); i++ {
 		c := s[i]
 		switch {
 		case c == quote:
-			return word, i + 1
+			return arg, i + 1
 		case c != '\\' || i+1 == len(s):
-			word = append(word, c)
+			arg = append(arg, c)
 		case quote == '\'':
 			if s[i+1] == '\'' {
 				i++
 				c = '\''
 			}
-			word = append(word, c)
+			arg = append(arg, c)
 		case s[i+1] == 'x' && i+3 < len(s) && hex(s[i+2]) < 16 && hex(s[i+3]) < 16:
-			word = append(word, hex(s[i+2])<<4|hex(s[i+3]))
+			arg = append(arg, hex(s[i+2])<<4|hex(s[i+3]))
 			i += 3
 		default:
 			i++
-			word = append(word, unescape(s[i]))
+			arg = append(arg, unescape(s[i]))
 		}
 	}
-	return word, -1
+	return arg, -1
 }
 
 func unescape(c byte) byte {
@@ -99,7 +96,7 @@ func unescape(c byte) byte {
 	return c
 }
 
-// hex is the value of a hexadecimal digit, 255 of anything else.
+// hex returns the value of a hexadecimal digit, or 255 for any other byte.
 func hex(c byte) byte {
 	switch {
 	case '0' <= c && c <= '9':

@@ -6,35 +6,31 @@ import (
 	"math"
 )
 
-// Limits bound what one request may be. A zero field means the default.
+// Limits bounds the size of a request. A zero field selects the default.
 type Limits struct {
-	// MaxBulk is the length of one argument, in bytes (proto-max-bulk-len).
+	// MaxBulk is the maximum length of an argument in bytes (proto-max-bulk-len).
 	MaxBulk int
-	// MaxInline is the length of an inline request, and of any other line, in
-	// bytes (PROTO_INLINE_MAX_SIZE); at least 64.
+	// MaxInline is the maximum length in bytes of an inline request or any other line (PROTO_INLINE_MAX_SIZE). The minimum is 64.
 	MaxInline int
-	// MaxArgs is the number of arguments of one request.
+	// MaxArgs is the maximum number of arguments of a request.
 	MaxArgs int
-	// Unauthenticated makes the errors say that MaxBulk and MaxArgs are low
-	// because the client has not authenticated.
+	// Unauthenticated selects the error texts that Redis uses when a client exceeds the limits before authenticating.
 	Unauthenticated bool
 }
 
-// DefaultLimits are those of Redis for a client that may do everything: 512 MB,
-// 64 KB, 1,048,576 arguments.
+// DefaultLimits returns Redis's limits for an authenticated client: 512 MB per argument, 64 KB per line and 1,048,576 arguments.
 func DefaultLimits() Limits {
 	return Limits{MaxBulk: 512 << 20, MaxInline: 64 << 10, MaxArgs: 1 << 20}
 }
 
-// UnauthenticatedLimits are those of Redis 7 for a client that must
-// authenticate first: 10 arguments of at most 16 KB.
+// UnauthenticatedLimits returns Redis 7's limits for a client that has not authenticated: 10 arguments of at most 16 KB.
 func UnauthenticatedLimits() Limits {
 	l := DefaultLimits()
 	l.MaxBulk, l.MaxArgs, l.Unauthenticated = 16<<10, 10, true
 	return l
 }
 
-// withDefaults replaces zero and impossible fields.
+// withDefaults replaces zero and invalid fields with their defaults.
 func (l Limits) withDefaults() Limits {
 	d := DefaultLimits()
 	if l.MaxBulk <= 0 {
@@ -43,14 +39,14 @@ func (l Limits) withDefaults() Limits {
 	if l.MaxInline <= 0 {
 		l.MaxInline = d.MaxInline
 	}
-	l.MaxInline = max(l.MaxInline, 64) // fill accepts any header without this limit
+	l.MaxInline = max(l.MaxInline, 64) // fill does not check MaxInline, so every header must fit
 	if l.MaxArgs <= 0 {
 		l.MaxArgs = d.MaxArgs
 	}
 	return l
 }
 
-// checkCount judges the number of a request's arguments.
+// checkCount validates a request's argument count.
 func (l *Limits) checkCount(n int64, ok bool) error {
 	switch {
 	case !ok || n > math.MaxInt32:
@@ -63,7 +59,7 @@ func (l *Limits) checkCount(n int64, ok bool) error {
 	return errCount
 }
 
-// checkLength judges the length of one argument.
+// checkLength validates the length of an argument.
 func (l *Limits) checkLength(n int64, ok bool) error {
 	switch {
 	case !ok || n < 0:
@@ -76,23 +72,22 @@ func (l *Limits) checkLength(n int64, ok bool) error {
 	return errLength
 }
 
-// ErrProtocol is returned, wrapped, when bytes are not RESP or break a limit.
-// The stream has no frame boundary any more: the connection must be closed.
+// ErrProtocol is wrapped by the errors for input that is not valid RESP or exceeds a limit. The frame boundaries are then lost, so
+// the connection must be closed.
 var ErrProtocol = errors.New("protocol error")
 
-// ProtocolError says what was wrong with the bytes. For requests Text is what
-// Redis 7 says in the same place (networking.c), so that a client sees no
+// ProtocolError describes invalid input. For requests, Text matches Redis 7's message (networking.c), so that clients see no
 // difference.
 type ProtocolError struct{ Text string }
 
-// Error gives the text that follows "-ERR " on the wire.
+// Error returns the text that follows "-ERR " on the wire.
 func (e *ProtocolError) Error() string { return "Protocol error: " + e.Text }
 
 // Unwrap makes errors.Is(err, ErrProtocol) true.
 func (e *ProtocolError) Unwrap() error { return ErrProtocol }
 
-// What Scanner.Next may refuse. All but errTrailer are Redis's own texts; Redis
-// skips two bytes after a bulk without looking at them.
+// Errors of Scanner.Next. All texts are Redis's, except for errTrailer: Redis skips the two bytes after a bulk string without
+// checking them.
 var (
 	errCount        = &ProtocolError{"invalid multibulk length"}
 	errCountLine    = &ProtocolError{"too big mbulk count string"}
@@ -109,9 +104,8 @@ func errNotBulk(got byte) error {
 	return &ProtocolError{"expected '$', got '" + showByte(got) + "'"}
 }
 
-// showByte keeps printable bytes as they are and makes CR and LF spaces, as
-// Redis does in error replies; others are written out, so that a log line or a
-// terminal is not harmed.
+// showByte formats a byte for an error message. CR and LF become spaces, as in Redis, and other unprintable bytes are escaped to
+// protect logs and terminals.
 func showByte(c byte) string {
 	switch {
 	case c == '\r' || c == '\n':
@@ -122,8 +116,8 @@ func showByte(c byte) string {
 	return string(rune(c))
 }
 
-// parseInt reads a whole line as Redis's string2ll does: an optional minus, no
-// plus, no leading zeros, no spaces, no "-0", nothing beyond 64 bits.
+// parseInt parses a line like Redis's string2ll. It allows a minus sign, but no plus sign, leading zeros, spaces, "-0" or values
+// beyond 64 bits.
 func parseInt(line []byte) (n int64, ok bool) {
 	negative := len(line) > 0 && line[0] == '-'
 	if negative {

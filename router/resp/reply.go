@@ -9,8 +9,7 @@ import (
 // Kind is the type of a Reply.
 type Kind uint8
 
-// The kinds of RESP2, then those that only RESP3 has. The three nulls are Nil.
-// A blob error is an Error.
+// Reply kinds, first those of RESP2 and then those added in RESP3. All three nulls are KindNil, and a blob error is KindError.
 const (
 	KindNone      Kind = iota // the zero Reply
 	KindSimple                // +OK
@@ -23,12 +22,12 @@ const (
 	KindBool                  // #t: Int is 0 or 1
 	KindBigNumber             // (123
 	KindVerbatim              // =7 txt:abc: Str is the text without "txt:"
-	KindMap                   // %1: Array holds names and values in turn
+	KindMap                   // %1: Array holds alternating names and values
 	KindSet                   // ~2
 	KindPush                  // >2
 )
 
-// String is the kind's name, in lowercase.
+// String returns the kind's name in lower case.
 func (k Kind) String() string {
 	names := [...]string{"none", "simple", "error", "integer", "bulk", "nil", "array", "double",
 		"bool", "big number", "verbatim", "map", "set", "push"}
@@ -41,16 +40,15 @@ func (k Kind) String() string {
 // Reply is one decoded reply.
 type Reply struct {
 	Kind Kind
-	// Str is the text of every kind that has one; of an Error the whole text
-	// with its code word.
+	// Str is the payload of a textual kind. For an error, it includes the error code.
 	Str []byte
 	// Int is the value of an Integer, and 0 or 1 for a Bool.
 	Int int64
-	// Array are the elements of an Array, Set, Push or Map.
+	// Array holds the elements of an Array, Set, Push or Map.
 	Array []Reply
 }
 
-// Err is a *ServerError when the reply is an error, else nil.
+// Err returns a *ServerError if the reply is an error, and otherwise nil.
 func (r Reply) Err() error {
 	if r.Kind != KindError {
 		return nil
@@ -60,8 +58,7 @@ func (r Reply) Err() error {
 	return &ServerError{Code: code, Text: text}
 }
 
-// Text is the reply as a person would write it: the string, the number, "true"
-// or "false"; empty for Nil and for kinds with elements.
+// Text returns a scalar reply as a string, formatting integers and booleans. It returns "" for nulls and aggregates.
 func (r Reply) Text() string {
 	switch r.Kind {
 	case KindInteger:
@@ -72,10 +69,10 @@ func (r Reply) Text() string {
 	return string(r.Str)
 }
 
-// IsNil says that the reply is one of the nulls.
+// IsNil reports whether the reply is a null.
 func (r Reply) IsNil() bool { return r.Kind == KindNil }
 
-// Strings are the texts of the elements.
+// Strings returns the Text of each element.
 func (r Reply) Strings() []string {
 	out := make([]string, len(r.Array))
 	for i, e := range r.Array {
@@ -86,28 +83,26 @@ func (r Reply) Strings() []string {
 
 // ServerError is an error reply.
 type ServerError struct {
-	// Code is the first word, such as ERR, NOAUTH, WRONGTYPE.
+	// Code is the error code, such as ERR, NOAUTH or WRONGTYPE.
 	Code string
-	// Text is all of it, the code included: AppendError(dst, Text) gives the
-	// reply again.
+	// Text is the whole message, including the code. AppendError(dst, Text) reproduces the reply.
 	Text string
 }
 
-// Error is the server's text.
+// Error returns the server's message.
 func (e *ServerError) Error() string { return e.Text }
 
-// UnknownCommand says whether the server does not know the command. It looks at the text,
-// since redis-server has no code word for that.
+// UnknownCommand reports whether the server does not know the command. It inspects the message, because Redis has no error code for
+// this.
 func (e *ServerError) UnknownCommand() bool { return strings.HasPrefix(e.Text, "ERR unknown command") }
 
-// maxDepth bounds the nesting of a reply that ParseReply decodes.
+// maxDepth is the maximum nesting depth that ParseReply decodes.
 const maxDepth = 128
 
 var errReplyDepth = &ProtocolError{"reply is nested too deep"}
 
-// ParseReply decodes the reply at the start of buf. n is its length, or 0 when
-// it is incomplete. The strings of the Reply are slices into buf. Attributes
-// are left out. Not for the hot path.
+// ParseReply decodes the reply at the start of buf. n is its length, or 0 if it is incomplete. The Reply's strings are slices of
+// buf, and attributes are dropped. ParseReply allocates, so the hot path avoids it.
 func ParseReply(buf []byte) (r Reply, n int, err error) {
 	var s ReplyScanner
 	if n, err = s.Next(buf); n == 0 {
@@ -120,8 +115,7 @@ func ParseReply(buf []byte) (r Reply, n int, err error) {
 	return r, n, nil
 }
 
-// decode reads one element of a reply that the scanner has found whole and
-// valid, and returns what follows it.
+// decode decodes one element of a reply that the scanner has validated, and returns the remaining bytes.
 func decode(buf []byte, depth int) (r Reply, rest []byte, err error) {
 	if depth > maxDepth {
 		return Reply{}, nil, errReplyDepth
@@ -171,8 +165,7 @@ func decodeBlob(kind byte, text []byte) Reply {
 	return Reply{Kind: KindBulk, Str: text}
 }
 
-// decodeElements may allocate by the announced number: the scanner has seen
-// all the elements.
+// decodeElements decodes an aggregate. It can safely allocate for the announced count, because the scanner has seen all elements.
 func decodeElements(kind byte, n int, rest []byte, depth int) (r Reply, _ []byte, err error) {
 	switch kind {
 	case '*':
@@ -200,12 +193,12 @@ func decodeElements(kind byte, n int, rest []byte, depth int) (r Reply, _ []byte
 	return r, rest, nil
 }
 
-// IsError says whether a whole reply is an error.
+// IsError reports whether an encoded reply is an error.
 func IsError(reply []byte) bool {
 	return len(reply) > 0 && (reply[0] == '-' || reply[0] == '!')
 }
 
-// Int reads a whole integer reply such as ":1\r\n".
+// Int parses a complete integer reply such as ":1\r\n".
 func Int(reply []byte) (n int64, ok bool) {
 	if len(reply) == 4 && reply[0] == ':' && reply[1]-'0' <= 9 {
 		return int64(reply[1] - '0'), true
@@ -216,8 +209,7 @@ func Int(reply []byte) (n int64, ok bool) {
 	return parseInt(reply[1 : len(reply)-2])
 }
 
-// ArrayLen reads the header of an array reply that a ReplyScanner has found
-// whole. The elements start at buf[headerLen:]; n is -1 for the nil array.
+// ArrayLen parses the header of a complete array reply. The elements start at buf[headerLen:]. n is -1 for the null array.
 func ArrayLen(buf []byte) (n, headerLen int, ok bool) {
 	if len(buf) == 0 || buf[0] != '*' {
 		return 0, 0, false

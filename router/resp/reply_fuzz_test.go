@@ -9,8 +9,7 @@ import (
 	"testing"
 )
 
-// Any input in any two pieces gives what it gives as a whole, and ParseReply
-// finds the same end.
+// FuzzReplyScanner checks that splitting the input does not change the result, and that ParseReply finds the same end.
 func FuzzReplyScanner(f *testing.F) {
 	for _, tt := range replyCases {
 		if len(tt.in) < 200 {
@@ -40,7 +39,7 @@ func FuzzReplyScanner(f *testing.F) {
 	})
 }
 
-// Random nested replies come back as they were encoded, at every split.
+// FuzzReplyRoundTrip checks that random nested replies are scanned at every split and decoded unchanged.
 func FuzzReplyRoundTrip(f *testing.F) {
 	for seed := range uint64(8) {
 		f.Add(seed)
@@ -129,7 +128,7 @@ func encode(dst []byte, r Reply) []byte {
 		dst = header('%', len(r.Array)/2)
 	}
 	for _, e := range r.Array {
-		if len(e.Str)%8 == 4 { // an attribute in front, which is left out
+		if len(e.Str)%8 == 4 { // prepend an attribute, which decoding drops
 			dst = append(dst, "|1\r\n+a\r\n*1\r\n:1\r\n"...)
 		}
 		dst = encode(dst, e)

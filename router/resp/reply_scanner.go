@@ -7,16 +7,14 @@ import (
 	"strings"
 )
 
-// Lengths beyond these are invalid. maxReply bounds a bulk string or a line. It is far
-// above Redis's 512 MB for a value, because replies of DUMP and scripts may be longer.
-// maxElements bounds the elements that are still to come, which keeps sums within 32
-// bits.
+// maxReply is the maximum length of a bulk string or line. It far exceeds Redis's 512 MB limit for values, because replies to DUMP
+// and scripts can be longer. maxElements is the maximum number of outstanding elements, which keeps their sum within 32 bits.
 const (
 	maxReply    = math.MaxInt32 - 64
 	maxElements = 1 << 28
 )
 
-// What ReplyScanner.Next may refuse.
+// Errors of ReplyScanner.Next.
 var (
 	errReplyLength = &ProtocolError{"invalid length in reply"}
 	errReplyLine   = &ProtocolError{"reply line without CRLF"}
@@ -32,27 +30,24 @@ func errReplyType(got byte) error {
 	return &ProtocolError{"unknown reply type '" + showByte(got) + "'"}
 }
 
-// ReplyScanner finds the end of one whole reply at a time at the start of a buffer: RESP2
-// and RESP3, nested to any depth, with its attributes. A push message is a reply of its
-// own, which begins with '>'. The scanner is resumable. Instead of a stack it keeps a
-// count of the elements to come. It reads each byte of a header at most twice, and the
-// content of bulks never. The zero value is ready.
+// ReplyScanner finds the end of the RESP2 or RESP3 reply at the start of a buffer, including its attributes. A push message, which
+// starts with '>', counts as a separate reply. The scanner is resumable, and handles any nesting depth by counting outstanding
+// elements instead of keeping a stack. It reads each header byte at most twice, and never reads the content of bulk strings. The
+// zero value is ready to use.
 type ReplyScanner struct {
-	// MaxBulk bounds one string of a reply, in bytes; 0 means 2 GB.
+	// MaxBulk is the maximum length in bytes of a string in a reply. Zero means 2 GB.
 	MaxBulk int
 
-	// The state of an incomplete reply, offsets from its first byte, all zero
-	// between replies.
+	// The state of an incomplete reply. Offsets are relative to its first byte, and all fields are zero between replies.
 
-	need int // Next has nothing to do before there are so many bytes
-	pos  int // start of the first element that is not known to be whole
-	left int // elements to come from pos on
+	need int // minimum buffer length for Next to make progress
+	pos  int // start of the first incomplete element
+	left int // number of elements remaining from pos
 	seek int // the line at pos has no LF before this offset
 }
 
-// Next finds the reply at the start of buf. n is its length in bytes, or 0 when
-// it is incomplete: call again with a longer buf that starts with the same
-// bytes. After an error, a *ProtocolError, the connection must be closed.
+// Next scans the reply at the start of buf, and returns its length. If the reply is incomplete, it returns 0; call it again with a
+// longer buf that starts with the same bytes. Errors are of type *ProtocolError, and require closing the connection.
 func (s *ReplyScanner) Next(buf []byte) (n int, err error) {
 	if len(buf) < s.need {
 		return 0, nil
@@ -94,13 +89,13 @@ func (s *ReplyScanner) Next(buf []byte) (n int, err error) {
 	return 0, s.stop(buf, left, nil)
 }
 
-// Need is how many bytes the incomplete reply has at least, 0 when there is none.
+// Need returns the minimum length of the incomplete reply, or 0 if there is none.
 func (s *ReplyScanner) Need() int { return s.need }
 
-// Reset forgets a pending reply.
+// Reset discards the state of an incomplete reply.
 func (s *ReplyScanner) Reset() { s.need, s.pos, s.left, s.seek = 0, 0, 0, 0 }
 
-// stop keeps the state of an incomplete reply, and none after an error.
+// stop saves the state of an incomplete reply, or clears it after an error.
 func (s *ReplyScanner) stop(buf []byte, left int, err error) error {
 	if err != nil {
 		s.Reset()
@@ -112,8 +107,8 @@ func (s *ReplyScanner) stop(buf []byte, left int, err error) error {
 	return nil
 }
 
-// fillBulk returns the end of the bulk string at buf[i:], or 0 when it is not whole or
-// has an unusual form: then element checks it.
+// fillBulk returns the end of the bulk string at buf[i:]. It returns 0 if the string is incomplete or unusual, which element then
+// handles.
 func fillBulk(buf []byte, i, limit int) (end int) {
 	n, start := 0, 0
 	if i+8 <= len(buf) {
@@ -133,8 +128,7 @@ func fillBulk(buf []byte, i, limit int) (end int) {
 	return start + n + 2
 }
 
-// element checks one element at pos. end is 0 when it is not whole. more is how many
-// elements follow that belong to it.
+// element validates the element at pos. end is 0 if it is incomplete. more is the number of nested elements that follow.
 func (s *ReplyScanner) element(buf []byte) (end, more int, err error) {
 	kind := buf[s.pos]
 	switch kind {
@@ -160,7 +154,7 @@ func (s *ReplyScanner) element(buf []byte) (end, more int, err error) {
 		}
 		return end, 0, nil
 	case '_', '#':
-		if !validWord(kind, line) {
+		if !validScalar(kind, line) {
 			return 0, 0, errReplyNull
 		}
 		return end, 0, nil
@@ -188,7 +182,7 @@ func (s *ReplyScanner) sized(buf []byte, kind byte, line []byte) (end, more int,
 		return start, int(n), nil
 	case '%':
 		return start, 2 * int(n), nil
-	case '|': // stands before the element that it describes
+	case '|': // an attribute precedes the element that it describes
 		return start, 2*int(n) + 1, nil
 	}
 	if s.MaxBulk > 0 && n > int64(s.MaxBulk) || n > int64(math.MaxInt-2-start) {
@@ -205,8 +199,7 @@ func (s *ReplyScanner) sized(buf []byte, kind byte, line []byte) (end, more int,
 	return end, 0, nil
 }
 
-// line returns the line at pos without its type byte and its CRLF, nil when it
-// has no end yet.
+// line returns the line at pos without its type byte and CRLF, or nil if it is incomplete.
 func (s *ReplyScanner) line(buf []byte) ([]byte, error) {
 	limit := maxReply
 	switch buf[s.pos] {
@@ -237,7 +230,7 @@ func (s *ReplyScanner) line(buf []byte) ([]byte, error) {
 	return buf[s.pos+1 : end], nil
 }
 
-func validWord(kind byte, line []byte) bool {
+func validScalar(kind byte, line []byte) bool {
 	if kind == '_' {
 		return len(line) == 0
 	}

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// replyCases is what the tests of every aspect of the ReplyScanner go through.
+// replyCases is shared by all ReplyScanner tests.
 var replyCases = []struct {
 	name string
 	in   string
@@ -80,7 +80,7 @@ var replyCases = []struct {
 	{"push inside", "*1\r\n>1\r\n:1\r\n", 0, "push inside a reply"},
 }
 
-// feedReply gives in to s in two pieces, the first of them in a buffer of its own.
+// feedReply passes in to s in two pieces, the first in a separate buffer.
 func feedReply(s *ReplyScanner, in []byte, split int) outcome {
 	n, err := s.Next(bytes.Clone(in[:split]))
 	if n == 0 && err == nil {
@@ -131,7 +131,7 @@ func TestReplyScannerMaxBulk(t *testing.T) {
 	}
 }
 
-// As TestScannerNeverRescans: what has been scanned is overwritten.
+// TestReplyScannerNeverRescans overwrites the scanned bytes, so that rereading them causes an error.
 func TestReplyScannerNeverRescans(t *testing.T) {
 	many := AppendArray(nil, 1<<19)
 	for range 1 << 18 {

@@ -1,10 +1,7 @@
-// Package resp reads and writes the Redis serialization protocol (RESP): a scanner for
-// requests, a scanner for replies, append-style encoders, and a small blocking client. It
-// knows nothing of commands, slots or clusters, and imports nothing of this project. The
-// router's event loops use the scanners and encoders on every request. Everything else
-// that talks to a server (probes, tools, connection set-up) uses the Client.
+// Package resp implements the Redis serialization protocol (RESP): scanners for requests and replies, append-style encoders, and a
+// small blocking client. It knows nothing about commands, slots or clusters. The router's event loops use the scanners and encoders
+// for every request. Probes, tools and connection setup use Client.
 //
-// The scanners are made for untrusted input. They keep offsets instead of data, never
-// scan the content of a bulk string, and allocate by what has arrived, never by what was
-// announced.
+// The scanners are designed for untrusted input. They store offsets instead of data, never read the content of bulk strings, and
+// allocate in proportion to the bytes received rather than to announced lengths.
 package resp

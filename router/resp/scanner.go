@@ -6,23 +6,19 @@ import (
 	"math"
 )
 
-// keptArgs is how many entries of the argument slice are kept after a request. A larger
-// slice is freed: one MSET of a million arguments must not cost 24 MB for as long as the
-// connection lives.
+// keptArgs is the maximum capacity of the argument slice that is retained between requests. Otherwise one MSET with a million
+// arguments would pin 24 MB for the life of the connection.
 const keptArgs = 4096
 
-// crlf is the end of a line and of a bulk, loaded as a little-endian word.
+// crlf is "\r\n" as a little-endian uint16.
 const crlf = '\n'<<8 | '\r'
 
-// Scanner finds one request at a time at the start of a buffer. It is resumable: a frame
-// that arrives in any pieces costs O(bytes) in all. The zero value is ready, with
-// DefaultLimits. A Scanner belongs to one connection.
+// Scanner parses the request at the start of a buffer. It is resumable: a frame costs O(bytes) in total, however it is fragmented.
+// The zero value is ready to use, with DefaultLimits. Each connection needs its own Scanner.
 //
-// There are two readers of the same grammar. fill is the hot path: it accepts a request
-// that is there as a whole, and makes its arguments in one pass. walk handles everything
-// else. It tells an incomplete frame from a wrong one, and keeps four integers, no data,
-// until the frame is whole. Then fill runs once more. So a header is read a few times at
-// most, and the content of a bulk never.
+// Two parsers implement the same grammar. fill, the hot path, parses a complete request in one pass. walk handles everything else:
+// it distinguishes incomplete frames from invalid ones, and keeps only four integers until the frame is complete, at which point
+// fill runs again. Headers are thus read a bounded number of times, and the content of bulk strings is never read.
 type Scanner struct {
 	// Limits may be changed between requests, for example after AUTH.
 	Limits Limits
@@ -30,21 +26,19 @@ type Scanner struct {
 	args   [][]byte
 	inline bool
 
-	// The rest is the state of an incomplete frame, all zero between frames.
-	// Offsets count from the frame's first byte, so that the caller may move
-	// its buffer.
+	// The state of an incomplete frame, all zero between frames. Offsets are relative to the frame's first byte, so the caller may
+	// move its buffer.
 
-	need int // Next has nothing to do before there are so many bytes
-	pos  int // start of the first element that is not known to be whole
-	left int // bulks to come from pos on; 0 while the first line is not whole
-	seek int // the line at pos has no end before this offset
+	need int // minimum buffer length for Next to make progress
+	pos  int // start of the first incomplete element
+	left int // number of arguments remaining from pos; 0 until the header is complete
+	seek int // the line at pos has no terminator before this offset
 }
 
-// Next scans one request at the start of buf. n is the frame's length in bytes,
-// or 0 when the frame is incomplete: call again with a longer buf that starts
-// with the same bytes. After n > 0, Args are slices into buf, valid until buf
-// is reused or Next is called. `*0`, `*-1` and empty lines give n > 0 and no
-// Args. After an error, a *ProtocolError, the connection must be closed.
+// Next scans the request at the start of buf, and returns its length. If the request is incomplete, it returns 0; call it again
+// with a longer buf that starts with the same bytes. After n > 0, Args returns slices of buf, which are valid until buf is reused
+// or Next is called. `*0`, `*-1` and empty lines yield n > 0 and no arguments. Errors are of type *ProtocolError, and require
+// closing the connection.
 func (s *Scanner) Next(buf []byte) (n int, err error) {
 	if cap(s.args) > keptArgs {
 		s.args = nil
@@ -59,17 +53,17 @@ func (s *Scanner) Next(buf []byte) (n int, err error) {
 	return s.resume(buf)
 }
 
-// Need is how many bytes the incomplete frame has at least, 0 when there is none.
+// Need returns the minimum length of the incomplete frame, or 0 if there is none.
 func (s *Scanner) Need() int { return s.need }
 
-// Args are the arguments of the request that Next has found.
+// Args returns the arguments of the request that Next found.
 func (s *Scanner) Args() [][]byte { return s.args }
 
-// Inline says that the request was a plain line. To forward it, encode Args
-// with AppendCommand. Quoted arguments are not slices into buf.
+// Inline reports whether the request was an inline command. To forward it, encode Args with AppendCommand. Quoted arguments are
+// copies, not slices of buf.
 func (s *Scanner) Inline() bool { return s.inline }
 
-// Reset forgets a pending frame and drops every reference to a buffer.
+// Reset discards an incomplete frame and drops all references to buffers.
 func (s *Scanner) Reset() {
 	s.forget()
 	s.inline = false
@@ -83,8 +77,8 @@ func (s *Scanner) Reset() {
 
 func (s *Scanner) forget() { s.need, s.pos, s.left, s.seek = 0, 0, 0, 0 }
 
-// fill reads a whole multibulk request into args. Otherwise it returns 0, and
-// pos and left say where it stopped.
+// fill parses a complete multibulk request into args, and returns its length. Otherwise it returns 0, with pos and left set to
+// where it stopped.
 func (s *Scanner) fill(buf []byte) int {
 	count, i := 0, 0
 	if len(buf) >= 8 {
@@ -125,9 +119,8 @@ func (s *Scanner) fill(buf []byte) int {
 	return i
 }
 
-// shortLength reads a line such as "$64\r\n" with one or two digits, as nearly all have.
-// x holds the eight bytes from the start of the line. size is the line's length in bytes,
-// 0 when it is any other line.
+// shortLength parses a length line with one or two digits, such as "$64\r\n", which is the common case. x holds the line's first
+// eight bytes. size is the line's length, or 0 for any other line.
 func shortLength(x uint64, kind uint64) (n, size int) {
 	d, e := x>>8&0xff-'0', x>>16&0xff-'0'
 	if x&0xffff00ff == '\n'<<24|'\r'<<16|kind && d <= 9 {
@@ -139,8 +132,8 @@ func shortLength(x uint64, kind uint64) (n, size int) {
 	return 0, 0
 }
 
-// lengthLine reads a line such as "$64\r\n" at buf[i:]. next is where the line ends. It
-// is 0 when the line is not whole, is not a length, or has more than nine digits.
+// lengthLine parses a length line such as "$64\r\n" at buf[i:]. next is the offset after the line, or 0 if it is incomplete,
+// invalid or has more than nine digits.
 func lengthLine(buf []byte, i int, kind byte) (n, next int) {
 	if i+3 >= len(buf) || buf[i] != kind || buf[i+1]-'0' > 9 {
 		return 0, 0
@@ -178,7 +171,7 @@ func (s *Scanner) resume(buf []byte) (n int, err error) {
 		clear(s.args[:min(cap(s.args), 64)]) // an incomplete frame must not keep earlier buffers alive
 		return 0, nil
 	}
-	counted := s.left == 0 && s.pos > 0 // a multibulk request that is whole now
+	counted := s.left == 0 && s.pos > 0 // a multibulk request has just been completed
 	s.forget()
 	if err != nil {
 		return 0, err
@@ -193,8 +186,7 @@ func (s *Scanner) resume(buf []byte) (n int, err error) {
 	return n, nil
 }
 
-// walk checks the bytes of the frame from pos on, and returns the frame's length when it
-// is whole.
+// walk validates the frame from pos onward, and returns the frame's length once it is complete.
 func (s *Scanner) walk(buf []byte) (n int, err error) {
 	if buf[0] != '*' {
 		return s.walkInline(buf)
@@ -224,8 +216,8 @@ func (s *Scanner) walk(buf []byte) (n int, err error) {
 	return s.pos, nil
 }
 
-// walkBulk checks the argument at pos and returns its end, 0 when it is not whole. Then
-// need keeps Next from calling walk until it is, and the header is read a second time.
+// walkBulk validates the argument at pos and returns its end, or 0 if it is incomplete. In that case need stops Next from calling
+// walk until the data has arrived, and the header is then parsed again.
 func (s *Scanner) walkBulk(buf []byte) (end int, err error) {
 	line, err := s.line(buf, errLengthLine, errLength)
 	if line == nil {
@@ -253,8 +245,8 @@ func (s *Scanner) walkBulk(buf []byte) (end int, err error) {
 	return end + 2, nil
 }
 
-// line returns the line at pos without its CRLF, nil when it has no end yet. Like Redis
-// it checks a line only when it is whole. That decides which error a wrong line gets.
+// line returns the line at pos without its CRLF, or nil if it is incomplete. Like Redis, it validates only complete lines, so that
+// invalid input gets the same error.
 func (s *Scanner) line(buf []byte, tooBig, wrong error) ([]byte, error) {
 	most := min(len(buf), s.pos+s.Limits.MaxInline+1)
 	from := max(s.pos, s.seek)

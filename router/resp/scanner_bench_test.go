@@ -42,7 +42,7 @@ func BenchmarkScanner(b *testing.B) {
 	}
 }
 
-// BenchmarkScannerSplit has every request arrive in two pieces.
+// BenchmarkScannerSplit measures requests that arrive in two pieces.
 func BenchmarkScannerSplit(b *testing.B) {
 	buf := frames[1].buf
 	s := Scanner{Limits: DefaultLimits()}

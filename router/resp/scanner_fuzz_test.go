@@ -19,8 +19,8 @@ func addScanSeeds(f *testing.F) {
 	}
 }
 
-// Any input, in any two pieces and byte by byte, gives what it gives as a whole;
-// nothing panics, and memory is bounded by the bytes that came.
+// FuzzScanner checks that splitting the input does not change the result, that nothing panics, and that memory is bounded by the
+// input size.
 func FuzzScanner(f *testing.F) {
 	addScanSeeds(f)
 	f.Fuzz(func(t *testing.T, in []byte) {
@@ -60,7 +60,7 @@ func checkScan(t *testing.T, limits Limits, in []byte) {
 	}
 }
 
-// What the scanner takes for a request, redcon takes for the same request.
+// FuzzScannerAgainstRedcon checks that redcon parses every accepted request identically.
 func FuzzScannerAgainstRedcon(f *testing.F) {
 	addScanSeeds(f)
 	f.Fuzz(func(t *testing.T, in []byte) {
@@ -76,8 +76,8 @@ func FuzzScannerAgainstRedcon(f *testing.F) {
 	})
 }
 
-// Valid pipelines, made from the fuzzer's bytes: each byte is the length of an
-// argument that is cut from what follows, zero ends a request.
+// FuzzScannerValid builds valid pipelines from the input. Each length byte is followed by an argument of that length, and a zero
+// ends the request.
 func FuzzScannerValid(f *testing.F) {
 	f.Add([]byte("\x03GET\x01k\x00\x04PING\x00"))
 	f.Add([]byte("\x03SET\x02\r\n\xff$1\r\n*1\r\n"))
@@ -97,7 +97,7 @@ func FuzzScannerValid(f *testing.F) {
 			if n == 0 || err != nil || s.Inline() || !slices.EqualFunc(s.Args(), want, bytes.Equal) {
 				t.Fatalf("request %d: got %d %q %v, want %q", i, n, s.Args(), err, want)
 			}
-			// redcon returns what one read of its own buffer has brought.
+			// redcon returns only the commands from its first read.
 			if i < len(cmds) && !slices.EqualFunc(s.Args(), cmds[i].Args, bytes.Equal) {
 				t.Fatalf("request %d: got %q, redcon %q", i, s.Args(), cmds[i].Args)
 			}

@@ -12,8 +12,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// redisSays gives in to a real server and returns the first line of its reply.
-func redisSays(t *testing.T, addr, in string) string {
+// firstReplyLine sends raw input to a real server, and returns the first line of its reply.
+func firstReplyLine(t *testing.T, addr, in string) string {
 	t.Helper()
 	conn, err := net.Dial("tcp", addr)
 	if err != nil {
@@ -31,8 +31,8 @@ func redisSays(t *testing.T, addr, in string) string {
 	return line
 }
 
-// A wrong request gets from the scanner, word for word, what Redis answers.
-func TestScannerErrorsAreRedisOwn(t *testing.T) {
+// TestScannerErrorsMatchRedis checks that invalid requests get exactly Redis's error messages.
+func TestScannerErrorsMatchRedis(t *testing.T) {
 	open := resptest.StartRedis(t)
 	closed := resptest.StartRedis(t, "--requirepass", "x")
 	digits := strings.Repeat("1", 70_000)
@@ -58,15 +58,15 @@ func TestScannerErrorsAreRedisOwn(t *testing.T) {
 				continue
 			}
 			got := string(resp.AppendError(nil, "ERR "+err.Error()))
-			if want := redisSays(t, tt.server.Addr, in); got != want {
+			if want := firstReplyLine(t, tt.server.Addr, in); got != want {
 				t.Errorf("%.60q: got %q, Redis says %q", in, got, want)
 			}
 		}
 	}
 }
 
-// Random lines are split into words as Redis splits them.
-func TestInlineWordsAreRedisOwn(t *testing.T) {
+// TestInlineSplittingMatchesRedis checks that random inline requests are split into the same arguments as by Redis.
+func TestInlineSplittingMatchesRedis(t *testing.T) {
 	server := resptest.StartRedis(t)
 	r := rand.New(rand.NewPCG(1, 2))
 	pieces := []string{`"`, `'`, `\`, `x`, `4`, `f`, `a`, `n`, ` `, "\t", `\"`, `\'`, `\x41`, "\v", "\r", `" `, `' `, "é"}
@@ -94,7 +94,7 @@ func TestInlineWordsAreRedisOwn(t *testing.T) {
 			words++
 			continue
 		}
-		if got := redisSays(t, server.Addr, line+"\n"); got != want {
+		if got := firstReplyLine(t, server.Addr, line+"\n"); got != want {
 			t.Errorf("%q: got %q, Redis %q", line, want, got)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// feed gives in to s in two pieces, the first of them in a buffer of its own.
+// feed passes in to s in two pieces, the first in a separate buffer.
 func feed(s *Scanner, in []byte, split int) outcome {
 	n, err := s.Next(bytes.Clone(in[:split]))
 	if n == 0 && err == nil {
@@ -33,10 +33,8 @@ func TestScannerEverySplit(t *testing.T) {
 	}
 }
 
-// scanPoisoned gives frame to the scanner in pieces. Before each piece it
-// overwrites all that the scanner has been through: if it looked there again,
-// it would find an error. This counts work, and not time: until the frame is
-// whole no byte is looked at twice, but for the header of the current bulk.
+// scanPoisoned feeds frame to the scanner in pieces, overwriting the scanned bytes after each, so that rereading them causes an
+// error. This proves, without timing, that only the current bulk string's header is read twice before the frame is complete.
 func scanPoisoned(t *testing.T, s *Scanner, frame []byte, piece int) {
 	t.Helper()
 	buf := bytes.Clone(frame)
@@ -85,7 +83,7 @@ func TestScannerNeverRescans(t *testing.T) {
 	}
 }
 
-// An inline request of 64 KB, byte by byte: each byte is searched for LF once.
+// TestScannerNeverRescansInline feeds a long inline request byte by byte, and checks that each byte is searched only once.
 func TestScannerNeverRescansInline(t *testing.T) {
 	buf := []byte("ECHO " + strings.Repeat("z", 60<<10) + "\r\n")
 	var s Scanner
@@ -107,7 +105,7 @@ func allocated(f func()) uint64 {
 	return after.TotalAlloc - before.TotalAlloc
 }
 
-// What is announced allocates nothing.
+// TestScannerMemoryFollowsBytes checks that announced lengths cause no allocation.
 func TestScannerMemoryFollowsBytes(t *testing.T) {
 	tests := []struct{ name, in string }{
 		{"a million arguments announced", "*1048576\r\n$1\r\na\r\n"},
@@ -126,7 +124,7 @@ func TestScannerMemoryFollowsBytes(t *testing.T) {
 	}
 }
 
-// The memory of a large request does not stay with the connection.
+// TestScannerShrinks checks that the memory for a large request is released afterwards.
 func TestScannerShrinks(t *testing.T) {
 	large := AppendCommandStrings(nil, strings.Split(strings.Repeat("k ", 100_000), " ")...)
 	small := AppendCommandStrings(nil, "PING")

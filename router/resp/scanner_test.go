@@ -7,8 +7,7 @@ import (
 	"testing"
 )
 
-// scanCases is what the tests of every aspect of the Scanner go through. want is
-// the arguments joined by "|"; text is that of the error.
+// scanCases is shared by all Scanner tests. want holds the arguments joined by "|", and text is the expected error.
 var scanCases = []struct {
 	name string
 	in   string
@@ -66,7 +65,7 @@ var scanCases = []struct {
 	{"wrong second bulk", "*2\r\n$4\r\nECHO\r\n$1\r\nabc\r\n", 0, "", "expected CRLF after bulk"},
 }
 
-// outcome makes a result comparable.
+// outcome is a comparable scan result.
 type outcome struct {
 	n          int
 	args, text string
@@ -75,11 +74,11 @@ type outcome struct {
 
 func scanOutcome(s *Scanner, n int, err error) outcome {
 	o := outcome{n: n, inline: s.Inline()}
-	words := make([]string, 0, len(s.Args()))
+	args := make([]string, 0, len(s.Args()))
 	for _, a := range s.Args() {
-		words = append(words, string(a))
+		args = append(args, string(a))
 	}
-	o.args = strings.Join(words, "|")
+	o.args = strings.Join(args, "|")
 	var pe *ProtocolError
 	if errors.As(err, &pe) {
 		o.text = pe.Text
@@ -124,7 +123,7 @@ func TestScannerUnauthenticated(t *testing.T) {
 	}
 }
 
-// The sum of a frame's lengths must not overflow, whatever limit is set.
+// TestScannerHugeLimits checks that length arithmetic cannot overflow with any limit.
 func TestScannerHugeLimits(t *testing.T) {
 	s := Scanner{Limits: Limits{MaxBulk: math.MaxInt, MaxArgs: math.MaxInt}}
 	_, err := s.Next([]byte("*2\r\n$3\r\nGET\r\n$9223372036854775800\r\nabc\r\n"))
@@ -136,7 +135,7 @@ func TestScannerHugeLimits(t *testing.T) {
 	}
 }
 
-func TestScannerGoesOnAfterFrames(t *testing.T) {
+func TestScannerResumesAfterFrames(t *testing.T) {
 	in := []byte("*0\r\n\r\nPING\r\n*1\r\n$4\r\nQUIT\r\n\n*2\r\n$4\r\nECHO\r\n$1\r\nx\r\n")
 	want := []string{"", "", "PING", "QUIT", "", "ECHO|x"}
 	var s Scanner
@@ -152,7 +151,7 @@ func TestScannerGoesOnAfterFrames(t *testing.T) {
 	}
 }
 
-// A limit that is lowered while a frame is pending must not let it through.
+// TestScannerLimitLoweredMeanwhile checks that a lowered limit applies to a frame that is already pending.
 func TestScannerLimitLoweredMeanwhile(t *testing.T) {
 	frame := AppendCommandStrings(nil, "ECHO", strings.Repeat("x", 100), "y")
 	var s Scanner

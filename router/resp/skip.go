@@ -2,7 +2,7 @@ package resp
 
 import "bytes"
 
-// ReplySkipper finds the end of one reply of any size without keeping it. The zero value is ready.
+// ReplySkipper finds the end of a reply of any size without buffering it. The zero value is ready to use.
 type ReplySkipper struct {
 	scan ReplyScanner
 	// header is the incomplete first line of an element.

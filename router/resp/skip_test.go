@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestReplySkipper: the skipper finds the end of every kind of reply, in pieces of any size.
+// TestReplySkipper checks that the end of every kind of reply is found, for any fragment size.
 func TestReplySkipper(t *testing.T) {
 	const next = "+next\r\n"
 	for _, reply := range []string{

@@ -1,6 +1,5 @@
-// Package secure is TLS for every kind of connection of a node: it reads certificates from
-// their files, says in words what is wrong with them, and does the handshake of clients and
-// servers. Which connections use it is up to the callers.
+// Package secure provides TLS for all of a node's connections. It loads certificate files, explains what is wrong with them, and
+// performs client and server handshakes.
 package secure
 
 import (
@@ -17,22 +16,21 @@ import (
 	"time"
 )
 
-// ErrCertificate is returned, wrapped, when a certificate can't be used, this side's or the
-// other one's. The text names the file or the address, and the cause.
+// ErrCertificate is wrapped by errors about an unusable local or remote certificate. The message names the file or address and the
+// cause.
 var ErrCertificate = errors.New("certificate")
 
 // ErrPlain is returned when the server does not use TLS.
 var ErrPlain = errors.New("the server does not use TLS on this port")
 
-// ErrSilent is returned when the server has not answered the handshake. A redis-server without
-// TLS does not: it waits for the end of a line.
+// ErrSilent is returned when the server does not answer the handshake. A redis-server without TLS behaves this way, because it
+// waits for the end of a line.
 var ErrSilent = errors.New("the TLS handshake timed out")
 
-// Files are those of a certificate. Each may be empty.
+// Files holds the paths of a certificate's PEM files. Any of them may be empty.
 type Files struct {
-	// Cert has the certificate, with those of the authorities between it and the root behind
-	// it, and Key its private key. CA has the authorities that the other side's certificate
-	// may come from; empty for those of the system.
+	// Cert holds the certificate followed by its intermediates, and Key its private key. CA holds the roots for verifying the peer;
+	// if empty, the system roots are used.
 	Cert, Key, CA string
 }
 
@@ -56,8 +54,8 @@ func (f Files) pair() (tls.Certificate, error) {
 	return pair, fmt.Errorf("%w: %s with the key %s: %w", ErrCertificate, f.Cert, f.Key, err)
 }
 
-// authorities reads CA. Without a file it returns nil, which stands for those of the system.
-func (f Files) authorities() (*x509.CertPool, error) {
+// readCA loads the CA file. Without one it returns nil, which selects the system roots.
+func (f Files) readCA() (*x509.CertPool, error) {
 	if f.CA == "" {
 		return nil, nil
 	}
@@ -72,8 +70,7 @@ func (f Files) authorities() (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// readPEM reads a file that is to have a block whose type ends with kind. What editors put at
-// the begin of a file is no part of it.
+// readPEM reads a file that must contain a block whose type ends with kind. It strips a byte order mark.
 func readPEM(path, kind string) ([]byte, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -97,7 +94,7 @@ func readPEM(path, kind string) ([]byte, error) {
 	return nil, fmt.Errorf("%w: %s: %s", ErrCertificate, path, found)
 }
 
-// checkDates says why a certificate is not valid now.
+// checkDates returns an error if cert has expired or is not valid yet.
 func checkDates(path string, cert *x509.Certificate, now time.Time) error {
 	switch {
 	case now.After(cert.NotAfter):
@@ -108,30 +105,28 @@ func checkDates(path string, cert *x509.Certificate, now time.Time) error {
 	return nil
 }
 
-// Client says how to connect with TLS. The zero value means without.
+// Client configures outgoing TLS connections. The zero value disables TLS.
 type Client struct {
 	On bool
-	// Optional says that servers without TLS are all right, too. The caller finds out which
-	// kind one is.
+	// Optional also allows servers without TLS. The caller must detect them.
 	Optional bool
-	// Files has the authorities for the server's certificate, and the certificate for servers
-	// that ask for one. They are read for each connection; see Check.
+	// Files holds the roots for verifying servers, and the client certificate. They are read for each connection; see Check.
 	Files
-	// Name is the server's name where that is not the host of its address.
+	// Name overrides the host of the address as the expected server name.
 	Name string
 	// Unverified accepts any server certificate. It is only for exchanges that would be safe in plain text.
 	Unverified bool
 }
 
-// ToServers is how nodes connect to redis-servers, by the cluster's settings. Each node reads the
-// files at its own disk.
+// ToServers returns the configuration for connecting to redis-servers, given the cluster's settings. Each node reads the files from
+// its own disk.
 func ToServers(setting func(name string) string) Client {
 	return Client{On: setting("backend-tls") != "no", Optional: setting("backend-tls") == "optional", Name: setting("backend-tls-name"), Files: Files{
 		CA: setting("backend-tls-ca-cert-file"), Cert: setting("backend-tls-cert-file"), Key: setting("backend-tls-key-file"),
 	}}
 }
 
-// Shake does the handshake on a new connection to addr, and closes it when that fails.
+// Shake performs the client handshake on a new connection to addr. It closes conn on failure.
 func (c Client) Shake(ctx context.Context, conn net.Conn, addr string) (net.Conn, error) {
 	cfg, err := c.config(addr)
 	if err != nil {
@@ -161,7 +156,7 @@ func (c Client) config(addr string) (*tls.Config, error) {
 	return cfg, nil
 }
 
-// explain says what a failed handshake means.
+// explain turns a handshake failure into an error that a user can act on.
 func (c Client) explain(name string, err error) error {
 	roots := c.CA
 	if roots == "" {
@@ -195,8 +190,7 @@ func (c Client) explain(name string, err error) error {
 	return fmt.Errorf("TLS: %w", err)
 }
 
-// Refused says that the other side has refused this one's certificate, or has missed it. Clients
-// hear that only when they read.
+// Refused reports whether the peer rejected our certificate or required one. A client only learns this on its first read.
 func Refused(err error) bool {
 	var alert *net.OpError
 	return errors.As(err, &alert) && alert.Op == "remote error"

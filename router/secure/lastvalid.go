@@ -16,8 +16,8 @@ var (
 	lastRoots sync.Map // path -> *x509.CertPool
 )
 
-// Check reads the client's files and returns what is wrong with them. Connections keep using
-// the last valid contents of these paths, if this process has read any.
+// Check reads the client's files and returns any problem with them. Connections keep using the last valid contents of these paths,
+// if this process has read any.
 func (c Client) Check() error {
 	if !c.On {
 		return nil
@@ -29,7 +29,7 @@ func (c Client) Check() error {
 
 // roots reads the CA file. With an error it returns the last valid pool, or nil.
 func (f Files) roots() (*x509.CertPool, error) {
-	pool, err := f.authorities()
+	pool, err := f.readCA()
 	if err == nil {
 		lastRoots.Store(f.CA, pool)
 	} else if last, ok := lastRoots.Load(f.CA); ok {

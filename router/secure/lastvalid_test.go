@@ -17,9 +17,9 @@ func TestClientKeepsLastValidFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	shown := make(chan string, 1)
+	presented := make(chan string, 1)
 	addr := serve(t, server.Config(secure.ClientsNeeded), func(conn *tls.Conn) {
-		shown <- conn.ConnectionState().PeerCertificates[0].DNSNames[0]
+		presented <- conn.ConnectionState().PeerCertificates[0].DNSNames[0]
 		greet(conn)
 	})
 	files, next := ca.Issue(t, nil, "old"), ca.Issue(t, nil, "new")
@@ -44,7 +44,7 @@ func TestClientKeepsLastValidFiles(t *testing.T) {
 		if _, err := visit(client, addr); err != nil {
 			t.Fatalf("%s: %v", step.name, err)
 		}
-		if got, err := <-shown, client.Check(); got != step.want || errors.Is(err, secure.ErrCertificate) != step.broken {
+		if got, err := <-presented, client.Check(); got != step.want || errors.Is(err, secure.ErrCertificate) != step.broken {
 			t.Errorf("%s: got certificate %q, want %q; Check returns %v", step.name, got, step.want, err)
 		}
 	}

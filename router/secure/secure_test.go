@@ -18,7 +18,7 @@ import (
 
 var quiet = slog.New(slog.DiscardHandler)
 
-// serve accepts TLS clients until the test ends, each on a goroutine.
+// serve accepts TLS clients until the test ends and handles each in a goroutine.
 func serve(t *testing.T, cfg *tls.Config, handle func(*tls.Conn)) (addr string) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -47,7 +47,7 @@ func greet(conn *tls.Conn) {
 	conn.Close()
 }
 
-// visit connects and reads what the server says.
+// visit connects and returns everything the server sends.
 func visit(c secure.Client, addr string) (string, error) {
 	raw, err := net.Dial("tcp", addr)
 	if err != nil {
@@ -62,8 +62,8 @@ func visit(c secure.Client, addr string) (string, error) {
 	return string(text), err
 }
 
-// TestWhatIsWrong: each mistake is named, with the file or the other side's name.
-func TestWhatIsWrong(t *testing.T) {
+// Each error must name the mistake and the file or peer.
+func TestErrorsNameTheMistake(t *testing.T) {
 	t.Parallel()
 	ca, other := securetest.NewAuthority(t), securetest.NewAuthority(t)
 	good := ca.Issue(t, nil, "node.example")
@@ -137,8 +137,7 @@ func check(t *testing.T, name string, err error, want []string) {
 	}
 }
 
-// TestRenewal: new files count for new connections, those that are wrong don't, and who is
-// connected notices nothing.
+// New connections use renewed files unless those are invalid. Existing connections are unaffected.
 func TestRenewal(t *testing.T) {
 	t.Parallel()
 	ca := securetest.NewAuthority(t)
@@ -170,7 +169,7 @@ func TestRenewal(t *testing.T) {
 	if got := nameOf(dial()); got != "old" {
 		t.Errorf("after that the certificate is for %s", got)
 	}
-	ca.Renew(t, files, nil, "new") // nobody says so
+	ca.Renew(t, files, nil, "new") // without calling Reload
 	resptest.WaitFor(t, "changed files are read", func() bool { return nameOf(dial()) == "new" })
 	reply := make([]byte, 5)
 	io.WriteString(first, "still")

@@ -14,41 +14,39 @@ import (
 	"time"
 )
 
-// lookEvery is how often files are looked at for a change. expiresSoon is how long before its
-// end a certificate is complained about.
+// checkInterval limits how often the files are checked for changes. expiresSoon is how long before expiry a warning is logged.
 const (
-	lookEvery   = time.Second
-	expiresSoon = 14 * 24 * time.Hour
+	checkInterval = time.Second
+	expiresSoon   = 14 * 24 * time.Hour
 )
 
-// Certificate is the certificate that a node's listeners show. A handshake that finds the files
-// changed has them read again, so there is nothing to start or stop. Connections that are
-// there don't notice. Its methods may be called by any goroutine.
+// Certificate is the certificate that a node's listeners present. A handshake reloads the files if they have changed, so there is
+// no background goroutine. Established connections are unaffected. It is safe for concurrent use.
 type Certificate struct {
 	files Files
 	log   *slog.Logger
 	now   atomic.Pointer[loaded]
 
-	mu     sync.Mutex
-	looked time.Time
-	seen   [3]stamp // of the files when they were last read, whatever came of it
+	mu      sync.Mutex
+	checked time.Time
+	seen    [3]stamp // as of the last read, successful or not
 }
 
-// loaded is what the files had when they were last all right.
+// loaded is the last valid content of the files.
 type loaded struct {
 	pair    tls.Certificate
 	clients *x509.CertPool
 }
 
-// stamp tells whether a file has changed.
+// stamp detects changes to a file.
 type stamp struct {
 	at   time.Time
 	size int64
 }
 
-// Open reads the files.
+// Open loads the files.
 func Open(files Files, log *slog.Logger) (*Certificate, error) {
-	c := &Certificate{files: files, log: log, looked: time.Now()}
+	c := &Certificate{files: files, log: log, checked: time.Now()}
 	c.seen = c.stamps()
 	found, err := c.read()
 	if err != nil {
@@ -56,7 +54,7 @@ func Open(files Files, log *slog.Logger) (*Certificate, error) {
 	}
 	c.now.Store(found)
 	if err := checkDates(files.Cert, found.pair.Leaf, time.Now()); err != nil {
-		log.Error("clients will reject this node's TLS certificate", "error", err) // those that do check; the others go on
+		log.Error("clients will reject this node's TLS certificate", "error", err) // clients that skip verification still work
 	}
 	return c, nil
 }
@@ -66,7 +64,7 @@ func (c *Certificate) read() (*loaded, error) {
 	if err != nil {
 		return nil, err
 	}
-	clients, err := c.files.authorities()
+	clients, err := c.files.readCA()
 	if err != nil {
 		return nil, err
 	}
@@ -76,11 +74,10 @@ func (c *Certificate) read() (*loaded, error) {
 	return &loaded{pair, clients}, nil
 }
 
-// Expires returns when the certificate that is in use runs out.
+// Expires returns the expiry time of the current certificate.
 func (c *Certificate) Expires() time.Time { return c.current().pair.Leaf.NotAfter }
 
-// Reload reads the files again. After an error the node goes on with what it has. Without a
-// certificate (nil) there is nothing to do.
+// Reload reads the files again, and keeps the current certificate on error. It does nothing if c is nil.
 func (c *Certificate) Reload() error {
 	if c == nil {
 		return nil
@@ -91,7 +88,7 @@ func (c *Certificate) Reload() error {
 }
 
 func (c *Certificate) reloadLocked() error {
-	c.seen = c.stamps() // before they are read: a later change is then seen as one
+	c.seen = c.stamps() // before reading, so that a concurrent change is detected next time
 	found, err := c.read()
 	if err == nil {
 		err = checkDates(c.files.Cert, found.pair.Leaf, time.Now())
@@ -105,12 +102,12 @@ func (c *Certificate) reloadLocked() error {
 	return nil
 }
 
-// current returns what the files have, or had before they became wrong.
+// current returns the latest valid content of the files.
 func (c *Certificate) current() *loaded {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if now := time.Now(); now.Sub(c.looked) >= lookEvery {
-		c.looked = now
+	if now := time.Now(); now.Sub(c.checked) >= checkInterval {
+		c.checked = now
 		if c.seen != c.stamps() {
 			if err := c.reloadLocked(); err != nil {
 				c.log.Error("failed to reload the changed TLS files", "error", err)
@@ -129,27 +126,27 @@ func (c *Certificate) stamps() (all [3]stamp) {
 	return all
 }
 
-// Clients says whether a listener wants certificates of its clients.
+// Clients is a listener's policy for client certificates.
 type Clients int
 
 const (
-	// ClientsUnasked: none is asked for.
+	// ClientsUnasked does not request a certificate.
 	ClientsUnasked Clients = iota
-	// ClientsChecked: a client may show one, which must be good.
+	// ClientsChecked verifies a certificate if the client presents one.
 	ClientsChecked
-	// ClientsNeeded: who shows none is refused.
+	// ClientsNeeded requires a valid certificate.
 	ClientsNeeded
 )
 
-// Config returns the configuration of a listener. It stays right when the files change.
+// Config returns a listener configuration that follows changes to the files.
 func (c *Certificate) Config(clients Clients) *tls.Config {
 	cfg := &tls.Config{
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &c.current().pair, nil },
-		// Small records first help browsers, and cost those who move data.
+		// Starting with small records helps browsers but slows bulk transfers.
 		DynamicRecordSizingDisabled: true,
 	}
 	if clients != ClientsUnasked {
-		// Not by ClientCAs, which can't change. This is called for resumed sessions, too.
+		// ClientCAs could not be reloaded. VerifyConnection also runs for resumed sessions.
 		cfg.ClientAuth, cfg.VerifyConnection = tls.RequestClientCert, func(s tls.ConnectionState) error {
 			return c.current().admit(s.PeerCertificates, clients)
 		}
@@ -159,23 +156,22 @@ func (c *Certificate) Config(clients Clients) *tls.Config {
 
 var errNoCertificate = errors.New("the client presented no certificate, but --tls-auth-clients requires one")
 
-func (l *loaded) admit(shown []*x509.Certificate, clients Clients) error {
-	if len(shown) == 0 {
+func (l *loaded) admit(presented []*x509.Certificate, clients Clients) error {
+	if len(presented) == 0 {
 		if clients == ClientsNeeded {
 			return errNoCertificate
 		}
 		return nil
 	}
-	between := x509.NewCertPool()
-	for _, cert := range shown[1:] {
-		between.AddCert(cert)
+	intermediates := x509.NewCertPool()
+	for _, cert := range presented[1:] {
+		intermediates.AddCert(cert)
 	}
-	_, err := shown[0].Verify(x509.VerifyOptions{Roots: l.clients, Intermediates: between, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+	_, err := presented[0].Verify(x509.VerifyOptions{Roots: l.clients, Intermediates: intermediates, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
 	return err
 }
 
-// Accept does the server's side of the handshake on a new connection, and closes it when that
-// fails.
+// Accept performs the server handshake on a new connection. It closes conn on failure.
 func Accept(ctx context.Context, conn net.Conn, cfg *tls.Config) (*tls.Conn, error) {
 	secured := tls.Server(&Socket{Conn: conn}, cfg)
 	if err := secured.HandshakeContext(ctx); err != nil {

@@ -5,19 +5,16 @@ import (
 	"os"
 )
 
-// Socket is what is under each tls.Conn of this package. First it is just a socket: the
-// handshake, and clients that block, need no more. When an event loop has taken the socket
-// (package secured), Read gives what the loop has read, In, and Write gathers in Out what the
-// loop is to write.
+// Socket is the transport under every tls.Conn of this package. It starts as an ordinary blocking connection. Once an event loop
+// has taken it over (see package secured), Read consumes In, which the loop fills, and Write appends to Out, which the loop sends.
 type Socket struct {
 	net.Conn
 	Taken   bool
 	In, Out []byte
 }
 
-// Read implements net.Conn. Where a socket would block it returns an error that is temporary.
-// crypto/tls keeps its state then, and goes on with the next call (see readRecordOrCCS there,
-// and TestSplitAnywhere).
+// Read implements net.Conn. Instead of blocking it returns a temporary error, after which crypto/tls keeps its state and resumes on
+// the next call. See readRecordOrCCS in that package, and TestSplitAnywhere.
 func (s *Socket) Read(b []byte) (int, error) {
 	if !s.Taken {
 		return s.Conn.Read(b)
@@ -30,8 +27,7 @@ func (s *Socket) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// ErrNoMore is returned when a read would block. It is a net.Error, and temporary by its own
-// word.
+// ErrNoMore is returned when a read would block. It is a net.Error whose Temporary method returns true.
 var ErrNoMore = os.ErrDeadlineExceeded
 
 // Write implements net.Conn.

@@ -1,6 +1,5 @@
-// Package secured drives TLS on sockets that an event loop owns. To a handler such a connection
-// looks like one of package poll, which knows nothing of it. So connections without TLS cost
-// what they did. The handshake is done before, by package secure.
+// Package secured runs TLS on sockets owned by an event loop. It wraps package poll, so that plaintext connections pay nothing for
+// it. Package secure performs the handshake beforehand.
 package secured
 
 import (
@@ -15,16 +14,15 @@ import (
 const (
 	// roundSize is how many bytes are encrypted before they are written.
 	roundSize = 256 << 10
-	// recordSize is more than a record takes, however it is packed.
+	// recordSize exceeds the size of any TLS record.
 	recordSize = 17 << 10
 )
 
-// Buffers are shared by all connections of one loop: they are in use only while one of them
-// reads or writes.
+// Buffers is shared by all connections of a loop. A connection uses it only during a read or write.
 type Buffers struct{ in, out []byte }
 
-// Conn is a connection with TLS that an event loop owns. It is a poll.Handler to the loop, and to
-// its own handler what a poll.Conn is to one. Its methods are for the loop's goroutine alone.
+// Conn is a TLS connection owned by an event loop. It acts as a poll.Handler toward the loop and as a poll.Conn toward its own
+// handler. Only the loop's goroutine may call its methods.
 type Conn struct {
 	*poll.Conn
 	tls     *tls.Conn
@@ -33,13 +31,13 @@ type Conn struct {
 	handler poll.Handler
 	ended   bool
 	loop    *poll.Loop
-	// backlog is shared output, and any output after it. It is encrypted only when the socket has room.
+	// backlog queues shared output and anything written after it. It is encrypted only when the socket has room.
 	backlog poll.Backlog
-	// copied is the buffer for the backlog's output that is not shared.
+	// copied holds the part of the backlog that is not shared.
 	copied *poll.Shared
 }
 
-// Take hands a connection whose handshake is done over to a loop, as Loop.Take does.
+// Take hands a connection to a loop after its handshake, like Loop.Take.
 func Take(l *poll.Loop, conn *tls.Conn, buffers *Buffers, register func(*Conn) poll.Handler) error {
 	under, ok := conn.NetConn().(*secure.Socket)
 	if !ok {
@@ -49,13 +47,13 @@ func Take(l *poll.Loop, conn *tls.Conn, buffers *Buffers, register func(*Conn) p
 		under.Taken = true
 		c := &Conn{Conn: raw, loop: l, tls: conn, under: under, buffers: buffers}
 		c.handler = register(c)
-		c.Readable(nil) // what came together with the end of the handshake causes no event
+		c.Readable(nil) // data that arrived with the end of the handshake triggers no event
 		return c
 	})
 }
 
-// Readable implements poll.Handler. All that data has is decrypted, and given to the handler at
-// once, since what is left in a buffer would cause no further event.
+// Readable implements poll.Handler. It decrypts and delivers all of data, because bytes left in a buffer would trigger no further
+// event.
 func (c *Conn) Readable(data []byte) {
 	if c.buffers.in == nil {
 		c.buffers.in = make([]byte, roundSize+recordSize)
@@ -64,7 +62,7 @@ func (c *Conn) Readable(data []byte) {
 	text, n := c.buffers.in, 0
 	var err error
 	for err == nil {
-		if n == len(text) { // can't be, since records take more than what is in them
+		if n == len(text) { // unreachable: plaintext is shorter than its records
 			err = io.ErrShortBuffer
 			break
 		}
@@ -75,10 +73,10 @@ func (c *Conn) Readable(data []byte) {
 	if n > 0 {
 		c.handler.Readable(text[:n])
 	}
-	c.flush() // TLS may have something of its own to say
+	c.flush() // reading may have produced TLS messages
 	switch err {
 	case secure.ErrNoMore:
-	case io.EOF: // the other side has said that it sends no more
+	case io.EOF: // the peer sent close_notify
 		c.PauseReading()
 		c.Ended()
 	default:
@@ -86,7 +84,7 @@ func (c *Conn) Readable(data []byte) {
 	}
 }
 
-// Room implements poll.Handler. What is read has to be decrypted first.
+// Room implements poll.Handler. It offers no buffer, because input must be decrypted first.
 func (c *Conn) Room() ([]byte, bool) { return nil, false }
 
 // Drained implements poll.Handler.
@@ -96,10 +94,10 @@ func (c *Conn) Drained() {
 	}
 }
 
-// Unsent is that of poll.Conn.
+// Unsent is like poll.Conn.Unsent.
 func (c *Conn) Unsent() int { return c.Conn.Unsent() + c.backlog.Len() }
 
-// WriteShared is that of poll.Conn.
+// WriteShared is like poll.Conn.WriteShared.
 func (c *Conn) WriteShared(s *poll.Shared, part []byte) {
 	c.backlog.Push(s, part)
 	c.sendBacklog()
@@ -115,7 +113,7 @@ func (c *Conn) sendBacklog() {
 	c.flush()
 }
 
-// Ended implements poll.Handler. The socket may end after TLS has.
+// Ended implements poll.Handler. It is called twice if EOF follows close_notify.
 func (c *Conn) Ended() {
 	if !c.ended {
 		c.ended = true
@@ -129,17 +127,17 @@ func (c *Conn) Closed(err error) {
 	c.handler.Closed(err)
 }
 
-// ResumeReading is that of poll.Conn.
+// ResumeReading is like poll.Conn.ResumeReading.
 func (c *Conn) ResumeReading() {
 	if !c.ended {
 		c.Conn.ResumeReading()
 	}
 }
 
-// Write sends b, as poll.Conn does.
+// Write is like poll.Conn.Write.
 func (c *Conn) Write(b []byte) { c.WriteBoth(b, nil) }
 
-// WriteBoth sends a and then b, as poll.Conn does.
+// WriteBoth is like poll.Conn.WriteBoth.
 func (c *Conn) WriteBoth(a, b []byte) {
 	for _, part := range [...][]byte{a, b} {
 		if c.backlog.Len() == 0 || len(part) == 0 {
@@ -153,19 +151,19 @@ func (c *Conn) WriteBoth(a, b []byte) {
 	c.flush()
 }
 
-// Give sends b, as poll.Conn does. It never keeps b.
+// Give is like poll.Conn.Give, but never keeps b.
 func (c *Conn) Give(b []byte) (kept bool) {
 	c.WriteBoth(b, nil)
 	return false
 }
 
-// encrypt leaves less than roundSize unwritten.
+// encrypt encrypts b, flushing whenever roundSize bytes have accumulated.
 func (c *Conn) encrypt(b []byte) {
 	for len(b) > 0 {
 		part := b[:min(len(b), roundSize)]
 		c.begin()
 		if _, err := c.tls.Write(part); err != nil {
-			return // the connection is closed, or about to be
+			return // the connection is closed or closing
 		}
 		if b = b[len(part):]; len(c.under.Out) >= roundSize {
 			c.flush()
@@ -173,14 +171,14 @@ func (c *Conn) encrypt(b []byte) {
 	}
 }
 
-// begin lends the connection the loop's buffer.
+// begin borrows the loop's output buffer.
 func (c *Conn) begin() {
 	if c.under.Out == nil {
 		c.under.Out, c.buffers.out = c.buffers.out[:0], nil
 	}
 }
 
-// flush writes what TLS has gathered, and gives the buffer back.
+// flush writes the encrypted output and returns the buffer to the loop.
 func (c *Conn) flush() {
 	if out := c.under.Out; out != nil {
 		c.Conn.Write(out)
@@ -188,23 +186,23 @@ func (c *Conn) flush() {
 	}
 }
 
-// CloseWrite is that of poll.Conn. The peer is told by TLS, too.
+// CloseWrite is like poll.Conn.CloseWrite, and also sends close_notify.
 func (c *Conn) CloseWrite() {
-	c.sayEnd()
+	c.sendCloseNotify()
 	c.Conn.CloseWrite()
 }
 
-// Close is that of poll.Conn.
+// Close is like poll.Conn.Close.
 func (c *Conn) Close() {
-	if c.Unsent() == 0 { // else it would not be delivered
-		c.sayEnd()
+	if c.Unsent() == 0 { // otherwise it would never be delivered
+		c.sendCloseNotify()
 	}
 	c.backlog.Clear()
 	c.Conn.Close()
 }
 
-func (c *Conn) sayEnd() {
+func (c *Conn) sendCloseNotify() {
 	c.begin()
-	_ = c.tls.CloseWrite() // it only adds to the buffer
+	_ = c.tls.CloseWrite() // only appends to the buffer
 	c.flush()
 }

@@ -17,7 +17,7 @@ import (
 	"codis/router/secured"
 )
 
-// echo is a handler that sends back what it gets.
+// echo is a handler that sends its input back.
 type echo struct{ conn *secured.Conn }
 
 func (e *echo) Readable(data []byte) { e.conn.WriteBoth(data[:len(data)/2], data[len(data)/2:]) }
@@ -32,9 +32,8 @@ func (rounds) BeginRound() {}
 func (rounds) Free([]byte) {}
 func (rounds) EndRound()   {}
 
-// TestSplitAnywhere: crypto/tls goes on where it was when a record comes in pieces. The first
-// pieces are single bytes. What the client sends together with the end of its handshake is not
-// left in a buffer either.
+// crypto/tls must resume correctly when a record arrives in pieces, down to single bytes. Data sent with the end of the handshake
+// must not be stranded in a buffer.
 func TestSplitAnywhere(t *testing.T) {
 	t.Parallel()
 	ca := securetest.NewAuthority(t)
@@ -82,7 +81,7 @@ func TestSplitAnywhere(t *testing.T) {
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(time.Minute))
 	slow.left = 300
-	text := bytes.Repeat([]byte("0123456789abcdef"), 64<<10) // 1 MB, in many records
+	text := bytes.Repeat([]byte("0123456789abcdef"), 64<<10) // 1 MB, many records
 	for _, size := range []int{1, 100, 20_000, len(text)} {
 		wrote := make(chan error, 1)
 		go func() {
@@ -105,7 +104,7 @@ func TestSplitAnywhere(t *testing.T) {
 	}
 }
 
-// pieces is a connection whose next bytes leave one by one.
+// pieces is a connection that writes its next left bytes one at a time.
 type pieces struct {
 	net.Conn
 	left int
@@ -118,7 +117,7 @@ func (p *pieces) Write(b []byte) (int, error) {
 			return n, err
 		}
 		p.left--
-		time.Sleep(10 * time.Microsecond) // so that most of them arrive alone
+		time.Sleep(10 * time.Microsecond) // keeps most bytes in separate segments
 	}
 	m, err := p.Conn.Write(b[n:])
 	return n + m, err

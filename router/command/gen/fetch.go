@@ -11,15 +11,15 @@ import (
 	"codis/router/resp"
 )
 
-// source says where the replies come from.
+// source selects the server from which the replies are fetched, if any.
 type source struct {
 	fetch bool
 	addr  string
 }
 
-const patience = 10 * time.Second
+const timeout = 10 * time.Second
 
-// write stores the server's replies as they come.
+// write fetches the server's replies and saves them verbatim.
 func (src source) write(files replyFiles) error {
 	addr := src.addr
 	if addr == "" {
@@ -34,7 +34,7 @@ func (src source) write(files replyFiles) error {
 		files.commands: {"COMMAND"},
 		files.docs:     {"COMMAND", "DOCS"},
 	} {
-		raw, err := ask(addr, args)
+		raw, err := query(addr, args)
 		if err != nil {
 			return fmt.Errorf("query %s for %v: %w", addr, args, err)
 		}
@@ -45,14 +45,14 @@ func (src source) write(files replyFiles) error {
 	return nil
 }
 
-// ask returns the reply to one request, byte for byte.
-func ask(addr string, args []string) ([]byte, error) {
-	conn, err := net.DialTimeout("tcp", addr, patience)
+// query sends one request and returns the raw reply.
+func query(addr string, args []string) ([]byte, error) {
+	conn, err := net.DialTimeout("tcp", addr, timeout)
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
-	if err := conn.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(timeout)); err != nil {
 		return nil, err
 	}
 	if _, err := conn.Write(resp.AppendCommandStrings(nil, args...)); err != nil {
@@ -75,7 +75,7 @@ func ask(addr string, args []string) ([]byte, error) {
 	}
 }
 
-// startServer starts a redis-server on a free port and waits until it answers.
+// startServer starts a redis-server on a free port and waits until it responds.
 func startServer() (addr string, stop func(), err error) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -93,15 +93,15 @@ func startServer() (addr string, stop func(), err error) {
 		return "", nil, fmt.Errorf("start redis-server (name a running one with --addr): %w", err)
 	}
 	stop = func() {
-		// It has nothing to save, and it is ours.
+		// The server holds no data, so it can simply be killed.
 		_ = server.Process.Kill()
 		_ = server.Wait()
 	}
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); {
-		if _, err := ask(addr, []string{"PING"}); err == nil {
+	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); {
+		if _, err := query(addr, []string{"PING"}); err == nil {
 			return addr, stop, nil
 		}
-		time.Sleep(20 * time.Millisecond) // it has no way to tell us that it listens
+		time.Sleep(20 * time.Millisecond) // poll, since the server does not signal readiness
 	}
 	stop()
 	return "", nil, errors.New("redis-server is not responding")

@@ -8,8 +8,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestTableIsGenerated: table_gen.go is what the kept replies give, and was
-// not edited.
+// TestTableIsGenerated checks that table_gen.go matches the recorded replies.
 func TestTableIsGenerated(t *testing.T) {
 	commands, err := readReply("../testdata/command.resp")
 	if err != nil {
@@ -32,7 +31,7 @@ func TestTableIsGenerated(t *testing.T) {
 	}
 }
 
-// TestFetch asks a real server, started for that, as --fetch does.
+// TestFetch runs --fetch against a real server.
 func TestFetch(t *testing.T) {
 	resptest.Reference(t)
 	dir := t.TempDir()
@@ -51,7 +50,6 @@ func TestFetch(t *testing.T) {
 	if len(commands.Array) < 200 || len(docs.Array) != 2*len(commands.Array) {
 		t.Errorf("%d commands, %d of docs", len(commands.Array), len(docs.Array))
 	}
-	// A newer server may have flags that have no constant yet; then it says so.
 	if _, err := render(commands, docs); err != nil {
 		t.Logf("this server's table is newer: %v", err)
 	}

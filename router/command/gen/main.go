@@ -1,10 +1,8 @@
-// Command gen writes the generated part of the command table. It reads the
-// replies of COMMAND and COMMAND DOCS that are kept as they came from a server
-// in testdata/, and writes table_gen.go. With --fetch it first asks a server
-// for them again: one at --addr, or else a redis-server that it starts itself.
+// Command gen generates table_gen.go from the recorded replies to COMMAND and COMMAND DOCS in testdata. With --fetch, it first
+// records them again from the server at --addr, or from a redis-server that it starts.
 //
-//	go run ./gen            from the package's directory; go generate does this
-//	go run ./gen --fetch    after a look at what a newer server's table changes
+//	go run ./gen            in the package directory; go generate runs this
+//	go run ./gen --fetch    to adopt a newer server's table; review the diff
 package main
 
 import (
@@ -54,7 +52,7 @@ func run(dir string, src source) error {
 	return os.WriteFile(filepath.Join(dir, "table_gen.go"), text, 0o644)
 }
 
-// replyFiles are the paths of the kept replies.
+// replyFiles holds the paths of the recorded replies.
 type replyFiles struct{ commands, docs string }
 
 func readReply(path string) (resp.Reply, error) {

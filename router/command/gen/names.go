@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// flagConstants names the constant, without "Flag", of each command flag.
+// flagConstants maps each command flag to the name of its constant, without the prefix "Flag".
 var flagConstants = map[string]string{
 	"write": "Write", "readonly": "Readonly", "denyoom": "DenyOOM", "module": "Module",
 	"admin": "Admin", "pubsub": "PubSub", "noscript": "NoScript", "blocking": "Blocking",
@@ -16,15 +16,15 @@ var flagConstants = map[string]string{
 	"allow_busy": "AllowBusy", "movablekeys": "MovableKeys",
 }
 
-// keyConstants names the constant, without "key", of each flag of a key spec.
+// keyConstants maps each key spec flag to the name of its constant, without the prefix "key".
 var keyConstants = map[string]string{
 	"RO": "RO", "RW": "RW", "OW": "OW", "RM": "RM",
 	"access": "Access", "update": "Update", "insert": "Insert", "delete": "Delete",
 	"not_key": "NotKey", "incomplete": "Incomplete", "variable_flags": "Variable",
 }
 
-// constants returns the expression for a set of flags. A name that is not
-// known is an error: the flag must first be given a meaning in the package.
+// constants returns the Go expression for a set of flags. An unknown flag is an error, because package command must define it
+// first.
 func constants(prefix string, known map[string]string, names []string) (string, error) {
 	terms := make([]string, len(names))
 	for i, name := range names {

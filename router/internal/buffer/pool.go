@@ -12,27 +12,26 @@ const (
 	minBufferBits = 9
 	maxBufferBits = 22
 	MaxPooled     = 1 << maxBufferBits
-	// maxFree bounds what a pool keeps, in bytes.
+	// maxFree is the maximum total capacity of a pool's free buffers, in bytes.
 	maxFree = 48 << 20
 	// minRoom is the smallest free space that is worth reading into directly.
 	minRoom = 16 << 10
-	// ReadAlone is the size from which a request or reply is read into a buffer of its own.
+	// ReadAlone is the minimum size at which a request or reply is read into a dedicated buffer.
 	ReadAlone = 32 << 10
 )
 
 // Pool lends buffers to connections while they have bytes pending. It is not safe for concurrent use.
 type Pool struct {
 	free [maxBufferBits + 1][][]byte
-	// low is the fewest free buffers that a class had since the last trim: that
-	// many were not needed.
+	// low is each class's minimum number of free buffers since the last Trim, and so the number that went unused.
 	low [maxBufferBits + 1]int
 	// kept is the capacity in bytes of all free buffers.
 	kept int
-	// lent is the capacity in bytes of all buffers that are out.
+	// lent is the capacity in bytes of all buffers in use.
 	lent int64
 	// withheld lowers maxFree under a small memory budget.
 	withheld int
-	// retired is the last buffer passed to Retire, until the end of the round.
+	// retired is the last buffer passed to Retire. It is kept until the end of the loop iteration.
 	retired []byte
 }
 
@@ -57,7 +56,7 @@ func (p *Pool) Get(n int) []byte {
 	return b
 }
 
-// Put takes a buffer back; nil is fine. The caller must not use it again.
+// Put returns a buffer, which may be nil, to the pool. The caller must not use it again.
 func (p *Pool) Put(b []byte) {
 	size := cap(b)
 	if size == 0 {
@@ -72,7 +71,7 @@ func (p *Pool) Put(b []byte) {
 	p.free[class] = append(p.free[class], b[:0])
 }
 
-// Retire is Put for a huge buffer whose content is still in use. The next holder can keep it instead of a copy.
+// Retire is like Put, for a huge buffer whose content is still in use. Hold can then adopt the buffer instead of copying it.
 func (p *Pool) Retire(b []byte) {
 	p.Put(b)
 	p.retired = b
@@ -94,8 +93,7 @@ func (p *Pool) Hold(data []byte) []byte {
 	return data
 }
 
-// Append is Go's append with room from the pool. The returned buffer replaces b, which
-// may have gone back to the pool.
+// Append is like the built-in append, but allocates from the pool. The result replaces b, which may have been returned to the pool.
 func (p *Pool) Append(b, data []byte) []byte {
 	return append(p.Grow(b, len(data)), data...)
 }
@@ -103,7 +101,7 @@ func (p *Pool) Append(b, data []byte) []byte {
 // Gather appends data to b, the start of a frame of need bytes. It preallocates for the rest, up to AheadFactor.
 func (p *Pool) Gather(b, data []byte, need int) []byte {
 	if n := len(b); n < cap(b) && len(data) > 0 && &b[:n+1][n] == &data[0] {
-		b = b[:n+len(data)] // it was read into Room(b)
+		b = b[:n+len(data)] // data was read in place, into Room(b)
 		data = nil
 	}
 	got := len(b) + len(data)
@@ -116,16 +114,16 @@ func (p *Pool) Gather(b, data []byte, need int) []byte {
 // AheadFactor is the largest ratio of a buffer's capacity to the bytes received.
 const AheadFactor = 8
 
-// Room returns up to most bytes of b's spare capacity to read into, or nil if there is little.
-func Room(b []byte, most int) []byte {
-	if free := min(cap(b)-len(b), most); free >= minRoom {
+// Room returns up to limit bytes of b's spare capacity to read into, or nil if less than minRoom is available.
+func Room(b []byte, limit int) []byte {
+	if free := min(cap(b)-len(b), limit); free >= minRoom {
 		return b[len(b) : len(b)+free]
 	}
 	return nil
 }
 
-// Expect returns the buffer size for the frame after one of size bytes. Reading a large frame alone avoids copying it
-// and the next. The result is 0 for huge frames, and for small ones, which are read in batches.
+// Expect returns the buffer size to use after a frame of size bytes. Reading a large frame into a dedicated buffer avoids copies.
+// The result is 0 for huge frames, and for small ones, which are read in batches.
 func Expect(size int) int {
 	if size < ReadAlone || size > MaxPooled {
 		return 0

@@ -13,13 +13,13 @@ import (
 )
 
 const (
-	// maxAge is how long a refresh is trusted. A module can be loaded at any time.
+	// maxAge is how long the catalog counts as fresh. It is short because a module can be loaded at any time.
 	maxAge = time.Second
 	// timeout bounds the wait for a hung server.
 	timeout = 3 * time.Second
 )
 
-// Learner is safe for concurrent use.
+// Learner maintains the catalog. It is safe for concurrent use.
 type Learner struct {
 	Dial func(ctx context.Context, at routing.Target, db int) (*resp.Client, error)
 
@@ -41,7 +41,7 @@ type version struct {
 	commands int64
 }
 
-// Catalog returns what is known now.
+// Catalog returns the current catalog without refreshing it.
 func (l *Learner) Catalog() *command.Catalog { return l.load().catalog }
 
 // Modules returns the reply to MODULE LIST: the names and versions of the masters' modules.
@@ -54,13 +54,13 @@ func (l *Learner) load() learned {
 	return learned{}
 }
 
-// Fresh reports whether the masters of a table were asked recently.
+// Fresh reports whether the table's masters were queried within maxAge.
 func (l *Learner) Fresh(t *routing.Table) bool {
 	now := l.load()
 	return now.generation >= t.Generation && time.Since(now.at) < maxAge
 }
 
-// Refresh asks the masters unless the catalog is fresh. One that does not answer is asked again the next time.
+// Refresh queries the masters unless the catalog is fresh. A master that does not reply is retried on the next refresh.
 func (l *Learner) Refresh(ctx context.Context, t *routing.Table) *command.Catalog {
 	l.refresh.Lock()
 	defer l.refresh.Unlock()
@@ -76,7 +76,7 @@ func (l *Learner) Refresh(ctx context.Context, t *routing.Table) *command.Catalo
 	for _, i := range t.Masters {
 		masters.Go(func() {
 			addr := t.Targets[i].Addr
-			a, err := l.ask(ctx, t.Targets[i], t.RunIDs[i], was.servers[addr])
+			a, err := l.query(ctx, t.Targets[i], t.RunIDs[i], was.servers[addr])
 			if err != nil {
 				return
 			}
@@ -85,7 +85,7 @@ func (l *Learner) Refresh(ctx context.Context, t *routing.Table) *command.Catalo
 			if next.servers[addr] = a.version; a.commands.Array != nil {
 				next.catalog = next.catalog.Learn(a.commands)
 			}
-			for _, m := range a.modules.Array { // without paths and arguments, which may be secret
+			for _, m := range a.modules.Array { // omit paths and arguments, which may be secret
 				if len(m.Array) >= 4 && !listed[m.Array[1].Text()] {
 					listed[m.Array[1].Text()] = true
 					next.modules = append(next.modules, resp.Map{"name", m.Array[1].Text(), "ver", m.Array[3].Int})
@@ -99,22 +99,22 @@ func (l *Learner) Refresh(ctx context.Context, t *routing.Table) *command.Catalo
 	return next.catalog
 }
 
-type answer struct {
+type serverCommands struct {
 	version           version
 	modules, commands resp.Reply
 }
 
-func (l *Learner) ask(ctx context.Context, at routing.Target, runID string, known version) (answer, error) {
+func (l *Learner) query(ctx context.Context, at routing.Target, runID string, known version) (serverCommands, error) {
 	c, err := l.Dial(ctx, at, 0)
 	if err != nil {
-		return answer{}, err
+		return serverCommands{}, err
 	}
 	defer c.Close()
 	replies, err := c.Pipeline(ctx, []string{"COMMAND", "COUNT"}, []string{"MODULE", "LIST"})
 	if err != nil {
-		return answer{}, err
+		return serverCommands{}, err
 	}
-	a := answer{version: version{runID, replies[0].Int}, modules: replies[1]}
+	a := serverCommands{version: version{runID, replies[0].Int}, modules: replies[1]}
 	if a.version != known {
 		a.commands, err = c.Do(ctx, "COMMAND")
 	}

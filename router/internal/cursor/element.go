@@ -18,7 +18,7 @@ const (
 	processBits  = 18
 )
 
-// processHash is what a cursor keeps of a run ID; it is never 0.
+// processHash returns the non-zero hash of a run ID that a cursor stores.
 func processHash(runID string) uint64 {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(runID))
@@ -58,19 +58,19 @@ func (c *Element) AppendRequest(dst []byte, args [][]byte) []byte {
 func (c *Element) AppendReply(dst, reply []byte, runID string) []byte {
 	_, header, ok := resp.ArrayLen(reply)
 	if !ok {
-		return append(dst, reply...) // an error
+		return append(dst, reply...) // an error reply
 	}
 	position, rest := resp.CutBulk(reply[header:])
 	next, err := strconv.ParseUint(string(position), 10, 64)
 	if err != nil {
 		return merge.AppendUnexpected(dst)
 	}
-	answered := processHash(runID)
+	replier := processHash(runID)
 	switch {
-	case c.position != 0 && answered != c.process:
-		next = answered << positionBits
+	case c.position != 0 && replier != c.process:
+		next = replier << positionBits
 	case next != 0:
-		next = answered<<positionBits | next&(1<<positionBits-1)
+		next = replier<<positionBits | next&(1<<positionBits-1)
 	}
 	dst = append(dst, reply[:header]...)
 	dst = resp.AppendBulkString(dst, strconv.FormatUint(next, 10))

@@ -7,7 +7,7 @@ import (
 	"codis/router/resp"
 )
 
-// keysHeader is the room for the array header.
+// keysHeader is the number of bytes reserved for the array header.
 const keysHeader = 16
 
 // KeySet builds an array of distinct keys.
@@ -40,7 +40,7 @@ func (k *KeySet) Add(key string) {
 	}
 }
 
-// Memory includes the copy that is made when the array grows or is sent.
+// Memory estimates the set's memory usage, including the copy that is made when the array grows or is sent.
 func (k *KeySet) Memory() int64 { return int64(2*len(k.encoded) + 20*len(k.offsets)) }
 
 // Reply returns the RESP array.

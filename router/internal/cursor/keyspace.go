@@ -9,13 +9,13 @@ import (
 	"codis/router/internal/routing"
 )
 
-// A SCAN visits the groups in rounds and returns the keys of the slots that each owns. Slots that changed owner meanwhile
-// get another round, because they may have moved to a group that was already read (COMMANDS S1 to S7):
+// A SCAN visits the groups in rounds, and returns the keys in the slots that each owns. Slots that changed owner during a round get
+// another, because they may have moved to a group that was already read (COMMANDS S1 to S7). The cursor layout is:
 //
 //	| 6 bits: back | 14 bits: stamp | 19 bits: position | 14 bits: group |
 //
-// The stamp (topology.Stamps) is that of the table when the round began. It covers the
-// slots whose stamps are newer than stamp minus back, or all slots if back is allSlots.
+// stamp is the table's stamp (topology.Stamps) at the start of the round. The round covers the slots whose stamps are newer than
+// stamp minus back, or all slots if back is allSlots.
 const (
 	GroupBits = 14
 	scanBits  = 19
@@ -28,7 +28,7 @@ const (
 type Keyspace struct {
 	Group    int
 	Position uint64
-	stamp    uint64 // whole, not only its low bits
+	stamp    uint64 // the full value; the cursor stores only the low bits
 	back     uint64
 }
 
@@ -60,7 +60,7 @@ func (w Keyspace) Covers(t *routing.Table, slot int) bool {
 	return w.back == allSlots || t.Stamps.Slots[slot]+w.back > w.stamp
 }
 
-// restart begins another round, for the slots of this one and all that have moved since.
+// restart begins a new round that covers this round's slots and all slots that have migrated since.
 func (w Keyspace) restart(t *routing.Table) Keyspace {
 	since := t.Stamps.Now - w.stamp
 	return Keyspace{stamp: t.Stamps.Now, back: min(w.back+since, allSlots)}
@@ -68,7 +68,7 @@ func (w Keyspace) restart(t *routing.Table) Keyspace {
 
 // Next advances to the group to read next. more is false at the end.
 func (w Keyspace) Next(t *routing.Table) (next Keyspace, more bool) {
-	if w.Position > 0 && t.Stamps.Groups[w.Group] > w.stamp { // its keys are in another order now
+	if w.Position > 0 && t.Stamps.Groups[w.Group] > w.stamp { // the new master orders its keys differently
 		w = w.restart(t)
 	}
 	for {
@@ -81,7 +81,7 @@ func (w Keyspace) Next(t *routing.Table) (next Keyspace, more bool) {
 		if w.stamp == t.Stamps.Now {
 			return w, false
 		}
-		// Only what has moved since this round began is left.
+		// Only the slots that have migrated since this round began remain.
 		w = Keyspace{stamp: t.Stamps.Now, back: min(t.Stamps.Now-w.stamp, allSlots)}
 	}
 }

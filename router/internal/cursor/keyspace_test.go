@@ -8,9 +8,9 @@ import (
 	"codis/router/internal/routing"
 )
 
-// TestS_Model: in thousands of random clusters a scan finds every key, whatever slots move and
-// whatever masters change between its calls. Cursors go through their numbers each time.
-func TestS_Model(t *testing.T) {
+// TestScanSurvivesMigrationsAndFailovers checks rules S1 to S7 on random models: a scan finds every key despite migrations and
+// failovers between its calls. The cursor is encoded and parsed on every call.
+func TestScanSurvivesMigrationsAndFailovers(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(3000) {
 		rng := rand.New(rand.NewPCG(1, seed))
@@ -30,7 +30,7 @@ func TestS_Model(t *testing.T) {
 				}
 			}
 		}
-		keys := make([]int, 60) // their slots
+		keys := make([]int, 60) // the slot of each key
 		for i := range keys {
 			keys[i] = rng.IntN(12)
 		}
@@ -39,7 +39,7 @@ func TestS_Model(t *testing.T) {
 		}
 		own()
 		const positions = 8
-		position := func(key, group int) uint64 { // of a key at the present master of a group
+		position := func(key, group int) uint64 { // a key's scan position on a group's current master
 			return rand.New(rand.NewPCG(process[group], uint64(key))).Uint64N(positions)
 		}
 		seen := map[int]bool{}
@@ -87,8 +87,8 @@ func TestS_Model(t *testing.T) {
 	}
 }
 
-// TestS7_CursorOfANewerTable waits for that table.
-func TestS7_CursorOfANewerTable(t *testing.T) {
+// TestCursorFromNewerTableIsAhead checks rule S7: a node detects a cursor from a newer table, so that it can wait for that table.
+func TestCursorFromNewerTableIsAhead(t *testing.T) {
 	t.Parallel()
 	newer := &routing.Table{Stamps: topology.Stamps{Now: 3}}
 	w := Keyspace{Group: 1, Position: 5, stamp: 3, back: allSlots}

@@ -26,20 +26,20 @@ const (
 	sampling = 16
 	// hysteresis is the factor by which a key's read rate may fall below the threshold before it is dropped.
 	hysteresis = 4
-	// One reply may take 1/largestShare of the cache.
+	// A single reply may use at most 1/largestShare of the cache.
 	largestShare = 8
 )
 
-// Cache holds the hot keys of one event loop. Times are that loop's, in nanoseconds.
+// Cache holds the hot keys of one event loop. Times are in nanoseconds on that loop's clock.
 type Cache struct {
-	// Limit is the capacity in bytes, Threshold the reads per second that make a key hot.
+	// Limit is the capacity in bytes. Threshold is the number of reads per second that makes a key hot.
 	Limit, Threshold int
 	Keys             map[uint64]*Key
 
 	seed  maphash.Seed
 	size  int
 	drops *uint64
-	// reads has the majority key of each hash bucket since began. skip counts down to the next sample.
+	// reads tracks the majority key of each hash bucket since the time began. skip counts down to the next sampled read.
 	reads [1024]struct {
 		id    uint64
 		count int
@@ -57,9 +57,9 @@ func NewCache(now int64, drops *uint64) *Cache {
 type Key struct {
 	DB, Slot int
 	Name     string
-	// Written is the slot's write count from before any of the replies was read.
+	// Written is the slot's write count from before the cached replies were read.
 	Written uint32
-	// Last is the reply served last, which most clients request again.
+	// Replies holds the cached replies. Last is the most recently served one, which is usually requested again.
 	Replies map[Request]*Reply
 	Last    *Reply
 	size    int
@@ -69,9 +69,9 @@ type Key struct {
 	Reads               int // in the current second
 }
 
-// Request is everything that a reply depends on. Frame is empty for an element of MGET.
+// Request is the cache key of a reply. Frame is the encoded request, and is empty for an element of MGET.
 type Request struct {
-	Lane  int // database and protocol
+	Lane  int // identifies the database and protocol
 	Frame string
 }
 
@@ -157,7 +157,7 @@ func (c *Cache) Store(k *Key, r *Reply) {
 // size estimates the memory of a reply, including its map entry.
 func (r *Reply) size() int { return len(r.Request.Frame) + len(r.Bytes) + 120 }
 
-// empty forgets the replies.
+// empty discards the key's cached replies.
 func (k *Key) empty(c *Cache) {
 	c.size -= k.size
 	k.size, k.Last = 0, nil
@@ -210,7 +210,7 @@ func (c *Cache) Validate(k *Key, start int64, ttl int64) {
 	if !c.has(k) {
 		return
 	}
-	if start >= k.Expires { // it has expired since the replies were read
+	if start >= k.Expires { // the key has expired since the replies were read
 		k.empty(c)
 	}
 	k.ValidUntil, k.Expires = start+int64(MaxStaleness), math.MaxInt64

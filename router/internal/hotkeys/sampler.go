@@ -9,12 +9,12 @@ import (
 )
 
 const (
-	// One request in sampleEvery is sampled. The last samplesKept samples count, for at most sampledFor.
+	// One request in sampleEvery is sampled. The last samplesKept samples are used, up to an age of sampledFor.
 	sampleEvery  = 64
 	samplesKept  = 1024
 	sampledFor   = time.Minute
 	sampledBytes = 64
-	// rareKey is the number of samples below which a key may have been seen by chance.
+	// rareKey is the minimum number of samples for a key to be reported. Fewer could be due to chance.
 	rareKey = 4
 )
 
@@ -24,18 +24,18 @@ type Name struct {
 	Slot int
 }
 
-// Sampler samples the keys of all commands for usage reports. It is too sparse for Cache, which has its own.
+// Sampler samples the keys of all commands for usage reports. Cache samples separately, because it needs a higher rate.
 type Sampler struct {
 	Wait int   // requests until the next sample; the caller counts it down
 	keys []int // scratch
 	ring []sampledKey
-	next int // where the next one goes once the ring is full
+	next int // index to overwrite once the ring is full
 }
 
 type sampledKey struct {
 	at   int64
 	slot int
-	size int // of the part that is kept
+	size int // number of bytes used in key
 	key  [sampledBytes]byte
 }
 

@@ -13,7 +13,7 @@ type WriteCounts struct {
 	Sent, Answered SlotCounts
 }
 
-// SlotCounts has a counter for each slot, and a last one for writes that can affect any.
+// SlotCounts has a counter per slot, and a final one for writes that can affect any slot.
 type SlotCounts [topology.SlotCount + 1]atomic.Uint32
 
 // Add counts a write to a slot, or to all slots for topology.SlotCount.

@@ -25,7 +25,7 @@ import (
 // timeout bounds how long INFO waits for the event loops.
 const timeout = 2 * time.Second
 
-// Node is a node as one client sees it.
+// Node holds the node state that INFO and CONFIG GET show to one client.
 type Node struct {
 	Commands *command.Catalog
 	stats.Node
@@ -39,7 +39,7 @@ type Node struct {
 	Admin func(ctx context.Context, caller string, args [][]byte) []byte
 }
 
-// report is one reply to INFO. It queries the masters and the loops at most once.
+// report builds one reply to INFO. It queries the masters and the loops at most once.
 type report struct {
 	*Node
 	text     []byte
@@ -48,7 +48,7 @@ type report struct {
 	loops    *stats.Snapshot
 }
 
-// sections are in Redis's order.
+// sections lists the INFO sections in Redis's order.
 var sections = []struct {
 	title      string
 	write      func(*report)
@@ -203,7 +203,7 @@ func (r *report) cpu() {
 	r.put("used_cpu_user", fmt.Sprintf("%.6f", time.Duration(use.Utime.Nano()).Seconds()))
 }
 
-// commands shows how often each command was called, as Redis does.
+// commands writes the commandstats section.
 func (r *report) commands() {
 	for cmd := range r.Commands.All() {
 		if c := r.loops.Total.Commands[cmd.ID]; c.Calls+c.Rejected > 0 {
@@ -214,7 +214,7 @@ func (r *report) commands() {
 	}
 }
 
-// errors shows how often clients got each error, as Redis does.
+// errors writes the errorstats section.
 func (r *report) errors() {
 	for code, name := range stats.ErrorCodes {
 		var n uint64
@@ -238,7 +238,7 @@ func (r *report) cluster() {
 // databaseSize is one database's line of INFO keyspace.
 type databaseSize struct{ keys, expires, ttl int64 }
 
-// keyspace adds up the databases of the masters that own slots.
+// keyspace sums the database sizes of the masters that own slots.
 func (r *report) keyspace() {
 	var dbs [topology.MaxDatabases]databaseSize
 	for _, sample := range r.masters().Samples {

@@ -92,7 +92,7 @@ func (r Reader) stableTable(ctx context.Context) (*routing.Table, error) {
 	}
 }
 
-// countBySlot counts the keys of a database in the slots start to end-1, at one master or all.
+// countBySlot counts a database's keys in the slots start to end-1, on one master or on all.
 func (r Reader) countBySlot(ctx context.Context, master int, start, end int) ([]byte, error) {
 	var counts [topology.SlotCount]int64
 	t := r.Table()
@@ -174,7 +174,7 @@ func (r Reader) scanSlot(ctx context.Context, t *routing.Table, slot int, from u
 	owner := t.Owner(slot)
 	group, position := int(from&(1<<cursor.GroupBits-1)), from>>cursor.GroupBits
 	if group != owner.Group {
-		position = 0 // the first call, or a cursor of the group that had the slot before
+		position = 0 // the first call, or a cursor from the slot's previous owner
 	}
 	client, err := r.Dial(ctx, t.Targets[owner.Master], r.DB)
 	if err != nil {

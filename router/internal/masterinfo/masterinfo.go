@@ -15,20 +15,20 @@ import (
 	"codis/router/resp"
 )
 
-// Timeout is how long a command that can do without some masters waits for all of them.
+// Timeout is how long a command that tolerates missing masters waits for their replies.
 const Timeout = 250 * time.Millisecond
 
 // Sample is one master's reply to INFO. It is immutable.
 type Sample struct {
 	Info resp.Info
-	// OwnKeys counts the cluster's own keys in database 0.
+	// OwnKeys is the number of the cluster's reserved keys in database 0.
 	OwnKeys int64
-	// asked is when the query began.
-	asked time.Time
+	// queriedAt is when the query began.
+	queriedAt time.Time
 }
 
-// Sampler keeps each group's latest sample. It stands in for a master that does not
-// answer, so that sums do not drop and counters do not appear to reset.
+// Sampler keeps each group's latest sample. The old sample substitutes for a master that does not reply, so that sums do not drop
+// and counters do not appear to reset.
 type Sampler struct {
 	// Dial connects to a server. Spawn runs a query on a goroutine that may outlive its caller.
 	Dial  func(ctx context.Context, at routing.Target, db int) (*resp.Client, error)
@@ -36,11 +36,11 @@ type Sampler struct {
 
 	mu     sync.Mutex
 	latest map[int]Sample
-	// pending has the start of an unanswered query for each address.
+	// pending holds the start time of each outstanding query, by address.
 	pending map[string]time.Time
 }
 
-// begin reports whether a master should be queried: not while an earlier query is overdue.
+// begin reports whether a master should be queried, which is the case unless an earlier query is overdue.
 func (m *Sampler) begin(at routing.Target, now time.Time) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -59,20 +59,20 @@ func (m *Sampler) finish(at routing.Target, sample Sample) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.pending, at.Addr)
-	if sample.asked.After(m.latest[at.Group].asked) {
+	if sample.queriedAt.After(m.latest[at.Group].queriedAt) {
 		m.latest[at.Group] = sample
 	}
 }
 
 // totals returns the samples of the given groups, and forgets all others.
-func (m *Sampler) totals(groups []int, asked time.Time) Totals {
+func (m *Sampler) totals(groups []int, queriedAt time.Time) Totals {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	maps.DeleteFunc(m.latest, func(group int, _ Sample) bool { return !slices.Contains(groups, group) })
 	totals := Totals{Stale: len(groups)}
 	for _, sample := range m.latest {
 		totals.Samples = append(totals.Samples, sample)
-		if !sample.asked.Before(asked) {
+		if !sample.queriedAt.Before(queriedAt) {
 			totals.Stale--
 		}
 	}
@@ -108,7 +108,7 @@ func (m *Sampler) Query(ctx context.Context, t *routing.Table) Totals {
 
 // sampleMaster queries one server on a new connection. It returns the zero sample on failure.
 func (m *Sampler) sampleMaster(ctx context.Context, at routing.Target) Sample {
-	sample := Sample{asked: time.Now()}
+	sample := Sample{queriedAt: time.Now()}
 	client, err := m.Dial(ctx, at, 0)
 	if err != nil {
 		return Sample{}
@@ -125,7 +125,8 @@ func (m *Sampler) sampleMaster(ctx context.Context, at routing.Target) Sample {
 	return sample
 }
 
-// countOwnKeys prefers MEMORY USAGE to EXISTS, which would add to the hits and misses that INFO reports.
+// countOwnKeys counts the reserved keys. It prefers MEMORY USAGE to EXISTS, which would inflate the hits and misses that INFO
+// reports.
 func countOwnKeys(ctx context.Context, client *resp.Client) (n int64, err error) {
 	exists := fence.CountPermanent()
 	var usages [][]string
@@ -148,7 +149,7 @@ func countOwnKeys(ctx context.Context, client *resp.Client) (n int64, err error)
 // Totals aggregates the masters that own slots.
 type Totals struct {
 	Samples []Sample
-	// Stale counts the masters whose sample is an earlier one, or missing.
+	// Stale counts the masters whose sample is outdated or missing.
 	Stale int
 }
 
@@ -165,7 +166,7 @@ func (m Totals) All(field string) bool {
 	return len(m.Samples) > 0 && !slices.ContainsFunc(m.Samples, func(s Sample) bool { return s.Info.Int(field) <= 0 })
 }
 
-// MaxMemory is 0, for no limit, if any master has no limit.
+// MaxMemory returns the sum of the masters' limits, or 0 if any master has no limit.
 func (m Totals) MaxMemory() int64 {
 	if !m.All("maxmemory") {
 		return 0
@@ -173,8 +174,7 @@ func (m Totals) MaxMemory() int64 {
 	return m.Sum("maxmemory")
 }
 
-// Policy returns the eviction policy that puts the most keys at risk, since libraries read it
-// to find out whether their keys are safe.
+// Policy returns the masters' most aggressive eviction policy, because libraries read it to decide whether their keys are safe.
 func (m Totals) Policy() string {
 	var policies []string
 	for _, sample := range m.Samples {

@@ -14,7 +14,7 @@ import (
 type Parts struct {
 	Kind    command.Join
 	Replies [][]byte
-	// Order[k] is the part that has the k-th key. It is empty for a broadcast.
+	// Order[k] is the index of the part that contains the k-th key. It is empty for a broadcast.
 	Order []uint16
 	// cursor[i] is the read offset in Replies[i].
 	cursor []int
@@ -52,7 +52,7 @@ func (p *Parts) AppendTo(dst []byte, readonly bool) []byte {
 		return p.appendMin(dst)
 	case command.JoinSame:
 		return p.appendSame(dst)
-	default: // every part said OK
+	default: // every part replied OK
 		return append(dst, p.Replies[0]...)
 	}
 }
@@ -60,15 +60,15 @@ func (p *Parts) AppendTo(dst []byte, readonly bool) []byte {
 // partlyText is appended to a part's error if another part may have been executed.
 const partlyText = "; other keys of the command may have been written, outcome unknown\r\n"
 
-// DroppedText replaces a reply that does not fit into the budget.
+// DroppedText replaces a reply that exceeds the memory budget.
 const DroppedText = "-ERR the command was executed, but its reply needs more memory than the proxy has left (node-memory-limit)\r\n"
 
-// mayBeDone reports whether the part with this reply may have been executed.
+// mayBeDone reports whether the part that produced this reply may have been executed.
 func mayBeDone(reply []byte) bool {
 	return !resp.IsError(reply) || bytes.Contains(reply, []byte("outcome unknown")) || string(reply) == DroppedText
 }
 
-// appendArray puts the elements of the parts' arrays into the order of the keys.
+// appendArray merges the parts' array elements in key order.
 func (p *Parts) appendArray(dst []byte) []byte {
 	p.cursor = p.cursor[:0]
 	for _, reply := range p.Replies {
@@ -97,7 +97,7 @@ func (p *Parts) appendArray(dst []byte) []byte {
 	return dst
 }
 
-// appendSum adds the first added replies and subtracts the rest.
+// appendSum sums the replies before the index added, and subtracts the rest.
 func (p *Parts) appendSum(dst []byte, added int) []byte {
 	var sum int64
 	for i, reply := range p.Replies {
@@ -113,8 +113,8 @@ func (p *Parts) appendSum(dst []byte, added int) []byte {
 	return resp.AppendInt(dst, sum)
 }
 
-// appendMin is the element-wise minimum of arrays of integers: SCRIPT EXISTS says
-// 1 only for a script that every group has.
+// appendMin appends the element-wise minimum of integer arrays, so that SCRIPT EXISTS returns 1 only for a script that every group
+// has.
 func (p *Parts) appendMin(dst []byte) []byte {
 	var least []int64
 	for i, reply := range p.Replies {

@@ -8,8 +8,7 @@ import (
 	"codis/router/resp"
 )
 
-// FuzzJoin joins whatever whole replies servers may give: it never panics, and the
-// result is one whole reply.
+// FuzzJoin checks that merging arbitrary complete replies never panics, and yields exactly one reply.
 func FuzzJoin(f *testing.F) {
 	for _, seed := range []string{
 		"*2\r\n$1\r\na\r\n$-1\r\n*1\r\n$1\r\nb\r\n", ":1\r\n:2\r\n", "+OK\r\n+OK\r\n", "-ERR x\r\n+OK\r\n", "*2\r\n:1\r\n:0\r\n*2\r\n:0\r\n:1\r\n",

@@ -13,9 +13,9 @@ import (
 type Limits struct {
 	Flush, DumpRestore bool
 	SplitTransactions  bool
-	// SampleScripts and ConfineScripts are script-keys warn and deny.
+	// SampleScripts is set for script-keys warn, and ConfineScripts for script-keys deny.
 	SampleScripts, ConfineScripts bool
-	// CloseOnLoss closes clients whose server has failed.
+	// CloseOnLoss is set if clients are disconnected when their server fails.
 	CloseOnLoss              bool
 	DedicatedConns           int
 	TrackedKeys              int
@@ -43,10 +43,10 @@ type Limits struct {
 	QueryBuffer              int64
 	OutputBuffer             int64
 	NodeMemory               int64
-	// SlowerThan is in ns; NoSlowLog when it is off.
+	// SlowerThan is the slow log threshold in nanoseconds, or NoSlowLog if the log is disabled.
 	SlowerThan int64
 	SlowLogLen int
-	// Events are those of notify-keyspace-events.
+	// Events is the value of notify-keyspace-events.
 	Events string
 }
 
@@ -106,8 +106,8 @@ func slowerThan(d time.Duration) int64 {
 type QuorumLoss uint8
 
 const (
-	QuorumLossStop  QuorumLoss = iota // refuse every request for data
-	QuorumLossReads                   // answer read-only commands, which may be stale
+	QuorumLossStop  QuorumLoss = iota // reject all data commands
+	QuorumLossReads                   // serve read-only commands, whose replies may be stale
 	QuorumLossServe                   // keep serving; an unreachable node then blocks migrations and failovers
 )
 
@@ -126,7 +126,7 @@ func parseQuorumLoss(text string) QuorumLoss {
 type ReadFrom uint8
 
 const (
-	ReadDefault ReadFrom = iota // a session that follows the cluster's setting
+	ReadDefault ReadFrom = iota // the session uses the cluster's setting
 	ReadMaster
 	ReadReplica
 	ReadNearest
@@ -143,8 +143,8 @@ func parseReadFrom(text string) ReadFrom {
 	}
 }
 
-// budgetOf returns the budget for a value of node-memory-limit. Garbage can double it, and the rest of the process
-// needs memory too.
+// budgetOf returns the memory budget for a value of node-memory-limit. It is a fraction of the available memory, because garbage
+// can double the usage and the rest of the process needs memory too.
 func budgetOf(setting, available int64) int64 {
 	if setting == 0 {
 		return available / 4
@@ -159,7 +159,7 @@ const (
 	EventsParameter = "notify-keyspace-events"
 )
 
-// DisabledError returns the error for a command that a setting has switched off, else "".
+// DisabledError returns the error reply for a command that a setting has disabled, or "".
 func (l *Limits) DisabledError(cmd *command.Command) string {
 	switch {
 	case cmd.Flags.Has(command.FlagDumpRestore) && !l.DumpRestore:

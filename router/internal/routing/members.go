@@ -9,16 +9,16 @@ import (
 	"strings"
 )
 
-// WAIT counts every replica of a master: also one that was detached, has diverged, or never was in the group. So each WAIT
-// is followed by INFO in the same write. The replicas that WAIT has counted are those with the highest acknowledged offsets.
+// WAIT counts every replica of a master, including detached, diverged and external ones. The router therefore sends INFO in the
+// same write as each WAIT. The replicas that WAIT counted are the ones with the highest acknowledged offsets.
 
-// Replica is a replica as its master lists it.
+// Replica is an entry in a master's list of replicas.
 type Replica struct {
 	addr   string
 	offset int64
 }
 
-// ParseReplicas reads the reply to INFO replication. It returns the online replicas, the most advanced first.
+// ParseReplicas parses the reply to INFO replication. It returns the online replicas, highest offset first.
 func ParseReplicas(reply []byte) (list []Replica) {
 	for line := range bytes.Lines(reply) {
 		name, fields, _ := bytes.Cut(line, []byte(":"))
@@ -44,11 +44,11 @@ func ParseReplicas(reply []byte) (list []Replica) {
 	return list
 }
 
-// Members are the replicas that count for a group's durability, see Health.Announced.
+// Members lists the replicas that count toward a group's durability; see Health.Announced.
 type Members []string
 
-// Among returns how many of the first n replicas are certainly own replicas. Where several replicas fit one name, the
-// slowest is taken to be the own one.
+// Among returns how many of the first n replicas are certain to be members. If several replicas match one member, it assumes that
+// the member is the slowest of them.
 func (own Members) Among(replicas []Replica, n int64) (count int64) {
 	left := slices.Clone(own)
 	for i, f := range slices.Backward(replicas) {
@@ -66,7 +66,8 @@ func (own Members) Among(replicas []Replica, n int64) (count int64) {
 	return count
 }
 
-// AmongAny is Among for any n replicas. WAITAOF needs it, because a master does not list the offsets on its replicas' disks.
+// AmongAny returns how many members must be among any n of the replicas. WAITAOF needs this bound, because a master does not list
+// its replicas' fsynced offsets.
 func (own Members) AmongAny(replicas []Replica, n int64) int64 {
 	replicas = slices.DeleteFunc(slices.Clone(replicas), func(f Replica) bool { return f.offset == 0 }) // such as a migration's reader
 	all := int64(len(replicas))

@@ -25,19 +25,18 @@ type Health struct {
 	Usable bool
 	// Diverged is set when a replica has rejected replicated commands. It is not read from, and WAIT does not count it.
 	Diverged bool
-	// Announced is the host:port under which its master lists a replica, or ":port" if the host is unknown. Empty means
-	// its address in the table.
+	// Announced is the host:port under which the master lists this replica, or ":port" if the host is unknown. If it is empty, the
+	// address in the topology is used.
 	Announced string
 	// Strangers is ignored.
 	//
 	// Deprecated: the router checks after each WAIT which replicas it has counted.
 	Strangers int
-	// OutputLimit is how many bytes of replies may wait for a connection before the server
-	// closes it; 0 for no limit.
+	// OutputLimit is the number of buffered reply bytes at which the server closes a connection, or 0 for no limit.
 	OutputLimit int64
 }
 
-// Target is one server: its group, its address, and the credentials for it.
+// Target identifies a server and holds its connection parameters.
 type Target struct {
 	Group          int
 	Addr           string
@@ -49,35 +48,36 @@ type Target struct {
 type Route struct {
 	Group  int
 	Master int
-	// Replicas are currently readable. Nearest are the members on this host, else in this zone, else all.
+	// Replicas lists the replicas that are currently readable. Nearest lists the usable servers on this host, or else in this zone,
+	// or else all of them.
 	Replicas, Nearest []int
 }
 
-// Table combines the topology and the health of the servers into what a request looks up. It is immutable once published.
+// Table is the routing table, built from the topology and the servers' health. It is immutable once published.
 type Table struct {
 	Epoch uint64
 	// Generation is the same for tables that differ only in their epoch.
 	Generation uint64
-	// Slots has the routes of the active slots, Holds those of the paused ones. A slot in neither is unassigned.
-	// The extra last entry is for requests that span slots.
+	// Slots holds the routes of the active slots, and Holds describes the paused ones. A slot in neither is unassigned. The extra
+	// last entry of Slots is for requests that span slots.
 	Slots [topology.SlotCount + 1]*Route
 	Holds map[int]Hold
 	Layout
-	// Mixed are the masters that, because of a migration, may have keys of slots that they do not serve.
+	// Mixed lists the masters that, during a migration, may store keys of slots that they do not serve.
 	Mixed []int
-	// Promoting are the groups in a failover or switchover. Switchovers has the latter, by group.
+	// Promoting lists the groups with a failover or switchover in progress. Switchovers holds the switchovers, by group.
 	Promoting   []int
 	Switchovers map[int]Switchover
-	// Targets are all servers. The next three fields are parallel to it.
+	// Targets lists all servers. Roles, RunIDs and Health are parallel to it.
 	Targets []Target
 	Roles   []Role
-	RunIDs  []string // empty where none is recorded
+	RunIDs  []string // "" if none is recorded
 	Health  []Health
-	// Relabel has, by group, the command that restores its label and its last promotion after a flush.
+	// Relabel holds, by group, the command that restores the group's label and last promotion epoch after a flush.
 	Relabel map[int][]byte
-	// Members has the replicas that count for WAIT, by group.
+	// Members holds the replicas that count for WAIT, by group.
 	Members map[int]Members
-	// Masters are the masters of all groups, Owners those of the groups that own slots.
+	// Masters lists the masters of all groups, and Owners the masters of groups that own slots.
 	Masters, Owners []int
 	ReadFrom        ReadFrom
 	Limits          Limits
@@ -113,12 +113,12 @@ func (t *Table) ForDatabase(db int) *Table {
 type Hold struct {
 	Since    uint64 // the epoch at which the pause began
 	From, To *Route
-	Slot     *topology.Slot // nil unless it is migrating
+	Slot     *topology.Slot // nil unless the slot is migrating
 }
 
-// Switchover has a group's current and next master, as indexes into Table.Targets.
+// Switchover holds a group's current and next master, as indexes into Table.Targets.
 type Switchover struct {
-	Epoch    uint64 // of the promotion
+	Epoch    uint64 // epoch of the promotion
 	From, To int
 }
 
@@ -194,16 +194,16 @@ func NewTable(s *topology.State, health map[string]Health, here Location) *Table
 		t.Slots[topology.SlotCount] = t.Slots[0]
 	}
 	slices.Sort(t.Owners)
-	for _, group := range inBatches(s) {
+	for _, group := range migratingGroups(s) {
 		t.Mixed = append(t.Mixed, routes[group].Master)
 	}
 	return t
 }
 
-// relabel is a script, because the connection may have selected another database.
+// relabel restores the reserved keys. It is a script because the connection may have selected another database.
 const relabel = "redis.pcall('SELECT',0) for i=1,2 do if ARGV[i]~='0' then redis.pcall('SET',KEYS[i],ARGV[i],'NX') end end"
 
-// addSwitchover notes the candidate of a group's switchover.
+// addSwitchover records a group's promotion if it is a switchover.
 func (t *Table) addSwitchover(g topology.Group) {
 	at := func(addr string) int {
 		return slices.IndexFunc(t.Targets, func(s Target) bool { return s.Group == g.ID && s.Addr == addr })
@@ -219,13 +219,13 @@ func (t *Table) addSwitchover(g topology.Group) {
 // SameRoutes reports whether the tables of two states differ only in their epoch, as after a job's progress report.
 // The loops can then skip rebuilding their state.
 func SameRoutes(a, b *topology.State) bool {
-	return a.Slots == b.Slots && maps.Equal(a.Settings, b.Settings) && maps.Equal(a.Users, b.Users) && slices.Equal(inBatches(a), inBatches(b)) &&
+	return a.Slots == b.Slots && maps.Equal(a.Settings, b.Settings) && maps.Equal(a.Users, b.Users) && slices.Equal(migratingGroups(a), migratingGroups(b)) &&
 		a.Stamps.Now == b.Stamps.Now && reflect.DeepEqual(a.Rules, b.Rules) &&
 		maps.EqualFunc(a.Groups, b.Groups, func(x, y topology.Group) bool { return reflect.DeepEqual(x, y) })
 }
 
-// inBatches returns the sorted source and target groups of running migrations.
-func inBatches(s *topology.State) []int {
+// migratingGroups returns the sorted source and target groups of running migrations.
+func migratingGroups(s *topology.State) []int {
 	var groups []int
 	for _, job := range s.Jobs {
 		for _, b := range job.Batches {
@@ -237,7 +237,7 @@ func inBatches(s *topology.State) []int {
 	return slices.Compact(groups)
 }
 
-// WithEpoch returns the same table with another epoch.
+// WithEpoch returns a copy of the table with a different epoch.
 func (t *Table) WithEpoch(epoch uint64) *Table {
 	next := *t
 	next.Epoch = epoch
@@ -299,7 +299,7 @@ func (t *Table) addGroup(g topology.Group, at Target, health map[string]Health, 
 	return r
 }
 
-// score ranks a server by how near it is: 2 on this host, 1 in this zone, 0 else.
+// score ranks a server by proximity: 2 on this host, 1 in this zone, and otherwise 0.
 func (p Location) score(server topology.Server) int {
 	if host, _, err := net.SplitHostPort(server.Addr); err == nil && host == p.Host {
 		return 2
@@ -361,7 +361,7 @@ func (t *Table) Owner(slot int) *Route {
 	return t.Holds[slot].From
 }
 
-// MasterOf returns the server that is the master of a group that owns slots.
+// MasterOf returns the master of a group, or the zero Target if the group owns no slots.
 func (t *Table) MasterOf(group int) Target {
 	for _, i := range t.Owners {
 		if t.Targets[i].Group == group {
@@ -371,10 +371,10 @@ func (t *Table) MasterOf(group int) Target {
 	return Target{}
 }
 
-// AnyMaster stands for all masters.
+// AnyMaster is the master index that selects all masters.
 const AnyMaster = -1
 
-// MasterAt returns the index of the master with an address, AnyMaster if there is none.
+// MasterAt returns the index of the slot-owning master at addr, or AnyMaster if there is none.
 func (t *Table) MasterAt(addr string) int {
 	at := slices.IndexFunc(t.Owners, func(index int) bool { return t.Targets[index].Addr == addr })
 	if at < 0 {

@@ -26,7 +26,7 @@ type Log struct {
 	nextID  int64
 }
 
-// Entry is one slow request, and where its time went.
+// Entry is one slow request and its timing breakdown.
 type Entry struct {
 	id   int64
 	At   time.Time
@@ -143,7 +143,7 @@ func (g *Log) Serve(reader *acl.User, cmd *command.Command, args [][]byte) []byt
 	return resp.Append(nil, rows)
 }
 
-// times says where the time went.
+// times formats the timing breakdown.
 func (e *Entry) times() string {
 	parts := []string{fmt.Sprintf("queue=%dus", e.Queued.Microseconds())}
 	if e.Addr != "" {

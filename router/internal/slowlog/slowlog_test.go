@@ -12,8 +12,8 @@ func TestSlowArgs(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("v", 200)
 	for name, c := range map[string]struct {
-		words []string
-		want  []string
+		args []string
+		want []string
 	}{
 		"whole":         {[]string{"GET", "key"}, []string{"GET", "key"}},
 		"empty":         {[]string{"SET", "", ""}, []string{"SET", "", ""}},
@@ -21,7 +21,7 @@ func TestSlowArgs(t *testing.T) {
 		"more behind":   {[]string{"SET", "key", long, "EX", "1"}, []string{"SET", "key", long[:HeadSize-28] + "... (132 more bytes)", "... (2 more arguments)"}},
 		"cut at a size": {[]string{"MSET", strings.Repeat("k", 76), "x", "b", "y"}, []string{"MSET", strings.Repeat("k", 76), "... (3 more arguments)"}},
 	} {
-		frame := resp.AppendCommandStrings(nil, c.words...)
+		frame := resp.AppendCommandStrings(nil, c.args...)
 		if got := ParseArgs(frame[:min(len(frame), HeadSize)]); !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}

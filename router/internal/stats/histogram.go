@@ -5,19 +5,19 @@ import (
 	"time"
 )
 
-// Latencies are counted in steps of a quarter of a power of two: a quantile that
-// is read from them is wrong by 10 % at most, and finding the step costs no search.
+// Latencies are counted in four buckets (steps) per power of two. Quantiles are then accurate to 10 %, and finding a bucket needs
+// no search.
 const (
-	// unitBits is the finest step: 2^11 ns.
+	// unitBits sets the smallest step, 2^11 ns.
 	unitBits = 11
-	// firstBoundBits to lastBoundBits are the powers of two, in ns, that metrics show
-	// as bounds: 8.2 us to 8.6 s.
+	// firstBoundBits and lastBoundBits are the exponents of the smallest and largest bucket bounds exported to Prometheus: 8.2 µs
+	// and 8.6 s.
 	firstBoundBits = 13
 	lastBoundBits  = 33
 	latencyBounds  = lastBoundBits - firstBoundBits + 1
-	// stepsPerBound is how many steps lie between two of these bounds.
+	// stepsPerBound is the number of steps between two exported bounds.
 	stepsPerBound = 4
-	latencySteps  = latencyBounds*stepsPerBound + 1 // the last one has no end
+	latencySteps  = latencyBounds*stepsPerBound + 1 // the last step is unbounded
 )
 
 // Histogram is a histogram of durations in nanoseconds.
@@ -34,14 +34,14 @@ func (h *Histogram) Observe(nanos int64) {
 	h.steps[latencyStep(uint64(nanos))]++
 }
 
-// latencyStep is the index of the step that a latency falls in.
+// latencyStep returns the index of the step that contains a latency.
 func latencyStep(nanos uint64) int {
 	units := nanos >> unitBits
 	shift := max(bits.Len64(units), 3) - 3
 	return min(shift*stepsPerBound+int(units>>shift), latencySteps-1)
 }
 
-// stepStart is where a step begins, in nanoseconds.
+// stepStart returns the lower bound of a step in nanoseconds.
 func stepStart(step int) uint64 {
 	if step < 2*stepsPerBound {
 		return uint64(step) << unitBits
@@ -56,7 +56,7 @@ func (h *Histogram) add(o *Histogram) {
 	addAll(h.steps[:], o.steps[:])
 }
 
-// Quantile interpolates the quantile for a share from 0 to 1. It is 0 for an empty histogram.
+// Quantile interpolates the quantile share, from 0 to 1. It returns 0 for an empty histogram.
 func (h *Histogram) Quantile(share float64) time.Duration {
 	rank := share * float64(h.Count)
 	for i, n := range h.steps {

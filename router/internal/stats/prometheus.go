@@ -12,8 +12,8 @@ import (
 	"codis/router/internal/routing"
 )
 
-// The labels of metrics are bounded: families, codes and states are lists in the
-// source, servers are those of the table, loops are few.
+// Label cardinality is bounded: families, codes and states are fixed lists, servers come from the routing table, and there are few
+// loops.
 var (
 	byFamily = []string{"family"}
 	byServer = []string{"server"}
@@ -24,7 +24,7 @@ func Describe(name, help string, labels ...string) *prometheus.Desc {
 	return prometheus.NewDesc("codis_"+name, help, labels, nil)
 }
 
-// Client requests.
+// Metrics of client requests.
 var (
 	requestsDesc = Describe("requests_total", "Client requests, by command family.", byFamily...)
 	errorsDesc   = Describe("request_errors_total",
@@ -39,7 +39,7 @@ var (
 	slowLogDesc   = Describe("slowlog_entries", "Entries in this node's slow log (SLOWLOG GET).")
 )
 
-// Clients.
+// Metrics of client connections.
 var (
 	clientsDesc = Describe("clients",
 		"Connected clients, by state: idle, waiting (for a server), held (paused by a migration or failover) or unread (not reading replies).", "state")
@@ -49,7 +49,7 @@ var (
 	bytesDesc      = Describe("client_bytes_total", "Bytes received from (in) and sent to (out) clients.", "direction")
 )
 
-// Servers, as this node's event loops use them.
+// Metrics of connections to servers.
 var (
 	backendsDesc       = Describe("backend_connections", "Connections to servers, by server and state.", "server", "state")
 	inflightDesc       = Describe("backend_inflight", "Requests awaiting a reply, by server.", byServer...)
@@ -65,7 +65,7 @@ var (
 		"Abandoned connections whose requests the server may still execute. They block migration of the affected slots.", byServer...)
 )
 
-// Pauses.
+// Metrics of paused slots and groups.
 var (
 	heldDesc        = Describe("held_requests_total", "Requests that waited because their slot was paused.")
 	heldNowDesc     = Describe("held_requests", "Requests currently waiting for a pause to end or for a newer slot table.")
@@ -75,7 +75,7 @@ var (
 	holdDesc        = Describe("hold_seconds", "Duration of completed slot and group pauses.")
 )
 
-// The node.
+// Metrics of the node.
 var (
 	buildDesc       = Describe("build_info", "Always 1, labeled with the Codis and Go versions.", "version", "go_version")
 	readyDesc       = Describe("ready", "1 if /readyz reports that this node is ready, otherwise 0.")
@@ -93,17 +93,17 @@ type Snapshot struct {
 	Total   Loop
 	Servers map[string]*ServerSnapshot
 	loops   []loopTimings
-	// Clients are connections by state.
+	// Clients counts connections by state.
 	Clients [numClientStates]int
 	// Held counts the requests that wait for the end of a pause.
 	Held int
-	// HotKeys counts those of hot-key-cache.
+	// HotKeys is the number of keys in the hot-key cache.
 	HotKeys int
 
-	Blocked, Tracking int // clients
+	Blocked, Tracking int // numbers of clients
 }
 
-// ServerSnapshot is one server over all loops.
+// ServerSnapshot holds one server's counters, summed over all loops.
 type ServerSnapshot struct {
 	Server
 	Opening, Ready int
@@ -115,7 +115,7 @@ type ServerSnapshot struct {
 type Node struct {
 	Version                string
 	Table                  *routing.Table
-	Lease                  time.Duration // remaining
+	Lease                  time.Duration // remaining lease time
 	Ready                  bool
 	MaxClients, SlowLogLen int
 	Rejected, BufferBytes  int64
@@ -129,9 +129,9 @@ type ClientState uint8
 
 const (
 	ClientIdle    ClientState = iota // no request in flight
-	ClientWaiting                    // waits for replies of servers
-	ClientHeld                       // its next request is paused
-	ClientUnread                     // does not read its replies
+	ClientWaiting                    // waiting for a server's reply
+	ClientHeld                       // the next request is for a paused slot
+	ClientUnread                     // not reading its replies
 	numClientStates
 )
 
@@ -151,7 +151,7 @@ func (v *Snapshot) Add(l *Loop, servers map[string]*Server) {
 	}
 }
 
-// Emitter is where a scrape sends its metrics.
+// Emitter sends the metrics of one scrape.
 type Emitter chan<- prometheus.Metric
 
 // Counter sends a counter.
@@ -173,8 +173,7 @@ func (out Emitter) errors(d *prometheus.Desc, counts *[numErrorCodes]uint64, lab
 	}
 }
 
-// Histogram shows latencies in Prometheus's cumulative buckets, whose bounds are
-// powers of two.
+// Histogram sends a latency histogram as cumulative Prometheus buckets whose bounds are powers of two.
 func (out Emitter) Histogram(d *prometheus.Desc, h *Histogram, labels ...string) {
 	buckets := make(map[float64]uint64, latencyBounds)
 	var sum uint64

@@ -13,7 +13,7 @@ import (
 type holdRefusal uint8
 
 const (
-	RefusedLate holdRefusal = iota // the hold is older than hold-deadline
+	RefusedLate holdRefusal = iota // the pause has exceeded hold-deadline
 	RefusedFull                    // the wait queue is full
 	numHoldRefusals
 )
@@ -49,7 +49,7 @@ func (f *Family) Failed() (n uint64) {
 
 // Command holds the counters of one command, as in INFO commandstats.
 type Command struct {
-	// Calls were executed, and Failed of them returned an error. Rejected ones were not executed.
+	// Calls counts executions, and Failed the ones that returned an error. Rejected counts requests that were not executed.
 	Calls, Failed, Rejected uint64
 	Nanos                   uint64
 }
@@ -68,9 +68,9 @@ type Server struct {
 	// Histogram measures requests and their parts, from dispatch to reply.
 	Histogram
 	Errors [numErrorCodes]uint64
-	// BytesIn came from the server, BytesOut went to it.
+	// BytesIn counts bytes received from the server, and BytesOut bytes sent to it.
 	BytesIn, BytesOut uint64
-	// Dials and DialErrors count connections that were tried and that failed.
+	// Dials counts connection attempts, and DialErrors the failed ones.
 	Dials, DialErrors uint64
 	// Lost counts requests without a reply, by reason.
 	Lost [numLosses]uint64
@@ -97,7 +97,7 @@ func (s *Server) Add(o *Server) {
 	s.DialErrors += o.DialErrors
 }
 
-// addAll adds the counters of another loop to these.
+// addAll adds counts to sums, element by element.
 func addAll(sums, counts []uint64) {
 	for i, n := range counts {
 		sums[i] += n
@@ -131,7 +131,7 @@ func (s *Loop) Observe(family uint8, id uint16, nanos int64, reply []byte) {
 	}
 }
 
-// ObserveLocal counts a request that the proxy answered itself.
+// ObserveLocal counts a request that the proxy served itself.
 func (s *Loop) ObserveLocal(cmd *command.Command, reply []byte) {
 	f, c := &s.Family[cmd.Family], &s.Commands[cmd.ID]
 	f.Observe(0)
@@ -176,7 +176,7 @@ var ErrorCodes = [...]string{
 
 const numErrorCodes = len(ErrorCodes)
 
-// codeIndex finds a code; it never changes.
+// codeIndex maps each code to its index in ErrorCodes. It is immutable.
 var codeIndex = func() map[string]uint8 {
 	index := make(map[string]uint8, numErrorCodes)
 	for i, code := range ErrorCodes {
@@ -187,11 +187,11 @@ var codeIndex = func() map[string]uint8 {
 
 // errorCode returns the index of a reply's code in ErrorCodes.
 func errorCode(reply []byte) uint8 {
-	word := reply[1:]
-	if end := bytes.IndexAny(word, " \r"); end >= 0 {
-		word = word[:end]
+	code := reply[1:]
+	if end := bytes.IndexAny(code, " \r"); end >= 0 {
+		code = code[:end]
 	}
-	return codeIndex[string(word)]
+	return codeIndex[string(code)]
 }
 
 // AckedWrites counts successful writes by server address. Each loop updates its own counter once per batch of replies.

@@ -10,8 +10,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// TestLatencySteps checks the steps without a gap, and the bounds of metrics among
-// their starts.
+// TestLatencySteps checks that the steps are contiguous, and that each exported bound is the start of a step.
 func TestLatencySteps(t *testing.T) {
 	t.Parallel()
 	for step := range latencySteps {

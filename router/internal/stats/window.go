@@ -15,12 +15,12 @@ const windowSamples = 5
 // Totals are the cumulative counts of one loop or of all loops.
 type Totals struct {
 	Requests uint64
-	// errors were sent to clients. servers has the error replies of each server that returned any.
+	// errors counts the error replies sent to clients. servers counts the error replies of each server that returned any.
 	errors  [numErrorCodes]uint64
 	servers map[string]*[numErrorCodes]uint64
-	// Data are the latencies of data commands.
+	// Data holds the latencies of data commands.
 	Data Histogram
-	// Commands are by Command.ID.
+	// Commands is indexed by Command.ID.
 	Commands           [command.MaxID + 1]Command
 	HotReads, HotDrops uint64
 	HotKeys            int
@@ -52,7 +52,7 @@ func (s *Totals) addServer(addr string, errors *[numErrorCodes]uint64) {
 	addAll(s.servers[addr][:], errors[:])
 }
 
-// since returns what was served after an earlier sample.
+// since returns the difference from an earlier sample.
 func (s *Totals) since(o *Totals) Totals {
 	d := Totals{Requests: s.Requests - o.Requests, errors: s.errors, servers: map[string]*[numErrorCodes]uint64{},
 		HotReads: s.HotReads - o.HotReads, HotDrops: s.HotDrops - o.HotDrops, HotKeys: s.HotKeys}
@@ -87,7 +87,7 @@ func subtract(counts, earlier *[numErrorCodes]uint64) {
 func (s *Totals) EachError(visit func(code string, n uint64, addr string)) {
 	for code, own := range s.errors {
 		for addr, errors := range s.servers {
-			if n := min(errors[code], own); n > 0 { // a split request may have got several
+			if n := min(errors[code], own); n > 0 { // a split request can get several errors but sends only one
 				visit(ErrorCodes[code], n, addr)
 				own -= n
 			}
@@ -161,9 +161,9 @@ func (f *Window) Recent() (Totals, time.Duration) {
 
 // HoldLog measures the pauses of slots and groups as this node sees them.
 type HoldLog struct {
-	// since has the start of each active pause, by epoch. The map is replaced, never modified.
+	// since holds the start time of each active pause, by epoch. The map is replaced, never modified.
 	since map[uint64]time.Time
-	// lasted has the durations of completed pauses.
+	// lasted holds the durations of completed pauses.
 	lasted Histogram
 }
 

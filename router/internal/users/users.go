@@ -16,7 +16,7 @@ import (
 // The built-in users, whose passwords come from the node's flags.
 const (
 	Default = "default"
-	Admin   = "admin" // if it has a password, Default cannot change the cluster
+	Admin   = "admin" // if Admin has a password, Default cannot change the cluster
 )
 
 // List holds the built-in users, followed by the cluster's.
@@ -77,7 +77,7 @@ func Change(before *routing.Users, cmd *command.Command, args [][]byte, run func
 				return reply
 			}
 		}
-		return resp.AppendSimple(nil, "OK") // Redis's reply has no room for notes
+		return resp.AppendSimple(nil, "OK") // Redis's reply format cannot carry notes
 	}
 	deleted := 0
 	for _, name := range args {

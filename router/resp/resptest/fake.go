@@ -7,11 +7,11 @@ import (
 	"testing"
 )
 
-// HangUp as the answer of a text script closes the connection; after other text it closes the connection once that is sent.
+// HangUp, at the end of a StartFake reply, closes the connection after any preceding text is sent.
 const HangUp = "\x00"
 
-// StartFake starts a scripted server whose answers are text: script gets "PING", "INFO replication" and so on, and returns
-// raw bytes. greeting is sent to each new connection, before any command.
+// StartFake starts a scripted server. script receives each command as a string, such as "INFO replication", and returns the raw
+// reply. greeting is sent to each new connection before any command.
 func StartFake(tb testing.TB, greeting string, script func(cmd string) string) *Scripted {
 	tb.Helper()
 	say := func(conn net.Conn, text string) bool {
@@ -25,10 +25,10 @@ func StartFake(tb testing.TB, greeting string, script func(cmd string) string) *
 	})
 }
 
-// Bulk returns a text as a bulk string, the form of most replies.
+// Bulk encodes text as a bulk string.
 func Bulk(text string) string { return fmt.Sprintf("$%d\r\n%s\r\n", len(text), text) }
 
-// FakeInfo answers like a server whose INFO is the given lines.
+// FakeInfo starts a fake server that replies to PING with ping, and to INFO with the given lines.
 func FakeInfo(tb testing.TB, ping string, lines ...string) *Scripted {
 	tb.Helper()
 	return StartFake(tb, "", func(cmd string) string {

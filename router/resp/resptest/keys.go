@@ -6,12 +6,12 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Tag returns a hash tag of a slot, without the braces.
+// Tag returns a hash tag, without braces, that maps to slot.
 func Tag(slot int) string {
 	return Keys(1, "t", func(s int) bool { return s == slot })[0]
 }
 
-// Keys returns n keys whose slots are wanted: the prefix with a number behind it.
+// Keys returns n keys, each prefix followed by a number, whose slots satisfy wanted.
 func Keys(n int, prefix string, wanted func(slot int) bool) []string {
 	keys := make([]string, 0, n)
 	for i := 0; len(keys) < n; i++ {

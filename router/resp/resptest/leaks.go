@@ -7,12 +7,11 @@ import (
 	"time"
 )
 
-// module is the prefix of the functions of this module.
+// module is the prefix of this module's function names in stack traces.
 const module = "codis/"
 
-// CheckLeaks fails the test if it leaves goroutines of this module that were not there at
-// the call. Call it first, so that its check runs after every other clean-up. Do not use
-// it in parallel tests, which would see each other's goroutines.
+// CheckLeaks fails the test if it leaks goroutines of this module. Call it first, so that the check runs after all other cleanups.
+// It cannot be used in parallel tests, which would see each other's goroutines.
 func CheckLeaks(tb testing.TB) {
 	tb.Helper()
 	before := goroutines()
@@ -28,14 +27,13 @@ func CheckLeaks(tb testing.TB) {
 			if len(left) == 0 {
 				return
 			}
-			time.Sleep(wait) // a goroutine that was told to end may still be on its way
+			time.Sleep(wait) // a cancelled goroutine may still be exiting
 		}
 		tb.Errorf("%d goroutines are left:\n%s", len(left), strings.Join(left, "\n\n"))
 	})
 }
 
-// goroutines are the stacks of this module's goroutines by the line that names
-// them, without those that run tests.
+// goroutines returns the stacks of this module's goroutines by goroutine ID, excluding the ones that run tests.
 func goroutines() map[string]string {
 	buf := make([]byte, 64<<10)
 	for {

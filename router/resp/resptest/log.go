@@ -7,14 +7,14 @@ import (
 	"sync"
 )
 
-// Log is a slog.Handler that keeps what is logged, a line each, the level first.
+// Log is a slog.Handler that stores each record as a line that starts with its level.
 type Log struct {
 	slog.Handler
 	mu    sync.Mutex // guards lines
 	lines []string
 }
 
-// NewLog returns a Log without lines.
+// NewLog returns an empty Log.
 func NewLog() *Log { return &Log{Handler: slog.DiscardHandler} }
 
 func (r *Log) Enabled(context.Context, slog.Level) bool { return true }
@@ -30,7 +30,7 @@ func (r *Log) Handle(_ context.Context, record slog.Record) error {
 
 func (r *Log) WithAttrs([]slog.Attr) slog.Handler { return r }
 
-// Level is that of the first line with a text; empty when there is none.
+// Level returns the level of the first line that contains text, or "".
 func (r *Log) Level(text string) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()

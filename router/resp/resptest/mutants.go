@@ -10,16 +10,15 @@ import (
 	"testing"
 )
 
-// Mutant is a rule that is broken on purpose, to see that tests notice. Product code has no
-// switch for it: the code is changed in a copy that is built for the mutants alone.
+// Mutant is a deliberate bug that the tests must catch. It is compiled into a separate test binary, so product code needs no switch
+// for it.
 type Mutant struct {
 	Name string
-	// File of the package under test has Old exactly once; New takes its place. MUTANT in New
-	// is true while this mutant is tried, and false while another one is; zeroIf(MUTANT, x) is
-	// x without its value then.
+	// New replaces Old, which must occur exactly once in File. In New, MUTANT is true only while this mutant is active, and
+	// zeroIf(MUTANT, x) then yields the zero value instead of x.
 	File, Old, New string
-	// Caught are arguments for the test binary, such as "-test.run=TestX -seed=7". The tests
-	// must fail with each of them, and pass without the mutant.
+	// Caught lists command lines for the test binary, such as "-test.run=TestX -seed=7". Each must fail with the mutant and pass
+	// without it.
 	Caught []string
 }
 
@@ -37,8 +36,7 @@ func zeroIf[T any](yes bool, value T) (zero T) {
 }
 `
 
-// Mutants builds the package of the running test with all mutants in it, and tries one after
-// the other.
+// Mutants builds the current package once with all mutants, and tests each of them.
 func Mutants(t *testing.T, mutants []Mutant) {
 	t.Helper()
 	dir, err := os.Getwd()
@@ -86,7 +84,7 @@ func Mutants(t *testing.T, mutants []Mutant) {
 		for _, args := range m.Caught {
 			t.Run(m.Name+" "+args, func(t *testing.T) {
 				t.Parallel()
-				// They must find it, and not just be unable to run.
+				// Require a test failure, not merely a binary that cannot run.
 				if out, err := try(t, binary, m.Name, args); err == nil || !strings.Contains(out, "--- FAIL: ") {
 					t.Errorf("not caught: %v: %s", err, out)
 				}
@@ -105,7 +103,7 @@ func Mutants(t *testing.T, mutants []Mutant) {
 	}
 }
 
-// try runs the tests with one mutant.
+// try runs the tests with one mutant active.
 func try(t *testing.T, binary, mutant, args string) (output string, err error) {
 	t.Helper()
 	run := exec.CommandContext(t.Context(), binary, strings.Fields(args)...)

@@ -2,8 +2,7 @@ package resptest
 
 import "syscall"
 
-// dieWithParent makes the kernel kill a child when the test process ends in any
-// way.
+// dieWithParent makes the kernel kill a child when the test process exits for any reason.
 func dieWithParent() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 }

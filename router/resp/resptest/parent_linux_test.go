@@ -13,12 +13,11 @@ import (
 	"time"
 )
 
-// A test process that is killed leaves no server behind. The test runs itself
-// again, as a process that starts a server, and kills that process.
+// The test re-executes itself as a child that starts a server, and then kills the child.
 func TestServerDiesWithItsParent(t *testing.T) {
 	if os.Getenv("RESPTEST_CHILD") != "" {
 		fmt.Println("server", StartRedis(t).Cmd.Process.Pid)
-		time.Sleep(time.Minute) // killed meanwhile
+		time.Sleep(time.Minute) // until it is killed
 		return
 	}
 	child := exec.Command(os.Args[0], "-test.run=^TestServerDiesWithItsParent$", "-test.v")
@@ -42,12 +41,12 @@ func TestServerDiesWithItsParent(t *testing.T) {
 		t.Fatal("the child has started no server")
 	}
 	for range 1000 {
-		// A zombie that nobody has reaped yet is as good as gone.
+		// An unreaped zombie counts as gone.
 		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 		if errors.Is(err, os.ErrNotExist) || strings.Contains(string(stat), ") Z ") {
 			return
 		}
-		time.Sleep(5 * time.Millisecond) // the kernel tells nobody
+		time.Sleep(5 * time.Millisecond) // not our child, so we cannot wait for it
 	}
 	syscall.Kill(pid, syscall.SIGKILL)
 	t.Errorf("redis-server %d outlived its parent", pid)

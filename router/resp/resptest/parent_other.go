@@ -4,6 +4,5 @@ package resptest
 
 import "syscall"
 
-// dieWithParent does nothing on this system: the children of a test that is killed go on
-// running.
+// dieWithParent does nothing on this system, so children outlive a test that is killed.
 func dieWithParent() *syscall.SysProcAttr { return nil }

@@ -2,7 +2,7 @@ package resptest
 
 import "codis/router/resp"
 
-// AppendReply writes a reply as a server sends it.
+// AppendReply appends the wire encoding of r.
 func AppendReply(dst []byte, r resp.Reply) []byte {
 	switch r.Kind {
 	case resp.KindSimple:

@@ -67,7 +67,7 @@ func TestServerEndsWithItsTest(t *testing.T) {
 	}
 }
 
-// recorder is a testing.TB that keeps what CheckLeaks does with it.
+// recorder is a testing.TB that captures the cleanups and errors of CheckLeaks.
 type recorder struct {
 	testing.TB
 	cleanups []func()
@@ -89,9 +89,9 @@ func TestCheckLeaks(t *testing.T) {
 	old, leak := make(chan struct{}), make(chan struct{})
 	defer close(leak)
 	defer close(old)
-	go leaky(old) // both end with the test
+	go leaky(old) // both goroutines exit with the test
 	for wait := 0; len(goroutines()) == 0 && wait < 100; wait++ {
-		time.Sleep(time.Millisecond) // until the goroutine shows
+		time.Sleep(time.Millisecond) // wait for the goroutine to start
 	}
 	r := &recorder{TB: t}
 	CheckLeaks(r)
@@ -101,7 +101,7 @@ func TestCheckLeaks(t *testing.T) {
 	}
 	go leaky(leak)
 	for wait := 0; len(goroutines()) < 2 && wait < 100; wait++ {
-		time.Sleep(time.Millisecond) // until that one shows
+		time.Sleep(time.Millisecond) // wait for the goroutine to start
 	}
 	r.cleanups[0]()
 	if !strings.Contains(r.text, "resptest.leaky") {
@@ -111,8 +111,7 @@ func TestCheckLeaks(t *testing.T) {
 
 func leaky(c chan struct{}) { <-c }
 
-// TestTryPortWhileProcessesStart: a port that was tried can be listened on at once, also
-// while other tests start processes.
+// A port from FreePort must be usable immediately, even while other tests fork.
 func TestTryPortWhileProcessesStart(t *testing.T) {
 	done := make(chan struct{})
 	var starters sync.WaitGroup

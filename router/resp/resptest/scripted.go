@@ -9,8 +9,8 @@ import (
 	"codis/router/resp"
 )
 
-// Scripted is a server that answers by a script: for what a real redis-server can't be
-// asked for, such as garbage, or to load its data for as long as a test likes.
+// Scripted is a fake server for behaviour that a real redis-server cannot produce on demand, such as invalid replies or indefinite
+// loading.
 type Scripted struct {
 	Addr string
 	// Accepted counts connections.
@@ -21,8 +21,8 @@ type Scripted struct {
 	conns map[net.Conn]bool // nil once the server is stopped
 }
 
-// Script says what a Scripted does. It writes to the connections as it likes. A function
-// that returns false closes the connection; one that is nil does nothing.
+// Script defines the behaviour of a Scripted server. Its functions write directly to the connection, and return false to close it.
+// Either may be nil.
 type Script struct {
 	// Greet is called for each new connection, before any command.
 	Greet func(conn net.Conn) bool
@@ -94,7 +94,7 @@ func (s *Scripted) drop(conn net.Conn) {
 	delete(s.conns, conn)
 }
 
-// serve reads commands until the script or the peer ends the connection.
+// serve reads commands until the script or the peer closes the connection.
 func (s *Scripted) serve(conn net.Conn, script Script) {
 	if script.Greet != nil && !script.Greet(conn) {
 		return

@@ -1,7 +1,5 @@
-// Package resptest gives tests what they need of the outside: real
-// redis-server processes on free ports of 127.0.0.1, and a check that no
-// goroutine of this module outlives a test. It is imported by the tests of
-// every package and by nothing else.
+// Package resptest provides test fixtures: real redis-server processes on free loopback ports, scripted fake servers and a
+// goroutine leak check. Only tests import it.
 package resptest
 
 import (
@@ -23,34 +21,33 @@ import (
 	"codis/router/resp"
 )
 
-// WithFile among the arguments of StartRedis gives the server a configuration file, at
-// first an empty one, which CONFIG REWRITE writes. The other arguments overrule it.
+// WithFile, as an argument of StartRedis, gives the server an initially empty config file for CONFIG REWRITE. The other arguments
+// override the file.
 const WithFile = "with-file"
 
-// startTimeout is generous: tests of several packages share a machine.
+// startTimeout is generous because the tests of several packages share a machine.
 const startTimeout = 20 * time.Second
 
 // Server is a redis-server process that a test has started.
 type Server struct {
-	// Addr is 127.0.0.1 and Port.
+	// Addr is "127.0.0.1:Port".
 	Addr string
 	Port int
-	// Cmd is the running process; Restart puts another one in its place.
+	// Cmd is the running process. Restart replaces it.
 	Cmd *exec.Cmd
-	// Dir is the server's working directory, kept over a Restart.
+	// Dir is the server's working directory, which survives a Restart.
 	Dir string
 
 	path   string
-	file   []string // the configuration file, or none
+	file   []string // the config file argument, if any
 	args   []string
 	exited chan struct{} // closed when Cmd has been waited for
-	output *bytes.Buffer // not to be read before exited is closed
+	output *bytes.Buffer // safe to read only after exited is closed
 }
 
-// StartRedis starts a redis-server and waits until it answers. args are added
-// to its command line, for example "--requirepass", "x"; nothing is persisted
-// unless they say so, and a full copy for a replica starts at once (from Redis 7 on a
-// master would wait 5 s for more replicas). The server is killed when the test ends.
+// StartRedis starts a redis-server and waits until it responds. args are appended to its command line, for example "--requirepass",
+// "x". By default, persistence is off and a full sync starts immediately, without Redis 7's five-second delay. The server is killed
+// when the test ends.
 func StartRedis(tb testing.TB, args ...string) *Server {
 	tb.Helper()
 	path, err := exec.LookPath("redis-server")
@@ -60,7 +57,7 @@ func StartRedis(tb testing.TB, args ...string) *Server {
 	return startAt(tb, path, ServerVersion(tb).known(args))
 }
 
-// startAt starts the redis-server in the file path.
+// startAt starts the server executable at path.
 func startAt(tb testing.TB, path string, args []string) *Server {
 	tb.Helper()
 	var err error
@@ -81,7 +78,7 @@ func startAt(tb testing.TB, path string, args []string) *Server {
 	return nil
 }
 
-// takeFile makes the file that WithFile asks for.
+// takeFile creates the configuration file if the arguments include WithFile.
 func (s *Server) takeFile(tb testing.TB) {
 	tb.Helper()
 	at := slices.Index(s.args, WithFile)
@@ -95,7 +92,7 @@ func (s *Server) takeFile(tb testing.TB) {
 	}
 }
 
-// Kill ends the process with SIGKILL and waits for it. It may be called again.
+// Kill sends SIGKILL and waits for the process to exit. It is idempotent.
 func (s *Server) Kill() {
 	if s.Cmd == nil {
 		return
@@ -104,8 +101,7 @@ func (s *Server) Kill() {
 	<-s.exited
 }
 
-// Restart kills the process if it runs and starts another one with the same
-// port, directory and arguments.
+// Restart kills the process if it is running and starts a new one with the same port, directory and arguments.
 func (s *Server) Restart(tb testing.TB) {
 	tb.Helper()
 	s.Kill()
@@ -114,28 +110,28 @@ func (s *Server) Restart(tb testing.TB) {
 	}
 }
 
-// RestartWith is Restart with more arguments, which stay for the next one.
+// RestartWith is like Restart with extra arguments, which later restarts keep.
 func (s *Server) RestartWith(tb testing.TB, args ...string) {
 	tb.Helper()
 	s.args = append(slices.Clone(s.args), args...)
 	s.Restart(tb)
 }
 
-// Pause stops the process with SIGSTOP: its port accepts, nothing answers.
+// Pause stops the process with SIGSTOP. Its port still accepts connections but nothing replies.
 func (s *Server) Pause(tb testing.TB) {
 	tb.Helper()
 	s.signal(tb, syscall.SIGSTOP)
-	if runtime.GOOS != "linux" { // elsewhere nothing tells
+	if runtime.GOOS != "linux" { // no /proc to check
 		return
 	}
-	// On a busy machine it may answer a request before the signal reaches it.
+	// On a busy machine it could otherwise serve a request before the signal arrives.
 	WaitFor(tb, "the paused redis-server to stand still", func() bool {
 		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", s.Cmd.Process.Pid))
 		return err != nil || strings.Contains(string(stat), ") T ")
 	})
 }
 
-// CutOff pauses the process and fills the queue of its port, so that nobody gets a connection: as if its host was gone.
+// CutOff pauses the process and fills its listen backlog, so that dials time out as if the host were down.
 func (s *Server) CutOff(tb testing.TB) {
 	tb.Helper()
 	s.Pause(tb)
@@ -148,10 +144,10 @@ func (s *Server) CutOff(tb testing.TB) {
 	}
 }
 
-// Continue ends a Pause.
+// Continue undoes Pause.
 func (s *Server) Continue(tb testing.TB) { s.signal(tb, syscall.SIGCONT) }
 
-// StartReplica is StartRedis for a replica of this server. It returns when the replica is in step.
+// StartReplica starts a replica of s and waits until it has synchronized.
 func (s *Server) StartReplica(tb testing.TB, args ...string) *Server {
 	tb.Helper()
 	replica := StartRedis(tb, args...)
@@ -164,7 +160,7 @@ func (s *Server) StartReplica(tb testing.TB, args ...string) *Server {
 	return replica
 }
 
-// Do sends one command on a connection of its own, and returns the reply as text. An error ends the test.
+// Do sends one command on a new connection and returns the reply as text. An error is fatal to the test.
 func (s *Server) Do(tb testing.TB, args ...string) string {
 	tb.Helper()
 	c := s.Client(tb)
@@ -176,7 +172,7 @@ func (s *Server) Do(tb testing.TB, args ...string) string {
 	return r.Text()
 }
 
-// Setting returns what CONFIG GET says of a setting.
+// Setting returns a setting's value from CONFIG GET.
 func (s *Server) Setting(tb testing.TB, name string) string {
 	tb.Helper()
 	c := s.Client(tb)
@@ -188,8 +184,7 @@ func (s *Server) Setting(tb testing.TB, name string) string {
 	return r.Array[1].Text()
 }
 
-// Client connects to the server, with the password that StartRedis was given
-// by "--requirepass", and closes the connection when the test ends.
+// Client connects to the server, using the "--requirepass" argument if there was one. The connection is closed when the test ends.
 func (s *Server) Client(tb testing.TB) *resp.Client {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
@@ -216,7 +211,7 @@ func (s *Server) signal(tb testing.TB, sig syscall.Signal) {
 	}
 }
 
-// start runs the process until it answers PING; on an error none is left.
+// start launches the process and waits until it answers PING. It leaves no process behind on error.
 func (s *Server) start() error {
 	args := append(slices.Clone(s.file), "--port", strconv.Itoa(s.Port), "--bind", "127.0.0.1", "--dir", s.Dir,
 		"--save", "", "--repl-diskless-sync-delay", "0", "--appendonly", "no", "--pidfile", filepath.Join(s.Dir, "redis.pid"))
@@ -229,7 +224,7 @@ func (s *Server) start() error {
 	}
 	exited := make(chan struct{})
 	s.Cmd, s.exited, s.output = cmd, exited, output
-	go func() { // ends with the process, which Kill ends and waits for
+	go func() { // Kill waits for this goroutine
 		cmd.Wait()
 		close(exited)
 	}()
@@ -246,7 +241,7 @@ func (s *Server) waitReady() error {
 		select {
 		case <-s.exited:
 			return fmt.Errorf("it exited: %s", s.output)
-		case <-time.After(10 * time.Millisecond): // a server does not notify when it is ready
+		case <-time.After(10 * time.Millisecond): // there is no readiness notification
 		}
 		if time.Now().After(deadline) {
 			s.Kill()
@@ -255,7 +250,7 @@ func (s *Server) waitReady() error {
 	}
 }
 
-// ping asks this process, and not another one that has taken the port.
+// ping checks that this process answers, rather than another one that took the port.
 func (s *Server) ping() error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
@@ -277,7 +272,7 @@ func (s *Server) ping() error {
 	return nil
 }
 
-// FreePort is a TCP port of 127.0.0.1 that was free a moment ago.
+// FreePort returns a TCP port on 127.0.0.1 that was just free.
 func FreePort(tb testing.TB) int {
 	tb.Helper()
 	port, err := TryPort("127.0.0.1:0")
@@ -287,11 +282,10 @@ func FreePort(tb testing.TB) int {
 	return port
 }
 
-// TryPort listens at an address for a moment, and returns the port. No process may be
-// started meanwhile: it would keep a copy of the listener until it runs its own program, and
-// the port would be taken.
+// TryPort briefly listens on addr and returns the port. It blocks forks meanwhile, because a child would hold a copy of the
+// listener until it calls exec.
 func TryPort(addr string) (port int, err error) {
-	if runtime.GOOS == "linux" { // elsewhere net.Listen may take the lock itself
+	if runtime.GOOS == "linux" { // on other systems net.Listen may take the lock itself
 		syscall.ForkLock.RLock()
 		defer syscall.ForkLock.RUnlock()
 	}

@@ -14,16 +14,16 @@ type Version struct {
 	Major, Minor int
 }
 
-// AtLeast says whether a server has the features of Redis major.minor. This also holds
-// for Valkey, which forked from Redis 7.2 and continued its version numbers.
+// AtLeast reports whether the server has the features of Redis major.minor. This also works for Valkey, which forked from Redis 7.2
+// and continued its version numbers.
 func (v Version) AtLeast(major, minor int) bool {
 	return v.Major > major || v.Major == major && v.Minor >= minor
 }
 
 func (v Version) String() string { return fmt.Sprintf("%s %d.%d", v.Product, v.Major, v.Minor) }
 
-// askVersion asks the redis-server in the PATH, once for each test binary.
-var askVersion = sync.OnceValues(func() (v Version, err error) {
+// installedVersion runs the redis-server on the PATH, once per test binary.
+var installedVersion = sync.OnceValues(func() (v Version, err error) {
 	text, err := exec.Command("redis-server", "--version").Output()
 	if err != nil {
 		return v, fmt.Errorf("redis-server --version: %w", err)
@@ -34,18 +34,17 @@ var askVersion = sync.OnceValues(func() (v Version, err error) {
 	return v, nil
 })
 
-// ServerVersion is the version of the servers that StartRedis starts.
+// ServerVersion returns the version of the servers that StartRedis starts.
 func ServerVersion(tb testing.TB) Version {
 	tb.Helper()
-	v, err := askVersion()
+	v, err := installedVersion()
 	if err != nil {
 		tb.Fatalf("%v; run `make deps` and add bin/tools to the PATH", err)
 	}
 	return v
 }
 
-// Needs skips a test of features that servers older than major.minor do not have, if the
-// server is older.
+// Needs skips the test if the server is older than major.minor.
 func Needs(tb testing.TB, major, minor int) {
 	tb.Helper()
 	if v := ServerVersion(tb); !v.AtLeast(major, minor) {
@@ -53,9 +52,8 @@ func Needs(tb testing.TB, major, minor int) {
 	}
 }
 
-// Reference skips a test that compares exact texts with those of a server, such as errors
-// and the replies of COMMAND, unless the server is Redis 7.0. The command table was made
-// from that version.
+// Reference skips the test unless the server is Redis 7.0, from which the command table was generated. Use it in tests that compare
+// exact errors or COMMAND replies.
 func Reference(tb testing.TB) {
 	tb.Helper()
 	if v := ServerVersion(tb); v != (Version{Product: "Redis", Major: 7, Minor: 0}) {
@@ -70,7 +68,7 @@ var olderNames = map[string]string{
 	"--busy-reply-threshold": "--lua-time-limit",
 }
 
-// known returns a command line that a server of this version takes.
+// known adapts a command line to this version.
 func (v Version) known(args []string) []string {
 	if v.AtLeast(7, 0) {
 		return args
@@ -82,7 +80,7 @@ func (v Version) known(args []string) []string {
 		case !renamed:
 			list = append(list, args[i])
 		case older == "":
-			i++ // its value
+			i++ // skip its value
 		default:
 			list = append(list, older)
 		}

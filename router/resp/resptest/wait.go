@@ -7,24 +7,23 @@ import (
 	"time"
 )
 
-// Patience bounds the waits of all tests. It is long, because tests check that something
-// happens, not how fast: the tests of many packages share a small machine, which others
-// may slow down, too.
+// Patience is the timeout for waits in tests. It is generous because tests check that something happens, not how fast, and often
+// run on an overloaded machine.
 const Patience = time.Minute
 
-// WaitFor polls until done returns true, and fails the test after Patience. Most of what
-// tests wait for happens in other processes, which can't notify the test.
+// WaitFor polls until done returns true, and fails the test after Patience. It polls because most conditions depend on other
+// processes.
 func WaitFor(tb testing.TB, what string, done func() bool) {
 	tb.Helper()
 	for deadline := time.Now().Add(Patience); !done(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			tb.Fatalf("waited %v in vain for: %s", Patience, what)
+			tb.Fatalf("timed out after %v waiting for: %s", Patience, what)
 		}
 	}
 }
 
-// WantError checks an error's kind and that its words are there for people.
-func WantError(tb testing.TB, err, kind error, words ...string) {
+// WantError checks that err wraps kind and that its message contains all substrings. A nil kind expects no error.
+func WantError(tb testing.TB, err, kind error, substrings ...string) {
 	tb.Helper()
 	if kind == nil {
 		if err != nil {
@@ -35,7 +34,7 @@ func WantError(tb testing.TB, err, kind error, words ...string) {
 	if !errors.Is(err, kind) {
 		tb.Fatalf("got error %v, want one of kind %q", err, kind)
 	}
-	for _, w := range words {
+	for _, w := range substrings {
 		if !strings.Contains(err.Error(), w) {
 			tb.Errorf("got error %q, want %q in it", err, w)
 		}

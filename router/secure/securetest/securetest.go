@@ -1,4 +1,4 @@
-// Package securetest makes certificates for tests.
+// Package securetest creates certificates for tests.
 package securetest
 
 import (
@@ -18,14 +18,14 @@ import (
 	"codis/router/secure"
 )
 
-// Authority signs certificates. Its own is in File.
+// Authority is a test CA. File is the path of its certificate.
 type Authority struct {
 	File string
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 }
 
-// NewAuthority makes one.
+// NewAuthority creates a self-signed CA.
 func NewAuthority(tb testing.TB) *Authority {
 	tb.Helper()
 	a := &Authority{File: filepath.Join(tb.TempDir(), "ca.crt"), key: newKey(tb)}
@@ -40,8 +40,8 @@ func NewAuthority(tb testing.TB) *Authority {
 	return a
 }
 
-// Issue writes a certificate for 127.0.0.1 and the names, and its key, to new files that also
-// name the authority. change, if not nil, may change the certificate first.
+// Issue writes a key and a certificate for 127.0.0.1 and names to new files. If change is not nil, it can modify the certificate
+// before signing.
 func (a *Authority) Issue(tb testing.TB, change func(*x509.Certificate), names ...string) secure.Files {
 	tb.Helper()
 	dir := tb.TempDir()
@@ -50,7 +50,7 @@ func (a *Authority) Issue(tb testing.TB, change func(*x509.Certificate), names .
 	return f
 }
 
-// Renew writes another certificate and key to the files.
+// Renew is like Issue but overwrites the files in f.
 func (a *Authority) Renew(tb testing.TB, f secure.Files, change func(*x509.Certificate), names ...string) {
 	tb.Helper()
 	key := newKey(tb)
@@ -69,7 +69,7 @@ func (a *Authority) Renew(tb testing.TB, f secure.Files, change func(*x509.Certi
 	write(tb, f.Cert, "CERTIFICATE", a.sign(tb, cert, key))
 }
 
-// Expired is a change for Issue.
+// Expired can be passed to Issue or Renew to get an expired certificate.
 func Expired(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) }
 
 func (a *Authority) sign(tb testing.TB, cert *x509.Certificate, key *ecdsa.PrivateKey) []byte {
