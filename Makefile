@@ -17,7 +17,7 @@ export CODIS_TEST_SERVERS ?= $(CURDIR)/bin/servers
 
 # Tests that Redis 7.0 skips in whole or in part.
 LATEST_TESTS := TestEveryKeyedCommandIsKnown TestRandomWrites TestReplaysAnyType TestK5_FieldExpiresOnTarget TestK4_IdempotentProducers TestWAITAOF TestB13_UnreportedChanges TestGuardTwoChannels TestNamesTheDisk TestKeepsExpiries \
-	TestExpiredFieldsDoNotWin TestExpiringFieldsAreNoDivergence TestE_ClassesOfTheServer
+	TestExpiredFieldsDoNotWin TestExpiringFieldsAreNoDivergence TestNewerEventClasses
 # Tests in which goroutines share the most state: table changes, leases, elections, pub/sub and shutdown.
 RACE_TESTS   := ^Test(L[1-4]|F3|P[1-4]_|Loops|Stop|Drain|MetricsCount|SlowLog|Usage|ThreeNodes|KilledLeader|LeaderWork|Close|Reports|PauseResumeCancel|M_AllTypes)|UnderLoad
 RACE_TESTS   := $(RACE_TESTS)|^Test(BarrierWaitsForDrainingNode|BarrierOutlastsPartitionedMember|BarrierOutlastsRemovedMember|BarrierOutlastsLongerLease|BarrierAfterServeModeEnded|BarrierSkipsClosedNode)
@@ -61,7 +61,7 @@ race-core: deps ## Run RACE_TESTS of the concurrent packages with the race detec
 # GOFLAGS applies to the node binary that the test builds. A node that detects a race writes bin/race.PID.
 race-cluster: deps ## Restart race-built nodes under load during a migration
 	rm -f bin/race.*
-	GORACE="log_path='$(CURDIR)/bin/race'" go test -exec 'env GOFLAGS=-race' $(ARGS) -run '^TestRollingRestartInAMove$$' ./admin/node; \
+	GORACE="log_path='$(CURDIR)/bin/race'" go test -exec 'env GOFLAGS=-race' $(ARGS) -run '^TestRollingRestartDuringMigration$$' ./admin/node; \
 		status=$$?; ! cat bin/race.* 2>/dev/null && exit $$status
 
 compat: test-deps ## Run all tests against other server versions: SERVERS="valkey-8.1"

@@ -23,15 +23,15 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// apiClient asks nodes over HTTP and holds every answer against the OpenAPI document.
+// apiClient sends HTTP requests to a node and validates every response against the OpenAPI document.
 type apiClient struct {
 	tb     testing.TB
 	doc    *openapi3.T
 	routes routers.Router
 	node   *node.Node
 	header http.Header
-	// answered has the operations that were answered without an error.
-	answered map[string]bool
+	// succeeded holds the IDs of the operations that have returned a 2xx status.
+	succeeded map[string]bool
 }
 
 func newAPIClient(tb testing.TB, node *node.Node) *apiClient {
@@ -44,12 +44,12 @@ func newAPIClient(tb testing.TB, node *node.Node) *apiClient {
 	if err != nil {
 		tb.Fatal(err)
 	}
-	c := &apiClient{tb: tb, doc: doc, header: http.Header{}, answered: map[string]bool{}}
+	c := &apiClient{tb: tb, doc: doc, header: http.Header{}, succeeded: map[string]bool{}}
 	c.use(node)
 	return c
 }
 
-// use goes on at another node, with nothing known of earlier ones.
+// use switches to another node and discards the session headers.
 func (c *apiClient) use(node *node.Node) {
 	c.tb.Helper()
 	c.doc.Servers = openapi3.Servers{{URL: "http://" + node.Config.HTTPAddr + api.Prefix}}
@@ -60,19 +60,18 @@ func (c *apiClient) use(node *node.Node) {
 	c.routes, c.node, c.header = routes, node, http.Header{}
 }
 
-// ask sends "METHOD /path" with a body and returns the answer, which must be as it is
-// documented and of the status.
-func (c *apiClient) ask(status int, request, body string) []byte {
+// expect sends a request of the form "METHOD /path", requires the given status, and returns the response body.
+func (c *apiClient) expect(status int, request, body string) []byte {
 	c.tb.Helper()
-	got, answer := c.send(request, body)
+	got, content := c.send(request, body)
 	if got != status {
-		c.tb.Fatalf("%s %s: status %d, want %d: %s", request, body, got, status, answer)
+		c.tb.Fatalf("%s %s: status %d, want %d: %s", request, body, got, status, content)
 	}
-	return answer
+	return content
 }
 
-// send is ask for any status.
-func (c *apiClient) send(request, body string) (status int, answer []byte) {
+// send is like expect, but accepts any documented status.
+func (c *apiClient) send(request, body string) (status int, content []byte) {
 	c.tb.Helper()
 	r := c.request(request, body)
 	response, err := http.DefaultClient.Do(r)
@@ -80,21 +79,21 @@ func (c *apiClient) send(request, body string) (status int, answer []byte) {
 		c.tb.Fatalf("%s: %v", request, err)
 	}
 	defer response.Body.Close()
-	answer, err = io.ReadAll(response.Body)
+	content, err = io.ReadAll(response.Body)
 	if err != nil {
 		c.tb.Fatalf("%s: %v", request, err)
 	}
-	c.check(c.request(request, body), response, answer)
+	c.check(c.request(request, body), response, content)
 	if cookies := response.Cookies(); len(cookies) > 0 {
 		c.header.Set("Cookie", cookies[0].Name+"="+cookies[0].Value)
 	}
-	return response.StatusCode, answer
+	return response.StatusCode, content
 }
 
 func (c *apiClient) request(request, body string) *http.Request {
 	c.tb.Helper()
 	method, path, _ := strings.Cut(request, " ")
-	r, err := http.NewRequestWithContext(within(c.tb, patience), method, "http://"+c.node.Config.HTTPAddr+api.Prefix+path, strings.NewReader(body))
+	r, err := http.NewRequestWithContext(within(c.tb, waitTimeout), method, "http://"+c.node.Config.HTTPAddr+api.Prefix+path, strings.NewReader(body))
 	if err != nil {
 		c.tb.Fatal(err)
 	}
@@ -105,8 +104,8 @@ func (c *apiClient) request(request, body string) *http.Request {
 	return r
 }
 
-// check holds an answer against the document.
-func (c *apiClient) check(r *http.Request, response *http.Response, answer []byte) {
+// check validates a response against the OpenAPI document.
+func (c *apiClient) check(r *http.Request, response *http.Response, content []byte) {
 	c.tb.Helper()
 	route, params, err := c.routes.FindRoute(r)
 	if err != nil {
@@ -115,23 +114,23 @@ func (c *apiClient) check(r *http.Request, response *http.Response, answer []byt
 	options := &openapi3filter.Options{AuthenticationFunc: openapi3filter.NoopAuthenticationFunc, IncludeResponseStatus: true}
 	in := &openapi3filter.RequestValidationInput{Request: r, PathParams: params, Route: route, Options: options}
 	if response.StatusCode/100 == 2 {
-		c.answered[route.Operation.OperationID] = true
+		c.succeeded[route.Operation.OperationID] = true
 		if err := openapi3filter.ValidateRequest(r.Context(), in); err != nil {
 			c.tb.Errorf("%s %s was answered, but is not as documented: %v", r.Method, r.URL, err)
 		}
 	}
 	out := &openapi3filter.ResponseValidationInput{RequestValidationInput: in, Status: response.StatusCode, Header: response.Header, Options: options}
-	out.SetBodyBytes(answer)
+	out.SetBodyBytes(content)
 	if err := openapi3filter.ValidateResponse(r.Context(), out); err != nil {
-		c.tb.Errorf("the answer of %s %s is not as documented: %v\n%s", r.Method, r.URL, err, answer)
+		c.tb.Errorf("the answer of %s %s is not as documented: %v\n%s", r.Method, r.URL, err, content)
 	}
 }
 
-// mustRead asks for a value.
+// mustRead sends a request and decodes its JSON response.
 func mustRead[T any](c *apiClient, request string) T {
 	c.tb.Helper()
 	var v T
-	if err := json.Unmarshal(c.ask(200, request, ""), &v); err != nil {
+	if err := json.Unmarshal(c.expect(200, request, ""), &v); err != nil {
 		c.tb.Fatalf("%s: %v", request, err)
 	}
 	return v
@@ -148,13 +147,13 @@ type apiJob struct {
 	} `json:"batches"`
 }
 
-// mustJob asks for a job and returns its path.
+// mustJob sends a request that creates a job, and returns the job's path.
 func (c *apiClient) mustJob(request, body string) string {
 	c.tb.Helper()
 	var made struct {
 		Job uint64 `json:"job"`
 	}
-	if err := json.Unmarshal(c.ask(202, request, body), &made); err != nil || made.Job == 0 {
+	if err := json.Unmarshal(c.expect(202, request, body), &made); err != nil || made.Job == 0 {
 		c.tb.Fatalf("%s: job %d, %v", request, made.Job, err)
 	}
 	return fmt.Sprintf("/jobs/%d", made.Job)
@@ -175,9 +174,7 @@ func (c *apiClient) waitJob(job string, states ...string) apiJob {
 	return j
 }
 
-// TestAPI does by HTTP, at a node that does not lead, all that can be done to a real
-// cluster. Every answer is as the OpenAPI document says, and every operation of the
-// document has been answered in the end.
+// TestAPI exercises every HTTP operation through a follower, and checks each response against the OpenAPI document.
 func TestAPI(t *testing.T) {
 	t.Parallel()
 	one, two, three, replica := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
@@ -193,11 +190,11 @@ func TestAPI(t *testing.T) {
 	apiRefusals(a)
 	apiNodes(a, c)
 	apiSession(a)
-	a.answered["events"], a.answered["makeToken"] = true, true      // see TestAPIEvents and TestToken
-	a.answered["acknowledge"] = true                                // it needs a rollback, see TestRollbackAlert
-	a.answered["deleteKeptCopy"], a.answered["resync"] = true, true // see TestForeignReplicaIsOverwrittenOnlyOnRequest
+	a.succeeded["events"], a.succeeded["makeToken"] = true, true      // see TestAPIEvents and TestJoinToken
+	a.succeeded["acknowledge"] = true                                 // needs a rollback; see TestRollbackAlert
+	a.succeeded["deleteKeptCopy"], a.succeeded["resync"] = true, true // see TestForeignReplicaIsOverwrittenOnlyOnRequest
 	for _, id := range []string{"scale", "drain", "restartServers", "cancelTask", "recreateGroup", "setServerSetting"} {
-		a.answered[id] = true // they need managed servers, see site.api
+		a.succeeded[id] = true // these need managed servers; the fleet suite covers them
 	}
 	doc := mustRead[struct {
 		Paths map[string]map[string]struct {
@@ -206,7 +203,7 @@ func TestAPI(t *testing.T) {
 	}](a, "GET /openapi.json")
 	for path, methods := range doc.Paths {
 		for method, op := range methods {
-			if !a.answered[op.OperationID] {
+			if !a.succeeded[op.OperationID] {
 				t.Errorf("%s %s was never answered", method, path)
 			}
 		}
@@ -217,10 +214,10 @@ func apiReads(a *apiClient) {
 	a.tb.Helper()
 	for _, path := range []string{"/session", "/overview", "/slots", "/groups", "/nodes", "/jobs", "/settings", "/history", "/history?count=2",
 		"/slots/lookup?key=a&key=b", "/fsck", "/export", "/series", "/series/servers?group=1", "/requests", "/keys/big", "/kept", "/openapi.json"} {
-		a.ask(200, "GET "+path, "")
+		a.expect(200, "GET "+path, "")
 	}
-	a.ask(200, "GET /clients", "")
-	a.ask(200, "POST /keys/inspect", `{"key":"a"}`)
+	a.expect(200, "GET /clients", "")
+	a.expect(200, "POST /keys/inspect", `{"key":"a"}`)
 	waitFor(a.tb, "figures of all nodes", func() error {
 		o := mustRead[struct {
 			Health string `json:"health"`
@@ -248,35 +245,35 @@ func apiReads(a *apiClient) {
 
 func apiMoves(a *apiClient) {
 	a.tb.Helper()
-	a.ask(200, "POST /migrations", `{"start":0,"end":9,"group":2,"dry_run":true}`)
-	a.ask(200, "POST /rebalance", `{"by":"keys","dry_run":true}`)
+	a.expect(200, "POST /migrations", `{"start":0,"end":9,"group":2,"dry_run":true}`)
+	a.expect(200, "POST /rebalance", `{"by":"keys","dry_run":true}`)
 	a.waitJob(a.mustJob("POST /migrations", `{"start":0,"end":9,"group":2}`), "done")
 	a.waitJob(a.mustJob("POST /rebalance", `{}`), "done")
-	a.ask(200, "POST /rebalance", `{}`)
-	a.ask(200, "POST /colocation/rules", `{"name":"r","db":0,"dry_run":true}`)
+	a.expect(200, "POST /rebalance", `{}`)
+	a.expect(200, "POST /colocation/rules", `{"name":"r","db":0,"dry_run":true}`)
 	a.waitJob(a.mustJob("POST /colocation/rules", `{"name":"r","db":0}`), "done")
-	a.ask(200, "GET /colocation/rules", "")
-	a.ask(200, "GET /colocation/lookup?db=0&key=k", "")
+	a.expect(200, "GET /colocation/rules", "")
+	a.expect(200, "GET /colocation/lookup?db=0&key=k", "")
 	a.waitJob(a.mustJob("DELETE /colocation/rules/r", ""), "done")
-	a.ask(404, "DELETE /colocation/rules/r", "")
-	// One key a second: this one does not end by itself.
+	a.expect(404, "DELETE /colocation/rules/r", "")
+	// At one key per second, this job runs until it is canceled.
 	job := a.mustJob("POST /migrations", `{"from":1,"to":2,"count":400,"keys_per_second":1}`)
-	a.ask(200, "POST "+job+"/pause", "")
+	a.expect(200, "POST "+job+"/pause", "")
 	a.waitJob(job, "paused")
-	a.ask(200, "PATCH "+job, `{"keys_per_second":2}`)
+	a.expect(200, "PATCH "+job, `{"keys_per_second":2}`)
 	if got := mustRead[apiJob](a, "GET "+job).Options.KeysPerSecond; got != 2 {
 		a.tb.Errorf("the limit is %d", got)
 	}
-	a.ask(200, "POST "+job+"/resume", "{}")
+	a.expect(200, "POST "+job+"/resume", "{}")
 	waitFor(a.tb, "slots to be under way", func() error {
 		if b := mustRead[apiJob](a, "GET "+job).Batches; len(b) == 0 || b[0].Phase != "migrating" {
 			return fmt.Errorf("batches: %+v", b)
 		}
 		return nil
 	})
-	a.ask(200, "POST "+job+"/force", "")
-	a.ask(200, "PATCH "+job, `{"keys_per_second":0}`)
-	a.ask(200, "POST "+job+"/cancel", "")
+	a.expect(200, "POST "+job+"/force", "")
+	a.expect(200, "PATCH "+job, `{"keys_per_second":0}`)
+	a.expect(200, "POST "+job+"/cancel", "")
 	a.waitJob(job, "cancelled", "done")
 	waitFor(a.tb, "no job to be left", func() error {
 		for _, j := range mustRead[[]apiJob](a, "GET /jobs") {
@@ -286,13 +283,13 @@ func apiMoves(a *apiClient) {
 		}
 		return nil
 	})
-	a.ask(200, "POST /fsck/repair", `{"orphans":true}`)
-	a.ask(200, "GET /colocation/suggestions", "")
-	a.ask(200, "DELETE /colocation/suggestions", "")
+	a.expect(200, "POST /fsck/repair", `{"orphans":true}`)
+	a.expect(200, "GET /colocation/suggestions", "")
+	a.expect(200, "DELETE /colocation/suggestions", "")
 }
 
-// waitReplica waits until a group has a replica with its master's history: that has
-// another name from its first replica on, and after each promotion.
+// waitReplica waits until a group has a promotable replica. The master's replication ID changes when its first replica connects and
+// after each promotion.
 func (c *apiClient) waitReplica(group int) {
 	c.tb.Helper()
 	waitFor(c.tb, "a replica that can be promoted", func() error {
@@ -315,17 +312,17 @@ func (c *apiClient) waitReplica(group int) {
 	})
 }
 
-// promote is a switchover of group 3, like the function of that name.
+// promote switches group 3 over to addr, retrying if the switchover is aborted.
 func (c *apiClient) promote(addr string) []byte {
 	c.tb.Helper()
 	for attempt := 1; ; attempt++ {
 		c.waitReplica(3)
-		status, answer := c.send("POST /groups/3/promote", fmt.Sprintf(`{"addr":%q}`, addr))
+		status, content := c.send("POST /groups/3/promote", fmt.Sprintf(`{"addr":%q}`, addr))
 		if status == 200 {
-			return answer
+			return content
 		}
-		if attempt == promoteTries || !mayPromoteAgain(string(answer)) {
-			c.tb.Fatalf("promote %s: status %d: %s", addr, status, answer)
+		if attempt == promoteTries || !mayPromoteAgain(string(content)) {
+			c.tb.Fatalf("promote %s: status %d: %s", addr, status, content)
 		}
 	}
 }
@@ -333,10 +330,10 @@ func (c *apiClient) promote(addr string) []byte {
 func apiGroups(a *apiClient, first, second *resptest.Server) {
 	a.tb.Helper()
 	master, replica := first.Addr, second.Addr
-	a.ask(201, "POST /groups", fmt.Sprintf(`{"servers":[%q]}`, master))
-	a.ask(200, "POST /groups/3/servers", fmt.Sprintf(`{"addr":%q}`, replica))
-	a.ask(200, "PUT /groups/3/servers/"+replica+"/zone", `{"zone":"z1"}`)
-	a.ask(200, "PUT /groups/3/auth", `{"password":""}`)
+	a.expect(201, "POST /groups", fmt.Sprintf(`{"servers":[%q]}`, master))
+	a.expect(200, "POST /groups/3/servers", fmt.Sprintf(`{"addr":%q}`, replica))
+	a.expect(200, "PUT /groups/3/servers/"+replica+"/zone", `{"zone":"z1"}`)
+	a.expect(200, "PUT /groups/3/auth", `{"password":""}`)
 	var promoted struct {
 		PauseMS   *int64 `json:"pause_ms"`
 		LostBytes *int64 `json:"lost_bytes"`
@@ -345,18 +342,18 @@ func apiGroups(a *apiClient, first, second *resptest.Server) {
 		a.tb.Errorf("promoted: %+v, %v", promoted, err)
 	}
 	a.promote(master)
-	a.ask(400, "POST /groups/3/ack", "")
-	a.ask(200, "GET /servers", "")
-	a.ask(400, "POST /scale", `{"groups":1}`)
-	a.ask(404, "POST /servers/restart", "")
-	a.ask(404, "POST /servers/cancel", "")
-	a.ask(404, "POST /groups/3/recreate", `{"force":true}`)
-	a.ask(200, "GET /servers/settings", "")
-	a.ask(400, "POST /servers/settings", `{"name":"dir","value":"x"}`)
-	a.ask(404, "POST /nodes/n1/drain", `{"dry_run":true}`)
-	a.ask(200, "DELETE /nodes/n1/drain", "")
-	a.ask(400, "POST /groups/3/replace", fmt.Sprintf(`{"addr":%q}`, replica))
-	a.ask(200, "POST /slots/assign", `{"auto":true}`)
+	a.expect(400, "POST /groups/3/ack", "")
+	a.expect(200, "GET /servers", "")
+	a.expect(400, "POST /scale", `{"groups":1}`)
+	a.expect(404, "POST /servers/restart", "")
+	a.expect(404, "POST /servers/cancel", "")
+	a.expect(404, "POST /groups/3/recreate", `{"force":true}`)
+	a.expect(200, "GET /servers/settings", "")
+	a.expect(400, "POST /servers/settings", `{"name":"dir","value":"x"}`)
+	a.expect(404, "POST /nodes/n1/drain", `{"dry_run":true}`)
+	a.expect(200, "DELETE /nodes/n1/drain", "")
+	a.expect(400, "POST /groups/3/replace", fmt.Sprintf(`{"addr":%q}`, replica))
+	a.expect(200, "POST /slots/assign", `{"auto":true}`)
 	groups := mustRead[[]struct {
 		ID      int               `json:"id"`
 		Servers []json.RawMessage `json:"servers"`
@@ -364,23 +361,23 @@ func apiGroups(a *apiClient, first, second *resptest.Server) {
 	if len(groups) != 3 || groups[2].ID != 3 || len(groups[2].Servers) != 2 {
 		a.tb.Errorf("the groups are %+v", groups)
 	}
-	a.ask(200, "DELETE /groups/3/servers/"+replica+"?force=true", "")
-	// Its master is lost for good; another server takes its place.
+	a.expect(200, "DELETE /groups/3/servers/"+replica+"?force=true", "")
+	// Replace a permanently lost master with another server.
 	first.Kill()
 	waitFor(a.tb, "the master to be down", func() error {
-		if text := a.ask(200, "GET /groups", ""); !bytes.Contains(text, []byte(`"state":"down"`)) {
+		if text := a.expect(200, "GET /groups", ""); !bytes.Contains(text, []byte(`"state":"down"`)) {
 			return errors.New("it is not")
 		}
 		return nil
 	})
 	do(a.tb, replica, "REPLICAOF", "NO", "ONE")
-	a.ask(200, "POST /groups/3/replace", fmt.Sprintf(`{"addr":%q,"force":true}`, replica))
-	a.ask(200, "DELETE /groups/3", "")
+	a.expect(200, "POST /groups/3/replace", fmt.Sprintf(`{"addr":%q,"force":true}`, replica))
+	a.expect(200, "DELETE /groups/3", "")
 }
 
 func apiSettings(a *apiClient, masters ...*resptest.Server) {
 	a.tb.Helper()
-	// A password that no server takes is refused. These connections stay logged in.
+	// A password that no server accepts is rejected. These connections stay authenticated while it changes.
 	var open []*resp.Client
 	for _, master := range masters {
 		open = append(open, master.Client(a.tb))
@@ -392,11 +389,11 @@ func apiSettings(a *apiClient, masters ...*resptest.Server) {
 			}
 		}
 	}
-	a.ask(422, "PATCH /settings", `{"backend-password":"HUNTER"}`)
+	a.expect(422, "PATCH /settings", `{"backend-password":"HUNTER"}`)
 	require("HUNTER")
-	a.ask(200, "PATCH /settings", `{"read-from":"replica","backend-password":"HUNTER"}`)
-	a.ask(400, "PATCH /settings", `{"hold-deadline":"3s","timeout":"soon"}`)
-	text := a.ask(200, "GET /settings", "")
+	a.expect(200, "PATCH /settings", `{"read-from":"replica","backend-password":"HUNTER"}`)
+	a.expect(400, "PATCH /settings", `{"hold-deadline":"3s","timeout":"soon"}`)
+	text := a.expect(200, "GET /settings", "")
 	if bytes.Contains(text, []byte(`"value":"3s","set":true`)) {
 		a.tb.Errorf("a setting was changed beside one that was refused: %s", text)
 	}
@@ -404,11 +401,11 @@ func apiSettings(a *apiClient, masters ...*resptest.Server) {
 		a.tb.Errorf("a secret is shown: %s", text)
 	}
 	require("")
-	a.ask(200, "PATCH /settings", `{"read-from":"master","backend-password":""}`)
-	a.ask(200, "POST /settings/reset", `{"names":["read-from"]}`)
+	a.expect(200, "PATCH /settings", `{"read-from":"master","backend-password":""}`)
+	a.expect(200, "POST /settings/reset", `{"names":["read-from"]}`)
 }
 
-// apiRefusals: a refusal of the leader comes with its code and hint apart.
+// apiRefusals checks that the leader's errors have separate code, detail and hint fields.
 func apiRefusals(a *apiClient) {
 	a.tb.Helper()
 	for request, want := range map[string]struct {
@@ -419,17 +416,17 @@ func apiRefusals(a *apiClient) {
 		"DELETE /groups/1": {409, "BUSY"}, "GET /history?count=x": {400, "BADARG"},
 	} {
 		var p struct{ Code, Detail, Hint string }
-		if err := json.Unmarshal(a.ask(want.status, request, ""), &p); err != nil || p.Code != want.code || strings.HasSuffix(p.Detail, p.Hint) && p.Hint != "" {
+		if err := json.Unmarshal(a.expect(want.status, request, ""), &p); err != nil || p.Code != want.code || strings.HasSuffix(p.Detail, p.Hint) && p.Hint != "" {
 			a.tb.Errorf("%s: %+v, %v", request, p, err)
 		}
 	}
-	a.ask(422, "POST /groups", `{"servers":["127.0.0.1:1"]}`)
+	a.expect(422, "POST /groups", `{"servers":["127.0.0.1:1"]}`)
 }
 
 func apiNodes(a *apiClient, c *cluster) {
 	a.tb.Helper()
-	waitFor(a.tb, "n2 to lead", func() error { // another one may lead again by the time it is asked
-		a.ask(200, "POST /nodes/n2/transfer", "")
+	waitFor(a.tb, "n2 to lead", func() error { // leadership may change again before it is queried
+		a.expect(200, "POST /nodes/n2/transfer", "")
 		o := mustRead[struct {
 			LeaderID *string `json:"leader_id"`
 		}](a, "GET /overview")
@@ -439,13 +436,13 @@ func apiNodes(a *apiClient, c *cluster) {
 		return nil
 	})
 	c.stop(2)
-	a.ask(200, "DELETE /nodes/n3?force=true", "")
+	a.expect(200, "DELETE /nodes/n3?force=true", "")
 	if nodes := mustRead[[]json.RawMessage](a, "GET /nodes"); len(nodes) != 2 {
 		a.tb.Errorf("%d nodes are left", len(nodes))
 	}
 }
 
-// apiSession goes on at a node that has a password.
+// apiSession exercises logins and CSRF tokens on a password-protected node.
 func apiSession(a *apiClient) {
 	a.tb.Helper()
 	cfg := newConfig(a.tb)
@@ -454,17 +451,17 @@ func apiSession(a *apiClient) {
 	if err != nil {
 		a.tb.Fatal(err)
 	}
-	a.tb.Cleanup(func() { _ = node.Close(within(a.tb, patience)) })
+	a.tb.Cleanup(func() { _ = node.Close(within(a.tb, waitTimeout)) })
 	defer a.use(a.node)
 	a.use(node)
-	a.ask(401, "GET /slots", "")
-	a.ask(401, "POST /session", `{"password":"for clients"}`)
+	a.expect(401, "GET /slots", "")
+	a.expect(401, "POST /session", `{"password":"for clients"}`)
 	var login struct{ CSRF string }
-	if err := json.Unmarshal(a.ask(200, "POST /session", `{"password":"for people"}`), &login); err != nil {
+	if err := json.Unmarshal(a.expect(200, "POST /session", `{"password":"for people"}`), &login); err != nil {
 		a.tb.Fatal(err)
 	}
-	a.ask(200, "GET /slots", "")
-	a.ask(403, "PATCH /settings", `{"timeout":"5m"}`)
+	a.expect(200, "GET /slots", "")
+	a.expect(403, "PATCH /settings", `{"timeout":"5m"}`)
 	a.header.Set("X-CSRF-Token", login.CSRF)
 	waitFor(a.tb, "the node to found its cluster", func() error {
 		if node.Store().State().ClusterID == "" {
@@ -472,28 +469,28 @@ func apiSession(a *apiClient) {
 		}
 		return nil
 	})
-	a.ask(200, "PATCH /settings", `{"timeout":"5m"}`)
+	a.expect(200, "PATCH /settings", `{"timeout":"5m"}`)
 	server := resptest.StartRedis(a.tb)
 	text := fmt.Sprintf(`{"codis_export":1,"groups":[{"id":1,"master":%q,"servers":[{"addr":%q}]}],"slots":[{"start":0,"end":1023,"group":1}]}`, server.Addr, server.Addr)
-	a.ask(200, "POST /import?dry_run=true", text)
-	a.ask(200, "POST /import", text)
-	if o := a.ask(200, "GET /overview", ""); !bytes.Contains(o, []byte(`"slots_assigned":1024`)) {
+	a.expect(200, "POST /import?dry_run=true", text)
+	a.expect(200, "POST /import", text)
+	if o := a.expect(200, "GET /overview", ""); !bytes.Contains(o, []byte(`"slots_assigned":1024`)) {
 		a.tb.Errorf("after the import: %s", o)
 	}
-	a.ask(200, "POST /users", `{"name":"app","rules":["on",">secret","~app:*","+@all"]}`)
-	if users := a.ask(200, "GET /users", ""); !bytes.Contains(users, []byte(`"app"`)) || bytes.Contains(users, []byte("secret")) {
+	a.expect(200, "POST /users", `{"name":"app","rules":["on",">secret","~app:*","+@all"]}`)
+	if users := a.expect(200, "GET /users", ""); !bytes.Contains(users, []byte(`"app"`)) || bytes.Contains(users, []byte("secret")) {
 		a.tb.Errorf("the users: %s", users)
 	}
-	a.ask(200, "DELETE /users/app", "")
-	a.ask(204, "DELETE /session", "")
+	a.expect(200, "DELETE /users/app", "")
+	a.expect(204, "DELETE /session", "")
 }
 
-// TestAPIEvents: a job that one node is told of shows at another one, live.
+// TestAPIEvents checks that a job created through one node appears in another node's event stream.
 func TestAPIEvents(t *testing.T) {
 	t.Parallel()
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
 	c := newCluster(t, 2, []string{one.Addr}, []string{two.Addr})
-	r, err := http.NewRequestWithContext(within(t, 2*patience), "GET", "http://"+c.nodes[1].Config.HTTPAddr+api.Prefix+"/events", nil)
+	r, err := http.NewRequestWithContext(within(t, 2*waitTimeout), "GET", "http://"+c.nodes[1].Config.HTTPAddr+api.Prefix+"/events", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -528,6 +525,6 @@ func TestAPIEvents(t *testing.T) {
 			}
 		}
 	}
-	// A stream does not hold up the end of a node.
+	// An open stream must not block the node's shutdown.
 	c.stop(1)
 }

@@ -15,13 +15,12 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestBackup saves a cluster while it is written, and builds it again on other machines: other
-// nodes, other servers, all empty. Each number is written to group 1 first and then to group 2, so
-// data of one moment has the same number in both, or one more in group 1.
-func TestBackup(t *testing.T) {
+// TestBackupAndRestore backs up a cluster under write load and restores it onto new nodes and empty servers. Each number is written
+// to group 1 and then to group 2, so in a consistent backup group 1 is equal to group 2 or one ahead.
+func TestBackupAndRestore(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
-	// Masters that would wait for more replicas before they begin a copy.
+	// These masters delay a full sync to wait for more replicas.
 	server := func() *resptest.Server {
 		return resptest.StartRedis(t, "--requirepass", "pass", "--masterauth", "pass", "--repl-diskless-sync", "yes", "--repl-diskless-sync-delay", "5")
 	}

@@ -34,7 +34,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// testVersion is what the linker is told.
+// testVersion is the version that the binary under test reports.
 const testVersion = "v1.2.3-test"
 
 var build = sync.OnceValues(func() (string, error) {
@@ -55,11 +55,10 @@ func binary(tb testing.TB) string {
 	return path
 }
 
-// runBinary runs the binary to its end and returns the exit code, or -1 when it
-// had to be killed, and what it wrote.
+// runBinary runs the codis binary and returns its exit code (-1 if it was killed after a timeout) and its combined output.
 func runBinary(tb testing.TB, args ...string) (code int, output string) {
 	tb.Helper()
-	ctx, cancel := context.WithTimeout(tb.Context(), patience)
+	ctx, cancel := context.WithTimeout(tb.Context(), waitTimeout)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, binary(tb), args...).CombinedOutput()
 	var exit *exec.ExitError
@@ -100,7 +99,7 @@ func newProcess(tb testing.TB, path, id string, more ...string) *process {
 	dir := tb.TempDir()
 	p := &process{addr: freeAddr(tb), group: child.NewGroup()}
 	tb.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 		defer cancel()
 		p.group.Close(ctx)
 		if tb.Failed() {
@@ -134,7 +133,7 @@ func (p *process) log(tb testing.TB) string {
 	return string(text)
 }
 
-// waitReady waits until the node is a member of its cluster: it answers before that.
+// waitReady waits until the node has joined a cluster. A node replies to commands before that.
 func (p *process) waitReady(tb testing.TB) {
 	tb.Helper()
 	waitFor(tb, p.Name(), func() error {
@@ -146,7 +145,7 @@ func (p *process) waitReady(tb testing.TB) {
 	})
 }
 
-// waitLog waits until the log contains all texts in one line.
+// waitLog waits until one line of the log contains all texts.
 func (p *process) waitLog(tb testing.TB, texts ...string) {
 	tb.Helper()
 	waitFor(tb, fmt.Sprintf("a line with %q in the log", texts), func() error {
@@ -198,7 +197,7 @@ func TestVersionAndHelp(t *testing.T) {
 	}
 }
 
-// TestVersionFromBuildInfo: who builds without the Makefile has a version, too.
+// TestVersionFromBuildInfo checks that a binary built without the Makefile reports a version.
 func TestVersionFromBuildInfo(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "codis")
@@ -206,14 +205,13 @@ func TestVersionFromBuildInfo(t *testing.T) {
 		t.Fatalf("go build: %v: %s", err, out)
 	}
 	out, err := exec.CommandContext(t.Context(), path, "version").CombinedOutput()
-	if words := strings.Fields(string(out)); err != nil || len(words) != 4 || !strings.HasPrefix(words[1], "v") && !strings.HasPrefix(words[1], "devel") {
+	if args := strings.Fields(string(out)); err != nil || len(args) != 4 || !strings.HasPrefix(args[1], "v") && !strings.HasPrefix(args[1], "devel") {
 		t.Errorf("got %q, %v, want a version in it", out, err)
 	}
 }
 
-// TestStartRefuses is about what a person gets wrong: each error names what is
-// wrong and ends the process.
-func TestStartRefuses(t *testing.T) {
+// TestStartRejectsBadOptions checks that common mistakes make the process exit with an error that names the cause.
+func TestStartRejectsBadOptions(t *testing.T) {
 	t.Parallel()
 	busy, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -222,10 +220,10 @@ func TestStartRefuses(t *testing.T) {
 	defer busy.Close()
 	running := startProcess(t, "n1")
 	running.waitReady(t)
-	// A node of another cluster, which has stopped.
+	// A stopped node of another cluster.
 	other := startProcess(t, "n9")
 	other.waitReady(t)
-	other.Stop(within(t, patience))
+	other.Stop(within(t, waitTimeout))
 
 	free := []string{"--addr", "127.0.0.1:0", "--secret", "hush"}
 	tests := []struct {
@@ -256,7 +254,7 @@ func TestStartRefuses(t *testing.T) {
 			}
 		})
 	}
-	// None of them has hurt the node that runs.
+	// The running node is unaffected.
 	changeSetting(t, running.addr, "40mb")
 }
 
@@ -268,7 +266,7 @@ func TestUnreachableJoinAddress(t *testing.T) {
 	if reply, err := try(t, p.addr, "GET", "key"); err == nil {
 		t.Errorf("a node without a table answered %q", reply.Text())
 	}
-	// It goes on trying: here comes the node that it waits for.
+	// The node keeps retrying, and joins once the address is served.
 	first := startProcess(t, "n1")
 	first.Kill()
 	for i, arg := range first.spec.Args {
@@ -294,7 +292,7 @@ func TestConfigFileAndEnvironment(t *testing.T) {
 	t.Setenv("CODIS_ZONE", "from-environment")
 	p := startProcess(t, "n1", "--config", file)
 	p.waitReady(t)
-	waitFor(t, "the node's zone", func() error { // it answers before it has made its cluster
+	waitFor(t, "the node's zone", func() error { // the node replies before it has bootstrapped its cluster
 		if nodes := flat(do(t, p.addr, "CODIS.NODES")); !strings.Contains(nodes, "zone from-environment ") {
 			return errors.New(nodes)
 		}
@@ -305,19 +303,19 @@ func TestConfigFileAndEnvironment(t *testing.T) {
 	}
 }
 
-// startProcesses starts three nodes in processes of their own over two groups.
+// startProcesses starts a cluster of three node processes with two groups.
 func startProcesses(t *testing.T) []*process {
 	t.Helper()
 	return startProcessesOf(t, binary(t))
 }
 
-// startProcessesOf does so with a binary of another version.
+// startProcessesOf is like startProcesses, but runs the binary at path.
 func startProcessesOf(t *testing.T, path string) []*process {
 	t.Helper()
 	return joinProcesses(t, path, startProcessOf(t, path, "n1"))
 }
 
-// joinProcesses makes a cluster of three around a first node, with two groups.
+// joinProcesses joins two more nodes to first and creates two groups.
 func joinProcesses(t *testing.T, path string, first *process) []*process {
 	t.Helper()
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
@@ -329,7 +327,7 @@ func joinProcesses(t *testing.T, path string, first *process) []*process {
 		p.waitReady(t)
 		nodes, addrs = append(nodes, p), append(addrs, p.addr)
 	}
-	ctx := within(t, patience)
+	ctx := within(t, waitTimeout)
 	groups := []demo.Group{{ID: 1, Servers: []string{one.Addr}}, {ID: 2, Servers: []string{two.Addr}}}
 	if err := errors.Join(demo.Form(ctx, addrs[0], groups), demo.WaitVoters(ctx, addrs), demo.WaitServed(ctx, addrs)); err != nil {
 		t.Fatal(err)
@@ -349,7 +347,7 @@ func TestKillNodes(t *testing.T) {
 	t.Parallel()
 	nodes := startProcesses(t)
 	do(t, nodes[0].addr, "SET", "greeting", "hello")
-	// One at a time: the others serve all the while, and changes go on.
+	// Kill one node at a time. The others keep serving and accepting changes.
 	for i, p := range nodes {
 		other := nodes[(i+1)%len(nodes)]
 		do(t, other.addr, "GET", "greeting")
@@ -360,13 +358,13 @@ func TestKillNodes(t *testing.T) {
 		changeSetting(t, other.addr, fmt.Sprintf("%dmb", 50+i))
 		p.start(t)
 		p.waitReady(t)
-		waitFor(t, "a lease", func() error { // before the next one dies
+		waitFor(t, "a lease", func() error { // before the next node is killed
 			_, err := try(t, p.addr, "GET", "greeting")
 			return err
 		})
-		waitFor(t, "the node to catch up", func() error { return sameTables(t, addrsOfProcesses(nodes)) })
+		waitFor(t, "the node to catch up", func() error { return sameTopology(t, addrsOfProcesses(nodes)) })
 	}
-	// All at once, in one order, and back in another.
+	// Kill all nodes, and restart them in a different order.
 	for _, i := range []int{1, 2, 0} {
 		nodes[i].Kill()
 	}
@@ -375,7 +373,7 @@ func TestKillNodes(t *testing.T) {
 	}
 	for i := range nodes {
 		nodes[i].waitReady(t)
-		waitFor(t, "a lease", func() error { // which takes a leader
+		waitFor(t, "a lease", func() error { // a lease requires a leader
 			got, err := try(t, nodes[i].addr, "GET", "greeting")
 			if err == nil && got.Text() != "hello" {
 				t.Errorf("all were killed: node %d: got %q", i+1, got.Text())
@@ -383,7 +381,7 @@ func TestKillNodes(t *testing.T) {
 			return err
 		})
 	}
-	waitFor(t, "equal tables", func() error { return sameTables(t, addrsOfProcesses(nodes)) })
+	waitFor(t, "equal tables", func() error { return sameTopology(t, addrsOfProcesses(nodes)) })
 	if got := flat(do(t, nodes[0].addr, "CODIS.CONFIG", "GET", "replica-max-lag")); !strings.Contains(got, "52mb") {
 		t.Errorf("all were killed: the last change is gone: %s", got)
 	}
@@ -394,8 +392,7 @@ func TestWipedAndRemovedNodes(t *testing.T) {
 	t.Parallel()
 	nodes := startProcesses(t)
 	do(t, nodes[0].addr, "SET", "greeting", "hello")
-	// A node whose disk was lost joins again under another name; its old self is
-	// removed.
+	// A node that lost its disk rejoins under a new ID, and its old ID is removed.
 	wiped := nodes[1]
 	wiped.Kill()
 	waitFor(t, "a leader that refuses to remove one of two voters of three that live", func() error {
@@ -421,16 +418,16 @@ func TestWipedAndRemovedNodes(t *testing.T) {
 		return err
 	})
 	addrs := []string{nodes[0].addr, nodes[2].addr, fresh.addr}
-	if err := demo.WaitVoters(within(t, patience), addrs); err != nil {
+	if err := demo.WaitVoters(within(t, waitTimeout), addrs); err != nil {
 		t.Fatal(err)
 	}
-	// A node that is removed while it runs ends and says why, then and later.
+	// A removed node exits with an explanation, both immediately and on every restart.
 	removed := nodes[2]
 	do(t, fresh.addr, "CODIS.NODE", "REMOVE", "n3", "FORCE")
 	for range 2 {
 		select {
 		case <-removed.Done():
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			t.Fatal("the removed node still runs")
 		}
 		if death := removed.Death(); !containsAll(death, []string{"exit status 1", "removed from the cluster"}) {
@@ -438,7 +435,7 @@ func TestWipedAndRemovedNodes(t *testing.T) {
 		}
 		removed.start(t)
 	}
-	// The two that are left go on.
+	// The two remaining nodes keep working.
 	for _, addr := range []string{nodes[0].addr, fresh.addr} {
 		changeSetting(t, addr, "70mb")
 		if got := do(t, addr, "GET", "greeting").Text(); got != "hello" {
@@ -457,7 +454,7 @@ func TestSignals(t *testing.T) {
 		}
 		select {
 		case <-p.Done():
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			t.Fatalf("%v: the node still runs", sig)
 		}
 		if death := p.Death(); !strings.Contains(death, "exit status 0") {
@@ -473,9 +470,9 @@ func TestSignals(t *testing.T) {
 	}
 }
 
-// TestHangUp: SIGHUP reads the passwords again and opens the log file anew, and the node goes
-// on, also when a file is wrong. It tells its service manager how it is.
-func TestHangUp(t *testing.T) {
+// TestSIGHUPReloads checks that SIGHUP reloads the passwords and reopens the log file, that an invalid config file does not stop
+// the node, and that the service manager is notified.
+func TestSIGHUPReloads(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	file, log := filepath.Join(dir, "codis.conf"), filepath.Join(dir, "codis.log")
@@ -491,12 +488,12 @@ func TestHangUp(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer manager.Close()
-	// told waits until the node tells its manager a state.
-	told := func(want string) {
+	// awaitState waits until the node sends a state to the service manager.
+	awaitState := func(want string) {
 		t.Helper()
 		buf := make([]byte, 4096)
 		for {
-			if err := manager.SetReadDeadline(time.Now().Add(patience)); err != nil {
+			if err := manager.SetReadDeadline(time.Now().Add(waitTimeout)); err != nil {
 				t.Fatal(err)
 			}
 			n, err := manager.Read(buf)
@@ -514,14 +511,14 @@ func TestHangUp(t *testing.T) {
 	p.spec.Env = append(os.Environ(), "NOTIFY_SOCKET="+manager.LocalAddr().String())
 	p.start(t)
 	opens := func(password string) error {
-		client, err := resp.Dial(within(t, patience), resp.ClientOptions{Addr: p.addr, Password: password})
+		client, err := resp.Dial(within(t, waitTimeout), resp.ClientOptions{Addr: p.addr, Password: password})
 		if err == nil {
 			err = client.Close()
 		}
 		return err
 	}
 	waitFor(t, "the node to answer", func() error { return opens("old") })
-	told("READY=1")
+	awaitState("READY=1")
 	hangUp := func(want string) {
 		t.Helper()
 		if err := os.Rename(log, log+".1"); err != nil {
@@ -540,8 +537,8 @@ func TestHangUp(t *testing.T) {
 	}
 	write("password new\n")
 	hangUp("reloaded the passwords")
-	told("RELOADING=1")
-	told("READY=1")
+	awaitState("RELOADING=1")
+	awaitState("READY=1")
 	if err := opens("new"); err != nil {
 		t.Errorf("the new password: %v", err)
 	}
@@ -553,6 +550,6 @@ func TestHangUp(t *testing.T) {
 	if err := opens("new"); err != nil {
 		t.Errorf("after a file that is wrong: %v", err)
 	}
-	p.Stop(within(t, patience))
-	told("STOPPING=1")
+	p.Stop(within(t, waitTimeout))
+	awaitState("STOPPING=1")
 }

@@ -25,21 +25,20 @@ import (
 	"github.com/chromedp/chromedp"
 )
 
-// checkScript lists what is wrong with a page for people who can't see it well.
+// checkScript returns the accessibility problems of a page.
 //
 //go:embed testdata/check.js
 var checkScript string
 
-// artefacts is where pictures of the page are kept: CODIS_ARTEFACTS, else a
-// directory that goes away.
-func artefacts(tb testing.TB) string {
+// screenshotDir returns the directory for screenshots: CODIS_ARTEFACTS if it is set, or else a temporary directory.
+func screenshotDir(tb testing.TB) string {
 	if dir := os.Getenv("CODIS_ARTEFACTS"); dir != "" {
 		return dir
 	}
 	return tb.TempDir()
 }
 
-// startBrowser starts a Chromium that ends with the test.
+// startBrowser starts a headless Chromium that is stopped when the test ends.
 func startBrowser(tb testing.TB) context.Context {
 	tb.Helper()
 	path, err := exec.LookPath("chromium")
@@ -47,8 +46,8 @@ func startBrowser(tb testing.TB) context.Context {
 		tb.Fatalf("chromium is needed: testdata/install.sh chromium: %v", err)
 	}
 	options := []chromedp.ExecAllocatorOption{chromedp.ExecPath(path), chromedp.UserDataDir(tb.TempDir()),
-		chromedp.WSURLReadTimeout(patience)}
-	if os.Geteuid() == 0 { // Chromium does not start as root with its sandbox
+		chromedp.WSURLReadTimeout(waitTimeout)}
+	if os.Geteuid() == 0 { // Chromium refuses to run as root with its sandbox enabled
 		options = append(options, chromedp.NoSandbox)
 	}
 	for _, flag := range []string{"headless", "disable-gpu", "disable-quic", "no-first-run", "disable-background-networking",
@@ -65,30 +64,28 @@ func startBrowser(tb testing.TB) context.Context {
 	return ctx
 }
 
-// page is a tab with storage of its own, and what it should never do.
+// page is a browser tab with isolated storage. It records unexpected behavior of the dashboard.
 type page struct {
 	tb   testing.TB
 	ctx  context.Context
 	host string
 
 	mu sync.Mutex
-	// complaints are errors on the console, dialogs that scripts opened, and requests
-	// to other hosts.
-	complaints []string
-	// pictures is another host that it may ask for pictures.
-	pictures string
-	// away says that the node may be away, so that failed requests are no news.
-	away bool
+	// problems holds console errors, dialogs opened by scripts, and requests to other hosts.
+	problems []string
+	// imageHost is another host from which the page may load images.
+	imageHost string
+	// failuresAllowed suppresses the reporting of failed requests.
+	failuresAllowed bool
 }
 
-// openPage opens a node's page; it fails the test at the end when the page has
-// complained.
+// openPage opens a node's dashboard. Any problems that the page records fail the test during cleanup.
 func openPage(tb testing.TB, browser context.Context, host string) *page {
 	tb.Helper()
 	ctx, end := chromedp.NewContext(browser, chromedp.WithNewBrowserContext())
 	tb.Cleanup(end)
 	p := &page{tb: tb, ctx: ctx, host: host}
-	if err := chromedp.Listen(ctx, p.hear); err != nil { // opens the tab, too
+	if err := chromedp.Listen(ctx, p.onEvent); err != nil { // also opens the tab
 		tb.Fatal(err)
 	}
 	for domain, enable := range map[string]func() error{
@@ -103,52 +100,52 @@ func openPage(tb testing.TB, browser context.Context, host string) *page {
 	tb.Cleanup(func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		for _, text := range p.complaints {
+		for _, text := range p.problems {
 			tb.Errorf("the page: %s", text)
 		}
 	})
 	return p
 }
 
-// hear is called by the browser's goroutine.
-func (p *page) hear(event any) {
+// onEvent records problems. It runs on the browser's goroutine.
+func (p *page) onEvent(event any) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch e := event.(type) {
 	case *network.EventRequestWillBeSent:
-		if u, err := url.Parse(e.Request.URL); err != nil || u.Scheme != "data" && u.Host != p.host && (u.Host != p.pictures || e.Type != network.ResourceTypeImage) {
-			p.complaints = append(p.complaints, "it asked for "+e.Request.URL)
+		if u, err := url.Parse(e.Request.URL); err != nil || u.Scheme != "data" && u.Host != p.host && (u.Host != p.imageHost || e.Type != network.ResourceTypeImage) {
+			p.problems = append(p.problems, "it asked for "+e.Request.URL)
 		}
 	case *log.EventEntryAdded:
-		if e.Entry.Level == log.EntryLevelError && !(p.away && e.Entry.Source == log.EntrySourceNetwork) {
-			p.complaints = append(p.complaints, fmt.Sprintf("%s %s", e.Entry.Text, e.Entry.URL))
+		if e.Entry.Level == log.EntryLevelError && !(p.failuresAllowed && e.Entry.Source == log.EntrySourceNetwork) {
+			p.problems = append(p.problems, fmt.Sprintf("%s %s", e.Entry.Text, e.Entry.URL))
 		}
 	case *cdpruntime.EventExceptionThrown:
-		p.complaints = append(p.complaints, describe(e.ExceptionDetails))
+		p.problems = append(p.problems, describe(e.ExceptionDetails))
 	case *cdpruntime.EventConsoleAPICalled:
 		if e.Type == cdpruntime.ConsoleAPICalledTypeError || e.Type == cdpruntime.ConsoleAPICalledTypeWarning {
-			p.complaints = append(p.complaints, fmt.Sprintf("console: %s", e.Args[0].Value))
+			p.problems = append(p.problems, fmt.Sprintf("console: %s", e.Args[0].Value))
 		}
 	case *cdppage.EventJavascriptDialogOpening:
-		p.complaints = append(p.complaints, "a dialog: "+e.Message)
+		p.problems = append(p.problems, "a dialog: "+e.Message)
 	}
 }
 
-// expectAway says whether failed requests are no news.
-func (p *page) expectAway(away bool) {
+// allowFailedRequests sets whether failed requests are expected.
+func (p *page) allowFailedRequests(allowed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.away = away
+	p.failuresAllowed = allowed
 }
 
-// allowPictures lets the page ask another host for pictures.
-func (p *page) allowPictures(host string) {
+// allowImagesFrom lets the page load images from another host.
+func (p *page) allowImagesFrom(host string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.pictures = host
+	p.imageHost = host
 }
 
-// describe is an exception in one line.
+// describe formats an exception as one line.
 func describe(e *cdpruntime.ExceptionDetails) string {
 	if e.Exception != nil {
 		return e.Text + " " + e.Exception.Description
@@ -156,7 +153,7 @@ func describe(e *cdpruntime.ExceptionDetails) string {
 	return e.Text
 }
 
-// call runs a command of the protocol that answers nothing of interest.
+// call runs a DevTools command and discards its result.
 func call[P, R any](ctx context.Context, command cdp.Command[P, R], params P) error {
 	_, err := chromedp.Call(ctx, command, params)
 	return err
@@ -164,17 +161,17 @@ func call[P, R any](ctx context.Context, command cdp.Command[P, R], params P) er
 
 func (p *page) run(what string, steps ...chromedp.Action[chromedp.Void]) {
 	p.tb.Helper()
-	ctx, cancel := context.WithTimeout(p.ctx, patience)
+	ctx, cancel := context.WithTimeout(p.ctx, waitTimeout)
 	defer cancel()
 	if err := chromedp.Do(ctx, steps...); err != nil {
 		p.tb.Fatalf("%s: %v", what, err)
 	}
 }
 
-// eval evaluates an expression in a page: in the next document, where a link is just being followed.
+// eval evaluates a JavaScript expression. If the page navigates in the meantime, it retries in the new document.
 func eval[T any](p *page, expression string) T {
 	p.tb.Helper()
-	ctx, cancel := context.WithTimeout(p.ctx, patience)
+	ctx, cancel := context.WithTimeout(p.ctx, waitTimeout)
 	defer cancel()
 	for {
 		value, err := chromedp.Run(ctx, chromedp.Evaluate[T](expression))
@@ -189,13 +186,13 @@ func eval[T any](p *page, expression string) T {
 	}
 }
 
-// do evaluates for its effect.
+// do evaluates an expression for its side effects.
 func (p *page) do(expression string) {
 	p.tb.Helper()
 	eval[chromedp.Void](p, expression)
 }
 
-// text is what the page shows.
+// text returns the page's visible text.
 func (p *page) text() string {
 	p.tb.Helper()
 	return eval[string](p, `document.body.innerText`)
@@ -218,24 +215,22 @@ func (p *page) see(text string) {
 	p.wait(fmt.Sprintf("%q", text), "document.body.innerText.includes("+quoteJS(text)+")")
 }
 
-// find is an expression for the first usable element with a name, in the dialog
-// when one is open.
+// find returns an expression for the first enabled, visible control with the given name. If a dialog is open, only the dialog is
+// searched.
 func find(name string) string {
 	return fmt.Sprintf(`[...(document.querySelector("dialog[open]") ?? document).querySelectorAll("button, a[href], summary, input, label, [role=gridcell]")]
 		.find((el) => !el.disabled && el.checkVisibility() && (el.getAttribute("aria-label") ?? el.textContent).trim() === %s)`, quoteJS(name))
 }
 
-// click clicks with the mouse on what has a name, and fails when something else
-// lies over it.
+// click clicks the named control with the mouse. It fails if another element covers the control.
 func (p *page) click(name string) {
 	p.tb.Helper()
 	p.wait("something to click: "+name, find(name))
 	p.clickOn(find(name))
 }
 
-// clickOn does so on the element of an expression. The page may be drawn anew
-// between the look and the click, or between its press and its release, which is no
-// click to anybody: one that has met nothing is made again.
+// clickOn clicks the element that an expression yields. It retries if the click misses, which happens when the page is redrawn
+// between locating the element and releasing the button.
 func (p *page) clickOn(element string) {
 	p.tb.Helper()
 	waitFor(p.tb, "a click on "+element, func() error {
@@ -247,14 +242,12 @@ func (p *page) clickOn(element string) {
 	})
 }
 
-// hits is an expression: whether a click on what is at a place is one on an element. A
-// label counts as the control in it.
+// hits returns an expression that reports whether a click on top reaches element. A label counts as the control that it contains.
 func hits(element, top string) string {
 	return fmt.Sprintf(`((el, top) => Boolean(el && top && (el.contains(top) || top.closest("label")?.contains(el))))(%s, %s)`, element, top)
 }
 
-// aim clicks where an element is, and notes in window.clickMissed whether the page
-// has seen no click on it.
+// aim clicks the center of an element, and sets window.clickMissed if the element did not receive the click.
 func (p *page) aim(element string) {
 	p.tb.Helper()
 	var place struct{ X, Y float64 }
@@ -271,7 +264,7 @@ func (p *page) aim(element string) {
 	p.run("click "+element, chromedp.MouseClickXY(place.X, place.Y))
 }
 
-// fill types into the control with an id, in place of what is there.
+// fill replaces the text of the input with the given ID.
 func (p *page) fill(id, text string) {
 	p.tb.Helper()
 	element := "document.getElementById(" + quoteJS(id) + ")"
@@ -287,37 +280,37 @@ func (p *page) press(keys string, modifiers ...chromedp.Modifier) {
 	p.run("press a key", chromedp.KeyEvent(keys, chromedp.KeyModifiers(modifiers...)))
 }
 
-// visit goes to a view and waits until it is drawn.
+// visit navigates to a view and waits until it is rendered.
 func (p *page) visit(view string) {
 	p.tb.Helper()
 	p.do(fmt.Sprintf(`location.hash = "#/%s"`, view))
 	p.wait("the view "+view, fmt.Sprintf(`document.querySelector("nav [aria-current]")?.hash === "#/%s" && !document.querySelector(".skeleton")`, view))
 }
 
-// look is a size and a colour scheme.
-type look struct {
+// viewport is a window width and a color scheme.
+type viewport struct {
 	width  int64
 	scheme string
 }
 
-func (l look) String() string { return fmt.Sprintf("%d-%s", l.width, l.scheme) }
+func (l viewport) String() string { return fmt.Sprintf("%d-%s", l.width, l.scheme) }
 
-var looks = []look{{360, "light"}, {360, "dark"}, {1024, "light"}, {1600, "light"}, {1600, "dark"}}
+var viewports = []viewport{{360, "light"}, {360, "dark"}, {1024, "light"}, {1600, "light"}, {1600, "dark"}}
 
-// dress gives the page a size and a scheme.
-func (p *page) dress(l look) {
+// setViewport resizes the page and sets its color scheme.
+func (p *page) setViewport(l viewport) {
 	p.tb.Helper()
 	p.run("change the size", chromedp.EmulateViewport(l.width, 1000))
 	features := []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: l.scheme}, {Name: "prefers-reduced-motion", Value: "reduce"}}
 	if err := call(p.ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: features}); err != nil {
 		p.tb.Fatal(err)
 	}
-	// Drawn twice, so that what follows the size has followed it.
+	// Wait two frames, so that resize observers have run.
 	p.run("draw", chromedp.Evaluate[chromedp.Void](`new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(() => done(null))))`,
 		chromedp.EvalAwaitPromise))
 }
 
-// check looks for what is wrong for people who can't see the page well.
+// check reports the page's accessibility problems.
 func (p *page) check(where string) {
 	p.tb.Helper()
 	wrong := eval[[]string](p, checkScript)
@@ -327,29 +320,29 @@ func (p *page) check(where string) {
 	}
 }
 
-// shoot keeps a picture of the page, all of it, or what is seen of it.
-func (p *page) shoot(dir, name string, whole bool) {
+// screenshot saves an image of the whole page, or of only its visible part.
+func (p *page) screenshot(dir, name string, whole bool) {
 	p.tb.Helper()
 	action := chromedp.CaptureScreenshot()
 	if whole {
 		action = chromedp.FullScreenshot(100)
 	}
-	picture, err := chromedp.Run(p.ctx, action)
+	image, err := chromedp.Run(p.ctx, action)
 	if err != nil {
 		p.tb.Fatalf("take the picture %s: %v", name, err)
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		p.tb.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(dir, name+".png"), picture, 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, name+".png"), image, 0o644); err != nil {
 		p.tb.Fatal(err)
 	}
-	if len(picture) < 5000 {
-		p.tb.Errorf("%s: the picture has %d bytes: nothing is on it", name, len(picture))
+	if len(image) < 5000 {
+		p.tb.Errorf("%s: the picture has %d bytes: nothing is on it", name, len(image))
 	}
 }
 
 func quoteJS(text string) string {
-	b, _ := json.Marshal(text) // a string always can be
+	b, _ := json.Marshal(text) // a string always encodes
 	return string(b)
 }

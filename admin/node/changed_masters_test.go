@@ -16,8 +16,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// cable is an address at which a server is reached until it is cut.
-type cable struct {
+// tcpProxy forwards connections to a server, and can simulate a network partition.
+type tcpProxy struct {
 	addr  string
 	isCut atomic.Bool
 
@@ -25,16 +25,16 @@ type cable struct {
 	conns []net.Conn
 }
 
-// newCable leads to a server.
-func newCable(tb testing.TB, to string) *cable {
+// newProxy starts a proxy on a free port.
+func newProxy(tb testing.TB, to string) *tcpProxy {
 	tb.Helper()
-	return newCableAt(tb, freeAddr(tb), to)
+	return newProxyAt(tb, freeAddr(tb), to)
 }
 
-// newCableAt does so from an address.
-func newCableAt(tb testing.TB, addr, to string) *cable {
+// newProxyAt starts a proxy that listens on addr.
+func newProxyAt(tb testing.TB, addr, to string) *tcpProxy {
 	tb.Helper()
-	c := &cable{addr: addr}
+	c := &tcpProxy{addr: addr}
 	ln, err := net.Listen("tcp", c.addr)
 	if err != nil {
 		tb.Fatal(err)
@@ -46,7 +46,7 @@ func newCableAt(tb testing.TB, addr, to string) *cable {
 			if err != nil {
 				return
 			}
-			wg.Go(func() { c.join(in, to) })
+			wg.Go(func() { c.forward(in, to) })
 		}
 	})
 	tb.Cleanup(func() {
@@ -57,8 +57,8 @@ func newCableAt(tb testing.TB, addr, to string) *cable {
 	return c
 }
 
-// join copies both ways until either end closes; while it is cut nothing answers.
-func (c *cable) join(in net.Conn, to string) {
+// forward copies data in both directions until either side closes. During a partition it discards all input.
+func (c *tcpProxy) forward(in net.Conn, to string) {
 	c.keep(in)
 	if c.isCut.Load() {
 		_, _ = io.Copy(io.Discard, in)
@@ -81,13 +81,13 @@ func (c *cable) join(in net.Conn, to string) {
 	wg.Wait()
 }
 
-func (c *cable) keep(conn net.Conn) {
+func (c *tcpProxy) keep(conn net.Conn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.conns = append(c.conns, conn)
 }
 
-func (c *cable) closeAll() {
+func (c *tcpProxy) closeAll() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, conn := range c.conns {
@@ -96,24 +96,23 @@ func (c *cable) closeAll() {
 	c.conns = nil
 }
 
-func (c *cable) cut() {
+func (c *tcpProxy) cut() {
 	c.isCut.Store(true)
 	c.closeAll()
 }
 
-func (c *cable) mend() {
+func (c *tcpProxy) heal() {
 	c.isCut.Store(false)
 	c.closeAll()
 }
 
-// TestCutOffMasterNeverServesAgain: a master that no node reaches, and that goes on
-// taking writes from whom it reaches, is replaced; when it is back no client is
-// answered by it, and it becomes a replica.
+// TestCutOffMasterNeverServesAgain checks that a partitioned master is replaced while it still accepts direct writes, and that it
+// rejoins as a replica without serving any client.
 func TestCutOffMasterNeverServesAgain(t *testing.T) {
 	t.Parallel()
 	servers := replicated(t, 1)
-	way := newCable(t, servers[0].Addr)
-	c := newCluster(t, 3, []string{way.addr, servers[1].Addr})
+	proxy := newProxy(t, servers[0].Addr)
+	c := newCluster(t, 3, []string{proxy.addr, servers[1].Addr})
 	do(t, c.addr(0), "SET", "k", "before")
 	waitFor(t, "the write at the replica", func() error {
 		if got := do(t, servers[1].Addr, "GET", "k").Text(); got != "before" {
@@ -121,17 +120,17 @@ func TestCutOffMasterNeverServesAgain(t *testing.T) {
 		}
 		return nil
 	})
-	way.cut()
+	proxy.cut()
 	g := waitGroup(t, c, 0, "the failover", func(g topology.Group) bool { return g.Master == servers[1].Addr && g.Promotion == nil })
 	if len(g.Forks) != 1 {
 		t.Errorf("group %+v", g)
 	}
-	do(t, servers[0].Addr, "SET", "k", "alone") // it thinks that it is the master
+	do(t, servers[0].Addr, "SET", "k", "alone") // the server still considers itself the master
 	waitFor(t, "a write", func() error {
 		_, err := try(t, c.addr(1), "SET", "k", "after")
 		return err
 	})
-	way.mend()
+	proxy.heal()
 	waitFor(t, "the old master to follow", func() error {
 		for i := range 3 {
 			if got := do(t, c.addr(i), "GET", "k").Text(); got != "after" {
@@ -150,7 +149,7 @@ func TestCutOffMasterNeverServesAgain(t *testing.T) {
 	waitGroup(t, c, 0, "the loss to be measured", func(g topology.Group) bool { return len(g.Forks) == 0 })
 }
 
-// replicatedGroups starts groups of a master and a replica.
+// replicatedGroups starts groups that each have a master and one replica.
 func replicatedGroups(tb testing.TB, groups int) [][]*resptest.Server {
 	tb.Helper()
 	list := make([][]*resptest.Server, groups)
@@ -168,7 +167,7 @@ func addrsOfAll(groups [][]*resptest.Server) [][]string {
 	return addrs
 }
 
-// waitMasters waits until the second servers of groups are their masters.
+// waitMasters waits until the second server of each group has been promoted.
 func waitMasters(tb testing.TB, c *cluster, groups [][]*resptest.Server) {
 	tb.Helper()
 	waitFor(tb, "the failovers", func() error {
@@ -181,9 +180,8 @@ func waitMasters(tb testing.TB, c *cluster, groups [][]*resptest.Server) {
 	})
 }
 
-// TestTwoMastersDieAtOnce: of four masters two die in the same moment, and both are
-// replaced.
-func TestTwoMastersDieAtOnce(t *testing.T) {
+// TestSimultaneousMasterFailures kills two of four masters and checks that only those two are replaced.
+func TestSimultaneousMasterFailures(t *testing.T) {
 	t.Parallel()
 	groups := replicatedGroups(t, 4)
 	c := newCluster(t, 3, addrsOfAll(groups)...)
@@ -204,15 +202,15 @@ func TestTwoMastersDieAtOnce(t *testing.T) {
 	}
 }
 
-// TestMostMastersFallSilent: where most masters are silent at once the nodes may be cut
-// off themselves, so nothing is done but an alarm, for ten times down-after.
-func TestMostMastersFallSilent(t *testing.T) {
+// TestMassMasterOutageOnlyRaisesAlarm checks that no failover starts when most masters become unreachable together. The nodes
+// themselves may be partitioned, so they wait ten times down-after.
+func TestMassMasterOutageOnlyRaisesAlarm(t *testing.T) {
 	t.Parallel()
 	groups := replicatedGroups(t, 2)
 	c := newCluster(t, 3, addrsOfAll(groups)...)
-	// At once is within half of down-after, and the machine may stand still between the two.
+	// Failures within half of down-after count as simultaneous. Allow for a machine stall between the two.
 	do(t, c.addr(0), "CODIS.CONFIG", "SET", "down-after", "8s")
-	waitFor(t, "the setting", func() error { return sameTables(t, c.addrs()) })
+	waitFor(t, "the setting", func() error { return sameTopology(t, c.addrs()) })
 	for _, servers := range groups {
 		servers[0].CutOff(t)
 	}

@@ -12,10 +12,7 @@ import (
 	"codis/testdata/chaos/trial"
 )
 
-// TestChaos is the short form of `make chaos`: real processes, slots that move and
-// masters that change all the time, everything killed, stopped and cut off in turn, and
-// no promise broken. Its plan is always the same one; `make chaos ARGS="-seed 7"` tries
-// others.
+// TestChaos runs two short, fixed seeds of the trial scenario of `make chaos`.
 func TestChaos(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	if testing.Short() {
@@ -29,7 +26,7 @@ func TestChaos(t *testing.T) {
 		"writes at two servers": func(o *trial.Options) { o.Duration, o.Durability, o.Seed = 25*time.Second, 1, 6 },
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel() // they wait most of the time
+			t.Parallel() // the runs mostly wait
 			o := trial.DefaultOptions()
 			o.Codis, o.Out, o.Keys = binary(t), testWriter{t}, 10_000
 			o.RuleEvery = 0 // in so short a run, one rule job could keep all migrations from starting
@@ -90,7 +87,6 @@ func chaos(t *testing.T, o trial.Options) {
 	}
 }
 
-// testWriter is the log of a test as a Writer.
 type testWriter struct{ testing.TB }
 
 func (w testWriter) Write(p []byte) (int, error) {

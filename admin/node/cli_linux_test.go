@@ -14,8 +14,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// onTerminal runs the binary with a terminal of so many columns as its standard
-// output, and returns what it wrote there.
+// onTerminal runs the binary with its standard output on a pseudoterminal of the given width, and returns the output.
 func onTerminal(t *testing.T, columns uint16, env []string, args ...string) string {
 	t.Helper()
 	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
@@ -38,21 +37,21 @@ func onTerminal(t *testing.T, columns uint16, env []string, args ...string) stri
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.CommandContext(within(t, patience), binary(t), args...)
+	cmd := exec.CommandContext(within(t, waitTimeout), binary(t), args...)
 	cmd.Stdout, cmd.Env = slave, append([]string{"TERM=xterm"}, env...)
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 	slave.Close()
-	text, _ := io.ReadAll(master) // it ends with EIO when the last writer has gone
+	text, _ := io.ReadAll(master) // returns EIO once the last writer has exited
 	if err := cmd.Wait(); err != nil {
 		t.Errorf("codis %s: %v", strings.Join(args, " "), err)
 	}
 	return strings.ReplaceAll(string(text), "\r\n", "\n")
 }
 
-// TestTerminal: tables fit it, and have colours unless NO_COLOR or TERM say no.
-func TestTerminal(t *testing.T) {
+// TestTerminalOutput checks that tables fit the terminal, and are colored unless NO_COLOR or TERM disables it.
+func TestTerminalOutput(t *testing.T) {
 	c := newCluster(t, 1, []string{resptest.StartRedis(t).Addr})
 	args := []string{"slots", "--addr", c.addr(0)}
 	const bold = "\x1b[1m"
@@ -65,7 +64,7 @@ func TestTerminal(t *testing.T) {
 			t.Errorf("%s: colours: %q", env, text)
 		}
 		for line := range strings.Lines(text) {
-			if n := utf8.RuneCountInString(strings.TrimRight(line, "\n")); n > 50 { // six columns can't be narrower
+			if n := utf8.RuneCountInString(strings.TrimRight(line, "\n")); n > 50 { // the minimum width of six columns
 				t.Errorf("%s: a line of %d characters: %q", env, n, line)
 			}
 		}

@@ -17,9 +17,8 @@ import (
 
 var updateGolden = flag.Bool("update", false, "rewrite the recorded output of testdata/cli")
 
-// TestGoldenCLI runs the command lines of testdata/cli/cli against a real node,
-// with the real binary, and compares what they print: "! " marks the standard error,
-// exit the code where it is not 0. Words in front of codis are its environment.
+// TestGoldenCLI runs the command lines in testdata/cli against a real node and compares their output with the recording. There, "!
+// " marks standard error, "exit" marks a nonzero exit code, and arguments before "codis" are environment variables.
 func TestGoldenCLI(t *testing.T) {
 	server := resptest.StartRedis(t)
 	c := newCluster(t, 1, []string{server.Addr})
@@ -36,8 +35,8 @@ func TestGoldenCLI(t *testing.T) {
 			}
 			var got strings.Builder
 			for line := range strings.Lines(string(want)) {
-				if words, isCommand := strings.CutPrefix(line, "$ "); isCommand {
-					fmt.Fprintf(&got, "%s%s", line, hide.Replace(runGolden(t, c.addr(0), strings.Fields(words))))
+				if args, isCommand := strings.CutPrefix(line, "$ "); isCommand {
+					fmt.Fprintf(&got, "%s%s", line, hide.Replace(runGolden(t, c.addr(0), strings.Fields(args))))
 				}
 			}
 			if *updateGolden {
@@ -51,15 +50,15 @@ func TestGoldenCLI(t *testing.T) {
 	}
 }
 
-// runGolden runs one command line and returns what is recorded of it.
-func runGolden(t *testing.T, addr string, words []string) string {
+// runGolden runs one command line and returns its output in the format of the golden files.
+func runGolden(t *testing.T, addr string, args []string) string {
 	t.Helper()
 	at := 0
-	for words[at] != "codis" {
+	for args[at] != "codis" {
 		at++
 	}
-	cmd := exec.CommandContext(within(t, patience), binary(t), words[at+1:]...)
-	cmd.Env = append([]string{"CODIS_ADDR=" + addr, "PATH=" + os.Getenv("PATH"), "HOME=" + t.TempDir()}, words[:at]...)
+	cmd := exec.CommandContext(within(t, waitTimeout), binary(t), args[at+1:]...)
+	cmd.Env = append([]string{"CODIS_ADDR=" + addr, "PATH=" + os.Getenv("PATH"), "HOME=" + t.TempDir()}, args[:at]...)
 	var out, errs bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errs
 	err := cmd.Run()
@@ -78,8 +77,8 @@ func runGolden(t *testing.T, addr string, words []string) string {
 	return text.String()
 }
 
-// TestNodesSayWhoIsUp: what changes from second to second is not recorded.
-func TestNodesSayWhoIsUp(t *testing.T) {
+// TestNodesShowsLiveStatus checks the columns that change too often for a golden file.
+func TestNodesShowsLiveStatus(t *testing.T) {
 	c := newCluster(t, 1, []string{resptest.StartRedis(t).Addr})
 	up := regexp.MustCompile(`(?m)^ID +ROLE +UP +READY .*OPS/S +P99 +CLIENTS .*\nn1 +leader +up +ready `)
 	waitFor(t, "n1 to be up and ready", func() error {
@@ -90,7 +89,7 @@ func TestNodesSayWhoIsUp(t *testing.T) {
 	})
 }
 
-// TestCompletionInShells has the shells that are there complete a command line.
+// TestCompletionInShells completes command lines in each installed shell.
 func TestCompletionInShells(t *testing.T) {
 	t.Parallel()
 	path := binary(t)
@@ -111,7 +110,7 @@ func TestCompletionInShells(t *testing.T) {
 			} else {
 				args = append([]string{"--no-config"}, append(args, path)...)
 			}
-			cmd := exec.CommandContext(within(t, patience), at, args...)
+			cmd := exec.CommandContext(within(t, waitTimeout), at, args...)
 			cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + t.TempDir(), "TERM=dumb"}
 			out, err := cmd.CombinedOutput()
 			if want := "codis group at>attach\ncodis job 4 re>resume\ncodis nodes --js>--json\n"; err != nil || string(out) != want {
@@ -120,13 +119,13 @@ func TestCompletionInShells(t *testing.T) {
 		})
 	}
 	if zsh, err := exec.LookPath("zsh"); err == nil {
-		// Its completion needs a terminal to run in; what the script says is checked at least.
+		// zsh completion needs a terminal, so only the script's syntax is checked.
 		script := filepath.Join(t.TempDir(), "codis.zsh")
 		code, text := runBinary(t, "completion", "zsh")
 		if err := os.WriteFile(script, []byte(text), 0o600); err != nil || code != 0 {
 			t.Fatal(code, err)
 		}
-		if out, err := exec.CommandContext(within(t, patience), zsh, "-n", script).CombinedOutput(); err != nil {
+		if out, err := exec.CommandContext(within(t, waitTimeout), zsh, "-n", script).CombinedOutput(); err != nil {
 			t.Errorf("zsh -n: %v %s", err, out)
 		}
 	}

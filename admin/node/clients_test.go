@@ -16,8 +16,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// driver is one client library, as its users would use it: a pipeline of SETs
-// and one of GETs.
+// driver sends pipelines of SET and GET commands through one client library.
 type driver interface {
 	set(ctx context.Context, pairs []pair) error
 	get(ctx context.Context, keys []pair) ([]string, error)
@@ -26,8 +25,8 @@ type driver interface {
 
 type pair struct{ key, value string }
 
-// TestClients runs the client libraries through every node.
-func TestClients(t *testing.T) {
+// TestClientLibraries runs each client library against every node.
+func TestClientLibraries(t *testing.T) {
 	t.Parallel()
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
 	c := newCluster(t, 3, []string{one.Addr}, []string{two.Addr})
@@ -37,7 +36,7 @@ func TestClients(t *testing.T) {
 	for name, open := range drivers {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			ctx := within(t, patience)
+			ctx := within(t, waitTimeout)
 			const n = 1000
 			for i, addr := range c.addrs() {
 				d, err := open(addr)

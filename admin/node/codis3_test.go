@@ -14,7 +14,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// codis3 is a living Codis 3.2: its servers, and proxies that are plain clients of these. Group 1 has the slots below 512.
+// codis3 simulates a running Codis 3.2 cluster, whose proxies are plain clients of its servers. Group 1 owns the slots below 512.
 type codis3 struct {
 	tb testing.TB
 	// written are the keys whose writes were answered, with their values.
@@ -23,7 +23,7 @@ type codis3 struct {
 	stop    chan struct{}
 	stopped sync.WaitGroup
 
-	mu      sync.Mutex // held while requests have to wait
+	mu      sync.Mutex // held to pause requests
 	masters []*resptest.Server
 	proxies []*resp.Client
 }
@@ -34,12 +34,12 @@ func startCodis3(tb testing.TB, masters ...*resptest.Server) *codis3 {
 	for _, master := range masters {
 		c.proxies = append(c.proxies, master.Client(tb))
 	}
-	c.stopped.Go(func() { // ends with shutdown
+	c.stopped.Go(func() {
 		for i := 0; ; i++ {
 			select {
 			case <-c.stop:
 				return
-			case <-time.After(time.Millisecond): // a client's pace
+			case <-time.After(time.Millisecond): // paces the writes
 			}
 			if c.refused = c.write(fmt.Sprint("key", i%500), fmt.Sprint("value", i)); c.refused != nil {
 				return
@@ -59,7 +59,7 @@ func (c *codis3) write(key, value string) error {
 	return err
 }
 
-// promote is what `codis-admin --promote-server` does: requests wait while a replica becomes the master of a group.
+// promote simulates `codis-admin --promote-server`: it pauses requests while a replica becomes the group's master.
 func (c *codis3) promote(group int, next *resptest.Server) {
 	c.tb.Helper()
 	c.mu.Lock()
@@ -71,12 +71,12 @@ func (c *codis3) promote(group int, next *resptest.Server) {
 	next.Do(c.tb, "REPLICAOF", "NO", "ONE")
 	c.proxies[group-1].Close()
 	c.masters[group-1], c.proxies[group-1] = next, next.Client(c.tb)
-	if _, err := c.proxies[group-1].Do(c.tb.Context(), "GET", "key"); err != nil { // so that it is a client like others
+	if _, err := c.proxies[group-1].Do(c.tb.Context(), "GET", "key"); err != nil { // so that the connection looks like an active client
 		c.tb.Error(err)
 	}
 }
 
-// shutdown ends the proxies.
+// shutdown stops the proxies.
 func (c *codis3) shutdown() {
 	close(c.stop)
 	c.stopped.Wait()
@@ -88,7 +88,7 @@ func (c *codis3) shutdown() {
 	}
 }
 
-// dump is what `codis-admin --config-dump` prints.
+// dump returns the output of `codis-admin --config-dump`.
 func (c *codis3) dump() string {
 	type object map[string]any
 	var slots, groups []object
@@ -109,7 +109,7 @@ func (c *codis3) dump() string {
 	return string(text)
 }
 
-// check reads all that was written by way of a node.
+// check verifies all acknowledged writes through a node.
 func (c *codis3) check(addr string) {
 	c.tb.Helper()
 	if len(c.written) == 0 {
@@ -123,13 +123,14 @@ func (c *codis3) check(addr string) {
 	}
 }
 
-// TestFromCodis3WithAShortStop: servers of Codis 3.2 are too old, so their replicas take over once the proxies have ended.
+// TestFromCodis3WithAShortStop checks that newer replicas take over from the unsupported Codis 3.2 servers once the old proxies
+// have stopped.
 func TestFromCodis3WithAShortStop(t *testing.T) {
 	t.Parallel()
 	auth := []string{"--requirepass", "shop", "--masterauth", "shop"}
 	one, two := resptest.StartOlder(t, auth...), resptest.StartOlder(t, auth...)
-	heir, heirOfTwo := one.StartReplica(t, auth...), two.StartReplica(t, auth...)
-	beside, behind := one.StartReplica(t, auth...), heir.StartReplica(t, auth...)
+	successor, successorOfTwo := one.StartReplica(t, auth...), two.StartReplica(t, auth...)
+	sibling, chained := one.StartReplica(t, auth...), successor.StartReplica(t, auth...)
 	old := startCodis3(t, one, two)
 	c := newCluster(t, 1)
 	do(t, c.addr(0), "CODIS.CONFIG", "SET", "backend-password", "shop")
@@ -154,14 +155,14 @@ func TestFromCodis3WithAShortStop(t *testing.T) {
 	}
 
 	imported := make(chan error, 1)
-	go func() { // ends with the import
+	go func() {
 		_, err := try(t, c.addr(0), "CODIS.IMPORT", old.dump(), "CUTOVER")
 		imported <- err
 	}()
 	select {
 	case err := <-imported:
 		t.Fatalf("the import has not waited for the proxies: %v", err)
-	case <-time.After(300 * time.Millisecond): // it would be done by then
+	case <-time.After(300 * time.Millisecond): // long enough for an import that does not wait
 	}
 	old.shutdown()
 	stopped := time.Now()
@@ -176,15 +177,15 @@ func TestFromCodis3WithAShortStop(t *testing.T) {
 		t.Errorf("an old master answers a late write with %v", err)
 	}
 	groups := c.nodes[0].Store().State().Groups
-	if g := groups[1]; len(g.Servers) != 3 || g.Servers[0].Addr != g.Master || !strings.Contains(heir.Addr+beside.Addr, g.Master) {
-		t.Errorf("group 1 is %+v, with %s, %s and %s", g, heir.Addr, beside.Addr, behind.Addr)
+	if g := groups[1]; len(g.Servers) != 3 || g.Servers[0].Addr != g.Master || !strings.Contains(successor.Addr+sibling.Addr, g.Master) {
+		t.Errorf("group 1 is %+v, with %s, %s and %s", g, successor.Addr, sibling.Addr, chained.Addr)
 	}
-	if g := groups[2]; len(g.Servers) != 1 || g.Master != heirOfTwo.Addr {
+	if g := groups[2]; len(g.Servers) != 1 || g.Master != successorOfTwo.Addr {
 		t.Errorf("group 2 is %+v", g)
 	}
 }
 
-// TestFromCodis3WithoutAStop: servers are renewed one by one, and taken over while the proxies of Codis go on.
+// TestFromCodis3WithoutAStop upgrades the servers one by one, and imports them while the Codis 3 proxies keep serving.
 func TestFromCodis3WithoutAStop(t *testing.T) {
 	t.Parallel()
 	before := []*resptest.Server{resptest.StartOlder(t), resptest.StartOlder(t)}
@@ -203,7 +204,7 @@ func TestFromCodis3WithoutAStop(t *testing.T) {
 	if plan := flat(do(t, c.addr(0), "CODIS.MIGRATE", "0", "9", "2", "DRYRUN")); !strings.Contains(plan, "1 external clients use "+one.Addr+" directly") {
 		t.Errorf("the plan of a move says\n%s", plan)
 	}
-	for i := range 200 { // clients of both at the same time
+	for i := range 200 { // clients use both systems at the same time
 		key := fmt.Sprint("moved", i)
 		do(t, c.addr(0), "SET", key, "1")
 		if got := old.masters[topology.SlotOf([]byte(key))/512].Do(t, "GET", key); got != "1" {
@@ -228,7 +229,8 @@ func TestFromCodis3WithoutAStop(t *testing.T) {
 	}
 }
 
-// checkTraffic holds what `codis check-traffic` says of commands that Codis sends to one server against what a node does.
+// checkTraffic compares the predictions of `codis check-traffic` with a node's replies, for commands that Codis 3 sends to a single
+// server.
 func checkTraffic(t *testing.T, addr string) {
 	t.Helper()
 	for _, line := range []string{
@@ -236,15 +238,15 @@ func checkTraffic(t *testing.T, addr string) {
 		"ZUNIONSTORE a 2 b c", "PFCOUNT a b", "MGET a b", "DEL a b", "EXISTS a b", "BLPOP a b 0.01", "BLMPOP 0.01 2 a b LEFT", "BRPOPLPUSH a b 0.01", "SORT a BY w_*",
 		"SORT a GET #", "XREAD BLOCK 10 STREAMS a b 0 0", "GET a", "SLAVEOF NO ONE", "SWAPDB 0 1", "BITOP AND a b c", "NOSUCH a", "CONFIG GET save", "MSETNX a 1 b 2",
 	} {
-		words, quoted := strings.Fields(line), ""
-		for _, word := range words {
-			quoted += fmt.Sprintf(" %q", word)
+		args, quoted := strings.Fields(line), ""
+		for _, arg := range args {
+			quoted += fmt.Sprintf(" %q", arg)
 		}
 		report, err := traffic.Check(strings.NewReader("1527243132.725395 [0 10.0.0.7:53114]" + quoted + "\n"))
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = try(t, addr, words...)
+		_, err = try(t, addr, args...)
 		refused := err != nil && (strings.Contains(err.Error(), "CROSSSLOT") || strings.Contains(err.Error(), "not supported") || strings.Contains(err.Error(), "unknown command") || strings.Contains(err.Error(), "may be in another slot"))
 		if refused != (report.Failures() > 0) {
 			t.Errorf("%s: %d failures foretold, and a node answers %v", line, report.Failures(), err)
@@ -252,12 +254,12 @@ func checkTraffic(t *testing.T, addr string) {
 	}
 }
 
-// TestFromCodis3WithAMoveMeanwhile: a new server that follows an old one does not know the commands that move slots. It lacks
-// their keys from then on, and must not take the place of its master.
-func TestFromCodis3WithAMoveMeanwhile(t *testing.T) {
+// TestFromCodis3RejectsIncompleteReplica checks that a replica is not promoted if it lacks keys. That happens when a Codis 3 master
+// replicates migration commands that stock Redis does not know.
+func TestFromCodis3RejectsIncompleteReplica(t *testing.T) {
 	t.Parallel()
 	one := resptest.StartOlder(t)
-	heir := one.StartReplica(t, "--rename-command", "SETNX", "") // stands for SLOTSRESTORE-ASYNC
+	successor := one.StartReplica(t, "--rename-command", "SETNX", "") // simulates the missing SLOTSRESTORE-ASYNC
 	one.Do(t, "SETNX", "moved", "1")
 	c := newCluster(t, 1)
 	text := fmt.Sprintf(`{"slots":[{"id":0,"group_id":1,"action":{}}],"group":[{"id":1,"servers":[{"server":%q}],"promoting":{}}]}`, one.Addr)
@@ -265,7 +267,7 @@ func TestFromCodis3WithAMoveMeanwhile(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "it has 0 keys at the offset where "+one.Addr+" has 1") {
 		t.Errorf("got %v", err)
 	}
-	if role := heir.Do(t, "INFO", "replication"); !strings.Contains(role, "role:slave") {
+	if role := successor.Do(t, "INFO", "replication"); !strings.Contains(role, "role:slave") {
 		t.Errorf("the heir is\n%s", role)
 	}
 }

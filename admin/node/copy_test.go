@@ -17,8 +17,8 @@ import (
 	"codis/router/secure/securetest"
 )
 
-// TestCopyInAndOut takes a redis-server that is written to into a cluster, from there into a Redis Cluster, and from that one
-// into a redis-server, with nothing lost.
+// TestCopyInAndOut copies data from a Redis server into a cluster, then into a Redis Cluster, and finally into another Redis
+// server. The first two copies run under write load, and no write may be lost.
 func TestCopyInAndOut(t *testing.T) {
 	t.Parallel()
 	files, port := securetest.NewAuthority(t).Issue(t, nil), strconv.Itoa(resptest.FreePort(t))
@@ -28,7 +28,7 @@ func TestCopyInAndOut(t *testing.T) {
 	source.Do(t, "SET", "session", "1", "PX", "3600000")
 	source.Do(t, "EVAL", "for i = 1, 5000 do redis.call('RPUSH', 'list' .. i % 700, i) redis.call('HSET', 'hash' .. i % 50, i, i) end", "0")
 	source.Do(t, "SAVE")
-	source.Restart(t) // so it is also a server that was started from a file
+	source.Restart(t) // also covers a source that loaded its data from a file
 	c := newCluster(t, 1, []string{one.Addr}, []string{two.Addr})
 
 	w := writeTo(t, source.Client(t))
@@ -42,9 +42,9 @@ func TestCopyInAndOut(t *testing.T) {
 		return fmt.Sprint(flat(do("TYPE", "hash7")), flat(do("HLEN", "hash7")), flat(do("LRANGE", "list13", "0", "-1")), do("PTTL", "session").Int > 3000000)
 	}
 	client := dialNode(t, c.addr(0))
-	here := func(args ...string) resp.Reply { return ask(t, client, args...) }
+	here := func(args ...string) resp.Reply { return mustDo(t, client, args...) }
 	first := source.Client(t)
-	if got, want := digest(here), digest(func(args ...string) resp.Reply { return ask(t, first, args...) }); got != want {
+	if got, want := digest(here), digest(func(args ...string) resp.Reply { return mustDo(t, first, args...) }); got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	w.check(t, func(key string) string { return here("GET", key).Text() })
@@ -84,7 +84,7 @@ func TestCopyInAndOut(t *testing.T) {
 	do(t, c.addr(0), "CODIS.CONFIG", "SET", "read-from", "master")
 	halves := []*resp.Client{cluster[0].Client(t), cluster[1].Client(t)}
 	there := func(args ...string) resp.Reply {
-		return ask(t, halves[door.KeySlot([]byte(args[1]))/(door.ClusterSlots/2)], args...)
+		return mustDo(t, halves[door.KeySlot([]byte(args[1]))/(door.ClusterSlots/2)], args...)
 	}
 	if got, want := digest(there), digest(here); got != want {
 		t.Errorf("got %q, want %q", got, want)
@@ -96,10 +96,10 @@ func TestCopyInAndOut(t *testing.T) {
 		t.Fatalf("exit code %d: %s", code, out)
 	}
 	last := plain.Client(t)
-	if got, want := digest(func(args ...string) resp.Reply { return ask(t, last, args...) }), digest(here); got != want {
+	if got, want := digest(func(args ...string) resp.Reply { return mustDo(t, last, args...) }), digest(here); got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	w.check(t, func(key string) string { return ask(t, last, "GET", key).Text() })
+	w.check(t, func(key string) string { return mustDo(t, last, "GET", key).Text() })
 }
 
 // startRedisCluster starts two masters, each with half of the slots.
@@ -117,7 +117,7 @@ func startRedisCluster(t *testing.T) (masters []*resptest.Server) {
 	return masters
 }
 
-// awaitRedisCluster waits until both masters know each other.
+// awaitRedisCluster waits until both masters report the cluster as healthy.
 func awaitRedisCluster(t *testing.T, masters []*resptest.Server) {
 	t.Helper()
 	for _, s := range masters {
@@ -170,7 +170,7 @@ func (w *writer) check(t *testing.T, get func(string) string) {
 	}
 }
 
-func ask(t *testing.T, c *resp.Client, args ...string) resp.Reply {
+func mustDo(t *testing.T, c *resp.Client, args ...string) resp.Reply {
 	t.Helper()
 	r, err := c.Do(t.Context(), args...)
 	if err != nil {

@@ -52,8 +52,7 @@ func (d *demoProcess) output(tb testing.TB) string {
 	return string(text)
 }
 
-// waitReady waits for the line that begins with "ready" and returns the nodes'
-// addresses.
+// waitReady waits for the demo's "ready" line and returns the addresses of its nodes.
 func (d *demoProcess) waitReady(tb testing.TB) (nodes []string) {
 	tb.Helper()
 	waitFor(tb, "the ready line", func() error {
@@ -81,13 +80,13 @@ func (d *demoProcess) wait(tb testing.TB) error {
 	select {
 	case err := <-d.done:
 		return err
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		tb.Fatalf("the demo still runs: %s", d.output(tb))
 		return nil
 	}
 }
 
-// children are the process ids of all that a process has started.
+// children returns the IDs of the demo's child processes.
 func (d *demoProcess) children(tb testing.TB) (pids []int) {
 	tb.Helper()
 	paths, err := filepath.Glob("/proc/[0-9]*/stat")
@@ -97,7 +96,7 @@ func (d *demoProcess) children(tb testing.TB) (pids []int) {
 	for _, path := range paths {
 		text, err := os.ReadFile(path)
 		if err != nil {
-			continue // it has just ended
+			continue // the process has just exited
 		}
 		// pid (name) state parent ...
 		after := strings.Fields(string(text[strings.LastIndexByte(string(text), ')')+1:]))
@@ -112,13 +111,13 @@ func (d *demoProcess) children(tb testing.TB) (pids []int) {
 	return pids
 }
 
-// waitGone waits until none of the processes runs.
+// waitGone waits until all of the processes have exited.
 func waitGone(tb testing.TB, pids []int) {
 	tb.Helper()
 	waitFor(tb, "the processes to end", func() error {
 		for _, pid := range pids {
 			stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-			// In a container nobody may take notice of an orphan's death.
+			// In a container, orphans may remain zombies because nothing reaps them.
 			if err == nil && !strings.Contains(string(stat), ") Z ") {
 				return fmt.Errorf("process %d is left: %s", pid, stat)
 			}
@@ -167,7 +166,7 @@ func TestDemo(t *testing.T) {
 		}
 	}
 
-	// A child that dies is reported, and Ctrl-C stops the others.
+	// A dead child is reported, and Ctrl-C stops the others.
 	pids := d.children(t)
 	servers := demoServers(t, nodes[0])
 	if len(pids) != 4 || len(servers) != 4 {
@@ -196,7 +195,7 @@ func TestDemo(t *testing.T) {
 	}
 	busy.Close()
 
-	// It comes back with its data; kill -9 leaves nothing.
+	// The demo restarts with its data, and kill -9 leaves no processes behind.
 	d = startDemo(t, "--dir", dir)
 	if again := d.waitReady(t); !slices.Equal(again, nodes) {
 		t.Errorf("the second time: got nodes %q, want %q", again, nodes)
@@ -224,7 +223,7 @@ func demoServers(t *testing.T, addr string) (pids []int) {
 	return pids
 }
 
-// stopDemo kills one child, sees it reported, and interrupts the demo.
+// stopDemo kills one node, waits for the demo to report it, and interrupts the demo.
 func stopDemo(t *testing.T, d *demoProcess, pids []int) {
 	t.Helper()
 	victim := pids[slices.IndexFunc(pids, func(pid int) bool {
@@ -251,7 +250,7 @@ func stopDemo(t *testing.T, d *demoProcess, pids []int) {
 
 // TestDemoTemporary checks that neither processes nor files remain, however the demo ends.
 func TestDemoTemporary(t *testing.T) {
-	binary(t) // built outside the directory below
+	binary(t) // build before changing TMPDIR
 	t.Setenv("TMPDIR", t.TempDir())
 	for signal, replicas := range map[syscall.Signal]string{syscall.SIGKILL: "0", syscall.SIGTERM: "1"} {
 		d := startDemo(t, "--port", strconv.Itoa(freeBase(t)), "--nodes", "1", "--groups", "1", "--replicas", replicas)

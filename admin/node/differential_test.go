@@ -40,7 +40,7 @@ type rawConn struct {
 	in []byte
 }
 
-// twin is one client, connected to both sides.
+// twin is one logical client, connected to both the node and the plain server.
 type twin struct {
 	name, plainID string
 	node, plain   *rawConn
@@ -58,7 +58,7 @@ type differential struct {
 	log                  []string
 }
 
-// features are the settings of one run.
+// features holds the settings of one run.
 type features struct {
 	migrating, oneGroup, hotKeys, split, rule, events bool
 	scriptKeys                                        string
@@ -82,7 +82,7 @@ func newDifferential(t *testing.T, seed uint64) *differential {
 	c.cfgs, c.nodes = append(c.cfgs, cfg), append(c.nodes, nil)
 	t.Cleanup(func() { c.stop(0) })
 	c.start(0)
-	calm(t, c.addr(0))
+	relaxTimeouts(t, c.addr(0))
 	groups := [][]string{{resptest.StartRedis(t).Addr}}
 	if !d.oneGroup {
 		groups = append(groups, []string{resptest.StartRedis(t).Addr})
@@ -128,7 +128,7 @@ func newDifferential(t *testing.T, seed uint64) *differential {
 	return d
 }
 
-// disturb keeps the shared backend connections busy and, if the seed says so, migrates all slots back and forth.
+// disturb keeps the shared backend connections busy and, for a migrating run, moves all slots back and forth.
 func (d *differential) disturb(addr string) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var all sync.WaitGroup
@@ -142,7 +142,7 @@ func (d *differential) disturb(addr string) {
 	if d.migrating {
 		all.Go(func() {
 			for i := 0; ctx.Err() == nil; i++ {
-				_, _ = operator.Do(ctx, "CODIS.MIGRATE", "0", "1023", fmt.Sprint(1+i%2)) // refused while the last job runs
+				_, _ = operator.Do(ctx, "CODIS.MIGRATE", "0", "1023", fmt.Sprint(1+i%2)) // rejected while the previous job is running
 				time.Sleep(10 * time.Millisecond)
 			}
 		})
@@ -171,7 +171,7 @@ func (d *differential) send(c *rawConn, lines ...string) {
 
 // read returns the next n replies. Errors are reduced to their codes.
 func (d *differential) read(c *rawConn, n int) (replies []string) {
-	_ = c.SetReadDeadline(time.Now().Add(patience))
+	_ = c.SetReadDeadline(time.Now().Add(waitTimeout))
 	for buf := make([]byte, 4096); len(replies) < n; {
 		var scan resp.ReplyScanner
 		if size, _ := scan.Next(c.in); size > 0 {
@@ -196,7 +196,7 @@ func (d *differential) exchange(c *rawConn, lines ...string) []string {
 	return d.read(c, len(lines))
 }
 
-// same sends a pipeline to both sides and compares the replies. If w.blocked is set, its last command may block.
+// same sends a pipeline to both sides and compares the replies. If w.blocked is set, the last command may block.
 func (d *differential) same(w *twin, lines ...string) {
 	d.log = append(d.log, w.name+": "+strings.Join(lines, "; "))
 	n := len(lines)
@@ -237,7 +237,7 @@ func (d *differential) settle() {
 			w.blocked = false
 		}
 	}
-	for deadline := time.Now().Add(patience); !strings.Contains(d.exchange(d.observer.node, "INFO clients")[0], fmt.Sprintf("\nblocked_clients:%d\r", waiting)); {
+	for deadline := time.Now().Add(waitTimeout); !strings.Contains(d.exchange(d.observer.node, "INFO clients")[0], fmt.Sprintf("\nblocked_clients:%d\r", waiting)); {
 		if time.Now().After(deadline) {
 			d.fail("the node does not have %d blocked clients", waiting)
 		}
@@ -312,7 +312,8 @@ func (d *differential) createGroups() {
 	d.same(d.observer, "XGROUP CREATE {q}s g0 $ MKSTREAM", "XGROUP CREATE {q}s g1 $", "SET {q}text x")
 }
 
-// step lets one client act. A command that wakes others is the last of its pipeline: a node serves them a round trip later.
+// step makes one client act. A command that wakes blocked clients ends its pipeline, because a node serves them one round trip
+// later.
 func (d *differential) step() {
 	w := d.clients[d.IntN(len(d.clients))]
 	switch kind := d.IntN(20); {

@@ -16,8 +16,7 @@ import (
 	"time"
 )
 
-// mountArgs are those of unshare(1) for a process that may mount; it skips where there is
-// no way.
+// mountArgs returns unshare(1) flags that let a process mount file systems. It skips the test if no flags do.
 func mountArgs(t *testing.T) []string {
 	t.Helper()
 	var reasons []string
@@ -33,10 +32,10 @@ func mountArgs(t *testing.T) []string {
 	return nil
 }
 
-// smallDisk is a node whose directory is a file system of its own that nobody else sees.
+// smallDisk is a node whose data directory is a private tmpfs.
 type smallDisk struct{ *process }
 
-// startOnSmallDisk starts a node with so much room, in bytes.
+// startOnSmallDisk starts a node on a file system of size bytes.
 func startOnSmallDisk(t *testing.T, id string, size int, more ...string) smallDisk {
 	t.Helper()
 	flags := mountArgs(t)
@@ -48,7 +47,7 @@ func startOnSmallDisk(t *testing.T, id string, size int, more ...string) smallDi
 	return smallDisk{p}
 }
 
-// filler is the file that takes all the room, as this process sees it.
+// filler returns the path, as seen from this process, of the file that fills the disk.
 func (p smallDisk) filler() string {
 	at := len(p.spec.Args) - 10 // what the node is started with: see newProcess
 	for i, arg := range p.spec.Args {
@@ -59,7 +58,7 @@ func (p smallDisk) filler() string {
 	return filepath.Join("/proc", fmt.Sprint(p.PID()), "root", p.spec.Args[at], "filler")
 }
 
-// fill leaves no byte.
+// fill uses up all free space.
 func (p smallDisk) fill(t *testing.T) {
 	t.Helper()
 	f, err := os.Create(p.filler())
@@ -77,7 +76,7 @@ func (p smallDisk) fill(t *testing.T) {
 	}
 }
 
-// ready asks /readyz.
+// ready returns an error unless /readyz reports that the node is ready.
 func (p *process) ready() error {
 	at := ""
 	for i, arg := range p.spec.Args {
@@ -97,10 +96,9 @@ func (p *process) ready() error {
 	return err
 }
 
-// TestDiskFull: the disk of the leader is full. Another one leads, clients of the other
-// nodes notice nothing, and the node itself says what is wrong, serves nothing that it
-// has no lease for, and goes on by itself when there is room.
-func TestDiskFull(t *testing.T) {
+// TestLeaderWithFullDisk checks that another node takes over without affecting clients of the other nodes. The full node must
+// report the problem, become unready, and recover automatically once space is freed.
+func TestLeaderWithFullDisk(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes some seconds")
 	}
@@ -119,17 +117,16 @@ func TestDiskFull(t *testing.T) {
 		}
 		return leads("n1")
 	})
-	calm(t, nodes[1].addr)
+	relaxTimeouts(t, nodes[1].addr)
 	load := startRollingLoad(t, []string{nodes[1].addr, nodes[2].addr})
-	load.goesOn(t)
+	load.awaitProgress(t)
 	full.fill(t)
 	began := time.Now()
 	ctx, stop := context.WithCancel(t.Context())
 	var changes sync.WaitGroup
 	changes.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
-			// The log needs more room when no page is left that is free. Whoever changes
-			// something just then may be told that the outcome is not known.
+			// The log grows only after its free pages are used up. The change that hits the limit may fail with an unknown outcome.
 			if _, err := try(t, nodes[1].addr, "CODIS.CONFIG", "SET", "timeout", fmt.Sprintf("%ds", 1000+i)); err != nil {
 				t.Logf("change %d: %v", i, err)
 			}
@@ -148,7 +145,7 @@ func TestDiskFull(t *testing.T) {
 	t.Logf("another node leads after %v", time.Since(began))
 	stop()
 	changes.Wait()
-	load.goesOn(t)
+	load.awaitProgress(t)
 	waitFor(t, "n1 to say what is wrong", func() error {
 		info, err := try(t, nodes[0].addr, "CODIS.INFO")
 		if err != nil {
@@ -159,16 +156,16 @@ func TestDiskFull(t *testing.T) {
 		}
 		return nil
 	})
-	if why := full.ready(); why == nil || !strings.Contains(why.Error(), "no space left") {
-		t.Errorf("n1 is ready: %v", why)
+	if reason := full.ready(); reason == nil || !strings.Contains(reason.Error(), "no space left") {
+		t.Errorf("n1 is ready: %v", reason)
 	}
 	if text := full.log(t); !strings.Contains(text, "cannot write the Raft log, so") {
 		t.Error("the log says nothing of the disk")
 	}
-	for i := range 20 { // the others have a cluster
+	for i := range 20 { // the other nodes still have a quorum
 		do(t, nodes[1+i%2].addr, "CODIS.CONFIG", "SET", "timeout", fmt.Sprintf("%ds", 2000+i))
 	}
-	load.goesOn(t)
+	load.awaitProgress(t)
 	if err := os.Remove(full.filler()); err != nil {
 		t.Fatal(err)
 	}

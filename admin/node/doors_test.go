@@ -15,10 +15,9 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestD_DeadNodeIsLeft: stock clients in cluster mode, and those that ask a Sentinel, go on when a
-// node is killed. The lease of the dead node lasts much longer, and go-redis asks for the nodes by
-// itself every 10 s only.
-func TestD_DeadNodeIsLeft(t *testing.T) {
+// TestClientsLeaveDeadNode checks that stock cluster-mode and Sentinel clients switch to another node within 5 s of a kill. The
+// dead node's lease lasts much longer, and go-redis refreshes its node list only every 10 s.
+func TestClientsLeaveDeadNode(t *testing.T) {
 	t.Parallel()
 	var nodes []*process
 	var cluster, sentinel, addrs []string
@@ -32,8 +31,8 @@ func TestD_DeadNodeIsLeft(t *testing.T) {
 		nodes[i].waitReady(t)
 		addrs = append(addrs, nodes[i].addr)
 	}
-	calm(t, addrs[0])
-	ctx := within(t, patience)
+	relaxTimeouts(t, addrs[0])
+	ctx := within(t, waitTimeout)
 	if err := demo.Form(ctx, addrs[0], []demo.Group{{ID: 1, Servers: []string{resptest.StartRedis(t).Addr}}}); err != nil {
 		t.Fatal(err)
 	}
@@ -48,11 +47,11 @@ func TestD_DeadNodeIsLeft(t *testing.T) {
 		}
 		return nil
 	})
-	// The one that the clients of this host are told is the one that dies.
-	told := do(t, sentinel[0], "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "main")
+	// Kill the node that the Sentinel port recommends to this host.
+	recommended := do(t, sentinel[0], "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "main")
 	dead := 0
 	for i, addr := range addrs {
-		if addr == net.JoinHostPort(told.Array[0].Text(), told.Array[1].Text()) {
+		if addr == net.JoinHostPort(recommended.Array[0].Text(), recommended.Array[1].Text()) {
 			dead = i
 		}
 	}
@@ -75,7 +74,7 @@ func TestD_DeadNodeIsLeft(t *testing.T) {
 	done.Wait()
 }
 
-// useThrough counts keys of many slots, before and after a node is killed.
+// useThrough increments keys in many slots, before and after a node is killed.
 func useThrough(ctx context.Context, t *testing.T, client goredis.UniversalClient, name string, ready *sync.WaitGroup, killed *atomic.Int64) {
 	const enough = 200
 	fails := 0

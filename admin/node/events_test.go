@@ -11,9 +11,9 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestE_SessionsLive: an application that ends a session when it hears that its key is gone, hears that
-// of no key that lives while all slots move there and back, and once of each that it deletes.
-func TestE_SessionsLive(t *testing.T) {
+// TestMigrationEmitsNoDeleteEvents checks that subscribers get exactly one del event for each key that a client deletes, and none
+// for keys that only migrate.
+func TestMigrationEmitsNoDeleteEvents(t *testing.T) {
 	t.Parallel()
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
 	c := newCluster(t, 1, []string{one.Addr}, []string{two.Addr})
@@ -23,8 +23,8 @@ func TestE_SessionsLive(t *testing.T) {
 	if got := do(t, c.addr(0), "CONFIG", "GET", "notify-keyspace-events").Strings(); fmt.Sprint(got) != "[notify-keyspace-events Egx]" {
 		t.Errorf("got %q", got)
 	}
-	ctx := within(t, patience)
-	listener, err := resp.Dial(ctx, resp.ClientOptions{Addr: c.addr(0), Timeout: patience})
+	ctx := within(t, waitTimeout)
+	listener, err := resp.Dial(ctx, resp.ClientOptions{Addr: c.addr(0), Timeout: waitTimeout})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -33,7 +33,7 @@ func TestE_SessionsLive(t *testing.T) {
 		t.Fatal(err)
 	}
 	const sessions = 2000
-	client, err := resp.Dial(ctx, resp.ClientOptions{Addr: c.addr(0), Timeout: patience})
+	client, err := resp.Dial(ctx, resp.ClientOptions{Addr: c.addr(0), Timeout: waitTimeout})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -47,14 +47,14 @@ func TestE_SessionsLive(t *testing.T) {
 	}
 	ended := make(chan int)
 	stop := make(chan struct{})
-	go func() { // ends sessions until stop
+	go func() { // deletes sessions until stop is closed
 		n := 0
 		defer func() { ended <- n }()
 		for ; n < sessions/2; n++ {
 			select {
 			case <-stop:
 				return
-			case <-time.After(time.Millisecond): // so that the moves have some beside them
+			case <-time.After(time.Millisecond): // spreads the deletions over the migrations
 			}
 			if _, err := client.Do(ctx, "DEL", fmt.Sprint("session:", n)); err != nil {
 				t.Error(err)
@@ -68,26 +68,27 @@ func TestE_SessionsLive(t *testing.T) {
 	n := <-ended
 	do(t, c.addr(0), "SET", "last", "1")
 	do(t, c.addr(0), "DEL", "last")
-	heard := map[string]int{}
-	for heard["last"] == 0 {
+	received := map[string]int{}
+	for received["last"] == 0 {
 		message, err := listener.Receive(ctx)
 		if err != nil {
 			t.Fatal(err)
 		}
-		heard[message.Array[2].Text()]++
+		received[message.Array[2].Text()]++
 	}
 	for i := range n {
-		if key := fmt.Sprint("session:", i); heard[key] != 1 {
-			t.Errorf("%s was deleted, and told %d times", key, heard[key])
+		if key := fmt.Sprint("session:", i); received[key] != 1 {
+			t.Errorf("%s was deleted, and told %d times", key, received[key])
 		}
 	}
-	if len(heard) != n+1 {
-		t.Errorf("%d keys are said to be gone, %d are", len(heard), n+1)
+	if len(received) != n+1 {
+		t.Errorf("%d keys are said to be gone, %d are", len(received), n+1)
 	}
 }
 
-// TestE_ClassesOfTheServer sets the classes that only newer servers have, and expects the server's own answer and events.
-func TestE_ClassesOfTheServer(t *testing.T) {
+// TestNewerEventClasses enables the event classes that only newer servers support, and expects the same replies and events as from
+// the server itself.
+func TestNewerEventClasses(t *testing.T) {
 	t.Parallel()
 	plain := resptest.StartRedis(t)
 	c := newCluster(t, 1, []string{resptest.StartRedis(t).Addr}, []string{resptest.StartRedis(t).Addr})
@@ -100,7 +101,7 @@ func TestE_ClassesOfTheServer(t *testing.T) {
 	if !strings.Contains(plain.Setting(t, "notify-keyspace-events"), "S") {
 		return // this server has no subkey events
 	}
-	for i := range 8 { // in both groups
+	for i := range 8 { // covers both groups
 		key := fmt.Sprint("h|", i)
 		for _, channel := range []string{"__subkeyspace@0__:" + key, "__subkeyevent@0__:hset", "__subkeyspaceitem@0__:" + key + "\nf", "__subkeyspaceevent@0__:hset|" + key} {
 			listener := dialNode(t, c.addr(0))
@@ -108,7 +109,7 @@ func TestE_ClassesOfTheServer(t *testing.T) {
 				t.Fatal(err)
 			}
 			do(t, c.addr(0), "HSET", key, "f", "v")
-			if _, err := listener.Receive(within(t, patience)); err != nil {
+			if _, err := listener.Receive(within(t, waitTimeout)); err != nil {
 				t.Fatalf("%q: %v", channel, err)
 			}
 		}

@@ -17,7 +17,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// replicated starts a master and replicas of it; a full copy starts at once.
+// replicated starts a master and its replicas, and waits until they are in sync. The master is first in the result.
 func replicated(tb testing.TB, replicas int) []*resptest.Server {
 	tb.Helper()
 	fast := []string{"--repl-diskless-sync-delay", "0"}
@@ -66,7 +66,7 @@ func count(tb testing.TB, c *cluster, workers int, nodes ...int) *counters {
 			for !n.stop.Load() {
 				var err error
 				if client == nil {
-					if client, err = resp.Dial(context.Background(), resp.ClientOptions{Addr: addr, Timeout: patience}); err != nil {
+					if client, err = resp.Dial(context.Background(), resp.ClientOptions{Addr: addr, Timeout: waitTimeout}); err != nil {
 						time.Sleep(5 * time.Millisecond) // the node may be gone
 						client = nil
 						continue
@@ -92,8 +92,8 @@ func count(tb testing.TB, c *cluster, workers int, nodes ...int) *counters {
 	return n
 }
 
-// goesOn waits until every client has counted on for a while.
-func (n *counters) goesOn(tb testing.TB) {
+// awaitProgress waits until every client has counted on for a while.
+func (n *counters) awaitProgress(tb testing.TB) {
 	tb.Helper()
 	const some = 100
 	for w := range n.counts {
@@ -113,7 +113,7 @@ func (n *counters) end() time.Duration {
 	return slices.Max(n.gap)
 }
 
-// waitGroup waits until a group is as wanted at a node.
+// waitGroup waits until group 1 meets a condition in a node's topology.
 func waitGroup(tb testing.TB, c *cluster, node int, what string, want func(topology.Group) bool) topology.Group {
 	tb.Helper()
 	var g topology.Group
@@ -126,8 +126,7 @@ func waitGroup(tb testing.TB, c *cluster, node int, what string, want func(topol
 	return g
 }
 
-// TestMasterChanges runs side by side what waits most of the time, for servers and leases, and
-// apart from tests that keep the processors busy: all of it has times to keep.
+// TestMasterChanges has deadlines, so it does not run in parallel with other tests. Its subtests mostly wait, and run concurrently.
 func TestMasterChanges(t *testing.T) {
 	for name, change := range map[string]func(*testing.T){
 		"switchovers under load":  switchoversUnderLoad,
@@ -143,17 +142,16 @@ func TestMasterChanges(t *testing.T) {
 	}
 }
 
-// switchoversUnderLoad: planned switchovers lose nothing, no client sees an error, and
-// none waits for longer than hold-deadline.
+// switchoversUnderLoad checks that switchovers lose no writes, cause no errors, and delay no client for longer than hold-deadline.
 func switchoversUnderLoad(t *testing.T) {
 	servers := replicated(t, 2)
 	c := newCluster(t, 3, addrsOf(servers))
-	promise := topology.Settings{}.Duration("hold-deadline") // see calm
+	bound := topology.Settings{}.Duration("hold-deadline") // the default; relaxTimeouts has raised the actual setting
 	load := count(t, c, 6, 0, 1, 2)
 	stalled := watchStall(t).during()
 	var pauses []string
 	for round := range 6 {
-		load.goesOn(t)
+		load.awaitProgress(t)
 		to := servers[(round+1)%len(servers)].Addr
 		reply := promote(t, c.addr(round%3), to)
 		pauses = append(pauses, reply.Array[1].Text())
@@ -165,8 +163,8 @@ func switchoversUnderLoad(t *testing.T) {
 	gap := load.end()
 	still := stalled()
 	t.Logf("%s; the longest wait of a client was %s; the machine stalled for %s", strings.Join(pauses, ", "), gap, still)
-	if gap > promise+still+elections(still)*electing {
-		t.Errorf("a client waited %s, the promise is %s, and the machine stalled for %s", gap, promise, still)
+	if gap > bound+still+elections(still)*electionTime {
+		t.Errorf("a client waited %s, the promise is %s, and the machine stalled for %s", gap, bound, still)
 	}
 	for w := range load.counts {
 		want := load.counts[w].Load()
@@ -179,22 +177,21 @@ func switchoversUnderLoad(t *testing.T) {
 	}
 }
 
-// promoteTries is how often a switchover is asked for.
+// promoteTries is the maximum number of attempts at a switchover.
 const promoteTries = 5
 
-// mayPromoteAgain says whether a refused switchover has changed nothing, and is asked for
-// again: the replica did not catch up within a second, on a machine with too much to do, or
-// there was another leader meanwhile.
+// mayPromoteAgain reports whether a failed switchover changed nothing and can be retried. On an overloaded machine, the replica may
+// not catch up within a second, or the leader may change.
 func mayPromoteAgain(refusal string) bool {
 	return strings.Contains(refusal, "was aborted") || strings.Contains(refusal, string(admin.CodeNoLeader))
 }
 
-// promote makes a server the master of group 1 by a switchover.
+// promote switches group 1 over to the given server.
 func promote(tb testing.TB, node, to string) resp.Reply {
 	tb.Helper()
 	client := dialNode(tb, node)
 	for attempt := 1; ; attempt++ {
-		reply, err := client.Do(within(tb, patience), "CODIS.GROUP", "PROMOTE", "1", to)
+		reply, err := client.Do(within(tb, waitTimeout), "CODIS.GROUP", "PROMOTE", "1", to)
 		if err == nil {
 			return reply
 		}
@@ -207,7 +204,7 @@ func promote(tb testing.TB, node, to string) resp.Reply {
 
 func dialNode(tb testing.TB, addr string) *resp.Client {
 	tb.Helper()
-	client, err := resp.Dial(tb.Context(), resp.ClientOptions{Addr: addr, Timeout: patience})
+	client, err := resp.Dial(tb.Context(), resp.ClientOptions{Addr: addr, Timeout: waitTimeout})
 	if err != nil {
 		tb.Fatal(err)
 	}
@@ -215,14 +212,14 @@ func dialNode(tb testing.TB, addr string) *resp.Client {
 	return client
 }
 
-// failoverUnderLoad: the master dies or hangs; writes flow again in time, and the old master comes back as a replica.
+// failoverUnderLoad checks that writes resume in time after the master dies or hangs, and that the old master returns as a replica.
 func failoverUnderLoad(t *testing.T, hangs bool) {
 	servers := replicated(t, 1)
 	c := newCluster(t, 3, addrsOf(servers))
 	do(t, c.addr(0), "CODIS.CONFIG", "SET", "busy-after", c.nodes[1].DownAfter().String())
 	load := count(t, c, 4, 1, 2)
 	machine := watchStall(t)
-	load.goesOn(t)
+	load.awaitProgress(t)
 	begin, stalled := time.Now(), machine.during()
 	if hangs {
 		servers[0].Pause(t)
@@ -231,13 +228,13 @@ func failoverUnderLoad(t *testing.T, hangs bool) {
 	}
 	g := waitGroup(t, c, 1, "the failover", func(g topology.Group) bool { return g.Master == servers[1].Addr && g.Promotion == nil })
 	took := time.Since(begin)
-	load.goesOn(t)
+	load.awaitProgress(t)
 	gap := load.end()
-	promise := c.nodes[1].DownAfter() + 2*time.Second
+	bound := c.nodes[1].DownAfter() + 2*time.Second
 	still := stalled()
 	t.Logf("took %s, the longest wait of a client was %s; the machine stalled for %s", took, gap, still)
-	if gap > promise+still+elections(still)*electing {
-		t.Errorf("a client waited %s, the promise is %s, and the machine stalled for %s", gap, promise, still)
+	if gap > bound+still+elections(still)*electionTime {
+		t.Errorf("a client waited %s, the promise is %s, and the machine stalled for %s", gap, bound, still)
 	}
 	if len(g.Forks) != 1 {
 		t.Errorf("group %+v", g)
@@ -256,16 +253,16 @@ func failoverUnderLoad(t *testing.T, hangs bool) {
 	})
 }
 
-// failoverWithANode: the master and a node die together. If it leads, everything that was known of a promotion
-// dies with it; else the votes of the other two are a majority, and its lease is waited for.
+// failoverWithANode kills a master and a node together. If the node is the leader, its knowledge of the promotion is lost.
+// Otherwise the other two nodes form a majority and wait for its lease to expire.
 func failoverWithANode(t *testing.T, leads bool) {
 	t.Helper()
 	nodes := startProcesses(t)
-	// Group 1's master is not named by startProcesses; its replica is attached here.
-	g := groupRow(t, nodes[0].addr)
+	// startProcesses creates groups without replicas.
+	g := firstMaster(t, nodes[0].addr)
 	replica := resptest.StartRedis(t, "--repl-diskless-sync-delay", "0")
 	do(t, nodes[0].addr, "CODIS.GROUP", "ATTACH", "1", replica.Addr)
-	dies, other := (&killing{T: t, nodes: nodes}).leader()
+	dies, other := (&leaderKiller{T: t, nodes: nodes}).leader()
 	if !leads {
 		dies, other = other, dies
 	}
@@ -278,7 +275,7 @@ func failoverWithANode(t *testing.T, leads bool) {
 	}
 	machine := watchStall(t)
 	begin, stalled := time.Now(), machine.during()
-	do(t, g, "CONFIG", "SET", "save", "") // nothing is written while it ends
+	do(t, g, "CONFIG", "SET", "save", "") // no snapshot on shutdown
 	_, _ = try(t, g, "SHUTDOWN", "NOSAVE", "NOW")
 	dies.Kill()
 	waitFor(t, "a write", func() error {
@@ -292,18 +289,18 @@ func failoverWithANode(t *testing.T, leads bool) {
 	}
 	settings := topology.Settings{}
 	lease := settings.Duration("lease")
-	promise := lease + settings.Duration("down-after") + 2*time.Second
-	limit := promise + still + elections(still)*(electing+lease) // each new leader waits for the dead node's lease
+	bound := lease + settings.Duration("down-after") + 2*time.Second
+	limit := bound + still + elections(still)*(electionTime+lease) // each new leader waits for the dead node's lease
 	if leads {
-		limit += electing
+		limit += electionTime
 	}
 	if took > limit {
-		t.Errorf("it took %s, the promise is %s, and the machine stalled for %s", took, promise, still)
+		t.Errorf("it took %s, the promise is %s, and the machine stalled for %s", took, bound, still)
 	}
 }
 
-// groupRow returns the master of group 1.
-func groupRow(tb testing.TB, addr string) string {
+// firstMaster returns the address of the master of group 1.
+func firstMaster(tb testing.TB, addr string) string {
 	tb.Helper()
 	row := do(tb, addr, "CODIS.GROUPS").Array[0].Array
 	for i := 0; i+1 < len(row); i += 2 {
@@ -315,8 +312,8 @@ func groupRow(tb testing.TB, addr string) string {
 	return ""
 }
 
-// TestRestartEmptyIsNotServed: a master is started again at once, with nothing in it.
-// No client ever reads from it; the replica, which must not copy that, takes over.
+// TestRestartEmptyIsNotServed checks that clients never read from a master that has restarted empty, and that its replica takes
+// over instead of syncing from it.
 func TestRestartEmptyIsNotServed(t *testing.T) {
 	t.Parallel()
 	master := resptest.StartRedis(t)
@@ -346,16 +343,16 @@ func TestRestartEmptyIsNotServed(t *testing.T) {
 		return nil
 	})
 	master.Restart(t)
-	answers := 0
+	replies := 0
 	waitFor(t, "answers again", func() error {
-		reply, err := try(t, c.addr(answers%3), "GET", "key7")
+		reply, err := try(t, c.addr(replies%3), "GET", "key7")
 		if err != nil {
 			return err
 		}
 		if reply.Text() != "v" {
 			t.Fatalf("a client has read %q", reply.Text())
 		}
-		if answers++; answers < 20 {
+		if replies++; replies < 20 {
 			return errors.New("some more")
 		}
 		return nil

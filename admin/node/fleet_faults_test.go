@@ -19,13 +19,13 @@ func (s *site) serverDir(node string, v admin.ManagedServer) string {
 	return filepath.Join(supervisor.Root(s.nodes[node].dir()), v.ID)
 }
 
-// TestManagedLastCopy: a single node's only server survives everything but the loss of its files, and is then not
-// replaced until an operator says so.
+// TestManagedLastCopy checks that a single node's only server survives everything except the loss of its files, and is then
+// recreated only on an operator's command.
 func TestManagedLastCopy(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 1)
 	n := s.nodes["n1"]
-	s.install(`cd /; redis-server "$@"; exit $?`) // the node's child is not the server
+	s.install(`cd /; redis-server "$@"; exit $?`) // the server is not a direct child of the node
 	occupied, err := net.Listen("tcp", "127.0.0.1:"+n.flag("--server-port"))
 	if err != nil {
 		t.Fatal(err)
@@ -39,8 +39,8 @@ func TestManagedLastCopy(t *testing.T) {
 	s.refuses("server config set dir /tmp", "cannot be set")
 	s.refuses("server config set hz 10\nport", "hz")
 	s.refuses("server config set maxmemory 1kb", "--force")
-	s.api().ask(200, "POST /servers/settings", `{"name":"appendfsync","value":"always"}`)
-	s.api().ask(200, "GET /servers", "")
+	s.api().expect(200, "POST /servers/settings", `{"name":"appendfsync","value":"always"}`)
+	s.api().expect(200, "GET /servers", "")
 	do(t, n.addr, "SET", "k", "v")
 	only := func() admin.ManagedServer { return attached(s.settled().Machines...)[0] }
 	wantValue := func(want string) {
@@ -83,7 +83,7 @@ func TestManagedLastCopy(t *testing.T) {
 	if reply, err := try(t, first.Addr, "PING"); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Fatalf("an empty server replied %+v, %v", reply, err)
 	}
-	s.api().ask(200, "POST /groups/1/recreate", `{"force":true}`)
+	s.api().expect(200, "POST /groups/1/recreate", `{"force":true}`)
 	s.run("server wait")
 	wantValue("")
 }
@@ -100,11 +100,11 @@ func TestManagedConversionAndReturn(t *testing.T) {
 	load := startLedger(t, s.nodes["n3"].addr)
 	load.verify()
 	s.run("config set migrate-keys-per-second 1")
-	s.api().ask(200, "POST /scale", `{"convert":true}`)
+	s.api().expect(200, "POST /scale", `{"convert":true}`)
 	s.await("the migration", func(f admin.Fleet) bool { return strings.Contains(fmt.Sprint(f.Activity), "slots done") })
-	s.api().ask(200, "POST /servers/cancel", "")
+	s.api().expect(200, "POST /servers/cancel", "")
 	s.run("config reset migrate-keys-per-second")
-	s.api().ask(200, "POST /servers/restart", `{"dry_run":true}`)
+	s.api().expect(200, "POST /servers/restart", `{"dry_run":true}`)
 	s.run("scale --convert --groups 1 --no-wait")
 	s.nodes["n1"].Kill()
 	s.nodes["n1"].start(t)
@@ -117,7 +117,7 @@ func TestManagedConversionAndReturn(t *testing.T) {
 	all := []string{"n1", "n2", "n3"}
 	drained := masterNode(s.settled(), all...)
 	s.refuses("node remove "+drained, "codis node drain "+drained+" --all")
-	s.api().ask(200, "POST /nodes/"+drained+"/drain", `{"dry_run":true}`)
+	s.api().expect(200, "POST /nodes/"+drained+"/drain", `{"dry_run":true}`)
 	s.run("node drain " + drained)
 	if f := s.settled(); masterNode(f, drained) != "" || len(attached(f.Machines...)) != 3 {
 		t.Fatalf("want no master on %s, and a temporary replica: %+v", drained, f)
@@ -140,7 +140,7 @@ func TestManagedConversionAndReturn(t *testing.T) {
 	load.verify()
 }
 
-// TestManagedScaleRunsMigrationChecks: scaling is refused for the same reasons as a rebalance.
+// TestManagedScaleRunsMigrationChecks checks that scaling is refused for the same reasons as a rebalance.
 func TestManagedScaleRunsMigrationChecks(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 2)
@@ -154,7 +154,7 @@ func TestManagedScaleRunsMigrationChecks(t *testing.T) {
 		return nil
 	})
 	s.run("scale --groups 2 --separate")
-	// Group 1 gets a key of a slot that it would receive.
+	// Give group 1 an orphaned key in a slot that it would receive.
 	s.direct(attached(s.settled().Machines...)[0].Addr, "SET", resptest.Tag(1023), "orphan")
 	s.refuses("scale --groups 1", "a check failed")
 }

@@ -29,13 +29,13 @@ import (
 type site struct {
 	t     *testing.T
 	nodes map[string]*process
-	// executable is a wrapper script that all nodes use.
+	// executable is the path of the redis-server wrapper script that all nodes use.
 	executable string
-	// binary is the version that new nodes run.
+	// binary is the path of the codis binary that new nodes run.
 	binary string
 }
 
-// newSite starts nodes n1, n2, ... with these capacities. Its timeouts tolerate a loaded machine.
+// newSite starts nodes n1, n2, ... with the given server capacities, and timeouts that tolerate a loaded machine.
 func newSite(t *testing.T, capacities ...int) *site {
 	t.Helper()
 	return newSiteOf(t, binary(t), capacities...)
@@ -56,7 +56,7 @@ func newSiteOf(t *testing.T, binary string, capacities ...int) *site {
 
 func (s *site) install(script string) {
 	s.t.Helper()
-	syscall.ForkLock.RLock() // a child that inherits the open file would make it busy
+	syscall.ForkLock.RLock() // a child that inherited the open file would cause ETXTBSY
 	defer syscall.ForkLock.RUnlock()
 	err := os.WriteFile(s.executable+".new", []byte("#!/bin/sh\n"+script+"\n"), 0o700)
 	if err = errors.Join(err, os.Rename(s.executable+".new", s.executable)); err != nil {
@@ -86,7 +86,7 @@ func (s *site) add(capacity int, flags ...string) *process {
 	return s.addWith(capacity, func(*process) []string { return flags })
 }
 
-// addWith is add for flags that depend on the new node's addresses.
+// addWith is like add, for flags that depend on the new node's addresses.
 func (s *site) addWith(capacity int, more func(*process) []string) *process {
 	s.t.Helper()
 	id := fmt.Sprint("n", len(s.nodes)+1)
@@ -128,7 +128,7 @@ func (s *site) powerOff(ids ...string) {
 			}
 		}
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	for _, id := range ids { // waits for them, and for any that was just starting
 		if _, err := supervisor.Stop(ctx, s.nodes[id].dir()); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -137,9 +137,9 @@ func (s *site) powerOff(ids ...string) {
 	}
 }
 
-// exec runs a command line, again if it meets an election.
+// exec runs a codis command line, retrying while the cluster has no leader.
 func (s *site) exec(line string) (string, error) {
-	ctx, cancel := context.WithTimeout(s.t.Context(), 3*patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), 3*waitTimeout)
 	defer cancel()
 	for {
 		out, err := exec.CommandContext(ctx, binary(s.t), append(strings.Split(line, " "), "--addr", s.addrs())...).CombinedOutput()
@@ -168,14 +168,14 @@ func (s *site) refuses(line string, want ...string) {
 	}
 }
 
-// api returns an HTTP client of n1 that checks replies against the OpenAPI document.
+// api returns an HTTP client for n1.
 func (s *site) api() *apiClient {
 	return newAPIClient(s.t, &node.Node{Config: config.Config{HTTPAddr: s.nodes["n1"].flag("--http-addr")}})
 }
 
 func (p *process) flag(name string) string { return p.spec.Args[slices.Index(p.spec.Args, name)+1] }
 
-// await returns the leader's view once it meets a condition.
+// await waits until the leader's view of the fleet meets a condition, and returns that view.
 func (s *site) await(what string, ok func(admin.Fleet) bool) (f admin.Fleet) {
 	s.t.Helper()
 	waitFor(s.t, what, func() error {
@@ -208,7 +208,7 @@ func machineOf(f admin.Fleet, id string) admin.Machine {
 	return admin.Machine{}
 }
 
-// attached returns the servers that are in their groups.
+// attached returns the servers that are members of a group.
 func attached(machines ...admin.Machine) (list []admin.ManagedServer) {
 	for _, m := range machines {
 		list = append(list, m.Servers...)
@@ -275,7 +275,7 @@ func startLedger(t *testing.T, addr string) *ledger {
 
 func (l *ledger) set(key string) (err error) {
 	if l.conn == nil {
-		if l.conn, err = resp.Dial(l.t.Context(), resp.ClientOptions{Addr: l.addr, DialTimeout: patience, Timeout: patience}); err != nil {
+		if l.conn, err = resp.Dial(l.t.Context(), resp.ClientOptions{Addr: l.addr, DialTimeout: waitTimeout, Timeout: waitTimeout}); err != nil {
 			return err
 		}
 	}

@@ -64,7 +64,7 @@ func (s *site) verifyIntact(before admin.Fleet) admin.Fleet {
 	return f
 }
 
-// verifyNotRestarted is verifyIntact, and also requires the same processes.
+// verifyNotRestarted is like verifyIntact, but also requires that no server process has changed.
 func (s *site) verifyNotRestarted(before admin.Fleet) {
 	s.t.Helper()
 	for _, v := range attached(s.verifyIntact(before).Machines...) {
@@ -112,7 +112,7 @@ func (s *site) followRecoveryPage() {
 		for _, id := range machines[block[1]] {
 			switch p := s.nodes[id]; block[2] {
 			case "systemctl stop codis":
-				p.Stop(within(s.t, patience))
+				p.Stop(within(s.t, waitTimeout))
 			case "systemctl start codis":
 				p.start(s.t)
 			default:
@@ -160,7 +160,7 @@ func TestManagedQuorumRecovery(t *testing.T) {
 	s.verifyIntact(before)
 }
 
-// TestManagedRecoveryWithLostMachines gives up on one machine by command, and on the other after server-replace-after.
+// TestManagedRecoveryWithLostMachines abandons one lost machine by command, and the other after server-replace-after.
 func TestManagedRecoveryWithLostMachines(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 0, 1, 1)
@@ -187,7 +187,7 @@ func TestManagedRecoveryWithLostMachines(t *testing.T) {
 	waitServes(t, n1)
 }
 
-// TestWipedMachineIsNotAwaited: a machine returns with an empty disk, and so with another generated node ID.
+// TestWipedMachineIsNotAwaited restarts a machine with an empty disk, and therefore with a new generated node ID.
 func TestWipedMachineIsNotAwaited(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 1, 0, 1)
@@ -212,7 +212,7 @@ func TestManagedServersFollowTheirNode(t *testing.T) {
 	n2, n3 := s.nodes["n2"], s.nodes["n3"]
 	n3.setFlag("--server-port", n2.flag("--server-port"))
 	move := func(p *process, host string) {
-		p.Stop(within(t, patience))
+		p.Stop(within(t, waitTimeout))
 		p.setHost(host)
 		p.start(t)
 	}
@@ -262,8 +262,8 @@ func TestManagedServersFollowTheirNode(t *testing.T) {
 	s.verifyIntact(before)
 }
 
-// TestManagedDirectoryIsAdopted: a reset replaces a damaged node without replacing its servers, a copy of a running server
-// is left alone, and a moved directory is adopted.
+// TestManagedDirectoryIsAdopted checks that a reset of a damaged node keeps its servers, that a copy of a running server's
+// directory is ignored, and that a moved directory is adopted.
 func TestManagedDirectoryIsAdopted(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 1, 1, 1)
@@ -283,7 +283,7 @@ func TestManagedDirectoryIsAdopted(t *testing.T) {
 	s.verifyIntact(before)
 
 	original, copied := s.serverDir(owner, server), s.serverDir(spare, server)
-	_ = exec.Command("cp", "-a", original, copied).Run() // the server may delete a file meanwhile
+	_ = exec.Command("cp", "-a", original, copied).Run() // may fail if the server deletes a file during the copy
 	waitFor(t, "the copy to be reported", func() error {
 		if info, _ := s.exec("info --json"); !strings.Contains(info, "leftover-data") {
 			return errors.New(info)
@@ -295,8 +295,8 @@ func TestManagedDirectoryIsAdopted(t *testing.T) {
 	}
 
 	s.run("config set server-automation no") // otherwise a replica without a directory is replaced immediately
-	s.nodes[spare].Stop(within(t, patience))
-	if _, err := supervisor.Stop(within(t, patience), s.nodes[owner].dir()); err != nil {
+	s.nodes[spare].Stop(within(t, waitTimeout))
+	if _, err := supervisor.Stop(within(t, waitTimeout), s.nodes[owner].dir()); err != nil {
 		t.Fatal(err)
 	}
 	if err := errors.Join(os.RemoveAll(copied), os.Rename(original, copied)); err != nil {

@@ -14,7 +14,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestManagedLifecycle takes a cluster through its life under a checked write load, with one command per task.
+// TestManagedLifecycle scales, upgrades, repairs and power-cycles a cluster under a verified write load, with one command per task.
 func TestManagedLifecycle(t *testing.T) {
 	t.Parallel()
 	resptest.Reference(t)
@@ -103,7 +103,7 @@ func TestManagedLifecycle(t *testing.T) {
 	load.verifyFlawless()
 }
 
-// masterNode returns the first of these nodes that runs a master; empty if none does.
+// masterNode returns the first of the given nodes that runs a master, or "" if none does.
 func masterNode(f admin.Fleet, ids ...string) string {
 	for _, id := range ids {
 		if slices.ContainsFunc(machineOf(f, id).Servers, func(v admin.ManagedServer) bool { return v.Role == "master" }) {

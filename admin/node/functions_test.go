@@ -9,9 +9,9 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestFunctionsAreEverywhere: functions that clients have loaded are at every master,
-// also at those that come later, take over or are put in another's place.
-func TestFunctionsAreEverywhere(t *testing.T) {
+// TestFunctionsReachEveryMaster checks that loaded functions are available on every master, including new, promoted and replacement
+// masters.
+func TestFunctionsReachEveryMaster(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	first, second := replicated(t, 1), resptest.StartRedis(t)
@@ -34,7 +34,7 @@ func TestFunctionsAreEverywhere(t *testing.T) {
 	do(t, c.addr(0), "FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('where', function(keys) return keys[1] end)")
 	one, two := keyOf(t, c, 1), keyOf(t, c, 2)
 	calls("at once", one, two)
-	// And scripts are known to every node.
+	// Scripts are shared among nodes too.
 	do(t, c.addr(0), "EVAL", "return KEYS[1]", "1", one)
 	if got := do(t, c.addr(1), "EVALSHA", "4a2267357833227dd98abdedb8cf24b15a986445", "1", two).Text(); got != two {
 		t.Errorf("another node answers %q", got)
@@ -46,11 +46,11 @@ func TestFunctionsAreEverywhere(t *testing.T) {
 		t.Errorf("a new group's master answers %q", got)
 	}
 
-	// What is not replicated yet a crash may take away.
+	// Wait for replication, because a crash may lose unreplicated writes.
 	master := first[0].Client(t)
-	for _, words := range [][]string{{"SET", one, "1"}, {"WAIT", "1", "20000"}} {
-		if reply, err := master.Do(t.Context(), words...); err != nil || words[0] == "WAIT" && reply.Int != 1 {
-			t.Fatalf("%v: %v, %v", words, reply, err)
+	for _, args := range [][]string{{"SET", one, "1"}, {"WAIT", "1", "20000"}} {
+		if reply, err := master.Do(t.Context(), args...); err != nil || args[0] == "WAIT" && reply.Int != 1 {
+			t.Fatalf("%v: %v, %v", args, reply, err)
 		}
 	}
 	first[0].Kill()
@@ -60,14 +60,14 @@ func TestFunctionsAreEverywhere(t *testing.T) {
 	second.Kill()
 	restored := resptest.StartRedis(t)
 	do(t, c.addr(1), "CODIS.GROUP", "REPLACE", "2", restored.Addr, "FORCE")
-	// The answer tells it, too, unless the leader has changed meanwhile.
+	// Check the history, because the reply omits this note if the leader has changed.
 	if history := flat(do(t, c.addr(1), "CODIS.HISTORY")); !strings.Contains(history, "lib loaded from group 1") {
 		t.Errorf("the history is %s", history)
 	}
 	calls("behind a replacement", one, two)
 }
 
-// keyOf finds a key of a group.
+// keyOf returns a key that belongs to the given group.
 func keyOf(tb testing.TB, c *cluster, group int64) string {
 	tb.Helper()
 	for i := range 10_000 {

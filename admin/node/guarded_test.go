@@ -15,7 +15,7 @@ import (
 
 var withAOF = []string{resptest.WithFile, "--appendonly", "yes", "--appendfsync", "always"}
 
-// guarded is one node with groups of real servers.
+// guarded is a single-node cluster of external servers whose data is protected by labels and the restart guard.
 type guarded struct {
 	*cluster
 	t      *testing.T
@@ -78,7 +78,7 @@ func (g *guarded) write(prefix string, n int) {
 	g.do(args...)
 }
 
-// wantKeys waits until the cluster serves the keys of write. A missing key fails immediately.
+// wantKeys waits until the cluster serves the keys that write stored. A missing key fails the test immediately.
 func (g *guarded) wantKeys(prefix string, n int) {
 	g.t.Helper()
 	args := []string{"EXISTS"}
@@ -108,7 +108,7 @@ func lacks(text string, parts ...string) error {
 	return nil
 }
 
-// awaitWarning waits for a warning whose text has all parts.
+// awaitWarning waits for a warning whose text contains all parts.
 func awaitWarning(t *testing.T, addr, code string, parts ...string) (found admin.Warning) {
 	t.Helper()
 	waitFor(t, "the warning "+code, func() error {
@@ -133,7 +133,7 @@ func keptCopies(t *testing.T, addr string) (list []admin.KeptCopy) {
 	return list
 }
 
-// awaitKept waits for the only kept copy.
+// awaitKept waits until the cluster has exactly one kept copy.
 func awaitKept(t *testing.T, addr string) (list []admin.KeptCopy) {
 	t.Helper()
 	waitFor(t, "a kept copy", func() error {
@@ -145,7 +145,7 @@ func awaitKept(t *testing.T, addr string) (list []admin.KeptCopy) {
 	return list
 }
 
-// swapFiles makes two stopped servers return at each other's address.
+// swapFiles exchanges the directories of two stopped servers, so that each appears to return at the other's address.
 func swapFiles(t *testing.T, a, b *resptest.Server) {
 	t.Helper()
 	for _, rename := range [][2]string{{a.Dir, a.Dir + ".tmp"}, {b.Dir, a.Dir}, {a.Dir + ".tmp", b.Dir}} {
@@ -155,7 +155,7 @@ func swapFiles(t *testing.T, a, b *resptest.Server) {
 	}
 }
 
-// snapshotFiles returns a function that kills a server and puts its current files back.
+// snapshotFiles copies a server's files, and returns a function that kills the server and restores them.
 func snapshotFiles(t *testing.T, s *resptest.Server) (restore func()) {
 	saved := &resptest.Server{Dir: t.TempDir()}
 	if err := os.CopyFS(saved.Dir, os.DirFS(s.Dir)); err != nil {

@@ -50,7 +50,7 @@ func TestSwappedMastersAreNeitherServedNorOverwritten(t *testing.T) {
 	}
 }
 
-// TestForeignReplicaIsOverwrittenOnlyOnRequest: another program takes a replica's address.
+// TestForeignReplicaIsOverwrittenOnlyOnRequest starts a server with unrelated data at a replica's address.
 func TestForeignReplicaIsOverwrittenOnlyOnRequest(t *testing.T) {
 	t.Parallel()
 	for whose, label := range map[string]string{"unknown origin": "", `cluster "elsewhere"`: `{"origin":"elsewhere/1"}`} {
@@ -75,13 +75,13 @@ func TestForeignReplicaIsOverwrittenOnlyOnRequest(t *testing.T) {
 				t.Errorf("the preview is %s", preview)
 			}
 			api := newAPIClient(t, g.nodes[0])
-			api.ask(200, "POST /groups/1/servers/"+replica.Addr+"/resync", `{}`)
+			api.expect(200, "POST /groups/1/servers/"+replica.Addr+"/resync", `{}`)
 			g.settle()
 			c := awaitKept(t, g.addr(0))[0]
 			if loadKept(t, c).Do(t, "GET", "theirs") != "1" || !strings.Contains(c.Reason, whose) {
 				t.Errorf("got %+v", c)
 			}
-			api.ask(200, "DELETE /kept/"+c.ID, "")
+			api.expect(200, "DELETE /kept/"+c.ID, "")
 		})
 	}
 }
@@ -97,7 +97,7 @@ func TestMasterOfARunningClusterIsRefused(t *testing.T) {
 	waitFor(t, "the server to be accepted", func() error { _, err := try(t, ours.addr(0), add...); return err })
 }
 
-// migrate moves slots, and waits until the target's label records that.
+// migrate moves slots and waits until the target's label records the migration.
 func (g *guarded) migrate(start, end, to int) {
 	g.t.Helper()
 	g.do("CODIS.JOB", fmt.Sprint(g.do("CODIS.MIGRATE", fmt.Sprint(start), fmt.Sprint(end), fmt.Sprint(to)).Int), "WAIT", "20")
@@ -183,7 +183,7 @@ func loadKept(t *testing.T, c admin.KeptCopy) *resptest.Server {
 	return s
 }
 
-// TestOwnDataRaisesNoAlarm: the only server of a group restarts without its label, or with an earlier one.
+// TestOwnDataRaisesNoAlarm restarts a group's only server without its label, or with an earlier one.
 func TestOwnDataRaisesNoAlarm(t *testing.T) {
 	t.Parallel()
 	restart := func(g *guarded, keys int) {
@@ -212,7 +212,7 @@ func TestOwnDataRaisesNoAlarm(t *testing.T) {
 		g := newGuarded(t, append([]string{"--maxmemory", "64mb", "--maxmemory-policy", "allkeys-random"}, withAOF...), 1)
 		g.write("k", 10)
 		g.stop(0)
-		g.groups[0][0].Do(t, "DEL", fence.HeartbeatKey) // as the AOF records an eviction
+		g.groups[0][0].Do(t, "DEL", fence.HeartbeatKey) // this is how the AOF records an eviction
 		restart(g, 10)
 	})
 	for name, label := range map[string]string{"a snapshot from before the import": "", "a restored snapshot": `{"origin":"earlier/7"}`} {
@@ -231,7 +231,7 @@ func TestOwnDataRaisesNoAlarm(t *testing.T) {
 	}
 }
 
-// TestConfigRewriteDoesNotDisarmTheGuard: a master without persistence restarts from a file that an operator has rewritten.
+// TestConfigRewriteDoesNotDisarmTheGuard restarts a master that has lost data from a config file that an operator has rewritten.
 func TestConfigRewriteDoesNotDisarmTheGuard(t *testing.T) {
 	t.Parallel()
 	for name, args := range map[string][]string{"no persistence": nil, "old snapshot": {"--save", "3600 1"}} {
@@ -250,7 +250,7 @@ func TestConfigRewriteDoesNotDisarmTheGuard(t *testing.T) {
 					return nil
 				})
 			}
-			if args == nil { // it is revoked in advance, so the restart can follow immediately
+			if args == nil { // the password is revoked in advance, so the restart can follow immediately
 				awaitRevoked()
 			}
 			master.Do(t, "CONFIG", "REWRITE")
@@ -264,7 +264,8 @@ func TestConfigRewriteDoesNotDisarmTheGuard(t *testing.T) {
 	}
 }
 
-// TestExpiredFieldsDoNotWin: after a power loss the master lacks the last writes, but expired hash fields lengthen its AOF.
+// TestExpiredFieldsDoNotWin simulates a power loss after which the master lacks the last writes, but expired hash fields lengthen
+// its AOF.
 func TestExpiredFieldsDoNotWin(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 4)
@@ -282,7 +283,7 @@ func TestExpiredFieldsDoNotWin(t *testing.T) {
 	resptest.WaitFor(t, "the replica", func() bool { return replica.Do(t, "EXISTS", "k49") == "1" })
 	replica.Kill()
 	loseTail()
-	time.Sleep(time.Until(expiry)) // the outage
+	time.Sleep(time.Until(expiry)) // the outage lasts until the fields have expired
 	master.Restart(t)
 	resptest.WaitFor(t, "the fields to expire", func() bool { return master.Do(t, "HLEN", "sessions-of-the-shop") == "1" })
 	replica.Restart(t)
@@ -290,16 +291,17 @@ func TestExpiredFieldsDoNotWin(t *testing.T) {
 	g.wantKeys("k", 50)
 }
 
-// TestExpiringFieldsAreNoDivergence: the master keeps a hash whose last field has expired, while the replica has deleted it.
+// TestExpiringFieldsAreNoDivergence covers a master that keeps a hash whose last field has expired, while the replica has deleted
+// it.
 func TestExpiringFieldsAreNoDivergence(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 4)
 	g := newGuarded(t, []string{"--enable-debug-command", "yes"}, 2)
 	master := g.groups[0][0]
-	master.Do(t, "DEBUG", "SET-ACTIVE-EXPIRE", "0") // the difference lasts instead of passing
+	master.Do(t, "DEBUG", "SET-ACTIVE-EXPIRE", "0") // makes the difference persist
 	g.do("HSET", "h", "a", "1", "b", "2")
 	g.do("HPEXPIRE", "h", "5", "FIELDS", "1", "a")
-	time.Sleep(7 * time.Millisecond) // the field's TTL
+	time.Sleep(7 * time.Millisecond) // waits out the field's TTL
 	g.do("HDEL", "h", "a", "b")
 	for range 5 {
 		before := master.Do(t, "GET", fence.HeartbeatKey)

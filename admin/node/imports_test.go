@@ -10,8 +10,7 @@ import (
 	"testing"
 )
 
-// TestImports: only raftstore knows hashicorp/raft, and helpers of tests stay out of the
-// product. The compiler sees to it that there are no cycles.
+// TestImports checks that only raftstore imports hashicorp/raft, and that product code imports no test helpers.
 func TestImports(t *testing.T) {
 	t.Parallel()
 	for _, p := range listPackages(t) {

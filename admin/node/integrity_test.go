@@ -22,15 +22,15 @@ func waitResult(tb testing.TB, addr, want string, args ...string) {
 	})
 }
 
-// clientKeys counts the keys in a server's database 0, without the reserved ones.
+// clientKeys counts the keys in a server's database 0, excluding reserved keys.
 func clientKeys(tb testing.TB, s *resptest.Server) int64 {
 	tb.Helper()
 	return do(tb, s.Addr, "EVAL", "return redis.call('DBSIZE')-redis.call('EXISTS',KEYS[1],KEYS[2])", "2", fence.GroupKey, fence.HeartbeatKey).Int
 }
 
-// TestSafetyF8Diverged: a replica that has rejected a command is not used. A restart, which resets its counter and keeps
-// its offset, leads to a full resynchronization.
-func TestSafetyF8Diverged(t *testing.T) {
+// TestDivergedReplicaIsNotUsed checks safety rule F8: a replica that has rejected a replicated command is not used. After a
+// restart, which resets its error counter but keeps its offset, it must be fully resynchronized.
+func TestDivergedReplicaIsNotUsed(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 6, 2)
 	master := resptest.StartRedis(t)
@@ -66,7 +66,7 @@ func TestSafetyF8Diverged(t *testing.T) {
 	waitResult(t, node, "OK", "SET", "k", "v")
 }
 
-// TestMigrationChecksEveryReplica: a target halfway through an upgrade gets only commands that its older replica understands.
+// TestMigrationChecksEveryReplica checks that a partly upgraded target receives only commands that its older replica understands.
 func TestMigrationChecksEveryReplica(t *testing.T) {
 	t.Parallel()
 	source, upgraded, old := resptest.StartNewer(t), resptest.StartNewer(t), resptest.StartRedis(t)
@@ -86,7 +86,8 @@ func TestMigrationChecksEveryReplica(t *testing.T) {
 	waitResult(t, old.Addr, "unexpected_error_replies:0", "INFO")
 }
 
-// TestMigrationStopsWhenAReplicaDiverges: what no check can foresee is noticed before the cutover.
+// TestMigrationStopsWhenAReplicaDiverges checks that a divergence that no preflight check can predict is detected before the
+// cutover.
 func TestMigrationStopsWhenAReplicaDiverges(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 6, 2)
@@ -104,7 +105,7 @@ func TestMigrationStopsWhenAReplicaDiverges(t *testing.T) {
 	}
 }
 
-// TestRollbackAlert: servers without config files restart in their old roles, and Redis overwrites the newer copy.
+// TestRollbackAlert restarts servers without config files in their old roles, so that Redis overwrites the newer copy.
 func TestRollbackAlert(t *testing.T) {
 	t.Parallel()
 	a := resptest.StartRedis(t, "--appendonly", "yes")
@@ -127,7 +128,7 @@ func TestRollbackAlert(t *testing.T) {
 	waitResult(t, c.addr(0), "codis_health:ok", "CODIS.INFO")
 }
 
-// TestHeartbeatIsInvisible: neither clients nor operators see the reserved keys.
+// TestHeartbeatIsInvisible checks that neither clients nor operators see the reserved keys.
 func TestHeartbeatIsInvisible(t *testing.T) {
 	t.Parallel()
 	servers := replicated(t, 1)
@@ -145,7 +146,7 @@ func TestHeartbeatIsInvisible(t *testing.T) {
 	}
 }
 
-// TestRollbackBeforeAMigration: everything restarts from snapshots that predate a finished job.
+// TestRollbackBeforeAMigration restarts a migration's target from snapshots that predate the finished job.
 func TestRollbackBeforeAMigration(t *testing.T) {
 	t.Parallel()
 	source, target := resptest.StartRedis(t), replicated(t, 1)

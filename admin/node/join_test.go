@@ -44,7 +44,7 @@ func TestJoinNeedsProtection(t *testing.T) {
 	for _, tt := range []struct {
 		name    string
 		nodes   nodes
-		refusal string // of the last node
+		refusal string // the error expected for the last node
 	}{
 		{"no passwords", nodes{both, open}, "lacks --password and --admin-password"},
 		{"no admin password", nodes{both, password}, "lacks --admin-password"},
@@ -63,7 +63,7 @@ func TestJoinNeedsProtection(t *testing.T) {
 					if !errors.Is(err, raftstore.ErrJoinRefused) || !strings.Contains(err.Error(), tt.refusal) || len(c.nodes[0].Store().State().Nodes) != i {
 						t.Fatalf("got %v, want a refusal with %q and no new member", err, tt.refusal)
 					}
-					tt.nodes[0](&cfg) // once corrected, it joins with the same directory
+					tt.nodes[0](&cfg) // once corrected, the node joins with the same directory
 					err = c.join(cfg)
 				}
 				if err != nil {
@@ -79,7 +79,7 @@ func TestUnprotectedMemberAlerts(t *testing.T) {
 	c := newCluster(t, 2, addrsOf(replicated(t, 0)))
 	c.nodes[0].SetPasswords(config.Config{AdminPassword: "admin"})
 	waitReply(t, c.addr(1), "CODIS.INFO", "health:critical", "node n2 ("+c.addr(1)+") lacks --admin-password")
-	for _, want := range []float64{1, 0} { // it restarts as it is, and then with the opt-out
+	for _, want := range []float64{1, 0} { // restart it unchanged, and then with --allow-unprotected
 		c.stop(1)
 		c.cfgs[1].AllowUnprotected = want == 0
 		c.start(1)
@@ -94,8 +94,8 @@ func TestUnprotectedMemberAlerts(t *testing.T) {
 	waitReply(t, c.addr(1), "CODIS.INFO", "health:ok", "--allow-unprotected permits")
 }
 
-// TestWipedFirstNode: without --bootstrap-expect it creates an empty cluster, which the
-// members ignore. With the flag it rejoins them.
+// TestWipedFirstNode checks that a wiped first node creates an empty cluster, which the other members ignore, and that it rejoins
+// them when started with --bootstrap-expect.
 func TestWipedFirstNode(t *testing.T) {
 	t.Parallel()
 	nodes := startProcesses(t)
@@ -122,7 +122,7 @@ func TestWipedFirstNode(t *testing.T) {
 	}
 	wipe("--bootstrap-expect", "3", "--join", strings.Join(addrs, ","))
 	waitReply(t, first.addr, "GET key", "value")
-	if err := demo.WaitVoters(within(t, patience), addrs); err != nil {
+	if err := demo.WaitVoters(within(t, waitTimeout), addrs); err != nil {
 		t.Fatal(err)
 	}
 }

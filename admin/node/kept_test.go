@@ -16,7 +16,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// cutOff keeps the replica of group 1 from receiving writes, while the node is stopped.
+// cutOff stops the node and disconnects the replica of group 1 from its master.
 func (g *guarded) cutOff() {
 	g.stop(0)
 	g.groups[0][0].Do(g.t, "ACL", "DELUSER", "codis-replica")
@@ -45,8 +45,8 @@ func TestLosingCopyIsKept(t *testing.T) {
 	}
 	awaitWarning(t, g.addr(0), "kept-copy")
 	api := newAPIClient(t, g.nodes[0])
-	api.ask(200, "GET /kept", "")
-	api.ask(400, "DELETE /kept/nothing", "")
+	api.expect(200, "GET /kept", "")
+	api.expect(400, "DELETE /kept/nothing", "")
 
 	steps := manualSteps(t, c, g.addr(0))
 	steps[0]()
@@ -62,7 +62,7 @@ func TestLosingCopyIsKept(t *testing.T) {
 	}
 }
 
-// manualSteps returns the command blocks of "Get keys back", for one copy.
+// manualSteps returns a function for each command block in the manual's section "Get keys back", adapted to one copy.
 func manualSteps(t *testing.T, c admin.KeptCopy, node string) (steps []func()) {
 	_, section, _ := strings.Cut(manualPage(t, "kept"), "## Get keys back")
 	scratch, dir := freeAddr(t), filepath.Join(t.TempDir(), "rescue")
@@ -74,7 +74,7 @@ func manualSteps(t *testing.T, c admin.KeptCopy, node string) (steps []func()) {
 		"--appendonly yes", map[string]string{"aof": "--appendonly yes", "rdb": "--appendonly no"}[c.Format], "--daemonize yes", "--daemonize yes --pidfile "+dir+"/pid", "codis ", strconv.Quote(binary(t))+" ")
 	for i, block := range regexp.MustCompile("(?s)```\n(.*?)```").FindAllStringSubmatch(section, -1) {
 		steps = append(steps, func() {
-			cmd := exec.CommandContext(within(t, patience), "sh", "-ec", adapt.Replace(block[1]))
+			cmd := exec.CommandContext(within(t, waitTimeout), "sh", "-ec", adapt.Replace(block[1]))
 			cmd.Env = append(os.Environ(), "COPY="+c.Path, "CODIS_ADDR="+node)
 			if out, err := cmd.CombinedOutput(); err != nil {
 				t.Fatalf("%s: %v\n%s", block[1], err, out)
@@ -87,7 +87,8 @@ func manualSteps(t *testing.T, c admin.KeptCopy, node string) (steps []func()) {
 	return steps
 }
 
-// TestForcedPromotionShowsAndKeepsTheLoss: without room, the losing copies wait for the operator.
+// TestForcedPromotionShowsAndKeepsTheLoss also checks that servers with unreplicated writes wait for the operator if there is no
+// room to keep their data.
 func TestForcedPromotionShowsAndKeepsTheLoss(t *testing.T) {
 	t.Parallel()
 	g := newGuarded(t, withAOF, 3)
@@ -119,8 +120,8 @@ func TestForcedPromotionShowsAndKeepsTheLoss(t *testing.T) {
 	}
 	g.wantKeys("k", 5)
 	api := newAPIClient(t, g.nodes[0])
-	api.ask(422, "POST /groups/1/servers/"+master.Addr+"/resync", `{}`)
-	api.ask(200, "POST /groups/1/servers/"+master.Addr+"/resync", `{"force":true}`)
+	api.expect(422, "POST /groups/1/servers/"+master.Addr+"/resync", `{}`)
+	api.expect(200, "POST /groups/1/servers/"+master.Addr+"/resync", `{"force":true}`)
 	g.do("CODIS.CONFIG", "SET", "kept-copy-max-bytes", "0")
 	g.settle()
 	c := awaitKept(t, g.addr(0))[0]
@@ -131,7 +132,7 @@ func TestForcedPromotionShowsAndKeepsTheLoss(t *testing.T) {
 	resptest.WaitFor(t, "the copy to expire", func() bool { _, err := os.Stat(c.Path); return err != nil })
 }
 
-// TestSmallMeasuredLossProceedsWithoutRoom: a partitioned master returns with one unreplicated write.
+// TestSmallMeasuredLossProceedsWithoutRoom lets a partitioned master return with one unreplicated write.
 func TestSmallMeasuredLossProceedsWithoutRoom(t *testing.T) {
 	t.Parallel()
 	g := newGuarded(t, nil, 2)
@@ -147,12 +148,12 @@ func TestSmallMeasuredLossProceedsWithoutRoom(t *testing.T) {
 	g.settle()
 }
 
-// TestRedundantCopiesAreNotKept: restarts and promotions that lose nothing leave no copies.
+// TestRedundantCopiesAreNotKept checks that lossless restarts and promotions leave no kept copies.
 func TestRedundantCopiesAreNotKept(t *testing.T) {
 	t.Parallel()
 	g := newGuarded(t, withAOF, 2)
 	first, second := g.groups[0][0], g.groups[0][1]
-	g.do("CODIS.CONFIG", "SET", "kept-copy-max-bytes", "1") // a needless copy would block the replica
+	g.do("CODIS.CONFIG", "SET", "kept-copy-max-bytes", "1") // an unnecessary copy would block the replica
 	idle := func() {
 		before := first.Do(t, "GET", fence.HeartbeatKey)
 		g.write("k", 5)
@@ -171,7 +172,7 @@ func TestRedundantCopiesAreNotKept(t *testing.T) {
 	g.wantKeys("k", 9)
 }
 
-// TestOlderReplicaKeepsItsData: after a switchover to a newer version, the former master needs a full synchronization.
+// TestOlderReplicaKeepsItsData covers a former master that needs a full sync from a newer version, whose RDB it cannot load.
 func TestOlderReplicaKeepsItsData(t *testing.T) {
 	t.Parallel()
 	older, newer := resptest.StartRedis(t, withAOF...), resptest.StartNewer(t, withAOF...)
@@ -186,7 +187,8 @@ func TestOlderReplicaKeepsItsData(t *testing.T) {
 	}
 }
 
-// TestOlderLoserIsKept: a server that cannot rejoin may still have writes that the master lacks.
+// TestOlderLoserIsKept checks that the data of a server that cannot rejoin is kept, because it may have writes that the master
+// lacks.
 func TestOlderLoserIsKept(t *testing.T) {
 	t.Parallel()
 	older, newer := resptest.StartRedis(t, withAOF...), resptest.StartNewer(t, withAOF...)
@@ -204,7 +206,8 @@ func TestOlderLoserIsKept(t *testing.T) {
 	}
 }
 
-// TestDetachKeepsTheLastCopy: a replica is the only copy while its master is down or has restarted empty.
+// TestDetachKeepsTheLastCopy checks that detaching a replica requires FORCE when it has the only copy, because its master has
+// restarted empty.
 func TestDetachKeepsTheLastCopy(t *testing.T) {
 	t.Parallel()
 	g := newGuarded(t, nil, 3)
@@ -222,7 +225,7 @@ func TestDetachKeepsTheLastCopy(t *testing.T) {
 	}
 }
 
-// TestManagedLosingCopyIsSetAside: a forced promotion of a managed replica that missed writes.
+// TestManagedLosingCopyIsSetAside forces the promotion of a managed replica that missed writes.
 func TestManagedLosingCopyIsSetAside(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 1, 1)

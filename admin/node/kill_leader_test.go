@@ -15,20 +15,20 @@ import (
 	"codis/router/resp"
 )
 
-// shownJob is what CODIS.JOB says of a job.
-type shownJob struct {
+// jobStatus is a parsed reply to CODIS.JOB.
+type jobStatus struct {
 	State  string
-	Phases []string // of its batches
+	Phases []string // one per batch
 	Keys   int64
 	Reason string
 }
 
-func readJob(tb testing.TB, addr string, id int64) (shownJob, error) {
+func readJob(tb testing.TB, addr string, id int64) (jobStatus, error) {
 	reply, err := try(tb, addr, "CODIS.JOB", fmt.Sprint(id))
 	return jobOf(reply), err
 }
 
-func jobOf(reply resp.Reply) (j shownJob) {
+func jobOf(reply resp.Reply) (j jobStatus) {
 	for i := 0; i+1 < len(reply.Array); i += 2 {
 		switch value := reply.Array[i+1]; reply.Array[i].Text() {
 		case "state":
@@ -46,8 +46,8 @@ func jobOf(reply resp.Reply) (j shownJob) {
 	return j
 }
 
-// in says whether a job of a state has a batch in a phase.
-func (j shownJob) in(state topology.JobState, phase topology.BatchPhase) bool {
+// in reports whether the job is in the given state and has a batch in the given phase.
+func (j jobStatus) in(state topology.JobState, phase topology.BatchPhase) bool {
 	return j.State == string(state) && slices.Contains(j.Phases, string(phase))
 }
 
@@ -77,7 +77,7 @@ func startIncrements(tb testing.TB, clients int, addrs []string) *increments {
 
 // talk counts at a node until that fails.
 func (n *increments) talk(tb testing.TB, client int, addr string) {
-	c, err := resp.Dial(tb.Context(), resp.ClientOptions{Addr: addr, Timeout: patience})
+	c, err := resp.Dial(tb.Context(), resp.ClientOptions{Addr: addr, Timeout: waitTimeout})
 	if err != nil {
 		time.Sleep(5 * time.Millisecond) // the node may be gone; the next one is tried
 		return
@@ -98,14 +98,14 @@ func (n *increments) end() {
 	n.ended.Wait()
 }
 
-// killing is a cluster of processes whose leader is killed in the middle of jobs.
-type killing struct {
+// leaderKiller is a cluster of processes whose leader is killed during migration jobs.
+type leaderKiller struct {
 	*testing.T
 	nodes []*process
 }
 
-// leader returns the node that leads, and one that does not.
-func (k *killing) leader() (leader, other *process) {
+// leader returns the leader and one follower.
+func (k *leaderKiller) leader() (leader, other *process) {
 	k.Helper()
 	waitFor(k, "a leader", func() error {
 		leader, other = nil, nil
@@ -128,16 +128,15 @@ func (k *killing) leader() (leader, other *process) {
 	return leader, other
 }
 
-// killKeys is how many keys each of the databases has. All have some, since 1024
-// moved sets in each make the steps with slots on hold, and the clean-up, last longer.
+// Each of killDatabases databases gets killKeys keys. Using every database lengthens the cutover and the cleanup, which makes them
+// easier to hit.
 const (
 	killDatabases = 16
 	killKeys      = 60
 )
 
-// keyOfKill is the command that writes a key, and the one that reads it with its
-// answer; a fifth of the keys are lists.
-func keyOfKill(db, i int) (write, read []string, want string) {
+// keyCommands returns the commands that write and read key i, and the expected reply. Every fifth key is a list.
+func keyCommands(db, i int) (write, read []string, want string) {
 	name, value := fmt.Sprint("key", i), fmt.Sprintf("%d-%d", db, i)
 	if i%5 == 0 {
 		return []string{"RPUSH", name, "a", "b", value}, []string{"LRANGE", name, "0", "-1"}, "[a b " + value + " ]"
@@ -145,8 +144,8 @@ func keyOfKill(db, i int) (write, read []string, want string) {
 	return []string{"SET", name, value}, []string{"GET", name}, value
 }
 
-// eachKey selects the databases in turn and does something for all keys of each.
-func (k *killing) eachKey(addr string, do func(c *resp.Client, db, i int) error) {
+// eachKey calls do for every key, with the key's database selected.
+func (k *leaderKiller) eachKey(addr string, do func(c *resp.Client, db, i int) error) {
 	k.Helper()
 	c := dialNode(k, addr)
 	for db := range killDatabases {
@@ -161,11 +160,11 @@ func (k *killing) eachKey(addr string, do func(c *resp.Client, db, i int) error)
 	}
 }
 
-// begin makes a job that moves all slots to the group that has none of them.
-func (k *killing) begin(addr string, limit int) (job int64) {
+// begin creates a job that moves all slots to the other group.
+func (k *leaderKiller) begin(addr string, limit int) (job int64) {
 	k.Helper()
-	waitFor(k, "a job", func() error { // after a change of leaders what is checked may not be known yet
-		to := "2" // looked up anew: a job may be made, and done, though nobody answers
+	waitFor(k, "a job", func() error { // a new leader may not have the data for the preflight checks yet
+		to := "2" // recomputed on each attempt: a request without a reply may still have created a job
 		if do(k, addr, "CODIS.SLOTS").Array[0].Array[3].Int == 2 {
 			to = "1"
 		}
@@ -180,10 +179,10 @@ func (k *killing) begin(addr string, limit int) (job int64) {
 	return job
 }
 
-// watch polls the leader without a pause until a job is as wanted; false when its end came first.
-func (k *killing) watch(leader *resp.Client, id int64, want func(shownJob) bool) bool {
+// watch busy-polls the leader until a job meets a condition. It returns false if the job finishes first.
+func (k *leaderKiller) watch(leader *resp.Client, id int64, want func(jobStatus) bool) bool {
 	k.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end); {
+	for end := time.Now().Add(waitTimeout); time.Now().Before(end); {
 		reply, err := leader.Do(k.Context(), "CODIS.JOB", fmt.Sprint(id))
 		switch j := jobOf(reply); {
 		case err != nil:
@@ -198,8 +197,8 @@ func (k *killing) watch(leader *resp.Client, id int64, want func(shownJob) bool)
 	return false
 }
 
-// finish waits for a job's end.
-func (k *killing) finish(addr string, id int64) {
+// finish waits until a job is done or canceled.
+func (k *leaderKiller) finish(addr string, id int64) {
 	k.Helper()
 	waitFor(k, "the end of the job", func() error {
 		j, err := readJob(k, addr, id)
@@ -210,19 +209,19 @@ func (k *killing) finish(addr string, id int64) {
 	})
 }
 
-// killStep is a point of a job at which its leader is killed.
+// killStep is a stage of a job at which the leader is killed.
 type killStep struct {
 	name string
-	// limit is the job's keys a second, 0 for all that it can do.
+	// limit is the job's rate limit in keys per second, or 0 for none.
 	limit int
-	// lead brings the job on its way there, once it moves keys.
-	lead string
-	at   func(shownJob) bool
-	// past says that a job has left the step behind.
-	past func(shownJob) bool
-	// keys says that some have to be moved.
+	// subcommand, if set, is the CODIS.JOB subcommand that leads to this stage. It is sent once keys are moving.
+	subcommand string
+	at         func(jobStatus) bool
+	// past reports whether a job has progressed beyond this stage.
+	past func(jobStatus) bool
+	// keys requires that some keys have been copied.
 	keys bool
-	// all says that all nodes are killed.
+	// all kills every node instead of only the leader.
 	all bool
 }
 
@@ -230,53 +229,54 @@ var killSteps = []killStep{
 	{name: "keys on their way", limit: 300, at: running(topology.BatchMigrating), past: running(topology.BatchCleaning), keys: true},
 	{name: "slots on hold", at: running(topology.BatchHolding), past: running(topology.BatchCleaning)},
 	{name: "cleaning up", at: running(topology.BatchCleaning), past: is(topology.JobDone)},
-	{name: "paused", limit: 300, lead: "PAUSE", at: is(topology.JobPaused), past: is(topology.JobDone)}, // goOn sees that it is known
-	{name: "given up, copies are deleted", limit: 300, lead: "CANCEL", at: cancelling(topology.BatchCleaning), past: is(topology.JobCancelled)},
+	{name: "paused", limit: 300, subcommand: "PAUSE", at: is(topology.JobPaused), past: is(topology.JobDone)}, // resume checks that the pause survived
+	{name: "given up, copies are deleted", limit: 300, subcommand: "CANCEL", at: cancelling(topology.BatchCleaning), past: is(topology.JobCancelled)},
 	{name: "all nodes, keys on their way", limit: 300, at: running(topology.BatchMigrating), past: is(topology.JobDone), keys: true, all: true},
 }
 
-func is(state topology.JobState) func(shownJob) bool {
-	return func(j shownJob) bool { return j.State == string(state) }
+func is(state topology.JobState) func(jobStatus) bool {
+	return func(j jobStatus) bool { return j.State == string(state) }
 }
 
-func cancelling(phase topology.BatchPhase) func(shownJob) bool {
-	return func(j shownJob) bool { return j.in(topology.JobCancelling, phase) }
+func cancelling(phase topology.BatchPhase) func(jobStatus) bool {
+	return func(j jobStatus) bool { return j.in(topology.JobCancelling, phase) }
 }
 
-func running(phase topology.BatchPhase) func(shownJob) bool {
-	return func(j shownJob) bool { return j.in(topology.JobRunning, phase) }
+func running(phase topology.BatchPhase) func(jobStatus) bool {
+	return func(j jobStatus) bool { return j.in(topology.JobRunning, phase) }
 }
 
-// moved is said of a job that is in the middle of its keys.
-func moved(j shownJob) bool { return j.in(topology.JobRunning, topology.BatchMigrating) && j.Keys > 50 }
+// copying reports whether a job is partway through copying its keys.
+func copying(j jobStatus) bool {
+	return j.in(topology.JobRunning, topology.BatchMigrating) && j.Keys > 50
+}
 
-// TestM6_LeaderKilledAtEachStep: kill -9 of the node that leads, at each step of a
-// move, with real servers and clients that write. The next leader brings the job to
-// its end without a hand, each acknowledged write is there once, and no reserved key,
-// and no key at a group that does not own its slot, is left.
+// TestLeaderKilledAtEachMigrationStep checks safety rule M6. It kills the leader at each stage of a migration under write load. The
+// next leader must finish the job unaided, every acknowledged write must be applied exactly once, and no reserved or orphaned key
+// may remain.
 //
-// It runs alone: a lease of a second is lost where other tests have the processors.
-func TestM6_LeaderKilledAtEachStep(t *testing.T) {
+// It does not run in parallel, because a one-second lease would expire on a busy machine.
+func TestLeaderKilledAtEachMigrationStep(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes half a minute")
 	}
-	k := &killing{T: t, nodes: startProcesses(t)}
+	k := &leaderKiller{T: t, nodes: startProcesses(t)}
 	addrs := addrsOfProcesses(k.nodes)
 	k.eachKey(addrs[0], func(c *resp.Client, db, i int) error {
-		write, _, _ := keyOfKill(db, i)
+		write, _, _ := keyCommands(db, i)
 		_, err := c.Do(t.Context(), write...)
 		return err
 	})
 	for _, setting := range [][2]string{{"lease-renew", "200ms"}, {"lease", "1s"}, {"migrate-batch-slots", "1024"}} {
 		do(t, addrs[0], "CODIS.CONFIG", "SET", setting[0], setting[1])
 	}
-	k.finish(addrs[0], k.begin(addrs[0], 0)) // all of it at one group, from there on to and fro
+	k.finish(addrs[0], k.begin(addrs[0], 0)) // move all slots to one group first
 	load := startIncrements(t, 4, addrs)
 	for _, step := range killSteps {
 		k.killAt(step)
 	}
 	load.end()
-	calm(t, addrs[0])
+	relaxTimeouts(t, addrs[0])
 	for i := range load.acked {
 		got, err := strconv.ParseInt(do(t, addrs[i%3], "GET", incrementKey(i)).Text(), 10, 64)
 		if err != nil || got < load.acked[i] || got > load.acked[i]+load.unknown[i] {
@@ -285,8 +285,8 @@ func TestM6_LeaderKilledAtEachStep(t *testing.T) {
 		t.Logf("client %d: %d increments", i, got)
 	}
 	k.eachKey(addrs[2], func(c *resp.Client, db, i int) error {
-		_, read, want := keyOfKill(db, i)
-		reply, err := served(t, c, read...)
+		_, read, want := keyCommands(db, i)
+		reply, err := doWithLease(t, c, read...)
 		if got := strings.TrimSpace(flat(reply)); err == nil && got != want {
 			t.Errorf("database %d: %s is %q, want %q", db, read[1], got, want)
 		}
@@ -301,11 +301,11 @@ func TestM6_LeaderKilledAtEachStep(t *testing.T) {
 	})
 }
 
-// killTries is how often a step that lasts some milliseconds may be missed.
+// killTries is the number of attempts at hitting a stage, since some last only milliseconds.
 const killTries = 6
 
-// killAt brings jobs to a step until the leader was killed right in it.
-func (k *killing) killAt(step killStep) {
+// killAt runs jobs until it has killed the leader during the given stage.
+func (k *leaderKiller) killAt(step killStep) {
 	k.Helper()
 	for range killTries {
 		leader, other := k.leader()
@@ -319,8 +319,8 @@ func (k *killing) killAt(step killStep) {
 			p.Kill()
 		}
 		hit := reached
-		var left shownJob
-		if reached && !step.all { // nobody leads for a while; others hear of a step a moment later
+		var left jobStatus
+		if reached && !step.all { // with no leader, the follower's view shows the stage that the kill interrupted
 			var err error
 			left, err = readJob(k, other.addr, job)
 			hit = err == nil && !step.past(left) && !is(topology.JobDone)(left)
@@ -328,7 +328,7 @@ func (k *killing) killAt(step killStep) {
 		for _, p := range killed {
 			p.start(k.T)
 		}
-		k.goOn(other.addr, job, step)
+		k.resume(other.addr, job, step)
 		if hit {
 			k.Logf("%s: killed, and the others knew %s %v", step.name, left.State, left.Phases)
 			return
@@ -338,17 +338,17 @@ func (k *killing) killAt(step killStep) {
 	k.Errorf("%s: the leader was never killed in it", step.name)
 }
 
-// reach waits until a job is at a step; false when it has passed it.
-func (k *killing) reach(addr string, job int64, step killStep) bool {
+// reach waits until a job is at a stage. It returns false if the job has already passed it.
+func (k *leaderKiller) reach(addr string, job int64, step killStep) bool {
 	k.Helper()
 	leader := dialNode(k, addr)
-	if step.lead != "" || step.keys {
-		if !k.watch(leader, job, moved) {
+	if step.subcommand != "" || step.keys {
+		if !k.watch(leader, job, copying) {
 			return false
 		}
 	}
-	if step.lead != "" {
-		if _, err := leader.Do(k.Context(), "CODIS.JOB", fmt.Sprint(job), step.lead); hasEnded(err) {
+	if step.subcommand != "" {
+		if _, err := leader.Do(k.Context(), "CODIS.JOB", fmt.Sprint(job), step.subcommand); hasEnded(err) {
 			return false
 		} else if err != nil {
 			k.Fatal(err)
@@ -357,17 +357,17 @@ func (k *killing) reach(addr string, job int64, step killStep) bool {
 	return k.watch(leader, job, step.at)
 }
 
-// hasEnded says whether a job was not changed because it has ended.
+// hasEnded reports whether a job command failed because the job has finished.
 func hasEnded(err error) bool {
 	var refused *resp.ServerError
 	return errors.As(err, &refused) && refused.Code == string(topology.CodeStale)
 }
 
-// goOn lets the next leader bring a job to its end.
-func (k *killing) goOn(addr string, job int64, step killStep) {
+// resume lets the next leader finish a job.
+func (k *leaderKiller) resume(addr string, job int64, step killStep) {
 	k.Helper()
 	k.leader()
-	if step.lead == "PAUSE" {
+	if step.subcommand == "PAUSE" {
 		waitFor(k, "a leader that knows of the pause", func() error {
 			j, err := readJob(k, addr, job)
 			if err == nil && !step.at(j) && !is(topology.JobDone)(j) {
@@ -376,11 +376,11 @@ func (k *killing) goOn(addr string, job int64, step killStep) {
 			return err
 		})
 	}
-	words := [][]string{{"RESUME"}, {"LIMIT", "KEYS", "0"}}
-	if step.lead != "PAUSE" {
-		words = words[1:]
+	args := [][]string{{"RESUME"}, {"LIMIT", "KEYS", "0"}}
+	if step.subcommand != "PAUSE" {
+		args = args[1:]
 	}
-	for _, w := range words {
+	for _, w := range args {
 		waitFor(k, "a leader to change the job", func() error {
 			_, err := try(k, addr, append([]string{"CODIS.JOB", fmt.Sprint(job)}, w...)...)
 			if hasEnded(err) {
@@ -392,14 +392,13 @@ func (k *killing) goOn(addr string, job int64, step killStep) {
 	k.finish(addr, job)
 }
 
-// served asks until the node serves: one that the machine has kept from running for longer
-// than its lease has none for a moment.
-func served(tb testing.TB, c *resp.Client, words ...string) (resp.Reply, error) {
-	for deadline := time.Now().Add(patience); ; {
-		reply, err := c.Do(tb.Context(), words...)
+// doWithLease retries a command while the node has no lease, which happens briefly after a machine stall.
+func doWithLease(tb testing.TB, c *resp.Client, args ...string) (resp.Reply, error) {
+	for deadline := time.Now().Add(waitTimeout); ; {
+		reply, err := c.Do(tb.Context(), args...)
 		if err == nil || !strings.Contains(err.Error(), noLease) || time.Now().After(deadline) {
 			return reply, err
 		}
-		time.Sleep(50 * time.Millisecond) // nobody tells that the lease is there
+		time.Sleep(50 * time.Millisecond) // clients are not notified of a new lease
 	}
 }

@@ -59,7 +59,7 @@ func TestKubernetesManifest(t *testing.T) {
 		t.Error("the metrics do not show the backup")
 	}
 
-	// The manual's way from such a backup to a new managed cluster.
+	// Follow the manual's steps for restoring the backup into a new managed cluster.
 	backups, _ := filepath.Glob(k.localize(3, "/backups/codis-*"))
 	s := newSite(t, 1)
 	s.run("restore " + backups[0] + " --group " + resptest.StartRedis(t).Addr)
@@ -122,7 +122,7 @@ func newKubelet(t *testing.T) *kubelet {
 		}
 	}
 	t.Cleanup(func() {
-		k.processes.Close(t.Context()) // already cancelled, so this kills them
+		k.processes.Close(t.Context()) // the context is already canceled, so this kills the processes
 		stopServers(t, k.volume(0), k.volume(1), k.volume(2))
 	})
 	return k
@@ -177,8 +177,8 @@ func (k *kubelet) run(pod int, c container, command ...string) (output string) {
 	k.Helper()
 	s := k.spec(pod, c, command)
 	waitFor(k, strings.Join(command, " "), func() error {
-		cmd := exec.CommandContext(within(k, 3*patience), s.Path, s.Args...)
-		cmd.Env, cmd.WaitDelay = s.Env, patience
+		cmd := exec.CommandContext(within(k, 3*waitTimeout), s.Path, s.Args...)
+		cmd.Env, cmd.WaitDelay = s.Env, waitTimeout
 		out, err := cmd.CombinedOutput()
 		if output = string(out); err != nil {
 			time.Sleep(200 * time.Millisecond) // each attempt starts processes

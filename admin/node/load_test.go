@@ -18,9 +18,9 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestNoReplyGoesAstray kills and returns backends and nodes under load. Every
-// value is tagged with its key: whatever fails, nobody gets another's reply.
-func TestNoReplyGoesAstray(t *testing.T) {
+// TestRepliesReachTheirOwnClients restarts backends and nodes under load. Every value contains its key, so a client that receives
+// another client's reply detects it.
+func TestRepliesReachTheirOwnClients(t *testing.T) {
 	t.Parallel()
 	servers := []*resptest.Server{resptest.StartRedis(t), resptest.StartRedis(t)}
 	c := newCluster(t, 3, []string{servers[0].Addr}, []string{servers[1].Addr})
@@ -29,10 +29,10 @@ func TestNoReplyGoesAstray(t *testing.T) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
-	var answered atomic.Int64
+	var succeeded atomic.Int64
 	for id := range 12 {
 		wg.Go(func() {
-			w := worker{id: id, addrs: addrs, random: rand.New(rand.NewPCG(uint64(id), 1)), answered: &answered}
+			w := worker{id: id, addrs: addrs, random: rand.New(rand.NewPCG(uint64(id), 1)), succeeded: &succeeded}
 			for ctx.Err() == nil {
 				if err := w.session(ctx); err != nil {
 					t.Errorf("worker %d: %v", id, err)
@@ -41,50 +41,49 @@ func TestNoReplyGoesAstray(t *testing.T) {
 			}
 		})
 	}
-	// goesOn waits until the load has made progress, so that each fault meets it. There is little while requests wait for a
-	// server that has died.
-	goesOn := func() {
+	// awaitProgress ensures that each fault happens under load. The threshold is low, because requests stall while a server is
+	// down.
+	awaitProgress := func() {
 		t.Helper()
-		begin := answered.Load()
+		begin := succeeded.Load()
 		waitFor(t, "progress of the load", func() error {
-			if n := answered.Load() - begin; n < 200 && !t.Failed() {
+			if n := succeeded.Load() - begin; n < 200 && !t.Failed() {
 				return fmt.Errorf("%d answers", n)
 			}
 			return nil
 		})
 	}
-	goesOn()
+	awaitProgress()
 	for round := range 3 {
 		server := servers[round%2]
 		server.Kill()
-		goesOn()
+		awaitProgress()
 		server.Restart(t)
-		goesOn()
+		awaitProgress()
 		c.stop(round)
-		goesOn()
+		awaitProgress()
 		c.start(round)
-		goesOn()
+		awaitProgress()
 	}
 	cancel()
 	wg.Wait()
-	t.Logf("%d answers", answered.Load())
+	t.Logf("%d answers", succeeded.Load())
 	for _, addr := range addrs {
 		do(t, addr, "SET", "the end", "is fine")
 	}
 }
 
-// worker is one client that connects again whenever it is cut off.
+// worker is a client that reconnects whenever its connection fails.
 type worker struct {
 	id     int
 	addrs  []string
 	random *rand.Rand
 	sent   int
-	// answered counts the proper answers of all workers.
-	answered *atomic.Int64
+	// succeeded counts the successful replies of all workers.
+	succeeded *atomic.Int64
 }
 
-// session sends pipelines on one connection until it breaks. It returns an error
-// only for a wrong answer.
+// session sends pipelines on one connection until it fails. It returns an error only for an incorrect reply.
 func (w *worker) session(ctx context.Context) error {
 	client, err := resp.Dial(ctx, resp.ClientOptions{Addr: w.addrs[w.random.IntN(len(w.addrs))], DialTimeout: time.Second, Timeout: 5 * time.Second})
 	if err != nil {
@@ -109,18 +108,18 @@ func (w *worker) session(ctx context.Context) error {
 				return err
 			}
 			if r.Err() == nil {
-				w.answered.Add(1)
+				w.succeeded.Add(1)
 			}
 		}
 	}
 	return nil
 }
 
-// check says whether a reply can be the one to this command.
+// check returns an error if r cannot be the reply to the command.
 func check(command, key string, r resp.Reply) error {
 	switch {
 	case r.Kind == resp.KindError:
-		return nil // a backend is away
+		return nil // a backend is down
 	case command == "SET" && r.Text() == "OK":
 		return nil
 	case command == "GET" && (r.IsNil() || strings.HasPrefix(r.Text(), key+"=")): // nil after a backend's restart
@@ -131,7 +130,7 @@ func check(command, key string, r resp.Reply) error {
 	return fmt.Errorf("%s %s was answered %q", command, key, r.Text())
 }
 
-// pause keeps workers from spinning while a node is away.
+// pause keeps workers from spinning while a node is down.
 func pause(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
@@ -144,8 +143,8 @@ func TestLargeValue(t *testing.T) {
 	server := resptest.StartRedis(t)
 	c := newCluster(t, 1, []string{server.Addr})
 	value := bytes.Repeat([]byte("0123456789abcdef"), 64<<20/16)
-	ctx := within(t, patience)
-	client, err := resp.Dial(ctx, resp.ClientOptions{Addr: c.addr(0), Timeout: patience})
+	ctx := within(t, waitTimeout)
+	client, err := resp.Dial(ctx, resp.ClientOptions{Addr: c.addr(0), Timeout: waitTimeout})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -178,12 +177,12 @@ func TestHugePipeline(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	if err := conn.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(waitTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { // one write; the replies are read meanwhile
+	wg.Go(func() { // a single write, concurrent with reading the replies
 		if _, err := conn.Write(request); err != nil {
 			t.Errorf("write: %v", err)
 		}
@@ -203,7 +202,7 @@ func TestTenThousandConnections(t *testing.T) {
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil || limit.Max < connections+1000 {
 		t.Skipf("only %d open files are allowed (%v)", limit.Max, err)
 	}
-	// The node is a process of its own: both ends in one need twice the files.
+	// Run the node as a separate process, because holding both ends would need twice as many descriptors.
 	server := resptest.StartRedis(t)
 	p := startProcess(t, "n1")
 	p.waitReady(t)
@@ -213,7 +212,7 @@ func TestTenThousandConnections(t *testing.T) {
 	})
 	do(t, p.addr, "CODIS.GROUP", "ADD", "1", server.Addr)
 	do(t, p.addr, "CODIS.ASSIGN", "AUTO")
-	ctx := within(t, 2*patience)
+	ctx := within(t, 2*waitTimeout)
 	clients := make([]*resp.Client, 0, connections)
 	defer func() {
 		for _, c := range clients {
@@ -221,7 +220,7 @@ func TestTenThousandConnections(t *testing.T) {
 		}
 	}()
 	for i := range connections {
-		c, err := resp.Dial(ctx, resp.ClientOptions{Addr: p.addr, Timeout: patience})
+		c, err := resp.Dial(ctx, resp.ClientOptions{Addr: p.addr, Timeout: waitTimeout})
 		if err != nil {
 			t.Fatalf("connection %d: %v", i+1, err)
 		}

@@ -11,8 +11,8 @@ import (
 	"codis/router/resp"
 )
 
-// TestLossIsCounted: a master hangs with writes that were answered and that its replica
-// has not. When it is back, the history tells how many they were, and of which keys.
+// TestLossIsCounted freezes a master that has acknowledged unreplicated writes. When it returns, the history must report their
+// number and their keys.
 func TestLossIsCounted(t *testing.T) {
 	t.Parallel()
 	servers := replicated(t, 1)
@@ -33,7 +33,7 @@ func TestLossIsCounted(t *testing.T) {
 		return nil
 	})
 	servers[1].Pause(t)
-	do(t, servers[0].Addr, "CLIENT", "KILL", "TYPE", "replica") // what it was sent would wait for it
+	do(t, servers[0].Addr, "CLIENT", "KILL", "TYPE", "replica") // otherwise the writes would wait in the replica's socket buffer
 	const single = 23
 	for i := range single {
 		set(i, fmt.Sprint("lost", i))
@@ -74,23 +74,22 @@ func TestLossIsCounted(t *testing.T) {
 	}
 }
 
-// TestLossIsBounded: a master is killed with writes that were answered and that its
-// replica has not. Nobody can ask it any more; the nodes tell how many they were at most,
-// also when another process is there before anyone has missed it, as under systemd.
+// TestLossIsBounded kills a master that has acknowledged unreplicated writes. They can no longer be counted, so the nodes must
+// report an upper bound, even if the server restarts before its failure is noticed, as under systemd.
 func TestLossIsBounded(t *testing.T) {
 	t.Parallel()
 	t.Run("it stays away", func(t *testing.T) { t.Parallel(); lossIsBounded(t, false) })
 	t.Run("it restarts at once", func(t *testing.T) { t.Parallel(); lossIsBounded(t, true) })
 }
 
-func lossIsBounded(t *testing.T, atOnce bool) {
+func lossIsBounded(t *testing.T, restartImmediately bool) {
 	servers := replicated(t, 1)
 	c := newCluster(t, 3, addrsOf(servers))
 	const kept, lost = 10, 23
 	for i := range kept {
 		do(t, c.addr(i%3), "SET", fmt.Sprint("kept", i), "v")
 	}
-	waitFor(t, "the guard", func() error { // else the replica copies the new process
+	waitFor(t, "the guard", func() error { // otherwise the replica would sync from the restarted master
 		if user := do(t, servers[1].Addr, "CONFIG", "GET", "masteruser").Strings(); len(user) != 2 || user[1] == "" {
 			return fmt.Errorf("masteruser is %q", user)
 		}
@@ -107,11 +106,11 @@ func lossIsBounded(t *testing.T, atOnce bool) {
 		return nil
 	})
 	servers[1].Pause(t)
-	do(t, servers[0].Addr, "CLIENT", "KILL", "TYPE", "replica") // what it was sent would wait for it
+	do(t, servers[0].Addr, "CLIENT", "KILL", "TYPE", "replica") // otherwise the writes would wait in the replica's socket buffer
 	for i := range lost {
 		do(t, c.addr(i%3), "SET", fmt.Sprint("lost", i), "v")
 		do(t, c.addr(i%3), "GET", fmt.Sprint("lost", i))
-		if _, err := try(t, c.addr(i%3), "LPUSH", fmt.Sprint("lost", i), "v"); err == nil { // changes nothing
+		if _, err := try(t, c.addr(i%3), "LPUSH", fmt.Sprint("lost", i), "v"); err == nil { // a failed write must not be counted
 			t.Fatal("a string was taken for a list")
 		}
 	}
@@ -122,12 +121,12 @@ func lossIsBounded(t *testing.T, atOnce bool) {
 		return nil
 	})
 	servers[0].Kill()
-	if atOnce {
+	if restartImmediately {
 		servers[0].Restart(t)
 	}
 	servers[1].Continue(t)
 	waitGroup(t, c, 0, "the failover", func(g topology.Group) bool { return g.Master == servers[1].Addr && g.Promotion == nil })
-	if !atOnce {
+	if !restartImmediately {
 		waitGroup(t, c, 0, "the bound", func(g topology.Group) bool { return len(g.Forks) == 1 && g.Forks[0].AtMost != nil })
 		servers[0].Restart(t)
 	}
@@ -140,7 +139,7 @@ func lossIsBounded(t *testing.T, atOnce bool) {
 	}
 }
 
-// offsetOf is how far a replica is.
+// offsetOf returns a replica's replication offset.
 func offsetOf(tb testing.TB, addr string) int64 {
 	tb.Helper()
 	var offset int64
@@ -151,9 +150,9 @@ func offsetOf(tb testing.TB, addr string) int64 {
 	return offset
 }
 
-// TestDetachedMakesNothingDurable: a replica that was detached goes on following, but a write that only it has is not
-// answered.
-func TestDetachedMakesNothingDurable(t *testing.T) {
+// TestDetachedReplicaDoesNotCountForDurability checks that a write is not acknowledged if only a detached replica, which keeps
+// replicating, has received it.
+func TestDetachedReplicaDoesNotCountForDurability(t *testing.T) {
 	t.Parallel()
 	servers := replicated(t, 2)
 	c := newCluster(t, 1, addrsOf(servers))

@@ -98,7 +98,7 @@ func TestManualHasAllMetrics(t *testing.T) {
 
 	types, rows := map[string]string{}, map[string]string{}
 	waitFor(t, "a sample of every metric", func() (err error) {
-		for _, family := range ours(families(t, c.nodes[0])) {
+		for _, family := range codisFamilies(families(t, c.nodes[0])) {
 			var labels []string
 			for _, label := range family.Metric[0].Label {
 				labels = append(labels, label.GetName())

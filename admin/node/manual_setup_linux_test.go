@@ -71,7 +71,7 @@ func unitSetting(t *testing.T, unit, name string) string {
 }
 
 func stopServers(t *testing.T, nodeDirs ...string) {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	for _, dir := range nodeDirs {
 		if _, err := supervisor.Stop(ctx, dir); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -84,7 +84,7 @@ func stopServers(t *testing.T, nodeDirs ...string) {
 type guide struct {
 	*testing.T
 	dir string
-	// ports has pairs of a documented port and its free replacement.
+	// ports holds pairs of a documented port and its free replacement.
 	ports []string
 }
 
@@ -137,7 +137,7 @@ func (g *guide) run(machine int, script string) string {
 	}
 	defer inherited.Close()
 	path := filepath.Dir(binary(g)) + ":" + os.Getenv("PATH")
-	cmd := exec.CommandContext(within(g, 3*patience), "sh", "-euc", g.localize(machine, script))
+	cmd := exec.CommandContext(within(g, 3*waitTimeout), "sh", "-euc", g.localize(machine, script))
 	cmd.Env = []string{"PATH=" + path, "CODIS_CONFIG=" + g.root(machine) + "/etc/codis/codis.conf"}
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = g.dir, log, log, []*os.File{inherited}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -145,7 +145,7 @@ func (g *guide) run(machine int, script string) string {
 		g.Fatal(err)
 	}
 	g.Cleanup(func() {
-		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // fails if nothing is left
+		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // fails if the processes have already exited
 		_, _ = io.Copy(io.Discard, exited)
 		exited.Close()
 	})

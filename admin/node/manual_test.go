@@ -57,20 +57,20 @@ func TestManualHasAllCommands(t *testing.T) {
 	checkGenerated(t, "commands", commandsIntro+commandsPage(lines))
 }
 
-// commandsPage makes tables of the lines of CODIS.HELP: commands with their help indented
-// below them, then notes, then settings.
+// commandsPage converts the output of CODIS.HELP to Markdown. The output has three sections: commands with indented help, notes,
+// and settings.
 func commandsPage(lines []string) string {
 	cell := func(text string) string { return strings.ReplaceAll(strings.TrimSpace(text), "|", `\|`) }
 	parts := strings.Split(strings.Join(lines, "\n"), "\n\n")
 	var b strings.Builder
 	b.WriteString("| command | description |\n|---|---|")
-	end := "" // of the row before
+	end := "" // terminates the previous row
 	for line := range strings.Lines(parts[0]) {
 		switch {
 		case !strings.HasPrefix(line, " "):
 			fmt.Fprintf(&b, "%s\n| `%s` | ", end, cell(line))
 			end = " |"
-		case strings.HasPrefix(line, "        "): // an option, or the form of the reply
+		case strings.HasPrefix(line, "        "): // an option or the reply format
 			if !strings.HasSuffix(b.String(), ".") {
 				b.WriteString(".")
 			}
@@ -99,8 +99,8 @@ func commandsPage(lines []string) string {
 	return b.String()
 }
 
-// TestManualInTheBrowser: a page of any node leads to the manual, which reads well on a
-// phone, in the dark, and without eyes.
+// TestManualInTheBrowser follows the dashboard's link to the manual, and checks the accessibility of every page in varying sizes
+// and color schemes.
 func TestManualInTheBrowser(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
@@ -110,9 +110,9 @@ func TestManualInTheBrowser(t *testing.T) {
 	for i, d := range docs.Pages() {
 		p.click(d.Title)
 		p.wait("the page "+d.Name, fmt.Sprintf(`document.readyState === "complete" && document.querySelector(".manual h1")?.textContent === %q`, d.Title))
-		l := looks[i%len(looks)]
-		p.dress(l)
+		l := viewports[i%len(viewports)]
+		p.setViewport(l)
 		p.check(d.Name + " " + l.String())
-		p.shoot(artefacts(t), d.Name+"-"+l.String(), false)
+		p.screenshot(screenshotDir(t), d.Name+"-"+l.String(), false)
 	}
 }

@@ -17,7 +17,7 @@ func TestMasterDates(t *testing.T) {
 		}
 		return s
 	}
-	group := func(id int, servers ...string) topology.Group { // the first is the master
+	group := func(id int, servers ...string) topology.Group { // the first server is the master
 		g := topology.Group{ID: id, Master: servers[0]}
 		for _, addr := range servers {
 			g.Servers = append(g.Servers, topology.Server{Addr: addr})

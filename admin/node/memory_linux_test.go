@@ -20,7 +20,7 @@ import (
 
 var memoryScale = flag.Int("memory-scale", 1, "multiplies the sizes in TestMemoryCap; 8 gives a node 2 GiB")
 
-// far is a key in the other group than "a".
+// far is a key that belongs to a different group than the key "a".
 var far = resptest.Keys(1, "k", func(slot int) bool { return slot == 0 })[0]
 
 // TestMemoryCap runs each workload against a node under ulimit -d. Another client must see no error, and the peak RSS must
@@ -137,7 +137,7 @@ func startCapped(t *testing.T, rlimit, setting int) *cappedNode {
 	n.spec.Args = append([]string{"-c", fmt.Sprintf(`ulimit -d %d && exec "$0" "$@"`, rlimit>>10), binary(t)}, n.spec.Args...)
 	n.start(t)
 	n.waitReady(t)
-	calm(t, n.addr)
+	relaxTimeouts(t, n.addr)
 	do(t, n.addr, "CODIS.CONFIG", "SET", "backend-timeout", "1m")
 	do(t, n.addr, "CODIS.CONFIG", "SET", "backend-dial-timeout", "1m")
 	for i := range 2 {
@@ -157,7 +157,7 @@ func (n *cappedNode) dial() net.Conn {
 		n.t.Fatal(err)
 	}
 	n.t.Cleanup(func() { conn.Close() })
-	_ = conn.SetDeadline(time.Now().Add(2 * patience))
+	_ = conn.SetDeadline(time.Now().Add(2 * waitTimeout))
 	return conn
 }
 
@@ -223,7 +223,7 @@ func (n *cappedNode) watchBystander() (stop func()) {
 		conn := n.dial()
 		wg.Go(func() {
 			for {
-				_ = conn.SetDeadline(time.Now().Add(2 * patience))
+				_ = conn.SetDeadline(time.Now().Add(2 * waitTimeout))
 				_, _ = conn.Write(encode("MSET", "{a}small", "1", "{"+far+"}small", "1"))
 				if got := n.read(conn); got != "+OK" {
 					n.t.Errorf("another client got %q", got)

@@ -22,15 +22,13 @@ import (
 )
 
 const (
-	alertsFile = "../alerts/codis.yaml"
-	boardFile  = "../grafana/codis.json"
+	alertsFile  = "../alerts/codis.yaml"
+	grafanaFile = "../grafana/codis.json"
 )
 
-// TestBoardAndAlertsAskForWhatIsThere holds each expression of the board and of the
-// alert rules against the metrics of a cluster that has seen traffic, errors, a
-// replica and a move: a name or a label that does not exist would show nothing and
-// never alert.
-func TestBoardAndAlertsAskForWhatIsThere(t *testing.T) {
+// TestGrafanaAndAlertsUseExistingMetrics checks every dashboard and alert expression against the metrics of a cluster that has seen
+// traffic, errors, a replica and a migration. A misspelled name or label would show no data and never fire.
+func TestGrafanaAndAlertsUseExistingMetrics(t *testing.T) {
 	t.Parallel()
 	one, replica, two := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
 	c := newCluster(t, 1, []string{one.Addr, replica.Addr}, []string{two.Addr})
@@ -44,46 +42,46 @@ func TestBoardAndAlertsAskForWhatIsThere(t *testing.T) {
 		t.Fatal("INCR of a text was taken")
 	}
 	runJob(t, c, topology.SlotMove{Start: 0, End: 99, From: 1, To: 2})
-	var there map[string]*dto.MetricFamily
+	var exported map[string]*dto.MetricFamily
 	waitFor(t, "the lag of the replica", func() error {
-		if there = families(t, c.nodes[0]); there["codis_server_lag_bytes"] == nil {
+		if exported = families(t, c.nodes[0]); exported["codis_server_lag_bytes"] == nil {
 			return fmt.Errorf("there is none yet")
 		}
 		return nil
 	})
-	if problems, err := promlint.NewWithMetricFamilies(ours(there)).Lint(); err != nil || len(problems) > 0 {
+	if problems, err := promlint.NewWithMetricFamilies(codisFamilies(exported)).Lint(); err != nil || len(problems) > 0 {
 		t.Errorf("%v, %v", problems, err)
 	}
 	alerts, err := os.ReadFile(alertsFile)
 	if err != nil {
 		t.Fatal(err)
 	}
-	exprs := append(boardExpressions(t), string(alerts))
-	asked := map[string]bool{}
+	exprs := append(grafanaExpressions(t), string(alerts))
+	used := map[string]bool{}
 	for _, expr := range exprs {
 		for _, m := range metricUse.FindAllStringSubmatch(expr, -1) {
-			checkUse(t, there, m[1], m[2])
-			asked[m[1]] = true
+			checkUse(t, exported, m[1], m[2])
+			used[m[1]] = true
 		}
 	}
-	if len(asked) < 60 {
-		t.Errorf("only %d metrics were found in board and alerts", len(asked))
+	if len(used) < 60 {
+		t.Errorf("only %d metrics were found in board and alerts", len(used))
 	}
 }
 
-// metricUse finds a metric's name and its matchers.
+// metricUse matches a metric name and its label matchers, and matcherUse matches one label name.
 var (
 	metricUse  = regexp.MustCompile(`\b((?:codis|go|process)_[a-z0-9_]+)(?:\{([^}]*)\})?`)
 	matcherUse = regexp.MustCompile(`([a-z_]+)\s*(?:=~|!~|!=|=)`)
 )
 
-// checkUse says what an expression asks for in vain.
-func checkUse(t *testing.T, there map[string]*dto.MetricFamily, name, matchers string) {
+// checkUse reports a metric or label that an expression uses but the node does not export.
+func checkUse(t *testing.T, exported map[string]*dto.MetricFamily, name, matchers string) {
 	t.Helper()
-	family := there[name]
+	family := exported[name]
 	for _, suffix := range []string{"_bucket", "_sum", "_count"} {
 		if base, cut := strings.CutSuffix(name, suffix); cut && family == nil {
-			if family = there[base]; family != nil && family.GetType() != dto.MetricType_HISTOGRAM {
+			if family = exported[base]; family != nil && family.GetType() != dto.MetricType_HISTOGRAM {
 				t.Errorf("%s is no histogram", base)
 			}
 		}
@@ -94,7 +92,7 @@ func checkUse(t *testing.T, there map[string]*dto.MetricFamily, name, matchers s
 	}
 	for _, m := range matcherUse.FindAllStringSubmatch(matchers, -1) {
 		label := m[1]
-		if label == "job" || label == "instance" { // Prometheus's own
+		if label == "job" || label == "instance" { // added by Prometheus
 			continue
 		}
 		has := func(l *dto.LabelPair) bool { return l.GetName() == label }
@@ -104,16 +102,16 @@ func checkUse(t *testing.T, there map[string]*dto.MetricFamily, name, matchers s
 	}
 }
 
-// boardExpressions are all that the board asks for, with its variables filled in.
-func boardExpressions(t *testing.T) (exprs []string) {
+// grafanaExpressions returns all queries of the Grafana dashboard, with its variables substituted.
+func grafanaExpressions(t *testing.T) (exprs []string) {
 	t.Helper()
-	text, err := os.ReadFile(boardFile)
+	text, err := os.ReadFile(grafanaFile)
 	if err != nil {
 		t.Fatal(err)
 	}
 	var board any
 	if err := json.Unmarshal(text, &board); err != nil {
-		t.Fatalf("%s: %v", boardFile, err)
+		t.Fatalf("%s: %v", grafanaFile, err)
 	}
 	fill := strings.NewReplacer("$__rate_interval", "1m", "$cluster", "codis", "$node", ".*")
 	var walk func(any)
@@ -139,7 +137,7 @@ func boardExpressions(t *testing.T) (exprs []string) {
 	return exprs
 }
 
-// families are the metrics that a node shows.
+// families returns the metrics that a node exports, by name.
 func families(t *testing.T, n *node.Node) map[string]*dto.MetricFamily {
 	t.Helper()
 	list, err := n.Metrics().Gather()
@@ -156,7 +154,7 @@ func families(t *testing.T, n *node.Node) map[string]*dto.MetricFamily {
 	return found
 }
 
-func ours(all map[string]*dto.MetricFamily) (list []*dto.MetricFamily) {
+func codisFamilies(all map[string]*dto.MetricFamily) (list []*dto.MetricFamily) {
 	for name, family := range all {
 		if strings.HasPrefix(name, "codis_") {
 			list = append(list, family)
@@ -165,13 +163,12 @@ func ours(all map[string]*dto.MetricFamily) (list []*dto.MetricFamily) {
 	return list
 }
 
-// TestBoardExpressionsParse has promtool read every expression of the board.
-func TestBoardExpressionsParse(t *testing.T) {
+func TestGrafanaExpressionsParse(t *testing.T) {
 	t.Parallel()
 	var rules strings.Builder
 	rules.WriteString("groups:\n  - name: board\n    rules:\n")
-	for i, expr := range boardExpressions(t) {
-		quoted, err := json.Marshal(expr) // JSON is YAML
+	for i, expr := range grafanaExpressions(t) {
+		quoted, err := json.Marshal(expr) // JSON is valid YAML
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -184,12 +181,11 @@ func TestBoardExpressionsParse(t *testing.T) {
 	promtool(t, "check", "rules", path)
 }
 
-// seriesOfTest finds the series of the tests of the alert rules.
+// seriesOfTest matches the input series in the alert rules' unit tests.
 var seriesOfTest = regexp.MustCompile(`- \{series: '([^']+)', values: '([^']+)'\}`)
 
-// TestAlertsWhenAllIsGone: with the last node all series end, whatever was wrong before.
-// Then one alert fires, and says that the cluster is down.
-func TestAlertsWhenAllIsGone(t *testing.T) {
+// TestOnlyClusterDownFiresWithoutNodes checks that exactly one alert fires when all series have ended, whatever was wrong before.
+func TestOnlyClusterDownFiresWithoutNodes(t *testing.T) {
 	t.Parallel()
 	tests, err := os.ReadFile(strings.TrimSuffix(alertsFile, ".yaml") + "_test.yaml")
 	if err != nil {
@@ -222,8 +218,8 @@ func TestAlertsWhenAllIsGone(t *testing.T) {
 	promtool(t, "test", "rules", path)
 }
 
-// TestAlertRules checks the rules and runs their tests; every rule has one, and
-// says what it means and what to do.
+// TestAlertRules validates the rules and runs their unit tests. Every rule must have a test, a severity, a summary, a description
+// and a runbook.
 func TestAlertRules(t *testing.T) {
 	t.Parallel()
 	promtool(t, "check", "rules", alertsFile)
@@ -249,14 +245,14 @@ func TestAlertRules(t *testing.T) {
 	}
 }
 
-// promtool runs it; it comes with the distribution's package prometheus.
+// promtool runs the Prometheus tool of that name and requires it to succeed.
 func promtool(t *testing.T, args ...string) {
 	t.Helper()
 	path, err := exec.LookPath("promtool")
 	if err != nil {
 		t.Fatal("promtool is not there: run make deps")
 	}
-	if out, err := exec.CommandContext(within(t, patience), path, args...).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(within(t, waitTimeout), path, args...).CombinedOutput(); err != nil {
 		t.Errorf("promtool %s: %v\n%s", strings.Join(args, " "), err, out)
 	}
 }

@@ -13,10 +13,9 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestSlotsMoveUnderLoad moves half of the slots there and back while clients on
-// all nodes count: every acknowledged increment is there in the end, no client
-// sees an error, and each key is on exactly one group.
-func TestSlotsMoveUnderLoad(t *testing.T) {
+// TestSlotsMigrateUnderLoad migrates slots in both directions while clients increment counters through every node. No client may
+// see an error, every acknowledged increment must survive, and the emptied group must have no keys.
+func TestSlotsMigrateUnderLoad(t *testing.T) {
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
 	c := newCluster(t, 3, []string{one.Addr}, []string{two.Addr})
 	const keys, workers = 3000, 6
@@ -30,7 +29,7 @@ func TestSlotsMoveUnderLoad(t *testing.T) {
 	var wg sync.WaitGroup
 	counts := make([][keys]int64, workers)
 	for w := range workers {
-		client, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: c.addr(w % 3), Timeout: patience})
+		client, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: c.addr(w % 3), Timeout: waitTimeout})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -70,10 +69,10 @@ func TestSlotsMoveUnderLoad(t *testing.T) {
 	}
 }
 
-// runJob moves slots and waits until the job has ended.
+// runJob migrates slots and waits until the job is done.
 func runJob(tb testing.TB, c *cluster, m topology.SlotMove) {
 	tb.Helper()
-	outcome, err := c.nodes[0].Store().Propose(within(tb, patience), topology.Command{
+	outcome, err := c.nodes[0].Store().Propose(within(tb, waitTimeout), topology.Command{
 		Who: "test", Body: topology.JobCreate{Kind: topology.JobMigrate, Moves: []topology.SlotMove{m}},
 	})
 	if err == nil {

@@ -13,13 +13,13 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// nameServer answers each question for an address with the one that it has now.
+// nameServer is a DNS server that resolves every name to one changeable address.
 type nameServer struct {
 	conn net.PacketConn
 	ip   atomic.Pointer[net.IP]
 }
 
-// newNameServer is asked by all of this process until the test ends.
+// newNameServer starts a DNS server and makes it this process's resolver until the test ends.
 func newNameServer(tb testing.TB) *nameServer {
 	tb.Helper()
 	conn, err := net.ListenPacket("udp", "127.0.0.1:0")
@@ -54,27 +54,26 @@ func (n *nameServer) serve() {
 		if err != nil {
 			return
 		}
-		if reply := n.answer(buf[:size]); reply != nil {
+		if reply := n.reply(buf[:size]); reply != nil {
 			_, _ = n.conn.WriteTo(reply, from)
 		}
 	}
 }
 
-// answer has the address of a question of type A, and no record for any other (RFC
-// 1035, section 4).
-func (n *nameServer) answer(question []byte) []byte {
+// reply returns the current address for a query of type A, and no records for other types (RFC 1035, section 4).
+func (n *nameServer) reply(query []byte) []byte {
 	const header, typeA = 12, 1
 	end := header
-	for end < len(question) && question[end] != 0 {
-		end += 1 + int(question[end])
+	for end < len(query) && query[end] != 0 {
+		end += 1 + int(query[end])
 	}
-	if end += 5; end > len(question) {
+	if end += 5; end > len(query) {
 		return nil
 	}
-	isA := question[end-4] == 0 && question[end-3] == typeA
-	reply := append([]byte(nil), question[:2]...)
+	isA := query[end-4] == 0 && query[end-3] == typeA
+	reply := append([]byte(nil), query[:2]...)
 	reply = append(reply, 0x81, 0x80, 0, 1, 0, 0, 0, 0, 0, 0)
-	reply = append(reply, question[header:end]...)
+	reply = append(reply, query[header:end]...)
 	if isA {
 		reply[7] = 1
 		reply = append(reply, 0xc0, header, 0, typeA, 0, 1, 0, 0, 0, 0, 0, 4)
@@ -83,14 +82,14 @@ func (n *nameServer) answer(question []byte) []byte {
 	return reply
 }
 
-// TestNamesAreResolvedAgain: a master that is attached by its host name gets another
-// address, as in Kubernetes, and its old one is gone. Clients, health and moves find it.
+// TestNamesAreResolvedAgain changes the address of a master that is registered by host name, as Kubernetes does. Client requests,
+// probes and migrations must all find the new address.
 func TestNamesAreResolvedAgain(t *testing.T) {
 	names := newNameServer(t)
 	server := resptest.StartRedis(t)
-	before := newCable(t, server.Addr)
+	before := newProxy(t, server.Addr)
 	_, port, _ := net.SplitHostPort(before.addr)
-	after := newCableAt(t, "127.0.0.2:"+port, server.Addr)
+	after := newProxyAt(t, "127.0.0.2:"+port, server.Addr)
 	after.cut()
 	names.set("127.0.0.1")
 	addr := "redis-a.codis.test:" + port
@@ -99,7 +98,7 @@ func TestNamesAreResolvedAgain(t *testing.T) {
 	do(t, c.addr(0), "SET", key, "v")
 
 	names.set("127.0.0.2")
-	after.mend()
+	after.heal()
 	before.cut()
 	for i := range 3 {
 		waitFor(t, "an answer from the new address", func() error {

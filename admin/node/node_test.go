@@ -26,17 +26,17 @@ import (
 	"codis/router/resp/resptest"
 )
 
-const patience = resptest.Patience
+const waitTimeout = resptest.Patience
 
-// cluster is some nodes in this process, with the wiring that users run.
+// cluster is a set of nodes that run in the test's process, with the production wiring.
 type cluster struct {
 	tb    testing.TB
 	cfgs  []config.Config
 	nodes []*node.Node // nil while stopped
 }
 
-// newCluster starts nodes that have one table; groups are lists of real
-// redis-servers' addresses, the master's first, and serve all slots.
+// newCluster starts a cluster and distributes all slots among the groups. Each group is a list of server addresses, with the master
+// first.
 func newCluster(tb testing.TB, nodes int, groups ...[]string) *cluster {
 	tb.Helper()
 	c := &cluster{tb: tb, cfgs: make([]config.Config, nodes), nodes: make([]*node.Node, nodes)}
@@ -53,8 +53,7 @@ func newCluster(tb testing.TB, nodes int, groups ...[]string) *cluster {
 		}
 		c.start(i)
 	}
-	// New nodes get a vote when they have caught up; what tests promise of a
-	// majority is true from then on.
+	// New nodes become voters once they have caught up. Tests rely on the full majority.
 	waitFor(tb, "all nodes to be voters", func() error {
 		if voters := c.nodes[0].Store().State().Voters(); voters < nodes {
 			return fmt.Errorf("%d voters", voters)
@@ -62,7 +61,7 @@ func newCluster(tb testing.TB, nodes int, groups ...[]string) *cluster {
 		return nil
 	})
 	if nodes > 1 {
-		calm(tb, c.addr(0))
+		relaxTimeouts(tb, c.addr(0))
 	}
 	if len(groups) > 0 {
 		form(tb, c, groups...)
@@ -70,20 +69,19 @@ func newCluster(tb testing.TB, nodes int, groups ...[]string) *cluster {
 	return c
 }
 
-// calm lets nodes wait for longer. With the defaults, a machine that stands still for some
-// seconds costs them their leases until there is a leader, and requests for slots on hold
-// their answer.
-func calm(tb testing.TB, addr string) {
+// relaxTimeouts raises the lease and hold-deadline settings. With the defaults, a machine stall of a few seconds would expire
+// leases and fail paused requests.
+func relaxTimeouts(tb testing.TB, addr string) {
 	tb.Helper()
 	for _, setting := range []string{"hold-deadline", "lease"} {
 		do(tb, addr, "CODIS.CONFIG", "SET", setting, "15s")
 	}
 }
 
-// form makes groups and gives them all slots.
+// form creates the groups and assigns all slots to them.
 func form(tb testing.TB, c *cluster, groups ...[]string) {
 	tb.Helper()
-	ctx := within(tb, patience)
+	ctx := within(tb, waitTimeout)
 	list := make([]demo.Group, len(groups))
 	for i, servers := range groups {
 		list[i] = demo.Group{ID: i + 1, Servers: servers}
@@ -127,21 +125,21 @@ func portFree(port int) bool {
 	return err == nil
 }
 
-// within is the test's context with a deadline.
+// within returns the test's context with a timeout.
 func within(tb testing.TB, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(tb.Context(), d)
 	tb.Cleanup(cancel)
 	return ctx
 }
 
-// start starts a node and waits until it serves, for which it needs a majority.
+// start starts a node and waits until it is ready, which requires a quorum.
 func (c *cluster) start(i int) {
 	c.tb.Helper()
 	c.launch(i)
 	c.waitReady(i)
 }
 
-// launch starts a node with the ports that it had before, if it had any.
+// launch starts a node without waiting. A restarted node keeps its ports.
 func (c *cluster) launch(i int) {
 	c.tb.Helper()
 	node, err := node.Start(c.tb.Context(), c.cfgs[i], testLogger(c.tb, c.cfgs[i].ID))
@@ -154,8 +152,8 @@ func (c *cluster) launch(i int) {
 func (c *cluster) waitReady(i int) {
 	c.tb.Helper()
 	waitFor(c.tb, "node to be ready", func() error {
-		if ok, why := c.nodes[i].Ready(); !ok {
-			return errors.New(why)
+		if ok, reason := c.nodes[i].Ready(); !ok {
+			return errors.New(reason)
 		}
 		return nil
 	})
@@ -166,7 +164,7 @@ func (c *cluster) stop(i int) {
 	if c.nodes[i] == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	if err := c.nodes[i].Close(ctx); err != nil {
 		c.tb.Errorf("stop node %d: %v", i+1, err)
@@ -186,16 +184,16 @@ func (c *cluster) addrs() []string {
 	return list
 }
 
-// testLogger writes to the test's own output.
+// testLogger returns a logger that writes warnings to the test's output.
 func testLogger(tb testing.TB, id string) *slog.Logger {
 	return slog.New(slog.NewTextHandler(tb.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})).With("node", id)
 }
 
-// noLease is said by a node that refuses a command because it has no lease.
+// noLease is part of the error that a node without a lease returns.
 const noLease = "it has no lease"
 
-// do sends one command to a node or server, on a connection of its own. It waits while the
-// node has no lease, or the cluster no leader: a machine that stands still costs them that.
+// do sends one command on a new connection, and fails the test on an error. It retries while the node has no lease or the cluster
+// has no leader, which a machine stall can cause.
 func do(tb testing.TB, addr string, args ...string) (r resp.Reply) {
 	tb.Helper()
 	waitFor(tb, "a lease and a leader", func() (err error) {
@@ -209,7 +207,7 @@ func do(tb testing.TB, addr string, args ...string) (r resp.Reply) {
 }
 
 func try(tb testing.TB, addr string, args ...string) (resp.Reply, error) {
-	ctx, cancel := context.WithTimeout(tb.Context(), patience)
+	ctx, cancel := context.WithTimeout(tb.Context(), waitTimeout)
 	defer cancel()
 	client, err := resp.Dial(ctx, resp.ClientOptions{Addr: addr})
 	if err != nil {
@@ -219,13 +217,13 @@ func try(tb testing.TB, addr string, args ...string) (resp.Reply, error) {
 	return client.Do(ctx, args...)
 }
 
-// table is all of a node's table, as text.
+// exportTopology returns a node's topology in the format of CODIS.EXPORT.
 func table(tb testing.TB, addr string) string {
 	tb.Helper()
 	return do(tb, addr, "CODIS.EXPORT").Text()
 }
 
-// flat writes a reply in one line.
+// flat formats a reply as one line.
 func flat(r resp.Reply) string {
 	if r.Kind != resp.KindArray {
 		return r.Text() + " "
@@ -237,10 +235,10 @@ func flat(r resp.Reply) string {
 	return "[" + b.String() + "]"
 }
 
-// waitFor polls: much of what these tests wait for happens in other processes.
+// waitFor polls until check returns nil, and fails the test with the last error after a timeout.
 func waitFor(tb testing.TB, what string, check func() error) {
 	tb.Helper()
-	end := time.Now().Add(patience)
+	end := time.Now().Add(waitTimeout)
 	for {
 		err := check()
 		if err == nil {
@@ -249,49 +247,49 @@ func waitFor(tb testing.TB, what string, check func() error) {
 		if time.Now().After(end) {
 			tb.Fatalf("waited too long for %s: %v", what, err)
 		}
-		time.Sleep(20 * time.Millisecond) // nothing tells when what check asks for changes
+		time.Sleep(20 * time.Millisecond) // the conditions live in other processes, which cannot notify the test
 	}
 }
 
 func get(tb testing.TB, url string) (status int, body string) {
 	tb.Helper()
-	req, err := http.NewRequestWithContext(within(tb, patience), http.MethodGet, url, nil)
+	req, err := http.NewRequestWithContext(within(tb, waitTimeout), http.MethodGet, url, nil)
 	if err != nil {
 		tb.Fatal(err)
 	}
-	answer, err := http.DefaultClient.Do(req)
+	response, err := http.DefaultClient.Do(req)
 	if err != nil {
 		tb.Fatal(err)
 	}
-	defer answer.Body.Close()
-	text, err := io.ReadAll(answer.Body)
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
 	if err != nil {
 		tb.Fatal(err)
 	}
-	return answer.StatusCode, string(text)
+	return response.StatusCode, string(text)
 }
 
-func TestTableSurvivesRestarts(t *testing.T) {
+func TestTopologySurvivesRestarts(t *testing.T) {
 	t.Parallel()
 	master, replica, other := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
 	c := newCluster(t, 3, []string{master.Addr, replica.Addr}, []string{other.Addr})
-	// Who stops last finds nobody to give its lease back to, and has to wait for its end.
+	// Restore the short lease: the last node to stop cannot release its lease and waits for it to expire.
 	do(t, c.addr(0), "CODIS.CONFIG", "SET", "lease", topology.Settings{}.Duration("lease").String())
 	do(t, c.addr(0), "SET", "greeting", "hello")
 	for round, order := range [][]int{{0, 1, 2}, {2, 0, 1}} {
 		changeSetting(t, c.addr(round), fmt.Sprintf("%dmb", 20+round))
-		waitFor(t, "equal tables", func() error { return sameTables(t, c.addrs()) })
+		waitFor(t, "equal tables", func() error { return sameTopology(t, c.addrs()) })
 		last := make([]*topology.State, len(c.nodes))
 		for _, i := range order {
 			store := c.nodes[i].Store()
 			c.stop(i)
 			last[i] = store.State()
-			c.cfgs[i].Join = nil // members need no help to come back
+			c.cfgs[i].Join = nil // members restart without --join
 		}
 		for n, i := range order {
 			c.launch(i)
-			// Each knows its last table before it finds the others, and tells it; but
-			// without a majority there is no lease, and without a lease no data.
+			// Each node restores its last topology before it finds the others. Without a quorum it has no lease, and must not serve
+			// data.
 			now := c.nodes[i].Store().State()
 			if now.Epoch < last[i].Epoch || n == 0 && !reflect.DeepEqual(now, last[i]) {
 				t.Errorf("restarted in order %v: node %d has the table %+v, its last one was %+v", order, i+1, now, last[i])
@@ -301,8 +299,8 @@ func TestTableSurvivesRestarts(t *testing.T) {
 					t.Errorf("alone: got %v", err)
 				}
 				waitFor(t, "the node to say whom it waits for", func() error {
-					if ok, why := c.nodes[i].Ready(); ok || !containsAll(why, []string{"2 of the 3 voters", "n" + fmt.Sprint(order[1]+1) + " is unreachable"}) {
-						return fmt.Errorf("ready %v: %s", ok, why)
+					if ok, reason := c.nodes[i].Ready(); ok || !containsAll(reason, []string{"2 of the 3 voters", "n" + fmt.Sprint(order[1]+1) + " is unreachable"}) {
+						return fmt.Errorf("ready %v: %s", ok, reason)
 					}
 					return nil
 				})
@@ -318,9 +316,9 @@ func TestTableSurvivesRestarts(t *testing.T) {
 	changeSetting(t, c.addr(0), "30mb")
 }
 
-// sameTables says which node has another table than the first one. Who waits for equal ones
-// has to ask all of them each time: the leader notes things in the table by itself.
-func sameTables(tb testing.TB, addrs []string) error {
+// sameTopology returns an error if any node's topology differs from that of the first. Callers must compare all nodes on each
+// attempt, because the leader also changes the topology on its own.
+func sameTopology(tb testing.TB, addrs []string) error {
 	tb.Helper()
 	want := table(tb, addrs[0])
 	for _, addr := range addrs[1:] {
@@ -331,8 +329,7 @@ func sameTables(tb testing.TB, addrs []string) error {
 	return nil
 }
 
-// changeSetting changes a setting through a node, waiting while there is no
-// leader.
+// changeSetting sets replica-max-lag through a node, retrying while there is no leader.
 func changeSetting(tb testing.TB, addr, value string) {
 	tb.Helper()
 	waitFor(tb, "a leader", func() error {
@@ -341,13 +338,13 @@ func changeSetting(tb testing.TB, addr, value string) {
 	})
 }
 
-func TestAnyNodeTakesAdminCommands(t *testing.T) {
+func TestAnyNodeAcceptsAdminCommands(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	for i := range c.nodes {
 		value := fmt.Sprintf("%dmb", 30+i)
 		do(t, c.addr(i), "CODIS.CONFIG", "SET", "replica-max-lag", value)
-		// The node that took it has it at once, the others soon.
+		// The change is visible immediately on the node that accepted it, and eventually on the others.
 		for j := range c.nodes {
 			check := func() error {
 				if got := flat(do(t, c.addr(j), "CODIS.CONFIG", "GET", "replica-max-lag")); !strings.Contains(got, value) {
@@ -375,7 +372,7 @@ func TestAnyNodeTakesAdminCommands(t *testing.T) {
 	}
 }
 
-func TestLeaderStopsAndOthersGoOn(t *testing.T) {
+func TestClusterSurvivesLeaderStop(t *testing.T) {
 	t.Parallel()
 	server := resptest.StartRedis(t)
 	c := newCluster(t, 3, []string{server.Addr})
@@ -397,14 +394,14 @@ func TestLeaderStopsAndOthersGoOn(t *testing.T) {
 		changeSetting(t, addr, "77mb")
 		do(t, addr, "SET", "key", "value")
 	}
-	// It handed leadership over: nobody had to wait for an election timeout.
+	// The leader hands over when it stops, so this does not include an election timeout.
 	t.Logf("stop of the leader and changes through the others took %v", time.Since(begin))
 	if _, err := http.Get("http://" + httpAddr + "/readyz"); err == nil {
 		t.Error("the stopped node still answers")
 	}
 	waitFor(t, "a warning about the stopped node", func() error {
 		var infos []string
-		for _, addr := range c.addrs() { // only the leader knows
+		for _, addr := range c.addrs() { // only the leader reports it
 			infos = append(infos, do(t, addr, "CODIS.INFO").Text())
 		}
 		if all := strings.Join(infos, "\n"); !containsAll(all, []string{"degraded", "node " + gone}) {
@@ -414,9 +411,8 @@ func TestLeaderStopsAndOthersGoOn(t *testing.T) {
 	})
 }
 
-// TestBadSocketFoundsNothing: what can't be listened on is found out before a cluster is
-// founded or joined.
-func TestBadSocketFoundsNothing(t *testing.T) {
+// TestBadSocketFailsBeforeBootstrap checks that an unusable socket path is detected before the node bootstraps or joins a cluster.
+func TestBadSocketFailsBeforeBootstrap(t *testing.T) {
 	cfg := newConfig(t)
 	cfg.Dir, cfg.Unix = filepath.Join(t.TempDir(), "data"), filepath.Join(t.TempDir(), "none", "socket")
 	node, err := node.Start(t.Context(), cfg, testLogger(t, "n1"))
@@ -459,7 +455,7 @@ func TestSecretAndPassword(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() {
-			ctx, cancel := context.WithTimeout(context.Background(), patience)
+			ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 			defer cancel()
 			if err := node.Close(ctx); err != nil {
 				t.Errorf("stop node %s: %v", id, err)
@@ -469,14 +465,14 @@ func TestSecretAndPassword(t *testing.T) {
 	}
 	first := start("n1", "hush-hush")
 	second := start("n2", "hush-hush", first.Config.Addr)
-	stranger := start("n3", "wrong", first.Config.Addr)
+	outsider := start("n3", "wrong", first.Config.Addr)
 	waitFor(t, "the second node to join", func() error {
 		if st := second.Store().Status(); !st.Joined {
 			return fmt.Errorf("it is a %s", st.Role)
 		}
 		return nil
 	})
-	if stranger.Store().Status().Joined {
+	if outsider.Store().Status().Joined {
 		t.Error("a node with another secret has joined")
 	}
 	if nodes := first.Store().State().Nodes; len(nodes) != 2 {
@@ -486,7 +482,7 @@ func TestSecretAndPassword(t *testing.T) {
 	if _, err := try(t, first.Config.Addr, "CODIS.NODES"); !errors.As(err, &refused) || refused.Code != "NOAUTH" {
 		t.Errorf("without the password: got %v, want NOAUTH", err)
 	}
-	ctx := within(t, patience)
+	ctx := within(t, waitTimeout)
 	client, err := resp.Dial(ctx, resp.ClientOptions{Addr: first.Config.Addr, Password: "letmein"})
 	if err != nil {
 		t.Fatal(err)
@@ -504,7 +500,7 @@ func TestReadinessAndMetrics(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	base := "http://" + c.nodes[0].Config.HTTPAddr
-	if status, body := get(t, base+"/readyz"); status != http.StatusOK { // what starts nodes one by one, when each is ready, would never come to the second
+	if status, body := get(t, base+"/readyz"); status != http.StatusOK { // otherwise an orchestrator that waits for readiness would never start the second node
 		t.Errorf("without slots: got %d %q", status, body)
 	}
 	form(t, c, []string{resptest.StartRedis(t).Addr})
@@ -534,8 +530,8 @@ func TestNothingIsLeftAfterClose(t *testing.T) {
 	do(t, c.addr(0), "SET", "key", "value")
 }
 
-// TestSeesItsOwnChanges: what a client does behind an operation goes by what that has changed, also at a node that does not lead.
-func TestSeesItsOwnChanges(t *testing.T) {
+// TestClientSeesItsOwnChanges checks that the command after an admin operation sees its effect, even on a follower.
+func TestClientSeesItsOwnChanges(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2)
 	for i := range c.nodes {

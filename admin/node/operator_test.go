@@ -16,7 +16,7 @@ import (
 	"codis/router/resp"
 )
 
-// operator writes keys through one node, follows the remedies that it prints, and checks that the keys survive.
+// operator writes keys through one node, follows the remedies that the node prints, and checks that the keys survive.
 type operator struct {
 	t    *testing.T
 	addr string
@@ -105,7 +105,7 @@ func (o *operator) follow(code, condition string) {
 	})
 	for _, line := range lines {
 		waitFor(o.t, "a leader", func() error {
-			shell := exec.CommandContext(within(o.t, 2*patience), "sh", "-c", line+" --addr "+o.addr)
+			shell := exec.CommandContext(within(o.t, 2*waitTimeout), "sh", "-c", line+" --addr "+o.addr)
 			shell.Env = append(os.Environ(), "PATH="+filepath.Dir(binary(o.t)))
 			out, err := shell.CombinedOutput()
 			if o.t.Logf("%s\n%s", line, out); err != nil && !strings.Contains(string(out), string(admin.CodeNoLeader)) {

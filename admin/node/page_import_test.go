@@ -10,8 +10,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestPageImports makes the table of a cluster that has been shut down anew from its
-// text, after a look at what that would do.
+// TestPageImports previews and then imports the exported topology of a stopped cluster.
 func TestPageImports(t *testing.T) {
 	t.Parallel()
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
@@ -28,12 +27,12 @@ func TestPageImports(t *testing.T) {
 	p.fill("f-text", text[1:])
 	p.click("Preview")
 	p.see("Invalid JSON")
-	p.expectAway(true) // a refusal counts as a failed request
+	p.allowFailedRequests(true) // a rejection counts as a failed request
 	p.fill("f-text", strings.ReplaceAll(text, one.Addr, "127.0.0.1:1"))
 	p.click("Preview")
 	p.see("127.0.0.1:1")
 	p.wait("the reason", `document.querySelector("dialog [role=alert]")`)
-	p.expectAway(false)
+	p.allowFailedRequests(false)
 	p.fill("f-text", text)
 	p.click("Preview")
 	p.see("would import 2 groups with 2 servers, 1024 slots, 1 settings")
@@ -41,7 +40,7 @@ func TestPageImports(t *testing.T) {
 		t.Errorf("a look has made groups: %s", flat(got))
 	}
 	p.check("import")
-	p.shoot(artefacts(t), "import", false)
+	p.screenshot(screenshotDir(t), "import", false)
 	p.click("Import")
 	p.see("Topology imported.")
 	p.press(kb.Escape)

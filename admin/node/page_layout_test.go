@@ -17,21 +17,21 @@ func TestPageLayoutOnLaptop(t *testing.T) {
 	master := resptest.StartRedis(t)
 	c := newCluster(t, 1, []string{master.Addr, resptest.StartRedis(t).Addr}, []string{resptest.StartRedis(t).Addr})
 	p := openPage(t, startBrowser(t), c.http(0))
-	p.dress(look{1400, "light"})
+	p.setViewport(viewport{1400, "light"})
 	p.wait("one row of tiles", `new Set([...document.querySelectorAll(".tile")].map((el) => el.offsetTop)).size === 1`)
 	p.wait("legends", `document.querySelectorAll(".chart .legend .stroke").length === 6`)
 	p.do(`void import(document.querySelector("link[href$='/format.js']").href).then((format) => { window.format = format; })`)
 	p.wait("a small rate that is not rounded to 0", `window.format?.brief(0.0412) === "0.041"`)
-	p.shoot(artefacts(t), "overview-1400", true)
+	p.screenshot(screenshotDir(t), "overview-1400", true)
 	for _, view := range []string{"nodes", "groups"} {
 		p.visit(view)
-		p.shoot(artefacts(t), view+"-1400", false)
+		p.screenshot(screenshotDir(t), view+"-1400", false)
 		if gap := eval[float64](p, narrowestGap); gap < 15 {
 			t.Errorf("%s: columns are %.0f px apart", view, gap)
 		}
 	}
 	p.visit("settings")
-	p.shoot(artefacts(t), "settings-1400", false)
+	p.screenshot(screenshotDir(t), "settings-1400", false)
 	if rows := eval[int](p, `Math.max(...[...document.querySelectorAll("tbody")].map((el) => el.rows.length))`); rows > 20 {
 		t.Errorf("a section has %d settings", rows)
 	}

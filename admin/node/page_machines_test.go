@@ -10,17 +10,17 @@ import (
 	"codis/admin"
 )
 
-// review checks a view on a phone and on a laptop, and keeps a screenshot.
+// review checks a view's accessibility at phone and laptop sizes, and saves a screenshot.
 func (p *page) review(name string) {
 	p.tb.Helper()
-	for _, l := range []look{{360, "dark"}, {1400, "light"}} {
-		p.dress(l)
+	for _, l := range []viewport{{360, "dark"}, {1400, "light"}} {
+		p.setViewport(l)
 		p.check(name + " " + l.String())
 	}
-	p.shoot(artefacts(p.tb), name+"-1400", false)
+	p.screenshot(screenshotDir(p.tb), name+"-1400", false)
 }
 
-// confirm submits a dialog, again if an election makes it fail, and closes it.
+// confirm submits a dialog, retrying if an election makes it fail, and closes it.
 func (p *page) confirm(label string) {
 	p.tb.Helper()
 	p.submitUntil(label, `document.querySelector("dialog .callout.ok")`)
@@ -38,7 +38,7 @@ func (p *page) showPlan() {
 	p.submitUntil("Show the plan", `document.querySelector("dialog .plan")`)
 }
 
-// offersNo checks that the view does not offer actions.
+// offersNo waits until the view offers none of the actions.
 func (p *page) offersNo(labels ...string) {
 	p.tb.Helper()
 	for _, label := range labels {
@@ -60,7 +60,7 @@ func TestPageManagesMachines(t *testing.T) {
 	s := newSite(t, 3, 3)
 	first := s.nodes["n1"]
 	p := openPage(t, startBrowser(t), first.flag("--http-addr"))
-	p.expectAway(true) // an election can fail a request
+	p.allowFailedRequests(true) // an election can fail a request
 	p.click("Go to Machines")
 
 	third := newProcess(t, binary(t), "n3")

@@ -17,7 +17,7 @@ import (
 // fillKeys writes n small keys.
 func fillKeys(tb testing.TB, addr string, n int) {
 	tb.Helper()
-	client, err := resp.Dial(tb.Context(), resp.ClientOptions{Addr: addr, Timeout: patience})
+	client, err := resp.Dial(tb.Context(), resp.ClientOptions{Addr: addr, Timeout: waitTimeout})
 	if err != nil {
 		tb.Fatal(err)
 	}
@@ -46,8 +46,8 @@ func (p *page) seeJob(id, state string) {
 	p.wait("job "+id+" to be "+state, fmt.Sprintf(`document.querySelector("#job-%s .lamp")?.textContent.trim() === %q`, id, state))
 }
 
-// moveFirstSlots opens the form to move slots 0 to 64, at 5 keys a second: the job must last
-// longer than all that is done to it.
+// moveFirstSlots fills in the form to migrate slots 0 to 64. The limit of 5 keys per second keeps the job running for the rest of
+// the test.
 func (p *page) moveFirstSlots() {
 	p.tb.Helper()
 	p.visit("slots")
@@ -59,14 +59,14 @@ func (p *page) moveFirstSlots() {
 	p.fill("f-keys", "5")
 }
 
-// startJob takes an open dialog from the form to the job.
+// startJob previews and submits the open migration dialog, and returns the job's ID.
 func (p *page) startJob(slots string) (id string) {
 	p.tb.Helper()
 	p.click("Show the plan")
 	p.see("Plan: " + slots)
 	p.see("Estimate: ")
 	p.check("plan")
-	p.shoot(artefacts(p.tb), "plan", false)
+	p.screenshot(screenshotDir(p.tb), "plan", false)
 	p.click("Migrate " + slots)
 	p.see("started. Keys stay available")
 	p.click("Watch the job")
@@ -80,9 +80,8 @@ func (c *cluster) owner(slot int) string {
 	return flat(do(c.tb, c.addr(0), "CODIS.SLOTS", fmt.Sprint(slot), fmt.Sprint(slot)))
 }
 
-// TestPageMovesSlots moves a range and watches it end, pauses and resumes it,
-// rebalances by a plan, and moves so many slots.
-func TestPageMovesSlots(t *testing.T) {
+// TestPageMigratesSlots migrates a range with a pause and a resume, rebalances, and migrates a given number of slots.
+func TestPageMigratesSlots(t *testing.T) {
 	t.Parallel()
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
 	c := newCluster(t, 1, []string{one.Addr}, []string{two.Addr})
@@ -122,9 +121,9 @@ func TestPageMovesSlots(t *testing.T) {
 	}
 }
 
-// TestPageForces makes a job although a check fails. When its target loses its copies, that needs
-// no word of a person.
-func TestPageForces(t *testing.T) {
+// TestPageForcesMigration creates a job despite a failed check. The job must finish without intervention even though its target
+// loses the copied keys.
+func TestPageForcesMigration(t *testing.T) {
 	t.Parallel()
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
 	c := newCluster(t, 1, []string{one.Addr}, []string{two.Addr})
@@ -140,7 +139,7 @@ func TestPageForces(t *testing.T) {
 		t.Error("a job can be made while a check fails")
 	}
 	p.check("forced plan")
-	p.shoot(artefacts(t), "forced-plan", false)
+	p.screenshot(screenshotDir(t), "forced-plan", false)
 	p.click("Create the job even if a check fails")
 	p.click("Migrate 65 slots")
 	p.see("started. Keys stay available")
@@ -157,21 +156,20 @@ func TestPageForces(t *testing.T) {
 	p.seeJob(job, "done")
 }
 
-// TestPageChanges changes groups, servers and settings, and shows a refusal with
-// its reason.
-func TestPageChanges(t *testing.T) {
+// TestPageChangesConfiguration changes groups, servers and settings, and checks that a rejection is shown with its reason.
+func TestPageChangesConfiguration(t *testing.T) {
 	t.Parallel()
 	one, two, three := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
 	c := newCluster(t, 2)
-	p := openPage(t, startBrowser(t), c.http(1)) // a change goes to the leader
+	p := openPage(t, startBrowser(t), c.http(1)) // a follower, which forwards changes to the leader
 	p.see("There are no servers yet.")
 	p.visit("groups")
-	p.expectAway(true) // refusals count as failed requests
+	p.allowFailedRequests(true) // rejections count as failed requests
 	p.click("Add the first group…")
 	p.fill("f-servers", "127.0.0.1:1")
 	p.click("Add group")
 	p.wait("the reason", `document.querySelector("dialog [role=alert]")`)
-	p.expectAway(false)
+	p.allowFailedRequests(false)
 	p.fill("f-servers", one.Addr)
 	p.click("Add group")
 	p.see("Group 1 created.")
@@ -200,7 +198,7 @@ func TestPageChanges(t *testing.T) {
 		t.Fatal("the key is where it belongs")
 	}
 	do(t, three.Addr, "SET", lost, "found")
-	waitFor(t, "the key to come home", func() error { // a change of leaders stops it
+	waitFor(t, "the key to come home", func() error { // a leader change interrupts the repair
 		p.click("Find orphaned keys")
 		p.click("Scan")
 		p.clickOn(`document.querySelector("[name=orphans][value=rescue]")`)
@@ -225,7 +223,7 @@ func TestPageChanges(t *testing.T) {
 	p.click("Scan")
 	p.wait("the only key", fmt.Sprintf(`document.querySelector("dialog tbody")?.textContent.includes(%q)`, lost))
 	p.check("big keys")
-	p.shoot(artefacts(t), "big-keys", false)
+	p.screenshot(screenshotDir(t), "big-keys", false)
 	p.press(kb.Escape)
 
 	p.visit("groups")
@@ -254,7 +252,7 @@ func TestPageChanges(t *testing.T) {
 
 	p.visit("nodes")
 	next := ""
-	waitFor(t, "a node that does not lead", func() error { // n2 may lead already, after an election
+	waitFor(t, "a node that does not lead", func() error { // n2 may already be the leader after an election
 		next = eval[string](p, `document.querySelector('[aria-label^="Make leader… "]')?.ariaLabel.split(" ").pop() ?? ""`)
 		if next == "" {
 			return errors.New(p.text())
@@ -265,7 +263,7 @@ func TestPageChanges(t *testing.T) {
 	p.click("Transfer leadership")
 	p.see(next + " is now the leader.")
 	p.press(kb.Escape)
-	waitFor(t, "the page to show who leads", func() error { // another one may lead again by now
+	waitFor(t, "the page to show who leads", func() error { // leadership may have changed again
 		leader := c.nodes[1].Store().Status().LeaderID
 		if !eval[bool](p, fmt.Sprintf(`[...document.querySelectorAll("tr")].some((row) => row.textContent.includes(%q) && row.querySelector(".tag"))`, leader)) {
 			return fmt.Errorf("%q leads, the page shows %s", leader, p.text())

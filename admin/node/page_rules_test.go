@@ -26,7 +26,7 @@ func TestPageManagesRules(t *testing.T) {
 	p.press(kb.Escape)
 	p.wait("the rule to be active", find("Delete… rule jobs"))
 	p.check("rules")
-	p.shoot(artefacts(t), "rules", true)
+	p.screenshot(screenshotDir(t), "rules", true)
 	do(t, c.addr(0), "RENAME", "key:1", "key:2")
 	p.click("Delete… rule jobs")
 	p.click("Show the plan")

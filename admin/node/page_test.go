@@ -20,8 +20,8 @@ import (
 
 func (c *cluster) http(i int) string { return c.cfgs[i].HTTPAddr }
 
-// TestPageLogin: a cluster with a password shows nothing before the login, and an
-// empty one says what to do next.
+// TestPageLogin checks that a password-protected dashboard shows nothing before login, and that an empty cluster suggests the next
+// step.
 func TestPageLogin(t *testing.T) {
 	t.Parallel()
 	cfg := newConfig(t)
@@ -31,17 +31,17 @@ func TestPageLogin(t *testing.T) {
 	c.start(0)
 	p := openPage(t, startBrowser(t), c.http(0))
 	p.see("Use the admin password or a cluster user.")
-	dir := artefacts(t)
+	dir := screenshotDir(t)
 	p.check("login")
-	p.shoot(dir, "login-1600-light", false)
+	p.screenshot(dir, "login-1600-light", false)
 	if text := p.text(); strings.Contains(text, "Overview") {
 		t.Errorf("shown before the login: %s", text)
 	}
-	p.expectAway(true) // a refusal counts as a failed request
+	p.allowFailedRequests(true) // a rejection counts as a failed request
 	p.fill("password", "wrong")
 	p.press(kb.Enter)
 	p.see("wrong user or password")
-	p.expectAway(false)
+	p.allowFailedRequests(false)
 	p.fill("password", "sesame")
 	p.click("Log in")
 	p.see("There are no servers yet.")
@@ -51,16 +51,16 @@ func TestPageLogin(t *testing.T) {
 		p.visit(empty.view)
 		p.see(empty.text)
 		p.check("empty " + empty.view)
-		p.shoot(dir, "empty-"+empty.view, false)
+		p.screenshot(dir, "empty-"+empty.view, false)
 	}
 	p.run("reload", chromedp.Reload())
-	p.see("No migrations") // the session is still there
-	p.expectAway(true)
+	p.see("No migrations") // the session survives a reload
+	p.allowFailedRequests(true)
 	c.stop(0)
 	p.see("This node is not responding.")
 	c.start(0)
-	p.see("Use the admin password or a cluster user.") // sessions end with the node
-	p.expectAway(false)
+	p.see("Use the admin password or a cluster user.") // sessions do not survive a restart
+	p.allowFailedRequests(false)
 	p.fill("password", "sesame")
 	p.press(kb.Enter)
 	p.see("No migrations")
@@ -84,7 +84,7 @@ func BenchmarkFirstPaint(b *testing.B) {
 	b.ReportMetric(total/float64(b.N), "ms/paint")
 }
 
-// TestPageSlots walks the map by mouse and keyboard.
+// TestPageSlots navigates the slot map with the mouse and the keyboard.
 func TestPageSlots(t *testing.T) {
 	t.Parallel()
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
@@ -114,7 +114,7 @@ func TestPageSlots(t *testing.T) {
 	p.fill("key", "user:{42}:name")
 	p.press(kb.Enter)
 	p.see(fmt.Sprintf("slot %d", do(t, c.addr(0), "CODIS.SLOT", "user:{42}:name").Array[0].Array[0].Int))
-	// By keyboard alone: the first stop leads past the navigation.
+	// With the keyboard alone, the first tab stop skips the navigation.
 	p.run("reload", chromedp.Reload())
 	p.see("Slot 0 selected")
 	p.press(kb.Tab)
@@ -126,8 +126,9 @@ func TestPageSlots(t *testing.T) {
 	}
 }
 
-// TestPageNames: what people named shows as they wrote it, and runs nothing. A cluster that was added to the list shows its health.
-func TestPageNames(t *testing.T) {
+// TestPageEscapesNames checks that user-supplied names are displayed literally and never executed, and that a cluster added to the
+// switcher shows its health.
+func TestPageEscapesNames(t *testing.T) {
 	t.Parallel()
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
 	c := newCluster(t, 1, []string{one.Addr, two.Addr})
@@ -154,13 +155,13 @@ func TestPageNames(t *testing.T) {
 		t.Error("a script is taken for the address of a cluster")
 	}
 	other := newCluster(t, 1)
-	p.allowPictures(other.http(0))
+	p.allowImagesFrom(other.http(0))
 	p.fill("f-url", other.http(0))
 	p.click("Add to the list")
 	p.clickOn(`document.querySelector(".switcher summary")`)
 	p.see(evil)
 	p.see("Healthy")
-	p.expectAway(true)
+	p.allowFailedRequests(true)
 	other.stop(0)
 	p.see("Unreachable")
 	made := eval[int](p, `document.querySelectorAll("img, main script, .switcher script").length`)
@@ -169,30 +170,29 @@ func TestPageNames(t *testing.T) {
 	}
 }
 
-// TestPageLosesItsNode: the page says so, greys what it shows, and comes back by
-// itself.
+// TestPageLosesItsNode checks that the dashboard reports a lost connection, marks its data as stale, and reconnects automatically.
 func TestPageLosesItsNode(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	p := openPage(t, startBrowser(t), c.http(1))
 	p.see("There are no servers yet.")
-	p.expectAway(true)
+	p.allowFailedRequests(true)
 	c.stop(1)
 	p.see("This node is not responding.")
 	p.wait("links to the other nodes", fmt.Sprintf(`[...document.querySelectorAll(".banner a")].some((a) => a.host === %q)`, c.http(0)))
 	p.see("Last updated")
-	for _, l := range looks {
-		p.dress(l)
+	for _, l := range viewports {
+		p.setViewport(l)
 		p.check("lost " + l.String())
-		p.shoot(artefacts(t), "lost-"+l.String(), false)
+		p.screenshot(screenshotDir(t), "lost-"+l.String(), false)
 	}
 	c.start(1)
 	p.wait("the page to come back", `!document.querySelector(".banner") && !document.body.classList.contains("stale")`)
-	p.expectAway(false)
+	p.allowFailedRequests(false)
 }
 
-// TestPageWithoutEvents: a node that has no stream left for the page is asked for
-// everything instead, and the page says so.
+// TestPageWithoutEvents checks that the dashboard falls back to polling, and shows a notice, when the node has no free event
+// stream.
 func TestPageWithoutEvents(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
@@ -203,24 +203,23 @@ func TestPageWithoutEvents(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		answer, err := http.DefaultClient.Do(r)
+		response, err := http.DefaultClient.Do(r)
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer answer.Body.Close()
-		taken = answer.StatusCode == http.StatusServiceUnavailable
+		defer response.Body.Close()
+		taken = response.StatusCode == http.StatusServiceUnavailable
 	}
 	p := openPage(t, startBrowser(t), c.http(0))
-	p.expectAway(true)
+	p.allowFailedRequests(true)
 	p.see("Live updates are unavailable.")
 	p.see("There are no servers yet.")
 	cancel()
 	p.wait("the stream to open", `!document.querySelector(".banner")`)
-	p.expectAway(false)
+	p.allowFailedRequests(false)
 }
 
-// TestPageServers: a master that dies turns red, and turns back; one with a replica
-// is replaced by it, and is its replica when it is back.
+// TestPageServers checks that the dashboard tracks server failures, restarts, a failover and a switchover.
 func TestPageServers(t *testing.T) {
 	t.Parallel()
 	master, replica, other := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
@@ -255,8 +254,8 @@ func TestPageServers(t *testing.T) {
 	role(master.Addr, "replica")
 	p.wait("a replica that follows", `[...document.querySelectorAll("tr")].some((row) => row.cells[1].textContent.includes("replica") && row.querySelectorAll(".lamp.ok").length === 2)`)
 	p.click("Promote… " + master.Addr)
-	p.expectAway(true)                          // a refusal counts as a failed request
-	waitFor(t, "the switchover", func() error { // it may be given up: see mayPromoteAgain
+	p.allowFailedRequests(true)                 // a rejection counts as a failed request
+	waitFor(t, "the switchover", func() error { // a switchover may be aborted on a busy machine
 		p.click("Promote")
 		p.wait("its end", `document.querySelector("dialog [role=status], dialog [role=alert]")`)
 		if text := p.text(); !strings.Contains(text, master.Addr+" is the master of group 1. Requests were paused") {
@@ -264,23 +263,23 @@ func TestPageServers(t *testing.T) {
 		}
 		return nil
 	})
-	p.expectAway(false)
+	p.allowFailedRequests(false)
 	p.press(kb.Escape)
 	role(master.Addr, "master")
 	role(replica.Addr, "replica")
 }
 
-// seeRequests waits until the page shows what clients ask another node for.
+// seeRequests sends traffic to addr until the page shows its statistics.
 func (p *page) seeRequests(addr string) {
 	p.tb.Helper()
-	client, err := resp.Dial(within(p.tb, patience), resp.ClientOptions{Addr: addr})
+	client, err := resp.Dial(within(p.tb, waitTimeout), resp.ClientOptions{Addr: addr})
 	if err != nil {
 		p.tb.Fatal(err)
 	}
 	defer client.Close()
 	gets := slices.Repeat([][]string{{"GET", "key:21"}}, 1000)
 	waitFor(p.tb, "the hot key, its command and slow requests", func() error {
-		if _, err := client.Pipeline(within(p.tb, patience), gets...); err != nil {
+		if _, err := client.Pipeline(within(p.tb, waitTimeout), gets...); err != nil {
 			return err
 		}
 		if n := eval[int](p, `document.querySelectorAll("#main table:not(details table)").length`); n < 3 {
@@ -293,19 +292,18 @@ func (p *page) seeRequests(addr string) {
 	})
 }
 
-// TestPageLooks takes pictures of every view in all sizes and colours, and checks
-// each for what people who can't see it well would miss.
-func TestPageLooks(t *testing.T) {
+// TestPageAccessibility checks every view in all sizes and color schemes, and saves screenshots.
+func TestPageAccessibility(t *testing.T) {
 	t.Parallel()
 	master, replica, second, dead := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
 	c := newCluster(t, 3, []string{master.Addr, replica.Addr}, []string{second.Addr}, []string{dead.Addr})
 	do(t, c.addr(0), "CODIS.CONFIG", "SET", "slowlog-log-slower-than", "1us")
 	do(t, c.addr(0), "CODIS.CONFIG", "SET", "hot-key-cache", "1mb")
 	fillKeys(t, c.addr(0), 20_000)
-	dir := artefacts(t)
+	dir := screenshotDir(t)
 	p := openPage(t, startBrowser(t), c.http(0))
 	p.see("All slots are served")
-	// Everything is looked at with a job on its way, which takes 20 minutes, and a master down.
+	// Check the views with a slow job in progress and one master down.
 	do(t, c.addr(0), "CODIS.MIGRATE", "64", "127", "2", "KEYS", "1")
 	dead.Kill()
 	p.see("Some keys are unavailable")
@@ -316,17 +314,17 @@ func TestPageLooks(t *testing.T) {
 		if view == "requests" {
 			p.seeRequests(c.addr(1))
 		}
-		for _, l := range looks {
-			p.dress(l)
+		for _, l := range viewports {
+			p.setViewport(l)
 			p.check(fmt.Sprintf("%s %s", view, l))
-			p.shoot(dir, view+"-"+l.String(), true)
+			p.screenshot(dir, view+"-"+l.String(), true)
 		}
 	}
-	for _, view := range []string{"groups", "nodes"} { // on a laptop rows are rows
+	for _, view := range []string{"groups", "nodes"} { // at laptop width, table rows must not collapse into blocks
 		p.visit(view)
-		p.dress(look{1300, "light"})
+		p.setViewport(viewport{1300, "light"})
 		p.check(view + " at 1300")
-		p.shoot(dir, view+"-1300-light", true)
+		p.screenshot(dir, view+"-1300-light", true)
 		if wrapped := eval[int](p, `[...document.querySelectorAll("tbody tr")].filter((row) => getComputedStyle(row).display !== "table-row").length`); wrapped > 0 {
 			t.Errorf("%s: %d rows became blocks at 1300 pixels", view, wrapped)
 		}
@@ -337,20 +335,20 @@ func TestPageLooks(t *testing.T) {
 	p.visit("groups")
 	p.click("Load of group 1")
 	p.wait("figures of both servers", fmt.Sprintf(`[...document.querySelectorAll(".chart figcaption")].some((el) => el.textContent.includes("Memory") && el.textContent.includes(%q) && el.textContent.includes(%q))`, master.Addr, replica.Addr))
-	for _, l := range looks {
-		p.dress(l)
+	for _, l := range viewports {
+		p.setViewport(l)
 		p.check("load " + l.String())
-		p.shoot(dir, "load-"+l.String(), true)
+		p.screenshot(dir, "load-"+l.String(), true)
 	}
 	names := []string{"Add group…", "Attach server… to group 1", "Detach… " + replica.Addr, "Promote… " + replica.Addr, "Password… of group 1", "Delete… group 9"}
 	do(t, c.addr(0), "CODIS.GROUP", "ADD", "9", resptest.StartRedis(t).Addr)
 	p.visit("groups")
-	for at, l := range slices.Concat(looks, looks)[:len(names)] {
-		p.dress(l)
+	for at, l := range slices.Concat(viewports, viewports)[:len(names)] {
+		p.setViewport(l)
 		p.click(names[at])
 		p.wait("the dialog", `document.querySelector("dialog[open]")?.contains(document.activeElement)`)
 		p.check(names[at] + " " + l.String())
-		p.shoot(dir, fmt.Sprintf("dialog-%d-%s", at, l), false)
+		p.screenshot(dir, fmt.Sprintf("dialog-%d-%s", at, l), false)
 		p.press(kb.Escape)
 		p.wait("the dialog to close and give the focus back", fmt.Sprintf(`!document.querySelector("dialog[open]") && document.activeElement === %s`, find(names[at])))
 	}

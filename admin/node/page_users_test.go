@@ -38,7 +38,7 @@ func (p *page) lacks(text string) {
 
 func connect(t *testing.T, options resp.ClientOptions) *resp.Client {
 	t.Helper()
-	client, err := resp.Dial(within(t, patience), options)
+	client, err := resp.Dial(within(t, waitTimeout), options)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -66,7 +66,7 @@ func TestPageUsersAndKeys(t *testing.T) {
 		return rule != nil
 	})
 	p := openPage(t, startBrowser(t), c.http(0))
-	p.expectAway(true) // a refusal counts as a failed request
+	p.allowFailedRequests(true) // a rejection counts as a failed request
 	p.logIn("admin", "sesame")
 	p.visit("users")
 	p.click("Add user…")

@@ -49,20 +49,20 @@ func (c *cluster) api(node int, token, method, path string, body any) (status in
 	}
 	r.Header.Set("Content-Type", "application/json")
 	r.Header.Set("Authorization", "Bearer "+token)
-	answer, err := http.DefaultClient.Do(r)
+	response, err := http.DefaultClient.Do(r)
 	if err != nil {
 		c.tb.Fatal(err)
 	}
-	defer answer.Body.Close()
-	content, _ = io.ReadAll(answer.Body)
-	return answer.StatusCode, string(content)
+	defer response.Body.Close()
+	content, _ = io.ReadAll(response.Body)
+	return response.StatusCode, string(content)
 }
 
 func (c *cluster) token(node int, user, password string) (status int, token string) {
 	c.tb.Helper()
 	status, text := c.api(node, "", "POST", "/session", map[string]any{"user": user, "password": password, "bearer": true})
 	var session struct{ Token string }
-	_ = json.Unmarshal([]byte(text), &session) // a refusal has no token
+	_ = json.Unmarshal([]byte(text), &session) // a failed login has no token
 	return status, session.Token
 }
 

@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// TestPushedFigures runs a Prometheus with the configuration of the manual. What it pushes has a node's figures.
-func TestPushedFigures(t *testing.T) {
+// TestRemoteWrite runs Prometheus with the manual's remote-write configuration, and checks that it pushes a node's metrics.
+func TestRemoteWrite(t *testing.T) {
 	t.Parallel()
 	program, err := exec.LookPath("prometheus")
 	if err != nil {
@@ -43,7 +43,7 @@ func TestPushedFigures(t *testing.T) {
 		}
 		text = strings.ReplaceAll(text, old, now)
 	}
-	text += "  queue_config: {batch_send_deadline: 100ms}\n" // of 5s
+	text += "  queue_config: {batch_send_deadline: 100ms}\n" // the default is 5s
 	dir := t.TempDir()
 	file := filepath.Join(dir, "codis.yml")
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
@@ -65,7 +65,7 @@ func TestPushedFigures(t *testing.T) {
 		if url != "/api/v1/prom/write?db=codis" {
 			t.Errorf("pushed to %s", url)
 		}
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		_ = agent.Process.Kill()
 		_ = agent.Wait()
 		t.Errorf("nothing was pushed:\n%s", log.String())

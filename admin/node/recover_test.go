@@ -12,8 +12,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestRecoverCommand: two of three nodes are gone for good; the directory of the third
-// brings the cluster back, with its keys, and an old node that turns up is refused.
+// TestRecoverCommand restores a cluster and its keys from one directory after two of three nodes are permanently lost. A returning
+// old node must be rejected.
 func TestRecoverCommand(t *testing.T) {
 	t.Parallel()
 	nodes := startProcesses(t)
@@ -25,7 +25,7 @@ func TestRecoverCommand(t *testing.T) {
 	if code, output := runBinary(t, "recover", "--dir", survivor.dir(), "--yes"); code != 1 || !strings.Contains(output, "another process owns") {
 		t.Errorf("while the node runs: exit code %d, %s", code, output)
 	}
-	survivor.Stop(within(t, patience))
+	survivor.Stop(within(t, waitTimeout))
 	if code, output := runBinary(t, "recover", "--dir", survivor.dir(), "--yes"); code != 1 || !strings.Contains(output, "n1 at "+nodes[0].addr) {
 		t.Errorf("while the others run: exit code %d, %s", code, output)
 	}
@@ -35,7 +35,7 @@ func TestRecoverCommand(t *testing.T) {
 	if err := os.RemoveAll(nodes[0].dir()); err != nil {
 		t.Fatal(err)
 	}
-	// Nobody answers the question here.
+	// Without --yes, the confirmation prompt reads no input.
 	if code, output := runBinary(t, "recover", "--dir", survivor.dir()); code != 1 || !strings.Contains(output, "nothing was changed") {
 		t.Errorf("without an answer: exit code %d, %s", code, output)
 	}
@@ -75,8 +75,7 @@ func TestRecoverCommand(t *testing.T) {
 	waitServes(t, old)
 }
 
-// TestExportAndImport: the text of one cluster makes another one over the same
-// servers, with the keys that are there.
+// TestExportAndImport imports one cluster's topology into a new cluster, which then serves the same servers and keys.
 func TestExportAndImport(t *testing.T) {
 	t.Parallel()
 	master := resptest.StartRedis(t)
@@ -95,7 +94,7 @@ func TestExportAndImport(t *testing.T) {
 		t.Fatal(err)
 	}
 	old.stop(0)
-	// As an old cluster leaves it, whose epochs were far beyond those of a new one.
+	// Simulate an old cluster whose epochs are far beyond those of the new one.
 	do(t, master.Addr, "SET", fence.GroupKey, "1000000")
 
 	c := newCluster(t, 1)
@@ -110,7 +109,7 @@ func TestExportAndImport(t *testing.T) {
 	if code, output := runBinary(t, "group", "promote", "1", replica.Addr, "--addr", c.addr(0)); code != 0 {
 		t.Errorf("a server of the old cluster can't be promoted: %s", output)
 	}
-	// As in a cluster that was imported by a version that did not look.
+	// Simulate an import by a version that did not check for leftover epochs.
 	do(t, replica.Addr, "SET", fence.GroupKey, "1000000")
 	do(t, replica.Addr, "SET", string(fence.AppendFenceKey(nil, 1000000)), "1000000")
 	if code, output := runBinary(t, "group", "promote", "1", master.Addr, "--addr", c.addr(0)); code == 0 || !strings.Contains(output, "then run codis fsck --repair") {

@@ -21,15 +21,15 @@ func (c *cluster) events(node int, token string) *bufio.Scanner {
 		c.tb.Fatal(err)
 	}
 	r.Header.Set("Authorization", "Bearer "+token)
-	answer, err := http.DefaultClient.Do(r)
+	response, err := http.DefaultClient.Do(r)
 	if err != nil {
 		c.tb.Fatal(err)
 	}
-	c.tb.Cleanup(func() { answer.Body.Close() })
-	if answer.StatusCode != http.StatusOK {
-		c.tb.Fatal(answer.Status)
+	c.tb.Cleanup(func() { response.Body.Close() })
+	if response.StatusCode != http.StatusOK {
+		c.tb.Fatal(response.Status)
 	}
-	return bufio.NewScanner(answer.Body)
+	return bufio.NewScanner(response.Body)
 }
 
 func (c *cluster) firstOverview(node int, token string) string {
@@ -50,7 +50,7 @@ func TestKeyNamesReachOnlyTheirReaders(t *testing.T) {
 		do(t, c.addr(0), "ACL", "SETUSER", name, "on", ">x", "~shop:*", keys, "+@all", "role:admin")
 	}
 	do(t, c.addr(0), "CODIS.CONFIG", "SET", "slowlog-log-slower-than", "1us")
-	for _, server := range servers { // an orphan on one of them
+	for _, server := range servers { // the key is an orphan on one of the servers
 		server.Do(t, "SET", "salary:orphan", "v")
 	}
 	do(t, c.addr(0), "SET", "shop:1", "public")

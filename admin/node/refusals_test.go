@@ -10,8 +10,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestHealthWhileWritesAreRefused: a master that answers, but refuses all writes, is not in
-// order. Every node says so, also those that nobody writes to.
+// TestHealthWhileWritesAreRefused checks that a reachable master that rejects all writes makes every node report critical health,
+// including nodes that receive no writes.
 func TestHealthWhileWritesAreRefused(t *testing.T) {
 	t.Parallel()
 	master := resptest.StartRedis(t)

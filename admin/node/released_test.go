@@ -24,8 +24,8 @@ import (
 
 var writeInterface = flag.String("write-interface", "", "write today's interface to this file, for a release")
 
-// TestReleasedInterface: programs that were written against a released version find all of
-// its interface in this one. What is new may come beside it.
+// TestReleasedInterface checks that every command, flag, reply field, route and metric of each release still exists. Additions are
+// allowed.
 func TestReleasedInterface(t *testing.T) {
 	t.Parallel()
 	master, replica, other := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
@@ -83,14 +83,14 @@ var (
 	helpVar     = regexp.MustCompile(`\[\$(CODIS_[A-Z_]+)\]`)
 )
 
-// addCommands goes through the commands of the binary by their --help.
-func addCommands(t *testing.T, add func(string, ...any), words ...string) {
+// addCommands adds the binary's commands, flags and environment variables, by walking its --help output.
+func addCommands(t *testing.T, add func(string, ...any), required ...string) {
 	t.Helper()
-	code, help := runBinary(t, append(slices.Clone(words), "--help")...)
+	code, help := runBinary(t, append(slices.Clone(required), "--help")...)
 	if code != 0 {
-		t.Errorf("codis %s --help: exit code %d: %s", strings.Join(words, " "), code, help)
+		t.Errorf("codis %s --help: exit code %d: %s", strings.Join(required, " "), code, help)
 	}
-	name := strings.Join(append([]string{"codis"}, words...), " ")
+	name := strings.Join(append([]string{"codis"}, required...), " ")
 	add("command %s", name)
 	_, options, _ := strings.Cut(help, "OPTIONS:")
 	for _, m := range helpFlag.FindAllStringSubmatch(options, -1) {
@@ -103,23 +103,23 @@ func addCommands(t *testing.T, add func(string, ...any), words ...string) {
 	commands, _, _ = strings.Cut(commands, "OPTIONS:")
 	for _, m := range helpCommand.FindAllStringSubmatch(commands, -1) {
 		if m[1] != "help" {
-			addCommands(t, add, append(slices.Clone(words), m[1])...)
+			addCommands(t, add, append(slices.Clone(required), m[1])...)
 		}
 	}
 }
 
-// addGrammar adds the commands of CODIS.HELP, what has to be given in one line and what may
-// be in one line each, and the settings.
+// addGrammar adds the settings and the commands of CODIS.HELP. Each command gets one line for its required arguments and one per
+// option.
 func addGrammar(t *testing.T, addr string, add func(string, ...any)) {
 	t.Helper()
 	for _, line := range do(t, addr, "CODIS.HELP").Strings() {
-		words, optional := splitGrammar(line)
+		required, optional := splitGrammar(line)
 		if !strings.HasPrefix(line, "CODIS.") || strings.Contains(line, ":") {
 			continue
 		}
-		add("grammar %s", words)
+		add("grammar %s", required)
 		for _, option := range optional {
-			add("grammar %s %s", words, option)
+			add("grammar %s %s", required, option)
 		}
 	}
 	config := do(t, addr, "CODIS.CONFIG", "GET", "*").Array
@@ -128,8 +128,8 @@ func addGrammar(t *testing.T, addr string, add func(string, ...any)) {
 	}
 }
 
-// splitGrammar parts "A b [C|D] [E f]" into "A b" and [C], [D], [E f].
-func splitGrammar(line string) (words string, optional []string) {
+// splitGrammar splits "A b [C|D] [E f]" into "A b" and [C], [D], [E f].
+func splitGrammar(line string) (required string, optional []string) {
 	depth := 0
 	var must, may strings.Builder
 	for _, r := range line {
@@ -158,7 +158,7 @@ func splitGrammar(line string) (words string, optional []string) {
 	return strings.Join(strings.Fields(must.String()), " "), optional
 }
 
-// addReplies adds the names in replies that are names and values.
+// addReplies adds the field names of the admin commands' replies.
 func addReplies(t *testing.T, addr string, add func(string, ...any)) {
 	t.Helper()
 	jobs := do(t, addr, "CODIS.JOBS")
@@ -180,7 +180,7 @@ var (
 	fieldName = regexp.MustCompile(`^[a-z][a-z-]*$`)
 )
 
-// addNames looks for names and values in a reply and in what is in it.
+// addNames recursively adds the field names of a reply that consists of name-value pairs.
 func addNames(r resp.Reply, path string, add func(string, ...any)) {
 	named := len(r.Array)%2 == 0
 	for i := 0; i+1 < len(r.Array); i += 2 {
@@ -230,7 +230,7 @@ func addHTTP(t *testing.T, base string, add func(string, ...any)) {
 	}
 }
 
-// typeIn is the type in a schema, in short.
+// typeIn returns a short description of a schema's type.
 func typeIn(schema map[string]any) string {
 	if ref, is := schema["$ref"].(string); is {
 		return ref[strings.LastIndex(ref, "/")+1:]
@@ -243,7 +243,7 @@ func typeIn(schema map[string]any) string {
 
 var described = regexp.MustCompile(`fqName: "([^"]+)"`)
 
-// addMetrics adds the metrics that a node shows or describes.
+// addMetrics adds the metrics that a node exports or describes.
 func addMetrics(t *testing.T, registry *prometheus.Registry, add func(string, ...any)) {
 	t.Helper()
 	all := make(chan *prometheus.Desc)

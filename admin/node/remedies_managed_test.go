@@ -51,7 +51,7 @@ func (s *site) stopServers(node string) {
 	}
 }
 
-// otherNode returns the address of n1, or of n2 in place of n1.
+// otherNode returns the address of a node other than the given one.
 func (s *site) otherNode(node string) string {
 	if node == "n1" {
 		return s.nodes["n2"].addr
@@ -143,7 +143,7 @@ func managedGroupLost(t *testing.T) *operator {
 	return o
 }
 
-// crowded places a group on two nodes that have the same flags, and then adds a node with others.
+// crowded places a group on two nodes that have the same flags, and then adds a node with different flags.
 func crowded(t *testing.T, same func(*process) []string, other ...string) *operator {
 	s := newSite(t, 0)
 	s.addWith(1, same)
@@ -177,7 +177,7 @@ func TestManagedCertificateRemedy(t *testing.T) {
 	_, master := s.serverWithRole("master")
 	redisCLI := func(args ...string) {
 		host, port, _ := strings.Cut(master.Addr, ":")
-		client := exec.CommandContext(within(t, patience), "redis-cli", append([]string{"-e", "--tls", "--insecure", "-h", host, "-p", port}, args...)...)
+		client := exec.CommandContext(within(t, waitTimeout), "redis-cli", append([]string{"-e", "--tls", "--insecure", "-h", host, "-p", port}, args...)...)
 		client.Env = append(os.Environ(), "REDISCLI_AUTH="+s.password())
 		if out, err := client.CombinedOutput(); err != nil {
 			t.Fatalf("%q: %v: %s", args, err, out)
@@ -202,7 +202,7 @@ func TestPlannedWorkKeepsHealth(t *testing.T) {
 	s := newSite(t, 2, 2, 2)
 	o := managed(s, 1, 1)
 	waitResult(t, o.addr, "codis_health:ok", "CODIS.INFO")
-	// A stalled machine causes these regardless of the work.
+	// A machine stall causes these warnings even without planned work.
 	ignored := []string{"no-leader", "no-lease", "leader-silent", "unconfirmed", "node-unreachable", "node-silent", "node-behind", "disk", "server-busy"}
 	ctx, stop := context.WithCancel(t.Context())
 	var watchers sync.WaitGroup
@@ -230,7 +230,7 @@ func TestPlannedWorkKeepsHealth(t *testing.T) {
 	s.run("node drain " + node + " --all")
 	_, replica := s.serverWithRole("replica")
 	promote := fmt.Sprintf("group promote %d %s", replica.Group, replica.Addr)
-	waitFor(t, "the switchover", func() error { _, err := s.exec(promote); return err }) // see mayPromoteAgain
+	waitFor(t, "the switchover", func() error { _, err := s.exec(promote); return err }) // a switchover may be aborted on a busy machine
 	s.settled()
 	o.verify("replica-link")
 }

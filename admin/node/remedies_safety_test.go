@@ -8,7 +8,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// takeOver restarts a server with the files of an unrelated one, which fill has given keys.
+// takeOver restarts a server with the files of an unrelated server, which fill populates.
 func takeOver(t *testing.T, s *resptest.Server, fill func(*operator)) {
 	outsider := resptest.StartRedis(t, withAOF...)
 	fill(&operator{t: t, addr: outsider.Addr})
@@ -31,8 +31,8 @@ func foreignReplica(t *testing.T) *operator {
 	return o
 }
 
-// masterRebuiltByHand gives the only server the group's keys without its label.
-func masterRebuiltByHand(t *testing.T) *operator {
+// masterRebuiltManually gives the only server the group's keys, but not its label.
+func masterRebuiltManually(t *testing.T) *operator {
 	g := newGuarded(t, withAOF, 1)
 	o := g.operator()
 	takeOver(t, g.groups[0][0], func(o *operator) { o.fill() })

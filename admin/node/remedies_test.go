@@ -20,7 +20,7 @@ import (
 // remedyCase is a problem and one of its remedies.
 type remedyCase struct {
 	code string
-	// condition is part of the condition of the alternative to follow; empty for the unconditional commands.
+	// condition is part of the condition of the alternative to follow. If it is empty, the unconditional commands are run.
 	condition string
 	// provoke starts a cluster, writes keys and causes the problem.
 	provoke func(*testing.T) *operator
@@ -39,7 +39,7 @@ var remedyCases = []remedyCase{
 	{"master-restarted", "permanently lost", masterRestartsWithoutReplica},
 	{"master-empty", "continue with the 200 keys", masterRestartsEmpty},
 	{"foreign-data", "should be overwritten", foreignReplica},
-	{"foreign-data", "serve this data", masterRebuiltByHand},
+	{"foreign-data", "serve this data", masterRebuiltManually},
 	{"resync-blocked", "accept losing", noRoomForTheLosingCopy},
 	{"replica-incompatible", "is installed", oneMachineUpgraded},
 	{"refused", "", masterCannotPersist},

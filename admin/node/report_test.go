@@ -7,11 +7,10 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestIdleNodeHasNoLatency: a node that has answered nothing of late does not say that it
-// was quick.
+// TestIdleNodeHasNoLatency checks that a node without recent requests reports an unknown latency rather than zero.
 func TestIdleNodeHasNoLatency(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1) // before it has a group nobody has asked for a key
+	c := newCluster(t, 1) // without a group, the node has served no keys
 	if f := c.nodes[0].Figures(); f.OpsPerSecond == nil || f.P50Micros != nil || f.P99Micros != nil {
 		t.Errorf("idle: %v operations a second, p50 %v, p99 %v, want no latency", f.OpsPerSecond, f.P50Micros, f.P99Micros)
 	}

@@ -13,9 +13,9 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestRescueUnderLoad adopts two servers whose keys know nothing of slots, and takes the
-// orphans home while clients count. An orphan comes home before a client
-// makes a key of that name, or stays: no acknowledged increment is lost either way.
+// TestRescueUnderLoad adopts two servers whose keys ignore slot ownership, and rescues the orphans while clients increment them. An
+// orphan either moves before a client creates a key with its name, or stays behind. No acknowledged increment may be lost in either
+// case.
 func TestRescueUnderLoad(t *testing.T) {
 	const keys, workers, orphan = 30_000, 3, 1_000_000
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
@@ -30,7 +30,7 @@ func TestRescueUnderLoad(t *testing.T) {
 	var wg sync.WaitGroup
 	counts := make([][keys]int64, workers)
 	for w := range workers {
-		client, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: c.addr(w), Timeout: patience})
+		client, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: c.addr(w), Timeout: waitTimeout})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -46,7 +46,7 @@ func TestRescueUnderLoad(t *testing.T) {
 		})
 	}
 	rescued, stayed := int64(0), int64(0)
-	waitFor(t, "the end of the rescue", func() (err error) { // another leader goes on where the last one stopped
+	waitFor(t, "the end of the rescue", func() (err error) { // after a leader change, the next attempt continues the rescue
 		for _, row := range do(t, c.addr(1), "CODIS.FSCK", "REPAIR", "RESCUE").Array {
 			rescued, stayed = rescued+row.Array[3].Int, stayed+row.Array[2].Int-row.Array[3].Int
 			if text := row.Array[4].Text(); strings.Contains(text, "stopped") {
@@ -71,7 +71,7 @@ func TestRescueUnderLoad(t *testing.T) {
 		for w := range workers {
 			want += counts[w][i]
 		}
-		if ones[i].IsNil() || twos[i].IsNil() { // else the orphan has stayed
+		if ones[i].IsNil() || twos[i].IsNil() { // otherwise the orphan stayed behind
 			want += orphan
 		}
 		if got[i].Text() != fmt.Sprint(want) {

@@ -92,8 +92,8 @@ func (l *rollingLoad) takeErrors() []string {
 	return errs
 }
 
-// goesOn waits until the load has made some progress.
-func (l *rollingLoad) goesOn(t *testing.T) {
+// awaitProgress waits until the load has made some progress.
+func (l *rollingLoad) awaitProgress(t *testing.T) {
 	t.Helper()
 	before := l.writes.Load()
 	waitFor(t, "progress of the load", func() error {
@@ -192,37 +192,36 @@ func (l *rollingLoad) check(t *testing.T, addr string) {
 	}
 }
 
-// TestRollingRestart restarts all nodes under load, the leader too. No client meets
-// an error: each restarted node closes its connections, and that is all.
+// TestRollingRestart restarts every node under load, including the leader. Clients must see closed connections but no errors.
 func TestRollingRestart(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes some seconds")
 	}
 	nodes := startProcesses(t)
 	addrs := addrsOfProcesses(nodes)
-	calm(t, addrs[0])
+	relaxTimeouts(t, addrs[0])
 	do(t, addrs[0], "CODIS.CONFIG", "SET", "drain-delay", "200ms")
 	load := startRollingLoad(t, addrs)
-	load.goesOn(t)
+	load.awaitProgress(t)
 	load.roll(t, nodes)
 	load.endWhole(t, addrs[1], len(nodes))
 }
 
-// TestRollingRestartInAMove does so while slots are on the move all the time: whoever
-// leads next goes on with the job, and clients still meet no error.
-func TestRollingRestartInAMove(t *testing.T) {
+// TestRollingRestartDuringMigration restarts every node while a job runs. Each new leader must continue the job, and clients must
+// see no errors.
+func TestRollingRestartDuringMigration(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes some seconds")
 	}
 	nodes := startProcesses(t)
 	addrs := addrsOfProcesses(nodes)
-	for i := range 2000 { // what the job is busy with, slot by slot
+	for i := range 2000 { // keys for the job to copy
 		do(t, addrs[i%3], "SET", fmt.Sprint("cold", i), "v")
 	}
-	calm(t, addrs[0])
+	relaxTimeouts(t, addrs[0])
 	do(t, addrs[0], "CODIS.CONFIG", "SET", "drain-delay", "200ms")
 	load := startRollingLoad(t, addrs)
-	load.goesOn(t)
+	load.awaitProgress(t)
 	job := fmt.Sprint(do(t, addrs[0], "CODIS.MIGRATE", "0", "511", "2", "KEYS", "20").Int)
 	phases := func() string { return flat(do(t, addrs[0], "CODIS.SLOTS")) }
 	waitFor(t, "slots on the move", func() error {
@@ -253,15 +252,15 @@ func TestRollingRestartInAMove(t *testing.T) {
 	}
 }
 
-// roll restarts all nodes, one after another.
+// roll restarts the nodes one at a time.
 func (l *rollingLoad) roll(t *testing.T, nodes []*process) {
 	t.Helper()
 	for _, p := range nodes {
 		stopGracefully(t, p)
-		l.goesOn(t)
+		l.awaitProgress(t)
 		p.start(t)
 		waitServes(t, p)
-		l.goesOn(t)
+		l.awaitProgress(t)
 	}
 }
 
@@ -282,18 +281,18 @@ func (l *rollingLoad) endWhole(t *testing.T, addr string, restarts int) {
 	}
 }
 
-// stopGracefully is SIGTERM and the wait for the end.
+// stopGracefully sends SIGTERM and requires a clean shutdown.
 func stopGracefully(t *testing.T, p *process) {
 	t.Helper()
 	begin := time.Now()
-	p.Stop(within(t, patience))
+	p.Stop(within(t, waitTimeout))
 	if log := p.log(t); !strings.Contains(log, "msg=stopped") {
 		t.Errorf("%s has not ended gracefully:\n%s", p.Name(), log)
 	}
 	t.Logf("%s stopped in %v", p.Name(), time.Since(begin).Round(time.Millisecond))
 }
 
-// waitServes waits until a node takes writes again.
+// waitServes waits until a node accepts writes.
 func waitServes(t *testing.T, p *process) {
 	t.Helper()
 	waitFor(t, p.Name()+" to serve", func() error {

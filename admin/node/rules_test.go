@@ -14,34 +14,34 @@ func TestToolsFollowRules(t *testing.T) {
 	t.Parallel()
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
 	c := newCluster(t, 1, []string{one.Addr}, []string{two.Addr})
-	ask := func(command string) resp.Reply { return do(t, c.addr(0), strings.Fields(command)...) }
+	run := func(command string) resp.Reply { return do(t, c.addr(0), strings.Fields(command)...) }
 	fillKeys(t, c.addr(0), 200)
-	job := ask("CODIS.COLOCATE ADD jobs PREFIX key: GROUP 2").Text()
-	resptest.WaitFor(t, "the job", func() bool { return strings.Contains(ask("CODIS.JSON CODIS.JOB "+job).Text(), `"done"`) })
+	job := run("CODIS.COLOCATE ADD jobs PREFIX key: GROUP 2").Text()
+	resptest.WaitFor(t, "the job", func() bool { return strings.Contains(run("CODIS.JSON CODIS.JOB "+job).Text(), `"done"`) })
 	for i := range 20 {
 		one.Do(t, "SET", fmt.Sprint("key:stranded", i), "v")
 	}
-	ask("CODIS.FSCK REPAIR RESCUE")
+	run("CODIS.FSCK REPAIR RESCUE")
 	two.Do(t, "SET", resptest.Keys(1, "orphan", func(slot int) bool { return slot < 500 })[0], "v")
-	ask("CODIS.FSCK REPAIR ORPHANS")
-	if found := ask("CODIS.FSCK"); len(found.Array) > 0 {
+	run("CODIS.FSCK REPAIR ORPHANS")
+	if found := run("CODIS.FSCK"); len(found.Array) > 0 {
 		t.Errorf("fsck finds %s", flat(found))
 	}
-	if plan := ask("CODIS.JSON CODIS.REBALANCE BY keys DRYRUN").Text(); !strings.Contains(plan, `"slots":0`) {
+	if plan := run("CODIS.JSON CODIS.REBALANCE BY keys DRYRUN").Text(); !strings.Contains(plan, `"slots":0`) {
 		t.Errorf("the plan splits the only unit: %s", plan)
 	}
-	ask("SETRANGE key:stranded0 20000000 x")
+	run("SETRANGE key:stranded0 20000000 x")
 	for _, key := range resptest.Keys(8, "other", func(slot int) bool { return slot > 511 }) {
-		ask("SETRANGE " + key + " 1000000 x")
+		run("SETRANGE " + key + " 1000000 x")
 	}
-	if plan := ask("CODIS.JSON CODIS.REBALANCE DRYRUN").Text(); !strings.Contains(plan, `"from":2,"to":1`) {
+	if plan := run("CODIS.JSON CODIS.REBALANCE DRYRUN").Text(); !strings.Contains(plan, `"from":2,"to":1`) {
 		t.Errorf("the default plan ignores a large unit: %s", plan)
 	}
-	text := ask("CODIS.EXPORT").Text()
+	text := run("CODIS.EXPORT").Text()
 	c.stop(0)
 	c = newCluster(t, 1)
 	do(t, c.addr(0), "CODIS.IMPORT", text)
 	resptest.WaitFor(t, "the imported slots", func() bool {
-		return strings.Contains(ask("CODIS.JSON CODIS.COLOCATE LIST").Text(), `"keys":220`)
+		return strings.Contains(run("CODIS.JSON CODIS.COLOCATE LIST").Text(), `"keys":220`)
 	})
 }

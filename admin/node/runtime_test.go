@@ -6,8 +6,7 @@ import (
 	"testing"
 )
 
-// TestLeaveGarbage: room for garbage is kept, but not out of a close memory limit.
-func TestLeaveGarbage(t *testing.T) {
+func TestBallastYieldsToMemoryLimit(t *testing.T) {
 	t.Setenv("GOGC", "")
 	was := debug.SetMemoryLimit(math.MaxInt64)
 	t.Cleanup(func() { debug.SetMemoryLimit(was) })

@@ -58,12 +58,12 @@ func runJobUnderRandomSettings(t *testing.T, random *rand.Rand) {
 	var subscribers [2]*resp.Client
 	for i, addr := range addrs {
 		do(t, addr, append([]string{"ACL", "SETUSER", "app", "on", ">secret"}, strings.Fields(rules)...)...)
-		r.clients[i] = connect(t, resp.ClientOptions{Addr: addr, User: "app", Password: "secret", Timeout: patience})
+		r.clients[i] = connect(t, resp.ClientOptions{Addr: addr, User: "app", Password: "secret", Timeout: waitTimeout})
 	}
 	r.fill()
 	for i, addr := range [2]string{c.addr(1), plain.Addr} {
 		do(t, addr, "CONFIG", "SET", "notify-keyspace-events", events)
-		subscribers[i] = connect(t, resp.ClientOptions{Addr: addr, Timeout: patience})
+		subscribers[i] = connect(t, resp.ClientOptions{Addr: addr, Timeout: waitTimeout})
 		if _, err := subscribers[i].Do(t.Context(), "PSUBSCRIBE", "__key*"); err != nil {
 			t.Fatal(err)
 		}
@@ -74,7 +74,7 @@ func runJobUnderRandomSettings(t *testing.T, random *rand.Rand) {
 	}
 	expiring, last := r.setExpiring()
 	job := do(t, addrs[0], strings.Fields(r.draw("job", "CODIS.MIGRATE 0 511 2", "CODIS.REBALANCE WEIGHT 1 0", "CODIS.COLOCATE ADD app PREFIX app: GROUP 2")+" KEYS 2000")...).Int
-	for end := time.Now().Add(2 * patience); !c.nodes[0].Store().State().Jobs[uint64(job)].State.Finished(); r.step() {
+	for end := time.Now().Add(2 * waitTimeout); !c.nodes[0].Store().State().Jobs[uint64(job)].State.Finished(); r.step() {
 		if time.Now().After(end) {
 			t.Fatalf("the job does not finish: %s", flat(do(t, addrs[0], "CODIS.JOB", fmt.Sprint(job))))
 		}
@@ -97,7 +97,7 @@ func runJobUnderRandomSettings(t *testing.T, random *rand.Rand) {
 	}
 }
 
-// same sends a pipeline to both, and compares the replies.
+// same sends a pipeline to the cluster and the plain server, and compares the replies.
 func (r *jobRun) same(commands ...[]string) {
 	r.t.Helper()
 	var replies [2][]resp.Reply
@@ -109,7 +109,7 @@ func (r *jobRun) same(commands ...[]string) {
 	}
 	for i, command := range commands {
 		got, want := flat(replies[0][i]), flat(replies[1][i])
-		if denied := strings.HasPrefix(got, "NOPERM ") && strings.HasPrefix(want, "NOPERM "); got != want && !denied { // its wording depends on the version
+		if denied := strings.HasPrefix(got, "NOPERM ") && strings.HasPrefix(want, "NOPERM "); got != want && !denied { // the NOPERM text depends on the version
 			r.t.Fatalf("%.80q: got %.200q, want %.200q", command, got, want)
 		}
 	}
@@ -139,7 +139,7 @@ func (r *jobRun) fill() {
 	r.same(commands...)
 }
 
-// setExpiring stores keys that expire during the job, and returns them and when all are gone.
+// setExpiring stores keys that expire during the job. It returns them and the time by which all have expired.
 func (r *jobRun) setExpiring() (keys []string, last time.Time) {
 	var commands [][]string
 	for i := range 600 {
@@ -179,7 +179,7 @@ func (r *jobRun) compareData() {
 	}
 }
 
-// events counts a subscriber's messages, up to a last one from each master.
+// events counts a subscriber's messages until it has received an end marker from each master.
 func (r *jobRun) events(subscriber *resp.Client, masters ...*resptest.Server) map[string]int {
 	for _, s := range masters {
 		s.Do(r.t, "PUBLISH", "__keyend", "")

@@ -10,8 +10,8 @@ import (
 	"codis/admin/demo"
 )
 
-// TestFailoverWithFullFollower: a follower with a full disk stops serving, does not block
-// the failover, and uses the new master once it has space again.
+// TestFailoverWithFullFollower checks that a follower with a full disk stops serving, does not block a failover, and uses the new
+// master once it has space again.
 func TestFailoverWithFullFollower(t *testing.T) {
 	t.Parallel()
 	servers := replicated(t, 1)
@@ -21,7 +21,7 @@ func TestFailoverWithFullFollower(t *testing.T) {
 	third := startProcess(t, "n3", "--join", first.addr)
 	full.waitReady(t)
 	third.waitReady(t)
-	ctx, addrs := within(t, patience), []string{first.addr, full.addr, third.addr}
+	ctx, addrs := within(t, waitTimeout), []string{first.addr, full.addr, third.addr}
 	if err := errors.Join(demo.Form(ctx, first.addr, []demo.Group{{ID: 1, Servers: addrsOf(servers)}}), demo.WaitVoters(ctx, addrs), demo.WaitServed(ctx, addrs)); err != nil {
 		t.Fatal(err)
 	}

@@ -25,8 +25,8 @@ func waitReply(t *testing.T, addr, command string, texts ...string) {
 	})
 }
 
-// TestFailoverDuringCertificateRenewal: the backend certificate is replaced without its key.
-// Running nodes keep the old pair. A restarted node has none, and must not remain the leader.
+// TestFailoverDuringCertificateRenewal replaces the backend certificate without its key. Running nodes keep the old pair. A
+// restarted node has no valid pair, and must not remain the leader.
 func TestFailoverDuringCertificateRenewal(t *testing.T) {
 	t.Parallel()
 	ca := securetest.NewAuthority(t)
@@ -42,7 +42,7 @@ func TestFailoverDuringCertificateRenewal(t *testing.T) {
 	n1.waitReady(t)
 	n2, n3 := startProcess(t, "n2", "--join", n1.addr), startProcess(t, "n3", "--join", n1.addr)
 	do(t, n1.addr, "CODIS.CONFIG", "SET", "backend-tls", "yes", "backend-tls-ca-cert-file", files.CA, "backend-tls-cert-file", files.Cert, "backend-tls-key-file", files.Key)
-	ctx, addrs := within(t, patience), []string{n1.addr, n2.addr, n3.addr}
+	ctx, addrs := within(t, waitTimeout), []string{n1.addr, n2.addr, n3.addr}
 	if err := errors.Join(demo.Form(ctx, n1.addr, []demo.Group{{ID: 1, Servers: []string{masterAddr, replicaAddr}}}), demo.WaitVoters(ctx, addrs), demo.WaitServed(ctx, addrs)); err != nil {
 		t.Fatal(err)
 	}

@@ -12,18 +12,17 @@ import (
 	"codis/raftstore"
 )
 
-// stall measures how long the machine keeps programs waiting that have next to nothing
-// to do: what a promise in seconds may take longer where others use the same
-// processors and the same disk.
+// stall measures the scheduling and fsync delays of an otherwise idle goroutine. Tests add them to their deadlines, because other
+// processes may share the CPUs and the disk.
 type stall struct{ waited atomic.Int64 }
 
 const (
 	stallEvery = 10 * time.Millisecond
-	// stallFree is what waking up and one fsync may take anywhere.
+	// stallFree is the normal cost of one wakeup and one fsync.
 	stallFree = 5 * time.Millisecond
 )
 
-// watchStall measures until the test ends.
+// watchStall measures stalls until the test ends.
 func watchStall(tb testing.TB) *stall {
 	tb.Helper()
 	file, err := os.Create(filepath.Join(tb.TempDir(), "stall"))
@@ -36,7 +35,7 @@ func watchStall(tb testing.TB) *stall {
 	ended.Go(func() {
 		for ctx.Err() == nil {
 			begin := time.Now()
-			time.Sleep(stallEvery) // it is what is measured
+			time.Sleep(stallEvery) // the oversleep is the measurement
 			_, err := file.WriteAt([]byte("x"), 0)
 			if err == nil {
 				err = file.Sync()
@@ -52,19 +51,16 @@ func watchStall(tb testing.TB) *stall {
 	return s
 }
 
-// during starts a measurement; what it returns tells how long the machine has stalled
-// since.
+// during starts a measurement, and returns a function that reports the total stall time since then.
 func (s *stall) during() func() time.Duration {
 	begin := s.waited.Load()
 	return func() time.Duration { return time.Duration(s.waited.Load() - begin) }
 }
 
-// electing is how long nodes may take to elect a leader: two candidates may split the votes
-// once.
-var electing = 2 * raftstore.DefaultConfig().ElectionTimeout
+// electionTime is the time allowed for a leader election, including one split vote.
+var electionTime = 2 * raftstore.DefaultConfig().ElectionTimeout
 
-// elections is how many elections a machine may have caused that has stalled for so long:
-// followers then miss a leader that lives.
+// elections returns the number of elections that a stall of the given length may have caused, by making followers miss heartbeats.
 func elections(stalled time.Duration) time.Duration {
 	return stalled / raftstore.DefaultConfig().HeartbeatTimeout
 }

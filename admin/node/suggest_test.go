@@ -76,7 +76,7 @@ func TestNewScriptPausesMigration(t *testing.T) {
 	})
 }
 
-// twoGroups returns a node whose slots are spread over two groups, and a function that runs a job to its end.
+// twoGroups starts a node with two groups. It returns the node's address and a function that runs a job to completion.
 func twoGroups(t *testing.T) (addr string, run func(line string)) {
 	c := newCluster(t, 1, []string{resptest.StartRedis(t).Addr}, []string{resptest.StartRedis(t).Addr})
 	return c.addr(0), func(line string) {
@@ -122,7 +122,7 @@ func TestRuleInUseIsNotDeleted(t *testing.T) {
 	run("CODIS.COLOCATE DEL idle")
 	run("CODIS.COLOCATE DEL script SEPARATE")
 	run("CODIS.MIGRATE 0 1023 1")
-	run("CODIS.COLOCATE DEL multi") // one group needs no rule
+	run("CODIS.COLOCATE DEL multi") // a single group needs no rule
 	wantRefusal(t, addr, "CODIS.REBALANCE", "PREFIX m:")
 }
 

@@ -19,11 +19,11 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// receiver keeps what a node sends by OTLP.
+// receiver stores the OTLP messages that a node sends.
 type receiver struct {
 	*httptest.Server
 	mu     sync.Mutex
-	bodies map[string][]byte // by path; joined messages are one message
+	bodies map[string][]byte // by path; concatenated protobuf messages decode as one
 }
 
 func newReceiver(t *testing.T) *receiver {
@@ -41,7 +41,7 @@ func newReceiver(t *testing.T) *receiver {
 	return r
 }
 
-// read decodes all that has come for a path.
+// read decodes everything received on a path.
 func (r *receiver) read(t *testing.T, path string, into proto.Message) {
 	t.Helper()
 	r.mu.Lock()
@@ -61,8 +61,8 @@ func attribute(t *testing.T, of []*common.KeyValue, name string) string {
 	return of[i].Value.GetStringValue()
 }
 
-// TestOpenTelemetry: a receiver of OTLP gets the metrics of /metrics, and traces that say where the time of requests went, but
-// neither keys nor values.
+// TestOpenTelemetry checks that an OTLP receiver gets the node's metrics, and traces that break down request latency without
+// containing keys or values.
 func TestOpenTelemetry(t *testing.T) {
 	t.Parallel()
 	to := newReceiver(t)
@@ -78,12 +78,12 @@ func TestOpenTelemetry(t *testing.T) {
 	if _, err := try(t, c.addr(0), "INCR", "my-key"); err == nil {
 		t.Fatal("INCR of a text was taken")
 	}
-	c.stop(0) // sends what is left
+	c.stop(0) // flushes the exporters
 
-	var figures metrics.ExportMetricsServiceRequest
-	to.read(t, "/v1/metrics", &figures)
+	var exported metrics.ExportMetricsServiceRequest
+	to.read(t, "/v1/metrics", &exported)
 	found := false
-	for _, r := range figures.ResourceMetrics {
+	for _, r := range exported.ResourceMetrics {
 		if name, id := attribute(t, r.Resource.Attributes, "service.name"), attribute(t, r.Resource.Attributes, "service.instance.id"); name != "codis" || id != "n1" {
 			t.Errorf("metrics of %q, %q", name, id)
 		}

@@ -20,8 +20,8 @@ import (
 	"codis/router/secure/securetest"
 )
 
-// trust returns how a client checks the certificates of an authority, and shows one.
-func trust(t *testing.T, f secure.Files) *tls.Config {
+// clientTLS returns a client configuration that trusts the CA and presents the certificate in f.
+func clientTLS(t *testing.T, f secure.Files) *tls.Config {
 	t.Helper()
 	text, err := os.ReadFile(f.CA)
 	if err != nil {
@@ -36,8 +36,8 @@ func trust(t *testing.T, f secure.Files) *tls.Config {
 	return &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{pair}}
 }
 
-// TestTLSForClients: clients use TLS beside others that don't; one node takes nothing else,
-// and another one joins through it. Real clients are served: go-redis, and redis-cli with OpenSSL.
+// TestTLSForClients runs a TLS-only node, and a node with both TLS and plaintext ports that joins through it. It connects with
+// go-redis and with redis-cli, which uses OpenSSL.
 func TestTLSForClients(t *testing.T) {
 	t.Parallel()
 	ca := securetest.NewAuthority(t)
@@ -69,7 +69,7 @@ func TestTLSForClients(t *testing.T) {
 
 	value := strings.Repeat("x", 3<<20)
 	for _, addr := range []string{only.Addr, both.TLS.Addr} {
-		client := redis.NewClient(&redis.Options{Addr: addr, TLSConfig: trust(t, files)})
+		client := redis.NewClient(&redis.Options{Addr: addr, TLSConfig: clientTLS(t, files)})
 		defer client.Close()
 		pipe := client.Pipeline()
 		pipe.Set(t.Context(), "key", value, 0)
@@ -90,17 +90,17 @@ func TestTLSForClients(t *testing.T) {
 		t.Errorf("without the authority codis nodes ends with %d: %s", code, out)
 	}
 
-	browser := http.Client{Transport: &http.Transport{TLSClientConfig: trust(t, files), ForceAttemptHTTP2: true}}
+	browser := http.Client{Transport: &http.Transport{TLSClientConfig: clientTLS(t, files), ForceAttemptHTTP2: true}}
 	defer browser.CloseIdleConnections()
-	answer, err := browser.Get("https://" + only.HTTPAddr + "/readyz")
-	if err != nil || answer.StatusCode != http.StatusOK || answer.ProtoMajor != 2 {
-		t.Fatalf("HTTPS: %+v, %v", answer, err)
+	response, err := browser.Get("https://" + only.HTTPAddr + "/readyz")
+	if err != nil || response.StatusCode != http.StatusOK || response.ProtoMajor != 2 {
+		t.Fatalf("HTTPS: %+v, %v", response, err)
 	}
-	answer.Body.Close()
+	response.Body.Close()
 }
 
-// TestTLSToServers: servers that take only TLS are served, followed, moved from and failed over.
-// While a cluster is being changed, others may still be plain.
+// TestTLSToServers checks requests, replication, migration and switchover over TLS, including a mix of TLS and plaintext servers
+// during a conversion.
 func TestTLSToServers(t *testing.T) {
 	t.Parallel()
 	files := securetest.NewAuthority(t).Issue(t, nil, "redis.example")
@@ -112,14 +112,14 @@ func TestTLSToServers(t *testing.T) {
 	}
 	master, replica, other, next, plain := start(), start(), start(), start(), resptest.StartRedis(t, certificate...)
 	c := newCluster(t, 1)
-	refused := func(want string, words ...string) {
+	refused := func(want string, args ...string) {
 		t.Helper()
-		if _, err := try(t, c.addr(0), words...); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: error %v, want %q in it", words, err, want)
+		if _, err := try(t, c.addr(0), args...); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: error %v, want %q in it", args, err, want)
 		}
 	}
 	do(t, c.addr(0), "CODIS.CONFIG", "SET", "backend-tls", "yes", "backend-tls-ca-cert-file", files.CA)
-	refused("see the settings backend-tls-", "CODIS.GROUP", "ADD", "1", master) // it asks for one
+	refused("see the settings backend-tls-", "CODIS.GROUP", "ADD", "1", master) // the server requires a client certificate
 	do(t, c.addr(0), "CODIS.CONFIG", "SET", "backend-tls-cert-file", files.Cert, "backend-tls-key-file", files.Key, "backend-tls-name", "redis.example")
 	refused("both TLS and plaintext", "CODIS.GROUP", "ADD", "1", plain.Addr)
 	do(t, c.addr(0), "CODIS.GROUP", "ADD", "1", master, replica)
@@ -139,7 +139,7 @@ func TestTLSToServers(t *testing.T) {
 	refused("not for else.example", "CODIS.CONFIG", "SET", "backend-tls-name", "else.example")
 	refused("would become unreachable", "CODIS.CONFIG", "SET", "backend-tls", "no")
 
-	// A group of plain servers gets one with TLS, which takes over.
+	// A TLS replica joins a plaintext master and is promoted.
 	do(t, c.addr(0), "CODIS.CONFIG", "SET", "backend-tls", "optional")
 	do(t, c.addr(0), "CODIS.GROUP", "ADD", "3", plain.Addr, next)
 	do(t, c.addr(0), "CODIS.GROUP", "PROMOTE", "3", next)

@@ -17,9 +17,9 @@ import (
 	"codis/raftstore/topology"
 )
 
-// TestToken: a node joins with a token and no secret, and starts again without either. A token works
-// once and for its time, whoever leads, and one that is refused says why.
-func TestToken(t *testing.T) {
+// TestJoinToken checks that a node can join with a token instead of the secret, and restart with neither. A token works once, until
+// it expires, under any leader, and each rejection gives a reason.
+func TestJoinToken(t *testing.T) {
 	t.Parallel()
 	start := func(id string, set func(*config.Config)) (*node.Node, error) {
 		cfg := newConfig(t)
@@ -28,7 +28,7 @@ func TestToken(t *testing.T) {
 		n, err := node.Start(t.Context(), cfg, testLogger(t, id))
 		if err == nil {
 			t.Cleanup(func() {
-				ctx, cancel := context.WithTimeout(context.Background(), patience)
+				ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 				defer cancel()
 				if err := n.Close(ctx); err != nil {
 					t.Errorf("stop node %s: %v", id, err)
@@ -66,7 +66,7 @@ func TestToken(t *testing.T) {
 	waitFor(t, "a leader", func() error { _, err := try(t, first.Config.Addr, "CODIS.NODE", "TOKEN"); return err })
 	short, used := newToken("1s"), newToken("1h")
 	var made admin.Token
-	if err := json.Unmarshal(newAPIClient(t, first).ask(200, "POST /tokens", `{"valid":"1h"}`), &made); err != nil {
+	if err := json.Unmarshal(newAPIClient(t, first).expect(200, "POST /tokens", `{"valid":"1h"}`), &made); err != nil {
 		t.Fatal(err)
 	}
 	kept := made.Token
@@ -76,7 +76,7 @@ func TestToken(t *testing.T) {
 	if err != nil || secret.Mode() != 0o600 {
 		t.Fatalf("the secret of the second node: %v, %v", secret, err)
 	}
-	if err := second.Close(within(t, patience)); err != nil {
+	if err := second.Close(within(t, waitTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	second = mustJoin("n2", func(c *config.Config) { c.Dir = second.Config.Dir })

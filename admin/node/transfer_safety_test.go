@@ -141,7 +141,7 @@ func TestCopyInterruptedDuringSwitchover(t *testing.T) {
 	from.Do(t, "SET", "still", "writable")
 }
 
-// Without the servers' password, copy can see evictions only through the node.
+// TestCopyIntoClusterThatEvicts checks that copy detects evictions through the node when it lacks the servers' password.
 func TestCopyIntoClusterThatEvicts(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
@@ -180,7 +180,7 @@ func TestImportCutOverInterrupted(t *testing.T) {
 		t.Fatal(err)
 	}
 	proxy := old.Client(t)
-	ask(t, proxy, "SET", "a", "1")
+	mustDo(t, proxy, "SET", "a", "1")
 	args := []string{"import", file, "--cut-over", "--addr", c.addr(0)}
 	for _, sig := range []syscall.Signal{syscall.SIGINT, syscall.SIGKILL} {
 		cmd := startCommand(t, args...)

@@ -12,23 +12,22 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestUpgradeInMidMove: nodes of format 4 stop in the middle of a move, one by one, and come back as this version.
-// That ends the move, also one that was paused or on its way back, and every key has the value that it was given last.
-// Meanwhile new moves wait, and say for what.
+// TestUpgradeInMidMove upgrades format 4 nodes one at a time during a running, paused or canceled migration. The migration must
+// finish with every key intact. New migrations must wait for the upgrade and report that as their reason.
 func TestUpgradeInMidMove(t *testing.T) {
 	t.Parallel()
 	old := format4.binary(t)
-	for _, test := range []struct{ name, word string }{{"under way", ""}, {"paused", "PAUSE"}, {"on its way back", "CANCEL"}} {
+	for _, test := range []struct{ name, subcommand string }{{"under way", ""}, {"paused", "PAUSE"}, {"on its way back", "CANCEL"}} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			u := &midMove{T: t, nodes: startProcessesOf(t, old), want: map[string]string{}}
 			u.fill()
-			job := u.halfway(test.word)
+			job := u.halfway(test.subcommand)
 			for i, p := range u.nodes {
-				p.Stop(within(t, patience))
+				p.Stop(within(t, waitTimeout))
 				p.spec.Path = binary(t)
 				p.start(t)
-				waitFor(t, p.Name()+" to serve", func() error { // keys whose slots are not on their way
+				waitFor(t, p.Name()+" to serve", func() error { // reads a key whose slot is not migrating
 					_, err := try(t, p.addr, "GET", "{"+resptest.Tag(topology.SlotCount-1)+"}")
 					return err
 				})
@@ -36,13 +35,13 @@ func TestUpgradeInMidMove(t *testing.T) {
 					u.newMovesWait()
 				}
 			}
-			u.end(job, test.word)
+			u.end(job, test.subcommand)
 			u.check()
 		})
 	}
 }
 
-// TestUpgradeInMidCopy: a job that format 5 has left half copied finishes after a rolling upgrade.
+// TestUpgradeInMidCopy checks that a job that format 5 has left half copied finishes after a rolling upgrade.
 func TestUpgradeInMidCopy(t *testing.T) {
 	t.Parallel()
 	u := &midMove{T: t, nodes: startProcessesOf(t, format5.binary(t)), want: map[string]string{}}
@@ -51,7 +50,7 @@ func TestUpgradeInMidCopy(t *testing.T) {
 	job := do(t, addr, "CODIS.MIGRATE", "0", "511", "2", "KEYS", "5").Int
 	resptest.WaitFor(t, "the first copies", func() bool { j, _ := readJob(t, addr, job); return j.Keys > 0 })
 	for _, p := range u.nodes {
-		p.Stop(within(t, patience))
+		p.Stop(within(t, waitTimeout))
 		p.spec.Path = binary(t)
 		p.start(t)
 		waitFor(t, p.Name()+" to serve", func() error { _, err := try(t, p.addr, "GET", "key:1"); return err })
@@ -64,7 +63,7 @@ func TestUpgradeInMidCopy(t *testing.T) {
 	u.check()
 }
 
-// midMove is a cluster whose nodes are replaced, and what its keys must be.
+// midMove is a cluster that is upgraded during a migration, and the expected values of its keys.
 type midMove struct {
 	*testing.T
 	nodes []*process
@@ -74,7 +73,7 @@ type midMove struct {
 const upgradeKeys = 3000
 
 func (u *midMove) client() (*resp.Client, error) {
-	client, err := resp.Dial(u.Context(), resp.ClientOptions{Addr: u.nodes[0].addr, Timeout: patience})
+	client, err := resp.Dial(u.Context(), resp.ClientOptions{Addr: u.nodes[0].addr, Timeout: waitTimeout})
 	if err == nil {
 		u.Cleanup(func() { client.Close() })
 	}
@@ -97,9 +96,9 @@ func (u *midMove) fill() {
 	}
 }
 
-// halfway begins to move the slots of group 1, and returns when some keys have moved, clients have changed and deleted some on
-// both sides, and the job was told to pause or to turn round.
-func (u *midMove) halfway(word string) (job int64) {
+// halfway starts migrating the slots of group 1. It returns after some keys have moved, clients have changed and deleted keys on
+// both sides, and the job has received the subcommand, if any.
+func (u *midMove) halfway(subcommand string) (job int64) {
 	u.Helper()
 	addr := u.nodes[0].addr
 	do(u, addr, "CODIS.CONFIG", "SET", "migrate-batch-slots", "1024")
@@ -123,8 +122,8 @@ func (u *midMove) halfway(word string) (job int64) {
 			delete(u.want, key)
 		}
 	}
-	if word != "" {
-		do(u, addr, "CODIS.JOB", fmt.Sprint(job), word)
+	if subcommand != "" {
+		do(u, addr, "CODIS.JOB", fmt.Sprint(job), subcommand)
 	}
 	if j, err := readJob(u, addr, job); err != nil || len(j.Phases) == 0 || j.Phases[0] == string(topology.BatchCleaning) {
 		u.Fatalf("the job is not in the middle: %+v, %v", j, err)
@@ -132,7 +131,7 @@ func (u *midMove) halfway(word string) (job int64) {
 	return job
 }
 
-// newMovesWait makes a job while nodes of format 4 are there, and the new one leads.
+// newMovesWait checks that a job created by an upgraded leader waits while format 4 nodes remain.
 func (u *midMove) newMovesWait() {
 	u.Helper()
 	addr := u.nodes[0].addr
@@ -156,8 +155,8 @@ func (u *midMove) newMovesWait() {
 	})
 }
 
-// end waits until all jobs are at their end.
-func (u *midMove) end(job int64, word string) {
+// end waits until all jobs have finished.
+func (u *midMove) end(job int64, subcommand string) {
 	u.Helper()
 	addr := u.nodes[0].addr
 	waitFor(u, "the batch to end", func() error {
@@ -167,8 +166,8 @@ func (u *midMove) end(job int64, word string) {
 		}
 		return err
 	})
-	if word == "PAUSE" {
-		_, _ = try(u, addr, "CODIS.JOB", strconv.FormatInt(job, 10), "RESUME") // it may have had no other batch
+	if subcommand == "PAUSE" {
+		_, _ = try(u, addr, "CODIS.JOB", strconv.FormatInt(job, 10), "RESUME") // fails if the paused batch was the last one
 	}
 	waitFor(u, "all jobs to end", func() error {
 		reply, err := try(u, addr, "CODIS.JOBS")
@@ -181,7 +180,7 @@ func (u *midMove) end(job int64, word string) {
 	})
 }
 
-// check compares every key, and looks for what was left behind.
+// check verifies every key, and that fsck finds nothing left behind.
 func (u *midMove) check() {
 	u.Helper()
 	client, err := u.client()

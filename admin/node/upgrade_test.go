@@ -16,13 +16,13 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// release is a released version that this one must be able to upgrade.
+// release is a released version from which upgrades must work.
 type release struct {
 	commit string
 	format topology.Format
 	// newer lists commands that are rejected while a node of this release is a member.
 	newer [][]string
-	// stored lists parts of the release's data in testdata/upgrade, as waitReleasedData prints them.
+	// stored lists substrings of the release's data in testdata/upgrade, in the format of waitReleasedData.
 	stored []string
 
 	build sync.Once
@@ -97,14 +97,14 @@ func testRollingUpgrade(t *testing.T, r *release) {
 	nodes := startProcessesOf(t, old)
 	addrs := addrsOfProcesses(nodes)
 	load := startRollingLoad(t, addrs)
-	load.goesOn(t)
+	load.awaitProgress(t)
 	for i, p := range nodes {
 		upgrade(t, p)
-		load.goesOn(t)
+		load.awaitProgress(t)
 		if i < len(nodes)-1 {
 			eachLeads(t, nodes, func(string) { checkMixed(t, r, addrs) })
 		}
-		load.goesOn(t)
+		load.awaitProgress(t)
 	}
 	waitNewestFormat(t, addrs[0])
 	for _, command := range r.newer {
@@ -114,7 +114,7 @@ func testRollingUpgrade(t *testing.T, r *release) {
 	load.check(t, addrs[2])
 	// The old version may close connections as it likes.
 	t.Logf("errors that clients met: %q", load.takeErrors())
-	checkNoWayBack(t, nodes[2], old)
+	checkNoDowngrade(t, nodes[2], old)
 }
 
 // TestUpgradeOfReleasedData opens the data directories in testdata/upgrade with the release that
@@ -133,7 +133,7 @@ func testUpgradeOfReleasedData(t *testing.T, r *release) {
 		p.spec.Args[4] = filepath.Join(dir, id)
 		nodes = append(nodes, p)
 	}
-	for _, p := range nodes { // all have moved: they find each other at these addresses
+	for _, p := range nodes { // every address has changed, so the nodes need --join to find each other
 		p.spec.Args = append(p.spec.Args, "--join", strings.Join(addrsOfProcesses(nodes), ","))
 		p.start(t)
 	}
@@ -144,7 +144,7 @@ func testUpgradeOfReleasedData(t *testing.T, r *release) {
 		}
 	}
 	for _, p := range nodes {
-		p.Stop(within(t, patience))
+		p.Stop(within(t, waitTimeout))
 		p.spec.Path = binary(t)
 		p.start(t)
 		for _, other := range nodes {
@@ -181,8 +181,7 @@ func TestManagedUpgrade(t *testing.T) {
 	s.verifyIntact(before)
 }
 
-// waitReleasedData waits until a node has a lease, and returns what its table says of
-// groups, slots, settings and jobs.
+// waitReleasedData waits until a node has a lease, and returns its groups, slots, settings, rules, jobs and users as text.
 func waitReleasedData(t *testing.T, addr string) string {
 	t.Helper()
 	waitFor(t, "a lease", func() error {
@@ -216,16 +215,16 @@ func waitReleasedData(t *testing.T, addr string) string {
 	return text
 }
 
-// upgrade replaces a process by one of this version.
+// upgrade restarts a node with the current binary.
 func upgrade(t *testing.T, p *process) {
 	t.Helper()
-	p.Stop(within(t, patience))
+	p.Stop(within(t, waitTimeout))
 	p.spec.Path = binary(t)
 	p.start(t)
 	waitServes(t, p)
 }
 
-// newestFormat is the line of the history that says that the cluster goes by it.
+// newestFormat appears in the history once the cluster has adopted the current storage format.
 var newestFormat = fmt.Sprintf("format %d", topology.StateFormat)
 
 func waitNewestFormat(t *testing.T, addr string) {
@@ -256,7 +255,7 @@ func eachLeads(t *testing.T, nodes []*process, check func(leader string)) {
 	}
 }
 
-// checkMixed: a change goes through every node, one that old nodes don't know is refused.
+// checkMixed checks that every node accepts changes, and that commands unknown to the old release are rejected.
 func checkMixed(t *testing.T, r *release, addrs []string) {
 	t.Helper()
 	for i, addr := range addrs {
@@ -266,7 +265,7 @@ func checkMixed(t *testing.T, r *release, addrs []string) {
 			return err
 		})
 	}
-	waitFor(t, "all nodes to have the same table", func() error { return sameTables(t, addrs) })
+	waitFor(t, "all nodes to have the same table", func() error { return sameTopology(t, addrs) })
 	if history := flat(do(t, addrs[0], "CODIS.HISTORY")); strings.Contains(history, newestFormat) {
 		t.Errorf("the format was raised while an old node is a member: %s", history)
 	}
@@ -279,12 +278,11 @@ func checkMixed(t *testing.T, r *release, addrs []string) {
 	}
 }
 
-// checkNoWayBack: the old version does not start on a directory of the newer format,
-// and leaves it as it is.
-func checkNoWayBack(t *testing.T, p *process, old string) {
+// checkNoDowngrade checks that the old release refuses a directory in the newer format and leaves it usable.
+func checkNoDowngrade(t *testing.T, p *process, old string) {
 	t.Helper()
-	p.Stop(within(t, patience))
-	out, err := exec.CommandContext(within(t, patience), old, p.spec.Args...).CombinedOutput()
+	p.Stop(within(t, waitTimeout))
+	out, err := exec.CommandContext(within(t, waitTimeout), old, p.spec.Args...).CombinedOutput()
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) || !strings.Contains(string(out), newestFormat) {
 		t.Errorf("the old version: %v: %s", err, out)

@@ -13,8 +13,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestUsers: a user may do with data what Redis's ACL says, and with the cluster what its role
-// says, over RESP and HTTP. Changes count for who is connected, and none of them shows a password.
+// TestUsers checks that ACL rules govern access to data and roles govern access to the cluster, over both RESP and HTTP. Changes
+// must apply to open connections, and no output may reveal a password.
 func TestUsers(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2, []string{resptest.StartRedis(t).Addr})
@@ -30,7 +30,7 @@ func TestUsers(t *testing.T) {
 	}
 	login := func(node int, user, password string) (client *resp.Client) {
 		t.Helper()
-		waitFor(t, "the login of "+user, func() (err error) { // another node may hear of a user later
+		waitFor(t, "the login of "+user, func() (err error) { // the user may not have reached this node yet
 			if client, err = resp.Dial(t.Context(), resp.ClientOptions{Addr: c.addr(node), User: user, Password: password}); err == nil {
 				_, err = client.Do(t.Context(), "PING")
 			}
@@ -39,15 +39,15 @@ func TestUsers(t *testing.T) {
 		t.Cleanup(func() { client.Close() })
 		return client
 	}
-	expect := func(client *resp.Client, want string, words ...string) {
+	expect := func(client *resp.Client, want string, args ...string) {
 		t.Helper()
-		reply, err := client.Do(t.Context(), words...)
+		reply, err := client.Do(t.Context(), args...)
 		got := flat(reply)
 		if err != nil {
 			got = err.Error()
 		}
 		if !strings.Contains(got, want) {
-			t.Errorf("%q: %s, want %s", words, got, want)
+			t.Errorf("%q: %s, want %s", args, got, want)
 		}
 	}
 	admin := login(0, "admin", "boss")
@@ -84,13 +84,13 @@ func TestUsers(t *testing.T) {
 		if token != "" {
 			r.Header.Set("Authorization", "Bearer "+token)
 		}
-		answer, err := http.DefaultClient.Do(r)
+		response, err := http.DefaultClient.Do(r)
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer answer.Body.Close()
-		got, _ := io.ReadAll(answer.Body)
-		return answer.StatusCode, string(got)
+		defer response.Body.Close()
+		got, _ := io.ReadAll(response.Body)
+		return response.StatusCode, string(got)
 	}
 	if code, text := web("POST", "/session", "", map[string]any{"user": "shop", "password": "till", "bearer": true}); code != http.StatusForbidden {
 		t.Errorf("a user without a role logs in: %d %s", code, text)
@@ -112,7 +112,7 @@ func TestUsers(t *testing.T) {
 		}
 	}
 
-	// What changes counts at once, and for all nodes.
+	// Changes apply to open connections on all nodes.
 	expect(admin, "OK", "ACL", "SETUSER", "shop", "~other")
 	waitFor(t, "the new right", func() error {
 		_, err := shop.Do(t.Context(), "SET", "other", "x")
@@ -136,15 +136,15 @@ func TestUsers(t *testing.T) {
 	}
 	expect(admin, "OK", "ACL", "SETUSER", "eve", "on", ">apple", "+ping", "role:admin")
 	eve := login(1, "eve", "apple")
-	expect(eve, "OK", "CODIS.USER", "DELETE", "eve") // who removes itself is told so
+	expect(eve, "OK", "CODIS.USER", "DELETE", "eve") // a user who deletes itself still gets the reply
 	if _, err := eve.Do(t.Context(), "PING"); err == nil {
 		t.Error("a user that has removed itself goes on")
 	}
 	expect(admin, "user shop added", "CODIS.HISTORY")
 	expect(admin, "admin@", "CODIS.HISTORY")
-	for _, words := range [][]string{{"CODIS.HISTORY"}, {"SLOWLOG", "GET", "100"}, {"CODIS.EXPORT"}} {
-		if reply, _ := admin.Do(t.Context(), words...); strings.Contains(flat(reply), "till") {
-			t.Errorf("%q has a password: %s", words, flat(reply))
+	for _, args := range [][]string{{"CODIS.HISTORY"}, {"SLOWLOG", "GET", "100"}, {"CODIS.EXPORT"}} {
+		if reply, _ := admin.Do(t.Context(), args...); strings.Contains(flat(reply), "till") {
+			t.Errorf("%q has a password: %s", args, flat(reply))
 		}
 	}
 }

@@ -43,11 +43,11 @@ func hostileNames(random *rand.Rand, n int) []string {
 	return names
 }
 
-// outputs checks each place where text from users is shown.
+// outputs checks each place where user-supplied text is shown.
 type outputs struct {
 	*testing.T
 	node string
-	// spare is not in the cluster. It parses what is meant for Redis.
+	// spare is a server outside the cluster, used to parse text that is meant for Redis.
 	spare *resptest.Server
 }
 
@@ -75,7 +75,7 @@ func (o outputs) shell(line string) []string {
 	dir := o.TempDir()
 	cmd := exec.CommandContext(o.Context(), "bash", "--norc", "--noediting", "-i")
 	cmd.Dir, cmd.Env = dir, []string{"PATH=" + dir, "HOME=" + dir, "HISTFILE=", "LC_ALL=C.UTF-8"}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // or it would take over the terminal of the test
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // otherwise bash would take over the test's terminal
 	cmd.Stdin = strings.NewReader("codis() { printf '%s\\0' \"$@\"; }\n" + line + "\n")
 	out, err := cmd.Output()
 	if files, _ := os.ReadDir(dir); err != nil || len(files) > 0 {
@@ -112,7 +112,7 @@ func (o outputs) config(server *resptest.Server) {
 	o.spare.Restart(o)
 }
 
-func TestUsersTextStaysText(t *testing.T) {
+func TestUserTextStaysText(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	server := resptest.StartRedis(t, resptest.WithFile)
@@ -122,7 +122,7 @@ func TestUsersTextStaysText(t *testing.T) {
 	do(t, addr, "CODIS.GROUP", "ADD", "2", resptest.StartRedis(t).Addr)
 	do(t, addr, "CODIS.CONFIG", "SET", "script-keys", "deny", "slowlog-log-slower-than", "1us")
 	p := openPage(t, startBrowser(t), c.http(0))
-	p.expectAway(true) // reloading aborts requests
+	p.allowFailedRequests(true) // reloading aborts requests
 	suggested := 0
 	for _, name := range hostileNames(rand.New(rand.NewPCG(33, 4)), 12) {
 		t.Logf("name %q", name)
@@ -131,15 +131,15 @@ func TestUsersTextStaysText(t *testing.T) {
 		do(t, addr, "EVAL", "return redis.call('get', KEYS[1])", "1", name)
 		o.config(server)
 
-		// The cluster may refuse these names, but must not show them differently in the refusal or later.
-		word := strings.NewReplacer("\x00", "", " ", "").Replace(name)
-		o.terminal("user", "set", "--", word, "on", ">x", "+@all", "~"+word, "&"+word)
-		o.terminal("user", "set", "app", "--", "on", ">x", "+@all", "resetkeys", "~"+word, "&"+word)
-		o.terminal("colocate", "add", "--dry-run", "--prefix", word, "--", word)
-		c.as(0, "app", "x", "EVAL", "return 1", "1", word)
+		// The cluster may reject these names, but must quote them safely in the error and in later output.
+		arg := strings.NewReplacer("\x00", "", " ", "").Replace(name)
+		o.terminal("user", "set", "--", arg, "on", ">x", "+@all", "~"+arg, "&"+arg)
+		o.terminal("user", "set", "app", "--", "on", ">x", "+@all", "resetkeys", "~"+arg, "&"+arg)
+		o.terminal("colocate", "add", "--dry-run", "--prefix", arg, "--", arg)
+		c.as(0, "app", "x", "EVAL", "return 1", "1", arg)
 		o.config(server)
 		client := connect(t, resp.ClientOptions{Addr: addr})
-		if _, err := client.Pipeline(t.Context(), []string{"CLIENT", "SETNAME", word}, []string{"CODIS.BACKUP", "DONE", name}, []string{"SORT", "{l}", "BY", "{l}*"}); err != nil {
+		if _, err := client.Pipeline(t.Context(), []string{"CLIENT", "SETNAME", arg}, []string{"CODIS.BACKUP", "DONE", name}, []string{"SORT", "{l}", "BY", "{l}*"}); err != nil {
 			t.Fatal(err)
 		}
 		for _, line := range []string{"users", "users --json", "history", "bigkeys", "bigkeys --json", "export"} {

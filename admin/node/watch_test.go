@@ -2,7 +2,8 @@ package node_test
 
 import "testing"
 
-// The first server sees no change of a key that is created and deleted while its slot is elsewhere.
+// TestWatchFailsAfterSlotHasReturned covers a key that is created and deleted while its slot is on another group, so that the
+// watched server sees no change.
 func TestWatchFailsAfterSlotHasReturned(t *testing.T) {
 	t.Parallel()
 	addr, run := twoGroups(t)
