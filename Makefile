@@ -1,10 +1,12 @@
 # Targets for developers and CI. Pass arguments in ARGS: make demo ARGS="--port 7000", make bench ARGS="--only get-p1".
 VERSION     ?= $(shell git describe --tags --always --dirty 2>/dev/null)
 STATICCHECK := go run honnef.co/go/tools/cmd/staticcheck@v0.8.2
-TOOLS       := ./testdata/lab ./testdata/bench ./testdata/suite ./testdata/benchmigrate ./testdata/chaos ./testdata/chaos/outage ./testdata/chaos/trial ./testdata/chaos/wire
+TOOLS       := ./testdata/lab ./testdata/lab/ports ./testdata/bench ./testdata/suite ./testdata/benchmigrate ./testdata/chaos ./testdata/chaos/outage ./testdata/chaos/trial ./testdata/chaos/wire
 PACKAGES    := ./... $(TOOLS)
-# Every package except the cluster tests.
-PARTS        = $(shell go list ./... | grep -v /admin/node) $(TOOLS)
+# The cluster suites, the ones among them whose deadlines need an idle machine, and all other packages.
+SUITES      := $(patsubst %/,./%,$(wildcard admin/node/internal/*/))
+EXCLUSIVE   := ./admin/node/internal/chaos ./admin/node/internal/load
+PARTS        = $(shell go list ./... | grep -v /admin/node/internal/) $(TOOLS)
 FUZZTIME    ?= 20s
 SCALE       ?= 2000000,20000000,mixed:2000000
 ARGS        ?=
@@ -24,7 +26,7 @@ RACE_TESTS   := $(RACE_TESTS)|^Test(BarrierWaitsForDrainingNode|BarrierOutlastsP
 RACE_TESTS   := $(RACE_TESTS)|^Test(NewLeaderAssumesLiveLeases|SnapshotAcknowledgesBarrier|RecoveredNodeWaitsForOldLeases|EveryNodeGetsALease|NoLeaseBeforeAdoptingTable)
 RACE_TESTS   := $(RACE_TESTS)|^Test(LeaseNeedsLaterEntry|LeaseCountsFromRequest|DeposedLeaderGrantsNothing|PartitionedNodeLosesLease)
 
-.PHONY: build package package-test demo test test-latest race race-core race-cluster compat fuzz bench bench-migrate clients chaos suite lint lint-scripts fmt deps test-deps newer-server generate
+.PHONY: build package package-test demo test test-quick test-cluster test-latest race race-core race-cluster compat fuzz bench bench-migrate clients chaos suite lint lint-scripts fmt deps test-deps newer-server generate
 
 build: ## Build bin/codis
 	CGO_ENABLED=0 go build -ldflags "-X main.version=$(VERSION)" -o bin/codis .
@@ -44,11 +46,15 @@ demo: build ## Run three nodes and two master-replica groups in the foreground
 test: test-deps ## Run all tests against real Redis servers
 	go test -timeout 15m $(ARGS) $(PACKAGES)
 
+test-cluster: test-deps ## Run the cluster suites, at most four tests at a time
+	go test -timeout 15m -p 2 -parallel 2 $(ARGS) $(filter-out $(EXCLUSIVE),$(SUITES)); status=$$?; \
+		go test -timeout 15m -p 1 -parallel 4 $(ARGS) $(EXCLUSIVE) && exit $$status
+
 test-latest: ## Run LATEST_TESTS against Redis 8.8 and require each to pass (needs micromamba)
 	test -x bin/servers/redis-8.8/bin/redis-server || \
 		micromamba create -qy -p "$(CURDIR)/bin/servers/redis-8.8" --override-channels -c conda-forge redis-server=8.8
 	PATH="$(CURDIR)/bin/servers/redis-8.8/bin:$$PATH" go test -v $(ARGS) -run "$$(echo $(LATEST_TESTS) | tr ' ' '|')" \
-		./router ./migrate/failover ./migrate/mover ./migrate/parts ./admin/node >bin/latest.log || { cat bin/latest.log; exit 1; }
+		./router ./migrate/failover ./migrate/mover ./migrate/parts ./admin/node/internal/proxy ./admin/node/internal/safety >bin/latest.log || { cat bin/latest.log; exit 1; }
 	@! grep -e '--- SKIP' bin/latest.log
 	@for name in $(LATEST_TESTS); do grep -e "--- PASS: $$name " bin/latest.log || { echo "$$name did not run"; exit 1; }; done
 
@@ -61,7 +67,7 @@ race-core: deps ## Run RACE_TESTS of the concurrent packages with the race detec
 # GOFLAGS applies to the node binary that the test builds. A node that detects a race writes bin/race.PID.
 race-cluster: deps ## Restart race-built nodes under load during a migration
 	rm -f bin/race.*
-	GORACE="log_path='$(CURDIR)/bin/race'" go test -exec 'env GOFLAGS=-race' $(ARGS) -run '^TestRollingRestartDuringMigration$$' ./admin/node; \
+	GORACE="log_path='$(CURDIR)/bin/race'" go test -exec 'env GOFLAGS=-race' $(ARGS) -run '^TestRollingRestartDuringMigration$$' ./admin/node/internal/load; \
 		status=$$?; ! cat bin/race.* 2>/dev/null && exit $$status
 
 compat: test-deps ## Run all tests against other server versions: SERVERS="valkey-8.1"

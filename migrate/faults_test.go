@@ -76,10 +76,7 @@ func TestReplicasOfTheTarget(t *testing.T) {
 	c.assign(1)
 	want := c.fill(1, 3000)
 	c.servers[2][1].Kill()
-	port, err := resptest.TryPort("127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	port := resptest.FreePort(t)
 	stranger, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: c.master(2).Addr})
 	if err != nil {
 		t.Fatal(err)

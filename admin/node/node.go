@@ -69,7 +69,7 @@ func Run(ctx context.Context, cfg config.Config, changes <-chan config.Config, l
 	for running := true; running; {
 		select {
 		case <-readyChecks.C:
-			if manager.update(node.ready()); manager.ready {
+			if manager.update(node.Ready()); manager.ready {
 				readyChecks.Stop()
 			}
 		case changed := <-changes:
@@ -211,9 +211,9 @@ func (n *Node) Close(ctx context.Context) error {
 	return n.closed
 }
 
-// ready reports whether clients should use this node, and the reason if not. A node that cannot write its Raft log becomes unready
+// Ready reports whether clients should use this node, and the reason if not. A node that cannot write its Raft log becomes unready
 // immediately, so that clients leave before its lease expires.
-func (n *Node) ready() (bool, string) {
+func (n *Node) Ready() (bool, string) {
 	r := n.serving.Load()
 	if r == nil {
 		return false, "the node is starting"
@@ -262,7 +262,7 @@ func (n *Node) startStore(ctx context.Context, p *config.Ports) error {
 func (n *Node) startProber(context.Context, *config.Ports) error {
 	c := probe.DefaultConfig()
 	c.Name = "codis:" + n.store.ID() + ":probe"
-	c.Logger, c.Acknowledged = n.log, n.acknowledged
+	c.Logger, c.Acknowledged = n.log, n.Acknowledged
 	prober, err := probe.New(c)
 	if err != nil {
 		return err
@@ -293,7 +293,7 @@ func (n *Node) startMover(context.Context, *config.Ports) error {
 func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	a := admin.DefaultConfig()
 	a.Store, a.Mover, a.Promoter, a.Fleet = n.store, n.mover, n.promoter, n.fleet
-	a.Health, a.Figures, a.Reports, a.Usage = n.health, n.stats, n.reports, n.usage
+	a.Health, a.Figures, a.Reports, a.Usage = n.health, n.Stats, n.reports, n.usage
 	a.Affinities, a.ForgetAffinities = n.affinities, n.forgetAffinities
 	a.PeerSecret, a.TLSErrors, a.Logger = n.store.HasSecret(), n.tlsErrors, n.log
 	a.Safety = admin.Safety{Resync: n.promoter.Resync, Kept: n.keptCopies, DeleteKept: n.deleteKept, KeptCounts: n.keptCounts}
@@ -479,7 +479,7 @@ func (n *Node) startHTTP(_ context.Context, p *config.Ports) error {
 		}, func() float64 { return float64(n.certificate.Expires().Unix()) }))
 	}
 	server := admin.StartHTTP(ln, admin.NewHTTP(admin.HTTPConfig{
-		Gatherer: n.metrics, Ready: n.ready, Health: n.clusterHealth, API: &n.api, Page: page, Pprof: n.Config.Pprof,
+		Gatherer: n.metrics, Ready: n.Ready, Health: n.clusterHealth, API: &n.api, Page: page, Pprof: n.Config.Pprof,
 	}), n.log)
 	p.HTTP = nil // the server now owns the listener
 	n.onStop("the HTTP listener", server.Close)

@@ -11,7 +11,7 @@ import (
 // whose clients discover nodes, it also watches the other nodes' announcements.
 func (n *Node) startPresence() {
 	n.store.SetPresence(func() raftstore.Presence {
-		ready, _ := n.ready()
+		ready, _ := n.Ready()
 		return raftstore.Presence{Serves: ready, ClusterAddr: n.Config.Reached(n.Config.ClusterAddr), SentinelAddr: n.Config.Reached(n.Config.SentinelAddr)}
 	})
 	if n.Config.ClusterAddr == "" && n.Config.SentinelAddr == "" {

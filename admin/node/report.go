@@ -68,7 +68,7 @@ func (r *reportCache) read(texts map[string][]byte) map[string]report {
 
 // report returns this node's report as JSON.
 func (n *Node) report() []byte {
-	stats := n.stats()
+	stats := n.Stats()
 	text, err := json.Marshal(report{Stats: &stats, Down: n.unreachableServers(), Accounts: n.accounts(), TLSError: n.tlsError(), LastReply: n.lastReply(), Servers: n.serverReport(), Kept: n.keptCount()})
 	if err != nil {
 		n.log.Error("cannot encode the status report", "error", err) // not expected: the report holds only plain values
@@ -98,17 +98,17 @@ func (n *Node) accountsOfAll() map[string]failover.Accounts {
 	return all
 }
 
-// acknowledged returns how many writes the server at addr has acknowledged to this node.
-func (n *Node) acknowledged(addr string) uint64 {
+// Acknowledged returns how many writes the server at addr has acknowledged to this node.
+func (n *Node) Acknowledged(addr string) uint64 {
 	if r := n.serving.Load(); r != nil {
 		return r.Acknowledged(addr)
 	}
 	return 0
 }
 
-// stats returns this node's statistics. Only Ready is set until the router is running.
-func (n *Node) stats() admin.Figures {
-	ready, _ := n.ready()
+// Stats returns this node's statistics. Only Ready is set until the router is running.
+func (n *Node) Stats() admin.Figures {
+	ready, _ := n.Ready()
 	r := n.serving.Load()
 	if r == nil {
 		return admin.Figures{Ready: &ready}

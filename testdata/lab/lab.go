@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"codis/admin/demo/child"
+	"codis/testdata/lab/ports"
 )
 
 const (
@@ -129,3 +130,15 @@ func RaiseFileLimit() error {
 	}
 	return nil
 }
+
+// FreePort reserves a loopback port until this process exits.
+func FreePort() (int, error) { return FreeRange(1) }
+
+// FreeRange is like FreePort, but returns the first of n consecutive ports.
+func FreeRange(n int) (int, error) {
+	port, _, err := ports.Reserve(ports.Consecutive(n)...)
+	return port, err
+}
+
+// Address returns the loopback address with the given port.
+func Address(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }

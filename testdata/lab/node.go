@@ -60,9 +60,11 @@ type NodeSpec struct {
 // StartNode starts a node and waits until it replies to PING.
 func (l *Lab) StartNode(ctx context.Context, s NodeSpec) (n *Node, err error) {
 	if s.Ports == nil {
-		if s.Ports, err = FreePorts(3); err != nil {
+		port, err := FreeRange(3)
+		if err != nil {
 			return nil, err
 		}
+		s.Ports = []int{port, port + 1, port + 2}
 	}
 	n = &Node{ID: s.ID, Port: s.Ports[0], Dir: filepath.Join(l.Dir, "node-"+s.ID), lab: l, spec: s}
 	n.SetHost(cmp.Or(s.Host, "127.0.0.1"))

@@ -112,7 +112,7 @@ func TestCheckLeaks(t *testing.T) {
 func leaky(c chan struct{}) { <-c }
 
 // A port from FreePort must be usable immediately, even while other tests fork.
-func TestTryPortWhileProcessesStart(t *testing.T) {
+func TestFreePortWhileProcessesStart(t *testing.T) {
 	done := make(chan struct{})
 	var starters sync.WaitGroup
 	for range 4 {

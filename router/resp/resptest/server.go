@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"codis/router/resp"
+	"codis/testdata/lab/ports"
 )
 
 // WithFile, as an argument of StartRedis, gives the server an initially empty config file for CONFIG REWRITE. The other arguments
@@ -272,27 +273,13 @@ func (s *Server) ping() error {
 	return nil
 }
 
-// FreePort returns a TCP port on 127.0.0.1 that was just free.
-func FreePort(tb testing.TB) int {
+// FreePort reserves a loopback port, and that port plus each offset, until the test ends.
+func FreePort(tb testing.TB, offsets ...int) int {
 	tb.Helper()
-	port, err := TryPort("127.0.0.1:0")
+	port, release, err := ports.Reserve(offsets...)
 	if err != nil {
-		tb.Fatalf("find a free port: %v", err)
+		tb.Fatal(err)
 	}
+	tb.Cleanup(release)
 	return port
-}
-
-// TryPort briefly listens on addr and returns the port. It blocks forks meanwhile, because a child would hold a copy of the
-// listener until it calls exec.
-func TryPort(addr string) (port int, err error) {
-	if runtime.GOOS == "linux" { // on other systems net.Listen may take the lock itself
-		syscall.ForkLock.RLock()
-		defer syscall.ForkLock.RUnlock()
-	}
-	l, err := net.Listen("tcp", addr)
-	if err != nil {
-		return 0, err
-	}
-	defer l.Close()
-	return l.Addr().(*net.TCPAddr).Port, nil
 }

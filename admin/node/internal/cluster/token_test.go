@@ -1,0 +1,119 @@
+package cluster_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"codis/admin"
+	"codis/admin/config"
+	"codis/admin/node"
+	"codis/admin/node/internal/nodetest"
+	"codis/raftstore/topology"
+)
+
+// TestJoinToken checks that a node can join with a token instead of the secret, and restart with neither. A token works once, until
+// it expires, under any leader, and each rejection gives a reason.
+func TestJoinToken(t *testing.T) {
+	t.Parallel()
+	start := func(id string, set func(*config.Config)) (*node.Node, error) {
+		cfg := nodetest.NewConfig(t)
+		cfg.ID = id
+		set(&cfg)
+		n, err := node.Start(t.Context(), cfg, nodetest.Logger(t, id))
+		if err == nil {
+			t.Cleanup(func() {
+				ctx, cancel := context.WithTimeout(context.Background(), nodetest.Timeout)
+				defer cancel()
+				if err := n.Close(ctx); err != nil {
+					t.Errorf("stop node %s: %v", id, err)
+				}
+			})
+		}
+		return n, err
+	}
+	first, err := start("n1", func(c *config.Config) { c.Secret = "hush" })
+	if err != nil {
+		t.Fatal(err)
+	}
+	with := func(token string) func(*config.Config) {
+		return func(c *config.Config) { c.Token, c.Join = token, []string{first.Config.Addr} }
+	}
+	mustJoin := func(id string, set func(*config.Config)) *node.Node {
+		t.Helper()
+		n, err := start(id, set)
+		if err != nil {
+			t.Fatal(err)
+		}
+		nodetest.WaitFor(t, id+" to be a voter, and found where it is now", func() error {
+			known := first.Store().State().Nodes[id]
+			if status := n.Store().Status(); !status.Joined || !known.Voter || known.Addr != n.Config.Addr {
+				return fmt.Errorf("it is a %s, known at %s", status.Role, known.Addr)
+			}
+			return nil
+		})
+		return n
+	}
+	newToken := func(valid string) string {
+		return nodetest.Do(t, first.Config.Addr, "CODIS.NODE", "TOKEN", "VALID", valid).Array[1].Text()
+	}
+
+	nodetest.WaitFor(t, "a leader", func() error { _, err := nodetest.Try(t, first.Config.Addr, "CODIS.NODE", "TOKEN"); return err })
+	short, used := newToken("1s"), newToken("1h")
+	var made admin.Token
+	if err := json.Unmarshal(nodetest.NewAPIClient(t, first).Expect(200, "POST /tokens", `{"valid":"1h"}`), &made); err != nil {
+		t.Fatal(err)
+	}
+	kept := made.Token
+	over := time.Now().Add(time.Second)
+	second := mustJoin("n2", with(used))
+	secret, err := os.Stat(second.Config.OwnSecret())
+	if err != nil || secret.Mode() != 0o600 {
+		t.Fatalf("the secret of the second node: %v, %v", secret, err)
+	}
+	if err := second.Close(nodetest.Within(t, nodetest.Timeout)); err != nil {
+		t.Fatal(err)
+	}
+	second = mustJoin("n2", func(c *config.Config) { c.Dir = second.Config.Dir })
+	nodetest.Do(t, first.Config.Addr, "CODIS.NODE", "TRANSFER", "n2")
+	nodetest.WaitFor(t, "n2 to lead", func() error {
+		if !second.Store().IsLeader() {
+			return errors.New("it does not")
+		}
+		return nil
+	})
+	mustJoin("n3", with(kept))
+
+	nodetest.WaitFor(t, "the short token to run out", func() error {
+		if time.Now().Before(over) {
+			return errors.New("not yet")
+		}
+		return nil
+	})
+	other := topology.NewToken("abcdefghijklmnopqrstuvwxyz")
+	var refusals sync.WaitGroup
+	for i, tt := range []struct{ token, want string }{
+		{used, "node n2 has already used token"}, {short, "expired at"}, {strings.Replace(kept, "-", "-x", 1), "mistyped"}, {other, "does not recognize this token"},
+	} {
+		refusals.Go(func() {
+			_, err := start(fmt.Sprintf("r%d", i), with(tt.token))
+			if err == nil || !strings.Contains(err.Error(), tt.want) || !strings.Contains(err.Error(), "CODIS.NODE TOKEN") {
+				t.Errorf("got %v, want %q and what to do", err, tt.want)
+			}
+		})
+	}
+	refusals.Wait()
+	if nodes := first.Store().State().Nodes; len(nodes) != 3 {
+		t.Errorf("%d nodes in the table, want 3", len(nodes))
+	}
+	state, err := first.Store().State().Encode()
+	if _, text, _ := strings.Cut(kept, "-"); err != nil || strings.Contains(string(state), text) {
+		t.Errorf("the table has the text of a token, %v", err)
+	}
+}

@@ -1,0 +1,269 @@
+package command_test
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"codis/admin"
+	"codis/admin/node/internal/nodetest"
+	"codis/router/resp/resptest"
+)
+
+// demoProcess is a running `codis demo`.
+type demoProcess struct {
+	cmd  *exec.Cmd
+	out  string // file
+	done chan error
+}
+
+func startDemo(tb testing.TB, args ...string) *demoProcess {
+	tb.Helper()
+	d := &demoProcess{out: filepath.Join(tb.TempDir(), "out"), done: make(chan error, 1)}
+	file, err := os.Create(d.out)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	defer file.Close()
+	d.cmd = exec.Command(nodetest.Binary(tb), append([]string{"demo"}, args...)...)
+	d.cmd.Stdout, d.cmd.Stderr = file, file
+	if err := d.cmd.Start(); err != nil {
+		tb.Fatal(err)
+	}
+	go func() { d.done <- d.cmd.Wait() }() // the clean-up kills the process
+	tb.Cleanup(func() { _ = d.cmd.Process.Kill() })
+	return d
+}
+
+func (d *demoProcess) output(tb testing.TB) string {
+	tb.Helper()
+	text, err := os.ReadFile(d.out)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return string(text)
+}
+
+// waitReady waits for the demo's "ready" line and returns the addresses of its nodes.
+func (d *demoProcess) waitReady(tb testing.TB) (nodes []string) {
+	tb.Helper()
+	nodetest.WaitFor(tb, "the ready line", func() error {
+		select {
+		case err := <-d.done:
+			tb.Fatalf("the demo ended: %v: %s", err, d.output(tb))
+		default:
+		}
+		if !strings.Contains("\n"+d.output(tb), "\nready") {
+			return errors.New(d.output(tb))
+		}
+		return nil
+	})
+	for line := range strings.Lines(d.output(tb)) {
+		if fields := strings.Fields(line); len(fields) > 2 && fields[0] == "node" {
+			nodes = append(nodes, fields[2])
+		}
+	}
+	return nodes
+}
+
+// wait waits for the end of the demo, which has been asked to stop.
+func (d *demoProcess) wait(tb testing.TB) error {
+	tb.Helper()
+	select {
+	case err := <-d.done:
+		return err
+	case <-time.After(nodetest.Timeout):
+		tb.Fatalf("the demo still runs: %s", d.output(tb))
+		return nil
+	}
+}
+
+// children returns the IDs of the demo's child processes.
+func (d *demoProcess) children(tb testing.TB) (pids []int) {
+	tb.Helper()
+	paths, err := filepath.Glob("/proc/[0-9]*/stat")
+	if err != nil {
+		tb.Fatal(err)
+	}
+	for _, path := range paths {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			continue // the process has just exited
+		}
+		// pid (name) state parent ...
+		after := strings.Fields(string(text[strings.LastIndexByte(string(text), ')')+1:]))
+		if len(after) > 1 && after[1] == strconv.Itoa(d.cmd.Process.Pid) {
+			pid, err := strconv.Atoi(filepath.Base(filepath.Dir(path)))
+			if err != nil {
+				tb.Fatal(err)
+			}
+			pids = append(pids, pid)
+		}
+	}
+	return pids
+}
+
+// waitGone waits until all of the processes have exited.
+func waitGone(tb testing.TB, pids []int) {
+	tb.Helper()
+	nodetest.WaitFor(tb, "the processes to end", func() error {
+		for _, pid := range pids {
+			stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+			// In a container, orphans may remain zombies because nothing reaps them.
+			if err == nil && !strings.Contains(string(stat), ") Z ") {
+				return fmt.Errorf("process %d is left: %s", pid, stat)
+			}
+		}
+		return nil
+	})
+}
+
+// freeBase reserves the client, peer, HTTP and server ports of a demo, and returns the first client port.
+func freeBase(tb testing.TB) int {
+	return resptest.FreePort(tb, 1, 2, 3, 100, 101, 102, 103, 10000, 10001, 10002, 10003, 20000, 20001, 20002, 20003)
+}
+
+func TestDemo(t *testing.T) {
+	if _, err := os.Stat("/proc/self/stat"); err != nil {
+		t.Skip("no /proc to find the children in")
+	}
+	dir, base := t.TempDir(), freeBase(t)
+	busy, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", base+1))
+	if err != nil {
+		t.Fatal(err)
+	}
+	d := startDemo(t, "--port", strconv.Itoa(base), "--dir", dir)
+	nodes := d.waitReady(t)
+	busy.Close()
+	want := []string{fmt.Sprintf("127.0.0.1:%d", base), fmt.Sprintf("127.0.0.1:%d", base+3), fmt.Sprintf("127.0.0.1:%d", base+2)}
+	if !slices.Equal(nodes, want) {
+		t.Errorf("got nodes %q, want %q", nodes, want)
+	}
+	if out := d.output(t); !strings.Contains(out, fmt.Sprintf("port %d is in use: node n2 gets port %d", base+1, base+3)) {
+		t.Errorf("got %s, want a word on the busy port", out)
+	}
+	nodetest.Do(t, nodes[0], "SET", "greeting", "hello")
+	for _, node := range nodes {
+		if got := nodetest.Do(t, node, "GET", "greeting").Text(); got != "hello" {
+			t.Errorf("node %s: got %q", node, got)
+		}
+	}
+
+	// A dead child is reported, and Ctrl-C stops the others.
+	pids := d.children(t)
+	servers := demoServers(t, nodes[0])
+	if len(pids) != 4 || len(servers) != 4 {
+		t.Fatalf("got children %v and servers %v, want the janitor, 3 nodes and 4 servers", pids, servers)
+	}
+	if err := syscall.Kill(servers[0], syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	nodetest.WaitFor(t, "the server to restart", func() error {
+		if now := demoServers(t, nodes[0]); slices.Contains(now, servers[0]) {
+			return fmt.Errorf("processes %v", now)
+		}
+		return nil
+	})
+	nodetest.WaitFor(t, "a write", func() error {
+		_, err := nodetest.Try(t, nodes[0], "SET", "greeting", "written after a crash")
+		return err
+	})
+	stopDemo(t, d, append(pids, demoServers(t, nodes[0])...))
+
+	if busy, err = net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", base+103)); err != nil {
+		t.Fatal(err)
+	}
+	if code, out := nodetest.RunBinary(t, "demo", "--dir", dir); code != 1 || !strings.Contains(out, fmt.Sprintf("port %d is in use", base+103)) {
+		t.Errorf("with a server's port in use: got exit code %d: %s", code, out)
+	}
+	busy.Close()
+
+	// The demo restarts with its data, and kill -9 leaves no processes behind.
+	d = startDemo(t, "--dir", dir)
+	if again := d.waitReady(t); !slices.Equal(again, nodes) {
+		t.Errorf("the second time: got nodes %q, want %q", again, nodes)
+	}
+	if got := nodetest.Do(t, nodes[1], "GET", "greeting").Text(); got != "written after a crash" {
+		t.Errorf("the second time: got %q", got)
+	}
+	pids = append(d.children(t), demoServers(t, nodes[0])...)
+	if err := d.cmd.Process.Kill(); err != nil {
+		t.Fatal(err)
+	}
+	waitGone(t, pids)
+}
+
+// demoServers returns the process IDs of the managed servers once all of them are in sync.
+func demoServers(t *testing.T, addr string) (pids []int) {
+	t.Helper()
+	s := nodetest.Site{T: t, Nodes: map[string]*nodetest.Process{"n1": {Addr: addr}}}
+	f := s.Await("all servers to run", func(f admin.Fleet) bool {
+		return f.Settled && !slices.ContainsFunc(nodetest.Attached(f.Machines...), func(v admin.ManagedServer) bool { return v.PID == nil })
+	})
+	for _, server := range nodetest.Attached(f.Machines...) {
+		pids = append(pids, *server.PID)
+	}
+	return pids
+}
+
+// stopDemo kills one node, waits for the demo to report it, and interrupts the demo.
+func stopDemo(t *testing.T, d *demoProcess, pids []int) {
+	t.Helper()
+	victim := pids[slices.IndexFunc(pids, func(pid int) bool {
+		args, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+		return strings.Contains(string(args), "--id\x00n3")
+	})]
+	if err := syscall.Kill(victim, syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	nodetest.WaitFor(t, "a word on the dead child", func() error {
+		if out := d.output(t); !strings.Contains(out, fmt.Sprintf("(process %d) exited: signal: killed", victim)) {
+			return errors.New(out)
+		}
+		return nil
+	})
+	if err := d.cmd.Process.Signal(os.Interrupt); err != nil {
+		t.Fatal(err)
+	}
+	if err := d.wait(t); err != nil {
+		t.Errorf("interrupted: got %v, want exit code 0; output: %s", err, d.output(t))
+	}
+	waitGone(t, pids)
+}
+
+// TestDemoTemporary checks that neither processes nor files remain, however the demo ends.
+func TestDemoTemporary(t *testing.T) {
+	nodetest.Binary(t) // build before changing TMPDIR
+	t.Setenv("TMPDIR", t.TempDir())
+	for signal, replicas := range map[syscall.Signal]string{syscall.SIGKILL: "0", syscall.SIGTERM: "1"} {
+		d := startDemo(t, "--port", strconv.Itoa(freeBase(t)), "--nodes", "1", "--groups", "1", "--replicas", replicas)
+		nodes := d.waitReady(t)
+		if len(nodes) != 1 {
+			t.Fatalf("got nodes %q", nodes)
+		}
+		nodetest.Do(t, nodes[0], "SET", "key", "value")
+		pids := d.children(t)
+		if replicas == "0" { // one node cannot manage a replica
+			pids = append(pids, demoServers(t, nodes[0])...)
+		}
+		if err := d.cmd.Process.Signal(signal); err != nil {
+			t.Fatal(err)
+		}
+		if err := d.wait(t); err != nil && signal == syscall.SIGTERM {
+			t.Errorf("got %v", err)
+		}
+		waitGone(t, pids)
+		if left, err := filepath.Glob(filepath.Join(os.Getenv("TMPDIR"), "codis-demo-*")); err != nil || len(left) > 0 {
+			t.Errorf("left after %v: %q, %v", signal, left, err)
+		}
+	}
+}

@@ -1,0 +1,227 @@
+package fleet_test
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"codis/admin"
+	"codis/admin/fleet/supervisor"
+	"codis/admin/node/internal/nodetest"
+)
+
+func damage(t *testing.T, p *nodetest.Process, file string) {
+	t.Helper()
+	if err := os.WriteFile(filepath.Join(p.Dir(), file), []byte(strings.Repeat("garbage ", 4096)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// followRecoveryPage runs the steps of recovery.md. The nodes start in reverse order, so the recovered n1 is the last.
+func followRecoveryPage(s *nodetest.Site) {
+	s.T.Helper()
+	machines := map[string][]string{"# On every machine": {"n3", "n2", "n1"}, "# On one machine": {"n1"}, "# On each other machine": {"n2", "n3"}}
+	for _, block := range regexp.MustCompile("```sh\n(.*)\n(.*)\n```").FindAllStringSubmatch(nodetest.ManualPage(s.T, "recovery"), -1) {
+		for _, id := range machines[block[1]] {
+			switch p := s.Nodes[id]; block[2] {
+			case "systemctl stop codis":
+				p.Stop(nodetest.Within(s.T, nodetest.Timeout))
+			case "systemctl start codis":
+				p.Start(s.T)
+			default:
+				args := strings.Fields(block[2])[1:]
+				args[slices.Index(args, "/var/lib/codis")] = p.Dir()
+				code, out := nodetest.RunBinary(s.T, args...)
+				if s.T.Logf("%s: %s\n%s", id, block[2], out); code != 0 {
+					s.T.FailNow()
+				}
+			}
+		}
+	}
+}
+
+// TestManagedQuorumRecovery loses the Raft logs of two nodes, first while the servers keep running and then in a power cut.
+func TestManagedQuorumRecovery(t *testing.T) {
+	t.Parallel()
+	s := nodetest.NewSite(t, 2, 2, 2)
+	s.Run("scale --groups 3 --replicas 1")
+	s.Fill()
+	before := s.Settled()
+	n2, n3 := s.Nodes["n2"], s.Nodes["n3"]
+	if code, out := nodetest.RunBinary(t, "node", "reset", "--dir", n2.Dir(), "--yes"); code != 1 || !strings.Contains(out, "stop the node first") {
+		t.Fatalf("a reset while the node runs: exit code %d, %s", code, out)
+	}
+	for _, p := range []*nodetest.Process{n2, n3} {
+		p.Kill()
+		damage(t, p, "raft.db")
+	}
+	if code, out := nodetest.RunBinary(t, n2.Spec.Args...); code != 1 || !strings.Contains(out, "codis node reset --dir") || strings.Contains(out, "delete") {
+		t.Fatalf("a start with a damaged log: exit code %d, %s", code, out)
+	}
+	if code, out := nodetest.RunBinary(t, "node", "reset", "--dir", n2.Dir()); code != 1 || !strings.Contains(out, "nothing was changed") {
+		t.Fatalf("a reset without --yes: exit code %d, %s", code, out)
+	}
+	n3.SetFlag("--id", "renamed")
+	followRecoveryPage(s)
+	s.VerifyNotRestarted(before)
+
+	s.PowerOff("n1", "n2", "n3")
+	damage(t, n2, "node.db")
+	damage(t, n3, "raft.db")
+	n3.SetFlag("--id", "n3")
+	followRecoveryPage(s)
+	s.VerifyIntact(before)
+}
+
+// TestManagedRecoveryWithLostMachines abandons one lost machine by command, and the other after server-replace-after.
+func TestManagedRecoveryWithLostMachines(t *testing.T) {
+	t.Parallel()
+	s := nodetest.NewSite(t, 0, 1, 1)
+	s.Run("scale --groups 1 --replicas 1")
+	s.PowerOff("n1", "n2", "n3")
+	n1 := s.Nodes["n1"]
+	if code, out := nodetest.RunBinary(t, "recover", "--dir", n1.Dir(), "--yes"); code != 0 {
+		t.Fatal(out)
+	}
+	n1.SetFlag("--servers", "1")
+	n1.Start(t)
+	s.Await("the servers to be probed and awaited", func(f admin.Fleet) bool {
+		unprobed := slices.ContainsFunc(nodetest.Attached(f.Machines...), func(v admin.ManagedServer) bool { return v.State != "unavailable" })
+		return !unprobed && strings.Contains(fmt.Sprint(f.Activity), "NODE REMOVE n2")
+	})
+	s.Refuses("server recreate 1 --force", "node remove n")
+	s.Run("node remove n2")
+	s.Refuses("server recreate 1 --force", "node remove n3")
+	s.Run("config set server-replace-after 1s")
+	nodetest.WaitFor(t, "permission to recreate the group", func() error {
+		_, err := nodetest.Try(t, n1.Addr, "CODIS.SERVER", "RECREATE", "1", "FORCE")
+		return err
+	})
+	nodetest.WaitServes(t, n1)
+}
+
+// TestWipedMachineIsNotAwaited restarts a machine with an empty disk, and therefore with a new generated node ID.
+func TestWipedMachineIsNotAwaited(t *testing.T) {
+	t.Parallel()
+	s := nodetest.NewSite(t, 1, 0, 1)
+	s.Run("scale --groups 1 --replicas 1")
+	s.Fill()
+	nodetest.WaitResult(t, s.Nodes["n1"].Addr, "codis_voters:n1,n2,n3", "CODIS.INFO")
+	s.PowerOff("n3")
+	n3 := s.Nodes["n3"]
+	if err := os.RemoveAll(n3.Dir()); err != nil {
+		t.Fatal(err)
+	}
+	n3.SetFlag("--id", "")
+	n3.Spec.Args = append(n3.Spec.Args, "--bootstrap-expect", "2")
+	n3.Start(t)
+	s.VerifyIntact(s.Await("a new replica", func(f admin.Fleet) bool { return f.Settled && nodetest.MachineOf(f, "n3").Node == "" }))
+}
+
+// TestManagedServersFollowTheirNode changes the addresses of machines whose servers use the same port and have no replicas.
+func TestManagedServersFollowTheirNode(t *testing.T) {
+	t.Parallel()
+	s := nodetest.NewSite(t, 0, 1, 1)
+	n2, n3 := s.Nodes["n2"], s.Nodes["n3"]
+	n3.SetFlag("--server-port", n2.Flag("--server-port"))
+	move := func(p *nodetest.Process, host string) {
+		p.Stop(nodetest.Within(t, nodetest.Timeout))
+		p.SetHost(host)
+		p.Start(t)
+	}
+	awaitHost := func(id, host string) {
+		t.Helper()
+		s.Await(id+"'s server to run at "+host, func(f admin.Fleet) bool {
+			v := nodetest.MachineOf(f, id).Servers[0]
+			return strings.HasPrefix(v.Addr, host+":") && v.State == "ready"
+		})
+	}
+	move(n3, "127.0.0.3")
+	nodetest.WaitFor(t, "the new address", func() error {
+		if nodes := nodetest.Flat(nodetest.Do(t, s.Nodes["n1"].Addr, "CODIS.NODES")); !strings.Contains(nodes, n3.Addr) {
+			return errors.New(nodes)
+		}
+		return nil
+	})
+	s.Await("n3 to report", func(f admin.Fleet) bool { return nodetest.MachineOf(f, "n3").Up })
+	s.Run("scale --groups 2 --replicas 0")
+	s.Fill()
+	before := s.Settled()
+	s.Run("config set server-automation no")
+
+	t.Log("a node moves while its server runs")
+	move(n2, "127.0.0.2")
+	awaitHost("n2", "127.0.0.2")
+	s.VerifyIntact(before)
+
+	t.Log("two machines swap their addresses in a power cut")
+	s.PowerOff("n2", "n3")
+	n2.SetHost("127.0.0.3")
+	n3.SetHost("127.0.0.2")
+	n2.Start(t)
+	n3.Start(t)
+	awaitHost("n2", "127.0.0.3")
+	awaitHost("n3", "127.0.0.2")
+	s.VerifyIntact(before)
+
+	t.Log("a machine returns with the address of one that is down")
+	s.PowerOff("n2", "n3")
+	n2.SetHost("127.0.0.2")
+	n2.Start(t)
+	awaitHost("n2", "127.0.0.2")
+	n3.SetHost("127.0.0.4")
+	n3.Start(t)
+	awaitHost("n3", "127.0.0.4")
+	s.VerifyIntact(before)
+}
+
+// TestManagedDirectoryIsAdopted checks that a reset of a damaged node keeps its servers, that a copy of a running server's
+// directory is ignored, and that a moved directory is adopted.
+func TestManagedDirectoryIsAdopted(t *testing.T) {
+	t.Parallel()
+	s := nodetest.NewSite(t, 1, 1, 1)
+	s.Run("scale --groups 1 --replicas 1")
+	s.Fill()
+	before := s.Settled()
+	owner := nodetest.MasterNode(before, "n1", "n2", "n3")
+	spare := before.Machines[slices.IndexFunc(before.Machines, func(m admin.Machine) bool { return len(m.Servers) == 0 })].Node
+	server := nodetest.MachineOf(before, owner).Servers[0]
+
+	s.PowerOff(owner)
+	damage(t, s.Nodes[owner], "raft.db")
+	if code, out := nodetest.RunBinary(t, "node", "reset", "--dir", s.Nodes[owner].Dir(), "--yes"); code != 0 {
+		t.Fatal(out)
+	}
+	s.Nodes[owner].Start(t)
+	s.VerifyIntact(before)
+
+	original, copied := s.ServerDir(owner, server), s.ServerDir(spare, server)
+	_ = exec.Command("cp", "-a", original, copied).Run() // may fail if the server deletes a file during the copy
+	nodetest.WaitFor(t, "the copy to be reported", func() error {
+		if info, _ := s.Exec("info --json"); !strings.Contains(info, "leftover-data") {
+			return errors.New(info)
+		}
+		return nil
+	})
+	if f := s.Settled(); len(nodetest.MachineOf(f, spare).Servers) > 0 {
+		t.Fatalf("the copy was adopted: %+v", f)
+	}
+
+	s.Run("config set server-automation no") // otherwise a replica without a directory is replaced immediately
+	s.Nodes[spare].Stop(nodetest.Within(t, nodetest.Timeout))
+	if _, err := supervisor.Stop(nodetest.Within(t, nodetest.Timeout), s.Nodes[owner].Dir()); err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(os.RemoveAll(copied), os.Rename(original, copied)); err != nil {
+		t.Fatal(err)
+	}
+	s.Nodes[spare].Start(t)
+	s.Await("the adoption", func(f admin.Fleet) bool { return len(nodetest.MachineOf(f, spare).Servers) == 1 })
+	s.VerifyIntact(before)
+}

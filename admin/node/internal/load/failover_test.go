@@ -1,0 +1,240 @@
+// The load suite injects failures under write load. Its tests have deadlines, so the package must run alone.
+package load_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"codis/admin/node/internal/nodetest"
+	"codis/raftstore/topology"
+	"codis/router/resp"
+	"codis/router/resp/resptest"
+)
+
+// counters are clients that count, each its own keys, and dial again where a node
+// fails them.
+type counters struct {
+	stop   atomic.Bool
+	wg     sync.WaitGroup
+	counts []atomic.Int64
+	// gap is the longest time between two acknowledged writes of a client.
+	gap    []time.Duration
+	errors []error
+}
+
+// count starts clients at the given nodes.
+func count(tb testing.TB, c *nodetest.Cluster, workers int, nodes ...int) *counters {
+	tb.Helper()
+	n := &counters{counts: make([]atomic.Int64, workers), gap: make([]time.Duration, workers), errors: make([]error, workers)}
+	for w := range workers {
+		addr := c.Addr(nodes[w%len(nodes)])
+		n.wg.Go(func() {
+			var client *resp.Client
+			last := time.Now()
+			for !n.stop.Load() {
+				var err error
+				if client == nil {
+					if client, err = resp.Dial(context.Background(), resp.ClientOptions{Addr: addr, Timeout: nodetest.Timeout}); err != nil {
+						time.Sleep(5 * time.Millisecond) // the node may be gone
+						client = nil
+						continue
+					}
+				}
+				_, err = client.Do(context.Background(), "INCR", fmt.Sprint("count", w))
+				if err != nil {
+					n.errors[w] = err
+					client.Close()
+					client = nil
+					continue
+				}
+				n.counts[w].Add(1)
+				n.gap[w] = max(n.gap[w], time.Since(last))
+				last = time.Now()
+			}
+			if client != nil {
+				client.Close()
+			}
+		})
+	}
+	tb.Cleanup(func() { n.stop.Store(true); n.wg.Wait() })
+	return n
+}
+
+// awaitProgress waits until every client has counted on for a while.
+func (n *counters) awaitProgress(tb testing.TB) {
+	tb.Helper()
+	const some = 100
+	for w := range n.counts {
+		begin := n.counts[w].Load()
+		nodetest.WaitFor(tb, "progress of the load", func() error {
+			if got := n.counts[w].Load() - begin; got < some {
+				return fmt.Errorf("client %d: %d writes", w, got)
+			}
+			return nil
+		})
+	}
+}
+
+func (n *counters) end() time.Duration {
+	n.stop.Store(true)
+	n.wg.Wait()
+	return slices.Max(n.gap)
+}
+
+// TestMasterChanges has deadlines, so it does not run in parallel with other tests. Its subtests mostly wait, and run concurrently.
+func TestMasterChanges(t *testing.T) {
+	for name, change := range map[string]func(*testing.T){
+		"switchovers under load":  switchoversUnderLoad,
+		"master killed":           func(t *testing.T) { failoverUnderLoad(t, false) },
+		"master hung":             func(t *testing.T) { failoverUnderLoad(t, true) },
+		"master killed, a leader": func(t *testing.T) { failoverWithANode(t, true) },
+		"master killed, a node":   func(t *testing.T) { failoverWithANode(t, false) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			change(t)
+		})
+	}
+}
+
+// switchoversUnderLoad checks that switchovers lose no writes, cause no errors, and delay no client for longer than hold-deadline.
+func switchoversUnderLoad(t *testing.T) {
+	servers := nodetest.Replicated(t, 2)
+	c := nodetest.NewCluster(t, 3, nodetest.AddrsOf(servers))
+	bound := topology.Settings{}.Duration("hold-deadline") // the default; relaxTimeouts has raised the actual setting
+	load := count(t, c, 6, 0, 1, 2)
+	stalled := watchStall(t).during()
+	var pauses []string
+	for round := range 6 {
+		load.awaitProgress(t)
+		to := servers[(round+1)%len(servers)].Addr
+		reply := nodetest.Promote(t, c.Addr(round%3), to)
+		pauses = append(pauses, reply.Array[1].Text())
+		if info := nodetest.Do(t, c.Addr(round%3), "CODIS.INFO").Text(); strings.Contains(info, "master-role") {
+			t.Errorf("what the new master was before is held against it:\n%s", info)
+		}
+		nodetest.WaitGroup(t, c, 0, "the switchover", func(g topology.Group) bool { return g.Master == to && g.Promotion == nil && len(g.Forks) == 0 })
+	}
+	gap := load.end()
+	still := stalled()
+	t.Logf("%s; the longest wait of a client was %s; the machine stalled for %s", strings.Join(pauses, ", "), gap, still)
+	if gap > bound+still+elections(still)*electionTime {
+		t.Errorf("a client waited %s, the promise is %s, and the machine stalled for %s", gap, bound, still)
+	}
+	for w := range load.counts {
+		want := load.counts[w].Load()
+		if err := load.errors[w]; err != nil {
+			t.Errorf("client %d: %v", w, err)
+		}
+		if got := nodetest.Do(t, c.Addr(w%3), "GET", fmt.Sprint("count", w)).Text(); got != fmt.Sprint(want) {
+			t.Errorf("client %d: got %s, %d increments were acknowledged", w, got, want)
+		}
+	}
+}
+
+// failoverUnderLoad checks that writes resume in time after the master dies or hangs, and that the old master returns as a replica.
+func failoverUnderLoad(t *testing.T, hangs bool) {
+	servers := nodetest.Replicated(t, 1)
+	c := nodetest.NewCluster(t, 3, nodetest.AddrsOf(servers))
+	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "busy-after", topology.Settings{}.Duration("down-after").String())
+	load := count(t, c, 4, 1, 2)
+	machine := watchStall(t)
+	load.awaitProgress(t)
+	begin, stalled := time.Now(), machine.during()
+	if hangs {
+		servers[0].Pause(t)
+	} else {
+		servers[0].Kill()
+	}
+	g := nodetest.WaitGroup(t, c, 1, "the failover", func(g topology.Group) bool { return g.Master == servers[1].Addr && g.Promotion == nil })
+	took := time.Since(begin)
+	load.awaitProgress(t)
+	gap := load.end()
+	bound := topology.Settings{}.Duration("down-after") + 2*time.Second
+	still := stalled()
+	t.Logf("took %s, the longest wait of a client was %s; the machine stalled for %s", took, gap, still)
+	if gap > bound+still+elections(still)*electionTime {
+		t.Errorf("a client waited %s, the promise is %s, and the machine stalled for %s", gap, bound, still)
+	}
+	if len(g.Forks) != 1 {
+		t.Errorf("group %+v", g)
+	}
+	if hangs {
+		servers[0].Continue(t)
+	} else {
+		servers[0].Restart(t)
+	}
+	nodetest.WaitGroup(t, c, 1, "the fork to be measured", func(g topology.Group) bool { return len(g.Forks) == 0 })
+	nodetest.WaitFor(t, "the old master to follow", func() error {
+		if info := nodetest.Do(t, servers[0].Addr, "INFO", "replication").Text(); !strings.Contains(info, "role:slave") || !strings.Contains(info, "master_link_status:up") {
+			return errors.New(info)
+		}
+		return nil
+	})
+}
+
+// failoverWithANode kills a master and a node together. If the node is the leader, its knowledge of the promotion is lost.
+// Otherwise the other two nodes form a majority and wait for its lease to expire.
+func failoverWithANode(t *testing.T, leads bool) {
+	t.Helper()
+	nodes := nodetest.StartProcesses(t)
+	// startProcesses creates groups without replicas.
+	g := firstMaster(t, nodes[0].Addr)
+	replica := resptest.StartRedis(t, "--repl-diskless-sync-delay", "0")
+	nodetest.Do(t, nodes[0].Addr, "CODIS.GROUP", "ATTACH", "1", replica.Addr)
+	dies, other := (&leaderKiller{T: t, nodes: nodes}).leader()
+	if !leads {
+		dies, other = other, dies
+	}
+	key := ""
+	for i := 0; key == "" || nodetest.Do(t, nodes[0].Addr, "CODIS.SLOT", key).Array[0].Array[1].Int != 1; i++ {
+		key = fmt.Sprint("key", i)
+	}
+	if got := nodetest.Do(t, other.Addr, "SET", key, "v").Text(); got != "OK" {
+		t.Fatal(got)
+	}
+	machine := watchStall(t)
+	begin, stalled := time.Now(), machine.during()
+	nodetest.Do(t, g, "CONFIG", "SET", "save", "") // no snapshot on shutdown
+	_, _ = nodetest.Try(t, g, "SHUTDOWN", "NOSAVE", "NOW")
+	dies.Kill()
+	nodetest.WaitFor(t, "a write", func() error {
+		_, err := nodetest.Try(t, other.Addr, "SET", key, "w")
+		return err
+	})
+	took, still := time.Since(begin), stalled()
+	t.Logf("writes again after %s; the machine stalled for %s", took, still)
+	if got := nodetest.Do(t, replica.Addr, "GET", key).Text(); got != "w" {
+		t.Errorf("the new master has %q", got)
+	}
+	settings := topology.Settings{}
+	lease := settings.Duration("lease")
+	bound := lease + settings.Duration("down-after") + 2*time.Second
+	limit := bound + still + elections(still)*(electionTime+lease) // each new leader waits for the dead node's lease
+	if leads {
+		limit += electionTime
+	}
+	if took > limit {
+		t.Errorf("it took %s, the promise is %s, and the machine stalled for %s", took, bound, still)
+	}
+}
+
+// firstMaster returns the address of the master of group 1.
+func firstMaster(tb testing.TB, addr string) string {
+	tb.Helper()
+	row := nodetest.Do(tb, addr, "CODIS.GROUPS").Array[0].Array
+	for i := 0; i+1 < len(row); i += 2 {
+		if row[i].Text() == "master" {
+			return row[i+1].Text()
+		}
+	}
+	tb.Fatal("CODIS.GROUPS names no master")
+	return ""
+}

@@ -1,0 +1,94 @@
+package load_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"codis/admin/node/internal/nodetest"
+)
+
+// TestRollingRestart restarts every node under load, including the leader. Clients must see closed connections but no errors.
+func TestRollingRestart(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes some seconds")
+	}
+	nodes := nodetest.StartProcesses(t)
+	addrs := nodetest.AddrsOfProcesses(nodes)
+	nodetest.RelaxTimeouts(t, addrs[0])
+	nodetest.Do(t, addrs[0], "CODIS.CONFIG", "SET", "drain-delay", "200ms")
+	load := nodetest.StartRollingLoad(t, addrs)
+	load.AwaitProgress(t)
+	roll(load, t, nodes)
+	load.EndWhole(t, addrs[1], len(nodes))
+}
+
+// TestRollingRestartDuringMigration restarts every node while a job runs. Each new leader must continue the job, and clients must
+// see no errors.
+func TestRollingRestartDuringMigration(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes some seconds")
+	}
+	nodes := nodetest.StartProcesses(t)
+	addrs := nodetest.AddrsOfProcesses(nodes)
+	for i := range 2000 { // keys for the job to copy
+		nodetest.Do(t, addrs[i%3], "SET", fmt.Sprint("cold", i), "v")
+	}
+	nodetest.RelaxTimeouts(t, addrs[0])
+	nodetest.Do(t, addrs[0], "CODIS.CONFIG", "SET", "drain-delay", "200ms")
+	load := nodetest.StartRollingLoad(t, addrs)
+	load.AwaitProgress(t)
+	job := fmt.Sprint(nodetest.Do(t, addrs[0], "CODIS.MIGRATE", "0", "511", "2", "KEYS", "20").Int)
+	phases := func() string { return nodetest.Flat(nodetest.Do(t, addrs[0], "CODIS.SLOTS")) }
+	nodetest.WaitFor(t, "slots on the move", func() error {
+		if got := phases(); !strings.Contains(got, "migrating") {
+			return errors.New(got)
+		}
+		return nil
+	})
+	roll(load, t, nodes)
+	if got := phases(); !strings.Contains(got, "migrating") {
+		t.Errorf("the job did not last as long as the restarts: %s", got)
+	}
+	nodetest.Do(t, addrs[0], "CODIS.JOB", job, "LIMIT", "KEYS", "0")
+	nodetest.WaitFor(t, "the end of the job", func() error {
+		if got := nodetest.Flat(nodetest.Do(t, addrs[0], "CODIS.JOB", job)); !strings.Contains(got, "state done") {
+			return errors.New(got)
+		}
+		return nil
+	})
+	load.EndWhole(t, addrs[1], len(nodes))
+	if findings := nodetest.Do(t, addrs[0], "CODIS.FSCK"); len(findings.Array) > 0 {
+		t.Error(nodetest.Flat(findings))
+	}
+	for i := range 2000 {
+		if got := nodetest.Do(t, addrs[i%3], "GET", fmt.Sprint("cold", i)).Text(); got != "v" {
+			t.Fatalf("cold%d is %q", i, got)
+		}
+	}
+}
+
+// roll restarts the nodes one at a time.
+func roll(l *nodetest.RollingLoad, t *testing.T, nodes []*nodetest.Process) {
+	t.Helper()
+	for _, p := range nodes {
+		stopGracefully(t, p)
+		l.AwaitProgress(t)
+		p.Start(t)
+		nodetest.WaitServes(t, p)
+		l.AwaitProgress(t)
+	}
+}
+
+// stopGracefully sends SIGTERM and requires a clean shutdown.
+func stopGracefully(t *testing.T, p *nodetest.Process) {
+	t.Helper()
+	begin := time.Now()
+	p.Stop(nodetest.Within(t, nodetest.Timeout))
+	if log := p.Log(t); !strings.Contains(log, "msg=stopped") {
+		t.Errorf("%s has not ended gracefully:\n%s", p.Name(), log)
+	}
+	t.Logf("%s stopped in %v", p.Name(), time.Since(begin).Round(time.Millisecond))
+}

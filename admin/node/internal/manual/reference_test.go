@@ -1,0 +1,129 @@
+package manual_test
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+
+	"codis/admin/node/internal/nodetest"
+	"codis/raftstore/topology"
+	"codis/router/command"
+	"codis/router/resp/resptest"
+	"codis/router/secure/securetest"
+)
+
+const redisIntro = `# Redis commands
+
+This page is generated from the proxy's command table. Other commands, such as those of modules, are
+[learned from the servers](modules.md). A forwarded command also needs a server version that has it. See the [differences from Redis](guarantees.md#differences-from-redis).
+
+## Support levels
+
+| level | meaning |
+|---|---|
+| supported | Works without a hash tag. |
+| same slot only | With several groups, all keys must be in one slot, or the command returns CROSSSLOT. Use a hash tag, such as {user1}, or a [co-location rule](colocation.md). |
+| refused | Returns an error and leaves the connection open. Run administration commands directly on a server. |
+
+The optional [cluster-mode port](clients.md#high-availability) also answers the CLUSTER commands that libraries use for discovery.
+
+## Commands
+
+| command | support | notes |
+|---|---|---|
+`
+
+// TestManualHasRedisCommands generates redis.md from the command table.
+func TestManualHasRedisCommands(t *testing.T) {
+	t.Parallel()
+	var rows []string
+	for c := range command.Every() {
+		parent, _, isSub := strings.Cut(c.Name, "|")
+		// List a container by its subcommands, unless all of them are refused.
+		if isSub && !command.Lookup([]byte(parent)).Supported() || len(c.Subs) > 0 && c.Supported() && !c.CheckArity(1) {
+			continue
+		}
+		level, note := supportOf(c)
+		rows = append(rows, fmt.Sprintf("| %s | %s | %s |\n", strings.ToUpper(strings.ReplaceAll(c.Name, "|", " ")), level, note))
+	}
+	slices.Sort(rows)
+	checkGenerated(t, "redis", redisIntro+strings.Join(rows, ""))
+}
+
+func supportOf(c *command.Command) (level, note string) {
+	switch {
+	case !c.Supported():
+		return "refused", ""
+	case c.Policy == command.PolicySplit:
+		return "supported", "Split by group; not atomic across groups"
+	case c.Policy == command.PolicyBroadcast:
+		return "supported", "Runs on every master"
+	case c.Policy == command.PolicyExec:
+		return "same slot only", "Unless [split transactions](clients.md#transactions) are enabled"
+	case c.Local == command.LocalEmptyArray, c.Local == command.LocalEmptyMap:
+		return "supported", "Always returns an empty reply"
+	case c.Local == command.LocalConfigSet:
+		return "supported", "Only for `notify-keyspace-events`"
+	case c.Policy == command.PolicyLocal, c.Policy == command.PolicyPublish:
+		return "supported", ""
+	case c.Policy == command.PolicyBlock && c.Last < 0: // BLPOP and the like pop from each key separately
+		return "supported", "Keys may be in different slots"
+	case c.HasKeys() && c.Key == 0:
+		return "same slot only", ""
+	}
+	return "supported", ""
+}
+
+const metricsIntro = `# Metrics reference
+
+Every node exports these metrics at /metrics on its HTTP port, along with the standard Go runtime and process metrics. Some series
+appear only on the leader, or after the first event. This page is generated from a running node. See [Monitoring](monitoring.md) to collect them.
+`
+
+// TestManualHasAllMetrics generates metrics.md from a node that exports every metric.
+func TestManualHasAllMetrics(t *testing.T) {
+	t.Parallel()
+	one, replica, two := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
+	c := nodetest.NewCluster(t, 1, []string{one.Addr, replica.Addr}, []string{two.Addr})
+	c.Stop(0)
+	c.Configs[0].TLS.Files = securetest.NewAuthority(t).Issue(t, nil)
+	c.Start(0)
+	nodetest.Do(t, c.Addr(0), "SET", "text", "text")
+	if _, err := nodetest.Try(t, c.Addr(0), "INCR", "text"); err == nil {
+		t.Fatal("INCR of a non-integer succeeded")
+	}
+	nodetest.RunJob(t, c, topology.SlotMove{Start: 0, End: 9, From: 1, To: 2})
+
+	types, rows := map[string]string{}, map[string]string{}
+	nodetest.WaitFor(t, "a sample of every metric", func() (err error) {
+		for _, family := range nodetest.CodisFamilies(nodetest.Families(t, c.Nodes[0])) {
+			var labels []string
+			for _, label := range family.Metric[0].Label {
+				labels = append(labels, label.GetName())
+			}
+			name := family.GetName()
+			types[name] = family.GetType().String()
+			rows[name] = fmt.Sprintf("| `%s` | %s | %s |\n", name, strings.Join(labels, ", "), strings.ReplaceAll(family.GetHelp(), "|", `\|`))
+		}
+		require := func(_ string, args ...any) {
+			if name := fmt.Sprint(args...); strings.HasPrefix(name, "codis_") && rows[name] == "" {
+				err = errors.Join(err, fmt.Errorf("%s has no sample", name))
+			}
+		}
+		require("", "codis_server_lag_bytes")
+		nodetest.AddMetrics(t, c.Nodes[0].Metrics(), require)
+		return err
+	})
+	sections := map[string]string{}
+	for _, name := range slices.Sorted(maps.Keys(rows)) {
+		sections[types[name]] += rows[name]
+	}
+	page := metricsIntro
+	for _, kind := range slices.Sorted(maps.Keys(sections)) {
+		page += fmt.Sprintf("\n## %s%s metrics\n\n| metric | labels | description |\n|---|---|---|\n%s", kind[:1], strings.ToLower(kind[1:]), sections[kind])
+	}
+	checkGenerated(t, "metrics", page)
+}

@@ -1,0 +1,148 @@
+package manual_test
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+
+	"codis/admin/node/internal/nodetest"
+	"codis/router/resp/resptest"
+)
+
+func TestSetupGuide(t *testing.T) {
+	t.Parallel()
+	g := followGuide(t, "setup", "7100", "19000")
+	g.run(1, "codis backup --verify /var/lib/codis-backups/codis-*")
+	g.run(3, unitSetting(t, "codis-servers.service", "ExecStop")+"\n! redis-cli -h 10.0.0.3 -p 7100 PING")
+	g.run(3, unitSetting(t, "codis-servers.service", "ExecStart")+"\nuntil redis-cli -h 10.0.0.3 -p 7100 PING; do sleep 0.2; done")
+}
+
+func TestExternalGuide(t *testing.T) {
+	t.Parallel()
+	followGuide(t, "external", "6379", "6380", "19000")
+}
+
+// followGuide runs the shell blocks of a page. Each machine is a directory and a loopback address.
+func followGuide(t *testing.T, page string, protectedPorts ...string) *guide {
+	g := newGuide(t)
+	var output string
+	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)\n(.*?)```").FindAllStringSubmatch(nodetest.ManualPage(t, page), -1) {
+		machines := map[string]int{"# On 10.0.0.1": 1, "# On every machine": 3}[block[1]]
+		if machines == 0 {
+			t.Fatalf("the block does not say where it runs: %s", block[0])
+		}
+		if strings.Contains(block[2], "redis-cli") {
+			g.waitHealthy()
+		}
+		for machine := 1; machine <= machines; machine++ {
+			output = g.run(machine, block[2])
+		}
+	}
+	if output != "OK\nhello\n" {
+		t.Errorf("the last step printed %q, want OK and hello", output)
+	}
+	for _, port := range protectedPorts {
+		if got := g.run(1, "redis-cli -h 10.0.0.3 -p "+port+" GET greeting"); !strings.Contains(got, "NOAUTH") {
+			t.Errorf("port %s without a password: got %q, want NOAUTH", port, got)
+		}
+	}
+	return g
+}
+
+// unitSetting returns a value from a systemd unit, with commands looked up in PATH.
+func unitSetting(t *testing.T, unit, name string) string {
+	return regexp.MustCompile(`(?m)^` + name + `=-?(?:/usr/bin/)?(.*)`).FindStringSubmatch(nodetest.PackageFile(t, unit))[1]
+}
+
+// guide runs commands on three simulated machines.
+type guide struct {
+	*testing.T
+	dir string
+	// ports holds pairs of a documented port and its free replacement.
+	ports []string
+}
+
+func newGuide(t *testing.T) *guide {
+	g := &guide{T: t, dir: t.TempDir(), ports: []string{"7100", fmt.Sprint(nodetest.FreeServerPorts(t))}}
+	for _, port := range []string{"6379", "6380", "19000"} {
+		g.ports = append(g.ports, port, fmt.Sprint(resptest.FreePort(t, 10000, 20000)))
+	}
+	for machine := 1; machine <= 3; machine++ {
+		g.run(machine, "mkdir -p /etc/codis") // as the package does
+		t.Cleanup(func() { nodetest.StopServers(t, g.root(machine)+"/var/lib/codis") })
+	}
+	return g
+}
+
+func (g *guide) root(machine int) string { return filepath.Join(g.dir, fmt.Sprint(machine)) }
+
+// localize replaces addresses, paths, and the commands that need root, SSH or systemd.
+func (g *guide) localize(machine int, script string) string {
+	root := g.root(machine)
+	backup := func(name string) string { return unitSetting(g.T, "codis-backup.service", name) }
+	script = strings.NewReplacer(
+		"servers 3\n", "servers 3\nserver-port 7100\n",
+		"systemctl enable --now codis-backup.timer", "",
+		"systemctl start codis-backup", fmt.Sprintf("set -a; %s; . %s; until %s; do sleep 1; done", backup("Environment"), backup("EnvironmentFile"), backup("ExecStart")),
+	).Replace(script)
+	return strings.NewReplacer(append([]string{
+		"IP=10.0.0.1", fmt.Sprint("IP=127.0.0.1", machine),
+		"scp ", "cp ", "10.0.0.2:/", g.root(2) + "/", "10.0.0.3:/", g.root(3) + "/",
+		"10.0.0.", "127.0.0.1", // 127.0.0.11 to 13, so that the CLI's default address does not work
+		"/etc/", root + "/etc/", "/var/", root + "/var/",
+		"chgrp codis", fmt.Sprint("chgrp ", os.Getgid()),
+		"--daemonize yes", "&",
+		"systemctl enable --now --no-block codis", "codis start --config " + root + "/etc/codis/codis.conf &",
+	}, g.ports...)...).Replace(script)
+}
+
+// run runs a script and returns its output. Its background processes are killed when the test ends.
+func (g *guide) run(machine int, script string) string {
+	g.Helper()
+	log, err := os.CreateTemp(g.dir, "output")
+	if err != nil {
+		g.Fatal(err)
+	}
+	defer log.Close()
+	// Every descendant inherits this pipe, so EOF means that all of them have exited.
+	exited, inherited, err := os.Pipe()
+	if err != nil {
+		g.Fatal(err)
+	}
+	defer inherited.Close()
+	path := filepath.Dir(nodetest.Binary(g)) + ":" + os.Getenv("PATH")
+	cmd := exec.CommandContext(nodetest.Within(g, 3*nodetest.Timeout), "sh", "-euc", g.localize(machine, script))
+	cmd.Env = []string{"PATH=" + path, "CODIS_CONFIG=" + g.root(machine) + "/etc/codis/codis.conf"}
+	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = g.dir, log, log, []*os.File{inherited}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	if err := cmd.Start(); err != nil {
+		g.Fatal(err)
+	}
+	g.Cleanup(func() {
+		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // fails if the processes have already exited
+		_, _ = io.Copy(io.Discard, exited)
+		exited.Close()
+	})
+	err = cmd.Wait()
+	output, readErr := os.ReadFile(log.Name())
+	if err := errors.Join(err, readErr); err != nil {
+		g.Fatalf("machine %d: %v\n%s\n%s", machine, err, script, output)
+	}
+	return string(output)
+}
+
+// waitHealthy waits until every node reports a cluster without warnings.
+func (g *guide) waitHealthy() {
+	g.Helper()
+	for machine := 1; machine <= 3; machine++ {
+		g.run(machine, `export CODIS_PASSWORD=$(cat /etc/codis/client-password)
+			until codis info --json | grep -q '"health": "ok"'; do codis info; sleep 1; done`)
+	}
+}

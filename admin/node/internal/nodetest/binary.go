@@ -1,0 +1,94 @@
+package nodetest
+
+import (
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"syscall"
+	"testing"
+
+	_ "codis/admin/cli" // so that a change to the CLI invalidates cached test results
+	"codis/router/resp/resptest"
+)
+
+// Root is the path of the repository, relative to the directory of a suite.
+const Root = "../../../../"
+
+// Version is the version that the binary under test reports.
+const Version = "v1.2.3-test"
+
+// build creates bin/test/FLAGS/name/codis by running commands, in which $OUT is that path. All suites share these binaries, and a
+// file lock keeps them from building the same one concurrently. Different GOFLAGS, such as -race, get different directories.
+func build(name, commands string) (string, error) {
+	dir, err := filepath.Abs(fmt.Sprintf("%sbin/test/%08x/%s", Root, crc32.ChecksumIEEE([]byte(os.Getenv("GOFLAGS"))), name))
+	if err := errors.Join(err, os.MkdirAll(dir, 0o755)); err != nil {
+		return "", err
+	}
+	lock, err := os.Open(dir)
+	if err != nil {
+		return "", err
+	}
+	defer lock.Close()
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
+		return "", err
+	}
+	path := filepath.Join(dir, "codis")
+	cmd := exec.Command("sh", "-ec", commands)
+	cmd.Dir, cmd.Env = Root, append(os.Environ(), "OUT="+path)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("build codis (%s): %w: %s", name, err, out)
+	}
+	return path, nil
+}
+
+// current relies on go build to leave an up-to-date binary alone.
+var current = sync.OnceValues(func() (string, error) {
+	return build("current", `go build -ldflags "-X main.version=`+Version+`" -o "$OUT" .`)
+})
+
+// Binary returns the path of the codis binary built from the working tree.
+func Binary(tb testing.TB) string {
+	tb.Helper()
+	path, err := current()
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return path
+}
+
+// ReleasedBinary returns the path of a codis binary that is built from a commit and reports the given version.
+func ReleasedBinary(tb testing.TB, commit, version string) string {
+	tb.Helper()
+	if testing.Short() {
+		tb.Skip("builds an earlier version")
+	}
+	if out, err := exec.Command("git", "cat-file", "-e", commit).CombinedOutput(); err != nil {
+		resptest.Unavailable(tb, "commit %s is not in this clone; run git fetch --unshallow: %v: %s", commit, err, out)
+	}
+	path, err := build(commit+"-"+version, fmt.Sprintf(`test ! -x "$OUT" || exit 0
+		source=$(mktemp -d)
+		trap 'rm -rf "$source"' EXIT
+		git archive %s | tar -x -C "$source"
+		go build -C "$source" -ldflags "-s -X main.version=%s" -o "$OUT.new" .
+		mv "$OUT.new" "$OUT"`, commit, version))
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return path
+}
+
+// RunBinary runs the codis binary and returns its exit code (-1 if it was killed after Timeout) and its combined output.
+func RunBinary(tb testing.TB, args ...string) (code int, output string) {
+	tb.Helper()
+	path := Binary(tb)
+	cmd := exec.CommandContext(Within(tb, Timeout), path, args...)
+	out, err := cmd.CombinedOutput()
+	if err != nil && !errors.As(err, new(*exec.ExitError)) {
+		tb.Fatal(err)
+	}
+	return cmd.ProcessState.ExitCode(), string(out)
+}

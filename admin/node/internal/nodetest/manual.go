@@ -1,0 +1,32 @@
+package nodetest
+
+import (
+	"flag"
+	"os"
+	"testing"
+
+	"codis/admin/docs"
+)
+
+var Update = flag.Bool("update", false, "rewrite golden files and generated pages")
+
+func PackageFile(t *testing.T, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(Root + "admin/package/" + name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+// ManualPage returns the Markdown of a page.
+func ManualPage(t *testing.T, name string) string {
+	t.Helper()
+	for _, p := range docs.Pages() {
+		if p.Name == name {
+			return p.Text
+		}
+	}
+	t.Fatalf("the manual has no page %s", name)
+	return ""
+}

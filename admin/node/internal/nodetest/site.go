@@ -1,0 +1,363 @@
+package nodetest
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"codis/admin"
+	"codis/admin/config"
+	"codis/admin/fleet/supervisor"
+	"codis/admin/node"
+	"codis/router/resp"
+	"codis/router/resp/resptest"
+	"codis/testdata/lab/ports"
+)
+
+// Site is a cluster of real nodes that run their own servers.
+type Site struct {
+	T     *testing.T
+	Nodes map[string]*Process
+	// executable is the path of the redis-server wrapper script that all nodes use.
+	executable string
+	// binary is the path of the codis binary that new nodes run.
+	binary string
+}
+
+// NewSite starts nodes n1, n2, ... with the given server capacities, and timeouts that tolerate a loaded machine.
+func NewSite(t *testing.T, capacities ...int) *Site {
+	t.Helper()
+	return NewSiteOf(t, Binary(t), capacities...)
+}
+
+func NewSiteOf(t *testing.T, binary string, capacities ...int) *Site {
+	t.Helper()
+	resptest.Needs(t, 6, 2)
+	s := &Site{T: t, binary: binary, Nodes: map[string]*Process{}, executable: filepath.Join(t.TempDir(), "redis-server")}
+	s.Install(`exec redis-server "$@"`)
+	for _, capacity := range capacities {
+		s.Add(capacity)
+	}
+	Do(t, s.Nodes["n1"].Addr, "CODIS.CONFIG", "SET", "hold-deadline", "30s", "durability-timeout", "30s", "backend-timeout", "40s",
+		"backend-dial-timeout", "10s", "failover-interval", "0")
+	return s
+}
+
+func (s *Site) Install(script string) {
+	s.T.Helper()
+	syscall.ForkLock.RLock() // a child that inherited the open file would cause ETXTBSY
+	defer syscall.ForkLock.RUnlock()
+	err := os.WriteFile(s.executable+".new", []byte("#!/bin/sh\n"+script+"\n"), 0o700)
+	if err = errors.Join(err, os.Rename(s.executable+".new", s.executable)); err != nil {
+		s.T.Fatal(err)
+	}
+}
+
+// FreeServerPorts returns the first of ten consecutive ports that are reserved until the test ends.
+func FreeServerPorts(t *testing.T) int { return resptest.FreePort(t, ports.Consecutive(10)...) }
+
+func (s *Site) Add(capacity int, flags ...string) *Process {
+	s.T.Helper()
+	return s.AddWith(capacity, func(*Process) []string { return flags })
+}
+
+// AddWith is like add, for flags that depend on the new node's addresses.
+func (s *Site) AddWith(capacity int, more func(*Process) []string) *Process {
+	s.T.Helper()
+	id := fmt.Sprint("n", len(s.Nodes)+1)
+	flags := []string{"--servers", strconv.Itoa(capacity), "--server-port", strconv.Itoa(FreeServerPorts(s.T)), "--redis-server", s.executable}
+	if len(s.Nodes) > 0 {
+		flags = append(flags, "--join", s.Addrs())
+	}
+	p := NewProcess(s.T, s.binary, id, flags...)
+	p.Spec.Args = append(p.Spec.Args, more(p)...)
+	p.Spec.Args[4] += ` "it's" é`
+	p.Start(s.T)
+	s.Nodes[id] = p
+	s.T.Cleanup(func() { s.PowerOff(id) })
+	p.WaitReady(s.T)
+	s.Await("node "+id+" to report", func(f admin.Fleet) bool { return capacity == 0 || MachineOf(f, id).Up })
+	return p
+}
+
+func (s *Site) Addrs() string {
+	var addrs []string
+	for _, p := range s.Nodes {
+		addrs = append(addrs, p.Addr)
+	}
+	slices.Sort(addrs)
+	return strings.Join(addrs, ",")
+}
+
+// PowerOff kills nodes and then their servers.
+func (s *Site) PowerOff(ids ...string) {
+	for _, id := range ids {
+		s.Nodes[id].Kill()
+	}
+	for _, id := range ids {
+		files, _ := filepath.Glob(filepath.Join(supervisor.Root(s.Nodes[id].Dir()), "*", "redis.pid"))
+		for _, file := range files {
+			text, _ := os.ReadFile(file)
+			if pid, _ := strconv.Atoi(strings.TrimSpace(string(text))); pid > 0 && os.Remove(file) == nil {
+				_ = syscall.Kill(pid, syscall.SIGKILL)
+			}
+		}
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
+	defer cancel()
+	for _, id := range ids { // waits for them, and for any that was just starting
+		if _, err := supervisor.Stop(ctx, s.Nodes[id].Dir()); err != nil && !errors.Is(err, os.ErrNotExist) {
+			s.T.Error(err)
+		}
+	}
+}
+
+// Exec runs a codis command line, retrying while the cluster has no leader.
+func (s *Site) Exec(line string) (string, error) {
+	ctx, cancel := context.WithTimeout(s.T.Context(), 3*Timeout)
+	defer cancel()
+	for {
+		out, err := exec.CommandContext(ctx, Binary(s.T), append(strings.Split(line, " "), "--addr", s.Addrs())...).CombinedOutput()
+		if err == nil || !strings.Contains(string(out), string(admin.CodeNoLeader)) {
+			return string(out), err
+		}
+	}
+}
+
+func (s *Site) Run(line string) string {
+	s.T.Helper()
+	began := time.Now()
+	out, err := s.Exec(line)
+	s.T.Logf("codis %s (%v)\n%s", line, time.Since(began).Round(time.Millisecond), out)
+	if err != nil {
+		s.T.Fatal(err)
+	}
+	return out
+}
+
+func (s *Site) Refuses(line string, want ...string) {
+	s.T.Helper()
+	out, err := s.Exec(line)
+	if s.T.Logf("codis %s\n%s", line, out); err == nil || !ContainsAll(out, want) {
+		s.T.Fatalf("got %v, want a failure with %q", err, want)
+	}
+}
+
+// API returns an HTTP client for n1.
+func (s *Site) API() *APIClient {
+	return NewAPIClient(s.T, &node.Node{Config: config.Config{HTTPAddr: s.Nodes["n1"].Flag("--http-addr")}})
+}
+
+// Await waits until the leader's view of the fleet meets a condition, and returns that view.
+func (s *Site) Await(what string, ok func(admin.Fleet) bool) (f admin.Fleet) {
+	s.T.Helper()
+	WaitFor(s.T, what, func() error {
+		for _, p := range s.Nodes {
+			reply, err := Try(s.T, p.Addr, "CODIS.JSON", "CODIS.SERVERS")
+			if f = (admin.Fleet{}); err != nil || json.Unmarshal(reply.Str, &f) != nil || !f.Live {
+				continue
+			}
+			if !ok(f) {
+				return fmt.Errorf("%s", reply.Str)
+			}
+			return nil
+		}
+		return errors.New("no leader")
+	})
+	return f
+}
+
+func (s *Site) Settled() admin.Fleet {
+	s.T.Helper()
+	return s.Await("the cluster to settle", func(f admin.Fleet) bool { return f.Settled })
+}
+
+func MachineOf(f admin.Fleet, id string) admin.Machine {
+	for _, m := range f.Machines {
+		if m.Node == id {
+			return m
+		}
+	}
+	return admin.Machine{}
+}
+
+// Attached returns the servers that are members of a group.
+func Attached(machines ...admin.Machine) (list []admin.ManagedServer) {
+	for _, m := range machines {
+		list = append(list, m.Servers...)
+	}
+	return slices.DeleteFunc(list, func(v admin.ManagedServer) bool { return v.Role == "" })
+}
+
+// Password returns the managed servers' password, which only nodes with servers store.
+func (s *Site) Password() string {
+	for _, p := range s.Nodes {
+		if text, err := os.ReadFile(filepath.Join(supervisor.Root(p.Dir()), supervisor.PasswordFile)); err == nil {
+			return strings.TrimSpace(string(text))
+		}
+	}
+	return ""
+}
+
+// Direct sends a command to a managed server.
+func (s *Site) Direct(addr string, args ...string) resp.Reply {
+	s.T.Helper()
+	c, err := resp.Dial(s.T.Context(), resp.ClientOptions{Addr: addr, Password: s.Password()})
+	if err != nil {
+		s.T.Fatal(err)
+	}
+	defer c.Close()
+	reply, err := c.Do(s.T.Context(), args...)
+	if err != nil {
+		s.T.Fatal(err)
+	}
+	return reply
+}
+
+func (l *Ledger) set(key string) (err error) {
+	if l.conn == nil {
+		if l.conn, err = resp.Dial(l.t.Context(), resp.ClientOptions{Addr: l.addr, DialTimeout: Timeout, Timeout: Timeout}); err != nil {
+			return err
+		}
+	}
+	if _, err = l.conn.Do(l.t.Context(), "SET", key, key); err != nil {
+		l.conn.Close()
+		l.conn = nil
+	}
+	return err
+}
+
+// Verify waits for a run of successful writes, reads back all acknowledged ones, and returns the errors since its last call.
+func (l *Ledger) Verify() (failures []error) {
+	l.t.Helper()
+	var keys []string
+	from := -1
+	WaitFor(l.t, "writes to succeed", func() error {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if keys = slices.Clone(l.acked); from < 0 || l.failures != nil {
+			from, failures, l.failures = len(keys), append(failures, l.failures...), nil
+		}
+		if len(keys) < from+30 {
+			return fmt.Errorf("last errors: %v", failures[max(0, len(failures)-3):])
+		}
+		return nil
+	})
+	for i, value := range Do(l.t, l.addr, append([]string{"MGET"}, keys...)...).Array {
+		if value.Text() != keys[i] {
+			l.t.Fatalf("the acknowledged write of %s is lost", keys[i])
+		}
+	}
+	return failures
+}
+
+// VerifyFlawless also requires that no write has failed.
+func (l *Ledger) VerifyFlawless() {
+	l.t.Helper()
+	if failures := l.Verify(); failures != nil {
+		l.t.Fatalf("%d writes failed, first: %v", len(failures), failures[0])
+	}
+}
+
+const siteKeys = 300
+
+func serverIDs(f admin.Fleet) (ids []string) {
+	for _, m := range f.Machines {
+		for _, v := range m.Servers {
+			ids = append(ids, v.ID)
+		}
+	}
+	slices.Sort(ids)
+	return ids
+}
+
+// MasterNode returns the first of the given nodes that runs a master, or "" if none does.
+func MasterNode(f admin.Fleet, ids ...string) string {
+	for _, id := range ids {
+		if slices.ContainsFunc(MachineOf(f, id).Servers, func(v admin.ManagedServer) bool { return v.Role == "master" }) {
+			return id
+		}
+	}
+	return ""
+}
+
+func StopServers(t *testing.T, nodeDirs ...string) {
+	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
+	defer cancel()
+	for _, dir := range nodeDirs {
+		if _, err := supervisor.Stop(ctx, dir); err != nil && !errors.Is(err, os.ErrNotExist) {
+			t.Error(err)
+		}
+	}
+}
+
+func (s *Site) ServerDir(node string, v admin.ManagedServer) string {
+	return filepath.Join(supervisor.Root(s.Nodes[node].Dir()), v.ID)
+}
+
+func (p *Process) Flag(name string) string { return p.Spec.Args[slices.Index(p.Spec.Args, name)+1] }
+
+// Fill writes keys, and waits until all servers have them on disk.
+func (s *Site) Fill() {
+	s.T.Helper()
+	args := []string{"MSET"}
+	for i := range siteKeys {
+		args = append(args, fmt.Sprint("key:", i), fmt.Sprint(i))
+	}
+	s.Run("server config set appendfsync always")
+	Do(s.T, s.Nodes["n1"].Addr, args...)
+	f := s.Settled()
+	for _, v := range Attached(f.Machines...) {
+		if v.Role == "master" && f.Replicas > 0 {
+			s.Direct(v.Addr, "WAIT", strconv.Itoa(f.Replicas), "0")
+		}
+	}
+}
+
+// VerifyIntact waits until the cluster has settled with the servers that it had before, and checks every key on every node.
+func (s *Site) VerifyIntact(before admin.Fleet) admin.Fleet {
+	s.T.Helper()
+	f := s.Settled()
+	if got, want := serverIDs(f), serverIDs(before); !slices.Equal(got, want) {
+		s.T.Fatalf("got servers %v, want %v", got, want)
+	}
+	args := []string{"MGET"}
+	for i := range siteKeys {
+		args = append(args, fmt.Sprint("key:", i))
+	}
+	for id, p := range s.Nodes {
+		WaitFor(s.T, "node "+id+" to serve", func() error {
+			reply, err := Try(s.T, p.Addr, args...)
+			for i, value := range reply.Array {
+				if err == nil && value.Text() != fmt.Sprint(i) {
+					s.T.Fatalf("node %s: key:%d is %q", id, i, value.Text())
+				}
+			}
+			return err
+		})
+	}
+	if info, err := s.Exec("info --json"); err != nil || strings.Contains(info, "leftover-data") {
+		s.T.Errorf("got %v, want no leftovers: %s", err, info)
+	}
+	return f
+}
+
+// VerifyNotRestarted is like verifyIntact, but also requires that no server process has changed.
+func (s *Site) VerifyNotRestarted(before admin.Fleet) {
+	s.T.Helper()
+	for _, v := range Attached(s.VerifyIntact(before).Machines...) {
+		if !slices.ContainsFunc(Attached(before.Machines...), func(old admin.ManagedServer) bool { return *old.PID == *v.PID }) {
+			s.T.Errorf("server %s was restarted", v.Addr)
+		}
+	}
+}

@@ -1,0 +1,49 @@
+package safety_test
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"codis/admin/demo"
+	"codis/admin/node/internal/nodetest"
+	"codis/router/resp/resptest"
+	"codis/router/secure/securetest"
+)
+
+// TestFailoverDuringCertificateRenewal replaces the backend certificate without its key. Running nodes keep the old pair. A
+// restarted node has no valid pair, and must not remain the leader.
+func TestFailoverDuringCertificateRenewal(t *testing.T) {
+	t.Parallel()
+	ca := securetest.NewAuthority(t)
+	files, own := ca.Issue(t, nil), ca.Issue(t, nil)
+	start := func() (*resptest.Server, string) {
+		port := fmt.Sprint(resptest.FreePort(t))
+		return resptest.StartRedis(t, "--tls-cert-file", own.Cert, "--tls-key-file", own.Key, "--tls-ca-cert-file", own.CA,
+			"--tls-port", port, "--repl-diskless-sync-delay", "0"), "127.0.0.1:" + port
+	}
+	master, masterAddr := start()
+	replica, replicaAddr := start()
+	n1 := nodetest.StartProcess(t, "n1")
+	n1.WaitReady(t)
+	n2, n3 := nodetest.StartProcess(t, "n2", "--join", n1.Addr), nodetest.StartProcess(t, "n3", "--join", n1.Addr)
+	nodetest.Do(t, n1.Addr, "CODIS.CONFIG", "SET", "backend-tls", "yes", "backend-tls-ca-cert-file", files.CA, "backend-tls-cert-file", files.Cert, "backend-tls-key-file", files.Key)
+	ctx, addrs := nodetest.Within(t, nodetest.Timeout), []string{n1.Addr, n2.Addr, n3.Addr}
+	if err := errors.Join(demo.Form(ctx, n1.Addr, []demo.Group{{ID: 1, Servers: []string{masterAddr, replicaAddr}}}), demo.WaitVoters(ctx, addrs), demo.WaitServed(ctx, addrs)); err != nil {
+		t.Fatal(err)
+	}
+	nodetest.WaitReply(t, n1.Addr, "SET key old", "OK")
+	nodetest.WaitReply(t, replica.Addr, "GET key", "old")
+	if err := os.Rename(ca.Issue(t, nil).Cert, files.Cert); err != nil {
+		t.Fatal(err)
+	}
+	nodetest.WaitReply(t, n2.Addr, "CODIS.INFO", "node n3 cannot use its backend TLS files", filepath.Base(files.Key))
+	n3.Kill()
+	n3.Start(t)
+	nodetest.WaitReply(t, n1.Addr, "CODIS.NODE TRANSFER n3")
+	master.Kill()
+	nodetest.WaitReply(t, n2.Addr, "SET key new", "OK")
+	nodetest.WaitReply(t, replica.Addr, "GET key", "new")
+}

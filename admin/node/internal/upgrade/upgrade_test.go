@@ -1,0 +1,276 @@
+// The upgrade suite tests compatibility with released versions: interfaces, stored data and rolling upgrades.
+package upgrade_test
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"codis/admin/node/internal/nodetest"
+	"codis/raftstore/topology"
+)
+
+func TestJoinProtectedOlderVersion(t *testing.T) {
+	t.Parallel()
+	old := nodetest.StartProcessOf(t, format4.binary(t), "n1", "--password", "client")
+	old.WaitReady(t)
+	nodetest.StartProcess(t, "n2", "--join", old.Addr).WaitLog(t, "lacks --password")
+	nodetest.StartProcess(t, "n3", "--join", old.Addr, "--password", "client").WaitReady(t)
+}
+
+// release is a released version from which upgrades must work.
+type release struct {
+	commit string
+	format topology.Format
+	// newer lists commands that are rejected while a node of this release is a member.
+	newer [][]string
+	// stored lists substrings of the release's data in testdata/upgrade, in the format of waitReleasedData.
+	stored []string
+}
+
+var (
+	format4 = &release{
+		commit: "84e05dd", format: 4,
+		newer:  [][]string{{"CODIS.CONFIG", "SET", "busy-after", "20s"}, {"CODIS.NODE", "TOKEN"}},
+		stored: []string{"job 131 running 4 ", "job 1875 paused 4 ", "job 1879 running 64 "},
+	}
+	format5 = &release{
+		commit: "fbde6c0", format: 5,
+		newer:  [][]string{{"CODIS.USER", "SET", "reader", "on", ">hush", "%R~cache:*"}},
+		stored: []string{" running 64 ", " paused 4 ", " running 8 ", `"busy-after": "20s"`, "~shop:*"},
+	}
+	format6 = &release{
+		commit: "96f7fd7", format: 6,
+		newer:  [][]string{{"CODIS.CONFIG", "SET", "kept-copy-max-age", "1h"}},
+		stored: []string{" running 64 ", " paused 4 ", " running 8 ", `"busy-after": "20s"`, "~shop:*", "bull:"},
+	}
+)
+
+// forEachRelease runs a parallel subtest for each release.
+func forEachRelease(t *testing.T, test func(*testing.T, *release)) {
+	t.Parallel()
+	for _, r := range []*release{format4, format5, format6} {
+		t.Run(r.commit, func(t *testing.T) {
+			t.Parallel()
+			test(t, r)
+		})
+	}
+}
+
+func (r *release) binary(t *testing.T) string {
+	t.Helper()
+	return nodetest.ReleasedBinary(t, r.commit, fmt.Sprintf("v0.%d-old", r.format))
+}
+
+// TestRollingUpgrade replaces the nodes of a released cluster under load, one at a time. Every
+// node accepts changes under every leader, and the storage format is raised only after the last
+// upgrade. A downgrade is then refused.
+func TestRollingUpgrade(t *testing.T) { forEachRelease(t, testRollingUpgrade) }
+
+func testRollingUpgrade(t *testing.T, r *release) {
+	old := r.binary(t)
+	nodes := nodetest.StartProcessesOf(t, old)
+	addrs := nodetest.AddrsOfProcesses(nodes)
+	load := nodetest.StartRollingLoad(t, addrs)
+	load.AwaitProgress(t)
+	for i, p := range nodes {
+		upgrade(t, p)
+		load.AwaitProgress(t)
+		if i < len(nodes)-1 {
+			eachLeads(t, nodes, func(string) { checkMixed(t, r, addrs) })
+		}
+		load.AwaitProgress(t)
+	}
+	waitNewestFormat(t, addrs[0])
+	for _, command := range r.newer {
+		nodetest.Do(t, addrs[0], command...)
+	}
+	load.End()
+	load.Check(t, addrs[2])
+	// The old version may close connections as it likes.
+	t.Logf("errors that clients met: %q", load.TakeErrors())
+	checkNoDowngrade(t, nodes[2], old)
+}
+
+// TestUpgradeOfReleasedData opens the data directories in testdata/upgrade with the release that
+// wrote them, and then upgrades one node at a time. The state must be the same at each step.
+func TestUpgradeOfReleasedData(t *testing.T) { forEachRelease(t, testUpgradeOfReleasedData) }
+
+func testUpgradeOfReleasedData(t *testing.T, r *release) {
+	old := r.binary(t)
+	dir := t.TempDir()
+	if out, err := exec.Command("tar", "-xzf", fmt.Sprintf(nodetest.Root+"testdata/upgrade/format%d.tar.gz", r.format), "-C", dir).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	var nodes []*nodetest.Process
+	for _, id := range []string{"n1", "n2", "n3"} {
+		p := nodetest.NewProcess(t, old, id)
+		p.Spec.Args[4] = filepath.Join(dir, id)
+		nodes = append(nodes, p)
+	}
+	for _, p := range nodes { // every address has changed, so the nodes need --join to find each other
+		p.Spec.Args = append(p.Spec.Args, "--join", strings.Join(nodetest.AddrsOfProcesses(nodes), ","))
+		p.Start(t)
+	}
+	want := waitReleasedData(t, nodes[0].Addr)
+	for _, part := range append([]string{"backend-password", `"timeout": "5m"`, "127.0.0.1:9702"}, r.stored...) {
+		if !strings.Contains(want, part) {
+			t.Errorf("the released version has no %s in %s", part, want)
+		}
+	}
+	for _, p := range nodes {
+		p.Stop(nodetest.Within(t, nodetest.Timeout))
+		p.Spec.Path = nodetest.Binary(t)
+		p.Start(t)
+		for _, other := range nodes {
+			if got := waitReleasedData(t, other.Addr); got != want {
+				t.Errorf("%s is upgraded, %s has\n%s, want\n%s", p.Name(), other.Name(), got, want)
+			}
+		}
+	}
+	waitNewestFormat(t, nodes[0].Addr)
+	if got := waitReleasedData(t, nodes[0].Addr); got != want {
+		t.Errorf("all are upgraded: got\n%s, want\n%s", got, want)
+	}
+}
+
+// TestManagedUpgrade upgrades a managed cluster without restarting its servers. Their directories then survive a power cut,
+// after which one machine has a new address.
+func TestManagedUpgrade(t *testing.T) {
+	t.Parallel()
+	s := nodetest.NewSiteOf(t, format6.binary(t), 2, 2, 2)
+	s.Run("scale --groups 2 --replicas 1")
+	s.Fill()
+	before := s.Settled()
+	for _, p := range s.Nodes {
+		upgrade(t, p)
+	}
+	waitNewestFormat(t, s.Nodes["n1"].Addr)
+	s.VerifyNotRestarted(before)
+
+	s.PowerOff("n1", "n2", "n3")
+	s.Nodes["n2"].SetHost("127.0.0.2")
+	for _, p := range s.Nodes {
+		p.Start(t)
+	}
+	s.VerifyIntact(before)
+}
+
+// waitReleasedData waits until a node has a lease, and returns its groups, slots, settings, rules, jobs and users as text.
+func waitReleasedData(t *testing.T, addr string) string {
+	t.Helper()
+	nodetest.WaitFor(t, "a lease", func() error {
+		info, err := nodetest.Try(t, addr, "CODIS.INFO", "LOCAL")
+		if text := info.Text(); err == nil && (!strings.Contains(text, "codis_lease_left_ms:") || strings.Contains(text, "codis_lease_left_ms:0\r")) {
+			err = errors.New(text)
+		}
+		return err
+	})
+	var export map[string]json.RawMessage
+	if err := json.Unmarshal([]byte(nodetest.ExportTopology(t, addr)), &export); err != nil {
+		t.Fatal(err)
+	}
+	text := fmt.Sprintf("%s\n%s\n%s\n%s\n%s\n", export["groups"], export["slots"], export["settings"], export["secrets_left_out"], export["rules"])
+	var jobs []struct {
+		ID    uint64
+		State string
+		Total int `json:"slots_total"`
+		Done  int `json:"slots_done"`
+	}
+	if err := json.Unmarshal([]byte(nodetest.Do(t, addr, "CODIS.JSON", "CODIS.JOBS").Text()), &jobs); err != nil {
+		t.Fatal(err)
+	}
+	for _, j := range jobs {
+		text += fmt.Sprintf("job %d %s %d %d\n", j.ID, j.State, j.Total, j.Done)
+	}
+	users, _ := nodetest.Try(t, addr, "CODIS.USERS") // format 4 does not have this command
+	for _, user := range users.Array {
+		text += nodetest.Flat(user) + "\n"
+	}
+	return text
+}
+
+// upgrade restarts a node with the current binary.
+func upgrade(t *testing.T, p *nodetest.Process) {
+	t.Helper()
+	p.Stop(nodetest.Within(t, nodetest.Timeout))
+	p.Spec.Path = nodetest.Binary(t)
+	p.Start(t)
+	nodetest.WaitServes(t, p)
+}
+
+// newestFormat appears in the history once the cluster has adopted the current storage format.
+var newestFormat = fmt.Sprintf("format %d", topology.StateFormat)
+
+func waitNewestFormat(t *testing.T, addr string) {
+	t.Helper()
+	nodetest.WaitFor(t, "the cluster to go by the newest format", func() error {
+		if history := nodetest.Flat(nodetest.Do(t, addr, "CODIS.HISTORY")); !strings.Contains(history, newestFormat) {
+			return errors.New(history)
+		}
+		return nil
+	})
+}
+
+// eachLeads makes each node the leader in turn.
+func eachLeads(t *testing.T, nodes []*nodetest.Process, check func(leader string)) {
+	t.Helper()
+	for i := range nodes {
+		id := fmt.Sprintf("n%d", i+1)
+		nodetest.WaitFor(t, id+" to lead", func() error {
+			if _, err := nodetest.Try(t, nodes[0].Addr, "CODIS.NODE", "TRANSFER", id); err != nil {
+				return err
+			}
+			if info := nodetest.Do(t, nodes[0].Addr, "CODIS.INFO").Text(); !strings.Contains(info, "codis_leader_id:"+id+"\r") {
+				return errors.New(info)
+			}
+			return nil
+		})
+		check(id)
+	}
+}
+
+// checkMixed checks that every node accepts changes, and that commands unknown to the old release are rejected.
+func checkMixed(t *testing.T, r *release, addrs []string) {
+	t.Helper()
+	for i, addr := range addrs {
+		value := fmt.Sprint(1000 + i)
+		nodetest.WaitFor(t, "a change through "+addr, func() error {
+			_, err := nodetest.Try(t, addr, "CODIS.CONFIG", "SET", "migrate-batch-keys", value)
+			return err
+		})
+	}
+	nodetest.WaitFor(t, "all nodes to have the same table", func() error { return nodetest.SameTopology(t, addrs) })
+	if history := nodetest.Flat(nodetest.Do(t, addrs[0], "CODIS.HISTORY")); strings.Contains(history, newestFormat) {
+		t.Errorf("the format was raised while an old node is a member: %s", history)
+	}
+	// An old leader cannot parse the command. A new one names the outdated version.
+	refusal := regexp.MustCompile(string(topology.CodeUpgrade) + `|v0\.\d-old|no setting|unknown subcommand|%R~`)
+	for _, command := range r.newer {
+		if _, err := nodetest.Try(t, addrs[0], command...); err == nil || !refusal.MatchString(err.Error()) {
+			t.Errorf("%q in a mixed cluster: got %v, want a refusal", command, err)
+		}
+	}
+}
+
+// checkNoDowngrade checks that the old release refuses a directory in the newer format and leaves it usable.
+func checkNoDowngrade(t *testing.T, p *nodetest.Process, old string) {
+	t.Helper()
+	p.Stop(nodetest.Within(t, nodetest.Timeout))
+	out, err := exec.CommandContext(nodetest.Within(t, nodetest.Timeout), old, p.Spec.Args...).CombinedOutput()
+	var exit *exec.ExitError
+	if !errors.As(err, &exit) || !strings.Contains(string(out), newestFormat) {
+		t.Errorf("the old version: %v: %s", err, out)
+	}
+	p.Start(t)
+	nodetest.WaitServes(t, p)
+	if _, err := os.Stat(p.Dir()); err != nil {
+		t.Error(err)
+	}
+}
