@@ -15,8 +15,8 @@ import (
 	"codis/testdata/lab"
 )
 
-// shape is a kind of big key. Its script writes the elements from ARGV[1] to ARGV[2]. A hash may be written during its
-// moves, so many times a second.
+// shape is a kind of big key. Its script writes the elements numbered ARGV[1] to ARGV[2]. If writes is not 0, a client writes the
+// key that many times per second during migrations.
 type shape struct {
 	name     string
 	elements int
@@ -26,7 +26,7 @@ type shape struct {
 
 const fillHash = `for i=ARGV[1],ARGV[2] do redis.call('HSET',KEYS[1],'field:'..i,'value:'..i) end`
 
-// shapes are keys for which DUMP or RESTORE would take a second or more.
+// shapes lists keys for which DUMP or RESTORE would take a second or more.
 var shapes = []shape{
 	{"hash of 1,000,000 fields", 1_000_000, fillHash, 0},
 	{"hash of 2,000,000 fields, written 1,000 times a second", 2_000_000, fillHash, 1000},
@@ -41,8 +41,7 @@ if tonumber(ARGV[2])<=300000 then redis.call('XREADGROUP','GROUP','g','c'..ARGV[
 
 const bigName = "bigkey"
 
-// measureBig moves one big key after the other between the groups and back, together with
-// all other keys and under live traffic.
+// measureBig migrates each kind of big key back and forth, together with all other keys and under live traffic.
 func (b *bench) measureBig(ctx context.Context) (lab.Table, error) {
 	t := lab.Table{{"a big key among the others", "job", "p99 idle", "p99", "ratio, goal 3", "ratios of all rounds", "longest", "longest command at a server", "longest wait of one who writes it"}}
 	for _, s := range shapes {
@@ -60,17 +59,16 @@ func (b *bench) measureBig(ctx context.Context) (lab.Table, error) {
 	return t, nil
 }
 
-// bigResults are the results of all rounds of a shape.
+// bigResults holds the results of all rounds for one shape.
 type bigResults struct {
-	jobs               []float64 // s
+	jobs               []float64 // durations in seconds
 	idle, busy, ratios []float64 // p99 in ms, and busy/idle
 	longest            float64   // the longest request, in ms
 	command            slowCommand
-	writes             []float64 // how long those waited who wrote the key during its moves, in ms
+	writes             []float64 // write latencies of the big key during its migrations, in ms
 }
 
-// measureShape moves a key between the groups, and checks each time that its value is the
-// same.
+// measureShape migrates one big key repeatedly, and checks after each round that its value is intact.
 func (b *bench) measureShape(ctx context.Context, s shape) (r bigResults, err error) {
 	if err := b.fillBig(ctx, s); err != nil {
 		return r, err
@@ -93,12 +91,12 @@ func (b *bench) measureShape(ctx context.Context, s shape) (r bigResults, err er
 			return r, errors.Join(err, fmt.Errorf("round %d: digest %s, before %s", round+1, is, was))
 		}
 	}
-	_, err = ask(ctx, b.masters[b.at].Addr, "UNLINK", bigName)
+	_, err = query(ctx, b.masters[b.at].Addr, "UNLINK", bigName)
 	return r, err
 }
 
-// writeBig writes fields of the big key, if its shape says so, until the returned function is called. That compares all that
-// was written with what is there, and returns how long each write took, in ms, from when it was due.
+// writeBig writes fields of the big key at the shape's rate until stop is called. stop verifies the written fields and returns each
+// write's latency in ms, measured from its scheduled time.
 func (b *bench) writeBig(ctx context.Context, s shape) (stop func() ([]float64, error)) {
 	if s.writes == 0 {
 		return func() ([]float64, error) { return nil, nil }
@@ -140,16 +138,15 @@ func (b *bench) writeFields(ctx context.Context, s shape) (waits []float64, err 
 	return waits, nil
 }
 
-// bigRound moves everything once. Before that, it measures the same traffic without a
-// move.
+// bigRound measures the live traffic without a migration, and then during one.
 func (b *bench) bigRound(ctx context.Context, r *bigResults) error {
 	pause(ctx, time.Second) // the servers may still be busy with earlier work
 	for _, master := range b.masters {
-		if err := freed(ctx, master.Addr); err != nil {
+		if err := awaitLazyFree(ctx, master.Addr); err != nil {
 			return err
 		}
 		for _, cmd := range [][]string{{"CONFIG", "SET", "slowlog-log-slower-than", "200"}, {"CONFIG", "SET", "slowlog-max-len", "100000"}, {"SLOWLOG", "RESET"}} {
-			if _, err := ask(ctx, master.Addr, cmd...); err != nil {
+			if _, err := query(ctx, master.Addr, cmd...); err != nil {
 				return err
 			}
 		}
@@ -177,10 +174,10 @@ func (b *bench) bigRound(ctx context.Context, r *bigResults) error {
 	return b.slowest(ctx, &r.command)
 }
 
-// freed waits until a server has freed the memory of unlinked keys.
-func freed(ctx context.Context, addr string) error {
+// awaitLazyFree waits until a server has freed the memory of unlinked keys.
+func awaitLazyFree(ctx context.Context, addr string) error {
 	for ctx.Err() == nil {
-		r, err := ask(ctx, addr, "INFO", "memory")
+		r, err := query(ctx, addr, "INFO", "memory")
 		if err != nil || resp.ParseInfo(r.Text())["lazyfree_pending_objects"] == "0" {
 			return err
 		}
@@ -191,7 +188,7 @@ func freed(ctx context.Context, addr string) error {
 
 // digest returns the digest of the big key's value.
 func (b *bench) digest(ctx context.Context) (string, error) {
-	r, err := ask(ctx, b.masters[b.at].Addr, "DEBUG", "DIGEST-VALUE", bigName)
+	r, err := query(ctx, b.masters[b.at].Addr, "DEBUG", "DIGEST-VALUE", bigName)
 	if err != nil {
 		return "", err
 	}
@@ -209,11 +206,10 @@ func (c slowCommand) String() string {
 	return fmt.Sprintf("%.1f ms, %s at group %d", float64(c.took.Microseconds())/1000, c.name, c.group)
 }
 
-// slowest sets c to the slowest command in the slow logs of the masters, if one is slower
-// than c.
+// slowest updates c if a master's slow log has a slower command.
 func (b *bench) slowest(ctx context.Context, c *slowCommand) error {
 	for i, master := range b.masters {
-		log, err := ask(ctx, master.Addr, "SLOWLOG", "GET", "100000")
+		log, err := query(ctx, master.Addr, "SLOWLOG", "GET", "100000")
 		if err != nil {
 			return err
 		}
@@ -226,7 +222,7 @@ func (b *bench) slowest(ctx context.Context, c *slowCommand) error {
 	return nil
 }
 
-// fillBig writes a big key at its master, in several parts.
+// fillBig writes a big key directly to its master, in batches.
 func (b *bench) fillBig(ctx context.Context, s shape) error {
 	part := min(s.elements, 10_000)
 	if s.elements < 10_000 {
@@ -234,7 +230,7 @@ func (b *bench) fillBig(ctx context.Context, s shape) error {
 	}
 	for first := 1; first <= s.elements; first += part {
 		last := min(first+part-1, s.elements)
-		if _, err := ask(ctx, b.masters[b.at].Addr, "EVAL", s.script+" return 1", "1", bigName, strconv.Itoa(first), strconv.Itoa(last)); err != nil {
+		if _, err := query(ctx, b.masters[b.at].Addr, "EVAL", s.script+" return 1", "1", bigName, strconv.Itoa(first), strconv.Itoa(last)); err != nil {
 			return err
 		}
 	}

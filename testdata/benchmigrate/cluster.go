@@ -14,16 +14,15 @@ import (
 	"codis/testdata/lab"
 )
 
-// bench is one run: nodes over two groups, and another server to which the plain loop
-// copies keys.
+// bench holds the processes of one run: nodes, two groups, and a spare server as the target of the plain MIGRATE loop.
 type bench struct {
 	options
 	lab     *lab.Lab
 	nodes   []string
 	running []*lab.Node   // the processes of nodes
 	masters [2]*lab.Redis // of groups 1 and 2
-	beside  *lab.Redis
-	// at is the index in masters of the one that has the keys.
+	spare   *lab.Redis
+	// at is the index of the master that currently has the keys.
 	at int
 	// open connects a client of the live traffic.
 	open func(ctx context.Context, id int) (client, error)
@@ -35,7 +34,7 @@ func (b *bench) start(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	if b.beside, err = b.lab.StartRedis(ctx, lab.RedisSpec{Name: "beside", Path: b.redisServer}); err != nil {
+	if b.spare, err = b.lab.StartRedis(ctx, lab.RedisSpec{Name: "beside", Path: b.redisServer}); err != nil {
 		return err
 	}
 	var groups []demo.Group
@@ -67,12 +66,12 @@ func (b *bench) start(ctx context.Context) (err error) {
 	if err := lab.Form(ctx, b.nodes, groups); err != nil {
 		return err
 	}
-	_, err = b.move(ctx, 0) // give all slots to group 1 while there are no keys
+	_, err = b.move(ctx, 0) // assign all slots to group 1 while there are no keys
 	return err
 }
 
-// ask sends one command to a server or node.
-func ask(ctx context.Context, addr string, cmd ...string) (resp.Reply, error) {
+// query sends one command to a server or node.
+func query(ctx context.Context, addr string, cmd ...string) (resp.Reply, error) {
 	c, err := resp.Dial(ctx, resp.ClientOptions{Addr: addr, Timeout: 5 * time.Minute})
 	if err != nil {
 		return resp.Reply{}, err
@@ -84,10 +83,10 @@ func ask(ctx context.Context, addr string, cmd ...string) (resp.Reply, error) {
 // key returns the name of key i.
 func key(i int) string { return fmt.Sprintf("key:%09d", i) }
 
-// expiry is the time to live of keys that have one. They do not expire during a run.
+// expiry is the TTL of keys that have one. It is longer than any run.
 const expiry = 24 * time.Hour
 
-// set returns the command that writes a key. Keys with an expiry are spread evenly.
+// set returns the command that writes key i. Keys with a TTL are spread evenly.
 func (b *bench) set(i int, value string) []string {
 	cmd := []string{"SET", key(i), value}
 	if math.Floor(float64(i+1)*b.ttl) > math.Floor(float64(i)*b.ttl) {
@@ -103,7 +102,7 @@ func (b *bench) fill(ctx context.Context) error {
 	return b.complete(ctx)
 }
 
-// write writes all keys.
+// write writes all keys to addr.
 func (b *bench) write(ctx context.Context, addr string) error {
 	c, err := resp.Dial(ctx, resp.ClientOptions{Addr: addr, Timeout: time.Minute})
 	if err != nil {
@@ -130,20 +129,19 @@ func (b *bench) write(ctx context.Context, addr string) error {
 	return nil
 }
 
-// complete returns an error unless all keys are at one master, with their expiries, and
-// the other one is empty.
+// complete checks that one master has all keys and TTLs, and that the other is empty.
 func (b *bench) complete(ctx context.Context) error {
 	for i, want := range map[int]int64{b.at: int64(b.keys), 1 - b.at: 0} {
-		n, err := ask(ctx, b.masters[i].Addr, "DBSIZE")
+		n, err := query(ctx, b.masters[i].Addr, "DBSIZE")
 		if err != nil {
 			return err
 		}
-		// The group's label is one more key, and the last WAIT may have left another.
+		// Allow two reserved keys: the group's label, and a marker from the last WAIT.
 		if n.Int < want || n.Int > want+2 {
 			return fmt.Errorf("group %d has %d keys, not %d", i+1, n.Int, want)
 		}
 	}
-	r, err := ask(ctx, b.masters[b.at].Addr, "INFO", "keyspace")
+	r, err := query(ctx, b.masters[b.at].Addr, "INFO", "keyspace")
 	if err != nil {
 		return err
 	}
@@ -156,7 +154,7 @@ func (b *bench) complete(ctx context.Context) error {
 	return nil
 }
 
-// move moves all slots to a group with one job, and returns how long that took.
+// move migrates all slots to a group in one job, and returns the duration.
 func (b *bench) move(ctx context.Context, to int) (time.Duration, error) {
 	took, err := b.moveSlots(ctx, 0, topology.SlotCount-1, to)
 	if err == nil {
@@ -167,13 +165,13 @@ func (b *bench) move(ctx context.Context, to int) (time.Duration, error) {
 
 func (b *bench) moveSlots(ctx context.Context, first, last, to int) (time.Duration, error) {
 	begin := time.Now()
-	id, err := ask(ctx, b.nodes[0], "CODIS.MIGRATE", strconv.Itoa(first), strconv.Itoa(last), strconv.Itoa(to+1))
+	id, err := query(ctx, b.nodes[0], "CODIS.MIGRATE", strconv.Itoa(first), strconv.Itoa(last), strconv.Itoa(to+1))
 	if err != nil {
 		return 0, err
 	}
 	job := id.Text()
 	for {
-		reply, err := ask(ctx, b.nodes[0], "CODIS.JOB", job, "WAIT", "60")
+		reply, err := query(ctx, b.nodes[0], "CODIS.JOB", job, "WAIT", "60")
 		if err != nil {
 			return 0, err
 		}
@@ -191,10 +189,10 @@ func (b *bench) moveSlots(ctx context.Context, first, last, to int) (time.Durati
 	}
 }
 
-// plainLoop copies all keys to the server beside the cluster, and returns how long that
-// took. It uses MIGRATE .. COPY KEYS with 200 keys a call, as a simple tool does.
+// plainLoop copies all keys to the spare server and returns the duration. Like a simple migration tool, it calls MIGRATE with COPY
+// and 200 keys at a time.
 func (b *bench) plainLoop(ctx context.Context) (time.Duration, error) {
-	if _, err := ask(ctx, b.beside.Addr, "FLUSHALL"); err != nil {
+	if _, err := query(ctx, b.spare.Addr, "FLUSHALL"); err != nil {
 		return 0, err
 	}
 	c, err := resp.Dial(ctx, resp.ClientOptions{Addr: b.masters[b.at].Addr, Timeout: time.Minute})
@@ -209,7 +207,7 @@ func (b *bench) plainLoop(ctx context.Context) (time.Duration, error) {
 			return 0, err
 		}
 		if keys := page.Array[1].Strings(); len(keys) > 0 {
-			cmd := append([]string{"MIGRATE", "127.0.0.1", strconv.Itoa(b.beside.Port), "", "0", "60000", "COPY", "REPLACE", "KEYS"}, keys...)
+			cmd := append([]string{"MIGRATE", "127.0.0.1", strconv.Itoa(b.spare.Port), "", "0", "60000", "COPY", "REPLACE", "KEYS"}, keys...)
 			if _, err := c.Do(ctx, cmd...); err != nil {
 				return 0, err
 			}
@@ -219,7 +217,7 @@ func (b *bench) plainLoop(ctx context.Context) (time.Duration, error) {
 		}
 	}
 	took := time.Since(begin)
-	n, err := ask(ctx, b.beside.Addr, "DBSIZE")
+	n, err := query(ctx, b.spare.Addr, "DBSIZE")
 	if err == nil && n.Int < int64(b.keys) {
 		err = fmt.Errorf("the plain loop copied %d keys", n.Int)
 	}

@@ -12,16 +12,16 @@ import (
 	"codis/testdata/lab"
 )
 
-// usage is the CPU time that the machine and each process have used until some moment.
+// usage is a snapshot of the CPU time used by the machine and by each process.
 type usage struct {
 	at        time.Time
 	processes []time.Duration
-	// idle, stolen and all are clock ticks of all cores, see proc(5). Stolen time is what
-	// the host used for others. When there is much of it, the measurement is worth little.
+	// idle, stolen and all are clock ticks summed over all cores; see proc(5). Stolen time went to other virtual machines, and a
+	// large amount makes the measurement unreliable.
 	idle, stolen, all int64
 }
 
-// process is a process of the bench. The bench's own process sends the traffic.
+// process identifies a measured process. The benchmark's own process generates the traffic.
 type process struct {
 	name string
 	pid  int
@@ -70,30 +70,29 @@ func (b *bench) usage() (u usage, err error) {
 	return u, nil
 }
 
-// workload is how much CPU time each process used during a job.
-type workload struct {
+// cpuReport is a table of the CPU time that each process used during a job.
+type cpuReport struct {
 	lab.Table
-	// stolen is the share of all cores' time that the host used for others, and others that of other processes here.
+	// stolen and others are the fractions of total CPU time used by other virtual machines and by unrelated local processes.
 	stolen, others float64
 }
 
-// watched moves all keys to the other group. It returns how long that took, and the CPU
-// time that each process used.
-func (b *bench) watched(ctx context.Context) (time.Duration, workload, error) {
+// measuredMove migrates all keys to the other group, and returns the duration and the CPU usage.
+func (b *bench) measuredMove(ctx context.Context) (time.Duration, cpuReport, error) {
 	from, err := b.usage()
 	if err != nil {
-		return 0, workload{}, err
+		return 0, cpuReport{}, err
 	}
 	took, err := b.move(ctx, 1-b.at)
 	if err != nil {
-		return 0, workload{}, err
+		return 0, cpuReport{}, err
 	}
 	to, err := b.usage()
 	return took, b.since(from, to), err
 }
 
-// since returns how much each process worked between two moments, in cores.
-func (b *bench) since(from, to usage) workload {
+// since returns the average number of cores that each process used between two snapshots.
+func (b *bench) since(from, to usage) cpuReport {
 	head, row := []string{"ms"}, []string{strconv.FormatInt(to.at.Sub(from.at).Milliseconds(), 10)}
 	var ours time.Duration
 	for i, p := range b.processes() {
@@ -105,5 +104,5 @@ func (b *bench) since(from, to usage) workload {
 	idle, stolen := share(to.idle-from.idle), share(to.stolen-from.stolen)
 	others := max(0, 1-idle-stolen-ours.Seconds()/(to.at.Sub(from.at).Seconds()*float64(runtime.NumCPU())))
 	head, row = append(head, "idle", "stolen", "others"), append(row, fmt.Sprintf("%.0f %%", 100*idle), fmt.Sprintf("%.0f %%", 100*stolen), fmt.Sprintf("%.0f %%", 100*others))
-	return workload{lab.Table{head, row}, stolen, others}
+	return cpuReport{lab.Table{head, row}, stolen, others}
 }

@@ -1,10 +1,7 @@
-// Command benchmigrate measures how fast codis moves slots, and what clients notice of
-// it. It moves 200,000 keys from one group to another and back, first without other load,
-// and then with live traffic at a fixed rate. For comparison, the same run has a plain
-// loop of MIGRATE .. COPY KEYS between servers of the same kind, and with -valkey the
-// atomic slot migration of a Valkey 9 cluster. It also measures how long a client waits
-// when its slot is held. benchmigrate starts everything that it measures on free ports of
-// this machine, and stops only that.
+// Command benchmigrate measures the speed of slot migration and its effect on clients. It migrates 200,000 keys between two groups,
+// first on an idle cluster and then under fixed-rate traffic, and also measures how long the cutover pauses clients. The baselines
+// are a plain loop of MIGRATE COPY KEYS and, with -valkey, the atomic slot migration of Valkey 9. It starts every process itself,
+// on free loopback ports.
 //
 //	go run ./testdata/benchmigrate [-keys 200000] [-ttl 0.5] [-rounds 3] [-rate 4000] [-valkey PATH] [-timeline] [-markdown]
 //	go run ./testdata/benchmigrate -big [-only string] [-keys 20000]
@@ -116,7 +113,7 @@ func run(ctx context.Context, args []string) error {
 	}
 	var r results
 	if o.valkey != "" {
-		if r.rival, err = b.startRival(ctx); err != nil {
+		if r.valkey, err = b.startValkey(ctx); err != nil {
 			return fmt.Errorf("valkey: %w", err)
 		}
 	}

@@ -10,21 +10,20 @@ import (
 	"codis/testdata/lab"
 )
 
-// results are the results of all rounds.
+// results holds the measurements of all rounds.
 type results struct {
 	plain, quiet, busy       []float64 // keys/s
 	idleP99, busyP99         []float64 // ms
 	idleP50, busyP50         []float64
-	longest                  []float64 // ms, of the live traffic during a job
-	rival                    *rival    // or nil
+	longest                  []float64      // maximum latency of the live traffic during a job, in ms
+	valkey                   *valkeyCluster // nil without -valkey
 	errors                   int
 	lastError                string
-	holds, noHolds           []float64 // ms: the longest wait of each slot
+	holds, noHolds           []float64 // maximum latency per probed slot, in ms
 	requestsIdle, requestsOn int
 }
 
-// round makes each measurement once. The plain loop and the job without load take turns
-// at being first.
+// round takes each measurement once. The plain loop and the unloaded job alternate in running first.
 func (b *bench) round(ctx context.Context, round int, r *results) error {
 	steps := []func(context.Context, *results) error{b.measurePlain, b.measureQuiet}
 	if round%2 == 1 {
@@ -35,8 +34,8 @@ func (b *bench) round(ctx context.Context, round int, r *results) error {
 			return err
 		}
 	}
-	if r.rival != nil {
-		if err := r.rival.measure(ctx); err != nil {
+	if r.valkey != nil {
+		if err := r.valkey.measure(ctx); err != nil {
 			return fmt.Errorf("valkey: %w", err)
 		}
 	}
@@ -56,7 +55,7 @@ func (b *bench) measurePlain(ctx context.Context, r *results) error {
 }
 
 func (b *bench) measureQuiet(ctx context.Context, r *results) error {
-	took, who, err := b.watched(ctx)
+	took, cpu, err := b.measuredMove(ctx)
 	if err == nil {
 		err = b.complete(ctx)
 	}
@@ -64,22 +63,21 @@ func (b *bench) measureQuiet(ctx context.Context, r *results) error {
 		return fmt.Errorf("job without load: %w", err)
 	}
 	r.quiet = append(r.quiet, b.rateOf(took))
-	fmt.Fprintf(os.Stderr, "job without load        %8.0f keys/s, stolen %.0f %%, others %.0f %%\n", b.rateOf(took), 100*who.stolen, 100*who.others)
+	fmt.Fprintf(os.Stderr, "job without load        %8.0f keys/s, stolen %.0f %%, others %.0f %%\n", b.rateOf(took), 100*cpu.stolen, 100*cpu.others)
 	if b.timeline {
-		return who.Write(os.Stderr, b.markdown)
+		return cpu.Write(os.Stderr, b.markdown)
 	}
 	return nil
 }
 
-// measureBusy moves all keys under live traffic. Before that, it measures the same
-// traffic without a move.
+// measureBusy measures the live traffic without a migration, and then during one.
 func (b *bench) measureBusy(ctx context.Context, r *results) error {
 	idle := b.during(ctx, func(ctx context.Context) { pause(ctx, b.idle) })
 	r.idleP50, r.idleP99 = append(r.idleP50, lab.Percentile(idle.latencies, 0.5)), append(r.idleP99, lab.Percentile(idle.latencies, 0.99))
 	var took time.Duration
-	var who workload
+	var cpu cpuReport
 	var err error
-	busy := b.during(ctx, func(ctx context.Context) { took, who, err = b.watched(ctx) })
+	busy := b.during(ctx, func(ctx context.Context) { took, cpu, err = b.measuredMove(ctx) })
 	if err != nil {
 		return fmt.Errorf("job with live traffic: %w", err)
 	}
@@ -93,9 +91,9 @@ func (b *bench) measureBusy(ctx context.Context, r *results) error {
 	r.errors += idle.errors + busy.errors
 	r.lastError += idle.lastError + busy.lastError
 	fmt.Fprintf(os.Stderr, "job with live traffic   %8.0f keys/s, p99 %.2f ms, idle %.2f ms, stolen %.0f %%, others %.0f %%, longest %.1f ms, %d errors %s\n", b.rateOf(took),
-		r.busyP99[len(r.busyP99)-1], r.idleP99[len(r.idleP99)-1], 100*who.stolen, 100*who.others, r.longest[len(r.longest)-1], idle.errors+busy.errors, busy.lastError)
+		r.busyP99[len(r.busyP99)-1], r.idleP99[len(r.idleP99)-1], 100*cpu.stolen, 100*cpu.others, r.longest[len(r.longest)-1], idle.errors+busy.errors, busy.lastError)
 	if b.timeline {
-		if err := who.Write(os.Stderr, b.markdown); err != nil {
+		if err := cpu.Write(os.Stderr, b.markdown); err != nil {
 			return err
 		}
 		return busy.timeline(3*r.idleP99[len(r.idleP99)-1]).Write(os.Stderr, b.markdown)
@@ -108,16 +106,15 @@ func (b *bench) during(ctx context.Context, work func(context.Context)) *traffic
 	loading, stop := context.WithCancel(ctx)
 	defer stop()
 	done := make(chan *traffic, 1)
-	go func() { done <- b.load(loading) }() // received below
-	pause(ctx, 500*time.Millisecond)        // connections are open by then
+	go func() { done <- b.load(loading) }()
+	pause(ctx, 500*time.Millisecond) // lets the clients connect
 	work(ctx)
 	stop()
 	return <-done
 }
 
-// measureHolds measures the longest wait of clients for single slots during a move. It
-// also does so for slots that stay: those clients wait for the machine only, and not for
-// a hold.
+// measureHolds measures the maximum latency of individual slots during a migration. Slots that do not migrate serve as the control,
+// because their clients are never paused.
 func (b *bench) measureHolds(ctx context.Context, r *results) error {
 	if b.probes == 0 {
 		return nil
@@ -130,11 +127,11 @@ func (b *bench) measureHolds(ctx context.Context, r *results) error {
 		err error
 	}
 	done := make(chan result, 1)
-	go func() { // received below
+	go func() {
 		w, err := b.probeAll(probing)
 		done <- result{w, err}
 	}()
-	pause(ctx, 500*time.Millisecond) // connections are open by then
+	pause(ctx, 500*time.Millisecond) // lets the clients connect
 	_, err := b.moveSlots(ctx, 0, staying-1, to)
 	stop()
 	seen := <-done
@@ -164,7 +161,7 @@ func pause(ctx context.Context, d time.Duration) {
 
 func (r *results) table() lab.Table {
 	plain := lab.Median(r.plain)
-	row := func(name, figure, verdict string) []string { return []string{name, figure, verdict} }
+	row := func(name, value, verdict string) []string { return []string{name, value, verdict} }
 	ms := func(v []float64, share float64) string { return fmt.Sprintf("%.1f", lab.Percentile(v, share)) }
 	p99 := lab.Median(r.busyP99)
 	idle := lab.Median(r.idleP99)
@@ -180,15 +177,15 @@ func (r *results) table() lab.Table {
 			"p99 ms "+lab.Verdict(lab.Percentile(r.holds, 0.99), "<=", 50)),
 		row("of one whose slot stays, at the same time", "p50 "+ms(r.noHolds, 0.5)+" p99 "+ms(r.noHolds, 0.99)+" max "+ms(r.noHolds, 1)+" ms", ""),
 	}
-	if v := r.rival; v != nil {
-		beside := func(name string, ours, theirs []float64, unit, than string, goal float64) []string {
+	if v := r.valkey; v != nil {
+		compare := func(name string, ours, theirs []float64, unit, than string, goal float64) []string {
 			a, b := lab.Median(ours), lab.Median(theirs)
 			return row(name, fmt.Sprintf("%.5g %s, here %.5g", b, unit, a), "ratio "+lab.Verdict(a/b, than, goal))
 		}
-		t = append(t, beside("Valkey's atomic migration, no other load", r.quiet, v.quiet, "keys/s", ">=", 1),
-			beside("the same with live traffic", r.busy, v.busy, "keys/s", ">=", 1),
-			beside("p99 of that traffic", r.busyP99, v.p99, "ms", "<=", 0.3),
-			beside("its longest wait", r.longest, v.longest, "ms", "<=", 0.05))
+		t = append(t, compare("Valkey's atomic migration, no other load", r.quiet, v.quiet, "keys/s", ">=", 1),
+			compare("the same with live traffic", r.busy, v.busy, "keys/s", ">=", 1),
+			compare("p99 of that traffic", r.busyP99, v.p99, "ms", "<=", 0.3),
+			compare("its longest wait", r.longest, v.longest, "ms", "<=", 0.05))
 	}
 	return t
 }

@@ -19,11 +19,11 @@ type dataset struct {
 }
 
 func parseDatasets(text string) (sets []dataset, err error) {
-	for word := range strings.SplitSeq(text, ",") {
-		number, mixed := strings.CutPrefix(word, "mixed:")
+	for item := range strings.SplitSeq(text, ",") {
+		number, mixed := strings.CutPrefix(item, "mixed:")
 		keys, err := strconv.Atoi(number)
 		if err != nil || keys < 1000 {
-			return nil, fmt.Errorf("-scale: %q is not N or mixed:N with N of at least 1000", word)
+			return nil, fmt.Errorf("-scale: %q is not N or mixed:N with N of at least 1000", item)
 		}
 		sets = append(sets, dataset{keys, mixed})
 	}
@@ -42,7 +42,7 @@ func (d dataset) load(ctx context.Context, addr string) error {
 	if !d.mixed {
 		const step = 1_000_000 // a longer command would get the server reported as down
 		for i := 0; i < d.keys; i += step {
-			if _, err := ask(ctx, addr, "DEBUG", "POPULATE", strconv.Itoa(min(step, d.keys-i)), fmt.Sprint("key", i/step), "100"); err != nil {
+			if _, err := query(ctx, addr, "DEBUG", "POPULATE", strconv.Itoa(min(step, d.keys-i)), fmt.Sprint("key", i/step), "100"); err != nil {
 				return err
 			}
 		}
@@ -67,7 +67,7 @@ func (d dataset) load(ctx context.Context, addr string) error {
 			kind := kinds[i%len(kinds)]
 			commands = append(commands, append([]string{kind.command, key(i)}, kind.args...))
 		}
-		if _, err := c.Pipeline(ctx, commands...); err != nil { // measure counts the keys
+		if _, err := c.Pipeline(ctx, commands...); err != nil { // measure verifies the key count
 			return err
 		}
 	}
@@ -93,7 +93,7 @@ func (d dataset) measure(ctx context.Context, masters [2]*lab.Redis, pids []int,
 	}
 	var keys [2]resp.Reply
 	for i, s := range masters {
-		if keys[i], err = ask(ctx, s.Addr, "DBSIZE"); err != nil {
+		if keys[i], err = query(ctx, s.Addr, "DBSIZE"); err != nil {
 			return cost{}, err
 		}
 	}
@@ -123,7 +123,7 @@ func totalCPU(pids []int) (sum time.Duration, err error) {
 	return sum, nil
 }
 
-// inLab runs a measurement with processes of its own.
+// inLab runs a measurement with a fresh set of processes.
 func inLab(o options, measure func(*bench) (cost, error)) (cost, error) {
 	l, err := lab.New("benchmigrate")
 	if err != nil {
@@ -153,7 +153,7 @@ func scaleRow(ctx context.Context, o options, d dataset) ([]string, error) {
 		return c, err
 	}
 	valkey := func(b *bench) (cost, error) {
-		r, err := b.startRival(ctx)
+		r, err := b.startValkey(ctx)
 		if err != nil {
 			return cost{}, err
 		}

@@ -15,18 +15,17 @@ import (
 	"codis/testdata/lab"
 )
 
-// traffic is what the clients of the live traffic have measured.
+// traffic holds the measurements of the live traffic's clients.
 type traffic struct {
 	mu        sync.Mutex
 	began     time.Time
-	latencies []float64 // in ms, from the time at which the request was due
+	latencies []float64 // in ms, measured from each request's scheduled time
 	samples   []sample
 	errors    int
 	lastError string
 }
 
-// sample is one request: when it was due, and how long its client waited for the answer,
-// in ms.
+// sample is the scheduled time of one request and its latency in ms.
 type sample struct {
 	due  time.Time
 	took float64
@@ -45,10 +44,8 @@ func (t *traffic) add(samples []sample, errors int, last string) {
 	}
 }
 
-// load sends requests at a fixed rate until ctx ends. Each connection has a fixed
-// schedule that does not depend on the request before. The latency counts from the time
-// at which a request was due. So a stall also counts for the requests that should have
-// been sent during it.
+// load sends requests at a fixed rate until ctx is canceled. Each connection follows a fixed schedule, and latency is measured from
+// the scheduled time. This avoids coordinated omission: a stall also counts against the requests that it delayed.
 func (b *bench) load(ctx context.Context) *traffic {
 	t := &traffic{began: time.Now()}
 	var wg sync.WaitGroup
@@ -65,7 +62,7 @@ type client interface {
 	Close() error
 }
 
-// dialNode is how clients of codis connect.
+// dialNode connects a client to one of the nodes.
 func (b *bench) dialNode(ctx context.Context, id int) (client, error) {
 	return resp.Dial(ctx, resp.ClientOptions{Addr: b.nodes[id%len(b.nodes)], Timeout: 30 * time.Second})
 }
@@ -106,20 +103,19 @@ func (b *bench) loadOne(ctx context.Context, id int, t *traffic) {
 	}
 }
 
-// slice is the time that one line of a timeline covers.
-const slice = 50 * time.Millisecond
+// timelineStep is the period that one row of a timeline covers.
+const timelineStep = 50 * time.Millisecond
 
-// timeline lists for each slice of time how many requests were due in it, how long they
-// waited, and how many waited longer than limit, in ms. It shows where a high p99 comes
-// from.
+// timeline tabulates, for each timelineStep, the number of scheduled requests, their latencies, and how many exceeded limit (in
+// ms). It shows which phase causes a high p99.
 func (t *traffic) timeline(limit float64) lab.Table {
 	table := lab.Table{{"ms", "requests", "p50", "p99", "longest", fmt.Sprintf("above %.1f ms", limit)}}
 	slices.SortFunc(t.samples, func(a, b sample) int { return a.due.Compare(b.due) })
 	for first := 0; first < len(t.samples); {
-		from := t.samples[first].due.Sub(t.began).Truncate(slice)
+		from := t.samples[first].due.Sub(t.began).Truncate(timelineStep)
 		var took []float64
 		above := 0
-		for ; first < len(t.samples) && t.samples[first].due.Sub(t.began) < from+slice; first++ {
+		for ; first < len(t.samples) && t.samples[first].due.Sub(t.began) < from+timelineStep; first++ {
 			took = append(took, t.samples[first].took)
 			if t.samples[first].took > limit {
 				above++
@@ -131,8 +127,7 @@ func (t *traffic) timeline(limit float64) lab.Table {
 	return table
 }
 
-// probe reads one key again and again, so that it meets every hold of the key's slot. It
-// returns the longest time that it waited, in ms.
+// probe reads one key repeatedly, so that it observes every pause of the key's slot. It returns the maximum latency in ms.
 func (b *bench) probe(ctx context.Context, id int, slot int) (longest float64, err error) {
 	k := ""
 	for i := 0; topology.SlotOf([]byte(k)) != slot || i == 0; i++ {
@@ -149,22 +144,21 @@ func (b *bench) probe(ctx context.Context, id int, slot int) (longest float64, e
 			return 0, err
 		}
 		longest = max(longest, float64(time.Since(begin).Microseconds())/1000)
-		time.Sleep(probePause) // leave CPU time to the others
+		time.Sleep(probePause) // leaves CPU time for the migration
 	}
 	return longest, nil
 }
 
-// probePause is the pause between two reads. A probe can miss this much of a hold.
+// probePause is the interval between a probe's reads, and so the most by which it can underestimate a pause.
 const probePause = 5 * time.Millisecond
 
-// staying is the first of the slots that are not moved while the holds of the others are
-// measured.
+// staying is the first slot of the control range, which is not migrated while pauses are measured.
 const staying = topology.SlotCount * 31 / 32
 
-// waits are the longest waits of clients, in ms, one for each slot.
+// waits holds the maximum latency of each probed slot, in ms.
 type waits struct{ moving, staying []float64 }
 
-// probeAll probes slots of both kinds, spread evenly, until ctx ends.
+// probeAll probes evenly spaced migrating and control slots until ctx is canceled.
 func (b *bench) probeAll(ctx context.Context) (w waits, err error) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup

@@ -12,23 +12,22 @@ import (
 	"codis/testdata/lab"
 )
 
-// rival is a cluster of two Valkey 9 masters, which moves the same keys with its atomic slot
-// migration.
-type rival struct {
-	*bench  // with the same keys and traffic, but other clients
+// valkeyCluster is a Valkey 9 cluster of two masters, which migrates the same keys with its atomic slot migration.
+type valkeyCluster struct {
+	*bench  // the same keys and traffic, but cluster-aware clients
 	masters [2]*lab.Redis
 	ids     [2]string
 	at      int // the index of the master that has the slots
 
 	quiet, busy  []float64 // keys/s
-	p99, longest []float64 // ms, of the live traffic meanwhile
+	p99, longest []float64 // latency of the live traffic during the migration, in ms
 }
 
-func (b *bench) startRival(ctx context.Context) (*rival, error) {
+func (b *bench) startValkey(ctx context.Context) (*valkeyCluster, error) {
 	own := *b
-	r := &rival{bench: &own}
+	r := &valkeyCluster{bench: &own}
 	r.open = r.dial
-	first := 0 // the bus port of the first
+	first := 0 // the cluster bus port of the first master
 	for i := range r.masters {
 		bus, err := lab.FreePort()
 		if err != nil {
@@ -40,7 +39,7 @@ func (b *bench) startRival(ctx context.Context) (*rival, error) {
 			return nil, err
 		}
 		r.masters[i] = s
-		id, err := ask(ctx, s.Addr, "CLUSTER", "MYID")
+		id, err := query(ctx, s.Addr, "CLUSTER", "MYID")
 		if err != nil {
 			return nil, err
 		}
@@ -51,14 +50,14 @@ func (b *bench) startRival(ctx context.Context) (*rival, error) {
 		}
 		first = bus
 		for _, cmd := range cmds {
-			if _, err := ask(ctx, s.Addr, cmd...); err != nil {
+			if _, err := query(ctx, s.Addr, cmd...); err != nil {
 				return nil, err
 			}
 		}
 	}
 	for _, s := range r.masters {
 		for ready := false; !ready; pause(ctx, 50*time.Millisecond) {
-			info, err := ask(ctx, s.Addr, "CLUSTER", "INFO")
+			info, err := query(ctx, s.Addr, "CLUSTER", "INFO")
 			if err != nil {
 				return nil, err
 			}
@@ -69,8 +68,8 @@ func (b *bench) startRival(ctx context.Context) (*rival, error) {
 	return r, r.write(ctx, r.masters[0].Addr)
 }
 
-// measure moves all keys without load and then under live traffic.
-func (r *rival) measure(ctx context.Context) error {
+// measure migrates all keys without load, and then under live traffic.
+func (r *valkeyCluster) measure(ctx context.Context) error {
 	took, err := r.move(ctx)
 	if err != nil {
 		return err
@@ -90,17 +89,19 @@ func (r *rival) measure(ctx context.Context) error {
 	return nil
 }
 
-// move moves all slots to the other master, and returns how long that took.
-func (r *rival) move(ctx context.Context) (time.Duration, error) { return r.moveUpTo(ctx, 16383) }
+// move migrates all slots to the other master, and returns the duration.
+func (r *valkeyCluster) move(ctx context.Context) (time.Duration, error) {
+	return r.moveUpTo(ctx, 16383)
+}
 
-func (r *rival) moveUpTo(ctx context.Context, last int) (time.Duration, error) {
+func (r *valkeyCluster) moveUpTo(ctx context.Context, last int) (time.Duration, error) {
 	from, to := r.masters[r.at].Addr, 1-r.at
 	begin := time.Now()
-	if _, err := ask(ctx, from, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", "0", strconv.Itoa(last), "NODE", r.ids[to]); err != nil {
+	if _, err := query(ctx, from, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", "0", strconv.Itoa(last), "NODE", r.ids[to]); err != nil {
 		return 0, err
 	}
 	for ; ctx.Err() == nil; pause(ctx, 5*time.Millisecond) {
-		list, err := ask(ctx, from, "CLUSTER", "GETSLOTMIGRATIONS")
+		list, err := query(ctx, from, "CLUSTER", "GETSLOTMIGRATIONS")
 		if err != nil {
 			return 0, err
 		}
@@ -119,9 +120,9 @@ func (r *rival) moveUpTo(ctx context.Context, last int) (time.Duration, error) {
 	return 0, ctx.Err()
 }
 
-// dial returns a client that follows the slots.
-func (r *rival) dial(ctx context.Context, _ int) (client, error) {
-	c := &follower{}
+// dial returns a client that follows MOVED redirections.
+func (r *valkeyCluster) dial(ctx context.Context, _ int) (client, error) {
+	c := &redirectingClient{}
 	for i, s := range r.masters {
 		var err error
 		if c.to[i], err = resp.Dial(ctx, resp.ClientOptions{Addr: s.Addr, Timeout: 30 * time.Second}); err != nil {
@@ -131,13 +132,13 @@ func (r *rival) dial(ctx context.Context, _ int) (client, error) {
 	return c, nil
 }
 
-// follower asks the other master when one says that the slot has moved.
-type follower struct {
+// redirectingClient switches to the other master when it receives MOVED.
+type redirectingClient struct {
 	to [2]*resp.Client
 	at int
 }
 
-func (f *follower) Do(ctx context.Context, cmd ...string) (reply resp.Reply, err error) {
+func (f *redirectingClient) Do(ctx context.Context, cmd ...string) (reply resp.Reply, err error) {
 	for range 10 {
 		if reply, err = f.to[f.at].Do(ctx, cmd...); err == nil || !strings.Contains(err.Error(), "MOVED") {
 			return reply, err
@@ -147,7 +148,7 @@ func (f *follower) Do(ctx context.Context, cmd ...string) (reply resp.Reply, err
 	return reply, err
 }
 
-func (f *follower) Close() error {
+func (f *redirectingClient) Close() error {
 	f.to[0].Close()
 	return f.to[1].Close()
 }

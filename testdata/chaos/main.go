@@ -46,7 +46,7 @@ func main() {
 	flag.IntVar(&o.Slots, "slots", o.Slots, "most slots of one move")
 	flag.IntVar(&o.Loops, "loops", o.Loops, "event loops of a node")
 	flag.DurationVar(&o.Lease, "lease", o.Lease, "lease of the nodes")
-	flag.DurationVar(&o.JobPatience, "job-patience", o.JobPatience, "how long one job may take")
+	flag.DurationVar(&o.JobTimeout, "job-patience", o.JobTimeout, "how long one job may take")
 	flag.StringVar(&o.Codis, "codis", "", "codis binary; built from the current directory when empty")
 	flag.StringVar(&o.RedisServer, "redis-server", o.RedisServer, "redis-server binary")
 	flag.BoolVar(&o.Keep, "keep", false, "keep the directory with logs also when nothing was found")

@@ -1,6 +1,5 @@
-// Command suite runs the test suite of Redis 7.0 through a node, and counts what passes. Each unit gets
-// a fresh node over two redis-servers. SOURCE is the source of that Redis ("apt-get source redis", or a
-// release's archive); it is not changed.
+// Command suite runs the Redis 7.0 test suite through a node and counts the tests that pass. Each unit gets a new node with two
+// Redis servers. SOURCE is the Redis source tree, from "apt-get source redis" or a release archive, and is not modified.
 //
 //	go run ./testdata/suite --source SOURCE [--codis bin/codis] [--timeout 3m] [unit/multi ...]
 package main
@@ -22,7 +21,7 @@ import (
 	"codis/testdata/lab"
 )
 
-// units are those of the suite that need no server of their own.
+// units lists the suite's units that can run against an external server.
 const units = `unit/auth unit/bitfield unit/bitops unit/dump unit/expire unit/functions unit/geo unit/hyperloglog unit/info-command
 unit/introspection unit/introspection-2 unit/keyspace unit/latency-monitor unit/lazyfree unit/limits unit/multi unit/networking unit/other
 unit/pause unit/protocol unit/pubsub unit/querybuf unit/quit unit/scan unit/scripting unit/slowlog unit/sort unit/tracking
@@ -32,7 +31,7 @@ unit/type/string unit/type/zset unit/violations unit/wait`
 //go:embed operator.tcl
 var operator []byte
 
-// suite is one run.
+// suite holds the options of a run.
 type suite struct {
 	source, codis string
 	timeout       time.Duration
@@ -76,7 +75,7 @@ func run(ctx context.Context, args []string) error {
 	return nil
 }
 
-// unit runs one unit and returns what it has printed.
+// unit runs one unit and returns its output.
 func (s suite) unit(ctx context.Context, name string) (string, error) {
 	l, err := lab.New("suite")
 	if err != nil {
@@ -103,7 +102,7 @@ func (s suite) unit(ctx context.Context, name string) (string, error) {
 	if err := s.prepare(l.Dir); err != nil {
 		return "", err
 	}
-	own, err := lab.FreePort() // the suite's processes talk to each other
+	own, err := lab.FreePort() // for communication between the suite's own processes
 	if err != nil {
 		return "", err
 	}
@@ -116,14 +115,14 @@ func (s suite) unit(ctx context.Context, name string) (string, error) {
 	cmd.WaitDelay = time.Second
 	out, err := cmd.CombinedOutput()
 	if exit := new(exec.ExitError); errors.As(err, &exit) || ctx.Err() != nil {
-		err = nil // checks have failed, or it took too long: the output says so
+		err = nil // the output reports failed tests and timeouts
 	}
 	return colours.ReplaceAllString(string(out), ""), err
 }
 
 var colours = regexp.MustCompile("\x1b\\[[0-9;]*m")
 
-// prepare copies the suite, and has it send to the servers what only an operator may do.
+// prepare copies the suite, and patches it to send administrative commands directly to the servers.
 func (s suite) prepare(dir string) error {
 	tests := filepath.Join(dir, "tests")
 	if err := os.CopyFS(tests, os.DirFS(filepath.Join(s.source, "tests"))); err != nil {
@@ -143,10 +142,10 @@ func (s suite) prepare(dir string) error {
 		os.WriteFile(helper, text, 0o600))
 }
 
-// lines returns the checks that ended with a word.
-func lines(out, word string) (found []string) {
+// lines returns the names of the tests with the given status.
+func lines(out, status string) (found []string) {
 	for line := range strings.Lines(out) {
-		if rest, ok := strings.CutPrefix(line, "["+word+"]: "); ok {
+		if rest, ok := strings.CutPrefix(line, "["+status+"]: "); ok {
 			found = append(found, strings.TrimSpace(rest))
 		}
 	}

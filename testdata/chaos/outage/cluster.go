@@ -28,9 +28,9 @@ type cluster struct {
 	nodes     []*lab.Node
 	groups    []*group
 	exchanges []*exchange
-	// epoch is that of the last history entry before the outage.
+	// epoch is the epoch of the last history entry before the outage.
 	epoch int64
-	// ledgers has every data set of the run. It does not change once the clients have started.
+	// ledgers holds every data set of the run. The slice does not change once the clients have started.
 	ledgers  []*ledger
 	operator operator
 	kept     keptCopies
@@ -80,11 +80,11 @@ func (c *cluster) form(ctx context.Context) error {
 		return err
 	}
 	for name, value := range map[string]string{"failover-interval": "0", "durability-replicas": strconv.Itoa(c.plan.durability)} {
-		if _, err := c.ask(ctx, "CODIS.CONFIG", "SET", name, value); err != nil {
+		if _, err := c.send(ctx, "CODIS.CONFIG", "SET", name, value); err != nil {
 			return err
 		}
 	}
-	slots, err := c.ask(ctx, "CODIS.SLOTS")
+	slots, err := c.send(ctx, "CODIS.SLOTS")
 	for _, row := range slots.Array { // start end phase group ...
 		g := c.groups[row.Array[3].Int-1]
 		g.ledger = &ledger{prefix: "ledger{" + resptest.Tag(int(row.Array[0].Int)) + "}", oneKey: g.plan.oneKey, acked: writes{}}
@@ -111,26 +111,26 @@ func (c *cluster) servers() (all []*server) {
 
 func (c *cluster) leader(ctx context.Context) (*lab.Node, error) {
 	for _, n := range c.nodes {
-		if info, err := ask(ctx, n.Addr, "CODIS.INFO"); err == nil && resp.ParseInfo(info.Text())["codis_role"] == "leader" {
+		if info, err := do(ctx, n.Addr, "CODIS.INFO"); err == nil && resp.ParseInfo(info.Text())["codis_role"] == "leader" {
 			return n, nil
 		}
 	}
 	return nil, errors.New("the cluster has no leader")
 }
 
-// ask sends a command to the first node that executes it.
-func (c *cluster) ask(ctx context.Context, command ...string) (reply resp.Reply, err error) {
+// send sends a command to each node in turn until one executes it.
+func (c *cluster) send(ctx context.Context, command ...string) (reply resp.Reply, err error) {
 	for _, addr := range c.addrs() {
-		if reply, err = ask(ctx, addr, command...); err == nil {
+		if reply, err = do(ctx, addr, command...); err == nil {
 			break
 		}
 	}
 	return reply, err
 }
 
-// query is like ask, but decodes the command's JSON reply into v.
+// query is like send, but decodes the command's JSON reply into v.
 func (c *cluster) query(ctx context.Context, v any, command ...string) error {
-	reply, err := c.ask(ctx, append([]string{"CODIS.JSON"}, command...)...)
+	reply, err := c.send(ctx, append([]string{"CODIS.JSON"}, command...)...)
 	if err != nil {
 		return err
 	}
@@ -140,7 +140,7 @@ func (c *cluster) query(ctx context.Context, v any, command ...string) error {
 // watchAlerts records the alerts of all nodes until ctx is cancelled.
 func (c *cluster) watchAlerts(ctx context.Context) {
 	for i := 0; sleep(ctx, 200*time.Millisecond); i++ {
-		info, _ := ask(ctx, c.addrs()[i%len(c.nodes)], "CODIS.INFO") // a node that is down has no alerts
+		info, _ := do(ctx, c.addrs()[i%len(c.nodes)], "CODIS.INFO") // a node that is down has no alerts
 		for name, alert := range resp.ParseInfo(info.Text()) {
 			if !strings.HasPrefix(name, "codis_warning_") {
 				continue
@@ -171,7 +171,7 @@ func (c *cluster) alertsSince(t time.Time) (alerts []string) {
 
 // history returns CODIS.HISTORY, oldest entry first.
 func (c *cluster) history(ctx context.Context) (entries []entry, err error) {
-	reply, err := c.ask(ctx, "CODIS.HISTORY", "200")
+	reply, err := c.send(ctx, "CODIS.HISTORY", "200")
 	for _, row := range slices.Backward(reply.Array) { // epoch at who what
 		entries = append(entries, entry{epoch: row.Array[0].Int, at: time.UnixMilli(row.Array[1].Int), text: row.Array[3].Text()})
 	}
@@ -192,8 +192,8 @@ func dial(ctx context.Context, addr string) (*resp.Client, error) {
 	return resp.Dial(ctx, resp.ClientOptions{Addr: addr, Timeout: requestTimeout})
 }
 
-// ask sends one command on a new connection.
-func ask(ctx context.Context, addr string, command ...string) (resp.Reply, error) {
+// do sends one command on a new connection.
+func do(ctx context.Context, addr string, command ...string) (resp.Reply, error) {
 	conn, err := dial(ctx, addr)
 	if err != nil {
 		return resp.Reply{}, err

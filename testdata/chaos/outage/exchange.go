@@ -30,7 +30,7 @@ type party struct {
 	*server
 	// group is nil for an outsider, which never runs at its own address after the outage.
 	group *group
-	// ledger wrote the server's data.
+	// ledger records the writes in the server's data.
 	ledger *ledger
 	// had lists the acknowledged writes that survived the outage on the server.
 	had writes
@@ -92,7 +92,7 @@ func (g *group) originKey() string { return "origin-" + g.ledger.prefix }
 // a read reveals whose data a group serves.
 func (c *cluster) markOrigin(ctx context.Context, addr, origin string) error {
 	return each(c.groups, func(g *group) error {
-		_, err := ask(ctx, addr, "SET", g.originKey(), origin)
+		_, err := do(ctx, addr, "SET", g.originKey(), origin)
 		return err
 	})
 }
@@ -100,7 +100,7 @@ func (c *cluster) markOrigin(ctx context.Context, addr, origin string) error {
 // watchOrigin reads the origin key through each node in turn until ctx is cancelled.
 func (g *group) watchOrigin(ctx context.Context) {
 	for i := 0; sleep(ctx, 100*time.Millisecond); i++ {
-		reply, err := ask(ctx, g.cluster.addrs()[i%nodeCount], "GET", g.originKey())
+		reply, err := do(ctx, g.cluster.addrs()[i%nodeCount], "GET", g.originKey())
 		if origin := string(reply.Str); err == nil && origin != "" && origin != g.origin() {
 			g.cluster.operator.working.Lock() // an adoption may be in progress
 			if !slices.ContainsFunc(g.cluster.exchanges, func(x *exchange) bool { return x[0].group == g && g.cluster.adopted(x) }) {

@@ -55,19 +55,19 @@ func (g *group) start(ctx context.Context, o Options) (err error) {
 // newer one's RDB. A PING in between would force a full sync, so the older server sends none.
 func (g *group) attachOlderReplica(ctx context.Context) error {
 	newer, older := g.servers[0], g.servers[1]
-	if _, err := ask(ctx, older.Addr, "CONFIG", "SET", "repl-ping-replica-period", "3600"); err != nil {
+	if _, err := do(ctx, older.Addr, "CONFIG", "SET", "repl-ping-replica-period", "3600"); err != nil {
 		return err
 	}
 	if err := newer.replicateFrom(ctx, older); err != nil {
 		return err
 	}
-	if _, err := ask(ctx, newer.Addr, "REPLICAOF", "NO", "ONE"); err != nil {
+	if _, err := do(ctx, newer.Addr, "REPLICAOF", "NO", "ONE"); err != nil {
 		return err
 	}
 	if err := older.replicateFrom(ctx, newer); err != nil {
 		return err
 	}
-	_, err := ask(ctx, older.Addr, "CONFIG", "SET", "repl-ping-replica-period", "10")
+	_, err := do(ctx, older.Addr, "CONFIG", "SET", "repl-ping-replica-period", "10")
 	return err
 }
 
@@ -78,7 +78,7 @@ func (g *group) runPrelude(ctx context.Context) error {
 	case err != nil:
 	case g.plan.prelude == switchover:
 		err = eventually(ctx, func() error {
-			_, err := g.cluster.ask(ctx, "CODIS.GROUP", "PROMOTE", strconv.Itoa(g.id), g.servers[1].Addr)
+			_, err := g.cluster.send(ctx, "CODIS.GROUP", "PROMOTE", strconv.Itoa(g.id), g.servers[1].Addr)
 			return err
 		})
 	case g.plan.prelude == failover:
@@ -137,7 +137,7 @@ func (g *group) liveReplicas() []*server {
 
 // row returns the group's row of CODIS.GROUPS.
 func (g *group) row(ctx context.Context) (resp.Reply, error) {
-	groups, err := g.cluster.ask(ctx, "CODIS.GROUPS")
+	groups, err := g.cluster.send(ctx, "CODIS.GROUPS")
 	if err != nil {
 		return resp.Reply{}, err
 	}

@@ -17,7 +17,7 @@ type entry struct {
 }
 
 const (
-	// notMentioned means that the history says nothing about a loss.
+	// notMentioned means that the history does not mention a loss.
 	notMentioned = -1
 	// unbounded means that the history admits a loss without limiting its size.
 	unbounded = math.MaxInt32
@@ -25,7 +25,7 @@ const (
 
 var (
 	promotionID = regexp.MustCompile(`promotion (\d+)`)
-	lossWords   = regexp.MustCompile(`\b(lost|loss)\b`)
+	lossMention = regexp.MustCompile(`\b(lost|loss)\b`)
 	// lossLimit captures a number of writes, or nothing for zero.
 	lossLimit = regexp.MustCompile(`at most (\d+) (?:answered|acknowledged) writes|bytes of writes: (\d+) write|lost 0 bytes|no (?:answered|acknowledged) write`)
 )
@@ -40,7 +40,7 @@ func reportedLoss(history []entry, group int, after int64) int {
 		if m := promotionID.FindStringSubmatch(e.text); m != nil {
 			event, _ = strconv.ParseInt(m[1], 10, 64)
 		}
-		if event <= after || !strings.HasPrefix(e.text, fmt.Sprintf("group %d:", group)) || !lossWords.MatchString(e.text) {
+		if event <= after || !strings.HasPrefix(e.text, fmt.Sprintf("group %d:", group)) || !lossMention.MatchString(e.text) {
 			continue
 		}
 		if _, known := limits[event]; !known {

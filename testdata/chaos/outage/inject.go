@@ -41,7 +41,7 @@ func (c *cluster) inject(ctx context.Context) error {
 	return c.restart(ctx, down)
 }
 
-// leadUp lets the clients write for loadTime and takes each server's checkpoint on the way.
+// leadUp lets the clients write for loadTime, and takes each server's checkpoint during that period.
 func (c *cluster) leadUp(ctx context.Context) error {
 	end := time.Now().Add(loadTime)
 	err := each(c.servers(), func(s *server) error {
@@ -63,33 +63,33 @@ func (c *cluster) leadUp(ctx context.Context) error {
 }
 
 // injectDiskFault kills the masters and requires a failover while the node's disk is broken.
-func (c *cluster) injectDiskFault(ctx context.Context, sick *lab.Node) error {
-	disk, err := breakDisk(ctx, c.lab, sick.PID(), c.plan.fault)
+func (c *cluster) injectDiskFault(ctx context.Context, faulty *lab.Node) error {
+	disk, err := breakDisk(ctx, c.lab, faulty.PID(), c.plan.fault)
 	if err != nil {
 		return err
 	}
-	c.log.Printf("%s on %s", c.plan.fault, sick.ID)
+	c.log.Printf("%s on %s", c.plan.fault, faulty.ID)
 	if err := c.takeDown(ctx, nil); err != nil {
 		return err
 	}
-	healthy := slices.DeleteFunc(c.addrs(), func(addr string) bool { return addr == sick.Addr })
+	healthy := slices.DeleteFunc(c.addrs(), func(addr string) bool { return addr == faulty.Addr })
 	err = each(c.groups, func(g *group) error {
 		if err := eventually(ctx, func() error { return g.served(ctx, healthy) }); err != nil {
-			g.found(Stuck, "no failover within %v with a %s on %s: %v", waitTimeout, c.plan.fault, sick.ID, err)
+			g.found(Stuck, "no failover within %v with a %s on %s: %v", waitTimeout, c.plan.fault, faulty.ID, err)
 		}
 		return ctx.Err()
 	})
 	if err := errors.Join(err, disk.repair()); err != nil {
 		return err
 	}
-	c.log.Printf("repaired the disk of %s", sick.ID)
+	c.log.Printf("repaired the disk of %s", faulty.ID)
 	if err := c.restart(ctx, nil); err != nil {
 		return err
 	}
 	select {
-	case <-sick.Done(): // a node may exit on a disk error; its supervisor restarts it
-		c.log.Print(sick.Death())
-		return sick.Start(ctx)
+	case <-faulty.Done(): // a node may exit on a disk error; its supervisor restarts it
+		c.log.Print(faulty.Death())
+		return faulty.Start(ctx)
 	default:
 		return nil
 	}
@@ -128,12 +128,12 @@ func (g *group) freezeLaggards(ctx context.Context) error {
 		if err := syscall.Kill(s.PID(), syscall.SIGSTOP); err != nil {
 			return err
 		}
-		_, err := ask(ctx, g.oldMaster.Addr, "CLIENT", "KILL", "TYPE", "replica")
+		_, err := do(ctx, g.oldMaster.Addr, "CLIENT", "KILL", "TYPE", "replica")
 		return err
 	})
 }
 
-// crash takes the group's servers down and records what the remaining ones have.
+// crash takes the group's servers down and records the contents of those that stay up.
 func (g *group) crash(ctx context.Context) error {
 	g.ledger.newCommands.Store(false)
 	err := each(g.servers, func(s *server) error {

@@ -16,7 +16,7 @@ const (
 	NotKept Kind = "not-kept"
 	// Foreign means that data of another group or cluster was served, or overwritten without being kept.
 	Foreign Kind = "foreign"
-	// Underreported means that more writes were lost than CODIS.HISTORY says.
+	// Underreported means that more writes were lost than CODIS.HISTORY reports.
 	Underreported Kind = "underreported"
 	// Unreported means that the cluster does not mention a loss or a rollback at all.
 	Unreported Kind = "unreported"
@@ -45,7 +45,7 @@ type survivor struct {
 	selfSyncing bool
 }
 
-// evidence is everything that is needed to judge one group.
+// evidence holds the observations from which one group is judged.
 type evidence struct {
 	durable      bool
 	crashedAt    time.Time
@@ -53,11 +53,11 @@ type evidence struct {
 	acknowledged writes
 
 	forced  bool   // the operator chose the master
-	givenUp writes // what that choice may discard
-	kept    writes // what the reported kept copies have
+	givenUp writes // the writes that this choice may discard
+	kept    writes // the writes in the reported kept copies
 
 	master        string
-	final         writes // what the master has at the end
+	final         writes // the writes on the final master
 	reported      int    // see reportedLoss
 	rollbackAlert bool
 }

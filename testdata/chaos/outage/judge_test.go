@@ -72,7 +72,7 @@ func TestAmbiguity(t *testing.T) {
 	}
 }
 
-// The texts come from the product, so that rewording them cannot silently disable the check.
+// TestReportedLoss takes its texts from the product, so that rewording them cannot disable the check unnoticed.
 func TestReportedLoss(t *testing.T) {
 	const subject = "group 1: promotion 20"
 	bound := func(b topology.Bound) string { return subject + ": " + b.String() }

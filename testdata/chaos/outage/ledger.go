@@ -130,7 +130,7 @@ return all`
 
 // read returns the writes that a server has, acknowledged or not.
 func (l *ledger) read(ctx context.Context, addr string) (writes, error) {
-	reply, err := ask(ctx, addr, "EVAL", listFields, "0", l.prefix+"*")
+	reply, err := do(ctx, addr, "EVAL", listFields, "0", l.prefix+"*")
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	found := writes{}

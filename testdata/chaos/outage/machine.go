@@ -22,10 +22,10 @@ import (
 // downTime is how long a reboot takes. It is long enough for a failover.
 const downTime = 6 * time.Second
 
-// host returns the IP address of the machine with an index.
+// host returns the IP address of machine i.
 func host(i int) string { return fmt.Sprint("127.0.0.", 11+i) }
 
-// executable returns the path of redis-server on the machine with an index.
+// executable returns the path of redis-server on machine i.
 func (m *managed) executable(i int) string {
 	return filepath.Join(m.lab.Dir, fmt.Sprint("bin-n", i+1), "redis-server")
 }

@@ -17,7 +17,7 @@ import (
 	"codis/testdata/lab"
 )
 
-// stepTimeout bounds the wait for something that the cluster may rightly refuse or postpone.
+// stepTimeout bounds the wait for a step that the cluster may legitimately refuse or postpone.
 const stepTimeout = 15 * time.Second
 
 func (m *managed) killNode(ctx context.Context, n *lab.Node) error {
@@ -32,7 +32,7 @@ func (m *managed) loseDisk(ctx context.Context, n *lab.Node) error {
 	return n.Start(ctx)
 }
 
-// changeAddress reboots a machine with an IP address that no machine had before.
+// changeAddress reboots a machine with a previously unused IP address.
 func (m *managed) changeAddress(ctx context.Context, n *lab.Node) error {
 	if err := powerOff(ctx, n); err != nil {
 		return err
@@ -182,7 +182,7 @@ func (m *managed) drain(ctx context.Context, n *lab.Node) {
 	var id string
 	m.allow(ctx, func() (err error) {
 		if id, err = nodeID(ctx, n); err == nil {
-			_, err = m.ask(ctx, "CODIS.NODE", "DRAIN", id)
+			_, err = m.send(ctx, "CODIS.NODE", "DRAIN", id)
 		}
 		return err
 	})

@@ -32,7 +32,7 @@ const (
 type managed struct {
 	*cluster
 	options Options
-	// givenUp has the lost writes that an earlier round was allowed to move to a kept copy.
+	// givenUp holds the lost writes that an earlier round was allowed to move to a kept copy.
 	givenUp map[*ledger]writes
 }
 
@@ -42,7 +42,7 @@ type managedFault struct {
 	inject func(*managed, context.Context, *lab.Node) error
 	// alone is set if the fault does not interrupt a task.
 	alone bool
-	// operator is the least attitude that the fault needs.
+	// operator is the minimum operator attitude that the fault needs.
 	operator attitude
 	// asynchronous is set if the fault turns durability-replicas off while it lasts.
 	asynchronous bool
@@ -82,11 +82,12 @@ func (r round) String() string {
 	return text
 }
 
-// managedPlan has every fault in any 4 consecutive seeds. Odd seeds are unattended where possible.
+// managedPlan returns the rounds of a seed. Any 4 consecutive seeds cover every fault, and odd seeds run without an operator where
+// possible.
 func managedPlan(o Options) (rounds []round) {
 	random := rand.New(rand.NewPCG(o.Seed, 0))
 	tasks := []string{"CODIS.SCALE GROUPS 4", "CODIS.SERVER RESTART", "CODIS.SCALE GROUPS 2", "CODIS.SCALE REPLICAS 2", "CODIS.SCALE GROUPS 3 REPLICAS 1"}
-	task := random.IntN(len(tasks) - 1) // the last one would change nothing in a new cluster
+	task := random.IntN(len(tasks) - 1) // the last task would change nothing in a new cluster
 	for _, i := range random.Perm(roundsPerSeed) {
 		r := round{managedFault: managedFaults[(o.Seed*roundsPerSeed+uint64(i))%uint64(len(managedFaults))], node: random.IntN(managedNodes)}
 		if !r.alone {
@@ -161,10 +162,10 @@ func (m *managed) start(ctx context.Context) error {
 	if err := errors.Join(demo.WaitVoters(ctx, m.addrs()), demo.Scale(ctx, m.nodes[0].Addr, demo.Shape{Nodes: managedNodes, Groups: 3, Replicas: 1})); err != nil {
 		return err
 	}
-	if _, err := m.ask(ctx, "CODIS.SERVER.CONFIG", "SET", "appendfsync", "always"); err != nil {
+	if _, err := m.send(ctx, "CODIS.SERVER.CONFIG", "SET", "appendfsync", "always"); err != nil {
 		return err
 	}
-	_, err = m.ask(ctx, "CODIS.CONFIG", "SET", "durability-replicas", "1", "failover-interval", "0")
+	_, err = m.send(ctx, "CODIS.CONFIG", "SET", "durability-replicas", "1", "failover-interval", "0")
 	return err
 }
 
@@ -197,9 +198,9 @@ func (m *managed) play(ctx context.Context, r round) (Report, error) {
 	return report, nil
 }
 
-// insist repeats a command until the cluster accepts it.
+// insist retries a command until the cluster accepts it.
 func (m *managed) insist(ctx context.Context, command ...string) error {
-	return eventually(ctx, func() error { _, err := m.ask(ctx, command...); return err })
+	return eventually(ctx, func() error { _, err := m.send(ctx, command...); return err })
 }
 
 // audit requires every acknowledged write to be served. If the round may give up writes, a kept
@@ -241,7 +242,7 @@ func (m *managed) audit(ctx context.Context, mayGiveUp bool) (report Report, err
 // served returns the writes of l that a client can read.
 func (m *managed) served(ctx context.Context, l *ledger) (writes, error) {
 	var fields resp.Reply
-	err := eventually(ctx, func() (err error) { fields, err = m.ask(ctx, "HKEYS", l.prefix); return err })
+	err := eventually(ctx, func() (err error) { fields, err = m.send(ctx, "HKEYS", l.prefix); return err })
 	found := writes{}
 	for _, name := range fields.Array {
 		n, _ := strconv.Atoi(name.Text())
@@ -250,7 +251,8 @@ func (m *managed) served(ctx context.Context, l *ledger) (writes, error) {
 	return found, err
 }
 
-// settle checks writes first, because the leader's view may still be from before the fault.
+// settle waits until writes succeed and the fleet has settled. It checks writes first, because the leader's view may predate the
+// fault.
 func (m *managed) settle(ctx context.Context) error {
 	return poll(ctx, settleTimeout, func() error {
 		return errors.Join(each(m.ledgers, func(l *ledger) error { return l.await(ctx, 40) }), m.settled(ctx))

@@ -13,14 +13,14 @@ import (
 // reactionTime is how long a remedy must be on display before the operator runs it.
 const reactionTime = 3 * time.Second
 
-// attitude decides which remedies the operator runs. Each includes those of the one before it.
+// attitude determines which remedies the operator runs. Each level includes the remedies of the previous one.
 type attitude int
 
 const (
-	absent    attitude = iota // none
-	impatient                 // all, including FORCE, but it expects servers and nodes that are down to return
-	hasty                     // it also detaches a server that is down
-	reckless                  // it also removes a node that is down
+	absent    attitude = iota // runs no remedies
+	impatient                 // runs all remedies, including FORCE, but waits for servers and nodes that are down
+	hasty                     // also detaches servers that are down
+	reckless                  // also removes nodes that are down
 )
 
 func (a attitude) String() string { return [...]string{"absent", "impatient", "hasty", "reckless"}[a] }
@@ -48,7 +48,7 @@ type problem struct {
 	} `json:"remedy"`
 }
 
-// steps are commands to run in order.
+// steps is a sequence of commands.
 type steps struct {
 	Commands [][]string `json:"commands"`
 }
@@ -141,7 +141,7 @@ func (o *operator) react(ctx context.Context, before map[string]time.Time) map[s
 
 // execute sends a command, and records it if it succeeds.
 func (o *operator) execute(ctx context.Context, command ...string) error {
-	_, err := o.cluster.ask(ctx, command...)
+	_, err := o.cluster.send(ctx, command...)
 	text := strings.Join(command, " ")
 	if err != nil {
 		o.cluster.log.Printf("operator: %s failed: %v", text, err)

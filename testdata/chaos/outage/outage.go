@@ -28,7 +28,7 @@ type Options struct {
 	// RedisServer is the default server. NewerServer is Redis 8 or later; without it, no group
 	// has mixed versions.
 	RedisServer, NewerServer string
-	// Managed has the nodes run the servers, and interrupts scaling and restarts with faults.
+	// Managed selects the managed scenario, in which the nodes run the servers and faults interrupt scaling and restarts.
 	Managed bool
 	// Keep keeps the logs of a run without findings.
 	Keep bool

@@ -56,7 +56,7 @@ const (
 	lateDelay = 20 * time.Second
 )
 
-// plan is everything that a seed decides.
+// plan holds all choices that a seed determines.
 type plan struct {
 	fault fault
 	// leader directs a disk fault at the leader instead of a follower. With serverCrash, it
@@ -85,7 +85,7 @@ type serverPlan struct {
 	crashes     bool          // it goes down even if it is not the master
 	lags        bool          // as a replica, it misses the last lagTime of writes
 	tail        time.Duration // its files lack the writes of this period before the crash
-	delay       time.Duration // how long it stays down
+	delay       time.Duration // its downtime
 }
 
 // rotation makes any 17 consecutive seeds cover every fault. Its length is odd, so the next

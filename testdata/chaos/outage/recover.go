@@ -74,8 +74,8 @@ func (g *group) addSurvivor(s *server, has writes) {
 		diverged: g.plan.prelude == divergence && !s.plan.newer, selfSyncing: s.plan.replicaOf && s.crashed()})
 }
 
-// awaitRecovery waits until the group is served and in sync. If the plan has no operator, it
-// picks a copy if the cluster asks for that and has a reason to ask.
+// awaitRecovery waits until the group is served and in sync. If the plan has no operator, it forces the choice of a master only
+// when the cluster requests one and the copies are really ambiguous.
 func (g *group) awaitRecovery(ctx context.Context) error {
 	e, began := &g.evidence, time.Now()
 	return eventually(ctx, func() error {
@@ -114,9 +114,9 @@ func (g *group) reattach(ctx context.Context) error {
 // served checks that a write through each node reaches a master.
 func (g *group) served(ctx context.Context, nodes []string) error {
 	return each(nodes, func(addr string) error {
-		_, err := ask(ctx, addr, "SET", "probe-"+g.ledger.prefix, "x")
+		_, err := do(ctx, addr, "SET", "probe-"+g.ledger.prefix, "x")
 		if refusal, ok := errors.AsType[*resp.ServerError](err); ok && refusal.Code == "NOREPLICAS" {
-			return nil // the master has it; converged checks the replicas
+			return nil // the write reached the master; converged checks the replicas
 		}
 		return err
 	})

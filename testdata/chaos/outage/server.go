@@ -19,9 +19,9 @@ type server struct {
 	plan    serverPlan
 	name    string // s2a is the first server of group 2
 	program string
-	// synced has the length of each append-only file at the checkpoint.
+	// synced holds the length of each append-only file at the checkpoint.
 	synced map[string]int64
-	// image is a directory with its files as they were after the crash; empty if it stayed up.
+	// image is the directory with a copy of the server's files after the crash. It is empty if the server stayed up.
 	image string
 	// abandoned is set if its data never returned to the cluster after the outage.
 	abandoned bool
@@ -29,7 +29,7 @@ type server struct {
 
 func (s *server) crashed() bool { return s.image != "" }
 
-// spec returns the part of the command line that decides which files the server loads.
+// spec returns the server's options, which determine the files that it loads.
 func (s *server) spec() lab.RedisSpec {
 	return lab.RedisSpec{Name: s.name, Path: s.program, NoConf: s.plan.noConf, More: map[persistence][]string{
 		rdb: {"--save", "3600 1"},
@@ -39,7 +39,7 @@ func (s *server) spec() lab.RedisSpec {
 
 // replicateFrom returns when the server is in sync with master.
 func (s *server) replicateFrom(ctx context.Context, master *server) error {
-	if _, err := ask(ctx, s.Addr, "REPLICAOF", "127.0.0.1", strconv.Itoa(master.Port)); err != nil {
+	if _, err := do(ctx, s.Addr, "REPLICAOF", "127.0.0.1", strconv.Itoa(master.Port)); err != nil {
 		return err
 	}
 	return eventually(ctx, func() error { return s.replicates(ctx, master) })
@@ -47,7 +47,7 @@ func (s *server) replicateFrom(ctx context.Context, master *server) error {
 
 // replicates checks that the link to master is up and that no AOF rewrite is pending.
 func (s *server) replicates(ctx context.Context, master *server) error {
-	reply, err := ask(ctx, s.Addr, "INFO")
+	reply, err := do(ctx, s.Addr, "INFO")
 	if err != nil {
 		return err
 	}
@@ -64,7 +64,7 @@ func (s *server) replicates(ctx context.Context, master *server) error {
 // checkpoint marks the last state that reaches the disk before the power fails.
 func (s *server) checkpoint(ctx context.Context) error {
 	if s.plan.persistence == rdb {
-		_, err := ask(ctx, s.Addr, "SAVE")
+		_, err := do(ctx, s.Addr, "SAVE")
 		return err
 	}
 	if s.plan.tail == 0 {
@@ -80,7 +80,7 @@ func (s *server) checkpoint(ctx context.Context) error {
 	return err
 }
 
-// tornBytes survive after the checkpoint, so that the file ends in the middle of a command.
+// tornBytes is the number of bytes kept after the checkpoint, so that the file ends in the middle of a command.
 const tornBytes = 10
 
 // crash kills the server, drops what it appended after the checkpoint, and copies its files.

@@ -6,15 +6,14 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Each mover has a range of slots. Most keys are in the first slots of these ranges, as
-// many as arena says, and most moves move these. So faults often hit a key while it
-// moves. If the keys were spread over all 1024 slots, that would be rare.
+// arena is the number of slots at the start of each mover's range that hold most keys and that most jobs migrate. With keys spread
+// over all 1024 slots, faults would rarely hit a migrating key.
 const arena = 64
 
-// inArena says whether a slot is one of them.
+// inArena reports whether a slot is in some mover's arena.
 func inArena(slot int) bool { return slot%(topology.SlotCount/movers) < arena }
 
-// freshName returns a name that was never used. Three of four names are in the arena.
+// freshName returns an unused key name. Three in four names hash to an arena slot.
 func (l *load) freshName(prefix string) string {
 	n := l.seq.Add(1)
 	name := prefix + strconv.FormatInt(n, 10)

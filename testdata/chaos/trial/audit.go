@@ -11,14 +11,14 @@ import (
 	"codis/router/resp"
 )
 
-// place is a key in a database.
-type place struct {
+// dbKey identifies a key in a database.
+type dbKey struct {
 	db  int
 	key string
 }
 
-// audit checks every key of every master. It must be at the group of its slot and nowhere
-// else, it must be expected, and it must have the right value and expiry.
+// audit checks every key on every master. Each key must be expected, exist only in the group that owns its slot, and have the right
+// value and expiry.
 func (t *trial) audit(ctx context.Context) {
 	t.rec.event("audit")
 	owners, err := t.site.owners(ctx)
@@ -37,7 +37,7 @@ func (t *trial) audit(ctx context.Context) {
 			t.rec.found(Wrong, nil, "slots migrated during the audit, so its findings about them are unreliable")
 		}
 	}()
-	found := map[place]int{}
+	found := map[dbKey]int{}
 	for _, g := range t.site.groups {
 		for _, db := range databases {
 			if err := t.auditGroup(ctx, g, db, owners, found); err != nil {
@@ -56,8 +56,8 @@ func (t *trial) dialMaster(ctx context.Context, g *group, db int) (*resp.Client,
 	return resp.Dial(ctx, resp.ClientOptions{Addr: t.site.master(ctx, g.id).addr, DB: db, Timeout: 30 * time.Second})
 }
 
-// auditGroup checks where the keys of one master belong, and notes them in found.
-func (t *trial) auditGroup(ctx context.Context, g *group, db int, owners map[int]int, found map[place]int) error {
+// auditGroup checks the placement of one master's keys, and records them in found.
+func (t *trial) auditGroup(ctx context.Context, g *group, db int, owners map[int]int, found map[dbKey]int) error {
 	c, err := t.dialMaster(ctx, g, db)
 	if err != nil {
 		return err
@@ -75,16 +75,16 @@ func (t *trial) auditGroup(ctx context.Context, g *group, db int, owners map[int
 			}
 			seen[key] = true
 			if fence.IsReserved([]byte(key)) {
-				t.reserved(ctx, c, g, db, key)
+				t.auditReserved(ctx, c, g, db, key)
 				continue
 			}
 			slot := t.placement.Slot(db, []byte(key))
-			if other, twice := found[place{db, key}]; twice {
+			if other, twice := found[dbKey{db, key}]; twice {
 				t.rec.found(Wrong, nil, "%q in database %d is at groups %d and %d, slot %d belongs to %d", key, db, other, g.id, slot, owners[slot])
 			} else if owners[slot] != g.id {
 				t.rec.found(Wrong, nil, "%q in database %d is at group %d, slot %d belongs to %d", key, db, g.id, slot, owners[slot])
 			}
-			found[place{db, key}] = g.id
+			found[dbKey{db, key}] = g.id
 		}
 		if cursor = reply.Array[0].Text(); cursor == "0" {
 			return nil
@@ -92,10 +92,9 @@ func (t *trial) auditGroup(ctx context.Context, g *group, db int, owners map[int
 	}
 }
 
-// reserved checks a reserved key that is left at the end. Only keys that expire by
-// themselves may be left, by a leader that was killed, and the key with the group's
-// epoch. The mark of a move may be left, too, where a failover has lost its deletion.
-func (t *trial) reserved(ctx context.Context, c *resp.Client, g *group, db int, key string) {
+// auditReserved checks a reserved key that remains after the run. Allowed are the group's epoch and heartbeat, expiring keys left
+// by a killed leader, and migration markers whose deletion a failover lost.
+func (t *trial) auditReserved(ctx context.Context, c *resp.Client, g *group, db int, key string) {
 	r, ok := fence.ParseKey([]byte(key))
 	ttl, err := c.Do(ctx, "PTTL", key)
 	if ok && err == nil && r.Kind.Expires() && ttl.Int != -1 {
@@ -113,9 +112,8 @@ func (t *trial) reserved(ctx context.Context, c *resp.Client, g *group, db int, 
 	t.rec.found(Wrong, nil, "reserved key %q is left at group %d, database %d", key, g.id, db)
 }
 
-// auditValues reads all keys at their owners, and compares their values with what was
-// written.
-func (t *trial) auditValues(ctx context.Context, db int, owners map[int]int, found map[place]int) error {
+// auditValues reads every key from its owner and compares it with the recorded writes.
+func (t *trial) auditValues(ctx context.Context, db int, owners map[int]int, found map[dbKey]int) error {
 	at := map[int]*resp.Client{}
 	for _, g := range t.site.groups {
 		c, err := t.dialMaster(ctx, g, db)
@@ -125,17 +123,17 @@ func (t *trial) auditValues(ctx context.Context, db int, owners map[int]int, fou
 		defer c.Close()
 		at[g.id] = c
 	}
-	ask := func(key string, cmd ...string) (resp.Reply, error) {
+	read := func(key string, cmd ...string) (resp.Reply, error) {
 		return at[owners[t.placement.Slot(db, []byte(key))]].Do(ctx, cmd...)
 	}
 	expected := map[string]bool{}
 	for key, s := range t.load.statics[db] {
 		expected[key] = true
-		v, err := ask(key, "GET", key)
+		v, err := read(key, "GET", key)
 		if err != nil {
 			return err
 		}
-		e, err := ask(key, "PEXPIRETIME", key)
+		e, err := read(key, "PEXPIRETIME", key)
 		if err != nil {
 			return err
 		}
@@ -149,30 +147,30 @@ func (t *trial) auditValues(ctx context.Context, db int, owners map[int]int, fou
 		for _, key := range o.keys() {
 			expected[key] = true
 		}
-		r, err := ask(o.keys()[0], models[o.kind].read(o.keys())...)
+		r, err := read(o.keys()[0], models[o.kind].read(o.keys())...)
 		if err != nil {
 			return err
 		}
 		now := t.rec.now()
-		if got := flat(r); !o.see(sighting{got, now, now}) || !slices.Contains(o.last(), got) {
+		if got := flat(r); !o.see(observation{got, now, now}) || !slices.Contains(o.last(), got) {
 			o.suspect(o.judge(got), "%s {%s} in database %d is at the end %s, want %s", o.kind, o.tag, db, got, strings.Join(o.last(), " or "))
 		}
 	}
 	for _, g := range t.load.allRegisters(db) {
 		expected[g.key] = true
 		call := t.rec.now()
-		r, err := ask(g.key, "GET", g.key)
+		r, err := read(g.key, "GET", g.key)
 		if err != nil {
 			return err
 		}
 		g.add(0, input{op: "get"}, output{null: r.IsNil(), text: r.Text()}, call, t.rec.now())
 	}
-	for _, f := range t.load.fleeting {
+	for _, f := range t.load.expiring {
 		expected[f.key] = true
 		if f.db != db {
 			continue
 		}
-		r, err := ask(f.key, "GET", f.key)
+		r, err := read(f.key, "GET", f.key)
 		if err != nil {
 			return err
 		}
@@ -185,8 +183,8 @@ func (t *trial) auditValues(ctx context.Context, db int, owners map[int]int, fou
 	}
 	for _, e := range t.load.ledger {
 		expected[e.key] = true
-		if _, there := found[place{db, e.key}]; there && e.db == db {
-			e.there = true
+		if _, there := found[dbKey{db, e.key}]; there && e.db == db {
+			e.found = true
 		}
 	}
 	for p, g := range found {

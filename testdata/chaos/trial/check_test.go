@@ -10,7 +10,7 @@ import (
 	"codis/router/resp"
 )
 
-// op is an operation of a history that is written down by hand.
+// op returns an operation for a handwritten history.
 func op(call, ret int64, in input, out output) porcupine.Operation {
 	return porcupine.Operation{Input: in, Output: out, Call: call, Return: ret}
 }
@@ -50,7 +50,7 @@ func TestRegisterHistories(t *testing.T) {
 
 func bulk(text string) resp.Reply { return resp.Reply{Kind: resp.KindBulk, Str: []byte(text)} }
 
-// TestObjectReaders is about what readers of an object may see.
+// TestObjectReaders checks which states a reader of an object may observe.
 func TestObjectReaders(t *testing.T) {
 	o := newObject("ttl", "x", 0, 0)
 	change := func(v string, begin, end int64, out outcome) {
@@ -109,7 +109,7 @@ func TestOutcomes(t *testing.T) {
 	}
 }
 
-// TestPlan: a seed gives one plan, and only of the faults that were asked for.
+// TestPlan checks that a seed always yields the same plan, and that the plan has only the selected faults.
 func TestPlan(t *testing.T) {
 	o := DefaultOptions()
 	o.Faults = []string{"kill", "cut-peers"}

@@ -24,7 +24,7 @@ const (
 
 func (o outcome) String() string { return [...]string{"done", "failed", "unknown"}[o] }
 
-// client is a connection to one node at a time. After an error it goes to another node.
+// client is connected to one node at a time, and switches to a random node after an error.
 type client struct {
 	nodes   []string
 	db      int
@@ -32,10 +32,10 @@ type client struct {
 	random  *rand.Rand
 
 	conn *resp.Client
-	left int // commands until another node is chosen
+	left int // commands remaining before the next switch
 }
 
-// connect opens a connection if there is none. It returns false when ctx has ended.
+// connect opens a connection if necessary. It returns false if ctx is canceled.
 func (c *client) connect(ctx context.Context) bool {
 	for c.conn == nil || c.left <= 0 {
 		c.close()
@@ -61,8 +61,7 @@ func (c *client) close() {
 	}
 }
 
-// do sends one command. It does not stop when ctx ends, since an unanswered command makes
-// the history harder to check.
+// do sends one command. It takes no context, because abandoned commands make the history harder to check.
 func (c *client) do(cmd []string) (resp.Reply, outcome) {
 	reply, err := c.conn.Do(context.Background(), cmd...)
 	var refusal *resp.ServerError
@@ -71,7 +70,7 @@ func (c *client) do(cmd []string) (resp.Reply, outcome) {
 		return reply, done
 	case errors.As(err, &refusal):
 		o := outcomeOf(refusal)
-		if o == failed { // try another node, after a moment
+		if o == failed { // back off and try another node
 			c.left = 0
 			time.Sleep(5 * time.Millisecond)
 		}

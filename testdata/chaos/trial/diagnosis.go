@@ -11,45 +11,44 @@ import (
 )
 
 const (
-	// sceneLimit bounds the time to collect a scene, and askLimit each question for it.
-	sceneLimit = 30 * time.Second
-	askLimit   = 2 * time.Second
-	// sceneHistory is how many of the last changes are shown. As many changes of groups are
-	// shown too, since changes of jobs may be more frequent.
-	sceneHistory = 10
+	// diagnosisTimeout bounds the whole diagnosis, and queryTimeout each query in it.
+	diagnosisTimeout = 30 * time.Second
+	queryTimeout     = 2 * time.Second
+	// historyRows is the number of recent history entries shown. The same number of group entries is shown too, because job entries
+	// may crowd them out.
+	historyRows = 10
 )
 
-// stuck records a violation of a cluster that does not come to rest. It adds what an
-// operator would look at, since the log may be all that is left to find the cause.
+// stuck records that the cluster failed to settle. It attaches a diagnosis, because the log may be the only evidence left.
 func (t *trial) stuck(format string, args ...any) {
-	t.rec.found(Wrong, t.scene(context.Background()), format, args...)
+	t.rec.found(Wrong, t.diagnose(context.Background()), format, args...)
 }
 
-// scene returns the leader's view of the cluster, and each server's view of itself.
-func (t *trial) scene(ctx context.Context) []string {
-	ctx, cancel := context.WithTimeout(ctx, sceneLimit)
+// diagnose returns the leader's view of the cluster and each server's replication state.
+func (t *trial) diagnose(ctx context.Context) []string {
+	ctx, cancel := context.WithTimeout(ctx, diagnosisTimeout)
 	defer cancel()
 	leader := t.site.leader(ctx)
 	if leader == nil {
 		leader = t.site.nodes[0]
 	}
-	ask := func(m *member, read func(resp.Reply) []string, cmd ...string) []string {
-		ctx, cancel := context.WithTimeout(ctx, askLimit)
+	query := func(m *member, read func(resp.Reply) []string, cmd ...string) []string {
+		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 		defer cancel()
-		reply, err := t.site.ask(ctx, m, cmd...)
+		reply, err := t.site.send(ctx, m, cmd...)
 		if err != nil {
 			return []string{fmt.Sprintf("%s: %s: %v", m.name, strings.Join(cmd, " "), err)}
 		}
 		return read(reply)
 	}
-	lines := ask(leader, func(r resp.Reply) []string { return warningLines(leader.name, r.Text()) }, "CODIS.INFO")
-	lines = append(lines, ask(leader, groupLines, "CODIS.GROUPS")...)
+	lines := query(leader, func(r resp.Reply) []string { return warningLines(leader.name, r.Text()) }, "CODIS.INFO")
+	lines = append(lines, query(leader, groupLines, "CODIS.GROUPS")...)
 	for _, g := range t.site.groups {
 		for _, m := range g.servers {
-			lines = append(lines, ask(m, func(r resp.Reply) []string { return []string{ownLine(m.name, resp.ParseInfo(r.Text()))} }, "INFO", "replication")...)
+			lines = append(lines, query(m, func(r resp.Reply) []string { return []string{replicationLine(m.name, resp.ParseInfo(r.Text()))} }, "INFO", "replication")...)
 		}
 	}
-	lines = append(lines, ask(leader, t.historyLines, "CODIS.HISTORY", fmt.Sprint(20*sceneHistory))...)
+	lines = append(lines, query(leader, t.historyLines, "CODIS.HISTORY", fmt.Sprint(20*historyRows))...)
 	names := t.site.names()
 	for i, line := range lines {
 		lines[i] = clip(names.Replace(line))
@@ -57,12 +56,12 @@ func (t *trial) scene(ctx context.Context) []string {
 	return lines
 }
 
-// names returns a replacer of the members' addresses by their names.
+// names returns a replacer that substitutes member names for addresses.
 func (s *site) names() *strings.Replacer {
 	var pairs []string
 	for _, g := range s.groups {
 		for _, m := range g.servers {
-			pairs = append(pairs, m.seen, m.name, m.addr, m.name)
+			pairs = append(pairs, m.proxyAddr, m.name, m.addr, m.name)
 		}
 	}
 	for _, n := range s.nodes {
@@ -71,7 +70,7 @@ func (s *site) names() *strings.Replacer {
 	return strings.NewReplacer(pairs...)
 }
 
-// warningLines returns the health, the leader and the warnings of CODIS.INFO.
+// warningLines extracts the health, the leader and the warnings from CODIS.INFO.
 func warningLines(node, info string) []string {
 	lines := []string{"CODIS.INFO of " + node}
 	for line := range strings.SplitSeq(info, "\r\n") {
@@ -83,8 +82,7 @@ func warningLines(node, info string) []string {
 	return lines
 }
 
-// groupLines returns the reply to CODIS.GROUPS, with a line for each group and each
-// server.
+// groupLines formats the reply to CODIS.GROUPS, with one line per group and per server.
 func groupLines(reply resp.Reply) []string {
 	lines := []string{"CODIS.GROUPS"}
 	for _, row := range reply.Array {
@@ -104,8 +102,8 @@ func groupLines(reply resp.Reply) []string {
 	return lines
 }
 
-// ownLine returns what a server reports about its replication.
-func ownLine(name string, f map[string]string) string {
+// replicationLine summarizes a server's INFO replication.
+func replicationLine(name string, f map[string]string) string {
 	role := f["role"]
 	if role == "slave" {
 		role = fmt.Sprintf("replica of %s:%s, link %s (for %ss), syncing %s", f["master_host"], f["master_port"], f["master_link_status"],
@@ -116,7 +114,7 @@ func ownLine(name string, f map[string]string) string {
 	return fmt.Sprintf("%s says: %s; replid %s, replid2 %s up to %s, offset %s", name, role, brief(f["master_replid"]), brief(f["master_replid2"]), f["second_repl_offset"], f["master_repl_offset"])
 }
 
-// historyLines returns rows of CODIS.HISTORY, newest first, with the times of the trial.
+// historyLines formats rows of CODIS.HISTORY, newest first, with times relative to the start of the trial.
 func (t *trial) historyLines(reply resp.Reply) []string {
 	lines := []string{"CODIS.HISTORY"}
 	ofGroups := 0
@@ -125,12 +123,12 @@ func (t *trial) historyLines(reply resp.Reply) []string {
 		if about {
 			ofGroups++
 		}
-		if i < sceneHistory || about && ofGroups <= sceneHistory {
+		if i < historyRows || about && ofGroups <= historyRows {
 			lines = append(lines, fmt.Sprintf("  %s  %d %s: %s", stamp(t.rec.sinceBegin(row.Array[1].Int)), row.Array[0].Int, row.Array[2].Text(), row.Array[3].Text()))
 		}
 	}
 	return lines
 }
 
-// brief shortens an ID so that it still differs from others.
+// brief abbreviates an ID.
 func brief(id string) string { return id[:min(len(id), 8)] }

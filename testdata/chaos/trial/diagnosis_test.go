@@ -12,8 +12,8 @@ import (
 	"codis/testdata/lab"
 )
 
-// TestScene: of a cluster that is stuck the log has what is needed to find the cause.
-func TestScene(t *testing.T) {
+// TestDiagnosis checks that the finding for a stuck cluster has enough detail to identify the cause.
+func TestDiagnosis(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	l, err := lab.New("scene")
 	if err != nil {
@@ -35,14 +35,14 @@ func TestScene(t *testing.T) {
 	}
 	dead, replica := tr.site.groups[1].servers[0], tr.site.groups[1].servers[1]
 	dead.kill()
-	resptest.WaitFor(t, "a history of its own", func() bool { // the node may make it a replica again at any moment
+	resptest.WaitFor(t, "a history of its own", func() bool { // the node may demote the server again at any moment
 		mustDo(t, tr, replica, "REPLICAOF", "NO", "ONE")
-		_, err := tr.site.ask(t.Context(), replica, "SET", "k", strings.Repeat("v", 1000))
+		_, err := tr.site.send(t.Context(), replica, "SET", "k", strings.Repeat("v", 1000))
 		return err == nil
 	})
-	host, port, _ := net.SplitHostPort(dead.seen)
+	host, port, _ := net.SplitHostPort(dead.proxyAddr)
 	mustDo(t, tr, replica, "REPLICAOF", host, port)
-	want := []string{ // the server behind the proxy is down, or looks busy for a moment
+	want := []string{ // the server behind the proxy is reported as down, or briefly as busy
 		"server-down the master of group 2, s2a, is ",
 		"group 2, epoch ", "master s2a, promotion [], would fail over: no: s2b: its replication ID", "    s2a: master, ", "    s2b: replica, ",
 		"s1a says: master of 1; replid ", "s1b says: replica of s1a, link up (for -s)", "s2a: INFO replication: ", "s2b says: replica of s2a, link down (for ",
@@ -50,7 +50,7 @@ func TestScene(t *testing.T) {
 	}
 	text := ""
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline) && (text == "" || lacks(text, want) != ""); pause(t.Context(), 200*time.Millisecond) {
-		text = strings.Join(tr.scene(t.Context()), "\n")
+		text = strings.Join(tr.diagnose(t.Context()), "\n")
 	}
 	if missing := lacks(text, want); missing != "" {
 		t.Errorf("it lacks %q:\n%s", missing, text)
@@ -61,7 +61,7 @@ func TestScene(t *testing.T) {
 	}
 }
 
-// lacks is the first piece that a text does not have; empty when it has all.
+// lacks returns the first piece that is missing from text, or "".
 func lacks(text string, pieces []string) string {
 	for _, piece := range pieces {
 		if !strings.Contains(text, piece) {
@@ -75,7 +75,7 @@ func mustDo(tb testing.TB, t *trial, m *member, cmd ...string) {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(tb.Context(), adminTimeout)
 	defer cancel()
-	if _, err := t.site.ask(ctx, m, cmd...); err != nil {
+	if _, err := t.site.send(ctx, m, cmd...); err != nil {
 		tb.Fatal(err)
 	}
 }

@@ -10,8 +10,7 @@ import (
 	"codis/testdata/chaos/wire"
 )
 
-// runFaults carries out the plan of one lane. When it returns, everything that it has
-// broken works again, even if ctx has ended in the middle.
+// runFaults injects the faults of one track. Every fault is healed before it returns, even if ctx is canceled.
 func (t *trial) runFaults(ctx context.Context, plan []planned) {
 	for _, p := range plan {
 		pause(ctx, p.after)
@@ -34,30 +33,29 @@ func (t *trial) fault(ctx context.Context, p planned) {
 	verb, what, _ := strings.Cut(p.kind, "-")
 	switch verb {
 	case "kill", "term", "stop":
-		t.hurtRole(ctx, p, verb, what)
+		t.disruptRole(ctx, p, verb, what)
 	case "lag":
 		t.lag(ctx, p, what)
 	case "pause", "cancel":
-		t.meddle(ctx, p, verb)
+		t.interruptJob(ctx, p, verb)
 	default:
 		t.cut(ctx, p, verb, what)
 	}
 }
 
-func (t *trial) hurtRole(ctx context.Context, p planned, verb, role string) {
+func (t *trial) disruptRole(ctx context.Context, p planned, verb, role string) {
 	m := t.choose(ctx, role, p.pick)
 	if m == nil || !m.busy.TryLock() {
-		return // there is no leader, or the other lane has a fault there
+		return // there is no leader, or the other track is already faulting this process
 	}
 	defer m.busy.Unlock()
 	if p := t.taps[m]; p != nil {
 		defer p.begin(ctx)()
 	}
-	t.hurt(ctx, m, p, verb)
+	t.disrupt(ctx, m, p, verb)
 }
 
-// lag holds a master's replicas back for a moment, and then lets the master fail. So it
-// has acknowledged writes that no other server has.
+// lag briefly stalls a master's replication and then fails the master, so that it has acknowledged writes that no replica has.
 func (t *trial) lag(ctx context.Context, p planned, verb string) {
 	master := t.choose(ctx, "source", p.pick)
 	defer t.taps[master].begin(ctx)()
@@ -73,10 +71,10 @@ func (t *trial) lag(ctx context.Context, p planned, verb string) {
 		t.apply(ctx, p, []wire.Fault{{Kind: wire.Freeze, To: master.name}})
 		return
 	}
-	t.hurtRole(ctx, p, verb, "source")
+	t.disruptRole(ctx, p, verb, "source")
 }
 
-// choose returns the process that a fault is to hit.
+// choose returns the process that currently has the given role.
 func (t *trial) choose(ctx context.Context, role string, pick uint64) *member {
 	move := t.moves.any(pick)
 	switch role {
@@ -93,13 +91,13 @@ func (t *trial) choose(ctx context.Context, role string, pick uint64) *member {
 	}
 }
 
-// hurt kills or stops a process, and lets it go on later.
-func (t *trial) hurt(ctx context.Context, m *member, p planned, verb string) {
+// disrupt kills, terminates or suspends a process, and restores it after the fault's duration.
+func (t *trial) disrupt(ctx context.Context, m *member, p planned, verb string) {
 	t.rec.event("%s: %s for %v", p.kind, m.name, p.last.Round(time.Millisecond))
 	t.rec.count("fault " + p.kind)
 	if verb == "stop" {
 		pid := m.pid()
-		_ = syscall.Kill(pid, syscall.SIGSTOP) // can't fail: it is a running child
+		_ = syscall.Kill(pid, syscall.SIGSTOP) // cannot fail for a running child
 		pause(ctx, p.last)
 		_ = syscall.Kill(pid, syscall.SIGCONT)
 		t.rec.event("%s: %s goes on", p.kind, m.name)
@@ -112,11 +110,11 @@ func (t *trial) hurt(ctx context.Context, m *member, p planned, verb string) {
 	} else {
 		m.kill()
 	}
-	t.bringBack(ctx, m, p)
+	t.restart(ctx, m, p)
 }
 
-// bringBack starts a process that was killed again, after the time in the plan.
-func (t *trial) bringBack(ctx context.Context, m *member, p planned) {
+// restart restarts a killed process after the fault's duration.
+func (t *trial) restart(ctx context.Context, m *member, p planned) {
 	pause(ctx, p.last)
 	if err := m.start(context.Background()); err != nil {
 		t.rec.found(Wrong, nil, "%s does not come back after %s: %v", m.name, p.kind, err)
@@ -124,7 +122,7 @@ func (t *trial) bringBack(ctx context.Context, m *member, p planned) {
 	t.rec.event("%s: %s is back", p.kind, m.name)
 }
 
-// cut applies a fault to links.
+// cut injects a network fault.
 func (t *trial) cut(ctx context.Context, p planned, verb, what string) {
 	node := t.site.nodes[p.pick%uint64(len(t.site.nodes))]
 	group := 1 + int(p.pick>>8%uint64(len(t.site.groups)))
@@ -138,7 +136,7 @@ func (t *trial) cut(ctx context.Context, p planned, verb, what string) {
 	}
 	var faults []wire.Fault
 	switch what {
-	case "peers": // one node, from all others and to all others
+	case "peers": // both directions between one node and all others
 		if p.pick>>24%2 == 0 {
 			if leader := t.site.leader(ctx); leader != nil {
 				node = leader
@@ -151,7 +149,7 @@ func (t *trial) cut(ctx context.Context, p planned, verb, what string) {
 		}
 	case "replication":
 		faults = append(faults, wire.Fault{From: t.site.replica(ctx, group, p.pick>>24).name, To: master.name})
-	default: // one node, or all, to one master, or all
+	default: // from one or all nodes to one or all masters
 		f := wire.Fault{From: node.name, To: master.name}
 		switch p.pick >> 24 % 4 {
 		case 0:
@@ -171,7 +169,7 @@ func (t *trial) cut(ctx context.Context, p planned, verb, what string) {
 	t.apply(ctx, p, faults)
 }
 
-// apply applies faults to links for the time in the plan.
+// apply keeps network faults active for the planned duration.
 func (t *trial) apply(ctx context.Context, p planned, faults []wire.Fault) {
 	text := make([]string, len(faults))
 	for i, f := range faults {
@@ -195,11 +193,11 @@ func orAll(name string) string {
 	return name
 }
 
-// meddle pauses or cancels a job, as a person might.
-func (t *trial) meddle(ctx context.Context, p planned, verb string) {
+// interruptJob pauses or cancels a job, as an operator might.
+func (t *trial) interruptJob(ctx context.Context, p planned, verb string) {
 	job := strconv.FormatUint(t.moves.any(p.pick).job, 10)
-	if _, err := t.site.askAny(ctx, "CODIS.JOB", job, strings.ToUpper(verb)); err != nil {
-		return // the job has ended
+	if _, err := t.site.sendAny(ctx, "CODIS.JOB", job, strings.ToUpper(verb)); err != nil {
+		return // the job has finished
 	}
 	t.rec.event("%s: job %s", p.kind, job)
 	t.rec.count("fault " + p.kind)
@@ -210,11 +208,10 @@ func (t *trial) meddle(ctx context.Context, p planned, verb string) {
 	t.resume(job)
 }
 
-// resume resumes a job, and tries until that works, since a job that stays paused never
-// ends.
+// resume resumes a job. It retries through elections, because a job that stayed paused would never finish.
 func (t *trial) resume(job string) {
 	for range 100 {
-		_, err := t.site.askAny(context.Background(), "CODIS.JOB", job, "RESUME")
+		_, err := t.site.sendAny(context.Background(), "CODIS.JOB", job, "RESUME")
 		if err == nil || refused(err) {
 			t.rec.event("pause-job: job %s goes on", job)
 			return

@@ -12,11 +12,10 @@ import (
 	"codis/router/resp"
 )
 
-// static is a key that is written before everything else and never changes. These keys
-// make moves take longer, and all of them must be there at the end.
+// static is a key that is written before the run and never changes. Static keys lengthen migrations, and all must exist at the end.
 type static struct {
 	value string
-	at    int64 // when it expires, in Unix milliseconds; 0 for never
+	at    int64 // expiry in Unix milliseconds, or 0 for none
 }
 
 func staticOf(i int, begin time.Time) (key string, s static) {
@@ -31,9 +30,9 @@ func staticOf(i int, begin time.Time) (key string, s static) {
 	return key, s
 }
 
-// fillPatience bounds the time for writing the static keys. It is long, since on a slow
-// machine a node may fail to reach a server at first.
-const fillPatience = time.Minute
+// fillTimeout bounds the writing of the static keys. It is generous, because a node on a slow machine may initially fail to reach a
+// server.
+const fillTimeout = time.Minute
 
 // fill writes the static keys.
 func (l *load) fill(ctx context.Context) error {
@@ -59,7 +58,7 @@ func (l *load) fill(ctx context.Context) error {
 				if err == nil {
 					break
 				}
-				if time.Since(begin) > fillPatience || ctx.Err() != nil {
+				if time.Since(begin) > fillTimeout || ctx.Err() != nil {
 					return fmt.Errorf("fill: %w", err)
 				}
 				pause(ctx, 100*time.Millisecond)
@@ -99,53 +98,51 @@ func (w *worker) readStatic() {
 	}
 }
 
-// fleeting is a key that one client writes once, and that expires soon. It must be there
-// until then, and never after.
-type fleeting struct {
+// expiringKey is a key that is written once with a short TTL. It must exist until it expires, and never afterwards.
+type expiringKey struct {
 	key, value string
 	db         int
 
-	alive, gone int64 // times of recorder.now: it must be there until alive, and must not be there after gone
+	alive, gone int64 // recorder times: the key must exist until alive, and must not exist after gone
 	written     int64 // when the write was acknowledged
 }
 
-// missed is a fleeting key that was gone too early. A failover may explain it.
+// missed is an expiring key that disappeared too early. A failover may explain the loss.
 type missed struct {
-	*fleeting
+	*expiringKey
 	at      int64
 	history []string
 }
 
-// fuzz allows for rounding and for different clocks of the servers: expiry is only
-// checked to one second.
-const fuzz = int64(time.Second)
+// expiryTolerance allows for rounding and for clock differences between servers.
+const expiryTolerance = int64(time.Second)
 
-// flit writes a fleeting key, or reads one.
-func (w *worker) flit() {
+// useExpiringKey writes a new expiring key or reads a recent one.
+func (w *worker) useExpiringKey() {
 	if w.random.IntN(3) == 0 {
 		life := int64(300+w.random.IntN(4000)) * int64(time.Millisecond)
-		f := &fleeting{key: w.freshName("fleeting:"), db: w.db}
+		f := &expiringKey{key: w.freshName("fleeting:"), db: w.db}
 		f.value = "of " + f.key
 		r := w.send([]string{"SET", f.key, f.value, "PX", strconv.FormatInt(life/1e6, 10)})
 		switch r.outcome {
 		case failed:
 			return
 		case done:
-			f.alive = r.begin + life - fuzz
-			f.gone = r.end + life + fuzz
+			f.alive = r.begin + life - expiryTolerance
+			f.gone = r.end + life + expiryTolerance
 			f.written = r.end
-		case unknown: // the write may still be done much later
+		case unknown: // the write may still be applied much later
 			f.gone = endOfTime
 		}
 		w.mu.Lock()
-		w.fleeting = append(w.fleeting, f)
+		w.expiring = append(w.expiring, f)
 		w.mu.Unlock()
 		return
 	}
 	w.mu.Lock()
-	var f *fleeting
-	if n := len(w.fleeting); n > 0 {
-		f = w.fleeting[n-1-w.random.IntN(min(n, 60))]
+	var f *expiringKey
+	if n := len(w.expiring); n > 0 {
+		f = w.expiring[n-1-w.random.IntN(min(n, 60))]
 	}
 	w.mu.Unlock()
 	if f == nil || f.db != w.db {
@@ -168,8 +165,7 @@ func (w *worker) flit() {
 	}
 }
 
-// checkMissed checks whether failovers explain the fleeting keys that were gone too
-// early.
+// checkMissed reports the prematurely missing expiring keys that no failover explains.
 func (t *trial) checkMissed() {
 	counted := map[string]bool{}
 	for _, m := range t.load.missed {

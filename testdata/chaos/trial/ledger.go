@@ -4,18 +4,17 @@ import (
 	"slices"
 )
 
-// ledgerPrefix begins the keys of the ledger.
+// ledgerPrefix is the prefix of all ledger keys.
 const ledgerPrefix = "ledger:"
 
-// entry is a key of the ledger. It is written once, by one command, and never again. So
-// at the end it is known for each of these writes whether it was lost.
+// entry is a ledger key. Each is written exactly once, so the audit can determine whether that individual write was lost.
 type entry struct {
 	key        string
 	db         int
 	begin, end int64
 	outcome    outcome
-	// there: the audit found the key.
-	there bool
+	// found is set if the audit found the key.
+	found bool
 }
 
 // write adds a key to the ledger.
@@ -31,9 +30,8 @@ func (w *worker) write() {
 	w.mu.Unlock()
 }
 
-// checkLedger compares the ledger with the parts of the replication streams that each
-// change of a master has taken back. A key in such a part must be gone. A key that is
-// gone without being in one is a lost write, unless missing can explain it.
+// checkLedger compares the ledger with the parts of the replication streams that promotions discarded. A key in a discarded part
+// must be missing. Any other missing key is a lost write, unless judgeMissing can explain it.
 func (t *trial) checkLedger(parts map[uint64]lostPart) {
 	of := map[string]promotion{}
 	for _, promotion := range t.promotions {
@@ -44,9 +42,9 @@ func (t *trial) checkLedger(parts map[uint64]lostPart) {
 	for _, e := range t.load.ledger {
 		u, lost := of[e.key]
 		switch {
-		case lost && e.there && !slices.ContainsFunc(t.watch.slotsOf(e.key, u.end), func(slot int) bool { return t.watch.owned(slot, u.group, u.begin, u.end) }):
-			t.rec.count("ledger: unreplicated writes migrated") // before the failover
-		case lost && e.there:
+		case lost && e.found && !slices.ContainsFunc(t.watch.slotsOf(e.key, u.end), func(slot int) bool { return t.watch.owned(slot, u.group, u.begin, u.end) }):
+			t.rec.count("ledger: unreplicated writes migrated") // copied to another group before the failover
+		case lost && e.found:
 			t.rec.found(Resurrected, nil, "%s in database %d is there, which %v has taken back", e.key, e.db, u)
 		case lost && e.outcome == failed:
 			t.rec.found(Wrong, nil, "%s in database %d: an error said that nothing was done, and it was done, see %v", e.key, e.db, u)
@@ -54,16 +52,15 @@ func (t *trial) checkLedger(parts map[uint64]lostPart) {
 			t.loseEntry([]promotion{u})
 		case lost:
 			t.rec.count("ledger: unacknowledged writes lost")
-		case e.outcome == done && !e.there:
-			t.missing(e, parts)
+		case e.outcome == done && !e.found:
+			t.judgeMissing(e, parts)
 		}
 	}
 }
 
-// missing judges an acknowledged write that is gone although no known lost part has it.
-// Only a change of a master whose lost part was not seen as a whole can explain it, such
-// as one after a master was killed.
-func (t *trial) missing(e *entry, parts map[uint64]lostPart) {
+// judgeMissing judges a missing acknowledged write that is in no known discarded part. It can be explained only by a promotion
+// whose discarded part was not fully observed, for example because the master was killed.
+func (t *trial) judgeMissing(e *entry, parts map[uint64]lostPart) {
 	promotions := slices.DeleteFunc(t.reverts(e.key, e.end, endOfTime), func(u promotion) bool {
 		return u.since > e.end || parts[u.epoch].whole
 	})

@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// databases are the databases that the load uses.
+// databases lists the databases that the load uses.
 var databases = []int{0, 3}
 
-// registersPerDB is how many registers of a database are in use at a time.
+// registersPerDB is the number of active registers in each database.
 const registersPerDB = 10
 
 // load holds everything that clients write and read.
@@ -20,19 +20,19 @@ type load struct {
 	rec   *recorder
 	nodes []string
 	opt   Options
-	seq   atomic.Int64 // for unique tags and keys
+	seq   atomic.Int64 // generates unique tags and keys
 	ops   atomic.Int64
 	waits waits
 
 	mu        sync.Mutex
-	registers map[int][]*register // in use, by database
+	registers map[int][]*register // active registers, by database
 	retired   []*register
-	objects   map[int][]*object // all objects, also the retired ones, by database
-	fleeting  []*fleeting
+	objects   map[int][]*object // all objects, including retired ones, by database
+	expiring  []*expiringKey
 	missed    []missed
 	statics   map[int]map[string]static
 	ledger    []*entry
-	popular   []*popular // the last one is in use
+	popular   []*popular // the last one is active
 }
 
 func newLoad(rec *recorder, opt Options, nodes []string) *load {
@@ -63,7 +63,7 @@ type worker struct {
 	own []*object
 }
 
-// run sends commands until ctx ends.
+// run sends random commands until ctx is canceled.
 func (l *load) run(ctx context.Context, id int) {
 	db := databases[0]
 	if id%3 == 2 {
@@ -91,7 +91,7 @@ func (l *load) run(ctx context.Context, id int) {
 		case p < 96:
 			w.readStatic()
 		default:
-			w.flit()
+			w.useExpiringKey()
 		}
 		// Keep the rate, but do not send faster to catch up after a stall.
 		next = next.Add(think)
@@ -139,13 +139,12 @@ func (w *worker) change() {
 		o.suspect(w.suspect(o, r), "%s {%s} in database %d: %v was answered %s instead of %s",
 			o.kind, o.tag, o.db, c.cmd, flat(r.reply), c.want)
 	}
-	if o.givenUp() {
+	if o.isRetired() {
 		w.own = append(w.own[:at:at], w.own[at+1:]...)
 	}
 }
 
-// suspect reads the object after a wrong answer, to find out what kind of violation it
-// is.
+// suspect rereads an object after an incorrect reply, to classify the violation.
 func (w *worker) suspect(o *object, r timed) VerdictKind {
 	if r.reply.Err() != nil {
 		return Wrong
@@ -157,14 +156,14 @@ func (w *worker) suspect(o *object, r timed) VerdictKind {
 	if got.outcome != done {
 		return Wrong
 	}
-	if o.see(sighting{flat(got.reply), got.begin, got.end}) {
+	if o.see(observation{flat(got.reply), got.begin, got.end}) {
 		return Wrong
 	}
 	o.note("read after it: " + flat(got.reply))
 	return Lost
 }
 
-// observe reads an object of any worker.
+// observe reads a random object of any worker.
 func (w *worker) observe() {
 	w.mu.Lock()
 	all := w.objects[w.db]
@@ -179,7 +178,7 @@ func (w *worker) observe() {
 		return
 	}
 	digest := flat(r.reply)
-	if !o.see(sighting{digest, r.begin, r.end}) {
+	if !o.see(observation{digest, r.begin, r.end}) {
 		o.suspect(o.judge(digest), "%s {%s} in database %d: a reader saw %s between %s and %s",
 			o.kind, o.tag, o.db, digest, stamp(r.begin), stamp(r.end))
 	}

@@ -12,8 +12,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestLossyHistories: how many acknowledged writes a failover from 10 to 20 must have
-// lost, of those since 5; -1 for a history that it does not explain.
+// TestLossyHistories checks the number of acknowledged writes attributed to a failover that lasts from time 10 to 20 and puts
+// writes after time 5 in doubt. A count of -1 means that the failover does not explain the history.
 func TestLossyHistories(t *testing.T) {
 	ok, set, get := output{text: "OK"}, func(v string) input { return input{"set", v} }, input{op: "get"}
 	read := func(v string) output { return output{null: v == "", text: v} }
@@ -40,8 +40,8 @@ func TestLossyHistories(t *testing.T) {
 		got := -1
 		if porcupine.CheckOperations(registerModel, tt.ops) {
 			got = 0
-		} else if tr.explained(&register{key: "k", ops: tt.ops}, mostPatience) {
-			got = tr.losses.of[7]
+		} else if tr.explained(&register{key: "k", ops: tt.ops}, maxCheckTime) {
+			got = tr.losses.byEpoch[7]
 		}
 		if got != tt.want {
 			t.Errorf("%s: got %d writes lost, want %d", tt.name, got, tt.want)
@@ -49,12 +49,11 @@ func TestLossyHistories(t *testing.T) {
 	}
 }
 
-// TestCheckEnds: histories that take for ever to check, or to explain, keep nobody from what is
-// wrong with the next one.
-func TestCheckEnds(t *testing.T) {
+// TestSlowChecksTimeOut checks that intractable histories do not hide a violation in a later one.
+func TestSlowChecksTimeOut(t *testing.T) {
 	t.Parallel()
 	ok, get := output{text: "OK"}, input{op: "get"}
-	atOnce := func(writes int) *register { // and a read that none of them explains
+	concurrent := func(writes int) *register { // concurrent writes, and a read that none of them explains
 		g := &register{key: "k", ops: []porcupine.Operation{op(21, 22, get, output{text: "never written"})}}
 		for i := range writes {
 			g.ops = append(g.ops, op(6, 9, input{"set", strconv.Itoa(i)}, ok))
@@ -64,10 +63,10 @@ func TestCheckEnds(t *testing.T) {
 	wrong := &register{key: "k", ops: []porcupine.Operation{op(1, 2, input{"set", "1"}, ok), op(3, 4, get, output{null: true})}}
 	tr := &trial{rec: newRecorder(io.Discard), watch: newWatch(), losses: newLosses(), opt: Options{Duration: 2 * time.Second},
 		promotions: []promotion{{group: 1, epoch: 7, kind: topology.PromotionFailover, since: 5, begin: 10, end: 20}}}
-	tr.load = &load{registers: map[int][]*register{databases[0]: {atOnce(12), atOnce(40), atOnce(40), atOnce(12), wrong}}}
+	tr.load = &load{registers: map[int][]*register{databases[0]: {concurrent(12), concurrent(40), concurrent(40), concurrent(12), wrong}}}
 	begin := time.Now()
 	tr.checkRegisters(t.TempDir())
-	if took := time.Since(begin); took > mostPatience {
+	if took := time.Since(begin); took > maxCheckTime {
 		t.Errorf("it took %s", took)
 	}
 	if tooLong := tr.rec.counts["histories too long to check"]; tooLong < 2 || len(tr.rec.findings) != 1 {
@@ -75,31 +74,31 @@ func TestCheckEnds(t *testing.T) {
 	}
 }
 
-// TestJudge does the writes of an object once more, at a real server.
-func TestJudge(t *testing.T) {
+// TestReplayer replays an object's writes on a real server.
+func TestReplayer(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	conn := resptest.StartRedis(t).Client(t)
-	push := func(v, length string, begin, end int64) deed {
-		return deed{cmd: []string{"RPUSH", "{o}a", v}, reply: length, begin: begin, end: end}
+	push := func(v, length string, begin, end int64) objectWrite {
+		return objectWrite{cmd: []string{"RPUSH", "{o}a", v}, reply: length, begin: begin, end: end}
 	}
 	failover := []promotion{{epoch: 7, kind: topology.PromotionFailover, since: 5, begin: 10, end: 20}}
 	for _, tt := range []struct {
-		name  string
-		deeds []deed
-		seen  []sighting
-		want  int // -1: not explained
+		name   string
+		writes []objectWrite
+		seen   []observation
+		want   int // -1 if the failover explains nothing
 	}{
-		{"the last one is gone", []deed{push("a", "1", 1, 2), push("b", "2", 6, 7)}, []sighting{{"[[a] []]", 21, 22}}, 1},
-		{"and the writer goes on", []deed{push("a", "1", 1, 2), push("b", "2", 6, 7), push("c", "2", 21, 22)}, []sighting{{"[[a c] []]", 23, 24}}, 1},
-		{"one that was not acknowledged", []deed{push("a", "1", 1, 2), {cmd: []string{"RPUSH", "{o}a", "b"}, begin: 6, end: 12, unknown: true}},
-			[]sighting{{"[[a b] []]", 7, 8}, {"[[a] []]", 21, 22}}, 0},
-		{"one in the middle", []deed{push("a", "1", 1, 2), push("b", "2", 6, 7), push("c", "3", 8, 9)}, []sighting{{"[[a c] []]", 21, 22}}, -1},
-		{"one from before", []deed{push("a", "1", 1, 2), push("b", "2", 3, 4)}, []sighting{{"[[a] []]", 21, 22}}, -1},
-		{"there and gone again", []deed{push("a", "1", 1, 2), push("b", "2", 6, 7)}, []sighting{{"[[a b] []]", 21, 22}, {"[[a] []]", 23, 24}}, -1},
+		{"the last one is gone", []objectWrite{push("a", "1", 1, 2), push("b", "2", 6, 7)}, []observation{{"[[a] []]", 21, 22}}, 1},
+		{"and the writer goes on", []objectWrite{push("a", "1", 1, 2), push("b", "2", 6, 7), push("c", "2", 21, 22)}, []observation{{"[[a c] []]", 23, 24}}, 1},
+		{"one that was not acknowledged", []objectWrite{push("a", "1", 1, 2), {cmd: []string{"RPUSH", "{o}a", "b"}, begin: 6, end: 12, unknown: true}},
+			[]observation{{"[[a b] []]", 7, 8}, {"[[a] []]", 21, 22}}, 0},
+		{"one in the middle", []objectWrite{push("a", "1", 1, 2), push("b", "2", 6, 7), push("c", "3", 8, 9)}, []observation{{"[[a c] []]", 21, 22}}, -1},
+		{"one from before", []objectWrite{push("a", "1", 1, 2), push("b", "2", 3, 4)}, []observation{{"[[a] []]", 21, 22}}, -1},
+		{"there and gone again", []objectWrite{push("a", "1", 1, 2), push("b", "2", 6, 7)}, []observation{{"[[a b] []]", 21, 22}, {"[[a] []]", 23, 24}}, -1},
 	} {
 		o := newObject("list", "o", 0, 0)
-		o.deeds, o.seen = tt.deeds, tt.seen
-		w, ok, err := (judge{conn, o}).explain(t.Context(), failover)
+		o.writes, o.seen = tt.writes, tt.seen
+		w, ok, err := (replayer{conn, o}).explain(t.Context(), failover)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -113,14 +112,14 @@ func TestJudge(t *testing.T) {
 	}
 }
 
-// TestPromotionsOfTheHistory reads the lines that the cluster really writes.
-func TestPromotionsOfTheHistory(t *testing.T) {
-	a, b := &member{name: "a", seen: "127.0.0.1:1"}, &member{name: "b", seen: "127.0.0.1:2"}
+// TestPromotionsAreParsedFromHistory parses history entries generated by the real state machine.
+func TestPromotionsAreParsedFromHistory(t *testing.T) {
+	a, b := &member{name: "a", proxyAddr: "127.0.0.1:1"}, &member{name: "b", proxyAddr: "127.0.0.1:2"}
 	s := &site{groups: []*group{{id: 1, servers: []*member{a, b}}}}
 	state := afterFailover(t)
 	w := newWatch()
 	for i, c := range state.News() {
-		w.changes[c.Epoch] = told{at: int64(i+1) * 1e9, what: c.What}
+		w.changes[c.Epoch] = historyEntry{at: int64(i+1) * 1e9, what: c.What}
 	}
 	w.samples[a] = []sample{{at: 1e9, replID: "r", offset: 90}, {at: 2e9, replID: "r", offset: 100}, {at: 25e8, replID: "r", offset: 150}}
 	w.samples[b] = []sample{{at: 2e9, replica: true, replID: "r"}, {at: 9e9, replID: "s", replID2: "r", fork: 120}}
@@ -140,9 +139,9 @@ func TestPromotionsOfTheHistory(t *testing.T) {
 	}
 }
 
-// TestKept: a new master that died before it was looked at is followed by the one before
-// it, which has all of before the switchover.
-func TestKept(t *testing.T) {
+// TestFailbackNarrowsLossWindow covers a new master that dies before it is sampled, and is replaced by its predecessor, which has
+// all writes from before the switchover.
+func TestFailbackNarrowsLossWindow(t *testing.T) {
 	a, b := &member{name: "a"}, &member{name: "b"}
 	w := newWatch()
 	w.samples[a] = []sample{{at: 6e10, replID: "h", offset: 80}, {at: 7e10, replID: "h", offset: 90}, {at: 85e9, replID: "h", offset: 90}}
@@ -168,7 +167,7 @@ func TestKept(t *testing.T) {
 	}
 }
 
-// afterFailover is the state after a failover, what it lost, and a switchover that was given up.
+// afterFailover returns the state after a failover, the measurement of its loss, and an aborted switchover.
 func afterFailover(t *testing.T) *topology.State {
 	t.Helper()
 	s := topology.NewState()
@@ -192,8 +191,8 @@ func afterFailover(t *testing.T) *topology.State {
 	return s
 }
 
-// TestOwnedByAnyTable: a node that is cut off goes on telling who had a slot before.
-func TestOwnedByAnyTable(t *testing.T) {
+// TestOwnedByAnyNodesTopology covers a partitioned node that keeps reporting a slot's previous owner.
+func TestOwnedByAnyNodesTopology(t *testing.T) {
 	w := newWatch()
 	by := func(group int) map[int][]int { return map[int][]int{545: {group}} }
 	w.owners[&member{name: "n1"}] = []ownership{{at: 10, groups: by(3)}, {at: 20, groups: by(3)}, {at: 60, groups: by(1)}}

@@ -8,8 +8,8 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// withReverts adds two operations for each promotion to a history. Writes after "doubt" may be
-// lost, and "revert" takes back the last ones, or none.
+// withReverts adds two operations per promotion to a history. Writes after "doubt" may be lost, and "revert" undoes any suffix of
+// them.
 func withReverts(ops []porcupine.Operation, promotions []promotion) []porcupine.Operation {
 	ops = slices.Clone(ops)
 	for i, t := range promotions {
@@ -21,20 +21,18 @@ func withReverts(ops []porcupine.Operation, promotions []promotion) []porcupine.
 	return ops
 }
 
-// doubtful is the state of a register for lossyModel: its value, and the earlier values
-// that a failover may bring back.
+// doubtful is a register's state in lossyModel: its value and the earlier values that a failover may restore.
 type doubtful struct {
 	value
-	// open is how many promotions are between their "doubt" and their "revert". While there is
-	// one, writes are not safe.
+	// open is the number of promotions between their "doubt" and "revert" operations. Writes may be lost while it is positive.
 	open int
-	// trail has the state before each write that is not safe, oldest first. lost is how many
-	// acknowledged writes were taken back.
+	// trail encodes the state before each write that may be lost, oldest first. lost is the number of acknowledged writes undone so
+	// far.
 	trail string
 	lost  int
 }
 
-// former is a state in a trail.
+// former is one state in a trail.
 type former struct {
 	value
 	acknowledged bool // whether the write that replaced it was acknowledged
@@ -56,23 +54,23 @@ func formers(trail string) []former {
 	return list
 }
 
-// lossyModel is registerModel with failovers. They may take back at most so many
-// acknowledged writes in total, and always the last ones.
-func lossyModel(most int) porcupine.Model {
+// lossyModel extends registerModel with failovers. Each may undo the most recent writes, up to a total of limit acknowledged
+// writes.
+func lossyModel(limit int) porcupine.Model {
 	m := porcupine.NondeterministicModel{
 		Init: func() []any { return []any{doubtful{}} },
-		Step: func(state, in, out any) []any { return stepLossy(state.(doubtful), in.(input), out.(output), most) },
+		Step: func(state, in, out any) []any { return stepLossy(state.(doubtful), in.(input), out.(output), limit) },
 	}
 	return m.ToModel()
 }
 
-func stepLossy(s doubtful, in input, out output, most int) []any {
+func stepLossy(s doubtful, in input, out output, limit int) []any {
 	switch in.op {
 	case "doubt":
 		s.open++
 		return []any{s}
 	case "revert":
-		return s.revert(most)
+		return s.revert(limit)
 	}
 	next, want := step(s.value, in)
 	if !out.unknown && out != want {
@@ -86,7 +84,7 @@ func stepLossy(s doubtful, in input, out output, most int) []any {
 }
 
 // revert returns every state in which a failover may leave the register.
-func (s doubtful) revert(most int) []any {
+func (s doubtful) revert(limit int) []any {
 	trail := formers(s.trail)
 	s.open--
 	var all []any
@@ -104,7 +102,7 @@ func (s doubtful) revert(most int) []any {
 		if trail[i].acknowledged {
 			lost++
 		}
-		if s.lost+lost > most {
+		if s.lost+lost > limit {
 			break
 		}
 		add(i, trail[i].value, lost)

@@ -5,19 +5,19 @@ import (
 	"fmt"
 )
 
-// seat is what the table says of a group's master.
-type seat struct {
+// masterStatus is a group's master according to the topology.
+type masterStatus struct {
 	master    *member
 	promoting bool
 }
 
-// seats asks a node for the master of each group.
-func (s *site) seats(ctx context.Context) (map[int]seat, error) {
-	reply, err := s.askAny(ctx, "CODIS.GROUPS")
+// masters returns the master of each group, by group ID.
+func (s *site) masters(ctx context.Context) (map[int]masterStatus, error) {
+	reply, err := s.sendAny(ctx, "CODIS.GROUPS")
 	if err != nil {
 		return nil, err
 	}
-	seats := map[int]seat{}
+	masters := map[int]masterStatus{}
 	for i, row := range reply.Array {
 		f := fieldsOf(row)
 		g := s.groups[i]
@@ -28,22 +28,22 @@ func (s *site) seats(ctx context.Context) (map[int]seat, error) {
 		if m == nil {
 			return nil, fmt.Errorf("the master of group %d is %s, which is none of its servers", g.id, f["master"])
 		}
-		seats[g.id] = seat{master: m, promoting: f["turn"] != ""}
+		masters[g.id] = masterStatus{master: m, promoting: f["turn"] != ""}
 	}
-	return seats, nil
+	return masters, nil
 }
 
-// at returns the server with an address in the table, nil for none.
+// at returns the server with the given proxy address, or nil.
 func (g *group) at(seen string) *member {
 	for _, m := range g.servers {
-		if m.seen == seen {
+		if m.proxyAddr == seen {
 			return m
 		}
 	}
 	return nil
 }
 
-// server returns the server with a name, nil for none.
+// server returns the server with the given name, or nil.
 func (s *site) server(name string) *member {
 	for _, g := range s.groups {
 		for _, m := range g.servers {
@@ -55,11 +55,10 @@ func (s *site) server(name string) *member {
 	return nil
 }
 
-// master returns a group's master by the table. When no node answers, it returns the
-// group's first master.
+// master returns a group's current master, or its initial master if no node replies.
 func (s *site) master(ctx context.Context, group int) *member {
-	if seats, err := s.seats(ctx); err == nil {
-		return seats[group].master
+	if masters, err := s.masters(ctx); err == nil {
+		return masters[group].master
 	}
 	return s.groups[group-1].servers[0]
 }

@@ -10,19 +10,19 @@ import (
 	"time"
 )
 
-// models has an empty model of each type.
+// models holds the empty model of each data type.
 var models = map[string]model{
 	"list": listModel{}, "set": setModel{}, "hash": hashModel{}, "zset": zsetModel{},
 	"stream": streamModel{}, "ttl": ttlModel{},
 }
 
-// kinds returns the names of the types.
+// kinds returns the sorted names of the data types.
 func kinds() []string { return slices.Sorted(maps.Keys(models)) }
 
-// big is the number of elements above which the models prefer commands that remove some.
+// big is the size above which the models prefer commands that remove elements.
 const big = 12
 
-// listModel is two lists.
+// listModel models two lists.
 type listModel struct{ a, b []string }
 
 func (m listModel) empty() bool { return len(m.a)+len(m.b) == 0 }
@@ -56,7 +56,7 @@ func (m listModel) next(r *rand.Rand, k [2]string, tag string) change {
 	}
 }
 
-// setModel is two sets.
+// setModel models two sets.
 type setModel struct{ a, b string } // members, sorted, separated by commas
 
 func (m setModel) empty() bool    { return m.a+m.b == "" }
@@ -83,7 +83,7 @@ func (m setModel) next(r *rand.Rand, k [2]string, tag string) change {
 	}
 }
 
-// hashModel is one hash; the fields' values are numbers or tags.
+// hashModel models a hash whose values are numbers or tags.
 type hashModel struct{ fields string } // name=value, sorted
 
 func (m hashModel) empty() bool    { return m.fields == "" }
@@ -124,7 +124,7 @@ func (m hashModel) next(r *rand.Rand, k [2]string, tag string) change {
 	}
 }
 
-// zsetModel is two sorted sets; scores are small whole numbers.
+// zsetModel models two sorted sets with small integer scores.
 type zsetModel struct{ a, b string } // member=score, sorted by member
 
 func (m zsetModel) empty() bool    { return m.a+m.b == "" }
@@ -156,13 +156,13 @@ func (m zsetModel) next(r *rand.Rand, k [2]string, tag string) change {
 	}
 }
 
-// streamModel is one stream with a consumer group.
+// streamModel models a stream with one consumer group.
 type streamModel struct {
 	made      bool
-	next_     int      // number of the next entry
+	nextID    int      // number of the next entry
 	entries   []string // id=value
 	delivered int      // number of the last entry that the group has read
-	pending   string   // ids
+	pending   string   // IDs of the pending entries
 }
 
 func (m streamModel) empty() bool { return !m.made }
@@ -173,8 +173,8 @@ func (m streamModel) digest() string {
 	return "[" + list(m.entries) + " " + list(split(m.pending)) + "]"
 }
 
-// read also works when the consumer group is missing: a failover may have lost the
-// command that made it, and a later XADD has made the stream again.
+// read tolerates a missing consumer group. A failover may lose the command that created it, and a later XADD then recreates only
+// the stream.
 func (m streamModel) read(k [2]string) []string {
 	return []string{"EVAL_RO", "if redis.call('EXISTS',KEYS[1])==0 then return 'none' end local r={{},{}} " +
 		"for _,e in ipairs(redis.call('XRANGE',KEYS[1],'-','+')) do r[1][#r[1]+1]=e[1]..'='..e[2][2] end " +
@@ -184,7 +184,7 @@ func (m streamModel) read(k [2]string) []string {
 func (m streamModel) next(r *rand.Rand, k [2]string, tag string) change {
 	n := m
 	if !m.made {
-		return change{[]string{"XGROUP", "CREATE", k[0], "g", "0", "MKSTREAM"}, streamModel{made: true, next_: 1}, "OK"}
+		return change{[]string{"XGROUP", "CREATE", k[0], "g", "0", "MKSTREAM"}, streamModel{made: true, nextID: 1}, "OK"}
 	}
 	switch p := r.IntN(12); {
 	case p == 0:
@@ -209,8 +209,8 @@ func (m streamModel) next(r *rand.Rand, k [2]string, tag string) change {
 		n.pending = join(without(ids, id))
 		return change{[]string{"XACK", k[0], "g", id}, n, "1"}
 	default:
-		id := strconv.Itoa(m.next_) + "-1"
-		n.next_, n.entries = m.next_+1, append(slices.Clone(m.entries), id+"="+tag)
+		id := strconv.Itoa(m.nextID) + "-1"
+		n.nextID, n.entries = m.nextID+1, append(slices.Clone(m.entries), id+"="+tag)
 		return change{[]string{"XADD", k[0], id, "v", tag}, n, id}
 	}
 }
@@ -221,11 +221,10 @@ func number(id string) int {
 	return n
 }
 
-// ttlModel is one string that expires after hours. The expiry is checked to the
-// millisecond.
+// ttlModel models a string with a TTL of hours. The expiry is checked to the millisecond.
 type ttlModel struct {
 	value string
-	at    int64 // in Unix milliseconds; 0 for never
+	at    int64 // expiry in Unix milliseconds, or 0 for none
 }
 
 func (m ttlModel) empty() bool { return m.value == "" }

@@ -8,8 +8,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestModelsAgreeWithRedis compares every model with a real server: a model that
-// is wrong would find faults where there are none.
+// TestModelsAgreeWithRedis compares every model with a real server, because an incorrect model would report false violations.
 func TestModelsAgreeWithRedis(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	c := resptest.StartRedis(t).Client(t)

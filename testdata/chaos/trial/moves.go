@@ -12,13 +12,13 @@ import (
 	"codis/router/resp"
 )
 
-// move is one job that the trial has asked for.
+// move is a migration job that the trial has created.
 type move struct {
 	job      uint64
-	from, to int // groups; from is that of the first slot
+	from, to int // group IDs; from owns the first slot
 }
 
-// moves holds the last job of each mover.
+// moves holds the latest job of each mover.
 type moves struct {
 	mu      sync.Mutex
 	current []move
@@ -38,10 +38,10 @@ func (m *moves) any(pick uint64) move {
 	return m.current[pick%uint64(len(m.current))]
 }
 
-// movers is how many jobs run at the same time. Each mover has slots of its own.
+// movers is the number of concurrent migration jobs. Each mover has its own slot range.
 const movers = 2
 
-// refused says whether an error is final, and not only due to a fault at the moment.
+// refused reports whether an error is a definitive rejection, as opposed to the transient effect of a fault.
 func refused(err error) bool {
 	var e *resp.ServerError
 	if !errors.As(err, &e) {
@@ -54,9 +54,8 @@ func refused(err error) bool {
 	return e.Code == "NOJOB" || e.Code == "DONE"
 }
 
-// runMoves moves ranges of slots between groups until ctx ends, and then waits for the
-// end of the last job. FORCE makes a job even when a server does not answer. Its slots
-// wait until the server is back.
+// runMoves migrates random slot ranges until ctx is canceled, and then waits for the last job. FORCE creates the job even if a
+// server is unreachable; its slots then wait for the server.
 func (t *trial) runMoves(ctx context.Context, mover int) {
 	r := rand.New(rand.NewPCG(t.opt.Seed, uint64(2000+mover)))
 	width := topology.SlotCount / movers
@@ -75,7 +74,7 @@ func (t *trial) runMoves(ctx context.Context, mover int) {
 		}
 		t.moves.turn.RLock()
 		// The leader would complete an abandoned request, and its job could then run during the audit.
-		reply, err := t.site.askAny(context.WithoutCancel(ctx), "CODIS.MIGRATE", strconv.Itoa(start), strconv.Itoa(start+length-1), strconv.Itoa(to), "FORCE")
+		reply, err := t.site.sendAny(context.WithoutCancel(ctx), "CODIS.MIGRATE", strconv.Itoa(start), strconv.Itoa(start+length-1), strconv.Itoa(to), "FORCE")
 		if err != nil || reply.Kind != resp.KindInteger {
 			t.moves.turn.RUnlock()
 			t.rec.count("moves refused: " + codeOf(err))
@@ -86,7 +85,7 @@ func (t *trial) runMoves(ctx context.Context, mover int) {
 		t.moves.set(mover, m)
 		t.rec.event("job %d: slots %d-%d to group %d", m.job, start, start+length-1, to)
 		begin := t.rec.now()
-		t.follow(m.job)
+		t.awaitJob(m.job)
 		t.moves.turn.RUnlock()
 		t.load.waits.during("move", begin, t.rec.now())
 	}
@@ -100,15 +99,15 @@ func codeOf(err error) string {
 	return "no answer"
 }
 
-// follow waits until a job has ended. It gives up after JobPatience.
-func (t *trial) follow(job uint64) {
+// awaitJob waits up to JobTimeout for a job to finish.
+func (t *trial) awaitJob(job uint64) {
 	id := strconv.FormatUint(job, 10)
 	last := "nobody knows"
 	begin := time.Now()
-	for time.Since(begin) < t.opt.JobPatience {
-		reply, err := t.site.askAny(context.Background(), "CODIS.JOB", id, "WAIT", "2")
+	for time.Since(begin) < t.opt.JobTimeout {
+		reply, err := t.site.sendAny(context.Background(), "CODIS.JOB", id, "WAIT", "2")
 		if err != nil {
-			time.Sleep(100 * time.Millisecond) // no node has answered
+			time.Sleep(100 * time.Millisecond) // no node replied
 			continue
 		}
 		fields := fieldsOf(reply)
@@ -122,5 +121,5 @@ func (t *trial) follow(job uint64) {
 			return
 		}
 	}
-	t.stuck("job %s has not ended in %v: %s", id, t.opt.JobPatience, last)
+	t.stuck("job %s has not ended in %v: %s", id, t.opt.JobTimeout, last)
 }

@@ -10,47 +10,40 @@ import (
 	"codis/router/resp"
 )
 
-// An object is a key of a rich type, or two such keys in one slot. Only one client writes
-// it, and all read it. Since the writes have one order, the allowed replies are known: a
-// reader must see one of the states that were current between its question and the
-// answer. After a write with an unknown outcome the object is not written any more. At
-// the end it must be in the state before that write or in the one after it.
+// object is a key of a collection type, or two such keys in one slot. One client writes it and all clients read it. The writes are
+// totally ordered, so a read must return a state that was current between its request and its reply. After a write with an unknown
+// outcome, the object is retired, and its final state must be the one before or after that write.
 type object struct {
 	kind string
 	tag  string // the hash tag; keys are {tag}a and {tag}b
 	db   int
 
 	mu sync.Mutex
-	// states are the last states, oldest first. The last one is current, or is the one to
-	// which a write under way leads.
+	// states holds the recent states, oldest first. The last is the current state, or the result of the write in flight.
 	states  []objectState
 	model   model
 	history []string
 	retired bool
 
-	// For the judge: all writes and sightings since born, and the first finding about the
-	// object.
-	born  int64
-	deeds []deed
-	seen  []sighting
-	doubt *Finding
+	// The replayer uses all writes and observations since born, and the first finding about the object.
+	born   int64
+	writes []objectWrite
+	seen   []observation
+	doubt  *Finding
 }
 
 type objectState struct {
 	digest string
-	// from is when the write that led to this state was sent. to is when the next write was
-	// answered; 0 while there is none.
+	// from is when the write that produced this state was sent. to is when the next write was acknowledged, or 0 if none has been.
 	from, to int64
-	// maybe says that the write that led to this state has not been answered.
+	// maybe is set if the write that produced this state has not been acknowledged.
 	maybe bool
 }
 
-// keptStates is more than the number of writes that can happen while one reader waits for
-// its answer.
+// keptStates exceeds the number of writes that can happen during one read.
 const keptStates, keptHistory = 4096, 40
 
-// model is a state of an object's type, with the commands that change it. It is never
-// modified.
+// model is the immutable expected state of an object, and generates commands that change it.
 type model interface {
 	// next returns a random change.
 	next(r *rand.Rand, keys [2]string, tag string) change
@@ -58,11 +51,11 @@ type model interface {
 	read(keys [2]string) []string
 	// digest returns the expected reply to read.
 	digest() string
-	// empty says that the object has no keys.
+	// empty reports whether the object has no keys.
 	empty() bool
 }
 
-// change is a command, the state to which it leads, and the reply of a correct server.
+// change is a command, the resulting state, and the expected reply.
 type change struct {
 	cmd  []string
 	next model
@@ -77,7 +70,7 @@ func newObject(kind, tag string, db int, at int64) *object {
 
 func (o *object) keys() [2]string { return [2]string{"{" + o.tag + "}a", "{" + o.tag + "}b"} }
 
-// begin notes that a change is being sent.
+// begin records that a change is about to be sent.
 func (o *object) begin(c change, at int64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -87,7 +80,7 @@ func (o *object) begin(c change, at int64) {
 	}
 }
 
-// end notes the result of a change. It returns true when the reply is wrong.
+// end records the outcome of a change, and reports whether the reply was incorrect.
 func (o *object) end(c change, o2 outcome, reply resp.Reply, begin, at int64) (wrong bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -104,7 +97,7 @@ func (o *object) end(c change, o2 outcome, reply resp.Reply, begin, at int64) (w
 		o.retired = true
 	}
 	if o2 != failed {
-		o.deeds = append(o.deeds, deed{cmd: c.cmd, reply: flat(reply), begin: begin, end: at, unknown: o2 == unknown})
+		o.writes = append(o.writes, objectWrite{cmd: c.cmd, reply: flat(reply), begin: begin, end: at, unknown: o2 == unknown})
 	}
 	line := fmt.Sprintf("%s - %s  %s -> ", stamp(begin), stamp(at), strings.Join(c.cmd, " "))
 	if o2 == done {
@@ -126,26 +119,25 @@ func (o *object) note(line string) {
 	}
 }
 
-// see notes what a reader saw, and says whether that is allowed.
-func (o *object) see(s sighting) bool {
+// see records an observation and reports whether it is valid.
+func (o *object) see(s observation) bool {
 	o.mu.Lock()
 	o.seen = append(o.seen, s)
 	o.mu.Unlock()
 	return o.allows(s.digest, s.begin, s.end)
 }
 
-// suspect records a finding about the object, which the judge later checks, since a
-// failover may explain it. Only the first finding counts.
+// suspect records the first finding about the object. It is reported later unless a failover explains it.
 func (o *object) suspect(kind VerdictKind, format string, args ...any) {
-	told := o.told()
+	history := o.historyLines()
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.retired = true; o.doubt == nil {
-		o.doubt = &Finding{Kind: kind, Text: fmt.Sprintf(format, args...), History: told}
+		o.doubt = &Finding{Kind: kind, Text: fmt.Sprintf(format, args...), History: history}
 	}
 }
 
-// allows says whether a reader may have seen a digest between two times.
+// allows reports whether the object may have had a digest at some point between two times.
 func (o *object) allows(digest string, from, to int64) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -160,14 +152,14 @@ func (o *object) allows(digest string, from, to int64) bool {
 	return false
 }
 
-// givenUp says whether the object is not written any more.
-func (o *object) givenUp() bool {
+// isRetired reports whether the object is no longer written.
+func (o *object) isRetired() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.retired
 }
 
-// judge returns the kind of violation for a digest that is not allowed.
+// judge classifies the violation that an invalid digest represents.
 func (o *object) judge(digest string) VerdictKind {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -182,7 +174,7 @@ func (o *object) judge(digest string) VerdictKind {
 	return Wrong
 }
 
-// last returns the digests that the object may have at the end.
+// last returns the digests that are valid at the end of the run.
 func (o *object) last() []string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -193,7 +185,7 @@ func (o *object) last() []string {
 	return []string{o.states[n-1].digest}
 }
 
-func (o *object) told() []string {
+func (o *object) historyLines() []string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	lines := slices.Clone(o.history)
@@ -203,7 +195,7 @@ func (o *object) told() []string {
 	return lines
 }
 
-// flat returns a reply as one line of text.
+// flat formats a reply as one line.
 func flat(r resp.Reply) string {
 	switch r.Kind {
 	case resp.KindNil:

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// allFaults are the names of all faults. Roles such as the leader, or the source of a
-// move, are looked up when the fault begins. Everything else follows from the seed.
+// allFaults lists the names of all faults. Roles, such as the leader or a migration's source, are resolved when a fault starts. The
+// seed determines everything else.
 var allFaults = []string{
 	"kill-leader", "kill-node", "term-node", "stop-leader", "stop-node",
 	"kill-source", "kill-target", "stop-source", "stop-target", "kill-replica", "stop-replica",
@@ -20,46 +20,46 @@ var allFaults = []string{
 	"pause-job", "cancel-job",
 }
 
-// killPromoted is the only fault that chooses its own moment, see momentOf.
+// killPromoted is the only fault that is timed relative to an event; see momentOf.
 const killPromoted = "kill-promoted"
 
 // planned is one fault of the plan.
 type planned struct {
-	lane  int
-	after time.Duration // after the end of the last fault in the lane
+	track int
+	after time.Duration // delay after the end of the track's previous fault
 	kind  string
 	last  time.Duration
-	pick  uint64 // random bits that choose what the fault hits
+	pick  uint64 // random bits that select the target
 	delay time.Duration
 }
 
 func (p planned) String() string {
-	return fmt.Sprintf("lane %d: after %v %s for %v", p.lane, p.after.Round(time.Millisecond), p.kind, p.last.Round(time.Millisecond))
+	return fmt.Sprintf("lane %d: after %v %s for %v", p.track, p.after.Round(time.Millisecond), p.kind, p.last.Round(time.Millisecond))
 }
 
-// lanes is how many faults there may be at the same time. One lane hits nodes, one at a
-// time, so that there is always a majority. The other hits servers and the links to them.
-const lanes = 2
+// tracks is the number of concurrent fault sequences. One track hits a single node at a time, which preserves the quorum. The other
+// hits servers and their links.
+const tracks = 2
 
-func laneOf(fault string) int {
-	for _, word := range []string{"leader", "node", "peers", "job"} {
-		if strings.HasSuffix(fault, word) {
+func trackOf(fault string) int {
+	for _, suffix := range []string{"leader", "node", "peers", "job"} {
+		if strings.HasSuffix(fault, suffix) {
 			return 0
 		}
 	}
 	return 1
 }
 
-// newPlan derives the faults of one lane from the seed.
-func newPlan(o Options, lane int) []planned {
-	r := rand.New(rand.NewPCG(o.Seed, uint64(1000+lane)))
+// newPlan derives the faults of one track from the seed.
+func newPlan(o Options, track int) []planned {
+	r := rand.New(rand.NewPCG(o.Seed, uint64(1000+track)))
 	var plan []planned
-	faults := slices.DeleteFunc(o.faults(), func(f string) bool { return laneOf(f) != lane })
+	faults := slices.DeleteFunc(o.faults(), func(f string) bool { return trackOf(f) != track })
 	for total := time.Duration(0); total < o.Duration && len(faults) > 0; {
-		p := planned{lane: lane, after: between(r, 300*time.Millisecond, 2500*time.Millisecond), kind: faults[r.IntN(len(faults))],
+		p := planned{track: track, after: between(r, 300*time.Millisecond, 2500*time.Millisecond), kind: faults[r.IntN(len(faults))],
 			pick: r.Uint64(), delay: between(r, 5*time.Millisecond, 120*time.Millisecond)}
 		switch {
-		case strings.HasPrefix(p.kind, "lag"): // usually long enough for a failover
+		case strings.HasPrefix(p.kind, "lag"): // usually long enough to cause a failover
 			p.last = between(r, o.downAfter()/2, o.downAfter()+4*time.Second)
 		case p.kind == "kill-source" || p.kind == "kill-target" || p.kind == killPromoted:
 			p.last = between(r, 50*time.Millisecond, o.downAfter()+3*time.Second)
@@ -80,9 +80,9 @@ func between(r *rand.Rand, least, most time.Duration) time.Duration {
 	return least + time.Duration(r.Int64N(int64(most-least)))
 }
 
-// checkFaults returns an error for a word that is no fault and no prefix of one.
-func checkFaults(words []string) error {
-	for _, w := range words {
+// checkFaults returns an error if a name is neither a fault nor a prefix of one.
+func checkFaults(names []string) error {
+	for _, w := range names {
 		if !slices.ContainsFunc(allFaults, func(f string) bool { return strings.HasPrefix(f, w) }) {
 			return fmt.Errorf("there is no fault %q, there are %s", w, strings.Join(allFaults, ", "))
 		}
@@ -93,11 +93,11 @@ func checkFaults(words []string) error {
 // Faults returns the names of all faults.
 func Faults() []string { return slices.Clone(allFaults) }
 
-// Plan returns the plan of faults for these options, as text for people.
+// Plan returns a description of each planned fault.
 func (o Options) Plan() []string {
 	var lines []string
-	for lane := range lanes {
-		for _, p := range newPlan(o, lane) {
+	for track := range tracks {
+		for _, p := range newPlan(o, track) {
 			lines = append(lines, p.String())
 		}
 	}

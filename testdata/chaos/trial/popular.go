@@ -9,20 +9,20 @@ import (
 	"time"
 )
 
-// A popular key is read so often at every node that the nodes answer from their caches (hot-key-cache). One client
-// writes it, through any node. Nobody may get a value that was replaced through the same node, or more than staleLimit ago.
+// popular is a key that is read often enough for every node to serve it from the hot-key cache. One client writes it through random
+// nodes. A read must not return a value that was overwritten through the same node, or more than staleLimit ago.
 type popular struct {
 	key string
 
 	mu sync.Mutex
-	// writes are in their order: the first has the value 1.
+	// writes is in order; the first write has the value 1.
 	writes []popularWrite
 	stale  []staleRead
 }
 
 type popularWrite struct {
 	node int
-	end  int64 // when it was acknowledged; 0 if it was not
+	end  int64 // the time of the acknowledgment, or 0 if there was none
 }
 
 // staleRead is a read that only a failover can explain: it began after a newer value had been acknowledged.
@@ -30,25 +30,25 @@ type staleRead struct {
 	got, node  int
 	begin, end int64
 	newer      int
-	write      popularWrite // of the newer value
+	write      popularWrite // the write of the newer value
 }
 
 const (
 	staleLimit = int64(100 * time.Millisecond)
-	// Each node gets popularBursts times popularReads in one piece, then nothing for popularPause. The first of them make it
-	// keep the value.
+	// Each node receives popularBursts pipelines of popularReads reads, followed by popularPause. The first reads populate its
+	// cache.
 	popularBursts = 5
 	popularReads  = 20
 	popularPause  = 50 * time.Millisecond
-	// popularWrites is after how many writes another key takes the place of the last.
+	// popularWrites is the number of writes after which a new key replaces the active one.
 	popularWrites = 100
 )
 
-// hotKeyReads is the setting hot-key-reads: far more than a register is read, whose readers must not get an old value, and
-// far less than a popular key is, also on a slow machine.
+// hotKeyReads returns the hot-key-reads setting. It is far above a register's read rate, because registers must never be cached,
+// and far below a popular key's rate even on a slow machine.
 func (o Options) hotKeyReads() int { return max(o.Rate/15, 200) }
 
-// newPopular is called by the only writer.
+// newPopular activates a new key. Only the writer calls it.
 func (l *load) newPopular() *popular {
 	p := &popular{key: l.freshName("popular:")}
 	l.mu.Lock()
@@ -57,7 +57,7 @@ func (l *load) newPopular() *popular {
 	return p
 }
 
-// latestPopular returns the key that is in use; nil before the first.
+// latestPopular returns the active key, or nil if there is none yet.
 func (l *load) latestPopular() *popular {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -71,7 +71,7 @@ func (l *load) popularClient(node int) *client {
 	return &client{nodes: l.nodes[node : node+1], db: databases[0], timeout: l.opt.clientTimeout(), random: rand.New(rand.NewPCG(l.opt.Seed, uint64(node)))}
 }
 
-// writePopular writes until ctx ends.
+// writePopular writes the active key until ctx is canceled.
 func (l *load) writePopular(ctx context.Context) {
 	clients := make([]*client, len(l.nodes))
 	for i := range clients {
@@ -81,7 +81,7 @@ func (l *load) writePopular(ctx context.Context) {
 	p := l.newPopular()
 	for ctx.Err() == nil {
 		node := rand.IntN(len(clients))
-		soon, cancel := context.WithTimeout(ctx, 100*time.Millisecond) // else another node
+		soon, cancel := context.WithTimeout(ctx, 100*time.Millisecond) // on timeout, try another node
 		connected := clients[node].connect(soon)
 		cancel()
 		if !connected {
@@ -98,14 +98,14 @@ func (l *load) writePopular(ctx context.Context) {
 		p.mu.Lock()
 		p.writes = append(p.writes, w)
 		p.mu.Unlock()
-		if o == unknown || len(p.writes) >= popularWrites { // it may be done much later
+		if o == unknown || len(p.writes) >= popularWrites { // an unknown write may be applied much later
 			p = l.newPopular()
 		}
 		pause(ctx, time.Duration(rand.IntN(100))*time.Millisecond)
 	}
 }
 
-// readPopular reads at one node until ctx ends.
+// readPopular reads the active key through one node until ctx is canceled.
 func (l *load) readPopular(ctx context.Context, node int) {
 	c := l.popularClient(node)
 	defer c.close()
@@ -119,7 +119,7 @@ func (l *load) readPopular(ctx context.Context, node int) {
 	}
 }
 
-// readOnce returns false when the connection has failed.
+// readOnce sends one pipeline of reads, and returns false if the connection fails.
 func (l *load) readOnce(c *client, p *popular, node int) bool {
 	begin := l.rec.now()
 	replies, err := c.conn.Pipeline(context.Background(), slices.Repeat([][]string{{"GET", p.key}}, popularReads)...)
@@ -133,7 +133,7 @@ func (l *load) readOnce(c *client, p *popular, node int) bool {
 	return err == nil
 }
 
-// see keeps a read if the value had been replaced.
+// see records a read as stale if its value had already been overwritten.
 func (p *popular) see(r staleRead) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -146,7 +146,7 @@ func (p *popular) see(r staleRead) {
 	}
 }
 
-// checkPopular looks for stale reads that no failover explains.
+// checkPopular reports stale reads that no failover explains.
 func (t *trial) checkPopular() {
 	for _, p := range t.load.popular {
 		for _, r := range p.stale {
@@ -154,16 +154,16 @@ func (t *trial) checkPopular() {
 			if !slices.ContainsFunc(failovers, func(u promotion) bool { return u.since <= r.write.end }) {
 				t.rec.found(Wrong, nil, "%s was %d at node %d between %s and %s, but %d had been acknowledged by node %d at %s",
 					p.key, r.got, r.node+1, stamp(r.begin), stamp(r.end), r.newer, r.write.node+1, stamp(r.write.end))
-				break // one is enough for each key
+				break // report each key only once
 			}
 		}
 	}
 }
 
-// checkCaches makes sure that the caches were tried: a cluster at rest answers from them.
+// checkCaches confirms that the hot-key caches were exercised, by requiring cache hits on the settled cluster.
 func (t *trial) checkCaches(ctx context.Context) {
-	for begin := time.Now(); time.Since(begin) < t.opt.JobPatience && ctx.Err() == nil; pause(ctx, 200*time.Millisecond) {
-		r, err := t.site.askAny(ctx, "CODIS.REQUESTS")
+	for begin := time.Now(); time.Since(begin) < t.opt.JobTimeout && ctx.Err() == nil; pause(ctx, 200*time.Millisecond) {
+		r, err := t.site.sendAny(ctx, "CODIS.REQUESTS")
 		if reads := fieldsOf(r)["cached-reads-per-second"]; err == nil && reads != "" && reads != "0" {
 			t.rec.event("%s reads a second are answered from the caches", reads)
 			return

@@ -2,13 +2,13 @@ package trial
 
 import "testing"
 
-// TestStaleReads: a reader at the node that wrote must see the write, others have a while.
+// TestStaleReads checks that a write must be visible immediately on its own node, and within staleLimit on the others.
 func TestStaleReads(t *testing.T) {
 	const answered = 1000
 	for _, tt := range []struct {
 		name      string
 		got, node int
-		after     int64 // the acknowledgement of 2 by node 0
+		after     int64 // time since node 0 acknowledged the value 2
 		stale     bool
 	}{
 		{"new value", 2, 0, staleLimit + 1, false},

@@ -10,50 +10,47 @@ import (
 	"codis/router/resp"
 )
 
-// instant is the event of a switchover from which a moment counts.
+// instant is a switchover event relative to which a kill is timed.
 type instant uint8
 
 const (
-	// asked is when the switchover is requested.
-	asked instant = iota
-	// promoted is when the replica has become a master. The change of the master is not
-	// complete then: the old master may not follow yet, and the configuration file of the
-	// new one may still name its old role.
+	// requested is when the switchover is requested.
+	requested instant = iota
+	// promoted is when the replica has become a master. The switchover is still incomplete: the old master may not be a replica
+	// yet, and the new master's config file may still have its old role.
 	promoted
-	// answered is when the request is answered.
-	answered
+	// replied is when the request returns.
+	replied
 )
 
 func (i instant) String() string {
 	return [...]string{"it was asked for", "the promotion", "the answer"}[i]
 }
 
-// moment is a time after an instant.
+// moment is a delay after an instant.
 type moment struct {
 	of    instant
 	after time.Duration
 }
 
-// momentOf returns the moment at which the new master is killed. Half of the moments are
-// shortly after the promotion, since a change of master takes only milliseconds. Among
-// these, short times are more likely.
+// momentOf returns the moment at which to kill the new master. A switchover takes only milliseconds, so half of the moments fall
+// shortly after the promotion, with a bias toward short delays.
 func momentOf(pick uint64) moment {
 	share := float64(pick>>16%1000) / 1000
 	switch pick % 8 {
 	case 0:
-		return moment{asked, time.Duration(share * float64(50*time.Millisecond))}
+		return moment{requested, time.Duration(share * float64(50*time.Millisecond))}
 	case 1, 2, 3:
-		return moment{answered, time.Duration(share * float64(time.Second))}
+		return moment{replied, time.Duration(share * float64(time.Second))}
 	}
 	return moment{promoted, time.Duration(math.Pow(100, share) * float64(time.Millisecond) / 2)} // 0.5 to 50 ms
 }
 
-// switchoverTries bounds how often killPromoted asks for a switchover. The cluster
-// refuses one while another is under way.
+// switchoverTries bounds the switchover requests of killPromoted. The cluster rejects a request while another switchover is in
+// progress.
 const switchoverTries = 5
 
-// killPromoted asks for switchovers until it has killed the new master of one, during the
-// switchover or soon after it. Then it starts that server again.
+// killPromoted kills a new master during or shortly after its switchover, and then restarts it.
 func (t *trial) killPromoted(ctx context.Context, p planned) {
 	group := 1 + int(p.pick>>32%uint64(t.opt.Groups))
 	if move := t.moves.any(p.pick >> 8); p.pick>>8%2 == 0 {
@@ -62,7 +59,7 @@ func (t *trial) killPromoted(ctx context.Context, p planned) {
 	for range switchoverTries {
 		m := t.site.replica(ctx, group, p.pick>>40)
 		if ctx.Err() != nil || !m.busy.TryLock() {
-			return // another fault hits it already
+			return // another fault is already hitting this server
 		}
 		killed := t.killInPromotion(ctx, p, group, m)
 		m.busy.Unlock()
@@ -73,22 +70,22 @@ func (t *trial) killPromoted(ctx context.Context, p planned) {
 	}
 }
 
-// asking is a request for a switchover.
-type asking struct {
-	over chan struct{} // closed when the request is answered
-	err  error         // the result, valid once over is closed
+// switchoverRequest is a CODIS.GROUP PROMOTE request in flight.
+type switchoverRequest struct {
+	over chan struct{} // closed when the request returns
+	err  error         // valid once over is closed
 }
 
-func (t *trial) ask(ctx context.Context, node *member, group int, to *member) *asking {
-	a := &asking{over: make(chan struct{})}
-	go func() { // ends after promoteTimeout at the latest; killInPromotion waits for it
+func (t *trial) requestSwitchover(ctx context.Context, node *member, group int, to *member) *switchoverRequest {
+	a := &switchoverRequest{over: make(chan struct{})}
+	go func() { // bounded by promoteTimeout; killInPromotion waits for it
 		defer close(a.over)
 		_, a.err = t.promote(ctx, node, group, to)
 	}()
 	return a
 }
 
-func (a *asking) isOver() bool {
+func (a *switchoverRequest) isOver() bool {
 	select {
 	case <-a.over:
 		return true
@@ -97,16 +94,16 @@ func (a *asking) isOver() bool {
 	}
 }
 
-// killInPromotion asks for a switchover and kills the new master. It returns false when the
-// switchover was refused, and then kills nothing.
+// killInPromotion requests a switchover and kills the new master. If the switchover is rejected, it kills nothing and returns
+// false.
 func (t *trial) killInPromotion(ctx context.Context, p planned, group int, m *member) bool {
 	node := t.site.nodes[p.pick>>48%uint64(len(t.site.nodes))]
 	at := momentOf(p.pick)
-	a := t.ask(context.WithoutCancel(ctx), node, group, m)
+	a := t.requestSwitchover(context.WithoutCancel(ctx), node, group, m)
 	switch at.of {
 	case promoted:
 		t.untilMaster(m, a)
-	case answered:
+	case replied:
 		<-a.over
 	}
 	if a.isOver() && a.err != nil {
@@ -119,13 +116,13 @@ func (t *trial) killInPromotion(ctx context.Context, p planned, group int, m *me
 	t.rec.count("fault " + p.kind)
 	t.rec.event("%s: %s, %v after %v, for %v", p.kind, m.name, at.after.Round(100*time.Microsecond), at.of, p.last.Round(time.Millisecond))
 	t.countMoment(p, m, master, over)
-	t.bringBack(ctx, m, p)
+	t.restart(ctx, m, p)
 	<-a.over
 	t.rec.event("%s: the switchover of group %d to %s by %s was answered: %v", p.kind, group, m.name, node.name, a.err)
 	return true
 }
 
-// countMoment counts at which stage of the switchover the server was killed.
+// countMoment counts the stage of the switchover at which the server was killed.
 func (t *trial) countMoment(p planned, m *member, master, over bool) {
 	switch {
 	case over:
@@ -140,9 +137,8 @@ func (t *trial) countMoment(p planned, m *member, master, over bool) {
 	}
 }
 
-// untilMaster waits until the server is a master, or the request for the switchover has
-// been answered.
-func (t *trial) untilMaster(m *member, a *asking) {
+// untilMaster waits until the server is a master or the switchover request has returned.
+func (t *trial) untilMaster(m *member, a *switchoverRequest) {
 	c, err := resp.Dial(context.Background(), resp.ClientOptions{Addr: m.addr, DialTimeout: time.Second, Timeout: time.Second})
 	if err != nil {
 		return
@@ -156,8 +152,8 @@ func (t *trial) untilMaster(m *member, a *asking) {
 	}
 }
 
-// isMaster says whether a server reports that it is a master.
+// isMaster reports whether a server's role is master.
 func (t *trial) isMaster(m *member) bool {
-	r, err := t.site.ask(context.Background(), m, "ROLE")
+	r, err := t.site.send(context.Background(), m, "ROLE")
 	return err == nil && r.Array[0].Text() == "master"
 }

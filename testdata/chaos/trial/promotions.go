@@ -16,32 +16,28 @@ type promotion struct {
 	epoch    uint64
 	kind     topology.PromotionKind
 	from, to *member
-	// begin is before the hold of the group's slots, and end after their release; 0 while
-	// the promotion is not over.
+	// begin precedes the pause of the group's slots, and end follows their release. end is 0 while the promotion is in progress.
 	begin, end int64
 	abandoned  bool
-	// measured: the history says how much was lost. lost is that number of bytes, -1 when it
-	// can't be determined.
+	// measured is set if the history reports the loss. lost is the loss in bytes, or -1 if it could not be determined.
 	measured bool
 	lost     int64
-	// counted: the history also says how many writes and deletions these bytes contain.
+	// counted is set if the history also reports the number of lost writes and deletions.
 	counted           bool
 	writes, deletions int64
-	// bound is the largest number of answered writes that may be lost, by the reports of all
-	// nodes; -1 when it is not known.
+	// bound is the nodes' upper bound on the number of lost acknowledged writes, or -1 if it is unknown.
 	bound int64
-	// history is the replication ID of the old master, and fork the offset up to which the
-	// new master has that history. history is empty when the new master was not sampled.
-	// lived: the old master's process kept running.
-	history string
-	fork    int64
-	lived   bool
-	// since is the time after which acknowledged writes may be missing at the new master.
+	// history is the old master's replication ID, and fork is the offset at which the new master diverged from it. history is empty
+	// if the new master was not sampled. survived is set if the old master's process kept running.
+	history  string
+	fork     int64
+	survived bool
+	// since is the time after which acknowledged writes may be missing from the new master.
 	since int64
 }
 
-// lossy says whether the promotion may have lost acknowledged writes. A switchover may not,
-// nor a failover for which the history says that nothing was lost.
+// lossy reports whether the promotion may have lost acknowledged writes. Switchovers may not, nor may failovers whose reported loss
+// is zero.
 func (t promotion) lossy() bool {
 	return t.kind != topology.PromotionSwitchover && t.end != 0 && !t.abandoned && !(t.measured && t.lost == 0)
 }
@@ -74,7 +70,7 @@ var (
 	promotionLost     = regexp.MustCompile(`^group (\d+): promotion (\d+) lost (\d+) bytes of writes(?:: (\d+) writes?(?:, (\d+) deletions?)?)?`)
 	promotionBound    = regexp.MustCompile(`^group (\d+): promotion (\d+): (?:at most (\d+) acknowledged writes were|no acknowledged write was) lost`)
 	promotionLostWhat = regexp.MustCompile(`^group (\d+): the data loss of promotion (\d+) is unknown`)
-	clockFuzz         = int64(2e6) // the history's times are in ms
+	clockFuzz         = int64(2e6) // the history has millisecond timestamps
 	unknownWindow     = int64(60e9)
 )
 
@@ -111,7 +107,7 @@ func (w *watch) promotions(s *site) []promotion {
 	for _, epoch := range slices.Sorted(maps.Keys(all)) {
 		t := all[epoch]
 		t.history, t.fork = w.forkLocked(*t)
-		t.lived = w.livedLocked(*t)
+		t.survived = w.survivedLocked(*t)
 		t.since = max(w.missingSinceLocked(*t), w.keptLocked(list, *t))
 		list = append(list, *t)
 	}
@@ -123,8 +119,7 @@ func number64(text string) uint64 {
 	return n
 }
 
-// forkLocked returns the history that the new master continues, and the offset up to
-// which it has it, as that server reports them.
+// forkLocked returns the new master's previous replication ID and its divergence offset.
 func (w *watch) forkLocked(t promotion) (history string, fork int64) {
 	for _, s := range w.samples[t.to] {
 		if s.at > t.begin && !s.replica && s.fork > 0 && t.end != 0 {
@@ -134,8 +129,8 @@ func (w *watch) forkLocked(t promotion) (history string, fork int64) {
 	return "", 0
 }
 
-// livedLocked says whether the old master was the same process before and after the promotion.
-func (w *watch) livedLocked(t promotion) bool {
+// survivedLocked reports whether the old master was the same process before and after the promotion.
+func (w *watch) survivedLocked(t promotion) bool {
 	before, after := "", ""
 	for _, s := range w.samples[t.from] {
 		switch {
@@ -148,8 +143,8 @@ func (w *watch) livedLocked(t promotion) bool {
 	return before != "" && before == after
 }
 
-// missingSinceLocked returns the last time at which the old master had no more than what
-// the new one continued with. Writes that were acknowledged before that are not missing.
+// missingSinceLocked returns the last time at which the old master's offset did not exceed the divergence offset. Writes
+// acknowledged before then cannot be missing.
 func (w *watch) missingSinceLocked(t promotion) int64 {
 	since := t.begin - unknownWindow
 	if t.end == 0 || t.abandoned {
@@ -163,11 +158,10 @@ func (w *watch) missingSinceLocked(t promotion) int64 {
 	return since
 }
 
-// keptLocked is for a promotion that gives a group back to the master that it had before its
-// last promotion. If that server continues its own old history, it still has what it
-// acknowledged itself at that time. keptLocked returns the last time for which this is
-// known. Without it, a master that died before it was sampled would put a whole minute in
-// doubt, and the time for a check grows exponentially with that.
+// keptLocked handles a promotion that returns a group to its previous master. If that server continues its own old replication ID,
+// it still has the writes that it acknowledged as master, and keptLocked returns the last time for which that is known. Otherwise
+// an intermediate master that died before being sampled would put a whole minute of writes in doubt, and checking time grows
+// exponentially with that.
 func (w *watch) keptLocked(before []promotion, t promotion) int64 {
 	since := t.begin - unknownWindow
 	for _, b := range slices.Backward(before) {
@@ -187,7 +181,7 @@ func (w *watch) keptLocked(before []promotion, t promotion) int64 {
 	return since
 }
 
-// reverts returns the promotions that may have taken back writes to a key between two times.
+// reverts returns the promotions that may have undone writes to a key between two times.
 func (t *trial) reverts(key string, from, to int64) []promotion {
 	var list []promotion
 	for _, promotion := range t.promotions {

@@ -8,19 +8,19 @@ import (
 	"time"
 )
 
-// VerdictKind is the kind of a finding.
+// VerdictKind classifies a finding.
 type VerdictKind string
 
 const (
-	// Lost: an acknowledged write is not there.
+	// Lost means that an acknowledged write is missing.
 	Lost VerdictKind = "acknowledged write lost"
-	// Resurrected: a key that was deleted or has expired is back.
+	// Resurrected means that a deleted or expired key has reappeared.
 	Resurrected VerdictKind = "key resurrected"
-	// Wrong: anything else that a correct cluster never does.
+	// Wrong is any other incorrect behavior.
 	Wrong VerdictKind = "violation"
 )
 
-// Finding is one thing that went wrong, and the history that shows it.
+// Finding is a violation and the history that demonstrates it.
 type Finding struct {
 	Kind    VerdictKind
 	Text    string
@@ -42,16 +42,16 @@ func newRecorder(out io.Writer) *recorder {
 	return &recorder{begin: time.Now(), out: out, counts: map[string]int{}}
 }
 
-// now returns the monotonic time since the begin, in nanoseconds.
+// now returns the monotonic time since the start of the trial, in nanoseconds.
 func (r *recorder) now() int64 { return int64(time.Since(r.begin)) }
 
-// sinceBegin converts Unix milliseconds to a time of now.
+// sinceBegin converts Unix milliseconds to the time scale of now.
 func (r *recorder) sinceBegin(ms int64) int64 { return int64(time.UnixMilli(ms).Sub(r.begin.Round(0))) }
 
-// stamp formats a time of now.
+// stamp formats a time returned by now.
 func stamp(at int64) string { return fmt.Sprintf("%9.3f s", float64(at)/1e9) }
 
-// event notes what the trial did, for people who read a finding.
+// event logs an action of the trial, as context for findings.
 func (r *recorder) event(format string, args ...any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -60,22 +60,22 @@ func (r *recorder) event(format string, args ...any) {
 	fmt.Fprintln(r.out, line)
 }
 
-// count adds to a figure.
+// count increments a named counter.
 func (r *recorder) count(name string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.counts[name]++
 }
 
-// maxTold bounds the findings whose history is printed.
-const maxTold = 20
+// maxPrinted is the number of findings that are printed with their history.
+const maxPrinted = 20
 
 func (r *recorder) found(kind VerdictKind, history []string, format string, args ...any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	f := Finding{Kind: kind, Text: clip(fmt.Sprintf(format, args...)), History: slices.Clone(history)}
 	r.findings = append(r.findings, f)
-	if len(r.findings) > maxTold {
+	if len(r.findings) > maxPrinted {
 		return
 	}
 	fmt.Fprintf(r.out, "%s  %s: %s\n", stamp(r.now()), f.Kind, f.Text)
@@ -84,7 +84,7 @@ func (r *recorder) found(kind VerdictKind, history []string, format string, args
 	}
 }
 
-// clip cuts a text to a readable length.
+// clip truncates a text to a readable length.
 func clip(text string) string {
 	const most = 400
 	if len(text) > most {

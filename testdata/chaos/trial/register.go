@@ -8,9 +8,8 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// A register is a string key that all clients write and read. Its history is checked for
-// linearizability. That takes long when many outcomes are unknown, so after some
-// operations a new register replaces it.
+// A register is a string key that all clients write and read, and whose history is checked for linearizability. The check is slow
+// when many outcomes are unknown, so a register is replaced after registerOps operations or registerUnknowns unknown outcomes.
 const (
 	registerOps      = 150
 	registerUnknowns = 4
@@ -32,9 +31,9 @@ type input struct {
 	arg string
 }
 
-// output is the reply to it.
+// output is the reply to an input.
 type output struct {
-	unknown bool // there was no reply, or none that tells the outcome
+	unknown bool // there was no reply, or the reply left the outcome open
 	null    bool
 	text    string
 }
@@ -45,10 +44,10 @@ type value struct {
 	text   string
 }
 
-// endOfTime stands for the return time of an operation with an unknown outcome.
+// endOfTime is the return time of an operation with an unknown outcome.
 const endOfTime = int64(1) << 62
 
-// take counts one more operation. It returns false when the register is to be replaced.
+// take counts an operation. It returns false if the register must be replaced.
 func (g *register) take() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -64,7 +63,7 @@ func (g *register) add(client int, in input, out output, call, ret int64) {
 	defer g.mu.Unlock()
 	if out.unknown {
 		if in.op == "get" {
-			return // such a read tells nothing and changes nothing
+			return // an unanswered read has no effect and reveals nothing
 		}
 		g.unknowns++
 		ret = endOfTime
@@ -72,7 +71,7 @@ func (g *register) add(client int, in input, out output, call, ret int64) {
 	g.ops = append(g.ops, porcupine.Operation{ClientId: client, Input: in, Output: out, Call: call, Return: ret})
 }
 
-// registerModel describes one string key of a Redis server.
+// registerModel is the sequential specification of a string key.
 var registerModel = porcupine.Model{
 	Init: func() any { return value{} },
 	Step: func(state, in, out any) (bool, any) {
@@ -111,7 +110,7 @@ func step(s value, in input) (value, output) {
 		return value{}, output{text: "0"}
 	case "put": // one key of an MSET, which has one reply for all keys
 		return value{true, in.arg}, output{text: "OK"}
-	case "drop": // one key of a DEL of several: the reply is only their number
+	case "drop": // one key of a multi-key DEL, whose reply is only a total
 		return value{}, output{}
 	case "incr":
 		n, _ := strconv.ParseInt(s.text, 10, 64) // counters hold only numbers

@@ -8,14 +8,14 @@ import (
 	"codis/router/resp"
 )
 
-// timed is a reply, its outcome, and when the command was sent and answered.
+// timed is a reply with its outcome and the start and end times of its command.
 type timed struct {
 	reply      resp.Reply
 	outcome    outcome
 	begin, end int64
 }
 
-// pick returns a register that may still be used, and counts an operation on it.
+// pick returns an active register and counts an operation on it.
 func (w *worker) pick() *register {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -30,7 +30,7 @@ func (w *worker) pick() *register {
 	return g
 }
 
-// single does one operation on one register.
+// single runs one operation on one register.
 func (w *worker) single() {
 	g := w.pick()
 	text := strings.HasPrefix(g.key, "text")
@@ -49,7 +49,7 @@ func (w *worker) single() {
 		in, cmd = input{op: "del"}, []string{"DEL", g.key}
 	case p == 8:
 		in, cmd = input{"setnx", arg}, []string{"SETNX", g.key, arg}
-	case p == 9 && w.opt.Durability == 0: // a script is answered also when too few replicas have what it wrote
+	case p == 9 && w.opt.Durability == 0: // a script is acknowledged even if too few replicas have its writes
 		in, cmd = input{"swap", arg}, []string{"EVAL",
 			"local v=redis.call('GET',KEYS[1]) redis.call('SET',KEYS[1],ARGV[1]) return v", "1", g.key, arg}
 	default:
@@ -70,8 +70,8 @@ func outputOf(r timed) output {
 	return output{unknown: r.outcome == unknown, null: r.reply.IsNil(), text: r.reply.Text()}
 }
 
-// several sends an MGET, MSET or DEL for registers of any groups. In the histories each
-// key has an operation of its own, since a command over several groups is not atomic.
+// several sends an MGET, MSET or DEL for registers in any groups. Each key gets its own operation in the histories, because a
+// command that spans groups is not atomic.
 func (w *worker) several() {
 	var all []*register
 	for range 2 + w.random.IntN(4) {
@@ -99,7 +99,7 @@ func (w *worker) several() {
 			w.rec.found(Wrong, nil, "%v was answered %v", cmd, err)
 			return
 		}
-		r.outcome = unknown // one group refused its part; others may have done theirs
+		r.outcome = unknown // one group rejected its part, but others may have executed theirs
 	}
 	if op == "MGET" && (r.outcome != done || len(r.reply.Array) != len(all)) {
 		return

@@ -11,32 +11,32 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// Nearly every history is checked in some milliseconds. The others may take for ever, and a
-// machine with too much to do makes many of them.
+// Bounds on the time for checking one history. Most take milliseconds, but some never finish, and an overloaded machine produces
+// many of those.
 const (
-	mostPatience  = 20 * time.Second
-	leastPatience = 200 * time.Millisecond
+	maxCheckTime = 20 * time.Second
+	minCheckTime = 200 * time.Millisecond
 )
 
-// checkRegisters looks for histories of registers that are not linearizable, and that
-// failovers do not explain. Those that take long share half the time that the faults had.
+// checkRegisters reports register histories that are not linearizable and that no failover explains. Slow checks share a budget of
+// half the trial's duration.
 func (t *trial) checkRegisters(dir string) {
 	end := time.Now().Add(t.opt.Duration / 2)
 	for _, db := range databases {
 		for _, g := range t.load.allRegisters(db) {
-			t.checkRegister(dir, g, min(max(time.Until(end), leastPatience), mostPatience))
+			t.checkRegister(dir, g, min(max(time.Until(end), minCheckTime), maxCheckTime))
 		}
 	}
 }
 
-func (t *trial) checkRegister(dir string, g *register, patience time.Duration) {
-	result, info := porcupine.CheckOperationsVerbose(registerModel, g.ops, patience)
+func (t *trial) checkRegister(dir string, g *register, timeout time.Duration) {
+	result, info := porcupine.CheckOperationsVerbose(registerModel, g.ops, timeout)
 	t.rec.count("histories checked")
 	switch result {
 	case porcupine.Unknown:
 		t.rec.count("histories too long to check")
 	case porcupine.Illegal:
-		if t.explained(g, patience) {
+		if t.explained(g, timeout) {
 			return
 		}
 		page := filepath.Join(dir, strings.ReplaceAll(g.key, ":", "-")+"-"+strconv.Itoa(g.db)+".html")
@@ -47,11 +47,9 @@ func (t *trial) checkRegister(dir string, g *register, patience time.Duration) {
 	}
 }
 
-// explained says whether lost writes of failovers explain the history of a register. If
-// so, it counts the acknowledged writes that were lost: the least number with which the
-// history is possible. Unacknowledged writes may also be lost, even after a client has
-// read them.
-func (t *trial) explained(g *register, patience time.Duration) bool {
+// explained reports whether writes lost in failovers explain a register's history. If so, it records the smallest number of lost
+// acknowledged writes that makes the history valid. Unacknowledged writes may be lost too, even after a client has read them.
+func (t *trial) explained(g *register, timeout time.Duration) bool {
 	if len(g.ops) == 0 {
 		return false
 	}
@@ -67,18 +65,18 @@ func (t *trial) explained(g *register, patience time.Duration) bool {
 	if len(promotions) == 0 {
 		return false
 	}
-	ways := [][]promotion{promotions}
+	candidates := [][]promotion{promotions}
 	if len(promotions) > 1 { // first try each promotion alone
-		ways = nil
+		candidates = nil
 		for _, one := range promotions {
-			ways = append(ways, []promotion{one})
+			candidates = append(candidates, []promotion{one})
 		}
-		ways = append(ways, promotions)
+		candidates = append(candidates, promotions)
 	}
-	end := time.Now().Add(patience)
+	end := time.Now().Add(timeout)
 	for lost := range acknowledged + 1 {
-		for _, some := range ways {
-			switch porcupine.CheckOperationsTimeout(lossyModel(lost), withReverts(g.ops, some), max(time.Until(end), 1)) { // 0 is no bound
+		for _, some := range candidates {
+			switch porcupine.CheckOperationsTimeout(lossyModel(lost), withReverts(g.ops, some), max(time.Until(end), 1)) { // a timeout of 0 would mean no limit
 			case porcupine.Ok:
 				t.lose(g.key, lost, some)
 				return true
@@ -91,9 +89,8 @@ func (t *trial) explained(g *register, patience time.Duration) bool {
 	return false
 }
 
-// judge returns the kind of violation of an illegal history. It is a resurrected key if
-// the first operation that does not fit read a value after a deletion. Otherwise it is a
-// lost write.
+// judge classifies an illegal history. It is a resurrected key if the first operation that cannot be linearized read a value after
+// a deletion, and a lost write otherwise.
 func (g *register) judge(info porcupine.LinearizationInfo) VerdictKind {
 	best := 0
 	for _, partial := range info.PartialLinearizationsOperations() {
@@ -111,7 +108,7 @@ func (g *register) judge(info porcupine.LinearizationInfo) VerdictKind {
 	return Lost
 }
 
-// deletedBefore says whether the last write in ops is a deletion.
+// deletedBefore reports whether the last write in ops is a deletion.
 func deletedBefore(ops []porcupine.Operation) bool {
 	for i := len(ops) - 1; i >= 0; i-- {
 		switch ops[i].Input.(input).op {
@@ -125,7 +122,7 @@ func deletedBefore(ops []porcupine.Operation) bool {
 	return false
 }
 
-// lines returns the history of a register as text for people.
+// lines formats a register's history, one operation per line.
 func (g *register) lines() []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()

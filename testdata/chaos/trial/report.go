@@ -14,14 +14,13 @@ import (
 // Report is the result of a trial.
 type Report struct {
 	Findings []Finding
-	// Moves is how many jobs have ended, and Faults how many faults there were. Switchovers
-	// and Failovers are the completed changes of masters.
+	// Moves and Faults count finished jobs and injected faults. Switchovers and Failovers count completed promotions.
 	Moves, Faults, Switchovers, Failovers int
-	// Line has the figures in one line.
+	// Line is a one-line summary.
 	Line string
-	// Counts are further figures, by name.
+	// Counts holds further counters by name.
 	Counts map[string]int
-	// Dir is the directory with the logs, if something was found.
+	// Dir is the log directory. It is kept only if there are findings, or with Options.Keep.
 	Dir string
 }
 
@@ -62,6 +61,6 @@ func (t *trial) report(dir string) *Report {
 		r.Line += fmt.Sprintf("; switchover pause p50=%v p99=%v max=%v",
 			time.Duration(lab.Percentile(t.pauses, 0.5)), time.Duration(lab.Percentile(t.pauses, 0.99)), time.Duration(lab.Percentile(t.pauses, 1)))
 	}
-	_ = os.WriteFile(filepath.Join(dir, "events.log"), []byte(strings.Join(t.rec.events, "\n")+"\n"), 0o600) // only for people
+	_ = os.WriteFile(filepath.Join(dir, "events.log"), []byte(strings.Join(t.rec.events, "\n")+"\n"), 0o600) // only a debugging aid
 	return r
 }

@@ -12,14 +12,14 @@ import (
 	"codis/raftstore/topology"
 )
 
-// rules are the co-location rules that a trial adds and deletes. The database rule takes keys from the others and returns them.
+// rules lists the co-location rules that a trial adds and deletes. The database rule overrides the others while it exists.
 var rules = []topology.Rule{
 	{Name: "objects", Prefixes: []string{"o", "popular:"}},
 	{Name: "ledger", Prefixes: []string{ledgerPrefix, "fleeting:"}},
 	{Name: "database", DB: &databases[1]},
 }
 
-// runRules adds and deletes rules until ctx ends. It takes turns with the migrations.
+// runRules adds and deletes rules until ctx is canceled. Rule changes alternate with migrations.
 func (t *trial) runRules(ctx context.Context) {
 	r := rand.New(rand.NewPCG(t.opt.Seed, 2999))
 	for t.opt.RuleEvery > 0 {
@@ -46,24 +46,24 @@ func (t *trial) toggleRule(ctx context.Context, rule topology.Rule, group int) {
 	default:
 		command = append(append(command, "PREFIX"), rule.Prefixes...)
 	}
-	reply, err := t.site.askAny(ctx, command...)
+	reply, err := t.site.sendAny(ctx, command...)
 	if err != nil {
 		t.rec.count("rule changes refused: " + codeOf(err))
 		return
 	}
-	for mover := range movers { // faults aim at this job now
+	for mover := range movers { // direct the faults at this job
 		t.moves.set(mover, move{job: uint64(reply.Int), from: 1 + group%t.opt.Groups, to: group})
 	}
 	t.rec.event("job %d: %s", reply.Int, strings.Join(command, " "))
 	t.rec.count("rule " + strings.ToLower(command[1]))
 	begin := t.rec.now()
-	t.follow(uint64(reply.Int))
+	t.awaitJob(uint64(reply.Int))
 	t.load.waits.during("move", begin, t.rec.now())
 }
 
-// rules returns a state that has only the cluster's rules.
+// rules returns a state that contains only the cluster's rules.
 func (s *site) rules(ctx context.Context) (*topology.State, error) {
-	reply, err := s.askAny(ctx, "CODIS.EXPORT")
+	reply, err := s.sendAny(ctx, "CODIS.EXPORT")
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +72,7 @@ func (s *site) rules(ctx context.Context) (*topology.State, error) {
 	return &topology.State{Rules: export.Rules}, err
 }
 
-// slotsOf returns the slots that a key may have had until a time, in any database.
+// slotsOf returns every slot that a key may have mapped to up to the given time, in any database.
 func (w *watch) slotsOf(key string, until int64) []int {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -9,27 +9,26 @@ import (
 	"codis/router/resp"
 )
 
-// settle waits until the cluster is at rest: no job is unfinished, and every replica has
-// all the data of its master.
+// settle waits until all jobs have finished and every replica has caught up with its master.
 func (t *trial) settle(ctx context.Context) {
-	deadline := time.Now().Add(t.opt.JobPatience)
-	why := ""
+	deadline := time.Now().Add(t.opt.JobTimeout)
+	reason := ""
 	for time.Now().Before(deadline) {
-		if why = t.unsettled(ctx); why == "" {
+		if reason = t.unsettled(ctx); reason == "" {
 			return
 		}
 		pause(ctx, 200*time.Millisecond)
 	}
-	t.stuck("no rest %v after the last fault: %s", t.opt.JobPatience, why)
+	t.stuck("no rest %v after the last fault: %s", t.opt.JobTimeout, reason)
 }
 
 func (t *trial) unsettled(ctx context.Context) string {
 	for _, n := range t.site.nodes {
-		if reply, err := t.site.ask(ctx, n, "EXISTS", "x"); err != nil {
+		if reply, err := t.site.send(ctx, n, "EXISTS", "x"); err != nil {
 			return fmt.Sprintf("node %s: %v %s", n.name, err, reply.Text())
 		}
 	}
-	jobs, err := t.site.askAny(ctx, "CODIS.JOBS")
+	jobs, err := t.site.sendAny(ctx, "CODIS.JOBS")
 	if err != nil {
 		return "CODIS.JOBS: " + err.Error()
 	}
@@ -43,31 +42,30 @@ func (t *trial) unsettled(ctx context.Context) string {
 		}
 	}
 	for _, promotion := range t.watch.promotions(t.site) {
-		if promotion.lossy() && !promotion.measured && promotion.kind != topology.PromotionReplace { // the loss of a replace is not measured
+		if promotion.lossy() && !promotion.measured && promotion.kind != topology.PromotionReplace { // the loss of a REPLACE is never measured
 			return fmt.Sprintf("the history does not tell what was lost: %v", promotion)
 		}
 	}
 	return t.unsettledGroups(ctx)
 }
 
-// unsettledGroups returns why the groups are not at rest, empty when they are. Each needs
-// a master, and every replica must have all that the master had when it was asked; the
-// master's offset keeps growing.
+// unsettledGroups returns the reason why the groups have not settled, or "". Each group needs a master, and each replica must have
+// reached the offset that the master had when it was queried; that offset keeps growing.
 func (t *trial) unsettledGroups(ctx context.Context) string {
-	seats, err := t.site.seats(ctx)
+	masters, err := t.site.masters(ctx)
 	if err != nil {
 		return err.Error()
 	}
 	for _, g := range t.site.groups {
-		master, err := t.replication(ctx, seats[g.id].master)
+		master, err := t.replication(ctx, masters[g.id].master)
 		if err != nil {
 			return err.Error()
 		}
-		if seats[g.id].promoting || master.replica {
+		if masters[g.id].promoting || master.replica {
 			return fmt.Sprintf("group %d is without a master", g.id)
 		}
 		for _, m := range g.servers {
-			if m == seats[g.id].master {
+			if m == masters[g.id].master {
 				continue
 			}
 			replica, err := t.replication(ctx, m)
@@ -75,7 +73,7 @@ func (t *trial) unsettledGroups(ctx context.Context) string {
 				return err.Error()
 			}
 			if !replica.replica || !replica.linked || replica.offset < master.offset || replica.replID != master.replID {
-				return fmt.Sprintf("%s has not all that its master %s has: %+v, %+v", m.name, seats[g.id].master.name, replica, master)
+				return fmt.Sprintf("%s has not all that its master %s has: %+v, %+v", m.name, masters[g.id].master.name, replica, master)
 			}
 		}
 	}
@@ -83,7 +81,7 @@ func (t *trial) unsettledGroups(ctx context.Context) string {
 }
 
 func (t *trial) replication(ctx context.Context, m *member) (s sample, err error) {
-	info, err := t.site.ask(ctx, m, "INFO", "replication")
+	info, err := t.site.send(ctx, m, "INFO", "replication")
 	if err == nil {
 		s.read(resp.ParseInfo(info.Text()))
 	}

@@ -13,11 +13,11 @@ import (
 	"codis/testdata/lab"
 )
 
-// site is the cluster under trial: nodes, and groups of a master and replicas. Every link
-// between two of them goes through a proxy. Clients connect to the nodes directly.
+// site is the cluster under test. Every link between two of its processes passes through a proxy, whereas clients connect to the
+// nodes directly.
 type site struct {
 	lab    *lab.Lab
-	data   string // directory for the data of the servers
+	data   string // directory of the servers' data
 	net    *wire.Net
 	nodes  []*member
 	groups []*group
@@ -26,23 +26,23 @@ type site struct {
 	pids map[int]string // names of the running members by process ID
 }
 
-// member is one process that faults may hit.
+// member is a process that faults can target.
 type member struct {
-	name string // n1, or s2a: a server of group 2
-	addr string // its own, without a proxy
-	seen string // the address that others use
-	file string // a server's configuration
-	pid  func() int
-	kill func()
-	// start starts the process again after a kill.
+	name      string // n1 for a node, s2a for a server of group 2
+	addr      string // the direct address, bypassing the proxy
+	proxyAddr string // the proxy address, which other members use
+	file      string // a server's config file
+	pid       func() int
+	kill      func()
+	// start restarts the process after a kill.
 	start func(context.Context) error
-	// term stops the process gracefully, as an operator would; nil for servers.
+	// term stops a node gracefully. It is nil for servers.
 	term func(context.Context)
-	// busy is held by the fault that hits the process, so that there is only one at a time.
+	// busy is held while a fault targets the process, so that faults on it do not overlap.
 	busy sync.Mutex
 }
 
-// group has the servers of a group. Which of them is the master changes.
+// group holds the servers of a replication group, any of which may be the master.
 type group struct {
 	id      int
 	servers []*member
@@ -70,9 +70,8 @@ func newSite(ctx context.Context, o Options, l *lab.Lab) (*site, error) {
 	return s, s.form(ctx, o)
 }
 
-// dataDir makes a directory in memory for the servers' data, where fsync costs nothing
-// and data survives kill -9. It returns an empty string when the system has no such
-// place.
+// dataDir creates a directory on tmpfs for the servers' data, where fsync is free and data survives kill -9. It returns "" if
+// /dev/shm is unavailable.
 func dataDir() string {
 	dir, err := os.MkdirTemp("/dev/shm", "codis-chaos-")
 	if err != nil {
@@ -81,8 +80,7 @@ func dataDir() string {
 	return dir
 }
 
-// close closes the proxies and removes the data of the servers. The processes must have
-// ended.
+// close closes the proxies and removes the servers' data. The processes must have exited.
 func (s *site) close() {
 	s.net.Close()
 	if s.data != "" {
@@ -90,8 +88,8 @@ func (s *site) close() {
 	}
 }
 
-// startServer starts a redis-server that writes to disk before it acknowledges. So an
-// acknowledged write must survive kill -9 of its master, unless a replica is promoted.
+// startServer starts a redis-server with appendfsync always. An acknowledged write must therefore survive kill -9 of its master,
+// unless a replica is promoted.
 func (s *site) startServer(ctx context.Context, o Options, name string) (*member, error) {
 	r, err := s.lab.StartRedis(ctx, lab.RedisSpec{Name: name, Path: o.RedisServer, Dir: s.data, More: []string{
 		"--repl-timeout", "10", "--repl-ping-replica-period", "1", "--appendonly", "yes", "--appendfsync", "always"}})
@@ -101,11 +99,11 @@ func (s *site) startServer(ctx context.Context, o Options, name string) (*member
 	m := &member{name: name, addr: r.Addr, file: r.Conf, pid: func() int { return r.PID() }, kill: func() { r.Kill() }}
 	m.start = func(ctx context.Context) error {
 		err := r.Start(ctx)
-		s.note(m)
+		s.register(m)
 		return err
 	}
-	s.note(m)
-	m.seen, err = s.proxy(name, r.Addr)
+	s.register(m)
+	m.proxyAddr, err = s.proxy(name, r.Addr)
 	return m, err
 }
 
@@ -121,15 +119,15 @@ func (s *site) startNode(ctx context.Context, o Options, id string) error {
 	m := &member{name: id, addr: n.Addr, pid: func() int { return n.PID() }, kill: func() { n.Kill() }, term: func(ctx context.Context) { n.Stop(ctx) }}
 	m.start = func(ctx context.Context) error {
 		err := n.Start(ctx)
-		s.note(m)
+		s.register(m)
 		return err
 	}
-	s.note(m)
+	s.register(m)
 	s.nodes = append(s.nodes, m)
 	return nil
 }
 
-// proxy opens a proxy to a process, and returns the address by which others reach it.
+// proxy starts a proxy to a process and returns the proxy's address.
 func (s *site) proxy(name, addr string) (string, error) {
 	port, err := lab.FreePort()
 	if err != nil {
@@ -138,8 +136,8 @@ func (s *site) proxy(name, addr string) (string, error) {
 	return lab.Address(port), s.net.Proxy(name, lab.Address(port), addr)
 }
 
-// note records the process ID of a member, for the proxies.
-func (s *site) note(m *member) {
+// register records a member's process ID, by which the proxies identify its connections.
+func (s *site) register(m *member) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for pid, name := range s.pids {
@@ -160,13 +158,13 @@ func (s *site) processes() map[int]string {
 	return pids
 }
 
-// form makes the groups, assigns the slots, and changes the settings.
+// form creates the groups, assigns the slots and applies the settings.
 func (s *site) form(ctx context.Context, o Options) error {
 	var groups []demo.Group
 	for _, g := range s.groups {
 		made := demo.Group{ID: g.id}
 		for _, m := range g.servers {
-			made.Servers = append(made.Servers, m.seen)
+			made.Servers = append(made.Servers, m.proxyAddr)
 		}
 		groups = append(groups, made)
 	}
@@ -174,7 +172,7 @@ func (s *site) form(ctx context.Context, o Options) error {
 		return err
 	}
 	for name, value := range o.settings() {
-		if _, err := s.ask(ctx, s.nodes[0], "CODIS.CONFIG", "SET", name, value); err != nil {
+		if _, err := s.send(ctx, s.nodes[0], "CODIS.CONFIG", "SET", name, value); err != nil {
 			return err
 		}
 	}
@@ -189,8 +187,8 @@ func (s *site) addrs() []string {
 	return addrs
 }
 
-// ask sends one command to a process, not through the proxies.
-func (s *site) ask(ctx context.Context, m *member, cmd ...string) (resp.Reply, error) {
+// send sends one command directly to a process.
+func (s *site) send(ctx context.Context, m *member, cmd ...string) (resp.Reply, error) {
 	c, err := resp.Dial(ctx, resp.ClientOptions{Addr: m.addr, DialTimeout: adminTimeout, Timeout: adminTimeout})
 	if err != nil {
 		return resp.Reply{}, err
@@ -199,21 +197,20 @@ func (s *site) ask(ctx context.Context, m *member, cmd ...string) (resp.Reply, e
 	return c.Do(ctx, cmd...)
 }
 
-// askAny sends one command to the first node that answers.
-func (s *site) askAny(ctx context.Context, cmd ...string) (reply resp.Reply, err error) {
+// sendAny sends a command to each node in turn until one executes it.
+func (s *site) sendAny(ctx context.Context, cmd ...string) (reply resp.Reply, err error) {
 	for _, n := range s.nodes {
-		if reply, err = s.ask(ctx, n, cmd...); err == nil {
+		if reply, err = s.send(ctx, n, cmd...); err == nil {
 			return reply, nil
 		}
 	}
 	return reply, err
 }
 
-// leader returns the leader, as the first node that answers reports it; nil when none
-// does.
+// leader returns the leader according to the first node that knows one, or nil.
 func (s *site) leader(ctx context.Context) *member {
 	for _, n := range s.nodes {
-		reply, err := s.ask(ctx, n, "CODIS.NODES")
+		reply, err := s.send(ctx, n, "CODIS.NODES")
 		if err != nil {
 			continue
 		}
@@ -247,7 +244,7 @@ func fieldsOf(row resp.Reply) map[string]string {
 
 // owners returns the group of each slot.
 func (s *site) owners(ctx context.Context) (map[int]int, error) {
-	reply, err := s.askAny(ctx, "CODIS.SLOTS")
+	reply, err := s.sendAny(ctx, "CODIS.SLOTS")
 	if err != nil {
 		return nil, err
 	}

@@ -8,24 +8,24 @@ import (
 	"codis/testdata/lab"
 )
 
-// waits records requests that took long, and the times of moves, switchovers, failovers and
-// faults. The stall of a move is the longest request that overlapped it and none of the
-// others, which stop clients for seconds. That of another is the longest that overlapped it.
+// waits records slow requests and the intervals of migrations, switchovers, failovers and faults. An event's stall is the longest
+// request that overlapped it. For migrations, requests that also overlapped one of the other events are excluded, because those can
+// block clients for seconds.
 type waits struct {
 	mu    sync.Mutex
 	long  []interval
-	spans map[string][]interval // by "move", "switchover", "failover" and "fault"
+	spans map[string][]interval // keyed by "move", "switchover", "failover" or "fault"
 }
 
 type interval struct{ begin, end int64 }
 
 func (i interval) overlaps(o interval) bool { return i.begin < o.end && i.end > o.begin }
 
-// noticed is how long a request must take to be recorded.
-const noticed = int64(time.Millisecond)
+// slowRequest is the minimum latency of a recorded request.
+const slowRequest = int64(time.Millisecond)
 
 func (w *waits) add(begin, end int64) {
-	if end-begin < noticed {
+	if end-begin < slowRequest {
 		return
 	}
 	w.mu.Lock()
@@ -33,7 +33,7 @@ func (w *waits) add(begin, end int64) {
 	w.long = append(w.long, interval{begin, end})
 }
 
-// during records the time of a move, a switchover, a failover or a fault.
+// during records the interval of an event.
 func (w *waits) during(what string, begin, end int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -43,8 +43,7 @@ func (w *waits) during(what string, begin, end int64) {
 	w.spans[what] = append(w.spans[what], interval{begin, end})
 }
 
-// stall takes the longest wait during each of these times, and returns percentiles of
-// them.
+// stall returns percentiles of the stalls of all events of one kind.
 func (w *waits) stall(what string, shares ...float64) []time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()

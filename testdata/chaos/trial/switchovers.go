@@ -10,13 +10,13 @@ import (
 	"codis/router/resp"
 )
 
-// promoteTimeout is longer than a switchover may take. It may wait for the lease of a
-// node that has died, and for a replica to catch up.
+// promoteTimeout exceeds the longest switchover, which may have to wait for a dead node's lease to expire and for a replica to
+// catch up.
 const promoteTimeout = 30 * time.Second
 
 var waited = regexp.MustCompile(`requests waited (\d+) ms`)
 
-// runSwitchovers makes planned switchovers until ctx ends.
+// runSwitchovers requests random switchovers until ctx is canceled.
 func (t *trial) runSwitchovers(ctx context.Context) {
 	r := rand.New(rand.NewPCG(t.opt.Seed, 3000))
 	for t.opt.SwitchEvery > 0 {
@@ -45,14 +45,14 @@ func (t *trial) switchOver(ctx context.Context, group int, pick uint64) {
 	for _, note := range reply.Strings() {
 		if m := waited.FindStringSubmatch(note); m != nil {
 			ms, _ := strconv.ParseInt(m[1], 10, 64)
-			t.pause(ms)
+			t.recordPause(ms)
 		}
 	}
 	t.rec.event("switchover of group %d to %s: %v", group, to.name, reply.Strings())
 }
 
-// pause records how long requests waited, as the cluster reports it.
-func (t *trial) pause(ms int64) {
+// recordPause records the duration for which the cluster reports that it paused requests.
+func (t *trial) recordPause(ms int64) {
 	t.pausesMu.Lock()
 	defer t.pausesMu.Unlock()
 	t.pauses = append(t.pauses, ms*int64(time.Millisecond))
@@ -64,5 +64,5 @@ func (t *trial) promote(ctx context.Context, node *member, group int, to *member
 		return resp.Reply{}, err
 	}
 	defer c.Close()
-	return c.Do(ctx, "CODIS.GROUP", "PROMOTE", strconv.Itoa(group), to.seen)
+	return c.Do(ctx, "CODIS.GROUP", "PROMOTE", strconv.Itoa(group), to.proxyAddr)
 }

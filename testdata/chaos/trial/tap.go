@@ -17,53 +17,49 @@ import (
 	"codis/router/resp"
 )
 
-// tap reads the replication stream of one server while a fault hits it, past the proxies.
-// To the server it is a replica that has all data already. So the writes that a failover
-// takes back can be counted.
+// tap reads a server's replication stream during a fault, bypassing the proxies, so that the writes that a failover discards can be
+// counted. To the server it looks like an up-to-date replica.
 //
-// It acknowledges nothing, so no WAIT counts it. But moves wait for all replicas that
-// they see, so a tap only runs during faults.
+// It acknowledges no data, so WAIT never counts it. Migrations wait for every connected replica, however, so a tap runs only during
+// faults.
 type tap struct {
 	m       *member
 	reading sync.WaitGroup
 
 	mu   sync.Mutex
-	open bool // a stream is being read
-	runs []stretch
+	open bool // set while a stream is being read
+	runs []segment
 }
 
-// stretch is a part of one replication history without a gap: the bytes after offset
-// from, up to offset to.
-type stretch struct {
+// segment is a contiguous range of one replication stream, from offset from (exclusive) to offset to (inclusive).
+type segment struct {
 	history  string
 	from, to int64
-	deeds    []passedOn
+	writes   []streamWrite
 }
 
-// passedOn is a command or a transaction of clients in the stream.
-type passedOn struct {
-	end               int64 // the offset after it
+// streamWrite is one client command or transaction in the stream.
+type streamWrite struct {
+	end               int64 // the offset after the command
 	writes, deletions int64
-	ledger            []string // keys
+	ledger            []string // the ledger keys that it sets
 }
 
-// lostPart is the part of a history after a fork.
+// lostPart is the part of a replication stream after a divergence point.
 type lostPart struct {
 	writes, deletions int64
-	keys              []string // of the ledger
-	// whole: the tap has seen all of that part.
+	keys              []string // ledger keys
+	// whole is set if the tap observed the entire part.
 	whole bool
 }
 
 const (
 	tapTick = 200 * time.Millisecond
-	// tapGrace is how long a tap goes on after the fault. If the server is to become a
-	// replica, that happens within this time and ends the connection.
+	// tapGrace is how long a tap keeps reading after a fault. A server that is demoted closes the connection within this time.
 	tapGrace = 5 * time.Second
 )
 
-// begin starts to read the stream, and returns when that has begun. The caller must call
-// end when the fault is over. begin does nothing when the server is not a master.
+// begin starts reading the stream, unless the server is not a master. The caller must call end when the fault is over.
 func (p *tap) begin(ctx context.Context) (end func()) {
 	c, err := resp.Dial(ctx, resp.ClientOptions{Addr: p.m.addr, DialTimeout: time.Second, Timeout: time.Second})
 	if err != nil {
@@ -80,7 +76,7 @@ func (p *tap) begin(ctx context.Context) (end func()) {
 		return func() {}
 	}
 	from, _ := strconv.ParseInt(f["master_repl_offset"], 10, 64)
-	if err := greet(conn, f["master_replid"], from); err != nil {
+	if err := psync(conn, f["master_replid"], from); err != nil {
 		conn.Close()
 		return func() {}
 	}
@@ -91,13 +87,13 @@ func (p *tap) begin(ctx context.Context) (end func()) {
 		return func() {}
 	}
 	run := len(p.runs)
-	p.runs, p.open = append(p.runs, stretch{history: f["master_replid"], from: from, to: from}), true
+	p.runs, p.open = append(p.runs, segment{history: f["master_replid"], from: from, to: from}), true
 	p.reading.Go(func() { p.read(conn, run, from) })
 	return func() { time.AfterFunc(tapGrace, func() { conn.Close() }) }
 }
 
-// greet requests a history from an offset on, and reads the line that grants it.
-func greet(conn net.Conn, history string, from int64) error {
+// psync requests the replication stream after an offset, and reads the +CONTINUE reply.
+func psync(conn net.Conn, history string, from int64) error {
 	_ = conn.SetDeadline(time.Now().Add(time.Second))
 	if _, err := conn.Write(resp.AppendCommandStrings(nil, "PSYNC", history, strconv.FormatInt(from+1, 10))); err != nil {
 		return err
@@ -114,7 +110,7 @@ func greet(conn net.Conn, history string, from int64) error {
 	return nil
 }
 
-// read reads the stream until the connection ends.
+// read consumes the stream until the connection closes.
 func (p *tap) read(conn net.Conn, run int, from int64) {
 	defer func() {
 		conn.Close()
@@ -148,22 +144,22 @@ func (p *tap) add(run int, r *tapReader) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.runs[run].to = r.seen
-	p.runs[run].deeds = append(p.runs[run].deeds, r.found...)
+	p.runs[run].writes = append(p.runs[run].writes, r.found...)
 	r.found = r.found[:0]
 }
 
 // tapReader counts the writes in a replication stream.
 type tapReader struct {
-	scan  resp.Scanner
-	at    int64 // the offset after the last command
-	seen  int64 // the offset after the last command or complete transaction
-	multi bool
-	ours  bool // the transaction has reserved keys, so it is the cluster's own
-	open  passedOn
-	found []passedOn
+	scan     resp.Scanner
+	at       int64 // the offset after the last command
+	seen     int64 // the offset after the last command or complete transaction
+	multi    bool
+	internal bool // set if the transaction uses reserved keys, and so comes from the cluster itself
+	open     streamWrite
+	found    []streamWrite
 }
 
-// take reads the complete commands at the start of buf, and returns their length.
+// take parses the complete commands at the start of buf, and returns their total length.
 func (r *tapReader) take(buf []byte) (used int, err error) {
 	for {
 		n, err := r.scan.Next(buf[used:])
@@ -174,11 +170,11 @@ func (r *tapReader) take(buf []byte) (used int, err error) {
 		r.at += int64(n)
 		r.command(r.scan.Args())
 		if !r.multi {
-			if !r.ours && r.open.writes+r.open.deletions > 0 {
+			if !r.internal && r.open.writes+r.open.deletions > 0 {
 				r.open.end = r.at
 				r.found = append(r.found, r.open)
 			}
-			r.open, r.ours, r.seen = passedOn{}, false, r.at
+			r.open, r.internal, r.seen = streamWrite{}, false, r.at
 		}
 	}
 }
@@ -207,11 +203,11 @@ func (r *tapReader) command(args [][]byte) {
 			r.open.ledger = append(r.open.ledger, key)
 		}
 	}
-	r.ours = r.ours || slices.ContainsFunc(args[1:], fence.IsReserved)
+	r.internal = r.internal || slices.ContainsFunc(args[1:], fence.IsReserved)
 }
 
-// lost returns what the tap has seen of a history after a fork. bytes is the length of
-// that part, -1 when it is not known.
+// lost returns the writes that the tap observed after a divergence point. bytes is the length of the lost part, or -1 if it is
+// unknown.
 func (p *tap) lost(history string, fork, bytes int64) lostPart {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -227,7 +223,7 @@ func (p *tap) lost(history string, fork, bytes int64) lostPart {
 		if reached >= run.from {
 			reached = max(reached, run.to)
 		}
-		for _, d := range run.deeds {
+		for _, d := range run.writes {
 			if d.end > fork && (bytes < 0 || d.end <= fork+bytes) {
 				part.writes += d.writes
 				part.deletions += d.deletions

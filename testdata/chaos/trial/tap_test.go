@@ -9,7 +9,7 @@ import (
 	"codis/router/resp"
 )
 
-// TestTap: what a tap has seen of a history behind a fork, and whether that is all.
+// TestTap checks the writes that a tap reports after a divergence point, and whether it reports them as complete.
 func TestTap(t *testing.T) {
 	var stream []byte
 	var ends []int64
@@ -19,9 +19,9 @@ func TestTap(t *testing.T) {
 		stream = resp.AppendCommandStrings(stream, strings.Fields(strings.ReplaceAll(line, "<reserved>", fence.GroupKey))...)
 		ends = append(ends, 100+int64(len(stream)))
 	}
-	p := &tap{runs: []stretch{{history: "h", from: 100, to: 100}}}
+	p := &tap{runs: []segment{{history: "h", from: 100, to: 100}}}
 	r := tapReader{at: 100, seen: 100}
-	for rest := stream; len(rest) > 0; { // in pieces
+	for rest := stream; len(rest) > 0; { // feed the stream in the smallest possible pieces
 		n := 0
 		for size := 1; n == 0; size++ {
 			n, _ = r.take(rest[:size])
@@ -55,23 +55,23 @@ func TestTap(t *testing.T) {
 	}
 }
 
-// TestLedger: what is found of the ledger and of the counts, and that it is found.
+// TestLedger checks the findings for lost, resurrected and miscounted ledger writes.
 func TestLedger(t *testing.T) {
 	from := &member{name: "a"}
 	for name, tt := range map[string]struct {
 		entries []*entry
 		counted int64
-		want    VerdictKind // "" for none
+		want    VerdictKind // empty if no finding is expected
 	}{
-		"all is well":                   {[]*entry{{key: "ledger:1", end: 5}, {key: "ledger:2", outcome: unknown}, {key: "ledger:9", end: 5, there: true}}, 2, ""},
+		"all is well":                   {[]*entry{{key: "ledger:1", end: 5}, {key: "ledger:2", outcome: unknown}, {key: "ledger:9", end: 5, found: true}}, 2, ""},
 		"a wrong count":                 {nil, 1, Wrong},
 		"an acknowledged write is gone": {[]*entry{{key: "ledger:9", end: 5}}, 2, Lost},
-		"one that was taken back":       {[]*entry{{key: "ledger:1", end: 5, there: true}}, 2, Resurrected},
+		"one that was taken back":       {[]*entry{{key: "ledger:1", end: 5, found: true}}, 2, Resurrected},
 		"an error that was none":        {[]*entry{{key: "ledger:1", outcome: failed}}, 2, Wrong},
 		"an unacknowledged one is gone": {[]*entry{{key: "ledger:9", outcome: unknown}}, 2, ""},
 	} {
-		lost := promotion{group: 1, epoch: 7, from: from, to: from, end: 10, measured: true, lost: 20, counted: true, writes: tt.counted, history: "h", fork: 100, lived: true}
-		seen := &tap{m: from, runs: []stretch{{history: "h", from: 100, to: 120, deeds: []passedOn{{end: 110, writes: 1, ledger: []string{"ledger:1"}}, {end: 120, writes: 1, ledger: []string{"ledger:2"}}}}}}
+		lost := promotion{group: 1, epoch: 7, from: from, to: from, end: 10, measured: true, lost: 20, counted: true, writes: tt.counted, history: "h", fork: 100, survived: true}
+		seen := &tap{m: from, runs: []segment{{history: "h", from: 100, to: 120, writes: []streamWrite{{end: 110, writes: 1, ledger: []string{"ledger:1"}}, {end: 120, writes: 1, ledger: []string{"ledger:2"}}}}}}
 		tr := &trial{rec: newRecorder(testOut{t}), watch: newWatch(), losses: newLosses(), promotions: []promotion{lost}, taps: map[*member]*tap{from: seen}, load: &load{ledger: tt.entries}}
 		tr.checkLedger(tr.lostParts())
 		got := VerdictKind("")

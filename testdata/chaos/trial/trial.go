@@ -1,7 +1,5 @@
-// Package trial runs a cluster of real processes under a recorded load, while slots move
-// and faults hit every part. Then it checks whether a promise was broken: an acknowledged
-// write is lost, a deleted key is back, a key is on two groups, or a read was stale or
-// torn. The chaos program and a short test of package main call it.
+// Package trial runs a cluster of real processes under a recorded load, while slots migrate and faults hit nodes, servers and
+// links. It then checks for lost acknowledged writes, resurrected keys, keys in more than one group, and stale or torn reads.
 package trial
 
 import (
@@ -21,39 +19,37 @@ import (
 
 const adminTimeout = 5 * time.Second
 
-// Options are the options of a trial.
+// Options configure a trial.
 type Options struct {
-	// Seed decides the plan of faults and moves, and what clients do. The timing depends on
-	// the machine.
+	// Seed determines the faults, the migrations and the clients' commands, but not their timing.
 	Seed     uint64
 	Duration time.Duration
-	// Faults are the names of faults that may happen, or prefixes of them. Empty means all,
-	// and "none" means none.
+	// Faults lists the names or name prefixes of the faults to inject. Empty means all faults, and "none" disables them.
 	Faults []string
-	// Nodes, Groups and Clients are how many there are.
+	// Nodes, Groups and Clients are the sizes of the cluster and of the load.
 	Nodes, Groups, Clients int
-	// Rate is operations a second of all clients together.
+	// Rate is the total number of operations per second.
 	Rate int
-	// Keys is how many keys there are that never change.
+	// Keys is the number of static keys.
 	Keys int
-	// Slots is the largest number of slots that one job moves.
+	// Slots is the maximum number of slots per migration job.
 	Slots int
-	// Loops is how many event loops each node has.
+	// Loops is the number of event loops per node.
 	Loops int
-	// Lease is the lease of the nodes.
+	// Lease is the value of the lease setting.
 	Lease time.Duration
-	// Replicas is how many replicas each group has.
+	// Replicas is the number of replicas per group.
 	Replicas int
-	// Failover says whether a replica is promoted when its master fails.
+	// Failover enables automatic failover.
 	Failover bool
-	// SwitchEvery is about how often there is a planned switchover; 0 for never.
+	// SwitchEvery is the mean interval between switchovers, or 0 for none.
 	SwitchEvery time.Duration
 	// RuleEvery is the time between changes of co-location rules; 0 for none.
 	RuleEvery time.Duration
-	// Durability is how many replicas must have a write before it is acknowledged.
+	// Durability is the number of replicas that must have a write before it is acknowledged.
 	Durability int
-	// JobPatience is how long a job may take, faults included.
-	JobPatience time.Duration
+	// JobTimeout is the maximum duration of a job, including faults.
+	JobTimeout time.Duration
 	// Codis and RedisServer are the programs; an empty Codis is built.
 	Codis, RedisServer string
 	// Keep keeps the directory with the logs even when nothing was found.
@@ -65,10 +61,10 @@ type Options struct {
 // DefaultOptions returns the options for a run of one minute.
 func DefaultOptions() Options {
 	return Options{Seed: 1, Duration: time.Minute, Nodes: 3, Groups: 3, Clients: 24, Rate: 3000, Keys: 20_000, Slots: 120, Loops: 1,
-		Replicas: 1, Failover: true, SwitchEvery: 4 * time.Second, RuleEvery: 3 * time.Second, Lease: 2 * time.Second, JobPatience: 2 * time.Minute, RedisServer: "redis-server", Out: io.Discard}
+		Replicas: 1, Failover: true, SwitchEvery: 4 * time.Second, RuleEvery: 3 * time.Second, Lease: 2 * time.Second, JobTimeout: 2 * time.Minute, RedisServer: "redis-server", Out: io.Discard}
 }
 
-// Validate returns an error for options that are invalid.
+// Validate returns an error if the options are invalid.
 func (o Options) Validate() error {
 	if o.Duration <= 0 || o.Lease < 500*time.Millisecond || o.Rate < 1 || o.Keys < 10 || o.Slots < 1 || o.Slots >= 512 {
 		return fmt.Errorf("duration and rate must be above 0, the lease at least 500ms, keys at least 10, slots from 1 to 511")
@@ -82,7 +78,7 @@ func (o Options) Validate() error {
 	return checkFaults(o.Faults)
 }
 
-// faults returns the faults that may happen, in the order of allFaults.
+// faults returns the selected faults, in the order of allFaults.
 func (o Options) faults() []string {
 	if len(o.Faults) == 0 {
 		return slices.Clone(allFaults)
@@ -96,12 +92,11 @@ func (o Options) faults() []string {
 	return list
 }
 
-// downAfter is short for a quick failover, but long enough for answers of a loaded
-// machine.
+// downAfter returns the down-after setting. It is short enough for quick failovers, but tolerates a loaded machine.
 func (o Options) downAfter() time.Duration { return time.Second }
 
-// settings returns settings with which the cluster notices faults within a short run.
-// They also make some of the objects and strings count as big keys.
+// settings returns cluster settings that detect faults quickly enough for a short run. They also make some objects and strings
+// count as big keys.
 func (o Options) settings() map[string]string {
 	failover := "no"
 	if o.Failover {
@@ -114,10 +109,10 @@ func (o Options) settings() map[string]string {
 		"hot-key-cache": "1mb", "hot-key-reads": strconv.Itoa(o.hotKeyReads())}
 }
 
-// clientTimeout is longer than a node may take for any answer.
+// clientTimeout returns a timeout that exceeds the longest legitimate wait for a reply.
 func (o Options) clientTimeout() time.Duration { return 6 * time.Second }
 
-// trial is one run.
+// trial holds the state of one run.
 type trial struct {
 	opt   Options
 	rec   *recorder
@@ -128,16 +123,15 @@ type trial struct {
 	taps  map[*member]*tap
 
 	pausesMu sync.Mutex
-	pauses   []int64 // of switchovers, as the cluster reports them
+	pauses   []int64 // switchover pauses as reported by the cluster
 
-	// These are known only at the end.
+	// The following fields are set after the faults have stopped.
 	promotions []promotion
 	losses     losses
 	placement  *topology.Placement
 }
 
-// Run runs a trial to its end. An error means that the trial could not be run. What it
-// has found is in the report.
+// Run runs a trial. Violations are in the report; an error means that the trial could not be completed.
 func Run(ctx context.Context, o Options) (report *Report, err error) {
 	if err := o.Validate(); err != nil {
 		return nil, err
@@ -200,8 +194,8 @@ func Run(ctx context.Context, o Options) (report *Report, err error) {
 	return report, nil
 }
 
-// storm runs load, moves and faults for the time in the options. Then it lets the last
-// jobs end without faults, still under load.
+// storm runs the load, migrations and faults for the configured duration. It then keeps the load running until the cluster has
+// settled.
 func (t *trial) storm(ctx context.Context) {
 	loading, stopLoad := context.WithCancel(ctx)
 	defer stopLoad()
@@ -221,8 +215,8 @@ func (t *trial) storm(ctx context.Context) {
 	for i := range movers {
 		rest.Go(func() { t.runMoves(storming, i) })
 	}
-	for lane := range lanes {
-		plan := newPlan(t.opt, lane)
+	for track := range tracks {
+		plan := newPlan(t.opt, track)
 		rest.Go(func() { t.runFaults(storming, plan) })
 	}
 	rest.Go(func() { t.runSwitchovers(storming) })

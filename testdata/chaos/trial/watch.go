@@ -11,82 +11,76 @@ import (
 	"codis/router/resp"
 )
 
-// watch records the state of the cluster during the trial: the replication offset of
-// every server, the owners of the slots, and the history. From these it follows which
-// writes a failover may lose.
+// watch records replication offsets, slot owners and the cluster's history during a trial. They determine which writes a failover
+// may lose.
 type watch struct {
 	mu      sync.Mutex
 	samples map[*member][]sample
-	owners  map[*member][]ownership // by node: one that is cut off goes on by an old table
-	changes map[uint64]told
-	// cut is the time until which late requests may arrive at a server, because a link to it
-	// was cut.
+	owners  map[*member][]ownership // by node, because a partitioned node keeps an old topology
+	changes map[uint64]historyEntry
+	// cut holds, for each server, the time until which a network fault may deliver delayed requests to it.
 	cut map[*member]int64
 }
 
-// sample is the state of a server at a time. What it acknowledged before at is within
-// offset.
+// sample is a server's replication state at one time. offset covers every write acknowledged before at.
 type sample struct {
 	at      int64
 	replica bool
 	linked  bool
 	runID   string
-	// replID and replID2 are its replication IDs. It has the history of replID2 up to the
-	// offset fork.
+	// replID and replID2 are the current and previous replication IDs. fork is the offset at which they diverge.
 	replID, replID2 string
 	offset, fork    int64
-	// reads counts commands that only clients send. A master never passes them on to its
-	// replicas.
+	// reads counts commands that only clients send, and that are never replicated.
 	reads int64
 }
 
 // ownership is a node's reply to CODIS.SLOTS at a time.
 type ownership struct {
 	at     int64
-	groups map[int][]int // by slot: the group, and the target of its move
+	groups map[int][]int // by slot: the owner and any migration target
 }
 
-// told is an entry of CODIS.HISTORY.
-type told struct {
-	at   int64 // by recorder.now
+// historyEntry is an entry of CODIS.HISTORY.
+type historyEntry struct {
+	at   int64 // in recorder time
 	what string
 }
 
 const (
-	sampleEvery = 50 * time.Millisecond
-	tableEvery  = 300 * time.Millisecond
-	// settled is how long a server must have been a replica before no request can be on its
-	// way to it any more.
+	sampleInterval   = 50 * time.Millisecond
+	topologyInterval = 300 * time.Millisecond
+	// settled is the time after a server's demotion by which all requests in flight have arrived.
 	settled = int64(time.Second)
 )
 
 func newWatch() *watch {
-	return &watch{samples: map[*member][]sample{}, owners: map[*member][]ownership{}, changes: map[uint64]told{}, cut: map[*member]int64{}}
+	return &watch{samples: map[*member][]sample{}, owners: map[*member][]ownership{}, changes: map[uint64]historyEntry{}, cut: map[*member]int64{}}
 }
 
-// run watches until ctx ends.
+// run samples all servers and nodes until ctx is canceled.
 func (w *watch) run(ctx context.Context, t *trial) {
 	var all sync.WaitGroup
 	for _, g := range t.site.groups {
 		for _, m := range g.servers {
-			all.Go(func() { w.follow(ctx, t, m) })
+			all.Go(func() { w.sampleServer(ctx, t, m) })
 		}
 	}
 	for _, n := range t.site.nodes {
 		all.Go(func() {
 			for ctx.Err() == nil {
-				w.readTable(ctx, t, n)
-				pause(ctx, tableEvery)
+				w.readTopology(ctx, t, n)
+				pause(ctx, topologyInterval)
 			}
 		})
 	}
 	all.Wait()
 }
 
-// follow samples one server until ctx ends, not through the proxies.
-func (w *watch) follow(ctx context.Context, t *trial, m *member) {
+// sampleServer samples one server directly until ctx is canceled.
+func (w *watch) sampleServer(ctx context.Context, t *trial, m *member) {
 	var c *resp.Client
-	for ; ctx.Err() == nil; pause(ctx, sampleEvery) {
+	for ; ctx.Err() == nil; pause(ctx, sampleInterval) {
 		if c == nil {
 			var err error
 			if c, err = resp.Dial(ctx, resp.ClientOptions{Addr: m.addr, DialTimeout: time.Second, Timeout: time.Second}); err != nil {
@@ -119,7 +113,7 @@ func (s *sample) read(f map[string]string) {
 	s.fork = second - 1 // second_repl_offset is the first offset after the fork
 }
 
-// clientReads counts the calls of commands that only clients of the load send.
+// clientReads counts the calls of commands that only the load's clients send.
 func clientReads(f map[string]string) int64 {
 	sum := int64(0)
 	for _, name := range []string{"eval_ro", "mget"} {
@@ -130,8 +124,8 @@ func clientReads(f map[string]string) int64 {
 	return sum
 }
 
-// add records a sample, and checks that a replica serves no clients. The load only reads
-// from masters. So a replica with new reads is a former master that some node still uses.
+// add records a sample and checks that replicas serve no clients. The load reads only from masters, so new reads on a replica mean
+// that some node still uses a former master.
 func (w *watch) add(t *trial, m *member, s sample) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -152,20 +146,20 @@ func (w *watch) add(t *trial, m *member, s sample) {
 
 func (s sample) quiet() bool { return s.replica && s.linked }
 
-// noteCut records that requests may arrive late at a server until some time.
+// noteCut records that delayed requests may reach a server until the given time.
 func (w *watch) noteCut(m *member, until int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.cut[m] = until
 }
 
-// noteHealed records that requests that were held back arrive now.
+// noteHealed records that delayed requests are being delivered now.
 func (w *watch) noteHealed(m *member, r *recorder) { w.noteCut(m, r.now()+settled) }
 
-// readTable records the owners of the slots and the new entries of the history, as a node knows them.
-func (w *watch) readTable(ctx context.Context, t *trial, node *member) {
+// readTopology records one node's view of the slot owners and the history.
+func (w *watch) readTopology(ctx context.Context, t *trial, node *member) {
 	at := t.rec.now()
-	slots, err := t.site.ask(ctx, node, "CODIS.SLOTS")
+	slots, err := t.site.send(ctx, node, "CODIS.SLOTS")
 	if err != nil {
 		return
 	}
@@ -179,7 +173,7 @@ func (w *watch) readTable(ctx context.Context, t *trial, node *member) {
 			o.groups[int(slot)] = groups
 		}
 	}
-	history, err := t.site.ask(ctx, node, "CODIS.HISTORY", "200")
+	history, err := t.site.send(ctx, node, "CODIS.HISTORY", "200")
 	if err != nil {
 		return
 	}
@@ -189,12 +183,12 @@ func (w *watch) readTable(ctx context.Context, t *trial, node *member) {
 	for _, row := range history.Array { // epoch at who what
 		epoch := uint64(row.Array[0].Int)
 		if _, known := w.changes[epoch]; !known {
-			w.changes[epoch] = told{at: t.rec.sinceBegin(row.Array[1].Int), what: row.Array[3].Text()}
+			w.changes[epoch] = historyEntry{at: t.rec.sinceBegin(row.Array[1].Int), what: row.Array[3].Text()}
 		}
 	}
 }
 
-// owned says whether a group may have had a slot at any time between two times, by any node's table.
+// owned reports whether, according to any node, a group may have had a slot between two times.
 func (w *watch) owned(slot, group int, from, to int64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -6,15 +6,13 @@ import (
 	"time"
 )
 
-// chunkSize bounds the bytes in a chunk. ahead bounds how many chunks are on their way in
-// one direction.
+// chunkSize is the maximum size of a chunk, and maxInFlight the maximum number of chunks queued in one direction.
 const (
-	chunkSize = 32 << 10
-	ahead     = 128
+	chunkSize   = 32 << 10
+	maxInFlight = 128
 )
 
-// conn is one connection through a proxy: from the client to the proxy, and from there to
-// the server.
+// conn is a proxied connection, made of a client side and a server side.
 type conn struct {
 	net            *Net
 	from, to       string
@@ -28,12 +26,12 @@ type chunk struct {
 	at    time.Time
 }
 
-// reset closes both parts at once, with a TCP reset.
+// reset closes both sides with a TCP reset.
 func (c *conn) reset() {
 	c.closing.Do(func() {
 		close(c.gone)
 		for _, half := range []*net.TCPConn{c.client, c.server} {
-			_ = half.SetLinger(0) // an error means that it is closed already
+			_ = half.SetLinger(0) // fails only if already closed
 			half.Close()
 		}
 	})
@@ -72,10 +70,9 @@ func (n *Net) serve(client *net.TCPConn, to, target string) {
 	n.mu.Unlock()
 }
 
-// pump carries bytes in one direction until the source closes. Then it also closes that
-// direction at the other end, after the last byte.
+// pump forwards one direction until the source closes, and propagates the close after the last byte.
 func (c *conn) pump(src, dst *net.TCPConn, replies bool) {
-	queue := make(chan chunk, ahead)
+	queue := make(chan chunk, maxInFlight)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() {
@@ -103,9 +100,9 @@ func (c *conn) pump(src, dst *net.TCPConn, replies bool) {
 			}
 			if !ok {
 				if replies {
-					c.reset() // the server is gone: there is nothing left to say
+					c.reset() // the server has closed the connection
 				} else {
-					_ = dst.CloseWrite() // an error means that it is closed already
+					_ = dst.CloseWrite() // fails only if already closed
 				}
 				return
 			}
@@ -119,8 +116,8 @@ func (c *conn) pump(src, dst *net.TCPConn, replies bool) {
 	}
 }
 
-// pass waits until bytes that came at a time may go on. It returns false when the
-// connection has ended meanwhile.
+// pass waits until the faults allow a chunk that arrived at the given time to be forwarded. It returns false if the connection
+// closes first.
 func (c *conn) pass(at time.Time, bytes, replies bool) bool {
 	for {
 		now := c.net.condition(c)

@@ -8,8 +8,7 @@ import (
 	"syscall"
 )
 
-// Parts of a request to the kernel about one socket, from linux/sock_diag.h and
-// inet_diag.h.
+// Constants of a sock_diag request for one socket, from linux/sock_diag.h and linux/inet_diag.h.
 const (
 	netlinkSockDiag  = 4
 	sockDiagByFamily = 20
@@ -17,9 +16,8 @@ const (
 	inodeAt          = 16 + 68
 )
 
-// inodeOf returns the inode of the socket at the other end of a connection. It asks the
-// kernel for that one socket. /proc/net/tcp has the inode too, but reading it takes long
-// when there are thousands of sockets.
+// inodeOf returns the inode of the socket with the given addresses. It uses sock_diag because reading /proc/net/tcp is slow when
+// there are thousands of sockets.
 func inodeOf(local, remote *net.TCPAddr) (string, error) {
 	fd, err := syscall.Socket(syscall.AF_NETLINK, syscall.SOCK_DGRAM|syscall.SOCK_CLOEXEC, netlinkSockDiag)
 	if err != nil {
@@ -41,13 +39,13 @@ func inodeOf(local, remote *net.TCPAddr) (string, error) {
 	if err := syscall.Sendto(fd, q, 0, &syscall.SockaddrNetlink{Family: syscall.AF_NETLINK}); err != nil {
 		return "", fmt.Errorf("ask the kernel for a socket: %w", err)
 	}
-	var answer [512]byte
-	n, _, err := syscall.Recvfrom(fd, answer[:], 0)
+	var reply [512]byte
+	n, _, err := syscall.Recvfrom(fd, reply[:], 0)
 	if err != nil {
 		return "", fmt.Errorf("ask the kernel for a socket: %w", err)
 	}
-	if kind := host.Uint16(answer[4:]); n < inodeAt+4 || kind != sockDiagByFamily {
+	if kind := host.Uint16(reply[4:]); n < inodeAt+4 || kind != sockDiagByFamily {
 		return "", nil // the socket is closed
 	}
-	return strconv.FormatUint(uint64(host.Uint32(answer[inodeAt:])), 10), nil
+	return strconv.FormatUint(uint64(host.Uint32(reply[inodeAt:])), 10), nil
 }

@@ -6,8 +6,7 @@ import (
 	"strconv"
 )
 
-// openerOf returns the name of the process that opened a connection, empty when it is not
-// in processes.
+// openerOf returns the name of the process that opened a connection, or "" if it is not in processes.
 func openerOf(c *net.TCPConn, processes map[int]string) string {
 	inode, err := inodeOf(c.RemoteAddr().(*net.TCPAddr), c.LocalAddr().(*net.TCPAddr))
 	if err != nil || inode == "" {
@@ -18,7 +17,7 @@ func openerOf(c *net.TCPConn, processes map[int]string) string {
 		dir := "/proc/" + strconv.Itoa(pid) + "/fd"
 		d, err := os.Open(dir)
 		if err != nil {
-			continue // it has ended
+			continue // the process has exited
 		}
 		files, _ := d.Readdirnames(-1) // use what could be read
 		d.Close()

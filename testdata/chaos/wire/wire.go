@@ -1,7 +1,6 @@
-// Package wire has TCP proxies that stand between processes of this machine, and lose,
-// hold back and delay bytes as a network does. It knows which process has opened a
-// connection, so the link between any two of them can be cut alone. The chaos test calls
-// it. It works on Linux only, since it finds that process through /proc.
+// Package wire provides TCP proxies that stall, delay and reset connections between local processes, for the chaos scenarios. It
+// identifies the process that opened each connection, so the link between any two processes can be cut individually. It requires
+// Linux, because it finds that process through /proc.
 package wire
 
 import (
@@ -12,16 +11,14 @@ import (
 	"time"
 )
 
-// Kind is what a Fault does to links.
+// Kind is the effect of a Fault.
 type Kind string
 
 const (
-	// Freeze lets no byte pass in either direction. Connections stay open. What was sent
-	// arrives after the fault, even if its sender has closed the connection by then. This
-	// gives late requests of clients that have given up.
+	// Freeze stalls both directions and keeps connections open. Data sent during the fault is delivered afterwards, even if the
+	// sender has closed the connection, which produces late requests from clients that have timed out.
 	Freeze Kind = "freeze"
-	// FreezeReplies holds back only the bytes from the process that was dialed. Requests
-	// arrive, but nobody gets an answer.
+	// FreezeReplies stalls only the data from the dialed process, so requests arrive but their replies do not.
 	FreezeReplies Kind = "freeze-replies"
 	// Reset breaks all connections and refuses new ones.
 	Reset Kind = "reset"
@@ -29,10 +26,10 @@ const (
 	Delay Kind = "delay"
 )
 
-// Fault is a fault of some links.
+// Fault describes a network fault and the links that it affects.
 type Fault struct {
 	Kind Kind
-	// From is the process that dials, and To the one that is dialed; empty means any.
+	// From is the dialing process and To is the dialed process. An empty name matches any process.
 	From, To string
 	Delay    time.Duration
 }
@@ -41,7 +38,7 @@ func (f Fault) hits(c *conn) bool {
 	return (f.From == "" || f.From == c.from) && (f.To == "" || f.To == c.to)
 }
 
-// Net is a set of proxies and their present faults.
+// Net is a set of proxies and their active faults.
 type Net struct {
 	// processes returns the names of the processes that may dial, by process ID.
 	processes func() map[int]string
@@ -60,8 +57,7 @@ func New(processes func() map[int]string) *Net {
 	return &Net{processes: processes, conns: map[*conn]bool{}, faults: map[*Fault]bool{}, changed: make(chan struct{})}
 }
 
-// Proxy opens a proxy at the address listen for the process named to, which itself
-// listens at target.
+// Proxy listens on the address listen and forwards to target, which is the address of the process named to.
 func (n *Net) Proxy(to, listen, target string) error {
 	l, err := net.Listen("tcp", listen)
 	if err != nil {
@@ -81,14 +77,14 @@ func (n *Net) accept(l net.Listener, to, target string) {
 			return
 		}
 		if err != nil {
-			time.Sleep(10 * time.Millisecond) // most likely there are no free file descriptors at the moment
+			time.Sleep(10 * time.Millisecond) // probably out of file descriptors
 			continue
 		}
 		n.wg.Go(func() { n.serve(c.(*net.TCPConn), to, target) })
 	}
 }
 
-// Apply begins a fault. heal ends it.
+// Apply starts a fault and returns a function that heals it.
 func (n *Net) Apply(f Fault) (heal func()) {
 	n.mu.Lock()
 	n.faults[&f] = true
@@ -114,7 +110,7 @@ func (n *Net) notifyLocked() {
 	n.changed = make(chan struct{})
 }
 
-// condition is the effect of all present faults on one connection.
+// condition is the combined effect of all active faults on one connection.
 type condition struct {
 	frozen, frozenReplies, reset bool
 	delay                        time.Duration
@@ -143,7 +139,7 @@ func (n *Net) condition(c *conn) condition {
 	return now
 }
 
-// Close ends all proxies and connections.
+// Close closes all proxies and connections.
 func (n *Net) Close() {
 	n.mu.Lock()
 	n.closed = true

@@ -11,8 +11,8 @@ import (
 	"codis/testdata/lab"
 )
 
-// newEcho starts a server that answers lines, behind a proxy, and returns the
-// proxy's address and what the server has read.
+// newEcho starts a line echo server behind a proxy. It returns the proxy's address and a channel of the lines that the server
+// receives.
 func newEcho(t *testing.T) (n *Net, addr string, got chan string) {
 	t.Helper()
 	server, err := net.Listen("tcp", "127.0.0.1:0")
@@ -20,7 +20,7 @@ func newEcho(t *testing.T) (n *Net, addr string, got chan string) {
 		t.Fatal(err)
 	}
 	got = make(chan string, 100)
-	go func() { // ends with the listener
+	go func() { // exits when the listener is closed
 		for {
 			c, err := server.Accept()
 			if err != nil {
@@ -62,16 +62,16 @@ func dial(t *testing.T, addr string) client {
 	return client{c, bufio.NewReader(c)}
 }
 
-// ask sends a line and waits for the answer for so long.
-func (c client) ask(text string, patience time.Duration) error {
+// echo sends a line and waits up to timeout for the reply.
+func (c client) echo(text string, timeout time.Duration) error {
 	if _, err := fmt.Fprintln(c, text); err != nil {
 		return err
 	}
-	return c.hear(patience)
+	return c.receive(timeout)
 }
 
-func (c client) hear(patience time.Duration) error {
-	c.SetReadDeadline(time.Now().Add(patience))
+func (c client) receive(timeout time.Duration) error {
+	c.SetReadDeadline(time.Now().Add(timeout))
 	_, err := c.in.ReadString('\n')
 	return err
 }
@@ -81,12 +81,12 @@ const short, long = 150 * time.Millisecond, time.Minute
 func TestFreezeDeliversLate(t *testing.T) {
 	n, addr, got := newEcho(t)
 	c := dial(t, addr)
-	if err := c.ask("one", long); err != nil {
+	if err := c.echo("one", long); err != nil {
 		t.Fatal(err)
 	}
 	<-got
 	heal := n.Apply(Fault{Kind: Freeze, From: "me", To: "echo"})
-	if err := c.ask("two", short); err == nil {
+	if err := c.echo("two", short); err == nil {
 		t.Error("an answer came over a frozen link")
 	}
 	c.Close()
@@ -105,14 +105,14 @@ func TestFreezeReplies(t *testing.T) {
 	n, addr, got := newEcho(t)
 	c := dial(t, addr)
 	heal := n.Apply(Fault{Kind: FreezeReplies, To: "echo"})
-	if err := c.ask("one", short); err == nil {
+	if err := c.echo("one", short); err == nil {
 		t.Error("a reply came")
 	}
 	if text := <-got; text != "one" {
 		t.Errorf("got %q", text)
 	}
 	heal()
-	if err := c.hear(long); err != nil {
+	if err := c.receive(long); err != nil {
 		t.Error(err)
 	}
 }
@@ -120,26 +120,26 @@ func TestFreezeReplies(t *testing.T) {
 func TestResetAndOthersLinks(t *testing.T) {
 	n, addr, _ := newEcho(t)
 	c := dial(t, addr)
-	if err := c.ask("one", long); err != nil {
+	if err := c.echo("one", long); err != nil {
 		t.Fatal(err)
 	}
 	healOther := n.Apply(Fault{Kind: Reset, From: "somebody else"})
-	if err := c.ask("two", long); err != nil {
+	if err := c.echo("two", long); err != nil {
 		t.Errorf("another process's fault: %v", err)
 	}
 	healOther()
 	heal := n.Apply(Fault{Kind: Reset})
-	if err := c.hear(long); err == nil {
+	if err := c.receive(long); err == nil {
 		t.Error("the connection lives")
 	}
-	if again, err := net.Dial("tcp", addr); err == nil { // it may be reset at once
-		if err := (client{again, bufio.NewReader(again)}).ask("three", long); err == nil {
+	if again, err := net.Dial("tcp", addr); err == nil { // the dial itself may be reset
+		if err := (client{again, bufio.NewReader(again)}).echo("three", long); err == nil {
 			t.Error("a new connection lives")
 		}
 		again.Close()
 	}
 	heal()
-	if err := dial(t, addr).ask("four", long); err != nil {
+	if err := dial(t, addr).echo("four", long); err != nil {
 		t.Error(err)
 	}
 }
@@ -149,7 +149,7 @@ func TestDelay(t *testing.T) {
 	c := dial(t, addr)
 	n.Apply(Fault{Kind: Delay, Delay: 60 * time.Millisecond})
 	begin := time.Now()
-	if err := c.ask("one", long); err != nil {
+	if err := c.echo("one", long); err != nil {
 		t.Fatal(err)
 	}
 	if took := time.Since(begin); took < 120*time.Millisecond {

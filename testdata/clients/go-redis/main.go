@@ -1,4 +1,5 @@
-// Command go-redis: transactions with WATCH, a queue, and messages. admin/node tests it in cluster mode, and with Sentinel.
+// Command go-redis exercises WATCH transactions and a blocking queue through the go-redis library, and fails if a counter value is
+// duplicated or a job is duplicated or lost.
 package main
 
 import (
@@ -33,7 +34,7 @@ func main() {
 			}
 		})
 	}
-	count := func() error { // nobody else counts between the look and the change
+	count := func() error { // WATCH must exclude other increments between the read and the write
 		next := 0
 		err := r.Watch(ctx, func(tx *redis.Tx) error {
 			n, err := tx.Get(ctx, "{w}n").Int()
@@ -62,7 +63,7 @@ func main() {
 	}
 	jobs := 0
 	for _, work := range []func() error{count, count, count, take, take, func() error {
-		jobs++ // go-redis repeats what got no answer, but here all connections live
+		jobs++ // go-redis retries unanswered commands, but no connection fails in this test
 		job := strconv.Itoa(jobs)
 		err := r.RPush(ctx, "{q}jobs", job).Err()
 		if err == nil {
@@ -76,7 +77,7 @@ func main() {
 	}
 	all.Wait()
 	for rest := time.Now().Add(30 * time.Second); time.Now().Before(rest) && !errors.Is(take(), redis.Nil); {
-	} // other errors are those of a master that is being replaced
+	} // other errors come from a master that is being replaced
 	wrong, lost := 0, 0
 	for job := range sent {
 		if taken[job] > 1 {
@@ -86,7 +87,7 @@ func main() {
 			lost++
 		}
 	}
-	if lost > 2 { // a master that dies may take with it what each consumer was just given, see BLMOVE
+	if lost > 2 { // a dying master may lose the job just delivered to each consumer; BLMOVE would avoid that
 		fmt.Println(lost, "jobs lost")
 		wrong++
 	}
