@@ -4,6 +4,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -25,6 +26,23 @@ func TestFeatureBoundaries(t *testing.T) {
 			if sel, ok := node.(*ast.SelectorExpr); ok && slices.Contains(core, sel.Sel.Name) {
 				t.Errorf("%s: uses %s directly, see operations.go", fset.Position(sel.Pos()), sel.Sel.Name)
 			}
+		}
+	}
+}
+
+// TestLayering checks that the router depends on neither admin, Raft nor the migration code. It shares only the topology,
+// the reserved key names and the replication position with them.
+func TestLayering(t *testing.T) {
+	t.Parallel()
+	out, err := exec.Command("go", "list", "-deps", "./...").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	shared := []string{"codis/raftstore/topology", "codis/migrate/fence", "codis/migrate/position"}
+	for path := range strings.FieldsSeq(string(out)) {
+		within := func(dir string) bool { return strings.HasPrefix(path+"/", dir+"/") }
+		if slices.ContainsFunc([]string{"codis/admin", "codis/raftstore", "codis/migrate"}, within) && !slices.ContainsFunc(shared, within) {
+			t.Errorf("the router depends on %s", path)
 		}
 	}
 }

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"codis/migrate/fence"
-	"codis/migrate/keyspace"
 	"codis/raftstore/topology"
 	"codis/router/internal/cursor"
 	"codis/router/internal/routing"
@@ -33,6 +32,26 @@ type Reader struct {
 
 // scanCount is the COUNT option of the SCANs that the proxy itself runs.
 const scanCount = "1000"
+
+// scanPage sends one SCAN and returns the next cursor and the keys, without the reserved ones.
+func scanPage(ctx context.Context, client *resp.Client, from uint64, options ...string) (next uint64, keys [][]byte, err error) {
+	reply, err := client.Do(ctx, append([]string{"SCAN", strconv.FormatUint(from, 10)}, options...)...)
+	if err != nil {
+		return 0, nil, err
+	}
+	if len(reply.Array) != 2 {
+		return 0, nil, fmt.Errorf("%s: SCAN returned %s instead of a cursor and keys", client.Addr(), reply.Kind)
+	}
+	if next, err = strconv.ParseUint(reply.Array[0].Text(), 10, 64); err != nil {
+		return 0, nil, fmt.Errorf("%s: SCAN returned the invalid cursor %q", client.Addr(), reply.Array[0].Text())
+	}
+	for _, key := range reply.Array[1].Array {
+		if !fence.IsReserved(key.Str) {
+			keys = append(keys, key.Str)
+		}
+	}
+	return next, keys, nil
+}
 
 // walk visits every matching key that exists throughout the call, some twice, until visit returns false.
 func (r Reader) walk(ctx context.Context, pattern string, visit func(key string) bool) error {
@@ -56,20 +75,20 @@ func (r Reader) walk(ctx context.Context, pattern string, visit func(key string)
 			}
 			clients[at.Addr] = client
 		}
-		reply, err := client.Do(ctx, "SCAN", strconv.FormatUint(w.Position, 10), "MATCH", pattern, "COUNT", scanCount)
+		next, keys, err := scanPage(ctx, client, w.Position, "MATCH", pattern, "COUNT", scanCount)
 		if err != nil {
 			return err
 		}
 		if t, err = r.stableTable(ctx); err != nil {
 			return err
 		}
-		for _, key := range reply.Array[1].Array {
-			slot := t.Placement.Slot(r.DB, key.Str)
-			if !fence.IsReserved(key.Str) && t.GroupOf(slot) == w.Group && w.Covers(t, slot) && !visit(string(key.Str)) {
+		for _, key := range keys {
+			slot := t.Placement.Slot(r.DB, key)
+			if t.GroupOf(slot) == w.Group && w.Covers(t, slot) && !visit(string(key)) {
 				return nil
 			}
 		}
-		if w.Position, _ = strconv.ParseUint(reply.Array[0].Text(), 10, 64); w.Position == 0 {
+		if w.Position = next; next == 0 {
 			w.Group++
 		}
 		w, more = w.Next(t)
@@ -154,12 +173,13 @@ func (r Reader) visit(ctx context.Context, t *routing.Table, master int, each fu
 		return err
 	}
 	defer client.Close()
-	for page, err := range keyspace.Selected(ctx, client.Do) {
-		if err != nil {
+	for position, more := uint64(0), true; more; more = position != 0 {
+		var keys [][]byte
+		if position, keys, err = scanPage(ctx, client, position, "COUNT", scanCount); err != nil {
 			return err
 		}
-		for _, key := range page.Keys {
-			slot := t.Placement.Slot(r.DB, key.Name)
+		for _, key := range keys {
+			slot := t.Placement.Slot(r.DB, key)
 			if owner := t.Owner(slot); owner != nil && owner.Master == master {
 				each(slot)
 			}
@@ -181,23 +201,19 @@ func (r Reader) scanSlot(ctx context.Context, t *routing.Table, slot int, from u
 		return nil, err
 	}
 	defer client.Close()
-	reply, err := client.Do(ctx, "SCAN", strconv.FormatUint(position, 10), "COUNT", count)
+	at, page, err := scanPage(ctx, client, position, "COUNT", count)
 	if err != nil {
 		return nil, err
 	}
-	if len(reply.Array) != 2 {
-		return nil, fmt.Errorf("%s: SCAN returned %s instead of a cursor and keys", client.Addr(), reply.Kind)
-	}
 	var keys []string
-	for _, key := range reply.Array[1].Array {
-		if t.Placement.Slot(r.DB, key.Str) == slot && !fence.IsReserved(key.Str) {
-			keys = append(keys, string(key.Str))
+	for _, key := range page {
+		if t.Placement.Slot(r.DB, key) == slot {
+			keys = append(keys, string(key))
 		}
 	}
-	at, err := strconv.ParseUint(reply.Array[0].Text(), 10, 64)
 	switch {
-	case err != nil || at > 1<<(64-cursor.GroupBits)-1:
-		return nil, fmt.Errorf("%s: SCAN returned the invalid cursor %q", client.Addr(), reply.Array[0].Text())
+	case at > 1<<(64-cursor.GroupBits)-1:
+		return nil, fmt.Errorf("%s: SCAN returned the invalid cursor \"%d\"", client.Addr(), at)
 	case at != 0:
 		at = at<<cursor.GroupBits | uint64(owner.Group)
 	}
