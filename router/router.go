@@ -146,12 +146,13 @@ type Router struct {
 	nodes       atomic.Pointer[nodes]
 	masterNames masterNames
 	// clients counts connections, nextID numbers them.
-	clients  atomic.Int64
-	nextID   atomic.Int64
-	scripts  scripts.Cache
-	samples  masterinfo.Sampler
-	commands catalog.Learner
-	monitors monitor.Feed
+	clients          atomic.Int64
+	nextID           atomic.Int64
+	scripts          scripts.Cache
+	samples          masterinfo.Sampler
+	commands         catalog.Learner
+	monitors         monitor.Feed
+	functionMonitors functionMonitors
 	// affinities records which keys of different slots are used together.
 	affinities *affinity.Recorder
 	watchGrace time.Duration

@@ -3,9 +3,11 @@ package router
 import (
 	"context"
 	"errors"
+	"maps"
 	"regexp"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"codis/router/affinity"
@@ -19,6 +21,8 @@ const (
 	// monitorDelay limits how long a call waits for MONITOR to start, and monitorTimeout how long that runs.
 	monitorDelay   = 250 * time.Millisecond
 	monitorTimeout = 2 * time.Second
+	// monitorCloseDelay is the time allowed for a server to notice that a monitor was aborted.
+	monitorCloseDelay = 2 * time.Millisecond
 	// quickCall is the longest round trip of a quick call, and slowCall the one after which a function is left alone for
 	// slowBackoff.
 	quickCall   = int64(20 * time.Millisecond)
@@ -31,12 +35,79 @@ const (
 
 var luaLoop = regexp.MustCompile(`\b(for|while|repeat)\b`)
 
-// monitor samples FCALL. A call is expected to be quick if one with arguments of that size was, or if its library has no loop.
-func (sa *scriptSampler) monitor(s *session, srv *server, r *affinity.Request, schedule *sampleSchedule) (_ *rewrite, ready bool) {
-	l, script, size := sa.l, r.Script(), 1
+// functionMonitors tracks a node's active MONITOR connections. It is safe for concurrent use.
+type functionMonitors struct {
+	active atomic.Int32
+
+	mu sync.Mutex
+	// cancels maps a channel that is closed when a monitor has stopped to the function that aborts the monitor.
+	cancels map[chan struct{}]context.CancelFunc
+}
+
+// add registers a monitor until remove is called.
+func (m *functionMonitors) add(cancel context.CancelFunc) (remove func()) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.cancels == nil {
+		m.cancels = map[chan struct{}]context.CancelFunc{}
+	}
+	stopped := make(chan struct{})
+	m.cancels[stopped] = cancel
+	m.active.Add(1)
+	return func() {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		delete(m.cancels, stopped)
+		m.active.Add(-1)
+		close(stopped)
+	}
+}
+
+// wait returns when the current monitors have stopped. It aborts those that take longer than a quick call.
+func (m *functionMonitors) wait() {
+	m.mu.Lock()
+	cancels := maps.Clone(m.cancels)
+	m.mu.Unlock()
+	for stopped, cancel := range cancels {
+		abort := time.AfterFunc(time.Duration(quickCall), cancel)
+		<-stopped
+		abort.Stop()
+	}
+}
+
+// clearOfMonitors reports whether a call may be sent now. One that may be heavy first waits for the node's monitors to
+// stop, because they would slow it down like the function that they sample.
+func (sa *scriptSampler) clearOfMonitors(s *session, r *affinity.Request, schedule *sampleSchedule) bool {
+	l := sa.l
+	if l.r.functionMonitors.active.Load() == 0 {
+		return true
+	}
+	sa.isConfined(r, schedule) // sets schedule.loops
+	name := r.Script().Name
+	heavy := schedule.loops || sa.textOf(r) == nil && callSize(r) > schedule.quickBytes
+	if !heavy || s.hasDone("unmonitored "+name) || s.hasDone("monitor "+name) {
+		return true
+	}
+	resume := s.awaitStep("unmonitored " + name)
+	l.r.spawn(func(context.Context) {
+		l.r.functionMonitors.wait()
+		l.post(resume)
+	})
+	return false
+}
+
+// callSize returns 1 plus the length of a call's arguments, without its keys.
+func callSize(r *affinity.Request) int {
+	size := 1
 	for _, arg := range r.Args[min(3+len(r.Keys), len(r.Args)):] {
 		size += len(arg)
 	}
+	return size
+}
+
+// monitor samples FCALL. A call is expected to be quick if one with arguments of that size was, or if its library has no loop.
+func (sa *scriptSampler) monitor(s *session, srv *server, r *affinity.Request, schedule *sampleSchedule) (_ *rewrite, ready bool) {
+	l, script, size := sa.l, r.Script(), callSize(r)
 	if step := "monitor " + script.Name; size <= maxMonitoredBytes && schedule.quickBytes >= 0 && !s.hasDone(step) {
 		resume, name, quick := s.awaitStep(step), string(r.Args[1]), size <= schedule.quickBytes
 		l.r.spawn(func(ctx context.Context) {
@@ -91,16 +162,22 @@ func (r *Router) monitorFunction(ctx context.Context, at routing.Target, name st
 			return nil
 		}
 	}
+	defer r.functionMonitors.add(cancel)()
+	defer func() {
+		if client.Close(); ctx.Err() != nil { // the server frees a closed connection only after its current batch of commands
+			r.sleep(r.ctx, monitorCloseDelay)
+		}
+	}()
 	if _, err := client.Do(ctx, "MONITOR"); err != nil {
 		return err
 	}
 	start()
 	var run *affinity.ScriptRun
-	for pinged, calls := false, 0; calls <= maxMonitoredCalls; {
+	for reset, calls := false, 0; calls <= maxMonitoredCalls; {
 		var reply resp.Reply
-		if run != nil && !pinged { // PONG will follow the function's last command
-			pinged = true
-			reply, err = client.Do(ctx, "PING")
+		if run != nil && !reset { // RESET stops MONITOR, and its reply follows the function's last command
+			reset = true
+			reply, err = client.Do(ctx, "RESET")
 		} else {
 			reply, err = client.Receive(ctx)
 		}
@@ -109,7 +186,7 @@ func (r *Router) monitorFunction(ctx context.Context, at routing.Target, name st
 			r.affinities.Finish(run, err == nil)
 			run = nil
 		}
-		if err != nil || !ok { // PONG
+		if err != nil || !ok { // the reply to RESET
 			return nil
 		}
 		switch request := affinity.Parse(r.commands.Catalog(), line.DB, line.Args); {

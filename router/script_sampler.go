@@ -28,6 +28,8 @@ const (
 	maxProbeBytes = 16 << 20
 	// probeMargin is how much a probe may exceed largeRequest on a shared connection.
 	probeMargin = 32 << 10
+	// maxCachedProbeBytes bounds the size of a loop's cached probes.
+	maxCachedProbeBytes = 1 << 20
 )
 
 var (
@@ -41,9 +43,15 @@ type scriptSampler struct {
 	schedules map[uint64]*sampleSchedule
 	// paidUntil is when the budget will be full again.
 	paidUntil int64
-	// layouts is scripts.KeyLayouts of catalog.
-	layouts []byte
-	catalog *command.Catalog
+	// probes caches the probes for catalog. probeBytes is their total size.
+	probes     map[probeKey]*scripts.Probe
+	probeBytes int
+	catalog    *command.Catalog
+}
+
+type probeKey struct {
+	sha      string
+	compiled scripts.Compiled
 }
 
 type sampleSchedule struct {
@@ -53,6 +61,8 @@ type sampleSchedule struct {
 	confined, inspected bool
 	// selects means that the text mentions SELECT, the only way out of a database rule.
 	selects bool
+	// loops is set if the text has a loop.
+	loops bool
 	// compiled is the server's reply to Probe.CompileRequest.
 	compiled scripts.Compiled
 	// quickBytes is the size of the largest call of a function that was quick, or -1 after a slow one.
@@ -67,6 +77,8 @@ func (sa *scriptSampler) start(s *session, b *backend, r *affinity.Request) (_ *
 	}
 	schedule := sa.scheduleOf(r, r.Args[1])
 	switch _, whole := l.table.Placement.DatabaseSlot(r.DB); {
+	case !sa.clearOfMonitors(s, r, schedule):
+		return nil, false
 	case l.now < schedule.next || sa.isConfined(r, schedule) || whole && !schedule.selects:
 		return nil, true
 	case !sa.affords(schedule):
@@ -98,7 +110,7 @@ func (sa *scriptSampler) isConfined(r *affinity.Request, schedule *sampleSchedul
 	if !schedule.inspected {
 		text := sa.textOf(r)
 		schedule.confined, schedule.inspected = text != nil && scripts.IsConfined(text), true
-		schedule.selects = selectCommand.Match(text)
+		schedule.selects, schedule.loops = selectCommand.Match(text), luaLoop.Match(text)
 	}
 	return schedule.confined
 }
@@ -153,6 +165,22 @@ func (sa *scriptSampler) skip(r *affinity.Request, schedule *sampleSchedule) *re
 	}}
 }
 
+// probeOf returns a script's probe, from the cache if possible.
+func (sa *scriptSampler) probeOf(key probeKey, text []byte) *scripts.Probe {
+	known := sa.l.r.commands.Catalog()
+	if probe := sa.probes[key]; probe != nil && known == sa.catalog {
+		return probe
+	}
+	probe := scripts.NewProbe(text, key.compiled, known)
+	if sa.probeBytes += probe.Size(); sa.probes == nil || known != sa.catalog || sa.probeBytes > maxCachedProbeBytes {
+		sa.probes, sa.probeBytes, sa.catalog = map[probeKey]*scripts.Probe{}, probe.Size(), known
+	}
+	if probe.Size() <= maxCachedProbeBytes {
+		sa.probes[key] = probe
+	}
+	return probe
+}
+
 // probe samples EVAL or EVALSHA.
 func (sa *scriptSampler) probe(s *session, b *backend, r *affinity.Request, schedule *sampleSchedule) (_ *rewrite, ready bool) {
 	l, text := sa.l, sa.textOf(r)
@@ -163,7 +191,8 @@ func (sa *scriptSampler) probe(s *session, b *backend, r *affinity.Request, sche
 	if text == nil || 2*len(text) > limit || len(l.current)+len(s.txn.frames()) > maxProbeBytes {
 		return sa.skip(r, schedule), true
 	}
-	probe, script := scripts.NewProbe(text, schedule.compiled), r.Script()
+	script := r.Script()
+	probe := sa.probeOf(probeKey{script.Name, schedule.compiled}, text)
 	if step := "compile " + script.Name; schedule.compiled == "" && !s.hasDone(step) {
 		resume := s.awaitStep(step)
 		b.request(probe.CompileRequest(), func(reply []byte) {
@@ -178,11 +207,8 @@ func (sa *scriptSampler) probe(s *session, b *backend, r *affinity.Request, sche
 		schedule.next = l.now + sampleInterval
 		return nil, true
 	}
-	if known := l.r.commands.Catalog(); sa.layouts == nil || known != sa.catalog {
-		sa.layouts, sa.catalog = scripts.KeyLayouts(known), known
-	}
 	run := affinity.NewScriptRun(l.table.Placement, r)
-	load, frame := probe.Request(r.Args, sa.layouts, run.RulePrefix())
+	load, frame := probe.Request(r.Args, run.RulePrefix())
 	if sa.pay(schedule); schedule.compiled != scripts.Compiles && schedule.compiled != scripts.CompilesOnValkey || len(frame) > limit {
 		return sa.skip(r, schedule), true
 	}

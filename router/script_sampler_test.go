@@ -2,15 +2,17 @@ package router
 
 import (
 	"fmt"
+	"math"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"codis/raftstore/topology"
 	"codis/router/affinity"
 	"codis/router/internal/scripts"
-	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
 
@@ -66,6 +68,8 @@ func TestOneScriptCallIsEnoughToDetect(t *testing.T) {
 		{"late:a", "for i = 1, 2e4 do redis.call('incr', KEYS[1]) end redis.pcall('GET', 'late:b')", "", "PREFIX late:"},
 		{"fails:a", "local call = redis.call call('del', KEYS[1], 'fails:b') error('x')", "", "PREFIX fails:"},
 		{"many:a", "for i = 1, 5000 do redis.call('get', 'many:' .. i) end", "", "PREFIX many:"},
+		{"alias:a", "redis['ca' .. 'll']('del', KEYS[1], 'alias:b')", "", "PREFIX alias:"},
+		{"arg:a", "redis.call('get', KEYS[1]) redis.call(ARGV[1], KEYS[1], 'arg:b')", "del", "PREFIX arg:"},
 		{"z:a", "redis.call('zunionstore', KEYS[1], 1, 'z:b')", "", "PREFIX z:"},
 		{"list:a", "redis.call('keys', 'list:*')", "", "PREFIX list:"},
 		{"db:a", "redis.call('select', 3) redis.call('get', 'db:b')", "", "PREFIX db:"},
@@ -128,6 +132,30 @@ func TestHeavyScriptsAreNotMonitored(t *testing.T) {
 	}
 }
 
+func TestHeavyCallIsNotMonitoredWithAnotherFunction(t *testing.T) {
+	t.Parallel()
+	resptest.Needs(t, 7, 0)
+	// Under MONITOR, the script's INFO would show 20 MB of queued lines.
+	const heavy = "for i = 1, 2e4 do redis.call('set', KEYS[1], string.rep('x', 1000)) end return redis.call('info', 'memory')"
+	r, _ := newCluster(t, 1, Config{})
+	w := dialWire(t, r)
+	w.wantPart("tiny", "FUNCTION LOAD", "#!lua name=tiny\nredis.register_function('tiny', function(KEYS) return redis.call('incr', KEYS[1]) end)")
+	w.wantPart("heavy", "FUNCTION LOAD", "#!lua name=heavy\nredis.register_function('heavy', function(KEYS) "+heavy+" end)")
+	usedMemory := regexp.MustCompile(`used_memory:(\d+)`)
+	for _, calls := range []string{"FCALL heavy 1 k", `EVAL "` + heavy + `" 1 k`} {
+		for _, format := range []string{"FCALL tiny 1 {k}n\r\n%s\r\n", "MULTI\r\nFCALL tiny 1 {k}n\r\n%s\r\nEXEC\r\n"} {
+			pipeline, reply := fmt.Sprintf(format, calls), ""
+			w.send(pipeline)
+			for range strings.Count(pipeline, "\n") {
+				reply = w.read()
+			}
+			if used, _ := strconv.Atoi(usedMemory.FindStringSubmatch(reply)[1]); used > 15<<20 {
+				t.Errorf("%.50q: the server used %d bytes, so the call was monitored", pipeline, used)
+			}
+		}
+	}
+}
+
 func TestFunctionIsReportedUntilItIsChecked(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
@@ -182,23 +210,44 @@ func TestConfinedScriptIsSentUnchanged(t *testing.T) {
 	}
 }
 
-// BenchmarkSampledScript compares the server's time for a script with that for its probe.
+// BenchmarkSampledScript alternates plain and sampled calls through a router, and reports the median of each and their
+// ratio.
 func BenchmarkSampledScript(b *testing.B) {
-	w, layouts := dialAddr(b, resptest.StartRedis(b).Addr), scripts.KeyLayouts(nil)
-	for name, script := range map[string]string{
-		"small":    "return redis.call('incr', KEYS[1] .. 'n')",
-		"one-key":  "local v = string.rep('x', 1000) for i = 1, 2e4 do redis.call('xadd', KEYS[1], '*', 'f', v) end redis.call('del', KEYS[1])",
-		"counter":  "for i = 1, 2e4 do redis.call('incr', '{k}n') end",
-		"distinct": "for i = 1, 2e4 do redis.call('set', '{k}' .. i, i) end",
+	r, _ := newCluster(b, 1, Config{Loops: 1})
+	w, sampler := dialWire(b, r), &r.loops[0].scriptSampler
+	for _, c := range []struct{ name, script string }{
+		{"tiny", "return redis.call('incr', KEYS[1] .. 'n')"},
+		{"heavy", "local v = string.rep('x', 1000) for i = 1, 2e4 do redis.call('xadd', KEYS[1], '*', 'f', v) end redis.call('del', KEYS[1] .. '')"},
+		{"counter", "for i = 1, 5e4 do redis.call('incr', '{k}n') end"},
+		{"distinct", "for i = 1, 2e4 do redis.call('set', '{k}' .. i, i) end"},
 	} {
-		call := [][]byte{[]byte("EVAL"), []byte(script), []byte("1"), []byte("{k}")}
-		_, sampled := scripts.NewProbe(call[1], scripts.Compiles).Request(call, layouts, "")
-		for kind, frame := range map[string][]byte{"plain": resp.AppendCommand(nil, call...), "sampled": sampled} {
-			b.Run(name+"/"+kind, func(b *testing.B) {
-				for b.Loop() {
-					w.send(string(frame))
-					w.read()
+		w.wantPart(c.name, "FUNCTION LOAD", fmt.Sprintf("#!lua name=%s\nredis.register_function('%[1]s', function(KEYS) %s end)", c.name, c.script))
+		w.do("SCRIPT", "LOAD", c.script)
+		for _, call := range [][2]string{{"EVAL", c.script}, {"EVALSHA", scripts.SHA([]byte(c.script))}, {"FCALL", c.name}} {
+			b.Run(c.name+"/"+call[0], func(b *testing.B) {
+				_ = w.conn.SetDeadline(time.Time{})
+				timeCall := func(nextSample int64) float64 {
+					_ = r.eachLoop(b.Context(), func(*loop) {
+						sampler.paidUntil = 0
+						for _, schedule := range sampler.schedules {
+							schedule.next = nextSample
+						}
+					})
+					start := time.Now()
+					w.do(call[0], call[1], "1", "{k}")
+					return float64(time.Since(start))
 				}
+				var plain, sampled []float64
+				for b.Loop() {
+					sampled = append(sampled, timeCall(0))
+					timeCall(math.MaxInt64) // absorbs the sample's cleanup
+					plain = append(plain, timeCall(math.MaxInt64))
+				}
+				median := func(times []float64) float64 { slices.Sort(times); return times[len(times)/2] }
+				b.ReportMetric(0, "ns/op")
+				b.ReportMetric(median(plain)/1000, "plain-µs")
+				b.ReportMetric(median(sampled)/1000, "sampled-µs")
+				b.ReportMetric(median(sampled)/median(plain), "ratio")
 			})
 		}
 	}

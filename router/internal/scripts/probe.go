@@ -19,13 +19,24 @@ import (
 var probeSource string
 
 var (
-	probeLine = strings.Join(strings.Fields(regexp.MustCompile(`(?m)^--.*$`).ReplaceAllString(probeSource, "")), " ")
-	errorMark = regexp.MustCompile(` codis-probe:(\d+):([0-9a-f]*);`)
+	// The server hashes a probe's text in every call, so both variants are minified.
+	generalProbe = minify(probeSource)
+	oneKeyProbe  = minify(regexp.MustCompile(`(?s)-- BEGIN multi-key.*?-- END multi-key`).ReplaceAllString(probeSource, ""))
+	// namedCall matches a call with a literal command name, and indirectCall any other way to send a command.
+	namedCall    = regexp.MustCompile(`\b(?:redis|server)\.p?call\(\s*(?:'(\w+)'|"(\w+)")\s*[,)]`)
+	indirectCall = regexp.MustCompile(`call|\b(redis|server)\b([^.]|$)|fenv`)
+	errorMark    = regexp.MustCompile(` codis-probe:(\d+):([0-9a-f]*);`)
 	// declaredCall is a command on a declared key, and otherAccess all that could lead to another key.
 	declaredCall = regexp.MustCompile(`\bredis\.p?call\(\s*(?:'(\w+)'|"(\w+)")\s*,\s*KEYS\[\d+\]\s*[,)]`)
 	otherAccess  = regexp.MustCompile(`KEYS|redis|server|_G|load|fenv`)
 	tailCall     = regexp.MustCompile(`\breturn\s+[\w.]*call\s*\(`)
 )
+
+// minify joins Lua code into one line. It drops whole-line comments, and the spaces next to punctuation outside strings.
+func minify(code string) string {
+	code = strings.Join(strings.Fields(regexp.MustCompile(`(?m)^--.*$`).ReplaceAllString(code, "")), " ")
+	return regexp.MustCompile(` ?('[^']*'|[=~<>,(){}\[\]+#]) ?`).ReplaceAllString(code, "$1")
+}
 
 // replyMark follows the array header of a probe's reply.
 const replyMark = "$11\r\ncodis-probe\r\n"
@@ -44,18 +55,30 @@ func IsConfined(script []byte) bool {
 // Probe is a script that runs another one and also returns the names of the keys that it used (COMMANDS N5).
 type Probe struct {
 	script, text []byte
+	// sha is the digest of text, and load the command that loads it.
+	sha, load []byte
+	// layouts is the result of keyLayouts, or nil if text is the one-key variant.
+	layouts []byte
 }
 
-// NewProbe wraps a script. Its flags and line numbers stay the same.
-func NewProbe(script []byte, compiled Compiled) *Probe {
+// NewProbe wraps a script without changing its flags or line numbers. known supplies the key positions of commands.
+func NewProbe(script []byte, compiled Compiled, known *command.Catalog) *Probe {
+	p := &Probe{script: bytes.Clone(script)}
 	shebang, body := cutShebang(script)
-	alias := "redis"
+	alias, wrapper := "redis", oneKeyProbe
 	if compiled == CompilesOnValkey {
 		alias = "server"
 	}
-	text := fmt.Appendf(nil, "%slocal script = function(redis, %s, ...) %s\nend %s", shebang, alias, body, probeLine)
-	return &Probe{bytes.Clone(script), text}
+	if layouts, oneKey := keyLayouts(body, known); !oneKey {
+		p.layouts, wrapper = layouts, generalProbe
+	}
+	p.text = fmt.Appendf(nil, "%slocal script = function(redis, %s, ...) %s\nend %s", shebang, alias, body, wrapper)
+	p.sha, p.load = []byte(SHA(p.text)), resp.AppendCommandStrings(nil, "SCRIPT", "LOAD", string(p.text))
+	return p
 }
+
+// Size returns the probe's approximate memory in bytes.
+func (p *Probe) Size() int { return len(p.script) + len(p.text) + len(p.load) + len(p.layouts) }
 
 func cutShebang(script []byte) (shebang, body []byte) {
 	if !bytes.HasPrefix(script, []byte("#!")) {
@@ -84,10 +107,19 @@ func (p *Probe) CompileRequest() []byte {
 	return resp.AppendCommandStrings(nil, "EVAL", test, "0", string(script), string(text))
 }
 
-// KeyLayouts tells a probe the key positions of the commands. It reports the commands that are not listed with all
-// their arguments.
-func KeyLayouts(known *command.Catalog) (layouts []byte) {
+// keyLayouts encodes the key positions of the commands that a script may call. The probe reports any other command with all
+// its arguments. oneKey reports whether the first argument of every call is its only key.
+func keyLayouts(script []byte, known *command.Catalog) (layouts []byte, oneKey bool) {
+	named := map[string]bool{}
+	for _, call := range namedCall.FindAllSubmatch(script, -1) {
+		named[strings.ToLower(string(call[1])+string(call[2]))] = true
+	}
+	indirect := indirectCall.Match(namedCall.ReplaceAll(script, []byte(" ")))
+	layouts = []byte{}
 	for c := range known.All() {
+		if !indirect && !named[c.Name] {
+			continue
+		}
 		switch {
 		case c.Subs != nil || strings.Contains(c.Name, "|") || c.Name == "move" || c.Name == "copy" || c.Flags.Has(command.FlagWholeDatabase):
 		case c.Policy == command.PolicyPublish || c.Name == "time" || c.Name == "echo" || c.Name == "ping":
@@ -96,15 +128,19 @@ func KeyLayouts(known *command.Catalog) (layouts []byte) {
 			layouts = fmt.Appendf(layouts, " %s:%d,%d,%d", c.Name, c.First, c.Last, c.Step)
 		}
 	}
-	return layouts
+	return layouts, !indirect && bytes.Count(layouts, []byte(":1,1,")) == len(named)
 }
 
 // Request returns the command that replaces a call of the script, and for EVALSHA the one that must precede it. The command
 // keeps its name, because the caller may be allowed no other. Of the keys that start with prefix, only one is reported.
-func (p *Probe) Request(call [][]byte, layouts []byte, prefix string) (load, frame []byte) {
-	args := append(slices.Clone(call), layouts, []byte(prefix))
+func (p *Probe) Request(call [][]byte, prefix string) (load, frame []byte) {
+	args := slices.Clone(call)
+	if p.layouts != nil {
+		args = append(args, p.layouts)
+	}
+	args = append(args, []byte(prefix))
 	if args[1] = p.text; command.Lookup(call[0]).Flags.Has(command.FlagScript) {
-		args[1], load = []byte(SHA(p.text)), resp.AppendCommandStrings(nil, "SCRIPT", "LOAD", string(p.text))
+		args[1], load = p.sha, p.load
 	}
 	return load, resp.AppendCommand(nil, args...)
 }
@@ -145,7 +181,7 @@ func (p *Probe) unwrapError(reply []byte) (_ []byte, report *Report) {
 		own := regexp.MustCompile(`(user_script: ?)` + strconv.Itoa(2+bytes.Count(p.script, []byte("\n"))) + `\b`)
 		reply, report = own.ReplaceAll(bytes.Replace(reply, mark[0], nil, 1), []byte("${1}"+line)), parseReport(commands)
 	}
-	return bytes.ReplaceAll(reply, []byte(SHA(p.text)), []byte(SHA(p.script))), report
+	return bytes.ReplaceAll(reply, p.sha, []byte(SHA(p.script))), report
 }
 
 // lastTailCall returns the line of the script's last "return redis.call(".

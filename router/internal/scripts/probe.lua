@@ -1,13 +1,14 @@
 -- Runs the function `script`, and reports the keys of its commands. See probe.go.
--- Comments take whole lines, because the code is joined into one line.
+-- Comments take whole lines, because the code is joined into one line. The multi-key sections are omitted for a script
+-- whose commands all have one key.
 
-local prefix, layouts = table.remove(ARGV), table.remove(ARGV)
-local find, match, type, select = string.find, string.match, type, select
+local prefix = table.remove(ARGV)
+local find, match, type = string.find, string.match, type
 local maxEntries, maxArg = 1000, 1024
-local report, entries, seen, declared, layoutOf, oneKey = {}, 0, {}, {}, {}, {}
-for _, key in ipairs(KEYS) do declared[key] = true end
+local report, entries, seen, declared = {}, 0, {}, {}
+for i = 1, #KEYS do declared[KEYS[i]] = true end
 
--- add reports a command, unless one with the same id is known.
+-- add reports a command, unless one with the same id was reported.
 local function add(id, args)
 	if seen[id] or entries > maxEntries then return end
 	seen[id], entries = true, entries + 1
@@ -15,7 +16,7 @@ local function add(id, args)
 	for _, arg in ipairs(args) do report[#report + 1] = '$' .. #arg .. '\r\n' .. arg .. '\r\n' end
 end
 
--- shorten keeps what decides the slot of a key, or else its beginning.
+-- shorten reduces a long argument to its hash tag, or else truncates it.
 local function shorten(arg)
 	if type(arg) ~= 'string' then return tostring(arg) end
 	if #arg <= maxArg or declared[arg] then return arg end
@@ -33,6 +34,10 @@ local function addKey(key)
 	if not seen[id] then add(id, {'exists', key}) end
 end
 
+-- A command with one key that is already known costs two table lookups.
+local lastKey
+-- BEGIN multi-key
+local layouts, layoutOf, oneKey = table.remove(ARGV), {}, {}
 local function addCommand(name, ...)
 	if type(name) ~= 'string' or entries > maxEntries then return end
 	local layout = layoutOf[name]
@@ -56,18 +61,21 @@ local function addCommand(name, ...)
 	if string.lower(name) == 'select' then seen, selected = {}, true end
 	add('}{' .. table.concat(args, '}{'), args)
 end
+-- END multi-key
 
--- A command with one key that is already known costs two table lookups.
-local lastKey
 local function watch(call)
 	return function(...)
 		local name, key = ...
+-- BEGIN multi-key
 		if not oneKey[name] then
 			lastKey = nil
 			addCommand(...)
-		elseif key ~= lastKey then
+			return call(...)
+		end
+-- END multi-key
+		if key ~= lastKey then
 			lastKey = key
-			if not seen[key] then addKey(key) end
+			if key ~= nil and not seen[key] then addKey(key) end
 		end
 		return call(...)
 	end
