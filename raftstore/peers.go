@@ -22,6 +22,7 @@ type peerClient struct {
 	port      *peer.Port
 	addresses *addresses
 	contacts  contacts
+	idle      idleConns
 }
 
 // contact is a node's reply to CODIS.PEER.

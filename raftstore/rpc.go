@@ -148,6 +148,10 @@ func (s *Store) serveAsk(_ context.Context, _ redcon.Conn, query [][]byte) (any,
 // AskNodes queries all other nodes concurrently and yields their replies as they arrive. It skips nodes that do not reply
 // before ctx ends, and those that support only format 4.
 func (s *Store) AskNodes(ctx context.Context, query ...string) iter.Seq[[]byte] {
+	return s.queryNodes(ctx, s.peers.call, query)
+}
+
+func (s *Store) queryNodes(ctx context.Context, call func(context.Context, string, ...string) ([]byte, error), query []string) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		var queries sync.WaitGroup
@@ -161,7 +165,7 @@ func (s *Store) AskNodes(ctx context.Context, query ...string) iter.Seq[[]byte] 
 			}
 			missing++
 			queries.Go(func() {
-				reply, _ := s.peers.call(ctx, id, append([]string{"ASK"}, query...)...) // nil on failure
+				reply, _ := call(ctx, id, append([]string{"ASK"}, query...)...) // nil on failure
 				select {
 				case replies <- reply:
 				case <-ctx.Done():

@@ -55,10 +55,10 @@ func (m *monitoring) run(ctx context.Context) {
 // ask returns the answers of all nodes that respond in time, this one included.
 func (m *monitoring) ask(ctx context.Context, question string) (answers [][]byte) {
 	r := m.s.l.r
-	if r.cfg.AskNodes != nil {
+	if r.cfg.PollNodes != nil {
 		ctx, cancel := context.WithTimeout(ctx, questionTimeout)
 		defer cancel()
-		answers = slices.Collect(r.cfg.AskNodes(ctx, question, m.id))
+		answers = slices.Collect(r.cfg.PollNodes(ctx, question, m.id))
 	}
 	return append(answers, r.Answer([][]byte{[]byte(question), []byte(m.id)}))
 }

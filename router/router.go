@@ -112,6 +112,8 @@ type Config struct {
 	// AskNodes puts a question to the routers of all other nodes, which Answer it, and yields
 	// the answers as they come. It may be called from every goroutine. nil: there are none.
 	AskNodes func(ctx context.Context, question ...string) iter.Seq[[]byte]
+	// PollNodes is AskNodes for frequent queries that may be delivered twice. It defaults to AskNodes.
+	PollNodes func(ctx context.Context, question ...string) iter.Seq[[]byte]
 	// TraceSample is how many requests there are for each one that Trace is given, on average; 0 for no traces. Only
 	// requests that need a server count. Loops call Trace, so it must not block.
 	TraceSample int
@@ -227,6 +229,9 @@ func New(cfg Config, admin Admin) (*Router, error) {
 	}
 	if r.cfg.LeaseUntil == nil {
 		r.cfg.LeaseUntil = func() int64 { return math.MaxInt64 }
+	}
+	if r.cfg.PollNodes == nil {
+		r.cfg.PollNodes = cfg.AskNodes
 	}
 	if r.cfg.Acked == nil {
 		r.cfg.Acked = func(uint64) {}
