@@ -2,6 +2,7 @@ package raftstore
 
 import (
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -10,7 +11,8 @@ import (
 // suspended. Values are not comparable across machines or reboots.
 func Boottime() int64 {
 	var now unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now); err != nil {
+	// The router calls this in every round. unix.ClockGettime would wake the runtime's sysmon thread each time.
+	if _, _, err := unix.RawSyscall(unix.SYS_CLOCK_GETTIME, unix.CLOCK_BOOTTIME, uintptr(unsafe.Pointer(&now)), 0); err != 0 {
 		// CLOCK_BOOTTIME is available since Linux 2.6.39.
 		panic("raftstore: CLOCK_BOOTTIME: " + err.Error())
 	}

@@ -2,10 +2,13 @@ package router
 
 import (
 	"cmp"
+	"context"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"codis/router/memory"
 )
 
 // One budget covers the memory that all loops hold for clients. See "Memory" in DESIGN.md.
@@ -29,6 +32,17 @@ const (
 
 // MemoryBudget returns how many bytes the node may hold for all clients together.
 func (r *Router) MemoryBudget() int64 { return r.table.Load().Limits.NodeMemory }
+
+// releaseMemory periodically returns unused memory to the operating system.
+func (r *Router) releaseMemory(ctx context.Context) {
+	var releaser memory.Releaser
+	for r.sleep(ctx, trimTicks*tickInterval) {
+		var buffers int64
+		if r.eachLoop(ctx, func(l *loop) { buffers += l.memory.used() + int64(l.pool.Kept()) }) == nil {
+			releaser.Check(buffers)
+		}
+	}
+}
 
 // budget is the part of the accounting that the loops share.
 type budget struct {

@@ -313,6 +313,7 @@ func (r *Router) Start(ctx context.Context) error {
 		})
 	}
 	r.spawn(r.tick)
+	r.spawn(r.releaseMemory)
 	if r.cfg.Propose != nil {
 		r.spawn(func(ctx context.Context) { r.affinities.Save(ctx, r.cfg.Propose) })
 	}

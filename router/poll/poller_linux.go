@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"os"
 	"syscall"
+	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -15,6 +16,19 @@ import (
 type poller struct {
 	epoll, event int
 	generation   int32
+
+	// parked is a duplicate of epoll that is registered with Go's netpoller. It is nil while the loop is busy, because every
+	// event would also wake the netpoller's thread.
+	parked *os.File
+	// tryWait polls without blocking, and parkedConn calls it until it finds events.
+	tryWait    func(fd uintptr) bool
+	parkedConn syscall.RawConn
+	// ready and err are the results of tryWait.
+	ready int
+	err   error
+	// windowEvents counts the events since windowStart.
+	windowStart  time.Time
+	windowEvents int
 }
 
 // event is one ready descriptor.
@@ -44,15 +58,62 @@ func openPoller() (poller, error) {
 }
 
 func (p *poller) close() {
+	p.stopParking()
 	_ = unix.Close(p.event)
 	_ = unix.Close(p.epoll)
 }
 
-// wait blocks until something is ready. It is the only system call of the loop that may
-// block, and the only one that tells Go's scheduler about itself.
+// A loop is busy if its events were less than busyGap apart on average during the last loadWindow.
+const (
+	busyGap    = 250 * time.Microsecond
+	loadWindow = 20 * time.Millisecond
+)
+
+// wait blocks until a descriptor is ready. events must be the same slice in every call.
+//
+// A busy loop blocks in epoll_wait, which takes the fewest system calls. Otherwise it parks in Go's netpoller: every return
+// from a long system call wakes the runtime's sysmon thread, which then polls every 20 µs and costs more than the requests.
 func (p *poller) wait(events []event) (int, error) {
-	n, _, errno := syscall.Syscall6(syscall.SYS_EPOLL_PWAIT, uintptr(p.epoll),
-		uintptr(unsafe.Pointer(&events[0])), uintptr(len(events)), ^uintptr(0), 0, 0)
+	if elapsed := time.Since(p.windowStart); elapsed >= loadWindow {
+		if elapsed < time.Duration(p.windowEvents)*busyGap {
+			p.stopParking()
+		} else if p.parked == nil {
+			p.startParking(events)
+		}
+		p.windowStart, p.windowEvents = time.Now(), 0
+	}
+	if p.parked == nil || p.parkedConn.Read(p.tryWait) != nil {
+		p.ready, p.err = waitResult(syscall.Syscall6(syscall.SYS_EPOLL_PWAIT, uintptr(p.epoll),
+			uintptr(unsafe.Pointer(&events[0])), uintptr(len(events)), ^uintptr(0), 0, 0))
+	}
+	p.windowEvents += p.ready
+	return p.ready, p.err
+}
+
+// startParking registers the poller with Go's netpoller. If that fails, wait keeps blocking in epoll_wait.
+func (p *poller) startParking(events []event) {
+	fd, err := dupCloseOnExec(p.epoll)
+	if err != nil {
+		return
+	}
+	_ = unix.SetNonblock(fd, true) // NewFile registers only non-blocking descriptors
+	p.parked = os.NewFile(uintptr(fd), "epoll")
+	p.parkedConn, _ = p.parked.SyscallConn() // fails only for a nil file
+	p.tryWait = func(fd uintptr) bool {
+		p.ready, p.err = waitResult(syscall.RawSyscall6(syscall.SYS_EPOLL_PWAIT, fd,
+			uintptr(unsafe.Pointer(&events[0])), uintptr(len(events)), 0, 0, 0))
+		return p.ready > 0 || p.err != nil
+	}
+}
+
+func (p *poller) stopParking() {
+	if p.parked != nil {
+		_ = p.parked.Close()
+		p.parked = nil
+	}
+}
+
+func waitResult(n, _ uintptr, errno syscall.Errno) (int, error) {
 	switch errno {
 	case 0:
 		return int(n), nil
@@ -66,7 +127,7 @@ func (p *poller) wake() {
 	var one [8]byte
 	binary.NativeEndian.PutUint64(one[:], 1)
 	// EAGAIN means that the counter is full, so the loop is going to wake up anyway.
-	_, _ = unix.Write(p.event, one[:])
+	_, _ = write(p.event, one[:])
 }
 
 func (p *poller) add(fd int, slot, generation int32) error {
