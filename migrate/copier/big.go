@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"codis/migrate/fence"
-	"codis/migrate/internal/dirtyset"
+	"codis/migrate/internal/catchup"
 	"codis/migrate/mover"
 	"codis/migrate/pipeline"
 	"codis/router/resp"
@@ -26,7 +26,7 @@ const (
 type bigKeys struct {
 	limits fence.Limits
 	// found are the big keys of the current pass. tracked changes only between passes.
-	found   dirtyset.Set
+	found   catchup.Set
 	tracked map[place]trackedKey
 }
 
@@ -54,8 +54,9 @@ var errWhole = errors.New("the key cannot be copied in chunks")
 // copyBigKeys copies the big keys that the last pass has skipped.
 func (c *Copier) copyBigKeys(ctx context.Context) error {
 	w := &c.workers[0]
-	for key := range takePlaces(&c.big.found) {
-		p := page{db: key.db, keys: [][]byte{[]byte(key.key)}}
+	found, _ := c.big.found.Take()
+	for db, name := range found.All {
+		key, p := place{db, name}, page{db: db, keys: [][]byte{[]byte(name)}}
 		err := c.copyBig(ctx, w, key)
 		// Most keys are never written, so the first pass tracks none.
 		if err != nil || !c.inStep.Load() || len(c.big.tracked) > maxTracked {
@@ -73,8 +74,7 @@ func (c *Copier) copyBigKeys(ctx context.Context) error {
 
 // needsWhole reports whether a Mover has given up. A copy in one piece then either works or shows why nothing can.
 func needsWhole(err error) bool {
-	return err != nil && (!passing(err) || errors.Is(err, errWhole) ||
-		errors.Is(err, mover.ErrBusy) || errors.Is(err, mover.ErrLater) || errors.Is(err, mover.ErrAgain))
+	return err != nil && (!passing(err) || errors.Is(err, errWhole) || errors.Is(err, mover.ErrBusy) || errors.Is(err, mover.ErrLater))
 }
 
 func (c *Copier) copyBig(ctx context.Context, w *pair, key place) error {

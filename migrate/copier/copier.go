@@ -9,13 +9,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
-	"codis/migrate/internal/dirtyset"
+	"codis/migrate/internal/catchup"
 	"codis/migrate/mover"
 	"codis/migrate/redis"
 	"codis/migrate/stream"
@@ -38,11 +36,11 @@ type Config struct {
 type Copier struct {
 	cfg       Config
 	from, to  *Place
-	followers map[string]*stream.Follower
+	sources   []*catchup.Source
 	workers   []pair
 	format    mover.Format
 	big       bigKeys
-	dirty     dirtyset.Set
+	dirty     catchup.Set
 	looked    time.Time // when both places were last looked at
 	monitor   monitor
 	functions libraries // as last copied
@@ -80,7 +78,7 @@ func Open(ctx context.Context, cfg Config) (_ *Copier, err error) {
 	if cfg.Report == nil {
 		cfg.Report = func(string) {}
 	}
-	c := &Copier{cfg: cfg, warned: map[string]bool{}, followers: map[string]*stream.Follower{}}
+	c := &Copier{cfg: cfg, warned: map[string]bool{}}
 	c.waits.Store("")
 	defer func() {
 		if err != nil {
@@ -121,10 +119,11 @@ func Open(ctx context.Context, cfg Config) (_ *Copier, err error) {
 		c.workers[i] = pair{transfers: map[route]*mover.Transfer{}, from: lane{place: c.from}, to: lane{place: c.to}}
 	}
 	for _, addr := range c.from.Masters {
-		if c.followers[addr], err = stream.Open(ctx, options(c.from.master(addr)), c.written); err != nil {
-			delete(c.followers, addr)
+		f, err := stream.Open(ctx, options(c.from.master(addr)), c.written)
+		if err != nil {
 			return nil, redis.Explain(addr, err)
 		}
+		c.sources = append(c.sources, &catchup.Source{Follower: f, Addr: addr})
 	}
 	return c, nil
 }
@@ -143,8 +142,8 @@ func (c *Copier) To() *Place   { return c.to }
 
 // Close ends all connections.
 func (c *Copier) Close() {
-	for _, f := range c.followers {
-		f.Close()
+	for _, s := range c.sources {
+		s.Close()
 	}
 	for i := range c.workers {
 		c.workers[i].close()
@@ -158,9 +157,8 @@ func (c *Copier) Progress() Progress {
 }
 
 const (
-	// idle is how long a copier rests when nothing is written, and retry when keys have to wait.
-	idle  = 20 * time.Millisecond
-	retry = 200 * time.Millisecond
+	// idle is how long a copier rests when nothing is written.
+	idle = 20 * time.Millisecond
 	// lookEvery is how often it looks whether the places have changed.
 	lookEvery = 10 * time.Second
 	// few are so few keys that writes may be refused while they are copied.
@@ -178,14 +176,14 @@ func (c *Copier) Run(ctx context.Context, switchOver <-chan struct{}) (fenced ti
 		return 0, err
 	}
 	for verified := false; ; {
-		n, err := c.step(ctx)
+		loop := catchup.Loop{Budget: few * catchup.KeyCost}
+		err := loop.Converge(ctx, c.round)
 		switch {
-		case err != nil:
-		case c.waits.Load() != "":
-			err = sleep(ctx, retry)
+		case err != nil && !errors.Is(err, errBehind):
 		case c.monitor.restarted != "":
 			verified, err = false, c.recopy(ctx)
-		case n > few:
+		case err != nil:
+			err = nil // keep following until the load drops
 		case verified:
 			return c.finish(ctx)
 		default:
@@ -193,7 +191,7 @@ func (c *Copier) Run(ctx context.Context, switchOver <-chan struct{}) (fenced ti
 			case <-switchOver:
 				verified, err = c.prepareSwitchover(ctx)
 			default:
-				err = sleep(ctx, idle)
+				err = catchup.Sleep(ctx, idle)
 			}
 		}
 		if err != nil {
@@ -205,7 +203,9 @@ func (c *Copier) Run(ctx context.Context, switchOver <-chan struct{}) (fenced ti
 // prepareSwitchover verifies the target, unless it is unavailable or has restarted.
 func (c *Copier) prepareSwitchover(ctx context.Context) (verified bool, err error) {
 	c.looked = time.Time{}
-	if _, err := c.step(ctx); err != nil || c.waits.Load() != "" || c.monitor.restarted != "" {
+	if _, err := c.round(ctx); errors.Is(err, catchup.ErrRetry) {
+		return false, catchup.Sleep(ctx, catchup.RetryDelay)
+	} else if err != nil || c.monitor.restarted != "" {
 		return false, err
 	}
 	return true, c.verify(ctx)
@@ -221,29 +221,37 @@ func (c *Copier) recopy(ctx context.Context) error {
 	return c.copyAll(ctx)
 }
 
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-time.After(d):
-		return nil
-	}
-}
+// errBehind means that too many keys stay dirty for a switchover.
+var errBehind = errors.New("the source is written faster than it can be copied")
 
-// step is a round, with a look at the places when it is time for one, or when something has to wait.
-func (c *Copier) step(ctx context.Context) (n int, err error) {
-	n, err = c.round(ctx)
-	if err != nil || c.waits.Load() == "" && time.Since(c.looked) < lookEvery {
-		return n, err
+// round is the Copier's catchup.Round. It also refreshes the routing, periodically and after a temporary failure.
+func (c *Copier) round(ctx context.Context) (r catchup.Result, err error) {
+	set, n := c.dirty.Take()
+	if err := c.missedWrites(); err != nil {
+		return r, err
 	}
-	if err = c.lookAgain(ctx); err != nil && passing(err) {
-		c.waits.Store(err.Error())
-		return n, nil
+	c.inFlight.Store(int64(n))
+	defer c.inFlight.Store(0)
+	if n > 0 {
+		err = c.copy(ctx, func(_ context.Context, emit func(page) error) error {
+			return set.Each(func(name string) []byte { return []byte(name) }, func(db int, keys [][]byte) error {
+				return page{db: db, keys: keys}.split(emit)
+			})
+		})
 	}
-	if c.looked = time.Now(); n == 0 {
-		c.waits.Store("") // it was a look that had failed
+	if err == nil && (c.waits.Load() != "" || time.Since(c.looked) >= lookEvery) {
+		if err = c.lookAgain(ctx); err != nil && passing(err) {
+			c.waits.Store(err.Error())
+			return r, catchup.ErrRetry
+		}
+		if c.looked = time.Now(); n == 0 {
+			c.waits.Store("") // only the refresh had failed
+		}
 	}
-	return n, err
+	if err == nil && c.waits.Load() != "" {
+		err = catchup.ErrRetry
+	}
+	return catchup.Result{Cost: int64(n) * catchup.KeyCost, Pending: c.dirty.Cost(), Blame: errBehind}, err
 }
 
 // lookAgain learns which masters have which slots. No worker is at work meanwhile.
@@ -263,66 +271,34 @@ func (c *Copier) lookAgain(ctx context.Context) error {
 
 // reach waits until all that the source has written is known.
 func (c *Copier) reach(ctx context.Context) error {
-	for addr, f := range c.followers {
-		client, err := redis.Dial(ctx, c.from.master(addr))
+	for _, s := range c.sources {
+		client, err := redis.Dial(ctx, c.from.master(s.Addr))
 		if err != nil {
 			return err
 		}
 		at, err := redis.AskReplication(ctx, client)
 		client.Close()
-		if err == nil {
-			err = f.Reach(ctx, at.Offset)
-		}
 		if err != nil {
-			return c.followed(addr, err)
+			return s.Wrap(err)
+		}
+		if err := s.Reach(ctx, at.Offset); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-func (c *Copier) followed(addr string, err error) error {
-	if err == nil || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
-		return err
-	}
-	return fmt.Errorf("%w: %s: %w", ErrAgain, addr, err)
-}
-
-// round copies again what was written, and returns how many keys that were.
-func (c *Copier) round(ctx context.Context) (n int, err error) {
-	for addr, f := range c.followers {
-		if err := c.followed(addr, f.Err()); err != nil {
-			return 0, err
+// missedWrites returns an error if a replication stream has ended or the dirty set has overflowed.
+func (c *Copier) missedWrites() error {
+	for _, s := range c.sources {
+		if err := s.Err(); err != nil {
+			return err
 		}
 	}
-	set, n := c.dirty.Take()
-	if err := c.overflowed(); err != nil || n == 0 {
-		return 0, err
+	if err := c.dirty.Err(); err != nil {
+		return fmt.Errorf("%w: %s", err, cmp.Or(c.waits.Load().(string), errBehind.Error()))
 	}
-	c.inFlight.Store(int64(n))
-	defer c.inFlight.Store(0)
-	return n, c.copy(ctx, func(_ context.Context, emit func(page) error) error {
-		for db, names := range set {
-			keys := make([][]byte, 0, len(names))
-			for name := range names {
-				keys = append(keys, []byte(name))
-			}
-			for part := range slices.Chunk(keys, pageKeys) {
-				if err := emit(page{db: db, keys: part}); err != nil {
-					return err
-				}
-			}
-		}
-		return nil
-	})
-}
-
-// overflowed returns an error if the names of dirty keys were dropped.
-func (c *Copier) overflowed() error {
-	err := c.dirty.Err()
-	if err == nil {
-		return nil
-	}
-	return fmt.Errorf("%w: %w: %s", ErrAgain, err, cmp.Or(c.waits.Load().(string), "the source is written faster than it can be copied"))
+	return nil
 }
 
 // copy copies the keys that look emits, the big ones last.
@@ -368,6 +344,16 @@ type page struct {
 	persistent bool // none has a TTL
 }
 
+// split emits the keys in pages of at most pageKeys.
+func (p page) split(emit func(page) error) error {
+	for p.keys = range slices.Chunk(p.keys, pageKeys) {
+		if err := emit(p); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // keySource emits the keys of a pass.
 type keySource func(ctx context.Context, emit func(page) error) error
 
@@ -377,29 +363,23 @@ type task func(context.Context, *pair, page) error
 // pass runs a task on the keys that look emits. In one pass a worker may write an older value of a key over a newer one of another
 // worker; then the key is dirty, and comes again in the next pass.
 func (c *Copier) pass(ctx context.Context, look keySource, do task) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
 	c.waits.Store("")
 	pages := make(chan page)
-	var running sync.WaitGroup
+	stages := []func(context.Context) error{func(ctx context.Context) error {
+		defer close(pages)
+		return look(ctx, func(p page) error { return catchup.Send(ctx, pages, p) })
+	}}
 	for i := range c.workers {
-		running.Go(func() {
-			p := &c.workers[i]
-			for next := range pages {
-				if err := c.postpone(ctx, p, next, do(ctx, p, next)); err != nil {
-					cancel(err)
-					return
+		stages = append(stages, func(ctx context.Context) error {
+			for p := range pages {
+				if err := c.postpone(ctx, &c.workers[i], p, do(ctx, &c.workers[i], p)); err != nil {
+					return err
 				}
 			}
+			return nil
 		})
 	}
-	err := look(ctx, func(p page) error { return send(ctx, pages, p) })
-	close(pages)
-	running.Wait()
-	if cause := context.Cause(ctx); cause != nil {
-		return cause
-	}
-	return err
+	return catchup.Parallel(ctx, stages...)
 }
 
 // place is a key in a database.
@@ -409,17 +389,3 @@ type place struct {
 }
 
 func (p place) String() string { return fmt.Sprintf("%s in database %d", show([]byte(p.key)), p.db) }
-
-// takePlaces empties a set, and yields its keys.
-func takePlaces(set *dirtyset.Set) iter.Seq[place] {
-	names, _ := set.Take()
-	return func(yield func(place) bool) {
-		for db, keys := range names {
-			for key := range keys {
-				if !yield(place{db, key}) {
-					return
-				}
-			}
-		}
-	}
-}

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"codis/migrate/internal/catchup"
 	"codis/migrate/redis"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
@@ -60,16 +61,8 @@ func TestRunGoesOn(t *testing.T) {
 	do("SET", "a", "1", "PX", "3600000")
 	do("SELECT", "3")
 	do("SET", "b", "2")
-	c, err := Open(t.Context(), Config{From: at(from.Addr), To: at(to.Addr)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
-	switchOver, ended := make(chan struct{}), make(chan error, 1)
-	go func() { // ends with the copy
-		_, err := c.Run(t.Context(), switchOver)
-		ended <- err
-	}()
+	c := mustOpen(t, Config{From: at(from.Addr), To: at(to.Addr)})
+	switchOver, ended := run(t, c)
 	resptest.WaitFor(t, "the first pass", func() bool { return c.Progress().InStep && c.Progress().Behind == 0 })
 	to.Do(t, "CONFIG", "SET", "min-replicas-to-write", "1")
 	do("SET", "b", "3")
@@ -96,11 +89,7 @@ func TestRunGoesOn(t *testing.T) {
 	}
 
 	from.Do(t, "CONFIG", "SET", redis.WritesNeed, "0")
-	again, err := Open(t.Context(), Config{From: at(from.Addr), To: at(to.Addr), Replace: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer again.Close()
+	again := mustOpen(t, Config{From: at(from.Addr), To: at(to.Addr), Replace: true})
 	from.Do(t, "FLUSHALL")
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
@@ -116,17 +105,9 @@ func TestFullTargetBoundsTheDirtySet(t *testing.T) {
 	for _, overflow := range []bool{false, true} {
 		from, to := resptest.StartRedis(t), resptest.StartRedis(t)
 		from.Do(t, "EVAL", "for i=1,ARGV[1] do redis.call('SET',string.rep('k',700)..i,i) end", "0", strconv.Itoa(keys))
-		c, err := Open(t.Context(), Config{From: at(from.Addr), To: at(to.Addr)})
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer c.Close()
+		c := mustOpen(t, Config{From: at(from.Addr), To: at(to.Addr)})
 		to.Do(t, "CONFIG", "SET", "maxmemory", "1")
-		switchOver, ended := make(chan struct{}), make(chan error, 1)
-		go func() { // ends with the copy
-			_, err := c.Run(t.Context(), switchOver)
-			ended <- err
-		}()
+		switchOver, ended := run(t, c)
 		resptest.WaitFor(t, "a round", func() bool { return c.inFlight.Load() > 0 && strings.Contains(c.Progress().Waits, "OOM") })
 		if p := c.Progress(); p.InStep || p.Copied == keys {
 			t.Errorf("the scan has not waited: %+v", p)
@@ -152,11 +133,7 @@ func TestNearlyFullSourceEvictsNothing(t *testing.T) {
 		redis.call('HSET','hash',i,v) redis.call('RPUSH','list',v) redis.call('SET',i,v,'EX',9999) end`, "0")
 	limit := resp.ParseInfo(from.Do(t, "INFO", "memory")).Int("used_memory") + 3<<20
 	from.Do(t, "CONFIG", "SET", "maxmemory-policy", "allkeys-lru", "maxmemory", strconv.FormatInt(limit, 10))
-	c, err := Open(t.Context(), Config{From: at(from.Addr), To: at(to.Addr)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
+	c := mustOpen(t, Config{From: at(from.Addr), To: at(to.Addr)})
 	now := make(chan struct{})
 	close(now)
 	if _, err := c.Run(t.Context(), now); err != nil || to.Do(t, "DBSIZE") != "10002" {
@@ -168,17 +145,9 @@ func TestNearlyFullSourceEvictsNothing(t *testing.T) {
 func TestRunAwaitsTarget(t *testing.T) {
 	t.Parallel()
 	from, to := resptest.StartRedis(t), resptest.StartRedis(t)
-	c, err := Open(t.Context(), Config{From: at(from.Addr), To: at(to.Addr)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
+	c := mustOpen(t, Config{From: at(from.Addr), To: at(to.Addr)})
 	to.Kill()
-	switchOver, ended := make(chan struct{}), make(chan error, 1)
-	go func() { // ends with the copy
-		_, err := c.Run(t.Context(), switchOver)
-		ended <- err
-	}()
+	switchOver, ended := run(t, c)
 	resptest.WaitFor(t, "the target to be missed", func() bool { return c.Progress().Waits != "" })
 	to.Restart(t)
 
@@ -215,11 +184,7 @@ func TestRunAwaitsTarget(t *testing.T) {
 func TestFinishGivesUp(t *testing.T) {
 	t.Parallel()
 	from, to := resptest.StartRedis(t), resptest.StartRedis(t)
-	c, err := Open(t.Context(), Config{From: at(from.Addr), To: at(to.Addr)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
+	c := mustOpen(t, Config{From: at(from.Addr), To: at(to.Addr)})
 	to.Do(t, "CONFIG", "SET", "min-replicas-to-write", "1")
 	from.Do(t, "SET", "a", "1")
 	ctx, cancel := context.WithCancel(t.Context())
@@ -236,7 +201,7 @@ func TestFinishGivesUp(t *testing.T) {
 		return n
 	}
 	resptest.WaitFor(t, "some tries", func() bool { return reads() >= 3 && strings.Contains(c.Progress().Waits, "NOREPLICAS") })
-	if n, most := reads(), int(time.Since(began)/retry)+2; n > most {
+	if n, most := reads(), int(time.Since(began)/catchup.RetryDelay)+2; n > most {
 		t.Errorf("the key was read %d times within %v", n, time.Since(began))
 	}
 	cancel()
@@ -255,11 +220,7 @@ func TestTLS(t *testing.T) {
 	from.Do(t, "SET", "a", "1")
 	source := at("127.0.0.1:" + port)
 	source.Entry.TLS = secure.Client{On: true, Files: files}
-	c, err := Open(t.Context(), Config{From: source, To: at(to.Addr)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
+	c := mustOpen(t, Config{From: source, To: at(to.Addr)})
 	now := make(chan struct{})
 	close(now)
 	if _, err := c.Run(t.Context(), now); err != nil {

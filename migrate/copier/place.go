@@ -3,7 +3,6 @@ package copier
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -11,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"codis/migrate/internal/catchup"
 	"codis/migrate/pipeline"
 	"codis/migrate/redis"
 	"codis/router/door"
@@ -266,4 +266,4 @@ func options(t redis.Target) resp.ClientOptions {
 }
 
 // ErrAgain is returned, wrapped, when the copying has to begin again.
-var ErrAgain = errors.New("the copy must be restarted")
+var ErrAgain = catchup.ErrAgain

@@ -3,11 +3,8 @@ package copier
 import (
 	"cmp"
 	"context"
-	"errors"
-	"slices"
-	"sync"
 
-	"codis/migrate/internal/dirtyset"
+	"codis/migrate/internal/catchup"
 	"codis/migrate/mover"
 	"codis/migrate/pipeline"
 	"codis/migrate/redis"
@@ -23,7 +20,7 @@ func (c *Copier) copyAll(ctx context.Context) (err error) {
 	var scanErr error
 	go func() { // ends with ctx
 		defer close(pages)
-		scanErr = c.scanAll(ctx, c.from.masters(), func(p page) error { return send(ctx, pages, p) })
+		scanErr = c.scanAll(ctx, c.from.masters(), func(p page) error { return catchup.Send(ctx, pages, p) })
 	}()
 	defer func() {
 		cancel()
@@ -42,13 +39,8 @@ func (c *Copier) copyAll(ctx context.Context) (err error) {
 			done = true
 			return nil
 		})
-		for waits := !done; waits && err == nil; {
-			if _, err = c.step(ctx); err != nil {
-				break
-			}
-			if waits = c.waits.Load() != ""; waits {
-				err = sleep(ctx, retry)
-			}
+		if err == nil && !done {
+			_, err = catchup.Round(c.round).Run(ctx)
 		}
 	}
 	return err
@@ -57,16 +49,7 @@ func (c *Copier) copyAll(ctx context.Context) (err error) {
 // backlogged reports whether the dirty keys should be copied before the scan continues.
 func (c *Copier) backlogged() bool {
 	_, bytes := c.dirty.Size()
-	return bytes > dirtyset.MaxBytes/16
-}
-
-func send(ctx context.Context, pages chan<- page, p page) error {
-	select {
-	case pages <- p:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
+	return bytes > catchup.MaxBytes/16
 }
 
 // scan returns a source of all client keys on some servers.
@@ -77,14 +60,13 @@ func (c *Copier) scan(servers []redis.Target) keySource {
 func (c *Copier) scanAll(ctx context.Context, servers []redis.Target, emit func(page) error) error {
 	c.scanned.Store(0)
 	c.total.Store(0)
-	var conns []*pipeline.Conn
+	var scans []func(context.Context) error
 	for _, t := range servers {
 		conn, err := dial(ctx, t)
 		if err != nil {
 			return err
 		}
 		defer conn.Close()
-		conn.KeepOpen() // the scan may wait for the target
 		info, err := conn.Info(ctx, "keyspace")
 		if err != nil {
 			return err
@@ -92,28 +74,18 @@ func (c *Copier) scanAll(ctx context.Context, servers []redis.Target, emit func(
 		for _, db := range pipeline.Databases(info) {
 			c.total.Add(db.Keys)
 		}
-		conns = append(conns, conn)
-	}
-	var scans sync.WaitGroup
-	errs := make([]error, len(conns))
-	for i, conn := range conns {
-		scans.Go(func() {
-			errs[i] = mover.Scan(mover.All)(ctx, conn, func(db pipeline.Database, words [][]byte) error {
-				for part := range slices.Chunk(words, pageKeys) {
-					// A node may read a key from another master than the one that was scanned.
-					p := page{db: db.Number, persistent: !db.Volatile && len(servers) == 1}
-					for _, word := range part {
-						p.keys = append(p.keys, pipeline.Text(word))
-					}
-					if err := emit(p); err != nil {
-						return err
-					}
-					c.scanned.Add(int64(len(part)))
+		scans = append(scans, func(ctx context.Context) error {
+			return mover.Scan(mover.All)(ctx, conn, func(db pipeline.Database, words [][]byte) error {
+				// A node may read a key from another master than the one that was scanned.
+				p := page{db: db.Number, persistent: !db.Volatile && len(servers) == 1}
+				for _, word := range words {
+					p.keys = append(p.keys, pipeline.Text(word))
 				}
-				return nil
+				err := p.split(emit)
+				c.scanned.Add(int64(len(words)))
+				return err
 			})
 		})
 	}
-	scans.Wait()
-	return errors.Join(errs...)
+	return catchup.Parallel(ctx, scans...)
 }

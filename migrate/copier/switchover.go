@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"codis/migrate/fence"
+	"codis/migrate/internal/catchup"
 	"codis/migrate/stream"
 	"codis/migrate/writefence"
 )
@@ -103,21 +104,12 @@ func (c *Copier) drain(ctx context.Context) (err error) {
 			err = fmt.Errorf("the last writes were not copied within %v: %w %s", drainLimit, err, c.waits.Load())
 		}
 	}()
-	for {
-		if err := c.reachFenced(ctx); err != nil {
-			return err
+	return catchup.Drain(ctx, time.Time{}, func(ctx context.Context) (_ catchup.Result, err error) {
+		if err = c.reachFenced(ctx); err == nil {
+			_, err = c.round(ctx)
 		}
-		if _, err := c.step(ctx); err != nil {
-			return err
-		}
-		// Keys that expire from now on also expire on the target, so one clean round is enough.
-		if c.waits.Load() == "" {
-			return nil
-		}
-		if err := sleep(ctx, retry); err != nil {
-			return err
-		}
-	}
+		return catchup.Result{}, err // nothing is pending: keys that expire from now on also expire on the target
+	})
 }
 
 // reachFenced is like reach, but fails if a client has written to the source since the first call.

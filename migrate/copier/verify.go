@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"codis/migrate/audit"
-	"codis/migrate/internal/dirtyset"
+	"codis/migrate/internal/catchup"
 	"codis/migrate/mover"
 	"codis/migrate/redis"
 	"codis/migrate/writefence"
@@ -88,7 +88,7 @@ func (c *Copier) verify(ctx context.Context) error {
 // difference counts the keys of some servers that exist on one side only. It ignores dirty keys,
 // which are copied again anyway.
 func (c *Copier) difference(ctx context.Context, servers []redis.Target, sides func(*pair) comparison) (n int, example place, err error) {
-	var suspects dirtyset.Set
+	var suspects catchup.Set
 	if err := c.pass(ctx, c.scan(servers), func(ctx context.Context, w *pair, p page) error {
 		missing, unknown, err := sides(w).run(ctx, p.db, p.keys)
 		suspects.AddAll(p.db, missing)
@@ -104,12 +104,13 @@ func (c *Copier) difference(ctx context.Context, servers []redis.Target, sides f
 	if suspects.Err() != nil {
 		return 0, example, fmt.Errorf("%w: too many keys differ to list them", ErrIncomplete)
 	}
-	if err := c.overflowed(); err != nil {
+	if err := c.missedWrites(); err != nil {
 		return 0, example, err
 	}
-	for key := range takePlaces(&suspects) {
-		if !c.dirty.Has(key.db, key.key) {
-			n, example = n+1, key
+	names, _ := suspects.Take()
+	for db, name := range names.All {
+		if !c.dirty.Has(db, name) {
+			n, example = n+1, place{db, name}
 		}
 	}
 	return n, example, nil

@@ -25,14 +25,20 @@ func mustOpen(t *testing.T, cfg Config) *Copier {
 	return c
 }
 
+// run calls c.Run in the background. Closing switchOver requests the switchover.
+func run(t *testing.T, c *Copier) (switchOver chan struct{}, done chan error) {
+	switchOver, done = make(chan struct{}), make(chan error, 1)
+	go func() { // exits with the test's context
+		_, err := c.Run(t.Context(), switchOver)
+		done <- err
+	}()
+	return switchOver, done
+}
+
 // start runs the initial copy. The returned function switches over.
 func start(t *testing.T, c *Copier) (switchOver func() error) {
 	t.Helper()
-	now, done := make(chan struct{}), make(chan error, 1)
-	go func() { // exits with the test's context
-		_, err := c.Run(t.Context(), now)
-		done <- err
-	}()
+	now, done := run(t, c)
 	resptest.WaitFor(t, "the initial copy", func() bool { return c.Progress().InStep || len(done) > 0 })
 	return func() error {
 		close(now)

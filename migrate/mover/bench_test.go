@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"codis/migrate/internal/catchup"
 	"codis/router/resp"
 )
 
@@ -59,6 +60,6 @@ func pretend(ctx context.Context, c *resp.Client) {
 	pings := slices.Repeat([][]string{{"PING"}}, 50)
 	for ctx.Err() == nil {
 		_, _ = c.Pipeline(ctx, pings...)
-		_ = sleep(ctx, 10*time.Millisecond)
+		_ = catchup.Sleep(ctx, 10*time.Millisecond)
 	}
 }

@@ -1,6 +1,7 @@
 package mover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -58,7 +59,7 @@ func (m *Mover) servers(ctx context.Context, db int) (parts.Servers, error) {
 		if m.follower == nil {
 			return nil
 		}
-		return m.followed(m.follower.Reach(ctx, offset))
+		return cmp.Or(m.follower.Reach(ctx, offset), m.dirty.err())
 	}
 	var unchecked int64
 	s.Pace = func(ctx context.Context, bytes int64) error {

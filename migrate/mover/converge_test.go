@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"codis/migrate/internal/dirtyset"
+	"codis/migrate/internal/catchup"
 	"codis/migrate/stream"
 	"codis/router/resp/resptest"
 )
@@ -125,10 +125,10 @@ func TestMemoryIsBounded(t *testing.T) {
 	b.check(b.m.CatchUp(t.Context()))
 	b.finish()
 
-	for i := range dirtyset.MaxBytes >> 20 {
+	for i := range catchup.MaxBytes >> 20 {
 		b.m.dirty.written(stream.Write{Key: fmt.Appendf(nil, "{%s}%s%d", b.name, large, i)})
 	}
-	if len(b.m.dirty.take()) > 0 {
+	if names, _ := b.m.dirty.keys.Take(); len(names) > 0 {
 		t.Error("the dirty set was kept")
 	}
 	resptest.WantError(t, b.m.Finish(t.Context(), time.Now().Add(resptest.Patience)), ErrAgain)
@@ -164,7 +164,7 @@ func TestK7_UnfollowedSource(t *testing.T) {
 		b := newBigKey(t, 3000, "'RPUSH',KEYS[1],i")
 		b.m.follower.Close()
 		b.m.follower = nil
-		b.m.dirty.take()
+		b.m.dirty.keys.Take()
 		b.check(b.m.Run(t.Context()))
 		b.write(write)
 		before := b.bytes

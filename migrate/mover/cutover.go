@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"codis/migrate/fence"
+	"codis/migrate/internal/catchup"
 	"codis/raftstore/topology"
 )
 
@@ -16,29 +17,15 @@ import (
 type cutover struct {
 	held    bool  // requests are paused, so no rate limit applies
 	allowed int64 // see Allow
-	budget  int64 // replaces minBudget if the rounds do not get that small
-	work    work  // of the current round, or of the whole cutover
-	scanned bool  // see finishUnfollowed
+	loop    catchup.Loop
+	work    work // of the current round, or of the whole cutover
+	scanned bool // see finishUnfollowed
 	// precopied is how long precopy took without waited, the time that tracked keys have spent on rate limits.
 	precopied, waited time.Duration
 }
 
-// Work is measured as in parts.Key.Cost: a million takes about 5 ms.
-const (
-	// keyCost is the cost of copying a small key again.
-	keyCost = 1 << 10
-	// A cutover starts when the remaining work is within the budget.
-	minBudget = 512 << 10
-	maxBudget = 64 << 20
-	// slack is how much more than the budget a cutover may copy, since clients write until every node has paused.
-	slack = 8 << 20
-	// patience is how many rounds may bring no progress.
-	patience = 8
-	// briefly is the duration up to which such rounds are no reason for a smaller batch.
-	briefly = 20 * time.Millisecond
-	// slowRound is the duration from which two such rounds are enough. Under a rate limit, each can take as long as the batch.
-	slowRound = 2 * time.Second
-)
+// slack is the cost by which a cutover may exceed the budget, because clients keep writing until every node has paused.
+const slack = 8 << 20
 
 // work sums up costs.
 type work struct {
@@ -69,7 +56,7 @@ func (w *work) blame() error {
 
 // overdrawn reports whether the cutover has found more work than it may do.
 func (m *Mover) overdrawn() bool {
-	return m.held && m.follower != nil && m.work.cost > slack+max(m.budget, m.allowed)
+	return m.held && m.follower != nil && m.work.cost > slack+max(m.loop.Budget, m.allowed)
 }
 
 // Run copies all keys, and returns when the remaining work is small enough for a cutover. If the source cannot be followed,
@@ -94,56 +81,31 @@ func (m *Mover) CatchUp(ctx context.Context) error {
 	if m.follower == nil {
 		return nil
 	}
-	for least, stuck, slow := int64(math.MaxInt64), 0, false; ; {
-		began := time.Now()
+	return m.loop.Converge(ctx, func(ctx context.Context) (catchup.Result, error) {
 		m.work = work{placement: m.cfg.Placement}
-		if err := m.round(ctx); err != nil {
-			return err
+		err := m.round(ctx)
+		if err == nil {
+			err = m.reach(ctx)
 		}
-		if err := m.reach(ctx); err != nil {
-			return err
-		}
-		cost := max(m.work.cost, m.dirty.pending())
-		if cost <= max(minBudget, m.budget) {
-			return nil
-		}
-		if cost > least/4*3 {
-			stuck++
-			if err := m.work.blame(); errors.Is(err, ErrBusy) && m.work.cost >= cost/2 && time.Since(began) > slowRound {
-				if slow {
-					return err
-				}
-				slow = true
-				m.cfg.Explain(err.Error())
-			}
-		}
-		if least = min(least, cost); stuck <= patience || m.work.cost < cost/2 && stuck <= 2*patience {
-			continue
-		}
-		// The rounds do not shrink, so the alternatives are a smaller batch and a longer pause.
-		if err := m.work.blame(); cost > maxBudget || errors.Is(err, ErrBusy) && time.Since(began) > briefly {
-			return err
-		}
-		m.budget = min(cost+cost/2, maxBudget)
-		return nil
-	}
+		return catchup.Result{Cost: m.work.cost, Pending: m.dirty.pending(), Blame: m.work.blame()}, err
+	})
 }
 
 // Prepare is CatchUp immediately before a cutover. It also waits for the target's replicas, which may still be loading a
 // large value.
 func (m *Mover) Prepare(ctx context.Context) error {
 	for try := 0; ; try++ {
-		if err := m.CatchUp(ctx); err != nil || try == patience {
+		if err := m.CatchUp(ctx); err != nil || try == catchup.MaxStalls {
 			return err
 		}
-		if err := m.onReplicas(ctx, time.Time{}); err != nil || m.follower == nil || m.dirty.pending() <= max(minBudget, m.budget) {
+		if err := m.onReplicas(ctx, time.Time{}); err != nil || m.follower == nil || m.dirty.pending() <= m.loop.Budget {
 			return err
 		}
 	}
 }
 
 // Allow lets the next cutover copy about this many more bytes. Large keys that are replaced all the time need that.
-func (m *Mover) Allow(bytes int64) { m.allowed = min(bytes, maxBudget) }
+func (m *Mover) Allow(bytes int64) { m.allowed = min(bytes, catchup.MaxBudget) }
 
 func (m *Mover) hold() {
 	if !m.held {
@@ -173,30 +135,22 @@ func (m *Mover) Finish(ctx context.Context, until time.Time) error {
 }
 
 func (m *Mover) finish(ctx context.Context, until time.Time) error {
-	for {
+	return catchup.Drain(ctx, until, func(ctx context.Context) (r catchup.Result, err error) {
 		if err := m.reach(ctx); err != nil {
-			return err
+			return r, err
 		}
-		if err := m.round(ctx); err != nil {
-			return err
+		if err = m.round(ctx); err == nil && m.dirty.pending() == 0 {
+			err = m.finishBig(ctx)
 		}
-		if m.dirty.pending() == 0 {
-			if err := m.finishBig(ctx); err != nil {
-				return err
-			}
+		if r.Pending = m.dirty.pending(); err != nil || r.Pending > 0 {
+			return r, err
 		}
-		if m.dirty.pending() == 0 {
-			if err := cmp.Or(m.dirty.err(), m.onReplicas(ctx, until)); err != nil {
-				return err
-			}
-			if err := m.stillMarked(ctx); err != nil || m.dirty.forgetFlushed() == nil {
-				return err
-			}
+		if err = cmp.Or(m.dirty.err(), m.onReplicas(ctx, until)); err == nil {
+			err = m.stillMarked(ctx)
 		}
-		if !until.IsZero() && time.Now().After(until) {
-			return fmt.Errorf("%w: keys are still being copied", ErrLater)
-		}
-	}
+		r.Pending = catchup.KeyCost * int64(len(m.dirty.forgetFlushed()))
+		return r, err
+	})
 }
 
 // Announce publishes at the target that it has all keys of a batch, which its epoch names, for nodes whose clients hear of
@@ -214,39 +168,26 @@ func (m *Mover) reach(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return m.followed(m.follower.Reach(ctx, offset.at))
-}
-
-// followed explains the end of the stream, or why its writes could not be recorded.
-func (m *Mover) followed(err error) error {
-	if err == nil {
-		return m.dirty.err()
-	}
-	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
-		return err
-	}
-	return fmt.Errorf("%s: %w: %w", m.cfg.From.Addr, ErrAgain, err)
+	return cmp.Or(m.follower.Reach(ctx, offset.at), m.dirty.err())
 }
 
 // round copies what was written since the last round, and adds its cost to m.work.
 func (m *Mover) round(ctx context.Context) error {
 	m.dropLost()
-	if set := m.dirty.take(); len(set) > 0 {
+	if set, n := m.dirty.keys.Take(); n > 0 {
 		if !m.held { // during a cutover, only the deadline limits the number of small keys
-			for db, keys := range set {
-				for key := range keys {
-					m.work.charge(place{db, key}, keyCost)
-				}
+			for db, key := range set.All {
+				m.work.charge(place{db, key}, catchup.KeyCost)
 			}
 		}
 		if err := m.pass(ctx, func(ctx context.Context, emit func(page) error) error {
-			return lookAt(set, func(p page) (err error) {
+			return set.Each(word, func(db int, words [][]byte) (err error) {
 				if m.cfg.Only != nil && m.follower != nil { // the stream also names keys that the scan has not seen
-					if p.words, err = m.cfg.Only(ctx, p.db, p.words); err != nil {
+					if words, err = m.cfg.Only(ctx, db, words); err != nil {
 						return err
 					}
 				}
-				return emit(p)
+				return emit(page{db: db, volatile: true, again: true, words: words})
 			})
 		}); err != nil {
 			return err

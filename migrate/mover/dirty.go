@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"codis/migrate/fence"
-	"codis/migrate/internal/dirtyset"
+	"codis/migrate/internal/catchup"
 	"codis/migrate/parts"
 	"codis/migrate/stream"
 )
@@ -28,8 +28,7 @@ type dirty struct {
 	match Match
 
 	mu      sync.Mutex
-	keys    dirtyset.Set // to be read again
-	cost    int64        // of copying keys, as far as their sizes are known
+	keys    catchup.Set  // to be read again
 	flushed map[int]bool // databases to be copied again
 
 	big       map[place]*parts.Copy
@@ -50,11 +49,11 @@ func (d *dirty) written(w stream.Write) {
 	if b := d.big[place{w.DB, string(w.Key)}]; b != nil {
 		b.Written(w) // the next round reports a lost copy
 	} else if r := d.replays[w.DB]; r == nil || !r.Written(w) {
-		d.addLocked(w.DB, w.Key)
+		d.keys.Add(w.DB, w.Key)
 		return
 	}
 	for _, arg := range w.Args {
-		d.unchecked += int64(len(arg)) + 2*dirtyset.NameOverhead
+		d.unchecked += int64(len(arg)) + 2*catchup.NameOverhead
 	}
 	if d.unchecked > backlogStep {
 		d.unchecked = 0
@@ -85,18 +84,12 @@ func (d *dirty) shedLocked() {
 	}
 }
 
-func (d *dirty) addLocked(db int, key []byte) {
-	if d.keys.Add(db, key) {
-		d.cost += keyCost
-	}
-}
-
 // err returns why the copy cannot be completed, or nil.
 func (d *dirty) err() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if err := d.keys.Err(); err != nil {
-		return fmt.Errorf("%w: %w: %w", ErrAgain, ErrBusy, err)
+		return fmt.Errorf("%w: %w", err, ErrBusy)
 	}
 	return d.failed
 }
@@ -107,7 +100,7 @@ func (d *dirty) pending() int64 {
 	d.chargeTracked(&w)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return w.cost + d.cost + keyCost*int64(len(d.flushed))
+	return w.cost + d.keys.Cost() + catchup.KeyCost*int64(len(d.flushed))
 }
 
 // chargeTracked adds the cost of updating the tracked keys.
@@ -122,13 +115,4 @@ func (d *dirty) chargeTracked(w *work) {
 			w.charge(place{db, k.Name}, cost)
 		}
 	}
-}
-
-// take returns the dirty keys, which are clean from now on.
-func (d *dirty) take() dirtyset.Names {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	keys, _ := d.keys.Take()
-	d.cost = 0
-	return keys
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"codis/migrate/internal/catchup"
 	"codis/router/resp/resptest"
 )
 
@@ -54,7 +55,7 @@ func TestSlowRoundsEndEarly(t *testing.T) {
 	m.cfg.Explain = func(text string) { reason += text }
 	m.cfg.Wait = func(context.Context, int, int64) error {
 		if rounds++; rounds > 1 {
-			time.Sleep(slowRound)
+			time.Sleep(catchup.SlowRound)
 		}
 		trial.do(trial.from, write)
 		return nil

@@ -56,7 +56,7 @@ func (m *Mover) track(db int, k parts.Key, big, hot bool) bool {
 		if m.work.charge(at, k.Cost()); !m.overdrawn() {
 			return false
 		}
-		d.addLocked(db, []byte(k.Name)) // left for after this cutover
+		d.keys.Add(db, []byte(k.Name)) // left for after this cutover
 		return true
 	}
 	long := k.Kind == "string" && k.Size > coldBytes && !m.restores // DUMP would compress it
@@ -102,7 +102,7 @@ func (m *Mover) lost(db int, k parts.Key, why error, partners []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.restartLocked(at)
-	d.cost += k.Cost()
+	d.keys.Charge(k.Cost())
 	if d.history == nil || len(d.history) > 4*maxTracked {
 		d.history = map[place]history{}
 	}
@@ -162,7 +162,7 @@ func (d *dirty) linkLocked(db int, names []string) {
 
 func (d *dirty) restartLocked(at place) {
 	d.forgetLocked(at.db, []byte(at.key))
-	d.addLocked(at.db, []byte(at.key))
+	d.keys.Add(at.db, []byte(at.key))
 }
 
 // historyOf returns what is known about a key.

@@ -11,12 +11,12 @@ package mover
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"time"
 
 	"codis/migrate/fence"
+	"codis/migrate/internal/catchup"
 	"codis/migrate/pipeline"
 	"codis/migrate/redis"
 	"codis/migrate/stream"
@@ -27,13 +27,13 @@ import (
 var (
 	// ErrAgain is returned, wrapped, when the copies are worth nothing any more: either server
 	// has lost keys, or has changed in a way that nobody can follow.
-	ErrAgain = errors.New("the copy must be restarted")
+	ErrAgain = catchup.ErrAgain
 	// ErrBusy is returned, wrapped, when clients write about as fast as keys are copied. With
 	// fewer slots at a time there are fewer writes.
-	ErrBusy = errors.New("keys are written as fast as they are copied")
+	ErrBusy = catchup.ErrBusy
 	// ErrLater is returned, wrapped, by Finish when clients would have to wait for too long. They
 	// may go on, and CatchUp and Finish can be called again.
-	ErrLater = errors.New("not ready for the cutover")
+	ErrLater = catchup.ErrLater
 )
 
 // KeyError is returned when one key prevents the copy. The other keys can be copied without it.
@@ -118,7 +118,7 @@ type Mover struct {
 	scan     *pipeline.Conn // to the source
 	replicas []*pipeline.Conn
 	pings    [2]*pipeline.Conn // to both, for giveWay
-	follower *stream.Follower
+	follower *catchup.Source
 	marked   map[int]bool
 	fitted   map[place]bool // see checkRoomForBig
 	lapsed   []page         // see noteLapsed
@@ -136,6 +136,7 @@ func Open(ctx context.Context, cfg Config) (_ *Mover, err error) {
 		cfg.List = Scan(cfg.Match)
 	}
 	m := &Mover{cfg: cfg, marked: map[int]bool{}, dirty: dirty{match: cfg.Match, flushed: map[int]bool{}}}
+	m.loop = catchup.Loop{Budget: catchup.MinBudget, Explain: cfg.Explain}
 	defer func() {
 		if err != nil {
 			m.Close()
@@ -174,9 +175,11 @@ func Open(ctx context.Context, cfg Config) (_ *Mover, err error) {
 		if m.recopies() {
 			handler.Flushed = m.dirty.flush
 		}
-		if m.follower, err = stream.Follow(ctx, cfg.From, handler); err != nil {
+		f, err := stream.Follow(ctx, cfg.From, handler)
+		if err != nil {
 			return nil, err
 		}
+		m.follower = &catchup.Source{Follower: f, Addr: cfg.From.Addr}
 	}
 	return m, nil
 }

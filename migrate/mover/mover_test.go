@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"codis/migrate/fence"
+	"codis/migrate/internal/catchup"
 	"codis/migrate/pipeline"
 	"codis/raftstore/topology"
 	"codis/router/resp"
@@ -85,7 +86,7 @@ func (t *trial) move(change ...func(*Config)) error {
 		return err
 	}
 	defer m.Close()
-	m.budget = maxBudget // on a busy machine, the rounds may not shrink
+	m.loop.Budget = catchup.MaxBudget // on a busy machine, the rounds may not shrink
 	if err := m.Run(ctx); err != nil {
 		return err
 	}

@@ -42,7 +42,7 @@ func forgetWrites(t *trial, m *Mover) {
 	if err := m.reach(t.tb.Context()); err != nil {
 		t.tb.Fatal(err)
 	}
-	m.dirty.take()
+	m.dirty.keys.Take()
 }
 
 func forgetReplicas(_ *trial, m *Mover) { m.replicas = nil }

@@ -3,10 +3,10 @@ package mover
 import (
 	"cmp"
 	"context"
-	"strconv"
-	"sync"
 
+	"codis/migrate/internal/catchup"
 	"codis/migrate/pipeline"
+	"codis/router/resp"
 )
 
 const (
@@ -36,25 +36,11 @@ type values struct {
 // behind the other, so that both servers are at work. Each stage has one connection and keeps
 // the order. So of two values of a key, the later one counts.
 func (m *Mover) pass(ctx context.Context, look func(ctx context.Context, emit func(page) error) error) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
 	pages, read := make(chan page, ahead), make(chan values, ahead)
-	var stages sync.WaitGroup
-	var first error
-	var once sync.Once
-	stage := func(work func() error) {
-		stages.Go(func() {
-			if err := work(); err != nil {
-				once.Do(func() { first = err })
-				cancel(err)
-			}
-		})
-	}
-	stage(func() error {
+	if err := catchup.Parallel(ctx, func(ctx context.Context) error {
 		defer close(pages)
-		return look(ctx, func(p page) error { return send(ctx, pages, p) })
-	})
-	stage(func() error {
+		return look(ctx, func(p page) error { return catchup.Send(ctx, pages, p) })
+	}, func(ctx context.Context) error {
 		defer close(read)
 		for p := range pages {
 			if err := m.fetch(ctx, p, func(items []item) error { return m.pace(ctx, p, items, read) }); err != nil {
@@ -62,29 +48,17 @@ func (m *Mover) pass(ctx context.Context, look func(ctx context.Context, emit fu
 			}
 		}
 		return nil
-	})
-	stage(func() error {
+	}, func(ctx context.Context) error {
 		for v := range read {
 			if err := m.store(ctx, v); err != nil {
 				return err
 			}
 		}
 		return nil
-	})
-	stages.Wait()
-	if err := cmp.Or(first, context.Cause(ctx)); err != nil {
+	}); err != nil {
 		return err
 	}
 	return m.expireLapsed(ctx)
-}
-
-func send[T any](ctx context.Context, to chan<- T, v T) error {
-	select {
-	case to <- v:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
 }
 
 // pace passes values on as fast as the settings allow.
@@ -105,7 +79,7 @@ func (m *Mover) pace(ctx context.Context, p page, items []item, to chan<- values
 		keys = 0
 	}
 	m.cfg.Copied(keys, bytes)
-	return send(ctx, to, values{p.db, items})
+	return catchup.Send(ctx, to, values{p.db, items})
 }
 
 // step returns how many keys are read at a time.
@@ -123,7 +97,7 @@ func (m *Mover) scanAll(ctx context.Context, emit func(page) error) error {
 	return m.cfg.List(ctx, m.scan, func(db pipeline.Database, words [][]byte) error {
 		err := m.giveWay(ctx)
 		if err == nil && m.follower != nil {
-			err = m.followed(m.follower.Err())
+			err = cmp.Or(m.follower.Err(), m.dirty.err())
 		}
 		if err == nil && m.cfg.Only != nil {
 			words, err = m.cfg.Only(ctx, db.Number, words)
@@ -135,23 +109,7 @@ func (m *Mover) scanAll(ctx context.Context, emit func(page) error) error {
 	})
 }
 
-// lookAt emits the keys of a set, also those that are gone.
-func lookAt(set map[int]map[string]struct{}, emit func(page) error) error {
-	for db, names := range set {
-		words := make([][]byte, 0, len(names))
-		for name := range names {
-			words = append(words, word(name))
-		}
-		if err := emit(page{db: db, volatile: true, again: true, words: words}); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // word encodes a name.
 func word(name string) []byte {
-	b := make([]byte, 0, len(name)+10)
-	b = strconv.AppendInt(append(b, '$'), int64(len(name)), 10)
-	return append(append(append(b, "\r\n"...), name...), "\r\n"...)
+	return resp.AppendBulkString(make([]byte, 0, len(name)+10), name)
 }

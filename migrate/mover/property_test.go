@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"codis/migrate/fence"
+	"codis/migrate/internal/catchup"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
@@ -67,7 +68,7 @@ func copyUnderRandomWrites(t *testing.T, tr *trial, seed uint64) {
 		t.Fatal(err)
 	}
 	defer m.Close()
-	m.budget = maxBudget
+	m.loop.Budget = catchup.MaxBudget
 	// The copy continues after Finish, as after a cutover that has timed out.
 	for _, step := range []func(context.Context) error{m.Run, m.CatchUp, m.CatchUp} {
 		w.left = 800

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"codis/migrate/internal/catchup"
 	"codis/migrate/pipeline"
 	"codis/raftstore/topology"
 	"codis/router/resp"
@@ -60,7 +61,7 @@ func (m *Mover) onReplicas(ctx context.Context, until time.Time) error {
 			if time.Now().After(until) {
 				return fmt.Errorf("%w: replica %s of the target lacks %d bytes", ErrLater, c.Addr(), target.at-has.at)
 			}
-			if err := sleep(ctx, wait); err != nil {
+			if err := catchup.Sleep(ctx, wait); err != nil {
 				return err
 			}
 		}
@@ -78,15 +79,6 @@ func (m *Mover) onReplicas(ctx context.Context, until time.Time) error {
 
 // Replicated returns the target's position after Finish; nil if it has no replicas.
 func (m *Mover) Replicated() *topology.Position { return m.replicated }
-
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-}
 
 // onDisk waits until the target's disk has what was copied, where it can tell. Else a crash
 // right behind the end could lose all keys at once. The few that are copied last are as safe as

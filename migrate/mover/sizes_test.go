@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"codis/migrate/fence"
+	"codis/migrate/internal/catchup"
 	"codis/migrate/parts"
 	"codis/router/resp/resptest"
 )
@@ -83,7 +84,7 @@ func TestGivesWay(t *testing.T) {
 	cfg := trial.config()
 	var m *Mover
 	cfg.Wait = func(ctx context.Context, _ int, _ int64) error { // each time that something is copied, all is written again
-		time.Sleep(2 * briefly) // so that the round counts as a long one
+		time.Sleep(2 * catchup.ShortRound) // so that the round counts as a long one
 		if _, err := c.Pipeline(ctx, writes...); err != nil {
 			return err
 		}

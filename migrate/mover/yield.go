@@ -3,6 +3,8 @@ package mover
 import (
 	"context"
 	"time"
+
+	"codis/migrate/internal/catchup"
 )
 
 // yield is how a mover gives way to the servers' other clients: while either server is late with an answer, so that they
@@ -34,7 +36,7 @@ func (m *Mover) giveWay(ctx context.Context) error {
 		}
 		y.answered(time.Since(began))
 	}
-	err := sleep(ctx, y.rest)
+	err := catchup.Sleep(ctx, y.rest)
 	y.last = time.Now()
 	return err
 }
