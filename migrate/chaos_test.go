@@ -16,8 +16,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// audit checks that every key is on the group of its slot and nowhere else, with
-// the value that its only writer gave it, and that nothing else is anywhere.
+// audit checks that every key is stored only in the group that owns its slot, that it has the value its writer last set, and that
+// no other keys exist.
 func (c *cluster) audit(users []*user) {
 	c.tb.Helper()
 	s := c.store.State()
@@ -32,14 +32,14 @@ func (c *cluster) audit(users []*user) {
 	}
 	for id, servers := range c.servers {
 		keys := slices.Collect(maps.Keys(contents(c.tb, servers[0])))
-		questions := [][]string{{"PING"}}
+		cmds := [][]string{{"PING"}}
 		for _, key := range keys {
 			at := indexSlash(key)
-			questions = append(questions, []string{"SELECT", key[:at]}, []string{"GET", key[at+1:]})
+			cmds = append(cmds, []string{"SELECT", key[:at]}, []string{"GET", key[at+1:]})
 		}
-		answers, got := together(c.tb, servers[0].Client(c.tb), questions), map[string]string{}
+		results, got := mustPipeline(c.tb, servers[0].Client(c.tb), cmds), map[string]string{}
 		for i, key := range keys {
-			r := answers[2*i+2]
+			r := results[2*i+2]
 			if err := r.Err(); err != nil {
 				c.tb.Errorf("group %d: %q: %v", id, key, err)
 			}
@@ -58,7 +58,7 @@ func indexSlash(id string) int {
 	return -1
 }
 
-// load runs users on two nodes until stop is called.
+// load runs count clients on two nodes until stop is called.
 func (c *cluster) load(seed uint64, count, keys int) (users []*user, stop func()) {
 	c.tb.Helper()
 	nodes := []*node{newNode(c.tb, "n1", c.store), newNode(c.tb, "n2", c.store)}
@@ -77,9 +77,9 @@ func (c *cluster) load(seed uint64, count, keys int) (users []*user, stop func()
 	return users, sync.OnceFunc(func() { ended.Store(true); all.Wait() })
 }
 
-// TestM6_LeadersComeAndGo moves slots back and forth while leaders die at any point, two think that they lead, answers to
-// proposals get lost, jobs are paused and cancelled, and clients write.
-func TestM6_LeadersComeAndGo(t *testing.T) {
+// TestJobsSurviveLeaderChanges migrates slots back and forth under client writes (SAFETY M6). Leaders die at random points and
+// overlap, proposal replies are lost, and jobs are paused and cancelled.
+func TestJobsSurviveLeaderChanges(t *testing.T) {
 	resptest.CheckLeaks(t)
 	limit := 12 * time.Second
 	if testing.Short() {
@@ -105,7 +105,7 @@ func TestM6_LeadersComeAndGo(t *testing.T) {
 		return running
 	}
 	propose := func(body topology.Body) {
-		_, _ = c.store.Propose(context.Background(), topology.Command{Body: body}) // a refusal is an answer, too
+		_, _ = c.store.Propose(context.Background(), topology.Command{Body: body}) // rejections are expected
 	}
 	old, leaders, jobs := c.lead(), 1, 0
 	for began := time.Now(); time.Since(began) < limit && !t.Failed(); {
@@ -128,10 +128,10 @@ func TestM6_LeadersComeAndGo(t *testing.T) {
 				propose(topology.JobSetState{ID: id, State: topology.JobRunning})
 			}
 		}
-		time.Sleep(time.Duration(rng.IntN(120)) * time.Millisecond) // a leader's life
+		time.Sleep(time.Duration(rng.IntN(120)) * time.Millisecond) // the leader's term
 		if rng.IntN(3) > 0 {
-			next := c.lead()                                           // before the old one knows
-			time.Sleep(time.Duration(rng.IntN(30)) * time.Millisecond) // both take themselves for the leader
+			next := c.lead()                                           // elected before the old leader notices
+			time.Sleep(time.Duration(rng.IntN(30)) * time.Millisecond) // both act as the leader
 			old.stop()
 			old = next
 		} else {
@@ -140,13 +140,13 @@ func TestM6_LeadersComeAndGo(t *testing.T) {
 		}
 		leaders++
 		if rng.IntN(3) == 0 {
-			time.Sleep(400 * time.Millisecond) // sometimes one has the time to end something
+			time.Sleep(400 * time.Millisecond) // occasionally let a leader finish some work
 		}
 	}
 	t.Logf("%d leaders, %d jobs", leaders, jobs)
 	old.stop()
 	old = c.lead()
-	resptest.WaitFor(t, "end of all jobs", func() bool {
+	resptest.WaitFor(t, "all jobs to finish", func() bool {
 		for _, id := range ids() {
 			propose(topology.JobSetState{ID: id, State: topology.JobRunning})
 		}

@@ -17,15 +17,15 @@ import (
 	"codis/router/resp"
 )
 
-// claims tells the copies of a rule job's batch from the target's own keys, which may match the rule too. A name is added to
-// a reserved set on the target before its copy is written, and removed when a client writes that key (SAFETY C2 to C4).
+// claims distinguishes the copies written by a rule job's batch from the target's own keys, which may also match the rule. A name
+// is added to a reserved set on the target before its copy is written, and removed when a client writes that key (SAFETY C2 to C4).
 type claims struct {
 	state     *topology.State
 	groups    [2]int // source and target
 	set, mark string
 	match     mover.Match
 
-	// follower reads the target's replication stream. It is nil if the target refuses that.
+	// follower reads the target's replication stream. It is nil if the target denies access.
 	follower  *stream.Follower
 	marked    int64 // the mover's latest transaction in the stream
 	touchedMu sync.Mutex
@@ -39,16 +39,16 @@ type claims struct {
 	latest map[int][][]byte // the names of the last Claim, by database
 }
 
-// releaseEvery is how often the names that clients have written are removed from the set.
+// releaseEvery is the interval at which names written by clients are removed from the set.
 const releaseEvery = 10 * time.Millisecond
 
 func (t task) claimsKey() string { return fence.ClaimsKey(t.job, t.from) }
 
-// openClaims deletes the copies of earlier attempts, which a failover may have brought back, and starts to watch the target.
+// openClaims deletes the copies of earlier attempts, which a failover may have restored, and starts watching the target.
 func (b *batch) openClaims(ctx context.Context, s *topology.State, name string) (_ *claims, err error) {
 	c := &claims{state: s, groups: [2]int{b.from, b.to}, set: b.claimsKey(), mark: string(fence.AppendFenceKey(nil, b.epoch)),
 		match: matchOf(s, b.task), touched: map[int][][]byte{}, latest: map[int][][]byte{}}
-	if c.target, err = b.own(ctx, s, b.to, name); err != nil {
+	if c.target, err = b.connectAsOwner(ctx, s, b.to, name); err != nil {
 		return nil, err
 	}
 	if err = b.confirm(ctx); err == nil {
@@ -71,20 +71,20 @@ func (b *batch) openClaims(ctx context.Context, s *topology.State, name string) 
 	c.releaser.Go(func() {
 		for sleep(ctx, releaseEvery) == nil {
 			c.mu.Lock()
-			_ = c.release(ctx) // the next Claim retries and reports it
+			_ = c.release(ctx) // the next Claim retries and reports the error
 			c.mu.Unlock()
 		}
 	})
 	return c, nil
 }
 
-// written records the writes of clients on the target. The mover's transactions start with its mark.
+// written records client writes on the target. It recognizes the mover's transactions by the marker that starts them.
 func (c *claims) written(w stream.Write) {
 	switch {
 	case string(w.Key) == c.mark:
 		c.marked = w.Transaction
 	case w.Transaction != 0 && w.Transaction == c.marked:
-	case w.Command == "del", w.Command == "unlink", w.Command == "hdel": // how the server replicates expiry
+	case w.Command == "del", w.Command == "unlink", w.Command == "hdel": // expirations are replicated as these commands
 	case !fence.IsReserved(w.Key) && c.match(w.DB, w.Key):
 		c.touchedMu.Lock()
 		defer c.touchedMu.Unlock()
@@ -92,12 +92,12 @@ func (c *claims) written(w stream.Write) {
 	}
 }
 
-// release gives up the names that clients have written.
+// release drops the claims on names that clients have written.
 func (c *claims) release(ctx context.Context) error {
 	c.touchedMu.Lock()
 	defer c.touchedMu.Unlock()
-	for db, words := range c.touched {
-		if _, _, err := partition(ctx, c.target, db, words, "SREM", c.set); err != nil {
+	for db, names := range c.touched {
+		if _, _, err := partition(ctx, c.target, db, names, "SREM", c.set); err != nil {
 			return err
 		}
 		delete(c.touched, db)
@@ -105,7 +105,7 @@ func (c *claims) release(ctx context.Context) error {
 	return nil
 }
 
-// sync is release for all writes so far.
+// sync waits for the target's stream to catch up, and then calls release.
 func (c *claims) sync(ctx context.Context) error {
 	if c.follower == nil {
 		return nil
@@ -148,7 +148,7 @@ func (c *claims) Claim(ctx context.Context, db int, writes, deletions [][]byte) 
 // grace bounds how long a failed batch waits for the target to update the set.
 const grace = 2 * time.Second
 
-// withGrace returns a context that ends grace later than ctx, so that an exchange in flight leaves the connection usable.
+// withGrace returns a context that is cancelled grace later than ctx, so that a request in flight leaves the connection usable.
 func withGrace(ctx context.Context) (context.Context, func()) {
 	longer, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() { time.AfterFunc(grace, func() { cancel(context.Cause(ctx)) }) })
@@ -165,7 +165,7 @@ func (c *claims) settle(ctx context.Context) {
 	defer context.AfterFunc(ctx, c.stop)() // the releaser may hold the lock
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	_ = c.sync(ctx) // it fails after FLUSHALL, or if the target is down
+	_ = c.sync(ctx) // fails after FLUSHALL, or if the target is down
 	for db := range c.latest {
 		_ = c.reclaim(ctx, db)
 	}
@@ -188,14 +188,14 @@ func (c *claims) reclaim(ctx context.Context, db int) error {
 		return err
 	}
 	placement := c.state.Placement()
-	c.latest[db] = slices.DeleteFunc(c.latest[db], func(word []byte) bool {
-		return c.state.Slots[placement.Slot(db, pipeline.Text(word))].Group == c.groups[1]
+	c.latest[db] = slices.DeleteFunc(c.latest[db], func(name []byte) bool {
+		return c.state.Slots[placement.Slot(db, pipeline.Text(name))].Group == c.groups[1]
 	})
 	_, _, err = partition(ctx, c.target, db, c.latest[db], "SADD", c.set)
 	return err
 }
 
-// close ends the connections.
+// close stops the goroutines and closes the connections.
 func (c *claims) close() {
 	c.stop()
 	c.releaser.Wait()
@@ -222,9 +222,9 @@ func claimed(set string) mover.Lister {
 				if err != nil {
 					return err
 				}
-				var words [][]byte
-				if cursor, words, err = pipeline.Page(replies[0]); err == nil && len(words) > 0 {
-					err = visit(db, words)
+				var names [][]byte
+				if cursor, names, err = pipeline.Page(replies[0]); err == nil && len(names) > 0 {
+					err = visit(db, names)
 				}
 				if err != nil {
 					return err
@@ -236,12 +236,12 @@ func claimed(set string) mover.Lister {
 }
 
 // partition runs a command for each name, and splits the names by whether the reply is nonzero.
-func partition(ctx context.Context, c *pipeline.Conn, db int, words [][]byte, command string, args ...string) (yes, no [][]byte, err error) {
-	if err := c.Select(ctx, db); err != nil || len(words) == 0 {
+func partition(ctx context.Context, c *pipeline.Conn, db int, names [][]byte, command string, args ...string) (yes, no [][]byte, err error) {
+	if err := c.Select(ctx, db); err != nil || len(names) == 0 {
 		return nil, nil, err
 	}
-	for _, word := range words {
-		c.Add(append(append([]string{command}, args...), string(pipeline.Text(word)))...)
+	for _, name := range names {
+		c.Add(append(append([]string{command}, args...), string(pipeline.Text(name)))...)
 	}
 	replies, err := c.Do(ctx)
 	for i, reply := range replies {
@@ -249,9 +249,9 @@ func partition(ctx context.Context, c *pipeline.Conn, db int, words [][]byte, co
 		case err != nil:
 			return nil, nil, err
 		case r.Int != 0:
-			yes = append(yes, words[i])
+			yes = append(yes, names[i])
 		default:
-			no = append(no, words[i])
+			no = append(no, names[i])
 		}
 	}
 	return yes, no, err
@@ -262,13 +262,13 @@ type conflict struct {
 	state  *topology.State
 	groups [2]int
 	db     int
-	words  [][]byte
+	names  [][]byte
 }
 
 func (c *conflict) Error() string {
-	key, more := pipeline.Text(c.words[0]), ""
-	if len(c.words) > 1 {
-		more = fmt.Sprintf(" (and at least %d more)", len(c.words)-1)
+	key, more := pipeline.Text(c.names[0]), ""
+	if len(c.names) > 1 {
+		more = fmt.Sprintf(" (and at least %d more)", len(c.names)-1)
 	}
 	var servers [2]string
 	for i, group := range c.groups {

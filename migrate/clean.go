@@ -12,9 +12,9 @@ import (
 	"codis/raftstore/topology"
 )
 
-// cleanUp deletes the keys of a batch's slots at the group that does not serve them: what was left at the source when its
-// leader was deposed, or copies of a move that was given up. Nobody can reach them, and the slots belong to the job until
-// that is done.
+// cleanUp deletes a batch's keys from the group that does not serve its slots: either the source's keys, if a leader was deposed
+// after the switch, or the copies of an abandoned migration. Clients cannot reach these keys, and the job keeps the slots until
+// they are deleted.
 func (r *run) cleanUp(ctx context.Context, t task) error {
 	s := r.c.store.State()
 	j := s.Jobs[t.job]
@@ -26,13 +26,13 @@ func (r *run) cleanUp(ctx context.Context, t task) error {
 	if !s.Switched(j, b) {
 		other = t.to
 	}
-	name, ended := r.newName()
-	defer ended()
+	name, release := r.newName()
+	defer release()
 	conns := map[int]*pipeline.Conn{}
 	for _, group := range []int{t.from, t.to} {
-		c, err := r.own(ctx, s, group, name)
+		c, err := r.connectAsOwner(ctx, s, group, name)
 		if err != nil && group != other && group == t.from {
-			continue // it serves the slots, and only format 4 left keys there
+			continue // the source serves the slots, and only format 4 left reserved keys on it
 		}
 		if err != nil {
 			return err
@@ -40,13 +40,13 @@ func (r *run) cleanUp(ctx context.Context, t task) error {
 		defer c.Close()
 		conns[group] = c
 	}
-	if err := r.adopted(ctx); err != nil {
+	if err := r.awaitAdoption(ctx); err != nil {
 		return err
 	}
 	if err := r.confirm(ctx); err != nil {
 		return err
 	}
-	// Reserved keys go last: format 4 needs them to locate keys.
+	// Delete the reserved keys last, because format 4 needs them to locate keys.
 	slots := slotsOf(t.moves)
 	list := mover.Scan(matchOf(s, t))
 	if j.Rule != "" && other == t.to {
@@ -64,14 +64,14 @@ func (r *run) cleanUp(ctx context.Context, t task) error {
 			return err
 		}
 	}
-	if err := mover.Replicated(ctx, conns[other], len(r.following(ctx, s, other)[other])); err != nil {
+	if err := mover.Replicated(ctx, conns[other], len(r.inSyncReplicas(ctx, s, other)[other])); err != nil {
 		return err
 	}
 	r.c.log.Info("deleted leftover copies of keys", "job", t.job, "epoch", t.epoch, "group", other, "keys", dropped)
 	return r.cleaned(ctx, t, t.epoch, other, s.Groups[other].Promoted)
 }
 
-// dropCopies calls drop, unless the keys at the source may be the only ones left.
+// dropCopies calls drop, unless the keys on the source may be the only ones left.
 func (r *run) dropCopies(ctx context.Context, t task, group int, drop func() (int64, error)) (int64, error) {
 	if group == t.to {
 		return drop()
@@ -97,15 +97,15 @@ func (r *run) keepsSource(ctx context.Context, target int, batch uint64) (bool, 
 	return verdict.Keep, nil
 }
 
-// own takes a group's master over and connects to it.
-func (r *run) own(ctx context.Context, s *topology.State, group int, name string) (*pipeline.Conn, error) {
+// connectAsOwner calls takeOver for a group's master and connects to it.
+func (r *run) connectAsOwner(ctx context.Context, s *topology.State, group int, name string) (*pipeline.Conn, error) {
 	if err := r.takeOver(ctx, s, group); err != nil {
 		return nil, err
 	}
 	return pipeline.Dial(ctx, r.c.options(s, group, s.Groups[group].Master, name))
 }
 
-// dropReserved removes the reserved keys of a batch at a master: marks of copies, and those of format 4.
+// dropReserved deletes a batch's reserved keys from a master: markers, claims and format 4 sets.
 func (r *run) dropReserved(ctx context.Context, c *pipeline.Conn, t task) error {
 	b, _ := r.c.store.State().Jobs[t.job].Batch(t.epoch)
 	names := []string{"UNLINK", t.claimsKey()}

@@ -7,9 +7,9 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestF10_SourceKeepsWhatTheTargetLost cuts a batch over, and changes the target's master before the source's keys are
-// deleted. They are deleted only if the new master has them.
-func TestF10_SourceKeepsWhatTheTargetLost(t *testing.T) {
+// TestSourceKeepsKeysThatTheTargetLost replaces the target's master between the cutover and the cleanup. The source's keys must be
+// deleted only if the new master has them (SAFETY F10).
+func TestSourceKeepsKeysThatTheTargetLost(t *testing.T) {
 	t.Parallel()
 	for name, lost := range map[string]bool{"switchover": false, "replaced by an empty server": true} {
 		t.Run(name, func(t *testing.T) {
@@ -36,7 +36,7 @@ func TestF10_SourceKeepsWhatTheTargetLost(t *testing.T) {
 	}
 }
 
-// replace kills a group's servers and makes an empty one its master.
+// replace kills a group's servers and makes an empty server its master.
 func (c *cluster) replace(group int) {
 	c.tb.Helper()
 	old, empty := c.master(group), resptest.StartRedis(c.tb)

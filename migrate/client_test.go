@@ -14,13 +14,13 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// node is what a router does, made small: it works by a table, drains before it
-// takes the next one, and lets requests of held slots wait.
+// node is a minimal router. It routes by one table, drains its requests before adopting the next, and blocks requests for paused
+// slots.
 type node struct {
 	id    string
 	store *memStore
 
-	mu    sync.RWMutex // read-locked while a request is under way
+	mu    sync.RWMutex // read-locked while a request is in flight
 	state *topology.State
 }
 
@@ -48,14 +48,14 @@ func newNode(tb testing.TB, id string, store *memStore) *node {
 	return n
 }
 
-// user is one client of a node, with connections of its own.
+// user is a client of a node, with its own server connections.
 type user struct {
 	tb    testing.TB
 	n     *node
 	rng   *rand.Rand
 	conns map[string]*resp.Client
-	model map[string]string // what each of its keys must be; "" for no key
-	held  time.Duration     // the longest wait
+	model map[string]string // expected value of each key; "" if absent
+	held  time.Duration     // longest request latency
 }
 
 func newUser(tb testing.TB, n *node, seed uint64) *user {
@@ -83,7 +83,7 @@ func (u *user) close() {
 	}
 }
 
-// do is one request of one key.
+// do sends a single-key request, waiting while the key's slot is paused.
 func (u *user) do(db int, key string, args ...string) (resp.Reply, error) {
 	began := time.Now()
 	slot := topology.SlotOf([]byte(key))
@@ -94,9 +94,9 @@ func (u *user) do(db int, key string, args ...string) (resp.Reply, error) {
 			return reply, err
 		}
 		if time.Since(began) > resptest.Patience {
-			return reply, fmt.Errorf("slot %d is held for ever: %+v", slot, u.n.store.State().Slots[slot])
+			return reply, fmt.Errorf("slot %d is still paused: %+v", slot, u.n.store.State().Slots[slot])
 		}
-		time.Sleep(time.Millisecond) // until the table changes
+		time.Sleep(time.Millisecond) // poll for a table change
 	}
 }
 
@@ -112,7 +112,7 @@ func (u *user) try(key string, db int, args []string) (_ resp.Reply, ok bool, er
 	return r, true, err
 }
 
-// step does one random request on one of the user's own keys, and compares.
+// step sends a random request for one of the user's keys and checks the reply against the model.
 func (u *user) step(name string, keys int) {
 	i := u.rng.IntN(keys)
 	key, db := name+":"+strconv.Itoa(i), (i%3)*7
@@ -147,5 +147,5 @@ func (u *user) step(name string, keys int) {
 	}
 }
 
-// setUntil sets a key with an absolute expiry, on servers before 6.2 too.
+// setUntil sets a key with an absolute expiry. Unlike SET PXAT, it works before Redis 6.2.
 const setUntil = `local ok = redis.call('SET', KEYS[1], ARGV[1]); redis.call('PEXPIREAT', KEYS[1], ARGV[2]); return ok`

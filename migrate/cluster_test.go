@@ -17,19 +17,19 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// memStore is the replicated state of one process: real commands, applied by the
-// real Apply, and a barrier over nodes that acknowledge by hand.
+// memStore is an in-memory tasks.Store. It applies commands with the real state machine, and its barrier waits for explicit calls
+// to ack.
 type memStore struct {
 	*topologytest.Memory
 
 	mu      sync.Mutex
 	acked   map[string]uint64
-	barrier func(epoch uint64) []topology.Node // who is silent; nil: nobody
-	lost    func() bool                        // whether the answer to a proposal gets lost
-	term    int                                // how many leaders there were
+	barrier func(epoch uint64) []topology.Node // returns the unreachable nodes; may be nil
+	lost    func() bool                        // reports whether to drop the reply to a proposal
+	term    int                                // number of leaders so far
 }
 
-// leader is the store as one leader sees it. It can't commit anything any more once there is another one.
+// leader is one leader's view of the store. It cannot commit once a newer leader exists.
 type leader struct {
 	*memStore
 	term int
@@ -76,7 +76,7 @@ func (s *memStore) Propose(ctx context.Context, c topology.Command) (topology.Ou
 	return outcome, err
 }
 
-// ack is a node's word that it works by the table of an epoch.
+// ack records that a node has adopted the table of an epoch.
 func (s *memStore) ack(node string, epoch uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -95,11 +95,11 @@ func (s *memStore) Barrier(ctx context.Context, epoch uint64) ([]topology.Node, 
 				behind = node
 			}
 		}
-		silent := s.barrier
+		unreachable := s.barrier
 		s.mu.Unlock()
 		if behind == "" {
-			if silent != nil {
-				return silent(epoch), nil
+			if unreachable != nil {
+				return unreachable(epoch), nil
 			}
 			return nil, nil
 		}
@@ -111,11 +111,11 @@ func (s *memStore) Barrier(ctx context.Context, epoch uint64) ([]topology.Node, 
 	}
 }
 
-// cluster is two groups of real servers and a store.
+// cluster is a store and some groups of real servers.
 type cluster struct {
 	tb      testing.TB
 	store   *memStore
-	servers map[int][]*resptest.Server // by group, the master first
+	servers map[int][]*resptest.Server // by group, master first
 }
 
 type layout struct {
@@ -155,13 +155,13 @@ func (c *cluster) assign(group int) {
 	c.store.Must(topology.SlotsAssign{Ranges: []topology.SlotRange{{Start: 0, End: topology.SlotCount - 1, Group: group}}})
 }
 
-// migrate makes a job and returns its ID.
+// migrate creates a migration job and returns its ID.
 func (c *cluster) migrate(options topology.JobOptions, moves ...topology.SlotMove) uint64 {
 	c.tb.Helper()
 	return c.store.Must(topology.JobCreate{Kind: topology.JobMigrate, Moves: moves, Options: options})
 }
 
-// controller is a leader at work.
+// controller is a running Controller.
 type controller struct {
 	*Controller
 	cancel context.CancelFunc
@@ -184,7 +184,7 @@ func (c *cluster) lead(change ...func(*Config)) *controller {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &controller{ctl, cancel, make(chan struct{})}
-	go func() { // ended by stop
+	go func() {
 		defer close(l.done)
 		ctl.Run(ctx)
 	}()
@@ -192,7 +192,7 @@ func (c *cluster) lead(change ...func(*Config)) *controller {
 	return l
 }
 
-// stop deposes the leader.
+// stop cancels the controller and waits for it to exit.
 func (l *controller) stop() {
 	l.cancel()
 	<-l.done
@@ -200,7 +200,7 @@ func (l *controller) stop() {
 
 func (c *cluster) job(id uint64) topology.Job { return c.store.State().Jobs[id] }
 
-// waitDone waits until a job is at its end.
+// waitDone waits until a job has finished.
 func (c *cluster) waitDone(id uint64) {
 	c.tb.Helper()
 	deadline := time.Now().Add(resptest.Patience)
@@ -209,17 +209,17 @@ func (c *cluster) waitDone(id uint64) {
 			j := c.job(id)
 			c.tb.Fatalf("job %d is %s after %v: %q, batches %+v", id, j.State, resptest.Patience, j.Reason, j.Batches)
 		}
-		time.Sleep(5 * time.Millisecond) // until the controller is there
+		time.Sleep(5 * time.Millisecond) // poll interval
 	}
 }
 
-// runID is that of a group's master.
+// runID returns the run ID of a group's master.
 func (c *cluster) runID(group int) string {
 	c.tb.Helper()
 	return resp.ParseInfo(must(c.tb, c.master(group).Client(c.tb), "INFO", "server").Text())["run_id"]
 }
 
-// record puts the run IDs of the masters into the state, as package failover does.
+// record stores the masters' run IDs in the state, as package failover does.
 func (c *cluster) record() {
 	c.tb.Helper()
 	for id := range c.servers {
@@ -228,15 +228,15 @@ func (c *cluster) record() {
 	}
 }
 
-// goOn lets a job move as fast as it can.
-func (c *cluster) goOn(job uint64) {
+// unthrottle lifts a job's rate limit.
+func (c *cluster) unthrottle(job uint64) {
 	c.store.Must(topology.JobLimit{ID: job, KeysPerSecond: 1_000_000})
 }
 
-// serving is the group that serves a slot.
+// serving returns the group that serves a slot.
 func (c *cluster) serving(slot int) int { return c.store.State().Slots[slot].Group }
 
-// waitReason waits until a job says why it does not get on.
+// waitReason waits until a job's Reason contains part.
 func (c *cluster) waitReason(job uint64, part string) {
 	c.tb.Helper()
 	resptest.WaitFor(c.tb, "the reason "+part, func() bool { return strings.Contains(c.job(job).Reason, part) })

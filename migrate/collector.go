@@ -10,7 +10,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// moved counts what this process's mover has moved.
+// moved counts the keys and bytes that this process has migrated.
 type moved struct{ keys, bytes atomic.Int64 }
 
 var (
@@ -18,7 +18,7 @@ var (
 		"Number of slots by phase: unassigned, serving, holding, migrating.", []string{"phase"}, nil)
 	jobsDesc = prometheus.NewDesc("codis_jobs",
 		"Number of jobs by state, including retained finished jobs.", []string{"state"}, nil)
-	hinderedDesc = prometheus.NewDesc("codis_jobs_hindered",
+	blockedDesc = prometheus.NewDesc("codis_jobs_hindered",
 		"Number of running jobs that are blocked. CODIS.JOBS shows the reason.", nil, nil)
 	leftDesc = prometheus.NewDesc("codis_job_slots_left",
 		"Number of slots that unfinished jobs have yet to migrate.", nil, nil)
@@ -34,15 +34,15 @@ var (
 		"Estimated time until all jobs that this node runs are finished; NaN if unknown.", nil, nil)
 )
 
-// Collector returns metrics of slots and jobs, for a registry: those of the table,
-// which every node shows, and those of the mover, which is at work on the leader.
+// Collector returns the Prometheus collector for slots and jobs. Every node exports the table metrics; the mover metrics advance
+// only on the leader.
 func (c *Controller) Collector() prometheus.Collector { return collector{c} }
 
 type collector struct{ c *Controller }
 
 // Describe implements prometheus.Collector.
 func (c collector) Describe(out chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{slotsDesc, jobsDesc, hinderedDesc, leftDesc, quietDesc, keysDesc, bytesDesc, rateDesc, etaDesc} {
+	for _, d := range []*prometheus.Desc{slotsDesc, jobsDesc, blockedDesc, leftDesc, quietDesc, keysDesc, bytesDesc, rateDesc, etaDesc} {
 		out <- d
 	}
 }
@@ -60,7 +60,7 @@ func (c collector) Collect(out chan<- prometheus.Metric) {
 	for _, state := range jobStates {
 		gauge(jobsDesc, float64(sum.jobs[state]), string(state))
 	}
-	gauge(hinderedDesc, float64(sum.hindered))
+	gauge(blockedDesc, float64(sum.blocked))
 	gauge(leftDesc, float64(sum.left))
 	gauge(quietDesc, sum.quiet.Seconds())
 	rate, eta := 0.0, 0.0
@@ -71,7 +71,7 @@ func (c collector) Collect(out chan<- prometheus.Metric) {
 		case live.ETA < 0:
 			eta = math.NaN()
 		default:
-			eta = max(eta, float64(live.ETA)) // max keeps a NaN
+			eta = max(eta, float64(live.ETA)) // max propagates NaN
 		}
 		rate += live.KeysPerSecond
 	}
@@ -85,11 +85,11 @@ var jobStates = []topology.JobState{
 	topology.JobRunning, topology.JobPaused, topology.JobCancelling, topology.JobDone, topology.JobCancelled, topology.JobFailed,
 }
 
-// summary is what metrics show of a table.
+// summary holds the metrics that are derived from a table.
 type summary struct {
-	slots          [topology.PhaseMigrating + 1]int
-	jobs           map[topology.JobState]int
-	hindered, left int
+	slots         [topology.PhaseMigrating + 1]int
+	jobs          map[topology.JobState]int
+	blocked, left int
 	// quiet is the longest time since a running job reported anything.
 	quiet time.Duration
 }
@@ -109,7 +109,7 @@ func summarize(s *topology.State, now time.Time) summary {
 			continue
 		}
 		if j.Reason != "" {
-			sum.hindered++
+			sum.blocked++
 		}
 		sum.quiet = max(sum.quiet, now.Sub(time.UnixMilli(max(j.CreatedAt, j.Progress.At))))
 	}

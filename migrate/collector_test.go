@@ -22,8 +22,8 @@ func TestSummarize(t *testing.T) {
 	if got.slots != [...]int{topology.SlotCount - 3, 1, 1, 1} {
 		t.Errorf("slots by phase: %v", got.slots)
 	}
-	if got.hindered != 1 || got.left != 11 || got.quiet != 30*time.Second {
-		t.Errorf("hindered %d, left %d, quiet %s; want 1, 11, 30s", got.hindered, got.left, got.quiet)
+	if got.blocked != 1 || got.left != 11 || got.quiet != 30*time.Second {
+		t.Errorf("hindered %d, left %d, quiet %s; want 1, 11, 30s", got.blocked, got.left, got.quiet)
 	}
 	if got.jobs[topology.JobRunning] != 1 || got.jobs[topology.JobFailed] != 1 || got.jobs[topology.JobDone] != 0 {
 		t.Errorf("jobs by state: %v", got.jobs)

@@ -13,30 +13,30 @@ import (
 )
 
 const (
-	// cuts is how often a batch is cut before it begins again.
-	cuts = 10
-	// anew is how many more bytes the first cutover may copy. It doubles with each attempt.
-	anew = 1 << 20
+	// maxCutovers is the number of cutover attempts before a batch is restarted.
+	maxCutovers = 10
+	// firstAllowance is the number of extra bytes that the first cutover may copy. It doubles with each attempt.
+	firstAllowance = 1 << 20
 )
 
-// change makes the target serve the slots. Requests pause during the cutover. On a timeout they resume on the source, and it
-// is tried again.
-func (b *batch) change(ctx context.Context) error {
+// cutOver switches the slots to the target, pausing their requests meanwhile. After a timeout, requests resume on the source and
+// the cutover is retried.
+func (b *batch) cutOver(ctx context.Context) error {
 	for try := 1; ; try++ {
-		if err := b.allow(ctx, 0, 0); err != nil {
+		if err := b.throttle(ctx, 0, 0); err != nil {
 			return err
 		}
 		if err := b.mover.CatchUp(ctx); err != nil {
 			return err
 		}
-		// If nodes are silent already, the wait for the end of their leases is here.
+		// Wait out the leases of unreachable nodes now, before any request is paused.
 		if _, err := b.c.barrier(ctx, b.c.store.State()); err != nil {
 			return err
 		}
 		if err := b.mover.Prepare(ctx); err != nil {
 			return err
 		}
-		b.mover.Allow(anew << (try - 1))
+		b.mover.Allow(firstAllowance << (try - 1))
 		began := time.Now()
 		held, err := b.c.propose(ctx, topology.SlotsCut{Job: b.job, Epoch: b.epoch})
 		if err != nil && b.c.store.State().Jobs[b.job].State == topology.JobPaused {
@@ -54,23 +54,23 @@ func (b *batch) change(ctx context.Context) error {
 				"nodes", b.barrier.Round(time.Microsecond), "keys", b.last.Round(time.Microsecond))
 			return nil
 		}
-		if !errors.Is(err, mover.ErrLater) || try == cuts {
+		if !errors.Is(err, mover.ErrLater) || try == maxCutovers {
 			return err
 		}
 		b.c.log.Warn("cutover timed out; requests resume on the source", "job", b.job, "epoch", b.epoch, "error", err)
-		b.c.progressOf(b.job).say(b.taskKey, err.Error())
+		b.c.progressOf(b.job).setReason(b.taskKey, err.Error())
 		if err := sleep(ctx, time.Duration(try)*b.c.cfg.Backoff); err != nil {
 			return err
 		}
 	}
 }
 
-// cutoverTimeout bounds the pause, so that it ends before clients get -TRYAGAIN.
+// cutoverTimeout returns the maximum pause, which ends before clients would get -TRYAGAIN.
 func (b *batch) cutoverTimeout() time.Duration {
 	return b.c.store.State().Settings.Duration("hold-deadline") * 3 / 4
 }
 
-// pause runs end, and resumes requests on the source if that fails or is not done by the deadline (SAFETY M7). It does not
+// pause runs copyRemaining, and resumes requests on the source if that fails or misses the deadline (SAFETY M7). It does not
 // interrupt the mover, whose connections could not be redialed (SAFETY M2), but waits for it after requests have resumed.
 func (b *batch) pause(ctx context.Context, held uint64, until time.Time) error {
 	ctx, cancel := context.WithCancel(ctx)
@@ -79,12 +79,12 @@ func (b *batch) pause(ctx context.Context, held uint64, until time.Time) error {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		err = b.end(ctx, held, until)
+		err = b.copyRemaining(ctx, held, until)
 	}()
 	select {
 	case <-done:
 		if !errors.Is(err, mover.ErrLater) {
-			return err // a failure releases the batch, which resumes requests, too
+			return err // any other failure releases the batch, which also resumes requests
 		}
 	case <-time.After(time.Until(until)):
 	}
@@ -97,27 +97,27 @@ func (b *batch) pause(ctx context.Context, held uint64, until time.Time) error {
 	return cmp.Or(err, fmt.Errorf("%w: a server of group %d or %d did not reply in time", mover.ErrLater, b.from, b.to))
 }
 
-// end copies what is left while clients wait. held is the entry since which they do.
-func (b *batch) end(ctx context.Context, held uint64, until time.Time) error {
+// copyRemaining copies the last keys while requests are paused. held is the epoch at which the pause began.
+func (b *batch) copyRemaining(ctx context.Context, held uint64, until time.Time) error {
 	began := time.Now()
-	var caught error
+	var hurryErr error
 	var both sync.WaitGroup
-	both.Go(func() { caught = b.mover.Hurry(ctx) })
+	both.Go(func() { hurryErr = b.mover.Hurry(ctx) })
 	limit, cancel := context.WithDeadline(ctx, until)
-	silent, err := b.c.store.Barrier(limit, held)
+	unreachable, err := b.c.store.Barrier(limit, held)
 	cancel()
 	both.Wait()
 	switch {
-	case caught != nil:
-		return caught
+	case hurryErr != nil:
+		return hurryErr
 	case err != nil && ctx.Err() == nil:
 		return fmt.Errorf("%w: wait for all nodes: %w", mover.ErrLater, err)
 	case err != nil:
 		return context.Cause(ctx)
 	}
-	// What silent nodes have sent must not run any more: a write at the source, or a FLUSHALL at the target.
+	// Requests from unreachable nodes, such as a write on the source or a FLUSHALL on the target, must not execute later.
 	for _, group := range []int{b.from, b.to} {
-		if err := b.c.hangUp(ctx, group, silent); err != nil {
+		if err := b.c.disconnect(ctx, group, unreachable); err != nil {
 			return err
 		}
 	}
@@ -126,7 +126,7 @@ func (b *batch) end(ctx context.Context, held uint64, until time.Time) error {
 		return err
 	}
 	b.last = time.Since(began) - b.barrier
-	if givesEvents(b.c.store.State()) && time.Now().Before(until) {
+	if eventsEnabled(b.c.store.State()) && time.Now().Before(until) {
 		b.mover.Announce(ctx, b.epoch)
 	}
 	return nil

@@ -8,8 +8,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestM7_ServerHangsInCutover: requests resume while the server still hangs, and the same batch completes afterwards.
-func TestM7_ServerHangsInCutover(t *testing.T) {
+// TestRequestsResumeWhenAServerHangsInCutover also checks that the same batch completes once the server recovers (SAFETY M7).
+func TestRequestsResumeWhenAServerHangsInCutover(t *testing.T) {
 	t.Parallel()
 	for name, at := range map[string][2]int{"source": {1, 0}, "target": {2, 0}, "replica": {2, 1}} {
 		t.Run(name, func(t *testing.T) {

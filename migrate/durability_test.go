@@ -8,8 +8,9 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestM5_Durability: no job switches to a target with fewer replicas than durability-replicas.
-func TestM5_Durability(t *testing.T) {
+// TestCutoverWaitsForDurabilityReplicas checks that no job switches to a target with fewer replicas than durability-replicas
+// (SAFETY M5).
+func TestCutoverWaitsForDurabilityReplicas(t *testing.T) {
 	t.Parallel()
 	const reason = "durability-replicas is 1, but group 2 has 0"
 	slow := topology.JobOptions{KeysPerSecond: 50}
@@ -44,7 +45,7 @@ func TestM5_Durability(t *testing.T) {
 				case "setting raised":
 					c.store.Must(require)
 				}
-				c.goOn(job)
+				c.unthrottle(job)
 				resptest.WaitFor(t, "the job to wait", func() bool { return strings.Contains(c.job(job).Reason, reason) || c.job(job).State.Finished() })
 				checkSame(t, "source", contents(t, c.master(1)), want)
 

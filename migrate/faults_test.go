@@ -12,27 +12,27 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestBadTargetHurtsNobody: a target that stands still, or is full, or refuses a value, costs the source's clients
-// nothing. The job says why it does not get on, and ends when that is over.
-func TestBadTargetHurtsNobody(t *testing.T) {
+// TestFaultyTargetDoesNotAffectClients uses a target that hangs, is full, or rejects a value. The job must report the reason, and
+// finish once the fault is fixed.
+func TestFaultyTargetDoesNotAffectClients(t *testing.T) {
 	t.Parallel()
 	config := func(name, value string) func(*testing.T, *cluster) {
 		return func(t *testing.T, c *cluster) { must(t, c.master(2).Client(t), "CONFIG", "SET", name, value) }
 	}
 	for _, test := range []struct {
-		name          string
-		spoil, mend   func(t *testing.T, c *cluster)
-		reason, write string
+		name           string
+		inject, repair func(t *testing.T, c *cluster)
+		reason, write  string
 	}{
 		{"frozen", func(t *testing.T, c *cluster) { c.master(2).Pause(t) }, func(t *testing.T, c *cluster) { c.master(2).Continue(t) }, "timeout", ""},
 		{"full", config("maxmemory", "1"), config("maxmemory", "0"), "memory", ""},
-		{"takes no long values", config("proto-max-bulk-len", "1048576"), config("proto-max-bulk-len", "536870912"), `"long"`,
+		{"rejects long values", config("proto-max-bulk-len", "1048576"), config("proto-max-bulk-len", "536870912"), `"long"`,
 			`redis.call('SET','long',string.rep('x',2000000))`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			c := newCluster(t, layout{groups: 2})
-			c.store.Must(topology.SettingSet{Name: "hold-deadline", Value: "20s"}) // a cut that waits for the target is seen
+			c.store.Must(topology.SettingSet{Name: "hold-deadline", Value: "20s"}) // exposes a cutover that waits for the target
 			c.assign(1)
 			want := c.fill(1, 3000)
 			users, stop := c.load(3, 2, 100)
@@ -40,7 +40,7 @@ func TestBadTargetHurtsNobody(t *testing.T) {
 			leader := c.lead(func(cfg *Config) { cfg.CallTimeout, cfg.DialTimeout = 300*time.Millisecond, 300*time.Millisecond })
 			job := c.migrate(topology.JobOptions{KeysPerSecond: 1000}, c.all(1, 2))
 			resptest.WaitFor(t, "progress", func() bool { p, _ := leader.Live(job); return p.Keys > 100 })
-			test.spoil(t, c)
+			test.inject(t, c)
 			if test.write != "" {
 				c.master(1).Do(t, "CONFIG", "SET", "rdbcompression", "no") // a compressed DUMP would fit
 				must(t, c.master(1).Client(t), "EVAL", test.write, "0")
@@ -51,12 +51,12 @@ func TestBadTargetHurtsNobody(t *testing.T) {
 			}
 			stop()
 			for _, u := range users {
-				if u.held > 5*time.Second { // as long as a busy machine may stand still
+				if u.held > 5*time.Second { // allows for stalls on a busy machine
 					t.Errorf("a client has waited for %v", u.held)
 				}
 			}
-			test.mend(t, c)
-			c.goOn(job)
+			test.repair(t, c)
+			c.unthrottle(job)
 			c.waitDone(job)
 			got := contents(t, c.master(2))
 			for key, value := range want {
@@ -68,32 +68,31 @@ func TestBadTargetHurtsNobody(t *testing.T) {
 	}
 }
 
-// TestReplicasOfTheTarget: one that is down, and a stranger's that never acknowledges, are not waited for. The former can be
-// detached meanwhile. One that follows has everything in the end.
-func TestReplicasOfTheTarget(t *testing.T) {
+// TestOnlyInSyncReplicasAreAwaited checks that a migration waits neither for a replica that is down, which can be detached
+// meanwhile, nor for an external one that never acknowledges. The healthy replica must receive all keys.
+func TestOnlyInSyncReplicasAreAwaited(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2, replicas: 2})
 	c.assign(1)
 	want := c.fill(1, 3000)
 	c.servers[2][1].Kill()
 	port := resptest.FreePort(t)
-	stranger, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: c.master(2).Addr})
+	external, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: c.master(2).Addr})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer stranger.Close()
-	must(t, stranger, "REPLCONF", "listening-port", fmt.Sprint(port), "capa", "psync2")
+	defer external.Close()
+	must(t, external, "REPLCONF", "listening-port", fmt.Sprint(port), "capa", "psync2")
 	leader := c.lead()
 	job := c.migrate(topology.JobOptions{KeysPerSecond: 2000}, c.all(1, 2))
 	resptest.WaitFor(t, "progress", func() bool { p, _ := leader.Live(job); return p.Keys > 100 })
 	c.store.Must(topology.ServerDetach{Group: 2, Addr: c.servers[2][1].Addr})
-	c.goOn(job)
+	c.unthrottle(job)
 	c.waitDone(job)
 	checkSame(t, "the replica", contents(t, c.servers[2][2]), want)
 }
 
-// TestFromAFullServer: a server that is full and refuses writes is what slots are moved away from.
-func TestFromAFullServer(t *testing.T) {
+func TestFullSourceIsDrained(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2, replicas: 1})
 	c.assign(1)
@@ -107,8 +106,8 @@ func TestFromAFullServer(t *testing.T) {
 	checkSame(t, "source", contents(t, c.master(1)), nil)
 }
 
-// TestIntoACache: a target that evicts takes slots in, and keys keep their age.
-func TestIntoACache(t *testing.T) {
+// TestMigrationIntoAnEvictingTarget also checks that keys keep their idle time.
+func TestMigrationIntoAnEvictingTarget(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2, args: []string{"--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"}})
 	c.assign(1)
@@ -128,8 +127,7 @@ func TestIntoACache(t *testing.T) {
 	}
 }
 
-// TestUnfollowed: a source whose user may not follow its stream gives its slots a few at a time.
-func TestUnfollowed(t *testing.T) {
+func TestMigrationWorksWithoutPSYNC(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 6, 0)
 	c := newCluster(t, layout{groups: 2})
@@ -144,24 +142,22 @@ func TestUnfollowed(t *testing.T) {
 	c.audit(users)
 }
 
-// TestHopelessJobLetsOthersGo: a job that was forced against a failed check waits, and the others do not wait for it.
-func TestHopelessJobLetsOthersGo(t *testing.T) {
+func TestBlockedJobDoesNotDelayOthers(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 3})
 	c.assign(1)
 	c.fill(1, 100)
 	must(t, c.master(2).Client(t), "CONFIG", "SET", "maxmemory", "1")
 	c.lead()
-	hopeless := c.migrate(topology.JobOptions{}, topology.SlotMove{Start: 0, End: 9, From: 1, To: 2})
-	c.waitReason(hopeless, "maxmemory")
+	blocked := c.migrate(topology.JobOptions{}, topology.SlotMove{Start: 0, End: 9, From: 1, To: 2})
+	c.waitReason(blocked, "maxmemory")
 	c.waitDone(c.migrate(topology.JobOptions{}, topology.SlotMove{Start: 10, End: 19, From: 1, To: 3}))
-	if j := c.job(hopeless); j.State != topology.JobRunning {
+	if j := c.job(blocked); j.State != topology.JobRunning {
 		t.Errorf("the first one is %s", j.State)
 	}
 }
 
-// TestReasonEndsWithItsCause: a move that gets on does not go on saying why it did not before.
-func TestReasonEndsWithItsCause(t *testing.T) {
+func TestReasonClearsWhenProgressResumes(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2})
 	c.assign(1)
@@ -169,18 +165,18 @@ func TestReasonEndsWithItsCause(t *testing.T) {
 	target := c.master(2).Client(t)
 	must(t, target, "CONFIG", "SET", "maxmemory", "1")
 	c.lead()
-	job := c.migrate(topology.JobOptions{KeysPerSecond: 500}, c.all(1, 2)) // it takes 12 s, and is not waited for
+	job := c.migrate(topology.JobOptions{KeysPerSecond: 500}, c.all(1, 2)) // would take 12 s; the test does not wait for it
 	c.waitReason(job, "maxmemory")
 	must(t, target, "CONFIG", "SET", "maxmemory", "0")
 	var j topology.Job
-	resptest.WaitFor(t, "the end of the reason", func() bool { j = c.job(job); return j.Reason == "" })
+	resptest.WaitFor(t, "the reason to clear", func() bool { j = c.job(job); return j.Reason == "" })
 	if j.State.Finished() || j.Progress.SlotsDone > 0 {
 		t.Errorf("it was there until the job was %s, with %d slots done", j.State, j.Progress.SlotsDone)
 	}
 }
 
-// TestM3_FlushesBeginAgain: whatever empties a server while keys are copied, nothing comes back and nothing is missing.
-func TestM3_FlushesBeginAgain(t *testing.T) {
+// TestFlushNeitherLosesNorResurrectsKeys flushes either server during the copy (SAFETY M3).
+func TestFlushNeitherLosesNorResurrectsKeys(t *testing.T) {
 	t.Parallel()
 	for group := 1; group <= 2; group++ {
 		t.Run(fmt.Sprint("group ", group), func(t *testing.T) {
@@ -197,7 +193,7 @@ func TestM3_FlushesBeginAgain(t *testing.T) {
 			if group == 1 { // the target's databases are copied again without a restart
 				c.waitReason(job, mover.ErrAgain.Error())
 			}
-			c.goOn(job)
+			c.unthrottle(job)
 			c.waitDone(job)
 			checkSame(t, "target", contents(t, c.master(2)), want)
 			checkSame(t, "source", contents(t, c.master(1)), nil)
@@ -205,9 +201,9 @@ func TestM3_FlushesBeginAgain(t *testing.T) {
 	}
 }
 
-// TestM2_DeposedLeaderWritesNothing: what a leader of the past has sent to a server that stood still does not run any more,
-// once another one has begun.
-func TestM2_DeposedLeaderWritesNothing(t *testing.T) {
+// TestDeposedLeaderWritesNothing checks that requests that a former leader sent to a stalled server do not execute once a new
+// leader has started (SAFETY M2).
+func TestDeposedLeaderWritesNothing(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2})
 	c.assign(1)
@@ -215,12 +211,12 @@ func TestM2_DeposedLeaderWritesNothing(t *testing.T) {
 	old := c.lead()
 	job := c.migrate(topology.JobOptions{KeysPerSecond: 20000}, c.all(1, 2))
 	resptest.WaitFor(t, "progress", func() bool { p, _ := old.Live(job); return p.Keys > 3000 })
-	c.master(2).Pause(t)              // requests wait in its socket
-	time.Sleep(50 * time.Millisecond) // time to send some
+	c.master(2).Pause(t)              // requests queue up in its socket
+	time.Sleep(50 * time.Millisecond) // let the old leader send some
 	c.lead()
 	c.master(2).Continue(t)
 	c.store.Must(topology.JobSetState{ID: job, State: topology.JobCancelling})
-	c.ended()
+	c.waitAllDone()
 	must(t, c.master(1).Client(t), "FLUSHALL")
 	if left := contents(t, c.master(2)); len(left) > 0 {
 		t.Errorf("%d keys have come to the target: %.100q", len(left), strings.Join(keysOf(left), " "))

@@ -24,33 +24,33 @@ import (
 // errLost is returned when the record of migrated keys is missing.
 var errLost = errors.New("the sets of migrated keys are missing (after a flush, restore or eviction)")
 
-// format4Batch is an unfinished batch of that protocol.
+// format4Batch is an unfinished batch of the format 4 protocol.
 type format4Batch struct {
 	*batch
 	b     topology.Batch
-	other *pipeline.Conn // to the target
+	other *pipeline.Conn // connection to the target
 }
 
-// finish copies the rest of a batch and lets the target serve its slots. If it fails it can be repeated.
+// finish copies the rest of a format 4 batch and switches its slots to the target. It can be retried after a failure.
 func (r *run) finish(ctx context.Context, t task) error {
 	s := r.c.store.State()
 	b, ok := s.Jobs[t.job].Batch(t.epoch)
 	if !ok {
 		return nil
 	}
-	silent, err := r.c.barrier(ctx, s)
+	unreachable, err := r.c.barrier(ctx, s)
 	if err != nil {
 		return err
 	}
 	for _, group := range []int{t.from, t.to} {
-		if err := r.c.hangUp(ctx, group, silent); err != nil {
+		if err := r.c.disconnect(ctx, group, unreachable); err != nil {
 			return err
 		}
 	}
 	o := &format4Batch{batch: &batch{run: r, task: t, epoch: t.epoch, slots: slotsOf(t.moves)}, b: b}
-	name, ended := r.newName()
-	defer ended()
-	if o.other, err = r.own(ctx, s, t.to, name); err != nil {
+	name, release := r.newName()
+	defer release()
+	if o.other, err = r.connectAsOwner(ctx, s, t.to, name); err != nil {
 		return err
 	}
 	defer o.other.Close()
@@ -63,7 +63,7 @@ func (r *run) finish(ctx context.Context, t task) error {
 		return err
 	}
 	if b.Was != 0 {
-		if err := o.deleteGone(ctx, s, name); err != nil {
+		if err := o.propagateDeletions(ctx, s, name); err != nil {
 			return err
 		}
 	}
@@ -76,20 +76,20 @@ func (r *run) finish(ctx context.Context, t task) error {
 	return stale(err)
 }
 
-// unmoved leaves out the keys that have moved.
-func (o *format4Batch) unmoved(ctx context.Context, db int, words [][]byte) ([][]byte, error) {
+// unmoved filters out the keys that have already migrated.
+func (o *format4Batch) unmoved(ctx context.Context, db int, names [][]byte) ([][]byte, error) {
 	if err := o.other.Select(ctx, db); err != nil {
 		return nil, err
 	}
 	forced := o.b.Forced != 0
 	if !forced && o.b.Phase == topology.BatchMigrating {
-		if err := o.known(ctx, db); err != nil {
+		if err := o.checkSets(ctx, db); err != nil {
 			return nil, err
 		}
 	}
-	for _, word := range words {
-		name := pipeline.Text(word)
-		if forced { // a person has said so: what the target has counts as moved
+	for _, name := range names {
+		name := pipeline.Text(name)
+		if forced { // the operator has declared that every key on the target counts as migrated
 			o.other.AddKey("EXISTS", name)
 		} else {
 			o.other.AddKey("SISMEMBER", fence.AppendMovedKey(nil, topology.SlotOf(name), o.epoch), string(name))
@@ -99,21 +99,21 @@ func (o *format4Batch) unmoved(ctx context.Context, db int, words [][]byte) ([][
 	if err != nil {
 		return nil, err
 	}
-	kept := words[:0]
-	for i, word := range words {
+	kept := names[:0]
+	for i, name := range names {
 		r, err := o.other.Parse("look up migrated keys", replies[i])
 		if err != nil {
 			return nil, err
 		}
 		if r.Int == 0 {
-			kept = append(kept, word)
+			kept = append(kept, name)
 		}
 	}
 	return kept, nil
 }
 
-// known checks that the target has all sets in a database.
-func (o *format4Batch) known(ctx context.Context, db int) error {
+// checkSets checks that the target has the set of every slot in a database.
+func (o *format4Batch) checkSets(ctx context.Context, db int) error {
 	slots := topology.Batch{Ranges: o.moves}.Slots()
 	for _, slot := range slots {
 		o.other.AddKey("EXISTS", fence.AppendMovedKey(nil, slot, o.epoch))
@@ -127,8 +127,8 @@ func (o *format4Batch) known(ctx context.Context, db int) error {
 	return err
 }
 
-// deleteGone deletes at the target of a batch on its way back what clients have deleted at the source.
-func (o *format4Batch) deleteGone(ctx context.Context, s *topology.State, name string) error {
+// propagateDeletions deletes from the target of a cancelled batch the keys that clients have deleted on its source.
+func (o *format4Batch) propagateDeletions(ctx context.Context, s *topology.State, name string) error {
 	from, err := pipeline.Dial(ctx, o.c.options(s, o.from, s.Groups[o.from].Master, name))
 	if err != nil {
 		return err
@@ -145,8 +145,8 @@ func (o *format4Batch) deleteGone(ctx context.Context, s *topology.State, name s
 			}
 		}
 		for _, slot := range (topology.Batch{Ranges: o.moves}).Slots() {
-			for _, epoch := range []uint64{o.epoch, o.b.Was} { // L, or M where its name was not changed yet
-				if err := o.deleteOf(ctx, from, slot, string(fence.AppendMovedKey(nil, slot, epoch))); err != nil {
+			for _, epoch := range []uint64{o.epoch, o.b.Was} { // L, or M if the set has not been renamed yet
+				if err := o.propagateSlot(ctx, from, slot, string(fence.AppendMovedKey(nil, slot, epoch))); err != nil {
 					return err
 				}
 			}
@@ -155,23 +155,23 @@ func (o *format4Batch) deleteGone(ctx context.Context, s *topology.State, name s
 	return nil
 }
 
-// deleteOf goes through the set of a slot.
-func (o *format4Batch) deleteOf(ctx context.Context, from *pipeline.Conn, slot int, set string) error {
+// propagateSlot is propagateDeletions for the keys in one slot's set.
+func (o *format4Batch) propagateSlot(ctx context.Context, from *pipeline.Conn, slot int, set string) error {
 	for cursor := "0"; ; {
 		from.Add("SSCAN", set, cursor, "COUNT", "250")
 		replies, err := from.Do(ctx)
 		if err != nil {
 			return err
 		}
-		var words [][]byte
-		if cursor, words, err = pipeline.Page(replies[0]); err != nil {
+		var names [][]byte
+		if cursor, names, err = pipeline.Page(replies[0]); err != nil {
 			return err
 		}
-		for _, word := range words {
-			from.AddKey("EXISTS", pipeline.Text(word))
-			o.other.AddKey("SISMEMBER", fence.AppendMovedKey(nil, slot, o.epoch), string(pipeline.Text(word)))
+		for _, name := range names {
+			from.AddKey("EXISTS", pipeline.Text(name))
+			o.other.AddKey("SISMEMBER", fence.AppendMovedKey(nil, slot, o.epoch), string(pipeline.Text(name)))
 		}
-		there, err := from.Do(ctx)
+		present, err := from.Do(ctx)
 		if err != nil {
 			return err
 		}
@@ -180,9 +180,9 @@ func (o *format4Batch) deleteOf(ctx context.Context, from *pipeline.Conn, slot i
 			return err
 		}
 		gone := []string{"UNLINK"}
-		for i, word := range words {
-			if string(there[i]) == ":0\r\n" && string(arrived[i]) == ":0\r\n" && !fence.IsReserved(pipeline.Text(word)) {
-				gone = append(gone, string(pipeline.Text(word)))
+		for i, name := range names {
+			if string(present[i]) == ":0\r\n" && string(arrived[i]) == ":0\r\n" && !fence.IsReserved(pipeline.Text(name)) {
+				gone = append(gone, string(pipeline.Text(name)))
 			}
 		}
 		if len(gone) > 1 {

@@ -10,7 +10,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// indexes holds a key index for each job and source, so that a source is scanned once however many batches it gives.
+// indexes holds a key index for each job and source, so that a source is scanned only once regardless of the number of batches.
 type indexes struct {
 	mu   sync.Mutex
 	open map[indexKey]*sourceIndex
@@ -48,7 +48,8 @@ func (b *batch) index(ctx context.Context, s *topology.State) (*keyindex.Index, 
 	return x, nil
 }
 
-// use returns the working index of a source, or else installs fresh, which may be nil. The error is why an index was dropped.
+// use returns the working index of a source, or else installs fresh, which may be nil. dropped is the error of a failed index that
+// was discarded.
 func (all *indexes) use(key indexKey, epoch uint64, fresh *keyindex.Index) (_ *keyindex.Index, dropped error) {
 	all.mu.Lock()
 	defer all.mu.Unlock()

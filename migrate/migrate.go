@@ -1,11 +1,9 @@
-// Package migrate moves slots from one group of stock redis-servers to another while
-// clients go on reading and writing. It runs on the leader: it takes each job of the
-// replicated state through its steps, copies the keys, and reports the progress. It stores
-// nothing of its own, so a new leader goes on from the replicated state.
+// Package migrate migrates slots between groups of stock redis-servers while clients keep reading and writing. It runs on the
+// leader, where it drives each job through its steps, copies the keys and reports progress. It has no persistent state of its own,
+// so a new leader resumes from the replicated state.
 //
-// DESIGN.md has the steps of a move, and SAFETY.md the failure that each rule guards against.
-// In comments the source is the group that slots leave, and the target the group that they go
-// to. Main gives the package the replicated state as a tasks.Store, and runs it while this node leads.
+// The source is the group that slots leave, and the target is the group that receives them. DESIGN.md describes the steps of a
+// migration, and SAFETY.md the failure that each rule prevents.
 package migrate
 
 import (
@@ -20,7 +18,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Config is what a Controller needs.
+// Config configures a Controller.
 type Config struct {
 	Store tasks.Store
 	// Name is this node's ID.
@@ -29,16 +27,16 @@ type Config struct {
 	Dir string
 	// Logger may be nil.
 	Logger *slog.Logger
-	// ReportEvery is how often progress is put into the replicated state.
+	// ReportEvery is the interval at which progress is written to the replicated state.
 	ReportEvery time.Duration
-	// Backoff is the wait after a step's first failure; it doubles up to MaxBackoff.
+	// Backoff is the delay after a step's first failure. It doubles up to MaxBackoff.
 	Backoff, MaxBackoff time.Duration
-	// DialTimeout bounds the making of a connection. CallTimeout bounds the exchange of one
-	// batch of requests and replies, in which a single value may have 512 MB.
+	// DialTimeout bounds connecting to a server. CallTimeout bounds one pipeline of requests and replies, which may include a 512
+	// MB value.
 	DialTimeout, CallTimeout time.Duration
 }
 
-// DefaultConfig returns a Config that lacks only Store and Name.
+// DefaultConfig returns the default settings. The caller must set Store and Name.
 func DefaultConfig() Config {
 	return Config{
 		ReportEvery: 3 * time.Second, Backoff: 200 * time.Millisecond, MaxBackoff: 15 * time.Second,
@@ -46,7 +44,7 @@ func DefaultConfig() Config {
 	}
 }
 
-// Validate returns an error that lists everything that is wrong with c, or nil.
+// Validate returns an error that lists every invalid field, or nil.
 func (c Config) Validate() error {
 	var errs []error
 	if c.Store == nil {
@@ -66,7 +64,7 @@ func (c Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// Controller moves slots while this node leads.
+// Controller migrates slots while this node is the leader.
 type Controller struct {
 	cfg   Config
 	store tasks.Store
@@ -78,7 +76,7 @@ type Controller struct {
 	progress map[uint64]*jobProgress // by job
 }
 
-// New checks cfg and returns a Controller, which does nothing before Run.
+// New validates cfg and returns a Controller. Call Run to start it.
 func New(cfg Config) (*Controller, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("migrate: %w", err)
@@ -91,9 +89,8 @@ func New(cfg Config) (*Controller, error) {
 	}, nil
 }
 
-// Run works on the jobs of the replicated state until ctx ends. It returns when everything
-// that it has started has ended. It is meant for the leader. A node that has lost the
-// leadership and does not know it yet may still run it: that does no harm.
+// Run executes the jobs in the replicated state until ctx is done, and returns after all its goroutines have exited. It should run
+// only on the leader, but is harmless on a node that has lost leadership without noticing.
 func (c *Controller) Run(ctx context.Context) {
 	r := newRun(c)
 	defer r.indexes.prune(&topology.State{})
@@ -108,8 +105,7 @@ func (c *Controller) Run(ctx context.Context) {
 	r.tasks.Run(ctx, r.start, changed)
 }
 
-// propose proposes a change of the replicated state and returns its epoch. A refusal is
-// returned as an error.
+// propose submits a state change and returns its epoch. A rejected command is returned as an error.
 func (c *Controller) propose(ctx context.Context, body topology.Body) (uint64, error) {
 	outcome, err := c.store.Propose(ctx, topology.Command{Who: "mover of " + c.cfg.Name, Body: body, At: time.Now().UnixMilli()})
 	if err == nil {

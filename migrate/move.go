@@ -16,7 +16,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// batch is a batch of slots on its way: copied, cut, switched, and deleted at the source.
+// batch is a set of slots in migration. Its keys are copied, cut over, and then deleted on the source.
 type batch struct {
 	*run
 	task
@@ -27,31 +27,30 @@ type batch struct {
 	claims *claims // only in a rule job
 	// replicas are the target's replicas that the cutover waits for.
 	replicas []string
-	// setback is why the attempt before this one has failed, "" once this one has copied more keys than that.
-	setback string
-	// barrier and last are how long the last cut has waited for all nodes, and for the last keys.
+	// lastFailure is the reason why the previous attempt failed. It is cleared once this attempt has copied more keys.
+	lastFailure string
+	// barrier and last are the times that the latest cutover spent waiting for all nodes and copying the last keys.
 	barrier, last time.Duration
 }
 
-// move takes some slots from one group to the other. If anything fails before the switch, they stay where they are, and
-// their copies are dropped.
+// move migrates one batch of slots. If anything fails before the switch, the slots stay on the source and their copies are deleted.
 func (r *run) move(ctx context.Context, t task) error {
 	s := r.c.store.State()
 	unfollowed, err := r.prepare(ctx, s, &t)
 	if err != nil {
-		r.reach(t, 0)
+		r.recordAttempt(t, 0)
 		return err
 	}
-	b := &batch{run: r, task: t, slots: slotsOf(t.moves), setback: r.c.progressOf(t.job).reasonOf(t.taskKey)}
+	b := &batch{run: r, task: t, slots: slotsOf(t.moves), lastFailure: r.c.progressOf(t.job).reasonOf(t.taskKey)}
 	if b.epoch, err = r.c.propose(ctx, topology.SlotsCopy{Job: t.job, Moves: t.moves}); err != nil {
 		return stale(err)
 	}
-	if err = b.carry(ctx, s, unfollowed); b.claims == nil {
-		r.learn(t, err)
+	if err = b.execute(ctx, s, unfollowed); b.claims == nil {
+		r.adjustBatchSize(t, err)
 	}
 	if err != nil {
-		r.reach(t, b.epoch)
-		if ctx.Err() == nil { // it is refused if the slots have been switched
+		r.recordAttempt(t, b.epoch)
+		if ctx.Err() == nil { // the release is rejected if the slots have been switched
 			_, _ = r.c.propose(ctx, topology.SlotsRelease{Job: t.job, Epoch: b.epoch})
 		}
 		return err
@@ -64,34 +63,34 @@ func (r *run) move(ctx context.Context, t task) error {
 	return r.cleaned(ctx, t, b.epoch, t.from, s.Groups[t.from].Promoted)
 }
 
-// errReplaced is returned when keys were deleted at a master that has a successor by now, or is about to get one.
+// errReplaced is returned when keys were deleted on a master that has been or is being replaced.
 var errReplaced = errors.New("its master has changed, and the new one may still have the copies")
 
-// cleaned ends a batch whose keys were deleted at a group's master, the one since a promotion. That may finish the job, which then
-// keeps its last reason.
+// cleaned completes a batch whose keys were deleted on the master that a group promoted at epoch since. It reports progress first,
+// because completing the batch may finish the job and freeze its Reason.
 func (r *run) cleaned(ctx context.Context, t task, epoch uint64, group int, since uint64) error {
 	if s := r.c.store.State(); s.Groups[group].Promoted != since || promoting(s, group) {
 		return fmt.Errorf("delete copies in group %d: %w", group, errReplaced)
 	}
-	if err := r.tell(ctx, t.job, r.c.progressOf(t.job).whyBut(t.taskKey)); err != nil {
+	if err := r.reportNow(ctx, t.job, r.c.progressOf(t.job).whyExcept(t.taskKey)); err != nil {
 		return err
 	}
 	_, err := r.c.propose(ctx, topology.SlotsCleaned{Job: t.job, Epoch: epoch})
 	return stale(err)
 }
 
-// carry copies the batch, switches it, and deletes what is left at the source.
-func (b *batch) carry(ctx context.Context, s *topology.State, unfollowed bool) (err error) {
-	masters := [2]uint64{s.Groups[b.from].Promoted, s.Groups[b.to].Promoted} // one may lose its place and get it back
+// execute copies the batch, switches its slots, and deletes the keys on the source.
+func (b *batch) execute(ctx context.Context, s *topology.State, unfollowed bool) (err error) {
+	masters := [2]uint64{s.Groups[b.from].Promoted, s.Groups[b.to].Promoted} // epochs also detect a master that was demoted and promoted again
 	before, stop := b.while(ctx, func(s *topology.State) bool {
 		j := s.Jobs[b.job]
-		_, there := j.Batch(b.epoch)
-		return there && j.State != topology.JobCancelling && !promoting(s, b.from, b.to) &&
+		_, present := j.Batch(b.epoch)
+		return present && j.State != topology.JobCancelling && !promoting(s, b.from, b.to) &&
 			masters == [2]uint64{s.Groups[b.from].Promoted, s.Groups[b.to].Promoted}
 	})
 	defer stop()
-	name, ended := b.newName()
-	defer ended()
+	name, release := b.newName()
+	defer release()
 	if s.Jobs[b.job].Rule != "" {
 		if b.claims, err = b.openClaims(before, s, name); err != nil {
 			return err
@@ -103,7 +102,7 @@ func (b *batch) carry(ctx context.Context, s *topology.State, unfollowed bool) (
 	}
 	defer b.mover.Close()
 	if err = b.mover.Run(before); err == nil {
-		err = b.change(before)
+		err = b.cutOver(before)
 	}
 	if err != nil {
 		if b.claims != nil {
@@ -120,19 +119,19 @@ func (b *batch) carry(ctx context.Context, s *topology.State, unfollowed bool) (
 			return err
 		}
 	}
-	if err := b.adopted(ctx); err != nil {
+	if err := b.awaitAdoption(ctx); err != nil {
 		return err
 	}
 	if keep, err := b.keepsSource(ctx, b.to, b.epoch); keep || err != nil {
 		return cmp.Or(err, tasks.ErrStale) // cleanUp takes over
 	}
-	if b.mover.Followers() < len(s.Groups[b.from].Servers)-1 { // a replica that has reconnected needs the deletions, too
-		b.mover.SetFollowers(len(b.following(ctx, s, b.from)[b.from]))
+	if b.mover.Followers() < len(s.Groups[b.from].Servers)-1 { // a replica that has reconnected also needs the deletions
+		b.mover.SetFollowers(len(b.inSyncReplicas(ctx, s, b.from)[b.from]))
 	}
-	return b.mover.Unlink(ctx) // also if the job is cancelled by now
+	return b.mover.Unlink(ctx) // even if the job has been cancelled since the switch
 }
 
-// open takes both masters over and connects to them.
+// open takes over both masters and creates the mover.
 func (b *batch) open(ctx context.Context, s *topology.State, name string, unfollowed bool) (err error) {
 	for _, group := range []int{b.from, b.to} {
 		if err := b.takeOver(ctx, s, group); err != nil {
@@ -141,11 +140,11 @@ func (b *batch) open(ctx context.Context, s *topology.State, name string, unfoll
 	}
 	cfg := mover.Config{
 		From: b.c.options(s, b.from, s.Groups[b.from].Master, name), To: b.c.options(s, b.to, s.Groups[b.to].Master, name),
-		Match: matchOf(s, b.task), Mark: string(fence.AppendFenceKey(nil, b.epoch)), Unfollowed: unfollowed, Only: b.only, Confirm: b.confirm, Limits: b.limits, Wait: b.allow,
-		Placement: s.Placement(), Copied: b.count, Explain: func(reason string) { b.c.progressOf(b.job).say(b.taskKey, reason) },
+		Match: matchOf(s, b.task), Mark: string(fence.AppendFenceKey(nil, b.epoch)), Unfollowed: unfollowed, Only: b.only, Confirm: b.confirm, Limits: b.limits, Wait: b.throttle,
+		Placement: s.Placement(), Copied: b.count, Explain: func(reason string) { b.c.progressOf(b.job).setReason(b.taskKey, reason) },
 	}
 	cfg.MayEvict = func(policy string) bool { return mayEvict(b.c.store.State(), policy) }
-	cfg.Events = func() bool { return givesEvents(b.c.store.State()) }
+	cfg.Events = func() bool { return eventsEnabled(b.c.store.State()) }
 	if b.claims != nil {
 		cfg.Claim, cfg.Flushed = b.claims.Claim, b.claims.Flushed
 	} else if !unfollowed {
@@ -155,7 +154,7 @@ func (b *batch) open(ctx context.Context, s *topology.State, name string, unfoll
 		}
 		cfg.List = index.Keys(&b.slots)
 	}
-	following := b.following(ctx, s, b.from, b.to)
+	following := b.inSyncReplicas(ctx, s, b.from, b.to)
 	cfg.Followers, b.replicas = len(following[b.from]), following[b.to]
 	for _, addr := range b.replicas {
 		cfg.Replicas = append(cfg.Replicas, b.c.options(s, b.to, addr, name))
@@ -169,28 +168,28 @@ func (b *batch) open(ctx context.Context, s *topology.State, name string, unfoll
 	return err
 }
 
-// count counts keys that were copied.
+// count records the progress of the copy.
 func (b *batch) count(keys int, bytes int64) {
 	progress := b.c.progressOf(b.job)
 	progress.add(keys, bytes)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.copied[b.epoch] += keys
-	if b.setback != "" && b.copied[b.epoch] > b.reached[b.taskKey] {
-		progress.withdraw(b.taskKey, b.setback)
-		b.setback = ""
+	if b.lastFailure != "" && b.copied[b.epoch] > b.reached[b.taskKey] {
+		progress.withdraw(b.taskKey, b.lastFailure)
+		b.lastFailure = ""
 	}
 }
 
-// reach records how many keys an attempt had copied when it failed; epoch is 0 if it had not begun to.
-func (r *run) reach(t task, epoch uint64) {
+// recordAttempt records the number of keys that a failed attempt had copied. epoch is 0 if copying had not started.
+func (r *run) recordAttempt(t task, epoch uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.reached[t.taskKey] = r.copied[epoch]
 }
 
-// following returns the replicas of some groups that follow their masters, by group. Others can't be waited for.
-func (r *run) following(ctx context.Context, s *topology.State, groups ...int) map[int][]string {
+// inSyncReplicas returns, by group, the replicas that are connected to their masters. A migration waits only for these.
+func (r *run) inSyncReplicas(ctx context.Context, s *topology.State, groups ...int) map[int][]string {
 	var replicas []redis.Target
 	var of []int
 	for _, group := range groups {
@@ -215,7 +214,7 @@ func (r *run) following(ctx context.Context, s *topology.State, groups ...int) m
 	return addrs
 }
 
-// limits returns the settings that a mover goes by.
+// limits returns the mover's current settings.
 func (b *batch) limits() mover.Limits {
 	state := b.c.store.State()
 	s := state.Settings
@@ -227,47 +226,47 @@ func (b *batch) limits() mover.Limits {
 	return l
 }
 
-// allow waits while the job is paused, and for its limits.
-func (b *batch) allow(ctx context.Context, keys int, bytes int64) error {
+// throttle blocks while the job is paused, and then until its rate limits permit the keys and bytes.
+func (b *batch) throttle(ctx context.Context, keys int, bytes int64) error {
 	for b.c.store.State().Jobs[b.job].State == topology.JobPaused {
-		if err := sleep(ctx, limitLook); err != nil {
+		if err := sleep(ctx, limitPoll); err != nil {
 			return err
 		}
 	}
 	return b.c.progressOf(b.job).limit.wait(ctx, b.c.store.State, b.job, keys, bytes)
 }
 
-// givesEvents says whether clients may hear of keys that are deleted.
-func givesEvents(s *topology.State) bool { return s.Settings.Text("notify-keyspace-events") != "" }
+// eventsEnabled reports whether clients may receive keyspace notifications.
+func eventsEnabled(s *topology.State) bool { return s.Settings.Text("notify-keyspace-events") != "" }
 
-// adopted waits until every node follows the table, if clients hear of deletions. By the table nodes know whether a key is
-// gone, or has moved.
-func (r *run) adopted(ctx context.Context) error {
+// awaitAdoption waits until every node has adopted the current table, if keyspace notifications are enabled. Nodes need the table
+// to distinguish a deleted key from a migrated one.
+func (r *run) awaitAdoption(ctx context.Context) error {
 	s := r.c.store.State()
-	if !givesEvents(s) {
+	if !eventsEnabled(s) {
 		return nil
 	}
 	_, err := r.c.barrier(ctx, s)
 	return err
 }
 
-// barrier returns when all nodes work by a table, or have no lease any more: those it returns.
-func (c *Controller) barrier(ctx context.Context, s *topology.State) (silent []topology.Node, err error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*s.Settings.Duration("lease")+time.Second) // enough for the end of a node's lease
+// barrier waits until every node has adopted s or lost its lease, and returns the nodes without a lease.
+func (c *Controller) barrier(ctx context.Context, s *topology.State) (unreachable []topology.Node, err error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*s.Settings.Duration("lease")+time.Second) // long enough for a lease to expire
 	defer cancel()
-	if silent, err = c.store.Barrier(ctx, s.Epoch); err != nil {
+	if unreachable, err = c.store.Barrier(ctx, s.Epoch); err != nil {
 		return nil, fmt.Errorf("wait for all nodes: %w", err)
 	}
-	return silent, nil
+	return unreachable, nil
 }
 
-// hangUp ends the connections of silent nodes, which have no lease any more, at a group's master.
-func (c *Controller) hangUp(ctx context.Context, group int, silent []topology.Node) error {
-	if len(silent) == 0 {
+// disconnect kills the connections of nodes without a lease to a group's master.
+func (c *Controller) disconnect(ctx context.Context, group int, unreachable []topology.Node) error {
+	if len(unreachable) == 0 {
 		return nil
 	}
-	ids := make([]string, len(silent))
-	for i, node := range silent {
+	ids := make([]string, len(unreachable))
+	for i, node := range unreachable {
 		ids[i] = node.ID
 	}
 	s := c.store.State()
@@ -279,8 +278,8 @@ func (c *Controller) hangUp(ctx context.Context, group int, silent []topology.No
 	return nil
 }
 
-// follows says whether a group's master lets us follow its stream.
-func (c *Controller) follows(ctx context.Context, s *topology.State, group int) error {
+// checkStream returns an error unless the replication stream of a group's master can be read.
+func (c *Controller) checkStream(ctx context.Context, s *topology.State, group int) error {
 	f, err := stream.Open(ctx, c.options(s, group, s.Groups[group].Master, toolName), func(stream.Write) {})
 	if err == nil {
 		f.Close()
@@ -288,7 +287,7 @@ func (c *Controller) follows(ctx context.Context, s *topology.State, group int) 
 	return err
 }
 
-// promoting says whether one of the groups is being given another master.
+// promoting reports whether one of the groups has a failover or switchover in progress.
 func promoting(s *topology.State, groups ...int) bool {
 	for _, id := range groups {
 		if s.Groups[id].Promotion != nil {

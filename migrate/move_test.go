@@ -23,8 +23,8 @@ func must(tb testing.TB, c *resp.Client, args ...string) resp.Reply {
 	return r
 }
 
-// together sends commands together: one by one they take long on a busy machine.
-func together(tb testing.TB, c *resp.Client, commands [][]string) []resp.Reply {
+// mustPipeline sends commands in one pipeline, which is much faster on a busy machine.
+func mustPipeline(tb testing.TB, c *resp.Client, commands [][]string) []resp.Reply {
 	tb.Helper()
 	replies, err := c.Pipeline(tb.Context(), commands...)
 	if err != nil {
@@ -33,7 +33,7 @@ func together(tb testing.TB, c *resp.Client, commands [][]string) []resp.Reply {
 	return replies
 }
 
-// contents is what a server has: digest and expiry by database and key.
+// contents returns the digest and expiry of every key on a server, indexed by "db/key".
 func contents(tb testing.TB, s *resptest.Server) map[string]string {
 	tb.Helper()
 	all, c := map[string]string{}, s.Client(tb)
@@ -46,15 +46,15 @@ func contents(tb testing.TB, s *resptest.Server) map[string]string {
 		must(tb, c, "SELECT", db)
 		for cursor := "0"; ; {
 			r := must(tb, c, "SCAN", cursor, "COUNT", "1000")
-			var questions [][]string
+			var cmds [][]string
 			for _, key := range r.Array[1].Strings() {
-				questions = append(questions, []string{"DEBUG", "DIGEST-VALUE", key}, []string{"PEXPIRETIME", key})
+				cmds = append(cmds, []string{"DEBUG", "DIGEST-VALUE", key}, []string{"PEXPIRETIME", key})
 			}
-			answers := together(tb, c, questions)
+			results := mustPipeline(tb, c, cmds)
 			for i, key := range r.Array[1].Strings() {
-				replies := answers[2*i:]
+				replies := results[2*i:]
 				value := replies[0].Array[0].Text() + " expires " + replies[1].Text()
-				if strings.HasPrefix(key, "stream:") { // the digest leaves the groups out
+				if strings.HasPrefix(key, "stream:") { // the digest omits consumer groups
 					value += fmt.Sprint(must(tb, c, "XINFO", "STREAM", key, "FULL"))
 				}
 				if replies[1].Int != -2 {
@@ -69,7 +69,7 @@ func contents(tb testing.TB, s *resptest.Server) map[string]string {
 	return all
 }
 
-// checkSame says what one side has and the other lacks.
+// checkSame reports every difference between got and want.
 func checkSame(tb testing.TB, what string, got, want map[string]string) {
 	tb.Helper()
 	for _, key := range slices.Sorted(maps.Keys(want)) {
@@ -79,12 +79,12 @@ func checkSame(tb testing.TB, what string, got, want map[string]string) {
 	}
 	for _, key := range slices.Sorted(maps.Keys(got)) {
 		if _, ok := want[key]; !ok {
-			tb.Errorf("%s: %q is too much (reserved: %v)", what, key, fence.IsReserved([]byte(key[strings.Index(key, "/")+1:])))
+			tb.Errorf("%s: unexpected key %q (reserved: %v)", what, key, fence.IsReserved([]byte(key[strings.Index(key, "/")+1:])))
 		}
 	}
 }
 
-// fillTypes writes every type that Redis 7 has, in several databases.
+// fillTypes writes every Redis 7 data type to several databases.
 func fillTypes(tb testing.TB, s *resptest.Server) {
 	tb.Helper()
 	c := s.Client(tb)
@@ -115,12 +115,12 @@ func fillTypes(tb testing.TB, s *resptest.Server) {
 	must(tb, c, "SELECT", "0")
 	must(tb, c, "SET", "\x00odd\r\n{}", "binary \x00\xff")
 	must(tb, c, "SET", "large", strings.Repeat("large value ", 400_000))
-	// Large values of tables, beyond every compact encoding.
+	// Collections that are too large for any compact encoding.
 	must(tb, c, "EVAL", "for i=1,20000 do redis.call('HSET','bighash','f'..i,'v'..i) redis.call('ZADD','bigzset',i,'m'..i) redis.call('RPUSH','biglist','e'..i) end return 1", "0")
 }
 
-// TestM_AllTypesMove moves everything there and back again, replicas included.
-func TestM_AllTypesMove(t *testing.T) {
+// TestAllTypesMigrate migrates all slots and back again, and checks the masters and their replicas.
+func TestAllTypesMigrate(t *testing.T) {
 	resptest.CheckLeaks(t)
 	c := newCluster(t, layout{groups: 2, replicas: 1})
 	c.assign(1)
@@ -139,7 +139,7 @@ func TestM_AllTypesMove(t *testing.T) {
 	checkSame(t, "target", contents(t, c.master(2)), nil)
 	checkSame(t, "source", contents(t, c.master(1)), want)
 	for group, rest := range map[int]map[string]string{1: want, 2: nil} {
-		resptest.WaitFor(t, "replica in step", func() bool {
+		resptest.WaitFor(t, "replica in sync", func() bool {
 			r, err := c.master(group).Client(t).Do(t.Context(), "INFO", "replication")
 			return err == nil && strings.Contains(r.Text(), "offset="+resp.ParseInfo(r.Text())["master_repl_offset"])
 		})
@@ -147,8 +147,7 @@ func TestM_AllTypesMove(t *testing.T) {
 	}
 }
 
-// TestM_OnlyTheSlots moves some slots of several pairs of groups.
-func TestM_OnlyTheSlots(t *testing.T) {
+func TestOnlySelectedSlotsMigrate(t *testing.T) {
 	c := newCluster(t, layout{groups: 3})
 	c.store.Must(topology.SettingSet{Name: "migrate-parallel", Value: "2"})
 	c.store.Must(topology.SettingSet{Name: "migrate-batch-slots", Value: "3"})
@@ -180,8 +179,8 @@ func TestM_OnlyTheSlots(t *testing.T) {
 	}
 }
 
-// TestWaitsForRepairs: nothing is copied before every node has the job in its table. Until then a repair may delete keys that
-// the target should not have.
+// TestWaitsForRepairs checks that nothing is copied before every node knows of the job. Until then, a repair could delete the
+// copies as misplaced keys.
 func TestWaitsForRepairs(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2})

@@ -8,19 +8,19 @@ import (
 	"codis/raftstore/topology"
 )
 
-// step is what a task does.
+// step is the kind of a task.
 type step uint8
 
 const (
-	// stepMove begins a batch of slots and brings it to its end.
+	// stepMove starts a batch and runs it to completion.
 	stepMove step = iota + 1
-	// stepRelease lets the source serve the slots of a batch that nobody works on any more.
+	// stepRelease returns the slots of an abandoned batch to the source.
 	stepRelease
-	// stepClean deletes the keys of a batch's slots at the group that does not serve them.
+	// stepClean deletes a batch's keys from the group that does not serve its slots.
 	stepClean
 	// stepFinish completes a format 4 batch, see format4.go.
 	stepFinish
-	// stepWait is no task. Under it a job shows what it waits for, see waits.
+	// stepWait is never run. It is the key under which a job reports why it is waiting; see waits.
 	stepWait
 )
 
@@ -28,7 +28,7 @@ func (s step) String() string {
 	return [...]string{stepMove: "move", stepRelease: "release", stepClean: "clean up", stepFinish: "finish", stepWait: "wait"}[s]
 }
 
-// taskKey identifies a task. There is at most one task of each key at a time.
+// taskKey identifies a task. At most one task per key runs at a time.
 type taskKey struct {
 	step     step
 	job      uint64
@@ -36,22 +36,22 @@ type taskKey struct {
 	from, to int
 }
 
-// task is a step and the slots that it is for.
+// task is a step and the slots that it applies to.
 type task struct {
 	taskKey
 	moves []topology.SlotMove
 }
 
-// observation is what the plan depends on besides the replicated state.
+// observation holds the inputs of plan that are not in the replicated state.
 type observation struct {
-	// active has the tasks that run.
+	// active holds the running tasks.
 	active map[taskKey]bool
-	// failed numbers the moves that have failed, in that order, until they succeed.
+	// failed ranks the migrations whose last attempt failed, oldest failure first.
 	failed map[taskKey]int
-	// perSlot is, by group, about how many keys one of its slots has, where that is known. slotBytes is their size.
+	// perSlot and slotBytes are the average keys and bytes per slot, for each group that has been measured.
 	perSlot, slotBytes map[int]float64
-	// most is how many slots go at a time from one group to another, where there is a limit.
-	most map[[2]int]int
+	// maxSlots limits the batch size for a pair of groups, if it has an entry.
+	maxSlots map[[2]int]int
 }
 
 // These bound a batch, and so the work that a failure or a leader change discards. batchSeconds applies to rate limits.
@@ -61,13 +61,13 @@ const (
 	batchSeconds = 20
 )
 
-// needs is the format from which on slots can be moved.
-var needs = topology.Command{Body: topology.SlotsCopy{}}.Needs()
+// minFormat is the oldest state format that supports this migration protocol.
+var minFormat = topology.Command{Body: topology.SlotsCopy{}}.Needs()
 
-// plan returns all tasks that should run, including those that run already. It is a pure function.
+// plan returns all tasks that should run, including those that are already running. It is a pure function.
 func plan(s *topology.State, o observation) []task {
 	var tasks []task
-	pairs := map[int]map[[2]int]bool{} // by group, the pairs that it takes part in
+	pairs := map[int]map[[2]int]bool{} // the source and target pairs that each group is part of
 	join := func(from, to int) {
 		for _, id := range []int{from, to} {
 			if pairs[id] == nil {
@@ -88,7 +88,7 @@ func plan(s *topology.State, o observation) []task {
 				tasks = append(tasks, task{taskKey: key, moves: b.Ranges})
 			}
 		}
-		if j.State != topology.JobRunning || s.Format < needs {
+		if j.State != topology.JobRunning || s.Format < minFormat {
 			continue
 		}
 		for _, m := range s.Pending(j) {
@@ -98,7 +98,7 @@ func plan(s *topology.State, o observation) []task {
 			}
 		}
 	}
-	// A move that fails again and again lets others go first.
+	// A migration that keeps failing yields to the others.
 	slices.SortStableFunc(moves, func(a, b task) int { return cmp.Compare(o.failed[a.taskKey], o.failed[b.taskKey]) })
 	limit := s.Settings.Int("migrate-parallel")
 	if _, ok := s.RuleJob(); ok {
@@ -113,11 +113,11 @@ func plan(s *topology.State, o observation) []task {
 	return tasks
 }
 
-// batchStep returns the next task of a batch that has begun, and whether it should run now.
+// batchStep returns the next task of a batch in progress, and whether it should run now.
 func batchStep(s *topology.State, j topology.Job, b topology.Batch, o observation) (taskKey, bool) {
 	from, to := b.Pair()
 	if own := (taskKey{step: stepMove, job: j.ID, from: from, to: to}); o.active[own] {
-		return own, false // stepMove goes on with it
+		return own, false // the running stepMove handles it
 	}
 	key := taskKey{step: stepRelease, job: j.ID, epoch: b.Epoch, from: from, to: to}
 	switch {
@@ -126,10 +126,10 @@ func batchStep(s *topology.State, j topology.Job, b topology.Batch, o observatio
 	case b.Phase == topology.BatchMigrating || b.Was != 0:
 		key.step = stepFinish
 	}
-	return key, key.step == stepRelease || !promoting(s, from, to) && s.Format >= needs
+	return key, key.step == stepRelease || !promoting(s, from, to) && s.Format >= minFormat
 }
 
-// batchSlots returns how many slots the next batch of two groups gets.
+// batchSlots returns the number of slots in the next batch between two groups.
 func batchSlots(s *topology.State, o observation, t taskKey) int {
 	n := s.Settings.Int("migrate-batch-slots")
 	if perSlot := o.perSlot[t.from]; perSlot > 0 {
@@ -137,13 +137,13 @@ func batchSlots(s *topology.State, o observation, t taskKey) int {
 		keys, bytes := rates(s, t.job)
 		n = max(n, int(min(limit(batchKeys, keys)/perSlot, limit(batchBytes, bytes)/max(o.slotBytes[t.from], 1), topology.SlotCount)))
 	}
-	if most := o.most[[2]int{t.from, t.to}]; most > 0 {
+	if most := o.maxSlots[[2]int{t.from, t.to}]; most > 0 {
 		n = min(n, most)
 	}
 	return n
 }
 
-// firstSlots returns the first n slots of those moves that have the same groups as m.
+// firstSlots returns the first n slots of the moves that have the same source and target as m.
 func firstSlots(moves []topology.SlotMove, m topology.SlotMove, n int) []topology.SlotMove {
 	var first []topology.SlotMove
 	for _, next := range moves {

@@ -19,7 +19,7 @@ type postponedSlot struct {
 	why  error
 }
 
-// add postpones a slot, and reports whether it is the first time.
+// add postpones a slot, and reports whether it was not postponed before.
 func (p *postponed) add(slot int, why error) (first bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -60,7 +60,7 @@ func (p *postponed) eligible(moves []topology.SlotMove) (rest []topology.SlotMov
 	return rest
 }
 
-// reason names the lowest postponed slot and its key, or is empty.
+// reason describes the lowest postponed slot and its key, or returns "".
 func (p *postponed) reason() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -14,7 +14,7 @@ import (
 )
 
 var (
-	// ErrPreflight is returned when a check of a move has failed.
+	// ErrPreflight is returned when a preflight check has failed.
 	ErrPreflight = errors.New("migration preflight checks failed")
 )
 
@@ -22,31 +22,30 @@ var (
 type Result string
 
 const (
-	// ResultOK: nothing is wrong.
+	// ResultOK means that the check found no problem.
 	ResultOK Result = "ok"
-	// ResultWarn: a person should know; the move begins all the same.
+	// ResultWarn needs the operator's attention, but does not prevent the migration.
 	ResultWarn Result = "warn"
-	// ResultFail: the move does not begin.
+	// ResultFail prevents the migration.
 	ResultFail Result = "fail"
 )
 
-// CheckKeys is the name of the check whether the target already has keys of the slots that
-// it is to get. A job that has consent to delete them begins all the same.
+// CheckKeys is the name of the check for stray keys on the target. A job with consent to delete them starts even if it fails.
 const CheckKeys = "keys"
 
 // Check is one line of a Report.
 type Check struct {
-	// From and To are the groups of the move.
+	// From and To are the source and target groups.
 	From, To int
 	Name     string
 	Result   Result
-	// Text says what was found, and what to do where that is not clear.
+	// Text describes the finding and, where necessary, the remedy.
 	Text string
-	// Keys and Bytes are the estimated size of the slots. Only the check "memory" sets them.
+	// Keys and Bytes are the estimated size of the slots. Only CheckMemory sets them.
 	Keys, Bytes int64
 }
 
-// Report is the list of what was looked at before a move.
+// Report lists the results of the preflight checks.
 type Report []Check
 
 // Err returns an error that names the failed checks, or nil if there are none.
@@ -63,7 +62,7 @@ func (r Report) Err() error {
 	return fmt.Errorf("%w: %s", ErrPreflight, strings.Join(texts, "; "))
 }
 
-// pairMoves are moves between the same groups.
+// pairMoves holds the moves that share a source and a target.
 type pairMoves struct {
 	from, to int
 	moves    []topology.SlotMove
@@ -93,11 +92,9 @@ func pairsOf(moves []topology.SlotMove) []pairMoves {
 	return pairs
 }
 
-// Preflight checks everything that a move depends on. It changes nothing but a reserved key
-// that expires at once. A dry run shows the report; each batch is checked again before it
-// begins. The error says that a check could not be made; those that have failed are in
-// Report.Err. If ctx ends while the keys of a target are looked through, the report has a
-// warning.
+// Preflight checks the prerequisites of a migration, as shown by a dry run and repeated before each batch. It writes nothing except
+// a short-lived reserved key. The error means that a check could not be run; failed checks are in Report.Err. If ctx is done while
+// a target is being scanned, the report contains a warning.
 func (c *Controller) Preflight(ctx context.Context, moves []topology.SlotMove) (Report, error) {
 	return c.preflight(ctx, c.store.State(), pairsOf(moves))
 }
@@ -132,7 +129,7 @@ func (c *Controller) preflight(ctx context.Context, s *topology.State, pairs []p
 		names, err := c.checkNames(ctx, s, pairs[0].job, pairs)
 		return append(report, names), err
 	}
-	// One after the other: each reads the names of all keys of a target.
+	// Run these sequentially, because each scans all keys of a target.
 	for _, p := range pairs {
 		check, err := c.checkLeftovers(ctx, s, p)
 		if err != nil {
@@ -147,10 +144,10 @@ func (c *Controller) preflight(ctx context.Context, s *topology.State, pairs []p
 func (c *Controller) checkPairs(ctx context.Context, s *topology.State, pairs []pairMoves) (Report, error) {
 	reports, errs := make([]Report, len(pairs)), make([]error, len(pairs))
 	var all sync.WaitGroup
-	permits := make(chan struct{}, pairsAtOnce)
+	permits := make(chan struct{}, maxParallelChecks)
 	for i, p := range pairs {
 		permits <- struct{}{}
-		all.Go(func() { // ends with ctx
+		all.Go(func() {
 			defer func() { <-permits }()
 			reports[i], _, errs[i] = c.checkPair(ctx, s, p)
 		})
@@ -159,20 +156,18 @@ func (c *Controller) checkPairs(ctx context.Context, s *topology.State, pairs []
 	return slices.Concat(reports...), errors.Join(errs...)
 }
 
-// pairsAtOnce is how many pairs of groups are checked at a time. A server that hangs holds
-// up its pair for as long as a dial may take.
-const pairsAtOnce = 16
+// maxParallelChecks is the number of group pairs that are checked concurrently. A hung server delays its pair by up to a dial
+// timeout.
+const maxParallelChecks = 16
 
-// over says whether a context has ended. It looks at the deadline too, since ctx.Err may
-// notice that a moment later.
-func over(ctx context.Context) bool {
+// expired reports whether ctx is done. It also checks the deadline, because ctx.Err can lag slightly.
+func expired(ctx context.Context) bool {
 	end, ok := ctx.Deadline()
 	return ctx.Err() != nil || ok && !time.Now().Before(end)
 }
 
-// notLooked is the text of the warning that there was no time to look at all keys of a
-// target.
-const notLooked = "the target has too many keys to check now; the check is completed before the migration starts"
+// scanIncomplete is the warning for a target that could not be scanned in time.
+const scanIncomplete = "the target has too many keys to check now; the check is completed before the migration starts"
 
 func (c *Controller) checkLeftovers(ctx context.Context, s *topology.State, p pairMoves) (Check, error) {
 	check := Check{From: p.from, To: p.to, Name: CheckKeys, Result: ResultOK, Text: "the target has no keys in these slots"}
@@ -181,7 +176,7 @@ func (c *Controller) checkLeftovers(ctx context.Context, s *topology.State, p pa
 	l, err := c.open(ctx, s, p.to)
 	if err == nil {
 		defer l.Close()
-		found, err = lookFor(ctx, l, mover.InSlots(s.Placement(), &slots))
+		found, err = findLeftovers(ctx, l, mover.InSlots(s.Placement(), &slots))
 	}
 	switch {
 	case found.count > 0:
@@ -189,9 +184,9 @@ func (c *Controller) checkLeftovers(ctx context.Context, s *topology.State, p pa
 		if err != nil {
 			about = "at least "
 		}
-		check.Result, check.Text, err = ResultFail, found.inTheWay(about).Error(), nil
-	case over(ctx):
-		check.Result, check.Text, err = ResultWarn, notLooked, nil
+		check.Result, check.Text, err = ResultFail, found.asError(about).Error(), nil
+	case expired(ctx):
+		check.Result, check.Text, err = ResultWarn, scanIncomplete, nil
 	}
 	return check, err
 }

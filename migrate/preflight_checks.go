@@ -16,7 +16,7 @@ import (
 	"codis/router/resp"
 )
 
-// inspection is the check of one pair of groups.
+// inspection holds the state of the checks for one pair of groups.
 type inspection struct {
 	state    *topology.State
 	pair     pairMoves
@@ -25,7 +25,7 @@ type inspection struct {
 	replicas []redis.Facts
 	inSync   []string
 	report   Report
-	// unfollowed says that the source does not let us follow its writes.
+	// unfollowed is true if the source denies access to its replication stream.
 	unfollowed bool
 }
 
@@ -33,8 +33,7 @@ func (i *inspection) add(name string, result Result, format string, args ...any)
 	i.report = append(i.report, Check{From: i.pair.from, To: i.pair.to, Name: name, Result: result, Text: fmt.Sprintf(format, args...)})
 }
 
-// checkPair makes all checks but those that scan keys. unfollowed says that the
-// source does not let us follow its writes.
+// checkPair runs all checks that do not scan keys. unfollowed reports that the source denies access to its replication stream.
 func (c *Controller) checkPair(ctx context.Context, s *topology.State, p pairMoves) (report Report, unfollowed bool, err error) {
 	i := &inspection{state: s, pair: p}
 	for _, id := range []int{p.from, p.to} {
@@ -62,11 +61,11 @@ func (c *Controller) checkPair(ctx context.Context, s *topology.State, p pairMov
 			return i.report, false, err
 		}
 	}
-	err = i.stream(c.follows(ctx, s, p.from))
+	err = i.stream(c.checkStream(ctx, s, p.from))
 	return i.report, i.unfollowed, err
 }
 
-// stream says whether the source can be followed.
+// stream records the result of opening the source's replication stream.
 func (i *inspection) stream(err error) error {
 	if errors.Is(err, stream.ErrRefused) {
 		i.unfollowed = true
@@ -83,13 +82,12 @@ func (i *inspection) stream(err error) error {
 	return err
 }
 
-// inspect checks every server of both groups: role, link to the master, version. It returns
-// false if one has failed.
+// inspect checks the role, replication link and version of every server in both groups. It returns false if a check has failed.
 func (c *Controller) inspect(ctx context.Context, i *inspection) bool {
 	ok := true
 	fail := func(format string, args ...any) { ok = false; i.add("servers", ResultFail, format, args...) }
 	var members []redis.Facts
-	var lazy []string
+	var outOfSync []string
 	var servers []redis.Target
 	for _, id := range []int{i.pair.from, i.pair.to} {
 		for _, server := range i.state.Groups[id].Servers {
@@ -107,7 +105,7 @@ func (c *Controller) inspect(ctx context.Context, i *inspection) bool {
 			}
 			switch {
 			case server.Addr != g.Master && (err != nil || f.Role != redis.RoleReplica || !f.LinkUp):
-				lazy = append(lazy, server.Addr)
+				outOfSync = append(outOfSync, server.Addr)
 				continue
 			case err != nil:
 				fail("group %d: %v", id, err)
@@ -129,8 +127,8 @@ func (c *Controller) inspect(ctx context.Context, i *inspection) bool {
 	if !ok {
 		return false
 	}
-	if lazy != nil {
-		i.add("servers", ResultWarn, "replicas that are not in sync: %s; the migration does not wait for them", strings.Join(lazy, ", "))
+	if outOfSync != nil {
+		i.add("servers", ResultWarn, "replicas that are not in sync: %s; the migration does not wait for them", strings.Join(outOfSync, ", "))
 	} else {
 		i.add("servers", ResultOK, "both masters have the master role, %d replicas are in sync", len(i.state.Groups[i.pair.from].Servers)+len(members)-2)
 	}
@@ -144,8 +142,8 @@ func (c *Controller) inspect(ctx context.Context, i *inspection) bool {
 	return true
 }
 
-// modules checks that the target has the source's modules: it can't read a value of a
-// module's type without the module. Many have no types.
+// modules warns if the target lacks one of the source's modules, without which it cannot restore that module's types. This is not a
+// failure, because many modules define no types.
 func (i *inspection) modules(ctx context.Context, from, to *pipeline.Conn) error {
 	list := func(l *pipeline.Conn) (map[string]bool, bool, error) {
 		l.Add("MODULE", "LIST")
@@ -203,7 +201,7 @@ func (i *inspection) databases(_ context.Context, _, to *pipeline.Conn) error {
 	return nil
 }
 
-// maxSkew is how far clocks may be apart: TTLs travel as absolute times.
+// maxSkew is the maximum clock difference between servers. It matters because expiry times are copied as absolute timestamps.
 const maxSkew = time.Second
 
 func (i *inspection) clocks(ctx context.Context, from, to *pipeline.Conn) error {
@@ -258,8 +256,8 @@ func (i *inspection) persistence(ctx context.Context, _, to *pipeline.Conn) erro
 	return nil
 }
 
-// clients checks that connections may be ended. A barrier does that to silent nodes, so it
-// must be certain before anything is held.
+// clients checks that connections can be killed, which a cutover must do for unreachable nodes while requests are paused. It also
+// warns about external clients of the source.
 func (i *inspection) clients(ctx context.Context, from, to *pipeline.Conn) error {
 	for _, l := range []*pipeline.Conn{from, to} {
 		l.Add("CLIENT", "LIST", "TYPE", "replica")

@@ -23,7 +23,7 @@ func (i *inspection) format(ctx context.Context, from, to *pipeline.Conn) error 
 		if err != nil {
 			return err
 		}
-		// A full source can still delete keys, and a full target is left to the memory check.
+		// A full source can still delete keys, and the memory check covers a full target.
 		if master := n < 2; master && d.Refusal != nil && d.Refusal.Code != "OOM" {
 			i.add("format", ResultFail, "%s rejects writes: %v", t.Addr, d.Refusal)
 			return nil

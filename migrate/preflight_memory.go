@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	// sampleKeys is about how many of the migrating keys are measured when the target has room for the whole source anyway.
+	// sampleKeys is the approximate number of migrating keys to measure when the target has room for the whole source.
 	sampleKeys = 20_000
-	// maxSurvey is the most keys of a source that are scanned for a measurement. The rest is extrapolated.
+	// maxSurvey is the maximum number of a source's keys to scan for a measurement. The rest is extrapolated.
 	maxSurvey = 2_000_000
 	// headroom covers hash tables, buffers and differences between server versions.
 	headroom = 1.2
@@ -30,7 +30,7 @@ type serverMemory struct {
 	info resp.Info
 }
 
-// dataset is an upper bound of the size of the server's keys.
+// dataset returns an upper bound on the size of a server's keys.
 func dataset(info resp.Info) int64 { return info.Int("used_memory") - info.Int("used_memory_startup") }
 
 func (m serverMemory) free() int64 {
@@ -61,7 +61,7 @@ func mayEvict(s *topology.State, policy string) bool {
 	return allowed == "any" && policy != "noeviction" || allowed == "allkeys" && strings.HasPrefix(policy, "allkeys")
 }
 
-// sizing compares what a plan moves with the memory of its targets.
+// sizing compares the size of a planned migration with the free memory of its targets.
 type sizing struct {
 	state   *topology.State
 	pairs   []pairMoves
@@ -105,7 +105,7 @@ func (z sizing) tight() bool {
 func (z sizing) check(ctx context.Context, sample int64) Report {
 	estimate, perKey := z.estimate, int64(0)
 	if len(z.pairs) > 0 && z.pairs[0].job.Rule != "" {
-		estimate, perKey, sample = z.estimateRule, claimBytes, min(10*sample, maxSurvey) // it counts all keys, not only matching ones
+		estimate, perKey, sample = z.estimateRule, claimBytes, min(10*sample, maxSurvey) // the sample includes keys that do not match the rule
 	}
 	report, arriving := estimate(ctx, sample), map[int]int64{}
 	for _, c := range report[:len(z.pairs)] {
@@ -192,17 +192,18 @@ func (c *Controller) checkRoom(ctx context.Context, s *topology.State, p pairMov
 	if err != nil || !z.tight() {
 		return err
 	}
-	// Only sampleKeys are scanned for each batch, so the cost stays linear. The mover watches the target, too.
+	// Scan only sampleKeys per batch, so that the total cost stays linear. The mover also monitors the target's memory.
 	return z.check(ctx, max(1, sampleKeys*int64(countOf(p.moves))/int64(ownedSlots(s, p.from)))).Err()
 }
 
-// Unthrottled throughput that Estimate assumes, per second. `make bench-migrate` measures it.
+// The unthrottled throughput per second that Estimate assumes, as measured by `make bench-migrate`.
 const (
 	typicalKeys  = 150_000
 	typicalBytes = 100 << 20
 )
 
-// Estimate returns about how many keys and bytes the checked migration copies, and how long it takes within its rate limits.
+// Estimate returns the approximate number of keys and bytes that the checked migration copies, and its duration under the rate
+// limits.
 func (r Report) Estimate(s *topology.State, options topology.JobOptions) (total topology.SlotLoad, duration time.Duration) {
 	var seconds float64
 	busy := map[int]float64{} // groups work in parallel
@@ -223,7 +224,7 @@ func (r Report) Estimate(s *topology.State, options topology.JobOptions) (total 
 	return total, time.Duration(min(seconds, 1<<32)+1) * time.Second
 }
 
-// ownedSlots returns how many slots a group has, but at least 1.
+// ownedSlots returns the number of slots that a group owns, but at least 1.
 func ownedSlots(s *topology.State, group int) (n int) {
 	for i := range s.Slots {
 		if s.Slots[i].Group == group {

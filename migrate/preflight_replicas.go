@@ -8,8 +8,8 @@ import (
 	"codis/raftstore/topology"
 )
 
-// checkReplicas checks that every reachable replica of the target can store what the source has, and reports whether they
-// can. A replica that rejects a command still advances its offset, so its master does not notice.
+// checkReplicas reports whether every reachable replica of the target can store the source's data. A replica that rejects a command
+// still advances its offset, so its master would not notice.
 func (i *inspection) checkReplicas() bool {
 	g := i.state.Groups[i.pair.to]
 	for _, f := range i.replicas {

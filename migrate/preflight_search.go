@@ -10,8 +10,8 @@ import (
 	"codis/router/resp"
 )
 
-// searchIndexes checks that keys do not leave their search indexes behind. Index definitions are not keys, so they are not
-// migrated, except in RediSearch 1.
+// searchIndexes checks that the target has the source's search indexes. Index definitions are not keys, except in RediSearch 1, so
+// they are not migrated.
 func (i *inspection) searchIndexes(ctx context.Context, from, to *pipeline.Conn) error {
 	if len(i.from.Modules) == 0 {
 		return nil
@@ -22,7 +22,7 @@ func (i *inspection) searchIndexes(ctx context.Context, from, to *pipeline.Conn)
 	for db := range i.from.Keys {
 		slot, whole := placement.DatabaseSlot(db)
 		moves, together := !whole || moving[slot], whole
-		if job.Rule != "" { // it moves the rule's keys, not slots
+		if job.Rule != "" { // a rule job migrates matching keys, not slots
 			moves = rule.DB == nil && !whole || rule.DB != nil && *rule.DB == db
 			together = job.Kind == topology.JobColocate && len(rule.Prefixes) == 0
 		}
@@ -36,11 +36,11 @@ func (i *inspection) searchIndexes(ctx context.Context, from, to *pipeline.Conn)
 		if err != nil {
 			return err
 		}
-		there, err := listIndexes(ctx, to, db)
+		present, err := listIndexes(ctx, to, db)
 		if err != nil {
 			return err
 		}
-		if missing := slices.DeleteFunc(have, func(name string) bool { return slices.Contains(there, name) }); len(missing) > 0 {
+		if missing := slices.DeleteFunc(have, func(name string) bool { return slices.Contains(present, name) }); len(missing) > 0 {
 			i.add("indexes", ResultFail, "%s lacks the search indexes %q of database %d; run their FT.CREATE directly on that server, or drop them", to.Addr(), missing, db)
 		}
 	}

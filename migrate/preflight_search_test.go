@@ -23,7 +23,7 @@ func TestSearchModuleWarns(t *testing.T) {
 	}
 }
 
-// TestIndexIsNotLeftBehind scripts FT._LIST, because no packaged search module has that command.
+// TestIndexIsNotLeftBehind fakes FT._LIST, because no packaged search module has that command.
 func TestIndexIsNotLeftBehind(t *testing.T) {
 	t.Parallel()
 	server := func(indexes ...string) *pipeline.Conn {
@@ -45,7 +45,7 @@ func TestIndexIsNotLeftBehind(t *testing.T) {
 			t.Errorf("database in slot %d: %v", slot, err)
 		}
 	}
-	// The slots of a rule job say nothing about the databases that it affects.
+	// A rule job's slots do not determine which databases it affects.
 	for deleted, slot := range map[string]int{"search": 500, "jobs": 5, "other": 5} {
 		state := &topology.State{
 			Rules: []topology.Rule{{Name: "jobs", Prefixes: []string{"q:"}}, {Name: "other", DB: new(1)}, {Name: "search", DB: new(0), Slot: slot}},

@@ -13,7 +13,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// idle is a controller that does nothing by itself.
+// idle returns a Controller that is not running.
 func (c *cluster) idle(change ...func(*Config)) *Controller {
 	c.tb.Helper()
 	cfg := DefaultConfig()
@@ -28,9 +28,7 @@ func (c *cluster) idle(change ...func(*Config)) *Controller {
 	return ctl
 }
 
-// TestPreflight_NoTimeForAllKeys: a look at a target's keys that takes too long is
-// told, and does not stand in the way of a job.
-func TestPreflight_NoTimeForAllKeys(t *testing.T) {
+func TestSlowTargetScanOnlyWarns(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2})
 	c.assign(1)
@@ -43,12 +41,12 @@ func TestPreflight_NoTimeForAllKeys(t *testing.T) {
 	defer c.master(2).Continue(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if check, err := ctl.checkLeftovers(ctx, c.store.State(), pair); err != nil || check.Result != ResultWarn || check.Text != notLooked {
+	if check, err := ctl.checkLeftovers(ctx, c.store.State(), pair); err != nil || check.Result != ResultWarn || check.Text != scanIncomplete {
 		t.Errorf("too late: %+v, %v", check, err)
 	}
 }
 
-// TestMissingModuleWarns: many modules have no types of data, so one that the target lacks is no reason to refuse a move.
+// TestMissingModuleWarns checks that a missing module does not block a migration, since many modules define no data types.
 func TestMissingModuleWarns(t *testing.T) {
 	t.Parallel()
 	server := func(modules string) *pipeline.Conn {
@@ -72,19 +70,19 @@ func TestMissingModuleWarns(t *testing.T) {
 	}
 }
 
-// TestServersAreAskedSideBySide: each server answers once all have been asked, and soon enough for whoever asks.
-func TestServersAreAskedSideBySide(t *testing.T) {
+// TestServersAreQueriedConcurrently uses fake servers that reply only after all of them have received a request.
+func TestServersAreQueriedConcurrently(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{})
-	var asked atomic.Int32
-	meet := func(n int32) { asked.Store(-n) }
+	var queried atomic.Int32
+	meet := func(n int32) { queried.Store(-n) }
 	fake := func(lines ...string) topology.Server {
 		info := resptest.Bulk(strings.Join(append(lines, "redis_version:7.0.15", "tcp_port:1"), "\r\n"))
 		return topology.Server{Addr: resptest.StartFake(t, "", func(cmd string) string {
 			switch name, _, _ := strings.Cut(cmd, " "); name {
-			case "CLIENT": // the first command of each
-				asked.Add(1)
-				resptest.WaitFor(t, "the other servers", func() bool { return asked.Load() >= 0 || t.Context().Err() != nil })
+			case "CLIENT": // the first command on each connection
+				queried.Add(1)
+				resptest.WaitFor(t, "the other servers", func() bool { return queried.Load() >= 0 || t.Context().Err() != nil })
 				return "+OK\r\n"
 			case "INFO":
 				return info
@@ -99,8 +97,8 @@ func TestServersAreAskedSideBySide(t *testing.T) {
 	}
 	ctl, s := c.idle(), c.store.State()
 	meet(2)
-	if got := (&run{c: ctl}).following(t.Context(), s, 1, 2); len(got[1]) != 1 || len(got[2]) != 1 {
-		t.Errorf("the replicas that follow are %v", got)
+	if got := (&run{c: ctl}).inSyncReplicas(t.Context(), s, 1, 2); len(got[1]) != 1 || len(got[2]) != 1 {
+		t.Errorf("the replicas in sync are %v", got)
 	}
 	meet(4)
 	i := &inspection{state: s, pair: pairMoves{from: 1, to: 2}}

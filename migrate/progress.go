@@ -10,21 +10,20 @@ import (
 	"codis/raftstore/topology"
 )
 
-// jobProgress is what the leader knows of a job's progress beyond what is replicated.
+// jobProgress is the leader's local, unreplicated view of a job's progress.
 type jobProgress struct {
 	mu sync.Mutex
-	// keys and bytes are what has moved, including what earlier leaders have reported.
+	// keys and bytes are the totals migrated, including those reported by earlier leaders.
 	keys, bytes int64
-	// at is the time of the last look, was how many keys had moved then, and rate the keys
-	// a second that followed.
+	// at is the time of the last sample, and was is the key count at that time. rate is in keys per second.
 	at        time.Time
 	was       int64
 	rate      float64
-	left      float64 // about how many keys are to be moved
+	left      float64 // estimated keys remaining
 	reason    map[taskKey]string
 	limit     limiter
 	postponed postponed
-	total     *moved // of all jobs
+	total     *moved // shared by all jobs
 }
 
 func (c *Controller) progressOf(job uint64) *jobProgress {
@@ -41,7 +40,7 @@ func (c *Controller) progressOf(job uint64) *jobProgress {
 	return t
 }
 
-// add counts keys that have moved.
+// add records migrated keys and bytes.
 func (t *jobProgress) add(keys int, bytes int64) {
 	t.total.keys.Add(int64(keys))
 	t.total.bytes.Add(bytes)
@@ -51,8 +50,8 @@ func (t *jobProgress) add(keys int, bytes int64) {
 	t.mu.Unlock()
 }
 
-// say records why a task makes no progress. An empty reason says that it does.
-func (t *jobProgress) say(key taskKey, reason string) {
+// setReason records why a task is blocked. An empty reason clears the record.
+func (t *jobProgress) setReason(key taskKey, reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if reason == "" {
@@ -68,7 +67,7 @@ func (t *jobProgress) reasonOf(key taskKey) string {
 	return t.reason[key]
 }
 
-// withdraw drops a reason that no longer holds, unless there is a new one.
+// withdraw clears a task's reason, unless it has been replaced by a different one.
 func (t *jobProgress) withdraw(key taskKey, reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -77,8 +76,8 @@ func (t *jobProgress) withdraw(key taskKey, reason string) {
 	}
 }
 
-// explain records what jobs wait for, which waits has by job. It drops the reasons of tasks
-// that neither run nor are planned, but not why a move has failed last.
+// explain records the reasons in waits, which is keyed by job. It clears the reasons of tasks that are neither running nor planned,
+// except for the last failure of a migration.
 func (c *Controller) explain(planned []task, o observation, waits map[uint64]string) {
 	keep := maps.Clone(o.active)
 	for key := range o.failed {
@@ -90,7 +89,7 @@ func (c *Controller) explain(planned []task, o observation, waits map[uint64]str
 	for job, why := range waits {
 		key := taskKey{step: stepWait, job: job}
 		keep[key] = true
-		c.progressOf(job).say(key, why)
+		c.progressOf(job).setReason(key, why)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -101,26 +100,26 @@ func (c *Controller) explain(planned []task, o observation, waits map[uint64]str
 	}
 }
 
-// why returns one of the reasons: what holds up a batch that has begun, that of the lowest epoch first, or else what keeps one
-// from beginning.
-func (t *jobProgress) why() string { return t.whyBut(taskKey{}) }
+// why returns the job's most relevant reason: that of the started batch with the lowest epoch, or else one that prevents a batch
+// from starting.
+func (t *jobProgress) why() string { return t.whyExcept(taskKey{}) }
 
-// whyBut is why without the reason of one task.
-func (t *jobProgress) whyBut(but taskKey) string {
+// whyExcept is like why, but ignores one task.
+func (t *jobProgress) whyExcept(except taskKey) string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	best, text := uint64(0), ""
 	for key, reason := range t.reason {
-		// 0-1 is the greatest number: a batch that has not begun has epoch 0.
-		if at := key.epoch - 1; key != but && (text == "" || at < best || at == best && reason < text) {
+		// A batch that has not started has epoch 0, which wraps around and sorts last.
+		if at := key.epoch - 1; key != except && (text == "" || at < best || at == best && reason < text) {
 			best, text = at, reason
 		}
 	}
 	return cmp.Or(text, t.postponed.reason())
 }
 
-// look updates the rate, which is smoothed over some seconds.
-func (t *jobProgress) look(now time.Time, left float64) {
+// sample updates the rate, which is smoothed over a few seconds.
+func (t *jobProgress) sample(now time.Time, left float64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.left = left
@@ -142,15 +141,15 @@ func (t *jobProgress) look(now time.Time, left float64) {
 	t.at, t.was = now, t.keys
 }
 
-// rest keeps the time until the next look out of the rate.
-func (t *jobProgress) rest() {
+// suspend excludes the time until the next sample from the rate.
+func (t *jobProgress) suspend() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.at = time.Time{}
 }
 
-// Live returns the current progress of a job; ok is false if this node does not work on it.
-// SlotsTotal and SlotsDone are those of the replicated state.
+// Live returns the current progress of a job. ok is false if this node is not running it. SlotsTotal and SlotsDone come from the
+// replicated state.
 func (c *Controller) Live(job uint64) (topology.JobProgress, bool) {
 	j, ok := c.store.State().Jobs[job]
 	c.mu.Lock()
@@ -164,28 +163,26 @@ func (c *Controller) Live(job uint64) (topology.JobProgress, bool) {
 	p := j.Progress
 	p.Keys, p.Bytes, p.At = max(t.keys, p.Keys), max(t.bytes, p.Bytes), time.Now().UnixMilli()
 	p.KeysPerSecond, p.ETA = float64(int64(t.rate*10))/10, -1
-	if p.KeysPerSecond > 0 { // the rate of a job that stands still only comes near 0
+	if p.KeysPerSecond > 0 { // the smoothed rate of a stalled job approaches 0 but never reaches it
 		p.ETA = int64(t.left/t.rate) + 1
 	}
 	return p, true
 }
 
-// reported is what a report says about a job.
+// reported summarizes one progress report.
 type reported struct {
 	at     time.Time
 	keys   int64
 	reason string
 }
 
-// reportDue says whether a new report should go into the replicated state. Every node
-// writes and adopts each report, which makes clients wait for 5-10 ms where cores are busy.
-// So a new reason is reported at once, and progress only after the interval every. It is a
-// pure function.
+// reportDue reports whether a new progress report should be committed. Every node writes and applies each report, which delays
+// clients by 5-10 ms on busy cores. A new reason is therefore reported immediately, but progress only once per interval.
 func reportDue(was, now reported, every time.Duration) bool {
 	return now.reason != was.reason || now.keys != was.keys && now.at.Sub(was.at) >= every
 }
 
-// report puts progress and reasons into the replicated state, whenever reportDue says so.
+// report commits each job's progress and reason whenever reportDue returns true.
 func (r *run) report(ctx context.Context) {
 	last := map[uint64]reported{}
 	for sleep(ctx, r.c.cfg.ReportEvery/4) == nil {
@@ -197,13 +194,13 @@ func (r *run) report(ctx context.Context) {
 			}
 			t := r.c.progressOf(id)
 			if j.State == topology.JobPaused {
-				t.rest() // the rate stays as it is until the job goes on
+				t.suspend() // freeze the rate until the job resumes
 			} else {
-				t.look(time.Now(), r.keysLeft(s, j))
+				t.sample(time.Now(), r.keysLeft(s, j))
 			}
 			p, ok := r.c.Live(id)
 			was := last[id]
-			was.reason = j.Reason // others may have changed it
+			was.reason = j.Reason // another proposer may have changed it
 			now := reported{at: time.Now(), keys: p.Keys, reason: t.why()}
 			if !ok || !reportDue(was, now, r.c.cfg.ReportEvery) {
 				continue
@@ -215,14 +212,14 @@ func (r *run) report(ctx context.Context) {
 	}
 }
 
-// tell puts a job's progress into the replicated state at once, with a reason.
-func (r *run) tell(ctx context.Context, job uint64, reason string) error {
-	p, _ := r.c.Live(job) // a job that is over takes no report
+// reportNow commits a job's progress and the given reason immediately.
+func (r *run) reportNow(ctx context.Context, job uint64, reason string) error {
+	p, _ := r.c.Live(job) // if the job has finished, the report is rejected anyway
 	_, err := r.c.propose(ctx, topology.JobReport{ID: job, Progress: p, Reason: reason})
 	return stale(err)
 }
 
-// keysLeft returns about how many keys a job has still to move.
+// keysLeft estimates the number of keys that a job has yet to migrate.
 func (r *run) keysLeft(s *topology.State, j topology.Job) float64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -9,14 +9,13 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestTalliesEnd: a leader of months knows no more jobs than one of today.
-func TestTalliesEnd(t *testing.T) {
+func TestProgressOfFinishedJobsIsDropped(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2})
 	c.assign(1)
 	leader := c.lead()
 	c.waitDone(c.migrate(topology.JobOptions{}, topology.SlotMove{Start: 1, End: 2, From: 1, To: 2}))
-	resptest.WaitFor(t, "the end of what is known of the job", func() bool {
+	resptest.WaitFor(t, "the job's progress to be dropped", func() bool {
 		leader.mu.Lock()
 		defer leader.mu.Unlock()
 		return len(leader.progress) == 0
@@ -27,7 +26,7 @@ func TestReportDue(t *testing.T) {
 	t.Parallel()
 	const every = 3 * time.Second
 	begin := time.Unix(1000, 0)
-	told := reported{at: begin, keys: 10, reason: "no memory"}
+	previous := reported{at: begin, keys: 10, reason: "no memory"}
 	for _, c := range []struct {
 		name  string
 		was   reported
@@ -37,11 +36,11 @@ func TestReportDue(t *testing.T) {
 	}{
 		{"first", reported{}, 0, reported{keys: 1}, true},
 		{"first, nothing done", reported{}, 0, reported{}, false},
-		{"same", told, time.Minute, reported{keys: 10, reason: told.reason}, false},
-		{"keys, soon", told, every - 1, reported{keys: 11, reason: told.reason}, false},
-		{"keys", told, every, reported{keys: 11, reason: told.reason}, true},
-		{"another reason", told, 0, reported{keys: 10, reason: "no replica"}, true},
-		{"no reason any more", told, 0, reported{keys: 10}, true},
+		{"same", previous, time.Minute, reported{keys: 10, reason: previous.reason}, false},
+		{"keys, soon", previous, every - 1, reported{keys: 11, reason: previous.reason}, false},
+		{"keys", previous, every, reported{keys: 11, reason: previous.reason}, true},
+		{"another reason", previous, 0, reported{keys: 10, reason: "no replica"}, true},
+		{"reason cleared", previous, 0, reported{keys: 10}, true},
 	} {
 		c.now.at = begin.Add(c.after)
 		if got := reportDue(c.was, c.now, every); got != c.want {
@@ -50,8 +49,8 @@ func TestReportDue(t *testing.T) {
 	}
 }
 
-// TestStandsStill: what is reported of a job that has not got on for an hour is accepted.
-func TestStandsStill(t *testing.T) {
+// TestProgressOfStalledJobIsValid checks that the state accepts the report of a job that has been stalled for an hour.
+func TestProgressOfStalledJobIsValid(t *testing.T) {
 	t.Parallel()
 	c := cluster{tb: t, store: newMemStore(t)}
 	for id := 1; id <= 2; id++ {
@@ -66,11 +65,11 @@ func TestStandsStill(t *testing.T) {
 		t.Fatal(err)
 	}
 	progress, now := leader.progressOf(job), time.Now()
-	progress.look(now, 1e6)
+	progress.sample(now, 1e6)
 	progress.add(1000, 0)
 	for range 3600 {
 		now = now.Add(time.Second)
-		progress.look(now, 1e6)
+		progress.sample(now, 1e6)
 	}
 	p, _ := leader.Live(job)
 	c.store.Must(topology.JobReport{ID: job, Progress: p})

@@ -10,8 +10,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// promotion gives a group another master, its first replica, as package failover does:
-// on hold at every node, with equal offsets.
+// promotion switches a group over to its first replica as package failover does, with all nodes paused and the offsets equal.
 func (c *cluster) promotion(group int) {
 	c.tb.Helper()
 	resptest.Needs(c.tb, 6, 2) // CLIENT PAUSE WRITE
@@ -29,10 +28,10 @@ func (c *cluster) promotion(group int) {
 	must(c.tb, from, "CLIENT", "UNPAUSE")
 	c.servers[group][0], c.servers[group][1] = next, old
 	c.store.Must(topology.PromotionDone{Group: group, Epoch: epoch, Server: topology.Server{Addr: next.Addr, Version: "7", RunID: c.runID(group), ReplID: replication(c.tb, to)["master_replid"]}})
-	resptest.WaitFor(c.tb, "the old master to follow", func() bool { return offset(from, "master_link_status") == "up" })
+	resptest.WaitFor(c.tb, "the old master to replicate", func() bool { return offset(from, "master_link_status") == "up" })
 }
 
-// recordedRun is the run ID of a group's master in the table.
+// recordedRun returns the run ID that the state has for a group's master.
 func (c *cluster) recordedRun(group int) string {
 	g := c.store.State().Groups[group]
 	for _, server := range g.Servers {
@@ -48,8 +47,8 @@ func replication(tb testing.TB, c *resp.Client) map[string]string {
 	return resp.ParseInfo(must(tb, c, "INFO", "replication").Text())
 }
 
-// TestM6_CleansAtTheMaster: what was deleted at a master that has a successor, or is about to get one, does not end a batch.
-func TestM6_CleansAtTheMaster(t *testing.T) {
+// TestCleanupOnAReplacedMasterDoesNotCount covers finished and ongoing promotions (SAFETY M6).
+func TestCleanupOnAReplacedMasterDoesNotCount(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2, replicas: 1})
 	cfg := DefaultConfig()
@@ -79,9 +78,9 @@ func TestM6_CleansAtTheMaster(t *testing.T) {
 	}
 }
 
-// TestM6_LostDeletion: a master that deleted copies dies before its replicas have heard of that. Its successor was the master
-// when the job began, and has a copy of a key that clients have deleted meanwhile.
-func TestM6_LostDeletion(t *testing.T) {
+// TestRepromotedTargetIsRescanned simulates a cleanup that was lost in a failover, which leaves the original target master with a
+// copy of a key that clients have since deleted (SAFETY M6).
+func TestRepromotedTargetIsRescanned(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2, replicas: 1})
 	c.assign(1)
@@ -95,15 +94,15 @@ func TestM6_LostDeletion(t *testing.T) {
 	c.promotion(2)
 	resptest.WaitFor(t, "the copies to be deleted", func() bool { return c.job(job).Batches == nil && len(contents(t, c.master(2))) == 0 })
 	must(t, c.master(2).Client(t), "SET", "gone", "copy")
-	c.goOn(job)
+	c.unthrottle(job)
 	c.store.Must(topology.JobSetState{ID: job, State: topology.JobRunning})
 	c.waitDone(job)
 	checkSame(t, "target", contents(t, c.master(2)), want)
 }
 
-// TestFailoversInMidMove gives both groups other masters while slots are copied, clients write, and another server of each
-// group is down. The copying begins again.
-func TestFailoversInMidMove(t *testing.T) {
+// TestFailoversDuringMigration replaces both masters during the copy, while clients write and one replica of each group is down.
+// The copy must restart and complete.
+func TestFailoversDuringMigration(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2, replicas: 2})
 	c.assign(1)
@@ -121,14 +120,14 @@ func TestFailoversInMidMove(t *testing.T) {
 		})
 		c.promotion(group)
 	}
-	c.goOn(job)
+	c.unthrottle(job)
 	c.waitDone(job)
 	stop()
 	c.audit(users)
 }
 
-// TestRestartsInMidMove kills a master in the middle of a move and starts it again, with its data or, the target, without.
-func TestRestartsInMidMove(t *testing.T) {
+// TestRestartsDuringMigration restarts the source with its data, or the target without it, during the copy.
+func TestRestartsDuringMigration(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		group int
@@ -145,7 +144,7 @@ func TestRestartsInMidMove(t *testing.T) {
 			c.master(test.group).Kill()
 			resptest.WaitFor(t, "a reason", func() bool { return c.job(job).Reason != "" })
 			c.master(test.group).Restart(t)
-			c.goOn(job)
+			c.unthrottle(job)
 			c.waitDone(job)
 			checkSame(t, "target", contents(t, c.master(2)), want)
 			checkSame(t, "source", contents(t, c.master(1)), nil)
@@ -153,9 +152,9 @@ func TestRestartsInMidMove(t *testing.T) {
 	}
 }
 
-// TestF4_RestartedMasterIsNotUsed: a source comes back with nothing in the middle of a move. Nobody has recorded it, so its
-// emptiness does not end the move: its data may come back.
-func TestF4_RestartedMasterIsNotUsed(t *testing.T) {
+// TestRestartedMasterIsNotUsed restarts the source empty. The migration must not complete from it before its new run ID is
+// recorded, because its data may still be recovered (SAFETY F4).
+func TestRestartedMasterIsNotUsed(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2})
 	c.assign(1)

@@ -14,10 +14,10 @@ import (
 	"codis/raftstore/topology"
 )
 
-// CheckMemory is the name of the check whether a target has room for the keys.
+// CheckMemory is the name of the check that a target has room for the keys.
 const CheckMemory = "memory"
 
-// claimBytes is about the memory that the claim of one key takes on the target.
+// claimBytes is the approximate memory that one key's claim uses on the target.
 const claimBytes = 64
 
 // matchOf selects the keys that a task moves.
@@ -46,7 +46,7 @@ func (r *run) prepareRule(ctx context.Context, s *topology.State, t *task) error
 	r.mu.Lock()
 	r.ruleKeysPerSlot = float64(report[0].Keys) / float64(countOf(t.moves))
 	r.mu.Unlock()
-	_, err = r.c.barrier(ctx, s) // stops repairs, as in makeRoom
+	_, err = r.c.barrier(ctx, s) // stops repairs, as in clearTarget
 	return err
 }
 
@@ -82,7 +82,7 @@ func (c *Controller) checkNames(ctx context.Context, s *topology.State, j topolo
 	switch {
 	case found != nil:
 		check.Result, check.Text, err = ResultFail, found.Error(), nil
-	case over(ctx):
+	case expired(ctx):
 		check.Result, check.Text, err = ResultWarn, "there are too many keys to check now; the job checks each key before copying it", nil
 	case err != nil:
 		check.Result, check.Text = ResultFail, "the check is incomplete"
@@ -105,13 +105,13 @@ func (c *Controller) findConflict(ctx context.Context, s *topology.State, unit m
 	placement := s.Placement()
 	for _, group := range groups {
 		list := mover.Scan(func(db int, key []byte) bool { return unit(db, key) && s.Slots[placement.Slot(db, key)].Group != group })
-		if err := list(ctx, conns[group], func(db pipeline.Database, words [][]byte) error {
-			stranded += len(words)
+		if err := list(ctx, conns[group], func(db pipeline.Database, names [][]byte) error {
+			stranded += len(names)
 			for _, other := range groups {
 				if other == group {
 					continue
 				}
-				both, _, err := partition(ctx, conns[other], db.Number, words, "EXISTS")
+				both, _, err := partition(ctx, conns[other], db.Number, names, "EXISTS")
 				if err != nil {
 					return err
 				}

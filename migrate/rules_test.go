@@ -11,7 +11,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// sharded returns three groups that share the slots, and the n keys "q:N" and n keys "other:N" that they hold.
+// sharded returns a cluster of three groups and its contents: n keys named "q:N" and n named "other:N".
 func sharded(t *testing.T, n int) (*cluster, map[string]string) {
 	c := newCluster(t, layout{groups: 3})
 	c.store.Must(topology.SlotsAssign{Ranges: []topology.SlotRange{{End: 299, Group: 1}, {Start: 300, End: 699, Group: 2}, {Start: 700, End: 1023, Group: 3}}})
@@ -23,7 +23,7 @@ func sharded(t *testing.T, n int) (*cluster, map[string]string) {
 		}
 	}
 	for group, list := range commands {
-		together(t, c.master(group).Client(t), list)
+		mustPipeline(t, c.master(group).Client(t), list)
 	}
 	return c, c.placedKeys()
 }
@@ -51,7 +51,7 @@ func (c *cluster) placedKeys() map[string]string {
 	return all
 }
 
-// hashedTo returns a name with a prefix whose hash slot a group owns.
+// hashedTo returns a key name with the given prefix that hashes to a slot of the group.
 func (c *cluster) hashedTo(group int, prefix string) string {
 	for i := 0; ; i++ {
 		if key := fmt.Sprint(prefix, i); c.serving(topology.SlotOf([]byte(key))) == group {
@@ -131,7 +131,7 @@ func TestRuleGathersStrandedKeysAndReportsConflicts(t *testing.T) {
 	checkSame(t, "the cluster", c.placedKeys(), want)
 }
 
-// slowRule starts to add queueRule, and returns when the target has the first copies.
+// slowRule starts a throttled job that adds queueRule, and returns once the target has the first copies.
 func (c *cluster) slowRule() (job uint64) {
 	c.tb.Helper()
 	job = c.store.Must(topology.RuleAdd{Rule: queueRule, Options: topology.JobOptions{KeysPerSecond: 2}})
@@ -142,21 +142,23 @@ func (c *cluster) slowRule() (job uint64) {
 	return job
 }
 
-func TestC3_CancellingDeletesOnlyCopies(t *testing.T) {
+// TestCancelledRuleJobDeletesOnlyCopies covers SAFETY C3.
+func TestCancelledRuleJobDeletesOnlyCopies(t *testing.T) {
 	t.Parallel()
 	c, want := sharded(t, 1000)
 	c.lead()
 	job, own := c.slowRule(), c.hashedTo(2, "q:own")
 	c.at(1, "SET", own, "stranded on the target")
 	c.store.Must(topology.JobSetState{ID: job, State: topology.JobCancelling})
-	c.ended()
+	c.waitAllDone()
 	if c.at(1, "DEL", own) != "1" || len(c.store.State().Rules) > 0 {
 		t.Errorf("the target's own key is lost, or rules remain: %v", c.store.State().Rules)
 	}
 	checkSame(t, "the cluster", c.placedKeys(), want)
 }
 
-func TestC2_ConflictDuringTheJob(t *testing.T) {
+// TestNameConflictBlocksARuleJob covers SAFETY C2.
+func TestNameConflictBlocksARuleJob(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{1, 3 << 20} {
 		t.Run(fmt.Sprint(size, " bytes"), func(t *testing.T) {
@@ -166,7 +168,7 @@ func TestC2_ConflictDuringTheJob(t *testing.T) {
 			job, late := c.slowRule(), c.hashedTo(2, "q:late")
 			c.at(1, "SET", late, "target")
 			c.at(2, "SET", late, strings.Repeat("x", size))
-			c.goOn(job)
+			c.unthrottle(job)
 			c.waitReason(job, late)
 			c.at(2, "DEL", late)
 			c.waitDone(job)
@@ -178,7 +180,8 @@ func TestC2_ConflictDuringTheJob(t *testing.T) {
 	}
 }
 
-func TestC4_ClientWritesACopy(t *testing.T) {
+// TestClientWriteEndsAClaim covers SAFETY C4.
+func TestClientWriteEndsAClaim(t *testing.T) {
 	t.Parallel()
 	c, _ := sharded(t, 1000)
 	c.lead()
@@ -187,10 +190,10 @@ func TestC4_ClientWritesACopy(t *testing.T) {
 	resptest.WaitFor(t, "the copy", func() bool { return c.at(1, "EXISTS", key) == "1" })
 	c.at(1, "SET", key, "target")
 	c.at(2, "SET", key, "source")
-	c.goOn(job)
+	c.unthrottle(job)
 	c.waitReason(job, "name conflict")
 	c.store.Must(topology.JobSetState{ID: job, State: topology.JobCancelling})
-	c.ended()
+	c.waitAllDone()
 	if got := c.at(1, "GET", key) + " " + c.at(2, "GET", key); got != "target source" {
 		t.Errorf("the keys have become %q", got)
 	}
@@ -204,7 +207,7 @@ func TestFlushDuringARuleJob(t *testing.T) {
 	for _, group := range []int{3, 2, 1} {
 		c.at(group, "FLUSHALL")
 	}
-	c.goOn(job)
+	c.unthrottle(job)
 	c.waitDone(job)
 	if left := c.placedKeys(); len(left) > 0 {
 		t.Errorf("flushed keys have reappeared: %v", left)

@@ -13,22 +13,22 @@ import (
 	"codis/raftstore/topology"
 )
 
-// run is the work of one term of leadership.
+// run holds the controller's state for one term of leadership.
 type run struct {
 	c       *Controller
 	tasks   *tasks.Runner[taskKey]
 	indexes indexes
 
 	mu        sync.Mutex
-	names     map[string]bool       // of the connections that are in use
-	perSlot   map[int]float64       // by group, about how many keys one of its slots has
-	slotBytes map[int]float64       // and how many bytes
-	copied    map[uint64]int        // by the epoch of a batch, how many of its keys were copied
-	most      map[[2]int]int        // by pair of groups, how many slots may go at a time
-	failed    map[taskKey]int       // moves that have failed, in that order
-	reached   map[taskKey]int       // how many keys they had copied
-	fails     int                   // how many there were
-	clean     map[foreignKey]uint64 // targets without left-over keys of a job's slots, and the promotion since which they were masters
+	names     map[string]bool       // names of the connections in use
+	perSlot   map[int]float64       // average keys per slot, by group
+	slotBytes map[int]float64       // average bytes per slot, by group
+	copied    map[uint64]int        // keys copied so far, by batch epoch
+	maxSlots  map[[2]int]int        // batch size limit, by source and target
+	failed    map[taskKey]int       // sequence number of each migration's last failure
+	reached   map[taskKey]int       // keys that the last failed attempt had copied
+	fails     int                   // number of failures so far
+	clean     map[foreignKey]uint64 // targets verified to have no stray keys, with their promotion epoch at the time
 
 	// ruleKeysPerSlot replaces perSlot for a rule job, which moves only the matching keys.
 	ruleKeysPerSlot float64
@@ -38,25 +38,25 @@ func newRun(c *Controller) *run {
 	return &run{
 		c: c, tasks: tasks.New[taskKey](tasks.Config{Tick: time.Second, Backoff: c.cfg.Backoff, MaxBackoff: c.cfg.MaxBackoff}),
 		indexes: indexes{open: map[indexKey]*sourceIndex{}}, slotBytes: map[int]float64{},
-		names: map[string]bool{}, copied: map[uint64]int{}, perSlot: map[int]float64{}, most: map[[2]int]int{}, failed: map[taskKey]int{}, reached: map[taskKey]int{}, clean: map[foreignKey]uint64{},
+		names: map[string]bool{}, copied: map[uint64]int{}, perSlot: map[int]float64{}, maxSlots: map[[2]int]int{}, failed: map[taskKey]int{}, reached: map[taskKey]int{}, clean: map[foreignKey]uint64{},
 	}
 }
 
-// foreignKey identifies the search of a target for left-over keys of the slots that a job will move there.
+// foreignKey identifies one job's scan of a target for stray keys.
 type foreignKey struct {
 	job      uint64
 	from, to int
 	runID    string // of the target
 }
 
-// start starts the tasks that should run and do not run yet.
+// start starts the planned tasks that are not yet running.
 func (r *run) start(ctx context.Context) {
 	state := r.c.store.State()
 	r.indexes.prune(state)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.forget(state)
-	seen := observation{active: r.tasks.Active(), failed: r.failed, perSlot: r.perSlot, most: r.most}
+	seen := observation{active: r.tasks.Active(), failed: r.failed, perSlot: r.perSlot, maxSlots: r.maxSlots}
 	planned := plan(state, seen)
 	r.c.explain(planned, seen, waits(state, seen, planned))
 	for _, t := range planned {
@@ -64,7 +64,7 @@ func (r *run) start(ctx context.Context) {
 	}
 }
 
-// forget drops what belongs to jobs that are over.
+// forget drops the state of finished jobs.
 func (r *run) forget(s *topology.State) {
 	over := func(job uint64) bool {
 		j, ok := s.Jobs[job]
@@ -73,7 +73,7 @@ func (r *run) forget(s *topology.State) {
 	maps.DeleteFunc(r.clean, func(key foreignKey, _ uint64) bool { return over(key.job) })
 	maps.DeleteFunc(r.copied, func(epoch uint64, _ int) bool {
 		for _, j := range s.Jobs {
-			if _, there := j.Batch(epoch); there {
+			if _, present := j.Batch(epoch); present {
 				return false
 			}
 		}
@@ -87,11 +87,11 @@ func (r *run) forget(s *topology.State) {
 	maps.DeleteFunc(r.c.progress, func(job uint64, _ *jobProgress) bool { return over(job) })
 }
 
-// work runs one task, and says in the job's progress why it failed.
+// work runs one task and records any failure as the job's reason.
 func (r *run) work(ctx context.Context, t task) error {
 	err := r.do(ctx, t)
 	if err == nil || ctx.Err() != nil || errors.Is(err, tasks.ErrStale) {
-		r.c.progressOf(t.job).say(t.taskKey, "")
+		r.c.progressOf(t.job).setReason(t.taskKey, "")
 		return err
 	}
 	progress, reason := r.c.progressOf(t.job), fmt.Sprintf("%s, group %d to %d: %v", t.step, t.from, t.to, err)
@@ -103,7 +103,7 @@ func (r *run) work(ctx context.Context, t task) error {
 			err = tasks.ErrStale // the other slots need no backoff
 		}
 	}
-	progress.say(t.taskKey, reason)
+	progress.setReason(t.taskKey, reason)
 	return err
 }
 
@@ -127,21 +127,20 @@ func (r *run) do(ctx context.Context, t task) error {
 	return r.cleanUp(ctx, t)
 }
 
-// learn sets how many slots go at a time between two groups, by how the last ones did.
-func (r *run) learn(t task, err error) {
+// adjustBatchSize adapts the batch size between two groups to the result of the last batch.
+func (r *run) adjustBatchSize(t task, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	pair, n := [2]int{t.from, t.to}, countOf(t.moves)
-	switch most := r.most[pair]; {
+	switch most := r.maxSlots[pair]; {
 	case errors.Is(err, mover.ErrBusy), errors.As(err, new(*mover.KeyError)):
-		r.most[pair] = max(1, n/4)
+		r.maxSlots[pair] = max(1, n/4)
 	case err == nil && most > 0:
-		r.most[pair] = min(most+most/8+1, topology.SlotCount) // slowly, because a batch that is too large is wasted
+		r.maxSlots[pair] = min(most+most/8+1, topology.SlotCount) // grow slowly, because an oversized batch is wasted work
 	}
 }
 
-// stale adds tasks.ErrStale to a refusal that means the same, and returns other errors
-// unchanged.
+// stale wraps a CodeStale rejection in tasks.ErrStale, and returns other errors unchanged.
 func stale(err error) error {
 	if errors.Is(err, &topology.Error{Code: topology.CodeStale}) {
 		return fmt.Errorf("%w: %w", tasks.ErrStale, err)
@@ -149,8 +148,8 @@ func stale(err error) error {
 	return err
 }
 
-// while returns a context that ends with tasks.ErrStale once keep returns false for the current
-// state. The returned function must be called at the end.
+// while returns a context that is cancelled with tasks.ErrStale once keep returns false for the current state. The caller must call
+// the returned function to release it.
 func (r *run) while(ctx context.Context, keep func(*topology.State) bool) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	changed, unsubscribe := r.c.store.Subscribe()

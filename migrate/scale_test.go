@@ -48,7 +48,7 @@ func TestSourceIsScannedOnce(t *testing.T) {
 	}
 }
 
-// TestLongJobsHaveSmallBatches: a leader change discards only the batch in progress.
+// TestLongJobsHaveSmallBatches checks the bounds on the work that a leader change can discard.
 func TestLongJobsHaveSmallBatches(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -93,7 +93,7 @@ func TestRejectedKeyDelaysOnlyItsSlot(t *testing.T) {
 	checkSame(t, "source", contents(t, c.master(1)), nil)
 }
 
-// TestPlanMeasuresTheSlots: each of two slots fits on the target, but both together do not.
+// TestPlanMeasuresTheSlots uses two slots that fit on the target individually but not together.
 func TestPlanMeasuresTheSlots(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 3})
@@ -127,8 +127,9 @@ func TestPlanMeasuresTheSlots(t *testing.T) {
 	}
 }
 
-// TestM5_PositionIsRecorded: failover needs it to reject a replica that was down during the migration.
-func TestM5_PositionIsRecorded(t *testing.T) {
+// TestTargetPositionIsRecorded checks the position that failover needs to reject a replica that was down during the migration
+// (SAFETY M5).
+func TestTargetPositionIsRecorded(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2, replicas: 1})
 	c.assign(1)

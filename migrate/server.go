@@ -14,7 +14,7 @@ import (
 	"codis/router/resp"
 )
 
-// options says how to reach a server of a group. name is that of the connections there.
+// options returns the client options for a server of a group. name is the connection name.
 func (c *Controller) options(s *topology.State, group int, addr, name string) resp.ClientOptions {
 	t := redis.TargetFor(s, group, addr)
 	return resp.ClientOptions{Addr: t.Addr, User: t.Auth.User, Password: t.Auth.Password, Name: name, TLS: t.TLS, DialTimeout: c.cfg.DialTimeout, Timeout: c.cfg.CallTimeout}
@@ -33,14 +33,14 @@ func (c *Controller) open(ctx context.Context, s *topology.State, group int) (*p
 	return conn, nil
 }
 
-// Connections of movers are called codis-mover:<node>:<token>. Each attempt to do something has a token of its own.
-// Those that write nothing are called toolName.
+// A mover's connections are named codis-mover:<node>:<token>, with a new token for each attempt. Read-only connections are named
+// toolName.
 const (
 	moverPrefix = "codis-mover:"
 	toolName    = "codis-tool"
 )
 
-func (r *run) newName() (name string, ended func()) {
+func (r *run) newName() (name string, release func()) {
 	name = moverPrefix + r.c.cfg.Name + ":" + strconv.FormatUint(rand.Uint64(), 36)
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -52,10 +52,9 @@ func (r *run) newName() (name string, ended func()) {
 	}
 }
 
-// takeOver makes sure that a group's master may be written to. It refuses one that is not the process that the state has
-// recorded: until package failover has checked it, it may have lost data (SAFETY F4). And it ends the connections of all
-// movers but those that this run still uses (SAFETY M2): what a leader of the past has sent does not run any more. One that
-// connects later finds out that it does not lead, see confirm.
+// takeOver prepares a group's master for writes. It rejects a process whose run ID is not the recorded one, because it may have
+// lost data until package failover has checked it (SAFETY F4). It then kills all mover connections that this run does not own, so
+// that a former leader's requests cannot execute (SAFETY M2). A former leader that reconnects is stopped by confirm.
 func (r *run) takeOver(ctx context.Context, s *topology.State, group int) error {
 	g, ok := s.Groups[group]
 	if !ok {
@@ -86,8 +85,8 @@ func (r *run) takeOver(ctx context.Context, s *topology.State, group int) error 
 	return err
 }
 
-// confirm returns nil if this node has led until now. A connection that was made before may write: a later leader ends it
-// before it does anything itself.
+// confirm returns nil if this node is still the leader. Connections opened before the call may then write, because any later leader
+// kills them before using the server.
 func (r *run) confirm(ctx context.Context) error {
 	if err := r.c.store.Confirm(ctx); err != nil {
 		return fmt.Errorf("%w: %w", tasks.ErrStale, err)

@@ -25,14 +25,14 @@ var largeValues = map[string]string{
 const randomText = `local pool={} for i=1,100000 do pool[i]=string.char(math.random(0,255)) end pool=table.concat(pool)
 local function random(n) local at=math.random(1,#pool-n) return pool:sub(at,at+n-1) end `
 
-// limitMemory sets maxmemory so that the source uses a share of it.
+// limitMemory sets the source's maxmemory so that its current usage is the given fraction of it.
 func (c *cluster) limitMemory(policy string, share float64) {
 	used := resp.ParseInfo(c.at(1, "INFO", "memory")).Int("used_memory")
 	c.at(1, "CONFIG", "SET", "maxmemory-policy", policy)
 	c.at(1, "CONFIG", "SET", "maxmemory", fmt.Sprint(int64(float64(used)/share)))
 }
 
-// repeat runs a function until the returned one is called.
+// repeat calls f in a loop until stop is called.
 func repeat(f func()) (stop func()) {
 	done := make(chan struct{})
 	var running sync.WaitGroup
@@ -49,8 +49,9 @@ func repeat(f func()) (stop func()) {
 	return sync.OnceFunc(func() { close(done); running.Wait() })
 }
 
-// TestM8_ReadsFitTheSource: a nearly full source neither evicts keys nor rejects writes, and a full one is still drained.
-func TestM8_ReadsFitTheSource(t *testing.T) {
+// TestReadsFitTheSourceMemory checks that a nearly full source neither evicts keys nor rejects writes, and that a full one is still
+// drained (SAFETY M8).
+func TestReadsFitTheSourceMemory(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	slot := topology.SlotOf([]byte("{large}"))
@@ -105,8 +106,8 @@ func TestPreflightWarnsOfTheBacklog(t *testing.T) {
 	}
 }
 
-// TestM3_ScratchDatabase: FLUSHDB, sent to each master in turn, neither stops a job nor leaves a stale copy.
-func TestM3_ScratchDatabase(t *testing.T) {
+// TestRepeatedFlushDBDoesNotStopAJob sends FLUSHDB to each master in turn, and checks that no stale copy remains (SAFETY M3).
+func TestRepeatedFlushDBDoesNotStopAJob(t *testing.T) {
 	t.Parallel()
 	slow := topology.JobOptions{KeysPerSecond: 500}
 	for name, body := range map[string]topology.Body{
@@ -130,7 +131,7 @@ func TestM3_ScratchDatabase(t *testing.T) {
 				key := fmt.Sprint("key:{7}", round)
 				_, _ = u.do(5, key, "SET", key, "v")
 				_, _ = u.do(5, "key:{7}", append([]string{"RPUSH", "key:{7}"}, strings.Fields(strings.Repeat(key+" ", 200))...)...)
-				time.Sleep(time.Duration(u.rng.IntN(30)) * time.Millisecond) // lets the job copy them, or not
+				time.Sleep(time.Duration(u.rng.IntN(30)) * time.Millisecond) // varies whether the job copies the keys before the next flush
 			})
 			defer stop()
 			c.lead()

@@ -20,7 +20,7 @@ func (c *cluster) fill(group, keys int) map[string]string {
 	for i := range commands {
 		commands[i] = []string{"SET", fmt.Sprintf("key:%d", i), fmt.Sprint(i)}
 	}
-	together(c.tb, c.master(group).Client(c.tb), commands)
+	mustPipeline(c.tb, c.master(group).Client(c.tb), commands)
 	return contents(c.tb, c.master(group))
 }
 
@@ -28,10 +28,10 @@ func (c *cluster) all(from, to int) topology.SlotMove {
 	return topology.SlotMove{Start: 0, End: topology.SlotCount - 1, From: from, To: to}
 }
 
-// ended waits until there is no unfinished job.
-func (c *cluster) ended() {
+// waitAllDone waits until all jobs have finished.
+func (c *cluster) waitAllDone() {
 	c.tb.Helper()
-	resptest.WaitFor(c.tb, "end of all jobs", func() bool {
+	resptest.WaitFor(c.tb, "all jobs to finish", func() bool {
 		for _, j := range c.store.State().Jobs {
 			if !j.State.Finished() {
 				return false
@@ -41,18 +41,18 @@ func (c *cluster) ended() {
 	})
 }
 
-// TestPauseResumeCancel stops a move in the middle, goes on, and gives it up: nothing has changed for anybody.
+// TestPauseResumeCancel pauses, resumes and cancels a migration, and checks that both servers end up unchanged.
 func TestPauseResumeCancel(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2})
 	c.assign(1)
-	want := c.fill(1, 6000) // one batch: it is under way when it is cancelled
+	want := c.fill(1, 6000) // a single batch, which is in progress when the job is cancelled
 	leader := c.lead()
 	job := c.migrate(topology.JobOptions{KeysPerSecond: 1500}, c.all(1, 2))
 	began := time.Now()
 	resptest.WaitFor(t, "progress", func() bool { p, _ := leader.Live(job); return p.Keys > 600 })
 	if took := time.Since(began); took < 250*time.Millisecond {
-		t.Errorf("600 keys in %v, at 1500 a second", took)
+		t.Errorf("600 keys in %v, at 1500 per second", took)
 	}
 	progress := leader.progressOf(job)
 	resptest.WaitFor(t, "an estimate of what is left", func() bool {
@@ -63,7 +63,7 @@ func TestPauseResumeCancel(t *testing.T) {
 	})
 	c.store.Must(topology.JobSetState{ID: job, State: topology.JobPaused})
 	keys := func() int64 { return must(t, c.master(2).Client(t), "DBSIZE").Int }
-	still := func() bool { a := keys(); time.Sleep(300 * time.Millisecond); return keys() == a } // long enough for some keys
+	still := func() bool { a := keys(); time.Sleep(300 * time.Millisecond); return keys() == a } // long enough to copy some keys
 	resptest.WaitFor(t, "pause", still)
 	if j := c.job(job); j.State != topology.JobPaused || j.Batches[0].Phase != topology.BatchCopying {
 		t.Fatalf("job %+v", j)
@@ -72,7 +72,7 @@ func TestPauseResumeCancel(t *testing.T) {
 	a := keys()
 	resptest.WaitFor(t, "more progress", func() bool { return keys() > a })
 	c.store.Must(topology.JobSetState{ID: job, State: topology.JobCancelling})
-	c.ended()
+	c.waitAllDone()
 	if s := c.store.State(); c.serving(0) != 1 || len(s.Jobs) != 1 || c.job(job).State != topology.JobCancelled {
 		t.Errorf("slot 0 is at group %d, %d jobs", c.serving(0), len(s.Jobs))
 	}
@@ -80,31 +80,31 @@ func TestPauseResumeCancel(t *testing.T) {
 	checkSame(t, "target", contents(t, c.master(2)), nil)
 }
 
-// TestL4_SilentNodesAreCutOff: their connections end before the slots are switched.
-func TestL4_SilentNodesAreCutOff(t *testing.T) {
+// TestUnreachableNodesAreDisconnected checks that their connections are killed before the switch (SAFETY L4).
+func TestUnreachableNodesAreDisconnected(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2})
 	c.assign(1)
-	silent, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: c.master(1).Addr, Name: "codis:dead"})
+	unreachable, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: c.master(1).Addr, Name: "codis:dead"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer silent.Close()
+	defer unreachable.Close()
 	other := c.master(1).Client(t)
 	must(t, other, "CLIENT", "SETNAME", "codis:dead2")
 	c.store.barrier = func(uint64) []topology.Node { return []topology.Node{{ID: "dead"}} }
 	c.lead()
 	job := c.migrate(topology.JobOptions{}, topology.SlotMove{Start: 1, End: 2, From: 1, To: 2})
 	c.waitDone(job)
-	if _, err := silent.Do(t.Context(), "PING"); err == nil {
-		t.Error("the silent node's connection lives")
+	if _, err := unreachable.Do(t.Context(), "PING"); err == nil {
+		t.Error("the unreachable node is still connected")
 	}
 	must(t, other, "PING")
 }
 
-// TestL5_HoldIsShort: a node that does not acknowledge a cut does not let clients of the others wait for long. They go on at
-// the source until it does.
-func TestL5_HoldIsShort(t *testing.T) {
+// TestUnacknowledgedCutoverResumesRequests checks that a node that does not acknowledge a cutover pauses other nodes' clients only
+// briefly. They use the source until it does (SAFETY L5).
+func TestUnacknowledgedCutoverResumesRequests(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2})
 	c.store.Must(topology.SettingSet{Name: "hold-deadline", Value: "200ms"})
@@ -115,7 +115,7 @@ func TestL5_HoldIsShort(t *testing.T) {
 	defer stop()
 	began := c.store.State().Epoch
 	c.store.ack("n2", began)
-	go func() { // n2 adopts every table without a cut; ends with the test
+	go func() { // n2 acknowledges every table except those of a cutover
 		for last := began; ; {
 			if s := c.store.State(); s.Epoch > last && s.Slots[0].Phase != topology.PhaseHolding {
 				last = s.Epoch
@@ -129,8 +129,8 @@ func TestL5_HoldIsShort(t *testing.T) {
 		}
 	}()
 	job := c.migrate(topology.JobOptions{}, c.all(1, 2))
-	resptest.WaitFor(t, "a cut", func() bool { return c.store.State().Slots[0].Phase == topology.PhaseHolding })
-	resptest.WaitFor(t, "clients to go on", func() bool { return c.store.State().Slots[0].Phase == topology.PhaseServing })
+	resptest.WaitFor(t, "a cutover", func() bool { return c.store.State().Slots[0].Phase == topology.PhaseHolding })
+	resptest.WaitFor(t, "requests to resume", func() bool { return c.store.State().Slots[0].Phase == topology.PhaseServing })
 	c.waitReason(job, "n2")
 	c.store.ack("n2", 1<<60)
 	c.waitDone(job)
@@ -138,8 +138,8 @@ func TestL5_HoldIsShort(t *testing.T) {
 	checkSame(t, "source", contents(t, c.master(1)), nil)
 }
 
-// TestM1_Leftovers: keys at the target are in the way until someone agrees.
-func TestM1_Leftovers(t *testing.T) {
+// TestStrayKeysOnTargetNeedConsent checks that stray keys block a migration until the operator agrees to delete them (SAFETY M1).
+func TestStrayKeysOnTargetNeedConsent(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2})
 	c.assign(1)
@@ -158,22 +158,23 @@ func TestM1_Leftovers(t *testing.T) {
 	job := c.migrate(topology.JobOptions{}, c.all(1, 2))
 	c.waitReason(job, "CONSENT")
 	if c.job(job).Batches != nil {
-		t.Error("it has begun without consent")
+		t.Error("the job started without consent")
 	}
 	c.store.Must(topology.JobSetState{ID: job, State: topology.JobCancelling})
-	c.ended()
+	c.waitAllDone()
 	job = c.migrate(topology.JobOptions{Consent: true}, c.all(1, 2))
 	c.waitDone(job)
 	checkSame(t, "target", contents(t, c.master(2)), want)
 	checkSame(t, "source", contents(t, c.master(1)), nil)
 }
 
-func TestM1_Preflight(t *testing.T) {
+// TestPreflightDetectsFaults covers SAFETY M1.
+func TestPreflightDetectsFaults(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		name, check string
 		result      Result
-		spoil       func(t *testing.T, c *cluster)
+		inject      func(t *testing.T, c *cluster)
 	}{
 		{"all is well", "", "", func(*testing.T, *cluster) {}},
 		{"target down", "servers", ResultFail, func(_ *testing.T, c *cluster) { c.master(2).Kill() }},
@@ -189,7 +190,7 @@ func TestM1_Preflight(t *testing.T) {
 			must(t, c.master(2).Client(t), "CONFIG", "SET", "maxmemory", "1mb")
 		}},
 		{"CLIENT KILL is not allowed", "clients", ResultFail, func(t *testing.T, c *cluster) {
-			resptest.Needs(t, 7, 0) // ACL of a subcommand
+			resptest.Needs(t, 7, 0) // subcommand ACLs
 			must(t, c.master(2).Client(t), "ACL", "SETUSER", "default", "-client|kill")
 		}},
 		{"PSYNC is not allowed", "stream", ResultWarn, func(t *testing.T, c *cluster) {
@@ -213,7 +214,7 @@ func TestM1_Preflight(t *testing.T) {
 				return err == nil && r.Int == 1
 			})
 			c.assign(1)
-			tc.spoil(t, c)
+			tc.inject(t, c)
 			report, err := c.idle().Preflight(t.Context(), []topology.SlotMove{c.all(1, 2)})
 			if err != nil {
 				t.Fatal(err)
@@ -252,16 +253,16 @@ func TestPlan(t *testing.T) {
 	first := topology.SlotMove{Start: 0, End: 15, From: 1, To: 2}
 	check("one pair of a group at a time", observation{}, task{begin, []topology.SlotMove{first}})
 	check("few keys", observation{perSlot: map[int]float64{1: 10}}, task{begin, []topology.SlotMove{a}})
-	check("much is written", observation{most: map[[2]int]int{{1, 2}: 4}}, task{begin, []topology.SlotMove{{Start: 0, End: 3, From: 1, To: 2}}})
+	check("batch size limit", observation{maxSlots: map[[2]int]int{{1, 2}: 4}}, task{begin, []topology.SlotMove{{Start: 0, End: 3, From: 1, To: 2}}})
 	check("it runs", observation{active: map[taskKey]bool{begin: true}})
 	check("it has failed: the other one first", observation{failed: map[taskKey]int{begin: 1}},
 		task{taskKey{step: stepMove, job: job, from: 1, to: 3}, []topology.SlotMove{b}})
 	epoch := s.Must(topology.SlotsCopy{Job: job, Moves: []topology.SlotMove{first}})
 	check("own batch", observation{active: map[taskKey]bool{begin: true}})
 	key := taskKey{step: stepRelease, job: job, epoch: epoch, from: 1, to: 2}
-	check("another's batch", observation{}, task{key, []topology.SlotMove{first}})
+	check("another leader's batch", observation{}, task{key, []topology.SlotMove{first}})
 	s.Must(topology.SlotsCut{Job: job, Epoch: epoch})
-	check("another's cut", observation{}, task{key, []topology.SlotMove{first}})
+	check("another leader's cutover", observation{}, task{key, []topology.SlotMove{first}})
 	s.Must(topology.JobSetState{ID: job, State: topology.JobPaused})
 	s.Must(topology.SlotsRelease{Job: job, Epoch: epoch})
 	key.step = stepClean
@@ -274,14 +275,14 @@ func TestPlan(t *testing.T) {
 	s.Must(topology.JobSetState{ID: job, State: topology.JobPaused})
 	check("of format 4, also while it is paused", observation{}, task{taskKey{stepFinish, job, epoch, 1, 2}, []topology.SlotMove{first}})
 	old := *s.State()
-	old.Format = needs - 1
+	old.Format = minFormat - 1
 	if got := plan(&old, observation{}); len(got) > 0 {
-		t.Errorf("older nodes are there: %+v", got)
+		t.Errorf("with older nodes: %+v", got)
 	}
 }
 
-// TestMoveOfAJobThatIsOver: between the plan and its first step a job may be cancelled.
-func TestMoveOfAJobThatIsOver(t *testing.T) {
+// TestTaskOfCancelledJobIsStale cancels a job between planning and its first step.
+func TestTaskOfCancelledJobIsStale(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2})
 	c.assign(1)

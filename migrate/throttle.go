@@ -8,30 +8,27 @@ import (
 	"codis/raftstore/topology"
 )
 
-// limiter spreads a job's keys and bytes over time; its tasks share it.
+// limiter enforces a job's key and byte rates. All of the job's tasks share it.
 type limiter struct {
 	mu          sync.Mutex
-	keys, bytes turnstile
+	keys, bytes rateQueue
 }
 
-// turnstile lets units through in the order in which they came, at a rate that may
-// change while they wait.
-type turnstile struct {
-	// came counts all units that have come. through is how many of them the rate has let
-	// through up to the time at.
-	came, through float64
-	at            time.Time
+// rateQueue admits units in arrival order, at a rate that may change while they wait.
+type rateQueue struct {
+	// arrived counts all units so far. admitted counts the units that the rate has allowed as of the time at.
+	arrived, admitted float64
+	at                time.Time
 }
 
 const (
-	// burst is how much may go at once after a pause.
+	// burst is the amount of idle time that may be saved up and spent in one burst.
 	burst = 100 * time.Millisecond
-	// limitLook is how soon a waiting task notices a changed limit.
-	limitLook = 200 * time.Millisecond
+	// limitPoll is the interval at which a waiting task checks for a changed limit.
+	limitPoll = 200 * time.Millisecond
 )
 
-// rates returns a job's limits a second: its own, or else those of the settings. 0 is no
-// limit.
+// rates returns a job's limits per second, which default to the cluster settings. 0 means no limit.
 func rates(s *topology.State, job uint64) (keys, bytes int64) {
 	return ratesOf(s, s.Jobs[job].Options)
 }
@@ -47,8 +44,8 @@ func ratesOf(s *topology.State, options topology.JobOptions) (keys, bytes int64)
 	return keys, bytes
 }
 
-// wait blocks until the job's limits allow so many more keys and bytes. If a limit changes
-// meanwhile, the new one counts. What was given up is not waited for by others.
+// wait blocks until the job's limits permit the given keys and bytes. A changed limit takes effect during the wait. A cancelled
+// wait gives up its share, so that it does not delay others.
 func (l *limiter) wait(ctx context.Context, state func() *topology.State, job uint64, keys int, bytes int64) error {
 	l.mu.Lock()
 	keysBefore, bytesBefore := l.keys.join(int64(keys)), l.bytes.join(bytes)
@@ -62,35 +59,34 @@ func (l *limiter) wait(ctx context.Context, state func() *topology.State, job ui
 		if left <= 0 {
 			return ctx.Err()
 		}
-		if err := sleep(ctx, min(left, limitLook)); err != nil {
+		if err := sleep(ctx, min(left, limitPoll)); err != nil {
 			l.mu.Lock()
 			defer l.mu.Unlock()
-			l.keys.through += float64(keys)
-			l.bytes.through += float64(bytes)
+			l.keys.admitted += float64(keys)
+			l.bytes.admitted += float64(bytes)
 			return err
 		}
 	}
 }
 
-// join counts units, and returns how many have come before them.
-func (t *turnstile) join(n int64) (before float64) {
-	before = t.came
-	t.came += float64(n)
+// join enqueues n units and returns the number that arrived before them.
+func (t *rateQueue) join(n int64) (before float64) {
+	before = t.arrived
+	t.arrived += float64(n)
 	return before
 }
 
-// left returns how much longer units must wait if so many others came before them. The rate
-// is in units a second; 0 is no limit.
-func (t *turnstile) left(before float64, rate int64, now time.Time) time.Duration {
+// left returns the remaining wait for units that arrived after before others. rate is in units per second; 0 means no limit.
+func (t *rateQueue) left(before float64, rate int64, now time.Time) time.Duration {
 	if rate <= 0 {
-		t.through, t.at = t.came, now
+		t.admitted, t.at = t.arrived, now
 		return 0
 	}
 	room := burst.Seconds() * float64(rate)
 	if t.at.IsZero() {
-		t.through, t.at = room, now
+		t.admitted, t.at = room, now
 	}
-	t.through = min(t.through+now.Sub(t.at).Seconds()*float64(rate), t.came+room)
+	t.admitted = min(t.admitted+now.Sub(t.at).Seconds()*float64(rate), t.arrived+room)
 	t.at = now
-	return time.Duration((before - t.through) / float64(rate) * float64(time.Second))
+	return time.Duration((before - t.admitted) / float64(rate) * float64(time.Second))
 }

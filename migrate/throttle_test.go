@@ -10,8 +10,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// TestLimiter: keys go at the job's rate, and one that is changed counts at once, also
-// for what has been waiting by the old one.
+// TestLimiter checks that keys are admitted at the job's rate, and that a new rate also applies to calls that are already waiting.
 func TestLimiter(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -39,33 +38,33 @@ func TestLimiter(t *testing.T) {
 			}
 		}
 		limit(1000, 0)
-		near("1000 keys a second, with a burst first", pass(10, 0), 2700*time.Millisecond-burst)
+		near("1000 keys per second, with a burst first", pass(10, 0), 2700*time.Millisecond-burst)
 		limit(1000, 100)
-		near("bytes are what is slower", pass(2, 1000), 10*time.Second)
+		near("the byte limit dominates", pass(2, 1000), 10*time.Second)
 		limit(0, 0)
 		near("no limit", pass(100, 1<<20), 0)
 
 		limit(100, 0)
 		pass(1, 0)
-		for range 10 { // steps that fail while their keys wait
+		for range 10 { // steps that are cancelled while they wait
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second/10)
 			if err := l.wait(ctx, now.Load, 1, 300, 0); err == nil {
-				t.Error("300 keys more at once")
+				t.Error("300 more keys were admitted immediately")
 			}
 			cancel()
 		}
 		if got := pass(1, 0); got > 3*time.Second {
-			t.Errorf("keys wait for %s, behind others that were given up", got)
+			t.Errorf("keys wait for %s, behind cancelled waits", got)
 		}
 
 		limit(1, 0)
 		pass(1, 0)
 		ended := make(chan time.Duration, 1)
-		go func() { ended <- pass(1, 0) }() // received below
-		time.Sleep(time.Second)             // the limit changes while it waits
+		go func() { ended <- pass(1, 0) }()
+		time.Sleep(time.Second) // change the limit during the wait
 		limit(3000, 0)
-		if got := <-ended; got > time.Second+limitLook+burst {
-			t.Errorf("a limit that was raised after a second is heeded after %s", got)
+		if got := <-ended; got > time.Second+limitPoll+burst {
+			t.Errorf("a limit that was raised after a second took effect after %s", got)
 		}
 	})
 }

@@ -6,8 +6,8 @@ import (
 	"codis/raftstore/topology"
 )
 
-// waits returns, by job, what the unfinished jobs that have no task wait for. It is a pure
-// function of what plan gets and of the tasks that plan has returned.
+// waits returns, by job ID, why each unfinished job without a task is waiting. It is a pure function of the inputs and the result
+// of plan.
 func waits(s *topology.State, o observation, tasks []task) map[uint64]string {
 	works := map[uint64]bool{}
 	for key := range o.active {
@@ -28,8 +28,7 @@ func waits(s *topology.State, o observation, tasks []task) map[uint64]string {
 	return reasons
 }
 
-// waitOf returns what one job waits for: nodes to be upgraded, a group that is being given another
-// master, or else another job.
+// waitOf returns what one job is waiting for: a node upgrade, a promotion, or another job.
 func waitOf(s *topology.State, o observation, tasks []task, j topology.Job) string {
 	var pairs [][2]int
 	for _, b := range j.Batches {
@@ -39,7 +38,7 @@ func waitOf(s *topology.State, o observation, tasks []task, j topology.Job) stri
 	for _, m := range s.Pending(j) {
 		pairs = append(pairs, [2]int{m.From, m.To})
 	}
-	if s.Format < needs {
+	if s.Format < minFormat {
 		return "waiting: some nodes run an older version and must be upgraded, see CODIS.NODES"
 	}
 	for _, pair := range pairs {
@@ -60,10 +59,10 @@ func waitOf(s *topology.State, o observation, tasks []task, j topology.Job) stri
 	return ""
 }
 
-// occupant returns the oldest other job that moves slots from or to a group.
-func occupant(s *topology.State, o observation, tasks []task, group int, but uint64) (job uint64, ok bool) {
+// occupant returns the oldest job, other than except, that migrates slots from or to a group.
+func occupant(s *topology.State, o observation, tasks []task, group int, except uint64) (job uint64, ok bool) {
 	take := func(id uint64, from, to int) {
-		if id != but && (from == group || to == group) && (!ok || id < job) {
+		if id != except && (from == group || to == group) && (!ok || id < job) {
 			job, ok = id, true
 		}
 	}

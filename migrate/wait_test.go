@@ -10,8 +10,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestWaits: a job that has nothing under way says what it waits for, and no other does.
-func TestWaits(t *testing.T) {
+func TestOnlyJobsWithoutTasksReportAWait(t *testing.T) {
 	s := newMemStore(t)
 	for id := 1; id <= 4; id++ {
 		s.Must(topology.GroupAdd{ID: id, Servers: []topology.Server{{Addr: fmt.Sprintf("127.0.0.1:%d", 100+id)}}})
@@ -46,14 +45,12 @@ func TestWaits(t *testing.T) {
 	s.Must(topology.ServerAttach{Group: 1, Server: topology.Server{Addr: "127.0.0.1:201"}})
 	s.Must(topology.PromotionBegin{Group: 1, Kind: topology.PromotionFailover, From: "127.0.0.1:101", To: "127.0.0.1:201", Reason: "test"})
 	turn := "switchover of group 1 is in progress"
-	check("a turn", observation{}, map[uint64]string{first: turn, second: turn})
+	check("during a promotion", observation{}, map[uint64]string{first: turn, second: turn})
 	s.Must(topology.JobSetState{ID: second, State: topology.JobPaused})
-	check("a turn, one is paused", observation{}, map[uint64]string{first: turn})
+	check("during a promotion, one is paused", observation{}, map[uint64]string{first: turn})
 }
 
-// TestWaitIsShown: the reason of a job that waits is in the table, and gone once it
-// gets on.
-func TestWaitIsShown(t *testing.T) {
+func TestWaitReasonIsCommitted(t *testing.T) {
 	c := newCluster(t, layout{groups: 3})
 	c.assign(1)
 	c.fill(1, 2000)
@@ -62,7 +59,7 @@ func TestWaitIsShown(t *testing.T) {
 	second := c.migrate(topology.JobOptions{}, topology.SlotMove{Start: 512, End: 600, From: 1, To: 3})
 	resptest.WaitFor(t, "the reason", func() bool { return strings.HasPrefix(c.job(second).Reason, "waiting: group 1") })
 	if why := c.job(first).Reason; why != "" {
-		t.Errorf("the job that works says %q", why)
+		t.Errorf("the running job reports %q", why)
 	}
 	c.store.Must(topology.SettingSet{Name: "migrate-parallel", Value: "2"})
 	c.waitDone(second)
