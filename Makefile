@@ -18,10 +18,10 @@ export PATH := $(PATH):$(CURDIR)/bin/tools
 export CODIS_TEST_SERVERS ?= $(CURDIR)/bin/servers
 
 # Tests that Redis 7.0 skips in whole or in part.
-LATEST_TESTS := TestEveryKeyedCommandIsKnown TestRandomWrites TestReplaysAnyType TestK5_FieldExpiresOnTarget TestK4_IdempotentProducers TestWAITAOF TestB13_UnreportedChanges TestGuardTwoChannels TestNamesTheDisk TestKeepsExpiries \
+LATEST_TESTS := TestEveryKeyedCommandIsKnown TestRandomWrites TestReplaysAnyType TestFieldDoesNotExpireOnTarget TestStreamKeepsIdempotentProducers TestWAITAOF TestB13_UnreportedChanges TestGuardTwoChannels TestWaitForFsyncIsReported TestKeepsExpiries \
 	TestExpiredFieldsDoNotWin TestExpiringFieldsAreNoDivergence TestNewerEventClasses
 # Tests in which goroutines share the most state: table changes, leases, elections, pub/sub and shutdown.
-RACE_TESTS   := ^Test(L[1-4]|F3|P[1-4]_|Loops|Stop|Drain|MetricsCount|SlowLog|Usage|ThreeNodes|KilledLeader|LeaderWork|Close|Reports|PauseResumeCancel|M_AllTypes)|UnderLoad
+RACE_TESTS   := ^Test(L[1-4]|F3|P[1-4]_|Loops|Stop|Drain|MetricsCount|SlowLog|Usage|ThreeNodes|KilledLeader|LeaderWork|Close|Reports|PauseResumeCancel|AllTypesMigrate|UnreachableNodesAreDisconnected)|UnderLoad
 RACE_TESTS   := $(RACE_TESTS)|^Test(BarrierWaitsForDrainingNode|BarrierOutlastsPartitionedMember|BarrierOutlastsRemovedMember|BarrierOutlastsLongerLease|BarrierAfterServeModeEnded|BarrierSkipsClosedNode)
 RACE_TESTS   := $(RACE_TESTS)|^Test(NewLeaderAssumesLiveLeases|SnapshotAcknowledgesBarrier|RecoveredNodeWaitsForOldLeases|EveryNodeGetsALease|NoLeaseBeforeAdoptingTable)
 RACE_TESTS   := $(RACE_TESTS)|^Test(LeaseNeedsLaterEntry|LeaseCountsFromRequest|DeposedLeaderGrantsNothing|PartitionedNodeLosesLease)

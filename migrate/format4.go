@@ -87,8 +87,8 @@ func (o *format4Batch) unmoved(ctx context.Context, db int, names [][]byte) ([][
 			return nil, err
 		}
 	}
-	for _, name := range names {
-		name := pipeline.Text(name)
+	for _, bulk := range names {
+		name := pipeline.Text(bulk)
 		if forced { // the operator has declared that every key on the target counts as migrated
 			o.other.AddKey("EXISTS", name)
 		} else {

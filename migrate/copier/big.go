@@ -18,16 +18,16 @@ var bigLimits = fence.Limits{Bytes: 64 << 20, Elements: 100_000}
 const (
 	// maxTracked bounds the big keys that keep their Mover between writes. Each reads the replication stream.
 	maxTracked = 8
-	// finishLimit is how long a Mover may take for the last changes of its key.
+	// finishLimit is the time that a Mover may take to copy the last changes to its key.
 	finishLimit = time.Second
 )
 
-// bigKeys are copied by one Mover each, directly from the master that holds them.
+// bigKeys caches one Mover per big key, which copies it directly from the master that holds it.
 type bigKeys struct {
 	limits fence.Limits
-	// found are the big keys of the current pass. tracked changes only between passes.
+	// found holds the big keys of the current pass. tracked changes only between passes.
 	found   catchup.Set
-	tracked map[place]trackedKey
+	tracked map[dbKey]trackedKey
 }
 
 type trackedKey struct {
@@ -35,7 +35,7 @@ type trackedKey struct {
 	route route
 }
 
-func (b *bigKeys) forget(key place) {
+func (b *bigKeys) forget(key dbKey) {
 	if t, ok := b.tracked[key]; ok {
 		t.Close()
 		delete(b.tracked, key)
@@ -56,9 +56,9 @@ func (c *Copier) copyBigKeys(ctx context.Context) error {
 	w := &c.workers[0]
 	found, _ := c.big.found.Take()
 	for db, name := range found.All {
-		key, p := place{db, name}, page{db: db, keys: [][]byte{[]byte(name)}}
+		key, p := dbKey{db, name}, page{db: db, keys: [][]byte{[]byte(name)}}
 		err := c.copyBig(ctx, w, key)
-		// Most keys are never written, so the first pass tracks none.
+		// Most keys are never written, so the initial pass keeps no Movers.
 		if err != nil || !c.inStep.Load() || len(c.big.tracked) > maxTracked {
 			c.big.forget(key)
 		}
@@ -72,22 +72,22 @@ func (c *Copier) copyBigKeys(ctx context.Context) error {
 	return c.big.found.Err()
 }
 
-// needsWhole reports whether a Mover has given up. A copy in one piece then either works or shows why nothing can.
+// needsWhole reports whether a Mover has given up. Copying the key in one piece then either succeeds or yields a definitive error.
 func needsWhole(err error) bool {
-	return err != nil && (!passing(err) || errors.Is(err, errWhole) || errors.Is(err, mover.ErrBusy) || errors.Is(err, mover.ErrLater))
+	return err != nil && (!isTemporary(err) || errors.Is(err, errWhole) || errors.Is(err, mover.ErrBusy) || errors.Is(err, mover.ErrLater))
 }
 
-func (c *Copier) copyBig(ctx context.Context, w *pair, key place) error {
+func (c *Copier) copyBig(ctx context.Context, w *worker, key dbKey) error {
 	holder, err := c.holder(ctx, w, key)
 	if err != nil {
 		return err
 	}
-	to := c.to.door([]byte(key.key))
+	to := c.to.endpoint([]byte(key.key))
 	t := c.big.tracked[key]
 	switch r := (route{holder, to}); {
 	case t.route == r:
 		err = t.CatchUp(ctx)
-	case c.fenced.Load(): // clients are waiting, and chunks take longer
+	case c.fenced.Load(): // writes are blocked, and a chunked copy would take longer
 		return errWhole
 	default:
 		c.big.forget(key)
@@ -99,7 +99,7 @@ func (c *Copier) copyBig(ctx context.Context, w *pair, key place) error {
 	}
 	for tries := 3; err == nil; tries-- {
 		if c.dirty.Has(key.db, key.key) && !c.fenced.Load() {
-			return nil // the next round continues
+			return nil // continue in the next round
 		}
 		if err = t.Finish(ctx, time.Now().Add(finishLimit)); !errors.Is(err, mover.ErrLater) || tries == 0 {
 			break
@@ -109,11 +109,11 @@ func (c *Copier) copyBig(ctx context.Context, w *pair, key place) error {
 	return err
 }
 
-// holder returns the source master that has a key. It returns errWhole if the key is gone, or if its slot is being migrated
-// and only a node knows which copy is valid.
-func (c *Copier) holder(ctx context.Context, w *pair, key place) (string, error) {
-	door := c.from.door([]byte(key.key))
-	candidates := []string{door}
+// holder returns the source master that has a key. It returns errWhole if the key no longer exists, or if its slot is being
+// migrated and only a node knows which copy is valid.
+func (c *Copier) holder(ctx context.Context, w *worker, key dbKey) (string, error) {
+	endpoint := c.from.endpoint([]byte(key.key))
+	candidates := []string{endpoint}
 	if c.from.proxied {
 		candidates = append(candidates, c.from.Masters...)
 	}
@@ -129,13 +129,13 @@ func (c *Copier) holder(ctx context.Context, w *pair, key place) (string, error)
 			holders = append(holders, addr)
 		}
 	}
-	if len(holders) != min(len(candidates), 2) || holders[0] != door {
+	if len(holders) != min(len(candidates), 2) || holders[0] != endpoint {
 		return "", errWhole
 	}
 	return holders[len(holders)-1], nil
 }
 
-func (c *Copier) moverConfig(key place, r route) mover.Config {
+func (c *Copier) moverConfig(key dbKey, r route) mover.Config {
 	return mover.Config{
 		From: options(c.from.at(r.from)), To: options(c.to.at(r.to)), Foreign: &c.format,
 		Match: func(db int, name []byte) bool { return db == key.db && string(name) == key.key },

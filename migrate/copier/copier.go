@@ -1,7 +1,9 @@
-// Package copier copies all keys of one place to another while clients go on writing at the first: from any Redis into a
-// cluster, or out of it. It follows the replication streams of the masters, and copies what is written again. Values are read and
-// written as clients do it, so slots may move and masters change on the way. Package mover reads and writes the values;
-// this package routes keys, retries, verifies the target and fences the source.
+// Package copier implements `codis copy`. It copies all keys between two Redis deployments, such as into or out of a Codis cluster,
+// while clients keep writing to the source. It reads the source masters' replication streams and copies modified keys again. Values
+// are read and written as an ordinary client would, so slots may migrate and masters may change meanwhile.
+//
+// Package mover reads and writes the values, and package catchup runs the rounds. This package routes keys, reconnects, verifies
+// the target and fences the source.
 package copier
 
 import (
@@ -23,25 +25,25 @@ import (
 // ErrNotEmpty is returned when the target has keys, or a conflicting function library.
 var ErrNotEmpty = errors.New("the target is not empty")
 
-// Config says what is copied.
+// Config configures a Copier.
 type Config struct {
 	From, To Access
-	// Replace allows a target that has keys. Those of the same names are replaced.
+	// Replace allows a non-empty target. Keys with the same names are overwritten.
 	Replace bool
 	// Report, if set, receives warnings and undo instructions from Open and Run.
 	Report func(text string)
 }
 
-// Copier copies the keys. One goroutine calls its methods, Progress excepted.
+// Copier copies one deployment to another. Only Progress is safe for concurrent use.
 type Copier struct {
 	cfg       Config
 	from, to  *Place
 	sources   []*catchup.Source
-	workers   []pair
+	workers   []worker
 	format    mover.Format
 	big       bigKeys
 	dirty     catchup.Set
-	looked    time.Time // when both places were last looked at
+	refreshed time.Time // time of the last refresh
 	monitor   monitor
 	functions libraries // as last copied
 	warned    map[string]bool
@@ -49,31 +51,32 @@ type Copier struct {
 	recopied bool
 
 	fences []*writefence.Fence
-	// fenced is set once all writes from before the fence are known. leak describes a later one.
+	// fenced is set once all writes from before the fence have been recorded. leak describes any later write.
 	fenced atomic.Bool
 	leak   atomic.Value // string
 
 	verifying      atomic.Bool
 	scanned, total atomic.Int64
-	inFlight       atomic.Int64 // keys of the current round
+	inFlight       atomic.Int64 // number of keys in the current round
 	inStep         atomic.Bool
 	waits          atomic.Value // string
 }
 
-// Progress is how far a Copier is.
+// Progress is a snapshot of a Copier's progress.
 type Progress struct {
 	// Copied counts the keys of the latest full scan, and Total those that existed at its start.
 	Copied, Total int64
 	// Verifying means that the scan compares keys instead of copying them.
 	Verifying bool
-	// InStep says that the first pass is over. Behind is how many keys have been written since they were copied.
+	// InStep is true once the initial pass has finished. Behind is the number of keys modified since they were copied.
 	InStep bool
 	Behind int
-	// Waits is why some keys can't be copied now; empty for nothing.
+	// Waits is the reason why some keys cannot be copied at the moment, or "".
 	Waits string
 }
 
-// Open finds both places and follows the source. Close ends everything.
+// Open discovers the source and the target, runs the preflight checks, and starts reading the source's replication streams. The
+// caller must call Close.
 func Open(ctx context.Context, cfg Config) (_ *Copier, err error) {
 	if cfg.Report == nil {
 		cfg.Report = func(string) {}
@@ -110,13 +113,13 @@ func Open(ctx context.Context, cfg Config) (_ *Copier, err error) {
 	if err := c.preflight(ctx); err != nil {
 		return nil, fmt.Errorf("%w; nothing was copied", err)
 	}
-	c.big.limits, c.big.tracked = bigLimits, map[place]trackedKey{}
-	c.workers = make([]pair, 4)
+	c.big.limits, c.big.tracked = bigLimits, map[dbKey]trackedKey{}
+	c.workers = make([]worker, 4)
 	if c.format.NoDump != "" { // a scan may repeat a key, and two workers would interleave its commands
 		c.workers = c.workers[:1]
 	}
 	for i := range c.workers {
-		c.workers[i] = pair{transfers: map[route]*mover.Transfer{}, from: lane{place: c.from}, to: lane{place: c.to}}
+		c.workers[i] = worker{transfers: map[route]*mover.Transfer{}, from: connSet{place: c.from}, to: connSet{place: c.to}}
 	}
 	for _, addr := range c.from.Masters {
 		f, err := stream.Open(ctx, options(c.from.master(addr)), c.written)
@@ -136,11 +139,11 @@ func (c *Copier) warnf(format string, args ...any) {
 	}
 }
 
-// From and To are the places.
+// From and To return the source and the target.
 func (c *Copier) From() *Place { return c.from }
 func (c *Copier) To() *Place   { return c.to }
 
-// Close ends all connections.
+// Close closes all connections.
 func (c *Copier) Close() {
 	for _, s := range c.sources {
 		s.Close()
@@ -150,19 +153,19 @@ func (c *Copier) Close() {
 	}
 }
 
-// Progress may be called at any time.
+// Progress returns the current progress. It is safe for concurrent use.
 func (c *Copier) Progress() Progress {
 	dirty, _ := c.dirty.Size()
 	return Progress{Verifying: c.verifying.Load(), Copied: c.scanned.Load(), Total: c.total.Load(), InStep: c.inStep.Load(), Behind: dirty + int(c.inFlight.Load()), Waits: c.waits.Load().(string)}
 }
 
 const (
-	// idle is how long a copier rests when nothing is written.
-	idle = 20 * time.Millisecond
-	// lookEvery is how often it looks whether the places have changed.
-	lookEvery = 10 * time.Second
-	// few are so few keys that writes may be refused while they are copied.
-	few = 1000
+	// idleDelay is the pause between rounds once the copy has caught up.
+	idleDelay = 20 * time.Millisecond
+	// refreshEvery is the interval at which the topology of both sides is checked.
+	refreshEvery = 10 * time.Second
+	// switchoverKeys is the number of dirty keys that may be left to copy while the source is fenced.
+	switchoverKeys = 1000
 )
 
 // Run copies all data and then follows the writes until switchOver is closed. It then verifies the
@@ -176,7 +179,7 @@ func (c *Copier) Run(ctx context.Context, switchOver <-chan struct{}) (fenced ti
 		return 0, err
 	}
 	for verified := false; ; {
-		loop := catchup.Loop{Budget: few * catchup.KeyCost}
+		loop := catchup.Loop{Budget: switchoverKeys * catchup.KeyCost}
 		err := loop.Converge(ctx, c.round)
 		switch {
 		case err != nil && !errors.Is(err, errBehind):
@@ -191,7 +194,7 @@ func (c *Copier) Run(ctx context.Context, switchOver <-chan struct{}) (fenced ti
 			case <-switchOver:
 				verified, err = c.prepareSwitchover(ctx)
 			default:
-				err = catchup.Sleep(ctx, idle)
+				err = catchup.Sleep(ctx, idleDelay)
 			}
 		}
 		if err != nil {
@@ -202,7 +205,7 @@ func (c *Copier) Run(ctx context.Context, switchOver <-chan struct{}) (fenced ti
 
 // prepareSwitchover verifies the target, unless it is unavailable or has restarted.
 func (c *Copier) prepareSwitchover(ctx context.Context) (verified bool, err error) {
-	c.looked = time.Time{}
+	c.refreshed = time.Time{}
 	if _, err := c.round(ctx); errors.Is(err, catchup.ErrRetry) {
 		return false, catchup.Sleep(ctx, catchup.RetryDelay)
 	} else if err != nil || c.monitor.restarted != "" {
@@ -211,7 +214,7 @@ func (c *Copier) prepareSwitchover(ctx context.Context) (verified bool, err erro
 	return true, c.verify(ctx)
 }
 
-// recopy repairs a target that may have gone back to older values.
+// recopy copies all keys again, because the target may have reverted to older values.
 func (c *Copier) recopy(ctx context.Context) error {
 	c.cfg.Report(fmt.Sprintf("target master %s restarted or failed over; copying all keys again", c.monitor.restarted))
 	if c.cfg.Replace {
@@ -239,12 +242,12 @@ func (c *Copier) round(ctx context.Context) (r catchup.Result, err error) {
 			})
 		})
 	}
-	if err == nil && (c.waits.Load() != "" || time.Since(c.looked) >= lookEvery) {
-		if err = c.lookAgain(ctx); err != nil && passing(err) {
+	if err == nil && (c.waits.Load() != "" || time.Since(c.refreshed) >= refreshEvery) {
+		if err = c.refresh(ctx); err != nil && isTemporary(err) {
 			c.waits.Store(err.Error())
 			return r, catchup.ErrRetry
 		}
-		if c.looked = time.Now(); n == 0 {
+		if c.refreshed = time.Now(); n == 0 {
 			c.waits.Store("") // only the refresh had failed
 		}
 	}
@@ -254,9 +257,9 @@ func (c *Copier) round(ctx context.Context) (r catchup.Result, err error) {
 	return catchup.Result{Cost: int64(n) * catchup.KeyCost, Pending: c.dirty.Cost(), Blame: errBehind}, err
 }
 
-// lookAgain learns which masters have which slots. No worker is at work meanwhile.
-func (c *Copier) lookAgain(ctx context.Context) error {
-	from, err := c.from.again(ctx)
+// refresh updates the slot maps of both sides and samples the target. No worker may be running.
+func (c *Copier) refresh(ctx context.Context) error {
+	from, err := c.from.rediscover(ctx)
 	if err != nil {
 		return err
 	}
@@ -269,7 +272,7 @@ func (c *Copier) lookAgain(ctx context.Context) error {
 	return c.monitor.check(ctx)
 }
 
-// reach waits until all that the source has written is known.
+// reach waits until all of the source's writes so far have been recorded.
 func (c *Copier) reach(ctx context.Context) error {
 	for _, s := range c.sources {
 		client, err := redis.Dial(ctx, c.from.master(s.Addr))
@@ -301,12 +304,12 @@ func (c *Copier) missedWrites() error {
 	return nil
 }
 
-// copy copies the keys that look emits, the big ones last.
-func (c *Copier) copy(ctx context.Context, look keySource) error {
-	if err := c.pass(ctx, look, func(ctx context.Context, w *pair, p page) error {
+// copy copies the keys that list emits, leaving the big ones until last.
+func (c *Copier) copy(ctx context.Context, list keySource) error {
+	if err := c.pass(ctx, list, func(ctx context.Context, w *worker, p page) error {
 		var tracked [][]byte // only their Movers may write them
 		p.keys = slices.DeleteFunc(slices.Clone(p.keys), func(key []byte) bool {
-			_, ok := c.big.tracked[place{p.db, string(key)}]
+			_, ok := c.big.tracked[dbKey{p.db, string(key)}]
 			if ok {
 				tracked = append(tracked, key)
 			}
@@ -322,11 +325,11 @@ func (c *Copier) copy(ctx context.Context, look keySource) error {
 }
 
 // postpone leaves a page for the next round after a temporary error, and returns any other error.
-func (c *Copier) postpone(ctx context.Context, w *pair, p page, err error) error {
+func (c *Copier) postpone(ctx context.Context, w *worker, p page, err error) error {
 	if err == nil {
 		return nil
 	}
-	if w.close(); !passing(err) || ctx.Err() != nil {
+	if w.close(); !isTemporary(err) || ctx.Err() != nil {
 		return err
 	}
 	c.waits.Store(err.Error())
@@ -334,14 +337,14 @@ func (c *Copier) postpone(ctx context.Context, w *pair, p page, err error) error
 	return nil
 }
 
-// pageKeys is how many keys a worker takes at a time.
+// pageKeys is the maximum number of keys that a worker takes at a time.
 const pageKeys = 1000
 
-// page is some keys of one database.
+// page holds key names of one database.
 type page struct {
 	db         int
 	keys       [][]byte
-	persistent bool // none has a TTL
+	persistent bool // no key has a TTL
 }
 
 // split emits the keys in pages of at most pageKeys.
@@ -358,16 +361,16 @@ func (p page) split(emit func(page) error) error {
 type keySource func(ctx context.Context, emit func(page) error) error
 
 // task processes a page on a worker.
-type task func(context.Context, *pair, page) error
+type task func(context.Context, *worker, page) error
 
-// pass runs a task on the keys that look emits. In one pass a worker may write an older value of a key over a newer one of another
-// worker; then the key is dirty, and comes again in the next pass.
-func (c *Copier) pass(ctx context.Context, look keySource, do task) error {
+// pass runs a task on the keys that list emits. Within a pass, one worker may overwrite another's newer value with an older one;
+// such a key is dirty and is copied again in the next pass.
+func (c *Copier) pass(ctx context.Context, list keySource, do task) error {
 	c.waits.Store("")
 	pages := make(chan page)
 	stages := []func(context.Context) error{func(ctx context.Context) error {
 		defer close(pages)
-		return look(ctx, func(p page) error { return catchup.Send(ctx, pages, p) })
+		return list(ctx, func(p page) error { return catchup.Send(ctx, pages, p) })
 	}}
 	for i := range c.workers {
 		stages = append(stages, func(ctx context.Context) error {
@@ -382,10 +385,12 @@ func (c *Copier) pass(ctx context.Context, look keySource, do task) error {
 	return catchup.Parallel(ctx, stages...)
 }
 
-// place is a key in a database.
-type place struct {
+// dbKey identifies a key by database and name.
+type dbKey struct {
 	db  int
 	key string
 }
 
-func (p place) String() string { return fmt.Sprintf("%s in database %d", show([]byte(p.key)), p.db) }
+func (p dbKey) String() string {
+	return fmt.Sprintf("%s in database %d", quoteKey([]byte(p.key)), p.db)
+}

@@ -20,7 +20,7 @@ import (
 
 func at(addr string) Access { return Access{Entry: redis.Target{Addr: addr}} }
 
-// TestFind tells what is at an address, and what to give instead.
+// TestFind checks the discovery of masters, and the errors for unusable addresses.
 func TestFind(t *testing.T) {
 	t.Parallel()
 	master := resptest.StartRedis(t)
@@ -47,8 +47,9 @@ func TestFind(t *testing.T) {
 	}
 }
 
-// TestRunGoesOn while the target refuses or is away, with all databases; and ends where nobody can tell what has changed.
-func TestRunGoesOn(t *testing.T) {
+// TestRunSurvivesTargetOutages copies several databases to a target that rejects writes and restarts. It also checks that FLUSHALL
+// on the source fails the copy.
+func TestRunSurvivesTargetOutages(t *testing.T) {
 	t.Parallel()
 	from, to := resptest.StartRedis(t), resptest.StartRedis(t, "--appendonly", "yes", "--appendfsync", "always")
 	client := from.Client(t)
@@ -62,16 +63,16 @@ func TestRunGoesOn(t *testing.T) {
 	do("SELECT", "3")
 	do("SET", "b", "2")
 	c := mustOpen(t, Config{From: at(from.Addr), To: at(to.Addr)})
-	switchOver, ended := run(t, c)
+	switchOver, done := run(t, c)
 	resptest.WaitFor(t, "the first pass", func() bool { return c.Progress().InStep && c.Progress().Behind == 0 })
 	to.Do(t, "CONFIG", "SET", "min-replicas-to-write", "1")
 	do("SET", "b", "3")
-	resptest.WaitFor(t, "the refusal to be told", func() bool { return strings.Contains(c.Progress().Waits, "NOREPLICAS") })
-	to.Restart(t) // takes writes again
+	resptest.WaitFor(t, "the rejection to be reported", func() bool { return strings.Contains(c.Progress().Waits, "NOREPLICAS") })
+	to.Restart(t) // resets min-replicas-to-write
 	do("DEL", "c")
-	resptest.WaitFor(t, "the copy to go on", func() bool { return c.Progress().Waits == "" && c.Progress().Behind == 0 })
+	resptest.WaitFor(t, "the copy to resume", func() bool { return c.Progress().Waits == "" && c.Progress().Behind == 0 })
 	close(switchOver)
-	if err := <-ended; err != nil {
+	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
 	if _, err := client.Do(t.Context(), "EVAL", "return redis.call('SET', 'late', 1)", "0"); (err == nil) != c.From().ScriptsWrite {
@@ -98,7 +99,8 @@ func TestRunGoesOn(t *testing.T) {
 	}
 }
 
-// TestFullTargetBoundsTheDirtySet: the scan waits for a full target, and only an excess of writes ends the copy.
+// TestFullTargetBoundsTheDirtySet checks that the scan waits for a full target, and that the copy fails only if client writes
+// overflow the dirty set.
 func TestFullTargetBoundsTheDirtySet(t *testing.T) {
 	t.Parallel()
 	const keys = 20_000
@@ -107,19 +109,19 @@ func TestFullTargetBoundsTheDirtySet(t *testing.T) {
 		from.Do(t, "EVAL", "for i=1,ARGV[1] do redis.call('SET',string.rep('k',700)..i,i) end", "0", strconv.Itoa(keys))
 		c := mustOpen(t, Config{From: at(from.Addr), To: at(to.Addr)})
 		to.Do(t, "CONFIG", "SET", "maxmemory", "1")
-		switchOver, ended := run(t, c)
+		switchOver, done := run(t, c)
 		resptest.WaitFor(t, "a round", func() bool { return c.inFlight.Load() > 0 && strings.Contains(c.Progress().Waits, "OOM") })
 		if p := c.Progress(); p.InStep || p.Copied == keys {
 			t.Errorf("the scan has not waited: %+v", p)
 		}
 		if overflow {
 			from.Do(t, "EVAL", "for i=1,65 do redis.call('SET',string.rep('k',2^20)..i,i) end", "0")
-			resptest.WantError(t, <-ended, ErrAgain, "exceed 64 MB")
+			resptest.WantError(t, <-done, ErrAgain, "exceed 64 MB")
 			continue
 		}
 		to.Do(t, "CONFIG", "SET", "maxmemory", "0")
 		close(switchOver)
-		if err := <-ended; err != nil || to.Do(t, "DBSIZE") != strconv.Itoa(keys) {
+		if err := <-done; err != nil || to.Do(t, "DBSIZE") != strconv.Itoa(keys) {
 			t.Errorf("the target has %s keys: %v", to.Do(t, "DBSIZE"), err)
 		}
 	}
@@ -141,38 +143,38 @@ func TestNearlyFullSourceEvictsNothing(t *testing.T) {
 	}
 }
 
-// TestRunAwaitsTarget while it is away, though nothing is written, while it hangs, and while its disk fails.
+// TestRunAwaitsTarget checks that an idle copy waits for a target that is down, hangs, or cannot write to its disk.
 func TestRunAwaitsTarget(t *testing.T) {
 	t.Parallel()
 	from, to := resptest.StartRedis(t), resptest.StartRedis(t)
 	c := mustOpen(t, Config{From: at(from.Addr), To: at(to.Addr)})
 	to.Kill()
-	switchOver, ended := run(t, c)
-	resptest.WaitFor(t, "the target to be missed", func() bool { return c.Progress().Waits != "" })
+	switchOver, done := run(t, c)
+	resptest.WaitFor(t, "the outage to be detected", func() bool { return c.Progress().Waits != "" })
 	to.Restart(t)
 
-	resptest.WaitFor(t, "the target to be found", func() bool { return c.Progress().Waits == "" && c.Progress().InStep })
+	resptest.WaitFor(t, "the target to be reachable", func() bool { return c.Progress().Waits == "" && c.Progress().InStep })
 
 	to.Pause(t)
 	from.Do(t, "SET", "a", "0")
 	resptest.WaitFor(t, "the key to be read", func() bool { return strings.Contains(from.Do(t, "INFO", "commandstats"), "cmdstat_getrange:") })
 	if c.Progress().Behind == 0 {
-		t.Error("a key that is on its way counts as copied")
+		t.Error("a key in flight counts as copied")
 	}
 	to.Continue(t)
 
-	inTheWay := filepath.Join(to.Dir, "dump.rdb")
-	if err := os.Mkdir(inTheWay, 0o700); err != nil {
+	blocker := filepath.Join(to.Dir, "dump.rdb")
+	if err := os.Mkdir(blocker, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	to.Do(t, "CONFIG", "SET", "save", "3600 1000")
 	to.Do(t, "BGSAVE")
 	resptest.WaitFor(t, "saving to fail", func() bool { return strings.Contains(to.Do(t, "INFO", "persistence"), "rdb_last_bgsave_status:err") })
 	from.Do(t, "SET", "a", "1")
-	resptest.WaitFor(t, "the refusal to be told", func() bool { return strings.Contains(c.Progress().Waits, "MISCONF") })
+	resptest.WaitFor(t, "the rejection to be reported", func() bool { return strings.Contains(c.Progress().Waits, "MISCONF") })
 	to.Do(t, "CONFIG", "SET", "stop-writes-on-bgsave-error", "no")
 	close(switchOver)
-	if err := <-ended; err != nil {
+	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
 	if got := to.Do(t, "GET", "a"); got != "1" {
@@ -180,8 +182,8 @@ func TestRunAwaitsTarget(t *testing.T) {
 	}
 }
 
-// TestFinishGivesUp when the target takes no writes, without a storm of requests; then the source takes writes again.
-func TestFinishGivesUp(t *testing.T) {
+// TestFailedSwitchoverLiftsTheFence also checks that retries against a target that rejects writes are rate-limited.
+func TestFailedSwitchoverLiftsTheFence(t *testing.T) {
 	t.Parallel()
 	from, to := resptest.StartRedis(t), resptest.StartRedis(t)
 	c := mustOpen(t, Config{From: at(from.Addr), To: at(to.Addr)})
@@ -189,15 +191,15 @@ func TestFinishGivesUp(t *testing.T) {
 	from.Do(t, "SET", "a", "1")
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	began, ended := time.Now(), make(chan error, 1)
-	go func() { // ends with ctx
+	began, done := time.Now(), make(chan error, 1)
+	go func() {
 		_, err := c.finish(ctx)
-		ended <- err
+		done <- err
 	}()
 	reads := func() (n int) {
 		_, calls, _ := strings.Cut(from.Do(t, "INFO", "commandstats"), "cmdstat_getrange:calls=")
 		calls, _, _ = strings.Cut(calls, ",")
-		n, _ = strconv.Atoi(calls) // none yet
+		n, _ = strconv.Atoi(calls) // 0 before the first call
 		return n
 	}
 	resptest.WaitFor(t, "some tries", func() bool { return reads() >= 3 && strings.Contains(c.Progress().Waits, "NOREPLICAS") })
@@ -205,14 +207,13 @@ func TestFinishGivesUp(t *testing.T) {
 		t.Errorf("the key was read %d times within %v", n, time.Since(began))
 	}
 	cancel()
-	if err := <-ended; err == nil {
+	if err := <-done; err == nil {
 		t.Error("the last keys were written")
 	}
 	from.Do(t, "SET", "a", "2")
 }
 
-// TestTLS copies from a server that is reached with TLS.
-func TestTLS(t *testing.T) {
+func TestCopiesFromATLSSource(t *testing.T) {
 	t.Parallel()
 	files, port := securetest.NewAuthority(t).Issue(t, nil), strconv.Itoa(resptest.FreePort(t))
 	from := resptest.StartRedis(t, "--tls-port", port, "--tls-cert-file", files.Cert, "--tls-key-file", files.Key, "--tls-ca-cert-file", files.CA)

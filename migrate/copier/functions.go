@@ -53,7 +53,7 @@ func (c *Copier) checkFunctions(ctx context.Context) error {
 	if err != nil || len(want) == 0 {
 		return err
 	}
-	for _, t := range c.to.doors() {
+	for _, t := range c.to.endpoints() {
 		have, err := listLibraries(ctx, t)
 		if err != nil {
 			return fmt.Errorf("the source has functions, which the target does not accept: %w", err)
@@ -73,7 +73,7 @@ func (c *Copier) copyFunctions(ctx context.Context) error {
 	if err != nil || len(want)+len(c.functions) == 0 {
 		return err
 	}
-	for _, t := range c.to.doors() {
+	for _, t := range c.to.endpoints() {
 		have, err := listLibraries(ctx, t)
 		if err != nil {
 			return err

@@ -24,7 +24,7 @@ type monitor struct {
 	// servers has a nil entry for a server that cannot be reached directly. That is allowed,
 	// because copying into Codis needs only a node.
 	servers map[string]*monitored
-	// masters and runIDs are those of place at the previous check.
+	// masters and runIDs are the target's values at the previous check.
 	masters []string
 	runIDs  map[string]string
 	// restarted names a master that has restarted or failed over, and so may have lost writes.
@@ -60,7 +60,7 @@ func (m *monitor) check(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// sample returns a zero Sample for a server that is not monitored.
+// sample takes a new sample of a server. It returns a zero Sample for a server that is not monitored.
 func (m *monitor) sample(ctx context.Context, addr string) (audit.Sample, error) {
 	s, known := m.servers[addr]
 	if !known {
@@ -116,7 +116,7 @@ func (m *monitor) complete() bool {
 	return !slices.ContainsFunc(m.masters, func(addr string) bool { return m.servers[addr] == nil })
 }
 
-// awaitReplicas is like check, but first lets the replicas process what their masters have now.
+// awaitReplicas is like check, but also waits for the replicas to reach their masters' current offsets.
 func (m *monitor) awaitReplicas(ctx context.Context) error {
 	if err := m.check(ctx); err != nil {
 		return err
@@ -136,14 +136,14 @@ func (m *monitor) awaitReplicas(ctx context.Context) error {
 				if _, err := m.sample(ctx, addr); err != nil {
 					return err
 				}
-				time.Sleep(time.Millisecond) // replicas do not notify
+				time.Sleep(time.Millisecond) // poll interval
 			}
 		}
 	}
 	return nil
 }
 
-// reachable returns the monitored servers, and the entry if it stands in for a master that is not.
+// reachable returns the monitored servers, plus the entry address if some master is not monitored.
 func (m *monitor) reachable() (servers []redis.Target) {
 	for _, addr := range slices.Sorted(maps.Keys(m.servers)) {
 		if s := m.servers[addr]; s != nil {

@@ -17,36 +17,36 @@ import (
 	"codis/router/resp"
 )
 
-// Place is where keys are: a redis-server, a Redis Cluster, or a cluster of Codis.
+// Place is a Redis deployment: a standalone server, a Redis Cluster or a Codis cluster.
 type Place struct {
-	// Kind is a word for people.
+	// Kind describes the type of deployment for messages.
 	Kind string
-	// Masters are the servers that have the keys, sorted.
+	// Masters lists the addresses of the masters in sorted order.
 	Masters []string
-	// ScriptsWrite says that scripts (EVAL) write even at a master that refuses writes, as they do before Redis 7.
+	// ScriptsWrite is true if scripts can write to a master that rejects writes, as before Redis 7.
 	ScriptsWrite bool
 
 	entry   redis.Target
-	servers redis.Target // how the masters are reached; the address is not used
-	// proxied says that a node is in front of the masters. It may answer reads from replicas, which are behind.
+	servers redis.Target // credentials and TLS settings for the masters; Addr is unused
+	// proxied is true if the entry is a Codis node, which may serve reads from lagging replicas.
 	proxied bool
 	// runIDs holds the run ID that a Codis cluster has recorded for each server.
 	runIDs map[string]string
-	// old is the version of a server that does not name its history, so that nobody can follow it.
+	// old is the version of a server that is too old to have a replication ID, so that its stream cannot be read.
 	old string
-	// slots are the masters by slot where clients have to know them; else the entry takes every key.
+	// slots maps the slots of a Redis Cluster to their masters. It is nil if the entry accepts all keys.
 	slots *[door.ClusterSlots]string
 }
 
-// Access says how to reach a place.
+// Access holds the address and credentials of a deployment.
 type Access struct {
-	// Entry is any address of it: a server, a node, or a Sentinel that watches one master.
+	// Entry is any address of the deployment: a server, a node, or a Sentinel that monitors exactly one master.
 	Entry redis.Target
-	// Servers says how to reach the redis-servers behind a cluster of Codis or a Sentinel. Its address is not used.
+	// Servers holds the credentials and TLS settings for the servers behind a Codis cluster or a Sentinel. Its Addr is ignored.
 	Servers redis.Target
 }
 
-// Find finds out what is at an address.
+// Find discovers the deployment behind an address.
 func Find(ctx context.Context, a Access) (*Place, error) {
 	c, err := redis.Dial(ctx, a.Entry)
 	if err != nil {
@@ -63,12 +63,12 @@ func Find(ctx context.Context, a Access) (*Place, error) {
 	switch {
 	case redis.IsCodis(info):
 		p.Kind, p.servers, p.proxied = "a cluster of Codis", a.Servers, true
-		err = p.askGroups(ctx, c)
+		err = p.loadGroups(ctx, c)
 	case info["redis_mode"] == "sentinel", info["server_mode"] == "sentinel": // Valkey renamed the field
-		return watched(ctx, c, a.Servers)
+		return findViaSentinel(ctx, c, a.Servers)
 	case info["cluster_enabled"] == "1":
 		p.Kind = "a Redis Cluster"
-		err = p.askSlots(ctx, c)
+		err = p.loadSlots(ctx, c)
 	case info["role"] == "slave":
 		return nil, fmt.Errorf("%s is a replica; specify its master %s", a.Entry.Addr, net.JoinHostPort(info["master_host"], info["master_port"]))
 	default:
@@ -85,8 +85,8 @@ func Find(ctx context.Context, a Access) (*Place, error) {
 	return p, nil
 }
 
-// watched finds the master of a Sentinel.
-func watched(ctx context.Context, c *resp.Client, servers redis.Target) (*Place, error) {
+// findViaSentinel discovers the master that a Sentinel monitors.
+func findViaSentinel(ctx context.Context, c *resp.Client, servers redis.Target) (*Place, error) {
 	list, err := c.Do(ctx, "SENTINEL", "MASTERS")
 	if err != nil {
 		return nil, redis.Explain(c.Addr(), err)
@@ -103,8 +103,8 @@ func watched(ctx context.Context, c *resp.Client, servers redis.Target) (*Place,
 	return Find(ctx, Access{Entry: servers, Servers: servers})
 }
 
-// askGroups asks a node for the masters of its groups.
-func (p *Place) askGroups(ctx context.Context, c *resp.Client) error {
+// loadGroups queries a Codis node for the masters of its groups.
+func (p *Place) loadGroups(ctx context.Context, c *resp.Client) error {
 	reply, err := c.Do(ctx, "CODIS.JSON", "CODIS.GROUPS")
 	if err != nil {
 		return err
@@ -129,8 +129,8 @@ func (p *Place) askGroups(ctx context.Context, c *resp.Client) error {
 	return nil
 }
 
-// askSlots asks a server of a Redis Cluster who has which slots.
-func (p *Place) askSlots(ctx context.Context, c *resp.Client) error {
+// loadSlots queries a Redis Cluster server for the slot map.
+func (p *Place) loadSlots(ctx context.Context, c *resp.Client) error {
 	reply, err := c.Do(ctx, "CLUSTER", "SLOTS")
 	if err != nil {
 		return err
@@ -143,7 +143,7 @@ func (p *Place) askSlots(ctx context.Context, c *resp.Client) error {
 		}
 		master := r.Array[2].Array
 		at := master[0].Text()
-		if at == "" || at == "?" { // it does not know its own address
+		if at == "" || at == "?" { // the server does not know its own address
 			at = host
 		}
 		addr := net.JoinHostPort(at, strconv.FormatInt(master[1].Int, 10))
@@ -158,8 +158,8 @@ func (p *Place) askSlots(ctx context.Context, c *resp.Client) error {
 	return nil
 }
 
-// again finds the same place as it is now. Its masters must be those of before: what others have written nobody has followed.
-func (p *Place) again(ctx context.Context) (*Place, error) {
+// rediscover returns the current topology. It fails if the masters have changed, because the new masters' writes were not tracked.
+func (p *Place) rediscover(ctx context.Context) (*Place, error) {
 	now, err := Find(ctx, Access{Entry: p.entry, Servers: p.servers})
 	if err == nil && !slices.Equal(now.Masters, p.Masters) {
 		err = fmt.Errorf("%w: the masters of %s have changed to %s from %s", ErrAgain, p.entry.Addr, strings.Join(now.Masters, ", "), strings.Join(p.Masters, ", "))
@@ -167,14 +167,14 @@ func (p *Place) again(ctx context.Context) (*Place, error) {
 	return now, err
 }
 
-// master says how to reach one of the masters.
+// master returns the Target for one of the masters.
 func (p *Place) master(addr string) redis.Target {
 	t := p.servers
 	t.Addr = addr
 	return t
 }
 
-// at says how to reach the entry or a master.
+// at returns the Target for the entry or one of the masters.
 func (p *Place) at(addr string) redis.Target {
 	if addr == p.entry.Addr {
 		return p.entry
@@ -182,16 +182,16 @@ func (p *Place) at(addr string) redis.Target {
 	return p.master(addr)
 }
 
-// door returns the address that accepts commands for a key.
-func (p *Place) door(key []byte) string {
+// endpoint returns the address that accepts commands for a key.
+func (p *Place) endpoint(key []byte) string {
 	if p.slots == nil {
 		return p.entry.Addr
 	}
 	return p.slots[door.KeySlot(key)]
 }
 
-// doors are the servers that take commands for keys.
-func (p *Place) doors() []redis.Target {
+// endpoints returns the servers that accept commands for keys.
+func (p *Place) endpoints() []redis.Target {
 	if p.slots == nil {
 		return []redis.Target{p.entry}
 	}
@@ -206,9 +206,9 @@ func (p *Place) masters() []redis.Target {
 	return list
 }
 
-// hasKeys says whether there is any key that clients see.
+// hasKeys reports whether the deployment has any key that is visible to clients.
 func (p *Place) hasKeys(ctx context.Context) (bool, error) {
-	for _, t := range p.doors() {
+	for _, t := range p.endpoints() {
 		c, err := dial(ctx, t)
 		if err != nil {
 			return false, err
@@ -230,8 +230,8 @@ func (p *Place) hasKeys(ctx context.Context) (bool, error) {
 	return false, nil
 }
 
-// exchange is how long a server may take for some requests.
-const exchange = time.Minute
+// requestTimeout bounds one pipeline of requests.
+const requestTimeout = time.Minute
 
 func dial(ctx context.Context, t redis.Target) (*pipeline.Conn, error) {
 	c, err := pipeline.Dial(ctx, options(t))
@@ -262,8 +262,8 @@ func fieldsOf(r resp.Reply) map[string]string {
 }
 
 func options(t redis.Target) resp.ClientOptions {
-	return resp.ClientOptions{Addr: t.Addr, User: t.Auth.User, Password: t.Auth.Password, TLS: t.TLS, DialTimeout: 5 * time.Second, Timeout: exchange}
+	return resp.ClientOptions{Addr: t.Addr, User: t.Auth.User, Password: t.Auth.Password, TLS: t.TLS, DialTimeout: 5 * time.Second, Timeout: requestTimeout}
 }
 
-// ErrAgain is returned, wrapped, when the copying has to begin again.
+// ErrAgain is returned, wrapped, when the copy must be restarted.
 var ErrAgain = catchup.ErrAgain

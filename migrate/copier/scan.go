@@ -10,15 +10,15 @@ import (
 	"codis/migrate/redis"
 )
 
-// copyAll copies every key. It interrupts the scan for rounds whenever many keys are dirty, and so waits for a target that
-// rejects writes instead of collecting all names.
+// copyAll copies every key. It suspends the scan and runs a round whenever many keys are dirty, so that a target that rejects
+// writes stalls the scan instead of overflowing the dirty set.
 func (c *Copier) copyAll(ctx context.Context) (err error) {
 	c.inStep.Store(false)
 	c.big.forgetAll()
 	ctx, cancel := context.WithCancel(ctx)
 	pages := make(chan page)
 	var scanErr error
-	go func() { // ends with ctx
+	go func() { // exits when ctx is cancelled
 		defer close(pages)
 		scanErr = c.scanAll(ctx, c.from.masters(), func(p page) error { return catchup.Send(ctx, pages, p) })
 	}()
@@ -52,7 +52,7 @@ func (c *Copier) backlogged() bool {
 	return bytes > catchup.MaxBytes/16
 }
 
-// scan returns a source of all client keys on some servers.
+// scan returns a keySource for all client keys on the given servers.
 func (c *Copier) scan(servers []redis.Target) keySource {
 	return func(ctx context.Context, emit func(page) error) error { return c.scanAll(ctx, servers, emit) }
 }
@@ -75,14 +75,14 @@ func (c *Copier) scanAll(ctx context.Context, servers []redis.Target, emit func(
 			c.total.Add(db.Keys)
 		}
 		scans = append(scans, func(ctx context.Context) error {
-			return mover.Scan(mover.All)(ctx, conn, func(db pipeline.Database, words [][]byte) error {
-				// A node may read a key from another master than the one that was scanned.
+			return mover.Scan(mover.All)(ctx, conn, func(db pipeline.Database, names [][]byte) error {
+				// A node may read a key from a different master than the one that was scanned.
 				p := page{db: db.Number, persistent: !db.Volatile && len(servers) == 1}
-				for _, word := range words {
-					p.keys = append(p.keys, pipeline.Text(word))
+				for _, name := range names {
+					p.keys = append(p.keys, pipeline.Text(name))
 				}
 				err := p.split(emit)
-				c.scanned.Add(int64(len(words)))
+				c.scanned.Add(int64(len(names)))
 				return err
 			})
 		})

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// drainLimit is how long the last writes may take to copy while the source is fenced.
+	// drainLimit bounds the time to copy the last writes while the source is fenced.
 	drainLimit = 30 * time.Second
 
 	manualSwitchover = "stop the source's clients, wait until the copy is in sync, and then interrupt it"
@@ -78,7 +78,7 @@ func (c *Copier) whileFenced(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := c.lookAgain(ctx); err != nil {
+	if err := c.refresh(ctx); err != nil {
 		return err
 	}
 	if err := c.monitor.awaitReplicas(ctx); err != nil {
@@ -126,7 +126,7 @@ func (c *Copier) reachFenced(ctx context.Context) error {
 	return nil
 }
 
-// written is called by the followers.
+// written is the callback for every write in the source's replication streams.
 func (c *Copier) written(w stream.Write) {
 	if fence.IsReserved(w.Key) {
 		return
@@ -138,6 +138,6 @@ func (c *Copier) written(w stream.Write) {
 	switch w.Command {
 	case "del", "unlink", "hdel", "pfcount": // a fenced master still expires data and caches cardinalities
 	default:
-		c.leak.Store(strings.ToUpper(w.Command) + " " + show(w.Key))
+		c.leak.Store(strings.ToUpper(w.Command) + " " + quoteKey(w.Key))
 	}
 }

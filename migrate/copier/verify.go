@@ -70,7 +70,7 @@ func (c *Copier) verify(ctx context.Context) error {
 	c.verifying.Store(true)
 	defer c.verifying.Store(false)
 	if c.recopied && !c.cfg.Replace { // a restart can bring back deleted keys
-		n, example, err := c.difference(ctx, c.to.doors(), func(p *pair) comparison { return comparison{has: &p.to, lacks: &p.from} })
+		n, example, err := c.difference(ctx, c.to.endpoints(), func(p *worker) comparison { return comparison{has: &p.to, lacks: &p.from} })
 		if err != nil {
 			return err
 		}
@@ -78,7 +78,7 @@ func (c *Copier) verify(ctx context.Context) error {
 			return fmt.Errorf("%w: after its restart or failover, the target has %d keys that the source does not, such as %v", ErrAgain, n, example)
 		}
 	}
-	n, example, err := c.difference(ctx, c.from.masters(), func(p *pair) comparison { return comparison{has: &p.from, lacks: &p.to} })
+	n, example, err := c.difference(ctx, c.from.masters(), func(p *worker) comparison { return comparison{has: &p.from, lacks: &p.to} })
 	if err == nil && n > 0 {
 		return fmt.Errorf("%w: it lacks %d of %d keys, such as %v; they were evicted (check maxmemory) or deleted there", ErrIncomplete, n, c.scanned.Load(), example)
 	}
@@ -87,9 +87,9 @@ func (c *Copier) verify(ctx context.Context) error {
 
 // difference counts the keys of some servers that exist on one side only. It ignores dirty keys,
 // which are copied again anyway.
-func (c *Copier) difference(ctx context.Context, servers []redis.Target, sides func(*pair) comparison) (n int, example place, err error) {
+func (c *Copier) difference(ctx context.Context, servers []redis.Target, sides func(*worker) comparison) (n int, example dbKey, err error) {
 	var suspects catchup.Set
-	if err := c.pass(ctx, c.scan(servers), func(ctx context.Context, w *pair, p page) error {
+	if err := c.pass(ctx, c.scan(servers), func(ctx context.Context, w *worker, p page) error {
 		missing, unknown, err := sides(w).run(ctx, p.db, p.keys)
 		suspects.AddAll(p.db, missing)
 		c.dirty.AddAll(p.db, unknown)
@@ -97,7 +97,7 @@ func (c *Copier) difference(ctx context.Context, servers []redis.Target, sides f
 	}); err != nil {
 		return 0, example, err
 	}
-	// Every write that the comparison has seen is in the dirty set after this.
+	// After this, the dirty set includes every write that the comparison could have observed.
 	if err := c.reach(ctx); err != nil {
 		return 0, example, err
 	}
@@ -110,19 +110,19 @@ func (c *Copier) difference(ctx context.Context, servers []redis.Target, sides f
 	names, _ := suspects.Take()
 	for db, name := range names.All {
 		if !c.dirty.Has(db, name) {
-			n, example = n+1, place{db, name}
+			n, example = n+1, dbKey{db, name}
 		}
 	}
 	return n, example, nil
 }
 
 // comparison finds keys that one side has and the other lacks.
-type comparison struct{ has, lacks *lane }
+type comparison struct{ has, lacks *connSet }
 
 // expiryMargin allows for a key that expires slightly earlier on one side.
 const expiryMargin = time.Second
 
-// run returns the missing keys, and those for which the answer is inconclusive.
+// run returns the missing keys, and the keys for which the result is inconclusive.
 func (c comparison) run(ctx context.Context, db int, keys [][]byte) (missing, unknown [][]byte, err error) {
 	const absent, persistent = -2, -1 // replies to PTTL
 	replies, err := c.lacks.ttls(ctx, db, keys)
@@ -151,10 +151,10 @@ func (c comparison) run(ctx context.Context, db int, keys [][]byte) (missing, un
 }
 
 // ttls returns the reply to PTTL for each key.
-func (l *lane) ttls(ctx context.Context, db int, keys [][]byte) ([][]byte, error) {
+func (l *connSet) ttls(ctx context.Context, db int, keys [][]byte) ([][]byte, error) {
 	positions := map[string][]int{}
 	for i, key := range keys {
-		addr := l.place.door(key)
+		addr := l.place.endpoint(key)
 		positions[addr] = append(positions[addr], i)
 	}
 	all := make([][]byte, len(keys))
@@ -177,9 +177,9 @@ func (l *lane) ttls(ctx context.Context, db int, keys [][]byte) ([][]byte, error
 	return all, nil
 }
 
-// countsAgree reports whether counters show that the target has lost nothing since verify. They
-// take constant time, which matters while the source is fenced. A false result proves no loss:
-// counts also include reserved keys, orphans and expired keys.
+// countsAgree reports whether key counts show that the target has lost nothing since verify. Counting takes constant time, which
+// matters while the source is fenced. A false result does not prove a loss, because counts include reserved keys, orphans and
+// expired keys.
 func (c *Copier) countsAgree(ctx context.Context) (bool, error) {
 	from, err := c.from.count(ctx)
 	if err != nil {
@@ -194,7 +194,7 @@ func (c *Copier) countsAgree(ctx context.Context) (bool, error) {
 
 func (p *Place) count(ctx context.Context) (audit.Count, error) {
 	byServer := audit.Keyspace{}
-	for i, t := range p.doors() {
+	for i, t := range p.endpoints() {
 		s, err := audit.Take(ctx, t)
 		if err != nil {
 			return audit.Count{}, err

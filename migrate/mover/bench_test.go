@@ -13,8 +13,7 @@ import (
 	"codis/router/resp"
 )
 
-// BenchmarkMove moves strings of 100 bytes between two servers, with nobody else there, and with clients that are only
-// pretended.
+// BenchmarkMove migrates 100-byte strings between two servers, with and without background traffic.
 func BenchmarkMove(b *testing.B) {
 	const keys = 200_000
 	for _, gentle := range []bool{false, true} {
@@ -28,7 +27,7 @@ func BenchmarkMove(b *testing.B) {
 			ctx, stop := context.WithCancel(b.Context())
 			var others sync.WaitGroup
 			if gentle {
-				others.Go(func() { pretend(ctx, t.from.Client(b)) })
+				others.Go(func() { backgroundLoad(ctx, t.from.Client(b)) })
 			}
 			for b.Loop() {
 				b.StopTimer()
@@ -55,8 +54,8 @@ func BenchmarkMove(b *testing.B) {
 	}
 }
 
-// pretend makes a server count some thousand commands a second.
-func pretend(ctx context.Context, c *resp.Client) {
+// backgroundLoad sends a few thousand PINGs per second.
+func backgroundLoad(ctx context.Context, c *resp.Client) {
 	pings := slices.Repeat([][]string{{"PING"}}, 50)
 	for ctx.Err() == nil {
 		_, _ = c.Pipeline(ctx, pings...)

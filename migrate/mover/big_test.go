@@ -18,13 +18,13 @@ import (
 type bigKey struct {
 	*trial
 	m    *Mover
-	c    both
+	c    mirroredClient
 	name string
-	// bytes counts what has been sent to the target.
+	// bytes counts the data sent to the target.
 	bytes int64
 }
 
-// newBigKey runs a command n times, with i counting from 1, after the mover has begun to follow the source.
+// newBigKey opens a mover and then runs a command n times on the source, with i counting from 1.
 func newBigKey(t *testing.T, n int, call string) *bigKey {
 	b := &bigKey{trial: newTrial(t)}
 	b.c, b.name = b.client(), b.tags(1)[0]
@@ -69,7 +69,7 @@ func (b *bigKey) finish() {
 	b.compare()
 }
 
-// TestBigKeysConverge: a key that is written between every two rounds still leaves little for the cutover.
+// TestBigKeysConverge checks that a key that is written between all rounds still leaves little work for the cutover.
 func TestBigKeysConverge(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
@@ -109,13 +109,13 @@ func TestBigKeysConverge(t *testing.T) {
 	}
 }
 
-// TestK3_QueueCrossesTheLimit: a list that is copied in chunks shrinks, and SCAN names it again. Its chunked state must
-// not be applied to the whole copy, although the lengths match.
-func TestK3_QueueCrossesTheLimit(t *testing.T) {
+// TestRereadKeyDropsItsChunkState shrinks a chunked list so that a second scan copies it whole. The old chunk state must not be
+// applied to that copy, although the lengths match (SAFETY K3).
+func TestRereadKeyDropsItsChunkState(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	b := newBigKey(t, 1010, "'RPUSH',KEYS[1],i")
-	b.m.dirty.history = map[place]history{{0, b.name}: {chunks: true}}
+	b.m.dirty.history = map[dbKey]history{{0, b.name}: {chunks: true}}
 	b.check(b.m.Run(t.Context()))
 	b.write("LPOP @ 3", "RPUSH @ a b c")
 	b.m.cfg.Limits = func() Limits { return defaults }
@@ -123,8 +123,8 @@ func TestK3_QueueCrossesTheLimit(t *testing.T) {
 	b.finish()
 }
 
-// TestK4_IdempotentProducers: a stream keeps the state of XADD IDMP, from before and during the copy.
-func TestK4_IdempotentProducers(t *testing.T) {
+// TestStreamKeepsIdempotentProducers checks that XADD IDMP state from before and during the copy survives (SAFETY K4).
+func TestStreamKeepsIdempotentProducers(t *testing.T) {
 	t.Parallel()
 	needsRedis88(t)
 	b := newBigKey(t, 3000, "'XADD',KEYS[1],i..'-1','f','v'")
@@ -145,7 +145,7 @@ func TestK4_IdempotentProducers(t *testing.T) {
 	}
 }
 
-// TestReplayUnderLoad: random writes run concurrently with snapshots and rounds, and the target ends like a reference server.
+// TestReplayUnderLoad runs random writes concurrently with snapshots and rounds, and compares the target with a reference server.
 func TestReplayUnderLoad(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
@@ -157,7 +157,7 @@ func TestReplayUnderLoad(t *testing.T) {
 		t.Run(fill, func(t *testing.T) {
 			t.Parallel()
 			b, random := newBigKey(t, 3000, fill), rand.New(rand.NewPCG(1, 2))
-			b.m.dirty.history = map[place]history{{0, b.name}: {snapshot: true}}
+			b.m.dirty.history = map[dbKey]history{{0, b.name}: {snapshot: true}}
 			var load sync.WaitGroup
 			var done atomic.Bool
 			load.Go(func() {

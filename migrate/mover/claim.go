@@ -32,7 +32,7 @@ func (m *Mover) claimTracked(ctx context.Context) error {
 	for db, keys := range m.dirty.tracked() {
 		var names [][]byte
 		for _, k := range keys {
-			names = append(names, word(k.Name))
+			names = append(names, bulk(k.Name))
 		}
 		if _, err := m.cfg.Claim(ctx, db, names, nil); err != nil {
 			return err

@@ -21,7 +21,7 @@ func needsRedis88(t *testing.T) {
 	}
 }
 
-// TestReplaysAnyType: types and commands that the command table lacks leave nothing for the cutover.
+// TestReplaysAnyType checks that types and commands missing from the command table leave no work for the cutover.
 func TestReplaysAnyType(t *testing.T) {
 	t.Parallel()
 	needsRedis88(t)
@@ -37,8 +37,8 @@ func TestReplaysAnyType(t *testing.T) {
 	}
 }
 
-// TestK5_FieldExpiresOnTarget: a field's TTL passes before the command that has removed it reaches the target.
-func TestK5_FieldExpiresOnTarget(t *testing.T) {
+// TestFieldDoesNotExpireOnTarget lets a field's TTL elapse before the command that removed it reaches the target (SAFETY K5).
+func TestFieldDoesNotExpireOnTarget(t *testing.T) {
 	t.Parallel()
 	needsRedis88(t)
 	b := newBigKey(t, 900, "'HSET',KEYS[1],i,redis.sha1hex(i)")
@@ -52,8 +52,8 @@ func TestK5_FieldExpiresOnTarget(t *testing.T) {
 	}
 }
 
-// TestK1_EvictionDuringReplay: a write recreates the evicted copy with the right length.
-func TestK1_EvictionDuringReplay(t *testing.T) {
+// TestEvictionDuringReplayIsDetected replays a write that would recreate an evicted copy with the right length (SAFETY K1).
+func TestEvictionDuringReplayIsDetected(t *testing.T) {
 	t.Parallel()
 	b := newBigKey(t, 5, "'APPEND',KEYS[1],string.rep('x',1000000)")
 	b.check(b.m.Run(t.Context()))
@@ -63,8 +63,7 @@ func TestK1_EvictionDuringReplay(t *testing.T) {
 	b.finish()
 }
 
-// TestManyHotKeys: the round trips of a cutover do not depend on the number of tracked keys.
-func TestManyHotKeys(t *testing.T) {
+func TestCutoverUpdatesAllHotKeysInOneTransaction(t *testing.T) {
 	t.Parallel()
 	b := newBigKey(t, 100, "'HSET','{'..KEYS[1]..'}'..i,'f',string.rep('x',20000)")
 	b.check(b.m.Run(t.Context()))
@@ -78,12 +77,11 @@ func TestManyHotKeys(t *testing.T) {
 	}
 }
 
-// TestRewrittenKey: a key that is replaced during every round is left for the cutover.
-func TestRewrittenKey(t *testing.T) {
+func TestConstantlyReplacedKeyIsLeftForTheCutover(t *testing.T) {
 	t.Parallel()
 	b := newBigKey(t, 1, "'SETRANGE',KEYS[1],5000000,'x'")
 	b.m.cfg.Wait = func(context.Context, int, int64) error {
-		if c := b.m.dirty.bigs()[place{0, b.name}]; c != nil && c.Err() == nil {
+		if c := b.m.dirty.chunked()[dbKey{0, b.name}]; c != nil && c.Err() == nil {
 			b.write("SET @ new", "SETRANGE @ 5000000 y")
 		}
 		return nil
@@ -93,8 +91,7 @@ func TestRewrittenKey(t *testing.T) {
 	b.finish()
 }
 
-// TestKeyErrors: only a problem of one key is reported as a KeyError.
-func TestKeyErrors(t *testing.T) {
+func TestOnlyKeyProblemsAreKeyErrors(t *testing.T) {
 	t.Parallel()
 	for remedy, breakTarget := range map[string]func(*bigKey){
 		"proto-max-bulk-len": func(b *bigKey) { b.m.format.limits.argument.bytes = 1000 },
@@ -109,7 +106,7 @@ func TestKeyErrors(t *testing.T) {
 	}
 }
 
-// TestMemoryIsBounded: writes arrive while no round runs, as in a paused job.
+// TestMemoryIsBounded sends writes while no round runs, as in a paused job.
 func TestMemoryIsBounded(t *testing.T) {
 	t.Parallel()
 	b := newBigKey(t, 3000, "'HSET',KEYS[1],i,i")
@@ -134,7 +131,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	resptest.WantError(t, b.m.Finish(t.Context(), time.Now().Add(resptest.Patience)), ErrAgain)
 }
 
-// TestBacklogDuringChunks: a hot key's backlog does not overflow while another key takes long to copy.
+// TestBacklogDuringChunks checks that a hot key's backlog does not overflow during the slow copy of another key.
 func TestBacklogDuringChunks(t *testing.T) {
 	t.Parallel()
 	b := newBigKey(t, 3000, "'HSET',KEYS[1],i,i")
@@ -157,8 +154,8 @@ func TestBacklogDuringChunks(t *testing.T) {
 	b.finish()
 }
 
-// TestK7_UnfollowedSource: a large key is copied before the cutover, and again only if it was written.
-func TestK7_UnfollowedSource(t *testing.T) {
+// TestPrecopyIsRepeatedOnlyAfterAWrite copies a large key before the cutover from a source without a stream (SAFETY K7).
+func TestPrecopyIsRepeatedOnlyAfterAWrite(t *testing.T) {
 	t.Parallel()
 	for _, write := range []string{"LLEN @", "LSET @ 7 x", "DEL @"} {
 		b := newBigKey(t, 3000, "'RPUSH',KEYS[1],i")

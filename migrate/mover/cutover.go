@@ -13,29 +13,29 @@ import (
 	"codis/raftstore/topology"
 )
 
-// cutover is the state of a Mover that decides when requests may be paused.
+// cutover holds the state that a Mover uses to decide when requests may be paused.
 type cutover struct {
 	held    bool  // requests are paused, so no rate limit applies
 	allowed int64 // see Allow
 	loop    catchup.Loop
-	work    work // of the current round, or of the whole cutover
+	work    work // cost of the current round, or of the whole cutover
 	scanned bool // see finishUnfollowed
-	// precopied is how long precopy took without waited, the time that tracked keys have spent on rate limits.
+	// precopied is the duration of precopy, excluding waited, the time spent on rate limits.
 	precopied, waited time.Duration
 }
 
 // slack is the cost by which a cutover may exceed the budget, because clients keep writing until every node has paused.
 const slack = 8 << 20
 
-// work sums up costs.
+// work accumulates the costs of copying keys.
 type work struct {
 	placement  *topology.Placement
 	cost, most int64
-	heaviest   place // the key that costs most
-	slots      bool  // the keys are in several slots
+	heaviest   dbKey // the key with the highest cost
+	slots      bool  // the keys span several slots
 }
 
-func (w *work) charge(at place, cost int64) {
+func (w *work) charge(at dbKey, cost int64) {
 	if cost == 0 {
 		return
 	}
@@ -45,7 +45,8 @@ func (w *work) charge(at place, cost int64) {
 	}
 }
 
-// blame returns the error for work that is too much for a cutover: ErrBusy if a smaller batch would help, or else a KeyError.
+// blame returns the error for work that exceeds a cutover's budget: ErrBusy if a smaller batch would help, and a KeyError
+// otherwise.
 func (w *work) blame() error {
 	if w.slots && w.most <= w.cost/2 {
 		return fmt.Errorf("%w: about %d KB remain after each round; raise the job's rate limit if it has one, or wait for smaller batches", ErrBusy, w.cost>>10)
@@ -54,13 +55,13 @@ func (w *work) blame() error {
 		"stop writing to it for a moment, split it, or raise the job's rate limit or migrate-big-bytes")}
 }
 
-// overdrawn reports whether the cutover has found more work than it may do.
-func (m *Mover) overdrawn() bool {
+// overBudget reports whether the cutover has found more work than it may do.
+func (m *Mover) overBudget() bool {
 	return m.held && m.follower != nil && m.work.cost > slack+max(m.loop.Budget, m.allowed)
 }
 
-// Run copies all keys, and returns when the remaining work is small enough for a cutover. If the source cannot be followed,
-// it copies only large keys.
+// Run copies all keys, and returns when the remaining work is small enough for a cutover. Without access to the source's stream, it
+// copies only large keys.
 func (m *Mover) Run(ctx context.Context) error {
 	if m.follower == nil {
 		return m.precopy(ctx)
@@ -71,11 +72,11 @@ func (m *Mover) Run(ctx context.Context) error {
 	if err := m.CatchUp(ctx); err != nil {
 		return err
 	}
-	return m.onDisk(ctx)
+	return m.awaitFsync(ctx)
 }
 
-// CatchUp copies what was written meanwhile, until both the last round and the next are within the budget. It may be
-// called again after some time.
+// CatchUp copies the keys that were modified since they were copied, until both the last round and the next are within the budget.
+// It may be called repeatedly.
 func (m *Mover) CatchUp(ctx context.Context) error {
 	m.held = false
 	if m.follower == nil {
@@ -98,13 +99,13 @@ func (m *Mover) Prepare(ctx context.Context) error {
 		if err := m.CatchUp(ctx); err != nil || try == catchup.MaxStalls {
 			return err
 		}
-		if err := m.onReplicas(ctx, time.Time{}); err != nil || m.follower == nil || m.dirty.pending() <= m.loop.Budget {
+		if err := m.awaitReplicas(ctx, time.Time{}); err != nil || m.follower == nil || m.dirty.pending() <= m.loop.Budget {
 			return err
 		}
 	}
 }
 
-// Allow lets the next cutover copy about this many more bytes. Large keys that are replaced all the time need that.
+// Allow lets the next cutover copy approximately this many extra bytes, for large keys that are constantly replaced.
 func (m *Mover) Allow(bytes int64) { m.allowed = min(bytes, catchup.MaxBudget) }
 
 func (m *Mover) hold() {
@@ -113,7 +114,8 @@ func (m *Mover) hold() {
 	}
 }
 
-// Hurry runs a round while the nodes pause requests. It leaves a large one to Finish, as clients may still overwrite its keys.
+// Hurry runs a round while the nodes are pausing requests. It leaves a large round to Finish, because clients may still overwrite
+// its keys.
 func (m *Mover) Hurry(ctx context.Context) error {
 	if m.hold(); m.follower == nil || m.dirty.pending() > slack/4 {
 		return nil
@@ -121,9 +123,9 @@ func (m *Mover) Hurry(ctx context.Context) error {
 	return m.round(ctx)
 }
 
-// Finish copies what is left, and returns when the target and its replicas have everything. Clients must have stopped
-// writing. It returns ErrLater if it finds too much work, or between two steps after until. It does not interrupt an exchange,
-// which would break the connection. If until is zero there is no limit, except the target's timeout for its replicas.
+// Finish copies the remaining keys and waits until the target and its replicas have them. Clients must have stopped writing. Finish
+// returns ErrLater if it finds too much work, or if until has passed between two steps; it never interrupts a request, which would
+// break the connection. If until is zero, the only limit is the target's timeout on the wait for its replicas.
 func (m *Mover) Finish(ctx context.Context, until time.Time) error {
 	if m.hold(); until.IsZero() {
 		m.allowed = math.MaxInt64 - slack
@@ -145,21 +147,21 @@ func (m *Mover) finish(ctx context.Context, until time.Time) error {
 		if r.Pending = m.dirty.pending(); err != nil || r.Pending > 0 {
 			return r, err
 		}
-		if err = cmp.Or(m.dirty.err(), m.onReplicas(ctx, until)); err == nil {
-			err = m.stillMarked(ctx)
+		if err = cmp.Or(m.dirty.err(), m.awaitReplicas(ctx, until)); err == nil {
+			err = m.checkMarkers(ctx)
 		}
 		r.Pending = catchup.KeyCost * int64(len(m.dirty.forgetFlushed()))
 		return r, err
 	})
 }
 
-// Announce publishes at the target that it has all keys of a batch, which its epoch names, for nodes whose clients hear of
-// changes of keys. If that fails, they miss what changes in the next moment.
+// Announce publishes on the target that it has all keys of the batch with the given epoch. Nodes use this to switch keyspace
+// notifications to the target. If it fails, their subscribers briefly miss events.
 func (m *Mover) Announce(ctx context.Context, epoch uint64) {
 	_, _ = m.to.One(ctx, "PUBLISH", fence.OwnerChannel, fence.OwnerMark(epoch))
 }
 
-// reach waits until everything that the source has written is known.
+// reach waits until all of the source's writes so far have been recorded.
 func (m *Mover) reach(ctx context.Context) error {
 	if m.follower == nil {
 		return nil
@@ -171,23 +173,23 @@ func (m *Mover) reach(ctx context.Context) error {
 	return cmp.Or(m.follower.Reach(ctx, offset.at), m.dirty.err())
 }
 
-// round copies what was written since the last round, and adds its cost to m.work.
+// round copies the keys that were modified since the last round, and adds their cost to m.work.
 func (m *Mover) round(ctx context.Context) error {
 	m.dropLost()
 	if set, n := m.dirty.keys.Take(); n > 0 {
 		if !m.held { // during a cutover, only the deadline limits the number of small keys
 			for db, key := range set.All {
-				m.work.charge(place{db, key}, catchup.KeyCost)
+				m.work.charge(dbKey{db, key}, catchup.KeyCost)
 			}
 		}
 		if err := m.pass(ctx, func(ctx context.Context, emit func(page) error) error {
-			return set.Each(word, func(db int, words [][]byte) (err error) {
+			return set.Each(bulk, func(db int, names [][]byte) (err error) {
 				if m.cfg.Only != nil && m.follower != nil { // the stream also names keys that the scan has not seen
-					if words, err = m.cfg.Only(ctx, db, words); err != nil {
+					if names, err = m.cfg.Only(ctx, db, names); err != nil {
 						return err
 					}
 				}
-				return emit(page{db: db, volatile: true, again: true, words: words})
+				return emit(page{db: db, volatile: true, again: true, names: names})
 			})
 		}); err != nil {
 			return err
@@ -196,7 +198,7 @@ func (m *Mover) round(ctx context.Context) error {
 	if err := m.recopy(ctx); err != nil {
 		return err
 	}
-	if m.dirty.chargeTracked(&m.work); m.overdrawn() {
+	if m.dirty.chargeTracked(&m.work); m.overBudget() {
 		return fmt.Errorf("%w: %w", ErrLater, m.work.blame())
 	}
 	return m.roundBig(ctx)

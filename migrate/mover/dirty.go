@@ -11,19 +11,19 @@ import (
 )
 
 const (
-	// maxBacklog bounds the memory of all writes that tracked keys have recorded. It is checked after every backlogStep bytes.
+	// maxBacklog bounds the total memory of the writes recorded for tracked keys. It is checked every backlogStep bytes.
 	maxBacklog  = 48 << 20
 	backlogStep = 4 << 20
 )
 
-// place is a key in a database.
-type place struct {
+// dbKey identifies a key by database and name.
+type dbKey struct {
 	db  int
 	key string
 }
 
-// dirty records the writes that the target lacks. A key is in at most one of keys, big and replays. Those in the last two
-// are called tracked: their copies are updated instead of repeated.
+// dirty records the writes that the target lacks. A key is in at most one of keys, big and replays. Keys in big or replays are
+// "tracked": their copies are updated incrementally instead of being rewritten.
 type dirty struct {
 	match Match
 
@@ -31,23 +31,23 @@ type dirty struct {
 	keys    catchup.Set  // to be read again
 	flushed map[int]bool // databases to be copied again
 
-	big       map[place]*parts.Copy
+	big       map[dbKey]*parts.Copy
 	replays   map[int]*parts.Replay // by database
 	unchecked int64                 // bytes recorded since maxBacklog was checked
-	history   map[place]history
-	groups    int   // the last history.group
+	history   map[dbKey]history
+	groups    int   // the highest history.group assigned
 	failed    error // a *KeyError
 }
 
-// written is called by the follower for every write.
+// written is the callback for every write in the source's replication stream.
 func (d *dirty) written(w stream.Write) {
 	if !d.match(w.DB, w.Key) || fence.IsReserved(w.Key) {
 		return
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if b := d.big[place{w.DB, string(w.Key)}]; b != nil {
-		b.Written(w) // the next round reports a lost copy
+	if b := d.big[dbKey{w.DB, string(w.Key)}]; b != nil {
+		b.Written(w) // if this invalidates the copy, the next round reports it
 	} else if r := d.replays[w.DB]; r == nil || !r.Written(w) {
 		d.keys.Add(w.DB, w.Key)
 		return
@@ -112,7 +112,7 @@ func (d *dirty) chargeTracked(w *work) {
 	}
 	for db, r := range d.replays {
 		for k, cost := range r.All {
-			w.charge(place{db, k.Name}, cost)
+			w.charge(dbKey{db, k.Name}, cost)
 		}
 	}
 }

@@ -14,21 +14,21 @@ import (
 // unlinkKeys is the number of keys per UNLINK. Valkey prefetches the keys of short pipelined commands, which halves their cost.
 const unlinkKeys = 8
 
-// Drop deletes the listed keys on a server whose group does not serve them, and returns how many existed.
+// Drop deletes the listed keys from a server whose group does not serve them, and returns the number deleted.
 func Drop(ctx context.Context, c *pipeline.Conn, list Lister) (dropped int64, err error) {
-	err = list(ctx, c, func(_ pipeline.Database, words [][]byte) error {
-		n, err := unlink(ctx, c, words)
+	err = list(ctx, c, func(_ pipeline.Database, names [][]byte) error {
+		n, err := unlink(ctx, c, names)
 		dropped += n
 		return err
 	})
 	return dropped, err
 }
 
-func unlink(ctx context.Context, c *pipeline.Conn, words [][]byte) (n int64, err error) {
-	for some := range slices.Chunk(words, unlinkKeys) {
+func unlink(ctx context.Context, c *pipeline.Conn, names [][]byte) (n int64, err error) {
+	for some := range slices.Chunk(names, unlinkKeys) {
 		c.Begin("UNLINK", 1+len(some))
-		for _, word := range some {
-			c.Raw(word)
+		for _, name := range some {
+			c.Raw(name)
 		}
 	}
 	replies, err := c.Do(ctx)
@@ -42,13 +42,13 @@ func unlink(ctx context.Context, c *pipeline.Conn, words [][]byte) (n int64, err
 	return n, err
 }
 
-// Followers returns how many replicas of the source Unlink waits for.
+// Followers returns the number of source replicas that Unlink waits for.
 func (m *Mover) Followers() int { return m.cfg.Followers }
 
-// SetFollowers changes that number.
+// SetFollowers sets the number of source replicas that Unlink waits for.
 func (m *Mover) SetFollowers(n int) { m.cfg.Followers = n }
 
-// Unlink deletes the copied keys on the source and its replicas. The target must serve them.
+// Unlink deletes the copied keys from the source and its replicas. The slots must already have switched to the target.
 func (m *Mover) Unlink(ctx context.Context) error {
 	if m.follower != nil {
 		m.follower.Close() // it would report every deletion
@@ -57,11 +57,11 @@ func (m *Mover) Unlink(ctx context.Context) error {
 	if err := m.unmark(ctx); err != nil {
 		return err
 	}
-	if err := m.cfg.List(ctx, m.read, func(_ pipeline.Database, words [][]byte) error {
-		if err := m.giveWay(ctx); err != nil {
+	if err := m.cfg.List(ctx, m.read, func(_ pipeline.Database, names [][]byte) error {
+		if err := m.backOff(ctx); err != nil {
 			return err
 		}
-		_, err := unlink(ctx, m.read, words)
+		_, err := unlink(ctx, m.read, names)
 		return err
 	}); err != nil {
 		return err
@@ -69,19 +69,19 @@ func (m *Mover) Unlink(ctx context.Context) error {
 	return Replicated(ctx, m.read, m.cfg.Followers)
 }
 
-// deletionsWait is how often replicas are waited for, a second each, before a move goes on without them.
-const deletionsWait = 5
+// deletionWaits is the number of one-second WAITs after which a migration continues without the replicas.
+const deletionWaits = 5
 
-// Replicated waits until so many replicas have what was deleted over the connection. A failover would bring the copies back
-// otherwise: nobody would see them, but the next move of their slots would find them there.
+// Replicated waits until the given number of replicas have acknowledged the connection's deletions. Otherwise a failover would
+// restore the keys, which are invisible to clients but would block the next migration of their slots.
 func Replicated(ctx context.Context, c *pipeline.Conn, replicas int) error {
-	for range deletionsWait {
+	for range deletionWaits {
 		if replicas == 0 {
 			return nil
 		}
 		r, err := c.One(ctx, "WAIT", strconv.Itoa(replicas), "1000")
 		if se := (*resp.ServerError)(nil); errors.As(err, &se) {
-			return nil // the user may not ask
+			return nil // the ACL denies WAIT
 		}
 		if err != nil || r.Int >= int64(replicas) {
 			return err

@@ -9,8 +9,8 @@ import (
 	"codis/migrate/pipeline"
 )
 
-// heldRecopy is the size of the largest database, in keys, that is copied again while requests are paused.
-const heldRecopy = 10_000
+// maxPausedRecopy is the maximum number of keys in a database that is copied again while requests are paused.
+const maxPausedRecopy = 10_000
 
 // recopies reports whether a flushed database is copied again instead of failing the batch. That needs the source's stream, and
 // a target whose matching keys are all copies or claimed.
@@ -46,7 +46,7 @@ func (d *dirty) forgetFlushed() map[int]bool {
 			delete(d.big, at)
 		}
 	}
-	maps.DeleteFunc(d.history, func(at place, _ history) bool { return d.flushed[at.db] })
+	maps.DeleteFunc(d.history, func(at dbKey, _ history) bool { return d.flushed[at.db] })
 	return maps.Clone(d.flushed)
 }
 
@@ -80,8 +80,8 @@ func (m *Mover) recopy(ctx context.Context) error {
 		delete(m.marked, db)
 		if err := m.pass(ctx, func(ctx context.Context, emit func(page) error) error {
 			for _, c := range servers {
-				if err := scanDatabase(ctx, c, pipeline.Database{Number: db}, m.cfg.Match, func(_ pipeline.Database, words [][]byte) error {
-					return emit(page{db: db, volatile: true, again: true, words: words})
+				if err := scanDatabase(ctx, c, pipeline.Database{Number: db}, m.cfg.Match, func(_ pipeline.Database, names [][]byte) error {
+					return emit(page{db: db, volatile: true, again: true, names: names})
 				}); err != nil {
 					return err
 				}
@@ -105,7 +105,7 @@ func (m *Mover) checkRecopySize(ctx context.Context, db int, servers []*pipeline
 			return err
 		}
 		for _, d := range pipeline.Databases(info) {
-			if d.Number == db && d.Keys > heldRecopy {
+			if d.Number == db && d.Keys > maxPausedRecopy {
 				return fmt.Errorf("%w: database %d was flushed and is being copied again", ErrLater, db)
 			}
 		}

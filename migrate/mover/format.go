@@ -16,12 +16,12 @@ import (
 
 // Dialect describes the values that one server can export and store.
 type Dialect struct {
-	// Refusal is why the server rejects writes at the moment, or nil.
+	// Refusal is the error with which the server currently rejects writes, or nil.
 	Refusal *resp.ServerError
 
 	name                                string // for messages
 	replica, valkey                     bool
-	compatible, release                 redis.Version // they differ in Valkey
+	compatible, release                 redis.Version // these differ for Valkey
 	rdb                                 int           // 0 if unknown
 	dumps, restores, fieldTTLs, proxied bool
 	modules                             []string
@@ -87,8 +87,8 @@ func disabled(e *resp.ServerError) bool {
 // lastSharedRDB, of Redis 7.2, is the last RDB version that Redis and Valkey have in common. Each rejects the other's later ones.
 const lastSharedRDB = 11
 
-// reads reports whether the server is certain to accept the DUMP payloads of a source.
-func (d Dialect) reads(source Dialect) bool {
+// canRestore reports whether the server is certain to accept the DUMP payloads of a source.
+func (d Dialect) canRestore(source Dialect) bool {
 	switch {
 	case d.rdb != 0 && source.rdb != 0:
 		return source.rdb == d.rdb || source.rdb < d.rdb && (source.rdb <= lastSharedRDB || rdb.IsValkey(source.rdb) == rdb.IsValkey(d.rdb))
@@ -98,13 +98,14 @@ func (d Dialect) reads(source Dialect) bool {
 	return source.release.Less(redis.Version{Major: 7, Minor: 4}) && !d.compatible.Less(source.compatible)
 }
 
-// Format is the way to copy values that all servers involved support.
+// Format describes an encoding of values that all servers involved support.
 type Format struct {
-	// NoDump is why values are copied with ordinary commands. It is empty if DUMP and RESTORE work.
+	// NoDump is the reason why values are copied with ordinary commands. It is empty if DUMP and RESTORE work.
 	NoDump string
 
-	fieldTTLs bool // a source supports them
-	// These name a target that lacks hash field TTLs, the stream counters of Redis 7.0, or the stream commands of Redis 6.2.
+	fieldTTLs bool // some source supports hash field TTLs
+	// Each of these names a target that lacks a feature: hash field TTLs, the stream counters of Redis 7.0, or the stream commands
+	// of Redis 6.2.
 	noFieldTTLs, noCounters, noConsumers string
 	// noModule describes a replica that would silently drop module values that its master accepts.
 	noModule string
@@ -115,13 +116,13 @@ type Format struct {
 func Negotiate(sources, targets []Dialect) (f Format) {
 	for _, from := range sources {
 		f.fieldTTLs = f.fieldTTLs || from.fieldTTLs
-		for _, to := range slices.Backward(targets) { // so that messages name the first
+		for _, to := range slices.Backward(targets) { // iterate backward so that messages name the first target
 			switch {
 			case !from.dumps:
 				f.NoDump = from.name + " does not allow DUMP"
 			case !to.restores:
 				f.NoDump = to.name + " does not allow RESTORE"
-			case !to.reads(from):
+			case !to.canRestore(from):
 				f.NoDump = to.name + " cannot read the DUMP payloads of " + from.name
 			}
 			f.limits.lower(to.limits)
@@ -144,7 +145,7 @@ func Negotiate(sources, targets []Dialect) (f Format) {
 	return f
 }
 
-// Warning tells an operator what NoDump implies.
+// Warning explains the consequences of NoDump to an operator.
 func (f Format) Warning() string {
 	except := "module types"
 	if f.fieldTTLs && f.noFieldTTLs != "" {
@@ -153,7 +154,7 @@ func (f Format) Warning() string {
 	return fmt.Sprintf("%s, so keys are copied with ordinary commands; keys with %s or newer stream features cannot be, and are reported by name", f.NoDump, except)
 }
 
-// moduleValue starts the DUMP payload of a module type.
+// moduleValue is the first byte of a module type's DUMP payload.
 const moduleValue = 7
 
 // admit rejects a write that a target or its replica would not accept. It guards the connection, so it also covers the

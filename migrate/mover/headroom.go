@@ -10,7 +10,7 @@ import (
 	"codis/router/resp"
 )
 
-// minRead is read at a time even from a source that has no free memory.
+// minRead is the minimum read size in bytes, even if the source has no free memory.
 const minRead = 64 << 10
 
 // headroom is the source's free memory. A reply counts toward maxmemory until it is sent, so a large one makes the source evict
@@ -18,7 +18,7 @@ const minRead = 64 << 10
 type headroom struct {
 	limited bool
 	free    int64
-	// evicts means that a value may be read whole if there is no other way to copy it.
+	// evicts allows a value to be read in one piece, at the cost of evictions, if there is no other way to copy it.
 	evicts bool
 }
 
@@ -26,7 +26,7 @@ type headroom struct {
 func headroomOf(info resp.Info, mayEvict func(policy string) bool) headroom {
 	policy := info["maxmemory_policy"]
 	h := headroom{limited: info.Int("maxmemory") > 0, free: freeMemory(info), evicts: mayEvict != nil && mayEvict(policy)}
-	if policy == "noeviction" && h.free < minRead { // it rejects writes already, and a migration is the remedy
+	if policy == "noeviction" && h.free < minRead { // the source already rejects writes, and a migration is the remedy
 		return headroom{}
 	}
 	return h
@@ -36,7 +36,7 @@ func freeMemory(info resp.Info) int64 {
 	return info.Int("maxmemory") - info.Int("used_memory") + info.Int("mem_not_counted_for_evict")
 }
 
-// pageBytes returns how much may be read at a time. It leaves room for clients and for parallel batches.
+// pageBytes returns the maximum size of one read. It leaves room for clients and for parallel batches.
 func (h headroom) pageBytes() int64 {
 	if !h.limited {
 		return pageBytes
@@ -47,7 +47,7 @@ func (h headroom) pageBytes() int64 {
 // fits reports whether a value can be read in one reply.
 func (h headroom) fits(size int64) bool { return !h.limited || size <= max(h.free/2, minRead) }
 
-// permits reports whether a value that cannot be copied in chunks is read in one reply.
+// permits reports whether a value that cannot be chunked may be read in one reply.
 func (h headroom) permits(size int64) bool { return h.fits(size) || h.evicts }
 
 func (h headroom) refusal(k parts.Key) error {
@@ -65,10 +65,10 @@ func (m *Mover) measureHeadroom(ctx context.Context) error {
 	return err
 }
 
-// parallelTransfers is how many Transfers are assumed to read from one source.
+// parallelTransfers is the assumed number of Transfers that share one source.
 const parallelTransfers = 4
 
-// measureShare sets the headroom of a Transfer that no Mover drives. A source that denies INFO has no limit.
+// measureShare sets the headroom of a standalone Transfer. A source that denies INFO is treated as unlimited.
 func (t *Transfer) measureShare(ctx context.Context) error {
 	info, err := t.read.Info(ctx, "memory")
 	t.headroom = headroomOf(info, nil)

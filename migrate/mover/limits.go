@@ -11,7 +11,7 @@ const (
 	bulkSetting   = "proto-max-bulk-len"
 	bufferSetting = "client-query-buffer-limit"
 	defaultBulk   = 512 << 20
-	// bufferReserve is left in the query buffer for the requests around a value.
+	// bufferReserve is the part of the query buffer that is kept free for the requests around a value.
 	bufferReserve = 64 << 10
 )
 
@@ -38,7 +38,7 @@ func (l *sizeLimits) lower(to sizeLimits) {
 	l.buffer.lower(to.buffer)
 }
 
-// sizeLimit is a limit and its origin.
+// sizeLimit is a limit together with the server and setting that impose it.
 type sizeLimit struct {
 	bytes           int64 // 0 if unknown
 	server, setting string

@@ -33,7 +33,7 @@ func TestOversizedValueNamesKeyAndSetting(t *testing.T) {
 
 func TestTransactionsFitTheQueryBuffer(t *testing.T) {
 	t.Parallel()
-	resptest.Needs(t, 7, 0) // compare reads PEXPIRETIME on both
+	resptest.Needs(t, 7, 0) // compare uses PEXPIRETIME on both servers
 	trial := newTrial(t)
 	trial.to = resptest.StartNewer(t, "--enable-debug-command", "yes", "--"+bufferSetting, "1mb")
 	c := trial.client()
@@ -46,13 +46,13 @@ func TestTransactionsFitTheQueryBuffer(t *testing.T) {
 	trial.compare()
 }
 
-// TestSlowRoundsEndEarly: clients write faster than the rate limit allows copying.
+// TestSlowRoundsEndEarly checks for a prompt ErrBusy when clients write faster than the rate limit.
 func TestSlowRoundsEndEarly(t *testing.T) {
 	t.Parallel()
 	trial := newTrial(t)
 	m, write := trial.copied(func(*Config) {}), "MSET "+strings.Join(trial.tags(1000), " 1 ")+" 1"
 	rounds, reason := 0, ""
-	m.cfg.Explain = func(text string) { reason += text }
+	m.loop.Explain = func(text string) { reason += text }
 	m.cfg.Wait = func(context.Context, int, int64) error {
 		if rounds++; rounds > 1 {
 			time.Sleep(catchup.SlowRound)

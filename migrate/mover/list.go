@@ -10,25 +10,25 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Match selects keys. It may be called by any goroutine. Reserved keys are never selected, whatever it returns.
+// Match selects keys. It must be safe for concurrent use. Reserved keys are never selected, regardless of its result.
 type Match func(db int, key []byte) bool
 
 // All selects every key.
 func All(int, []byte) bool { return true }
 
-// InSlots selects the keys that a placement puts in some slots.
+// InSlots selects the keys that p maps to the given slots.
 func InSlots(p *topology.Placement, slots *[topology.SlotCount]bool) Match {
 	return func(db int, key []byte) bool { return slots[p.Slot(db, key)] }
 }
 
-// Visit receives key names as RESP bulk strings, and may keep them.
-type Visit = func(db pipeline.Database, words [][]byte) error
+// Visit receives key names as RESP bulk strings, and may retain them.
+type Visit = func(db pipeline.Database, names [][]byte) error
 
-// Lister names, a page at a time, every selected key that exists throughout the call. It may repeat keys and name deleted ones.
-// The page's database is selected on c, which visit may use.
+// Lister calls visit with pages of names, which include every selected key that exists throughout the call. It may repeat keys and
+// list deleted ones. The page's database is selected on c, which visit may use.
 type Lister func(ctx context.Context, c *pipeline.Conn, visit Visit) error
 
-// scanKeys is the COUNT of a SCAN, during which the server's other clients wait.
+// scanKeys is the COUNT argument of SCAN. It bounds how long one call blocks the server's other clients.
 const scanKeys = 1000
 
 // Scan lists keys by scanning the whole server.
@@ -51,7 +51,7 @@ func scanDatabase(ctx context.Context, c *pipeline.Conn, db pipeline.Database, m
 	if err := c.Select(ctx, db.Number); err != nil {
 		return err
 	}
-	var words [][]byte
+	var names [][]byte
 	for cursor, done := "0", false; !done; {
 		c.Add("SCAN", cursor, "COUNT", strconv.Itoa(scanKeys))
 		replies, err := c.Do(ctx)
@@ -63,15 +63,15 @@ func scanDatabase(ctx context.Context, c *pipeline.Conn, db pipeline.Database, m
 			return err
 		}
 		done = cursor == "0"
-		words = append(words, slices.DeleteFunc(next, func(word []byte) bool {
-			name := pipeline.Text(word)
+		names = append(names, slices.DeleteFunc(next, func(bulk []byte) bool {
+			name := pipeline.Text(bulk)
 			return fence.IsReserved(name) || !match(db.Number, name)
 		})...)
-		if len(words) >= scanKeys || done && len(words) > 0 {
-			if err := visit(db, words); err != nil {
+		if len(names) >= scanKeys || done && len(names) > 0 {
+			if err := visit(db, names); err != nil {
 				return err
 			}
-			words = nil
+			names = nil
 		}
 	}
 	return nil

@@ -9,29 +9,31 @@ import (
 )
 
 const (
-	// A key is tracked from coldBytes, or from hotBytes once it is written during the migration.
+	// A key is tracked if it exceeds coldBytes, or if it exceeds hotBytes and is written during the migration.
 	coldBytes = 1 << 20
 	hotBytes  = 16 << 10
-	// maxTracked bounds the keys that are tracked by choice, since the cutover verifies each. A quarter may be cold.
+	// maxTracked bounds the number of optionally tracked keys, because the cutover verifies each one. At most a quarter of them may
+	// be cold.
 	maxTracked = 8192
-	// maxSnapshot is the size up to which a snapshot replaces chunks that cannot follow the writes. migrate-big-bytes raises it.
+	// maxSnapshot is the size limit for falling back to a snapshot when a chunked copy cannot keep up with the writes. A higher
+	// migrate-big-bytes overrides it.
 	maxSnapshot = 256 << 20
-	// maxFailures is how often a key's copy may be rejected or fail its verification.
+	// maxFailures is the number of times that a key's copy may be rejected or fail verification.
 	maxFailures = 8
 )
 
-// history is what earlier copies of a key have shown.
+// history records how earlier attempts to copy a key have failed.
 type history struct {
-	chunks   bool // a replay could not follow its writes
-	snapshot bool // chunks could not
+	chunks   bool // replay failed, so use chunks
+	snapshot bool // chunks failed, so use a snapshot
 	group    int  // see parts.Replay.Add
 	failures int
 }
 
-// track decides how a key is copied. It returns false if the caller is to copy it whole. big reports that the key exceeds the
-// limits, and hot that it was written during the migration.
+// track chooses the copy method for a key. It returns false if the caller should copy the key in one piece. big means that the key
+// exceeds the limits, and hot that it was written during the migration.
 func (m *Mover) track(db int, k parts.Key, big, hot bool) bool {
-	d, at := &m.dirty, place{db, k.Name}
+	d, at := &m.dirty, dbKey{db, k.Name}
 	canChunk, canSnapshot := parts.Length(k.Kind) != "", m.canSnapshot(k)
 	// A list is dumped in blocks, so only its bytes matter.
 	stalls := big && (k.Kind != "list" || k.Size > m.cfg.Limits().Big.Bytes/4) || !m.headroom.fits(k.Size)
@@ -53,10 +55,10 @@ func (m *Mover) track(db int, k parts.Key, big, hot bool) bool {
 		if !hot {
 			return false
 		}
-		if m.work.charge(at, k.Cost()); !m.overdrawn() {
+		if m.work.charge(at, k.Cost()); !m.overBudget() {
 			return false
 		}
-		d.keys.Add(db, []byte(k.Name)) // left for after this cutover
+		d.keys.Add(db, []byte(k.Name)) // deferred until after this cutover
 		return true
 	}
 	long := k.Kind == "string" && k.Size > coldBytes && !m.restores // DUMP would compress it
@@ -67,7 +69,7 @@ func (m *Mover) track(db int, k parts.Key, big, hot bool) bool {
 		return true
 	}
 	if d.big == nil {
-		d.big = map[place]*parts.Copy{}
+		d.big = map[dbKey]*parts.Copy{}
 	}
 	d.big[at] = parts.New([]byte(k.Name), k.Kind)
 	d.big[at].Size = k.Size
@@ -75,7 +77,7 @@ func (m *Mover) track(db int, k parts.Key, big, hot bool) bool {
 }
 
 func (m *Mover) canSnapshot(k parts.Key) bool {
-	if parts.Length(k.Kind) == "" && k.Kind != "none" { // there is no other way, whatever its size
+	if parts.Length(k.Kind) == "" && k.Kind != "none" { // module types cannot be chunked, regardless of size
 		return !m.noDump && m.format.noModule == ""
 	}
 	return !m.noDump && k.Size <= max(maxSnapshot, m.cfg.Limits().Big.Bytes) && (k.Size <= coldBytes || m.headroom.permits(k.Size))
@@ -95,16 +97,16 @@ func (m *Mover) replayLocked(db int) *parts.Replay {
 // errUnverified marks a copy that differed from its source at the cutover.
 var errUnverified = errors.New("its copy failed verification; check whether the target evicts keys")
 
-// lost makes a tracked key dirty, and records what the reason means for its next copy.
+// lost marks a tracked key as dirty, and uses the cause to choose the method for its next copy.
 func (m *Mover) lost(db int, k parts.Key, why error, partners []string) {
-	d, at := &m.dirty, place{db, k.Name}
+	d, at := &m.dirty, dbKey{db, k.Name}
 	canSnapshot, cheap := m.canSnapshot(k), k.Size <= min(coldBytes/4, m.cfg.Limits().Big.Bytes)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.restartLocked(at)
 	d.keys.Charge(k.Cost())
 	if d.history == nil || len(d.history) > 4*maxTracked {
-		d.history = map[place]history{}
+		d.history = map[dbKey]history{}
 	}
 	h := d.history[at]
 	switch {
@@ -137,11 +139,11 @@ func (m *Mover) lost(db int, k parts.Key, why error, partners []string) {
 	}
 }
 
-// linkLocked restarts keys, and those linked to them before, from one shared snapshot.
+// linkLocked restarts the given keys, and any keys previously linked to them, from one shared snapshot.
 func (d *dirty) linkLocked(db int, names []string) {
 	d.groups++
 	merged := map[int]bool{}
-	link := func(at place) {
+	link := func(at dbKey) {
 		h := d.history[at]
 		merged[h.group] = h.group != 0
 		h.group, h.snapshot = d.groups, true
@@ -150,7 +152,7 @@ func (d *dirty) linkLocked(db int, names []string) {
 	}
 	for _, name := range names {
 		if d.match(db, []byte(name)) {
-			link(place{db, name})
+			link(dbKey{db, name})
 		}
 	}
 	for at, h := range d.history {
@@ -160,14 +162,13 @@ func (d *dirty) linkLocked(db int, names []string) {
 	}
 }
 
-func (d *dirty) restartLocked(at place) {
+func (d *dirty) restartLocked(at dbKey) {
 	d.forgetLocked(at.db, []byte(at.key))
 	d.keys.Add(at.db, []byte(at.key))
 }
 
-// historyOf returns what is known about a key.
 func (d *dirty) historyOf(db int, key []byte) history {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.history[place{db, string(key)}]
+	return d.history[dbKey{db, string(key)}]
 }

@@ -1,12 +1,9 @@
-// Package mover copies the keys of some slots from one master to another while clients go on
-// writing them at the first. It follows that master's replication stream: a key that is
-// written after it was copied is copied again. When few are left, its caller makes clients
-// wait, and Finish copies the rest. Nothing changes for clients before that, and no client
-// sees the copies.
+// Package mover copies keys from one master to another while clients keep writing to the source. It reads the source's replication
+// stream and copies modified keys again. When few remain, the caller pauses client requests and Finish copies the rest. Until then,
+// clients are unaffected and cannot see the copies.
 //
-// Package migrate says which slots, and who serves them. Keys that are too large for one
-// request are copied by package parts. Transfer reads and writes all other values, also for
-// `codis copy`, `codis restore` and the rescue of orphans.
+// Package migrate chooses the slots and switches their owner. Package parts copies keys that are too large for one request.
+// Transfer reads and writes all other values, also for `codis copy`, `codis restore` and the rescue of orphaned keys.
 package mover
 
 import (
@@ -25,14 +22,13 @@ import (
 )
 
 var (
-	// ErrAgain is returned, wrapped, when the copies are worth nothing any more: either server
-	// has lost keys, or has changed in a way that nobody can follow.
+	// ErrAgain is returned, wrapped, when the copies have become invalid, because either server has lost keys or changed in a way
+	// that cannot be tracked.
 	ErrAgain = catchup.ErrAgain
-	// ErrBusy is returned, wrapped, when clients write about as fast as keys are copied. With
-	// fewer slots at a time there are fewer writes.
+	// ErrBusy is returned, wrapped, when clients write about as fast as keys are copied. A smaller batch receives fewer writes.
 	ErrBusy = catchup.ErrBusy
-	// ErrLater is returned, wrapped, by Finish when clients would have to wait for too long. They
-	// may go on, and CatchUp and Finish can be called again.
+	// ErrLater is returned, wrapped, by Finish when the pause would be too long. The caller may resume requests and retry with
+	// CatchUp and Finish.
 	ErrLater = catchup.ErrLater
 )
 
@@ -44,70 +40,68 @@ type KeyError struct {
 }
 
 func (e *KeyError) Error() string {
-	return fmt.Sprintf("key %s in database %d: %v", show(word(e.Key)), e.DB, e.Err)
+	return fmt.Sprintf("key %s in database %d: %v", quoteKey(bulk(e.Key)), e.DB, e.Err)
 }
 
 func (e *KeyError) Unwrap() error { return e.Err }
 
-// Config says what a Mover copies. Its functions may be called by any goroutine.
+// Config configures a Mover. Its functions must be safe for concurrent use.
 type Config struct {
-	// From and To are the masters. Timeout bounds each exchange with one of them.
+	// From and To are the source and target masters. Their Timeout bounds each pipeline of requests.
 	From, To resp.ClientOptions
-	// Replicas are those of the target that have to have everything before the end.
+	// Replicas are the target's replicas that must have all copies before Finish returns.
 	Replicas []resp.ClientOptions
 	// Lagging are the target's other replicas. If reachable, they are considered when the Format is chosen.
 	Lagging []resp.ClientOptions
 	// Foreign is set for a destination outside the cluster: To may then be a Redis Cluster master or a Codis node, and Mark is empty.
 	Foreign *Format
-	// Followers is how many replicas of the source are waited for when copies are deleted there.
+	// Followers is the number of source replicas that must acknowledge the final deletions.
 	Followers int
-	// Match selects the keys. List names them, and defaults to Scan(Match).
+	// Match selects the keys to copy. List enumerates them, and defaults to Scan(Match).
 	Match Match
 	List  Lister
-	// Placement tells whether busy keys are in several slots, so that a smaller batch would help.
+	// Placement is used to determine whether busy keys span several slots, in which case a smaller batch would help.
 	Placement *topology.Placement
-	// Mark is a reserved key that is at the target while keys are copied. If it is gone, the
-	// target was emptied.
+	// Mark is a reserved key that exists on the target during the copy. Its absence shows that the target was flushed.
 	Mark string
-	// Unfollowed says that the source does not let us follow its stream. Then Finish copies
-	// everything.
+	// Unfollowed is true if the source denies access to its replication stream. Finish then copies all keys.
 	Unfollowed bool
-	// Only may leave out keys of a database; nil for none. It gets and returns them as words.
+	// Only, if set, filters the keys to copy.
 	Only Filter
-	// Claim is set if the target may have matching keys of its own. It is called just before keys are written or deleted there.
-	// It fails if one of writes is such a key, and returns the deletions that concern copies.
+	// Claim is set if the target may have matching keys of its own. It is called just before keys are written or deleted on the
+	// target. It fails if a write would overwrite such a key, and returns the subset of deletions that apply to copies.
 	Claim func(ctx context.Context, db int, writes, deletions [][]byte) (copies [][]byte, err error)
 	// Flushed, if set, is called before a database that was flushed on either server is copied again.
 	Flushed func(ctx context.Context, db int) error
-	// Confirm returns an error unless this node has led the cluster until now. It is called
-	// when all connections are there, and before anything is written.
+	// Confirm returns an error unless this node is still the leader. It is called after all connections are open and before the
+	// first write.
 	Confirm func(ctx context.Context) error
-	// MayEvict reports whether a server with this maxmemory-policy may be filled to its limit. If nil, the target is not watched.
+	// MayEvict reports whether a server with this maxmemory-policy may be filled to its limit. If it is nil, the target's memory is
+	// not checked.
 	MayEvict func(policy string) bool
 	// Events reports whether clients receive keyspace notifications. It may be nil.
 	Events func() bool
-	// Limits returns the settings.
+	// Limits returns the current limits.
 	Limits func() Limits
-	// Wait blocks until so many keys and bytes may be copied. It is not called while clients
-	// wait.
+	// Wait blocks until the rate limits permit copying the given keys and bytes. It is not called while requests are paused.
 	Wait func(ctx context.Context, keys int, bytes int64) error
-	// Copied counts keys and bytes that have been copied. A key counts once, its bytes each time.
+	// Copied reports progress. Each key is counted once, but its bytes are counted every time it is copied.
 	Copied func(keys int, bytes int64)
-	// Explain is told why the copying does not get on.
+	// Explain receives the reason why the copy is not making progress.
 	Explain func(reason string)
 }
 
-// Filter returns some of the keys of a database.
-type Filter func(ctx context.Context, db int, words [][]byte) ([][]byte, error)
+// Filter returns a subset of the key names, which are encoded as RESP bulk strings.
+type Filter func(ctx context.Context, db int, names [][]byte) ([][]byte, error)
 
-// Limits are the settings that a Mover goes by.
+// Limits holds a Mover's tunable settings.
 type Limits struct {
-	// Keys and Bytes are how much one transaction writes: the target's other clients wait for it.
+	// Keys and Bytes bound one transaction, which blocks the target's other clients.
 	Keys  int
 	Bytes int64
-	// Most is how many keys may be read at a time; 0 for no limit.
+	// Most is the maximum number of keys per read; 0 means no limit.
 	Most int
-	// Big says which keys are copied in parts.
+	// Big defines which keys are copied in chunks.
 	Big fence.Limits
 }
 
@@ -117,20 +111,20 @@ type Mover struct {
 	Transfer
 	scan     *pipeline.Conn // to the source
 	replicas []*pipeline.Conn
-	pings    [2]*pipeline.Conn // to both, for giveWay
+	pings    [2]*pipeline.Conn // to the source and the target, for backOff
 	follower *catchup.Source
 	marked   map[int]bool
-	fitted   map[place]bool // see checkRoomForBig
+	fitted   map[dbKey]bool // see checkRoomForBig
 	lapsed   []page         // see noteLapsed
 
 	replicated *topology.Position // see Replicated
 
 	dirty dirty
 	cutover
-	yield yield
+	backoff backoff
 }
 
-// Open connects to both masters and follows the source. Close ends everything.
+// Open connects to both masters and starts reading the source's replication stream. The caller must call Close.
 func Open(ctx context.Context, cfg Config) (_ *Mover, err error) {
 	if cfg.List == nil {
 		cfg.List = Scan(cfg.Match)
@@ -157,14 +151,14 @@ func Open(ctx context.Context, cfg Config) (_ *Mover, err error) {
 		}
 		m.replicas = append(m.replicas, c)
 	}
-	for _, c := range m.conns() { // they cannot be redialed (SAFETY M2)
+	for _, c := range m.conns() { // prevent idle timeouts, because connections cannot be redialed (SAFETY M2)
 		if timeout, err := c.Setting(ctx, "timeout"); err != nil {
 			return nil, err
 		} else if timeout != "0" {
 			c.KeepOpen()
 		}
 	}
-	if err = m.know(ctx); err != nil {
+	if err = m.probeServers(ctx); err != nil {
 		return nil, err
 	}
 	if err = cfg.Confirm(ctx); err != nil {
@@ -184,8 +178,8 @@ func Open(ctx context.Context, cfg Config) (_ *Mover, err error) {
 	return m, nil
 }
 
-// know asks both servers what they can do and how they are set.
-func (m *Mover) know(ctx context.Context) error {
+// probeServers queries the capabilities of both masters and chooses how values are copied.
+func (m *Mover) probeServers(ctx context.Context) error {
 	for _, of := range []struct {
 		*redis.Capabilities
 		o resp.ClientOptions
@@ -204,12 +198,12 @@ func (m *Mover) know(ctx context.Context) error {
 			return fmt.Errorf("%s: %w", c.Addr(), err)
 		}
 	}
-	for suffix, word := range map[string]string{"-lru": "IDLETIME", "-lfu": "FREQ"} {
+	for suffix, subcommand := range map[string]string{"-lru": "IDLETIME", "-lfu": "FREQ"} {
 		if m.source.MaxMemory > 0 && m.target.MaxMemory > 0 && strings.HasSuffix(m.source.Policy, suffix) && strings.HasSuffix(m.target.Policy, suffix) {
-			m.age = word
+			m.age = subcommand
 		}
 	}
-	m.restores = m.age != "" || m.target.Notifies // of MSET, others would think that it comes from clients
+	m.restores = m.age != "" || m.target.Notifies // subscribers would mistake MSET events for client writes
 	return m.negotiate(ctx)
 }
 
@@ -233,7 +227,7 @@ func (m *Mover) negotiate(ctx context.Context) error {
 	return nil
 }
 
-// Close ends all connections.
+// Close closes all connections.
 func (m *Mover) Close() {
 	if m.follower != nil {
 		m.follower.Close()
@@ -249,7 +243,7 @@ func (m *Mover) conns() []*pipeline.Conn {
 	return append([]*pipeline.Conn{m.scan, m.read, m.to, m.pings[0], m.pings[1]}, m.replicas...)
 }
 
-// mark sets the mark in a database of the target, before anything else is written there.
+// mark creates the marker in a database of the target. It must precede all other writes to that database.
 func (m *Mover) mark(ctx context.Context, db int) error {
 	if m.marked[db] || m.cfg.Mark == "" {
 		return nil
@@ -259,8 +253,8 @@ func (m *Mover) mark(ctx context.Context, db int) error {
 	return err
 }
 
-// stillMarked finds the databases of the target that were emptied.
-func (m *Mover) stillMarked(ctx context.Context) error {
+// checkMarkers detects the target databases that have been flushed.
+func (m *Mover) checkMarkers(ctx context.Context) error {
 	for db := range m.marked {
 		if err := m.to.Select(ctx, db); err != nil {
 			return err
@@ -276,7 +270,7 @@ func (m *Mover) stillMarked(ctx context.Context) error {
 	return nil
 }
 
-// unmark removes the marks.
+// unmark deletes the markers from the target.
 func (m *Mover) unmark(ctx context.Context) error {
 	for db := range m.marked {
 		if err := m.to.Select(ctx, db); err != nil {

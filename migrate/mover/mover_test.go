@@ -20,14 +20,14 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// trial moves the lower half of the slots from one server to another, under clients that stop
-// while they are told to. Each command also goes to a third server, which says what is right.
+// trial migrates the lower half of the slots between two servers, with clients that can be paused. Every command is also sent to a
+// shadow server, which serves as the reference.
 type trial struct {
 	tb               testing.TB
 	from, to, shadow *resptest.Server
 	slots            [topology.SlotCount]bool
 
-	hold  sync.RWMutex // the clients' requests have it for reading
+	hold  sync.RWMutex // read-locked by each client request
 	moved bool         // guarded by hold
 }
 
@@ -73,7 +73,7 @@ func (t *trial) config() Config {
 	}
 }
 
-// move moves the slots.
+// move runs a complete migration.
 func (t *trial) move(change ...func(*Config)) error {
 	t.tb.Helper()
 	cfg := t.config()
@@ -107,18 +107,17 @@ func (t *trial) move(change ...func(*Config)) error {
 	}
 }
 
-// both sends a command to the server that serves the slots and to the shadow, and compares the
-// replies.
-type both struct {
+// mirroredClient sends each command to the server that owns the slots and to the shadow, and compares the replies.
+type mirroredClient struct {
 	*trial
 	clients [3]*resp.Client
 }
 
-func (t *trial) client() both {
-	return both{t, [3]*resp.Client{t.from.Client(t.tb), t.to.Client(t.tb), t.shadow.Client(t.tb)}}
+func (t *trial) client() mirroredClient {
+	return mirroredClient{t, [3]*resp.Client{t.from.Client(t.tb), t.to.Client(t.tb), t.shadow.Client(t.tb)}}
 }
 
-func (b both) do(args ...string) {
+func (b mirroredClient) do(args ...string) {
 	b.hold.RLock()
 	defer b.hold.RUnlock()
 	at := b.clients[0]
@@ -132,7 +131,7 @@ func (b both) do(args ...string) {
 	}
 }
 
-// compare checks that the target has the same keys as the shadow, and the source none of them.
+// compare checks that the target has the same keys as the shadow, and that the source has none of them.
 func (t *trial) compare() {
 	t.tb.Helper()
 	if keys := t.contents(t.from); len(keys) > 0 {
@@ -151,7 +150,7 @@ func (t *trial) compare() {
 	}
 }
 
-// contents returns the digests of all keys of the slots, with their expiries and groups.
+// contents returns the digest, expiry and consumer groups of every key in the migrating slots.
 func (t *trial) contents(s *resptest.Server) map[string]string {
 	t.tb.Helper()
 	c, err := pipeline.Dial(t.tb.Context(), resp.ClientOptions{Addr: s.Addr, Timeout: resptest.Patience})
@@ -160,30 +159,30 @@ func (t *trial) contents(s *resptest.Server) map[string]string {
 	}
 	defer c.Close()
 	all := map[string]string{}
-	ask, err := pipeline.Dial(t.tb.Context(), resp.ClientOptions{Addr: s.Addr, Timeout: resptest.Patience})
+	reader, err := pipeline.Dial(t.tb.Context(), resp.ClientOptions{Addr: s.Addr, Timeout: resptest.Patience})
 	if err != nil {
 		t.tb.Fatal(err)
 	}
-	defer ask.Close()
-	if err := Scan(InSlots(nil, &t.slots))(t.tb.Context(), c, func(d pipeline.Database, words [][]byte) error {
+	defer reader.Close()
+	if err := Scan(InSlots(nil, &t.slots))(t.tb.Context(), c, func(d pipeline.Database, names [][]byte) error {
 		db := d.Number
-		if err := ask.Select(t.tb.Context(), db); err != nil {
+		if err := reader.Select(t.tb.Context(), db); err != nil {
 			return err
 		}
-		for _, word := range words {
-			ask.AddKey("DEBUG", []byte("DIGEST-VALUE"), string(pipeline.Text(word)))
-			ask.AddKey("PEXPIRETIME", pipeline.Text(word))
-			ask.AddKey("TYPE", pipeline.Text(word))
+		for _, name := range names {
+			reader.AddKey("DEBUG", []byte("DIGEST-VALUE"), string(pipeline.Text(name)))
+			reader.AddKey("PEXPIRETIME", pipeline.Text(name))
+			reader.AddKey("TYPE", pipeline.Text(name))
 		}
-		replies, err := ask.Do(t.tb.Context())
+		replies, err := reader.Do(t.tb.Context())
 		if err != nil {
 			return err
 		}
-		for i, word := range words {
-			name := fmt.Sprintf("%d:%s", db, pipeline.Text(word))
+		for i, bulk := range names {
+			name := fmt.Sprintf("%d:%s", db, pipeline.Text(bulk))
 			all[name] = fmt.Sprintf("%q", replies[3*i:3*i+3])
 			if string(replies[3*i+2]) == "+stream\r\n" {
-				all[name] += t.groups(ask, string(pipeline.Text(word)))
+				all[name] += t.groups(reader, string(pipeline.Text(bulk)))
 			}
 		}
 		return nil
@@ -193,7 +192,7 @@ func (t *trial) contents(s *resptest.Server) map[string]string {
 	return all
 }
 
-// groups describes what a stream has beside its entries.
+// groups formats a stream's XINFO output for comparison.
 func (t *trial) groups(c *pipeline.Conn, key string) string {
 	t.tb.Helper()
 	r, err := c.One(t.tb.Context(), "XINFO", "STREAM", key, "FULL", "COUNT", "0")
@@ -211,7 +210,7 @@ func (t *trial) groups(c *pipeline.Conn, key string) string {
 			if i%2 == 1 {
 				switch name = r.Array[i-1].Text(); name {
 				case "radix-tree-keys", "radix-tree-nodes", "seen-time", "active-time", "seen", "pending", "pel":
-					continue // how it is stored, or the moment of the look
+					continue // depends on the encoding or the current time
 				}
 			}
 			show(e, name)
@@ -221,8 +220,8 @@ func (t *trial) groups(c *pipeline.Conn, key string) string {
 	return text.String()
 }
 
-// commands of the mixed load. @ is a key of the client's own tag, ~9 a number below 9, # the
-// number of the command, and ^ a time in an hour.
+// commands are the templates of the mixed load. @ is a key with the client's hash tag, ~9 is a number below 9, # is the command's
+// sequence number, and ^ is a timestamp one hour ahead.
 var commands = strings.Split(`SET @s #|SET @s #|APPEND @s a|DEL @s @h @l|INCR @n|INCR @n|INCRBYFLOAT @f 0.5|SETRANGE @s 3 abc
 RPUSH @l # x|RPUSH @l # x|LPOP @l|LMOVE @l @l LEFT RIGHT|LTRIM @l 0 20|HSET @h ~20 #|HSET @h ~20 #|HINCRBY @h n 2|HDEL @h ~20
 ZADD @z ~100 ~20|ZINCRBY @z 1.5 ~20|ZPOPMIN @z|ZUNIONSTORE @z 2 @z @z|SADD @u ~30|SMOVE @u @u ~30|SINTERSTORE @u @u @u
@@ -230,7 +229,7 @@ XADD @x MAXLEN 50 #-1 f v|XGROUP CREATE @x g 0|XREADGROUP GROUP g c~2 COUNT 3 ST
 RENAME @s @s|RENAME @h @h|COPY @z @z REPLACE|COPY @l @l REPLACE|PEXPIREAT @h ^|PEXPIREAT @s ^|PERSIST @s|MSET @s # @n 5 @m #
 EVAL redis.call('HSET',KEYS[1],ARGV[1],ARGV[2]);return(redis.call('INCR',KEYS[2])) 2 @h @n ~40 #`, "\n")
 
-func (b both) load(ctx context.Context, client int, tags []string, sent *atomic.Int64, pause time.Duration) {
+func (b mirroredClient) load(ctx context.Context, client int, tags []string, sent *atomic.Int64, pause time.Duration) {
 	var all []string
 	for _, line := range commands {
 		all = append(all, strings.Split(line, "|")...)
@@ -240,29 +239,29 @@ func (b both) load(ctx context.Context, client int, tags []string, sent *atomic.
 	for i := 1; ctx.Err() == nil; i++ {
 		tag := tags[r.IntN(len(tags))]
 		args := strings.Fields(all[r.IntN(len(all))])
-		for j, word := range args {
-			switch word[0] {
+		for j, arg := range args {
+			switch arg[0] {
 			case '@':
-				args[j] = fmt.Sprintf("{%s}%s%d", tag, word[1:], r.IntN(3))
+				args[j] = fmt.Sprintf("{%s}%s%d", tag, arg[1:], r.IntN(3))
 			case '~':
-				n, rest, _ := strings.Cut(word[1:], "-")
+				n, rest, _ := strings.Cut(arg[1:], "-")
 				limit, _ := strconv.Atoi(n)
 				if args[j] = strconv.Itoa(r.IntN(limit)); rest != "" {
 					args[j] += "-" + rest
 				}
 			case '#':
-				args[j] = strconv.Itoa(i) + word[1:]
+				args[j] = strconv.Itoa(i) + arg[1:]
 			case '^':
 				args[j] = hour
 			}
 		}
 		b.do(args...)
 		sent.Add(1)
-		time.Sleep(pause) // how fast clients write
+		time.Sleep(pause) // limits the write rate
 	}
 }
 
-// tags returns hash tags of the slots.
+// tags returns n hash tags that map to the migrating slots.
 func (t *trial) tags(n int) (tags []string) {
 	for i := 0; len(tags) < n; i++ {
 		if tag := "t" + strconv.Itoa(i); t.slots[topology.SlotOf([]byte(tag))] {
@@ -272,16 +271,16 @@ func (t *trial) tags(n int) (tags []string) {
 	return tags
 }
 
-// TestMovesWhatIsWritten: after a move under a mixed load, the target has exactly what a server
-// has that was never moved.
-func TestMovesWhatIsWritten(t *testing.T) {
+// TestTargetMatchesReferenceUnderLoad compares the target, after a migration under mixed load, with a server that was never
+// migrated.
+func TestTargetMatchesReferenceUnderLoad(t *testing.T) {
 	t.Parallel()
 	t.Run("whole", func(t *testing.T) { t.Parallel(); moveUnderLoad(t, defaults, 0) })
 	t.Run("in parts", func(t *testing.T) {
 		t.Parallel()
 		small := defaults
 		small.Big = fence.Limits{Bytes: 200, Elements: 5}
-		moveUnderLoad(t, small, 2*time.Millisecond) // or all keys are dirty all the time
+		moveUnderLoad(t, small, 2*time.Millisecond) // without a pause, all keys would always be dirty
 	})
 }
 
@@ -299,7 +298,7 @@ func moveUnderLoad(t *testing.T, limits Limits, pause time.Duration) {
 	resptest.WaitFor(t, "some load", func() bool { return sent.Load() > 3000 })
 	err := trial.move(func(cfg *Config) { cfg.Limits = func() Limits { return limits } })
 	more := sent.Load() + 500
-	resptest.WaitFor(t, "load behind the move", func() bool { return err != nil || sent.Load() > more })
+	resptest.WaitFor(t, "load after the migration", func() bool { return err != nil || sent.Load() > more })
 	stop()
 	load.Wait()
 	if err != nil {
@@ -308,7 +307,7 @@ func moveUnderLoad(t *testing.T, limits Limits, pause time.Duration) {
 	trial.compare()
 }
 
-// TestWaitsForReplicas: without a limit, Finish waits until a replica has what was copied a moment ago.
+// TestWaitsForReplicas checks that Finish without a deadline waits until a replica has the last copies.
 func TestWaitsForReplicas(t *testing.T) {
 	t.Parallel()
 	tr := newTrial(t)
@@ -324,15 +323,16 @@ func TestWaitsForReplicas(t *testing.T) {
 	defer m.Close()
 	done := make(chan error, 1)
 	go func() { done <- m.Finish(t.Context(), time.Time{}) }()
-	resptest.WaitFor(t, "the copy", func() bool { return tr.do(tr.to, "DBSIZE").Int > 1 }) // the mark is there, too
+	resptest.WaitFor(t, "the copy", func() bool { return tr.do(tr.to, "DBSIZE").Int > 1 }) // the count includes the marker
 	tr.do(replica, fmt.Sprintf("REPLICAOF 127.0.0.1 %d", tr.to.Port))
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
 }
 
-// TestNamesTheDisk: a move that waits for the target's disk says so, and goes on when that has everything.
-func TestNamesTheDisk(t *testing.T) {
+// TestWaitForFsyncIsReported checks that a migration reports that it is waiting for the target's disk, and continues after the
+// fsync.
+func TestWaitForFsyncIsReported(t *testing.T) {
 	t.Parallel()
 	tr := newTrial(t, "--appendonly", "yes")
 	cfg, reasons := tr.config(), make(chan string, 1)
@@ -348,7 +348,7 @@ func TestNamesTheDisk(t *testing.T) {
 	}
 	defer m.Close()
 	if !m.target.AtLeast(7, 2) {
-		t.Skip("a server tells of its disk from Redis 7.2 on")
+		t.Skip("WAITAOF needs Redis 7.2")
 	}
 	tr.do(tr.to, "CONFIG SET appendfsync no")
 	tr.do(tr.from, "SET "+tr.tags(1)[0]+" v")
@@ -360,7 +360,7 @@ func TestNamesTheDisk(t *testing.T) {
 			t.Errorf("the reason is %q", reason)
 		}
 	case err := <-done:
-		t.Fatalf("the move did not wait: %v", err)
+		t.Fatalf("the migration did not wait: %v", err)
 	}
 	tr.do(tr.to, "CONFIG SET appendfsync everysec")
 	if err := <-done; err != nil {
@@ -368,7 +368,7 @@ func TestNamesTheDisk(t *testing.T) {
 	}
 }
 
-// TestDeletionsReachReplicas: a replica that gets on late has the deletions, too, when they count as done.
+// TestDeletionsReachReplicas checks that Replicated waits for a delayed replica.
 func TestDeletionsReachReplicas(t *testing.T) {
 	t.Parallel()
 	tr := newTrial(t)
@@ -396,7 +396,7 @@ func TestDeletionsReachReplicas(t *testing.T) {
 	}
 }
 
-// TestIdleConnectionsSurvive: the servers close idle clients while a job is paused or busy elsewhere.
+// TestIdleConnectionsSurvive uses servers that close idle clients, which could happen while a job is paused.
 func TestIdleConnectionsSurvive(t *testing.T) {
 	t.Parallel()
 	tr := newTrial(t, "--timeout", "3")

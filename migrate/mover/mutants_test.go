@@ -11,25 +11,24 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestMutants: each rule of SAFETY.md that is broken is missed. What is wrong then is told by the story of the rule, which
-// finds nothing wrong with the mover as it is.
+// TestMutants checks that each scenario passes with the real mover and fails once its rule from SAFETY.md is broken.
 func TestMutants(t *testing.T) {
 	t.Parallel()
 	for name, m := range map[string]struct {
-		rule  func(t *trial, m *Mover)
-		story func(t *trial, rule func(t *trial, m *Mover)) (wrong string)
+		mutate   func(t *trial, m *Mover)
+		scenario func(t *trial, mutate func(t *trial, m *Mover)) (violation string)
 	}{
-		"M2 a deposed leader's connection is not ended":   {connectAgain, storyOfADeposedLeader},
-		"M3 a target that was emptied is taken for whole": {keepMarks, storyOfAFlush},
-		"M4 what is written meanwhile is not copied":      {forgetWrites, storyOfWrites},
-		"M5 replicas are not waited for":                  {forgetReplicas, storyOfAReplica},
+		"M2 a deposed leader's connection is not killed": {connectAgain, deposedLeaderScenario},
+		"M3 a flushed target is not detected":            {keepMarks, flushScenario},
+		"M4 concurrent writes are not copied":            {forgetWrites, writesScenario},
+		"M5 replicas are not waited for":                 {forgetReplicas, replicaScenario},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			if wrong := m.story(newTrial(t), func(*trial, *Mover) {}); wrong != "" {
-				t.Errorf("as it is: %s", wrong)
+			if violation := m.scenario(newTrial(t), func(*trial, *Mover) {}); violation != "" {
+				t.Errorf("without the mutation: %s", violation)
 			}
-			if wrong := m.story(newTrial(t), m.rule); wrong == "" {
+			if violation := m.scenario(newTrial(t), m.mutate); violation == "" {
 				t.Error("the mutant was not caught")
 			}
 		})
@@ -56,7 +55,7 @@ func connectAgain(t *trial, m *Mover) {
 	}
 }
 
-func comeBack(t *trial, _ *Mover) { t.do(t.from, "SET "+t.tags(1)[0]+" back") }
+func migrateBack(t *trial, _ *Mover) { t.do(t.from, "SET "+t.tags(1)[0]+" back") }
 
 // copied returns a Mover that has copied some keys.
 func (t *trial) copied(change func(*Config)) *Mover {
@@ -77,9 +76,9 @@ func (t *trial) copied(change func(*Config)) *Mover {
 	return m
 }
 
-// storyOfADeposedLeader: a leader has switched the slots and stands still before it deletes their keys. The next one ends its
-// connections and does that itself. The slots come back, and then the old one goes on.
-func storyOfADeposedLeader(t *trial, rule func(*trial, *Mover)) string {
+// deposedLeaderScenario stalls a leader between the switch and the deletion of the source's keys. Its successor kills its
+// connections, the slots migrate back, and then the old leader resumes.
+func deposedLeaderScenario(t *trial, mutate func(*trial, *Mover)) string {
 	m := t.copied(func(cfg *Config) { cfg.From.Name = "deposed" })
 	if err := m.Finish(t.tb.Context(), time.Now().Add(resptest.Patience)); err != nil {
 		t.tb.Fatal(err)
@@ -87,8 +86,8 @@ func storyOfADeposedLeader(t *trial, rule func(*trial, *Mover)) string {
 	if _, err := t.from.Client(t.tb).EndNamed(t.tb.Context(), func(name string) bool { return name == "deposed" }); err != nil {
 		t.tb.Fatal(err)
 	}
-	comeBack(t, m)
-	rule(t, m)
+	migrateBack(t, m)
+	mutate(t, m)
 	err := m.Unlink(t.tb.Context())
 	if got := t.do(t.from, "GET "+t.tags(1)[0]).Text(); got != "back" {
 		return fmt.Sprintf("a key that has come back is %q, %v", got, err)
@@ -96,10 +95,10 @@ func storyOfADeposedLeader(t *trial, rule func(*trial, *Mover)) string {
 	return ""
 }
 
-func storyOfAFlush(t *trial, rule func(*trial, *Mover)) string {
+func flushScenario(t *trial, mutate func(*trial, *Mover)) string {
 	m := t.copied(func(*Config) {})
 	t.do(t.to, "FLUSHALL")
-	rule(t, m)
+	mutate(t, m)
 	if err := m.Finish(t.tb.Context(), time.Now().Add(resptest.Patience)); err != nil {
 		t.tb.Fatal(err)
 	}
@@ -109,10 +108,10 @@ func storyOfAFlush(t *trial, rule func(*trial, *Mover)) string {
 	return ""
 }
 
-func storyOfWrites(t *trial, rule func(*trial, *Mover)) string {
+func writesScenario(t *trial, mutate func(*trial, *Mover)) string {
 	m, tags := t.copied(func(*Config) {}), t.tags(3)
 	t.do(t.from, "SET "+tags[0]+" new", "DEL "+tags[1], "RENAME "+tags[2]+" "+tags[1])
-	rule(t, m)
+	mutate(t, m)
 	if err := m.Finish(t.tb.Context(), time.Now().Add(resptest.Patience)); err != nil {
 		t.tb.Fatal(err)
 	}
@@ -122,7 +121,7 @@ func storyOfWrites(t *trial, rule func(*trial, *Mover)) string {
 	return ""
 }
 
-func storyOfAReplica(t *trial, rule func(*trial, *Mover)) string {
+func replicaScenario(t *trial, mutate func(*trial, *Mover)) string {
 	replica := resptest.StartRedis(t.tb, "--replicaof", "127.0.0.1", fmt.Sprint(t.to.Port))
 	resptest.WaitFor(t.tb, "the replica", func() bool {
 		return resp.ParseInfo(t.do(replica, "INFO replication").Text())["master_link_status"] == "up"
@@ -132,9 +131,9 @@ func storyOfAReplica(t *trial, rule func(*trial, *Mover)) string {
 	})
 	t.do(t.from, "SET "+t.tags(1)[0]+" new")
 	replica.Pause(t.tb)
-	rule(t, m)
+	mutate(t, m)
 	if err := m.Finish(t.tb.Context(), time.Now().Add(50*time.Millisecond)); err == nil {
-		return "the slots may be switched though the replica stands still"
+		return "the slots may be switched although the replica is stalled"
 	}
 	return ""
 }

@@ -10,36 +10,35 @@ import (
 )
 
 const (
-	// pageKeys and pageBytes are how much is read and written at a time. A server takes some 16 KB of such requests, and
-	// then serves others before it goes on.
+	// pageKeys and pageBytes bound one pipeline of reads or writes. A server processes about 16 KB of a pipeline at a time, and
+	// serves other clients in between.
 	pageKeys  = 2000
 	pageBytes = 4 << 20
-	// ahead is how many pages may wait between two stages.
-	ahead = 2
+	// stageBuffer is the number of pages that may be queued between two stages.
+	stageBuffer = 2
 )
 
-// page is some keys of one database, as words of a request.
+// page holds key names of one database, encoded as RESP bulk strings.
 type page struct {
 	db       int
-	volatile bool // they may have expiries
-	again    bool // they were copied before
-	words    [][]byte
+	volatile bool // the keys may have TTLs
+	again    bool // the keys have been copied before
+	names    [][]byte
 }
 
-// values are what some keys have become.
+// values holds the current values of some keys of one database.
 type values struct {
 	db    int
 	items []item
 }
 
-// pass copies the keys that look emits. Names, values and copies go through three stages, one
-// behind the other, so that both servers are at work. Each stage has one connection and keeps
-// the order. So of two values of a key, the later one counts.
-func (m *Mover) pass(ctx context.Context, look func(ctx context.Context, emit func(page) error) error) error {
-	pages, read := make(chan page, ahead), make(chan values, ahead)
+// pass copies the keys that list emits. It runs three pipelined stages (list, read, write) to keep both servers busy. Each stage
+// uses one connection and preserves order, so the later of two values of a key wins.
+func (m *Mover) pass(ctx context.Context, list func(ctx context.Context, emit func(page) error) error) error {
+	pages, read := make(chan page, stageBuffer), make(chan values, stageBuffer)
 	if err := catchup.Parallel(ctx, func(ctx context.Context) error {
 		defer close(pages)
-		return look(ctx, func(p page) error { return catchup.Send(ctx, pages, p) })
+		return list(ctx, func(p page) error { return catchup.Send(ctx, pages, p) })
 	}, func(ctx context.Context) error {
 		defer close(read)
 		for p := range pages {
@@ -61,7 +60,7 @@ func (m *Mover) pass(ctx context.Context, look func(ctx context.Context, emit fu
 	return m.expireLapsed(ctx)
 }
 
-// pace passes values on as fast as the settings allow.
+// pace forwards values to the next stage, subject to the rate limits.
 func (m *Mover) pace(ctx context.Context, p page, items []item, to chan<- values) error {
 	if len(items) == 0 {
 		return nil
@@ -82,8 +81,8 @@ func (m *Mover) pace(ctx context.Context, p page, items []item, to chan<- values
 	return catchup.Send(ctx, to, values{p.db, items})
 }
 
-// step returns how many keys are read at a time.
-func (m *Mover) step() int {
+// keysPerRead returns the number of keys to read in one pipeline.
+func (m *Mover) keysPerRead() int {
 	const shortString = 512
 	keys := min(pageKeys, int(m.headroom.pageBytes()/shortString))
 	if most := m.cfg.Limits().Most; most > 0 && !m.held {
@@ -94,22 +93,22 @@ func (m *Mover) step() int {
 
 // scanAll emits all keys.
 func (m *Mover) scanAll(ctx context.Context, emit func(page) error) error {
-	return m.cfg.List(ctx, m.scan, func(db pipeline.Database, words [][]byte) error {
-		err := m.giveWay(ctx)
+	return m.cfg.List(ctx, m.scan, func(db pipeline.Database, names [][]byte) error {
+		err := m.backOff(ctx)
 		if err == nil && m.follower != nil {
 			err = cmp.Or(m.follower.Err(), m.dirty.err())
 		}
 		if err == nil && m.cfg.Only != nil {
-			words, err = m.cfg.Only(ctx, db.Number, words)
+			names, err = m.cfg.Only(ctx, db.Number, names)
 		}
 		if err != nil {
 			return err
 		}
-		return emit(page{db: db.Number, volatile: db.Volatile, words: words})
+		return emit(page{db: db.Number, volatile: db.Volatile, names: names})
 	})
 }
 
-// word encodes a name.
-func word(name string) []byte {
+// bulk encodes a string as a RESP bulk string.
+func bulk(name string) []byte {
 	return resp.AppendBulkString(make([]byte, 0, len(name)+10), name)
 }

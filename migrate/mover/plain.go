@@ -11,9 +11,9 @@ import (
 	"codis/router/resp"
 )
 
-// plainTypes has, for each core type, the command that reads a whole value and the one that adds elements.
+// plainTypes maps each core type to the command that reads a whole value and the command that adds elements.
 var plainTypes = map[string]struct {
-	read []string // "" stands for the key
+	read []string // "" is a placeholder for the key
 	add  string
 }{
 	"string": {read: []string{"GET", ""}},
@@ -36,7 +36,7 @@ func (t *Transfer) plain(ctx context.Context, keys []key, volatile bool) ([]item
 	}
 	items := make([]item, len(keys))
 	for i, k := range keys {
-		items[i] = item{name: k.word, expiry: never}
+		items[i] = item{name: k.name, expiry: noExpiry}
 		if _, core := plainTypes[kinds[i]]; !core {
 			items[i].unfit, kinds[i] = t.format.needsDump("its type "+kinds[i]), "none"
 		}
@@ -44,14 +44,14 @@ func (t *Transfer) plain(ctx context.Context, keys []key, volatile bool) ([]item
 		t.read.Begin(read[0], len(read))
 		for _, arg := range read[1:] {
 			if arg == "" {
-				t.read.Raw(k.word)
+				t.read.Raw(k.name)
 			} else {
 				t.read.Word([]byte(arg))
 			}
 		}
 	}
 	if volatile {
-		t.askExpiries(items)
+		t.queueExpiries(items)
 	}
 	replies, err := t.read.Do(ctx)
 	if err != nil {
@@ -71,30 +71,30 @@ func (t *Transfer) plain(ctx context.Context, keys []key, volatile bool) ([]item
 				it.unfit = t.format.buildStream(it, fieldsOf(info))
 			}
 		default:
-			var words [][]byte
-			words, err = elementsOf(w, kind == "zset")
-			for some := range slices.Chunk(words, plainArgs) {
-				it.addWords(plainTypes[kind].add, some...)
+			var elements [][]byte
+			elements, err = elementsOf(w, kind == "zset")
+			for some := range slices.Chunk(elements, plainArgs) {
+				it.addEncoded(plainTypes[kind].add, some...)
 				if kind == "hash" && t.format.fieldTTLs {
 					hashes = append(hashes, hashPart{it, some})
 				}
 			}
 		}
 		if err != nil {
-			return nil, fmt.Errorf("%s: read %s: %w", t.read.Addr(), show(it.name), err)
+			return nil, fmt.Errorf("%s: read %s: %w", t.read.Addr(), quoteKey(it.name), err)
 		}
 	}
 	if err := t.fieldTTLs(ctx, hashes); err != nil || !volatile {
 		return items, err
 	}
-	return items, t.expiries(items, replies[len(items):])
+	return items, t.parseExpiries(items, replies[len(items):])
 }
 
 // types returns the reply to TYPE for each key.
 func (t *Transfer) types(ctx context.Context, keys []key) ([]string, error) {
 	for _, k := range keys {
 		t.read.Begin("TYPE", 2)
-		t.read.Raw(k.word)
+		t.read.Raw(k.name)
 	}
 	replies, err := t.read.Do(ctx)
 	kinds := make([]string, len(replies))
@@ -111,31 +111,31 @@ func (t *Transfer) types(ctx context.Context, keys []key) ([]string, error) {
 // elementsOf reads an array of bulk strings. swap reverses each pair, because ZADD takes the score first.
 func elementsOf(w pipeline.Walker, swap bool) ([][]byte, error) {
 	n, err := w.Array()
-	words := make([][]byte, n)
+	elements := make([][]byte, n)
 	for i := 0; i < n && err == nil; i++ {
-		if words[i], err = w.Word(); swap && i%2 == 1 {
-			words[i-1], words[i] = words[i], words[i-1]
+		if elements[i], err = w.Word(); swap && i%2 == 1 {
+			elements[i-1], elements[i] = elements[i], elements[i-1]
 		}
 	}
-	return words, err
+	return elements, err
 }
 
-// addWords appends a command on the item's key. Its other arguments are already encoded.
-func (it *item) addWords(command string, words ...[]byte) {
-	it.value = append(resp.AppendBulkString(resp.AppendArray(it.value, 2+len(words)), command), it.name...)
-	for _, w := range words {
+// addEncoded appends a command on the item's key. The remaining arguments must already be RESP-encoded.
+func (it *item) addEncoded(command string, args ...[]byte) {
+	it.value = append(resp.AppendBulkString(resp.AppendArray(it.value, 2+len(args)), command), it.name...)
+	for _, w := range args {
 		it.value = append(it.value, w...)
 	}
 	it.commands++
 }
 
-// add appends a command.
+// add appends a command to the item's value.
 func (it *item) add(args ...string) {
 	it.value = resp.AppendCommandStrings(it.value, args...)
 	it.commands++
 }
 
-// hashPart holds some alternating fields and values of a hash.
+// hashPart holds a subset of a hash's fields and values, alternating.
 type hashPart struct {
 	*item
 	pairs [][]byte
@@ -162,10 +162,10 @@ func (t *Transfer) fieldTTLs(ctx context.Context, hashes []hashPart) error {
 			return err
 		}
 		for j, at := range r.Array {
-			if h := hashes[i]; at.Int == gone {
-				h.addWords("HDEL", h.pairs[2*j])
-			} else if at.Int != never {
-				h.addWords("HPEXPIREAT", word(at.Text()), word("FIELDS"), word("1"), h.pairs[2*j])
+			if h := hashes[i]; at.Int == keyMissing {
+				h.addEncoded("HDEL", h.pairs[2*j])
+			} else if at.Int != noExpiry {
+				h.addEncoded("HPEXPIREAT", bulk(at.Text()), bulk("FIELDS"), bulk("1"), h.pairs[2*j])
 			}
 		}
 	}

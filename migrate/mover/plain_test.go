@@ -11,7 +11,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// between returns a trial that moves all slots.
+// between returns a trial that migrates all slots between the given servers.
 func between(tb testing.TB, from, to *resptest.Server) *trial {
 	t := &trial{tb: tb, from: from, to: to}
 	for i := range t.slots {
@@ -79,7 +79,7 @@ func TestFieldTTLsWithoutDump(t *testing.T) {
 		if err := tr.move(limit); err != nil {
 			t.Fatal(err)
 		}
-		if got := tr.do(tr.to, "HPEXPIRETIME h FIELDS 2 a b").Array; got[0].Int != never || got[1].Int != 9000000000000 {
+		if got := tr.do(tr.to, "HPEXPIRETIME h FIELDS 2 a b").Array; got[0].Int != noExpiry || got[1].Int != 9000000000000 {
 			t.Errorf("got %v", got)
 		}
 	})

@@ -39,7 +39,7 @@ SUNIONSTORE @u @u @u|SINTERSTORE @u @u @u|SDIFFSTORE @u @u @u|ZUNIONSTORE @z 2 @
 ZRANGESTORE @z @z 0 #|GEORADIUS @g # # % km STORE @g|GEORADIUSBYMEMBER @g # % km STOREDIST @z
 GEOSEARCHSTORE @g @g FROMLONLAT # # BYRADIUS % km|LPOP @l %|LTRIM @l # #|SPOP @u 1#|ZPOPMIN @z 1#|XTRIM @x MAXLEN ~`
 
-// fills grow a key of each type; ! counts from 1.
+// fills has the command that grows a key of each type. ! is a counter that starts at 1.
 var fills = map[byte]string{
 	's': "SETRANGE @ !0 !", 'n': "INCR @", 'p': "PFADD @ !", 'l': "RPUSH @ !", 'h': "HSET @ ! !", 'u': "SADD @ !", 'z': "ZADD @ ! !",
 	'e': "ZADD @ 0 !", 'g': "GEOADD @ # # !", 'x': "XADD @ !-1 f !", 'a': "ARSET @ ! !", 'v': "VADD @ VALUES 2 1# 1# #",

@@ -22,8 +22,8 @@ import (
 
 var seeds = flag.Int("seeds", 12, "number of seeds of TestRandomWrites")
 
-// TestRandomWrites: after a copy under random writes, every key of the target equals that of the reference. The reference is
-// the source before its cleanup, since a third server would run SPOP, XADD * and relative TTLs differently.
+// TestRandomWrites checks that the target equals the source after a copy under random writes. A third server cannot be the
+// reference, because it would execute SPOP, XADD * and relative TTLs differently.
 func TestRandomWrites(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
@@ -74,7 +74,7 @@ func copyUnderRandomWrites(t *testing.T, tr *trial, seed uint64) {
 		w.left = 800
 		var load sync.WaitGroup
 		load.Go(func() {
-			for range 20 * (seed % 2) { // within chunks, too
+			for range 20 * (seed % 2) { // odd seeds also write during a chunk
 				w.write(3)
 			}
 		})
@@ -120,11 +120,11 @@ type randomWriter struct {
 	kinds       []byte
 	usual, rare []string
 	payload     string
-	left        int // commands
+	left        int // remaining number of commands
 }
 
-// newRandomWriter fills the source. Each seed uses only some types and commands: with all of them at once, no key would stay
-// with one method of copying.
+// newRandomWriter fills the source. Each seed uses a subset of the types and commands, because with all of them no key would keep
+// one copy method for long.
 func newRandomWriter(tr *trial, seed uint64) *randomWriter {
 	w := &randomWriter{tb: tr.tb, client: tr.from.Client(tr.tb), random: rand.New(rand.NewPCG(seed, 26))}
 	w.kinds = []byte([]string{"snplhuzegxav", "lu", "xh", "zeg", "xl", "snpav", "x"}[seed%7])
@@ -196,7 +196,7 @@ func (w *randomWriter) write(n int) {
 			commands = append(commands, w.expand("SELECT 0/0/0/1"))
 		default:
 			args := w.expand(pick(w.random, w.usual))
-			if args[0][0] == 'B' { // it does not block in a transaction
+			if args[0][0] == 'B' { // blocking commands do not block in a transaction
 				commands, args = append(commands, []string{"MULTI"}, args), []string{"EXEC"}
 			}
 			commands = append(commands, args)
@@ -205,7 +205,7 @@ func (w *randomWriter) write(n int) {
 	w.send(commands)
 }
 
-// send ignores error replies, such as WRONGTYPE and those to commands of another version, unless the template is at fault.
+// send runs commands and ignores error replies such as WRONGTYPE or an unknown command, unless they indicate a broken template.
 func (w *randomWriter) send(commands [][]string) {
 	for i, args := range slices.Backward(commands) {
 		if args[0] == "VADD" { // Redis 8.8 does not replicate the update of an element
@@ -268,7 +268,7 @@ func flatten(r resp.Reply) string {
 		case "radix-tree-keys", "radix-tree-nodes", "seen-time", "active-time", "iids-added", "iids-duplicates", "entries":
 			i++
 			continue
-		case "consumers": // servers do not always replicate one that a read has created without delivering anything
+		case "consumers": // a consumer created by an empty read is not always replicated
 			r.Array[i+1].Array = slices.DeleteFunc(r.Array[i+1].Array, func(c resp.Reply) bool {
 				return c.Array[1].Str[0] == 'c' && len(c.Array[len(c.Array)-1].Array) == 0
 			})

@@ -2,7 +2,7 @@ package mover
 
 import "testing"
 
-// TestInnerRangesWithoutDump: removals in the middle of a sorted set do not restart its copy at the cutover.
+// TestInnerRangesWithoutDump checks that removals in the middle of a sorted set do not restart its copy at the cutover.
 func TestInnerRangesWithoutDump(t *testing.T) {
 	t.Parallel()
 	b := newBigKey(t, 20000, "'ZADD',KEYS[1],0,i")

@@ -9,11 +9,11 @@ import (
 	"codis/router/resp"
 )
 
-// keyOverhead is about what a server needs for a key besides its name and value.
+// keyOverhead is the approximate memory that a key uses in addition to its name and value.
 const keyOverhead = 100
 
 // checkRoom fails if need additional bytes would take the target to its maxmemory, where it would evict keys or reject its own
-// clients' writes (SAFETY M1). A cutover copies too little to need it.
+// clients' writes (SAFETY M1). It is skipped during a cutover, which copies little.
 func (m *Mover) checkRoom(ctx context.Context, target *pipeline.Conn, need int64) error {
 	if m.held || m.cfg.MayEvict == nil {
 		return nil
@@ -32,7 +32,7 @@ func (m *Mover) checkRoom(ctx context.Context, target *pipeline.Conn, need int64
 	return nil
 }
 
-// memoryOf estimates what values need on the target, including its input buffer.
+// memoryOf estimates the memory that items need on the target, including its input buffer.
 func memoryOf(items []item) (n int64) {
 	var largest int64
 	for i := range items {
@@ -51,10 +51,10 @@ func (m *Mover) checkRoomForBig(ctx context.Context) error {
 	}
 	var need, largest int64
 	known := m.fitted
-	m.fitted = map[place]bool{}
+	m.fitted = map[dbKey]bool{}
 	for db, keys := range m.dirty.tracked() {
 		for _, k := range keys {
-			at := place{db, k.Name}
+			at := dbKey{db, k.Name}
 			if m.fitted[at] = true; !known[at] {
 				need, largest = need+knownSize(k.Size), max(largest, knownSize(k.Size))
 			}
@@ -67,7 +67,7 @@ func (m *Mover) checkRoomForBig(ctx context.Context) error {
 }
 
 func knownSize(size int64) int64 {
-	if size == unsure {
+	if size == unknownSize {
 		return 0
 	}
 	return size

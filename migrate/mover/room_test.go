@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestTargetEvictsNothing copies 25 MB in several shapes to a target with 20 MB. The values compress well, so their
-// payloads say nothing of their size.
+// TestTargetEvictsNothing copies 25 MB in several shapes to a target limited to 20 MB. The values compress well, so their DUMP
+// payloads understate their size.
 func TestTargetEvictsNothing(t *testing.T) {
 	t.Parallel()
 	for name, script := range map[string]string{

@@ -9,46 +9,45 @@ import (
 	"codis/migrate/pipeline"
 )
 
-// key is a key, as a word of a request, and its size in bytes; 0 if it is gone.
+// key is a RESP-encoded key name and its size in bytes, which is 0 if the key no longer exists.
 type key struct {
-	word []byte
+	name []byte
 	size int64
-	long bool // it is a long string
+	long bool // the value is a long string
 }
 
-// A server looks at some elements to tell how much memory a key takes. So the answer is exact
-// for a key of no more elements, and above certain where there are more: each takes some 50
-// bytes. Only keys of more than certain bytes need a closer look.
+// MEMORY USAGE extrapolates from a sample of 100 elements. Its result is exact for smaller keys, and exceeds exactBelow for larger
+// ones, because each element takes about 50 bytes. Only keys above exactBelow therefore need further measuring.
 var (
-	ofSome  = []byte("$7\r\nSAMPLES\r\n$3\r\n100\r\n")
-	ofAll   = []byte("$7\r\nSAMPLES\r\n$1\r\n0\r\n")
-	usage   = []byte("$5\r\nUSAGE\r\n")
-	certain = int64(4096)
+	sample100  = []byte("$7\r\nSAMPLES\r\n$3\r\n100\r\n")
+	sampleAll  = []byte("$7\r\nSAMPLES\r\n$1\r\n0\r\n")
+	usage      = []byte("$5\r\nUSAGE\r\n")
+	exactBelow = int64(4096)
 )
 
-func askSize(c *pipeline.Conn, word, samples []byte) {
+func queueSize(c *pipeline.Conn, name, samples []byte) {
 	c.Begin("MEMORY", 5)
 	c.Raw(usage)
-	c.Raw(word)
+	c.Raw(name)
 	c.Raw(samples)
 }
 
-func askSizes(c *pipeline.Conn, words [][]byte) {
-	for _, word := range words {
-		askSize(c, word, ofSome)
+func queueSizes(c *pipeline.Conn, names [][]byte) {
+	for _, name := range names {
+		queueSize(c, name, sample100)
 	}
 }
 
-// sized adds the answers to askSizes.
-func sized(words, replies [][]byte) []key {
-	keys := make([]key, len(words))
-	for i, word := range words {
-		keys[i] = key{word: word, size: size(replies[i])}
+// sized pairs key names with the replies to queueSizes.
+func sized(names, replies [][]byte) []key {
+	keys := make([]key, len(names))
+	for i, name := range names {
+		keys[i] = key{name: name, size: size(replies[i])}
 	}
 	return keys
 }
 
-// size reads the answer to MEMORY USAGE. It is unsure where the server does not tell.
+// size parses a MEMORY USAGE reply. It returns unknownSize if the command failed.
 func size(reply []byte) int64 {
 	if pipeline.IsNull(reply) {
 		return 0
@@ -56,10 +55,10 @@ func size(reply []byte) int64 {
 	if n, ok := integer(reply); ok {
 		return max(n, 1)
 	}
-	return unsure
+	return unknownSize
 }
 
-const unsure = 1 << 40
+const unknownSize = 1 << 40
 
 func integer(reply []byte) (int64, bool) {
 	w := pipeline.Walker{Rest: reply}
@@ -67,24 +66,24 @@ func integer(reply []byte) (int64, bool) {
 	return n, err == nil
 }
 
-// suspect is a key that may be big.
-type suspect struct {
+// candidate is a key that may be big.
+type candidate struct {
 	*key
-	kind     string // what TYPE says
-	elements int64  // of a string, its bytes
+	kind     string // reply to TYPE
+	elements int64  // for a string, its length in bytes
 }
 
-// closer finds out how large keys are, and leaves the big ones to roundBig. It returns the others.
-func (m *Mover) closer(ctx context.Context, p page, keys []key) ([]key, error) {
+// trackBig measures the keys that may be big, hands the big ones over to roundBig, and returns the rest.
+func (m *Mover) trackBig(ctx context.Context, p page, keys []key) ([]key, error) {
 	limits := m.cfg.Limits().Big
-	floor := min(certain, limits.Bytes, limits.Elements) // an element takes more than a byte
+	floor := min(exactBelow, limits.Bytes, limits.Elements) // an element takes more than a byte
 	c := m.read
-	var all []*suspect
+	var all []*candidate
 	for i := range keys {
-		if k := &keys[i]; k.size > floor || p.again && m.dirty.historyOf(p.db, pipeline.Text(k.word)).group != 0 {
-			all = append(all, &suspect{key: k})
+		if k := &keys[i]; k.size > floor || p.again && m.dirty.historyOf(p.db, pipeline.Text(k.name)).group != 0 {
+			all = append(all, &candidate{key: k})
 			c.Begin("TYPE", 2)
-			c.Raw(k.word)
+			c.Raw(k.name)
 		}
 	}
 	if len(all) == 0 {
@@ -99,20 +98,20 @@ func (m *Mover) closer(ctx context.Context, p page, keys []key) ([]key, error) {
 	}
 	for _, s := range all {
 		c.Begin(cmp.Or(parts.Length(s.kind), "EXISTS"), 2)
-		c.Raw(s.word)
+		c.Raw(s.name)
 	}
 	if replies, err = c.Do(ctx); err != nil {
 		return nil, err
 	}
-	var few []*suspect
+	var few []*candidate
 	for i, s := range all {
-		s.elements, _ = integer(replies[i]) // an error: it has been written since, and comes again
+		s.elements, _ = integer(replies[i]) // on error, the key has been modified and will be copied again
 		switch {
 		case s.kind == "string":
 			s.size, s.long = s.elements, !m.restores
 		case s.elements <= limits.Elements && s.size <= limits.Bytes && parts.Length(s.kind) != "":
 			few = append(few, s)
-			askSize(c, s.word, ofAll)
+			queueSize(c, s.name, sampleAll)
 		}
 	}
 	if replies, err = c.Do(ctx); err != nil {
@@ -122,16 +121,16 @@ func (m *Mover) closer(ctx context.Context, p page, keys []key) ([]key, error) {
 		s.size = size(replies[i])
 	}
 	for _, s := range all {
-		k := parts.Key{Name: string(pipeline.Text(s.word)), Kind: s.kind, Size: s.size}
-		if s.size == unsure {
+		k := parts.Key{Name: string(pipeline.Text(s.name)), Kind: s.kind, Size: s.size}
+		if s.size == unknownSize {
 			k.Size = 64 * s.elements
 		}
-		if m.track(p.db, k, s.size > limits.Bytes && s.size != unsure || s.kind != "string" && s.elements > limits.Elements, p.again) {
+		if m.track(p.db, k, s.size > limits.Bytes && s.size != unknownSize || s.kind != "string" && s.elements > limits.Elements, p.again) {
 			if !p.again {
 				m.cfg.Copied(1, 0)
 			}
-			s.word = nil
+			s.name = nil
 		}
 	}
-	return slices.DeleteFunc(keys, func(k key) bool { return k.word == nil }), nil
+	return slices.DeleteFunc(keys, func(k key) bool { return k.name == nil }), nil
 }

@@ -14,11 +14,11 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestFindsLargeKeys: a server tells the size of a key from some of its elements. Those that it does not look at count, too.
+// TestFindsLargeKeys checks that a key counts as large even if MEMORY USAGE does not sample its large elements.
 func TestFindsLargeKeys(t *testing.T) {
 	t.Parallel()
 	trial := newTrial(t)
-	tags := trial.tags(204)[200:] // copied writes the first ones
+	tags := trial.tags(204)[200:] // trial.copied writes the first 200
 	for i, fill := range []string{
 		"for i=1,20000 do redis.call('HSET',KEYS[1],i,i) end for i=1,20 do redis.call('HSET',KEYS[1],'large'..i,string.rep('x',100000)) end",
 		"for i=1,600 do redis.call('RPUSH',KEYS[1],i) end for i=1,20 do redis.call('RPUSH',KEYS[1],string.rep('x',100000)) end",
@@ -39,7 +39,7 @@ func TestFindsLargeKeys(t *testing.T) {
 	}
 }
 
-// TestKeepsFrequency: where the servers evict what is seldom used, keys arrive as often used as they were.
+// TestKeepsFrequency checks that keys keep their LFU counters when both servers use an LFU policy.
 func TestKeepsFrequency(t *testing.T) {
 	t.Parallel()
 	trial := newTrial(t, "--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lfu")
@@ -56,9 +56,9 @@ func TestKeepsFrequency(t *testing.T) {
 	}
 }
 
-// TestFindsALostMark: a target that evicts all may have evicted the mark, too. Servers before Redis 6 did not tell those who
-// watch a key of its eviction, so nothing depends on that.
-func TestFindsALostMark(t *testing.T) {
+// TestEvictedMarkerTriggersRecopy deletes the marker, as an allkeys policy could. Detection cannot rely on WATCH, which ignores
+// evictions before Redis 6.
+func TestEvictedMarkerTriggersRecopy(t *testing.T) {
 	t.Parallel()
 	trial := newTrial(t)
 	m := trial.copied(func(*Config) {})
@@ -72,8 +72,7 @@ func TestFindsALostMark(t *testing.T) {
 	}
 }
 
-// TestGivesWay: where keys are written as fast as they can be copied, the mover says so, and nobody waits for it.
-func TestGivesWay(t *testing.T) {
+func TestRoundsThatDoNotShrinkReturnErrBusy(t *testing.T) {
 	t.Parallel()
 	trial := newTrial(t)
 	tags, c := trial.tags(1000), trial.from.Client(t)
@@ -83,12 +82,12 @@ func TestGivesWay(t *testing.T) {
 	}
 	cfg := trial.config()
 	var m *Mover
-	cfg.Wait = func(ctx context.Context, _ int, _ int64) error { // each time that something is copied, all is written again
-		time.Sleep(2 * catchup.ShortRound) // so that the round counts as a long one
+	cfg.Wait = func(ctx context.Context, _ int, _ int64) error { // rewrite all keys during every round
+		time.Sleep(2 * catchup.ShortRound) // exceed the threshold for returning ErrBusy
 		if _, err := c.Pipeline(ctx, writes...); err != nil {
 			return err
 		}
-		resptest.WaitFor(t, "the mover hears of the writes", func() bool {
+		resptest.WaitFor(t, "the mover to record the writes", func() bool {
 			n, _ := m.dirty.keys.Size()
 			return n == len(tags)
 		})
@@ -105,8 +104,9 @@ func TestGivesWay(t *testing.T) {
 	resptest.WantError(t, m.Run(t.Context()), ErrBusy)
 }
 
-// TestAllow: a large key that is made anew behind the copying is copied while clients wait if it is not too large for that.
-func TestAllow(t *testing.T) {
+// TestAllowExtendsTheCutoverBudget checks that a large key that is recreated after the first pass is copied during the cutover only
+// within the allowance.
+func TestAllowExtendsTheCutoverBudget(t *testing.T) {
 	t.Parallel()
 	trial := newTrial(t)
 	limits := defaults

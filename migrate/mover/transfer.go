@@ -11,19 +11,19 @@ import (
 	"codis/router/resp"
 )
 
-// Transfer reads and writes whole values in pipelined batches. It is the part of a Mover that knows nothing of concurrent
-// writes, for callers that track them or have none. After an error, its connections must be closed.
+// Transfer reads and writes whole values in pipelined batches. It ignores concurrent writes, so the caller must either track them,
+// as Mover does, or have none. After an error, its connections must be closed.
 type Transfer struct {
 	read, to       *pipeline.Conn
 	source, target redis.Capabilities
 	format         Format
 	age            string // the OBJECT subcommand that reads a key's eviction rank, or "" if it is not kept
-	restores       bool   // strings are copied by RESTORE, too
+	restores       bool   // strings are also copied with RESTORE
 	noDump         bool   // the target or one of its replicas cannot read the source's DUMP payloads
 	singly         bool   // each command has one key, because the destination may be sharded
 	relative       bool   // expiries are TTLs instead of Unix times, because the clocks may differ
 	headroom       headroom
-	skips          int // the number of further pages that are read without checking for short strings
+	skips          int // the number of upcoming pages for which readShort is skipped
 }
 
 // NewTransfer returns a Transfer for Copy. Either connection may lead to a server, a Redis Cluster master or a Codis node.
@@ -51,17 +51,18 @@ func (t *Transfer) use(f Format) {
 	}
 }
 
-// Batch names keys of one database.
+// Batch lists keys of one database.
 type Batch struct {
 	DB   int
 	Keys [][]byte
-	// Persistent means that none of them has a TTL.
+	// Persistent is true if none of the keys has a TTL.
 	Persistent bool
 	// Big selects the keys that are skipped. The zero value skips none.
 	Big fence.Limits
 }
 
-// Copy makes keys on the destination equal to the source's, which includes deleting them. It returns the big keys.
+// Copy makes the keys on the destination equal to the source's, deleting those that the source lacks. It skips and returns the big
+// keys.
 func (t *Transfer) Copy(ctx context.Context, b Batch) (big [][]byte, err error) {
 	if err := t.to.Select(ctx, b.DB); err != nil {
 		return nil, err
@@ -71,7 +72,7 @@ func (t *Transfer) Copy(ctx context.Context, b Batch) (big [][]byte, err error) 
 	})
 }
 
-// Value is a key that Read has found.
+// Value is a key and its value, as returned by Read.
 type Value struct {
 	item item
 	db   int
@@ -94,7 +95,7 @@ func (v Value) Commands() ([][][]byte, error) {
 	return v.t.to.Take()
 }
 
-// Read passes the keys that exist to a destination that the caller implements. It returns the big keys.
+// Read calls destination for each key that exists. It skips and returns the big keys.
 func (t *Transfer) Read(ctx context.Context, b Batch, destination func(Value) error) (big [][]byte, err error) {
 	return t.batch(ctx, b, func(items []item) error {
 		for _, it := range items {
@@ -119,9 +120,9 @@ func (t *Transfer) batch(ctx context.Context, b Batch, emit func([]item) error) 
 	if h := t.headroom; h.limited && b.Big != (fence.Limits{}) {
 		b.Big.Bytes = min(b.Big.Bytes, max(h.free/2, coldBytes))
 	}
-	p := page{db: b.DB, volatile: !b.Persistent, words: make([][]byte, len(b.Keys))}
+	p := page{db: b.DB, volatile: !b.Persistent, names: make([][]byte, len(b.Keys))}
 	for i, name := range b.Keys {
-		p.words[i] = resp.AppendBulk(make([]byte, 0, len(name)+10), name)
+		p.names[i] = resp.AppendBulk(make([]byte, 0, len(name)+10), name)
 	}
 	err = t.readPage(ctx, p, func(ctx context.Context, _ page, keys []key) (small []key, err error) {
 		small, big, err = t.splitBig(ctx, keys, b.Big)
@@ -136,7 +137,7 @@ const elementBytes = 64
 // splitBig separates the keys that exceed the limits. Module types have no length and are never big.
 func (t *Transfer) splitBig(ctx context.Context, keys []key, limits fence.Limits) (small []key, big [][]byte, err error) {
 	if limits == (fence.Limits{}) {
-		limits = fence.Limits{Bytes: unsure - 1, Elements: unsure - 1}
+		limits = fence.Limits{Bytes: unknownSize - 1, Elements: unknownSize - 1}
 	}
 	var large []key
 	small = slices.DeleteFunc(keys, func(k key) bool {
@@ -155,7 +156,7 @@ func (t *Transfer) splitBig(ctx context.Context, keys []key, limits fence.Limits
 	}
 	for i, k := range large {
 		if length := parts.Length(kinds[i]); length != "" {
-			t.read.AddKey(length, pipeline.Text(k.word))
+			t.read.AddKey(length, pipeline.Text(k.name))
 		}
 	}
 	replies, err := t.read.Do(ctx)
@@ -164,14 +165,14 @@ func (t *Transfer) splitBig(ctx context.Context, keys []key, limits fence.Limits
 	}
 	for i, k := range large {
 		if parts.Length(kinds[i]) != "" {
-			elements, _ := integer(replies[0]) // reading the value reports any error
+			elements, _ := integer(replies[0]) // any error is reported when the value is read
 			if replies = replies[1:]; kinds[i] == "string" {
 				k.size, elements = elements, 1
-			} else if k.size == unsure {
+			} else if k.size == unknownSize {
 				k.size = elements * elementBytes
 			}
 			if k.size > limits.Bytes || elements > limits.Elements {
-				big = append(big, pipeline.Text(k.word))
+				big = append(big, pipeline.Text(k.name))
 				continue
 			}
 		}

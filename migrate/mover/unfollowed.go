@@ -11,7 +11,7 @@ import (
 	"codis/router/resp"
 )
 
-// precopy copies the large keys of a source that cannot be followed, before requests are paused. WATCH shows later whether
+// precopy copies large keys before requests are paused, for a source that denies access to its stream. WATCH later shows whether
 // the copies are still valid (SAFETY K7).
 func (m *Mover) precopy(ctx context.Context) error {
 	err := m.scanAll(ctx, func(p page) error {
@@ -21,10 +21,10 @@ func (m *Mover) precopy(ctx context.Context) error {
 		if err := m.measureHeadroom(ctx); err != nil {
 			return err
 		}
-		askSizes(m.read, p.words)
+		queueSizes(m.read, p.names)
 		replies, err := m.read.Do(ctx)
 		if err == nil {
-			_, err = m.closer(ctx, p, sized(p.words, replies))
+			_, err = m.trackBig(ctx, p, sized(p.names, replies))
 		}
 		return err
 	})
@@ -33,8 +33,8 @@ func (m *Mover) precopy(ctx context.Context) error {
 	}
 	for db, keys := range m.dirty.tracked() {
 		for _, k := range keys {
-			if err := m.watch(ctx, place{db, k.Name}); errors.As(err, new(*resp.ServerError)) {
-				m.dirty.forgetBig(db, [][]byte{word(k.Name)})
+			if err := m.watch(ctx, dbKey{db, k.Name}); errors.As(err, new(*resp.ServerError)) {
+				m.dirty.forgetBig(db, [][]byte{bulk(k.Name)})
 			} else if err != nil {
 				return err
 			}
@@ -47,7 +47,7 @@ func (m *Mover) precopy(ctx context.Context) error {
 }
 
 // watch watches a key on the connection that otherwise only sends PINGs.
-func (m *Mover) watch(ctx context.Context, at place) error {
+func (m *Mover) watch(ctx context.Context, at dbKey) error {
 	if err := m.pings[0].Select(ctx, at.db); err != nil {
 		return err
 	}
@@ -55,9 +55,9 @@ func (m *Mover) watch(ctx context.Context, at place) error {
 	return err
 }
 
-// checkPrecopies returns the keys that precopy has copied. If one has been written since, it makes them all dirty.
-func (m *Mover) checkPrecopies(ctx context.Context) (map[place]bool, error) {
-	tracked, known := m.dirty.tracked(), map[place]bool{}
+// checkPrecopies returns the keys that precopy has copied. If any of them has been modified since, it marks them all dirty.
+func (m *Mover) checkPrecopies(ctx context.Context) (map[dbKey]bool, error) {
+	tracked, known := m.dirty.tracked(), map[dbKey]bool{}
 	if len(tracked) == 0 {
 		return known, nil
 	}
@@ -67,8 +67,8 @@ func (m *Mover) checkPrecopies(ctx context.Context) (map[place]bool, error) {
 	r, err := m.pings[0].One(ctx, "EXEC")
 	for db, keys := range tracked {
 		for _, k := range keys {
-			if known[place{db, k.Name}] = true; r.IsNil() {
-				m.work.charge(place{db, k.Name}, k.Cost())
+			if known[dbKey{db, k.Name}] = true; r.IsNil() {
+				m.work.charge(dbKey{db, k.Name}, k.Cost())
 				m.lost(db, k, nil, nil)
 			}
 		}
@@ -76,7 +76,7 @@ func (m *Mover) checkPrecopies(ctx context.Context) (map[place]bool, error) {
 	return known, err
 }
 
-// finishUnfollowed copies everything else while requests are paused. It cannot be repeated, since it would miss deletions.
+// finishUnfollowed copies all other keys while requests are paused. It cannot be repeated, because it would miss deletions.
 func (m *Mover) finishUnfollowed(ctx context.Context, until time.Time) error {
 	if m.scanned {
 		return fmt.Errorf("%w: %w: the cutover timed out", ErrAgain, ErrBusy)
@@ -96,7 +96,7 @@ func (m *Mover) finishUnfollowed(ctx context.Context, until time.Time) error {
 	if err == nil {
 		err = m.pass(limit, func(ctx context.Context, emit func(page) error) error {
 			return m.scanAll(ctx, func(p page) error {
-				p.words = slices.DeleteFunc(p.words, func(w []byte) bool { return known[place{p.db, string(pipeline.Text(w))}] })
+				p.names = slices.DeleteFunc(p.names, func(w []byte) bool { return known[dbKey{p.db, string(pipeline.Text(w))}] })
 				return emit(p)
 			})
 		})
@@ -110,7 +110,7 @@ func (m *Mover) finishUnfollowed(ctx context.Context, until time.Time) error {
 	return m.tooSlow()
 }
 
-// tooSlow explains why finishUnfollowed misses its deadline.
+// tooSlow returns the error for a finishUnfollowed that misses its deadline.
 func (m *Mover) tooSlow() error {
 	const remedy = "cannot be copied within the cutover's deadline, and the source denies PSYNC; allow PSYNC or raise hold-deadline"
 	if w := m.work; w.most > w.cost/2 && m.dirty.pending() > 0 {

@@ -12,87 +12,87 @@ import (
 	"codis/router/resp"
 )
 
-// item is a key on its way. Its words are taken from one server's replies into the other's
-// requests as they are.
+// item is a key in transit. Its name and value stay RESP-encoded, so they pass from the source's replies into the target's requests
+// unchanged.
 type item struct {
 	name []byte
-	// value is nil for a key that is gone. It is a string, a number of encoded commands, or else a DUMP payload.
+	// value is a string, a sequence of encoded commands, or a DUMP payload. It is nil if the key no longer exists.
 	value    []byte
 	string   bool
 	commands int
-	// expiry is the Unix time in ms at which the key expires (but see Transfer.relative), or never.
+	// expiry is the expiration time in Unix milliseconds, or noExpiry. If Transfer.relative is set, it is a TTL instead.
 	expiry int64
-	// age is the answer to OBJECT IDLETIME or FREQ, "" if the key need not keep it.
+	// age is the reply to OBJECT IDLETIME or FREQ, or "" if it is not preserved.
 	age string
 	// memory is the key's size on the source, if it was measured.
 	memory int64
-	// unfit is why the key cannot be copied faithfully.
+	// unfit is the reason why the key cannot be copied faithfully, or nil.
 	unfit error
 }
 
 func (it *item) size() int { return len(it.name) + len(it.value) }
 
 const (
-	never = -1
-	gone  = -2
+	noExpiry   = -1
+	keyMissing = -2
 )
 
-// fetch reads the values of a page, some at a time, and emits them.
+// fetch reads the values of a page in batches, and emits each batch.
 func (m *Mover) fetch(ctx context.Context, p page, emit func([]item) error) error {
 	if err := m.read.Select(ctx, p.db); err != nil {
 		return err
 	}
-	for words := p.words; len(words) > 0; {
+	for names := p.names; len(names) > 0; {
 		if err := m.measureHeadroom(ctx); err != nil {
 			return err
 		}
-		n := min(m.step(), len(words))
-		m.dirty.forgetBig(p.db, words[:n])
-		p.words = words[:n]
-		if err := m.readPage(ctx, p, m.closer, emit); err != nil {
+		n := min(m.keysPerRead(), len(names))
+		m.dirty.forgetBig(p.db, names[:n])
+		p.names = names[:n]
+		if err := m.readPage(ctx, p, m.trackBig, emit); err != nil {
 			return err
 		}
-		words = words[n:]
+		names = names[n:]
 	}
 	return nil
 }
 
-// sieve takes the big keys out of a page and returns the others.
-type sieve func(context.Context, page, []key) ([]key, error)
+// bigFilter removes the big keys from a page and returns the rest.
+type bigFilter func(context.Context, page, []key) ([]key, error)
 
 // readPage emits the values of a page, except for its big keys.
-func (t *Transfer) readPage(ctx context.Context, p page, small sieve, emit func([]item) error) error {
-	items, others, err := t.short(ctx, p.words, t.headroom.pageBytes()/int64(len(p.words)), p.volatile)
+func (t *Transfer) readPage(ctx context.Context, p page, small bigFilter, emit func([]item) error) error {
+	items, others, err := t.readShort(ctx, p.names, t.headroom.pageBytes()/int64(len(p.names)), p.volatile)
 	if err == nil {
 		err = emit(items)
 	}
 	if err != nil {
 		return err
 	}
-	return t.long(ctx, p, others, small, emit)
+	return t.readLong(ctx, p, others, small, emit)
 }
 
-// skipsAfter is how many pages are read without a look for short strings after one with few.
+// skipsAfter is the number of pages for which readShort is skipped after a page with few short strings.
 const skipsAfter = 15
 
-// short reads those of the keys that are strings of at most so many bytes. That costs the server least, and most keys are
-// such strings or none is. It returns the names of the others.
-func (t *Transfer) short(ctx context.Context, words [][]byte, most int64, volatile bool) (items []item, others [][]byte, err error) {
+// readShort reads the keys that are strings of at most limit bytes, and returns the names of the others. This is the cheapest read
+// for the server, and a dataset usually consists mostly of such keys or has none.
+func (t *Transfer) readShort(ctx context.Context, names [][]byte, limit int64, volatile bool) (items []item, others [][]byte, err error) {
 	if t.restores || t.skips > 0 {
 		t.skips = max(0, t.skips-1)
-		return nil, words, nil
+		return nil, names, nil
 	}
-	last := strconv.AppendInt(nil, most, 10) // a byte more, to know longer ones
-	items = make([]item, len(words))
-	for i, word := range words {
-		items[i] = item{name: word, expiry: never}
+	last := strconv.AppendInt(nil, limit, 10) // one extra byte reveals longer strings
+	items = make([]item, len(names))
+	for i, name := range names {
+		items[i] = item{name: name, expiry: noExpiry}
 		t.read.Begin("GETRANGE", 4)
-		t.read.Raw(word)
+		t.read.Raw(name)
 		t.read.Raw([]byte("$1\r\n0\r\n"))
 		t.read.Word(last)
 	}
 	if volatile {
-		t.askExpiries(items)
+		t.queueExpiries(items)
 	}
 	replies, err := t.read.Do(ctx)
 	if err != nil {
@@ -100,13 +100,13 @@ func (t *Transfer) short(ctx context.Context, words [][]byte, most int64, volati
 	}
 	for i, reply := range replies[:len(items)] {
 		w := pipeline.Walker{Rest: reply}
-		value, err := w.Word()                                                       // an error: it is no string
-		if n := int64(len(pipeline.Text(value))); err == nil && n > 0 && n <= most { // an empty one may be gone
+		value, err := w.Word()                                                        // fails if the key is not a string
+		if n := int64(len(pipeline.Text(value))); err == nil && n > 0 && n <= limit { // an empty reply may mean a missing key
 			items[i].value, items[i].string = value, true
 		}
 	}
 	if volatile {
-		if err := t.expiries(items, replies[len(items):]); err != nil {
+		if err := t.parseExpiries(items, replies[len(items):]); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -116,23 +116,23 @@ func (t *Transfer) short(ctx context.Context, words [][]byte, most int64, volati
 		}
 		return !it.string
 	})
-	if 2*len(others) > len(words) {
+	if 2*len(others) > len(names) {
 		t.skips = skipsAfter
 	}
 	return items, others, nil
 }
 
-// long reads all other keys, as many at a time as fit.
-func (t *Transfer) long(ctx context.Context, p page, words [][]byte, small sieve, emit func([]item) error) error {
-	if len(words) == 0 {
+// readLong reads the remaining keys, in batches that fit the source's free memory.
+func (t *Transfer) readLong(ctx context.Context, p page, names [][]byte, small bigFilter, emit func([]item) error) error {
+	if len(names) == 0 {
 		return nil
 	}
-	askSizes(t.read, words)
+	queueSizes(t.read, names)
 	replies, err := t.read.Do(ctx)
 	if err != nil {
 		return err
 	}
-	keys, err := small(ctx, p, sized(words, replies))
+	keys, err := small(ctx, p, sized(names, replies))
 	if err != nil {
 		return err
 	}
@@ -141,7 +141,7 @@ func (t *Transfer) long(ctx context.Context, p page, words [][]byte, small sieve
 		for ; n < len(keys) && bytes+keys[n].size <= t.headroom.pageBytes(); n++ {
 			bytes += keys[n].size
 		}
-		items, err := t.whole(ctx, keys[:n], p.volatile)
+		items, err := t.readWhole(ctx, keys[:n], p.volatile)
 		for i := range items {
 			items[i].memory = keys[i].size
 		}
@@ -156,32 +156,32 @@ func (t *Transfer) long(ctx context.Context, p page, words [][]byte, small sieve
 	return nil
 }
 
-// whole reads the values of keys of any type.
-func (t *Transfer) whole(ctx context.Context, keys []key, volatile bool) ([]item, error) {
+// readWhole reads the complete values of keys of any type.
+func (t *Transfer) readWhole(ctx context.Context, keys []key, volatile bool) ([]item, error) {
 	if t.noDump {
 		return t.plain(ctx, keys, volatile)
 	}
 	c, items := t.read, make([]item, len(keys))
-	if t.age != "" { // before they are read, which makes them young
+	if t.age != "" { // read the age first, because reading the value resets it
 		for _, k := range keys {
 			c.Begin("OBJECT", 3)
 			c.Word([]byte(t.age))
-			c.Raw(k.word)
+			c.Raw(k.name)
 		}
 	}
 	for i, k := range keys {
-		items[i] = item{name: k.word, string: k.long, expiry: never}
+		items[i] = item{name: k.name, string: k.long, expiry: noExpiry}
 		if k.long { // DUMP would compress it
 			c.Begin("GETRANGE", 4)
-			c.Raw(k.word)
+			c.Raw(k.name)
 			c.Raw([]byte("$1\r\n0\r\n$2\r\n-1\r\n"))
 			continue
 		}
 		c.Begin("DUMP", 2)
-		c.Raw(k.word)
+		c.Raw(k.name)
 	}
 	if volatile {
-		t.askExpiries(items)
+		t.queueExpiries(items)
 	}
 	replies, err := c.Do(ctx)
 	if err != nil {
@@ -197,22 +197,21 @@ func (t *Transfer) whole(ctx context.Context, keys []key, volatile bool) ([]item
 	}
 	for i, k := range keys {
 		if k.long && bytes.HasPrefix(replies[i], []byte("-WRONGTYPE")) {
-			continue // it has been written since, and comes again
+			continue // the key has been modified and will be copied again
 		}
 		w := pipeline.Walker{Rest: replies[i]}
 		if items[i].value, err = w.Word(); err != nil {
-			return nil, fmt.Errorf("%s: read %s: %w", c.Addr(), show(k.word), err)
+			return nil, fmt.Errorf("%s: read %s: %w", c.Addr(), quoteKey(k.name), err)
 		}
 	}
 	if volatile {
-		err = t.expiries(items, replies[len(items):])
+		err = t.parseExpiries(items, replies[len(items):])
 	}
 	return items, err
 }
 
-// askExpiries asks when keys expire. Servers before Redis 7 tell only how long that is from
-// now.
-func (t *Transfer) askExpiries(items []item) {
+// queueExpiries queues the requests for the items' expiry times. Before Redis 7, that takes TIME and PTTL.
+func (t *Transfer) queueExpiries(items []item) {
 	command := "PEXPIRETIME"
 	if t.relative {
 		command = "PTTL"
@@ -226,8 +225,8 @@ func (t *Transfer) askExpiries(items []item) {
 	}
 }
 
-// expiries reads the answers to askExpiries.
-func (t *Transfer) expiries(items []item, replies [][]byte) error {
+// parseExpiries parses the replies to queueExpiries.
+func (t *Transfer) parseExpiries(items []item, replies [][]byte) error {
 	now := int64(0)
 	if !t.relative && !t.source.AtLeast(7, 0) {
 		r, err := t.read.Parse("TIME", replies[0])
@@ -240,18 +239,18 @@ func (t *Transfer) expiries(items []item, replies [][]byte) error {
 		n, ok := integer(replies[i])
 		switch {
 		case !ok:
-			_, err := t.read.Parse("expiry of "+show(items[i].name), replies[i])
+			_, err := t.read.Parse("expiry of "+quoteKey(items[i].name), replies[i])
 			return cmp.Or(err, resp.ErrProtocol)
-		case n == gone:
+		case n == keyMissing:
 			items[i].value = nil
 		case n >= 0:
-			items[i].expiry = max(1, now+n) // RESTORE takes 0 for no expiry
+			items[i].expiry = max(1, now+n) // RESTORE treats 0 as no expiry
 		}
 	}
 	return nil
 }
 
-// unixMilli reads the answer to TIME.
+// unixMilli parses a TIME reply.
 func unixMilli(r resp.Reply) int64 {
 	if len(r.Array) != 2 {
 		return 0
@@ -261,16 +260,16 @@ func unixMilli(r resp.Reply) int64 {
 	return seconds*1000 + micros/1000
 }
 
-// show quotes a word, cut to a length that can be printed.
-func show(word []byte) string {
-	text := pipeline.Text(word)
+// quoteKey quotes and truncates a RESP-encoded key name for display.
+func quoteKey(name []byte) string {
+	text := pipeline.Text(name)
 	if len(text) > 64 {
 		return strconv.QuoteToASCII(string(text[:64])) + "..."
 	}
 	return strconv.QuoteToASCII(string(text))
 }
 
-// store writes values to the target, and deletes there what is gone.
+// store writes values to the target, and deletes the keys that no longer exist on the source.
 func (m *Mover) store(ctx context.Context, v values) error {
 	if m.dirty.isFlushed(v.db) {
 		return nil
@@ -300,22 +299,22 @@ func (t *Transfer) write(ctx context.Context, v values, mark string, limits Limi
 	if buffer := t.format.limits.buffer; buffer.bytes > 0 { // a name is sent again with its TTL
 		limits.Bytes = min(limits.Bytes, buffer.bytes/4)
 	}
-	about := make([]*item, 0, len(v.items)) // of each request; nil for several
+	owners := make([]*item, 0, len(v.items)) // the item of each request; nil for multi-key requests
 	for items := v.items; len(items) > 0; {
 		n, bytes := 0, 0
 		for ; n < len(items) && n < limits.Keys && (n == 0 || int64(bytes+items[n].size()) <= limits.Bytes); n++ {
 			bytes += items[n].size()
 		}
 		var err error
-		if about, err = t.transaction(v.db, about, items[:n]); err != nil {
+		if owners, err = t.transaction(v.db, owners, items[:n]); err != nil {
 			return err
 		}
 		if items = items[n:]; len(items) > 0 {
 			c.Cut()
 		}
 	}
-	// The mark shows that these are no writes of clients, and that the target was not emptied; and it is used so often that it
-	// is not evicted.
+	// Writing the marker distinguishes these transactions from client writes, detects a flushed target, and keeps the marker from
+	// being evicted.
 	replies, err := c.DoMarked(ctx, mark)
 	if err != nil {
 		return err
@@ -323,9 +322,9 @@ func (t *Transfer) write(ctx context.Context, v values, mark string, limits Limi
 	for i, reply := range replies {
 		if resp.IsError(reply) {
 			r, err := c.Parse("write", reply)
-			// Other errors, such as OOM, NOPERM and READONLY, are about the server.
-			if e := refusal(r); about[i] != nil && e != nil && e.Code == "ERR" && !e.UnknownCommand() {
-				return &KeyError{v.db, string(pipeline.Text(about[i].name)), fmt.Errorf("%w; give that server the source's version and modules, or delete the key", err)}
+			// Other errors, such as OOM, NOPERM and READONLY, concern the server rather than the key.
+			if e := refusal(r); owners[i] != nil && e != nil && e.Code == "ERR" && !e.UnknownCommand() {
+				return &KeyError{v.db, string(pipeline.Text(owners[i].name)), fmt.Errorf("%w; give that server the source's version and modules, or delete the key", err)}
 			}
 			return err
 		}
@@ -333,9 +332,9 @@ func (t *Transfer) write(ctx context.Context, v values, mark string, limits Limi
 	return nil
 }
 
-// transaction adds the requests for some keys, and what each is about.
-func (t *Transfer) transaction(db int, about []*item, items []item) ([]*item, error) {
-	c, together, lost := t.to, 0, 0
+// transaction queues the requests that write items, and appends the item of each request to owners.
+func (t *Transfer) transaction(db int, owners []*item, items []item) ([]*item, error) {
+	c, msetKeys, deletions := t.to, 0, 0
 	for i := range items {
 		it := &items[i]
 		if err := t.fits(it); err != nil {
@@ -344,60 +343,60 @@ func (t *Transfer) transaction(db int, about []*item, items []item) ([]*item, er
 		switch {
 		case it.value == nil && t.singly:
 			c.AddKey("UNLINK", pipeline.Text(it.name))
-			about = append(about, nil)
+			owners = append(owners, nil)
 		case it.value == nil:
-			lost++
+			deletions++
 		case it.commands > 0:
 			c.AddKey("UNLINK", pipeline.Text(it.name))
 			c.Requests(it.value, it.commands)
 			for range 1 + it.commands {
-				about = append(about, it)
+				owners = append(owners, it)
 			}
-			about = t.expire(about, it)
+			owners = t.expire(owners, it)
 		case it.string && t.relative && it.expiry >= 0:
 			c.Begin("SET", 5)
 			c.Raw(it.name)
 			c.Raw(it.value)
 			c.Word([]byte("PX"))
 			c.Word(strconv.AppendInt(nil, it.expiry, 10))
-			about = append(about, it)
+			owners = append(owners, it)
 		case it.string && t.singly:
 			c.Begin("SET", 3)
 			c.Raw(it.name)
 			c.Raw(it.value)
-			about = t.expire(append(about, it), it)
+			owners = t.expire(append(owners, it), it)
 		case it.string:
-			together++
+			msetKeys++
 		default:
 			t.restore(it)
-			about = append(about, it)
+			owners = append(owners, it)
 		}
 	}
-	if together > 0 {
-		c.Begin("MSET", 1+2*together)
+	if msetKeys > 0 {
+		c.Begin("MSET", 1+2*msetKeys)
 		for _, it := range items {
 			if it.value != nil && it.string {
 				c.Raw(it.name)
 				c.Raw(it.value)
 			}
 		}
-		about = append(about, nil)
+		owners = append(owners, nil)
 		for i := range items {
 			if it := &items[i]; it.value != nil && it.string {
-				about = t.expire(about, it)
+				owners = t.expire(owners, it)
 			}
 		}
 	}
-	if lost > 0 {
-		c.Begin("UNLINK", 1+lost)
+	if deletions > 0 {
+		c.Begin("UNLINK", 1+deletions)
 		for _, it := range items {
 			if it.value == nil {
 				c.Raw(it.name)
 			}
 		}
-		about = append(about, nil)
+		owners = append(owners, nil)
 	}
-	return about, nil
+	return owners, nil
 }
 
 // fits fails if a value cannot be copied faithfully, or is too long for the target.
@@ -415,7 +414,7 @@ func (t *Transfer) fits(it *item) error {
 func (it *item) longest() (n int64) {
 	for w := (pipeline.Walker{Rest: it.value}); len(w.Rest) > 0; {
 		if w.Rest[0] == '*' {
-			_, _ = w.Array() // Text fails if this does
+			_, _ = w.Array() // on error, Text fails too
 		}
 		arg, err := w.Text()
 		if err != nil {
@@ -426,17 +425,17 @@ func (it *item) longest() (n int64) {
 	return n
 }
 
-// expire adds the request that sets a key's expiry, if it has one.
-func (t *Transfer) expire(about []*item, it *item) []*item {
+// expire queues the request that sets a key's expiry, if it has one.
+func (t *Transfer) expire(owners []*item, it *item) []*item {
 	if it.expiry < 0 {
-		return about
+		return owners
 	}
 	command := "PEXPIREAT"
 	if t.relative {
 		command = "PEXPIRE"
 	}
 	t.to.AddKey(command, pipeline.Text(it.name), strconv.FormatInt(it.expiry, 10))
-	return append(about, it)
+	return append(owners, it)
 }
 
 func (t *Transfer) restore(it *item) {

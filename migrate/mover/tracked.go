@@ -12,24 +12,24 @@ import (
 	"codis/migrate/pipeline"
 )
 
-// forgetBig stops tracking keys that are about to be read again, perhaps whole (SAFETY K3).
-func (d *dirty) forgetBig(db int, words [][]byte) {
+// forgetBig stops tracking keys that are about to be read again, possibly in one piece (SAFETY K3).
+func (d *dirty) forgetBig(db int, names [][]byte) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for i := 0; i < len(words) && len(d.big)+len(d.replays) > 0; i++ {
-		d.forgetLocked(db, pipeline.Text(words[i]))
+	for i := 0; i < len(names) && len(d.big)+len(d.replays) > 0; i++ {
+		d.forgetLocked(db, pipeline.Text(names[i]))
 	}
 }
 
 func (d *dirty) forgetLocked(db int, key []byte) {
-	delete(d.big, place{db, string(key)})
+	delete(d.big, dbKey{db, string(key)})
 	if r := d.replays[db]; r != nil {
 		r.Remove(key)
 	}
 }
 
-// bigs returns the keys that are copied in chunks.
-func (d *dirty) bigs() map[place]*parts.Copy {
+// chunked returns the keys that are being copied in chunks.
+func (d *dirty) chunked() map[dbKey]*parts.Copy {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return maps.Clone(d.big)
@@ -51,7 +51,7 @@ func (d *dirty) tracked() map[int][]parts.Key {
 	return all
 }
 
-// servers are the connections for a big key, with its database selected.
+// servers returns the connections and callbacks that package parts needs, with database db selected.
 func (m *Mover) servers(ctx context.Context, db int) (parts.Servers, error) {
 	s := parts.Servers{From: m.read, To: m.to, Mark: m.cfg.Mark, Age: m.age, Fits: m.format.limits.argument.check,
 		ExpireTime: m.source.AtLeast(7, 0), NoCounters: m.format.noCounters != "", Portable: m.noDump, ReadBytes: m.headroom.pageBytes()}
@@ -68,7 +68,7 @@ func (m *Mover) servers(ctx context.Context, db int) (parts.Servers, error) {
 			return nil
 		}
 		defer func(began time.Time) { m.waited += time.Since(began) }(time.Now())
-		if err := m.giveWay(ctx); err != nil {
+		if err := m.backOff(ctx); err != nil {
 			return err
 		}
 		if unchecked += bytes; unchecked > 256<<10 {
@@ -88,9 +88,9 @@ func (m *Mover) servers(ctx context.Context, db int) (parts.Servers, error) {
 	return s, m.mark(ctx, db)
 }
 
-// dropLost makes the tracked keys dirty whose copies a write has invalidated.
+// dropLost marks as dirty the tracked keys whose copies a write has invalidated.
 func (m *Mover) dropLost() {
-	for at, b := range m.dirty.bigs() {
+	for at, b := range m.dirty.chunked() {
 		if err := b.Err(); err != nil {
 			m.lost(at.db, b.Key(), err, nil)
 		}
@@ -109,14 +109,14 @@ func (m *Mover) roundBig(ctx context.Context) error {
 	if err := m.checkRoomForBig(ctx); err != nil {
 		return err
 	}
-	for at, b := range m.dirty.bigs() {
+	for at, b := range m.dirty.chunked() {
 		if b.Pending() == 0 {
 			continue
 		}
 		if err := m.roundChunks(ctx, at, b); errors.Is(err, parts.ErrAgain) {
 			m.lost(at.db, b.Key(), err, nil)
 		} else if err = m.checkFlush(at.db, err); err != nil {
-			return fmt.Errorf("key %s: %w", show(word(at.key)), err)
+			return fmt.Errorf("key %s: %w", quoteKey(bulk(at.key)), err)
 		}
 	}
 	for db, r := range m.dirty.replays {
@@ -131,8 +131,8 @@ func (m *Mover) roundBig(ctx context.Context) error {
 	return m.dirty.err()
 }
 
-// roundChunks updates a chunked copy. Once that is exact, the replay takes it over, which needs no round trips per key.
-func (m *Mover) roundChunks(ctx context.Context, at place, b *parts.Copy) error {
+// roundChunks updates a chunked copy. Once the copy is exact, it is handed over to the replay, which needs no round trips per key.
+func (m *Mover) roundChunks(ctx context.Context, at dbKey, b *parts.Copy) error {
 	d := &m.dirty
 	s, err := m.servers(ctx, at.db)
 	if err != nil {
@@ -140,7 +140,7 @@ func (m *Mover) roundChunks(ctx context.Context, at place, b *parts.Copy) error 
 	}
 	pace := s.Pace
 	s.Pace = func(ctx context.Context, bytes int64) error {
-		if err := m.relieve(ctx, at.db); err != nil {
+		if err := m.drainBacklogs(ctx, at.db); err != nil {
 			return err
 		}
 		return pace(ctx, bytes)
@@ -158,8 +158,9 @@ func (m *Mover) roundChunks(ctx context.Context, at place, b *parts.Copy) error 
 	return err
 }
 
-// relieve replays long backlogs between two chunks of another key, before they overflow. It leaves a database selected.
-func (m *Mover) relieve(ctx context.Context, selected int) error {
+// drainBacklogs replays long backlogs between two chunks of another key, so that they do not overflow. It then reselects the given
+// database.
+func (m *Mover) drainBacklogs(ctx context.Context, selected int) error {
 	for db, r := range m.dirty.replays {
 		if r.Backlog() < backlogStep {
 			continue

@@ -13,13 +13,13 @@ import (
 	"codis/router/resp"
 )
 
-// offset is a place in the history of a group.
+// offset is a position in a replication stream.
 type offset struct {
 	replID string
 	at     int64
 }
 
-// position reads where a master, or a replica, is.
+// position returns the replication position of a master or replica.
 func position(ctx context.Context, c *pipeline.Conn) (offset, error) {
 	info, err := c.Info(ctx, "replication")
 	if err != nil {
@@ -36,9 +36,9 @@ func position(ctx context.Context, c *pipeline.Conn) (offset, error) {
 	return o, nil
 }
 
-// onReplicas waits until the target's own replicas have everything that was copied. It asks
-// them, since WAIT counts those of strangers, too.
-func (m *Mover) onReplicas(ctx context.Context, until time.Time) error {
+// awaitReplicas waits until the target's replicas have all copied data. It polls their offsets, because WAIT also counts external
+// replicas.
+func (m *Mover) awaitReplicas(ctx context.Context, until time.Time) error {
 	if len(m.replicas)+len(m.cfg.Lagging) == 0 {
 		return nil
 	}
@@ -77,13 +77,12 @@ func (m *Mover) onReplicas(ctx context.Context, until time.Time) error {
 	return nil
 }
 
-// Replicated returns the target's position after Finish; nil if it has no replicas.
+// Replicated returns the target's position after Finish, or nil if it has no replicas.
 func (m *Mover) Replicated() *topology.Position { return m.replicated }
 
-// onDisk waits until the target's disk has what was copied, where it can tell. Else a crash
-// right behind the end could lose all keys at once. The few that are copied last are as safe as
-// any write.
-func (m *Mover) onDisk(ctx context.Context) error {
+// awaitFsync waits until the target has fsynced the copied keys, if it supports WAITAOF. Otherwise a crash just after the cutover
+// could lose all of them. The few keys copied later are as durable as any other write.
+func (m *Mover) awaitFsync(ctx context.Context) error {
 	if !m.target.Syncs || !m.target.AtLeast(7, 2) {
 		return nil
 	}
@@ -91,7 +90,7 @@ func (m *Mover) onDisk(ctx context.Context) error {
 		return err
 	}
 	for began := time.Now(); ; {
-		// WAITAOF speaks for the writes of its own connection.
+		// WAITAOF covers only the writes of its own connection.
 		m.to.Add("WAITAOF", "1", "0", "1000")
 		replies, err := m.to.Do(ctx)
 		if err != nil {
@@ -99,7 +98,7 @@ func (m *Mover) onDisk(ctx context.Context) error {
 		}
 		r, err := m.to.Parse("WAITAOF", replies[0])
 		if se := (*resp.ServerError)(nil); errors.As(err, &se) {
-			return nil // it has no append-only file
+			return nil // the AOF is disabled
 		}
 		if err != nil || len(r.Array) == 2 && r.Array[0].Int >= 1 {
 			return err

@@ -14,13 +14,13 @@ import (
 	"codis/router/resp"
 )
 
-// lane holds one worker's connections to a place.
-type lane struct {
+// connSet holds one worker's connections to the source or the target.
+type connSet struct {
 	place *Place
 	conns map[string]*pipeline.Conn
 }
 
-func (l *lane) close() {
+func (l *connSet) close() {
 	for _, c := range l.conns {
 		c.Close()
 	}
@@ -28,7 +28,7 @@ func (l *lane) close() {
 }
 
 // conn returns the connection to an address, with a database selected.
-func (l *lane) conn(ctx context.Context, addr string, db int) (c *pipeline.Conn, err error) {
+func (l *connSet) conn(ctx context.Context, addr string, db int) (c *pipeline.Conn, err error) {
 	if l.place.slots != nil && db != 0 {
 		return nil, permanentError{fmt.Errorf("%s is %s, which has database 0 only, and there are keys in database %d", l.place.entry.Addr, l.place.Kind, db)}
 	}
@@ -53,23 +53,23 @@ func (l *lane) conn(ctx context.Context, addr string, db int) (c *pipeline.Conn,
 // route holds the addresses at which a key is read and written.
 type route struct{ from, to string }
 
-// pair is one worker.
-type pair struct {
-	from, to  lane
+// worker copies pages of keys over its own connections.
+type worker struct {
+	from, to  connSet
 	transfers map[route]*mover.Transfer
 }
 
-func (p *pair) close() {
+func (p *worker) close() {
 	p.from.close()
 	p.to.close()
 	clear(p.transfers)
 }
 
 // copy routes the keys of a page to the copy engine. It returns those that exceed the limits.
-func (p *pair) copy(ctx context.Context, keys page, format mover.Format, limits fence.Limits) (big [][]byte, err error) {
+func (p *worker) copy(ctx context.Context, keys page, format mover.Format, limits fence.Limits) (big [][]byte, err error) {
 	routes := map[route][][]byte{}
 	for _, key := range keys.keys {
-		r := route{p.from.place.door(key), p.to.place.door(key)}
+		r := route{p.from.place.endpoint(key), p.to.place.endpoint(key)}
 		routes[r] = append(routes[r], key)
 	}
 	for r, names := range routes {
@@ -93,13 +93,13 @@ func (p *pair) copy(ctx context.Context, keys page, format mover.Format, limits 
 	return big, nil
 }
 
-// permanentError is an error that comes again however often it is tried.
+// permanentError marks an error that retrying cannot fix.
 type permanentError struct{ error }
 
 func (h permanentError) Unwrap() error { return h.error }
 
-// passing says whether an error will end by itself: a node restarts, or a group gets another master.
-func passing(err error) bool {
+// isTemporary reports whether an error may resolve on its own, for example after a restart or failover.
+func isTemporary(err error) bool {
 	if errors.Is(err, redis.ErrLoading) || errors.Is(err, redis.ErrBusy) {
 		return true
 	}
@@ -107,10 +107,10 @@ func passing(err error) bool {
 		return false
 	}
 	reply, refused := errors.AsType[*resp.ServerError](err)
-	return !refused || slices.Contains(codes, reply.Code)
+	return !refused || slices.Contains(temporaryCodes, reply.Code)
 }
 
-// codes are those of the replies that end by themselves, or with a look at who has the slot.
-var codes = []string{"MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "BUSY", "READONLY", "MASTERDOWN", "MISCONF", "NOREPLICAS", "OOM"}
+// temporaryCodes are the error replies that resolve with time or after refreshing the slot map.
+var temporaryCodes = []string{"MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "BUSY", "READONLY", "MASTERDOWN", "MISCONF", "NOREPLICAS", "OOM"}
 
-func show(key []byte) string { return strconv.QuoteToASCII(string(key[:min(len(key), 64)])) }
+func quoteKey(key []byte) string { return strconv.QuoteToASCII(string(key[:min(len(key), 64)])) }
