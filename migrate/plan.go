@@ -143,7 +143,7 @@ func batchSlots(s *topology.State, o observation, t taskKey) int {
 	return n
 }
 
-// firstSlots returns the first n slots of the moves that have the same source and target as m.
+// firstSlots returns the first n slots among those in moves that have the same source and target as m.
 func firstSlots(moves []topology.SlotMove, m topology.SlotMove, n int) []topology.SlotMove {
 	var first []topology.SlotMove
 	for _, next := range moves {

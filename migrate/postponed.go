@@ -34,7 +34,7 @@ func (p *postponed) remove(migrated *[topology.SlotCount]bool) {
 	p.slots = slices.DeleteFunc(p.slots, func(s postponedSlot) bool { return migrated[s.slot] })
 }
 
-// eligible returns the moves without the postponed slots. If none is left, it returns the next slot to retry.
+// eligible removes the postponed slots from moves. If none is left, it returns the next slot to retry.
 // All moves have the same groups.
 func (p *postponed) eligible(moves []topology.SlotMove) (rest []topology.SlotMove) {
 	p.mu.Lock()

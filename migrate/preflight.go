@@ -62,7 +62,7 @@ func (r Report) Err() error {
 	return fmt.Errorf("%w: %s", ErrPreflight, strings.Join(texts, "; "))
 }
 
-// pairMoves holds the moves that share a source and a target.
+// pairMoves holds the slot ranges that share a source and a target.
 type pairMoves struct {
 	from, to int
 	moves    []topology.SlotMove

@@ -48,7 +48,7 @@ func (k Keyspace) Total() (sum Count) {
 type Sample struct {
 	Addr, RunID string
 	redis.Replication
-	// Followers are the addresses that its replicas have announced.
+	// Followers lists the addresses that the server's replicas have announced.
 	Followers []string
 	Keyspace  Keyspace
 	// Evicted and Rejected count keys and replicated commands since startup or CONFIG RESETSTAT.
@@ -77,7 +77,7 @@ func Read(ctx context.Context, c *resp.Client) (Sample, error) {
 	info := resp.ParseInfo(reply.Text())
 	s := Sample{
 		Addr: c.Addr(), RunID: info["run_id"], Replication: redis.ParseReplication(info), Keyspace: Keyspace{},
-		Followers: followers(info), Evicted: info.Int("evicted_keys"), Rejected: info.Int("unexpected_error_replies"),
+		Followers: replicaAddrs(info), Evicted: info.Int("evicted_keys"), Rejected: info.Int("unexpected_error_replies"),
 		Used:      info.Int("used_memory") - info.Int("mem_not_counted_for_evict"),
 		MaxMemory: info.Int("maxmemory"), Policy: info["maxmemory_policy"],
 	}
@@ -92,8 +92,8 @@ func Read(ctx context.Context, c *resp.Client) (Sample, error) {
 	return s, nil
 }
 
-// followers omits clients that only read the replication stream: they announce no port.
-func followers(info resp.Info) (addrs []string) {
+// replicaAddrs returns the addresses of the connected replicas. It omits stream readers, which announce no port.
+func replicaAddrs(info resp.Info) (addrs []string) {
 	for i := range info.Int("connected_slaves") {
 		var host, port string
 		fields := strings.ReplaceAll(info["slave"+strconv.FormatInt(i, 10)], ",", " ")

@@ -21,7 +21,7 @@ import (
 // Slots is a set of slots.
 type Slots = [topology.SlotCount]bool
 
-// Config describes an Index.
+// Config configures an Index.
 type Config struct {
 	Source resp.ClientOptions
 	// Slots are the slots that may be listed.
@@ -40,14 +40,14 @@ type Index struct {
 
 	// scanning is a lock that can be awaited with a context. It guards the scan's position.
 	scanning  chan struct{}
-	databases []pipeline.Database // not completely scanned yet
+	databases []pipeline.Database // databases that are not fully scanned yet
 	cursor    string
 
 	mu               sync.Mutex
 	file             *spool
 	scanned, written [topology.SlotCount]list
 	recent           nameSet // suppresses repeated writes of hot keys
-	// credit is how many more bytes of written names may be stored. It bounds the file while a job is paused.
+	// credit is the remaining space in bytes for the names of written keys. It bounds the file while a job is paused.
 	credit int64
 }
 
@@ -59,10 +59,10 @@ const (
 
 var (
 	errOutgrown = errors.New("too many keys were written since the scan")
-	errHistory  = errors.New("the source's replication ID has changed")
+	errReplID   = errors.New("the source's replication ID has changed")
 )
 
-// Open follows the source. The first listing scans it.
+// Open starts reading the source's replication stream. The first listing scans the source.
 func Open(ctx context.Context, cfg Config) (*Index, error) {
 	x := &Index{cfg: cfg, file: newSpool(cfg.Dir), scanning: make(chan struct{}, 1), cursor: "0", credit: baseCredit}
 	var err error
@@ -123,9 +123,9 @@ func (x *Index) recordWrite(w stream.Write) {
 	if !x.recent.add(w.DB, w.Key) {
 		return
 	}
-	word := resp.AppendBulk(nil, w.Key)
-	x.file.add(&x.written[slot], w.DB, word)
-	if x.credit -= int64(len(word)); x.credit < 0 {
+	name := resp.AppendBulk(nil, w.Key)
+	x.file.add(&x.written[slot], w.DB, name)
+	if x.credit -= int64(len(name)); x.credit < 0 {
 		_ = x.file.fail(errOutgrown)
 	}
 }
@@ -139,7 +139,7 @@ func (x *Index) sync(ctx context.Context) (resp.Info, error) {
 	defer cancel()
 	info, err := x.info(limited)
 	if err == nil && info["master_replid"] != x.replID {
-		err = errHistory
+		err = errReplID
 	}
 	if err == nil {
 		err = x.follower.Reach(limited, info.Int("master_repl_offset"))
@@ -153,7 +153,7 @@ func (x *Index) sync(ctx context.Context) (resp.Info, error) {
 // Keys lists the keys of some slots, over a connection to the source.
 func (x *Index) Keys(slots *Slots) mover.Lister { return x.lister(slots, (*listing).all) }
 
-// Copies lists, on another server, the keys that Keys has named or that were written on the source.
+// Copies lists, on another server, the keys that Keys has listed or that were written on the source.
 func (x *Index) Copies(slots *Slots) mover.Lister { return x.lister(slots, (*listing).recorded) }
 
 func (x *Index) lister(slots *Slots, walk func(*listing, context.Context) error) mover.Lister {

@@ -62,9 +62,9 @@ func TestListsWhatAScanFinds(t *testing.T) {
 				redis.call('SET','moved'..i,1) redis.call('MOVE','moved'..i,5) end redis.call('SET','',1)`, "0")
 			names := func(list mover.Lister) map[string]bool {
 				found := map[string]bool{}
-				if err := list(t.Context(), c, func(db pipeline.Database, words [][]byte) error {
-					for _, word := range words {
-						found[fmt.Sprintf("%d %s", db.Number, word)] = true
+				if err := list(t.Context(), c, func(db pipeline.Database, names [][]byte) error {
+					for _, name := range names {
+						found[fmt.Sprintf("%d %s", db.Number, name)] = true
 					}
 					return nil
 				}); err != nil {

@@ -11,13 +11,14 @@ import (
 )
 
 const (
-	// pageKeys is the COUNT of a SCAN, and the number of its names that are collected for a visit while the server has them cached.
+	// pageKeys is the COUNT of a SCAN, and the number of scanned names per visit. It is small enough that the keys are still in the
+	// server's CPU cache.
 	pageKeys = 1000
-	// recordedKeys is the number of recorded names per visit. More save round trips.
+	// recordedKeys is the number of recorded names per visit. It is larger, to save round trips.
 	recordedKeys = 4000
 )
 
-// listing is one call of a lister.
+// listing holds the state of one call to a lister.
 type listing struct {
 	x         *Index
 	slots     *Slots
@@ -63,7 +64,7 @@ func (l *listing) scanPage(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	cursor, words, err := pipeline.Page(replies[0])
+	cursor, names, err := pipeline.Page(replies[0])
 	if err != nil {
 		return err
 	}
@@ -72,13 +73,13 @@ func (l *listing) scanPage(ctx context.Context) error {
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	for _, word := range words {
-		key := pipeline.Text(word)
+	for _, name := range names {
+		key := pipeline.Text(name)
 		if slot := x.cfg.Placement.Slot(db, key); x.cfg.Slots[slot] && !fence.IsReserved(key) {
-			x.file.add(&x.scanned[slot], db, word)
-			x.credit += creditFactor * int64(len(word))
+			x.file.add(&x.scanned[slot], db, name)
+			x.credit += creditFactor * int64(len(name))
 			if l.slots[slot] {
-				l.add(db, word)
+				l.add(db, name)
 			}
 		}
 	}
@@ -99,12 +100,12 @@ func (l *listing) recorded(ctx context.Context) error {
 // slot lists the recorded keys of one slot, each once unless the written ones overflow a nameSet.
 func (l *listing) slot(ctx context.Context, slot int) error {
 	var written nameSet
-	err := l.x.read(&l.x.written[slot], func(db int, word []byte) (err error) {
+	err := l.x.read(&l.x.written[slot], func(db int, name []byte) (err error) {
 		if written.full() {
 			err = l.existing(ctx, written)
 			written = nameSet{}
 		}
-		written.add(db, pipeline.Text(word))
+		written.add(db, pipeline.Text(name))
 		return err
 	})
 	if err == nil {
@@ -113,9 +114,9 @@ func (l *listing) slot(ctx context.Context, slot int) error {
 	if err != nil {
 		return err
 	}
-	return l.x.read(&l.x.scanned[slot], func(db int, word []byte) error {
-		if !written.has(db, pipeline.Text(word)) {
-			l.add(db, word)
+	return l.x.read(&l.x.scanned[slot], func(db int, name []byte) error {
+		if !written.has(db, pipeline.Text(name)) {
+			l.add(db, name)
 		}
 		return l.flush(ctx, recordedKeys)
 	})
@@ -124,28 +125,28 @@ func (l *listing) slot(ctx context.Context, slot int) error {
 // existing lists the keys that still exist. Short-lived keys could otherwise use up a job's rate limit.
 func (l *listing) existing(ctx context.Context, set nameSet) error {
 	for db, keys := range set.names {
-		var words [][]byte
+		var names [][]byte
 		left := len(keys)
 		for key := range keys {
-			words = append(words, resp.AppendBulkString(nil, key))
-			if left--; left == 0 || len(words) == pageKeys {
-				if err := l.addExisting(ctx, db, words); err != nil {
+			names = append(names, resp.AppendBulkString(nil, key))
+			if left--; left == 0 || len(names) == pageKeys {
+				if err := l.addExisting(ctx, db, names); err != nil {
 					return err
 				}
-				words = words[:0]
+				names = names[:0]
 			}
 		}
 	}
 	return nil
 }
 
-func (l *listing) addExisting(ctx context.Context, db int, words [][]byte) error {
+func (l *listing) addExisting(ctx context.Context, db int, names [][]byte) error {
 	if err := l.conn.Select(ctx, db); err != nil {
 		return err
 	}
-	for _, word := range words {
+	for _, name := range names {
 		l.conn.Begin("EXISTS", 2)
-		l.conn.Raw(word)
+		l.conn.Raw(name)
 	}
 	replies, err := l.conn.Do(ctx)
 	if err != nil {
@@ -153,23 +154,23 @@ func (l *listing) addExisting(ctx context.Context, db int, words [][]byte) error
 	}
 	for i, reply := range replies {
 		if string(reply) != ":0\r\n" {
-			l.add(db, words[i])
+			l.add(db, names[i])
 		}
 	}
 	return l.flush(ctx, pageKeys)
 }
 
-func (l *listing) add(db int, word []byte) {
-	l.page[db] = append(l.page[db], word)
+func (l *listing) add(db int, name []byte) {
+	l.page[db] = append(l.page[db], name)
 	l.size++
 }
 
-// flush visits the collected names once their number reaches least.
+// flush visits the collected names if there are at least the given number.
 func (l *listing) flush(ctx context.Context, least int) error {
 	if l.size < least {
 		return nil
 	}
-	for number, words := range l.page {
+	for number, names := range l.page {
 		db, known := l.databases[number]
 		if !known {
 			db = pipeline.Database{Number: number, Volatile: true}
@@ -177,7 +178,7 @@ func (l *listing) flush(ctx context.Context, least int) error {
 		if err := l.conn.Select(ctx, number); err != nil {
 			return err
 		}
-		if err := l.visit(db, words); err != nil {
+		if err := l.visit(db, names); err != nil {
 			return err
 		}
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// chunkBytes is how much of a list is buffered. All lists together take at most 2 * 1024 chunks of memory.
+	// chunkBytes is the buffer size of one list. There are at most 2 * 1024 lists.
 	chunkBytes = 8 << 10
 	// reserve is the disk space that is left for the Raft log.
 	reserve = 256 << 20
@@ -58,17 +58,17 @@ func (s *spool) fail(err error) error {
 	return s.err
 }
 
-func (s *spool) add(l *list, db int, word []byte) {
+func (s *spool) add(l *list, db int, name []byte) {
 	if s.err != nil {
 		return
 	}
-	if len(l.tail) > 0 && len(l.tail)+binary.MaxVarintLen32+len(word) > chunkBytes {
+	if len(l.tail) > 0 && len(l.tail)+binary.MaxVarintLen32+len(name) > chunkBytes {
 		_ = s.fail(s.write(l))
 	}
 	if l.tail == nil {
 		l.tail = make([]byte, 0, chunkBytes)
 	}
-	l.tail = append(binary.AppendUvarint(l.tail, uint64(db)), word...)
+	l.tail = append(binary.AppendUvarint(l.tail, uint64(db)), name...)
 }
 
 func (s *spool) write(l *list) error {
@@ -82,8 +82,8 @@ func (s *spool) write(l *list) error {
 	return err
 }
 
-// read visits the records that a list has now. visit may keep the word.
-func (x *Index) read(l *list, visit func(db int, word []byte) error) error {
+// read visits the current records of a list. visit may retain the name.
+func (x *Index) read(l *list, visit func(db int, name []byte) error) error {
 	x.mu.Lock()
 	chunks, tail := l.chunks, bytes.Clone(l.tail)
 	x.mu.Unlock()
@@ -102,13 +102,13 @@ func (x *Index) read(l *list, visit func(db int, word []byte) error) error {
 	return records(tail, visit)
 }
 
-func records(data []byte, visit func(db int, word []byte) error) error {
+func records(data []byte, visit func(db int, name []byte) error) error {
 	for w := (pipeline.Walker{Rest: data}); len(w.Rest) > 0; {
 		db, n := binary.Uvarint(w.Rest)
 		w.Rest = w.Rest[n:]
-		word, err := w.Word()
+		name, err := w.Word()
 		if err == nil {
-			err = visit(int(db), word)
+			err = visit(int(db), name)
 		}
 		if err != nil {
 			return err

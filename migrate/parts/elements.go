@@ -12,39 +12,39 @@ import (
 	"codis/router/resp"
 )
 
-// how is what the commands of a set, a hash or a sorted set are called.
-type how struct {
+// typeCommands holds the command names for a set, a hash or a sorted set.
+type typeCommands struct {
 	scan, add, remove string
-	// ask asks for one element. A null, or 0, says that it is not there.
-	ask string
-	// words is how many words an element has in the answer to scan and in add. swap says that
-	// the two change places: ZADD takes the score first.
-	words int
+	// get reads one element. A null or 0 reply means that it does not exist.
+	get string
+	// width is the number of strings per element in the scan reply and in add. swap reverses each pair, because ZADD takes the
+	// score first.
+	width int
 	swap  bool
 }
 
-var kinds = map[string]how{
-	"set":  {scan: "SSCAN", add: "SADD", remove: "SREM", ask: "SISMEMBER", words: 1},
-	"hash": {scan: "HSCAN", add: "HSET", remove: "HDEL", ask: "HGET", words: 2},
-	"zset": {scan: "ZSCAN", add: "ZADD", remove: "ZREM", ask: "ZSCORE", words: 2, swap: true},
+var kinds = map[string]typeCommands{
+	"set":  {scan: "SSCAN", add: "SADD", remove: "SREM", get: "SISMEMBER", width: 1},
+	"hash": {scan: "HSCAN", add: "HSET", remove: "HDEL", get: "HGET", width: 2},
+	"zset": {scan: "ZSCAN", add: "ZADD", remove: "ZREM", get: "ZSCORE", width: 2, swap: true},
 }
 
-// elements copies a set, a hash or a sorted set. SCAN shows every element that is there all the
-// time, and the replication stream names the others.
+// elements copies a set, a hash or a sorted set. SCAN returns every element that exists throughout the scan, and the replication
+// stream names the others.
 type elements struct {
-	how
+	typeCommands
 	changes
 	copied bool
-	// plain says that the server knows no expiries of fields. volatile: some field had one.
+	// plain is true if the server does not support field TTLs. volatile is true if some field had one.
 	plain, volatile bool
 }
 
 // changes are the writes since the last round. The Copy's lock guards them.
 type changes struct {
 	dirty       map[string]struct{}
-	ranges      [][]string // of scores that were removed
+	ranges      [][]string // score ranges that were removed
 	popped      bool       // other members of a sorted set were removed without being named
-	inner       bool       // perhaps not at one of its ends
+	inner       bool       // those members may have been in the middle of the set
 	bytes, cost int64
 }
 
@@ -112,17 +112,17 @@ func (e *elements) round(ctx context.Context, c *Copy, s Servers) (int, error) {
 	if !e.copied {
 		for cursor := "0"; ; {
 			s.From.AddKey(e.scan, c.name, cursor, "COUNT", decimal(c.count()))
-			replies, err := answers(ctx, s.From)
+			replies, err := exchange(ctx, s.From)
 			if err != nil {
 				return n, err
 			}
-			var words [][]byte
-			if cursor, words, err = pipeline.Page(replies[0]); err != nil {
+			var args [][]byte
+			if cursor, args, err = pipeline.Page(replies[0]); err != nil {
 				return n, err
 			}
-			c.learn(words, e.words)
-			n += len(words) / e.words
-			if err := e.put(ctx, c, s, words); err != nil {
+			c.updateAverage(args, e.width)
+			n += len(args) / e.width
+			if err := e.put(ctx, c, s, args); err != nil {
 				return n, err
 			}
 			if cursor == "0" {
@@ -136,8 +136,8 @@ func (e *elements) round(ctx context.Context, c *Copy, s Servers) (int, error) {
 	was := e.changes
 	e.shed()
 	c.mu.Unlock()
-	// A member that is removed here by mistake has been written, too, and is read again afterwards.
-	for ranges := range slices.Chunk(was.ranges, atOnce) {
+	// A member that this removes by mistake has also been written, so it is read again below.
+	for ranges := range slices.Chunk(was.ranges, chunkElements) {
 		if err := c.put(ctx, s, 0, func() {
 			for _, r := range ranges {
 				s.To.AddKey("ZREMRANGEBYSCORE", c.name, r...)
@@ -149,11 +149,11 @@ func (e *elements) round(ctx context.Context, c *Copy, s Servers) (int, error) {
 	names := keysOf(was.dirty)
 	n = len(names) + len(was.ranges)
 	for len(names) > 0 {
-		few := min(int(c.count()), len(names))
-		if err := e.again(ctx, c, s, names[:few]); err != nil {
+		count := min(int(c.count()), len(names))
+		if err := e.refresh(ctx, c, s, names[:count]); err != nil {
 			return n, err
 		}
-		names = names[few:]
+		names = names[count:]
 	}
 	if was.popped {
 		removed, err := e.compareEnds(ctx, c, s)
@@ -165,12 +165,12 @@ func (e *elements) round(ctx context.Context, c *Copy, s Servers) (int, error) {
 	return n, nil
 }
 
-// put adds elements to the copy, as words of the answer to scan.
-func (e *elements) put(ctx context.Context, c *Copy, s Servers, words [][]byte) error {
-	for len(words) > 0 {
-		n := portion(words, e.words)
-		some := words[:n]
-		words = words[n:]
+// put adds elements to the copy. They are encoded as in the scan reply.
+func (e *elements) put(ctx context.Context, c *Copy, s Servers, args [][]byte) error {
+	for len(args) > 0 {
+		n := portion(args, e.width)
+		some := args[:n]
+		args = args[n:]
 		expiries, err := e.fieldExpiries(ctx, c, s, some)
 		if err != nil {
 			return err
@@ -189,7 +189,7 @@ func (e *elements) put(ctx context.Context, c *Copy, s Servers, words [][]byte) 
 				if at.Int >= 0 {
 					e.volatile = true
 					s.To.AddKey("HPEXPIREAT", c.name, decimal(at.Int), "FIELDS", "1", field)
-				} else if at.Int == absent { // it has expired, which the source may replicate much later
+				} else if at.Int == absent { // the field has expired, which the source may replicate much later
 					e.volatile = true
 					s.To.AddKey("HDEL", c.name, field)
 				}
@@ -202,19 +202,19 @@ func (e *elements) put(ctx context.Context, c *Copy, s Servers, words [][]byte) 
 }
 
 // fieldExpiries reads the expiry times of hash fields, if the server supports them.
-func (e *elements) fieldExpiries(ctx context.Context, c *Copy, s Servers, words [][]byte) ([]resp.Reply, error) {
+func (e *elements) fieldExpiries(ctx context.Context, c *Copy, s Servers, args [][]byte) ([]resp.Reply, error) {
 	if e.plain || c.kind != "hash" {
 		return nil, nil
 	}
-	s.From.Begin("HPEXPIRETIME", 4+len(words)/2)
+	s.From.Begin("HPEXPIRETIME", 4+len(args)/2)
 	s.From.Word(c.name)
 	s.From.Word([]byte("FIELDS"))
-	s.From.Word([]byte(strconv.Itoa(len(words) / 2)))
-	for i := 0; i < len(words); i += 2 {
-		s.From.Raw(words[i])
+	s.From.Word([]byte(strconv.Itoa(len(args) / 2)))
+	for i := 0; i < len(args); i += 2 {
+		s.From.Raw(args[i])
 	}
-	replies, err := answers(ctx, s.From)
-	if se := (*resp.ServerError)(nil); errors.As(err, &se) && se.Code == "ERR" { // an unknown command
+	replies, err := exchange(ctx, s.From)
+	if se := (*resp.ServerError)(nil); errors.As(err, &se) && se.Code == "ERR" { // unknown command
 		e.plain = true
 		return nil, nil
 	}
@@ -224,39 +224,39 @@ func (e *elements) fieldExpiries(ctx context.Context, c *Copy, s Servers, words 
 	return parsed(replies[0]).Array, nil
 }
 
-// again copies elements that have been written, or removes them.
-func (e *elements) again(ctx context.Context, c *Copy, s Servers, names [][]byte) error {
+// refresh copies the named elements again, or removes them if the source no longer has them.
+func (e *elements) refresh(ctx context.Context, c *Copy, s Servers, names [][]byte) error {
 	for _, name := range names {
-		s.From.AddKey(e.ask, c.name, string(name))
+		s.From.AddKey(e.get, c.name, string(name))
 	}
-	replies, err := answers(ctx, s.From)
+	replies, err := exchange(ctx, s.From)
 	if err != nil {
 		return err
 	}
-	var there, gone [][]byte
+	var present, missing [][]byte
 	for i, name := range names {
-		word := resp.AppendBulk(nil, name)
+		arg := resp.AppendBulk(nil, name)
 		switch {
 		case pipeline.IsNull(replies[i]) || string(replies[i]) == ":0\r\n":
-			gone = append(gone, word)
-		case e.words == 1:
-			there = append(there, word)
+			missing = append(missing, arg)
+		case e.width == 1:
+			present = append(present, arg)
 		default:
-			there = append(there, word, replies[i])
+			present = append(present, arg, replies[i])
 		}
 	}
-	if err := e.put(ctx, c, s, there); err != nil || len(gone) == 0 {
+	if err := e.put(ctx, c, s, present); err != nil || len(missing) == 0 {
 		return err
 	}
-	return e.drop(ctx, c, s, gone)
+	return e.drop(ctx, c, s, missing)
 }
 
-func (e *elements) drop(ctx context.Context, c *Copy, s Servers, words [][]byte) error {
-	return c.put(ctx, s, size(words), func() {
-		s.To.Begin(e.remove, 2+len(words))
+func (e *elements) drop(ctx context.Context, c *Copy, s Servers, args [][]byte) error {
+	return c.put(ctx, s, size(args), func() {
+		s.To.Begin(e.remove, 2+len(args))
 		s.To.Word(c.name)
-		for _, word := range words {
-			s.To.Raw(word)
+		for _, arg := range args {
+			s.To.Raw(arg)
 		}
 	})
 }

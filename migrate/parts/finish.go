@@ -12,14 +12,14 @@ import (
 // absent is the TTL of a key that does not exist.
 const absent = -2
 
-// state is what Finish compares of a key.
+// state holds the properties of a key that Finish compares.
 type state struct {
 	expiry, length int64
 	groups         []resp.Reply
 }
 
-// Finish verifies up-to-date copies (SAFETY K1) and gives them their TTLs, with the same few round trips for any number of
-// keys. It calls lost for each copy that differs. It may be repeated after more writes and rounds.
+// Finish verifies up-to-date copies (SAFETY K1) and sets their TTLs, in a fixed number of round trips for any number of keys. It
+// calls lost for each copy that differs. It may be repeated after more writes and rounds.
 func Finish(ctx context.Context, s Servers, keys []Key, lost func(Key, error)) error {
 	now, ttl := int64(0), "PEXPIRETIME"
 	if !s.ExpireTime {
@@ -66,7 +66,7 @@ func Finish(ctx context.Context, s Servers, keys []Key, lost func(Key, error)) e
 	if _, err = s.write(ctx); err != nil || len(persisted) == 0 {
 		return err
 	}
-	return Finish(ctx, s, persisted, lost) // the TTL of an earlier call may have expired just now
+	return Finish(ctx, s, persisted, lost) // a TTL set by an earlier call may have just expired
 }
 
 func states(ctx context.Context, at *pipeline.Conn, keys []Key, ttl string) ([]state, error) {

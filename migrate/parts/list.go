@@ -13,30 +13,29 @@ import (
 	"codis/router/resp"
 )
 
-// list copies a list that grows and shrinks at its ends, as queues do. Every element has a
-// place that it keeps: places are counted from where the list began when it was first read, and
-// what is pushed before that gets negative ones. After a write in the middle (LSET, LINSERT,
-// LREM) the copy begins again.
+// list copies a list that grows and shrinks at its ends, such as a queue. Every element keeps a fixed position, counted from the
+// head at the time of the first read; elements pushed before that head have negative positions. A write in the middle (LSET,
+// LINSERT, LREM) restarts the copy.
 type list struct {
-	// changes are what clients have done since, in order. The Copy's lock guards them.
+	// changes are the writes that have not been applied yet, in order. The Copy's lock guards them.
 	changes  []change
 	cost     int64
-	receives bool // elements from another list, which a replay would need, too
+	receives bool // it receives elements from another list, which a replay would also need
 
-	emptied bool // more was popped than it had, so the places are unknown
-	seen    bool // now is known
-	now     span // the source, as it was when it was last read
-	begun   bool // the copy has a place to begin from, and nothing that it has was in vain
-	has     span // the places whose elements the copy has
-	// more is how many elements the copy has on each side that are out of date.
-	more struct{ left, right int64 }
+	emptied bool // more elements were popped than it had, so positions are unknown
+	seen    bool // now is valid
+	now     span // the source's positions at the last read
+	begun   bool // the copy has a starting position, and its elements are still useful
+	has     span // the positions that the copy holds
+	// stale counts the outdated elements at each end of the copy.
+	stale struct{ left, right int64 }
 }
 
-// span is from a place to the one behind the last.
+// span is the half-open range of positions [first, end).
 type span struct{ first, end int64 }
 
-// change is a write of a list. left and right are how many elements it has pushed there, or
-// popped if negative. trim has the arguments of LTRIM.
+// change is one write to a list. left and right are the numbers of elements pushed at each end, or popped if negative. trim holds
+// the arguments of LTRIM.
 type change struct {
 	offset      int64
 	left, right int64
@@ -65,7 +64,7 @@ func (l *list) written(w stream.Write) bool {
 		add(change{offset: w.Offset, right: -popped})
 	case "rpoplpush", "lmove":
 		if n := len(l.changes); n > 0 && l.changes[n-1].offset == w.Offset {
-			return true // it was named twice, as source and as target
+			return true // the key was reported twice, as source and as destination
 		}
 		pop, push := change{offset: w.Offset, right: -1}, change{offset: w.Offset, left: 1}
 		if w.Command == "lmove" && command.OptionIs(w.Args[3], "left") {
@@ -83,8 +82,8 @@ func (l *list) written(w stream.Write) bool {
 		}
 	case "ltrim":
 		c := change{offset: w.Offset}
-		for _, word := range w.Args[2:] {
-			n, err := strconv.ParseInt(string(word), 10, 64)
+		for _, arg := range w.Args[2:] {
+			n, err := strconv.ParseInt(string(arg), 10, 64)
 			if err != nil {
 				return false
 			}
@@ -97,8 +96,8 @@ func (l *list) written(w stream.Write) bool {
 	return true
 }
 
-// apply makes a change. The copy keeps only what has been there all the time: a place that was
-// popped may have got another element since.
+// apply updates the positions for a change. The copy keeps only positions that were never popped, because a popped position may
+// since hold a different element.
 func (l *list) apply(c change) {
 	if c.trim != nil {
 		size := l.now.end - l.now.first
@@ -116,7 +115,7 @@ func (l *list) apply(c change) {
 	l.emptied = l.emptied || l.now.first > l.now.end
 	left, right := max(0, l.now.first-l.has.first), max(0, l.has.end-l.now.end)
 	l.has = span{l.has.first + left, l.has.end - right}
-	l.more.left, l.more.right = l.more.left+left, l.more.right+right
+	l.stale.left, l.stale.right = l.stale.left+left, l.stale.right+right
 	if left+right > 0 && l.has.first >= l.has.end {
 		l.begun = false
 	}
@@ -128,9 +127,9 @@ func (l *list) round(ctx context.Context, c *Copy, s Servers) (n int, err error)
 		if n += moved; err != nil {
 			return n, err
 		}
-		// Where clients write all the time, there is always something left.
+		// Under constant writes, the copy never catches up completely.
 		switch left := l.now.end - l.has.end + l.has.first - l.now.first; {
-		case !l.begun || left >= atOnce:
+		case !l.begun || left >= chunkElements:
 		case left == 0:
 			return n, nil
 		case near < 3:
@@ -144,11 +143,9 @@ func (l *list) round(ctx context.Context, c *Copy, s Servers) (n int, err error)
 	}
 }
 
-// step reads a part of the source, brings the copy up to date with that moment, and adds what
-// it lacks at one end.
+// step reads a chunk of the source, applies the changes up to that moment, and extends the copy at one end.
 func (l *list) step(ctx context.Context, c *Copy, s Servers) (int, error) {
-	// Some elements are read again, so that there is no gap if others were pushed or popped a
-	// moment ago.
+	// Overlap with the copied range, so that a concurrent push or pop leaves no gap.
 	n, from := c.count(), int64(0)
 	switch {
 	case l.has.end < l.now.end:
@@ -158,52 +155,52 @@ func (l *list) step(ctx context.Context, c *Copy, s Servers) (int, error) {
 	default:
 		n = 1
 	}
-	words, err := l.read(ctx, c, s, from, n)
+	args, err := l.read(ctx, c, s, from, n)
 	if err != nil {
 		return 0, err
 	}
 	if !l.begun {
-		// In the middle there is most time before clients come that far.
+		// Start in the middle, which pops at either end reach last.
 		middle := (l.now.first + l.now.end) / 2
-		l.begun, l.has, l.more.left, l.more.right = true, span{middle, middle}, 0, 0
+		l.begun, l.has, l.stale.left, l.stale.right = true, span{middle, middle}, 0, 0
 		return 0, c.put(ctx, s, 0, func() { s.To.AddKey("UNLINK", c.name) })
 	}
-	return l.extend(ctx, c, s, from, words)
+	return l.extend(ctx, c, s, from, args)
 }
 
-// extend adds to the copy what it lacks at one end, out of elements that begin at an index.
-func (l *list) extend(ctx context.Context, c *Copy, s Servers, from int64, words [][]byte) (int, error) {
+// extend appends or prepends the elements that the copy lacks. args are the source's elements starting at index from.
+func (l *list) extend(ctx context.Context, c *Copy, s Servers, from int64, args [][]byte) (int, error) {
 	push := "RPUSH"
-	at := span{l.now.first + from, l.now.first + from + int64(len(words))}
+	at := span{l.now.first + from, l.now.first + from + int64(len(args))}
 	var add [][]byte
 	switch {
 	case at.first <= l.has.end && at.end > l.has.end:
-		add = words[l.has.end-at.first:]
+		add = args[l.has.end-at.first:]
 		l.has.end = at.end
 	case at.end >= l.has.first && at.first < l.has.first:
-		add = slices.Clone(words[:l.has.first-at.first])
+		add = slices.Clone(args[:l.has.first-at.first])
 		slices.Reverse(add)
 		l.has.first = at.first
 		push = "LPUSH"
 	}
 	return len(add), c.put(ctx, s, size(add), func() {
-		if l.more.left > 0 || l.more.right > 0 {
-			s.To.AddKey("LTRIM", c.name, decimal(l.more.left), decimal(-1-l.more.right))
-			l.more.left, l.more.right = 0, 0
+		if l.stale.left > 0 || l.stale.right > 0 {
+			s.To.AddKey("LTRIM", c.name, decimal(l.stale.left), decimal(-1-l.stale.right))
+			l.stale.left, l.stale.right = 0, 0
 		}
 		if len(add) > 0 {
 			s.To.Begin(push, 2+len(add))
 			s.To.Word(c.name)
-			for _, word := range add {
-				s.To.Raw(word)
+			for _, arg := range add {
+				s.To.Raw(arg)
 			}
 		}
 	})
 }
 
-// read reads elements from an index on, and applies all changes up to that moment: the same
-// transaction reads the offset of the source.
-func (l *list) read(ctx context.Context, c *Copy, s Servers, from, n int64) (words [][]byte, err error) {
+// read returns n elements starting at index from, and applies all changes up to that moment. The same transaction reads the
+// source's replication offset.
+func (l *list) read(ctx context.Context, c *Copy, s Servers, from, n int64) (args [][]byte, err error) {
 	offset, replies, err := s.atOffset(ctx, func() {
 		s.From.AddKey("LLEN", c.name)
 		s.From.AddKey("LRANGE", c.name, decimal(from), decimal(from+n-1))
@@ -229,8 +226,8 @@ func (l *list) read(ctx context.Context, c *Copy, s Servers, from, n int64) (wor
 		return nil, fmt.Errorf("%w: it has %d elements, not %d", ErrAgain, length, l.now.end-l.now.first)
 	}
 	for _, e := range parsed(replies[1]).Array {
-		words = append(words, resp.AppendBulk(nil, e.Str))
+		args = append(args, resp.AppendBulk(nil, e.Str))
 	}
-	c.learn(words, 1)
-	return words, nil
+	c.updateAverage(args, 1)
+	return args, nil
 }

@@ -132,7 +132,7 @@ type page struct {
 	entries           []entry
 	claims            []claim
 	bytes             int
-	trimmed           bool // the copy may have entries before the source's first
+	trimmed           bool // the copy may have entries that the source has trimmed
 }
 
 // claim is a pending entry, with its delivery time in Unix ms and its delivery count.
@@ -203,7 +203,7 @@ func (l *log) read(ctx context.Context, c *Copy, s Servers) (*page, error) {
 	return p, nil
 }
 
-// addClaims reads a reply to XPENDING. If that has the requested count, the page ends with it at the latest.
+// addClaims parses an XPENDING reply. If the reply is full, the page ends at its last ID or earlier.
 func (p *page) addClaims(group string, pending []resp.Reply, count, now int64) error {
 	for i, e := range pending {
 		if len(e.Array) != 4 || e.Array[2].Int < 0 {
@@ -235,12 +235,12 @@ func (l *log) store(s Servers, name string, p *page) {
 	var placeholders []id
 	for _, c := range p.claims {
 		if i, found := slices.BinarySearchFunc(p.entries, c.id, func(e entry, at id) int { return e.id.compare(at) }); !found {
-			p.entries = slices.Insert(p.entries, i, entry{id: c.id, words: 2, raw: []byte("$1\r\nf\r\n$1\r\nv\r\n")})
+			p.entries = slices.Insert(p.entries, i, entry{id: c.id, argc: 2, raw: []byte("$1\r\nf\r\n$1\r\nv\r\n")})
 			placeholders = append(placeholders, c.id)
 		}
 	}
 	for _, e := range p.entries {
-		s.To.Begin("XADD", 3+e.words)
+		s.To.Begin("XADD", 3+e.argc)
 		s.To.Word([]byte(name))
 		s.To.Word([]byte(e.id.text()))
 		s.To.Raw(e.raw)
@@ -292,7 +292,7 @@ func (s Servers) addConsumers(key, group string, consumers resp.Reply) {
 	}
 }
 
-// fields makes a map of a list in which names and values take turns.
+// fields converts an array of alternating names and values to a map.
 func fields(list resp.Reply) map[string]resp.Reply {
 	of := make(map[string]resp.Reply, len(list.Array)/2)
 	for i := 0; i+1 < len(list.Array); i += 2 {
@@ -301,14 +301,14 @@ func fields(list resp.Reply) map[string]resp.Reply {
 	return of
 }
 
-// entry is an entry of a stream, with its words as they came.
+// entry is a stream entry. raw holds its argc fields and values, still RESP-encoded.
 type entry struct {
-	id    id
-	words int
-	raw   []byte
+	id   id
+	argc int
+	raw  []byte
 }
 
-// readEntries reads the answer to XRANGE.
+// readEntries parses an XRANGE reply.
 func readEntries(reply []byte) ([]entry, error) {
 	w := pipeline.Walker{Rest: reply}
 	n, err := w.Array()
@@ -328,11 +328,11 @@ func readEntries(reply []byte) ([]entry, error) {
 		if e.id, err = parseID(text); err != nil {
 			return nil, err
 		}
-		if e.words, err = w.Array(); err != nil {
+		if e.argc, err = w.Array(); err != nil {
 			return nil, err
 		}
 		begin := w.Rest
-		for range e.words {
+		for range e.argc {
 			if _, err := w.Word(); err != nil {
 				return nil, err
 			}
@@ -342,7 +342,7 @@ func readEntries(reply []byte) ([]entry, error) {
 	return entries, nil
 }
 
-// id is an entry's.
+// id is a stream entry ID.
 type id struct{ ms, seq uint64 }
 
 var maxID = id{1<<64 - 1, 1<<64 - 1}
@@ -361,7 +361,7 @@ func parseID(text []byte) (id, error) {
 
 func (i id) compare(o id) int { return cmp.Or(cmp.Compare(i.ms, o.ms), cmp.Compare(i.seq, o.seq)) }
 
-// next returns the ID after this one, or the same for the last.
+// next returns the following ID, or i itself if it is maxID.
 func (i id) next() id {
 	switch {
 	case i.seq < 1<<64-1:

@@ -17,17 +17,17 @@ import (
 	"codis/router/resp"
 )
 
-// These errors, returned wrapped, end the copy of a key. All of them wrap ErrAgain.
+// These errors, returned wrapped, abort the copy of a key. All of them wrap ErrAgain.
 var (
 	// ErrAgain means that the key must be read again.
 	ErrAgain = errors.New("the copy of a large key must be restarted")
-	// ErrReplay means that chunks cannot follow the key's writes.
+	// ErrReplay means that a chunked copy cannot apply the key's writes.
 	ErrReplay = fmt.Errorf("%w from a snapshot", ErrAgain)
 	// ErrState means that chunks would drop some of the key's state (SAFETY K4).
 	ErrState = fmt.Errorf("%w to preserve its state", ErrReplay)
 	// ErrChunks means that a replay is unsafe, because fields could expire on the target (SAFETY K5).
 	ErrChunks = fmt.Errorf("%w in chunks", ErrAgain)
-	// ErrRejected means that a server has refused the value.
+	// ErrRejected means that a server has rejected the value.
 	ErrRejected = fmt.Errorf("%w after an error", ErrAgain)
 )
 
@@ -44,40 +44,39 @@ type Key struct {
 	Name, Kind string
 	// Size is the approximate size in bytes when the copy started.
 	Size int64
-	// Chunked reports that a Copy has made the copy.
+	// Chunked is true if the key was copied in chunks by a Copy.
 	Chunked  bool
 	volatile bool // fields expire on each server independently, so the lengths may differ
 }
 
 // Cost estimates the work of copying the whole key.
 func (k Key) Cost() int64 {
-	if k.Kind == "string" { // it is not parsed
+	if k.Kind == "string" { // strings are cheaper because they are not parsed
 		return commandCost + k.Size/4
 	}
 	return commandCost + k.Size
 }
 
 const (
-	// atOnce is how many elements are read or written at a time: a fifth of a millisecond of a
-	// server's time.
-	atOnce = 200
-	// atOnceBytes bounds them where elements are large. A single one may be larger.
-	atOnceBytes = 64 << 10
+	// chunkElements is the number of elements per read or write, which takes a server about 0.2 ms.
+	chunkElements = 200
+	// chunkBytes bounds a chunk of large elements. A single element may exceed it.
+	chunkBytes = 64 << 10
 )
 
-// lengths are the commands that tell how many elements a key has.
+// lengths maps each core type to the command that returns its length.
 var lengths = map[string]string{
 	"string": "STRLEN", "list": "LLEN", "set": "SCARD", "zset": "ZCARD", "hash": "HLEN", "stream": "XLEN",
 }
 
-// Length returns the command that tells how many elements a key of a type has, or the bytes of
-// a string; "" for types that can't be copied in parts.
+// Length returns the command that counts the elements of a type, or the bytes of a string. It returns "" for types that cannot be
+// copied in chunks.
 func Length(kind string) string { return lengths[kind] }
 
-// Copy is the copy of one key. Written is called by the goroutine that follows the source, the
-// other methods by one other.
+// Copy copies one key in chunks. Written is called from the goroutine that reads the replication stream, and the other methods from
+// one other goroutine.
 type Copy struct {
-	// Size is about how many bytes the key took when it was found.
+	// Size is the key's approximate size in bytes when it was found.
 	Size int64
 
 	name []byte
@@ -85,27 +84,27 @@ type Copy struct {
 
 	mu     sync.Mutex
 	lost   error // why the copy cannot continue
-	stale  bool  // the key was written after the last round started, or that round left something
+	stale  bool  // the key was written after the last round started, or that round left work
 	value  value
-	exists bool // on the target, after the last write
-	// whole says that every part has been copied at least once.
+	exists bool // whether the key existed on the target after the last write
+	// whole is true once every chunk has been copied at least once.
 	whole bool
-	// average is about the size of an element, in bytes; 0 before any has come.
+	// average is the approximate element size in bytes, or 0 before the first read.
 	average int64
 }
 
-// value is what a type does its own way. All methods but round are called with the lock held.
+// value implements the type-specific part of a Copy. All methods except round are called with the lock held.
 type value interface {
-	// written notes what a command has changed. It returns false where that can't be told.
+	// written records the effect of a command. It returns false if the effect is unknown.
 	written(w stream.Write) bool
-	// round copies what is dirty, at first everything, and returns how much that was.
+	// round copies the dirty elements, initially all of them, and returns their number.
 	round(ctx context.Context, c *Copy, s Servers) (int, error)
 	// backlog returns the memory of the recorded writes and the cost of applying them. shed frees them.
 	backlog() (bytes, cost int64)
 	shed()
 }
 
-// New returns the copy of a key of a type that has a Length. Nothing is copied yet.
+// New returns a Copy for a key whose type has a Length command. The first Round starts copying.
 func New(name []byte, kind string) *Copy {
 	c := &Copy{name: name, kind: kind}
 	switch kind {
@@ -116,12 +115,12 @@ func New(name []byte, kind string) *Copy {
 	case "stream":
 		c.value = &log{}
 	default:
-		c.value = &elements{how: kinds[kind]}
+		c.value = &elements{typeCommands: kinds[kind]}
 	}
 	return c
 }
 
-// Written takes in a write of the key. It returns false if the key has to be looked at anew.
+// Written records a write to the key. It returns false if the copy must be restarted.
 func (c *Copy) Written(w stream.Write) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -136,13 +135,13 @@ func (c *Copy) Written(w stream.Write) bool {
 	return c.lost == nil
 }
 
-// Key describes the key.
+// Key returns a description of the key.
 func (c *Copy) Key() Key {
 	e, ok := c.value.(*elements)
 	return Key{Name: string(c.name), Kind: c.kind, Size: c.Size, Chunked: true, volatile: ok && e.volatile}
 }
 
-// Pending returns the cost of bringing the copy up to date, or 0 if it is.
+// Pending returns the cost of bringing the copy up to date, or 0 if it is current.
 func (c *Copy) Pending() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -155,7 +154,7 @@ func (c *Copy) Pending() int64 {
 	return 0
 }
 
-// Backlog returns the approximate memory that recorded writes occupy. Any goroutine may call it.
+// Backlog returns the approximate memory that recorded writes occupy. It is safe for concurrent use.
 func (c *Copy) Backlog() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -163,7 +162,7 @@ func (c *Copy) Backlog() int64 {
 	return bytes
 }
 
-// Shed frees the backlog and gives up the copy. Any goroutine may call it.
+// Shed frees the backlog and abandons the copy. It is safe for concurrent use.
 func (c *Copy) Shed() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -171,10 +170,10 @@ func (c *Copy) Shed() {
 	c.lost = ErrAgain
 }
 
-// Whole says whether only what was written since has still to be copied.
+// Whole reports whether the initial copy is complete, so that only later writes remain.
 func (c *Copy) Whole() bool { return c.whole }
 
-// Round copies what is dirty, at first everything, and returns how many elements that were.
+// Round copies the dirty elements, initially all of them, and returns their number.
 func (c *Copy) Round(ctx context.Context, s Servers) (int, error) {
 	c.mu.Lock()
 	c.stale = false
@@ -188,13 +187,13 @@ func (c *Copy) Round(ctx context.Context, s Servers) (int, error) {
 		return 0, err
 	}
 	n, err := c.value.round(ctx, c, s)
-	err = c.judge(ctx, s, err)
+	err = c.classify(ctx, s, err)
 	c.whole = c.whole || err == nil
 	return n, err
 }
 
-// judge distinguishes an error reply that a concurrent write has caused from a rejection.
-func (c *Copy) judge(ctx context.Context, s Servers, err error) error {
+// classify distinguishes an error reply caused by a concurrent write from a rejection of the value.
+func (c *Copy) classify(ctx context.Context, s Servers, err error) error {
 	if err == nil {
 		return c.Err()
 	}
@@ -230,7 +229,7 @@ func (c *Copy) Settle(ctx context.Context, s Servers) (offset int64, ok bool, er
 	return offset, err == nil, err
 }
 
-// Finish is the function Finish for this key alone. Round must have found nothing.
+// Finish calls the package-level Finish for this key alone. The last Round must have found nothing to copy.
 func (c *Copy) Finish(ctx context.Context, s Servers) error {
 	lost := c.Err()
 	if lost != nil {
@@ -240,7 +239,7 @@ func (c *Copy) Finish(ctx context.Context, s Servers) error {
 	return cmp.Or(err, lost)
 }
 
-// unixMilli reads the answer to TIME.
+// unixMilli parses a TIME reply.
 func unixMilli(r resp.Reply) int64 {
 	if len(r.Array) != 2 {
 		return 0
@@ -250,8 +249,8 @@ func unixMilli(r resp.Reply) int64 {
 	return seconds*1000 + micros/1000
 }
 
-// put sends the writes that queue adds, of about this many bytes. Their transaction also verifies that the target has not
-// evicted the key (SAFETY K1).
+// put sends the writes that queue adds, which total approximately the given bytes. Their transaction also verifies that the target
+// has not evicted the key (SAFETY K1).
 func (c *Copy) put(ctx context.Context, s Servers, bytes int, queue func()) error {
 	s.To.AddKey("PERSIST", c.name) // an abandoned cutover may have set the TTL
 	s.To.AddKey("EXISTS", c.name)
@@ -268,52 +267,51 @@ func (c *Copy) put(ctx context.Context, s Servers, bytes int, queue func()) erro
 	return s.Pace(ctx, int64(bytes))
 }
 
-// Err returns why a write has ended the copy, or nil.
+// Err returns the reason why a write has invalidated the copy, or nil.
 func (c *Copy) Err() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.lost
 }
 
-// count returns how many elements to ask for.
+// count returns the number of elements to request per chunk.
 func (c *Copy) count() int64 {
 	if c.average == 0 {
 		return 16
 	}
-	return min(max(atOnceBytes/c.average, 1), atOnce)
+	return min(max(chunkBytes/c.average, 1), chunkElements)
 }
 
-// learn records how large elements are, of some words each.
-func (c *Copy) learn(words [][]byte, perElement int) {
-	if n := int64(len(words) / perElement); n > 0 {
-		bytes := int64(size(words))
+// updateAverage updates the average element size from a chunk with perElement strings per element.
+func (c *Copy) updateAverage(args [][]byte, perElement int) {
+	if n := int64(len(args) / perElement); n > 0 {
+		bytes := int64(size(args))
 		c.average = max(1, (c.average+bytes/n)/2, bytes/n)
 	}
 }
 
-// portion returns how many of the words go together: at most atOnce elements of some words,
-// about atOnceBytes, and at least one.
-func portion(words [][]byte, perElement int) int {
+// portion returns the number of leading strings that form one chunk: at least one element, at most chunkElements, and about
+// chunkBytes.
+func portion(args [][]byte, perElement int) int {
 	n, bytes := 0, 0
-	for n < len(words) && n < atOnce*perElement && (n == 0 || bytes < atOnceBytes) {
+	for n < len(args) && n < chunkElements*perElement && (n == 0 || bytes < chunkBytes) {
 		for range perElement {
-			bytes += len(words[n])
+			bytes += len(args[n])
 			n++
 		}
 	}
 	return n
 }
 
-func size(words [][]byte) (bytes int) {
-	for _, word := range words {
-		bytes += len(word)
+func size(args [][]byte) (bytes int) {
+	for _, arg := range args {
+		bytes += len(arg)
 	}
 	return bytes
 }
 
 func decimal(n int64) string { return strconv.FormatInt(n, 10) }
 
-// keysOf returns the elements of a set.
 func keysOf(set map[string]struct{}) [][]byte {
 	all := make([][]byte, 0, len(set))
 	for name := range set {

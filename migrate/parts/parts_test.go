@@ -17,8 +17,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// kindsOfKeys are large keys, and what clients write while these are copied: # is a number that
-// grows, ~9 a random one below 9.
+// kindsOfKeys lists large keys and the commands that clients run during their copy. # is an increasing number, and ~9 is a random
+// number below 9.
 var kindsOfKeys = []struct{ name, fill, writes string }{
 	{"hash", `for i=1,20000 do redis.call('HSET',KEYS[1],'f'..i,i) end`,
 		"HSET k f~30000 #|HSET k new# x|HINCRBY k f~20000 2|HDEL k f~20000 f~20000|HSETNX k y~40000 y"},
@@ -38,8 +38,7 @@ var kindsOfKeys = []struct{ name, fill, writes string }{
 		"XADD k * f #|XADD k * f #|XREADGROUP GROUP g c~3 COUNT 2 STREAMS k >|XREADGROUP GROUP g c~3 COUNT 2 STREAMS k >|XTRIM k MAXLEN 3|XTRIM k MAXLEN 0"},
 }
 
-// TestCopiesWhatIsWritten: a key of each type that is written all the time arrives as it is.
-func TestCopiesWhatIsWritten(t *testing.T) {
+func TestConcurrentWritesReachTheCopy(t *testing.T) {
 	t.Parallel()
 	for _, kind := range kindsOfKeys {
 		t.Run(kind.name, func(t *testing.T) {
@@ -53,7 +52,7 @@ func TestCopiesWhatIsWritten(t *testing.T) {
 				}
 			}
 			stop()
-			p.end(c)
+			p.finish(c)
 			if got, want := p.digest(p.To), p.digest(p.From); got != want {
 				t.Errorf("got  %s\nwant %s", got, want)
 			}
@@ -61,8 +60,7 @@ func TestCopiesWhatIsWritten(t *testing.T) {
 	}
 }
 
-// TestBeginsAgain: when it can't be told what a write has changed, the copy says so.
-func TestBeginsAgain(t *testing.T) {
+func TestUnknownEffectRestartsTheCopy(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct{ kind, command string }{
 		{"hash", "DEL k"}, {"set", "SINTERSTORE k other other"}, {"queue", "LSET k 7 x"}, {"queue", "LTRIM k 1 0"}, {"queue", "LREM k 1 7"},
@@ -82,7 +80,7 @@ func TestBeginsAgain(t *testing.T) {
 				t.Fatal(err)
 			}
 			p.do(p.From, strings.Fields(test.command)...)
-			p.reached()
+			p.sync()
 			_, err := c.Round(t.Context(), p.Servers)
 			if err == nil {
 				err = c.Finish(t.Context(), p.Servers)
@@ -94,7 +92,7 @@ func TestBeginsAgain(t *testing.T) {
 	}
 }
 
-// TestKeepsExpiries: the key's, and those of its fields.
+// TestKeepsExpiries checks the TTLs of a key and of its hash fields.
 func TestKeepsExpiries(t *testing.T) {
 	t.Parallel()
 	p := newPair(t, `for i=1,1000 do redis.call('HSET',KEYS[1],i,i) end redis.call('PEXPIREAT',KEYS[1],'99999999999999')`)
@@ -106,7 +104,7 @@ func TestKeepsExpiries(t *testing.T) {
 	if _, err := c.Round(t.Context(), p.Servers); err != nil {
 		t.Fatal(err)
 	}
-	p.end(c)
+	p.finish(c)
 	if r := p.do(p.To, "PTTL", "k"); r.Int < 1e12 {
 		t.Errorf("the key expires in %d ms", r.Int)
 	}
@@ -117,7 +115,7 @@ func TestKeepsExpiries(t *testing.T) {
 	}
 }
 
-// TestFindsEviction: if the target has lost a part of the copy, the copy is worth nothing.
+// TestFindsEviction checks that a copy that has lost an element on the target must be restarted.
 func TestFindsEviction(t *testing.T) {
 	t.Parallel()
 	p := newPair(t, kindsOfKeys[0].fill)
@@ -127,7 +125,7 @@ func TestFindsEviction(t *testing.T) {
 	}
 	p.do(p.To, "HDEL", "k", "f2")
 	p.do(p.From, "HSET", "k", "f1", "new")
-	p.reached()
+	p.sync()
 	if _, err := c.Round(t.Context(), p.Servers); err != nil {
 		t.Fatal(err)
 	}
@@ -136,7 +134,7 @@ func TestFindsEviction(t *testing.T) {
 	}
 }
 
-// pair is two servers, of which the first has a large key k.
+// pair is a source with a large key "k", and a target.
 type pair struct {
 	testing.TB
 	Servers
@@ -179,7 +177,7 @@ func newPair(tb testing.TB, fill string) *pair {
 	return p
 }
 
-// copy begins the copy of the key.
+// copy returns a Copy of the key that receives the source's writes.
 func (p *pair) copy() *Copy {
 	p.Helper()
 	c := New([]byte("k"), p.do(p.From, "TYPE", "k").Text())
@@ -189,25 +187,25 @@ func (p *pair) copy() *Copy {
 	return c
 }
 
-// end copies the rest.
-func (p *pair) end(c *Copy) {
+// finish copies the remaining changes and verifies the copy.
+func (p *pair) finish(c *Copy) {
 	p.Helper()
-	p.reached()
+	p.sync()
 	for n := 1; n > 0; {
 		var err error
 		if n, err = c.Round(p.Context(), p.Servers); err != nil {
 			p.Fatal(err)
 		}
 	}
-	for range 2 { // as the mover does when other keys were written meanwhile
+	for range 2 { // the mover repeats Finish if other keys were written meanwhile
 		if err := c.Finish(p.Context(), p.Servers); err != nil {
 			p.Fatal(err)
 		}
 	}
 }
 
-// reached waits until the copy knows all writes.
-func (p *pair) reached() {
+// sync waits until the copy has received all writes.
+func (p *pair) sync() {
 	p.Helper()
 	info, err := p.From.Info(p.Context(), "replication")
 	if err != nil {
@@ -228,7 +226,7 @@ func (p *pair) do(c *pipeline.Conn, args ...string) resp.Reply {
 	return r
 }
 
-// write writes the key until stop is called, and counts how often.
+// write modifies the key until stop is called, and counts the writes.
 func (p *pair) write(commands []string) (stop func(), written *atomic.Int64) {
 	ctx, cancel := context.WithCancel(p.Context())
 	c := p.from.Client(p)
@@ -239,16 +237,16 @@ func (p *pair) write(commands []string) (stop func(), written *atomic.Int64) {
 		for n := 0; ctx.Err() == nil; n++ {
 			written.Add(1)
 			args := strings.Fields(commands[r.IntN(len(commands))])
-			for i, word := range args {
-				word = strings.ReplaceAll(word, "#", strconv.Itoa(n))
-				if before, limit, ok := strings.Cut(word, "~"); ok {
+			for i, arg := range args {
+				arg = strings.ReplaceAll(arg, "#", strconv.Itoa(n))
+				if before, limit, ok := strings.Cut(arg, "~"); ok {
 					number, rest, _ := strings.Cut(limit, "-")
 					below, _ := strconv.Atoi(number)
-					if word = before + strconv.Itoa(r.IntN(below)); rest != "" {
-						word += "-" + rest
+					if arg = before + strconv.Itoa(r.IntN(below)); rest != "" {
+						arg += "-" + rest
 					}
 				}
-				args[i] = word
+				args[i] = arg
 			}
 			if _, err := c.Do(ctx, args...); err != nil && ctx.Err() == nil && !strings.Contains(err.Error(), "BUSYGROUP") {
 				p.Errorf("%q: %v", args, err)
@@ -258,7 +256,7 @@ func (p *pair) write(commands []string) (stop func(), written *atomic.Int64) {
 	return func() { cancel(); writer.Wait() }, written
 }
 
-// digest describes the key.
+// digest returns a comparable description of the key.
 func (p *pair) digest(c *pipeline.Conn) string {
 	p.Helper()
 	text := fmt.Sprint(p.do(c, "DEBUG", "DIGEST-VALUE", "k").Array[0].Text(), " ", p.do(c, "PTTL", "k").Int)

@@ -17,14 +17,14 @@ func reachesEnd(from, to string) bool { return from == "0" || from == "-" || to 
 func (e *elements) compareEnds(ctx context.Context, c *Copy, s Servers) (removed int, err error) {
 	for _, command := range []string{"ZRANGE", "ZREVRANGE"} {
 		for at := int64(0); ; {
-			gone, err := e.prune(ctx, c, s, command, at, at+atOnce)
+			missing, err := e.prune(ctx, c, s, command, at, at+chunkElements)
 			if err != nil {
 				return removed, err
 			}
-			if gone == 0 {
+			if missing == 0 {
 				break
 			}
-			removed, at = removed+gone, at+atOnce-int64(gone)
+			removed, at = removed+missing, at+chunkElements-int64(missing)
 		}
 	}
 	return removed, nil
@@ -41,7 +41,7 @@ func (e *elements) compareRanks(ctx context.Context, c *Copy, s Servers) error {
 
 // narrow is compareRanks for the ranks [first, end) of the copy.
 func (e *elements) narrow(ctx context.Context, c *Copy, s Servers, first, end int64) error {
-	if end-first <= atOnce {
+	if end-first <= chunkElements {
 		_, err := e.prune(ctx, c, s, "ZRANGE", first, end)
 		return err
 	}
@@ -50,7 +50,7 @@ func (e *elements) narrow(ctx context.Context, c *Copy, s Servers, first, end in
 	for i := range segments + 1 {
 		s.To.AddKey("ZRANGE", c.name, decimal(bound(i)), decimal(bound(i)))
 	}
-	_, ranks, err := askSource(ctx, c, s, "ZRANK")
+	_, ranks, err := querySource(ctx, c, s, "ZRANK")
 	for i := segments - 1; i >= 0 && err == nil; i-- { // backward, because pruning shifts the higher ranks
 		if i+1 >= len(ranks) || pipeline.IsNull(ranks[i]) || pipeline.IsNull(ranks[i+1]) ||
 			integer(ranks[i+1])-integer(ranks[i]) < bound(i+1)-bound(i) {
@@ -63,22 +63,22 @@ func (e *elements) narrow(ctx context.Context, c *Copy, s Servers, first, end in
 // prune removes the members with ranks [first, end) that the source lacks, and counts them.
 func (e *elements) prune(ctx context.Context, c *Copy, s Servers, command string, first, end int64) (int, error) {
 	s.To.AddKey(command, c.name, decimal(first), decimal(end-1))
-	members, scores, err := askSource(ctx, c, s, "ZSCORE")
-	var gone [][]byte
+	members, scores, err := querySource(ctx, c, s, "ZSCORE")
+	var missing [][]byte
 	for i, score := range scores {
 		if pipeline.IsNull(score) {
-			gone = append(gone, resp.AppendBulkString(nil, members[i]))
+			missing = append(missing, resp.AppendBulkString(nil, members[i]))
 		}
 	}
-	if err != nil || len(gone) == 0 {
+	if err != nil || len(missing) == 0 {
 		return 0, err
 	}
-	return len(gone), e.drop(ctx, c, s, gone)
+	return len(missing), e.drop(ctx, c, s, missing)
 }
 
-// askSource sends the target's queued range requests, and runs a command on the source for each member that they return.
-func askSource(ctx context.Context, c *Copy, s Servers, command string) (members []string, replies [][]byte, err error) {
-	if replies, err = answers(ctx, s.To); err != nil {
+// querySource sends the target's queued range requests, and runs a command on the source for each member that they return.
+func querySource(ctx context.Context, c *Copy, s Servers, command string) (members []string, replies [][]byte, err error) {
+	if replies, err = exchange(ctx, s.To); err != nil {
 		return nil, nil, err
 	}
 	for _, reply := range replies {
@@ -87,6 +87,6 @@ func askSource(ctx context.Context, c *Copy, s Servers, command string) (members
 			s.From.AddKey(command, c.name, member.Text())
 		}
 	}
-	replies, err = answers(ctx, s.From)
+	replies, err = exchange(ctx, s.From)
 	return members, replies, err
 }

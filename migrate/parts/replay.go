@@ -19,8 +19,8 @@ import (
 //
 // Written, Backlog and Shed may be called concurrently with the other methods.
 type Replay struct {
-	// Lost is called for each key that the Replay gives up. partners are the other keys of the command that it could
-	// not replay without them.
+	// Lost is called for each key that the Replay abandons. If a multi-key command could not be replayed, partners lists that
+	// command's keys.
 	Lost func(k Key, why error, partners []string)
 
 	mu      sync.Mutex
@@ -37,13 +37,13 @@ type replayed struct {
 	group   int
 	copied  bool
 	offset  int64 // of the snapshot
-	exists  bool  // on the target, after the last command
+	exists  bool  // whether the key existed on the target after the last command
 	pending int64 // cost of its commands in the backlog; guarded by the lock
 	shed    bool  // guarded by the lock
 }
 
-// Add adds a key, of which the next Round takes a snapshot. Keys with the same nonzero group share one snapshot, so that
-// commands on several of them can be replayed.
+// Add adds a key, which the next Round copies from a snapshot. Keys with the same nonzero group share one snapshot, so that
+// multi-key commands can be replayed.
 func (r *Replay) Add(k Key, group int) { r.add(&replayed{Key: k, group: group}) }
 
 // Adopt adds a key whose copy is exact at an offset, and has not been written since.
@@ -78,7 +78,7 @@ func (r *Replay) lose(name string, why error, partners []string) {
 	}
 }
 
-// loseShed completes Shed.
+// loseShed reports the keys whose writes Shed has dropped as lost.
 func (r *Replay) loseShed(keys []*replayed) {
 	for _, k := range keys {
 		if r.keys[k.Name] == k {
@@ -136,7 +136,7 @@ func (r *Replay) Backlog() int64 {
 	return r.bytes
 }
 
-// Shed frees the backlog. The next Round gives up the keys that it had writes for.
+// Shed frees the backlog. The next Round abandons the keys whose writes were dropped.
 func (r *Replay) Shed() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -148,7 +148,7 @@ func (r *Replay) Shed() {
 	}
 }
 
-// DropReplaced gives up the keys that the next Round would, as far as that is known.
+// DropReplaced abandons the keys that the next Round is already known to abandon.
 func (r *Replay) DropReplaced() {
 	r.mu.Lock()
 	backlog, shed := r.backlog, r.shed
@@ -161,7 +161,7 @@ func (r *Replay) DropReplaced() {
 	}
 }
 
-// snapshotBytes bounds the keys that share a transaction without needing to.
+// snapshotBytes bounds the total size of unrelated keys that share one snapshot transaction.
 const snapshotBytes = 512 << 10
 
 // Round takes the missing snapshots and replays the backlog.
@@ -198,7 +198,7 @@ func (r *Replay) Round(ctx context.Context, s Servers) error {
 // plainHashes are the RDB types of hashes without field TTLs.
 var plainHashes = []byte{4, 13, 16}
 
-// snapshot copies keys as they are at one offset, without their TTLs (SAFETY K5).
+// snapshot copies keys at a single replication offset, without their TTLs (SAFETY K5).
 func (r *Replay) snapshot(ctx context.Context, s Servers, keys []*replayed) error {
 	offset, replies, err := s.atOffset(ctx, func() {
 		for _, k := range keys {
@@ -290,7 +290,7 @@ func (r *Replay) Drain(ctx context.Context, s Servers) error {
 	r.loseShed(shed)
 	for len(backlog) > 0 {
 		var batch []write
-		for cost := int64(0); len(backlog) > 0 && cost < atOnceBytes; backlog = backlog[1:] {
+		for cost := int64(0); len(backlog) > 0 && cost < chunkBytes; backlog = backlog[1:] {
 			if w, ok := r.due(backlog[0]); ok {
 				batch, cost = append(batch, w), cost+w.cost()
 			}
@@ -302,7 +302,8 @@ func (r *Replay) Drain(ctx context.Context, s Servers) error {
 	return nil
 }
 
-// due returns what the target must run for a write. It gives up the keys for which the write cannot be replayed (SAFETY K6).
+// due returns the command that the target must run for a write. It abandons the keys for which the write cannot be replayed (SAFETY
+// K6).
 func (r *Replay) due(w write) (_ write, ok bool) {
 	behind := slices.DeleteFunc(slices.Clone(w.keys), func(name string) bool {
 		k := r.keys[name]
@@ -355,17 +356,17 @@ func (r *Replay) apply(ctx context.Context, s Servers, batch []write) error {
 	if err != nil && !aboutKey(err) && !denied(err) {
 		return err
 	}
-	wrong := map[string]bool{}
+	invalid := map[string]bool{}
 	for i, name := range names {
 		k := r.keys[name]
-		if wrong[name] = err != nil || k == nil || k.exists != (integer(replies[2*i+1]) == 1); !wrong[name] {
+		if invalid[name] = err != nil || k == nil || k.exists != (integer(replies[2*i+1]) == 1); !invalid[name] {
 			k.exists = integer(replies[2*len(names)+len(batch)+i]) == 1
 		}
 	}
 	for i, w := range batch {
-		if slices.ContainsFunc(w.keys, func(name string) bool { return wrong[name] }) || resp.IsError(replies[2*len(names)+i]) {
+		if slices.ContainsFunc(w.keys, func(name string) bool { return invalid[name] }) || resp.IsError(replies[2*len(names)+i]) {
 			for _, name := range w.keys {
-				wrong[name] = true
+				invalid[name] = true
 				r.lose(name, ErrAgain, nil)
 			}
 		}

@@ -12,10 +12,10 @@ import (
 	"codis/router/resp"
 )
 
-// Servers are connections with the key's database selected.
+// Servers holds the connections to the source and the target, with the key's database selected.
 type Servers struct {
 	From, To *pipeline.Conn
-	// Mark is the marker of all writes to the target, see pipeline.DoMarked.
+	// Mark is the marker key for all writes to the target; see pipeline.Conn.DoMarked.
 	Mark string
 	// Reach blocks until all writes up to an offset of the source have been reported.
 	Reach func(ctx context.Context, offset int64) error
@@ -25,11 +25,11 @@ type Servers struct {
 	Age string
 	// Fits, if set, returns an error if the target does not accept an argument of this size.
 	Fits func(size int64) error
-	// ExpireTime reports that the source has PEXPIRETIME, and NoCounters that the target lacks the stream counters of Redis 7.
+	// ExpireTime is true if the source has PEXPIRETIME. NoCounters is true if the target lacks the stream counters of Redis 7.
 	ExpireTime, NoCounters bool
-	// Portable reports that the target or one of its replicas may lack the source's newer commands.
+	// Portable is true if the target or one of its replicas may lack the source's newer commands.
 	Portable bool
-	// ReadBytes, if set, bounds how much is read at a time, as far as a value can be divided.
+	// ReadBytes, if set, bounds the size of one read for values that can be split.
 	ReadBytes int64
 }
 
@@ -66,8 +66,8 @@ func firstError(at *pipeline.Conn, replies [][]byte) (err error) {
 	return err
 }
 
-// answers sends the queued requests. An error reply is an error.
-func answers(ctx context.Context, at *pipeline.Conn) ([][]byte, error) {
+// exchange sends the queued requests and returns their replies. It also returns the first error reply as an error.
+func exchange(ctx context.Context, at *pipeline.Conn) ([][]byte, error) {
 	replies, err := at.Do(ctx)
 	if err != nil {
 		return nil, err
@@ -75,7 +75,7 @@ func answers(ctx context.Context, at *pipeline.Conn) ([][]byte, error) {
 	return replies, firstError(at, replies)
 }
 
-// write is answers for marked writes to the target.
+// write is like exchange for marked writes to the target.
 func (s Servers) write(ctx context.Context) ([][]byte, error) {
 	replies, err := s.To.DoMarked(ctx, s.Mark)
 	if err != nil {
@@ -106,10 +106,10 @@ func (s Servers) endLarge(ctx context.Context) ([][]byte, error) {
 	return replies[1:], nil
 }
 
-// exec ends a transaction and returns its replies.
+// exec commits a transaction and returns its replies.
 func exec(ctx context.Context, at *pipeline.Conn) ([][]byte, error) {
 	at.Add("EXEC")
-	replies, err := answers(ctx, at)
+	replies, err := exchange(ctx, at)
 	if err != nil {
 		return nil, err
 	}
@@ -136,7 +136,8 @@ func (s Servers) atOffset(ctx context.Context, queue func()) (offset int64, repl
 	s.From.Add("INFO", "replication")
 	queue()
 	replies, err = exec(ctx, s.From)
-	// A full server before Redis 7.2 queues no commands. A pipeline is as good if the offset is the same before and after it.
+	// Before Redis 7.2, a server that is out of memory refuses to queue commands. A pipeline is equivalent if the offset is the
+	// same before and after it.
 	for try := 0; try < pipelineTries && outOfMemory(err); try++ {
 		s.From.Add("INFO", "replication")
 		queue()

@@ -15,19 +15,18 @@ import (
 )
 
 const (
-	// textBytes is the size of a part of a string. It may be larger than others, since the bytes
-	// are copied without being parsed.
+	// textBytes is the chunk size for strings. It is larger than chunkBytes, because the bytes are copied without being parsed.
 	textBytes = 256 << 10
-	// blockBytes is how much of a string is copied again after a write.
+	// blockBytes is the granularity at which modified parts of a string are copied again.
 	blockBytes = 4 << 10
 )
 
 // text copies a string, such as a bitmap.
 type text struct {
 	// The Copy's lock guards dirty and appended.
-	dirty    map[int64]struct{} // blocks
+	dirty    map[int64]struct{} // block numbers
 	appended int64
-	size     int64 // of the copy
+	size     int64 // length of the copy
 }
 
 func (t *text) backlog() (bytes, cost int64) {
@@ -37,7 +36,7 @@ func (t *text) backlog() (bytes, cost int64) {
 func (t *text) shed() { t.dirty, t.appended = nil, 0 }
 
 func (t *text) written(w stream.Write) bool {
-	number := func(arg []byte) int64 { // the server has accepted it
+	number := func(arg []byte) int64 { // cannot fail, because the server has accepted the command
 		digits, _, _ := strings.Cut(string(arg), "\x00")
 		n, _ := strconv.ParseInt(digits, 10, 64)
 		return n
@@ -96,7 +95,7 @@ func (t *text) round(ctx context.Context, c *Copy, s Servers) (n int, err error)
 		for _, block := range blocks {
 			s.From.AddKey("GETRANGE", c.name, decimal(block*blockBytes), decimal((block+1)*blockBytes-1))
 		}
-		replies, err := answers(ctx, s.From)
+		replies, err := exchange(ctx, s.From)
 		if err != nil {
 			return 0, err
 		}
@@ -111,15 +110,13 @@ func (t *text) round(ctx context.Context, c *Copy, s Servers) (n int, err error)
 	return len(dirty), nil
 }
 
-// begin copies the string as one SET that is sent part by part. The target allocates room for
-// all of it once, and makes the value of what it has read. So no server does more at a time
-// than handle one part. With APPEND it would copy what it has whenever the value must be moved
-// to grow: that takes 618 ms with 512 MB.
+// begin copies the string as a single SET that is sent in chunks. The target allocates the whole value once, so neither server
+// handles more than one chunk at a time. With APPEND, every reallocation would copy the value, which takes 618 ms at 512 MB.
 func (t *text) begin(ctx context.Context, c *Copy, s Servers) error {
 	if err := s.fits(t.size); err != nil {
 		return err
 	}
-	for left := t.size; left > 0; left -= textBytes { // in advance: a pause within the request could time out
+	for left := t.size; left > 0; left -= textBytes { // throttle in advance, because a pause within the request could time out
 		if err := s.Pace(ctx, min(left, textBytes)); err != nil {
 			return err
 		}
@@ -141,7 +138,7 @@ func (t *text) begin(ctx context.Context, c *Copy, s Servers) error {
 			part = pipeline.Text(replies[0])
 		}
 		s.To.Raw(part)
-		s.To.Raw(make([]byte, end-at-int64(len(part)))) // it has become shorter: SET must end all the same
+		s.To.Raw(make([]byte, end-at-int64(len(part)))) // if the string has shrunk, pad it to complete the SET
 		if err := s.To.Send(ctx); err != nil {
 			return err
 		}

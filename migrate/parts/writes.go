@@ -12,20 +12,20 @@ import (
 	"codis/router/command"
 )
 
-// write is a replicated command in the form in which a client may send it to the target.
+// write is a replicated command, rewritten so that a client may send it to the target.
 type write struct {
 	offset int64
 	keys   []string
 	args   []string
-	// lost is why the command cannot be replayed; args is empty then.
+	// lost is the reason why the command cannot be replayed, in which case args is empty.
 	lost error
-	// joint reports that the result depends on all keys. pop has the same effect on the first key alone, if it is not empty.
+	// joint is true if the result depends on all keys. pop, if set, is a command with the same effect on the first key alone.
 	joint bool
 	pop   string
 	// idmp is the IDMP or IDMPAUTO option that was removed from an XADD, whose ID is args[id].
 	idmp []string
 	id   int
-	// trims reports that an XADD or XTRIM has a trimming option, and byGroups that this involves pending entries.
+	// trims is true if an XADD or XTRIM has a trimming option, and byGroups if the trimming depends on pending entries.
 	trims, byGroups bool
 }
 
@@ -80,13 +80,13 @@ var fieldTTLs = []string{"hexpire", "hpexpire", "hexpireat", "hpexpireat", "hget
 func translate(w stream.Write, k *replayed) write {
 	next := write{offset: w.Offset, keys: []string{k.Name}}
 	switch {
-	case k.group != 0 && (w.Command == "del" || w.Command == "unlink"): // its partners still need it
+	case k.group != 0 && (w.Command == "del" || w.Command == "unlink"): // keep replaying the key, because linked keys depend on it
 		next.args = []string{"UNLINK", k.Name}
 	case replaces(w), k.Kind != "stream" && (w.Command == "xadd" || w.Command == "xgroup|create"):
 		next.lost = ErrAgain
 	case slices.Contains(fieldTTLs, w.Command):
 		next.lost = ErrChunks
-	case w.Command == "smove" && string(w.Args[2]) == k.Name: // it is replicated only if it has moved the member
+	case w.Command == "smove" && string(w.Args[2]) == k.Name: // SMOVE is replicated only if it moved the member
 		next.args = []string{"SADD", k.Name, string(w.Args[3])}
 	case w.Command == "smove":
 		next.args = []string{"SREM", k.Name, string(w.Args[3])}
@@ -96,7 +96,7 @@ func translate(w stream.Write, k *replayed) write {
 	return next
 }
 
-// verbatim copies a command.
+// verbatim converts a command to a write with the same effect.
 func verbatim(w stream.Write) write {
 	next := write{offset: w.Offset, keys: texts(w.Keys), args: texts(w.Args), joint: len(w.Keys) > 1}
 	switch w.Command {
@@ -147,7 +147,7 @@ func (w *write) streamOptions() {
 }
 
 // recordIdempotent adds an XIDMPRECORD after each idempotent XADD. The ID that IDMPAUTO derives from the fields is neither
-// replicated nor specified, so the target computes it in a temporary stream, whose DUMP has it after the producer's name.
+// replicated nor specified, so the target computes it in a temporary stream, whose DUMP contains it after the producer's name.
 func recordIdempotent(ctx context.Context, s Servers, batch []write) ([]write, error) {
 	const scratch, producer, idBytes = fence.Prefix + "idmp", "codis-producer", 16
 	for _, w := range batch {

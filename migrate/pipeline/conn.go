@@ -18,9 +18,9 @@ import (
 // Conn is a pipelined connection for one goroutine at a time. It is unusable after an error from Do.
 type Conn struct {
 	mu      sync.Mutex // held during an exchange, for KeepAlive
-	partial bool       // Send has left a request incomplete
+	partial bool       // Send has written an incomplete request
 	client  *resp.Client
-	stop    func() // ends the goroutine of KeepOpen
+	stop    func() // stops the goroutine of KeepOpen
 
 	out    []byte
 	queued int // requests in out
@@ -40,10 +40,10 @@ func Dial(ctx context.Context, o resp.ClientOptions) (*Conn, error) {
 	return &Conn{client: client, db: o.DB}, nil
 }
 
-// Addr is the address that was dialled.
+// Addr returns the address that was dialed.
 func (c *Conn) Addr() string { return c.client.Addr() }
 
-// Close ends the connection.
+// Close closes the connection.
 func (c *Conn) Close() {
 	if c.stop != nil {
 		c.stop()
@@ -62,8 +62,8 @@ func (c *Conn) KeepOpen() {
 	}
 }
 
-// KeepAlive sends PINGs until ctx ends, so that the server's timeout setting does not close an idle connection. It may run
-// concurrently with every method but Close. The next Do reports a failure.
+// KeepAlive sends PINGs until ctx is done, so that the server's timeout setting does not close an idle connection. It may run
+// concurrently with every method but Close. The next Do reports any failure.
 func (c *Conn) KeepAlive(ctx context.Context) {
 	ticker := time.NewTicker(500 * time.Millisecond) // the shortest timeout is one second
 	defer ticker.Stop()
@@ -82,36 +82,35 @@ func (c *Conn) KeepAlive(ctx context.Context) {
 	}
 }
 
-// Add adds a request for the next Do.
+// Add queues a request for the next Do.
 func (c *Conn) Add(args ...string) {
 	c.out = resp.AppendCommandStrings(c.out, args...)
 	c.queued++
 }
 
-// AddKey adds a command about a key, with more words behind it.
+// AddKey queues a command with a key, followed by more arguments.
 func (c *Conn) AddKey(command string, key []byte, more ...string) {
 	c.out = resp.AppendBulkString(resp.AppendArray(c.out, 2+len(more)), command)
 	c.out = resp.AppendBulk(c.out, key)
-	for _, word := range more {
-		c.out = resp.AppendBulkString(c.out, word)
+	for _, arg := range more {
+		c.out = resp.AppendBulkString(c.out, arg)
 	}
 	c.queued++
 }
 
-// Begin begins a request of n words, the command included. The others follow by Word and Raw.
+// Begin starts a request of n arguments, including the command name. Add the others with Word and Raw.
 func (c *Conn) Begin(command string, n int) {
 	c.out = resp.AppendBulkString(resp.AppendArray(c.out, n), command)
 	c.queued++
 }
 
-// Word adds a word to the request that was begun.
-func (c *Conn) Word(word []byte) { c.out = resp.AppendBulk(c.out, word) }
+// Word appends one argument to the current request.
+func (c *Conn) Word(arg []byte) { c.out = resp.AppendBulk(c.out, arg) }
 
-// Raw adds words that are encoded already.
-func (c *Conn) Raw(words []byte) { c.out = append(c.out, words...) }
+// Raw appends arguments that are already RESP-encoded.
+func (c *Conn) Raw(encoded []byte) { c.out = append(c.out, encoded...) }
 
-// Do sends the requests that were added, and returns a whole reply for each, as the bytes
-// that came.
+// Do sends the queued requests and returns one complete, unparsed reply for each.
 func (c *Conn) Do(ctx context.Context) ([][]byte, error) {
 	n, streamed := c.queued, c.streaming
 	c.queued, c.streaming = 0, false
@@ -124,18 +123,17 @@ func (c *Conn) Do(ctx context.Context) ([][]byte, error) {
 	return c.send(ctx, n)
 }
 
-// ErrUnmarked is returned, wrapped, by DoMarked when the key is not there.
+// ErrUnmarked is returned, wrapped, by DoMarked when the marker key does not exist.
 var ErrUnmarked = errors.New("it was flushed during the operation")
 
-// cut is a place between two requests in out.
+// cut is a transaction boundary between two requests in out.
 type cut struct{ bytes, queued int }
 
-// Cut begins another transaction of the next DoMarked. A server that gets many short ones at a time serves its other
-// clients in between.
+// Cut starts a new transaction within the next DoMarked. Short transactions let the server serve other clients in between.
 func (c *Conn) Cut() { c.cuts = append(c.cuts, cut{len(c.out), c.queued}) }
 
-// DoMarked is Do in transactions, each of which also writes a key that must be there already. Who reads the server's history
-// can tell by that key whose writes these are. With an empty key it is a plain Do.
+// DoMarked is like Do, but wraps the requests in transactions that also write a marker key, which must already exist. A reader of
+// the replication stream can identify these writes by the marker. With an empty key, it is equivalent to Do.
 func (c *Conn) DoMarked(ctx context.Context, key string) ([][]byte, error) {
 	if c.queued == 0 {
 		return nil, nil
@@ -171,10 +169,10 @@ func (c *Conn) DoMarked(ctx context.Context, key string) ([][]byte, error) {
 	return all, nil
 }
 
-// executed appends the replies to the requests of a transaction, given all that was answered.
+// executed unpacks the replies to one transaction, from MULTI to EXEC, and appends the results of its requests.
 func (c *Conn) executed(to, replies [][]byte) ([][]byte, error) {
 	for _, reply := range replies[:len(replies)-1] {
-		if resp.IsError(reply) { // the transaction was not run
+		if resp.IsError(reply) { // the transaction was aborted
 			_, err := c.Parse("a transaction", reply)
 			return nil, err
 		}
@@ -192,7 +190,7 @@ func (c *Conn) executed(to, replies [][]byte) ([][]byte, error) {
 		if err != nil || m == 0 {
 			return nil, fmt.Errorf("%s: EXEC: %w", c.Addr(), resp.ErrProtocol)
 		}
-		if !first { // that of the mark
+		if !first { // skip the reply for the marker
 			to = append(to, w.Rest[:m:m])
 		}
 		w.Rest = w.Rest[m:]
@@ -200,7 +198,7 @@ func (c *Conn) executed(to, replies [][]byte) ([][]byte, error) {
 	return to, nil
 }
 
-// Send sends what there is of a request of which more will follow.
+// Send writes the queued part of an incomplete request without waiting for a reply.
 func (c *Conn) Send(ctx context.Context) error {
 	c.streaming = true
 	_, err := c.send(ctx, 0)
@@ -221,10 +219,10 @@ func (c *Conn) send(ctx context.Context, n int) ([][]byte, error) {
 	return replies, err
 }
 
-// keptBytes is how large a buffer may stay after a large value.
+// keptBytes is the maximum buffer capacity that is retained after a large value.
 const keptBytes = 4 << 20
 
-// One sends one command. An error reply is an error.
+// One sends one command and parses its reply. An error reply is returned as an error.
 func (c *Conn) One(ctx context.Context, args ...string) (resp.Reply, error) {
 	c.Add(args...)
 	replies, err := c.Do(ctx)
@@ -234,7 +232,7 @@ func (c *Conn) One(ctx context.Context, args ...string) (resp.Reply, error) {
 	return c.Parse(args[0], replies[0])
 }
 
-// Parse reads a reply to a command. An error reply is an error.
+// Parse decodes a reply to a command. An error reply is returned as an error.
 func (c *Conn) Parse(command string, reply []byte) (resp.Reply, error) {
 	r, _, err := resp.ParseReply(reply)
 	if err == nil {
@@ -246,7 +244,7 @@ func (c *Conn) Parse(command string, reply []byte) (resp.Reply, error) {
 	return r, nil
 }
 
-// Select makes the next requests go to a database.
+// Select selects a database unless it is already selected.
 func (c *Conn) Select(ctx context.Context, db int) error {
 	if c.db == db {
 		return nil
@@ -258,13 +256,13 @@ func (c *Conn) Select(ctx context.Context, db int) error {
 	return nil
 }
 
-// Info reads sections of INFO.
+// Info returns the fields of the given INFO sections.
 func (c *Conn) Info(ctx context.Context, sections ...string) (map[string]string, error) {
 	r, err := c.One(ctx, append([]string{"INFO"}, sections...)...)
 	return resp.ParseInfo(r.Text()), err
 }
 
-// Setting reads a setting of the server, "" where it does not tell.
+// Setting returns a configuration parameter, or "" if the server does not report it.
 func (c *Conn) Setting(ctx context.Context, name string) (string, error) {
 	r, err := c.One(ctx, "CONFIG", "GET", name)
 	if se := (*resp.ServerError)(nil); errors.As(err, &se) {
@@ -276,15 +274,15 @@ func (c *Conn) Setting(ctx context.Context, name string) (string, error) {
 	return r.Array[1].Text(), nil
 }
 
-// Database is one that has keys.
+// Database describes a non-empty database.
 type Database struct {
 	Number int
 	Keys   int64
-	// Volatile says that some of them have an expiry.
+	// Volatile is true if some keys have a TTL.
 	Volatile bool
 }
 
-// Databases reads them from INFO, in order.
+// Databases returns the databases listed in INFO keyspace, in ascending order.
 func Databases(info map[string]string) []Database {
 	var all []Database
 	for name, value := range info {

@@ -22,8 +22,7 @@ func dial(tb testing.TB, s *resptest.Server, timeout time.Duration) *Conn {
 	return c
 }
 
-// TestCopiesWords: what one server answers goes to another as it came, whatever its bytes and its length.
-func TestCopiesWords(t *testing.T) {
+func TestRepliesAreForwardedUnchanged(t *testing.T) {
 	t.Parallel()
 	from, to := dial(t, resptest.StartRedis(t), resptest.Patience), dial(t, resptest.StartRedis(t), resptest.Patience)
 	names := []string{"", "a\r\nb", "\x00\xff", strings.Repeat("long", 100), "$-1\r\n"}
@@ -40,24 +39,24 @@ func TestCopiesWords(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var words [][]byte
-		if cursor, words, err = Page(replies[0]); err != nil {
+		var bulks [][]byte
+		if cursor, bulks, err = Page(replies[0]); err != nil {
 			t.Fatal(err)
 		}
 		if cursor == "0" {
 			cursor = ""
 		}
-		for _, word := range words {
+		for _, bulk := range bulks {
 			from.Begin("GET", 2)
-			from.Raw(word)
+			from.Raw(bulk)
 		}
-		if replies, err = from.Do(t.Context()); err != nil || len(replies) != len(words) {
-			t.Fatalf("%d replies to %d requests, %v", len(replies), len(words), err)
+		if replies, err = from.Do(t.Context()); err != nil || len(replies) != len(bulks) {
+			t.Fatalf("%d replies to %d requests, %v", len(replies), len(bulks), err)
 		}
-		for i, word := range words {
-			copied[string(Text(word))] = true
+		for i, bulk := range bulks {
+			copied[string(Text(bulk))] = true
 			to.Begin("SET", 3)
-			to.Raw(word)
+			to.Raw(bulk)
 			to.Raw(replies[i])
 		}
 		if _, err := to.Do(t.Context()); err != nil {
@@ -71,7 +70,7 @@ func TestCopiesWords(t *testing.T) {
 	}
 }
 
-// TestDoMarked: nothing is written where the mark is gone, and an error is that of its own request.
+// TestDoMarked checks that a missing marker is reported, and that each error reply belongs to its own request.
 func TestDoMarked(t *testing.T) {
 	t.Parallel()
 	s := resptest.StartRedis(t)
@@ -96,7 +95,7 @@ func TestDoMarked(t *testing.T) {
 	if replies, err := c.DoMarked(t.Context(), "mark"); replies != nil || err != nil {
 		t.Errorf("nothing to do: %q, %v", replies, err)
 	}
-	// One that the server refuses to queue ends the transaction.
+	// A command that the server refuses to queue aborts the transaction.
 	c.Add("SET", "a", "3")
 	c.Add("NOSUCH")
 	if _, err := c.DoMarked(t.Context(), "mark"); err == nil || !strings.Contains(err.Error(), "NOSUCH") {
@@ -107,31 +106,31 @@ func TestDoMarked(t *testing.T) {
 	}
 }
 
-// TestEndsInTime: a server that stands still costs the timeout, and the end of a context is noticed at once. Replies that
-// come later are nobody's.
-func TestEndsInTime(t *testing.T) {
+// TestHungServerFailsTheConnection checks both the timeout and cancellation, and that a late reply is never returned for another
+// request.
+func TestHungServerFailsTheConnection(t *testing.T) {
 	t.Parallel()
 	s := resptest.StartRedis(t)
-	impatient, patient := dial(t, s, 50*time.Millisecond), dial(t, s, time.Hour)
+	shortTimeout, longTimeout := dial(t, s, 50*time.Millisecond), dial(t, s, time.Hour)
 	s.Pause(t)
-	if _, err := impatient.One(t.Context(), "PING"); err == nil || !strings.Contains(err.Error(), s.Addr) {
+	if _, err := shortTimeout.One(t.Context(), "PING"); err == nil || !strings.Contains(err.Error(), s.Addr) {
 		t.Errorf("got %v", err)
 	}
 	stopped := errors.New("stopped")
 	ctx, cancel := context.WithCancelCause(t.Context())
 	time.AfterFunc(10*time.Millisecond, func() { cancel(stopped) })
-	if _, err := patient.One(ctx, "PING"); !errors.Is(err, stopped) {
+	if _, err := longTimeout.One(ctx, "PING"); !errors.Is(err, stopped) {
 		t.Errorf("got %v", err)
 	}
 	s.Continue(t)
-	for _, c := range []*Conn{impatient, patient} {
+	for _, c := range []*Conn{shortTimeout, longTimeout} {
 		if r, err := c.One(t.Context(), "ECHO", "mine"); err == nil {
-			t.Errorf("a connection that has failed answers %q", r.Text())
+			t.Errorf("a failed connection returned %q", r.Text())
 		}
 	}
 }
 
-// FuzzWalker: whatever a server answers, it is taken apart or refused.
+// FuzzWalker checks that any reply is either parsed correctly or rejected.
 func FuzzWalker(f *testing.F) {
 	for _, reply := range []string{"*2\r\n$1\r\n0\r\n*2\r\n$1\r\na\r\n$0\r\n\r\n", "*2\r\n$1\r\n0\r\n*1\r\n$-1\r\n", "*2\r\n$1\r\n0\r\n*-1\r\n",
 		"-ERR x\r\n", "$3\r\nab\r\n", "$99999999999\r\n", "*2\r\n_\r\n*9\r\n", ""} {
@@ -140,12 +139,12 @@ func FuzzWalker(f *testing.F) {
 	f.Fuzz(func(t *testing.T, reply []byte) {
 		var scan resp.ReplyScanner
 		if n, err := scan.Next(reply); err != nil || n != len(reply) {
-			return // Do hands out whole replies only
+			return // Do returns only complete replies
 		}
-		if _, words, err := Page(reply); err == nil {
-			for _, word := range words {
-				if word != nil && string(resp.AppendBulk(nil, Text(word))) != string(word) {
-					t.Errorf("%q has the text %q", word, Text(word))
+		if _, bulks, err := Page(reply); err == nil {
+			for _, bulk := range bulks {
+				if bulk != nil && string(resp.AppendBulk(nil, Text(bulk))) != string(bulk) {
+					t.Errorf("%q has the text %q", bulk, Text(bulk))
 				}
 			}
 		}

@@ -10,7 +10,7 @@ import (
 // with Send is not checked.
 func (c *Conn) Guard(check func(db int, args [][]byte) error) { c.guard = check }
 
-// Requests adds n requests that are already encoded.
+// Requests queues n requests that are already encoded.
 func (c *Conn) Requests(encoded []byte, n int) {
 	c.Raw(encoded)
 	c.queued += n

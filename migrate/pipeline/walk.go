@@ -7,11 +7,11 @@ import (
 	"codis/router/resp"
 )
 
-// Walker reads the bytes of a whole reply piece by piece. A word is a string as it came, with
-// its length and both line ends, so that it can go into a request as it is.
+// Walker reads a complete RESP reply element by element. It can return bulk strings with their framing intact, so that they can be
+// copied into a request unchanged.
 type Walker struct{ Rest []byte }
 
-// Array reads the head of an array of n elements.
+// Array reads an array header and returns its length.
 func (w *Walker) Array() (n int, err error) {
 	n, head, ok := resp.ArrayLen(w.Rest)
 	if !ok || n < 0 {
@@ -21,7 +21,7 @@ func (w *Walker) Array() (n int, err error) {
 	return n, nil
 }
 
-// Word reads a string. It returns nil for a null.
+// Word reads a bulk string and returns it with its RESP framing. It returns nil for a null.
 func (w *Walker) Word() ([]byte, error) {
 	if IsNull(w.Rest) {
 		w.Rest = w.Rest[bytes.IndexByte(w.Rest, '\n')+1:]
@@ -35,18 +35,18 @@ func (w *Walker) Word() ([]byte, error) {
 	if at == 1 || end > len(w.Rest) || w.Rest[0] != '$' || w.Rest[at] != '\r' || w.Rest[end-1] != '\n' {
 		return nil, w.Wrong("a string")
 	}
-	word := w.Rest[:end:end]
+	bulk := w.Rest[:end:end]
 	w.Rest = w.Rest[end:]
-	return word, nil
+	return bulk, nil
 }
 
-// Text reads a string and returns only its bytes, nil for a null.
+// Text reads a bulk string and returns its content, or nil for a null.
 func (w *Walker) Text() ([]byte, error) {
-	word, err := w.Word()
-	return Text(word), err
+	bulk, err := w.Word()
+	return Text(bulk), err
 }
 
-// Integer reads a number.
+// Integer reads an integer reply.
 func (w *Walker) Integer() (int64, error) {
 	end := bytes.IndexByte(w.Rest, '\n') + 1
 	n, ok := resp.Int(w.Rest[:end])
@@ -57,7 +57,7 @@ func (w *Walker) Integer() (int64, error) {
 	return n, nil
 }
 
-// Wrong returns the error for a reply that is an error, or not what was asked for.
+// Wrong returns the error for an unexpected element: the server's error if it is an error reply, and a protocol error otherwise.
 func (w *Walker) Wrong(want string) error {
 	if resp.IsError(w.Rest) {
 		if r, _, err := resp.ParseReply(w.Rest); err == nil && r.Err() != nil {
@@ -67,21 +67,21 @@ func (w *Walker) Wrong(want string) error {
 	return fmt.Errorf("%w: got %.40q, expected %s", resp.ErrProtocol, w.Rest, want)
 }
 
-// Text returns the bytes of a word, nil for nil.
-func Text(word []byte) []byte {
-	if word == nil {
+// Text strips the RESP framing from a bulk string. It returns nil for nil.
+func Text(bulk []byte) []byte {
+	if bulk == nil {
 		return nil
 	}
-	return word[bytes.IndexByte(word, '\n')+1 : len(word)-2]
+	return bulk[bytes.IndexByte(bulk, '\n')+1 : len(bulk)-2]
 }
 
-// IsNull says whether a reply begins with a null, of RESP2 or RESP3.
+// IsNull reports whether a reply starts with a RESP2 or RESP3 null.
 func IsNull(reply []byte) bool {
 	return len(reply) > 0 && (reply[0] == '_' || len(reply) > 1 && (reply[0] == '$' || reply[0] == '*') && reply[1] == '-')
 }
 
-// Page reads the reply to a SCAN: the next cursor and the words.
-func Page(reply []byte) (cursor string, words [][]byte, err error) {
+// Page parses a SCAN reply into the next cursor and the RESP-encoded elements.
+func Page(reply []byte) (cursor string, bulks [][]byte, err error) {
 	w := Walker{reply}
 	if n, err := w.Array(); err != nil || n != 2 {
 		return "", nil, w.Wrong("a cursor and elements")
@@ -91,11 +91,11 @@ func Page(reply []byte) (cursor string, words [][]byte, err error) {
 		return "", nil, err
 	}
 	n, err := w.Array()
-	words = make([][]byte, n)
-	for i := range words {
-		if words[i], err = w.Word(); err != nil {
+	bulks = make([][]byte, n)
+	for i := range bulks {
+		if bulks[i], err = w.Word(); err != nil {
 			break
 		}
 	}
-	return string(text), words, err
+	return string(text), bulks, err
 }

@@ -1,8 +1,8 @@
-// Package rdb checks RDB data before a server receives it. A replica exits when its master
-// sends a damaged RDB file, so the server cannot be left to find out.
+// Package rdb checks RDB data before it is sent to a server, because a replica exits when it receives a damaged RDB file. It can
+// also build an RDB file from DUMP payloads.
 //
-// The package reads only the header and the checksum, which every Redis and Valkey version
-// writes the same way. It does not decode values, even to write a file.
+// The package reads only the header and the checksum, which every Redis and Valkey version writes the same way. It does not decode
+// values.
 package rdb
 
 import (
@@ -29,7 +29,7 @@ var (
 const (
 	headerSize   = 9 // "REDIS0010" or "VALKEY080"
 	checksumSize = 8
-	footerSize   = 2 + checksumSize // of a DUMP payload: version and checksum
+	footerSize   = 2 + checksumSize // a DUMP payload ends with the version and checksum
 	endMarker    = 0xff
 	// invalidType is not the type of any value.
 	invalidType = 200
@@ -125,7 +125,7 @@ func CheckVersion(ctx context.Context, c *resp.Client, version int) error {
 		return err
 	}
 	relaxed := len(replies[1].Array) == 2 && replies[1].Array[1].Text() == "relaxed"
-	// Replicas refuse RESTORE, which leaves only the numbers.
+	// Replicas reject RESTORE, so for them only the version numbers can be compared.
 	if RejectsPayload(fmt.Sprint(replies[0].Err())) || own != 0 && own < version && !relaxed {
 		return fmt.Errorf("%w: server %s cannot load RDB version %d; use the same product as the source, in the same version or newer", ErrVersion, c.Addr(), version)
 	}

@@ -14,7 +14,7 @@ import (
 type streamPosition struct {
 	replID  string
 	offset  int64
-	backlog bool // the server keeps one
+	backlog bool // the server has a replication backlog
 }
 
 func position(ctx context.Context, c *resp.Client) (streamPosition, error) {
@@ -30,10 +30,9 @@ func position(ctx context.Context, c *resp.Client) (streamPosition, error) {
 	return p, nil
 }
 
-// delaySync makes the server wait for some seconds before it begins a full copy for a
-// replica, as it does by default since Redis 7.0. Within that time, one that was not wanted
-// has gone. The returned function restores the settings. A server that lets nobody change
-// them may fork in vain.
+// delaySync makes the server wait a few seconds before it starts a full synchronization, as it does by default since Redis 7.0. An
+// unwanted request is cancelled within that delay. The returned function restores the settings. A server that denies CONFIG SET may
+// fork needlessly.
 func delaySync(ctx context.Context, c *resp.Client) (restore func(), err error) {
 	was := [][]string{}
 	undo := func() {
@@ -62,18 +61,18 @@ func delaySync(ctx context.Context, c *resp.Client) (restore func(), err error) 
 	return undo, nil
 }
 
-// makeBacklog makes a server that never had a replica keep a backlog: it does so once a
-// replica has asked for everything.
+// makeBacklog makes a server that has never had a replica create its backlog, by requesting a full synchronization and abandoning
+// it.
 func makeBacklog(ctx context.Context, c *resp.Client, o resp.ClientOptions) error {
 	conn, err := attach(ctx, o)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	answer := make(chan error, 1)
-	go func() { // ends with the connection
+	failed := make(chan error, 1)
+	go func() { // exits when the connection is closed
 		if _, err := PSync(conn, "", 0); err != nil {
-			answer <- err
+			failed <- err
 		}
 	}()
 	for wait := time.Millisecond; ; wait = min(2*wait, 100*time.Millisecond) {
@@ -82,7 +81,7 @@ func makeBacklog(ctx context.Context, c *resp.Client, o resp.ClientOptions) erro
 			return err
 		}
 		select {
-		case err := <-answer:
+		case err := <-failed:
 			return fmt.Errorf("%s: %w", o.Addr, err)
 		case <-ctx.Done():
 			return context.Cause(ctx)

@@ -8,8 +8,7 @@ import (
 	"codis/router/resp"
 )
 
-// FuzzParse: any bytes give the same writes and the same end in one piece and in many, and no
-// bytes make the parser panic.
+// FuzzParse checks that the parser never panics, and that its result does not depend on how the input is split.
 func FuzzParse(f *testing.F) {
 	for _, commands := range [][][]string{
 		{{"SELECT", "3"}, {"SET", "a", "1"}, {"MULTI"}, {"MSET", "a", "1", "b", "2"}, {"EXEC"}},
@@ -33,7 +32,7 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// parseIn parses a stream that comes in pieces.
+// parseIn parses a stream in pieces of the given size.
 func parseIn(stream []byte, size int) (writes []string, done int, err error) {
 	p := newParser(func(w Write) { writes = append(writes, fmt.Sprintf("%d %q %s", w.DB, w.Key, w.Command)) })
 	for end := 0; end < len(stream) && err == nil; {

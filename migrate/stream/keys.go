@@ -10,7 +10,7 @@ import (
 	"codis/router/resp"
 )
 
-// catalog asks a server for the keys of commands that are not in the command table.
+// catalog queries a server for the keys of commands that are not in the command table.
 type catalog struct {
 	options resp.ClientOptions
 	client  *resp.Client

@@ -7,7 +7,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestUnknownCommands: renamed commands are missing from the command table, like those of a module.
+// TestUnknownCommands uses renamed commands, which are missing from the command table just like module commands.
 func TestUnknownCommands(t *testing.T) {
 	t.Parallel()
 	s := resptest.StartRedis(t, "--rename-command", "MSET", "X.FIXED", "--rename-command", "ZUNIONSTORE", "X.MOVABLE", "--rename-command", "FLUSHDB", "X.KEYLESS")

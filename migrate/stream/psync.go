@@ -11,7 +11,7 @@ import (
 
 // Sync is a server's reply to PSYNC.
 type Sync struct {
-	// Full reports that a snapshot precedes the stream.
+	// Full is true if a snapshot precedes the stream.
 	Full bool
 	// Offset is the replication offset after which the stream starts.
 	Offset int64

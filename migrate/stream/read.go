@@ -15,16 +15,16 @@ import (
 
 const (
 	readBuffer = 256 << 10
-	// keptBuffer is how large a buffer may stay after a large command.
+	// keptBuffer is the maximum buffer capacity that is retained after a large command.
 	keptBuffer = 4 << 20
 )
 
-// read reports writes until the connection ends or something can't be understood.
+// read reports writes until the connection is closed or a command cannot be interpreted.
 func (f *Follower) read(r *bufio.Reader, p *parser) {
 	buf := make([]byte, 0, readBuffer)
 	for {
 		n, err := p.parse(buf)
-		f.step(p.offset, p.db >= 0, err)
+		f.advance(p.offset, p.db >= 0, err)
 		if err != nil {
 			return
 		}
@@ -34,19 +34,19 @@ func (f *Follower) read(r *bufio.Reader, p *parser) {
 			buf = slices.Grow(buf, cap(buf))
 		}
 		if n, err = r.Read(buf[len(buf):cap(buf)]); err != nil {
-			f.step(p.offset, false, fmt.Errorf("the replication stream was closed: %w", err))
+			f.advance(p.offset, false, fmt.Errorf("the replication stream was closed: %w", err))
 			return
 		}
 		buf = buf[:len(buf)+n]
 	}
 }
 
-// parser takes a stream apart.
+// parser extracts writes from a replication stream.
 type parser struct {
 	scan    resp.Scanner
 	written func(Write)
 	flushed func(db int)
-	db      int // or unnamed
+	db      int // selected database, or unknownDB
 	offset  int64
 	multi   int64 // see Write.Transaction
 	at      []int
@@ -56,13 +56,13 @@ type parser struct {
 }
 
 func newParser(written func(Write)) *parser {
-	return &parser{db: unnamed, written: written,
+	return &parser{db: unknownDB, written: written,
 		lookUp: func([][]byte) ([][]byte, error) { return nil, errors.ErrUnsupported },
 		scan:   resp.Scanner{Limits: resp.Limits{MaxBulk: math.MaxInt, MaxInline: 1 << 20, MaxArgs: math.MaxInt}}}
 }
 
-// parse reports the writes of all whole commands in buf, and returns how many bytes they
-// take. The next call must begin with the bytes behind them.
+// parse reports the writes of all complete commands in buf, and returns the number of bytes consumed. The next call must start with
+// the remaining bytes.
 func (p *parser) parse(buf []byte) (done int, err error) {
 	for {
 		n, err := p.scan.Next(buf[done:])
@@ -79,8 +79,8 @@ func (p *parser) parse(buf []byte) (done int, err error) {
 	}
 }
 
-// command reports the keys of a command. The server names the keys of everything that has
-// changed them, also of expiries, evictions, scripts and transactions.
+// command reports the keys of a command. The server replicates every modification with its keys, including expirations, evictions,
+// scripts and transactions.
 func (p *parser) command(args [][]byte) error {
 	c := command.Lookup(args[0])
 	if c != nil {
@@ -99,7 +99,7 @@ func (p *parser) command(args [][]byte) error {
 		return nil
 	case "flushall", "flushdb", "swapdb":
 		if c.Name == "flushdb" && p.flushed != nil {
-			if p.db != unnamed {
+			if p.db != unknownDB {
 				p.flushed(p.db)
 			}
 			return nil
@@ -138,7 +138,7 @@ func (p *parser) command(args [][]byte) error {
 	return nil
 }
 
-// unknown reports the keys that the server names for a command.
+// unknown reports the keys of a command that the command table lacks, as looked up on the server.
 func (p *parser) unknown(args [][]byte) error {
 	if p.db < 0 {
 		return nil
@@ -153,7 +153,7 @@ func (p *parser) unknown(args [][]byte) error {
 	return nil
 }
 
-// otherDatabase returns the database that a command writes to beside the selected one.
+// otherDatabase returns the database that a command writes to besides the selected one.
 func otherDatabase(c *command.Command, args [][]byte) (db int, ok bool) {
 	at := -1
 	switch c.Name {

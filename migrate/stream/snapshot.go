@@ -14,7 +14,7 @@ import (
 	"codis/router/resp"
 )
 
-// idleLimit is how long a server may send nothing. It sends newlines while it saves.
+// idleLimit is the read timeout. A server sends newlines while it saves, so a slow save does not trigger it.
 const idleLimit = time.Minute
 
 var errClosed = errors.New("the server closed the connection; see its log")
@@ -25,7 +25,7 @@ type Snapshot struct {
 	r    *bufio.Reader
 }
 
-// NewSnapshot takes over a connection, also if it fails.
+// NewSnapshot takes ownership of a connection, and closes it on failure.
 func NewSnapshot(ctx context.Context, c *resp.Client) (*Snapshot, error) {
 	// With this option, Redis 7 does not buffer the writes that follow the snapshot.
 	if _, err := c.Do(ctx, "REPLCONF", "rdb-only", "1"); err != nil && !errors.As(err, new(*resp.ServerError)) {
@@ -79,7 +79,7 @@ func (s *Snapshot) Read(p []byte) (int, error) {
 	}
 	n, err := s.r.Read(p)
 	if n > 0 && errors.Is(err, io.EOF) {
-		return n, nil // TLS can return the last bytes together with the end
+		return n, nil // TLS can return the last bytes together with EOF
 	}
 	return n, closedIfEOF(err)
 }

@@ -1,6 +1,5 @@
-// Package stream follows the replication stream of a redis-server without a copy of its
-// data: it takes part as a replica that asks only for what is written from now on. Package
-// mover learns from it which keys change while it copies them.
+// Package stream reads the replication stream of a redis-server without copying its data. It connects as a replica and requests
+// only the writes from the current offset on. Package mover uses it to learn which keys change during a copy.
 package stream
 
 import (
@@ -18,58 +17,56 @@ import (
 )
 
 var (
-	// ErrRefused is returned, wrapped, when the server does not let its user follow the
-	// stream: many hosted ones do not know PSYNC, or an ACL forbids it.
+	// ErrRefused is returned, wrapped, when the server denies access to its stream. Many hosted services disable PSYNC, and an ACL
+	// may forbid it.
 	ErrRefused = errors.New("the server denies access to its replication stream")
-	// ErrUnclear is returned, wrapped, after a command of which nobody can tell which keys it
-	// has changed: FLUSHALL, SWAPDB, or another write without keys.
+	// ErrUnclear is returned, wrapped, after a command that modified an unknown set of keys: FLUSHALL, SWAPDB, or another write
+	// without keys.
 	ErrUnclear = errors.New("an unknown set of keys was modified")
-	// errTurnedOver is returned when the backlog has not kept the offset that was current a
-	// moment ago.
-	errTurnedOver = errors.New("writes overflowed the server's replication backlog: raise repl-backlog-size")
+	// errBacklogOverrun is returned when the requested offset has already left the backlog.
+	errBacklogOverrun = errors.New("writes overflowed the server's replication backlog: raise repl-backlog-size")
 )
 
-// Write is one key that a command has changed. Its slices are valid during the call only.
+// Write reports one key that a command has modified. Its slices are valid only during the callback.
 type Write struct {
 	DB  int
 	Key []byte
-	// Offset is where the stream goes on behind the command.
+	// Offset is the replication offset just after the command.
 	Offset int64
-	// Transaction identifies the MULTI that contains the command; 0 for none.
+	// Transaction identifies the MULTI that contains the command, or is 0.
 	Transaction int64
-	// Command is the name of the command, in lower case. Args are all its words, the name
-	// included.
+	// Command is the lowercase command name. Args holds all arguments, including the name.
 	Command string
 	Args    [][]byte
-	// Keys are all keys of the command, including those that it only reads. Each is reported in a Write of its own.
+	// Keys lists all keys of the command, including those that it only reads. Each is reported in its own Write.
 	Keys [][]byte
 }
 
-// Follower follows one server.
+// Follower reads the replication stream of one server.
 type Follower struct {
 	conn net.Conn
 	done sync.WaitGroup
 	stop context.CancelFunc
 
 	mu     sync.Mutex
-	offset int64         // all before it has been read
+	offset int64         // everything before this offset has been reported
 	err    error         // why the stream has ended
 	moved  chan struct{} // closed and replaced when offset or err changes
-	found  bool          // the stream has said which database it is in
+	found  bool          // the stream has selected a database
 }
 
-// tries is how often a Follower asks for an offset that the backlog has lost meanwhile. The server then says nothing
-// until it begins a copy, some seconds later. So an answer that takes longer than firstAnswer, or more after each try,
-// counts as a refusal.
+// maxTries limits the PSYNC attempts for offsets that have already left the backlog. In that case the server does not reply until
+// it starts a full synchronization, seconds later, so a timeout counts as an overrun. The timeout doubles from firstTimeout to
+// maxTimeout.
 const (
-	tries       = 20
-	firstAnswer = 50 * time.Millisecond
-	lastAnswer  = 2 * time.Second
+	maxTries     = 20
+	firstTimeout = 50 * time.Millisecond
+	maxTimeout   = 2 * time.Second
 )
 
-// Open follows a server from now on: writes that are answered after Open has returned are
-// reported, by calls of written on a goroutine of the Follower. It should return soon: a
-// server gives up a replica that does not read. o is for the connections; Close ends them.
+// Open starts reading a server's replication stream. Every write that is acknowledged after Open returns is passed to written, on
+// the Follower's goroutine. written must return quickly, because a server disconnects replicas that fall behind. The caller must
+// call Close.
 func Open(ctx context.Context, o resp.ClientOptions, written func(Write)) (*Follower, error) {
 	return Follow(ctx, o, Handler{Written: written})
 }
@@ -81,7 +78,7 @@ type Handler struct {
 	Flushed func(db int)
 }
 
-// Follow is Open with a Handler.
+// Follow is like Open, but takes a Handler.
 func Follow(ctx context.Context, o resp.ClientOptions, h Handler) (*Follower, error) {
 	c, err := resp.Dial(ctx, o)
 	if err != nil {
@@ -93,36 +90,36 @@ func Follow(ctx context.Context, o resp.ClientOptions, h Handler) (*Follower, er
 		return nil, err
 	}
 	defer restore()
-	from, err := ask(ctx, c)
+	from, err := querySource(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	timeout := firstAnswer
+	timeout := firstTimeout
 	for try := 0; ; try++ {
 		f, err := open(ctx, c, o, from, timeout, h)
-		if !errors.Is(err, errTurnedOver) || try == tries {
+		if !errors.Is(err, errBacklogOverrun) || try == maxTries {
 			return f, err
 		}
-		timeout = min(2*timeout, lastAnswer)
+		timeout = min(2*timeout, maxTimeout)
 	}
 }
 
-// source is what a Follower has to know of its server.
+// source holds the server properties that a Follower depends on.
 type source struct {
-	// database is where its stream goes on: 0 if it has only one database, else unnamed.
+	// database is the initially selected database: 0 if the server has only one, and unknownDB otherwise.
 	database int
-	// aliveEvery is how often it has to hear from a replica.
+	// aliveEvery is the keepalive interval that the server requires of replicas.
 	aliveEvery time.Duration
 }
 
-// unnamed is the database of a stream that has not named one yet.
-const unnamed = -1
+// unknownDB is the database of a stream that has not sent SELECT yet.
+const unknownDB = -1
 
-func ask(ctx context.Context, c *resp.Client) (source, error) {
-	s := source{database: unnamed, aliveEvery: time.Minute}
+func querySource(ctx context.Context, c *resp.Client) (source, error) {
+	s := source{database: unknownDB, aliveEvery: time.Minute}
 	_, err := c.Do(ctx, "SELECT", "1")
 	if se := (*resp.ServerError)(nil); errors.As(err, &se) && se.Code == "ERR" {
-		s.database, err = 0, nil // there is no other one, so the stream may never name it
+		s.database, err = 0, nil // with a single database, the stream may never send SELECT
 	}
 	if err != nil {
 		return s, refusal(err)
@@ -136,8 +133,8 @@ func ask(ctx context.Context, c *resp.Client) (source, error) {
 			s.aliveEvery = time.Duration(seconds) * time.Second
 		}
 	}
-	// The server counts a replica for min-replicas-to-write during repl-min-slaves-max-lag after each word. So it hears no
-	// more than it needs.
+	// After each keepalive, the server counts this connection toward min-replicas-to-write for min-replicas-max-lag seconds. Send
+	// them no more often than necessary.
 	s.aliveEvery = s.aliveEvery * 2 / 3
 	return s, nil
 }
@@ -165,10 +162,10 @@ func open(ctx context.Context, c *resp.Client, o resp.ClientOptions, from source
 	}
 	reply, err := PSync(conn, at.replID, at.offset)
 	if err == nil && reply.Full {
-		err = errTurnedOver
+		err = errBacklogOverrun
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		err = errTurnedOver // the connection is closed before the copy begins
+		err = errBacklogOverrun // the connection is closed before the full synchronization starts
 	}
 	if err == nil {
 		err = conn.SetDeadline(time.Time{})
@@ -187,7 +184,7 @@ func open(ctx context.Context, c *resp.Client, o resp.ClientOptions, from source
 		f.read(r, p)
 	})
 	f.done.Go(func() { f.keepAlive(life, from.aliveEvery) })
-	if from.database != unnamed {
+	if from.database != unknownDB {
 		return f, nil
 	}
 	if err := f.findDatabase(ctx, c); err != nil {
@@ -197,7 +194,7 @@ func open(ctx context.Context, c *resp.Client, o resp.ClientOptions, from source
 	return f, nil
 }
 
-// attach opens a connection that speaks as a replica.
+// attach opens a connection and performs the replica handshake.
 func attach(ctx context.Context, o resp.ClientOptions) (net.Conn, error) {
 	c, err := resp.Dial(ctx, o)
 	if err != nil {
@@ -209,7 +206,7 @@ func attach(ctx context.Context, o resp.ClientOptions) (net.Conn, error) {
 	return c.Detach()
 }
 
-// refusal adds ErrRefused to an error that the server has answered.
+// refusal wraps an error reply in ErrRefused, and returns other errors unchanged.
 func refusal(err error) error {
 	if se := (*resp.ServerError)(nil); errors.As(err, &se) {
 		return fmt.Errorf("%w: %w", ErrRefused, err)
@@ -217,9 +214,8 @@ func refusal(err error) error {
 	return err
 }
 
-// findDatabase makes the stream say which database it is in. After a partial resync it goes
-// on in the one where it was, without a word. A message that is published in another one
-// makes the server send SELECT.
+// findDatabase forces the stream to select a database. After a partial resynchronization, the stream continues in its previous
+// database without repeating SELECT. Publishing a message in a different database makes the server send one.
 func (f *Follower) findDatabase(ctx context.Context, c *resp.Client) error {
 	for _, db := range []string{"1", "0"} {
 		if _, err := c.Do(ctx, "SELECT", db); err != nil {
@@ -244,17 +240,16 @@ func (f *Follower) findDatabase(ctx context.Context, c *resp.Client) error {
 	return nil
 }
 
-// channel is where nobody listens.
+// channel is the Pub/Sub channel for findDatabase. It has no subscribers.
 const channel = "codis:stream"
 
-// Reach blocks until everything before an offset of the server has been reported, or the
-// stream has ended.
+// Reach blocks until all writes before offset have been reported, or the stream has ended.
 func (f *Follower) Reach(ctx context.Context, offset int64) error {
 	for {
 		f.mu.Lock()
-		there, err, moved := f.offset >= offset, f.err, f.moved
+		reached, err, moved := f.offset >= offset, f.err, f.moved
 		f.mu.Unlock()
-		if err != nil || there {
+		if err != nil || reached {
 			return err
 		}
 		select {
@@ -265,22 +260,22 @@ func (f *Follower) Reach(ctx context.Context, offset int64) error {
 	}
 }
 
-// Err says why the stream has ended, or returns nil.
+// Err returns the reason why the stream has ended, or nil.
 func (f *Follower) Err() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.err
 }
 
-// Close ends the connection and returns when nothing more is reported.
+// Close closes the connection and waits until no more writes are reported.
 func (f *Follower) Close() {
 	f.stop()
 	_ = f.conn.Close()
 	f.done.Wait()
 }
 
-// step records that the stream was read up to an offset, or why it has ended.
-func (f *Follower) step(offset int64, found bool, err error) {
+// advance records the offset that has been read, and the error if the stream has ended.
+func (f *Follower) advance(offset int64, found bool, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.offset = offset
@@ -292,7 +287,7 @@ func (f *Follower) step(offset int64, found bool, err error) {
 	f.moved = make(chan struct{})
 }
 
-// keepAlive acknowledges nothing, so that WAIT does not count us.
+// keepAlive periodically acknowledges offset 0, which keeps the connection open without being counted by WAIT.
 func (f *Follower) keepAlive(ctx context.Context, every time.Duration) {
 	t := time.NewTicker(every)
 	defer t.Stop()
@@ -302,7 +297,7 @@ func (f *Follower) keepAlive(ctx context.Context, every time.Duration) {
 			return
 		case <-t.C:
 			if _, err := f.conn.Write(resp.AppendCommandStrings(nil, "REPLCONF", "ACK", "0")); err != nil {
-				return // read finds it, too
+				return // read reports the failure
 			}
 		}
 	}

@@ -15,7 +15,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// log gathers what a Follower reports.
+// log collects the keys that a Follower reports.
 type log struct {
 	mu   sync.Mutex
 	keys map[string]bool // as "db:key"
@@ -54,7 +54,7 @@ func follow(tb testing.TB, s *resptest.Server) (*Follower, *log) {
 	return f, l
 }
 
-// reached returns what was reported once the Follower has read all that there is.
+// reached waits until the Follower has caught up, and returns the keys reported since the last call.
 func reached(tb testing.TB, s *resptest.Server, f *Follower, l *log) []string {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(tb.Context(), resptest.Patience)
@@ -69,7 +69,6 @@ func reached(tb testing.TB, s *resptest.Server, f *Follower, l *log) []string {
 	return l.take()
 }
 
-// TestNamesEveryChangedKey: whatever changes a key, the stream names it.
 func TestNamesEveryChangedKey(t *testing.T) {
 	t.Parallel()
 	s := resptest.StartRedis(t)
@@ -123,7 +122,7 @@ func TestNamesEveryChangedKey(t *testing.T) {
 			do(command)
 		}
 		got := slices.DeleteFunc(reached(t, s, f, l), func(k string) bool { return k == "3:s" && test.want != "3:s" })
-		// A server may name more keys than it has changed, never fewer.
+		// A server may report keys that it did not change, but never omits one that it did.
 		for want := range strings.FieldsSeq(test.want) {
 			if !slices.Contains(got, want) {
 				t.Errorf("%s: reported %q, want %q", test.commands, got, test.want)
@@ -142,7 +141,7 @@ func TestNamesEveryChangedKey(t *testing.T) {
 	resptest.WaitFor(t, "the expiry to be reported", func() bool { return slices.Contains(reached(t, s, f, l), "3:again") })
 }
 
-// TestOneDatabase: a server with a single database does not name it again for who follows it later.
+// TestOneDatabase checks that a later Follower works on a single-database server, which does not repeat SELECT.
 func TestOneDatabase(t *testing.T) {
 	t.Parallel()
 	s := resptest.StartRedis(t, "--databases", "1")
@@ -158,24 +157,23 @@ func TestOneDatabase(t *testing.T) {
 	}
 }
 
-// TestShortTimeout: it hears from us more often if it gives up silent replicas earlier.
-func TestShortTimeout(t *testing.T) {
+func TestKeepAliveAdaptsToReplTimeout(t *testing.T) {
 	t.Parallel()
 	s := resptest.StartRedis(t, "--repl-timeout", "2")
 	f, l := follow(t, s)
-	silent, err := attach(t.Context(), resp.ClientOptions{Addr: s.Addr, Timeout: resptest.Patience})
+	idle, err := attach(t.Context(), resp.ClientOptions{Addr: s.Addr, Timeout: resptest.Patience})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer silent.Close()
+	defer idle.Close()
 	at, err := position(t.Context(), s.Client(t))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := PSync(silent, at.replID, at.offset); err != nil {
+	if _, err := PSync(idle, at.replID, at.offset); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := io.Copy(io.Discard, silent); err != nil { // until the server gives it up
+	if _, err := io.Copy(io.Discard, idle); err != nil { // blocks until the server disconnects it
 		t.Fatal(err)
 	}
 	if _, err := s.Client(t).Do(t.Context(), "SET", "k", "v"); err != nil {
@@ -186,8 +184,7 @@ func TestShortTimeout(t *testing.T) {
 	}
 }
 
-// TestUnclear: after a command that changes who knows what, the stream has ended.
-func TestUnclear(t *testing.T) {
+func TestKeylessWriteEndsTheStream(t *testing.T) {
 	t.Parallel()
 	for _, command := range []string{"FLUSHALL", "FLUSHDB", "SWAPDB 0 1"} {
 		s := resptest.StartRedis(t)
@@ -205,9 +202,9 @@ func TestUnclear(t *testing.T) {
 	}
 }
 
-// TestNoCopyIsMade: neither a server that never had a replica nor one whose backlog turns over
-// all the time is made to save its data, and its settings are what they were.
-func TestNoCopyIsMade(t *testing.T) {
+// TestOpenCausesNoFullSync uses a server that has never had a replica and whose backlog constantly overflows. It must not fork, and
+// its settings must be restored.
+func TestOpenCausesNoFullSync(t *testing.T) {
 	t.Parallel()
 	s := resptest.StartRedis(t, "--repl-diskless-sync", "no", "--repl-diskless-sync-delay", "0", "--repl-backlog-size", "16384")
 	c := s.Client(t)
@@ -240,8 +237,7 @@ func TestNoCopyIsMade(t *testing.T) {
 	}
 }
 
-// TestRestores: its settings are what they were also if whoever wanted to follow it has ended in the middle.
-func TestRestores(t *testing.T) {
+func TestSettingsAreRestoredAfterCancellation(t *testing.T) {
 	t.Parallel()
 	s := resptest.StartRedis(t, "--repl-diskless-sync", "no", "--repl-diskless-sync-delay", "0")
 	c := s.Client(t)
@@ -256,7 +252,7 @@ func TestRestores(t *testing.T) {
 	}
 	restore()
 	if _, err := delaySync(ctx, s.Client(t)); !errors.Is(err, context.Canceled) {
-		t.Errorf("at the end of its term: %v", err)
+		t.Errorf("after cancellation: %v", err)
 	}
 	for name, want := range map[string]string{"repl-diskless-sync": "no", "repl-diskless-sync-delay": "0"} {
 		if got := s.Setting(t, name); got != want {
@@ -265,8 +261,7 @@ func TestRestores(t *testing.T) {
 	}
 }
 
-// TestRefused: a user who may not follow the stream is told apart from a server that is away.
-func TestRefused(t *testing.T) {
+func TestDeniedPSYNCDiffersFromAnOutage(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 6, 0)
 	s := resptest.StartRedis(t)
@@ -283,8 +278,7 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-// TestIsNoReplica: clients who ask for replicas do not get us in place of one.
-func TestIsNoReplica(t *testing.T) {
+func TestWAITDoesNotCountAFollower(t *testing.T) {
 	t.Parallel()
 	s := resptest.StartRedis(t)
 	follow(t, s)
@@ -297,25 +291,23 @@ func TestIsNoReplica(t *testing.T) {
 	}
 }
 
-// TestEnds: Reach and Err tell that the server has gone, and Close returns.
-func TestEnds(t *testing.T) {
+func TestServerExitEndsTheStream(t *testing.T) {
 	t.Parallel()
 	s := resptest.StartRedis(t)
 	f, _ := follow(t, s)
 	short, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
 	if err := f.Reach(short, 1<<62); !errors.Is(err, context.DeadlineExceeded) || f.Err() != nil {
-		t.Errorf("not there yet: %v, %v", err, f.Err())
+		t.Errorf("before the offset is reached: %v, %v", err, f.Err())
 	}
 	s.Kill()
 	if err := f.Reach(t.Context(), 1<<62); err == nil || f.Err() == nil {
-		t.Errorf("the server is gone: %v, %v", err, f.Err())
+		t.Errorf("after the server's exit: %v, %v", err, f.Err())
 	}
 	f.Close()
 }
 
-// TestIsCutOff: a server ends the stream of one who does not read it, and so much is known then.
-func TestIsCutOff(t *testing.T) {
+func TestSlowFollowerReportsDisconnection(t *testing.T) {
 	t.Parallel()
 	s := resptest.StartRedis(t, "--client-output-buffer-limit", "replica", "1mb", "1mb", "1", "--repl-backlog-size", "16384")
 	c, reads := s.Client(t), make(chan struct{})
@@ -325,7 +317,7 @@ func TestIsCutOff(t *testing.T) {
 	}
 	defer f.Close()
 	value := strings.Repeat("x", 1<<20)
-	resptest.WaitFor(t, "the server to end it", func() bool {
+	resptest.WaitFor(t, "the server to disconnect the follower", func() bool {
 		if _, err := c.Do(t.Context(), "SET", "k", value); err != nil {
 			t.Error(err)
 		}
@@ -334,6 +326,6 @@ func TestIsCutOff(t *testing.T) {
 	})
 	close(reads)
 	if err := f.Reach(t.Context(), 1<<62); err == nil || f.Err() == nil {
-		t.Errorf("it goes on: %v, %v", err, f.Err())
+		t.Errorf("the stream continues: %v, %v", err, f.Err())
 	}
 }

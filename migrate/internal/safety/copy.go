@@ -33,30 +33,32 @@ func (g Group) find(addr string) Copy {
 // Copy is one server's data.
 type Copy struct {
 	Addr string
-	// Err is why the server could not be inspected. Keys and Age are then those of the last probe.
+	// Err is the reason why the server could not be inspected. Keys and Age then come from the last probe.
 	Err error
-	// Keys counts the clients' keys; -1 if unknown.
+	// Keys is the number of client keys, or -1 if unknown.
 	Keys int64
-	// Age is the time since the data was last known to be current; negative if unknown.
+	// Age is the time since the data was last known to be current, or negative if unknown.
 	Age time.Duration
 	// Foreign is nil if the data belongs to the group.
 	Foreign *Foreign
-	// At is where the data ends, and Lineage which writes it includes. Only a verified master has Lineage.Current.
+	// At is the position at which the data ends, and Lineage describes the writes that it includes. Only a verified master has
+	// Lineage.Current.
 	At      position.Copy
 	Lineage position.Lineage
-	// OwnWrites means that it has accepted writes as a master without having been promoted.
+	// OwnWrites is true if the server has accepted writes as a master without having been promoted.
 	OwnWrites bool
-	// Followed means that it was last recorded under the master's current replication ID, or was never in sync.
+	// Followed is true if the server was last recorded under the master's current replication ID, or was never in sync.
 	Followed bool
-	// InSync means that it replicates from the master, has caught up and has not diverged.
+	// InSync is true if the server replicates from the master, has caught up and has not diverged.
 	InSync bool
-	// Diverged means that it lacks data although its offset may be current.
+	// Diverged is true if the server lacks data although its offset may be current.
 	Diverged bool
-	// Resumes means that the master can serve it a partial resynchronization.
+	// Resumes is true if the master can serve this server a partial resynchronization.
 	Resumes bool
-	// NotDurable is why its AOF is incomplete; nil if it is complete or disabled.
+	// NotDurable is the reason why the server's AOF is incomplete. It is nil if the AOF is complete or disabled.
 	NotDurable error
-	// Version is its product and version, and Format its RDB version; 0 if unknown or the same for the whole group.
+	// Version is the server's product and version. Format is its RDB version, or 0 if that is unknown or the same for the whole
+	// group.
 	Version string
 	Format  int
 	Fork    Fork
@@ -64,15 +66,15 @@ type Copy struct {
 
 // Foreign describes data that does not belong to the group.
 type Foreign struct {
-	// Whose completes the sentence "it has ...".
+	// Whose describes the data's origin in messages. It completes the sentence "it has ...".
 	Whose string
-	// Group is the data's group in this cluster; 0 if there is none.
+	// Group is the group of this cluster that the data belongs to, or 0.
 	Group int
 }
 
 // Fork describes the unreplicated writes of a former master.
 type Fork struct {
-	// Exists is false for other servers.
+	// Exists is true if the server is a former master that has diverged.
 	Exists bool
 	// Forced means that an operator forced the promotion.
 	Forced bool

@@ -38,21 +38,22 @@ type Step struct {
 	Addr   string
 	// Force means that an operator accepts the loss.
 	Force bool
-	// Optional marks a promotion that only balances load, and so must not cost any redundancy.
+	// Optional marks a promotion that only balances load, and so must not reduce redundancy.
 	Optional bool
 	// Full marks a resynchronization that is full even if a partial one is possible.
 	Full bool
-	// Replicas is how many other replicas must have all data on disk after Detach or Stop.
+	// Replicas is the number of other replicas that must have all data on disk after Detach or Stop.
 	Replicas int
 	// Durable requires a complete AOF of the server that is the master afterwards.
 	Durable bool
-	// Since is the epoch at which the server of DeleteDirectory left the group, or the batch of DeleteMigrated began.
+	// Since is the epoch at which the server left the group, for DeleteDirectory, or at which the batch started, for
+	// DeleteMigrated.
 	Since uint64
 }
 
 // Verdict is the result of Check.
 type Verdict struct {
-	// Refusal is why the step must not proceed now; nil if it may.
+	// Refusal is the reason why the step must not proceed now, or nil.
 	Refusal error
 	// Copies are the group's copies before the step, and Remain those that are usable afterwards.
 	Copies, Remain []Copy
@@ -165,7 +166,7 @@ func (g Group) resync(v *Verdict, s Step, c Copy) {
 
 // unique reports whether c may have writes that the master lacks.
 func (g Group) unique(master, c Copy) bool {
-	// After the forced promotion of a diverged or emptied replica, offsets say nothing about the master's data.
+	// After the forced promotion of a diverged or emptied replica, offsets no longer describe the master's data.
 	if slices.ContainsFunc(g.Copies, func(o Copy) bool { return o.Fork.Incomparable }) {
 		master.Lineage = position.Lineage{Current: master.Lineage.Current}
 	}
@@ -182,7 +183,7 @@ func (g Group) unique(master, c Copy) bool {
 	return !master.Lineage.Contains(c.At)
 }
 
-// unverified returns why the master is not known to have the group's data.
+// unverified returns an error unless the master is known to have the group's data.
 func (g Group) unverified() error {
 	switch master := g.find(g.Master); {
 	case g.Promoting:
@@ -195,7 +196,7 @@ func (g Group) unverified() error {
 	return nil
 }
 
-// redundancy returns why the group cannot do without a server.
+// redundancy returns an error if the group cannot afford to lose the step's server.
 func (g Group) redundancy(s Step) error {
 	if s.Addr == g.Master {
 		return fmt.Errorf("server %s is the master", s.Addr)

@@ -22,12 +22,12 @@ func TestCheck(t *testing.T) {
 	type change func(g *Group, m, r, s *Copy)
 	down := errors.New("down")
 	var (
-		same      change = func(*Group, *Copy, *Copy, *Copy) {}
-		restarted change = func(_ *Group, m, _, _ *Copy) { m.Lineage.Current = "" }
-		ahead     change = func(_ *Group, _, _, s *Copy) { s.At.Offset = 401 }
-		older     change = func(_ *Group, m, r, s *Copy) { m.Format, r.Format, s.Format = 12, 12, 10 }
-		stranger  change = func(_ *Group, _, _, s *Copy) { s.Foreign = &Foreign{} }
-		neighbour change = func(_ *Group, _, _, s *Copy) { s.Foreign = &Foreign{Group: 2} }
+		same       change = func(*Group, *Copy, *Copy, *Copy) {}
+		restarted  change = func(_ *Group, m, _, _ *Copy) { m.Lineage.Current = "" }
+		ahead      change = func(_ *Group, _, _, s *Copy) { s.At.Offset = 401 }
+		older      change = func(_ *Group, m, r, s *Copy) { m.Format, r.Format, s.Format = 12, 12, 10 }
+		foreign    change = func(_ *Group, _, _, s *Copy) { s.Foreign = &Foreign{} }
+		otherGroup change = func(_ *Group, _, _, s *Copy) { s.Foreign = &Foreign{Group: 2} }
 	)
 	fork := func(f Fork) change { return func(_ *Group, _, _, s *Copy) { s.At.Offset, s.Fork = 900, f } }
 	resync := Step{Action: Resync, Addr: "s"}
@@ -43,8 +43,8 @@ func TestCheck(t *testing.T) {
 		"resync direct writes":             {func(_ *Group, _, _, s *Copy) { s.OwnWrites = true }, resync, nil, true, false},
 		"resync from a restarted master":   {restarted, resync, ErrUnverified, false, false},
 		"resync during a promotion":        {func(g *Group, _, _, _ *Copy) { g.Promoting = true }, resync, ErrUnverified, false, false},
-		"resync foreign data":              {stranger, resync, ErrForeign, true, false},
-		"resync foreign data on request":   {stranger, Step{Action: Resync, Addr: "s", Force: true}, nil, true, true},
+		"resync foreign data":              {foreign, resync, ErrForeign, true, false},
+		"resync foreign data on request":   {foreign, Step{Action: Resync, Addr: "s", Force: true}, nil, true, true},
 		"resync an older version":          {older, resync, ErrIncompatible, false, false},
 		"resume an older version":          {func(g *Group, m, r, s *Copy) { older(g, m, r, s); s.Resumes = true }, resync, nil, false, false},
 		"resync Valkey 9 from Redis 8":     {func(_ *Group, m, _, s *Copy) { m.Format, s.Format = 12, 80 }, resync, ErrIncompatible, false, false},
@@ -55,9 +55,9 @@ func TestCheck(t *testing.T) {
 		"a small forced loss":              {fork(Fork{Measured: true, Forced: true, Writes: 1, Bytes: 30}), resync, nil, true, false},
 		"an unknown loss":                  {fork(Fork{Exists: true}), resync, nil, true, false},
 		"after promoting a diverged copy":  {func(_ *Group, _, _, s *Copy) { s.Fork = Fork{Forced: true, Incomparable: true} }, resync, nil, true, false},
-		"promote foreign data":             {stranger, Step{Action: Promote, Addr: "s"}, ErrForeign, false, false},
-		"force unknown data":               {stranger, Step{Action: Promote, Addr: "s", Force: true}, nil, true, false},
-		"force another group's data":       {neighbour, Step{Action: Promote, Addr: "s", Force: true}, ErrForeign, true, false},
+		"promote foreign data":             {foreign, Step{Action: Promote, Addr: "s"}, ErrForeign, false, false},
+		"force unknown data":               {foreign, Step{Action: Promote, Addr: "s", Force: true}, nil, true, false},
+		"force another group's data":       {otherGroup, Step{Action: Promote, Addr: "s", Force: true}, ErrForeign, true, false},
 		"force a complete replica":         {same, Step{Action: Promote, Addr: "r", Force: true}, nil, false, false},
 		"force while the master is down":   {func(_ *Group, m, _, _ *Copy) { m.Err = down }, Step{Action: Promote, Addr: "r", Force: true}, nil, true, false},
 		"spread above an older version":    {older, Step{Action: Promote, Addr: "r", Optional: true}, ErrIncompatible, false, false},
