@@ -1,10 +1,9 @@
-// Package keyspace reads what a redis-server holds, key by key (Pages). Measure counts how much of it is in which slot.
-// Inspect finds keys that are where they do not belong, and reserved keys that moves have left behind. DropReserved and
-// DropOthers delete such reserved keys. Bring takes keys of slots that another group serves to that group, and
-// DeleteForeign deletes them.
+// Package keyspace scans the keys of one redis-server. Measure counts keys and bytes by slot. Inspect finds misplaced keys and
+// leftover reserved keys. DropReserved and DropOthers delete such reserved keys. Bring moves keys to the groups that serve their
+// slots, and DeleteForeign deletes them instead.
 //
-// It decides nothing itself. Its callers say which group serves a slot, which moves are over, and when something may be
-// deleted.
+// The package has no view of the cluster. Its callers decide which group serves a slot, which migrations have finished, and when a
+// key may be deleted.
 package keyspace
 
 import (
@@ -22,29 +21,29 @@ import (
 	"codis/router/resp"
 )
 
-// scanCount is the COUNT of each SCAN: about half a millisecond of the server's time.
+// scanCount is the COUNT of each SCAN, which takes a server about half a millisecond.
 const scanCount = "1000"
 
-// Do sends a command to a server and returns its reply, as the method of resp.Client does.
+// Do sends a command and returns its reply, like resp.Client.Do.
 type Do func(ctx context.Context, args ...string) (resp.Reply, error)
 
-// Key is the name of a key, and its slot without co-location rules.
+// Key is a key name and its hash slot, ignoring co-location rules.
 type Key struct {
 	Slot int
 	Name []byte
 }
 
-// Page is the answer to one SCAN.
+// Page is the result of one SCAN call.
 type Page struct {
 	DB   int
 	Keys []Key
-	// Reserved are keys that clients can't see. They are not among Keys.
+	// Reserved lists the reserved keys, which are not included in Keys.
 	Reserved [][]byte
 }
 
-// Pages goes through all keys of a server, in all databases, a page at a time. The page's database is selected on the
-// connection, and has to be so when the next page is asked for. SCAN shows every key that is there from its start to its
-// end, and may show some twice. After an error there are no more pages.
+// Pages iterates over all keys in all databases of a server. The page's database is selected on the connection, and must still be
+// selected when the loop continues. Every key that exists throughout the scan is returned, some possibly twice. Iteration stops
+// after an error.
 func Pages(ctx context.Context, do Do) iter.Seq2[Page, error] {
 	return func(yield func(Page, error) bool) {
 		sizes, err := databases(ctx, do)
@@ -69,7 +68,7 @@ func Pages(ctx context.Context, do Do) iter.Seq2[Page, error] {
 	}
 }
 
-// Selected is Pages for the database that is selected on the connection. options are for SCAN.
+// Selected is like Pages, but scans only the selected database. options are passed to SCAN.
 func Selected(ctx context.Context, do Do, options ...string) iter.Seq2[Page, error] {
 	return func(yield func(Page, error) bool) {
 		for cursor := "0"; ; {
@@ -97,7 +96,7 @@ func Selected(ctx context.Context, do Do, options ...string) iter.Seq2[Page, err
 	}
 }
 
-// databases returns how many keys there are in each database that has any.
+// databases returns the key count of each non-empty database.
 func databases(ctx context.Context, do Do) (map[int]int64, error) {
 	r, err := do(ctx, "INFO", "keyspace")
 	if err != nil {
@@ -106,7 +105,7 @@ func databases(ctx context.Context, do Do) (map[int]int64, error) {
 	return redis.ParseKeyspace(resp.ParseInfo(r.Text())), nil
 }
 
-// refused says whether a server has answered with an error.
+// refused reports whether err is an error reply from the server.
 func refused(err error) bool {
 	var se *resp.ServerError
 	return errors.As(err, &se)
