@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -27,14 +28,14 @@ func (c *cluster) audit(users []*user) {
 	}
 	for _, u := range users {
 		for id, value := range u.model {
-			want[s.Slots[topology.SlotOf([]byte(id[indexSlash(id)+1:]))].Group][id] = value
+			want[s.Slots[topology.SlotOf([]byte(id[strings.Index(id, "/")+1:]))].Group][id] = value
 		}
 	}
 	for id, servers := range c.servers {
 		keys := slices.Collect(maps.Keys(contents(c.tb, servers[0])))
 		cmds := [][]string{{"PING"}}
 		for _, key := range keys {
-			at := indexSlash(key)
+			at := strings.Index(key, "/")
 			cmds = append(cmds, []string{"SELECT", key[:at]}, []string{"GET", key[at+1:]})
 		}
 		results, got := mustPipeline(c.tb, servers[0].Client(c.tb), cmds), map[string]string{}
@@ -47,15 +48,6 @@ func (c *cluster) audit(users []*user) {
 		}
 		checkSame(c.tb, fmt.Sprintf("group %d", id), got, want[id])
 	}
-}
-
-func indexSlash(id string) int {
-	for i := range id {
-		if id[i] == '/' {
-			return i
-		}
-	}
-	return -1
 }
 
 // load runs count clients on two nodes until stop is called.

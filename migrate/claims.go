@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 
 	"codis/migrate/fence"
+	"codis/migrate/internal/catchup"
 	"codis/migrate/mover"
 	"codis/migrate/pipeline"
 	"codis/migrate/stream"
@@ -69,7 +71,7 @@ func (b *batch) openClaims(ctx context.Context, s *topology.State, name string) 
 	ctx, c.stop = context.WithCancel(context.WithoutCancel(ctx))
 	c.releaser.Go(func() { c.target.KeepAlive(ctx) })
 	c.releaser.Go(func() {
-		for sleep(ctx, releaseEvery) == nil {
+		for catchup.Sleep(ctx, releaseEvery) == nil {
 			c.mu.Lock()
 			_ = c.release(ctx) // the next Claim retries and reports the error
 			c.mu.Unlock()
@@ -216,22 +218,29 @@ func claimed(set string) mover.Lister {
 			if err := c.Select(ctx, db.Number); err != nil {
 				return err
 			}
-			for cursor, done := "0", false; !done; done = cursor == "0" {
-				c.Add("SSCAN", set, cursor, "COUNT", "1000")
-				replies, err := c.Do(ctx)
-				if err != nil {
-					return err
-				}
-				var names [][]byte
-				if cursor, names, err = pipeline.Page(replies[0]); err == nil && len(names) > 0 {
-					err = visit(db, names)
-				}
-				if err != nil {
-					return err
-				}
+			if err := scanSet(ctx, c, set, 1000, func(names [][]byte) error { return visit(db, names) }); err != nil {
+				return err
 			}
 		}
 		return nil
+	}
+}
+
+// scanSet calls visit with each non-empty page of a set's members, which are RESP-encoded.
+func scanSet(ctx context.Context, c *pipeline.Conn, set string, count int, visit func(names [][]byte) error) error {
+	for cursor := "0"; ; {
+		c.Add("SSCAN", set, cursor, "COUNT", strconv.Itoa(count))
+		replies, err := c.Do(ctx)
+		if err != nil {
+			return err
+		}
+		var names [][]byte
+		if cursor, names, err = pipeline.Page(replies[0]); err == nil && len(names) > 0 {
+			err = visit(names)
+		}
+		if err != nil || cursor == "0" {
+			return err
+		}
 	}
 }
 

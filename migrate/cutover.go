@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"codis/migrate/internal/catchup"
 	"codis/migrate/mover"
 	"codis/raftstore/topology"
 )
@@ -59,7 +60,7 @@ func (b *batch) cutOver(ctx context.Context) error {
 		}
 		b.c.log.Warn("cutover timed out; requests resume on the source", "job", b.job, "epoch", b.epoch, "error", err)
 		b.c.progressOf(b.job).setReason(b.taskKey, err.Error())
-		if err := sleep(ctx, time.Duration(try)*b.c.cfg.Backoff); err != nil {
+		if err := catchup.Sleep(ctx, time.Duration(try)*b.c.cfg.Backoff); err != nil {
 			return err
 		}
 	}

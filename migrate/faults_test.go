@@ -2,6 +2,8 @@ package migrate
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -219,13 +221,6 @@ func TestDeposedLeaderWritesNothing(t *testing.T) {
 	c.waitAllDone()
 	must(t, c.master(1).Client(t), "FLUSHALL")
 	if left := contents(t, c.master(2)); len(left) > 0 {
-		t.Errorf("%d keys have come to the target: %.100q", len(left), strings.Join(keysOf(left), " "))
+		t.Errorf("%d keys have come to the target: %.100q", len(left), strings.Join(slices.Sorted(maps.Keys(left)), " "))
 	}
-}
-
-func keysOf(m map[string]string) (keys []string) {
-	for key := range m {
-		keys = append(keys, key)
-	}
-	return keys
 }

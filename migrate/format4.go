@@ -157,16 +157,7 @@ func (o *format4Batch) propagateDeletions(ctx context.Context, s *topology.State
 
 // propagateSlot is propagateDeletions for the keys in one slot's set.
 func (o *format4Batch) propagateSlot(ctx context.Context, from *pipeline.Conn, slot int, set string) error {
-	for cursor := "0"; ; {
-		from.Add("SSCAN", set, cursor, "COUNT", "250")
-		replies, err := from.Do(ctx)
-		if err != nil {
-			return err
-		}
-		var names [][]byte
-		if cursor, names, err = pipeline.Page(replies[0]); err != nil {
-			return err
-		}
+	return scanSet(ctx, from, set, 250, func(names [][]byte) error {
 		for _, name := range names {
 			from.AddKey("EXISTS", pipeline.Text(name))
 			o.other.AddKey("SISMEMBER", fence.AppendMovedKey(nil, slot, o.epoch), string(pipeline.Text(name)))
@@ -186,12 +177,8 @@ func (o *format4Batch) propagateSlot(ctx context.Context, from *pipeline.Conn, s
 			}
 		}
 		if len(gone) > 1 {
-			if _, err := o.other.One(ctx, gone...); err != nil {
-				return err
-			}
+			_, err = o.other.One(ctx, gone...)
 		}
-		if cursor == "0" {
-			return nil
-		}
-	}
+		return err
+	})
 }

@@ -154,10 +154,8 @@ func (i *inspection) modules(ctx context.Context, from, to *pipeline.Conn) error
 		r, _, err := resp.ParseReply(frames[0])
 		names := map[string]bool{}
 		for _, e := range r.Array {
-			for j := 0; j+1 < len(e.Array); j += 2 {
-				if e.Array[j].Text() == "name" && e.Array[j+1].Text() != "lua" { // Valkey's script engine has no data type
-					names[e.Array[j+1].Text()] = true
-				}
+			if name, ok := redis.Fields(e)["name"]; ok && name.Text() != "lua" { // Valkey's script engine has no data type
+				names[name.Text()] = true
 			}
 		}
 		return names, err == nil && r.Err() == nil, nil
@@ -211,9 +209,7 @@ func (i *inspection) clocks(ctx context.Context, from, to *pipeline.Conn) error 
 		if err != nil || len(r.Array) != 2 {
 			return 0, err
 		}
-		seconds, _ := strconv.ParseInt(r.Array[0].Text(), 10, 64)
-		micros, _ := strconv.ParseInt(r.Array[1].Text(), 10, 64)
-		return time.Unix(seconds, micros*1000).Sub(began.Add(time.Since(began) / 2)), nil
+		return time.UnixMilli(redis.UnixMilli(r)).Sub(began.Add(time.Since(began) / 2)), nil
 	}
 	a, err := read(from)
 	if err != nil {

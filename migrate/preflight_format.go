@@ -7,7 +7,6 @@ import (
 	"codis/migrate/mover"
 	"codis/migrate/pipeline"
 	"codis/migrate/redis"
-	"codis/router/resp"
 )
 
 // format checks that both masters accept writes, and reports how values will be copied.
@@ -19,7 +18,7 @@ func (i *inspection) format(ctx context.Context, from, to *pipeline.Conn) error 
 	var dialects []mover.Dialect
 	for n, t := range servers {
 		const timeout = 5 * time.Second
-		d, err := mover.AskDialect(ctx, resp.ClientOptions{Addr: t.Addr, User: t.Auth.User, Password: t.Auth.Password, TLS: t.TLS, Name: toolName, DialTimeout: timeout, Timeout: timeout})
+		d, err := mover.AskDialect(ctx, t.Options(toolName, timeout, timeout))
 		if err != nil {
 			return err
 		}

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"codis/migrate/internal/catchup"
 	"codis/raftstore/topology"
 )
 
@@ -185,7 +186,7 @@ func reportDue(was, now reported, every time.Duration) bool {
 // report commits each job's progress and reason whenever reportDue returns true.
 func (r *run) report(ctx context.Context) {
 	last := map[uint64]reported{}
-	for sleep(ctx, r.c.cfg.ReportEvery/4) == nil {
+	for catchup.Sleep(ctx, r.c.cfg.ReportEvery/4) == nil {
 		s := r.c.store.State()
 		for id, j := range s.Jobs {
 			if j.State.Finished() {

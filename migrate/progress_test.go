@@ -58,12 +58,7 @@ func TestProgressOfStalledJobIsValid(t *testing.T) {
 	}
 	c.assign(1)
 	job := c.migrate(topology.JobOptions{}, topology.SlotMove{Start: 1, End: 2, From: 1, To: 2})
-	cfg := DefaultConfig()
-	cfg.Store, cfg.Name = c.store.lead(), "n1"
-	leader, err := New(cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
+	leader := c.idle()
 	progress, now := leader.progressOf(job), time.Now()
 	progress.sample(now, 1e6)
 	progress.add(1000, 0)

@@ -51,12 +51,7 @@ func replication(tb testing.TB, c *resp.Client) map[string]string {
 func TestCleanupOnAReplacedMasterDoesNotCount(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2, replicas: 1})
-	cfg := DefaultConfig()
-	cfg.Store, cfg.Name = c.store.lead(), "n1"
-	ctl, err := New(cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
+	ctl := c.idle()
 	r := &run{c: ctl}
 	replaced := func(group int) bool {
 		return errors.Is(r.cleaned(t.Context(), task{}, 1, group, 0), errReplaced)

@@ -16,8 +16,7 @@ import (
 
 // options returns the client options for a server of a group. name is the connection name.
 func (c *Controller) options(s *topology.State, group int, addr, name string) resp.ClientOptions {
-	t := redis.TargetFor(s, group, addr)
-	return resp.ClientOptions{Addr: t.Addr, User: t.Auth.User, Password: t.Auth.Password, Name: name, TLS: t.TLS, DialTimeout: c.cfg.DialTimeout, Timeout: c.cfg.CallTimeout}
+	return redis.TargetFor(s, group, addr).Options(name, c.cfg.DialTimeout, c.cfg.CallTimeout)
 }
 
 // open connects to a group's master.

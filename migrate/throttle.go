@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"codis/migrate/internal/catchup"
 	"codis/raftstore/topology"
 )
 
@@ -59,7 +60,7 @@ func (l *limiter) wait(ctx context.Context, state func() *topology.State, job ui
 		if left <= 0 {
 			return ctx.Err()
 		}
-		if err := sleep(ctx, min(left, limitPoll)); err != nil {
+		if err := catchup.Sleep(ctx, min(left, limitPoll)); err != nil {
 			l.mu.Lock()
 			defer l.mu.Unlock()
 			l.keys.admitted += float64(keys)

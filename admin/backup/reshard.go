@@ -20,6 +20,7 @@ import (
 	"codis/migrate/mover"
 	"codis/migrate/pipeline"
 	"codis/migrate/rdb"
+	"codis/migrate/redis"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 )
@@ -126,7 +127,7 @@ func (r *resharder) read(ctx context.Context, s *server) error {
 		return err
 	}
 	t := s.target
-	c, err := pipeline.Dial(ctx, resp.ClientOptions{Addr: t.Addr, User: t.Auth.User, Password: t.Auth.Password, TLS: t.TLS, Timeout: idleLimit})
+	c, err := pipeline.Dial(ctx, t.Options("", 0, idleLimit))
 	if err != nil {
 		return err
 	}
@@ -169,37 +170,30 @@ func readOnce(ctx context.Context, c *pipeline.Conn, db int, count audit.Count, 
 		return err
 	}
 	seen := make(map[[12]byte]struct{}, count.Keys)
-	for cursor := ""; cursor != "0"; {
-		page, err := c.One(ctx, "SCAN", cmp.Or(cursor, "0"), "COUNT", "1000")
-		if err != nil || len(page.Array) != 2 {
-			return cmp.Or(err, resp.ErrProtocol)
+	for names, err := range redis.Scan(ctx, c.One, 1000) {
+		if err != nil {
+			return err
 		}
 		batch := mover.Batch{DB: db, Persistent: count.Expires == 0}
-		for _, name := range page.Array[1].Array {
-			sum, before := sha256.Sum256(name.Str), len(seen)
+		for _, name := range names {
+			sum, before := sha256.Sum256(name), len(seen)
 			if seen[[12]byte(sum[:])] = struct{}{}; len(seen) > before {
-				batch.Keys = append(batch.Keys, name.Str)
+				batch.Keys = append(batch.Keys, name)
 			}
 		}
 		if _, err := reader.Read(ctx, batch, visit); err != nil {
 			return err
 		}
-		cursor = page.Array[0].Text()
 	}
 	return nil
 }
 
 func (r *resharder) readFunctions(ctx context.Context, c *pipeline.Conn) error {
-	list, err := c.One(ctx, "FUNCTION", "LIST", "WITHCODE")
+	libraries, err := redis.Libraries(ctx, c.One)
 	if e, ok := errors.AsType[*resp.ServerError](err); ok && e.UnknownCommand() { // before Redis 7
 		return nil
 	}
-	for _, library := range list.Array {
-		fields := map[string]string{}
-		for i := 0; i+1 < len(library.Array); i += 2 {
-			fields[library.Array[i].Text()] = library.Array[i+1].Text()
-		}
-		name, code := fields["library_name"], fields["library_code"]
+	for name, code := range libraries {
 		if other, seen := r.libraries[name]; seen && other != code {
 			return fmt.Errorf("function library %q differs between the backup's groups; restore without --group", name)
 		}

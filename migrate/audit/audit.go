@@ -7,7 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -93,15 +93,8 @@ func Read(ctx context.Context, c *resp.Client) (Sample, error) {
 }
 
 // replicaAddrs returns the addresses of the connected replicas. It omits stream readers, which announce no port.
-func replicaAddrs(info resp.Info) (addrs []string) {
-	for i := range info.Int("connected_slaves") {
-		var host, port string
-		fields := strings.ReplaceAll(info["slave"+strconv.FormatInt(i, 10)], ",", " ")
-		if _, err := fmt.Sscanf(fields, "ip=%s port=%s", &host, &port); err == nil && port != "0" {
-			addrs = append(addrs, net.JoinHostPort(host, port))
-		}
-	}
-	return addrs
+func replicaAddrs(info resp.Info) []string {
+	return slices.DeleteFunc(redis.ParseFacts("", info).Followers, func(addr string) bool { return strings.HasSuffix(addr, ":0") || strings.HasSuffix(addr, ":") })
 }
 
 // Evicts reports whether the server deletes keys when it reaches its memory limit.

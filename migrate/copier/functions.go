@@ -15,13 +15,7 @@ import (
 type libraries map[string]string
 
 func listLibraries(ctx context.Context, t redis.Target) (libraries, error) {
-	reply, err := command(ctx, t, "FUNCTION", "LIST", "WITHCODE")
-	all := libraries{}
-	for _, library := range reply.Array {
-		fields := fieldsOf(library)
-		all[fields["library_name"]] = fields["library_code"]
-	}
-	return all, err
+	return redis.Libraries(ctx, func(ctx context.Context, args ...string) (resp.Reply, error) { return command(ctx, t, args...) })
 }
 
 // sourceLibraries returns the libraries of all source masters.

@@ -93,8 +93,8 @@ func findViaSentinel(ctx context.Context, c *resp.Client, servers redis.Target) 
 	}
 	var addrs []string
 	for _, master := range list.Array {
-		fields := fieldsOf(master)
-		addrs = append(addrs, net.JoinHostPort(fields["ip"], fields["port"]))
+		fields := redis.Fields(master)
+		addrs = append(addrs, net.JoinHostPort(fields["ip"].Text(), fields["port"].Text()))
 	}
 	if len(addrs) != 1 {
 		return nil, fmt.Errorf("the Sentinel %s monitors %d masters; specify the address of one of them: %s", c.Addr(), len(addrs), strings.Join(addrs, ", "))
@@ -252,17 +252,8 @@ func command(ctx context.Context, t redis.Target, args ...string) (resp.Reply, e
 	return c.One(ctx, args...)
 }
 
-// fieldsOf reads an array of alternating names and values.
-func fieldsOf(r resp.Reply) map[string]string {
-	fields := map[string]string{}
-	for i := 0; i+1 < len(r.Array); i += 2 {
-		fields[r.Array[i].Text()] = r.Array[i+1].Text()
-	}
-	return fields
-}
-
 func options(t redis.Target) resp.ClientOptions {
-	return resp.ClientOptions{Addr: t.Addr, User: t.Auth.User, Password: t.Auth.Password, TLS: t.TLS, DialTimeout: 5 * time.Second, Timeout: requestTimeout}
+	return t.Options("", 5*time.Second, requestTimeout)
 }
 
 // ErrAgain is returned, wrapped, when the copy must be restarted.

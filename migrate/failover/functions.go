@@ -144,22 +144,12 @@ func librariesAt(ctx context.Context, t redis.Target) (map[string]string, error)
 // libraries returns the code of each function library; none for a server that does
 // not know FUNCTION, which came with Redis 7.0.
 func libraries(ctx context.Context, c *resp.Client) (map[string]string, error) {
-	list, err := c.Do(ctx, "FUNCTION", "LIST", "WITHCODE")
+	code, err := redis.Libraries(ctx, c.Do)
 	if err != nil {
 		if err = redis.Explain(c.Addr(), err); errors.Is(err, redis.ErrCommand) {
 			return nil, nil
 		}
 		return nil, err
-	}
-	code := map[string]string{}
-	for _, library := range list.Array {
-		fields := map[string]string{}
-		for i := 0; i+1 < len(library.Array); i += 2 {
-			fields[library.Array[i].Text()] = library.Array[i+1].Text()
-		}
-		if name := fields["library_name"]; name != "" {
-			code[name] = fields["library_code"]
-		}
 	}
 	return code, nil
 }

@@ -103,20 +103,23 @@ func compareDatabase(ctx context.Context, pair [2]*resp.Client, db int) error {
 	if err := sameReply(ctx, pair, []string{"SELECT", strconv.Itoa(db)}); err != nil {
 		return err
 	}
-	for cursor := "0"; ; {
-		page, err := pair[0].Do(ctx, "SCAN", cursor, "COUNT", "200")
-		if err != nil || len(page.Array) != 2 {
-			return errors.Join(err, resp.ErrProtocol)
+	for names, err := range redis.Scan(ctx, pair[0].Do, 200) {
+		if err != nil {
+			return err
 		}
-		keys := slices.DeleteFunc(page.Array[1].Strings(), func(key string) bool { return fence.IsReserved([]byte(key)) })
+		var keys []string
+		for _, name := range slices.DeleteFunc(names, fence.IsReserved) {
+			keys = append(keys, string(name))
+		}
 		digest := append([]string{"EVAL", digestKeys, strconv.Itoa(len(keys))}, keys...)
 		if err = sameReply(ctx, pair, digest); errors.Is(err, errDifferent) {
 			err = sameReply(ctx, pair, digest) // a key may have expired between the two servers' replies
 		}
-		if cursor = page.Array[0].Text(); err != nil || cursor == "0" {
+		if err != nil {
 			return err
 		}
 	}
+	return nil
 }
 
 func sameReply(ctx context.Context, pair [2]*resp.Client, args []string) error {

@@ -13,6 +13,7 @@ import (
 	"codis/migrate/fence"
 	"codis/migrate/mover"
 	"codis/migrate/pipeline"
+	"codis/migrate/redis"
 	"codis/migrate/stream"
 	"codis/raftstore/topology"
 	"codis/router/resp"
@@ -41,7 +42,7 @@ type Index struct {
 	// scanning is a lock that can be awaited with a context. It guards the scan's position.
 	scanning  chan struct{}
 	databases []pipeline.Database // databases that are not fully scanned yet
-	cursor    string
+	cursor    redis.Cursor
 
 	mu               sync.Mutex
 	file             *spool
@@ -64,7 +65,7 @@ var (
 
 // Open starts reading the source's replication stream. The first listing scans the source.
 func Open(ctx context.Context, cfg Config) (*Index, error) {
-	x := &Index{cfg: cfg, file: newSpool(cfg.Dir), scanning: make(chan struct{}, 1), cursor: "0", credit: baseCredit}
+	x := &Index{cfg: cfg, file: newSpool(cfg.Dir), scanning: make(chan struct{}, 1), credit: baseCredit}
 	var err error
 	if x.follower, err = stream.Follow(ctx, cfg.Source, stream.Handler{Written: x.recordWrite, Flushed: ignoreFlush}); err != nil {
 		x.fail(err)

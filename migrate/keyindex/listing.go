@@ -2,7 +2,6 @@ package keyindex
 
 import (
 	"context"
-	"strconv"
 
 	"codis/migrate/fence"
 	"codis/migrate/mover"
@@ -59,23 +58,18 @@ func (l *listing) scanPage(ctx context.Context) error {
 	if err := l.conn.Select(ctx, db); err != nil {
 		return err
 	}
-	l.conn.Add("SCAN", x.cursor, "COUNT", strconv.Itoa(pageKeys))
-	replies, err := l.conn.Do(ctx)
+	keys, err := x.cursor.Next(ctx, l.conn.One, pageKeys)
 	if err != nil {
 		return err
 	}
-	cursor, names, err := pipeline.Page(replies[0])
-	if err != nil {
-		return err
-	}
-	if x.cursor = cursor; cursor == "0" {
+	if x.cursor == "" {
 		x.databases = x.databases[1:]
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	for _, name := range names {
-		key := pipeline.Text(name)
+	for _, key := range keys {
 		if slot := x.cfg.Placement.Slot(db, key); x.cfg.Slots[slot] && !fence.IsReserved(key) {
+			name := resp.AppendBulk(make([]byte, 0, len(key)+10), key)
 			x.file.add(&x.scanned[slot], db, name)
 			x.credit += creditFactor * int64(len(name))
 			if l.slots[slot] {

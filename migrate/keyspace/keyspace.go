@@ -22,7 +22,7 @@ import (
 )
 
 // scanCount is the COUNT of each SCAN, which takes a server about half a millisecond.
-const scanCount = "1000"
+const scanCount = 1000
 
 // Do sends a command and returns its reply, like resp.Client.Do.
 type Do func(ctx context.Context, args ...string) (resp.Reply, error)
@@ -71,25 +71,16 @@ func Pages(ctx context.Context, do Do) iter.Seq2[Page, error] {
 // Selected is like Pages, but scans only the selected database. options are passed to SCAN.
 func Selected(ctx context.Context, do Do, options ...string) iter.Seq2[Page, error] {
 	return func(yield func(Page, error) bool) {
-		for cursor := "0"; ; {
-			r, err := do(ctx, append([]string{"SCAN", cursor, "COUNT", scanCount}, options...)...)
-			if err == nil && len(r.Array) != 2 {
-				err = fmt.Errorf("SCAN returned %s instead of a cursor and keys: %w", r.Kind, resp.ErrProtocol)
-			}
-			if err != nil {
-				yield(Page{}, err)
-				return
-			}
-			names := r.Array[1].Array
+		for names, err := range redis.Scan(ctx, do, scanCount, options...) {
 			page := Page{Keys: make([]Key, 0, len(names))}
 			for _, name := range names {
-				if fence.IsReserved(name.Str) {
-					page.Reserved = append(page.Reserved, name.Str)
+				if fence.IsReserved(name) {
+					page.Reserved = append(page.Reserved, name)
 				} else {
-					page.Keys = append(page.Keys, Key{Slot: topology.SlotOf(name.Str), Name: name.Str})
+					page.Keys = append(page.Keys, Key{Slot: topology.SlotOf(name), Name: name})
 				}
 			}
-			if cursor = r.Array[0].Text(); !yield(page, nil) || cursor == "0" {
+			if !yield(page, err) {
 				return
 			}
 		}

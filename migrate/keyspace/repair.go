@@ -214,13 +214,9 @@ func clock(ctx context.Context, c *resp.Client) (time.Time, error) {
 	if err != nil {
 		return time.Time{}, err
 	}
-	if len(r.Array) != 2 {
+	now := redis.UnixMilli(r)
+	if now == 0 {
 		return time.Time{}, fmt.Errorf("%s: TIME: %w", c.Addr(), resp.ErrProtocol)
 	}
-	seconds, err := strconv.ParseInt(r.Array[0].Text(), 10, 64)
-	micros, err2 := strconv.ParseInt(r.Array[1].Text(), 10, 64)
-	if err := errors.Join(err, err2); err != nil {
-		return time.Time{}, fmt.Errorf("%s: TIME: %w", c.Addr(), err)
-	}
-	return time.UnixMilli(seconds*1000 + micros/1000), nil
+	return time.UnixMilli(now), nil
 }

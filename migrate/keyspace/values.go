@@ -16,7 +16,7 @@ import (
 const readTimeout = 30 * time.Second
 
 func options(t redis.Target) resp.ClientOptions {
-	return resp.ClientOptions{Addr: t.Addr, User: t.Auth.User, Password: t.Auth.Password, TLS: t.TLS, Name: "codis-tool", Timeout: readTimeout}
+	return t.Options(redis.ClientName, 0, readTimeout)
 }
 
 // readerFor returns a reader that encodes the orphans in a format that dest can store.

@@ -3,6 +3,8 @@ package mover
 import (
 	"context"
 	"slices"
+
+	"codis/migrate/redis"
 )
 
 // noteLapsed records the keys that had already expired when they were written. The target drops such keys without a notification.
@@ -11,7 +13,7 @@ func (m *Mover) noteLapsed(ctx context.Context, v values) error {
 		return nil
 	}
 	reply, err := m.to.One(ctx, "TIME")
-	lapsed, now := page{db: v.db}, unixMilli(reply)
+	lapsed, now := page{db: v.db}, redis.UnixMilli(reply)
 	for _, it := range v.items {
 		if it.expiry >= 0 && it.expiry <= now {
 			lapsed.names = append(lapsed.names, slices.Clone(it.name))

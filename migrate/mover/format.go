@@ -63,7 +63,7 @@ func AskDialect(ctx context.Context, o resp.ClientOptions) (Dialect, error) {
 	d.release, _ = redis.ParseVersion(release)
 	d.compatible, _ = redis.ParseVersion(info["redis_version"])
 	for _, module := range modules.Array {
-		if name := fieldsOf(module)["name"].Text(); name != "lua" { // Valkey's script engine has no data type
+		if name := redis.Fields(module)["name"].Text(); name != "lua" { // Valkey's script engine has no data type
 			d.modules = append(d.modules, name)
 		}
 	}
@@ -190,13 +190,4 @@ func (f Format) admit(db int, args [][]byte) error {
 
 func (f Format) needsDump(what string) error {
 	return fmt.Errorf("%s can only be copied with DUMP, but %s; use target servers of the source's product and version, or delete the key", what, f.NoDump)
-}
-
-// fieldsOf reads an array of alternating names and values.
-func fieldsOf(r resp.Reply) map[string]resp.Reply {
-	fields := make(map[string]resp.Reply, len(r.Array)/2)
-	for i := 0; i+1 < len(r.Array); i += 2 {
-		fields[r.Array[i].Text()] = r.Array[i+1]
-	}
-	return fields
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strconv"
 
+	"codis/migrate/redis"
 	"codis/router/resp"
 )
 
@@ -25,7 +26,7 @@ type sizeLimits struct {
 // sizeLimitsOf reads the replies to CONFIG GET for both settings.
 func sizeLimitsOf(server string, bulk, buffer resp.Reply) sizeLimits {
 	read := func(r resp.Reply, setting string, reserve int64) sizeLimit {
-		n, _ := strconv.ParseInt(fieldsOf(r)[setting].Text(), 10, 64) // 0 if CONFIG is denied
+		n, _ := strconv.ParseInt(redis.Fields(r)[setting].Text(), 10, 64) // 0 if CONFIG is denied
 		return sizeLimit{max(0, n-reserve), server, setting}
 	}
 	l := sizeLimits{read(bulk, bulkSetting, 0), read(buffer, bufferSetting, bufferReserve)}

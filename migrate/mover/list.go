@@ -2,12 +2,12 @@ package mover
 
 import (
 	"context"
-	"slices"
-	"strconv"
 
 	"codis/migrate/fence"
 	"codis/migrate/pipeline"
+	"codis/migrate/redis"
 	"codis/raftstore/topology"
+	"codis/router/resp"
 )
 
 // Match selects keys. It must be safe for concurrent use. Reserved keys are never selected, regardless of its result.
@@ -52,27 +52,24 @@ func scanDatabase(ctx context.Context, c *pipeline.Conn, db pipeline.Database, m
 		return err
 	}
 	var names [][]byte
-	for cursor, done := "0", false; !done; {
-		c.Add("SCAN", cursor, "COUNT", strconv.Itoa(scanKeys))
-		replies, err := c.Do(ctx)
+	for keys, err := range redis.Scan(ctx, c.One, scanKeys) {
 		if err != nil {
 			return err
 		}
-		var next [][]byte
-		if cursor, next, err = pipeline.Page(replies[0]); err != nil {
-			return err
+		for _, key := range keys {
+			if !fence.IsReserved(key) && match(db.Number, key) {
+				names = append(names, resp.AppendBulk(make([]byte, 0, len(key)+10), key))
+			}
 		}
-		done = cursor == "0"
-		names = append(names, slices.DeleteFunc(next, func(bulk []byte) bool {
-			name := pipeline.Text(bulk)
-			return fence.IsReserved(name) || !match(db.Number, name)
-		})...)
-		if len(names) >= scanKeys || done && len(names) > 0 {
+		if len(names) >= scanKeys {
 			if err := visit(db, names); err != nil {
 				return err
 			}
 			names = nil
 		}
 	}
-	return nil
+	if len(names) == 0 {
+		return nil
+	}
+	return visit(db, names)
 }

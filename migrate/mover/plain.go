@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"codis/migrate/pipeline"
+	"codis/migrate/redis"
 	"codis/router/resp"
 )
 
@@ -68,7 +69,7 @@ func (t *Transfer) plain(ctx context.Context, keys []key, volatile bool) ([]item
 		case kind == "stream":
 			var info resp.Reply
 			if info, err = t.read.Parse("XINFO", w.Rest); err == nil {
-				it.unfit = t.format.buildStream(it, fieldsOf(info))
+				it.unfit = t.format.buildStream(it, redis.Fields(info))
 			}
 		default:
 			var elements [][]byte

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"codis/migrate/pipeline"
+	"codis/migrate/redis"
 	"codis/router/resp"
 )
 
@@ -38,7 +39,7 @@ func (f Format) buildStream(it *item, info map[string]resp.Reply) error {
 	key, entries := string(pipeline.Text(it.name)), map[string][]resp.Reply{} // nil for a placeholder
 	var groups item
 	for _, g := range info["groups"].Array {
-		if err := f.buildGroup(&groups, key, fieldsOf(g), entries); err != nil {
+		if err := f.buildGroup(&groups, key, redis.Fields(g), entries); err != nil {
 			return err
 		}
 	}
@@ -91,7 +92,7 @@ func (f Format) buildGroup(it *item, key string, group map[string]resp.Reply, en
 	}
 	it.add(create...)
 	for _, consumer := range group["consumers"].Array {
-		it.add("XGROUP", "CREATECONSUMER", key, name, fieldsOf(consumer)["name"].Text())
+		it.add("XGROUP", "CREATECONSUMER", key, name, redis.Fields(consumer)["name"].Text())
 	}
 	for _, p := range group["pending"].Array {
 		if len(p.Array) != 4 {

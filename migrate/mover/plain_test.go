@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"codis/migrate/redis"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
@@ -50,10 +51,10 @@ func TestCoreTypesToAnOlderServer(t *testing.T) {
 				text += fmt.Sprintf("%q\n", resptest.AppendReply(nil, tr.do(s, read)))
 			}
 			for _, key := range []string{"stream", "unused", "drained"} {
-				info := fieldsOf(tr.do(s, "XINFO STREAM "+key))
+				info := redis.Fields(tr.do(s, "XINFO STREAM "+key))
 				text += fmt.Sprintln(info["last-generated-id"].Text(), info["entries-added"].Int, info["max-deleted-entry-id"].Text(), info["groups"].Int)
 			}
-			g := fieldsOf(tr.do(s, "XINFO GROUPS stream").Array[0])
+			g := redis.Fields(tr.do(s, "XINFO GROUPS stream").Array[0])
 			return text + fmt.Sprintln(g["consumers"].Int, g["entries-read"].Int, g["last-delivered-id"].Text(),
 				tr.do(s, "XPENDING stream g 4 4 1").Array[0].Array[3].Int, (tr.do(s, "EXPIRETIME list").Int+50)/100, tr.do(s, "SELECT 3", "SCARD other").Int)
 		}

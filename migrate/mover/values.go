@@ -9,6 +9,7 @@ import (
 	"strconv"
 
 	"codis/migrate/pipeline"
+	"codis/migrate/redis"
 	"codis/router/resp"
 )
 
@@ -233,7 +234,7 @@ func (t *Transfer) parseExpiries(items []item, replies [][]byte) error {
 		if err != nil {
 			return err
 		}
-		now, replies = unixMilli(r), replies[1:]
+		now, replies = redis.UnixMilli(r), replies[1:]
 	}
 	for i := range items {
 		n, ok := integer(replies[i])
@@ -248,16 +249,6 @@ func (t *Transfer) parseExpiries(items []item, replies [][]byte) error {
 		}
 	}
 	return nil
-}
-
-// unixMilli parses a TIME reply.
-func unixMilli(r resp.Reply) int64 {
-	if len(r.Array) != 2 {
-		return 0
-	}
-	seconds, _ := strconv.ParseInt(r.Array[0].Text(), 10, 64)
-	micros, _ := strconv.ParseInt(r.Array[1].Text(), 10, 64)
-	return seconds*1000 + micros/1000
 }
 
 // quoteKey quotes and truncates a RESP-encoded key name for display.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"codis/migrate/pipeline"
+	"codis/migrate/redis"
 	"codis/router/resp"
 )
 
@@ -27,7 +28,7 @@ func Finish(ctx context.Context, s Servers, keys []Key, lost func(Key, error)) e
 		if err != nil {
 			return err
 		}
-		now, ttl = unixMilli(r), "PTTL"
+		now, ttl = redis.UnixMilli(r), "PTTL"
 	}
 	source, err := states(ctx, s.From, keys, ttl)
 	if err != nil {
@@ -46,7 +47,7 @@ func Finish(ctx context.Context, s Servers, keys []Key, lost func(Key, error)) e
 		}
 		// Some versions replicate neither a group's read counter nor consumers that have read nothing.
 		for j, group := range want.groups {
-			of, has := fields(group), fields(got.groups[j])
+			of, has := redis.Fields(group), redis.Fields(got.groups[j])
 			s.setGroup("SETID", k.Name, of)
 			if of["consumers"].Int != has["consumers"].Int {
 				consumers, err := s.From.One(ctx, "XINFO", "CONSUMERS", k.Name, of["name"].Text())
@@ -109,7 +110,7 @@ func (k Key) compare(source, target state) error {
 		return fmt.Errorf("%w: the consumer groups differ", ErrAgain)
 	}
 	for i, group := range source.groups {
-		of, has := fields(group), fields(target.groups[i])
+		of, has := redis.Fields(group), redis.Fields(target.groups[i])
 		if of["name"].Text() != has["name"].Text() || of["pending"].Int != has["pending"].Int || of["consumers"].Int < has["consumers"].Int {
 			return fmt.Errorf("%w: consumer group %q differs", ErrReplay, of["name"].Text())
 		}

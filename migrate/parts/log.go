@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"codis/migrate/pipeline"
+	"codis/migrate/redis"
 	"codis/migrate/stream"
 	"codis/router/resp"
 )
@@ -167,10 +168,10 @@ func (l *log) read(ctx context.Context, c *Copy, s Servers) (*page, error) {
 	if err = cmp.Or(err, c.Err()); err != nil {
 		return nil, err
 	}
-	p := &page{offset: offset, end: maxID, info: fields(parsed(replies[1])), groups: parsed(replies[2]).Array, bytes: len(replies[3])}
+	p := &page{offset: offset, end: maxID, info: redis.Fields(parsed(replies[1])), groups: parsed(replies[2]).Array, bytes: len(replies[3])}
 	var groups []string
 	for _, group := range p.groups {
-		groups = append(groups, fields(group)["name"].Text())
+		groups = append(groups, redis.Fields(group)["name"].Text())
 	}
 	if !slices.Equal(groups, l.groups) {
 		l.groups = groups
@@ -191,7 +192,7 @@ func (l *log) read(ctx context.Context, c *Copy, s Servers) (*page, error) {
 		p.end = p.entries[count-1].id
 	}
 	for i, group := range groups {
-		if err := p.addClaims(group, parsed(replies[4+i]).Array, count, unixMilli(parsed(replies[0]))); err != nil {
+		if err := p.addClaims(group, parsed(replies[4+i]).Array, count, redis.UnixMilli(parsed(replies[0]))); err != nil {
 			return nil, err
 		}
 	}
@@ -228,7 +229,7 @@ func (l *log) store(s Servers, name string, p *page) {
 		s.To.Add("XGROUP", "CREATE", name, "codis", "0", "MKSTREAM") // the only way to create a stream without an ID
 		s.To.Add("XGROUP", "DESTROY", name, "codis")
 		for i, group := range p.groups {
-			s.setGroup("CREATE", name, fields(group))
+			s.setGroup("CREATE", name, redis.Fields(group))
 			s.addConsumers(name, l.groups[i], p.consumers[i])
 		}
 	}
@@ -284,21 +285,12 @@ func (s Servers) setGroup(verb, key string, group map[string]resp.Reply) {
 // addConsumers queues the creation of the consumers in a reply to XINFO CONSUMERS.
 func (s Servers) addConsumers(key, group string, consumers resp.Reply) {
 	for _, consumer := range consumers.Array {
-		if name := fields(consumer)["name"].Text(); s.NoCounters { // Redis 6.0 has no CREATECONSUMER
+		if name := redis.Fields(consumer)["name"].Text(); s.NoCounters { // Redis 6.0 has no CREATECONSUMER
 			s.To.Add("XREADGROUP", "GROUP", group, name, "STREAMS", key, id{maxID.ms, 0}.text())
 		} else {
 			s.To.Add("XGROUP", "CREATECONSUMER", key, group, name)
 		}
 	}
-}
-
-// fields converts an array of alternating names and values to a map.
-func fields(list resp.Reply) map[string]resp.Reply {
-	of := make(map[string]resp.Reply, len(list.Array)/2)
-	for i := 0; i+1 < len(list.Array); i += 2 {
-		of[list.Array[i].Text()] = list.Array[i+1]
-	}
-	return of
 }
 
 // entry is a stream entry. raw holds its argc fields and values, still RESP-encoded.

@@ -239,16 +239,6 @@ func (c *Copy) Finish(ctx context.Context, s Servers) error {
 	return cmp.Or(err, lost)
 }
 
-// unixMilli parses a TIME reply.
-func unixMilli(r resp.Reply) int64 {
-	if len(r.Array) != 2 {
-		return 0
-	}
-	seconds, _ := strconv.ParseInt(r.Array[0].Text(), 10, 64)
-	micros, _ := strconv.ParseInt(r.Array[1].Text(), 10, 64)
-	return seconds*1000 + micros/1000
-}
-
 // put sends the writes that queue adds, which total approximately the given bytes. Their transaction also verifies that the target
 // has not evicted the key (SAFETY K1).
 func (c *Copy) put(ctx context.Context, s Servers, bytes int, queue func()) error {

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"codis/migrate/pipeline"
+	"codis/migrate/redis"
 	"codis/migrate/stream"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
@@ -263,12 +264,12 @@ func (p *pair) digest(c *pipeline.Conn) string {
 	if p.do(c, "TYPE", "k").Text() != "stream" {
 		return text
 	}
-	info := fields(p.do(c, "XINFO", "STREAM", "k"))
+	info := redis.Fields(p.do(c, "XINFO", "STREAM", "k"))
 	for _, name := range []string{"length", "last-generated-id", "max-deleted-entry-id", "entries-added", "groups"} {
 		text += fmt.Sprintf(" %s=%s%d", name, info[name].Text(), info[name].Int)
 	}
 	for _, g := range p.do(c, "XINFO", "GROUPS", "k").Array {
-		of := fields(g)
+		of := redis.Fields(g)
 		text += fmt.Sprintf("\n%s consumers=%d pending=%d last=%s read=%d:", of["name"].Text(), of["consumers"].Int, of["pending"].Int,
 			of["last-delivered-id"].Text(), of["entries-read"].Int)
 		for _, e := range p.do(c, "XPENDING", "k", of["name"].Text(), "-", "+", "100000").Array {

@@ -290,10 +290,8 @@ func capabilitiesOf(info resp.Info) Capabilities {
 func modulesOf(list resp.Reply) []string {
 	var names []string
 	for _, module := range list.Array {
-		for i := 0; i+1 < len(module.Array); i += 2 {
-			if module.Array[i].Text() == "name" {
-				names = append(names, module.Array[i+1].Text())
-			}
+		if name, ok := Fields(module)["name"]; ok {
+			names = append(names, name.Text())
 		}
 	}
 	slices.Sort(names)

@@ -1,4 +1,4 @@
-// Package redis connects to a single redis-server or valkey-server, inspects it, and classifies its errors. It does not modify
+// Package redis connects to a single redis-server or valkey-server, inspects and scans it, and classifies its errors. It does not modify
 // data. Package probe monitors servers over time, and package failover assigns their roles.
 package redis
 
@@ -33,12 +33,14 @@ const (
 	ClientName = "codis-tool"
 )
 
+// Options returns the client options for t, with a connection name and the timeouts for dialing and for each request.
+func (t Target) Options(name string, dial, call time.Duration) resp.ClientOptions {
+	return resp.ClientOptions{Addr: t.Addr, User: t.Auth.User, Password: t.Auth.Password, Name: name, TLS: t.TLS, DialTimeout: dial, Timeout: call}
+}
+
 // Dial connects and authenticates, with timeouts suitable for an interactive operation.
 func Dial(ctx context.Context, t Target) (*resp.Client, error) {
-	c, err := Connect(ctx, resp.ClientOptions{
-		Addr: t.Addr, User: t.Auth.User, Password: t.Auth.Password, Name: ClientName, TLS: t.TLS,
-		DialTimeout: dialTimeout, Timeout: callTimeout,
-	})
+	c, err := Connect(ctx, t.Options(ClientName, dialTimeout, callTimeout))
 	if err != nil {
 		return nil, Explain(t.Addr, err)
 	}
