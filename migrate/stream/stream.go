@@ -177,7 +177,7 @@ func open(ctx context.Context, c *resp.Client, o resp.ClientOptions, from source
 	f := &Follower{conn: conn, stop: stop, offset: at.offset, moved: make(chan struct{})}
 	p := newParser(h.Written)
 	p.offset, p.db, p.flushed = at.offset, from.database, h.Flushed
-	commands := catalog{options: o, specs: map[string]keySpec{}}
+	commands := catalog{options: o}
 	p.lookUp = func(args [][]byte) ([][]byte, error) { return commands.keys(life, args) }
 	f.done.Go(func() {
 		defer commands.close()

@@ -187,6 +187,14 @@ func (c *Command) findsAllKeys() bool {
 	return movable || !c.Flags.Has(FlagMovableKeys)
 }
 
+// Parse returns the commands in a RESP2 reply to COMMAND or COMMAND INFO, as the server describes them. They have no ID or policy.
+func Parse(reply resp.Reply) (commands []*Command) {
+	for _, r := range parseRows(reply) {
+		commands = append(commands, newCommand(&r))
+	}
+	return commands
+}
+
 // parseRows parses the reply to COMMAND. Categories were added in Redis 6, and key specs and subcommands in Redis 7.
 func parseRows(reply resp.Reply) (rows []row) {
 	for _, one := range reply.Array {
