@@ -230,6 +230,7 @@ func Command() *cli.Command {
 		Name:  "demo",
 		Usage: "Run a local demo cluster until interrupted",
 		Description: `Starts nodes from --port, which run Redis servers from --port + 100.
+Dashboards start at port 19500, or at --port + 20000 for any other --port.
 Ports that are in use are skipped. Ctrl-C stops everything.
 
    codis demo

@@ -35,6 +35,15 @@ const (
 // maxCapacity is the limit of codis start --servers.
 const maxCapacity = 48
 
+// httpPort returns the first node's HTTP port. The default demo avoids Port + httpOffset, which is an ephemeral port on Linux and
+// therefore often in use.
+func (s Shape) httpPort() int {
+	if s.Port == DefaultShape().Port {
+		return 19500
+	}
+	return s.Port + httpOffset
+}
+
 func (s Shape) servers() int { return s.Groups * (1 + s.Replicas) }
 
 // capacity is each node's share of the servers, plus room to try scaling and healing.
@@ -92,7 +101,7 @@ func newLayout(s Shape, free func(port int) bool) (layout, []string, error) {
 		n.ID = id
 		p.want(s.Port+i, "node "+id, &n.Addr)
 		p.want(s.Port+peerOffset+i, "node "+id+", peers", &n.PeerAddr)
-		p.want(s.Port+httpOffset+i, "node "+id+", HTTP", &n.HTTPAddr)
+		p.want(s.httpPort()+i, "node "+id+", HTTP", &n.HTTPAddr)
 	}
 	for i := range l.Groups {
 		l.Groups[i] = Group{ID: i + 1, Servers: make([]string, 1+s.Replicas)}

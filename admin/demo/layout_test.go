@@ -27,6 +27,7 @@ func TestNewLayout(t *testing.T) {
 		notes int
 	}{
 		{"all free", small, allFree, "7000 17000 27000 7001 17001 27001 7100+", 0},
+		{"default port", Shape{Port: 19000, Nodes: 2, Groups: 1}, allFree, "19000 29000 19500 19001 29001 19501 19100+", 0},
 		{"too few nodes to manage", Shape{Port: 7000, Nodes: 1, Groups: 1, Replicas: 1}, allFree, "7000 17000 27000 7100 7101", 0},
 		{"busy ones move past the others", small, busy(7000, 7101), "7002 17000 27000 7001 17001 27001 7102+", 1},
 		{"two busy", small, busy(7000, 7001, 7002), "7003 17000 27000 7004 17001 27001 7100+", 2},
