@@ -10,6 +10,7 @@ PARTS        = $(shell go list ./... | grep -v /admin/node/internal/) $(TOOLS)
 FUZZTIME    ?= 20s
 SCALE       ?= 2000000,20000000,mixed:2000000
 ARGS        ?=
+PREFIX      ?= /usr/local
 
 SERVERS     ?= redis-6.0 redis-8.0 valkey-8.0 valkey-8.1
 # Tools that are not installed are unpacked under bin/.
@@ -30,6 +31,21 @@ RACE_TESTS   := $(RACE_TESTS)|^Test(LeaseNeedsLaterEntry|LeaseCountsFromRequest|
 
 build: ## Build bin/codis
 	CGO_ENABLED=0 go build -ldflags "-X main.version=$(VERSION)" -o bin/codis .
+
+.PHONY: install cross
+install: SHARE = $(DESTDIR)$(PREFIX)/share
+install: ## Install bin/codis, its man page and completions under DESTDIR and PREFIX; builds it only if it is missing
+	test -x bin/codis || $(MAKE) build
+	install -d "$(DESTDIR)$(PREFIX)/bin" "$(SHARE)/man/man1" "$(SHARE)/bash-completion/completions" "$(SHARE)/zsh/site-functions" "$(SHARE)/fish/vendor_completions.d"
+	install -m 755 bin/codis "$(DESTDIR)$(PREFIX)/bin/codis"
+	bin/codis docs man >"$(SHARE)/man/man1/codis.1"
+	bin/codis completion bash >"$(SHARE)/bash-completion/completions/codis"
+	bin/codis completion zsh >"$(SHARE)/zsh/site-functions/_codis"
+	bin/codis completion fish >"$(SHARE)/fish/vendor_completions.d/codis.fish"
+
+cross: ## Compile for the other systems that the manual names
+	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build -o /dev/null .
+	CGO_ENABLED=0 GOOS=freebsd GOARCH=amd64 go build -o /dev/null .
 
 package: build ## Build a .tar.gz, a .deb and an .rpm in bin/package
 	admin/package/build.sh bin/codis bin/package
