@@ -4,23 +4,21 @@ package manual_test
 import (
 	"fmt"
 	"os"
+	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
+	"codis/admin"
+	"codis/admin/cli"
 	"codis/admin/node/internal/nodetest"
 )
 
-const commandsIntro = `# Admin commands
-
-Send these commands to any node with any Redis client. The node forwards changes to the leader. This page is generated from ` + "`CODIS.HELP`" + `.
-
-In the CLI, ` + "`CODIS.GROUP ADD 1 a:6379`" + ` is ` + "`codis group add 1 a:6379`" + `, and options such as FORCE and DRYRUN are flags
-(` + "`--force`" + `, ` + "`--dry-run`" + `). See ` + "`codis --help`" + `.
-
-- ` + "`--json`" + ` prints the HTTP API's response, and ` + "`--watch`" + ` refreshes the output continuously.
-- ` + "`source <(codis completion bash)`" + ` enables shell completion. zsh and fish are also supported.
-
-`
+const commandsIntro = "# Admin commands\n\n" +
+	"Send these commands to any node with any Redis client, or use the CLI form. The node forwards changes to the leader.\n" +
+	"This page is generated from `CODIS.HELP`. In the CLI, options are flags, and:\n\n" +
+	"- `--json` prints the HTTP API's response, and `--watch` refreshes the output continuously.\n" +
+	"- `source <(codis completion bash)` enables shell completion. zsh and fish are also supported.\n"
 
 // checkGenerated compares a generated page with want, or rewrites it under -update.
 func checkGenerated(t *testing.T, name, want string) {
@@ -51,23 +49,8 @@ func commandsPage(lines []string) string {
 	cell := func(text string) string { return strings.ReplaceAll(strings.TrimSpace(text), "|", `\|`) }
 	parts := strings.Split(strings.Join(lines, "\n"), "\n\n")
 	var b strings.Builder
-	b.WriteString("| command | description |\n|---|---|")
-	end := "" // terminates the previous row
-	for line := range strings.Lines(parts[0]) {
-		switch {
-		case !strings.HasPrefix(line, " "):
-			fmt.Fprintf(&b, "%s\n| `%s` | ", end, cell(line))
-			end = " |"
-		case strings.HasPrefix(line, "        "): // an option or the reply format
-			if !strings.HasSuffix(b.String(), ".") {
-				b.WriteString(".")
-			}
-			b.WriteString(" " + cell(line))
-		default:
-			b.WriteString(cell(line))
-		}
-	}
-	b.WriteString(" |\n\n## Replies and errors\n\n")
+	writeCommands(&b, parts[0])
+	b.WriteString("\n## Replies and errors\n\n")
 	for i, line := range strings.Split(parts[1], "\n") {
 		switch {
 		case strings.HasPrefix(line, " "):
@@ -85,4 +68,71 @@ func commandsPage(lines []string) string {
 		fmt.Fprintf(&b, "| `%s` | %s | %s |\n", name, cell(kind), cell(what))
 	}
 	return b.String()
+}
+
+// commandSections maps the first command of each section to its heading.
+var commandSections = map[string]string{
+	"CODIS.INFO": "Status", "CODIS.NODES": "Nodes", "CODIS.GROUPS": "Groups", "CODIS.SCALE": "Managed servers", "CODIS.ASSIGN": "Slots and rules",
+	"CODIS.JOBS": "Jobs and repair", "CODIS.CONFIG GET": "Configuration and users", "CODIS.HISTORY": "Other commands",
+}
+
+// writeCommands writes a list item for each operation. Options that three or more of them share are described once, at the end.
+func writeCommands(b *strings.Builder, help string) {
+	uses := func(a admin.Arg) int { return strings.Count(help, " "+a.Keyword+": "+a.Doc+"\n") }
+	var common []string
+	for _, op := range admin.Operations() {
+		if heading := commandSections[op.Words()]; heading != "" {
+			fmt.Fprintf(b, "\n## %s\n\n", heading)
+		}
+		fmt.Fprintf(b, "- `%s`", op.Grammar())
+		var required []string
+		if slices.ContainsFunc(op.Args, func(a admin.Arg) bool { return a.Grammar == "FORCE" }) {
+			required = []string{"FORCE"}
+		}
+		if !slices.Contains([]string{"CODIS.BACKUP", "CODIS.PEER", "CODIS.JSON", "CODIS.HELP"}, op.Name) {
+			fmt.Fprintf(b, " or `%s`", commandLine(op, required...))
+		}
+		fmt.Fprintf(b, ":\n  %s.", op.Help)
+		_, details, _ := strings.Cut(help, op.Grammar()+"\n")
+		details, _, _ = strings.Cut(details, "\nCODIS.")
+		if _, rows, ok := strings.Cut(details, " rows: "); ok {
+			fmt.Fprintf(b, " Rows: %s.", rows)
+		}
+		b.WriteString("\n")
+		for _, a := range op.Args {
+			if a.Keyword == "" {
+				continue
+			}
+			item := fmt.Sprintf("- %s (`%s`): %s.\n", a.Keyword, flagOf(op, a), a.Doc)
+			if uses(a) < 3 || a.Keyword == "FORCE" || op.Name == "CODIS.GROUP" { // their meaning depends on the command
+				b.WriteString("  " + item)
+			} else if !slices.Contains(common, item) {
+				common = append(common, item)
+			}
+		}
+	}
+	b.WriteString("\n## Common options\n\nUnless described above:\n\n" + strings.Join(common, ""))
+}
+
+// commandLine returns the CLI form of an operation with placeholders for its arguments, followed by the flag for an option keyword.
+func commandLine(op *admin.Operation, keyword ...string) string {
+	command := []string{op.Name}
+	for _, a := range op.Args {
+		if a.Type == reflect.TypeFor[admin.Document]() {
+			command = append(command, "FILE")
+		} else if a.Keyword == "" {
+			command = append(command, strings.ToUpper(a.Grammar))
+		}
+	}
+	if op.Sub != "" {
+		command = slices.Insert(command, max(1, op.SubAt), op.Sub)
+	}
+	return strings.ReplaceAll(cli.CommandLine(append(command, keyword...)), "'", "")
+}
+
+func flagOf(op *admin.Operation, a admin.Arg) string {
+	if a.Type == reflect.TypeFor[*admin.Auth]() {
+		return "--auth-user`, `--auth-password"
+	}
+	return strings.TrimPrefix(commandLine(op, a.Keyword), commandLine(op)+" ")
 }
