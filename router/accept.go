@@ -23,22 +23,20 @@ import (
 
 const (
 	maxClientsText = "-ERR max number of clients reached\r\n"
-	// handshakeTimeout bounds that of TLS. Meanwhile the client counts as one.
+	// handshakeTimeout limits the TLS handshake, during which the client already counts toward maxclients.
 	handshakeTimeout = 10 * time.Second
-	// acceptPause is how long an acceptor waits after an error, which mostly means that
-	// the process is out of file descriptors.
+	// acceptPause is the delay after an accept error, which usually means that file descriptors are exhausted.
 	acceptPause = 50 * time.Millisecond
 )
 
-// listener is one that clients connect to. tls is nil where they don't use it.
+// listener is a client listener. tls is nil for plaintext.
 type listener struct {
 	net.Listener
 	port portKind
 	tls  *tls.Config
 }
 
-// accept hands new clients to the loops in turn. Running out of descriptors makes
-// it wait, never stop.
+// accept distributes new clients over the loops. It retries after errors, such as descriptor exhaustion.
 func (r *Router) accept(ctx context.Context, ln listener) {
 	warned := time.Time{}
 	for {
@@ -59,12 +57,12 @@ func (r *Router) accept(ctx context.Context, ln listener) {
 	}
 }
 
-// admit gives a client to a loop, or turns it away. Beyond maxclients there is a small
-// reserve for operators; allowed checks what clients in it may do.
+// admit assigns a client to a loop or rejects it. A few operators may connect beyond maxclients; session.allowed restricts their
+// commands.
 func (r *Router) admit(conn net.Conn, at listener) {
 	ok, reserved := r.hasCapacity(int(r.clients.Add(1)), conn)
 	if !ok {
-		if at.tls == nil { // a TLS client could not read it before the handshake
+		if at.tls == nil { // a TLS client cannot read a plaintext error
 			_ = conn.SetWriteDeadline(time.Now().Add(time.Second))
 			_, _ = conn.Write([]byte(maxClientsText))
 		}
@@ -97,7 +95,7 @@ func (r *Router) admit(conn net.Conn, at listener) {
 	})
 }
 
-// begin gives the session its connection.
+// begin registers the session's connection with its loop.
 func (s *session) begin(conn net.Conn) {
 	err := s.l.take(conn, func(c socket) poll.Handler {
 		s.opened(c)
@@ -109,7 +107,7 @@ func (s *session) begin(conn net.Conn) {
 	}
 }
 
-// take hands a connection over to the loop. One with TLS looks the same to its handler.
+// take transfers a connection to the loop. TLS is transparent to the handler.
 func (l *loop) take(conn net.Conn, register func(socket) poll.Handler) error {
 	if conn, ok := conn.(*tls.Conn); ok {
 		return secured.Take(l.poll, conn, &l.secured, func(c *secured.Conn) poll.Handler { return register(c) })
@@ -123,8 +121,7 @@ func (r *Router) reject(conn net.Conn) {
 	_ = conn.Close()
 }
 
-// clientAddr is how CLIENT LIST names a client: host:port, or the socket's path
-// with port 0 as Redis does.
+// clientAddr returns the address shown by CLIENT LIST. As in Redis, a Unix socket appears as its path with port 0.
 func clientAddr(conn net.Conn) string {
 	if _, unix := conn.RemoteAddr().(*net.UnixAddr); unix {
 		return conn.LocalAddr().String() + ":0"
@@ -133,19 +130,17 @@ func clientAddr(conn net.Conn) string {
 }
 
 const (
-	// adminReserve is how many clients may connect beyond maxclients, from anywhere, for
-	// CODIS.* and other commands of operators. localReserve is how many more may connect
-	// from this host.
+	// adminReserve is the number of operator connections allowed beyond maxclients. localReserve is an additional allowance for
+	// local clients.
 	adminReserve = 16
 	localReserve = 16
-	// reservedIdle is how long a client in the reserve may be idle.
+	// reservedIdle is the idle timeout for clients in the reserve.
 	reservedIdle = 10 * time.Second
-	// ownFiles is how many file descriptors are kept for other things than clients:
-	// connections to servers, the log, peers.
+	// ownFiles is the number of file descriptors set aside for servers, peers and logs.
 	ownFiles = 512
 )
 
-// clientFiles is how many clients the process has descriptors for.
+// clientFiles returns the number of file descriptors available for clients.
 func clientFiles() int {
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
@@ -155,12 +150,12 @@ func clientFiles() int {
 	return max(1, files-min(ownFiles, files/2))
 }
 
-// maxClients is the setting maxclients, or as many as there are descriptors for.
+// maxClients returns the maxclients setting, capped by the available file descriptors.
 func (r *Router) maxClients() int {
 	return min(r.table.Load().Limits.MaxClients, r.files)
 }
 
-// checkFiles warns when a table wants more clients than there are descriptors for.
+// checkFiles warns if maxclients exceeds the available file descriptors.
 func (r *Router) checkFiles(s *topology.State) {
 	want := s.Settings.Int("maxclients")
 	if want > r.files && want != r.warnedOf {
@@ -183,7 +178,6 @@ func (r *Router) hasCapacity(n int, conn net.Conn) (ok, reserved bool) {
 	return n <= most, true
 }
 
-// isLocal reports whether a client is on this host.
 func isLocal(conn net.Conn) bool {
 	switch at := conn.RemoteAddr().(type) {
 	case *net.TCPAddr:
@@ -194,12 +188,12 @@ func isLocal(conn net.Conn) bool {
 	return false
 }
 
-// limit notes whether each command of the session has to be checked.
+// limit recomputes whether the session's commands need an access check.
 func (s *session) limit() {
 	s.limited = s.login.user == userNone || s.reserved || s.subs.active() || s.discovery.port != clientPort || s.login.account != nil && !s.login.account.Free()
 }
 
-// leaveReserve makes a session of the reserve an ordinary one if there is room now.
+// leaveReserve turns a reserved session into an ordinary one if the node is within maxclients again.
 func (s *session) leaveReserve() bool {
 	if int(s.l.r.clients.Load()) > s.l.r.maxClients() {
 		return false
@@ -222,8 +216,7 @@ func forOperators(cmd *command.Command) bool {
 	return strings.HasPrefix(cmd.Name, "client|") || strings.HasPrefix(cmd.Name, "slowlog|")
 }
 
-// ListenUnix listens on a Unix socket. It removes a socket file that a killed process has
-// left, but not one on which another process still answers. Errors name the flag.
+// ListenUnix listens on a Unix socket. It replaces a stale socket file, but not one that another process is listening on.
 func ListenUnix(ctx context.Context, path string) (net.Listener, error) {
 	var lc net.ListenConfig
 	ln, err := lc.Listen(ctx, "unix", path)
@@ -235,7 +228,7 @@ func ListenUnix(ctx context.Context, path string) (net.Listener, error) {
 	case dialErr == nil:
 		_ = conn.Close()
 		return nil, fmt.Errorf("listen for clients on %s (--unix): the socket is in use by another process", path)
-	case !errors.Is(dialErr, syscall.ECONNREFUSED): // another process may listen there but be busy
+	case !errors.Is(dialErr, syscall.ECONNREFUSED): // another process may be listening with a full backlog
 		return nil, fmt.Errorf("listen for clients on %s (--unix): %w", path, err)
 	}
 	if info, statErr := os.Stat(path); statErr != nil || info.Mode()&os.ModeSocket == 0 {

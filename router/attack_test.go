@@ -11,9 +11,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestL4LeaseLostAndFoundWhileOpening: a node that was silent while slots left,
-// and is heard again, sends nothing of what queued before for a connection that is
-// still opening: it was meant for the old group, and nobody reads it there.
+// TestL4QueuedRequestIsDroppedAfterLeaseLapse checks that a node that loses and regains its lease does not send requests that were
+// queued on an opening connection, since their slots may have migrated.
 func TestL4LeaseLostAndFoundWhileOpening(t *testing.T) {
 	t.Parallel()
 	var now, until atomic.Int64
@@ -32,13 +31,13 @@ func TestL4LeaseLostAndFoundWhileOpening(t *testing.T) {
 		_ = m.r.eachLoop(t.Context(), func(l *loop) { lapses = l.lapses })
 		return lapses > 1
 	})
-	// The leader has gone on without this node, which sees no table of the hold.
+	// The leader proceeds without this node, which never sees the pause.
 	m.state = apply(t, m.state, topology.SlotsCopy{Job: m.job, Moves: m.moves})
 	m.epoch = m.state.Epoch
 	m.state = apply(t, m.state, topology.SlotsCut{Job: m.job, Epoch: m.epoch})
 	m.apply(topology.SlotsSwitch{Job: m.job, Epoch: m.epoch})
 	until.Store(1 << 60)
-	time.Sleep(2 * tickInterval) // nothing may be sent in this time
+	time.Sleep(2 * tickInterval) // allow time for an incorrect send
 	m.servers[0].Continue(t)
 	if got := w.read(); !strings.HasPrefix(got, "-") {
 		t.Errorf("got %q for a write at the old group", got)
@@ -48,8 +47,7 @@ func TestL4LeaseLostAndFoundWhileOpening(t *testing.T) {
 	}
 }
 
-// TestL3FlushInFlightHoldsUp: a FLUSHALL that a server has still to run would take
-// keys away that have just arrived, so a hold waits for it, whatever slots it is of.
+// TestL3PauseWaitsForFlush checks that every pause waits for a pending FLUSHALL, which could delete newly migrated keys.
 func TestL3FlushInFlightHoldsUp(t *testing.T) {
 	t.Parallel()
 	for _, at := range []int{0, 1} {
@@ -58,7 +56,7 @@ func TestL3FlushInFlightHoldsUp(t *testing.T) {
 				t.Parallel()
 				m := newMover(t, Config{Loops: 2})
 				w := dialWire(t, m.r)
-				w.wantReply(":0\r\n", "DBSIZE") // connections are open
+				w.wantReply(":0\r\n", "DBSIZE") // open the connections
 				m.servers[at].Pause(t)
 				w.send(name + "\r\n")
 				w.wantSilent()
@@ -74,10 +72,8 @@ func TestL3FlushInFlightHoldsUp(t *testing.T) {
 	}
 }
 
-// TestL2NoServiceBeforeTheFirstLease: what a node knows when it starts is the table
-// of when it stopped. Others may have moved slots since, as long as it did not
-// run, whatever on-quorum-loss says. A request waits for the first lease as long as it
-// would for a hold's end.
+// TestL2NoServiceBeforeTheFirstLease checks that a restarted node does not trust its stored table, regardless of on-quorum-loss.
+// Requests wait for the first lease until hold-deadline.
 func TestL2NoServiceBeforeTheFirstLease(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{"reads", "serve"} {
@@ -107,7 +103,7 @@ func TestL2NoServiceBeforeTheFirstLease(t *testing.T) {
 			until.Store(1)
 			w.wantReply("$1\r\n1\r\n", "GET", "k")
 			w.wantReply("+OK\r\n", "SELECT", "3")
-			w.wantReply("$-1\r\n", "GET", "k") // over a new connection
+			w.wantReply("$-1\r\n", "GET", "k") // uses a new connection
 			if ok, reason := r.Ready(); !ok {
 				t.Errorf("not ready: %s", reason)
 			}
@@ -115,8 +111,7 @@ func TestL2NoServiceBeforeTheFirstLease(t *testing.T) {
 	}
 }
 
-// TestL3FlushOfAFormerProcess: a killed process may have left a FLUSHALL to the
-// server that slots are about to move to.
+// TestL3PauseWaitsForFlushOfPreviousProcess covers a FLUSHALL that a killed process left pending on the migration's target.
 func TestL3FlushOfAFormerProcess(t *testing.T) {
 	t.Parallel()
 	server, target := resptest.StartRedis(t), resptest.StartRedis(t)
@@ -139,9 +134,7 @@ func TestL3FlushOfAFormerProcess(t *testing.T) {
 	m.waitAcked()
 }
 
-// TestL3LateReadsHoldNothingUp: a read whose client has got an error changes
-// nothing whenever it runs. A replica that is gone for good must not keep slots at
-// its group until this node restarts.
+// TestL3TimedOutReadsDoNotDelayPause checks that a dead replica cannot block a migration: a late read changes nothing.
 func TestL3LateReadsHoldNothingUp(t *testing.T) {
 	t.Parallel()
 	master, replica, target := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
@@ -171,8 +164,7 @@ func TestL3LateReadsHoldNothingUp(t *testing.T) {
 	m.waitAcked()
 }
 
-// TestL3LateFlush: a FLUSHALL that timed out holds up the moves of its server, and
-// no others.
+// TestL3TimedOutFlushDelaysOnlyItsServer checks that migrations between other servers proceed.
 func TestL3LateFlush(t *testing.T) {
 	t.Parallel()
 	for hung := 1; hung <= 3; hung++ {

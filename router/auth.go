@@ -21,7 +21,7 @@ const (
 	noPassText    = "-ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?\r\n"
 )
 
-// Passwords are those that clients give to AUTH, see Config.Password and AdminPassword.
+// Passwords holds the node's passwords. See Config.Password and Config.AdminPassword.
 type Passwords struct{ Client, Admin string }
 
 // SetPasswords changes the passwords at run time. As in Redis, authenticated clients stay connected.
@@ -33,18 +33,17 @@ type login struct {
 	account *acl.User // nil for the users configured by the node's flags
 }
 
-// user is who the client has authenticated as.
+// user is the kind of user that a client has authenticated as.
 type user uint8
 
 const (
-	userNone user = iota // the client has to authenticate first
+	userNone user = iota // not authenticated
 	userDefault
 	userAdmin // may change the cluster, see users.Admin
-	userNamed // one of the cluster's, see login.account
+	userNamed // a cluster ACL user, see login.account
 )
 
-// auth handles AUTH [user] password. The users are "default", users.Admin if it has a password, and
-// those of the cluster.
+// auth handles AUTH [user] password for the default user, the admin user and the cluster's ACL users.
 func (lg *login) auth(s *session, cmd *command.Command, args [][]byte) (taken bool) {
 	user, given := "default", args[1]
 	switch len(args) {
@@ -71,8 +70,7 @@ func (lg *login) auth(s *session, cmd *command.Command, args [][]byte) (taken bo
 	return true
 }
 
-// checkPassword authenticates the session, or returns the refusal. It takes the
-// same time whatever the password is.
+// checkPassword authenticates the session or returns an error reply. Passwords are compared in constant time.
 func (lg *login) checkPassword(s *session, user string, given []byte) (refusal []byte) {
 	if who := s.l.table.Users.ByName[user]; who != nil {
 		if !who.Knows(given) {
@@ -99,8 +97,7 @@ func (lg *login) checkPassword(s *session, user string, given []byte) (refusal [
 	return nil
 }
 
-// delay makes the session wait after a wrong password, longer with each one from the same
-// host.
+// delay pauses the session after a wrong password. The delay grows with each failure from the same host.
 func (lg *login) delay(s *session) {
 	wait := s.l.r.failures.Next(s.addr, time.Now())
 	s.pause |= pauseDelay
@@ -111,8 +108,7 @@ func (lg *login) delay(s *session) {
 	})
 }
 
-// reset does what RESET does: the connection is as new, and has to authenticate again when
-// there is a password.
+// reset restores the state of a new connection, including the need to authenticate (RESET).
 func (s *session) reset() {
 	s.txn.reset(s)
 	s.l.tracker.disable(s)
@@ -179,8 +175,8 @@ func (s *session) hello(cmd *command.Command, args [][]byte) (taken bool) {
 	return true
 }
 
-// mayUse reports whether the session's user may send a request, and answers it if not. As in
-// Redis, a denied command fails the open transaction, and a denied EXEC discards it.
+// mayUse reports whether the session's user may send a request, and replies with an error if not. As in Redis, a denied command
+// fails the open transaction, and a denied EXEC discards it.
 func (lg *login) mayUse(s *session, cmd *command.Command, args [][]byte) bool {
 	if lg.account == nil || !cmd.CheckArity(len(args)) {
 		return true
@@ -214,7 +210,7 @@ func (lg *login) redact(err error) string {
 	return usertext.Redact(err.Error(), lg.account.MayRead)
 }
 
-// allowed reports whether the session may run the command, and answers if not.
+// allowed reports whether the session may run the command, and replies with an error if not.
 func (s *session) allowed(cmd *command.Command) bool {
 	switch {
 	case s.login.user == userNone && (cmd == nil || !cmd.Flags.Has(command.FlagNoAuth)):
@@ -231,7 +227,7 @@ func (s *session) allowed(cmd *command.Command) bool {
 	return false
 }
 
-// caller is how the cluster's history names this client.
+// caller returns the client's name in the cluster's change history.
 func (lg *login) caller(s *session) string {
 	if user := lg.name(); user != users.Default {
 		return user + "@" + s.addr
@@ -242,7 +238,7 @@ func (lg *login) caller(s *session) string {
 	return s.addr
 }
 
-// name is how the session's user is called.
+// name returns the name of the session's user.
 func (lg *login) name() string {
 	switch {
 	case lg.account != nil:
@@ -253,7 +249,7 @@ func (lg *login) name() string {
 	return users.Default
 }
 
-// role is what the session may do with the cluster.
+// role returns the session's administrative role.
 func (lg *login) role(s *session) acl.Role {
 	switch {
 	case lg.account != nil:
@@ -264,13 +260,12 @@ func (lg *login) role(s *session) acl.Role {
 	return acl.RoleRead
 }
 
-// asCaller is how the operations see the session.
+// asCaller returns the identity passed to Admin.
 func (lg *login) asCaller(s *session) acl.Caller {
 	return acl.Caller{Name: lg.caller(s), Role: lg.role(s), User: lg.account}
 }
 
-// visibleUser returns the user whose clients this one may see and stop; empty for all. Only who
-// operates the cluster has to do with those of others.
+// visibleUser returns the only user whose clients this session may list and kill, or "" if it is unrestricted.
 func (lg *login) visibleUser() string {
 	if lg.account == nil || lg.account.Role >= acl.RoleOperate {
 		return ""
@@ -309,7 +304,7 @@ func (l *loop) adoptUsers() {
 	}
 }
 
-// newestUsers returns the users of a table that has been given to all loops.
+// newestUsers returns the users of the latest table that has been posted to all loops.
 func (r *Router) newestUsers() *routing.Users {
 	r.mu.Lock()
 	defer r.mu.Unlock()

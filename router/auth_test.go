@@ -14,8 +14,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestAuth: what the forms of AUTH and HELLO get, and whether the client is in
-// after them. A redis-server with the same password must agree where same is set.
+// TestAuth checks the reply to each form of AUTH and HELLO, and whether it authenticates the client. Cases with same set are also
+// run against a redis-server.
 func TestAuth(t *testing.T) {
 	resptest.Reference(t)
 	t.Parallel()
@@ -103,13 +103,12 @@ func TestAuth(t *testing.T) {
 	}
 }
 
-// noAuthHello is in the words of Redis 7.2; 7.0 leaves out <proto>.
+// noAuthHello is the text of Redis 7.2. Redis 7.0 omits <proto>.
 const noAuthHello = "-NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time\r\n"
 
 var helloReply = regexp.MustCompile(`(?s)(\*14|%7)\r\n\$6\r\nserver\r\n.*?modules\r\n\*0\r\n`)
 
-// TestNothingBeforeAuth: of all commands only those run before AUTH that Redis
-// allows, and the question of a node that joins.
+// TestCommandsRequireAuth checks that an unauthenticated client can run only CODIS.PEER and the commands that Redis allows.
 func TestNothingBeforeAuth(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{Password: "secret"})
@@ -145,8 +144,7 @@ func TestNothingBeforeAuth(t *testing.T) {
 	}
 }
 
-// TestWrongPasswordWaits: what follows a wrong password in the pipeline waits, other
-// clients of the same host do not.
+// TestWrongPasswordWaits checks that a wrong password delays the rest of its pipeline, but not other clients from the same host.
 func TestWrongPasswordWaits(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{Password: "secret"})
@@ -161,14 +159,13 @@ func TestWrongPasswordWaits(t *testing.T) {
 	other.wantReply("+PONG\r\n", "PING")
 	w.wantNext("+OK\r\n")
 	w.wantNext("+PONG\r\n")
-	// They cost 50, 100 and 200 ms, as package password says.
+	// Package password delays them by 50, 100 and 200 ms.
 	if took := time.Since(start); took < 350*time.Millisecond {
 		t.Errorf("three wrong passwords took %v, want at least 350ms", took)
 	}
 }
 
-// TestStrangersCantHoard: a client that waits after a wrong password, or for any
-// other reason, can't have the node keep what it sends meanwhile.
+// TestUnauthenticatedInputIsBounded checks that a client paused after a wrong password cannot make the node buffer its input.
 func TestStrangersCantHoard(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{Password: "secret"})
@@ -192,8 +189,8 @@ func TestStrangersCantHoard(t *testing.T) {
 	}
 }
 
-// TestStrangersMustRead: a client that has not authenticated and does not read the
-// refusals is closed long before any limit of others.
+// TestUnauthenticatedOutputIsBounded checks that an unauthenticated client that does not read is closed well below the normal
+// output limit.
 func TestStrangersMustRead(t *testing.T) {
 	t.Parallel()
 	log := new(logRecorder)
@@ -202,7 +199,7 @@ func TestStrangersMustRead(t *testing.T) {
 	junk := []byte(strings.Repeat("ping\r\n", 1<<15))
 	for closed := false; !closed; {
 		_ = w.conn.SetWriteDeadline(time.Now().Add(patience))
-		_, err := w.conn.Write(junk) // until the node refuses
+		_, err := w.conn.Write(junk) // repeat until the node closes the connection
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Fatal("the client is left open")
 		}
@@ -216,8 +213,8 @@ func TestStrangersMustRead(t *testing.T) {
 	}
 }
 
-// TestAdminPassword: with a password of its own only the user admin changes the
-// cluster; the same user gets in as a client.
+// TestAdminPassword checks that only the admin user may change the cluster once it has a password, and that it can also run data
+// commands.
 func TestAdminPassword(t *testing.T) {
 	t.Parallel()
 	const wrong = "-WRONGPASS invalid username-password pair or user is disabled.\r\n"

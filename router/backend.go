@@ -14,20 +14,17 @@ import (
 )
 
 var (
-	// errBackendTimeout is returned to requests whose backend made no progress
-	// for backend-timeout.
+	// errBackendTimeout is returned when a connection makes no progress for backend-timeout.
 	errBackendTimeout = errors.New("timed out waiting for the reply, outcome unknown")
-	// errBackendClosed is returned to requests whose connection broke first.
+	// errBackendClosed is returned when a connection breaks before the reply arrives.
 	errBackendClosed = errors.New("connection lost before the reply, outcome unknown")
-	// errBackendGarbage is returned when a backend sent what no request asked for.
+	// errBackendGarbage is returned when a server sends malformed or unsolicited data.
 	errBackendGarbage = errors.New("unexpected bytes from the server, connection closed, outcome unknown")
-	// errBackendUnproven is returned to requests that are not sent, because the last
-	// connection ended before its first reply and it is too early to try again.
+	// errBackendUnproven is returned during the backoff after a connection closed before its first reply.
 	errBackendUnproven = errors.New("not sent, the previous connection closed before its first reply")
-	// errBackendNoLease is returned to requests that waited for a connection until
-	// the lease had expired: they were not sent.
+	// errBackendNoLease is returned when the lease expired while a request was waiting for a connection.
 	errBackendNoLease = errors.New("this node's lease has expired, nothing was sent")
-	// errBackendBusy is returned when too many bytes wait for a backend already.
+	// errBackendBusy is returned when a connection's write queue is full.
 	errBackendBusy = errors.New("the request queue for this server is full")
 )
 
@@ -35,33 +32,31 @@ const (
 	// directWrite is the size from which a reply is written immediately, instead of being copied and written at the end of
 	// the round.
 	directWrite = 16 << 10
-	// directRequest is that for requests. It is larger, since those of many clients leave together: a server that gets them
-	// one by one wakes up for each.
+	// directRequest is the equivalent of directWrite for requests. It is larger because batching the requests of many clients saves
+	// the server a wakeup for each.
 	directRequest = 80 << 10
 
-	// backendQueueLimit bounds the bytes that wait for one backend connection; a
-	// single command may exceed it.
+	// backendQueueLimit is the maximum size of a connection's write queue. A single command may exceed it.
 	backendQueueLimit = 256 << 20
-	// Back-off of connection attempts to one server.
+	// Bounds of the exponential backoff between dials to one server.
 	backoffMin = 50 * time.Millisecond
 	backoffMax = time.Second
 )
 
-// backendState is the life of a shared connection:
+// backendState is the state of a server connection:
 //
 //	opening ─► ready ─► closed
 //	      └─► unrecorded ─► ready or closed
 type backendState uint8
 
 const (
-	// backendOpening: dialed on a goroutine; requests queue meanwhile.
+	// backendOpening means that a goroutine is dialing. Requests are queued.
 	backendOpening backendState = iota
-	// backendUnrecorded: connected to a process that the table does not know as the
-	// master yet; requests queue.
+	// backendUnrecorded means that the server's run ID does not match the table yet. Requests are queued.
 	backendUnrecorded
-	// backendReady: registered with the loop, and used.
+	// backendReady means that the connection is registered with the loop and in use.
 	backendReady
-	// backendClosed: broken or retired; the server makes another when needed.
+	// backendClosed means that the connection has failed or was retired. A new one is dialed on demand.
 	backendClosed
 )
 
@@ -69,8 +64,7 @@ func (s backendState) String() string {
 	return [...]string{"opening", "unrecorded", "ready", "closed"}[s]
 }
 
-// backend is a shared, pipelined connection of one loop to one database of one
-// server. Replies come in the order of the requests: fifo.
+// backend is a loop's pipelined connection to one database of one server. Replies arrive in request order.
 type backend struct {
 	l     *loop
 	srv   *server
@@ -81,30 +75,28 @@ type backend struct {
 	clientID int64
 	// runID is the server's run ID when the connection was made.
 	runID string
-	// lapses is loop.lapses when the connection was asked for. opening is when it entered
-	// the state backendUnrecorded.
+	// lapses is loop.lapses at the start of the dial. opening is the time of the transition to backendUnrecorded.
 	lapses  uint64
 	opening int64
 	fifo    fifo
-	// out holds requests until the end of the round. in holds the first part of a reply
-	// whose rest has not come yet.
+	// out buffers requests until the end of the round. in buffers an incomplete reply.
 	out, in []byte
-	// expected is the size of the next reply if the last was large, else 0: see buffer.Expect.
+	// expected is the predicted size of the next reply if the last was large, or 0. See buffer.Expect.
 	expected int
-	// splices is set if the last reply had a size for splicing, see startSplice.
+	// splices is set if the last reply was large enough to splice. See startSplice.
 	splices bool
 	scan    resp.ReplyScanner
 	dirty   bool
 	// skipped is set while a reply is discarded, see gatherHuge.
 	skipped *skipped
-	// durable is set on connections for writes that wait for replicas, else nil.
+	// durable is non-nil on connections whose writes wait for replicas.
 	durable *durable
-	// window is for servers with an output limit.
+	// window limits the requests in flight if the server has an output buffer limit.
 	window window
-	// scripts are those that need not be loaded there.
+	// scripts tracks the scripts that the server is known to have.
 	scripts scripts.Loaded
 	users   scriptUsers
-	// transacts is set when the server takes MULTI and EXEC from this connection.
+	// transacts is set if the server permits MULTI and EXEC on this connection.
 	transacts bool
 	// events is the notify-keyspace-events value that a listener has set.
 	events string
@@ -112,15 +104,14 @@ type backend struct {
 	tracks bool
 	// untracked is set if the server has refused a BCAST prefix.
 	untracked bool
-	// dedicated is set when one session at a time has the connection. owner is that session,
-	// nil for none.
+	// dedicated is set if one session at a time uses the connection. owner is that session, or nil.
 	dedicated bool
 	owner     *session
 	// largeFor is the client that last used a connection for large requests, and 0 on other connections. sentLarge is set
 	// on any connection once it has carried one.
 	largeFor  int64
 	sentLarge bool
-	// proven is set when a reply has come. Only then does the back-off of the server end.
+	// proven is set by the first reply, which resets the server's dial backoff.
 	proven bool
 	// progress is the time of the last transfer. unsent and missing are the bytes left to write and to splice at that
 	// time.
@@ -148,13 +139,13 @@ func (b *backend) send(q *request, raw []byte) {
 		return
 	}
 	if b.out == nil && len(raw) >= directWrite && len(raw) < directRequest {
-		b.out = b.l.pool.Get(4 * len(raw)) // others are likely to follow, and to grow would copy this one again
+		b.out = b.l.pool.Get(4 * len(raw)) // leave room for more requests, since growing would copy this one again
 	}
 	b.out = b.l.pool.Append(b.out, raw)
 	b.markDirty()
 }
 
-// busy reports whether too much waits already to take another request.
+// busy reports whether the write queue is too long to accept another request.
 func (b *backend) busy() bool {
 	queued := len(b.out) + b.unsent
 	if queued <= outputHighWater {
@@ -178,7 +169,7 @@ func (b *backend) markDirty() {
 	}
 }
 
-// flush writes what the round has gathered.
+// flush writes the requests buffered during the round.
 func (b *backend) flush() {
 	b.dirty = false
 	switch {
@@ -187,15 +178,14 @@ func (b *backend) flush() {
 		if b.seal() {
 			b.writeNow(nil)
 		}
-	case b.srv.health.OutputLimit > 0 && b.key != listenerKey: // servers have another limit for subscribers
+	case b.srv.health.OutputLimit > 0 && b.key != listenerKey: // subscribers have a separate output limit
 		b.writeSome()
 	default:
 		b.writeNow(nil)
 	}
 }
 
-// writeNow writes what is pending and then raw, with one system call. The
-// connection keeps a copy of what the kernel does not take.
+// writeNow writes the buffered requests and raw in one system call. The connection copies any unsent remainder.
 func (b *backend) writeNow(raw []byte) {
 	b.srv.stats.BytesOut += uint64(len(b.out) + len(raw))
 	if len(b.out) > buffer.MaxPooled {
@@ -209,8 +199,8 @@ func (b *backend) writeNow(raw []byte) {
 	b.unsent = b.conn.Unsent()
 }
 
-// writeWhole is writeNow for a request that has the session's input buffer to itself. The connection keeps that
-// instead of a copy.
+// writeWhole is like writeNow for a request that fills the session's input buffer. The connection takes ownership of the buffer
+// instead of copying it.
 func (b *backend) writeWhole(s *session, raw []byte) {
 	if len(b.out) > 0 {
 		b.writeNow(nil)
@@ -223,17 +213,17 @@ func (b *backend) writeWhole(s *session, raw []byte) {
 	b.unsent = b.conn.Unsent()
 }
 
-// Drained is called by the loop when the kernel has taken all that waited.
+// Drained implements poll.Handler.
 func (b *backend) Drained() { b.unsent, b.progress = 0, b.l.now }
 
-// Closed is called by the loop when the connection is gone.
+// Closed implements poll.Handler.
 func (b *backend) Closed(error) {
 	if b.state != backendClosed {
 		b.Ended()
 	}
 }
 
-// Ended is called by the loop when the server sends no more.
+// Ended implements poll.Handler.
 func (b *backend) Ended() {
 	if b.mayBeRejected() {
 		b.abort(errLargeClosed)
@@ -246,15 +236,15 @@ func (b *backend) Ended() {
 	b.srv.probeLost()
 }
 
-// abort answers all requests that wait with an error and closes the connection.
+// abort fails all pending requests and closes the connection.
 func (b *backend) abort(err error) {
 	b.drop(err)
-	if b.conn != nil { // else it is still being dialed, see opened
+	if b.conn != nil { // nil while dialing; opened closes the socket in that case
 		b.conn.Close()
 	}
 }
 
-// Room is where a large reply is read to, or its rest.
+// Room implements poll.Handler. It returns the buffer for a large reply or its remainder.
 func (b *backend) Room() (space []byte, more bool) {
 	more = b.fifo.len() > 1
 	if need := b.scan.Need(); len(b.in) > 0 && b.in[0] == '$' && need >= directWrite {
@@ -272,7 +262,7 @@ func (b *backend) Room() (space []byte, more bool) {
 	return b.in[:min(size, cap(b.in))], more
 }
 
-// Readable hands the replies in data to the requests that wait for them.
+// Readable implements poll.Handler. It matches the replies in data to the pending requests.
 func (b *backend) Readable(data []byte) {
 	b.progress = b.l.now
 	b.srv.stats.BytesIn += uint64(len(data))
@@ -316,7 +306,7 @@ func (b *backend) Readable(data []byte) {
 		if n == 0 {
 			break
 		}
-		if !b.proven { // only now: a server may accept connections and fail every request
+		if !b.proven { // a successful dial is not enough: a server may accept connections and fail every request
 			b.proven = true
 			b.srv.failures, b.srv.lastErr = 0, nil
 		}
@@ -354,7 +344,7 @@ func (b *backend) Readable(data []byte) {
 	}
 	b.srv.countWrites(writes)
 	if b.srv.health.OutputLimit > 0 && len(b.out) > 0 {
-		b.markDirty() // there is room for more, see window
+		b.markDirty() // the window has room for more requests
 	}
 	b.keep(data, used)
 	if used > 0 {
@@ -368,7 +358,7 @@ func (b *backend) Readable(data []byte) {
 	}
 }
 
-// keep stores data[used:], the first part of a reply whose rest has not come yet.
+// keep buffers data[used:], the start of an incomplete reply.
 func (b *backend) keep(data []byte, used int) {
 	rest := data[used:]
 	switch {
@@ -387,8 +377,7 @@ func (b *backend) keep(data []byte, used int) {
 	}
 }
 
-// drop answers all requests that wait with an error and forgets the connection. The
-// caller closes the socket. Other connections are not touched.
+// drop fails all pending requests and removes the connection from its server. The caller closes the socket.
 func (b *backend) drop(err error) {
 	if b.state == backendClosed {
 		return
@@ -440,8 +429,7 @@ func (b *backend) drop(err error) {
 	b.out, b.in = nil, nil
 }
 
-// lossOf is why the requests of a connection that ends with err got no reply; sent
-// reports whether they may have reached the server.
+// lossOf classifies a connection error for the metrics. sent reports whether the requests may have reached the server.
 func lossOf(err error, sent bool) stats.Loss {
 	switch {
 	case !sent:
@@ -480,13 +468,13 @@ func (b *backend) check(timeout time.Duration) {
 // window limits the requests in flight to a server with a client-output-buffer-limit, which the replies to many
 // clients on one connection could exceed. Further requests wait in backend.out.
 type window struct {
-	// inFlight is how many requests were sent and not answered.
+	// inFlight is the number of requests that await a reply.
 	inFlight int
-	// largest is the size of the largest reply, and shrinks slowly.
+	// largest is a slowly decaying maximum of the reply sizes.
 	largest int
 }
 
-// usualReply is what each reply is taken for at least: the next ones may be larger than the last ones.
+// usualReply is the minimum size assumed for a reply, since future replies may be larger than past ones.
 const usualReply = 64 << 10
 
 func (w *window) answered(reply int) {
@@ -494,12 +482,12 @@ func (w *window) answered(reply int) {
 	w.largest = max(reply, w.largest-w.largest/1024)
 }
 
-// room returns how many requests may be sent. One always may.
+// room returns how many more requests may be sent. The window is at least one request.
 func (w *window) room(limit int64) int {
 	return max(1, int(limit/2)/max(w.largest, usualReply)) - w.inFlight
 }
 
-// writeSome writes as many of the pending requests as there is room for. The next replies make room for more.
+// writeSome writes as many buffered requests as the window allows.
 func (b *backend) writeSome() {
 	scan := queueScanner()
 	end := 0

@@ -23,8 +23,8 @@ func (r *Router) dialTool(ctx context.Context, at routing.Target, db int) (*resp
 	return resp.Dial(ctx, opts)
 }
 
-// dial runs on a goroutine: it connects, authenticates, names the connection and
-// selects the database, and hands the socket to the loop, which calls opened.
+// dial runs on its own goroutine. It connects, authenticates, selects the database and transfers the socket to the loop, which
+// calls opened.
 func (b *backend) dial(ctx context.Context) {
 	opts := b.l.r.dialOptions(b.srv.Target)
 	opts.Name, opts.DB, opts.Protocol = b.l.r.connName(), b.key.db(), b.key.protocol()
@@ -103,7 +103,7 @@ func (b *backend) begin() {
 	b.markDirty()
 }
 
-// failed is called in the loop when the connection could not be made.
+// failed runs on the loop after a dial error.
 func (b *backend) failed(err error) {
 	b.srv.stats.DialErrors++
 	b.srv.backOff(err)
@@ -137,8 +137,7 @@ func (b *backend) refuse() {
 	b.abort(errBackendUnrecorded)
 }
 
-// recheckRecords closes the connections that were opened, while there was no lease, to
-// processes that the table does not record.
+// recheckRecords closes connections whose run ID does not match the table. They can be opened while there is no lease.
 func (l *loop) recheckRecords() {
 	for _, s := range l.servers {
 		for _, b := range s.allConns() {
@@ -149,11 +148,10 @@ func (l *loop) recheckRecords() {
 	}
 }
 
-// adoptRecords takes the run IDs of a new table, and starts to use the connections that
-// waited for them.
+// adoptRecords applies the run IDs of a new table, and activates the connections that were waiting for them.
 func (l *loop) adoptRecords(t *routing.Table) {
 	for i, s := range l.servers {
-		if s.recordedID != "" && s.recordedID != t.RunIDs[i] && s.role == routing.RoleMaster { // it has restarted
+		if s.recordedID != "" && s.recordedID != t.RunIDs[i] && s.role == routing.RoleMaster { // the master has restarted
 			l.doubtWrites(setOf(s.Group))
 		}
 		s.recordedID, s.health = t.RunIDs[i], t.Health[i]
@@ -168,8 +166,7 @@ func (l *loop) adoptRecords(t *routing.Table) {
 	}
 }
 
-// refuseQueued is called when a connection has opened whose user may not call MULTI, for the
-// transactions that have queued for it. None of them has been sent.
+// refuseQueued fails the queued transactions of a new connection whose user may not call MULTI. None has been sent yet.
 func (b *backend) refuseQueued() {
 	refused := make(map[*request]bool)
 	for q := range b.fifo.all() {

@@ -14,7 +14,7 @@ import (
 	"codis/router/secure/securetest"
 )
 
-// TestHandshakeWaitsForBusyServer: a server that accepts connections but replies late gets backend-timeout.
+// TestHandshakeWaitsForBusyServer checks that backend-timeout applies to a server that accepts connections but replies late.
 func TestHandshakeWaitsForBusyServer(t *testing.T) {
 	t.Parallel()
 	r, _ := newHalfFake(t, fakeScript{
@@ -32,7 +32,7 @@ func TestHandshakeWaitsForBusyServer(t *testing.T) {
 	}
 }
 
-// TestHandshakeTimesOut: a server that never replies does not block its clients forever.
+// TestHandshakeTimesOut checks that a server that never replies does not block clients forever.
 func TestHandshakeTimesOut(t *testing.T) {
 	t.Parallel()
 	fake := startFake(t, fakeScript{accepted: func(c net.Conn) bool { _, _ = io.Copy(io.Discard, c); return false }})

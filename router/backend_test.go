@@ -16,13 +16,13 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// keysOf returns n keys of one group, each with the prefix.
+// keysOf returns n keys with the given prefix that belong to a group.
 func keysOf(r *Router, group, n int, prefix string) []string {
 	t := r.table.Load()
 	return resptest.Keys(n, prefix, func(slot int) bool { return t.Slots[slot] != nil && t.Slots[slot].Group == group })
 }
 
-// withSettings returns the state with settings changed: name, value, name, value.
+// withSettings applies alternating setting names and values to a state.
 func withSettings(tb testing.TB, s *topology.State, pairs ...string) *topology.State {
 	tb.Helper()
 	for i := 0; i < len(pairs); i += 2 {
@@ -49,7 +49,7 @@ func TestBackendKilledAndReturned(t *testing.T) {
 	waitServed(t, clients, time.Now())
 	for _, away := range []time.Duration{0, 300 * time.Millisecond, 2 * time.Second} {
 		servers[0].Kill()
-		time.Sleep(away) // how long the server is away
+		time.Sleep(away) // the server's downtime
 		servers[0].Restart(t)
 		back := time.Now()
 		waitServed(t, clients, back)
@@ -76,7 +76,7 @@ func TestBackendPaused(t *testing.T) {
 	servers[0].Pause(t)
 	start := time.Now()
 	w.send("GET " + mine + "\r\nINCR " + mine + "\r\n")
-	other.wantReply("$1\r\n2\r\n", "GET", theirs) // now, and not when the paused server is given up
+	other.wantReply("$1\r\n2\r\n", "GET", theirs) // must not wait for the paused server's timeout
 	setting(t, r, "backend-timeout", "300ms")
 	want := "-ERR group 1 server " + servers[0].Addr + ": timed out waiting for the reply, outcome unknown\r\n"
 	for range 2 {
@@ -104,13 +104,13 @@ func newHalfFake(t *testing.T, script fakeScript) (*Router, *fakeServer) {
 	return newRouter(t, Config{}, newState(t, fake.Addr, real.Addr)), fake
 }
 
-// TestBackendMisbehaves has one server answer badly: only the requests that wait
-// for it get an error, and the next ones go over a new connection.
+// TestBackendMisbehaves checks that a malformed reply fails only that server's pending requests, and that later ones use a new
+// connection.
 func TestBackendMisbehaves(t *testing.T) {
 	t.Parallel()
 	for name, bad := range map[string]struct {
 		act  func(conn net.Conn) bool
-		want string // of the error, behind the server's address
+		want string // the error text after the server's address
 	}{
 		"garbage":         {func(c net.Conn) bool { return say(c, "HTTP/1.1 400 Bad Request\r\n\r\n") }, "unexpected bytes from the server"},
 		"bad length":      {func(c net.Conn) bool { return say(c, "$99999999999999999999\r\n") }, "unexpected bytes from the server"},
@@ -145,11 +145,11 @@ func TestBackendMisbehaves(t *testing.T) {
 	}
 }
 
-// TestBackendReplyInPieces has replies arrive one byte at a time.
+// TestBackendReplyInPieces delivers replies one byte at a time.
 func TestBackendReplyInPieces(t *testing.T) {
 	t.Parallel()
 	replies := []string{"$5\r\nhello\r\n", "*2\r\n$1\r\na\r\n*1\r\n:5\r\n", "-ERR no\r\n", "$-1\r\n", "*0\r\n", ":-12\r\n", "+OK\r\n"}
-	next := 0 // of the fake's only connection
+	next := 0 // the fake has only one connection
 	r, _ := newHalfFake(t, fakeScript{command: func(conn net.Conn, args []string) bool {
 		reply := replies[next]
 		next++
@@ -157,7 +157,7 @@ func TestBackendReplyInPieces(t *testing.T) {
 			if !say(conn, reply[i:i+1]) {
 				return false
 			}
-			time.Sleep(100 * time.Microsecond) // else the kernel puts the pieces together
+			time.Sleep(100 * time.Microsecond) // keep the kernel from coalescing the bytes
 		}
 		return true
 	}})
@@ -171,8 +171,7 @@ func TestBackendReplyInPieces(t *testing.T) {
 	}
 }
 
-// TestBackendUnaskedReply has a server send a reply that nobody waits for: the
-// connection is given up, so that the next request does not get it.
+// TestUnsolicitedReplyClosesBackend checks that the next request does not receive a stray reply.
 func TestBackendUnaskedReply(t *testing.T) {
 	t.Parallel()
 	r, fake := newHalfFake(t, fakeScript{command: func(conn net.Conn, args []string) bool {
@@ -227,7 +226,7 @@ func TestBackendDiesWhileOpening(t *testing.T) {
 	t.Parallel()
 	for name, accepted := range map[string]func(conn net.Conn) bool{
 		"closes":           func(net.Conn) bool { return false },
-		"closes later":     func(net.Conn) bool { time.Sleep(50 * time.Millisecond); return false }, // in the middle of the dial
+		"closes later":     func(net.Conn) bool { time.Sleep(50 * time.Millisecond); return false }, // during the handshake
 		"half an answer":   func(c net.Conn) bool { return say(c, "+O") && false },
 		"says what it is":  func(c net.Conn) bool { return say(c, "SSH-2.0-OpenSSH_9.6\r\n") && false },
 		"answers too much": func(c net.Conn) bool { return say(c, "+OK\r\n:1\r\n+OK\r\n+OK\r\n") },
@@ -257,8 +256,7 @@ func TestBackendDiesWhileOpening(t *testing.T) {
 	}
 }
 
-// TestBackendBackoff hammers a server that can't be used: the attempts to connect
-// get fewer, whatever way it fails.
+// TestBackendBackoff checks that dials to a failing server slow down, however it fails.
 func TestBackendBackoff(t *testing.T) {
 	t.Parallel()
 	for name, script := range map[string]fakeScript{
@@ -277,8 +275,8 @@ func TestBackendBackoff(t *testing.T) {
 					t.Fatalf("got %q", got)
 				}
 			}
-			// At 0, 50, 150, 350, 750 ms and perhaps one more; and for each that broke with
-			// a request under way one that makes sure of that request.
+			// Dials happen at 0, 50, 150, 350 and 750 ms, perhaps once more. Each connection that broke with a request in flight
+			// adds one for the reaper.
 			n, seconds := fake.Accepted.Load(), time.Since(start).Seconds()
 			if float64(n) > 14*seconds {
 				t.Errorf("%d connections in %.1f s, for %d requests", n, seconds, asked)
@@ -307,7 +305,7 @@ func TestBackendBackoff(t *testing.T) {
 	})
 }
 
-// TestServerLossClose: with the setting, clients whose server dies are closed, as by the server itself, and nobody else.
+// TestServerLossClose checks that server-loss close disconnects only the clients of the failed server.
 func TestServerLossClose(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{}, "server-loss", "close", "hold-deadline", "10ms", "transactions", "split")
@@ -339,8 +337,8 @@ func TestServerLossClose(t *testing.T) {
 	stays.wantReply("$1\r\n2\r\n", "GET", theirs)
 }
 
-// TestMasterLost: requests for a master whose connection has broken wait until it is back. If it stays away they get an
-// error at hold-deadline, and later ones at once.
+// TestRequestsWaitForLostMaster checks that requests wait for a master to return. They fail at hold-deadline, and later ones fail
+// immediately.
 func TestMasterLost(t *testing.T) {
 	t.Parallel()
 	var skew atomic.Int64
@@ -371,7 +369,7 @@ func TestMasterLost(t *testing.T) {
 			t.Errorf("got %q", got)
 		}
 	}
-	// A connection that the server closes alone holds up nobody.
+	// A healthy server that closes a connection does not block requests.
 	w := dialWire(t, r)
 	w.wantReply("+OK\r\n", "SELECT", "1")
 	w.wantReply("$-1\r\n", "GET", key)

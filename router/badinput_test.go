@@ -18,7 +18,7 @@ import (
 
 const patience = resptest.Patience
 
-// logRecorder keeps the messages of a logger.
+// logRecorder is a slog.Handler that records warnings and errors.
 type logRecorder struct {
 	mu       sync.Mutex
 	messages []string
@@ -48,9 +48,8 @@ func (l *logRecorder) count(part string) (n int) {
 	return n
 }
 
-// exchange sends bytes on a connection of its own and returns all that comes
-// back until the peer closes, or until `+END`, which is the answer to a last
-// command that only an open connection gets.
+// exchange sends bytes and a final ECHO on a new connection. It returns everything received before the ECHO's reply or the end of
+// the connection.
 func exchange(tb testing.TB, addr string, bytes string) (answer string, closed bool) {
 	tb.Helper()
 	conn, err := net.Dial("tcp", addr)
@@ -60,7 +59,7 @@ func exchange(tb testing.TB, addr string, bytes string) (answer string, closed b
 	defer conn.Close()
 	_ = conn.SetDeadline(time.Now().Add(patience))
 	const end = "$5\r\n*END*\r\n"
-	// A peer that closes early may refuse the last bytes.
+	// The write may fail if the peer closes early.
 	_, _ = io.WriteString(conn, bytes+"*2\r\n$4\r\nECHO\r\n"+end)
 	var got strings.Builder
 	buf := make([]byte, 4096)
@@ -81,10 +80,8 @@ func exchange(tb testing.TB, addr string, bytes string) (answer string, closed b
 
 func protocolErrorReply(text string) string { return "-ERR Protocol error: " + text + "\r\n" }
 
-// TestBadInput sends what no client should; where same is set, a real
-// redis-server must give the same answer and keep or close the connection alike.
-// It is stricter about trailers and about max-args, and judges a line without end
-// by its length even when the end comes in the same read.
+// TestBadInput sends malformed requests. Where same is set, a redis-server must behave identically. The router is stricter about
+// trailers and max-args, and rejects an overlong line even if its end arrives in the same read.
 func TestBadInput(t *testing.T) {
 	resptest.Reference(t)
 	t.Parallel()
@@ -148,13 +145,12 @@ func TestBadInput(t *testing.T) {
 		})
 	}
 	t.Cleanup(func() {
-		_ = bystander.conn.SetDeadline(time.Now().Add(patience)) // the tests may have waited for each other for long
+		_ = bystander.conn.SetDeadline(time.Now().Add(patience)) // the parallel subtests may have used up the deadline
 		bystander.wantReply("$8\r\nunharmed\r\n", "GET", "bystander")
 	})
 }
 
-// TestCrossProtocolAttack: a browser that was made to talk to the port is cut off
-// before what it smuggles in its body is run.
+// TestCrossProtocolAttack checks that an HTTP request is disconnected before the commands in its body run.
 func TestCrossProtocolAttack(t *testing.T) {
 	t.Parallel()
 	tests := []struct{ name, send, want string }{
@@ -180,7 +176,7 @@ func TestCrossProtocolAttack(t *testing.T) {
 	}
 }
 
-// TestComplaintsAreLimited: a flood of clients that are closed does not flood the log.
+// TestWarningsAreRateLimited checks that many rejected clients do not flood the log.
 func TestComplaintsAreLimited(t *testing.T) {
 	t.Parallel()
 	log := new(logRecorder)
@@ -200,8 +196,7 @@ func TestComplaintsAreLimited(t *testing.T) {
 	}
 }
 
-// TestRefusedCommands: what would break the cluster is refused with a text, and
-// the connection lives.
+// TestRefusedCommands checks that dangerous commands return an error and leave the connection open.
 func TestRefusedCommands(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{})
@@ -220,8 +215,7 @@ func TestRefusedCommands(t *testing.T) {
 	w.wantReply("+PONG\r\n", "PING")
 }
 
-// TestFramesCutAtEveryByte sends one stream in two writes, cut at every place,
-// and byte by byte.
+// TestFramesCutAtEveryByte splits a request stream at every offset, and also sends it byte by byte.
 func TestFramesCutAtEveryByte(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{})
@@ -249,7 +243,7 @@ func TestFramesCutAtEveryByte(t *testing.T) {
 			w := dialWire(t, r)
 			for cut := 1 + worker; cut < len(stream); cut += workers {
 				w.send(stream[:cut])
-				time.Sleep(time.Millisecond) // so that the node reads the first part by itself
+				time.Sleep(time.Millisecond) // make the node read the first part separately
 				w.send(stream[cut:])
 				check(t, w, fmt.Sprint(cut))
 			}
@@ -265,7 +259,7 @@ func TestFramesCutAtEveryByte(t *testing.T) {
 	})
 }
 
-// hostileBytes makes a request stream of pieces that are nearly right.
+// hostileBytes returns a random, almost valid request stream.
 func hostileBytes(rng *rand.Rand) []byte {
 	pieces := []string{
 		"*", "$", "\r\n", "\n", "\r", "*1\r\n", "*2\r\n", "*3\r\n", "$1\r\n", "$3\r\n", "$-1\r\n", "*-1\r\n", "*0\r\n",
@@ -288,7 +282,7 @@ func hostileBytes(rng *rand.Rand) []byte {
 	return b
 }
 
-// TestHostileBytes: connections send random bytes while other clients work.
+// TestHostileBytes checks that clients sending random bytes do not affect other clients.
 func TestHostileBytes(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{Loops: 2})
@@ -309,7 +303,7 @@ func TestHostileBytes(t *testing.T) {
 						break
 					}
 					if rng.IntN(3) == 0 {
-						_, _ = conn.Read(make([]byte, 1<<10)) // some read, some don't
+						_, _ = conn.Read(make([]byte, 1<<10)) // only some clients read
 					}
 				}
 				_ = conn.Close()
@@ -336,7 +330,7 @@ func TestHostileBytes(t *testing.T) {
 	dialWire(t, r).wantReply("+PONG\r\n", "PING")
 }
 
-// checkTagged writes and reads values that belong to one tag, in one pipeline.
+// checkTagged writes and reads back tagged values in one pipeline.
 func checkTagged(tb testing.TB, w *wire, tag string) {
 	tb.Helper()
 	var b []byte
@@ -356,7 +350,7 @@ func checkTagged(tb testing.TB, w *wire, tag string) {
 	}
 }
 
-// waitServersIdle fails unless no server owes a reply any more.
+// waitServersIdle waits until no server has pending requests.
 func waitServersIdle(tb testing.TB, r *Router) {
 	tb.Helper()
 	resptest.WaitFor(tb, "no request is in flight", func() bool {

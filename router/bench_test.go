@@ -15,8 +15,7 @@ import (
 	"codis/router/resp"
 )
 
-// sink is a connection that takes all bytes at once and counts them: what is
-// measured here is the router's own work between two system calls.
+// sink is a socket that counts and discards its output, so that benchmarks measure only the router's own work.
 type sink struct {
 	socket
 	bytes, writes int
@@ -36,7 +35,7 @@ func (c *sink) Give(b []byte) (kept bool) {
 	return false
 }
 
-// feed gives a handler what has come in, as the poller does.
+// feed passes input to a handler as the poller would.
 func feed(h poll.Handler, data []byte) {
 	for len(data) > 0 {
 		part := data[:min(len(data), poll.ReadSize)]
@@ -80,7 +79,7 @@ func (r *Router) addSinkLoop(index int, s *session) (*loop, *session) {
 	return l, s
 }
 
-// round is what one poll brings: requests of a client, then the servers' replies.
+// round simulates one loop iteration: a client's requests, then the servers' replies.
 func round(l *loop, s *session, requests []byte, replies [][]byte) {
 	feed(s, requests)
 	l.flush()
@@ -92,7 +91,7 @@ func round(l *loop, s *session, requests []byte, replies [][]byte) {
 	l.flush()
 }
 
-// benchCases are the workloads of the performance table, as one round each.
+// benchCases returns the benchmark workloads, one round each.
 func benchCases(tb testing.TB) map[string]struct {
 	requests []byte
 	replies  [][]byte
@@ -166,19 +165,19 @@ func BenchmarkFastPath(b *testing.B) {
 	}
 }
 
-// BenchmarkLoops has as many loops of one router as there are processors. With -cpu 1,2 a request takes half the time
-// with the second, unless loops write to the same cache lines.
+// BenchmarkLoops runs one loop per processor. With -cpu 1,2 the time per request should halve, unless the loops write to shared
+// cache lines.
 func BenchmarkLoops(b *testing.B) {
 	for name, c := range benchCases(b) {
 		b.Run(name, func(b *testing.B) {
 			r, next := newSinkRouter(b, runtime.GOMAXPROCS(0)), atomic.Int64{}
 			sessions := make([]*session, runtime.GOMAXPROCS(0))
-			for i := range sessions { // by one goroutine, as the acceptor makes them
+			for i := range sessions { // allocate on one goroutine, as the acceptor does
 				sessions[i] = new(session)
 			}
 			b.RunParallel(func(pb *testing.PB) {
 				i := int(next.Add(1)) - 1
-				l, s := r.addSinkLoop(i, sessions[i]) // the rest is made by each loop's own
+				l, s := r.addSinkLoop(i, sessions[i]) // allocate the rest on each loop's goroutine
 				for pb.Next() {
 					round(l, s, c.requests, c.replies)
 				}
@@ -187,12 +186,11 @@ func BenchmarkLoops(b *testing.B) {
 	}
 }
 
-// TestFastPathAllocations holds the promise of the performance table: a request
-// allocates nothing, split or not, on its way there and back.
+// TestFastPathAllocations checks that plain and split requests do not allocate.
 func TestFastPathAllocations(t *testing.T) {
 	for name, c := range benchCases(t) {
 		l, s := newSinkLoop(t)
-		round(l, s, c.requests, c.replies) // the first one fills pools and rings
+		round(l, s, c.requests, c.replies) // warm up the pools and rings
 		if got := testing.AllocsPerRun(100, func() { round(l, s, c.requests, c.replies) }); got != 0 {
 			t.Errorf("%s: %v allocations a round, want 0", name, got)
 		}

@@ -14,15 +14,16 @@ import (
 	"codis/router/resp"
 )
 
-// Clients block in the proxy, never on a server (COMMANDS B1). The proxy sends the command's non-blocking form as an
-// ordinary request, so blocked clients cost the servers nothing and do not delay a pause.
+// Clients block in the proxy, never on a server (COMMANDS B1). The proxy sends a take, the non-blocking form of the command, as an
+// ordinary request. Blocked clients therefore cost the servers nothing and do not delay a pause. A client has at most one take in
+// flight, so it receives at most one element.
 //
 //	request ─► first attempt ─nothing─► wait ─► timeout: null
 //	                                    │  ▲
 //	                 a key has changed  ▼  │ nothing
 //	                                    take ─► element or error
 //
-// block_queue.go decides whose turn it is.
+// block_queue.go schedules the clients.
 
 const (
 	notFloatText      = "-ERR timeout is not a float or out of range\r\n"
@@ -32,27 +33,27 @@ const (
 	unblockedText     = "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n"
 )
 
-// blocked is a session that waits for an element.
+// blocked is the state of a session in a blocking command.
 type blocked struct {
 	s   *session
 	cmd *command.Command
 	// args is the request, kept for users whose permissions can be revoked.
 	args [][]byte
-	// q is the request that waits for its reply.
+	// q is the client's pending request.
 	q *request
-	// entries are its places in the queues of its keys, in the client's order.
+	// entries has one queue entry per key, in argument order.
 	entries []*waitEntry
 	class   waitClass
-	// takes are the commands that take from each key, or a single one that takes from all.
+	// takes holds the non-blocking command for each key, or a single command that covers all keys.
 	takes [][]byte
 	// joint is the request if a single take uses several keys, and jointSlot their slot.
 	joint     *affinity.Request
 	jointSlot int
-	// withKey is set when the reply begins with the key that was taken from.
+	// withKey is set if the client's reply starts with the name of the key.
 	withKey bool
 	timer   *time.Timer
-	// taking is set when a request for it is in flight: for slot, or for several if that is noSlot. deferred are the
-	// entries whose queues have to be settled after that, and ending is the reply if its timeout has passed meanwhile.
+	// taking is set while a request is in flight for slot, which is noSlot for several. deferred lists the entries whose queues
+	// must be settled afterwards, and ending is the reply to send if the timeout has expired by then.
 	taking   bool
 	slot     int
 	deferred []*waitEntry
@@ -61,7 +62,7 @@ type blocked struct {
 	waiting, validated bool
 }
 
-// block answers the commands that wait.
+// block handles the blocking commands.
 func (bl *blocker) block(s *session, cmd *command.Command, args [][]byte) (taken bool) {
 	l := bl.l
 	if !s.enterExclusive() {
@@ -96,10 +97,10 @@ func (bl *blocker) block(s *session, cmd *command.Command, args [][]byte) (taken
 		case h == nil:
 			s.fail(cmd, l.noOwner(slot))
 			return true
-		case fromNow: // it cannot wait before it knows the last ID
+		case fromNow: // the last ID must be known before the client can block
 			_, answered := s.awaitSlot(cmd, slot)
 			return answered
-		case s.l.pauses.wait(s, h.seen): // a short timeout must not pass before the first attempt
+		case s.l.pauses.wait(s, h.seen): // a short timeout must not expire before the first attempt
 			return false
 		}
 	}
@@ -133,8 +134,7 @@ func (bl *blocker) block(s *session, cmd *command.Command, args [][]byte) (taken
 // moves reports whether the command's second key is a destination, which it does not wait for.
 func (w *blocked) moves() bool { return w.cmd.Name == "blmove" || w.cmd.Name == "brpoplpush" }
 
-// checkKeys refuses reserved keys, and keys of several slots where one command takes from
-// all of them.
+// checkKeys rejects reserved keys, and keys in different slots if a single command must pop from all of them.
 func (w *blocked) checkKeys(args [][]byte, keys []int) (refusal []byte) {
 	r, err := affinity.Request{DB: w.s.db, Cmd: w.cmd, Args: args, Keys: keys}, error(nil)
 	if len(w.takes) == len(keys) {
@@ -149,7 +149,7 @@ func (w *blocked) checkKeys(args [][]byte, keys []int) (refusal []byte) {
 	return nil
 }
 
-// parse finds out how long the client waits, and makes the commands that take.
+// parse returns the client's timeout and builds the non-blocking commands.
 func (w *blocked) parse(args [][]byte, keys []int) (timeout time.Duration, refusal []byte) {
 	last := len(args) - 1
 	take := func(name string, rest ...[]byte) {
@@ -186,7 +186,7 @@ func (w *blocked) parse(args [][]byte, keys []int) (timeout time.Duration, refus
 	return read.Timeout, nil
 }
 
-// parseTimeout reads seconds; 0 is to wait forever.
+// parseTimeout parses a timeout in seconds. Zero means no timeout.
 func parseTimeout(arg []byte) (time.Duration, []byte) {
 	seconds, err := strconv.ParseFloat(string(arg), 64)
 	switch {
@@ -200,11 +200,11 @@ func parseTimeout(arg []byte) (time.Duration, []byte) {
 	return max(time.Duration(seconds*float64(time.Second)), time.Millisecond), nil
 }
 
-// isLastID reports whether XREAD wants only new entries.
+// isLastID reports whether an XREAD ID selects only new entries.
 func isLastID(id []byte) bool { return string(id) == "$" }
 
-// resolveLastIDs replaces each $ of XREAD by the ID of the stream's last entry, before the first
-// take. Sent again as it came, it would never find anything (COMMANDS B10).
+// resolveLastIDs replaces each $ in XREAD with the ID of the stream's last entry. Resending $ would never return anything (COMMANDS
+// B10).
 func (w *blocked) resolveLastIDs(args [][]byte, keys []int) {
 	w.taking = true
 	args = cloneArgs(args)
@@ -232,7 +232,7 @@ func (w *blocked) resolveLastIDs(args [][]byte, keys []int) {
 				ids[i] = bytes.Clone(r.Array[0].Array[0].Str)
 			}
 			if missing--; missing == 0 {
-				read, _ := w.cmd.ParseStreamRead(args) // parse has accepted it
+				read, _ := w.cmd.ParseStreamRead(args) // already validated by parse
 				w.takes[0] = resp.AppendCommand(nil, read.Args...)
 				for _, e := range w.entries {
 					e.take = w.takes[0]
@@ -247,7 +247,7 @@ func (w *blocked) resolveLastIDs(args [][]byte, keys []int) {
 	}
 }
 
-// end unblocks the client on timeout or CLIENT UNBLOCK, after any take in flight (COMMANDS B5).
+// end unblocks the client on timeout or CLIENT UNBLOCK, once any pop in flight has completed (COMMANDS B5).
 func (w *blocked) end(reply []byte) {
 	switch {
 	case w.s.blocked != w:
@@ -258,15 +258,15 @@ func (w *blocked) end(reply []byte) {
 	}
 }
 
-// finish answers the client.
+// finish replies to the client and unblocks it.
 func (w *blocked) finish(reply []byte) {
 	s := w.s
 	w.leave()
-	w.q.start = s.l.now // the waiting is no latency
+	w.q.start = s.l.now // time spent blocked does not count as latency
 	s.l.wake(w.q, reply)
 }
 
-// leave removes the client from its queues, and lets the next clients take.
+// leave removes the client from its queues and serves the next clients.
 func (w *blocked) leave() {
 	w.s.blocked = nil
 	if w.timer != nil {
@@ -280,9 +280,7 @@ func (w *blocked) leave() {
 	}
 }
 
-// A take is the non-blocking form of a client's command. A client has at most one in flight, so it gets at most one element.
-
-// attempt is a client's own first try, whoever else waits for its keys (COMMANDS B3).
+// attempt makes the client's first try, regardless of other clients blocked on its keys (COMMANDS B3).
 func (w *blocked) attempt() {
 	if len(w.takes) == 1 {
 		w.take(w.entries[0], func() { w.park() })
@@ -307,7 +305,7 @@ func (w *blocked) attempt() {
 	answered()
 }
 
-// takeFirst takes from the first of the existing keys that has an element.
+// takeFirst pops from the first existing key that has an element.
 func (w *blocked) takeFirst(entries []*waitEntry, exists []bool) {
 	for i, e := range entries {
 		if exists[i] {
@@ -319,7 +317,7 @@ func (w *blocked) takeFirst(entries []*waitEntry, exists []bool) {
 	w.park()
 }
 
-// take sends a take. Unless that ends the client's wait, it calls next.
+// take sends the non-blocking command for an entry. It calls next if the client remains blocked.
 func (w *blocked) take(e *waitEntry, next func()) {
 	covered := []*waitEntry{e}
 	if len(w.takes) == 1 {
@@ -352,8 +350,8 @@ func (w *blocked) take(e *waitEntry, next func()) {
 	}
 }
 
-// result returns the client's reply for that of a take; nil if the client keeps waiting. typed is set when the key was known
-// to have the right type.
+// result converts the server's reply to the client's, or returns nil if the client remains blocked. typed is set if the key was
+// known to have the right type.
 func (w *blocked) result(e *waitEntry, reply []byte, typed bool) []byte {
 	wrongType := bytes.HasPrefix(reply, []byte("-WRONGTYPE"))
 	switch {
@@ -361,11 +359,11 @@ func (w *blocked) result(e *waitEntry, reply []byte, typed bool) []byte {
 		return nil
 	case !resp.IsError(reply) && w.withKey:
 		return withKey(e.queue.key.name, reply)
-	case !resp.IsError(reply), !w.validated, bytes.HasPrefix(reply, []byte(unconfirmedPrefix)): // the last has consumed an element
+	case !resp.IsError(reply), !w.validated, bytes.HasPrefix(reply, []byte(unconfirmedPrefix)): // an unconfirmed write has consumed an element
 		return reply
 	case w.class.grouped && (wrongType || bytes.HasPrefix(reply, []byte("-NOGROUP"))):
 		return []byte(noGroupText)
-	case w.class.grouped, w.moves() && (typed || !wrongType): // no element fixes the group or the destination
+	case w.class.grouped, w.moves() && (typed || !wrongType): // a new element would not fix the group or the destination
 		return reply
 	case w.class.shared && typed && len(w.entries) > 1: // another key's type would hide this stream's entries forever
 		return reply
@@ -373,7 +371,7 @@ func (w *blocked) result(e *waitEntry, reply []byte, typed bool) []byte {
 	return nil
 }
 
-// park follows a take that has found nothing, and handles what has happened meanwhile.
+// park runs after an empty reply, and processes the events that were deferred while the request was in flight.
 func (w *blocked) park() {
 	w.taking, w.waiting = false, true
 	switch {
@@ -392,13 +390,13 @@ func (w *blocked) park() {
 	}
 }
 
-// isEmpty reports whether a take has found nothing.
+// isEmpty reports whether a reply is null or an empty array.
 func isEmpty(reply []byte) bool {
 	return reply[0] == '_' || len(reply) > 2 && reply[1] == '-' && (reply[0] == '$' || reply[0] == '*') || string(reply) == "*0\r\n"
 }
 
-// isPersistent reports whether an error may stand until an operator acts. As in Redis, a new request gets it, and a waiting
-// client does not.
+// isPersistent reports whether an error may last until an operator acts. As in Redis, new requests receive it and blocked clients
+// do not.
 func isPersistent(reply []byte) bool {
 	return bytes.HasPrefix(reply, []byte("-MISCONF ")) || bytes.HasPrefix(reply, []byte("-BUSY "))
 }
@@ -444,7 +442,7 @@ func (w *blocked) send(slot int, frame []byte, unconfirmed unconfirmedReply, don
 	t.unconfirmed, t.bound = unconfirmed, l.bound(w.cmd)
 	t.then = func(l *loop, t *request, reply []byte) {
 		lost := t.lost && !t.large  // a retry would be rejected too
-		if t.bound && !l.leased() { // the slot may have been given away meanwhile
+		if t.bound && !l.leased() { // the slot may have been reassigned
 			if w.s.blocked == w {
 				w.s.abort()
 			}

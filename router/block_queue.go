@@ -36,7 +36,7 @@ type waitClass struct {
 	keyType string
 	// shared is the exception, for XREAD: each client has its own position, so each is tried.
 	shared bool
-	// grouped is set for XREADGROUP, claims if it has CLAIM.
+	// grouped is set for XREADGROUP, and claims for its CLAIM option.
 	grouped, claims bool
 	group           string
 	minIdle         time.Duration
@@ -49,12 +49,12 @@ type waitQueue struct {
 	class   waitClass
 	slot    int
 	entries list.List // of *waitEntry
-	// ready is set when the key may have something that no take has been sent for.
+	// ready is set if the key may hold an element that no pending request will pop.
 	ready bool
 	// changed is set if the key is no longer tracked and needs a probe. retry postpones that to the next tick. probing is
 	// set while a probe is in flight, typed while the key is known to have the right type.
 	changed, retry, probing, typed bool
-	// at is the server of the last probe, and probedAt its time.
+	// at and probedAt are the server and time of the last probe.
 	at       *server
 	probedAt int64
 }
@@ -65,8 +65,8 @@ type waitEntry struct {
 	queue   *waitQueue
 	element *list.Element
 	take    []byte
-	// offered is set when the take in flight has cleared queue.ready. missed is its counterpart in a shared queue: the key
-	// has changed since the client's last take was sent. deferred is set when the entry is in w.deferred.
+	// offered is set if the request in flight has cleared queue.ready. missed is the equivalent in a shared queue: the key has
+	// changed since the client's last request was sent. deferred is set if the entry is in w.deferred.
 	offered, missed, deferred bool
 }
 
@@ -93,7 +93,7 @@ func (bl *blocker) all(yield func(*waitQueue) bool) {
 	}
 }
 
-// add appends a client, once however often it names the key. The queue is settled after the client's first attempt.
+// add appends a client unless it is already queued. The queue is settled after the client's first attempt.
 func (q *waitQueue) add(w *blocked, take []byte) {
 	if last := q.entries.Back(); last != nil && last.Value.(*waitEntry).w == w {
 		return
@@ -104,8 +104,8 @@ func (q *waitQueue) add(w *blocked, take []byte) {
 	q.l.blocker.entries++
 }
 
-// remove takes a client out of its queue. If it was offered something, more may be left: a push of many elements is
-// reported once.
+// remove deletes the entry from its queue. An offer passes to the next client, because the server reports a push of many elements
+// only once.
 func (e *waitEntry) remove() {
 	q, l := e.queue, e.queue.l
 	q.entries.Remove(e.element)
@@ -119,7 +119,7 @@ func (e *waitEntry) remove() {
 	}
 }
 
-// begin notes that a take for the entry's key is being sent.
+// begin records that a pop for the entry's key is being sent.
 func (e *waitEntry) begin() {
 	if e.missed = false; !e.queue.class.shared {
 		e.offered, e.queue.ready = e.queue.ready, false
@@ -134,7 +134,7 @@ func (e *waitEntry) postpone() {
 
 func (e *waitEntry) offer() { e.w.take(e, e.w.park) }
 
-// settle sends the take and the probe that are due.
+// settle sends any pop and probe that are due.
 func (q *waitQueue) settle() {
 	r := q.l.table.Slots[q.slot]
 	if r == nil || q.entries.Len() == 0 {
@@ -150,7 +150,7 @@ func (q *waitQueue) settle() {
 	}
 }
 
-// offerFirst lets the client that has waited longest take. One that is busy with another group, which may hang, is skipped.
+// offerFirst offers the key to the longest-waiting client. It skips a client that is waiting for another group, which may be hung.
 func (q *waitQueue) offerFirst(r *routing.Route) {
 	for element := q.entries.Front(); element != nil; element = element.Next() {
 		e := element.Value.(*waitEntry)
@@ -177,8 +177,8 @@ func (q *waitQueue) offerAll() {
 	}
 }
 
-// probe reads the key's type over a tracked connection, which makes the server report its next change. A take follows if
-// the key exists, so nothing changes unnoticed (COMMANDS B2).
+// probe reads the key's type on a tracked connection, which makes the server report the key's next change. A pop follows if the key
+// exists, so no change is missed (COMMANDS B2).
 func (q *waitQueue) probe(srv *server) {
 	q.changed, q.at, q.probedAt = false, srv, q.l.now
 	b, err := srv.readyFor(poolKey(q.key.db+trackedKeyBase), len(q.key.name))
@@ -190,7 +190,7 @@ func (q *waitQueue) probe(srv *server) {
 	b.request(resp.AppendCommandStrings(nil, "TYPE", q.key.name), func(reply []byte) {
 		failed := resp.IsError(reply)
 		q.probing, q.typed = false, string(reply) == "+"+q.class.keyType+"\r\n"
-		q.ready = q.ready || q.typed || q.class.grouped || failed // a deleted stream ends the wait of its groups
+		q.ready = q.ready || q.typed || q.class.grouped || failed // deleting a stream unblocks its consumer groups
 		if q.retry = q.retry || failed || !b.tracks; !failed {
 			q.settle()
 		}
@@ -212,7 +212,7 @@ func (bl *blocker) invalidateDB(srv *server, db int) {
 	}
 }
 
-// relocate recomputes slots for a new layout. A client whose keys it separates gets the error of a new request.
+// relocate recomputes slots for a new layout. A client whose keys are now separated gets the same error as a new request.
 func (bl *blocker) relocate() {
 	l := bl.l
 	for q := range bl.all {
@@ -222,7 +222,7 @@ func (bl *blocker) relocate() {
 		if w := s.blocked; w != nil && w.joint != nil {
 			var err error
 			if w.jointSlot, err = l.locator.admit(w.joint); err != nil {
-				w.jointSlot = everySlot // has no route, so nothing more is taken
+				w.jointSlot = everySlot // everySlot has no route, which stops further pops
 				l.post(func() { w.end(resp.AppendError(nil, s.login.redact(err))) })
 			}
 		}
@@ -260,7 +260,6 @@ func (bl *blocker) settle() {
 	}
 }
 
-// tick is called at each tick.
 func (bl *blocker) tick() {
 	l := bl.l
 	if len(bl.queues) == 0 {

@@ -14,8 +14,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestBlockingAsPlain: what needs no waiting, what times out and what is wrong gets the bytes
-// that a redis-server gives.
+// TestBlockingMatchesRedis compares immediate replies, timeouts and errors with a redis-server's.
 func TestBlockingAsPlain(t *testing.T) {
 	inBothProtocols(t, func(t *testing.T, p *pair, _ *Router) {
 		for _, line := range []string{
@@ -35,7 +34,7 @@ func TestBlockingAsPlain(t *testing.T) {
 	})
 }
 
-// TestWokenAsPlain: what others do wakes a client, or does not, as at a redis-server.
+// TestWakeupsMatchRedis checks that other clients' writes wake a blocked client exactly when they would in Redis.
 func TestWokenAsPlain(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
@@ -71,8 +70,8 @@ func TestWokenAsPlain(t *testing.T) {
 	p.routed.wantNext(noGroupText)
 }
 
-// TestB3_InOrder: who has waited longest gets the element, a push of many serves many, and the
-// next request of a client waits for the reply.
+// TestBlockedClientsAreServedInOrder covers COMMANDS B3: the longest-waiting client is served first, one push can serve many, and a
+// client's next request waits.
 func TestB3_InOrder(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{Loops: 1})
@@ -98,7 +97,7 @@ func TestB3_InOrder(t *testing.T) {
 	pusher.wantReply("$1\r\nw\r\n", "LPOP", one)
 }
 
-// waitBlocked waits until n clients wait for elements, and nothing is under way for them.
+// waitBlocked waits until n clients are blocked and have no requests in flight.
 func waitBlocked(tb testing.TB, r *Router, n int) {
 	tb.Helper()
 	resptest.WaitFor(tb, fmt.Sprint(n, " clients wait"), func() bool {
@@ -119,7 +118,7 @@ func waitBlocked(tb testing.TB, r *Router, n int) {
 	})
 }
 
-// TestB7_ReadersOfAStream: an entry wakes all that read, and of a group one.
+// TestEntryWakesStreamReaders checks that an entry wakes all XREAD clients and one consumer per group (COMMANDS B7).
 func TestB7_ReadersOfAStream(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{})
@@ -136,8 +135,7 @@ func TestB7_ReadersOfAStream(t *testing.T) {
 	}
 }
 
-// TestB8_NobodyIsToldOfAHold: a client that waits while its group gets another master, and while
-// its server is away, gets what is pushed there afterwards.
+// TestBlockedClientSurvivesPause checks that a client stays blocked through a switchover and a server restart (COMMANDS B8).
 func TestB8_NobodyIsToldOfAHold(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{}, "hold-deadline", "50ms")
@@ -163,7 +161,7 @@ func TestB8_NobodyIsToldOfAHold(t *testing.T) {
 	w.wantNext("*2\r\n" + bulk(key) + bulk("again"))
 }
 
-// TestB5_TimeoutDuringATake: the element of a take in flight is delivered although the timeout has passed.
+// TestElementInFlightOutlivesTimeout checks that a popped element is delivered even if the timeout has expired (COMMANDS B5).
 func TestB5_TimeoutDuringATake(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{})
@@ -178,7 +176,7 @@ func TestB5_TimeoutDuringATake(t *testing.T) {
 	}
 }
 
-// TestB3_HungGroupDelaysNobodyElse: the first waiter of a key is stuck at another group's server.
+// TestHungGroupDelaysNoOtherWaiter blocks a key's first waiter on another group's hung server (COMMANDS B3).
 func TestB3_HungGroupDelaysNobodyElse(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 1}, "backend-timeout", "10m")
@@ -195,7 +193,7 @@ func TestB3_HungGroupDelaysNobodyElse(t *testing.T) {
 	second.wantNext("*2\r\n" + bulk(healthy) + bulk("x"))
 }
 
-// TestB13_UnreportedChanges: servers send no invalidation for these.
+// TestBlockedClientSeesUnreportedChanges covers changes for which servers send no invalidation (COMMANDS B13).
 func TestB13_UnreportedChanges(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{})
@@ -217,7 +215,7 @@ func TestB13_UnreportedChanges(t *testing.T) {
 	w.wantNext(noGroupText)
 }
 
-// TestRepeatedKeyWaitsOnce: the cost of a blocked client does not grow with repetitions of its key.
+// TestRepeatedKeyWaitsOnce checks that repeating a key does not increase the cost of a blocked client.
 func TestRepeatedKeyWaitsOnce(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{Loops: 1})
@@ -228,7 +226,7 @@ func TestRepeatedKeyWaitsOnce(t *testing.T) {
 	}
 }
 
-// TestB10_DuringAHold: who reads a stream from now on waits for the end of a hold, too.
+// TestReadOfNewEntriesWaitsForPause checks that XREAD with $ waits for a pause to end (COMMANDS B10).
 func TestB10_DuringAHold(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{})
@@ -246,7 +244,7 @@ func TestB10_DuringAHold(t *testing.T) {
 	}
 }
 
-// TestB12_NoTracking: where the server's user may not have it tell of changes, keys are asked for.
+// TestKeysArePolledWithoutTracking denies CLIENT TRACKING to the proxy's user (COMMANDS B12).
 func TestB12_NoTracking(t *testing.T) {
 	resptest.Needs(t, 6, 0)
 	t.Parallel()
@@ -262,7 +260,7 @@ func TestB12_NoTracking(t *testing.T) {
 	w.wantNext("*2\r\n$1\r\nk\r\n$1\r\nx\r\n")
 }
 
-// TestUnblock: CLIENT UNBLOCK ends the waiting as a timeout does, or with an error.
+// TestUnblock checks the TIMEOUT and ERROR forms of CLIENT UNBLOCK.
 func TestUnblock(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{Loops: 2})
@@ -280,7 +278,7 @@ func TestUnblock(t *testing.T) {
 	other.wantReply(":0\r\n", "CLIENT", "UNBLOCK", id)
 }
 
-// TestBlockedClientsLeave: a node that shuts down lets them go, and takes nothing for them.
+// TestShutdownClosesBlockedClients also checks that no element is popped for them.
 func TestBlockedClientsLeave(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{})
@@ -294,8 +292,8 @@ func TestBlockedClientsLeave(t *testing.T) {
 	}
 }
 
-// TestB_EachElementOnce: workers at several loops, each at some of the keys, beside producers
-// and promotions: each element comes once, and none is left while somebody waits.
+// TestEachElementIsDeliveredOnce runs consumers on several loops and key subsets during switchovers. No element may be duplicated
+// or left behind.
 func TestB_EachElementOnce(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2})
@@ -358,7 +356,7 @@ func TestB_EachElementOnce(t *testing.T) {
 	}
 }
 
-// TestWrongTypeHidesNoEntries: a reader of two streams is not left waiting when one key has changed its type.
+// TestWrongTypeHidesNoEntries checks that a reader of two streams does not stay blocked when one key changes its type.
 func TestWrongTypeHidesNoEntries(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{})

@@ -18,7 +18,7 @@ const (
 	fairShare = 64 << 10
 	// publishStep is how far a loop's usage may drift from the value that the other loops see.
 	publishStep = 128 << 10
-	// evictPause is the minimum time between two searches for a client to evict that find none.
+	// evictPause is the delay after a search that found no client to evict.
 	evictPause = int64(5 * time.Millisecond)
 
 	// Estimated bytes of bookkeeping.
@@ -72,7 +72,7 @@ type account struct {
 	published int64
 	// nextSearch is the earliest time of the next search for a client to evict.
 	nextSearch int64
-	// largest is what the loop's largest client held at the last search. Other loops read it.
+	// largest is the memory of the loop's largest client at the last search. Other loops read it.
 	largest atomic.Int64
 }
 
@@ -86,7 +86,7 @@ func (m *account) publish() {
 	m.published = used
 }
 
-// free returns what is left of the budget. It is negative when the node is over it.
+// free returns the unused part of the budget, which is negative if the node exceeds it.
 func (m *account) free() int64 {
 	if drift := m.used() - m.published; drift > publishStep || drift < -publishStep {
 		m.publish()
@@ -145,7 +145,7 @@ func (m *account) makeRoom(n, total int, spared *session) bool {
 	return total < elsewhere && m.claimFrom(holder, n, total)
 }
 
-// claimFrom claims n bytes on credit, and has another loop pay by evicting its largest client. Loops never wait for each other.
+// claimFrom claims n bytes as an overdraft and asks holder to evict its largest client. Loops never wait for each other.
 func (m *account) claimFrom(holder *loop, n, total int) bool {
 	if !m.claim(n, m.overdraft()) {
 		return false
@@ -165,7 +165,7 @@ func (m *account) claimFrom(holder *loop, n, total int) bool {
 
 // consumer is a client, or a backend with a large request or reply in transit.
 type consumer struct {
-	s     *session // the client that it belongs to, if known
+	s     *session // the owning client, if known
 	held  int
 	evict func()
 }
@@ -193,14 +193,14 @@ func (m *account) consumers() (all []consumer) {
 	return all
 }
 
-// noteHolder tells the other loops about a large client without waiting for the next tick.
+// noteHolder publishes a large client's memory without waiting for the next tick.
 func (m *account) noteHolder(held int) {
 	if int64(held) > m.largest.Load() {
 		m.largest.Store(int64(held))
 	}
 }
 
-// tick refreshes what the other loops and the metrics know about this loop.
+// tick publishes the loop's usage to the other loops and the metrics.
 func (m *account) tick() {
 	m.publish()
 	if m.free() < m.l.table.Limits.NodeMemory/4*3 {
@@ -245,13 +245,13 @@ func (s *session) evict() {
 	s.discard()
 }
 
-// refuse answers the next request with an error and closes the session. Earlier requests get their replies.
+// refuse replies to the next request with an error and closes the session. Earlier requests still get their replies.
 func (m *account) refuse(s *session, wanted int) {
 	m.logEviction(s, wanted)
 	s.inTurn([]byte(evictedText))
 	s.refused = true
 	s.close()
-	s.read() // the client may not read the error before it has sent everything
+	s.read() // the client may not read the error until it has finished writing
 	m.charge(s)
 }
 

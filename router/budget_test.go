@@ -24,7 +24,7 @@ func waitBudgetUnused(t *testing.T, r *Router) {
 	resptest.WaitFor(t, "all memory is returned to the budget", func() bool { return r.budget.used.Load() == 0 })
 }
 
-// TestDroppedReply: a reply above the budget becomes an error, and the replies around it are intact.
+// TestDroppedReply checks that a reply above the budget becomes an error without affecting its neighbors.
 func TestDroppedReply(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{Loops: 1}, "node-memory-limit", "8mb")
@@ -44,7 +44,7 @@ func TestDroppedReply(t *testing.T) {
 	waitBudgetUnused(t, r)
 }
 
-// TestDroppedMessage: a message above the budget disconnects only its own subscribers.
+// TestDroppedMessage checks that a message above the budget disconnects only its own subscribers.
 func TestDroppedMessage(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{Loops: 1}, "node-memory-limit", "8mb")
@@ -59,7 +59,7 @@ func TestDroppedMessage(t *testing.T) {
 	}
 }
 
-// TestHugeValuesInAPipeline: buffers that are passed on without a copy keep their content and are counted once.
+// TestHugeValuesInAPipeline checks that buffers passed on without a copy keep their content and are counted once.
 func TestHugeValuesInAPipeline(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{Loops: 1})
@@ -79,7 +79,8 @@ func TestHugeValuesInAPipeline(t *testing.T) {
 	waitBudgetUnused(t, r)
 }
 
-// TestSlowSubscribersShareMessages: separate copies would exceed the budget. Each subscriber still gets every message in order.
+// TestSlowSubscribersShareMessages uses a budget too small for separate copies. Each subscriber must still get every message in
+// order.
 func TestSlowSubscribersShareMessages(t *testing.T) {
 	t.Parallel()
 	files := securetest.NewAuthority(t).Issue(t, nil)
@@ -125,7 +126,7 @@ func TestSlowSubscribersShareMessages(t *testing.T) {
 	}
 }
 
-// TestLargestClientIsEvicted: a client that hoards memory makes way for a smaller request.
+// TestLargestClientIsEvicted checks that the largest client is evicted to make room for a smaller request.
 func TestLargestClientIsEvicted(t *testing.T) {
 	t.Parallel()
 	for loops := 1; loops <= 2; loops++ {

@@ -47,7 +47,7 @@ func TestModuleCommands(t *testing.T) {
 	}
 }
 
-// TestEveryKeyedCommandIsKnown asks the server under test which commands have keys.
+// TestEveryKeyedCommandIsKnown checks that the router accepts every keyed command that the server lists.
 func TestEveryKeyedCommandIsKnown(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})

@@ -17,7 +17,7 @@ import (
 
 const badNameText = "-ERR Client names cannot contain spaces, newlines or special characters.\r\n"
 
-// client answers the sub-commands of CLIENT.
+// client handles the CLIENT subcommands.
 func (s *session) client(cmd *command.Command, args [][]byte) {
 	switch cmd.Local {
 	case command.LocalClientID:
@@ -45,8 +45,7 @@ func (s *session) client(cmd *command.Command, args [][]byte) {
 			s.answer(cmd, []byte(syntaxText))
 			return
 		}
-		// NO-EVICT and NO-TOUCH have no effect here: the proxy evicts no clients, and
-		// clients share the connections to servers.
+		// NO-EVICT and NO-TOUCH have no effect, because clients share server connections.
 		if cmd.Local == command.LocalClientNoEvict {
 			s.noEvict = on
 		}
@@ -78,7 +77,7 @@ func validName(name []byte) bool {
 	return !slices.ContainsFunc(name, func(c byte) bool { return c < '!' || c > '~' })
 }
 
-// library is the client library that CLIENT SETINFO has named.
+// library holds the values of CLIENT SETINFO.
 type library struct{ name, version string }
 
 func (lib *library) set(attribute, value []byte) []byte {
@@ -112,7 +111,7 @@ func (m *replyMode) set(mode []byte) (reply string) {
 	return ""
 }
 
-// describe is the session's line in CLIENT LIST, with Redis's field names.
+// describe returns the session's line in CLIENT LIST, with Redis's field names.
 func (s *session) describe() string {
 	last := "NULL"
 	if s.lastCommand != nil {
@@ -159,9 +158,9 @@ type clientCommand struct {
 
 	ids         map[int64]bool
 	addr, laddr string
-	// user is empty for all. only is the one whose clients may be seen, empty for all.
+	// user is the USER filter, and only restricts the caller to one user's clients. Empty values match all.
 	user, only string
-	// clients are those of a type; nil for all.
+	// clients is the TYPE filter, or nil.
 	clients func(s *session) bool
 	skipMe  bool
 	maxAge  int64
@@ -182,8 +181,7 @@ func (c *clientCommand) matches(s *session) bool {
 	return true
 }
 
-// parse reads the option pairs of CLIENT KILL and CLIENT LIST. It returns the error reply
-// for the client, or nil.
+// parse reads the filters of CLIENT KILL and CLIENT LIST. It returns an error reply or nil.
 func (c *clientCommand) parse(args [][]byte, all *routing.Users) []byte {
 	for len(args) > 0 {
 		if len(args) < 2 {
@@ -298,7 +296,7 @@ func (c *clientCommand) list(ctx context.Context) ([]byte, error) {
 func (c *clientCommand) kill(ctx context.Context) ([]byte, error) {
 	killed := 0
 	err := c.each(ctx, func(s *session) {
-		if killed++; s.id == c.caller { // it still gets the reply to this command
+		if killed++; s.id == c.caller { // the caller still gets the reply to this command
 			s.close()
 		} else {
 			s.abort()

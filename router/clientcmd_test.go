@@ -28,7 +28,7 @@ func parseClientLine(tb testing.TB, line string) clientLine {
 	return fields
 }
 
-// textOf is the text of a bulk string reply.
+// textOf returns the text of a bulk string reply.
 func textOf(tb testing.TB, reply string) string {
 	tb.Helper()
 	r, n, err := resp.ParseReply([]byte(reply))
@@ -38,7 +38,7 @@ func textOf(tb testing.TB, reply string) string {
 	return string(r.Str)
 }
 
-// clientList asks for CLIENT LIST and returns its lines by id.
+// clientList runs CLIENT LIST and returns its lines by ID.
 func (w *wire) clientList(words ...string) map[string]clientLine {
 	w.tb.Helper()
 	lines := make(map[string]clientLine)
@@ -56,13 +56,13 @@ func (w *wire) clientList(words ...string) map[string]clientLine {
 	return lines
 }
 
-// id is the client's CLIENT ID.
+// id returns the reply to CLIENT ID.
 func (w *wire) id() string {
 	w.tb.Helper()
 	return strings.Trim(w.do("CLIENT", "ID"), ":\r\n")
 }
 
-// named connects a client that has set its name.
+// named connects a client and sets its name.
 func named(tb testing.TB, r *Router, name string) *wire {
 	tb.Helper()
 	w := dialWire(tb, r)
@@ -159,7 +159,7 @@ func TestClientList(t *testing.T) {
 func TestClientKill(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		// args gives the filter, for the clients: 0 is the one that asks.
+		// args returns the filter. Client 0 sends the command.
 		args   func(c []*wire) []string
 		want   string
 		killed []int
@@ -210,8 +210,7 @@ func TestClientKill(t *testing.T) {
 	}
 }
 
-// TestClientKillSlowReader kills a client that does not take its replies: what it
-// is owed must not keep it.
+// TestClientKillSlowReader checks that unsent replies do not keep a killed client connected.
 func TestClientKillSlowReader(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{})
@@ -227,8 +226,7 @@ func TestClientKillSlowReader(t *testing.T) {
 	w.wantReply("+PONG\r\n", "PING")
 }
 
-// TestClientKillUnderLoad kills clients with requests under way; the others get
-// every reply.
+// TestClientKillUnderLoad checks that killing clients with requests in flight does not affect others.
 func TestClientKillUnderLoad(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{Loops: 2})
@@ -253,7 +251,6 @@ func TestClientKillUnderLoad(t *testing.T) {
 	waitNothingInFlight(t, r)
 }
 
-// waitNothingInFlight waits until no server owes a reply.
 func waitNothingInFlight(t *testing.T, r *Router) {
 	t.Helper()
 	resptest.WaitFor(t, "no server owes a reply", func() bool {

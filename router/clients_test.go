@@ -18,7 +18,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// workers is how many goroutines share a client, rounds what each does.
+// workers is the number of goroutines that share a client, and rounds the number of iterations of each.
 const (
 	workers = 8
 	rounds  = 30
@@ -40,7 +40,7 @@ func inWorkers(t *testing.T, f func(worker int) error) {
 	}
 }
 
-// tag is the value that only this worker's round gives this key.
+// tag returns a value that is unique to a key, worker and round.
 func tag(key string, worker, round int) string { return fmt.Sprintf("%s=%d.%d", key, worker, round) }
 
 func newGoRedis(t *testing.T, r *Router) *goredis.Client {
@@ -88,16 +88,14 @@ func TestGoRedis(t *testing.T) {
 		return nil
 	})
 	script := goredis.NewScript("return redis.call('INCRBY', KEYS[1], ARGV[1])")
-	for i := range 20 { // EVALSHA, and EVAL where the script is not there yet
+	for i := range 20 { // EVALSHA, falling back to EVAL
 		if n, err := script.Run(ctx, c, []string{fmt.Sprintf("counter%d", i)}, 5).Int(); err != nil || n != 5 {
 			t.Errorf("script: %d, %v", n, err)
 		}
 	}
 }
 
-// TestGoRedisHugePipeline writes 30 MB of requests before it reads the first of
-// 30 MB of replies, as most clients do with a pipeline: being made to wait for its
-// reads would be waiting for ever.
+// TestGoRedisHugePipeline writes 30 MB of requests before reading any reply, as most clients do. Early backpressure would deadlock.
 func TestGoRedisHugePipeline(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{})
@@ -122,7 +120,7 @@ func TestGoRedisHugePipeline(t *testing.T) {
 	}
 }
 
-// TestGoRedisTransaction: pipelines with MULTI around them, as many libraries send by default.
+// TestGoRedisTransaction sends pipelines wrapped in MULTI, as many libraries do by default.
 func TestGoRedisTransaction(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{Loops: 2})
@@ -158,7 +156,7 @@ func TestRueidis(t *testing.T) {
 	defer c.Close()
 	ctx := t.Context()
 	one, two := keysOf(r, 1, workers, "a"), keysOf(r, 2, workers, "b")
-	inWorkers(t, func(w int) error { // all share connections: rueidis pipelines them by itself
+	inWorkers(t, func(w int) error { // rueidis pipelines all workers automatically on shared connections
 		for round := range rounds {
 			keys := []string{one[w], two[w]}
 			var cmds rueidis.Commands
@@ -182,7 +180,7 @@ func TestRueidis(t *testing.T) {
 	})
 }
 
-// TestRueidisCache: by default rueidis keeps what it reads, and hears of changes.
+// TestRueidisCache checks rueidis's default client-side caching.
 func TestRueidisCache(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{Loops: 2})
@@ -252,8 +250,7 @@ func TestRedigo(t *testing.T) {
 	}
 }
 
-// pattern is a value of n bytes that depends on its seed and on the place: its
-// period is no multiple of any buffer's size.
+// pattern returns n bytes that depend on the seed and the offset. The period is not a multiple of any buffer size.
 func pattern(n, seed int) []byte {
 	var block []byte
 	for i := 0; len(block) < min(n, 10_007); i++ {
@@ -283,8 +280,7 @@ func TestLargeValue(t *testing.T) {
 	}
 }
 
-// TestValueSizes goes over the borders of buffer classes, of direct writes and of
-// the read buffer, through every way that a value takes.
+// TestValueSizes sends values around each buffer size threshold through every code path.
 func TestValueSizes(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{})
@@ -293,7 +289,7 @@ func TestValueSizes(t *testing.T) {
 	one, two := keysOf(r, 1, 1, "a")[0], keysOf(r, 2, 1, "b")[0]
 	sizes := []int{0, 1, 15 << 10, 10 << 20}
 	for bits := 9; bits <= 20; bits++ {
-		for around := -40; around <= 1; around++ { // with a request's or reply's header before it
+		for around := -40; around <= 1; around++ { // leave room for a request or reply header
 			if around >= -1 || around%13 == 0 {
 				sizes = append(sizes, 1<<bits+around)
 			}
@@ -316,7 +312,7 @@ func TestValueSizes(t *testing.T) {
 		list := pipe.LRange(ctx, "{"+one+"}list", 0, -1)
 		all := pipe.MGet(ctx, two, one, "missing", two)
 		_, err := pipe.Exec(ctx)
-		if i == 0 && errors.Is(err, goredis.Nil) { // two is not there yet
+		if i == 0 && errors.Is(err, goredis.Nil) { // the second key does not exist yet
 			err = nil
 		}
 		got, _ := a.Bytes()

@@ -11,7 +11,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// splitLine splits a line of testdata/commands.txt into words.
+// splitLine splits a line of testdata/commands.txt into arguments.
 func splitLine(tb testing.TB, line string) []string {
 	tb.Helper()
 	var words []string
@@ -34,7 +34,7 @@ func splitLine(tb testing.TB, line string) []string {
 	return words
 }
 
-// elements are the texts of an array reply, sorted.
+// elements returns the sorted strings of an array reply.
 func elements(tb testing.TB, reply string) []string {
 	tb.Helper()
 	r, _, err := resp.ParseReply([]byte(reply))
@@ -46,8 +46,7 @@ func elements(tb testing.TB, reply string) []string {
 	return texts
 }
 
-// TestCommandsAsPlain runs every line of testdata/commands.txt on both sides, in both
-// protocols.
+// TestCommandsMatchRedis compares the replies to testdata/commands.txt with a redis-server's, in both protocols.
 func TestCommandsAsPlain(t *testing.T) {
 	inBothProtocols(t, func(t *testing.T, p *pair, _ *Router) {
 		p.runCommands()
@@ -82,8 +81,8 @@ func (p *pair) runCommands() {
 	}
 }
 
-// TestCommandsRefused sends every command that is refused, for now or for good:
-// each gets a clear error, reaches no server, and the connection lives.
+// TestCommandsRefused checks that every unsupported command returns a clear error, reaches no server and leaves the connection
+// open.
 func TestCommandsRefused(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})
@@ -127,7 +126,7 @@ func TestCommandsRefused(t *testing.T) {
 	}
 }
 
-// TestCommandsSwitched has the settings that switch commands on and off.
+// TestSettingsDisableCommands covers dump-restore and flush-commands.
 func TestCommandsSwitched(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{})
@@ -138,7 +137,7 @@ func TestCommandsSwitched(t *testing.T) {
 		state := r.state
 		r.mu.Unlock()
 		r.SetState(withSettings(t, state, pairs...))
-		// Loops adopt the table by a task; one that is posted later runs later.
+		// Posted functions run in order, so this waits until the loops have adopted the table.
 		if err := r.eachLoop(t.Context(), func(*loop) {}); err != nil {
 			t.Fatal(err)
 		}
@@ -166,7 +165,7 @@ func TestCommandsSwitched(t *testing.T) {
 	w.wantReply(":0\r\n", "DBSIZE")
 }
 
-// TestCommandCommand asks for the commands as clients and tools do.
+// TestCommandCommand covers the COMMAND subcommands that clients and tools use.
 func TestCommandCommand(t *testing.T) {
 	resptest.Reference(t)
 	t.Parallel()

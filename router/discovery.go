@@ -36,7 +36,8 @@ type nodes struct {
 // discovery is a session's state on the cluster-mode and Sentinel ports.
 type discovery struct {
 	port portKind
-	// version is that of the node list at the last redirect. burst is the round of that redirect, until it is over.
+	// version is the node list's version at the last redirect. burst is the round of that redirect, or 0 once the pipeline has
+	// ended.
 	version, burst uint64
 }
 
@@ -159,7 +160,7 @@ func (d *discovery) sentinel(s *session, args [][]byte) {
 	s.answerAs(nil, reply)
 }
 
-// host is the address of the client's machine.
+// host returns the host part of the client's address.
 func (s *session) host() string {
 	host, _, _ := net.SplitHostPort(s.addr)
 	return host

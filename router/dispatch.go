@@ -17,7 +17,7 @@ import (
 
 var (
 	errCrossSlot = errors.New("CROSSSLOT Keys in request don't hash to the same slot: use a common hash tag, as in {user1}:name and {user1}:cart")
-	// errReserved is returned for keys that the cluster keeps for moving slots.
+	// errReserved is returned for keys that are reserved for slot migration.
 	errReserved = errors.New("ERR keys that begin with " + strconv.Quote(fence.Prefix) + " are reserved for slot migration")
 	// errNoTable is returned before the node has seen a slot table.
 	errNoTable = errors.New("CLUSTERDOWN this node has no slot table yet: it has not joined a cluster, see CODIS.INFO")
@@ -31,10 +31,8 @@ const (
 	attackHeader = "host:"
 )
 
-// dispatch starts one request. args and frame are only valid until it returns:
-// frame is the request as it goes to a backend. It returns false when the request
-// can't be taken yet; the session is paused then, and the same request has to be
-// dispatched again.
+// dispatch starts one request. frame is its encoded form; both frame and args are valid only during the call. A false result means
+// that the session is paused and the same request must be dispatched again.
 func (s *session) dispatch(args [][]byte, frame []byte) (taken bool) {
 	cmd := command.Lookup(args[0])
 	if cmd == nil || cmd.Subs != nil || !cmd.CheckArity(len(args)) {
@@ -61,7 +59,7 @@ func (s *session) dispatch(args [][]byte, frame []byte) (taken bool) {
 		s.answer(cmd, cmd.AppendArityError(nil))
 	case cmd.Policy == command.PolicyLocal:
 		return s.local(cmd, args)
-	case !cmd.Supported(): // refused, now or permanently
+	case !cmd.Supported():
 		s.answer(cmd, cmd.AppendText(nil))
 	case !s.l.leased() && s.l.bound(cmd):
 		return s.withoutLease(cmd)
@@ -93,13 +91,13 @@ func (s *session) dispatch(args [][]byte, frame []byte) (taken bool) {
 	return true
 }
 
-// isNodeCommand reports whether dispatchOther handles a name, so that no server is asked about it.
+// isNodeCommand reports whether dispatchOther handles a command, so that it need not be looked up on the servers.
 func isNodeCommand(name []byte) bool {
 	return command.OptionIs(name[:min(len(name), len(adminPrefix))], adminPrefix) ||
 		command.OptionIs(name, "sentinel") || command.OptionIs(name, attackVerb) || command.OptionIs(name, attackHeader)
 }
 
-// awaitsCatalog pauses a request and returns true while the masters are asked for their commands.
+// awaitsCatalog pauses a request and returns true while the command catalog is being fetched from the masters.
 func (l *loop) awaitsCatalog(s *session) bool {
 	const step = "COMMAND"
 	if s.login.user == userNone || s.hasDone(step) || l.r.commands.Fresh(l.table) {
@@ -113,15 +111,14 @@ func (l *loop) awaitsCatalog(s *session) bool {
 	return true
 }
 
-// dispatchOther handles what the command table does not know: CODIS.* and unknown
-// commands.
+// dispatchOther handles CODIS.* and unknown commands, which are not in the command table.
 func (s *session) dispatchOther(args [][]byte) {
 	name := bytes.ToLower(args[0])
 	switch {
 	case string(name) == attackVerb || string(name) == attackHeader:
 		s.l.warn("possible cross-protocol attack: received an HTTP request on the client port, connection closed", "client", s.addr)
 		s.abort()
-	case string(name) == peerQuestion: // a node that joins has no password, only the secret
+	case string(name) == peerQuestion: // a joining node has the cluster secret but no password
 		s.admin(args)
 	case s.unconfirmed() && bytes.HasPrefix(name, []byte(adminPrefix)):
 		s.answer(&codisCommand, []byte(unconfirmedText))
@@ -144,7 +141,7 @@ func (s *session) admin(args [][]byte) {
 	s.inBackground(&codisCommand, func(ctx context.Context) []byte { return r.operate(ctx, who, own) })
 }
 
-// operate has the operations answer. When it returns, this node goes by what they have changed.
+// operate runs an admin command. It returns only after all loops have adopted the resulting state.
 func (r *Router) operate(ctx context.Context, who acl.Caller, args [][]byte) []byte {
 	reply := r.admin.ServeAs(ctx, who, args)
 	if r.cfg.State == nil {
@@ -161,7 +158,7 @@ func (r *Router) operate(ctx context.Context, who acl.Caller, args [][]byte) []b
 	return reply
 }
 
-// startWork starts the background work of the session if its turn has come.
+// startWork starts the session's background command once all earlier requests have completed.
 func (s *session) startWork() {
 	if start := s.work; start != nil && s.pending == 1 {
 		s.work = nil
@@ -221,7 +218,7 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 		}
 		if cmd.RunsScript() {
 			if taken = l.scriptGuard.run(s, &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys}, slot, srv, frame); !taken {
-				l.nextReplica-- // return to the server that is being prepared
+				l.nextReplica-- // retry on the same server, which is being prepared
 			}
 			return taken
 		}
@@ -257,7 +254,7 @@ func (s *session) forwardKeyed(cmd *command.Command, args [][]byte, slot int, sr
 	}
 }
 
-// permitted checks the settings that switch commands on and off.
+// permitted reports whether the settings enable a command, and replies with an error if not.
 func (s *session) permitted(cmd *command.Command) bool {
 	refusal := s.l.table.Limits.DisabledError(cmd)
 	if refusal != "" {
@@ -266,8 +263,7 @@ func (s *session) permitted(cmd *command.Command) bool {
 	return refusal == ""
 }
 
-// pick returns the index of the server of a group that answers a command:
-// the master, or for reads what the session or the cluster prefers.
+// pick returns the index of the server for a command: the master, or for reads the server selected by read-from or READONLY.
 func (s *session) pick(r *routing.Route, cmd *command.Command) int {
 	want := s.readFrom
 	if want == routing.ReadDefault {
@@ -290,7 +286,7 @@ func (s *session) pick(r *routing.Route, cmd *command.Command) int {
 // noSlot is for commands that have no key.
 const noSlot = affinity.NoSlot
 
-// forwardAny sends a command to any one master; all of them give the same answer.
+// forwardAny sends a command that any master can serve.
 func (s *session) forwardAny(cmd *command.Command, args [][]byte, frame []byte) (taken bool) {
 	srv, taken := s.anyMaster(cmd)
 	if srv != nil {
@@ -303,8 +299,7 @@ func (s *session) forwardAny(cmd *command.Command, args [][]byte, frame []byte) 
 	return taken
 }
 
-// anyMaster returns a master. If there is none now, taken reports whether the client got an
-// error; else the request waits.
+// anyMaster returns a master. If none is available, taken reports whether the client got an error or the request is waiting.
 func (s *session) anyMaster(cmd *command.Command) (srv *server, taken bool) {
 	l := s.l
 	if len(l.table.Owners) == 0 {
@@ -320,7 +315,7 @@ func (s *session) anyMaster(cmd *command.Command) (srv *server, taken bool) {
 	return nil, taken
 }
 
-// noOwner says why a slot has no group.
+// noOwner returns the error for a slot without a group.
 func (l *loop) noOwner(slot int) error {
 	if l.table.Epoch == 0 {
 		return errNoTable

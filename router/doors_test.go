@@ -9,7 +9,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// newDoors starts a router with ports for all kinds of clients. It knows of itself and another node.
+// newDiscoveryRouter starts a router with cluster-mode and Sentinel ports.
 func newDoors(t *testing.T) (r *Router, cluster, sentinel string) {
 	t.Helper()
 	listen := func() net.Listener {
@@ -26,7 +26,7 @@ func newDoors(t *testing.T) (r *Router, cluster, sentinel string) {
 	return r, cluster, sentinel
 }
 
-// TestD1_OwnPorts: only the special ports answer as a cluster or a Sentinel does.
+// TestDiscoveryNeedsItsOwnPort checks that only the dedicated ports emulate a cluster or a Sentinel (COMMANDS D1).
 func TestD1_OwnPorts(t *testing.T) {
 	t.Parallel()
 	r, cluster, sentinel := newDoors(t)
@@ -60,8 +60,8 @@ func TestD1_OwnPorts(t *testing.T) {
 	}
 }
 
-// TestD4_Moved: after a change of the nodes each connection is sent to ask for them, once, and what
-// has come in one piece is repeated as a whole.
+// TestNodeChangeRedirectsOnce checks that each connection gets one MOVED per change, and that a pipeline is redirected as a whole
+// (COMMANDS D4).
 func TestD4_Moved(t *testing.T) {
 	t.Parallel()
 	r, cluster, sentinel := newDoors(t)
@@ -85,11 +85,11 @@ func TestD4_Moved(t *testing.T) {
 	two.wantReply(moved, "GET", "foo")
 	two.wantReply(abortedText, "EXEC")
 	two.wantReply("$1\r\n2\r\n", "GET", "foo")
-	r.SetNodes([]door.Node{other}) // this one is about to stop
+	r.SetNodes([]door.Node{other}) // this node is about to stop
 	one.wantReply("-MOVED 12182 "+other.ClusterAddr+"\r\n", "GET", "foo")
 }
 
-// TestD6_Switch: who waits for it is told that it is to use another node, by the name that it knows.
+// TestSentinelAnnouncesSwitch checks that subscribers get +switch-master with the master name that they queried (COMMANDS D6).
 func TestD6_Switch(t *testing.T) {
 	t.Parallel()
 	r, _, sentinel := newDoors(t)

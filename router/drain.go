@@ -9,11 +9,9 @@ const (
 	// drainingText is the reply to PING during shutdown, so that load balancers and connection pools drop the node.
 	// redis-py does that only for this code.
 	drainingText = "-LOADING this node is shutting down, connect to another one\r\n"
-	// leaveTime is how long Drain waits for clients until nothing of theirs is in flight.
-	// Stop closes the clients that always have something in flight.
+	// leaveTime is how long Drain waits for clients to become idle. Stop closes the remaining ones.
 	leaveTime = time.Second
-	// lingerTime is how long a closing session waits for its client to read the last
-	// replies, when the client has sent more requests than were taken.
+	// lingerTime is how long a closing session with unread input waits for the client to read its last replies.
 	lingerTime = 500 * time.Millisecond
 )
 
@@ -31,7 +29,7 @@ func (r *Router) Drain(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaveTime)
 	defer cancel()
-	r.closeClients(ctx, (*session).markDirty) // the flush closes those at a boundary
+	r.closeClients(ctx, (*session).markDirty) // flush closes idle sessions
 }
 
 // sleep waits for d. It returns false if ctx is done or the router stops first.
@@ -82,7 +80,7 @@ func (r *Router) Stop(ctx context.Context) error {
 
 // closeClients calls begin for every session, and waits until all have closed.
 func (r *Router) closeClients(ctx context.Context, begin func(*session)) {
-	r.accepting.Wait() // a client that came later would not be closed
+	r.accepting.Wait() // a client accepted later would not be closed
 	_ = r.eachLoop(ctx, func(l *loop) {
 		l.closer.draining = true
 		for _, s := range l.sessions {
@@ -93,8 +91,7 @@ func (r *Router) closeClients(ctx context.Context, begin func(*session)) {
 	}
 }
 
-// atBoundary reports whether nothing of the session is in flight: no request, no byte of
-// one, here or in the kernel, and no reply that is still to be sent.
+// atBoundary reports whether the session is idle: it has no pending request, unread input or unsent reply.
 func (s *session) atBoundary() bool {
 	return s.head == nil && s.pause == 0 && s.scan == nil && s.inPos == len(s.in) &&
 		s.unsent == 0 && !s.conn.HasUnread()
@@ -127,7 +124,7 @@ const refusalTime = 5 * time.Second
 
 func (c *closer) linger(s *session, d time.Duration) {
 	s.lingers = true
-	s.pause |= pauseClosing // what still comes is dropped
+	s.pause |= pauseClosing // discard further input
 	c.lingering = append(c.lingering, lingering{s, c.l.now + int64(d)})
 	s.conn.CloseWrite()
 	s.conn.ResumeReading()
@@ -139,7 +136,7 @@ type lingering struct {
 	until int64
 }
 
-// tick closes the sessions whose clients took too long.
+// tick closes the sessions whose linger time has expired.
 func (c *closer) tick() {
 	for len(c.lingering) > 0 && c.l.now >= c.lingering[0].until {
 		c.lingering[0].s.conn.Close()

@@ -18,7 +18,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestStopDelivers: what is under way when the router stops is answered first.
+// TestStopDelivers checks that requests in flight complete before the router stops.
 func TestStopDelivers(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{Loops: 2})
@@ -38,7 +38,7 @@ func TestStopDelivers(t *testing.T) {
 		w.send(string(s.send))
 		scripts = append(scripts, s)
 	}
-	clients[0].send("get big\r\n") // larger than the kernel's buffers: the reader is waited for
+	clients[0].send("get big\r\n") // exceeds the socket buffers, so Stop must wait for the reader
 	resptest.WaitFor(t, "all is with the servers", func() bool {
 		stats, err := r.gatherServers(t.Context())
 		sum := 0
@@ -87,8 +87,7 @@ func connects(addr string) bool {
 	return true
 }
 
-// TestStopIsBounded: servers that do not answer, readers that do not read and admin
-// commands that wait do not keep a router from stopping.
+// TestStopIsBounded checks that hung servers, stalled readers and pending admin commands cannot block Stop.
 func TestStopIsBounded(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{Loops: 2})
@@ -117,9 +116,7 @@ func TestStopIsBounded(t *testing.T) {
 	}
 }
 
-// TestDrain: clients leave where nothing of theirs is under way: an idle one at
-// once, one with a request at its server with the reply, one in the middle of a
-// request after it, and no client in the middle of a pipeline.
+// TestDrain checks that each client is closed as soon as it is idle, and never in the middle of a request or pipeline.
 func TestDrain(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{Loops: 2})
@@ -159,8 +156,7 @@ func TestDrain(t *testing.T) {
 	<-drained
 }
 
-// TestDrainDelay: for drain-delay the node serves, old clients and new ones, but
-// says to those who ask that it is about to go.
+// TestDrainDelay checks that a node serves old and new clients during drain-delay, but fails PING and Ready.
 func TestDrainDelay(t *testing.T) {
 	t.Parallel()
 	v := newLive(t, 1, Config{}, "drain-delay", "1m")
@@ -184,16 +180,15 @@ func TestDrainDelay(t *testing.T) {
 	}
 }
 
-// TestStopInAPipeline: a client that never comes to a boundary is stopped in the
-// middle of what it sends. All replies to what was taken reach it, in order, and
-// then the end, not a reset.
+// TestStopInAPipeline stops a client that is never idle. It must receive the replies to all dispatched requests in order, followed
+// by EOF instead of a reset.
 func TestStopInAPipeline(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{})
 	w := dialWire(t, r)
 	w.wantReply("+OK\r\n", "SET", "n", "0")
 	ended := make(chan struct{})
-	go func() { // until the node does not read any more
+	go func() { // write until the node stops reading
 		defer close(ended)
 		batch := strings.Repeat("INCR n\r\n", 1000)
 		for {
@@ -226,8 +221,7 @@ func TestStopInAPipeline(t *testing.T) {
 	}
 }
 
-// TestStopWhileConnecting: clients and servers that are being connected when the
-// router stops neither hang it nor stay.
+// TestStopWhileConnecting checks that connections being established neither block Stop nor leak.
 func TestStopWhileConnecting(t *testing.T) {
 	t.Parallel()
 	servers := startNamed(t, "a", "b")
@@ -242,7 +236,7 @@ func TestStopWhileConnecting(t *testing.T) {
 					if err != nil {
 						return
 					}
-					defer conn.Close() // not before the router has closed it
+					defer conn.Close() // the router must close it first
 					_ = conn.SetDeadline(time.Now().Add(patience))
 					_, _ = io.WriteString(conn, "select 3\r\nget who\r\nmget a b c d\r\ncodis.x\r\nselect 4\r\nget who\r\n")
 					wg.Go(func() {
@@ -253,7 +247,7 @@ func TestStopWhileConnecting(t *testing.T) {
 				}
 			})
 		}
-		time.Sleep(time.Duration(round) * time.Millisecond) // another moment each round
+		time.Sleep(time.Duration(round) * time.Millisecond) // vary the timing
 		if err := stopInTime(t, r); err != nil {
 			t.Errorf("round %d: %v", round, err)
 		}
@@ -264,8 +258,7 @@ func TestStopWhileConnecting(t *testing.T) {
 	}
 }
 
-// TestStopLeavesNothing: no goroutine, no descriptor. Not parallel: it counts those
-// of the process.
+// TestStopLeavesNothing checks for leaked goroutines and descriptors. It counts them per process, so it is not parallel.
 func TestStopLeavesNothing(t *testing.T) {
 	resptest.CheckLeaks(t)
 	servers := startNamed(t, "a", "b")
@@ -313,7 +306,6 @@ func descriptors(tb testing.TB) int {
 	return len(entries)
 }
 
-// TestStopOfARouterThatNeverRan: Stop is for every state.
 func TestStopOfARouterThatNeverRan(t *testing.T) {
 	t.Parallel()
 	r, err := New(Config{Addr: "127.0.0.1:0"}, echoAdmin{})
@@ -330,7 +322,7 @@ func TestStopOfARouterThatNeverRan(t *testing.T) {
 	}
 }
 
-// TestStartErrors: each names the flag and the address, and leaves nothing open.
+// TestStartErrors checks that each error names the flag and the address, and that nothing stays open.
 func TestStartErrors(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -399,8 +391,7 @@ func TestStartErrors(t *testing.T) {
 	}
 }
 
-// crowded listens on a Unix socket and lets its queue be full, so that a connection
-// is refused though somebody is there.
+// crowded listens on a Unix socket and fills its backlog, so that further connections fail.
 func crowded(tb testing.TB, path string) {
 	tb.Helper()
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
@@ -427,7 +418,7 @@ func crowded(tb testing.TB, path string) {
 	tb.Fatal("the queue does not fill")
 }
 
-// TestDeadSocketIsReplaced: a killed process leaves its socket's file behind.
+// TestDeadSocketIsReplaced covers the socket file that a killed process leaves behind.
 func TestDeadSocketIsReplaced(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "dead")
@@ -449,11 +440,11 @@ func TestDeadSocketIsReplaced(t *testing.T) {
 	}
 }
 
-// stopInTime returns what Stop returns, which has the patience of the tests.
+// stopInTime calls Stop with testTimeout, and fails the test if it hangs.
 func stopInTime(tb testing.TB, r *Router) error {
 	tb.Helper()
 	done := make(chan error, 1)
-	go func() { // the channel has room for what it says too late
+	go func() { // the channel is buffered, so a late result does not block
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
 		defer cancel()
 		done <- errors.Join(r.Stop(ctx), ctx.Err())

@@ -9,28 +9,28 @@ import (
 	"codis/router/resp"
 )
 
-// durable is the state of a connection for writes under durability-replicas. One WAIT follows the writes of a round on
-// the same connection, because it covers no others. Their replies are held until enough replicas have them:
+// durable is the state of a connection for writes under durability-replicas. WAIT covers only its own connection, so one follows
+// the writes of each round. Their replies are held until enough replicas have acknowledged them:
 //
-//	dispatch ─► out ──flush──► writes, WAIT ─► replies of writes: held ─► reply of WAIT: given
-//	             ▲                                                                 │
-//	             └── what comes meanwhile gathers for the next flush ◄─────────────┘
+//	dispatch ─► out ──flush──► writes, WAIT ─► write replies: held ─► WAIT reply: released
+//	             ▲                                                            │
+//	             └── new requests accumulate for the next flush ◄─────────────┘
 //
-// One WAIT is in flight at a time. The server would run nothing after it anyway, and the
-// writes that gather meanwhile share the next one.
+// Only one WAIT is in flight at a time. The server would not run later commands anyway, and the accumulated writes share the next
+// WAIT.
 type durable struct {
-	// want is how many of the group's replicas must have the writes of the WAIT in flight; 0
-	// when there is none. others is how many more it asks for, since other replicas satisfied the last one.
+	// want is the number of the group's replicas required by the WAIT in flight, or 0. others is added to it if replicas outside
+	// the group satisfied the previous WAIT.
 	want, others int64
-	// counted is the reply to that WAIT, until the INFO after it is answered (see routing.Members).
+	// counted holds the reply to WAIT until the reply to the following INFO arrives. See routing.Members.
 	counted []byte
-	// writes is set when a write is among the commands that have gathered.
+	// writes is set if the current batch contains a write.
 	writes bool
-	// held are the writes whose replies have come.
+	// held lists the writes whose replies are being withheld.
 	held []*request
 }
 
-// isWrite reports whether a command may change data that replicas copy. Scripts may, and EXEC.
+// isWrite reports whether a command may change replicated data. That includes scripts and EXEC.
 func isWrite(cmd *command.Command) bool {
 	const writes = command.FlagWrite | command.FlagMayReplicate | command.FlagNoMandatoryKeys | command.FlagTakes
 	return !cmd.Flags.Has(command.FlagReadonly) && cmd.Flags&writes != 0
@@ -57,7 +57,7 @@ func (l *loop) ifUnconfirmed(cmd *command.Command, otherwise unconfirmedReply) u
 	return otherwise
 }
 
-// ifUnconfirmed is loop.ifUnconfirmed for the EXEC of some commands.
+// ifUnconfirmed is like loop.ifUnconfirmed for the EXEC of the given commands.
 func (tx *transaction) ifUnconfirmed(l *loop, commands []int) unconfirmedReply {
 	reply := ownReply
 	for _, i := range commands {
@@ -70,7 +70,7 @@ func (tx *transaction) ifUnconfirmed(l *loop, commands []int) unconfirmedReply {
 	return reply
 }
 
-// readyDurable does what ready does, for the connection that takes durable writes.
+// readyDurable is like ready for the durable-write connection.
 func (s *server) readyDurable(at poolKey) (*backend, error) {
 	b, err := s.connect(&s.durables, at)
 	if err == nil && b.durable == nil {
@@ -82,8 +82,7 @@ func (s *server) readyDurable(at poolKey) (*backend, error) {
 	return b, err
 }
 
-// seal ends a batch. It reports whether the commands that have gathered may be sent now, and
-// appends a WAIT if there are writes among them.
+// seal reports whether the current batch may be sent now, and appends a WAIT if it contains writes.
 func (b *backend) seal() bool {
 	d := b.durable
 	if d.want > 0 {
@@ -123,8 +122,8 @@ func (b *backend) take(q *request, reply []byte) {
 	}
 }
 
-// waited passes on the replies of a batch when its WAIT has been answered. If too few
-// replicas have the writes, the clients get an error instead. The writes are not undone.
+// waited releases a batch's replies after its WAIT has completed. If too few replicas acknowledged the writes, the clients get an
+// error, but the writes are not undone.
 func (b *backend) waited(info []byte) {
 	d := b.durable
 	want, asked, reply := d.want, d.want+d.others, d.counted
@@ -137,7 +136,7 @@ func (b *backend) waited(info []byte) {
 		shortage = resp.AppendError(nil, fmt.Sprintf(unconfirmedPrefix[1:]+" on group %d's master, but WAIT failed: %.200q; a failover may lose it", b.srv.Group, reply))
 	case own >= want:
 	case counted >= asked && b.l.table.Limits.DurableReplicas > 0:
-		// Other replicas were faster. The held writes join the next batch, whose WAIT asks for more.
+		// Replicas outside the group were faster. The held writes join the next batch, whose WAIT requires more replicas.
 		d.others, d.writes = counted-own, true
 		b.seal()
 		b.writeNow(nil)
@@ -176,7 +175,7 @@ var infoReplicationFrame = resp.AppendCommandStrings(nil, "INFO", "replication")
 // concurrent use and waits for no loop.
 func (r *Router) Acknowledged(addr string) uint64 { return r.writes.Sum(addr) }
 
-// countWrites adds to the number of writes that the server has answered to this loop.
+// countWrites adds n to the writes that the server has acknowledged to this loop.
 func (s *server) countWrites(n uint64) {
 	if n > 0 {
 		s.stats.Writes.Store(s.stats.Writes.Load() + n)

@@ -16,8 +16,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestDurableWrites: with durability-replicas a write is answered when the replicas
-// have it, whatever kind of write it is, and not before; reads do not wait.
+// TestDurableWrites checks that every kind of write waits for the replicas under durability-replicas, and that reads do not.
 func TestDurableWrites(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2}, "durability-replicas", "1")
@@ -62,8 +61,7 @@ func TestDurableWrites(t *testing.T) {
 	n.replica.Continue(t)
 }
 
-// TestDurableCountsOwnReplicas: a replica that is external, detached or diverged makes no write durable, from the first
-// write on and without any probe.
+// TestDurableCountsOwnReplicas checks that external, detached and diverged replicas never count, even before any probe.
 func TestDurableCountsOwnReplicas(t *testing.T) {
 	t.Parallel()
 	for name, exclude := range map[string]func(n *promoter, addr string){
@@ -99,8 +97,7 @@ func TestDurableCountsOwnReplicas(t *testing.T) {
 	}
 }
 
-// TestDurableShortage: what has not reached enough replicas in time is told so, and
-// nothing else of the pipeline is.
+// TestDurableShortage checks that only the unconfirmed writes of a pipeline get NOREPLICAS.
 func TestDurableShortage(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{}, "durability-replicas", "1", "durability-timeout", "100ms")
@@ -157,7 +154,7 @@ func TestDurableUnconfirmedReplies(t *testing.T) {
 	}
 }
 
-// TestStrictBlockedPopConsumesOneElement: the error ends the wait, or the client would drain the list.
+// TestStrictBlockedPopConsumesOneElement checks that NOREPLICAS unblocks the client, which would otherwise drain the list.
 func TestStrictBlockedPopConsumesOneElement(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{}, "durability-replicas", "1", "durability-timeout", "10ms", "durability-strict", "yes")
@@ -171,8 +168,7 @@ func TestStrictBlockedPopConsumesOneElement(t *testing.T) {
 	}
 }
 
-// TestDurableOrder: sessions that write and read in long pipelines, while the setting
-// goes on and off, see their own writes in order.
+// TestDurableOrder checks that long pipelines read their own writes while durability-replicas is toggled.
 func TestDurableOrder(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2})
@@ -230,7 +226,7 @@ func TestDurableOrder(t *testing.T) {
 	}
 }
 
-// TestDurableDrain: a write whose replicas are waited for is in flight.
+// TestPauseWaitsForDurableWrite checks that a write counts as in flight while it waits for replicas.
 func TestDurableDrain(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{}, "durability-replicas", "1")
@@ -247,7 +243,7 @@ func TestDurableDrain(t *testing.T) {
 	n.waitAcked()
 }
 
-// TestDurableThroughAMove: a write behind a move waits for the replicas of its new group.
+// TestDurableAfterMigration checks that a write waits for the replicas of its slot's new group.
 func TestDurableThroughAMove(t *testing.T) {
 	t.Parallel()
 	m := newMover(t, Config{})
@@ -265,8 +261,7 @@ func TestDurableThroughAMove(t *testing.T) {
 	w.wantReply("$1\r\n2\r\n", "GET", key)
 }
 
-// TestDurableLosesNothing: a master is killed under load and its replica promoted.
-// Every write that was acknowledged is there.
+// TestDurableLosesNothing kills a master under load and checks that the promoted replica has every acknowledged write.
 func TestDurableLosesNothing(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2}, "durability-replicas", "1")
@@ -315,7 +310,6 @@ func TestDurableLosesNothing(t *testing.T) {
 	}
 }
 
-// TestIsWrite: what waits for replicas.
 func TestIsWrite(t *testing.T) {
 	t.Parallel()
 	for name, want := range map[string]bool{

@@ -12,15 +12,13 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// fakeScript acts on the bytes of a connection as it likes. A hook that is nil
-// does nothing. A hook that returns false closes the connection.
+// fakeScript defines a fake server's behavior. Nil hooks do nothing, and a hook that returns false closes the connection.
 type fakeScript struct {
 	accepted func(conn net.Conn) bool
 	command  func(conn net.Conn, args []string) bool
 }
 
-// fakeServer is a scripted server that answers the set-up of connections by itself. served
-// counts the commands after it.
+// fakeServer is a scripted server that handles the connection handshake. served counts the commands after it.
 type fakeServer struct {
 	*resptest.Scripted
 	served atomic.Int64
@@ -39,7 +37,7 @@ func startFake(tb testing.TB, script fakeScript) *fakeServer {
 	return f
 }
 
-// setUpReply answers what a router asks before it hands a connection to a loop.
+// setUpReply returns the reply to a handshake command, or "".
 func setUpReply(args []string) string {
 	if len(args) > 1 && strings.EqualFold(args[0], "CLIENT") && strings.EqualFold(args[1], "ID") {
 		return ":7\r\n"
@@ -57,13 +55,13 @@ func setUpReply(args []string) string {
 	return ""
 }
 
-// say is a script hook's reply: it writes text and keeps the connection.
+// say writes text and reports whether it succeeded, for use as a hook's result.
 func say(conn net.Conn, text string) bool {
 	_, err := conn.Write([]byte(text))
 	return err == nil
 }
 
-// dialAddr is dialWire for any server.
+// dialAddr is like dialWire for any address.
 func dialAddr(tb testing.TB, addr string) *wire {
 	tb.Helper()
 	return dialNetwork(tb, "tcp", addr)
@@ -80,7 +78,7 @@ func dialNetwork(tb testing.TB, network, addr string) *wire {
 	return &wire{tb: tb, conn: conn, r: bufio.NewReaderSize(conn, 64<<10)}
 }
 
-// readErr reads one reply like read, for goroutines that must not end a test.
+// readErr is like read but returns errors, for use outside the test's goroutine.
 func (w *wire) readErr() (resp.Reply, error) {
 	var scan resp.ReplyScanner
 	for want := 1; ; want = w.r.Buffered() + 1 {

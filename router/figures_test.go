@@ -7,8 +7,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestFigures sends requests until the figures show them, and nothing until they
-// are forgotten.
+// TestFigures checks that the rates rise under load and fall to zero afterwards.
 func TestFigures(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{Loops: 2})

@@ -25,15 +25,14 @@ type pauses struct {
 // hold is a paused slot.
 type hold struct {
 	routing.Hold
-	// arrived is set when the migration's target has all keys, see cutOver.
+	// arrived is set once the migration's target has all keys. See cutOver.
 	arrived bool
 	// seen is when this loop first saw the hold.
 	seen int64
 }
 
-// waitingSession is a session whose next request waits. The frame stays at the head of
-// the query buffer. It is dispatched again when there is a new table or the first lease,
-// or at the first tick after until.
+// waitingSession is a session whose next request is paused in its input buffer. The request is dispatched again on a new table, on
+// the first lease, or at the first tick after until.
 type waitingSession struct {
 	s     *session
 	until int64
@@ -72,7 +71,7 @@ func (p *pauses) waitOrFail(s *session, cmd *command.Command, since int64, what 
 	return true
 }
 
-// waitingSince is since when the request that is being dispatched has had to wait.
+// waitingSince returns when the current request was first paused.
 func (s *session) waitingSince() int64 {
 	if s.waitsSince != 0 {
 		return s.waitsSince
@@ -80,7 +79,7 @@ func (s *session) waitingSince() int64 {
 	return s.l.now
 }
 
-// enqueue makes the session's next request wait, at most until deadline.
+// enqueue pauses the session's next request, at most until deadline.
 func (p *pauses) enqueue(s *session, deadline int64) {
 	p.l.stats.Held++
 	s.pause |= pauseHeld
@@ -88,7 +87,7 @@ func (p *pauses) enqueue(s *session, deadline int64) {
 	p.heldBytes += int64(len(s.in) - s.inPos)
 }
 
-// resumeAll lets all waiting sessions dispatch their request again.
+// resumeAll makes all waiting sessions dispatch their requests again.
 func (p *pauses) resumeAll() {
 	waiting := p.waiting
 	p.waiting, p.heldBytes = nil, 0
@@ -132,15 +131,14 @@ func (p *pauses) checkDrained() {
 	}
 }
 
-// busy reports whether anything of a paused slot is in flight.
+// busy reports whether a paused slot has requests in flight.
 func (p *pauses) busy(slot int, h *hold) bool {
 	l := p.l
 	return l.inflight[slot]+l.inflight[everySlot] > 0 ||
 		l.servers[h.From.Master].mayFlushLate(!format4Migrating(h.Slot)) || l.servers[h.To.Master].mayFlushLate(!format4Migrating(h.Slot))
 }
 
-// noteDrained is called by a loop that has drained up to an epoch; when all have,
-// the node acknowledges it.
+// noteDrained records that a loop has drained an epoch. The node acknowledges the epoch once all loops have.
 func (r *Router) noteDrained(index int, epoch uint64) {
 	r.ackMu.Lock()
 	defer r.ackMu.Unlock()
@@ -162,7 +160,7 @@ func (r *Router) AckedEpoch() uint64 {
 // When the connection to a master breaks, it has restarted or will fail over within seconds. New requests wait as for
 // a paused slot, because errors would reach the application. In-flight requests fail, since their outcome is unknown.
 
-// markLost notes that a connection has broken over which the server had answered.
+// markLost records that a working connection to the master has broken.
 func (s *server) markLost() {
 	if s.role == routing.RoleMaster && !s.retired && s.lostSince == 0 {
 		s.lostSince = s.l.now
@@ -185,7 +183,7 @@ func (s *server) probeLost() {
 		s.probing = true
 		b.request([]byte(pingFrame), func(reply []byte) {
 			s.probing = false
-			if s.lostSince != 0 && !resp.IsError(reply) { // not while it loads its data
+			if s.lostSince != 0 && !resp.IsError(reply) { // an error means that the server is still loading its data
 				s.lostSince = 0
 				s.l.pauses.resumeAll()
 			}
@@ -205,7 +203,7 @@ func (p *pauses) wait(s *session, since int64) bool {
 	return true
 }
 
-// answerLost returns the reply for a request whose server failed. For PUBLISH that is 0 (COMMANDS P8).
+// lostReply returns the reply for a request whose server failed. For PUBLISH that is 0 (COMMANDS P8).
 func (s *session) answerLost(q *request, reply []byte) []byte {
 	switch {
 	case s.l.table.Limits.CloseOnLoss:

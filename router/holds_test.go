@@ -11,7 +11,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestMetricsOfHolds sees a request wait for a hold and be told to try again.
+// TestPauseMetrics covers a request that is paused and then fails with TRYAGAIN.
 func TestMetricsOfHolds(t *testing.T) {
 	t.Parallel()
 	m := newMover(t, Config{})
@@ -27,7 +27,7 @@ func TestMetricsOfHolds(t *testing.T) {
 		return now["codis_held_requests"].GetGauge().GetValue() == 1 && now["codis_clients held"].GetGauge().GetValue() == 1 &&
 			now["codis_holds"].GetGauge().GetValue() == 1
 	})
-	time.Sleep(20 * time.Millisecond) // longer than the deadline that comes now
+	time.Sleep(20 * time.Millisecond) // exceed the deadline that is set next
 	m.apply(topology.SettingSet{Name: "hold-deadline", Value: "10ms"})
 	if got := w.read(); !strings.HasPrefix(got, "-TRYAGAIN") {
 		t.Fatalf("got %q", got)

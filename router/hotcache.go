@@ -14,7 +14,7 @@ import (
 type hotCache struct {
 	*hotkeys.Cache
 	l    *loop
-	last *hotkeys.Key // of the last hit
+	last *hotkeys.Key // the most recent hit
 
 	// For the MGET being dispatched: its cached values, encoded in a pool buffer, and the hot keys that missed.
 	values []byte
@@ -24,7 +24,7 @@ type hotCache struct {
 
 type hotMiss struct {
 	key   *hotkeys.Key
-	index int // among the command's keys
+	index int // position among the command's keys
 }
 
 // adoptHotKeys applies the settings of a new table. It drops all replies, because slots may have a new master.
@@ -60,7 +60,7 @@ func (h *hotCache) len() int {
 // serves reports whether a session may use the cache. WATCH and tracking need the server to see the reads.
 func (h *hotCache) serves(s *session) bool { return h != nil && !s.txn.watching() && s.tracking == nil }
 
-// read answers a read of a hot key, from the cache or from the master. It returns false for other keys.
+// read serves a read of a hot key from the cache or the master. It returns false for other keys.
 func (h *hotCache) read(s *session, cmd *command.Command, key []byte, slot int, frame []byte) (taken bool) {
 	k := h.usable(h.Find(s.db, key, slot))
 	if k == nil {
@@ -87,8 +87,8 @@ func (h *hotCache) read(s *session, cmd *command.Command, key []byte, slot int, 
 	return true
 }
 
-// repeat answers the request at the start of buf without parsing it, if it repeats the last hit. It returns the
-// request's length, or 0.
+// repeat serves the request at the start of buf without parsing it, if it is identical to the last hit. It returns the request's
+// length, or 0.
 func (h *hotCache) repeat(s *session, buf []byte) int {
 	l, k := h.l, h.last
 	if k == nil || k.Last == nil || k.Last.Cmd == nil || !bytes.HasPrefix(buf, []byte(k.Last.Request.Frame)) {
@@ -187,7 +187,7 @@ func (h *hotCache) resetValues() {
 	h.values, h.hits, h.misses = nil, 0, h.misses[:0]
 }
 
-// fillMisses caches the missing values when the MGET is answered.
+// fillMisses caches the missing values when the reply to MGET arrives.
 func (h *hotCache) fillMisses(s *session, q *request) {
 	if h == nil || len(h.misses) == 0 {
 		return
@@ -222,7 +222,7 @@ func (r *Router) written(slot int) (sent uint32, settled bool) {
 		if !l.writes.Enabled.Load() {
 			return 0, false
 		}
-		answered += l.writes.Answered.Of(slot) // first, so that a concurrent write appears in flight
+		answered += l.writes.Answered.Of(slot) // read first, so that a concurrent write appears to be in flight
 	}
 	for _, l := range r.loops {
 		sent += l.writes.Sent.Of(slot)

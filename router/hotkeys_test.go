@@ -20,10 +20,10 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// hotSettings make every key hot that is read a few times.
+// hotSettings make a key hot after a few reads.
 var hotSettings = []string{"hot-key-cache", "16mb", "hot-key-reads", "20"}
 
-// untilKept reads until the node answers by itself.
+// untilCached repeats a read until it is served from the cache.
 func untilKept(tb testing.TB, r *Router, w *wire, words ...string) {
 	tb.Helper()
 	resptest.WaitFor(tb, strings.Join(words, " ")+" is answered from the cache", func() bool {
@@ -42,7 +42,7 @@ func hotReads(tb testing.TB, r *Router) uint64 {
 	return v.Total.HotReads
 }
 
-// TestHotKeys: what is read often is answered by the node, with the bytes of the server, until it changes.
+// TestHotKeys checks that cached replies are identical to the server's and are dropped when the key changes.
 func TestHotKeys(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
@@ -67,7 +67,7 @@ func TestHotKeys(t *testing.T) {
 		untilKept(t, r, three, words...)
 		three.wantReply(direct.do(words...), words...)
 	}
-	// Who writes through the node reads his write there, by whatever connection; others see it soon.
+	// A write through the node is visible immediately on all its connections. Other writes become visible shortly.
 	for i := range 200 {
 		value := strconv.Itoa(i)
 		three.do("SET", "string", value)
@@ -79,7 +79,7 @@ func TestHotKeys(t *testing.T) {
 	untilKept(t, r, two, "GET", "string")
 	two.do("FLUSHALL")
 	two.wantReply("$-1\r\n", "GET", "string")
-	// A key that expires is gone at that moment, though nobody has told.
+	// An expired key is dropped without waiting for an invalidation.
 	two.do("SET", "string", "short", "PX", "300")
 	began := time.Now()
 	for two.do("GET", "string") != "$-1\r\n" {
@@ -88,7 +88,7 @@ func TestHotKeys(t *testing.T) {
 		}
 	}
 	two.wantReply("$-1\r\n", "GET", "string")
-	// Sessions that rely on what the server knows of their reads are answered by it.
+	// Reads under WATCH or in a transaction bypass the cache.
 	untilKept(t, r, two, "GET", "string")
 	before := hotReads(t, r)
 	two.do("WATCH", "string")
@@ -99,7 +99,7 @@ func TestHotKeys(t *testing.T) {
 	if after := hotReads(t, r); after != before {
 		t.Errorf("%d reads of a transaction came from the cache", after-before)
 	}
-	// Switched off, nothing is kept.
+	// Disabling the cache frees it.
 	r.SetState(withSettings(t, state, "hot-key-cache", "0"))
 	resptest.WaitFor(t, "the cache is off", func() (off bool) {
 		_ = r.eachLoop(t.Context(), func(l *loop) { off = l.hot == nil })
@@ -107,8 +107,7 @@ func TestHotKeys(t *testing.T) {
 	})
 }
 
-// TestSameRequestAgain: a request that equals one which was just answered from the cache is answered without being read, but
-// only where it means the same.
+// TestRepeatedRequestFastPath checks that a repeated request skips parsing only if the session's state gives it the same meaning.
 func TestSameRequestAgain(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
@@ -118,7 +117,7 @@ func TestSameRequestAgain(t *testing.T) {
 	get := func(key string) string { return string(resp.AppendCommandStrings(nil, "GET", key)) }
 	set := string(resp.AppendCommandStrings(nil, "SET", "k", "2"))
 	for name, c := range map[string]struct {
-		before     string // what the session says first, with replies that do not matter
+		before     string // a setup command whose reply is ignored
 		send, want string
 	}{
 		"a write between":  {send: get("k") + set + get("k") + get("k"), want: bulk("1") + "+OK\r\n" + bulk("2") + bulk("2")},
@@ -143,7 +142,7 @@ func TestSameRequestAgain(t *testing.T) {
 	}
 }
 
-// TestHotKeysSpareTheServer: reads of a cached key do not reach its server. The clock is frozen, so nothing expires.
+// TestHotKeysSpareTheServer checks that reads of a cached key do not reach the server. The clock is frozen, so nothing expires.
 func TestHotKeysSpareTheServer(t *testing.T) {
 	t.Parallel()
 	server := resptest.StartRedis(t)
@@ -171,8 +170,7 @@ func TestHotKeysSpareTheServer(t *testing.T) {
 	}
 }
 
-// TestHotKeysMoveAlong: while slots move, masters change and connections break, a client that reads what another has
-// written through the same node never gets an older value.
+// TestHotKeysSurviveTopologyChanges checks read-your-writes on one node during migrations, switchovers and connection failures.
 func TestHotKeysMoveAlong(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2}, hotSettings...)
@@ -188,7 +186,7 @@ func TestHotKeysMoveAlong(t *testing.T) {
 				if _, err := writer.Do(context.Background(), "SET", key, strconv.FormatInt(i, 10)); err == nil {
 					written.Store(i)
 				}
-				time.Sleep(time.Duration(rand.IntN(8)) * time.Millisecond) // the key has to be at rest to be kept
+				time.Sleep(time.Duration(rand.IntN(8)) * time.Millisecond) // a key is cached only while it is not being written
 			}
 		})
 		for range 2 {
@@ -218,7 +216,7 @@ func TestHotKeysMoveAlong(t *testing.T) {
 	wg.Wait()
 }
 
-// TestKeyOnly: replies that depend on chance, the time or other keys are never kept.
+// TestKeyOnly checks that replies that depend on randomness, time or other keys are not cacheable.
 func TestKeyOnly(t *testing.T) {
 	t.Parallel()
 	for line, want := range map[string]bool{
@@ -268,7 +266,7 @@ func BenchmarkHotKey(b *testing.B) {
 	}
 }
 
-// TestHotKeyAllocations: an answer from the cache allocates nothing.
+// TestHotKeyAllocations checks that a cache hit does not allocate.
 func TestHotKeyAllocations(t *testing.T) {
 	for name, request := range hotRequests {
 		l, s := newHotLoop(t)

@@ -7,7 +7,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestHotParts: MGET asks the servers only for the keys whose values are not kept, and its reply is that of one server.
+// TestMGETUsesHotKeys checks that MGET fetches only the uncached keys and returns the same reply as Redis.
 func TestHotParts(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
@@ -26,15 +26,15 @@ func TestHotParts(t *testing.T) {
 			p.same(hot...)
 			return hotReads(t, r) == before+uint64(len(hot)-1)
 		})
-		p.same("GET", "list") // kept is what MGET says of it, which is no value
+		p.same("GET", "list") // MGET has cached nil for this key, which GET must not use
 		p.same("MGET", one[0])
-		for i := range 50 { // keys that nobody has read before, in front, between and behind
+		for i := range 50 { // put cold keys before, between and after the hot ones
 			cold := "cold" + strconv.Itoa(i) + "in" + protocol
 			p.same("SET", cold, "v")
 			p.same("MGET", cold, one[0], cold+"none", other[0], one[1], cold)
 		}
 	}
-	// Who writes through the node reads his write there.
+	// The node provides read-your-writes consistency.
 	writer := dialWire(t, r)
 	for i := range 200 {
 		value := strconv.Itoa(i)

@@ -13,7 +13,7 @@ import (
 // A huge request or reply is larger than the pool's largest buffer. It needs room in the budget before it is read, and
 // its buffer is passed on instead of copied.
 
-// hugeSlack is room for what arrives together with the end of a huge value.
+// hugeSlack is extra space for data that arrives with the end of a huge value.
 const hugeSlack = 2 * poll.ReadSize
 
 // reserve makes room for n more bytes in b, the start of a request or reply of at least need bytes. It returns false if
@@ -38,7 +38,7 @@ func (m *account) reserve(b []byte, n, need int, owner *session) (_ []byte, ok b
 	return m.l.pool.Resize(b, size), true
 }
 
-// estimate estimates what a request of n bytes needs in addition to its input buffer.
+// estimate returns the approximate memory that a request of n bytes needs besides its input buffer.
 func (m *account) estimate(s *session, args [][]byte, n int) int {
 	cmd, perArgument := command.Lookup(args[0]), argumentCost
 	switch {
@@ -125,7 +125,7 @@ func (b *backend) gatherHuge(data []byte) []byte {
 	return rest
 }
 
-// appendConsumers adds what the backend can give up at the expense of a single client.
+// appendConsumers appends the backend's memory that can be freed by failing a single client's request.
 func (b *backend) appendConsumers(all []consumer) []consumer {
 	q := b.fifo.peek()
 	if q == nil {

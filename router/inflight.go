@@ -15,7 +15,7 @@ import (
 	"codis/router/resp"
 )
 
-// How long a reaper waits between two tries.
+// Bounds of a reaper's retry delay.
 const (
 	reapMin = 50 * time.Millisecond
 	reapMax = 2 * time.Second
@@ -25,8 +25,8 @@ const (
 // also the slot of a request that spans slots while one group owns them all: any pause holds it, and waits for it.
 const everySlot = affinity.SeveralSlots
 
-// enter counts a request as in flight in a slot, until leave. A hold is drained
-// when no request of its slots is in flight in any loop (SAFETY L3).
+// enter counts a request as in flight in a slot until leave. A pause is drained when no loop has a request in flight for its slots
+// (SAFETY L3).
 func (l *loop) enter(q *request, slot int) {
 	l.inflight[slot]++
 	l.countSent(q, slot)
@@ -42,7 +42,7 @@ func (l *loop) enterAll(q *request, slots []uint16) {
 	q.slots = append(q.slots, slots...)
 }
 
-// leave stops counting a request as in flight: its reply has come, or never will.
+// leave stops counting a request as in flight, after it has completed or failed.
 func (l *loop) leave(q *request) {
 	for _, slot := range q.slots {
 		l.inflight[slot]--
@@ -64,10 +64,10 @@ func (l *loop) enterScript(q *request, r *affinity.Request) {
 	}
 }
 
-// unsettledConn is an aborted connection whose requests the server may still run, with their slots.
+// unsettledConn is an aborted connection whose requests the server may still run.
 //
-// A process starts with one for every master, see unsettleFormer: a server that hangs may still
-// have requests that an earlier process of this node sent before it was killed.
+// A process starts with one for every master, because a hung server may still hold requests from the node's previous process. See
+// unsettleFormer.
 type unsettledConn struct {
 	clientID int64
 	runID    string
@@ -86,7 +86,7 @@ func (b *backend) unsettle(slots []uint16) {
 	}
 	h := unsettledConn{clientID: b.clientID, runID: b.runID}
 	for _, slot := range slots {
-		if slot == everySlot { // counted for this server alone, see mayFlushLate: it may be gone permanently
+		if slot == everySlot { // counted per server, since this one may never return; see mayFlushLate
 			h.flush = true
 			continue
 		}
@@ -106,7 +106,7 @@ func (b *backend) unsettle(slots []uint16) {
 	at.reap()
 }
 
-// count adds the slots of an unsettled connection to the requests in flight, or takes them off.
+// count adds change to the in-flight count of each of the connection's slots.
 func (h *unsettledConn) count(l *loop, change int32) {
 	for _, slot := range h.slots {
 		l.inflight[slot] += change
@@ -119,11 +119,9 @@ func (s *server) countUnsettled(change int32) {
 	}
 }
 
-// reaper is a goroutine that settles a server's unsettled connections: it makes sure that the server
-// can't run their requests any more.
+// reaper is a goroutine that ensures that a server can no longer run the requests of its unsettled connections.
 type reaper struct{ stop context.CancelFunc }
 
-// stopReaping ends the reaper, if there is one.
 func (s *server) stopReaping() {
 	if s.reaper != nil {
 		s.reaper.stop()
@@ -131,8 +129,7 @@ func (s *server) stopReaping() {
 	}
 }
 
-// reap starts the server's reaper for the connections that are unsettled, unless one runs
-// already.
+// reap starts a reaper if the server has unsettled connections and none is running.
 func (s *server) reap() {
 	if s.reaper != nil || len(s.unsettled) == 0 || s.role == routing.RoleAbandoned {
 		return
@@ -149,8 +146,7 @@ func (s *server) reap() {
 	})
 }
 
-// reaped removes the n oldest unsettled connections, which the reaper has settled, unless that reaper
-// was stopped meanwhile.
+// reaped removes the n oldest unsettled connections, unless the reaper that settled them has been stopped.
 func (s *server) reaped(by *reaper, n int) {
 	if s.reaper != by {
 		return
@@ -160,18 +156,17 @@ func (s *server) reaped(by *reaper, n int) {
 		s.unsettled[i].count(s.l, -1)
 	}
 	s.unsettled = append([]unsettledConn(nil), s.unsettled[n:]...)
-	s.reap() // settles those that came meanwhile
+	s.reap() // for connections aborted in the meantime
 }
 
-// reapAll tries until the server can't run anything of pending any more; it returns
-// false when ctx ended first.
+// reapAll retries killAll until it succeeds. It returns false if ctx is done first.
 func (s *server) reapAll(ctx context.Context, pending []unsettledConn) bool {
 	for wait := reapMin; ; wait = min(2*wait, reapMax) {
 		err := s.killAll(ctx, pending)
 		if err == nil {
 			return true
 		}
-		if wait < reapMax && 2*wait >= reapMax { // once
+		if wait < reapMax && 2*wait >= reapMax { // log only once
 			s.l.log.Warn("server may still execute abandoned requests from this node; its slots cannot migrate until CLIENT KILL succeeds, retrying",
 				"group", s.Group, "server", s.Addr, "error", err)
 		}
@@ -184,8 +179,7 @@ func (s *server) reapAll(ctx context.Context, pending []unsettledConn) bool {
 // errNoClientID is returned if CLIENT ID failed. Such connections are settled only when the server restarts.
 var errNoClientID = errors.New("the server did not reply to CLIENT ID with an ID")
 
-// killAll returns nil once the server can't run anything that came over the
-// connections any more.
+// killAll returns nil once the server can no longer run any request of the pending connections.
 func (s *server) killAll(ctx context.Context, pending []unsettledConn) error {
 	client, err := s.l.r.dialTool(ctx, s.Target, 0)
 	if err != nil {
@@ -202,11 +196,11 @@ func (s *server) killAll(ctx context.Context, pending []unsettledConn) error {
 			if err := s.l.r.killFormer(ctx, client); err != nil {
 				return err
 			}
-		case h.runID != runID: // another process: it never saw the connection
+		case h.runID != runID: // the server has restarted
 		case h.clientID == 0:
 			return errNoClientID
 		default:
-			// Any answer will do: the connection is gone when it comes.
+			// Any reply means that the connection is closed.
 			if _, err := client.Do(ctx, "CLIENT", "KILL", "ID", strconv.FormatInt(h.clientID, 10)); err != nil {
 				return err
 			}
@@ -215,15 +209,14 @@ func (s *server) killAll(ctx context.Context, pending []unsettledConn) error {
 	return nil
 }
 
-// mayFlushLate reports whether a FLUSHALL or FLUSHDB may still run at a server, perhaps one of an
-// earlier process, if these count. It would hit all slots there, also those that are about to arrive.
+// mayFlushLate reports whether the server may still run a FLUSHALL or FLUSHDB, which would also delete keys that are about to
+// migrate there. If earlier is set, the connections of the node's earlier processes count too.
 func (s *server) mayFlushLate(earlier bool) bool {
 	return s.role != routing.RoleAbandoned && slices.ContainsFunc(s.unsettled, func(h unsettledConn) bool { return h.former && earlier || h.flush })
 }
 
-// unsettleFormer is called once, with the first table of the process. The slots of a master
-// count as in flight until it has closed the connections of this node's earlier
-// processes.
+// unsettleFormer is called with the process's first table. It counts each master's slots as in flight until the master has closed
+// the connections of the node's earlier processes.
 func (l *loop) unsettleFormer() {
 	slots := make(map[int][]uint16)
 	for slot := range topology.SlotCount {
@@ -247,8 +240,7 @@ func (l *loop) unsettleFormer() {
 	}
 }
 
-// killFormer ends the connections at a server that carry this node's name but not
-// this process's token.
+// killFormer closes the server's connections that have this node's name and another process's token.
 func (r *Router) killFormer(ctx context.Context, client *resp.Client) error {
 	_, err := client.EndNamed(ctx, func(name string) bool {
 		owner, ok := fence.ParseOwner(name)
@@ -257,7 +249,7 @@ func (r *Router) killFormer(ctx context.Context, client *resp.Client) error {
 	return err
 }
 
-// askRunID asks a server for its run ID, which changes when it restarts.
+// fetchRunID returns a server's run ID, which changes on restart.
 func askRunID(ctx context.Context, client *resp.Client) (string, error) {
 	reply, err := client.Do(ctx, "INFO", "server")
 	if err != nil {
@@ -270,8 +262,7 @@ func askRunID(ctx context.Context, client *resp.Client) (string, error) {
 	return runID, nil
 }
 
-// slotsOf gathers the slots of the requests that a connection owes and that may
-// change something when they run late.
+// slotsOf returns the slots of the connection's pending writes.
 func (b *backend) slotsOf() []uint16 {
 	var slots []uint16
 	for q := range b.fifo.all() {
@@ -283,12 +274,11 @@ func (b *backend) slotsOf() []uint16 {
 	return slots
 }
 
-// appendSlots appends the slots of a request's keys. For a part it appends only those of
-// its own keys: a request that may run late at one server must not block slots of
-// another.
+// appendSlots appends the slots of a request's keys. A part of a split command contributes only its own slots, so that one hung
+// server does not block another's.
 func (q *request) appendSlots(slots []uint16) []uint16 {
 	whole := q.whole()
-	if whole == q || len(whole.join.Order) == 0 { // the same for all
+	if whole == q || len(whole.join.Order) == 0 { // not split by key
 		return append(slots, whole.slots...)
 	}
 	for k, slot := range whole.slots {

@@ -25,7 +25,7 @@ func containsAll(text string, parts ...string) bool {
 	return true
 }
 
-// infoAdmin answers CODIS.INFO as the admin package does: with text.
+// infoAdmin replies to every command with a CODIS.INFO text.
 type infoAdmin struct{}
 
 func (infoAdmin) ServeRESP(_ context.Context, _ string, args [][]byte) []byte {
@@ -48,8 +48,7 @@ var infoKeys = map[string][]string{
 	"Keyspace":    {"db0"},
 }
 
-// parseSections reads INFO line by line as redis_exporter does: sections begin
-// with "# ", all other lines are empty or name:value.
+// parseSections parses INFO as redis_exporter does: sections begin with "# ", and other lines are empty or name:value.
 func parseSections(tb testing.TB, text string) map[string]map[string]string {
 	tb.Helper()
 	sections := make(map[string]map[string]string)
@@ -123,7 +122,7 @@ func TestInfoSections(t *testing.T) {
 	}
 }
 
-// keyspaceLine is the pattern of redis_exporter.
+// keyspaceLine is the pattern that redis_exporter uses.
 var keyspaceLine = regexp.MustCompile(`^keys=(\d+),expires=(\d+),avg_ttl=(\d+)$`)
 
 // TestInfoKeyspace compares the sums with what was written.
@@ -131,7 +130,7 @@ func TestInfoKeyspace(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 3, Config{})
 	w := dialWire(t, r)
-	servers[1].Do(t, "SET", fence.GroupKey, "7") // as after a change of masters; clients don't see it
+	servers[1].Do(t, "SET", fence.GroupKey, "7") // a reserved key, hidden from clients
 	if got := parseSections(t, textOf(t, w.do("INFO", "keyspace"))); len(got["Keyspace"]) != 0 {
 		t.Errorf("empty: %v", got)
 	}
@@ -156,20 +155,20 @@ func TestInfoKeyspace(t *testing.T) {
 			t.Errorf("db%d: got %q, want %v", db, got[fmt.Sprintf("db%d", db)], n)
 			continue
 		}
-		// Each server estimates the average now and then, beginning with 0.
+		// Each server updates its estimate periodically, starting from 0.
 		if ttl, _ := strconv.Atoi(m[3]); ttl > 1000_000 || ttl > 0 && n[1] == 0 {
 			t.Errorf("db%d: average ttl %d ms", db, ttl)
 		}
 		w.wantReply("+OK\r\n", "SELECT", strconv.Itoa(db))
 		w.wantReply(fmt.Sprintf(":%d\r\n", n[0]), "DBSIZE")
 	}
-	servers[0].Kill() // INFO goes on with the others
+	servers[0].Kill() // INFO must still report the other servers
 	if got := parseSections(t, textOf(t, w.do("INFO"))); got["Server"] == nil || got["Keyspace"] == nil {
 		t.Errorf("one server away: %v", got)
 	}
 }
 
-// TestInfoOfTools asks as go-redis and as tools do.
+// TestInfoOfTools sends the introspection commands of go-redis and of GUIs.
 func TestInfoOfTools(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{})
@@ -202,7 +201,7 @@ func TestInfoOfTools(t *testing.T) {
 	if keys, err := c.Command(ctx).Result(); err != nil || keys["get"] == nil || keys["get"].FirstKeyPos != 1 {
 		t.Errorf("COMMAND: %v", err)
 	}
-	// These are asked at connect by GUIs; an error must leave the connection alone.
+	// GUIs send these on connect. The errors must leave the connection usable.
 	pinned := c.Conn()
 	defer pinned.Close()
 	for _, words := range [][]any{{"LATENCY", "DOCTOR"}, {"CLUSTER", "INFO"}, {"MEMORY", "STATS"}} {
@@ -215,7 +214,7 @@ func TestInfoOfTools(t *testing.T) {
 	}
 }
 
-// TestInfoCounts: commands and errors are counted under the names that Redis gives them.
+// TestInfoCounts checks that commands and errors are counted under the same names as in Redis.
 func TestInfoCounts(t *testing.T) {
 	t.Parallel()
 	one := resptest.StartRedis(t)

@@ -13,7 +13,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestServerLimitsFailOnlyTheSender: a request that makes the server close its connection leaves the shared one alone.
+// TestServerLimitsFailOnlyTheSender checks that a request above a server's limits does not break the shared connection.
 func TestServerLimitsFailOnlyTheSender(t *testing.T) {
 	t.Parallel()
 	value := strings.Repeat("x", 3<<20)
@@ -56,7 +56,7 @@ func TestServerLimitsFailOnlyTheSender(t *testing.T) {
 	}
 }
 
-// TestTransfersAreEvicted: a large request or reply that is stuck at one server makes way for a smaller request to another.
+// TestTransfersAreEvicted checks that a large transfer stalled at one server is evicted for a smaller request to another.
 func TestTransfersAreEvicted(t *testing.T) {
 	t.Parallel()
 	value := strings.Repeat("x", 30<<20)
@@ -97,7 +97,7 @@ func TestTransfersAreEvicted(t *testing.T) {
 	}
 }
 
-// TestPipelineLeavesRoomInTheQueue: a client that floods a stalled server is paused, and nobody gets an error.
+// TestPipelineLeavesRoomInTheQueue checks that a client that floods a stalled server is paused, and that no client gets an error.
 func TestPipelineLeavesRoomInTheQueue(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{Loops: 1}, "node-memory-limit", "16mb")

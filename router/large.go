@@ -56,7 +56,7 @@ func (s *server) readyLarge(client int64, at poolKey, isDurable bool) (*backend,
 // ownClient is the client ID of the router's own large requests.
 const ownClient = -1
 
-// readyFor is ready for a request of the router's own that may be large.
+// readyFor is like ready for an internal request that may be large.
 func (s *server) readyFor(at poolKey, size int) (*backend, error) {
 	if size >= largeRequest {
 		return s.readyLarge(ownClient, at, false)
@@ -68,8 +68,8 @@ func (s *server) removeLarge(b *backend) {
 	s.larges = slices.DeleteFunc(s.larges, func(other *backend) bool { return other == b })
 }
 
-// mayBeRejected reports whether the server may close the connection because of a request's size. That says nothing about
-// the server's health.
+// mayBeRejected reports whether the server may close the connection because of a request's size, which does not indicate a server
+// failure.
 func (b *backend) mayBeRejected() bool { return b.largeFor != 0 || b.dedicated && b.sentLarge }
 
 // isProtocolError reports whether the server closes the connection after this reply.
@@ -77,17 +77,17 @@ func isProtocolError(reply []byte) bool {
 	return resp.IsError(reply) && bytes.HasPrefix(reply, []byte("-ERR Protocol error"))
 }
 
-// A large reply is spliced from the server's socket to the client's, which halves its cost. It is collected in a pipe
-// first, so that the client gets the whole reply or an error, and a slow client delays no others.
+// A large reply is spliced from the server's socket to the client's, which halves its cost. It is collected in a pipe first, so
+// that the client gets the whole reply or an error, and a slow client delays no others.
 //
-// Where a large reply is expected, only its head is read. The rest is read too if it cannot be spliced.
+// When a large reply is expected, only its head is read. The rest is read normally if it cannot be spliced.
 //
-// Requests are copied, since a server takes them in small pieces: up to some 128 KB it would cost more to pass them on.
+// Requests are always copied: a server reads them in small pieces, so splicing would cost more up to about 128 KB.
 
 const (
 	// minSpliced is the smallest reply for which splicing is faster than copying.
 	minSpliced = 128 << 10
-	// maxSpliced is about what a pipe has room for, if the reply comes in full pages.
+	// maxSpliced is roughly the capacity of a pipe, if the reply arrives in full pages.
 	maxSpliced = 1 << 20
 	// peekSize is how much of a reply is read first.
 	peekSize = 512
@@ -98,7 +98,7 @@ func spliceable(q *request) bool {
 	return q != nil && q.sess != nil && q.then == nil && q.parent == nil && q.readonly && !q.silent && q.traced == nil
 }
 
-// startSplice has the rest of a reply gathered in a pipe, if it is a large value. b.in is the head.
+// startSplice diverts the rest of a large bulk reply into a pipe. b.in holds the reply's head.
 func (b *backend) startSplice() {
 	missing := b.scan.Need() - len(b.in)
 	if b.in[0] != '$' || len(b.in) > peekSize || missing < minSpliced || missing > maxSpliced || !spliceable(b.fifo.peek()) ||
@@ -109,14 +109,14 @@ func (b *backend) startSplice() {
 		return
 	}
 	if from, ok := b.conn.(*poll.Conn); ok && from.Divert(b.in, missing, b.finishSplice) {
-		b.srv.stats.BytesIn -= uint64(len(b.in)) // they come again
+		b.srv.stats.BytesIn -= uint64(len(b.in)) // they are counted again with the whole reply
 		b.scan.Reset()
 		b.l.pool.Put(b.in)
 		b.in = nil
 	}
 }
 
-// finishSplice gives a whole reply to the client that waits for it. It returns false if the reply has to go the usual way.
+// finishSplice forwards a complete reply from the pipe to its client. It returns false if the reply must be read normally instead.
 func (b *backend) finishSplice(p *poll.Pipe) bool {
 	b.progress = b.l.now
 	q := b.fifo.peek()

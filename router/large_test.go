@@ -13,8 +13,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestLargeValues: values beyond all buffers come back as they were sent, and in order, from clients that disturb each
-// other and send small requests in the same pieces. When they are idle, no buffer is left with anybody.
+// TestLargeValues checks that concurrent clients get large and small replies intact and in order, and hold no buffers afterwards.
 func TestLargeValues(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{Loops: 1})
@@ -65,7 +64,7 @@ func TestLargeValues(t *testing.T) {
 	})
 }
 
-// TestPartOfARequestKeepsNoLargeBuffer: a client may send a large request and then only the beginning of a small one.
+// TestPartOfARequestKeepsNoLargeBuffer sends a large request followed by only the start of another.
 func TestPartOfARequestKeepsNoLargeBuffer(t *testing.T) {
 	l, s := newSinkLoop(t)
 	large := resp.AppendCommand(nil, []byte("SET"), []byte("k"), make([]byte, 1<<20))
@@ -79,8 +78,8 @@ func TestPartOfARequestKeepsNoLargeBuffer(t *testing.T) {
 	}
 }
 
-// TestLargeRepliesAreReadAlone: each is read to a buffer of its own and nothing behind it, so that none is copied. Where others
-// follow, they are read in the same round.
+// TestLargeRepliesAreReadAlone checks that each large reply is read into its own buffer without a copy, and that further replies
+// are read in the same round.
 func TestLargeRepliesAreReadAlone(t *testing.T) {
 	l, s := newSinkLoop(t)
 	get := resp.AppendCommandStrings(nil, "GET", "k")
@@ -117,7 +116,7 @@ func TestLargeRepliesAreReadAlone(t *testing.T) {
 	}
 }
 
-// TestRequestsOfManyClientsLeaveTogether, also those with values of 64 KB: a server wakes up once for them.
+// TestRequestsAreBatched checks that even requests of 64 KB share one write, so that the server wakes up once.
 func TestRequestsOfManyClientsLeaveTogether(t *testing.T) {
 	l, s := newSinkLoop(t)
 	to := l.servers[l.table.Slots[topology.SlotOf([]byte("k"))].Master].conns[0].conn.(*sink)
@@ -131,7 +130,7 @@ func TestRequestsOfManyClientsLeaveTogether(t *testing.T) {
 	}
 }
 
-// TestWaitingRequestTakesItsOwnSize: what has to wait for a connection takes no room for others like it.
+// TestWaitingRequestTakesItsOwnSize checks that a request queued on an opening connection reserves no extra space.
 func TestWaitingRequestTakesItsOwnSize(t *testing.T) {
 	l, s := newSinkLoop(t)
 	b := l.servers[l.table.Slots[topology.SlotOf([]byte("k"))].Master].conns[0]

@@ -13,13 +13,12 @@ const (
 	leaseLostText   = "-ERR lease lost, outcome unknown\r\n"
 )
 
-// bound reports whether a command may only be served under a lease (SAFETY L1).
+// needsLease reports whether a command may be served only under a lease (SAFETY L1).
 func (l *loop) bound(cmd *command.Command) bool {
 	switch mode := l.table.Limits.QuorumLoss; {
 	case !l.hadLease:
-		// The table is the one that the last process had when it stopped. The cluster
-		// waits for no acknowledgement of this process before its first lease, so slots
-		// may have left meanwhile.
+		// The table dates from the previous process. The cluster does not wait for this process's acknowledgements before its first
+		// lease, so slots may have migrated.
 		return true
 	case mode == routing.QuorumLossServe:
 		return false
@@ -78,10 +77,10 @@ func affectsOnlySession(cmd *command.Command) bool {
 	return cmd.In("@transaction") || cmd.In("@connection") && !cmd.In("@dangerous")
 }
 
-// lapsed reports whether the lease has expired since the connection was asked for.
+// lapsed reports whether the lease has expired at any time since the dial began.
 func (b *backend) lapsed() bool { return !b.l.leased() || b.lapses != b.l.lapses }
 
-// carriesBound reports whether a request waits that needs a lease.
+// carriesBound reports whether any queued request needs a lease.
 func (b *backend) carriesBound() bool {
 	for q := range b.fifo.all() {
 		if q.whole().bound {
@@ -91,9 +90,8 @@ func (b *backend) carriesBound() bool {
 	return false
 }
 
-// loseLease answers a request whose lease expired between dispatch and reply, and closes
-// its session. The cluster may have stopped waiting for this node meanwhile and given the
-// slot away, so the server's reply can't be trusted (SAFETY L2).
+// loseLease fails a request whose lease expired between dispatch and reply, and closes its session. The slot may have been
+// reassigned, so the server's reply cannot be trusted (SAFETY L2).
 func (l *loop) loseLease(q *request) {
 	l.stats.LeaseLost++
 	q.bound = false

@@ -18,15 +18,14 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// live is a router whose settings a test changes.
+// live is a router whose state a test can change.
 type live struct {
 	tb    testing.TB
 	r     *Router
 	state *topology.State
 }
 
-// newLive starts n redis-servers and a router over them, with settings as pairs of
-// name and value.
+// newLive starts n redis-servers and a router, with alternating setting names and values.
 func newLive(tb testing.TB, n int, cfg Config, settings ...string) *live {
 	tb.Helper()
 	r, servers := newCluster(tb, n, cfg)
@@ -39,7 +38,7 @@ func newLive(tb testing.TB, n int, cfg Config, settings ...string) *live {
 	return v
 }
 
-// set changes settings and returns when every loop has them.
+// set changes settings and waits until every loop has adopted them.
 func (v *live) set(settings ...string) {
 	v.tb.Helper()
 	for i := 0; i < len(settings); i += 2 {
@@ -48,7 +47,7 @@ func (v *live) set(settings ...string) {
 	v.use(v.state)
 }
 
-// use gives the router a state and returns when every loop has it.
+// use installs a state and waits until every loop has adopted it.
 func (v *live) use(s *topology.State) {
 	v.tb.Helper()
 	v.state = s
@@ -62,8 +61,7 @@ func array(n int, arg string) string {
 	return fmt.Sprintf("*%d\r\n", n) + strings.Repeat(bulk(arg), n)
 }
 
-// TestRequestLimits: each limit lets its own size pass and refuses one more, and
-// follows the settings while connections are open.
+// TestRequestLimits checks the boundary of each limit, and that changes apply to open connections.
 func TestRequestLimits(t *testing.T) {
 	t.Parallel()
 	v := newLive(t, 1, Config{})
@@ -71,8 +69,7 @@ func TestRequestLimits(t *testing.T) {
 	tests := []struct {
 		name    string
 		setting []string
-		// over is refused with text once the setting is there; fits and, while the
-		// setting is the default, over are not.
+		// fits is always accepted. over is accepted by default, and fails with text under the setting.
 		fits, over, text string
 	}{
 		{"proto-max-bulk-len", []string{"proto-max-bulk-len", "1mb"},
@@ -94,7 +91,7 @@ func TestRequestLimits(t *testing.T) {
 		if answer, closed = exchange(t, v.r.Addr(), tt.over); !closed || answer != protocolErrorReply(tt.text) {
 			t.Errorf("%s over the limit: %.100q, closed %v", tt.name, answer, closed)
 		}
-		_, _ = before.conn.Write([]byte(tt.over)) // it may end before all is sent
+		_, _ = before.conn.Write([]byte(tt.over)) // the node may close the connection during the write
 		if got := before.read(); got != protocolErrorReply(tt.text) {
 			t.Errorf("%s on an old connection: %.100q", tt.name, got)
 		}
@@ -103,8 +100,8 @@ func TestRequestLimits(t *testing.T) {
 	}
 }
 
-// TestLimitsOfSessions: past the limit of what a client may queue, subscribe to or wait for it gets an error that names
-// the setting, and what is there already stays.
+// TestSessionLimits checks that exceeding a transaction, subscription or blocking limit returns an error that names the setting,
+// and keeps the existing state.
 func TestLimitsOfSessions(t *testing.T) {
 	t.Parallel()
 	v := newLive(t, 1, Config{Loops: 1}, "transaction-max-commands", "2", "pubsub-max-channels", "2", "pubsub-max-patterns", "1", "blocked-max-keys", "2")
@@ -146,8 +143,7 @@ func mustDefault(tb testing.TB, name string) string {
 	return d.Default
 }
 
-// TestLimitLoweredInsideAFrame: a limit that changes while a frame is half there
-// neither hangs nor harms.
+// TestLimitLoweredInsideAFrame lowers a limit while a request is partly received.
 func TestLimitLoweredInsideAFrame(t *testing.T) {
 	t.Parallel()
 	v := newLive(t, 1, Config{})
@@ -162,8 +158,7 @@ func TestLimitLoweredInsideAFrame(t *testing.T) {
 	dialWire(t, v.r).wantReply("+PONG\r\n", "PING")
 }
 
-// TestQueryBufferLimit: one request that is larger closes its client; a pipeline
-// that is larger does not, because its sender is made to wait.
+// TestQueryBufferLimit checks that an oversized request closes its client, while an oversized pipeline only causes backpressure.
 func TestQueryBufferLimit(t *testing.T) {
 	t.Parallel()
 	log := new(logRecorder)
@@ -171,7 +166,7 @@ func TestQueryBufferLimit(t *testing.T) {
 	w := dialWire(t, v.r)
 	w.wantReply("+OK\r\n", "SET", "a", strings.Repeat("x", 3<<20))
 	over := dialWire(t, v.r)
-	_, _ = over.conn.Write(resp.AppendCommandStrings(nil, "SET", "b", strings.Repeat("x", 5<<20))) // it may end before all is sent
+	_, _ = over.conn.Write(resp.AppendCommandStrings(nil, "SET", "b", strings.Repeat("x", 5<<20))) // the node may close the connection during the write
 	over.wantClosed()
 	if n := log.count("query buffer limit"); n != 1 {
 		t.Errorf("%d log lines", n)
@@ -186,8 +181,7 @@ func TestQueryBufferLimit(t *testing.T) {
 	s.run(t, w)
 }
 
-// TestOutputBufferLimit: a client that never reads is closed at its limit. Others
-// work meanwhile, and no more is kept for it than the limit and what servers owed.
+// TestOutputBufferLimit checks that a client that never reads is closed at the limit, with bounded memory and no effect on others.
 func TestOutputBufferLimit(t *testing.T) {
 	t.Parallel()
 	log := new(logRecorder)
@@ -223,8 +217,7 @@ func TestOutputBufferLimit(t *testing.T) {
 	}
 }
 
-// TestOutputOfRepliesThatWait: replies that wait for an earlier one count as the
-// client's output too.
+// TestHeldRepliesCountAsOutput checks that replies waiting for an earlier one count toward the output limit.
 func TestOutputOfRepliesThatWait(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})
@@ -246,8 +239,7 @@ func TestOutputOfRepliesThatWait(t *testing.T) {
 	}
 }
 
-// TestBackPressure: a client that asks for more than it reads, but does read, gets
-// all of it, and the node never holds nearly as much.
+// TestBackPressure checks that a slow reader gets all replies, and that the buffers are released.
 func TestBackPressure(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{})
@@ -264,8 +256,7 @@ func TestBackPressure(t *testing.T) {
 	waitBuffersEmpty(t, r)
 }
 
-// TestWritesOfAClientThatDoesNotRead: a client that only sends is made to wait, not
-// fed without end, and gets all once it reads.
+// TestWritesOfAClientThatDoesNotRead checks that such a client is paused with bounded memory, and gets all replies once it reads.
 func TestWritesOfAClientThatDoesNotRead(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{})
@@ -288,7 +279,7 @@ func TestWritesOfAClientThatDoesNotRead(t *testing.T) {
 	}()
 	_ = w.conn.SetDeadline(time.Now().Add(time.Minute))
 	for range 20 {
-		time.Sleep(20 * time.Millisecond) // long enough to fill any buffer without a bound
+		time.Sleep(20 * time.Millisecond) // long enough to fill an unbounded buffer
 		if n := buffered(r); n > 200<<20 {
 			t.Fatalf("%d bytes are buffered", n)
 		}
@@ -302,8 +293,7 @@ func TestWritesOfAClientThatDoesNotRead(t *testing.T) {
 	}
 }
 
-// TestUnsentIsCountedDown: what a slow reader has taken in the end is not held
-// against the node, though the client sends nothing more.
+// TestUnsentIsCountedDown checks that output leaves the budget once it is read, even if the client sends nothing more.
 func TestUnsentIsCountedDown(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{})
@@ -319,7 +309,7 @@ func TestUnsentIsCountedDown(t *testing.T) {
 	waitBuffersEmpty(t, r)
 }
 
-// TestUnauthenticatedLimits: strangers get Redis's lower limits.
+// TestUnauthenticatedLimits checks that Redis's lower limits apply before AUTH.
 func TestUnauthenticatedLimits(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{Password: "secret"})
@@ -351,8 +341,7 @@ func TestUnauthenticatedLimits(t *testing.T) {
 	}
 }
 
-// TestMaxClients: one too many is told so and turned away; there is room again when
-// one leaves or the limit is raised; those that are connected stay.
+// TestMaxClients checks that excess clients are rejected until one leaves or the limit is raised, and that connected clients stay.
 func TestMaxClients(t *testing.T) {
 	t.Parallel()
 	v := newLive(t, 1, Config{Loops: 2}, "maxclients", "3")
@@ -387,8 +376,8 @@ func TestMaxClients(t *testing.T) {
 	}
 }
 
-// TestOperatorsReserve: when maxclients is full, those who look after the node still
-// get in, with the password; nobody else stays. The reserve has an end too.
+// TestOperatorsReserve checks that a bounded number of authenticated operators can connect beyond maxclients, and that other
+// clients cannot stay.
 func TestOperatorsReserve(t *testing.T) {
 	t.Parallel()
 	v := newLive(t, 1, Config{Password: "secret"}, "maxclients", "2")
@@ -409,20 +398,19 @@ func TestOperatorsReserve(t *testing.T) {
 		w.wantReply(maxClientsText, words...)
 		w.wantClosed()
 	}
-	waitClients(t, v.r, 3) // those that were turned away no longer count
+	waitClients(t, v.r, 3) // rejected clients no longer count
 	for v.r.clients.Load() < 2+adminReserve+localReserve {
 		dialWire(t, v.r).wantReply("+OK\r\n", "AUTH", "secret")
 	}
 	if got, err := io.ReadAll(dialWire(t, v.r).r); string(got) != maxClientsText || err != nil {
 		t.Errorf("beyond the reserve: got %q, %v", got, err)
 	}
-	v.set("maxclients", "100") // there is room: nobody is special any more
+	v.set("maxclients", "100") // the reserved sessions become ordinary ones
 	operator.wantReply("+OK\r\n", "SET", "a", "1")
 	full[0].wantReply("$1\r\n1\r\n", "GET", "a")
 }
 
-// TestDescriptors: with fewer descriptors than maxclients the node lets in as many as
-// it has, and says so once.
+// TestDescriptorsCapMaxClients also checks that the node warns only once.
 func TestDescriptors(t *testing.T) {
 	t.Parallel()
 	log := new(logRecorder)
@@ -437,8 +425,7 @@ func TestDescriptors(t *testing.T) {
 	}
 }
 
-// TestIdleTimeout: an idle client is closed, one that works or waits for a server
-// is not.
+// TestIdleTimeout checks that only idle clients are closed, not active ones or those waiting for a server.
 func TestIdleTimeout(t *testing.T) {
 	t.Parallel()
 	var now atomic.Int64
@@ -462,8 +449,7 @@ func TestIdleTimeout(t *testing.T) {
 	waiting.wantNext("$1\r\n1\r\n")
 }
 
-// TestNodeMemoryLimit: when all buffers together are over the limit, the clients
-// that hold the most are closed, and those that hold little work on.
+// TestNodeMemoryLimit checks that the largest clients are closed when the budget is exceeded, and that small ones are unaffected.
 func TestNodeMemoryLimit(t *testing.T) {
 	t.Parallel()
 	log := new(logRecorder)
@@ -488,7 +474,6 @@ func TestNodeMemoryLimit(t *testing.T) {
 	checkTagged(t, small, "small")
 }
 
-// TestUnixSocket: clients of the Unix socket get the same.
 func TestUnixSocket(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "codis.sock")

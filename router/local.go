@@ -18,7 +18,7 @@ import (
 	"codis/router/resp"
 )
 
-// maxDatabases bounds how many databases SELECT takes. The table says how many the servers have.
+// maxDatabases is the upper bound for SELECT. The table has the servers' actual number of databases.
 const maxDatabases = topology.MaxDatabases
 
 const (
@@ -197,8 +197,8 @@ const (
 		"use CODIS.CONFIG SET for cluster settings, or run CONFIG SET directly on a server\r\n"
 )
 
-// configSet handles CONFIG SET notify-keyspace-events, which some libraries send when they start. It is a
-// setting of the cluster, see pubsub.configureEvents.
+// configSet handles CONFIG SET notify-keyspace-events, which some libraries send on startup. It changes the cluster setting; see
+// pubsub.configureEvents.
 func (s *session) configSet(cmd *command.Command, args [][]byte) {
 	r := s.l.r
 	switch {

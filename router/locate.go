@@ -19,14 +19,14 @@ var errWholeDatabase = errors.New("CROSSSLOT This command needs the whole databa
 // locator finds the slots of a loop's requests, and records those that span slots.
 type locator struct {
 	l *loop
-	// nextRuled is when the use of each slot's rule is checked again.
+	// nextRuled is the earliest time, by slot, to record the use of a rule again.
 	nextRuled map[int]int64
 }
 
 // ruledInterval limits the cost of recording that rules are in use.
 const ruledInterval = int64(10 * time.Millisecond)
 
-// checksRuled reports whether a request in one slot is to be passed to recordRuled.
+// checksRuled reports whether a single-slot request is due to be passed to recordRuled.
 func (lc *locator) checksRuled(slot int) bool {
 	if lc.l.table.Placement == nil || lc.l.now < lc.nextRuled[slot] {
 		return false
@@ -56,7 +56,7 @@ func (lc *locator) locate(r *affinity.Request) (int, error) {
 	return r.Slot(lc.l.table.Placement), nil
 }
 
-// admit is locate for a request that must run on one server.
+// admit is like locate for a request that must run on one server.
 func (lc *locator) admit(r *affinity.Request) (int, error) {
 	slot, err := lc.locate(r)
 	if slot != everySlot {
@@ -73,7 +73,7 @@ func (lc *locator) admit(r *affinity.Request) (int, error) {
 	return slot, lc.span(affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys(make([]affinity.Key, 0, 16))}, cmp.Or(refusal, errCrossSlot))
 }
 
-// admitRuled is recordRuled for a request. Scripts under a database rule are not sampled, so they may use any key.
+// admitRuled calls recordRuled for a request. Scripts under a database rule are not sampled, so they may use any key.
 func (lc *locator) admitRuled(r *affinity.Request, slot int) {
 	switch _, whole := lc.l.table.Placement.DatabaseSlot(r.DB); {
 	case whole && r.Cmd.RunsScript():
@@ -106,7 +106,7 @@ func (r *Router) Affinities(ctx context.Context) affinity.Record {
 	return r.askAffinities(ctx, questionAffinities)
 }
 
-// ForgetAffinities makes them drop it.
+// ForgetAffinities discards the unsaved observations of all reachable nodes.
 func (r *Router) ForgetAffinities(ctx context.Context) {
 	r.affinities.Forget()
 	r.askAffinities(ctx, questionForgetAffinities)

@@ -14,7 +14,7 @@ import (
 	"codis/router/secured"
 )
 
-// maxWarnings is how many lines about clients one loop logs in a second.
+// maxWarnings is the maximum number of client warnings that a loop logs per second.
 const maxWarnings = 10
 
 // loop is one event loop. It owns its sessions and its own connections to every server.
@@ -25,26 +25,23 @@ type loop struct {
 	log   *slog.Logger
 	poll  *poll.Loop
 
-	// now is the loop's time in nanoseconds, by Config.Clock. It is read once a round.
+	// now is Config.Clock at the start of the round, in nanoseconds.
 	now   int64
 	table *routing.Table
-	// lease is until when the node may serve, by the same clock.
+	// lease is the lease's expiry time, on the same clock as now.
 	lease int64
-	// servers is parallel to table.targets. byTarget finds a server again in the next
-	// table.
+	// servers is parallel to table.Targets. byTarget carries servers over to the next table.
 	servers  []*server
 	byTarget map[routing.Target]*server
-	// Server are the metrics of each server, by address; they outlive a server's
-	// connections.
+	// serverStats holds the metrics by server address. They outlive the connections.
 	serverStats map[string]*stats.Server
-	// retired are servers that left the table and still owe replies.
+	// retired lists the servers that have left the table but still have pending requests.
 	retired  []*server
 	sessions map[int64]*session
 
 	// hadLease is set when this process has had a lease.
 	hadLease bool
-	// lapses counts the rounds that began after the previous lease had expired. When it
-	// has not changed, the lease has held all the time.
+	// lapses counts the rounds that began with an expired lease. An unchanged value means that the lease was held throughout.
 	lapses uint64
 	// inflight counts the requests in flight, by slot.
 	inflight [topology.SlotCount + 1]int32 // see everySlot
@@ -66,16 +63,16 @@ type loop struct {
 	nextReplica  uint64
 	ticks        uint64
 	rounds       uint64
-	roundBegan   time.Time // of a round that is measured, else zero
+	roundBegan   time.Time // zero unless the round is being measured
 	stats        stats.Loop
-	// warnedAt is when the second began for which complaints counts the logged lines.
+	// warnedAt is the start of the second in which warnings were counted.
 	warnedAt int64
 	warnings int
 
-	// sampler is for Usage, tracer for Config.Trace.
+	// sampler collects hot keys for Usage.
 	sampler hotkeys.Sampler
 	tracer  tracer
-	// SlowerThan is the duration from which a request is slow, in nanoseconds.
+	// slowerThan is the slow log threshold in nanoseconds.
 	slowerThan int64
 
 	// Each feature owns its state, and uses the core through operations.go.
@@ -122,19 +119,18 @@ func (l *loop) initFeatures() {
 	l.splitter.picked = make(map[int]picked)
 }
 
-// post runs f in the loop after the events of the current round. It may be called from
-// any goroutine. A loop that has ended does not run f.
+// post runs f on the loop after the current round's events. It is safe for concurrent use. A stopped loop does not run f.
 func (l *loop) post(f func()) {
 	l.poll.Post(f)
 }
 
-// BeginRound is called by the poller before the events of a round.
+// BeginRound implements poll.Rounds.
 func (l *loop) BeginRound() {
 	l.now = l.r.cfg.Clock()
 	if l.rounds++; l.rounds%measuredRounds == 0 {
 		l.roundBegan = time.Now()
 	}
-	had := l.now < l.lease // the lease of the last round, even if a new one has come since
+	had := l.now < l.lease // check the previous round's lease, even if it has been renewed since
 	if !had {
 		l.lapses++
 		l.invalidateGroup(0)
@@ -150,10 +146,10 @@ func (l *loop) BeginRound() {
 	}
 }
 
-// Free is called by the poller when a connection has sent a buffer that it was given.
+// Free implements poll.Rounds.
 func (l *loop) Free(b []byte) { l.pool.Put(b) }
 
-// EndRound is called by the poller after the events of a round.
+// EndRound implements poll.Rounds.
 func (l *loop) EndRound() {
 	l.memory.check()
 	l.flush()
@@ -200,7 +196,7 @@ func (l *loop) flush() {
 	}
 }
 
-// adopt takes a new table: connections to servers that stay are kept.
+// adopt switches to a new table, keeping the connections to the servers that remain.
 func (l *loop) adopt(t *routing.Table) {
 	if t == l.table {
 		return
@@ -232,13 +228,13 @@ func (l *loop) adopt(t *routing.Table) {
 		l.servers[i], l.byTarget[at] = s, s
 	}
 	l.pauses.adoptHolds(t)
-	if relocated { // before anything lets a blocked client take
+	if relocated { // before any blocked client is served
 		l.blocker.relocate()
 	}
 	l.pauses.adoptPromotions(t)
 	l.adoptRoles(t)
 	l.adoptRecords(t)
-	if renewed { // after the servers: closing a blocked client lets the next one take
+	if renewed { // after the servers, because closing a blocked client serves the next one
 		l.adoptUsers()
 	}
 	for _, gone := range known {
@@ -310,7 +306,7 @@ func (s *server) check(timeout time.Duration) {
 	}
 }
 
-// open reports whether any connection is left.
+// open reports whether the server has any connections.
 func (s *server) open() bool { return len(s.allConns()) > 0 }
 
 func (l *loop) closeIdleClients() {
@@ -337,11 +333,10 @@ func (l *loop) trimScratch() {
 	}
 }
 
-// share is this loop's part of a limit of the node.
+// share returns this loop's part of a node-wide limit.
 func (l *loop) share(limit int) int { return max(limit/max(len(l.r.loops), 1), 1) }
 
-// warn logs why a client is closed. Clients can cause this often, so only some lines
-// a second are written; the last of them is set when more follow.
+// warn logs a warning about a client. Clients can trigger these at will, so the rate is limited to maxWarnings per second.
 func (l *loop) warn(text string, args ...any) {
 	if l.now-l.warnedAt > int64(time.Second) {
 		l.warnedAt, l.warnings = l.now, 0
@@ -354,8 +349,7 @@ func (l *loop) warn(text string, args ...any) {
 	}
 }
 
-// scanLimits are the limits of what a client may send. They are lower for clients that
-// have not authenticated.
+// scanLimits returns the request size limits, which are lower before authentication.
 func (l *loop) scanLimits(authed bool) resp.Limits {
 	if !authed {
 		return resp.UnauthenticatedLimits()

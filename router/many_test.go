@@ -14,14 +14,13 @@ import (
 )
 
 const (
-	// manyClients is what the default of maxclients lets in.
+	// manyClients is the default of maxclients.
 	manyClients = 10_000
-	// spareFiles is what the test leaves of the process's descriptors.
+	// spareFiles is the number of descriptors that the test leaves unused.
 	spareFiles = 1000
 )
 
-// rawClient is a blocking client socket without any of Go's memory for it, so that
-// what a connection costs is what it costs the router.
+// rawClient is a blocking socket that uses no Go memory, so that measurements show only the router's cost per connection.
 type rawClient int
 
 func dialRaw(tb testing.TB, addr string) rawClient {
@@ -69,17 +68,16 @@ func (c rawClient) want(tb testing.TB, reply string) {
 	}
 }
 
-// liveBytes are the bytes of heap and stacks that are in use after a collection.
+// liveBytes returns the heap and stack memory in use after a collection.
 func liveBytes() int64 {
 	var m runtime.MemStats
 	runtime.GC()
-	runtime.GC() // what finalizers of the first let go of
+	runtime.GC() // collect what the finalizers have released
 	runtime.ReadMemStats(&m)
 	return int64(m.HeapAlloc + m.StackInuse)
 }
 
-// affordable is how many clients this process has descriptors for: each takes one
-// at either end.
+// affordable returns how many clients the descriptor limit allows. Each needs one descriptor at either end.
 func affordable(tb testing.TB) int {
 	tb.Helper()
 	var limit unix.Rlimit
@@ -99,7 +97,7 @@ func TestManyClients(t *testing.T) {
 	r, servers := newCluster(t, 2, Config{Loops: 2})
 	n := affordable(t)
 	one, two := keysOf(r, 1, 1, "a")[0], keysOf(r, 2, 1, "b")[0]
-	warm := dialWire(t, r) // so that the backends' connections are there
+	warm := dialWire(t, r) // open the server connections
 	for range 4 {
 		warm.wantReply("+OK\r\n", "MSET", one, "1", two, "2")
 	}
@@ -114,7 +112,7 @@ func TestManyClients(t *testing.T) {
 	}()
 	for i := range n {
 		clients = append(clients, dialRaw(t, r.Addr()))
-		if i%500 == 499 { // the listener's queue is not endless
+		if i%500 == 499 { // avoid overflowing the listen backlog
 			waitClients(t, r, len(clients)+1)
 		}
 	}
@@ -168,7 +166,7 @@ func waitClients(t *testing.T, r *Router, n int) {
 	resptest.WaitFor(t, fmt.Sprintf("%d clients", n), func() bool { return int(r.clients.Load()) == n })
 }
 
-// TestLoops has the same work done by one loop and by several.
+// TestLoops runs the same workload on one loop and on several.
 func TestLoops(t *testing.T) {
 	t.Parallel()
 	servers := []string{resptest.StartRedis(t).Addr, resptest.StartRedis(t).Addr}

@@ -10,7 +10,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// freshInfo returns an INFO that every master has answered in time.
+// freshInfo returns an INFO reply with no stale masters.
 func freshInfo(tb testing.TB, w *wire) (info map[string]map[string]string) {
 	tb.Helper()
 	resptest.WaitFor(tb, "all masters answer INFO", func() bool {

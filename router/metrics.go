@@ -20,8 +20,7 @@ func (r *Router) Collector() prometheus.Collector { return collector{r} }
 
 type collector struct{ r *Router }
 
-// Describe sends no descriptor: which families and servers there are is only
-// known at scrape time.
+// Describe sends no descriptors, because the command families and servers are known only at scrape time.
 func (c collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
@@ -100,29 +99,27 @@ func (s *session) state() stats.ClientState {
 	return stats.ClientIdle
 }
 
-// Figures are a node's rates and latencies over the last five seconds.
+// Figures holds a node's rates and latencies over the last five seconds.
 type Figures struct {
-	// OpsPerSecond counts all requests, ErrorsPerSecond those that were answered with
-	// an error.
+	// OpsPerSecond counts all requests, and ErrorsPerSecond the error replies.
 	OpsPerSecond, ErrorsPerSecond float64
-	// Errors are the errors by code, the most frequent first.
+	// Errors lists the error rates by code, highest first.
 	Errors []ErrorRate
-	// P50 and P99 are quantiles of the time until the reply to a data command is known,
-	// waiting for holds included. They are accurate to 10 %, and 0 when there was no such
-	// command.
+	// P50 and P99 are latency quantiles of data commands, including time spent paused. They are accurate to 10%, and 0 if there
+	// were no commands.
 	P50, P99 time.Duration
-	// Clients is how many are connected now.
+	// Clients is the current number of client connections.
 	Clients int64
 	// MemoryBytes is the process's resident memory, or 0 if unavailable.
 	MemoryBytes int64
-	// Uptime is how long ago the router was made.
+	// Uptime is the time since New.
 	Uptime time.Duration
 }
 
-// ErrorRate is how often an error was answered.
+// ErrorRate is the rate of error replies with one code.
 type ErrorRate struct {
 	Code string
-	// Server is whose reply it was; empty for those that this node made itself.
+	// Server is the address of the server that returned the error, or empty if this node generated it.
 	Server    string
 	PerSecond float64
 }

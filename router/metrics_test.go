@@ -17,8 +17,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// gatherMetrics returns the metrics of a registry by name and label values. A scrape that a
-// loop does not answer in time has none, and is repeated.
+// gatherMetrics returns a registry's metrics by name and label values. It retries scrapes that time out.
 func gatherMetrics(tb testing.TB, g prometheus.Gatherer) map[string]*dto.Metric {
 	tb.Helper()
 	var families []*dto.MetricFamily
@@ -54,7 +53,7 @@ func TestMetricsCountWhatWasSent(t *testing.T) {
 		{"MGET", "a", keysOf(r, 1, 1, "m")[0], keysOf(r, 2, 1, "m")[0]}, {"HSET", "h", "f", "v"}, {"PING"}, {"EVAL", "return 1", "0"}, {"SUNION", "a", "b"}} { // CROSSSLOT
 		request = resp.AppendCommandStrings(request, words...)
 	}
-	want := map[string][2]float64{ // of one round: requests and errors
+	want := map[string][2]float64{ // requests and errors per round
 		"string": {4, 0}, "list": {1, 1}, "hash": {1, 0}, "connection": {1, 0}, "scripting": {1, 0}, "set": {1, 1},
 	}
 	var wg sync.WaitGroup
@@ -64,7 +63,7 @@ func TestMetricsCountWhatWasSent(t *testing.T) {
 		wires = append(wires, w)
 		wg.Go(func() {
 			for range rounds {
-				w.conn.Write(request) // what is wrong with the connection shows in the counts
+				w.conn.Write(request) // a write error shows up in the counts
 				for range 9 {
 					if _, err := w.readErr(); err != nil {
 						return
@@ -74,7 +73,7 @@ func TestMetricsCountWhatWasSent(t *testing.T) {
 		})
 	}
 	done := make(chan struct{})
-	go func() { // ends with the clients
+	go func() {
 		wg.Wait()
 		close(done)
 	}()
@@ -140,8 +139,7 @@ func TestMetricsCountWhatWasSent(t *testing.T) {
 			t.Errorf("%s: got %v, want %v", name, got, want)
 		}
 	}
-	// Both servers got their shares: each request once, MGET in two parts, nothing
-	// for what the node answers by itself.
+	// The servers see each forwarded request once, MGET as two parts, and no local commands.
 	for _, direction := range []string{"in", "out"} {
 		if last["codis_backend_bytes_total "+direction+" "+a].GetCounter().GetValue() == 0 {
 			t.Errorf("no bytes %s at server 1", direction)
@@ -168,7 +166,7 @@ func TestMetricsOfFaults(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
 	registry.MustRegister(r.Collector())
 	w, bad := dialWire(t, r), dialWire(t, r)
-	w.wantReply("+OK\r\n", "MSET", keysOf(r, 1, 1, "k")[0], "1", keysOf(r, 2, 1, "k")[0], "2") // both are connected to
+	w.wantReply("+OK\r\n", "MSET", keysOf(r, 1, 1, "k")[0], "1", keysOf(r, 2, 1, "k")[0], "2") // connect to both servers
 	bad.send("*1\r\n$x\r\n")
 	bad.wantClosed()
 	servers[0].Pause(t)
@@ -213,7 +211,7 @@ func TestMetricsLint(t *testing.T) {
 	}
 }
 
-// gatherServers is what the router counts of its servers, over all loops.
+// gatherServers returns the per-server statistics, summed over all loops.
 func (r *Router) gatherServers(ctx context.Context) (map[string]*stats.ServerSnapshot, error) {
 	v, err := r.snapshot(ctx)
 	return v.Servers, err

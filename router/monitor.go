@@ -52,7 +52,7 @@ func (m *monitoring) run(ctx context.Context) {
 	}
 }
 
-// ask returns the answers of all nodes that respond in time, this one included.
+// poll sends a query to all nodes, including this one, and returns the replies that arrive in time.
 func (m *monitoring) ask(ctx context.Context, question string) (answers [][]byte) {
 	r := m.s.l.r
 	if r.cfg.PollNodes != nil {

@@ -14,8 +14,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestL3HoldParksNewRequests: requests of slots on hold wait, in their order, and
-// all others are answered.
+// TestL3HoldParksNewRequests checks that requests for paused slots wait in order while other slots are served.
 func TestL3HoldParksNewRequests(t *testing.T) {
 	t.Parallel()
 	m := newMover(t, Config{})
@@ -26,7 +25,7 @@ func TestL3HoldParksNewRequests(t *testing.T) {
 	m.waitAcked()
 	w.send("INCR " + key + "\r\nPING\r\nMGET " + key + " " + other + "\r\nINCR " + key + "\r\n")
 	bystander.wantReply("+OK\r\n", "SET", other, "x")
-	bystander.send("MGET " + other + " " + key + "\r\n") // one of its keys is on hold
+	bystander.send("MGET " + other + " " + key + "\r\n") // one of its keys is paused
 	w.wantSilent()
 	bystander.wantSilent()
 	m.apply(topology.SlotsRelease{Job: m.job, Epoch: m.epoch})
@@ -40,8 +39,7 @@ func TestL3HoldParksNewRequests(t *testing.T) {
 	}
 }
 
-// TestL3HoldWaitsForRequestsInFlight: no acknowledgement while a request of the
-// slots is at its server, whatever other slots do.
+// TestL3HoldWaitsForRequestsInFlight checks that a pause is not acknowledged while a request for its slots is in flight.
 func TestL3HoldWaitsForRequestsInFlight(t *testing.T) {
 	t.Parallel()
 	m := newMover(t, Config{Loops: 2})
@@ -60,7 +58,7 @@ func TestL3HoldWaitsForRequestsInFlight(t *testing.T) {
 	m.waitAcked()
 }
 
-// waitInflight waits until so many requests are in flight in slots.
+// waitInflight waits until the in-flight counts of all slots add up to want.
 func waitInflight(tb testing.TB, r *Router, want int32) {
 	tb.Helper()
 	resptest.WaitFor(tb, "requests in flight", func() bool {
@@ -74,8 +72,8 @@ func waitInflight(tb testing.TB, r *Router, want int32) {
 	})
 }
 
-// TestL3TimedOutRequestsAreInFlight: a write whose client has got a timeout still
-// runs later. The hold is not drained before its connection is known dead.
+// TestL3TimedOutRequestsAreInFlight checks that a timed-out write, which may still run, delays a pause until its connection is
+// killed.
 func TestL3TimedOutRequestsAreInFlight(t *testing.T) {
 	t.Parallel()
 	m := newMover(t, Config{})
@@ -87,8 +85,7 @@ func TestL3TimedOutRequestsAreInFlight(t *testing.T) {
 	m.wantNoLateWrite(key)
 }
 
-// TestL3RestartedServerRunsNothingOld: a server with another run ID can't run what
-// its predecessor was sent.
+// TestL3RestartedServerRunsNothingOld checks that a new run ID settles the requests sent to the previous process.
 func TestL3RestartedServerRunsNothingOld(t *testing.T) {
 	t.Parallel()
 	m := newMover(t, Config{})
@@ -100,7 +97,7 @@ func TestL3RestartedServerRunsNothingOld(t *testing.T) {
 	m.waitAcked()
 }
 
-// TestL5HoldDeadline: past hold-deadline waiting requests are told to try again.
+// TestL5HoldDeadline checks that paused requests get TRYAGAIN after hold-deadline.
 func TestL5HoldDeadline(t *testing.T) {
 	t.Parallel()
 	m := newMover(t, Config{}, "hold-deadline", "150ms")
@@ -122,7 +119,7 @@ func TestL5HoldDeadline(t *testing.T) {
 	w.wantReply("$-1\r\n", "GET", key)
 }
 
-// TestL5HoldQueueIsBounded: over hold-max-requests nobody else waits.
+// TestL5HoldQueueIsBounded checks that requests beyond hold-max-requests fail immediately.
 func TestL5HoldQueueIsBounded(t *testing.T) {
 	t.Parallel()
 	m := newMover(t, Config{}, "hold-max-requests", "2")
@@ -147,7 +144,7 @@ func TestL5HoldQueueIsBounded(t *testing.T) {
 	}
 }
 
-// TestLeases: L1 and L2 of SAFETY.md at the router.
+// TestLeases checks each on-quorum-loss mode (SAFETY L1 and L2).
 func TestLeases(t *testing.T) {
 	t.Parallel()
 	for mode, want := range map[string]struct{ read, write string }{
@@ -178,8 +175,7 @@ func TestLeases(t *testing.T) {
 	}
 }
 
-// TestL2LeaseIsCheckedAgainAtReply: a lease that ran out while the request was at
-// its server makes the outcome unknown, and ends the connection.
+// TestL2LeaseIsCheckedAgainAtReply checks that a lease expiring during a request yields "outcome unknown" and closes the client.
 func TestL2LeaseIsCheckedAgainAtReply(t *testing.T) {
 	t.Parallel()
 	var now, until atomic.Int64
@@ -209,9 +205,8 @@ func TestL2LeaseIsCheckedAgainAtReply(t *testing.T) {
 	}
 }
 
-// TestL4NewConnectionsNeedTheLease: what queued for a connection that opens after
-// the lease has run out is not sent: the leader has killed this node's other
-// connections by then, and gone on.
+// TestL4NewConnectionsNeedTheLease checks that queued requests are not sent on a connection that opens after the lease has expired.
+// By then the leader has fenced the node's other connections.
 func TestL4NewConnectionsNeedTheLease(t *testing.T) {
 	t.Parallel()
 	var now, until atomic.Int64
@@ -220,8 +215,8 @@ func TestL4NewConnectionsNeedTheLease(t *testing.T) {
 	server := resptest.StartRedis(t)
 	r := newRouter(t, Config{Clock: now.Load, LeaseUntil: until.Load},
 		newState(t, server.Addr))
-	waitInflight(t, r, 0) // the look for former connections has ended
-	server.Pause(t)       // it accepts, and answers the set-up later
+	waitInflight(t, r, 0) // wait for the startup reaper
+	server.Pause(t)       // the dial succeeds, but the handshake stalls
 	w := dialWire(t, r)
 	w.send("SET k 1\r\n")
 	waitInflight(t, r, 1)
@@ -236,9 +231,8 @@ func TestL4NewConnectionsNeedTheLease(t *testing.T) {
 	}
 }
 
-// TestL3FormerProcessIsDrained: what a killed process of this node had sent may
-// still wait at a server that hangs; the new process does not acknowledge a hold
-// before that can't run any more.
+// TestL3FormerProcessIsDrained checks that a new process does not acknowledge a pause while a hung server may still run its
+// predecessor's requests.
 func TestL3FormerProcessIsDrained(t *testing.T) {
 	t.Parallel()
 	server, other := resptest.StartRedis(t), resptest.StartRedis(t)
@@ -251,13 +245,13 @@ func TestL3FormerProcessIsDrained(t *testing.T) {
 	server.Pause(t)
 	w.send("INCR " + key + "\r\n")
 	waitInflight(t, first, 1)
-	// A second process of the same node; the first one's connection is still there.
+	// Start a second process of the same node while the first one's connection is open.
 	m := &mover{tb: t, servers: []*resptest.Server{server, other}, state: state,
 		moves: []topology.SlotMove{{Start: 0, End: 9, From: 1, To: 2}}}
 	m.r = newRouter(t, Config{NodeID: "n", Acked: m.acked.Store}, state)
 	m.apply(topology.JobCreate{Kind: topology.JobMigrate, Moves: m.moves})
 	m.job = m.state.Epoch
-	m.waitAcked() // without a hold there is nothing to wait for
+	m.waitAcked() // nothing is paused yet
 	m.hold()
 	m.wantUnacked("the server may run what the first process sent")
 	server.Continue(t)
@@ -265,7 +259,7 @@ func TestL3FormerProcessIsDrained(t *testing.T) {
 	m.wantNoLateWrite(key)
 }
 
-// TestOnlyServedKeysCount: copies of a move, and what it has not deleted yet, are nobody's keys. Reserved keys can't be used.
+// TestOnlyServedKeysCount checks that a migration's copies and leftovers are invisible, and that reserved keys are rejected.
 func TestOnlyServedKeysCount(t *testing.T) {
 	t.Parallel()
 	m := newMover(t, Config{})

@@ -12,8 +12,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// mover plays the leader for a router: it applies a move's steps to the topology, one batch,
-// group 1 to group 2.
+// mover simulates the leader during a one-batch migration from group 1 to group 2.
 type mover struct {
 	tb      testing.TB
 	r       *Router
@@ -31,7 +30,7 @@ func newMover(tb testing.TB, cfg Config, settings ...string) *mover {
 	return newMoverVia(tb, cfg, func(addr string) string { return addr }, settings...)
 }
 
-// newMoverVia is newMover with another way to group 2's server.
+// newMoverVia is like newMover, but via maps the address of group 2's server.
 func newMoverVia(tb testing.TB, cfg Config, via func(addr string) string, settings ...string) *mover {
 	tb.Helper()
 	m := &mover{tb: tb, moves: []topology.SlotMove{{Start: 0, End: 9, From: 1, To: 2}}}
@@ -41,7 +40,7 @@ func newMoverVia(tb testing.TB, cfg Config, via func(addr string) string, settin
 	cfg.Acked = m.acked.Store
 	m.state = withSettings(tb, newState(tb, m.servers[0].Addr, via(m.servers[1].Addr)), settings...)
 	m.r = newRouter(tb, cfg, m.state)
-	waitInflight(tb, m.r, 0) // the look for former connections has ended
+	waitInflight(tb, m.r, 0) // wait for the startup reaper
 	m.apply(topology.JobCreate{Kind: topology.JobMigrate, Moves: m.moves})
 	m.job = m.state.Epoch
 	return m
@@ -51,10 +50,10 @@ func (m *mover) apply(body topology.Body) {
 	m.tb.Helper()
 	m.state = apply(m.tb, m.state, body)
 	m.r.SetState(m.state)
-	_ = m.r.eachLoop(context.Background(), func(*loop) {}) // behind the adoption
+	_ = m.r.eachLoop(context.Background(), func(*loop) {}) // wait until the loops have adopted the table
 }
 
-// hold puts the slots on hold.
+// hold pauses the slots.
 func (m *mover) hold() {
 	m.tb.Helper()
 	m.apply(topology.SlotsCopy{Job: m.job, Moves: m.moves})
@@ -68,8 +67,7 @@ func (m *mover) waitAcked() {
 	resptest.WaitFor(m.tb, "acknowledgement", func() bool { return m.acked.Load() >= m.state.Epoch })
 }
 
-// timeOut has group 1's server hang with an increment under way whose client has been
-// told that its outcome is not known; it returns the key.
+// timeOut hangs group 1's server and lets an INCR time out there. It returns the key.
 func (m *mover) timeOut() (key string) {
 	m.tb.Helper()
 	key = m.keys(1, "k")[0]
@@ -83,17 +81,17 @@ func (m *mover) timeOut() (key string) {
 	return key
 }
 
-// wantNoLateWrite fails if a key changes at group 1 within a while.
+// wantNoLateWrite fails if a key on group 1 changes within 100 ms.
 func (m *mover) wantNoLateWrite(key string) {
 	m.tb.Helper()
 	value := m.at(0, "GET", key)
-	time.Sleep(100 * time.Millisecond) // a late write would come now
+	time.Sleep(100 * time.Millisecond) // allow time for a late write
 	if later := m.at(0, "GET", key); later != value {
 		m.tb.Errorf("%s became %s after the acknowledgement", value, later)
 	}
 }
 
-// wantUnacked fails if the current table is acknowledged within a while.
+// wantUnacked fails if the current table is acknowledged within about 200 ms.
 func (m *mover) wantUnacked(why string) {
 	m.tb.Helper()
 	if m.acksAnyway() {
@@ -101,19 +99,19 @@ func (m *mover) wantUnacked(why string) {
 	}
 }
 
-// acksAnyway says whether the current table is acknowledged within a while, in which the
-// machine does not stand still.
+// acksAnyway reports whether the current table is acknowledged within about 200 ms. It counts polls, so a stalled machine does not
+// shorten the wait.
 func (m *mover) acksAnyway() bool {
 	for range 40 {
 		if m.acked.Load() >= m.state.Epoch {
 			return true
 		}
-		time.Sleep(5 * time.Millisecond) // nothing tells that nothing comes
+		time.Sleep(5 * time.Millisecond) // there is no event for the absence of an acknowledgement
 	}
 	return m.acked.Load() >= m.state.Epoch
 }
 
-// keys returns n names in slot 3, which moves.
+// keys returns n keys in slot 3, which migrates.
 func (m *mover) keys(n int, prefix string) []string {
 	keys := make([]string, n)
 	for i := range keys {
@@ -122,7 +120,7 @@ func (m *mover) keys(n int, prefix string) []string {
 	return keys
 }
 
-// at asks a server itself.
+// at runs a command directly on a server.
 func (m *mover) at(server int, words ...string) string {
 	m.tb.Helper()
 	client := m.servers[server].Client(m.tb)
@@ -134,7 +132,7 @@ func (m *mover) at(server int, words ...string) string {
 	return reply.Text()
 }
 
-// wantSilent fails if a reply comes within a while.
+// wantNoReply fails if a reply arrives within 100 ms.
 func (w *wire) wantSilent() {
 	w.tb.Helper()
 	_ = w.conn.SetReadDeadline(time.Now().Add(100 * time.Millisecond))

@@ -15,15 +15,14 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// mutant is a router that breaks one rule. rule does what the broken rule would have
-// prevented, at the beginning of each round of the router's only loop, where the loop asks
-// for its lease. The zero mutant breaks none.
+// mutant makes a router violate one rule. The rule function corrupts the loop's state at the start of each round, from the
+// LeaseUntil hook. The zero mutant changes nothing.
 type mutant struct {
 	rule func(l *loop)
 	r    atomic.Pointer[Router]
 }
 
-// config makes a router mutable by spoil.
+// config installs the mutant's hook.
 func (x *mutant) config(cfg Config) Config {
 	lease := cfg.LeaseUntil
 	if lease == nil {
@@ -41,11 +40,11 @@ func (x *mutant) config(cfg Config) Config {
 	return cfg
 }
 
-// spoil begins to break the rule.
+// activate starts violating the rule.
 func (x *mutant) spoil(r *Router) { x.r.Store(r) }
 
-// TestMutants: each rule of SAFETY.md that is broken is missed. What is wrong then is told by
-// the story of the rule, which finds nothing wrong with the router as it is.
+// TestMutants checks that each rule's scenario passes on the real router and fails on its mutant. SAFETY.md defines the L and F
+// rules, and DESIGN.md the H rules.
 func TestMutants(t *testing.T) {
 	t.Parallel()
 	for name, m := range map[string]struct {
@@ -118,7 +117,7 @@ func keepMaster() func(l *loop) {
 	}
 }
 
-// eachQueued visits the requests that wait at connections in a state.
+// eachQueued visits the pending requests of all connections in the given state.
 func eachQueued(l *loop, state backendState, visit func(b *backend, q *request)) {
 	for _, s := range l.servers {
 		for _, b := range s.allConns() {
@@ -132,7 +131,7 @@ func eachQueued(l *loop, state backendState, visit func(b *backend, q *request))
 	}
 }
 
-// leased is a lease that a test ends and renews.
+// leased is a lease that a test can expire and renew.
 type leased struct{ until atomic.Int64 }
 
 func (c *leased) config() Config {
@@ -140,7 +139,7 @@ func (c *leased) config() Config {
 	return Config{Clock: func() int64 { return 1 }, LeaseUntil: c.until.Load}
 }
 
-// lapse ends the lease, and renews it when the loops have seen that.
+// lapse expires the lease, and renews it once the loops have noticed.
 func (c *leased) lapse(tb testing.TB, r *Router) {
 	tb.Helper()
 	c.until.Store(0)
@@ -177,7 +176,7 @@ func storyOfAnOldConnection(t *testing.T, x *mutant) (wrong string) {
 	r := newRouter(t, x.config(lease.config()), newState(t, server.Addr))
 	x.spoil(r)
 	waitInflight(t, r, 0)
-	server.Pause(t) // it accepts, and answers the set-up later
+	server.Pause(t) // the dial succeeds, but the handshake stalls
 	w := dialWire(t, r)
 	w.send("SET k 1\r\n")
 	waitInflight(t, r, 1)
@@ -265,7 +264,7 @@ func missExpiry(l *loop) {
 	}
 }
 
-// keepReplies brings back what was forgotten with a table.
+// keepReplies restores the cache entries that a new table has dropped.
 func keepReplies() func(l *loop) {
 	var number uint64
 	before := make(map[uint64]*hotkeys.Key)
@@ -294,8 +293,8 @@ func missWrites(l *loop) {
 	}
 }
 
-// newKept returns a router that keeps the value "old" of k, which the server is to tell the changes of. It hears
-// nothing of that: what servers tell may be late.
+// newCached returns clients of a router that has cached the value "old" for k, and of its server. The router does not read
+// invalidations, which simulates their delay.
 func newKept(t *testing.T, x *mutant, clock func() int64) (w, server *wire) {
 	t.Helper()
 	addr := resptest.StartRedis(t).Addr
@@ -321,7 +320,7 @@ func storyOfAnExpiry(t *testing.T, x *mutant) (wrong string) {
 	var now atomic.Int64
 	now.Store(1)
 	w, server := newKept(t, x, now.Load)
-	server.do("DEL", "k") // no need to wait for it
+	server.do("DEL", "k") // simulate the expiry
 	now.Add(int64(100 * time.Second))
 	if got := w.do("GET", "k"); got != "$-1\r\n" {
 		return fmt.Sprintf("got %q when it had expired", got)
@@ -338,7 +337,7 @@ func storyOfAWrite(t *testing.T, x *mutant) (wrong string) {
 	return ""
 }
 
-// storyOfANewMaster reads a key that only the new master has the new value of.
+// migrationScenario reads a key whose new value exists only on the migration's target.
 func storyOfAMove(t *testing.T, x *mutant) (wrong string) {
 	m := newMover(t, x.config(Config{Loops: 1}), hotSettings...)
 	key := m.keys(1, "k")[0]
@@ -369,7 +368,7 @@ func storyOfANewMaster(t *testing.T, x *mutant) (wrong string) {
 	n.waitCaughtUp()
 	n.done()
 	n.ask(n.replica, "SET", key, "new")
-	untilKept(t, n.r, w, "GET", key) // no kept reply is given before the new master is to tell of changes
+	untilKept(t, n.r, w, "GET", key) // the cache serves nothing until the new master tracks the key
 	if got := w.do("GET", key); got != bulk("new") {
 		return fmt.Sprintf("got %q, the new master has another value", got)
 	}

@@ -37,10 +37,10 @@ func (s *session) masterOf(cmd *command.Command, slot int) (srv *server, taken b
 	return nil, true
 }
 
-// awaitSlot reports whether a slot is free of pauses. If not, the handler returns answered.
+// awaitSlot reports whether a slot is not paused. Otherwise the handler returns replied.
 func (s *session) awaitSlot(cmd *command.Command, slot int) (free, answered bool) {
 	if slot == everySlot {
-		for slot = range s.l.pauses.holds { // any one
+		for slot = range s.l.pauses.holds { // pick any paused slot
 			break
 		}
 	}
@@ -51,7 +51,7 @@ func (s *session) awaitSlot(cmd *command.Command, slot int) (free, answered bool
 	return false, s.l.pauses.waitOrFail(s, cmd, h.seen, fmt.Sprintf("slot %d has been paused", slot))
 }
 
-// awaitPromotion is awaitSlot for a command that affects whole groups: it waits during any failover or switchover.
+// awaitPromotion is like awaitSlot for a command that affects whole groups. It waits during any failover or switchover.
 func (s *session) awaitPromotion(cmd *command.Command) (free, answered bool) {
 	promoting := s.l.table.Promoting
 	if len(promoting) == 0 {
@@ -65,7 +65,7 @@ func (s *session) awaitsMaster(srv *server) bool {
 	return srv.lostSince != 0 && srv.role == routing.RoleMaster && s.l.pauses.wait(s, srv.lostSince)
 }
 
-// awaitDedicated makes a request wait until another session gives a dedicated connection back.
+// awaitDedicated pauses a request until another session releases a dedicated connection.
 func (s *session) awaitDedicated(cmd *command.Command) (answered bool) {
 	if s.l.pauses.waitOrFail(s, cmd, s.waitingSince(), errNoDedicated.Error()) {
 		return true
@@ -74,7 +74,7 @@ func (s *session) awaitDedicated(cmd *command.Command) (answered bool) {
 	return false
 }
 
-// awaitReplies makes the next request wait until all earlier ones are answered.
+// awaitReplies pauses the next request until all earlier ones have completed.
 func (s *session) awaitReplies() (taken bool) {
 	s.pause |= pauseReplies
 	return false
@@ -116,7 +116,7 @@ func (s *session) connection(srv *server, cmd *command.Command) (*backend, error
 	return b, err
 }
 
-// newRequest queues a request that servers will answer.
+// newRequest queues a request whose reply will come from a server.
 func (s *session) newRequest(cmd *command.Command) *request {
 	q := s.l.newRequest(s, uint8(cmd.Family))
 	q.command = cmd.ID
@@ -193,7 +193,7 @@ func (s *session) inBackground(cmd *command.Command, work func(ctx context.Conte
 	s.startWork()
 }
 
-// query is inBackground for work that can fail. A map, verbatim string or null is converted to the client's protocol.
+// query is like inBackground for work that can fail. A map, verbatim string or null is converted to the client's protocol.
 func (s *session) query(cmd *command.Command, work func(ctx context.Context) ([]byte, error)) {
 	protocol := s.protocol
 	s.inBackground(cmd, func(ctx context.Context) []byte {
@@ -235,7 +235,7 @@ func (b *backend) sendInternal(frame string) {
 type rewrite struct {
 	// load precedes the command, and frame replaces it. Both may be nil.
 	load, frame []byte
-	// finish takes the server's reply and returns the client's.
+	// finish converts the server's reply to the client's.
 	finish func(reply []byte) []byte
 }
 
@@ -264,7 +264,7 @@ func (b *backend) beginCommand(q *request, name []byte, args, size int) {
 
 func (b *backend) appendArg(arg []byte) { b.out = resp.AppendBulk(b.out, arg) }
 
-// answer sends a reply that the proxy made itself, in its turn. It copies b.
+// respond sends a copy of a locally generated reply, after the replies to earlier requests.
 func (s *session) answer(cmd *command.Command, b []byte) {
 	if cmd != nil {
 		s.l.stats.ObserveLocal(cmd, b)
@@ -274,7 +274,7 @@ func (s *session) answer(cmd *command.Command, b []byte) {
 	}
 }
 
-// answerAs answers with a reply that was written for RESP3, in the client's protocol.
+// respondAs is like respond, but converts a RESP3 reply to the client's protocol.
 func (s *session) answerAs(cmd *command.Command, b []byte) {
 	if s.protocol != resp.RESP3 {
 		b = s.protocol.AppendAs(nil, b)
@@ -287,7 +287,7 @@ func (s *session) fail(cmd *command.Command, err error) {
 	s.answer(cmd, resp.AppendError(nil, s.login.redact(err)))
 }
 
-// failAt answers a request that can't be sent to its server.
+// failAt fails a request that cannot be sent to its server.
 func (s *session) failAt(cmd *command.Command, srv *server, err error) {
 	if s.l.table.Limits.CloseOnLoss {
 		s.close()

@@ -5,9 +5,9 @@ import (
 	"codis/router/resp"
 )
 
-// A server runs the commands of one connection in order, and those of different connections in any order. Hence the one
-// ordering rule: all in-flight requests of a session use the same path, and so the same connection to each server. A request
-// that needs another path stays in the session's input until the earlier ones are answered.
+// A server runs the commands of one connection in order, and those of different connections in any order. All in-flight requests of
+// a session therefore use the same path, and so the same connection to each server. A request that needs another path stays in the
+// session's input until the earlier ones have completed.
 
 // connPath selects one of a loop's connections to a server.
 type connPath struct {
@@ -43,13 +43,13 @@ func (s *session) enterPath(p connPath) bool {
 	return true
 }
 
-// enterExclusive is enterPath for a request whose command alone does not show that it needs an exclusive path.
+// enterExclusive is like enterPath for a request whose need for an exclusive path is not implied by its command.
 func (s *session) enterExclusive() bool {
 	return s.enterPath(connPath{key: s.poolKey(), large: s.isLarge(), exclusive: true})
 }
 
-// poolKey is what requests must have in common to share a connection: the database and the protocol (COMMANDS R1). For
-// RESP2 it equals the database number.
+// poolKey identifies the database and protocol that requests must have in common to share a connection (COMMANDS R1). For RESP2 it
+// equals the database number.
 type poolKey int
 
 func (n poolKey) db() int { return int(n) % maxDatabases }
@@ -72,7 +72,7 @@ func (n poolKey) protocol() resp.Protocol {
 	return 0
 }
 
-// poolKey is what the session's requests need.
+// poolKey returns the pool key for the session's requests.
 func (s *session) poolKey() poolKey {
 	if s.tracking != nil && !s.tracking.broadcasts() {
 		return poolKey(s.db + trackedKeyBase)

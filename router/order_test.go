@@ -7,7 +7,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestUnsubscribeKeepsEarlierMessages: a message that was published before UNSUBSCRIBE arrives before its confirmation.
+// TestUnsubscribeKeepsEarlierMessages checks that a message published before UNSUBSCRIBE arrives before its confirmation.
 func TestUnsubscribeKeepsEarlierMessages(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 6, 0)

@@ -2,8 +2,7 @@ package router
 
 import "codis/router/internal/buffer"
 
-// release sends the replies that are known, up to the first request that still waits for
-// its own.
+// release sends the completed replies at the head of the queue.
 func (s *session) release() {
 	for q := s.head; q != nil && q.state == requestDone; q = s.head {
 		s.pop()
@@ -22,13 +21,13 @@ func (s *session) release() {
 	}
 }
 
-// silent reports whether the client wants no reply to the current command.
+// muted reports whether CLIENT REPLY suppresses the reply to the current command.
 func (s *session) silent() bool {
 	return s.reply == replyOff || s.reply == replySkip
 }
 
-// shelve keeps the reply of a request until the replies before it are out. If that is
-// more than the client may have waiting, the session is closed and the request is freed.
+// shelve holds a reply until the earlier ones are sent. If that exceeds the client's output limit, it closes the session and frees
+// the request.
 func (s *session) shelve(q *request) {
 	q.state = requestDone
 	if s.shelved += len(q.reply); s.shelved > fairShare {
@@ -36,7 +35,7 @@ func (s *session) shelve(q *request) {
 	}
 }
 
-// write appends a reply to what the round sends.
+// write buffers a reply until the end of the round, or writes it immediately if it is large.
 func (s *session) write(reply []byte) {
 	if len(reply) >= directWrite || len(s.out) >= outputHighWater/2 {
 		s.writeNow(reply)
@@ -53,8 +52,7 @@ func (s *session) markDirty() {
 	}
 }
 
-// flush ends the session's round: it writes what has gathered and closes the
-// session if it asked for that.
+// flush writes the buffered replies at the end of a round, and closes the session if it has finished.
 func (s *session) flush() {
 	s.dirty = false
 	if s.closed {
@@ -64,15 +62,14 @@ func (s *session) flush() {
 		s.writeNow(nil)
 	}
 	switch {
-	case s.finished() && (s.unsent == 0 || s.aborted): // else Drained brings it here again
+	case s.finished() && (s.unsent == 0 || s.aborted): // otherwise Drained schedules another flush
 		s.l.closer.hangUp(s)
 	case s.l.closer.draining && (s.atBoundary() || s.blocked != nil && !s.blocked.taking):
 		s.conn.Close()
 	}
 }
 
-// writeNow writes what is pending and then reply, with one system call. The
-// connection keeps a copy of what the kernel does not take.
+// writeNow writes the buffered replies and reply in one system call. The connection copies any unsent remainder.
 func (s *session) writeNow(reply []byte) {
 	s.l.stats.BytesOut += uint64(len(s.out) + len(reply))
 	if s.l.pool.IsRetired(reply) {
@@ -86,8 +83,7 @@ func (s *session) writeNow(reply []byte) {
 	s.checkOutput()
 }
 
-// checkOutput updates the count of unsent bytes. It closes a client that is over a limit,
-// and takes no further request from one that does not read.
+// checkOutput updates the count of unsent bytes. It closes a client that exceeds a limit, and pauses one that is not reading.
 func (s *session) checkOutput() {
 	unsent := s.conn.Unsent()
 	s.unsent = unsent
@@ -99,7 +95,7 @@ func (s *session) checkOutput() {
 		s.l.memory.noteHolder(waiting)
 	}
 	switch {
-	case s.login.user == userNone && waiting > fairShare: // CVE-2025-21605: no memory without authentication
+	case s.login.user == userNone && waiting > fairShare: // CVE-2025-21605: unauthenticated clients must not be able to consume memory
 		s.l.warn("client closed: output buffer limit for unauthenticated clients reached", "client", s.addr, "bytes", waiting)
 		s.discard()
 	case (s.subs.active() || s.monitor != nil) && int64(waiting) > s.l.table.Limits.SubscriberOutput:
@@ -119,7 +115,7 @@ func (s *session) checkOutput() {
 	}
 }
 
-// Drained is called by the loop when the client has taken all that waited.
+// Drained implements poll.Handler.
 func (s *session) Drained() {
 	s.checkOutput()
 	if s.finished() || s.l.closer.draining {
@@ -127,21 +123,20 @@ func (s *session) Drained() {
 	}
 }
 
-// close ends the session once the replies that it is owed are out.
+// close closes the session after its pending replies are sent.
 func (s *session) close() {
 	s.pause |= pauseClosing
 	s.markDirty()
 }
 
-// abort ends the session at the end of the round, without the replies that it still waits
-// for.
+// abort closes the session at the end of the round, dropping its pending replies.
 func (s *session) abort() {
 	s.aborted = true
 	s.forget()
 	s.close()
 }
 
-// forget drops the requests in flight. Their replies are ignored when they come.
+// forget detaches the requests in flight, so that their replies are ignored.
 func (s *session) forget() {
 	for q := s.head; q != nil; {
 		next := q.next
@@ -170,7 +165,7 @@ func (s *session) forget() {
 	s.l.memory.charge(s)
 }
 
-// Closed is called by the loop when the connection is gone.
+// Closed implements poll.Handler.
 func (s *session) Closed(error) {
 	s.closed = true
 	s.pause |= pauseClosing
@@ -184,12 +179,11 @@ func (s *session) Closed(error) {
 	s.l.r.clients.Add(-1)
 }
 
-// Ended is called by the loop when the client sends no more. As with Redis it gets
-// the replies to what it has sent.
+// Ended implements poll.Handler. As in Redis, a half-closed client still gets its replies.
 func (s *session) Ended() {
 	s.ended = true
 	if s.blocked != nil && !s.blocked.taking {
-		s.abort() // as with Redis, it takes nothing more
+		s.abort() // as in Redis, a half-closed client consumes no more elements
 		return
 	}
 	if s.lingers {
@@ -198,14 +192,14 @@ func (s *session) Ended() {
 	s.markDirty()
 }
 
-// finish ends the session once all that it has sent is answered.
+// finish stops reading, and closes the session after its received requests have completed.
 func (s *session) finish() {
 	s.conn.PauseReading()
 	s.Ended()
 }
 
-// finished reports whether all replies are out and the session is closing, or its client has stopped sending and left
-// no complete request.
+// finished reports whether all replies are sent and the session is closing, or its client has half-closed and left no complete
+// request.
 func (s *session) finished() bool {
 	return s.head == nil && (s.pause&pauseClosing != 0 ||
 		s.ended && s.pause == 0 && (s.inPos == len(s.in) || s.scan != nil))

@@ -17,7 +17,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestLargeRepliesTakeNoBuffers: they go from socket to socket, in order with others.
+// TestLargeRepliesTakeNoBuffers checks that large replies are spliced, and stay in order with others.
 func TestLargeRepliesTakeNoBuffers(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{Loops: 1})
@@ -33,7 +33,7 @@ func TestLargeRepliesTakeNoBuffers(t *testing.T) {
 			want = resp.AppendBulk(want, value)
 		}
 	}
-	get := func(key string) { // has the next reply of the connection expected to be large
+	get := func(key string) { // makes the connection expect a large reply
 		w := dialWire(t, r)
 		w.send("GET " + key + "\r\n")
 		w.read()
@@ -61,11 +61,11 @@ func TestLargeRepliesTakeNoBuffers(t *testing.T) {
 	}
 }
 
-// TestLargeReplyIsWholeOrAnError: a client is not given the beginning of a value whose end is lost.
+// TestLargeReplyIsWholeOrAnError checks that a client never receives the start of a truncated value.
 func TestLargeReplyIsWholeOrAnError(t *testing.T) {
 	t.Parallel()
 	reply := string(resp.AppendBulk(nil, make([]byte, 10*minSpliced)))
-	asked := 0 // over the fake's only connection
+	asked := 0 // the fake has only one connection
 	r, fake := newHalfFake(t, fakeScript{command: func(conn net.Conn, _ []string) bool {
 		if asked++; asked < 3 {
 			return say(conn, reply)
@@ -86,7 +86,7 @@ func TestLargeReplyIsWholeOrAnError(t *testing.T) {
 	}
 }
 
-// TestLargeRepliesMoveAlong: while slots move, masters change and connections break, each reply that comes is one whole value.
+// TestLargeRepliesSurviveTopologyChanges checks that every reply is intact during migrations, switchovers and connection failures.
 func TestLargeRepliesMoveAlong(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 1})
@@ -99,7 +99,7 @@ func TestLargeRepliesMoveAlong(t *testing.T) {
 		wg.Go(func() {
 			for i := 0; !stop.Load(); i++ {
 				_, _ = writer.Do(context.Background(), "SET", key, value(i))
-				time.Sleep(5 * time.Millisecond) // readers need most of the machine
+				time.Sleep(5 * time.Millisecond) // leave most of the CPU to the readers
 			}
 		})
 		for range 2 {

@@ -18,10 +18,10 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// script is a pipeline and what it must be answered with.
+// script is a pipeline and its expected replies.
 type script struct {
 	send, want []byte
-	// ends[i] is where the answer to the i-th command ends in want.
+	// ends[i] is the end offset of reply i in want.
 	ends []int
 }
 
@@ -33,12 +33,12 @@ func (s *script) add(want string, words ...string) {
 
 func bulk(text string) string { return string(resp.AppendBulkString(nil, text)) }
 
-// run sends the pipeline with one write, reads what comes and compares.
+// run sends the pipeline in one write and checks the replies.
 func (s *script) run(tb testing.TB, w *wire) {
 	tb.Helper()
 	_ = w.conn.SetDeadline(time.Now().Add(time.Minute))
 	sent := make(chan error, 1)
-	go func() { // the peer may stop to read until it is read from
+	go func() { // the peer may stop reading until its replies are read
 		_, err := w.conn.Write(s.send)
 		sent <- err
 	}()
@@ -50,7 +50,7 @@ func (s *script) run(tb testing.TB, w *wire) {
 	s.compare(tb, got[:n], err)
 }
 
-// compare names the first command whose answer differs.
+// compare reports the first command whose reply differs.
 func (s *script) compare(tb testing.TB, got []byte, err error) {
 	tb.Helper()
 	if string(got) == string(s.want) {
@@ -65,7 +65,7 @@ func (s *script) compare(tb testing.TB, got []byte, err error) {
 	}
 }
 
-// mixed makes n commands of all sorts with answers that name their command.
+// mixed returns n assorted commands whose replies identify them.
 func mixed(n int, tag string) *script {
 	s := new(script)
 	last := map[string]string{}
@@ -104,7 +104,6 @@ func mixed(n int, tag string) *script {
 	return s
 }
 
-// TestHundredThousandInOneWrite: all are answered, in order.
 func TestHundredThousandInOneWrite(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{})
@@ -112,8 +111,7 @@ func TestHundredThousandInOneWrite(t *testing.T) {
 	waitServersIdle(t, r)
 }
 
-// TestPipelinesOfManyClients: pipelines of several clients at once, over two
-// loops, do not meet.
+// TestPipelinesOfManyClients checks that concurrent pipelines on two loops do not interfere.
 func TestPipelinesOfManyClients(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{Loops: 2})
@@ -129,8 +127,8 @@ func TestPipelinesOfManyClients(t *testing.T) {
 	wg.Wait()
 }
 
-// TestPipelineBeyondMax: more requests than may be under way wait in the query
-// buffer while a server does not answer, and are answered in order when it does.
+// TestPipelineBeyondMax checks that requests beyond the window wait in the input buffer while a server is paused, and complete in
+// order.
 func TestPipelineBeyondMax(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})
@@ -147,8 +145,7 @@ func TestPipelineBeyondMax(t *testing.T) {
 	s.run(t, w)
 }
 
-// TestBackgroundCommandKeepsOrder: commands that a goroutine answers stand among
-// those that servers and the loop answer, and see what was asked before them.
+// TestBackgroundCommandKeepsOrder checks that background commands are ordered with forwarded and local ones, and see their effects.
 func TestBackgroundCommandKeepsOrder(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{Loops: 2})
@@ -192,8 +189,7 @@ func (w *wire) wantNext(want string) {
 	}
 }
 
-// TestClientReply: CLIENT REPLY inside pipelines over servers, splits, background work and
-// local commands; what is silent is run all the same.
+// TestClientReply checks CLIENT REPLY with forwarded, split, background and local commands. Muted commands must still run.
 func TestClientReply(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{})
@@ -224,14 +220,13 @@ func TestClientReply(t *testing.T) {
 	}
 }
 
-// setBig gives a key a value of n bytes on the server that owns it.
+// setBig sets a key to a value of n bytes.
 func setBig(tb testing.TB, w *wire, key string, n int) {
 	tb.Helper()
 	w.wantReply(":"+strconv.Itoa(n)+"\r\n", "SETRANGE", key, strconv.Itoa(n-1), "x")
 }
 
-// readSlowly reads to the end with pauses, so that the peer has more to send than
-// the kernel takes, and returns how many bytes came.
+// readSlowly reads to EOF with pauses that cause backpressure, and returns the byte count.
 func readSlowly(r io.Reader) (n int64, err error) {
 	buf := make([]byte, 1<<20)
 	for {
@@ -239,7 +234,7 @@ func readSlowly(r io.Reader) (n int64, err error) {
 		n += int64(got)
 		switch err {
 		case nil:
-			time.Sleep(2 * time.Millisecond) // it is what the reader is about
+			time.Sleep(2 * time.Millisecond) // simulate a slow reader
 		case io.EOF, io.ErrUnexpectedEOF:
 			return n, nil
 		default:
@@ -248,8 +243,7 @@ func readSlowly(r io.Reader) (n int64, err error) {
 	}
 }
 
-// TestQuitAfterPendingReplies: what was asked before QUIT is delivered whole
-// before the connection closes, also to a slow reader.
+// TestQuitAfterPendingReplies checks that even a slow reader gets all replies before QUIT closes the connection.
 func TestQuitAfterPendingReplies(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{})
@@ -267,8 +261,7 @@ func TestQuitAfterPendingReplies(t *testing.T) {
 	dialWire(t, r).wantReply("$-1\r\n", "GET", "after")
 }
 
-// TestHalfClosed: a client that has said all it will say, as `printf ... | nc`
-// does, gets its replies and is closed then.
+// TestHalfClosed checks that a client that half-closes, like `printf ... | nc`, gets its replies before it is closed.
 func TestHalfClosed(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{})
@@ -304,8 +297,7 @@ func TestHalfClosed(t *testing.T) {
 	}
 }
 
-// TestHalfClosedBehindASlowReply: so many replies wait for a slow one that the rest
-// of the pipeline is not taken; the client's end does not lose it.
+// TestHalfClosedWhilePaused checks that a half-close does not lose the undispatched rest of a pipeline that waits for a slow reply.
 func TestHalfClosedBehindASlowReply(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{})
@@ -335,8 +327,7 @@ func TestHalfClosedBehindASlowReply(t *testing.T) {
 	s.compare(t, got, err)
 }
 
-// TestDisconnectWithRequestsUnderWay: clients go away while servers owe them
-// replies; the replies of others are not harmed and nothing is kept.
+// TestDisconnectWithRequestsInFlight checks that disconnecting clients neither affect others nor leak buffers.
 func TestDisconnectWithRequestsUnderWay(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})
@@ -351,7 +342,7 @@ func TestDisconnectWithRequestsUnderWay(t *testing.T) {
 			s := mixed(500, fmt.Sprint("leave", i))
 			w.send(string(s.send))
 			if i%2 == 0 {
-				_ = w.conn.(interface{ SetLinger(int) error }).SetLinger(0) // a reset, not an end
+				_ = w.conn.(interface{ SetLinger(int) error }).SetLinger(0) // close with a reset
 			}
 			_ = w.conn.Close()
 		}
@@ -368,8 +359,7 @@ func TestDisconnectWithRequestsUnderWay(t *testing.T) {
 	waitBuffersEmpty(t, r)
 }
 
-// waitBuffersEmpty fails unless all that was lent for requests and replies comes
-// back. Loops tell every tick.
+// waitBuffersEmpty waits until all buffers are released. The loops publish their usage on each tick.
 func waitBuffersEmpty(tb testing.TB, r *Router) {
 	tb.Helper()
 	resptest.WaitFor(tb, "buffers are empty", func() bool { return buffered(r) == 0 })
@@ -382,7 +372,7 @@ func buffered(r *Router) (n int64) {
 	return n
 }
 
-// TestBackgroundClientDisconnects: the goroutine's reply finds nobody.
+// TestBackgroundClientDisconnects disconnects clients before their background commands complete.
 func TestBackgroundClientDisconnects(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{})
@@ -399,8 +389,7 @@ func TestBackgroundClientDisconnects(t *testing.T) {
 	waitBuffersEmpty(t, r)
 }
 
-// TestPipelineOfLargeReplies: a client that asks for more at once than may be kept
-// for it, and reads it steadily, gets all of it (USERS.md 13).
+// TestPipelineOfLargeReplies checks that a steady reader can request more than its output limit in one pipeline.
 func TestPipelineOfLargeReplies(t *testing.T) {
 	t.Parallel()
 	server := resptest.StartRedis(t)
@@ -418,7 +407,7 @@ func TestPipelineOfLargeReplies(t *testing.T) {
 	}
 }
 
-// flagAdmin answers whether its flag is up.
+// flagAdmin replies with the value of its flag.
 type flagAdmin struct {
 	infoAdmin
 	up *atomic.Bool
@@ -428,8 +417,7 @@ func (a flagAdmin) ServeAs(context.Context, acl.Caller, [][]byte) []byte {
 	return fmt.Appendf(nil, "+%v\r\n", a.up.Load())
 }
 
-// TestBackgroundWorkWaitsForItsTurn: what a goroutine answers begins when the requests before
-// it in the pipeline are answered, so it sees what they have done.
+// TestBackgroundWorkWaitsForItsTurn checks that a background command starts only after the earlier requests have completed.
 func TestBackgroundWorkWaitsForItsTurn(t *testing.T) {
 	t.Parallel()
 	server := resptest.StartRedis(t)
@@ -442,7 +430,7 @@ func TestBackgroundWorkWaitsForItsTurn(t *testing.T) {
 	server.Pause(t)
 	w.send("INCR k\r\nINCR k\r\nCODIS.X\r\nPING\r\n")
 	waitInflight(t, r, 2)
-	time.Sleep(30 * time.Millisecond) // what must not begin tells nobody
+	time.Sleep(30 * time.Millisecond) // allow time for an early start
 	up.Store(true)
 	server.Continue(t)
 	for _, want := range []string{":2\r\n", ":3\r\n", "+true\r\n", "+PONG\r\n"} {

@@ -14,8 +14,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// promoter plays the leader for a router whose group 1 gets another master: a real
-// master with a real replica. Group 2 is one server of its own.
+// promoter simulates the leader during a promotion in group 1, which has a real master and replica. Group 2 has one server.
 type promoter struct {
 	*live
 	master, replica, other *resptest.Server
@@ -31,7 +30,7 @@ func newPromoter(tb testing.TB, cfg Config, settings ...string) *promoter {
 	s = apply(tb, s, topology.ServerAttach{Group: 1, Server: topology.Server{Addr: n.replica.Addr, Version: "7.0.15"}})
 	cfg.Acked = n.acked.Store
 	n.r, n.state = newRouter(tb, cfg, s), s
-	waitInflight(tb, n.r, 0) // the look for former connections has ended
+	waitInflight(tb, n.r, 0) // wait for the startup reaper
 	return n
 }
 
@@ -55,14 +54,14 @@ func (n *promoter) begin(kind topology.PromotionKind) {
 
 func (n *promoter) epoch() uint64 { return n.state.Groups[1].Promotion.Epoch }
 
-// done promotes the replica and ends the promotion.
+// done promotes the replica and completes the promotion.
 func (n *promoter) done() {
 	n.tb.Helper()
 	n.ask(n.replica, "REPLICAOF", "NO", "ONE")
 	n.apply(topology.PromotionDone{Group: 1, Epoch: n.epoch(), Server: topology.Server{Addr: n.replica.Addr, Version: "7.0.15"}})
 }
 
-// ask asks a server itself.
+// direct runs a command directly on a server.
 func (n *promoter) ask(server *resptest.Server, words ...string) string {
 	n.tb.Helper()
 	client := server.Client(n.tb)
@@ -80,16 +79,16 @@ func (n *promoter) waitAcked() {
 	resptest.WaitFor(n.tb, "acknowledgement", func() bool { return n.acked.Load() >= n.state.Epoch })
 }
 
-// wantNotAcked fails if the current table is acknowledged within a while.
+// wantNotAcked fails if the current table is acknowledged within 100 ms.
 func (n *promoter) wantNotAcked(why string) {
 	n.tb.Helper()
-	time.Sleep(100 * time.Millisecond) // nothing may come in this time
+	time.Sleep(100 * time.Millisecond) // allow time for an incorrect acknowledgement
 	if got := n.acked.Load(); got >= n.state.Epoch {
 		n.tb.Fatalf("acknowledged %d though %s", got, why)
 	}
 }
 
-// waitCaughtUp waits until the replica has all that the master has written.
+// waitCaughtUp waits until the replica has reached the master's offset.
 func (n *promoter) waitCaughtUp() {
 	n.tb.Helper()
 	want := resp.ParseInfo(n.ask(n.master, "INFO", "replication"))["master_repl_offset"]
@@ -100,15 +99,14 @@ func (n *promoter) waitCaughtUp() {
 	})
 }
 
-// connected says how many connections for data a server has of this router.
+// connected returns the number of this router's data connections to a server.
 func (n *promoter) connected(server *resptest.Server) int {
 	n.tb.Helper()
 	return strings.Count(n.ask(server, "CLIENT", "LIST"), "name="+n.r.connName())
 }
 
-// TestF3_PromotionHolds: while a group gets another master, everything that would ask its
-// servers waits, whatever else it asks, and is then answered by the new master. All
-// else goes on.
+// TestF3PromotionPausesGroup checks that every request that needs the group waits and is then served by the new master, while other
+// requests proceed.
 func TestF3_PromotionHolds(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2})
@@ -139,7 +137,7 @@ func TestF3_PromotionHolds(t *testing.T) {
 		held[i].w.send(string(resp.AppendCommandStrings(nil, strings.Fields(held[i].command)...)))
 	}
 	w.wantReply("$1\r\n0\r\n", "GET", other)
-	w.wantReply(":7\r\n", "EVAL", "return 7", "0") // any master will do
+	w.wantReply(":7\r\n", "EVAL", "return 7", "0") // any master can serve it
 	for _, p := range held {
 		p.w.wantSilent()
 	}
@@ -158,8 +156,7 @@ func TestF3_PromotionHolds(t *testing.T) {
 	}
 }
 
-// TestF3SwitchoverDrains: a planned change waits for all that is under way at the
-// old master.
+// TestF3SwitchoverDrains checks that a switchover waits for the requests in flight on the old master.
 func TestF3SwitchoverDrains(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2})
@@ -177,16 +174,14 @@ func TestF3SwitchoverDrains(t *testing.T) {
 	n.waitAcked()
 }
 
-// TestF3FailoverAbandonsTheOldMaster: a failover does not wait for a master that
-// hangs: who waits for it is told at once that the outcome is unknown, requests that
-// timed out before count no longer, and what comes now goes to the new master. The
-// old one gets nothing more, also when it is back.
+// TestF3FailoverAbandonsTheOldMaster checks that a failover does not wait for a hung master. Pending requests fail immediately,
+// timed-out ones stop counting, and the old master gets no more requests even if it recovers.
 func TestF3FailoverAbandonsTheOldMaster(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2})
 	keys := keysOf(n.r, 1, 2, "k")
 	late, w, held := dialWire(t, n.r), dialWire(t, n.r), dialWire(t, n.r)
-	for _, c := range []*wire{late, w} { // of two loops
+	for _, c := range []*wire{late, w} { // one client on each loop
 		c.wantReply("+OK\r\n", "SET", keys[0], "0")
 	}
 	resptest.WaitFor(t, "the writes are on the replica", func() bool {
@@ -229,7 +224,7 @@ func TestF3FailoverAbandonsTheOldMaster(t *testing.T) {
 	waitInflight(t, n.r, 0)
 }
 
-// inflightOf sums what counts as in flight, over slots and loops.
+// inflightOf returns the sum of the in-flight counts over all slots and loops.
 func inflightOf(r *Router) (sum int32) {
 	_ = r.eachLoop(context.Background(), func(l *loop) {
 		for _, n := range l.inflight {
@@ -239,8 +234,7 @@ func inflightOf(r *Router) (sum int32) {
 	return sum
 }
 
-// TestF3_AbandonedPromotionCountsAgain: when the master stays after all, what may still run
-// there counts as in flight again, and no slot leaves it before that is over.
+// TestF3CanceledFailoverCountsRequestsAgain checks that if the master stays, its unsettled requests block migrations again.
 func TestF3_AbandonedPromotionCountsAgain(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{})
@@ -264,8 +258,7 @@ func TestF3_AbandonedPromotionCountsAgain(t *testing.T) {
 	n.waitAcked()
 }
 
-// TestL3LatePartHoldsItsOwnSlots: a server that is gone may run its part of a command over
-// groups late. No slot of that part leaves it; the other groups' slots are free.
+// TestL3LatePartHoldsItsOwnSlots checks that a timed-out part of a split command blocks only its own slots.
 func TestL3LatePartHoldsItsOwnSlots(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{})
@@ -292,8 +285,7 @@ func TestL3LatePartHoldsItsOwnSlots(t *testing.T) {
 	n.waitAcked()
 }
 
-// TestF3ReplacedUnderItsAddress: an empty server takes the dead master's place, and
-// its address. Nothing of the old one's time reaches it.
+// TestF3ReplacedUnderItsAddress checks that an empty replacement at the dead master's address receives none of the old requests.
 func TestF3ReplacedUnderItsAddress(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{})
@@ -317,7 +309,7 @@ func TestF3ReplacedUnderItsAddress(t *testing.T) {
 	waitInflight(t, n.r, 0)
 }
 
-// disturb changes the master, breaks connections and moves slots, again and again, with load before each and at the end.
+// disturb repeats a switchover, a connection failure and a migration. It calls load before each and at the end.
 func (n *promoter) disturb(rounds int, load func()) {
 	n.tb.Helper()
 	for round := range rounds {
@@ -337,7 +329,7 @@ func (n *promoter) disturb(rounds int, load func()) {
 	load()
 }
 
-// pauseSlots takes the job that was just created to its cutover.
+// pauseSlots advances the newly created job to its cutover.
 func (n *promoter) pauseSlots(moves []topology.SlotMove) {
 	n.tb.Helper()
 	job := n.state.Epoch

@@ -18,10 +18,10 @@ import (
 	"codis/router/resp"
 )
 
-// PUBLISH goes to the master of the channel's slot, and each loop subscribes on all masters (COMMANDS P1). So messages
-// also arrive from transactions, scripts and other nodes, and across migrations.
+// PUBLISH goes to the master of the channel's slot, and each loop subscribes on all masters (COMMANDS P1). Messages therefore also
+// arrive from transactions, scripts and other nodes, and across migrations.
 //
-//	SUBSCRIBE ─► every listener: SUBSCRIBE, PING ─► all have answered: confirmed ─► messages
+//	SUBSCRIBE ─► every listener: SUBSCRIBE, PING ─► all have replied: confirmed ─► messages
 //	                                   a listener fails: reconnect, close the affected subscribers
 
 // pubsub holds the subscriptions of a loop's clients.
@@ -33,7 +33,7 @@ type pubsub struct {
 	expiring  map[waitKey]int   // see expireAt
 }
 
-// subscriptions are those of one session.
+// subscriptions holds one session's subscriptions.
 type subscriptions struct {
 	set    map[subscription]struct{}
 	counts [numSubscriptionKinds]int
@@ -178,7 +178,7 @@ func (ps *pubsub) overSubscribed(s *session, cmd *command.Command, args [][]byte
 	return true
 }
 
-// answered handles one master's confirmation.
+// onReply handles one master's confirmation.
 func (p *pendingSubscribe) answered(reply []byte) {
 	if resp.IsError(reply) && p.failed == nil {
 		p.failed = bytes.Clone(reply)
@@ -200,7 +200,7 @@ func (p *pendingSubscribe) answered(reply []byte) {
 	if p.failed != nil {
 		out = p.failed
 	} else {
-		p.q.silent = false // also with CLIENT REPLY OFF: it is no reply
+		p.q.silent = false // CLIENT REPLY OFF does not suppress push messages
 	}
 	if s != nil {
 		s.limit()
@@ -281,7 +281,7 @@ func (ps *pubsub) flushUnused() {
 	}
 }
 
-// leave ends one subscription of a session.
+// leave removes one of a session's subscriptions.
 func (ps *pubsub) leave(s *session, sub subscription) {
 	if _, has := s.subs.set[sub]; !has {
 		return
@@ -336,7 +336,7 @@ func (ps *pubsub) unsubscribe(s *session, cmd *command.Command, args [][]byte) {
 	}
 	s.limit()
 	ps.l.stats.ObserveLocal(cmd, out)
-	s.inTurn(out) // also with CLIENT REPLY OFF: it is no reply
+	s.inTurn(out) // CLIENT REPLY OFF does not suppress push messages
 }
 
 // flushLimit bounds how long a hung master delays an UNSUBSCRIBE.
@@ -368,8 +368,8 @@ func (ps *pubsub) flushMessages(s *session) bool {
 	return false
 }
 
-// appendEvent writes that a subscription has begun or ended, with how many are left: of shard
-// channels, or of all others. A subscription without a name stands for none.
+// appendEvent appends a subscribe or unsubscribe confirmation with the remaining count. Shard channels are counted separately. An
+// empty name is encoded as null.
 func (s *subscriptions) appendEvent(dst []byte, protocol resp.Protocol, event string, sub subscription) []byte {
 	left := s.counts[toShard]
 	if sub.kind != toShard {
@@ -426,7 +426,7 @@ const (
 	replyChannel = fence.Prefix + "answer:"
 	// pubsubTimeout bounds the wait. Loops that do not reply are omitted.
 	pubsubTimeout = time.Second
-	// maxPubSubQueries bounds concurrent queries, since each answer lists all subscriptions of a loop.
+	// maxPubSubQueries bounds concurrent queries, since each reply lists all subscriptions of a loop.
 	maxPubSubQueries = 4
 )
 
@@ -457,7 +457,7 @@ func (r *Router) countSubscribers(ctx context.Context) (map[subscription]int64, 
 	var at routing.Target
 	var hear *resp.Client
 	var err error
-	for _, index := range t.Masters { // any will do, but one may be dead
+	for _, index := range t.Masters { // use the first reachable master
 		at = t.Targets[index]
 		if hear, err = r.dialTool(ctx, at, 0); err == nil {
 			break
@@ -509,7 +509,7 @@ func (r *Router) countSubscribers(ctx context.Context) (map[subscription]int64, 
 	return clients, nil
 }
 
-// reportCounts publishes the counts of this loop where the question has come from.
+// reportCounts publishes this loop's subscriber counts on the server that delivered the query.
 func (ps *pubsub) reportCounts(b *backend, channel []byte) {
 	counts := resp.AppendArray(nil, 3*len(ps.channels))
 	for sub, c := range ps.channels {

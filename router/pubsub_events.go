@@ -89,8 +89,8 @@ func (ps *pubsub) ownsEvent(group, db int, key []byte, isExpiry bool) bool {
 	return owns
 }
 
-// expireAt makes a group notice that its copy of a key has expired, and forwards only the announcer's event until that group's has
-// arrived. A server may otherwise notice an expiry long after the cutover (COMMANDS E4).
+// expireAt forces a group to expire its copy of a key, which it might otherwise do long after the cutover. Until that group's event
+// has arrived, only the announcer's is forwarded (COMMANDS E4).
 func (ps *pubsub) expireAt(r *routing.Route, key waitKey, announcer int) {
 	srv := ps.l.servers[r.Master]
 	b, err := srv.ready(poolKey(key.db))

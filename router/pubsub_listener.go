@@ -33,7 +33,7 @@ func (ps *pubsub) deliver(b *backend, message []byte) {
 	case "smessage":
 		sub.kind = toShard
 	default:
-		return // a subscription has begun or ended
+		return // a subscribe or unsubscribe confirmation
 	}
 	if len(rest) != 2 {
 		return
@@ -188,7 +188,7 @@ func (ps *pubsub) closeAffected(group int) {
 // mayComeFrom reports whether messages of a subscription may be published at a group.
 func (ps *pubsub) mayComeFrom(sub subscription, group int) bool {
 	if !slices.ContainsFunc(ps.l.table.Owners, func(index int) bool { return ps.l.table.Targets[index].Group == group }) {
-		return false // nothing is published there
+		return false // a group without slots receives no PUBLISH
 	}
 	if sub.kind == toPattern && strings.ContainsAny(sub.name, `*?[\`) || strings.HasPrefix(sub.name, eventPrefix) || strings.HasPrefix(sub.name, subkeyPrefix) {
 		return true
@@ -213,12 +213,12 @@ func (ps *pubsub) onMarker(b *backend, mark string) {
 // the master before the marker and from the replica after it, without loss or duplicates. Then it acknowledges the
 // pause.
 type handover struct {
-	epoch    uint64 // of the promotion
+	epoch    uint64 // the promotion's epoch
 	from, to *server
 	marker   string
 	// seen records which servers have delivered the marker.
 	seen struct{ from, to bool }
-	// until is when the loop does not wait any longer. Its clients are closed then, as after a failover.
+	// until is the deadline, after which the loop closes its subscribers as it does after a failover.
 	until int64
 }
 

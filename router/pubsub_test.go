@@ -12,8 +12,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestPubSubAsPlain: what one client that subscribes is answered, and told, has the bytes of a
-// redis-server in both protocols.
+// TestPubSubMatchesRedis compares a subscriber's replies and messages with a redis-server's, in both protocols.
 func TestPubSubAsPlain(t *testing.T) {
 	inBothProtocols(t, func(t *testing.T, p *pair, r *Router) {
 		publish := [2]*wire{dialWire(t, r), dialAddr(t, strings.TrimPrefix(p.plain.conn.RemoteAddr().String(), "tcp:"))}
@@ -48,7 +47,7 @@ func TestPubSubAsPlain(t *testing.T) {
 	})
 }
 
-// TestSubscribeSilently: CLIENT REPLY OFF does not keep back what is no reply.
+// TestReplyOffKeepsPushes checks that CLIENT REPLY OFF suppresses neither confirmations nor messages.
 func TestSubscribeSilently(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{})
@@ -62,8 +61,7 @@ func TestSubscribeSilently(t *testing.T) {
 	w.wantNext(">3\r\n" + bulk("unsubscribe") + bulk("c") + ":0\r\n")
 }
 
-// TestP1_AnyNode: a message reaches each subscriber once, whatever loop and node they are at,
-// and wherever it was published.
+// TestMessageReachesEveryNodeOnce covers subscribers on different loops and nodes, and each way to publish (COMMANDS P1).
 func TestP1_AnyNode(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{Loops: 2})
@@ -94,8 +92,7 @@ func TestP1_AnyNode(t *testing.T) {
 	resptest.WaitFor(t, "nobody listens", func() bool { return dialWire(t, r).do("PUBLISH", one, "x") == ":0\r\n" })
 }
 
-// TestP2_Confirmed: who is told that it is subscribed hears all that is published from then on,
-// also if a master was slow to take the subscription.
+// TestConfirmedSubscriberMissesNothing delays one master's confirmation (COMMANDS P2).
 func TestP2_Confirmed(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})
@@ -116,7 +113,7 @@ func TestP2_Confirmed(t *testing.T) {
 	}
 }
 
-// TestP2_OutputLimit: how many replies a server lets wait does not bound the subscriptions.
+// TestOutputLimitDoesNotLimitSubscriptions checks that a server's output window does not apply to listeners (COMMANDS P2).
 func TestP2_OutputLimit(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{Loops: 1})
@@ -128,7 +125,7 @@ func TestP2_OutputLimit(t *testing.T) {
 	}
 }
 
-// TestP3_CutOff: clients that may have missed a message are closed, and no others.
+// TestOnlyAffectedSubscribersAreClosed checks that exactly the clients that may have missed a message are closed (COMMANDS P3).
 func TestP3_CutOff(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{})
@@ -157,8 +154,7 @@ func TestP3_CutOff(t *testing.T) {
 	stays.wantNext("*3\r\n" + bulk("message") + bulk(two) + bulk("y"))
 }
 
-// TestP4_Switchover: a planned change of a group's master loses no message, tells none twice, and
-// closes no client, while others publish.
+// TestP4_SwitchoverLosesNoMessage also checks that no message is duplicated and no client is closed.
 func TestP4_Switchover(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2})
@@ -172,7 +168,7 @@ func TestP4_Switchover(t *testing.T) {
 	const before, last = 200, 600
 	var reached atomic.Int64
 	published := make(chan struct{})
-	go func() { // ends with the last message
+	go func() {
 		defer close(published)
 		w := dialWire(t, n.r)
 		for i := range last {
@@ -190,7 +186,7 @@ func TestP4_Switchover(t *testing.T) {
 		return offset(n.master, "master_repl_offset") == offset(n.replica, "slave_repl_offset")
 	})
 	n.ask(n.replica, "REPLICAOF", "NO", "ONE")
-	n.ask(n.master, "REPLICAOF", "127.0.0.1", fmt.Sprint(n.replica.Port)) // it tells all messages again from here on
+	n.ask(n.master, "REPLICAOF", "127.0.0.1", fmt.Sprint(n.replica.Port)) // as a replica, the old master delivers every message again
 	n.apply(topology.PromotionDone{Group: 1, Epoch: n.epoch(), Server: topology.Server{Addr: n.replica.Addr, Version: "7.0.15"}})
 	<-published
 	for _, w := range subscribers {
@@ -201,8 +197,7 @@ func TestP4_Switchover(t *testing.T) {
 	}
 }
 
-// TestE2_OneSpeaks: clients hear of a key from the group that serves it: not of a move's copies, and
-// not of what it deletes.
+// TestEventsComeFromTheOwner checks that a migration's copies and deletions cause no keyspace events (COMMANDS E2).
 func TestE2_OneSpeaks(t *testing.T) {
 	t.Parallel()
 	m := newMover(t, Config{}, "notify-keyspace-events", "KEA")
@@ -229,15 +224,15 @@ func TestE2_OneSpeaks(t *testing.T) {
 	change(0, event)
 	change(1, "")
 	m.hold()
-	change(1, "") // copies
+	change(1, "") // the migration's copies
 	m.at(1, "PUBLISH", fence.OwnerChannel, fence.OwnerMark(m.epoch))
 	change(1, event)
 	m.apply(topology.SlotsSwitch{Job: m.job, Epoch: m.epoch})
-	change(0, "") // what has moved is deleted
+	change(0, "") // the source deletes the migrated keys
 	change(1, event)
 }
 
-// TestP5_SlowSubscriber: a subscriber that does not read is closed, and the others hear all.
+// TestSlowSubscriberIsClosed also checks that other subscribers get every message (COMMANDS P5).
 func TestP5_SlowSubscriber(t *testing.T) {
 	t.Parallel()
 	r := newLive(t, 1, Config{}, "pubsub-output-limit", "1mb").r
@@ -247,14 +242,14 @@ func TestP5_SlowSubscriber(t *testing.T) {
 	}
 	publisher := dialWire(t, r)
 	message := strings.Repeat("x", 1<<20)
-	for range 32 { // the kernel takes some megabytes of it
+	for range 32 { // the socket buffers absorb several megabytes
 		publisher.do("PUBLISH", "c", message)
 		fast.read()
 	}
 	waitClients(t, r, 2)
 }
 
-// TestP7_Counts: PUBSUB counts the clients of all nodes, also while a master is dead.
+// TestPubSubCountsAllNodes also covers a dead master (COMMANDS P7).
 func TestP7_Counts(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{Loops: 2})
@@ -273,11 +268,11 @@ func TestP7_Counts(t *testing.T) {
 	w.wantReply("*1\r\n$2\r\nAb\r\n", "PUBSUB", "CHANNELS")
 	w.wantReply("*0\r\n", "PUBSUB", "CHANNELS", "a*")
 	w.wantReply("*1\r\n$2\r\nsh\r\n", "PUBSUB", "SHARDCHANNELS", "s?")
-	servers[0].Kill() // the other one can be asked
+	servers[0].Kill() // the other master can carry the query
 	w.wantReply(":1\r\n", "PUBSUB", "NUMPAT")
 }
 
-// TestP8_Lost: of a message that a dying master had, PUBLISH says that nobody heard it. Writes and transactions get an error.
+// TestPublishToFailedMasterReturnsZero also checks that writes and transactions get an error (COMMANDS P8).
 func TestP8_Lost(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{})

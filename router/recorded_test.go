@@ -21,7 +21,7 @@ func newRecorded(tb testing.TB, cfg Config, settings ...string) (*live, *resptes
 	return v, server
 }
 
-// record does what the leader does when it has looked at a server.
+// record stores a server's run ID in the table, as the leader does after verifying it.
 func (v *live) record(server *resptest.Server) {
 	v.tb.Helper()
 	reply, err := server.Client(v.tb).Do(v.tb.Context(), "INFO", "server")
@@ -32,8 +32,7 @@ func (v *live) record(server *resptest.Server) {
 	v.use(apply(v.tb, v.state, topology.ServerUpdate{Group: 1, Server: topology.Server{Addr: server.Addr, Version: "7.0.15", RunID: runID}}))
 }
 
-// restartAndWait restarts the server of a router and sends a request that waits,
-// since connections are refused for some time before.
+// restartAndWait restarts the server, waits until a connection to it is awaiting the table, and sends a request.
 func restartAndWait(tb testing.TB, v *live, server *resptest.Server, w *wire, request string) {
 	tb.Helper()
 	server.Kill()
@@ -61,8 +60,7 @@ func inState(r *Router, state backendState) (found bool, err error) {
 	return found, err
 }
 
-// TestF4RestartedMasterWaits: a master that is another process than the table says
-// gets nothing before the leader has recorded it; then what waited is answered.
+// TestF4RestartedMasterWaits checks that requests to a master with an unknown run ID wait until the leader records it.
 func TestF4RestartedMasterWaits(t *testing.T) {
 	t.Parallel()
 	v, server := newRecorded(t, Config{})
@@ -71,12 +69,12 @@ func TestF4RestartedMasterWaits(t *testing.T) {
 	restartAndWait(t, v, server, w, "GET k\r\n")
 	w.wantSilent()
 	v.record(server)
-	w.wantNext("$-1\r\n") // it has come back empty, and the leader took it
+	w.wantNext("$-1\r\n") // the leader has accepted the empty server
 	w.wantReply("+OK\r\n", "SET", "k", "2")
 }
 
-// TestF4UnrecordedMasterIsRefused: when the leader does not record it, requests are
-// refused, and the next ones at once.
+// TestF4UnrecordedMasterIsRefused checks that requests fail if the leader does not record the run ID, and that later ones fail
+// immediately.
 func TestF4UnrecordedMasterIsRefused(t *testing.T) {
 	t.Parallel()
 	v, server := newRecorded(t, Config{})
@@ -87,7 +85,7 @@ func TestF4UnrecordedMasterIsRefused(t *testing.T) {
 	if got := w.read(); !strings.Contains(got, errBackendUnrecorded.Error()) {
 		t.Fatalf("got %q", got)
 	}
-	v.set("hold-deadline", "1m") // nobody waits again for what was in vain
+	v.set("hold-deadline", "1m") // later requests must not wait again
 	for range 20 {
 		if got := w.do("SET", "k", "2"); !strings.Contains(got, errBackendUnrecorded.Error()) {
 			t.Fatalf("got %q", got)
@@ -101,9 +99,8 @@ func TestF4UnrecordedMasterIsRefused(t *testing.T) {
 	w.wantReply("+OK\r\n", "SET", "k", "2")
 }
 
-// TestF4UnrecordedMasterWhenTheLeaseIsBack: a connection that was opened without a
-// lease, for stale reads, leads to a process that nobody has looked at. It is not used
-// for more once there is a leader again.
+// TestF4UnrecordedMasterWhenTheLeaseIsBack checks that a connection to an unverified process, opened for stale reads, is not used
+// after the lease returns.
 func TestF4UnrecordedMasterWhenTheLeaseIsBack(t *testing.T) {
 	t.Parallel()
 	var now, until atomic.Int64

@@ -18,11 +18,10 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// member is a server of group 1. It is a redis-server of its own, whatever its
-// part in the group, so that its answers tell it from the others.
+// member is a server of group 1. The servers do not replicate, so a reply identifies its source.
 type member struct {
 	server *resptest.Server
-	// far members are addressed by another name than the router's host.
+	// far is set to address the server by a host name other than the router's.
 	far    bool
 	zone   string
 	health *Health
@@ -73,7 +72,7 @@ func startNamed(tb testing.TB, names ...string) []*resptest.Server {
 	return servers
 }
 
-// answerers says which servers answer a read, over enough reads to meet all.
+// responders returns the names of the servers that serve a repeated read.
 func answerers(w *wire, words ...string) string {
 	w.tb.Helper()
 	seen := make(map[string]bool)
@@ -84,7 +83,7 @@ func answerers(w *wire, words ...string) string {
 	return strings.Join(slices.Sorted(maps.Keys(seen)), " ")
 }
 
-// TestReadFrom: which servers of a group get the reads.
+// TestReadFrom checks which servers of a group receive reads.
 func TestReadFrom(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
@@ -144,7 +143,7 @@ func TestReadFrom(t *testing.T) {
 	}
 }
 
-// TestReadFromIsLive: the setting and the health take effect on open connections.
+// TestReadFromIsLive checks that changes to the setting and to health apply to open connections.
 func TestReadFromIsLive(t *testing.T) {
 	t.Parallel()
 	servers := startNamed(t, "m", "r")
@@ -161,14 +160,14 @@ func TestReadFromIsLive(t *testing.T) {
 	}
 	step("m")
 	v.set("read-from", "replica")
-	step("m") // nobody has looked at the replica yet
+	step("m") // the replica's health is still unknown
 	v.r.SetHealth(map[string]Health{servers[1].Addr: {Usable: true}})
 	step("r")
 	v.r.SetHealth(nil)
 	step("m")
 }
 
-// TestWritesGoToTheMaster: a replica gets no command that writes, whatever is set.
+// TestWritesGoToTheMaster checks that a replica receives no write, regardless of the settings.
 func TestWritesGoToTheMaster(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
@@ -188,14 +187,14 @@ func TestWritesGoToTheMaster(t *testing.T) {
 			t.Errorf("%s: %q", line, got)
 		}
 	}
-	w.do("GET", "who") // the replica's only request of these
+	w.do("GET", "who") // the only request that goes to the replica
 	info, err := servers[1].Client(t).Do(t.Context(), "INFO", "commandstats")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for name, stats := range resp.ParseInfo(info.Text()) {
 		name, ok := strings.CutPrefix(name, "cmdstat_")
-		if !ok || name == "mset" { // startNamed's
+		if !ok || name == "mset" { // sent by startNamed
 			continue
 		}
 		top, _, _ := strings.Cut(name, "|")
@@ -206,8 +205,7 @@ func TestWritesGoToTheMaster(t *testing.T) {
 	}
 }
 
-// TestOneServerForOneCommand: the keys of one group and one command are read from
-// one server, so that they are of one time.
+// TestOneServerForOneCommand checks that a command reads all its keys in a group from one server, for a consistent view.
 func TestOneServerForOneCommand(t *testing.T) {
 	t.Parallel()
 	servers := startNamed(t, "m", "r1", "r2")
@@ -234,7 +232,7 @@ func TestOneServerForOneCommand(t *testing.T) {
 	}
 }
 
-// TestRealReplica: reads and writes over a master and a replica that follows it.
+// TestRealReplica reads and writes through a master and a real replica.
 func TestRealReplica(t *testing.T) {
 	t.Parallel()
 	master := resptest.StartRedis(t, "--repl-diskless-sync-delay", "0")
@@ -254,14 +252,13 @@ func TestRealReplica(t *testing.T) {
 	w.wantReply(":50\r\n", "DBSIZE")
 }
 
-// TestRouteChangeUnderLoad: the table changes every few milliseconds while clients
-// work: other masters, servers that leave and come back. No client gets an error
-// or the answer to another request.
+// TestRouteChangeUnderLoad changes masters and members every few milliseconds. No client may get an error or another request's
+// reply.
 func TestRouteChangeUnderLoad(t *testing.T) {
 	t.Parallel()
 	servers := startNamed(t, "same", "same")
 	const keys = 500
-	for _, s := range servers { // both know the same
+	for _, s := range servers { // give both the same data
 		var cmds [][]string
 		for k := range keys {
 			cmds = append(cmds, []string{"SET", fmt.Sprint("key", k), fmt.Sprint("value", k)})
@@ -312,7 +309,7 @@ func TestRouteChangeUnderLoad(t *testing.T) {
 	base := v.state
 	for n := 1; ctx.Err() == nil; n++ {
 		v.use(variant(base, v.state.Epoch+1, n%4))
-		time.Sleep(2 * time.Millisecond) // so that some requests go by this table
+		time.Sleep(2 * time.Millisecond) // let some requests use this table
 	}
 	wg.Wait()
 	waitServersIdle(t, v.r)
@@ -330,8 +327,7 @@ func TestRouteChangeUnderLoad(t *testing.T) {
 	})
 }
 
-// variant is a state with one of four shapes of group 1: either server is its
-// master, and the other one is in the group or has left.
+// variant returns one of four states of group 1: either server is the master, with or without the other as a member.
 func variant(base *topology.State, epoch uint64, shape int) *topology.State {
 	next := *base
 	next.Epoch = epoch

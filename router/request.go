@@ -8,20 +8,19 @@ import (
 	"codis/router/resp"
 )
 
-// requestState says what a request waits for. See the diagram in DESIGN.md.
+// requestState is the stage of a request. See the diagram in DESIGN.md.
 type requestState uint8
 
 const (
-	// requestWaiting: a backend owes the reply, or its connection is opening.
+	// requestWaiting means that the request is queued on a backend.
 	requestWaiting requestState = iota
-	// requestJoining: its parts wait, each at a backend of its own.
+	// requestJoining means that the request's parts are queued on several backends.
 	requestJoining
-	// requestBackground: a goroutine works on it and its session takes no more
-	// requests until it has posted the reply.
+	// requestBackground means that a goroutine is serving the request. The session is paused until it replies.
 	requestBackground
-	// requestBlocked: its session waits for an element, see blocked.
+	// requestBlocked means that the request is a blocking command. See blocked.
 	requestBlocked
-	// requestDone: the reply is here and waits for the replies before it.
+	// requestDone means that the reply is waiting for earlier replies to be sent.
 	requestDone
 )
 
@@ -29,22 +28,20 @@ func (s requestState) String() string {
 	return [...]string{requestWaiting: "waiting", "joining", "background", "blocked", "done"}[s]
 }
 
-// request is one command of a session, or one part of a command that was split over
-// several backends. Requests belong to their loop, which reuses them.
+// request is a session's command, or one part of a split command. Each loop owns and reuses its requests.
 type request struct {
 	// next links the requests of a session, oldest first, and the free list.
 	next *request
-	// sess is the session that waits; nil when it is gone or for a part.
+	// sess is the client's session. It is nil for a part, and after the client has disconnected.
 	sess *session
-	// then takes the reply, instead of the session; nil for most requests.
+	// then, if non-nil, receives the reply instead of the session.
 	then func(l *loop, q *request, reply []byte)
-	// parent and part say whose part this is; parent is nil for a whole request.
+	// parent is the split request that this is a part of, or nil. part is its index there.
 	parent *request
 	part   int
-	// join collects the parts' replies; nil for a request that is not split.
+	// join collects the replies of a split request's parts.
 	join *join
-	// reply holds the answer from the time it is known until it may be sent, in a
-	// buffer of the loop's pool.
+	// reply holds the reply in a pool buffer until it can be sent.
 	reply []byte
 	// size is its contribution to session.sent. kept is the memory that a blocked or background command holds.
 	size, kept int
@@ -54,42 +51,40 @@ type request struct {
 	// family and command are the command's family and ID, for the metrics.
 	family  uint8
 	command uint16
-	// silent drops the reply (CLIENT REPLY OFF and SKIP). bound requests may only be
-	// answered under a lease.
+	// muted suppresses the reply (CLIENT REPLY OFF and SKIP). needsLease is set if the reply may be sent only under a lease.
 	silent, bound bool
-	// lost is set when the reply is not the server's: there was none.
+	// lost is set if the connection failed before the server replied.
 	lost bool
-	// large is set if its size may be the reason.
+	// large is set if the request's size may have caused the connection failure.
 	large bool
 	// unconfirmed selects the reply if too few replicas acknowledge the request.
 	unconfirmed unconfirmedReply
-	// readonly requests change nothing, however late they run. isWait marks the router's own
-	// requests after a batch of durable writes.
+	// readonly is set if the request is harmless however late it runs. isWait marks the internal requests that follow a batch of
+	// durable writes.
 	readonly, isWait bool
 	// transaction marks MULTI, EXEC and the commands between. also counts the additional writes that the reply
 	// acknowledges.
 	transaction bool
-	// counted is set when it is a write which WriteCounts has.
+	// counted is set if the request is included in hotkeys.WriteCounts.
 	counted bool
-	// setup marks a command of the node that prepares a client's request. The server's metrics leave it out.
+	// setup marks an internal command that prepares a client's request. It is excluded from the server's metrics.
 	setup bool
 	// anyKey is set while a script may write keys outside its slots.
 	anyKey bool
 	also   uint32
-	// slots are those in which the request counts as in flight.
+	// slots lists the slots in which the request counts as in flight.
 	slots []uint16
-	// waited is how long it had to wait before it could be dispatched, in ns.
+	// waited is the time spent paused before dispatch, in nanoseconds.
 	waited int64
-	// traced is set for requests of the sample and their parts, see Config.Trace.
+	// traced is non-nil for a sampled request and its parts. See Config.Trace.
 	traced *traced
-	// slow is set when the server's reply was late, see Log. head[:headLen] are the
-	// first bytes of the request, for the slow log.
+	// slow is non-nil if the request belongs in the slow log, which shows head[:headLen].
 	slow    *slow
 	headLen uint8
-	head    *[slowlog.HeadSize]byte // kept for reuse: to clear an array here would cost more
+	head    *[slowlog.HeadSize]byte // a reused pointer, which is cheaper than clearing an array
 }
 
-// whole is the request that a part belongs to, or the request itself.
+// whole returns the parent of a part, or else q.
 func (q *request) whole() *request {
 	if q.parent != nil {
 		return q.parent
@@ -97,7 +92,7 @@ func (q *request) whole() *request {
 	return q
 }
 
-// maxKeptSlots bounds what a request on the free list keeps of a huge MGET.
+// maxKeptSlots bounds the slots capacity that a freed request retains.
 const maxKeptSlots = 64
 
 // maxFreeRequests bounds the free list, which is outside the memory budget.
@@ -144,8 +139,7 @@ func (l *loop) freeRequest(q *request) {
 	}
 }
 
-// complete takes the reply of a request, which may point into a read buffer, and
-// sends it if all replies before it are out.
+// complete handles a request's reply, and sends it once all earlier replies are sent. reply may alias a read buffer.
 func (l *loop) complete(q *request, reply []byte) {
 	switch {
 	case q.then != nil:
@@ -164,7 +158,7 @@ func (l *loop) complete(q *request, reply []byte) {
 	l.stats.Observe(q.family, q.command, l.now-q.start+q.waited, reply)
 	s := q.sess
 	switch {
-	case s == nil: // the client is gone
+	case s == nil: // the client has disconnected
 		l.freeRequest(q)
 	case s.head == q:
 		s.replySize += (len(reply) - s.replySize) / 8
@@ -183,8 +177,7 @@ func (l *loop) complete(q *request, reply []byte) {
 	}
 }
 
-// fifo is a ring of requests that grows by doubling: what a backend connection
-// owes, oldest first.
+// fifo is a growable ring of a backend's pending requests.
 type fifo struct {
 	ring       []*request // length is a power of two
 	head, size int
@@ -200,7 +193,7 @@ func (f *fifo) push(q *request) {
 	f.size++
 }
 
-// pop takes the oldest request; nil when there is none.
+// pop removes and returns the oldest request, or nil.
 func (f *fifo) pop() *request {
 	if f.size == 0 {
 		return nil
@@ -212,7 +205,7 @@ func (f *fifo) pop() *request {
 	return q
 }
 
-// peek returns the oldest request without taking it; nil when there is none.
+// peek returns the oldest request, or nil.
 func (f *fifo) peek() *request {
 	if f.size == 0 {
 		return nil
@@ -220,7 +213,7 @@ func (f *fifo) peek() *request {
 	return f.ring[f.head]
 }
 
-// all are the requests, oldest first.
+// all yields the requests, oldest first.
 func (f *fifo) all() iter.Seq[*request] {
 	return func(yield func(*request) bool) {
 		for i := range f.size {

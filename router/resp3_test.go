@@ -8,15 +8,14 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestR2_ProtocolInAPipeline: a session that changes its protocol in the middle of a pipeline
-// gets each reply in the protocol of its request, and reads what it wrote before.
+// TestProtocolChangeInPipeline checks that each reply uses its request's protocol and that reads see earlier writes (COMMANDS R2).
 func TestR2_ProtocolInAPipeline(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})
 	key := keysOf(r, 1, 1, "k")[0]
 	w := dialWire(t, r)
 	w.wantReply("+OK\r\n", "SET", key, "0")
-	servers[0].Pause(t) // so that all of it is there before the first reply
+	servers[0].Pause(t) // buffer the whole pipeline before the first reply
 	w.send(strings.ReplaceAll("hset h{K} a 1\r\nget no{K}\r\nhello 3\r\nhgetall h{K}\r\nget no{K}\r\nincr K\r\nhello 2\r\nhgetall h{K}\r\nincr K\r\n", "K", key))
 	servers[0].Continue(t)
 	for i, want := range []string{":1\r\n", "$-1\r\n", "%7", "%1\r\n$1\r\na\r\n$1\r\n1\r\n", "_\r\n", ":1\r\n", "*14", "*2\r\n$1\r\na\r\n$1\r\n1\r\n", ":2\r\n"} {
@@ -26,7 +25,7 @@ func TestR2_ProtocolInAPipeline(t *testing.T) {
 	}
 }
 
-// TestR4_OldServers: a server before 6.0 has no RESP3, so the cluster has none.
+// TestOldServerDisablesRESP3 checks that HELLO 3 fails if a server is older than 6.0 (COMMANDS R4).
 func TestR4_OldServers(t *testing.T) {
 	t.Parallel()
 	server := resptest.StartRedis(t)

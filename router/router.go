@@ -1,9 +1,9 @@
-// Package router is the data plane: it accepts clients, reads their requests on event
-// loops, sends each request to the redis-server whose group owns the slot of its keys,
-// and gives the replies back in order. Each loop has its own clients and server
-// connections, and works without locks. The router knows the cluster only as an immutable
-// topology (SetState). It passes CODIS.* commands to an Admin. Raft, health probes and
-// changes of the cluster are the work of others. main is its only caller.
+// Package router is the data plane. It accepts clients, reads their requests on event loops, forwards each request to the Redis
+// server that owns its slot, and returns the replies in order. Each loop has its own clients and server connections and needs no
+// locks.
+//
+// The router sees the cluster only as an immutable topology (SetState), and passes CODIS.* commands to an Admin. Raft, health
+// probes and topology changes belong to other packages.
 package router
 
 import (
@@ -45,84 +45,78 @@ import (
 const (
 	// tickInterval is how often a loop checks timeouts.
 	tickInterval = 100 * time.Millisecond
-	// trimTicks is how many ticks pass between two trims of the buffer pools.
+	// trimTicks is the interval between trims of the buffer pools, in ticks.
 	trimTicks = 50
-	// figuresTicks is how many ticks pass between two samples for Figures.
+	// rateTicks is the sampling interval for Figures, in ticks.
 	figuresTicks = 10
 )
 
 // ErrStopped is returned by calls on a router that has been stopped.
 var ErrStopped = errors.New("the router has been stopped")
 
-// Admin handles CODIS.* commands. The router calls its methods from many goroutines at
-// the same time. They may block until ctx ends, and return one complete RESP reply.
-// caller names the client for the history.
+// Admin handles CODIS.* commands. Its methods are called concurrently, may block until ctx is done, and return one complete RESP
+// reply. caller names the client in the change history.
 type Admin interface {
 	ServeRESP(ctx context.Context, caller string, args [][]byte) []byte
-	// ServeAs refuses what the client's role does not allow.
+	// ServeAs is like ServeRESP, but enforces the caller's role.
 	ServeAs(ctx context.Context, who acl.Caller, args [][]byte) []byte
 }
 
-// Config is what a router needs to know of its node.
+// Config holds a router's settings and its hooks into the node.
 type Config struct {
-	// NodeID names the node to servers (CLIENT SETNAME codis:<id>@<token>) and in INFO.
+	// NodeID identifies the node in INFO and in the names of server connections (codis:<id>@<token>).
 	NodeID string
-	// Addr is the host:port to listen on; port 0 takes a free one.
+	// Addr is the host:port to listen on. Port 0 selects a free port.
 	Addr string
-	// Listener is used instead of listening on Addr, for a caller that has already bound
-	// the address. nil: Start listens on Addr. The router closes it.
+	// Listener, if non-nil, is used instead of listening on Addr. The router closes it.
 	Listener net.Listener
-	// ClusterListener and SentinelListener take clients in these modes, TLSListener those that
-	// use TLS; nil for none. The router closes them.
+	// ClusterListener, SentinelListener and TLSListener are optional listeners for cluster-mode, Sentinel and TLS clients. The
+	// router closes them.
 	ClusterListener, SentinelListener, TLSListener net.Listener
-	// TLS is for those of TLSListener, and with OnlyTLS for all but those of a Unix socket.
+	// TLS applies to TLSListener, or to all TCP listeners if OnlyTLS is set.
 	TLS     *tls.Config
 	OnlyTLS bool
-	// Unix is the path of a Unix socket to listen on as well; empty for none.
+	// Unix is the path of an optional Unix socket.
 	Unix string
-	// UnixListener is the listener that ListenUnix returned for Unix. nil: Start calls
-	// ListenUnix itself.
+	// UnixListener, if non-nil, is used instead of calling ListenUnix.
 	UnixListener net.Listener
-	// Host and Zone say where the node runs, for reads from the nearest replica.
-	// Host is compared with the hosts of the servers' addresses.
+	// Host and Zone locate the node for reads from the nearest replica. Host is compared with the servers' addresses.
 	Host, Zone string
-	// Password is what clients must give to AUTH; empty for none.
+	// Password is the default user's password. If it is empty, clients need not authenticate.
 	Password string
-	// AdminPassword is the password of the user admin. When it is set, only this user may
-	// change the cluster; when it is empty, every authenticated client may.
+	// AdminPassword is the admin user's password. If it is empty, the default user may change the cluster.
 	AdminPassword string
-	// Version of this binary, for INFO.
+	// Version is the Codis version reported by INFO.
 	Version string
-	// Loops is the number of event loops; 0 takes half of the cores, at least one.
+	// Loops is the number of event loops. The default is half of GOMAXPROCS, and at least one.
 	Loops int
-	// Clock returns the node's time in nanoseconds. Leases are measured with the same
-	// clock, which should also count the time that the machine is suspended. nil takes a
+	// Clock returns the time in nanoseconds for leases. It should advance while the machine is suspended. The default is Go's
 	// monotonic clock.
 	Clock func() int64
-	// LeaseUntil returns until when the node may serve, by Clock (SAFETY L1). Each loop
-	// calls it once a round, so it must not block. nil is a lease without end.
+	// LeaseUntil returns the lease's expiry time on Clock (SAFETY L1). It is called in every round and must not block. If it is
+	// nil, the lease never expires.
 	LeaseUntil func() int64
 	// Acked is called when all loops use the table of epoch or a newer one, and have no request in flight for the slots
 	// that it pauses (SAFETY L3). It must not block, and may be nil.
 	Acked func(epoch uint64)
-	// State returns the newest table that this node has. nil: SetState gives all there are.
+	// State, if non-nil, returns the node's latest topology, which may not have reached SetState yet.
 	State func() *topology.State
 	// Propose changes the replicated state, to record which keys are used together. It may be nil.
 	Propose func(context.Context, topology.Command) (topology.Outcome, error)
-	// AskNodes puts a question to the routers of all other nodes, which Answer it, and yields
-	// the answers as they come. It may be called from every goroutine. nil: there are none.
+	// AskNodes sends a query to the Answer method of all other nodes' routers, and yields the replies as they arrive. It must be
+	// safe for concurrent use. It is nil if there are no other nodes.
 	AskNodes func(ctx context.Context, question ...string) iter.Seq[[]byte]
-	// PollNodes is AskNodes for frequent queries that may be delivered twice. It defaults to AskNodes.
+	// PollNodes is like AskNodes for frequent queries that may be delivered twice. It defaults to AskNodes.
 	PollNodes func(ctx context.Context, question ...string) iter.Seq[[]byte]
-	// TraceSample is how many requests there are for each one that Trace is given, on average; 0 for no traces. Only
-	// requests that need a server count. Loops call Trace, so it must not block.
+	// TraceSample selects on average one in this many forwarded requests for Trace. Zero disables tracing. Trace runs on the loops
+	// and must not block.
 	TraceSample int
 	Trace       func(Trace)
-	// Logger takes what operators should see; nil takes slog's default.
+	// Logger defaults to slog.Default.
 	Logger *slog.Logger
 }
 
-// Validate says what is wrong with the configuration; it changes nothing.
+// Validate returns an error if the configuration is invalid.
 func (c Config) Validate() error {
 	if _, _, err := net.SplitHostPort(c.Addr); err != nil {
 		return fmt.Errorf("client address %q: %w", c.Addr, err)
@@ -139,15 +133,15 @@ type Router struct {
 	admin   Admin
 	log     *slog.Logger
 	started time.Time
-	// passwords begin as those of cfg.
+	// passwords is initialized from cfg and replaced by SetPasswords.
 	passwords atomic.Pointer[Passwords]
 	loops     []*loop
 	// table is the newest table, which all loops adopt. It is never nil.
 	table atomic.Pointer[routing.Table]
-	// nodes are those that serve clients, for clients in cluster mode and those that ask a Sentinel.
+	// nodes lists the serving nodes for cluster-mode and Sentinel clients.
 	nodes       atomic.Pointer[nodes]
 	masterNames masterNames
-	// clients counts connections, nextID numbers them.
+	// clients counts the open connections, and nextID allocates their IDs.
 	clients          atomic.Int64
 	nextID           atomic.Int64
 	scripts          scripts.Cache
@@ -158,37 +152,36 @@ type Router struct {
 	// affinities records which keys of different slots are used together.
 	affinities *affinity.Recorder
 	watchGrace time.Duration
-	// files is how many clients the process has file descriptors for. warnedOf is the
-	// value of maxclients that was above files when a warning was last logged.
+	// files is the number of file descriptors available for clients. warnedOf is the last maxclients value reported as exceeding
+	// it.
 	files, warnedOf int
-	// rejected counts the clients that were turned away.
+	// rejected counts the refused connections.
 	rejected atomic.Int64
 	// buffered[i] is how many bytes loop i holds in buffers, as of its last tick.
 	buffered []atomic.Int64
 	budget   budget
 	// pubsubQueries is a semaphore, see maxPubSubQueries.
 	pubsubQueries chan struct{}
-	// served[i] is what loop i has served, as of its last sample; see Figures.
+	// served[i] holds loop i's latest totals for Figures.
 	served   []atomic.Pointer[stats.Totals]
 	figures  stats.Window
 	slowLog  slowlog.Log
 	writes   stats.AckedWrites
 	draining atomic.Bool
 	failures password.Failures
-	// hadLease is set when this process had a lease once.
+	// hadLease is set once this process has acquired a lease.
 	hadLease atomic.Bool
 	// token distinguishes this process's server connections from those of the node's earlier processes.
 	token string
 
 	ackMu sync.Mutex
-	// drainedEpochs[i] is the epoch up to which loop i has drained. acked is the least of
-	// them, as last passed to Config.Acked.
+	// drainedEpochs[i] is the epoch that loop i has drained. acked is their minimum, as last passed to Config.Acked.
 	drainedEpochs []uint64
 	acked         uint64
 
 	mu        sync.Mutex
 	state     *topology.State
-	tables    uint64 // how many were built
+	tables    uint64 // the number of tables built
 	holds     stats.HoldLog
 	health    map[string]Health
 	stopped   bool
@@ -197,17 +190,17 @@ type Router struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
-	// handshakes ends with the listeners, and the handshakes with it.
+	// handshakes is the context of TLS handshakes. It is canceled when the listeners close.
 	handshakes       context.Context
 	cancelHandshakes context.CancelFunc
-	// accepting counts the acceptors and handshakes, which end first.
+	// accepting counts the acceptors and handshakes, which stop first.
 	accepting sync.WaitGroup
-	// running counts the loops' goroutines, which end last.
+	// running counts the loops' goroutines, which stop last.
 	running      sync.WaitGroup
 	startedLoops bool
 }
 
-// New makes a router; Start runs it.
+// New returns a router. Call Start to run it.
 func New(cfg Config, admin Admin) (*Router, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -255,8 +248,7 @@ func New(cfg Config, admin Admin) (*Router, error) {
 	return r, nil
 }
 
-// connName is the name that this process gives its connections to servers (CLIENT
-// SETNAME).
+// connName returns the client name of this process's server connections.
 func (r *Router) connName() string {
 	return fence.Owner{Node: r.cfg.NodeID, Token: r.token}.Name()
 }
@@ -265,8 +257,7 @@ func (r *Router) location() routing.Location {
 	return routing.Location{Host: r.cfg.Host, Zone: r.cfg.Zone}
 }
 
-// Start opens the listeners and runs the loops. Errors name the flag that set
-// the address in question.
+// Start opens the listeners and runs the loops. A listen error names the flag that set the address.
 func (r *Router) Start(ctx context.Context) error {
 	r.startedLoops = true
 	for _, l := range r.loops {
@@ -320,15 +311,14 @@ func (r *Router) Start(ctx context.Context) error {
 	return nil
 }
 
-// abandon cleans up after a Start that has failed half-way.
+// abandon cleans up after a failed Start.
 func (r *Router) abandon() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	_ = r.Stop(ctx)
 }
 
-// Addr is the address that clients connect to, with the real port. It is empty
-// before Start.
+// Addr returns the bound client address, or "" before Start.
 func (r *Router) Addr() string {
 	if len(r.listeners) == 0 {
 		return ""
@@ -336,7 +326,7 @@ func (r *Router) Addr() string {
 	return r.listeners[0].Addr().String()
 }
 
-// SetState gives the router a newer topology; an older one is ignored. It may wait briefly for open transactions.
+// SetState installs a newer topology and ignores an older one. It may wait briefly for open transactions.
 func (r *Router) SetState(s *topology.State) {
 	resume := r.drainWatches(s)
 	defer resume()
@@ -360,8 +350,7 @@ func (r *Router) SetState(s *topology.State) {
 // Health is the probed state of a server, see SetHealth.
 type Health = routing.Health
 
-// SetHealth gives the router the health of the servers, by address. It decides which
-// replicas get reads.
+// SetHealth updates the servers' health by address, which determines the replicas that serve reads.
 func (r *Router) SetHealth(health map[string]Health) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -392,7 +381,7 @@ func (r *Router) publishLocked() {
 	}
 }
 
-// Commands returns the commands that the node knows, after asking the masters for theirs.
+// Commands refreshes the command catalog from the masters and returns it.
 func (r *Router) Commands(ctx context.Context) *command.Catalog {
 	return r.commands.Refresh(ctx, r.table.Load())
 }
@@ -419,8 +408,7 @@ func (r *Router) Ready() (ok bool, reason string) {
 	return true, ""
 }
 
-// run is the goroutine of one loop. A loop that fails can't be replaced: its clients are
-// closed, and the node logs an error and is no longer ready.
+// run is a loop's goroutine. A failed loop is not replaced: its clients are closed and the node stops being ready.
 func (r *Router) run(l *loop) {
 	defer r.running.Done()
 	l.adopt(r.table.Load())
@@ -430,11 +418,10 @@ func (r *Router) run(l *loop) {
 	}
 }
 
-// spawn runs f on a goroutine that Stop waits for; its context ends with Stop.
+// spawn runs f on a goroutine. Stop cancels its context and waits for it.
 func (r *Router) spawn(f func(ctx context.Context)) { r.wg.Go(func() { f(r.ctx) }) }
 
-// eachLoop runs f once in every loop, one loop after the other, so f may write to
-// variables of its caller without a lock.
+// eachLoop runs f on each loop sequentially, so f may write to the caller's variables without a lock.
 func (r *Router) eachLoop(ctx context.Context, f func(l *loop)) error {
 	for _, l := range r.loops {
 		done := make(chan struct{})
@@ -468,15 +455,15 @@ func (r *Router) tick(ctx context.Context) {
 
 // Queries between nodes, see Config.AskNodes.
 const (
-	questionScript     = "SCRIPT"  // and its SHA1: the text, or nothing
-	questionForget     = "FORGET"  // all scripts
-	questionMonitor    = "MONITOR" // and a subscription: its new lines
+	questionScript     = "SCRIPT"  // returns the text of the script with the given SHA1
+	questionForget     = "FORGET"  // flushes the script cache
+	questionMonitor    = "MONITOR" // returns the new lines of the given subscription
 	questionEndMonitor = "ENDMONITOR"
-	// questionTimeout bounds how long a client waits for a node that does not answer.
+	// queryTimeout bounds the wait for an unreachable node.
 	questionTimeout = time.Second
 )
 
-// Answer answers a question of another node. It may be called from every goroutine.
+// Answer handles a query from another node. It is safe for concurrent use.
 func (r *Router) Answer(question [][]byte) []byte {
 	switch {
 	case len(question) == 2 && string(question[0]) == questionScript:
@@ -495,7 +482,7 @@ func (r *Router) Answer(question [][]byte) []byte {
 	case string(question[0]) == questionUsage:
 		ctx, cancel := context.WithTimeout(r.ctx, questionTimeout)
 		defer cancel()
-		answer, _ := json.Marshal(r.usage(ctx)) // it has nothing that JSON lacks
+		answer, _ := json.Marshal(r.usage(ctx)) // cannot fail for this type
 		return answer
 	}
 	return nil

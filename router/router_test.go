@@ -18,7 +18,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// echoAdmin answers CODIS.* with what it was asked.
+// echoAdmin replies to CODIS.* commands with their arguments.
 type echoAdmin struct{}
 
 func (echoAdmin) ServeRESP(_ context.Context, caller string, args [][]byte) []byte {
@@ -29,7 +29,7 @@ func (echoAdmin) ServeRESP(_ context.Context, caller string, args [][]byte) []by
 	return b
 }
 
-// ServeAs refuses all but the operator.
+// ServeAs rejects callers without the admin role.
 func (a echoAdmin) ServeAs(ctx context.Context, who acl.Caller, args [][]byte) []byte {
 	if who.Role < acl.RoleAdmin {
 		return []byte("-NOPERM\r\n")
@@ -37,14 +37,12 @@ func (a echoAdmin) ServeAs(ctx context.Context, who acl.Caller, args [][]byte) [
 	return a.ServeRESP(ctx, who.Name, args)
 }
 
-// patient are settings with which a machine that stands still for some seconds ends no
-// wait. A test of such an end shortens it when all is ready.
+// longTimeouts keeps a stalled machine from triggering timeouts. A test of a timeout lowers it after its setup.
 var patient = []string{
 	"backend-dial-timeout", "1m", "backend-timeout", "1m", "durability-timeout", "1m", "hold-deadline", "1m", "migrate-big-wait", "1m",
 }
 
-// newState makes a patient topology with the given masters as groups 1, 2, ... and all
-// slots spread over them.
+// newState returns a topology with longTimeouts, the given masters as groups 1, 2, ..., and all slots distributed over them.
 func newState(tb testing.TB, masters ...string) *topology.State {
 	tb.Helper()
 	s := topology.NewState()
@@ -76,7 +74,7 @@ func apply(tb testing.TB, s *topology.State, body topology.Body) *topology.State
 // routers numbers the routers of this test binary.
 var routers atomic.Int64
 
-// newRouter starts a router with a state; it is stopped at the end of the test.
+// newRouter starts a router that is stopped at the end of the test.
 func newRouter(tb testing.TB, cfg Config, state *topology.State) *Router {
 	tb.Helper()
 	return newRouterFor(tb, cfg, state, echoAdmin{})
@@ -87,7 +85,7 @@ func newRouterFor(tb testing.TB, cfg Config, state *topology.State, admin Admin)
 	if cfg.Addr == "" {
 		cfg.Addr = "127.0.0.1:0"
 	}
-	if cfg.NodeID == "" { // another process of a node ends its predecessor's connections
+	if cfg.NodeID == "" { // routers with the same node ID would kill each other's connections
 		cfg.NodeID = fmt.Sprint("test", routers.Add(1))
 	}
 	cfg.Host = "127.0.0.1"
@@ -125,11 +123,11 @@ func newCluster(tb testing.TB, n int, cfg Config, settings ...string) (*Router, 
 		addrs = append(addrs, s.Addr)
 	}
 	r := newRouter(tb, cfg, withSettings(tb, newState(tb, addrs...), settings...))
-	waitInflight(tb, r, 0) // the look for former connections has ended
+	waitInflight(tb, r, 0) // wait for the startup reaper
 	return r, servers
 }
 
-// wire is a raw client connection, for what no client library sends.
+// wire is a raw client connection, for requests that client libraries cannot send.
 type wire struct {
 	tb   testing.TB
 	conn net.Conn
@@ -154,7 +152,7 @@ func (w *wire) send(bytes string) {
 	}
 }
 
-// read returns one reply as it came, nested ones whole.
+// read returns one complete, unparsed reply.
 func (w *wire) read() string {
 	w.tb.Helper()
 	var b strings.Builder
@@ -188,14 +186,14 @@ func (w *wire) read() string {
 	return b.String()
 }
 
-// do sends one command made of words and returns its reply.
+// do sends a command and returns its reply.
 func (w *wire) do(words ...string) string {
 	w.tb.Helper()
 	w.send(string(resp.AppendCommandStrings(nil, words...)))
 	return w.read()
 }
 
-// wantReply fails unless the command is answered with want.
+// wantReply fails unless the command's reply is want.
 func (w *wire) wantReply(want string, words ...string) {
 	w.tb.Helper()
 	if got := w.do(words...); got != want {

@@ -83,7 +83,7 @@ func TestSearchOnOneGroup(t *testing.T) {
 	}
 }
 
-// A switchover warns about external clients.
+// TestListenerIsNotAnExternalClient checks that listeners do not trigger a switchover's warning about external clients.
 func TestListenerIsNotAnExternalClient(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{})

@@ -82,9 +82,9 @@ type page struct {
 	from    uint64
 	options [][]byte
 	count   int
-	countAt int    // in options; 0 for none
+	countAt int    // index in options, or 0
 	found   []byte // encoded keys
-	keys    int    // their number
+	keys    int    // the number of keys in found
 	q       *request
 }
 
@@ -101,7 +101,7 @@ func (p *page) request(cursor uint64) []byte {
 	return resp.AppendCommand(nil, append([][]byte{[]byte("SCAN"), []byte(strconv.FormatUint(cursor, 10))}, options...)...)
 }
 
-// ask sends SCAN to the group's master. It is repeated until the truncated cursor has advanced.
+// send sends SCAN to the group's master. It is repeated until the truncated cursor has advanced.
 func (p *page) ask(cursor uint64) {
 	s, l, frame := p.s, p.s.l, p.request(cursor)
 	master := slices.IndexFunc(l.table.Targets, func(at routing.Target) bool { return at.Group == p.walk.Group })
@@ -110,7 +110,7 @@ func (p *page) ask(cursor uint64) {
 			master = i
 		}
 	}
-	if master < 0 { // only between two round trips
+	if master < 0 { // possible only between two round trips
 		l.complete(p.q, []byte("-TRYAGAIN the group was removed during SCAN; retry with the same cursor\r\n"))
 		return
 	}

@@ -9,7 +9,7 @@ import (
 	"codis/router/resp"
 )
 
-// scanWhole iterates over the elements of a key, and calls between behind each reply.
+// scanWhole returns all elements of a key, and calls between after each page.
 func scanWhole(tb testing.TB, c *resp.Client, command, key string, between func(calls int)) map[string]bool {
 	tb.Helper()
 	seen := make(map[string]bool)
@@ -32,8 +32,8 @@ func scanWhole(tb testing.TB, c *resp.Client, command, key string, between func(
 	}
 }
 
-// TestS8_ScansOfOneKey: they find every element, though reads go to replicas, and though the
-// key gets another master on the way, whose elements are in another order.
+// TestElementScanSurvivesSwitchover checks that no element is missed despite replica reads and a new master with another element
+// order (COMMANDS S8).
 func TestS8_ScansOfOneKey(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{})
@@ -89,8 +89,8 @@ func TestS8_ScansOfOneKey(t *testing.T) {
 	}
 }
 
-// TestC3_TakenElementsAreGiven: an element that was taken away is given to its client, though
-// too few replicas know. Else nobody would have it.
+// TestUnconfirmedPopReturnsElement checks that a popped element is returned even if too few replicas acknowledge, since it would
+// otherwise be lost (COMMANDS C3).
 func TestC3_TakenElementsAreGiven(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{}, "durability-replicas", "1", "durability-timeout", "50ms")

@@ -51,8 +51,8 @@ func moveSlots(v *live, servers []*resptest.Server, move topology.SlotMove, step
 	do(topology.SlotsCleaned{Job: job, Epoch: epoch})
 }
 
-// TestS_Scan: SCAN through two nodes in turn finds every key, though slots go to a group that has
-// been read; KEYS and RANDOMKEY find the keys of all groups.
+// TestScanSurvivesMigration checks that a SCAN alternating between two nodes finds every key while slots migrate to an already
+// scanned group. It also covers KEYS and RANDOMKEY.
 func TestS_Scan(t *testing.T) {
 	t.Parallel()
 	servers := []*resptest.Server{resptest.StartRedis(t), resptest.StartRedis(t)}
@@ -90,7 +90,7 @@ func TestS_Scan(t *testing.T) {
 		}
 	}
 	seen := scan(func(call int) {
-		if call == 40 { // group 1 has been read, and group 2 has not
+		if call == 40 { // group 1 has been scanned, and group 2 has not
 			moveSlots(v, servers, topology.SlotMove{Start: 600, End: 900, From: 2, To: 1}, func() {
 				other.SetState(v.state)
 				if got := scan(func(int) {}, "COUNT", "1000"); !maps.Equal(got, want) {

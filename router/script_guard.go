@@ -21,7 +21,7 @@ import (
 // scriptGuard makes a loop's scripts obey the caller's ACL, the settings and script-keys deny.
 type scriptGuard struct {
 	l *loop
-	// password is that of all its users, and hash the rule that sets it.
+	// password is shared by all script users, and hash is the ACL rule that sets it.
 	password, hash string
 	// failure is the last error in defining a user.
 	failure []byte
@@ -70,8 +70,8 @@ func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server
 	return true
 }
 
-// prepare does all that must precede a script call on a connection, and returns the commands that switch to its user, if
-// it needs one. cmd is the call or EXEC. Unless it is ready, the handler returns taken.
+// prepare performs the steps that must precede a script call, and returns the commands that switch to the script's user, if any.
+// cmd is the call or EXEC. If ready is false, the handler returns taken.
 func (g *scriptGuard) prepare(s *session, b *backend, cmd *command.Command, r *affinity.Request) (login [][]byte, ready, taken bool) {
 	l, limits := g.l, &g.l.table.Limits
 	if r.Cmd.Flags.Has(command.FlagScript) && !l.scripts.find(s, b, r.Args[1]) {

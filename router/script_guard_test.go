@@ -64,7 +64,7 @@ func TestScriptsObeyUserAndSettings(t *testing.T) {
 	app.wantScript(false, "0,get,k")
 
 	servers[0].Do(t, "ACL", "SETUSER", "default", "-acl")
-	setRules(r, jobsRule) // a new table defines the users again
+	setRules(r, jobsRule) // a new table redefines the users
 	app.wantPart("the script was not run", "EVAL", relay, "0", "get", "k")
 	w.wantScript(true, "1,k,get,k")
 }

@@ -23,8 +23,8 @@ const (
 	monitorTimeout = 2 * time.Second
 	// monitorCloseDelay is the time allowed for a server to notice that a monitor was aborted.
 	monitorCloseDelay = 2 * time.Millisecond
-	// quickCall is the longest round trip of a quick call, and slowCall the one after which a function is left alone for
-	// slowBackoff.
+	// quickCall is the maximum round trip of a call that is safe to monitor. After a call slower than slowCall, the function is not
+	// sampled for slowBackoff.
 	quickCall   = int64(20 * time.Millisecond)
 	slowCall    = int64(250 * time.Millisecond)
 	slowBackoff = int64(time.Minute)
@@ -105,7 +105,8 @@ func callSize(r *affinity.Request) int {
 	return size
 }
 
-// monitor samples FCALL. A call is expected to be quick if one with arguments of that size was, or if its library has no loop.
+// monitor samples FCALL if the call is expected to be quick: an earlier call with arguments of this size was quick, or the library
+// has no loop.
 func (sa *scriptSampler) monitor(s *session, srv *server, r *affinity.Request, schedule *sampleSchedule) (_ *rewrite, ready bool) {
 	l, script, size := sa.l, r.Script(), callSize(r)
 	if step := "monitor " + script.Name; size <= maxMonitoredBytes && schedule.quickBytes >= 0 && !s.hasDone(step) {

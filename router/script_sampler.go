@@ -20,7 +20,7 @@ const (
 	// A loop samples the first calls of each script, and then one per sampleInterval.
 	firstSamples   = 16
 	sampleInterval = int64(time.Second)
-	// All its scripts share a budget of one sample per sampleCost, with bursts of sampleBurst.
+	// A loop's scripts share a budget of one sample per sampleCost, with bursts of sampleBurst.
 	sampleCost        = int64(100 * time.Millisecond)
 	sampleBurst       = 500
 	maxSampledScripts = 4096
@@ -69,7 +69,7 @@ type sampleSchedule struct {
 	quickBytes int
 }
 
-// start returns the sample for a script call, or nil if it is sent unobserved. Unless it is ready, the session waits.
+// start returns the rewrite that samples a script call, or nil if it is sent unchanged. If ready is false, the session is paused.
 func (sa *scriptSampler) start(s *session, b *backend, r *affinity.Request) (_ *rewrite, ready bool) {
 	l := sa.l
 	if !l.table.Limits.SampleScripts {
@@ -131,7 +131,7 @@ func (sa *scriptSampler) mayWriteAnyKey(r *affinity.Request) bool {
 	return !r.Cmd.Flags.Has(command.FlagReadonly) && !sa.l.table.Limits.ConfineScripts && (sa.l.hot == nil || !sa.isConfined(r, sa.scheduleOf(r, r.Args[1])))
 }
 
-// looksTagged reports whether an argument has a hash tag, and is short and not JSON.
+// looksTagged reports whether an argument has a hash tag, is short and is not JSON.
 func looksTagged(arg []byte) bool {
 	return len(arg) <= 256 && len(topology.HashTag(arg)) < len(arg) && bytes.IndexByte(arg, '"') < 0
 }
@@ -151,7 +151,7 @@ func (sa *scriptSampler) pay(schedule *sampleSchedule) {
 	}
 }
 
-// skip returns a sample that only notes that the script has run unchecked.
+// skip returns a rewrite that only records that the script has run unchecked.
 func (sa *scriptSampler) skip(r *affinity.Request, schedule *sampleSchedule) *rewrite {
 	if schedule.taken > 0 {
 		schedule.next = sa.l.now + sampleCost
@@ -212,7 +212,7 @@ func (sa *scriptSampler) probe(s *session, b *backend, r *affinity.Request, sche
 	if sa.pay(schedule); schedule.compiled != scripts.Compiles && schedule.compiled != scripts.CompilesOnValkey || len(frame) > limit {
 		return sa.skip(r, schedule), true
 	}
-	if schedule.taken > 1 { // as EVAL would; but SCRIPT LOAD is never evicted, so not for scripts that are generated per call
+	if schedule.taken > 1 { // cache the script as EVAL would, except on its first call: it may be generated, and SCRIPT LOAD is never evicted
 		l.scripts.ensureLoaded(b, []byte(script.Name))
 	}
 	null := s.protocol.AppendAs(nil, resp.AppendNull(nil))

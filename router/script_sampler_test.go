@@ -41,7 +41,7 @@ func TestSampledScriptRepliesLikeRedis(t *testing.T) {
 			"return redis.sha1hex('')", "return server.call('get', KEYS[1])", "#!lua flags=no-writes\nredis.call('set', KEYS[1], 1)", "#!lua\nreturn 1",
 		} {
 			if script != "" {
-				script += " -- KEYS" // so that its text proves nothing
+				script += " -- KEYS" // defeat IsConfined, so that the script is sampled
 			}
 			sha := scripts.SHA([]byte(script))
 			same("EVAL", script, "1", "k", "a")
@@ -114,7 +114,7 @@ func TestSampleNeedsNoOtherPermission(t *testing.T) {
 	}
 }
 
-// The server formats a script's commands only for MONITOR, which made a heavy script ten times slower.
+// TestHeavyScriptsAreNotMonitored guards against MONITOR, which makes a heavy script about ten times slower.
 func TestHeavyScriptsAreNotMonitored(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)

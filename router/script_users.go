@@ -16,7 +16,7 @@ import (
 // userLifetime is how long a connection relies on a user before it checks that the server still has it.
 const userLifetime = int64(5 * time.Second)
 
-// scriptUsers are the users that one connection has defined, by the caller's name.
+// scriptUsers holds the ACL users that one connection has defined, by caller name.
 type scriptUsers struct {
 	// number is unique among a loop's open connections to the server. Each has its own users, whose keys change per call.
 	number   int
@@ -26,7 +26,7 @@ type scriptUsers struct {
 
 type scriptUser struct {
 	name string // empty if scripts run without a user
-	// generation is that of the table for which the user is valid.
+	// generation identifies the table for which the user is valid.
 	generation uint64
 	until      int64
 	// rules is a digest of the definition.
@@ -92,7 +92,7 @@ func (g *scriptGuard) definition(caller *acl.User) [][]string {
 	steps, last := [][]string{{"reset"}}, []string{"on", g.hash}
 	for _, rule := range rules {
 		switch isKey := rule[0] == '~' || rule[0] == '%'; {
-		case isKey && limits.ConfineScripts: // each call sets its own
+		case isKey && limits.ConfineScripts: // each call sets its own key patterns
 		case isKey || rule[0] == '&':
 			last = append(last, rule)
 		default:
@@ -163,7 +163,7 @@ func (r *userRefresh) finish(failure []byte) {
 		users.byCaller[caller.Name] = r.user
 	case isTransient(failure) || r.b.state == backendClosed:
 		g.failure = failure
-	case caller.Free() && !l.table.Limits.ConfineScripts: // such scripts have always run on servers without ACL SETUSER
+	case caller.Free() && !l.table.Limits.ConfineScripts: // unrestricted callers may still run scripts on servers that refuse ACL SETUSER
 		l.warn("flush-commands and dump-restore do not apply inside scripts, because the server refuses ACL SETUSER", "server", r.b.srv.Addr)
 		users.byCaller[caller.Name] = scriptUser{generation: r.user.generation, until: l.now + 12*userLifetime}
 	default:
@@ -171,8 +171,8 @@ func (r *userRefresh) finish(failure []byte) {
 	}
 }
 
-// isNeedless reports whether a rule has failed only because the server lacks what it is about. Redis 6 gives the same
-// error for denying a subcommand that it has.
+// isNeedless reports whether an ACL rule failed only because the server lacks the command or feature. Redis 6 returns the same
+// error for denying a subcommand that it does have.
 func isNeedless(rule string, reply []byte, version string) bool {
 	return rule == "allchannels" && !isTransient(reply) ||
 		bytes.Contains(reply, []byte("Unknown command or category")) && !(strings.Contains(rule, "|") && strings.HasPrefix(version, "6."))

@@ -31,7 +31,7 @@ func TestScriptUsersSurviveConfigRewrite(t *testing.T) {
 					app.wantPart("access", "EVAL", relay, "1", key, "get", "rate:oxbrien@example.com")
 				}
 				app.wantReply(":0\r\n", "EVAL", relay, "0", "publish", "it's", "m")
-				for range 2 { // the second one reads what the first has written
+				for range 2 { // the second restart loads a file rewritten from the first
 					server.Do(t, "CONFIG", "REWRITE")
 					server.Restart(t)
 				}

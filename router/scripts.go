@@ -20,8 +20,7 @@ type scriptLoader struct {
 	evaluated scripts.Seen
 }
 
-// ensureLoaded loads a script into the server of a connection, in front of the request that
-// uses it, if the server may lack it and this node knows it.
+// ensureLoaded sends SCRIPT LOAD if the script is cached on this node and the server may lack it.
 func (sl *scriptLoader) ensureLoaded(b *backend, sha []byte) {
 	if b.scripts.Has(&sl.l.r.scripts, sha) {
 		return
@@ -60,15 +59,15 @@ func (sl *scriptLoader) share(s *session, cmd *command.Command, args [][]byte, f
 		if srv.role != routing.RoleReplica {
 			continue
 		}
-		if b, err := srv.ready(0); err == nil { // else it gets the scripts when a connection is made
+		if b, err := srv.ready(0); err == nil { // otherwise the next connection preloads the scripts
 			b.sendInternal(string(frame))
 		}
 	}
 	return true
 }
 
-// askNodes queries the other nodes. use receives replies on a goroutine until it returns true, and then runs on the
-// loop.
+// queryNodes queries the other nodes on a goroutine, and passes their replies to use until it returns true. It then posts then to
+// the loop.
 func (sl *scriptLoader) askNodes(use func(answer []byte) (enough bool), then func(), question ...string) {
 	l := sl.l
 	l.r.spawn(func(ctx context.Context) {
@@ -144,7 +143,7 @@ func (sl *scriptLoader) kill(s *session, cmd *command.Command, args [][]byte) {
 	})
 }
 
-// killAt returns the server's error, "" if it has killed a script.
+// killAt returns the server's error, or "" if a script was killed.
 func killAt(ctx context.Context, opts resp.ClientOptions, words []string) string {
 	client, err := resp.Dial(ctx, opts)
 	if err != nil {
@@ -162,7 +161,7 @@ func killAt(ctx context.Context, opts resp.ClientOptions, words []string) string
 	return "ERR " + err.Error()
 }
 
-// killRank orders the answers of the servers: the first one is for the client.
+// killRank ranks the servers' replies. The client gets the one with the lowest rank.
 func killRank(answer string) int {
 	switch code, _, _ := strings.Cut(answer, " "); code {
 	case "UNKILLABLE":

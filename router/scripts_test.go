@@ -12,8 +12,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestScriptsSurviveAFailover: what was loaded once is known to a promoted replica, to
-// a server that has restarted and to a group that is new.
+// TestScriptsSurviveAFailover checks that a loaded script runs on a promoted replica and on a restarted server.
 func TestScriptsSurviveAFailover(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2})
@@ -44,7 +43,7 @@ func TestScriptsSurviveAFailover(t *testing.T) {
 	n.ask(n.replica, "SCRIPT", "FLUSH") // as if it had been attached later
 	n.done()
 	n.ask(n.replica, "CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
-	n.r.scripts.AddLoaded([]byte("return 0")) // a new version, which no server has yet
+	n.r.scripts.AddLoaded([]byte("return 0")) // bump the cache version, so that every server needs a preload
 	run(mine)
 	n.other.Kill()
 	n.other.Restart(t)
@@ -55,8 +54,8 @@ func TestScriptsSurviveAFailover(t *testing.T) {
 	}
 }
 
-// TestN1_ScriptsOfEval: a script that came with EVAL is known by its SHA1 wherever its keys
-// are, also at a server that has restarted since, and in a transaction.
+// TestEvalScriptIsKnownEverywhere checks that EVALSHA finds a script from EVAL on any group, after a restart and in a transaction
+// (COMMANDS N1).
 func TestN1_ScriptsOfEval(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})
@@ -79,7 +78,7 @@ func TestN1_ScriptsOfEval(t *testing.T) {
 	}
 }
 
-// asks is Config.AskNodes of a node that has one other, which is made later.
+// peerQueries returns a Config.AskNodes that queries *other, which may be set later.
 func asks(other **Router) func(context.Context, ...string) iter.Seq[[]byte] {
 	return func(_ context.Context, question ...string) iter.Seq[[]byte] {
 		return func(yield func([]byte) bool) {
@@ -92,8 +91,7 @@ func asks(other **Router) func(context.Context, ...string) iter.Seq[[]byte] {
 	}
 }
 
-// TestN1_OtherNodes: a script that came through one node runs through every other one, also at
-// servers that do not have it, until SCRIPT FLUSH.
+// TestScriptIsKnownOnOtherNodes checks that a script sent to one node runs through any node until SCRIPT FLUSH (COMMANDS N1).
 func TestN1_OtherNodes(t *testing.T) {
 	t.Parallel()
 	var first, second *Router
@@ -119,12 +117,12 @@ func TestN1_OtherNodes(t *testing.T) {
 	b.wantReply("+QUEUED\r\n", "SET", two, "1")
 	b.wantReply("+QUEUED\r\n", "EVALSHA", sha, "1", two)
 	b.wantReply("*2\r\n+OK\r\n:2\r\n", "EXEC")
-	first.scripts.Flush() // as if it had restarted
+	first.scripts.Flush() // simulate a node restart
 	second.scripts.Flush()
 	a.wantReply(":3\r\n", "EVALSHA", sha, "1", one)
 }
 
-// TestN3_Kill: a script that does not end is killed through any node, wherever it runs.
+// TestScriptKillReachesAnyServer kills an endless script without knowing its group (COMMANDS N3).
 func TestN3_Kill(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()

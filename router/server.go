@@ -12,47 +12,41 @@ import (
 	"codis/router/resp"
 )
 
-// server is one redis-server as one loop sees it.
+// server is a loop's state for one Redis server.
 type server struct {
 	l *loop
 	routing.Target
 	stats *stats.Server
-	// conns are the shared connections, one per pool key; durables take writes that
-	// wait for replicas.
+	// conns holds the shared connections by pool key, and durables those for writes that wait for replicas.
 	conns, durables []*backend
-	// dedicated are used by one session at a time, see acquireDedicated.
+	// dedicated holds the connections that one session at a time uses. See acquireDedicated.
 	dedicated []*backend
 	// larges are the connections for large requests, see readyLarge.
 	larges []*backend
-	// failures counts the failed attempts to connect in a row, retryAt is the time of the
-	// next one, and lastErr says why the last one failed.
+	// failures counts consecutive dial failures, retryAt is the time of the next attempt, and lastErr is the latest error.
 	failures int
 	retryAt  int64
 	lastErr  error
-	// lostSince is when the master was lost that requests wait for; 0 if none do.
+	// lostSince is when the connection to the master broke, or 0 if requests are not waiting for it.
 	lostSince int64
-	probing   bool // a PING to it is in flight
+	probing   bool // a PING is in flight
 	// runID is the server's run ID as of the last connection.
 	runID string
-	// stamp and part are scratch of the command that is being split. part is the index of
-	// this server's part, valid while stamp is that of the loop.
+	// stamp and part are scratch space for splitting. part is this server's index, valid while stamp equals splitter.stamp.
 	stamp uint64
 	part  int
-	// Role and recordedID are the role and the run ID that the table has for this server.
-	// refused is the run ID of a process that the table did not record in time.
+	// role and recordedID are the server's role and run ID in the table. refused is a run ID that the table did not record in time.
 	role                routing.Role
 	recordedID, refused string
-	// health is that of the table.
-	health Health
-	// unsettled were aborted with requests in flight. reaper kills them on the server, and is nil when idle.
+	health              Health
+	// unsettled lists the connections aborted with requests in flight. reaper kills them on the server, and is nil when idle.
 	unsettled []unsettledConn
 	reaper    *reaper
-	// retired servers are out of the table; they close once nothing waits.
+	// retired is set once the server has left the table. Its connections close when they are idle.
 	retired bool
 }
 
-// connect returns the connection for a pool key, and opens one when there is none. conns
-// is s.conns or s.durables.
+// connect returns the connection for a pool key, dialing if necessary. conns is s.conns or s.durables.
 func (s *server) connect(conns *[]*backend, at poolKey) (*backend, error) {
 	for int(at) >= len(*conns) {
 		*conns = append(*conns, nil)
@@ -67,7 +61,7 @@ func (s *server) connect(conns *[]*backend, at poolKey) (*backend, error) {
 	return b, err
 }
 
-// newConn starts to make a connection.
+// newConn starts dialing a connection.
 func (s *server) newConn(at poolKey) (*backend, error) {
 	if s.role == routing.RoleAbandoned {
 		return nil, errBackendAbandoned
@@ -81,8 +75,7 @@ func (s *server) newConn(at poolKey) (*backend, error) {
 	return b, nil
 }
 
-// ready returns the connection for a pool key, or an error when it can't take a request
-// now.
+// ready returns the connection for a pool key, or an error if it cannot accept a request now.
 func (s *server) ready(at poolKey) (*backend, error) {
 	b, err := s.connect(&s.conns, at)
 	if err == nil && b.busy() {
@@ -91,7 +84,7 @@ func (s *server) ready(at poolKey) (*backend, error) {
 	return b, err
 }
 
-// backOff delays the next attempt to connect, longer after each failure in a row.
+// backOff delays the next dial, exponentially in the number of consecutive failures.
 func (s *server) backOff(err error) {
 	s.failures++
 	delay := min(backoffMin<<min(s.failures-1, 10), backoffMax)
@@ -99,7 +92,7 @@ func (s *server) backOff(err error) {
 	s.lastErr = err
 }
 
-// allConns returns the connections that the server has now; some may be opening.
+// allConns returns the server's connections, including those being dialed.
 func (s *server) allConns() []*backend {
 	var all []*backend
 	for _, conns := range [][]*backend{s.conns, s.durables, s.dedicated, s.larges} {
@@ -112,8 +105,7 @@ func (s *server) allConns() []*backend {
 	return all
 }
 
-// appendError writes an error reply that names the group and the server. Errors of
-// package resp name the server already.
+// appendError appends an error reply that names the group and the server. Errors from package resp already name the server.
 func (s *server) appendError(dst []byte, err error) []byte {
 	text := err.Error()
 	if !strings.HasPrefix(text, s.Addr) {
@@ -122,7 +114,7 @@ func (s *server) appendError(dst []byte, err error) []byte {
 	return resp.AppendError(dst, fmt.Sprintf("ERR group %d server %s", s.Group, text))
 }
 
-// closeIdle closes the connections of a retired server that owe nothing.
+// closeIdle closes the idle connections of a retired server.
 func (s *server) closeIdle() {
 	for _, b := range s.allConns() {
 		if b.fifo.len() == 0 && b.state == backendReady {
@@ -132,11 +124,9 @@ func (s *server) closeIdle() {
 }
 
 var (
-	// errBackendReplaced is returned to requests that were in flight at a master that
-	// is being replaced.
+	// errBackendReplaced is returned for requests in flight on a master that is being failed over.
 	errBackendReplaced = errors.New("the server is being replaced, outcome unknown")
-	// errBackendAbandoned is returned to requests that waited for a connection to such a
-	// master.
+	// errBackendAbandoned is returned for unsent requests to a master that is being failed over.
 	errBackendAbandoned = errors.New("the server is being replaced, nothing was sent, try again")
 )
 
@@ -161,7 +151,7 @@ func (l *loop) adoptRoles(t *routing.Table) {
 	}
 }
 
-// abandon breaks off all that is in flight at the server.
+// abandon fails all requests to a master that is being failed over.
 func (s *server) abandon(was routing.Role) {
 	s.stopReaping()
 	if was == routing.RoleMaster {
@@ -172,7 +162,7 @@ func (s *server) abandon(was routing.Role) {
 	s.failures, s.lastErr = 0, nil // the next master may have the same address
 }
 
-// abortAll answers all requests that wait at the server with an error.
+// abortAll fails all pending requests and closes the server's connections.
 func (s *server) abortAll() {
 	for _, b := range s.allConns() {
 		if b.state == backendReady {
@@ -183,7 +173,8 @@ func (s *server) abortAll() {
 	}
 }
 
-// forgetUnsettled is for a demoted master: it rejects late writes, and its resync discards earlier ones.
+// forgetUnsettled drops the unsettled connections of a demoted master, which rejects late writes and discards earlier ones when it
+// resyncs.
 func (s *server) forgetUnsettled(was routing.Role) {
 	s.stopReaping()
 	if was != routing.RoleAbandoned {
@@ -192,9 +183,8 @@ func (s *server) forgetUnsettled(was routing.Role) {
 	s.unsettled = nil
 }
 
-// handOver is called for a server that has left the table. If the table has the same
-// redis-server with other credentials, that successor takes over the unsettled connections. Else they
-// are forgotten.
+// handOver is called when a server leaves the table. If only its credentials have changed, the new entry inherits the unsettled
+// connections. Otherwise they are dropped.
 func (s *server) handOver() {
 	successor := s.successor()
 	if successor == nil {
@@ -212,8 +202,7 @@ func (s *server) handOver() {
 	successor.reap()
 }
 
-// successor returns the table's server with the same group and address; nil when there is
-// none, or when it is a replica.
+// successor returns the table's server with the same group and address, or nil if there is none or it is a replica.
 func (s *server) successor() *server {
 	for _, other := range s.l.servers {
 		if other.Group == s.Group && other.Addr == s.Addr && other.role != routing.RoleReplica {
@@ -244,7 +233,7 @@ func (s *server) acquireDedicated(owner *session) (*backend, error) {
 		if unused < 0 {
 			return nil, errNoDedicated
 		}
-		s.dedicated[unused].abort(errBackendClosed) // it has another pool key
+		s.dedicated[unused].abort(errBackendClosed) // evict an idle connection with another pool key
 	}
 	b, err := s.newConn(at)
 	if err != nil {
@@ -255,7 +244,6 @@ func (s *server) acquireDedicated(owner *session) (*backend, error) {
 	return b, nil
 }
 
-// removeDedicated forgets a dedicated connection that has ended.
 func (s *server) removeDedicated(b *backend) {
 	s.dedicated = slices.DeleteFunc(s.dedicated, func(other *backend) bool { return other == b })
 }

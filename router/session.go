@@ -12,52 +12,46 @@ import (
 )
 
 const (
-	// maxPipeline is how many requests a session may have in flight at most, minPipeline
-	// how many it always may. Between the two, the limit is as many requests as have
-	// windowBytes of replies, by the average size of the session's latest replies. That
-	// average starts at firstReply. Further requests wait in the query buffer until half
-	// of those in flight are answered.
+	// A session may have as many requests in flight as yield windowBytes of replies, clamped to minPipeline and maxPipeline. The
+	// estimate uses a moving average of reply sizes that starts at firstReply. Further requests stay in the input buffer until half
+	// of the window is free.
 	maxPipeline = 4096
 	minPipeline = 16
 	windowBytes = 16 << 20
 	firstReply  = 256 << 10
-	// outputHighWater is how many bytes may wait for a client to read them. Beyond it, no
-	// further request of the session is taken until the client has read them all.
+	// outputHighWater is the amount of unsent output above which a session is paused until the client has read all of it.
 	outputHighWater = 1 << 20
-	// inputHighWater is how many bytes are read from a session that takes no further
-	// request. Then the router stops reading, so that the client's writes block.
-	// maxReadAhead is the bound for a session whose client does not read its replies, see
-	// readAhead.
+	// inputHighWater is how much input a paused session buffers before reading stops and the client's writes block. maxReadAhead
+	// replaces it if the client is not reading its replies; see readAhead.
 	inputHighWater = 1 << 20
 	maxReadAhead   = 64 << 20
 	// smallRequest is the size up to which a request is limited only by maxPipeline.
 	smallRequest = 1 << 10
 )
 
-// pause is the set of reasons for which a session takes no further request.
+// pause is a set of reasons why a session does not dispatch requests.
 type pause uint16
 
 const (
-	// pauseBackground: a goroutine works on its last request, or for its next one.
+	// pauseBackground waits for a background command or a preparatory step.
 	pauseBackground pause = 1 << iota
-	// pausePipeline: as many requests are in flight as window allows.
+	// pausePipeline waits for room in the pipeline window.
 	pausePipeline
-	// pauseOutput: the client does not read its replies.
+	// pauseOutput waits for the client to read its replies.
 	pauseOutput
-	// pauseDelay: its client gave a wrong password and has to wait.
+	// pauseDelay is the penalty for a wrong password.
 	pauseDelay
-	// pauseHeld: its next request waits for the end of a pause, a newer table, or the first
-	// lease.
+	// pauseHeld waits for a slot to resume, a newer table or the first lease.
 	pauseHeld
-	// pauseReplies: all earlier requests have to be answered first.
+	// pauseReplies waits for all earlier requests to complete.
 	pauseReplies
-	// pauseBlocked: its last request waits for an element.
+	// pauseBlocked waits for a blocking command.
 	pauseBlocked
-	// pauseClosing: it closes when the replies that it is owed are out.
+	// pauseClosing is set if the session closes after its pending replies.
 	pauseClosing
 )
 
-// replyMode is CLIENT REPLY.
+// replyMode is the mode set by CLIENT REPLY.
 type replyMode uint8
 
 const (
@@ -74,59 +68,51 @@ type session struct {
 	l    *loop
 	conn socket
 	id   int64
-	// head and tail are the requests that are not answered yet, in request order.
+	// head and tail delimit the list of pending requests, oldest first.
 	head, tail *request
-	// pending counts them, and path is the one that they all use.
+	// pending is the number of pending requests, and path the connection path that they all use.
 	pending int
 	path    connPath
-	// work starts what its last request does in the background, see inBackground; nil when
-	// there is none to start.
+	// work, if non-nil, starts the session's background command. See inBackground.
 	work func()
-	// replySize is the moving average of its replies' sizes, in bytes.
+	// replySize is a moving average of the reply sizes, in bytes.
 	replySize int
 	pause     pause
-	// dirty is set when the session is in the loop's list for this round, closed that it
-	// has no connection any more.
+	// dirty is set if the session is in loop.dirtySessions. closed is set once the connection is closed.
 	dirty, closed bool
-	// ended is set when the client sends no more.
+	// ended is set once the client has half-closed the connection.
 	ended bool
-	// aborted is set when the session closes without waiting until the client has read its
-	// replies. lingers is set when it has closed its own side of the connection and waits
-	// for the client to do the same, see hangUp.
+	// aborted is set if the session closes without delivering its replies. lingers is set while it is half-closed and waits for the
+	// client to close; see hangUp.
 	aborted, lingers bool
-	// refused is set by refuse.
+	// refused is set if the session is closing because the memory budget is exhausted.
 	refused bool
-	// in[inPos:] are the bytes that are not dispatched yet. scan is the loop's scanner
-	// that the session keeps while a frame is incomplete, else nil.
+	// in[inPos:] is the undispatched input. scan is a scanner borrowed from the loop while a frame is incomplete, or nil.
 	in    []byte
 	inPos int
-	// expected is the size of the next request if the last was large, else 0: see buffer.Expect.
+	// expected is the predicted size of the next request if the last was large, or 0. See buffer.Expect.
 	expected int
 	scan     *resp.Scanner
-	// out gathers replies until the end of the round; unsent is what the client
-	// had not taken after the last write.
+	// out buffers replies until the end of the round. unsent is the backlog after the last write, in bytes.
 	out    []byte
 	unsent int
-	// stuckSince is when the client first did not take all that was written, in the
-	// loop's time; 0 when it has taken everything.
+	// stuckSince is when the current output backlog began, or 0 if there is none.
 	stuckSince int64
-	// shelved is the size of the replies that are known but wait for those to earlier
-	// requests, in bytes.
+	// shelved is the size in bytes of the completed replies that wait for earlier ones.
 	shelved int
-	// joining is the size of the replies to parts of its split commands, sent that of its requests in flight.
+	// joining is the size of the buffered partial replies to split commands. sent is the size of the requests in flight.
 	joining, sent int
-	// charged is its contribution to account.state.
+	// charged is the session's contribution to account.state.
 	charged int
 
 	sessionState
-	// waitsSince is when the request at the head of its input, which could not be taken yet, was first found to have to
-	// wait, in the loop's time; 0 when nothing waits.
+	// waitsSince is when the next request was first paused, or 0.
 	waitsSince int64
-	// shown is set if monitors have seen that request.
+	// shown is set if the paused request has been passed to MONITOR clients.
 	shown bool
-	// stepsDone are the questions that the other nodes have been asked for that request.
+	// stepsDone lists the preparatory steps completed for the paused request.
 	stepsDone []string
-	// blocked is what its last request waits for, nil for nothing.
+	// blocked is non-nil during a blocking command.
 	blocked *blocked
 	writes  writeSet
 
@@ -142,8 +128,7 @@ type session struct {
 	lastCommand     *command.Command
 }
 
-// sessionState is what the earlier requests of a client mean for its later ones. RESET
-// makes it as new.
+// sessionState is the connection state that commands change and RESET clears.
 type sessionState struct {
 	login    login
 	db       int
@@ -186,7 +171,7 @@ func (s *session) releaseInput(used int) {
 	s.in, s.inPos, s.expected = nil, 0, buffer.Expect(used)
 }
 
-// need is how many bytes the request has at least that has come in part.
+// need returns a lower bound for the size of the incomplete request.
 func (s *session) need() int {
 	if s.scan == nil {
 		return 0
@@ -194,7 +179,7 @@ func (s *session) need() int {
 	return s.scan.Need()
 }
 
-// Readable takes the bytes that have come in.
+// Readable implements poll.Handler.
 func (s *session) Readable(data []byte) {
 	s.active = s.l.now
 	s.l.stats.BytesIn += uint64(len(data))
@@ -202,14 +187,14 @@ func (s *session) Readable(data []byte) {
 	if s.pause&pauseClosing != 0 {
 		return
 	}
-	if s.pause == 0 && s.inPos == len(s.in) { // the fast path: nothing waits
+	if s.pause == 0 && s.inPos == len(s.in) { // fast path: no buffered input
 		used := s.consume(data)
 		switch rest := data[used:]; {
 		case len(rest) == 0 || s.pause&pauseClosing != 0:
 			if s.in != nil {
 				s.releaseInput(used)
 			}
-		case len(rest) < cap(s.in)/buffer.AheadFactor: // it must not keep so much
+		case len(rest) < cap(s.in)/buffer.AheadFactor: // do not pin a large buffer for a small remainder
 			large := s.in
 			s.in = s.l.pool.Append(nil, rest)
 			s.l.pool.Put(large)
@@ -235,8 +220,8 @@ func (s *session) Readable(data []byte) {
 	}
 }
 
-// readAhead is how many bytes are read from a paused session. Most clients write a whole pipeline before they read, so
-// stopping early would deadlock.
+// readAhead returns how many bytes to read from a paused session. Most clients write a whole pipeline before they read, so stopping
+// early would deadlock.
 func (s *session) readAhead() int {
 	if s.pause&pauseOutput == 0 {
 		return inputHighWater
@@ -244,7 +229,7 @@ func (s *session) readAhead() int {
 	return min(max(inputHighWater, int(s.l.table.Limits.QueryBuffer/2)), maxReadAhead)
 }
 
-// read resumes reading from the client, unless the client sends no more.
+// read resumes reading unless the client has half-closed.
 func (s *session) read() {
 	if !s.ended {
 		s.conn.ResumeReading()
@@ -278,8 +263,7 @@ func (s *session) resume() {
 // inputReplaced is returned by consume when a huge request has taken the input buffer, see dispatchHuge.
 const inputReplaced = -1
 
-// consume dispatches the requests in buf until it ends, holds only part of a
-// frame, or the session pauses. It returns how many bytes it took.
+// consume dispatches the complete requests in buf until the session pauses. It returns the number of bytes consumed.
 func (s *session) consume(buf []byte) (used int) {
 	l := s.l
 	scan := s.scan
@@ -390,8 +374,7 @@ func (s *session) noteSize(args [][]byte, n int) {
 
 func (s *session) sendWindow() int { return min(windowBytes, s.l.queueLimit()/8) }
 
-// overQueryLimit reports whether more bytes of the client wait to be dispatched than the
-// limits allow. It logs why.
+// overQueryLimit reports, and logs, whether the undispatched input exceeds client-query-buffer-limit.
 func (s *session) overQueryLimit() bool {
 	waiting := int64(len(s.in) - s.inPos)
 	if waiting > s.l.table.Limits.QueryBuffer {
@@ -401,7 +384,7 @@ func (s *session) overQueryLimit() bool {
 	return false
 }
 
-// protocolError answers bytes that are not a valid request, and closes the session.
+// protocolError replies to a malformed request and closes the session.
 func (s *session) protocolError(err error) {
 	s.l.stats.ProtocolErrors++
 	var bad *resp.ProtocolError
@@ -414,7 +397,7 @@ func (s *session) protocolError(err error) {
 	s.close()
 }
 
-// enqueue appends a request to those that wait for their reply.
+// enqueue appends a request to the session's pending list.
 func (s *session) enqueue(q *request) {
 	if s.tail == nil {
 		s.head = q
@@ -428,13 +411,12 @@ func (s *session) enqueue(q *request) {
 	}
 }
 
-// window is how many requests may be in flight, so that the client can be expected to
-// read their replies soon.
+// window returns the maximum number of requests in flight, based on the expected size of their replies.
 func (s *session) window() int {
 	return min(max(windowBytes/max(s.replySize, 1), minPipeline), maxPipeline)
 }
 
-// pop takes the oldest request off the queue; the caller frees it.
+// pop removes the oldest request, which the caller frees.
 func (s *session) pop() {
 	q := s.head
 	s.head, q.next = q.next, nil

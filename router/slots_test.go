@@ -94,7 +94,7 @@ func TestSlotsInfo(t *testing.T) {
 		}
 	}
 	rows := 0
-	for i, addr := range []string{servers[0].Addr, servers[1].Addr} { // as the proxies of Codis 3 have it
+	for i, addr := range []string{servers[0].Addr, servers[1].Addr} { // the form that Codis 3 proxies accept
 		reply := parseReply(t, w.do("SLOTSINFO", addr))
 		rows += len(reply.Array)
 		for _, row := range reply.Array {
@@ -169,7 +169,7 @@ func TestSlotsScan(t *testing.T) {
 	}
 }
 
-// TestSelectAsManyAsServersHave: clients can use the databases that all servers have.
+// TestSelectUsesSmallestDatabaseCount checks that clients can select only the databases that all servers have.
 func TestSelectAsManyAsServersHave(t *testing.T) {
 	t.Parallel()
 	one, two := resptest.StartRedis(t, "--databases", "40"), resptest.StartRedis(t, "--databases", "32")

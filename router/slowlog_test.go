@@ -13,8 +13,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// setting gives a router its topology with other settings, names and values in turn, and
-// returns when every loop has it.
+// setting applies alternating setting names and values, and waits until every loop has adopted them.
 func setting(t *testing.T, r *Router, pairs ...string) {
 	t.Helper()
 	r.mu.Lock()
@@ -29,22 +28,21 @@ func setting(t *testing.T, r *Router, pairs ...string) {
 	}
 }
 
-// serverTimes is where the time of a slow request went: nearly all of it at the server.
+// serverTimes matches a timing breakdown in which the server accounts for nearly all the time.
 var serverTimes = regexp.MustCompile(`^\(queue=\d{1,4}us server=\d{5,}us@127\.0\.0\.1:\d+ reply=\d+us\)$`)
 
-// TestSlowLog reads the slow log with a client library, whose parser takes no more
-// fields than Redis sends.
+// TestSlowLog reads the slow log with a client library that rejects extra fields.
 func TestSlowLog(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{})
 	client := redis.NewClient(&redis.Options{Addr: r.Addr(), Protocol: 2, MaxRetries: -1, ReadTimeout: patience, ClientName: "tester"})
 	defer client.Close()
 	ctx := context.Background()
-	if err := client.Ping(ctx).Err(); err != nil { // so that no request of the connection's set-up is slow
+	if err := client.Ping(ctx).Err(); err != nil { // keep the connection handshake out of the log
 		t.Fatal(err)
 	}
 	setting(t, r, "slowlog-log-slower-than", "50ms", "slowlog-max-len", "3", "script-keys", "allow") // a sample adds queue time
-	// 100 ms and more; newer servers have no clock that goes on within a script.
+	// A busy loop of at least 100 ms. Newer servers freeze the clock during a script.
 	const slowly = "local n = 0 for i = 1, 30000000 do n = n + i end return 1"
 	for range 5 {
 		if err := client.Eval(ctx, slowly, []string{"key"}).Err(); err != nil {
@@ -91,7 +89,7 @@ func TestSlowLog(t *testing.T) {
 	}
 }
 
-// TestSlowLogTellsTimeouts: a request whose server does not answer is slow too.
+// TestSlowLogRecordsTimeouts checks that a timed-out request is logged.
 func TestSlowLogTellsTimeouts(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{})

@@ -26,13 +26,13 @@ type splitter struct {
 	picked       map[int]picked // by group
 }
 
-// picked is the server of a group that the command with this stamp reads from.
+// picked is the server chosen in a group for the command identified by stamp.
 type picked struct {
 	stamp  uint64
 	server int
 }
 
-// trim frees scratch space that a huge command has left.
+// trim frees scratch space that a huge command has enlarged.
 func (sp *splitter) trim() {
 	clear(sp.picked)
 	if max(cap(sp.order), cap(sp.slots)) > maxKeptOrder {
@@ -62,7 +62,7 @@ func (sp *splitter) newJoin(kind command.Join) *join {
 	return j
 }
 
-// maxKeptOrder bounds what a join on the free list keeps of a huge MGET.
+// maxKeptOrder bounds the Order capacity that a freed join retains.
 const maxKeptOrder = 4096
 
 func (sp *splitter) dropReplies(j *join) {
@@ -96,9 +96,8 @@ type piece struct {
 	size int // an upper bound for its encoded arguments
 }
 
-// split divides a command with keys in several slots over their groups' servers: one
-// sub-command per backend. The replies are joined in the order of the keys. A command
-// whose keys all live on one server goes there as it is.
+// split sends one subcommand per server for a multi-key command, and joins the replies in key order. If one server has all keys,
+// the command is sent unchanged.
 func (sp *splitter) split(s *session, cmd *command.Command, args [][]byte, frame []byte) (taken bool) {
 	l := sp.l
 	sp.stamp++
@@ -175,7 +174,7 @@ func (sp *splitter) split(s *session, cmd *command.Command, args [][]byte, frame
 	return true
 }
 
-// serverOf returns the server for one key of a split command whose slots are free.
+// serverOf returns the server for one key of a split command whose slots are not paused.
 func (sp *splitter) serverOf(s *session, cmd *command.Command, slot int, key []byte) (*server, error) {
 	if fence.IsReserved(key) {
 		return nil, errReserved
@@ -186,8 +185,7 @@ func (sp *splitter) serverOf(s *session, cmd *command.Command, slot int, key []b
 	return nil, sp.l.noOwner(slot)
 }
 
-// pickOnce is pick, but all keys of one group and one command go to one server:
-// the first choice stands until the stamp changes.
+// pickOnce is like pick, but returns the same server for all keys of a command in one group.
 func (sp *splitter) pickOnce(s *session, r *routing.Route, cmd *command.Command) int {
 	if s.readFrom == routing.ReadDefault && sp.l.table.ReadFrom == routing.ReadMaster || s.readFrom == routing.ReadMaster {
 		return r.Master
@@ -249,7 +247,7 @@ func (sp *splitter) newPart(parent *request, index int) *request {
 	return q
 }
 
-// completePart keeps the reply of a part and completes the whole with the last one.
+// completePart stores a part's reply, and completes the parent request after the last part.
 func (l *loop) completePart(q *request, reply []byte) {
 	whole, part := q.parent, q.part
 	whole.lost = whole.lost || q.lost
@@ -286,8 +284,8 @@ func (l *loop) completePart(q *request, reply []byte) {
 	l.pool.Put(joined)
 }
 
-// broadcast sends a command to every master that owns slots, and scripts and
-// functions to every master, because slots may come to it later.
+// broadcast sends a command to every master that owns slots. Scripting commands also go to masters without slots, which may receive
+// some later.
 func (sp *splitter) broadcast(s *session, cmd *command.Command, args [][]byte, frame []byte) (taken bool) {
 	l := sp.l
 	if !s.permitted(cmd) {
@@ -296,7 +294,7 @@ func (sp *splitter) broadcast(s *session, cmd *command.Command, args [][]byte, f
 	if free, answered := s.awaitPromotion(cmd); !free {
 		return answered
 	}
-	if cmd.Flags.Has(command.FlagFlush) { // it concerns the paused slots, too
+	if cmd.Flags.Has(command.FlagFlush) { // a flush also affects paused slots
 		for slot := range l.pauses.holds {
 			_, answered := s.awaitSlot(cmd, slot)
 			return answered
@@ -353,7 +351,7 @@ func (sp *splitter) broadcast(s *session, cmd *command.Command, args [][]byte, f
 	return true
 }
 
-// ownKeysFrame counts the keys that stay at a master and are not of clients.
+// ownKeysFrame counts a master's permanent reserved keys.
 var ownKeysFrame = resp.AppendCommandStrings(nil, fence.CountPermanent()...)
 
 // toleratesOutage reports whether a broadcast can do without some masters. SCRIPT LOAD and
@@ -362,8 +360,7 @@ func toleratesOutage(cmd *command.Command, args [][]byte) bool {
 	return cmd.Name == "script|exists" || cmd.Name == "script|load" && len(args[2]) <= scripts.MaxBytes
 }
 
-// broadcastAvailable sends a command to every reachable master, and joins the replies of those
-// that answer in time.
+// broadcastAvailable sends a command to every reachable master, and joins the replies that arrive in time.
 func (sp *splitter) broadcastAvailable(s *session, cmd *command.Command, args [][]byte, frame []byte) (taken bool) {
 	l := sp.l
 	var conns []*backend
@@ -398,10 +395,10 @@ func (sp *splitter) broadcastAvailable(s *session, cmd *command.Command, args []
 // partialJoin collects the replies of broadcastAvailable.
 type partialJoin struct {
 	join
-	q       *request // nil once it is answered
+	q       *request // nil after completion
 	timer   *time.Timer
 	overdue bool
-	// failure is the error of an unavailable master, for when all are unavailable.
+	// failure is the reply to use if all masters are unavailable.
 	failure []byte
 }
 
@@ -416,7 +413,7 @@ func (p *partialJoin) collect(l *loop, part *request, reply []byte) {
 	p.settle(l)
 }
 
-// settle answers the client when all masters have replied, or one has and the rest are overdue.
+// settle replies to the client once all masters have replied, or one has and the rest are overdue.
 func (p *partialJoin) settle(l *loop) {
 	q, reply := p.q, p.failure
 	if q == nil || p.waiting > 0 && (!p.overdue || len(p.Replies) == 0) {

@@ -17,8 +17,7 @@ type pair struct {
 	routed, plain *wire
 }
 
-// newPair starts groups of one server each, a router over them, and one server
-// more that stands for what the client would see without a router.
+// newPair starts a router over single-server groups, and a separate reference server.
 func newPair(tb testing.TB, groups int, settings ...string) (*pair, *Router) {
 	tb.Helper()
 	var addrs []string
@@ -29,7 +28,7 @@ func newPair(tb testing.TB, groups int, settings ...string) (*pair, *Router) {
 	return &pair{tb: tb, routed: dialWire(tb, r), plain: dialAddr(tb, resptest.StartRedis(tb).Addr)}, r
 }
 
-// inBothProtocols runs a test for each version of the protocol, with a pair of its own.
+// inBothProtocols runs a test with RESP2 and RESP3, each on a new pair.
 func inBothProtocols(t *testing.T, test func(t *testing.T, p *pair, r *Router)) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
@@ -54,8 +53,7 @@ func (p *pair) same(words ...string) string {
 	return got
 }
 
-// splitWords makes the words of a command that is split: its name and keys, with
-// values behind the keys for MSET.
+// splitArgs builds a multi-key command, adding values for MSET.
 func splitWords(name string, keys []string) []string {
 	words := []string{name}
 	for i, key := range keys {
@@ -132,14 +130,14 @@ func TestSplitRandom(t *testing.T) {
 			}
 			words := splitWords(names[random.IntN(len(names))], keys)
 			if words[0] == "MSET" {
-				words[2] = strings.Repeat("x", random.IntN(40000)) // some go the way of large writes
+				words[2] = strings.Repeat("x", random.IntN(40000)) // some values exceed directWrite
 			}
 			all = append(all, words)
 			request = resp.AppendCommandStrings(request, words...)
 		}
 		sent := make(chan error, 2)
 		for _, w := range []*wire{p.routed, p.plain} {
-			go func() { // ends with the write, which the connection's deadline bounds
+			go func() { // bounded by the connection's deadline
 				_, err := w.conn.Write(request)
 				sent <- err
 			}()
@@ -157,8 +155,7 @@ func TestSplitRandom(t *testing.T) {
 	}
 }
 
-// TestSplitGroupAway has one of three groups down: what needs it fails and names
-// it, what does not goes on, also on the same connection.
+// TestSplitWithGroupDown checks that only the commands that need the failed group get an error, which names the group.
 func TestSplitGroupAway(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 3, Config{}, "hold-deadline", "10ms")
@@ -187,8 +184,8 @@ func TestSplitGroupAway(t *testing.T) {
 	w.wantReply("*3\r\n$1\r\n1\r\n$1\r\n4\r\n$1\r\n3\r\n", "MGET", one[0], two[0], three[0])
 }
 
-// TestSplitPartly: one server refuses its part of a write, which says that another may
-// have done its own. A read has no such doubt.
+// TestPartialWriteReportsUnknownOutcome checks the error of a split write that one server rejects, since other parts may have
+// succeeded.
 func TestSplitPartly(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})
@@ -208,7 +205,7 @@ func TestSplitPartly(t *testing.T) {
 	}
 }
 
-// TestSplitUnassigned has no owner for half of the slots.
+// TestSplitUnassigned leaves half of the slots without a group.
 func TestSplitUnassigned(t *testing.T) {
 	t.Parallel()
 	server := resptest.StartRedis(t)

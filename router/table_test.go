@@ -7,8 +7,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// TestReportsKeepTheRoutes: a report of a job changes the epoch of the table and nothing
-// else, any other entry makes a new one.
+// TestReportsKeepTheRoutes checks that a job report changes only the table's epoch, while other entries rebuild the table.
 func TestReportsKeepTheRoutes(t *testing.T) {
 	t.Parallel()
 	m := newMover(t, Config{})

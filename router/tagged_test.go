@@ -13,21 +13,21 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// taggedClient writes and reads keys whose values say whose they are.
+// taggedClient writes and reads values that identify their keys.
 type taggedClient struct {
 	client *resp.Client
 	// keys[g] are the keys of group g+1; only this client writes them.
 	keys [2][]string
-	// dead is the server of group 1, which comes and goes.
+	// dead is the address of group 1's server, which the test kills and restarts.
 	dead string
-	// lastGood is when group 1 last answered, in nanoseconds since the epoch.
+	// lastGood is the Unix time in nanoseconds of the last successful write to group 1.
 	lastGood atomic.Int64
 	errors   atomic.Int64
 	rounds   int
 }
 
-// round writes and reads every key once, in one pipeline, and checks that each
-// reply is that of its request or an error that names group 1 and its server.
+// round writes and reads every key in one pipeline. Each reply must match its request, or be an error that names group 1 and its
+// server.
 func (c *taggedClient) round() error {
 	c.rounds++
 	var cmds [][]string
@@ -65,7 +65,7 @@ func (c *taggedClient) check(mayFail bool, cmd []string, reply resp.Reply) error
 		good = text == "OK"
 	case "ECHO":
 		good = text == cmd[1]
-	case "GET": // an older value when the SET failed, none when the server is new
+	case "GET": // the value is older if the SET failed, and missing after a restart
 		good = strings.HasPrefix(text, cmd[1]+"=") || mayFail && reply.IsNil()
 	}
 	if !good {
@@ -77,8 +77,7 @@ func (c *taggedClient) check(mayFail bool, cmd []string, reply resp.Reply) error
 	return nil
 }
 
-// startTagged runs n tagged clients over groups 1 and 2 until stop is called;
-// stop reports what they saw.
+// startTagged runs n tagged clients on groups 1 and 2. stop ends them and reports their errors.
 func startTagged(t *testing.T, r *Router, dead string, n int) (clients []*taggedClient, stop func()) {
 	t.Helper()
 	done := make(chan struct{})
@@ -116,7 +115,7 @@ func startTagged(t *testing.T, r *Router, dead string, n int) (clients []*tagged
 	return clients, stop
 }
 
-// waitServed waits until every client has had an answer of group 1 after since.
+// waitServed waits until every client has written to group 1 after since.
 func waitServed(t *testing.T, clients []*taggedClient, since time.Time) {
 	t.Helper()
 	resptest.WaitFor(t, "group 1 answers every client", func() bool {

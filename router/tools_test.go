@@ -7,8 +7,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestToolsAsPlain: what consoles and exporters ask when they connect gets the answer of a redis-server, in
-// both protocols.
+// TestToolCommandsMatchRedis compares the commands that consoles and exporters send on connect, in both protocols.
 func TestToolsAsPlain(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()

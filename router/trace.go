@@ -10,11 +10,11 @@ import (
 	"codis/router/resp"
 )
 
-// Trace is one request of the sample, and where its time went. It has neither keys nor values.
+// Trace holds the timing of one sampled request. It contains neither keys nor values.
 type Trace struct {
 	// Command is upper case, as in "CONFIG GET".
 	Command string
-	// Began is when the request was found in the client's input, Ended when the reply was written to its connection.
+	// Began is when the request was parsed, and Ended when its reply was written.
 	Began, Ended time.Time
 	// Servers has the calls to servers, in reply order. Any time before the first was spent waiting for a pause.
 	Servers []ServerTime
@@ -28,9 +28,9 @@ type ServerTime struct {
 	Error string
 }
 
-// traced is a request of the sample that is in flight, in the loop's time.
+// traced is a sampled request in flight. Times are on the loop's clock.
 type traced struct {
-	whole   *request // the others that have it are its parts
+	whole   *request // the client's request; its parts share this struct
 	command *command.Command
 	began   int64
 	servers []tracedServer
@@ -45,12 +45,12 @@ type tracedServer struct {
 // tracer picks requests for Config.Trace.
 type tracer struct {
 	every int // Config.TraceSample
-	wait  int // until the next one
-	// done are those whose replies leave at the end of the round.
+	wait  int // requests until the next sample
+	// done lists the traces whose replies are written at the end of the round.
 	done []*traced
 }
 
-// pick makes a request one of the sample, or not. The distance between two differs, since clients may repeat a pattern.
+// pick decides whether to trace a request. The interval is random, because clients may repeat a pattern.
 func (t *tracer) pick(q *request, cmd *command.Command) {
 	if t.wait--; t.wait > 0 {
 		return
@@ -59,7 +59,7 @@ func (t *tracer) pick(q *request, cmd *command.Command) {
 	q.traced = &traced{whole: q, command: cmd, began: q.start - q.waited}
 }
 
-// noteTraced is called when a server has replied to a traced request or a part of it, or never will.
+// noteTraced records a server's reply to a traced request or part, or its failure.
 func (s *server) noteTraced(q *request, reply []byte) {
 	one := tracedServer{addr: s.Addr, asked: q.start, replied: s.l.now}
 	if resp.IsError(reply) {
@@ -68,7 +68,7 @@ func (s *server) noteTraced(q *request, reply []byte) {
 	q.traced.servers = append(q.traced.servers, one)
 }
 
-// hand gives the requests whose replies have left to Config.Trace.
+// deliver passes the completed traces to Config.Trace.
 func (t *tracer) hand(r *Router) {
 	now, clock := time.Now(), r.cfg.Clock()
 	at := func(then int64) time.Time { return now.Add(time.Duration(then - clock)) }
@@ -86,17 +86,16 @@ func (t *tracer) hand(r *Router) {
 // slow is a slow log entry whose reply has not been sent yet.
 type slow struct {
 	entry slowlog.Entry
-	// replied is when its server had replied, in the loop's time.
+	// replied is the time of the server's reply, on the loop's clock.
 	replied int64
 }
 
-// noteSlow is called when a slow request, or one part of it, has got its reply from a
-// server or will never get one. Of several parts the last one is kept.
+// noteSlow records that a slow request or part has completed or failed. For a split request, the last part wins.
 func (s *server) noteSlow(q *request) {
 	l := s.l
 	whole := q.whole()
 	if whole.headLen == 0 {
-		return // the router's own
+		return // an internal request
 	}
 	took := l.now - q.start
 	whole.slow = &slow{replied: l.now, entry: slowlog.Entry{
@@ -108,7 +107,7 @@ func (s *server) noteSlow(q *request) {
 	}
 }
 
-// logSlow adds a slow request to the log once its reply is out.
+// logSlow adds a slow request to the log after its reply is sent.
 func (l *loop) logSlow(q *request) {
 	e := q.slow.entry
 	e.Reply = time.Duration(l.now - q.slow.replied)

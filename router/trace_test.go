@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// TestTrace: a request of the sample tells of each server that it needed, in the order of their replies.
+// TestTrace checks that a trace lists every server that the request used.
 func TestTrace(t *testing.T) {
 	t.Parallel()
 	for name, want := range map[string]struct {

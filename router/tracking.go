@@ -59,11 +59,10 @@ func (t *tracking) wanted() bool {
 	return t.mode != trackBroadcast && t.caching == (t.mode == trackOptIn)
 }
 
-// option is the mode's option.
+// option returns the CLIENT TRACKING option that selects the mode.
 func (m trackingMode) option() string { return [...]string{"", "optin", "optout", "bcast"}[m] }
 
-// configure handles CLIENT TRACKING. The session uses other connections from here on, so it waits for the replies
-// that come over the old ones.
+// configure handles CLIENT TRACKING. Tracking changes the session's connections, so it first waits for pending replies.
 func (tr *tracker) configure(s *session, cmd *command.Command, args [][]byte) (taken bool) {
 	if s.pending > 0 {
 		return s.awaitReplies()
@@ -189,7 +188,7 @@ func (t *tracking) redirection() int64 {
 	return 0
 }
 
-// info is the reply to CLIENT TRACKINGINFO.
+// info returns the reply to CLIENT TRACKINGINFO.
 func (t *tracking) info() []byte {
 	flags := []string{"off"}
 	if t != nil {
@@ -225,7 +224,7 @@ func (t *tracking) keysOf(cmd *command.Command, args [][]byte, at []int) (keys [
 	return keys
 }
 
-// trackPart follows a request that reads some of the keys of a command: those for which has is true.
+// trackPart is like track for the subset of a command's keys selected by has.
 func (tr *tracker) trackPart(s *session, q *request, b *backend, cmd *command.Command, args [][]byte, has func(k int) bool) {
 	if s.tracking == nil {
 		return

@@ -25,7 +25,7 @@ type broadcaster struct {
 	lapses   uint64
 }
 
-// addPrefixes returns a client's prefixes after CLIENT TRACKING ON BCAST, or Redis's error.
+// addPrefixes returns a client's prefixes after CLIENT TRACKING ON BCAST, or the error that Redis would return.
 func addPrefixes(had, more []string) (all []string, refusal string) {
 	if len(had)+len(more) > maxPrefixes {
 		return nil, fmt.Sprintf("-ERR a client may track at most %d prefixes\r\n", maxPrefixes)
@@ -181,7 +181,7 @@ func (bc *broadcaster) invalidateAll() {
 	}
 }
 
-// send must not overtake a read in flight, whose older value arrives over another connection (COMMANDS I2).
+// send queues an invalidation after any read in flight, whose older value arrives on another connection (COMMANDS I2).
 func (bc *broadcaster) send(s *session, message []byte) {
 	switch {
 	case s.tracking == nil: // closed by the previous message

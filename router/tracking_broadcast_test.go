@@ -54,7 +54,7 @@ func TestBroadcastInvalidations(t *testing.T) {
 	resptest.WaitFor(t, "tracking to end", func() bool { return strings.Contains(servers[1].Do(t, "INFO"), "tracking_total_prefixes:0") })
 }
 
-// TestI2_BroadcastFollowsReplies: an invalidation does not overtake a reply that may hold the old value.
+// TestBroadcastFollowsReplies checks that an invalidation does not overtake a reply that may hold the old value (COMMANDS I2).
 func TestI2_BroadcastFollowsReplies(t *testing.T) {
 	resptest.Needs(t, 6, 0)
 	t.Parallel()

@@ -14,7 +14,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// invalidate is the message that has a client forget keys; none stand for everything.
+// invalidate returns the invalidation message for keys, or for all keys if there are none.
 func invalidate(keys ...string) string {
 	b := resp.AppendBulkString(resp.AppendPush(nil, 2), "invalidate")
 	if len(keys) == 0 {
@@ -27,7 +27,7 @@ func invalidate(keys ...string) string {
 	return string(b)
 }
 
-// dialTracking connects a client that keeps what it reads.
+// dialTracking connects a client with tracking enabled.
 func dialTracking(tb testing.TB, r *Router, options ...string) *wire {
 	tb.Helper()
 	w := dialWire(tb, r)
@@ -36,7 +36,7 @@ func dialTracking(tb testing.TB, r *Router, options ...string) *wire {
 	return w
 }
 
-// TestTrackingAsPlain: a client is answered, and told, with the bytes of a redis-server.
+// TestTrackingMatchesRedis compares replies and invalidations with a redis-server's.
 func TestTrackingAsPlain(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
@@ -49,7 +49,7 @@ func TestTrackingAsPlain(t *testing.T) {
 		"CLIENT TRACKING ON OPTIN OPTOUT", "CLIENT TRACKING MAYBE", "CLIENT TRACKING ON WHAT",
 		"CLIENT TRACKING ON", "CLIENT TRACKINGINFO", "CLIENT GETREDIR", "CLIENT CACHING YES", "CLIENT CACHING NO",
 		"GET {a}k", "others SET {a}k 1", "told",
-		"others SET {a}k 2", "GET {a}k", "SET {a}k 3", "told", // also of its own changes
+		"others SET {a}k 2", "GET {a}k", "SET {a}k 3", "told", // a client's own writes invalidate too
 		"MGET {a}x {a}k", "others DEL {a}k", "told",
 		"MULTI", "GET {a}k", "LRANGE {a}l 0 -1", "EXEC", "others RPUSH {a}l x", "told",
 		"EVAL return(redis.call('get',KEYS[1])) 1 {a}s", "others SET {a}s x", "told",
@@ -78,7 +78,7 @@ func TestTrackingAsPlain(t *testing.T) {
 	p.routed.wantReply("-ERR CLIENT TRACKING needs RESP3, see HELLO 3\r\n", "CLIENT", "TRACKING", "ON")
 }
 
-// TestI2_BehindReplies: a message does not overtake a reply that may have the old value.
+// TestInvalidationFollowsReplies checks that an invalidation does not overtake a reply that may hold the old value (COMMANDS I2).
 func TestI2_BehindReplies(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{Loops: 1})
@@ -98,7 +98,7 @@ func TestI2_BehindReplies(t *testing.T) {
 	}
 }
 
-// TestI3_Hold: what was read in a slot that is about to move is forgotten before the node acknowledges.
+// TestPauseInvalidatesTrackedKeys checks that a slot's keys are invalidated before the node acknowledges its pause (COMMANDS I3).
 func TestI3_Hold(t *testing.T) {
 	t.Parallel()
 	m := newMover(t, Config{})
@@ -120,8 +120,7 @@ func TestI3_Hold(t *testing.T) {
 	w.wantNext(invalidate(stays))
 }
 
-// TestI4_NobodyTells: a client forgets what it has read when the connection breaks that would tell of changes, and when
-// the lease ends; and some of it when that is too much.
+// TestLostTrackingInvalidates covers a broken connection, an expired lease and tracking-max-keys (COMMANDS I4).
 func TestI4_NobodyTells(t *testing.T) {
 	t.Parallel()
 	var lease leased
@@ -143,13 +142,13 @@ func TestI4_NobodyTells(t *testing.T) {
 	}
 }
 
-// cache is a client that keeps what it reads until it is told that it has changed.
+// cache is a client that caches values until they are invalidated.
 type cache struct {
 	w      *wire
 	values map[string]string
 }
 
-// read asks for keys in one pipeline, and keeps the values.
+// read fetches keys in one pipeline and caches the values.
 func (c *cache) read(keys ...string) {
 	for _, key := range keys {
 		c.w.send("GET " + key + "\r\n")
@@ -181,7 +180,7 @@ func (c *cache) forget(message string) {
 	}
 }
 
-// settle takes the messages that are there.
+// settle processes the pending invalidations.
 func (c *cache) settle() {
 	c.w.send("PING\r\n")
 	for reply := c.w.read(); reply != "+PONG\r\n"; reply = c.w.read() {
@@ -189,8 +188,8 @@ func (c *cache) settle() {
 	}
 }
 
-// TestI_NoOldValueStays: clients keep what they read, while others write, masters change, slots move and connections
-// break. In the end nobody has a value that is not there any more.
+// TestClientCachesConverge checks that no stale value stays cached after concurrent writes, switchovers, migrations and connection
+// failures.
 func TestI_NoOldValueStays(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2}, "tracking-max-keys", "60")

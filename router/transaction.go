@@ -83,11 +83,11 @@ func (t *txState) deny(s *session, cmd *command.Command, refusal string) string 
 type transaction struct {
 	// failed is set if a command was rejected, which aborts EXEC.
 	failed bool
-	// slot is the slot of the latest queued or watched key, or noSlot. With several slots it is everySlot while
-	// one group owns all, and otherwise split is set.
+	// slot is the slot of the latest queued or watched key, or noSlot. If the keys span slots, it is everySlot while one group owns
+	// all slots; otherwise split is set.
 	slot  int
 	split bool
-	// layout is the one that the slots were computed for. separated is set if a new one has separated the keys.
+	// layout is the layout that the slots were computed for. separated is the error if a newer layout has separated the keys.
 	layout    routing.Layout
 	separated error
 	// db is the database that the commands so far have selected.
@@ -99,7 +99,7 @@ type transaction struct {
 	user *acl.User
 	// refused has a key of each command that was refused for spanning slots.
 	refused []affinity.Key
-	// reads are the keys to track.
+	// reads lists the keys to track.
 	reads []string
 }
 
@@ -107,17 +107,17 @@ type transaction struct {
 type queued struct {
 	cmd  *command.Command
 	slot int // noSlot if it has no key
-	end  int // of its bytes in frames
-	// db is the database that it runs in, or that it selects.
+	end  int // the command's end offset in frames
+	// db is the database that the command runs in or selects.
 	db int
-	// scan is set if its reply has a cursor, script is the SHA1 of the script that it runs.
+	// scan is set if the reply has a cursor. script is the SHA1 of the script to run, if any.
 	scan   *cursor.Element
 	script []byte
-	// login switches to the user that its script runs as.
+	// login holds the commands that switch to the script's ACL user.
 	login [][]byte
-	// rewrite is set if it is not sent or answered as it is.
+	// rewrite is non-nil if the command or its reply must be changed.
 	rewrite *rewrite
-	// denied is its reply if its permission was revoked after it was queued. It is not sent then.
+	// denied is the reply if permission was revoked after queuing, in which case the command is not sent.
 	denied []byte
 }
 
@@ -226,8 +226,7 @@ func (t *txState) queue(s *session, cmd *command.Command, args [][]byte, frame [
 	return true
 }
 
-// check checks a command as if it ran now, and returns the slot of its keys, or the error
-// if it can't be part of the transaction.
+// check returns the slot of a command's keys, or an error reply if the command cannot be queued.
 func (t *txState) check(s *session, cmd *command.Command, args [][]byte) (slot int, refusal []byte) {
 	switch {
 	case cmd == nil && len(args[0]) > len(adminPrefix) && strings.EqualFold(string(args[0][:len(adminPrefix)]), adminPrefix):
@@ -312,7 +311,7 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 	tx.send(b, q, all, func(_ *loop, reply []byte) { finish(reply) })
 	if t.watch != nil { // EXEC also unwatches
 		t.watch.b.owner, t.watch = nil, nil
-		srv = nil // its connection goes to others
+		srv = nil // the dedicated connection is released to other sessions
 	}
 	if tx.layout.Placement != nil && slices.ContainsFunc(tx.commands, func(c queued) bool { return c.db != s.db }) {
 		srv = nil // the tracker knows only the slots of the session's database
@@ -322,7 +321,7 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 	return true
 }
 
-// prepare does what must precede a queued command. It discards the transaction if it has replied.
+// prepare performs the steps that must precede a queued command. If it replies with an error, it discards the transaction.
 func (t *txState) prepare(s *session, cmd *command.Command, b *backend, tx *transaction, i int) (ready, taken bool) {
 	switch c := &tx.commands[i]; {
 	case c.denied != nil || c.cmd.InTransactions() && !c.cmd.RunsScript():
@@ -341,7 +340,7 @@ func (t *txState) prepare(s *session, cmd *command.Command, b *backend, tx *tran
 	return ready, taken
 }
 
-// master is masterOf for EXEC. It also verifies a WATCH in the slot, and discards the transaction if it has replied.
+// master is like masterOf for EXEC. It also validates a WATCH in the slot, and discards the transaction if it has replied.
 func (t *txState) master(s *session, cmd *command.Command, slot int) (srv *server, taken bool) {
 	srv, taken = s.masterOf(cmd, slot)
 	if srv != nil && t.watch != nil && (t.watch.slot == slot || slot == everySlot) && !t.watch.valid(srv, s.path.key.protocol()) {
@@ -387,12 +386,12 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 	q.also, q.transaction, q.unconfirmed = uint32(max(len(commands), 1)-1), true, tx.ifUnconfirmed(l, commands)
 	var refusal []byte
 	queuedReply := func(l *loop, part *request, reply []byte) {
-		if refusal == nil && !part.lost && resp.IsError(reply) { // without an answer, the transaction may have been done
+		if refusal == nil && !part.lost && resp.IsError(reply) { // after a lost reply, the transaction may have run
 			refusal = append(refusal, reply[1:]...)
 		}
 		l.freeRequest(part)
 	}
-	for _, i := range commands { // after a NOSCRIPT inside, the rest would have run (COMMANDS N2)
+	for _, i := range commands { // load first: after a NOSCRIPT, the other commands would still run (COMMANDS N2)
 		if sha := tx.commands[i].script; sha != nil {
 			l.scripts.ensureLoaded(b, sha)
 		}

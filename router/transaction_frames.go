@@ -55,9 +55,9 @@ func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]b
 
 // replyEdits turns a server's reply to EXEC into the client's. Positions are those in the server's reply.
 type replyEdits struct {
-	// changes turn the reply to one command into the client's.
+	// changes maps a position to the function that converts its reply.
 	changes map[int]func(reply []byte) []byte
-	// hidden are the positions of the router's own commands, in order.
+	// hidden lists the positions of internal commands, in ascending order.
 	hidden []int
 }
 

@@ -15,7 +15,7 @@ import (
 	"codis/router/resp"
 )
 
-// This file has the commands of a transaction that the node otherwise answers itself or sends to all masters (COMMANDS T6).
+// This file handles queued commands that the node otherwise serves itself or broadcasts (COMMANDS T6).
 
 // Scripts that hide the cluster's reserved keys.
 const (
@@ -23,12 +23,12 @@ const (
 	randomScript = "for i = 1, 100 do local k = redis.call('randomkey') if not k or k:sub(1, #ARGV[1]) ~= ARGV[1] then return k end end"
 )
 
-// needsDatabase reports whether a transaction can have the command only if its database is on one server.
+// needsDatabase reports whether a command may be queued only if its whole database is on one server.
 func needsDatabase(cmd *command.Command) bool {
 	return slices.Contains([]string{"keys", "scan", "randomkey", "dbsize", "flushdb", "flushall"}, cmd.Name)
 }
 
-// needsNode reports whether the node has a part in a queued command that any server can run.
+// needsNode reports whether a queued command can run on any server but also needs work on the node.
 func needsNode(cmd *command.Command) bool {
 	return cmd.Name == "info" || cmd.Name == "script|load" || cmd.Name == "script|exists"
 }
@@ -68,11 +68,11 @@ func (t *txState) awaitInfo(s *session) (ready bool) {
 	return true
 }
 
-// prepareServerWide is prepare for the commands of needsDatabase and needsNode.
+// prepareServerWide is the part of prepare for commands that match needsDatabase or needsNode.
 func (c *queued) prepareServerWide(s *session, exec *command.Command, b *backend, args [][]byte) (ready, taken bool) {
 	unchanged := func(reply []byte) []byte { return reply }
 	switch c.cmd.Name {
-	case "flushdb", "flushall": // they concern the paused slots, too
+	case "flushdb", "flushall": // a flush also affects paused slots
 		return s.awaitSlot(exec, everySlot)
 	case "script|load":
 		s.l.r.scripts.AddLoaded(args[2])

@@ -87,12 +87,12 @@ func (t *txState) parts(s *session, cmd *command.Command, tx *transaction) (part
 	return parts, partOf, true
 }
 
-// sendWatched sends the part with the watched keys, and the others when it was done. If one of the
-// keys has changed, that is the answer to all.
+// sendWatched sends the part with the watched keys first, and the other parts only if it commits. Otherwise its reply becomes the
+// reply to EXEC.
 func (tx *transaction) sendWatched(whole *request, parts []*txPart, answered func(p *txPart, reply []byte)) {
 	l, kept := parts[0].b.l, *tx
 	kept.frames = bytes.Clone(tx.frames)
-	for _, c := range tx.commands { // no slot may leave between the parts
+	for _, c := range tx.commands { // no slot may migrate between the parts
 		if c.slot != noSlot && !slices.Contains(whole.slots, uint16(c.slot)) {
 			l.enter(whole, c.slot)
 		}
@@ -108,7 +108,7 @@ func (tx *transaction) sendWatched(whole *request, parts []*txPart, answered fun
 			switch {
 			case p.b.state == backendClosed:
 				answered(p, p.b.srv.appendError(nil, errBackendClosed))
-			case whole.bound && (!l.leased() || l.lapses != lapses): // the slots may have left meanwhile
+			case whole.bound && (!l.leased() || l.lapses != lapses): // the slots may have migrated
 				answered(p, p.b.srv.appendError(nil, errBackendNoLease))
 			default:
 				kept.sendPart(whole, p, answered)
@@ -117,7 +117,7 @@ func (tx *transaction) sendWatched(whole *request, parts []*txPart, answered fun
 	})
 }
 
-// sendPart sends one part, and calls answered with the reply to EXEC.
+// sendPart sends one part, and calls replied with the reply to EXEC.
 func (tx *transaction) sendPart(whole *request, p *txPart, answered func(p *txPart, reply []byte)) {
 	q := p.b.l.newRequest(nil, uint8(command.FamilyTransactions))
 	q.bound, q.traced = whole.bound, whole.traced

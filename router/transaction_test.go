@@ -16,8 +16,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestTransactionsAsPlain: what a transaction answers, command by command, is what a
-// redis-server answers.
+// TestTransactionsMatchRedis compares every reply with a redis-server's.
 func TestTransactionsAsPlain(t *testing.T) {
 	inBothProtocols(t, func(t *testing.T, p *pair, _ *Router) {
 		for _, line := range []string{
@@ -40,7 +39,7 @@ func TestTransactionsAsPlain(t *testing.T) {
 	})
 }
 
-// TestT4_NotInATransaction: what can't be part of one says so, and nothing of it is done.
+// TestUnsupportedCommandAbortsTransaction checks the error for each command that cannot be queued (COMMANDS T4).
 func TestT4_NotInATransaction(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{})
@@ -65,7 +64,7 @@ func TestT4_NotInATransaction(t *testing.T) {
 	}
 }
 
-// TestT2_ServerRefuses: EXEC says why the server has discarded the transaction.
+// TestExecReportsServerRefusal checks that EXECABORT includes the server's reason (COMMANDS T2).
 func TestT2_ServerRefuses(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
@@ -82,10 +81,10 @@ func TestT2_ServerRefuses(t *testing.T) {
 	}
 }
 
-// TestT2_NoAnswer: when the connection breaks, nobody is told that nothing was done.
+// TestLostExecHasUnknownOutcome checks that a broken connection is not reported as an aborted transaction (COMMANDS T2).
 func TestT2_NoAnswer(t *testing.T) {
 	t.Parallel()
-	fake := startFake(t, fakeScript{}) // it hangs up at the first command
+	fake := startFake(t, fakeScript{}) // closes the connection at the first command
 	w := dialWire(t, newRouter(t, Config{}, newState(t, fake.Addr)))
 	w.send("MULTI\r\nSET a 1\r\nEXEC\r\n")
 	if got := w.read() + w.read() + w.read(); !strings.HasPrefix(got, "+OK\r\n+QUEUED\r\n-ERR ") || !strings.Contains(got, "outcome unknown") {
@@ -93,7 +92,7 @@ func TestT2_NoAnswer(t *testing.T) {
 	}
 }
 
-// TestT5_NoMULTI: where the user may not call MULTI, nothing of a transaction is done.
+// TestDeniedMultiRunsNothing checks that no queued command runs if the server denies MULTI (COMMANDS T5).
 func TestT5_NoMULTI(t *testing.T) {
 	resptest.Needs(t, 6, 0)
 	t.Parallel()
@@ -111,13 +110,13 @@ func TestT5_NoMULTI(t *testing.T) {
 	}
 }
 
-// TestT3_HoldsAndFailovers: transfers between accounts beside promotions and holds lose and
-// invent nothing, whether they are decided by WATCH or by a script's arithmetic.
+// TestTransfersSurviveSwitchovers checks that concurrent transfers, with and without WATCH, preserve the total balance (COMMANDS
+// T3).
 func TestT3_HoldsAndFailovers(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2})
 	tag := keysOf(n.r, 1, 1, "bank")[0]
-	const accounts, start = 16, 100 // so many that some are changed while they are watched, and some are not
+	const accounts, start = 16, 100 // enough accounts that only some watches conflict
 	account := func(i int) string { return fmt.Sprintf("{%s}%d", tag, i) }
 	c := goredis.NewClient(&goredis.Options{Addr: n.r.Addr(), PoolSize: 8, MaxRetries: -1})
 	t.Cleanup(func() { _ = c.Close() })
@@ -192,7 +191,7 @@ func TestT3_HoldsAndFailovers(t *testing.T) {
 	}
 }
 
-// TestT10_WatchAndPromotion: what was watched at a master that is replaced may have changed.
+// TestPromotionFailsWatch checks that EXEC returns nil if the master was replaced after WATCH (COMMANDS T10).
 func TestT10_WatchAndPromotion(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{})
@@ -208,8 +207,7 @@ func TestT10_WatchAndPromotion(t *testing.T) {
 	w.wantReply("$-1\r\n", "GET", key)
 }
 
-// TestT11_MoreWatchersThanConnections: all get on, and none is told that nothing has changed
-// when something may have.
+// TestMoreWatchersThanConnections checks that all clients make progress and that a preempted WATCH fails (COMMANDS T11).
 func TestT11_MoreWatchersThanConnections(t *testing.T) {
 	t.Parallel()
 	var now atomic.Int64
@@ -234,7 +232,7 @@ func TestT11_MoreWatchersThanConnections(t *testing.T) {
 	}
 	first.wantReply("*-1\r\n", "EXEC")
 	last.wantReply("*1\r\n+PONG\r\n", "EXEC")
-	// Nor does anybody lose the reply to EXEC because another database is wanted.
+	// A connection with an EXEC in flight is not closed for a client of another database.
 	last.wantReply("+OK\r\n", "WATCH", "k")
 	last.wantReply("+OK\r\n", "MULTI")
 	last.wantReply("+QUEUED\r\n", "SET", "k", "1")
@@ -262,7 +260,7 @@ func TestT11_MoreWatchersThanConnections(t *testing.T) {
 	})
 }
 
-// TestT12_NobodyElsesWatch: a connection on which another session has watched a key is as new.
+// TestReusedConnectionHasNoWatch checks that a session does not inherit another's WATCH (COMMANDS T12).
 func TestT12_NobodyElsesWatch(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{Loops: 1})
@@ -277,7 +275,7 @@ func TestT12_NobodyElsesWatch(t *testing.T) {
 	b.wantReply("*1\r\n+PONG\r\n", "EXEC")
 }
 
-// TestTransactionLimits: a transaction that grows without end ends its client alone.
+// TestTransactionLimits checks that an oversized transaction closes only its own client.
 func TestTransactionLimits(t *testing.T) {
 	t.Parallel()
 	v := newLive(t, 1, Config{}, "client-query-buffer-limit", "1mb")
@@ -292,8 +290,7 @@ func TestTransactionLimits(t *testing.T) {
 	dialWire(t, v.r).wantReply("$-1\r\n", "GET", "k")
 }
 
-// TestT7_Split: with the setting, MULTI around a pipeline over several groups gives the replies of
-// all in order, and a part that fails gives its error in its places.
+// TestSplitTransaction checks that replies from several groups are merged in order, with errors in their positions (COMMANDS T7).
 func TestT7_Split(t *testing.T) {
 	t.Parallel()
 	v := newLive(t, 2, Config{}, "transactions", "split")
@@ -315,7 +312,7 @@ func TestT7_Split(t *testing.T) {
 	if got := run("SET "+two[0]+" 1", "GET "+two[0]); got != "*2\r\n+OK\r\n$1\r\n1\r\n" {
 		t.Errorf("one group: %q", got)
 	}
-	// Behind WATCH all of it is done, or nothing, wherever the other keys are.
+	// After WATCH, either all parts run or none does.
 	other := dialWire(t, v.r)
 	for _, watched := range []string{one[0], two[1]} {
 		other.do("SET", two[0], "0")
@@ -333,8 +330,8 @@ func TestT7_Split(t *testing.T) {
 	}
 }
 
-// TestT10_LeaseBetweenParts: the second part of a split transaction is not sent when the lease has
-// run out since the first: its slots may have left.
+// TestLeaseLapseStopsRemainingParts checks that a split transaction's second part is not sent after a lapse, because its slots may
+// have migrated (COMMANDS T10).
 func TestT10_LeaseBetweenParts(t *testing.T) {
 	t.Parallel()
 	var until atomic.Int64
@@ -344,16 +341,16 @@ func TestT10_LeaseBetweenParts(t *testing.T) {
 		apply(t, newState(t, servers[0].Addr, servers[1].Addr), topology.SettingSet{Name: "transactions", Value: "split"}))
 	mine, theirs := keysOf(r, 1, 1, "a")[0], keysOf(r, 2, 1, "b")[0]
 	w := dialWire(t, r)
-	w.wantReply("$-1\r\n", "GET", theirs) // the connection is there
+	w.wantReply("$-1\r\n", "GET", theirs) // open the connection
 	w.wantReply("+OK\r\n", "WATCH", mine)
 	w.wantReply("+OK\r\n", "MULTI")
 	w.wantReply("+QUEUED\r\n", "SET", mine, "1")
 	w.wantReply("+QUEUED\r\n", "SET", theirs, "1")
 	servers[0].Pause(t)
 	w.send("EXEC\r\n")
-	waitInflight(t, r, 3) // two slots of the whole, and one of the part
+	waitInflight(t, r, 3) // two slots for the transaction and one for its first part
 	until.Store(1)
-	if err := r.eachLoop(t.Context(), func(*loop) {}); err != nil { // a round without it
+	if err := r.eachLoop(t.Context(), func(*loop) {}); err != nil { // run a round without the lease
 		t.Fatal(err)
 	}
 	until.Store(1 << 60)
@@ -364,15 +361,15 @@ func TestT10_LeaseBetweenParts(t *testing.T) {
 	dialWire(t, r).wantReply("$-1\r\n", "GET", theirs)
 }
 
-// TestT7_OldConnection: what waits for a connection is not sent when the lease has lapsed meanwhile
-// (SAFETY L4), in parts neither.
+// TestLeaseLapseDropsQueuedParts checks that parts queued on an opening connection are not sent after a lapse (SAFETY L4, COMMANDS
+// T7).
 func TestT7_OldConnection(t *testing.T) {
 	t.Parallel()
 	var lease leased
 	servers := []*resptest.Server{resptest.StartRedis(t), resptest.StartRedis(t)}
 	r := newRouter(t, lease.config(), withSettings(t, newState(t, servers[0].Addr, servers[1].Addr), "transactions", "split"))
 	waitInflight(t, r, 0)
-	servers[0].Pause(t) // it accepts, and answers the set-up later
+	servers[0].Pause(t) // the dial succeeds, but the handshake stalls
 	one, two := keysOf(r, 1, 1, "a")[0], keysOf(r, 2, 1, "b")[0]
 	w := dialWire(t, r)
 	w.send("MULTI\r\nSET " + one + " 1\r\nSET " + two + " 1\r\nEXEC\r\n")

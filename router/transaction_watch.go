@@ -16,15 +16,15 @@ const minWatchTime = time.Second
 
 // watch is a session's WATCH, which the server maintains on the dedicated connection b (COMMANDS T8 to T12).
 type watch struct {
-	// b is nil when the connection was needed elsewhere.
+	// b is nil if the connection was preempted.
 	b    *backend
 	slot int
 	keys int
-	// first represents all its keys in the record of keys used together.
+	// first represents all watched keys when affinities are recorded.
 	first affinity.Key
-	// layout is the one at the first WATCH. Under another, EXEC returns nil.
+	// layout is the layout at the first WATCH. If it changes, EXEC returns nil.
 	layout routing.Layout
-	// stamp is that of the table at the first WATCH.
+	// stamp is the table's stamp at the first WATCH.
 	stamp uint64
 	// since and lapses are the loop's time and lease lapse count at the first WATCH.
 	since  int64
@@ -99,7 +99,7 @@ func (t *txState) watchKeys(s *session, cmd *command.Command, args [][]byte, fra
 	}
 	t.watch.slot = slot
 	t.watch.keys += len(keys)
-	if b := t.watch.b; b == nil || b.state == backendClosed || b.srv != srv { // EXEC will answer nil
+	if b := t.watch.b; b == nil || b.state == backendClosed || b.srv != srv { // EXEC will return nil
 		s.answer(cmd, []byte(okText))
 		return true
 	}

@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// questionUsage asks another node for its Usage, in JSON.
+	// queryUsage requests another node's Usage as JSON.
 	questionUsage = "USAGE"
 	// maxSlow and maxKeys limit the lists of a Usage.
 	maxSlow = 50
@@ -19,15 +19,15 @@ const (
 type Usage struct {
 	// Commands covers the last seconds, sorted by total time.
 	Commands []CommandUse
-	// Slow are requests of the slow log, the newest first.
+	// Slow lists slow log entries, newest first.
 	Slow []SlowRequest
 	// Keys are the most requested keys, by sampling.
 	Keys []KeyUse
-	// Cache is how much of it hot-key-cache answers.
+	// Cache describes the traffic served by hot-key-cache.
 	Cache CacheUse
 }
 
-// CommandUse is how often clients use a command.
+// CommandUse holds a command's rate and mean latency.
 type CommandUse struct {
 	Command         string  `json:"command"`
 	PerSecond       float64 `json:"per_second"`
@@ -48,14 +48,14 @@ type SlowRequest struct {
 	Node         string   `json:"node"`
 }
 
-// KeyUse is how often clients use a key.
+// KeyUse holds a key's estimated request rate.
 type KeyUse struct {
 	Key       string  `json:"key" doc:"the first 64 bytes of the key"`
 	Slot      int     `json:"slot"`
 	PerSecond float64 `json:"per_second" doc:"estimated requests per second"`
 }
 
-// CacheUse is how much hot-key-cache spares the servers.
+// CacheUse holds the statistics of hot-key-cache.
 type CacheUse struct {
 	Keys             int     `json:"keys" resp:"cached-keys" doc:"current hot keys, counted once per event loop"`
 	ReadsPerSecond   float64 `json:"reads_per_second" resp:"cached-reads-per-second" doc:"reads per second served from the cache"`
@@ -70,7 +70,7 @@ func (r *Router) Usage(ctx context.Context) Usage {
 		defer cancel()
 		for answer := range r.cfg.AskNodes(ctx, questionUsage) {
 			var one Usage
-			if json.Unmarshal(answer, &one) == nil { // a node of an older version answers nothing
+			if json.Unmarshal(answer, &one) == nil { // older nodes return an empty reply
 				all.add(one)
 			}
 		}
@@ -138,7 +138,7 @@ func (u *Usage) sort() {
 	u.Keys = u.Keys[:min(len(u.Keys), maxKeys)]
 }
 
-// merged joins the elements that have one name.
+// merged combines the elements that have the same name.
 func merged[T any, N comparable](list []T, name func(T) N, join func(a, b T) T) []T {
 	var joined []T
 	at := map[N]int{}

@@ -8,7 +8,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestUsage: the commands, hot keys and slow requests of all nodes are seen at each, also those that stand in transactions.
+// TestUsage checks that a node reports the commands, hot keys and slow requests of all nodes, including those in transactions.
 func TestUsage(t *testing.T) {
 	t.Parallel()
 	server := resptest.StartRedis(t)
@@ -22,7 +22,7 @@ func TestUsage(t *testing.T) {
 	resptest.WaitFor(t, "what the clients of both nodes ask for", func() bool {
 		for range 200 {
 			round++
-			for _, w := range clients { // in turn, since only the newest slow requests are shown
+			for _, w := range clients { // alternate, since only the newest slow requests are listed
 				w.do("GET", "hot")
 				w.do("GET", fmt.Sprint("cold", round))
 				w.do("MULTI")

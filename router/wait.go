@@ -39,7 +39,7 @@ func (l *loop) doubtWrites(groups groupSet) {
 // wait is a WAIT or WAITAOF in progress.
 type wait struct {
 	q *request
-	// wanted are the requested counts, least the minimums over the masters: numlocal (WAITAOF only), then numreplicas.
+	// wanted holds the requested counts and least the minimums over the masters: numlocal (WAITAOF only), then numreplicas.
 	wanted, least []int64
 	// until is the deadline in loop time, or 0.
 	until   int64
@@ -134,7 +134,7 @@ func (w *wait) parse(args [][]byte, now int64) (refusal string) {
 	return ""
 }
 
-// ask sends the WAIT to one master. others is how many replicas outside the group it is expected to count.
+// send sends WAIT to one master. others is the number of replicas outside the group that it is expected to count.
 func (w *wait) ask(b *backend, others int64) {
 	l := b.l
 	step := min(waitStep, l.table.Limits.BackendTimeout/2)
@@ -159,7 +159,7 @@ func (w *wait) ask(b *backend, others int64) {
 	b.send(info, infoReplicationFrame)
 }
 
-// answered takes a master's reply, and counts only the group's own replicas.
+// onReply handles a master's reply, counting only the group's own replicas.
 func (w *wait) answered(b *backend, reply []byte, listed []routing.Replica) {
 	l := b.l
 	r, _, err := resp.ParseReply(reply)
@@ -195,7 +195,7 @@ func (w *wait) answered(b *backend, reply []byte, listed []routing.Replica) {
 	if w.missing--; w.missing > 0 {
 		return
 	}
-	w.q.start = l.now // the waiting is no latency
+	w.q.start = l.now // time spent waiting does not count as latency
 	if reply = w.refusal; reply == nil {
 		reply = w.reply()
 	}
@@ -213,7 +213,7 @@ func (w *wait) reply() []byte {
 	return b
 }
 
-// none is the reply of a master without replicas.
+// none returns the reply of a master without replicas.
 func (w *wait) none() []byte {
 	return (&wait{least: make([]int64, len(w.least))}).reply()
 }

@@ -9,8 +9,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestW1_WAIT: it speaks for the writes of its own client, at the groups where they are, and
-// nobody else waits.
+// TestWaitCoversOwnWrites checks that WAIT counts only the groups that its client has written to, and blocks no other client
+// (COMMANDS W1).
 func TestW1_WAIT(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 1})
@@ -38,8 +38,8 @@ func TestW1_WAIT(t *testing.T) {
 	}
 }
 
-// TestW1_AfterAFailover: what was written before it may be lost, whatever replicas the new
-// master has.
+// TestWaitDoubtsWritesBeforeFailover checks that WAIT returns 0 for earlier writes, even if the new master has replicas (COMMANDS
+// W1).
 func TestW1_AfterAFailover(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 1})
@@ -58,7 +58,7 @@ func TestW1_AfterAFailover(t *testing.T) {
 	w.wantReply(":1\r\n", "WAIT", "1", "0")
 }
 
-// TestWAITAOF: the server's answer comes through.
+// TestWAITAOF compares the replies with a redis-server's.
 func TestWAITAOF(t *testing.T) {
 	resptest.Needs(t, 7, 2)
 	t.Parallel()
@@ -69,7 +69,7 @@ func TestWAITAOF(t *testing.T) {
 	p.same("WAITAOF", "2", "0", "10")
 }
 
-// TestWaitTimeoutAtAnyUptime: the loop's clock counts nanoseconds, and the timeout milliseconds.
+// TestWaitTimeoutAtAnyUptime checks the overflow test of the timeout, which mixes milliseconds with the loop's nanoseconds.
 func TestWaitTimeoutAtAnyUptime(t *testing.T) {
 	t.Parallel()
 	const year = int64(365 * 24 * time.Hour)

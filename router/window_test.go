@@ -9,8 +9,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestOutputLimit: a server closes connections on which too many replies wait. The requests of many clients that share one
-// don't get there. Without the knowledge of the limit they do.
+// TestOutputLimit checks that a shared connection stays below the server's output buffer limit if the router knows it, and exceeds
+// it otherwise.
 func TestOutputLimit(t *testing.T) {
 	t.Parallel()
 	const limit, requests = 1 << 20, 300

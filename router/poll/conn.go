@@ -6,34 +6,32 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Conn is one socket of a loop. Its methods are for the loop's goroutine alone.
+// Conn is a socket owned by a loop. Its methods must be called on the loop's goroutine.
 type Conn struct {
 	l       *Loop
 	fd      int
 	handler Handler
-	// slot and generation are the token by which events find the connection.
+	// slot and generation identify the connection in poller events.
 	slot, generation int32
-	// out are the bytes that the kernel has not taken yet, in chunks, and the first sent bytes of the first chunk,
-	// which it has. unsent counts those it has not.
+	// out is the output queue. sent is the written prefix of its first chunk, and unsent the number of bytes left.
 	out          []chunk
 	sent, unsent int
-	// armed says that the poller watches for room to write, paused that it does
-	// not watch for bytes.
+	// armed is set while the poller watches for writability, and paused while it does not watch for readability.
 	armed, paused bool
-	// diverted is what comes in at the moment, if that goes to a pipe; else nil.
+	// diverted is non-nil while input is being spliced into a pipe.
 	diverted *diversion
-	// ended says that the peer sends no more.
+	// ended is set once the peer has half-closed the connection.
 	ended, closed bool
 	broken        error
 }
 
-// Fd is the descriptor, for diagnosis.
+// Fd returns the file descriptor, for diagnostics.
 func (c *Conn) Fd() int { return c.fd }
 
-// Unsent is how many bytes wait for the peer to read, beyond what the kernel holds.
+// Unsent returns the number of queued bytes that have not been written to the socket.
 func (c *Conn) Unsent() int { return c.unsent }
 
-// HasUnread says whether the kernel holds bytes of the peer.
+// HasUnread reports whether the socket's receive buffer has data.
 func (c *Conn) HasUnread() bool {
 	if c.closed {
 		return false
@@ -43,8 +41,7 @@ func (c *Conn) HasUnread() bool {
 	return err == nil && n > 0
 }
 
-// Write sends b, or keeps a copy of what the kernel does not take now. b may be
-// reused when it returns. On a connection that is closed it does nothing.
+// Write sends b and queues a copy of any remainder, so b may be reused. It does nothing on a closed connection.
 func (c *Conn) Write(b []byte) {
 	if c.closed || len(b) == 0 {
 		return
@@ -56,7 +53,7 @@ func (c *Conn) Write(b []byte) {
 	c.keep(b[n:])
 }
 
-// WriteBoth is Write of a and then b with one system call.
+// WriteBoth is like Write for a followed by b, in one system call.
 func (c *Conn) WriteBoth(a, b []byte) {
 	switch {
 	case c.closed:
@@ -75,7 +72,7 @@ func (c *Conn) WriteBoth(a, b []byte) {
 	c.keep(b[n-len(a):])
 }
 
-// keep stores bytes until the kernel takes them.
+// keep appends a copy of b to the output queue.
 func (c *Conn) keep(b []byte) {
 	if c.closed || len(b) == 0 {
 		return
@@ -98,8 +95,8 @@ func (c *Conn) keep(b []byte) {
 	c.awaitRoom()
 }
 
-// Give is Write, but where the kernel does not take all, the connection keeps b itself instead of a copy. Then it
-// returns true, and Rounds.Free is called with b when it is sent, or the connection is gone.
+// Give is like Write, but queues b itself instead of a copy. In that case it returns true, and Rounds.Free receives b once it is
+// sent or the connection closes.
 func (c *Conn) Give(b []byte) (kept bool) {
 	if c.closed {
 		return false
@@ -118,7 +115,7 @@ func (c *Conn) Give(b []byte) (kept bool) {
 	return true
 }
 
-// awaitRoom has the poller tell when the kernel takes more.
+// awaitRoom subscribes to writability events.
 func (c *Conn) awaitRoom() {
 	if !c.armed {
 		c.armed = true
@@ -126,7 +123,7 @@ func (c *Conn) awaitRoom() {
 	}
 }
 
-// chunk is a part of what a connection has to send: bytes, or those of a pipe. given says that it came from Give.
+// chunk is an element of the output queue: bytes or a pipe. given is set if b came from Give.
 type chunk struct {
 	b      []byte
 	given  bool
@@ -135,14 +132,14 @@ type chunk struct {
 }
 
 const (
-	// chunkSize is how many bytes a chunk has at most that was not given.
+	// chunkSize is the maximum size of a copied chunk.
 	chunkSize = 256 << 10
-	// freeChunks is how many a loop keeps.
+	// freeChunks is the maximum length of a loop's chunk free list.
 	freeChunks = 8
 )
 
-// newChunk returns an empty chunk for n bytes and more. Few bytes get one that grows with them, so that a peer which is
-// late by one message does not cost much.
+// newChunk returns an empty chunk for at least n bytes. Small chunks grow on demand, so that a peer lagging by one message uses
+// little memory.
 func (l *Loop) newChunk(n int) []byte {
 	last := len(l.chunks) - 1
 	switch {
@@ -180,8 +177,7 @@ func (c *Conn) drop(n int) {
 	}
 }
 
-// check returns how many bytes a system call has moved. An error other than EAGAIN and
-// EINTR ends the connection.
+// check returns the byte count of a system call. An error other than EAGAIN or EINTR fails the connection.
 func (c *Conn) check(n int, err error) int {
 	switch err {
 	case nil:
@@ -193,7 +189,7 @@ func (c *Conn) check(n int, err error) int {
 	return 0
 }
 
-// drain sends the bytes that have waited, when the socket has room again.
+// drain writes the output queue when the socket becomes writable.
 func (c *Conn) drain() {
 	for c.unsent > 0 {
 		first := &c.out[0]
@@ -238,7 +234,7 @@ func (c *Conn) nextBytes() []byte {
 	return joined
 }
 
-// read takes what has come in and gives it to the handler.
+// read passes the available input to the handler.
 func (c *Conn) read() {
 	if c.diverted != nil {
 		c.gather(true)
@@ -248,7 +244,7 @@ func (c *Conn) read() {
 	}
 }
 
-// readOnce returns true if there is likely to be more.
+// readOnce performs one read and reports whether more input is likely.
 func (c *Conn) readOnce() bool {
 	buf, more := c.handler.Room()
 	if len(buf) == 0 {
@@ -264,7 +260,7 @@ func (c *Conn) readOnce() bool {
 		}
 		return more && n == len(buf)
 	case err == nil:
-		c.PauseReading() // at its end the socket stays readable for ever
+		c.PauseReading() // a socket at EOF stays readable forever
 		c.ended = true
 		c.handler.Ended()
 	default:
@@ -273,7 +269,7 @@ func (c *Conn) readOnce() bool {
 	return false
 }
 
-// PauseReading leaves further bytes in the kernel, so that the peer has to wait.
+// PauseReading stops reading, which applies backpressure to the peer.
 func (c *Conn) PauseReading() {
 	if !c.paused && !c.closed {
 		c.paused = true
@@ -281,7 +277,7 @@ func (c *Conn) PauseReading() {
 	}
 }
 
-// ResumeReading ends PauseReading.
+// ResumeReading undoes PauseReading.
 func (c *Conn) ResumeReading() {
 	if c.paused && !c.closed && !c.ended {
 		c.paused = false
@@ -289,23 +285,21 @@ func (c *Conn) ResumeReading() {
 	}
 }
 
-// watch tells the poller what to watch for.
+// watch updates the connection's event mask.
 func (c *Conn) watch() {
 	if err := c.l.poller.modify(c, !c.paused, c.armed); err != nil {
 		c.fail(err)
 	}
 }
 
-// CloseWrite tells the peer that nothing more will be sent; what it sends is still
-// read. Unsent must be 0.
+// CloseWrite half-closes the connection. Unsent must be 0.
 func (c *Conn) CloseWrite() {
 	if !c.closed {
-		_ = unix.Shutdown(c.fd, unix.SHUT_WR) // fails only when the peer has gone, and an event reports that
+		_ = unix.Shutdown(c.fd, unix.SHUT_WR) // fails only if the peer has disconnected, which an event reports
 	}
 }
 
-// Close ends the connection in this round. What the kernel has taken is still
-// delivered, what Unsent counts is not.
+// Close closes the connection in this round. Bytes already written to the socket are delivered, and queued bytes are dropped.
 func (c *Conn) Close() {
 	c.drop(len(c.out))
 	c.sent, c.unsent = 0, 0
@@ -326,6 +320,5 @@ func (c *Conn) closing() {
 	c.l.closing = append(c.l.closing, c)
 }
 
-// SetKeepAlive has the kernel probe an idle TCP peer after so many seconds; on
-// another kind of socket it does nothing.
+// SetKeepAlive enables TCP keepalive with the given idle time. It does nothing on other sockets.
 func (c *Conn) SetKeepAlive(seconds int) { setKeepAlive(c.fd, seconds) }

@@ -2,39 +2,37 @@ package poll
 
 import "syscall"
 
-// Pipe holds bytes that go from one socket to another without being copied: the kernel hands its pages on. Only Linux has
-// that.
+// Pipe holds bytes that are spliced from one socket to another without a copy. It is available only on Linux.
 type Pipe struct {
 	from, to int // descriptors
 	held     int
 }
 
 const (
-	// maxPipes is how many a loop has at most. Bytes that find none are read as all others.
+	// maxPipes is the maximum number of pipes per loop. If none is free, input is read normally.
 	maxPipes = 32
-	// pipeSize is what a pipe has room for: 256 pieces, each a page or less, as they came from the network. Linux allows no
-	// more to ordinary users.
+	// pipeSize is a pipe's capacity: 256 network fragments of up to one page. It is Linux's limit for unprivileged users.
 	pipeSize = 1 << 20
 )
 
-// Len is how many bytes it holds.
+// Len returns the number of bytes in the pipe.
 func (p *Pipe) Len() int { return p.held }
 
-// fill takes bytes from a socket, at most n.
+// fill splices up to n bytes from a socket.
 func (p *Pipe) fill(fd, n int) (int, error) {
 	n, err := splice(fd, p.to, n)
 	p.held += n
 	return n, err
 }
 
-// drain gives bytes to a socket.
+// drain splices the pipe's content to a socket.
 func (p *Pipe) drain(fd int) (int, error) {
 	n, err := splice(p.from, fd, p.held)
 	p.held -= n
 	return n, err
 }
 
-// getPipe returns an empty pipe; nil if there is none.
+// getPipe returns an empty pipe, or nil if none is available.
 func (l *Loop) getPipe() *Pipe {
 	if n := len(l.pipes); n > 0 {
 		p := l.pipes[n-1]
@@ -52,7 +50,7 @@ func (l *Loop) getPipe() *Pipe {
 	return &Pipe{from: from, to: to}
 }
 
-// putPipe takes a pipe back. What it still holds is lost.
+// putPipe releases a pipe, discarding any content.
 func (l *Loop) putPipe(p *Pipe) {
 	if p.held == 0 {
 		l.pipes = append(l.pipes, p)
@@ -67,17 +65,16 @@ func (l *Loop) closePipe(p *Pipe) {
 	l.opened--
 }
 
-// diversion is something whose rest comes into a pipe.
+// diversion is a message whose remainder is being spliced into a pipe.
 type diversion struct {
 	pipe *Pipe
-	left int // bytes to come
+	left int // bytes still expected
 	pass func(*Pipe) bool
 }
 
-// Divert is called by a handler that was given head, the first bytes of something of which left more are to come. These
-// are gathered in a pipe, behind head. Then pass may give the pipe to another connection, see Pass. If it returns false
-// instead, or if the pipe is too small, the handler is given everything from head on, as if it had just come in. Divert
-// returns false if there is no pipe.
+// Divert collects a message in a pipe: head, which the handler has already read, and the next left bytes. It then calls pass, which
+// may forward the pipe with Pass. If pass returns false or the pipe is too small, the handler receives the message again, starting
+// with head. Divert returns false if no pipe is available.
 func (c *Conn) Divert(head []byte, left int, pass func(*Pipe) bool) bool {
 	if c.diverted != nil || c.closed {
 		return false
@@ -95,7 +92,7 @@ func (c *Conn) Divert(head []byte, left int, pass func(*Pipe) bool) bool {
 	return true
 }
 
-// Missing is how many bytes of a diversion are still to come.
+// Missing returns the number of bytes that the current diversion still expects.
 func (c *Conn) Missing() int {
 	if c.diverted == nil {
 		return 0
@@ -103,7 +100,7 @@ func (c *Conn) Missing() int {
 	return c.diverted.left
 }
 
-// gather takes what has come of a diversion. told says that the poller has just announced bytes.
+// gather splices the available input into the diversion's pipe. readable is set if the poller has just reported input.
 func (c *Conn) gather(told bool) {
 	d := c.diverted
 	for d.left > 0 {
@@ -116,7 +113,7 @@ func (c *Conn) gather(told bool) {
 		case err == syscall.EAGAIN && !told, err == syscall.EINTR:
 			return
 		}
-		// The pipe is full, or the peer sends no more: the next read finds out.
+		// The pipe is full or the peer has closed. A normal read will distinguish the two.
 		c.undivert()
 		return
 	}
@@ -127,7 +124,7 @@ func (c *Conn) gather(told bool) {
 	c.diverted = nil
 }
 
-// undivert gives the handler what a diversion has gathered.
+// undivert cancels the diversion and passes its bytes to the handler.
 func (c *Conn) undivert() {
 	d := c.diverted
 	for d.pipe.held > 0 && !c.closed {
@@ -143,7 +140,7 @@ func (c *Conn) undivert() {
 	c.diverted = nil
 }
 
-// Pass sends what a pipe holds, and takes the pipe.
+// Pass sends a pipe's content and takes ownership of the pipe.
 func (c *Conn) Pass(p *Pipe) {
 	if c.closed {
 		c.l.putPipe(p)

@@ -16,10 +16,10 @@ import (
 
 const sizeWord = 8
 
-// record is a value behind its size, which has sizeWord digits.
+// record returns a value prefixed with its length, in sizeDigits digits.
 func record(value []byte) []byte { return append(fmt.Appendf(nil, "%08d", len(value)), value...) }
 
-// passer diverts the value of each record to pass. What it is given instead is kept in read.
+// passer diverts each record to pass, and collects undiverted input in read.
 type passer struct {
 	peer
 	read []byte
@@ -57,7 +57,7 @@ func TestDivertPassesOnInOrder(t *testing.T) {
 		want = slices.Concat(want, []byte("<"), r, []byte(">"))
 	}
 	go func() { _, _ = writer.Write(sent) }()
-	for range cap(passed) / 2 { // before anybody reads
+	for range cap(passed) / 2 { // queue some records before the client reads
 		<-passed
 	}
 	got := make([]byte, len(want))
@@ -77,12 +77,12 @@ func wantNoPipes(t *testing.T, l *Loop) {
 	})
 }
 
-// TestDivertGivesBack: what can't be passed on is given to the handler, from its first byte on.
+// TestDivertGivesBack checks that a failed diversion delivers the whole message to the handler.
 func TestDivertGivesBack(t *testing.T) {
 	t.Parallel()
 	sent := record(bytes.Repeat([]byte("0123456789"), 50_000))
 	for name, c := range map[string]struct {
-		small bool // the pipe has room for one piece only
+		small bool // the pipe holds only one fragment
 		write func(net.Conn)
 		want  []byte
 	}{

@@ -1,9 +1,6 @@
-// Package poll is an event loop over non-blocking stream sockets: one goroutine,
-// one poller of the kernel, level-triggered. It calls a handler with the bytes
-// that came in, writes what the handler gives it, keeps what the kernel does not
-// take, and calls the end-of-round hook when all events of one wait are handled.
-// It knows nothing of protocols. The router is its only caller. See DESIGN.md of
-// the router for why it is not a library.
+// Package poll is a level-triggered, single-goroutine event loop for non-blocking stream sockets. It passes input to handlers,
+// queues output that the kernel does not accept, and calls a hook after each batch of events. It is independent of any protocol.
+// The router's DESIGN.md explains why no library is used.
 package poll
 
 import (
@@ -15,51 +12,46 @@ import (
 	"syscall"
 )
 
-// ErrClosed is returned when a loop that has ended is used.
+// ErrClosed is returned by a stopped loop.
 var ErrClosed = errors.New("the event loop has stopped")
 
 const (
-	// ReadSize is how much one read takes from a socket, in bytes, unless the handler has more room.
+	// ReadSize is the size of a read in bytes, unless the handler supplies its own buffer.
 	ReadSize = 256 << 10
-	// maxReads is how many reads one connection may take in a round.
+	// maxReads is the maximum number of reads per connection and round.
 	maxReads = 8
-	// maxEvents is how many events one wait takes.
+	// maxEvents is the maximum number of events per round.
 	maxEvents = 256
 )
 
-// Handler is told what happens on one connection. All methods are called by the
-// loop's goroutine, never one inside another, and must not block.
+// Handler receives a connection's events. Its methods run on the loop's goroutine, are never nested, and must not block.
 type Handler interface {
-	// Room is where the next bytes are to be read to, so that large values need not be copied. It is asked
-	// for before each read; nil is the loop's own buffer. more says that others are likely to wait behind those that fill
-	// it: they are read in the same round.
+	// Room returns the buffer for the next read, so that large values need not be copied, or nil to use the loop's buffer. If more
+	// is true and the buffer fills, the loop reads again in the same round.
 	Room() (room []byte, more bool)
-	// Readable is given the bytes that came in; they are valid until it returns.
+	// Readable receives input. data is valid only during the call.
 	Readable(data []byte)
-	// Drained is called when the kernel has taken all bytes that had to wait.
+	// Drained is called when the output queue becomes empty.
 	Drained()
-	// Ended is called once when the peer will send no more. The peer may still read, so
-	// the handler first writes what it owes and then calls Close.
+	// Ended is called once at EOF. The peer may still be reading, so the handler should write its pending output and then call
+	// Close.
 	Ended()
-	// Closed is called once when the connection is gone: err is nil when Close was
-	// called. It is never called from inside Write or Close but later in the round.
+	// Closed is called once after the connection has closed, with a nil error if Close was the cause. It runs later in the round,
+	// never inside Write or Close.
 	Closed(err error)
 }
 
-// Rounds is told when a round begins and ends; a round is what follows one wait of
-// the kernel. All functions are called by the loop's goroutine.
+// Rounds receives the start and end of each round, which handles one batch of events. Its methods run on the loop's goroutine.
 type Rounds interface {
-	// BeginRound is called before the events are handled. Clocks are best read here.
+	// BeginRound is called before the events are handled.
 	BeginRound()
-	// Free is given the buffers back that connections were given, see Conn.Give.
+	// Free returns a buffer that was passed to Conn.Give.
 	Free(b []byte)
-	// EndRound is called after the events and posted functions, and again if connections
-	// have ended meanwhile.
+	// EndRound is called after the events and posted functions, and again if it closes connections.
 	EndRound()
 }
 
-// Loop is one event loop. Its methods may be called from any goroutine unless
-// they say otherwise.
+// Loop is an event loop. Its methods are safe for concurrent use unless documented otherwise.
 type Loop struct {
 	// held is the memory in output queues, see Held.
 	held   int
@@ -71,12 +63,12 @@ type Loop struct {
 	// conns is indexed by Conn.slot. free lists the slots that are not in use.
 	conns []*Conn
 	free  []int32
-	// chunks are free, see Conn.keep.
+	// chunks is the free list for Conn.keep.
 	chunks [][]byte
-	// pipes are free. opened counts all.
+	// pipes is the free list. opened also counts the pipes in use.
 	pipes  []*Pipe
 	opened int
-	// closing are connections whose Closed is due in this round.
+	// closing lists the connections whose Closed is due in this round.
 	closing []*Conn
 
 	mu     sync.Mutex
@@ -88,7 +80,7 @@ type Loop struct {
 	stop  bool
 }
 
-// New makes a loop; Run runs it.
+// New returns a loop. Call Run to start it.
 func New(rounds Rounds) (*Loop, error) {
 	p, err := openPoller()
 	if err != nil {
@@ -121,11 +113,10 @@ func (l *Loop) Stop() {
 	l.Post(func() { l.stop = true })
 }
 
-// Discard gives up a loop that was never run.
+// Discard releases a loop that was never run.
 func (l *Loop) Discard() { l.end() }
 
-// Post makes the loop run f after the events of the round. It returns false if the loop
-// has ended: then f is never run.
+// Post schedules f to run after the current round's events. If the loop has stopped, it returns false and f never runs.
 func (l *Loop) Post(f func()) bool {
 	l.mu.Lock()
 	if l.ended {
@@ -144,7 +135,7 @@ func (l *Loop) runPosted() {
 	if !l.awake.Load() {
 		return
 	}
-	// Before the list is taken: what is posted from here on wakes the loop again.
+	// Clear the flag before swapping the list, so that a later Post wakes the loop again.
 	l.awake.Store(false)
 	l.mu.Lock()
 	l.posted, l.spare = l.spare[:0], l.posted
@@ -155,7 +146,7 @@ func (l *Loop) runPosted() {
 	}
 }
 
-// handle takes one event; one for a connection that is gone is dropped.
+// handle processes one event, and ignores it if the connection has closed.
 func (l *Loop) handle(e *event) {
 	c := l.find(e)
 	if c == nil {
@@ -169,7 +160,7 @@ func (l *Loop) handle(e *event) {
 	case c.closed:
 	case (readable || hangup) && !c.paused:
 		c.read()
-	case hangup: // no read would notice that the peer is gone
+	case hangup: // reading is paused, so no read would detect the disconnect
 		c.fail(syscall.ECONNRESET)
 	}
 }
@@ -185,9 +176,8 @@ func (l *Loop) find(e *event) *Conn {
 	return nil
 }
 
-// Take hands the socket of conn over to the loop. It duplicates the descriptor and closes
-// conn. Any goroutine may call it. The loop then calls register with the new connection,
-// and register returns its handler. register is not called if Take returns an error.
+// Take transfers the socket of conn to the loop, by duplicating the descriptor and closing conn. Unless Take fails, the loop then
+// calls register, which returns the connection's handler.
 func (l *Loop) Take(conn net.Conn, register func(*Conn) Handler) error {
 	defer conn.Close()
 	fd, err := dup(conn)
@@ -222,7 +212,7 @@ func dup(conn net.Conn) (fd int, err error) {
 	return fd, errors.Join(err, dupErr)
 }
 
-// add registers a descriptor, which the loop owns from here on.
+// add registers a descriptor and takes ownership of it.
 func (l *Loop) add(fd int) *Conn {
 	c := &Conn{l: l, fd: fd}
 	if n := len(l.free); n > 0 {
@@ -239,8 +229,7 @@ func (l *Loop) add(fd int) *Conn {
 	return c
 }
 
-// finishRound calls EndRound until no more connections end: what a handler does in Closed
-// may need another EndRound.
+// finishRound calls EndRound until no more connections close, because Closed may queue work for EndRound.
 func (l *Loop) finishRound() {
 	for {
 		l.finishClosing()
@@ -251,14 +240,13 @@ func (l *Loop) finishRound() {
 	}
 }
 
-// finishClosing tells the handlers of the connections that ended in this round. More
-// connections may end meanwhile.
+// finishClosing releases the connections closed in this round and notifies their handlers, which may close more.
 func (l *Loop) finishClosing() {
 	for i := 0; i < len(l.closing); i++ {
 		c := l.closing[i]
 		l.conns[c.slot] = nil
 		l.free = append(l.free, c.slot)
-		_ = syscall.Close(c.fd) // also takes it out of the poller
+		_ = syscall.Close(c.fd) // also removes it from the poller
 		c.drop(len(c.out))
 		if c.diverted != nil {
 			l.putPipe(c.diverted.pipe)
@@ -271,7 +259,7 @@ func (l *Loop) finishClosing() {
 	l.closing = l.closing[:0]
 }
 
-// Trim frees what the loop keeps for later and does not use at the moment. It is for the loop's goroutine.
+// Trim closes the unused pipes. It must be called on the loop's goroutine.
 func (l *Loop) Trim() {
 	for _, p := range l.pipes {
 		l.closePipe(p)
@@ -286,7 +274,7 @@ func (l *Loop) end() {
 	posted := l.posted
 	l.posted = nil
 	l.mu.Unlock()
-	for _, f := range posted { // a connection that was handed over must be closed too
+	for _, f := range posted { // register pending connections, so that they are closed too
 		f()
 	}
 	for _, c := range l.conns {

@@ -48,7 +48,7 @@ func (p *peer) Closed(err error) { p.closed <- err }
 // echo writes back what it reads.
 func echo(p *peer, data []byte) { p.conn.Write(data) }
 
-// hooks are what a test has done at both ends of a round; nil does nothing.
+// hooks implements Rounds with optional functions.
 type hooks struct {
 	begin, end func()
 	free       func([]byte)
@@ -156,7 +156,7 @@ func TestEcho(t *testing.T) {
 	wantClosed(t, p, io.EOF)
 }
 
-// TestReadsOfARound: what waits behind a filled room is read in the same round, but not for ever.
+// TestReadsPerRound checks that a full buffer causes more reads in the same round, up to maxReads.
 func TestReadsOfARound(t *testing.T) {
 	t.Parallel()
 	for more, want := range map[bool]int{false: 1, true: maxReads} {
@@ -220,7 +220,7 @@ func TestWriteBothKeepsOrderWhenThePeerDoesNotRead(t *testing.T) {
 	}
 }
 
-// TestGive: a buffer that the connection keeps is sent in its turn and given back once, also if the peer goes away.
+// TestGive checks that a retained buffer is sent in order and freed once, even if the peer disconnects.
 func TestGive(t *testing.T) {
 	t.Parallel()
 	for name, reads := range map[string]bool{"the peer reads": true, "the peer goes": false} {
@@ -349,7 +349,7 @@ func TestCloseIsToldLaterAndOnce(t *testing.T) {
 	select {
 	case <-told:
 		t.Error("Closed was called twice")
-	case <-time.After(20 * time.Millisecond): // nothing may come
+	case <-time.After(20 * time.Millisecond): // allow time for a second call
 	}
 }
 
@@ -360,7 +360,7 @@ type closeSpy struct {
 
 func (s *closeSpy) Closed(error) { s.told() }
 
-// file is a connection that no poller takes: a regular file.
+// file is a regular file posing as a connection, which the poller rejects.
 type file struct {
 	net.Conn
 	of *os.File
@@ -370,8 +370,7 @@ func (f file) SyscallConn() (syscall.RawConn, error) { return f.of.SyscallConn()
 
 func (f file) Close() error { return f.of.Close() }
 
-// TestRefusedAndGivenUp: a connection that the poller refuses and that its handler gives up
-// at once ends once. Else its descriptor, somebody else's by then, would be closed again.
+// TestRejectedConnectionClosesOnce covers a handler that also closes the connection. A second close could hit a reused descriptor.
 func TestRefusedAndGivenUp(t *testing.T) {
 	t.Parallel()
 	of, err := os.Create(filepath.Join(t.TempDir(), "file"))
@@ -391,8 +390,7 @@ func TestRefusedAndGivenUp(t *testing.T) {
 	}
 }
 
-// TestEndRoundRunsAgainAfterCloses: what a handler does in Closed may need the
-// hook, and nothing else would wake the loop for it.
+// TestEndRoundRunsAgainAfterCloses checks that work queued by Closed is flushed without another event.
 func TestEndRoundRunsAgainAfterCloses(t *testing.T) {
 	t.Parallel()
 	pending, flushed := false, make(chan struct{}, 1)
@@ -418,8 +416,7 @@ func TestEndRoundRunsAgainAfterCloses(t *testing.T) {
 	}
 }
 
-// TestRoundsBeginBeforeEvents: what is read at the beginning of a round, such as
-// a clock, is fresh for everything in it.
+// TestRoundsBeginBeforeEvents checks that BeginRound precedes the handlers, so that they see a fresh clock.
 func TestRoundsBeginBeforeEvents(t *testing.T) {
 	t.Parallel()
 	var order []string // only touched by the loop
@@ -527,7 +524,7 @@ func TestManyConnectionsComeAndGo(t *testing.T) {
 	}
 }
 
-// BenchmarkRoundTrip is one byte there and back, two system calls on each side.
+// BenchmarkRoundTrip echoes one byte, with two system calls on each side.
 func BenchmarkRoundTrip(b *testing.B) {
 	p := &peer{readable: echo}
 	client := dial(b, startLoop(b, hooks{}), p)

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// poller is kqueue. Filters carry no token that fits all of these systems, so
-// byFd finds the connection; a closed descriptor leaves the queue by itself.
+// poller wraps kqueue. The type of the user data field differs among the BSDs, so byFd maps descriptors to connections. The kernel
+// removes closed descriptors from the queue.
 type poller struct {
 	queue      int
 	pipe       [2]int
@@ -61,7 +61,7 @@ func (p *poller) change(fd, filter, flags int) error {
 	return os.NewSyscallError("kevent", err)
 }
 
-// wait blocks until something is ready.
+// wait blocks until a descriptor is ready.
 func (p *poller) wait(events []event) (int, error) {
 	raw := make([]unix.Kevent_t, len(events))
 	n, err := unix.Kevent(p.queue, nil, raw, nil)
@@ -102,7 +102,7 @@ func (p *poller) modify(c *Conn, read, write bool) error {
 		return unix.EV_DELETE
 	}
 	for filter, on := range map[int]bool{unix.EVFILT_READ: read, unix.EVFILT_WRITE: write} {
-		// An error is ignored when a filter is deleted: it may not be there.
+		// Deleting a filter that is not registered fails harmlessly.
 		if err := p.change(c.fd, filter, flags(on)); err != nil && on {
 			return err
 		}
@@ -119,8 +119,7 @@ func (e *event) ready() (readable, writable, hangup bool) {
 func read(fd int, b []byte) (int, error)  { return unix.Read(fd, b) }
 func write(fd int, b []byte) (int, error) { return unix.Write(fd, b) }
 
-// writev makes two writes, since the system call is not available here on all of these
-// systems. The second write is only tried when the first one was taken whole.
+// writev emulates the system call, which package unix lacks on some BSDs. It writes b only if a was written completely.
 func writev(fd int, a, b []byte) (int, error) {
 	n, err := unix.Write(fd, a)
 	if err != nil || n < len(a) {
@@ -142,7 +141,7 @@ func dupCloseOnExec(fd int) (int, error) {
 	return unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
 }
 
-// setKeepAlive leaves the times to the system, which all of these set differently.
+// setKeepAlive uses the system's default intervals, because the options differ among the BSDs.
 func setKeepAlive(fd, _ int) {
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1)
 }

@@ -10,9 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// poller is epoll. The token of a descriptor is its slot in Fd and its generation in Pad.
-// The generation shows whether a late event belongs to an earlier connection of a slot
-// that was reused.
+// poller wraps epoll. An event carries the connection's slot in Fd and its generation in Pad. The generation identifies stale
+// events after a slot is reused.
 type poller struct {
 	epoll, event int
 	generation   int32
@@ -146,8 +145,7 @@ func (p *poller) modify(c *Conn, read, write bool) error {
 	return os.NewSyscallError("epoll_ctl", unix.EpollCtl(p.epoll, unix.EPOLL_CTL_MOD, c.fd, &e))
 }
 
-// token returns the slot and generation of the connection; the waker has a
-// negative slot, which as uint32 is beyond any connection.
+// token returns the connection's slot and generation. wakeSlot converts to an index that is out of range.
 func (e *event) token() (slot uint32, generation int32) { return uint32(e.Fd), e.Pad }
 
 func (e *event) ready() (readable, writable, hangup bool) {
@@ -155,8 +153,7 @@ func (e *event) ready() (readable, writable, hangup bool) {
 		e.Events&(unix.EPOLLHUP|unix.EPOLLERR) != 0
 }
 
-// The sockets never block, so these calls are short and need not tell Go's scheduler.
-// Telling it would cost as much as a third of a small call.
+// The sockets are non-blocking, so these calls bypass Go's scheduler, which would add up to a third to the cost of a small call.
 
 func read(fd int, b []byte) (int, error) {
 	return raw(syscall.SYS_READ, fd, unsafe.Pointer(&b[0]), len(b))
@@ -190,7 +187,7 @@ func splice(from, to, n int) (int, error) {
 	return int(r), nil
 }
 
-// openPipe opens a pipe with room for so many bytes.
+// openPipe opens a pipe with a capacity of size bytes.
 func openPipe(size int) (from, to int, err error) {
 	var p [2]int
 	if err := unix.Pipe2(p[:], unix.O_NONBLOCK|unix.O_CLOEXEC); err != nil {

@@ -41,7 +41,7 @@ func (s *Shared) Release() {
 	}
 }
 
-// WriteShared is Write for a part of s. It queues a reference instead of a copy.
+// WriteShared is like Write for a part of s, but queues a reference instead of a copy.
 func (c *Conn) WriteShared(s *Shared, part []byte) {
 	if !c.closed && c.unsent == 0 {
 		part = part[c.check(write(c.fd, part)):]

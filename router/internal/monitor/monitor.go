@@ -15,18 +15,18 @@ import (
 )
 
 const (
-	// maxQueued bounds the bytes that wait for all subscribers together.
+	// maxQueued bounds the total size of all subscribers' queues.
 	maxQueued = 32 << 20
 	// maxLine is the length at which a request is truncated.
 	maxLine = 256 << 10
-	// expiry ends the subscriptions of a node that has died.
+	// expiry is how long a subscription lasts without a poll.
 	expiry = 30 * time.Second
 )
 
 // Overflow is returned by Poll, in place of lines, once some were dropped.
 const Overflow = "-"
 
-// Feed is safe for concurrent use.
+// Feed queues a node's requests for its subscribers. It is safe for concurrent use.
 type Feed struct {
 	active atomic.Bool
 
@@ -68,7 +68,7 @@ func (f *Feed) takeLocked(s *subscriber) (lines []byte) {
 	return lines
 }
 
-// End ends a subscription.
+// End cancels a subscription.
 func (f *Feed) End(id string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -26,7 +26,7 @@ var (
 	namedCall    = regexp.MustCompile(`\b(?:redis|server)\.p?call\(\s*(?:'(\w+)'|"(\w+)")\s*[,)]`)
 	indirectCall = regexp.MustCompile(`call|\b(redis|server)\b([^.]|$)|fenv`)
 	errorMark    = regexp.MustCompile(` codis-probe:(\d+):([0-9a-f]*);`)
-	// declaredCall is a command on a declared key, and otherAccess all that could lead to another key.
+	// declaredCall matches a command on a declared key, and otherAccess anything that could reach another key.
 	declaredCall = regexp.MustCompile(`\bredis\.p?call\(\s*(?:'(\w+)'|"(\w+)")\s*,\s*KEYS\[\d+\]\s*[,)]`)
 	otherAccess  = regexp.MustCompile(`KEYS|redis|server|_G|load|fenv`)
 	tailCall     = regexp.MustCompile(`\breturn\s+[\w.]*call\s*\(`)
@@ -131,8 +131,8 @@ func keyLayouts(script []byte, known *command.Catalog) (layouts []byte, oneKey b
 	return layouts, !indirect && bytes.Count(layouts, []byte(":1,1,")) == len(named)
 }
 
-// Request returns the command that replaces a call of the script, and for EVALSHA the one that must precede it. The command
-// keeps its name, because the caller may be allowed no other. Of the keys that start with prefix, only one is reported.
+// Request returns the command that replaces a script call and, for EVALSHA, the SCRIPT LOAD that must precede it. The command keeps
+// its name, because the caller's ACL may allow no other. Only one of the keys that start with prefix is reported.
 func (p *Probe) Request(call [][]byte, prefix string) (load, frame []byte) {
 	args := slices.Clone(call)
 	if p.layouts != nil {
@@ -145,7 +145,7 @@ func (p *Probe) Request(call [][]byte, prefix string) (load, frame []byte) {
 	return load, resp.AppendCommand(nil, args...)
 }
 
-// Report lists what a script did.
+// Report lists a script's key accesses.
 type Report struct {
 	// Commands use the same keys as the script did, in order.
 	Commands [][][]byte
@@ -153,8 +153,8 @@ type Report struct {
 	Partial bool
 }
 
-// Unwrap returns the reply that the script alone would have given. The report is nil if the script did not run to its end
-// or to an error of its own.
+// Unwrap returns the reply that the unwrapped script would have given. The report is nil unless the script completed or raised an
+// error.
 func (p *Probe) Unwrap(reply, null []byte) ([]byte, *Report) {
 	if resp.IsError(reply) {
 		return p.unwrapError(reply)

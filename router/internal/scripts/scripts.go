@@ -15,8 +15,7 @@ import (
 )
 
 const (
-	// maxScripts and MaxBytes bound the scripts of each list that a node remembers;
-	// older ones are forgotten first.
+	// maxScripts and MaxBytes bound each script list. The oldest scripts are evicted first.
 	maxScripts = 1000
 	MaxBytes   = 4 << 20
 	// maxScripted bounds the number of servers whose loaded version is remembered.
@@ -26,13 +25,12 @@ const (
 // Cache holds a node's scripts. It is safe for concurrent use.
 type Cache struct {
 	mu sync.Mutex
-	// loaded come from SCRIPT LOAD. They are separate, so that generated EVAL scripts cannot evict them.
+	// loaded holds the scripts from SCRIPT LOAD, separately so that generated EVAL scripts cannot evict them.
 	loaded, evaluated scriptList
-	// version counts the changes of loaded; atServers is the version that a server has, by
-	// run ID.
+	// version counts the changes to loaded. atServers maps a server's run ID to the version that it has.
 	version   uint64
 	atServers map[string]uint64
-	// flushes counts how often both were emptied.
+	// flushes counts the calls of Flush.
 	flushes atomic.Uint64
 }
 
@@ -43,7 +41,7 @@ type scriptList struct {
 	bytes int
 }
 
-// add returns false if the script is there already or too long.
+// add returns false if the script is already present or too long.
 func (s *scriptList) add(sha string, text []byte) bool {
 	if _, known := s.texts[sha]; known || len(text) > MaxBytes {
 		return false
@@ -69,7 +67,7 @@ func SHA(text []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// AddLoaded remembers a script of SCRIPT LOAD.
+// AddLoaded caches a script from SCRIPT LOAD.
 func (s *Cache) AddLoaded(text []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -78,7 +76,7 @@ func (s *Cache) AddLoaded(text []byte) {
 	}
 }
 
-// AddEvaluated remembers a script of EVAL.
+// AddEvaluated caches a script from EVAL.
 func (s *Cache) AddEvaluated(text []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -94,7 +92,7 @@ func (s *Cache) Flush() {
 	s.flushes.Add(1)
 }
 
-// Text returns a script, nil if it is not known.
+// Text returns the script with the given SHA1, or nil if it is unknown.
 func (s *Cache) Text(sha string) []byte {
 	sha = strings.ToLower(sha)
 	s.mu.Lock()
@@ -105,8 +103,8 @@ func (s *Cache) Text(sha string) []byte {
 	return s.evaluated.texts[sha]
 }
 
-// Preload sends the scripts of SCRIPT LOAD to a server that lacks them. It ignores error replies: a client gets the
-// error when it runs the script.
+// Preload sends the scripts from SCRIPT LOAD to a server that lacks them. It ignores error replies, since a client gets the error
+// when it runs the script.
 func (s *Cache) Preload(ctx context.Context, client *resp.Client, runID string) error {
 	s.mu.Lock()
 	version := s.version
@@ -121,7 +119,7 @@ func (s *Cache) Preload(ctx context.Context, client *resp.Client, runID string) 
 	if known {
 		return nil
 	}
-	if len(cmds) > 0 { // a server answers an oversized script and then disconnects, which only a further command shows
+	if len(cmds) > 0 { // a server rejects an oversized script and then disconnects, which only a further command detects
 		cmds = append(cmds, []string{"PING"})
 	}
 	if _, err := client.Pipeline(ctx, cmds...); err != nil {

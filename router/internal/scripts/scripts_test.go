@@ -5,8 +5,7 @@ import (
 	"testing"
 )
 
-// TestScriptsAreBounded: a node remembers the last ones, and scripts that clients generate do
-// not push out those that they have loaded.
+// TestScriptsAreBounded checks that the cache keeps the newest scripts, and that EVAL scripts do not evict loaded ones.
 func TestScriptsAreBounded(t *testing.T) {
 	t.Parallel()
 	var s Cache
