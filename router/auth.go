@@ -49,24 +49,24 @@ func (lg *login) auth(s *session, cmd *command.Command, args [][]byte) (taken bo
 	switch len(args) {
 	case 2:
 		if s.l.r.passwords.Load().Client == "" {
-			s.answer(cmd, []byte(noPassText))
+			s.respond(cmd, []byte(noPassText))
 			return true
 		}
 	case 3:
 		user, given = string(args[1]), args[2]
 	default:
-		s.answer(cmd, []byte(syntaxText))
+		s.respond(cmd, []byte(syntaxText))
 		return true
 	}
 	if !s.l.canAuthenticate(user) {
 		return s.withoutLease(cmd)
 	}
 	if refusal := lg.checkPassword(s, user, given); refusal != nil {
-		s.answer(cmd, refusal)
+		s.respond(cmd, refusal)
 		lg.delay(s)
 		return true
 	}
-	s.answer(cmd, []byte(okText))
+	s.respond(cmd, []byte(okText))
 	return true
 }
 
@@ -128,10 +128,10 @@ func (s *session) hello(cmd *command.Command, args [][]byte) (taken bool) {
 		version, err := strconv.Atoi(string(rest[0]))
 		switch {
 		case err != nil:
-			s.answer(cmd, []byte("-ERR Protocol version is not an integer or out of range\r\n"))
+			s.respond(cmd, []byte("-ERR Protocol version is not an integer or out of range\r\n"))
 			return true
 		case version != 2 && version != 3 || version == 3 && !s.l.table.RESP3:
-			s.answer(cmd, []byte("-NOPROTO unsupported protocol version\r\n"))
+			s.respond(cmd, []byte("-NOPROTO unsupported protocol version\r\n"))
 			return true
 		}
 		rest, protocol = rest[1:], resp.Protocol(version)
@@ -144,31 +144,31 @@ func (s *session) hello(cmd *command.Command, args [][]byte) (taken bool) {
 				return s.withoutLease(cmd)
 			}
 			if refusal := s.login.checkPassword(s, string(rest[1]), rest[2]); refusal != nil {
-				s.answer(cmd, refusal)
+				s.respond(cmd, refusal)
 				s.login.delay(s)
 				return true
 			}
 			rest = rest[3:]
 		case command.OptionIs(option, "SETNAME") && len(rest) >= 2:
 			if !validName(rest[1]) {
-				s.answer(cmd, []byte(badNameText))
+				s.respond(cmd, []byte(badNameText))
 				return true
 			}
 			name = string(rest[1])
 			rest = rest[2:]
 		default:
-			s.answer(cmd, resp.AppendError(nil, fmt.Sprintf("ERR Syntax error in HELLO option '%.64s'", option)))
+			s.respond(cmd, resp.AppendError(nil, fmt.Sprintf("ERR Syntax error in HELLO option '%.64s'", option)))
 			return true
 		}
 	}
 	if s.login.user == userNone {
-		s.answer(cmd, []byte("-NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time\r\n"))
+		s.respond(cmd, []byte("-NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time\r\n"))
 		return true
 	}
 	if s.name, s.protocol = name, protocol; protocol != resp.RESP3 {
 		s.l.tracker.disable(s)
 	}
-	s.answerAs(cmd, resp.Append(nil, resp.Map{
+	s.respondAs(cmd, resp.Append(nil, resp.Map{
 		"server", "redis", "version", s.l.r.table.Load().Version, "proto", max(int(protocol), 2), "id", s.id,
 		"mode", s.discovery.port.mode(), "role", "master", "modules", resp.List{},
 	}))
@@ -183,7 +183,7 @@ func (lg *login) mayUse(s *session, cmd *command.Command, args [][]byte) bool {
 	}
 	refusal := lg.refusal(cmd, args)
 	if refusal != "" {
-		s.answer(cmd, resp.AppendError(nil, s.txn.deny(s, cmd, refusal)))
+		s.respond(cmd, resp.AppendError(nil, s.txn.deny(s, cmd, refusal)))
 	}
 	return refusal == ""
 }
@@ -214,13 +214,13 @@ func (lg *login) redact(err error) string {
 func (s *session) allowed(cmd *command.Command) bool {
 	switch {
 	case s.login.user == userNone && (cmd == nil || !cmd.Flags.Has(command.FlagNoAuth)):
-		s.answer(cmd, []byte(noAuthText))
+		s.respond(cmd, []byte(noAuthText))
 	case s.reserved && (cmd == nil || !forOperators(cmd)) && !s.leaveReserve():
 		s.l.r.rejected.Add(1)
-		s.answer(cmd, []byte(maxClientsText))
+		s.respond(cmd, []byte(maxClientsText))
 		s.close()
 	case s.subs.active() && s.protocol != resp.RESP3 && cmd != nil && !cmd.Flags.Has(command.FlagWhileSubscribed):
-		s.answer(cmd, resp.AppendError(nil, "ERR Can't execute '"+cmd.Name+"': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"))
+		s.respond(cmd, resp.AppendError(nil, "ERR Can't execute '"+cmd.Name+"': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"))
 	default:
 		return true
 	}
@@ -323,6 +323,6 @@ func (lg *login) manageUsers(s *session, cmd *command.Command, args [][]byte) {
 		})
 	default:
 		own := r.passwords.Load()
-		s.answerAs(cmd, users.NewList(s.l.table.Users, own.Client, own.Admin).Serve(cmd, args))
+		s.respondAs(cmd, users.NewList(s.l.table.Users, own.Client, own.Admin).Serve(cmd, args))
 	}
 }

@@ -61,7 +61,7 @@ func TestAuth(t *testing.T) {
 		{"HELLO 4", "", "hello 4\r\n", "-NOPROTO unsupported protocol version\r\n", true, true},
 		{"HELLO 1", "", "hello 1\r\n", "-NOPROTO unsupported protocol version\r\n", true, true},
 		{"HELLO x", "", "hello x\r\n", "-ERR Protocol version is not an integer or out of range\r\n", true, true},
-		{"HELLO when in", "", "hello\r\n", "hello", true, true},
+		{"HELLO when authenticated", "", "hello\r\n", "hello", true, true},
 		{"RESET", "secret", "auth secret\r\nclient setname me\r\nselect 3\r\nreset\r\n", "+OK\r\n+OK\r\n+OK\r\n+RESET\r\n", false, true},
 		{"RESET, AUTH", "secret", "auth secret\r\nclient setname me\r\nselect 3\r\nset k 1\r\nreset\r\nauth secret\r\nclient getname\r\nget k\r\n",
 			"+OK\r\n+OK\r\n+OK\r\n+OK\r\n+RESET\r\n+OK\r\n$-1\r\n$-1\r\n", true, true},
@@ -81,7 +81,7 @@ func TestAuth(t *testing.T) {
 			if tt.in {
 				last = "$3\r\nend\r\n"
 			}
-			ask := func(addr string) string {
+			query := func(addr string) string {
 				w := dialAddr(t, addr)
 				w.send(tt.send + "echo end\r\nquit\r\n")
 				got, err := io.ReadAll(w.r)
@@ -91,11 +91,11 @@ func TestAuth(t *testing.T) {
 				return helloReply.ReplaceAllString(string(got), "hello")
 			}
 			want := tt.want + last + "+OK\r\n"
-			if got := ask(routers[tt.password].Addr()); got != want {
+			if got := query(routers[tt.password].Addr()); got != want {
 				t.Errorf("got %q, want %q", got, want)
 			}
 			if tt.same {
-				if got := ask(redis[tt.password]); got != want {
+				if got := query(redis[tt.password]); got != want {
 					t.Errorf("redis-server: got %q, want %q", got, want)
 				}
 			}
@@ -109,7 +109,7 @@ const noAuthHello = "-NOAUTH HELLO must be called with the client already authen
 var helloReply = regexp.MustCompile(`(?s)(\*14|%7)\r\n\$6\r\nserver\r\n.*?modules\r\n\*0\r\n`)
 
 // TestCommandsRequireAuth checks that an unauthenticated client can run only CODIS.PEER and the commands that Redis allows.
-func TestNothingBeforeAuth(t *testing.T) {
+func TestCommandsRequireAuth(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{Password: "secret"})
 	in := dialWire(t, r)
@@ -130,8 +130,8 @@ func TestNothingBeforeAuth(t *testing.T) {
 		}
 	}
 	out := dialWire(t, r)
-	for _, words := range lines {
-		out.wantReply(noAuthText, words...)
+	for _, args := range lines {
+		out.wantReply(noAuthText, args...)
 	}
 	out.wantReply("*1\r\n$10\r\nCODIS.PEER\r\n", "CODIS.PEER")
 	out.wantReply("+RESET\r\n", "RESET")
@@ -166,7 +166,7 @@ func TestWrongPasswordWaits(t *testing.T) {
 }
 
 // TestUnauthenticatedInputIsBounded checks that a client paused after a wrong password cannot make the node buffer its input.
-func TestStrangersCantHoard(t *testing.T) {
+func TestUnauthenticatedInputIsBounded(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{Password: "secret"})
 	var clients []*wire
@@ -185,27 +185,27 @@ func TestStrangersCantHoard(t *testing.T) {
 		}
 	}
 	if n := buffered(r); n > 16<<20 {
-		t.Errorf("%d bytes are buffered for strangers", n)
+		t.Errorf("%d bytes are buffered for unauthenticated clients", n)
 	}
 }
 
 // TestUnauthenticatedOutputIsBounded checks that an unauthenticated client that does not read is closed well below the normal
 // output limit.
-func TestStrangersMustRead(t *testing.T) {
+func TestUnauthenticatedOutputIsBounded(t *testing.T) {
 	t.Parallel()
 	log := new(logRecorder)
 	r, _ := newCluster(t, 1, Config{Password: "secret", Logger: slog.New(log)})
 	w := dialWire(t, r)
 	junk := []byte(strings.Repeat("ping\r\n", 1<<15))
 	for closed := false; !closed; {
-		_ = w.conn.SetWriteDeadline(time.Now().Add(patience))
+		_ = w.conn.SetWriteDeadline(time.Now().Add(testTimeout))
 		_, err := w.conn.Write(junk) // repeat until the node closes the connection
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Fatal("the client is left open")
 		}
 		closed = err != nil
 		if n := buffered(r); n > 4<<20 {
-			t.Fatalf("%d bytes are buffered for a stranger", n)
+			t.Fatalf("%d bytes are buffered for an unauthenticated client", n)
 		}
 	}
 	if n := log.count("unauthenticated clients"); n != 1 {
@@ -222,7 +222,7 @@ func TestAdminPassword(t *testing.T) {
 	for _, tt := range []struct{ name, password, admin, send, want string }{
 		{"no passwords", "", "", "CODIS.X\r\n", may},
 		{"a client's only", "secret", "", "auth secret\r\nCODIS.X\r\n", "+OK\r\n" + may},
-		{"no admin to be", "secret", "", "auth admin \"\"\r\n", wrong},
+		{"no admin password", "secret", "", "auth admin \"\"\r\n", wrong},
 		{"not logged in", "", "boss", "CODIS.X\r\n", mayNot},
 		{"as a client", "secret", "boss", "auth secret\r\nCODIS.X\r\n", "+OK\r\n" + mayNot},
 		{"as admin", "secret", "boss", "auth admin boss\r\nCODIS.X\r\nping\r\n", "+OK\r\n" + may + "+PONG\r\n"},

@@ -319,7 +319,7 @@ func (b *backend) Readable(data []byte) {
 		if !q.setup {
 			b.srv.stats.Observe(took, reply)
 		}
-		writes += answeredWrites(q, reply)
+		writes += ackedWrites(q, reply)
 		if took+q.waited >= b.l.slowerThan {
 			b.srv.noteSlow(q)
 		}
@@ -327,7 +327,7 @@ func (b *backend) Readable(data []byte) {
 			b.srv.noteTraced(q, reply)
 		}
 		if b.window.inFlight > 0 {
-			b.window.answered(len(reply))
+			b.window.onReply(len(reply))
 		}
 		if b.durable != nil {
 			b.take(q, reply)
@@ -477,7 +477,7 @@ type window struct {
 // usualReply is the minimum size assumed for a reply, since future replies may be larger than past ones.
 const usualReply = 64 << 10
 
-func (w *window) answered(reply int) {
+func (w *window) onReply(reply int) {
 	w.inFlight--
 	w.largest = max(reply, w.largest-w.largest/1024)
 }

@@ -48,7 +48,7 @@ func (b *backend) connect(ctx context.Context, opts resp.ClientOptions, withScri
 	}
 	b.clientID = replies[0].Int
 	b.transacts = replies[1].Err() == nil && replies[2].Err() == nil
-	if b.runID, err = askRunID(ctx, client); err == nil && withScripts && b.l.r.scripts.Preload(ctx, client, b.runID) != nil {
+	if b.runID, err = fetchRunID(ctx, client); err == nil && withScripts && b.l.r.scripts.Preload(ctx, client, b.runID) != nil {
 		// A script may exceed the server's limits. ensureLoaded loads the others on demand.
 		_ = client.Close()
 		return b.connect(ctx, opts, false)

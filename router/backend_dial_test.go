@@ -54,7 +54,7 @@ func TestTLSHandshakeWaitsForBusyServer(t *testing.T) {
 		_, _ = io.Copy(io.Discard, tls.Server(c, &tls.Config{Certificates: []tls.Certificate{cert}}))
 		return false
 	}})
-	opts := resp.ClientOptions{Addr: fake.Addr, DialTimeout: 100 * time.Millisecond, Timeout: patience}
+	opts := resp.ClientOptions{Addr: fake.Addr, DialTimeout: 100 * time.Millisecond, Timeout: testTimeout}
 	opts.TLS.On, opts.TLS.Unverified = true, true
 	var client *resp.Client
 	resptest.WaitFor(t, "a TCP connection", func() bool {

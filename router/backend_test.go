@@ -47,13 +47,13 @@ func TestBackendKilledAndReturned(t *testing.T) {
 	r, servers := newCluster(t, 2, Config{Loops: 2})
 	clients, stop := startTagged(t, r, servers[0].Addr, 6)
 	waitServed(t, clients, time.Now())
-	for _, away := range []time.Duration{0, 300 * time.Millisecond, 2 * time.Second} {
+	for _, downtime := range []time.Duration{0, 300 * time.Millisecond, 2 * time.Second} {
 		servers[0].Kill()
-		time.Sleep(away) // the server's downtime
+		time.Sleep(downtime) // the server's downtime
 		servers[0].Restart(t)
 		back := time.Now()
 		waitServed(t, clients, back)
-		t.Logf("away for %v: served %v after its return", away, time.Since(back))
+		t.Logf("down for %v: served %v after its return", downtime, time.Since(back))
 	}
 	stop()
 	var errors int64
@@ -61,7 +61,7 @@ func TestBackendKilledAndReturned(t *testing.T) {
 		errors += c.errors.Load()
 	}
 	if errors == 0 {
-		t.Error("no client noticed that the server was away")
+		t.Error("no client noticed that the server was down")
 	}
 }
 
@@ -112,10 +112,10 @@ func TestBackendMisbehaves(t *testing.T) {
 		act  func(conn net.Conn) bool
 		want string // the error text after the server's address
 	}{
-		"garbage":         {func(c net.Conn) bool { return say(c, "HTTP/1.1 400 Bad Request\r\n\r\n") }, "unexpected bytes from the server"},
-		"bad length":      {func(c net.Conn) bool { return say(c, "$99999999999999999999\r\n") }, "unexpected bytes from the server"},
-		"negative length": {func(c net.Conn) bool { return say(c, "*-7\r\n") }, "unexpected bytes from the server"},
-		"closes at once":  {func(net.Conn) bool { return false }, "connection lost before the reply"},
+		"garbage":            {func(c net.Conn) bool { return say(c, "HTTP/1.1 400 Bad Request\r\n\r\n") }, "unexpected bytes from the server"},
+		"bad length":         {func(c net.Conn) bool { return say(c, "$99999999999999999999\r\n") }, "unexpected bytes from the server"},
+		"negative length":    {func(c net.Conn) bool { return say(c, "*-7\r\n") }, "unexpected bytes from the server"},
+		"closes immediately": {func(net.Conn) bool { return false }, "connection lost before the reply"},
 		"closes in a bulk string": {func(c net.Conn) bool { return say(c, "$10\r\nabc") && false },
 			"connection lost before the reply"},
 		"closes in an array": {func(c net.Conn) bool { return say(c, "*3\r\n$1\r\na\r\n$1\r\n") && false },
@@ -172,23 +172,23 @@ func TestBackendReplyInPieces(t *testing.T) {
 }
 
 // TestUnsolicitedReplyClosesBackend checks that the next request does not receive a stray reply.
-func TestBackendUnaskedReply(t *testing.T) {
+func TestUnsolicitedReplyClosesBackend(t *testing.T) {
 	t.Parallel()
 	r, fake := newHalfFake(t, fakeScript{command: func(conn net.Conn, args []string) bool {
 		return say(conn, "$1\r\n"+args[1][:1]+"\r\n$5\r\nwrong\r\n")
 	}})
 	w := dialWire(t, r)
 	for _, key := range keysOf(r, 1, 20, "a") {
-		resptest.WaitFor(t, "an answer", func() bool {
+		resptest.WaitFor(t, "a reply", func() bool {
 			got := w.do("GET", key)
 			if strings.Contains(got, "wrong") {
-				t.Fatalf("%s: got the reply that nobody asked for", key)
+				t.Fatalf("%s: got the unsolicited reply", key)
 			}
 			return got == "$1\r\na\r\n"
 		})
 	}
 	if fake.Accepted.Load() < 2 {
-		t.Error("the connection was kept after an unasked reply")
+		t.Error("the connection was kept after an unsolicited reply")
 	}
 }
 
@@ -217,7 +217,7 @@ func TestBackendPassword(t *testing.T) {
 		t.Errorf("wrong password: got %q", got)
 	}
 	r.SetState(apply(t, wrong, topology.GroupAuth{Group: 1, Auth: &topology.Credentials{Password: "s3cret-right"}}))
-	resptest.WaitFor(t, "an answer", func() bool { return w.do("SET", mine, "1") == "+OK\r\n" })
+	resptest.WaitFor(t, "a reply", func() bool { return w.do("SET", mine, "1") == "+OK\r\n" })
 	w.wantReply("$-1\r\n", "GET", theirs)
 }
 
@@ -225,12 +225,12 @@ func TestBackendPassword(t *testing.T) {
 func TestBackendDiesWhileOpening(t *testing.T) {
 	t.Parallel()
 	for name, accepted := range map[string]func(conn net.Conn) bool{
-		"closes":           func(net.Conn) bool { return false },
-		"closes later":     func(net.Conn) bool { time.Sleep(50 * time.Millisecond); return false }, // during the handshake
-		"half an answer":   func(c net.Conn) bool { return say(c, "+O") && false },
-		"says what it is":  func(c net.Conn) bool { return say(c, "SSH-2.0-OpenSSH_9.6\r\n") && false },
-		"answers too much": func(c net.Conn) bool { return say(c, "+OK\r\n:1\r\n+OK\r\n+OK\r\n") },
-		"never says a word": func(c net.Conn) bool {
+		"closes":              func(net.Conn) bool { return false },
+		"closes later":        func(net.Conn) bool { time.Sleep(50 * time.Millisecond); return false }, // during the handshake
+		"half a reply":        func(c net.Conn) bool { return say(c, "+O") && false },
+		"sends an SSH banner": func(c net.Conn) bool { return say(c, "SSH-2.0-OpenSSH_9.6\r\n") && false },
+		"extra replies":       func(c net.Conn) bool { return say(c, "+OK\r\n:1\r\n+OK\r\n+OK\r\n") },
+		"never replies": func(c net.Conn) bool {
 			_, _ = c.Read(make([]byte, 1024))
 			time.Sleep(300 * time.Millisecond)
 			return false
@@ -269,8 +269,8 @@ func TestBackendBackoff(t *testing.T) {
 			r, fake := newHalfFake(t, script)
 			w := dialWire(t, r)
 			key := keysOf(r, 1, 1, "a")[0]
-			start, asked := time.Now(), 0
-			for ; time.Since(start) < time.Second || fake.Accepted.Load() < 2; asked++ {
+			start, requested := time.Now(), 0
+			for ; time.Since(start) < time.Second || fake.Accepted.Load() < 2; requested++ {
 				if got := w.do("GET", key); !strings.HasPrefix(got, "-ERR group 1 server "+fake.Addr) {
 					t.Fatalf("got %q", got)
 				}
@@ -279,7 +279,7 @@ func TestBackendBackoff(t *testing.T) {
 			// adds one for the reaper.
 			n, seconds := fake.Accepted.Load(), time.Since(start).Seconds()
 			if float64(n) > 14*seconds {
-				t.Errorf("%d connections in %.1f s, for %d requests", n, seconds, asked)
+				t.Errorf("%d connections in %.1f s, for %d requests", n, seconds, requested)
 			}
 		})
 	}
@@ -339,7 +339,7 @@ func TestServerLossClose(t *testing.T) {
 
 // TestRequestsWaitForLostMaster checks that requests wait for a master to return. They fail at hold-deadline, and later ones fail
 // immediately.
-func TestMasterLost(t *testing.T) {
+func TestRequestsWaitForLostMaster(t *testing.T) {
 	t.Parallel()
 	var skew atomic.Int64
 	start := time.Now()
@@ -374,7 +374,7 @@ func TestMasterLost(t *testing.T) {
 	w.wantReply("+OK\r\n", "SELECT", "1")
 	w.wantReply("$-1\r\n", "GET", key)
 	server.Do(t, "CLIENT", "KILL", "TYPE", "normal")
-	resptest.WaitFor(t, "an answer", func() bool { return w.do("GET", key) == "$-1\r\n" })
+	resptest.WaitFor(t, "a reply", func() bool { return w.do("GET", key) == "$-1\r\n" })
 	server.Kill()
 	late := send("GET " + key)[0]
 	skew.Store(int64(time.Minute))

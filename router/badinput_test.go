@@ -16,7 +16,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-const patience = resptest.Patience
+const testTimeout = resptest.Patience
 
 // logRecorder is a slog.Handler that records warnings and errors.
 type logRecorder struct {
@@ -50,14 +50,14 @@ func (l *logRecorder) count(part string) (n int) {
 
 // exchange sends bytes and a final ECHO on a new connection. It returns everything received before the ECHO's reply or the end of
 // the connection.
-func exchange(tb testing.TB, addr string, bytes string) (answer string, closed bool) {
+func exchange(tb testing.TB, addr string, bytes string) (reply string, closed bool) {
 	tb.Helper()
 	conn, err := net.Dial("tcp", addr)
 	if err != nil {
 		tb.Fatal(err)
 	}
 	defer conn.Close()
-	_ = conn.SetDeadline(time.Now().Add(patience))
+	_ = conn.SetDeadline(time.Now().Add(testTimeout))
 	const end = "$5\r\n*END*\r\n"
 	// The write may fail if the peer closes early.
 	_, _ = io.WriteString(conn, bytes+"*2\r\n$4\r\nECHO\r\n"+end)
@@ -70,7 +70,7 @@ func exchange(tb testing.TB, addr string, bytes string) (answer string, closed b
 			return before, false
 		}
 		if ne, ok := err.(net.Error); ok && ne.Timeout() {
-			tb.Fatalf("%.60q: neither an answer nor the end; got %q", bytes, got.String())
+			tb.Fatalf("%.60q: neither a reply nor EOF; got %q", bytes, got.String())
 		}
 		if err != nil {
 			return got.String(), true
@@ -145,7 +145,7 @@ func TestBadInput(t *testing.T) {
 		})
 	}
 	t.Cleanup(func() {
-		_ = bystander.conn.SetDeadline(time.Now().Add(patience)) // the parallel subtests may have used up the deadline
+		_ = bystander.conn.SetDeadline(time.Now().Add(testTimeout)) // the parallel subtests may have used up the deadline
 		bystander.wantReply("$8\r\nunharmed\r\n", "GET", "bystander")
 	})
 }
@@ -177,7 +177,7 @@ func TestCrossProtocolAttack(t *testing.T) {
 }
 
 // TestWarningsAreRateLimited checks that many rejected clients do not flood the log.
-func TestComplaintsAreLimited(t *testing.T) {
+func TestWarningsAreRateLimited(t *testing.T) {
 	t.Parallel()
 	log := new(logRecorder)
 	r := newRouter(t, Config{Logger: slog.New(log), Loops: 1}, nil)

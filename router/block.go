@@ -85,7 +85,7 @@ func (bl *blocker) block(s *session, cmd *command.Command, args [][]byte) (taken
 		refusal = resp.AppendError(nil, fmt.Sprintf("ERR this node has reached its limit of %d keys in blocking commands, see CODIS.CONFIG GET blocked-max-keys", limit))
 	}
 	if refusal != nil {
-		s.answer(cmd, refusal)
+		s.respond(cmd, refusal)
 		return true
 	}
 	ids := args[keys[len(keys)-1]+1:]
@@ -98,15 +98,15 @@ func (bl *blocker) block(s *session, cmd *command.Command, args [][]byte) (taken
 			s.fail(cmd, l.noOwner(slot))
 			return true
 		case fromNow: // the last ID must be known before the client can block
-			_, answered := s.awaitSlot(cmd, slot)
-			return answered
+			_, replied := s.awaitSlot(cmd, slot)
+			return replied
 		case s.l.pauses.wait(s, h.seen): // a short timeout must not expire before the first attempt
 			return false
 		}
 	}
 	if w.jointSlot == everySlot && fromNow {
-		if free, answered := s.awaitSlot(cmd, everySlot); !free {
-			return answered
+		if free, replied := s.awaitSlot(cmd, everySlot); !free {
+			return replied
 		}
 	}
 	w.q = s.suspend(cmd, requestBlocked)
@@ -217,8 +217,8 @@ func (w *blocked) resolveLastIDs(args [][]byte, keys []int) {
 	}
 	missing := len(wanted)
 	for _, i := range wanted {
-		ask := resp.AppendCommandStrings(nil, "XREVRANGE", string(args[keys[i]]), "+", "-", "COUNT", "1")
-		sent := w.send(w.entries[0].queue.slot, ask, ownReply, func(reply []byte, _ bool) {
+		frame := resp.AppendCommandStrings(nil, "XREVRANGE", string(args[keys[i]]), "+", "-", "COUNT", "1")
+		sent := w.send(w.entries[0].queue.slot, frame, ownReply, func(reply []byte, _ bool) {
 			if w.s.blocked != w {
 				return
 			}
@@ -289,7 +289,7 @@ func (w *blocked) attempt() {
 	// The keys may be on several servers. One round trip finds those that exist.
 	w.taking = true
 	exists, missing := make([]bool, len(w.entries)), 1
-	answered := func() {
+	replied := func() {
 		if missing--; missing == 0 && w.s.blocked == w {
 			w.takeFirst(w.entries, exists)
 		}
@@ -297,12 +297,12 @@ func (w *blocked) attempt() {
 	for i, e := range w.entries {
 		if w.send(e.queue.slot, resp.AppendCommandStrings(nil, "EXISTS", e.queue.key.name), ownReply, func(reply []byte, _ bool) {
 			exists[i] = string(reply) != ":0\r\n"
-			answered()
+			replied()
 		}) {
 			missing++
 		}
 	}
-	answered()
+	replied()
 }
 
 // takeFirst pops from the first existing key that has an element.
@@ -331,8 +331,8 @@ func (w *blocked) take(e *waitEntry, next func()) {
 		if w.s.blocked != w { // the client has disconnected, and the element is lost with it
 			return
 		}
-		answered := !lost && (!isTransient(reply) || !w.waiting && isPersistent(reply))
-		if answered {
+		replied := !lost && (!isTransient(reply) || !w.waiting && isPersistent(reply))
+		if replied {
 			if final := w.result(e, reply, typed); final != nil {
 				w.finish(final)
 				return
@@ -340,7 +340,7 @@ func (w *blocked) take(e *waitEntry, next func()) {
 			w.validated = w.validated || len(w.takes) == 1
 		}
 		for _, e := range covered {
-			e.offered, e.queue.retry = false, e.queue.retry || !answered
+			e.offered, e.queue.retry = false, e.queue.retry || !replied
 		}
 		next()
 	}
@@ -431,7 +431,7 @@ func (w *blocked) send(slot int, frame []byte, unconfirmed unconfirmedReply, don
 		slot = w.jointSlot
 	}
 	r := l.table.Slots[slot]
-	if r == nil || !l.leased() && l.bound(w.cmd) {
+	if r == nil || !l.leased() && l.needsLease(w.cmd) {
 		return false
 	}
 	b, err := w.s.connection(l.servers[r.Master], w.cmd)
@@ -439,10 +439,10 @@ func (w *blocked) send(slot int, frame []byte, unconfirmed unconfirmedReply, don
 		return false
 	}
 	t := l.newRequest(nil, uint8(w.cmd.Family))
-	t.unconfirmed, t.bound = unconfirmed, l.bound(w.cmd)
+	t.unconfirmed, t.needsLease = unconfirmed, l.needsLease(w.cmd)
 	t.then = func(l *loop, t *request, reply []byte) {
-		lost := t.lost && !t.large  // a retry would be rejected too
-		if t.bound && !l.leased() { // the slot may have been reassigned
+		lost := t.lost && !t.large       // a retry would be rejected too
+		if t.needsLease && !l.leased() { // the slot may have been reassigned
 			if w.s.blocked == w {
 				w.s.abort()
 			}

@@ -267,7 +267,7 @@ func (bl *blocker) tick() {
 	}
 	if l.hadLease && !l.leased() { // this node's table may be stale
 		for _, s := range l.sessions {
-			if s.blocked != nil && l.bound(s.blocked.cmd) {
+			if s.blocked != nil && l.needsLease(s.blocked.cmd) {
 				s.abort()
 			}
 		}

@@ -15,7 +15,7 @@ import (
 )
 
 // TestBlockingMatchesRedis compares immediate replies, timeouts and errors with a redis-server's.
-func TestBlockingAsPlain(t *testing.T) {
+func TestBlockingMatchesRedis(t *testing.T) {
 	inBothProtocols(t, func(t *testing.T, p *pair, _ *Router) {
 		for _, line := range []string{
 			"RPUSH {a}l a b c d e f g", "ZADD {a}z 1 a 2.5 b 3 c 4 d", "XADD {a}x 1-1 f v", "XGROUP CREATE {a}x g 0", "SET {a}s x",
@@ -35,7 +35,7 @@ func TestBlockingAsPlain(t *testing.T) {
 }
 
 // TestWakeupsMatchRedis checks that other clients' writes wake a blocked client exactly when they would in Redis.
-func TestWokenAsPlain(t *testing.T) {
+func TestWakeupsMatchRedis(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
 	p, r := newPair(t, 2)
@@ -72,7 +72,7 @@ func TestWokenAsPlain(t *testing.T) {
 
 // TestBlockedClientsAreServedInOrder covers COMMANDS B3: the longest-waiting client is served first, one push can serve many, and a
 // client's next request waits.
-func TestB3_InOrder(t *testing.T) {
+func TestBlockedClientsAreServedInOrder(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{Loops: 1})
 	one, two := keysOf(r, 1, 1, "a")[0], keysOf(r, 2, 1, "b")[0]
@@ -83,14 +83,14 @@ func TestB3_InOrder(t *testing.T) {
 		waitBlocked(t, r, i+1)
 		ws = append(ws, w)
 	}
-	ws[0].wantSilent()
+	ws[0].wantNoReply()
 	pusher := dialWire(t, r)
 	pusher.wantReply(":3\r\n", "LPUSH", one, "x", "y", "z")
 	for i, want := range []string{"x", "y", "z"} {
 		ws[i].wantNext("*2\r\n" + bulk(one) + bulk(want))
 		ws[i].wantNext("+PONG\r\n")
 	}
-	ws[3].wantSilent()
+	ws[3].wantNoReply()
 	_ = ws[3].conn.Close()
 	waitBlocked(t, r, 0)
 	pusher.wantReply(":1\r\n", "LPUSH", one, "w")
@@ -119,7 +119,7 @@ func waitBlocked(tb testing.TB, r *Router, n int) {
 }
 
 // TestEntryWakesStreamReaders checks that an entry wakes all XREAD clients and one consumer per group (COMMANDS B7).
-func TestB7_ReadersOfAStream(t *testing.T) {
+func TestEntryWakesStreamReaders(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{})
 	w := dialWire(t, r)
@@ -136,7 +136,7 @@ func TestB7_ReadersOfAStream(t *testing.T) {
 }
 
 // TestBlockedClientSurvivesPause checks that a client stays blocked through a switchover and a server restart (COMMANDS B8).
-func TestB8_NobodyIsToldOfAHold(t *testing.T) {
+func TestBlockedClientSurvivesPause(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{}, "hold-deadline", "50ms")
 	key := keysOf(n.r, 1, 1, "k")[0]
@@ -145,7 +145,7 @@ func TestB8_NobodyIsToldOfAHold(t *testing.T) {
 	waitBlocked(t, n.r, 1)
 	n.begin(topology.PromotionSwitchover)
 	n.waitAcked()
-	w.wantSilent()
+	w.wantNoReply()
 	n.done()
 	waitBlocked(t, n.r, 1)
 	pusher.wantReply(":1\r\n", "RPUSH", key, "behind")
@@ -155,14 +155,14 @@ func TestB8_NobodyIsToldOfAHold(t *testing.T) {
 	w.send("BLPOP " + key + " 0\r\n")
 	waitBlocked(t, n.r, 1)
 	n.other.Kill()
-	w.wantSilent()
+	w.wantNoReply()
 	n.other.Restart(t)
 	resptest.WaitFor(t, "the server is back", func() bool { return pusher.do("RPUSH", key, "again")[0] == ':' })
 	w.wantNext("*2\r\n" + bulk(key) + bulk("again"))
 }
 
 // TestElementInFlightOutlivesTimeout checks that a popped element is delivered even if the timeout has expired (COMMANDS B5).
-func TestB5_TimeoutDuringATake(t *testing.T) {
+func TestElementInFlightOutlivesTimeout(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{})
 	w := dialWire(t, r)
@@ -170,14 +170,14 @@ func TestB5_TimeoutDuringATake(t *testing.T) {
 		w.wantReply(":1\r\n", "RPUSH", "k", "x")
 		servers[0].Pause(t)
 		w.send(line)
-		w.wantSilent()
+		w.wantNoReply()
 		servers[0].Continue(t)
 		w.wantNext("*2\r\n" + bulk("k") + bulk("x"))
 	}
 }
 
 // TestHungGroupDelaysNoOtherWaiter blocks a key's first waiter on another group's hung server (COMMANDS B3).
-func TestB3_HungGroupDelaysNobodyElse(t *testing.T) {
+func TestHungGroupDelaysNoOtherWaiter(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 1}, "backend-timeout", "10m")
 	healthy, hung := keysOf(n.r, 1, 1, "a")[0], keysOf(n.r, 2, 1, "b")[0]
@@ -186,15 +186,15 @@ func TestB3_HungGroupDelaysNobodyElse(t *testing.T) {
 	n.other.Pause(t)
 	defer n.other.Continue(t)
 	first.send("BLPOP " + hung + " " + healthy + " 0\r\n")
-	first.wantSilent()
+	first.wantNoReply()
 	second.send("BLPOP " + healthy + " 0\r\n")
-	second.wantSilent()
-	n.ask(n.master, "RPUSH", healthy, "x")
+	second.wantNoReply()
+	n.direct(n.master, "RPUSH", healthy, "x")
 	second.wantNext("*2\r\n" + bulk(healthy) + bulk("x"))
 }
 
 // TestBlockedClientSeesUnreportedChanges covers changes for which servers send no invalidation (COMMANDS B13).
-func TestB13_UnreportedChanges(t *testing.T) {
+func TestBlockedClientSeesUnreportedChanges(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{})
 	w, other := dialWire(t, r), dialWire(t, r)
@@ -227,7 +227,7 @@ func TestRepeatedKeyWaitsOnce(t *testing.T) {
 }
 
 // TestReadOfNewEntriesWaitsForPause checks that XREAD with $ waits for a pause to end (COMMANDS B10).
-func TestB10_DuringAHold(t *testing.T) {
+func TestReadOfNewEntriesWaitsForPause(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{})
 	key := keysOf(n.r, 1, 1, "k")[0]
@@ -235,7 +235,7 @@ func TestB10_DuringAHold(t *testing.T) {
 	n.waitAcked()
 	w := dialWire(t, n.r)
 	w.send("XREAD BLOCK 0 STREAMS " + key + " $\r\n")
-	w.wantSilent()
+	w.wantNoReply()
 	n.done()
 	waitBlocked(t, n.r, 1)
 	dialWire(t, n.r).wantReply("$3\r\n1-1\r\n", "XADD", key, "1-1", "f", "v")
@@ -245,7 +245,7 @@ func TestB10_DuringAHold(t *testing.T) {
 }
 
 // TestKeysArePolledWithoutTracking denies CLIENT TRACKING to the proxy's user (COMMANDS B12).
-func TestB12_NoTracking(t *testing.T) {
+func TestKeysArePolledWithoutTracking(t *testing.T) {
 	resptest.Needs(t, 6, 0)
 	t.Parallel()
 	server := resptest.StartRedis(t)
@@ -255,7 +255,7 @@ func TestB12_NoTracking(t *testing.T) {
 	r := newRouter(t, Config{}, withSettings(t, newState(t, server.Addr), "backend-user", "proxy", "backend-password", "secret"))
 	w := dialWire(t, r)
 	w.send("BLPOP k 0\r\n")
-	w.wantSilent()
+	w.wantNoReply()
 	dialWire(t, r).wantReply(":1\r\n", "RPUSH", "k", "x")
 	w.wantNext("*2\r\n$1\r\nk\r\n$1\r\nx\r\n")
 }
@@ -279,7 +279,7 @@ func TestUnblock(t *testing.T) {
 }
 
 // TestShutdownClosesBlockedClients also checks that no element is popped for them.
-func TestBlockedClientsLeave(t *testing.T) {
+func TestShutdownClosesBlockedClients(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{})
 	w := dialWire(t, r)
@@ -294,7 +294,7 @@ func TestBlockedClientsLeave(t *testing.T) {
 
 // TestEachElementIsDeliveredOnce runs consumers on several loops and key subsets during switchovers. No element may be duplicated
 // or left behind.
-func TestB_EachElementOnce(t *testing.T) {
+func TestEachElementIsDeliveredOnce(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2})
 	keys := append(keysOf(n.r, 1, 3, "q"), keysOf(n.r, 2, 3, "p")...)
@@ -337,7 +337,7 @@ func TestB_EachElementOnce(t *testing.T) {
 			n.waitAcked()
 			n.waitCaughtUp()
 			n.done()
-			n.ask(n.master, "REPLICAOF", "127.0.0.1", fmt.Sprint(n.replica.Port))
+			n.direct(n.master, "REPLICAOF", "127.0.0.1", fmt.Sprint(n.replica.Port))
 			n.waitSynced(n.master)
 			n.master, n.replica = n.replica, n.master
 		}

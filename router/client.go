@@ -21,54 +21,54 @@ const badNameText = "-ERR Client names cannot contain spaces, newlines or specia
 func (s *session) client(cmd *command.Command, args [][]byte) {
 	switch cmd.Local {
 	case command.LocalClientID:
-		s.answer(cmd, resp.AppendInt(nil, s.id))
+		s.respond(cmd, resp.AppendInt(nil, s.id))
 	case command.LocalClientGetName:
 		if s.name == "" {
-			s.answerAs(cmd, resp.AppendNull(nil))
+			s.respondAs(cmd, resp.AppendNull(nil))
 			return
 		}
-		s.answer(cmd, resp.AppendBulkString(nil, s.name))
+		s.respond(cmd, resp.AppendBulkString(nil, s.name))
 	case command.LocalClientSetName:
 		if !validName(args[2]) {
-			s.answer(cmd, []byte(badNameText))
+			s.respond(cmd, []byte(badNameText))
 			return
 		}
 		s.name = string(args[2])
-		s.answer(cmd, []byte(okText))
+		s.respond(cmd, []byte(okText))
 	case command.LocalClientSetInfo:
-		s.answer(cmd, s.library.set(args[2], args[3]))
+		s.respond(cmd, s.library.set(args[2], args[3]))
 	case command.LocalClientInfo:
-		s.answerAs(cmd, resp.AppendVerbatim(nil, s.describe()+"\n"))
+		s.respondAs(cmd, resp.AppendVerbatim(nil, s.describe()+"\n"))
 	case command.LocalClientNoEvict, command.LocalClientNoTouch:
 		on := command.OptionIs(args[2], "ON")
 		if !on && !command.OptionIs(args[2], "OFF") {
-			s.answer(cmd, []byte(syntaxText))
+			s.respond(cmd, []byte(syntaxText))
 			return
 		}
 		// NO-EVICT and NO-TOUCH have no effect, because clients share server connections.
 		if cmd.Local == command.LocalClientNoEvict {
 			s.noEvict = on
 		}
-		s.answer(cmd, []byte(okText))
+		s.respond(cmd, []byte(okText))
 	case command.LocalClientTrackingInfo:
-		s.answerAs(cmd, s.tracking.info())
+		s.respondAs(cmd, s.tracking.info())
 	case command.LocalClientCaching:
-		s.answer(cmd, s.tracking.setCaching(args[2]))
+		s.respond(cmd, s.tracking.setCaching(args[2]))
 	case command.LocalClientGetRedir:
-		s.answer(cmd, resp.AppendInt(nil, s.tracking.redirection()))
+		s.respond(cmd, resp.AppendInt(nil, s.tracking.redirection()))
 	case command.LocalClientReply:
 		if reply := s.reply.set(args[2]); reply != "" {
-			s.answer(cmd, []byte(reply))
+			s.respond(cmd, []byte(reply))
 		}
 	case command.LocalClientList, command.LocalClientKill, command.LocalClientUnblock:
 		c := &clientCommand{r: s.l.r, caller: s.id, only: s.login.visibleUser()}
 		if work, refusal := c.prepare(cmd, args[2:], s.l.table.Users); refusal != nil {
-			s.answer(cmd, refusal)
+			s.respond(cmd, refusal)
 		} else {
 			s.query(cmd, work)
 		}
 	default:
-		s.answer(cmd, command.AppendUnknown(nil, args))
+		s.respond(cmd, command.AppendUnknown(nil, args))
 	}
 }
 

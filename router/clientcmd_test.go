@@ -18,10 +18,10 @@ type clientLine map[string]string
 func parseClientLine(tb testing.TB, line string) clientLine {
 	tb.Helper()
 	fields := make(clientLine)
-	for word := range strings.SplitSeq(line, " ") {
-		name, value, ok := strings.Cut(word, "=")
+	for arg := range strings.SplitSeq(line, " ") {
+		name, value, ok := strings.Cut(arg, "=")
 		if !ok || fields[name] != "" {
-			tb.Fatalf("field %q in %q", word, line)
+			tb.Fatalf("field %q in %q", arg, line)
 		}
 		fields[name] = value
 	}
@@ -39,11 +39,11 @@ func textOf(tb testing.TB, reply string) string {
 }
 
 // clientList runs CLIENT LIST and returns its lines by ID.
-func (w *wire) clientList(words ...string) map[string]clientLine {
+func (w *wire) clientList(args ...string) map[string]clientLine {
 	w.tb.Helper()
 	lines := make(map[string]clientLine)
 	last := 0
-	text := textOf(w.tb, w.do(append([]string{"CLIENT", "LIST"}, words...)...))
+	text := textOf(w.tb, w.do(append([]string{"CLIENT", "LIST"}, args...)...))
 	for line := range strings.Lines(text) {
 		fields := parseClientLine(w.tb, strings.TrimSuffix(line, "\n"))
 		id, err := strconv.Atoi(fields["id"])
@@ -165,16 +165,16 @@ func TestClientKill(t *testing.T) {
 		killed []int
 	}{
 		"old form":           {func(c []*wire) []string { return []string{c[2].conn.LocalAddr().String()} }, "+OK\r\n", []int{2}},
-		"old form, nobody":   {func([]*wire) []string { return []string{"127.0.0.1:1"} }, "-ERR No such client\r\n", nil},
+		"old form, no match": {func([]*wire) []string { return []string{"127.0.0.1:1"} }, "-ERR No such client\r\n", nil},
 		"old form, itself":   {func(c []*wire) []string { return []string{c[0].conn.LocalAddr().String()} }, "+OK\r\n", []int{0}},
 		"id":                 {func(c []*wire) []string { return []string{"ID", c[1].id()} }, ":1\r\n", []int{1}},
-		"id, nobody":         {func([]*wire) []string { return []string{"ID", "12345"} }, ":0\r\n", nil},
+		"id, no match":       {func([]*wire) []string { return []string{"ID", "12345"} }, ":0\r\n", nil},
 		"id, itself":         {func(c []*wire) []string { return []string{"ID", c[0].id()} }, ":0\r\n", nil},
 		"id, itself too":     {func(c []*wire) []string { return []string{"ID", c[0].id(), "SKIPME", "no"} }, ":1\r\n", []int{0}},
 		"addr":               {func(c []*wire) []string { return []string{"ADDR", c[3].conn.LocalAddr().String()} }, ":1\r\n", []int{3}},
 		"addr and other id":  {func(c []*wire) []string { return []string{"ADDR", c[3].conn.LocalAddr().String(), "ID", c[1].id()} }, ":0\r\n", nil},
 		"laddr":              {func(c []*wire) []string { return []string{"LADDR", c[0].conn.RemoteAddr().String()} }, ":3\r\n", []int{1, 2, 3}},
-		"laddr, nobody":      {func([]*wire) []string { return []string{"LADDR", "127.0.0.1:1"} }, ":0\r\n", nil},
+		"laddr, no match":    {func([]*wire) []string { return []string{"LADDR", "127.0.0.1:1"} }, ":0\r\n", nil},
 		"type normal":        {func([]*wire) []string { return []string{"TYPE", "normal"} }, ":3\r\n", []int{1, 2, 3}},
 		"type normal, all":   {func([]*wire) []string { return []string{"TYPE", "normal", "SKIPME", "NO"} }, ":4\r\n", []int{0, 1, 2, 3}},
 		"type pubsub":        {func([]*wire) []string { return []string{"TYPE", "pubsub"} }, ":0\r\n", nil},

@@ -204,7 +204,7 @@ func TestRueidisCache(t *testing.T) {
 				return got == want
 			})
 			if !get().IsCacheHit() {
-				t.Errorf("%s = %s is asked for again", key, want)
+				t.Errorf("%s = %s was not cached", key, want)
 			}
 		}
 	}

@@ -14,24 +14,24 @@ import (
 // splitLine splits a line of testdata/commands.txt into arguments.
 func splitLine(tb testing.TB, line string) []string {
 	tb.Helper()
-	var words []string
+	var args []string
 	for line = strings.TrimSpace(line); line != ""; line = strings.TrimSpace(line) {
 		if line[0] != '"' {
-			word, rest, _ := strings.Cut(line, " ")
-			words, line = append(words, word), rest
+			arg, rest, _ := strings.Cut(line, " ")
+			args, line = append(args, arg), rest
 			continue
 		}
 		quoted, err := strconv.QuotedPrefix(line)
 		if err != nil {
 			tb.Fatalf("%q: %v", line, err)
 		}
-		word, err := strconv.Unquote(quoted)
+		arg, err := strconv.Unquote(quoted)
 		if err != nil {
 			tb.Fatalf("%q: %v", line, err)
 		}
-		words, line = append(words, word), line[len(quoted):]
+		args, line = append(args, arg), line[len(quoted):]
 	}
-	return words
+	return args
 }
 
 // elements returns the sorted strings of an array reply.
@@ -47,7 +47,7 @@ func elements(tb testing.TB, reply string) []string {
 }
 
 // TestCommandsMatchRedis compares the replies to testdata/commands.txt with a redis-server's, in both protocols.
-func TestCommandsAsPlain(t *testing.T) {
+func TestCommandsMatchRedis(t *testing.T) {
 	inBothProtocols(t, func(t *testing.T, p *pair, _ *Router) {
 		p.runCommands()
 	})
@@ -68,15 +68,15 @@ func (p *pair) runCommands() {
 		if line[0] == '~' || line[0] == '?' {
 			mark, line = line[0], line[1:]
 		}
-		words := splitLine(t, line)
+		args := splitLine(t, line)
 		if mark == 0 {
-			p.same(words...)
+			p.same(args...)
 			continue
 		}
-		got, want := p.routed.do(words...), p.plain.do(words...)
+		got, want := p.routed.do(args...), p.plain.do(args...)
 		switch {
 		case mark == '?' && got[0] != want[0], mark == '~' && !slices.Equal(elements(t, got), elements(t, want)):
-			t.Errorf("%q:\nrouted %q\nplain  %q", words, got, want)
+			t.Errorf("%q:\nrouted %q\nplain  %q", args, got, want)
 		}
 	}
 }
@@ -99,20 +99,20 @@ func TestCommandsRefused(t *testing.T) {
 			continue
 		}
 		tried++
-		words := strings.Split(fields[0], "|")
+		args := strings.Split(fields[0], "|")
 		for _, field := range fields {
 			arity, isArity := strings.CutPrefix(field, "arity=")
 			if n, err := strconv.Atoi(arity); isArity && err == nil {
-				for len(words) < max(n, -n) {
-					words = append(words, "1")
+				for len(args) < max(n, -n) {
+					args = append(args, "1")
 				}
 			}
 		}
-		got := w.do(words...)
-		name := strings.ToUpper(words[0])
+		got := w.do(args...)
+		name := strings.ToUpper(args[0])
 		if !strings.HasPrefix(got, "-ERR ") || strings.Contains(got, "unknown command") ||
 			!strings.Contains(strings.ToUpper(got), name) && !strings.Contains(got, "cluster support disabled") {
-			t.Errorf("%q: got %q", words, got)
+			t.Errorf("%q: got %q", args, got)
 		}
 		w.wantReply("$1\r\n1\r\n", "GET", "witness")
 	}
@@ -127,7 +127,7 @@ func TestCommandsRefused(t *testing.T) {
 }
 
 // TestSettingsDisableCommands covers dump-restore and flush-commands.
-func TestCommandsSwitched(t *testing.T) {
+func TestSettingsDisableCommands(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{})
 	w := dialWire(t, r)
@@ -147,11 +147,11 @@ func TestCommandsSwitched(t *testing.T) {
 		t.Errorf("DUMP: got %q", got)
 	}
 	set("dump-restore", "no", "flush-commands", "no")
-	for _, words := range [][]string{{"DUMP", "a"}, {"RESTORE", "x", "0", "y"}} {
-		w.wantReply("-ERR DUMP and RESTORE are disabled, enable them with CODIS.CONFIG SET dump-restore yes\r\n", words...)
+	for _, args := range [][]string{{"DUMP", "a"}, {"RESTORE", "x", "0", "y"}} {
+		w.wantReply("-ERR DUMP and RESTORE are disabled, enable them with CODIS.CONFIG SET dump-restore yes\r\n", args...)
 	}
-	for _, words := range [][]string{{"FLUSHALL"}, {"FLUSHDB"}, {"FLUSHALL", "ASYNC"}, {"FLUSHDB", "SYNC"}} {
-		w.wantReply("-ERR FLUSHDB and FLUSHALL are disabled, enable them with CODIS.CONFIG SET flush-commands yes\r\n", words...)
+	for _, args := range [][]string{{"FLUSHALL"}, {"FLUSHDB"}, {"FLUSHALL", "ASYNC"}, {"FLUSHDB", "SYNC"}} {
+		w.wantReply("-ERR FLUSHDB and FLUSHALL are disabled, enable them with CODIS.CONFIG SET flush-commands yes\r\n", args...)
 	}
 	w.wantReply(":3\r\n", "DBSIZE")
 	w.wantReply("+OK\r\n", "SELECT", "1")
@@ -170,7 +170,7 @@ func TestCommandCommand(t *testing.T) {
 	resptest.Reference(t)
 	t.Parallel()
 	p, _ := newPair(t, 1)
-	for _, words := range [][]string{
+	for _, args := range [][]string{
 		{"COMMAND", "INFO", "nosuch"},
 		{"COMMAND", "GETKEYS", "MSET", "a", "1", "b", "2"},
 		{"COMMAND", "GETKEYS", "GET", "a"},
@@ -182,12 +182,12 @@ func TestCommandCommand(t *testing.T) {
 		{"COMMAND", "NOSUCH"},
 		{"COMMAND", "COUNT", "x"},
 	} {
-		p.same(words...)
+		p.same(args...)
 	}
-	parse := func(words ...string) resp.Reply {
-		r, _, err := resp.ParseReply([]byte(p.routed.do(words...)))
+	parse := func(args ...string) resp.Reply {
+		r, _, err := resp.ParseReply([]byte(p.routed.do(args...)))
 		if err != nil || r.Err() != nil {
-			t.Fatalf("%q: %v %v", words, err, r.Err())
+			t.Fatalf("%q: %v %v", args, err, r.Err())
 		}
 		return r
 	}

@@ -49,7 +49,7 @@ func TestCutoverWaitsForCrossSlotRequests(t *testing.T) {
 	m.wantUnacked("a request that spans slots is in flight")
 	m.servers[0].Continue(t)
 	m.waitAcked()
-	late.wantSilent()
+	late.wantNoReply()
 	m.apply(topology.SlotsSwitch{Job: m.job, Epoch: m.epoch})
 	if got := w.read() + late.read(); !strings.HasPrefix(got, "+OK\r\n-CROSSSLOT") {
 		t.Errorf("got %q", got)

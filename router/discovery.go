@@ -57,7 +57,7 @@ func (r *Router) SetNodes(list []door.Node) {
 }
 
 // intercept handles the commands that are specific to the session's port.
-func (d *discovery) intercept(s *session, cmd *command.Command, args [][]byte) (answered bool) {
+func (d *discovery) intercept(s *session, cmd *command.Command, args [][]byte) (replied bool) {
 	switch d.port {
 	case clusterPort:
 		return d.interceptCluster(s, cmd, args)
@@ -67,20 +67,20 @@ func (d *discovery) intercept(s *session, cmd *command.Command, args [][]byte) (
 	return false
 }
 
-func (d *discovery) interceptCluster(s *session, cmd *command.Command, args [][]byte) (answered bool) {
+func (d *discovery) interceptCluster(s *session, cmd *command.Command, args [][]byte) (replied bool) {
 	switch {
 	case !cmd.CheckArity(len(args)):
 		return false
 	case cmd.Name == "asking":
-		s.answer(cmd, []byte(okText))
+		s.respond(cmd, []byte(okText))
 	case cmd.Local == command.LocalSelect && string(args[1]) != "0":
-		s.answer(cmd, []byte("-ERR SELECT is not allowed in cluster mode\r\n"))
+		s.respond(cmd, []byte("-ERR SELECT is not allowed in cluster mode\r\n"))
 	case strings.HasPrefix(cmd.Name, "cluster|"):
 		reply := s.l.r.nodes.Load().Cluster(s.l.r.cfg.NodeID, args)
 		if reply == nil {
 			reply = []byte("-ERR this CLUSTER subcommand is not supported by this proxy: manage the cluster with CODIS commands, see CODIS.HELP\r\n")
 		}
-		s.answerAs(cmd, reply)
+		s.respondAs(cmd, reply)
 	default:
 		return d.redirect(s, cmd, args)
 	}
@@ -90,7 +90,7 @@ func (d *discovery) interceptCluster(s *session, cmd *command.Command, args [][]
 // redirect replies MOVED to the first keyed command after the node list has changed, so that the client refreshes it
 // (COMMANDS D4). The target is this node, if it still serves. All commands of the same read are redirected, so that a
 // pipeline is retried in order.
-func (d *discovery) redirect(s *session, cmd *command.Command, args [][]byte) (answered bool) {
+func (d *discovery) redirect(s *session, cmd *command.Command, args [][]byte) (replied bool) {
 	l, now := s.l, s.l.r.nodes.Load()
 	if d.version == now.version && (d.burst == 0 || d.burst != l.rounds && s.scan == nil) {
 		d.burst = 0
@@ -107,7 +107,7 @@ func (d *discovery) redirect(s *session, cmd *command.Command, args [][]byte) (a
 		return false
 	}
 	d.version, d.burst = now.version, l.rounds
-	s.answer(cmd, resp.AppendError(nil, fmt.Sprintf("MOVED %d %s", slot, to)))
+	s.respond(cmd, resp.AppendError(nil, fmt.Sprintf("MOVED %d %s", slot, to)))
 	return true
 }
 
@@ -134,7 +134,7 @@ func (m *masterNames) all() []string {
 }
 
 // interceptSentinel allows only the commands that a Sentinel has.
-func (d *discovery) interceptSentinel(s *session, cmd *command.Command, args [][]byte) (answered bool) {
+func (d *discovery) interceptSentinel(s *session, cmd *command.Command, args [][]byte) (replied bool) {
 	switch {
 	case !cmd.CheckArity(len(args)):
 		return false
@@ -143,7 +143,7 @@ func (d *discovery) interceptSentinel(s *session, cmd *command.Command, args [][
 	case cmd.Flags.Has(command.FlagWhileSubscribed) || forOperators(cmd):
 		return false
 	default:
-		s.answer(cmd, []byte("-ERR this is the Sentinel port: it provides node addresses and serves no data\r\n"))
+		s.respond(cmd, []byte("-ERR this is the Sentinel port: it provides node addresses and serves no data\r\n"))
 	}
 	return true
 }
@@ -157,7 +157,7 @@ func (d *discovery) sentinel(s *session, args [][]byte) {
 	if reply == nil {
 		reply = s.nullArray()
 	}
-	s.answerAs(nil, reply)
+	s.respondAs(nil, reply)
 }
 
 // host returns the host part of the client's address.

@@ -26,7 +26,7 @@ var (
 const (
 	noAuthText   = "-NOAUTH Authentication required.\r\n"
 	adminPrefix  = "codis."
-	peerQuestion = "codis.peer"
+	peerCommand  = "codis.peer"
 	attackVerb   = "post"
 	attackHeader = "host:"
 )
@@ -56,12 +56,12 @@ func (s *session) dispatch(args [][]byte, frame []byte) (taken bool) {
 	switch {
 	case s.limited && (!s.allowed(cmd) || !s.login.mayUse(s, cmd, args) || s.discovery.intercept(s, cmd, args)):
 	case !cmd.CheckArity(len(args)):
-		s.answer(cmd, cmd.AppendArityError(nil))
+		s.respond(cmd, cmd.AppendArityError(nil))
 	case cmd.Policy == command.PolicyLocal:
 		return s.local(cmd, args)
 	case !cmd.Supported():
-		s.answer(cmd, cmd.AppendText(nil))
-	case !s.l.leased() && s.l.bound(cmd):
+		s.respond(cmd, cmd.AppendText(nil))
+	case !s.l.leased() && s.l.needsLease(cmd):
 		return s.withoutLease(cmd)
 	case !s.enterPath(s.pathOf(cmd)):
 		return false
@@ -118,17 +118,17 @@ func (s *session) dispatchOther(args [][]byte) {
 	case string(name) == attackVerb || string(name) == attackHeader:
 		s.l.warn("possible cross-protocol attack: received an HTTP request on the client port, connection closed", "client", s.addr)
 		s.abort()
-	case string(name) == peerQuestion: // a joining node has the cluster secret but no password
+	case string(name) == peerCommand: // a joining node has the cluster secret but no password
 		s.admin(args)
 	case s.unconfirmed() && bytes.HasPrefix(name, []byte(adminPrefix)):
-		s.answer(&codisCommand, []byte(unconfirmedText))
+		s.respond(&codisCommand, []byte(unconfirmedText))
 	case s.login.user != userNone && bytes.HasPrefix(name, []byte(adminPrefix)):
 		s.admin(args)
 	case !s.allowed(nil):
 	case s.discovery.port == sentinelPort && string(name) == "sentinel":
 		s.discovery.sentinel(s, args)
 	default:
-		s.answer(nil, command.AppendUnknown(nil, args))
+		s.respond(nil, command.AppendUnknown(nil, args))
 	}
 }
 
@@ -225,8 +225,8 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 		s.forwardKeyed(cmd, args, slot, srv, frame)
 		return true
 	}
-	if free, answered := s.awaitSlot(cmd, slot); !free {
-		return answered
+	if free, replied := s.awaitSlot(cmd, slot); !free {
+		return replied
 	}
 	s.fail(cmd, l.noOwner(slot))
 	return true
@@ -258,7 +258,7 @@ func (s *session) forwardKeyed(cmd *command.Command, args [][]byte, slot int, sr
 func (s *session) permitted(cmd *command.Command) bool {
 	refusal := s.l.table.Limits.DisabledError(cmd)
 	if refusal != "" {
-		s.answer(cmd, []byte(refusal))
+		s.respond(cmd, []byte(refusal))
 	}
 	return refusal == ""
 }

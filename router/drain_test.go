@@ -39,7 +39,7 @@ func TestStopDelivers(t *testing.T) {
 		scripts = append(scripts, s)
 	}
 	clients[0].send("get big\r\n") // exceeds the socket buffers, so Stop must wait for the reader
-	resptest.WaitFor(t, "all is with the servers", func() bool {
+	resptest.WaitFor(t, "the requests to reach the servers", func() bool {
 		stats, err := r.gatherServers(t.Context())
 		sum := 0
 		for _, s := range stats {
@@ -49,7 +49,7 @@ func TestStopDelivers(t *testing.T) {
 	})
 	stopped := make(chan error, 1)
 	go func() {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
 		stopped <- r.Stop(ctx)
 	}()
@@ -108,7 +108,7 @@ func TestStopIsBounded(t *testing.T) {
 	if err := r.Stop(ctx); err != nil {
 		t.Error(err)
 	}
-	if took := time.Since(start); took > patience/2 {
+	if took := time.Since(start); took > testTimeout/2 {
 		t.Errorf("took %v", took)
 	}
 	if n := r.clients.Load(); n != 0 {
@@ -237,7 +237,7 @@ func TestStopWhileConnecting(t *testing.T) {
 						return
 					}
 					defer conn.Close() // the router must close it first
-					_ = conn.SetDeadline(time.Now().Add(patience))
+					_ = conn.SetDeadline(time.Now().Add(testTimeout))
 					_, _ = io.WriteString(conn, "select 3\r\nget who\r\nmget a b c d\r\ncodis.x\r\nselect 4\r\nget who\r\n")
 					wg.Go(func() {
 						if _, err := io.Copy(io.Discard, conn); errors.Is(err, os.ErrDeadlineExceeded) {
@@ -306,7 +306,7 @@ func descriptors(tb testing.TB) int {
 	return len(entries)
 }
 
-func TestStopOfARouterThatNeverRan(t *testing.T) {
+func TestStopBeforeStart(t *testing.T) {
 	t.Parallel()
 	r, err := New(Config{Addr: "127.0.0.1:0"}, echoAdmin{})
 	if err != nil {
@@ -349,7 +349,7 @@ func TestStartErrors(t *testing.T) {
 		{"port in use", Config{Addr: busyTCP.Addr().String()}, []string{"--addr", busyTCP.Addr().String(), "in use"}},
 		{"foreign address", Config{Addr: "192.0.2.1:0"}, []string{"--addr", "192.0.2.1:0"}},
 		{"socket in use", Config{Unix: path("busy")}, []string{"--unix", path("busy"), "another process"}},
-		{"socket in use by somebody who is busy", Config{Unix: path("crowded")}, []string{"--unix", path("crowded")}},
+		{"socket in use with a full backlog", Config{Unix: path("crowded")}, []string{"--unix", path("crowded")}},
 		{"a regular file", Config{Unix: path("file")}, []string{"--unix", path("file"), "in use"}},
 		{"a directory", Config{Unix: dir}, []string{"--unix", dir}},
 		{"no such directory", Config{Unix: path("none/s")}, []string{"--unix", path("none/s")}},
@@ -445,14 +445,14 @@ func stopInTime(tb testing.TB, r *Router) error {
 	tb.Helper()
 	done := make(chan error, 1)
 	go func() { // the channel is buffered, so a late result does not block
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
 		done <- errors.Join(r.Stop(ctx), ctx.Err())
 	}()
 	select {
 	case err := <-done:
 		return err
-	case <-time.After(2 * patience):
+	case <-time.After(2 * testTimeout):
 		tb.Fatal("Stop hangs")
 		return nil
 	}

@@ -126,7 +126,7 @@ func (b *backend) take(q *request, reply []byte) {
 // error, but the writes are not undone.
 func (b *backend) waited(info []byte) {
 	d := b.durable
-	want, asked, reply := d.want, d.want+d.others, d.counted
+	want, requested, reply := d.want, d.want+d.others, d.counted
 	d.want, d.others, d.counted = 0, 0, d.counted[:0]
 	counted, ok := resp.Int(reply)
 	own := b.l.table.Members[b.srv.Group].Among(routing.ParseReplicas(info), counted)
@@ -135,7 +135,7 @@ func (b *backend) waited(info []byte) {
 	case !ok:
 		shortage = resp.AppendError(nil, fmt.Sprintf(unconfirmedPrefix[1:]+" on group %d's master, but WAIT failed: %.200q; a failover may lose it", b.srv.Group, reply))
 	case own >= want:
-	case counted >= asked && b.l.table.Limits.DurableReplicas > 0:
+	case counted >= requested && b.l.table.Limits.DurableReplicas > 0:
 		// Replicas outside the group were faster. The held writes join the next batch, whose WAIT requires more replicas.
 		d.others, d.writes = counted-own, true
 		b.seal()
@@ -182,8 +182,8 @@ func (s *server) countWrites(n uint64) {
 	}
 }
 
-// answeredWrites returns how many writes a reply acknowledges.
-func answeredWrites(q *request, reply []byte) uint64 {
+// ackedWrites returns how many writes a reply acknowledges.
+func ackedWrites(q *request, reply []byte) uint64 {
 	whole := q.whole()
 	if whole.readonly || whole.isWait || reply[0] == '-' {
 		return 0

@@ -47,13 +47,13 @@ func TestDurableWrites(t *testing.T) {
 				t.Errorf("%.40s: got %q", command, got)
 			}
 		}()
-		w.wantSilent()
+		w.wantNoReply()
 	}
 	tx := dialWire(t, n.r)
 	tx.wantReply("+OK\r\n", "MULTI")
 	tx.wantReply("+QUEUED\r\n", "SET", keys[0], "2")
 	tx.send("EXEC\r\n")
-	tx.wantSilent()
+	tx.wantNoReply()
 	defer tx.wantNext("*1\r\n+OK\r\n")
 	if got := reader.do("GET", keys[0]); got[0] != '$' {
 		t.Errorf("a reader of another session got %q", got)
@@ -227,7 +227,7 @@ func TestDurableOrder(t *testing.T) {
 }
 
 // TestPauseWaitsForDurableWrite checks that a write counts as in flight while it waits for replicas.
-func TestDurableDrain(t *testing.T) {
+func TestPauseWaitsForDurableWrite(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{}, "durability-replicas", "1")
 	key := keysOf(n.r, 1, 1, "k")[0]
@@ -235,16 +235,16 @@ func TestDurableDrain(t *testing.T) {
 	w.wantReply("+OK\r\n", "SET", key, "1")
 	n.replica.Pause(t)
 	w.send("SET " + key + " 2\r\n")
-	resptest.WaitFor(t, "the write is at the master", func() bool { return n.ask(n.master, "GET", key) == "2" })
+	resptest.WaitFor(t, "the write is at the master", func() bool { return n.direct(n.master, "GET", key) == "2" })
 	n.begin(topology.PromotionSwitchover)
-	n.wantNotAcked("a WAIT is under way")
+	n.wantNotAcked("a WAIT is in flight")
 	n.replica.Continue(t)
 	w.wantNext("+OK\r\n")
 	n.waitAcked()
 }
 
 // TestDurableAfterMigration checks that a write waits for the replicas of its slot's new group.
-func TestDurableThroughAMove(t *testing.T) {
+func TestDurableAfterMigration(t *testing.T) {
 	t.Parallel()
 	m := newMover(t, Config{})
 	key := m.keys(1, "k")[0]
@@ -303,7 +303,7 @@ func TestDurableLosesNothing(t *testing.T) {
 	n.set("durability-replicas", "0")
 	for i, key := range keys {
 		var got int
-		_, _ = fmt.Sscan(n.ask(n.replica, "GET", key), &got)
+		_, _ = fmt.Sscan(n.direct(n.replica, "GET", key), &got)
 		if got < acknowledged[i] {
 			t.Errorf("%s: %d was acknowledged, the new master has %d", key, acknowledged[i], got)
 		}

@@ -53,7 +53,7 @@ func (p *pauses) adoptHolds(t *routing.Table) {
 
 // waitOrFail pauses a request that has been blocked since the given time. After hold-deadline, or if the queue is full,
 // it replies TRYAGAIN, with what as the cause.
-func (p *pauses) waitOrFail(s *session, cmd *command.Command, since int64, what string) (answered bool) {
+func (p *pauses) waitOrFail(s *session, cmd *command.Command, since int64, what string) (replied bool) {
 	l := p.l
 	limits := &l.table.Limits
 	deadline := since + int64(limits.HoldDeadline)
@@ -204,7 +204,7 @@ func (p *pauses) wait(s *session, since int64) bool {
 }
 
 // lostReply returns the reply for a request whose server failed. For PUBLISH that is 0 (COMMANDS P8).
-func (s *session) answerLost(q *request, reply []byte) []byte {
+func (s *session) lostReply(q *request, reply []byte) []byte {
 	switch {
 	case s.l.table.Limits.CloseOnLoss:
 		s.abort()

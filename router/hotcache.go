@@ -69,7 +69,7 @@ func (h *hotCache) read(s *session, cmd *command.Command, key []byte, slot int, 
 	if cached := k.Reply(int(s.poolKey()), frame, h.l.now); cached != nil {
 		h.last = k
 		h.l.stats.HotReads++
-		s.answer(cmd, cached.Bytes)
+		s.respond(cmd, cached.Bytes)
 		return true
 	}
 	read, until := hotkeys.Request{Lane: int(s.poolKey()), Frame: string(frame)}, int64(math.MaxInt64)
@@ -110,7 +110,7 @@ func (h *hotCache) repeat(s *session, buf []byte) int {
 	l.sampler.Wait--
 	l.stats.HotReads++
 	s.lastCommand = cached.Cmd
-	s.answer(cached.Cmd, cached.Bytes)
+	s.respond(cached.Cmd, cached.Bytes)
 	return len(frame)
 }
 
@@ -217,15 +217,15 @@ func (h *hotCache) storeValues(misses []hotMiss, read hotkeys.Request, values []
 
 // written sums a slot's writes over all loops. settled is set if none is in flight.
 func (r *Router) written(slot int) (sent uint32, settled bool) {
-	var answered uint32
+	var replied uint32
 	for _, l := range r.loops {
 		if !l.writes.Enabled.Load() {
 			return 0, false
 		}
-		answered += l.writes.Answered.Of(slot) // read first, so that a concurrent write appears to be in flight
+		replied += l.writes.Answered.Of(slot) // read first, so that a concurrent write appears to be in flight
 	}
 	for _, l := range r.loops {
 		sent += l.writes.Sent.Of(slot)
 	}
-	return sent, sent == answered
+	return sent, sent == replied
 }

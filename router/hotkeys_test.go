@@ -24,11 +24,11 @@ import (
 var hotSettings = []string{"hot-key-cache", "16mb", "hot-key-reads", "20"}
 
 // untilCached repeats a read until it is served from the cache.
-func untilKept(tb testing.TB, r *Router, w *wire, words ...string) {
+func untilCached(tb testing.TB, r *Router, w *wire, args ...string) {
 	tb.Helper()
-	resptest.WaitFor(tb, strings.Join(words, " ")+" is answered from the cache", func() bool {
+	resptest.WaitFor(tb, strings.Join(args, " ")+" is answered from the cache", func() bool {
 		before := hotReads(tb, r)
-		w.do(words...)
+		w.do(args...)
 		return hotReads(tb, r) > before
 	})
 }
@@ -57,15 +57,15 @@ func TestHotKeys(t *testing.T) {
 	}
 	for _, read := range []string{"GET string", "STRLEN string", "HGETALL hash", "HGET hash f", "ZRANGE zset 0 -1 WITHSCORES", "ZSCORE zset a",
 		"SMEMBERS set", "LRANGE list 0 -1", "GET none", "TYPE string"} {
-		words := strings.Fields(read)
-		untilKept(t, r, two, words...)
-		two.wantReply(direct.do(words...), words...)
+		args := strings.Fields(read)
+		untilCached(t, r, two, args...)
+		two.wantReply(direct.do(args...), args...)
 	}
 	direct.do("HELLO", "3")
 	for _, read := range []string{"HGETALL hash", "ZRANGE zset 0 -1 WITHSCORES", "ZSCORE zset a", "GET none"} {
-		words := strings.Fields(read)
-		untilKept(t, r, three, words...)
-		three.wantReply(direct.do(words...), words...)
+		args := strings.Fields(read)
+		untilCached(t, r, three, args...)
+		three.wantReply(direct.do(args...), args...)
 	}
 	// A write through the node is visible immediately on all its connections. Other writes become visible shortly.
 	for i := range 200 {
@@ -73,10 +73,10 @@ func TestHotKeys(t *testing.T) {
 		three.do("SET", "string", value)
 		two.wantReply(bulk(value), "GET", "string")
 	}
-	untilKept(t, r, two, "GET", "string")
+	untilCached(t, r, two, "GET", "string")
 	direct.do("SET", "string", "direct")
-	resptest.WaitFor(t, "the write that went past the node", func() bool { return two.do("GET", "string") == bulk("direct") })
-	untilKept(t, r, two, "GET", "string")
+	resptest.WaitFor(t, "the direct write", func() bool { return two.do("GET", "string") == bulk("direct") })
+	untilCached(t, r, two, "GET", "string")
 	two.do("FLUSHALL")
 	two.wantReply("$-1\r\n", "GET", "string")
 	// An expired key is dropped without waiting for an invalidation.
@@ -89,7 +89,7 @@ func TestHotKeys(t *testing.T) {
 	}
 	two.wantReply("$-1\r\n", "GET", "string")
 	// Reads under WATCH or in a transaction bypass the cache.
-	untilKept(t, r, two, "GET", "string")
+	untilCached(t, r, two, "GET", "string")
 	before := hotReads(t, r)
 	two.do("WATCH", "string")
 	two.do("GET", "string")
@@ -108,7 +108,7 @@ func TestHotKeys(t *testing.T) {
 }
 
 // TestRepeatedRequestFastPath checks that a repeated request skips parsing only if the session's state gives it the same meaning.
-func TestSameRequestAgain(t *testing.T) {
+func TestRepeatedRequestFastPath(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
 	server := resptest.StartRedis(t)
@@ -129,7 +129,7 @@ func TestSameRequestAgain(t *testing.T) {
 			want: "-ERR Can't execute 'get': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context\r\n"},
 	} {
 		w.do("SET", "k", "1")
-		untilKept(t, r, w, "GET", "k")
+		untilCached(t, r, w, "GET", "k")
 		other := dialWire(t, r)
 		if c.before != "" {
 			other.do(strings.Fields(c.before)...)
@@ -151,7 +151,7 @@ func TestHotKeysSpareTheServer(t *testing.T) {
 	clients := make([]*wire, 10)
 	for i := range clients {
 		clients[i] = dialWire(t, r)
-		untilKept(t, r, clients[i], "GET", "k")
+		untilCached(t, r, clients[i], "GET", "k")
 	}
 	server.Do(t, "CONFIG", "RESETSTAT")
 	const reads = 1000
@@ -171,7 +171,7 @@ func TestHotKeysSpareTheServer(t *testing.T) {
 }
 
 // TestHotKeysSurviveTopologyChanges checks read-your-writes on one node during migrations, switchovers and connection failures.
-func TestHotKeysMoveAlong(t *testing.T) {
+func TestHotKeysSurviveTopologyChanges(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2}, hotSettings...)
 	keys := append(keysOf(n.r, 1, 2, "a"), keysOf(n.r, 2, 1, "b")...)
@@ -226,8 +226,8 @@ func TestKeyOnly(t *testing.T) {
 		"SINTER k l": false, "XPENDING k g": false, "MEMORY USAGE k": false, "EVAL_RO x 1 k": false, "XREAD STREAMS k 0": false,
 	} {
 		args := [][]byte{}
-		for word := range strings.FieldsSeq(line) {
-			args = append(args, []byte(word))
+		for arg := range strings.FieldsSeq(line) {
+			args = append(args, []byte(arg))
 		}
 		if got := command.Lookup(args[0]).Resolve(args).Flags.Has(command.FlagKeyOnly); got != want {
 			t.Errorf("%s: %t, want %t", line, got, want)

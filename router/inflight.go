@@ -186,7 +186,7 @@ func (s *server) killAll(ctx context.Context, pending []unsettledConn) error {
 		return err
 	}
 	defer client.Close()
-	runID, err := askRunID(ctx, client)
+	runID, err := fetchRunID(ctx, client)
 	if err != nil {
 		return err
 	}
@@ -250,7 +250,7 @@ func (r *Router) killFormer(ctx context.Context, client *resp.Client) error {
 }
 
 // fetchRunID returns a server's run ID, which changes on restart.
-func askRunID(ctx context.Context, client *resp.Client) (string, error) {
+func fetchRunID(ctx context.Context, client *resp.Client) (string, error) {
 	reply, err := client.Do(ctx, "INFO", "server")
 	if err != nil {
 		return "", err

@@ -102,9 +102,9 @@ func TestInfoSections(t *testing.T) {
 	if addr := r.Addr(); !strings.HasSuffix(addr, ":"+all["Server"]["tcp_port"]) {
 		t.Errorf("tcp_port %s, listening on %s", all["Server"]["tcp_port"], addr)
 	}
-	for words, more := range map[string]int{"all": 1, "everything": 1, "default": 0, "server all": 1} {
-		if got := parseSections(t, textOf(t, w.do(append([]string{"INFO"}, strings.Fields(words)...)...))); len(got) != len(all)+more {
-			t.Errorf("%q: %d sections, want %d", words, len(got), len(all)+more)
+	for args, more := range map[string]int{"all": 1, "everything": 1, "default": 0, "server all": 1} {
+		if got := parseSections(t, textOf(t, w.do(append([]string{"INFO"}, strings.Fields(args)...)...))); len(got) != len(all)+more {
+			t.Errorf("%q: %d sections, want %d", args, len(got), len(all)+more)
 		}
 	}
 	if got := parseSections(t, textOf(t, w.do("INFO", "CPU", "nosuch", "Clients"))); len(got) != 2 {
@@ -138,11 +138,11 @@ func TestInfoKeyspace(t *testing.T) {
 	for db, n := range want {
 		w.wantReply("+OK\r\n", "SELECT", strconv.Itoa(db))
 		for i := range n[0] {
-			words := []string{"SET", fmt.Sprintf("key%d", i), "v"}
+			args := []string{"SET", fmt.Sprintf("key%d", i), "v"}
 			if i < n[1] {
-				words = append(words, "EX", "1000")
+				args = append(args, "EX", "1000")
 			}
-			w.wantReply("+OK\r\n", words...)
+			w.wantReply("+OK\r\n", args...)
 		}
 	}
 	got := freshInfo(t, w)["Keyspace"]
@@ -164,7 +164,7 @@ func TestInfoKeyspace(t *testing.T) {
 	}
 	servers[0].Kill() // INFO must still report the other servers
 	if got := parseSections(t, textOf(t, w.do("INFO"))); got["Server"] == nil || got["Keyspace"] == nil {
-		t.Errorf("one server away: %v", got)
+		t.Errorf("one server down: %v", got)
 	}
 }
 
@@ -173,7 +173,7 @@ func TestInfoOfTools(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{})
 	ctx := t.Context()
-	c := redis.NewClient(&redis.Options{Addr: r.Addr(), ReadTimeout: patience})
+	c := redis.NewClient(&redis.Options{Addr: r.Addr(), ReadTimeout: testTimeout})
 	defer c.Close()
 	if err := c.Set(ctx, "a", "1", 0).Err(); err != nil {
 		t.Fatal(err)
@@ -204,9 +204,9 @@ func TestInfoOfTools(t *testing.T) {
 	// GUIs send these on connect. The errors must leave the connection usable.
 	pinned := c.Conn()
 	defer pinned.Close()
-	for _, words := range [][]any{{"LATENCY", "DOCTOR"}, {"CLUSTER", "INFO"}, {"MEMORY", "STATS"}} {
-		if err := pinned.Do(ctx, words...).Err(); err == nil || !strings.HasPrefix(err.Error(), "ERR ") {
-			t.Errorf("%v: %v", words, err)
+	for _, args := range [][]any{{"LATENCY", "DOCTOR"}, {"CLUSTER", "INFO"}, {"MEMORY", "STATS"}} {
+		if err := pinned.Do(ctx, args...).Err(); err == nil || !strings.HasPrefix(err.Error(), "ERR ") {
+			t.Errorf("%v: %v", args, err)
 		}
 	}
 	if err := pinned.Ping(ctx).Err(); err != nil {

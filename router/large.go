@@ -95,7 +95,7 @@ const (
 
 // spliceable reports whether the proxy can forward the reply without reading it.
 func spliceable(q *request) bool {
-	return q != nil && q.sess != nil && q.then == nil && q.parent == nil && q.readonly && !q.silent && q.traced == nil
+	return q != nil && q.sess != nil && q.then == nil && q.parent == nil && q.readonly && !q.muted && q.traced == nil
 }
 
 // startSplice diverts the rest of a large bulk reply into a pipe. b.in holds the reply's head.
@@ -120,7 +120,7 @@ func (b *backend) startSplice() {
 func (b *backend) finishSplice(p *poll.Pipe) bool {
 	b.progress = b.l.now
 	q := b.fifo.peek()
-	if !spliceable(q) || q.sess.head != q || q.bound && !b.l.leased() {
+	if !spliceable(q) || q.sess.head != q || q.needsLease && !b.l.leased() {
 		return false
 	}
 	b.fifo.pop()

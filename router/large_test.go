@@ -50,14 +50,14 @@ func TestLargeValues(t *testing.T) {
 				}
 				got := make([]byte, len(want))
 				if _, err := io.ReadFull(w.r, got); err != nil || !bytes.Equal(got, want) {
-					t.Errorf("client %d, round %d: other bytes came back: %v", client, round, err)
+					t.Errorf("client %d, round %d: the replies differ: %v", client, round, err)
 					return
 				}
 			}
 		})
 	}
 	wg.Wait()
-	resptest.WaitFor(t, "all buffers are given back", func() bool {
+	resptest.WaitFor(t, "all buffers are released", func() bool {
 		var lent int64
 		_ = r.eachLoop(t.Context(), func(l *loop) { lent += l.pool.Lent() })
 		return lent == 0
@@ -70,7 +70,7 @@ func TestPartOfARequestKeepsNoLargeBuffer(t *testing.T) {
 	large := resp.AppendCommand(nil, []byte("SET"), []byte("k"), make([]byte, 1<<20))
 	round(l, s, large, make([][]byte, 2))
 	if s.expected == 0 {
-		t.Fatal("no large request is expected: the test tests nothing")
+		t.Fatal("no large request is expected: the test is ineffective")
 	}
 	feed(s, large[:20])
 	if held := cap(s.in); held == 0 || held > 512 {
@@ -85,16 +85,16 @@ func TestLargeRepliesAreReadAlone(t *testing.T) {
 	get := resp.AppendCommandStrings(nil, "GET", "k")
 	b := l.servers[l.table.Slots[topology.SlotOf([]byte("k"))].Master].conns[0]
 	large := resp.AppendBulk(nil, make([]byte, 64<<10))
-	ask := func(n int) {
+	query := func(n int) {
 		feed(s, bytes.Repeat(get, n))
 		l.flush()
 	}
 	if room, _ := b.Room(); room != nil {
 		t.Fatalf("before any reply there is room for %d bytes", len(room))
 	}
-	ask(1)
+	query(1)
 	feed(b, large)
-	ask(2)
+	query(2)
 	room, more := b.Room()
 	if len(room) != len(large) || !more {
 		t.Errorf("with two replies to come there is room for %d bytes, more %t; want %d, true", len(room), more, len(large))
@@ -102,22 +102,22 @@ func TestLargeRepliesAreReadAlone(t *testing.T) {
 	const part = 40_000
 	b.Readable(room[:copy(room, large[:part])])
 	if rest, _ := b.Room(); len(rest) != len(large)-part || &rest[0] != &room[part] {
-		t.Errorf("behind %d of %d bytes there is room for %d", part, len(large), len(rest))
+		t.Errorf("after %d of %d bytes there is room for %d", part, len(large), len(rest))
 	}
 	feed(b, large[part:])
 	if _, more := b.Room(); more {
-		t.Error("more is expected behind the last reply")
+		t.Error("more is expected after the last reply")
 	}
 	feed(b, large)
-	ask(1)
+	query(1)
 	feed(b, resp.AppendBulk(nil, []byte("small")))
 	if room, _ := b.Room(); room != nil || b.in != nil {
-		t.Errorf("behind a small reply there is room for %d bytes", len(room))
+		t.Errorf("after a small reply there is room for %d bytes", len(room))
 	}
 }
 
 // TestRequestsAreBatched checks that even requests of 64 KB share one write, so that the server wakes up once.
-func TestRequestsOfManyClientsLeaveTogether(t *testing.T) {
+func TestRequestsAreBatched(t *testing.T) {
 	l, s := newSinkLoop(t)
 	to := l.servers[l.table.Slots[topology.SlotOf([]byte("k"))].Master].conns[0].conn.(*sink)
 	set := resp.AppendCommand(nil, []byte("SET"), []byte("k"), make([]byte, 64<<10))

@@ -14,7 +14,7 @@ const (
 )
 
 // needsLease reports whether a command may be served only under a lease (SAFETY L1).
-func (l *loop) bound(cmd *command.Command) bool {
+func (l *loop) needsLease(cmd *command.Command) bool {
 	switch mode := l.table.Limits.QuorumLoss; {
 	case !l.hadLease:
 		// The table dates from the previous process. The cluster does not wait for this process's acknowledgements before its first
@@ -39,9 +39,9 @@ func (s *session) withoutLease(cmd *command.Command) (taken bool) {
 		return false
 	}
 	if cmd.Policy == command.PolicyLocal {
-		s.answer(cmd, []byte(unconfirmedText))
+		s.respond(cmd, []byte(unconfirmedText))
 	} else {
-		s.answer(cmd, []byte(noLeaseText))
+		s.respond(cmd, []byte(noLeaseText))
 	}
 	return true
 }
@@ -83,7 +83,7 @@ func (b *backend) lapsed() bool { return !b.l.leased() || b.lapses != b.l.lapses
 // carriesBound reports whether any queued request needs a lease.
 func (b *backend) carriesBound() bool {
 	for q := range b.fifo.all() {
-		if q.whole().bound {
+		if q.whole().needsLease {
 			return true
 		}
 	}
@@ -94,7 +94,7 @@ func (b *backend) carriesBound() bool {
 // reassigned, so the server's reply cannot be trusted (SAFETY L2).
 func (l *loop) loseLease(q *request) {
 	l.stats.LeaseLost++
-	q.bound = false
+	q.needsLease = false
 	s := q.sess
 	l.complete(q, []byte(leaseLostText))
 	if s != nil {

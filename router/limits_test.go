@@ -80,16 +80,16 @@ func TestRequestLimits(t *testing.T) {
 	}
 	for _, tt := range tests { // not parallel: they share the settings
 		before := dialWire(t, v.r)
-		answer, closed := exchange(t, v.r.Addr(), tt.over)
-		if closed || strings.HasPrefix(answer, "-") {
-			t.Fatalf("%s by default: %.100q, closed %v", tt.name, answer, closed)
+		reply, closed := exchange(t, v.r.Addr(), tt.over)
+		if closed || strings.HasPrefix(reply, "-") {
+			t.Fatalf("%s by default: %.100q, closed %v", tt.name, reply, closed)
 		}
 		v.set(tt.setting...)
-		if answer, closed = exchange(t, v.r.Addr(), tt.fits); closed || strings.HasPrefix(answer, "-") {
-			t.Errorf("%s at the limit: %.100q, closed %v", tt.name, answer, closed)
+		if reply, closed = exchange(t, v.r.Addr(), tt.fits); closed || strings.HasPrefix(reply, "-") {
+			t.Errorf("%s at the limit: %.100q, closed %v", tt.name, reply, closed)
 		}
-		if answer, closed = exchange(t, v.r.Addr(), tt.over); !closed || answer != protocolErrorReply(tt.text) {
-			t.Errorf("%s over the limit: %.100q, closed %v", tt.name, answer, closed)
+		if reply, closed = exchange(t, v.r.Addr(), tt.over); !closed || reply != protocolErrorReply(tt.text) {
+			t.Errorf("%s over the limit: %.100q, closed %v", tt.name, reply, closed)
 		}
 		_, _ = before.conn.Write([]byte(tt.over)) // the node may close the connection during the write
 		if got := before.read(); got != protocolErrorReply(tt.text) {
@@ -102,14 +102,14 @@ func TestRequestLimits(t *testing.T) {
 
 // TestSessionLimits checks that exceeding a transaction, subscription or blocking limit returns an error that names the setting,
 // and keeps the existing state.
-func TestLimitsOfSessions(t *testing.T) {
+func TestSessionLimits(t *testing.T) {
 	t.Parallel()
 	v := newLive(t, 1, Config{Loops: 1}, "transaction-max-commands", "2", "pubsub-max-channels", "2", "pubsub-max-patterns", "1", "blocked-max-keys", "2")
 	w, waits := dialWire(t, v.r), dialWire(t, v.r)
-	over := func(setting string, words ...string) {
+	over := func(setting string, args ...string) {
 		t.Helper()
-		if got := w.do(words...); !strings.HasPrefix(got, "-ERR ") || !strings.HasSuffix(got, "see CODIS.CONFIG GET "+setting+"\r\n") {
-			t.Errorf("%q: %q", words, got)
+		if got := w.do(args...); !strings.HasPrefix(got, "-ERR ") || !strings.HasSuffix(got, "see CODIS.CONFIG GET "+setting+"\r\n") {
+			t.Errorf("%q: %q", args, got)
 		}
 	}
 	w.send("MULTI\r\nSET k 1\r\nSET k 2\r\n")
@@ -218,7 +218,7 @@ func TestOutputBufferLimit(t *testing.T) {
 }
 
 // TestHeldRepliesCountAsOutput checks that replies waiting for an earlier one count toward the output limit.
-func TestOutputOfRepliesThatWait(t *testing.T) {
+func TestHeldRepliesCountAsOutput(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})
 	v := &live{tb: t, r: r, state: newState(t, servers[0].Addr, servers[1].Addr)}
@@ -322,8 +322,8 @@ func TestUnauthenticatedLimits(t *testing.T) {
 		{"11 arguments", array(11, "PING"), protocolErrorReply("unauthenticated multibulk length"), true},
 		{"16 KB", "*2\r\n" + bulk("PING") + bulk(strings.Repeat("x", 16<<10)), noAuthText, false},
 		{"more than 16 KB", "*2\r\n" + bulk("PING") + bulk(strings.Repeat("x", 16<<10+1)), protocolErrorReply("unauthenticated bulk length"), true},
-		{"more than 16 KB behind AUTH", auth + "*2\r\n" + bulk("ECHO") + bulk(strings.Repeat("x", 20_000)), okText + bulk(strings.Repeat("x", 20_000)), false},
-		{"20 arguments behind AUTH", auth + array(20, "DEL"), okText + ":0\r\n", false},
+		{"more than 16 KB after AUTH", auth + "*2\r\n" + bulk("ECHO") + bulk(strings.Repeat("x", 20_000)), okText + bulk(strings.Repeat("x", 20_000)), false},
+		{"20 arguments after AUTH", auth + array(20, "DEL"), okText + ":0\r\n", false},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -392,10 +392,10 @@ func TestOperatorsReserve(t *testing.T) {
 	operator.wantReply("+OK\r\n", "AUTH", "secret")
 	operator.wantReply("*1\r\n$11\r\nCODIS.SLOTS\r\n", "CODIS.SLOTS")
 	operator.wantReply("+OK\r\n", "CLIENT", "SETNAME", "me")
-	for _, words := range [][]string{{"GET", "a"}, {"PING"}, {"NOSUCH"}, {"DBSIZE"}} {
+	for _, args := range [][]string{{"GET", "a"}, {"PING"}, {"NOSUCH"}, {"DBSIZE"}} {
 		w := dialWire(t, v.r)
 		w.wantReply("+OK\r\n", "AUTH", "secret")
-		w.wantReply(maxClientsText, words...)
+		w.wantReply(maxClientsText, args...)
 		w.wantClosed()
 	}
 	waitClients(t, v.r, 3) // rejected clients no longer count
@@ -411,7 +411,7 @@ func TestOperatorsReserve(t *testing.T) {
 }
 
 // TestDescriptorsCapMaxClients also checks that the node warns only once.
-func TestDescriptors(t *testing.T) {
+func TestDescriptorsCapMaxClients(t *testing.T) {
 	t.Parallel()
 	log := new(logRecorder)
 	v := newLive(t, 1, Config{Logger: slog.New(log)}, "maxclients", "16000000")

@@ -39,19 +39,19 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 	case command.LocalPing:
 		switch {
 		case s.l.r.draining.Load():
-			s.answer(cmd, []byte(drainingText))
+			s.respond(cmd, []byte(drainingText))
 		case len(args) <= 2 && s.subs.active() && s.protocol != resp.RESP3:
 			b := resp.AppendBulkString(resp.AppendArray(nil, 2), "pong")
-			s.answer(cmd, resp.AppendBulk(b, bytes.Join(args[1:], nil)))
+			s.respond(cmd, resp.AppendBulk(b, bytes.Join(args[1:], nil)))
 		case len(args) == 1:
-			s.answer(cmd, []byte(pongText))
+			s.respond(cmd, []byte(pongText))
 		case len(args) == 2:
-			s.answer(cmd, resp.AppendBulk(nil, args[1]))
+			s.respond(cmd, resp.AppendBulk(nil, args[1]))
 		default: // the arity in the table has no upper bound
-			s.answer(cmd, cmd.AppendArityError(nil))
+			s.respond(cmd, cmd.AppendArityError(nil))
 		}
 	case command.LocalEcho:
-		s.answer(cmd, resp.AppendBulk(nil, args[1]))
+		s.respond(cmd, resp.AppendBulk(nil, args[1]))
 	case command.LocalSubscribe:
 		return s.l.pubsub.subscribe(s, cmd, args)
 	case command.LocalUnsubscribe:
@@ -66,20 +66,20 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 	case command.LocalKillScript:
 		s.l.scripts.kill(s, cmd, args)
 	case command.LocalEmptyArray:
-		s.answer(cmd, []byte("*0\r\n"))
+		s.respond(cmd, []byte("*0\r\n"))
 	case command.LocalEmptyMap:
-		s.answerAs(cmd, resp.AppendMap(nil, 0))
+		s.respondAs(cmd, resp.AppendMap(nil, 0))
 	case command.LocalModules:
 		if s.l.awaitsCatalog(s) {
 			return false
 		}
-		s.answerAs(cmd, resp.Append(nil, s.l.r.commands.Modules()))
+		s.respondAs(cmd, resp.Append(nil, s.l.r.commands.Modules()))
 	case command.LocalMonitor:
 		startMonitor(s, cmd)
 	case command.LocalWhoAmI:
-		s.answer(cmd, resp.AppendBulkString(nil, s.login.name()))
+		s.respond(cmd, resp.AppendBulkString(nil, s.login.name()))
 	case command.LocalCategories:
-		s.answer(cmd, users.Categories(s.l.r.commands.Catalog(), args))
+		s.respond(cmd, users.Categories(s.l.r.commands.Catalog(), args))
 	case command.LocalUsers:
 		s.login.manageUsers(s, cmd, args)
 	case command.LocalMulti:
@@ -88,13 +88,13 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 		s.txn.discard(s, cmd)
 	case command.LocalUnwatch:
 		s.txn.unwatch()
-		s.answer(cmd, []byte(okText))
+		s.respond(cmd, []byte(okText))
 	case command.LocalSelect:
 		db, refusal := s.parseDB(args[1])
 		if refusal == "" {
 			s.db = db
 		}
-		s.answer(cmd, []byte(cmp.Or(refusal, okText)))
+		s.respond(cmd, []byte(cmp.Or(refusal, okText)))
 	case command.LocalAuth:
 		return s.login.auth(s, cmd, args)
 	case command.LocalHello:
@@ -103,29 +103,29 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 		}
 		return s.hello(cmd, args)
 	case command.LocalQuit:
-		s.answer(cmd, []byte(okText))
+		s.respond(cmd, []byte(okText))
 		s.close()
 	case command.LocalReset:
 		s.reset()
-		s.answer(cmd, []byte(resetText))
+		s.respond(cmd, []byte(resetText))
 	case command.LocalTime:
 		now := time.Now()
-		s.answer(cmd, resp.Append(nil, resp.List{strconv.FormatInt(now.Unix(), 10), strconv.Itoa(now.Nanosecond() / 1000)}))
+		s.respond(cmd, resp.Append(nil, resp.List{strconv.FormatInt(now.Unix(), 10), strconv.Itoa(now.Nanosecond() / 1000)}))
 	case command.LocalReadonly:
 		s.readFrom = routing.ReadReplica
 		if s.l.table.ReadFrom == routing.ReadNearest {
 			s.readFrom = routing.ReadNearest
 		}
-		s.answer(cmd, []byte(okText))
+		s.respond(cmd, []byte(okText))
 	case command.LocalReadwrite:
 		s.readFrom = routing.ReadMaster
-		s.answer(cmd, []byte(okText))
+		s.respond(cmd, []byte(okText))
 	case command.LocalCommand:
-		s.answerAs(cmd, s.l.r.commands.Catalog().AppendReply(nil, args))
+		s.respondAs(cmd, s.l.r.commands.Catalog().AppendReply(nil, args))
 	case command.LocalHelp:
-		s.answer(cmd, command.AppendHelp(nil, cmd))
+		s.respond(cmd, command.AppendHelp(nil, cmd))
 	case command.LocalRole:
-		s.answer(cmd, resp.Append(nil, resp.List{"master", 0, resp.List{}}))
+		s.respond(cmd, resp.Append(nil, resp.List{"master", 0, resp.List{}}))
 	case command.LocalInfo, command.LocalConfigGet:
 		s.describeNode(cmd, args)
 	case command.LocalConfigSet:
@@ -135,18 +135,18 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 		for _, key := range args[1:] {
 			b = resp.AppendInt(b, int64(s.l.table.Placement.Slot(s.db, key)))
 		}
-		s.answer(cmd, b)
+		s.respond(cmd, b)
 	case command.LocalSlotsInfo, command.LocalSlotsScan:
-		if free, answered := s.awaitPromotion(cmd); !free {
-			return answered
+		if free, replied := s.awaitPromotion(cmd); !free {
+			return replied
 		}
 		s.readKeyspace(cmd, args)
 	case command.LocalSlotsMapping:
-		s.answer(cmd, keyscan.SlotsMapping(s.l.table, cmd, args, s.nullArray()))
+		s.respond(cmd, keyscan.SlotsMapping(s.l.table, cmd, args, s.nullArray()))
 	case command.LocalClientTracking:
 		return s.l.tracker.configure(s, cmd, args)
 	case command.LocalSlowLogGet, command.LocalSlowLogLen, command.LocalSlowLogReset:
-		s.answer(cmd, s.l.r.slowLog.Serve(s.login.account, cmd, args))
+		s.respond(cmd, s.l.r.slowLog.Serve(s.login.account, cmd, args))
 	default:
 		s.client(cmd, args)
 	}
@@ -203,10 +203,10 @@ func (s *session) configSet(cmd *command.Command, args [][]byte) {
 	r := s.l.r
 	switch {
 	case len(args) != 4 || !command.OptionIs(args[2], routing.EventsParameter):
-		s.answer(cmd, []byte(configSetText))
+		s.respond(cmd, []byte(configSetText))
 		return
 	case string(args[3]) == s.l.table.Limits.Events:
-		s.answer(cmd, []byte(okText))
+		s.respond(cmd, []byte(okText))
 		return
 	}
 	events, who := string(args[3]), s.login.asCaller(s)

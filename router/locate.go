@@ -97,31 +97,31 @@ func (lc *locator) span(use affinity.Use, refusal error) error {
 
 // Queries between nodes about their unsaved observations.
 const (
-	questionAffinities       = "AFFINITIES"
-	questionForgetAffinities = "FORGET-AFFINITIES"
+	queryAffinities       = "AFFINITIES"
+	queryForgetAffinities = "FORGET-AFFINITIES"
 )
 
 // Affinities returns what the reachable nodes have observed, but not yet saved in the replicated state.
 func (r *Router) Affinities(ctx context.Context) affinity.Record {
-	return r.askAffinities(ctx, questionAffinities)
+	return r.collectAffinities(ctx, queryAffinities)
 }
 
 // ForgetAffinities discards the unsaved observations of all reachable nodes.
 func (r *Router) ForgetAffinities(ctx context.Context) {
 	r.affinities.Forget()
-	r.askAffinities(ctx, questionForgetAffinities)
+	r.collectAffinities(ctx, queryForgetAffinities)
 }
 
-func (r *Router) askAffinities(ctx context.Context, question string) affinity.Record {
+func (r *Router) collectAffinities(ctx context.Context, query string) affinity.Record {
 	all := r.localAffinities(true)
 	if r.cfg.AskNodes == nil {
 		return all
 	}
-	ctx, cancel := context.WithTimeout(ctx, questionTimeout)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	for answer := range r.cfg.AskNodes(ctx, question, "UNCHECKED") {
+	for reply := range r.cfg.AskNodes(ctx, query, "UNCHECKED") {
 		var one affinity.Record
-		if json.Unmarshal(answer, &one) == nil {
+		if json.Unmarshal(reply, &one) == nil {
 			all = all.Merge(one)
 		}
 	}

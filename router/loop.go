@@ -160,7 +160,7 @@ func (l *loop) EndRound() {
 		l.frame = nil
 	}
 	if len(l.tracer.done) > 0 {
-		l.tracer.hand(l.r)
+		l.tracer.deliver(l.r)
 	}
 	if l.pauses.drained < l.table.Epoch {
 		l.pauses.checkDrained()
@@ -288,7 +288,7 @@ func (l *loop) tick(posted time.Time) {
 	}
 	l.pubsub.checkListeners()
 	l.tracker.broadcast.check()
-	if l.ticks%figuresTicks == 0 {
+	if l.ticks%rateTicks == 0 {
 		l.r.served[l.index].Store(l.stats.Totals(l.serverStats, l.hot.len()))
 	}
 	if l.ticks%trimTicks == 0 {

@@ -126,18 +126,18 @@ type ErrorRate struct {
 
 // Figures returns the node's recent rates. It is safe for concurrent use and waits for no loop.
 func (r *Router) Figures() Figures {
-	figures := Figures{Clients: r.clients.Load(), MemoryBytes: info.ResidentBytes(), Uptime: time.Since(r.started)}
-	recent, over := r.figures.Recent()
+	f := Figures{Clients: r.clients.Load(), MemoryBytes: info.ResidentBytes(), Uptime: time.Since(r.started)}
+	recent, over := r.rates.Recent()
 	if over <= 0 {
-		return figures
+		return f
 	}
-	figures.OpsPerSecond = float64(recent.Requests) / over.Seconds()
+	f.OpsPerSecond = float64(recent.Requests) / over.Seconds()
 	recent.EachError(func(code string, n uint64, addr string) {
 		rate := float64(n) / over.Seconds()
-		figures.Errors = append(figures.Errors, ErrorRate{Code: code, Server: addr, PerSecond: rate})
-		figures.ErrorsPerSecond += rate
+		f.Errors = append(f.Errors, ErrorRate{Code: code, Server: addr, PerSecond: rate})
+		f.ErrorsPerSecond += rate
 	})
-	slices.SortFunc(figures.Errors, func(a, b ErrorRate) int { return cmp.Compare(b.PerSecond, a.PerSecond) })
-	figures.P50, figures.P99 = recent.Data.Quantile(0.5), recent.Data.Quantile(0.99)
-	return figures
+	slices.SortFunc(f.Errors, func(a, b ErrorRate) int { return cmp.Compare(b.PerSecond, a.PerSecond) })
+	f.P50, f.P99 = recent.Data.Quantile(0.5), recent.Data.Quantile(0.99)
+	return f
 }

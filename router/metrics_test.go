@@ -49,9 +49,9 @@ func TestMetricsCountWhatWasSent(t *testing.T) {
 
 	const clients, rounds = 4, 100
 	var request []byte
-	for _, words := range [][]string{{"SET", "a", "1"}, {"GET", "a"}, {"INCR", "a"}, {"LPUSH", "a", "x"}, // an error
+	for _, args := range [][]string{{"SET", "a", "1"}, {"GET", "a"}, {"INCR", "a"}, {"LPUSH", "a", "x"}, // an error
 		{"MGET", "a", keysOf(r, 1, 1, "m")[0], keysOf(r, 2, 1, "m")[0]}, {"HSET", "h", "f", "v"}, {"PING"}, {"EVAL", "return 1", "0"}, {"SUNION", "a", "b"}} { // CROSSSLOT
-		request = resp.AppendCommandStrings(request, words...)
+		request = resp.AppendCommandStrings(request, args...)
 	}
 	want := map[string][2]float64{ // requests and errors per round
 		"string": {4, 0}, "list": {1, 1}, "hash": {1, 0}, "connection": {1, 0}, "scripting": {1, 0}, "set": {1, 1},
@@ -206,7 +206,7 @@ func TestMetricsLint(t *testing.T) {
 	}
 	for _, name := range slices.Collect(maps.Keys(gatherMetrics(t, registry))) {
 		if !strings.HasPrefix(name, "codis_") {
-			t.Errorf("%s has not our prefix", name)
+			t.Errorf("%s lacks the codis_ prefix", name)
 		}
 	}
 }

@@ -30,17 +30,17 @@ func startMonitor(s *session, cmd *command.Command) {
 	m := &monitoring{s: s, cmd: cmd, id: fmt.Sprint(r.token, ":", r.nextID.Add(1))}
 	s.monitor = m
 	s.inBackground(cmd, func(ctx context.Context) []byte {
-		m.ask(ctx, questionMonitor)
+		m.poll(ctx, queryMonitor)
 		r.spawn(m.run)
 		return []byte(okText)
 	})
 }
 
 func (m *monitoring) run(ctx context.Context) {
-	defer m.ask(ctx, questionEndMonitor)
+	defer m.poll(ctx, queryEndMonitor)
 	l, wanted := m.s.l, make(chan bool, 1)
 	for l.r.sleep(ctx, monitorInterval) {
-		lines, complete := monitor.Merge(m.ask(ctx, questionMonitor))
+		lines, complete := monitor.Merge(m.poll(ctx, queryMonitor))
 		l.post(func() { wanted <- m.deliver(lines, complete) })
 		select {
 		case more := <-wanted:
@@ -53,14 +53,14 @@ func (m *monitoring) run(ctx context.Context) {
 }
 
 // poll sends a query to all nodes, including this one, and returns the replies that arrive in time.
-func (m *monitoring) ask(ctx context.Context, question string) (answers [][]byte) {
+func (m *monitoring) poll(ctx context.Context, query string) (replies [][]byte) {
 	r := m.s.l.r
 	if r.cfg.PollNodes != nil {
-		ctx, cancel := context.WithTimeout(ctx, questionTimeout)
+		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 		defer cancel()
-		answers = slices.Collect(r.cfg.PollNodes(ctx, question, m.id))
+		replies = slices.Collect(r.cfg.PollNodes(ctx, query, m.id))
 	}
-	return append(answers, r.Answer([][]byte{[]byte(question), []byte(m.id)}))
+	return append(replies, r.Answer([][]byte{[]byte(query), []byte(m.id)}))
 }
 
 // deliver runs on the loop, and reports whether the client is still monitoring.

@@ -121,23 +121,23 @@ func (m *mover) keys(n int, prefix string) []string {
 }
 
 // at runs a command directly on a server.
-func (m *mover) at(server int, words ...string) string {
+func (m *mover) at(server int, args ...string) string {
 	m.tb.Helper()
 	client := m.servers[server].Client(m.tb)
 	defer client.Close()
-	reply, err := client.Do(context.Background(), words...)
+	reply, err := client.Do(context.Background(), args...)
 	if err != nil {
-		m.tb.Fatalf("%v at server %d: %v", words, server, err)
+		m.tb.Fatalf("%v at server %d: %v", args, server, err)
 	}
 	return reply.Text()
 }
 
 // wantNoReply fails if a reply arrives within 100 ms.
-func (w *wire) wantSilent() {
+func (w *wire) wantNoReply() {
 	w.tb.Helper()
 	_ = w.conn.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
 	if b, err := w.r.Peek(1); err == nil {
-		w.tb.Fatalf("an answer came: %q", b)
+		w.tb.Fatalf("unexpected reply: %q", b)
 	}
-	_ = w.conn.SetDeadline(time.Now().Add(patience))
+	_ = w.conn.SetDeadline(time.Now().Add(testTimeout))
 }

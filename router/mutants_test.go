@@ -41,33 +41,33 @@ func (x *mutant) config(cfg Config) Config {
 }
 
 // activate starts violating the rule.
-func (x *mutant) spoil(r *Router) { x.r.Store(r) }
+func (x *mutant) activate(r *Router) { x.r.Store(r) }
 
 // TestMutants checks that each rule's scenario passes on the real router and fails on its mutant. SAFETY.md defines the L and F
 // rules, and DESIGN.md the H rules.
 func TestMutants(t *testing.T) {
 	t.Parallel()
 	for name, m := range map[string]struct {
-		rule  func(l *loop)
-		story func(t *testing.T, x *mutant) (wrong string)
+		rule     func(l *loop)
+		scenario func(t *testing.T, x *mutant) (wrong string)
 	}{
-		"L2 no check of the lease at the reply":        {replyUnleased, storyOfALeaseLost},
-		"L3 the drain ignores requests that timed out": {forgetTimeouts, storyOfATimeout},
-		"L3 the hold is counted after the route":       {countWhenSent, storyOfAnOpening},
-		"L4 a connection older than its lease is used": {trustOpened, storyOfAnOldConnection},
-		"F4 a master that has restarted is trusted":    {trustRestarted, storyOfARestart},
-		"F3 the old master is used after a switchover": {keepMaster(), storyOfAPromotion},
-		"H1 kept replies outlive their key":            {missExpiry, storyOfAnExpiry},
-		"H2 kept replies outlive a change of master":   {keepReplies(), storyOfANewMaster},
-		"H2 kept replies outlive a move of their slot": {keepReplies(), storyOfAMove},
-		"H3 kept replies outlive a write":              {missWrites, storyOfAWrite},
+		"L2 no check of the lease at the reply":               {replyUnleased, leaseLossScenario},
+		"L3 the drain ignores requests that timed out":        {forgetTimeouts, timeoutScenario},
+		"L3 the hold is counted after the route":              {countWhenSent, openingScenario},
+		"L4 a connection older than its lease is used":        {trustOpened, oldConnectionScenario},
+		"F4 a master that has restarted is trusted":           {trustRestarted, restartScenario},
+		"F3 the old master is used after a switchover":        {keepMaster(), promotionScenario},
+		"H1 cached replies outlive their key":                 {missExpiry, expiryScenario},
+		"H2 cached replies outlive a switchover":              {keepReplies(), newMasterScenario},
+		"H2 cached replies outlive a migration of their slot": {keepReplies(), migrationScenario},
+		"H3 cached replies outlive a write":                   {missWrites, writeScenario},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			if wrong := m.story(t, new(mutant)); wrong != "" {
-				t.Errorf("as it is: %s", wrong)
+			if wrong := m.scenario(t, new(mutant)); wrong != "" {
+				t.Errorf("without the mutant: %s", wrong)
 			}
-			if wrong := m.story(t, &mutant{rule: m.rule}); wrong == "" {
+			if wrong := m.scenario(t, &mutant{rule: m.rule}); wrong == "" {
 				t.Error("the mutant was not caught")
 			}
 		})
@@ -77,7 +77,7 @@ func TestMutants(t *testing.T) {
 func replyUnleased(l *loop) {
 	for _, s := range l.sessions {
 		for q := s.head; q != nil; q = q.next {
-			q.bound = false
+			q.needsLease = false
 		}
 	}
 }
@@ -151,11 +151,11 @@ func (c *leased) lapse(tb testing.TB, r *Router) {
 	c.until.Store(2)
 }
 
-func storyOfALeaseLost(t *testing.T, x *mutant) (wrong string) {
+func leaseLossScenario(t *testing.T, x *mutant) (wrong string) {
 	var lease leased
 	server := resptest.StartRedis(t)
 	r := newRouter(t, x.config(lease.config()), newState(t, server.Addr))
-	x.spoil(r)
+	x.activate(r)
 	w := dialWire(t, r)
 	w.wantReply("+OK\r\n", "SET", "k", "1")
 	waitInflight(t, r, 0)
@@ -170,11 +170,11 @@ func storyOfALeaseLost(t *testing.T, x *mutant) (wrong string) {
 	return ""
 }
 
-func storyOfAnOldConnection(t *testing.T, x *mutant) (wrong string) {
+func oldConnectionScenario(t *testing.T, x *mutant) (wrong string) {
 	var lease leased
 	server := resptest.StartRedis(t)
 	r := newRouter(t, x.config(lease.config()), newState(t, server.Addr))
-	x.spoil(r)
+	x.activate(r)
 	waitInflight(t, r, 0)
 	server.Pause(t) // the dial succeeds, but the handshake stalls
 	w := dialWire(t, r)
@@ -189,9 +189,9 @@ func storyOfAnOldConnection(t *testing.T, x *mutant) (wrong string) {
 	return ""
 }
 
-func storyOfAnOpening(t *testing.T, x *mutant) (wrong string) {
+func openingScenario(t *testing.T, x *mutant) (wrong string) {
 	m := newMover(t, x.config(Config{}))
-	x.spoil(m.r)
+	x.activate(m.r)
 	m.servers[0].Pause(t)
 	w := dialWire(t, m.r)
 	w.send("SET " + m.keys(1, "k")[0] + " 1\r\n")
@@ -201,7 +201,7 @@ func storyOfAnOpening(t *testing.T, x *mutant) (wrong string) {
 	})
 	m.hold()
 	if m.acksAnyway() {
-		return "a hold was acknowledged while a request waited to be sent"
+		return "a pause was acknowledged while a request waited to be sent"
 	}
 	m.servers[0].Continue(t)
 	m.waitAcked()
@@ -209,22 +209,22 @@ func storyOfAnOpening(t *testing.T, x *mutant) (wrong string) {
 	return ""
 }
 
-func storyOfATimeout(t *testing.T, x *mutant) (wrong string) {
+func timeoutScenario(t *testing.T, x *mutant) (wrong string) {
 	m := newMover(t, x.config(Config{}))
-	x.spoil(m.r)
+	x.activate(m.r)
 	m.timeOut()
 	m.hold()
 	if m.acksAnyway() {
-		return "a hold was acknowledged though a server may run a request of the slot"
+		return "a pause was acknowledged though a server may run a request of the slot"
 	}
 	m.servers[0].Continue(t)
 	m.waitAcked()
 	return ""
 }
 
-func storyOfAPromotion(t *testing.T, x *mutant) (wrong string) {
+func promotionScenario(t *testing.T, x *mutant) (wrong string) {
 	n := newPromoter(t, x.config(Config{}))
-	x.spoil(n.r)
+	x.activate(n.r)
 	key := keysOf(n.r, 1, 1, "k")[0]
 	w := dialWire(t, n.r)
 	w.wantReply("+OK\r\n", "SET", key, "0")
@@ -232,21 +232,21 @@ func storyOfAPromotion(t *testing.T, x *mutant) (wrong string) {
 	n.waitAcked()
 	n.done()
 	w.do("SET", key, "new")
-	if got := n.ask(n.replica, "GET", key); got != "new" {
+	if got := n.direct(n.replica, "GET", key); got != "new" {
 		return fmt.Sprintf("the new master has %q", got)
 	}
 	return ""
 }
 
-func storyOfARestart(t *testing.T, x *mutant) (wrong string) {
+func restartScenario(t *testing.T, x *mutant) (wrong string) {
 	v, server := newRecorded(t, x.config(Config{}), "hold-deadline", "50ms")
-	x.spoil(v.r)
+	x.activate(v.r)
 	w := dialWire(t, v.r)
 	w.wantReply("+OK\r\n", "SET", "k", "1")
 	server.Kill()
 	server.Restart(t)
 	var got string
-	resptest.WaitFor(t, "an answer of either kind", func() bool {
+	resptest.WaitFor(t, "a value or an error", func() bool {
 		got = w.do("GET", "k")
 		return got[0] == '$' || strings.Contains(got, errBackendUnrecorded.Error())
 	})
@@ -295,14 +295,14 @@ func missWrites(l *loop) {
 
 // newCached returns clients of a router that has cached the value "old" for k, and of its server. The router does not read
 // invalidations, which simulates their delay.
-func newKept(t *testing.T, x *mutant, clock func() int64) (w, server *wire) {
+func newCached(t *testing.T, x *mutant, clock func() int64) (w, server *wire) {
 	t.Helper()
 	addr := resptest.StartRedis(t).Addr
 	r := newRouter(t, x.config(Config{Loops: 1, Clock: clock}), withSettings(t, newState(t, addr), hotSettings...))
-	x.spoil(r)
+	x.activate(r)
 	w = dialWire(t, r)
 	w.do("SET", "k", "old", "PX", "100000")
-	untilKept(t, r, w, "GET", "k")
+	untilCached(t, r, w, "GET", "k")
 	_ = r.eachLoop(t.Context(), func(l *loop) {
 		for _, b := range l.servers[0].allConns() {
 			if b.key.tracked() {
@@ -316,10 +316,10 @@ func newKept(t *testing.T, x *mutant, clock func() int64) (w, server *wire) {
 	return w, dialAddr(t, addr)
 }
 
-func storyOfAnExpiry(t *testing.T, x *mutant) (wrong string) {
+func expiryScenario(t *testing.T, x *mutant) (wrong string) {
 	var now atomic.Int64
 	now.Store(1)
-	w, server := newKept(t, x, now.Load)
+	w, server := newCached(t, x, now.Load)
 	server.do("DEL", "k") // simulate the expiry
 	now.Add(int64(100 * time.Second))
 	if got := w.do("GET", "k"); got != "$-1\r\n" {
@@ -328,8 +328,8 @@ func storyOfAnExpiry(t *testing.T, x *mutant) (wrong string) {
 	return ""
 }
 
-func storyOfAWrite(t *testing.T, x *mutant) (wrong string) {
-	w, _ := newKept(t, x, func() int64 { return 1 })
+func writeScenario(t *testing.T, x *mutant) (wrong string) {
+	w, _ := newCached(t, x, func() int64 { return 1 })
 	w.do("SET", "k", "new")
 	if got := w.do("GET", "k"); got != bulk("new") {
 		return fmt.Sprintf("got %q after a write through the same node", got)
@@ -338,37 +338,37 @@ func storyOfAWrite(t *testing.T, x *mutant) (wrong string) {
 }
 
 // migrationScenario reads a key whose new value exists only on the migration's target.
-func storyOfAMove(t *testing.T, x *mutant) (wrong string) {
+func migrationScenario(t *testing.T, x *mutant) (wrong string) {
 	m := newMover(t, x.config(Config{Loops: 1}), hotSettings...)
 	key := m.keys(1, "k")[0]
 	w := dialWire(t, m.r)
 	w.do("SET", key, "old")
-	untilKept(t, m.r, w, "GET", key)
-	x.spoil(m.r)
+	untilCached(t, m.r, w, "GET", key)
+	x.activate(m.r)
 	m.hold()
 	m.waitAcked()
 	m.servers[1].Do(t, "SET", key, "new")
 	m.apply(topology.SlotsSwitch{Job: m.job, Epoch: m.epoch})
-	untilKept(t, m.r, w, "GET", key)
+	untilCached(t, m.r, w, "GET", key)
 	if got := w.do("GET", key); got != bulk("new") {
 		return fmt.Sprintf("got %q, the slot's new group has another value", got)
 	}
 	return ""
 }
 
-func storyOfANewMaster(t *testing.T, x *mutant) (wrong string) {
+func newMasterScenario(t *testing.T, x *mutant) (wrong string) {
 	n := newPromoter(t, x.config(Config{Loops: 1}), hotSettings...)
 	key := keysOf(n.r, 1, 1, "k")[0]
 	w := dialWire(t, n.r)
 	w.do("SET", key, "old")
-	untilKept(t, n.r, w, "GET", key)
-	x.spoil(n.r)
+	untilCached(t, n.r, w, "GET", key)
+	x.activate(n.r)
 	n.begin(topology.PromotionSwitchover)
 	n.waitAcked()
 	n.waitCaughtUp()
 	n.done()
-	n.ask(n.replica, "SET", key, "new")
-	untilKept(t, n.r, w, "GET", key) // the cache serves nothing until the new master tracks the key
+	n.direct(n.replica, "SET", key, "new")
+	untilCached(t, n.r, w, "GET", key) // the cache serves nothing until the new master tracks the key
 	if got := w.do("GET", key); got != bulk("new") {
 		return fmt.Sprintf("got %q, the new master has another value", got)
 	}

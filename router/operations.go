@@ -30,15 +30,15 @@ func (s *session) masterOf(cmd *command.Command, slot int) (srv *server, taken b
 		}
 		return srv, false
 	}
-	if free, answered := s.awaitSlot(cmd, slot); !free {
-		return nil, answered
+	if free, replied := s.awaitSlot(cmd, slot); !free {
+		return nil, replied
 	}
 	s.fail(cmd, l.noOwner(slot))
 	return nil, true
 }
 
 // awaitSlot reports whether a slot is not paused. Otherwise the handler returns replied.
-func (s *session) awaitSlot(cmd *command.Command, slot int) (free, answered bool) {
+func (s *session) awaitSlot(cmd *command.Command, slot int) (free, replied bool) {
 	if slot == everySlot {
 		for slot = range s.l.pauses.holds { // pick any paused slot
 			break
@@ -52,7 +52,7 @@ func (s *session) awaitSlot(cmd *command.Command, slot int) (free, answered bool
 }
 
 // awaitPromotion is like awaitSlot for a command that affects whole groups. It waits during any failover or switchover.
-func (s *session) awaitPromotion(cmd *command.Command) (free, answered bool) {
+func (s *session) awaitPromotion(cmd *command.Command) (free, replied bool) {
 	promoting := s.l.table.Promoting
 	if len(promoting) == 0 {
 		return true, false
@@ -66,7 +66,7 @@ func (s *session) awaitsMaster(srv *server) bool {
 }
 
 // awaitDedicated pauses a request until another session releases a dedicated connection.
-func (s *session) awaitDedicated(cmd *command.Command) (answered bool) {
+func (s *session) awaitDedicated(cmd *command.Command) (replied bool) {
 	if s.l.pauses.waitOrFail(s, cmd, s.waitingSince(), errNoDedicated.Error()) {
 		return true
 	}
@@ -120,8 +120,8 @@ func (s *session) connection(srv *server, cmd *command.Command) (*backend, error
 func (s *session) newRequest(cmd *command.Command) *request {
 	q := s.l.newRequest(s, uint8(cmd.Family))
 	q.command = cmd.ID
-	q.silent = s.silent()
-	q.bound = s.l.bound(cmd)
+	q.muted = s.muted()
+	q.needsLease = s.l.needsLease(cmd)
 	q.readonly, q.unconfirmed = cmd.Flags.Has(command.FlagReadonly), s.l.ifUnconfirmed(cmd, alwaysError)
 	if s.waitsSince != 0 {
 		q.waited = s.l.now - s.waitsSince
@@ -181,7 +181,7 @@ func (s *session) inBackground(cmd *command.Command, work func(ctx context.Conte
 	q := l.newRequest(s, uint8(cmd.Family))
 	q.command = cmd.ID
 	q.state = requestBackground
-	q.silent = s.silent()
+	q.muted = s.muted()
 	s.enqueue(q)
 	s.pause |= pauseBackground
 	s.work = func() {
@@ -265,26 +265,26 @@ func (b *backend) beginCommand(q *request, name []byte, args, size int) {
 func (b *backend) appendArg(arg []byte) { b.out = resp.AppendBulk(b.out, arg) }
 
 // respond sends a copy of a locally generated reply, after the replies to earlier requests.
-func (s *session) answer(cmd *command.Command, b []byte) {
+func (s *session) respond(cmd *command.Command, b []byte) {
 	if cmd != nil {
 		s.l.stats.ObserveLocal(cmd, b)
 	}
-	if !s.silent() {
+	if !s.muted() {
 		s.inTurn(b)
 	}
 }
 
 // respondAs is like respond, but converts a RESP3 reply to the client's protocol.
-func (s *session) answerAs(cmd *command.Command, b []byte) {
+func (s *session) respondAs(cmd *command.Command, b []byte) {
 	if s.protocol != resp.RESP3 {
 		b = s.protocol.AppendAs(nil, b)
 	}
-	s.answer(cmd, b)
+	s.respond(cmd, b)
 }
 
 // fail replies with an error whose text starts with its code.
 func (s *session) fail(cmd *command.Command, err error) {
-	s.answer(cmd, resp.AppendError(nil, s.login.redact(err)))
+	s.respond(cmd, resp.AppendError(nil, s.login.redact(err)))
 }
 
 // failAt fails a request that cannot be sent to its server.
@@ -293,7 +293,7 @@ func (s *session) failAt(cmd *command.Command, srv *server, err error) {
 		s.close()
 		return
 	}
-	s.answer(cmd, srv.appendError(nil, err))
+	s.respond(cmd, srv.appendError(nil, err))
 }
 
 // nullArray returns the nil reply of EXEC and blocking commands.

@@ -11,7 +11,7 @@ func (s *session) release() {
 			s.l.pool.Retire(reply)
 			q.reply = nil
 		}
-		if !q.silent {
+		if !q.muted {
 			s.write(reply)
 		}
 		s.l.freeRequest(q)
@@ -22,7 +22,7 @@ func (s *session) release() {
 }
 
 // muted reports whether CLIENT REPLY suppresses the reply to the current command.
-func (s *session) silent() bool {
+func (s *session) muted() bool {
 	return s.reply == replyOff || s.reply == replySkip
 }
 

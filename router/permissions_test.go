@@ -24,7 +24,8 @@ func newUserNode(t *testing.T) (r *Router, setUser func(rules string)) {
 	}
 }
 
-func TestA2_ExecRechecksPermissions(t *testing.T) {
+// TestExecRechecksPermissions covers COMMANDS A2.
+func TestExecRechecksPermissions(t *testing.T) {
 	resptest.Reference(t) // Redis 8.8 does not recheck keys at EXEC
 	t.Parallel()
 	r, setUser := newUserNode(t)
@@ -54,7 +55,8 @@ func TestA2_ExecRechecksPermissions(t *testing.T) {
 	}
 }
 
-func TestA3_BlockedClientLosesPermission(t *testing.T) {
+// TestBlockedClientLosesPermission covers COMMANDS A3.
+func TestBlockedClientLosesPermission(t *testing.T) {
 	t.Parallel()
 	r, setUser := newUserNode(t)
 	setUser(unrestricted)

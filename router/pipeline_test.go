@@ -25,8 +25,8 @@ type script struct {
 	ends []int
 }
 
-func (s *script) add(want string, words ...string) {
-	s.send = resp.AppendCommandStrings(s.send, words...)
+func (s *script) add(want string, args ...string) {
+	s.send = resp.AppendCommandStrings(s.send, args...)
 	s.want = append(s.want, want...)
 	s.ends = append(s.ends, len(s.want))
 }
@@ -104,7 +104,7 @@ func mixed(n int, tag string) *script {
 	return s
 }
 
-func TestHundredThousandInOneWrite(t *testing.T) {
+func TestLongPipelineKeepsOrder(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{})
 	mixed(100_000, "k").run(t, dialWire(t, r))
@@ -154,11 +154,11 @@ func TestBackgroundCommandKeepsOrder(t *testing.T) {
 	const rounds = 50
 	for i := range rounds {
 		id := strconv.Itoa(i)
-		for _, words := range [][]string{
+		for _, args := range [][]string{
 			{"SET", "a", id}, {"CODIS.SLOTS", id}, {"GET", "a"}, {"CLIENT", "LIST", "ID", "9000" + id}, {"PING", id},
 			{"CLIENT", "SETNAME", "n" + id}, {"CLIENT", "LIST"}, {"INFO", "replication"}, {"MGET", "a", "b"}, {"codis.x"}, {"ECHO", id},
 		} {
-			send = resp.AppendCommandStrings(send, words...)
+			send = resp.AppendCommandStrings(send, args...)
 		}
 	}
 	w.send(string(send))
@@ -207,7 +207,7 @@ func TestClientReply(t *testing.T) {
 		{"SKIP ON", "client reply skip\r\nclient reply on\r\nping\r\n", "+OK\r\n+PONG\r\n"},
 		{"OFF SKIP ON", "client reply off\r\nclient reply skip\r\nping\r\nping\r\nclient reply on\r\nping\r\n", "+OK\r\n+PONG\r\n"},
 		{"ON", "client reply on\r\n", "+OK\r\n"},
-		{"wrong word", "client reply maybe\r\nping\r\n", "-ERR syntax error\r\n+PONG\r\n"},
+		{"invalid mode", "client reply maybe\r\nping\r\n", "-ERR syntax error\r\n+PONG\r\n"},
 		{"RESET ends OFF", "client reply off\r\nping\r\nreset\r\nping\r\n", "+RESET\r\n+PONG\r\n"},
 	}
 	for _, tt := range tests {
@@ -272,7 +272,7 @@ func TestHalfClosed(t *testing.T) {
 		{"nothing", "", ""},
 		{"one of each sort", "set a 1\r\nget a\r\nmget a b\r\ncodis.x\r\nping\r\n", "+OK\r\n$1\r\n1\r\n*2\r\n$1\r\n1\r\n$-1\r\n*1\r\n$7\r\ncodis.x\r\n+PONG\r\n"},
 		{"half a frame", "ping\r\n*2\r\n$3\r\nGET\r\n$1", "+PONG\r\n"},
-		{"silent", "client reply off\r\nset c 1\r\ncodis.x\r\n\r\n", ""},
+		{"muted", "client reply off\r\nset c 1\r\ncodis.x\r\n\r\n", ""},
 		{"large replies", "get big\r\nget big\r\ncodis.x\r\nget big\r\n", big + big + "*1\r\n$7\r\ncodis.x\r\n" + big},
 		{"a long pipeline", string(pipeline.send), string(pipeline.want)},
 		{"a bad frame", "get none\r\n*x\r\n", "$-1\r\n" + protocolErrorReply("invalid multibulk length")},
@@ -298,7 +298,7 @@ func TestHalfClosed(t *testing.T) {
 }
 
 // TestHalfClosedWhilePaused checks that a half-close does not lose the undispatched rest of a pipeline that waits for a slow reply.
-func TestHalfClosedBehindASlowReply(t *testing.T) {
+func TestHalfClosedWhilePaused(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{})
 	w := dialWire(t, r)
@@ -318,7 +318,7 @@ func TestHalfClosedBehindASlowReply(t *testing.T) {
 	if err := w.conn.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
-	resptest.WaitFor(t, "all that may wait waits", func() bool { return buffered(r) > outputHighWater })
+	resptest.WaitFor(t, "the output to reach its high-water mark", func() bool { return buffered(r) > outputHighWater })
 	servers[0].Continue(t)
 	got, err := io.ReadAll(w.r)
 	if err != nil || len(got) > len(s.want) {
@@ -328,7 +328,7 @@ func TestHalfClosedBehindASlowReply(t *testing.T) {
 }
 
 // TestDisconnectWithRequestsInFlight checks that disconnecting clients neither affect others nor leak buffers.
-func TestDisconnectWithRequestsUnderWay(t *testing.T) {
+func TestDisconnectWithRequestsInFlight(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})
 	stay := dialWire(t, r)
@@ -397,10 +397,10 @@ func TestPipelineOfLargeReplies(t *testing.T) {
 	w := dialWire(t, r)
 	value := strings.Repeat("v", 1<<20)
 	w.wantReply("+OK\r\n", "SET", "k", value)
-	const asked = 400
-	go w.send(strings.Repeat("GET k\r\n", asked))
+	const requested = 400
+	go w.send(strings.Repeat("GET k\r\n", requested))
 	want := fmt.Sprintf("$%d\r\n%s\r\n", len(value), value)
-	for i := range asked {
+	for i := range requested {
 		if got := w.read(); got != want {
 			t.Fatalf("reply %d: %d bytes, beginning with %.40q", i, len(got), got)
 		}

@@ -36,8 +36,8 @@ func newPromoter(tb testing.TB, cfg Config, settings ...string) *promoter {
 
 func (n *promoter) waitSynced(replica *resptest.Server) {
 	n.tb.Helper()
-	resptest.WaitFor(n.tb, "the replica follows", func() bool {
-		return resp.ParseInfo(n.ask(replica, "INFO", "replication"))["master_link_status"] == "up"
+	resptest.WaitFor(n.tb, "the replica is in sync", func() bool {
+		return resp.ParseInfo(n.direct(replica, "INFO", "replication"))["master_link_status"] == "up"
 	})
 }
 
@@ -57,18 +57,18 @@ func (n *promoter) epoch() uint64 { return n.state.Groups[1].Promotion.Epoch }
 // done promotes the replica and completes the promotion.
 func (n *promoter) done() {
 	n.tb.Helper()
-	n.ask(n.replica, "REPLICAOF", "NO", "ONE")
+	n.direct(n.replica, "REPLICAOF", "NO", "ONE")
 	n.apply(topology.PromotionDone{Group: 1, Epoch: n.epoch(), Server: topology.Server{Addr: n.replica.Addr, Version: "7.0.15"}})
 }
 
 // direct runs a command directly on a server.
-func (n *promoter) ask(server *resptest.Server, words ...string) string {
+func (n *promoter) direct(server *resptest.Server, args ...string) string {
 	n.tb.Helper()
 	client := server.Client(n.tb)
 	defer client.Close()
-	reply, err := client.Do(context.Background(), words...)
+	reply, err := client.Do(context.Background(), args...)
 	if err != nil {
-		n.tb.Fatalf("%v at %s: %v", words, server.Addr, err)
+		n.tb.Fatalf("%v at %s: %v", args, server.Addr, err)
 	}
 	return reply.Text()
 }
@@ -91,9 +91,9 @@ func (n *promoter) wantNotAcked(why string) {
 // waitCaughtUp waits until the replica has reached the master's offset.
 func (n *promoter) waitCaughtUp() {
 	n.tb.Helper()
-	want := resp.ParseInfo(n.ask(n.master, "INFO", "replication"))["master_repl_offset"]
+	want := resp.ParseInfo(n.direct(n.master, "INFO", "replication"))["master_repl_offset"]
 	resptest.WaitFor(n.tb, "the replica has everything", func() bool {
-		at, _ := strconv.Atoi(resp.ParseInfo(n.ask(n.replica, "INFO", "replication"))["slave_repl_offset"])
+		at, _ := strconv.Atoi(resp.ParseInfo(n.direct(n.replica, "INFO", "replication"))["slave_repl_offset"])
 		all, _ := strconv.Atoi(want)
 		return at >= all
 	})
@@ -102,12 +102,12 @@ func (n *promoter) waitCaughtUp() {
 // connected returns the number of this router's data connections to a server.
 func (n *promoter) connected(server *resptest.Server) int {
 	n.tb.Helper()
-	return strings.Count(n.ask(server, "CLIENT", "LIST"), "name="+n.r.connName())
+	return strings.Count(n.direct(server, "CLIENT", "LIST"), "name="+n.r.connName())
 }
 
 // TestF3PromotionPausesGroup checks that every request that needs the group waits and is then served by the new master, while other
 // requests proceed.
-func TestF3_PromotionHolds(t *testing.T) {
+func TestF3PromotionPausesGroup(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2})
 	key, other := keysOf(n.r, 1, 1, "k")[0], keysOf(n.r, 2, 1, "o")[0]
@@ -115,7 +115,7 @@ func TestF3_PromotionHolds(t *testing.T) {
 	w := dialWire(t, n.r)
 	w.wantReply("+OK\r\n", "SET", key, "0")
 	w.wantReply("+OK\r\n", "SET", other, "0")
-	resptest.WaitFor(t, "the write is on the replica", func() bool { return n.ask(n.replica, "GET", key) == "0" })
+	resptest.WaitFor(t, "the write is on the replica", func() bool { return n.direct(n.replica, "GET", key) == "0" })
 	n.begin(topology.PromotionSwitchover)
 	n.waitAcked()
 	held := []struct {
@@ -139,7 +139,7 @@ func TestF3_PromotionHolds(t *testing.T) {
 	w.wantReply("$1\r\n0\r\n", "GET", other)
 	w.wantReply(":7\r\n", "EVAL", "return 7", "0") // any master can serve it
 	for _, p := range held {
-		p.w.wantSilent()
+		p.w.wantNoReply()
 	}
 	n.done()
 	for _, p := range held {
@@ -148,10 +148,10 @@ func TestF3_PromotionHolds(t *testing.T) {
 		}
 	}
 	w.wantReply("+OK\r\n", "SET", key, "new")
-	if got := n.ask(n.replica, "GET", key); got != "new" {
+	if got := n.direct(n.replica, "GET", key); got != "new" {
 		t.Errorf("the new master has %q", got)
 	}
-	if got := n.ask(n.master, "GET", key); got != "0" {
+	if got := n.direct(n.master, "GET", key); got != "0" {
 		t.Errorf("the old master has %q", got)
 	}
 }
@@ -185,8 +185,8 @@ func TestF3FailoverAbandonsTheOldMaster(t *testing.T) {
 		c.wantReply("+OK\r\n", "SET", keys[0], "0")
 	}
 	resptest.WaitFor(t, "the writes are on the replica", func() bool {
-		return resp.ParseInfo(n.ask(n.master, "INFO", "replication"))["master_repl_offset"] ==
-			resp.ParseInfo(n.ask(n.replica, "INFO", "replication"))["slave_repl_offset"]
+		return resp.ParseInfo(n.direct(n.master, "INFO", "replication"))["master_repl_offset"] ==
+			resp.ParseInfo(n.direct(n.replica, "INFO", "replication"))["slave_repl_offset"]
 	})
 	n.master.Pause(t)
 	n.set("backend-timeout", "300ms")
@@ -209,7 +209,7 @@ func TestF3FailoverAbandonsTheOldMaster(t *testing.T) {
 	}
 	n.waitAcked()
 	held.send("INCRBY " + keys[0] + " 10\r\n")
-	held.wantSilent()
+	held.wantNoReply()
 	n.done()
 	held.wantNext(":10\r\n")
 	w.wantReply("$2\r\n10\r\n", "GET", keys[0])
@@ -235,7 +235,7 @@ func inflightOf(r *Router) (sum int32) {
 }
 
 // TestF3CanceledFailoverCountsRequestsAgain checks that if the master stays, its unsettled requests block migrations again.
-func TestF3_AbandonedPromotionCountsAgain(t *testing.T) {
+func TestF3CanceledFailoverCountsRequestsAgain(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{})
 	key := fmt.Sprintf("k{%s}", resptest.Tag(3))
@@ -253,7 +253,7 @@ func TestF3_AbandonedPromotionCountsAgain(t *testing.T) {
 	moves := []topology.SlotMove{{Start: 0, End: 9, From: 1, To: 2}}
 	n.apply(topology.JobCreate{Kind: topology.JobMigrate, Moves: moves})
 	n.pauseSlots(moves)
-	n.wantNotAcked("the master may run the request still")
+	n.wantNotAcked("the master may still run the request")
 	n.master.Continue(t)
 	n.waitAcked()
 }
@@ -280,7 +280,7 @@ func TestL3LatePartHoldsItsOwnSlots(t *testing.T) {
 	moves := []topology.SlotMove{{Start: slot, End: slot, From: 2, To: 1}}
 	n.apply(topology.JobCreate{Kind: topology.JobMigrate, Moves: moves})
 	n.pauseSlots(moves)
-	n.wantNotAcked("the server may run its part still")
+	n.wantNotAcked("the server may still run its part")
 	n.other.Continue(t)
 	n.waitAcked()
 }
@@ -300,7 +300,7 @@ func TestF3ReplacedUnderItsAddress(t *testing.T) {
 		t.Fatalf("got %q", got)
 	}
 	w.send("INCR " + key + "\r\n")
-	w.wantSilent()
+	w.wantNoReply()
 	n.waitAcked()
 	n.master.Kill()
 	n.master.Restart(t)
@@ -318,11 +318,11 @@ func (n *promoter) disturb(rounds int, load func()) {
 		n.waitAcked()
 		n.waitCaughtUp()
 		n.done()
-		n.ask(n.master, "REPLICAOF", "127.0.0.1", fmt.Sprint(n.replica.Port))
+		n.direct(n.master, "REPLICAOF", "127.0.0.1", fmt.Sprint(n.replica.Port))
 		n.waitSynced(n.master)
 		n.master, n.replica = n.replica, n.master
 		load()
-		n.ask(n.other, "CLIENT", "KILL", "TYPE", "normal")
+		n.direct(n.other, "CLIENT", "KILL", "TYPE", "normal")
 		load()
 		moveSlots(n.live, []*resptest.Server{n.master, n.other}, topology.SlotMove{Start: 0, End: 511, From: 1 + round%2, To: 2 - round%2}, n.waitAcked)
 	}

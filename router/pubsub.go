@@ -99,7 +99,7 @@ func (ps *pubsub) subscribe(s *session, cmd *command.Command, args [][]byte) (ta
 	l := ps.l
 	switch {
 	case !l.table.RESP3:
-		s.answer(cmd, []byte("-ERR subscriptions require servers of version 6.0 or newer, see CODIS.GROUPS\r\n"))
+		s.respond(cmd, []byte("-ERR subscriptions require servers of version 6.0 or newer, see CODIS.GROUPS\r\n"))
 		return true
 	case !s.enterExclusive():
 		return false
@@ -115,8 +115,8 @@ func (ps *pubsub) subscribe(s *session, cmd *command.Command, args [][]byte) (ta
 		s.fail(cmd, l.noOwner(0))
 		return true
 	}
-	if free, answered := s.awaitPromotion(cmd); !free {
-		return answered
+	if free, replied := s.awaitPromotion(cmd); !free {
+		return replied
 	}
 	if slices.ContainsFunc(l.table.Masters, func(index int) bool { return s.awaitsMaster(l.servers[index]) }) {
 		return false
@@ -134,10 +134,10 @@ func (ps *pubsub) subscribe(s *session, cmd *command.Command, args [][]byte) (ta
 		srv := l.servers[index]
 		b, err := ps.listener(srv)
 		if err != nil {
-			p.answered(srv.appendError(nil, err))
+			p.onReply(srv.appendError(nil, err))
 			continue
 		}
-		b.sendConfirmed(frame, p.answered)
+		b.sendConfirmed(frame, p.onReply)
 	}
 	return true
 }
@@ -179,7 +179,7 @@ func (ps *pubsub) overSubscribed(s *session, cmd *command.Command, args [][]byte
 }
 
 // onReply handles one master's confirmation.
-func (p *pendingSubscribe) answered(reply []byte) {
+func (p *pendingSubscribe) onReply(reply []byte) {
 	if resp.IsError(reply) && p.failed == nil {
 		p.failed = bytes.Clone(reply)
 	}
@@ -200,7 +200,7 @@ func (p *pendingSubscribe) answered(reply []byte) {
 	if p.failed != nil {
 		out = p.failed
 	} else {
-		p.q.silent = false // CLIENT REPLY OFF does not suppress push messages
+		p.q.muted = false // CLIENT REPLY OFF does not suppress push messages
 	}
 	if s != nil {
 		s.limit()
@@ -353,7 +353,7 @@ func (ps *pubsub) flushMessages(s *session) bool {
 	missing := 1
 	resume := s.awaitStep(step)
 	timer := time.AfterFunc(flushLimit, func() { l.post(resume) })
-	answered := func([]byte) {
+	replied := func([]byte) {
 		if missing--; missing == 0 && timer.Stop() {
 			l.post(resume)
 		}
@@ -361,10 +361,10 @@ func (ps *pubsub) flushMessages(s *session) bool {
 	for _, index := range l.table.Masters {
 		if b := l.servers[index].currentListener(); b != nil {
 			missing++
-			b.sendConfirmed(nil, answered)
+			b.sendConfirmed(nil, replied)
 		}
 	}
-	answered(nil)
+	replied(nil)
 	return false
 }
 
@@ -416,7 +416,7 @@ func (ps *pubsub) subscribeLocally(s *session, cmd *command.Command, args [][]by
 		out = s.subs.appendEvent(out, s.protocol, sub.kind.prefix()+"subscribe", sub)
 	}
 	s.limit()
-	s.answer(cmd, out)
+	s.respond(cmd, out)
 }
 
 // PUBSUB counts the clients of all nodes (COMMANDS P7). The query is published on queryChannel, and every loop with
@@ -455,33 +455,33 @@ func (r *Router) countSubscribers(ctx context.Context) (map[subscription]int64, 
 		return clients, nil
 	}
 	var at routing.Target
-	var hear *resp.Client
+	var subscriber *resp.Client
 	var err error
 	for _, index := range t.Masters { // use the first reachable master
 		at = t.Targets[index]
-		if hear, err = r.dialTool(ctx, at, 0); err == nil {
+		if subscriber, err = r.dialTool(ctx, at, 0); err == nil {
 			break
 		}
 	}
 	if err != nil {
 		return nil, err
 	}
-	defer hear.Close()
-	ask, err := r.dialTool(ctx, at, 0)
+	defer subscriber.Close()
+	publisher, err := r.dialTool(ctx, at, 0)
 	if err != nil {
 		return nil, err
 	}
-	defer ask.Close()
-	answers := replyChannel + r.token + ":" + strconv.FormatInt(r.nextID.Add(1), 10)
-	if _, err := hear.Do(ctx, "SUBSCRIBE", answers); err != nil {
+	defer publisher.Close()
+	channel := replyChannel + r.token + ":" + strconv.FormatInt(r.nextID.Add(1), 10)
+	if _, err := subscriber.Do(ctx, "SUBSCRIBE", channel); err != nil {
 		return nil, err
 	}
-	loops, err := ask.Do(ctx, "PUBLISH", queryChannel, answers)
+	loops, err := publisher.Do(ctx, "PUBLISH", queryChannel, channel)
 	if err != nil {
 		return nil, err
 	}
 	for range loops.Int {
-		message, err := hear.Receive(ctx)
+		message, err := subscriber.Receive(ctx)
 		if err != nil {
 			break
 		}

@@ -13,7 +13,7 @@ import (
 )
 
 // TestPubSubMatchesRedis compares a subscriber's replies and messages with a redis-server's, in both protocols.
-func TestPubSubAsPlain(t *testing.T) {
+func TestPubSubMatchesRedis(t *testing.T) {
 	inBothProtocols(t, func(t *testing.T, p *pair, r *Router) {
 		publish := [2]*wire{dialWire(t, r), dialAddr(t, strings.TrimPrefix(p.plain.conn.RemoteAddr().String(), "tcp:"))}
 		both := func(line string) {
@@ -48,7 +48,7 @@ func TestPubSubAsPlain(t *testing.T) {
 }
 
 // TestReplyOffKeepsPushes checks that CLIENT REPLY OFF suppresses neither confirmations nor messages.
-func TestSubscribeSilently(t *testing.T) {
+func TestReplyOffKeepsPushes(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{})
 	w := dialWire(t, r)
@@ -62,7 +62,7 @@ func TestSubscribeSilently(t *testing.T) {
 }
 
 // TestMessageReachesEveryNodeOnce covers subscribers on different loops and nodes, and each way to publish (COMMANDS P1).
-func TestP1_AnyNode(t *testing.T) {
+func TestMessageReachesEveryNodeOnce(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{Loops: 2})
 	other := newRouter(t, Config{}, newState(t, servers[0].Addr, servers[1].Addr))
@@ -86,14 +86,14 @@ func TestP1_AnyNode(t *testing.T) {
 	publisher.send("MULTI\r\nSET " + two + " 1\r\nPUBLISH " + one + " 2\r\nEXEC\r\n")
 	for _, w := range subscribers {
 		w.wantNext("*3\r\n" + bulk("message") + bulk(one) + bulk("2"))
-		w.wantSilent()
+		w.wantNoReply()
 		w.wantReply("*3\r\n"+bulk("unsubscribe")+bulk(one)+":1\r\n", "UNSUBSCRIBE", one)
 	}
-	resptest.WaitFor(t, "nobody listens", func() bool { return dialWire(t, r).do("PUBLISH", one, "x") == ":0\r\n" })
+	resptest.WaitFor(t, "no subscribers are left", func() bool { return dialWire(t, r).do("PUBLISH", one, "x") == ":0\r\n" })
 }
 
 // TestConfirmedSubscriberMissesNothing delays one master's confirmation (COMMANDS P2).
-func TestP2_Confirmed(t *testing.T) {
+func TestConfirmedSubscriberMissesNothing(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})
 	channel := keysOf(r, 2, 1, "c")[0]
@@ -102,7 +102,7 @@ func TestP2_Confirmed(t *testing.T) {
 	servers[1].Pause(t)
 	w := dialWire(t, r)
 	w.send("SUBSCRIBE " + channel + "\r\n")
-	w.wantSilent()
+	w.wantNoReply()
 	publisher.send("PUBLISH " + channel + " meanwhile\r\n")
 	servers[1].Continue(t)
 	w.wantNext("*3\r\n" + bulk("subscribe") + bulk(channel) + ":1\r\n")
@@ -114,7 +114,7 @@ func TestP2_Confirmed(t *testing.T) {
 }
 
 // TestOutputLimitDoesNotLimitSubscriptions checks that a server's output window does not apply to listeners (COMMANDS P2).
-func TestP2_OutputLimit(t *testing.T) {
+func TestOutputLimitDoesNotLimitSubscriptions(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{Loops: 1})
 	r.SetHealth(map[string]Health{servers[0].Addr: {Usable: true, OutputLimit: usualReply}})
@@ -126,7 +126,7 @@ func TestP2_OutputLimit(t *testing.T) {
 }
 
 // TestOnlyAffectedSubscribersAreClosed checks that exactly the clients that may have missed a message are closed (COMMANDS P3).
-func TestP3_CutOff(t *testing.T) {
+func TestOnlyAffectedSubscribersAreClosed(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{})
 	one, two := keysOf(n.r, 1, 1, "a")[0], keysOf(n.r, 2, 1, "b")[0]
@@ -138,7 +138,7 @@ func TestP3_CutOff(t *testing.T) {
 		return w
 	}
 	cut, stays, wild := subscribe("SUBSCRIBE", one), subscribe("SUBSCRIBE", two), subscribe("PSUBSCRIBE", two+"*")
-	n.ask(n.master, "CLIENT", "KILL", "TYPE", "pubsub")
+	n.direct(n.master, "CLIENT", "KILL", "TYPE", "pubsub")
 	cut.wantClosed()
 	wild.wantClosed()
 	cut = subscribe("SUBSCRIBE", one)
@@ -154,8 +154,8 @@ func TestP3_CutOff(t *testing.T) {
 	stays.wantNext("*3\r\n" + bulk("message") + bulk(two) + bulk("y"))
 }
 
-// TestP4_SwitchoverLosesNoMessage also checks that no message is duplicated and no client is closed.
-func TestP4_Switchover(t *testing.T) {
+// TestSwitchoverLosesNoMessage also checks that no message is duplicated and no client is closed (COMMANDS P4).
+func TestSwitchoverLosesNoMessage(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2})
 	channel := keysOf(n.r, 1, 1, "a")[0]
@@ -180,25 +180,25 @@ func TestP4_Switchover(t *testing.T) {
 	n.begin(topology.PromotionSwitchover)
 	n.waitAcked()
 	offset := func(s *resptest.Server, field string) string {
-		return resp.ParseInfo(n.ask(s, "INFO", "replication"))[field]
+		return resp.ParseInfo(n.direct(s, "INFO", "replication"))[field]
 	}
 	resptest.WaitFor(t, "the same offsets", func() bool {
 		return offset(n.master, "master_repl_offset") == offset(n.replica, "slave_repl_offset")
 	})
-	n.ask(n.replica, "REPLICAOF", "NO", "ONE")
-	n.ask(n.master, "REPLICAOF", "127.0.0.1", fmt.Sprint(n.replica.Port)) // as a replica, the old master delivers every message again
+	n.direct(n.replica, "REPLICAOF", "NO", "ONE")
+	n.direct(n.master, "REPLICAOF", "127.0.0.1", fmt.Sprint(n.replica.Port)) // as a replica, the old master delivers every message again
 	n.apply(topology.PromotionDone{Group: 1, Epoch: n.epoch(), Server: topology.Server{Addr: n.replica.Addr, Version: "7.0.15"}})
 	<-published
 	for _, w := range subscribers {
 		for i := range last {
 			w.wantNext("*4\r\n" + bulk("pmessage") + bulk("*") + bulk(channel) + bulk(fmt.Sprint(i)))
 		}
-		w.wantSilent()
+		w.wantNoReply()
 	}
 }
 
 // TestEventsComeFromTheOwner checks that a migration's copies and deletions cause no keyspace events (COMMANDS E2).
-func TestE2_OneSpeaks(t *testing.T) {
+func TestEventsComeFromTheOwner(t *testing.T) {
 	t.Parallel()
 	m := newMover(t, Config{}, "notify-keyspace-events", "KEA")
 	key := m.keys(1, "k")[0]
@@ -218,8 +218,8 @@ func TestE2_OneSpeaks(t *testing.T) {
 				of.wantNext("*3\r\n" + bulk("message") + bulk("__keyspace@0__:"+key) + bulk(what))
 			}
 		}
-		by.wantSilent()
-		of.wantSilent()
+		by.wantNoReply()
+		of.wantNoReply()
 	}
 	change(0, event)
 	change(1, "")
@@ -233,7 +233,7 @@ func TestE2_OneSpeaks(t *testing.T) {
 }
 
 // TestSlowSubscriberIsClosed also checks that other subscribers get every message (COMMANDS P5).
-func TestP5_SlowSubscriber(t *testing.T) {
+func TestSlowSubscriberIsClosed(t *testing.T) {
 	t.Parallel()
 	r := newLive(t, 1, Config{}, "pubsub-output-limit", "1mb").r
 	slow, fast := dialWire(t, r), dialWire(t, r)
@@ -250,7 +250,7 @@ func TestP5_SlowSubscriber(t *testing.T) {
 }
 
 // TestPubSubCountsAllNodes also covers a dead master (COMMANDS P7).
-func TestP7_Counts(t *testing.T) {
+func TestPubSubCountsAllNodes(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{Loops: 2})
 	other := newRouter(t, Config{}, newState(t, servers[0].Addr, servers[1].Addr))
@@ -273,7 +273,7 @@ func TestP7_Counts(t *testing.T) {
 }
 
 // TestPublishToFailedMasterReturnsZero also checks that writes and transactions get an error (COMMANDS P8).
-func TestP8_Lost(t *testing.T) {
+func TestPublishToFailedMasterReturnsZero(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{})
 	servers[0].Pause(t)

@@ -73,11 +73,11 @@ func startNamed(tb testing.TB, names ...string) []*resptest.Server {
 }
 
 // responders returns the names of the servers that serve a repeated read.
-func answerers(w *wire, words ...string) string {
+func responders(w *wire, args ...string) string {
 	w.tb.Helper()
 	seen := make(map[string]bool)
 	for range 12 {
-		reply := strings.Fields(w.do(words...))
+		reply := strings.Fields(w.do(args...))
 		seen[reply[len(reply)-1]] = true
 	}
 	return strings.Join(slices.Sorted(maps.Keys(seen)), " ")
@@ -125,17 +125,17 @@ func TestReadFrom(t *testing.T) {
 				w.wantReply("+OK\r\n", tt.first)
 			}
 			for _, read := range [][]string{{"GET", "who"}, {"MGET", "who", "{who}2"}, {"GETRANGE", "who", "0", "-1"}, {"EVAL_RO", "return redis.call('get', KEYS[1])", "1", "who"}} {
-				if got := answerers(w, read...); got != tt.want {
+				if got := responders(w, read...); got != tt.want {
 					t.Errorf("%s: %q answered, want %q", read[0], got, tt.want)
 				}
 			}
-			if got := answerers(w, "EVAL", "return redis.call('get', KEYS[1])", "1", "who"); got != "m" {
+			if got := responders(w, "EVAL", "return redis.call('get', KEYS[1])", "1", "who"); got != "m" {
 				t.Errorf("EVAL, which may write: %q answered", got)
 			}
 			if tt.first != "" {
 				w.wantReply("+RESET\r\n", "RESET")
 				plain := dialWire(t, v.r)
-				if got, want := answerers(w, "GET", "who"), answerers(plain, "GET", "who"); got != want {
+				if got, want := responders(w, "GET", "who"), responders(plain, "GET", "who"); got != want {
 					t.Errorf("after RESET: %q, a new client: %q", got, want)
 				}
 			}
@@ -154,7 +154,7 @@ func TestReadFromIsLive(t *testing.T) {
 		if err := v.r.eachLoop(t.Context(), func(*loop) {}); err != nil {
 			t.Fatal(err)
 		}
-		if got := answerers(w, "GET", "who"); got != want {
+		if got := responders(w, "GET", "who"); got != want {
 			t.Fatalf("%q answered, want %q", got, want)
 		}
 	}
@@ -219,15 +219,15 @@ func TestOneServerForOneCommand(t *testing.T) {
 			}
 		}
 	}
-	words := []string{"MGET"}
+	args := []string{"MGET"}
 	for k := range 20 {
-		words = append(words, fmt.Sprint("key", k))
+		args = append(args, fmt.Sprint("key", k))
 	}
 	w := dialWire(t, v.r)
 	for range 20 {
-		got := w.do(words...)
+		got := w.do(args...)
 		if strings.Count(got, "\r\n0\r\n") != 20 && strings.Count(got, "\r\n1\r\n") != 20 && strings.Count(got, "\r\n2\r\n") != 20 {
-			t.Fatalf("answers of several servers: %q", got)
+			t.Fatalf("replies from several servers: %q", got)
 		}
 	}
 }
@@ -238,7 +238,7 @@ func TestRealReplica(t *testing.T) {
 	master := resptest.StartRedis(t, "--repl-diskless-sync-delay", "0")
 	replica := resptest.StartRedis(t, "--replicaof", "127.0.0.1", strconv.Itoa(master.Port))
 	c := replica.Client(t)
-	resptest.WaitFor(t, "the replica follows", func() bool {
+	resptest.WaitFor(t, "the replica is in sync", func() bool {
 		reply, err := c.Do(t.Context(), "INFO", "replication")
 		return err == nil && resp.ParseInfo(reply.Text())["master_link_status"] == "up"
 	})

@@ -52,7 +52,7 @@ type request struct {
 	family  uint8
 	command uint16
 	// muted suppresses the reply (CLIENT REPLY OFF and SKIP). needsLease is set if the reply may be sent only under a lease.
-	silent, bound bool
+	muted, needsLease bool
 	// lost is set if the connection failed before the server replied.
 	lost bool
 	// large is set if the request's size may have caused the connection failure.
@@ -147,12 +147,12 @@ func (l *loop) complete(q *request, reply []byte) {
 		q.then = nil
 		then(l, q, reply)
 		return
-	case q.bound && !l.leased():
+	case q.needsLease && !l.leased():
 		l.loseLease(q)
 		return
 	}
 	if q.lost && !q.large && q.sess != nil {
-		reply = q.sess.answerLost(q, reply)
+		reply = q.sess.lostReply(q, reply)
 	}
 	l.leave(q)
 	l.stats.Observe(q.family, q.command, l.now-q.start+q.waited, reply)
@@ -163,14 +163,14 @@ func (l *loop) complete(q *request, reply []byte) {
 	case s.head == q:
 		s.replySize += (len(reply) - s.replySize) / 8
 		s.pop() // before the write, which may close the session and forget its queue
-		if !q.silent {
+		if !q.muted {
 			s.write(reply)
 		}
 		l.freeRequest(q)
 		s.release()
 	default:
 		s.replySize += (len(reply) - s.replySize) / 8
-		if !q.silent {
+		if !q.muted {
 			q.reply = l.pool.Hold(reply)
 		}
 		s.shelve(q)

@@ -9,7 +9,7 @@ import (
 )
 
 // TestProtocolChangeInPipeline checks that each reply uses its request's protocol and that reads see earlier writes (COMMANDS R2).
-func TestR2_ProtocolInAPipeline(t *testing.T) {
+func TestProtocolChangeInPipeline(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})
 	key := keysOf(r, 1, 1, "k")[0]
@@ -26,7 +26,7 @@ func TestR2_ProtocolInAPipeline(t *testing.T) {
 }
 
 // TestOldServerDisablesRESP3 checks that HELLO 3 fails if a server is older than 6.0 (COMMANDS R4).
-func TestR4_OldServers(t *testing.T) {
+func TestOldServerDisablesRESP3(t *testing.T) {
 	t.Parallel()
 	server := resptest.StartRedis(t)
 	state := newState(t, server.Addr)

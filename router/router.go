@@ -48,7 +48,7 @@ const (
 	// trimTicks is the interval between trims of the buffer pools, in ticks.
 	trimTicks = 50
 	// rateTicks is the sampling interval for Figures, in ticks.
-	figuresTicks = 10
+	rateTicks = 10
 )
 
 // ErrStopped is returned by calls on a router that has been stopped.
@@ -105,9 +105,9 @@ type Config struct {
 	Propose func(context.Context, topology.Command) (topology.Outcome, error)
 	// AskNodes sends a query to the Answer method of all other nodes' routers, and yields the replies as they arrive. It must be
 	// safe for concurrent use. It is nil if there are no other nodes.
-	AskNodes func(ctx context.Context, question ...string) iter.Seq[[]byte]
+	AskNodes func(ctx context.Context, query ...string) iter.Seq[[]byte]
 	// PollNodes is like AskNodes for frequent queries that may be delivered twice. It defaults to AskNodes.
-	PollNodes func(ctx context.Context, question ...string) iter.Seq[[]byte]
+	PollNodes func(ctx context.Context, query ...string) iter.Seq[[]byte]
 	// TraceSample selects on average one in this many forwarded requests for Trace. Zero disables tracing. Trace runs on the loops
 	// and must not block.
 	TraceSample int
@@ -164,7 +164,7 @@ type Router struct {
 	pubsubQueries chan struct{}
 	// served[i] holds loop i's latest totals for Figures.
 	served   []atomic.Pointer[stats.Totals]
-	figures  stats.Window
+	rates    stats.Window
 	slowLog  slowlog.Log
 	writes   stats.AckedWrites
 	draining atomic.Bool
@@ -447,43 +447,43 @@ func (r *Router) tick(ctx context.Context) {
 		for _, l := range r.loops {
 			l.post(func() { l.tick(now) })
 		}
-		if ticks%figuresTicks == figuresTicks/2 { // half-way between two samples of the loops
-			r.figures.Sample(now, r.served)
+		if ticks%rateTicks == rateTicks/2 { // half-way between two samples of the loops
+			r.rates.Sample(now, r.served)
 		}
 	}
 }
 
 // Queries between nodes, see Config.AskNodes.
 const (
-	questionScript     = "SCRIPT"  // returns the text of the script with the given SHA1
-	questionForget     = "FORGET"  // flushes the script cache
-	questionMonitor    = "MONITOR" // returns the new lines of the given subscription
-	questionEndMonitor = "ENDMONITOR"
+	queryScript     = "SCRIPT"  // returns the text of the script with the given SHA1
+	queryForget     = "FORGET"  // flushes the script cache
+	queryMonitor    = "MONITOR" // returns the new lines of the given subscription
+	queryEndMonitor = "ENDMONITOR"
 	// queryTimeout bounds the wait for an unreachable node.
-	questionTimeout = time.Second
+	queryTimeout = time.Second
 )
 
 // Answer handles a query from another node. It is safe for concurrent use.
-func (r *Router) Answer(question [][]byte) []byte {
+func (r *Router) Answer(query [][]byte) []byte {
 	switch {
-	case len(question) == 2 && string(question[0]) == questionScript:
-		return r.scripts.Text(string(question[1]))
-	case len(question) == 2 && string(question[0]) == questionMonitor:
-		return r.monitors.Poll(string(question[1]))
-	case len(question) == 2 && string(question[0]) == questionEndMonitor:
-		r.monitors.End(string(question[1]))
-	case string(question[0]) == questionForget:
+	case len(query) == 2 && string(query[0]) == queryScript:
+		return r.scripts.Text(string(query[1]))
+	case len(query) == 2 && string(query[0]) == queryMonitor:
+		return r.monitors.Poll(string(query[1]))
+	case len(query) == 2 && string(query[0]) == queryEndMonitor:
+		r.monitors.End(string(query[1]))
+	case string(query[0]) == queryForget:
 		r.scripts.Flush()
-	case string(question[0]) == questionAffinities:
-		answer, _ := json.Marshal(r.localAffinities(len(question) > 1))
-		return answer
-	case string(question[0]) == questionForgetAffinities:
+	case string(query[0]) == queryAffinities:
+		reply, _ := json.Marshal(r.localAffinities(len(query) > 1))
+		return reply
+	case string(query[0]) == queryForgetAffinities:
 		r.affinities.Forget()
-	case string(question[0]) == questionUsage:
-		ctx, cancel := context.WithTimeout(r.ctx, questionTimeout)
+	case string(query[0]) == queryUsage:
+		ctx, cancel := context.WithTimeout(r.ctx, queryTimeout)
 		defer cancel()
-		answer, _ := json.Marshal(r.usage(ctx)) // cannot fail for this type
-		return answer
+		reply, _ := json.Marshal(r.usage(ctx)) // cannot fail for this type
+		return reply
 	}
 	return nil
 }

@@ -38,7 +38,7 @@ func (a echoAdmin) ServeAs(ctx context.Context, who acl.Caller, args [][]byte) [
 }
 
 // longTimeouts keeps a stalled machine from triggering timeouts. A test of a timeout lowers it after its setup.
-var patient = []string{
+var longTimeouts = []string{
 	"backend-dial-timeout", "1m", "backend-timeout", "1m", "durability-timeout", "1m", "hold-deadline", "1m", "migrate-big-wait", "1m",
 }
 
@@ -47,7 +47,7 @@ func newState(tb testing.TB, masters ...string) *topology.State {
 	tb.Helper()
 	s := topology.NewState()
 	s = apply(tb, s, topology.ClusterInit{ClusterID: "c1", Format: topology.StateFormat, Node: topology.Node{ID: "n1", Incarnation: "i1", Addr: "127.0.0.1:1", PeerAddr: "127.0.0.1:2", HTTPAddr: "127.0.0.1:3", Voter: true}})
-	s = withSettings(tb, s, patient...)
+	s = withSettings(tb, s, longTimeouts...)
 	for i, addr := range masters {
 		s = apply(tb, s, topology.GroupAdd{ID: i + 1, Servers: []topology.Server{{Addr: addr, Version: "7.0.15"}}})
 	}
@@ -141,7 +141,7 @@ func dialWire(tb testing.TB, r *Router) *wire {
 		tb.Fatal(err)
 	}
 	tb.Cleanup(func() { _ = conn.Close() })
-	_ = conn.SetDeadline(time.Now().Add(patience))
+	_ = conn.SetDeadline(time.Now().Add(testTimeout))
 	return &wire{tb: tb, conn: conn, r: bufio.NewReaderSize(conn, 64<<10)}
 }
 
@@ -187,17 +187,17 @@ func (w *wire) read() string {
 }
 
 // do sends a command and returns its reply.
-func (w *wire) do(words ...string) string {
+func (w *wire) do(args ...string) string {
 	w.tb.Helper()
-	w.send(string(resp.AppendCommandStrings(nil, words...)))
+	w.send(string(resp.AppendCommandStrings(nil, args...)))
 	return w.read()
 }
 
 // wantReply fails unless the command's reply is want.
-func (w *wire) wantReply(want string, words ...string) {
+func (w *wire) wantReply(want string, args ...string) {
 	w.tb.Helper()
-	if got := w.do(words...); got != want {
-		w.tb.Fatalf("%q: got %q, want %q", words, got, want)
+	if got := w.do(args...); got != want {
+		w.tb.Fatalf("%q: got %q, want %q", args, got, want)
 	}
 }
 

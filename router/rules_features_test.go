@@ -34,7 +34,7 @@ func TestRulesKeyspaceEvents(t *testing.T) {
 		owner.wantPart("OK", "SET", key, "v")
 		listener.wantNext("*3\r\n" + bulk("message") + bulk(space) + bulk("set"))
 		listener.wantNext("*3\r\n" + bulk("message") + bulk(event) + bulk(key))
-		listener.wantSilent()
+		listener.wantNoReply()
 	}
 }
 
@@ -56,11 +56,11 @@ func TestRulesHotKeys(t *testing.T) {
 		{func() { setRules(r, topology.Rule{Name: "all", DB: new(0), Slot: 900}) }, "undeclared"},
 		{func() { writer.do("EVAL", "redis.call('set', ARGV[1], 'keyless')", "0", key) }, "keyless"},
 	} {
-		untilKept(t, r, w, "GET", key)
+		untilCached(t, r, w, "GET", key)
 		step.change()
 		w.wantReply(bulk(step.want), "GET", key)
 	}
-	untilKept(t, r, w, "GET", key)
+	untilCached(t, r, w, "GET", key)
 	ruled.Do(t, "SET", key, "direct")
 	resptest.WaitFor(t, "the invalidation", func() bool { return w.do("GET", key) == bulk("direct") })
 }

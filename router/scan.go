@@ -27,7 +27,7 @@ func (s *session) scanAll(cmd *command.Command, args [][]byte) (taken bool) {
 	l, t := s.l, s.l.table.ForDatabase(s.db)
 	encoded, err := strconv.ParseUint(string(args[1]), 10, 64)
 	if err != nil {
-		s.answer(cmd, []byte(invalidCursorText))
+		s.respond(cmd, []byte(invalidCursorText))
 		return true
 	}
 	if len(t.Owners) == 0 {
@@ -43,17 +43,17 @@ func (s *session) scanAll(cmd *command.Command, args [][]byte) (taken bool) {
 	if ahead {
 		return s.l.pauses.waitOrFail(s, cmd, s.waitingSince(), "this node's slot table is older than the cursor")
 	}
-	if free, answered := s.awaitPromotion(cmd); !free {
-		return answered
+	if free, replied := s.awaitPromotion(cmd); !free {
+		return replied
 	}
 	w, more := w.Next(t)
 	if !more {
-		s.answer(cmd, []byte(scanEndText))
+		s.respond(cmd, []byte(scanEndText))
 		return true
 	}
 	p := newPage(w, s.poolKey(), args)
 	p.s, p.cmd = s, cmd
-	p.ask(w.Position)
+	p.send(w.Position)
 	return true
 }
 
@@ -102,7 +102,7 @@ func (p *page) request(cursor uint64) []byte {
 }
 
 // send sends SCAN to the group's master. It is repeated until the truncated cursor has advanced.
-func (p *page) ask(cursor uint64) {
+func (p *page) send(cursor uint64) {
 	s, l, frame := p.s, p.s.l, p.request(cursor)
 	master := slices.IndexFunc(l.table.Targets, func(at routing.Target) bool { return at.Group == p.walk.Group })
 	for _, i := range l.table.Owners {
@@ -117,7 +117,7 @@ func (p *page) ask(cursor uint64) {
 	srv := l.servers[master]
 	if p.q == nil {
 		if p.q = s.forward(p.cmd, srv, noSlot, frame); p.q != nil {
-			p.q.then = p.answered
+			p.q.then = p.onReply
 		}
 		return
 	}
@@ -126,10 +126,10 @@ func (p *page) ask(cursor uint64) {
 		l.complete(p.q, srv.appendError(nil, err))
 		return
 	}
-	b.request(frame, func(reply []byte) { p.answered(l, p.q, reply) })
+	b.request(frame, func(reply []byte) { p.onReply(l, p.q, reply) })
 }
 
-func (p *page) answered(l *loop, q *request, reply []byte) {
+func (p *page) onReply(l *loop, q *request, reply []byte) {
 	if size := 2 * (len(p.found) + len(reply)); size > buffer.MaxPooled && !l.memory.makeRoom(size, size, q.sess) {
 		l.complete(q, []byte(merge.DroppedText))
 		return
@@ -140,7 +140,7 @@ func (p *page) answered(l *loop, q *request, reply []byte) {
 		l.complete(q, failure)
 	case next != 0 && !cursor.IsAhead(next, p.from):
 		p.count = max(p.count, laterCount)
-		p.ask(next)
+		p.send(next)
 	default:
 		l.complete(q, p.reply(t, next))
 	}

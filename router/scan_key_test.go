@@ -34,7 +34,7 @@ func scanWhole(tb testing.TB, c *resp.Client, command, key string, between func(
 
 // TestElementScanSurvivesSwitchover checks that no element is missed despite replica reads and a new master with another element
 // order (COMMANDS S8).
-func TestS8_ScansOfOneKey(t *testing.T) {
+func TestElementScanSurvivesSwitchover(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{})
 	n.r.SetHealth(map[string]Health{n.replica.Addr: {Usable: true}})
@@ -91,13 +91,13 @@ func TestS8_ScansOfOneKey(t *testing.T) {
 
 // TestUnconfirmedPopReturnsElement checks that a popped element is returned even if too few replicas acknowledge, since it would
 // otherwise be lost (COMMANDS C3).
-func TestC3_TakenElementsAreGiven(t *testing.T) {
+func TestUnconfirmedPopReturnsElement(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{}, "durability-replicas", "1", "durability-timeout", "50ms")
 	key := keysOf(n.r, 1, 1, "k")[0]
 	list, set, sorted, text := "l{"+key+"}", "s{"+key+"}", "z{"+key+"}", "t{"+key+"}"
 	for _, fill := range [][]string{{"RPUSH", list, "a", "b"}, {"SADD", set, "a"}, {"ZADD", sorted, "1", "a"}, {"SET", text, "a"}} {
-		n.ask(n.master, fill...)
+		n.direct(n.master, fill...)
 	}
 	n.replica.Pause(t)
 	w := dialWire(t, n.r)

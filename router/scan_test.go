@@ -53,7 +53,7 @@ func moveSlots(v *live, servers []*resptest.Server, move topology.SlotMove, step
 
 // TestScanSurvivesMigration checks that a SCAN alternating between two nodes finds every key while slots migrate to an already
 // scanned group. It also covers KEYS and RANDOMKEY.
-func TestS_Scan(t *testing.T) {
+func TestScanSurvivesMigration(t *testing.T) {
 	t.Parallel()
 	servers := []*resptest.Server{resptest.StartRedis(t), resptest.StartRedis(t)}
 	state := newState(t, servers[0].Addr, servers[1].Addr)

@@ -94,7 +94,7 @@ func (g *scriptGuard) prepare(s *session, b *backend, cmd *command.Command, r *a
 		s.failAt(cmd, b.srv, errBackendUnproven)
 		return nil, false, true
 	case !known:
-		s.answer(cmd, g.failure)
+		s.respond(cmd, g.failure)
 		return nil, false, true
 	case user.name == "":
 		return nil, true, false

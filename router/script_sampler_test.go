@@ -182,7 +182,7 @@ func TestScriptWriteInvalidatesHotKeys(t *testing.T) {
 	w.wantPart("lib", "FUNCTION LOAD", relayLibrary)
 	w.wantPart("OK", "SET app:hot 0")
 	for i, call := range []string{`EVAL "` + relay + `" 1 app:other %s`, `EVAL "` + relay + `" 0 %s`, "FCALL relay 1 app:other %s", "MULTI\r\nFCALL relay 0 %s\r\nEXEC"} {
-		untilKept(t, r, w, "GET", "app:hot")
+		untilCached(t, r, w, "GET", "app:hot")
 		lines := fmt.Sprintf(call, fmt.Sprint("SET app:hot ", i+1)) + "\r\n"
 		w.send(lines + "GET app:hot\r\n")
 		for range strings.Count(lines, "\n") {

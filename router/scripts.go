@@ -47,8 +47,8 @@ func (sl *scriptLoader) share(s *session, cmd *command.Command, args [][]byte, f
 	case "script|load":
 		sl.l.r.scripts.AddLoaded(args[2])
 	case "script|flush":
-		if sl.l.r.cfg.AskNodes != nil && !s.hasDone(questionForget) {
-			sl.askNodes(func([]byte) bool { return false }, s.awaitStep(questionForget), questionForget)
+		if sl.l.r.cfg.AskNodes != nil && !s.hasDone(queryForget) {
+			sl.queryNodes(func([]byte) bool { return false }, s.awaitStep(queryForget), queryForget)
 			return false
 		}
 		sl.l.r.scripts.Flush()
@@ -68,13 +68,13 @@ func (sl *scriptLoader) share(s *session, cmd *command.Command, args [][]byte, f
 
 // queryNodes queries the other nodes on a goroutine, and passes their replies to use until it returns true. It then posts then to
 // the loop.
-func (sl *scriptLoader) askNodes(use func(answer []byte) (enough bool), then func(), question ...string) {
+func (sl *scriptLoader) queryNodes(use func(reply []byte) (enough bool), then func(), query ...string) {
 	l := sl.l
 	l.r.spawn(func(ctx context.Context) {
-		ctx, cancel := context.WithTimeout(ctx, questionTimeout)
+		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 		defer cancel()
-		for answer := range l.r.cfg.AskNodes(ctx, question...) {
-			if use(answer) {
+		for reply := range l.r.cfg.AskNodes(ctx, query...) {
+			if use(reply) {
 				break
 			}
 		}
@@ -104,7 +104,7 @@ func (sl *scriptLoader) find(s *session, b *backend, sha []byte) (found bool) {
 		return true
 	}
 	resume := s.awaitStep(name)
-	sl.askNodes(learn, func() {
+	sl.queryNodes(learn, func() {
 		if l.r.scripts.Text(name) != nil || b.state == backendClosed {
 			resume()
 			return
@@ -116,20 +116,20 @@ func (sl *scriptLoader) find(s *session, b *backend, sha []byte) (found bool) {
 			}
 			resume()
 		})
-	}, questionScript, name)
+	}, queryScript, name)
 	return false
 }
 
 // kill sends SCRIPT KILL or FUNCTION KILL to all servers. It uses new, bare connections, because the shared one is
 // blocked and a busy server rejects the usual setup commands.
 func (sl *scriptLoader) kill(s *session, cmd *command.Command, args [][]byte) {
-	r, words := sl.l.r, []string{string(args[0]), string(args[1])}
+	r, request := sl.l.r, []string{string(args[0]), string(args[1])}
 	s.inBackground(cmd, func(ctx context.Context) []byte {
 		t := r.table.Load()
 		replies := make([]string, len(t.Targets))
 		var wg sync.WaitGroup
 		for i, at := range t.Targets {
-			wg.Go(func() { replies[i] = killAt(ctx, r.dialOptions(at), words) })
+			wg.Go(func() { replies[i] = killAt(ctx, r.dialOptions(at), request) })
 		}
 		wg.Wait()
 		slices.SortStableFunc(replies, func(a, b string) int { return killRank(a) - killRank(b) })
@@ -144,13 +144,13 @@ func (sl *scriptLoader) kill(s *session, cmd *command.Command, args [][]byte) {
 }
 
 // killAt returns the server's error, or "" if a script was killed.
-func killAt(ctx context.Context, opts resp.ClientOptions, words []string) string {
+func killAt(ctx context.Context, opts resp.ClientOptions, args []string) string {
 	client, err := resp.Dial(ctx, opts)
 	if err != nil {
 		return "ERR " + err.Error()
 	}
 	defer client.Close()
-	_, err = client.Do(ctx, words...)
+	_, err = client.Do(ctx, args...)
 	var refusal *resp.ServerError
 	switch {
 	case err == nil:
@@ -162,8 +162,8 @@ func killAt(ctx context.Context, opts resp.ClientOptions, words []string) string
 }
 
 // killRank ranks the servers' replies. The client gets the one with the lowest rank.
-func killRank(answer string) int {
-	switch code, _, _ := strings.Cut(answer, " "); code {
+func killRank(reply string) int {
+	switch code, _, _ := strings.Cut(reply, " "); code {
 	case "UNKILLABLE":
 		return 0
 	case "":

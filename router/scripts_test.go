@@ -22,7 +22,7 @@ func TestScriptsSurviveAFailover(t *testing.T) {
 	sha := strings.Fields(reply)[1]
 	run := func(key string) {
 		t.Helper()
-		resptest.WaitFor(t, "an answer", func() bool {
+		resptest.WaitFor(t, "a reply", func() bool {
 			got := w.do("EVALSHA", sha, "1", key, "x")
 			if strings.HasPrefix(got, "-NOSCRIPT") {
 				t.Fatalf("got %q", got)
@@ -40,9 +40,9 @@ func TestScriptsSurviveAFailover(t *testing.T) {
 	n.master.Kill()
 	n.begin(topology.PromotionFailover)
 	n.waitAcked()
-	n.ask(n.replica, "SCRIPT", "FLUSH") // as if it had been attached later
+	n.direct(n.replica, "SCRIPT", "FLUSH") // as if it had been attached later
 	n.done()
-	n.ask(n.replica, "CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
+	n.direct(n.replica, "CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
 	n.r.scripts.AddLoaded([]byte("return 0")) // bump the cache version, so that every server needs a preload
 	run(mine)
 	n.other.Kill()
@@ -56,7 +56,7 @@ func TestScriptsSurviveAFailover(t *testing.T) {
 
 // TestEvalScriptIsKnownEverywhere checks that EVALSHA finds a script from EVAL on any group, after a restart and in a transaction
 // (COMMANDS N1).
-func TestN1_ScriptsOfEval(t *testing.T) {
+func TestEvalScriptIsKnownEverywhere(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})
 	one, two := keysOf(r, 1, 1, "a")[0], keysOf(r, 2, 1, "b")[0]
@@ -79,24 +79,24 @@ func TestN1_ScriptsOfEval(t *testing.T) {
 }
 
 // peerQueries returns a Config.AskNodes that queries *other, which may be set later.
-func asks(other **Router) func(context.Context, ...string) iter.Seq[[]byte] {
-	return func(_ context.Context, question ...string) iter.Seq[[]byte] {
+func peerQueries(other **Router) func(context.Context, ...string) iter.Seq[[]byte] {
+	return func(_ context.Context, query ...string) iter.Seq[[]byte] {
 		return func(yield func([]byte) bool) {
-			var words [][]byte
-			for _, word := range question {
-				words = append(words, []byte(word))
+			var args [][]byte
+			for _, arg := range query {
+				args = append(args, []byte(arg))
 			}
-			yield((*other).Answer(words))
+			yield((*other).Answer(args))
 		}
 	}
 }
 
 // TestScriptIsKnownOnOtherNodes checks that a script sent to one node runs through any node until SCRIPT FLUSH (COMMANDS N1).
-func TestN1_OtherNodes(t *testing.T) {
+func TestScriptIsKnownOnOtherNodes(t *testing.T) {
 	t.Parallel()
 	var first, second *Router
-	first, servers := newCluster(t, 2, Config{AskNodes: asks(&second)})
-	second = newRouter(t, Config{AskNodes: asks(&first)}, newState(t, servers[0].Addr, servers[1].Addr))
+	first, servers := newCluster(t, 2, Config{AskNodes: peerQueries(&second)})
+	second = newRouter(t, Config{AskNodes: peerQueries(&first)}, newState(t, servers[0].Addr, servers[1].Addr))
 	one, two := keysOf(first, 1, 1, "a")[0], keysOf(first, 2, 1, "b")[0]
 	a, b := dialWire(t, first), dialWire(t, second)
 	const text = "return redis.call('INCR', KEYS[1])"
@@ -123,7 +123,7 @@ func TestN1_OtherNodes(t *testing.T) {
 }
 
 // TestScriptKillReachesAnyServer kills an endless script without knowing its group (COMMANDS N3).
-func TestN3_Kill(t *testing.T) {
+func TestScriptKillReachesAnyServer(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})

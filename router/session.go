@@ -393,7 +393,7 @@ func (s *session) protocolError(err error) {
 		text = bad.Text
 	}
 	s.reply = replyOn
-	s.answer(nil, resp.AppendError(nil, "ERR Protocol error: "+text))
+	s.respond(nil, resp.AppendError(nil, "ERR Protocol error: "+text))
 	s.close()
 }
 

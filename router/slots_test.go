@@ -59,7 +59,7 @@ func TestSlotsInfo(t *testing.T) {
 	w.wantReply("*0\r\n", "SLOTSINFO")
 	counts := fillDatabases(t, w, 3000)
 	for _, c := range []struct {
-		words      []string
+		args       []string
 		start, end int
 	}{
 		{nil, 0, 1024},
@@ -70,9 +70,9 @@ func TestSlotsInfo(t *testing.T) {
 		{[]string{"0", "0"}, 0, 0},
 		{[]string{"511", "2"}, 511, 513},
 	} {
-		reply := parseReply(t, w.do(append([]string{"SLOTSINFO"}, c.words...)...))
+		reply := parseReply(t, w.do(append([]string{"SLOTSINFO"}, c.args...)...))
 		if reply.Err() != nil {
-			t.Errorf("SLOTSINFO %q: %v", c.words, reply.Err())
+			t.Errorf("SLOTSINFO %q: %v", c.args, reply.Err())
 			continue
 		}
 		want := 0
@@ -82,13 +82,13 @@ func TestSlotsInfo(t *testing.T) {
 			}
 		}
 		if len(reply.Array) != want {
-			t.Errorf("SLOTSINFO %q: %d rows, want %d", c.words, len(reply.Array), want)
+			t.Errorf("SLOTSINFO %q: %d rows, want %d", c.args, len(reply.Array), want)
 		}
 		last := int64(-1)
 		for _, row := range reply.Array {
 			slot, n := row.Array[0].Int, row.Array[1].Int
 			if slot <= last || slot < int64(c.start) || slot >= int64(c.end) || counts[int(slot)] != n {
-				t.Errorf("SLOTSINFO %q: slot %d has %d keys, want %d", c.words, slot, n, counts[int(slot)])
+				t.Errorf("SLOTSINFO %q: slot %d has %d keys, want %d", c.args, slot, n, counts[int(slot)])
 			}
 			last = slot
 		}
@@ -110,9 +110,9 @@ func TestSlotsInfo(t *testing.T) {
 	if all := parseReply(t, w.do("SLOTSMAPPING")); len(all.Array) != 1024 || all.Array[1023].Array[1].Text() != servers[1].Addr {
 		t.Errorf("SLOTSMAPPING: %d rows", len(all.Array))
 	}
-	for _, words := range [][]string{{"SLOTSMAPPING", "1024"}, {"SLOTSMAPPING", "x"}, {"SLOTSMAPPING", "1", "2"}} {
-		if got := w.do(words...); got[0] != '-' {
-			t.Errorf("%q: got %.100q", words, got)
+	for _, args := range [][]string{{"SLOTSMAPPING", "1024"}, {"SLOTSMAPPING", "x"}, {"SLOTSMAPPING", "1", "2"}} {
+		if got := w.do(args...); got[0] != '-' {
+			t.Errorf("%q: got %.100q", args, got)
 		}
 	}
 	for _, bad := range [][]string{{"-1"}, {"1024"}, {"x"}, {"0", "-1"}, {"0", "x"}, {"0", "1", "2"}, {"10.0.0.1:1"}} {
@@ -158,10 +158,10 @@ func TestSlotsScan(t *testing.T) {
 		}
 	}
 	servers[0].Kill()
-	for _, words := range [][]string{{"SLOTSSCAN", "0", "0"}, {"SLOTSINFO"}} {
-		reply := parseReply(t, w.do(words...))
-		if reply.Err() == nil || !containsAll(reply.Err().Error(), "ERR "+words[0]+": ", servers[0].Addr) {
-			t.Errorf("%q with the server away: got %v", words, reply.Err())
+	for _, args := range [][]string{{"SLOTSSCAN", "0", "0"}, {"SLOTSINFO"}} {
+		reply := parseReply(t, w.do(args...))
+		if reply.Err() == nil || !containsAll(reply.Err().Error(), "ERR "+args[0]+": ", servers[0].Addr) {
+			t.Errorf("%q with the server down: got %v", args, reply.Err())
 		}
 	}
 	if reply := parseReply(t, w.do("SLOTSSCAN", "1023", "0")); reply.Err() != nil {
@@ -170,7 +170,7 @@ func TestSlotsScan(t *testing.T) {
 }
 
 // TestSelectUsesSmallestDatabaseCount checks that clients can select only the databases that all servers have.
-func TestSelectAsManyAsServersHave(t *testing.T) {
+func TestSelectUsesSmallestDatabaseCount(t *testing.T) {
 	t.Parallel()
 	one, two := resptest.StartRedis(t, "--databases", "40"), resptest.StartRedis(t, "--databases", "32")
 	s := newState(t, one.Addr, two.Addr)

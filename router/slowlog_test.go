@@ -35,7 +35,7 @@ var serverTimes = regexp.MustCompile(`^\(queue=\d{1,4}us server=\d{5,}us@127\.0\
 func TestSlowLog(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{})
-	client := redis.NewClient(&redis.Options{Addr: r.Addr(), Protocol: 2, MaxRetries: -1, ReadTimeout: patience, ClientName: "tester"})
+	client := redis.NewClient(&redis.Options{Addr: r.Addr(), Protocol: 2, MaxRetries: -1, ReadTimeout: testTimeout, ClientName: "tester"})
 	defer client.Close()
 	ctx := context.Background()
 	if err := client.Ping(ctx).Err(); err != nil { // keep the connection handshake out of the log
@@ -90,7 +90,7 @@ func TestSlowLog(t *testing.T) {
 }
 
 // TestSlowLogRecordsTimeouts checks that a timed-out request is logged.
-func TestSlowLogTellsTimeouts(t *testing.T) {
+func TestSlowLogRecordsTimeouts(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{})
 	w := dialWire(t, r)

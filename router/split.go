@@ -105,13 +105,13 @@ func (sp *splitter) split(s *session, cmd *command.Command, args [][]byte, frame
 	defer func() { sp.pieces, sp.order = pieces[:0], order[:0] }()
 
 	if (len(args)-1)%cmd.Step != 0 { // MSET with a key that has no value
-		s.answer(cmd, cmd.AppendArityError(nil))
+		s.respond(cmd, cmd.AppendArityError(nil))
 		return true
 	}
 	if len(l.pauses.holds) > 0 {
 		for i := cmd.First; i < len(args); i += cmd.Step {
-			if free, answered := s.awaitSlot(cmd, l.table.Placement.Slot(s.db, args[i])); !free {
-				return answered
+			if free, replied := s.awaitSlot(cmd, l.table.Placement.Slot(s.db, args[i])); !free {
+				return replied
 			}
 		}
 	}
@@ -159,7 +159,7 @@ func (sp *splitter) split(s *session, cmd *command.Command, args [][]byte, frame
 	if len(pieces) == 1 {
 		if kept == 0 {
 			reply := l.hot.takeValues()
-			s.answer(cmd, reply)
+			s.respond(cmd, reply)
 			l.pool.Put(reply)
 			return true
 		}
@@ -291,13 +291,13 @@ func (sp *splitter) broadcast(s *session, cmd *command.Command, args [][]byte, f
 	if !s.permitted(cmd) {
 		return true
 	}
-	if free, answered := s.awaitPromotion(cmd); !free {
-		return answered
+	if free, replied := s.awaitPromotion(cmd); !free {
+		return replied
 	}
 	if cmd.Flags.Has(command.FlagFlush) { // a flush also affects paused slots
 		for slot := range l.pauses.holds {
-			_, answered := s.awaitSlot(cmd, slot)
-			return answered
+			_, replied := s.awaitSlot(cmd, slot)
+			return replied
 		}
 	}
 	if len(l.table.Mixed) > 0 && cmd.Name == "dbsize" {

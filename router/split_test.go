@@ -44,28 +44,28 @@ func inBothProtocols(t *testing.T, test func(t *testing.T, p *pair, r *Router)) 
 }
 
 // same runs a command on both sides and fails when the replies differ.
-func (p *pair) same(words ...string) string {
+func (p *pair) same(args ...string) string {
 	p.tb.Helper()
-	got, want := p.routed.do(words...), p.plain.do(words...)
+	got, want := p.routed.do(args...), p.plain.do(args...)
 	if got != want {
-		p.tb.Errorf("%.200q:\nrouted %.300q\nplain  %.300q", words, got, want)
+		p.tb.Errorf("%.200q:\nrouted %.300q\nplain  %.300q", args, got, want)
 	}
 	return got
 }
 
 // splitArgs builds a multi-key command, adding values for MSET.
-func splitWords(name string, keys []string) []string {
-	words := []string{name}
+func splitArgs(name string, keys []string) []string {
+	args := []string{name}
 	for i, key := range keys {
-		words = append(words, key)
+		args = append(args, key)
 		if name == "MSET" {
-			words = append(words, fmt.Sprintf("value %d of %s", i, key))
+			args = append(args, fmt.Sprintf("value %d of %s", i, key))
 		}
 	}
-	return words
+	return args
 }
 
-func TestSplitAsPlain(t *testing.T) {
+func TestSplitMatchesRedis(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
 	p, r := newPair(t, 3)
@@ -95,7 +95,7 @@ func TestSplitAsPlain(t *testing.T) {
 			p.same("RPUSH", "list", "1", "2")
 			p.same("HSET", "hash", "f", "v")
 			p.same("ZADD", "zset", "1", "m")
-			p.same(splitWords(step, keys)...)
+			p.same(splitArgs(step, keys)...)
 			p.same("DBSIZE")
 			if t.Failed() {
 				t.Fatalf("%s: %s", name, step)
@@ -128,12 +128,12 @@ func TestSplitRandom(t *testing.T) {
 			for i := range keys {
 				keys[i] = fmt.Sprintf("k%d", random.IntN(60))
 			}
-			words := splitWords(names[random.IntN(len(names))], keys)
-			if words[0] == "MSET" {
-				words[2] = strings.Repeat("x", random.IntN(40000)) // some values exceed directWrite
+			args := splitArgs(names[random.IntN(len(names))], keys)
+			if args[0] == "MSET" {
+				args[2] = strings.Repeat("x", random.IntN(40000)) // some values exceed directWrite
 			}
-			all = append(all, words)
-			request = resp.AppendCommandStrings(request, words...)
+			all = append(all, args)
+			request = resp.AppendCommandStrings(request, args...)
 		}
 		sent := make(chan error, 2)
 		for _, w := range []*wire{p.routed, p.plain} {
@@ -142,9 +142,9 @@ func TestSplitRandom(t *testing.T) {
 				sent <- err
 			}()
 		}
-		for _, words := range all {
+		for _, args := range all {
 			if got, want := p.routed.read(), p.plain.read(); got != want {
-				t.Fatalf("seed %d: %.200q:\nrouted %.300q\nplain  %.300q", seed, words, got, want)
+				t.Fatalf("seed %d: %.200q:\nrouted %.300q\nplain  %.300q", seed, args, got, want)
 			}
 		}
 		for range 2 {
@@ -156,7 +156,7 @@ func TestSplitRandom(t *testing.T) {
 }
 
 // TestSplitWithGroupDown checks that only the commands that need the failed group get an error, which names the group.
-func TestSplitGroupAway(t *testing.T) {
+func TestSplitWithGroupDown(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 3, Config{}, "hold-deadline", "10ms")
 	w := dialWire(t, r)
@@ -164,7 +164,7 @@ func TestSplitGroupAway(t *testing.T) {
 	w.wantReply("+OK\r\n", "MSET", one[0], "1", two[0], "2", three[0], "3")
 	servers[1].Kill()
 	prefix := "-ERR group 2 server " + servers[1].Addr + ": "
-	for _, words := range [][]string{
+	for _, args := range [][]string{
 		{"MGET", one[0], two[0], three[0]},
 		{"MSET", one[1], "x", two[1], "y", three[1], "z"},
 		{"EXISTS", one[0], two[0]},
@@ -174,8 +174,8 @@ func TestSplitGroupAway(t *testing.T) {
 		{"GET", two[0]},
 		{"DBSIZE"},
 	} {
-		if got := w.do(words...); !strings.HasPrefix(got, prefix) {
-			t.Errorf("%q: got %q", words, got)
+		if got := w.do(args...); !strings.HasPrefix(got, prefix) {
+			t.Errorf("%q: got %q", args, got)
 		}
 		w.wantReply("*2\r\n$1\r\n1\r\n$1\r\n3\r\n", "MGET", one[0], three[0])
 	}
@@ -186,16 +186,16 @@ func TestSplitGroupAway(t *testing.T) {
 
 // TestPartialWriteReportsUnknownOutcome checks the error of a split write that one server rejects, since other parts may have
 // succeeded.
-func TestSplitPartly(t *testing.T) {
+func TestPartialWriteReportsUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})
 	w := dialWire(t, r)
 	one, two := keysOf(r, 1, 1, "k")[0], keysOf(r, 2, 1, "k")[0]
 	full := dialAddr(t, servers[1].Addr)
 	full.wantReply("+OK\r\n", "CONFIG", "SET", "maxmemory", "1")
-	for _, words := range [][]string{{"MSET", one, "1", two, "2"}, {"MSET", two, "2", one, "1"}} {
-		if got := w.do(words...); !strings.HasPrefix(got, "-OOM ") || !strings.HasSuffix(got, "may have been written, outcome unknown\r\n") {
-			t.Errorf("%q: got %q", words, got)
+	for _, args := range [][]string{{"MSET", one, "1", two, "2"}, {"MSET", two, "2", one, "1"}} {
+		if got := w.do(args...); !strings.HasPrefix(got, "-OOM ") || !strings.HasSuffix(got, "may have been written, outcome unknown\r\n") {
+			t.Errorf("%q: got %q", args, got)
 		}
 	}
 	w.wantReply("*2\r\n$1\r\n1\r\n$-1\r\n", "MGET", one, two)
@@ -215,20 +215,20 @@ func TestSplitUnassigned(t *testing.T) {
 	w := dialWire(t, r)
 	mine := keysOf(r, 1, 1, "k")[0]
 	w.wantReply("+OK\r\n", "MSET", mine, "1")
-	homeless := "h0"
-	for i := 0; topology.SlotOf([]byte(homeless)) < 512; i++ {
-		homeless = fmt.Sprintf("h%d", i)
+	unassigned := "h0"
+	for i := 0; topology.SlotOf([]byte(unassigned)) < 512; i++ {
+		unassigned = fmt.Sprintf("h%d", i)
 	}
-	want := fmt.Sprintf("-CLUSTERDOWN slot %d is not assigned to a group: see CODIS.SLOTS and CODIS.ASSIGN\r\n", topology.SlotOf([]byte(homeless)))
-	w.wantReply(want, "GET", homeless)
-	w.wantReply(want, "MGET", mine, homeless)
-	w.wantReply(want, "MSET", homeless, "1", mine, "2")
+	want := fmt.Sprintf("-CLUSTERDOWN slot %d is not assigned to a group: see CODIS.SLOTS and CODIS.ASSIGN\r\n", topology.SlotOf([]byte(unassigned)))
+	w.wantReply(want, "GET", unassigned)
+	w.wantReply(want, "MGET", mine, unassigned)
+	w.wantReply(want, "MSET", unassigned, "1", mine, "2")
 	w.wantReply("$1\r\n1\r\n", "GET", mine)
 
 	fresh := dialWire(t, newRouter(t, Config{}, nil))
-	for _, words := range [][]string{{"GET", "a"}, {"MGET", "a", "b"}, {"DBSIZE"}, {"EVAL", "return 1", "0"}} {
-		if got := fresh.do(words...); !strings.HasPrefix(got, "-CLUSTERDOWN this node has no slot table yet") {
-			t.Errorf("%q: got %q", words, got)
+	for _, args := range [][]string{{"GET", "a"}, {"MGET", "a", "b"}, {"DBSIZE"}, {"EVAL", "return 1", "0"}} {
+		if got := fresh.do(args...); !strings.HasPrefix(got, "-CLUSTERDOWN this node has no slot table yet") {
+			t.Errorf("%q: got %q", args, got)
 		}
 	}
 }

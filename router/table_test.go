@@ -41,7 +41,7 @@ func TestReportsKeepTheRoutes(t *testing.T) {
 		}
 		for slot := range kept {
 			if tc.same && kept[slot] != holds[slot] {
-				t.Errorf("%s: slot %d is looked at anew", tc.name, slot)
+				t.Errorf("%s: slot %d was rebuilt", tc.name, slot)
 			}
 		}
 	}

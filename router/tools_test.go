@@ -8,7 +8,7 @@ import (
 )
 
 // TestToolCommandsMatchRedis compares the commands that consoles and exporters send on connect, in both protocols.
-func TestToolsAsPlain(t *testing.T) {
+func TestToolCommandsMatchRedis(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
 	p, _ := newPair(t, 1)

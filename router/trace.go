@@ -37,9 +37,9 @@ type traced struct {
 }
 
 type tracedServer struct {
-	addr           string
-	asked, replied int64
-	failure        string
+	addr          string
+	sent, replied int64
+	failure       string
 }
 
 // tracer picks requests for Config.Trace.
@@ -61,7 +61,7 @@ func (t *tracer) pick(q *request, cmd *command.Command) {
 
 // noteTraced records a server's reply to a traced request or part, or its failure.
 func (s *server) noteTraced(q *request, reply []byte) {
-	one := tracedServer{addr: s.Addr, asked: q.start, replied: s.l.now}
+	one := tracedServer{addr: s.Addr, sent: q.start, replied: s.l.now}
 	if resp.IsError(reply) {
 		one.failure = stats.ErrorCode(reply)
 	}
@@ -69,13 +69,13 @@ func (s *server) noteTraced(q *request, reply []byte) {
 }
 
 // deliver passes the completed traces to Config.Trace.
-func (t *tracer) hand(r *Router) {
+func (t *tracer) deliver(r *Router) {
 	now, clock := time.Now(), r.cfg.Clock()
 	at := func(then int64) time.Time { return now.Add(time.Duration(then - clock)) }
 	for _, one := range t.done {
 		trace := Trace{Command: displayName(one.command.Name), Began: at(one.began), Ended: now}
 		for _, s := range one.servers {
-			trace.Servers = append(trace.Servers, ServerTime{Addr: s.addr, Asked: at(s.asked), Replied: at(s.replied), Error: s.failure})
+			trace.Servers = append(trace.Servers, ServerTime{Addr: s.addr, Asked: at(s.sent), Replied: at(s.replied), Error: s.failure})
 		}
 		r.cfg.Trace(trace)
 	}

@@ -19,7 +19,7 @@ func TestTrace(t *testing.T) {
 		l.r.cfg.Trace = func(one Trace) { got = append(got, one) }
 		l.tracer.every, l.now = 1, int64(time.Second)
 		round(l, s, c.requests, c.replies)
-		l.tracer.hand(l.r)
+		l.tracer.deliver(l.r)
 		if len(got) != 1 || got[0].Command != want.command || len(got[0].Servers) != want.servers {
 			t.Errorf("%s: %+v, want one trace with %d servers", name, got, want.servers)
 		}

@@ -69,7 +69,7 @@ func (tr *tracker) configure(s *session, cmd *command.Command, args [][]byte) (t
 	}
 	const joinStep = "BCAST"
 	if s.hasDone(joinStep) {
-		s.answer(cmd, []byte(okText))
+		s.respond(cmd, []byte(okText))
 		return true
 	}
 	next, refusal := parseTracking(args[3:])
@@ -105,7 +105,7 @@ func (tr *tracker) configure(s *session, cmd *command.Command, args [][]byte) (t
 	if refusal == "" {
 		refusal = okText
 	}
-	s.answer(cmd, []byte(refusal))
+	s.respond(cmd, []byte(refusal))
 	return true
 }
 
@@ -113,23 +113,23 @@ func parseTracking(options [][]byte) (t *tracking, refusal string) {
 	t = new(tracking)
 	broadcast := false
 	for i := 0; i < len(options); i++ {
-		switch word := command.OptionName(options[i]); {
-		case word == "redirect":
+		switch arg := command.OptionName(options[i]); {
+		case arg == "redirect":
 			return nil, "-ERR CLIENT TRACKING with REDIRECT is not supported by this proxy: use RESP3, see HELLO 3\r\n"
-		case word == "bcast":
+		case arg == "bcast":
 			broadcast = true
-		case word == "prefix" && i+1 < len(options):
+		case arg == "prefix" && i+1 < len(options):
 			if i++; len(options[i]) > maxPrefixBytes {
 				return nil, fmt.Sprintf("-ERR a prefix may have at most %d bytes\r\n", maxPrefixBytes)
 			}
 			t.prefixes = append(t.prefixes, string(options[i]))
-		case word == "noloop":
+		case arg == "noloop":
 			t.noLoop = true
-		case word != "optin" && word != "optout":
+		case arg != "optin" && arg != "optout":
 			return nil, syntaxText
-		case t.mode != trackAll && t.mode.option() != word:
+		case t.mode != trackAll && t.mode.option() != arg:
 			return nil, "-ERR You can't specify both OPTIN mode and OPTOUT mode\r\n"
-		case word == "optin":
+		case arg == "optin":
 			t.mode = trackOptIn
 		default:
 			t.mode = trackOptOut
@@ -268,11 +268,11 @@ func (s *server) tracks(at poolKey) bool {
 // record registers a client's keys, and immediately invalidates those whose next change could be missed (COMMANDS I3).
 func (tr *tracker) record(s *session, db int, keys []string, from *server) {
 	l := tr.l
-	var untold []string
+	var untracked []string
 	for _, key := range keys {
 		slot := l.table.Placement.Slot(db, []byte(key))
 		if r := l.table.Slots[slot]; from == nil || r == nil || r.Group != from.Group || !l.leased() {
-			untold = append(untold, key)
+			untracked = append(untracked, key)
 			continue
 		}
 		if tr.readers == nil {
@@ -288,8 +288,8 @@ func (tr *tracker) record(s *session, db int, keys []string, from *server) {
 			tr.bytes += trackedKeyCost + len(key)
 		}
 	}
-	if len(untold) > 0 {
-		s.push(invalidation(untold))
+	if len(untracked) > 0 {
+		s.push(invalidation(untracked))
 	}
 	for tr.entries > l.share(l.table.Limits.TrackedKeys) || tr.bytes > l.queueLimit()/2 {
 		tr.evictOne()

@@ -8,7 +8,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-func TestBroadcastOptionsAsPlain(t *testing.T) {
+func TestBroadcastOptionsMatchRedis(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
 	p, _ := newPair(t, 2)
@@ -55,7 +55,7 @@ func TestBroadcastInvalidations(t *testing.T) {
 }
 
 // TestBroadcastFollowsReplies checks that an invalidation does not overtake a reply that may hold the old value (COMMANDS I2).
-func TestI2_BroadcastFollowsReplies(t *testing.T) {
+func TestBroadcastFollowsReplies(t *testing.T) {
 	resptest.Needs(t, 6, 0)
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{Loops: 1}, "backend-timeout", "1m")

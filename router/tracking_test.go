@@ -37,7 +37,7 @@ func dialTracking(tb testing.TB, r *Router, options ...string) *wire {
 }
 
 // TestTrackingMatchesRedis compares replies and invalidations with a redis-server's.
-func TestTrackingAsPlain(t *testing.T) {
+func TestTrackingMatchesRedis(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
 	p, r := newPair(t, 2)
@@ -48,38 +48,38 @@ func TestTrackingAsPlain(t *testing.T) {
 		"CLIENT TRACKINGINFO", "CLIENT GETREDIR", "CLIENT CACHING YES",
 		"CLIENT TRACKING ON OPTIN OPTOUT", "CLIENT TRACKING MAYBE", "CLIENT TRACKING ON WHAT",
 		"CLIENT TRACKING ON", "CLIENT TRACKINGINFO", "CLIENT GETREDIR", "CLIENT CACHING YES", "CLIENT CACHING NO",
-		"GET {a}k", "others SET {a}k 1", "told",
-		"others SET {a}k 2", "GET {a}k", "SET {a}k 3", "told", // a client's own writes invalidate too
-		"MGET {a}x {a}k", "others DEL {a}k", "told",
-		"MULTI", "GET {a}k", "LRANGE {a}l 0 -1", "EXEC", "others RPUSH {a}l x", "told",
-		"EVAL return(redis.call('get',KEYS[1])) 1 {a}s", "others SET {a}s x", "told",
-		"HSCAN {a}h 0", "others HSET {a}h f v", "told",
+		"GET {a}k", "other-client SET {a}k 1", "invalidation",
+		"other-client SET {a}k 2", "GET {a}k", "SET {a}k 3", "invalidation", // a client's own writes invalidate too
+		"MGET {a}x {a}k", "other-client DEL {a}k", "invalidation",
+		"MULTI", "GET {a}k", "LRANGE {a}l 0 -1", "EXEC", "other-client RPUSH {a}l x", "invalidation",
+		"EVAL return(redis.call('get',KEYS[1])) 1 {a}s", "other-client SET {a}s x", "invalidation",
+		"HSCAN {a}h 0", "other-client HSET {a}h f v", "invalidation",
 		"CLIENT TRACKING OFF", "CLIENT TRACKINGINFO",
 		"CLIENT TRACKING ON OPTIN NOLOOP", "CLIENT TRACKING ON OPTOUT", "CLIENT CACHING NO", "CLIENT CACHING MAYBE",
-		"GET {a}m", "others SET {a}m 4", "CLIENT CACHING YES", "CLIENT TRACKINGINFO", "GET {a}m", "GET {a}n", "others MSET {a}n 1 {a}m 5", "told",
-		"CLIENT CACHING YES", "MULTI", "GET {a}m", "GET {a}o", "EXEC", "GET {a}n", "others MSET {a}n 1 {a}m 5", "told",
-		"CLIENT TRACKING OFF", "CLIENT TRACKING ON OPTOUT", "CLIENT CACHING NO", "GET {a}q", "GET {a}r", "others MSET {a}q 1 {a}r 5", "told",
-		"GET {a}r", "FLUSHALL", "told", "RESET", "CLIENT TRACKINGINFO",
+		"GET {a}m", "other-client SET {a}m 4", "CLIENT CACHING YES", "CLIENT TRACKINGINFO", "GET {a}m", "GET {a}n", "other-client MSET {a}n 1 {a}m 5", "invalidation",
+		"CLIENT CACHING YES", "MULTI", "GET {a}m", "GET {a}o", "EXEC", "GET {a}n", "other-client MSET {a}n 1 {a}m 5", "invalidation",
+		"CLIENT TRACKING OFF", "CLIENT TRACKING ON OPTOUT", "CLIENT CACHING NO", "GET {a}q", "GET {a}r", "other-client MSET {a}q 1 {a}r 5", "invalidation",
+		"GET {a}r", "FLUSHALL", "invalidation", "RESET", "CLIENT TRACKINGINFO",
 	} {
-		words := strings.Fields(line)
-		switch words[0] {
-		case "others":
+		args := strings.Fields(line)
+		switch args[0] {
+		case "other-client":
 			for _, w := range writers {
-				w.do(words[1:]...)
+				w.do(args[1:]...)
 			}
-		case "told":
+		case "invalidation":
 			if got, want := p.routed.read(), p.plain.read(); got != want {
-				t.Errorf("told:\nrouted %q\nplain  %q", got, want)
+				t.Errorf("invalidation:\nrouted %q\nplain  %q", got, want)
 			}
 		default:
-			p.same(words...)
+			p.same(args...)
 		}
 	}
 	p.routed.wantReply("-ERR CLIENT TRACKING needs RESP3, see HELLO 3\r\n", "CLIENT", "TRACKING", "ON")
 }
 
 // TestInvalidationFollowsReplies checks that an invalidation does not overtake a reply that may hold the old value (COMMANDS I2).
-func TestI2_BehindReplies(t *testing.T) {
+func TestInvalidationFollowsReplies(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{Loops: 1})
 	one, two := keysOf(r, 1, 1, "a")[0], keysOf(r, 2, 1, "b")[0]
@@ -89,9 +89,9 @@ func TestI2_BehindReplies(t *testing.T) {
 	w.wantNext(invalidate(one))
 	servers[1].Pause(t)
 	w.send("GET " + two + "\r\nGET " + one + "\r\nMGET " + one + " " + two + "\r\nGET " + two + "\r\n")
-	w.wantSilent()
+	w.wantNoReply()
 	writer.do("SET", one, "new")
-	w.wantSilent()
+	w.wantNoReply()
 	servers[1].Continue(t)
 	for _, want := range []string{"_\r\n", bulk("old"), "*2\r\n" + bulk("old") + "_\r\n", invalidate(one), "_\r\n"} {
 		w.wantNext(want)
@@ -99,7 +99,7 @@ func TestI2_BehindReplies(t *testing.T) {
 }
 
 // TestPauseInvalidatesTrackedKeys checks that a slot's keys are invalidated before the node acknowledges its pause (COMMANDS I3).
-func TestI3_Hold(t *testing.T) {
+func TestPauseInvalidatesTrackedKeys(t *testing.T) {
 	t.Parallel()
 	m := newMover(t, Config{})
 	keys, stays := m.keys(2, "k"), keysOf(m.r, 2, 1, "s")[0]
@@ -108,10 +108,10 @@ func TestI3_Hold(t *testing.T) {
 	w.do("GET", stays)
 	m.servers[0].Pause(t)
 	w.send("GET " + keys[1] + "\r\n")
-	w.wantSilent()
+	w.wantNoReply()
 	m.hold()
 	w.wantNext(invalidate(keys[0]))
-	m.wantUnacked("a read is under way")
+	m.wantUnacked("a read is in flight")
 	m.servers[0].Continue(t)
 	w.wantNext("_\r\n")
 	w.wantNext(invalidate(keys[1]))
@@ -121,14 +121,14 @@ func TestI3_Hold(t *testing.T) {
 }
 
 // TestLostTrackingInvalidates covers a broken connection, an expired lease and tracking-max-keys (COMMANDS I4).
-func TestI4_NobodyTells(t *testing.T) {
+func TestLostTrackingInvalidates(t *testing.T) {
 	t.Parallel()
 	var lease leased
 	n := newPromoter(t, lease.config(), "tracking-max-keys", "2")
 	keys := keysOf(n.r, 2, 3, "k")
 	w := dialTracking(t, n.r)
 	w.do("GET", keys[0])
-	n.ask(n.other, "CLIENT", "KILL", "TYPE", "normal")
+	n.direct(n.other, "CLIENT", "KILL", "TYPE", "normal")
 	w.wantNext(invalidate())
 	resptest.WaitFor(t, "another connection", func() bool { return w.do("GET", keys[0]) == "_\r\n" })
 	lease.until.Store(0)
@@ -190,7 +190,7 @@ func (c *cache) settle() {
 
 // TestClientCachesConverge checks that no stale value stays cached after concurrent writes, switchovers, migrations and connection
 // failures.
-func TestI_NoOldValueStays(t *testing.T) {
+func TestClientCachesConverge(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2}, "tracking-max-keys", "60")
 	keys := append(keysOf(n.r, 1, 20, "a"), keysOf(n.r, 2, 20, "b")...)

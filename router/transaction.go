@@ -133,21 +133,21 @@ func (tx *transaction) frame(i int) []byte {
 // multi begins a transaction.
 func (t *txState) multi(s *session, cmd *command.Command) {
 	if t.open != nil {
-		s.answer(cmd, []byte(nestedText))
+		s.respond(cmd, []byte(nestedText))
 		return
 	}
 	t.open = &transaction{slot: t.watchedSlot(s.l), layout: s.l.table.Layout, db: s.db, user: s.login.account}
-	s.answer(cmd, []byte(okText))
+	s.respond(cmd, []byte(okText))
 }
 
 // discard handles DISCARD.
 func (t *txState) discard(s *session, cmd *command.Command) {
 	if t.open == nil {
-		s.answer(cmd, []byte(noDiscardText))
+		s.respond(cmd, []byte(noDiscardText))
 		return
 	}
 	t.reset(s)
-	s.answer(cmd, []byte(okText))
+	s.respond(cmd, []byte(okText))
 }
 
 // reset discards the transaction and its WATCH.
@@ -181,7 +181,7 @@ func (t *txState) queue(s *session, cmd *command.Command, args [][]byte, frame [
 	}
 	if refusal != nil {
 		tx.failed = true
-		s.answer(cmd, refusal)
+		s.respond(cmd, refusal)
 		return true
 	}
 	if cmd.Local == command.LocalSelect {
@@ -222,7 +222,7 @@ func (t *txState) queue(s *session, cmd *command.Command, args [][]byte, frame [
 		s.discard()
 		return true
 	}
-	s.answer(cmd, []byte(queuedText))
+	s.respond(cmd, []byte(queuedText))
 	return true
 }
 
@@ -265,18 +265,18 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 	t.relocate(s.l)
 	switch {
 	case tx == nil:
-		s.answer(cmd, []byte(noMultiText))
+		s.respond(cmd, []byte(noMultiText))
 		return true
 	case tx.failed:
 		t.reset(s)
-		s.answer(cmd, []byte(abortedText))
+		s.respond(cmd, []byte(abortedText))
 		return true
 	case t.watch != nil && t.watchedSlot(s.l) == noSlot:
 		t.reset(s)
-		s.answer(cmd, s.nullArray())
+		s.respond(cmd, s.nullArray())
 		return true
 	case tx.separated != nil:
-		s.answer(cmd, resp.AppendError(nil, t.deny(s, cmd, s.login.redact(tx.separated))))
+		s.respond(cmd, resp.AppendError(nil, t.deny(s, cmd, s.login.redact(tx.separated))))
 		return true
 	case !t.awaitInfo(s):
 		return false
@@ -289,7 +289,7 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 		return taken
 	case len(tx.commands) == 0 && t.watch == nil:
 		t.reset(s)
-		s.answer(cmd, []byte("*0\r\n"))
+		s.respond(cmd, []byte("*0\r\n"))
 		return true
 	}
 	b, err := t.connection(s, srv, cmd)
@@ -344,7 +344,7 @@ func (t *txState) prepare(s *session, cmd *command.Command, b *backend, tx *tran
 func (t *txState) master(s *session, cmd *command.Command, slot int) (srv *server, taken bool) {
 	srv, taken = s.masterOf(cmd, slot)
 	if srv != nil && t.watch != nil && (t.watch.slot == slot || slot == everySlot) && !t.watch.valid(srv, s.path.key.protocol()) {
-		s.answer(cmd, s.nullArray())
+		s.respond(cmd, s.nullArray())
 		srv, taken = nil, true
 	}
 	if taken {

@@ -41,7 +41,8 @@ func watchAcross(t *testing.T, r *Router, key string, begin, finish func()) {
 	commit(late, "*1\r\n:")
 }
 
-func TestT13_WatchesFinishFirst(t *testing.T) {
+// TestWatchesFinishBeforePause covers COMMANDS T13.
+func TestWatchesFinishBeforePause(t *testing.T) {
 	t.Parallel()
 	t.Run("cutover", func(t *testing.T) {
 		m := newMover(t, Config{}, "hold-deadline", "1m")

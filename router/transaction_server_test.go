@@ -12,7 +12,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-func TestT6_ServerWideCommandsOnOneGroup(t *testing.T) {
+// TestServerWideCommandsInTransaction covers COMMANDS T6 on a single group.
+func TestServerWideCommandsInTransaction(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{}, "flush-commands", "yes")
 	p, sha := &pair{t, dialWire(t, r), dialAddr(t, resptest.StartRedis(t).Addr)}, scripts.SHA([]byte("return(7)"))
@@ -30,7 +31,8 @@ func TestT6_ServerWideCommandsOnOneGroup(t *testing.T) {
 	}
 }
 
-func TestT6_ScanContinuesOutsideTransaction(t *testing.T) {
+// TestScanContinuesOutsideTransaction checks that cursors are the same inside and outside MULTI (COMMANDS T6).
+func TestScanContinuesOutsideTransaction(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{}, "flush-commands", "yes")
 	w := dialWire(t, r)

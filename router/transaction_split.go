@@ -31,18 +31,18 @@ func (t *txState) execSplit(s *session, cmd *command.Command) (taken bool) {
 	whole.state = requestJoining
 	finish := t.finishExec(s, whole)
 	missing := len(parts)
-	answered := func(p *txPart, reply []byte) {
+	replied := func(p *txPart, reply []byte) {
 		p.reply = bytes.Clone(reply)
 		if missing--; missing == 0 {
 			finish(joinParts(parts, partOf, joins))
 		}
 	}
 	if t.watch != nil {
-		tx.sendWatched(whole, parts, answered)
+		tx.sendWatched(whole, parts, replied)
 		t.watch.b.owner, t.watch = nil, nil // EXEC also unwatches
 	} else {
 		for _, p := range parts {
-			tx.sendPart(whole, p, answered)
+			tx.sendPart(whole, p, replied)
 		}
 	}
 	s.l.tracker.track(s, whole, nil, tx.reads)
@@ -89,7 +89,7 @@ func (t *txState) parts(s *session, cmd *command.Command, tx *transaction) (part
 
 // sendWatched sends the part with the watched keys first, and the other parts only if it commits. Otherwise its reply becomes the
 // reply to EXEC.
-func (tx *transaction) sendWatched(whole *request, parts []*txPart, answered func(p *txPart, reply []byte)) {
+func (tx *transaction) sendWatched(whole *request, parts []*txPart, replied func(p *txPart, reply []byte)) {
 	l, kept := parts[0].b.l, *tx
 	kept.frames = bytes.Clone(tx.frames)
 	for _, c := range tx.commands { // no slot may migrate between the parts
@@ -103,27 +103,27 @@ func (tx *transaction) sendWatched(whole *request, parts []*txPart, answered fun
 			l.complete(whole, reply)
 			return
 		}
-		answered(p, reply)
+		replied(p, reply)
 		for _, p := range parts[1:] {
 			switch {
 			case p.b.state == backendClosed:
-				answered(p, p.b.srv.appendError(nil, errBackendClosed))
-			case whole.bound && (!l.leased() || l.lapses != lapses): // the slots may have migrated
-				answered(p, p.b.srv.appendError(nil, errBackendNoLease))
+				replied(p, p.b.srv.appendError(nil, errBackendClosed))
+			case whole.needsLease && (!l.leased() || l.lapses != lapses): // the slots may have migrated
+				replied(p, p.b.srv.appendError(nil, errBackendNoLease))
 			default:
-				kept.sendPart(whole, p, answered)
+				kept.sendPart(whole, p, replied)
 			}
 		}
 	})
 }
 
 // sendPart sends one part, and calls replied with the reply to EXEC.
-func (tx *transaction) sendPart(whole *request, p *txPart, answered func(p *txPart, reply []byte)) {
+func (tx *transaction) sendPart(whole *request, p *txPart, replied func(p *txPart, reply []byte)) {
 	q := p.b.l.newRequest(nil, uint8(command.FamilyTransactions))
-	q.bound, q.traced = whole.bound, whole.traced
+	q.needsLease, q.traced = whole.needsLease, whole.traced
 	tx.send(p.b, q, p.commands, func(l *loop, reply []byte) {
 		whole.lost = whole.lost || q.lost
-		answered(p, reply)
+		replied(p, reply)
 		l.freeRequest(q)
 	})
 }

@@ -17,7 +17,7 @@ import (
 )
 
 // TestTransactionsMatchRedis compares every reply with a redis-server's.
-func TestTransactionsAsPlain(t *testing.T) {
+func TestTransactionsMatchRedis(t *testing.T) {
 	inBothProtocols(t, func(t *testing.T, p *pair, _ *Router) {
 		for _, line := range []string{
 			"EXEC", "DISCARD", "MULTI", "EXEC",
@@ -40,7 +40,7 @@ func TestTransactionsAsPlain(t *testing.T) {
 }
 
 // TestUnsupportedCommandAbortsTransaction checks the error for each command that cannot be queued (COMMANDS T4).
-func TestT4_NotInATransaction(t *testing.T) {
+func TestUnsupportedCommandAbortsTransaction(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{})
 	one, two := keysOf(r, 1, 1, "a")[0], keysOf(r, 2, 1, "b")[0]
@@ -65,7 +65,7 @@ func TestT4_NotInATransaction(t *testing.T) {
 }
 
 // TestExecReportsServerRefusal checks that EXECABORT includes the server's reason (COMMANDS T2).
-func TestT2_ServerRefuses(t *testing.T) {
+func TestExecReportsServerRefusal(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{})
@@ -82,7 +82,7 @@ func TestT2_ServerRefuses(t *testing.T) {
 }
 
 // TestLostExecHasUnknownOutcome checks that a broken connection is not reported as an aborted transaction (COMMANDS T2).
-func TestT2_NoAnswer(t *testing.T) {
+func TestLostExecHasUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	fake := startFake(t, fakeScript{}) // closes the connection at the first command
 	w := dialWire(t, newRouter(t, Config{}, newState(t, fake.Addr)))
@@ -93,7 +93,7 @@ func TestT2_NoAnswer(t *testing.T) {
 }
 
 // TestDeniedMultiRunsNothing checks that no queued command runs if the server denies MULTI (COMMANDS T5).
-func TestT5_NoMULTI(t *testing.T) {
+func TestDeniedMultiRunsNothing(t *testing.T) {
 	resptest.Needs(t, 6, 0)
 	t.Parallel()
 	server := resptest.StartRedis(t)
@@ -112,7 +112,7 @@ func TestT5_NoMULTI(t *testing.T) {
 
 // TestTransfersSurviveSwitchovers checks that concurrent transfers, with and without WATCH, preserve the total balance (COMMANDS
 // T3).
-func TestT3_HoldsAndFailovers(t *testing.T) {
+func TestTransfersSurviveSwitchovers(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2})
 	tag := keysOf(n.r, 1, 1, "bank")[0]
@@ -172,7 +172,7 @@ func TestT3_HoldsAndFailovers(t *testing.T) {
 		n.waitAcked()
 		n.waitCaughtUp()
 		n.done()
-		n.ask(n.master, "REPLICAOF", "127.0.0.1", strconv.Itoa(n.replica.Port))
+		n.direct(n.master, "REPLICAOF", "127.0.0.1", strconv.Itoa(n.replica.Port))
 		n.waitSynced(n.master)
 		n.master, n.replica = n.replica, n.master
 	}
@@ -192,7 +192,7 @@ func TestT3_HoldsAndFailovers(t *testing.T) {
 }
 
 // TestPromotionFailsWatch checks that EXEC returns nil if the master was replaced after WATCH (COMMANDS T10).
-func TestT10_WatchAndPromotion(t *testing.T) {
+func TestPromotionFailsWatch(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{})
 	key := keysOf(n.r, 1, 1, "k")[0]
@@ -208,7 +208,7 @@ func TestT10_WatchAndPromotion(t *testing.T) {
 }
 
 // TestMoreWatchersThanConnections checks that all clients make progress and that a preempted WATCH fails (COMMANDS T11).
-func TestT11_MoreWatchersThanConnections(t *testing.T) {
+func TestMoreWatchersThanConnections(t *testing.T) {
 	t.Parallel()
 	var now atomic.Int64
 	now.Store(1)
@@ -242,7 +242,7 @@ func TestT11_MoreWatchersThanConnections(t *testing.T) {
 	other := dialWire(t, r)
 	other.send("SELECT 1\r\nWATCH k\r\n")
 	other.wantNext("+OK\r\n")
-	other.wantSilent()
+	other.wantNoReply()
 	server.Continue(t)
 	last.wantNext("*1\r\n+OK\r\n")
 	other.wantNext("+OK\r\n")
@@ -261,7 +261,7 @@ func TestT11_MoreWatchersThanConnections(t *testing.T) {
 }
 
 // TestReusedConnectionHasNoWatch checks that a session does not inherit another's WATCH (COMMANDS T12).
-func TestT12_NobodyElsesWatch(t *testing.T) {
+func TestReusedConnectionHasNoWatch(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{Loops: 1})
 	a, b := dialWire(t, r), dialWire(t, r)
@@ -291,7 +291,7 @@ func TestTransactionLimits(t *testing.T) {
 }
 
 // TestSplitTransaction checks that replies from several groups are merged in order, with errors in their positions (COMMANDS T7).
-func TestT7_Split(t *testing.T) {
+func TestSplitTransaction(t *testing.T) {
 	t.Parallel()
 	v := newLive(t, 2, Config{}, "transactions", "split")
 	one, two := keysOf(v.r, 1, 2, "a"), keysOf(v.r, 2, 2, "b")
@@ -318,7 +318,7 @@ func TestT7_Split(t *testing.T) {
 		other.do("SET", two[0], "0")
 		w.wantReply("+OK\r\n", "WATCH", watched)
 		if got := run("INCR "+two[0], "SET "+one[1]+" 1", "INCR "+two[0]); got != "*3\r\n:1\r\n+OK\r\n:2\r\n" {
-			t.Errorf("behind WATCH %s: %q", watched, got)
+			t.Errorf("after WATCH %s: %q", watched, got)
 		}
 		w.wantReply("+OK\r\n", "WATCH", watched)
 		other.do("SET", watched, "5")
@@ -332,7 +332,7 @@ func TestT7_Split(t *testing.T) {
 
 // TestLeaseLapseStopsRemainingParts checks that a split transaction's second part is not sent after a lapse, because its slots may
 // have migrated (COMMANDS T10).
-func TestT10_LeaseBetweenParts(t *testing.T) {
+func TestLeaseLapseStopsRemainingParts(t *testing.T) {
 	t.Parallel()
 	var until atomic.Int64
 	until.Store(1 << 60)
@@ -363,7 +363,7 @@ func TestT10_LeaseBetweenParts(t *testing.T) {
 
 // TestLeaseLapseDropsQueuedParts checks that parts queued on an opening connection are not sent after a lapse (SAFETY L4, COMMANDS
 // T7).
-func TestT7_OldConnection(t *testing.T) {
+func TestLeaseLapseDropsQueuedParts(t *testing.T) {
 	t.Parallel()
 	var lease leased
 	servers := []*resptest.Server{resptest.StartRedis(t), resptest.StartRedis(t)}

@@ -58,7 +58,7 @@ func (t *txState) watchedSlot(l *loop) int {
 func (t *txState) watchKeys(s *session, cmd *command.Command, args [][]byte, frame []byte) (taken bool) {
 	l := s.l
 	if t.open != nil {
-		s.answer(cmd, []byte(watchLateText))
+		s.respond(cmd, []byte(watchLateText))
 		return true
 	}
 	if t.watch == nil && !l.watchGate.admits(s) {
@@ -100,7 +100,7 @@ func (t *txState) watchKeys(s *session, cmd *command.Command, args [][]byte, fra
 	t.watch.slot = slot
 	t.watch.keys += len(keys)
 	if b := t.watch.b; b == nil || b.state == backendClosed || b.srv != srv { // EXEC will return nil
-		s.answer(cmd, []byte(okText))
+		s.respond(cmd, []byte(okText))
 		return true
 	}
 	q := s.newRequest(cmd)

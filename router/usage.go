@@ -9,7 +9,7 @@ import (
 
 const (
 	// queryUsage requests another node's Usage as JSON.
-	questionUsage = "USAGE"
+	queryUsage = "USAGE"
 	// maxSlow and maxKeys limit the lists of a Usage.
 	maxSlow = 50
 	maxKeys = 20
@@ -66,11 +66,11 @@ type CacheUse struct {
 func (r *Router) Usage(ctx context.Context) Usage {
 	all := r.usage(ctx)
 	if r.cfg.AskNodes != nil {
-		ctx, cancel := context.WithTimeout(ctx, questionTimeout)
+		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 		defer cancel()
-		for answer := range r.cfg.AskNodes(ctx, questionUsage) {
+		for reply := range r.cfg.AskNodes(ctx, queryUsage) {
 			var one Usage
-			if json.Unmarshal(answer, &one) == nil { // older nodes return an empty reply
+			if json.Unmarshal(reply, &one) == nil { // older nodes return an empty reply
 				all.add(one)
 			}
 		}
@@ -81,7 +81,7 @@ func (r *Router) Usage(ctx context.Context) Usage {
 
 // usage returns the usage of this node.
 func (r *Router) usage(ctx context.Context) (u Usage) {
-	if recent, over := r.figures.Recent(); over > 0 {
+	if recent, over := r.rates.Recent(); over > 0 {
 		u.Cache = CacheUse{recent.HotKeys, float64(recent.HotReads) / over.Seconds(), float64(recent.HotDrops) / over.Seconds()}
 		for cmd := range r.commands.Catalog().All() {
 			if c := recent.Commands[cmd.ID]; c.Calls+c.Rejected > 0 {

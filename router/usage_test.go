@@ -14,8 +14,8 @@ func TestUsage(t *testing.T) {
 	server := resptest.StartRedis(t)
 	var second *Router
 	state := withSettings(t, newState(t, server.Addr), append(hotSettings, "slowlog-log-slower-than", "1us")...)
-	first := newRouter(t, Config{NodeID: "n1", AskNodes: asks(&second)}, state)
-	second = newRouter(t, Config{NodeID: "n2", AskNodes: asks(&first)}, state)
+	first := newRouter(t, Config{NodeID: "n1", AskNodes: peerQueries(&second)}, state)
+	second = newRouter(t, Config{NodeID: "n2", AskNodes: peerQueries(&first)}, state)
 	clients := []*wire{dialWire(t, first), dialWire(t, second)}
 	var u Usage
 	round := 0

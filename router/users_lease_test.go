@@ -23,11 +23,11 @@ func TestUsersNeedALease(t *testing.T) {
 			other.wantPart("OK", "AUTH main")
 			other.wantPart("OK", "AUTH admin boss")
 			ann.send("HELLO 2 AUTH ann x\r\n")
-			ann.wantSilent()
+			ann.wantNoReply()
 			now.Add(int64(time.Minute))
 			ann.wantNext(unconfirmedText)
 			ann.send("AUTH ann x\r\n")
-			ann.wantSilent()
+			ann.wantNoReply()
 			until.Store(1 << 60)
 			ann.wantNext(okText)
 

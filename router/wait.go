@@ -52,15 +52,15 @@ func (ws *writeSet) wait(s *session, cmd *command.Command, args [][]byte) (taken
 	l := s.l
 	w := new(wait)
 	if refusal := w.parse(args, l.now); refusal != "" {
-		s.answer(cmd, []byte(refusal))
+		s.respond(cmd, []byte(refusal))
 		return true
 	}
-	if free, answered := s.awaitPromotion(cmd); !free {
-		return answered
+	if free, onReply := s.awaitPromotion(cmd); !free {
+		return onReply
 	}
 	if ws.doubted != 0 {
 		ws.doubted = 0
-		s.answer(cmd, w.reply())
+		s.respond(cmd, w.reply())
 		return true
 	}
 	masters := l.table.Owners // if the session has written nothing (COMMANDS W2)
@@ -104,7 +104,7 @@ func (ws *writeSet) wait(s *session, cmd *command.Command, args [][]byte) (taken
 			l.freeRequest(q)
 		}
 		b.send(mark, markFrame)
-		w.ask(b, 0)
+		w.send(b, 0)
 	}
 	return true
 }
@@ -135,7 +135,7 @@ func (w *wait) parse(args [][]byte, now int64) (refusal string) {
 }
 
 // send sends WAIT to one master. others is the number of replicas outside the group that it is expected to count.
-func (w *wait) ask(b *backend, others int64) {
+func (w *wait) send(b *backend, others int64) {
 	l := b.l
 	step := min(waitStep, l.table.Limits.BackendTimeout/2)
 	if w.until > 0 {
@@ -154,13 +154,13 @@ func (w *wait) ask(b *backend, others int64) {
 			counted = w.none() // the replicas' state is unknown
 		}
 		l.freeRequest(q)
-		w.answered(b, counted, routing.ParseReplicas(reply))
+		w.onReply(b, counted, routing.ParseReplicas(reply))
 	}
 	b.send(info, infoReplicationFrame)
 }
 
 // onReply handles a master's reply, counting only the group's own replicas.
-func (w *wait) answered(b *backend, reply []byte, listed []routing.Replica) {
+func (w *wait) onReply(b *backend, reply []byte, listed []routing.Replica) {
 	l := b.l
 	r, _, err := resp.ParseReply(reply)
 	counts := []resp.Reply{r}
@@ -184,7 +184,7 @@ func (w *wait) answered(b *backend, reply []byte, listed []routing.Replica) {
 		}
 		over := w.until > 0 && l.now >= w.until || w.q.sess == nil || l.closer.draining
 		if !enough && !over && b.state == backendReady {
-			w.ask(b, all-*replicas)
+			w.send(b, all-*replicas)
 			return
 		}
 		for i := range counts {

@@ -11,7 +11,7 @@ import (
 
 // TestWaitCoversOwnWrites checks that WAIT counts only the groups that its client has written to, and blocks no other client
 // (COMMANDS W1).
-func TestW1_WAIT(t *testing.T) {
+func TestWaitCoversOwnWrites(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 1})
 	one, two := keysOf(n.r, 1, 1, "a")[0], keysOf(n.r, 2, 1, "b")[0]
@@ -25,7 +25,7 @@ func TestW1_WAIT(t *testing.T) {
 	w.send("SET " + one + " 2\r\nWAIT 1 0\r\nGET " + one + "\r\n")
 	w.wantNext("+OK\r\n")
 	other.wantReply("$1\r\n2\r\n", "GET", one)
-	w.wantSilent()
+	w.wantNoReply()
 	n.replica.Continue(t)
 	w.wantNext(":1\r\n")
 	w.wantNext("$1\r\n2\r\n")
@@ -40,7 +40,7 @@ func TestW1_WAIT(t *testing.T) {
 
 // TestWaitDoubtsWritesBeforeFailover checks that WAIT returns 0 for earlier writes, even if the new master has replicas (COMMANDS
 // W1).
-func TestW1_AfterAFailover(t *testing.T) {
+func TestWaitDoubtsWritesBeforeFailover(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 1})
 	last := resptest.StartRedis(t, "--replicaof", "127.0.0.1", strconv.Itoa(n.replica.Port))

@@ -101,16 +101,16 @@ func (c *Conn) Missing() int {
 }
 
 // gather splices the available input into the diversion's pipe. readable is set if the poller has just reported input.
-func (c *Conn) gather(told bool) {
+func (c *Conn) gather(readable bool) {
 	d := c.diverted
 	for d.left > 0 {
 		n, err := d.pipe.fill(c.fd, d.left)
 		switch {
 		case err == nil && n > 0:
 			d.left -= n
-			told = false
+			readable = false
 			continue
-		case err == syscall.EAGAIN && !told, err == syscall.EINTR:
+		case err == syscall.EAGAIN && !readable, err == syscall.EINTR:
 			return
 		}
 		// The pipe is full or the peer has closed. A normal read will distinguish the two.

@@ -14,7 +14,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-const sizeWord = 8
+const sizeDigits = 8
 
 // record returns a value prefixed with its length, in sizeDigits digits.
 func record(value []byte) []byte { return append(fmt.Appendf(nil, "%08d", len(value)), value...) }
@@ -26,7 +26,7 @@ type passer struct {
 }
 
 func newPasser(pass func(*Pipe) bool) *passer {
-	p := &passer{peer: peer{room: make([]byte, sizeWord)}}
+	p := &passer{peer: peer{room: make([]byte, sizeDigits)}}
 	p.readable = func(_ *peer, data []byte) {
 		if size, err := strconv.Atoi(string(data)); err == nil && len(p.read) == 0 && p.conn.Divert(data, size, pass) {
 			return
@@ -36,7 +36,7 @@ func newPasser(pass func(*Pipe) bool) *passer {
 	return p
 }
 
-func TestDivertPassesOnInOrder(t *testing.T) {
+func TestDivertKeepsOrder(t *testing.T) {
 	t.Parallel()
 	l := startLoop(t, hooks{})
 	to := &peer{}
@@ -62,7 +62,7 @@ func TestDivertPassesOnInOrder(t *testing.T) {
 	}
 	got := make([]byte, len(want))
 	if _, err := io.ReadFull(reader, got); err != nil || !bytes.Equal(got, want) {
-		t.Errorf("other bytes came out: %v", err)
+		t.Errorf("the output differs: %v", err)
 	}
 	wantNoPipes(t, l)
 }
@@ -70,7 +70,7 @@ func TestDivertPassesOnInOrder(t *testing.T) {
 // wantNoPipes waits until all pipes are closed or free.
 func wantNoPipes(t *testing.T, l *Loop) {
 	t.Helper()
-	resptest.WaitFor(t, "all pipes are given back", func() bool {
+	resptest.WaitFor(t, "all pipes are released", func() bool {
 		used := make(chan int)
 		l.Post(func() { used <- l.opened - len(l.pipes) })
 		return <-used == 0
@@ -86,9 +86,9 @@ func TestDivertGivesBack(t *testing.T) {
 		write func(net.Conn)
 		want  []byte
 	}{
-		"nobody takes it":  {write: func(c net.Conn) { _, _ = c.Write(sent) }, want: sent},
-		"a pipe is full":   {small: true, write: func(c net.Conn) { _, _ = c.Write(sent) }, want: sent},
-		"the peer ends it": {write: func(c net.Conn) { _, _ = c.Write(sent[:300_000]); _ = c.Close() }, want: sent[:300_000]},
+		"pass declines":   {write: func(c net.Conn) { _, _ = c.Write(sent) }, want: sent},
+		"a pipe is full":  {small: true, write: func(c net.Conn) { _, _ = c.Write(sent) }, want: sent},
+		"the peer closes": {write: func(c net.Conn) { _, _ = c.Write(sent[:300_000]); _ = c.Close() }, want: sent[:300_000]},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -105,7 +105,7 @@ func TestDivertGivesBack(t *testing.T) {
 				}
 			}
 			from := newPasser(func(*Pipe) bool {
-				if name != "nobody takes it" {
+				if name != "pass declines" {
 					t.Error("asked to pass on what is not whole")
 				}
 				return false

@@ -157,7 +157,7 @@ func TestEcho(t *testing.T) {
 }
 
 // TestReadsPerRound checks that a full buffer causes more reads in the same round, up to maxReads.
-func TestReadsOfARound(t *testing.T) {
+func TestReadsPerRound(t *testing.T) {
 	t.Parallel()
 	for more, want := range map[bool]int{false: 1, true: maxReads} {
 		var reads []int // in each round
@@ -206,7 +206,7 @@ func TestWriteBothKeepsOrderWhenThePeerDoesNotRead(t *testing.T) {
 		unsent <- p.conn.Unsent()
 	})
 	if n := <-unsent; n == 0 {
-		t.Fatal("the kernel took everything: the test tests nothing")
+		t.Fatal("the kernel took everything: the test is ineffective")
 	}
 	got := make([]byte, want.Len())
 	if _, err := io.ReadFull(client, got); err != nil {
@@ -223,7 +223,7 @@ func TestWriteBothKeepsOrderWhenThePeerDoesNotRead(t *testing.T) {
 // TestGive checks that a retained buffer is sent in order and freed once, even if the peer disconnects.
 func TestGive(t *testing.T) {
 	t.Parallel()
-	for name, reads := range map[string]bool{"the peer reads": true, "the peer goes": false} {
+	for name, reads := range map[string]bool{"the peer reads": true, "the peer disconnects": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			var freed atomic.Int64
@@ -247,7 +247,7 @@ func TestGive(t *testing.T) {
 			})
 			sum := <-kept
 			if sum == 0 {
-				t.Fatal("the kernel took everything: the test tests nothing")
+				t.Fatal("the kernel took everything: the test is ineffective")
 			}
 			if reads {
 				got := make([]byte, want.Len())
@@ -260,9 +260,9 @@ func TestGive(t *testing.T) {
 			} else {
 				_ = client.Close()
 			}
-			resptest.WaitFor(t, "all buffers are given back", func() bool { return freed.Load() >= sum })
+			resptest.WaitFor(t, "all buffers are released", func() bool { return freed.Load() >= sum })
 			if got := freed.Load(); got != sum {
-				t.Errorf("buffers with the sum %d were given back, want %d", got, sum)
+				t.Errorf("buffers with the sum %d were freed, want %d", got, sum)
 			}
 		})
 	}
@@ -287,7 +287,7 @@ func TestPauseReadingMakesThePeerWait(t *testing.T) {
 	resptest.WaitFor(t, "the first bytes, and the pause behind them", func() bool { return read.Load() > 0 })
 	select {
 	case <-written:
-		t.Fatalf("all of %d bytes went out though nobody reads them", size)
+		t.Fatalf("all of %d bytes went out although reading is paused", size)
 	case <-time.After(200 * time.Millisecond): // long enough to fill the sockets
 	}
 	if n := read.Load(); n > ReadSize {
@@ -322,7 +322,7 @@ func TestResetWhilePausedIsNoticed(t *testing.T) {
 	}
 }
 
-func TestCloseIsToldLaterAndOnce(t *testing.T) {
+func TestClosedIsDeferredAndCalledOnce(t *testing.T) {
 	t.Parallel()
 	inside := false
 	p := &peer{readable: func(p *peer, _ []byte) {
@@ -332,22 +332,22 @@ func TestCloseIsToldLaterAndOnce(t *testing.T) {
 		p.conn.Write([]byte("into the void"))
 		inside = false
 	}}
-	told := make(chan bool, 2)
-	h := &closeSpy{peer: p, told: func() { told <- inside }}
+	notified := make(chan bool, 2)
+	h := &closeSpy{peer: p, notified: func() { notified <- inside }}
 	l := startLoop(t, hooks{})
 	client := dial(t, l, p)
 	done := make(chan struct{})
 	l.Post(func() { p.conn.handler = h; close(done) })
 	<-done
 	_, _ = client.Write([]byte("x"))
-	if <-told {
+	if <-notified {
 		t.Error("Closed was called from inside Readable")
 	}
 	if _, err := io.ReadAll(client); err != nil {
 		t.Error(err)
 	}
 	select {
-	case <-told:
+	case <-notified:
 		t.Error("Closed was called twice")
 	case <-time.After(20 * time.Millisecond): // allow time for a second call
 	}
@@ -355,10 +355,10 @@ func TestCloseIsToldLaterAndOnce(t *testing.T) {
 
 type closeSpy struct {
 	*peer
-	told func()
+	notified func()
 }
 
-func (s *closeSpy) Closed(error) { s.told() }
+func (s *closeSpy) Closed(error) { s.notified() }
 
 // file is a regular file posing as a connection, which the poller rejects.
 type file struct {
@@ -371,7 +371,7 @@ func (f file) SyscallConn() (syscall.RawConn, error) { return f.of.SyscallConn()
 func (f file) Close() error { return f.of.Close() }
 
 // TestRejectedConnectionClosesOnce covers a handler that also closes the connection. A second close could hit a reused descriptor.
-func TestRefusedAndGivenUp(t *testing.T) {
+func TestRejectedConnectionClosesOnce(t *testing.T) {
 	t.Parallel()
 	of, err := os.Create(filepath.Join(t.TempDir(), "file"))
 	if err != nil {
@@ -382,9 +382,9 @@ func TestRefusedAndGivenUp(t *testing.T) {
 		t.Fatal(err)
 	}
 	<-p.closed
-	behind := make(chan struct{})
-	l.Post(func() { close(behind) })
-	<-behind
+	after := make(chan struct{})
+	l.Post(func() { close(after) })
+	<-after
 	if len(p.closed) > 0 {
 		t.Error("closed twice")
 	}
@@ -404,7 +404,7 @@ func TestEndRoundRunsAgainAfterCloses(t *testing.T) {
 	client := dial(t, l, p)
 	done := make(chan struct{})
 	l.Post(func() {
-		p.conn.handler = &closeSpy{peer: p, told: func() { pending = true }}
+		p.conn.handler = &closeSpy{peer: p, notified: func() { pending = true }}
 		close(done)
 	})
 	<-done
@@ -412,7 +412,7 @@ func TestEndRoundRunsAgainAfterCloses(t *testing.T) {
 	select {
 	case <-flushed:
 	case <-time.After(resptest.Patience):
-		t.Fatal("the hook did not run behind Closed")
+		t.Fatal("the hook did not run after Closed")
 	}
 }
 
@@ -487,16 +487,16 @@ func TestStopClosesConnectionsAndRefusesWork(t *testing.T) {
 		t.Errorf("client: %v", err)
 	}
 	if l.Post(func() {}) {
-		t.Error("a loop that has ended takes work")
+		t.Error("a stopped loop accepts work")
 	}
 	a, b := net.Pipe()
 	defer b.Close()
 	if err := l.Take(a, nil); err == nil {
-		t.Error("a loop that has ended takes a connection")
+		t.Error("a stopped loop accepts a connection")
 	}
 }
 
-func TestManyConnectionsComeAndGo(t *testing.T) {
+func TestSlotsAreReused(t *testing.T) {
 	t.Parallel()
 	l := startLoop(t, hooks{})
 	for range 50 {

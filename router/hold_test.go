@@ -12,7 +12,7 @@ import (
 )
 
 // TestPauseMetrics covers a request that is paused and then fails with TRYAGAIN.
-func TestMetricsOfHolds(t *testing.T) {
+func TestPauseMetrics(t *testing.T) {
 	t.Parallel()
 	m := newMover(t, Config{})
 	registry := prometheus.NewPedanticRegistry()

@@ -12,11 +12,11 @@ func TestFigures(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{Loops: 2})
 	if got := r.Figures(); got.OpsPerSecond != 0 || got.P99 != 0 || got.Clients != 0 {
-		t.Errorf("figures before the first request: %+v", got)
+		t.Errorf("rates before the first request: %+v", got)
 	}
 	w := dialWire(t, r)
 	w.wantReply("+OK\r\n", "SET", "a", "x")
-	resptest.WaitFor(t, "figures of requests and errors", func() bool {
+	resptest.WaitFor(t, "the rates of requests and errors", func() bool {
 		w.do("GET", "a")
 		w.do("INCR", "a") // an error
 		got := r.Figures()
@@ -34,7 +34,7 @@ func TestFigures(t *testing.T) {
 	if got.Clients != 1 || got.MemoryBytes <= 0 || got.Uptime <= 0 {
 		t.Errorf("clients, memory, uptime: %+v", got)
 	}
-	resptest.WaitFor(t, "figures of a quiet node", func() bool {
+	resptest.WaitFor(t, "the rates of a quiet node", func() bool {
 		got := r.Figures()
 		return got.OpsPerSecond == 0 && got.ErrorsPerSecond == 0 && got.P99 == 0
 	})

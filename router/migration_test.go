@@ -26,16 +26,16 @@ func TestL3HoldParksNewRequests(t *testing.T) {
 	w.send("INCR " + key + "\r\nPING\r\nMGET " + key + " " + other + "\r\nINCR " + key + "\r\n")
 	bystander.wantReply("+OK\r\n", "SET", other, "x")
 	bystander.send("MGET " + other + " " + key + "\r\n") // one of its keys is paused
-	w.wantSilent()
-	bystander.wantSilent()
+	w.wantNoReply()
+	bystander.wantNoReply()
 	m.apply(topology.SlotsRelease{Job: m.job, Epoch: m.epoch})
 	for _, want := range []string{":1\r\n", "+PONG\r\n", "*2\r\n$1\r\n1\r\n$1\r\nx\r\n", ":2\r\n"} {
 		if got := w.read(); got != want {
-			t.Fatalf("after the hold: got %q, want %q", got, want)
+			t.Fatalf("after the pause: got %q, want %q", got, want)
 		}
 	}
 	if got := bystander.read(); !strings.HasPrefix(got, "*2\r\n$1\r\nx\r\n") {
-		t.Fatalf("after the hold: got %q", got)
+		t.Fatalf("after the pause: got %q", got)
 	}
 }
 
@@ -79,7 +79,7 @@ func TestL3TimedOutRequestsAreInFlight(t *testing.T) {
 	m := newMover(t, Config{})
 	key := m.timeOut()
 	m.hold()
-	m.wantUnacked("the server may run the request still")
+	m.wantUnacked("the server may still run the request")
 	m.servers[0].Continue(t)
 	m.waitAcked()
 	m.wantNoLateWrite(key)
@@ -92,7 +92,7 @@ func TestL3RestartedServerRunsNothingOld(t *testing.T) {
 	m.timeOut()
 	m.servers[0].Kill()
 	m.hold()
-	m.wantUnacked("the server is only away")
+	m.wantUnacked("the server has not restarted yet")
 	m.servers[0].Restart(t)
 	m.waitAcked()
 }
@@ -186,15 +186,15 @@ func TestL2LeaseIsCheckedAgainAtReply(t *testing.T) {
 		newState(t, servers[0].Addr, servers[1].Addr))
 	waitInflight(t, r, 0)
 	mine, theirs := keysOf(r, 1, 1, "a")[0], keysOf(r, 2, 1, "b")[0]
-	for name, words := range map[string][]string{
+	for name, args := range map[string][]string{
 		"whole": {"SET", mine, "1"},
 		"split": {"MSET", mine, "1", theirs, "2"},
 	} {
 		w := dialWire(t, r)
-		w.wantReply("+OK\r\n", words...)
+		w.wantReply("+OK\r\n", args...)
 		servers[0].Pause(t)
-		w.send(string(resp.AppendCommandStrings(nil, words...)))
-		waitInflight(t, r, int32(len(words)-1)/2)
+		w.send(string(resp.AppendCommandStrings(nil, args...)))
+		waitInflight(t, r, int32(len(args)-1)/2)
 		until.Store(1)
 		servers[0].Continue(t)
 		if got := w.read(); got != leaseLostText {
@@ -291,15 +291,15 @@ func TestOnlyServedKeysCount(t *testing.T) {
 	m.epoch = m.state.Epoch
 	check("copying")
 	reserved := string(fence.AppendFenceKey(nil, 3))
-	for _, words := range [][]string{{"GET", reserved}, {"MGET", "a", reserved}} {
-		if got := w.do(words...); !strings.HasPrefix(got, "-ERR keys that begin with ") {
-			t.Errorf("%q: got %q", words, got)
+	for _, args := range [][]string{{"GET", reserved}, {"MGET", "a", reserved}} {
+		if got := w.do(args...); !strings.HasPrefix(got, "-ERR keys that begin with ") {
+			t.Errorf("%q: got %q", args, got)
 		}
 	}
 	m.apply(topology.SlotsCut{Job: m.job, Epoch: m.epoch})
-	check("on hold")
+	check("paused")
 	w.send("FLUSHALL\r\n")
-	w.wantSilent()
+	w.wantNoReply()
 	m.apply(topology.SlotsSwitch{Job: m.job, Epoch: m.epoch})
 	w.wantNext("+OK\r\n")
 	w.wantReply(":0\r\n", "DBSIZE")

@@ -8,7 +8,7 @@ import (
 )
 
 // TestMGETUsesHotKeys checks that MGET fetches only the uncached keys and returns the same reply as Redis.
-func TestHotParts(t *testing.T) {
+func TestMGETUsesHotKeys(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
 	p, r := newPair(t, 2, hotSettings...)

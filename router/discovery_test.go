@@ -10,7 +10,7 @@ import (
 )
 
 // newDiscoveryRouter starts a router with cluster-mode and Sentinel ports.
-func newDoors(t *testing.T) (r *Router, cluster, sentinel string) {
+func newDiscoveryRouter(t *testing.T) (r *Router, cluster, sentinel string) {
 	t.Helper()
 	listen := func() net.Listener {
 		ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -27,18 +27,18 @@ func newDoors(t *testing.T) (r *Router, cluster, sentinel string) {
 }
 
 // TestDiscoveryNeedsItsOwnPort checks that only the dedicated ports emulate a cluster or a Sentinel (COMMANDS D1).
-func TestD1_OwnPorts(t *testing.T) {
+func TestDiscoveryNeedsItsOwnPort(t *testing.T) {
 	t.Parallel()
-	r, cluster, sentinel := newDoors(t)
+	r, cluster, sentinel := newDiscoveryRouter(t)
 	r.SetNodes([]door.Node{{ID: "n1", Addr: r.Addr(), ClusterAddr: cluster, SentinelAddr: sentinel}})
-	plain, inCluster, asking := dialWire(t, r), dialAddr(t, cluster), dialAddr(t, sentinel)
+	plain, inCluster, sentinelClient := dialWire(t, r), dialAddr(t, cluster), dialAddr(t, sentinel)
 	for _, line := range []string{"CLUSTER SLOTS", "CLUSTER MYID", "ASKING", "SENTINEL MASTERS"} {
 		if got := plain.do(strings.Fields(line)...); got[0] != '-' {
 			t.Errorf("%s at the port for all clients: %q", line, got)
 		}
 	}
 	host, port, _ := net.SplitHostPort(r.Addr())
-	asking.wantReply("*2\r\n"+bulk(host)+bulk(port), "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "any")
+	sentinelClient.wantReply("*2\r\n"+bulk(host)+bulk(port), "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "any")
 	for _, c := range []struct {
 		w          *wire
 		line, want string
@@ -46,15 +46,15 @@ func TestD1_OwnPorts(t *testing.T) {
 		{inCluster, "CLUSTER SLOTS", ":16383\r\n"}, {inCluster, "CLUSTER SHARDS", "endpoint"}, {inCluster, "CLUSTER NODES", "myself,master - 0 0 1 connected 0-16383\n"},
 		{inCluster, "CLUSTER INFO", "cluster_state:ok"}, {inCluster, "CLUSTER KEYSLOT foo", ":12182\r\n"}, {inCluster, "INFO", "redis_mode:cluster"},
 		{inCluster, "CLUSTER MEET a 1", "-ERR"}, {inCluster, "SELECT 1", "-ERR"}, {inCluster, "SET k v", "+OK"}, {inCluster, "CLUSTER", "-ERR wrong number"},
-		{asking, "SENTINEL MASTERS", "mymaster"}, {asking, "SENTINEL", "-ERR"}, {asking, "SENTINEL NONSENSE x", "-ERR"}, {asking, "GET k", "-ERR this is the Sentinel port"},
-		{asking, "PING", "+PONG"}, {asking, "HELLO 3", "sentinel"},
+		{sentinelClient, "SENTINEL MASTERS", "mymaster"}, {sentinelClient, "SENTINEL", "-ERR"}, {sentinelClient, "SENTINEL NONSENSE x", "-ERR"}, {sentinelClient, "GET k", "-ERR this is the Sentinel port"},
+		{sentinelClient, "PING", "+PONG"}, {sentinelClient, "HELLO 3", "sentinel"},
 	} {
 		if got := c.w.do(strings.Fields(c.line)...); !strings.Contains(got, c.want) {
 			t.Errorf("%s: got %q, want %q in it", c.line, got, c.want)
 		}
 	}
 	r.SetNodes(nil)
-	asking.wantReply("_\r\n", "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "any")
+	sentinelClient.wantReply("_\r\n", "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "any")
 	if got := inCluster.do("CLUSTER", "SLOTS"); !strings.HasPrefix(got, "-CLUSTERDOWN") {
 		t.Errorf("without nodes: %q", got)
 	}
@@ -62,9 +62,9 @@ func TestD1_OwnPorts(t *testing.T) {
 
 // TestNodeChangeRedirectsOnce checks that each connection gets one MOVED per change, and that a pipeline is redirected as a whole
 // (COMMANDS D4).
-func TestD4_Moved(t *testing.T) {
+func TestNodeChangeRedirectsOnce(t *testing.T) {
 	t.Parallel()
-	r, cluster, sentinel := newDoors(t)
+	r, cluster, sentinel := newDiscoveryRouter(t)
 	self := door.Node{ID: "n1", Addr: r.Addr(), ClusterAddr: cluster, SentinelAddr: sentinel}
 	other := door.Node{ID: "n2", Addr: "127.0.0.1:2", ClusterAddr: "127.0.0.1:12"}
 	r.SetNodes([]door.Node{self, other})
@@ -90,9 +90,9 @@ func TestD4_Moved(t *testing.T) {
 }
 
 // TestSentinelAnnouncesSwitch checks that subscribers get +switch-master with the master name that they queried (COMMANDS D6).
-func TestD6_Switch(t *testing.T) {
+func TestSentinelAnnouncesSwitch(t *testing.T) {
 	t.Parallel()
-	r, _, sentinel := newDoors(t)
+	r, _, sentinel := newDiscoveryRouter(t)
 	r.SetNodes([]door.Node{{ID: "n1", Addr: "127.0.0.1:1"}})
 	dialAddr(t, sentinel).do("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "orders")
 	by, all, none := dialAddr(t, sentinel), dialAddr(t, sentinel), dialAddr(t, sentinel)
@@ -103,6 +103,6 @@ func TestD6_Switch(t *testing.T) {
 	text := bulk("+switch-master") + bulk("orders 127.0.0.1 1 127.0.0.1 2")
 	by.wantNext("*3\r\n" + bulk("message") + text)
 	all.wantNext("*4\r\n" + bulk("pmessage") + bulk("*") + text)
-	none.wantSilent()
+	none.wantNoReply()
 	by.wantReply("*3\r\n"+bulk("unsubscribe")+bulk("+switch-master")+":0\r\n", "UNSUBSCRIBE")
 }

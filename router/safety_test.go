@@ -13,7 +13,7 @@ import (
 
 // TestL4QueuedRequestIsDroppedAfterLeaseLapse checks that a node that loses and regains its lease does not send requests that were
 // queued on an opening connection, since their slots may have migrated.
-func TestL4LeaseLostAndFoundWhileOpening(t *testing.T) {
+func TestL4QueuedRequestIsDroppedAfterLeaseLapse(t *testing.T) {
 	t.Parallel()
 	var now, until atomic.Int64
 	now.Store(1)
@@ -48,7 +48,7 @@ func TestL4LeaseLostAndFoundWhileOpening(t *testing.T) {
 }
 
 // TestL3PauseWaitsForFlush checks that every pause waits for a pending FLUSHALL, which could delete newly migrated keys.
-func TestL3FlushInFlightHoldsUp(t *testing.T) {
+func TestL3PauseWaitsForFlush(t *testing.T) {
 	t.Parallel()
 	for _, at := range []int{0, 1} {
 		for _, name := range []string{"FLUSHALL", "FLUSHDB"} {
@@ -59,7 +59,7 @@ func TestL3FlushInFlightHoldsUp(t *testing.T) {
 				w.wantReply(":0\r\n", "DBSIZE") // open the connections
 				m.servers[at].Pause(t)
 				w.send(name + "\r\n")
-				w.wantSilent()
+				w.wantNoReply()
 				m.hold()
 				m.wantUnacked("a " + name + " is in flight")
 				m.servers[at].Continue(t)
@@ -86,7 +86,7 @@ func TestL2NoServiceBeforeTheFirstLease(t *testing.T) {
 				withSettings(t, newState(t, server.Addr), "on-quorum-loss", mode))
 			w := dialWire(t, r)
 			w.send("SET k 0\r\n")
-			w.wantSilent()
+			w.wantNoReply()
 			now.Add(int64(time.Minute))
 			if got := w.read(); got != noLeaseText {
 				t.Errorf("past hold-deadline: got %q", got)
@@ -95,7 +95,7 @@ func TestL2NoServiceBeforeTheFirstLease(t *testing.T) {
 				t.Error("ready without ever having had a lease")
 			}
 			w.send("SET k 1\r\n")
-			w.wantSilent()
+			w.wantNoReply()
 			until.Store(1 << 60)
 			if got := w.read(); got != "+OK\r\n" {
 				t.Errorf("with the first lease: got %q", got)
@@ -112,7 +112,7 @@ func TestL2NoServiceBeforeTheFirstLease(t *testing.T) {
 }
 
 // TestL3PauseWaitsForFlushOfPreviousProcess covers a FLUSHALL that a killed process left pending on the migration's target.
-func TestL3FlushOfAFormerProcess(t *testing.T) {
+func TestL3PauseWaitsForFlushOfPreviousProcess(t *testing.T) {
 	t.Parallel()
 	server, target := resptest.StartRedis(t), resptest.StartRedis(t)
 	state := newState(t, server.Addr, target.Addr)
@@ -135,7 +135,7 @@ func TestL3FlushOfAFormerProcess(t *testing.T) {
 }
 
 // TestL3TimedOutReadsDoNotDelayPause checks that a dead replica cannot block a migration: a late read changes nothing.
-func TestL3LateReadsHoldNothingUp(t *testing.T) {
+func TestL3TimedOutReadsDoNotDelayPause(t *testing.T) {
 	t.Parallel()
 	master, replica, target := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
 	state := newState(t)
@@ -165,7 +165,7 @@ func TestL3LateReadsHoldNothingUp(t *testing.T) {
 }
 
 // TestL3TimedOutFlushDelaysOnlyItsServer checks that migrations between other servers proceed.
-func TestL3LateFlush(t *testing.T) {
+func TestL3TimedOutFlushDelaysOnlyItsServer(t *testing.T) {
 	t.Parallel()
 	for hung := 1; hung <= 3; hung++ {
 		t.Run(fmt.Sprint("at group ", hung), func(t *testing.T) {
@@ -190,7 +190,7 @@ func TestL3LateFlush(t *testing.T) {
 				m.waitAcked()
 				return
 			}
-			m.wantUnacked("the server may run the FLUSHALL still")
+			m.wantUnacked("the server may still run the FLUSHALL")
 			servers[hung-1].Continue(t)
 			m.waitAcked()
 		})

@@ -35,8 +35,8 @@ func dialRaw(tb testing.TB, addr string) rawClient {
 		_ = unix.Close(fd)
 		tb.Fatal(err)
 	}
-	patience := unix.Timeval{Sec: 20}
-	if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &patience); err != nil {
+	testTimeout := unix.Timeval{Sec: 20}
+	if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &testTimeout); err != nil {
 		tb.Fatal(err)
 	}
 	return rawClient(fd)

@@ -57,7 +57,7 @@ func TestLargeRepliesTakeNoBuffers(t *testing.T) {
 	w.send(string(requests))
 	got := make([]byte, len(want))
 	if _, err := io.ReadFull(w.r, got); err != nil || !bytes.Equal(got, want) {
-		t.Errorf("other bytes came back: %v", err)
+		t.Errorf("the replies differ: %v", err)
 	}
 }
 
@@ -65,9 +65,9 @@ func TestLargeRepliesTakeNoBuffers(t *testing.T) {
 func TestLargeReplyIsWholeOrAnError(t *testing.T) {
 	t.Parallel()
 	reply := string(resp.AppendBulk(nil, make([]byte, 10*minSpliced)))
-	asked := 0 // the fake has only one connection
+	requested := 0 // the fake has only one connection
 	r, fake := newHalfFake(t, fakeScript{command: func(conn net.Conn, _ []string) bool {
-		if asked++; asked < 3 {
+		if requested++; requested < 3 {
 			return say(conn, reply)
 		}
 		return say(conn, reply[:len(reply)/2]) && false
@@ -87,7 +87,7 @@ func TestLargeReplyIsWholeOrAnError(t *testing.T) {
 }
 
 // TestLargeRepliesSurviveTopologyChanges checks that every reply is intact during migrations, switchovers and connection failures.
-func TestLargeRepliesMoveAlong(t *testing.T) {
+func TestLargeRepliesSurviveTopologyChanges(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 1})
 	var stop atomic.Bool
@@ -109,7 +109,7 @@ func TestLargeRepliesMoveAlong(t *testing.T) {
 					reply, err := reader.Do(context.Background(), "GET", key)
 					if got := reply.Text(); err == nil && got != "" {
 						if got != value(int(got[0]-'a')) {
-							t.Errorf("%s: got %d bytes that nobody has written", key, len(got))
+							t.Errorf("%s: got %d bytes that were never written", key, len(got))
 							return
 						}
 						read.Add(1)

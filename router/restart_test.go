@@ -67,7 +67,7 @@ func TestF4RestartedMasterWaits(t *testing.T) {
 	w := dialWire(t, v.r)
 	w.wantReply("+OK\r\n", "SET", "k", "1")
 	restartAndWait(t, v, server, w, "GET k\r\n")
-	w.wantSilent()
+	w.wantNoReply()
 	v.record(server)
 	w.wantNext("$-1\r\n") // the leader has accepted the empty server
 	w.wantReply("+OK\r\n", "SET", "k", "2")
@@ -118,7 +118,7 @@ func TestF4UnrecordedMasterWhenTheLeaseIsBack(t *testing.T) {
 	})
 	until.Store(1 << 60)
 	w.send("SET k 2\r\n")
-	w.wantSilent()
+	w.wantNoReply()
 	v.record(server)
 	w.wantNext("+OK\r\n")
 }
