@@ -19,13 +19,14 @@ export PATH := $(PATH):$(CURDIR)/bin/tools
 export CODIS_TEST_SERVERS ?= $(CURDIR)/bin/servers
 
 # Tests that Redis 7.0 skips in whole or in part.
-LATEST_TESTS := TestEveryKeyedCommandIsKnown TestRandomWrites TestReplaysAnyType TestFieldDoesNotExpireOnTarget TestStreamKeepsIdempotentProducers TestWAITAOF TestB13_UnreportedChanges TestGuardTwoChannels TestWaitForFsyncIsReported TestKeepsExpiries \
+LATEST_TESTS := TestEveryKeyedCommandIsKnown TestRandomWrites TestReplaysAnyType TestFieldDoesNotExpireOnTarget TestStreamKeepsIdempotentProducers TestWAITAOF TestBlockedClientSeesUnreportedChanges TestGuardTwoChannels TestWaitForFsyncIsReported TestKeepsExpiries \
 	TestExpiredFieldsDoNotWin TestExpiringFieldsAreNoDivergence TestNewerEventClasses
 # Tests in which goroutines share the most state: table changes, leases, elections, pub/sub and shutdown.
 RACE_TESTS   := ^Test(L[1-4]|F3|P[1-4]_|Loops|Stop|Drain|MetricsCount|SlowLog|Usage|ThreeNodes|KilledLeader|LeaderWork|Close|Reports|PauseResumeCancel|AllTypesMigrate|UnreachableNodesAreDisconnected)|UnderLoad
 RACE_TESTS   := $(RACE_TESTS)|^Test(BarrierWaitsForDrainingNode|BarrierOutlastsPartitionedMember|BarrierOutlastsRemovedMember|BarrierOutlastsLongerLease|BarrierAfterServeModeEnded|BarrierSkipsClosedNode)
 RACE_TESTS   := $(RACE_TESTS)|^Test(NewLeaderAssumesLiveLeases|SnapshotAcknowledgesBarrier|RecoveredNodeWaitsForOldLeases|EveryNodeGetsALease|NoLeaseBeforeAdoptingTable)
 RACE_TESTS   := $(RACE_TESTS)|^Test(LeaseNeedsLaterEntry|LeaseCountsFromRequest|DeposedLeaderGrantsNothing|PartitionedNodeLosesLease)
+RACE_TESTS   := $(RACE_TESTS)|^Test(MessageReachesEveryNodeOnce|ConfirmedSubscriberMissesNothing|OutputLimitDoesNotLimitSubscriptions|OnlyAffectedSubscribersAreClosed|SwitchoverLosesNoMessage)
 
 .PHONY: build package package-test demo test test-quick test-cluster test-latest race race-core race-cluster compat fuzz bench bench-migrate clients chaos suite lint lint-scripts fmt deps test-deps newer-server generate
 
