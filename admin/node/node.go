@@ -23,6 +23,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
+	"golang.org/x/sys/unix"
 
 	"codis/admin"
 	"codis/admin/api"
@@ -556,5 +557,7 @@ func newBallast() []byte {
 	if os.Getenv("GOGC") != "" || min(debug.SetMemoryLimit(-1), memory.Available()) < 16*ballastSize {
 		return nil
 	}
-	return make([]byte, ballastSize)
+	ballast := make([]byte, ballastSize)
+	_ = unix.Madvise(ballast, unix.MADV_DONTNEED) // the runtime zeroes the whole block if it overlaps freed memory
+	return ballast
 }
