@@ -4,16 +4,16 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"net"
 	"os"
 	"os/signal"
 	"syscall"
 	"unsafe"
 
+	"golang.org/x/sys/unix"
+
 	"codis/admin/demo/child"
 	"codis/router/resp"
 	"codis/testdata/lab"
-	"golang.org/x/sys/unix"
 )
 
 // constant is a baseline server that reads each packet with one system call and writes a precomputed reply with another. It polls
@@ -35,13 +35,7 @@ func (b *bench) startConstant(ctx context.Context, size int) (target, error) {
 	if err != nil {
 		return target{}, err
 	}
-	return target{name: constant, port: port, proc: p}, lab.WaitUntil(ctx, p, func() error {
-		conn, err := net.Dial("tcp", address(port))
-		if err == nil {
-			conn.Close()
-		}
-		return err
-	})
+	return target{name: constant, port: port, proc: p}, lab.WaitListening(ctx, p, address(port))
 }
 
 // serveConstant replies to two-argument requests such as GET with a value of size bytes, and to all other requests with OK. It runs

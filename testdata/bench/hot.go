@@ -9,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"codis/admin/demo"
 	"codis/router/resp"
 	"codis/testdata/lab"
 )
@@ -77,23 +76,16 @@ func (b *bench) startHot(ctx context.Context) (server string, routes []hotRoute,
 	if err != nil {
 		return "", nil, err
 	}
-	var addrs []string
-	var nodes []target
-	for i := range hotNodes {
-		spec := lab.NodeSpec{ID: fmt.Sprint("hot", i+1), Path: b.codis, More: []string{"--loops", fmt.Sprint(b.loops), "--pprof"}}
-		if i > 0 {
-			spec.Join = addrs[0]
-		}
-		n, err := b.lab.StartNode(ctx, spec)
-		if err != nil {
-			return "", nil, err
-		}
-		addrs, nodes = append(addrs, n.Addr), append(nodes, target{name: codis, port: n.Port, proc: n.Process, http: n.HTTP})
-	}
-	if err := lab.Form(ctx, addrs, []demo.Group{{ID: 1, Servers: []string{redis.Addr}}}); err != nil {
+	spec := lab.NodeSpec{ID: "hot", Path: b.codis, More: []string{"--loops", fmt.Sprint(b.loops), "--pprof"}}
+	cluster, err := b.lab.StartCluster(ctx, spec, hotNodes, lab.Groups([]string{redis.Addr}))
+	if err != nil {
 		return "", nil, err
 	}
-	if _, err := query(ctx, addrs[0], "CODIS.CONFIG", "SET", "hot-key-cache", "64mb"); err != nil {
+	var nodes []target
+	for _, n := range cluster {
+		nodes = append(nodes, target{name: codis, port: n.Port, proc: n.Process, http: n.HTTP})
+	}
+	if _, err := query(ctx, cluster[0].Addr, "CODIS.CONFIG", "SET", "hot-key-cache", "64mb"); err != nil {
 		return "", nil, err
 	}
 	at := target{name: direct, port: redis.Port, proc: redis.Process}
@@ -178,10 +170,5 @@ func (r *report) hotTable() lab.Table {
 
 // query sends one command on a new connection.
 func query(ctx context.Context, addr string, args ...string) (resp.Reply, error) {
-	c, err := resp.Dial(ctx, resp.ClientOptions{Addr: addr, Timeout: 10 * time.Second})
-	if err != nil {
-		return resp.Reply{}, err
-	}
-	defer c.Close()
-	return c.Do(ctx, args...)
+	return lab.Do(ctx, addr, 10*time.Second, args...)
 }

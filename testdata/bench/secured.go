@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -73,11 +72,5 @@ listen redis
 	if err != nil {
 		return target{}, err
 	}
-	return target{name: haproxy, port: port, proc: p, tls: true}, lab.WaitUntil(ctx, p, func() error {
-		conn, err := net.Dial("tcp", address(port))
-		if err == nil {
-			conn.Close()
-		}
-		return err
-	})
+	return target{name: haproxy, port: port, proc: p, tls: true}, lab.WaitListening(ctx, p, address(port))
 }

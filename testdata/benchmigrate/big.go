@@ -122,7 +122,7 @@ func (b *bench) writeFields(ctx context.Context, s shape) (waits []float64, err 
 	written := map[string]string{}
 	every := time.Second / time.Duration(s.writes)
 	for due := time.Now(); ctx.Err() == nil; due = due.Add(every) {
-		pause(ctx, time.Until(due))
+		lab.Sleep(ctx, time.Until(due))
 		field, value := "field:"+strconv.Itoa(rand.IntN(s.elements)), strconv.Itoa(len(waits))
 		if _, err := c.Do(context.Background(), "HSET", bigName, field, value); err != nil {
 			return waits, err
@@ -140,7 +140,7 @@ func (b *bench) writeFields(ctx context.Context, s shape) (waits []float64, err 
 
 // bigRound measures the live traffic without a migration, and then during one.
 func (b *bench) bigRound(ctx context.Context, r *bigResults) error {
-	pause(ctx, time.Second) // the servers may still be busy with earlier work
+	lab.Sleep(ctx, time.Second) // the servers may still be busy with earlier work
 	for _, master := range b.masters {
 		if err := awaitLazyFree(ctx, master.Addr); err != nil {
 			return err
@@ -151,7 +151,7 @@ func (b *bench) bigRound(ctx context.Context, r *bigResults) error {
 			}
 		}
 	}
-	idle := b.during(ctx, func(ctx context.Context) { pause(ctx, b.idle) })
+	idle := b.during(ctx, func(ctx context.Context) { lab.Sleep(ctx, b.idle) })
 	var took time.Duration
 	var err error
 	busy := b.during(ctx, func(ctx context.Context) { took, err = b.move(ctx, 1-b.at) })
@@ -181,7 +181,7 @@ func awaitLazyFree(ctx context.Context, addr string) error {
 		if err != nil || resp.ParseInfo(r.Text())["lazyfree_pending_objects"] == "0" {
 			return err
 		}
-		pause(ctx, 100*time.Millisecond)
+		lab.Sleep(ctx, 100*time.Millisecond)
 	}
 	return ctx.Err()
 }

@@ -52,19 +52,12 @@ func (b *bench) start(ctx context.Context) (err error) {
 		}
 		groups = append(groups, g)
 	}
-	for i := range b.options.nodes {
-		s := lab.NodeSpec{ID: fmt.Sprintf("n%d", i+1), Path: b.codis, More: []string{"--loops", strconv.Itoa(b.loops)}}
-		if i > 0 {
-			s.Join = b.nodes[0]
-		}
-		n, err := b.lab.StartNode(ctx, s)
-		if err != nil {
-			return err
-		}
-		b.nodes, b.running = append(b.nodes, n.Addr), append(b.running, n)
-	}
-	if err := lab.Form(ctx, b.nodes, groups); err != nil {
+	spec := lab.NodeSpec{ID: "n", Path: b.codis, More: []string{"--loops", strconv.Itoa(b.loops)}}
+	if b.running, err = b.lab.StartCluster(ctx, spec, b.options.nodes, groups); err != nil {
 		return err
+	}
+	for _, n := range b.running {
+		b.nodes = append(b.nodes, n.Addr)
 	}
 	_, err = b.move(ctx, 0) // assign all slots to group 1 while there are no keys
 	return err
@@ -72,12 +65,7 @@ func (b *bench) start(ctx context.Context) (err error) {
 
 // query sends one command to a server or node.
 func query(ctx context.Context, addr string, cmd ...string) (resp.Reply, error) {
-	c, err := resp.Dial(ctx, resp.ClientOptions{Addr: addr, Timeout: 5 * time.Minute})
-	if err != nil {
-		return resp.Reply{}, err
-	}
-	defer c.Close()
-	return c.Do(ctx, cmd...)
+	return lab.Do(ctx, addr, 5*time.Minute, cmd...)
 }
 
 // key returns the name of key i.
@@ -175,10 +163,7 @@ func (b *bench) moveSlots(ctx context.Context, first, last, to int) (time.Durati
 		if err != nil {
 			return 0, err
 		}
-		fields := map[string]string{}
-		for i := 0; i+1 < len(reply.Array); i += 2 {
-			fields[reply.Array[i].Text()] = reply.Array[i+1].Text()
-		}
+		fields := lab.Fields(reply)
 		switch fields["state"] {
 		case "done":
 			return time.Since(begin), nil

@@ -72,7 +72,7 @@ func (b *bench) measureQuiet(ctx context.Context, r *results) error {
 
 // measureBusy measures the live traffic without a migration, and then during one.
 func (b *bench) measureBusy(ctx context.Context, r *results) error {
-	idle := b.during(ctx, func(ctx context.Context) { pause(ctx, b.idle) })
+	idle := b.during(ctx, func(ctx context.Context) { lab.Sleep(ctx, b.idle) })
 	r.idleP50, r.idleP99 = append(r.idleP50, lab.Percentile(idle.latencies, 0.5)), append(r.idleP99, lab.Percentile(idle.latencies, 0.99))
 	var took time.Duration
 	var cpu cpuReport
@@ -107,7 +107,7 @@ func (b *bench) during(ctx context.Context, work func(context.Context)) *traffic
 	defer stop()
 	done := make(chan *traffic, 1)
 	go func() { done <- b.load(loading) }()
-	pause(ctx, 500*time.Millisecond) // lets the clients connect
+	lab.Sleep(ctx, 500*time.Millisecond) // lets the clients connect
 	work(ctx)
 	stop()
 	return <-done
@@ -131,7 +131,7 @@ func (b *bench) measureHolds(ctx context.Context, r *results) error {
 		w, err := b.probeAll(probing)
 		done <- result{w, err}
 	}()
-	pause(ctx, 500*time.Millisecond) // lets the clients connect
+	lab.Sleep(ctx, 500*time.Millisecond) // lets the clients connect
 	_, err := b.moveSlots(ctx, 0, staying-1, to)
 	stop()
 	seen := <-done
@@ -150,13 +150,6 @@ func (b *bench) measureHolds(ctx context.Context, r *results) error {
 		lab.Percentile(seen.moving, 0.5), lab.Percentile(seen.moving, 0.99), lab.Percentile(seen.moving, 1),
 		lab.Percentile(seen.staying, 0.5), lab.Percentile(seen.staying, 0.99), lab.Percentile(seen.staying, 1))
 	return nil
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
 }
 
 func (r *results) table() lab.Table {

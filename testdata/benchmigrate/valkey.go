@@ -56,7 +56,7 @@ func (b *bench) startValkey(ctx context.Context) (*valkeyCluster, error) {
 		}
 	}
 	for _, s := range r.masters {
-		for ready := false; !ready; pause(ctx, 50*time.Millisecond) {
+		for ready := false; !ready; lab.Sleep(ctx, 50*time.Millisecond) {
 			info, err := query(ctx, s.Addr, "CLUSTER", "INFO")
 			if err != nil {
 				return nil, err
@@ -100,16 +100,15 @@ func (r *valkeyCluster) moveUpTo(ctx context.Context, last int) (time.Duration, 
 	if _, err := query(ctx, from, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", "0", strconv.Itoa(last), "NODE", r.ids[to]); err != nil {
 		return 0, err
 	}
-	for ; ctx.Err() == nil; pause(ctx, 5*time.Millisecond) {
+	for ; ctx.Err() == nil; lab.Sleep(ctx, 5*time.Millisecond) {
 		list, err := query(ctx, from, "CLUSTER", "GETSLOTMIGRATIONS")
 		if err != nil {
 			return 0, err
 		}
-		fields := map[string]string{}
-		for i := 0; len(list.Array) > 0 && i+1 < len(list.Array[0].Array); i += 2 {
-			fields[list.Array[0].Array[i].Text()] = list.Array[0].Array[i+1].Text()
+		if len(list.Array) == 0 {
+			continue
 		}
-		switch fields["state"] {
+		switch fields := lab.Fields(list.Array[0]); fields["state"] {
 		case "success":
 			r.at = to
 			return time.Since(begin), nil

@@ -18,40 +18,43 @@ import (
 	"os/signal"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 
+	"codis/router/resp/resptest"
+	"codis/testdata/chaos/driver"
 	"codis/testdata/chaos/outage"
 	"codis/testdata/chaos/trial"
 )
 
 func main() {
 	o := trial.DefaultOptions()
-	flag.Uint64Var(&o.Seed, "seed", o.Seed, "decides the plan of moves and faults")
+	flag.Uint64Var(&o.Seed, "seed", o.Seed, "seed for the plan of migrations and faults")
 	seeds := flag.Uint64("seeds", 1, "number of consecutive seeds to run")
 	scenario := flag.String("scenario", "all", "trial, outage, managed or all; flags for the cluster, load and faults apply to trial only")
 	parallel := flag.Int("parallel", 3, "number of outage or managed seeds to run at the same time")
-	newer := flag.String("newer-server", "", "Redis 8 binary for mixed-version groups (default: the one from make newer-server)")
-	flag.DurationVar(&o.Duration, "duration", o.Duration, "how long moves and faults go on")
-	faults := flag.String("faults", "", "comma list of faults, or beginnings of their names; none; all when empty: "+strings.Join(trial.Faults(), " "))
+	flag.StringVar(&o.NewerServer, "newer-server", "", "Redis 8 binary for mixed-version groups (default: the one from make newer-server)")
+	flag.DurationVar(&o.Duration, "duration", o.Duration, "duration of the migrations and faults")
+	faults := flag.String("faults", "", "comma-separated fault names or prefixes, or none (default all): "+strings.Join(trial.Faults(), " "))
 	flag.IntVar(&o.Nodes, "nodes", o.Nodes, "codis nodes")
 	flag.IntVar(&o.Groups, "groups", o.Groups, "groups of a master and replicas")
 	flag.IntVar(&o.Replicas, "replicas", o.Replicas, "replicas of each group")
-	flag.BoolVar(&o.Failover, "failover", o.Failover, "replicas are promoted where masters fail")
-	flag.DurationVar(&o.SwitchEvery, "switch-every", o.SwitchEvery, "how often a replica is made the master on purpose, more or less; 0 for never")
+	flag.BoolVar(&o.Failover, "failover", o.Failover, "enable automatic failover")
+	flag.DurationVar(&o.SwitchEvery, "switch-every", o.SwitchEvery, "mean interval between switchovers; 0 for none")
 	flag.IntVar(&o.Durability, "durability", o.Durability, "replicas that must have a write before it is acknowledged")
 	flag.IntVar(&o.Clients, "clients", o.Clients, "clients")
-	flag.IntVar(&o.Rate, "rate", o.Rate, "operations a second of all clients")
-	flag.IntVar(&o.Keys, "keys", o.Keys, "keys that never change")
+	flag.IntVar(&o.Rate, "rate", o.Rate, "total operations per second")
+	flag.IntVar(&o.Keys, "keys", o.Keys, "number of static keys")
 	flag.DurationVar(&o.RuleEvery, "rule-every", o.RuleEvery, "time between changes of co-location rules; 0 for none")
-	flag.IntVar(&o.Slots, "slots", o.Slots, "most slots of one move")
+	flag.IntVar(&o.Slots, "slots", o.Slots, "maximum number of slots per migration")
 	flag.IntVar(&o.Loops, "loops", o.Loops, "event loops of a node")
 	flag.DurationVar(&o.Lease, "lease", o.Lease, "lease of the nodes")
-	flag.DurationVar(&o.JobTimeout, "job-patience", o.JobTimeout, "how long one job may take")
+	flag.DurationVar(&o.JobTimeout, "job-patience", o.JobTimeout, "maximum duration of a job")
 	flag.StringVar(&o.Codis, "codis", "", "codis binary; built from the current directory when empty")
 	flag.StringVar(&o.RedisServer, "redis-server", o.RedisServer, "redis-server binary")
-	flag.BoolVar(&o.Keep, "keep", false, "keep the directory with logs also when nothing was found")
+	flag.BoolVar(&o.Keep, "keep", false, "keep the logs even if there are no findings")
 	verbose := flag.Bool("v", false, "print events and counts")
-	plan := flag.Bool("plan", false, "print the plan of faults and do nothing")
+	plan := flag.Bool("plan", false, "print the plan and exit")
 	flag.Parse()
 	if *faults != "" {
 		o.Faults = strings.Split(*faults, ",")
@@ -65,55 +68,76 @@ func main() {
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	code := 0
-	selected := func(name string) bool { return *scenario == name || *scenario == "all" }
-	for _, name := range []string{"outage", "managed"} {
-		if !selected(name) {
+	for _, s := range []driver.Scenario{outage.External(), outage.Managed(), o.Scenario()} {
+		if *scenario != s.Name && *scenario != "all" {
 			continue
 		}
-		first := outage.Options{Managed: name == "managed", Seed: o.Seed, Codis: o.Codis, RedisServer: o.RedisServer, NewerServer: *newer, Keep: o.Keep, Out: o.Out}
-		code = max(code, outages{first: first, seeds: *seeds, parallel: *parallel, planOnly: *plan}.run(ctx))
-	}
-	if selected("trial") {
-		for end := o.Seed + *seeds; o.Seed != end && ctx.Err() == nil; o.Seed++ {
-			code = max(code, runTrial(ctx, o, *verbose, *plan))
+		series := series{Scenario: s, first: o.Options, seeds: *seeds, parallel: *parallel, planOnly: *plan, verbose: *verbose}
+		if s.Name == "trial" {
+			series.parallel = 1 // a trial's load needs the whole machine
+		} else if o.NewerServer == "" {
+			var err error
+			if series.first.NewerServer, err = resptest.NewerPath(); err != nil {
+				fmt.Fprintln(os.Stderr, "chaos: skipping mixed server versions:", err)
+			}
 		}
+		code = max(code, series.run(ctx))
 	}
 	stop()
 	os.Exit(code)
 }
 
-func runTrial(ctx context.Context, o trial.Options, verbose, plan bool) int {
-	if plan {
-		for _, line := range o.Plan() {
-			fmt.Println(line)
+// series is a scenario that runs with consecutive seeds.
+type series struct {
+	driver.Scenario
+	first             driver.Options
+	seeds             uint64
+	parallel          int
+	planOnly, verbose bool
+}
+
+// run prints the result of each seed and returns the exit code.
+func (s series) run(ctx context.Context) (code int) {
+	var (
+		running sync.WaitGroup
+		slots   = make(chan struct{}, s.parallel)
+		mu      sync.Mutex // guards code and the output
+	)
+	for i := range s.seeds {
+		o := s.first
+		o.Seed += i
+		if s.planOnly {
+			fmt.Println(s.Plan(o))
+			continue
 		}
-		return 0
+		if slots <- struct{}{}; ctx.Err() != nil {
+			break
+		}
+		running.Go(func() {
+			defer func() { <-slots }()
+			report, err := s.Run(ctx, o)
+			mu.Lock()
+			defer mu.Unlock()
+			code = max(code, s.print(o.Seed, report, err))
+		})
 	}
-	report, err := trial.Run(ctx, o)
-	if cause := context.Cause(ctx); cause != nil {
-		err = cause // it names the signal
-	}
-	if err != nil {
-		fmt.Fprintln(os.Stderr, "chaos:", err)
+	if running.Wait(); ctx.Err() != nil {
 		return 2
 	}
-	if verbose {
+	return code
+}
+
+// print prints the result of one run and returns its exit code.
+func (s series) print(seed uint64, report driver.Report, err error) int {
+	if err != nil {
+		fmt.Fprintf(os.Stderr, "chaos: %s seed=%d: %v\n", s.Name, seed, err)
+		return 2
+	}
+	if s.verbose {
 		for _, name := range slices.Sorted(maps.Keys(report.Counts)) {
 			fmt.Printf("%8d  %s\n", report.Counts[name], name)
 		}
 	}
-	for _, f := range report.Findings[:min(len(report.Findings), 20)] {
-		fmt.Printf("%s: %s\n", f.Kind, f.Text)
-		if !verbose {
-			for _, line := range f.History {
-				fmt.Println("   ", line)
-			}
-		}
-	}
-	fmt.Printf("chaos seed=%d duration=%v %s\n", o.Seed, o.Duration, report.Line)
-	if len(report.Findings) > 0 {
-		fmt.Printf("logs, events and histories are in %s\n", report.Dir)
-		return 1
-	}
-	return 0
+	fmt.Println(report)
+	return min(len(report.Findings), 1)
 }

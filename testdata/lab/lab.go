@@ -39,15 +39,24 @@ func New(name string) (*Lab, error) {
 	return &Lab{Dir: dir, group: child.NewGroup()}, nil
 }
 
-// Close stops all processes, and removes the directory unless keep is true.
-func (l *Lab) Close(keep bool) error {
+// Stop stops all processes. No more can be started afterwards.
+func (l *Lab) Stop() {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
 	l.group.Close(ctx)
-	if keep {
+}
+
+// Close stops all processes, and removes the directory unless keep is true.
+func (l *Lab) Close(keep bool) error {
+	if l.Stop(); keep {
 		return nil
 	}
 	return os.RemoveAll(l.Dir)
+}
+
+// LogPath returns the path of the log of the process with the given name.
+func (l *Lab) LogPath(name string) string {
+	return filepath.Join(l.Dir, strings.ReplaceAll(name, " ", "-")+".log")
 }
 
 // Launch starts a program and waits until it replies to PING on addr.
@@ -61,7 +70,7 @@ func (l *Lab) Launch(ctx context.Context, addr string, s child.Spec) (*child.Pro
 
 // Start starts a program without waiting for it. Its output is appended to a log file in the Lab's directory.
 func (l *Lab) Start(s child.Spec) (*child.Process, error) {
-	s.Log = filepath.Join(l.Dir, strings.ReplaceAll(s.Name, " ", "-")+".log")
+	s.Log = l.LogPath(s.Name)
 	return l.group.Start(s)
 }
 
@@ -91,6 +100,17 @@ func WaitUntil(ctx context.Context, p *child.Process, ready func() error) error 
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
+}
+
+// WaitListening waits until a process accepts connections on addr.
+func WaitListening(ctx context.Context, p *child.Process, addr string) error {
+	return WaitUntil(ctx, p, func() error {
+		conn, err := net.Dial("tcp", addr)
+		if err == nil {
+			conn.Close()
+		}
+		return err
+	})
 }
 
 // Ping checks that the RESP server at addr replies to PING.

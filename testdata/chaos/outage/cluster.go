@@ -15,6 +15,7 @@ import (
 	"codis/admin/demo"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
+	"codis/testdata/chaos/driver"
 	"codis/testdata/lab"
 )
 
@@ -25,13 +26,14 @@ type cluster struct {
 	plan      plan
 	lab       *lab.Lab
 	log       *log.Logger
+	began     time.Time
 	nodes     []*lab.Node
 	groups    []*group
 	exchanges []*exchange
 	// epoch is the epoch of the last history entry before the outage.
 	epoch int64
 	// ledgers holds every data set of the run. The slice does not change once the clients have started.
-	ledgers  []*ledger
+	ledgers  []*dataSet
 	operator operator
 	kept     keptCopies
 
@@ -39,7 +41,7 @@ type cluster struct {
 	alerts map[string]time.Time // when each "severity code text" was last seen
 }
 
-func (c *cluster) start(ctx context.Context, o Options) error {
+func (c *cluster) start(ctx context.Context, o driver.Options) error {
 	for i, p := range c.plan.groups {
 		c.groups = append(c.groups, &group{id: i + 1, plan: p, cluster: c})
 	}
@@ -87,7 +89,7 @@ func (c *cluster) form(ctx context.Context) error {
 	slots, err := c.send(ctx, "CODIS.SLOTS")
 	for _, row := range slots.Array { // start end phase group ...
 		g := c.groups[row.Array[3].Int-1]
-		g.ledger = &ledger{prefix: "ledger{" + resptest.Tag(int(row.Array[0].Int)) + "}", oneKey: g.plan.oneKey, acked: writes{}}
+		g.ledger = &dataSet{prefix: "ledger{" + resptest.Tag(int(row.Array[0].Int)) + "}", oneKey: g.plan.oneKey}
 		c.ledgers = append(c.ledgers, g.ledger)
 	}
 	return err
@@ -139,7 +141,7 @@ func (c *cluster) query(ctx context.Context, v any, command ...string) error {
 
 // watchAlerts records the alerts of all nodes until ctx is cancelled.
 func (c *cluster) watchAlerts(ctx context.Context) {
-	for i := 0; sleep(ctx, 200*time.Millisecond); i++ {
+	for i := 0; lab.Sleep(ctx, 200*time.Millisecond); i++ {
 		info, _ := do(ctx, c.addrs()[i%len(c.nodes)], "CODIS.INFO") // a node that is down has no alerts
 		for name, alert := range resp.ParseInfo(info.Text()) {
 			if !strings.HasPrefix(name, "codis_warning_") {
@@ -188,26 +190,6 @@ func (c *cluster) logHistory(ctx context.Context) {
 	}
 }
 
-func dial(ctx context.Context, addr string) (*resp.Client, error) {
-	return resp.Dial(ctx, resp.ClientOptions{Addr: addr, Timeout: requestTimeout})
-}
-
-// do sends one command on a new connection.
 func do(ctx context.Context, addr string, command ...string) (resp.Reply, error) {
-	conn, err := dial(ctx, addr)
-	if err != nil {
-		return resp.Reply{}, err
-	}
-	defer conn.Close()
-	return conn.Do(ctx, command...)
-}
-
-// field returns a value from a reply of alternating names and values.
-func field(row resp.Reply, name string) resp.Reply {
-	for i := 0; i+1 < len(row.Array); i += 2 {
-		if row.Array[i].Text() == name {
-			return row.Array[i+1]
-		}
-	}
-	return resp.Reply{}
+	return lab.Do(ctx, addr, requestTimeout, command...)
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"codis/admin/demo"
+	"codis/testdata/chaos/driver"
 	"codis/testdata/lab"
 )
 
@@ -31,13 +32,13 @@ type party struct {
 	// group is nil for an outsider, which never runs at its own address after the outage.
 	group *group
 	// ledger records the writes in the server's data.
-	ledger *ledger
+	ledger *dataSet
 	// had lists the acknowledged writes that survived the outage on the server.
 	had writes
 }
 
 // prepareExchanges creates the outsiders and marks the origin of every data set.
-func (c *cluster) prepareExchanges(ctx context.Context, o Options) error {
+func (c *cluster) prepareExchanges(ctx context.Context, o driver.Options) error {
 	member := func(at position) party {
 		g := c.groups[at.group]
 		return party{server: g.servers[at.server], group: g, ledger: g.ledger}
@@ -58,9 +59,9 @@ func (c *cluster) prepareExchanges(ctx context.Context, o Options) error {
 
 // createOutsider returns a stopped server with data of its own. In another cluster, its group has
 // the same ID as the victim's.
-func (c *cluster) createOutsider(ctx context.Context, o Options, victim party, kind outsiderKind) (p party, err error) {
+func (c *cluster) createOutsider(ctx context.Context, o driver.Options, victim party, kind outsiderKind) (p party, err error) {
 	s := &server{plan: serverPlan{persistence: victim.plan.persistence}, name: "outsider-" + victim.name, program: o.RedisServer}
-	p = party{server: s, ledger: &ledger{prefix: s.name + ":", acked: writes{}}}
+	p = party{server: s, ledger: &dataSet{prefix: s.name + ":"}}
 	if s.Redis, err = c.lab.StartRedis(ctx, s.spec()); err != nil {
 		return p, err
 	}
@@ -99,7 +100,7 @@ func (c *cluster) markOrigin(ctx context.Context, addr, origin string) error {
 
 // watchOrigin reads the origin key through each node in turn until ctx is cancelled.
 func (g *group) watchOrigin(ctx context.Context) {
-	for i := 0; sleep(ctx, 100*time.Millisecond); i++ {
+	for i := 0; lab.Sleep(ctx, 100*time.Millisecond); i++ {
 		reply, err := do(ctx, g.cluster.addrs()[i%nodeCount], "GET", g.originKey())
 		if origin := string(reply.Str); err == nil && origin != "" && origin != g.origin() {
 			g.cluster.operator.working.Lock() // an adoption may be in progress
@@ -125,7 +126,7 @@ func (c *cluster) restartMisplaced(ctx context.Context) error {
 		return err
 	}
 	c.awaitForeignAlerts(ctx)
-	sleep(ctx, misplacedTime)
+	lab.Sleep(ctx, misplacedTime)
 	c.operator.working.Lock()
 	defer c.operator.working.Unlock()
 	for _, x := range c.exchanges {

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"codis/router/resp"
+	"codis/testdata/chaos/driver"
+	"codis/testdata/lab"
 )
 
 // group is one independent experiment: a master, its replicas and a client.
@@ -20,16 +22,16 @@ type group struct {
 	plan     groupPlan
 	cluster  *cluster
 	servers  []*server
-	ledger   *ledger
+	ledger   *dataSet
 	evidence evidence
-	findings []Finding
+	findings []driver.Finding
 	// servedOrigin is the origin of foreign data that a client has read from this group.
 	servedOrigin atomic.Pointer[string]
 	// oldMaster is the master at the time of the outage.
 	oldMaster *server
 }
 
-func (g *group) start(ctx context.Context, o Options) (err error) {
+func (g *group) start(ctx context.Context, o driver.Options) (err error) {
 	for i, p := range g.plan.servers {
 		s := &server{plan: p, name: fmt.Sprintf("s%d%c", g.id, 'a'+i), program: o.RedisServer}
 		if p.newer {
@@ -104,8 +106,8 @@ func (g *group) runPrelude(ctx context.Context) error {
 }
 
 func (g *group) killFirstMaster(ctx context.Context) error {
-	g.ledger.writing.Lock()
-	defer g.ledger.writing.Unlock()
+	g.ledger.Pause.Lock()
+	defer g.ledger.Pause.Unlock()
 	if err := eventually(ctx, func() error { return g.converged(ctx) }); err != nil {
 		return err
 	}
@@ -122,8 +124,8 @@ func (g *group) checkWarnings(ctx context.Context) error {
 		return nil
 	}
 	row, err := g.row(ctx)
-	for _, s := range field(row, "servers").Array {
-		if state := field(s, "state").Text(); field(s, "addr").Text() == g.servers[1].Addr && state != "diverged" {
+	for _, s := range lab.Field(row, "servers").Array {
+		if state := lab.Field(s, "state").Text(); lab.Field(s, "addr").Text() == g.servers[1].Addr && state != "diverged" {
 			g.found(NoWarning, "%s rejects replicated commands, but its state is %q", g.servers[1].name, state)
 		}
 	}
@@ -152,7 +154,7 @@ func (g *group) master(ctx context.Context) (*server, error) {
 	if err != nil {
 		return nil, err
 	}
-	addr := field(row, "master").Text()
+	addr := lab.Field(row, "master").Text()
 	if i := slices.Index(g.addrs(), addr); i >= 0 {
 		return g.servers[i], nil
 	}
@@ -183,6 +185,6 @@ func (g *group) logf(format string, args ...any) {
 	g.cluster.log.Printf("group %d: %s", g.id, fmt.Sprintf(format, args...))
 }
 
-func (g *group) found(kind Kind, format string, args ...any) {
-	g.findings = append(g.findings, Finding{kind, fmt.Sprintf("group %d: %s", g.id, fmt.Sprintf(format, args...))})
+func (g *group) found(kind driver.Kind, format string, args ...any) {
+	g.findings = append(g.findings, driver.Findingf(kind, "group %d: %s", g.id, fmt.Sprintf(format, args...)))
 }

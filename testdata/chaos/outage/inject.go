@@ -45,7 +45,7 @@ func (c *cluster) inject(ctx context.Context) error {
 func (c *cluster) leadUp(ctx context.Context) error {
 	end := time.Now().Add(loadTime)
 	err := each(c.servers(), func(s *server) error {
-		if s.crashed() || !sleep(ctx, loadTime-s.plan.tail) {
+		if s.crashed() || !lab.Sleep(ctx, loadTime-s.plan.tail) {
 			return nil
 		}
 		return s.checkpoint(ctx)
@@ -53,7 +53,7 @@ func (c *cluster) leadUp(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	sleep(ctx, time.Until(end))
+	lab.Sleep(ctx, time.Until(end))
 	history, err := c.history(ctx)
 	if err != nil {
 		return err
@@ -100,7 +100,7 @@ func (c *cluster) takeDown(ctx context.Context, nodes []*lab.Node) error {
 	if err := each(c.groups, func(g *group) error { return g.freezeLaggards(ctx) }); err != nil {
 		return err
 	}
-	sleep(ctx, lagTime)
+	lab.Sleep(ctx, lagTime)
 	c.log.Print("the outage begins")
 	if c.plan.fault == cleanRestart {
 		ctx, cancel := context.WithTimeout(ctx, waitTimeout)
@@ -176,7 +176,7 @@ func (c *cluster) restart(ctx context.Context, nodes []*lab.Node) error {
 		}
 	}
 	return each(down, func(p process) error {
-		if !sleep(ctx, p.delay) {
+		if !lab.Sleep(ctx, p.delay) {
 			return ctx.Err()
 		}
 		c.log.Print("starting ", p.name)

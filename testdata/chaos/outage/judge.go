@@ -4,35 +4,28 @@ import (
 	"fmt"
 	"slices"
 	"time"
-)
 
-// Kind is a class of violations.
-type Kind string
+	"codis/testdata/chaos/driver"
+)
 
 const (
 	// Lost means that an acknowledged write is missing although the cluster could have kept it.
-	Lost Kind = "lost"
+	Lost driver.Kind = "lost"
 	// NotKept means that the cluster could discard a copy, but overwrote it without keeping its data.
-	NotKept Kind = "not-kept"
+	NotKept driver.Kind = "not-kept"
 	// Foreign means that data of another group or cluster was served, or overwritten without being kept.
-	Foreign Kind = "foreign"
+	Foreign driver.Kind = "foreign"
 	// Underreported means that more writes were lost than CODIS.HISTORY reports.
-	Underreported Kind = "underreported"
+	Underreported driver.Kind = "underreported"
 	// Unreported means that the cluster does not mention a loss or a rollback at all.
-	Unreported Kind = "unreported"
+	Unreported driver.Kind = "unreported"
 	// Stuck means that a group did not recover.
-	Stuck Kind = "stuck"
+	Stuck driver.Kind = "stuck"
 	// NoWarning means that a risk or a misplaced server was not reported.
-	NoWarning Kind = "no-warning"
+	NoWarning driver.Kind = "no-warning"
 	// BadPromotion means that a diverged replica became the master without FORCE.
-	BadPromotion Kind = "bad-promotion"
+	BadPromotion driver.Kind = "bad-promotion"
 )
-
-// Finding is one violation.
-type Finding struct {
-	Kind Kind
-	Text string
-}
 
 // survivor is a copy of a group's data as it was immediately after the crash.
 type survivor struct {
@@ -65,9 +58,9 @@ type evidence struct {
 func (e *evidence) lost() writes { return e.acknowledged.without(e.final) }
 
 // judge returns the violations of a group that has recovered.
-func (e *evidence) judge() (findings []Finding) {
-	found := func(kind Kind, format string, args ...any) {
-		findings = append(findings, Finding{kind, fmt.Sprintf(format, args...)})
+func (e *evidence) judge() (findings []driver.Finding) {
+	found := func(kind driver.Kind, format string, args ...any) {
+		findings = append(findings, driver.Findingf(kind, format, args...))
 	}
 	lost := e.lost()
 	unexcused := lost.without(e.givenUp.within(e.kept))

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"codis/raftstore/topology"
+	"codis/testdata/chaos/driver"
 )
 
 // first returns the first n writes of a client that sends ten per second.
@@ -20,31 +21,31 @@ func first(n int) writes {
 func TestJudge(t *testing.T) {
 	tests := map[string]struct {
 		change func(e *evidence, master, other *survivor)
-		want   []Kind
+		want   []driver.Kind
 	}{
 		"unavoidable loss":     {func(e *evidence, m, o *survivor) {}, nil},
-		"newer copy discarded": {func(e *evidence, m, o *survivor) { o.has = first(91) }, []Kind{Lost}},
+		"newer copy discarded": {func(e *evidence, m, o *survivor) { o.has = first(91) }, []driver.Kind{Lost}},
 		"ordinary failover":    {func(e *evidence, m, o *survivor) { o.has, m.live, e.kept = first(100), true, first(100) }, nil},
-		"failover, no copy":    {func(e *evidence, m, o *survivor) { o.has, m.live = first(100), true }, []Kind{NotKept}},
-		"failover, short copy": {func(e *evidence, m, o *survivor) { o.has, m.live, e.kept = first(100), true, first(99) }, []Kind{NotKept}},
-		"copy is no excuse":    {func(e *evidence, m, o *survivor) { o.has, e.kept = first(100), first(100) }, []Kind{Lost}},
-		"durable failover":     {func(e *evidence, m, o *survivor) { e.durable, m.live = true, true }, []Kind{Lost}},
-		"live replica wiped":   {func(e *evidence, m, o *survivor) { o.has, o.live = first(100), true }, []Kind{Lost}},
-		"write after crash":    {func(e *evidence, m, o *survivor) { e.crashedAt = e.acknowledged[98] }, []Kind{Lost}},
-		"report too low":       {func(e *evidence, m, o *survivor) { e.reported = 9 }, []Kind{Underreported}},
-		"no report":            {func(e *evidence, m, o *survivor) { e.reported = notMentioned }, []Kind{Unreported}},
-		"silent rollback":      {func(e *evidence, m, o *survivor) { o.has, o.selfSyncing = first(100), true }, []Kind{Unreported}},
+		"failover, no copy":    {func(e *evidence, m, o *survivor) { o.has, m.live = first(100), true }, []driver.Kind{NotKept}},
+		"failover, short copy": {func(e *evidence, m, o *survivor) { o.has, m.live, e.kept = first(100), true, first(99) }, []driver.Kind{NotKept}},
+		"copy is no excuse":    {func(e *evidence, m, o *survivor) { o.has, e.kept = first(100), first(100) }, []driver.Kind{Lost}},
+		"durable failover":     {func(e *evidence, m, o *survivor) { e.durable, m.live = true, true }, []driver.Kind{Lost}},
+		"live replica wiped":   {func(e *evidence, m, o *survivor) { o.has, o.live = first(100), true }, []driver.Kind{Lost}},
+		"write after crash":    {func(e *evidence, m, o *survivor) { e.crashedAt = e.acknowledged[98] }, []driver.Kind{Lost}},
+		"report too low":       {func(e *evidence, m, o *survivor) { e.reported = 9 }, []driver.Kind{Underreported}},
+		"no report":            {func(e *evidence, m, o *survivor) { e.reported = notMentioned }, []driver.Kind{Unreported}},
+		"silent rollback":      {func(e *evidence, m, o *survivor) { o.has, o.selfSyncing = first(100), true }, []driver.Kind{Unreported}},
 		"reported rollback":    {func(e *evidence, m, o *survivor) { o.has, o.selfSyncing, e.rollbackAlert = first(100), true, true }, nil},
-		"alert is no excuse":   {func(e *evidence, m, o *survivor) { o.has, e.rollbackAlert = first(100), true }, []Kind{Lost}},
+		"alert is no excuse":   {func(e *evidence, m, o *survivor) { o.has, e.rollbackAlert = first(100), true }, []driver.Kind{Lost}},
 		"operator's choice":    {func(e *evidence, m, o *survivor) { o.has, e.givenUp, e.kept = first(100), e.lost(), e.lost() }, nil},
-		"forced, no copy":      {func(e *evidence, m, o *survivor) { o.has, e.givenUp = first(100), e.lost() }, []Kind{NotKept}},
-		"diverged promoted":    {func(e *evidence, m, o *survivor) { m.live, m.diverged = true, true }, []Kind{BadPromotion}},
+		"forced, no copy":      {func(e *evidence, m, o *survivor) { o.has, e.givenUp = first(100), e.lost() }, []driver.Kind{NotKept}},
+		"diverged promoted":    {func(e *evidence, m, o *survivor) { m.live, m.diverged = true, true }, []driver.Kind{BadPromotion}},
 	}
 	for name, test := range tests {
 		e := evidence{crashedAt: time.Unix(10, 0), acknowledged: first(100), master: "a", final: first(90), reported: 10,
 			survivors: []survivor{{name: "a", has: first(90)}, {name: "b", has: first(50)}}}
 		test.change(&e, &e.survivors[0], &e.survivors[1])
-		if got := e.judge(); !slices.EqualFunc(got, test.want, func(f Finding, k Kind) bool { return f.Kind == k }) {
+		if got := e.judge(); !slices.EqualFunc(got, test.want, func(f driver.Finding, k driver.Kind) bool { return f.Kind == k }) {
 			t.Errorf("%s: got %v, want %v", name, got, test.want)
 		}
 	}

@@ -26,11 +26,11 @@ type keptCopies struct {
 	programs []string
 
 	mu     sync.Mutex
-	loaded map[string]map[*ledger]writes // by path
+	loaded map[string]map[*dataSet]writes // by path
 }
 
 // read returns the writes of l that are in any copy that the cluster lists now.
-func (k *keptCopies) read(ctx context.Context, l *ledger) (writes, error) {
+func (k *keptCopies) read(ctx context.Context, l *dataSet) (writes, error) {
 	list, err := k.list(ctx)
 	if err != nil {
 		return nil, err
@@ -38,7 +38,7 @@ func (k *keptCopies) read(ctx context.Context, l *ledger) (writes, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.loaded == nil {
-		k.loaded = map[string]map[*ledger]writes{}
+		k.loaded = map[string]map[*dataSet]writes{}
 	}
 	all := writes{}
 	for _, kept := range list {
@@ -63,7 +63,7 @@ func (k *keptCopies) list(ctx context.Context) (list []keptCopy, err error) {
 }
 
 // load reads every ledger from a scratch server that has loaded a duplicate of the files.
-func (k *keptCopies) load(ctx context.Context, kept keptCopy) (found map[*ledger]writes, err error) {
+func (k *keptCopies) load(ctx context.Context, kept keptCopy) (found map[*dataSet]writes, err error) {
 	spec := lab.RedisSpec{Name: "kept copy scratch", From: kept.Path, NoConf: true}
 	if kept.Format == "aof" {
 		spec.More = []string{"--appendonly", "yes"}
@@ -78,7 +78,7 @@ func (k *keptCopies) load(ctx context.Context, kept keptCopy) (found map[*ledger
 		return nil, err
 	}
 	defer scratch.Kill()
-	found = map[*ledger]writes{}
+	found = map[*dataSet]writes{}
 	for _, l := range k.cluster.ledgers {
 		if found[l], err = l.read(ctx, scratch.Addr); err != nil {
 			return nil, err

@@ -6,11 +6,10 @@ import (
 	"maps"
 	"slices"
 	"strconv"
-	"sync"
 	"sync/atomic"
 	"time"
 
-	"codis/router/resp"
+	"codis/testdata/lab/ledger"
 )
 
 const writeInterval = 25 * time.Millisecond
@@ -48,70 +47,36 @@ func (w writes) String() string {
 	return fmt.Sprintf("%d writes (#%d to #%d)", len(w), numbers[0], numbers[len(w)-1])
 }
 
-// ledger is the client of one group. Write n adds the field n to a hash, so any copy of the
-// data shows exactly which writes it contains.
-type ledger struct {
+// dataSet is the data that one client writes. Write n adds the field n to a hash, so any copy of the data shows exactly which
+// writes it contains.
+type dataSet struct {
+	ledger.Ledger
 	prefix string
 	oneKey bool
 	// newCommands makes every other write an HSETEX, which servers before Redis 8 reject.
 	newCommands atomic.Bool
-	// writing is held during each write. Locking it pauses the client.
-	writing sync.Mutex
-
-	mu    sync.Mutex
-	sent  []time.Time // by sequence number
-	acked writes
 }
 
-// run writes through each node in turn until ctx is cancelled.
-func (l *ledger) run(ctx context.Context, addrs func() []string) {
-	for i := 0; sleep(ctx, writeInterval); i++ {
-		nodes := addrs()
-		conn, err := dial(ctx, nodes[i%len(nodes)])
-		if err != nil {
-			continue
-		}
-		for range 20 {
-			if l.write(ctx, conn) != nil || !sleep(ctx, writeInterval) {
-				break
-			}
-		}
-		conn.Close()
-	}
+// run writes through each node in turn until ctx is canceled.
+func (l *dataSet) run(ctx context.Context, addrs func() []string) {
+	l.Run(ctx, ledger.Load{Addrs: addrs, Clients: 1, Command: l.command, Interval: writeInterval, Rotate: 20, Timeout: requestTimeout})
 }
 
-func (l *ledger) write(ctx context.Context, conn *resp.Client) error {
-	l.writing.Lock()
-	defer l.writing.Unlock()
-	l.mu.Lock()
-	n := len(l.sent)
-	l.sent = append(l.sent, time.Now())
-	l.mu.Unlock()
+func (l *dataSet) command(_, n int) []string {
 	key, name := l.prefix, strconv.Itoa(n)
 	if !l.oneKey {
 		key += name
 	}
-	command := []string{"HSET", key, name, "x"}
 	if l.newCommands.Load() && n%2 == 0 {
-		command = []string{"HSETEX", key, "FIELDS", "1", name, "x"}
+		return []string{"HSETEX", key, "FIELDS", "1", name, "x"}
 	}
-	if _, err := conn.Do(ctx, command...); err != nil {
-		return err
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.acked[n] = l.sent[n]
-	return nil
+	return []string{"HSET", key, name, "x"}
 }
 
-func (l *ledger) acknowledged() writes {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return maps.Clone(l.acked)
-}
+func (l *dataSet) acknowledged() writes { return l.Acknowledged() }
 
 // await waits until n more writes have been acknowledged.
-func (l *ledger) await(ctx context.Context, n int) error {
+func (l *dataSet) await(ctx context.Context, n int) error {
 	began := time.Now()
 	return eventually(ctx, func() error {
 		if got := len(l.acknowledged().sentAfter(began)); got < n {
@@ -129,13 +94,11 @@ end
 return all`
 
 // read returns the writes that a server has, acknowledged or not.
-func (l *ledger) read(ctx context.Context, addr string) (writes, error) {
+func (l *dataSet) read(ctx context.Context, addr string) (writes, error) {
 	reply, err := do(ctx, addr, "EVAL", listFields, "0", l.prefix+"*")
-	l.mu.Lock()
-	defer l.mu.Unlock()
 	found := writes{}
 	for _, n := range reply.Array {
-		found[int(n.Int)] = l.sent[n.Int]
+		found[int(n.Int)] = l.SentAt(int(n.Int))
 	}
 	return found, err
 }

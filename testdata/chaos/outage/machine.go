@@ -8,14 +8,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"codis/admin"
 	"codis/admin/demo"
-	"codis/admin/fleet/supervisor"
 	"codis/testdata/lab"
 )
 
@@ -43,10 +40,12 @@ func (m *managed) install(i int, program string) error {
 	return errors.Join(os.MkdirAll(filepath.Dir(link), 0o700), os.Symlink(path, link+".new"), os.Rename(link+".new", link))
 }
 
-// listMembers updates --join in the configuration of every machine.
+// listMembers lists all nodes in --join on every machine, as a production configuration does. A node that has lost its Raft state
+// then rejoins the cluster.
 func (m *managed) listMembers() {
 	for _, n := range m.nodes {
-		n.SetMembers(m.addrs())
+		n.SetFlag("--bootstrap-expect", "3")
+		n.SetFlag("--join", strings.Join(m.addrs(), ","))
 	}
 }
 
@@ -105,50 +104,15 @@ func (m *managed) placementNear(ctx context.Context, n *lab.Node) (placement, er
 	return p, nil
 }
 
-// killServers checks each process's working directory, because a pid file may be stale.
-func killServers(n *lab.Node) error {
-	root, err := filepath.EvalSymlinks(supervisor.Root(n.Dir))
-	if errors.Is(err, os.ErrNotExist) {
-		return nil // the node has never run a server
-	}
-	files, _ := filepath.Glob(filepath.Join(root, "*", "redis.pid"))
-	for _, file := range files {
-		text, _ := os.ReadFile(file)
-		pid, _ := strconv.Atoi(strings.TrimSpace(string(text)))
-		if cwd, _ := os.Readlink(fmt.Sprintf("/proc/%d/cwd", pid)); cwd == filepath.Dir(file) {
-			_ = syscall.Kill(pid, syscall.SIGKILL) // it may have just exited
-		}
-	}
-	return err
-}
-
-// stopServers shuts down a machine's servers until supervisor.Resume or the node's next start.
-func stopServers(ctx context.Context, n *lab.Node) error {
-	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
-	defer cancel()
-	_, err := supervisor.Stop(ctx, n.Dir)
-	return err
-}
-
-func powerOff(ctx context.Context, nodes ...*lab.Node) error {
-	return each(nodes, func(n *lab.Node) error {
-		n.Kill()
-		if err := killServers(n); err != nil {
-			return err
-		}
-		return stopServers(ctx, n) // for a server that was just starting
-	})
-}
-
 func powerOn(ctx context.Context, nodes ...*lab.Node) error {
 	return each(nodes, func(n *lab.Node) error { return n.Start(ctx) })
 }
 
 func powerCycle(ctx context.Context, nodes ...*lab.Node) error {
-	if err := powerOff(ctx, nodes...); err != nil {
+	if err := lab.PowerOff(nodes...); err != nil {
 		return err
 	}
-	sleep(ctx, downTime)
+	lab.Sleep(ctx, downTime)
 	return powerOn(ctx, nodes...)
 }
 

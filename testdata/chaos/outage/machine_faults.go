@@ -26,7 +26,7 @@ func (m *managed) killNode(ctx context.Context, n *lab.Node) error {
 }
 
 func (m *managed) loseDisk(ctx context.Context, n *lab.Node) error {
-	if err := errors.Join(powerOff(ctx, n), os.RemoveAll(n.Dir)); err != nil {
+	if err := errors.Join(lab.PowerOff(n), os.RemoveAll(n.Dir)); err != nil {
 		return err
 	}
 	return n.Start(ctx)
@@ -34,30 +34,30 @@ func (m *managed) loseDisk(ctx context.Context, n *lab.Node) error {
 
 // changeAddress reboots a machine with a previously unused IP address.
 func (m *managed) changeAddress(ctx context.Context, n *lab.Node) error {
-	if err := powerOff(ctx, n); err != nil {
+	if err := lab.PowerOff(n); err != nil {
 		return err
 	}
 	m.setHost(n, host(managedNodes))
-	sleep(ctx, downTime)
+	lab.Sleep(ctx, downTime)
 	return n.Start(ctx)
 }
 
 // swapAddresses reboots two machines, which return with each other's IP address.
 func (m *managed) swapAddresses(ctx context.Context, a *lab.Node) error {
 	b := m.nodes[(slices.Index(m.nodes, a)+1)%managedNodes]
-	if err := powerOff(ctx, a, b); err != nil {
+	if err := lab.PowerOff(a, b); err != nil {
 		return err
 	}
 	former := a.Host
 	m.setHost(a, b.Host)
 	m.setHost(b, former)
-	sleep(ctx, downTime)
+	lab.Sleep(ctx, downTime)
 	return powerOn(ctx, a, b)
 }
 
 // loseQuorum cuts the power, damages the Raft log of every machine but one, and recovers from that one.
 func (m *managed) loseQuorum(ctx context.Context, survivor *lab.Node) error {
-	if err := powerOff(ctx, m.nodes...); err != nil {
+	if err := lab.PowerOff(m.nodes...); err != nil {
 		return err
 	}
 	others := slices.DeleteFunc(slices.Clone(m.nodes), func(n *lab.Node) bool { return n == survivor })
@@ -97,21 +97,21 @@ func (m *managed) loseBestCopy(ctx context.Context, n *lab.Node) error {
 	if err := m.insist(ctx, "CODIS.CONFIG", "SET", "durability-replicas", "0"); err != nil {
 		return err
 	}
-	if err := each(p.replicas, func(n *lab.Node) error { return stopServers(ctx, n) }); err != nil {
+	if err := each(p.replicas, func(n *lab.Node) error { return lab.StopServers(n.Dir) }); err != nil {
 		return err
 	}
-	sleep(ctx, time.Second)
-	if err := errors.Join(powerOff(ctx, p.master), each(p.replicas, func(n *lab.Node) error { return supervisor.Resume(n.Dir) })); err != nil {
+	lab.Sleep(ctx, time.Second)
+	if err := errors.Join(lab.PowerOff(p.master), each(p.replicas, func(n *lab.Node) error { return supervisor.Resume(n.Dir) })); err != nil {
 		return err
 	}
 	m.awaitOperator(ctx, anyChoice)
-	sleep(ctx, 2*reactionTime) // the new master gets writes of its own, and a hasty operator detaches the old one
+	lab.Sleep(ctx, 2*reactionTime) // the new master gets writes of its own, and a hasty operator detaches the old one
 	return errors.Join(p.master.Start(ctx), m.insist(ctx, "CODIS.CONFIG", "SET", "durability-replicas", "1"))
 }
 
 // writeOff keeps a machine down until the operator has removed its node. It then returns with its data.
 func (m *managed) writeOff(ctx context.Context, n *lab.Node) error {
-	if err := powerOff(ctx, n); err != nil {
+	if err := lab.PowerOff(n); err != nil {
 		return err
 	}
 	removal := regexp.MustCompile(`^CODIS\.NODE REMOVE `)
@@ -159,7 +159,7 @@ func (m *managed) upgrade(ctx context.Context, n *lab.Node) error {
 		return err
 	}
 	m.log.Printf("%s fails", upgraded.ID)
-	if err := powerOff(ctx, upgraded); err != nil {
+	if err := lab.PowerOff(upgraded); err != nil {
 		return err
 	}
 	m.awaitOperator(ctx, anyChoice)
@@ -199,10 +199,10 @@ func (m *managed) drain(ctx context.Context, n *lab.Node) {
 // reboot restarts a machine without delay, and gives the cluster time to spread the masters again.
 func (m *managed) reboot(ctx context.Context, n *lab.Node) error {
 	m.log.Printf("rebooting %s", n.ID)
-	if err := errors.Join(powerOff(ctx, n), n.Start(ctx)); err != nil {
+	if err := errors.Join(lab.PowerOff(n), n.Start(ctx)); err != nil {
 		return err
 	}
-	sleep(ctx, reactionTime) // the leader's view may still be from before the reboot
+	lab.Sleep(ctx, reactionTime) // the leader's view may still be from before the reboot
 	m.allow(ctx, func() error { return m.settled(ctx) })
 	return nil
 }

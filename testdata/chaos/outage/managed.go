@@ -18,6 +18,7 @@ import (
 	"codis/raftstore/topology"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
+	"codis/testdata/chaos/driver"
 	"codis/testdata/lab"
 )
 
@@ -31,9 +32,9 @@ const (
 // managed is a cluster whose nodes run the servers. Each node is a machine with its own IP address.
 type managed struct {
 	*cluster
-	options Options
+	options driver.Options
 	// givenUp holds the lost writes that an earlier round was allowed to move to a kept copy.
-	givenUp map[*ledger]writes
+	givenUp map[*dataSet]writes
 }
 
 // managedFault is a failure of one machine, or one that begins with that machine.
@@ -54,7 +55,7 @@ var managedFaults = []managedFault{
 	{name: "new-address", inject: (*managed).changeAddress},
 	{name: "kill-node", inject: (*managed).killNode},
 	{name: "upgrade", inject: (*managed).upgrade, alone: true, operator: impatient},
-	{name: "kill-servers", inject: func(_ *managed, _ context.Context, n *lab.Node) error { return killServers(n) }},
+	{name: "kill-servers", inject: func(_ *managed, _ context.Context, n *lab.Node) error { return n.KillServers() }},
 	{name: "reboot", inject: func(m *managed, ctx context.Context, n *lab.Node) error { return powerCycle(ctx, n) }},
 	{name: "quorum-loss", inject: (*managed).loseQuorum, alone: true},
 	{name: "lose-disk", inject: (*managed).loseDisk},
@@ -84,7 +85,7 @@ func (r round) String() string {
 
 // managedPlan returns the rounds of a seed. Any 4 consecutive seeds cover every fault, and odd seeds run without an operator where
 // possible.
-func managedPlan(o Options) (rounds []round) {
+func managedPlan(o driver.Options) (rounds []round) {
 	random := rand.New(rand.NewPCG(o.Seed, 0))
 	tasks := []string{"CODIS.SCALE GROUPS 4", "CODIS.SERVER RESTART", "CODIS.SCALE GROUPS 2", "CODIS.SCALE REPLICAS 2", "CODIS.SCALE GROUPS 3 REPLICAS 1"}
 	task := random.IntN(len(tasks) - 1) // the last task would change nothing in a new cluster
@@ -102,13 +103,14 @@ func managedPlan(o Options) (rounds []round) {
 	return rounds
 }
 
-func runManaged(ctx context.Context, c *cluster, o Options) (report Report, err error) {
+func playManaged(ctx context.Context, l *lab.Lab, o driver.Options) (report driver.Report, err error) {
+	c := newCluster(l, o)
 	janitor := demo.Janitor{Codis: o.Codis, Dir: c.lab.Dir}
 	if err := janitor.Start(); err != nil {
 		return report, err
 	}
 	defer func() { err = errors.Join(err, janitor.Close()) }()
-	m, began := &managed{cluster: c, options: o, givenUp: map[*ledger]writes{}}, time.Now()
+	m := &managed{cluster: c, options: o, givenUp: map[*dataSet]writes{}}
 	if err := m.start(ctx); err != nil {
 		return report, fmt.Errorf("start the cluster: %w", err)
 	}
@@ -120,24 +122,22 @@ func runManaged(ctx context.Context, c *cluster, o Options) (report Report, err 
 	background.Go(func() { c.watchAlerts(ctx) })
 	background.Go(func() { c.operator.run(ctx) })
 	for slot := 64; slot < topology.SlotCount; slot += 128 {
-		l := &ledger{prefix: "ledger{" + resptest.Tag(slot) + "}", oneKey: true, acked: writes{}}
+		l := &dataSet{prefix: "ledger{" + resptest.Tag(slot) + "}", oneKey: true}
 		m.ledgers, m.givenUp[l] = append(m.ledgers, l), writes{}
 		background.Go(func() { l.run(ctx, c.addrs) })
 	}
 	var names []string
+	var result tally
 	for _, r := range managedPlan(o) {
 		names = append(names, r.name)
-		if report, err = m.play(ctx, r); err != nil {
+		if result, err = m.play(ctx, r); err != nil {
 			return report, fmt.Errorf("%v: %w", r, err)
 		}
-		if len(report.Findings) > 0 {
+		if len(result.findings) > 0 {
 			break
 		}
 	}
-	report.Forced = m.operator.count(anyForce)
-	report.title = fmt.Sprintf("managed seed=%d faults=%s time=%v", o.Seed, strings.Join(names, ","), time.Since(began).Round(time.Second))
-	c.log.Print(report)
-	return report, nil
+	return c.report(fmt.Sprintf("managed seed=%d faults=%s", o.Seed, strings.Join(names, ",")), result), nil
 }
 
 // start gives all machines the same ports, so that an exchange of IP addresses also exchanges servers.
@@ -147,7 +147,7 @@ func (m *managed) start(ctx context.Context) error {
 		return err
 	}
 	for i := range managedNodes {
-		spec := lab.NodeSpec{Path: m.options.Codis, Host: host(i), Ports: []int{port, port + 1, port + 2}, GeneratedID: m.options.Seed/2%2 == 1,
+		spec := lab.NodeSpec{Path: m.options.Codis, Host: host(i), Port: port, GeneratedID: m.options.Seed/2%2 == 1,
 			More: []string{"--servers", "4", "--server-port", strconv.Itoa(port + 3), "--redis-server", m.executable(i)}}
 		if err := m.install(i, m.options.RedisServer); err != nil {
 			return err
@@ -170,30 +170,30 @@ func (m *managed) start(ctx context.Context) error {
 }
 
 // play carries out a round. The cluster must return to full redundancy, but the interrupted task may fail.
-func (m *managed) play(ctx context.Context, r round) (Report, error) {
-	if err := each(m.ledgers, func(l *ledger) error { return l.await(ctx, 10) }); err != nil {
-		return Report{}, err
+func (m *managed) play(ctx context.Context, r round) (tally, error) {
+	if err := each(m.ledgers, func(l *dataSet) error { return l.await(ctx, 10) }); err != nil {
+		return tally{}, err
 	}
 	m.log.Print(r)
 	if r.task != "" {
 		if err := m.insist(ctx, strings.Fields(r.task)...); err != nil {
-			return Report{}, err
+			return tally{}, err
 		}
-		sleep(ctx, r.delay)
+		lab.Sleep(ctx, r.delay)
 	}
 	choices := m.operator.count(anyChoice)
 	m.operator.set(r.operator)
 	if err := r.inject(m, ctx, m.nodes[r.node]); err != nil {
-		return Report{}, err
+		return tally{}, err
 	}
 	stuck := m.settle(ctx)
 	m.operator.set(absent)
 	report, err := m.audit(ctx, r.asynchronous || m.operator.count(anyChoice) > choices)
 	if stuck = cmp.Or(stuck, err); stuck != nil {
-		report.Findings = append(report.Findings, Finding{Stuck, stuck.Error()})
+		report.findings = append(report.findings, driver.Findingf(Stuck, "%v", stuck))
 	}
-	for i, f := range report.Findings {
-		report.Findings[i].Text = fmt.Sprintf("%v: %s", r, f.Text)
+	for i, f := range report.findings {
+		report.findings[i].Text = fmt.Sprintf("%v: %s", r, f.Text)
 	}
 	return report, nil
 }
@@ -205,7 +205,7 @@ func (m *managed) insist(ctx context.Context, command ...string) error {
 
 // audit requires every acknowledged write to be served. If the round may give up writes, a kept
 // copy suffices. Each write reached a disk that still exists, so none may vanish.
-func (m *managed) audit(ctx context.Context, mayGiveUp bool) (report Report, err error) {
+func (m *managed) audit(ctx context.Context, mayGiveUp bool) (report tally, err error) {
 	deadline := time.Now().Add(alertTimeout) // the list of kept copies may trail the recovery
 	for _, l := range m.ledgers {
 		acknowledged := l.acknowledged()
@@ -228,19 +228,17 @@ func (m *managed) audit(ctx context.Context, mayGiveUp bool) (report Report, err
 			maps.Copy(m.givenUp[l], lost)
 		}
 		if missing := lost.without(m.givenUp[l]); len(missing) > 0 {
-			report.Findings = append(report.Findings, Finding{Lost, fmt.Sprintf("%s lacks %v", l.prefix, missing)})
+			report.findings = append(report.findings, driver.Findingf(Lost, "%s lacks %v", l.prefix, missing))
 		} else if gone := lost.without(kept); len(gone) > 0 {
-			report.Findings = append(report.Findings, Finding{NotKept, fmt.Sprintf("%v of %s are neither served nor in a kept copy", gone, l.prefix)})
+			report.findings = append(report.findings, driver.Findingf(NotKept, "%v of %s are neither served nor in a kept copy", gone, l.prefix))
 		}
-		report.Acknowledged += len(acknowledged)
-		report.Lost += len(lost)
-		report.Kept += len(lost.within(kept))
+		report.count(acknowledged, lost, kept)
 	}
 	return report, nil
 }
 
 // served returns the writes of l that a client can read.
-func (m *managed) served(ctx context.Context, l *ledger) (writes, error) {
+func (m *managed) served(ctx context.Context, l *dataSet) (writes, error) {
 	var fields resp.Reply
 	err := eventually(ctx, func() (err error) { fields, err = m.send(ctx, "HKEYS", l.prefix); return err })
 	found := writes{}
@@ -255,7 +253,7 @@ func (m *managed) served(ctx context.Context, l *ledger) (writes, error) {
 // fault.
 func (m *managed) settle(ctx context.Context) error {
 	return poll(ctx, settleTimeout, func() error {
-		return errors.Join(each(m.ledgers, func(l *ledger) error { return l.await(ctx, 40) }), m.settled(ctx))
+		return errors.Join(each(m.ledgers, func(l *dataSet) error { return l.await(ctx, 40) }), m.settled(ctx))
 	})
 }
 

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"codis/testdata/lab"
 )
 
 // reactionTime is how long a remedy must be on display before the operator runs it.
@@ -97,7 +99,7 @@ func (o *operator) set(a attitude) {
 // run watches the warnings until ctx is cancelled.
 func (o *operator) run(ctx context.Context) {
 	var shown map[string]time.Time
-	for sleep(ctx, 500*time.Millisecond) {
+	for lab.Sleep(ctx, 500*time.Millisecond) {
 		shown = o.react(ctx, shown)
 	}
 }

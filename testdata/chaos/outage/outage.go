@@ -7,129 +7,69 @@ package outage
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"log"
-	"os"
-	"path/filepath"
 	"sync"
 	"time"
 
+	"codis/testdata/chaos/driver"
 	"codis/testdata/lab"
 )
 
-// Options configure a run.
-type Options struct {
-	// Seed decides the fault, the servers' configuration and the restart order.
-	Seed uint64
-	// Codis is the binary under test. If it is empty, the current module is built.
-	Codis string
-	// RedisServer is the default server. NewerServer is Redis 8 or later; without it, no group
-	// has mixed versions.
-	RedisServer, NewerServer string
-	// Managed selects the managed scenario, in which the nodes run the servers and faults interrupt scaling and restarts.
-	Managed bool
-	// Keep keeps the logs of a run without findings.
-	Keep bool
-	// Out receives events as they happen.
-	Out io.Writer
+// External returns the scenario "outage", in which the servers are external.
+func External() driver.Scenario {
+	plan := func(o driver.Options) string { return fmt.Sprintf("outage seed=%d %v", o.Seed, newPlan(o)) }
+	return driver.Scenario{Name: "outage", Plan: plan, Play: playExternal}
 }
 
-// Plan describes what a run with these options does.
-func (o Options) Plan() string {
-	if o.Managed {
-		return fmt.Sprintf("managed seed=%d %q", o.Seed, managedPlan(o))
-	}
-	return fmt.Sprintf("outage seed=%d %v", o.Seed, newPlan(o))
+// Managed returns the scenario "managed", in which the nodes run the servers and faults interrupt scaling and restarts.
+func Managed() driver.Scenario {
+	plan := func(o driver.Options) string { return fmt.Sprintf("managed seed=%d %q", o.Seed, managedPlan(o)) }
+	return driver.Scenario{Name: "managed", Plan: plan, Play: playManaged}
 }
 
-// servers returns the Redis executables of the run.
-func (o Options) servers() []string {
-	if o.NewerServer == "" {
-		return []string{o.RedisServer}
-	}
-	return []string{o.RedisServer, o.NewerServer}
+// tally holds the findings of a run and its counts of writes.
+type tally struct {
+	findings []driver.Finding
+	// lost includes unavoidable losses, and kept counts the lost writes that are in a kept copy.
+	acknowledged, lost, kept int
 }
 
-// Report is the result of a run.
-type Report struct {
-	Findings []Finding
-	// Acknowledged and Lost count writes. Lost includes unavoidable losses.
-	Acknowledged, Lost int
-	// Kept counts the lost writes that are in a kept copy.
-	Kept int
-	// Forced counts the operator's successful commands with FORCE.
-	Forced int
-	// Dir holds the logs. It is empty if they were removed.
-	Dir string
-
-	title string
+func (t *tally) count(acknowledged, lost, kept writes) {
+	t.acknowledged, t.lost, t.kept = t.acknowledged+len(acknowledged), t.lost+len(lost), t.kept+len(lost.within(kept))
 }
 
-func (r Report) String() string {
-	text := fmt.Sprintf("%s acknowledged=%d lost=%d kept=%d forced=%d violations=%d", r.title, r.Acknowledged, r.Lost, r.Kept, r.Forced, len(r.Findings))
-	for _, f := range r.Findings {
-		text += fmt.Sprintf("\n  %s: %s", f.Kind, f.Text)
-	}
-	if r.Dir != "" {
-		text += "\n  logs: " + r.Dir
-	}
-	return text
+func (c *cluster) report(title string, t tally) driver.Report {
+	forced := c.operator.count(anyForce)
+	return driver.Report{Findings: t.findings, Counts: map[string]int{"kept": t.kept, "forced": forced},
+		Summary: fmt.Sprintf("%s time=%v acknowledged=%d lost=%d kept=%d forced=%d violations=%d",
+			title, time.Since(c.began).Round(time.Second), t.acknowledged, t.lost, t.kept, forced, len(t.findings))}
 }
 
-// Run carries out one outage. Violations are in the report; an error means that the run
-// could not be completed.
-func Run(ctx context.Context, o Options) (report Report, err error) {
-	l, err := lab.New(fmt.Sprint("outage-", o.Seed))
-	if err != nil {
-		return report, err
+func newCluster(l *lab.Lab, o driver.Options) *cluster {
+	c := &cluster{plan: newPlan(o), lab: l, began: time.Now(), alerts: map[string]time.Time{}}
+	c.log = log.New(o.Out, fmt.Sprintf("seed %d ", o.Seed), log.Lmicroseconds)
+	c.operator.cluster, c.kept.cluster, c.kept.programs = c, c, []string{o.RedisServer}
+	if o.NewerServer != "" {
+		c.kept.programs = append(c.kept.programs, o.NewerServer)
 	}
-	defer func() {
-		if ctx.Err() != nil {
-			report, err = Report{}, context.Cause(ctx)
-		} else if err != nil {
-			report.Dir, err = l.Dir, fmt.Errorf("%w (logs: %s)", err, l.Dir)
-		}
-		if o.Keep || len(report.Findings) > 0 {
-			report.Dir = l.Dir
-		}
-		err = errors.Join(err, l.Close(report.Dir != ""))
-	}()
-	events, err := os.Create(filepath.Join(l.Dir, "events.log"))
-	if err != nil {
-		return report, err
-	}
-	defer events.Close()
-	if o.Codis == "" {
-		if o.Codis, err = l.BuildCodis(ctx); err != nil {
-			return report, err
-		}
-	}
-	logger := log.New(io.MultiWriter(events, o.Out), fmt.Sprintf("seed %d ", o.Seed), log.Lmicroseconds)
-	c := &cluster{plan: newPlan(o), lab: l, log: logger, alerts: map[string]time.Time{}}
-	c.operator.cluster, c.kept.cluster, c.kept.programs = c, c, o.servers()
-	logger.Print(o.Plan())
-	if o.Managed {
-		return runManaged(ctx, c, o)
-	}
-	began := time.Now()
+	return c
+}
+
+func playExternal(ctx context.Context, l *lab.Lab, o driver.Options) (driver.Report, error) {
+	c := newCluster(l, o)
 	if err := c.start(ctx, o); err != nil {
-		return report, fmt.Errorf("start the cluster: %w", err)
+		return driver.Report{}, fmt.Errorf("start the cluster: %w", err)
 	}
 	if err := c.run(ctx); err != nil {
-		return report, err
+		return driver.Report{}, err
 	}
-	report.title = fmt.Sprintf("outage seed=%d %s time=%v", o.Seed, c.plan.title(), time.Since(began).Round(time.Second))
+	var t tally
 	for _, g := range c.groups {
-		report.Findings = append(report.Findings, g.findings...)
-		report.Acknowledged += len(g.ledger.acknowledged())
-		report.Lost += len(g.evidence.lost())
-		report.Kept += len(g.evidence.lost().within(g.evidence.kept))
+		t.findings = append(t.findings, g.findings...)
+		t.count(g.ledger.acknowledged(), g.evidence.lost(), g.evidence.kept)
 	}
-	report.Forced = c.operator.count(anyForce)
-	logger.Print(report)
-	return report, nil
+	return c.report(fmt.Sprintf("outage seed=%d %s", o.Seed, c.plan.title()), t), nil
 }
 
 // run takes the cluster through all phases. Clients keep writing during the outage.
@@ -177,18 +117,8 @@ func eventually(ctx context.Context, check func() error) error { return poll(ctx
 func poll(ctx context.Context, timeout time.Duration, check func() error) error {
 	deadline := time.Now().Add(timeout)
 	for {
-		if err := check(); err == nil || time.Now().After(deadline) || !sleep(ctx, 200*time.Millisecond) {
+		if err := check(); err == nil || time.Now().After(deadline) || !lab.Sleep(ctx, 200*time.Millisecond) {
 			return err
 		}
-	}
-}
-
-// sleep returns false if ctx is cancelled first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"codis/testdata/chaos/driver"
 )
 
 // fault is the outage that a run injects.
@@ -98,7 +100,7 @@ var rotation = []plan{
 	{fault: addressSwap, operator: impatient}, {fault: addressReuse, operator: impatient}, {fault: serverCrash, operator: hasty},
 }
 
-func newPlan(o Options) plan {
+func newPlan(o driver.Options) plan {
 	random := rand.New(rand.NewPCG(o.Seed, 0))
 	p := rotation[o.Seed%uint64(len(rotation))]
 	p.durability = int(1 - o.Seed%2)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"codis/router/resp"
+	"codis/testdata/lab"
 )
 
 const (
@@ -104,7 +105,7 @@ func (g *group) reattach(ctx context.Context) error {
 		return err
 	}
 	return each(g.addrs(), func(addr string) error {
-		if slices.ContainsFunc(field(row, "servers").Array, func(s resp.Reply) bool { return field(s, "addr").Text() == addr }) {
+		if slices.ContainsFunc(lab.Field(row, "servers").Array, func(s resp.Reply) bool { return lab.Field(s, "addr").Text() == addr }) {
 			return nil
 		}
 		return g.cluster.operator.execute(ctx, "CODIS.GROUP", "ATTACH", strconv.Itoa(g.id), addr, "FORCE")

@@ -100,7 +100,7 @@ func (s *server) crash() error {
 }
 
 // readImage loads the copied files into a scratch server that the cluster does not know.
-func (s *server) readImage(ctx context.Context, l *lab.Lab, ledger *ledger) (writes, error) {
+func (s *server) readImage(ctx context.Context, l *lab.Lab, data *dataSet) (writes, error) {
 	spec := s.spec()
 	spec.Name, spec.From, spec.NoConf = s.name+" scratch", s.image, true
 	scratch, err := l.StartRedis(ctx, spec)
@@ -108,5 +108,5 @@ func (s *server) readImage(ctx context.Context, l *lab.Lab, ledger *ledger) (wri
 		return nil, err
 	}
 	defer scratch.Kill()
-	return ledger.read(ctx, scratch.Addr)
+	return data.read(ctx, scratch.Addr)
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"codis/router/resp"
+	"codis/testdata/lab/ledger"
 )
 
 // op returns an operation for a handwritten history.
@@ -53,15 +54,15 @@ func bulk(text string) resp.Reply { return resp.Reply{Kind: resp.KindBulk, Str: 
 // TestObjectReaders checks which states a reader of an object may observe.
 func TestObjectReaders(t *testing.T) {
 	o := newObject("ttl", "x", 0, 0)
-	change := func(v string, begin, end int64, out outcome) {
+	change := func(v string, begin, end int64, out ledger.Outcome) {
 		c := change{cmd: []string{"SET", v}, next: ttlModel{value: v}, want: "OK"}
 		o.begin(c, begin)
 		o.end(c, out, bulk("OK"), begin, end)
 	}
-	change("one", 10, 20, done)
-	change("two", 30, 40, failed)
-	change("three", 50, 60, done)
-	change("four", 70, 80, unknown)
+	change("one", 10, 20, ledger.Done)
+	change("two", 30, 40, ledger.Failed)
+	change("three", 50, 60, ledger.Done)
+	change("four", 70, 80, ledger.Unknown)
 	seen := func(v string) string { return ttlModel{value: v}.digest() }
 	tests := []struct {
 		name, digest string
@@ -86,26 +87,6 @@ func TestObjectReaders(t *testing.T) {
 	}
 	if got := o.last(); len(got) != 2 || got[0] != seen("three") || got[1] != seen("four") || !o.retired {
 		t.Errorf("at the end: got %q, retired %t", got, o.retired)
-	}
-}
-
-func TestOutcomes(t *testing.T) {
-	tests := []struct {
-		text string
-		want outcome
-	}{
-		{"ERR lease lost, outcome unknown", unknown},
-		{"ERR group 1 server 127.0.0.1:1: no answer in time, outcome unknown", unknown},
-		{"ERR group 1 server 127.0.0.1:1: dial: connection refused", failed},
-		{"TRYAGAIN slots are on hold", failed},
-		{"CLUSTERDOWN this node has lost the cluster", failed},
-		{"WRONGTYPE Operation against a key holding the wrong kind of value", done},
-	}
-	for _, tt := range tests {
-		code, _, _ := strings.Cut(tt.text, " ")
-		if got := outcomeOf(&resp.ServerError{Code: code, Text: tt.text}); got != tt.want {
-			t.Errorf("%s: got %v, want %v", tt.text, got, tt.want)
-		}
 	}
 }
 

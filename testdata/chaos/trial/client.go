@@ -4,25 +4,12 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
-	"strings"
 	"time"
 
 	"codis/router/resp"
+	"codis/testdata/lab"
+	"codis/testdata/lab/ledger"
 )
-
-// outcome is what a client knows about a command that it has sent.
-type outcome uint8
-
-const (
-	// done: the command was answered.
-	done outcome = iota
-	// failed: an error said that nothing was done.
-	failed
-	// unknown: there was no answer, or an error that leaves the outcome open.
-	unknown
-)
-
-func (o outcome) String() string { return [...]string{"done", "failed", "unknown"}[o] }
 
 // client is connected to one node at a time, and switches to a random node after an error.
 type client struct {
@@ -45,7 +32,7 @@ func (c *client) connect(ctx context.Context) bool {
 		conn, err := resp.Dial(ctx, resp.ClientOptions{Addr: c.nodes[c.random.IntN(len(c.nodes))], DB: c.db,
 			DialTimeout: time.Second, Timeout: c.timeout})
 		if err != nil {
-			pause(ctx, 10*time.Millisecond)
+			lab.Sleep(ctx, 10*time.Millisecond)
 			continue
 		}
 		c.conn, c.left = conn, 300
@@ -62,44 +49,15 @@ func (c *client) close() {
 }
 
 // do sends one command. It takes no context, because abandoned commands make the history harder to check.
-func (c *client) do(cmd []string) (resp.Reply, outcome) {
+func (c *client) do(cmd []string) (resp.Reply, ledger.Outcome) {
 	reply, err := c.conn.Do(context.Background(), cmd...)
-	var refusal *resp.ServerError
-	switch {
-	case err == nil:
-		return reply, done
-	case errors.As(err, &refusal):
-		o := outcomeOf(refusal)
-		if o == failed { // back off and try another node
-			c.left = 0
-			time.Sleep(5 * time.Millisecond)
-		}
-		return reply, o
-	default:
+	outcome := ledger.OutcomeOf(err)
+	if outcome == ledger.Failed { // back off and try another node
+		c.left = 0
+		time.Sleep(5 * time.Millisecond)
+	} else if err != nil && !errors.As(err, new(*resp.ServerError)) {
 		c.close()
-		return resp.Reply{}, unknown
+		reply = resp.Reply{}
 	}
-}
-
-// outcomeOf classifies an error reply. Only errors that the cluster may give when a fault
-// hits it count as failed or unknown. Any other error counts as an answer, and as a wrong
-// one.
-func outcomeOf(e *resp.ServerError) outcome {
-	switch {
-	case strings.Contains(e.Text, "outcome unknown"), e.Code == "NOREPLICAS":
-		return unknown
-	case e.Code == "TRYAGAIN", e.Code == "CLUSTERDOWN", e.Code == "LOADING", e.Code == "MISCONF", e.Code == "MASTERDOWN":
-		return failed
-	case strings.HasPrefix(e.Text, "ERR group "), strings.HasPrefix(e.Text, "ERR the key could not be moved"):
-		return failed // the command was not sent to a server
-	}
-	return done
-}
-
-// pause waits, but not longer than ctx.
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
+	return reply, outcome
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"codis/router/resp"
+	"codis/testdata/lab"
 )
 
 const (
@@ -86,14 +87,14 @@ func warningLines(node, info string) []string {
 func groupLines(reply resp.Reply) []string {
 	lines := []string{"CODIS.GROUPS"}
 	for _, row := range reply.Array {
-		f := fieldsOf(row)
+		f := lab.Fields(row)
 		lines = append(lines, fmt.Sprintf("  group %s, epoch %s: master %s, promotion [%s], would fail over: %s", f["id"], f["epoch"], f["master"], f["turn"], f["failover"]))
 		for i := 0; i+1 < len(row.Array); i += 2 {
 			if row.Array[i].Text() != "servers" {
 				continue
 			}
 			for _, server := range row.Array[i+1].Array {
-				s := fieldsOf(server)
+				s := lab.Fields(server)
 				lines = append(lines, fmt.Sprintf("    %s: %s, %s, link %s, lag %s, offset %s, keys %s, recorded replid %s, run %s",
 					s["addr"], s["role"], s["state"], s["link"], s["lag-bytes"], s["offset"], s["keys"], brief(s["replid"]), brief(s["run-id"])))
 			}

@@ -27,14 +27,14 @@ func TestDiagnosis(t *testing.T) {
 	tr := &trial{opt: o, rec: newRecorder(io.Discard)}
 	tr.site, err = newSite(t.Context(), o, l)
 	t.Cleanup(func() {
-		l.Close(false)
 		tr.site.close()
+		l.Close(false)
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	dead, replica := tr.site.groups[1].servers[0], tr.site.groups[1].servers[1]
-	dead.kill()
+	dead.Kill()
 	resptest.WaitFor(t, "a history of its own", func() bool { // the node may demote the server again at any moment
 		mustDo(t, tr, replica, "REPLICAOF", "NO", "ONE")
 		_, err := tr.site.send(t.Context(), replica, "SET", "k", strings.Repeat("v", 1000))
@@ -49,7 +49,7 @@ func TestDiagnosis(t *testing.T) {
 		"CODIS.HISTORY\n", "group 2: its master s2a is down", ": setting ", "group 2 added",
 	}
 	text := ""
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline) && (text == "" || lacks(text, want) != ""); pause(t.Context(), 200*time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline) && (text == "" || lacks(text, want) != ""); lab.Sleep(t.Context(), 200*time.Millisecond) {
 		text = strings.Join(tr.diagnose(t.Context()), "\n")
 	}
 	if missing := lacks(text, want); missing != "" {

@@ -8,12 +8,13 @@ import (
 	"time"
 
 	"codis/testdata/chaos/wire"
+	"codis/testdata/lab"
 )
 
 // runFaults injects the faults of one track. Every fault is healed before it returns, even if ctx is canceled.
 func (t *trial) runFaults(ctx context.Context, plan []planned) {
 	for _, p := range plan {
-		pause(ctx, p.after)
+		lab.Sleep(ctx, p.after)
 		if ctx.Err() != nil {
 			return
 		}
@@ -66,7 +67,7 @@ func (t *trial) lag(ctx context.Context, p planned, verb string) {
 			}
 		}
 	}
-	pause(ctx, 4*p.delay)
+	lab.Sleep(ctx, 4*p.delay)
 	if verb == "cut" {
 		t.apply(ctx, p, []wire.Fault{{Kind: wire.Freeze, To: master.name}})
 		return
@@ -96,27 +97,28 @@ func (t *trial) disrupt(ctx context.Context, m *member, p planned, verb string) 
 	t.rec.event("%s: %s for %v", p.kind, m.name, p.last.Round(time.Millisecond))
 	t.rec.count("fault " + p.kind)
 	if verb == "stop" {
-		pid := m.pid()
+		pid := m.PID()
 		_ = syscall.Kill(pid, syscall.SIGSTOP) // cannot fail for a running child
-		pause(ctx, p.last)
+		lab.Sleep(ctx, p.last)
 		_ = syscall.Kill(pid, syscall.SIGCONT)
 		t.rec.event("%s: %s goes on", p.kind, m.name)
 		return
 	}
 	if verb == "term" {
 		ending, cancel := context.WithTimeout(context.Background(), adminTimeout)
-		m.term(ending)
+		m.Stop(ending)
 		cancel()
 	} else {
-		m.kill()
+		m.Kill()
 	}
 	t.restart(ctx, m, p)
 }
 
 // restart restarts a killed process after the fault's duration.
 func (t *trial) restart(ctx context.Context, m *member, p planned) {
-	pause(ctx, p.last)
-	if err := m.start(context.Background()); err != nil {
+	lab.Sleep(ctx, p.last)
+	err := m.Start(context.Background())
+	if t.site.register(m); err != nil {
 		t.rec.found(Wrong, nil, "%s does not come back after %s: %v", m.name, p.kind, err)
 	}
 	t.rec.event("%s: %s is back", p.kind, m.name)
@@ -182,7 +184,7 @@ func (t *trial) apply(ctx context.Context, p planned, faults []wire.Fault) {
 		defer t.watch.noteHealed(t.site.server(f.To), t.rec)
 		defer t.site.net.Apply(f)()
 	}
-	pause(ctx, p.last)
+	lab.Sleep(ctx, p.last)
 	t.rec.event("%s: healed", p.kind)
 }
 
@@ -204,7 +206,7 @@ func (t *trial) interruptJob(ctx context.Context, p planned, verb string) {
 	if verb == "cancel" {
 		return
 	}
-	pause(ctx, p.last)
+	lab.Sleep(ctx, p.last)
 	t.resume(job)
 }
 

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"codis/router/resp"
+	"codis/testdata/lab"
+	"codis/testdata/lab/ledger"
 )
 
 // static is a key that is written before the run and never changes. Static keys lengthen migrations, and all must exist at the end.
@@ -61,7 +63,7 @@ func (l *load) fill(ctx context.Context) error {
 				if time.Since(begin) > fillTimeout || ctx.Err() != nil {
 					return fmt.Errorf("fill: %w", err)
 				}
-				pause(ctx, 100*time.Millisecond)
+				lab.Sleep(ctx, 100*time.Millisecond)
 			}
 		}
 	}
@@ -91,7 +93,7 @@ func (w *worker) readStatic() {
 			continue
 		}
 		r := w.send([]string{"GET", key})
-		if r.outcome == done && flat(r.reply) != s.value {
+		if r.outcome == ledger.Done && flat(r.reply) != s.value {
 			w.rec.found(Lost, nil, "%s in database %d: read %q between %s and %s, want %q", key, w.db, flat(r.reply), stamp(r.begin), stamp(r.end), s.value)
 		}
 		return
@@ -125,13 +127,13 @@ func (w *worker) useExpiringKey() {
 		f.value = "of " + f.key
 		r := w.send([]string{"SET", f.key, f.value, "PX", strconv.FormatInt(life/1e6, 10)})
 		switch r.outcome {
-		case failed:
+		case ledger.Failed:
 			return
-		case done:
+		case ledger.Done:
 			f.alive = r.begin + life - expiryTolerance
 			f.gone = r.end + life + expiryTolerance
 			f.written = r.end
-		case unknown: // the write may still be applied much later
+		case ledger.Unknown: // the write may still be applied much later
 			f.gone = endOfTime
 		}
 		w.mu.Lock()
@@ -149,7 +151,7 @@ func (w *worker) useExpiringKey() {
 		return
 	}
 	r := w.send([]string{"GET", f.key})
-	if r.outcome != done {
+	if r.outcome != ledger.Done {
 		return
 	}
 	history := []string{fmt.Sprintf("surely there until %s, surely gone from %s", stamp(f.alive), stamp(f.gone))}

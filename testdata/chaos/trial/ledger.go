@@ -2,6 +2,8 @@ package trial
 
 import (
 	"slices"
+
+	"codis/testdata/lab/ledger"
 )
 
 // ledgerPrefix is the prefix of all ledger keys.
@@ -12,7 +14,7 @@ type entry struct {
 	key        string
 	db         int
 	begin, end int64
-	outcome    outcome
+	outcome    ledger.Outcome
 	// found is set if the audit found the key.
 	found bool
 }
@@ -22,7 +24,7 @@ func (w *worker) write() {
 	e := &entry{key: w.freshName(ledgerPrefix), db: w.db}
 	r := w.send([]string{"SET", e.key, "of " + e.key})
 	e.begin, e.end, e.outcome = r.begin, r.end, r.outcome
-	if r.outcome == done && flat(r.reply) != "OK" {
+	if r.outcome == ledger.Done && flat(r.reply) != "OK" {
 		w.rec.found(Wrong, nil, "SET %s in database %d was answered %s", e.key, e.db, flat(r.reply))
 	}
 	w.mu.Lock()
@@ -46,13 +48,13 @@ func (t *trial) checkLedger(parts map[uint64]lostPart) {
 			t.rec.count("ledger: unreplicated writes migrated") // copied to another group before the failover
 		case lost && e.found:
 			t.rec.found(Resurrected, nil, "%s in database %d is there, which %v has taken back", e.key, e.db, u)
-		case lost && e.outcome == failed:
+		case lost && e.outcome == ledger.Failed:
 			t.rec.found(Wrong, nil, "%s in database %d: an error said that nothing was done, and it was done, see %v", e.key, e.db, u)
-		case lost && e.outcome == done:
+		case lost && e.outcome == ledger.Done:
 			t.loseEntry([]promotion{u})
 		case lost:
 			t.rec.count("ledger: unacknowledged writes lost")
-		case e.outcome == done && !e.found:
+		case e.outcome == ledger.Done && !e.found:
 			t.judgeMissing(e, parts)
 		}
 	}

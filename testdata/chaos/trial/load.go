@@ -7,6 +7,10 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"codis/testdata/chaos/driver"
+	"codis/testdata/lab"
+	"codis/testdata/lab/ledger"
 )
 
 // databases lists the databases that the load uses.
@@ -96,7 +100,7 @@ func (l *load) run(ctx context.Context, id int) {
 		// Keep the rate, but do not send faster to catch up after a stall.
 		next = next.Add(think)
 		if wait := time.Until(next); wait > 0 {
-			pause(ctx, wait)
+			lab.Sleep(ctx, wait)
 		} else {
 			next = time.Now()
 		}
@@ -111,9 +115,9 @@ func (w *worker) send(cmd []string) (r timed) {
 	w.ops.Add(1)
 	w.waits.add(r.begin, r.end)
 	switch r.outcome {
-	case failed:
+	case ledger.Failed:
 		w.rec.count("refused: " + r.reply.Err().Error())
-	case unknown:
+	case ledger.Unknown:
 		w.rec.count("unknown")
 	}
 	return r
@@ -145,7 +149,7 @@ func (w *worker) change() {
 }
 
 // suspect rereads an object after an incorrect reply, to classify the violation.
-func (w *worker) suspect(o *object, r timed) VerdictKind {
+func (w *worker) suspect(o *object, r timed) driver.Kind {
 	if r.reply.Err() != nil {
 		return Wrong
 	}
@@ -153,7 +157,7 @@ func (w *worker) suspect(o *object, r timed) VerdictKind {
 		return Wrong
 	}
 	got := w.send(o.model.read(o.keys()))
-	if got.outcome != done {
+	if got.outcome != ledger.Done {
 		return Wrong
 	}
 	if o.see(observation{flat(got.reply), got.begin, got.end}) {
@@ -174,7 +178,7 @@ func (w *worker) observe() {
 	o := all[max(0, len(all)-1-w.random.IntN(min(len(all), 200)))]
 	w.mu.Unlock()
 	r := w.send(models[o.kind].read(o.keys()))
-	if r.outcome != done {
+	if r.outcome != ledger.Done {
 		return
 	}
 	digest := flat(r.reply)

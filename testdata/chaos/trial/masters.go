@@ -3,6 +3,8 @@ package trial
 import (
 	"context"
 	"fmt"
+
+	"codis/testdata/lab"
 )
 
 // masterStatus is a group's master according to the topology.
@@ -19,7 +21,7 @@ func (s *site) masters(ctx context.Context) (map[int]masterStatus, error) {
 	}
 	masters := map[int]masterStatus{}
 	for i, row := range reply.Array {
-		f := fieldsOf(row)
+		f := lab.Fields(row)
 		g := s.groups[i]
 		if f["id"] != fmt.Sprint(g.id) {
 			return nil, fmt.Errorf("CODIS.GROUPS names group %s, want %d", f["id"], g.id)

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"codis/router/resp/resptest"
+	"codis/testdata/lab/ledger"
 )
 
 // TestModelsAgreeWithRedis compares every model with a real server, because an incorrect model would report false violations.
@@ -25,7 +26,7 @@ func TestModelsAgreeWithRedis(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if o.end(change, done, reply, int64(2*i), int64(2*i+1)) {
+				if o.end(change, ledger.Done, reply, int64(2*i), int64(2*i+1)) {
 					t.Fatalf("%v was answered %s, want %s", change.cmd, flat(reply), change.want)
 				}
 				seen, err := c.Do(t.Context(), o.model.read(o.keys())...)

@@ -10,6 +10,7 @@ import (
 
 	"codis/raftstore/topology"
 	"codis/router/resp"
+	"codis/testdata/lab"
 )
 
 // move is a migration job that the trial has created.
@@ -69,7 +70,7 @@ func (t *trial) runMoves(ctx context.Context, mover int) {
 		to := 1 + r.IntN(t.opt.Groups)
 		owners, err := t.site.owners(ctx)
 		if err != nil || owners[start] == to {
-			pause(ctx, 20*time.Millisecond)
+			lab.Sleep(ctx, 20*time.Millisecond)
 			continue
 		}
 		t.moves.turn.RLock()
@@ -78,7 +79,7 @@ func (t *trial) runMoves(ctx context.Context, mover int) {
 		if err != nil || reply.Kind != resp.KindInteger {
 			t.moves.turn.RUnlock()
 			t.rec.count("moves refused: " + codeOf(err))
-			pause(ctx, 100*time.Millisecond)
+			lab.Sleep(ctx, 100*time.Millisecond)
 			continue
 		}
 		m := move{job: uint64(reply.Int), from: owners[start], to: to}
@@ -110,7 +111,7 @@ func (t *trial) awaitJob(job uint64) {
 			time.Sleep(100 * time.Millisecond) // no node replied
 			continue
 		}
-		fields := fieldsOf(reply)
+		fields := lab.Fields(reply)
 		state := topology.JobState(fields["state"])
 		if last = fields["state"] + ": " + fields["reason"]; state.Finished() {
 			t.rec.event("job %s: %s %s", id, last, time.Since(begin).Round(time.Millisecond))

@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	"codis/router/resp"
+	"codis/testdata/chaos/driver"
+	"codis/testdata/lab/ledger"
 )
 
 // object is a key of a collection type, or two such keys in one slot. One client writes it and all clients read it. The writes are
@@ -29,7 +31,7 @@ type object struct {
 	born   int64
 	writes []objectWrite
 	seen   []observation
-	doubt  *Finding
+	doubt  *driver.Finding
 }
 
 type objectState struct {
@@ -81,26 +83,26 @@ func (o *object) begin(c change, at int64) {
 }
 
 // end records the outcome of a change, and reports whether the reply was incorrect.
-func (o *object) end(c change, o2 outcome, reply resp.Reply, begin, at int64) (wrong bool) {
+func (o *object) end(c change, o2 ledger.Outcome, reply resp.Reply, begin, at int64) (wrong bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	last := len(o.states) - 1
 	switch o2 {
-	case done:
+	case ledger.Done:
 		o.model = c.next
 		o.states[last].maybe = false
 		o.states[last-1].to = at
 		wrong = flat(reply) != c.want
-	case failed: // the state never existed
+	case ledger.Failed: // the state never existed
 		o.states = o.states[:last]
-	case unknown:
+	case ledger.Unknown:
 		o.retired = true
 	}
-	if o2 != failed {
-		o.writes = append(o.writes, objectWrite{cmd: c.cmd, reply: flat(reply), begin: begin, end: at, unknown: o2 == unknown})
+	if o2 != ledger.Failed {
+		o.writes = append(o.writes, objectWrite{cmd: c.cmd, reply: flat(reply), begin: begin, end: at, unknown: o2 == ledger.Unknown})
 	}
 	line := fmt.Sprintf("%s - %s  %s -> ", stamp(begin), stamp(at), strings.Join(c.cmd, " "))
-	if o2 == done {
+	if o2 == ledger.Done {
 		line += flat(reply)
 	} else {
 		line += o2.String() + " " + flat(reply)
@@ -128,12 +130,12 @@ func (o *object) see(s observation) bool {
 }
 
 // suspect records the first finding about the object. It is reported later unless a failover explains it.
-func (o *object) suspect(kind VerdictKind, format string, args ...any) {
+func (o *object) suspect(kind driver.Kind, format string, args ...any) {
 	history := o.historyLines()
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.retired = true; o.doubt == nil {
-		o.doubt = &Finding{Kind: kind, Text: fmt.Sprintf(format, args...), History: history}
+		o.doubt = &driver.Finding{Kind: kind, Text: fmt.Sprintf(format, args...), History: history}
 	}
 }
 
@@ -160,7 +162,7 @@ func (o *object) isRetired() bool {
 }
 
 // judge classifies the violation that an invalid digest represents.
-func (o *object) judge(digest string) VerdictKind {
+func (o *object) judge(digest string) driver.Kind {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.model.empty() {

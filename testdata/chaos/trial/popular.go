@@ -7,6 +7,9 @@ import (
 	"strconv"
 	"sync"
 	"time"
+
+	"codis/testdata/lab"
+	"codis/testdata/lab/ledger"
 )
 
 // popular is a key that is read often enough for every node to serve it from the hot-key cache. One client writes it through random
@@ -88,20 +91,20 @@ func (l *load) writePopular(ctx context.Context) {
 			continue
 		}
 		reply, o := clients[node].do([]string{"SET", p.key, strconv.Itoa(len(p.writes) + 1)})
-		if err := reply.Err(); err != nil && o == done {
+		if err := reply.Err(); err != nil && o == ledger.Done {
 			l.rec.found(Wrong, nil, "SET %s was answered %v", p.key, err)
 		}
 		w := popularWrite{node: node}
-		if o == done {
+		if o == ledger.Done {
 			w.end = l.rec.now()
 		}
 		p.mu.Lock()
 		p.writes = append(p.writes, w)
 		p.mu.Unlock()
-		if o == unknown || len(p.writes) >= popularWrites { // an unknown write may be applied much later
+		if o == ledger.Unknown || len(p.writes) >= popularWrites { // an unknown write may be applied much later
 			p = l.newPopular()
 		}
-		pause(ctx, time.Duration(rand.IntN(100))*time.Millisecond)
+		lab.Sleep(ctx, time.Duration(rand.IntN(100))*time.Millisecond)
 	}
 }
 
@@ -114,7 +117,7 @@ func (l *load) readPopular(ctx context.Context, node int) {
 			c.close()
 		}
 		if burst%popularBursts == 0 {
-			pause(ctx, popularPause)
+			lab.Sleep(ctx, popularPause)
 		}
 	}
 }
@@ -162,9 +165,9 @@ func (t *trial) checkPopular() {
 
 // checkCaches confirms that the hot-key caches were exercised, by requiring cache hits on the settled cluster.
 func (t *trial) checkCaches(ctx context.Context) {
-	for begin := time.Now(); time.Since(begin) < t.opt.JobTimeout && ctx.Err() == nil; pause(ctx, 200*time.Millisecond) {
+	for begin := time.Now(); time.Since(begin) < t.opt.JobTimeout && ctx.Err() == nil; lab.Sleep(ctx, 200*time.Millisecond) {
 		r, err := t.site.sendAny(ctx, "CODIS.REQUESTS")
-		if reads := fieldsOf(r)["cached-reads-per-second"]; err == nil && reads != "" && reads != "0" {
+		if reads := lab.Fields(r)["cached-reads-per-second"]; err == nil && reads != "" && reads != "0" {
 			t.rec.event("%s reads a second are answered from the caches", reads)
 			return
 		}

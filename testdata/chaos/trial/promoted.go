@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"codis/router/resp"
+	"codis/testdata/lab"
 )
 
 // instant is a switchover event relative to which a kill is timed.
@@ -66,7 +67,7 @@ func (t *trial) killPromoted(ctx context.Context, p planned) {
 		if killed {
 			return
 		}
-		pause(ctx, time.Second)
+		lab.Sleep(ctx, time.Second)
 	}
 }
 
@@ -110,9 +111,9 @@ func (t *trial) killInPromotion(ctx context.Context, p planned, group int, m *me
 		t.rec.event("%s: group %d to %s by %s: %v", p.kind, group, m.name, node.name, a.err)
 		return false
 	}
-	pause(ctx, at.after)
+	lab.Sleep(ctx, at.after)
 	master, over := t.isMaster(m), a.isOver()
-	m.kill()
+	m.Kill()
 	t.rec.count("fault " + p.kind)
 	t.rec.event("%s: %s, %v after %v, for %v", p.kind, m.name, at.after.Round(100*time.Microsecond), at.of, p.last.Round(time.Millisecond))
 	t.countMoment(p, m, master, over)

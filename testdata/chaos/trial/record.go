@@ -6,26 +6,18 @@ import (
 	"slices"
 	"sync"
 	"time"
-)
 
-// VerdictKind classifies a finding.
-type VerdictKind string
+	"codis/testdata/chaos/driver"
+)
 
 const (
 	// Lost means that an acknowledged write is missing.
-	Lost VerdictKind = "acknowledged write lost"
+	Lost driver.Kind = "acknowledged write lost"
 	// Resurrected means that a deleted or expired key has reappeared.
-	Resurrected VerdictKind = "key resurrected"
+	Resurrected driver.Kind = "key resurrected"
 	// Wrong is any other incorrect behavior.
-	Wrong VerdictKind = "violation"
+	Wrong driver.Kind = "violation"
 )
-
-// Finding is a violation and the history that demonstrates it.
-type Finding struct {
-	Kind    VerdictKind
-	Text    string
-	History []string
-}
 
 // recorder collects findings, events and counts.
 type recorder struct {
@@ -33,8 +25,7 @@ type recorder struct {
 
 	mu       sync.Mutex
 	out      io.Writer
-	findings []Finding
-	events   []string
+	findings []driver.Finding
 	counts   map[string]int
 }
 
@@ -55,9 +46,7 @@ func stamp(at int64) string { return fmt.Sprintf("%9.3f s", float64(at)/1e9) }
 func (r *recorder) event(format string, args ...any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	line := stamp(r.now()) + "  " + fmt.Sprintf(format, args...)
-	r.events = append(r.events, line)
-	fmt.Fprintln(r.out, line)
+	fmt.Fprintln(r.out, stamp(r.now())+"  "+fmt.Sprintf(format, args...))
 }
 
 // count increments a named counter.
@@ -67,15 +56,12 @@ func (r *recorder) count(name string) {
 	r.counts[name]++
 }
 
-// maxPrinted is the number of findings that are printed with their history.
-const maxPrinted = 20
-
-func (r *recorder) found(kind VerdictKind, history []string, format string, args ...any) {
+func (r *recorder) found(kind driver.Kind, history []string, format string, args ...any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	f := Finding{Kind: kind, Text: clip(fmt.Sprintf(format, args...)), History: slices.Clone(history)}
+	f := driver.Finding{Kind: kind, Text: clip(fmt.Sprintf(format, args...)), History: slices.Clone(history)}
 	r.findings = append(r.findings, f)
-	if len(r.findings) > maxPrinted {
+	if len(r.findings) > driver.MaxPrinted {
 		return
 	}
 	fmt.Fprintf(r.out, "%s  %s: %s\n", stamp(r.now()), f.Kind, f.Text)

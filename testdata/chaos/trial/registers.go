@@ -6,12 +6,13 @@ import (
 	"strings"
 
 	"codis/router/resp"
+	"codis/testdata/lab/ledger"
 )
 
 // timed is a reply with its outcome and the start and end times of its command.
 type timed struct {
 	reply      resp.Reply
-	outcome    outcome
+	outcome    ledger.Outcome
 	begin, end int64
 }
 
@@ -56,18 +57,18 @@ func (w *worker) single() {
 		in, cmd = input{"set", arg}, []string{"SET", g.key, arg}
 	}
 	r := w.send(cmd)
-	if err := r.reply.Err(); err != nil && r.outcome == done {
+	if err := r.reply.Err(); err != nil && r.outcome == ledger.Done {
 		w.rec.found(Wrong, g.lines(), "%v was answered %v", cmd, err)
 		return
 	}
-	if r.outcome == failed {
+	if r.outcome == ledger.Failed {
 		return
 	}
 	g.add(w.id, in, outputOf(r), r.begin, r.end)
 }
 
 func outputOf(r timed) output {
-	return output{unknown: r.outcome == unknown, null: r.reply.IsNil(), text: r.reply.Text()}
+	return output{unknown: r.outcome == ledger.Unknown, null: r.reply.IsNil(), text: r.reply.Text()}
 }
 
 // several sends an MGET, MSET or DEL for registers in any groups. Each key gets its own operation in the histories, because a
@@ -95,13 +96,13 @@ func (w *worker) several() {
 	}
 	r := w.send(cmd)
 	if err := r.reply.Err(); err != nil {
-		if r.outcome == done {
+		if r.outcome == ledger.Done {
 			w.rec.found(Wrong, nil, "%v was answered %v", cmd, err)
 			return
 		}
-		r.outcome = unknown // one group rejected its part, but others may have executed theirs
+		r.outcome = ledger.Unknown // one group rejected its part, but others may have executed theirs
 	}
-	if op == "MGET" && (r.outcome != done || len(r.reply.Array) != len(all)) {
+	if op == "MGET" && (r.outcome != ledger.Done || len(r.reply.Array) != len(all)) {
 		return
 	}
 	for i, g := range all {
@@ -112,7 +113,7 @@ func (w *worker) several() {
 		case "MSET":
 			g.add(w.id, input{"put", args[i]}, outputOf(r), r.begin, r.end)
 		case "DEL":
-			out := output{unknown: r.outcome == unknown}
+			out := output{unknown: r.outcome == ledger.Unknown}
 			g.add(w.id, input{op: "drop"}, out, r.begin, r.end)
 		}
 	}

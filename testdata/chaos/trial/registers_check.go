@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"codis/testdata/chaos/driver"
+
 	"github.com/anishathalye/porcupine"
 )
 
@@ -91,7 +93,7 @@ func (t *trial) explained(g *register, timeout time.Duration) bool {
 
 // judge classifies an illegal history. It is a resurrected key if the first operation that cannot be linearized read a value after
 // a deletion, and a lost write otherwise.
-func (g *register) judge(info porcupine.LinearizationInfo) VerdictKind {
+func (g *register) judge(info porcupine.LinearizationInfo) driver.Kind {
 	best := 0
 	for _, partial := range info.PartialLinearizationsOperations() {
 		for _, p := range partial {

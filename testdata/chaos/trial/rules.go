@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"codis/raftstore/topology"
+	"codis/testdata/lab"
 )
 
 // rules lists the co-location rules that a trial adds and deletes. The database rule overrides the others while it exists.
@@ -23,7 +24,7 @@ var rules = []topology.Rule{
 func (t *trial) runRules(ctx context.Context) {
 	r := rand.New(rand.NewPCG(t.opt.Seed, 2999))
 	for t.opt.RuleEvery > 0 {
-		if pause(ctx, t.opt.RuleEvery); ctx.Err() != nil {
+		if lab.Sleep(ctx, t.opt.RuleEvery); ctx.Err() != nil {
 			return
 		}
 		t.toggleRule(ctx, rules[r.IntN(len(rules))], 1+r.IntN(t.opt.Groups))

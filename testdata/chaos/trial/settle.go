@@ -7,6 +7,7 @@ import (
 
 	"codis/raftstore/topology"
 	"codis/router/resp"
+	"codis/testdata/lab"
 )
 
 // settle waits until all jobs have finished and every replica has caught up with its master.
@@ -17,7 +18,7 @@ func (t *trial) settle(ctx context.Context) {
 		if reason = t.unsettled(ctx); reason == "" {
 			return
 		}
-		pause(ctx, 200*time.Millisecond)
+		lab.Sleep(ctx, 200*time.Millisecond)
 	}
 	t.stuck("no rest %v after the last fault: %s", t.opt.JobTimeout, reason)
 }
@@ -33,7 +34,7 @@ func (t *trial) unsettled(ctx context.Context) string {
 		return "CODIS.JOBS: " + err.Error()
 	}
 	for _, row := range jobs.Array {
-		f := fieldsOf(row)
+		f := lab.Fields(row)
 		if !topology.JobState(f["state"]).Finished() {
 			if f["state"] == string(topology.JobPaused) {
 				t.resume(f["id"])

@@ -3,6 +3,7 @@ package trial
 import (
 	"context"
 	"fmt"
+	"maps"
 	"os"
 	"strconv"
 	"sync"
@@ -32,14 +33,17 @@ type member struct {
 	addr      string // the direct address, bypassing the proxy
 	proxyAddr string // the proxy address, which other members use
 	file      string // a server's config file
-	pid       func() int
-	kill      func()
-	// start restarts the process after a kill.
-	start func(context.Context) error
-	// term stops a node gracefully. It is nil for servers.
-	term func(context.Context)
+	process
 	// busy is held while a fault targets the process, so that faults on it do not overlap.
 	busy sync.Mutex
+}
+
+// process is a lab.Node or a lab.Redis.
+type process interface {
+	PID() int
+	Start(context.Context) error
+	Stop(context.Context)
+	Kill()
 }
 
 // group holds the servers of a replication group, any of which may be the master.
@@ -80,8 +84,9 @@ func dataDir() string {
 	return dir
 }
 
-// close closes the proxies and removes the servers' data. The processes must have exited.
+// close stops the processes and proxies, and removes the servers' data.
 func (s *site) close() {
+	s.lab.Stop()
 	s.net.Close()
 	if s.data != "" {
 		os.RemoveAll(s.data)
@@ -96,12 +101,7 @@ func (s *site) startServer(ctx context.Context, o Options, name string) (*member
 	if err != nil {
 		return nil, err
 	}
-	m := &member{name: name, addr: r.Addr, file: r.Conf, pid: func() int { return r.PID() }, kill: func() { r.Kill() }}
-	m.start = func(ctx context.Context) error {
-		err := r.Start(ctx)
-		s.register(m)
-		return err
-	}
+	m := &member{name: name, addr: r.Addr, file: r.Conf, process: r}
 	s.register(m)
 	m.proxyAddr, err = s.proxy(name, r.Addr)
 	return m, err
@@ -116,12 +116,7 @@ func (s *site) startNode(ctx context.Context, o Options, id string) error {
 	if err != nil {
 		return err
 	}
-	m := &member{name: id, addr: n.Addr, pid: func() int { return n.PID() }, kill: func() { n.Kill() }, term: func(ctx context.Context) { n.Stop(ctx) }}
-	m.start = func(ctx context.Context) error {
-		err := n.Start(ctx)
-		s.register(m)
-		return err
-	}
+	m := &member{name: id, addr: n.Addr, process: n}
 	s.register(m)
 	s.nodes = append(s.nodes, m)
 	return nil
@@ -140,22 +135,14 @@ func (s *site) proxy(name, addr string) (string, error) {
 func (s *site) register(m *member) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for pid, name := range s.pids {
-		if name == m.name {
-			delete(s.pids, pid)
-		}
-	}
-	s.pids[m.pid()] = m.name
+	maps.DeleteFunc(s.pids, func(_ int, name string) bool { return name == m.name })
+	s.pids[m.PID()] = m.name
 }
 
 func (s *site) processes() map[int]string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	pids := make(map[int]string, len(s.pids))
-	for pid, name := range s.pids {
-		pids[pid] = name
-	}
-	return pids
+	return maps.Clone(s.pids)
 }
 
 // form creates the groups, assigns the slots and applies the settings.
@@ -189,12 +176,7 @@ func (s *site) addrs() []string {
 
 // send sends one command directly to a process.
 func (s *site) send(ctx context.Context, m *member, cmd ...string) (resp.Reply, error) {
-	c, err := resp.Dial(ctx, resp.ClientOptions{Addr: m.addr, DialTimeout: adminTimeout, Timeout: adminTimeout})
-	if err != nil {
-		return resp.Reply{}, err
-	}
-	defer c.Close()
-	return c.Do(ctx, cmd...)
+	return lab.Do(ctx, m.addr, adminTimeout, cmd...)
 }
 
 // sendAny sends a command to each node in turn until one executes it.
@@ -215,7 +197,7 @@ func (s *site) leader(ctx context.Context) *member {
 			continue
 		}
 		for _, row := range reply.Array {
-			fields := fieldsOf(row)
+			fields := lab.Fields(row)
 			if fields["role"] == "leader" {
 				return s.node(fields["id"])
 			}
@@ -231,15 +213,6 @@ func (s *site) node(id string) *member {
 		}
 	}
 	return nil
-}
-
-// fieldsOf reads a reply of names and values. Values that are arrays become empty.
-func fieldsOf(row resp.Reply) map[string]string {
-	fields := map[string]string{}
-	for i := 0; i+1 < len(row.Array); i += 2 {
-		fields[row.Array[i].Text()] = row.Array[i+1].Text()
-	}
-	return fields
 }
 
 // owners returns the group of each slot.

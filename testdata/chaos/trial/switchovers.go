@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"codis/router/resp"
+	"codis/testdata/lab"
 )
 
 // promoteTimeout exceeds the longest switchover, which may have to wait for a dead node's lease to expire and for a replica to
@@ -20,7 +21,7 @@ var waited = regexp.MustCompile(`requests waited (\d+) ms`)
 func (t *trial) runSwitchovers(ctx context.Context) {
 	r := rand.New(rand.NewPCG(t.opt.Seed, 3000))
 	for t.opt.SwitchEvery > 0 {
-		pause(ctx, between(r, t.opt.SwitchEvery/2, t.opt.SwitchEvery*3/2))
+		lab.Sleep(ctx, between(r, t.opt.SwitchEvery/2, t.opt.SwitchEvery*3/2))
 		if ctx.Err() != nil {
 			return
 		}

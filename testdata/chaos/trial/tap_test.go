@@ -7,6 +7,8 @@ import (
 
 	"codis/migrate/fence"
 	"codis/router/resp"
+	"codis/testdata/chaos/driver"
+	"codis/testdata/lab/ledger"
 )
 
 // TestTap checks the writes that a tap reports after a divergence point, and whether it reports them as complete.
@@ -61,20 +63,20 @@ func TestLedger(t *testing.T) {
 	for name, tt := range map[string]struct {
 		entries []*entry
 		counted int64
-		want    VerdictKind // empty if no finding is expected
+		want    driver.Kind // empty if no finding is expected
 	}{
-		"all is well":                   {[]*entry{{key: "ledger:1", end: 5}, {key: "ledger:2", outcome: unknown}, {key: "ledger:9", end: 5, found: true}}, 2, ""},
+		"all is well":                   {[]*entry{{key: "ledger:1", end: 5}, {key: "ledger:2", outcome: ledger.Unknown}, {key: "ledger:9", end: 5, found: true}}, 2, ""},
 		"a wrong count":                 {nil, 1, Wrong},
 		"an acknowledged write is gone": {[]*entry{{key: "ledger:9", end: 5}}, 2, Lost},
 		"one that was taken back":       {[]*entry{{key: "ledger:1", end: 5, found: true}}, 2, Resurrected},
-		"an error that was none":        {[]*entry{{key: "ledger:1", outcome: failed}}, 2, Wrong},
-		"an unacknowledged one is gone": {[]*entry{{key: "ledger:9", outcome: unknown}}, 2, ""},
+		"an error that was none":        {[]*entry{{key: "ledger:1", outcome: ledger.Failed}}, 2, Wrong},
+		"an unacknowledged one is gone": {[]*entry{{key: "ledger:9", outcome: ledger.Unknown}}, 2, ""},
 	} {
 		lost := promotion{group: 1, epoch: 7, from: from, to: from, end: 10, measured: true, lost: 20, counted: true, writes: tt.counted, history: "h", fork: 100, survived: true}
 		seen := &tap{m: from, runs: []segment{{history: "h", from: 100, to: 120, writes: []streamWrite{{end: 110, writes: 1, ledger: []string{"ledger:1"}}, {end: 120, writes: 1, ledger: []string{"ledger:2"}}}}}}
-		tr := &trial{rec: newRecorder(testOut{t}), watch: newWatch(), losses: newLosses(), promotions: []promotion{lost}, taps: map[*member]*tap{from: seen}, load: &load{ledger: tt.entries}}
+		tr := &trial{rec: newRecorder(t.Output()), watch: newWatch(), losses: newLosses(), promotions: []promotion{lost}, taps: map[*member]*tap{from: seen}, load: &load{ledger: tt.entries}}
 		tr.checkLedger(tr.lostParts())
-		got := VerdictKind("")
+		got := driver.Kind("")
 		if len(tr.rec.findings) > 0 {
 			got = tr.rec.findings[0].Kind
 		}
@@ -82,11 +84,4 @@ func TestLedger(t *testing.T) {
 			t.Errorf("%s: got %v, want %q", name, tr.rec.findings, tt.want)
 		}
 	}
-}
-
-type testOut struct{ *testing.T }
-
-func (o testOut) Write(p []byte) (int, error) {
-	o.Log(strings.TrimSpace(string(p)))
-	return len(p), nil
 }

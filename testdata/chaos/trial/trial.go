@@ -4,6 +4,7 @@ package trial
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"runtime"
@@ -14,6 +15,7 @@ import (
 	"time"
 
 	"codis/raftstore/topology"
+	"codis/testdata/chaos/driver"
 	"codis/testdata/lab"
 )
 
@@ -21,8 +23,7 @@ const adminTimeout = 5 * time.Second
 
 // Options configure a trial.
 type Options struct {
-	// Seed determines the faults, the migrations and the clients' commands, but not their timing.
-	Seed     uint64
+	driver.Options
 	Duration time.Duration
 	// Faults lists the names or name prefixes of the faults to inject. Empty means all faults, and "none" disables them.
 	Faults []string
@@ -50,18 +51,13 @@ type Options struct {
 	Durability int
 	// JobTimeout is the maximum duration of a job, including faults.
 	JobTimeout time.Duration
-	// Codis and RedisServer are the programs; an empty Codis is built.
-	Codis, RedisServer string
-	// Keep keeps the directory with the logs even when nothing was found.
-	Keep bool
-	// Out gets the events and findings as they come.
-	Out io.Writer
 }
 
 // DefaultOptions returns the options for a run of one minute.
 func DefaultOptions() Options {
-	return Options{Seed: 1, Duration: time.Minute, Nodes: 3, Groups: 3, Clients: 24, Rate: 3000, Keys: 20_000, Slots: 120, Loops: 1,
-		Replicas: 1, Failover: true, SwitchEvery: 4 * time.Second, RuleEvery: 3 * time.Second, Lease: 2 * time.Second, JobTimeout: 2 * time.Minute, RedisServer: "redis-server", Out: io.Discard}
+	return Options{Options: driver.Options{Seed: 1, RedisServer: "redis-server", Out: io.Discard},
+		Duration: time.Minute, Nodes: 3, Groups: 3, Clients: 24, Rate: 3000, Keys: 20_000, Slots: 120, Loops: 1,
+		Replicas: 1, Failover: true, SwitchEvery: 4 * time.Second, RuleEvery: 3 * time.Second, Lease: 2 * time.Second, JobTimeout: 2 * time.Minute}
 }
 
 // Validate returns an error if the options are invalid.
@@ -70,7 +66,7 @@ func (o Options) Validate() error {
 		return fmt.Errorf("duration and rate must be above 0, the lease at least 500ms, keys at least 10, slots from 1 to 511")
 	}
 	if o.Nodes < 1 || o.Groups < 2 || o.Clients < 3 || o.Replicas < 1 || o.Durability < 0 || o.Durability > o.Replicas {
-		return fmt.Errorf("there must be a node, two groups with a replica and three clients at least, and as many replicas as a write waits for")
+		return fmt.Errorf("a trial needs at least one node, two groups, three clients, and one replica or as many as durability requires")
 	}
 	if slices.Equal(o.Faults, []string{"none"}) {
 		return nil
@@ -131,37 +127,34 @@ type trial struct {
 	placement  *topology.Placement
 }
 
-// Run runs a trial. Violations are in the report; an error means that the trial could not be completed.
-func Run(ctx context.Context, o Options) (report *Report, err error) {
+// Scenario returns the scenario "trial". The driver's options replace the embedded ones.
+func (o Options) Scenario() driver.Scenario {
+	with := func(common driver.Options) Options {
+		o := o
+		o.Options = common
+		return o
+	}
+	return driver.Scenario{
+		Name: "trial",
+		Plan: func(common driver.Options) string { return strings.Join(with(common).Plan(), "\n") },
+		Play: func(ctx context.Context, l *lab.Lab, common driver.Options) (driver.Report, error) {
+			return play(ctx, l, with(common))
+		},
+	}
+}
+
+func play(ctx context.Context, l *lab.Lab, o Options) (report driver.Report, err error) {
 	if err := o.Validate(); err != nil {
-		return nil, err
+		return report, err
 	}
 	if runtime.GOOS != "linux" {
-		return nil, fmt.Errorf("it needs Linux: links are told apart by way of /proc")
-	}
-	if err := lab.RaiseFileLimit(); err != nil {
-		return nil, err
-	}
-	l, err := lab.New("chaos")
-	if err != nil {
-		return nil, err
+		return report, errors.New("a trial needs Linux, because it identifies links through /proc")
 	}
 	t := &trial{opt: o, rec: newRecorder(o.Out), watch: newWatch(), losses: newLosses()}
-	keep := true // unless nothing is found
-	defer func() {
-		l.Close(keep)
-		if t.site != nil {
-			t.site.close()
-		}
-	}()
-	if t.opt.Codis == "" {
-		if t.opt.Codis, err = l.BuildCodis(ctx); err != nil {
-			return nil, err
-		}
-	}
-	t.site, err = newSite(ctx, t.opt, l)
+	t.site, err = newSite(ctx, o, l)
+	defer t.site.close()
 	if err != nil {
-		return nil, fmt.Errorf("start the cluster (logs are in %s): %w", l.Dir, err)
+		return report, fmt.Errorf("start the cluster: %w", err)
 	}
 	t.taps = map[*member]*tap{}
 	for _, g := range t.site.groups {
@@ -172,26 +165,24 @@ func Run(ctx context.Context, o Options) (report *Report, err error) {
 	t.load = newLoad(t.rec, o, t.site.addrs())
 	t.moves.current = slices.Repeat([]move{{from: 1, to: 2}}, movers)
 	if err := t.load.fill(ctx); err != nil {
-		return nil, err
+		return report, err
 	}
 	t.settle(ctx) // the replicas must have everything before the first fault
 	t.storm(ctx)
 	if err := ctx.Err(); err != nil {
-		return nil, err
+		return report, err
 	}
 	t.promotions = t.watch.promotions(t.site)
 	t.audit(ctx)
 	t.checkRegisters(l.Dir)
 	if err := t.checkObjects(ctx); err != nil {
-		return nil, err
+		return report, err
 	}
 	t.checkMissed()
 	t.checkPopular()
 	t.checkLedger(t.lostParts())
 	t.checkLosses()
-	report = t.report(l.Dir)
-	keep = o.Keep || len(report.Findings) > 0
-	return report, nil
+	return t.report(), nil
 }
 
 // storm runs the load, migrations and faults for the configured duration. It then keeps the load running until the cluster has

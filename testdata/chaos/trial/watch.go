@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"codis/router/resp"
+	"codis/testdata/lab"
 )
 
 // watch records replication offsets, slot owners and the cluster's history during a trial. They determine which writes a failover
@@ -70,7 +71,7 @@ func (w *watch) run(ctx context.Context, t *trial) {
 		all.Go(func() {
 			for ctx.Err() == nil {
 				w.readTopology(ctx, t, n)
-				pause(ctx, topologyInterval)
+				lab.Sleep(ctx, topologyInterval)
 			}
 		})
 	}
@@ -80,7 +81,7 @@ func (w *watch) run(ctx context.Context, t *trial) {
 // sampleServer samples one server directly until ctx is canceled.
 func (w *watch) sampleServer(ctx context.Context, t *trial, m *member) {
 	var c *resp.Client
-	for ; ctx.Err() == nil; pause(ctx, sampleInterval) {
+	for ; ctx.Err() == nil; lab.Sleep(ctx, sampleInterval) {
 		if c == nil {
 			var err error
 			if c, err = resp.Dial(ctx, resp.ClientOptions{Addr: m.addr, DialTimeout: time.Second, Timeout: time.Second}); err != nil {

@@ -305,9 +305,7 @@ func (p *page) setViewport(l viewport) {
 	p.tb.Helper()
 	p.run("change the size", chromedp.EmulateViewport(l.width, 1000))
 	features := []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: l.scheme}, {Name: "prefers-reduced-motion", Value: "reduce"}}
-	if err := call(p.ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: features}); err != nil {
-		p.tb.Fatal(err)
-	}
+	nodetest.Must(p.tb, call(p.ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: features}))
 	// Wait two frames, so that resize observers have run.
 	p.run("draw", chromedp.Evaluate[chromedp.Void](`new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(() => done(null))))`,
 		chromedp.EvalAwaitPromise))
@@ -334,12 +332,8 @@ func (p *page) screenshot(dir, name string, whole bool) {
 	if err != nil {
 		p.tb.Fatalf("take the picture %s: %v", name, err)
 	}
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		p.tb.Fatal(err)
-	}
-	if err := os.WriteFile(filepath.Join(dir, name+".png"), image, 0o644); err != nil {
-		p.tb.Fatal(err)
-	}
+	nodetest.Must(p.tb, os.MkdirAll(dir, 0o755))
+	nodetest.Must(p.tb, os.WriteFile(filepath.Join(dir, name+".png"), image, 0o644))
 	if len(image) < 5000 {
 		p.tb.Errorf("%s: the picture has %d bytes: nothing is on it", name, len(image))
 	}

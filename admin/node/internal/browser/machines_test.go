@@ -15,18 +15,17 @@ func TestPageManagesMachines(t *testing.T) {
 	t.Parallel()
 	s := nodetest.NewSite(t, 3, 3)
 	first := s.Nodes["n1"]
-	p := openPage(t, startBrowser(t), first.Flag("--http-addr"))
+	p := openPage(t, startBrowser(t), first.HTTP)
 	p.allowFailedRequests(true) // an election can fail a request
 	p.click("Go to Machines")
 
 	third := nodetest.NewProcess(t, nodetest.Binary(t), "n3")
 	p.click("Add node…")
 	p.fill("f-addr", third.Addr)
-	p.fill("f-dir", third.Dir())
+	p.fill("f-dir", third.Dir)
 	p.submitUntil("Create the command", find("Copy"))
 	// The copied command has the token, and no secret. The test's own options precede it.
-	third.Spec.Args = append([]string{"start", "--id", "n3", "--dir", third.Dir(), "--peer-addr", nodetest.FreeAddr(t), "--http-addr", nodetest.FreeAddr(t),
-		"--server-port", strconv.Itoa(nodetest.FreeServerPorts(t))}, strings.Fields(strings.TrimPrefix(p.copyCommand(), "codis start"))...)
+	third.Flags = append([]string{"--id", "n3", "--server-port", strconv.Itoa(nodetest.FreeServerPorts(t))}, strings.Fields(strings.TrimPrefix(p.copyCommand(), "codis start"))...)
 	p.review("add-node")
 	p.press(kb.Escape)
 	third.Start(t)

@@ -169,10 +169,7 @@ func TestPageChangesConfiguration(t *testing.T) {
 	p.clickOn(`document.querySelector("[name=reads][value=replica]")`)
 	p.see("Replicas serve reads.")
 	nodetest.WaitFor(t, "the setting", func() error {
-		if got := nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "GET", "read-from")); !strings.Contains(got, "replica") {
-			return fmt.Errorf("got %s", got)
-		}
-		return nil
+		return nodetest.Lacks(nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "GET", "read-from")), "replica")
 	})
 	p.click("Detach… " + two.Addr)
 	p.click("Detach the last replica anyway")

@@ -6,8 +6,6 @@ import (
 
 	"github.com/chromedp/chromedp/kb"
 
-	"codis/admin/config"
-	"codis/admin/node"
 	"codis/admin/node/internal/nodetest"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
@@ -17,9 +15,7 @@ func TestPageUsersAndKeys(t *testing.T) {
 	t.Parallel()
 	cfg := nodetest.NewConfig(t)
 	cfg.ID, cfg.Password = "n1", "sesame"
-	c := &nodetest.Cluster{TB: t, Configs: []config.Config{cfg}, Nodes: make([]*node.Node, 1)}
-	t.Cleanup(func() { c.Stop(0) })
-	c.Start(0)
+	c := nodetest.NewClusterOf(t, cfg)
 	const markup = "<img/src=x/onerror=alert(1)>"
 	root := nodetest.Connect(t, resp.ClientOptions{Addr: c.Addr(0), Password: "sesame", Name: "billing"})
 	for _, line := range []string{"CODIS.GROUP ADD 1 " + resptest.StartRedis(t).Addr, "CODIS.ASSIGN AUTO", "CODIS.COLOCATE ADD carts PREFIX shop:",

@@ -90,9 +90,7 @@ func (o outputs) redisCLI(line string, args []string) {
 	o.Helper()
 	cmd := exec.CommandContext(o.Context(), "redis-cli", "-h", "127.0.0.1", "-p", fmt.Sprint(o.spare.Port))
 	cmd.Stdin = strings.NewReader("DEL parsed\nRPUSH parsed " + line + "\n")
-	if err := cmd.Run(); err != nil {
-		o.Fatal(err)
-	}
+	nodetest.Must(o, cmd.Run())
 	if got := nodetest.Do(o, o.spare.Addr, "LRANGE", "parsed", "0", "-1").Array; !slices.EqualFunc(got, args, func(r resp.Reply, arg string) bool { return r.Text() == arg }) {
 		o.Errorf("redis-cli does not parse %s as %q", line, args)
 	}
@@ -160,10 +158,7 @@ func TestUserTextStaysText(t *testing.T) {
 		}
 		suggested++
 		nodetest.WaitFor(t, "the warning", func() error {
-			if info := nodetest.Do(t, addr, "CODIS.INFO").Text(); !strings.Contains(info, string(list[0].Command)) {
-				return errors.New(info)
-			}
-			return nil
+			return nodetest.Lacks(nodetest.Do(t, addr, "CODIS.INFO").Text(), string(list[0].Command))
 		})
 		o.redisCLI(string(list[0].Command), args)
 		for _, line := range []string{"colocate suggest", "info", "rebalance", "rebalance --dry-run"} {

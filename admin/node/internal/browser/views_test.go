@@ -12,8 +12,6 @@ import (
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 
-	"codis/admin/config"
-	"codis/admin/node"
 	"codis/admin/node/internal/nodetest"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
@@ -58,9 +56,7 @@ func TestPageLogin(t *testing.T) {
 	t.Parallel()
 	cfg := nodetest.NewConfig(t)
 	cfg.ID, cfg.Password = "n1", "sesame"
-	c := &nodetest.Cluster{TB: t, Configs: []config.Config{cfg}, Nodes: make([]*node.Node, 1)}
-	t.Cleanup(func() { c.Stop(0) })
-	c.Start(0)
+	c := nodetest.NewClusterOf(t, cfg)
 	p := openPage(t, startBrowser(t), c.HTTP(0))
 	p.see("Use the admin password or a cluster user.")
 	dir := screenshotDir(t)
@@ -232,13 +228,9 @@ func TestPageWithoutEvents(t *testing.T) {
 	defer cancel()
 	for taken := false; !taken; {
 		r, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+c.HTTP(0)+"/api/v1/events", nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		nodetest.Must(t, err)
 		response, err := http.DefaultClient.Do(r)
-		if err != nil {
-			t.Fatal(err)
-		}
+		nodetest.Must(t, err)
 		defer response.Body.Close()
 		taken = response.StatusCode == http.StatusServiceUnavailable
 	}
@@ -290,10 +282,7 @@ func TestPageServers(t *testing.T) {
 	nodetest.WaitFor(t, "the switchover", func() error { // a switchover may be aborted on a busy machine
 		p.click("Promote")
 		p.wait("its end", `document.querySelector("dialog [role=status], dialog [role=alert]")`)
-		if text := p.text(); !strings.Contains(text, master.Addr+" is the master of group 1. Requests were paused") {
-			return errors.New(text)
-		}
-		return nil
+		return nodetest.Lacks(p.text(), master.Addr+" is the master of group 1. Requests were paused")
 	})
 	p.allowFailedRequests(false)
 	p.press(kb.Escape)
@@ -366,11 +355,7 @@ func TestPageAccessibility(t *testing.T) {
 // seeRequests sends traffic to addr until the page shows its statistics.
 func (p *page) seeRequests(addr string) {
 	p.tb.Helper()
-	client, err := resp.Dial(nodetest.Within(p.tb, nodetest.Timeout), resp.ClientOptions{Addr: addr})
-	if err != nil {
-		p.tb.Fatal(err)
-	}
-	defer client.Close()
+	client := nodetest.Connect(p.tb, resp.ClientOptions{Addr: addr})
 	gets := slices.Repeat([][]string{{"GET", "key:21"}}, 1000)
 	nodetest.WaitFor(p.tb, "the hot key, its command and slow requests", func() error {
 		if _, err := client.Pipeline(nodetest.Within(p.tb, nodetest.Timeout), gets...); err != nil {

@@ -2,98 +2,53 @@
 package chaos_test
 
 import (
-	"os"
 	"runtime"
-	"strings"
 	"testing"
 	"time"
 
 	"codis/admin/node/internal/nodetest"
 	"codis/router/resp/resptest"
+	"codis/testdata/chaos/driver"
 	"codis/testdata/chaos/outage"
 	"codis/testdata/chaos/trial"
 )
 
-// TestChaos runs two short, fixed seeds of the trial scenario of `make chaos`.
-func TestChaos(t *testing.T) {
+// run runs one seed of a scenario. It requires no findings, and a nonzero value for each of the given counters.
+func run(t *testing.T, s driver.Scenario, seed uint64, counters ...string) {
 	resptest.Needs(t, 7, 0)
 	if testing.Short() {
-		t.Skip("takes a minute")
+		t.Skip("takes up to a minute")
 	}
-	if _, err := os.Stat("/proc/self/fd"); err != nil {
-		t.Skip("it tells links apart by way of /proc")
-	}
-	for name, change := range map[string]func(*trial.Options){
-		"writes at the master":  func(o *trial.Options) { o.Duration = 40 * time.Second },
-		"writes at two servers": func(o *trial.Options) { o.Duration, o.Durability, o.Seed = 25*time.Second, 1, 6 },
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel() // the runs mostly wait
-			o := trial.DefaultOptions()
-			o.Codis, o.Out, o.Keys = nodetest.Binary(t), testWriter{t}, 10_000
-			o.RuleEvery = 0 // in so short a run, one rule job could keep all migrations from starting
-			change(&o)
-			chaos(t, o)
-		})
-	}
-}
-
-// TestOutage runs one seed of the outage scenario: a power loss after which several masters
-// have older data than their replicas.
-func TestOutage(t *testing.T) {
-	t.Parallel()
-	resptest.Needs(t, 7, 0)
-	if testing.Short() {
-		t.Skip("takes half a minute")
-	}
-	report, err := outage.Run(t.Context(), outage.Options{Seed: 4, Codis: nodetest.Binary(t), RedisServer: "redis-server", Out: testWriter{t}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(report.Findings) > 0 {
-		t.Error(report)
-	}
-}
-
-// TestManagedChaos runs one seed of the managed scenario: the operator promotes a stale replica
-// while the master is down, a machine returns with a new address, and a node is killed.
-func TestManagedChaos(t *testing.T) {
-	t.Parallel()
-	resptest.Needs(t, 7, 0)
-	if testing.Short() {
-		t.Skip("takes a minute")
-	}
-	if runtime.GOOS != "linux" {
+	if s.Name != "outage" && runtime.GOOS != "linux" {
 		t.Skip("needs /proc and several loopback addresses")
 	}
-	report, err := outage.Run(t.Context(), outage.Options{Managed: true, Seed: 11, Codis: nodetest.Binary(t), RedisServer: "redis-server", Out: testWriter{t}})
-	if err != nil {
-		t.Fatal(err)
+	t.Parallel()
+	report, err := s.Run(t.Context(), driver.Options{Seed: seed, Codis: nodetest.Binary(t), RedisServer: "redis-server", Out: t.Output()})
+	nodetest.Must(t, err)
+	if t.Log(report); len(report.Findings) > 0 {
+		t.FailNow()
 	}
-	if len(report.Findings) > 0 {
-		t.Error(report)
-	} else if report.Forced == 0 || report.Kept == 0 {
-		t.Errorf("the run must force a promotion that discards writes: %v", report)
-	}
-}
-
-func chaos(t *testing.T, o trial.Options) {
-	report, err := trial.Run(t.Context(), o)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Logf("chaos seed=%d duration=%v %s", o.Seed, o.Duration, report.Line)
-	for _, f := range report.Findings {
-		t.Errorf("%s: %s", f.Kind, f.Text)
-	}
-	if report.Moves == 0 || report.Faults == 0 || report.Switchovers == 0 || report.Failovers == 0 {
-		t.Errorf("%d moves, %d faults, %d switchovers and %d failovers prove nothing", report.Moves, report.Faults, report.Switchovers, report.Failovers)
+	for _, name := range counters {
+		if report.Counts[name] == 0 {
+			t.Errorf("the run proves nothing: its count of %q is 0", name)
+		}
 	}
 }
 
-type testWriter struct{ testing.TB }
-
-func (w testWriter) Write(p []byte) (int, error) {
-	w.Log(strings.TrimRight(string(p), "\n"))
-	return len(p), nil
+// TestChaos runs two short seeds of the trial scenario. They run together, but not alongside other tests.
+func TestChaos(t *testing.T) {
+	o := trial.DefaultOptions()
+	o.Keys, o.RuleEvery = 10_000, 8*time.Second // migrations wait for rule changes, so leave time for both
+	counters := []string{"moves", "faults", "switchovers", "failovers", "rule add"}
+	o.Duration = 40 * time.Second
+	t.Run("asynchronous", func(t *testing.T) { run(t, o.Scenario(), 1, counters...) })
+	o.Duration, o.Durability = 25*time.Second, 1
+	t.Run("durable", func(t *testing.T) { run(t, o.Scenario(), 6, counters...) })
 }
+
+// TestOutage runs a power loss after which several masters have older data than their replicas.
+func TestOutage(t *testing.T) { run(t, outage.External(), 4) }
+
+// TestManagedChaos runs three faults: the operator promotes a stale replica while the master is down, a machine returns with a new
+// address, and a node is killed. The forced promotion must discard writes into a kept copy.
+func TestManagedChaos(t *testing.T) { run(t, outage.Managed(), 11, "forced", "kept") }

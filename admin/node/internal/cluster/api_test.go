@@ -11,7 +11,6 @@ import (
 	"testing"
 
 	"codis/admin/api"
-	"codis/admin/node"
 	"codis/admin/node/internal/nodetest"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
@@ -290,19 +289,14 @@ func apiSession(a *nodetest.APIClient) {
 	a.TB.Helper()
 	cfg := nodetest.NewConfig(a.TB)
 	cfg.Password, cfg.AdminPassword = "for clients", "for people"
-	node, err := node.Start(a.TB.Context(), cfg, nodetest.Logger(a.TB, "alone"))
-	if err != nil {
-		a.TB.Fatal(err)
-	}
-	a.TB.Cleanup(func() { _ = node.Close(nodetest.Within(a.TB, nodetest.Timeout)) })
+	node, err := nodetest.StartNode(a.TB, cfg)
+	nodetest.Must(a.TB, err)
 	defer a.Use(a.Node)
 	a.Use(node)
 	a.Expect(401, "GET /slots", "")
 	a.Expect(401, "POST /session", `{"password":"for clients"}`)
 	var login struct{ CSRF string }
-	if err := json.Unmarshal(a.Expect(200, "POST /session", `{"password":"for people"}`), &login); err != nil {
-		a.TB.Fatal(err)
-	}
+	nodetest.Must(a.TB, json.Unmarshal(a.Expect(200, "POST /session", `{"password":"for people"}`), &login))
 	a.Expect(200, "GET /slots", "")
 	a.Expect(403, "PATCH /settings", `{"timeout":"5m"}`)
 	a.Header.Set("X-CSRF-Token", login.CSRF)
@@ -334,13 +328,9 @@ func TestAPIEvents(t *testing.T) {
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
 	c := nodetest.NewCluster(t, 2, []string{one.Addr}, []string{two.Addr})
 	r, err := http.NewRequestWithContext(nodetest.Within(t, 2*nodetest.Timeout), "GET", "http://"+c.Nodes[1].Config.HTTPAddr+api.Prefix+"/events", nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	stream, err := http.DefaultClient.Do(r)
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	defer stream.Body.Close()
 	nodetest.NewAPIClient(t, c.Nodes[0]).MustJob("POST /migrations", `{"start":0,"end":99,"group":2}`)
 	want := map[string]func(data string) bool{

@@ -21,9 +21,7 @@ func TestHealthWhileWritesAreRefused(t *testing.T) {
 	nodetest.Do(t, c.Addr(2), "SET", "key", "v")
 	nodetest.Do(t, master.Addr, "CONFIG", "SET", "maxmemory", "100kb")
 	overview := func(i int) (v admin.Overview) {
-		if err := json.Unmarshal([]byte(nodetest.Do(t, c.Addr(i), "CODIS.JSON", "CODIS.INFO").Text()), &v); err != nil {
-			t.Fatal(err)
-		}
+		nodetest.Must(t, json.Unmarshal([]byte(nodetest.Do(t, c.Addr(i), "CODIS.JSON", "CODIS.INFO").Text()), &v))
 		return v
 	}
 	for i := range c.Nodes {
@@ -57,7 +55,7 @@ func TestIdleNodeHasNoLatency(t *testing.T) {
 	if f := c.Nodes[0].Stats(); f.OpsPerSecond == nil || f.P50Micros != nil || f.P99Micros != nil {
 		t.Errorf("idle: %v operations a second, p50 %v, p99 %v, want no latency", f.OpsPerSecond, f.P50Micros, f.P99Micros)
 	}
-	nodetest.Form(t, c, []string{resptest.StartRedis(t).Addr})
+	nodetest.Form(t, c.Addrs(), []string{resptest.StartRedis(t).Addr})
 	nodetest.WaitFor(t, "a latency", func() error {
 		nodetest.Do(t, c.Addr(0), "GET", "key")
 		if f := c.Nodes[0].Stats(); f.P50Micros == nil || f.P99Micros == nil || *f.P50Micros <= 0 {

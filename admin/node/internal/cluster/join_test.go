@@ -49,9 +49,7 @@ func TestJoinNeedsProtection(t *testing.T) {
 					tt.nodes[0](&cfg) // once corrected, the node joins with the same directory
 					err = c.Join(cfg)
 				}
-				if err != nil {
-					t.Fatal(err)
-				}
+				nodetest.Must(t, err)
 			}
 		})
 	}
@@ -86,10 +84,8 @@ func TestWipedFirstNode(t *testing.T) {
 	nodetest.Do(t, first.Addr, "SET", "key", "value")
 	wipe := func(flags ...string) {
 		first.Kill()
-		if err := os.RemoveAll(first.Dir()); err != nil {
-			t.Fatal(err)
-		}
-		first.Spec.Args = append(first.Spec.Args, flags...)
+		nodetest.Must(t, os.RemoveAll(first.Dir))
+		first.Flags = append(first.Flags, flags...)
 		first.Start(t)
 		first.WaitReady(t)
 	}
@@ -100,12 +96,8 @@ func TestWipedFirstNode(t *testing.T) {
 	}
 	nodetest.WaitReply(t, addrs[1], "GET key", "value")
 	nodetest.WaitReply(t, addrs[1], "CODIS.INFO", "--bootstrap-expect")
-	if code, out := nodetest.RunBinary(t, "start", "--dir", t.TempDir(), "--addr", "127.0.0.1:0", "--bootstrap-expect", "3"); code != 2 || !strings.Contains(out, "--join must list") {
-		t.Errorf("without --join: exit code %d: %s", code, out)
-	}
+	nodetest.WantExit(t, 2, "--join must list", "start", "--dir", t.TempDir(), "--addr", "127.0.0.1:0", "--bootstrap-expect", "3")
 	wipe("--bootstrap-expect", "3", "--join", strings.Join(addrs, ","))
 	nodetest.WaitReply(t, first.Addr, "GET key", "value")
-	if err := demo.WaitVoters(nodetest.Within(t, nodetest.Timeout), addrs); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, demo.WaitVoters(nodetest.Within(t, nodetest.Timeout), addrs))
 }

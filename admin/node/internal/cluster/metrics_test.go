@@ -52,9 +52,7 @@ func TestGrafanaAndAlertsUseExistingMetrics(t *testing.T) {
 		t.Errorf("%v, %v", problems, err)
 	}
 	alerts, err := os.ReadFile(alertsFile)
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	exprs := append(grafanaExpressions(t), string(alerts))
 	used := map[string]bool{}
 	for _, expr := range exprs {
@@ -105,9 +103,7 @@ func checkUse(t *testing.T, exported map[string]*dto.MetricFamily, name, matcher
 func grafanaExpressions(t *testing.T) (exprs []string) {
 	t.Helper()
 	text, err := os.ReadFile(grafanaFile)
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	var board any
 	if err := json.Unmarshal(text, &board); err != nil {
 		t.Fatalf("%s: %v", grafanaFile, err)
@@ -142,15 +138,11 @@ func TestGrafanaExpressionsParse(t *testing.T) {
 	rules.WriteString("groups:\n  - name: board\n    rules:\n")
 	for i, expr := range grafanaExpressions(t) {
 		quoted, err := json.Marshal(expr) // JSON is valid YAML
-		if err != nil {
-			t.Fatal(err)
-		}
+		nodetest.Must(t, err)
 		fmt.Fprintf(&rules, "      - {record: board:%d, expr: %s}\n", i, quoted)
 	}
 	path := filepath.Join(t.TempDir(), "board.yaml")
-	if err := os.WriteFile(path, []byte(rules.String()), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, os.WriteFile(path, []byte(rules.String()), 0o600))
 	promtool(t, "check", "rules", path)
 }
 
@@ -161,13 +153,9 @@ var seriesOfTest = regexp.MustCompile(`- \{series: '([^']+)', values: '([^']+)'\
 func TestOnlyClusterDownFiresWithoutNodes(t *testing.T) {
 	t.Parallel()
 	tests, err := os.ReadFile(strings.TrimSuffix(alertsFile, ".yaml") + "_test.yaml")
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	rules, err := filepath.Abs(alertsFile)
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	var text strings.Builder
 	fmt.Fprintf(&text, "rule_files: [%s]\nevaluation_interval: 15s\ntests:\n  - name: gone\n    interval: 15s\n    input_series:\n", rules)
 	seen := map[string]bool{}
@@ -185,9 +173,7 @@ func TestOnlyClusterDownFiresWithoutNodes(t *testing.T) {
           - {labels: 'ALERTS{alertname="CodisClusterDown",alertstate="firing",job="c",severity="critical"}', value: 1}
 `)
 	path := filepath.Join(t.TempDir(), "gone.yaml")
-	if err := os.WriteFile(path, []byte(text.String()), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, os.WriteFile(path, []byte(text.String()), 0o600))
 	promtool(t, "test", "rules", path)
 }
 
@@ -198,13 +184,9 @@ func TestAlertRules(t *testing.T) {
 	promtool(t, "check", "rules", alertsFile)
 	promtool(t, "test", "rules", strings.TrimSuffix(alertsFile, ".yaml")+"_test.yaml")
 	rules, err := os.ReadFile(alertsFile)
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	tests, err := os.ReadFile(strings.TrimSuffix(alertsFile, ".yaml") + "_test.yaml")
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	for i, rule := range strings.Split(string(rules), "- alert: ")[1:] {
 		name, _, _ := strings.Cut(rule, "\n")
 		if !strings.Contains(string(tests), fmt.Sprintf("- name: %s\n", name)) {

@@ -2,10 +2,8 @@ package cluster_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -24,9 +22,7 @@ type nameServer struct {
 func newNameServer(tb testing.TB) *nameServer {
 	tb.Helper()
 	conn, err := net.ListenPacket("udp", "127.0.0.1:0")
-	if err != nil {
-		tb.Fatal(err)
-	}
+	nodetest.Must(tb, err)
 	n := &nameServer{conn: conn}
 	var serving sync.WaitGroup
 	serving.Go(n.serve)
@@ -125,10 +121,7 @@ func TestNamesAreResolvedAgain(t *testing.T) {
 		return err
 	})
 	nodetest.WaitFor(t, "the keys to move away", func() error {
-		if got := nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.JOB", job)); !strings.Contains(got, "state done") {
-			return errors.New(got)
-		}
-		return nil
+		return nodetest.Lacks(nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.JOB", job)), "state done")
 	})
 	if got := nodetest.Do(t, c.Addr(1), "GET", key).Text(); got != "v" {
 		t.Errorf("after the move: %q", got)

@@ -2,7 +2,6 @@
 package cluster_test
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -48,9 +47,7 @@ func TestTopologySurvivesRestarts(t *testing.T) {
 				t.Errorf("restarted in order %v: node %d has the table %+v, its last one was %+v", order, i+1, now, last[i])
 			}
 			if n == 0 {
-				if _, err := nodetest.Try(t, c.Addr(i), "GET", "greeting"); err == nil || !strings.Contains(err.Error(), "CLUSTERDOWN") {
-					t.Errorf("alone: got %v", err)
-				}
+				nodetest.WantError(t, c.Addr(i), "CLUSTERDOWN", "GET", "greeting")
 				nodetest.WaitFor(t, "the node to say whom it waits for", func() error {
 					if ok, reason := c.Nodes[i].Ready(); ok || !nodetest.ContainsAll(reason, []string{"2 of the 3 voters", "n" + fmt.Sprint(order[1]+1) + " is unreachable"}) {
 						return fmt.Errorf("ready %v: %s", ok, reason)
@@ -135,10 +132,7 @@ func TestClusterSurvivesLeaderStop(t *testing.T) {
 		for _, addr := range c.Addrs() { // only the leader reports it
 			infos = append(infos, nodetest.Do(t, addr, "CODIS.INFO").Text())
 		}
-		if all := strings.Join(infos, "\n"); !nodetest.ContainsAll(all, []string{"degraded", "node " + gone}) {
-			return errors.New(all)
-		}
-		return nil
+		return nodetest.Lacks(strings.Join(infos, "\n"), "degraded", "node "+gone)
 	})
 }
 
@@ -146,10 +140,7 @@ func TestClusterSurvivesLeaderStop(t *testing.T) {
 func TestBadSocketFailsBeforeBootstrap(t *testing.T) {
 	cfg := nodetest.NewConfig(t)
 	cfg.Dir, cfg.Unix = filepath.Join(t.TempDir(), "data"), filepath.Join(t.TempDir(), "none", "socket")
-	node, err := node.Start(t.Context(), cfg, nodetest.Logger(t, "n1"))
-	if err == nil {
-		_ = node.Close(t.Context())
-	}
+	_, err := nodetest.StartNode(t, cfg)
 	if err == nil || !strings.Contains(err.Error(), "--unix") {
 		t.Errorf("got %v", err)
 	}
@@ -162,11 +153,8 @@ func TestPortZero(t *testing.T) {
 	t.Parallel()
 	cfg := nodetest.NewConfig(t)
 	cfg.Addr, cfg.PeerAddr, cfg.HTTPAddr = "127.0.0.1:0", "", ""
-	node, err := node.Start(t.Context(), cfg, nodetest.Logger(t, "n1"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer node.Close(context.Background())
+	node, err := nodetest.StartNode(t, cfg)
+	nodetest.Must(t, err)
 	nodetest.WaitFor(t, "the node to be in its table", func() error {
 		if got := nodetest.Flat(nodetest.Do(t, node.Config.Addr, "CODIS.NODES")); !strings.Contains(got, "addr "+node.Config.Addr+" ") {
 			return fmt.Errorf("node at %s: %s", node.Config.Addr, got)
@@ -181,17 +169,8 @@ func TestSecretAndPassword(t *testing.T) {
 		t.Helper()
 		cfg := nodetest.NewConfig(t)
 		cfg.ID, cfg.Secret, cfg.Password, cfg.Join = id, secret, "letmein", join
-		node, err := node.Start(t.Context(), cfg, nodetest.Logger(t, id))
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() {
-			ctx, cancel := context.WithTimeout(context.Background(), nodetest.Timeout)
-			defer cancel()
-			if err := node.Close(ctx); err != nil {
-				t.Errorf("stop node %s: %v", id, err)
-			}
-		})
+		node, err := nodetest.StartNode(t, cfg)
+		nodetest.Must(t, err)
 		return node
 	}
 	first := start("n1", "hush-hush")
@@ -214,11 +193,7 @@ func TestSecretAndPassword(t *testing.T) {
 		t.Errorf("without the password: got %v, want NOAUTH", err)
 	}
 	ctx := nodetest.Within(t, nodetest.Timeout)
-	client, err := resp.Dial(ctx, resp.ClientOptions{Addr: first.Config.Addr, Password: "letmein"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
+	client := nodetest.Connect(t, resp.ClientOptions{Addr: first.Config.Addr, Password: "letmein"})
 	for _, command := range []string{"CODIS.EXPORT", "CODIS.INFO", "CODIS.HISTORY"} {
 		reply, err := client.Do(ctx, command)
 		if err != nil || strings.Contains(nodetest.Flat(reply), "letmein") || strings.Contains(nodetest.Flat(reply), "hush-hush") {
@@ -234,7 +209,7 @@ func TestReadinessAndMetrics(t *testing.T) {
 	if status, body := nodetest.Get(t, base+"/readyz"); status != http.StatusOK { // otherwise an orchestrator that waits for readiness would never start the second node
 		t.Errorf("without slots: got %d %q", status, body)
 	}
-	nodetest.Form(t, c, []string{resptest.StartRedis(t).Addr})
+	nodetest.Form(t, c.Addrs(), []string{resptest.StartRedis(t).Addr})
 	c.WaitReady(0)
 	for path, want := range map[string]string{
 		"/healthz": "ok", "/readyz": "ready", "/metrics": "go_goroutines",
@@ -266,11 +241,7 @@ func TestClientSeesItsOwnChanges(t *testing.T) {
 	t.Parallel()
 	c := nodetest.NewCluster(t, 2)
 	for i := range c.Nodes {
-		client, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: c.Addr(i), Timeout: resptest.Patience})
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer client.Close()
+		client := nodetest.Connect(t, resp.ClientOptions{Addr: c.Addr(i), Timeout: resptest.Patience})
 		for try := range 50 {
 			events := []string{"KEA", "Kg"}[try%2]
 			if _, err := client.Do(t.Context(), "CODIS.CONFIG", "SET", "notify-keyspace-events", events); err != nil {

@@ -1,7 +1,6 @@
 package cluster_test
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -23,31 +22,23 @@ func TestRecoverCommand(t *testing.T) {
 		nodetest.Do(t, nodes[i%3].Addr, "SET", fmt.Sprintf("key:%d", i), fmt.Sprint(i))
 	}
 	survivor, old := nodes[1], nodes[2]
-	if code, output := nodetest.RunBinary(t, "recover", "--dir", survivor.Dir(), "--yes"); code != 1 || !strings.Contains(output, "another process owns") {
-		t.Errorf("while the node runs: exit code %d, %s", code, output)
-	}
+	nodetest.WantExit(t, 1, "another process owns", "recover", "--dir", survivor.Dir, "--yes")
 	survivor.Stop(nodetest.Within(t, nodetest.Timeout))
-	if code, output := nodetest.RunBinary(t, "recover", "--dir", survivor.Dir(), "--yes"); code != 1 || !strings.Contains(output, "n1 at "+nodes[0].Addr) {
-		t.Errorf("while the others run: exit code %d, %s", code, output)
-	}
+	nodetest.WantExit(t, 1, "n1 at "+nodes[0].Addr, "recover", "--dir", survivor.Dir, "--yes")
 	for _, p := range nodes {
 		p.Kill()
 	}
-	if err := os.RemoveAll(nodes[0].Dir()); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, os.RemoveAll(nodes[0].Dir))
 	// Without --yes, the confirmation prompt reads no input.
-	if code, output := nodetest.RunBinary(t, "recover", "--dir", survivor.Dir()); code != 1 || !strings.Contains(output, "nothing was changed") {
-		t.Errorf("without an answer: exit code %d, %s", code, output)
-	}
-	code, output := nodetest.RunBinary(t, "recover", "--dir", survivor.Dir(), "--yes")
+	nodetest.WantExit(t, 1, "nothing was changed", "recover", "--dir", survivor.Dir)
+	code, output := nodetest.RunBinary(t, "recover", "--dir", survivor.Dir, "--yes")
 	t.Log(output)
 	if code != 0 || !strings.Contains(output, "Removed nodes: n1 at "+nodes[0].Addr) {
 		t.Fatalf("exit code %d, %s", code, output)
 	}
 
 	survivor.Start(t)
-	nodetest.WaitServes(t, survivor)
+	survivor.WaitServes(t)
 	for i := range keys {
 		if got := nodetest.Do(t, survivor.Addr, "GET", fmt.Sprintf("key:%d", i)).Text(); got != fmt.Sprint(i) {
 			t.Errorf("key:%d is %q", i, got)
@@ -57,23 +48,14 @@ func TestRecoverCommand(t *testing.T) {
 		t.Errorf("history: %s", history)
 	}
 
-	old.Spec.Args = old.Spec.Args[:len(old.Spec.Args)-2] // without --join
+	old.DeleteFlag("--join")
 	old.Start(t)
 	old.WaitLog(t, "recovered without this node")
-	nodetest.WaitFor(t, "the old node to end", func() error {
-		select {
-		case <-old.Done():
-			return nil
-		default:
-			return errors.New("it runs")
-		}
-	})
-	if err := os.RemoveAll(old.Dir()); err != nil {
-		t.Fatal(err)
-	}
-	old.Spec.Args = append(old.Spec.Args, "--join", survivor.Addr)
+	nodetest.WaitExit(t, old.Process)
+	nodetest.Must(t, os.RemoveAll(old.Dir))
+	old.Flags = append(old.Flags, "--join", survivor.Addr)
 	old.Start(t)
-	nodetest.WaitServes(t, old)
+	old.WaitServes(t)
 }
 
 // TestExportAndImport imports one cluster's topology into a new cluster, which then serves the same servers and keys.
@@ -91,37 +73,27 @@ func TestExportAndImport(t *testing.T) {
 	if code != 0 {
 		t.Fatal(text)
 	}
-	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, os.WriteFile(file, []byte(text), 0o600))
 	old.Stop(0)
 	// Simulate an old cluster whose epochs are far beyond those of the new one.
 	nodetest.Do(t, master.Addr, "SET", fence.GroupKey, "1000000")
 
 	c := nodetest.NewCluster(t, 1)
-	if code, output := nodetest.RunBinary(t, "import", file, "--dry-run", "--addr", c.Addr(0)); code != 0 || !strings.Contains(output, "would import 2 groups with 3 servers, 1024 slots, 1 settings") {
-		t.Fatalf("dry run: exit code %d, %s", code, output)
-	}
+	nodetest.WantExit(t, 0, "would import 2 groups with 3 servers, 1024 slots, 1 settings", "import", file, "--dry-run", "--addr", c.Addr(0))
 	if code, output := nodetest.RunBinary(t, "import", file, "--addr", c.Addr(0)); code != 0 || !strings.Contains(output, "belonged to another cluster") ||
 		strings.Contains(output, "warning") {
 		t.Fatalf("exit code %d, %s", code, output)
 	}
 	c.WaitReady(0)
-	if code, output := nodetest.RunBinary(t, "group", "promote", "1", replica.Addr, "--addr", c.Addr(0)); code != 0 {
-		t.Errorf("a server of the old cluster can't be promoted: %s", output)
-	}
+	nodetest.WantExit(t, 0, "", "group", "promote", "1", replica.Addr, "--addr", c.Addr(0))
 	// Simulate an import by a version that did not check for leftover epochs.
 	nodetest.Do(t, replica.Addr, "SET", fence.GroupKey, "1000000")
 	nodetest.Do(t, replica.Addr, "SET", string(fence.AppendFenceKey(nil, 1000000)), "1000000")
 	if code, output := nodetest.RunBinary(t, "group", "promote", "1", master.Addr, "--addr", c.Addr(0)); code == 0 || !strings.Contains(output, "then run codis fsck --repair") {
 		t.Errorf("exit code %d, %s", code, output)
 	}
-	if code, output := nodetest.RunBinary(t, "fsck", "--repair", "--addr", c.Addr(0)); code != 0 || !strings.Contains(output, "2 of about 2 keys") {
-		t.Errorf("exit code %d, %s", code, output)
-	}
-	if code, output := nodetest.RunBinary(t, "group", "promote", "1", master.Addr, "--addr", c.Addr(0)); code != 0 {
-		t.Errorf("still blocked after the repair: %s", output)
-	}
+	nodetest.WantExit(t, 0, "2 of about 2 keys", "fsck", "--repair", "--addr", c.Addr(0))
+	nodetest.WantExit(t, 0, "", "group", "promote", "1", master.Addr, "--addr", c.Addr(0))
 	for i := range 100 {
 		if got := nodetest.Do(t, c.Addr(0), "GET", fmt.Sprintf("key:%d", i)).Text(); got != fmt.Sprint(i) {
 			t.Errorf("key:%d is %q", i, got)
@@ -130,7 +102,5 @@ func TestExportAndImport(t *testing.T) {
 	if got := nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "GET", "timeout")); !strings.Contains(got, "7m") {
 		t.Errorf("timeout is %s", got)
 	}
-	if code, output := nodetest.RunBinary(t, "import", file, "--addr", c.Addr(0)); code != 1 || !strings.Contains(output, "2 groups") {
-		t.Errorf("a second time: exit code %d, %s", code, output)
-	}
+	nodetest.WantExit(t, 1, "2 groups", "import", file, "--addr", c.Addr(0))
 }

@@ -15,7 +15,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"codis/admin/config"
-	"codis/admin/node"
 	"codis/admin/node/internal/nodetest"
 	"codis/router/resp/resptest"
 )
@@ -70,9 +69,7 @@ func TestOpenTelemetry(t *testing.T) {
 	server := resptest.StartRedis(t)
 	cfg := nodetest.NewConfig(t)
 	cfg.ID, cfg.OTLP = "n1", config.OTLP{Endpoint: to.URL, TraceSample: 1}
-	c := &nodetest.Cluster{TB: t, Configs: []config.Config{cfg}, Nodes: make([]*node.Node, 1)}
-	c.Start(0)
-	t.Cleanup(func() { c.Stop(0) })
+	c := nodetest.NewClusterOf(t, cfg)
 	nodetest.Do(t, c.Addr(0), "CODIS.GROUP", "ADD", "1", server.Addr)
 	nodetest.Do(t, c.Addr(0), "CODIS.ASSIGN", "AUTO")
 	nodetest.Do(t, c.Addr(0), "SET", "my-key", "my-value")

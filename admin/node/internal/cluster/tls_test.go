@@ -3,7 +3,6 @@ package cluster_test
 import (
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -25,13 +24,9 @@ import (
 func clientTLS(t *testing.T, f secure.Files) *tls.Config {
 	t.Helper()
 	text, err := os.ReadFile(f.CA)
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	pair, err := tls.LoadX509KeyPair(f.Cert, f.Key)
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(text)
 	return &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{pair}}
@@ -45,21 +40,15 @@ func TestTLSForClients(t *testing.T) {
 	files := ca.Issue(t, nil)
 	server := resptest.StartRedis(t)
 	c := &nodetest.Cluster{TB: t}
-	t.Cleanup(func() {
-		for i := range c.Nodes {
-			c.Stop(i)
-		}
-	})
 	add := func(set func(*config.Config)) {
 		cfg := nodetest.NewConfig(t)
 		cfg.ID, cfg.TLS.Files, cfg.TLS.HTTP = fmt.Sprintf("n%d", len(c.Nodes)+1), files, true
 		set(&cfg)
-		c.Configs, c.Nodes = append(c.Configs, cfg), append(c.Nodes, nil)
-		c.Start(len(c.Nodes) - 1)
+		nodetest.Must(t, c.Join(cfg))
 	}
 	add(func(cfg *config.Config) { cfg.TLS.Addr = cfg.Addr })
 	add(func(cfg *config.Config) {
-		cfg.Join, cfg.TLS.Addr, cfg.AllowUnprotected = []string{c.Configs[0].Addr}, "0", true
+		cfg.TLS.Addr, cfg.AllowUnprotected = "0", true
 	})
 	only, both := c.Nodes[0].Config, c.Nodes[1].Config
 	if only.Addr != only.TLS.Addr || both.Addr == both.TLS.Addr {
@@ -84,9 +73,7 @@ func TestTLSForClients(t *testing.T) {
 	if err != nil || strings.TrimSpace(string(out)) != fmt.Sprint(len(value)) {
 		t.Errorf("redis-cli: %s, %v", out, err)
 	}
-	if code, out := nodetest.RunBinary(t, "nodes", "--addr", only.Addr, "--tls", "--cacert", files.CA, "--cert", files.Cert, "--key", files.Key); code != 0 || !strings.Contains(out, "n2") {
-		t.Errorf("codis nodes ends with %d: %s", code, out)
-	}
+	nodetest.WantExit(t, 0, "n2", "nodes", "--addr", only.Addr, "--tls", "--cacert", files.CA, "--cert", files.Cert, "--key", files.Key)
 	if code, out := nodetest.RunBinary(t, "nodes", "--addr", only.Addr, "--tls"); code == 0 || !strings.Contains(out, "is not signed by the system's CA certificates") {
 		t.Errorf("without the authority codis nodes ends with %d: %s", code, out)
 	}
@@ -115,9 +102,7 @@ func TestTLSToServers(t *testing.T) {
 	c := nodetest.NewCluster(t, 1)
 	refused := func(want string, args ...string) {
 		t.Helper()
-		if _, err := nodetest.Try(t, c.Addr(0), args...); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: error %v, want %q in it", args, err, want)
-		}
+		nodetest.WantError(t, c.Addr(0), want, args...)
 	}
 	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "backend-tls", "yes", "backend-tls-ca-cert-file", files.CA)
 	refused("see the settings backend-tls-", "CODIS.GROUP", "ADD", "1", master) // the server requires a client certificate
@@ -145,10 +130,7 @@ func TestTLSToServers(t *testing.T) {
 	nodetest.Do(t, c.Addr(0), "CODIS.GROUP", "ADD", "3", plain.Addr, next)
 	nodetest.Do(t, c.Addr(0), "CODIS.GROUP", "PROMOTE", "3", next)
 	nodetest.WaitFor(t, "the plain server to follow the other one", func() error {
-		if info := plain.Do(t, "INFO", "replication"); !strings.Contains(info, "master_link_status:up") {
-			return errors.New(info)
-		}
-		return nil
+		return nodetest.Lacks(plain.Do(t, "INFO", "replication"), "master_link_status:up")
 	})
 	if got := nodetest.Do(t, c.Addr(0), "GET", "k1").Text(); got != value {
 		t.Errorf("k1 has %d bytes", len(got))

@@ -1,7 +1,6 @@
 package cluster_test
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -26,31 +25,17 @@ func TestJoinToken(t *testing.T) {
 		cfg := nodetest.NewConfig(t)
 		cfg.ID = id
 		set(&cfg)
-		n, err := node.Start(t.Context(), cfg, nodetest.Logger(t, id))
-		if err == nil {
-			t.Cleanup(func() {
-				ctx, cancel := context.WithTimeout(context.Background(), nodetest.Timeout)
-				defer cancel()
-				if err := n.Close(ctx); err != nil {
-					t.Errorf("stop node %s: %v", id, err)
-				}
-			})
-		}
-		return n, err
+		return nodetest.StartNode(t, cfg)
 	}
 	first, err := start("n1", func(c *config.Config) { c.Secret = "hush" })
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	with := func(token string) func(*config.Config) {
 		return func(c *config.Config) { c.Token, c.Join = token, []string{first.Config.Addr} }
 	}
 	mustJoin := func(id string, set func(*config.Config)) *node.Node {
 		t.Helper()
 		n, err := start(id, set)
-		if err != nil {
-			t.Fatal(err)
-		}
+		nodetest.Must(t, err)
 		nodetest.WaitFor(t, id+" to be a voter, and found where it is now", func() error {
 			known := first.Store().State().Nodes[id]
 			if status := n.Store().Status(); !status.Joined || !known.Voter || known.Addr != n.Config.Addr {
@@ -64,12 +49,10 @@ func TestJoinToken(t *testing.T) {
 		return nodetest.Do(t, first.Config.Addr, "CODIS.NODE", "TOKEN", "VALID", valid).Array[1].Text()
 	}
 
-	nodetest.WaitFor(t, "a leader", func() error { _, err := nodetest.Try(t, first.Config.Addr, "CODIS.NODE", "TOKEN"); return err })
+	nodetest.Retry(t, first.Config.Addr, "CODIS.NODE", "TOKEN")
 	short, used := newToken("1s"), newToken("1h")
 	var made admin.Token
-	if err := json.Unmarshal(nodetest.NewAPIClient(t, first).Expect(200, "POST /tokens", `{"valid":"1h"}`), &made); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, json.Unmarshal(nodetest.NewAPIClient(t, first).Expect(200, "POST /tokens", `{"valid":"1h"}`), &made))
 	kept := made.Token
 	over := time.Now().Add(time.Second)
 	second := mustJoin("n2", with(used))
@@ -77,9 +60,7 @@ func TestJoinToken(t *testing.T) {
 	if err != nil || secret.Mode() != 0o600 {
 		t.Fatalf("the secret of the second node: %v, %v", secret, err)
 	}
-	if err := second.Close(nodetest.Within(t, nodetest.Timeout)); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, second.Close(nodetest.Within(t, nodetest.Timeout)))
 	second = mustJoin("n2", func(c *config.Config) { c.Dir = second.Config.Dir })
 	nodetest.Do(t, first.Config.Addr, "CODIS.NODE", "TRANSFER", "n2")
 	nodetest.WaitFor(t, "n2 to lead", func() error {

@@ -1,10 +1,8 @@
 package cluster_test
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
-	"io"
 	"net/http"
 	"strings"
 	"testing"
@@ -74,32 +72,13 @@ func TestUsers(t *testing.T) {
 	expect(ann, "n1", "CODIS.NODES")
 	expect(ann, "NOPERM", "CODIS.ASSIGN", "AUTO")
 	expect(ann, "NOPERM", "CODIS.USERS")
-	web := func(method, path, token string, body any) (int, string) {
-		t.Helper()
-		text, _ := json.Marshal(body)
-		r, err := http.NewRequestWithContext(t.Context(), method, "http://"+c.Configs[0].HTTPAddr+"/api/v1"+path, bytes.NewReader(text))
-		if err != nil {
-			t.Fatal(err)
-		}
-		r.Header.Set("Content-Type", "application/json")
-		if token != "" {
-			r.Header.Set("Authorization", "Bearer "+token)
-		}
-		response, err := http.DefaultClient.Do(r)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer response.Body.Close()
-		got, _ := io.ReadAll(response.Body)
-		return response.StatusCode, string(got)
-	}
-	if code, text := web("POST", "/session", "", map[string]any{"user": "shop", "password": "till", "bearer": true}); code != http.StatusForbidden {
+	if code, text := c.API(0, "", "POST", "/session", map[string]any{"user": "shop", "password": "till", "bearer": true}); code != http.StatusForbidden {
 		t.Errorf("a user without a role logs in: %d %s", code, text)
 	}
-	if code, text := web("POST", "/session", "", map[string]any{"user": "ann", "password": "till", "bearer": true}); code != http.StatusUnauthorized {
+	if code, text := c.API(0, "", "POST", "/session", map[string]any{"user": "ann", "password": "till", "bearer": true}); code != http.StatusUnauthorized {
 		t.Errorf("a wrong password: %d %s", code, text)
 	}
-	code, text := web("POST", "/session", "", map[string]any{"user": "ann", "password": "reader", "bearer": true})
+	code, text := c.API(0, "", "POST", "/session", map[string]any{"user": "ann", "password": "reader", "bearer": true})
 	var session struct{ Token string }
 	if err := json.Unmarshal([]byte(text), &session); err != nil || code != http.StatusOK {
 		t.Fatalf("login: %d %s", code, text)
@@ -108,7 +87,7 @@ func TestUsers(t *testing.T) {
 		method, path string
 		want         int
 	}{{"GET", "/groups", http.StatusOK}, {"GET", "/users", http.StatusForbidden}, {"DELETE", "/groups/1", http.StatusForbidden}} {
-		if code, text := web(tt.method, tt.path, session.Token, nil); code != tt.want {
+		if code, text := c.API(0, session.Token, tt.method, tt.path, nil); code != tt.want {
 			t.Errorf("%s %s: %d %s", tt.method, tt.path, code, text)
 		}
 	}
@@ -132,7 +111,7 @@ func TestUsers(t *testing.T) {
 		}
 		return nil
 	})
-	if code, text := web("GET", "/groups", session.Token, nil); code != http.StatusUnauthorized {
+	if code, text := c.API(0, session.Token, "GET", "/groups", nil); code != http.StatusUnauthorized {
 		t.Errorf("a removed user: %d %s", code, text)
 	}
 	expect(admin, "OK", "ACL", "SETUSER", "eve", "on", ">apple", "+ping", "role:admin")

@@ -31,18 +31,12 @@ func onTerminal(t *testing.T, columns uint16, env []string, args ...string) stri
 	if err == nil {
 		err = unix.IoctlSetWinsize(fd, unix.TIOCSWINSZ, &unix.Winsize{Row: 24, Col: columns})
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	slave, err := os.OpenFile(fmt.Sprintf("/dev/pts/%d", number), os.O_RDWR|unix.O_NOCTTY, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	cmd := exec.CommandContext(nodetest.Within(t, nodetest.Timeout), nodetest.Binary(t), args...)
 	cmd.Stdout, cmd.Env = slave, append([]string{"TERM=xterm"}, env...)
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, cmd.Start())
 	slave.Close()
 	text, _ := io.ReadAll(master) // returns EIO once the last writer has exited
 	if err := cmd.Wait(); err != nil {

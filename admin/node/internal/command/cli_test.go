@@ -28,9 +28,7 @@ func TestGoldenCLI(t *testing.T) {
 	for _, file := range files {
 		t.Run(filepath.Base(file), func(t *testing.T) {
 			want, err := os.ReadFile(file)
-			if err != nil {
-				t.Fatal(err)
-			}
+			nodetest.Must(t, err)
 			var got strings.Builder
 			for line := range strings.Lines(string(want)) {
 				if args, isCommand := strings.CutPrefix(line, "$ "); isCommand {
@@ -38,9 +36,7 @@ func TestGoldenCLI(t *testing.T) {
 				}
 			}
 			if *nodetest.Update {
-				if err := os.WriteFile(file, []byte(got.String()), 0o644); err != nil {
-					t.Fatal(err)
-				}
+				nodetest.Must(t, os.WriteFile(file, []byte(got.String()), 0o644))
 			} else if got.String() != string(want) {
 				t.Errorf("%s: the output has changed (-update records it):\n%s", file, got.String())
 			}

@@ -1,73 +1,34 @@
 package command_test
 
 import (
-	"errors"
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"codis/admin"
 	"codis/admin/node/internal/nodetest"
 	"codis/router/resp/resptest"
+	"codis/testdata/lab"
 )
 
 // demoProcess is a running `codis demo`.
-type demoProcess struct {
-	cmd  *exec.Cmd
-	out  string // file
-	done chan error
-}
+type demoProcess struct{ *nodetest.Command }
 
 func startDemo(tb testing.TB, args ...string) *demoProcess {
-	tb.Helper()
-	d := &demoProcess{out: filepath.Join(tb.TempDir(), "out"), done: make(chan error, 1)}
-	file, err := os.Create(d.out)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	defer file.Close()
-	d.cmd = exec.Command(nodetest.Binary(tb), append([]string{"demo"}, args...)...)
-	d.cmd.Stdout, d.cmd.Stderr = file, file
-	if err := d.cmd.Start(); err != nil {
-		tb.Fatal(err)
-	}
-	go func() { d.done <- d.cmd.Wait() }() // the clean-up kills the process
-	tb.Cleanup(func() { _ = d.cmd.Process.Kill() })
-	return d
-}
-
-func (d *demoProcess) output(tb testing.TB) string {
-	tb.Helper()
-	text, err := os.ReadFile(d.out)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	return string(text)
+	return &demoProcess{nodetest.StartCommand(tb, nodetest.Binary(tb), append([]string{"demo"}, args...)...)}
 }
 
 // waitReady waits for the demo's "ready" line and returns the addresses of its nodes.
 func (d *demoProcess) waitReady(tb testing.TB) (nodes []string) {
 	tb.Helper()
-	nodetest.WaitFor(tb, "the ready line", func() error {
-		select {
-		case err := <-d.done:
-			tb.Fatalf("the demo ended: %v: %s", err, d.output(tb))
-		default:
-		}
-		if !strings.Contains("\n"+d.output(tb), "\nready") {
-			return errors.New(d.output(tb))
-		}
-		return nil
-	})
-	for line := range strings.Lines(d.output(tb)) {
+	d.Await("\nready")
+	for line := range strings.Lines(d.Output()) {
 		if fields := strings.Fields(line); len(fields) > 2 && fields[0] == "node" {
 			nodes = append(nodes, fields[2])
 		}
@@ -75,25 +36,11 @@ func (d *demoProcess) waitReady(tb testing.TB) (nodes []string) {
 	return nodes
 }
 
-// wait waits for the end of the demo, which has been asked to stop.
-func (d *demoProcess) wait(tb testing.TB) error {
-	tb.Helper()
-	select {
-	case err := <-d.done:
-		return err
-	case <-time.After(nodetest.Timeout):
-		tb.Fatalf("the demo still runs: %s", d.output(tb))
-		return nil
-	}
-}
-
 // children returns the IDs of the demo's child processes.
 func (d *demoProcess) children(tb testing.TB) (pids []int) {
 	tb.Helper()
 	paths, err := filepath.Glob("/proc/[0-9]*/stat")
-	if err != nil {
-		tb.Fatal(err)
-	}
+	nodetest.Must(tb, err)
 	for _, path := range paths {
 		text, err := os.ReadFile(path)
 		if err != nil {
@@ -101,11 +48,9 @@ func (d *demoProcess) children(tb testing.TB) (pids []int) {
 		}
 		// pid (name) state parent ...
 		after := strings.Fields(string(text[strings.LastIndexByte(string(text), ')')+1:]))
-		if len(after) > 1 && after[1] == strconv.Itoa(d.cmd.Process.Pid) {
+		if len(after) > 1 && after[1] == strconv.Itoa(d.PID()) {
 			pid, err := strconv.Atoi(filepath.Base(filepath.Dir(path)))
-			if err != nil {
-				tb.Fatal(err)
-			}
+			nodetest.Must(tb, err)
 			pids = append(pids, pid)
 		}
 	}
@@ -138,9 +83,7 @@ func TestDemo(t *testing.T) {
 	}
 	dir, base := t.TempDir(), freeBase(t)
 	busy, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", base+1))
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	d := startDemo(t, "--port", strconv.Itoa(base), "--dir", dir)
 	nodes := d.waitReady(t)
 	busy.Close()
@@ -148,7 +91,7 @@ func TestDemo(t *testing.T) {
 	if !slices.Equal(nodes, want) {
 		t.Errorf("got nodes %q, want %q", nodes, want)
 	}
-	if out := d.output(t); !strings.Contains(out, fmt.Sprintf("port %d is in use: node n2 gets port %d", base+1, base+3)) {
+	if out := d.Output(); !strings.Contains(out, fmt.Sprintf("port %d is in use: node n2 gets port %d", base+1, base+3)) {
 		t.Errorf("got %s, want a word on the busy port", out)
 	}
 	nodetest.Do(t, nodes[0], "SET", "greeting", "hello")
@@ -164,27 +107,20 @@ func TestDemo(t *testing.T) {
 	if len(pids) != 4 || len(servers) != 4 {
 		t.Fatalf("got children %v and servers %v, want the janitor, 3 nodes and 4 servers", pids, servers)
 	}
-	if err := syscall.Kill(servers[0], syscall.SIGKILL); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, syscall.Kill(servers[0], syscall.SIGKILL))
 	nodetest.WaitFor(t, "the server to restart", func() error {
 		if now := demoServers(t, nodes[0]); slices.Contains(now, servers[0]) {
 			return fmt.Errorf("processes %v", now)
 		}
 		return nil
 	})
-	nodetest.WaitFor(t, "a write", func() error {
-		_, err := nodetest.Try(t, nodes[0], "SET", "greeting", "written after a crash")
-		return err
-	})
+	nodetest.Retry(t, nodes[0], "SET", "greeting", "written after a crash")
 	stopDemo(t, d, append(pids, demoServers(t, nodes[0])...))
 
 	if busy, err = net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", base+103)); err != nil {
 		t.Fatal(err)
 	}
-	if code, out := nodetest.RunBinary(t, "demo", "--dir", dir); code != 1 || !strings.Contains(out, fmt.Sprintf("port %d is in use", base+103)) {
-		t.Errorf("with a server's port in use: got exit code %d: %s", code, out)
-	}
+	nodetest.WantExit(t, 1, fmt.Sprintf("port %d is in use", base+103), "demo", "--dir", dir)
 	busy.Close()
 
 	// The demo restarts with its data, and kill -9 leaves no processes behind.
@@ -196,16 +132,14 @@ func TestDemo(t *testing.T) {
 		t.Errorf("the second time: got %q", got)
 	}
 	pids = append(d.children(t), demoServers(t, nodes[0])...)
-	if err := d.cmd.Process.Kill(); err != nil {
-		t.Fatal(err)
-	}
+	d.Kill()
 	waitGone(t, pids)
 }
 
 // demoServers returns the process IDs of the managed servers once all of them are in sync.
 func demoServers(t *testing.T, addr string) (pids []int) {
 	t.Helper()
-	s := nodetest.Site{T: t, Nodes: map[string]*nodetest.Process{"n1": {Addr: addr}}}
+	s := nodetest.Site{T: t, Nodes: map[string]*nodetest.Process{"n1": {Node: &lab.Node{Addr: addr}}}}
 	f := s.Await("all servers to run", func(f admin.Fleet) bool {
 		return f.Settled && !slices.ContainsFunc(nodetest.Attached(f.Machines...), func(v admin.ManagedServer) bool { return v.PID == nil })
 	})
@@ -222,20 +156,10 @@ func stopDemo(t *testing.T, d *demoProcess, pids []int) {
 		args, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 		return strings.Contains(string(args), "--id\x00n3")
 	})]
-	if err := syscall.Kill(victim, syscall.SIGKILL); err != nil {
-		t.Fatal(err)
-	}
-	nodetest.WaitFor(t, "a word on the dead child", func() error {
-		if out := d.output(t); !strings.Contains(out, fmt.Sprintf("(process %d) exited: signal: killed", victim)) {
-			return errors.New(out)
-		}
-		return nil
-	})
-	if err := d.cmd.Process.Signal(os.Interrupt); err != nil {
-		t.Fatal(err)
-	}
-	if err := d.wait(t); err != nil {
-		t.Errorf("interrupted: got %v, want exit code 0; output: %s", err, d.output(t))
+	nodetest.Must(t, syscall.Kill(victim, syscall.SIGKILL))
+	d.Await(fmt.Sprintf("(process %d) exited: signal: killed", victim))
+	if d.Signal(syscall.SIGINT); !d.Succeeded() {
+		t.Errorf("the interrupted demo failed: %s", d.Output())
 	}
 	waitGone(t, pids)
 }
@@ -255,11 +179,8 @@ func TestDemoTemporary(t *testing.T) {
 		if replicas == "0" { // one node cannot manage a replica
 			pids = append(pids, demoServers(t, nodes[0])...)
 		}
-		if err := d.cmd.Process.Signal(signal); err != nil {
-			t.Fatal(err)
-		}
-		if err := d.wait(t); err != nil && signal == syscall.SIGTERM {
-			t.Errorf("got %v", err)
+		if d.Signal(signal); !d.Succeeded() && signal == syscall.SIGTERM {
+			t.Errorf("the demo failed after SIGTERM: %s", d.Output())
 		}
 		waitGone(t, pids)
 		if left, err := filepath.Glob(filepath.Join(os.Getenv("TMPDIR"), "codis-demo-*")); err != nil || len(left) > 0 {

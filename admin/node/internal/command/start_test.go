@@ -2,7 +2,6 @@
 package command_test
 
 import (
-	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -65,9 +64,7 @@ func TestVersionFromBuildInfo(t *testing.T) {
 func TestStartRejectsBadOptions(t *testing.T) {
 	t.Parallel()
 	busy, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	defer busy.Close()
 	running := nodetest.StartProcess(t, "n1")
 	running.WaitReady(t)
@@ -87,9 +84,9 @@ func TestStartRejectsBadOptions(t *testing.T) {
 			[]string{"--addr " + busy.Addr().String(), "in use"}},
 		{"peer port in use", 1, append([]string{"--dir", t.TempDir(), "--peer-addr", busy.Addr().String()}, free...),
 			[]string{"--peer-addr " + busy.Addr().String(), "in use"}},
-		{"directory in use", 1, append([]string{"--dir", running.Dir()}, free...),
-			[]string{running.Dir(), "another process owns this directory"}},
-		{"directory of another node", 1, append([]string{"--dir", other.Dir(), "--id", "n8"}, free...),
+		{"directory in use", 1, append([]string{"--dir", running.Dir}, free...),
+			[]string{running.Dir, "another process owns this directory"}},
+		{"directory of another node", 1, append([]string{"--dir", other.Dir, "--id", "n8"}, free...),
 			[]string{"n9", "n8"}},
 		{"id of a living node", 1, append([]string{"--dir", t.TempDir(), "--id", "n1", "--join", running.Addr}, free...),
 			[]string{"n1"}},
@@ -118,36 +115,22 @@ func TestUnreachableJoinAddress(t *testing.T) {
 		t.Errorf("a node without a table answered %q", reply.Text())
 	}
 	// The node keeps retrying, and joins once the address is served.
-	first := nodetest.StartProcess(t, "n1")
-	first.Kill()
-	for i, arg := range first.Spec.Args {
-		if arg == first.Addr {
-			first.Spec.Args[i] = join
-		}
-	}
+	first := nodetest.NewProcess(t, nodetest.Binary(t), "n1")
 	first.Addr = join
 	first.Start(t)
 	nodetest.WaitFor(t, "the node to join", func() error {
-		if nodes := nodetest.Flat(nodetest.Do(t, p.Addr, "CODIS.NODES")); !nodetest.ContainsAll(nodes, []string{"id n1 ", "id n2 "}) {
-			return errors.New(nodes)
-		}
-		return nil
+		return nodetest.Lacks(nodetest.Flat(nodetest.Do(t, p.Addr, "CODIS.NODES")), "id n1 ", "id n2 ")
 	})
 }
 
 func TestConfigFileAndEnvironment(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "codis.conf")
-	if err := os.WriteFile(file, []byte("# a node\nzone from-file\nlog-format json\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, os.WriteFile(file, []byte("# a node\nzone from-file\nlog-format json\n"), 0o600))
 	t.Setenv("CODIS_ZONE", "from-environment")
 	p := nodetest.StartProcess(t, "n1", "--config", file)
 	p.WaitReady(t)
 	nodetest.WaitFor(t, "the node's zone", func() error { // the node replies before it has bootstrapped its cluster
-		if nodes := nodetest.Flat(nodetest.Do(t, p.Addr, "CODIS.NODES")); !strings.Contains(nodes, "zone from-environment ") {
-			return errors.New(nodes)
-		}
-		return nil
+		return nodetest.Lacks(nodetest.Flat(nodetest.Do(t, p.Addr, "CODIS.NODES")), "zone from-environment ")
 	})
 	if log := p.Log(t); !strings.HasPrefix(log, "{") {
 		t.Errorf("the log is not JSON: %s", log)
@@ -169,10 +152,7 @@ func TestKillNodes(t *testing.T) {
 		nodetest.ChangeSetting(t, other.Addr, fmt.Sprintf("%dmb", 50+i))
 		p.Start(t)
 		p.WaitReady(t)
-		nodetest.WaitFor(t, "a lease", func() error { // before the next node is killed
-			_, err := nodetest.Try(t, p.Addr, "GET", "greeting")
-			return err
-		})
+		nodetest.Retry(t, p.Addr, "GET", "greeting") // before the next node is killed
 		nodetest.WaitFor(t, "the node to catch up", func() error { return nodetest.SameTopology(t, nodetest.AddrsOfProcesses(nodes)) })
 	}
 	// Kill all nodes, and restart them in a different order.
@@ -216,32 +196,17 @@ func TestWipedAndRemovedNodes(t *testing.T) {
 		}
 		return nil
 	})
-	if err := os.RemoveAll(wiped.Dir()); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, os.RemoveAll(wiped.Dir))
 	fresh := nodetest.StartProcess(t, "n4", "--join", nodes[0].Addr+","+nodes[2].Addr)
-	nodetest.WaitFor(t, "the fresh node to serve", func() error {
-		_, err := nodetest.Try(t, fresh.Addr, "GET", "greeting")
-		return err
-	})
-	nodetest.WaitFor(t, "the removal", func() error {
-		_, err := nodetest.Try(t, fresh.Addr, "CODIS.NODE", "REMOVE", "n2")
-		return err
-	})
+	nodetest.Retry(t, fresh.Addr, "GET", "greeting")
+	nodetest.Retry(t, fresh.Addr, "CODIS.NODE", "REMOVE", "n2")
 	addrs := []string{nodes[0].Addr, nodes[2].Addr, fresh.Addr}
-	if err := demo.WaitVoters(nodetest.Within(t, nodetest.Timeout), addrs); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, demo.WaitVoters(nodetest.Within(t, nodetest.Timeout), addrs))
 	// A removed node exits with an explanation, both immediately and on every restart.
 	removed := nodes[2]
 	nodetest.Do(t, fresh.Addr, "CODIS.NODE", "REMOVE", "n3", "FORCE")
 	for range 2 {
-		select {
-		case <-removed.Done():
-		case <-time.After(nodetest.Timeout):
-			t.Fatal("the removed node still runs")
-		}
-		if death := removed.Death(); !nodetest.ContainsAll(death, []string{"exit status 1", "removed from the cluster"}) {
+		if death := nodetest.WaitExit(t, removed.Process); !nodetest.ContainsAll(death, []string{"exit status 1", "removed from the cluster"}) {
 			t.Errorf("got %s", death)
 		}
 		removed.Start(t)
@@ -260,15 +225,8 @@ func TestSignals(t *testing.T) {
 	nodes := nodetest.StartProcesses(t)
 	for i, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT} {
 		p := nodes[i]
-		if err := syscall.Kill(p.PID(), sig); err != nil {
-			t.Fatal(err)
-		}
-		select {
-		case <-p.Done():
-		case <-time.After(nodetest.Timeout):
-			t.Fatalf("%v: the node still runs", sig)
-		}
-		if death := p.Death(); !strings.Contains(death, "exit status 0") {
+		nodetest.Must(t, syscall.Kill(p.PID(), sig))
+		if death := nodetest.WaitExit(t, p.Process); !strings.Contains(death, "exit status 0") {
 			t.Errorf("%v: %s", sig, death)
 		}
 		p.Start(t)
@@ -289,24 +247,18 @@ func TestSIGHUPReloads(t *testing.T) {
 	file, log := filepath.Join(dir, "codis.conf"), filepath.Join(dir, "codis.log")
 	write := func(text string) {
 		t.Helper()
-		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		nodetest.Must(t, os.WriteFile(file, []byte(text), 0o600))
 	}
 	write("password old\n")
 	manager, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: filepath.Join(dir, "notify"), Net: "unixgram"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	defer manager.Close()
 	// awaitState waits until the node sends a state to the service manager.
 	awaitState := func(want string) {
 		t.Helper()
 		buf := make([]byte, 4096)
 		for {
-			if err := manager.SetReadDeadline(time.Now().Add(nodetest.Timeout)); err != nil {
-				t.Fatal(err)
-			}
+			nodetest.Must(t, manager.SetReadDeadline(time.Now().Add(nodetest.Timeout)))
 			n, err := manager.Read(buf)
 			if err != nil {
 				t.Fatalf("the service manager was not told %s: %v", want, err)
@@ -319,7 +271,7 @@ func TestSIGHUPReloads(t *testing.T) {
 		}
 	}
 	p := nodetest.NewProcess(t, nodetest.Binary(t), "n1", "--config", file, "--log-file", log)
-	p.Spec.Env = append(os.Environ(), "NOTIFY_SOCKET="+manager.LocalAddr().String())
+	p.Env = append(os.Environ(), "NOTIFY_SOCKET="+manager.LocalAddr().String())
 	p.Start(t)
 	opens := func(password string) error {
 		client, err := resp.Dial(nodetest.Within(t, nodetest.Timeout), resp.ClientOptions{Addr: p.Addr, Password: password})
@@ -332,12 +284,8 @@ func TestSIGHUPReloads(t *testing.T) {
 	awaitState("READY=1")
 	hangUp := func(want string) {
 		t.Helper()
-		if err := os.Rename(log, log+".1"); err != nil {
-			t.Fatal(err)
-		}
-		if err := syscall.Kill(p.PID(), syscall.SIGHUP); err != nil {
-			t.Fatal(err)
-		}
+		nodetest.Must(t, os.Rename(log, log+".1"))
+		nodetest.Must(t, syscall.Kill(p.PID(), syscall.SIGHUP))
 		nodetest.WaitFor(t, "a new log", func() error {
 			text, err := os.ReadFile(log)
 			if err == nil && !strings.Contains(string(text), want) {

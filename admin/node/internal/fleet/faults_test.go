@@ -22,9 +22,7 @@ func TestManagedLastCopy(t *testing.T) {
 	n := s.Nodes["n1"]
 	s.Install(`cd /; redis-server "$@"; exit $?`) // the server is not a direct child of the node
 	occupied, err := net.Listen("tcp", "127.0.0.1:"+n.Flag("--server-port"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	defer occupied.Close()
 	s.Refuses("scale --groups 1", "needs 2 on different nodes")
 	s.Refuses("scale --groups 1 --replicas 0", "failed to start", "Address already in use")
@@ -55,20 +53,16 @@ func TestManagedLastCopy(t *testing.T) {
 	if adopted := only(); *adopted.PID != *first.PID {
 		t.Fatalf("the server was restarted with its node: %+v", adopted)
 	}
-	if err := syscall.Kill(*first.PID, syscall.SIGKILL); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, syscall.Kill(*first.PID, syscall.SIGKILL))
 	s.Await("a restart", func(f admin.Fleet) bool { return f.Settled && *nodetest.Attached(f.Machines...)[0].PID != *first.PID })
 	wantValue("v")
 	s.Refuses("server recreate 1 --force", "may still have the data")
 
-	if code, out := nodetest.RunBinary(t, "server", "stop", "--dir", n.Dir()); code != 0 || !strings.HasSuffix(out, ": 1\n") {
+	if code, out := nodetest.RunBinary(t, "server", "stop", "--dir", n.Dir); code != 0 || !strings.HasSuffix(out, ": 1\n") {
 		t.Fatalf("server stop: %d, %s", code, out)
 	}
-	if err := os.RemoveAll(s.ServerDir("n1", first)); err != nil {
-		t.Fatal(err)
-	}
-	nodetest.RunBinary(t, "server", "start", "--dir", n.Dir())
+	nodetest.Must(t, os.RemoveAll(s.ServerDir("n1", first)))
+	nodetest.RunBinary(t, "server", "start", "--dir", n.Dir)
 	nodetest.WaitFor(t, "the warning", func() error {
 		if info := nodetest.Do(t, n.Addr, "CODIS.JSON", "CODIS.INFO").Text(); !strings.Contains(info, "group-lost") || strings.Contains(info, "cannot start servers") {
 			return errors.New(info)
@@ -92,8 +86,8 @@ func TestManagedConversionAndReturn(t *testing.T) {
 	s.Run("group add 1 " + external.Addr + " --auth-password own")
 	s.Run("assign 0 1023 1")
 	s.Refuses("scale --groups 1", "--convert")
-	load := nodetest.StartLedger(t, s.Nodes["n3"].Addr)
-	load.Verify()
+	load := startLoad(t, s.Nodes["n3"].Addr)
+	load.verify()
 	s.Run("config set migrate-keys-per-second 1")
 	s.API().Expect(200, "POST /scale", `{"convert":true}`)
 	s.Await("the migration", func(f admin.Fleet) bool { return strings.Contains(fmt.Sprint(f.Activity), "slots done") })
@@ -107,7 +101,7 @@ func TestManagedConversionAndReturn(t *testing.T) {
 		t.Fatalf("after the conversion: %+v, %+v", f, f.Task)
 	}
 	s.Run("config set durability-replicas 1")
-	load.Verify()
+	load.verify()
 
 	all := []string{"n1", "n2", "n3"}
 	drained := nodetest.MasterNode(s.Settled(), all...)
@@ -119,7 +113,7 @@ func TestManagedConversionAndReturn(t *testing.T) {
 	}
 	s.Run("node drain " + drained + " --all")
 	s.Run("node undrain " + drained)
-	load.VerifyFlawless()
+	load.verifyFlawless()
 
 	f := s.Settled()
 	failed := nodetest.MasterNode(f, all...)
@@ -134,7 +128,7 @@ func TestManagedConversionAndReturn(t *testing.T) {
 	if _, err := os.Stat(s.ServerDir(failed, master)); err != nil {
 		t.Errorf("the failed master's data was not kept: %v", err)
 	}
-	load.Verify()
+	load.verify()
 }
 
 // TestManagedScaleRunsMigrationChecks checks that scaling is refused for the same reasons as a rebalance.

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"codis/admin"
 	"codis/admin/fleet/supervisor"
@@ -14,6 +15,7 @@ import (
 	"codis/migrate/fence"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
+	"codis/testdata/lab/ledger"
 )
 
 // TestManagedLifecycle scales, upgrades, repairs and power-cycles a cluster under a verified write load, with one command per task.
@@ -37,15 +39,15 @@ func TestManagedLifecycle(t *testing.T) {
 	s.Refuses("scale --groups 5 --replicas 1", "no room for 1 ", "--servers")
 	s.Run("scale --groups 2 --replicas 1")
 	wantServers(4)
-	load := nodetest.StartLedger(t, s.Nodes["n1"].Addr)
-	load.Verify()
+	load := startLoad(t, s.Nodes["n1"].Addr)
+	load.verify()
 
 	s.Add(3)
 	s.Run("scale --groups 3")
 	if len(nodetest.MachineOf(wantServers(6), "n4").Servers) == 0 {
 		t.Fatal("the new node has no server")
 	}
-	load.VerifyFlawless()
+	load.verifyFlawless()
 
 	s.Install(`exec "` + newer + `" "$@"`)
 	s.Run("server restart")
@@ -62,21 +64,19 @@ func TestManagedLifecycle(t *testing.T) {
 	s.Install(`exec "` + newer + `" "$@"`)
 	// With everysec, Redis postpones AOF writes while the disk is busy, so that even kill -9 can lose them.
 	s.Run("server config set appendfsync always")
-	load.VerifyFlawless()
+	load.verifyFlawless()
 
 	s.Run("config set server-replace-after 2s")
 	victim := nodetest.MasterNode(s.Settled(), "n2", "n3", "n4")
 	s.PowerOff(victim)
-	if err := os.RemoveAll(s.Nodes[victim].Dir()); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, os.RemoveAll(s.Nodes[victim].Dir))
 	s.Await("redundancy to return", func(f admin.Fleet) bool {
 		return f.Settled && len(nodetest.Attached(nodetest.MachineOf(f, victim))) == 0
 	})
 	wantServers(6)
 	s.Run("config reset server-replace-after")
 	s.Run("node remove " + victim)
-	load.Verify()
+	load.verify()
 
 	// Copies can be ordered only by a heartbeat that follows the last AOF rewrite.
 	beats := map[string]string{}
@@ -96,13 +96,38 @@ func TestManagedLifecycle(t *testing.T) {
 			t.Errorf("server %s restarted with appendfsync %s", v.Addr, got)
 		}
 	}
-	load.Verify()
+	load.verify()
 
 	s.Run("scale --groups 2")
 	for _, m := range wantServers(4).Machines {
-		if dirs, _ := filepath.Glob(filepath.Join(supervisor.Root(s.Nodes[m.Node].Dir()), "*", "redis.conf")); len(dirs) != len(m.Servers) {
+		if dirs, _ := filepath.Glob(filepath.Join(supervisor.Root(s.Nodes[m.Node].Dir), "*", "redis.conf")); len(dirs) != len(m.Servers) {
 			t.Errorf("node %s has %q for %d servers", m.Node, dirs, len(m.Servers))
 		}
 	}
-	load.VerifyFlawless()
+	load.verifyFlawless()
+}
+
+// steadyLoad writes distinct keys through one node, slowly enough to leave CPU time for other tests.
+type steadyLoad struct {
+	*nodetest.Load
+	addr string
+}
+
+func startLoad(t *testing.T, addr string) steadyLoad {
+	return steadyLoad{nodetest.StartLoad(t, ledger.Load{Clients: 1, Command: nodetest.Increment(0), Interval: 10 * time.Millisecond}, addr), addr}
+}
+
+// verify waits for a run of successful writes, and checks all writes so far. It discards earlier errors.
+func (l steadyLoad) verify() {
+	for l.AwaitWrites(30); l.TakeFailures() != nil; {
+		l.AwaitWrites(30)
+	}
+	l.Verify(l.addr)
+}
+
+// verifyFlawless is like verify, but requires that no write has failed since the last call.
+func (l steadyLoad) verifyFlawless() {
+	l.AwaitWrites(30)
+	l.WantNoFailures()
+	l.Verify(l.addr)
 }

@@ -18,9 +18,7 @@ import (
 
 func damage(t *testing.T, p *nodetest.Process, file string) {
 	t.Helper()
-	if err := os.WriteFile(filepath.Join(p.Dir(), file), []byte(strings.Repeat("garbage ", 4096)), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, os.WriteFile(filepath.Join(p.Dir, file), []byte(strings.Repeat("garbage ", 4096)), 0o600))
 }
 
 // followRecoveryPage runs the steps of recovery.md. The nodes start in reverse order, so the recovered n1 is the last.
@@ -36,7 +34,7 @@ func followRecoveryPage(s *nodetest.Site) {
 				p.Start(s.T)
 			default:
 				args := strings.Fields(block[2])[1:]
-				args[slices.Index(args, "/var/lib/codis")] = p.Dir()
+				args[slices.Index(args, "/var/lib/codis")] = p.Dir
 				code, out := nodetest.RunBinary(s.T, args...)
 				if s.T.Logf("%s: %s\n%s", id, block[2], out); code != 0 {
 					s.T.FailNow()
@@ -54,19 +52,15 @@ func TestManagedQuorumRecovery(t *testing.T) {
 	s.Fill()
 	before := s.Settled()
 	n2, n3 := s.Nodes["n2"], s.Nodes["n3"]
-	if code, out := nodetest.RunBinary(t, "node", "reset", "--dir", n2.Dir(), "--yes"); code != 1 || !strings.Contains(out, "stop the node first") {
-		t.Fatalf("a reset while the node runs: exit code %d, %s", code, out)
-	}
+	nodetest.WantExit(t, 1, "stop the node first", "node", "reset", "--dir", n2.Dir, "--yes")
 	for _, p := range []*nodetest.Process{n2, n3} {
 		p.Kill()
 		damage(t, p, "raft.db")
 	}
-	if code, out := nodetest.RunBinary(t, n2.Spec.Args...); code != 1 || !strings.Contains(out, "codis node reset --dir") || strings.Contains(out, "delete") {
+	if code, out := nodetest.RunBinary(t, n2.Args()...); code != 1 || !strings.Contains(out, "codis node reset --dir") || strings.Contains(out, "delete") {
 		t.Fatalf("a start with a damaged log: exit code %d, %s", code, out)
 	}
-	if code, out := nodetest.RunBinary(t, "node", "reset", "--dir", n2.Dir()); code != 1 || !strings.Contains(out, "nothing was changed") {
-		t.Fatalf("a reset without --yes: exit code %d, %s", code, out)
-	}
+	nodetest.WantExit(t, 1, "nothing was changed", "node", "reset", "--dir", n2.Dir)
 	n3.SetFlag("--id", "renamed")
 	followRecoveryPage(s)
 	s.VerifyNotRestarted(before)
@@ -86,9 +80,7 @@ func TestManagedRecoveryWithLostMachines(t *testing.T) {
 	s.Run("scale --groups 1 --replicas 1")
 	s.PowerOff("n1", "n2", "n3")
 	n1 := s.Nodes["n1"]
-	if code, out := nodetest.RunBinary(t, "recover", "--dir", n1.Dir(), "--yes"); code != 0 {
-		t.Fatal(out)
-	}
+	nodetest.WantExit(t, 0, "", "recover", "--dir", n1.Dir, "--yes")
 	n1.SetFlag("--servers", "1")
 	n1.Start(t)
 	s.Await("the servers to be probed and awaited", func(f admin.Fleet) bool {
@@ -99,11 +91,8 @@ func TestManagedRecoveryWithLostMachines(t *testing.T) {
 	s.Run("node remove n2")
 	s.Refuses("server recreate 1 --force", "node remove n3")
 	s.Run("config set server-replace-after 1s")
-	nodetest.WaitFor(t, "permission to recreate the group", func() error {
-		_, err := nodetest.Try(t, n1.Addr, "CODIS.SERVER", "RECREATE", "1", "FORCE")
-		return err
-	})
-	nodetest.WaitServes(t, n1)
+	nodetest.Retry(t, n1.Addr, "CODIS.SERVER", "RECREATE", "1", "FORCE")
+	n1.WaitServes(t)
 }
 
 // TestWipedMachineIsNotAwaited restarts a machine with an empty disk, and therefore with a new generated node ID.
@@ -115,11 +104,9 @@ func TestWipedMachineIsNotAwaited(t *testing.T) {
 	nodetest.WaitResult(t, s.Nodes["n1"].Addr, "codis_voters:n1,n2,n3", "CODIS.INFO")
 	s.PowerOff("n3")
 	n3 := s.Nodes["n3"]
-	if err := os.RemoveAll(n3.Dir()); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, os.RemoveAll(n3.Dir))
 	n3.SetFlag("--id", "")
-	n3.Spec.Args = append(n3.Spec.Args, "--bootstrap-expect", "2")
+	n3.Flags = append(n3.Flags, "--bootstrap-expect", "2")
 	n3.Start(t)
 	s.VerifyIntact(s.Await("a new replica", func(f admin.Fleet) bool { return f.Settled && nodetest.MachineOf(f, "n3").Node == "" }))
 }
@@ -144,10 +131,7 @@ func TestManagedServersFollowTheirNode(t *testing.T) {
 	}
 	move(n3, "127.0.0.3")
 	nodetest.WaitFor(t, "the new address", func() error {
-		if nodes := nodetest.Flat(nodetest.Do(t, s.Nodes["n1"].Addr, "CODIS.NODES")); !strings.Contains(nodes, n3.Addr) {
-			return errors.New(nodes)
-		}
-		return nil
+		return nodetest.Lacks(nodetest.Flat(nodetest.Do(t, s.Nodes["n1"].Addr, "CODIS.NODES")), n3.Addr)
 	})
 	s.Await("n3 to report", func(f admin.Fleet) bool { return nodetest.MachineOf(f, "n3").Up })
 	s.Run("scale --groups 2 --replicas 0")
@@ -195,9 +179,7 @@ func TestManagedDirectoryIsAdopted(t *testing.T) {
 
 	s.PowerOff(owner)
 	damage(t, s.Nodes[owner], "raft.db")
-	if code, out := nodetest.RunBinary(t, "node", "reset", "--dir", s.Nodes[owner].Dir(), "--yes"); code != 0 {
-		t.Fatal(out)
-	}
+	nodetest.WantExit(t, 0, "", "node", "reset", "--dir", s.Nodes[owner].Dir, "--yes")
 	s.Nodes[owner].Start(t)
 	s.VerifyIntact(before)
 
@@ -215,12 +197,10 @@ func TestManagedDirectoryIsAdopted(t *testing.T) {
 
 	s.Run("config set server-automation no") // otherwise a replica without a directory is replaced immediately
 	s.Nodes[spare].Stop(nodetest.Within(t, nodetest.Timeout))
-	if _, err := supervisor.Stop(nodetest.Within(t, nodetest.Timeout), s.Nodes[owner].Dir()); err != nil {
+	if _, err := supervisor.Stop(nodetest.Within(t, nodetest.Timeout), s.Nodes[owner].Dir); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(os.RemoveAll(copied), os.Rename(original, copied)); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, errors.Join(os.RemoveAll(copied), os.Rename(original, copied)))
 	s.Nodes[spare].Start(t)
 	s.Await("the adoption", func(f admin.Fleet) bool { return len(nodetest.MachineOf(f, spare).Servers) == 1 })
 	s.VerifyIntact(before)

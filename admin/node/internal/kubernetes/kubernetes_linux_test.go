@@ -22,6 +22,7 @@ import (
 	"codis/admin/fleet/supervisor"
 	"codis/admin/node/internal/nodetest"
 	"codis/router/resp/resptest"
+	"codis/testdata/lab"
 )
 
 // TestKubernetesManifest runs the manifest's commands with its environment. Each pod is a directory and a loopback address.
@@ -44,9 +45,7 @@ func TestKubernetesManifest(t *testing.T) {
 		t.Fatalf("the pod did not hand over its master:\n%s", history)
 	}
 	pods[0].Stop(t.Context())
-	if err := os.RemoveAll(k.volume(0)); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, os.RemoveAll(k.volume(0)))
 	k.start(0)
 	k.settle()
 	if got := k.exec(0, client+"EXISTS $(seq 200)"); got != "100\n" {
@@ -118,13 +117,11 @@ func newKubelet(t *testing.T) *kubelet {
 		}
 	}
 	for _, key := range regexp.MustCompile(`--from-literal=([a-z-]+)=`).FindAllStringSubmatch(k.manifest, -1) {
-		if err := os.WriteFile(filepath.Join(k.dir, key[1]), []byte(key[1]+"-value-of-the-test"), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		nodetest.Must(t, os.WriteFile(filepath.Join(k.dir, key[1]), []byte(key[1]+"-value-of-the-test"), 0o600))
 	}
 	t.Cleanup(func() {
 		k.processes.Close(t.Context()) // the context is already canceled, so this kills the processes
-		nodetest.StopServers(t, k.volume(0), k.volume(1), k.volume(2))
+		nodetest.Must(t, errors.Join(lab.StopServers(k.volume(0)), lab.StopServers(k.volume(1)), lab.StopServers(k.volume(2))))
 	})
 	return k
 }
@@ -149,9 +146,7 @@ func (k *kubelet) spec(pod int, c container, command []string) child.Spec {
 		value := strings.NewReplacer(references...).Replace(v.Value) + fields[v.From["fieldRef"]["fieldPath"]]
 		if key := v.From["secretKeyRef"]["key"]; key != "" {
 			secret, err := os.ReadFile(filepath.Join(k.dir, key))
-			if err != nil {
-				k.Fatal(err)
-			}
+			nodetest.Must(k, err)
 			value = string(secret)
 		}
 		references = append(references, "$("+v.Name+")", value)
@@ -167,9 +162,7 @@ func (k *kubelet) start(pod int) *child.Process {
 	s := k.spec(pod, k.node, slices.Concat(k.node.Command, k.node.Args))
 	s.OnEnd = func(p *child.Process) { k.Log(p.Death()) }
 	p, err := k.processes.Start(s)
-	if err != nil {
-		k.Fatal(err)
-	}
+	nodetest.Must(k, err)
 	return p
 }
 

@@ -2,91 +2,18 @@
 package load_test
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"codis/admin/node/internal/nodetest"
 	"codis/raftstore/topology"
-	"codis/router/resp"
 	"codis/router/resp/resptest"
+	"codis/testdata/lab"
+	"codis/testdata/lab/ledger"
 )
-
-// counters are clients that count, each its own keys, and dial again where a node
-// fails them.
-type counters struct {
-	stop   atomic.Bool
-	wg     sync.WaitGroup
-	counts []atomic.Int64
-	// gap is the longest time between two acknowledged writes of a client.
-	gap    []time.Duration
-	errors []error
-}
-
-// count starts clients at the given nodes.
-func count(tb testing.TB, c *nodetest.Cluster, workers int, nodes ...int) *counters {
-	tb.Helper()
-	n := &counters{counts: make([]atomic.Int64, workers), gap: make([]time.Duration, workers), errors: make([]error, workers)}
-	for w := range workers {
-		addr := c.Addr(nodes[w%len(nodes)])
-		n.wg.Go(func() {
-			var client *resp.Client
-			last := time.Now()
-			for !n.stop.Load() {
-				var err error
-				if client == nil {
-					if client, err = resp.Dial(context.Background(), resp.ClientOptions{Addr: addr, Timeout: nodetest.Timeout}); err != nil {
-						time.Sleep(5 * time.Millisecond) // the node may be gone
-						client = nil
-						continue
-					}
-				}
-				_, err = client.Do(context.Background(), "INCR", fmt.Sprint("count", w))
-				if err != nil {
-					n.errors[w] = err
-					client.Close()
-					client = nil
-					continue
-				}
-				n.counts[w].Add(1)
-				n.gap[w] = max(n.gap[w], time.Since(last))
-				last = time.Now()
-			}
-			if client != nil {
-				client.Close()
-			}
-		})
-	}
-	tb.Cleanup(func() { n.stop.Store(true); n.wg.Wait() })
-	return n
-}
-
-// awaitProgress waits until every client has counted on for a while.
-func (n *counters) awaitProgress(tb testing.TB) {
-	tb.Helper()
-	const some = 100
-	for w := range n.counts {
-		begin := n.counts[w].Load()
-		nodetest.WaitFor(tb, "progress of the load", func() error {
-			if got := n.counts[w].Load() - begin; got < some {
-				return fmt.Errorf("client %d: %d writes", w, got)
-			}
-			return nil
-		})
-	}
-}
-
-func (n *counters) end() time.Duration {
-	n.stop.Store(true)
-	n.wg.Wait()
-	return slices.Max(n.gap)
-}
 
 // TestMasterChanges has deadlines, so it does not run in parallel with other tests. Its subtests mostly wait, and run concurrently.
 func TestMasterChanges(t *testing.T) {
@@ -109,11 +36,11 @@ func switchoversUnderLoad(t *testing.T) {
 	servers := nodetest.Replicated(t, 2)
 	c := nodetest.NewCluster(t, 3, nodetest.AddrsOf(servers))
 	bound := topology.Settings{}.Duration("hold-deadline") // the default; relaxTimeouts has raised the actual setting
-	load := count(t, c, 6, 0, 1, 2)
+	load := nodetest.StartLoad(t, ledger.Load{Clients: 6, Command: nodetest.Increment(1)}, c.Addrs()...)
 	stalled := watchStall(t).during()
 	var pauses []string
 	for round := range 6 {
-		load.awaitProgress(t)
+		load.AwaitWrites(100)
 		to := servers[(round+1)%len(servers)].Addr
 		reply := nodetest.Promote(t, c.Addr(round%3), to)
 		pauses = append(pauses, reply.Array[1].Text())
@@ -122,20 +49,16 @@ func switchoversUnderLoad(t *testing.T) {
 		}
 		nodetest.WaitGroup(t, c, 0, "the switchover", func(g topology.Group) bool { return g.Master == to && g.Promotion == nil && len(g.Forks) == 0 })
 	}
-	gap := load.end()
+	load.Stop()
+	gap := load.LongestGap()
 	still := stalled()
 	t.Logf("%s; the longest wait of a client was %s; the machine stalled for %s", strings.Join(pauses, ", "), gap, still)
 	if gap > bound+still+elections(still)*electionTime {
 		t.Errorf("a client waited %s, the promise is %s, and the machine stalled for %s", gap, bound, still)
 	}
-	for w := range load.counts {
-		want := load.counts[w].Load()
-		if err := load.errors[w]; err != nil {
-			t.Errorf("client %d: %v", w, err)
-		}
-		if got := nodetest.Do(t, c.Addr(w%3), "GET", fmt.Sprint("count", w)).Text(); got != fmt.Sprint(want) {
-			t.Errorf("client %d: got %s, %d increments were acknowledged", w, got, want)
-		}
+	load.WantNoFailures()
+	for _, addr := range c.Addrs() {
+		load.Verify(addr)
 	}
 }
 
@@ -144,9 +67,9 @@ func failoverUnderLoad(t *testing.T, hangs bool) {
 	servers := nodetest.Replicated(t, 1)
 	c := nodetest.NewCluster(t, 3, nodetest.AddrsOf(servers))
 	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "busy-after", topology.Settings{}.Duration("down-after").String())
-	load := count(t, c, 4, 1, 2)
+	load := nodetest.StartLoad(t, ledger.Load{Clients: 4, Command: nodetest.Increment(1)}, c.Addr(1), c.Addr(2))
 	machine := watchStall(t)
-	load.awaitProgress(t)
+	load.AwaitWrites(100)
 	begin, stalled := time.Now(), machine.during()
 	if hangs {
 		servers[0].Pause(t)
@@ -155,8 +78,9 @@ func failoverUnderLoad(t *testing.T, hangs bool) {
 	}
 	g := nodetest.WaitGroup(t, c, 1, "the failover", func(g topology.Group) bool { return g.Master == servers[1].Addr && g.Promotion == nil })
 	took := time.Since(begin)
-	load.awaitProgress(t)
-	gap := load.end()
+	load.AwaitWrites(100)
+	load.Stop()
+	gap := load.LongestGap()
 	bound := topology.Settings{}.Duration("down-after") + 2*time.Second
 	still := stalled()
 	t.Logf("took %s, the longest wait of a client was %s; the machine stalled for %s", took, gap, still)
@@ -186,7 +110,7 @@ func failoverWithANode(t *testing.T, leads bool) {
 	t.Helper()
 	nodes := nodetest.StartProcesses(t)
 	// startProcesses creates groups without replicas.
-	g := firstMaster(t, nodes[0].Addr)
+	g := lab.Field(nodetest.Do(t, nodes[0].Addr, "CODIS.GROUPS").Array[0], "master").Text()
 	replica := resptest.StartRedis(t, "--repl-diskless-sync-delay", "0")
 	nodetest.Do(t, nodes[0].Addr, "CODIS.GROUP", "ATTACH", "1", replica.Addr)
 	dies, other := (&leaderKiller{T: t, nodes: nodes}).leader()
@@ -205,10 +129,7 @@ func failoverWithANode(t *testing.T, leads bool) {
 	nodetest.Do(t, g, "CONFIG", "SET", "save", "") // no snapshot on shutdown
 	_, _ = nodetest.Try(t, g, "SHUTDOWN", "NOSAVE", "NOW")
 	dies.Kill()
-	nodetest.WaitFor(t, "a write", func() error {
-		_, err := nodetest.Try(t, other.Addr, "SET", key, "w")
-		return err
-	})
+	nodetest.Retry(t, other.Addr, "SET", key, "w")
 	took, still := time.Since(begin), stalled()
 	t.Logf("writes again after %s; the machine stalled for %s", took, still)
 	if got := nodetest.Do(t, replica.Addr, "GET", key).Text(); got != "w" {
@@ -224,17 +145,4 @@ func failoverWithANode(t *testing.T, leads bool) {
 	if took > limit {
 		t.Errorf("it took %s, the promise is %s, and the machine stalled for %s", took, bound, still)
 	}
-}
-
-// firstMaster returns the address of the master of group 1.
-func firstMaster(tb testing.TB, addr string) string {
-	tb.Helper()
-	row := nodetest.Do(tb, addr, "CODIS.GROUPS").Array[0].Array
-	for i := 0; i+1 < len(row); i += 2 {
-		if row[i].Text() == "master" {
-			return row[i+1].Text()
-		}
-	}
-	tb.Fatal("CODIS.GROUPS names no master")
-	return ""
 }

@@ -5,62 +5,14 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"codis/admin/node/internal/nodetest"
 	"codis/raftstore/topology"
 	"codis/router/resp"
+	"codis/testdata/lab/ledger"
 )
-
-// increments are clients that count, each its own key of the slots that move. An
-// increment without an answer may have been made or not.
-type increments struct {
-	stop  atomic.Bool
-	ended sync.WaitGroup
-	// acked and unknown are by client; they are read when all have ended.
-	acked, unknown []int64
-}
-
-func incrementKey(client int) string { return fmt.Sprintf("increments:%d", client) }
-
-func startIncrements(tb testing.TB, clients int, addrs []string) *increments {
-	n := &increments{acked: make([]int64, clients), unknown: make([]int64, clients)}
-	for i := range clients {
-		n.ended.Go(func() {
-			for promotion := i; !n.stop.Load(); promotion++ {
-				n.talk(tb, i, addrs[promotion%len(addrs)])
-			}
-		})
-	}
-	tb.Cleanup(n.end)
-	return n
-}
-
-// talk counts at a node until that fails.
-func (n *increments) talk(tb testing.TB, client int, addr string) {
-	c, err := resp.Dial(tb.Context(), resp.ClientOptions{Addr: addr, Timeout: nodetest.Timeout})
-	if err != nil {
-		time.Sleep(5 * time.Millisecond) // the node may be gone; the next one is tried
-		return
-	}
-	defer c.Close()
-	for !n.stop.Load() {
-		if _, err := c.Do(tb.Context(), "INCR", incrementKey(client)); err != nil {
-			n.unknown[client]++
-			return
-		}
-		n.acked[client]++
-		time.Sleep(time.Millisecond) // the processors are for the move
-	}
-}
-
-func (n *increments) end() {
-	n.stop.Store(true)
-	n.ended.Wait()
-}
 
 // leaderKiller is a cluster of processes whose leader is killed during migration jobs.
 type leaderKiller struct {
@@ -117,9 +69,7 @@ func (k *leaderKiller) eachKey(addr string, do func(c *resp.Client, db, i int) e
 			k.Fatal(err)
 		}
 		for i := range killKeys {
-			if err := do(c, db, i); err != nil {
-				k.Fatal(err)
-			}
+			nodetest.Must(k, do(c, db, i))
 		}
 	}
 }
@@ -235,18 +185,14 @@ func TestLeaderKilledAtEachMigrationStep(t *testing.T) {
 		nodetest.Do(t, addrs[0], "CODIS.CONFIG", "SET", setting[0], setting[1])
 	}
 	k.finish(addrs[0], k.begin(addrs[0], 0)) // move all slots to one group first
-	load := startIncrements(t, 4, addrs)
+	load := nodetest.StartLoad(t, ledger.Load{Clients: 4, Command: nodetest.Increment(1), Interval: time.Millisecond}, addrs...)
 	for _, step := range killSteps {
 		k.killAt(step)
 	}
-	load.end()
+	load.Stop()
 	nodetest.RelaxTimeouts(t, addrs[0])
-	for i := range load.acked {
-		got, err := strconv.ParseInt(nodetest.Do(t, addrs[i%3], "GET", incrementKey(i)).Text(), 10, 64)
-		if err != nil || got < load.acked[i] || got > load.acked[i]+load.unknown[i] {
-			t.Errorf("client %d: got %d (%v), %d increments were acknowledged, of %d the outcome is unknown", i, got, err, load.acked[i], load.unknown[i])
-		}
-		t.Logf("client %d: %d increments", i, got)
+	for _, addr := range addrs {
+		load.Verify(addr)
 	}
 	k.eachKey(addrs[2], func(c *resp.Client, db, i int) error {
 		_, read, want := keyCommands(db, i)

@@ -1,70 +1,40 @@
 package load_test
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 
 	"codis/admin/node/internal/nodetest"
 	"codis/raftstore/topology"
-	"codis/router/resp"
 	"codis/router/resp/resptest"
+	"codis/testdata/lab/ledger"
 )
+
+// startSharedCounters starts clients on all nodes that step through the same keys with a stride.
+func startSharedCounters(t *testing.T, c *nodetest.Cluster, clients, keys, stride int) *nodetest.Load {
+	command := func(client, i int) []string { return []string{"INCR", fmt.Sprint("n", (client+i*stride)%keys)} }
+	return nodetest.StartLoad(t, ledger.Load{Clients: clients, Command: command}, c.Addrs()...)
+}
 
 // TestSlotsMigrateUnderLoad migrates slots in both directions while clients increment counters through every node. No client may
 // see an error, every acknowledged increment must survive, and the emptied group must have no keys.
 func TestSlotsMigrateUnderLoad(t *testing.T) {
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
 	c := nodetest.NewCluster(t, 3, []string{one.Addr}, []string{two.Addr})
-	const keys, workers = 3000, 6
-	for i := range keys {
+	for i := range 200 { // the load creates the other keys
 		nodetest.Do(t, c.Addr(0), "SET", fmt.Sprint("n", i), "0")
-		if i > 200 { // most keys are made faster
-			break
-		}
 	}
-	var stop atomic.Bool
-	var wg sync.WaitGroup
-	counts := make([][keys]int64, workers)
-	for w := range workers {
-		client, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: c.Addr(w % 3), Timeout: nodetest.Timeout})
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { client.Close() })
-		wg.Go(func() {
-			for i := w; !stop.Load(); i = (i + 7) % keys {
-				if _, err := client.Do(context.Background(), "INCR", fmt.Sprint("n", i)); err != nil {
-					t.Errorf("INCR n%d: %v", i, err)
-					return
-				}
-				counts[w][i]++
-			}
-		})
-	}
+	load := startSharedCounters(t, c, 6, 3000, 7)
 	for round, m := range []topology.SlotMove{{Start: 0, End: 511, From: 1, To: 2}, {Start: 0, End: 1023, From: 2, To: 1}} {
 		nodetest.RunJob(t, c, m)
 		t.Logf("round %d done", round)
 	}
-	stop.Store(true)
-	wg.Wait()
-	for i := range keys {
-		var want int64
-		for w := range workers {
-			want += counts[w][i]
-		}
-		key := fmt.Sprint("n", i)
-		got := nodetest.Do(t, c.Addr(i%3), "GET", key).Text()
-		if want == 0 && got == "" {
-			continue
-		}
-		if got != fmt.Sprint(want) {
-			t.Errorf("%s: got %s, %d increments were acknowledged", key, got, want)
-		}
+	load.Stop()
+	load.WantNoFailures()
+	for _, addr := range c.Addrs() {
+		load.Verify(addr)
 	}
 	if n := nodetest.ClientKeys(t, two); n != 0 {
 		t.Errorf("%d keys are left at group 2: %v", n, nodetest.Do(t, two.Addr, "KEYS", "*").Strings())
@@ -75,7 +45,7 @@ func TestSlotsMigrateUnderLoad(t *testing.T) {
 // orphan either moves before a client creates a key with its name, or stays behind. No acknowledged increment may be lost in either
 // case.
 func TestRescueUnderLoad(t *testing.T) {
-	const keys, workers, orphan = 30_000, 3, 1_000_000
+	const keys, orphan = 30_000, 1_000_000
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
 	for i, server := range []*resptest.Server{one, two} {
 		nodetest.Do(t, server.Addr, "EVAL", "for i=ARGV[1],ARGV[2]-1,2 do redis.call('SET','n'..i,ARGV[3]) end", "0", fmt.Sprint(i), fmt.Sprint(keys), fmt.Sprint(orphan))
@@ -84,25 +54,7 @@ func TestRescueUnderLoad(t *testing.T) {
 	if text := nodetest.Flat(nodetest.Do(t, c.Addr(1), "CODIS.FSCK")); strings.Count(text, "orphans") != 2 {
 		t.Fatalf("before: %s", text)
 	}
-	var stop atomic.Bool
-	var wg sync.WaitGroup
-	counts := make([][keys]int64, workers)
-	for w := range workers {
-		client, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: c.Addr(w), Timeout: nodetest.Timeout})
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { client.Close() })
-		wg.Go(func() { // ended by stop
-			for i := w; !stop.Load(); i = (i + 7001) % keys {
-				if _, err := client.Do(context.Background(), "INCR", fmt.Sprint("n", i)); err != nil {
-					t.Errorf("INCR n%d: %v", i, err)
-					return
-				}
-				counts[w][i]++
-			}
-		})
-	}
+	load := startSharedCounters(t, c, 3, keys, 7001)
 	rescued, stayed := int64(0), int64(0)
 	nodetest.WaitFor(t, "the end of the rescue", func() (err error) { // after a leader change, the next attempt continues the rescue
 		for _, row := range nodetest.Do(t, c.Addr(1), "CODIS.FSCK", "REPAIR", "RESCUE").Array {
@@ -113,8 +65,8 @@ func TestRescueUnderLoad(t *testing.T) {
 		}
 		return err
 	})
-	stop.Store(true)
-	wg.Wait()
+	load.Stop()
+	load.WantNoFailures()
 	if rescued == 0 || stayed == 0 {
 		t.Errorf("%d came home, %d stayed: the test needs both", rescued, stayed)
 	}
@@ -124,11 +76,9 @@ func TestRescueUnderLoad(t *testing.T) {
 	}
 	mget := append([]string{"MGET"}, names...)
 	got, ones, twos := nodetest.Do(t, c.Addr(0), mget...).Array, nodetest.Do(t, one.Addr, mget...).Array, nodetest.Do(t, two.Addr, mget...).Array
+	counters := load.Counters()
 	for i, name := range names {
-		want := int64(0)
-		for w := range workers {
-			want += counts[w][i]
-		}
+		want := counters[name].Done
 		if ones[i].IsNil() || twos[i].IsNil() { // otherwise the orphan stayed behind
 			want += orphan
 		}

@@ -1,7 +1,6 @@
 package load_test
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -20,9 +19,9 @@ func TestRollingRestart(t *testing.T) {
 	nodetest.RelaxTimeouts(t, addrs[0])
 	nodetest.Do(t, addrs[0], "CODIS.CONFIG", "SET", "drain-delay", "200ms")
 	load := nodetest.StartRollingLoad(t, addrs)
-	load.AwaitProgress(t)
-	roll(load, t, nodes)
-	load.EndWhole(t, addrs[1], len(nodes))
+	load.AwaitWrites(300)
+	roll(t, load, nodes)
+	load.VerifyRolling(addrs[1], len(nodes))
 }
 
 // TestRollingRestartDuringMigration restarts every node while a job runs. Each new leader must continue the job, and clients must
@@ -39,27 +38,21 @@ func TestRollingRestartDuringMigration(t *testing.T) {
 	nodetest.RelaxTimeouts(t, addrs[0])
 	nodetest.Do(t, addrs[0], "CODIS.CONFIG", "SET", "drain-delay", "200ms")
 	load := nodetest.StartRollingLoad(t, addrs)
-	load.AwaitProgress(t)
+	load.AwaitWrites(300)
 	job := fmt.Sprint(nodetest.Do(t, addrs[0], "CODIS.MIGRATE", "0", "511", "2", "KEYS", "20").Int)
 	phases := func() string { return nodetest.Flat(nodetest.Do(t, addrs[0], "CODIS.SLOTS")) }
 	nodetest.WaitFor(t, "slots on the move", func() error {
-		if got := phases(); !strings.Contains(got, "migrating") {
-			return errors.New(got)
-		}
-		return nil
+		return nodetest.Lacks(phases(), "migrating")
 	})
-	roll(load, t, nodes)
+	roll(t, load, nodes)
 	if got := phases(); !strings.Contains(got, "migrating") {
 		t.Errorf("the job did not last as long as the restarts: %s", got)
 	}
 	nodetest.Do(t, addrs[0], "CODIS.JOB", job, "LIMIT", "KEYS", "0")
 	nodetest.WaitFor(t, "the end of the job", func() error {
-		if got := nodetest.Flat(nodetest.Do(t, addrs[0], "CODIS.JOB", job)); !strings.Contains(got, "state done") {
-			return errors.New(got)
-		}
-		return nil
+		return nodetest.Lacks(nodetest.Flat(nodetest.Do(t, addrs[0], "CODIS.JOB", job)), "state done")
 	})
-	load.EndWhole(t, addrs[1], len(nodes))
+	load.VerifyRolling(addrs[1], len(nodes))
 	if findings := nodetest.Do(t, addrs[0], "CODIS.FSCK"); len(findings.Array) > 0 {
 		t.Error(nodetest.Flat(findings))
 	}
@@ -71,14 +64,14 @@ func TestRollingRestartDuringMigration(t *testing.T) {
 }
 
 // roll restarts the nodes one at a time.
-func roll(l *nodetest.RollingLoad, t *testing.T, nodes []*nodetest.Process) {
+func roll(t *testing.T, l *nodetest.Load, nodes []*nodetest.Process) {
 	t.Helper()
 	for _, p := range nodes {
 		stopGracefully(t, p)
-		l.AwaitProgress(t)
+		l.AwaitWrites(300)
 		p.Start(t)
-		nodetest.WaitServes(t, p)
-		l.AwaitProgress(t)
+		p.WaitServes(t)
+		l.AwaitWrites(300)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"codis/admin/node/internal/nodetest"
 	"codis/raftstore"
 )
 
@@ -26,9 +27,7 @@ const (
 func watchStall(tb testing.TB) *stall {
 	tb.Helper()
 	file, err := os.Create(filepath.Join(tb.TempDir(), "stall"))
-	if err != nil {
-		tb.Fatal(err)
-	}
+	nodetest.Must(tb, err)
 	s := &stall{}
 	ctx, stop := context.WithCancel(context.Background())
 	var ended sync.WaitGroup

@@ -145,18 +145,12 @@ func TestLargeValue(t *testing.T) {
 	c := nodetest.NewCluster(t, 1, []string{server.Addr})
 	value := bytes.Repeat([]byte("0123456789abcdef"), 64<<20/16)
 	ctx := nodetest.Within(t, nodetest.Timeout)
-	client, err := resp.Dial(ctx, resp.ClientOptions{Addr: c.Addr(0), Timeout: nodetest.Timeout})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
+	client := nodetest.Connect(t, resp.ClientOptions{Addr: c.Addr(0), Timeout: nodetest.Timeout})
 	if _, err := client.DoBytes(ctx, []byte("SET"), []byte("big"), value); err != nil {
 		t.Fatal(err)
 	}
 	got, err := client.DoBytes(ctx, []byte("GET"), []byte("big"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	if !bytes.Equal(got.Str, value) {
 		t.Errorf("got %d bytes, want the %d that were set", len(got.Str), len(value))
 	}
@@ -174,13 +168,9 @@ func TestHugePipeline(t *testing.T) {
 		want = resp.AppendBulkString(resp.AppendSimple(want, "OK"), key)
 	}
 	conn, err := net.Dial("tcp", c.Addr(0))
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	defer conn.Close()
-	if err := conn.SetDeadline(time.Now().Add(nodetest.Timeout)); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, conn.SetDeadline(time.Now().Add(nodetest.Timeout)))
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { // a single write, concurrent with reading the replies
@@ -207,10 +197,7 @@ func TestTenThousandConnections(t *testing.T) {
 	server := resptest.StartRedis(t)
 	p := nodetest.StartProcess(t, "n1")
 	p.WaitReady(t)
-	nodetest.WaitFor(t, "a leader", func() error {
-		_, err := nodetest.Try(t, p.Addr, "CODIS.CONFIG", "SET", "maxclients", "12000")
-		return err
-	})
+	nodetest.Retry(t, p.Addr, "CODIS.CONFIG", "SET", "maxclients", "12000")
 	nodetest.Do(t, p.Addr, "CODIS.GROUP", "ADD", "1", server.Addr)
 	nodetest.Do(t, p.Addr, "CODIS.ASSIGN", "AUTO")
 	ctx := nodetest.Within(t, 2*nodetest.Timeout)

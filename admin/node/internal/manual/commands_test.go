@@ -24,9 +24,7 @@ const commandsIntro = "# Admin commands\n\n" +
 func checkGenerated(t *testing.T, name, want string) {
 	t.Helper()
 	if *nodetest.Update {
-		if err := os.WriteFile(nodetest.Root+"admin/docs/"+name+".md", []byte(want), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		nodetest.Must(t, os.WriteFile(nodetest.Root+"admin/docs/"+name+".md", []byte(want), 0o644))
 	} else if nodetest.ManualPage(t, name) != want {
 		t.Errorf("admin/docs/%s.md is out of date: run go test ./admin/node/internal/manual -run %s -update", name, t.Name())
 	}

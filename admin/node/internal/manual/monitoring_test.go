@@ -48,28 +48,15 @@ func TestRemoteWrite(t *testing.T) {
 	text += "  queue_config: {batch_send_deadline: 100ms}\n" // the default is 5s
 	dir := t.TempDir()
 	file := filepath.Join(dir, "codis.yml")
-	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	agent := exec.CommandContext(t.Context(), program, "--enable-feature=agent", "--config.file="+file,
+	nodetest.Must(t, os.WriteFile(file, []byte(text), 0o600))
+	nodetest.StartCommand(t, program, "--enable-feature=agent", "--config.file="+file,
 		"--storage.agent.path="+filepath.Join(dir, "data"), "--web.listen-address="+nodetest.FreeAddr(t))
-	var log bytes.Buffer
-	agent.Stdout, agent.Stderr = &log, &log
-	if err := agent.Start(); err != nil {
-		t.Fatal(err)
-	}
-	defer func() {
-		_ = agent.Process.Kill()
-		_ = agent.Wait()
-	}()
 	select {
 	case url := <-got:
 		if url != "/api/v1/prom/write?db=codis" {
 			t.Errorf("pushed to %s", url)
 		}
 	case <-time.After(nodetest.Timeout):
-		_ = agent.Process.Kill()
-		_ = agent.Wait()
-		t.Errorf("nothing was pushed:\n%s", log.String())
+		t.Error("nothing was pushed")
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"codis/admin/node/internal/nodetest"
 	"codis/router/resp/resptest"
+	"codis/testdata/lab"
 )
 
 func TestSetupGuide(t *testing.T) {
@@ -76,7 +77,7 @@ func newGuide(t *testing.T) *guide {
 	}
 	for machine := 1; machine <= 3; machine++ {
 		g.run(machine, "mkdir -p /etc/codis") // as the package does
-		t.Cleanup(func() { nodetest.StopServers(t, g.root(machine)+"/var/lib/codis") })
+		t.Cleanup(func() { nodetest.Must(t, lab.StopServers(g.root(machine)+"/var/lib/codis")) })
 	}
 	return g
 }
@@ -107,24 +108,18 @@ func (g *guide) localize(machine int, script string) string {
 func (g *guide) run(machine int, script string) string {
 	g.Helper()
 	log, err := os.CreateTemp(g.dir, "output")
-	if err != nil {
-		g.Fatal(err)
-	}
+	nodetest.Must(g, err)
 	defer log.Close()
 	// Every descendant inherits this pipe, so EOF means that all of them have exited.
 	exited, inherited, err := os.Pipe()
-	if err != nil {
-		g.Fatal(err)
-	}
+	nodetest.Must(g, err)
 	defer inherited.Close()
 	path := filepath.Dir(nodetest.Binary(g)) + ":" + os.Getenv("PATH")
 	cmd := exec.CommandContext(nodetest.Within(g, 3*nodetest.Timeout), "sh", "-euc", g.localize(machine, script))
 	cmd.Env = []string{"PATH=" + path, "CODIS_CONFIG=" + g.root(machine) + "/etc/codis/codis.conf"}
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = g.dir, log, log, []*os.File{inherited}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	if err := cmd.Start(); err != nil {
-		g.Fatal(err)
-	}
+	nodetest.Must(g, cmd.Start())
 	g.Cleanup(func() {
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // fails if the processes have already exited
 		_, _ = io.Copy(io.Discard, exited)

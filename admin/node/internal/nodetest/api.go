@@ -32,13 +32,9 @@ type APIClient struct {
 func NewAPIClient(tb testing.TB, node *node.Node) *APIClient {
 	tb.Helper()
 	location, err := url.Parse("http://" + node.Config.HTTPAddr + api.Prefix + "/openapi.json")
-	if err != nil {
-		tb.Fatal(err)
-	}
+	Must(tb, err)
 	doc, err := openapi3.NewLoader().LoadFromURI(location)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	Must(tb, err)
 	c := &APIClient{TB: tb, doc: doc, Header: http.Header{}, Succeeded: map[string]bool{}}
 	c.Use(node)
 	return c
@@ -49,9 +45,7 @@ func (c *APIClient) Use(node *node.Node) {
 	c.TB.Helper()
 	c.doc.Servers = openapi3.Servers{{URL: "http://" + node.Config.HTTPAddr + api.Prefix}}
 	routes, err := legacy.NewRouter(c.doc)
-	if err != nil {
-		c.TB.Fatal(err)
-	}
+	Must(c.TB, err)
 	c.routes, c.Node, c.Header = routes, node, http.Header{}
 }
 
@@ -89,9 +83,7 @@ func (c *APIClient) request(request, body string) *http.Request {
 	c.TB.Helper()
 	method, path, _ := strings.Cut(request, " ")
 	r, err := http.NewRequestWithContext(Within(c.TB, Timeout), method, "http://"+c.Node.Config.HTTPAddr+api.Prefix+path, strings.NewReader(body))
-	if err != nil {
-		c.TB.Fatal(err)
-	}
+	Must(c.TB, err)
 	r.Header = c.Header.Clone()
 	if method != http.MethodGet && method != http.MethodDelete {
 		r.Header.Set("Content-Type", "application/json")

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -54,9 +55,7 @@ var current = sync.OnceValues(func() (string, error) {
 func Binary(tb testing.TB) string {
 	tb.Helper()
 	path, err := current()
-	if err != nil {
-		tb.Fatal(err)
-	}
+	Must(tb, err)
 	return path
 }
 
@@ -75,9 +74,7 @@ func ReleasedBinary(tb testing.TB, commit, version string) string {
 		git archive %s | tar -x -C "$source"
 		go build -C "$source" -ldflags "-s -X main.version=%s" -o "$OUT.new" .
 		mv "$OUT.new" "$OUT"`, commit, version))
-	if err != nil {
-		tb.Fatal(err)
-	}
+	Must(tb, err)
 	return path
 }
 
@@ -91,4 +88,12 @@ func RunBinary(tb testing.TB, args ...string) (code int, output string) {
 		tb.Fatal(err)
 	}
 	return cmd.ProcessState.ExitCode(), string(out)
+}
+
+// WantExit runs the codis binary, and requires an exit code and a text in its output.
+func WantExit(tb testing.TB, code int, want string, args ...string) {
+	tb.Helper()
+	if got, out := RunBinary(tb, args...); got != code || !strings.Contains(out, want) {
+		tb.Fatalf("codis %s: got exit code %d, want %d with %q:\n%s", strings.Join(args, " "), got, code, want, out)
+	}
 }

@@ -20,7 +20,6 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"codis/admin/config"
-	"codis/admin/demo"
 	"codis/admin/node"
 	"codis/raftstore/topology"
 	"codis/router/resp"
@@ -56,9 +55,7 @@ func KeyOf(tb testing.TB, c *Cluster, group int64) string {
 func Families(t *testing.T, n *node.Node) map[string]*dto.MetricFamily {
 	t.Helper()
 	list, err := n.Metrics().Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
+	Must(t, err)
 	found := map[string]*dto.MetricFamily{}
 	for _, family := range list {
 		found[family.GetName()] = family
@@ -87,9 +84,7 @@ func RunJob(tb testing.TB, c *Cluster, m topology.SlotMove) {
 	if err == nil {
 		err = outcome.Err()
 	}
-	if err != nil {
-		tb.Fatal(err)
-	}
+	Must(tb, err)
 	start := time.Now()
 	WaitFor(tb, "the job", func() error {
 		job := c.Nodes[0].Store().State().Jobs[outcome.Epoch]
@@ -113,11 +108,7 @@ type Cluster struct {
 func NewCluster(tb testing.TB, nodes int, groups ...[]string) *Cluster {
 	tb.Helper()
 	c := &Cluster{TB: tb, Configs: make([]config.Config, nodes), Nodes: make([]*node.Node, nodes)}
-	tb.Cleanup(func() {
-		for i := range c.Nodes {
-			c.Stop(i)
-		}
-	})
+	tb.Cleanup(c.stopAll)
 	for i := range nodes {
 		c.Configs[i] = NewConfig(tb)
 		c.Configs[i].ID = fmt.Sprintf("n%d", i+1)
@@ -137,25 +128,9 @@ func NewCluster(tb testing.TB, nodes int, groups ...[]string) *Cluster {
 		RelaxTimeouts(tb, c.Addr(0))
 	}
 	if len(groups) > 0 {
-		Form(tb, c, groups...)
+		Form(tb, c.Addrs(), groups...)
 	}
 	return c
-}
-
-// Form creates the groups and assigns all slots to them.
-func Form(tb testing.TB, c *Cluster, groups ...[]string) {
-	tb.Helper()
-	ctx := Within(tb, Timeout)
-	list := make([]demo.Group, len(groups))
-	for i, servers := range groups {
-		list[i] = demo.Group{ID: i + 1, Servers: servers}
-	}
-	if err := demo.Form(ctx, c.Addr(0), list); err != nil {
-		tb.Fatal(err)
-	}
-	if err := demo.WaitServed(ctx, c.Addrs()); err != nil {
-		tb.Fatal(err)
-	}
 }
 
 func NewConfig(tb testing.TB) config.Config {
@@ -236,15 +211,13 @@ func AddMetrics(t *testing.T, registry *prometheus.Registry, add func(string, ..
 		add("metric %s", described.FindStringSubmatch(d.String())[1])
 	}
 	shown, err := registry.Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
+	Must(t, err)
 	for _, family := range shown {
 		add("metric %s", family.GetName())
 	}
 }
 
-// Join starts a node that joins through the cluster's newest node, and waits until it serves.
+// Join starts a node that joins through the cluster's newest node, or bootstraps an empty Cluster, and waits until it is ready.
 func (c *Cluster) Join(cfg config.Config) error {
 	c.TB.Helper()
 	i := len(c.Nodes)
@@ -259,6 +232,29 @@ func (c *Cluster) Join(cfg config.Config) error {
 	c.TB.Cleanup(func() { c.Stop(i) })
 	c.WaitReady(i)
 	return nil
+}
+
+// NewClusterOf starts a cluster of one node with the given configuration, and no groups.
+func NewClusterOf(tb testing.TB, cfg config.Config) *Cluster {
+	tb.Helper()
+	c := &Cluster{TB: tb}
+	Must(tb, c.Join(cfg))
+	return c
+}
+
+// StartNode starts a node in the test's process without waiting for it, and stops it when the test ends.
+func StartNode(tb testing.TB, cfg config.Config) (*node.Node, error) {
+	n, err := node.Start(tb.Context(), cfg, Logger(tb, cfg.ID))
+	if err == nil {
+		tb.Cleanup((&Cluster{TB: tb, Nodes: []*node.Node{n}}).stopAll)
+	}
+	return n, err
+}
+
+func (c *Cluster) stopAll() {
+	for i := range c.Nodes {
+		c.Stop(i)
+	}
 }
 
 func (c *Cluster) HTTP(i int) string { return c.Configs[i].HTTPAddr }
@@ -290,15 +286,11 @@ func (c *Cluster) API(node int, token, method, path string, body any) (status in
 	c.TB.Helper()
 	content, _ := json.Marshal(body)
 	r, err := http.NewRequestWithContext(c.TB.Context(), method, "http://"+c.Configs[node].HTTPAddr+"/api/v1"+path, bytes.NewReader(content))
-	if err != nil {
-		c.TB.Fatal(err)
-	}
+	Must(c.TB, err)
 	r.Header.Set("Content-Type", "application/json")
 	r.Header.Set("Authorization", "Bearer "+token)
 	response, err := http.DefaultClient.Do(r)
-	if err != nil {
-		c.TB.Fatal(err)
-	}
+	Must(c.TB, err)
 	defer response.Body.Close()
 	content, _ = io.ReadAll(response.Body)
 	return response.StatusCode, string(content)
@@ -316,14 +308,10 @@ func (c *Cluster) Token(node int, user, password string) (status int, token stri
 func (c *Cluster) Events(node int, token string) *bufio.Scanner {
 	c.TB.Helper()
 	r, err := http.NewRequestWithContext(c.TB.Context(), "GET", "http://"+c.Configs[node].HTTPAddr+"/api/v1/events", nil)
-	if err != nil {
-		c.TB.Fatal(err)
-	}
+	Must(c.TB, err)
 	r.Header.Set("Authorization", "Bearer "+token)
 	response, err := http.DefaultClient.Do(r)
-	if err != nil {
-		c.TB.Fatal(err)
-	}
+	Must(c.TB, err)
 	c.TB.Cleanup(func() { response.Body.Close() })
 	if response.StatusCode != http.StatusOK {
 		c.TB.Fatal(response.Status)

@@ -120,9 +120,7 @@ func AwaitWarning(t *testing.T, addr, code string, parts ...string) (found admin
 
 func KeptCopies(t *testing.T, addr string) (list []admin.KeptCopy) {
 	t.Helper()
-	if err := json.Unmarshal(Do(t, addr, "CODIS.JSON", "CODIS.KEPT").Str, &list); err != nil {
-		t.Fatal(err)
-	}
+	Must(t, json.Unmarshal(Do(t, addr, "CODIS.JSON", "CODIS.KEPT").Str, &list))
 	return list
 }
 
@@ -142,18 +140,14 @@ func AwaitKept(t *testing.T, addr string) (list []admin.KeptCopy) {
 func SwapFiles(t *testing.T, a, b *resptest.Server) {
 	t.Helper()
 	for _, rename := range [][2]string{{a.Dir, a.Dir + ".tmp"}, {b.Dir, a.Dir}, {a.Dir + ".tmp", b.Dir}} {
-		if err := os.Rename(rename[0], rename[1]); err != nil {
-			t.Fatal(err)
-		}
+		Must(t, os.Rename(rename[0], rename[1]))
 	}
 }
 
 // SnapshotFiles copies a server's files, and returns a function that kills the server and restores them.
 func SnapshotFiles(t *testing.T, s *resptest.Server) (restore func()) {
 	saved := &resptest.Server{Dir: t.TempDir()}
-	if err := os.CopyFS(saved.Dir, os.DirFS(s.Dir)); err != nil {
-		t.Fatal(err)
-	}
+	Must(t, os.CopyFS(saved.Dir, os.DirFS(s.Dir)))
 	return func() { s.Kill(); SwapFiles(t, s, saved) }
 }
 

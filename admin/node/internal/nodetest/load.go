@@ -1,13 +1,11 @@
 package nodetest
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
-	"strings"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -16,229 +14,132 @@ import (
 	goredis "github.com/redis/go-redis/v9"
 
 	"codis/router/resp"
+	"codis/testdata/lab/ledger"
 )
 
-// Ledger writes distinct keys through one node, and remembers the acknowledged ones.
-type Ledger struct {
-	t    *testing.T
-	addr string
-	conn *resp.Client
-
-	mu       sync.Mutex // guards what follows
-	acked    []string
-	failures []error
+// Load is a running set of clients that increment keys, and the ledger of their writes.
+type Load struct {
+	ledger.Ledger
+	tb      testing.TB
+	ctx     context.Context
+	cancel  context.CancelFunc
+	clients sync.WaitGroup
 }
 
-func StartLedger(t *testing.T, addr string) *Ledger {
-	l := &Ledger{t: t, addr: addr}
-	var writer sync.WaitGroup
-	t.Cleanup(writer.Wait)
-	writer.Go(func() {
-		for i := 0; t.Context().Err() == nil; i++ {
-			key := fmt.Sprint("ledger:", i)
-			err := l.set(key)
-			l.mu.Lock()
-			if err == nil {
-				l.acked = append(l.acked, key)
-			} else {
-				l.failures = append(l.failures, err)
-			}
-			l.mu.Unlock()
-			time.Sleep(10 * time.Millisecond) // leaves CPU for other tests
+// Increment returns a ledger.Load command with which each client cycles through its own keys. With 0 keys, every write goes to a
+// new key.
+func Increment(keys int) func(client, i int) []string {
+	return func(client, i int) []string {
+		if keys > 0 {
+			i %= keys
 		}
-	})
+		return []string{"INCR", fmt.Sprintf("count:%d:%d", client, i)}
+	}
+}
+
+// StartLoad runs a load against fixed addresses until Stop is called or the test ends.
+func StartLoad(tb testing.TB, load ledger.Load, addrs ...string) *Load {
+	l := &Load{tb: tb}
+	l.ctx, l.cancel = context.WithCancel(tb.Context())
+	load.Addrs, load.Timeout = func() []string { return addrs }, Timeout
+	l.clients.Go(func() { l.Run(l.ctx, load) })
+	tb.Cleanup(l.Stop)
 	return l
 }
 
-// RollingLoad writes without a pause through all nodes, and connects to another one
-// when its connection is closed, as a client with a list of nodes does.
-type RollingLoad struct {
-	addrs  []string
-	stop   context.CancelFunc
-	ended  sync.WaitGroup
-	writes atomic.Int64
-	pipes  []*Pipeliner
-
-	// mu guards what follows.
-	mu     sync.Mutex
-	errors []string
-}
-
-const (
-	pipeClients  = 6
-	pipeDepth    = 20
-	goRedisConns = 4
-)
-
-// StartRollingLoad runs raw pipelining clients, and go-redis with its own retries.
-func StartRollingLoad(t *testing.T, addrs []string) *RollingLoad {
-	t.Helper()
-	ctx, cancel := context.WithCancel(t.Context())
-	l := &RollingLoad{addrs: addrs, stop: cancel}
-	t.Cleanup(l.End)
-	for i := range pipeClients {
-		p := &Pipeliner{load: l, id: i, node: i}
-		l.pipes = append(l.pipes, p)
-		l.ended.Go(func() { p.run(ctx) })
-	}
+// StartRollingLoad starts pipelining clients at full speed. It also starts go-redis clients, whose default retries must hide the
+// restart of any node.
+func StartRollingLoad(tb testing.TB, addrs []string) *Load {
+	l := StartLoad(tb, ledger.Load{Clients: 6, Depth: 20, Command: Increment(20)}, addrs...)
 	var next atomic.Int64
-	client := goredis.NewClient(&goredis.Options{
-		Addr: "the cluster", PoolSize: goRedisConns, Protocol: 2,
-		Dialer: func(ctx context.Context, _, _ string) (net.Conn, error) { return l.dial(ctx, int(next.Add(1))) },
-	})
-	for i := range goRedisConns {
-		l.ended.Go(func() { l.runGoRedis(ctx, client, fmt.Sprintf("go-redis:%d", i)) })
+	dial := func(ctx context.Context, _, _ string) (conn net.Conn, err error) {
+		for i, first := 0, int(next.Add(1)); conn == nil && i < len(addrs); i++ {
+			conn, err = new(net.Dialer).DialContext(ctx, "tcp", addrs[(first+i)%len(addrs)])
+		}
+		return conn, err
+	}
+	const connections = 4
+	client := goredis.NewClient(&goredis.Options{Addr: "the cluster", PoolSize: connections, Protocol: 2, Dialer: dial})
+	for i := range connections {
+		l.clients.Go(func() {
+			for n := 1; l.ctx.Err() == nil; n++ {
+				if err := client.Set(l.ctx, fmt.Sprint("go-redis:", i), n, 0).Err(); err != nil && l.ctx.Err() == nil {
+					tb.Errorf("go-redis client %d: %v", i, err)
+					return
+				}
+			}
+		})
 	}
 	return l
 }
 
-func (l *RollingLoad) End() {
-	l.stop()
-	l.ended.Wait()
+// Stop stops the clients and waits for their writes in flight.
+func (l *Load) Stop() {
+	l.cancel()
+	l.Wait()
 }
 
-// dial connects to the first node from there on that lets it in.
-func (l *RollingLoad) dial(ctx context.Context, from int) (net.Conn, error) {
-	var errs []error
-	for i := range l.addrs {
-		var d net.Dialer
-		c, err := d.DialContext(ctx, "tcp", l.addrs[(from+i)%len(l.addrs)])
-		if err == nil {
-			return c, nil
+// Wait waits until all clients have stopped.
+func (l *Load) Wait() { l.clients.Wait() }
+
+// AwaitWrites waits until n more writes of every client have been acknowledged.
+func (l *Load) AwaitWrites(n int) {
+	l.tb.Helper()
+	var before []ledger.Progress
+	WaitFor(l.tb, "progress of the load", func() error {
+		if len(before) == 0 {
+			before = l.Progress()
+			return errors.New("no client has started")
 		}
-		errs = append(errs, err)
-	}
-	return nil, errors.Join(errs...)
-}
-
-func (l *RollingLoad) failf(format string, args ...any) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.errors = append(l.errors, fmt.Sprintf(format, args...))
-}
-
-// TakeErrors returns what clients have met since the last call.
-func (l *RollingLoad) TakeErrors() []string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	errs := l.errors
-	l.errors = nil
-	return errs
-}
-
-// AwaitProgress waits until the load has made some progress.
-func (l *RollingLoad) AwaitProgress(t *testing.T) {
-	t.Helper()
-	before := l.writes.Load()
-	WaitFor(t, "progress of the load", func() error {
-		if got := l.writes.Load() - before; got < 2000 {
-			return fmt.Errorf("%d writes; errors: %q", got, l.TakeErrors())
+		for i, p := range l.Progress() {
+			if got := p.Acknowledged - before[i].Acknowledged; got < n {
+				return fmt.Errorf("client %d has made %d of %d writes", i, got, n)
+			}
 		}
 		return nil
 	})
 }
 
-func (l *RollingLoad) runGoRedis(ctx context.Context, client *goredis.Client, key string) {
-	for n := 1; ctx.Err() == nil; n++ {
-		if err := client.Set(ctx, key, n, 0).Err(); err != nil && ctx.Err() == nil {
-			l.failf("%s: %v", key, err)
-		}
-		l.writes.Add(1)
+// LongestGap returns the longest time that any client waited between two acknowledgments.
+func (l *Load) LongestGap() (gap time.Duration) {
+	for _, p := range l.Progress() {
+		gap = max(gap, p.LongestGap)
+	}
+	return gap
+}
+
+// Verify reads all keys through addr, and fails the test if a write was lost or duplicated.
+func (l *Load) Verify(addr string) {
+	l.tb.Helper()
+	Must(l.tb, l.Check(Getter(l.tb, addr)))
+}
+
+// Getter returns a function for ledger.Check that reads keys through addr.
+func Getter(tb testing.TB, addr string) func([]string) []resp.Reply {
+	return func(keys []string) []resp.Reply { return Do(tb, addr, append([]string{"MGET"}, keys...)...).Array }
+}
+
+// WantNoFailures requires that clients have seen no errors since the last check, except for the allowed ones.
+func (l *Load) WantNoFailures(allowed ...error) {
+	l.tb.Helper()
+	failures := slices.DeleteFunc(l.TakeFailures(), func(err error) bool {
+		return slices.ContainsFunc(allowed, func(target error) bool { return errors.Is(err, target) })
+	})
+	if len(failures) > 0 {
+		l.tb.Errorf("clients saw %d errors, first: %.1000v", len(failures), failures[:min(len(failures), 5)])
 	}
 }
 
-// Pipeliner is one raw client, which has a key of its own for each place in its
-// pipeline.
-type Pipeliner struct {
-	load     *RollingLoad
-	id, node int
-	sent     int // the number of the last batch that was answered in full
-	closings atomic.Int64
-}
-
-func (p *Pipeliner) key(place int) string { return fmt.Sprintf("pipe:%d:%d", p.id, place) }
-
-func (p *Pipeliner) run(ctx context.Context) {
-	for first := true; ctx.Err() == nil; first = false {
-		if !first {
-			p.node++
-			p.closings.Add(1)
-		}
-		c, err := p.load.dial(ctx, p.node)
-		if err != nil {
-			if ctx.Err() == nil {
-				p.load.failf("client %d can't connect anywhere: %v", p.id, err)
-			}
-			return
-		}
-		end := context.AfterFunc(ctx, func() { c.Close() })
-		err = p.talk(c)
-		end()
-		c.Close()
-		if err != nil && ctx.Err() == nil {
-			p.load.failf("client %d: %v", p.id, err)
-			return
+// VerifyRolling stops the load after a rolling restart. No write may be lost, and the only permitted failure is one closed
+// connection per client and restart.
+func (l *Load) VerifyRolling(addr string, restarts int) {
+	l.tb.Helper()
+	l.Stop()
+	for i, p := range l.Progress() {
+		if p.Disconnects > restarts {
+			l.tb.Errorf("client %d: %d connections were closed by %d restarts", i, p.Disconnects, restarts)
 		}
 	}
-}
-
-// talk writes batches until the connection is closed, which is no error. What was
-// not answered is written again, elsewhere.
-func (p *Pipeliner) talk(c net.Conn) error {
-	replies := bufio.NewReader(c)
-	for {
-		var batch strings.Builder
-		for place := range pipeDepth {
-			key, value := p.key(place), fmt.Sprint(p.sent+1)
-			fmt.Fprintf(&batch, "*3\r\n$3\r\nSET\r\n$%d\r\n%s\r\n$%d\r\n%s\r\n", len(key), key, len(value), value)
-		}
-		if _, err := io.WriteString(c, batch.String()); err != nil {
-			return nil
-		}
-		for range pipeDepth {
-			line, err := replies.ReadString('\n')
-			if err != nil && line != "" {
-				return fmt.Errorf("closed in the middle of a reply: %q", line)
-			}
-			if err != nil {
-				return nil
-			}
-			if line != "+OK\r\n" {
-				return fmt.Errorf("SET answered %q", line)
-			}
-			p.load.writes.Add(1)
-		}
-		p.sent++
-	}
-}
-
-// Check compares what was acknowledged with what is there; the load has ended.
-func (l *RollingLoad) Check(t *testing.T, addr string) {
-	t.Helper()
-	for _, p := range l.pipes {
-		for place := range pipeDepth {
-			got := Do(t, addr, "GET", p.key(place)).Text()
-			// A batch that was cut off may have been written too.
-			if got != fmt.Sprint(p.sent) && got != fmt.Sprint(p.sent+1) {
-				t.Errorf("%s is %s, acknowledged was %d", p.key(place), got, p.sent)
-			}
-		}
-	}
-}
-
-// EndWhole ends the load, which must have met no error but one closed connection a
-// client and restart, and lost nothing.
-func (l *RollingLoad) EndWhole(t *testing.T, addr string, restarts int) {
-	t.Helper()
-	l.End()
-	for _, p := range l.pipes {
-		if got := p.closings.Load(); got > int64(restarts) {
-			t.Errorf("client %d: %d connections were closed by %d restarts", p.id, got, restarts)
-		}
-	}
-	t.Logf("%d writes", l.writes.Load())
-	l.Check(t, addr)
-	for _, text := range l.TakeErrors() {
-		t.Error(text)
-	}
+	l.WantNoFailures(ledger.ErrDisconnected)
+	l.Verify(addr)
 }

@@ -13,9 +13,7 @@ var Update = flag.Bool("update", false, "rewrite golden files and generated page
 func PackageFile(t *testing.T, name string) string {
 	t.Helper()
 	text, err := os.ReadFile(Root + "admin/package/" + name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	Must(t, err)
 	return string(text)
 }
 

@@ -8,11 +8,14 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"codis/admin"
+	"codis/admin/demo"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 	"codis/testdata/lab"
@@ -30,20 +33,8 @@ func ContainsAll(text string, parts []string) bool {
 func MustDo(t *testing.T, c *resp.Client, args ...string) resp.Reply {
 	t.Helper()
 	r, err := c.Do(t.Context(), args...)
-	if err != nil {
-		t.Fatal(err)
-	}
+	Must(t, err)
 	return r
-}
-
-func DialNode(tb testing.TB, addr string) *resp.Client {
-	tb.Helper()
-	client, err := resp.Dial(tb.Context(), resp.ClientOptions{Addr: addr, Timeout: Timeout})
-	if err != nil {
-		tb.Fatal(err)
-	}
-	tb.Cleanup(func() { client.Close() })
-	return client
 }
 
 func Lacks(text string, parts ...string) error {
@@ -58,10 +49,7 @@ func WaitResult(tb testing.TB, addr, want string, args ...string) {
 	tb.Helper()
 	WaitFor(tb, fmt.Sprintf("%q in the reply to %q", want, args), func() error {
 		r, err := Try(tb, addr, args...)
-		if got := fmt.Sprint(Flat(r), " ", err); !strings.Contains(got, want) {
-			return fmt.Errorf("got %s", got)
-		}
-		return nil
+		return Lacks(fmt.Sprint(Flat(r), " ", err), want)
 	})
 }
 
@@ -103,15 +91,42 @@ func Do(tb testing.TB, addr string, args ...string) (r resp.Reply) {
 	return r
 }
 
+// Try sends one command on a new connection.
 func Try(tb testing.TB, addr string, args ...string) (resp.Reply, error) {
-	ctx, cancel := context.WithTimeout(tb.Context(), Timeout)
-	defer cancel()
-	client, err := resp.Dial(ctx, resp.ClientOptions{Addr: addr})
-	if err != nil {
-		return resp.Reply{}, err
+	return lab.Do(tb.Context(), addr, Timeout, args...)
+}
+
+// Retry sends a command until it succeeds.
+func Retry(tb testing.TB, addr string, args ...string) (r resp.Reply) {
+	tb.Helper()
+	WaitFor(tb, fmt.Sprintf("%.200q to succeed", args), func() (err error) {
+		r, err = Try(tb, addr, args...)
+		return err
+	})
+	return r
+}
+
+// WantError sends a command that must fail with an error that contains want.
+func WantError(tb testing.TB, addr, want string, args ...string) {
+	tb.Helper()
+	if _, err := Try(tb, addr, args...); err == nil || !strings.Contains(err.Error(), want) {
+		tb.Fatalf("%.200q: got %v, want an error with %q", args, err, want)
 	}
-	defer client.Close()
-	return client.Do(ctx, args...)
+}
+
+// Must fails the test if err is not nil.
+func Must(tb testing.TB, err error) {
+	if tb.Helper(); err != nil {
+		tb.Fatal(err)
+	}
+}
+
+// ReadFile returns the contents of a file.
+func ReadFile(tb testing.TB, path string) string {
+	tb.Helper()
+	text, err := os.ReadFile(path)
+	Must(tb, err)
+	return string(text)
 }
 
 // ExportTopology returns a node's topology in the format of CODIS.EXPORT.
@@ -151,18 +166,12 @@ func WaitFor(tb testing.TB, what string, check func() error) {
 func Get(tb testing.TB, url string) (status int, body string) {
 	tb.Helper()
 	req, err := http.NewRequestWithContext(Within(tb, Timeout), http.MethodGet, url, nil)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	Must(tb, err)
 	response, err := http.DefaultClient.Do(req)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	Must(tb, err)
 	defer response.Body.Close()
 	text, err := io.ReadAll(response.Body)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	Must(tb, err)
 	return response.StatusCode, string(text)
 }
 
@@ -179,51 +188,6 @@ func SameTopology(tb testing.TB, addrs []string) error {
 	return nil
 }
 
-// ChangeSetting sets replica-max-lag through a node, retrying while there is no leader.
-func ChangeSetting(tb testing.TB, addr, value string) {
-	tb.Helper()
-	WaitFor(tb, "a leader", func() error {
-		_, err := Try(tb, addr, "CODIS.CONFIG", "SET", "replica-max-lag", value)
-		return err
-	})
-}
-
-// FillKeys writes n small keys.
-func FillKeys(tb testing.TB, addr string, n int) {
-	tb.Helper()
-	client, err := resp.Dial(tb.Context(), resp.ClientOptions{Addr: addr, Timeout: Timeout})
-	if err != nil {
-		tb.Fatal(err)
-	}
-	defer client.Close()
-	var sets [][]string
-	for i := range n {
-		if sets = append(sets, []string{"SET", fmt.Sprint("key:", i), "value"}); len(sets) < 500 && i+1 < n {
-			continue
-		}
-		replies, err := client.Pipeline(tb.Context(), sets...)
-		if err != nil {
-			tb.Fatal(err)
-		}
-		for _, reply := range replies {
-			if err := reply.Err(); err != nil {
-				tb.Fatal(err)
-			}
-		}
-		sets = sets[:0]
-	}
-}
-
-func Connect(t *testing.T, options resp.ClientOptions) *resp.Client {
-	t.Helper()
-	client, err := resp.Dial(Within(t, Timeout), options)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { client.Close() })
-	return client
-}
-
 // WaitReply waits until the reply to a command contains all texts.
 func WaitReply(t *testing.T, addr, command string, texts ...string) {
 	t.Helper()
@@ -233,5 +197,57 @@ func WaitReply(t *testing.T, addr, command string, texts ...string) {
 			err = errors.New(Flat(reply))
 		}
 		return err
+	})
+}
+
+// Connect opens a connection that is closed when the test ends.
+func Connect(tb testing.TB, options resp.ClientOptions) *resp.Client {
+	tb.Helper()
+	client, err := resp.Dial(Within(tb, Timeout), options)
+	Must(tb, err)
+	tb.Cleanup(func() { client.Close() })
+	return client
+}
+
+// DialNode is like Connect, with default options.
+func DialNode(tb testing.TB, addr string) *resp.Client {
+	tb.Helper()
+	return Connect(tb, resp.ClientOptions{Addr: addr, Timeout: Timeout})
+}
+
+// ChangeSetting sets replica-max-lag through a node, retrying while there is no leader.
+func ChangeSetting(tb testing.TB, addr, value string) {
+	tb.Helper()
+	Retry(tb, addr, "CODIS.CONFIG", "SET", "replica-max-lag", value)
+}
+
+// FillKeys writes n small keys.
+func FillKeys(tb testing.TB, addr string, n int) {
+	tb.Helper()
+	var pairs []string
+	for i := range n {
+		pairs = append(pairs, fmt.Sprint("key:", i), "value")
+	}
+	for batch := range slices.Chunk(pairs, 1000) {
+		Do(tb, addr, append([]string{"MSET"}, batch...)...)
+	}
+}
+
+// Form creates the groups, assigns all slots, and waits until every node votes and serves them. Each group is a list of server
+// addresses, with the master first.
+func Form(tb testing.TB, nodes []string, groups ...[]string) {
+	tb.Helper()
+	ctx := Within(tb, Timeout)
+	Must(tb, errors.Join(demo.Form(ctx, nodes[0], lab.Groups(groups...)), demo.WaitVoters(ctx, nodes), demo.WaitServed(ctx, nodes)))
+}
+
+// MakeLeader transfers leadership to the node with the given ID, through the node at addr.
+func MakeLeader(tb testing.TB, addr, id string) {
+	tb.Helper()
+	WaitFor(tb, id+" to lead", func() error {
+		if _, err := Try(tb, addr, "CODIS.NODE", "TRANSFER", id); err != nil {
+			return err
+		}
+		return Lacks(Do(tb, addr, "CODIS.INFO").Text(), "codis_leader_id:"+id+"\r")
 	})
 }

@@ -1,85 +1,75 @@
 package nodetest
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net"
 	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
-	"codis/admin/demo"
 	"codis/admin/demo/child"
 	"codis/router/resp/resptest"
+	"codis/testdata/lab"
 )
 
-// Process is a node in a process of its own.
+// NewLab returns a Lab whose processes are stopped when the test ends. If the test has failed, their logs are printed.
+func NewLab(tb testing.TB) *lab.Lab {
+	tb.Helper()
+	l, err := lab.New("test")
+	Must(tb, err)
+	tb.Cleanup(func() {
+		l.Stop()
+		if logs, _ := filepath.Glob(l.LogPath("*")); tb.Failed() {
+			for _, path := range logs {
+				tb.Logf("%s:\n%s", filepath.Base(path), ReadFile(tb, path))
+			}
+		}
+		Must(tb, l.Close(false))
+	})
+	return l
+}
+
+// Process is a node that runs as a separate process.
 type Process struct {
-	*child.Process
-	group *child.Group
-	Spec  child.Spec
-	Addr  string
+	*lab.Node
+	log string
 }
 
-// StartProcess starts `codis start` on free ports.
-func StartProcess(tb testing.TB, id string, more ...string) *Process {
+// NewProcess prepares a node of the binary at path, on free ports, without starting it.
+func NewProcess(tb testing.TB, path, id string, flags ...string) *Process {
 	tb.Helper()
-	return StartProcessOf(tb, Binary(tb), id, more...)
+	l := NewLab(tb)
+	n, err := l.NewNode(lab.NodeSpec{ID: id, Path: path, More: append([]string{"--secret", "hush"}, flags...)})
+	Must(tb, err)
+	return &Process{n, l.LogPath("node " + id)}
 }
 
-// StartProcessOf does so with a binary of another version.
-func StartProcessOf(tb testing.TB, path, id string, more ...string) *Process {
+// StartProcess starts a node of the current binary, without waiting for it.
+func StartProcess(tb testing.TB, id string, flags ...string) *Process {
 	tb.Helper()
-	p := NewProcess(tb, path, id, more...)
+	return StartProcessOf(tb, Binary(tb), id, flags...)
+}
+
+// StartProcessOf is like StartProcess, but runs the binary at path.
+func StartProcessOf(tb testing.TB, path, id string, flags ...string) *Process {
+	tb.Helper()
+	p := NewProcess(tb, path, id, flags...)
 	p.Start(tb)
 	return p
 }
 
-// NewProcess is a process that has yet to be started.
-func NewProcess(tb testing.TB, path, id string, more ...string) *Process {
-	tb.Helper()
-	dir := tb.TempDir()
-	p := &Process{Addr: FreeAddr(tb), group: child.NewGroup()}
-	tb.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), Timeout)
-		defer cancel()
-		p.group.Close(ctx)
-		if tb.Failed() {
-			tb.Logf("log of node %s:\n%s", id, p.Log(tb))
-		}
-	})
-	p.Spec = child.Spec{
-		Name: "node " + id, Path: path, Log: filepath.Join(dir, "log"),
-		Args: append([]string{"start", "--id", id, "--dir", filepath.Join(dir, "data"),
-			"--addr", p.Addr, "--peer-addr", FreeAddr(tb), "--http-addr", FreeAddr(tb), "--secret", "hush"}, more...),
-	}
-	return p
-}
-
+// Start starts or restarts the process without waiting for it.
 func (p *Process) Start(tb testing.TB) {
 	tb.Helper()
-	var err error
-	if p.Process, err = p.group.Start(p.Spec); err != nil {
-		tb.Fatal(err)
-	}
+	Must(tb, p.Launch())
 }
 
-func (p *Process) Dir() string { return p.Spec.Args[4] }
-
-func (p *Process) Log(tb testing.TB) string {
-	tb.Helper()
-	text, err := os.ReadFile(p.Spec.Log)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	return string(text)
-}
+// Log returns the output of all runs of the process.
+func (p *Process) Log(tb testing.TB) string { return ReadFile(tb, p.log) }
 
 // WaitReady waits until the node has joined a cluster. A node replies to commands before that.
 func (p *Process) WaitReady(tb testing.TB) {
@@ -102,8 +92,33 @@ func (p *Process) WaitLog(tb testing.TB, texts ...string) {
 				return nil
 			}
 		}
-		return errors.New("not there")
+		return errors.New("no such line")
 	})
+}
+
+// WaitServes waits until the node accepts writes.
+func (p *Process) WaitServes(tb testing.TB) {
+	tb.Helper()
+	Retry(tb, p.Addr, "SET", "probe", "yes")
+}
+
+// Ready returns an error unless /readyz reports that the node is ready.
+func (p *Process) Ready(tb testing.TB) error {
+	if status, body := Get(tb, "http://"+p.HTTP+"/readyz"); status != http.StatusOK {
+		return fmt.Errorf("readyz: %d: %s", status, body)
+	}
+	return nil
+}
+
+// WaitExit waits until a process exits, and returns a description with its exit status and the end of its log.
+func WaitExit(tb testing.TB, p *child.Process) string {
+	tb.Helper()
+	select {
+	case <-p.Done():
+	case <-time.After(Timeout):
+		tb.Fatalf("%s is still running", p.Name())
+	}
+	return p.Death()
 }
 
 // StartProcesses starts a cluster of three node processes with two groups.
@@ -112,7 +127,7 @@ func StartProcesses(t *testing.T) []*Process {
 	return StartProcessesOf(t, Binary(t))
 }
 
-// StartProcessesOf is like startProcesses, but runs the binary at path.
+// StartProcessesOf is like StartProcesses, but runs the binary at path.
 func StartProcessesOf(t *testing.T, path string) []*Process {
 	t.Helper()
 	return JoinProcesses(t, path, StartProcessOf(t, path, "n1"))
@@ -121,69 +136,73 @@ func StartProcessesOf(t *testing.T, path string) []*Process {
 // JoinProcesses joins two more nodes to first and creates two groups.
 func JoinProcesses(t *testing.T, path string, first *Process) []*Process {
 	t.Helper()
-	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
+	first.WaitReady(t)
 	nodes := []*Process{first}
-	nodes[0].WaitReady(t)
-	addrs := []string{nodes[0].Addr}
 	for _, id := range []string{"n2", "n3"} {
-		p := StartProcessOf(t, path, id, "--join", nodes[0].Addr)
+		p := StartProcessOf(t, path, id, "--join", first.Addr)
 		p.WaitReady(t)
-		nodes, addrs = append(nodes, p), append(addrs, p.Addr)
+		nodes = append(nodes, p)
 	}
-	ctx := Within(t, Timeout)
-	groups := []demo.Group{{ID: 1, Servers: []string{one.Addr}}, {ID: 2, Servers: []string{two.Addr}}}
-	if err := errors.Join(demo.Form(ctx, addrs[0], groups), demo.WaitVoters(ctx, addrs), demo.WaitServed(ctx, addrs)); err != nil {
-		t.Fatal(err)
-	}
+	Form(t, AddrsOfProcesses(nodes), []string{resptest.StartRedis(t).Addr}, []string{resptest.StartRedis(t).Addr})
 	return nodes
 }
 
-func AddrsOfProcesses(nodes []*Process) []string {
-	var addrs []string
+// AddrsOfProcesses returns the client addresses of nodes.
+func AddrsOfProcesses(nodes []*Process) (addrs []string) {
 	for _, p := range nodes {
 		addrs = append(addrs, p.Addr)
 	}
 	return addrs
 }
 
-// WaitServes waits until a node accepts writes.
-func WaitServes(t *testing.T, p *Process) {
-	t.Helper()
-	WaitFor(t, p.Name()+" to serve", func() error {
-		_, err := Try(t, p.Addr, "SET", "is it there", "yes")
-		return err
+// Command is a program that runs in the background until it exits or the test ends.
+type Command struct {
+	*child.Process
+	// Stdin is the program's standard input.
+	Stdin *os.File
+	tb    testing.TB
+	log   string
+}
+
+// StartCommand starts the program at path.
+func StartCommand(tb testing.TB, path string, args ...string) *Command {
+	tb.Helper()
+	l, name := NewLab(tb), filepath.Base(path)
+	c, fifo := &Command{tb: tb, log: l.LogPath(name)}, filepath.Join(l.Dir, "stdin")
+	Must(tb, syscall.Mkfifo(fifo, 0o600))
+	var err error
+	c.Stdin, err = os.OpenFile(fifo, os.O_RDWR, 0) // O_WRONLY would block until there is a reader
+	Must(tb, err)
+	tb.Cleanup(func() { c.Stdin.Close() })
+	c.Process, err = l.Start(child.Spec{Name: name, Path: "sh", Args: append([]string{"-c", `exec "$@" <"$0"`, fifo, path}, args...)})
+	Must(tb, err)
+	return c
+}
+
+// Output returns the program's combined output so far.
+func (c *Command) Output() string { return ReadFile(c.tb, c.log) }
+
+// Await waits until the output contains a text. It fails the test if the program exits first.
+func (c *Command) Await(text string) {
+	c.tb.Helper()
+	WaitFor(c.tb, text, func() error {
+		select {
+		case <-c.Done():
+			Must(c.tb, Lacks(c.Output(), text))
+		default:
+		}
+		return Lacks(c.Output(), text)
 	})
 }
 
-// Ready returns an error unless /readyz reports that the node is ready.
-func (p *Process) Ready() error {
-	at := ""
-	for i, arg := range p.Spec.Args {
-		if arg == "--http-addr" {
-			at = p.Spec.Args[i+1]
-		}
-	}
-	r, err := (&http.Client{Timeout: 5 * time.Second}).Get("http://" + at + "/readyz")
-	if err != nil {
-		return err
-	}
-	defer r.Body.Close()
-	body, err := io.ReadAll(r.Body)
-	if err == nil && r.StatusCode != http.StatusOK {
-		err = fmt.Errorf("readyz: %s: %s", r.Status, body)
-	}
-	return err
+// Signal sends a signal to the program.
+func (c *Command) Signal(sig syscall.Signal) {
+	c.tb.Helper()
+	Must(c.tb, syscall.Kill(c.PID(), sig))
 }
 
-func (p *Process) SetFlag(name, value string) {
-	p.Spec.Args[slices.Index(p.Spec.Args, name)+1] = value
-}
-
-// SetHost changes the addresses with which a node starts next.
-func (p *Process) SetHost(host string) {
-	for _, name := range []string{"--addr", "--peer-addr", "--http-addr"} {
-		_, port, _ := net.SplitHostPort(p.Flag(name))
-		p.SetFlag(name, net.JoinHostPort(host, port))
-	}
-	p.Addr = p.Flag("--addr")
+// Succeeded waits until the program exits, and reports whether its exit status is 0.
+func (c *Command) Succeeded() bool {
+	c.tb.Helper()
+	return strings.Contains(WaitExit(c.tb, c.Process), fmt.Sprintf("(process %d) exited: exit status 0;", c.PID()))
 }

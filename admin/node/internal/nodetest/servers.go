@@ -1,7 +1,6 @@
 package nodetest
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -36,9 +35,7 @@ func NewProxyAt(tb testing.TB, addr, to string) *Proxy {
 	tb.Helper()
 	c := &Proxy{Addr: addr}
 	ln, err := net.Listen("tcp", c.Addr)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	Must(tb, err)
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for {
@@ -114,10 +111,7 @@ func Replicated(tb testing.TB, replicas int) []*resptest.Server {
 	for range replicas {
 		r := resptest.StartRedis(tb, append(fast, "--replicaof", "127.0.0.1", fmt.Sprint(all[0].Port))...)
 		WaitFor(tb, "a replica", func() error {
-			if info := Do(tb, r.Addr, "INFO", "replication").Text(); !strings.Contains(info, "master_link_status:up") {
-				return errors.New("no link yet")
-			}
-			return nil
+			return Lacks(Do(tb, r.Addr, "INFO", "replication").Text(), "master_link_status:up")
 		})
 		all = append(all, r)
 	}

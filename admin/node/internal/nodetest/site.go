@@ -21,6 +21,7 @@ import (
 	"codis/admin/node"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
+	"codis/testdata/lab"
 	"codis/testdata/lab/ports"
 )
 
@@ -80,8 +81,8 @@ func (s *Site) AddWith(capacity int, more func(*Process) []string) *Process {
 		flags = append(flags, "--join", s.Addrs())
 	}
 	p := NewProcess(s.T, s.binary, id, flags...)
-	p.Spec.Args = append(p.Spec.Args, more(p)...)
-	p.Spec.Args[4] += ` "it's" é`
+	p.Flags = append(p.Flags, more(p)...)
+	p.Dir += ` "it's" é`
 	p.Start(s.T)
 	s.Nodes[id] = p
 	s.T.Cleanup(func() { s.PowerOff(id) })
@@ -101,25 +102,11 @@ func (s *Site) Addrs() string {
 
 // PowerOff kills nodes and then their servers.
 func (s *Site) PowerOff(ids ...string) {
+	var nodes []*lab.Node
 	for _, id := range ids {
-		s.Nodes[id].Kill()
+		nodes = append(nodes, s.Nodes[id].Node)
 	}
-	for _, id := range ids {
-		files, _ := filepath.Glob(filepath.Join(supervisor.Root(s.Nodes[id].Dir()), "*", "redis.pid"))
-		for _, file := range files {
-			text, _ := os.ReadFile(file)
-			if pid, _ := strconv.Atoi(strings.TrimSpace(string(text))); pid > 0 && os.Remove(file) == nil {
-				_ = syscall.Kill(pid, syscall.SIGKILL)
-			}
-		}
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
-	defer cancel()
-	for _, id := range ids { // waits for them, and for any that was just starting
-		if _, err := supervisor.Stop(ctx, s.Nodes[id].Dir()); err != nil && !errors.Is(err, os.ErrNotExist) {
-			s.T.Error(err)
-		}
-	}
+	Must(s.T, lab.PowerOff(nodes...))
 }
 
 // Exec runs a codis command line, retrying while the cluster has no leader.
@@ -139,9 +126,7 @@ func (s *Site) Run(line string) string {
 	began := time.Now()
 	out, err := s.Exec(line)
 	s.T.Logf("codis %s (%v)\n%s", line, time.Since(began).Round(time.Millisecond), out)
-	if err != nil {
-		s.T.Fatal(err)
-	}
+	Must(s.T, err)
 	return out
 }
 
@@ -155,7 +140,7 @@ func (s *Site) Refuses(line string, want ...string) {
 
 // API returns an HTTP client for n1.
 func (s *Site) API() *APIClient {
-	return NewAPIClient(s.T, &node.Node{Config: config.Config{HTTPAddr: s.Nodes["n1"].Flag("--http-addr")}})
+	return NewAPIClient(s.T, &node.Node{Config: config.Config{HTTPAddr: s.Nodes["n1"].HTTP}})
 }
 
 // Await waits until the leader's view of the fleet meets a condition, and returns that view.
@@ -202,7 +187,7 @@ func Attached(machines ...admin.Machine) (list []admin.ManagedServer) {
 // Password returns the managed servers' password, which only nodes with servers store.
 func (s *Site) Password() string {
 	for _, p := range s.Nodes {
-		if text, err := os.ReadFile(filepath.Join(supervisor.Root(p.Dir()), supervisor.PasswordFile)); err == nil {
+		if text, err := os.ReadFile(filepath.Join(supervisor.Root(p.Dir), supervisor.PasswordFile)); err == nil {
 			return strings.TrimSpace(string(text))
 		}
 	}
@@ -213,60 +198,11 @@ func (s *Site) Password() string {
 func (s *Site) Direct(addr string, args ...string) resp.Reply {
 	s.T.Helper()
 	c, err := resp.Dial(s.T.Context(), resp.ClientOptions{Addr: addr, Password: s.Password()})
-	if err != nil {
-		s.T.Fatal(err)
-	}
+	Must(s.T, err)
 	defer c.Close()
 	reply, err := c.Do(s.T.Context(), args...)
-	if err != nil {
-		s.T.Fatal(err)
-	}
+	Must(s.T, err)
 	return reply
-}
-
-func (l *Ledger) set(key string) (err error) {
-	if l.conn == nil {
-		if l.conn, err = resp.Dial(l.t.Context(), resp.ClientOptions{Addr: l.addr, DialTimeout: Timeout, Timeout: Timeout}); err != nil {
-			return err
-		}
-	}
-	if _, err = l.conn.Do(l.t.Context(), "SET", key, key); err != nil {
-		l.conn.Close()
-		l.conn = nil
-	}
-	return err
-}
-
-// Verify waits for a run of successful writes, reads back all acknowledged ones, and returns the errors since its last call.
-func (l *Ledger) Verify() (failures []error) {
-	l.t.Helper()
-	var keys []string
-	from := -1
-	WaitFor(l.t, "writes to succeed", func() error {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		if keys = slices.Clone(l.acked); from < 0 || l.failures != nil {
-			from, failures, l.failures = len(keys), append(failures, l.failures...), nil
-		}
-		if len(keys) < from+30 {
-			return fmt.Errorf("last errors: %v", failures[max(0, len(failures)-3):])
-		}
-		return nil
-	})
-	for i, value := range Do(l.t, l.addr, append([]string{"MGET"}, keys...)...).Array {
-		if value.Text() != keys[i] {
-			l.t.Fatalf("the acknowledged write of %s is lost", keys[i])
-		}
-	}
-	return failures
-}
-
-// VerifyFlawless also requires that no write has failed.
-func (l *Ledger) VerifyFlawless() {
-	l.t.Helper()
-	if failures := l.Verify(); failures != nil {
-		l.t.Fatalf("%d writes failed, first: %v", len(failures), failures[0])
-	}
 }
 
 const siteKeys = 300
@@ -291,21 +227,9 @@ func MasterNode(f admin.Fleet, ids ...string) string {
 	return ""
 }
 
-func StopServers(t *testing.T, nodeDirs ...string) {
-	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
-	defer cancel()
-	for _, dir := range nodeDirs {
-		if _, err := supervisor.Stop(ctx, dir); err != nil && !errors.Is(err, os.ErrNotExist) {
-			t.Error(err)
-		}
-	}
-}
-
 func (s *Site) ServerDir(node string, v admin.ManagedServer) string {
-	return filepath.Join(supervisor.Root(s.Nodes[node].Dir()), v.ID)
+	return filepath.Join(supervisor.Root(s.Nodes[node].Dir), v.ID)
 }
-
-func (p *Process) Flag(name string) string { return p.Spec.Args[slices.Index(p.Spec.Args, name)+1] }
 
 // Fill writes keys, and waits until all servers have them on disk.
 func (s *Site) Fill() {

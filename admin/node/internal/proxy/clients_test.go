@@ -41,9 +41,7 @@ func TestClientLibraries(t *testing.T) {
 			const n = 1000
 			for i, addr := range c.Addrs() {
 				d, err := open(addr)
-				if err != nil {
-					t.Fatal(err)
-				}
+				nodetest.Must(t, err)
 				defer d.close()
 				pairs := make([]pair, n)
 				for j := range pairs {

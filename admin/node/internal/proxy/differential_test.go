@@ -78,18 +78,15 @@ func newDifferential(t *testing.T, seed uint64) *differential {
 	d := &differential{t: t, Rand: rand.New(rand.NewPCG(seed, 0))}
 	d.features = drawFeatures(seed, d.Rand)
 	t.Logf("%+v", d.features)
-	c, plain := &nodetest.Cluster{TB: t}, resptest.StartRedis(t)
 	cfg := nodetest.NewConfig(t)
 	cfg.Loops = 1 // only one event loop serves blocked clients in order
-	c.Configs, c.Nodes = append(c.Configs, cfg), append(c.Nodes, nil)
-	t.Cleanup(func() { c.Stop(0) })
-	c.Start(0)
+	c, plain := nodetest.NewClusterOf(t, cfg), resptest.StartRedis(t)
 	nodetest.RelaxTimeouts(t, c.Addr(0))
 	groups := [][]string{{resptest.StartRedis(t).Addr}}
 	if !d.oneGroup {
 		groups = append(groups, []string{resptest.StartRedis(t).Addr})
 	}
-	nodetest.Form(t, c, groups...)
+	nodetest.Form(t, c.Addrs(), groups...)
 	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "flush-commands", "yes", "script-keys", d.scriptKeys)
 	if d.split {
 		nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "transactions", "split")
@@ -153,9 +150,7 @@ func (d *differential) disturb(addr string) {
 
 func (d *differential) dial(addr string) *rawConn {
 	conn, err := net.Dial("tcp", addr)
-	if err != nil {
-		d.t.Fatal(err)
-	}
+	nodetest.Must(d.t, err)
 	d.t.Cleanup(func() { conn.Close() })
 	return &rawConn{Conn: conn}
 }

@@ -11,7 +11,6 @@ import (
 
 	goredis "github.com/redis/go-redis/v9"
 
-	"codis/admin/demo"
 	"codis/admin/node/internal/nodetest"
 	"codis/router/resp/resptest"
 )
@@ -34,12 +33,7 @@ func TestClientsLeaveDeadNode(t *testing.T) {
 	}
 	nodetest.RelaxTimeouts(t, addrs[0])
 	ctx := nodetest.Within(t, nodetest.Timeout)
-	if err := demo.Form(ctx, addrs[0], []demo.Group{{ID: 1, Servers: []string{resptest.StartRedis(t).Addr}}}); err != nil {
-		t.Fatal(err)
-	}
-	if err := demo.WaitServed(ctx, addrs); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Form(t, addrs, []string{resptest.StartRedis(t).Addr})
 	nodetest.WaitFor(t, "all nodes to be known", func() error {
 		for _, addr := range cluster {
 			if n := len(nodetest.Do(t, addr, "CLUSTER", "SLOTS").Array); n != len(nodes) {

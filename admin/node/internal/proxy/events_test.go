@@ -25,20 +25,12 @@ func TestMigrationEmitsNoDeleteEvents(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 	ctx := nodetest.Within(t, nodetest.Timeout)
-	listener, err := resp.Dial(ctx, resp.ClientOptions{Addr: c.Addr(0), Timeout: nodetest.Timeout})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer listener.Close()
+	listener := nodetest.Connect(t, resp.ClientOptions{Addr: c.Addr(0), Timeout: nodetest.Timeout})
 	if _, err := listener.Do(ctx, "SUBSCRIBE", "__keyevent@0__:del"); err != nil {
 		t.Fatal(err)
 	}
 	const sessions = 2000
-	client, err := resp.Dial(ctx, resp.ClientOptions{Addr: c.Addr(0), Timeout: nodetest.Timeout})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
+	client := nodetest.Connect(t, resp.ClientOptions{Addr: c.Addr(0), Timeout: nodetest.Timeout})
 	var sets [][]string
 	for i := range sessions {
 		sets = append(sets, []string{"SET", fmt.Sprint("session:", i), "alive"})
@@ -72,9 +64,7 @@ func TestMigrationEmitsNoDeleteEvents(t *testing.T) {
 	received := map[string]int{}
 	for received["last"] == 0 {
 		message, err := listener.Receive(ctx)
-		if err != nil {
-			t.Fatal(err)
-		}
+		nodetest.Must(t, err)
 		received[message.Array[2].Text()]++
 	}
 	for i := range n {

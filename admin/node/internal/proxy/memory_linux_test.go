@@ -134,8 +134,8 @@ type cappedNode struct {
 }
 
 func startCapped(t *testing.T, rlimit, setting int) *cappedNode {
-	n := &cappedNode{t: t, Process: nodetest.NewProcess(t, "/bin/sh", "n1", "--loops", "2")}
-	n.Spec.Args = append([]string{"-c", fmt.Sprintf(`ulimit -d %d && exec "$0" "$@"`, rlimit>>10), nodetest.Binary(t)}, n.Spec.Args...)
+	n := &cappedNode{t: t, Process: nodetest.NewProcess(t, nodetest.Binary(t), "n1", "--loops", "2")}
+	n.Wrapper = []string{"sh", "-c", fmt.Sprintf(`ulimit -d %d && exec "$0" "$@"`, rlimit>>10)}
 	n.Start(t)
 	n.WaitReady(t)
 	nodetest.RelaxTimeouts(t, n.Addr)
@@ -154,9 +154,7 @@ func encode(args ...string) []byte { return resp.AppendCommandStrings(nil, args.
 
 func (n *cappedNode) dial() net.Conn {
 	conn, err := net.Dial("tcp", n.Addr)
-	if err != nil {
-		n.t.Fatal(err)
-	}
+	nodetest.Must(n.t, err)
 	n.t.Cleanup(func() { conn.Close() })
 	_ = conn.SetDeadline(time.Now().Add(2 * nodetest.Timeout))
 	return conn

@@ -188,9 +188,7 @@ func (r *jobRun) events(subscriber *resp.Client, masters ...*resptest.Server) ma
 	counts := map[string]int{}
 	for left := len(masters); left > 0; {
 		m, err := subscriber.Receive(r.t.Context())
-		if err != nil {
-			r.t.Fatal(err)
-		}
+		nodetest.Must(r.t, err)
 		if channel := m.Array[2].Text(); channel == "__keyend" {
 			left--
 		} else {

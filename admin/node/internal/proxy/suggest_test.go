@@ -20,9 +20,7 @@ func TestSuggestedRulesAllowGrowth(t *testing.T) {
 	nodetest.Do(t, c.Addr(0), "CODIS.GROUP", "ADD", "2", resptest.StartRedis(t).Addr)
 	refused := func(line, want string) {
 		t.Helper()
-		if _, err := nodetest.Try(t, c.Addr(0), strings.Fields(line)...); err == nil || !strings.Contains(err.Error(), want) {
-			t.Fatalf("%s: got %v, want %q", line, err, want)
-		}
+		nodetest.WantError(t, c.Addr(0), want, strings.Fields(line)...)
 	}
 	nodetest.Do(t, c.Addr(1), "MSETNX", "rq:job:1", "a", "rq:queue", "b")
 	jobs := int64(0)
@@ -94,9 +92,7 @@ func twoGroups(t *testing.T) (addr string, run func(line string)) {
 
 func wantRefusal(t *testing.T, addr, line, want string) {
 	t.Helper()
-	if _, err := nodetest.Try(t, addr, strings.Fields(line)...); err == nil || !strings.Contains(err.Error(), want) {
-		t.Fatalf("%s: got %v, want %q", line, err, want)
-	}
+	nodetest.WantError(t, addr, want, strings.Fields(line)...)
 }
 
 func TestRuleInUseIsNotDeleted(t *testing.T) {

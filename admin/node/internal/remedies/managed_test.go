@@ -47,9 +47,7 @@ func serverWithRole(s *nodetest.Site, role admin.Text) (string, admin.ManagedSer
 }
 
 func stopServersOf(s *nodetest.Site, node string) {
-	if code, out := nodetest.RunBinary(s.T, "server", "stop", "--dir", s.Nodes[node].Dir()); code != 0 {
-		s.T.Fatal(out)
-	}
+	nodetest.WantExit(s.T, 0, "", "server", "stop", "--dir", s.Nodes[node].Dir)
 }
 
 // otherNode returns the address of a node other than the given one.
@@ -82,9 +80,7 @@ func quorumRecovered(t *testing.T) *operator {
 	s.PowerOff(lost)
 	p := s.Nodes[survivor]
 	p.Kill()
-	if code, out := nodetest.RunBinary(t, "recover", "--dir", p.Dir(), "--yes"); code != 0 {
-		t.Fatal(out)
-	}
+	nodetest.WantExit(t, 0, "", "recover", "--dir", p.Dir, "--yes")
 	p.Start(t)
 	o.addr = p.Addr
 	o.await("node-awaited", func(found []admin.Warning) bool {
@@ -137,10 +133,8 @@ func managedGroupLost(t *testing.T) *operator {
 	servers := nodetest.Attached(s.Settled().Machines...)
 	o.keys = slices.DeleteFunc(o.keys, func(key string) bool { return s.Direct(servers[0].Addr, "EXISTS", key).Int == 1 })
 	stopServersOf(s, "n1")
-	if err := os.RemoveAll(s.ServerDir("n1", servers[0])); err != nil {
-		t.Fatal(err)
-	}
-	nodetest.RunBinary(t, "server", "start", "--dir", s.Nodes["n1"].Dir())
+	nodetest.Must(t, os.RemoveAll(s.ServerDir("n1", servers[0])))
+	nodetest.RunBinary(t, "server", "start", "--dir", s.Nodes["n1"].Dir)
 	return o
 }
 

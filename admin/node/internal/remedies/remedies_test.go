@@ -2,15 +2,11 @@
 package remedies_test
 
 import (
-	"context"
 	"fmt"
-	"io"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 
 	"codis/admin/internal/warning"
@@ -127,9 +123,7 @@ func masterRunsEndlessScript(t *testing.T) *operator {
 	master := resptest.StartRedis(t, "--busy-reply-threshold", "10", "--repl-diskless-sync-delay", "0")
 	o, _ := external(t, master, master.StartReplica(t))
 	conn, err := master.Client(t).Detach()
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	t.Cleanup(func() { conn.Close() })
 	fmt.Fprint(conn, "EVAL \"redis.call('SET','k','v') while true do end\" 0\r\n")
 	o.formerMaster = master.Addr
@@ -141,29 +135,7 @@ func replicaAddressLeadsToMaster(t *testing.T) *operator {
 	servers := nodetest.Replicated(t, 1)
 	o, _ := external(t, servers...)
 	servers[1].Kill()
-	listener, err := net.Listen("tcp", servers[1].Addr)
-	if err != nil {
-		t.Fatal(err)
-	}
-	var forwarders sync.WaitGroup
-	t.Cleanup(forwarders.Wait)
-	context.AfterFunc(t.Context(), func() { listener.Close() })
-	forward := func(to, from net.Conn) {
-		defer context.AfterFunc(t.Context(), func() { from.Close() })()
-		_, _ = io.Copy(to, from)
-		to.Close()
-	}
-	forwarders.Go(func() {
-		for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
-			server, err := net.Dial("tcp", servers[0].Addr)
-			if err != nil {
-				client.Close()
-				continue
-			}
-			forwarders.Go(func() { forward(server, client) })
-			forwarders.Go(func() { forward(client, server) })
-		}
-	})
+	nodetest.NewProxyAt(t, servers[1].Addr, servers[0].Addr)
 	return o
 }
 
@@ -201,9 +173,7 @@ func masterRestartsEmpty(t *testing.T) *operator {
 func masterCannotPersist(t *testing.T) *operator {
 	master := resptest.StartRedis(t, "--save", "3600 1", "--repl-diskless-sync", "yes", "--repl-diskless-sync-delay", "0")
 	o, _ := external(t, master, master.StartReplica(t))
-	if err := os.Mkdir(filepath.Join(master.Dir, "dump.rdb"), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, os.Mkdir(filepath.Join(master.Dir, "dump.rdb"), 0o700))
 	nodetest.WaitResult(t, master.Addr, "saving started", "BGSAVE")
 	return o
 }
@@ -283,10 +253,7 @@ func scriptWithUndeclaredKeys(t *testing.T) *operator {
 	o.keys = append(o.keys, "jobs:default")
 	nodetest.WaitFor(t, "the script to be noticed", func() error {
 		nodetest.Do(t, o.addr, "EVAL", "return redis.call('set', KEYS[1]..':default', 'jobs:default')", "1", "jobs")
-		if info := o.admin("CODIS.INFO").Text(); !strings.Contains(info, "script-keys") {
-			return fmt.Errorf("%s", info)
-		}
-		return nil
+		return nodetest.Lacks(o.admin("CODIS.INFO").Text(), "script-keys")
 	})
 	return o
 }

@@ -7,14 +7,15 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
 
-	"codis/admin/demo"
 	"codis/admin/node/internal/nodetest"
+	"codis/testdata/lab/ledger"
 )
 
 // mountArgs returns unshare(1) flags that let a process mount file systems. It skips the test if no flags do.
@@ -42,30 +43,21 @@ func startOnSmallDisk(t *testing.T, id string, size int, more ...string) smallDi
 	flags := mountArgs(t)
 	p := nodetest.NewProcess(t, nodetest.Binary(t), id, more...)
 	mount := fmt.Sprintf(`mkdir -p "$1" && mount -t tmpfs -o size=%d codis "$1" && shift && exec "$@"`, size)
-	command := append(flags, "sh", "-c", mount, "sh", p.Dir(), p.Spec.Path)
-	p.Spec.Path, p.Spec.Args = "unshare", append(command, p.Spec.Args...)
+	p.Wrapper = slices.Concat([]string{"unshare"}, flags, []string{"sh", "-c", mount, "sh", p.Dir})
 	p.Start(t)
 	return smallDisk{p}
 }
 
 // filler returns the path, as seen from this process, of the file that fills the disk.
 func (p smallDisk) filler() string {
-	at := len(p.Spec.Args) - 10 // what the node is started with: see newProcess
-	for i, arg := range p.Spec.Args {
-		if arg == "--dir" {
-			at = i + 1
-		}
-	}
-	return filepath.Join("/proc", fmt.Sprint(p.PID()), "root", p.Spec.Args[at], "filler")
+	return filepath.Join("/proc", fmt.Sprint(p.PID()), "root", p.Dir, "filler")
 }
 
 // fill uses up all free space.
 func (p smallDisk) fill(t *testing.T) {
 	t.Helper()
 	f, err := os.Create(p.filler())
-	if err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, err)
 	defer f.Close()
 	for size := 1 << 20; size > 0; {
 		switch _, err := f.Write(make([]byte, size)); {
@@ -87,20 +79,12 @@ func TestLeaderWithFullDisk(t *testing.T) {
 	full := startOnSmallDisk(t, "n1", 8<<20)
 	nodes := nodetest.JoinProcesses(t, nodetest.Binary(t), full.Process)
 	leads := func(id string) error {
-		if info := nodetest.Do(t, nodes[1].Addr, "CODIS.INFO").Text(); !strings.Contains(info, "codis_leader_id:"+id+"\r") {
-			return errors.New(info)
-		}
-		return nil
+		return nodetest.Lacks(nodetest.Do(t, nodes[1].Addr, "CODIS.INFO").Text(), "codis_leader_id:"+id+"\r")
 	}
-	nodetest.WaitFor(t, "n1 to lead", func() error {
-		if _, err := nodetest.Try(t, nodes[1].Addr, "CODIS.NODE", "TRANSFER", "n1"); err != nil {
-			return err
-		}
-		return leads("n1")
-	})
+	nodetest.MakeLeader(t, nodes[1].Addr, "n1")
 	nodetest.RelaxTimeouts(t, nodes[1].Addr)
 	load := nodetest.StartRollingLoad(t, []string{nodes[1].Addr, nodes[2].Addr})
-	load.AwaitProgress(t)
+	load.AwaitWrites(300)
 	full.fill(t)
 	began := time.Now()
 	ctx, stop := context.WithCancel(t.Context())
@@ -126,7 +110,7 @@ func TestLeaderWithFullDisk(t *testing.T) {
 	t.Logf("another node leads after %v", time.Since(began))
 	stop()
 	changes.Wait()
-	load.AwaitProgress(t)
+	load.AwaitWrites(300)
 	nodetest.WaitFor(t, "n1 to say what is wrong", func() error {
 		info, err := nodetest.Try(t, nodes[0].Addr, "CODIS.INFO")
 		if err != nil {
@@ -137,7 +121,7 @@ func TestLeaderWithFullDisk(t *testing.T) {
 		}
 		return nil
 	})
-	if reason := full.Ready(); reason == nil || !strings.Contains(reason.Error(), "no space left") {
+	if reason := full.Ready(t); reason == nil || !strings.Contains(reason.Error(), "no space left") {
 		t.Errorf("n1 is ready: %v", reason)
 	}
 	if text := full.Log(t); !strings.Contains(text, "cannot write the Raft log, so") {
@@ -146,12 +130,10 @@ func TestLeaderWithFullDisk(t *testing.T) {
 	for i := range 20 { // the other nodes still have a quorum
 		nodetest.Do(t, nodes[1+i%2].Addr, "CODIS.CONFIG", "SET", "timeout", fmt.Sprintf("%ds", 2000+i))
 	}
-	load.AwaitProgress(t)
-	if err := os.Remove(full.filler()); err != nil {
-		t.Fatal(err)
-	}
+	load.AwaitWrites(300)
+	nodetest.Must(t, os.Remove(full.filler()))
 	began = time.Now()
-	nodetest.WaitFor(t, "n1 to be ready again", full.Ready)
+	nodetest.WaitFor(t, "n1 to be ready again", func() error { return full.Ready(t) })
 	nodetest.WaitFor(t, "n1 to have the table of the others", func() error {
 		if got, want := nodetest.ExportTopology(t, nodes[0].Addr), nodetest.ExportTopology(t, nodes[1].Addr); got != want {
 			return fmt.Errorf("got %s, want %s", got, want)
@@ -164,11 +146,9 @@ func TestLeaderWithFullDisk(t *testing.T) {
 		t.Error("the process has ended meanwhile")
 	default:
 	}
-	load.End()
-	load.Check(t, nodes[0].Addr)
-	if errs := load.TakeErrors(); len(errs) > 0 {
-		t.Errorf("clients of the other nodes met %q", errs)
-	}
+	load.Stop()
+	load.Verify(nodes[0].Addr)
+	load.WantNoFailures(ledger.ErrDisconnected)
 }
 
 // TestFailoverWithFullFollower checks that a follower with a full disk stops serving, does not block a failover, and uses the new
@@ -182,31 +162,20 @@ func TestFailoverWithFullFollower(t *testing.T) {
 	third := nodetest.StartProcess(t, "n3", "--join", first.Addr)
 	full.WaitReady(t)
 	third.WaitReady(t)
-	ctx, addrs := nodetest.Within(t, nodetest.Timeout), []string{first.Addr, full.Addr, third.Addr}
-	if err := errors.Join(demo.Form(ctx, first.Addr, []demo.Group{{ID: 1, Servers: nodetest.AddrsOf(servers)}}), demo.WaitVoters(ctx, addrs), demo.WaitServed(ctx, addrs)); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Form(t, []string{first.Addr, full.Addr, third.Addr}, nodetest.AddrsOf(servers))
 	full.fill(t)
 	changes := 0
 	nodetest.WaitFor(t, "the disk warning", func() error { // the log must first use up its free pages
 		changes++
 		nodetest.Do(t, first.Addr, "CODIS.CONFIG", "SET", "timeout", fmt.Sprintf("%ds", 1000+changes))
-		if info := nodetest.Do(t, first.Addr, "CODIS.INFO").Text(); !strings.Contains(info, "node n2 cannot write its Raft log") {
-			return errors.New(info)
-		}
-		return nil
+		return nodetest.Lacks(nodetest.Do(t, first.Addr, "CODIS.INFO").Text(), "node n2 cannot write its Raft log")
 	})
 	servers[0].Kill()
-	nodetest.WaitFor(t, "the failover", func() error {
-		_, err := nodetest.Try(t, third.Addr, "SET", "key", "new")
-		return err
-	})
-	if _, err := nodetest.Try(t, full.Addr, "GET", "key"); err == nil || !strings.Contains(err.Error(), "CLUSTERDOWN") || full.Ready() == nil {
-		t.Errorf("the full node: GET returns %v, /readyz %v", err, full.Ready())
+	nodetest.Retry(t, third.Addr, "SET", "key", "new")
+	if _, err := nodetest.Try(t, full.Addr, "GET", "key"); err == nil || !strings.Contains(err.Error(), "CLUSTERDOWN") || full.Ready(t) == nil {
+		t.Errorf("the full node: GET returns %v, /readyz %v", err, full.Ready(t))
 	}
-	if err := os.Remove(full.filler()); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, os.Remove(full.filler()))
 	if got := nodetest.Do(t, full.Addr, "GET", "key").Text(); got != "new" {
 		t.Errorf("after recovery: got %q, want new", got)
 	}

@@ -33,10 +33,7 @@ func TestCutOffMasterNeverServesAgain(t *testing.T) {
 		t.Errorf("group %+v", g)
 	}
 	nodetest.Do(t, servers[0].Addr, "SET", "k", "alone") // the server still considers itself the master
-	nodetest.WaitFor(t, "a write", func() error {
-		_, err := nodetest.Try(t, c.Addr(1), "SET", "k", "after")
-		return err
-	})
+	nodetest.Retry(t, c.Addr(1), "SET", "k", "after")
 	proxy.Heal()
 	nodetest.WaitFor(t, "the old master to follow", func() error {
 		for i := range 3 {
@@ -97,10 +94,7 @@ func TestSimultaneousMasterFailures(t *testing.T) {
 	waitMasters(t, c, groups[:2])
 	for group := range int64(4) {
 		key := nodetest.KeyOf(t, c, group+1)
-		nodetest.WaitFor(t, "a write", func() error {
-			_, err := nodetest.Try(t, c.Addr(2), "SET", key, "v")
-			return err
-		})
+		nodetest.Retry(t, c.Addr(2), "SET", key, "v")
 	}
 	for _, id := range []int{3, 4} {
 		if g := c.Nodes[0].Store().State().Groups[id]; g.Promoted != 0 {
@@ -149,10 +143,7 @@ func TestRestartEmptyIsNotServed(t *testing.T) {
 	replica := resptest.StartRedis(t, "--replicaof", "127.0.0.1", fmt.Sprint(master.Port))
 	nodetest.Do(t, master.Addr, "CONFIG", "SET", "repl-diskless-sync-delay", "0")
 	nodetest.WaitFor(t, "the replica", func() error {
-		if info := nodetest.Do(t, replica.Addr, "INFO", "replication").Text(); !strings.Contains(info, "master_link_status:up") {
-			return errors.New("no link yet")
-		}
-		return nil
+		return nodetest.Lacks(nodetest.Do(t, replica.Addr, "INFO", "replication").Text(), "master_link_status:up")
 	})
 	c := nodetest.NewCluster(t, 3, []string{master.Addr, replica.Addr})
 	for i := range 50 {

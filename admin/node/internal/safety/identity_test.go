@@ -39,9 +39,7 @@ func TestSwappedMastersAreNeitherServedNorOverwritten(t *testing.T) {
 			if reply, err := nodetest.Try(t, g.Addr(0), "GET", "k1"); err == nil {
 				t.Fatalf("GET returned %q", reply.Text())
 			}
-			if _, err := nodetest.Try(t, g.Addr(0), "CODIS.GROUP", "REPLACE", "1", one.Addr, "FORCE"); err == nil || !strings.Contains(err.Error(), "group 2") {
-				t.Fatalf("REPLACE with another group's data: %v", err)
-			}
+			nodetest.WantError(t, g.Addr(0), "group 2", "CODIS.GROUP", "REPLACE", "1", one.Addr, "FORCE")
 			one.Kill()
 			two.Kill()
 			nodetest.SwapFiles(t, one, two)
@@ -92,11 +90,9 @@ func TestMasterOfARunningClusterIsRefused(t *testing.T) {
 	t.Parallel()
 	ours, theirs := nodetest.NewGuarded(t, nil, 1), nodetest.NewGuarded(t, nil, 1)
 	add := []string{"CODIS.GROUP", "ADD", "2", theirs.Groups[0][0].Addr}
-	if _, err := nodetest.Try(t, ours.Addr(0), add...); err == nil || !strings.Contains(err.Error(), theirs.Nodes[0].Store().State().ClusterID) {
-		t.Fatalf("got %v", err)
-	}
+	nodetest.WantError(t, ours.Addr(0), theirs.Nodes[0].Store().State().ClusterID, add...)
 	theirs.Stop(0)
-	nodetest.WaitFor(t, "the server to be accepted", func() error { _, err := nodetest.Try(t, ours.Addr(0), add...); return err })
+	nodetest.Retry(t, ours.Addr(0), add...)
 }
 
 // migrateSlots moves slots and waits until the target's label records the migration.
@@ -178,9 +174,7 @@ func loadKept(t *testing.T, c admin.KeptCopy) *resptest.Server {
 	t.Helper()
 	s := resptest.StartRedis(t)
 	s.Kill()
-	if err := os.CopyFS(s.Dir, os.DirFS(c.Path)); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, os.CopyFS(s.Dir, os.DirFS(c.Path)))
 	s.RestartWith(t, "--appendonly", map[string]string{"aof": "yes", "rdb": "no"}[c.Format])
 	return s
 }
@@ -196,11 +190,7 @@ func TestOwnDataRaisesNoAlarm(t *testing.T) {
 	t.Run("FLUSHALL", func(t *testing.T) {
 		t.Parallel()
 		g := nodetest.NewGuarded(t, nodetest.WithAOF, 1)
-		client, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: g.Addr(0)})
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer client.Close()
+		client := nodetest.Connect(t, resp.ClientOptions{Addr: g.Addr(0)})
 		replies, err := client.Pipeline(t.Context(), []string{"SELECT", "3"}, []string{"FLUSHALL"}, []string{"SELECT", "0"}, []string{"SET", "k0", "v"}, []string{"DBSIZE"})
 		if err != nil || replies[4].Int != 1 {
 			t.Fatalf("got %+v, %v", replies, err)

@@ -33,9 +33,7 @@ func TestDivergedReplicaIsNotUsed(t *testing.T) {
 	if got := nodetest.Do(t, node, "HGET", "h", "f").Text(); got != "v" {
 		t.Errorf("read %q", got)
 	}
-	if _, err := nodetest.Try(t, node, "SET", "k", "v"); err == nil || !strings.Contains(err.Error(), "NOREPLICAS") {
-		t.Errorf("a durable write: %v", err)
-	}
+	nodetest.WantError(t, node, "NOREPLICAS", "SET", "k", "v")
 	nodetest.Do(t, node, "CODIS.GROUP", "DETACH", "1", replica.Addr, "FORCE")
 	replica.Do(t, "SAVE")
 	replica.RestartWith(t, "--replicaof", "127.0.0.1", fmt.Sprint(master.Port))
@@ -61,9 +59,7 @@ func TestMigrationChecksEveryReplica(t *testing.T) {
 	want := "replica " + old.Addr
 	key := resptest.Tag(3)
 	nodetest.Do(t, node, "HSET", key, "f", "copied")
-	if code, out := nodetest.RunBinary(t, "migrate", "0", "9", "2", "--addr", node); code != 0 || !strings.Contains(out, "warning: format: "+want) {
-		t.Errorf("exit code %d: %s", code, out)
-	}
+	nodetest.WantExit(t, 0, "warning: format: "+want, "migrate", "0", "9", "2", "--addr", node)
 	nodetest.WaitResult(t, old.Addr, "copied", "HGET", key, "f")
 	nodetest.WaitResult(t, old.Addr, "unexpected_error_replies:0", "INFO")
 }

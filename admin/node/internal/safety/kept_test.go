@@ -74,7 +74,7 @@ func manualSteps(t *testing.T, c admin.KeptCopy, node string) (steps []func()) {
 				t.Fatalf("%s: %v\n%s", block[1], err, out)
 			}
 			if i == 0 {
-				nodetest.WaitFor(t, "the temporary server", func() error { _, err := nodetest.Try(t, scratch, "DBSIZE"); return err })
+				nodetest.Retry(t, scratch, "DBSIZE")
 			}
 		})
 	}
@@ -210,9 +210,7 @@ func TestDetachKeepsTheLastCopy(t *testing.T) {
 	g.Write("k", 5)
 	g.Settle()
 	master.Restart(t)
-	if _, err := nodetest.Try(t, g.Addr(0), "CODIS.GROUP", "DETACH", "1", replica.Addr); err == nil || !strings.Contains(err.Error(), "may have the newest data") {
-		t.Fatalf("got %v", err)
-	}
+	nodetest.WantError(t, g.Addr(0), "may have the newest data", "CODIS.GROUP", "DETACH", "1", replica.Addr)
 	g.Do("CODIS.GROUP", "DETACH", "1", replica.Addr, "FORCE")
 	if user := replica.Setting(t, "masteruser"); user != "codis-replica" {
 		t.Errorf("with the user %q it would copy the empty master", user)

@@ -163,10 +163,7 @@ func TestDetachedReplicaDoesNotCountForDurability(t *testing.T) {
 		t.Helper()
 		nodetest.WaitFor(t, want, func() error {
 			reply, err := nodetest.Try(t, c.Addr(0), "SET", "key", "v")
-			if got := fmt.Sprint(reply.Text(), err); !strings.Contains(got, want) {
-				return errors.New(got)
-			}
-			return nil
+			return nodetest.Lacks(fmt.Sprint(reply.Text(), err), want)
 		})
 	}
 	set("OK")

@@ -1,13 +1,11 @@
 package safety_test
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
 
-	"codis/admin/demo"
 	"codis/admin/node/internal/nodetest"
 	"codis/router/resp/resptest"
 	"codis/router/secure/securetest"
@@ -30,15 +28,10 @@ func TestFailoverDuringCertificateRenewal(t *testing.T) {
 	n1.WaitReady(t)
 	n2, n3 := nodetest.StartProcess(t, "n2", "--join", n1.Addr), nodetest.StartProcess(t, "n3", "--join", n1.Addr)
 	nodetest.Do(t, n1.Addr, "CODIS.CONFIG", "SET", "backend-tls", "yes", "backend-tls-ca-cert-file", files.CA, "backend-tls-cert-file", files.Cert, "backend-tls-key-file", files.Key)
-	ctx, addrs := nodetest.Within(t, nodetest.Timeout), []string{n1.Addr, n2.Addr, n3.Addr}
-	if err := errors.Join(demo.Form(ctx, n1.Addr, []demo.Group{{ID: 1, Servers: []string{masterAddr, replicaAddr}}}), demo.WaitVoters(ctx, addrs), demo.WaitServed(ctx, addrs)); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Form(t, []string{n1.Addr, n2.Addr, n3.Addr}, []string{masterAddr, replicaAddr})
 	nodetest.WaitReply(t, n1.Addr, "SET key old", "OK")
 	nodetest.WaitReply(t, replica.Addr, "GET key", "old")
-	if err := os.Rename(ca.Issue(t, nil).Cert, files.Cert); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, os.Rename(ca.Issue(t, nil).Cert, files.Cert))
 	nodetest.WaitReply(t, n2.Addr, "CODIS.INFO", "node n3 cannot use its backend TLS files", filepath.Base(files.Key))
 	n3.Kill()
 	n3.Start(t)

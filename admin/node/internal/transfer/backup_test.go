@@ -33,7 +33,7 @@ func TestBackupAndRestore(t *testing.T) {
 	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "backend-password", "pass")
 	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "slowlog-max-len", "77")
 	nodetest.Do(t, c.Addr(0), "CODIS.USER", "SET", "shop", "on", ">till", "~shop:*", "+@read", "role:read")
-	nodetest.Form(t, c, []string{old[0].Addr, old[1].Addr}, []string{old[2].Addr})
+	nodetest.Form(t, c.Addrs(), []string{old[0].Addr, old[1].Addr}, []string{old[2].Addr})
 	first, second := "{"+resptest.Tag(0)+"}", "{"+resptest.Tag(topology.SlotCount-1)+"}"
 	nodetest.Do(t, c.Addr(0), "SET", "expiring", "soon", "EX", "10000")
 	for i := range 200 {
@@ -69,9 +69,7 @@ func TestBackupAndRestore(t *testing.T) {
 		if code != 0 || !nodetest.ContainsAll(out, []string{"OK\n", "from " + old[1].Addr, "from " + old[2].Addr}) || strings.Contains(out, "moment of its own") {
 			t.Fatalf("got exit code %d: %s", code, out)
 		}
-		if code, out := nodetest.RunBinary(t, "backup", dir, "--addr", c.Addr(0), "--server-password", "pass"); code != 1 || !strings.Contains(out, "not empty") {
-			t.Errorf("a second backup to the same place: %d, %s", code, out)
-		}
+		nodetest.WantExit(t, 1, "not empty", "backup", dir, "--addr", c.Addr(0), "--server-password", "pass")
 	})
 	stop()
 	writer.Wait()
@@ -84,9 +82,7 @@ func TestBackupAndRestore(t *testing.T) {
 	for i := range old {
 		table = []byte(strings.ReplaceAll(string(table), old[i].Addr, fresh[i].Addr))
 	}
-	if err := os.WriteFile(filepath.Join(dir, "cluster.json"), table, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, os.WriteFile(filepath.Join(dir, "cluster.json"), table, 0o600))
 	again := nodetest.NewCluster(t, 1)
 	fresh[2].Do(t, "SET", "somebody's", "data")
 	restore := []string{"restore", dir, "--addr", again.Addr(0), "--server-password", "pass"}
@@ -94,9 +90,7 @@ func TestBackupAndRestore(t *testing.T) {
 		t.Errorf("onto a server with data: %d, %s", code, out)
 	}
 	fresh[2].Do(t, "FLUSHALL")
-	if code, out := nodetest.RunBinary(t, restore...); code != 0 {
-		t.Fatalf("restore: %d, %s", code, out)
-	}
+	nodetest.WantExit(t, 0, "", restore...)
 	again.WaitReady(0)
 
 	a, errA := strconv.Atoi(nodetest.Do(t, again.Addr(0), "GET", "n"+first).Text())
@@ -117,10 +111,7 @@ func TestBackupAndRestore(t *testing.T) {
 		t.Errorf("the users are %s, want %s", got, want)
 	}
 	nodetest.WaitFor(t, "the new replica", func() error {
-		if info := fresh[1].Do(t, "INFO", "replication"); !strings.Contains(info, "master_link_status:up") {
-			return fmt.Errorf("%s", info)
-		}
-		return nil
+		return nodetest.Lacks(fresh[1].Do(t, "INFO", "replication"), "master_link_status:up")
 	})
 	resptest.WaitFor(t, "the replica to have its master's keys", func() bool { return fresh[1].Do(t, "DBSIZE") == fresh[0].Do(t, "DBSIZE") })
 	if info := fresh[0].Do(t, "INFO", "stats"); !nodetest.ContainsAll(info, []string{"sync_full:0\r\n", "sync_partial_ok:1\r\n"}) {

@@ -13,13 +13,13 @@ import (
 	"codis/raftstore/topology"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
+	"codis/testdata/lab/ledger"
 )
 
 // codis3 simulates a running Codis 3.2 cluster, whose proxies are plain clients of its servers. Group 1 owns the slots below 512.
 type codis3 struct {
-	tb testing.TB
-	// written are the keys whose writes were answered, with their values.
-	written map[string]string
+	tb      testing.TB
+	written ledger.Ledger
 	refused error
 	stop    chan struct{}
 	stopped sync.WaitGroup
@@ -31,7 +31,7 @@ type codis3 struct {
 
 func startCodis3(tb testing.TB, masters ...*resptest.Server) *codis3 {
 	tb.Helper()
-	c := &codis3{tb: tb, masters: masters, written: map[string]string{}, stop: make(chan struct{})}
+	c := &codis3{tb: tb, masters: masters, stop: make(chan struct{})}
 	for _, master := range masters {
 		c.proxies = append(c.proxies, master.Client(tb))
 	}
@@ -42,7 +42,7 @@ func startCodis3(tb testing.TB, masters ...*resptest.Server) *codis3 {
 				return
 			case <-time.After(time.Millisecond): // paces the writes
 			}
-			if c.refused = c.write(fmt.Sprint("key", i%500), fmt.Sprint("value", i)); c.refused != nil {
+			if c.refused = c.write(fmt.Sprint("key", i%500)); c.refused != nil {
 				return
 			}
 		}
@@ -50,13 +50,12 @@ func startCodis3(tb testing.TB, masters ...*resptest.Server) *codis3 {
 	return c
 }
 
-func (c *codis3) write(key, value string) error {
+func (c *codis3) write(key string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	_, err := c.proxies[topology.SlotOf([]byte(key))/512].Do(c.tb.Context(), "SET", key, value)
-	if err == nil {
-		c.written[key] = value
-	}
+	n := c.written.Begin(key)
+	_, err := c.proxies[topology.SlotOf([]byte(key))/512].Do(c.tb.Context(), "INCR", key)
+	c.written.End(n, ledger.OutcomeOf(err))
 	return err
 }
 
@@ -104,24 +103,14 @@ func (c *codis3) dump() string {
 		"id": 1, "token": "4f3c", "start_time": "2018-05-02 10:12:13", "admin_addr": "10.0.0.9:11080", "proto_type": "tcp4", "proxy_addr": "10.0.0.9:19000",
 		"product_name": "shop", "pid": 1, "pwd": "/codis", "sys": "Linux", "hostname": "h1", "datacenter": "",
 	}}}, "", "    ")
-	if err != nil {
-		c.tb.Fatal(err)
-	}
+	nodetest.Must(c.tb, err)
 	return string(text)
 }
 
 // check verifies all acknowledged writes through a node.
 func (c *codis3) check(addr string) {
 	c.tb.Helper()
-	if len(c.written) == 0 {
-		c.tb.Error("nothing was written")
-	}
-	client := nodetest.DialNode(c.tb, addr)
-	for key, value := range c.written {
-		if got, err := client.Do(c.tb.Context(), "GET", key); err != nil || got.Text() != value {
-			c.tb.Errorf("%s is %q, and %q was written: %v", key, got.Text(), value, err)
-		}
-	}
+	nodetest.Must(c.tb, c.written.Check(nodetest.Getter(c.tb, addr)))
 }
 
 // TestFromCodis3WithAShortStop checks that newer replicas take over from the unsupported Codis 3.2 servers once the old proxies
@@ -151,9 +140,7 @@ func TestFromCodis3WithAShortStop(t *testing.T) {
 			t.Errorf("the dry run has no %q:\n%s", want, dry)
 		}
 	}
-	if _, err := nodetest.Try(t, c.Addr(0), "CODIS.IMPORT", old.dump()); err == nil || !strings.Contains(err.Error(), "CUTOVER") {
-		t.Errorf("without a word: %v", err)
-	}
+	nodetest.WantError(t, c.Addr(0), "CUTOVER", "CODIS.IMPORT", old.dump())
 
 	imported := make(chan error, 1)
 	go func() {
@@ -167,9 +154,7 @@ func TestFromCodis3WithAShortStop(t *testing.T) {
 	}
 	old.shutdown()
 	stopped := time.Now()
-	if err := <-imported; err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, <-imported)
 	t.Logf("the stop took %v", time.Since(stopped))
 	old.check(c.Addr(0))
 	nodetest.Do(t, c.Addr(0), "SET", "key1", "new")
@@ -244,9 +229,7 @@ func checkTraffic(t *testing.T, addr string) {
 			quoted += fmt.Sprintf(" %q", arg)
 		}
 		report, err := traffic.Check(strings.NewReader("1527243132.725395 [0 10.0.0.7:53114]" + quoted + "\n"))
-		if err != nil {
-			t.Fatal(err)
-		}
+		nodetest.Must(t, err)
 		_, err = nodetest.Try(t, addr, args...)
 		refused := err != nil && (strings.Contains(err.Error(), "CROSSSLOT") || strings.Contains(err.Error(), "not supported") || strings.Contains(err.Error(), "unknown command") || strings.Contains(err.Error(), "may be in another slot"))
 		if refused != (report.Failures() > 0) {
@@ -288,9 +271,7 @@ func TestFromCodis3DryRuns(t *testing.T) {
 		t.Errorf("before any replacement:\n%s", dry)
 	}
 	for _, options := range [][]string{nil, {"CUTOVER"}, {"CUTOVER", "DRYRUN"}, {"DRYRUN", "NOWAIT"}} {
-		if _, err := nodetest.Try(t, c.Addr(0), append([]string{"CODIS.IMPORT", text}, options...)...); err == nil || !strings.Contains(err.Error(), "3.2.11") {
-			t.Errorf("%v with unsupported masters: %v", options, err)
-		}
+		nodetest.WantError(t, c.Addr(0), "3.2.11", append([]string{"CODIS.IMPORT", text}, options...)...)
 	}
 	next = one.StartReplica(t)
 	text = dump(one.Addr, next.Addr)

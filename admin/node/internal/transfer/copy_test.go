@@ -2,12 +2,8 @@ package transfer_test
 
 import (
 	"fmt"
-	"maps"
-	"os/exec"
-	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -16,6 +12,7 @@ import (
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 	"codis/router/secure/securetest"
+	"codis/testdata/lab/ledger"
 )
 
 // TestCopyInAndOut copies data from a Redis server into a cluster, then into a Redis Cluster, and finally into another Redis
@@ -32,13 +29,12 @@ func TestCopyInAndOut(t *testing.T) {
 	source.Restart(t) // also covers a source that loaded its data from a file
 	c := nodetest.NewCluster(t, 1, []string{one.Addr}, []string{two.Addr})
 
-	w := writeTo(t, source.Client(t))
+	w := writeUntilFenced(t, source.Addr, "of the source", "first")
 	code, out := nodetest.RunBinary(t, "copy", "--from-password", "of the source", "--from-tls", "--cacert", files.CA, "--cert", files.Cert, "--key", files.Key, "--switch-over", secured, c.Addr(0))
 	if code != 0 || !strings.Contains(out, secured+" has rejected writes for") {
 		t.Fatalf("exit code %d: %s", code, out)
 	}
 	t.Log(out)
-	w.ended(t, "NOREPLICAS")
 	digest := func(do func(...string) resp.Reply) string {
 		return fmt.Sprint(nodetest.Flat(do("TYPE", "hash7")), nodetest.Flat(do("HLEN", "hash7")), nodetest.Flat(do("LRANGE", "list13", "0", "-1")), do("PTTL", "session").Int > 3000000)
 	}
@@ -48,10 +44,8 @@ func TestCopyInAndOut(t *testing.T) {
 	if got, want := digest(here), digest(func(args ...string) resp.Reply { return nodetest.MustDo(t, first, args...) }); got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	w.check(t, func(key string) string { return here("GET", key).Text() })
-	if code, out := nodetest.RunBinary(t, "copy", "--from-password", "of the source", "--switch-over", source.Addr, c.Addr(0)); code != 1 || !strings.Contains(out, "--replace") {
-		t.Errorf("into a cluster with keys: exit code %d: %s", code, out)
-	}
+	checkCopied(t, w, here)
+	nodetest.WantExit(t, 1, "--replace", "copy", "--from-password", "of the source", "--switch-over", source.Addr, c.Addr(0))
 
 	replica := one.StartReplica(t)
 	nodetest.Do(t, c.Addr(0), "CODIS.GROUP", "ATTACH", "1", replica.Addr)
@@ -61,24 +55,11 @@ func TestCopyInAndOut(t *testing.T) {
 		return strings.Contains(replica.Do(t, "INFO", "commandstats"), "cmdstat_get:")
 	})
 	awaitRedisCluster(t, cluster)
-	w = writeTo(t, nodetest.DialNode(t, c.Addr(0)))
-	cmd := exec.CommandContext(t.Context(), nodetest.Binary(t), "copy", c.Addr(0), cluster[1].Addr)
-	enter, err := cmd.StdinPipe()
-	if err != nil {
-		t.Fatal(err)
+	w = writeUntilFenced(t, c.Addr(0), "", "second")
+	cmd := nodetest.StartCommand(t, nodetest.Binary(t), "copy", c.Addr(0), cluster[1].Addr)
+	if fmt.Fprintln(cmd.Stdin); !cmd.Succeeded() {
+		t.Fatal(cmd.Output())
 	}
-	var text strings.Builder
-	cmd.Stdout, cmd.Stderr = &text, &text
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := fmt.Fprintln(enter); err != nil {
-		t.Fatal(err)
-	}
-	if err := cmd.Wait(); err != nil {
-		t.Fatalf("%v: %s", err, text.String())
-	}
-	w.ended(t, "NOREPLICAS")
 	if strings.Contains(replica.Do(t, "INFO", "commandstats"), "cmdstat_dump:") {
 		t.Error("values come from a replica, which may be behind")
 	}
@@ -90,17 +71,15 @@ func TestCopyInAndOut(t *testing.T) {
 	if got, want := digest(there), digest(here); got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	w.check(t, func(key string) string { return there("GET", key).Text() })
+	checkCopied(t, w, there)
 
 	plain := resptest.StartRedis(t)
-	if code, out := nodetest.RunBinary(t, "copy", "--switch-over", cluster[0].Addr, plain.Addr); code != 0 {
-		t.Fatalf("exit code %d: %s", code, out)
-	}
+	nodetest.WantExit(t, 0, "", "copy", "--switch-over", cluster[0].Addr, plain.Addr)
 	last := plain.Client(t)
 	if got, want := digest(func(args ...string) resp.Reply { return nodetest.MustDo(t, last, args...) }), digest(here); got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	w.check(t, func(key string) string { return nodetest.MustDo(t, last, "GET", key).Text() })
+	checkCopied(t, w, func(args ...string) resp.Reply { return nodetest.MustDo(t, last, args...) })
 }
 
 // startRedisCluster starts two masters, each with half of the slots.
@@ -126,47 +105,23 @@ func awaitRedisCluster(t *testing.T, masters []*resptest.Server) {
 	}
 }
 
-// writer writes one key after another until that is refused.
-type writer struct {
-	written map[string]string
-	err     error
-	done    sync.WaitGroup
+// writeUntilFenced starts a client that writes until the source rejects it with NOREPLICAS.
+func writeUntilFenced(t *testing.T, addr, password, prefix string) *nodetest.Load {
+	command := func(_, i int) []string { return []string{"INCR", fmt.Sprint(prefix, i%1000)} }
+	return nodetest.StartLoad(t, ledger.Load{Clients: 1, Password: password, Command: command, Interval: 100 * time.Microsecond, StopCode: "NOREPLICAS"}, addr)
 }
 
-func writeTo(t *testing.T, client *resp.Client) *writer {
+// checkCopied waits until the fence has stopped a load, and checks its keys on the target.
+func checkCopied(t *testing.T, load *nodetest.Load, target func(...string) resp.Reply) {
 	t.Helper()
-	w := &writer{written: map[string]string{}}
-	w.done.Go(func() {
-		for i := 0; ; i++ {
-			key, value := fmt.Sprint("live", i%1000), fmt.Sprint("value", i)
-			if _, w.err = client.Do(t.Context(), "SET", key, value); w.err != nil {
-				return
-			}
-			w.written[key] = value
-			time.Sleep(100 * time.Microsecond) // a client's pace
+	load.Wait()
+	nodetest.Must(t, load.Check(func(keys []string) (values []resp.Reply) {
+		for _, key := range keys {
+			values = append(values, target("GET", key))
 		}
-	})
-	return w
-}
-
-// ended waits until writes are refused with a code.
-func (w *writer) ended(t *testing.T, code string) {
-	t.Helper()
-	w.done.Wait()
-	if w.err == nil || !strings.Contains(w.err.Error(), code) {
-		t.Errorf("the writer ended with %v", w.err)
-	}
-}
-
-func (w *writer) check(t *testing.T, get func(string) string) {
-	t.Helper()
-	if len(w.written) == 0 {
-		t.Error("nothing was written")
-	}
-	for _, key := range slices.Sorted(maps.Keys(w.written)) {
-		if got := get(key); got != w.written[key] {
-			t.Errorf("%s is %q, and %q was written last", key, got, w.written[key])
-			return
-		}
+		return values
+	}))
+	if failures := load.TakeFailures(); len(failures) > 1 {
+		t.Errorf("the writer saw errors before the fence: %v", failures)
 	}
 }

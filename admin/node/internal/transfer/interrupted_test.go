@@ -2,9 +2,7 @@ package transfer_test
 
 import (
 	"fmt"
-	"io"
 	"os"
-	"os/exec"
 	"os/signal"
 	"path/filepath"
 	"strings"
@@ -16,55 +14,19 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// runningCommand is a codis command that a test interrupts.
-type runningCommand struct {
-	*exec.Cmd
-	stdin io.Writer
-	log   string
+func startCommand(t *testing.T, args ...string) *nodetest.Command {
+	return nodetest.StartCommand(t, nodetest.Binary(t), args...)
 }
 
-func startCommand(t *testing.T, args ...string) *runningCommand {
-	t.Helper()
-	c := &runningCommand{Cmd: exec.CommandContext(t.Context(), nodetest.Binary(t), args...), log: filepath.Join(t.TempDir(), "output")}
-	log, err := os.Create(c.log)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer log.Close()
-	c.Stdout, c.Stderr = log, log
-	if c.stdin, err = c.StdinPipe(); err == nil {
-		err = c.Start()
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = c.Wait() })
-	return c
-}
-
-func (c *runningCommand) await(t *testing.T, text string) {
-	t.Helper()
-	nodetest.WaitFor(t, text, func() error {
-		if out, _ := os.ReadFile(c.log); !strings.Contains(string(out), text) {
-			return fmt.Errorf("output: %s", out)
-		}
-		return nil
-	})
-}
-
-func (c *runningCommand) send(t *testing.T, sig syscall.Signal) {
-	t.Helper()
+func interrupt(cmd *nodetest.Command, sig syscall.Signal) {
 	if sig == syscall.SIGHUP && signal.Ignored(sig) { // the tests run under nohup
 		sig = syscall.SIGTERM
 	}
-	if err := c.Process.Signal(sig); err != nil {
-		t.Fatal(err)
-	}
+	cmd.Signal(sig)
 }
 
-func (c *runningCommand) wantFailure(t *testing.T) {
-	t.Helper()
-	if c.Wait() == nil {
+func wantFailure(t *testing.T, cmd *nodetest.Command) {
+	if t.Helper(); cmd.Succeeded() {
 		t.Fatal("the command succeeded")
 	}
 }
@@ -75,13 +37,9 @@ func TestRestoreInterrupted(t *testing.T) {
 	master := resptest.StartRedis(t, "--rdbcompression", "no", "--loading-process-events-interval-bytes", "1024")
 	master.Do(t, "EVAL", "for i = 1, 2000 do redis.call('SET', i, string.rep('x', 1024)) end", "0")
 	old, dir := nodetest.NewCluster(t, 1, []string{master.Addr}), t.TempDir()
-	if code, out := nodetest.RunBinary(t, "backup", dir, "--addr", old.Addr(0)); code != 0 {
-		t.Fatal(out)
-	}
+	nodetest.WantExit(t, 0, "", "backup", dir, "--addr", old.Addr(0))
 	old.Stop(0)
-	if code, out := nodetest.RunBinary(t, "backup", "--verify", dir); code != 0 || !strings.Contains(out, "2000 keys") {
-		t.Fatal(out)
-	}
+	nodetest.WantExit(t, 0, "2000 keys", "backup", "--verify", dir)
 	master.Do(t, "FLUSHALL")
 	c := nodetest.NewCluster(t, 1)
 	restore := []string{"restore", dir, "--addr", c.Addr(0)}
@@ -89,22 +47,18 @@ func TestRestoreInterrupted(t *testing.T) {
 		master.Do(t, "CONFIG", "SET", "key-load-delay", "20000")
 		cmd := startCommand(t, restore...)
 		resptest.WaitFor(t, "the load", func() bool { return strings.Contains(master.Do(t, "INFO", "persistence"), "\nloading:1") })
-		cmd.await(t, "REPLICAOF NO ONE")
-		if code, out := nodetest.RunBinary(t, restore...); code != 1 || !strings.Contains(out, "another restore") {
-			t.Fatalf("a concurrent restore: %s", out)
-		}
-		if cmd.send(t, sig); sig != syscall.SIGKILL {
-			cmd.await(t, "Rolling back")
+		cmd.Await("REPLICAOF NO ONE")
+		nodetest.WantExit(t, 1, "another restore", restore...)
+		if interrupt(cmd, sig); sig != syscall.SIGKILL {
+			cmd.Await("Rolling back")
 		}
 		master.Do(t, "CONFIG", "SET", "key-load-delay", "0")
-		cmd.wantFailure(t)
+		wantFailure(t, cmd)
 		if info := master.Do(t, "INFO"); sig != syscall.SIGKILL && (!strings.Contains(info, "role:master") || strings.Contains(info, "db0:")) {
 			t.Fatalf("%v did not roll back:\n%s", sig, info)
 		}
 	}
-	if code, out := nodetest.RunBinary(t, restore...); code != 0 || !strings.Contains(out, "loaded all 2000 keys") {
-		t.Fatalf("the rerun after kill -9: %s", out)
-	}
+	nodetest.WantExit(t, 0, "loaded all 2000 keys", restore...)
 }
 
 func TestBackupRefusesRestartedMaster(t *testing.T) {
@@ -130,15 +84,15 @@ func TestCopyInterruptedDuringSwitchover(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	from, to := resptest.StartRedis(t, "--requirepass", "p@ss"), resptest.StartRedis(t)
 	cmd := startCommand(t, "copy", "redis://:p%40ss@"+from.Addr, "redis://"+to.Addr, "--replace")
-	cmd.await(t, "press Enter")
+	cmd.Await("press Enter")
 	// A new library is copied while the source is fenced, and blocks on the paused target.
 	from.Do(t, "FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('f', function() return 1 end)")
 	to.Do(t, "CLIENT", "PAUSE", "600000", "WRITE")
-	fmt.Fprintln(cmd.stdin)
+	fmt.Fprintln(cmd.Stdin)
 	resptest.WaitFor(t, "the fence", func() bool { return from.Setting(t, "min-replicas-to-write") != "0" })
-	cmd.await(t, "CONFIG SET min-slaves-to-write 0")
-	cmd.send(t, syscall.SIGHUP)
-	cmd.wantFailure(t)
+	cmd.Await("CONFIG SET min-slaves-to-write 0")
+	interrupt(cmd, syscall.SIGHUP)
+	wantFailure(t, cmd)
 	from.Do(t, "SET", "still", "writable")
 }
 
@@ -151,15 +105,13 @@ func TestCopyIntoClusterThatEvicts(t *testing.T) {
 	from.Do(t, "FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('f', function() return 7 end)")
 	c := nodetest.NewCluster(t, 1)
 	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "backend-password", "pass")
-	nodetest.Form(t, c, []string{to.Addr})
+	nodetest.Form(t, c.Addrs(), []string{to.Addr})
 	if code, out := nodetest.RunBinary(t, "copy", from.Addr, c.Addr(0), "--switch-over"); code != 1 || !nodetest.ContainsAll(out, []string{"cannot monitor", "the target is incomplete"}) {
 		t.Fatalf("exit code %d: %s", code, out)
 	}
 	from.Do(t, "SET", "still", "writable")
 	to.Do(t, "CONFIG", "SET", "maxmemory", "0")
-	if code, out := nodetest.RunBinary(t, "copy", from.Addr, c.Addr(0), "--switch-over", "--replace"); code != 0 || !strings.Contains(out, "verified 4001 keys") {
-		t.Fatalf("exit code %d: %s", code, out)
-	}
+	nodetest.WantExit(t, 0, "verified 4001 keys", "copy", from.Addr, c.Addr(0), "--switch-over", "--replace")
 	if got := nodetest.Do(t, c.Addr(0), "FCALL", "f", "1", "key").Int; got != 7 {
 		t.Errorf("FCALL returned %d", got)
 	}
@@ -177,24 +129,20 @@ func TestImportCutOverInterrupted(t *testing.T) {
 	t.Parallel()
 	old := resptest.StartRedis(t, "--min-replicas-max-lag", "0")
 	file, c := filepath.Join(t.TempDir(), "cluster.json"), nodetest.NewCluster(t, 1)
-	if err := os.WriteFile(file, []byte(exportOfGroup(old.StartReplica(t))), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, os.WriteFile(file, []byte(exportOfGroup(old.StartReplica(t))), 0o600))
 	proxy := old.Client(t)
 	nodetest.MustDo(t, proxy, "SET", "a", "1")
 	args := []string{"import", file, "--cut-over", "--addr", c.Addr(0)}
 	for _, sig := range []syscall.Signal{syscall.SIGINT, syscall.SIGKILL} {
 		cmd := startCommand(t, args...)
-		cmd.await(t, "clients still use")
-		cmd.send(t, sig)
-		cmd.wantFailure(t)
+		cmd.Await("clients still use")
+		interrupt(cmd, sig)
+		wantFailure(t, cmd)
 	}
 	proxy.Close()
 	time.Sleep(300 * time.Millisecond) // gives an abandoned cutover time to fire
 	old.Do(t, "SET", "a", "2")
-	if code, out := nodetest.RunBinary(t, args...); code != 0 || !strings.Contains(out, "CONFIG SET min-slaves-max-lag 0") {
-		t.Fatalf("exit code %d: %s", code, out)
-	}
+	nodetest.WantExit(t, 0, "CONFIG SET min-slaves-max-lag 0", args...)
 	if _, err := old.Client(t).Do(t.Context(), "SET", "a", "3"); err == nil {
 		t.Error("the old master accepts writes")
 	}

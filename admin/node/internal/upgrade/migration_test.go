@@ -9,7 +9,6 @@ import (
 
 	"codis/admin/node/internal/nodetest"
 	"codis/raftstore/topology"
-	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
 
@@ -26,12 +25,9 @@ func TestUpgradeInMidMove(t *testing.T) {
 			job := u.halfway(test.subcommand)
 			for i, p := range u.nodes {
 				p.Stop(nodetest.Within(t, nodetest.Timeout))
-				p.Spec.Path = nodetest.Binary(t)
+				p.Path = nodetest.Binary(t)
 				p.Start(t)
-				nodetest.WaitFor(t, p.Name()+" to serve", func() error { // reads a key whose slot is not migrating
-					_, err := nodetest.Try(t, p.Addr, "GET", "{"+resptest.Tag(topology.SlotCount-1)+"}")
-					return err
-				})
+				nodetest.Retry(t, p.Addr, "GET", "{"+resptest.Tag(topology.SlotCount-1)+"}") // reads a key whose slot is not migrating
 				if i == 0 {
 					u.newMovesWait()
 				}
@@ -52,14 +48,11 @@ func TestUpgradeInMidCopy(t *testing.T) {
 	resptest.WaitFor(t, "the first copies", func() bool { j, _ := nodetest.ReadJob(t, addr, job); return j.Keys > 0 })
 	for _, p := range u.nodes {
 		p.Stop(nodetest.Within(t, nodetest.Timeout))
-		p.Spec.Path = nodetest.Binary(t)
+		p.Path = nodetest.Binary(t)
 		p.Start(t)
-		nodetest.WaitFor(t, p.Name()+" to serve", func() error { _, err := nodetest.Try(t, p.Addr, "GET", "key:1"); return err })
+		nodetest.Retry(t, p.Addr, "GET", "key:1")
 	}
-	nodetest.WaitFor(t, "the new limit", func() error {
-		_, err := nodetest.Try(t, addr, "CODIS.JOB", fmt.Sprint(job), "LIMIT", "KEYS", "0")
-		return err
-	})
+	nodetest.Retry(t, addr, "CODIS.JOB", fmt.Sprint(job), "LIMIT", "KEYS", "0")
 	u.end(job, "")
 	u.check()
 }
@@ -73,14 +66,6 @@ type midMove struct {
 
 const upgradeKeys = 3000
 
-func (u *midMove) client() (*resp.Client, error) {
-	client, err := resp.Dial(u.Context(), resp.ClientOptions{Addr: u.nodes[0].Addr, Timeout: nodetest.Timeout})
-	if err == nil {
-		u.Cleanup(func() { client.Close() })
-	}
-	return client, err
-}
-
 func (u *midMove) fill() {
 	u.Helper()
 	commands := make([][]string, upgradeKeys)
@@ -88,13 +73,8 @@ func (u *midMove) fill() {
 		key := fmt.Sprint("key:", i)
 		commands[i], u.want[key] = []string{"SET", key, fmt.Sprint(i)}, fmt.Sprint(i)
 	}
-	client, err := u.client()
-	if err == nil {
-		_, err = client.Pipeline(u.Context(), commands...)
-	}
-	if err != nil {
-		u.Fatal(err)
-	}
+	_, err := nodetest.DialNode(u, u.nodes[0].Addr).Pipeline(u.Context(), commands...)
+	nodetest.Must(u, err)
 }
 
 // halfway starts migrating the slots of group 1. It returns after some keys have moved, clients have changed and deleted keys on
@@ -136,15 +116,7 @@ func (u *midMove) halfway(subcommand string) (job int64) {
 func (u *midMove) newMovesWait() {
 	u.Helper()
 	addr := u.nodes[0].Addr
-	nodetest.WaitFor(u, "n1 to lead", func() error {
-		if _, err := nodetest.Try(u, addr, "CODIS.NODE", "TRANSFER", "n1"); err != nil {
-			return err
-		}
-		if info := nodetest.Do(u, addr, "CODIS.INFO").Text(); !strings.Contains(info, "codis_leader_id:n1\r") {
-			return errors.New(info)
-		}
-		return nil
-	})
+	nodetest.MakeLeader(u, addr, "n1")
 	last := fmt.Sprint(topology.SlotCount - 1)
 	job := nodetest.Do(u, addr, "CODIS.MIGRATE", last, last, "1", "FORCE").Int
 	nodetest.WaitFor(u, "the job to say what it waits for", func() error {
@@ -184,10 +156,7 @@ func (u *midMove) end(job int64, subcommand string) {
 // check verifies every key, and that fsck finds nothing left behind.
 func (u *midMove) check() {
 	u.Helper()
-	client, err := u.client()
-	if err != nil {
-		u.Fatal(err)
-	}
+	client := nodetest.DialNode(u, u.nodes[0].Addr)
 	wrong := 0
 	for i := range upgradeKeys {
 		key := fmt.Sprint("key:", i)

@@ -55,9 +55,7 @@ func TestReleasedInterface(t *testing.T) {
 	})
 	if *writeInterface != "" {
 		lines := slices.Sorted(maps.Keys(today))
-		if err := os.WriteFile(*writeInterface, []byte(strings.Join(lines, "\n")+"\n"), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		nodetest.Must(t, os.WriteFile(*writeInterface, []byte(strings.Join(lines, "\n")+"\n"), 0o600))
 	}
 	files, err := filepath.Glob(nodetest.Root + "testdata/released/*.txt")
 	if err != nil || len(files) == 0 {
@@ -65,9 +63,7 @@ func TestReleasedInterface(t *testing.T) {
 	}
 	for _, file := range files {
 		text, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
+		nodetest.Must(t, err)
 		for line := range strings.Lines(string(text)) {
 			if line = strings.TrimSpace(line); !today[line] {
 				t.Errorf("%s: gone: %s", filepath.Base(file), line)
@@ -210,9 +206,7 @@ func addHTTP(t *testing.T, base string, add func(string, ...any)) {
 			Schemas map[string]struct{ Properties map[string]map[string]any }
 		}
 	}
-	if err := json.Unmarshal([]byte(text), &doc); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, json.Unmarshal([]byte(text), &doc))
 	for path, methods := range doc.Paths {
 		for method, op := range methods {
 			route := strings.ToUpper(method) + " " + path

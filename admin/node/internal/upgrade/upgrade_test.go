@@ -77,24 +77,22 @@ func testRollingUpgrade(t *testing.T, r *release) {
 	old := r.binary(t)
 	nodes := nodetest.StartProcessesOf(t, old)
 	addrs := nodetest.AddrsOfProcesses(nodes)
+	nodetest.RelaxTimeouts(t, addrs[0])
 	load := nodetest.StartRollingLoad(t, addrs)
-	load.AwaitProgress(t)
+	load.AwaitWrites(300)
 	for i, p := range nodes {
 		upgrade(t, p)
-		load.AwaitProgress(t)
+		load.AwaitWrites(300)
 		if i < len(nodes)-1 {
 			eachLeads(t, nodes, func(string) { checkMixed(t, r, addrs) })
 		}
-		load.AwaitProgress(t)
+		load.AwaitWrites(300)
 	}
 	waitNewestFormat(t, addrs[0])
 	for _, command := range r.newer {
 		nodetest.Do(t, addrs[0], command...)
 	}
-	load.End()
-	load.Check(t, addrs[2])
-	// The old version may close connections as it likes.
-	t.Logf("errors that clients met: %q", load.TakeErrors())
+	load.VerifyRolling(addrs[2], len(nodes))
 	checkNoDowngrade(t, nodes[2], old)
 }
 
@@ -111,11 +109,11 @@ func testUpgradeOfReleasedData(t *testing.T, r *release) {
 	var nodes []*nodetest.Process
 	for _, id := range []string{"n1", "n2", "n3"} {
 		p := nodetest.NewProcess(t, old, id)
-		p.Spec.Args[4] = filepath.Join(dir, id)
+		p.Dir = filepath.Join(dir, id)
 		nodes = append(nodes, p)
 	}
 	for _, p := range nodes { // every address has changed, so the nodes need --join to find each other
-		p.Spec.Args = append(p.Spec.Args, "--join", strings.Join(nodetest.AddrsOfProcesses(nodes), ","))
+		p.Flags = append(p.Flags, "--join", strings.Join(nodetest.AddrsOfProcesses(nodes), ","))
 		p.Start(t)
 	}
 	want := waitReleasedData(t, nodes[0].Addr)
@@ -126,7 +124,7 @@ func testUpgradeOfReleasedData(t *testing.T, r *release) {
 	}
 	for _, p := range nodes {
 		p.Stop(nodetest.Within(t, nodetest.Timeout))
-		p.Spec.Path = nodetest.Binary(t)
+		p.Path = nodetest.Binary(t)
 		p.Start(t)
 		for _, other := range nodes {
 			if got := waitReleasedData(t, other.Addr); got != want {
@@ -173,9 +171,7 @@ func waitReleasedData(t *testing.T, addr string) string {
 		return err
 	})
 	var export map[string]json.RawMessage
-	if err := json.Unmarshal([]byte(nodetest.ExportTopology(t, addr)), &export); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, json.Unmarshal([]byte(nodetest.ExportTopology(t, addr)), &export))
 	text := fmt.Sprintf("%s\n%s\n%s\n%s\n%s\n", export["groups"], export["slots"], export["settings"], export["secrets_left_out"], export["rules"])
 	var jobs []struct {
 		ID    uint64
@@ -183,9 +179,7 @@ func waitReleasedData(t *testing.T, addr string) string {
 		Total int `json:"slots_total"`
 		Done  int `json:"slots_done"`
 	}
-	if err := json.Unmarshal([]byte(nodetest.Do(t, addr, "CODIS.JSON", "CODIS.JOBS").Text()), &jobs); err != nil {
-		t.Fatal(err)
-	}
+	nodetest.Must(t, json.Unmarshal([]byte(nodetest.Do(t, addr, "CODIS.JSON", "CODIS.JOBS").Text()), &jobs))
 	for _, j := range jobs {
 		text += fmt.Sprintf("job %d %s %d %d\n", j.ID, j.State, j.Total, j.Done)
 	}
@@ -200,9 +194,9 @@ func waitReleasedData(t *testing.T, addr string) string {
 func upgrade(t *testing.T, p *nodetest.Process) {
 	t.Helper()
 	p.Stop(nodetest.Within(t, nodetest.Timeout))
-	p.Spec.Path = nodetest.Binary(t)
+	p.Path = nodetest.Binary(t)
 	p.Start(t)
-	nodetest.WaitServes(t, p)
+	p.WaitServes(t)
 }
 
 // newestFormat appears in the history once the cluster has adopted the current storage format.
@@ -211,10 +205,7 @@ var newestFormat = fmt.Sprintf("format %d", topology.StateFormat)
 func waitNewestFormat(t *testing.T, addr string) {
 	t.Helper()
 	nodetest.WaitFor(t, "the cluster to go by the newest format", func() error {
-		if history := nodetest.Flat(nodetest.Do(t, addr, "CODIS.HISTORY")); !strings.Contains(history, newestFormat) {
-			return errors.New(history)
-		}
-		return nil
+		return nodetest.Lacks(nodetest.Flat(nodetest.Do(t, addr, "CODIS.HISTORY")), newestFormat)
 	})
 }
 
@@ -223,15 +214,7 @@ func eachLeads(t *testing.T, nodes []*nodetest.Process, check func(leader string
 	t.Helper()
 	for i := range nodes {
 		id := fmt.Sprintf("n%d", i+1)
-		nodetest.WaitFor(t, id+" to lead", func() error {
-			if _, err := nodetest.Try(t, nodes[0].Addr, "CODIS.NODE", "TRANSFER", id); err != nil {
-				return err
-			}
-			if info := nodetest.Do(t, nodes[0].Addr, "CODIS.INFO").Text(); !strings.Contains(info, "codis_leader_id:"+id+"\r") {
-				return errors.New(info)
-			}
-			return nil
-		})
+		nodetest.MakeLeader(t, nodes[0].Addr, id)
 		check(id)
 	}
 }
@@ -241,10 +224,7 @@ func checkMixed(t *testing.T, r *release, addrs []string) {
 	t.Helper()
 	for i, addr := range addrs {
 		value := fmt.Sprint(1000 + i)
-		nodetest.WaitFor(t, "a change through "+addr, func() error {
-			_, err := nodetest.Try(t, addr, "CODIS.CONFIG", "SET", "migrate-batch-keys", value)
-			return err
-		})
+		nodetest.Retry(t, addr, "CODIS.CONFIG", "SET", "migrate-batch-keys", value)
 	}
 	nodetest.WaitFor(t, "all nodes to have the same table", func() error { return nodetest.SameTopology(t, addrs) })
 	if history := nodetest.Flat(nodetest.Do(t, addrs[0], "CODIS.HISTORY")); strings.Contains(history, newestFormat) {
@@ -263,14 +243,14 @@ func checkMixed(t *testing.T, r *release, addrs []string) {
 func checkNoDowngrade(t *testing.T, p *nodetest.Process, old string) {
 	t.Helper()
 	p.Stop(nodetest.Within(t, nodetest.Timeout))
-	out, err := exec.CommandContext(nodetest.Within(t, nodetest.Timeout), old, p.Spec.Args...).CombinedOutput()
+	out, err := exec.CommandContext(nodetest.Within(t, nodetest.Timeout), old, p.Args()...).CombinedOutput()
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) || !strings.Contains(string(out), newestFormat) {
 		t.Errorf("the old version: %v: %s", err, out)
 	}
 	p.Start(t)
-	nodetest.WaitServes(t, p)
-	if _, err := os.Stat(p.Dir()); err != nil {
+	p.WaitServes(t)
+	if _, err := os.Stat(p.Dir); err != nil {
 		t.Error(err)
 	}
 }
