@@ -41,7 +41,7 @@ type options struct {
 func parseFlags(args []string) (options, error) {
 	var o options
 	f := flag.NewFlagSet("bench", flag.ContinueOnError)
-	f.IntVar(&o.rounds, "rounds", 3, "rounds of each workload; the median counts")
+	f.IntVar(&o.rounds, "rounds", 3, "rounds per workload; the median is reported")
 	f.IntVar(&o.requests, "requests", 200_000, "requests of the unpipelined 64-byte workloads; the others scale with it")
 	f.IntVar(&o.clients, "clients", 50, "connections of the load")
 	f.IntVar(&o.loops, "loops", 1, "event loops of codis")

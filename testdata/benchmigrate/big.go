@@ -43,7 +43,7 @@ const bigName = "bigkey"
 
 // measureBig migrates each kind of big key back and forth, together with all other keys and under live traffic.
 func (b *bench) measureBig(ctx context.Context) (lab.Table, error) {
-	t := lab.Table{{"a big key among the others", "job", "p99 idle", "p99", "ratio, goal 3", "ratios of all rounds", "longest", "longest command at a server", "longest wait of one who writes it"}}
+	t := lab.Table{{"a big key among the others", "job", "p99 idle", "p99", "ratio, goal 3", "ratios of all rounds", "longest", "longest command at a server", "longest write to the key"}}
 	for _, s := range shapes {
 		if !strings.HasPrefix(s.name, b.only) {
 			continue

@@ -68,7 +68,7 @@ func run(ctx context.Context, args []string) error {
 			fmt.Println("    " + line)
 		}
 		if !strings.Contains(out, "[1/1 done]") {
-			fmt.Println("    it did not come to its end: " + out[max(0, len(out)-300):])
+			fmt.Println("    did not finish: " + out[max(0, len(out)-300):])
 		}
 	}
 	fmt.Printf("%d passed, %d failed\n", passed, failed)

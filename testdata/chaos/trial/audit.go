@@ -106,7 +106,7 @@ func (t *trial) auditReserved(ctx context.Context, c *resp.Client, g *group, db 
 	if ok && (r.Kind == fence.KindFence || r.Kind == fence.KindClaims) && slices.ContainsFunc(t.promotions, func(p promotion) bool {
 		return p.group == g.id && p.epoch > r.Epoch && p.lossy()
 	}) {
-		t.rec.count("marks of moves that failovers have brought back")
+		t.rec.count("migration markers restored by failovers")
 		return
 	}
 	t.rec.found(Wrong, nil, "reserved key %q is left at group %d, database %d", key, g.id, db)

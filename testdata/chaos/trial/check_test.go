@@ -124,7 +124,7 @@ func TestStalls(t *testing.T) {
 	w.add(30e6, 90e6)
 	w.during("move", 9e6, 20e6)
 	if got := w.stall("move", 1)[0].Milliseconds(); got != 3 {
-		t.Errorf("got %d ms, want the longest wait during the move, 3", got)
+		t.Errorf("got %d ms, want the longest wait during the migration, 3", got)
 	}
 }
 

@@ -35,7 +35,7 @@ func TestDiagnosis(t *testing.T) {
 	}
 	dead, replica := tr.site.groups[1].servers[0], tr.site.groups[1].servers[1]
 	dead.Kill()
-	resptest.WaitFor(t, "a history of its own", func() bool { // the node may demote the server again at any moment
+	resptest.WaitFor(t, "the replica to diverge", func() bool { // the node may demote the server again at any moment
 		mustDo(t, tr, replica, "REPLICAOF", "NO", "ONE")
 		_, err := tr.site.send(t.Context(), replica, "SET", "k", strings.Repeat("v", 1000))
 		return err == nil

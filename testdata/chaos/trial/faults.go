@@ -101,7 +101,7 @@ func (t *trial) disrupt(ctx context.Context, m *member, p planned, verb string) 
 		_ = syscall.Kill(pid, syscall.SIGSTOP) // cannot fail for a running child
 		lab.Sleep(ctx, p.last)
 		_ = syscall.Kill(pid, syscall.SIGCONT)
-		t.rec.event("%s: %s goes on", p.kind, m.name)
+		t.rec.event("%s: %s resumed", p.kind, m.name)
 		return
 	}
 	if verb == "term" {
@@ -119,7 +119,7 @@ func (t *trial) restart(ctx context.Context, m *member, p planned) {
 	lab.Sleep(ctx, p.last)
 	err := m.Start(context.Background())
 	if t.site.register(m); err != nil {
-		t.rec.found(Wrong, nil, "%s does not come back after %s: %v", m.name, p.kind, err)
+		t.rec.found(Wrong, nil, "%s failed to restart after %s: %v", m.name, p.kind, err)
 	}
 	t.rec.event("%s: %s is back", p.kind, m.name)
 }
@@ -215,7 +215,7 @@ func (t *trial) resume(job string) {
 	for range 100 {
 		_, err := t.site.sendAny(context.Background(), "CODIS.JOB", job, "RESUME")
 		if err == nil || refused(err) {
-			t.rec.event("pause-job: job %s goes on", job)
+			t.rec.event("pause-job: job %s resumed", job)
 			return
 		}
 		time.Sleep(200 * time.Millisecond) // no leader yet

@@ -25,7 +25,7 @@ func (w *worker) write() {
 	r := w.send([]string{"SET", e.key, "of " + e.key})
 	e.begin, e.end, e.outcome = r.begin, r.end, r.outcome
 	if r.outcome == ledger.Done && flat(r.reply) != "OK" {
-		w.rec.found(Wrong, nil, "SET %s in database %d was answered %s", e.key, e.db, flat(r.reply))
+		w.rec.found(Wrong, nil, "SET %s in database %d returned %s", e.key, e.db, flat(r.reply))
 	}
 	w.mu.Lock()
 	w.ledger = append(w.ledger, e)
@@ -47,9 +47,9 @@ func (t *trial) checkLedger(parts map[uint64]lostPart) {
 		case lost && e.found && !slices.ContainsFunc(t.watch.slotsOf(e.key, u.end), func(slot int) bool { return t.watch.owned(slot, u.group, u.begin, u.end) }):
 			t.rec.count("ledger: unreplicated writes migrated") // copied to another group before the failover
 		case lost && e.found:
-			t.rec.found(Resurrected, nil, "%s in database %d is there, which %v has taken back", e.key, e.db, u)
+			t.rec.found(Resurrected, nil, "%s in database %d exists although %v discarded it", e.key, e.db, u)
 		case lost && e.outcome == ledger.Failed:
-			t.rec.found(Wrong, nil, "%s in database %d: an error said that nothing was done, and it was done, see %v", e.key, e.db, u)
+			t.rec.found(Wrong, nil, "%s in database %d: a rejected write was applied; see %v", e.key, e.db, u)
 		case lost && e.outcome == ledger.Done:
 			t.loseEntry([]promotion{u})
 		case lost:

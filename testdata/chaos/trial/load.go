@@ -140,7 +140,7 @@ func (w *worker) change() {
 	o.begin(c, w.rec.now())
 	r := w.send(c.cmd)
 	if o.end(c, r.outcome, r.reply, r.begin, r.end) {
-		o.suspect(w.suspect(o, r), "%s {%s} in database %d: %v was answered %s instead of %s",
+		o.suspect(w.suspect(o, r), "%s {%s} in database %d: %v returned %s instead of %s",
 			o.kind, o.tag, o.db, c.cmd, flat(r.reply), c.want)
 	}
 	if o.isRetired() {

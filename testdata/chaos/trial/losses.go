@@ -42,12 +42,12 @@ func (t *trial) checkLosses() {
 			t.rec.found(Lost, nil, "%d acknowledged writes are lost, which is more than the history counts: %v", n, promotion)
 		}
 		if n, ledger := int64(t.losses.byEpoch[promotion.epoch]), int64(t.losses.ledger[promotion.epoch]); promotion.bound >= 0 && (n > maxKeysPerCommand*promotion.bound || ledger > promotion.bound) {
-			t.rec.found(Lost, nil, "%d acknowledged writes are lost, %d of them of the ledger, which is more than the nodes say: %v", n, ledger, promotion)
+			t.rec.found(Lost, nil, "%d acknowledged writes are lost, %d of them of the ledger, which exceeds the nodes' bound: %v", n, ledger, promotion)
 		} else if promotion.bound > 0 && n > 0 {
 			t.rec.count("losses bounded")
 		}
 		if n := t.losses.byEpoch[promotion.epoch]; promotion.measured && promotion.lost >= 0 && int64(n)*minWriteBytes > promotion.lost {
-			t.rec.found(Lost, nil, "%d acknowledged writes are lost, which is more than CODIS.HISTORY tells: %v", n, promotion)
+			t.rec.found(Lost, nil, "%d acknowledged writes are lost, which exceeds the loss in CODIS.HISTORY: %v", n, promotion)
 		}
 	}
 }
@@ -78,10 +78,10 @@ func (t *trial) lostParts() map[uint64]lostPart {
 		parts[promotion.epoch] = part
 		switch {
 		case promotion.lost > 0 && promotion.survived && !promotion.counted:
-			t.rec.found(Wrong, nil, "the old master lived, and the history does not count its writes: %v", promotion)
+			t.rec.found(Wrong, nil, "the old master survived, but the history does not count its lost writes: %v", promotion)
 		case !promotion.counted || !part.whole:
 		case part.writes != promotion.writes || part.deletions != promotion.deletions:
-			t.rec.found(Wrong, nil, "%d writes and %d deletions were lost, which is not what the history counts: %v", part.writes, part.deletions, promotion)
+			t.rec.found(Wrong, nil, "%d writes and %d deletions were lost, which differs from the history's count: %v", part.writes, part.deletions, promotion)
 		default:
 			t.rec.count("losses counted")
 			t.rec.event("promotion %d: the count is right: %d writes, %d deletions; %d of the ledger", promotion.epoch, part.writes, part.deletions, len(part.keys))

@@ -89,7 +89,7 @@ func TestReplayer(t *testing.T) {
 		want   int // -1 if the failover explains nothing
 	}{
 		{"the last one is gone", []objectWrite{push("a", "1", 1, 2), push("b", "2", 6, 7)}, []observation{{"[[a] []]", 21, 22}}, 1},
-		{"and the writer goes on", []objectWrite{push("a", "1", 1, 2), push("b", "2", 6, 7), push("c", "2", 21, 22)}, []observation{{"[[a c] []]", 23, 24}}, 1},
+		{"the writer continues", []objectWrite{push("a", "1", 1, 2), push("b", "2", 6, 7), push("c", "2", 21, 22)}, []observation{{"[[a c] []]", 23, 24}}, 1},
 		{"one that was not acknowledged", []objectWrite{push("a", "1", 1, 2), {cmd: []string{"RPUSH", "{o}a", "b"}, begin: 6, end: 12, unknown: true}},
 			[]observation{{"[[a b] []]", 7, 8}, {"[[a] []]", 21, 22}}, 0},
 		{"one in the middle", []objectWrite{push("a", "1", 1, 2), push("b", "2", 6, 7), push("c", "3", 8, 9)}, []observation{{"[[a c] []]", 21, 22}}, -1},
@@ -151,13 +151,13 @@ func TestFailbackNarrowsLossWindow(t *testing.T) {
 		change func(there, back *promotion)
 		want   int64
 	}{
-		"back to it":         {func(*promotion, *promotion) {}, 7e10},
-		"it had more then":   {func(_, back *promotion) { back.fork = 85 }, 6e10},
-		"another history":    {func(_, back *promotion) { back.history = "i" }, 3e10},
-		"not from it":        {func(there, _ *promotion) { there.from = b }, 3e10},
-		"in another group":   {func(there, _ *promotion) { there.group = 2 }, 3e10},
-		"it was given up":    {func(there, _ *promotion) { there.abandoned = true }, 3e10},
-		"it is not over yet": {func(there, _ *promotion) { there.end = 0 }, 3e10},
+		"back to it":             {func(*promotion, *promotion) {}, 7e10},
+		"it had more then":       {func(_, back *promotion) { back.fork = 85 }, 6e10},
+		"another replication ID": {func(_, back *promotion) { back.history = "i" }, 3e10},
+		"not from it":            {func(there, _ *promotion) { there.from = b }, 3e10},
+		"in another group":       {func(there, _ *promotion) { there.group = 2 }, 3e10},
+		"it was given up":        {func(there, _ *promotion) { there.abandoned = true }, 3e10},
+		"it is not over yet":     {func(there, _ *promotion) { there.end = 0 }, 3e10},
 	} {
 		before, last := there, back
 		tt.change(&before, &last)

@@ -27,7 +27,7 @@ func TestModelsAgreeWithRedis(t *testing.T) {
 					t.Fatal(err)
 				}
 				if o.end(change, ledger.Done, reply, int64(2*i), int64(2*i+1)) {
-					t.Fatalf("%v was answered %s, want %s", change.cmd, flat(reply), change.want)
+					t.Fatalf("%v returned %s, want %s", change.cmd, flat(reply), change.want)
 				}
 				seen, err := c.Do(t.Context(), o.model.read(o.keys())...)
 				if err != nil {

@@ -97,13 +97,13 @@ func codeOf(err error) string {
 	if errors.As(err, &e) {
 		return e.Text
 	}
-	return "no answer"
+	return "no reply"
 }
 
 // awaitJob waits up to JobTimeout for a job to finish.
 func (t *trial) awaitJob(job uint64) {
 	id := strconv.FormatUint(job, 10)
-	last := "nobody knows"
+	last := "unknown"
 	begin := time.Now()
 	for time.Since(begin) < t.opt.JobTimeout {
 		reply, err := t.site.sendAny(context.Background(), "CODIS.JOB", id, "WAIT", "2")

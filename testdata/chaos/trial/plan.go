@@ -34,7 +34,7 @@ type planned struct {
 }
 
 func (p planned) String() string {
-	return fmt.Sprintf("lane %d: after %v %s for %v", p.track, p.after.Round(time.Millisecond), p.kind, p.last.Round(time.Millisecond))
+	return fmt.Sprintf("track %d: after %v %s for %v", p.track, p.after.Round(time.Millisecond), p.kind, p.last.Round(time.Millisecond))
 }
 
 // tracks is the number of concurrent fault sequences. One track hits a single node at a time, which preserves the quorum. The other

@@ -92,7 +92,7 @@ func (l *load) writePopular(ctx context.Context) {
 		}
 		reply, o := clients[node].do([]string{"SET", p.key, strconv.Itoa(len(p.writes) + 1)})
 		if err := reply.Err(); err != nil && o == ledger.Done {
-			l.rec.found(Wrong, nil, "SET %s was answered %v", p.key, err)
+			l.rec.found(Wrong, nil, "SET %s returned %v", p.key, err)
 		}
 		w := popularWrite{node: node}
 		if o == ledger.Done {
@@ -168,11 +168,11 @@ func (t *trial) checkCaches(ctx context.Context) {
 	for begin := time.Now(); time.Since(begin) < t.opt.JobTimeout && ctx.Err() == nil; lab.Sleep(ctx, 200*time.Millisecond) {
 		r, err := t.site.sendAny(ctx, "CODIS.REQUESTS")
 		if reads := lab.Fields(r)["cached-reads-per-second"]; err == nil && reads != "" && reads != "0" {
-			t.rec.event("%s reads a second are answered from the caches", reads)
+			t.rec.event("%s reads per second are served from the caches", reads)
 			return
 		}
 	}
 	if ctx.Err() == nil {
-		t.rec.found(Wrong, nil, "no read is answered from the cache of hot keys")
+		t.rec.found(Wrong, nil, "no read is served from the hot-key cache")
 	}
 }

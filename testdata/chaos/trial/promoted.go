@@ -25,7 +25,7 @@ const (
 )
 
 func (i instant) String() string {
-	return [...]string{"it was asked for", "the promotion", "the answer"}[i]
+	return [...]string{"the request", "the promotion", "the reply"}[i]
 }
 
 // moment is a delay after an instant.
@@ -127,14 +127,14 @@ func (t *trial) killInPromotion(ctx context.Context, p planned, group int, m *me
 func (t *trial) countMoment(p planned, m *member, master, over bool) {
 	switch {
 	case over:
-		t.rec.count(p.kind + " behind the answer")
+		t.rec.count(p.kind + " after the reply")
 	case master:
-		t.rec.count(p.kind + " between the promotion and the answer")
+		t.rec.count(p.kind + " between the promotion and the reply")
 	default:
 		t.rec.count(p.kind + " before the promotion")
 	}
 	if file, err := os.ReadFile(m.file); master && err == nil && strings.Contains(string(file), "replicaof ") {
-		t.rec.count(p.kind + " while its file had it for a replica")
+		t.rec.count(p.kind + " while its config file still had replicaof")
 	}
 }
 

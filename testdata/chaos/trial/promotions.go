@@ -46,7 +46,7 @@ func (t promotion) String() string {
 	text := fmt.Sprintf("%s of group %d, epoch %d, from %s to %s, %s - %s", t.kind, t.group, t.epoch, t.from.name, t.to.name, stamp(t.begin), stamp(t.end))
 	switch {
 	case t.abandoned:
-		return text + ": given up"
+		return text + ": aborted"
 	case t.measured && t.lost >= 0:
 		text += fmt.Sprintf(": %d bytes lost", t.lost)
 		if t.counted {
@@ -56,7 +56,7 @@ func (t promotion) String() string {
 		text += ": lost bytes not known"
 	}
 	if t.bound >= 0 {
-		text += fmt.Sprintf(", at most %d answered writes", t.bound)
+		text += fmt.Sprintf(", at most %d acknowledged writes", t.bound)
 	}
 	if t.lossy() {
 		text += ", writes since " + stamp(t.since) + " may be missing"

@@ -58,7 +58,7 @@ func (w *worker) single() {
 	}
 	r := w.send(cmd)
 	if err := r.reply.Err(); err != nil && r.outcome == ledger.Done {
-		w.rec.found(Wrong, g.lines(), "%v was answered %v", cmd, err)
+		w.rec.found(Wrong, g.lines(), "%v returned %v", cmd, err)
 		return
 	}
 	if r.outcome == ledger.Failed {
@@ -97,7 +97,7 @@ func (w *worker) several() {
 	r := w.send(cmd)
 	if err := r.reply.Err(); err != nil {
 		if r.outcome == ledger.Done {
-			w.rec.found(Wrong, nil, "%v was answered %v", cmd, err)
+			w.rec.found(Wrong, nil, "%v returned %v", cmd, err)
 			return
 		}
 		r.outcome = ledger.Unknown // one group rejected its part, but others may have executed theirs

@@ -45,7 +45,7 @@ type cut struct {
 func (j replayer) explain(ctx context.Context, promotions []promotion) (w timeline, ok bool, err error) {
 	for tried, w := range j.timelines(promotions) {
 		if tried > maxReplays {
-			return timeline{}, false, fmt.Errorf("more than %d ways", maxReplays)
+			return timeline{}, false, fmt.Errorf("more than %d timelines", maxReplays)
 		}
 		if ok, err := j.try(ctx, w); ok || err != nil {
 			return w, ok, err

@@ -20,7 +20,7 @@ func (t *trial) settle(ctx context.Context) {
 		}
 		lab.Sleep(ctx, 200*time.Millisecond)
 	}
-	t.stuck("no rest %v after the last fault: %s", t.opt.JobTimeout, reason)
+	t.stuck("not settled %v after the last fault: %s", t.opt.JobTimeout, reason)
 }
 
 func (t *trial) unsettled(ctx context.Context) string {
@@ -44,7 +44,7 @@ func (t *trial) unsettled(ctx context.Context) string {
 	}
 	for _, promotion := range t.watch.promotions(t.site) {
 		if promotion.lossy() && !promotion.measured && promotion.kind != topology.PromotionReplace { // the loss of a REPLACE is never measured
-			return fmt.Sprintf("the history does not tell what was lost: %v", promotion)
+			return fmt.Sprintf("the history does not report the loss: %v", promotion)
 		}
 	}
 	return t.unsettledGroups(ctx)
@@ -74,7 +74,7 @@ func (t *trial) unsettledGroups(ctx context.Context) string {
 				return err.Error()
 			}
 			if !replica.replica || !replica.linked || replica.offset < master.offset || replica.replID != master.replID {
-				return fmt.Sprintf("%s has not all that its master %s has: %+v, %+v", m.name, masters[g.id].master.name, replica, master)
+				return fmt.Sprintf("%s lags behind its master %s: %+v, %+v", m.name, masters[g.id].master.name, replica, master)
 			}
 		}
 	}

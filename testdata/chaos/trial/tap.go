@@ -105,7 +105,7 @@ func psync(conn net.Conn, history string, from int64) error {
 		}
 	}
 	if !strings.HasPrefix(line, "+CONTINUE") {
-		return fmt.Errorf("PSYNC was answered %q", line)
+		return fmt.Errorf("PSYNC returned %q", line)
 	}
 	return nil
 }

@@ -40,7 +40,7 @@ func TestTap(t *testing.T) {
 		whole        bool
 	}{
 		{"all", 100, last - 100, 4, 1, []string{"ledger:1", "ledger:2", "ledger:4"}, true},
-		{"behind a fork", ends[1], last - ends[1], 3, 1, []string{"ledger:2", "ledger:4"}, true},
+		{"after a divergence point", ends[1], last - ends[1], 3, 1, []string{"ledger:2", "ledger:4"}, true},
 		{"up to an end", 100, ends[7] - 100, 3, 1, []string{"ledger:1", "ledger:2"}, true},
 		{"all that there was", ends[7], -1, 1, 0, []string{"ledger:4"}, false},
 		{"nothing", last, 0, 0, 0, nil, true},
@@ -53,7 +53,7 @@ func TestTap(t *testing.T) {
 		}
 	}
 	if got := p.lost("another", 100, 10); got.writes != 0 || got.whole {
-		t.Errorf("of another history: %+v", got)
+		t.Errorf("for another replication ID: %+v", got)
 	}
 }
 
@@ -68,8 +68,8 @@ func TestLedger(t *testing.T) {
 		"all is well":                   {[]*entry{{key: "ledger:1", end: 5}, {key: "ledger:2", outcome: ledger.Unknown}, {key: "ledger:9", end: 5, found: true}}, 2, ""},
 		"a wrong count":                 {nil, 1, Wrong},
 		"an acknowledged write is gone": {[]*entry{{key: "ledger:9", end: 5}}, 2, Lost},
-		"one that was taken back":       {[]*entry{{key: "ledger:1", end: 5, found: true}}, 2, Resurrected},
-		"an error that was none":        {[]*entry{{key: "ledger:1", outcome: ledger.Failed}}, 2, Wrong},
+		"a discarded write exists":      {[]*entry{{key: "ledger:1", end: 5, found: true}}, 2, Resurrected},
+		"a rejected write was applied":  {[]*entry{{key: "ledger:1", outcome: ledger.Failed}}, 2, Wrong},
 		"an unacknowledged one is gone": {[]*entry{{key: "ledger:9", outcome: ledger.Unknown}}, 2, ""},
 	} {
 		lost := promotion{group: 1, epoch: 7, from: from, to: from, end: 10, measured: true, lost: 20, counted: true, writes: tt.counted, history: "h", fork: 100, survived: true}

@@ -21,7 +21,7 @@ const (
 func inodeOf(local, remote *net.TCPAddr) (string, error) {
 	fd, err := syscall.Socket(syscall.AF_NETLINK, syscall.SOCK_DGRAM|syscall.SOCK_CLOEXEC, netlinkSockDiag)
 	if err != nil {
-		return "", fmt.Errorf("ask the kernel for a socket: %w", err)
+		return "", fmt.Errorf("query sock_diag: %w", err)
 	}
 	defer syscall.Close(fd)
 	q := make([]byte, requestSize)
@@ -37,12 +37,12 @@ func inodeOf(local, remote *net.TCPAddr) (string, error) {
 	copy(q[44:], remote.IP.To4())
 	host.PutUint64(q[64:], ^uint64(0)) // no cookie
 	if err := syscall.Sendto(fd, q, 0, &syscall.SockaddrNetlink{Family: syscall.AF_NETLINK}); err != nil {
-		return "", fmt.Errorf("ask the kernel for a socket: %w", err)
+		return "", fmt.Errorf("query sock_diag: %w", err)
 	}
 	var reply [512]byte
 	n, _, err := syscall.Recvfrom(fd, reply[:], 0)
 	if err != nil {
-		return "", fmt.Errorf("ask the kernel for a socket: %w", err)
+		return "", fmt.Errorf("query sock_diag: %w", err)
 	}
 	if kind := host.Uint16(reply[4:]); n < inodeAt+4 || kind != sockDiagByFamily {
 		return "", nil // the socket is closed

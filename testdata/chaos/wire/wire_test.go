@@ -87,7 +87,7 @@ func TestFreezeDeliversLate(t *testing.T) {
 	<-got
 	heal := n.Apply(Fault{Kind: Freeze, From: "me", To: "echo"})
 	if err := c.echo("two", short); err == nil {
-		t.Error("an answer came over a frozen link")
+		t.Error("a reply arrived over a frozen link")
 	}
 	c.Close()
 	heal()
@@ -123,18 +123,18 @@ func TestResetAndOthersLinks(t *testing.T) {
 	if err := c.echo("one", long); err != nil {
 		t.Fatal(err)
 	}
-	healOther := n.Apply(Fault{Kind: Reset, From: "somebody else"})
+	healOther := n.Apply(Fault{Kind: Reset, From: "another process"})
 	if err := c.echo("two", long); err != nil {
 		t.Errorf("another process's fault: %v", err)
 	}
 	healOther()
 	heal := n.Apply(Fault{Kind: Reset})
 	if err := c.receive(long); err == nil {
-		t.Error("the connection lives")
+		t.Error("the connection survived")
 	}
 	if again, err := net.Dial("tcp", addr); err == nil { // the dial itself may be reset
 		if err := (client{again, bufio.NewReader(again)}).echo("three", long); err == nil {
-			t.Error("a new connection lives")
+			t.Error("a new connection works")
 		}
 		again.Close()
 	}

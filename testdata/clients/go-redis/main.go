@@ -98,7 +98,7 @@ func main() {
 		}
 	}
 	if twice > 0 {
-		fmt.Println(twice, "numbers were counted several times behind WATCH")
+		fmt.Println(twice, "numbers were counted several times despite WATCH")
 		wrong++
 	}
 	for text, n := range failures {

@@ -15,7 +15,7 @@ import (
 	"codis/router/resp"
 )
 
-// Outcome is what a client knows about the effect of a command.
+// Outcome describes the effect of a command, as far as its client knows.
 type Outcome uint8
 
 const (

@@ -117,7 +117,7 @@ func (p *page) onEvent(event any) {
 	switch e := event.(type) {
 	case *network.EventRequestWillBeSent:
 		if u, err := url.Parse(e.Request.URL); err != nil || u.Scheme != "data" && u.Host != p.host && (u.Host != p.imageHost || e.Type != network.ResourceTypeImage) {
-			p.problems = append(p.problems, "it asked for "+e.Request.URL)
+			p.problems = append(p.problems, "unexpected request to "+e.Request.URL)
 		}
 	case *log.EventEntryAdded:
 		if e.Entry.Level == log.EntryLevelError && !(p.failuresAllowed && e.Entry.Source == log.EntrySourceNetwork) {
@@ -239,7 +239,7 @@ func (p *page) clickOn(element string) {
 	nodetest.WaitFor(p.tb, "a click on "+element, func() error {
 		p.aim(element)
 		if eval[bool](p, "window.clickMissed === true") {
-			return errors.New("it was drawn anew meanwhile")
+			return errors.New("the page was redrawn during the click")
 		}
 		return nil
 	})
@@ -330,12 +330,12 @@ func (p *page) screenshot(dir, name string, whole bool) {
 	}
 	image, err := chromedp.Run(p.ctx, action)
 	if err != nil {
-		p.tb.Fatalf("take the picture %s: %v", name, err)
+		p.tb.Fatalf("take the screenshot %s: %v", name, err)
 	}
 	nodetest.Must(p.tb, os.MkdirAll(dir, 0o755))
 	nodetest.Must(p.tb, os.WriteFile(filepath.Join(dir, name+".png"), image, 0o644))
 	if len(image) < 5000 {
-		p.tb.Errorf("%s: the picture has %d bytes: nothing is on it", name, len(image))
+		p.tb.Errorf("%s: the screenshot has %d bytes: it is blank", name, len(image))
 	}
 }
 

@@ -38,7 +38,7 @@ func TestPageImports(t *testing.T) {
 	p.click("Preview")
 	p.see("would import 2 groups with 2 servers, 1024 slots, 1 settings")
 	if got := nodetest.Do(t, c.Addr(0), "CODIS.GROUPS"); len(got.Array) != 0 {
-		t.Errorf("a look has made groups: %s", nodetest.Flat(got))
+		t.Errorf("the preview has created groups: %s", nodetest.Flat(got))
 	}
 	p.check("import")
 	p.screenshot(screenshotDir(t), "import", false)

@@ -32,7 +32,7 @@ func TestPageMigratesSlots(t *testing.T) {
 	job := p.startJob("65 slots")
 	p.click("Pause job " + job)
 	p.seeJob(job, "paused")
-	p.wait("a part of the way", fmt.Sprintf(`document.querySelector("#job-%s progress")?.value < 65`, job))
+	p.wait("partial progress", fmt.Sprintf(`document.querySelector("#job-%s progress")?.value < 65`, job))
 	p.click("Resume job " + job)
 	p.seeJob(job, "running")
 	p.click("Limits… job " + job)
@@ -75,7 +75,7 @@ func TestPageForcesMigration(t *testing.T) {
 	p.click("Show the plan")
 	p.see("A check failed. Fix the problem before migrating.")
 	if usable := eval[bool](p, `Boolean(`+find("Migrate 65 slots")+`)`); usable {
-		t.Error("a job can be made while a check fails")
+		t.Error("a job can be created although a check fails")
 	}
 	p.check("forced plan")
 	p.screenshot(screenshotDir(t), "forced-plan", false)
@@ -85,7 +85,7 @@ func TestPageForcesMigration(t *testing.T) {
 	p.click("Watch the job")
 	job := strings.TrimPrefix(eval[string](p, `location.hash`), "#/jobs/")
 	two.Restart(t)
-	p.wait("a part of the way", fmt.Sprintf(`document.querySelector("#job-%s progress")?.value > 0`, job))
+	p.wait("partial progress", fmt.Sprintf(`document.querySelector("#job-%s progress")?.value > 0`, job))
 
 	client := two.Client(t)
 	if _, err := client.Do(t.Context(), "FLUSHALL"); err != nil {
@@ -137,7 +137,7 @@ func TestPageChangesConfiguration(t *testing.T) {
 		t.Fatal("the key is where it belongs")
 	}
 	nodetest.Do(t, three.Addr, "SET", lost, "found")
-	nodetest.WaitFor(t, "the key to come home", func() error { // a leader change interrupts the repair
+	nodetest.WaitFor(t, "the orphan to be rescued", func() error { // a leader change interrupts the repair
 		p.click("Find orphaned keys")
 		p.click("Scan")
 		p.clickOn(`document.querySelector("[name=orphans][value=rescue]")`)
@@ -199,7 +199,7 @@ func TestPageChangesConfiguration(t *testing.T) {
 	p.click("Transfer leadership")
 	p.see(next + " is now the leader.")
 	p.press(kb.Escape)
-	nodetest.WaitFor(t, "the page to show who leads", func() error { // leadership may have changed again
+	nodetest.WaitFor(t, "the page to show the leader", func() error { // leadership may have changed again
 		leader := c.Nodes[1].Store().Status().LeaderID
 		if !eval[bool](p, fmt.Sprintf(`[...document.querySelectorAll("tr")].some((row) => row.textContent.includes(%q) && row.querySelector(".tag"))`, leader)) {
 			return fmt.Errorf("%q leads, the page shows %s", leader, p.text())

@@ -150,7 +150,7 @@ func TestPageSlots(t *testing.T) {
 	p.press(kb.Tab)
 	focused = eval[string](p, `document.activeElement.textContent`)
 	if focused != "Migrate slots…" {
-		t.Errorf("behind the navigation is %q", focused)
+		t.Errorf("the tab stop after the navigation is %q", focused)
 	}
 }
 
@@ -180,7 +180,7 @@ func TestPageEscapesNames(t *testing.T) {
 	p.fill("f-url", "javascript:alert(3)")
 	refused := eval[bool](p, `document.querySelector("dialog [type=submit]").disabled`)
 	if !refused {
-		t.Error("a script is taken for the address of a cluster")
+		t.Error("a script is accepted as a cluster's address")
 	}
 	other := nodetest.NewCluster(t, 1)
 	p.allowImagesFrom(other.HTTP(0))
@@ -259,7 +259,7 @@ func TestPageServers(t *testing.T) {
 	other.Kill()
 	state(other.Addr, "alarm")
 	p.visit("overview")
-	p.wait("the lamp of the cluster", `document.querySelector(".bar .lamp.warning, .bar .lamp.alarm")`)
+	p.wait("the cluster's status indicator", `document.querySelector(".bar .lamp.warning, .bar .lamp.alarm")`)
 	other.Restart(t)
 	p.see("All slots are served")
 	p.visit("groups")
@@ -276,7 +276,7 @@ func TestPageServers(t *testing.T) {
 	master.Restart(t)
 	state(master.Addr, "ok")
 	role(master.Addr, "replica")
-	p.wait("a replica that follows", `[...document.querySelectorAll("tr")].some((row) => row.cells[1].textContent.includes("replica") && row.querySelectorAll(".lamp.ok").length === 2)`)
+	p.wait("a replica in sync", `[...document.querySelectorAll("tr")].some((row) => row.cells[1].textContent.includes("replica") && row.querySelectorAll(".lamp.ok").length === 2)`)
 	p.click("Promote… " + master.Addr)
 	p.allowFailedRequests(true)                          // a rejection counts as a failed request
 	nodetest.WaitFor(t, "the switchover", func() error { // a switchover may be aborted on a busy machine
@@ -332,7 +332,7 @@ func TestPageAccessibility(t *testing.T) {
 	}
 	p.visit("groups")
 	p.click("Load of group 1")
-	p.wait("figures of both servers", fmt.Sprintf(`[...document.querySelectorAll(".chart figcaption")].some((el) => el.textContent.includes("Memory") && el.textContent.includes(%q) && el.textContent.includes(%q))`, master.Addr, replica.Addr))
+	p.wait("charts of both servers", fmt.Sprintf(`[...document.querySelectorAll(".chart figcaption")].some((el) => el.textContent.includes("Memory") && el.textContent.includes(%q) && el.textContent.includes(%q))`, master.Addr, replica.Addr))
 	for _, l := range viewports {
 		p.setViewport(l)
 		p.check("load " + l.String())
@@ -365,7 +365,7 @@ func (p *page) seeRequests(addr string) {
 			return fmt.Errorf("%d tables", n)
 		}
 		if text := p.text(); !strings.Contains(text, "reads per second from") {
-			return errors.New("no figures of the cache in " + text)
+			return errors.New("no cache statistics in " + text)
 		}
 		return nil
 	})

@@ -46,7 +46,7 @@ func TestAPI(t *testing.T) {
 	for path, methods := range doc.Paths {
 		for method, op := range methods {
 			if !a.Succeeded[op.OperationID] {
-				t.Errorf("%s %s was never answered", method, path)
+				t.Errorf("%s %s never succeeded", method, path)
 			}
 		}
 	}
@@ -60,7 +60,7 @@ func apiReads(a *nodetest.APIClient) {
 	}
 	a.Expect(200, "GET /clients", "")
 	a.Expect(200, "POST /keys/inspect", `{"key":"a"}`)
-	nodetest.WaitFor(a.TB, "figures of all nodes", func() error {
+	nodetest.WaitFor(a.TB, "statistics of all nodes", func() error {
 		o := nodetest.MustRead[struct {
 			Health string `json:"health"`
 			Totals struct {
@@ -107,7 +107,7 @@ func apiMoves(a *nodetest.APIClient) {
 		a.TB.Errorf("the limit is %d", got)
 	}
 	a.Expect(200, "POST "+job+"/resume", "{}")
-	nodetest.WaitFor(a.TB, "slots to be under way", func() error {
+	nodetest.WaitFor(a.TB, "a batch to start migrating", func() error {
 		if b := nodetest.MustRead[nodetest.APIJob](a, "GET "+job).Batches; len(b) == 0 || b[0].Phase != "migrating" {
 			return fmt.Errorf("batches: %+v", b)
 		}
@@ -150,7 +150,7 @@ func waitReplica(c *nodetest.APIClient, group int) {
 			}
 			return nil
 		}
-		return errors.New("nobody knows")
+		return errors.New("unknown")
 	})
 }
 
@@ -237,7 +237,7 @@ func apiSettings(a *nodetest.APIClient, masters ...*resptest.Server) {
 	a.Expect(400, "PATCH /settings", `{"hold-deadline":"3s","timeout":"soon"}`)
 	text := a.Expect(200, "GET /settings", "")
 	if bytes.Contains(text, []byte(`"value":"3s","set":true`)) {
-		a.TB.Errorf("a setting was changed beside one that was refused: %s", text)
+		a.TB.Errorf("a setting was changed although another in the request was rejected: %s", text)
 	}
 	if bytes.Contains(text, []byte("HUNTER")) {
 		a.TB.Errorf("a secret is shown: %s", text)
@@ -288,7 +288,7 @@ func apiNodes(a *nodetest.APIClient, c *nodetest.Cluster) {
 func apiSession(a *nodetest.APIClient) {
 	a.TB.Helper()
 	cfg := nodetest.NewConfig(a.TB)
-	cfg.Password, cfg.AdminPassword = "for clients", "for people"
+	cfg.Password, cfg.AdminPassword = "for clients", "for admins"
 	node, err := nodetest.StartNode(a.TB, cfg)
 	nodetest.Must(a.TB, err)
 	defer a.Use(a.Node)
@@ -296,11 +296,11 @@ func apiSession(a *nodetest.APIClient) {
 	a.Expect(401, "GET /slots", "")
 	a.Expect(401, "POST /session", `{"password":"for clients"}`)
 	var login struct{ CSRF string }
-	nodetest.Must(a.TB, json.Unmarshal(a.Expect(200, "POST /session", `{"password":"for people"}`), &login))
+	nodetest.Must(a.TB, json.Unmarshal(a.Expect(200, "POST /session", `{"password":"for admins"}`), &login))
 	a.Expect(200, "GET /slots", "")
 	a.Expect(403, "PATCH /settings", `{"timeout":"5m"}`)
 	a.Header.Set("X-CSRF-Token", login.CSRF)
-	nodetest.WaitFor(a.TB, "the node to found its cluster", func() error {
+	nodetest.WaitFor(a.TB, "the node to bootstrap its cluster", func() error {
 		if node.Store().State().ClusterID == "" {
 			return errors.New("it has not")
 		}

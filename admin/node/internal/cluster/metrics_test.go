@@ -38,7 +38,7 @@ func TestGrafanaAndAlertsUseExistingMetrics(t *testing.T) {
 		nodetest.Do(t, c.Addr(0), "SET", fmt.Sprint("k", i), "v")
 	}
 	if _, err := nodetest.Try(t, c.Addr(0), "INCR", "k1"); err == nil {
-		t.Fatal("INCR of a text was taken")
+		t.Fatal("INCR of a non-integer succeeded")
 	}
 	nodetest.RunJob(t, c, topology.SlotMove{Start: 0, End: 99, From: 1, To: 2})
 	var exported map[string]*dto.MetricFamily
@@ -62,7 +62,7 @@ func TestGrafanaAndAlertsUseExistingMetrics(t *testing.T) {
 		}
 	}
 	if len(used) < 60 {
-		t.Errorf("only %d metrics were found in board and alerts", len(used))
+		t.Errorf("only %d metrics were found in the dashboard and alerts", len(used))
 	}
 }
 
@@ -79,7 +79,7 @@ func checkUse(t *testing.T, exported map[string]*dto.MetricFamily, name, matcher
 	for _, suffix := range []string{"_bucket", "_sum", "_count"} {
 		if base, cut := strings.CutSuffix(name, suffix); cut && family == nil {
 			if family = exported[base]; family != nil && family.GetType() != dto.MetricType_HISTOGRAM {
-				t.Errorf("%s is no histogram", base)
+				t.Errorf("%s is not a histogram", base)
 			}
 		}
 	}
@@ -127,7 +127,7 @@ func grafanaExpressions(t *testing.T) (exprs []string) {
 	}
 	walk(board)
 	if len(exprs) < 70 {
-		t.Errorf("only %d expressions are on the board", len(exprs))
+		t.Errorf("only %d expressions are in the dashboard", len(exprs))
 	}
 	return exprs
 }
@@ -194,7 +194,7 @@ func TestAlertRules(t *testing.T) {
 		}
 		for _, field := range []string{"labels: {severity: ", "summary: ", "description: ", "runbook: "} {
 			if strings.Count(rule, field) != 1 {
-				t.Errorf("rule %s has not one %q", name, field)
+				t.Errorf("rule %s does not have exactly one %q", name, field)
 			}
 		}
 	}
@@ -205,7 +205,7 @@ func promtool(t *testing.T, args ...string) {
 	t.Helper()
 	path, err := exec.LookPath("promtool")
 	if err != nil {
-		t.Fatal("promtool is not there: run make deps")
+		t.Fatal("promtool is missing: run make test-deps")
 	}
 	if out, err := exec.CommandContext(nodetest.Within(t, nodetest.Timeout), path, args...).CombinedOutput(); err != nil {
 		t.Errorf("promtool %s: %v\n%s", strings.Join(args, " "), err, out)

@@ -98,7 +98,7 @@ func TestNamesAreResolvedAgain(t *testing.T) {
 	after.Heal()
 	before.Cut()
 	for i := range 3 {
-		nodetest.WaitFor(t, "an answer from the new address", func() error {
+		nodetest.WaitFor(t, "a reply from the new address", func() error {
 			got, err := nodetest.Try(t, c.Addr(i), "GET", key)
 			if err == nil && got.Text() != "v" {
 				t.Fatalf("got %q", got.Text())
@@ -120,10 +120,10 @@ func TestNamesAreResolvedAgain(t *testing.T) {
 		job = fmt.Sprint(reply.Int)
 		return err
 	})
-	nodetest.WaitFor(t, "the keys to move away", func() error {
+	nodetest.WaitFor(t, "the migration", func() error {
 		return nodetest.Lacks(nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.JOB", job)), "state done")
 	})
 	if got := nodetest.Do(t, c.Addr(1), "GET", key).Text(); got != "v" {
-		t.Errorf("after the move: %q", got)
+		t.Errorf("after the migration: %q", got)
 	}
 }

@@ -30,7 +30,7 @@ func TestTopologySurvivesRestarts(t *testing.T) {
 	nodetest.Do(t, c.Addr(0), "SET", "greeting", "hello")
 	for round, order := range [][]int{{0, 1, 2}, {2, 0, 1}} {
 		nodetest.ChangeSetting(t, c.Addr(round), fmt.Sprintf("%dmb", 20+round))
-		nodetest.WaitFor(t, "equal tables", func() error { return nodetest.SameTopology(t, c.Addrs()) })
+		nodetest.WaitFor(t, "equal topologies", func() error { return nodetest.SameTopology(t, c.Addrs()) })
 		last := make([]*topology.State, len(c.Nodes))
 		for _, i := range order {
 			store := c.Nodes[i].Store()
@@ -48,7 +48,7 @@ func TestTopologySurvivesRestarts(t *testing.T) {
 			}
 			if n == 0 {
 				nodetest.WantError(t, c.Addr(i), "CLUSTERDOWN", "GET", "greeting")
-				nodetest.WaitFor(t, "the node to say whom it waits for", func() error {
+				nodetest.WaitFor(t, "the node to name the unreachable voters", func() error {
 					if ok, reason := c.Nodes[i].Ready(); ok || !nodetest.ContainsAll(reason, []string{"2 of the 3 voters", "n" + fmt.Sprint(order[1]+1) + " is unreachable"}) {
 						return fmt.Errorf("ready %v: %s", ok, reason)
 					}
@@ -125,7 +125,7 @@ func TestClusterSurvivesLeaderStop(t *testing.T) {
 	// The leader hands over when it stops, so this does not include an election timeout.
 	t.Logf("stop of the leader and changes through the others took %v", time.Since(begin))
 	if _, err := http.Get("http://" + httpAddr + "/readyz"); err == nil {
-		t.Error("the stopped node still answers")
+		t.Error("the stopped node still responds")
 	}
 	nodetest.WaitFor(t, "a warning about the stopped node", func() error {
 		var infos []string
@@ -155,7 +155,7 @@ func TestPortZero(t *testing.T) {
 	cfg.Addr, cfg.PeerAddr, cfg.HTTPAddr = "127.0.0.1:0", "", ""
 	node, err := nodetest.StartNode(t, cfg)
 	nodetest.Must(t, err)
-	nodetest.WaitFor(t, "the node to be in its table", func() error {
+	nodetest.WaitFor(t, "the node to appear in the topology", func() error {
 		if got := nodetest.Flat(nodetest.Do(t, node.Config.Addr, "CODIS.NODES")); !strings.Contains(got, "addr "+node.Config.Addr+" ") {
 			return fmt.Errorf("node at %s: %s", node.Config.Addr, got)
 		}
@@ -186,7 +186,7 @@ func TestSecretAndPassword(t *testing.T) {
 		t.Error("a node with another secret has joined")
 	}
 	if nodes := first.Store().State().Nodes; len(nodes) != 2 {
-		t.Errorf("got %d nodes in the table, want 2", len(nodes))
+		t.Errorf("got %d nodes in the topology, want 2", len(nodes))
 	}
 	var refused *resp.ServerError
 	if _, err := nodetest.Try(t, first.Config.Addr, "CODIS.NODES"); !errors.As(err, &refused) || refused.Code != "NOAUTH" {

@@ -74,7 +74,7 @@ func TestOpenTelemetry(t *testing.T) {
 	nodetest.Do(t, c.Addr(0), "CODIS.ASSIGN", "AUTO")
 	nodetest.Do(t, c.Addr(0), "SET", "my-key", "my-value")
 	if _, err := nodetest.Try(t, c.Addr(0), "INCR", "my-key"); err == nil {
-		t.Fatal("INCR of a text was taken")
+		t.Fatal("INCR of a non-integer succeeded")
 	}
 	c.Stop(0) // flushes the exporters
 

@@ -129,7 +129,7 @@ func TestTLSToServers(t *testing.T) {
 	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "backend-tls", "optional")
 	nodetest.Do(t, c.Addr(0), "CODIS.GROUP", "ADD", "3", plain.Addr, next)
 	nodetest.Do(t, c.Addr(0), "CODIS.GROUP", "PROMOTE", "3", next)
-	nodetest.WaitFor(t, "the plain server to follow the other one", func() error {
+	nodetest.WaitFor(t, "the plaintext server to become a replica", func() error {
 		return nodetest.Lacks(plain.Do(t, "INFO", "replication"), "master_link_status:up")
 	})
 	if got := nodetest.Do(t, c.Addr(0), "GET", "k1").Text(); got != value {

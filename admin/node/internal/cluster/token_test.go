@@ -36,7 +36,7 @@ func TestJoinToken(t *testing.T) {
 		t.Helper()
 		n, err := start(id, set)
 		nodetest.Must(t, err)
-		nodetest.WaitFor(t, id+" to be a voter, and found where it is now", func() error {
+		nodetest.WaitFor(t, id+" to be a voter at its current address", func() error {
 			known := first.Store().State().Nodes[id]
 			if status := n.Store().Status(); !status.Joined || !known.Voter || known.Addr != n.Config.Addr {
 				return fmt.Errorf("it is a %s, known at %s", status.Role, known.Addr)
@@ -71,7 +71,7 @@ func TestJoinToken(t *testing.T) {
 	})
 	mustJoin("n3", with(kept))
 
-	nodetest.WaitFor(t, "the short token to run out", func() error {
+	nodetest.WaitFor(t, "the short token to expire", func() error {
 		if time.Now().Before(over) {
 			return errors.New("not yet")
 		}
@@ -91,10 +91,10 @@ func TestJoinToken(t *testing.T) {
 	}
 	refusals.Wait()
 	if nodes := first.Store().State().Nodes; len(nodes) != 3 {
-		t.Errorf("%d nodes in the table, want 3", len(nodes))
+		t.Errorf("%d nodes in the topology, want 3", len(nodes))
 	}
 	state, err := first.Store().State().Encode()
 	if _, text, _ := strings.Cut(kept, "-"); err != nil || strings.Contains(string(state), text) {
-		t.Errorf("the table has the text of a token, %v", err)
+		t.Errorf("the topology contains a token, %v", err)
 	}
 }

@@ -94,7 +94,7 @@ func TestUsers(t *testing.T) {
 
 	// Changes apply to open connections on all nodes.
 	expect(admin, "OK", "ACL", "SETUSER", "shop", "~other")
-	nodetest.WaitFor(t, "the new right", func() error {
+	nodetest.WaitFor(t, "the new permission", func() error {
 		_, err := shop.Do(t.Context(), "SET", "other", "x")
 		return err
 	})
@@ -102,12 +102,12 @@ func TestUsers(t *testing.T) {
 	expect(listener, "news", "SUBSCRIBE", "news")
 	expect(admin, "OK", "ACL", "SETUSER", "shop", "resetchannels")
 	if _, err := listener.Receive(t.Context()); err == nil {
-		t.Error("a client hears what it may no longer hear")
+		t.Error("a subscriber stays connected after losing its channel")
 	}
 	expect(admin, "2", "ACL", "DELUSER", "shop", "ann", "nobody")
 	nodetest.WaitFor(t, "the end of the connection", func() error {
 		if _, err := shop.Do(t.Context(), "PING"); err == nil {
-			return errors.New("it goes on")
+			return errors.New("still connected")
 		}
 		return nil
 	})
@@ -118,7 +118,7 @@ func TestUsers(t *testing.T) {
 	eve := login(1, "eve", "apple")
 	expect(eve, "OK", "CODIS.USER", "DELETE", "eve") // a user who deletes itself still gets the reply
 	if _, err := eve.Do(t.Context(), "PING"); err == nil {
-		t.Error("a user that has removed itself goes on")
+		t.Error("a user that deleted itself is still connected")
 	}
 	expect(admin, "user shop added", "CODIS.HISTORY")
 	expect(admin, "admin@", "CODIS.HISTORY")

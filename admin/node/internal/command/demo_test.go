@@ -92,7 +92,7 @@ func TestDemo(t *testing.T) {
 		t.Errorf("got nodes %q, want %q", nodes, want)
 	}
 	if out := d.Output(); !strings.Contains(out, fmt.Sprintf("port %d is in use: node n2 gets port %d", base+1, base+3)) {
-		t.Errorf("got %s, want a word on the busy port", out)
+		t.Errorf("got %s, want a note about the busy port", out)
 	}
 	nodetest.Do(t, nodes[0], "SET", "greeting", "hello")
 	for _, node := range nodes {

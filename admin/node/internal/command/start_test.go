@@ -112,7 +112,7 @@ func TestUnreachableJoinAddress(t *testing.T) {
 	p := nodetest.StartProcess(t, "n2", "--join", join)
 	p.WaitLog(t, join)
 	if reply, err := nodetest.Try(t, p.Addr, "GET", "key"); err == nil {
-		t.Errorf("a node without a table answered %q", reply.Text())
+		t.Errorf("a node without a topology returned %q", reply.Text())
 	}
 	// The node keeps retrying, and joins once the address is served.
 	first := nodetest.NewProcess(t, nodetest.Binary(t), "n1")
@@ -172,7 +172,7 @@ func TestKillNodes(t *testing.T) {
 			return err
 		})
 	}
-	nodetest.WaitFor(t, "equal tables", func() error { return nodetest.SameTopology(t, nodetest.AddrsOfProcesses(nodes)) })
+	nodetest.WaitFor(t, "equal topologies", func() error { return nodetest.SameTopology(t, nodetest.AddrsOfProcesses(nodes)) })
 	if got := nodetest.Flat(nodetest.Do(t, nodes[0].Addr, "CODIS.CONFIG", "GET", "replica-max-lag")); !strings.Contains(got, "52mb") {
 		t.Errorf("all were killed: the last change is gone: %s", got)
 	}
@@ -186,7 +186,7 @@ func TestWipedAndRemovedNodes(t *testing.T) {
 	// A node that lost its disk rejoins under a new ID, and its old ID is removed.
 	wiped := nodes[1]
 	wiped.Kill()
-	nodetest.WaitFor(t, "a leader that refuses to remove one of two voters of three that live", func() error {
+	nodetest.WaitFor(t, "the leader to refuse a removal that would break the quorum", func() error {
 		_, err := nodetest.Try(t, nodes[0].Addr, "CODIS.NODE", "REMOVE", "n3")
 		if err == nil {
 			t.Fatal("n3 was removed")
@@ -261,12 +261,12 @@ func TestSIGHUPReloads(t *testing.T) {
 			nodetest.Must(t, manager.SetReadDeadline(time.Now().Add(nodetest.Timeout)))
 			n, err := manager.Read(buf)
 			if err != nil {
-				t.Fatalf("the service manager was not told %s: %v", want, err)
+				t.Fatalf("the service manager did not receive %s: %v", want, err)
 			}
 			if first, _, _ := strings.Cut(string(buf[:n]), "\n"); first == want {
 				return
 			} else if !strings.HasPrefix(first, "STATUS=") {
-				t.Errorf("the service manager was told %s before %s", first, want)
+				t.Errorf("the service manager received %s before %s", first, want)
 			}
 		}
 	}
@@ -302,12 +302,12 @@ func TestSIGHUPReloads(t *testing.T) {
 		t.Errorf("the new password: %v", err)
 	}
 	if err := opens("old"); err == nil {
-		t.Error("the old password is still taken")
+		t.Error("the old password is still accepted")
 	}
 	write("pasword newer\n")
 	hangUp(`unknown setting \"pasword\"`)
 	if err := opens("new"); err != nil {
-		t.Errorf("after a file that is wrong: %v", err)
+		t.Errorf("after an invalid file: %v", err)
 	}
 	p.Stop(nodetest.Within(t, nodetest.Timeout))
 	awaitState("STOPPING=1")

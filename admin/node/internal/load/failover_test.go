@@ -35,7 +35,7 @@ func TestMasterChanges(t *testing.T) {
 func switchoversUnderLoad(t *testing.T) {
 	servers := nodetest.Replicated(t, 2)
 	c := nodetest.NewCluster(t, 3, nodetest.AddrsOf(servers))
-	bound := topology.Settings{}.Duration("hold-deadline") // the default; relaxTimeouts has raised the actual setting
+	bound := topology.Settings{}.Duration("hold-deadline") // the default; RelaxTimeouts has raised the actual setting
 	load := nodetest.StartLoad(t, ledger.Load{Clients: 6, Command: nodetest.Increment(1)}, c.Addrs()...)
 	stalled := watchStall(t).during()
 	var pauses []string
@@ -45,7 +45,7 @@ func switchoversUnderLoad(t *testing.T) {
 		reply := nodetest.Promote(t, c.Addr(round%3), to)
 		pauses = append(pauses, reply.Array[1].Text())
 		if info := nodetest.Do(t, c.Addr(round%3), "CODIS.INFO").Text(); strings.Contains(info, "master-role") {
-			t.Errorf("what the new master was before is held against it:\n%s", info)
+			t.Errorf("the new master's former role raised a warning:\n%s", info)
 		}
 		nodetest.WaitGroup(t, c, 0, "the switchover", func(g topology.Group) bool { return g.Master == to && g.Promotion == nil && len(g.Forks) == 0 })
 	}
@@ -54,7 +54,7 @@ func switchoversUnderLoad(t *testing.T) {
 	still := stalled()
 	t.Logf("%s; the longest wait of a client was %s; the machine stalled for %s", strings.Join(pauses, ", "), gap, still)
 	if gap > bound+still+elections(still)*electionTime {
-		t.Errorf("a client waited %s, the promise is %s, and the machine stalled for %s", gap, bound, still)
+		t.Errorf("a client waited %s, the bound is %s, and the machine stalled for %s", gap, bound, still)
 	}
 	load.WantNoFailures()
 	for _, addr := range c.Addrs() {
@@ -85,7 +85,7 @@ func failoverUnderLoad(t *testing.T, hangs bool) {
 	still := stalled()
 	t.Logf("took %s, the longest wait of a client was %s; the machine stalled for %s", took, gap, still)
 	if gap > bound+still+elections(still)*electionTime {
-		t.Errorf("a client waited %s, the promise is %s, and the machine stalled for %s", gap, bound, still)
+		t.Errorf("a client waited %s, the bound is %s, and the machine stalled for %s", gap, bound, still)
 	}
 	if len(g.Forks) != 1 {
 		t.Errorf("group %+v", g)
@@ -96,7 +96,7 @@ func failoverUnderLoad(t *testing.T, hangs bool) {
 		servers[0].Restart(t)
 	}
 	nodetest.WaitGroup(t, c, 1, "the fork to be measured", func(g topology.Group) bool { return len(g.Forks) == 0 })
-	nodetest.WaitFor(t, "the old master to follow", func() error {
+	nodetest.WaitFor(t, "the old master to become a replica", func() error {
 		if info := nodetest.Do(t, servers[0].Addr, "INFO", "replication").Text(); !strings.Contains(info, "role:slave") || !strings.Contains(info, "master_link_status:up") {
 			return errors.New(info)
 		}
@@ -109,7 +109,7 @@ func failoverUnderLoad(t *testing.T, hangs bool) {
 func failoverWithANode(t *testing.T, leads bool) {
 	t.Helper()
 	nodes := nodetest.StartProcesses(t)
-	// startProcesses creates groups without replicas.
+	// StartProcesses creates groups without replicas.
 	g := lab.Field(nodetest.Do(t, nodes[0].Addr, "CODIS.GROUPS").Array[0], "master").Text()
 	replica := resptest.StartRedis(t, "--repl-diskless-sync-delay", "0")
 	nodetest.Do(t, nodes[0].Addr, "CODIS.GROUP", "ATTACH", "1", replica.Addr)
@@ -143,6 +143,6 @@ func failoverWithANode(t *testing.T, leads bool) {
 		limit += electionTime
 	}
 	if took > limit {
-		t.Errorf("it took %s, the promise is %s, and the machine stalled for %s", took, bound, still)
+		t.Errorf("it took %s, the bound is %s, and the machine stalled for %s", took, bound, still)
 	}
 }

@@ -37,7 +37,7 @@ func (k *leaderKiller) leader() (leader, other *nodetest.Process) {
 			}
 		}
 		if leader == nil {
-			return errors.New("nobody leads")
+			return errors.New("there is no leader")
 		}
 		return nil
 	})
@@ -107,7 +107,7 @@ func (k *leaderKiller) watch(leader *resp.Client, id int64, want func(nodetest.J
 			return false
 		}
 	}
-	k.Fatalf("job %d has not come so far", id)
+	k.Fatalf("job %d did not reach the stage", id)
 	return false
 }
 
@@ -140,12 +140,12 @@ type killStep struct {
 }
 
 var killSteps = []killStep{
-	{name: "keys on their way", limit: 300, at: running(topology.BatchMigrating), past: running(topology.BatchCleaning), keys: true},
-	{name: "slots on hold", at: running(topology.BatchHolding), past: running(topology.BatchCleaning)},
+	{name: "copying keys", limit: 300, at: running(topology.BatchMigrating), past: running(topology.BatchCleaning), keys: true},
+	{name: "cutover", at: running(topology.BatchHolding), past: running(topology.BatchCleaning)},
 	{name: "cleaning up", at: running(topology.BatchCleaning), past: is(topology.JobDone)},
 	{name: "paused", limit: 300, subcommand: "PAUSE", at: is(topology.JobPaused), past: is(topology.JobDone)}, // resume checks that the pause survived
-	{name: "given up, copies are deleted", limit: 300, subcommand: "CANCEL", at: cancelling(topology.BatchCleaning), past: is(topology.JobCancelled)},
-	{name: "all nodes, keys on their way", limit: 300, at: running(topology.BatchMigrating), past: is(topology.JobDone), keys: true, all: true},
+	{name: "canceled, deleting copies", limit: 300, subcommand: "CANCEL", at: cancelling(topology.BatchCleaning), past: is(topology.JobCancelled)},
+	{name: "all nodes, copying keys", limit: 300, at: running(topology.BatchMigrating), past: is(topology.JobDone), keys: true, all: true},
 }
 
 func is(state topology.JobState) func(nodetest.JobStatus) bool {
@@ -278,7 +278,7 @@ func (k *leaderKiller) resume(addr string, job int64, step killStep) {
 	k.Helper()
 	k.leader()
 	if step.subcommand == "PAUSE" {
-		nodetest.WaitFor(k, "a leader that knows of the pause", func() error {
+		nodetest.WaitFor(k, "the new leader to report the pause", func() error {
 			j, err := nodetest.ReadJob(k, addr, job)
 			if err == nil && !step.at(j) && !is(topology.JobDone)(j) {
 				err = fmt.Errorf("%+v", j)

@@ -68,7 +68,7 @@ func TestRescueUnderLoad(t *testing.T) {
 	load.Stop()
 	load.WantNoFailures()
 	if rescued == 0 || stayed == 0 {
-		t.Errorf("%d came home, %d stayed: the test needs both", rescued, stayed)
+		t.Errorf("%d orphans were rescued and %d stayed: the test needs both", rescued, stayed)
 	}
 	names := make([]string, keys)
 	for i := range names {

@@ -41,7 +41,7 @@ func TestRollingRestartDuringMigration(t *testing.T) {
 	load.AwaitWrites(300)
 	job := fmt.Sprint(nodetest.Do(t, addrs[0], "CODIS.MIGRATE", "0", "511", "2", "KEYS", "20").Int)
 	phases := func() string { return nodetest.Flat(nodetest.Do(t, addrs[0], "CODIS.SLOTS")) }
-	nodetest.WaitFor(t, "slots on the move", func() error {
+	nodetest.WaitFor(t, "migrating slots", func() error {
 		return nodetest.Lacks(phases(), "migrating")
 	})
 	roll(t, load, nodes)
@@ -81,7 +81,7 @@ func stopGracefully(t *testing.T, p *nodetest.Process) {
 	begin := time.Now()
 	p.Stop(nodetest.Within(t, nodetest.Timeout))
 	if log := p.Log(t); !strings.Contains(log, "msg=stopped") {
-		t.Errorf("%s has not ended gracefully:\n%s", p.Name(), log)
+		t.Errorf("%s did not stop gracefully:\n%s", p.Name(), log)
 	}
 	t.Logf("%s stopped in %v", p.Name(), time.Since(begin).Round(time.Millisecond))
 }

@@ -49,7 +49,7 @@ func TestRepliesReachTheirOwnClients(t *testing.T) {
 		begin := succeeded.Load()
 		nodetest.WaitFor(t, "progress of the load", func() error {
 			if n := succeeded.Load() - begin; n < 200 && !t.Failed() {
-				return fmt.Errorf("%d answers", n)
+				return fmt.Errorf("%d replies", n)
 			}
 			return nil
 		})
@@ -68,7 +68,7 @@ func TestRepliesReachTheirOwnClients(t *testing.T) {
 	}
 	cancel()
 	wg.Wait()
-	t.Logf("%d answers", succeeded.Load())
+	t.Logf("%d replies", succeeded.Load())
 	for _, addr := range addrs {
 		nodetest.Do(t, addr, "SET", "the end", "is fine")
 	}
@@ -128,7 +128,7 @@ func check(command, key string, r resp.Reply) error {
 	case command == "ECHO" && r.Text() == key+"=echo":
 		return nil
 	}
-	return fmt.Errorf("%s %s was answered %q", command, key, r.Text())
+	return fmt.Errorf("%s %s returned %q", command, key, r.Text())
 }
 
 // pause keeps workers from spinning while a node is down.

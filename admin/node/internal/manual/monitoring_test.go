@@ -20,7 +20,7 @@ func TestRemoteWrite(t *testing.T) {
 	t.Parallel()
 	program, err := exec.LookPath("prometheus")
 	if err != nil {
-		t.Fatal("prometheus is not there: run make test-deps")
+		t.Fatal("prometheus is missing: run make test-deps")
 	}
 	got := make(chan string, 1)
 	influx := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {

@@ -29,6 +29,7 @@ type APIClient struct {
 	Succeeded map[string]bool
 }
 
+// NewAPIClient loads a node's OpenAPI document and returns a client for that node.
 func NewAPIClient(tb testing.TB, node *node.Node) *APIClient {
 	tb.Helper()
 	location, err := url.Parse("http://" + node.Config.HTTPAddr + api.Prefix + "/openapi.json")
@@ -59,7 +60,7 @@ func (c *APIClient) Expect(status int, request, body string) []byte {
 	return content
 }
 
-// Send is like expect, but accepts any documented status.
+// Send is like Expect, but accepts any documented status.
 func (c *APIClient) Send(request, body string) (status int, content []byte) {
 	c.TB.Helper()
 	r := c.request(request, body)
@@ -103,13 +104,13 @@ func (c *APIClient) check(r *http.Request, response *http.Response, content []by
 	if response.StatusCode/100 == 2 {
 		c.Succeeded[route.Operation.OperationID] = true
 		if err := openapi3filter.ValidateRequest(r.Context(), in); err != nil {
-			c.TB.Errorf("%s %s was answered, but is not as documented: %v", r.Method, r.URL, err)
+			c.TB.Errorf("%s %s succeeded, but does not match the document: %v", r.Method, r.URL, err)
 		}
 	}
 	out := &openapi3filter.ResponseValidationInput{RequestValidationInput: in, Status: response.StatusCode, Header: response.Header, Options: options}
 	out.SetBodyBytes(content)
 	if err := openapi3filter.ValidateResponse(r.Context(), out); err != nil {
-		c.TB.Errorf("the answer of %s %s is not as documented: %v\n%s", r.Method, r.URL, err, content)
+		c.TB.Errorf("the response to %s %s does not match the document: %v\n%s", r.Method, r.URL, err, content)
 	}
 }
 
@@ -123,6 +124,7 @@ func MustRead[T any](c *APIClient, request string) T {
 	return v
 }
 
+// APIJob is a job in an HTTP response.
 type APIJob struct {
 	State     string `json:"state"`
 	SlotsDone int    `json:"slots_done"`
@@ -146,6 +148,7 @@ func (c *APIClient) MustJob(request, body string) string {
 	return fmt.Sprintf("/jobs/%d", made.Job)
 }
 
+// WaitJob waits until a job is in one of the given states.
 func (c *APIClient) WaitJob(job string, states ...string) APIJob {
 	c.TB.Helper()
 	var j APIJob

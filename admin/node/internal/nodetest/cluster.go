@@ -25,77 +25,6 @@ import (
 	"codis/router/resp"
 )
 
-// WaitGroup waits until group 1 meets a condition in a node's topology.
-func WaitGroup(tb testing.TB, c *Cluster, node int, what string, want func(topology.Group) bool) topology.Group {
-	tb.Helper()
-	var g topology.Group
-	WaitFor(tb, what, func() error {
-		if g = c.Nodes[node].Store().State().Groups[1]; !want(g) {
-			return fmt.Errorf("group %+v, promotion %+v, alarms %v", g, g.Promotion, c.Nodes[node].Promoter().Alarms())
-		}
-		return nil
-	})
-	return g
-}
-
-// KeyOf returns a key that belongs to the given group.
-func KeyOf(tb testing.TB, c *Cluster, group int64) string {
-	tb.Helper()
-	for i := range 10_000 {
-		key := fmt.Sprint("key", i)
-		if Do(tb, c.Addr(0), "CODIS.SLOT", key).Array[0].Array[1].Int == group {
-			return key
-		}
-	}
-	tb.Fatalf("no key is in group %d", group)
-	return ""
-}
-
-// Families returns the metrics that a node exports, by name.
-func Families(t *testing.T, n *node.Node) map[string]*dto.MetricFamily {
-	t.Helper()
-	list, err := n.Metrics().Gather()
-	Must(t, err)
-	found := map[string]*dto.MetricFamily{}
-	for _, family := range list {
-		found[family.GetName()] = family
-	}
-	if status, _ := Get(t, "http://"+n.Config.HTTPAddr+"/metrics"); status != http.StatusOK {
-		t.Errorf("/metrics answered %d", status)
-	}
-	return found
-}
-
-func CodisFamilies(all map[string]*dto.MetricFamily) (list []*dto.MetricFamily) {
-	for name, family := range all {
-		if strings.HasPrefix(name, "codis_") {
-			list = append(list, family)
-		}
-	}
-	return list
-}
-
-// RunJob migrates slots and waits until the job is done.
-func RunJob(tb testing.TB, c *Cluster, m topology.SlotMove) {
-	tb.Helper()
-	outcome, err := c.Nodes[0].Store().Propose(Within(tb, Timeout), topology.Command{
-		Who: "test", Body: topology.JobCreate{Kind: topology.JobMigrate, Moves: []topology.SlotMove{m}},
-	})
-	if err == nil {
-		err = outcome.Err()
-	}
-	Must(tb, err)
-	start := time.Now()
-	WaitFor(tb, "the job", func() error {
-		job := c.Nodes[0].Store().State().Jobs[outcome.Epoch]
-		if job.State != topology.JobDone {
-			return fmt.Errorf("it is %s: %s, %+v", job.State, job.Reason, job.Progress)
-		}
-		return nil
-	})
-	tb.Logf("%s took %s", m, time.Since(start))
-}
-
 // Cluster is a set of nodes that run in the test's process, with the production wiring.
 type Cluster struct {
 	TB      testing.TB
@@ -133,6 +62,7 @@ func NewCluster(tb testing.TB, nodes int, groups ...[]string) *Cluster {
 	return c
 }
 
+// NewConfig returns the default configuration, with a temporary directory and free ports.
 func NewConfig(tb testing.TB) config.Config {
 	cfg := config.DefaultConfig()
 	cfg.Dir = filepath.Join(tb.TempDir(), "node")
@@ -157,6 +87,7 @@ func (c *Cluster) Launch(i int) {
 	c.Nodes[i], c.Configs[i] = node, node.Config
 }
 
+// WaitReady waits until node i is ready for clients.
 func (c *Cluster) WaitReady(i int) {
 	c.TB.Helper()
 	WaitFor(c.TB, "node to be ready", func() error {
@@ -167,6 +98,7 @@ func (c *Cluster) WaitReady(i int) {
 	})
 }
 
+// Stop stops node i, if it is running.
 func (c *Cluster) Stop(i int) {
 	c.TB.Helper()
 	if c.Nodes[i] == nil {
@@ -180,8 +112,10 @@ func (c *Cluster) Stop(i int) {
 	c.Nodes[i] = nil
 }
 
+// Addr returns the client address of node i.
 func (c *Cluster) Addr(i int) string { return c.Nodes[i].Config.Addr }
 
+// Addrs returns the client addresses of the running nodes.
 func (c *Cluster) Addrs() []string {
 	var list []string
 	for _, n := range c.Nodes {
@@ -198,24 +132,6 @@ func Logger(tb testing.TB, id string) *slog.Logger {
 }
 
 var described = regexp.MustCompile(`fqName: "([^"]+)"`)
-
-// AddMetrics adds the metrics that a node exports or describes.
-func AddMetrics(t *testing.T, registry *prometheus.Registry, add func(string, ...any)) {
-	t.Helper()
-	all := make(chan *prometheus.Desc)
-	go func() {
-		defer close(all)
-		registry.Describe(all)
-	}()
-	for d := range all {
-		add("metric %s", described.FindStringSubmatch(d.String())[1])
-	}
-	shown, err := registry.Gather()
-	Must(t, err)
-	for _, family := range shown {
-		add("metric %s", family.GetName())
-	}
-}
 
 // Join starts a node that joins through the cluster's newest node, or bootstraps an empty Cluster, and waits until it is ready.
 func (c *Cluster) Join(cfg config.Config) error {
@@ -257,6 +173,7 @@ func (c *Cluster) stopAll() {
 	}
 }
 
+// HTTP returns the HTTP address of node i.
 func (c *Cluster) HTTP(i int) string { return c.Configs[i].HTTPAddr }
 
 // Protect gives running nodes the admin password "boss". Clients without a password keep their access to the data.
@@ -296,6 +213,7 @@ func (c *Cluster) API(node int, token, method, path string, body any) (status in
 	return response.StatusCode, string(content)
 }
 
+// Token logs in over HTTP and returns a bearer token.
 func (c *Cluster) Token(node int, user, password string) (status int, token string) {
 	c.TB.Helper()
 	status, text := c.API(node, "", "POST", "/session", map[string]any{"user": user, "password": password, "bearer": true})
@@ -317,4 +235,94 @@ func (c *Cluster) Events(node int, token string) *bufio.Scanner {
 		c.TB.Fatal(response.Status)
 	}
 	return bufio.NewScanner(response.Body)
+}
+
+// WaitGroup waits until group 1 meets a condition in a node's topology.
+func WaitGroup(tb testing.TB, c *Cluster, node int, what string, want func(topology.Group) bool) topology.Group {
+	tb.Helper()
+	var g topology.Group
+	WaitFor(tb, what, func() error {
+		if g = c.Nodes[node].Store().State().Groups[1]; !want(g) {
+			return fmt.Errorf("group %+v, promotion %+v, alarms %v", g, g.Promotion, c.Nodes[node].Promoter().Alarms())
+		}
+		return nil
+	})
+	return g
+}
+
+// KeyOf returns a key that belongs to the given group.
+func KeyOf(tb testing.TB, c *Cluster, group int64) string {
+	tb.Helper()
+	for i := range 10_000 {
+		key := fmt.Sprint("key", i)
+		if Do(tb, c.Addr(0), "CODIS.SLOT", key).Array[0].Array[1].Int == group {
+			return key
+		}
+	}
+	tb.Fatalf("no key is in group %d", group)
+	return ""
+}
+
+// Families returns the metrics that a node exports, by name.
+func Families(t *testing.T, n *node.Node) map[string]*dto.MetricFamily {
+	t.Helper()
+	list, err := n.Metrics().Gather()
+	Must(t, err)
+	found := map[string]*dto.MetricFamily{}
+	for _, family := range list {
+		found[family.GetName()] = family
+	}
+	if status, _ := Get(t, "http://"+n.Config.HTTPAddr+"/metrics"); status != http.StatusOK {
+		t.Errorf("/metrics answered %d", status)
+	}
+	return found
+}
+
+// CodisFamilies returns the metrics whose names start with codis_.
+func CodisFamilies(all map[string]*dto.MetricFamily) (list []*dto.MetricFamily) {
+	for name, family := range all {
+		if strings.HasPrefix(name, "codis_") {
+			list = append(list, family)
+		}
+	}
+	return list
+}
+
+// RunJob migrates slots and waits until the job is done.
+func RunJob(tb testing.TB, c *Cluster, m topology.SlotMove) {
+	tb.Helper()
+	outcome, err := c.Nodes[0].Store().Propose(Within(tb, Timeout), topology.Command{
+		Who: "test", Body: topology.JobCreate{Kind: topology.JobMigrate, Moves: []topology.SlotMove{m}},
+	})
+	if err == nil {
+		err = outcome.Err()
+	}
+	Must(tb, err)
+	start := time.Now()
+	WaitFor(tb, "the job", func() error {
+		job := c.Nodes[0].Store().State().Jobs[outcome.Epoch]
+		if job.State != topology.JobDone {
+			return fmt.Errorf("it is %s: %s, %+v", job.State, job.Reason, job.Progress)
+		}
+		return nil
+	})
+	tb.Logf("%s took %s", m, time.Since(start))
+}
+
+// AddMetrics adds the metrics that a node exports or describes.
+func AddMetrics(t *testing.T, registry *prometheus.Registry, add func(string, ...any)) {
+	t.Helper()
+	all := make(chan *prometheus.Desc)
+	go func() {
+		defer close(all)
+		registry.Describe(all)
+	}()
+	for d := range all {
+		add("metric %s", described.FindStringSubmatch(d.String())[1])
+	}
+	shown, err := registry.Gather()
+	Must(t, err)
+	for _, family := range shown {
+		add("metric %s", family.GetName())
+	}
 }

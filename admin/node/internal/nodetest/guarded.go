@@ -13,6 +13,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
+// WithAOF holds the arguments for a server with a config file and a synchronous append-only file.
 var WithAOF = []string{resptest.WithFile, "--appendonly", "yes", "--appendfsync", "always"}
 
 // Guarded is a single-node cluster of external servers whose data is protected by labels and the restart guard.
@@ -40,6 +41,7 @@ func NewGuarded(t *testing.T, args []string, sizes ...int) *Guarded {
 	return g
 }
 
+// Do sends a command to the node.
 func (g *Guarded) Do(args ...string) resp.Reply { g.T.Helper(); return Do(g.T, g.Addr(0), args...) }
 
 // Settle waits until every group is labelled, and every replica is in sync and has the restart guard in its config file.
@@ -69,6 +71,7 @@ func (g *Guarded) Settle() {
 	})
 }
 
+// Write stores n keys with the given prefix.
 func (g *Guarded) Write(prefix string, n int) {
 	g.T.Helper()
 	args := []string{"MSET"}
@@ -78,7 +81,7 @@ func (g *Guarded) Write(prefix string, n int) {
 	g.Do(args...)
 }
 
-// WantKeys waits until the cluster serves the keys that write stored. A missing key fails the test immediately.
+// WantKeys waits until the cluster serves the keys that Write stored. A missing key fails the test immediately.
 func (g *Guarded) WantKeys(prefix string, n int) {
 	g.T.Helper()
 	args := []string{"EXISTS"}
@@ -94,8 +97,10 @@ func (g *Guarded) WantKeys(prefix string, n int) {
 	})
 }
 
+// History returns CODIS.HISTORY as one line.
 func (g *Guarded) History() string { return Flat(g.Do("CODIS.HISTORY")) }
 
+// AwaitHistory waits until CODIS.HISTORY contains a text.
 func (g *Guarded) AwaitHistory(text string) {
 	g.T.Helper()
 	WaitFor(g.T, text, func() error { return Lacks(g.History(), text) })
@@ -118,6 +123,7 @@ func AwaitWarning(t *testing.T, addr, code string, parts ...string) (found admin
 	return found
 }
 
+// KeptCopies returns the result of CODIS.KEPT.
 func KeptCopies(t *testing.T, addr string) (list []admin.KeptCopy) {
 	t.Helper()
 	Must(t, json.Unmarshal(Do(t, addr, "CODIS.JSON", "CODIS.KEPT").Str, &list))

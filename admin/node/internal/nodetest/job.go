@@ -17,11 +17,13 @@ type JobStatus struct {
 	Reason string
 }
 
+// ReadJob returns the status of a job.
 func ReadJob(tb testing.TB, addr string, id int64) (JobStatus, error) {
 	reply, err := Try(tb, addr, "CODIS.JOB", fmt.Sprint(id))
 	return JobOf(reply), err
 }
 
+// JobOf parses a reply to CODIS.JOB.
 func JobOf(reply resp.Reply) (j JobStatus) {
 	for i := 0; i+1 < len(reply.Array); i += 2 {
 		switch value := reply.Array[i+1]; reply.Array[i].Text() {

@@ -8,8 +8,10 @@ import (
 	"codis/admin/docs"
 )
 
+// Update is set by the -update flag.
 var Update = flag.Bool("update", false, "rewrite golden files and generated pages")
 
+// PackageFile returns the contents of a file in admin/package.
 func PackageFile(t *testing.T, name string) string {
 	t.Helper()
 	text, err := os.ReadFile(Root + "admin/package/" + name)

@@ -21,38 +21,7 @@ import (
 	"codis/testdata/lab"
 )
 
-func ContainsAll(text string, parts []string) bool {
-	for _, part := range parts {
-		if !strings.Contains(text, part) {
-			return false
-		}
-	}
-	return true
-}
-
-func MustDo(t *testing.T, c *resp.Client, args ...string) resp.Reply {
-	t.Helper()
-	r, err := c.Do(t.Context(), args...)
-	Must(t, err)
-	return r
-}
-
-func Lacks(text string, parts ...string) error {
-	if !ContainsAll(text, parts) {
-		return fmt.Errorf("%q is missing from %s", parts, text)
-	}
-	return nil
-}
-
-// WaitResult waits until the reply to a command, or its error, contains a text.
-func WaitResult(tb testing.TB, addr, want string, args ...string) {
-	tb.Helper()
-	WaitFor(tb, fmt.Sprintf("%q in the reply to %q", want, args), func() error {
-		r, err := Try(tb, addr, args...)
-		return Lacks(fmt.Sprint(Flat(r), " ", err), want)
-	})
-}
-
+// Timeout bounds every wait. It is long, because tests share the machine.
 const Timeout = resptest.Patience
 
 // RelaxTimeouts raises the lease and hold-deadline settings. With the defaults, a machine stall of a few seconds would expire
@@ -157,12 +126,13 @@ func WaitFor(tb testing.TB, what string, check func() error) {
 			return
 		}
 		if time.Now().After(end) {
-			tb.Fatalf("waited too long for %s: %v", what, err)
+			tb.Fatalf("timed out waiting for %s: %v", what, err)
 		}
 		time.Sleep(20 * time.Millisecond) // the conditions live in other processes, which cannot notify the test
 	}
 }
 
+// Get returns the status and body of an HTTP GET request.
 func Get(tb testing.TB, url string) (status int, body string) {
 	tb.Helper()
 	req, err := http.NewRequestWithContext(Within(tb, Timeout), http.MethodGet, url, nil)
@@ -249,5 +219,40 @@ func MakeLeader(tb testing.TB, addr, id string) {
 			return err
 		}
 		return Lacks(Do(tb, addr, "CODIS.INFO").Text(), "codis_leader_id:"+id+"\r")
+	})
+}
+
+// ContainsAll reports whether text contains every part.
+func ContainsAll(text string, parts []string) bool {
+	for _, part := range parts {
+		if !strings.Contains(text, part) {
+			return false
+		}
+	}
+	return true
+}
+
+// Lacks returns an error unless text contains every part.
+func Lacks(text string, parts ...string) error {
+	if !ContainsAll(text, parts) {
+		return fmt.Errorf("%q is missing from %s", parts, text)
+	}
+	return nil
+}
+
+// MustDo sends a command on an open connection, and fails the test on an error.
+func MustDo(t *testing.T, c *resp.Client, args ...string) resp.Reply {
+	t.Helper()
+	r, err := c.Do(t.Context(), args...)
+	Must(t, err)
+	return r
+}
+
+// WaitResult waits until the reply to a command, or its error, contains a text.
+func WaitResult(tb testing.TB, addr, want string, args ...string) {
+	tb.Helper()
+	WaitFor(tb, fmt.Sprintf("%q in the reply to %q", want, args), func() error {
+		r, err := Try(tb, addr, args...)
+		return Lacks(fmt.Sprint(Flat(r), " ", err), want)
 	})
 }

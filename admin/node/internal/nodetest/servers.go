@@ -93,11 +93,13 @@ func (c *Proxy) closeAll() {
 	c.conns = nil
 }
 
+// Cut starts a partition, and closes all connections.
 func (c *Proxy) Cut() {
 	c.isCut.Store(true)
 	c.closeAll()
 }
 
+// Heal ends a partition.
 func (c *Proxy) Heal() {
 	c.isCut.Store(false)
 	c.closeAll()
@@ -118,6 +120,7 @@ func Replicated(tb testing.TB, replicas int) []*resptest.Server {
 	return all
 }
 
+// AddrsOf returns the addresses of servers.
 func AddrsOf(servers []*resptest.Server) []string {
 	var addrs []string
 	for _, s := range servers {

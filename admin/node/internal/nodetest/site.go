@@ -41,6 +41,7 @@ func NewSite(t *testing.T, capacities ...int) *Site {
 	return NewSiteOf(t, Binary(t), capacities...)
 }
 
+// NewSiteOf is like NewSite, but runs the given codis binary.
 func NewSiteOf(t *testing.T, binary string, capacities ...int) *Site {
 	t.Helper()
 	resptest.Needs(t, 6, 2)
@@ -54,6 +55,7 @@ func NewSiteOf(t *testing.T, binary string, capacities ...int) *Site {
 	return s
 }
 
+// Install replaces the redis-server wrapper script. Running servers are not affected.
 func (s *Site) Install(script string) {
 	s.T.Helper()
 	syscall.ForkLock.RLock() // a child that inherited the open file would cause ETXTBSY
@@ -67,12 +69,13 @@ func (s *Site) Install(script string) {
 // FreeServerPorts returns the first of ten consecutive ports that are reserved until the test ends.
 func FreeServerPorts(t *testing.T) int { return resptest.FreePort(t, ports.Consecutive(10)...) }
 
+// Add starts another node, with capacity for that many servers.
 func (s *Site) Add(capacity int, flags ...string) *Process {
 	s.T.Helper()
 	return s.AddWith(capacity, func(*Process) []string { return flags })
 }
 
-// AddWith is like add, for flags that depend on the new node's addresses.
+// AddWith is like Add, for flags that depend on the new node's addresses.
 func (s *Site) AddWith(capacity int, more func(*Process) []string) *Process {
 	s.T.Helper()
 	id := fmt.Sprint("n", len(s.Nodes)+1)
@@ -91,6 +94,7 @@ func (s *Site) AddWith(capacity int, more func(*Process) []string) *Process {
 	return p
 }
 
+// Addrs returns the nodes' client addresses, separated by commas.
 func (s *Site) Addrs() string {
 	var addrs []string
 	for _, p := range s.Nodes {
@@ -121,6 +125,7 @@ func (s *Site) Exec(line string) (string, error) {
 	}
 }
 
+// Run runs a codis command line that must succeed, and returns its output.
 func (s *Site) Run(line string) string {
 	s.T.Helper()
 	began := time.Now()
@@ -130,6 +135,7 @@ func (s *Site) Run(line string) string {
 	return out
 }
 
+// Refuses runs a codis command line that must fail with all the given texts in its output.
 func (s *Site) Refuses(line string, want ...string) {
 	s.T.Helper()
 	out, err := s.Exec(line)
@@ -162,11 +168,13 @@ func (s *Site) Await(what string, ok func(admin.Fleet) bool) (f admin.Fleet) {
 	return f
 }
 
+// Settled waits until the fleet has its desired layout, and returns it.
 func (s *Site) Settled() admin.Fleet {
 	s.T.Helper()
 	return s.Await("the cluster to settle", func(f admin.Fleet) bool { return f.Settled })
 }
 
+// MachineOf returns the machine with the given node ID, or the zero value.
 func MachineOf(f admin.Fleet, id string) admin.Machine {
 	for _, m := range f.Machines {
 		if m.Node == id {
@@ -227,6 +235,7 @@ func MasterNode(f admin.Fleet, ids ...string) string {
 	return ""
 }
 
+// ServerDir returns the directory of a managed server on a node.
 func (s *Site) ServerDir(node string, v admin.ManagedServer) string {
 	return filepath.Join(supervisor.Root(s.Nodes[node].Dir), v.ID)
 }
@@ -276,7 +285,7 @@ func (s *Site) VerifyIntact(before admin.Fleet) admin.Fleet {
 	return f
 }
 
-// VerifyNotRestarted is like verifyIntact, but also requires that no server process has changed.
+// VerifyNotRestarted is like VerifyIntact, but also requires that no server process has changed.
 func (s *Site) VerifyNotRestarted(before admin.Fleet) {
 	s.T.Helper()
 	for _, v := range Attached(s.VerifyIntact(before).Machines...) {

@@ -69,11 +69,11 @@ func TestMigrationEmitsNoDeleteEvents(t *testing.T) {
 	}
 	for i := range n {
 		if key := fmt.Sprint("session:", i); received[key] != 1 {
-			t.Errorf("%s was deleted, and told %d times", key, received[key])
+			t.Errorf("%s was deleted, with %d events", key, received[key])
 		}
 	}
 	if len(received) != n+1 {
-		t.Errorf("%d keys are said to be gone, %d are", len(received), n+1)
+		t.Errorf("got events for %d keys, want %d", len(received), n+1)
 	}
 }
 

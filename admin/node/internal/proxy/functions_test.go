@@ -19,7 +19,7 @@ func TestFunctionsReachEveryMaster(t *testing.T) {
 	calls := func(where string, keys ...string) {
 		t.Helper()
 		for _, key := range keys {
-			nodetest.WaitFor(t, "an answer "+where, func() error {
+			nodetest.WaitFor(t, "a reply "+where, func() error {
 				reply, err := nodetest.Try(t, c.Addr(1), "FCALL", "where", "1", key)
 				if err != nil && strings.Contains(err.Error(), "Function not found") {
 					t.Fatalf("%s, key %s: %v", where, key, err)
@@ -33,17 +33,17 @@ func TestFunctionsReachEveryMaster(t *testing.T) {
 	}
 	nodetest.Do(t, c.Addr(0), "FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('where', function(keys) return keys[1] end)")
 	one, two := nodetest.KeyOf(t, c, 1), nodetest.KeyOf(t, c, 2)
-	calls("at once", one, two)
+	calls("immediately", one, two)
 	// Scripts are shared among nodes too.
 	nodetest.Do(t, c.Addr(0), "EVAL", "return KEYS[1]", "1", one)
 	if got := nodetest.Do(t, c.Addr(1), "EVALSHA", "4a2267357833227dd98abdedb8cf24b15a986445", "1", two).Text(); got != two {
-		t.Errorf("another node answers %q", got)
+		t.Errorf("another node returned %q", got)
 	}
 
 	third := resptest.StartRedis(t)
 	nodetest.Do(t, c.Addr(2), "CODIS.GROUP", "ADD", "3", third.Addr)
 	if got := nodetest.Do(t, third.Addr, "FCALL", "where", "1", "x").Text(); got != "x" {
-		t.Errorf("a new group's master answers %q", got)
+		t.Errorf("a new group's master returned %q", got)
 	}
 
 	// Wait for replication, because a crash may lose unreplicated writes.
@@ -55,7 +55,7 @@ func TestFunctionsReachEveryMaster(t *testing.T) {
 	}
 	first[0].Kill()
 	nodetest.WaitGroup(t, c, 0, "the failover", func(g topology.Group) bool { return g.Master == first[1].Addr && g.Promotion == nil })
-	calls("behind a failover", one, two)
+	calls("after a failover", one, two)
 
 	second.Kill()
 	restored := resptest.StartRedis(t)
@@ -64,5 +64,5 @@ func TestFunctionsReachEveryMaster(t *testing.T) {
 	if history := nodetest.Flat(nodetest.Do(t, c.Addr(1), "CODIS.HISTORY")); !strings.Contains(history, "lib loaded from group 1") {
 		t.Errorf("the history is %s", history)
 	}
-	calls("behind a replacement", one, two)
+	calls("after a replacement", one, two)
 }

@@ -105,13 +105,13 @@ func TestLeaderWithFullDisk(t *testing.T) {
 		if strings.Contains(info, "codis_leader_id:n2\r") || strings.Contains(info, "codis_leader_id:n3\r") {
 			return nil
 		}
-		return errors.New("nobody leads")
+		return errors.New("there is no leader")
 	})
 	t.Logf("another node leads after %v", time.Since(began))
 	stop()
 	changes.Wait()
 	load.AwaitWrites(300)
-	nodetest.WaitFor(t, "n1 to say what is wrong", func() error {
+	nodetest.WaitFor(t, "n1 to report its full disk", func() error {
 		info, err := nodetest.Try(t, nodes[0].Addr, "CODIS.INFO")
 		if err != nil {
 			return err
@@ -125,7 +125,7 @@ func TestLeaderWithFullDisk(t *testing.T) {
 		t.Errorf("n1 is ready: %v", reason)
 	}
 	if text := full.Log(t); !strings.Contains(text, "cannot write the Raft log, so") {
-		t.Error("the log says nothing of the disk")
+		t.Error("the log does not mention the disk")
 	}
 	for i := range 20 { // the other nodes still have a quorum
 		nodetest.Do(t, nodes[1+i%2].Addr, "CODIS.CONFIG", "SET", "timeout", fmt.Sprintf("%ds", 2000+i))
@@ -134,7 +134,7 @@ func TestLeaderWithFullDisk(t *testing.T) {
 	nodetest.Must(t, os.Remove(full.filler()))
 	began = time.Now()
 	nodetest.WaitFor(t, "n1 to be ready again", func() error { return full.Ready(t) })
-	nodetest.WaitFor(t, "n1 to have the table of the others", func() error {
+	nodetest.WaitFor(t, "n1 to catch up", func() error {
 		if got, want := nodetest.ExportTopology(t, nodes[0].Addr), nodetest.ExportTopology(t, nodes[1].Addr); got != want {
 			return fmt.Errorf("got %s, want %s", got, want)
 		}

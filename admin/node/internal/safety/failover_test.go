@@ -35,7 +35,7 @@ func TestCutOffMasterNeverServesAgain(t *testing.T) {
 	nodetest.Do(t, servers[0].Addr, "SET", "k", "alone") // the server still considers itself the master
 	nodetest.Retry(t, c.Addr(1), "SET", "k", "after")
 	proxy.Heal()
-	nodetest.WaitFor(t, "the old master to follow", func() error {
+	nodetest.WaitFor(t, "the old master to become a replica", func() error {
 		for i := range 3 {
 			if got := nodetest.Do(t, c.Addr(i), "GET", "k").Text(); got != "after" {
 				t.Fatalf("node %d: a client has read %q", i+1, got)
@@ -124,7 +124,7 @@ func TestMassMasterOutageOnlyRaisesAlarm(t *testing.T) {
 			return fmt.Errorf("alarms %v", alarms)
 		}
 		if info := nodetest.Do(t, c.Addr(0), "CODIS.INFO").Text(); !strings.Contains(info, "observer-suspect") {
-			return fmt.Errorf("CODIS.INFO does not tell it:\n%s", info)
+			return fmt.Errorf("CODIS.INFO lacks the alarm:\n%s", info)
 		}
 		return nil
 	})
@@ -155,7 +155,7 @@ func TestRestartEmptyIsNotServed(t *testing.T) {
 		}
 		return nil
 	})
-	nodetest.WaitFor(t, "a look at them, and the guard", func() error {
+	nodetest.WaitFor(t, "a probe of the keys, and the restart guard", func() error {
 		user := nodetest.Do(t, replica.Addr, "CONFIG", "GET", "masteruser").Strings()
 		if c.Nodes[0].Prober().Snapshot()[master.Addr].Keys != 50 || len(user) != 2 || user[1] == "" {
 			return fmt.Errorf("not yet: %q", user)
@@ -164,7 +164,7 @@ func TestRestartEmptyIsNotServed(t *testing.T) {
 	})
 	master.Restart(t)
 	replies := 0
-	nodetest.WaitFor(t, "answers again", func() error {
+	nodetest.WaitFor(t, "replies to resume", func() error {
 		reply, err := nodetest.Try(t, c.Addr(replies%3), "GET", "key7")
 		if err != nil {
 			return err

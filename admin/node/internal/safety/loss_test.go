@@ -79,8 +79,8 @@ func TestLossIsCounted(t *testing.T) {
 // report an upper bound, even if the server restarts before its failure is noticed, as under systemd.
 func TestLossIsBounded(t *testing.T) {
 	t.Parallel()
-	t.Run("it stays away", func(t *testing.T) { t.Parallel(); lossIsBounded(t, false) })
-	t.Run("it restarts at once", func(t *testing.T) { t.Parallel(); lossIsBounded(t, true) })
+	t.Run("stays down", func(t *testing.T) { t.Parallel(); lossIsBounded(t, false) })
+	t.Run("restarts immediately", func(t *testing.T) { t.Parallel(); lossIsBounded(t, true) })
 }
 
 func lossIsBounded(t *testing.T, restartImmediately bool) {
@@ -112,10 +112,10 @@ func lossIsBounded(t *testing.T, restartImmediately bool) {
 		nodetest.Do(t, c.Addr(i%3), "SET", fmt.Sprint("lost", i), "v")
 		nodetest.Do(t, c.Addr(i%3), "GET", fmt.Sprint("lost", i))
 		if _, err := nodetest.Try(t, c.Addr(i%3), "LPUSH", fmt.Sprint("lost", i), "v"); err == nil { // a failed write must not be counted
-			t.Fatal("a string was taken for a list")
+			t.Fatal("LPUSH to a string succeeded")
 		}
 	}
-	nodetest.WaitFor(t, "a look at the master with these", func() error {
+	nodetest.WaitFor(t, "a probe of the master after the writes", func() error {
 		if h := c.Nodes[0].Prober().Snapshot()[servers[0].Addr]; h.Marks[len(h.Marks)-1].Acknowledged < c.Nodes[0].Acknowledged(servers[0].Addr) {
 			return fmt.Errorf("marks %v", h.Marks)
 		}
@@ -131,7 +131,7 @@ func lossIsBounded(t *testing.T, restartImmediately bool) {
 		nodetest.WaitGroup(t, c, 0, "the bound", func(g topology.Group) bool { return len(g.Forks) == 1 && g.Forks[0].AtMost != nil })
 		servers[0].Restart(t)
 	}
-	g := nodetest.WaitGroup(t, c, 0, "the loss to be told", func(g topology.Group) bool { return len(g.Losses) == 1 })
+	g := nodetest.WaitGroup(t, c, 0, "the loss to be reported", func(g topology.Group) bool { return len(g.Losses) == 1 })
 	if b := g.Losses[0].AtMost; b == nil || b.Writes != lost || b.Nodes != 3 || b.Silent != 0 {
 		t.Errorf("%+v, want %d writes by 3 nodes", b, lost)
 	}

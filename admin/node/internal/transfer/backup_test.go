@@ -84,7 +84,7 @@ func TestBackupAndRestore(t *testing.T) {
 	}
 	nodetest.Must(t, os.WriteFile(filepath.Join(dir, "cluster.json"), table, 0o600))
 	again := nodetest.NewCluster(t, 1)
-	fresh[2].Do(t, "SET", "somebody's", "data")
+	fresh[2].Do(t, "SET", "foreign", "data")
 	restore := []string{"restore", dir, "--addr", again.Addr(0), "--server-password", "pass"}
 	if code, out := nodetest.RunBinary(t, restore...); code != 1 || !nodetest.ContainsAll(out, []string{fresh[2].Addr, "not empty", "1 keys"}) {
 		t.Errorf("onto a server with data: %d, %s", code, out)
@@ -96,7 +96,7 @@ func TestBackupAndRestore(t *testing.T) {
 	a, errA := strconv.Atoi(nodetest.Do(t, again.Addr(0), "GET", "n"+first).Text())
 	b, errB := strconv.Atoi(nodetest.Do(t, again.Addr(0), "GET", "n"+second).Text())
 	if errA != nil || errB != nil || a != b && a != b+1 {
-		t.Errorf("the groups are of different moments: %d and %d, %v, %v", a, b, errA, errB)
+		t.Errorf("the groups are from different points in time: %d and %d, %v, %v", a, b, errA, errB)
 	}
 	if n := nodetest.Do(t, again.Addr(0), "DBSIZE").Int; n != 203 {
 		t.Errorf("%d keys, want 203", n)

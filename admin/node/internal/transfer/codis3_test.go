@@ -130,7 +130,7 @@ func TestFromCodis3WithAShortStop(t *testing.T) {
 		t.Fatal(err)
 	}
 	if dry := nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.IMPORT", old.dump(), "DRYRUN")); !strings.Contains(dry, "1 Sentinels monitor the old master") {
-		t.Errorf("the dry run does not tell of Sentinels:\n%s", dry)
+		t.Errorf("the dry run does not mention Sentinels:\n%s", dry)
 	}
 	sentinel.Close()
 	resptest.WaitFor(t, "the Sentinel to be gone", func() bool { return !strings.Contains(one.Do(t, "CLIENT", "LIST"), "cmd=subscribe") })
@@ -160,7 +160,7 @@ func TestFromCodis3WithAShortStop(t *testing.T) {
 	nodetest.Do(t, c.Addr(0), "SET", "key1", "new")
 
 	if _, err := one.Client(t).Do(t.Context(), "SET", "late", "1"); err == nil || !strings.Contains(err.Error(), "NOREPLICAS") {
-		t.Errorf("an old master answers a late write with %v", err)
+		t.Errorf("a late write to an old master returned %v", err)
 	}
 	groups := c.Nodes[0].Store().State().Groups
 	if g := groups[1]; len(g.Servers) != 3 || g.Servers[0].Addr != g.Master || !strings.Contains(successor.Addr+sibling.Addr, g.Master) {
@@ -188,7 +188,7 @@ func TestFromCodis3WithoutAStop(t *testing.T) {
 		t.Errorf("the import says\n%s", notes)
 	}
 	if plan := nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.MIGRATE", "0", "9", "2", "DRYRUN")); !strings.Contains(plan, "1 external clients use "+one.Addr+" directly") {
-		t.Errorf("the plan of a move says\n%s", plan)
+		t.Errorf("the migration plan is\n%s", plan)
 	}
 	for i := range 200 { // clients use both systems at the same time
 		key := fmt.Sprint("moved", i)
@@ -211,7 +211,7 @@ func TestFromCodis3WithoutAStop(t *testing.T) {
 	}
 	notes = nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.GROUP", "PROMOTE", "1", next.Addr))
 	if want := "--promote-server --gid=1 --addr=" + next.Addr; !strings.Contains(notes, want) {
-		t.Errorf("the change of the master does not say %q:\n%s", want, notes)
+		t.Errorf("the switchover's notes lack %q:\n%s", want, notes)
 	}
 }
 
@@ -233,7 +233,7 @@ func checkTraffic(t *testing.T, addr string) {
 		_, err = nodetest.Try(t, addr, args...)
 		refused := err != nil && (strings.Contains(err.Error(), "CROSSSLOT") || strings.Contains(err.Error(), "not supported") || strings.Contains(err.Error(), "unknown command") || strings.Contains(err.Error(), "may be in another slot"))
 		if refused != (report.Failures() > 0) {
-			t.Errorf("%s: %d failures foretold, and a node answers %v", line, report.Failures(), err)
+			t.Errorf("%s: %d failures predicted, but the node returned %v", line, report.Failures(), err)
 		}
 	}
 }
@@ -252,7 +252,7 @@ func TestFromCodis3RejectsIncompleteReplica(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	if role := successor.Do(t, "INFO", "replication"); !strings.Contains(role, "role:slave") {
-		t.Errorf("the heir is\n%s", role)
+		t.Errorf("the replica is\n%s", role)
 	}
 }
 

@@ -50,7 +50,7 @@ func TestCopyInAndOut(t *testing.T) {
 	replica := one.StartReplica(t)
 	nodetest.Do(t, c.Addr(0), "CODIS.GROUP", "ATTACH", "1", replica.Addr)
 	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "read-from", "replica")
-	resptest.WaitFor(t, "the replica to answer reads", func() bool {
+	resptest.WaitFor(t, "the replica to serve reads", func() bool {
 		nodetest.Do(t, c.Addr(0), "GET", "{"+resptest.Tag(0)+"}")
 		return strings.Contains(replica.Do(t, "INFO", "commandstats"), "cmdstat_get:")
 	})

@@ -17,7 +17,7 @@ import (
 func TestUpgradeInMidMove(t *testing.T) {
 	t.Parallel()
 	old := format4.binary(t)
-	for _, test := range []struct{ name, subcommand string }{{"under way", ""}, {"paused", "PAUSE"}, {"on its way back", "CANCEL"}} {
+	for _, test := range []struct{ name, subcommand string }{{"running", ""}, {"paused", "PAUSE"}, {"canceled", "CANCEL"}} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			u := &midMove{T: t, nodes: nodetest.StartProcessesOf(t, old), want: map[string]string{}}
@@ -119,7 +119,7 @@ func (u *midMove) newMovesWait() {
 	nodetest.MakeLeader(u, addr, "n1")
 	last := fmt.Sprint(topology.SlotCount - 1)
 	job := nodetest.Do(u, addr, "CODIS.MIGRATE", last, last, "1", "FORCE").Int
-	nodetest.WaitFor(u, "the job to say what it waits for", func() error {
+	nodetest.WaitFor(u, "the job to report why it waits", func() error {
 		j, err := nodetest.ReadJob(u, addr, job)
 		if err == nil && !strings.Contains(j.Reason, "older version") {
 			err = fmt.Errorf("%+v", j)

@@ -204,7 +204,7 @@ var newestFormat = fmt.Sprintf("format %d", topology.StateFormat)
 
 func waitNewestFormat(t *testing.T, addr string) {
 	t.Helper()
-	nodetest.WaitFor(t, "the cluster to go by the newest format", func() error {
+	nodetest.WaitFor(t, "the cluster to adopt the newest format", func() error {
 		return nodetest.Lacks(nodetest.Flat(nodetest.Do(t, addr, "CODIS.HISTORY")), newestFormat)
 	})
 }
@@ -226,7 +226,7 @@ func checkMixed(t *testing.T, r *release, addrs []string) {
 		value := fmt.Sprint(1000 + i)
 		nodetest.Retry(t, addr, "CODIS.CONFIG", "SET", "migrate-batch-keys", value)
 	}
-	nodetest.WaitFor(t, "all nodes to have the same table", func() error { return nodetest.SameTopology(t, addrs) })
+	nodetest.WaitFor(t, "equal topologies", func() error { return nodetest.SameTopology(t, addrs) })
 	if history := nodetest.Flat(nodetest.Do(t, addrs[0], "CODIS.HISTORY")); strings.Contains(history, newestFormat) {
 		t.Errorf("the format was raised while an old node is a member: %s", history)
 	}
