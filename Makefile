@@ -7,6 +7,11 @@ PACKAGES    := ./... $(TOOLS)
 SUITES      := $(patsubst %/,./%,$(wildcard admin/node/internal/*/))
 EXCLUSIVE   := ./admin/node/internal/chaos ./admin/node/internal/load
 PARTS        = $(shell go list ./... | grep -v /admin/node/internal/) $(TOOLS)
+# The packages of test-quick. They are fast, and need no program but a redis-server.
+QUICK       := . ./internal/... ./admin $(addprefix ./admin/,cli docs fleet fleet/plan inspect internal/... node traffic web) \
+	$(addprefix ./migrate/,fence internal/... keyindex pipeline position rdb redis stream tasks writefence) \
+	$(addprefix ./raftstore/,lease peer topology) $(addprefix ./router/,affinity door internal/... memory poll secure secured)
+QUICK_CLUSTER_TESTS := ^Test(ReadinessAndMetrics|ClusterSurvivesLeaderStop|APIEvents|TLSToServers)$$
 FUZZTIME    ?= 20s
 SCALE       ?= 2000000,20000000,mixed:2000000
 ARGS        ?=
@@ -60,8 +65,15 @@ demo: build ## Run three nodes and two master-replica groups in the foreground
 	@command -v redis-server >/dev/null || command -v valkey-server >/dev/null || $(MAKE) deps
 	./bin/codis demo $(ARGS)
 
-test: test-deps ## Run all tests against real Redis servers
+# Only a full run installs Prometheus and Chromium.
+test: $(if $(filter file,$(origin PACKAGES)),test-deps,deps) ## Run all tests, or some: PACKAGES=./router ARGS="-run TestAuth"
 	go test -timeout 15m $(ARGS) $(PACKAGES)
+
+test-quick: deps ## Run the fast packages without their mutants, and a few cluster tests. A skipped test is a failure
+	@mkdir -p bin; { go test -v -vet=off -skip '^TestMutants$$' $(ARGS) $(QUICK) && \
+		go test -v -vet=off -run '$(QUICK_CLUSTER_TESTS)' $(ARGS) ./admin/node/internal/cluster; } >bin/quick.log 2>&1 || \
+		{ grep -Ev '^ *(=== |--- PASS)' bin/quick.log; exit 1; }
+	@grep '^ok' bin/quick.log; ! grep -e '--- SKIP: Test' bin/quick.log
 
 test-cluster: test-deps ## Run the cluster suites, at most four tests at a time
 	go test -timeout 15m -p 2 -parallel 2 $(ARGS) $(filter-out $(EXCLUSIVE),$(SUITES)); status=$$?; \
