@@ -50,9 +50,7 @@ func TestPageImports(t *testing.T) {
 			t.Errorf("slot %d: %s", slot, got)
 		}
 	}
-	if got := nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "GET", "timeout")); !strings.Contains(got, "5m") {
-		t.Errorf("timeout: %s", got)
-	}
+	nodetest.WantText(t, nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "GET", "timeout")), "5m")
 	p.visit("settings")
 	p.click("Import a topology…")
 	p.see("This cluster already has groups")

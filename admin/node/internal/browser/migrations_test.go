@@ -41,9 +41,7 @@ func TestPageMigratesSlots(t *testing.T) {
 	p.see("The limits are set.")
 	p.press(kb.Escape)
 	p.seeJob(job, "done")
-	if got := slotOwner(c, 64); !strings.Contains(got, "serving 2") {
-		t.Errorf("slot 64: %s", got)
-	}
+	nodetest.WantText(t, slotOwner(c, 64), "serving 2")
 	p.visit("slots")
 	p.wait("the map to follow", `document.getElementById("slot-64")?.getAttribute("aria-label") === "Slot 64, group 2"`)
 
@@ -129,9 +127,7 @@ func TestPageChangesConfiguration(t *testing.T) {
 	p.click("Assign")
 	p.see("Slots assigned.")
 	p.press(kb.Escape)
-	if got := slotOwner(c, 1023); !strings.Contains(got, "serving 2") {
-		t.Errorf("slot 1023: %s", got)
-	}
+	nodetest.WantText(t, slotOwner(c, 1023), "serving 2")
 	lost := "lost"
 	if topology.SlotOf([]byte(lost)) > 511 {
 		t.Fatal("the key is where it belongs")
@@ -150,9 +146,7 @@ func TestPageChangesConfiguration(t *testing.T) {
 		}
 		return nil
 	})
-	if got := nodetest.Do(t, c.Addr(0), "GET", lost).Text(); got != "found" {
-		t.Errorf("the key has %q", got)
-	}
+	nodetest.WantGet(t, c.Addr(0), lost, "found")
 	p.click("Find orphaned keys")
 	p.click("Scan")
 	p.see("No problems found.")

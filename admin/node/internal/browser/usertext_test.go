@@ -144,9 +144,7 @@ func TestUserTextStaysText(t *testing.T) {
 		for _, line := range []string{"users", "users --json", "history", "bigkeys", "bigkeys --json", "export"} {
 			o.terminal(strings.Fields(line)...)
 		}
-		if got := o.terminal("requests"); !strings.Contains(got, "SORT {l} BY {l}*") {
-			t.Errorf("a request is not shown as it was sent: %s", got)
-		}
+		nodetest.WantText(t, o.terminal("requests"), "SORT {l} BY {l}*")
 
 		var list []admin.Suggestion
 		if err := json.Unmarshal([]byte(o.terminal("colocate", "suggest", "--json")), &list); err != nil || len(list) != 1 {
@@ -157,9 +155,7 @@ func TestUserTextStaysText(t *testing.T) {
 			continue
 		}
 		suggested++
-		nodetest.WaitFor(t, "the warning", func() error {
-			return nodetest.Lacks(nodetest.Do(t, addr, "CODIS.INFO").Text(), string(list[0].Command))
-		})
+		nodetest.WaitText(t, addr, "CODIS.INFO", string(list[0].Command))
 		o.redisCLI(string(list[0].Command), args)
 		for _, line := range []string{"colocate suggest", "info", "rebalance", "rebalance --dry-run"} {
 			out := o.terminal(strings.Fields(line)...)

@@ -300,12 +300,7 @@ func apiSession(a *nodetest.APIClient) {
 	a.Expect(200, "GET /slots", "")
 	a.Expect(403, "PATCH /settings", `{"timeout":"5m"}`)
 	a.Header.Set("X-CSRF-Token", login.CSRF)
-	nodetest.WaitFor(a.TB, "the node to bootstrap its cluster", func() error {
-		if node.Store().State().ClusterID == "" {
-			return errors.New("it has not")
-		}
-		return nil
-	})
+	resptest.WaitFor(a.TB, "the node to bootstrap its cluster", func() bool { return node.Store().State().ClusterID != "" })
 	a.Expect(200, "PATCH /settings", `{"timeout":"5m"}`)
 	server := resptest.StartRedis(a.TB)
 	text := fmt.Sprintf(`{"codis_export":1,"groups":[{"id":1,"master":%q,"servers":[{"addr":%q}]}],"slots":[{"start":0,"end":1023,"group":1}]}`, server.Addr, server.Addr)

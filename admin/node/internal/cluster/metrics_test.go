@@ -15,9 +15,6 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"codis/admin/node/internal/nodetest"
-	"codis/raftstore/topology"
-	"codis/router/resp/resptest"
-	"codis/router/secure/securetest"
 )
 
 const (
@@ -29,18 +26,7 @@ const (
 // traffic, errors, a replica and a migration. A misspelled name or label would show no data and never fire.
 func TestGrafanaAndAlertsUseExistingMetrics(t *testing.T) {
 	t.Parallel()
-	one, replica, two := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
-	c := nodetest.NewCluster(t, 1, []string{one.Addr, replica.Addr}, []string{two.Addr})
-	c.Stop(0)
-	c.Configs[0].TLS.Files = securetest.NewAuthority(t).Issue(t, nil)
-	c.Start(0)
-	for i := range 100 {
-		nodetest.Do(t, c.Addr(0), "SET", fmt.Sprint("k", i), "v")
-	}
-	if _, err := nodetest.Try(t, c.Addr(0), "INCR", "k1"); err == nil {
-		t.Fatal("INCR of a non-integer succeeded")
-	}
-	nodetest.RunJob(t, c, topology.SlotMove{Start: 0, End: 99, From: 1, To: 2})
+	c := nodetest.NewClusterWithAllMetrics(t)
 	var exported map[string]*dto.MetricFamily
 	nodetest.WaitFor(t, "the lag of the replica", func() error {
 		if exported = nodetest.Families(t, c.Nodes[0]); exported["codis_server_lag_bytes"] == nil {

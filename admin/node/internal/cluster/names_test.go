@@ -98,13 +98,7 @@ func TestNamesAreResolvedAgain(t *testing.T) {
 	after.Heal()
 	before.Cut()
 	for i := range 3 {
-		nodetest.WaitFor(t, "a reply from the new address", func() error {
-			got, err := nodetest.Try(t, c.Addr(i), "GET", key)
-			if err == nil && got.Text() != "v" {
-				t.Fatalf("got %q", got.Text())
-			}
-			return err
-		})
+		nodetest.AwaitGet(t, c.Addr(i), key, "v")
 	}
 	nodetest.WaitFor(t, "health", func() error {
 		for i := range 3 {
@@ -114,16 +108,6 @@ func TestNamesAreResolvedAgain(t *testing.T) {
 		}
 		return nil
 	})
-	var job string
-	nodetest.WaitFor(t, "a job", func() error {
-		reply, err := nodetest.Try(t, c.Addr(0), "CODIS.MIGRATE", "0", "511", "2")
-		job = fmt.Sprint(reply.Int)
-		return err
-	})
-	nodetest.WaitFor(t, "the migration", func() error {
-		return nodetest.Lacks(nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.JOB", job)), "state done")
-	})
-	if got := nodetest.Do(t, c.Addr(1), "GET", key).Text(); got != "v" {
-		t.Errorf("after the migration: %q", got)
-	}
+	nodetest.WaitDone(t, c.Addr(0), nodetest.Retry(t, c.Addr(0), "CODIS.MIGRATE", "0", "511", "2").Int)
+	nodetest.WantGet(t, c.Addr(1), key, "v")
 }

@@ -58,9 +58,7 @@ func TestTopologySurvivesRestarts(t *testing.T) {
 		}
 		for _, i := range order {
 			c.WaitReady(i)
-			if got := nodetest.Do(t, c.Addr(i), "GET", "greeting").Text(); got != "hello" {
-				t.Errorf("restarted in order %v: node %d: got %q", order, i+1, got)
-			}
+			nodetest.WantGet(t, c.Addr(i), "greeting", "hello")
 		}
 	}
 	nodetest.ChangeSetting(t, c.Addr(0), "30mb")
@@ -155,12 +153,7 @@ func TestPortZero(t *testing.T) {
 	cfg.Addr, cfg.PeerAddr, cfg.HTTPAddr = "127.0.0.1:0", "", ""
 	node, err := nodetest.StartNode(t, cfg)
 	nodetest.Must(t, err)
-	nodetest.WaitFor(t, "the node to appear in the topology", func() error {
-		if got := nodetest.Flat(nodetest.Do(t, node.Config.Addr, "CODIS.NODES")); !strings.Contains(got, "addr "+node.Config.Addr+" ") {
-			return fmt.Errorf("node at %s: %s", node.Config.Addr, got)
-		}
-		return nil
-	})
+	nodetest.WaitText(t, node.Config.Addr, "CODIS.NODES", "addr "+node.Config.Addr+" ")
 }
 
 func TestSecretAndPassword(t *testing.T) {

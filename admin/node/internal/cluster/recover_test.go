@@ -40,9 +40,7 @@ func TestRecoverCommand(t *testing.T) {
 	survivor.Start(t)
 	survivor.WaitServes(t)
 	for i := range keys {
-		if got := nodetest.Do(t, survivor.Addr, "GET", fmt.Sprintf("key:%d", i)).Text(); got != fmt.Sprint(i) {
-			t.Errorf("key:%d is %q", i, got)
-		}
+		nodetest.WantGet(t, survivor.Addr, fmt.Sprintf("key:%d", i), fmt.Sprint(i))
 	}
 	if history := nodetest.Flat(nodetest.Do(t, survivor.Addr, "CODIS.HISTORY", "5")); !strings.Contains(history, "recovered as") || !strings.Contains(history, "codis recover by") {
 		t.Errorf("history: %s", history)
@@ -95,12 +93,8 @@ func TestExportAndImport(t *testing.T) {
 	nodetest.WantExit(t, 0, "2 of about 2 keys", "fsck", "--repair", "--addr", c.Addr(0))
 	nodetest.WantExit(t, 0, "", "group", "promote", "1", master.Addr, "--addr", c.Addr(0))
 	for i := range 100 {
-		if got := nodetest.Do(t, c.Addr(0), "GET", fmt.Sprintf("key:%d", i)).Text(); got != fmt.Sprint(i) {
-			t.Errorf("key:%d is %q", i, got)
-		}
+		nodetest.WantGet(t, c.Addr(0), fmt.Sprintf("key:%d", i), fmt.Sprint(i))
 	}
-	if got := nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "GET", "timeout")); !strings.Contains(got, "7m") {
-		t.Errorf("timeout is %s", got)
-	}
+	nodetest.WantText(t, nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "GET", "timeout")), "7m")
 	nodetest.WantExit(t, 1, "2 groups", "import", file, "--addr", c.Addr(0))
 }

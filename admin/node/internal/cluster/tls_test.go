@@ -118,9 +118,7 @@ func TestTLSToServers(t *testing.T) {
 	nodetest.RunJob(t, c, topology.SlotMove{Start: 0, End: 511, From: 1, To: 2})
 	nodetest.Do(t, c.Addr(0), "CODIS.GROUP", "PROMOTE", "1", replica)
 	for i := range 50 {
-		if got := nodetest.Do(t, c.Addr(0), "GET", fmt.Sprint("k", i)).Text(); got != value {
-			t.Errorf("k%d has %d bytes", i, len(got))
-		}
+		nodetest.WantGet(t, c.Addr(0), fmt.Sprint("k", i), value)
 	}
 	refused("not for else.example", "CODIS.CONFIG", "SET", "backend-tls-name", "else.example")
 	refused("would become unreachable", "CODIS.CONFIG", "SET", "backend-tls", "no")
@@ -132,7 +130,5 @@ func TestTLSToServers(t *testing.T) {
 	nodetest.WaitFor(t, "the plaintext server to become a replica", func() error {
 		return nodetest.Lacks(plain.Do(t, "INFO", "replication"), "master_link_status:up")
 	})
-	if got := nodetest.Do(t, c.Addr(0), "GET", "k1").Text(); got != value {
-		t.Errorf("k1 has %d bytes", len(got))
-	}
+	nodetest.WantGet(t, c.Addr(0), "k1", value)
 }

@@ -2,7 +2,6 @@ package cluster_test
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -15,6 +14,7 @@ import (
 	"codis/admin/node"
 	"codis/admin/node/internal/nodetest"
 	"codis/raftstore/topology"
+	"codis/router/resp/resptest"
 )
 
 // TestJoinToken checks that a node can join with a token instead of the secret, and restart with neither. A token works once, until
@@ -63,20 +63,10 @@ func TestJoinToken(t *testing.T) {
 	nodetest.Must(t, second.Close(nodetest.Within(t, nodetest.Timeout)))
 	second = mustJoin("n2", func(c *config.Config) { c.Dir = second.Config.Dir })
 	nodetest.Do(t, first.Config.Addr, "CODIS.NODE", "TRANSFER", "n2")
-	nodetest.WaitFor(t, "n2 to lead", func() error {
-		if !second.Store().IsLeader() {
-			return errors.New("it does not")
-		}
-		return nil
-	})
+	resptest.WaitFor(t, "n2 to lead", func() bool { return second.Store().IsLeader() })
 	mustJoin("n3", with(kept))
 
-	nodetest.WaitFor(t, "the short token to expire", func() error {
-		if time.Now().Before(over) {
-			return errors.New("not yet")
-		}
-		return nil
-	})
+	resptest.WaitFor(t, "the short token to expire", func() bool { return !time.Now().Before(over) })
 	other := topology.NewToken("abcdefghijklmnopqrstuvwxyz")
 	var refusals sync.WaitGroup
 	for i, tt := range []struct{ token, want string }{

@@ -50,9 +50,7 @@ func TestTerminalOutput(t *testing.T) {
 	c := nodetest.NewCluster(t, 1, []string{resptest.StartRedis(t).Addr})
 	args := []string{"slots", "--addr", c.Addr(0)}
 	const bold = "\x1b[1m"
-	if text := onTerminal(t, 40, nil, args...); !strings.Contains(text, bold+"SLOTS") {
-		t.Errorf("no colours on a terminal: %q", text)
-	}
+	nodetest.WantText(t, onTerminal(t, 40, nil, args...), bold+"SLOTS")
 	for _, env := range []string{"NO_COLOR=1", "TERM=dumb"} {
 		text := onTerminal(t, 40, []string{env}, args...)
 		if strings.Contains(text, "\x1b") {

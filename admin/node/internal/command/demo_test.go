@@ -91,14 +91,10 @@ func TestDemo(t *testing.T) {
 	if !slices.Equal(nodes, want) {
 		t.Errorf("got nodes %q, want %q", nodes, want)
 	}
-	if out := d.Output(); !strings.Contains(out, fmt.Sprintf("port %d is in use: node n2 gets port %d", base+1, base+3)) {
-		t.Errorf("got %s, want a note about the busy port", out)
-	}
+	nodetest.WantText(t, d.Output(), fmt.Sprintf("port %d is in use: node n2 gets port %d", base+1, base+3))
 	nodetest.Do(t, nodes[0], "SET", "greeting", "hello")
 	for _, node := range nodes {
-		if got := nodetest.Do(t, node, "GET", "greeting").Text(); got != "hello" {
-			t.Errorf("node %s: got %q", node, got)
-		}
+		nodetest.WantGet(t, node, "greeting", "hello")
 	}
 
 	// A dead child is reported, and Ctrl-C stops the others.
@@ -128,9 +124,7 @@ func TestDemo(t *testing.T) {
 	if again := d.waitReady(t); !slices.Equal(again, nodes) {
 		t.Errorf("the second time: got nodes %q, want %q", again, nodes)
 	}
-	if got := nodetest.Do(t, nodes[1], "GET", "greeting").Text(); got != "written after a crash" {
-		t.Errorf("the second time: got %q", got)
-	}
+	nodetest.WantGet(t, nodes[1], "greeting", "written after a crash")
 	pids = append(d.children(t), demoServers(t, nodes[0])...)
 	d.Kill()
 	waitGone(t, pids)

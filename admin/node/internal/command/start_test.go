@@ -118,9 +118,7 @@ func TestUnreachableJoinAddress(t *testing.T) {
 	first := nodetest.NewProcess(t, nodetest.Binary(t), "n1")
 	first.Addr = join
 	first.Start(t)
-	nodetest.WaitFor(t, "the node to join", func() error {
-		return nodetest.Lacks(nodetest.Flat(nodetest.Do(t, p.Addr, "CODIS.NODES")), "id n1 ", "id n2 ")
-	})
+	nodetest.WaitText(t, p.Addr, "CODIS.NODES", "id n1 ", "id n2 ")
 }
 
 func TestConfigFileAndEnvironment(t *testing.T) {
@@ -129,9 +127,7 @@ func TestConfigFileAndEnvironment(t *testing.T) {
 	t.Setenv("CODIS_ZONE", "from-environment")
 	p := nodetest.StartProcess(t, "n1", "--config", file)
 	p.WaitReady(t)
-	nodetest.WaitFor(t, "the node's zone", func() error { // the node replies before it has bootstrapped its cluster
-		return nodetest.Lacks(nodetest.Flat(nodetest.Do(t, p.Addr, "CODIS.NODES")), "zone from-environment ")
-	})
+	nodetest.WaitText(t, p.Addr, "CODIS.NODES", "zone from-environment ") // the node replies before it has bootstrapped its cluster
 	if log := p.Log(t); !strings.HasPrefix(log, "{") {
 		t.Errorf("the log is not JSON: %s", log)
 	}
@@ -164,18 +160,10 @@ func TestKillNodes(t *testing.T) {
 	}
 	for i := range nodes {
 		nodes[i].WaitReady(t)
-		nodetest.WaitFor(t, "a lease", func() error { // a lease requires a leader
-			got, err := nodetest.Try(t, nodes[i].Addr, "GET", "greeting")
-			if err == nil && got.Text() != "hello" {
-				t.Errorf("all were killed: node %d: got %q", i+1, got.Text())
-			}
-			return err
-		})
+		nodetest.AwaitGet(t, nodes[i].Addr, "greeting", "hello")
 	}
 	nodetest.WaitFor(t, "equal topologies", func() error { return nodetest.SameTopology(t, nodetest.AddrsOfProcesses(nodes)) })
-	if got := nodetest.Flat(nodetest.Do(t, nodes[0].Addr, "CODIS.CONFIG", "GET", "replica-max-lag")); !strings.Contains(got, "52mb") {
-		t.Errorf("all were killed: the last change is gone: %s", got)
-	}
+	nodetest.WantText(t, nodetest.Flat(nodetest.Do(t, nodes[0].Addr, "CODIS.CONFIG", "GET", "replica-max-lag")), "52mb")
 	nodetest.ChangeSetting(t, nodes[0].Addr, "60mb")
 }
 
@@ -214,9 +202,7 @@ func TestWipedAndRemovedNodes(t *testing.T) {
 	// The two remaining nodes keep working.
 	for _, addr := range []string{nodes[0].Addr, fresh.Addr} {
 		nodetest.ChangeSetting(t, addr, "70mb")
-		if got := nodetest.Do(t, addr, "GET", "greeting").Text(); got != "hello" {
-			t.Errorf("got %q", got)
-		}
+		nodetest.WantGet(t, addr, "greeting", "hello")
 	}
 }
 

@@ -36,17 +36,6 @@ func TestManagedLastCopy(t *testing.T) {
 	s.API().Expect(200, "GET /servers", "")
 	nodetest.Do(t, n.Addr, "SET", "k", "v")
 	only := func() admin.ManagedServer { return nodetest.Attached(s.Settled().Machines...)[0] }
-	wantValue := func(want string) {
-		t.Helper()
-		nodetest.WaitFor(t, "a reply", func() error {
-			got, err := nodetest.Try(t, n.Addr, "GET", "k")
-			if err == nil && got.Text() != want {
-				t.Fatalf("got %q, want %q", got.Text(), want)
-			}
-			return err
-		})
-	}
-
 	first := only()
 	n.Kill()
 	n.Start(t)
@@ -55,7 +44,7 @@ func TestManagedLastCopy(t *testing.T) {
 	}
 	nodetest.Must(t, syscall.Kill(*first.PID, syscall.SIGKILL))
 	s.Await("a restart", func(f admin.Fleet) bool { return f.Settled && *nodetest.Attached(f.Machines...)[0].PID != *first.PID })
-	wantValue("v")
+	nodetest.AwaitGet(t, n.Addr, "k", "v")
 	s.Refuses("server recreate 1 --force", "may still have the data")
 
 	if code, out := nodetest.RunBinary(t, "server", "stop", "--dir", n.Dir); code != 0 || !strings.HasSuffix(out, ": 1\n") {
@@ -74,7 +63,7 @@ func TestManagedLastCopy(t *testing.T) {
 	}
 	s.API().Expect(200, "POST /groups/1/recreate", `{"force":true}`)
 	s.Run("server wait")
-	wantValue("")
+	nodetest.AwaitGet(t, n.Addr, "k", "")
 }
 
 // TestManagedConversionAndReturn converts an external group across a leader change, drains a node, and lets a replaced
@@ -138,12 +127,7 @@ func TestManagedScaleRunsMigrationChecks(t *testing.T) {
 	addr := s.Nodes["n1"].Addr
 	s.Run("scale --groups 1 --replicas 0")
 	nodetest.Do(t, addr, "SUNIONSTORE", "queue:a", "queue:b")
-	nodetest.WaitFor(t, "the refusal", func() error {
-		if _, err := nodetest.Try(t, addr, "CODIS.SCALE", "GROUPS", "2", "DRYRUN"); !strings.Contains(fmt.Sprint(err), "would separate keys") {
-			return fmt.Errorf("got %v", err)
-		}
-		return nil
-	})
+	nodetest.WaitResult(t, addr, "would separate keys", "CODIS.SCALE", "GROUPS", "2", "DRYRUN")
 	s.Run("scale --groups 2 --separate")
 	// Give group 1 an orphaned key in a slot that it would receive.
 	s.Direct(nodetest.Attached(s.Settled().Machines...)[0].Addr, "SET", resptest.Tag(1023), "orphan")

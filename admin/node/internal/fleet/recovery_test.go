@@ -130,9 +130,7 @@ func TestManagedServersFollowTheirNode(t *testing.T) {
 		})
 	}
 	move(n3, "127.0.0.3")
-	nodetest.WaitFor(t, "the new address", func() error {
-		return nodetest.Lacks(nodetest.Flat(nodetest.Do(t, s.Nodes["n1"].Addr, "CODIS.NODES")), n3.Addr)
-	})
+	nodetest.WaitText(t, s.Nodes["n1"].Addr, "CODIS.NODES", n3.Addr)
 	s.Await("n3 to report", func(f admin.Fleet) bool { return nodetest.MachineOf(f, "n3").Up })
 	s.Run("scale --groups 2 --replicas 0")
 	s.Fill()

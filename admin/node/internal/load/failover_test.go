@@ -2,7 +2,6 @@
 package load_test
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -96,12 +95,7 @@ func failoverUnderLoad(t *testing.T, hangs bool) {
 		servers[0].Restart(t)
 	}
 	nodetest.WaitGroup(t, c, 1, "the fork to be measured", func(g topology.Group) bool { return len(g.Forks) == 0 })
-	nodetest.WaitFor(t, "the old master to become a replica", func() error {
-		if info := nodetest.Do(t, servers[0].Addr, "INFO", "replication").Text(); !strings.Contains(info, "role:slave") || !strings.Contains(info, "master_link_status:up") {
-			return errors.New(info)
-		}
-		return nil
-	})
+	nodetest.WaitText(t, servers[0].Addr, "INFO replication", "role:slave", "master_link_status:up")
 }
 
 // failoverWithANode kills a master and a node together. If the node is the leader, its knowledge of the promotion is lost.
@@ -132,9 +126,7 @@ func failoverWithANode(t *testing.T, leads bool) {
 	nodetest.Retry(t, other.Addr, "SET", key, "w")
 	took, still := time.Since(begin), stalled()
 	t.Logf("writes again after %s; the machine stalled for %s", took, still)
-	if got := nodetest.Do(t, replica.Addr, "GET", key).Text(); got != "w" {
-		t.Errorf("the new master has %q", got)
-	}
+	nodetest.WantGet(t, replica.Addr, key, "w")
 	settings := topology.Settings{}
 	lease := settings.Duration("lease")
 	bound := lease + settings.Duration("down-after") + 2*time.Second

@@ -103,7 +103,7 @@ func (k *leaderKiller) watch(leader *resp.Client, id int64, want func(nodetest.J
 			k.Fatal(err)
 		case want(j):
 			return true
-		case j.State == string(topology.JobDone) || j.State == string(topology.JobCancelled):
+		case j.Finished():
 			return false
 		}
 	}
@@ -114,13 +114,7 @@ func (k *leaderKiller) watch(leader *resp.Client, id int64, want func(nodetest.J
 // finish waits until a job is done or canceled.
 func (k *leaderKiller) finish(addr string, id int64) {
 	k.Helper()
-	nodetest.WaitFor(k, "the end of the job", func() error {
-		j, err := nodetest.ReadJob(k, addr, id)
-		if err == nil && j.State != string(topology.JobDone) && j.State != string(topology.JobCancelled) {
-			err = fmt.Errorf("%+v", j)
-		}
-		return err
-	})
+	nodetest.WaitJob(k, addr, id, "the end of the job", nodetest.JobStatus.Finished)
 }
 
 // killStep is a stage of a job at which the leader is killed.
@@ -278,13 +272,7 @@ func (k *leaderKiller) resume(addr string, job int64, step killStep) {
 	k.Helper()
 	k.leader()
 	if step.subcommand == "PAUSE" {
-		nodetest.WaitFor(k, "the new leader to report the pause", func() error {
-			j, err := nodetest.ReadJob(k, addr, job)
-			if err == nil && !step.at(j) && !is(topology.JobDone)(j) {
-				err = fmt.Errorf("%+v", j)
-			}
-			return err
-		})
+		nodetest.WaitJob(k, addr, job, "the new leader to report the pause", func(j nodetest.JobStatus) bool { return step.at(j) || is(topology.JobDone)(j) })
 	}
 	args := [][]string{{"RESUME"}, {"LIMIT", "KEYS", "0"}}
 	if step.subcommand != "PAUSE" {

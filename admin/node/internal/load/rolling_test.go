@@ -45,9 +45,7 @@ func TestRollingRestartDuringMigration(t *testing.T) {
 		return nodetest.Lacks(phases(), "migrating")
 	})
 	roll(t, load, nodes)
-	if got := phases(); !strings.Contains(got, "migrating") {
-		t.Errorf("the job did not last as long as the restarts: %s", got)
-	}
+	nodetest.WantText(t, phases(), "migrating")
 	nodetest.Do(t, addrs[0], "CODIS.JOB", job, "LIMIT", "KEYS", "0")
 	nodetest.WaitFor(t, "the end of the job", func() error {
 		return nodetest.Lacks(nodetest.Flat(nodetest.Do(t, addrs[0], "CODIS.JOB", job)), "state done")
@@ -57,9 +55,7 @@ func TestRollingRestartDuringMigration(t *testing.T) {
 		t.Error(nodetest.Flat(findings))
 	}
 	for i := range 2000 {
-		if got := nodetest.Do(t, addrs[i%3], "GET", fmt.Sprint("cold", i)).Text(); got != "v" {
-			t.Fatalf("cold%d is %q", i, got)
-		}
+		nodetest.WantGet(t, addrs[i%3], fmt.Sprint("cold", i), "v")
 	}
 }
 

@@ -9,10 +9,7 @@ import (
 	"testing"
 
 	"codis/admin/node/internal/nodetest"
-	"codis/raftstore/topology"
 	"codis/router/command"
-	"codis/router/resp/resptest"
-	"codis/router/secure/securetest"
 )
 
 const redisIntro = `# Redis commands
@@ -86,16 +83,7 @@ appear only on the leader, or after the first event. This page is generated from
 // TestManualHasAllMetrics generates metrics.md from a node that exports every metric.
 func TestManualHasAllMetrics(t *testing.T) {
 	t.Parallel()
-	one, replica, two := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
-	c := nodetest.NewCluster(t, 1, []string{one.Addr, replica.Addr}, []string{two.Addr})
-	c.Stop(0)
-	c.Configs[0].TLS.Files = securetest.NewAuthority(t).Issue(t, nil)
-	c.Start(0)
-	nodetest.Do(t, c.Addr(0), "SET", "text", "text")
-	if _, err := nodetest.Try(t, c.Addr(0), "INCR", "text"); err == nil {
-		t.Fatal("INCR of a non-integer succeeded")
-	}
-	nodetest.RunJob(t, c, topology.SlotMove{Start: 0, End: 9, From: 1, To: 2})
+	c := nodetest.NewClusterWithAllMetrics(t)
 
 	types, rows := map[string]string{}, map[string]string{}
 	nodetest.WaitFor(t, "a sample of every metric", func() (err error) {

@@ -23,6 +23,8 @@ import (
 	"codis/admin/node"
 	"codis/raftstore/topology"
 	"codis/router/resp"
+	"codis/router/resp/resptest"
+	"codis/router/secure/securetest"
 )
 
 // Cluster is a set of nodes that run in the test's process, with the production wiring.
@@ -325,4 +327,20 @@ func AddMetrics(t *testing.T, registry *prometheus.Registry, add func(string, ..
 	for _, family := range shown {
 		add("metric %s", family.GetName())
 	}
+}
+
+// NewClusterWithAllMetrics starts a node that exports every metric: it has a certificate and a replica, and has seen traffic, an
+// error and a migration.
+func NewClusterWithAllMetrics(t *testing.T) *Cluster {
+	t.Helper()
+	cfg := NewConfig(t)
+	cfg.TLS.Files = securetest.NewAuthority(t).Issue(t, nil)
+	c := NewClusterOf(t, cfg)
+	Form(t, c.Addrs(), []string{resptest.StartRedis(t).Addr, resptest.StartRedis(t).Addr}, []string{resptest.StartRedis(t).Addr})
+	for i := range 100 {
+		Do(t, c.Addr(0), "SET", fmt.Sprint("k", i), "v")
+	}
+	WantError(t, c.Addr(0), "not an integer", "INCR", "k1")
+	RunJob(t, c, topology.SlotMove{Start: 0, End: 99, From: 1, To: 2})
+	return c
 }

@@ -256,3 +256,33 @@ func WaitResult(tb testing.TB, addr, want string, args ...string) {
 		return Lacks(fmt.Sprint(Flat(r), " ", err), want)
 	})
 }
+
+// AwaitGet is like WantGet, but retries after any error. An incorrect value still fails the test immediately.
+func AwaitGet(tb testing.TB, addr, key, want string) {
+	tb.Helper()
+	if got := Retry(tb, addr, "GET", key).Text(); got != want {
+		tb.Fatalf("GET %s from %s: got %q, want %q", key, addr, got, want)
+	}
+}
+
+// WantGet requires that a key has the given value. Like Do, it retries only while there is no lease or leader.
+func WantGet(tb testing.TB, addr, key, want string) {
+	tb.Helper()
+	if got := Do(tb, addr, "GET", key).Text(); got != want {
+		tb.Fatalf("GET %s from %s: got %.100q, want %.100q", key, addr, got, want)
+	}
+}
+
+// WantText requires that text contains every part.
+func WantText(tb testing.TB, text string, parts ...string) {
+	tb.Helper()
+	if err := Lacks(text, parts...); err != nil {
+		tb.Error(err)
+	}
+}
+
+// WaitText is like WaitReply, but fails the test on the same errors as Do.
+func WaitText(tb testing.TB, addr, command string, texts ...string) {
+	tb.Helper()
+	WaitFor(tb, command, func() error { return Lacks(Flat(Do(tb, addr, strings.Fields(command)...)), texts...) })
+}

@@ -84,7 +84,7 @@ func TestLibraryDuringMigrations(t *testing.T) {
 	}()
 	for i := 0; len(exited) == 0; i++ {
 		job := nodetest.Do(t, c.Addr(0), "CODIS.MIGRATE", "0", "1023", fmt.Sprint(1+i%2)).Int
-		resptest.WaitFor(t, "the job", func() bool { j, _ := nodetest.ReadJob(t, c.Addr(0), job); return j.State == "done" })
+		nodetest.WaitDone(t, c.Addr(0), job)
 	}
 	if err := <-exited; err != nil || bytes.Contains(out, []byte(" 0 jobs")) {
 		t.Fatalf("%v: %s", err, out)

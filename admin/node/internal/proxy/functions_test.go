@@ -61,8 +61,6 @@ func TestFunctionsReachEveryMaster(t *testing.T) {
 	restored := resptest.StartRedis(t)
 	nodetest.Do(t, c.Addr(1), "CODIS.GROUP", "REPLACE", "2", restored.Addr, "FORCE")
 	// Check the history, because the reply omits this note if the leader has changed.
-	if history := nodetest.Flat(nodetest.Do(t, c.Addr(1), "CODIS.HISTORY")); !strings.Contains(history, "lib loaded from group 1") {
-		t.Errorf("the history is %s", history)
-	}
+	nodetest.WantText(t, nodetest.Flat(nodetest.Do(t, c.Addr(1), "CODIS.HISTORY")), "lib loaded from group 1")
 	calls("after a replacement", one, two)
 }

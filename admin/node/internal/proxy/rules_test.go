@@ -28,16 +28,12 @@ func TestToolsFollowRules(t *testing.T) {
 	if found := run("CODIS.FSCK"); len(found.Array) > 0 {
 		t.Errorf("fsck finds %s", nodetest.Flat(found))
 	}
-	if plan := run("CODIS.JSON CODIS.REBALANCE BY keys DRYRUN").Text(); !strings.Contains(plan, `"slots":0`) {
-		t.Errorf("the plan splits the only unit: %s", plan)
-	}
+	nodetest.WantText(t, run("CODIS.JSON CODIS.REBALANCE BY keys DRYRUN").Text(), `"slots":0`)
 	run("SETRANGE key:stranded0 20000000 x")
 	for _, key := range resptest.Keys(8, "other", func(slot int) bool { return slot > 511 }) {
 		run("SETRANGE " + key + " 1000000 x")
 	}
-	if plan := run("CODIS.JSON CODIS.REBALANCE DRYRUN").Text(); !strings.Contains(plan, `"from":2,"to":1`) {
-		t.Errorf("the default plan ignores a large unit: %s", plan)
-	}
+	nodetest.WantText(t, run("CODIS.JSON CODIS.REBALANCE DRYRUN").Text(), `"from":2,"to":1`)
 	text := run("CODIS.EXPORT").Text()
 	c.Stop(0)
 	c = nodetest.NewCluster(t, 1)

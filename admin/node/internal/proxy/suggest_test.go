@@ -38,12 +38,7 @@ func TestSuggestedRulesAllowGrowth(t *testing.T) {
 		nodetest.Do(t, c.Addr(1), strings.Fields(row.Array[0].Text())...)
 	}
 	job := nodetest.Do(t, c.Addr(0), "CODIS.REBALANCE").Int
-	nodetest.WaitFor(t, "the migration", func() error {
-		if j := c.Nodes[0].Store().State().Jobs[uint64(job)]; !j.State.Finished() {
-			return fmt.Errorf("%+v", j)
-		}
-		return nil
-	})
+	nodetest.WaitDone(t, c.Addr(0), job)
 	nodetest.Do(t, c.Addr(0), "RENAME", "rq:job:1", "rq:job:2")
 	if got := nodetest.Do(t, c.Addr(0), "LLEN", "dramatiq:default").Int; got != jobs {
 		t.Errorf("%d of %d jobs are left", got, jobs)
@@ -81,12 +76,7 @@ func twoGroups(t *testing.T) (addr string, run func(line string)) {
 	return c.Addr(0), func(line string) {
 		t.Helper()
 		job := nodetest.Do(t, c.Addr(0), strings.Fields(line)...).Int
-		nodetest.WaitFor(t, line, func() error {
-			if j := c.Nodes[0].Store().State().Jobs[uint64(job)]; j.State != topology.JobDone {
-				return fmt.Errorf("%+v", j)
-			}
-			return nil
-		})
+		nodetest.WaitDone(t, c.Addr(0), job)
 	}
 }
 
@@ -110,9 +100,7 @@ func TestRuleInUseIsNotDeleted(t *testing.T) {
 	for _, name := range []string{"before", "script", "command", "multi", "database"} {
 		wantRefusal(t, addr, "CODIS.COLOCATE DEL "+name+" FORCE", "rule "+name)
 	}
-	if plan := nodetest.Flat(nodetest.Do(t, addr, "CODIS.COLOCATE", "DEL", "script", "DRYRUN")); !strings.Contains(plan, "needs rule script") {
-		t.Errorf("the plan is %s", plan)
-	}
+	nodetest.WantText(t, nodetest.Flat(nodetest.Do(t, addr, "CODIS.COLOCATE", "DEL", "script", "DRYRUN")), "needs rule script")
 	if left := nodetest.Do(t, addr, "CODIS.COLOCATE", "SUGGEST"); len(left.Array) > 0 {
 		t.Errorf("suggested: %s", nodetest.Flat(left))
 	}

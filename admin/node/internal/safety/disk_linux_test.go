@@ -111,16 +111,7 @@ func TestLeaderWithFullDisk(t *testing.T) {
 	stop()
 	changes.Wait()
 	load.AwaitWrites(300)
-	nodetest.WaitFor(t, "n1 to report its full disk", func() error {
-		info, err := nodetest.Try(t, nodes[0].Addr, "CODIS.INFO")
-		if err != nil {
-			return err
-		}
-		if !strings.Contains(info.Text(), "no space left") {
-			return errors.New(info.Text())
-		}
-		return nil
-	})
+	nodetest.WaitReply(t, nodes[0].Addr, "CODIS.INFO", "no space left")
 	if reason := full.Ready(t); reason == nil || !strings.Contains(reason.Error(), "no space left") {
 		t.Errorf("n1 is ready: %v", reason)
 	}
@@ -134,12 +125,7 @@ func TestLeaderWithFullDisk(t *testing.T) {
 	nodetest.Must(t, os.Remove(full.filler()))
 	began = time.Now()
 	nodetest.WaitFor(t, "n1 to be ready again", func() error { return full.Ready(t) })
-	nodetest.WaitFor(t, "n1 to catch up", func() error {
-		if got, want := nodetest.ExportTopology(t, nodes[0].Addr), nodetest.ExportTopology(t, nodes[1].Addr); got != want {
-			return fmt.Errorf("got %s, want %s", got, want)
-		}
-		return nil
-	})
+	nodetest.WaitFor(t, "n1 to catch up", func() error { return nodetest.SameTopology(t, nodetest.AddrsOfProcesses(nodes[:2])) })
 	t.Logf("it is back after %v", time.Since(began))
 	select {
 	case <-full.Done():
@@ -176,7 +162,5 @@ func TestFailoverWithFullFollower(t *testing.T) {
 		t.Errorf("the full node: GET returns %v, /readyz %v", err, full.Ready(t))
 	}
 	nodetest.Must(t, os.Remove(full.filler()))
-	if got := nodetest.Do(t, full.Addr, "GET", "key").Text(); got != "new" {
-		t.Errorf("after recovery: got %q, want new", got)
-	}
+	nodetest.WantGet(t, full.Addr, "key", "new")
 }

@@ -21,12 +21,7 @@ func TestCutOffMasterNeverServesAgain(t *testing.T) {
 	proxy := nodetest.NewProxy(t, servers[0].Addr)
 	c := nodetest.NewCluster(t, 3, []string{proxy.Addr, servers[1].Addr})
 	nodetest.Do(t, c.Addr(0), "SET", "k", "before")
-	nodetest.WaitFor(t, "the write at the replica", func() error {
-		if got := nodetest.Do(t, servers[1].Addr, "GET", "k").Text(); got != "before" {
-			return errors.New(got)
-		}
-		return nil
-	})
+	nodetest.WaitText(t, servers[1].Addr, "GET k", "before")
 	proxy.Cut()
 	g := nodetest.WaitGroup(t, c, 0, "the failover", func(g topology.Group) bool { return g.Master == servers[1].Addr && g.Promotion == nil })
 	if len(g.Forks) != 1 {
@@ -37,9 +32,7 @@ func TestCutOffMasterNeverServesAgain(t *testing.T) {
 	proxy.Heal()
 	nodetest.WaitFor(t, "the old master to become a replica", func() error {
 		for i := range 3 {
-			if got := nodetest.Do(t, c.Addr(i), "GET", "k").Text(); got != "after" {
-				t.Fatalf("node %d: a client has read %q", i+1, got)
-			}
+			nodetest.WantGet(t, c.Addr(i), "k", "after")
 		}
 		info := nodetest.Do(t, servers[0].Addr, "INFO", "replication").Text()
 		if !strings.Contains(info, "role:slave") || !strings.Contains(info, "master_link_status:up") {
@@ -47,9 +40,7 @@ func TestCutOffMasterNeverServesAgain(t *testing.T) {
 		}
 		return nil
 	})
-	if got := nodetest.Do(t, servers[0].Addr, "GET", "k").Text(); got != "after" {
-		t.Errorf("the old master has %q", got)
-	}
+	nodetest.WantGet(t, servers[0].Addr, "k", "after")
 	nodetest.WaitGroup(t, c, 0, "the loss to be measured", func(g topology.Group) bool { return len(g.Forks) == 0 })
 }
 
@@ -142,9 +133,7 @@ func TestRestartEmptyIsNotServed(t *testing.T) {
 	master := resptest.StartRedis(t)
 	replica := resptest.StartRedis(t, "--replicaof", "127.0.0.1", fmt.Sprint(master.Port))
 	nodetest.Do(t, master.Addr, "CONFIG", "SET", "repl-diskless-sync-delay", "0")
-	nodetest.WaitFor(t, "the replica", func() error {
-		return nodetest.Lacks(nodetest.Do(t, replica.Addr, "INFO", "replication").Text(), "master_link_status:up")
-	})
+	nodetest.WaitText(t, replica.Addr, "INFO replication", "master_link_status:up")
 	c := nodetest.NewCluster(t, 3, []string{master.Addr, replica.Addr})
 	for i := range 50 {
 		nodetest.Do(t, c.Addr(i%3), "SET", fmt.Sprint("key", i), "v")
@@ -163,19 +152,8 @@ func TestRestartEmptyIsNotServed(t *testing.T) {
 		return nil
 	})
 	master.Restart(t)
-	replies := 0
-	nodetest.WaitFor(t, "replies to resume", func() error {
-		reply, err := nodetest.Try(t, c.Addr(replies%3), "GET", "key7")
-		if err != nil {
-			return err
-		}
-		if reply.Text() != "v" {
-			t.Fatalf("a client has read %q", reply.Text())
-		}
-		if replies++; replies < 20 {
-			return errors.New("some more")
-		}
-		return nil
-	})
+	for i := range 20 {
+		nodetest.AwaitGet(t, c.Addr(i%3), "key7", "v")
+	}
 	nodetest.WaitGroup(t, c, 0, "the replica as the master", func(g topology.Group) bool { return g.Master == replica.Addr && g.Promotion == nil })
 }

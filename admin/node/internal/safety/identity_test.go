@@ -71,9 +71,7 @@ func TestForeignReplicaIsOverwrittenOnlyOnRequest(t *testing.T) {
 			if replica.Do(t, "GET", "theirs") != "1" {
 				t.Fatal("the foreign data was overwritten")
 			}
-			if preview := nodetest.Flat(g.Do("CODIS.GROUP", "RESYNC", "1", replica.Addr, "DRYRUN")); !strings.Contains(preview, "lost from "+replica.Addr+": all of its keys") {
-				t.Errorf("the preview is %s", preview)
-			}
+			nodetest.WantText(t, nodetest.Flat(g.Do("CODIS.GROUP", "RESYNC", "1", replica.Addr, "DRYRUN")), "lost from "+replica.Addr+": all of its keys")
 			api := nodetest.NewAPIClient(t, g.Nodes[0])
 			api.Expect(200, "POST /groups/1/servers/"+replica.Addr+"/resync", `{}`)
 			g.Settle()
@@ -251,9 +249,7 @@ func TestConfigRewriteDoesNotDisarmTheGuard(t *testing.T) {
 			awaitRevoked()
 			g.Stop(0)
 			master.Restart(t)
-			nodetest.WaitFor(t, "the replica to be refused", func() error {
-				return nodetest.Lacks(nodetest.Flat(nodetest.Do(t, master.Addr, "ACL", "LOG")), "codis-replica")
-			})
+			nodetest.WaitText(t, master.Addr, "ACL LOG", "codis-replica")
 			g.Start(0)
 			g.WantKeys("k", 10)
 		})

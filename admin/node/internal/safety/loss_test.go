@@ -1,7 +1,6 @@
 package safety_test
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -53,14 +52,7 @@ func TestLossIsCounted(t *testing.T) {
 		t.Errorf("loss %s, want %d writes", g.Losses[0], lost)
 	}
 	want := fmt.Sprintf("bytes of writes: %d writes, keys \"lost0\" \"lost1\" \"lost2\"", lost)
-	nodetest.WaitFor(t, "the history of another node", func() error {
-		for _, row := range nodetest.Do(t, c.Addr(2), "CODIS.HISTORY").Array {
-			if what := row.Array[3].Text(); strings.Contains(what, want) {
-				return nil
-			}
-		}
-		return errors.New("no line with " + want)
-	})
+	nodetest.WaitText(t, c.Addr(2), "CODIS.HISTORY", want)
 	row := nodetest.Do(t, c.Addr(2), "CODIS.GROUPS").Array[0].Array
 	if at := slices.IndexFunc(row, func(r resp.Reply) bool { return r.Text() == "lost" }); at < 0 || !strings.Contains(row[at+1].Text(), fmt.Sprintf("%d writes, keys \"lost0\"", lost)) || !strings.Contains(row[at+1].Text(), "\"lost9\"") {
 		t.Errorf("CODIS.GROUPS: %v", row)
@@ -70,9 +62,7 @@ func TestLossIsCounted(t *testing.T) {
 			t.Errorf("lost%d is there", i)
 		}
 	}
-	if got := nodetest.Do(t, c.Addr(0), "GET", "kept9").Text(); got != "9" {
-		t.Errorf("kept9 is %q", got)
-	}
+	nodetest.WantGet(t, c.Addr(0), "kept9", "9")
 }
 
 // TestLossIsBounded kills a master that has acknowledged unreplicated writes. They can no longer be counted, so the nodes must
@@ -135,9 +125,7 @@ func lossIsBounded(t *testing.T, restartImmediately bool) {
 	if b := g.Losses[0].AtMost; b == nil || b.Writes != lost || b.Nodes != 3 || b.Silent != 0 {
 		t.Errorf("%+v, want %d writes by 3 nodes", b, lost)
 	}
-	if text := g.Losses[0].String(); !strings.Contains(text, fmt.Sprintf("unknown; at most %d acknowledged writes were lost (an upper bound", lost)) {
-		t.Errorf("loss: %s", text)
-	}
+	nodetest.WantText(t, g.Losses[0].String(), fmt.Sprintf("unknown; at most %d acknowledged writes were lost (an upper bound", lost))
 }
 
 // offsetOf returns a replica's replication offset.

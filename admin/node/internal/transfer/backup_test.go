@@ -104,9 +104,7 @@ func TestBackupAndRestore(t *testing.T) {
 	if ttl := nodetest.Do(t, again.Addr(0), "TTL", "expiring").Int; ttl < 5000 || ttl > 10000 {
 		t.Errorf("the expiry has become %d s", ttl)
 	}
-	if got := nodetest.Flat(nodetest.Do(t, again.Addr(0), "CODIS.CONFIG", "GET", "slowlog-max-len")); !strings.Contains(got, "77") {
-		t.Errorf("the setting is %s", got)
-	}
+	nodetest.WantText(t, nodetest.Flat(nodetest.Do(t, again.Addr(0), "CODIS.CONFIG", "GET", "slowlog-max-len")), "77")
 	if got, want := nodetest.Flat(nodetest.Do(t, again.Addr(0), "CODIS.USERS")), nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.USERS")); got != want || !strings.Contains(got, "shop") {
 		t.Errorf("the users are %s, want %s", got, want)
 	}

@@ -129,9 +129,7 @@ func TestFromCodis3WithAShortStop(t *testing.T) {
 	if _, err := sentinel.Do(t.Context(), "SUBSCRIBE", "__sentinel__:hello"); err != nil {
 		t.Fatal(err)
 	}
-	if dry := nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.IMPORT", old.dump(), "DRYRUN")); !strings.Contains(dry, "1 Sentinels monitor the old master") {
-		t.Errorf("the dry run does not mention Sentinels:\n%s", dry)
-	}
+	nodetest.WantText(t, nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.IMPORT", old.dump(), "DRYRUN")), "1 Sentinels monitor the old master")
 	sentinel.Close()
 	resptest.WaitFor(t, "the Sentinel to be gone", func() bool { return !strings.Contains(one.Do(t, "CLIENT", "LIST"), "cmd=subscribe") })
 	dry := nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.IMPORT", old.dump(), "DRYRUN"))
@@ -178,18 +176,14 @@ func TestFromCodis3WithoutAStop(t *testing.T) {
 	old := startCodis3(t, before[0], before[1])
 	one, two := before[0].StartReplica(t), before[1].StartReplica(t)
 	c := nodetest.NewCluster(t, 1)
-	if dry := nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.IMPORT", old.dump(), "DRYRUN")); !strings.Contains(dry, one.Addr+" replaces "+before[0].Addr) {
-		t.Errorf("before the servers are renewed:\n%s", dry)
-	}
+	nodetest.WantText(t, nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.IMPORT", old.dump(), "DRYRUN")), one.Addr+" replaces "+before[0].Addr)
 	old.promote(1, one)
 	old.promote(2, two)
 	notes := nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.IMPORT", old.dump()))
 	if !strings.Contains(notes, "imported 2 groups with 2 servers, 1024 slots") || !strings.Contains(notes, "2 clients are connected directly to 2 masters") {
 		t.Errorf("the import says\n%s", notes)
 	}
-	if plan := nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.MIGRATE", "0", "9", "2", "DRYRUN")); !strings.Contains(plan, "1 external clients use "+one.Addr+" directly") {
-		t.Errorf("the migration plan is\n%s", plan)
-	}
+	nodetest.WantText(t, nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.MIGRATE", "0", "9", "2", "DRYRUN")), "1 external clients use "+one.Addr+" directly")
 	for i := range 200 { // clients use both systems at the same time
 		key := fmt.Sprint("moved", i)
 		nodetest.Do(t, c.Addr(0), "SET", key, "1")
@@ -251,9 +245,7 @@ func TestFromCodis3RejectsIncompleteReplica(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "it has 0 keys at the offset where "+one.Addr+" has 1") {
 		t.Errorf("got %v", err)
 	}
-	if role := successor.Do(t, "INFO", "replication"); !strings.Contains(role, "role:slave") {
-		t.Errorf("the replica is\n%s", role)
-	}
+	nodetest.WantText(t, successor.Do(t, "INFO", "replication"), "role:slave")
 }
 
 // TestFromCodis3DryRuns runs the dry run at each stage of a rolling replacement, always with the first dump.

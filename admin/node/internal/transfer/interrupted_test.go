@@ -146,9 +146,7 @@ func TestImportCutOverInterrupted(t *testing.T) {
 	if _, err := old.Client(t).Do(t.Context(), "SET", "a", "3"); err == nil {
 		t.Error("the old master accepts writes")
 	}
-	if got := nodetest.Do(t, c.Addr(0), "GET", "a").Text(); got != "2" {
-		t.Errorf("a is %q", got)
-	}
+	nodetest.WantGet(t, c.Addr(0), "a", "2")
 }
 
 func TestImportChecksReplicas(t *testing.T) {
@@ -171,12 +169,8 @@ func TestImportChecksReplicas(t *testing.T) {
 		}
 		master.Do(t, "SET", "still", "writable")
 	}
-	if notes := nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.IMPORT", exportOfGroup(master, diverged), "DRYRUN")); !strings.Contains(notes, "skipped a replica: diverged replica") {
-		t.Errorf("got %s", notes)
-	}
+	nodetest.WantText(t, nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.IMPORT", exportOfGroup(master, diverged), "DRYRUN")), "skipped a replica: diverged replica")
 	t.Run("RDB version", func(t *testing.T) {
-		if notes := nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.IMPORT", exportOfGroup(resptest.StartNewer(t), resptest.StartRedis(t)))); !strings.Contains(notes, "skipped a replica: unsupported RDB version") {
-			t.Errorf("got %s", notes)
-		}
+		nodetest.WantText(t, nodetest.Flat(nodetest.Do(t, c.Addr(0), "CODIS.IMPORT", exportOfGroup(resptest.StartNewer(t), resptest.StartRedis(t)))), "skipped a replica: unsupported RDB version")
 	})
 }

@@ -1,7 +1,6 @@
 package upgrade_test
 
 import (
-	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -85,13 +84,7 @@ func (u *midMove) halfway(subcommand string) (job int64) {
 	nodetest.Do(u, addr, "CODIS.CONFIG", "SET", "migrate-batch-slots", "1024")
 	last := nodetest.Do(u, addr, "CODIS.SLOTS").Array[0].Array[1].Int
 	job = nodetest.Do(u, addr, "CODIS.MIGRATE", "0", fmt.Sprint(last), "2", "KEYS", "200").Int
-	nodetest.WaitFor(u, "keys to move", func() error {
-		j, err := nodetest.ReadJob(u, addr, job)
-		if err == nil && j.Keys < 300 {
-			err = errors.New("not yet")
-		}
-		return err
-	})
+	nodetest.WaitJob(u, addr, job, "keys to move", func(j nodetest.JobStatus) bool { return j.Keys >= 300 })
 	for i := range upgradeKeys {
 		key := fmt.Sprint("key:", i)
 		switch i % 10 {
@@ -119,33 +112,21 @@ func (u *midMove) newMovesWait() {
 	nodetest.MakeLeader(u, addr, "n1")
 	last := fmt.Sprint(topology.SlotCount - 1)
 	job := nodetest.Do(u, addr, "CODIS.MIGRATE", last, last, "1", "FORCE").Int
-	nodetest.WaitFor(u, "the job to report why it waits", func() error {
-		j, err := nodetest.ReadJob(u, addr, job)
-		if err == nil && !strings.Contains(j.Reason, "older version") {
-			err = fmt.Errorf("%+v", j)
-		}
-		return err
-	})
+	nodetest.WaitJob(u, addr, job, "the reason for waiting", func(j nodetest.JobStatus) bool { return strings.Contains(j.Reason, "older version") })
 }
 
 // end waits until all jobs have finished.
 func (u *midMove) end(job int64, subcommand string) {
 	u.Helper()
 	addr := u.nodes[0].Addr
-	nodetest.WaitFor(u, "the batch to end", func() error {
-		j, err := nodetest.ReadJob(u, addr, job)
-		if err == nil && len(j.Phases) > 0 {
-			err = fmt.Errorf("%+v", j)
-		}
-		return err
-	})
+	nodetest.WaitJob(u, addr, job, "the batch to end", func(j nodetest.JobStatus) bool { return len(j.Phases) == 0 })
 	if subcommand == "PAUSE" {
 		_, _ = nodetest.Try(u, addr, "CODIS.JOB", strconv.FormatInt(job, 10), "RESUME") // fails if the paused batch was the last one
 	}
 	nodetest.WaitFor(u, "all jobs to end", func() error {
 		reply, err := nodetest.Try(u, addr, "CODIS.JOBS")
 		for _, row := range reply.Array {
-			if j := nodetest.JobOf(row); err == nil && j.State != "done" && j.State != "cancelled" {
+			if j := nodetest.JobOf(row); err == nil && !j.Finished() {
 				err = fmt.Errorf("%+v", j)
 			}
 		}

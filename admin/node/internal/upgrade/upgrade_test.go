@@ -204,9 +204,7 @@ var newestFormat = fmt.Sprintf("format %d", topology.StateFormat)
 
 func waitNewestFormat(t *testing.T, addr string) {
 	t.Helper()
-	nodetest.WaitFor(t, "the cluster to adopt the newest format", func() error {
-		return nodetest.Lacks(nodetest.Flat(nodetest.Do(t, addr, "CODIS.HISTORY")), newestFormat)
-	})
+	nodetest.WaitText(t, addr, "CODIS.HISTORY", newestFormat)
 }
 
 // eachLeads makes each node the leader in turn.
