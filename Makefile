@@ -49,9 +49,9 @@ install: ## Install bin/codis, its man page and completions under DESTDIR and PR
 	bin/codis completion zsh >"$(SHARE)/zsh/site-functions/_codis"
 	bin/codis completion fish >"$(SHARE)/fish/vendor_completions.d/codis.fish"
 
-cross: ## Compile for the other systems that the manual names
-	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build -o /dev/null .
-	CGO_ENABLED=0 GOOS=freebsd GOARCH=amd64 go build -o /dev/null .
+cross: ## Compile for the other systems that the manual names, unoptimized for speed
+	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build -gcflags='all=-N -l -dwarf=false' -o /dev/null .
+	CGO_ENABLED=0 GOOS=freebsd GOARCH=amd64 go build -gcflags='all=-N -l -dwarf=false' -o /dev/null .
 
 package: build ## Build a .tar.gz, a .deb and an .rpm in bin/package
 	admin/package/build.sh bin/codis bin/package
