@@ -16,7 +16,7 @@ import (
 
 const commandsIntro = "# Admin commands\n\n" +
 	"Send these commands to any node with any Redis client, or use the CLI form. The node forwards changes to the leader.\n" +
-	"This page is generated from `CODIS.HELP`. In the CLI, options are flags, and:\n\n" +
+	"This page is generated from `CODIS.HELP`.\n\n" +
 	"- `--json` prints the HTTP API's response, and `--watch` refreshes the output continuously.\n" +
 	"- `source <(codis completion bash)` enables shell completion. zsh and fish are also supported.\n"
 
@@ -102,7 +102,7 @@ func writeCommands(b *strings.Builder, help string) {
 				continue
 			}
 			item := fmt.Sprintf("- %s (`%s`): %s.\n", a.Keyword, flagOf(op, a), a.Doc)
-			if uses(a) < 3 || a.Keyword == "FORCE" || op.Name == "CODIS.GROUP" { // their meaning depends on the command
+			if uses(a) < 3 || op.Name == "CODIS.GROUP" { // their meaning depends on the command
 				b.WriteString("  " + item)
 			} else if !slices.Contains(common, item) {
 				common = append(common, item)
