@@ -160,7 +160,7 @@ func withGrace(ctx context.Context) (context.Context, func()) {
 	}
 }
 
-// settle brings the set up to date for the cleanup of a failed batch.
+// settle updates the set of claims after a batch has failed, so that the cleanup deletes the right keys.
 func (c *claims) settle(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), grace)
 	defer cancel()
@@ -266,7 +266,7 @@ func partition(ctx context.Context, c *pipeline.Conn, db int, names [][]byte, co
 	return yes, no, err
 }
 
-// conflict reports names that exist in two groups.
+// conflict is the error for key names that exist in two groups.
 type conflict struct {
 	state  *topology.State
 	groups [2]int

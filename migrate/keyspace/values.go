@@ -12,7 +12,7 @@ import (
 	"codis/router/resp"
 )
 
-// readTimeout bounds each exchange that reads values.
+// readTimeout bounds each pipeline of value reads.
 const readTimeout = 30 * time.Second
 
 func options(t redis.Target) resp.ClientOptions {

@@ -51,7 +51,7 @@ func (m *Mover) SetFollowers(n int) { m.cfg.Followers = n }
 // Unlink deletes the copied keys from the source and its replicas. The slots must already have switched to the target.
 func (m *Mover) Unlink(ctx context.Context) error {
 	if m.follower != nil {
-		m.follower.Close() // it would report every deletion
+		m.follower.Close() // otherwise it would record every deletion below
 	}
 	m.held = false
 	if err := m.unmark(ctx); err != nil {

@@ -19,7 +19,7 @@ type Dialect struct {
 	// Refusal is the error with which the server currently rejects writes, or nil.
 	Refusal *resp.ServerError
 
-	name                                string // for messages
+	name                                string // describes the server in messages
 	replica, valkey                     bool
 	compatible, release                 redis.Version // these differ for Valkey
 	rdb                                 int           // 0 if unknown
@@ -84,7 +84,7 @@ func disabled(e *resp.ServerError) bool {
 	return e != nil && (e.UnknownCommand() || e.Code == "NOPERM" && strings.Contains(e.Text, "command"))
 }
 
-// lastSharedRDB, of Redis 7.2, is the last RDB version that Redis and Valkey have in common. Each rejects the other's later ones.
+// lastSharedRDB is the last RDB version that Redis and Valkey have in common, that of Redis 7.2. Each rejects the other's later versions.
 const lastSharedRDB = 11
 
 // canRestore reports whether the server is certain to accept the DUMP payloads of a source.
