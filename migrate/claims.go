@@ -210,19 +210,9 @@ func (c *claims) close() {
 // claimed lists the copies that a batch has written to its target.
 func claimed(set string) mover.Lister {
 	return func(ctx context.Context, c *pipeline.Conn, visit mover.Visit) error {
-		info, err := c.Info(ctx, "keyspace")
-		if err != nil {
-			return err
-		}
-		for _, db := range pipeline.Databases(info) {
-			if err := c.Select(ctx, db.Number); err != nil {
-				return err
-			}
-			if err := scanSet(ctx, c, set, 1000, func(names [][]byte) error { return visit(db, names) }); err != nil {
-				return err
-			}
-		}
-		return nil
+		return c.EachDatabase(ctx, func(db pipeline.Database) error {
+			return scanSet(ctx, c, set, 1000, func(names [][]byte) error { return visit(db, names) })
+		})
 	}
 }
 

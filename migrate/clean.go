@@ -114,17 +114,10 @@ func (r *run) dropReserved(ctx context.Context, c *pipeline.Conn, t task) error 
 			names = append(names, fence.NamesOf(epoch, topology.Batch{Ranges: t.moves}.Slots())...)
 		}
 	}
-	info, err := c.Info(ctx, "keyspace")
-	if err != nil {
-		return err
-	}
-	for _, db := range pipeline.Databases(info) {
-		if err := c.Select(ctx, db.Number); err != nil {
-			return err
-		}
+	return c.EachDatabase(ctx, func(pipeline.Database) error {
 		if _, err := c.One(ctx, names...); err != nil {
 			return fmt.Errorf("remove reserved keys: %w", err)
 		}
-	}
-	return nil
+		return nil
+	})
 }

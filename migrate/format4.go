@@ -134,15 +134,9 @@ func (o *format4Batch) propagateDeletions(ctx context.Context, s *topology.State
 		return err
 	}
 	defer from.Close()
-	info, err := from.Info(ctx, "keyspace")
-	if err != nil {
-		return err
-	}
-	for _, db := range pipeline.Databases(info) {
-		for _, c := range []*pipeline.Conn{from, o.other} {
-			if err := c.Select(ctx, db.Number); err != nil {
-				return err
-			}
+	return from.EachDatabase(ctx, func(db pipeline.Database) error {
+		if err := o.other.Select(ctx, db.Number); err != nil {
+			return err
 		}
 		for _, slot := range (topology.Batch{Ranges: o.moves}).Slots() {
 			for _, epoch := range []uint64{o.epoch, o.b.Was} { // L, or M if the set has not been renamed yet
@@ -151,8 +145,8 @@ func (o *format4Batch) propagateDeletions(ctx context.Context, s *topology.State
 				}
 			}
 		}
-	}
-	return nil
+		return nil
+	})
 }
 
 // propagateSlot is propagateDeletions for the keys in one slot's set.

@@ -34,16 +34,7 @@ const scanKeys = 1000
 // Scan lists keys by scanning the whole server.
 func Scan(match Match) Lister {
 	return func(ctx context.Context, c *pipeline.Conn, visit Visit) error {
-		info, err := c.Info(ctx, "keyspace")
-		if err != nil {
-			return err
-		}
-		for _, db := range pipeline.Databases(info) {
-			if err := scanDatabase(ctx, c, db, match, visit); err != nil {
-				return err
-			}
-		}
-		return nil
+		return c.EachDatabase(ctx, func(db pipeline.Database) error { return scanDatabase(ctx, c, db, match, visit) })
 	}
 }
 

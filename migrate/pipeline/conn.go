@@ -282,6 +282,23 @@ type Database struct {
 	Volatile bool
 }
 
+// EachDatabase selects each non-empty database in turn and calls visit.
+func (c *Conn) EachDatabase(ctx context.Context, visit func(Database) error) error {
+	info, err := c.Info(ctx, "keyspace")
+	if err != nil {
+		return err
+	}
+	for _, db := range Databases(info) {
+		if err := c.Select(ctx, db.Number); err != nil {
+			return err
+		}
+		if err := visit(db); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // Databases returns the databases listed in INFO keyspace, in ascending order.
 func Databases(info map[string]string) []Database {
 	var all []Database
