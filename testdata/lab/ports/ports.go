@@ -12,7 +12,7 @@ import (
 	"syscall"
 )
 
-// The range ends below the kernel's ephemeral ports, so that outgoing connections cannot take the port of a restarting process.
+// first and last bound the ports. They are below the ephemeral range, so that outgoing connections cannot take the port of a restarting process.
 const first, last = 10000, 32767
 
 // held maps the ports that this process has reserved to their locks.
