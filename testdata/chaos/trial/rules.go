@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"codis/raftstore/topology"
 	"codis/testdata/lab"
@@ -23,20 +24,24 @@ var rules = []topology.Rule{
 // runRules adds and deletes rules until ctx is canceled. Rule changes alternate with migrations.
 func (t *trial) runRules(ctx context.Context) {
 	r := rand.New(rand.NewPCG(t.opt.Seed, 2999))
-	for t.opt.RuleEvery > 0 {
-		if lab.Sleep(ctx, t.opt.RuleEvery); ctx.Err() != nil {
-			return
+	for t.opt.RuleEvery > 0 && lab.Sleep(ctx, t.opt.RuleEvery) {
+		rule, group := rules[r.IntN(len(rules))], 1+r.IntN(t.opt.Groups)
+		// The leader would complete an abandoned request, and its job could then run during the audit.
+		for !t.toggleRule(context.WithoutCancel(ctx), rule, group) {
+			if !lab.Sleep(ctx, 200*time.Millisecond) {
+				return
+			}
 		}
-		t.toggleRule(ctx, rules[r.IntN(len(rules))], 1+r.IntN(t.opt.Groups))
 	}
 }
 
-func (t *trial) toggleRule(ctx context.Context, rule topology.Rule, group int) {
+// toggleRule adds a rule, or deletes it if it exists, and waits for the job. It reports whether the cluster accepted the change.
+func (t *trial) toggleRule(ctx context.Context, rule topology.Rule, group int) bool {
 	t.moves.turn.Lock()
 	defer t.moves.turn.Unlock()
 	s, err := t.site.rules(ctx)
 	if err != nil {
-		return
+		return false
 	}
 	command := []string{"CODIS.COLOCATE", "ADD", rule.Name, "FORCE", "GROUP", strconv.Itoa(group)}
 	switch _, exists := s.Rule(rule.Name); {
@@ -50,7 +55,7 @@ func (t *trial) toggleRule(ctx context.Context, rule topology.Rule, group int) {
 	reply, err := t.site.sendAny(ctx, command...)
 	if err != nil {
 		t.rec.count("rule changes refused: " + codeOf(err))
-		return
+		return false
 	}
 	for mover := range movers { // direct the faults at this job
 		t.moves.set(mover, move{job: uint64(reply.Int), from: 1 + group%t.opt.Groups, to: group})
@@ -60,6 +65,7 @@ func (t *trial) toggleRule(ctx context.Context, rule topology.Rule, group int) {
 	begin := t.rec.now()
 	t.awaitJob(uint64(reply.Int))
 	t.load.waits.during("move", begin, t.rec.now())
+	return true
 }
 
 // rules returns a state that contains only the cluster's rules.
