@@ -27,13 +27,7 @@ func TestSearchModuleWarns(t *testing.T) {
 func TestIndexIsNotLeftBehind(t *testing.T) {
 	t.Parallel()
 	server := func(indexes ...string) *pipeline.Conn {
-		s := resptest.StartFake(t, "", func(string) string { return string(resp.AppendCommandStrings(nil, indexes...)) })
-		c, err := pipeline.Dial(t.Context(), resp.ClientOptions{Addr: s.Addr, Timeout: resptest.Patience})
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(c.Close)
-		return c
+		return dialFake(t, string(resp.AppendCommandStrings(nil, indexes...)))
 	}
 	for slot, refused := range map[int]bool{5: true, 500: false} {
 		i := &inspection{state: &topology.State{Rules: []topology.Rule{{DB: new(0), Slot: slot}}}, pair: pairMoves{moves: []topology.SlotMove{{End: 9}}}}

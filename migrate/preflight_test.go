@@ -46,20 +46,22 @@ func TestSlowTargetScanOnlyWarns(t *testing.T) {
 	}
 }
 
+// dialFake connects to a fake server that sends the same reply to every command.
+func dialFake(t *testing.T, reply string) *pipeline.Conn {
+	s := resptest.StartFake(t, "", func(string) string { return reply })
+	c, err := pipeline.Dial(t.Context(), resp.ClientOptions{Addr: s.Addr, Timeout: resptest.Patience})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Close)
+	return c
+}
+
 // TestMissingModuleWarns checks that a missing module does not block a migration, since many modules define no data types.
 func TestMissingModuleWarns(t *testing.T) {
 	t.Parallel()
-	server := func(modules string) *pipeline.Conn {
-		s := resptest.StartFake(t, "", func(string) string { return modules })
-		c, err := pipeline.Dial(t.Context(), resp.ClientOptions{Addr: s.Addr, Timeout: resptest.Patience})
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(c.Close)
-		return c
-	}
-	none, lua := server("*0\r\n"), server("*1\r\n*4\r\n$4\r\nname\r\n$3\r\nlua\r\n$3\r\nver\r\n:1\r\n")
-	bloom, i := server("*1\r\n*2\r\n$4\r\nname\r\n$2\r\nbf\r\n"), &inspection{}
+	none, lua := dialFake(t, "*0\r\n"), dialFake(t, "*1\r\n*4\r\n$4\r\nname\r\n$3\r\nlua\r\n$3\r\nver\r\n:1\r\n")
+	bloom, i := dialFake(t, "*1\r\n*2\r\n$4\r\nname\r\n$2\r\nbf\r\n"), &inspection{}
 	for _, pair := range [][2]*pipeline.Conn{{bloom, none}, {none, bloom}, {bloom, bloom}, {lua, none}} {
 		if err := i.modules(t.Context(), pair[0], pair[1]); err != nil {
 			t.Fatal(err)

@@ -33,13 +33,8 @@ func (c *cluster) promotion(group int) {
 
 // recordedRun returns the run ID that the state has for a group's master.
 func (c *cluster) recordedRun(group int) string {
-	g := c.store.State().Groups[group]
-	for _, server := range g.Servers {
-		if server.Addr == g.Master {
-			return server.RunID
-		}
-	}
-	return ""
+	s := c.store.State()
+	return runIDOf(s, group, s.Groups[group].Master)
 }
 
 func replication(tb testing.TB, c *resp.Client) map[string]string {

@@ -33,10 +33,7 @@ func newBigKey(t *testing.T, n int, call string) *bigKey {
 		return Limits{Keys: 300, Bytes: 1 << 20, Big: fence.Limits{Bytes: 64 << 20, Elements: 1000}}
 	}
 	cfg.Copied = func(_ int, bytes int64) { b.bytes += bytes }
-	var err error
-	b.m, err = Open(t.Context(), cfg)
-	b.check(err)
-	t.Cleanup(b.m.Close)
+	b.m = mustOpen(t, cfg)
 	b.c.do("EVAL", fmt.Sprintf("for i=1,%d do redis.call(%s) end", n, call), "1", b.name)
 	b.write()
 	return b

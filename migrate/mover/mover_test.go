@@ -57,6 +57,26 @@ func must(tb testing.TB, c *resp.Client, commands ...string) (r resp.Reply) {
 	return r
 }
 
+func dial(tb testing.TB, s *resptest.Server) *pipeline.Conn {
+	tb.Helper()
+	c, err := pipeline.Dial(tb.Context(), resp.ClientOptions{Addr: s.Addr, Timeout: resptest.Patience})
+	if err != nil {
+		tb.Fatal(err)
+	}
+	tb.Cleanup(c.Close)
+	return c
+}
+
+func mustOpen(tb testing.TB, cfg Config) *Mover {
+	tb.Helper()
+	m, err := Open(tb.Context(), cfg)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	tb.Cleanup(m.Close)
+	return m
+}
+
 var defaults = Limits{Keys: 300, Bytes: 1 << 20, Big: fence.Limits{Bytes: 64 << 20, Elements: 100_000}}
 
 func (t *trial) config() Config {
@@ -153,17 +173,9 @@ func (t *trial) compare() {
 // contents returns the digest, expiry and consumer groups of every key in the migrating slots.
 func (t *trial) contents(s *resptest.Server) map[string]string {
 	t.tb.Helper()
-	c, err := pipeline.Dial(t.tb.Context(), resp.ClientOptions{Addr: s.Addr, Timeout: resptest.Patience})
-	if err != nil {
-		t.tb.Fatal(err)
-	}
-	defer c.Close()
+	c := dial(t.tb, s)
 	all := map[string]string{}
-	reader, err := pipeline.Dial(t.tb.Context(), resp.ClientOptions{Addr: s.Addr, Timeout: resptest.Patience})
-	if err != nil {
-		t.tb.Fatal(err)
-	}
-	defer reader.Close()
+	reader := dial(t.tb, s)
 	if err := Scan(InSlots(nil, &t.slots))(t.tb.Context(), c, func(d pipeline.Database, names [][]byte) error {
 		db := d.Number
 		if err := reader.Select(t.tb.Context(), db); err != nil {
@@ -316,11 +328,7 @@ func TestWaitsForReplicas(t *testing.T) {
 	tr.do(tr.from, "SET "+tr.tags(1)[0]+" v")
 	cfg := tr.config()
 	cfg.Unfollowed, cfg.Replicas = true, []resp.ClientOptions{{Addr: replica.Addr, Timeout: resptest.Patience}}
-	m, err := Open(t.Context(), cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer m.Close()
+	m := mustOpen(t, cfg)
 	done := make(chan error, 1)
 	go func() { done <- m.Finish(t.Context(), time.Time{}) }()
 	resptest.WaitFor(t, "the copy", func() bool { return tr.do(tr.to, "DBSIZE").Int > 1 }) // the count includes the marker
@@ -342,11 +350,7 @@ func TestWaitForFsyncIsReported(t *testing.T) {
 		default:
 		}
 	}
-	m, err := Open(t.Context(), cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer m.Close()
+	m := mustOpen(t, cfg)
 	if !m.target.AtLeast(7, 2) {
 		t.Skip("WAITAOF needs Redis 7.2")
 	}
@@ -375,11 +379,7 @@ func TestDeletionsReachReplicas(t *testing.T) {
 	replica := tr.from.StartReplica(t)
 	tr.do(tr.from, "SET k v")
 	resptest.WaitFor(t, "the key at the replica", func() bool { return tr.do(replica, "DBSIZE").Int == 1 })
-	c, err := pipeline.Dial(t.Context(), resp.ClientOptions{Addr: tr.from.Addr, Timeout: resptest.Patience})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
+	c := dial(t, tr.from)
 	replica.Pause(t)
 	if _, err := c.One(t.Context(), "UNLINK", "k"); err != nil {
 		t.Fatal(err)

@@ -65,12 +65,8 @@ func (t *trial) copied(change func(*Config)) *Mover {
 	}
 	cfg := t.config()
 	change(&cfg)
-	m, err := Open(t.tb.Context(), cfg)
-	if err == nil {
-		t.tb.Cleanup(m.Close)
-		err = m.Run(t.tb.Context())
-	}
-	if err != nil {
+	m := mustOpen(t.tb, cfg)
+	if err := m.Run(t.tb.Context()); err != nil {
 		t.tb.Fatal(err)
 	}
 	return m

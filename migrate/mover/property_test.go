@@ -63,11 +63,7 @@ func copyUnderRandomWrites(t *testing.T, tr *trial, seed uint64) {
 	cfg := tr.config()
 	cfg.Match, cfg.Limits = All, func() Limits { return limits }
 	cfg.Wait = func(context.Context, int, int64) error { w.write(4); return nil } // between any two chunks
-	m, err := Open(ctx, cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer m.Close()
+	m := mustOpen(t, cfg)
 	m.loop.Budget = catchup.MaxBudget
 	// The copy continues after Finish, as after a cutover that has timed out.
 	for _, step := range []func(context.Context) error{m.Run, m.CatchUp, m.CatchUp} {

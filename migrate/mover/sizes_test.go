@@ -25,9 +25,7 @@ func TestFindsLargeKeys(t *testing.T) {
 		"redis.call('SET',KEYS[1],string.rep('x',2000000))",
 		"for i=1,20000 do redis.call('SADD',KEYS[1],i) end", // not large
 	} {
-		if _, err := trial.from.Client(t).Do(t.Context(), "EVAL", fill, "1", tags[i]); err != nil {
-			t.Fatal(err)
-		}
+		trial.from.Do(t, "EVAL", fill, "1", tags[i])
 	}
 	limits := defaults
 	limits.Big = fence.Limits{Bytes: 1900 << 10, Elements: 100_000}
@@ -45,9 +43,7 @@ func TestKeepsFrequency(t *testing.T) {
 	trial := newTrial(t, "--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lfu")
 	tag := trial.tags(1)[0]
 	script := "redis.call('SET',KEYS[1],'v') redis.call('RESTORE',KEYS[1],0,redis.call('DUMP',KEYS[1]),'REPLACE','FREQ',200)"
-	if _, err := trial.from.Client(t).Do(t.Context(), "EVAL", script, "1", tag); err != nil {
-		t.Fatal(err)
-	}
+	trial.from.Do(t, "EVAL", script, "1", tag)
 	if err := trial.move(); err != nil {
 		t.Fatal(err)
 	}
@@ -93,11 +89,7 @@ func TestRoundsThatDoNotShrinkReturnErrBusy(t *testing.T) {
 		})
 		return nil
 	}
-	var err error
-	if m, err = Open(t.Context(), cfg); err != nil {
-		t.Fatal(err)
-	}
-	defer m.Close()
+	m = mustOpen(t, cfg)
 	if _, err := c.Pipeline(t.Context(), writes...); err != nil {
 		t.Fatal(err)
 	}
@@ -113,9 +105,7 @@ func TestAllowExtendsTheCutoverBudget(t *testing.T) {
 	limits.Big = fence.Limits{Bytes: 1 << 20, Elements: 100}
 	m := trial.copied(func(cfg *Config) { cfg.Limits = func() Limits { return limits } })
 	tag := trial.tags(1)[0]
-	if _, err := trial.from.Client(t).Do(t.Context(), "EVAL", "redis.call('DEL',KEYS[1]) for i=1,1000 do redis.call('RPUSH',KEYS[1],string.rep('x',10000)) end", "1", tag); err != nil {
-		t.Fatal(err)
-	}
+	trial.from.Do(t, "EVAL", "redis.call('DEL',KEYS[1]) for i=1,1000 do redis.call('RPUSH',KEYS[1],string.rep('x',10000)) end", "1", tag)
 	resptest.WantError(t, m.Finish(t.Context(), time.Now().Add(resptest.Patience)), ErrLater)
 	m.Allow(32 << 20)
 	if err := m.Finish(t.Context(), time.Now().Add(resptest.Patience)); err != nil {

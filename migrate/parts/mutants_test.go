@@ -49,9 +49,7 @@ func recreationScenario(p *pair, mutate func(*Copy)) string {
 func (p *pair) scenario(mutate func(*Copy), event func()) string {
 	p.Helper()
 	c := p.copy()
-	if _, err := c.Round(p.Context(), p.Servers); err != nil {
-		p.Fatal(err)
-	}
+	p.round(c)
 	event()
 	p.sync()
 	mutate(c)

@@ -48,9 +48,7 @@ func TestConcurrentWritesReachTheCopy(t *testing.T) {
 			stop, written := p.write(strings.Split(kind.writes, "|"))
 			c := p.copy()
 			for i := 0; i < 5 || written.Load() < 100; i++ {
-				if _, err := c.Round(t.Context(), p.Servers); err != nil {
-					t.Fatal(err)
-				}
+				p.round(c)
 			}
 			stop()
 			p.finish(c)
@@ -77,9 +75,7 @@ func TestUnknownEffectRestartsTheCopy(t *testing.T) {
 			}
 			p := newPair(t, fill)
 			c := p.copy()
-			if _, err := c.Round(t.Context(), p.Servers); err != nil {
-				t.Fatal(err)
-			}
+			p.round(c)
 			p.do(p.From, strings.Fields(test.command)...)
 			p.sync()
 			_, err := c.Round(t.Context(), p.Servers)
@@ -102,9 +98,7 @@ func TestKeepsExpiries(t *testing.T) {
 		p.do(p.From, "HPEXPIREAT", "k", "9999999999999", "FIELDS", "1", "7")
 	}
 	c := p.copy()
-	if _, err := c.Round(t.Context(), p.Servers); err != nil {
-		t.Fatal(err)
-	}
+	p.round(c)
 	p.finish(c)
 	if r := p.do(p.To, "PTTL", "k"); r.Int < 1e12 {
 		t.Errorf("the key expires in %d ms", r.Int)
@@ -121,15 +115,11 @@ func TestFindsEviction(t *testing.T) {
 	t.Parallel()
 	p := newPair(t, kindsOfKeys[0].fill)
 	c := p.copy()
-	if _, err := c.Round(t.Context(), p.Servers); err != nil {
-		t.Fatal(err)
-	}
+	p.round(c)
 	p.do(p.To, "HDEL", "k", "f2")
 	p.do(p.From, "HSET", "k", "f1", "new")
 	p.sync()
-	if _, err := c.Round(t.Context(), p.Servers); err != nil {
-		t.Fatal(err)
-	}
+	p.round(c)
 	if err := c.Finish(t.Context(), p.Servers); !errors.Is(err, ErrAgain) {
 		t.Errorf("got %v", err)
 	}
@@ -188,15 +178,21 @@ func (p *pair) copy() *Copy {
 	return c
 }
 
+// round runs a round and returns the number of elements copied.
+func (p *pair) round(c *Copy) int {
+	p.Helper()
+	n, err := c.Round(p.Context(), p.Servers)
+	if err != nil {
+		p.Fatal(err)
+	}
+	return n
+}
+
 // finish copies the remaining changes and verifies the copy.
 func (p *pair) finish(c *Copy) {
 	p.Helper()
 	p.sync()
-	for n := 1; n > 0; {
-		var err error
-		if n, err = c.Round(p.Context(), p.Servers); err != nil {
-			p.Fatal(err)
-		}
+	for p.round(c) > 0 {
 	}
 	for range 2 { // the mover repeats Finish if other keys were written meanwhile
 		if err := c.Finish(p.Context(), p.Servers); err != nil {

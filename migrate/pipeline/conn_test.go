@@ -158,11 +158,7 @@ func FuzzWalker(f *testing.F) {
 func TestKeepAliveSparesAPartialRequest(t *testing.T) {
 	t.Parallel()
 	s := resptest.StartRedis(t)
-	c, err := Dial(t.Context(), resp.ClientOptions{Addr: s.Addr, Timeout: resptest.Patience})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
+	c := dial(t, s, resptest.Patience)
 	c.Begin("ECHO", 2)
 	c.Raw([]byte("$2\r\na"))
 	if err := c.Send(t.Context()); err != nil {

@@ -147,9 +147,7 @@ func TestOneDatabase(t *testing.T) {
 	s := resptest.StartRedis(t, "--databases", "1")
 	for range 2 {
 		f, l := follow(t, s)
-		if _, err := s.Client(t).Do(t.Context(), "SET", "k", "v"); err != nil {
-			t.Fatal(err)
-		}
+		s.Do(t, "SET", "k", "v")
 		if got := reached(t, s, f, l); !slices.Equal(got, []string{"0:k"}) {
 			t.Errorf("reported %q", got)
 		}
@@ -176,9 +174,7 @@ func TestKeepAliveAdaptsToReplTimeout(t *testing.T) {
 	if _, err := io.Copy(io.Discard, idle); err != nil { // blocks until the server disconnects it
 		t.Fatal(err)
 	}
-	if _, err := s.Client(t).Do(t.Context(), "SET", "k", "v"); err != nil {
-		t.Fatal(err)
-	}
+	s.Do(t, "SET", "k", "v")
 	if got := reached(t, s, f, l); !slices.Equal(got, []string{"0:k"}) {
 		t.Errorf("reported %q", got)
 	}
@@ -265,9 +261,7 @@ func TestDeniedPSYNCDiffersFromAnOutage(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 6, 0)
 	s := resptest.StartRedis(t)
-	if _, err := s.Client(t).Do(t.Context(), "ACL", "SETUSER", "hosted", "on", ">secret", "~*", "&*", "+@all", "-psync"); err != nil {
-		t.Fatal(err)
-	}
+	s.Do(t, "ACL", "SETUSER", "hosted", "on", ">secret", "~*", "&*", "+@all", "-psync")
 	hosted := resp.ClientOptions{Addr: s.Addr, User: "hosted", Password: "secret", Timeout: resptest.Patience}
 	if _, err := Open(t.Context(), hosted, func(Write) {}); !errors.Is(err, ErrRefused) {
 		t.Errorf("got %v", err)
