@@ -333,13 +333,7 @@ func TestEachElementIsDeliveredOnce(t *testing.T) {
 			t.Fatal(err)
 		}
 		if e == elements/3-1 || e == 2*elements/3-2 {
-			n.begin(topology.PromotionSwitchover)
-			n.waitAcked()
-			n.waitCaughtUp()
-			n.done()
-			n.direct(n.master, "REPLICAOF", "127.0.0.1", fmt.Sprint(n.replica.Port))
-			n.waitSynced(n.master)
-			n.master, n.replica = n.replica, n.master
+			n.swapRoles()
 		}
 	}
 	done := make(chan struct{})

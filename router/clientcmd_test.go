@@ -248,21 +248,5 @@ func TestClientKillUnderLoad(t *testing.T) {
 	if left := slices.Collect(maps.Keys(killer.clientList("ID", killer.id()))); len(left) != 1 {
 		t.Errorf("left: %q", left)
 	}
-	waitNothingInFlight(t, r)
-}
-
-func waitNothingInFlight(t *testing.T, r *Router) {
-	t.Helper()
-	resptest.WaitFor(t, "no server owes a reply", func() bool {
-		servers, err := r.gatherServers(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, s := range servers {
-			if s.Inflight > 0 {
-				return false
-			}
-		}
-		return true
-	})
+	waitServersIdle(t, r)
 }

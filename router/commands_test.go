@@ -131,22 +131,11 @@ func TestSettingsDisableCommands(t *testing.T) {
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{})
 	w := dialWire(t, r)
-	set := func(pairs ...string) {
-		t.Helper()
-		r.mu.Lock()
-		state := r.state
-		r.mu.Unlock()
-		r.SetState(withSettings(t, state, pairs...))
-		// Posted functions run in order, so this waits until the loops have adopted the table.
-		if err := r.eachLoop(t.Context(), func(*loop) {}); err != nil {
-			t.Fatal(err)
-		}
-	}
 	w.wantReply("+OK\r\n", "MSET", "a", "1", "b", "2", "c", "3")
 	if got := w.do("DUMP", "a"); got[0] != '$' {
 		t.Errorf("DUMP: got %q", got)
 	}
-	set("dump-restore", "no", "flush-commands", "no")
+	setting(t, r, "dump-restore", "no", "flush-commands", "no")
 	for _, args := range [][]string{{"DUMP", "a"}, {"RESTORE", "x", "0", "y"}} {
 		w.wantReply("-ERR DUMP and RESTORE are disabled, enable them with CODIS.CONFIG SET dump-restore yes\r\n", args...)
 	}
@@ -156,7 +145,7 @@ func TestSettingsDisableCommands(t *testing.T) {
 	w.wantReply(":3\r\n", "DBSIZE")
 	w.wantReply("+OK\r\n", "SELECT", "1")
 	w.wantReply("+OK\r\n", "MSET", "a", "1", "b", "2", "c", "3")
-	set("flush-commands", "yes")
+	setting(t, r, "flush-commands", "yes")
 	w.wantReply("+OK\r\n", "FLUSHDB")
 	w.wantReply(":0\r\n", "DBSIZE")
 	w.wantReply("+OK\r\n", "SELECT", "0")

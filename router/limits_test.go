@@ -41,10 +41,7 @@ func newLive(tb testing.TB, n int, cfg Config, settings ...string) *live {
 // set changes settings and waits until every loop has adopted them.
 func (v *live) set(settings ...string) {
 	v.tb.Helper()
-	for i := 0; i < len(settings); i += 2 {
-		v.state = apply(v.tb, v.state, topology.SettingSet{Name: settings[i], Value: settings[i+1]})
-	}
-	v.use(v.state)
+	v.use(withSettings(v.tb, v.state, settings...))
 }
 
 // use installs a state and waits until every loop has adopted it.

@@ -114,12 +114,7 @@ func (r *Router) ForgetAffinities(ctx context.Context) {
 
 func (r *Router) collectAffinities(ctx context.Context, query string) affinity.Record {
 	all := r.localAffinities(true)
-	if r.cfg.AskNodes == nil {
-		return all
-	}
-	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
-	defer cancel()
-	for reply := range r.cfg.AskNodes(ctx, query, "UNCHECKED") {
+	for reply := range queryPeers(ctx, r.cfg.AskNodes, query, "UNCHECKED") {
 		var one affinity.Record
 		if json.Unmarshal(reply, &one) == nil {
 			all = all.Merge(one)

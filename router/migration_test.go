@@ -1,7 +1,6 @@
 package router
 
 import (
-	"context"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -61,15 +60,7 @@ func TestL3HoldWaitsForRequestsInFlight(t *testing.T) {
 // waitInflight waits until the in-flight counts of all slots add up to want.
 func waitInflight(tb testing.TB, r *Router, want int32) {
 	tb.Helper()
-	resptest.WaitFor(tb, "requests in flight", func() bool {
-		var sum int32
-		_ = r.eachLoop(context.Background(), func(l *loop) {
-			for _, n := range l.inflight {
-				sum += n
-			}
-		})
-		return sum == want
-	})
+	resptest.WaitFor(tb, "requests in flight", func() bool { return inflightOf(r) == want })
 }
 
 // TestL3TimedOutRequestsAreInFlight checks that a timed-out write, which may still run, delays a pause until its connection is
@@ -246,11 +237,7 @@ func TestL3FormerProcessIsDrained(t *testing.T) {
 	w.send("INCR " + key + "\r\n")
 	waitInflight(t, first, 1)
 	// Start a second process of the same node while the first one's connection is open.
-	m := &mover{tb: t, servers: []*resptest.Server{server, other}, state: state,
-		moves: []topology.SlotMove{{Start: 0, End: 9, From: 1, To: 2}}}
-	m.r = newRouter(t, Config{NodeID: "n", Acked: m.acked.Store}, state)
-	m.apply(topology.JobCreate{Kind: topology.JobMigrate, Moves: m.moves})
-	m.job = m.state.Epoch
+	m := startMover(t, Config{NodeID: "n"}, state, []*resptest.Server{server, other})
 	m.waitAcked() // nothing is paused yet
 	m.hold()
 	m.wantUnacked("the server may run what the first process sent")

@@ -55,11 +55,7 @@ func (m *monitoring) run(ctx context.Context) {
 // poll sends a query to all nodes, including this one, and returns the replies that arrive in time.
 func (m *monitoring) poll(ctx context.Context, query string) (replies [][]byte) {
 	r := m.s.l.r
-	if r.cfg.PollNodes != nil {
-		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
-		defer cancel()
-		replies = slices.Collect(r.cfg.PollNodes(ctx, query, m.id))
-	}
+	replies = slices.Collect(queryPeers(ctx, r.cfg.PollNodes, query, m.id))
 	return append(replies, r.Answer([][]byte{[]byte(query), []byte(m.id)}))
 }
 

@@ -27,20 +27,18 @@ type mover struct {
 // newMover starts a router over two groups with a job that moves slots 0 to 9.
 func newMover(tb testing.TB, cfg Config, settings ...string) *mover {
 	tb.Helper()
-	return newMoverVia(tb, cfg, func(addr string) string { return addr }, settings...)
+	servers := []*resptest.Server{resptest.StartRedis(tb), resptest.StartRedis(tb)}
+	m := startMover(tb, cfg, withSettings(tb, newState(tb, servers[0].Addr, servers[1].Addr), settings...), servers)
+	waitInflight(tb, m.r, 0) // wait for the startup reaper
+	return m
 }
 
-// newMoverVia is like newMover, but via maps the address of group 2's server.
-func newMoverVia(tb testing.TB, cfg Config, via func(addr string) string, settings ...string) *mover {
+// startMover is like newMover for a given state and its servers.
+func startMover(tb testing.TB, cfg Config, state *topology.State, servers []*resptest.Server) *mover {
 	tb.Helper()
-	m := &mover{tb: tb, moves: []topology.SlotMove{{Start: 0, End: 9, From: 1, To: 2}}}
-	for range 2 {
-		m.servers = append(m.servers, resptest.StartRedis(tb))
-	}
+	m := &mover{tb: tb, state: state, servers: servers, moves: []topology.SlotMove{{Start: 0, End: 9, From: 1, To: 2}}}
 	cfg.Acked = m.acked.Store
-	m.state = withSettings(tb, newState(tb, m.servers[0].Addr, via(m.servers[1].Addr)), settings...)
-	m.r = newRouter(tb, cfg, m.state)
-	waitInflight(tb, m.r, 0) // wait for the startup reaper
+	m.r = newRouter(tb, cfg, state)
 	m.apply(topology.JobCreate{Kind: topology.JobMigrate, Moves: m.moves})
 	m.job = m.state.Epoch
 	return m

@@ -309,18 +309,24 @@ func TestF3ReplacedUnderItsAddress(t *testing.T) {
 	waitInflight(t, n.r, 0)
 }
 
+// swapRoles performs a switchover and makes the old master a replica.
+func (n *promoter) swapRoles() {
+	n.tb.Helper()
+	n.begin(topology.PromotionSwitchover)
+	n.waitAcked()
+	n.waitCaughtUp()
+	n.done()
+	n.direct(n.master, "REPLICAOF", "127.0.0.1", fmt.Sprint(n.replica.Port))
+	n.waitSynced(n.master)
+	n.master, n.replica = n.replica, n.master
+}
+
 // disturb repeats a switchover, a connection failure and a migration. It calls load before each and at the end.
 func (n *promoter) disturb(rounds int, load func()) {
 	n.tb.Helper()
 	for round := range rounds {
 		load()
-		n.begin(topology.PromotionSwitchover)
-		n.waitAcked()
-		n.waitCaughtUp()
-		n.done()
-		n.direct(n.master, "REPLICAOF", "127.0.0.1", fmt.Sprint(n.replica.Port))
-		n.waitSynced(n.master)
-		n.master, n.replica = n.replica, n.master
+		n.swapRoles()
 		load()
 		n.direct(n.other, "CLIENT", "KILL", "TYPE", "normal")
 		load()

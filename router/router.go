@@ -463,6 +463,17 @@ const (
 	queryTimeout = time.Second
 )
 
+// queryPeers yields the other nodes' replies that arrive within queryTimeout. ask is Config.AskNodes or Config.PollNodes.
+func queryPeers(ctx context.Context, ask func(context.Context, ...string) iter.Seq[[]byte], query ...string) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		if ask != nil {
+			ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+			defer cancel()
+			ask(ctx, query...)(yield)
+		}
+	}
+}
+
 // Answer handles a query from another node. It is safe for concurrent use.
 func (r *Router) Answer(query [][]byte) []byte {
 	switch {

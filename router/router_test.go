@@ -136,13 +136,9 @@ type wire struct {
 
 func dialWire(tb testing.TB, r *Router) *wire {
 	tb.Helper()
-	conn, err := net.Dial("tcp", r.Addr())
-	if err != nil {
-		tb.Fatal(err)
-	}
-	tb.Cleanup(func() { _ = conn.Close() })
-	_ = conn.SetDeadline(time.Now().Add(testTimeout))
-	return &wire{tb: tb, conn: conn, r: bufio.NewReaderSize(conn, 64<<10)}
+	w := dialAddr(tb, r.Addr())
+	_ = w.conn.SetDeadline(time.Now().Add(testTimeout))
+	return w
 }
 
 func (w *wire) send(bytes string) {

@@ -123,11 +123,7 @@ func TestL3PauseWaitsForFlushOfPreviousProcess(t *testing.T) {
 	target.Pause(t)
 	w.send("FLUSHALL\r\n")
 	waitInflight(t, first, 1)
-	m := &mover{tb: t, servers: []*resptest.Server{server, target}, state: state,
-		moves: []topology.SlotMove{{Start: 0, End: 9, From: 1, To: 2}}}
-	m.r = newRouter(t, Config{NodeID: "n", Acked: m.acked.Store}, state)
-	m.apply(topology.JobCreate{Kind: topology.JobMigrate, Moves: m.moves})
-	m.job = m.state.Epoch
+	m := startMover(t, Config{NodeID: "n"}, state, []*resptest.Server{server, target})
 	m.hold()
 	m.wantUnacked("a FLUSHALL is on its way")
 	target.Continue(t)
@@ -142,12 +138,8 @@ func TestL3TimedOutReadsDoNotDelayPause(t *testing.T) {
 	state = apply(t, state, topology.GroupAdd{ID: 1, Servers: []topology.Server{{Addr: master.Addr}, {Addr: replica.Addr}}})
 	state = apply(t, state, topology.GroupAdd{ID: 2, Servers: []topology.Server{{Addr: target.Addr}}})
 	state = apply(t, state, topology.SlotsAssign{Ranges: []topology.SlotRange{{Start: 0, End: topology.SlotCount - 1, Group: 1}}})
-	m := &mover{tb: t, servers: []*resptest.Server{master, target}, state: state,
-		moves: []topology.SlotMove{{Start: 0, End: 9, From: 1, To: 2}}}
-	m.r = newRouter(t, Config{Acked: m.acked.Store}, state)
+	m := startMover(t, Config{}, state, []*resptest.Server{master, target})
 	m.r.SetHealth(map[string]Health{master.Addr: {Usable: true}, replica.Addr: {Usable: true}})
-	m.apply(topology.JobCreate{Kind: topology.JobMigrate, Moves: m.moves})
-	m.job = m.state.Epoch
 	key := m.keys(1, "k")[0]
 	w := dialWire(t, m.r)
 	w.wantReply("+OK\r\n", "READONLY")
@@ -172,10 +164,7 @@ func TestL3TimedOutFlushDelaysOnlyItsServer(t *testing.T) {
 			t.Parallel()
 			servers := []*resptest.Server{resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)}
 			state := newState(t, servers[0].Addr, servers[1].Addr, servers[2].Addr)
-			m := &mover{tb: t, servers: servers, state: state, moves: []topology.SlotMove{{Start: 0, End: 9, From: 1, To: 2}}}
-			m.r = newRouter(t, Config{Acked: m.acked.Store}, state)
-			m.apply(topology.JobCreate{Kind: topology.JobMigrate, Moves: m.moves})
-			m.job = m.state.Epoch
+			m := startMover(t, Config{}, state, servers)
 			w := dialWire(t, m.r)
 			w.wantReply(":0\r\n", "DBSIZE")
 			m.waitAcked()

@@ -71,9 +71,7 @@ func (sl *scriptLoader) share(s *session, cmd *command.Command, args [][]byte, f
 func (sl *scriptLoader) queryNodes(use func(reply []byte) (enough bool), then func(), query ...string) {
 	l := sl.l
 	l.r.spawn(func(ctx context.Context) {
-		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
-		defer cancel()
-		for reply := range l.r.cfg.AskNodes(ctx, query...) {
+		for reply := range queryPeers(ctx, l.r.cfg.AskNodes, query...) {
 			if use(reply) {
 				break
 			}

@@ -3,14 +3,11 @@ package router
 import (
 	"context"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/redis/go-redis/v9"
-
-	"codis/raftstore/topology"
 )
 
 // setting applies alternating setting names and values, and waits until every loop has adopted them.
@@ -19,10 +16,7 @@ func setting(t *testing.T, r *Router, pairs ...string) {
 	r.mu.Lock()
 	next := r.state
 	r.mu.Unlock()
-	for pair := range slices.Chunk(pairs, 2) {
-		next = apply(t, next, topology.SettingSet{Name: pair[0], Value: pair[1]})
-	}
-	r.SetState(next)
+	r.SetState(withSettings(t, next, pairs...))
 	if err := r.eachLoop(t.Context(), func(*loop) {}); err != nil {
 		t.Fatal(err)
 	}

@@ -3,7 +3,6 @@ package router
 import (
 	"errors"
 	"fmt"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -168,13 +167,7 @@ func TestTransfersSurviveSwitchovers(t *testing.T) {
 	for range 4 {
 		p, w := plain.Load(), watched.Load()
 		resptest.WaitFor(t, "some transfers of both kinds", func() bool { return plain.Load() > p+20 && watched.Load() > w+20 })
-		n.begin(topology.PromotionSwitchover)
-		n.waitAcked()
-		n.waitCaughtUp()
-		n.done()
-		n.direct(n.master, "REPLICAOF", "127.0.0.1", strconv.Itoa(n.replica.Port))
-		n.waitSynced(n.master)
-		n.master, n.replica = n.replica, n.master
+		n.swapRoles()
 	}
 	close(stop)
 	wg.Wait()

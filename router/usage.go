@@ -65,14 +65,10 @@ type CacheUse struct {
 // Usage returns the usage of all reachable nodes.
 func (r *Router) Usage(ctx context.Context) Usage {
 	all := r.usage(ctx)
-	if r.cfg.AskNodes != nil {
-		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
-		defer cancel()
-		for reply := range r.cfg.AskNodes(ctx, queryUsage) {
-			var one Usage
-			if json.Unmarshal(reply, &one) == nil { // older nodes return an empty reply
-				all.add(one)
-			}
+	for reply := range queryPeers(ctx, r.cfg.AskNodes, queryUsage) {
+		var one Usage
+		if json.Unmarshal(reply, &one) == nil { // older nodes return an empty reply
+			all.add(one)
 		}
 	}
 	all.sort()
