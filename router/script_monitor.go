@@ -21,11 +21,13 @@ const (
 	// monitorDelay limits how long a call waits for MONITOR to start, and monitorTimeout how long that runs.
 	monitorDelay   = 250 * time.Millisecond
 	monitorTimeout = 2 * time.Second
+	// monitorGrace is how long a heavy call waits for other monitors before it aborts them.
+	monitorGrace = 20 * time.Millisecond
 	// monitorCloseDelay is the time allowed for a server to notice that a monitor was aborted.
 	monitorCloseDelay = 2 * time.Millisecond
 	// quickCall is the maximum round trip of a call that is safe to monitor. After a call slower than slowCall, the function is not
 	// sampled for slowBackoff.
-	quickCall   = int64(20 * time.Millisecond)
+	quickCall   = int64(5 * time.Millisecond)
 	slowCall    = int64(250 * time.Millisecond)
 	slowBackoff = int64(time.Minute)
 	// maxMonitoredBytes bounds the arguments of a sampled call.
@@ -63,13 +65,13 @@ func (m *functionMonitors) add(cancel context.CancelFunc) (remove func()) {
 	}
 }
 
-// wait returns when the current monitors have stopped. It aborts those that take longer than a quick call.
+// wait returns when the current monitors have stopped. It aborts those that are still running after monitorGrace.
 func (m *functionMonitors) wait() {
 	m.mu.Lock()
 	cancels := maps.Clone(m.cancels)
 	m.mu.Unlock()
 	for stopped, cancel := range cancels {
-		abort := time.AfterFunc(time.Duration(quickCall), cancel)
+		abort := time.AfterFunc(monitorGrace, cancel)
 		<-stopped
 		abort.Stop()
 	}
