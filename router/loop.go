@@ -249,6 +249,7 @@ func (l *loop) adopt(t *routing.Table) {
 		}
 	}
 	l.pool.LimitFree(t.Limits.NodeMemory / 8 / int64(max(len(l.r.loops), 1)))
+	l.poll.SetLowLatency(len(t.Mixed) > 0) // a migration keeps other goroutines busy
 	l.slowerThan = t.Limits.SlowerThan
 	if first && l.index == 0 {
 		l.unsettleFormer()

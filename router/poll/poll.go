@@ -78,6 +78,8 @@ type Loop struct {
 	spare []func()
 	awake atomic.Bool
 	stop  bool
+
+	lowLatency bool // see SetLowLatency
 }
 
 // New returns a loop. Call Run to start it.
@@ -92,7 +94,7 @@ func New(rounds Rounds) (*Loop, error) {
 // Run handles events until Stop. It closes every connection before it returns.
 func (l *Loop) Run() error {
 	for !l.stop {
-		n, err := l.poller.wait(l.events)
+		n, err := l.poller.wait(l.events, l.lowLatency)
 		if err != nil {
 			l.end()
 			return fmt.Errorf("wait for events: %w", err)
@@ -107,6 +109,10 @@ func (l *Loop) Run() error {
 	l.end()
 	return nil
 }
+
+// SetLowLatency makes the loop wait in the kernel even under light load. That costs CPU, but other busy goroutines can delay a
+// loop that is parked in Go's netpoller. It must be called on the loop's goroutine.
+func (l *Loop) SetLowLatency(on bool) { l.lowLatency = on }
 
 // Stop makes Run return after this round.
 func (l *Loop) Stop() {

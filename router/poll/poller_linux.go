@@ -72,9 +72,9 @@ const (
 //
 // A busy loop blocks in epoll_wait, which takes the fewest system calls. Otherwise it parks in Go's netpoller: every return
 // from a long system call wakes the runtime's sysmon thread, which then polls every 20 µs and costs more than the requests.
-func (p *poller) wait(events []event) (int, error) {
+func (p *poller) wait(events []event, lowLatency bool) (int, error) {
 	if elapsed := time.Since(p.windowStart); elapsed >= loadWindow {
-		if elapsed < time.Duration(p.windowEvents)*busyGap {
+		if lowLatency || elapsed < time.Duration(p.windowEvents)*busyGap {
 			p.stopParking()
 		} else if p.parked == nil {
 			p.startParking(events)
