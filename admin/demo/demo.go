@@ -24,26 +24,23 @@ import (
 // ErrInvalid is returned, wrapped, when options are invalid or do not fit the directory.
 var ErrInvalid = errors.New("invalid options")
 
-// Options are the options of a demo.
+// Options configures a demo.
 type Options struct {
 	Shape
-	// Dir keeps data and logs; empty means a temporary directory that is removed
-	// at the end.
+	// Dir holds data and logs. If empty, a temporary directory is used and removed on exit.
 	Dir string
 	// RedisServer and Codis are the programs to start. RedisServer defaults to redis-server, then valkey-server.
 	RedisServer, Codis string
-	// Out gets the messages for people.
+	// Out receives messages for the user.
 	Out io.Writer
 }
 
-// startTimeout bounds the time until the cluster serves. It is long because the servers
-// may have to load much data from an earlier run.
+// startTimeout is long because the servers may have to load data from an earlier run.
 const startTimeout = 2 * time.Minute
 
-// stopTimeout bounds the graceful stop. Processes that still run after that are killed.
+// stopTimeout bounds the graceful shutdown. Processes that are still running are then killed.
 const stopTimeout = 30 * time.Second
 
-// demo is one run.
 type demo struct {
 	Options
 	layout    layout
@@ -56,8 +53,8 @@ type demo struct {
 	stopping bool
 }
 
-// Run starts the cluster and prints a line that begins with "ready" to Out. It returns
-// when ctx has ended and everything that it started has stopped.
+// Run starts the cluster and prints a line beginning with "ready" to Out. It returns after ctx is done and everything it started
+// has stopped.
 func Run(ctx context.Context, o Options) (err error) {
 	d := &demo{Options: o, ports: holder{}}
 	defer d.ports.releaseAll()
@@ -77,7 +74,7 @@ func Run(ctx context.Context, o Options) (err error) {
 	}
 	if err != nil {
 		if ctx.Err() != nil {
-			return nil // an interrupt during the start is no error
+			return nil // an interrupt during startup is not an error
 		}
 		return err
 	}
@@ -85,8 +82,7 @@ func Run(ctx context.Context, o Options) (err error) {
 	return nil
 }
 
-// prepare checks the options, finds the programs, and prepares the directory and the
-// ports.
+// prepare validates the options, finds the server binary, creates the directory and reserves the ports.
 func (d *demo) prepare() error {
 	if err := d.Shape.validate(); err != nil {
 		return err
@@ -113,7 +109,7 @@ func (d *demo) prepare() error {
 		var notes []string
 		d.layout, notes, err = d.plan()
 		for _, n := range notes {
-			d.say("%s", n)
+			d.printf("%s", n)
 		}
 	}
 	if err != nil && d.temporary {
@@ -122,10 +118,9 @@ func (d *demo) prepare() error {
 	return err
 }
 
-// plan returns the layout of an earlier run in the directory. If there is none, it makes
-// a new one and records it.
+// plan loads the layout of an earlier run from the directory, or creates and saves a new one.
 func (d *demo) plan() (layout, []string, error) {
-	l, found, err := recall(d.Dir)
+	l, found, err := loadLayout(d.Dir)
 	if err != nil {
 		return layout{}, nil, err
 	}
@@ -136,7 +131,7 @@ func (d *demo) plan() (layout, []string, error) {
 	if err != nil {
 		return layout{}, nil, err
 	}
-	return l, notes, l.record(d.Dir)
+	return l, notes, l.save(d.Dir)
 }
 
 func (d *demo) logDir() string { return filepath.Join(d.Dir, "logs") }
@@ -146,7 +141,7 @@ func (d *demo) stop() error {
 	d.mu.Lock()
 	d.stopping = true
 	d.mu.Unlock()
-	d.say("stopping")
+	d.printf("stopping")
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
 	d.children.Close(ctx)
@@ -154,32 +149,31 @@ func (d *demo) stop() error {
 		return err
 	}
 	if !d.temporary {
-		d.say("stopped; to restart with the same data, run: codis demo --dir %s", d.Dir)
+		d.printf("stopped; to restart with the same data, run: codis demo --dir %s", d.Dir)
 		return nil
 	}
-	d.say("stopped")
+	d.printf("stopped")
 	return nil
 }
 
-// ended reports a child that ended by itself. The demo goes on, since people may kill one
-// to see what happens. A goroutine of the child group calls it.
-func (d *demo) ended(p *child.Process) {
+// onExit reports an unexpected exit. The demo keeps running, because users may kill a node to see what happens.
+func (d *demo) onExit(p *child.Process) {
 	d.mu.Lock()
 	stopping := d.stopping
 	d.mu.Unlock()
 	if !stopping {
-		d.say("%s", p.Death())
+		d.printf("%s", p.Death())
 	}
 }
 
-// say prints a message for people. Messages of several goroutines do not mix.
-func (d *demo) say(format string, args ...any) {
+// printf prints a message for the user. It is safe for concurrent use.
+func (d *demo) printf(format string, args ...any) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	fmt.Fprintln(d.Out, strings.TrimRight(fmt.Sprintf(format, args...), "\n"))
 }
 
-// guide prints what runs where and what to try.
+// guide prints the addresses and some commands to try.
 func (d *demo) guide(ctx context.Context) error {
 	var groups []admin.Group
 	if err := Query(ctx, d.layout.Nodes[0].Addr, &groups, "CODIS.GROUPS"); err != nil {
@@ -216,7 +210,7 @@ func (d *demo) guide(ctx context.Context) error {
 	if d.layout.managed() {
 		fmt.Fprintf(&b, "  %s scale --groups %d --addr %s\n", d.Codis, len(groups)+1, first.Addr)
 	}
-	d.say("%s", b.String())
+	d.printf("%s", b.String())
 	return nil
 }
 
@@ -264,15 +258,14 @@ func action(c *cli.Context) error {
 	return Run(c.Context, o)
 }
 
-// shapeOf returns the Shape that the flags ask for. Flags that were not given keep their
-// values from the last run in this directory.
+// shapeOf returns the Shape selected by the flags. Omitted flags keep their values from the last run in this directory.
 func shapeOf(c *cli.Context) (Shape, error) {
 	s := Shape{Port: c.Int("port"), Nodes: c.Int("nodes"), Groups: c.Int("groups"), Replicas: c.Int("replicas")}
 	dir := c.String("dir")
 	if dir == "" {
 		return s, nil
 	}
-	old, found, err := recall(dir)
+	old, found, err := loadLayout(dir)
 	if err != nil || !found {
 		return s, err
 	}

@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-// The whole of Run needs the codis binary: the tests of admin/node run it.
+// A complete Run needs the codis binary, so admin/node tests it.
 
-func TestRunRefuses(t *testing.T) {
+func TestRunRejectsInvalidOptions(t *testing.T) {
 	tests := []struct {
 		name   string
 		change func(*Options)
@@ -43,7 +43,7 @@ func TestRunStopsWhatItStarted(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "node n1") {
 		t.Fatalf("got %v, want an error that names the node", err)
 	}
-	l, _, err := recall(dir)
+	l, _, err := loadLayout(dir)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,8 +8,8 @@ import (
 	"codis/admin/demo/child"
 )
 
-// startExternal starts a server that no node can manage: that of a directory from an earlier release,
-// or of a shape with too few nodes. The cluster saves the server's role in its config file.
+// startExternal starts an unmanaged server, for a directory from an earlier release or a shape with too few nodes. The cluster
+// saves the server's role in its config file.
 func (d *demo) startExternal(ctx context.Context, addr string) error {
 	dir := filepath.Join(d.Dir, "redis-"+portOf(addr))
 	if err := os.MkdirAll(dir, 0o700); err != nil {

@@ -11,14 +11,13 @@ import (
 	"codis/router/resp"
 )
 
-// Group is a group to be made, with the addresses of its servers, the master first.
+// Group describes a group to create. Its first server is the master.
 type Group struct {
 	ID      int      `json:"id"`
 	Servers []string `json:"servers"`
 }
 
-// Form makes groups, and spreads the unassigned slots over them, through the node at
-// addr. It leaves what exists as it is, so it can be called again.
+// Form creates the groups through the node at addr and distributes the unassigned slots among them. It is idempotent.
 func Form(ctx context.Context, addr string, groups []Group) error {
 	for _, g := range groups {
 		args := append([]string{"CODIS.GROUP", "ADD", strconv.Itoa(g.ID)}, g.Servers...)
@@ -36,13 +35,13 @@ func Form(ctx context.Context, addr string, groups []Group) error {
 	return nil
 }
 
-// change sends a command that needs a founded cluster and a leader, and waits for both.
+// change waits for the cluster to bootstrap and elect a leader, and then sends a command.
 func change(ctx context.Context, addr string, args ...string) error {
-	if err := poll(ctx, "the cluster to bootstrap", func(ctx context.Context) error { return begun(ctx, addr) }); err != nil {
+	if err := poll(ctx, "the cluster to bootstrap", func(ctx context.Context) error { return checkBootstrapped(ctx, addr) }); err != nil {
 		return err
 	}
 	return poll(ctx, "a leader", func(context.Context) error {
-		err := ask(ctx, addr, args...) // not bounded by poll: a new replica may copy its master's data first
+		err := send(ctx, addr, args...) // no per-attempt timeout: a new replica may need a full sync first
 		if err != nil && !hasCode(err, "NOLEADER") {
 			return final(err)
 		}
@@ -50,9 +49,8 @@ func change(ctx context.Context, addr string, args ...string) error {
 	})
 }
 
-// begun returns an error until the node knows the ID of its cluster, which the first
-// leader sets shortly after its election.
-func begun(ctx context.Context, addr string) error {
+// checkBootstrapped fails until the node knows the cluster ID, which the first leader sets shortly after its election.
+func checkBootstrapped(ctx context.Context, addr string) error {
 	c, err := resp.Dial(ctx, resp.ClientOptions{Addr: addr})
 	if err != nil {
 		return err
@@ -70,7 +68,7 @@ func hasCode(err error, code string) bool {
 	return errors.As(err, &refusal) && refusal.Code == code
 }
 
-// slotsServed counts the slots whose phase is serving in a node's table.
+// slotsServed counts the slots in the serving phase.
 func slotsServed(ctx context.Context, addr string) (int, error) {
 	c, err := resp.Dial(ctx, resp.ClientOptions{Addr: addr})
 	if err != nil {
@@ -90,8 +88,7 @@ func slotsServed(ctx context.Context, addr string) (int, error) {
 	return served, nil
 }
 
-// WaitVoters waits until the nodes are voters, or as many of them as can be. Before that,
-// the loss of one may stop the cluster.
+// WaitVoters waits until the nodes have become voters, up to the maximum number. Until then, losing one node may stop the cluster.
 func WaitVoters(ctx context.Context, nodes []string) error {
 	want := min(len(nodes), topology.MaxVoters)
 	return poll(ctx, "the nodes to become voters", func(ctx context.Context) error {
@@ -119,7 +116,7 @@ func WaitVoters(ctx context.Context, nodes []string) error {
 	})
 }
 
-// WaitServed waits until every node answers for one key of each slot.
+// WaitServed waits until every node serves every slot.
 func WaitServed(ctx context.Context, nodes []string) error {
 	keys := keyOfEachSlot()
 	for _, addr := range nodes {
@@ -133,7 +130,7 @@ func WaitServed(ctx context.Context, nodes []string) error {
 	return nil
 }
 
-// serves asks a node for one key of each slot. It changes nothing.
+// serves reads one key in each slot through a node.
 func serves(ctx context.Context, addr string, keys []string) error {
 	c, err := resp.Dial(ctx, resp.ClientOptions{Addr: addr})
 	if err != nil {
@@ -156,7 +153,6 @@ func serves(ctx context.Context, addr string, keys []string) error {
 	return nil
 }
 
-// keyOfEachSlot finds a key for every slot.
 func keyOfEachSlot() []string {
 	keys := make([]string, topology.SlotCount)
 	for i, found := 0, 0; found < len(keys); i++ {
@@ -169,19 +165,18 @@ func keyOfEachSlot() []string {
 	return keys
 }
 
-// finalError wraps an error that ends poll at once.
+// finalError wraps an error that poll must not retry.
 type finalError struct{ error }
 
 func (e finalError) Unwrap() error { return e.error }
 
 func final(err error) error { return finalError{err} }
 
-// poll calls try until it succeeds or returns a final error, or ctx ends. It has to poll,
-// since it waits for things that happen in other processes.
+// poll calls try until it succeeds, returns a final error, or ctx is done.
 func poll(ctx context.Context, what string, try func(context.Context) error) error {
-	const pause, patience = 25 * time.Millisecond, 10 * time.Second
+	const pause, attemptTimeout = 25 * time.Millisecond, 10 * time.Second
 	for {
-		once, cancel := context.WithTimeout(ctx, patience)
+		once, cancel := context.WithTimeout(ctx, attemptTimeout)
 		err := try(once)
 		cancel()
 		var last finalError

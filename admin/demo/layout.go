@@ -11,21 +11,20 @@ import (
 	"strconv"
 )
 
-// Shape says how many processes there are and where their ports begin.
+// Shape is the size and base port of a demo cluster.
 type Shape struct {
-	// Port is the first node's client port. Redis-servers begin at Port + 100.
+	// Port is the first node's client port. Redis servers start at Port + 100.
 	Port int `json:"port"`
-	// Nodes and Groups are how many there are of them. Replicas is how many replicas each
-	// group has.
+	// Replicas is per group.
 	Nodes    int `json:"nodes"`
 	Groups   int `json:"groups"`
 	Replicas int `json:"replicas"`
 }
 
-// DefaultShape is three nodes and two groups of a master and a replica.
+// DefaultShape returns three nodes and two groups with one replica each.
 func DefaultShape() Shape { return Shape{Port: 19000, Nodes: 3, Groups: 2, Replicas: 1} }
 
-// Distances of ports from a node's client port.
+// Offsets from a node's client port.
 const (
 	serverOffset = 100
 	peerOffset   = 10000
@@ -67,8 +66,7 @@ func (s Shape) validate() error {
 	return nil
 }
 
-// layout lists every process with its addresses. It is recorded in the directory, since
-// the replicated table also records them.
+// layout lists the addresses of all processes. It is saved in the directory, because the replicated state refers to them.
 type layout struct {
 	Shape Shape  `json:"shape"`
 	Nodes []node `json:"nodes"`
@@ -86,8 +84,7 @@ type node struct {
 
 func (l layout) managed() bool { return l.ServerPort != 0 }
 
-// newLayout gives each process its port, or a free one next to it if that is busy. The
-// notes say where that was so.
+// newLayout assigns each process its default port or, if that is busy, the next free one. The notes report the substitutions.
 func newLayout(s Shape, free func(port int) bool) (layout, []string, error) {
 	p := newPicker(free)
 	// The picker keeps pointers into both slices, so they must not grow.
@@ -128,8 +125,8 @@ func (l layout) all() []string {
 	return list
 }
 
-// fits returns an error if a recorded layout can't be used: the options differ, or a port
-// is taken by another program. Ports can't change, since the replicated table has them.
+// fits checks that a saved layout matches the options and that its ports are free. Other ports would not match the replicated
+// state.
 func (l layout) fits(s Shape, dir string, free func(port int) bool) error {
 	if l.Shape != s {
 		return fmt.Errorf("%w: the demo in %s was created with --port %d --nodes %d --groups %d --replicas %d: omit these flags or use another --dir",
@@ -153,7 +150,7 @@ func portInUse(port int, dir string) error {
 
 func layoutPath(dir string) string { return filepath.Join(dir, "demo.json") }
 
-func (l layout) record(dir string) error {
+func (l layout) save(dir string) error {
 	text, err := json.MarshalIndent(l, "", "  ")
 	if err != nil {
 		return err
@@ -161,7 +158,7 @@ func (l layout) record(dir string) error {
 	return os.WriteFile(layoutPath(dir), append(text, '\n'), 0o600)
 }
 
-func recall(dir string) (l layout, found bool, err error) {
+func loadLayout(dir string) (l layout, found bool, err error) {
 	text, err := os.ReadFile(layoutPath(dir))
 	if errors.Is(err, fs.ErrNotExist) {
 		return layout{}, false, nil
@@ -179,58 +176,58 @@ func recall(dir string) (l layout, found bool, err error) {
 }
 
 func portOf(addr string) string {
-	_, port, _ := net.SplitHostPort(addr) // we made the address
+	_, port, _ := net.SplitHostPort(addr) // generated addresses are valid
 	return port
 }
 
-// picker gives ports to processes. Each gets the port that it wants, if that is free.
-// After that, the others get the next free ports that nobody wants.
+// picker assigns ports. It first grants the requested ports that are free, and then gives the remaining requests the next free
+// ones.
 type picker struct {
-	free   func(port int) bool
-	taken  map[int]bool // wanted or given
-	wishes []wish
+	free     func(port int) bool
+	taken    map[int]bool // requested or assigned
+	requests []portRequest
 }
 
-type wish struct {
-	port int
-	who  string
-	to   *string
+type portRequest struct {
+	port  int
+	owner string
+	to    *string
 }
 
 func newPicker(free func(int) bool) *picker {
 	return &picker{free: free, taken: map[int]bool{}}
 }
 
-func (p *picker) want(port int, who string, to *string) {
-	p.wishes = append(p.wishes, wish{port: port, who: who, to: to})
+func (p *picker) want(port int, owner string, to *string) {
+	p.requests = append(p.requests, portRequest{port: port, owner: owner, to: to})
 }
 
 // pick fills in all addresses. The notes name the ports that were busy.
 func (p *picker) pick() (notes []string, err error) {
-	var unlucky []wish
-	for _, w := range p.wishes {
+	var displaced []portRequest
+	for _, w := range p.requests {
 		if p.taken[w.port] || !p.free(w.port) {
-			unlucky = append(unlucky, w)
+			displaced = append(displaced, w)
 		} else {
 			*w.to = loopback(w.port)
 		}
 		p.taken[w.port] = true
 	}
-	for _, w := range unlucky {
+	for _, w := range displaced {
 		port := w.port
 		for p.taken[port] || !p.free(port) {
 			if port++; port > 65535 {
-				return nil, fmt.Errorf("no free port at or above %d for %s: choose another --port", w.port, w.who)
+				return nil, fmt.Errorf("no free port at or above %d for %s: choose another --port", w.port, w.owner)
 			}
 		}
 		p.taken[port] = true
 		*w.to = loopback(port)
-		notes = append(notes, fmt.Sprintf("port %d is in use: %s gets port %d", w.port, w.who, port))
+		notes = append(notes, fmt.Sprintf("port %d is in use: %s gets port %d", w.port, w.owner, port))
 	}
 	return notes, nil
 }
 
-// block returns the first of enough consecutive free ports for the managed servers.
+// block returns the start of a run of free ports that is long enough for the managed servers.
 func (p *picker) block(s Shape) (int, error) {
 	first := s.Port + serverOffset
 	for port := first; port <= 65535; port++ {
@@ -245,12 +242,11 @@ func (p *picker) block(s Shape) (int, error) {
 
 func loopback(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }
 
-// holder reserves ports, by listening on them, until their processes start. That may take
-// seconds, and the kernel could give the ports to outgoing connections meanwhile: those
-// for HTTP are in the range for that.
+// holder reserves ports by listening on them until their processes start, which can take seconds. The HTTP ports are in the
+// ephemeral range, so the kernel could otherwise give them to outgoing connections.
 type holder map[int]net.Listener
 
-// take says whether a port is free, and reserves it if so.
+// take reserves a port, and reports whether it was available.
 func (h holder) take(port int) bool {
 	if h[port] != nil {
 		return true

@@ -77,19 +77,19 @@ func TestShapeValidate(t *testing.T) {
 	}
 }
 
-func TestRecall(t *testing.T) {
+func TestLoadLayout(t *testing.T) {
 	dir := t.TempDir()
-	if _, found, err := recall(dir); found || err != nil {
+	if _, found, err := loadLayout(dir); found || err != nil {
 		t.Fatalf("empty directory: got %v, %v", found, err)
 	}
 	l, _, err := newLayout(Shape{Port: 7390, Nodes: 1, Groups: 1}, allFree)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := l.record(dir); err != nil {
+	if err := l.save(dir); err != nil {
 		t.Fatal(err)
 	}
-	got, found, err := recall(dir)
+	got, found, err := loadLayout(dir)
 	if err != nil || !found || !reflect.DeepEqual(got, l) {
 		t.Fatalf("got %+v, %v, %v, want %+v", got, found, err, l)
 	}

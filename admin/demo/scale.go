@@ -11,7 +11,7 @@ import (
 	"codis/router/resp"
 )
 
-// Scale has a cluster of s.Nodes nodes create managed groups, and waits until their replicas are in sync.
+// Scale creates managed groups in a cluster of s.Nodes nodes, and waits until their replicas are in sync.
 func Scale(ctx context.Context, addr string, s Shape) error {
 	if err := poll(ctx, "the nodes to accept the layout", func(ctx context.Context) error {
 		var f admin.Fleet
@@ -21,7 +21,7 @@ func Scale(ctx context.Context, addr string, s Shape) error {
 		if up := slices.DeleteFunc(f.Machines, func(m admin.Machine) bool { return !m.Up }); len(up) < s.Nodes {
 			return fmt.Errorf("%d of %d nodes have reported", len(up), s.Nodes)
 		}
-		return ask(ctx, addr, "CODIS.SCALE", "GROUPS", strconv.Itoa(s.Groups), "REPLICAS", strconv.Itoa(s.Replicas))
+		return send(ctx, addr, "CODIS.SCALE", "GROUPS", strconv.Itoa(s.Groups), "REPLICAS", strconv.Itoa(s.Replicas))
 	}); err != nil {
 		return err
 	}

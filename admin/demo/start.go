@@ -90,11 +90,11 @@ func (d *demo) startNode(ctx context.Context, i int) error {
 	return d.launch(ctx, n.Addr, child.Spec{Name: "node " + n.ID, Path: d.Codis, Args: args})
 }
 
-// launch starts a process and waits until it answers at addr.
+// launch starts a process and waits until it responds at addr.
 func (d *demo) launch(ctx context.Context, addr string, s child.Spec) error {
 	s.Log = filepath.Join(d.logDir(), strings.ReplaceAll(s.Name, " ", "-")+".log")
 	s.Env = environment()
-	s.OnEnd = d.ended
+	s.OnEnd = d.onExit
 	p, err := d.children.Start(s)
 	if err != nil {
 		return err
@@ -105,19 +105,17 @@ func (d *demo) launch(ctx context.Context, addr string, s child.Spec) error {
 			return final(fmt.Errorf("%s did not start", p.Name()))
 		default:
 		}
-		return ask(ctx, addr, "PING")
+		return send(ctx, addr, "PING")
 	})
 }
 
-// environment returns this process's environment without the variables that would
-// configure the nodes.
+// environment returns this process's environment without the variables that would configure the nodes.
 func environment() []string {
 	return slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "CODIS_") })
 }
 
-// ask sends one command on a connection of its own. A server that is still loading its
-// data answers with an error, so callers ask again.
-func ask(ctx context.Context, addr string, args ...string) error {
+// send runs one command on a new connection.
+func send(ctx context.Context, addr string, args ...string) error {
 	c, err := resp.Dial(ctx, resp.ClientOptions{Addr: addr})
 	if err != nil {
 		return err

@@ -2,9 +2,8 @@ package child
 
 import "syscall"
 
-// attributes returns attributes that put a child into a process group of its own. So
-// Ctrl-C in the terminal reaches only the parent, which stops its children in order. The
-// kernel also kills the child if the parent ends without having stopped it.
+// attributes gives a child its own process group, so that Ctrl-C reaches only the parent, which stops its children in order. The
+// kernel also kills the child if the parent dies.
 func attributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }

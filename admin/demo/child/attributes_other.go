@@ -4,9 +4,8 @@ package child
 
 import "syscall"
 
-// attributes returns attributes that put a child into a process group of its own. So
-// Ctrl-C in the terminal reaches only the parent, which stops its children in order. Only
-// Linux can also kill the child when the parent ends.
+// attributes gives a child its own process group, so that Ctrl-C reaches only the parent, which stops its children in order. Only
+// Linux can also kill the child when the parent dies.
 func attributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true}
 }

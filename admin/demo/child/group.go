@@ -1,7 +1,5 @@
-// Package child starts programs that do not outlive this process. It stops them by
-// process ID, the last one first. On Linux the kernel also kills them when this process
-// ends, however that happens. The package knows nothing of what the programs do. The demo
-// and the benchmark call it.
+// Package child runs child processes and stops them by PID, in reverse order. On Linux the kernel also kills them if this process
+// dies.
 package child
 
 import (
@@ -14,35 +12,34 @@ import (
 	"sync"
 )
 
-// ErrClosed is returned when a program is started in a Group that was closed.
+// ErrClosed is returned by Start after Close.
 var ErrClosed = errors.New("the group of child processes is closed")
 
-// Spec says what to start.
+// Spec describes a process to start.
 type Spec struct {
-	// Name is what messages call the process, for example "node n1".
+	// Name identifies the process in messages, for example "node n1".
 	Name string
 	// Path is the program. A name without a slash is looked up in PATH.
 	Path string
 	Args []string
-	// Dir is the working directory; empty means this process's own.
+	// Dir is the working directory. If empty, it is inherited.
 	Dir string
-	// Env is the environment, as KEY=value; nil means this process's own.
+	// Env is the environment, as KEY=value. If nil, it is inherited.
 	Env []string
 	// Log is the file to which standard output and standard error are appended.
 	Log string
-	// OnEnd, when set, is called when the process has ended, on a goroutine of
-	// the Group; Close waits for it.
+	// OnEnd, if set, is called on one of the Group's goroutines after the process exits. Close waits for it.
 	OnEnd func(*Process)
 }
 
-// Group owns child processes and the operating system thread that starts them.
+// Group owns child processes and the OS thread that starts them.
 type Group struct {
 	requests chan startRequest
 	closed   chan struct{}
 	wg       sync.WaitGroup
 
 	mu        sync.Mutex
-	processes []*Process // in the order in which they were started
+	processes []*Process // in start order
 	closing   bool
 }
 
@@ -51,7 +48,7 @@ type startRequest struct {
 	reply chan error
 }
 
-// NewGroup returns an empty Group. Close must be called.
+// NewGroup returns an empty Group. The caller must close it.
 func NewGroup() *Group {
 	g := &Group{requests: make(chan startRequest), closed: make(chan struct{})}
 	g.wg.Add(1)
@@ -59,9 +56,8 @@ func NewGroup() *Group {
 	return g
 }
 
-// starter starts all children from one thread that lives as long as the Group. The kernel
-// sends the parent-death signal when the thread that started the child ends, not when the
-// process does, and the Go runtime may end any other thread at any time.
+// starter starts all children from one thread that lives as long as the Group. The kernel sends the parent-death signal when the
+// forking thread exits, not the process, and the Go runtime may terminate other threads at any time.
 func (g *Group) starter() {
 	defer g.wg.Done()
 	runtime.LockOSThread()
@@ -76,7 +72,7 @@ func (g *Group) starter() {
 	}
 }
 
-// Start starts a program and returns once it runs.
+// Start starts a process without waiting for it to exit.
 func (g *Group) Start(s Spec) (*Process, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -110,8 +106,8 @@ func (g *Group) Start(s Spec) (*Process, error) {
 	return p, nil
 }
 
-// Close stops the processes that still run, the last one first, and returns when all have
-// ended. When ctx ends, it kills the rest. It may be called again.
+// Close stops the remaining processes in reverse order and waits for them. Once ctx is done, it kills them instead. It is
+// idempotent.
 func (g *Group) Close(ctx context.Context) {
 	g.mu.Lock()
 	first := !g.closing

@@ -36,12 +36,11 @@ func TestChildrenDieWithParent(t *testing.T) {
 	if err := parent.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	_ = parent.Wait() // its error is the kill
+	_ = parent.Wait() // the error only reports the kill
 	resptest.WaitFor(t, "the child to die", func() bool { return !alive(pid) || zombie(pid) })
 }
 
-// zombie says whether a process is dead and waits only for init to take notice,
-// which in a container may never happen.
+// zombie reports whether a process has exited but not been reaped. In a container, it may never be.
 func zombie(pid int) bool {
 	stat, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	return err == nil && strings.Contains(string(stat), ") Z ")

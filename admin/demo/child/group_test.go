@@ -14,8 +14,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestMain lets the test binary play the parent that is killed: see
-// TestChildrenDieWithParent.
+// TestMain lets the test binary act as the parent in TestChildrenDieWithParent.
 func TestMain(m *testing.M) {
 	if log := os.Getenv("CHILD_TEST_PARENT"); log != "" {
 		g := NewGroup()

@@ -9,16 +9,15 @@ import (
 	"syscall"
 )
 
-// Process is one program that a Group started.
+// Process is a child started by a Group.
 type Process struct {
 	name string
 	log  string
 	cmd  *exec.Cmd
 	done chan struct{}
-	err  error // written before done is closed, read after
+	err  error // valid once done is closed
 }
 
-// wait runs on the goroutine that the Group owns for this process.
 func (p *Process) wait() {
 	p.err = p.cmd.Wait()
 	close(p.done)
@@ -30,13 +29,12 @@ func (p *Process) Name() string { return p.name }
 // PID returns the process ID.
 func (p *Process) PID() int { return p.cmd.Process.Pid }
 
-// Done is closed when the process has ended.
+// Done returns a channel that is closed when the process has exited.
 func (p *Process) Done() <-chan struct{} { return p.done }
 
-// Stop asks the process to end (SIGTERM) and waits for that. It kills the process when
-// ctx ends first. It does nothing when the process has ended.
+// Stop sends SIGTERM and waits for the process to exit. It kills the process if ctx is done first.
 func (p *Process) Stop(ctx context.Context) {
-	// An error means that the process has ended already.
+	// An error means that the process has already exited.
 	_ = p.cmd.Process.Signal(syscall.SIGTERM)
 	select {
 	case <-p.done:
@@ -45,14 +43,13 @@ func (p *Process) Stop(ctx context.Context) {
 	}
 }
 
-// Kill ends the process at once (SIGKILL) and waits for its end.
+// Kill sends SIGKILL and waits for the process to exit.
 func (p *Process) Kill() {
 	_ = p.cmd.Process.Kill()
 	<-p.done
 }
 
-// Death says how a process ended and quotes the end of its log; call it after
-// Done is closed.
+// Death describes how the process exited and quotes the end of its log. Call it only after Done is closed.
 func (p *Process) Death() string {
 	how := "exit status 0"
 	if p.err != nil {
@@ -63,12 +60,12 @@ func (p *Process) Death() string {
 
 // tail returns the last lines of a log, indented.
 func tail(path string) string {
-	const lines, most = 6, 4096
+	const lines, maxBytes = 6, 4096
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return "    " + err.Error()
 	}
-	text = text[max(0, len(text)-most):]
+	text = text[max(0, len(text)-maxBytes):]
 	all := strings.Split(strings.TrimSpace(string(text)), "\n")
 	return "    " + strings.Join(all[max(0, len(all)-lines):], "\n    ")
 }
