@@ -93,7 +93,7 @@ type Group struct {
 	OwnAuth bool    `json:"own_auth" doc:"Whether the group overrides the default credentials"`
 	User    Text    `json:"user"`
 	Keys    *int64  `json:"keys" resp:"-" doc:"Key count of the master"`
-	Memory  *int64  `json:"memory_bytes" resp:"-" doc:"Key count of the master"`
+	Memory  *int64  `json:"memory_bytes" resp:"-" doc:"Memory used by the master"`
 	// RESP replies carry Failover and Turn as strings, in FailoverText and TurnText.
 	Failover     *Prospect    `json:"failover" resp:"-" doc:"Whether automatic failover is currently possible"`
 	FailoverText string       `json:"-" resp:"failover"`
