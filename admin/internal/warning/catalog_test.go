@@ -98,7 +98,7 @@ func TestCatalogHasEveryCode(t *testing.T) {
 	for _, section := range Catalog() {
 		for _, e := range section.Entries {
 			if codes[e.Code] == "" {
-				t.Logf("no source found for %s", e.Code)
+				t.Errorf("the catalog documents %s, which nothing raises", e.Code)
 			}
 		}
 	}

@@ -51,6 +51,6 @@ func TestFetch(t *testing.T) {
 		t.Errorf("%d commands, %d of docs", len(commands.Array), len(docs.Array))
 	}
 	if _, err := render(commands, docs); err != nil {
-		t.Logf("this server's table is newer: %v", err)
+		t.Errorf("render the fetched replies: %v", err)
 	}
 }
