@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"os"
 	"strings"
 
 	ucli "github.com/urfave/cli/v2"
@@ -24,25 +23,12 @@ func backupCommands() []*ucli.Command {
 		return &ucli.Command{
 			Name: name, Category: "operations", Usage: usage, ArgsUsage: "DIR", Description: about, Flags: flags,
 			SkipFlagParsing: true, HideHelpCommand: true,
-			Action: func(c *ucli.Context) error {
-				args, help, err := ParseArgs(c)
-				if help {
-					ucli.HelpPrinter(c.App.Writer, ucli.CommandHelpTemplate, c.Command)
-					return nil
+			Action: sessionAction(func(s *session, args []string) error {
+				if len(args) != 1 {
+					return usagef("expected DIR")
 				}
-				if err == nil && len(args) != 1 {
-					err = usagef("expected DIR")
-				}
-				s := &session{c: c, out: c.App.Writer, json: c.Bool("json"), screen: screenOf(c.App.Writer, os.Getenv)}
-				defer s.close()
-				if err == nil {
-					err = s.backup(args[0], do)
-				}
-				if err == nil {
-					return nil
-				}
-				return explain(c, err)
-			},
+				return s.backup(args[0], do)
+			}),
 		}
 	}
 	save := command("backup", "Save a point-in-time snapshot of the whole cluster to a directory, or verify one",

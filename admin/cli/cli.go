@@ -163,7 +163,7 @@ func (v *verb) command() *ucli.Command {
 		// ParseArgs parses the flags instead. The library's parser allows no flags after positional arguments, and would mistake a
 		// key named "help" for a command.
 		SkipFlagParsing: true, HideHelpCommand: true,
-		Action: v.action,
+		Action: sessionAction(v.run),
 	}
 }
 
@@ -271,22 +271,29 @@ func flagOf(a admin.Arg) string {
 	return strings.ToLower(a.Keyword)
 }
 
-// action parses the arguments, runs the verb, and converts a failure into an *Error for Report.
-func (v *verb) action(c *ucli.Context) error {
-	args, help, err := ParseArgs(c)
-	if help {
-		ucli.HelpPrinter(c.App.Writer, ucli.CommandHelpTemplate, c.Command)
-		return nil
+// sessionAction returns an action that parses the arguments and passes them to run.
+func sessionAction(run func(s *session, args []string) error) ucli.ActionFunc {
+	return func(c *ucli.Context) error {
+		args, help, err := ParseArgs(c)
+		switch {
+		case help:
+			ucli.HelpPrinter(c.App.Writer, ucli.CommandHelpTemplate, c.Command)
+			return nil
+		case err != nil:
+			return explain(c, err)
+		}
+		return withSession(c, func(s *session) error { return run(s, args) })
 	}
+}
+
+// withSession calls run with a new session, and converts a failure into an *Error for Report.
+func withSession(c *ucli.Context, run func(*session) error) error {
 	s := &session{c: c, out: c.App.Writer, json: c.Bool("json"), screen: screenOf(c.App.Writer, os.Getenv)}
 	defer s.close()
-	if err == nil {
-		err = v.run(s, args)
+	if err := run(s); err != nil {
+		return explain(c, err)
 	}
-	if err == nil {
-		return nil
-	}
-	return explain(c, err)
+	return nil
 }
 
 func (v *verb) run(s *session, args []string) error {

@@ -188,32 +188,17 @@ func TestPassword(t *testing.T) {
 
 // TestLostReplyWarnsOnlyForChanges checks that a change whose reply is lost is reported as possibly applied.
 func TestLostReplyWarnsOnlyForChanges(t *testing.T) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	done := make(chan struct{})
-	go func() { // exits when the listener is closed
-		defer close(done)
-		for {
-			conn, err := ln.Accept()
-			if err != nil {
-				return
-			}
-			buf := make([]byte, 512)
-			if n, _ := conn.Read(buf); bytes.Contains(buf[:n], []byte("CODIS.PEER")) {
-				_, _ = conn.Write([]byte("+PONG\r\n"))
-				_, _ = conn.Read(buf)
-			}
-			conn.Close()
+	addr := resptest.StartFake(t, "", func(cmd string) string {
+		if strings.Contains(cmd, "CODIS.PEER") {
+			return "+PONG\r\n"
 		}
-	}()
-	defer func() { ln.Close(); <-done }()
-	r := run(t, "", "assign", "auto", "--addr", ln.Addr().String())
+		return resptest.HangUp
+	}).Addr
+	r := run(t, "", "assign", "auto", "--addr", addr)
 	if r.code != ExitFailed || !strings.Contains(r.err, "may have been applied") {
 		t.Errorf("change: got %d %q", r.code, r.err)
 	}
-	r = run(t, "", "slots", "--addr", ln.Addr().String())
+	r = run(t, "", "slots", "--addr", addr)
 	if r.code != ExitFailed || strings.Contains(r.err, "may have been applied") {
 		t.Errorf("read: got %d %q", r.code, r.err)
 	}
@@ -222,7 +207,7 @@ func TestLostReplyWarnsOnlyForChanges(t *testing.T) {
 // TestUnexpectedReplies checks that replies from another version or another program produce output or an error.
 func TestUnexpectedReplies(t *testing.T) {
 	for _, reply := range []string{"+OK\r\n", ":1\r\n", "*1\r\n:1\r\n", "*1\r\n*1\r\n:1\r\n", "*-1\r\n", "$2\r\n{x\r\n", "*1\r\n*2\r\n+servers\r\n+x\r\n"} {
-		addr := startScripted(t, reply)
+		addr := resptest.StartFake(t, "", func(string) string { return reply + resptest.HangUp }).Addr
 		for _, line := range []string{"info", "slots", "slot a", "nodes", "groups", "history", "config get", "export", "assign auto"} {
 			r := run(t, "", append(strings.Fields(line), "--addr", addr)...)
 			if r.code == 0 && r.out == "" {
@@ -230,28 +215,4 @@ func TestUnexpectedReplies(t *testing.T) {
 			}
 		}
 	}
-}
-
-// startScripted starts a server that sends the same reply to every request.
-func startScripted(tb testing.TB, reply string) (addr string) {
-	tb.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		tb.Fatal(err)
-	}
-	done := make(chan struct{})
-	go func() { // exits when the listener is closed
-		defer close(done)
-		for {
-			conn, err := ln.Accept()
-			if err != nil {
-				return
-			}
-			_, _ = conn.Read(make([]byte, 4096))
-			_, _ = conn.Write([]byte(reply))
-			conn.Close()
-		}
-	}()
-	tb.Cleanup(func() { ln.Close(); <-done })
-	return ln.Addr().String()
 }

@@ -55,12 +55,7 @@ func serverCommand(command *ucli.Command, run func(*session) error) *ucli.Comman
 		if c.Args().Present() {
 			return explain(c, usagef("expected no arguments"))
 		}
-		s := &session{c: c, out: c.App.Writer, json: c.Bool("json"), screen: screenOf(c.App.Writer, os.Getenv)}
-		defer s.close()
-		if err := run(s); err != nil {
-			return explain(c, err)
-		}
-		return nil
+		return withSession(c, run)
 	}
 	return command
 }

@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"mime"
 	"net/http"
 	"path"
@@ -100,7 +101,7 @@ func readAll(content fs.FS) (map[string][]byte, error) {
 // must change when any file does.
 func digest(raw map[string][]byte) string {
 	sum := sha256.New()
-	for _, name := range sortedNames(raw) {
+	for _, name := range slices.Sorted(maps.Keys(raw)) {
 		fmt.Fprintf(sum, "%s %d\n", name, len(raw[name]))
 		sum.Write(raw[name])
 	}
@@ -110,21 +111,12 @@ func digest(raw map[string][]byte) string {
 // preload returns preload links for all modules, so that the browser fetches them in parallel instead of import by import.
 func preload(base string, raw map[string][]byte) string {
 	var links []string
-	for _, name := range sortedNames(raw) {
+	for _, name := range slices.Sorted(maps.Keys(raw)) {
 		if path.Ext(name) == ".js" && path.Dir(name) != "uplot" && name != "main.js" && name != "manual.js" {
 			links = append(links, fmt.Sprintf(`<link rel="modulepreload" href="%s/%s">`, base, name))
 		}
 	}
 	return strings.Join(links, "\n")
-}
-
-func sortedNames(raw map[string][]byte) []string {
-	names := make([]string, 0, len(raw))
-	for name := range raw {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	return names
 }
 
 func newFile(name string, body []byte, immutable bool) file {

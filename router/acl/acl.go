@@ -273,7 +273,7 @@ func exists(known *command.Catalog, what string) bool {
 
 // setCommands allows or denies a command, a subcommand or a category, and reports whether it exists.
 func (u *User) setCommands(allow bool, what string) (found bool) {
-	for c := range command.Every() {
+	for c := range command.All() {
 		covered := covers(what, c)
 		// WAIT is in @blocking on newer servers only. Follow whichever version is stricter.
 		if covered || !allow && what == "@blocking" && c.Name == "wait" {

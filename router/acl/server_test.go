@@ -53,7 +53,7 @@ func requests(t *testing.T) [][]string {
 			list = append(list, args)
 		}
 	}
-	for c := range command.Every() {
+	for c := range command.All() {
 		if args := strings.Split(c.Name, "|"); !c.HasKeys() && c.Subs == nil {
 			list = append(list, append(args, slices.Repeat([]string{"k"}, max(c.Arity, -c.Arity)-len(args))...))
 		}

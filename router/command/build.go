@@ -65,8 +65,8 @@ func build() []*Command {
 	return commands
 }
 
-// Every returns all built-in commands, each followed by its subcommands.
-func Every() iter.Seq[*Command] { return rows(all) }
+// Every is the same as All.
+func Every() iter.Seq[*Command] { return All() }
 
 // Categories returns the command's ACL categories, such as @read.
 func (c *Command) Categories() iter.Seq[string] { return strings.FieldsSeq(c.info.acl) }

@@ -93,17 +93,17 @@ func rawArguments(line string) (args [][]byte) {
 
 // TestRefusalsExplainThemselves checks that the error of every refused command names the command and gives a reason.
 func TestRefusalsExplainThemselves(t *testing.T) {
-	forEach(func(c *Command) {
+	for c := range All() {
 		if c.Supported() {
 			if c.Text != "" {
 				t.Errorf("%s is supported and has the text %q", c.Name, c.Text)
 			}
-			return
+			continue
 		}
 		name := strings.ToUpper(strings.ReplaceAll(c.Name, "|", " "))
 		container, _, _ := strings.Cut(name, " ")
 		if c.Text == noCluster {
-			return
+			continue
 		}
 		if !strings.HasPrefix(c.Text, "ERR ") || !strings.Contains(c.Text, container) || !strings.Contains(c.Text, ": ") {
 			t.Errorf("%s is refused with %q", c.Name, c.Text)
@@ -111,5 +111,5 @@ func TestRefusalsExplainThemselves(t *testing.T) {
 		if got := string(c.AppendText(nil)); got != "-"+c.Text+"\r\n" {
 			t.Errorf("%s: reply %q", c.Name, got)
 		}
-	})
+	}
 }

@@ -98,19 +98,9 @@ func TestEveryKeyedCommandHasExample(t *testing.T) {
 	for _, e := range readExamples(t) {
 		seen[resolve(t, e.request)] = true
 	}
-	forEach(func(c *Command) {
+	for c := range All() {
 		if c.HasKeys() && !seen[c] {
 			t.Errorf("%s has no line in testdata/examples.txt", c.Name)
-		}
-	})
-}
-
-// forEach calls see for every command and subcommand.
-func forEach(see func(c *Command)) {
-	for _, c := range all {
-		see(c)
-		for _, sub := range c.Subs {
-			see(sub)
 		}
 	}
 }

@@ -2,6 +2,8 @@ package command
 
 import (
 	"strings"
+
+	"codis/router/resp"
 )
 
 // extractor finds the keys of a command whose key specs are incomplete or disagree with the server's own parser.
@@ -230,7 +232,7 @@ func (c *Command) appendCountedKeys(dst []int, args [][]byte, count, first, step
 		return dst, c.arityError()
 	}
 	texts := &c.numkeys
-	n, ok := parseInt(args[count])
+	n, ok := resp.ParseInt(args[count])
 	if !ok {
 		return dst, Error(texts.notInteger)
 	}
@@ -245,29 +247,4 @@ func (c *Command) appendCountedKeys(dst []int, args [][]byte, count, first, step
 		dst = append(dst, i)
 	}
 	return dst, nil
-}
-
-// parseInt parses a decimal integer as strictly as the server: no spaces, plus sign or leading zeros, and within 64 bits.
-func parseInt(b []byte) (int64, bool) {
-	if len(b) == 1 && b[0] == '0' {
-		return 0, true
-	}
-	digits, negative := b, false
-	if len(b) > 0 && b[0] == '-' {
-		digits, negative = b[1:], true
-	}
-	if len(digits) == 0 || len(digits) > 19 || digits[0] == '0' {
-		return 0, false
-	}
-	var n uint64 // 19 digits always fit
-	for _, d := range digits {
-		if d < '0' || d > '9' {
-			return 0, false
-		}
-		n = n*10 + uint64(d-'0')
-	}
-	if negative {
-		return -int64(n), n <= 1<<63
-	}
-	return int64(n), n < 1<<63
 }

@@ -9,9 +9,9 @@ import (
 // TestKeyIsTheOnlyKey checks that the Command.Key fast path agrees with the key specs.
 func TestKeyIsTheOnlyKey(t *testing.T) {
 	simple := 0
-	forEach(func(c *Command) {
+	for c := range All() {
 		if c.Key == 0 {
-			return
+			continue
 		}
 		simple++
 		args := make([][]byte, max(c.Arity, -c.Arity)+3)
@@ -24,7 +24,7 @@ func TestKeyIsTheOnlyKey(t *testing.T) {
 		if least := max(c.Arity, -c.Arity); c.Key >= least {
 			t.Errorf("%s: Key is %d, and a request of %d arguments is taken", c.Name, c.Key, least)
 		}
-	})
+	}
 	if simple < 120 {
 		t.Errorf("only %d commands have a fast path", simple)
 	}

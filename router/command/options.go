@@ -5,6 +5,8 @@ import (
 	"iter"
 	"math"
 	"time"
+
+	"codis/router/resp"
 )
 
 // This file implements the option parser shared by the router, the ACL checks and the replication stream. It follows the server's
@@ -134,7 +136,7 @@ func (c *Command) ParseStreamRead(args [][]byte) (StreamRead, error) {
 	for at, option := range c.Options(args) {
 		switch option {
 		case "block":
-			ms, ok := parseInt(args[at+1])
+			ms, ok := resp.ParseInt(args[at+1])
 			switch {
 			case !ok:
 				return StreamRead{}, Error("ERR timeout is not an integer or out of range")
@@ -144,7 +146,7 @@ func (c *Command) ParseStreamRead(args [][]byte) (StreamRead, error) {
 			read.Timeout = milliseconds(ms)
 			read.Args, copied = append(read.Args, args[copied:at]...), at+2
 		case "claim":
-			ms, _ := parseInt(args[at+1])
+			ms, _ := resp.ParseInt(args[at+1])
 			read.Claims, read.MinIdle = true, milliseconds(ms)
 		}
 	}

@@ -14,7 +14,7 @@ var update = flag.Bool("update", false, "rewrite testdata/table.golden")
 // TestTable pins the policy of every command in a golden file.
 func TestTable(t *testing.T) {
 	var out strings.Builder
-	forEach(func(c *Command) {
+	for c := range All() {
 		fmt.Fprintf(&out, "%-28s %9s %-5s %-16s family=%-13s arity=%-3d key=%d range=%d,%d,%d", c.Name,
 			c.Policy, c.Join, c.Local, c.Family, c.Arity, c.Key, c.First, c.Last, c.Step)
 		for _, own := range []struct {
@@ -30,7 +30,7 @@ func TestTable(t *testing.T) {
 			out.WriteString(" | " + c.Text)
 		}
 		out.WriteByte('\n')
-	})
+	}
 	const path = "testdata/table.golden"
 	if *update {
 		if err := os.WriteFile(path, []byte(out.String()), 0o644); err != nil {
@@ -55,7 +55,9 @@ func TestTable(t *testing.T) {
 // TestEveryDecisionIsUsed catches misspelt names, which would leave the intended command unclassified.
 func TestEveryDecisionIsUsed(t *testing.T) {
 	names := make(map[string]bool)
-	forEach(func(c *Command) { names[c.Name] = true })
+	for c := range All() {
+		names[c.Name] = true
+	}
 	for name := range decisions {
 		if !names[name] {
 			t.Errorf("%s is decided on, and not in the table", name)
@@ -70,11 +72,11 @@ func TestEveryDecisionIsUsed(t *testing.T) {
 
 // TestNothingIsUndecided checks that no command falls back to the generic refusal, which means that it has no decision.
 func TestNothingIsUndecided(t *testing.T) {
-	forEach(func(c *Command) {
+	for c := range All() {
 		if c.Text == "ERR '"+c.Name+"' is not supported by this proxy" {
 			t.Errorf("%s has no policy", c.Name)
 		}
-	})
+	}
 }
 
 // TestSharedConnectionsStayClean checks that no command that changes, blocks or takes over a connection is forwarded, since many
@@ -84,10 +86,10 @@ func TestSharedConnectionsStayClean(t *testing.T) {
 		"xread", "xreadgroup", // the BLOCK option is removed
 		"sort", "sort_ro", "restore", "flushall", "flushdb", // dangerous to data, not to the connection
 	}
-	forEach(func(c *Command) {
+	for c := range All() {
 		reaches := c.Supported() && !slices.Contains([]Policy{PolicyLocal, PolicyExec, PolicyWatch, PolicyBlock, PolicyPublish, PolicyScan, PolicyWait}, c.Policy)
 		if !reaches || slices.Contains(harmless, c.Name) {
-			return
+			continue
 		}
 		for _, category := range []string{"@connection", "@transaction", "@pubsub", "@blocking", "@dangerous", "@admin"} {
 			if hasWord(c.info.acl, category) {
@@ -97,13 +99,13 @@ func TestSharedConnectionsStayClean(t *testing.T) {
 		if c.Flags&(FlagBlocking|FlagPubSub|FlagAdmin) != 0 {
 			t.Errorf("%s has the flags %b, and is sent to servers", c.Name, c.Flags)
 		}
-	})
+	}
 }
 
 // TestPoliciesAreConsistent checks that each row has the fields that its policy requires.
 func TestPoliciesAreConsistent(t *testing.T) {
 	locals := make(map[Local]string)
-	forEach(func(c *Command) {
+	for c := range All() {
 		if c.Subs != nil && c.Name != "command" {
 			return // a container's name alone is never executed
 		}
@@ -125,7 +127,7 @@ func TestPoliciesAreConsistent(t *testing.T) {
 			t.Errorf("%s and %s are both %v", before, c.Name, c.Local)
 		}
 		locals[c.Local] = c.Name
-	})
+	}
 	for l := LocalHelp; int(l) < numLocals; l++ {
 		if locals[l] == "" {
 			t.Errorf("no command is local %v", l)

@@ -217,15 +217,15 @@ func TestCommandListsWhatIsSupported(t *testing.T) {
 }
 
 func TestHelp(t *testing.T) {
-	forEach(func(c *Command) {
+	for c := range All() {
 		if c.Local != LocalHelp && c.Name != "command|help" {
-			return
+			continue
 		}
 		lines := mustParse(t, AppendHelp(nil, c)).Strings()
 		if n := len(lines); !strings.HasPrefix(lines[0], strings.ToUpper(container(c.Name))+" <subcommand>") || lines[n-2] != "HELP" {
 			t.Errorf("%s: %q", c.Name, lines)
 		}
-	})
+	}
 	config := reply(t, "HELP").Strings()
 	if !slices.Contains(config, "GETKEYS") {
 		t.Errorf("COMMAND HELP: %q", config)

@@ -139,7 +139,7 @@ func (p Protocol) AppendAs(dst, reply []byte) []byte {
 	}
 	for len(reply) > 0 {
 		line := bytes.IndexByte(reply, '\n') + 1
-		n, _ := parseInt(reply[1 : line-2])
+		n, _ := ParseInt(reply[1 : line-2])
 		switch reply[0] {
 		case '%':
 			dst = AppendArray(dst, 2*int(n))

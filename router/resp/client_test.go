@@ -133,33 +133,10 @@ func TestDialErrors(t *testing.T) {
 	}
 }
 
-// scripted starts a server that replies to the first bytes of each connection with text, and then closes it. It simulates faults
-// that a real server cannot produce.
+// scripted starts a server that replies to the first command of each connection with text, and then closes it.
 func scripted(t *testing.T, text string) (addr string) {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	done := make(chan struct{})
-	go func() { // exits when the listener is closed
-		defer close(done)
-		for {
-			conn, err := l.Accept()
-			if err != nil {
-				return
-			}
-			conn.SetDeadline(time.Now().Add(5 * time.Second))
-			conn.Read(make([]byte, 64<<10))
-			io.WriteString(conn, text)
-			conn.Close()
-		}
-	}()
-	t.Cleanup(func() {
-		l.Close()
-		<-done
-	})
-	return l.Addr().String()
+	return resptest.StartFake(t, "", func(string) string { return text + resptest.HangUp }).Addr
 }
 
 func dial(t *testing.T, o resp.ClientOptions) *resp.Client {

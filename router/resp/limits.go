@@ -116,9 +116,9 @@ func showByte(c byte) string {
 	return string(rune(c))
 }
 
-// parseInt parses a line like Redis's string2ll. It allows a minus sign, but no plus sign, leading zeros, spaces, "-0" or values
+// ParseInt parses a line like Redis's string2ll. It allows a minus sign, but no plus sign, leading zeros, spaces, "-0" or values
 // beyond 64 bits.
-func parseInt(line []byte) (n int64, ok bool) {
+func ParseInt(line []byte) (n int64, ok bool) {
 	negative := len(line) > 0 && line[0] == '-'
 	if negative {
 		line = line[1:]

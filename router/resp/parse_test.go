@@ -72,12 +72,12 @@ func TestReplyErr(t *testing.T) {
 
 func TestParseInt(t *testing.T) {
 	for _, n := range []int64{0, 1, -1, 9, 10, -10, 1<<40 + 7, math.MaxInt64, math.MinInt64, math.MinInt64 + 1} {
-		if got, ok := parseInt([]byte(strconv.FormatInt(n, 10))); !ok || got != n {
+		if got, ok := ParseInt([]byte(strconv.FormatInt(n, 10))); !ok || got != n {
 			t.Errorf("%d: got %d, %v", n, got, ok)
 		}
 	}
 	for _, in := range []string{"", "-", "+1", "01", "-0", "1 ", " 1", "1a", "--1", "9223372036854775808", "-9223372036854775809", "99999999999999999999"} {
-		if got, ok := parseInt([]byte(in)); ok {
+		if got, ok := ParseInt([]byte(in)); ok {
 			t.Errorf("%q: got %d", in, got)
 		}
 	}

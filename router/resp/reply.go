@@ -141,7 +141,7 @@ func decode(buf []byte, depth int) (r Reply, rest []byte, err error) {
 		}
 		return r, rest, nil
 	}
-	n, _ := parseInt(line)
+	n, _ := ParseInt(line)
 	switch {
 	case kind == ':':
 		return Reply{Kind: KindInteger, Int: n}, rest, nil
@@ -206,7 +206,7 @@ func Int(reply []byte) (n int64, ok bool) {
 	if len(reply) < 4 || reply[0] != ':' {
 		return 0, false
 	}
-	return parseInt(reply[1 : len(reply)-2])
+	return ParseInt(reply[1 : len(reply)-2])
 }
 
 // ArrayLen parses the header of a complete array reply. The elements start at buf[headerLen:]. n is -1 for the null array.
@@ -216,7 +216,7 @@ func ArrayLen(buf []byte) (n, headerLen int, ok bool) {
 	}
 	for i := 2; i+1 < len(buf) && i < 24; i++ {
 		if buf[i] == '\r' {
-			v, ok := parseInt(buf[1:i])
+			v, ok := ParseInt(buf[1:i])
 			return int(v), i + 2, ok && buf[i+1] == '\n'
 		}
 	}

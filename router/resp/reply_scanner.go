@@ -149,7 +149,7 @@ func (s *ReplyScanner) element(buf []byte) (end, more int, err error) {
 	case '+', '-', ',', '(':
 		return end, 0, nil
 	case ':':
-		if _, ok := parseInt(line); !ok {
+		if _, ok := ParseInt(line); !ok {
 			return 0, 0, errReplyInt
 		}
 		return end, 0, nil
@@ -166,7 +166,7 @@ func (s *ReplyScanner) element(buf []byte) (end, more int, err error) {
 // elements.
 func (s *ReplyScanner) sized(buf []byte, kind byte, line []byte) (end, more int, err error) {
 	start := s.pos + len(line) + 3
-	n, ok := parseInt(line)
+	n, ok := ParseInt(line)
 	switch {
 	case len(line) > 0 && line[0] == '?':
 		return 0, 0, errReplyStream

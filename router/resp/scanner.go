@@ -196,7 +196,7 @@ func (s *Scanner) walk(buf []byte) (n int, err error) {
 		if line == nil {
 			return 0, err
 		}
-		count, ok := parseInt(line[1:])
+		count, ok := ParseInt(line[1:])
 		if err := s.Limits.checkCount(count, ok); err != nil {
 			return 0, err
 		}
@@ -226,7 +226,7 @@ func (s *Scanner) walkBulk(buf []byte) (end int, err error) {
 	if line[0] != '$' {
 		return 0, errNotBulk(line[0])
 	}
-	n, ok := parseInt(line[1:])
+	n, ok := ParseInt(line[1:])
 	if err := s.Limits.checkLength(n, ok); err != nil {
 		return 0, err
 	}

@@ -12,18 +12,25 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// firstReplyLine sends raw input to a real server, and returns the first line of its reply.
-func firstReplyLine(t *testing.T, addr, in string) string {
+// sendRaw writes raw input to a new connection.
+func sendRaw(t *testing.T, addr, in string) net.Conn {
 	t.Helper()
 	conn, err := net.Dial("tcp", addr)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(resptest.Patience))
 	if _, err := conn.Write([]byte(in)); err != nil {
 		t.Fatal(err)
 	}
+	return conn
+}
+
+// firstReplyLine sends raw input to a real server, and returns the first line of its reply.
+func firstReplyLine(t *testing.T, addr, in string) string {
+	t.Helper()
+	conn := sendRaw(t, addr, in)
+	defer conn.Close()
 	line, err := bufio.NewReader(conn).ReadString('\n')
 	if err != nil {
 		t.Fatalf("%.60q: %v", in, err)
@@ -105,15 +112,8 @@ func TestInlineSplittingMatchesRedis(t *testing.T) {
 
 func redisEchoes(t *testing.T, addr, line string) string {
 	t.Helper()
-	conn, err := net.Dial("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	conn := sendRaw(t, addr, line+"\n")
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(resptest.Patience))
-	if _, err := conn.Write([]byte(line + "\n")); err != nil {
-		t.Fatal(err)
-	}
 	var buf []byte
 	for {
 		if r, n, err := resp.ParseReply(buf); err != nil {
