@@ -3,6 +3,7 @@ package failover
 import (
 	"cmp"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strconv"
 	"strings"
@@ -65,9 +66,13 @@ func (a Alarm) String() string {
 	return strings.Join(parts, "; ")
 }
 
+// raise reports an alarm, and plans its history entry unless it is a notice.
 func (d *decision) raise(a Alarm) {
 	a.Group = d.g.ID
 	d.alarms = append(d.alarms, a)
+	if !a.Notice {
+		d.add(action{step: stepNote, addr: a.Code + a.Server, reason: a.String(), level: slog.LevelWarn})
+	}
 }
 
 func (d *decision) notice(code, server, format string, args ...any) {

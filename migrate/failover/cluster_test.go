@@ -185,7 +185,7 @@ func (c *cluster) wake() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var run sync.WaitGroup
 	run.Go(func() { c.control.Run(ctx) })
-	resptest.WaitFor(c.tb, "the controller", func() bool { _, err := c.control.leading(); return err == nil })
+	resptest.WaitFor(c.tb, "the controller", func() bool { return c.control.reconcilerOf(1) != nil })
 	var once sync.Once
 	c.stop = func() { once.Do(func() { cancel(); run.Wait() }) }
 }

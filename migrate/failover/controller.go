@@ -9,13 +9,12 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"reflect"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
-	"codis/migrate/position"
 	"codis/migrate/probe"
 	"codis/migrate/tasks"
 	"codis/raftstore/topology"
@@ -43,8 +42,10 @@ type Config struct {
 	Name string
 	// Logger may be nil.
 	Logger *slog.Logger
-	// Tick is the interval at which groups are checked when nothing changes. VotesEvery is the interval at which Poll is checked
-	// for unreachable servers.
+	// Reported, if not nil, is signaled when the result of Poll or Accounts may have changed.
+	Reported <-chan struct{}
+
+	// Tick is the maximum interval between two decisions for a group. VotesEvery is the maximum interval between two calls of Poll.
 	Tick, VotesEvery time.Duration
 	// StepTimeout bounds one exchange with a server while clients may be waiting.
 	StepTimeout time.Duration
@@ -60,13 +61,6 @@ func DefaultConfig() Config {
 		Tick: time.Second, VotesEvery: 100 * time.Millisecond, StepTimeout: 2 * time.Second,
 		Backoff: 200 * time.Millisecond, MaxBackoff: 10 * time.Second, CareEvery: 10 * time.Second,
 	}
-}
-
-func (c Config) accounts() map[string]Accounts {
-	if c.Accounts == nil {
-		return nil
-	}
-	return c.Accounts()
 }
 
 // Validate returns all problems of the configuration as one error.
@@ -94,10 +88,20 @@ type Controller struct {
 	store tasks.Store
 	log   *slog.Logger
 
-	mu     sync.Mutex    // guards the fields below
-	run    *run          // nil unless this node is the leader
-	begun  chan struct{} // closed while run is set
-	alarms []Alarm
+	mu     sync.Mutex          // guards the fields below
+	groups map[int]*reconciler // nil unless this node is the leader
+	begun  chan struct{}       // closed while groups is set
+
+	reports atomic.Pointer[reports]
+}
+
+// reports is what the nodes have sent to the leader. All groups share one snapshot.
+type reports struct {
+	poll probe.Poll
+	// masters are the masters of the groups that own slots.
+	masters []string
+	// accounts holds the nodes' write counts for former masters, by node ID.
+	accounts map[string]Accounts
 }
 
 // New returns a Controller, which is idle until Run is called.
@@ -114,50 +118,88 @@ func New(cfg Config) (*Controller, error) {
 // Run reconciles the groups until ctx is done, and waits for its steps to finish. Call it on the leader. It is safe on a deposed
 // leader, because all role changes are fenced.
 func (c *Controller) Run(ctx context.Context) {
-	r := newRun(c)
 	c.mu.Lock()
-	c.run = r
+	c.groups = map[int]*reconciler{}
 	close(c.begun)
 	c.mu.Unlock()
 	defer func() {
 		c.mu.Lock()
-		c.run, c.alarms, c.begun = nil, nil, make(chan struct{})
+		c.groups, c.begun = nil, make(chan struct{})
 		c.mu.Unlock()
 	}()
 	changed, endChanged := c.store.Subscribe()
 	defer endChanged()
-	seen, endSeen := c.cfg.Watcher.Subscribe()
-	defer endSeen()
-	var votes sync.WaitGroup
-	votes.Go(func() { r.watchVotes(ctx) })
-	r.tasks.Run(ctx, r.start, changed, seen)
-	votes.Wait()
-	for _, m := range r.markers {
-		m.close()
-	}
+	probed, endProbed := c.cfg.Watcher.Subscribe()
+	defer endProbed()
+	runner := tasks.New[int](tasks.Config{Tick: c.cfg.VotesEvery, Backoff: c.cfg.Backoff, MaxBackoff: c.cfg.MaxBackoff})
+	last := inputs{state: topology.NewState(), reports: &reports{}}
+	runner.Run(ctx, func(ctx context.Context) {
+		now := c.readInputs(last)
+		c.reports.Store(now.reports)
+		for id := range now.state.Groups {
+			r := c.reconcilerOf(id)
+			runner.Start(ctx, tasks.Task[int]{Key: id, Do: r.run})
+			if now.changed(last, id) {
+				r.tasks.Wake()
+			}
+		}
+		last = now
+	}, changed, probed, c.cfg.Reported)
 }
 
-// watchVotes wakes the runner while any voter reports an unreachable server.
-func (r *run) watchVotes(ctx context.Context) {
-	ticker := time.NewTicker(r.c.cfg.VotesEvery)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		}
-		if slices.ContainsFunc(r.c.cfg.Poll().Votes, func(v probe.Vote) bool { return len(v.Down) > 0 }) {
-			r.tasks.Wake()
-		}
-	}
+// inputs is a snapshot of everything outside the controller that its decisions depend on.
+type inputs struct {
+	state *topology.State
+	seen  map[string]probe.Health
+	*reports
 }
 
-// Alarms returns the problems that need an operator. It returns nil on followers.
-func (c *Controller) Alarms() []Alarm {
+func (c *Controller) readInputs(last inputs) inputs {
+	now := inputs{c.store.State(), c.cfg.Watcher.Snapshot(), &reports{poll: c.cfg.Poll(), masters: last.masters}}
+	if now.state != last.state {
+		now.masters = masters(now.state)
+	}
+	if c.cfg.Accounts != nil {
+		now.accounts = c.cfg.Accounts()
+	}
+	return now
+}
+
+// changed reports whether a group needs a new decision: its record, the settings or a probe of its servers has changed, or the
+// nodes are reporting on its current or former master.
+func (now inputs) changed(last inputs, group int) bool {
+	g := now.state.Groups[group]
+	if now.state != last.state && !(reflect.DeepEqual(g, last.state.Groups[group]) && maps.Equal(now.state.Settings, last.state.Settings)) {
+		return true
+	}
+	for _, server := range g.Servers {
+		if !now.seen[server.Addr].AliveAt.Equal(last.seen[server.Addr].AliveAt) || now.seen[server.Addr].Failures != last.seen[server.Addr].Failures {
+			return true
+		}
+	}
+	return now.poll.Mentions(g.Master) || slices.ContainsFunc(g.Forks, func(f topology.Fork) bool { return f.AtMost == nil })
+}
+
+// reconcilerOf returns a group's reconciler, creating it if necessary. It returns nil on followers.
+func (c *Controller) reconcilerOf(group int) *reconciler {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.alarms
+	if c.groups != nil && c.groups[group] == nil {
+		c.groups[group] = newReconciler(c, group)
+	}
+	return c.groups[group]
+}
+
+// Alarms returns the problems that need an operator, ordered by group. It returns nil on followers.
+func (c *Controller) Alarms() (alarms []Alarm) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, id := range slices.Sorted(maps.Keys(c.store.State().Groups)) {
+		if r := c.groups[id]; r != nil {
+			alarms = append(alarms, r.state().alarms...)
+		}
+	}
+	return alarms
 }
 
 // Held reports whether a server is kept from replicating until an operator acts.
@@ -185,220 +227,5 @@ func (c *Controller) note(ctx context.Context, group int, level slog.Level, text
 	c.log.Log(ctx, level, "group event", "group", group, "note", text)
 	if _, err := c.propose(ctx, topology.Command{Body: topology.GroupNote{Group: group, Text: text}}); err != nil && ctx.Err() == nil {
 		c.log.Warn("cannot write a history entry", "group", group, "error", err)
-	}
-}
-
-// run is the state of a Controller during one leadership term.
-type run struct {
-	c     *Controller
-	tasks *tasks.Runner[key]
-
-	mu sync.Mutex // guards what follows
-	// since is when each group was first seen with its present epoch. What was
-	// observed before that does not count.
-	since map[int]firstSeen
-	// results are the results of promotions, by epoch, for those who wait for them.
-	results map[uint64]Result
-	// failed says why the last promotion of a group failed, or could not begin.
-	failed map[int]string
-	// noted is when a line was last written into the history; see noteOnce.
-	noted map[string]time.Time
-	// markers write the heartbeats. written has the last one that followed writes.
-	markers map[int]*heartbeatWriter
-	written map[int]position.Heartbeat
-	// waiting says why a restarted master is not used.
-	waiting map[int]waiting
-	// The next four are by server address.
-	rewrites map[string]rewrite
-	repairs  map[string]repair
-	rejoins  map[string]rejoin
-	foreign  map[string]foreignProcess
-	// compared has the last comparison of a replica's contents with its master's, by address.
-	compared map[string]comparison
-	// guards are what has been done for the replicas of each group.
-	guards map[int]guard
-	// saves has how often each group's master has written its users to a file.
-	saves map[int]saveCount
-}
-
-// key names a sequence of actions of which only one runs at a time: a group's promotion, or
-// the care for one server.
-type key struct {
-	group int
-	addr  string
-	// process is set for role changes, so that CareEvery does not delay one after a restart or promotion.
-	process process
-}
-
-type firstSeen struct {
-	epoch uint64
-	at    time.Time
-}
-
-func newRun(c *Controller) *run {
-	return &run{
-		c: c, tasks: tasks.New[key](tasks.Config{Tick: c.cfg.Tick, Backoff: c.cfg.Backoff, MaxBackoff: c.cfg.MaxBackoff}), since: map[int]firstSeen{},
-		results: map[uint64]Result{}, noted: map[string]time.Time{}, failed: map[int]string{}, guards: map[int]guard{},
-		markers: map[int]*heartbeatWriter{}, written: map[int]position.Heartbeat{}, waiting: map[int]waiting{}, rewrites: map[string]rewrite{}, repairs: map[string]repair{},
-		compared: map[string]comparison{}, rejoins: map[string]rejoin{}, foreign: map[string]foreignProcess{}, saves: map[int]saveCount{},
-	}
-}
-
-// start starts all actions that are due and not under way yet.
-func (r *run) start(ctx context.Context) {
-	s := r.c.store.State()
-	o := view{masters: masters(s), seen: r.c.cfg.Watcher.Snapshot(), poll: r.c.cfg.Poll(), accounts: r.c.cfg.accounts(), now: time.Now()}
-	var alarms []Alarm
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	maps.DeleteFunc(r.rejoins, func(addr string, j rejoin) bool {
-		h, listed := o.seen[addr]
-		return !listed || j.cleared && h.LinkUp && h.Follows == j.master.addr && h.At.After(j.at)
-	})
-	for _, id := range slices.Sorted(maps.Keys(s.Groups)) {
-		g := s.Groups[id]
-		if r.since[id].epoch != g.Epoch {
-			r.since[id] = firstSeen{g.Epoch, o.now}
-		}
-		o.since, o.unguarded = r.since[id].at, r.guards[id].whyNot(g)
-		o.waiting, o.rewrites, o.rejoins, o.foreign = r.waiting[id], r.rewrites, r.rejoins, r.foreign
-		actions, found := decide(s, g, o)
-		for _, a := range actions {
-			if text := r.failed[id]; text != "" && a.key() == (key{group: id}) {
-				found = append(found, Alarm{Group: id, Code: "failover-failed", Text: text})
-			}
-			r.startAction(ctx, a)
-		}
-		for _, alarm := range found {
-			if alarm.Notice {
-				continue
-			}
-			r.startAction(ctx, action{step: stepNote, group: id, addr: alarm.Code + alarm.Server, reason: alarm.String(), level: slog.LevelWarn})
-		}
-		alarms = append(alarms, found...)
-	}
-	r.forgetLocked(s)
-	r.c.mu.Lock()
-	r.c.alarms = alarms
-	r.c.mu.Unlock()
-}
-
-func (r *run) startAction(ctx context.Context, a action) {
-	r.tasks.Start(ctx, tasks.Task[key]{Key: a.key(), Rest: a.pause(r.c.cfg), Do: func(ctx context.Context) error { return r.work(ctx, a) }})
-}
-
-// forgetLocked drops what belongs to deleted groups.
-func (r *run) forgetLocked(s *topology.State) {
-	gone := func(id int) bool { _, ok := s.Groups[id]; return !ok }
-	maps.DeleteFunc(r.since, func(id int, _ firstSeen) bool { return gone(id) })
-	for id, m := range r.markers {
-		if gone(id) && !r.tasks.Active()[action{step: stepHeartbeat, group: id}.key()] {
-			m.close()
-			delete(r.markers, id)
-			delete(r.written, id)
-		}
-	}
-	maps.DeleteFunc(r.waiting, func(id int, _ waiting) bool { return gone(id) })
-	maps.DeleteFunc(r.guards, func(id int, _ guard) bool { return gone(id) })
-	maps.DeleteFunc(r.saves, func(id int, _ saveCount) bool { return gone(id) })
-}
-
-// work does one action. It keeps the reason why a promotion failed, for the alarms.
-func (r *run) work(ctx context.Context, a action) error {
-	err := r.do(ctx, a)
-	if errors.Is(err, errHeld) {
-		return nil // reported by an alarm
-	}
-	failed := err != nil && ctx.Err() == nil && !errors.Is(err, tasks.ErrStale)
-	if a.key() == (key{group: a.group}) {
-		r.mu.Lock()
-		delete(r.failed, a.group)
-		if failed {
-			r.failed[a.group] = err.Error()
-		}
-		r.mu.Unlock()
-	}
-	if failed {
-		r.c.log.Warn("group maintenance step failed; retrying", "group", a.group, "step", a.step.String(), "server", a.addr, "error", err)
-	}
-	return err
-}
-
-func (r *run) do(ctx context.Context, a action) error {
-	switch a.step {
-	case stepPromote:
-		return r.promotion(ctx, a.group)
-	case stepBegin:
-		return r.begin(ctx, a)
-	case stepRecord:
-		_, err := r.c.propose(ctx, topology.Command{ExpectGroupEpoch: a.epoch, Body: topology.ServerUpdate{Group: a.group, Server: a.server}})
-		if err == nil && a.reason != "" {
-			r.c.note(ctx, a.group, slog.LevelWarn, a.reason)
-		}
-		return stale(err)
-	case stepMaster:
-		return r.restoreMaster(ctx, a)
-	case stepFollow:
-		return r.makeFollow(ctx, a)
-	case stepNote:
-		r.noteOnce(ctx, key{group: a.group, addr: a.addr}, a.level, a.reason)
-		return nil
-	case stepBound:
-		return r.commitBound(ctx, a)
-	case stepForget:
-		_, err := r.c.propose(ctx, topology.Command{Body: topology.ForkMeasured{Group: a.group, Epoch: a.fork.Epoch, LostBytes: -1, Note: a.reason}})
-		return stale(err)
-	case stepGuard:
-		err := r.keepGuard(ctx, a)
-		if err == nil {
-			r.persistRoles(ctx, a)
-		}
-		return err
-	case stepRecover:
-		return r.recoverGroup(ctx, a)
-	case stepIdentify:
-		r.inspectIdentity(ctx, a)
-		return nil
-	case stepSuspend:
-		r.suspend(ctx, a)
-		return nil
-	case stepDiverged:
-		_, err := r.c.propose(ctx, topology.Command{Body: topology.ReplicaDiverged{Group: a.group, Addr: a.addr}})
-		return stale(err)
-	case stepRepair:
-		return r.resync(ctx, a)
-	}
-	return r.writeHeartbeat(ctx, a)
-}
-
-// stale wraps an error in tasks.ErrStale if it was caused by a concurrent state change.
-func stale(err error) error {
-	if errors.Is(err, &topology.Error{Code: topology.CodeStale}) || errors.Is(err, &topology.Error{Code: topology.CodeBusy}) {
-		return errors.Join(tasks.ErrStale, err)
-	}
-	return err
-}
-
-// noteOnce records a message in the history unless it was recorded in the last ten minutes. Messages that differ only in digits
-// count as equal.
-func (r *run) noteOnce(ctx context.Context, about key, level slog.Level, text string) {
-	key := strings.Map(func(c rune) rune {
-		if c >= '0' && c <= '9' {
-			return -1
-		}
-		return c
-	}, text) + " " + strconv.Itoa(about.group) + " " + about.addr
-	r.mu.Lock()
-	last, ok := r.noted[key]
-	fresh := ok && time.Since(last) < 10*time.Minute
-	if !fresh {
-		if len(r.noted) > 1000 {
-			clear(r.noted)
-		}
-		r.noted[key] = time.Now()
-	}
-	r.mu.Unlock()
-	if !fresh {
-		r.c.note(ctx, about.group, level, text)
 	}
 }

@@ -36,7 +36,7 @@ func largeCluster(tb testing.TB) (*topology.State, map[string]probe.Health) {
 // BenchmarkDecide measures one round of decisions for a healthy cluster.
 func BenchmarkDecide(b *testing.B) {
 	s, seen := largeCluster(b)
-	o := view{masters: masters(s), seen: seen, poll: probe.Poll{Voters: 3, Votes: []probe.Vote{{Node: "n1"}, {Node: "n2"}, {Node: "n3"}}}, now: time.Now()}
+	o := view{seen: seen, reports: reports{masters: masters(s), poll: probe.Poll{Voters: 3, Votes: []probe.Vote{{Node: "n1"}, {Node: "n2"}, {Node: "n3"}}}}, now: time.Now()}
 	b.ReportAllocs()
 	for b.Loop() {
 		for _, g := range s.Groups {

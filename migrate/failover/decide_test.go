@@ -67,13 +67,7 @@ func TestDetachedIsLeftAlone(t *testing.T) {
 	c.memory.mu.Unlock()
 	replica.Do(t, "REPLICAOF", "NO", "ONE")
 	resptest.WaitFor(t, "the server to be detached", func() bool { return len(c.group().Servers) == 1 })
-	run, err := c.control.leading()
-	if err != nil {
-		t.Fatal(err)
-	}
-	resptest.WaitFor(t, "the order to end", func() bool {
-		return !run.tasks.Active()[key{group: 1, addr: replica.Addr}]
-	})
+	resptest.WaitFor(t, "the role change to finish", func() bool { return !c.control.reconcilerOf(1).tasks.Active()[key{stepFollow, replica.Addr}] })
 	if f := mustInspect(t, targetOf(replica)); f.Role != redis.RoleMaster {
 		t.Errorf("it was made a replica of %s", f.MasterAddr)
 	}

@@ -48,7 +48,7 @@ type deficit struct {
 }
 
 // compareKeyCounts records the replicas that keep lacking keys. infos has the INFO of the group's servers, by address.
-func (r *run) compareKeyCounts(ctx context.Context, m *heartbeatWriter, g topology.Group, infos map[string]resp.Info) {
+func (r *reconciler) compareKeyCounts(ctx context.Context, m *heartbeatWriter, g topology.Group, infos map[string]resp.Info) {
 	master := redis.ParseFacts(g.Master, infos[g.Master])
 	for addr, info := range infos {
 		f := redis.ParseFacts(addr, info)
@@ -63,7 +63,7 @@ func (r *run) compareKeyCounts(ctx context.Context, m *heartbeatWriter, g topolo
 			d.samples++
 		}
 		if m.deficits[addr] = d; d.samples >= deficitSamples && !g.HasDiverged(addr) {
-			_ = r.do(ctx, action{step: stepDiverged, group: g.ID, addr: addr}) // retried with the next heartbeat
+			_ = r.recordDiverged(ctx, action{addr: addr}) // retried with the next heartbeat
 		}
 	}
 }
@@ -100,7 +100,7 @@ func (d *decision) repair(h probe.Health) {
 }
 
 // resync forces a full resynchronization, and clears the record when it has finished.
-func (r *run) resync(ctx context.Context, a action) error {
+func (r *reconciler) resync(ctx context.Context, a action) error {
 	step, cancel := context.WithTimeout(ctx, 2*r.c.cfg.StepTimeout)
 	defer cancel()
 	s, c, err := r.open(step, a)
@@ -108,18 +108,15 @@ func (r *run) resync(ctx context.Context, a action) error {
 		return err
 	}
 	defer c.Close()
-	g := s.Groups[a.group]
+	g := s.Groups[r.group]
 	now, err := redis.Ask(step, c)
 	if err != nil || !now.LinkUp || now.Rejected > 0 || !g.HasDiverged(a.addr) {
 		return err
 	}
-	r.mu.Lock()
-	last := r.repairs[a.addr]
-	r.repairs[a.addr] = repair{runID: last.runID, at: last.at, delay: last.delay}
-	r.mu.Unlock()
+	last := r.server(a.addr).repair
+	r.updateServer(a.addr, func(s *serverState) { s.repair.running = false })
 	if last.running && last.runID == now.RunID {
-		_, err := r.c.propose(ctx, topology.Command{Body: topology.ReplicaDiverged{Group: g.ID, Addr: a.addr, Repaired: true}})
-		return stale(err)
+		return r.commit(ctx, topology.ReplicaDiverged{Group: g.ID, Addr: a.addr, Repaired: true})
 	}
 	next, due := last.next(now.RunID, time.Now())
 	if !due {
@@ -134,8 +131,6 @@ func (r *run) resync(ctx context.Context, a action) error {
 	if err := r.send(step, c, roleChange{epoch: g.Epoch, follow: &master, full: true, confirm: r.unchanged(a)}); err != nil {
 		return fmt.Errorf("resynchronize %s: %w", a.addr, err)
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.repairs[a.addr] = next
+	r.updateServer(a.addr, func(s *serverState) { s.repair = next })
 	return nil
 }

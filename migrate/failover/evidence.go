@@ -65,13 +65,11 @@ func (c dataCopy) readable() bool { return c.err == nil && !c.loading }
 
 // gather queries all servers of a group. Probe results are not fresh enough, because the last second of writes decides which copy
 // is newest.
-func (r *run) gather(ctx context.Context, s *topology.State, g topology.Group) evidence {
+func (r *reconciler) gather(ctx context.Context, s *topology.State, g topology.Group) evidence {
 	e := evidence{s: s, g: g, seen: r.c.cfg.Watcher.Snapshot(), copies: make([]dataCopy, len(g.Servers))}
 	e.rule = criteriaFor(s, g, e.seen, outage{now: time.Now()})
 	e.rule.midSync = true // a replica keeps its data until it begins to load the master's
-	r.mu.Lock()
-	e.written = r.written[g.ID]
-	r.mu.Unlock()
+	e.written = r.state().written
 	var all sync.WaitGroup
 	for i, server := range g.Servers {
 		all.Go(func() {

@@ -110,11 +110,6 @@ func (d *decision) awaitsBound(f *topology.Fork, h probe.Health) bool {
 	return f != nil && f.AtMost == nil && h.ReplID != f.ReplID
 }
 
-func (r *run) commitBound(ctx context.Context, a action) error {
-	_, err := r.c.propose(ctx, topology.Command{Body: topology.ForkBounded{Group: a.group, Epoch: a.fork.Epoch, AtMost: a.bound}})
-	return stale(err)
-}
-
 // fork returns the divergence point between the old and the new master, and a description of the loss.
 func (t *promoting) fork(ctx context.Context, now redis.Facts) (*topology.Fork, string) {
 	common, known := t.divergencePoint(now)

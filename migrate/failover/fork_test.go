@@ -68,7 +68,7 @@ func TestBoundDecision(t *testing.T) {
 	} {
 		f := fork
 		f.AtMost = tt.known
-		d := &decision{s: s, g: topology.Group{ID: 1, Forks: []topology.Fork{f}, Promotion: tt.promotion}, o: view{accounts: tt.accounts, now: now.Add(tt.after)}}
+		d := &decision{s: s, g: topology.Group{ID: 1, Forks: []topology.Fork{f}, Promotion: tt.promotion}, o: view{reports: reports{accounts: tt.accounts}, now: now.Add(tt.after)}}
 		d.bound()
 		switch {
 		case tt.want == nil && len(d.actions) > 0, tt.want != nil && (len(d.actions) != 1 || d.actions[0].bound != *tt.want):

@@ -140,17 +140,17 @@ func (d *decision) guarded() {
 		return
 	}
 	d.add(action{step: stepGuard, addr: d.g.Master})
-	if d.o.unguarded != "" {
+	if why := d.o.guard.whyNot(d.g); why != "" {
 		d.raise(Alarm{Code: "restart-unguarded", Notice: true, Advice: "see the restart-guard setting for the requirements",
-			Text: "its replicas are not protected from synchronizing with a master that restarts empty: " + d.o.unguarded})
+			Text: "its replicas are not protected from synchronizing with a master that restarts empty: " + why})
 	}
 }
 
 // keepGuard ensures that a group's replicas authenticate with credentials that only the recorded master process accepts. If
 // restart-guard is off, they get the group's own credentials. It contacts no server unless something must change.
-func (r *run) keepGuard(ctx context.Context, a action) error {
+func (r *reconciler) keepGuard(ctx context.Context, a action) error {
 	s := r.c.store.State()
-	g, ok := s.Groups[a.group]
+	g, ok := s.Groups[r.group]
 	if !ok || g.Epoch != a.epoch || g.Promotion != nil {
 		return nil
 	}
@@ -184,14 +184,14 @@ func (r *run) keepGuard(ctx context.Context, a action) error {
 			}
 		}
 	}
-	r.putGuard(g, gd)
+	r.putGuard(gd)
 	return nil
 }
 
 // closeGuard removes the password from the master while no replica needs it, if a reconnection without the leader's check
 // could wipe a replica: when the master has no persistence and could restart from a rewritten config file, or when a
 // replica may be unable to load the master's data. Established links stay up.
-func (r *run) closeGuard(ctx context.Context, s *topology.State, g topology.Group, gd guard) error {
+func (r *reconciler) closeGuard(ctx context.Context, s *topology.State, g topology.Group, gd guard) error {
 	seen := r.c.cfg.Watcher.Snapshot()
 	master := seen[g.Master]
 	risky := master.Durable == redis.DurableNo && !master.NoConfigFile
@@ -200,9 +200,7 @@ func (r *run) closeGuard(ctx context.Context, s *topology.State, g topology.Grou
 		if server.Addr == g.Master || !h.State.Alive() {
 			continue
 		}
-		r.mu.Lock()
-		held := r.rejoins[h.Addr].held(g, h.RunID)
-		r.mu.Unlock()
+		held := r.server(h.Addr).rejoin.held(g, h.RunID)
 		if !held && !(h.LinkUp && h.Follows == g.Master && h.At.After(gd.logins[h.Addr].at)) {
 			return nil
 		}
@@ -220,7 +218,7 @@ func (r *run) closeGuard(ctx context.Context, s *topology.State, g topology.Grou
 		return redis.Explain(g.Master, err)
 	}
 	gd.closed = true
-	r.putGuard(g, gd)
+	r.putGuard(gd)
 	return nil
 }
 
@@ -234,64 +232,51 @@ type saveCount struct {
 }
 
 // countSaves records the count in a master's reply to commandStats, and reports whether it has changed.
-func (r *run) countSaves(g topology.Group, stats resp.Reply) (changed bool) {
+func (r *reconciler) countSaves(g topology.Group, stats resp.Reply) (changed bool) {
 	now, info := saveCount{runID: masterProcess(g).runID}, resp.ParseInfo(stats.Text())
 	for _, name := range []string{"config|rewrite", "acl|save", "config"} { // Redis 6 does not count subcommands
 		var calls int64
 		_, _ = fmt.Sscanf(info["cmdstat_"+name], "calls=%d", &calls) // a command that never ran is absent
 		now.calls += calls
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	before := r.saves[g.ID]
-	r.saves[g.ID] = now
-	return before.runID == now.runID && before.calls != now.calls
+	r.update(func(st *groupState) {
+		changed, st.saves = st.saves.runID == now.runID && st.saves.calls != now.calls, now
+	})
+	return changed
 }
 
 // guardOf returns the guard for a group's current master process, creating it if necessary.
-func (r *run) guardOf(s *topology.State, g topology.Group) guard {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	gd, ok := r.guards[g.ID]
-	switch on := s.Settings.Bool("restart-guard"); {
-	case on && (!ok || gd.process != masterProcess(g) || gd.password == ""):
-		gd = newGuard(masterProcess(g))
-	case !on && (!ok || gd.password != ""):
-		gd = guard{}
-	default:
-		return gd
-	}
-	r.guards[g.ID] = gd
-	return gd
+func (r *reconciler) guardOf(s *topology.State, g topology.Group) guard {
+	on := s.Settings.Bool("restart-guard")
+	return r.update(func(st *groupState) {
+		if on && (st.guard.process != masterProcess(g) || st.guard.password == "") {
+			st.guard = newGuard(masterProcess(g))
+		} else if !on && st.guard.password != "" {
+			st.guard = guard{}
+		}
+	}).guard
 }
 
 // putGuard stores a guard, unless the group's master process has changed in the meantime.
-func (r *run) putGuard(g topology.Group, gd guard) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	switch now := r.guards[g.ID]; {
-	case now.process != gd.process:
-		return
-	case now.written != gd.written:
-		gd.due, gd.written = time.Time{}, now.written
-	}
-	r.guards[g.ID] = gd
+func (r *reconciler) putGuard(gd guard) {
+	r.update(func(st *groupState) {
+		if st.guard.written != gd.written {
+			gd.due, gd.written = time.Time{}, st.guard.written
+		}
+		if st.guard.process == gd.process {
+			st.guard = gd
+		}
+	})
 }
 
 // renewGuard schedules a password rotation because the password may have been written to a file.
-func (r *run) renewGuard(group int) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if gd, ok := r.guards[group]; ok {
-		gd.due = time.Time{}
-		gd.written++
-		r.guards[group] = gd
-	}
+func (r *reconciler) renewGuard() {
+	r.update(func(st *groupState) { st.guard.due, st.guard.written = time.Time{}, st.guard.written+1 })
 }
 
 // login returns the credentials for a new replica of a group's master. If the master is unreachable, it receives the password later
 // and rejects its replicas until then.
-func (r *run) login(ctx context.Context, s *topology.State, g topology.Group) topology.Credentials {
+func (r *reconciler) login(ctx context.Context, s *topology.State, g topology.Group) topology.Credentials {
 	plain := redis.TargetFor(s, g.ID, g.Master).Auth
 	if !s.Settings.Bool("restart-guard") || masterProcess(g).runID == "" {
 		return plain
@@ -301,7 +286,7 @@ func (r *run) login(ctx context.Context, s *topology.State, g topology.Group) to
 		if err := r.allow(ctx, s, g, &gd, keepOthers); err != nil {
 			r.c.log.Warn("cannot create the restart-guard user on the master", "group", g.ID, "server", g.Master, "error", err)
 		}
-		r.putGuard(g, gd)
+		r.putGuard(gd)
 	}
 	return gd.login(plain)
 }
@@ -316,7 +301,7 @@ const (
 
 // allow creates guardUser on the recorded master process, and never on another process at that address. A missing permission is
 // stored in gd.refused instead of being returned.
-func (r *run) allow(ctx context.Context, s *topology.State, g topology.Group, gd *guard, others passwords) error {
+func (r *reconciler) allow(ctx context.Context, s *topology.State, g topology.Group, gd *guard, others passwords) error {
 	c, err := redis.Dial(ctx, redis.TargetFor(s, g.ID, g.Master))
 	if err != nil {
 		return err
@@ -348,7 +333,7 @@ func (r *run) allow(ctx context.Context, s *topology.State, g topology.Group, gd
 }
 
 // giveLogins sets the credentials on the listed replicas concurrently. An unreachable replica is retried in a later round.
-func (r *run) giveLogins(ctx context.Context, s *topology.State, g topology.Group, gd *guard, list []probe.Health) {
+func (r *reconciler) giveLogins(ctx context.Context, s *topology.State, g topology.Group, gd *guard, list []probe.Health) {
 	plain := redis.TargetFor(s, g.ID, g.Master).Auth
 	login := gd.login(plain)
 	var mu sync.Mutex // guards all

@@ -33,13 +33,7 @@ func (c *cluster) guard(what string, want func(gd guard) bool) guard {
 	c.tb.Helper()
 	var found guard
 	c.wait(what, func(topology.Group) bool {
-		r, err := c.control.leading()
-		if err != nil {
-			return false
-		}
-		r.mu.Lock()
-		found = r.guards[1]
-		r.mu.Unlock()
+		found = c.control.reconcilerOf(1).state().guard
 		return want(found)
 	})
 	return found
@@ -229,11 +223,7 @@ func TestGuardRewritten(t *testing.T) {
 	c.write(20)
 	gd := c.waitGuarded()
 	before := fullSyncs(t, c.first)
-	r, err := c.control.leading()
-	if err != nil {
-		t.Fatal(err)
-	}
-	r.renewGuard(1)
+	c.control.reconcilerOf(1).renewGuard()
 	c.guard("another password", func(now guard) bool { return now.password != gd.password && !now.due.IsZero() })
 	users, err := c.first.Client(t).Do(t.Context(), "ACL", "LIST")
 	if err != nil || !slices.ContainsFunc(users.Array, func(user resp.Reply) bool { return strings.Contains(user.Text(), guardUser) }) ||
@@ -361,15 +351,15 @@ func TestGuardSwitchover(t *testing.T) {
 func TestGuardOf(t *testing.T) {
 	g := topology.Group{ID: 1, Master: "m:1", Servers: []topology.Server{{Addr: "m:1", RunID: "r1"}, {Addr: "r:1", RunID: "r2"}}}
 	s := &topology.State{Settings: topology.Settings{}}
-	r := newRun(&Controller{})
+	r := newReconciler(&Controller{}, 1)
 	first := r.guardOf(s, g)
 	if again := r.guardOf(s, g); again.password != first.password || again.password == "" {
 		t.Errorf("another password for nothing")
 	}
 	first.due = time.Now()
-	r.putGuard(g, first)
-	r.renewGuard(1)
-	r.putGuard(g, first)
+	r.putGuard(first)
+	r.renewGuard()
+	r.putGuard(first)
 	if now := r.guardOf(s, g); !now.due.IsZero() {
 		t.Error("a renewal that was asked for meanwhile is forgotten")
 	}
@@ -383,7 +373,7 @@ func TestGuardOf(t *testing.T) {
 			t.Errorf("%s: the password of before", name)
 		}
 		seen[now.password] = true
-		if r.putGuard(next, first); r.guardOf(s, next).password != now.password {
+		if r.putGuard(first); r.guardOf(s, next).password != now.password {
 			t.Errorf("%s: what was done for the process of before is kept", name)
 		}
 	}
@@ -437,7 +427,7 @@ func TestGuardSkipsUnrecordedProcess(t *testing.T) {
 	needsACL(t)
 	c := newCluster(t, clusterSpec{replicas: 1, asleep: true})
 	c.first.Restart(t)
-	r := newRun(c.control)
+	r := newReconciler(c.control, 1)
 	s := c.State()
 	gd := r.guardOf(s, s.Groups[1])
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)

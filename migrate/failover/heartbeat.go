@@ -54,16 +54,16 @@ type heartbeatWriter struct {
 // writeHeartbeat writes the group key and the heartbeat on a group's master. It repeats both, because FLUSHALL and eviction delete
 // them and min-replicas-to-write can reject them. Only the recorded process gets them: on a restarted one they would make old data
 // look current.
-func (r *run) writeHeartbeat(ctx context.Context, a action) error {
+func (r *reconciler) writeHeartbeat(ctx context.Context, a action) error {
 	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
 	defer cancel()
 	for range settleTries {
 		s := r.c.store.State()
-		g, ok := s.Groups[a.group]
+		g, ok := s.Groups[r.group]
 		if !ok || g.Epoch != a.epoch || g.Promotion != nil {
 			return tasks.ErrStale
 		}
-		m := r.markerOf(g.ID)
+		m := &r.heartbeats
 		m.keepOnly(g)
 		settled, err := r.writeOnce(ctx, m, s, g)
 		if err != nil {
@@ -82,7 +82,7 @@ func (r *run) writeHeartbeat(ctx context.Context, a action) error {
 }
 
 // writeOnce writes one heartbeat, and reports whether it describes the same AOFs as the previous one.
-func (r *run) writeOnce(ctx context.Context, m *heartbeatWriter, s *topology.State, g topology.Group) (settled bool, err error) {
+func (r *reconciler) writeOnce(ctx context.Context, m *heartbeatWriter, s *topology.State, g topology.Group) (settled bool, err error) {
 	seen := r.c.cfg.Watcher.Snapshot()
 	infos := m.sampleReplicas(ctx, s, g, seen) // first, so that no replica is ahead of the master's sample
 	master, recorded := redis.TargetFor(s, g.ID, g.Master), g.Servers[indexOf(g, g.Master)]
@@ -95,7 +95,7 @@ func (r *run) writeOnce(ctx context.Context, m *heartbeatWriter, s *topology.Sta
 		return false, nil
 	}
 	if r.countSaves(g, replies[2]) {
-		r.renewGuard(g.ID)
+		r.renewGuard()
 	}
 	if g.Promoted != 0 {
 		if _, err := m.send(ctx, master, []string{"EVAL", setKey, "1", fence.GroupKey, strconv.FormatUint(g.Promoted, 10)}); err != nil {
@@ -139,9 +139,7 @@ func (r *run) writeOnce(ctx context.Context, m *heartbeatWriter, s *topology.Sta
 		return false, err
 	}
 	if h.ReplID == m.last.ReplID && m.end > 0 && h.Offset-m.end > position.PingSize {
-		r.mu.Lock()
-		r.written[g.ID] = h
-		r.mu.Unlock()
+		r.update(func(st *groupState) { st.written = h })
 	}
 	m.last, m.end = h, resp.ParseInfo(replies[1].Text()).Int("master_repl_offset")
 	if !sameFiles {
@@ -236,11 +234,24 @@ func (m *heartbeatWriter) keepOnly(g topology.Group) {
 
 func (m *heartbeatWriter) close() { m.keepOnly(topology.Group{}) }
 
-func (r *run) markerOf(group int) *heartbeatWriter {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.markers[group] == nil {
-		r.markers[group] = &heartbeatWriter{conns: map[string]*resp.Client{}, deficits: map[string]deficit{}}
+// membership summarizes the servers that a heartbeat describes. When it changes, the next heartbeat is written immediately,
+// because a replica's new AOF cannot be compared with other copies until a heartbeat has recorded its size.
+type membership struct {
+	epoch  uint64
+	linked int
+	synced time.Time
+}
+
+func (d *decision) membership() membership {
+	m := membership{epoch: d.g.Epoch}
+	for _, server := range d.g.Servers {
+		h := d.o.seen[server.Addr]
+		if h.LinkUp {
+			m.linked++
+		}
+		if h.Synced.After(m.synced) {
+			m.synced = h.Synced
+		}
 	}
-	return r.markers[group]
+	return m
 }

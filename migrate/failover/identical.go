@@ -45,23 +45,19 @@ type comparison struct {
 
 // findIdentical marks the copies that cannot be ordered but have the same contents as the master, and reports whether there are
 // any.
-func (r *run) findIdentical(ctx context.Context, e evidence) (found bool) {
+func (r *reconciler) findIdentical(ctx context.Context, e evidence) (found bool) {
 	master := e.master()
 	for i, c := range e.copies {
 		if order, _ := compareCopies(master, c); order != position.Unknown || !c.readable() || !master.readable() || c.at.Persistent != master.at.Persistent {
 			continue
 		}
-		r.mu.Lock()
-		known := r.compared[c.addr]
-		r.mu.Unlock()
+		known := r.server(c.addr).compared
 		if known.master != master.runID || known.replica != c.runID {
 			a, b := redis.TargetFor(e.s, e.g.ID, master.addr), redis.TargetFor(e.s, e.g.ID, c.addr)
 			err := compareContents(ctx, [2]redis.Target{a, b})
 			r.c.log.Info("compared the contents of two copies", "group", e.g.ID, "server", c.addr, "identical", err == nil, "error", err)
 			known = comparison{master: master.runID, replica: c.runID, identical: err == nil}
-			r.mu.Lock()
-			r.compared[c.addr] = known
-			r.mu.Unlock()
+			r.updateServer(c.addr, func(s *serverState) { s.compared = known })
 		}
 		if known.identical {
 			e.copies[i].identicalTo, found = master.addr, true

@@ -139,7 +139,7 @@ func (d *decision) identify() {
 			continue
 		}
 		d.add(action{step: stepIdentify, addr: server.Addr})
-		if f := d.o.foreign[server.Addr]; f.runID == h.RunID {
+		if f := d.o.servers[server.Addr].foreign; f.runID == h.RunID {
 			d.raise(d.foreignAlarm(f.copy))
 		}
 	}
@@ -167,22 +167,23 @@ func (d *decision) foreignAlarm(c safety.Copy) Alarm {
 }
 
 // inspectIdentity records whether a new process has foreign data.
-func (r *run) inspectIdentity(ctx context.Context, a action) {
+func (r *reconciler) inspectIdentity(ctx context.Context, a action) error {
 	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
 	defer cancel()
 	s := r.c.store.State()
-	g := s.Groups[a.group]
+	g := s.Groups[r.group]
 	if indexOf(g, a.addr) < 0 {
-		return
+		return nil
 	}
 	c := inspectCopy(ctx, s, g, a.addr)
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if c.foreign != nil {
-		r.foreign[a.addr] = foreignProcess{runID: c.runID, copy: safety.Copy{Addr: a.addr, Keys: c.at.Keys, Foreign: c.foreign}}
-	} else if c.readable() {
-		delete(r.foreign, a.addr)
-	}
+	r.updateServer(a.addr, func(s *serverState) {
+		if c.foreign != nil {
+			s.foreign = foreignProcess{runID: c.runID, copy: safety.Copy{Addr: a.addr, Keys: c.at.Keys, Foreign: c.foreign}}
+		} else if c.readable() {
+			s.foreign = foreignProcess{}
+		}
+	})
+	return nil
 }
 
 // aofDelay is how long a write may take to reach an AOF on disk with appendfsync everysec.
@@ -247,7 +248,7 @@ func (m *heartbeatWriter) savedLabel(f redis.Facts, info resp.Info, hasLabel boo
 }
 
 // recordIdentity commits a group's Identity if it has changed. It must succeed before a former label is replaced.
-func (r *run) recordIdentity(ctx context.Context, g topology.Group, next *topology.Identity) error {
+func (r *reconciler) recordIdentity(ctx context.Context, g topology.Group, next *topology.Identity) error {
 	if next.Equal(g.Identity) {
 		return nil
 	}

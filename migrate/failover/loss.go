@@ -31,7 +31,7 @@ const (
 // pauseWrites keeps new writes off a former master while its backlog is counted. It closes node connections, which drops their
 // abandoned requests, and pauses external clients and expiry. If that fails, the count covers only the writes made before it
 // started.
-func (r *run) pauseWrites(ctx context.Context, c *resp.Client) (resume func()) {
+func (r *reconciler) pauseWrites(ctx context.Context, c *resp.Client) (resume func()) {
 	_, closed := c.EndNamed(ctx, func(name string) bool { _, ours := fence.ParseOwner(name); return ours })
 	_, paused := c.Do(ctx, "CLIENT", "PAUSE", strconv.FormatInt(writePause.Milliseconds(), 10), "WRITE") // requires Redis 6.2
 	if err := errors.Join(closed, paused); err != nil {

@@ -25,7 +25,7 @@ func (d *decision) maintainRoles() {
 		d.guarded() // needs no fresh probe, because the step queries the servers itself
 	}
 	if m.Failures == 0 && (d.g.Promoted != 0 || hasHeartbeat(d.s, d.g) || d.s.Format >= topology.IdentityFormat) {
-		d.add(action{step: stepHeartbeat, addr: d.g.Master}) // likewise
+		d.add(action{step: stepHeartbeat, addr: d.g.Master, input: d.membership()}) // likewise
 	}
 	if !m.At.After(d.o.since) || !m.State.Alive() || m.State == probe.StateDenied || m.State == probe.StateBusy || m.State == probe.StateLoading {
 		return
@@ -89,7 +89,7 @@ func (d *decision) maintainReplica(h probe.Health) {
 		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "its replication was suspended"})
 	case !d.follows(h):
 		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "it replicates from " + h.MasterAddr})
-	case !h.LinkUp && (fork != nil || d.o.rejoins[h.Addr].held(d.g, h.RunID)):
+	case !h.LinkUp && (fork != nil || d.o.servers[h.Addr].rejoin.held(d.g, h.RunID)):
 		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "it may have writes that the master lacks"})
 	case !h.LinkUp && !h.Syncing && h.LinkDownFor > linkTimeout:
 		d.add(action{step: stepFollow, addr: h.Addr, reason: fmt.Sprintf("its replication link has been down for %v", h.LinkDownFor)})
@@ -115,7 +115,7 @@ func (d *decision) follows(h probe.Health) bool {
 // reportHeld raises the alarms of servers that must not connect to the master.
 func (d *decision) reportHeld() {
 	for _, server := range d.g.Servers {
-		h, j := d.o.seen[server.Addr], d.o.rejoins[server.Addr]
+		h, j := d.o.seen[server.Addr], d.o.servers[server.Addr].rejoin
 		if j.alarm != nil && j.held(d.g, h.RunID) && h.State.Alive() && !(h.LinkUp && h.Follows == d.g.Master) {
 			d.raise(*j.alarm)
 		}
@@ -141,7 +141,7 @@ func (d *decision) handleDemotedMaster() {
 		return
 	}
 	if p := readiness(d.s, d.g, d.o); p.Possible {
-		d.add(action{step: stepBegin, kind: topology.PromotionFailover, addr: p.Candidate,
+		d.promote(action{step: stepBegin, kind: topology.PromotionFailover, addr: p.Candidate,
 			reason: fmt.Sprintf("an external client made the master a replica of %s, which replaced the group's data", m.MasterAddr)})
 		return
 	}
@@ -184,7 +184,7 @@ func (d *decision) offerPromotion(condition string, a Alarm) Alarm {
 	best := probe.Health{Load: probe.Load{Keys: -1}}
 	for _, other := range membersOf(d.g, d.o.seen) {
 		h := d.o.seen[other.addr]
-		if f, found := d.o.foreign[other.addr]; other.addr == d.g.Master || other.checkEligible(criteria{force: true}) != nil || found && f.runID == h.RunID {
+		if f := d.o.servers[other.addr].foreign; other.addr == d.g.Master || other.checkEligible(criteria{force: true}) != nil || f.runID != "" && f.runID == h.RunID {
 			continue
 		}
 		if a = a.WithEvidence(fmt.Sprintf("%s: %d keys", other.addr, h.Keys)); h.Keys > best.Keys {

@@ -27,7 +27,7 @@ func (d *decision) unpersisted() {
 	}
 	var fileless []string
 	for _, server := range d.g.Servers {
-		switch h, last := d.o.seen[server.Addr], d.o.rewrites[server.Addr]; {
+		switch h, last := d.o.seen[server.Addr], d.o.servers[server.Addr].rewrite; {
 		case h.NoConfigFile:
 			fileless = append(fileless, server.Addr)
 		case last.err != nil && last.runID == h.RunID:
@@ -45,13 +45,11 @@ func (d *decision) unpersisted() {
 
 // persistRoles verifies that each server's role is in its config file: once per process, promotion and leader, and
 // again every CareEvery while it fails. It runs after keepGuard, so that the guard's password does not change meanwhile.
-func (r *run) persistRoles(ctx context.Context, a action) {
-	g, seen := r.c.store.State().Groups[a.group], r.c.cfg.Watcher.Snapshot()
+func (r *reconciler) persistRoles(ctx context.Context, a action) {
+	g, seen := r.c.store.State().Groups[r.group], r.c.cfg.Watcher.Snapshot()
 	for _, server := range g.Servers {
 		h, now := seen[server.Addr], process{addr: server.Addr, runID: server.RunID, promoted: g.Promoted}
-		r.mu.Lock()
-		last := r.rewrites[server.Addr]
-		r.mu.Unlock()
+		last := r.server(server.Addr).rewrite
 		// A master that was never promoted is still in its startup role.
 		inRole := server.Addr == g.Master && g.Promoted != 0 && h.Role == redis.RoleMaster || h.LinkUp && h.Follows == g.Master
 		if !inRole || h.State != probe.StateUp || h.RunID != server.RunID || h.NoConfigFile ||
@@ -60,15 +58,13 @@ func (r *run) persistRoles(ctx context.Context, a action) {
 		}
 		a.addr = server.Addr
 		if refusal, err := r.rewriteConfig(ctx, a, server); err == nil {
-			r.mu.Lock()
-			r.rewrites[server.Addr] = rewrite{process: now, at: time.Now(), err: refusal}
-			r.mu.Unlock()
+			r.updateServer(server.Addr, func(s *serverState) { s.rewrite = rewrite{process: now, at: time.Now(), err: refusal} })
 		}
 	}
 }
 
 // rewriteConfig returns the server's refusal, or an error if the outcome is unknown.
-func (r *run) rewriteConfig(ctx context.Context, a action, server topology.Server) (refusal, err error) {
+func (r *reconciler) rewriteConfig(ctx context.Context, a action, server topology.Server) (refusal, err error) {
 	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
 	defer cancel()
 	s, c, err := r.open(ctx, a)
@@ -79,7 +75,7 @@ func (r *run) rewriteConfig(ctx context.Context, a action, server topology.Serve
 	if runID, err := redis.AskRunID(ctx, c); err != nil || runID != server.RunID {
 		return nil, fmt.Errorf("server %s is not the recorded process", a.addr)
 	}
-	g, cmds := s.Groups[a.group], [][]string{{"CONFIG", "REWRITE"}}
+	g, cmds := s.Groups[r.group], [][]string{{"CONFIG", "REWRITE"}}
 	if gd := r.guardOf(s, g); a.addr == g.Master && gd.installed && !gd.closed {
 		// The password must not reach the file: a restarted process would accept its replicas.
 		cmds = [][]string{{"ACL", "SETUSER", guardUser, "resetpass"}, cmds[0], {"ACL", "SETUSER", guardUser, hashOf(gd.password)}}

@@ -51,17 +51,31 @@ func (c *Controller) retryIfStale(group int, do func() (Result, error)) (Result,
 	}
 }
 
-// leadingWith returns the current run and state, or an error if this node is not the leader or the group does not exist.
-func (c *Controller) leadingWith(ctx context.Context, group int) (*run, *topology.State, error) {
-	r, err := c.lead(ctx)
-	if err != nil {
-		return nil, nil, err
+// beginLimit is how long a newly elected leader may take to return from its previous Run and start a new one.
+const beginLimit = 5 * time.Second
+
+// leadingWith returns a group's reconciler and the current state, or an error if this node is not the leader or the group does not
+// exist. It waits up to beginLimit, because requests can reach a new leader before Run has started.
+func (c *Controller) leadingWith(ctx context.Context, group int) (*reconciler, *topology.State, error) {
+	ctx, cancel := context.WithTimeout(ctx, beginLimit)
+	defer cancel()
+	for {
+		c.mu.Lock()
+		begun := c.begun
+		c.mu.Unlock()
+		select {
+		case <-begun:
+		case <-ctx.Done():
+			return nil, nil, ErrNotLeading
+		}
+		s := c.store.State()
+		if _, ok := s.Groups[group]; !ok {
+			return nil, nil, &topology.Error{Code: topology.CodeNoGroup, Message: fmt.Sprintf("there is no group %d", group), Hint: "see CODIS.GROUPS"}
+		}
+		if r := c.reconcilerOf(group); r != nil {
+			return r, s, nil
+		}
 	}
-	s := c.store.State()
-	if _, ok := s.Groups[group]; !ok {
-		return nil, nil, &topology.Error{Code: topology.CodeNoGroup, Message: fmt.Sprintf("there is no group %d", group), Hint: "see CODIS.GROUPS"}
-	}
-	return r, s, nil
 }
 
 func (c *Controller) promote(ctx context.Context, p Promote) (Result, error) {
@@ -92,7 +106,7 @@ func (c *Controller) promote(ctx context.Context, p Promote) (Result, error) {
 
 // checkPromotion returns an error if the step's server must not become the master. It inspects only that server, because clients
 // may be waiting.
-func (r *run) checkPromotion(ctx context.Context, s *topology.State, g topology.Group, step Step) error {
+func (r *reconciler) checkPromotion(ctx context.Context, s *topology.State, g topology.Group, step Step) error {
 	step.Action = safety.Promote
 	v := &survey{s: s, g: withServer(g, step.Addr)}
 	v.inspect(ctx, step.Addr)
@@ -141,37 +155,6 @@ func (c *Controller) replace(ctx context.Context, p Replace) (Result, error) {
 	}})
 }
 
-// beginLimit is how long a newly elected leader may take to stop its previous run and start a new one.
-const beginLimit = 5 * time.Second
-
-// lead returns the current run. It waits up to beginLimit, because requests can reach a new leader before Run has started.
-func (c *Controller) lead(ctx context.Context) (*run, error) {
-	ctx, cancel := context.WithTimeout(ctx, beginLimit)
-	defer cancel()
-	for {
-		c.mu.Lock()
-		begun := c.begun
-		c.mu.Unlock()
-		select {
-		case <-begun:
-		case <-ctx.Done():
-			return nil, ErrNotLeading
-		}
-		if r, err := c.leading(); err == nil {
-			return r, nil
-		}
-	}
-}
-
-func (c *Controller) leading() (*run, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.run == nil {
-		return nil, ErrNotLeading
-	}
-	return c.run, nil
-}
-
 // A switchover starts once the replica lags by at most maxSwitchoverLag bytes, and fails if that takes longer than readyTimeout.
 const (
 	readyTimeout     = 10 * time.Second
@@ -180,7 +163,7 @@ const (
 
 // ready waits until a switchover would pause clients only briefly: the leases of unreachable nodes have expired, and the replica's
 // lag is small.
-func (r *run) ready(ctx context.Context, s *topology.State, g topology.Group, addr string) error {
+func (r *reconciler) ready(ctx context.Context, s *topology.State, g topology.Group, addr string) error {
 	ctx, cancel := context.WithTimeout(ctx, barrierLimit(s)+readyTimeout)
 	defer cancel()
 	if indexOf(g, addr) < 0 {
@@ -217,7 +200,7 @@ func (r *run) ready(ctx context.Context, s *topology.State, g topology.Group, ad
 }
 
 // awaitNodes waits until every node has applied the state or lost its lease.
-func (r *run) awaitNodes(ctx context.Context, s *topology.State) error {
+func (r *reconciler) awaitNodes(ctx context.Context, s *topology.State) error {
 	if _, err := r.c.store.Barrier(ctx, s.Epoch); err != nil {
 		return fmt.Errorf("wait for all nodes: %w", err)
 	}
@@ -225,10 +208,10 @@ func (r *run) awaitNodes(ctx context.Context, s *topology.State) error {
 }
 
 // await commits the start of a promotion, which Run then executes, and waits for its result.
-func (r *run) await(ctx context.Context, begin topology.Command) (Result, error) {
+func (r *reconciler) await(ctx context.Context, begin topology.Command) (Result, error) {
 	changed, unsubscribe := r.c.store.Subscribe()
 	defer unsubscribe()
-	group := begin.Body.(topology.PromotionBegin).Group
+	group := r.group
 	epoch, err := r.c.propose(ctx, begin)
 	if err != nil {
 		return Result{}, err
@@ -244,15 +227,14 @@ func (r *run) await(ctx context.Context, begin topology.Command) (Result, error)
 			return Result{}, fmt.Errorf("promotion %d of group %d continues in the background: %w", epoch, group, context.Cause(ctx))
 		}
 	}
-	return r.resultOf(group, epoch)
+	return r.resultOf(epoch)
 }
 
-func (r *run) resultOf(group int, epoch uint64) (Result, error) {
-	g := r.c.store.State().Groups[group]
-	r.mu.Lock()
-	result, ok := r.results[epoch]
-	r.mu.Unlock()
-	if !ok { // another leader finished the promotion
+func (r *reconciler) resultOf(epoch uint64) (Result, error) {
+	g := r.c.store.State().Groups[r.group]
+	st := r.state()
+	result := st.result
+	if st.resultEpoch != epoch { // another leader finished the promotion
 		result = Result{}
 		if g.Promoted != epoch {
 			result.Err = errors.New("it was aborted, see CODIS.HISTORY")
@@ -265,9 +247,9 @@ func (r *run) resultOf(group int, epoch uint64) (Result, error) {
 }
 
 // begin starts and executes an automatic promotion. It queries the servers again, because probe results may be a second old.
-func (r *run) begin(ctx context.Context, a action) error {
+func (r *reconciler) begin(ctx context.Context, a action) error {
 	s := r.c.store.State()
-	g, ok := s.Groups[a.group]
+	g, ok := s.Groups[r.group]
 	if !ok || g.Epoch != a.epoch {
 		return tasks.ErrStale
 	}
@@ -294,10 +276,10 @@ func (r *run) begin(ctx context.Context, a action) error {
 	if err != nil {
 		return stale(err)
 	}
-	return r.promotion(ctx, g.ID)
+	return r.promotion(ctx, a)
 }
 
-func (r *run) checkFencesAt(ctx context.Context, s *topology.State, g topology.Group, addr string) error {
+func (r *reconciler) checkFencesAt(ctx context.Context, s *topology.State, g topology.Group, addr string) error {
 	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
 	defer cancel()
 	c, err := redis.Dial(ctx, redis.TargetFor(s, g.ID, addr))
@@ -309,7 +291,7 @@ func (r *run) checkFencesAt(ctx context.Context, s *topology.State, g topology.G
 }
 
 // checkFencesOn is checkFences with a user-facing error. It also works on a replica whose master is down.
-func (r *run) checkFencesOn(ctx context.Context, c *resp.Client, s *topology.State, group int) error {
+func (r *reconciler) checkFencesOn(ctx context.Context, c *resp.Client, s *topology.State, group int) error {
 	return explainFences(group, c.Addr(), withoutMaster(ctx, c, func() error { return checkFences(ctx, c, s, group) }))
 }
 
@@ -323,7 +305,7 @@ func explainFences(group int, addr string, err error) error {
 
 // queryMembers queries a group's replicas concurrently. A server that is known to be down gets a shorter timeout, because clients
 // are waiting.
-func (r *run) queryMembers(ctx context.Context, s *topology.State, g topology.Group) []member {
+func (r *reconciler) queryMembers(ctx context.Context, s *topology.State, g topology.Group) []member {
 	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
 	defer cancel()
 	shortly, cancelShortly := context.WithTimeout(ctx, r.c.cfg.StepTimeout/4)

@@ -341,7 +341,7 @@ func TestTemporarySettingsAreRestored(t *testing.T) {
 	}{
 		{"maxmemory", func(ctx context.Context, c *resp.Client, end func() error) error {
 			o := roleChange{epoch: 1, follow: &redis.Target{Addr: s.Addr}, confirm: func(context.Context) error { return end() }}
-			return newRun(&Controller{log: slog.New(slog.DiscardHandler)}).sendWithoutLimit(ctx, c, o)
+			return newReconciler(&Controller{log: slog.New(slog.DiscardHandler)}, 1).sendWithoutLimit(ctx, c, o)
 		}},
 		{"replica-serve-stale-data", func(ctx context.Context, c *resp.Client, end func() error) error {
 			tries := 0

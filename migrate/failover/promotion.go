@@ -33,8 +33,8 @@ type Result struct {
 }
 
 // promotion executes the group's current promotion. A previous leader may have started it, so every step must be idempotent.
-func (r *run) promotion(ctx context.Context, group int) error {
-	s := r.c.store.State()
+func (r *reconciler) promotion(ctx context.Context, _ action) error {
+	s, group := r.c.store.State(), r.group
 	g, ok := s.Groups[group]
 	if !ok || g.Promotion == nil {
 		return tasks.ErrStale
@@ -82,13 +82,8 @@ func (r *run) promotion(ctx context.Context, group int) error {
 }
 
 // remember stores a promotion's result for await.
-func (r *run) remember(epoch uint64, result Result) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if len(r.results) >= 64 {
-		clear(r.results)
-	}
-	r.results[epoch] = result
+func (r *reconciler) remember(epoch uint64, result Result) {
+	r.update(func(st *groupState) { st.result, st.resultEpoch = result, epoch })
 }
 
 // barrierLimit returns a timeout that lets a barrier outlast the lease of a node that has failed to drain.
@@ -98,7 +93,7 @@ func barrierLimit(s *topology.State) time.Duration {
 
 // promoting is the working state of a promotion.
 type promoting struct {
-	run *run
+	run *reconciler
 	s   *topology.State
 	g   topology.Group
 	topology.Promotion

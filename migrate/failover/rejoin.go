@@ -58,30 +58,24 @@ func (j rejoin) held(g topology.Group, runID string) bool {
 	return j.runID == runID && j.master == masterProcess(g) && !j.cleared
 }
 
-func (r *run) setRejoin(g topology.Group, c dataCopy, j rejoin) {
+func (r *reconciler) setRejoin(g topology.Group, c dataCopy, j rejoin) {
 	j.runID, j.master, j.at = c.runID, masterProcess(g), time.Now()
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.rejoins[c.addr] = j
+	r.updateServer(c.addr, func(s *serverState) { s.rejoin = j })
 }
 
-func (r *run) endRejoin(addr string) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	delete(r.rejoins, addr)
+func (r *reconciler) endRejoin(addr string) {
+	r.updateServer(addr, func(s *serverState) { s.rejoin = rejoin{} })
 }
 
-func (r *run) rejoinOf(g topology.Group, c dataCopy) rejoin {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if j := r.rejoins[c.addr]; j.runID == c.runID && j.master == masterProcess(g) {
+func (r *reconciler) rejoinOf(g topology.Group, c dataCopy) rejoin {
+	if j := r.server(c.addr).rejoin; j.runID == c.runID && j.master == masterProcess(g) {
 		return j
 	}
 	return rejoin{}
 }
 
 // checkResync inspects a server and its master.
-func (r *run) checkResync(ctx context.Context, v *survey, step Step) Assessment {
+func (r *reconciler) checkResync(ctx context.Context, v *survey, step Step) Assessment {
 	v.seen = r.c.cfg.Watcher.Snapshot()
 	v.inspect(ctx, v.g.Master, step.Addr)
 	v.readFormats(ctx)
@@ -89,7 +83,7 @@ func (r *run) checkResync(ctx context.Context, v *survey, step Step) Assessment 
 }
 
 // mayConnect reports whether a disconnected replica may get the credentials for its master. Otherwise makeFollow takes over.
-func (r *run) mayConnect(ctx context.Context, s *topology.State, g topology.Group, h probe.Health) bool {
+func (r *reconciler) mayConnect(ctx context.Context, s *topology.State, g topology.Group, h probe.Health) bool {
 	if g.Servers[indexOf(g, h.Addr)].RunID == "" && h.MasterAddr == g.Master {
 		return true // CheckAttach has accepted it, and its first synchronization is in progress
 	}
@@ -117,7 +111,7 @@ var errHeld = errors.New("it is not overwritten")
 type resyncRequest struct{ force bool }
 
 // admit returns nil if a server may be overwritten. It first keeps a copy of the server's data if necessary.
-func (r *run) admit(ctx context.Context, v *survey, a action, conn *resp.Client) error {
+func (r *reconciler) admit(ctx context.Context, v *survey, a action, conn *resp.Client) error {
 	step := Step{Action: safety.Resync, Addr: a.addr, Full: a.step == stepRepair, Force: a.request != nil}
 	verdict := r.checkResync(ctx, v, step)
 	g, c := v.g, v.copies[a.addr]
@@ -206,9 +200,9 @@ func incompatibleAlarm(v *survey, verdict Assessment, addr string) *Alarm {
 }
 
 // keep stores a copy of a server's data, and records that in the history.
-func (r *run) keep(ctx context.Context, v *survey, a action, conn *resp.Client, reason string) error {
+func (r *reconciler) keep(ctx context.Context, v *survey, a action, conn *resp.Client, reason string) error {
 	c := v.copies[a.addr]
-	o := Overwrite{Group: a.group, Server: redis.TargetFor(v.s, a.group, a.addr), Keys: c.at.Keys, Bytes: c.dataset, Reason: reason}
+	o := Overwrite{Group: r.group, Server: redis.TargetFor(v.s, r.group, a.addr), Keys: c.at.Keys, Bytes: c.dataset, Reason: reason}
 	resumes := a.step != stepRepair && v.copyOf(v.g.Servers[indexOf(v.g, a.addr)]).Resumes // it would keep appending to its files
 	if m, managed := managedAt(v.s, a.addr); managed && m.RunsWith(c.configFile) && c.at.AOF != nil && c.notDurable == nil && !resumes {
 		o.ManagedID = m.ID
@@ -223,13 +217,13 @@ func (r *run) keep(ctx context.Context, v *survey, a action, conn *resp.Client, 
 	}
 	location, err := r.c.cfg.Keep(ctx, o)
 	if err == nil {
-		r.c.note(ctx, a.group, slog.LevelWarn, fmt.Sprintf("the %d keys of %s were kept in %s, because %s", c.at.Keys, a.addr, location, reason))
+		r.c.note(ctx, r.group, slog.LevelWarn, fmt.Sprintf("the %d keys of %s were kept in %s, because %s", c.at.Keys, a.addr, location, reason))
 	}
 	return err
 }
 
 // makeFollow makes a server a replica of its group's master. A former master's lost writes are counted first.
-func (r *run) makeFollow(ctx context.Context, a action) error {
+func (r *reconciler) makeFollow(ctx context.Context, a action) error {
 	ctx, cancel := context.WithTimeout(ctx, keepTimeout)
 	defer cancel()
 	s, c, err := r.open(ctx, a)
@@ -237,7 +231,7 @@ func (r *run) makeFollow(ctx context.Context, a action) error {
 		return err
 	}
 	defer c.Close()
-	g := s.Groups[a.group]
+	g := s.Groups[r.group]
 	v := &survey{s: s, g: g}
 	v.inspect(ctx, a.addr)
 	before := v.copies[a.addr]
@@ -269,7 +263,7 @@ func (r *run) makeFollow(ctx context.Context, a action) error {
 		return held
 	}
 	if a.fork == nil && !before.awaitsLeader(s, g) {
-		r.noteOnce(ctx, a.key(), slog.LevelWarn, fmt.Sprintf("server %s reconfigured as a replica of %s: %s", a.addr, g.Master, a.reason))
+		r.noteOnce(ctx, a.addr, slog.LevelWarn, fmt.Sprintf("server %s reconfigured as a replica of %s: %s", a.addr, g.Master, a.reason))
 	}
 	if err := r.follow(ctx, s, a, v.copies[a.addr].runID); err != nil {
 		return err
@@ -286,7 +280,7 @@ func (c dataCopy) awaitsLeader(s *topology.State, g topology.Group) bool {
 }
 
 // follow sends REPLICAOF to the admitted process. It connects again, because keeping a copy can take long.
-func (r *run) follow(ctx context.Context, s *topology.State, a action, runID string) error {
+func (r *reconciler) follow(ctx context.Context, s *topology.State, a action, runID string) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*r.c.cfg.StepTimeout)
 	defer cancel()
 	_, c, err := r.open(ctx, a)
@@ -294,7 +288,7 @@ func (r *run) follow(ctx context.Context, s *topology.State, a action, runID str
 		return err
 	}
 	defer c.Close()
-	g := s.Groups[a.group]
+	g := s.Groups[r.group]
 	master := redis.TargetFor(s, g.ID, g.Master)
 	if now, err := redis.AskRunID(ctx, c); err != nil || now != runID || queryMember(ctx, master).runID != masterProcess(g).runID {
 		return errors.Join(tasks.ErrStale, err)
@@ -304,7 +298,7 @@ func (r *run) follow(ctx context.Context, s *topology.State, a action, runID str
 	if f := (*fenced)(nil); errors.As(err, &f) && a.request != nil && r.isForeignEpoch(ctx, f.stored) {
 		err = r.replicateFrom(ctx, c, g.ID, master, r.login(ctx, s, g), f.stored)
 	} else if errors.As(err, &f) && r.isForeignEpoch(ctx, f.stored) {
-		r.noteOnce(ctx, key{group: g.ID, addr: a.addr + " fenced"}, slog.LevelWarn, fmt.Sprintf(
+		r.noteOnce(ctx, a.addr, slog.LevelWarn, fmt.Sprintf(
 			"server %s cannot become a replica of %s: its epoch %d was set by another cluster; to replace its data, run CODIS.GROUP RESYNC %d %s", a.addr, g.Master, f.stored, g.ID, a.addr))
 	}
 	if err == nil {
@@ -338,5 +332,5 @@ func (c *Controller) Resync(ctx context.Context, p Resync) error {
 	if f := inspectCopy(ctx, s, g, p.Addr).foreign; f != nil && f.Group != 0 && !p.Force {
 		return &topology.Error{Code: topology.CodeBusy, Message: fmt.Sprintf("server %s has %s", p.Addr, f.Whose), Hint: "start it at its own address, or use FORCE if that group does not need it"}
 	}
-	return r.makeFollow(ctx, action{step: stepFollow, group: g.ID, epoch: g.Epoch, addr: p.Addr, fork: forkOf(g, p.Addr), reason: "an operator requested it", request: &resyncRequest{force: p.Force}})
+	return r.makeFollow(ctx, action{step: stepFollow, epoch: g.Epoch, addr: p.Addr, fork: forkOf(g, p.Addr), reason: "an operator requested it", request: &resyncRequest{force: p.Force}})
 }

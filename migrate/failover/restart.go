@@ -21,19 +21,6 @@ func hasRestarted(h probe.Health, recorded topology.Server) bool {
 	return recorded.RunID != "" && h.RunID != "" && h.RunID != recorded.RunID && h.State.Alive() && h.State != probe.StateDenied
 }
 
-// restarted handles a master that has restarted (SAFETY F4), and reports whether it has. Nodes do not use the new process
-// until it is recorded.
-func (d *decision) restarted() bool {
-	if !hasRestarted(d.master, d.recorded) {
-		return false
-	}
-	d.add(action{step: stepRecover, addr: d.g.Master})
-	if w := d.o.waiting; w.runID == d.master.RunID {
-		d.raise(w.alarm)
-	}
-	return true
-}
-
 // waiting is the alarm that explains why a restarted master process is not used yet.
 type waiting struct {
 	runID string
@@ -41,9 +28,9 @@ type waiting struct {
 }
 
 // recoverGroup compares the copies of a group whose master has restarted, and makes the newest one the master.
-func (r *run) recoverGroup(ctx context.Context, a action) error {
+func (r *reconciler) recoverGroup(ctx context.Context, a action) error {
 	s := r.c.store.State()
-	g, ok := s.Groups[a.group]
+	g, ok := s.Groups[r.group]
 	if !ok || g.Epoch != a.epoch {
 		return tasks.ErrStale
 	}
@@ -61,30 +48,26 @@ func (r *run) recoverGroup(ctx context.Context, a action) error {
 		v = e.judge()
 	}
 	if v.winner == "" {
-		r.setWaiting(g.ID, waiting{runID: e.seen[g.Master].RunID, alarm: e.alarm(v)})
+		r.setWaiting(waiting{runID: e.seen[g.Master].RunID, alarm: e.alarm(v)})
 		for _, c := range e.copies {
 			if (c.readable() || c.foreign != nil) && exposed(c.Replication) {
-				r.suspend(ctx, action{group: g.ID, epoch: g.Epoch, addr: c.addr})
+				r.suspend(ctx, action{epoch: g.Epoch, addr: c.addr})
 			}
 		}
 		return nil
 	}
 	err := r.resume(ctx, e, v)
 	if err != nil {
-		r.setWaiting(g.ID, waiting{runID: master.runID, alarm: e.alarm(verdict{code: "master-restarted",
+		r.setWaiting(waiting{runID: master.runID, alarm: e.alarm(verdict{code: "master-restarted",
 			why: fmt.Sprintf("its master %s has restarted, and %s cannot take over: %v", g.Master, v.winner, err)})})
 	}
 	return stale(err)
 }
 
-func (r *run) setWaiting(group int, w waiting) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.waiting[group] = w
-}
+func (r *reconciler) setWaiting(w waiting) { r.update(func(st *groupState) { st.waiting = w }) }
 
 // resume executes a verdict that has a winner.
-func (r *run) resume(ctx context.Context, e evidence, v verdict) error {
+func (r *reconciler) resume(ctx context.Context, e evidence, v verdict) error {
 	g, master := e.g, e.master()
 	if err := e.survey().check(Step{Action: safety.Promote, Addr: v.winner}).Refusal; err != nil {
 		return err
@@ -106,14 +89,14 @@ func (r *run) resume(ctx context.Context, e evidence, v verdict) error {
 		if h := e.seen[g.Master]; e.s.Format >= 5 && h.Known {
 			server.Databases = h.Databases
 		}
-		return r.do(ctx, action{step: stepRecord, group: g.ID, epoch: g.Epoch, server: server, reason: v.why})
+		return r.record(ctx, action{epoch: g.Epoch, server: server, reason: v.why})
 	}
 	_, err := r.await(ctx, topology.Command{ExpectGroupEpoch: g.Epoch, Body: begin})
 	return err
 }
 
 // reportRollback raises the alert before the group is served again, so that a leader change cannot lose it.
-func (r *run) reportRollback(ctx context.Context, e evidence, text string) error {
+func (r *reconciler) reportRollback(ctx context.Context, e evidence, text string) error {
 	command := topology.Command{ExpectGroupEpoch: e.g.Epoch, Body: topology.GroupRollback{Group: e.g.ID, Evidence: text}}
 	switch {
 	case text == "" || e.g.Rollback != nil && e.g.Rollback.Evidence == text:
@@ -151,32 +134,33 @@ func (d *decision) protect() {
 
 // suspend stops a server from replicating, unless the restart guard already does. decision.maintainReplica resumes replication once
 // the group has a master. A failure is only logged, because the next round retries.
-func (r *run) suspend(ctx context.Context, a action) {
+func (r *reconciler) suspend(ctx context.Context, a action) error {
 	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
 	defer cancel()
 	_, c, err := r.open(ctx, a)
 	if err != nil {
-		return
+		return nil
 	}
 	defer c.Close()
 	if user, err := c.Do(ctx, "CONFIG", "GET", "masteruser"); err == nil && len(user.Array) == 2 && user.Array[1].Text() == guardUser {
-		return
+		return nil
 	}
 	if err := r.send(ctx, c, roleChange{epoch: a.epoch, follow: &redis.Target{Addr: nowhere}, confirm: r.unchanged(a)}); err != nil {
-		r.c.log.Debug("cannot suspend replication", "group", a.group, "server", a.addr, "error", err)
-		return
+		r.c.log.Debug("cannot suspend replication", "group", r.group, "server", a.addr, "error", err)
+		return nil
 	}
-	r.c.log.Warn("replication is suspended until the newest copy is known", "group", a.group, "server", a.addr)
+	r.c.log.Warn("replication is suspended until the newest copy is known", "group", r.group, "server", a.addr)
 	r.c.cfg.Watcher.Look(a.addr)
+	return nil
 }
 
 // unchanged returns a function that checks that this node is still the leader and that the group's epoch is still the action's.
-func (r *run) unchanged(a action) func(context.Context) error {
+func (r *reconciler) unchanged(a action) func(context.Context) error {
 	return func(ctx context.Context) error {
 		if err := r.c.store.Confirm(ctx); err != nil {
 			return err
 		}
-		if r.c.store.State().Groups[a.group].Epoch != a.epoch {
+		if r.c.store.State().Groups[r.group].Epoch != a.epoch {
 			return tasks.ErrStale
 		}
 		return nil

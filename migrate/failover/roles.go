@@ -173,7 +173,7 @@ func (o roleChange) outcome(addr string, replies []resp.Reply) error {
 }
 
 // replicateFrom makes a server a replica of its group's master and persists that role. login holds the credentials for the master.
-func (r *run) replicateFrom(ctx context.Context, c *resp.Client, group int, master redis.Target, login topology.Credentials, epoch uint64) error {
+func (r *reconciler) replicateFrom(ctx context.Context, c *resp.Client, group int, master redis.Target, login topology.Credentials, epoch uint64) error {
 	if err := setMasterAuth(ctx, c, login); err != nil && login != master.Auth {
 		_ = setMasterAuth(ctx, c, master.Auth) // if CONFIG is forbidden, the config file may have them
 	}
@@ -196,7 +196,7 @@ func (r *run) replicateFrom(ctx context.Context, c *resp.Client, group int, mast
 }
 
 // send applies a role change, even on a server that rejects transactions because it is out of memory.
-func (r *run) send(ctx context.Context, c *resp.Client, o roleChange) error {
+func (r *reconciler) send(ctx context.Context, c *resp.Client, o roleChange) error {
 	err := o.run(ctx, c)
 	if se := (*resp.ServerError)(nil); errors.As(err, &se) && (se.Code == "OOM" || se.Code == "EXECABORT") {
 		return r.sendWithoutLimit(ctx, c, o)
@@ -205,7 +205,7 @@ func (r *run) send(ctx context.Context, c *resp.Client, o roleChange) error {
 }
 
 // sendWithoutLimit applies a role change with the server's maxmemory temporarily lifted.
-func (r *run) sendWithoutLimit(ctx context.Context, c *resp.Client, o roleChange) error {
+func (r *reconciler) sendWithoutLimit(ctx context.Context, c *resp.Client, o roleChange) error {
 	limit, err := c.Do(ctx, "CONFIG", "GET", "maxmemory")
 	if err != nil || len(limit.Array) != 2 {
 		return fmt.Errorf("server %s is out of memory, and its limit cannot be read: %w", c.Addr(), err)
@@ -223,9 +223,9 @@ func (r *run) sendWithoutLimit(ctx context.Context, c *resp.Client, o roleChange
 
 // open dials the server of an action, and returns the current state and the connection. It returns tasks.ErrStale if the group has
 // changed since the action was planned.
-func (r *run) open(ctx context.Context, a action) (*topology.State, *resp.Client, error) {
+func (r *reconciler) open(ctx context.Context, a action) (*topology.State, *resp.Client, error) {
 	s := r.c.store.State()
-	g, ok := s.Groups[a.group]
+	g, ok := s.Groups[r.group]
 	if !ok || g.Epoch != a.epoch || g.Promotion != nil {
 		return nil, nil, tasks.ErrStale
 	}
@@ -256,14 +256,11 @@ func measure(ctx context.Context, t redis.Target, old formerMaster) *topology.Fo
 	return m
 }
 
-func (r *run) commitLoss(ctx context.Context, m topology.ForkMeasured) error {
+func (r *reconciler) commitLoss(ctx context.Context, m topology.ForkMeasured) error {
 	if r.c.store.State().Admit(topology.Command{Body: m}) != nil { // older nodes do not support the count
 		m.Note, m.Lost = m.Lost.String()+"; "+m.Note, nil
 	}
-	if _, err := r.c.propose(ctx, topology.Command{Body: m}); err != nil {
-		return stale(err)
-	}
-	return nil
+	return r.commit(ctx, m)
 }
 
 // lostBytes returns how many bytes of its replication stream only the former master has, or -1 if unknown, and an explanation.
@@ -285,7 +282,7 @@ func (old formerMaster) lostBytes() (int64, string) {
 }
 
 // restoreMaster restores the master role of a group's master.
-func (r *run) restoreMaster(ctx context.Context, a action) error {
+func (r *reconciler) restoreMaster(ctx context.Context, a action) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*r.c.cfg.StepTimeout)
 	defer cancel()
 	s, c, err := r.open(ctx, a)
@@ -293,19 +290,19 @@ func (r *run) restoreMaster(ctx context.Context, a action) error {
 		return err
 	}
 	defer c.Close()
-	g := s.Groups[a.group]
+	g := s.Groups[r.group]
 	if err := (roleChange{epoch: g.Epoch}).run(ctx, c); err != nil {
 		return err
 	}
 	_, _ = c.Do(ctx, "CONFIG", "REWRITE")
-	r.renewGuard(g.ID)
-	r.noteOnce(ctx, a.key(), slog.LevelWarn, fmt.Sprintf("server %s is the master again: %s", a.addr, a.reason))
+	r.renewGuard()
+	r.noteOnce(ctx, a.addr, slog.LevelWarn, fmt.Sprintf("server %s is the master again: %s", a.addr, a.reason))
 	r.c.cfg.Watcher.Look(a.addr)
 	return nil
 }
 
 // isForeignEpoch reports whether an epoch read from a server was set by another cluster. This cluster commits a promotion before it
 // writes the key, so once Confirm has returned, the state includes every epoch that this cluster could have written.
-func (r *run) isForeignEpoch(ctx context.Context, epoch uint64) bool {
+func (r *reconciler) isForeignEpoch(ctx context.Context, epoch uint64) bool {
 	return r.c.store.Confirm(ctx) == nil && epoch > r.c.store.State().Epoch
 }

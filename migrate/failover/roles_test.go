@@ -190,7 +190,7 @@ func TestRoleChanges(t *testing.T) {
 	a.Do(t, "CONFIG", "SET", "maxmemory", "1")
 	table := &memory{Memory: topologytest.New(t)}
 	table.Must(topology.GroupAdd{ID: 1, Servers: []topology.Server{{Addr: b.Addr}, {Addr: a.Addr}}})
-	r := &run{c: &Controller{cfg: DefaultConfig(), store: table, log: slog.New(slog.DiscardHandler)}}
+	r := newReconciler(&Controller{cfg: DefaultConfig(), store: table, log: slog.New(slog.DiscardHandler)}, 1)
 	c, err := redis.Dial(t.Context(), redis.Target{Addr: a.Addr})
 	if err != nil {
 		t.Fatal(err)

@@ -9,11 +9,11 @@ func TestFirstGuardRoundKeepsThePassword(t *testing.T) {
 	t.Parallel()
 	needsACL(t)
 	c := newCluster(t, clusterSpec{replicas: 1, asleep: true})
-	r, g := newRun(c.control), c.group()
+	r, g := newReconciler(c.control, 1), c.group()
 	login := r.login(t.Context(), c.State(), g) // the credentials that replicas get after a promotion
 	validAfterRound := func() bool {
 		t.Helper()
-		if err := r.keepGuard(t.Context(), action{group: g.ID, epoch: g.Epoch}); err != nil {
+		if err := r.keepGuard(t.Context(), action{epoch: g.Epoch}); err != nil {
 			t.Fatal(err)
 		}
 		_, err := c.first.Client(t).Do(t.Context(), "AUTH", login.User, login.Password)
@@ -22,7 +22,7 @@ func TestFirstGuardRoundKeepsThePassword(t *testing.T) {
 	if !validAfterRound() {
 		t.Fatal("the first round locked out a replica that was logging in")
 	}
-	if r.renewGuard(g.ID); validAfterRound() {
+	if r.renewGuard(); validAfterRound() {
 		t.Error("a password that was written to a file is still valid")
 	}
 }

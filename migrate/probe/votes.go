@@ -72,6 +72,11 @@ func (p Poll) Judge(addr string, masters []string, timeouts Patience) Judgment {
 	return v
 }
 
+// Mentions reports whether any voter cannot reach a server.
+func (p Poll) Mentions(addr string) bool {
+	return slices.ContainsFunc(p.Votes, func(v Vote) bool { return v.of(addr).Addr != "" })
+}
+
 // of returns the vote's entry for a server, or the zero Down if the server is reachable.
 func (v Vote) of(addr string) Down {
 	for _, d := range v.Down {

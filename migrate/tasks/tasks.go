@@ -36,6 +36,9 @@ type Task[K comparable] struct {
 	Key K
 	// Rest is the delay after a success before another task with this key may start.
 	Rest time.Duration
+	// Input, which must be comparable, identifies what the task acts on. The delay after a success or failure applies only to a
+	// task with an equal Input.
+	Input any
 	// Do runs on its own goroutine and must return promptly when ctx is done.
 	Do func(ctx context.Context) error
 }
@@ -54,6 +57,7 @@ type Runner[K comparable] struct {
 // wait records when a key's next task may start.
 type wait struct {
 	until time.Time
+	input any
 	// backoff is the delay after the last failure, or 0 after a success.
 	backoff time.Duration
 }
@@ -112,9 +116,11 @@ func (r *Runner[K]) Start(ctx context.Context, t Task[K]) {
 	if ctx.Err() != nil || r.active[t.Key] {
 		return
 	}
-	if until := r.waits[t.Key].until; time.Now().Before(until) {
-		if until.Before(r.next) {
-			r.next = until
+	if w := r.waits[t.Key]; w.input != t.Input {
+		delete(r.waits, t.Key)
+	} else if time.Now().Before(w.until) {
+		if w.until.Before(r.next) {
+			r.next = w.until
 		}
 		return
 	}
@@ -140,6 +146,7 @@ func (r *Runner[K]) finished(t Task[K], err error) {
 		w.backoff = min(max(2*w.backoff, r.cfg.Backoff), r.cfg.MaxBackoff)
 		w.until = time.Now().Add(w.backoff)
 	}
+	w.input = t.Input
 	r.waits[t.Key] = w
 }
 

@@ -1,0 +1,158 @@
+package failover
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"codis/raftstore/topology"
+)
+
+// step is a kind of action.
+type step uint8
+
+const (
+	// stepPromote continues the promotion that is recorded in the state.
+	stepPromote step = iota + 1
+	// stepBegin starts an automatic failover.
+	stepBegin
+	// stepRecord records a server's run ID, replication ID and version in the state.
+	stepRecord
+	// stepMaster restores the role of a master that an external client has made a replica.
+	stepMaster
+	// stepFollow makes a server a replica of the master.
+	stepFollow
+	// stepForget records that a former master's lost writes can no longer be counted.
+	stepForget
+	// stepNote records a message in the history.
+	stepNote
+	// stepBound records an upper bound on the writes lost in a failover.
+	stepBound
+	// stepHeartbeat writes the group key and a heartbeat on the master.
+	stepHeartbeat
+	// stepGuard binds the replicas to the master's current process.
+	stepGuard
+	// stepRecover finds the newest copy after the master has restarted.
+	stepRecover
+	// stepSuspend keeps a restarted replica from synchronizing with an unverified master.
+	stepSuspend
+	// stepDiverged records that a replica has rejected replicated commands.
+	stepDiverged
+	// stepRepair resynchronizes a diverged replica.
+	stepRepair
+	// stepIdentify checks whose data a new process has.
+	stepIdentify
+)
+
+// steps describes every step. Each is idempotent, and checks the state again before it changes a server.
+var steps = [...]struct {
+	name string
+	do   func(*reconciler, context.Context, action) error
+}{
+	stepPromote:   {"promote", (*reconciler).promotion},
+	stepBegin:     {"begin a promotion", (*reconciler).begin},
+	stepRecord:    {"record a server", (*reconciler).record},
+	stepMaster:    {"restore the master role", (*reconciler).restoreMaster},
+	stepFollow:    {"configure a replica", (*reconciler).makeFollow},
+	stepForget:    {"discard a divergence point", (*reconciler).forgetFork},
+	stepNote:      {"record an alert", (*reconciler).note},
+	stepBound:     {"estimate write loss", (*reconciler).commitBound},
+	stepHeartbeat: {"maintain the group key", (*reconciler).writeHeartbeat},
+	stepGuard:     {"maintain the restart guard", (*reconciler).maintainGuard},
+	stepRecover:   {"find the newest copy", (*reconciler).recoverGroup},
+	stepSuspend:   {"suspend replication", (*reconciler).suspend},
+	stepDiverged:  {"record a diverged replica", (*reconciler).recordDiverged},
+	stepRepair:    {"resynchronize a replica", (*reconciler).resync},
+	stepIdentify:  {"identify a server's data", (*reconciler).inspectIdentity},
+}
+
+// rest returns how long a successful step delays the next one with the same key and input.
+func (s step) rest(c Config) time.Duration {
+	switch s {
+	case stepMaster, stepFollow:
+		return c.CareEvery
+	case stepHeartbeat, stepNote, stepGuard, stepSuspend, stepRepair, stepIdentify:
+		return time.Second
+	case stepRecover:
+		return recoverEvery
+	}
+	return 0
+}
+
+// action is a step and its arguments.
+type action struct {
+	step step
+	// epoch is the group's epoch at the time of the decision.
+	epoch uint64
+	// addr is the server that the step acts on.
+	addr string
+	// input is compared with that of the previous action with the same key. If it differs, this action is not delayed.
+	input any
+	// reason explains the step in logs and in the history.
+	reason string
+	kind   topology.PromotionKind // for stepBegin
+	server topology.Server        // for stepRecord
+	fork   *topology.Fork         // for stepFollow, stepForget and stepBound
+	bound  topology.Bound         // for stepBound
+	level  slog.Level             // for stepNote
+	// request is nil unless an operator has requested a stepFollow.
+	request *resyncRequest
+}
+
+// key identifies the actions of a group that must not run concurrently.
+type key struct {
+	step step
+	addr string
+}
+
+var promotionKey = key{step: stepPromote}
+
+func (a action) key() key {
+	switch a.step {
+	case stepPromote, stepBegin:
+		return promotionKey
+	case stepMaster, stepFollow, stepForget:
+		return key{stepFollow, a.addr}
+	case stepHeartbeat, stepGuard, stepBound:
+		return key{step: a.step}
+	}
+	return key{a.step, a.addr}
+}
+
+func (r *reconciler) record(ctx context.Context, a action) error {
+	_, err := r.c.propose(ctx, topology.Command{ExpectGroupEpoch: a.epoch, Body: topology.ServerUpdate{Group: r.group, Server: a.server}})
+	if err == nil && a.reason != "" {
+		r.c.note(ctx, r.group, slog.LevelWarn, a.reason)
+	}
+	return stale(err)
+}
+
+func (r *reconciler) note(ctx context.Context, a action) error {
+	r.noteOnce(ctx, a.addr, a.level, a.reason)
+	return nil
+}
+
+func (r *reconciler) forgetFork(ctx context.Context, a action) error {
+	return r.commit(ctx, topology.ForkMeasured{Group: r.group, Epoch: a.fork.Epoch, LostBytes: -1, Note: a.reason})
+}
+
+func (r *reconciler) commitBound(ctx context.Context, a action) error {
+	return r.commit(ctx, topology.ForkBounded{Group: r.group, Epoch: a.fork.Epoch, AtMost: a.bound})
+}
+
+func (r *reconciler) recordDiverged(ctx context.Context, a action) error {
+	return r.commit(ctx, topology.ReplicaDiverged{Group: r.group, Addr: a.addr})
+}
+
+func (r *reconciler) maintainGuard(ctx context.Context, a action) error {
+	err := r.keepGuard(ctx, a)
+	if err == nil {
+		r.persistRoles(ctx, a)
+	}
+	return err
+}
+
+func (r *reconciler) commit(ctx context.Context, body topology.Body) error {
+	_, err := r.c.propose(ctx, topology.Command{Body: body})
+	return stale(err)
+}
