@@ -5,7 +5,6 @@ package fleet
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -17,6 +16,7 @@ import (
 	"codis/admin/fleet/plan"
 	"codis/admin/fleet/supervisor"
 	"codis/migrate/probe"
+	"codis/migrate/tasks"
 	"codis/raftstore"
 	"codis/raftstore/topology"
 )
@@ -106,7 +106,13 @@ type term struct {
 	awaited map[string]time.Time
 	// failedStarts is keyed by address, so that the next attempt uses another port.
 	failedStarts map[string]failedStart
-	failedSteps  map[plan.Step]failedStep
+
+	tasks *tasks.Runner[task]
+	// active holds the tasks that were running just before the current view was taken.
+	active map[task]bool
+
+	mu       sync.Mutex // guards failures
+	failures map[task]failure
 }
 
 type failedStart struct {
@@ -115,34 +121,28 @@ type failedStart struct {
 	at           time.Time
 }
 
-type failedStep struct {
-	first, last time.Time
-	err         error
-}
-
 // Run reconciles until ctx is done. The caller must cancel ctx when leadership is lost.
 func (c *Controller) Run(ctx context.Context, ops Operations) {
 	changed, unsubscribe := c.cfg.Store.Subscribe()
 	defer unsubscribe()
 	defer c.progress.Store(nil)
-	t := &term{Controller: c, ops: ops, began: time.Now(), failedStarts: map[string]failedStart{}}
-	for ctx.Err() == nil {
-		interval := idleInterval
-		if c.cfg.Store.State().Fleet.Revision != 0 {
-			v := t.observe(c.View(), time.Now())
-			p := t.round(ctx, v)
-			p.gone = v.gone
-			c.progress.Store(&p)
-			if len(p.Activity) > 0 {
-				interval = busyInterval
-			}
+	t := &term{Controller: c, ops: ops, began: time.Now(), failedStarts: map[string]failedStart{}, failures: map[task]failure{},
+		tasks: tasks.New[task](tasks.Config{Tick: idleInterval, Backoff: retryAfter, MaxBackoff: retryAfter})}
+	soon := time.AfterFunc(busyInterval, t.tasks.Wake) // reports and probes send no notification
+	defer soon.Stop()
+	t.tasks.Run(ctx, func(ctx context.Context) {
+		if c.cfg.Store.State().Fleet.Revision == 0 {
+			return
 		}
-		select {
-		case <-changed:
-		case <-time.After(interval): // reports and probes send no notification
-		case <-ctx.Done():
+		t.active = t.tasks.Active()
+		v := t.observe(c.View(), time.Now())
+		p := t.round(ctx, v)
+		p.gone = v.gone
+		c.progress.Store(&p)
+		if len(p.Activity) > 0 {
+			soon.Reset(busyInterval)
 		}
-	}
+	}, changed)
 }
 
 // observe adds the expired timers to the current view.
@@ -179,9 +179,9 @@ func (t *term) observe(v View, now time.Time) View {
 	return v
 }
 
-// round records what has happened, and then takes the steps that are safe now.
-func (t *term) round(ctx context.Context, v View) (p Progress) {
-	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+// round records what has happened, and then starts the steps that are safe now. Steps run until leading is done.
+func (t *term) round(leading context.Context, v View) (p Progress) {
+	ctx, cancel := context.WithTimeout(leading, stepTimeout)
 	defer cancel()
 	s := v.State
 	if time.Since(t.began) < s.Settings.Duration("lease") && len(v.Reports) < len(s.Nodes) {
@@ -197,7 +197,7 @@ func (t *term) round(ctx context.Context, v View) (p Progress) {
 		return Progress{Blocked: []string{errPaused.Message + "; " + errPaused.Hint}}
 	}
 	p.Activity = t.expireAwaited(ctx, s, time.Now())
-	if err := t.dispose(ctx, v); err != nil {
+	if err := t.dispose(leading, v); err != nil {
 		p.Activity = append(p.Activity, err.Error())
 	}
 	if !slices.Equal(t.cfg.Store.State().Fleet.Servers, s.Fleet.Servers) {
@@ -205,15 +205,16 @@ func (t *term) round(ctx context.Context, v View) (p Progress) {
 	}
 	c := v.cluster()
 	if s.Fleet.Task.Running() && s.Fleet.Task.Kind == topology.TaskRecreate {
-		return Progress{Activity: []string{updating(t.recreate(ctx, v, c))}}
+		f := t.start(leading, task{chore: "recreate"}, func(ctx context.Context) error { return t.recreate(ctx, v, c) })
+		return Progress{Activity: []string{updating(f.err)}}
 	}
-	next := plan.Next(c)
-	t.takeSteps(ctx, v, c, next.Steps, &p)
+	next, steps := t.plan(c)
+	t.takeSteps(leading, v, c, steps, &p)
 	p.Activity = append(p.Activity, next.Waiting...)
-	if len(next.NoRoom) > 0 && len(next.Steps) == 0 && !slices.ContainsFunc(c.Machines, func(m plan.Machine) bool { return m.Stopping > 0 && m.Problem == "" }) {
+	if len(next.NoRoom) > 0 && len(steps) == 0 && !slices.ContainsFunc(c.Machines, func(m plan.Machine) bool { return m.Stopping > 0 && m.Problem == "" }) {
 		p.Blocked = append(p.Blocked, c.Shortage(next.NoRoom))
 	}
-	if next.Converged() && (s.Fleet.Task.Running() || s.Fleet.Spread) {
+	if next.Converged() && len(steps) == 0 && (s.Fleet.Task.Running() || s.Fleet.Spread) {
 		p.Activity = append(p.Activity, updating(t.endTask(ctx, s.Fleet.Layout, topology.JobDone, "")))
 	}
 	return p
@@ -228,44 +229,6 @@ func updating(err error) string {
 	}
 	return err.Error()
 }
-
-// takeSteps executes steps in order. A failing step does not hold back other groups.
-func (t *term) takeSteps(ctx context.Context, v View, c plan.Cluster, steps []plan.Step, p *Progress) {
-	failed := map[plan.Step]failedStep{}
-	defer func() { t.failedSteps = failed }()
-	for _, step := range steps {
-		text, f := c.Describe(step), t.failedSteps[step]
-		if s := t.cfg.Store.State(); s.Fleet.Revision != v.State.Fleet.Revision || !s.Settings.Bool("server-automation") {
-			p.Activity = append(p.Activity, Updating)
-			return
-		}
-		if time.Since(f.last) >= retryAfter {
-			f.err, f.last = t.execute(ctx, v, c, step), time.Now()
-		}
-		if f.err != nil {
-			text = fmt.Sprintf("%s: %v", text, f.err)
-		}
-		if f.err == nil || errors.As(f.err, new(postponed)) || errors.Is(f.err, &topology.Error{Code: topology.CodeStale}) {
-			p.Activity = append(p.Activity, text)
-			continue
-		}
-		if f.first.IsZero() {
-			f.first = f.last
-			t.log.Warn("step failed; retrying", "step", text)
-		}
-		if failed[step] = f; f.last.Sub(f.first) < blockedAfter {
-			p.Activity = append(p.Activity, text)
-			continue
-		}
-		p.Blocked = append(p.Blocked, text)
-		if v.State.Fleet.Task.Running() && f.last.Sub(f.first) > failAfter {
-			_ = t.endTask(ctx, v.State.Fleet.Layout, topology.JobFailed, text) // the next round retries
-		}
-	}
-}
-
-// postponed wraps a condition for which a step waits indefinitely.
-type postponed struct{ error }
 
 func (c *Controller) commit(ctx context.Context, command topology.Command) error {
 	command.Who = cmp.Or(command.Who, Author)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"codis/admin/fleet/plan"
 	"codis/migrate/failover"
 	"codis/migrate/probe"
 	"codis/raftstore/topology"
@@ -100,8 +101,9 @@ func (t *term) dispose(ctx context.Context, v View) (err error) {
 		switch {
 		case m.Phase == topology.ServerNew:
 			err = cmp.Or(t.abandon(ctx, v, m), err)
-		case m.Phase == topology.ServerDetached && (up || v.removed(m.Node)):
-			err = cmp.Or(t.retire(ctx, v, m), err)
+		case m.Phase == topology.ServerDetached && (up || v.removed(m.Node)) && !v.attached(m): // an operator may have attached it as an external server
+			f := t.start(ctx, task{Step: plan.Step{Group: m.Group, Server: m.ID}, chore: "retire"}, func(ctx context.Context) error { return t.retire(ctx, v, m) })
+			err = cmp.Or(f.err, err)
 		case m.Phase == topology.ServerRetired && (v.Status(m).Removed || v.removed(m.Node)):
 			err = cmp.Or(t.advance(ctx, m, topology.ServerForgotten), err)
 		}
@@ -121,8 +123,8 @@ func (t *term) abandon(ctx context.Context, v View, m topology.ManagedServer) er
 	_, drained := f.Drains[m.Node]
 	wanted := f.Manages(m.Group) || !exists && slices.Contains(f.Task.Add, m.Group)
 	failure := v.Status(m).Error
-	for step, failed := range t.failedSteps {
-		if step.Server == m.ID && failed.last.Sub(failed.first) > failAfter { // for example because a firewall blocks its port
+	for step, failed := range t.failed() {
+		if step.Server == m.ID && step.chore == "" && !failed.first.IsZero() && failed.last.Sub(failed.first) > failAfter { // for example because a firewall blocks its port
 			failure = failed.err.Error()
 		}
 	}
@@ -145,9 +147,6 @@ func (t *term) abandon(ctx context.Context, v View, m topology.ManagedServer) er
 // is decided only now.
 func (t *term) retire(ctx context.Context, v View, m topology.ManagedServer) error {
 	s := v.State
-	if _, _, attached := s.FindServer(m.Addr); attached {
-		return nil // an operator uses it as an external server
-	}
 	if g, exists := s.Groups[m.Group]; exists && !m.Keep && !v.orphaned(m) {
 		if v.problem(g) != "" && (g.Promotion != nil || v.Health[g.Master].State != probe.StateDown) {
 			return nil // wait until the group has a verified master

@@ -262,8 +262,11 @@ func keyspaceField(info resp.Info, name string) map[int]int64 {
 	keys := map[int]int64{}
 	for field, value := range info {
 		number, isDB := strings.CutPrefix(field, "db")
+		if !isDB {
+			continue
+		}
 		db, err := strconv.Atoi(number)
-		if !isDB || err != nil || db < 0 {
+		if err != nil || db < 0 {
 			continue
 		}
 		for part := range strings.SplitSeq(value, ",") {

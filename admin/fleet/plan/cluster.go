@@ -41,6 +41,8 @@ type Group struct {
 	Servers []Server
 	// Problem is why the group must not be changed, such as an unreachable master.
 	Problem string
+	// Busy means that a step for the group is in progress. It gets no other, and no cluster-wide step is planned.
+	Busy bool
 	// Empty groups have no slots, so their full syncs cost nothing.
 	Empty bool
 	// Remove marks a group to delete after the rebalance.

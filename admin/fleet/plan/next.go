@@ -35,7 +35,7 @@ func Next(c Cluster) Round {
 	// The groups with the fewest copies get the full sync first.
 	for _, urgent := range []bool{true, false} {
 		for i := range c.Groups {
-			if g := &c.Groups[i]; urgent == (g.count(func(s Server) bool { return s.State == Ready }) == 1) {
+			if g := &c.Groups[i]; !g.Busy && urgent == (g.count(func(s Server) bool { return s.State == Ready }) == 1) {
 				p.group(g)
 			}
 		}
@@ -46,7 +46,7 @@ func Next(c Cluster) Round {
 		}
 	}
 	for _, stage := range []func(){p.makeRoom, p.slots, p.spreadServers, p.spreadMasters} {
-		if len(p.Steps)+len(p.Waiting) == 0 {
+		if len(p.Steps)+len(p.Waiting) == 0 && !slices.ContainsFunc(c.Groups, func(g Group) bool { return g.Busy }) {
 			stage()
 		}
 	}
