@@ -50,6 +50,8 @@ type Config struct {
 	// Report, if set, returns an opaque health report of at most MaxReport bytes to send with each lease renewal. It is called from
 	// one goroutine and must not block.
 	Report func() []byte
+	// Reported, if set, is signaled without blocking when the leader receives a report. It should have capacity one.
+	Reported chan struct{}
 
 	// HeartbeatTimeout, ElectionTimeout and LeaseTimeout are Raft's timeouts: for a follower to start an election, for a candidate
 	// to retry, and for a leader without a quorum to step down. LeaseTimeout <= HeartbeatTimeout <= ElectionTimeout must hold.

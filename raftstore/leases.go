@@ -84,6 +84,7 @@ func (b *leases) renew(ctx context.Context, r lease.Renewal) (granted, error) {
 	if err := b.record(r); err != nil {
 		return granted{}, err
 	}
+	poke(b.leader.cfg.Reported)
 	// Refuse early if possible, to avoid writing an entry.
 	if err := b.grant(arrived, 0, r); err != nil {
 		return granted{}, err

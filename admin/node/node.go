@@ -126,6 +126,7 @@ type Node struct {
 	prober   *probe.Prober
 	masters  masterDates
 	received reportCache
+	reported chan struct{} // signaled when received may be outdated
 	leads    atomic.Bool
 	mover    *migrate.Controller
 	promoter *failover.Controller
@@ -177,7 +178,7 @@ func Start(ctx context.Context, cfg config.Config, log *slog.Logger) (node *Node
 			return nil, err
 		}
 	}
-	n := &Node{Config: cfg, log: log, metrics: prometheus.NewRegistry(), certificate: certificate}
+	n := &Node{Config: cfg, log: log, metrics: prometheus.NewRegistry(), certificate: certificate, reported: make(chan struct{}, 1)}
 	defer func() {
 		if err != nil {
 			closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
@@ -248,7 +249,7 @@ func (n *Node) startStore(ctx context.Context, p *config.Ports) error {
 	c.ClientTLS = secure.Client{Files: n.Config.TLS.Files}
 	c.HasServers = supervisor.HasServers(n.Config.Dir)
 	c.BootstrapExpect, c.Protection = n.Config.BootstrapExpect, n.protection(n.Config)
-	c.Logger, c.Report = n.log, n.report
+	c.Logger, c.Report, c.Reported = n.log, n.report, n.reported
 	p.Peer.Close() // raftstore binds this address next
 	store, err := raftstore.Open(ctx, c)
 	if err != nil {

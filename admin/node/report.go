@@ -209,6 +209,7 @@ func (n *Node) serverStats() (list []api.ServerFigures) {
 func (n *Node) startFailover(context.Context, *config.Ports) error {
 	c := failover.DefaultConfig()
 	c.Store, c.Watcher, c.Poll, c.Accounts = n.store, n.prober, n.poll, n.accountsOfAll
+	c.Reported, c.VotesEvery = n.reported, c.Tick
 	c.Keep, c.Name, c.Logger = n.keep, n.store.ID(), n.log
 	promoter, err := failover.New(c)
 	if err != nil {
