@@ -18,7 +18,7 @@ const checkInterval = time.Second
 func repeat(ctx context.Context, check func()) {
 	for {
 		select {
-		case <-time.After(checkInterval):
+		case <-time.After(time.Until(time.Now().Truncate(checkInterval).Add(checkInterval))): // aligned, so that all checks share one wakeup
 			check()
 		case <-ctx.Done():
 			return

@@ -3,6 +3,8 @@ package failover
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"codis/migrate/probe"
@@ -45,6 +47,10 @@ const deficitSamples = 3
 type deficit struct {
 	runID   string
 	samples int
+}
+
+func (m *heartbeatWriter) suspectsDeficit() bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(m.deficits)), func(d deficit) bool { return d.samples > 0 })
 }
 
 // compareKeyCounts records the replicas that keep lacking keys. infos has the INFO of the group's servers, by address.

@@ -27,6 +27,8 @@ return 1`
 const (
 	// sampleTimeout bounds how long a replica can delay a heartbeat.
 	sampleTimeout = 500 * time.Millisecond
+	// idleLimit is the maximum interval between two full samples of a group without writes.
+	idleLimit = 5 * time.Second
 	// While an AOF is new or being rewritten, heartbeats follow each other at settleInterval, up to settleTries in a row.
 	settleInterval = 50 * time.Millisecond
 	settleTries    = 10
@@ -44,6 +46,9 @@ type heartbeatWriter struct {
 	// last is the last heartbeat, and end the master's offset after it.
 	last position.Heartbeat
 	end  int64
+	// settled is when a full sample last found nothing left to do, and input the membership at that time.
+	settled time.Time
+	input   any
 	// labels has the servers that were seen with the group's label, by address. labelOffset is an offset that includes it.
 	labels      map[string]labelSample
 	labelOffset int64
@@ -57,18 +62,25 @@ type heartbeatWriter struct {
 func (r *reconciler) writeHeartbeat(ctx context.Context, a action) error {
 	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
 	defer cancel()
+	if r.idle(ctx, a) {
+		return nil
+	}
+	m := &r.heartbeats
+	m.settled = time.Time{}
 	for range settleTries {
 		s := r.c.store.State()
 		g, ok := s.Groups[r.group]
 		if !ok || g.Epoch != a.epoch || g.Promotion != nil {
 			return tasks.ErrStale
 		}
-		m := &r.heartbeats
 		m.keepOnly(g)
 		settled, err := r.writeOnce(ctx, m, s, g)
 		if err != nil {
 			// No backoff: heartbeats must resume as soon as the master accepts writes. Other warnings report the master's state.
 			r.c.log.Debug("cannot write the reserved keys", "group", g.ID, "server", g.Master, "error", err)
+		}
+		if settled && err == nil && !m.suspectsDeficit() && !m.awaitsAOF() {
+			m.settled, m.input = time.Now(), a.input
 		}
 		if settled || err != nil {
 			break
@@ -79,6 +91,26 @@ func (r *reconciler) writeHeartbeat(ctx context.Context, a action) error {
 		}
 	}
 	return nil
+}
+
+// idle reports whether a group has not changed since its last heartbeat, so that sampling all of its servers can be skipped.
+func (r *reconciler) idle(ctx context.Context, a action) bool {
+	m, s := &r.heartbeats, r.c.store.State()
+	g := s.Groups[r.group]
+	if time.Since(m.settled) > idleLimit || m.input != a.input || g.Epoch != a.epoch || !hasHeartbeat(s, g) {
+		return false
+	}
+	replies, err := m.send(ctx, redis.TargetFor(s, g.ID, g.Master), []string{"INFO", "replication"}, commandStats)
+	if err != nil {
+		return false
+	}
+	if info := resp.ParseInfo(replies[0].Text()); info["master_replid"] != m.last.ReplID || info.Int("master_repl_offset") != m.end {
+		return false
+	}
+	if r.countSaves(g, replies[1]) {
+		r.renewGuard()
+	}
+	return true
 }
 
 // writeOnce writes one heartbeat, and reports whether it describes the same AOFs as the previous one.
@@ -239,6 +271,7 @@ func (m *heartbeatWriter) close() { m.keepOnly(topology.Group{}) }
 type membership struct {
 	epoch  uint64
 	linked int
+	down   int
 	synced time.Time
 }
 
@@ -248,6 +281,9 @@ func (d *decision) membership() membership {
 		h := d.o.seen[server.Addr]
 		if h.LinkUp {
 			m.linked++
+		}
+		if h.State == probe.StateDown {
+			m.down++
 		}
 		if h.Synced.After(m.synced) {
 			m.synced = h.Synced

@@ -247,6 +247,11 @@ func (m *heartbeatWriter) savedLabel(f redis.Facts, info resp.Info, hasLabel boo
 	return info["rdb_last_save_time"] != first.lastSave
 }
 
+// awaitsAOF reports whether a server received the label so recently that savedLabel may change its result without any write.
+func (m *heartbeatWriter) awaitsAOF() bool {
+	return m.labelOffset < 0 || slices.ContainsFunc(slices.Collect(maps.Values(m.labels)), func(l labelSample) bool { return time.Since(l.at) < 2*aofDelay })
+}
+
 // recordIdentity commits a group's Identity if it has changed. It must succeed before a former label is replaced.
 func (r *reconciler) recordIdentity(ctx context.Context, g topology.Group, next *topology.Identity) error {
 	if next.Equal(g.Identity) {

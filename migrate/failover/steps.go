@@ -71,7 +71,9 @@ func (s step) rest(c Config) time.Duration {
 	switch s {
 	case stepMaster, stepFollow:
 		return c.CareEvery
-	case stepHeartbeat, stepNote, stepGuard, stepSuspend, stepRepair, stepIdentify:
+	case stepHeartbeat, stepGuard: // aligned to the clock, so that all groups share one wakeup
+		return time.Until(time.Now().Truncate(time.Second).Add(time.Second))
+	case stepNote, stepSuspend, stepRepair, stepIdentify:
 		return time.Second
 	case stepRecover:
 		return recoverEvery

@@ -28,6 +28,7 @@ type Prober struct {
 	ctx      context.Context
 	stop     context.CancelFunc
 	wg       sync.WaitGroup
+	started  time.Time
 	snapshot atomic.Pointer[map[string]Health]
 	// interval and timeout are the effective values in nanoseconds. SetPace may make them shorter than those in cfg.
 	interval, timeout atomic.Int64
@@ -51,7 +52,7 @@ func New(cfg Config) (*Prober, error) {
 		return nil, err
 	}
 	p := &Prober{
-		cfg: cfg, log: cfg.Logger,
+		cfg: cfg, log: cfg.Logger, started: time.Now(),
 		changed: make(chan struct{}, 1),
 		watches: map[string]*watch{},
 		subs:    map[chan struct{}]struct{}{},
@@ -167,8 +168,13 @@ func (p *Prober) pace() (interval, timeout time.Duration) {
 	return time.Duration(p.interval.Load()), time.Duration(p.timeout.Load())
 }
 
+// batchSize is the number of servers that are probed together. Waking an idle process costs more than a probe, so batches save CPU,
+// and their limited size keeps them from delaying clients. Nodes differ in their start time, so their probes do not coincide.
+const batchSize = 64
+
 func (p *Prober) startLocked(t redis.Target, h Health, tr track) {
 	w := &watch{prober: p, target: t, health: h, track: tr, backoff: p.cfg.Interval, wake: make(chan struct{}, 1), frequent: p.frequentLocked(t.Addr)}
+	w.phase = time.Duration(len(p.watches)/batchSize) * p.cfg.Interval / 8
 	ctx, cancel := context.WithCancel(p.ctx)
 	w.cancel = cancel
 	p.watches[t.Addr] = w
@@ -219,24 +225,20 @@ func (p *Prober) report(w *watch, o observation) Health {
 // publish creates snapshots: at most one per PublishEvery after a state change, and one per ten such periods for offsets and
 // metrics.
 func (p *Prober) publish() {
-	metrics := time.NewTicker(10 * p.cfg.PublishEvery)
+	period := 10 * p.cfg.PublishEvery
+	metrics := time.NewTimer(0)
 	defer metrics.Stop()
-	pause := time.NewTimer(0)
-	defer pause.Stop()
-	for {
-		select {
-		case <-p.ctx.Done():
-			return
-		case <-pause.C:
-		}
+	for last := (time.Time{}); ; {
 		select {
 		case <-p.ctx.Done():
 			return
 		case <-p.changed:
-		case <-metrics.C:
+			time.Sleep(time.Until(last.Add(p.cfg.PublishEvery)))
+			last = time.Now()
+		case <-metrics.C: // shortly after the first batch of probes, so that their results are fresh
+			metrics.Reset(period - (time.Since(p.started)-p.cfg.PublishEvery/2)%period)
 		}
 		p.publishOnce()
-		pause.Reset(p.cfg.PublishEvery)
 	}
 }
 

@@ -18,9 +18,11 @@ import (
 
 // watch probes one server. The Prober's mutex guards health, track and frequent; only run uses the other mutable fields.
 type watch struct {
-	prober   *Prober
-	target   redis.Target
-	cancel   context.CancelFunc
+	prober *Prober
+	target redis.Target
+	cancel context.CancelFunc
+	// phase is the offset of the regular probes within the interval; see batchSize.
+	phase    time.Duration
 	wake     chan struct{} // requests an immediate probe
 	health   Health
 	track    track
@@ -42,11 +44,11 @@ type watch struct {
 	stuck time.Time
 }
 
-// run probes the server until ctx is done. A random initial delay spreads the probes of many servers and nodes over the interval.
+// run probes the server until ctx is done.
 func (w *watch) run(ctx context.Context) {
 	defer w.disconnect()
 	interval, _ := w.prober.pace()
-	timer := time.NewTimer(rand.N(interval))
+	timer := time.NewTimer(w.untilSlot(interval))
 	defer timer.Stop()
 	state := StateUnknown
 	for {
@@ -95,12 +97,20 @@ func (w *watch) pause(s State, spent time.Duration) time.Duration {
 	if s != StateDown && s != StateHung && s != StateDenied {
 		w.backoff = interval
 		interval = w.prober.intervalOf(w)
+		if s == StateUp {
+			return w.untilSlot(interval)
+		}
 		return max(interval-spent, interval/10)
 	}
 	// Jitter keeps many nodes from dialing a returning server simultaneously.
 	d := w.backoff - rand.N(w.backoff/10+1)
 	w.backoff = min(2*w.backoff, w.prober.cfg.MaxBackoff)
 	return d
+}
+
+// untilSlot returns the delay until this server's next regular probe.
+func (w *watch) untilSlot(interval time.Duration) time.Duration {
+	return interval - (time.Since(w.prober.started)+w.phase)%interval
 }
 
 // probe probes the server once. If a failed attempt overran its timeout, this node was suspended, perhaps together with the server

@@ -360,7 +360,7 @@ func (i Info) Int(field string) int64 {
 
 // ParseInfo parses the "name:value" lines of a reply to INFO, skipping comments and empty lines.
 func ParseInfo(text string) Info {
-	fields := make(Info)
+	fields := make(Info, strings.Count(text, "\n"))
 	for line := range strings.Lines(text) {
 		line = strings.TrimRight(line, "\r\n")
 		if strings.HasPrefix(line, "#") {
