@@ -1,6 +1,7 @@
 package fleet
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"codis/admin/fleet/supervisor"
 	"codis/migrate/probe"
 	"codis/migrate/redis"
+	"codis/migrate/tasks"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
@@ -111,4 +113,23 @@ func TestMayStopQueriesTheGroup(t *testing.T) {
 	refuses(victim, "not caught up")
 	master.Restart(t)
 	refuses(victim, "has restarted")
+}
+
+func TestSlowStepDelaysOnlyItsGroup(t *testing.T) {
+	started := []plan.Server{{ID: "a", State: plan.Ready}, {ID: "b", Machine: 1, State: plan.Started}}
+	cluster := func() plan.Cluster {
+		return plan.Cluster{Machines: make([]plan.Machine, 2), Replicas: 1, Rebalance: true,
+			Groups: []plan.Group{{ID: 1, Master: "a", Servers: started}, {ID: 2, Master: "a", Servers: started}}}
+	}
+	leader := &term{failures: map[task]failure{}, tasks: tasks.New[task](tasks.Config{Tick: time.Hour, Backoff: time.Hour, MaxBackoff: time.Hour})}
+	slow := task{Step: plan.Step{Action: plan.Promote, Group: 1}}
+	leader.start(t.Context(), slow, func(ctx context.Context) error { <-ctx.Done(); return nil })
+	leader.active = leader.tasks.Active()
+	if _, steps := leader.plan(cluster()); len(steps) != 2 || steps[0] != slow || steps[1].Group != 2 {
+		t.Errorf("got %+v, want the running step and one for group 2", steps)
+	}
+	started[1].State = plan.Ready
+	if _, steps := leader.plan(cluster()); len(steps) != 1 {
+		t.Errorf("got %+v, want no rebalance while a step is running", steps)
+	}
 }

@@ -129,3 +129,24 @@ func TestExpiredDelaysArePruned(t *testing.T) {
 		}
 	})
 }
+
+func TestNewInputCancelsTheDelay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, started := New[string](testConfig), make(chan time.Time, 10)
+		var input atomic.Int64
+		run(func(ctx context.Context) {
+			r.Start(ctx, Task[string]{Key: "a", Input: input.Load(), Rest: time.Hour, Do: func(context.Context) error {
+				started <- time.Now()
+				return nil
+			}})
+		}, r, func() {
+			first := <-started
+			synctest.Wait()
+			input.Add(1)
+			r.Wake()
+			if second, third := <-started, <-started; second != first || third.Sub(second) != time.Hour {
+				t.Errorf("got starts after %v and %v, want 0s and 1h", second.Sub(first), third.Sub(second))
+			}
+		})
+	})
+}

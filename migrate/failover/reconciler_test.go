@@ -2,6 +2,8 @@ package failover
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"testing"
 	"time"
 
@@ -42,5 +44,52 @@ func BenchmarkDecide(b *testing.B) {
 		for _, g := range s.Groups {
 			decide(s, g, o)
 		}
+	}
+}
+
+func TestOnlyAffectedGroupsAreWoken(t *testing.T) {
+	s, seen := largeCluster(t)
+	last, master := inputs{s, seen, &reports{}}, s.Groups[7].Master
+	for name, tt := range map[string]struct {
+		change func(*inputs)
+		want   int
+	}{
+		"unrelated state": {func(in *inputs) { in.state.Epoch++ }, 0},
+		"setting":         {func(in *inputs) { in.state.Settings = topology.Settings{"failover": "no"} }, len(s.Groups)},
+		"group":           {func(in *inputs) { g := s.Groups[7]; g.Diverged = []string{"x"}; in.state.Groups[7] = g }, 1},
+		"probe":           {func(in *inputs) { in.seen[master] = probe.Health{Failures: 1} }, 1},
+		"vote":            {func(in *inputs) { in.poll.Votes = []probe.Vote{{Down: []probe.Down{{Addr: master}}}} }, 1},
+	} {
+		state := *s
+		state.Groups = maps.Clone(s.Groups)
+		now, woken := inputs{&state, maps.Clone(seen), &reports{}}, 0
+		tt.change(&now)
+		for id := range s.Groups {
+			if now.changed(last, id) {
+				woken++
+			}
+		}
+		if woken != tt.want {
+			t.Errorf("%s: %d groups were woken, want %d", name, woken, tt.want)
+		}
+	}
+}
+
+// TestSynchronizedReplicaTriggersHeartbeat checks that the heartbeat does not wait for its next interval. Until it is written, a
+// restart of both servers leaves their AOFs without an order.
+func TestSynchronizedReplicaTriggersHeartbeat(t *testing.T) {
+	s, seen := largeCluster(t)
+	g := s.Groups[1]
+	input := func() any {
+		actions, _ := decide(s, g, view{seen: seen, now: time.Now()})
+		return actions[slices.IndexFunc(actions, func(a action) bool { return a.step == stepHeartbeat })].input
+	}
+	before, replica := input(), seen[g.Servers[1].Addr]
+	if input() != before {
+		t.Error("the input changed without a cause")
+	}
+	replica.Synced = time.Now()
+	if seen[replica.Addr] = replica; input() == before {
+		t.Error("the input did not change")
 	}
 }
