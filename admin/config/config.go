@@ -26,7 +26,7 @@ var ErrInvalid = errors.New("invalid configuration")
 type Config struct {
 	// ID is the node ID. If it is empty, the ID stored in Dir is used, or a new one is generated.
 	ID string
-	// Dir is the data directory, which stores the node's identity and Raft state.
+	// Dir is the data directory, which stores the node's identity, its Raft state and the data of its managed servers.
 	Dir string
 	// Addr, PeerAddr and HTTPAddr are the listen addresses for clients, other nodes and HTTP. Port 0 selects a free port.
 	Addr, PeerAddr, HTTPAddr string

@@ -121,7 +121,7 @@ func fields() []field {
 	d := DefaultConfig()
 	return []field{
 		text("id", "Node ID, stored in the data directory on first start", "generated", func(c *Config) *string { return &c.ID }),
-		text("dir", "Data directory for the node's identity and Raft state", d.Dir, func(c *Config) *string { return &c.Dir }),
+		text("dir", "Data directory for the node's identity, Raft state and managed servers", d.Dir, func(c *Config) *string { return &c.Dir }),
 		text("addr", "Listen address for clients", d.Addr, func(c *Config) *string { return &c.Addr }),
 		text("unix", "Path of an additional Unix socket for clients", "none", func(c *Config) *string { return &c.Unix }),
 		text("cluster-addr", "Additional listen address for Redis Cluster clients", "none", func(c *Config) *string { return &c.ClusterAddr }),

@@ -95,7 +95,7 @@ type Controller struct {
 	reports atomic.Pointer[reports]
 }
 
-// reports is what the nodes have sent to the leader. All groups share one snapshot.
+// reports holds the information that the nodes send with their lease renewals. All groups share one snapshot.
 type reports struct {
 	poll probe.Poll
 	// masters are the masters of the groups that own slots.

@@ -31,13 +31,13 @@ type reconciler struct {
 	noted map[string]time.Time
 }
 
-// groupState is what the leader knows about a group beyond the replicated state: the outcomes of its own steps. A new leader
+// groupState holds the outcomes of this leader's steps for a group, which are not replicated. A new leader
 // starts with the zero value. It is copied by value, and its map and slices are never modified.
 type groupState struct {
 	// epoch is the group's epoch, and since is when this leader first saw it. Earlier probes are ignored.
 	epoch uint64
 	since time.Time
-	// alarms are those of the last decision.
+	// alarms were raised by the last decision.
 	alarms []Alarm
 	// result is the outcome of the promotion with the epoch resultEpoch.
 	result      Result

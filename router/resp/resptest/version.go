@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// Version is what a redis-server reports with --version.
+// Version is a server version, as printed by redis-server --version.
 type Version struct {
 	// Product is the server's name, such as Redis or Valkey.
 	Product      string
