@@ -69,13 +69,19 @@ func (c Config) redisConf(s *topology.State, m topology.ManagedServer, dir direc
 	return text.String(), nil
 }
 
-// address returns the address that a server was last started with; empty if its config file is unreadable.
-func (d directory) address() string {
+// settings returns the values in a server's config file, without their quotes. It is empty if the file is unreadable.
+func (d directory) settings() map[string]string {
 	values := map[string]string{}
 	for line := range strings.Lines(d.read(confFile)) {
 		name, value, _ := strings.Cut(strings.TrimSpace(line), " ")
 		values[name] = strings.Trim(value, `"`)
 	}
+	return values
+}
+
+// address returns the address that a server was last started with; empty if its config file is unreadable.
+func (d directory) address() string {
+	values := d.settings()
 	host, port := values["replica-announce-ip"], values["replica-announce-port"]
 	if host == "" || port == "" {
 		return ""

@@ -1,14 +1,18 @@
 package supervisor
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"net"
+	"os"
 	"strings"
 	"testing"
 
+	"codis/migrate/redis"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
+	"codis/router/secure"
 	"codis/router/secure/securetest"
 )
 
@@ -60,5 +64,42 @@ func TestLogTailAfterRotation(t *testing.T) {
 	d.rotateLog()
 	if got := d.logTail(); !strings.HasSuffix(got, "redis.log.1 ends with: last line") {
 		t.Errorf("got %q", got)
+	}
+}
+
+func TestServerLoadsRenewedCertificate(t *testing.T) {
+	resptest.Reference(t)
+	f, ca := newFixture(t), securetest.NewAuthority(t)
+	f.cfg.TLS = ca.Issue(t, securetest.Expired)
+	f.state.Settings["backend-tls"], f.state.Settings["backend-tls-ca-cert-file"] = "yes", ca.File
+	connect := func() error {
+		c, err := redis.Dial(t.Context(), Target(f.state, *f.record))
+		if err == nil {
+			c.Close()
+		}
+		return err
+	}
+	f.until("the expired certificate", func() bool { return errors.Is(connect(), secure.ErrCertificate) && f.PID != 0 })
+	pid := f.PID
+
+	f.tlsStamp = "" // as after a restart of the node
+	ca.Renew(t, f.cfg.TLS, nil)
+	f.up()
+
+	// While the key does not match, the server keeps its certificate.
+	next := securetest.NewAuthority(t)
+	files := next.Issue(t, nil)
+	if err := os.Rename(files.Key, f.cfg.TLS.Key); err != nil {
+		t.Fatal(err)
+	}
+	if f.check(t.Context()); connect() != nil || f.Error != "" {
+		t.Fatalf("with a mismatched key: %v, status %+v", connect(), f.Status)
+	}
+	if err := errors.Join(os.Rename(files.Cert, f.cfg.TLS.Cert), os.Rename(next.File, ca.File)); err != nil {
+		t.Fatal(err)
+	}
+	f.until("the certificate of the new CA", func() bool { return connect() == nil })
+	if f.PID != pid || f.Error != "" {
+		t.Errorf("got %+v, want process %d without an error", f.Status, pid)
 	}
 }

@@ -43,6 +43,8 @@ type server struct {
 	backoff time.Duration
 	// applied has the settings that the process is known to have.
 	applied map[string]string
+	// tlsStamp identifies the TLS files that the process has loaded. It is empty for an adopted process.
+	tlsStamp string
 }
 
 // check takes the next step toward the server's desired state, and reports whether another is due soon.
@@ -58,6 +60,9 @@ func (v *server) check(ctx context.Context) (busy bool) {
 	v.dir.rotateLog()
 	if pid > 0 && v.addr == "" {
 		v.addr = v.dir.address()
+	}
+	if listed && m.Active() {
+		v.renewCertificate(ctx, s, m)
 	}
 	switch {
 	case !listed || m.Node != v.cfg.Node || m.Phase == topology.ServerDetached:
@@ -131,6 +136,7 @@ func (v *server) prepare(ctx context.Context, s *topology.State, m topology.Mana
 
 func (v *server) start(ctx context.Context, s *topology.State, m topology.ManagedServer) error {
 	v.started, v.backoff = time.Now(), min(max(2*v.backoff, minBackoff), maxBackoff)
+	v.tlsStamp = v.cfg.tlsStamp()
 	binary, conf, err := v.prepare(ctx, s, m)
 	if err != nil {
 		return err

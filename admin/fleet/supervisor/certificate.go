@@ -1,0 +1,77 @@
+package supervisor
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"strings"
+
+	"codis/migrate/redis"
+	"codis/raftstore/topology"
+	"codis/router/resp"
+	"codis/router/secure"
+)
+
+const certificateRejected = "it cannot load the renewed TLS files"
+
+// tlsStamp returns a value that changes whenever one of the node's TLS files does.
+func (c Config) tlsStamp() (stamp string) {
+	for _, path := range []string{c.TLS.Cert, c.TLS.Key, c.TLS.CA} {
+		if info, err := os.Stat(path); err == nil {
+			stamp += fmt.Sprintln(info.ModTime().UnixNano(), info.Size())
+		}
+	}
+	return stamp
+}
+
+// renewCertificate makes the running process reload the node's TLS files if they may have changed since it read them. Redis keeps
+// its connections. Incomplete or invalid files are left for a later check; the node reports them itself.
+func (v *server) renewCertificate(ctx context.Context, s *topology.State, m topology.ManagedServer) {
+	stamp := v.cfg.tlsStamp()
+	if stamp == v.tlsStamp || v.PID == 0 {
+		return
+	}
+	conf := v.dir.settings()
+	if cmp.Or(conf["tls-port"], "0") == "0" {
+		v.tlsStamp = stamp
+		return
+	}
+	if (secure.Client{On: true, Files: v.cfg.TLS}).Check() != nil {
+		return
+	}
+	err := v.reloadTLS(ctx, Target(s, m), conf["tls-port"])
+	if refusal := (*resp.ServerError)(nil); errors.As(err, &refusal) && refusal.Code == "ERR" {
+		v.fail(fmt.Errorf("%s: %w; %s", certificateRejected, err, v.dir.logTail()))
+	} else if err != nil {
+		return // unreachable, so the next check retries
+	} else if strings.HasPrefix(v.Error, certificateRejected) {
+		v.Error = ""
+	}
+	v.tlsStamp = stamp
+}
+
+// reloadTLS connects to the server's port on this machine. It does not verify the certificate, which may have expired or lost its
+// CA. That is safe because the connection is local, and a process that has written its pid file owns its port.
+func (v *server) reloadTLS(ctx context.Context, t redis.Target, port string) error {
+	host := v.cfg.Bind
+	if host == "" || net.ParseIP(host).IsUnspecified() {
+		host = "127.0.0.1"
+	}
+	t.Addr, t.TLS = net.JoinHostPort(host, port), secure.Client{On: true, Unverified: true}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	c, err := redis.Dial(ctx, t)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	path, err := c.Do(ctx, "CONFIG", "GET", "tls-cert-file")
+	if err != nil || len(path.Array) != 2 {
+		return cmp.Or(err, resp.ErrProtocol)
+	}
+	_, err = c.Do(ctx, "CONFIG", "SET", "tls-cert-file", path.Array[1].Text()) // also reloads the key and the CA certificates
+	return err
+}
