@@ -349,6 +349,15 @@ groups:
           description: TLS clients cannot connect after it expires.
           docs: codis docs tls
           runbook: Replace the files of --tls-cert-file and --tls-key-file. The node reloads them automatically.
+      - alert: CodisServerCertificateExpires
+        expr: (max by (job, group, server) (codis_server_certificate_expires_timestamp_seconds) > 0) - time() < 14 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of server {{ $labels.server }} expires in {{ $value | humanizeDuration }}"
+          description: Nodes and replicas cannot connect to it after it expires.
+          docs: codis docs tls
+          runbook: For a managed server, renew its node's certificate. For an external one, replace its files and run CONFIG SET tls-cert-file there.
       - alert: CodisDiskFull
         expr: codis_raft_disk_free_bytes / codis_raft_disk_bytes < 0.1
         for: 5m

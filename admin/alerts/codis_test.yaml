@@ -379,6 +379,17 @@ tests:
         expr: ALERTS{alertname="CodisCertificateExpires", alertstate="firing"}
         exp_samples:
           - {labels: 'ALERTS{alertname="CodisCertificateExpires",alertstate="firing",job="c",instance="n1",severity="warning"}', value: 1}
+  - name: CodisServerCertificateExpires
+    interval: 15s
+    input_series:
+      - {series: 'codis_server_certificate_expires_timestamp_seconds{job="c",instance="n1",group="1",server="a:1"}', values: '1200000x40'}
+      - {series: 'codis_server_certificate_expires_timestamp_seconds{job="c",instance="n1",group="1",server="b:1"}', values: '7000000x40'}
+      - {series: 'codis_server_certificate_expires_timestamp_seconds{job="c",instance="n1",group="1",server="c:1"}', values: '0x40'}
+    promql_expr_test:
+      - eval_time: 8m
+        expr: ALERTS{alertname="CodisServerCertificateExpires", alertstate="firing"}
+        exp_samples:
+          - {labels: 'ALERTS{alertname="CodisServerCertificateExpires",alertstate="firing",group="1",job="c",server="a:1",severity="warning"}', value: 1}
   - name: CodisDiskFull
     interval: 15s
     input_series:

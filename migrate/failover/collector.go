@@ -40,6 +40,7 @@ var (
 	cpuDesc          = describe("server_cpu_seconds_total", "Total CPU time since the server started.", ofServer)
 	persistentDesc   = describe("server_persistent", "1 if AOF or RDB persistence is enabled, 0 if the server restarts empty; absent if unknown.", ofServer)
 	divergedDesc     = describe("server_diverged", "1 if the replica has rejected replicated commands and needs a full resynchronization.", ofServer)
+	certificateDesc  = describe("server_certificate_expires_timestamp_seconds", "Expiry time of the TLS certificate that the server presents, in Unix seconds; 0 without TLS.", ofServer)
 	lagDesc          = describe("server_lag_bytes", "Replication lag in bytes; absent if unknown.", ofServer)
 )
 
@@ -123,6 +124,7 @@ func (out metrics) server(h probe.Health, isMaster bool, now time.Time, labels .
 	out.gauge(roleWrongDesc, number(wrong), labels...)
 	if !h.AliveAt.IsZero() {
 		out.gauge(downtimeDesc, h.Silence(now).Seconds(), labels...)
+		out.gauge(certificateDesc, float64(max(0, h.CertificateExpiry.Unix())), labels...)
 		out.gauge(probeDesc, h.RTT.Seconds(), labels...)
 	}
 	if h.Memory >= 0 {

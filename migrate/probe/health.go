@@ -110,6 +110,8 @@ type Health struct {
 	Follows string
 	// LagBytes is a replica's lag in bytes of the replication stream, or LagUnknown. It is 0 for a master.
 	LagBytes int64
+	// CertificateExpiry is when the certificate that the server last presented expires. It is zero without TLS.
+	CertificateExpiry time.Time
 	// CannotPersist reports that the server rejects writes with MISCONF.
 	CannotPersist bool
 	// Blocked is the last command known to have blocked the server.
@@ -205,6 +207,8 @@ type observation struct {
 	// ip is the server's IP address, and followers are the replicas that it lists.
 	ip        string
 	followers []string
+	// certificateExpiry is zero without TLS.
+	certificateExpiry time.Time
 	// replication is nil if INFO failed.
 	replication *redis.Replication
 	// acknowledged is the result of Config.Acknowledged before the probe was sent.
@@ -283,6 +287,7 @@ func (h Health) after(o observation, downFailures int, timeouts Patience) Health
 	}
 	if o.replication != nil {
 		next.At, next.Replication, next.IP, next.Followers = o.sent(), *o.replication, o.ip, o.followers
+		next.CertificateExpiry = o.certificateExpiry
 		if next.State == StateUp && next.Syncing {
 			next.State = StateSyncing
 		}

@@ -161,7 +161,7 @@ func (w *watch) try(ctx context.Context) observation {
 	}
 	sent := time.Now()
 	replies, err := w.conn.Pipeline(ctx, cmds...)
-	o := observation{at: time.Now(), acknowledged: acknowledged, ip: w.conn.IP()}
+	o := observation{at: time.Now(), acknowledged: acknowledged, ip: w.conn.IP(), certificateExpiry: w.conn.CertificateExpiry()}
 	o.rtt = o.at.Sub(sent)
 	if err != nil || len(replies) != len(cmds) {
 		// After a timeout, the late reply would be mistaken for that of the next request, so the connection cannot be reused.
@@ -195,7 +195,8 @@ func (w *watch) try(ctx context.Context) observation {
 	}
 	w.probes++
 	w.fresh, w.uncounted = w.fresh && o.runID == "", w.uncounted && !o.counted()
-	if o.state == StateDenied {
+	// Only a new handshake shows a renewed or expired certificate.
+	if o.state == StateDenied || w.conn.Secured() && w.probes%capabilitiesEvery == 0 {
 		w.disconnect()
 	}
 	return o

@@ -2,6 +2,7 @@ package probe_test
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"reflect"
@@ -16,6 +17,8 @@ import (
 	"codis/raftstore/topology"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
+	"codis/router/secure"
+	"codis/router/secure/securetest"
 )
 
 func TestProberReplicas(t *testing.T) {
@@ -382,4 +385,23 @@ func TestDowntimeExcludesUnprobedTime(t *testing.T) {
 	if downtime, most := h.Silence(now), now.Sub(killed)+cfg.Interval; downtime > most {
 		t.Errorf("down for %v, while it was killed %v ago", downtime, now.Sub(killed))
 	}
+}
+
+func TestProberReportsRenewedCertificate(t *testing.T) {
+	resptest.Reference(t)
+	t.Parallel()
+	ca, port := securetest.NewAuthority(t), fmt.Sprint(resptest.FreePort(t))
+	expiry := time.Now().Add(time.Hour).Truncate(time.Second)
+	setExpiry := func(c *x509.Certificate) { c.NotAfter = expiry }
+	files, addr := ca.Issue(t, setExpiry), "127.0.0.1:"+port
+	s := resptest.StartRedis(t, "--tls-port", port, "--tls-cert-file", files.Cert, "--tls-key-file", files.Key, "--tls-auth-clients", "no")
+	cfg := probetest.Quick()
+	cfg.Interval = 2 * time.Millisecond
+	p := probetest.New(t, cfg, redis.Target{Addr: addr, TLS: secure.Client{On: true, Files: secure.Files{CA: ca.File}}})
+	reported := func(h probe.Health) bool { return h.CertificateExpiry.Equal(expiry) }
+	probetest.Wait(t, p, addr, "the first certificate", reported)
+	expiry = expiry.Add(time.Hour)
+	ca.Renew(t, files, setExpiry)
+	s.Do(t, "CONFIG", "SET", "tls-cert-file", files.Cert)
+	probetest.Wait(t, p, addr, "the renewed certificate", reported)
 }

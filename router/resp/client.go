@@ -51,6 +51,14 @@ func (c *Client) Secured() bool {
 	return secured
 }
 
+// CertificateExpiry returns when the certificate that the server presented expires, or the zero time without TLS.
+func (c *Client) CertificateExpiry() time.Time {
+	if conn, secured := c.conn.(*tls.Conn); secured {
+		return conn.ConnectionState().PeerCertificates[0].NotAfter
+	}
+	return time.Time{}
+}
+
 // Do sends a command and waits for its reply. For an error reply, it also returns an error that wraps a *ServerError.
 func (c *Client) Do(ctx context.Context, args ...string) (Reply, error) {
 	if len(args) == 0 {
