@@ -64,7 +64,7 @@ func newApp(out, errOut io.Writer) *urfave.App {
 		Usage:     "Redis sharding proxy with built-in Raft and automatic failover",
 		Writer:    out,
 		ErrWriter: errOut,
-		// The library's own flag prints a different format than the version command.
+		// urfave/cli's built-in --version flag prints a different format than the version command.
 		HideVersion: true,
 		Flags:       []urfave.Flag{&urfave.BoolFlag{Name: "version", Aliases: []string{"v"}, Usage: "Print the version", DisableDefaultText: true}},
 		// Disable the library's call to os.Exit: run chooses the exit code.

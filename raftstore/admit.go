@@ -14,8 +14,8 @@ import (
 	"codis/raftstore/topology"
 )
 
-// removePredecessor removes the member that a joining node was before it lost its Raft state, provided that the member is
-// unreachable. The new node must name that member's incarnation or listen at its peer address. It runs on the leader.
+// removePredecessor removes the old member record of a node that rejoins after losing its Raft state, provided that the old member
+// is unreachable. The joining node must present that member's incarnation or listen at its peer address. It runs on the leader.
 func (ld *leadership) removePredecessor(ctx context.Context, node joinRequest) error {
 	for _, old := range ld.state().Nodes {
 		named, sameAddr := slices.Contains(node.Replaces, old.Incarnation), old.PeerAddr == node.PeerAddr
@@ -30,7 +30,8 @@ func (ld *leadership) removePredecessor(ctx context.Context, node joinRequest) e
 			return err
 		}
 		c.Close()
-		// With both its directory and its address taken over, the member cannot be serving without a lease.
+		// Force is safe if the new node has both the old member's directory and its address: the old process cannot still be
+		// serving.
 		removal := Removal{ID: old.ID, Who: "node " + node.ID + ", rejoining without its Raft state", Force: named && sameAddr, rejoins: node.HasServers}
 		if err := ld.removeNode(ctx, removal); err != nil {
 			return permanent{err}
@@ -72,14 +73,14 @@ func (ld *leadership) serveJoin(ctx context.Context, conn redcon.Conn, args [][]
 // admit adds a node to the table and returns all members. It runs on the leader.
 func (ld *leadership) admit(ctx context.Context, node joinRequest) ([]topology.Node, error) {
 	if ld.leases.Load() == nil {
-		// A new leader may not have applied the entries that freed the ID or raised the format.
+		// A new leader may not yet have applied the entries that freed this node ID or upgraded the state format.
 		return nil, ErrNotLeader
 	}
 	if err := node.check(ld.state().Format); err != nil {
 		return nil, permanent{err}
 	}
 	if ld.state().Format < topology.ProtectionFormat {
-		node.Protection = topology.Protection{} // it is announced after the upgrade
+		node.Protection = topology.Protection{} // the node announces it after the format upgrade
 	}
 	if node.Rejoins {
 		if err := ld.removePredecessor(ctx, node); err != nil {
@@ -109,7 +110,7 @@ func (ld *leadership) admit(ctx context.Context, node joinRequest) ([]topology.N
 	return slices.Collect(maps.Values(ld.state().Nodes)), nil
 }
 
-// refuseTakenID returns the refusal for an ID in use, including whether its owner is running.
+// refuseTakenID returns the error for a node ID that is already in use. The error says whether the ID's owner is running.
 func (ld *leadership) refuseTakenID(ctx context.Context, old topology.Node) *topology.Error {
 	refusal := &topology.Error{Code: topology.CodeExists}
 	if _, err := ld.peers.status(ctx, old.ID); err == nil {

@@ -59,7 +59,7 @@ func (b *leases) decide(began int64, epoch uint64) (lease.Verdict, int64) {
 	return b.ledger.Decide(q), q.Now
 }
 
-// instants holds the times of a barrier's start and of its last verdict.
+// instants holds the times at which a barrier started and was last evaluated.
 type instants struct{ began, now int64 }
 
 // timeoutError describes an expired context for operators. errors.Is still finds the cause.
@@ -78,7 +78,7 @@ func (b *leases) timedOut(ctx context.Context, began int64) error {
 	return &timeoutError{after: time.Duration(b.leader.now() - began), cause: context.Cause(ctx)}
 }
 
-// wait returns nil when the verdict may have changed.
+// wait blocks until the barrier's verdict may have changed, and then returns nil.
 func (b *leases) wait(ctx context.Context, changed <-chan struct{}, v lease.Verdict, at instants) error {
 	var later <-chan time.Time
 	if v.Next > 0 {

@@ -29,7 +29,7 @@ func TestBarrierWaitsForDrainingNode(t *testing.T) {
 	c.routers[slow.cfg.ID].limit.Store(epoch)
 	barrier(t, leader, epoch)
 	epoch = c.hold(leader)
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second) // more than 1.1 leases
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second) // longer than a lease plus its 10% margin
 	defer cancel()
 	if _, err := leader.Barrier(ctx, epoch); !errors.Is(err, ErrBarrier) || !errors.Is(err, context.DeadlineExceeded) ||
 		!strings.Contains(err.Error(), slow.cfg.ID+" has acknowledged only") || strings.Contains(err.Error(), "context") {
@@ -93,7 +93,7 @@ func TestBarrierOutlastsPartitionedMember(t *testing.T) {
 	}
 }
 
-// leaderChange names a partitioned node and the leader elected after its partition.
+// leaderChange holds a partitioned node and the leader elected after the partition.
 type leaderChange struct{ lost, next *node }
 
 // wantLeaseOver checks that a barrier on the next leader outlasts the lost node's lease.
@@ -139,8 +139,8 @@ func TestNewLeaderAssumesLiveLeases(t *testing.T) {
 	c.wantLeaseOver(t, leaderChange{lost: victim, next: next})
 }
 
-// TestBarrierAfterServeModeEnded checks that a dead node does not block a new leader's barrier if all nodes had adopted the end of
-// "on-quorum-loss serve".
+// TestBarrierAfterServeModeEnded checks that a dead node does not block a new leader's barrier if all nodes had already seen
+// "on-quorum-loss serve" being turned off.
 func TestBarrierAfterServeModeEnded(t *testing.T) {
 	t.Parallel()
 	c := newLeased(t, 3, time.Second, nil)

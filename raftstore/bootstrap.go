@@ -31,11 +31,10 @@ type roster struct {
 
 func rosterName(n topology.Node) string { return n.ID + " " + n.Incarnation }
 
-// formation is a new node's search for its cluster. The first node of a roster bootstraps
-// once all nodes on it report the same roster. A roster covers a majority of the join
-// addresses and never drops one, so two nodes cannot both get that agreement.
+// formation is the state of a new node's search for its cluster. The first node of a roster bootstraps once all nodes on it report
+// the same roster. A roster covers a majority of the join addresses and never shrinks, so two nodes cannot both bootstrap.
 type formation struct {
-	published atomic.Pointer[[]string] // roster.Found
+	published atomic.Pointer[[]string] // this node's roster.Found
 
 	// Only keepJoining uses these.
 	found  map[string]string // join address -> rosterName
@@ -136,7 +135,7 @@ func (f *formation) elect(self string, expect int, seen []surveyResult) error {
 		switch {
 		case errors.As(at.err, new(*resp.DialError)) && f.found[at.addr] == "":
 			absent = append(absent, at.addr)
-		case at.err != nil: // it may be a member, or have just bootstrapped
+		case at.err != nil: // the node may be a member of a cluster, or have just bootstrapped one
 			errs = append(errs, at.err)
 		case at.roster.Expect != expect:
 			errs = append(errs, fmt.Errorf("%s has --bootstrap-expect %d, this node has %d", at.addr, at.roster.Expect, expect))

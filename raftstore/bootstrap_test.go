@@ -8,7 +8,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// expecting returns nodes that are not open yet, with one join list and BootstrapExpect 3.
+// expecting returns unopened nodes that share a join list and have BootstrapExpect set to 3.
 func expecting(t *testing.T, ids ...string) (nodes []*node) {
 	var join []string
 	for _, id := range ids {

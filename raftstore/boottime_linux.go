@@ -11,7 +11,8 @@ import (
 // suspended. Values are not comparable across machines or reboots.
 func Boottime() int64 {
 	var now unix.Timespec
-	// The router calls this in every round. unix.ClockGettime would wake the runtime's sysmon thread each time.
+	// Use RawSyscall: the router calls this on its hot path, and unix.ClockGettime would wake the runtime's sysmon thread each
+	// time.
 	if _, _, err := unix.RawSyscall(unix.SYS_CLOCK_GETTIME, unix.CLOCK_BOOTTIME, uintptr(unsafe.Pointer(&now)), 0); err != 0 {
 		// CLOCK_BOOTTIME is available since Linux 2.6.39.
 		panic("raftstore: CLOCK_BOOTTIME: " + err.Error())

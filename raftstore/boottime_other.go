@@ -4,7 +4,7 @@ package raftstore
 
 import "time"
 
-// started is the zero of Boottime.
+// started is the time from which Boottime counts.
 var started = time.Now()
 
 // Boottime returns the monotonic time in nanoseconds used for leases. It may stop while the machine is suspended, so a resumed node

@@ -411,7 +411,7 @@ func (c *leased) route(n *node) {
 	go func() {
 		defer close(r.done)
 		defer end()
-		tick := time.NewTicker(5 * time.Millisecond) // limit may have changed
+		tick := time.NewTicker(5 * time.Millisecond) // poll, since r.limit may change at any time
 		defer tick.Stop()
 		for {
 			if epoch := store.State().Epoch; epoch <= r.limit.Load() {

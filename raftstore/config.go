@@ -28,19 +28,19 @@ type Config struct {
 	Zone, Version string
 	// Secret is shared by all nodes of the cluster. The caller must ensure that it is empty only on loopback.
 	Secret string
-	// Token is a join token, which a new node without a Secret redeems for it. The secret is saved in SecretFile, from which the
-	// caller loads it on later starts.
+	// Token is a join token, which a new node without a Secret exchanges for the cluster secret. The secret is saved in SecretFile,
+	// from which the caller loads it on later starts.
 	Token, SecretFile string
-	// Join lists client addresses of any nodes of the cluster to join. A directory
-	// that is already a member needs none.
+	// Join lists client addresses of any nodes of the cluster to join. It may be empty if the node is already a member.
 	Join []string
-	// BootstrapExpect, if not 0, lets a new node create the cluster once this many new nodes,
-	// itself included, have found each other at Join and none has found a member.
+	// BootstrapExpect, if not 0, lets a new node create the cluster once this many new nodes, itself included, have found each
+	// other through the Join addresses and none has found an existing cluster.
 	BootstrapExpect int
-	// HasServers means that Dir holds managed servers. If this node replaces a member, the cluster then awaits that member's
-	// servers instead of replacing them.
+	// HasServers reports that Dir holds the data of managed Redis servers. If this node replaces a former member, the cluster waits
+	// for those servers to return instead of creating new ones.
 	HasServers bool
-	// Protection is how this node authenticates clients. It does not join a better protected cluster.
+	// Protection describes how this node authenticates clients. The node refuses to join a cluster whose members require stronger
+	// authentication.
 	Protection topology.Protection
 	// ClientTLS holds the client certificate for join addresses that require one.
 	ClientTLS secure.Client
@@ -82,13 +82,13 @@ type Config struct {
 	seams seams
 }
 
-// seams let tests observe and replace parts of a Store.
+// seams holds hooks that let tests observe and replace parts of a Store.
 type seams struct {
 	// now replaces Boottime.
 	now func() int64
-	// wrap wraps each connection to the node with that ID.
+	// wrap, if set, wraps each peer connection. id is the peer's node ID.
 	wrap func(id string, c net.Conn) net.Conn
-	// beforeEntry is called before the leader writes an entry for renewals.
+	// beforeEntry is called before the leader writes the log entry for a round of lease renewals.
 	beforeEntry func(context.Context) error
 	// format, if not 0, overrides the newest format that this node claims to support.
 	format topology.Format

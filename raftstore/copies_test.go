@@ -64,8 +64,8 @@ func TestCopyDoesNotStart(t *testing.T) {
 	resptest.WaitFor(t, "all to be well", func() bool { return settled(nodes...) })
 }
 
-// TestLeaderDetectsCopy checks that if a copy misses the original at startup, the leader stops exactly one of them and notifies the
-// other.
+// TestLeaderDetectsCopy checks that if a node started from a copied directory does not detect the original, the leader stops
+// exactly one of them and notifies the other.
 func TestLeaderDetectsCopy(t *testing.T) {
 	t.Parallel()
 	c := newLeased(t, 3, 2*time.Second, nil)

@@ -74,7 +74,7 @@ func (co *core) err() error {
 func (co *core) fail(err error) {
 	co.failOnce.Do(func() {
 		co.failure = err
-		co.cancel(err) // before closing failed, so that its receivers see a stopped store
+		co.cancel(err) // cancel before closing co.failed, so that waiters see a stopped store
 		close(co.failed)
 		co.lease.End()
 		co.log.Error("this node has stopped participating in the cluster", "error", err)
@@ -84,7 +84,7 @@ func (co *core) fail(err error) {
 	})
 }
 
-// isSelf reports whether n is this node, rather than another directory with the same ID.
+// isSelf reports whether n is this node, rather than a node with the same ID but another data directory.
 func (co *core) isSelf(n topology.Node) bool {
 	return n.ID == co.self.ID && n.Incarnation == co.self.Incarnation
 }
@@ -100,8 +100,8 @@ func (co *core) spawn(f func()) bool {
 	return true
 }
 
-// gone reports whether Raft's committed configuration lacks a node. The latest configuration would be wrong here: a leader
-// that removes itself must not stop before its peers have stored that.
+// gone reports whether a node is absent from Raft's committed configuration. The latest configuration would be wrong here: a leader
+// that removes itself must not stop before its peers have stored the removal.
 func (co *core) gone(id string) bool {
 	servers := co.fsm.knownServers()
 	return len(servers) > 0 && !slices.Contains(servers, id)

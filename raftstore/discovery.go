@@ -30,21 +30,22 @@ type discovery struct {
 // greeting is what peers exchange: their identity, their epoch, and the announcements that they have received.
 type greeting struct {
 	announcement
-	// Run is the sender's random process ID.
+	// Run is a random ID that identifies the sending process.
 	Run   string         `json:"run,omitempty"`
 	Epoch uint64         `json:"epoch"`
 	Heard []announcement `json:"heard,omitempty"`
 	// Table lists the responder's members if its table is newer than the requester's. It is set only in replies.
 	Table []topology.Node `json:"table,omitempty"`
-	// Removed means that the requester is in neither Raft's configuration nor a table at least as new as its own. It is set only in
-	// replies.
+	// Removed tells the requester that it is no longer a member: it is absent from Raft's configuration and from a table at least
+	// as new as its own. It is set only in replies.
 	Removed bool `json:"removed,omitempty"`
-	// Copied means that the leader has already accepted another process as the requester. It is set only in replies.
+	// Copied tells the requester that the leader has already accepted another process with the same node identity. It is set only
+	// in replies.
 	Copied bool `json:"twin,omitempty"`
 }
 
-// announce is a goroutine. While there is no leader, it greets all known peers, which lets nodes find each other after an
-// address change and tells a node that it was removed. It also corrects this node's entry in the table.
+// announce runs as a goroutine. While there is no leader, it greets all known peers, which lets nodes find each other after an
+// address change and lets a removed node learn of its removal. It also keeps this node's entry in the table up to date.
 func (ds *discovery) announce() {
 	changed, stop := ds.table.subscribe()
 	defer stop()
@@ -55,7 +56,7 @@ func (ds *discovery) announce() {
 		if settled {
 			pause = ds.cfg.RetryMin
 		}
-		// Even when settled, check every RetryMax that there is still a leader.
+		// Even if there is nothing to announce, check every RetryMax that there is still a leader.
 		wait := pause
 		if settled {
 			wait = ds.cfg.RetryMax
@@ -173,7 +174,8 @@ func (ds *discovery) newGreeting() greeting {
 	return greeting{announcement: announcement{Node: ds.self, Starts: ds.local.current().Starts}, Run: ds.local.runID, Epoch: ds.state().Epoch, Heard: ds.peers.addresses.known()}
 }
 
-// learn records the addresses in a greeting. Second-hand ones are safe to use, because the handshake verifies each peer.
+// learn records the addresses in a greeting. Addresses relayed by other nodes are safe to use, because the handshake verifies each
+// peer.
 func (ds *discovery) learn(g greeting) {
 	ds.peers.addresses.learnTable(g.Table...)
 	for _, seen := range append(g.Heard, g.announcement) {
@@ -193,12 +195,12 @@ func (ds *discovery) serveAnnounce(_ context.Context, conn redcon.Conn, args [][
 	state := ds.state()
 	reply := ds.newGreeting()
 	if known := state.Nodes[g.Node.ID]; known.Incarnation != g.Node.Incarnation {
-		// An older table proves nothing, since it may predate the node's join. A reassigned ID proves the removal, because an ID is
-		// reused only after it has left Raft's configuration.
+		// A table older than the requester's proves nothing, since it may predate the join. If another node now has the ID, the
+		// requester was removed, because an ID is reused only after it has left Raft's configuration.
 		reply.Removed = state.Epoch >= g.Epoch && (known.ID != "" || ds.gone(g.Node.ID))
 		return reply, nil
 	}
-	// A copy that cannot find the leader sends no renewals, but still sends greetings.
+	// Detect a duplicate process here too: one that cannot find the leader sends no renewals, but still sends greetings.
 	if leases := ds.leadership.leases.Load(); leases != nil && leases.refusesCopy(g) {
 		reply.Copied = true
 		return reply, nil
@@ -226,7 +228,7 @@ type addresses struct {
 	mu        sync.Mutex
 	announced map[string]announcement  // from the nodes' own announcements
 	reported  map[string]topology.Node // from peers' tables
-	// initial is the table at startup, and logged the result of applying the rest of the log to it.
+	// initial is the table at startup. logged is that table with the rest of the Raft log applied.
 	initial, logged *topology.State
 }
 
@@ -250,8 +252,8 @@ func (a *addresses) learn(announcements ...announcement) {
 	}
 }
 
-// maxNonMembers bounds the remembered nodes that are in no table. They may have just joined, but removed nodes would
-// otherwise be gossiped forever.
+// maxNonMembers is the maximum number of remembered nodes that are not in the table. Such nodes may have just joined, but without a
+// limit, removed nodes would be gossiped forever.
 const maxNonMembers = 256
 
 // learnTable remembers the nodes of a peer's table.
@@ -266,11 +268,11 @@ func (a *addresses) learnTable(nodes ...topology.Node) {
 	}
 }
 
-// learnLog finds the nodes that joined or moved after the table was last saved. Raft needs their votes before it can
-// apply the entries that have their addresses. The entries may be uncommitted, so the result is never published.
+// learnLog scans the Raft log for nodes that joined or changed address after the table was last saved. Raft may need their votes
+// before it can apply the entries that contain their addresses. The entries may be uncommitted, so the result is never published.
 func (a *addresses) learnLog(logs raft.LogStore) {
 	initial := a.table.state.Load()
-	state := replay(initial, logs) // Raft reports an unreadable log, and the FSM an unknown entry
+	state := replay(initial, logs) // errors are reported later, by Raft or the FSM
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for id, node := range state.Nodes {

@@ -43,7 +43,7 @@ type identity struct {
 	NodeID      string `json:"node_id"`
 	Incarnation string `json:"incarnation"`
 	Phase       phase  `json:"phase"`
-	// Recovering is the cluster ID that a recovery is about to give the directory.
+	// Recovering is the new cluster ID while a quorum recovery is in progress.
 	Recovering string `json:"recovering,omitempty"`
 	// Starts is the number of times the directory has been opened.
 	Starts uint64 `json:"starts"`
@@ -55,7 +55,7 @@ type savedTable struct {
 	Log   logMark         `json:"log"`
 }
 
-// logMark is Raft's progress when the table was saved. A log that ends earlier must be an outdated copy.
+// logMark records Raft's progress at the time the table was saved. A log that ends before the mark must be an outdated copy.
 type logMark struct {
 	Term      uint64 `json:"term"`
 	Committed uint64 `json:"committed"`
@@ -247,14 +247,16 @@ func (d *disk) put(key []byte, value any) error {
 const saveAfter = 500 * time.Millisecond
 
 // saver writes the last published table to disk in the background, for use after a restart until Raft has caught up. Saving late is
-// safe: committed entries are in the Raft log, and a process serves no keys before its first lease, regardless of on-quorum-loss.
+// safe: committed entries are in the Raft log, and a process serves no keys before its first lease, even with "on-quorum-loss
+// serve".
 type saver struct {
 	disk *disk
 	log  *slog.Logger
 	next atomic.Pointer[topology.State] // the table to write, or nil
 	due  chan struct{}                  // one slot; signals that next is set
 
-	// progress returns Raft's current position, and saved mirrors the disk. Both are set before run starts.
+	// progress returns Raft's current position, and saved is a copy of what was last written to disk. Both are set before run
+	// starts.
 	progress func() logMark
 	saved    savedState
 }

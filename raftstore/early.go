@@ -7,9 +7,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Paused requests wait for every node, and in a large cluster most nodes are learners, whose storage does not count toward commits.
-// So the leader sends a learner each entry together with its commit, and the learner publishes the table before writing the entry
-// to disk. It still acknowledges the entry to Raft only after storing it.
+// During a cutover, paused requests wait until every node has the new table. In a large cluster most nodes are learners, whose
+// storage does not count toward commits. So the leader sends an entry to a learner only once it has committed, and the learner
+// publishes the table before writing the entry to disk. It still acknowledges the entry to Raft only after storing it.
 
 // learnerCommitWait is the maximum time that entries for a learner are held back until they commit.
 const learnerCommitWait = 50 * time.Millisecond
@@ -63,7 +63,7 @@ func (l *earlyLog) GetCommitIndex() (uint64, error) { return 0, nil }
 
 // StoreLogs implements raft.LogStore.
 func (l *earlyLog) StoreLogs(entries []*raft.Log) error {
-	// Publish early only if the FSM has applied all earlier entries. It then stays idle until these are stored.
+	// Publish early only if the FSM has applied all earlier entries. The FSM then stays idle until the new entries are stored.
 	if l.last != 0 && l.last == l.fsm.table.applied.Load() {
 		l.fsm.publishEarly(entries, l.committed)
 	}

@@ -33,7 +33,7 @@ func (ev *raftEvents) observe() {
 	})
 	ev.raft.RegisterObserver(observer)
 	defer ev.raft.DeregisterObserver(observer)
-	ev.leaderChanged.all() // for a leader that was found before the observer was registered
+	ev.leaderChanged.all() // a leader may have been elected before the observer was registered
 	if _, id := ev.raft.LeaderWithID(); id != "" {
 		ev.leaderChanges.Add(1)
 	}

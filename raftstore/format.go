@@ -12,8 +12,9 @@ import (
 	"codis/raftstore/topology"
 )
 
-// raiseFormat upgrades the format once every member has reported support in this term. An unreachable member may run an old
-// version, so it must return or be removed first. ExpectEpoch keeps an old node from joining in between.
+// raiseFormat upgrades the state format once every member has reported support for it in this term. An unreachable member may run
+// an old version, so it blocks the upgrade until it returns or is removed. ExpectEpoch rejects the upgrade if an old node joins in
+// the meantime.
 func (ld *leadership) raiseFormat(ctx context.Context) error {
 	state, leases := ld.state(), ld.leases.Load()
 	if leases == nil || state.Format >= ld.format() {
@@ -35,7 +36,8 @@ func (ld *leadership) raiseFormat(ctx context.Context) error {
 	return nil
 }
 
-// formats returns the newest format that all members support, and the members that lack this version's format.
+// formats returns the newest state format that all members support, and the members that do not support this version's newest
+// format.
 func (b *leases) formats(state *topology.State) (known topology.Format, outdated []string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -55,7 +57,7 @@ func (b *leases) formats(state *topology.State) (known topology.Format, outdated
 	return known, outdated
 }
 
-// namingOutdated adds the nodes that need upgrading to the hint of an UPGRADE refusal.
+// namingOutdated adds the IDs of the nodes that need upgrading to the hint of an UPGRADE error.
 func (ld *leadership) namingOutdated(err error) error {
 	var refusal *topology.Error
 	leases := ld.leases.Load()

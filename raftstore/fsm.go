@@ -43,7 +43,7 @@ type fsm struct {
 	// which may be uncommitted.
 	servers atomic.Pointer[[]string]
 
-	// past tracks outstanding leases, in case this node becomes the leader.
+	// past tracks earlier leases that may still be valid. This node must wait for them if it becomes the leader.
 	past lease.Past
 	now  func() int64
 
@@ -54,7 +54,7 @@ type fsm struct {
 	failed  chan struct{}
 }
 
-// applied is the response of Raft's future for a command.
+// applied is the FSM's response to a command, as returned by Raft's ApplyFuture.
 type applied struct {
 	Index   uint64
 	Outcome topology.Outcome
@@ -81,8 +81,8 @@ func (f *fsm) err() error {
 // Apply implements raft.FSM.
 func (f *fsm) Apply(entry *raft.Log) any { return f.ApplyBatch([]*raft.Log{entry})[0] }
 
-// ApplyBatch implements raft.BatchingFSM. It publishes the table once per batch. The result for each command is an applied or an
-// error.
+// ApplyBatch implements raft.BatchingFSM. It publishes the table once per batch. The result for each command is a value of type
+// applied, or an error.
 func (f *fsm) ApplyBatch(entries []*raft.Log) []any {
 	f.busy.Store(true)
 	defer f.busy.Store(false)
@@ -343,7 +343,7 @@ type broadcast struct {
 	c  chan struct{}
 }
 
-// next returns a channel that the next call of all closes.
+// next returns a channel that is closed by the next call to b.all.
 func (b *broadcast) next() <-chan struct{} {
 	b.mu.Lock()
 	defer b.mu.Unlock()

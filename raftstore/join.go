@@ -23,8 +23,8 @@ type joiner struct {
 	lastError atomic.Pointer[error] // of the last attempt
 }
 
-// checkJoin checks a member's join addresses. Its directory determines its cluster, so another cluster there is only logged,
-// unless it was recovered from this one: old members must not run beside it.
+// checkJoin checks the join addresses of a node that is already a member. An address in another cluster is only logged, unless that
+// cluster was recovered from this node's cluster: old members must not run alongside the recovered one.
 func (jn *joiner) checkJoin(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, jn.cfg.HeartbeatTimeout)
 	defer cancel()
@@ -147,7 +147,8 @@ func (jn *joiner) joinAt(ctx context.Context, addr string) error {
 	return nil
 }
 
-// requestJoin saves the cluster ID first, because the cluster may admit this node even if the reply is lost.
+// requestJoin sends JOIN to a member. It saves the cluster ID first, because the cluster may admit this node even if the reply is
+// lost.
 func (jn *joiner) requestJoin(ctx context.Context, through contact) ([]topology.Node, error) {
 	ctx, cancel := context.WithTimeout(ctx, jn.cfg.ProposeTimeout+jn.cfg.PeerTimeout)
 	defer cancel()
@@ -189,8 +190,8 @@ type joinRequest struct {
 	topology.Node
 	// Format is the newest topology.Format that the node supports. It may be unknown to the receiver.
 	Format int `json:"format,omitempty"`
-	// Rejoins requests replacing the member with this node's ID and peer address. Unnamed means that the ID was generated, so only
-	// the address can match.
+	// Rejoins asks the leader to replace the existing member that has this node's ID and peer address. Unnamed means that the ID
+	// was generated, so only the address can match.
 	Rejoins bool `json:"rejoins,omitempty"`
 	Unnamed bool `json:"unnamed,omitempty"`
 	// Replaces are the incarnations that the node's directory had before it was reset.

@@ -35,7 +35,7 @@ func TestDirectoryKeepsItsIdentity(t *testing.T) {
 	if err := n.tryOpen(); !errors.Is(err, ErrDirectory) || !strings.Contains(err.Error(), "belongs to node b1") {
 		t.Errorf("another node's directory: %v", err)
 	}
-	b.cfg.Join = []string{a.client.Addr().String()} // a member ignores it
+	b.cfg.Join = []string{a.client.Addr().String()} // an existing member ignores its join addresses
 	if b.open().State().ClusterID == a.State().ClusterID {
 		t.Error("the member has changed clusters")
 	}

@@ -25,7 +25,7 @@ type leadership struct {
 	leases   atomic.Pointer[leases]                // nil unless this node is the leader
 	work     atomic.Pointer[func(context.Context)] // see SetLeaderWork
 	wakeup   chan struct{}                         // one slot; wakes lead
-	resigned atomic.Int64                          // Boottime of the last successful resign; 0 for none
+	resigned atomic.Int64                          // Boottime of the last resignation, or 0
 }
 
 // run is a goroutine: it runs lead while this node is the leader.
@@ -64,7 +64,7 @@ func (ld *leadership) lead(ctx context.Context) {
 	ld.logLeadership(slog.LevelInfo, "this node became the leader", "term", term)
 	defer func() { ld.logLeadership(slog.LevelInfo, "this node is no longer the leader", "term", term) }()
 	ld.events.resetUnreachable()
-	// Deferred calls run in reverse order, so leases stop being granted before waiting for the work.
+	// Deferred calls run in reverse order, so lease granting stops before lead waits for the work goroutine.
 	var work sync.WaitGroup
 	defer work.Wait()
 	defer ld.leases.Store(nil)
@@ -112,7 +112,7 @@ func (ld *leadership) catchUp(ctx context.Context) error {
 	return ld.commitOwn(ctx, topology.ClusterInit{ClusterID: ld.local.current().ClusterID, Node: ld.local.described(ld.format()), Format: ld.format()})
 }
 
-// commitOwn commits a command on the leader's own behalf.
+// commitOwn commits a command that the leader itself originates.
 func (ld *leadership) commitOwn(ctx context.Context, body topology.Body) error {
 	ctx, cancel := context.WithTimeout(ctx, ld.cfg.ProposeTimeout)
 	defer cancel()
@@ -132,7 +132,7 @@ func (ld *leadership) commitCommand(ctx context.Context, c topology.Command) err
 	return done.Outcome.Err()
 }
 
-// reconcile aligns Raft's configuration (the voters) with the table (the members), one change at a time.
+// reconcile brings Raft's configuration in line with the members in the table, one change at a time.
 func (ld *leadership) reconcile(ctx context.Context) error {
 	for ctx.Err() == nil {
 		future := ld.raft.GetConfiguration()
@@ -219,7 +219,7 @@ func (ld *leadership) confirm(ctx context.Context) error {
 	if leases == nil {
 		return ErrNotLeader
 	}
-	// Commit a separate entry instead of joining the renewal window, which would prolong cutovers and failovers.
+	// Commit a separate entry: waiting to share one with lease renewals would prolong cutovers and failovers.
 	if err := ld.proposer.commitEntry(ctx); err != nil {
 		if ctx.Err() != nil {
 			return fmt.Errorf("confirm leadership: %w", context.Cause(ctx))

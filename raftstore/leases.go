@@ -14,7 +14,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// renewalWindow is how long a renewal waits for others to share its log entry.
+// renewalWindow is how long the leader collects lease renewals so that they can share one log entry.
 const renewalWindow = 20 * time.Millisecond
 
 // leases grants leases for one term. It wraps the ledger with a lock and commits the entries that renewals wait for.
@@ -101,7 +101,7 @@ func (b *leases) renew(ctx context.Context, r lease.Renewal) (granted, error) {
 	return granted{Lease: length, Copied: b.copied(r), Adopted: b.adopted()}, err
 }
 
-// adopted returns an epoch that every member has adopted, or 0 if one has not reported in this term.
+// adopted returns an epoch that every member has adopted, or 0 if some member has not reported in this term.
 func (b *leases) adopted() uint64 {
 	members := b.leader.state().Nodes
 	b.mu.Lock()
@@ -116,7 +116,7 @@ func (b *leases) grant(arrived int64, length time.Duration, r lease.Renewal) err
 	return b.ledger.Grant(arrived, length, r, member)
 }
 
-// refusesCopy reports whether another process is already accepted as the greeting node.
+// refusesCopy reports whether the leader has already accepted another process with the same identity as the sender of g.
 func (b *leases) refusesCopy(g greeting) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -144,8 +144,8 @@ func (b *leases) giveBack(r lease.Renewal) error {
 	return nil
 }
 
-// confirm waits until an entry written after the call has committed in this term, and all earlier entries are applied. This proves
-// that no later leader had committed anything when the call began.
+// confirm commits a new entry in this term and waits until all earlier entries are applied. Success proves that no later leader had
+// committed anything when the call began.
 func (b *leases) confirm(ctx context.Context) error {
 	b.mu.Lock()
 	r := b.open
@@ -250,7 +250,7 @@ func (b reports) forget(r lease.Renewal) {
 
 // handleLease handles RENEW, ACK and GIVEBACK on the leader.
 func (ld *leadership) handleLease(ctx context.Context, verb string, r lease.Renewal) (granted, error) {
-	if verb == "RENEW" { // record this even before the ledger is open, since opening it may be blocked by that disk
+	if verb == "RENEW" { // record the sender's disk error even without a ledger: that disk may be what keeps it from opening
 		ld.peers.contacts.noteDisk(r)
 	}
 	leases := ld.leases.Load()

@@ -40,7 +40,7 @@ func (ln *localNode) checkRunning() error {
 func (ln *localNode) setPhase(p phase) error {
 	ln.mu.Lock()
 	defer ln.mu.Unlock()
-	if ln.identity.Phase == p || ln.identity.Phase == phaseRemoved { // its stale table may still list a removed node
+	if ln.identity.Phase == p || ln.identity.Phase == phaseRemoved { // removal is final, even if a stale table still lists this node
 		return nil
 	}
 	next := ln.identity
@@ -82,8 +82,8 @@ func (ln *localNode) checkMembership() (again bool) {
 	return false
 }
 
-// leave permanently stops a node that was removed (ErrRemoved) or whose cluster was recovered without it (ErrLeftBehind).
-// Several such nodes could otherwise form a second cluster over the same servers.
+// leave permanently stops a node that was removed (ErrRemoved) or whose cluster was recovered without it (ErrLeftBehind). Several
+// such nodes could otherwise form a second cluster that uses the same Redis servers.
 func (ln *localNode) leave(why error) {
 	ln.removed.Store(true)
 	if err := ln.setPhase(phaseRemoved); err != nil {
@@ -135,7 +135,7 @@ func (ln *localNode) logDuplicate(g greeting) {
 	}
 }
 
-// failAsDuplicate stops this process because the leader has accepted another one as this node.
+// failAsDuplicate stops this process because the leader has accepted another process with this node's identity.
 func (ln *localNode) failAsDuplicate(why error) {
 	ln.fail(fmt.Errorf("%w: the leader has accepted another process as node %s: %w. To join as another node, %s with a new --id",
 		ErrCopy, ln.self.ID, why, resetAdvice(ln.cfg.Dir)))
@@ -156,7 +156,8 @@ func (ln *localNode) checkCluster(addr, cluster string) error {
 	return nil
 }
 
-// setCluster binds a joining directory to an authenticated cluster, or to the one that it bootstraps.
+// setCluster stores the ID of the cluster that this node is joining or bootstrapping. A cluster to join must have been
+// authenticated.
 func (ln *localNode) setCluster(id string, p phase) error {
 	ln.mu.Lock()
 	defer ln.mu.Unlock()
@@ -186,7 +187,7 @@ func (ln *localNode) identify(hasLog bool) error {
 	if err != nil {
 		return err
 	}
-	if ln.former != nil && id != nil && id.Phase != phaseJoining { // it has rejoined, or its former state was put back
+	if ln.former != nil && id != nil && id.Phase != phaseJoining { // the node has rejoined, or its reset was undone
 		if err := forgetFormer(ln.cfg.Dir); err != nil {
 			return err
 		}
@@ -247,5 +248,5 @@ func (ln *localNode) peerConfig() peer.Config {
 	}
 }
 
-// tokenKey returns the key of a token. Used tokens keep theirs, so that a second use gets a clear error.
+// tokenKey returns the handshake key of a join token. Used tokens keep their key, so that a second use gets a clear error.
 func (ln *localNode) tokenKey(name string) []byte { return []byte(ln.state().Tokens[name].Key) }

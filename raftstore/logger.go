@@ -59,9 +59,9 @@ var loweredLevels = map[string]slog.Level{
 	"appendEntries rejected, sending older logs":   slog.LevelDebug,
 	"peer has newer term, stopping replication":    slog.LevelDebug,
 	"failed to commit logs":                        slog.LevelDebug, // logStore logs the cause
-	"heartbeat timeout reached, starting election": slog.LevelDebug, // duplicates "there is no leader"
+	"heartbeat timeout reached, starting election": slog.LevelDebug, // redundant with our own "there is no leader" message
 	"skipping application of old log":              slog.LevelDebug, // logged at each start, because earlyLog keeps no commit index
-	"failed to contact":                            slog.LevelDebug, // duplicates the heartbeat failures
+	"failed to contact":                            slog.LevelDebug, // redundant with the heartbeat failure messages
 	"failed to heartbeat to":                       slog.LevelWarn,
 	"failed to appendEntries to":                   slog.LevelWarn,
 	"failed to make requestVote RPC":               slog.LevelWarn,

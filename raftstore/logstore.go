@@ -43,8 +43,8 @@ type logStore struct {
 	log       *slog.Logger
 }
 
-// openLogs opens the named log file in cfg.Dir. Closing the channel aborts the retries of SetUint64; it may be nil if no term will
-// be written.
+// openLogs opens the named log file in cfg.Dir. Closing the closing channel aborts the retries in SetUint64; the channel may be nil
+// if no term will be written.
 func openLogs(cfg Config, name string, closing <-chan struct{}) (*logStore, error) {
 	path := filepath.Join(cfg.Dir, name)
 	if err := checkPages(path, cfg.LockTimeout); err != nil {
@@ -68,9 +68,9 @@ func openLogs(cfg Config, name string, closing <-chan struct{}) (*logStore, erro
 	}, nil
 }
 
-// restAfterRefusal is the number of election timeouts for which a node abstains from elections after a failed write. It could
-// otherwise win, since storing a vote needs less space than an entry. The pause is limited because every node's disk may have been
-// full.
+// restAfterRefusal is the number of election timeouts for which a node does not stand for election after a failed write. A node
+// with a full disk could otherwise win, since storing a vote needs less space than an entry. The pause is limited because every
+// node's disk may have been full.
 const restAfterRefusal = 5
 
 // stalled reports whether the current write has exceeded the disk timeout. All attempts to store a term count as one write.
@@ -127,7 +127,7 @@ func (l *logStore) SetUint64(key []byte, value uint64) error {
 			return err
 		}
 		select {
-		case <-time.After(termRetry): // poll, since there is no event for free space
+		case <-time.After(termRetry): // poll, since nothing signals that disk space was freed
 		case <-l.closing:
 			runtime.Goexit()
 		}
@@ -162,7 +162,7 @@ func (l *logStore) write(store func() error) error {
 }
 
 // DeleteRange implements raft.LogStore. Compaction keeps all entries after the oldest snapshot, or all entries if there is only one
-// snapshot, so that the node survives damage to the newest.
+// snapshot, so that the node can recover if the newest snapshot is damaged.
 func (l *logStore) DeleteRange(first, last uint64) error {
 	end, err := l.LastIndex()
 	if err != nil {

@@ -37,8 +37,8 @@ type change struct {
 
 func (c change) String() string { return string(c.verb) + " " + c.id }
 
-// nextChange returns the next step in reconciling Raft's servers with the table's nodes. Removals come first, to free voter seats.
-// The leader, self, is removed last, because that ends its leadership.
+// nextChange returns the next step in reconciling Raft's servers with the table's nodes. Removals come first, to make room for new
+// voters. The leader, self, is removed last, because that ends its leadership.
 func nextChange(self string, nodes map[string]topology.Node, servers []raft.Server) (change, bool) {
 	voter, known := map[string]bool{}, map[string]bool{}
 	for _, server := range servers {
@@ -101,9 +101,9 @@ type liveness struct {
 	self string
 	// age is the time since each node's last message in this term.
 	age map[string]time.Duration
-	// live is the age below which a node counts as live.
+	// live is the maximum time since a node's last message for it to count as live.
 	live time.Duration
-	// after is the age at which a voter is replaced, or 0 for never.
+	// after is how long a voter may be unreachable before it is replaced, or 0 for never.
 	after time.Duration
 }
 
@@ -112,8 +112,8 @@ func (a liveness) isLive(id string) bool {
 	return id == a.self || known && age < a.live
 }
 
-// replaceable returns the demotion of the voter that has been unreachable longest beyond the limit, if a live learner can
-// replace it (see promotable). The voter is not removed: it returns as a learner with all its data.
+// replaceable returns a change that demotes the longest-unreachable voter, if its downtime exceeds a.after and a live learner can
+// take its place (see promotable). The voter is not removed: it comes back as a learner with all its data.
 func (a liveness) replaceable(nodes map[string]topology.Node, servers []raft.Server) (change, bool) {
 	if a.after <= 0 {
 		return change{}, false
@@ -143,7 +143,7 @@ func (a liveness) replaceable(nodes map[string]topology.Node, servers []raft.Ser
 	return change{demote, lost[0]}, true
 }
 
-// liveness builds a liveness from the ledger.
+// liveness returns the leader's view of which nodes are reachable, based on their lease messages.
 func (ld *leadership) liveness(state *topology.State) liveness {
 	a := liveness{
 		self: ld.self.ID, age: map[string]time.Duration{},
@@ -157,7 +157,7 @@ func (ld *leadership) liveness(state *topology.State) liveness {
 	return a
 }
 
-// demotionReason returns, for the history, why a voter is recorded as a learner.
+// demotionReason returns the reason for a voter's demotion to learner, for the cluster history.
 func (ld *leadership) demotionReason(id string) string {
 	state := ld.state()
 	a := ld.liveness(state)
@@ -209,7 +209,8 @@ func (ld *leadership) removeNode(ctx context.Context, r Removal) error {
 	return ld.waitApplied(ctx, done.Index)
 }
 
-// checkRemoval checks that the remaining voters are reachable and, with on-quorum-loss serve, the node itself.
+// checkRemoval checks that enough of the remaining voters are reachable to form a quorum. With "on-quorum-loss serve", the node
+// being removed must be reachable too.
 func (ld *leadership) checkRemoval(ctx context.Context, id string) error {
 	state := ld.state()
 	nodes := state.Nodes

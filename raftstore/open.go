@@ -17,9 +17,9 @@ import (
 
 const maxPending = 128 // maximum unauthenticated connections to the peer port
 
-// Open starts a node. With a new directory it bootstraps a cluster, or joins one if Join is set. After a reset it rejoins,
-// and otherwise it resumes from the directory. It may return before the node is a member (see Status). An immediate
-// refusal is returned as an error, and a later one fails the store (see Failed).
+// Open starts a node. With a new directory it bootstraps a cluster, or joins one if Join is set. After a reset it rejoins, and
+// otherwise it resumes from the directory. It may return before the node is a member (see Status). If the cluster refuses the node
+// immediately, Open returns the error; a later refusal is reported through Failed.
 func Open(ctx context.Context, cfg Config) (*Store, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("raftstore: %w", err)
@@ -122,7 +122,7 @@ func (s *Store) openTable() error {
 	return nil
 }
 
-// lostLog explains how to recover from a lost log.
+// lostLog returns an error that explains how to recover from a lost Raft log.
 func (s *Store) lostLog(why error) error {
 	name := "unknown"
 	if id, err := s.local.disk.identity(); err == nil && id != nil {
@@ -189,7 +189,7 @@ func (s *Store) raftConfig() *raft.Config {
 	c.Logger = s.newRaftLogger()
 	c.NoLegacyTelemetry = true
 	c.RestoreCommittedLogs = true // makes Raft call earlyLog.StageCommitIndex
-	// A removed node stops Raft itself, in fail, which Close can wait for.
+	// A removed node shuts Raft down in core.fail instead, so that Close can wait for the shutdown.
 	c.ShutdownOnRemove = false
 	return c
 }

@@ -28,10 +28,10 @@ type peerClient struct {
 // contact is a node's reply to CODIS.PEER.
 type contact struct {
 	cluster, node, peerAddr string
-	client                  resp.ClientOptions // how its client port was reached, without a password
+	client                  resp.ClientOptions // options used to reach its client port, minus the password
 }
 
-// errNewNode is returned, with a contact, when the node at an address has no cluster.
+// errNewNode is returned, along with the node's contact details, when the node at an address has not joined a cluster.
 var errNewNode = errors.New("has not joined a cluster yet")
 
 // errUnknownNode is returned when no address of a node is known.
@@ -121,8 +121,8 @@ func (pc *peerClient) callJSON(ctx context.Context, into any, id string, args ..
 	return nil
 }
 
-// dial connects to a node by ID and verifies its incarnation. If messages reached another directory that has taken over the
-// address, its vote would count twice.
+// dial connects to a node by ID and verifies its incarnation. Otherwise a different node that has taken over the address could
+// receive the messages, and its vote would count twice.
 func (pc *peerClient) dial(ctx context.Context, id string, kind peer.Kind) (net.Conn, error) {
 	c, err := pc.dialByID(ctx, id, kind)
 	if errors.Is(err, peer.ErrRecovered) {

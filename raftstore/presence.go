@@ -109,7 +109,7 @@ func (ps *presenceService) watch(ctx context.Context, notify func(map[string]Pre
 // presences holds the presence of each reachable member.
 type presences struct {
 	notify func(map[string]Presence)
-	mu     sync.Mutex // guards at, and keeps the calls of notify in order
+	mu     sync.Mutex // guards the at field and serializes calls to notify
 	at     map[string]Presence
 }
 

@@ -163,8 +163,8 @@ func (pr *proposer) unconfirmed() error {
 	return fmt.Errorf("%w: node %s is the leader%s", ErrUnconfirmed, pr.self.ID, pr.describeDelay())
 }
 
-// stuck returns an error if no entry has committed for PeerTimeout. More entries would only pile up in the log and in
-// memory, and the pending ones show when the quorum is back.
+// stuck returns an error if entries have been pending for PeerTimeout without a commit. New entries would only pile up in the log
+// and in memory; the pending ones suffice to detect when the quorum returns.
 func (pr *proposer) stuck() error {
 	if pr.waiting.lasts() <= pr.cfg.PeerTimeout {
 		return nil
@@ -234,7 +234,7 @@ type commitWait struct {
 	since   time.Time // guarded by mu
 }
 
-// watch counts an entry as waiting until Error of the returned future returns.
+// watch counts an entry as pending until the returned future's Error method returns.
 func (w *commitWait) watch(f raft.Future) raft.Future {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -11,7 +11,7 @@ import (
 	"codis/router/resp"
 )
 
-// described returns this node's table entry for the given format.
+// described returns this node's entry for the table, limited to the fields that the given state format supports.
 func (ln *localNode) described(format topology.Format) topology.Node {
 	node := ln.self
 	if format >= topology.ProtectionFormat {
@@ -20,8 +20,7 @@ func (ln *localNode) described(format topology.Format) topology.Node {
 	return node
 }
 
-// requiredBy returns the protection that a member expects of a new node. c is a connection
-// to that member's peer port.
+// requiredBy returns the client authentication that a member requires of a new node. c is a connection to that member's peer port.
 func requiredBy(ctx context.Context, c net.Conn, member contact) (topology.Protection, error) {
 	var status peerStatus
 	if err := callOn(ctx, c, &status, "STATUS"); err != nil || status.Required.Known {
@@ -35,9 +34,9 @@ func requiredBy(ctx context.Context, c net.Conn, member contact) (topology.Prote
 	return topology.Protection{}, err
 }
 
-// checkProtection keeps this node from joining if it would open a protected cluster. The new
-// node checks itself, so the leader's version does not matter: this guards against a mistake,
-// and a node with the cluster secret is trusted.
+// checkProtection keeps this node from joining if clients could use it to bypass the cluster's authentication. The joining node
+// runs the check, so it works with leaders of any version. It guards only against mistakes: a node with the cluster secret is
+// trusted.
 func (ln *localNode) checkProtection(required topology.Protection) error {
 	own := ln.protection.Load()
 	if missing := own.Lacks(required); len(missing) > 0 && !own.Waived {
@@ -47,7 +46,8 @@ func (ln *localNode) checkProtection(required topology.Protection) error {
 	return nil
 }
 
-// unprotected counts the members that are weaker than the others without a waiver.
+// unprotected counts the members whose client authentication is weaker than the others' and that were not started with
+// --allow-unprotected.
 func unprotected(state *topology.State) (count int) {
 	required := state.Protection()
 	for _, node := range state.Nodes {

@@ -21,8 +21,8 @@ import (
 	"codis/router/secure"
 )
 
-// epochsAhead is how far a recovery advances the log index. The lost nodes may have written later entries, whose indexes servers
-// still hold as fencing epochs. The jump exceeds thirty years of writes.
+// epochsAhead is how far a recovery advances the log index. The lost nodes may have written later entries, whose indexes the Redis
+// servers still hold as fencing epochs. The jump is larger than thirty years' worth of entries.
 const epochsAhead = 1_000_000_000
 
 // RecoveryConfig configures OpenRecovery.
@@ -119,7 +119,7 @@ func (r *Recovery) openLogs(name string) (*logStore, error) {
 	return openLogs(Config{Dir: r.cfg.Dir, LockTimeout: r.cfg.LockTimeout, Logger: r.cfg.Logger}, name, nil)
 }
 
-// identify refuses directories from which nothing can be recovered.
+// identify loads the node's identity, and rejects a directory from which nothing can be recovered.
 func (r *Recovery) identify() error {
 	id, err := r.disk.identity()
 	switch {
@@ -266,11 +266,11 @@ func (r *Recovery) findEnd() error {
 	}
 	var entry raft.Log
 	if r.logs.GetLog(last, &entry) != nil {
-		return nil // run will detect the damage
+		return nil // Recovery.run will detect the damage
 	}
 	r.LastIndex, r.LastTerm = last, entry.Term
 	if !entry.AppendedAt.IsZero() {
-		r.Written = entry.AppendedAt // the file's time changes whenever the log is opened
+		r.Written = entry.AppendedAt // more reliable than the file's mtime, which changes on every open
 	}
 	return nil
 }

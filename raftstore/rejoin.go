@@ -12,7 +12,7 @@ import (
 	"codis/raftstore/peer"
 )
 
-// formerFile holds a formerNode, from a reset until the node has rejoined.
+// formerFile is the file that stores a formerNode between a reset and the node's rejoining.
 const formerFile = "rejoin.json"
 
 // formerNode records a directory's membership before a reset. Fields that could not be read are empty.
@@ -60,8 +60,8 @@ func (jn *joiner) addresses() []string {
 	return addrs
 }
 
-// rejoin makes one attempt to join the cluster that this node was in before its reset. Nodes may start in any order, so an
-// address can lead to a member that a recovery has left behind, or to a wiped node that has bootstrapped its own cluster.
+// rejoin makes one attempt to join the cluster that this node was in before its reset. Nodes may start in any order, so an address
+// can lead to a member of the cluster as it was before a recovery, or to a wiped node that has bootstrapped its own cluster.
 func (jn *joiner) rejoin(ctx context.Context) error {
 	bound := jn.local.current().ClusterID
 	newest := bound
@@ -88,7 +88,7 @@ func (jn *joiner) rejoin(ctx context.Context) error {
 	if len(addrs) == 0 {
 		return fmt.Errorf("no member of its former cluster is reachable: %w", errors.Join(errs...))
 	}
-	if bound != "" && bound != newest && jn.raft.LastIndex() == 0 { // an earlier attempt went to a node that was left behind
+	if bound != "" && bound != newest && jn.raft.LastIndex() == 0 { // an earlier attempt reached the pre-recovery cluster
 		if err := jn.local.setCluster(newest, phaseJoining); err != nil {
 			return err
 		}

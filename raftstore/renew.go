@@ -28,8 +28,7 @@ type renewer struct {
 
 // granted is the reply to a renewal.
 type granted struct {
-	// Lease is how long the lease lasts, counted from when the renewal was sent. The
-	// node subtracts its margin.
+	// Lease is how long the lease lasts, counted from when the renewal was sent. The node subtracts a margin for clock drift.
 	Lease time.Duration `json:"lease"`
 	// Copied means that a process with a copy of the node's directory was refused a lease.
 	Copied bool `json:"twin,omitempty"`
@@ -48,7 +47,8 @@ func (rn *renewer) renewal() lease.Renewal {
 	}
 }
 
-// keepLease is the goroutine that renews the lease periodically and after each leader change, and logs its loss and return.
+// keepLease is the goroutine that renews the lease periodically and after each leader change. It logs when the lease is lost or
+// regained.
 func (rn *renewer) keepLease() {
 	defer rn.lease.End()
 	held := false
@@ -215,8 +215,8 @@ func (rn *renewer) acknowledge(epoch uint64) {
 	}
 }
 
-// ackConn is a persistent connection for acknowledgements, which are idempotent. Reusing it shortens barriers, for which
-// paused requests wait.
+// ackConn is a persistent connection for acknowledgements, which are idempotent. Reusing it speeds up barriers, and so shortens the
+// time for which client requests are paused.
 type ackConn struct {
 	peers  *peerClient
 	leader string

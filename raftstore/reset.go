@@ -22,7 +22,7 @@ import (
 // resetLockTimeout is how long a reset waits for a node that is just exiting.
 const resetLockTimeout = time.Second
 
-// raftState lists the entries of a directory that a reset sets aside.
+// raftState lists the files and subdirectories that a reset archives.
 var raftState = []string{nodeFile, raftFile, snapshotsDir, spareFile}
 
 // Reset archives the Raft state of a stopped node and leaves the rest of its directory untouched. The node then rejoins its cluster
@@ -32,7 +32,7 @@ type Reset struct {
 	NodeID string
 	// Peers are the client addresses of the other members that the node knew.
 	Peers []string
-	// Archive is the path of the subdirectory that receives the state; empty if the directory has none to move.
+	// Archive is the subdirectory to which the Raft state is moved, or empty if there is no state to move.
 	Archive string
 
 	dir    string
@@ -45,7 +45,7 @@ func PlanReset(dir string) (*Reset, error) {
 	if err != nil {
 		return nil, err
 	}
-	unlock() // bbolt takes the same locks
+	unlock() // release now, because bbolt takes the same locks below
 	r := &Reset{dir: dir}
 	hasState := slices.ContainsFunc(raftState, r.has)
 	switch earlier, err := readFormer(dir); {
@@ -119,7 +119,7 @@ func (r *Reset) save() error {
 	if err == nil {
 		err = replaceFile(filepath.Join(r.dir, formerFile), data)
 	}
-	if err == nil { // it has no secrets, and the node may not be the directory's owner
+	if err == nil { // world-readable: the file has no secrets, and the node may run as another user
 		err = os.Chmod(filepath.Join(r.dir, formerFile), 0o644)
 	}
 	if err != nil {
@@ -133,7 +133,7 @@ func lockState(dir string) (unlock func(), err error) {
 	var files []*os.File
 	unlock = func() {
 		for _, f := range files {
-			_ = syscall.Flock(int(f.Fd()), syscall.LOCK_UN) // a concurrent fork would keep the lock beyond Close
+			_ = syscall.Flock(int(f.Fd()), syscall.LOCK_UN) // unlock explicitly: a concurrently forked child would keep the lock after Close
 			f.Close()
 		}
 	}
@@ -165,7 +165,7 @@ func lockFile(f *os.File) error {
 	}
 }
 
-// readRemains returns a directory's identity, or nil, and the newest state that its undamaged files yield.
+// readRemains returns a directory's identity, or nil, and the newest state that can be read from its undamaged files.
 func readRemains(dir string) (id *identity, state *topology.State) {
 	options := &bbolt.Options{Timeout: resetLockTimeout, ReadOnly: true}
 	readable := func(path string) bool {
@@ -218,7 +218,7 @@ func checkNotReset(dir string) error {
 		ErrDirectory, dir, shellQuote(filepath.Join(dir, former.Archive)), shellQuote(dir))
 }
 
-// resetAdvice is the remedy for a directory whose Raft state is of no further use.
+// resetAdvice returns instructions for resetting a directory whose Raft state is unusable.
 func resetAdvice(dir string) string {
 	return fmt.Sprintf("run codis node reset --dir %s --yes, which keeps all Redis data, and start the node", shellQuote(dir))
 }

@@ -38,7 +38,7 @@ func (n *node) overwrite(names ...string) {
 func TestResetNodeReplacesItsMembership(t *testing.T) {
 	t.Parallel()
 	nodes := newClusterWith(t, 3, fastElections)
-	n := nodes[0] // it bootstrapped the cluster, and has no join address
+	n := nodes[0] // this node bootstrapped the cluster, so it has no join address
 	if _, err := PlanReset(n.cfg.Dir); !errors.Is(err, ErrLocked) {
 		t.Fatalf("while the node runs: %v", err)
 	}
@@ -68,7 +68,8 @@ func TestResetNodeReplacesItsMembership(t *testing.T) {
 	}
 }
 
-// TestResetNodesWaitForTheRecoveredOne starts the recovered node last, after one that was not reset in time.
+// TestResetNodesWaitForTheRecoveredOne checks that reset nodes join the recovered cluster even if its node starts last, after an
+// old member that has not been reset yet.
 func TestResetNodesWaitForTheRecoveredOne(t *testing.T) {
 	t.Parallel()
 	nodes := expecting(t, "a", "b", "c")
@@ -122,7 +123,7 @@ func TestInterruptedResetIsFinished(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	obstacle := filepath.Join(r.Archive, raftFile) // node.db moves before it
+	obstacle := filepath.Join(r.Archive, raftFile) // makes the reset fail after node.db has moved
 	if err := os.MkdirAll(obstacle, dirMode); err != nil || r.Commit() == nil || os.Remove(obstacle) != nil {
 		t.Fatalf("the reset was not interrupted: %v", err)
 	}

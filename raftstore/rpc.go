@@ -24,7 +24,7 @@ type peerStatus struct {
 	Leader  string        `json:"leader"`
 	Applied uint64        `json:"applied"` // last index applied by the FSM
 	Epoch   uint64        `json:"epoch"`   // epoch of the published table
-	// Required is the protection that the node expects of a new member.
+	// Required is the client authentication that the node requires of a new member.
 	Required topology.Protection `json:"required,omitzero"`
 }
 
@@ -145,8 +145,8 @@ func (s *Store) serveAsk(_ context.Context, _ redcon.Conn, query [][]byte) (any,
 	return (*handler)(query), nil
 }
 
-// AskNodes queries all other nodes concurrently and yields their replies as they arrive. It skips nodes that do not reply
-// before ctx ends, and those that support only format 4.
+// AskNodes queries all other nodes concurrently and yields their replies as they arrive. It skips nodes that do not reply before
+// ctx ends, and old versions (state format 4) that do not support queries.
 func (s *Store) AskNodes(ctx context.Context, query ...string) iter.Seq[[]byte] {
 	return s.queryNodes(ctx, s.peers.call, query)
 }
@@ -185,8 +185,8 @@ func (s *Store) queryNodes(ctx context.Context, call func(context.Context, strin
 	}
 }
 
-// serveRedeem returns the cluster secret for a valid token. The handshake has proven only the token's key, which is in the
-// table.
+// serveRedeem returns the cluster secret in exchange for a valid token. It requires the full token, because the handshake proves
+// only knowledge of the token's hash, which is stored in the table.
 func (s *Store) serveRedeem(ctx context.Context, conn redcon.Conn, args [][]byte) (any, error) {
 	if len(args) != 2 {
 		return nil, errArguments

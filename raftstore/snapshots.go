@@ -157,8 +157,8 @@ func makePrivate(path string) error {
 	})
 }
 
-// reaches returns an error if the log is behind the saved table and mark. Peers rely on the votes and entries that this node has
-// stored, so starting without them could elect a leader that lacks committed entries.
+// reaches returns an error if the log is older than the saved table or its mark. Peers rely on the votes and entries that this node
+// has stored, so starting without them could elect a leader that lacks committed entries.
 func (l *logStore) reaches(state *topology.State, mark logMark) error {
 	hasLog, err := raft.HasExistingState(l, l, l.snapshots)
 	if err != nil {

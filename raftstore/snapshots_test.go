@@ -140,7 +140,7 @@ func TestMemberWithoutItsLog(t *testing.T) {
 		if err := lose(); err != nil {
 			t.Fatal(err)
 		}
-		for range 2 { // the first attempt must not leave a file that passes for a log
+		for range 2 { // twice: the first attempt must not leave a file that looks like a valid log
 			if err := n.tryOpen(); !errors.Is(err, ErrLog) || !strings.Contains(err.Error(), "codis node reset --dir "+n.cfg.Dir+" --yes") {
 				t.Errorf("a log that is %s: %v", name, err)
 			}

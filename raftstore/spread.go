@@ -6,15 +6,16 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// spreader notifies followers of a commit immediately. Raft would wait for the next entry or for CommitTimeout, which a cutover
-// would incur twice. The notification is an AppendEntries without entries, so it causes no disk write.
+// spreader notifies followers of a commit immediately. Raft would wait for the next entry or for CommitTimeout, a delay that each
+// cutover would incur twice. The notification is an AppendEntries without entries, so it causes no disk write.
 type spreader struct {
 	send func(raft.ServerID, *raft.AppendEntriesRequest)
 
 	mu sync.Mutex
 	// term is the last term in which this node was the leader, and committed is the highest index known to be committed.
 	term, committed uint64
-	// has holds, for each follower, an empty message positioned at the last entry that it has stored in this term.
+	// has holds, for each follower, an empty AppendEntries whose PrevLogEntry is the last entry that the follower stored in this
+	// term.
 	has map[raft.ServerID]raft.AppendEntriesRequest
 }
 
@@ -43,7 +44,7 @@ func (s *spreader) stored(id raft.ServerID, m *raft.AppendEntriesRequest) {
 	}
 }
 
-// spread notifies the followers that have stored index that it is committed. term is the current term.
+// spread announces that index is committed to the followers that have stored it. term is the current term.
 func (s *spreader) spread(index, term uint64) {
 	var all sync.WaitGroup
 	s.mu.Lock()

@@ -130,8 +130,8 @@ func (s *Store) Barrier(ctx context.Context, epoch uint64) (unreachable []topolo
 // be safe in that case.
 func (s *Store) SetLeaderWork(work func(ctx context.Context)) { s.leadership.setWork(work) }
 
-// Confirm commits a new entry in this leader's term, or returns ErrNotLeader. Success proves that no other leader had
-// changed the state before the call, so whatever this node read or fenced until then, it did as the leader.
+// Confirm commits a new entry in this leader's term, or returns ErrNotLeader. Success proves that no other leader had changed the
+// state before the call, so this node was still the leader during its earlier reads and fencing operations.
 func (s *Store) Confirm(ctx context.Context) error { return s.leadership.confirm(ctx) }
 
 // TransferLeadership transfers leadership from this node to a voter, or to the most up-to-date one if id is empty.
@@ -143,8 +143,9 @@ func (s *Store) TransferLeadership(ctx context.Context, id string) error {
 // unfit to lead. A node resigns at most once a minute. The outcome is logged.
 func (s *Store) Resign(ctx context.Context, to string, why error) { s.leadership.resign(ctx, to, why) }
 
-// Reports returns each member's last Config.Report of this term by node ID, or nil if this node is not the leader. Reports
-// of refused renewals count too. Status.Nodes has their age and the sender's lease. They must not be modified.
+// Reports returns each member's last Config.Report of this term by node ID, or nil if this node is not the leader. It includes
+// reports from refused renewals; Status.Nodes shows each report's age and the sender's lease. The caller must not modify the
+// result.
 func (s *Store) Reports() map[string][]byte { return s.leadership.reports() }
 
 // RenewNow triggers a lease renewal, so that the leader gets an urgent report immediately. It does not block.
@@ -189,9 +190,9 @@ func (s *Store) SetProtection(p topology.Protection) { s.local.protection.Store(
 // is dispatched and again when its reply arrives. The first lease is granted only after Acked has been called.
 func (s *Store) LeaseUntil() int64 { return s.lease.Until() }
 
-// RenewedAt returns the Boottime at which the last successful renewal was sent, or 0. A server connection may carry traffic
-// only if it was opened before that time. Had the leader fenced this node in between, it would have refused the renewal
-// until the node acknowledged the new table.
+// RenewedAt returns the Boottime at which the last successful renewal was sent, or 0. Use a Redis connection only if it was opened
+// before that time: if the leader had fenced this node since the connection was opened, it would have refused the renewal until the
+// node acknowledged the new table.
 func (s *Store) RenewedAt() int64 { return s.lease.RenewedAt() }
 
 // Acked records that the router has adopted the table of an epoch, and has drained older requests for the slots and groups

@@ -74,7 +74,7 @@ func TestSlowLeaderResigns(t *testing.T) {
 	})
 	leader := leaderOf(t, c.nodes)
 	slow := func() error {
-		time.Sleep(600 * time.Millisecond) // the fault: slower than a renewal may take
+		time.Sleep(600 * time.Millisecond) // simulate a disk slower than the renewal timeout
 		return nil
 	}
 	leader.logs.before.Store(&slow)

@@ -75,8 +75,8 @@ func (t *transport) SetHeartbeatHandler(handle func(raft.RPC)) {
 // keptConnections is the size of Raft's connection pool per node.
 const keptConnections = 2
 
-// retryStale retries an idempotent RPC that failed on a closed pooled connection. Raft does not detect those, so a restarted node
-// would miss a vote.
+// retryStale retries an idempotent RPC that failed on a closed pooled connection. Raft does not detect stale connections, so a
+// restarted node would miss a vote request.
 func retryStale(send func() error) error {
 	err := send()
 	for range keptConnections {
@@ -136,7 +136,7 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 // Laggard is a voter that, at the last contact, was not contributing to the quorum.
 type Laggard struct {
 	ID string
-	// True if the voter is unreachable, and false if it responds but does not store entries.
+	// Silent is true if the voter is unreachable, and false if it responds but does not store entries.
 	Silent bool
 	// Why describes the cause, if known.
 	Why string
@@ -144,7 +144,7 @@ type Laggard struct {
 	Reason LaggardReason
 }
 
-// LaggardReason is a cause of an unreachable voter that needs a specific remedy.
+// LaggardReason classifies why a voter is unreachable, so that operators can be told how to fix it.
 type LaggardReason uint8
 
 const (

@@ -33,8 +33,8 @@ func TestRestartedNodeIsReached(t *testing.T) {
 	}
 }
 
-// TestLaggardWithFullDisk checks that when the follower of two voters has a full disk, the leader stays and names the cause in its
-// status and errors. An election would fail, because the follower cannot store a term.
+// TestLaggardWithFullDisk checks that when the follower in a two-voter cluster has a full disk, the leader keeps leading and names
+// the cause in its status and errors. An election would fail, because the follower cannot store a term.
 func TestLaggardWithFullDisk(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 2)

@@ -40,7 +40,7 @@ func TestReleasedDirectories(t *testing.T) {
 	checkReleased(t, nodes[0].State())
 	// Replaying the snapshot and log must reproduce the saved table.
 	published := nodes[0].State().Epoch                                                             // nodes may still be updating their records
-	resptest.WaitFor(t, "the replay", func() bool { return nodes[0].fsm.state.Epoch >= published }) // a table may be published ahead of it
+	resptest.WaitFor(t, "the replay", func() bool { return nodes[0].fsm.state.Epoch >= published }) // the FSM may lag behind the published table
 	if replayed := nodes[0].fsm.state; replayed.Settings.Int("maxclients") != 777 {
 		t.Errorf("replayed up to epoch %d, maxclients %s", replayed.Epoch, replayed.Settings.Text("maxclients"))
 	}

@@ -47,7 +47,7 @@ func Unquote(token string) (before, text, after string) {
 	for rest := m[2][1:]; rest != "" && rest[0] != '"'; {
 		r, multibyte, tail, err := strconv.UnquoteChar(rest, '"')
 		switch {
-		case err != nil: // an escape that Go lacks, such as \$
+		case err != nil: // an escape that is not valid in Go, such as \$
 			b, tail = append(b, rest[1:min(2, len(rest))]...), rest[min(2, len(rest)):]
 		case multibyte:
 			b = append(b, string(r)...)
@@ -59,8 +59,8 @@ func Unquote(token string) (before, text, after string) {
 	return m[1], string(b), m[3]
 }
 
-// Redact hides the key names and prefixes in a message that are not visible. Anything in double quotes counts as a key
-// name, except the value of a setting.
+// Redact hides each key name or prefix in message for which visible returns false. Anything in double quotes counts as a key name,
+// except the value of a setting.
 func Redact(message string, visible func(name string) bool) string {
 	if !strings.Contains(message, " ") { // a bare name or value, not a message
 		return message

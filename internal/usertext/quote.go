@@ -78,7 +78,7 @@ func isPrintable(text string) bool {
 	return utf8.ValidString(text) && !strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) })
 }
 
-// isPlain reports whether an argument needs no quotes. zsh expands a leading =.
+// isPlain reports whether an argument needs no quotes. One that starts with = does, because zsh would expand it.
 func isPlain(text string) bool {
 	return text != "" && text[0] != '=' && !strings.ContainsFunc(text, func(r rune) bool {
 		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune(":._-/@=+", r)

@@ -75,8 +75,8 @@ func TimesOf(state *topology.State) Times {
 	return Times{Length: state.Settings.Duration("lease"), Renew: state.Settings.Duration("lease-renew")}
 }
 
-// SilentAfter returns how long a member that blocks a barrier may be unreachable before its renewals are refused. This is shorter
-// than a lease, which the barrier must wait out anyway, so it adds no delay.
+// SilentAfter returns how long a member that blocks a barrier may be unreachable before its renewals are refused. The barrier must
+// wait for the member's lease to expire anyway, and this time is shorter, so it adds no delay.
 func (t Times) SilentAfter() time.Duration { return max(t.Length/2, 2*t.Renew) }
 
 // Margin returns the allowance for clock drift, which a node subtracts from its lease and the leader adds to it.

@@ -55,18 +55,18 @@ type Account struct {
 	Disk string
 
 	applied uint64 // the last Renewal.Applied
-	// awaited is the epoch that a barrier has waited for since awaitedAt. Both outlive that
-	// barrier, so a retry does not give a stuck node more time.
+	// awaited is the epoch that a barrier is waiting for this holder to acknowledge, and awaitedAt is when the wait began. Both
+	// persist across retries of the barrier, so that a stuck node gets no extra time.
 	awaited   uint64
 	awaitedAt int64
 
 	node   topology.Node
 	starts uint64 // Renewal.Starts of the current process
 	run    string // Renewal.Run of the current process
-	// copied is the last time that a process with a copy of the directory was refused.
+	// copied is when the leader last refused a process that runs with a copy of the directory.
 	copied int64
-	// need is the epoch that the holder must acknowledge before its next lease, because a barrier has completed without it or is
-	// about to.
+	// need is the epoch that the holder must acknowledge before it gets another lease. It is set when a barrier gives up on the
+	// holder's acknowledgement.
 	need     uint64
 	released bool  // the current process has released its lease
 	left     int64 // when a barrier first found the holder removed; 0 for a member
@@ -75,8 +75,8 @@ type Account struct {
 // Fenced reports whether the holder's lease has expired because it missed a barrier.
 func (a Account) Fenced(now int64) bool { return !a.released && a.Until <= now && a.Acked < a.need }
 
-// deadline returns when a member that has not acknowledged a barrier's table stops getting
-// leases. Renewals alone must not postpone that, or one stuck node would block every failover.
+// deadline returns the time after which a member that has not acknowledged a barrier's table is refused leases. Renewals alone must
+// not postpone it, or one stuck node would block every failover.
 func (a Account) deadline(q Question) int64 {
 	if a.Disk != "" {
 		return q.Now
@@ -95,9 +95,9 @@ func (a Account) deadline(q Question) int64 {
 // once this leader's first entry is committed. So all leases of earlier terms were requested before the ledger was opened. A ledger
 // is therefore valid for one term only, even if the same node is re-elected.
 type Ledger struct {
-	// floor is the epoch that every holder must acknowledge before it gets a lease. No completed barrier, in this or an earlier
-	// term, has a higher epoch. This also keeps a barrier correct on a leader that was deposed without noticing, provided that its
-	// epoch is from that leader's term or earlier.
+	// floor is the epoch that every holder must acknowledge before it gets a lease. It is at least the epoch of every completed
+	// barrier, in this or an earlier term. This also keeps a barrier correct on a leader that was deposed without noticing,
+	// provided that the barrier's epoch is from that leader's term or earlier.
 	floor uint64
 	// blind is the time until which a node missing from the ledger may hold a lease.
 	blind    int64
@@ -110,12 +110,13 @@ type Opening struct {
 	Epoch uint64
 	// Lease is the value of the lease setting.
 	Lease time.Duration
-	// Members are the current nodes, and Left the recently removed ones.
+	// Members are the current nodes, and Left lists the recently removed ones.
 	Members []topology.Node
 	Left    []Departure
 	// Longer is the latest expiry of leases granted before the lease setting was lowered.
 	Longer int64
-	// Blind is the latest expiry of leases held by nodes that this node has never seen in a table.
+	// Blind is the latest expiry of leases held by nodes unknown to this one, because they joined and left in entries that it
+	// skipped.
 	Blind int64
 }
 
@@ -137,8 +138,8 @@ var (
 	ErrNotMember = errors.New("this node is not a cluster member")
 	// ErrOldRun is returned to a process that has released its lease or was superseded by a later one with the same directory.
 	ErrOldRun = errors.New("the lease of this process has ended")
-	// ErrCopy is returned to a process when another one, started later or seen first, is using a copy of its directory. The two
-	// would share one vote and one lease, so only one may continue.
+	// ErrCopy is returned to a process whose data directory is duplicated by another process that takes precedence (see
+	// RefusesCopy). The two would share one vote and one lease, so only one may continue.
 	ErrCopy = fmt.Errorf("%w: another process is running with a copy of its directory", ErrOldRun)
 	// ErrBehind is returned when a node must adopt a newer table before it serves.
 	ErrBehind = errors.New("the node must acknowledge a newer cluster state first")
@@ -168,8 +169,8 @@ func (l *Ledger) Record(now int64, r Renewal, member topology.Node) error {
 	return nil
 }
 
-// RefusesCopy reports whether another process is already accepted for r's directory: one with a higher Starts, or with the same
-// Starts and seen first. It records the conflict for Copied.
+// RefusesCopy reports whether r must be refused because another process with the same directory takes precedence: it has a higher
+// Starts, or the same Starts and was seen first. The conflict is recorded for Copied.
 func (l *Ledger) RefusesCopy(now int64, r Renewal) bool {
 	a := l.accounts[r.Holder()]
 	if a == nil || r.Starts > a.starts || r.Starts == a.starts && r.Run == a.run {
@@ -179,7 +180,7 @@ func (l *Ledger) RefusesCopy(now int64, r Renewal) bool {
 	return true
 }
 
-// copiedFor is how long Copied reports a conflict, since individual replies may be lost.
+// copiedFor is how long Copied keeps reporting a conflict, so that the warning survives lost replies.
 const copiedFor = 10 * time.Second
 
 // Copied reports whether a process with a copy of h's directory was recently refused.
@@ -246,9 +247,9 @@ type Question struct {
 	Began int64 // when the barrier began
 	// Members are the nodes of the table.
 	Members map[string]topology.Node
-	// SilentAfter is how long a member may be unreachable, or lack the table, before it is refused.
+	// SilentAfter is how long a member may be unreachable, or lack the table, before its renewals are refused.
 	SilentAfter time.Duration
-	// DrainFor is the additional time for a member that has the table and is finishing requests.
+	// DrainFor is the extra time allowed to a member that has received the table but is still draining requests.
 	DrainFor time.Duration
 	// ServesBelow is the epoch below which a node may be serving without a lease, because of the setting on-quorum-loss. It is 0 if
 	// no node can be.
@@ -258,7 +259,8 @@ type Question struct {
 // Verdict is the result of Decide.
 type Verdict struct {
 	Done bool
-	// Nodes that have not acknowledged the table, sorted by ID. They hold no lease and get none until they acknowledge it.
+	// Silent lists the nodes that have not acknowledged the table, sorted by ID. They hold no lease and get none until they
+	// acknowledge it.
 	Silent []topology.Node
 	// Waiting describes each node that blocks the barrier.
 	Waiting []string

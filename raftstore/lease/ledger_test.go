@@ -117,7 +117,7 @@ func (s *scene) wantRefused(err, want error) {
 	}
 }
 
-// ledgerScenarios has one scenario for each consequence of the lease and barrier rules, L1 and L4.
+// ledgerScenarios has one scenario for each consequence of the lease and barrier rules (L1 and L4 in migrate/SAFETY.md).
 var ledgerScenarios = []struct {
 	name string
 	run  func(s *scene)

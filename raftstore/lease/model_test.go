@@ -60,7 +60,7 @@ type sim struct {
 	names   int
 }
 
-// rules selects which of the caller's obligations the model violates.
+// rules selects which of Ledger's preconditions the model deliberately violates.
 type rules struct {
 	noEntry   bool // grant a renewal without committing an entry after it
 	fromReply bool // count the lease from the reply instead of the request
@@ -96,7 +96,7 @@ func (s *sim) join() {
 	s.names++
 	n := &simNode{
 		node: topology.Node{ID: fmt.Sprintf("n%d", s.names%6), Incarnation: fmt.Sprint(s.names)},
-		// The ratio of two clocks is below 1.1/0.9.
+		// Keep the ratio of any two clock rates below 1.1/0.9, the drift that the lease margin tolerates.
 		rate: 0.92 + 0.16*s.rand.Float64(), zero: s.rand.Int64N(1 << 40), starts: 1,
 	}
 	if _, taken := s.table().Nodes[n.node.ID]; taken {
@@ -371,7 +371,7 @@ func TestModelKeepsBarriersSafe(t *testing.T) {
 	}
 }
 
-// TestModelDetectsBrokenRules checks that the model fails when a caller's obligation is violated.
+// TestModelDetectsBrokenRules checks that the model fails when one of Ledger's preconditions is violated.
 func TestModelDetectsBrokenRules(t *testing.T) {
 	t.Parallel()
 	for name, broken := range map[string]rules{

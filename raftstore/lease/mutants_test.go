@@ -6,7 +6,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestMutants checks that breaking each ledger rule fails a scenario and, unless the case is too rare, the model.
+// TestMutants checks that breaking any ledger rule makes a scenario test fail, and also the simulation unless it hits the case too
+// rarely.
 func TestMutants(t *testing.T) {
 	t.Parallel()
 	const scenarios, model = "-test.run=TestLedgerScenarios", "-test.run=TestModelKeepsBarriersSafe$"

@@ -16,15 +16,17 @@ type Departure struct {
 	Until int64
 }
 
-// Past tracks leases that may still be valid but that the current table no longer implies, for use if this node becomes the leader.
-// Times are the local Boottime. Entries are applied only after they commit, so the recorded expiry times are never too early.
+// Past tracks leases that may still be valid but cannot be inferred from the current table, such as those of removed nodes. A new
+// leader must wait for them. Times are the local Boottime. Entries are applied only after they commit, so the recorded expiry times
+// are never too early.
 type Past struct {
 	// mu guards the fields below. The FSM writes them and the leader reads them.
 	mu   sync.Mutex
 	left []Departure // oldest first
 	// longer is the latest expiry of leases granted before the lease setting was lowered.
 	longer int64
-	// blind is the latest expiry of leases held by nodes that were added and removed in entries that this node skipped.
+	// blind is the latest expiry of leases held by nodes that joined and left in entries that this node skipped by restoring a
+	// snapshot.
 	blind int64
 	// served is the epoch at which on-quorum-loss last changed from "serve" to another value. It is reset to 0 once every member
 	// has adopted that table.
@@ -35,7 +37,7 @@ type Past struct {
 type Kept struct {
 	// Longer is the remaining lifetime of leases granted before the lease setting was lowered.
 	Longer time.Duration `json:"longer,omitempty"`
-	// Served is Past.served.
+	// Served is the epoch at which "on-quorum-loss serve" was turned off; see Past.served.
 	Served uint64 `json:"served,omitempty"`
 }
 

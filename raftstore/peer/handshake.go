@@ -46,7 +46,7 @@ const (
 	verdictOtherCluster
 	verdictOtherNode
 	verdictOtherVersion
-	// verdictRecovered means that the server's cluster was recovered from the client's.
+	// verdictRecovered means that the server's cluster was created from the client's by a quorum recovery.
 	verdictRecovered
 )
 
@@ -325,8 +325,8 @@ func refused(err error) error {
 	return err
 }
 
-// generationMark separates a cluster's original ID from its number of quorum recoveries. The changed ID excludes former members,
-// and the common prefix lets them learn of the recovery.
+// generationMark separates a cluster's original ID from its number of quorum recoveries. Changing the ID locks out former members,
+// and the shared prefix lets them recognize that their cluster was recovered.
 const generationMark = "-r"
 
 // NextGeneration returns the ID that a cluster gets when it is recovered.

@@ -103,10 +103,10 @@ func (p *Port) SetCluster(id string) { p.clusterID.Store(&id) }
 // Raft returns a listener for authenticated KindRaft connections. Closing it closes neither the port nor its connections.
 func (p *Port) Raft() net.Listener { return p.raft }
 
-// RPC is like Raft, for KindRPC.
+// RPC returns the listener for authenticated KindRPC connections; see Port.Raft.
 func (p *Port) RPC() net.Listener { return p.rpc }
 
-// Newcomers is like Raft, for KindToken. Its clients have proven only that they know a token's key.
+// Newcomers returns the listener for KindToken connections. Its clients have proven only that they know a token's key.
 func (p *Port) Newcomers() net.Listener { return p.newcomers }
 
 // Strangers returns the number of connections that failed the handshake.
@@ -276,7 +276,7 @@ type conn struct {
 	once sync.Once
 }
 
-// From returns the ID of the node at the other end of a connection of a Port.
+// From returns the ID of the remote node. c must have been accepted or dialed by a Port.
 func From(c net.Conn) string {
 	if c, ok := c.(*conn); ok {
 		return c.from

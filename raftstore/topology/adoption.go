@@ -17,7 +17,7 @@ type ServerMove struct {
 }
 
 // ManagedMove records the new locations of managed servers. All changes apply atomically, so that servers can swap addresses. Each
-// server keeps its role and the rest of its group's record of it.
+// server keeps its role and its other metadata.
 type ManagedMove struct {
 	Servers []ServerMove `json:"servers"`
 }
@@ -52,7 +52,8 @@ func (b ManagedMove) apply(s *State, _ Command, index uint64) *Error {
 			}
 			renamed[m.Group][m.Addr] = move.Addr
 		}
-		// Keep the directory: the decision to delete it applied to the copy on the former node.
+		// Keep the directory of a server that is not in a group and has changed nodes: any decision to delete it applied only to
+		// the old node's copy.
 		m.Keep = m.Keep || m.Phase != ServerMember && m.Node != move.Node
 		m.Node, m.Addr = move.Node, move.Addr
 		s.Fleet.put(m)
@@ -70,7 +71,7 @@ func (b ManagedMove) apply(s *State, _ Command, index uint64) *Error {
 	return nil
 }
 
-// usersOf counts the attached and the managed servers at an address.
+// usersOf counts the servers, attached or managed, that use addr.
 func (s *State) usersOf(addr string) (n int) {
 	for _, g := range s.Groups {
 		for _, server := range g.Servers {
@@ -175,7 +176,7 @@ func (s *State) recoverFleet(removed []string) {
 		s.Format = max(s.Format, AdoptionFormat) // safe, because the only remaining member supports this format
 	}
 	for _, m := range s.Fleet.Servers {
-		// The state may be stale: a server that it lists as new may have become a master.
+		// Keep the data, because the recovered state may be stale: a server that it lists as new may since have become a master.
 		if m.Phase != ServerMember {
 			m.Keep = true
 			s.Fleet.put(m)

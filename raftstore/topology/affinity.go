@@ -23,7 +23,8 @@ const (
 	AffinityBatch AffinityKind = "batch"
 	// AffinityScript is a script that accessed a key outside the slots of its declared keys.
 	AffinityScript AffinityKind = "script"
-	// AffinityRuled is a multi-key operation whose keys share a slot only because of a co-location rule. It needs format 7.
+	// AffinityRuled is a multi-key operation whose keys share a slot only because of a co-location rule. It requires state format
+	// 7.
 	AffinityRuled AffinityKind = "ruled"
 )
 
@@ -69,7 +70,7 @@ func (b AffinitiesSet) apply(s *State, c Command, index uint64) *Error {
 	return nil
 }
 
-// SoleGroup returns the group that would own all slots after applying moves, or 0 if there is none.
+// SoleGroup returns the group that would own all slots after applying moves, or 0 if no single group would.
 func (s *State) SoleGroup(moves ...SlotMove) int {
 	slots := s.Slots
 	for _, m := range moves {

@@ -16,8 +16,8 @@ type Fleet struct {
 	Layout
 	// Servers are in the order of their creation.
 	Servers []ManagedServer `json:"servers,omitempty"`
-	// Awaited are the IDs of the nodes that a recovery or reset has removed, and that are expected to return with their
-	// servers. NodeRemove ends the wait.
+	// Awaited lists the nodes that a recovery or reset has removed, but that are expected to rejoin with their servers. NodeRemove
+	// takes a node off the list.
 	Awaited []string `json:"awaited,omitempty"`
 }
 
@@ -30,12 +30,12 @@ type Layout struct {
 	// Password and Databases apply to all managed servers, and are set once.
 	Password  string `json:"password,omitempty"`
 	Databases int    `json:"databases,omitempty"`
-	// Config overrides the defaults of ServerSettings. Trial overrides it on one server.
+	// Config overrides the defaults of ServerSettings on all servers. Trial overrides one setting on a single server.
 	Config map[string]string `json:"config,omitempty"`
 	Trial  ConfigTrial       `json:"trial,omitzero"`
 	// Drains is keyed by node ID.
 	Drains map[string]Drain `json:"drains,omitempty"`
-	// Spread requests that the masters be spread evenly once, after a drain has ended.
+	// Spread requests a one-time rebalancing of masters across the nodes, after a drain has ended.
 	Spread bool `json:"spread,omitempty"`
 	// Task is the current or last task.
 	Task Task `json:"task,omitzero"`
@@ -51,7 +51,7 @@ type ConfigTrial struct {
 // Drain keeps masters, or all servers, off a node.
 type Drain struct {
 	All bool `json:"all,omitempty"`
-	// Process identifies the node's process. A drain of masters ends when another one reports.
+	// Process identifies the node's process when the drain began. Unless All is set, the drain ends when the node restarts.
 	Process string `json:"process,omitempty"`
 }
 
@@ -77,10 +77,11 @@ type Task struct {
 	// Add lists the groups to create or recreate, and Remove the groups to drain and delete.
 	Add    []int `json:"add,omitempty"`
 	Remove []int `json:"remove,omitempty"`
-	// Rebalance is set until the slots are distributed. Separate permits separating keys that are used together.
+	// Rebalance stays set until the slots have been redistributed. Separate allows that migration to put keys that are used
+	// together in different groups.
 	Rebalance bool `json:"rebalance,omitempty"`
 	Separate  bool `json:"separate,omitempty"`
-	// PriorReplicas is restored if the task is cancelled.
+	// PriorReplicas is the replica count to restore if the task is cancelled.
 	PriorReplicas int `json:"prior_replicas,omitempty"`
 	// Pending are the IDs of the servers that still need a restart.
 	Pending []string `json:"pending,omitempty"`

@@ -5,7 +5,8 @@ import (
 	"strconv"
 )
 
-// serverSettings is the allow-list. It has no KindText, so no value can name a path or add a line to redis.conf.
+// serverSettings lists the settings that operators may change on managed servers. None is free text, so no value can name a path or
+// inject a line into redis.conf.
 var serverSettings = []Setting{
 	{Name: "activedefrag", Kind: KindBool, Default: "no"},
 	{Name: "appendfsync", Kind: KindChoice, Default: "everysec", Choices: []string{"always", "everysec", "no"}},

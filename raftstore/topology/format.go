@@ -25,7 +25,8 @@ const (
 	oldestFormat Format = 4
 )
 
-// UnmarshalJSON rejects unsupported formats, so that a node stops at the entry that raises the cluster to one.
+// UnmarshalJSON rejects unsupported formats, so that an outdated node stops at the log entry that upgrades the cluster to such a
+// format.
 func (f *Format) UnmarshalJSON(data []byte) error {
 	var number int
 	if err := json.Unmarshal(data, &number); err != nil {
@@ -41,7 +42,7 @@ func (f *Format) UnmarshalJSON(data []byte) error {
 // versioned is implemented by a Body whose type or fields may require a format newer than oldestFormat.
 type versioned interface{ since() Format }
 
-// Needs returns the oldest format with which every member can apply the command.
+// Needs returns the oldest format that supports the command.
 func (c Command) Needs() Format {
 	if body, ok := c.Body.(versioned); ok {
 		return max(oldestFormat, body.since())
@@ -60,7 +61,7 @@ func (s *State) Admit(c Command) error {
 		hint("upgrade every node (CODIS.NODES shows their versions); the storage format is then upgraded automatically")
 }
 
-// since returns the initial format. Any format is acceptable, because the writer is the only member.
+// since returns the cluster's initial format. Any format is acceptable, because the bootstrapping node is the only member.
 func (b ClusterInit) since() Format { return b.Format }
 
 // FormatRaise switches the cluster to a newer format. The leader proposes it once every member has reported support for that

@@ -32,13 +32,15 @@ func (b SlotsHold) apply(s *State, _ Command, index uint64) *Error {
 	return nil
 }
 
-// SlotsMigrate ends the pause, once no node writes to From and the fences and sets of migrated keys exist. It is refused if
-// the job is being cancelled, or if either group has a promotion in progress or has changed its master since the pause.
+// SlotsMigrate ends the pause. The leader proposes it once no node writes to From, the servers are fenced, and the sets that track
+// migrated keys exist. It is refused if the job is being cancelled, or if either group has a promotion in progress or has changed
+// its master since the pause.
 type SlotsMigrate struct {
 	Job   uint64 `json:"job"`
 	Epoch uint64 `json:"epoch"`
-	// Seen is the epoch of the state for which the fences and sets were created, if later than Epoch. Neither group had a
-	// promotion in progress then. Only a reversed batch needs it: after a promotion it is not released, but fenced again.
+	// Seen is the epoch at which the leader fenced the servers and created the migrated-key sets, if later than Epoch. Neither
+	// group had a promotion in progress then. Only a reversed batch needs it, because such a batch is fenced again after a
+	// promotion instead of being aborted.
 	Seen uint64 `json:"seen,omitempty"`
 }
 
@@ -134,7 +136,7 @@ func (b SlotsReverse) apply(s *State, _ Command, index uint64) *Error {
 	j.Batches = append(slices.Delete(slices.Clone(j.Batches), at, at+1), back)
 	j.Back = slices.DeleteFunc(slices.Clone(j.Back), func(m SlotMove) bool { return reversed[m.Start] })
 	if len(j.Back) == 0 {
-		j.Back = nil // match the decoded form
+		j.Back = nil // nil rather than empty, as after decoding a snapshot
 	}
 	s.Jobs[j.ID] = j
 	return nil
@@ -176,7 +178,7 @@ func (b JobForce) apply(s *State, _ Command, index uint64) *Error {
 type SlotsForced struct {
 	Job   uint64 `json:"job"`
 	Epoch uint64 `json:"epoch"`
-	// Word is the value of Batch.Forced that was handled. A different value means that the job was forced again.
+	// Word is the value of Batch.Forced that the leader acted on. If Batch.Forced now differs, the job has been forced again.
 	Word uint64 `json:"word"`
 }
 

@@ -16,7 +16,8 @@ import (
 
 var updateFormat = flag.Bool("update-format", false, "write the vocabulary of the newest format to testdata")
 
-// formatFile returns the path of a format's recorded vocabulary. Run -update-format before a release to record the newest format.
+// formatFile returns the path of the golden file that lists a format's commands, fields and settings. Run the tests with
+// -update-format before a release to record the newest format.
 func formatFile(f Format) string {
 	return filepath.Join("testdata", "formats", fmt.Sprintf("%d.txt", f))
 }
@@ -85,7 +86,8 @@ func TestFormatVocabulary(t *testing.T) {
 	}
 }
 
-// missingVersionGate returns a complaint if a vocabulary line that format lacks is not restricted to newer formats.
+// missingVersionGate returns an error message unless line, a command, field or setting that format lacks, is marked as requiring a
+// newer format.
 func missingVersionGate(line string, format Format) string {
 	kind, rest, _ := strings.Cut(line, " ")
 	switch kind {

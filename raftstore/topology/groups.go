@@ -226,7 +226,7 @@ func (b ServerUpdate) apply(s *State, c Command, index uint64) *Error {
 		return err
 	}
 	if b.Server.Addr == group.Master && b.Server.ReplID != group.Servers[at].ReplID {
-		group.Origin = nil // it describes the previous replication ID
+		group.Origin = nil // Origin is obsolete once the replication ID changes
 	}
 	group.Servers = slices.Clone(group.Servers)
 	group.Servers[at] = b.Server

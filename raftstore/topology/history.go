@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// reworded translates stored history text for display. Nodes of all versions derive the same entries from the Raft log,
-// so the stored text is frozen. At each position, the first matching phrase wins.
+// reworded rewrites stored history text into the current wording for display. The stored text cannot change, because nodes of all
+// versions must derive the same entries from the Raft log. At each position, the first matching phrase wins.
 var reworded = strings.NewReplacer(
 	"what change of master ", "the data loss of promotion ",
 	" lost can't be told", " is unknown",
@@ -43,8 +43,8 @@ var (
 	unknownText  = regexp.MustCompile(`^(group \d+: )what (change of master \d+) lost can't be told`)         // see ForkMeasured
 )
 
-// News returns the history for display, oldest change first. It omits server metadata updates, except for zone changes:
-// a restart has its own entry.
+// News returns the history for display, oldest change first. It omits updates of server metadata other than the zone, because a
+// restart already has its own entry.
 func (s *State) News() []Change {
 	changes := make([]Change, 0, len(s.History))
 	zones, nothing := map[string]string{}, (&Bound{Nodes: 1}).stored()

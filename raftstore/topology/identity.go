@@ -9,8 +9,8 @@ import (
 // IdentityFormat is the first format in which each group's data carries a label.
 const IdentityFormat Format = 7
 
-// Label returns the name that is stored with a group's data. It survives a quorum recovery, and differs for a later group
-// with the same ID.
+// Label returns the marker that is stored with a group's data to identify its cluster and group. The label is unchanged by a quorum
+// recovery, and differs for a later group with the same ID.
 func (s *State) Label(group int) string {
 	label := NormalizeLabel(s.ClusterID + "/" + strconv.Itoa(group))
 	if created := s.Groups[group].Created; created != 0 {
@@ -34,7 +34,7 @@ func (s *State) OwnsLabel(label string) bool {
 	return cluster == own
 }
 
-// identityEpoch returns epoch, or 0 before IdentityFormat, when older nodes would not store it.
+// identityEpoch returns epoch, or 0 if the cluster's format predates IdentityFormat, since older nodes would not store the value.
 func (s *State) identityEpoch(epoch uint64) uint64 {
 	if s.Format < IdentityFormat {
 		return 0
@@ -53,10 +53,9 @@ func NormalizeLabel(label string) string {
 	return label
 }
 
-// Identity lists the exceptions to the rule that a group's servers restart with the group's label or without keys.
+// Identity records exceptions to the label check: a restarted server must normally have either its group's label or no keys.
 type Identity struct {
-	// Pending are the addresses of the servers whose files may lack the label, because they were saved before it was
-	// written or because the server evicts keys.
+	// Pending lists the servers whose data files may lack the label, because the files predate it or the server evicts keys.
 	Pending []string `json:"pending,omitempty"`
 	// Former is the label that the data had before it was imported or restored. Pending servers may still have it.
 	Former string `json:"former,omitempty"`

@@ -47,7 +47,7 @@ func (b ReplicaDiverged) apply(s *State, c Command, _ uint64) *Error {
 // HasDiverged reports whether a replica is recorded as diverged.
 func (g Group) HasDiverged(addr string) bool { return slices.Contains(g.Diverged, addr) }
 
-// divergedWithout returns nil instead of an empty list, as decoding a snapshot does.
+// divergedWithout returns g.Diverged without addr. An empty result is nil, as it is after decoding a snapshot.
 func (g Group) divergedWithout(addr string) (rest []string) {
 	for _, other := range g.Diverged {
 		if other != addr {
@@ -70,7 +70,7 @@ type Rollback struct {
 	Evidence string `json:"evidence"`
 }
 
-// GroupRollback records a rollback. Without Evidence, it acknowledges the recorded one.
+// GroupRollback records a Rollback. If Evidence is empty, it instead acknowledges and clears the recorded one.
 type GroupRollback struct {
 	Group    int    `json:"group"`
 	Evidence string `json:"evidence,omitempty"`

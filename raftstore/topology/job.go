@@ -27,15 +27,16 @@ func (m SlotMove) String() string {
 	return fmt.Sprintf("slots %d-%d from group %d to group %d", m.Start, m.End, m.From, m.To)
 }
 
-// Job is a migration plan and its progress. No slot is in two unfinished jobs. The remaining work is derived from the slot table: a
-// slot in Moves is pending while From serves it and it is in no batch, and done once To serves it.
+// Job is a migration plan and its progress. A slot belongs to at most one unfinished job. The remaining work is derived from the
+// slot table: a slot in Moves is pending while From serves it and it is in no batch, and done once To serves it.
 type Job struct {
 	// ID is the Raft index of the entry that created the job.
 	ID    uint64     `json:"id"`
 	Kind  JobKind    `json:"kind"`
 	State JobState   `json:"state"`
 	Moves []SlotMove `json:"moves"`
-	// Rule names the co-location rule that the job adds or deletes. No slot changes its owner then; see rule_jobs.go.
+	// Rule names the co-location rule that the job adds or deletes, if any. Such a job moves keys, but no slot changes owner; see
+	// rule_jobs.go.
 	Rule string `json:"rule,omitempty"`
 	// Back lists the slots that a new job will migrate back once this cancelled job finishes; see JobSetState.
 	Back    []SlotMove `json:"back,omitempty"`
@@ -83,7 +84,8 @@ type JobProgress struct {
 
 // Batch is a subset of a job's slots that migrate together.
 type Batch struct {
-	// Epoch is the Raft index of the entry that started the batch. It names the reserved keys and fences all later steps.
+	// Epoch is the Raft index of the entry that started the batch. It is part of the names of the batch's bookkeeping keys, and is
+	// the fencing token for all later steps.
 	Epoch uint64     `json:"epoch"`
 	Phase BatchPhase `json:"phase"`
 	// Ranges all have the same From and the same To.
@@ -91,7 +93,8 @@ type Batch struct {
 	// Was is the batch's epoch before it was reversed, or 0 if it was not. A reversed batch has From and To swapped relative to the
 	// job.
 	Was uint64 `json:"was,omitempty"`
-	// Forced is the epoch of a JobForce that has not been handled yet, or 0.
+	// Forced is the epoch at which an operator forced the job to continue (see JobForce), or 0 if no such request is pending for
+	// this batch.
 	Forced uint64 `json:"forced,omitempty"`
 }
 
@@ -177,8 +180,8 @@ func (s *State) reserved() (jobs [SlotCount]uint64) {
 	return jobs
 }
 
-// Bringing returns the number of slots in unfinished jobs that will end up in group, and the oldest such job. A new plan cannot
-// migrate these slots.
+// Bringing returns the number of slots that belong to unfinished jobs and will end up in group, and the ID of the oldest such job.
+// A new plan cannot migrate these slots.
 func (s *State) Bringing(group int) (slots int, job uint64) {
 	jobs, owners := s.reserved(), s.destinations()
 	for i, id := range jobs {
@@ -282,7 +285,7 @@ const (
 	JobRunning JobState = "running"
 	// JobPaused means that batches neither start nor advance. Requests are still served.
 	JobPaused JobState = "paused"
-	// JobCancelling means that no more batches start, and that batches before their cutover are released.
+	// JobCancelling means that no more batches start, and that batches that have not completed their cutover are aborted.
 	JobCancelling JobState = "cancelling"
 	// JobDone means that all slots have migrated.
 	JobDone JobState = "done"
@@ -310,7 +313,8 @@ const (
 	BatchCopying BatchPhase = "copying"
 	// BatchMigrating means that the slots are in PhaseMigrating; see format4.go.
 	BatchMigrating BatchPhase = "migrating"
-	// BatchCleaning means that leftover keys on the non-owning group, and the batch's reserved keys, are being deleted.
+	// BatchCleaning means that the batch's bookkeeping keys, and the leftover keys on the group that does not own the slots, are
+	// being deleted.
 	BatchCleaning BatchPhase = "cleaning"
 )
 

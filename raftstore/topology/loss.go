@@ -136,7 +136,8 @@ type Bound struct {
 	Silent int `json:"silent"` // number of unreachable nodes
 }
 
-// whyAtMost explains the bound to operators: every write between two probes counts if its replication offset is unknown.
+// whyAtMost tells operators why the count is only an upper bound: a write's exact replication offset is unknown, so every write
+// between two probes of the master is counted.
 const whyAtMost = " (an upper bound, counted from one probe of the old master to the next: most likely fewer)"
 
 func (b *Bound) String() string { return reworded.Replace(b.stored()) }
@@ -232,7 +233,7 @@ func (b ForkMeasured) apply(s *State, c Command, _ uint64) *Error {
 	group.Losses = appendBounded(group.Losses, l, MaxLosses)
 	// Leave the group's epoch unchanged, since no command's precondition depends on this record.
 	if group.Forks = slices.Delete(slices.Clone(group.Forks), at, at+1); len(group.Forks) == 0 {
-		group.Forks = nil // match the decoded form
+		group.Forks = nil // nil rather than empty, as after decoding a snapshot
 	}
 	s.Groups[group.ID] = group
 	return nil

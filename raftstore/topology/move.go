@@ -174,8 +174,8 @@ func (b SlotsSwitch) apply(s *State, _ Command, index uint64) *Error {
 	return nil
 }
 
-// SlotsRelease aborts a batch, and From keeps the slots. They cannot join another batch until SlotsCleaned, because To may
-// have copies and reserved keys.
+// SlotsRelease aborts a batch, and From keeps the slots. They cannot join another batch until SlotsCleaned, because To may still
+// hold copied keys and bookkeeping keys.
 type SlotsRelease struct {
 	Job   uint64 `json:"job"`
 	Epoch uint64 `json:"epoch"`
@@ -201,7 +201,7 @@ func (b SlotsRelease) apply(s *State, _ Command, _ uint64) *Error {
 	return nil
 }
 
-// SlotsCleaned removes a batch once its leftover and reserved keys are deleted. The last batch finishes the job.
+// SlotsCleaned removes a batch once its leftover and bookkeeping keys are deleted. Removing the last batch finishes the job.
 type SlotsCleaned struct {
 	Job   uint64 `json:"job"`
 	Epoch uint64 `json:"epoch"`
@@ -229,13 +229,13 @@ func (b SlotsCleaned) apply(s *State, c Command, index uint64) *Error {
 		return err
 	}
 	if j.Batches = slices.Delete(slices.Clone(j.Batches), at, at+1); len(j.Batches) == 0 {
-		j.Batches = nil // match the decoded form
+		j.Batches = nil // nil rather than empty, as after decoding a snapshot
 	}
 	s.settle(j, c, index)
 	return nil
 }
 
-// promotedSince refuses a step if either group has a promotion in progress, or has completed one after an epoch.
+// promotedSince returns an error if m's source or target group has a promotion in progress, or completed one after epoch.
 func (s *State) promotedSince(m SlotMove, epoch uint64) *Error {
 	for _, id := range []int{m.From, m.To} {
 		switch g := s.Groups[id]; {
@@ -265,7 +265,7 @@ func (s *State) batch(job, epoch uint64, phases ...BatchPhase) (Job, int, *Error
 	return j, at, nil
 }
 
-// serve assigns the slots that a batch pauses to group and resumes their requests.
+// serve assigns the batch's paused slots to group and resumes their requests.
 func (s *State) serve(j Job, b Batch, group int) {
 	for _, i := range s.PausedBy(j, b) {
 		s.Slots[i] = Slot{Phase: PhaseServing, Group: group}

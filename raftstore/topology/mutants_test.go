@@ -6,7 +6,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestMutants checks that the tests detect violations of rules M1 and M6.
+// TestMutants checks that the tests detect violations of rules M1 and M6 in migrate/SAFETY.md.
 func TestMutants(t *testing.T) {
 	t.Parallel()
 	const holding = "BatchHolding)\n\tif err != nil {\n\t\treturn err\n\t}\n\tif j.State"

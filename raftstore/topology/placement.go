@@ -15,8 +15,8 @@ type Rule struct {
 	// that share a tag. Within a database, no prefix of any rule starts with another.
 	Prefixes []string `json:"prefixes,omitempty"`
 	Slot     int      `json:"slot"`
-	// Except is set while a job adds or deletes the rule. The rule does not apply to keys that would be in a slot of these
-	// groups without it.
+	// Except lists the groups for which the rule is not in effect, while a job adds or deletes it. A key that would belong to one
+	// of these groups without the rule stays there.
 	Except []int `json:"except,omitempty"`
 	// Replaces lists the narrower rules that a running job is merging into this one. They still apply to the keys that Except
 	// excludes.

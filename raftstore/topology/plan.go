@@ -5,9 +5,9 @@ import (
 	"slices"
 )
 
-// PlanAssignAuto distributes the unassigned slots so that the groups' slot counts become as even as possible without migration. The
-// ranges are in slot order, and number fewer than the groups plus the runs of unassigned slots. It returns nil if all slots are
-// assigned.
+// PlanAssignAuto distributes the unassigned slots so that the groups' slot counts become as even as possible without migration. It
+// returns the ranges in slot order, or nil if all slots are assigned. The number of ranges is less than the number of groups plus
+// the number of unassigned gaps.
 func PlanAssignAuto(s *State) ([]SlotRange, error) {
 	free := s.Unassigned()
 	if free == 0 {

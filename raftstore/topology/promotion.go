@@ -70,7 +70,8 @@ type Fork struct {
 }
 
 // HeldBy returns the epoch of the entry that paused requests for slot, or 0 if they are not paused. That entry started either the
-// slot's batch or a promotion in its group. Draining the requests in flight at that epoch also suffices for any later promotion.
+// slot's batch or a promotion in its group. A node that has drained the requests in flight at that epoch need not drain again for a
+// later promotion.
 func (s *State) HeldBy(slot int) uint64 {
 	switch is := s.Slots[slot]; is.Phase {
 	case PhaseHolding, PhaseMigrating:
@@ -89,7 +90,8 @@ func (g Group) promotionEpoch() uint64 {
 	return g.Promotion.Epoch
 }
 
-// promotion returns a group whose current promotion has the given epoch. It refuses late commands as STALE.
+// promotion returns group id if its promotion in progress has the given epoch. Otherwise the command is outdated and is refused as
+// STALE.
 func (s *State) promotion(id int, epoch uint64, c Command) (Group, *Error) {
 	group, err := s.group(id, c)
 	if err != nil {
@@ -193,7 +195,7 @@ func describePromotion(group int, t *Promotion) string {
 type PromotionBegin struct {
 	Group int           `json:"group"`
 	Kind  PromotionKind `json:"kind"`
-	// From is the master, and FromRunID its recorded run ID.
+	// From is the address of the current master, and FromRunID is its recorded run ID.
 	From      string `json:"from"`
 	FromRunID string `json:"from_run_id"`
 	To        string `json:"to"`

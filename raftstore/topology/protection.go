@@ -13,11 +13,11 @@ type Protection struct {
 	AdminPassword bool `json:"admin_password,omitempty"`
 	// Certificates reports that all TCP client ports require a client certificate.
 	Certificates bool `json:"certificates,omitempty"`
-	// Waived reports that the operator allows this node to be weaker than the others.
+	// Waived reports that the operator allows this node to have weaker authentication than the others.
 	Waived bool `json:"waived,omitempty"`
 }
 
-// Union returns the protection that p or other has.
+// Union returns a Protection with every safeguard that is set in p or other.
 func (p Protection) Union(other Protection) Protection {
 	return Protection{
 		Known: p.Known || other.Known, Password: p.Password || other.Password,
@@ -25,8 +25,8 @@ func (p Protection) Union(other Protection) Protection {
 	}
 }
 
-// Lacks returns the flags that a node needs to match the required protection, ignoring Waived. A password substitutes for client
-// certificates but not the reverse, because certificates do not protect the HTTP port.
+// Lacks returns the command-line flags that a node must set to match the required protection, ignoring Waived. A password
+// substitutes for client certificates but not the reverse, because certificates do not protect the HTTP port.
 func (p Protection) Lacks(required Protection) (flags []string) {
 	switch {
 	case !p.Known:

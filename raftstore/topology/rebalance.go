@@ -93,7 +93,7 @@ func (r *rebalance) bySlots() {
 }
 
 // quotas returns each group's final slot count: its share rounded down, plus at most one leftover slot. Leftovers go first to
-// groups above their share, since each saves a migration.
+// groups that are above their share, since each slot they keep saves a migration.
 func (r *rebalance) quotas(have []int) []int {
 	quotas := r.count(func(slot int) bool { return r.fixed[slot] })
 	active := make([]int, len(r.ids))
@@ -110,8 +110,8 @@ func (r *rebalance) quotas(have []int) []int {
 				slots -= quotas[g]
 			}
 		}
-		// A group whose fixed slots exceed its share keeps them, and the other groups share the rest. At least one group always
-		// remains active.
+		// A group that has more unmovable slots than its share keeps them, and the other groups divide the rest. At least one group
+		// always remains in active.
 		before := len(active)
 		active = slices.DeleteFunc(active, func(g int) bool { return quotas[g] > slots*r.weights[g]/weights })
 		if len(active) < before {

@@ -61,11 +61,9 @@ func (r *rebalance) byLoad() {
 	b.inRuns()
 }
 
-// pickHeaviest plans greedily. After emptying the drained groups, it repeatedly migrates the heaviest slot that fits from the most
-// overloaded group to the most underloaded one.
-//
-// The result is optimal if all slots have equal load. Otherwise this is a knapsack problem, and brute force sometimes needs one
-// slot fewer.
+// pickHeaviest builds a greedy plan. After emptying the drained groups, it repeatedly moves a slot from the most overloaded group
+// to the most underloaded one, choosing the heaviest slot that fits. The result is optimal if all slots have equal load. Otherwise
+// this is a knapsack problem, and the optimal plan sometimes migrates one slot fewer.
 func (b *balance) pickHeaviest() {
 	b.drain()
 	for b.step() {
@@ -138,13 +136,13 @@ func (b *balance) move(slot, to int) {
 	b.target[slot] = to
 }
 
-// step adds one slot to the plan if that helps a group outside its slack, and reports whether it did.
+// step adds one slot to the plan if that helps a group whose load is out of tolerance, and reports whether it did.
 func (b *balance) step() bool {
 	givers, takers := b.sides()
 	for _, from := range givers {
 		for _, to := range takers {
 			if b.over[from] <= b.slack[from]+b.epsilon && b.over[to] >= -b.slack[to]-b.epsilon {
-				continue // both are within their slack
+				continue // both groups are within tolerance
 			}
 			if slot := b.pick(from, to); slot >= 0 {
 				b.move(slot, to)
@@ -172,8 +170,8 @@ func (b *balance) sides() (givers, takers []int) {
 	return givers, takers
 }
 
-// pick returns the heaviest slot that can migrate between two groups without either overshooting its slack, or -1. Ties go to the
-// highest slot.
+// pick returns the heaviest slot whose migration would push neither group past its target load by more than the tolerance, or -1.
+// Ties go to the highest-numbered slot.
 func (b *balance) pick(from, to int) int {
 	limit := min(b.over[from]+b.slack[from], b.slack[to]-b.over[to]) + b.epsilon
 	best := -1
@@ -188,7 +186,8 @@ func (b *balance) pick(from, to int) int {
 	return best
 }
 
-// straighten reduces the number of ranges by sorting the targets of equally loaded slots that leave the same group.
+// straighten reduces the number of ranges in the plan. Equally loaded slots that leave the same group are interchangeable, so it
+// reassigns their targets in sorted order.
 func (r *rebalance) straighten() {
 	type class struct {
 		from int

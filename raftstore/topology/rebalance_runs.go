@@ -2,8 +2,8 @@ package topology
 
 import "slices"
 
-// compareWithGreedy reduces the number of ranges in the plan by migrating contiguous runs of each source's highest slots instead of scattered
-// ones. This may migrate more slots, but preserves the balance and the load migrated.
+// inRuns reduces the number of ranges in the plan by migrating contiguous runs of each source's highest-numbered slots instead of
+// scattered ones. This may migrate more slots, but preserves the balance and the load migrated.
 func (b *balance) inRuns() {
 	b.straighten()
 	best := b.target
@@ -17,15 +17,17 @@ func (b *balance) inRuns() {
 	b.target = best
 }
 
-// room controls the rounding of runs to whole slots. The best values depend on how uneven the slots are, so compareWithGreedy tries several.
+// room holds the parameters for rounding runs to whole slots. The best values depend on how uneven the slot loads are, so inRuns
+// tries several.
 type room struct {
-	// slack is the fraction of each group's slack that the planned amounts may use.
+	// slack is the fraction of each group's load tolerance that the plan may use.
 	slack float64
 	// carry is the fraction of one source's rounding error that the next source compensates for.
 	carry float64
 }
 
-// runs replans the same amounts of load as contiguous runs. ok reports whether the result is acceptable; see asGood.
+// runs returns an alternative plan that migrates the same load in contiguous runs of slots. ok reports whether that plan is
+// acceptable; see asGood.
 func (b *balance) runs(r room) (target [SlotCount]int, ok bool) {
 	give, take, ok := b.amounts(r.slack)
 	if !ok {
@@ -48,8 +50,8 @@ func (b *balance) runs(r room) (target [SlotCount]int, ok bool) {
 	return target, ok && b.asGood(target)
 }
 
-// deal splits the leaving slots among the targets in proportion to take. Each slot goes to the target whose portion contains its
-// midpoint.
+// deal divides the leaving slots among the target groups, in order, so that group g receives load in proportion to take[g]. A slot
+// that straddles two groups' portions goes to the one with the larger part of it.
 func (b *balance) deal(leaving []int, take []float64) (target [SlotCount]int, ok bool) {
 	target = b.owner
 	var takers []int
@@ -78,8 +80,8 @@ func (b *balance) deal(leaving []int, take []float64) (target [SlotCount]int, ok
 	return target, true
 }
 
-// amounts returns the load that each group gives and takes, adjusted so that it ends within the given fraction of its slack. ok is
-// false if a group both gives and takes.
+// amounts returns the load that each group sends and receives, adjusted so that the group ends up within the given fraction of its
+// tolerance. ok is false if a group both sends and receives.
 func (b *balance) amounts(part float64) (give, take []float64, ok bool) {
 	n := len(b.ids)
 	give, take = make([]float64, n), make([]float64, n)
@@ -104,8 +106,8 @@ func (b *balance) amounts(part float64) (give, take []float64, ok bool) {
 	return give, take, true
 }
 
-// highest returns group g's highest slots whose total load is closest to amount, or all its slots if it is being drained. It skips
-// overly heavy slots, and includes empty slots between chosen ones.
+// highest returns group g's highest-numbered slots whose total load is closest to amount, or all its slots if it is being drained.
+// It skips overly heavy slots, and includes empty slots between chosen ones.
 func (b *balance) highest(g int, amount float64) []int {
 	var slots, empty []int
 	for i := SlotCount - 1; i >= 0; i-- {
@@ -130,8 +132,8 @@ func (b *balance) highest(g int, amount float64) []int {
 	return slots
 }
 
-// asGood reports whether target is as good as the current plan: each group is within its slack or no further from its share, and
-// the extra load migrated is within the total slack.
+// asGood reports whether target is as good as the current plan: each group is within its tolerance or no further from its share,
+// and the extra load migrated is at most the sum of the tolerances.
 func (b *balance) asGood(target [SlotCount]int) bool {
 	over, more := slices.Clone(b.over), 0.0
 	for i, to := range target {

@@ -6,9 +6,9 @@ import (
 	"slices"
 )
 
-// A rule job moves keys between the group that owns the rule's slot and each other group, called a peer. Its Moves are the
-// peers' slots, which keep their owners. One batch covers one peer, and its switch changes Rule.Except. No other job runs
-// meanwhile, because Except depends on who owns which slot.
+// A rule job moves keys between the group that owns the rule's slot and each other group, called a peer. The job's Moves list the
+// peers' slots, although those slots keep their owners. Each batch handles one peer, and its cutover updates Rule.Except. No other
+// job runs meanwhile, because Except depends on who owns which slot.
 
 // RuleAdd adds a co-location rule and starts the job that gathers its keys. The job's ID is the epoch of the outcome.
 type RuleAdd struct {
@@ -107,7 +107,7 @@ func (s *State) noRuleJob() *Error {
 	return nil
 }
 
-// ruleMoves returns the slot ranges of the peers that a rule job has not switched yet.
+// ruleMoves returns the slot ranges of the groups for which a rule job has not yet completed its cutover.
 func (s *State) ruleMoves(j Job) (moves []SlotMove) {
 	r, _ := s.Rule(j.Rule)
 	home := s.Slots[r.Slot].Group
@@ -122,8 +122,8 @@ func (s *State) ruleMoves(j Job) (moves []SlotMove) {
 	return moves
 }
 
-// RuleKeys selects the keys on the source that a rule job moves to the target. For a new rule, these are all matching keys,
-// including those that scripts have stranded there.
+// RuleKeys returns a predicate for the keys that a rule job moves from one group to another. For a new rule, it selects all
+// matching keys, including any that a script wrote to the wrong group.
 func (s *State) RuleKeys(j Job, from, to int) func(db int, key []byte) bool {
 	r, _ := s.Rule(j.Rule)
 	unit := s.Unit(r)
@@ -151,7 +151,7 @@ func (s *State) Switched(j Job, b Batch) bool {
 	return s.Slots[b.Ranges[0].Start].Group != b.Ranges[0].From
 }
 
-// coversPeer reports whether a batch has exactly the job's moves between its groups.
+// coversPeer reports whether a batch consists of exactly the job's moves between the batch's source and target groups.
 func (j Job) coversPeer(b Batch) bool {
 	from, to := b.Pair()
 	return slices.Equal(b.Ranges, slices.DeleteFunc(slices.Clone(j.Moves), func(m SlotMove) bool { return m.From != from || m.To != to }))
@@ -170,8 +170,8 @@ func (s *State) switchRule(j Job, b Batch) {
 	s.serve(j, b, from)
 }
 
-// endRuleJob finalizes the rules after a rule job. If the job did not complete, it starts the opposite job, so that no rule stays
-// partly in effect.
+// endRuleJob finalizes the rules after a rule job. If the job did not complete, it starts a job that undoes it, so that no rule
+// stays partly in effect.
 func (s *State) endRuleJob(j Job) {
 	if j.State != JobDone {
 		undo := Job{ID: j.EndEpoch, Kind: JobColocate, Rule: j.Rule, Options: j.Options, Who: j.Who, CreatedAt: j.EndedAt}

@@ -39,12 +39,12 @@ func (r Rule) equal(o Rule) bool {
 	return r.same(o) && slices.Equal(r.Except, o.Except) && slices.EqualFunc(r.former(), o.former(), Rule.same)
 }
 
-// same reports whether two rules differ at most in the progress of a job.
+// same reports whether two rules are equal, ignoring the fields that track a job's progress.
 func (r Rule) same(o Rule) bool {
 	return r.Name == o.Name && r.Slot == o.Slot && r.database() == o.database() && slices.Equal(r.Prefixes, o.Prefixes)
 }
 
-// covers reports whether r matches every key of a prefix rule.
+// covers reports whether o is a prefix rule and r matches every key that o matches.
 func (r Rule) covers(o Rule) bool {
 	if len(o.Prefixes) == 0 || r.DB != nil && r.database() != o.database() {
 		return false
@@ -54,8 +54,8 @@ func (r Rule) covers(o Rule) bool {
 	})
 }
 
-// replacedBy returns the rules that r would replace: those with its name or some of its keys. It refuses r unless it
-// matches all their keys.
+// replacedBy returns the rules that r would replace: those that have r's name or overlap its keys. It returns an error unless r
+// matches every key that they match.
 func (s *State) replacedBy(r Rule) (replaced []FormerRule, _ error) {
 	for _, old := range s.Rules {
 		if r.checkAgainst(old) == nil {
@@ -93,7 +93,7 @@ func (r Rule) scope() string {
 // withRule returns a sorted copy of rules in which r is added or replaced.
 func withRule(rules []Rule, r Rule) []Rule {
 	if len(r.Except) == 0 {
-		r.Except = nil // match the decoded form
+		r.Except = nil // nil rather than empty, as after decoding a snapshot
 	}
 	rules = append(slices.DeleteFunc(slices.Clone(rules), func(o Rule) bool { return o.Name == r.Name }), r)
 	slices.SortFunc(rules, func(a, b Rule) int { return cmp.Compare(a.Name, b.Name) })
@@ -192,7 +192,7 @@ func overlapping(prefixes []string, p string) (string, bool) {
 	return "", false
 }
 
-// Unit returns a predicate for the keys that r places once it is fully in effect. The rule need not be in the state.
+// Unit returns a predicate for the keys that r co-locates once it is fully in effect. The rule need not be in the state.
 func (s *State) Unit(r Rule) func(db int, key []byte) bool {
 	r.Except, r.Replaces = nil, nil
 	complete := (&State{Rules: withRule(s.Rules, r)}).Placement()

@@ -42,8 +42,8 @@ func TestOverlappingAndInvalidRules(t *testing.T) {
 	}
 }
 
-// TestRuleJobsAtRandom checks that a key changes group only at the cutover of a batch that selects and has paused it, and that
-// every change of its slot is stamped for SCAN.
+// TestRuleJobsAtRandom checks that a key changes group only at the cutover of a batch that includes the key and has paused its
+// slot, and that every change of a key's slot is recorded in Stamps.
 func TestRuleJobsAtRandom(t *testing.T) {
 	t.Parallel()
 	s, rng, one, moved := threeGroups(t).State(), rand.New(rand.NewPCG(1, 1)), 1, 0

@@ -38,7 +38,8 @@ func (b SettingSet) since() Format {
 	return d.Since
 }
 
-// HasNewEvents reports whether b sets notify-keyspace-events to classes that Redis 7.0 and older formats lack.
+// HasNewEvents reports whether b sets notify-keyspace-events to an event class newer than Redis 7.0, which older state formats do
+// not accept.
 func (b SettingSet) HasNewEvents() bool {
 	return b.Name == "notify-keyspace-events" && strings.Trim(b.Value, "KEg$lshzxetdmnA") != ""
 }

@@ -58,8 +58,8 @@ type Slot struct {
 	// Epoch and Job identify the batch that has paused the slot; both are 0 otherwise.
 	Epoch uint64 `json:"epoch,omitempty"`
 	Job   uint64 `json:"job,omitempty"`
-	// Reverse marks a format 4 migration that is being undone. Group then has a set, named like the moved sets of Epoch, of
-	// the keys whose values in Target are stale.
+	// Reverse marks a format 4 migration that is being undone. Group then stores a set of the keys whose values on Target are
+	// stale, named in the same way as the batch's migrated-key sets.
 	Reverse bool `json:"reverse,omitempty"`
 }
 
@@ -92,12 +92,14 @@ type Group struct {
 	Diverged []string `json:"diverged,omitempty"`
 	// Migrated is the master's position at the last cutover to this group.
 	Migrated *Position `json:"migrated,omitempty"`
-	// Created and Received are the epochs of the group's creation and of the last cutover to it; 0 before IdentityFormat.
+	// Created is the epoch at which the group was created, and Received is the epoch of the last cutover to it. Both are 0 if the
+	// event predates state format 7 (IdentityFormat).
 	Created  uint64 `json:"created,omitempty"`
 	Received uint64 `json:"received,omitempty"`
-	// Rollback is the last rollback, until an operator acknowledges it.
+	// Rollback is the last detected loss of writes after a restart. It is cleared when an operator acknowledges it.
 	Rollback *Rollback `json:"rollback,omitempty"`
-	// Identity is nil until the leader has prepared to label the group's data.
+	// Identity lists exceptions to the check of the group's data label (see State.Label). It is nil until the leader starts to
+	// label the data.
 	Identity *Identity `json:"identity,omitempty"`
 }
 
@@ -112,7 +114,7 @@ type Server struct {
 	Version string `json:"version"`
 	RunID   string `json:"run_id"`
 	ReplID  string `json:"replid"`
-	// Databases is the server's number of databases, or 0 if unknown or before format 5.
+	// Databases is the server's number of databases, or 0 if unknown. State formats before 5 do not record it.
 	Databases int `json:"databases,omitempty"`
 }
 
@@ -164,9 +166,9 @@ type Node struct {
 	Version  string `json:"version"`
 	// Voter reports whether the node counts toward the quorum.
 	Voter bool `json:"voter"`
-	// JoinedAt is the leader's time of the join in Unix milliseconds.
+	// JoinedAt is when the node joined, in Unix milliseconds by the leader's clock.
 	JoinedAt int64 `json:"joined_at"`
-	// Protection describes how the node authenticates clients. It is zero before ProtectionFormat.
+	// Protection describes how the node authenticates clients. It is zero while the cluster's format predates ProtectionFormat.
 	Protection Protection `json:"protection,omitzero"`
 }
 

@@ -19,7 +19,7 @@ const (
 
 // Token is the stored form of a single-use join token. The token's text is never stored.
 type Token struct {
-	// Key is a hash of the token's text. It authenticates the handshake, but is not enough to join.
+	// Key is a hash of the token's text. It authenticates the peer handshake, but joining requires the token itself.
 	Key string `json:"key"`
 	// Until is the expiry time in Unix milliseconds.
 	Until int64 `json:"until"`

@@ -18,7 +18,7 @@ type UserSet struct {
 	Rules string `json:"rules,omitempty"`
 	// Was must equal the user's current rules, which prevents lost updates.
 	Was string `json:"was,omitempty"`
-	// Extended marks rules that need format 6. An older node would lock the user out.
+	// Extended marks rules that require state format 6. An older node cannot parse them and would lock the user out.
 	Extended bool `json:"extended,omitempty"`
 }
 
