@@ -57,8 +57,8 @@ func (r *Router) accept(ctx context.Context, ln listener) {
 	}
 }
 
-// admit assigns a client to a loop or rejects it. A few operators may connect beyond maxclients; session.allowed restricts their
-// commands.
+// admit assigns a client to an event loop or rejects it. A few extra connections beyond maxclients are reserved for operators;
+// session.allowed restricts their commands.
 func (r *Router) admit(conn net.Conn, at listener) {
 	ok, reserved := r.hasCapacity(int(r.clients.Add(1)), conn)
 	if !ok {
@@ -134,7 +134,7 @@ const (
 	// local clients.
 	adminReserve = 16
 	localReserve = 16
-	// reservedIdle is the idle timeout for clients in the reserve.
+	// reservedIdle is the idle timeout for connections admitted beyond maxclients.
 	reservedIdle = 10 * time.Second
 	// ownFiles is the number of file descriptors set aside for servers, peers and logs.
 	ownFiles = 512
@@ -165,7 +165,7 @@ func (r *Router) checkFiles(s *topology.State) {
 	}
 }
 
-// hasCapacity reports whether the n-th client may connect, and whether only in the reserve.
+// hasCapacity reports whether the n-th client may connect. reserved is set if it is admitted only as an operator beyond maxclients.
 func (r *Router) hasCapacity(n int, conn net.Conn) (ok, reserved bool) {
 	most := r.maxClients()
 	if n <= most {
@@ -193,7 +193,7 @@ func (s *session) limit() {
 	s.limited = s.login.user == userNone || s.reserved || s.subs.active() || s.discovery.port != clientPort || s.login.account != nil && !s.login.account.Free()
 }
 
-// leaveReserve turns a reserved session into an ordinary one if the node is within maxclients again.
+// leaveReserve lifts the restrictions of a session admitted beyond maxclients, if the node is within that limit again.
 func (s *session) leaveReserve() bool {
 	if int(s.l.r.clients.Load()) > s.l.r.maxClients() {
 		return false
@@ -203,8 +203,8 @@ func (s *session) leaveReserve() bool {
 	return true
 }
 
-// forOperators reports whether a command inspects the node or manages connections, so that clients in the reserve may
-// use it.
+// forOperators reports whether a command inspects the node or manages connections. Clients admitted beyond maxclients may use only
+// such commands.
 func forOperators(cmd *command.Command) bool {
 	if cmd.Policy != command.PolicyLocal {
 		return false

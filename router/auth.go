@@ -201,8 +201,8 @@ func (lg *login) refusal(cmd *command.Command, args [][]byte) string {
 	return ""
 }
 
-// redact returns an error's text without the key names that the user may not read. Advice for a CROSSSLOT error derives
-// from the requests of all users.
+// redact returns an error's text without the key names that the user may not read. The advice in a CROSSSLOT error may name keys
+// from other users' requests.
 func (lg *login) redact(err error) string {
 	if lg.account.MayReadAll() || errors.Is(err, errReserved) {
 		return err.Error()
@@ -281,7 +281,7 @@ func (l *loop) adoptUsers() {
 		if was == nil {
 			continue
 		}
-		// A node without a lease may have missed that the user was deleted and created again, or have accepted a revoked password.
+		// Without a lease, the node may have missed the user's deletion and re-creation, or may have accepted a revoked password.
 		if s.login.account = l.table.Users.ByName[was.Name]; s.login.account == nil || !l.leased() && s.login.account.Credentials() != was.Credentials() {
 			s.login = login{}
 			if s.pause&pauseBackground != 0 { // a user that deletes itself still gets the reply

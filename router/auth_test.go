@@ -14,7 +14,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestAuth checks the reply to each form of AUTH and HELLO, and whether it authenticates the client. Cases with same set are also
+// TestAuth checks the reply to each form of AUTH and HELLO, and whether it authenticates the client. Cases marked "same" are also
 // run against a redis-server.
 func TestAuth(t *testing.T) {
 	resptest.Reference(t)
@@ -159,7 +159,7 @@ func TestWrongPasswordWaits(t *testing.T) {
 	other.wantReply("+PONG\r\n", "PING")
 	w.wantNext("+OK\r\n")
 	w.wantNext("+PONG\r\n")
-	// Package password delays them by 50, 100 and 200 ms.
+	// The three failures are delayed by 50, 100 and 200 ms.
 	if took := time.Since(start); took < 350*time.Millisecond {
 		t.Errorf("three wrong passwords took %v, want at least 350ms", took)
 	}

@@ -29,8 +29,7 @@ var (
 )
 
 const (
-	// directWrite is the size from which a reply is written immediately, instead of being copied and written at the end of
-	// the round.
+	// directWrite is the minimum size of a reply that is written immediately, instead of being buffered until the end of the round.
 	directWrite = 16 << 10
 	// directRequest is the equivalent of directWrite for requests. It is larger because batching the requests of many clients saves
 	// the server a wakeup for each.
@@ -75,7 +74,7 @@ type backend struct {
 	clientID int64
 	// runID is the server's run ID when the connection was made.
 	runID string
-	// lapses is loop.lapses at the start of the dial. opening is the time of the transition to backendUnrecorded.
+	// lapses is the loop's count of lease lapses when the dial began. opening is when the state became backendUnrecorded.
 	lapses  uint64
 	opening int64
 	fifo    fifo
@@ -87,7 +86,7 @@ type backend struct {
 	splices bool
 	scan    resp.ReplyScanner
 	dirty   bool
-	// skipped is set while a reply is discarded, see gatherHuge.
+	// skipped is non-nil while an oversized reply is being discarded, see gatherHuge.
 	skipped *skipped
 	// durable is non-nil on connections whose writes wait for replicas.
 	durable *durable
@@ -98,7 +97,7 @@ type backend struct {
 	users   scriptUsers
 	// transacts is set if the server permits MULTI and EXEC on this connection.
 	transacts bool
-	// events is the notify-keyspace-events value that a listener has set.
+	// events is the notify-keyspace-events value that this pub/sub connection has set on the server.
 	events string
 	// tracks is set if the server sends invalidations on this connection.
 	tracks bool
@@ -107,14 +106,14 @@ type backend struct {
 	// dedicated is set if one session at a time uses the connection. owner is that session, or nil.
 	dedicated bool
 	owner     *session
-	// largeFor is the client that last used a connection for large requests, and 0 on other connections. sentLarge is set
-	// on any connection once it has carried one.
+	// largeFor is the ID of the client that last used this large-request connection, or 0 for other connections. sentLarge is set
+	// once a connection of any kind has carried a large request.
 	largeFor  int64
 	sentLarge bool
 	// proven is set by the first reply, which resets the server's dial backoff.
 	proven bool
-	// progress is the time of the last transfer. unsent and missing are the bytes left to write and to splice at that
-	// time.
+	// progress is when data was last transferred. unsent and missing are the bytes that then remained to be written and spliced,
+	// respectively.
 	progress        int64
 	unsent, missing int
 }
@@ -158,8 +157,8 @@ func (b *backend) busy() bool {
 	return queued > backendQueueLimit || len(b.l.current) > smallRequest && (queued > b.l.queueLimit() || b.l.memory.free() < -b.l.memory.overdraft())
 }
 
-// queueLimit is the queue size from which a shared connection takes only small requests, so that a server that hangs
-// leaves half of the memory budget to the others.
+// queueLimit returns the write queue size above which a shared connection accepts only small requests. This keeps a hung server
+// from using more than half of the memory budget.
 func (l *loop) queueLimit() int { return l.share(int(min(l.table.Limits.NodeMemory/2, math.MaxInt))) }
 
 func (b *backend) markDirty() {
@@ -199,8 +198,8 @@ func (b *backend) writeNow(raw []byte) {
 	b.unsent = b.conn.Unsent()
 }
 
-// writeWhole is like writeNow for a request that fills the session's input buffer. The connection takes ownership of the buffer
-// instead of copying it.
+// writeWhole writes a request that occupies the session's entire input buffer. Unlike writeNow, it hands that buffer to the
+// connection instead of copying the unsent bytes.
 func (b *backend) writeWhole(s *session, raw []byte) {
 	if len(b.out) > 0 {
 		b.writeNow(nil)
@@ -465,8 +464,8 @@ func (b *backend) check(timeout time.Duration) {
 	b.abort(errBackendTimeout)
 }
 
-// window limits the requests in flight to a server with a client-output-buffer-limit, which the replies to many
-// clients on one connection could exceed. Further requests wait in backend.out.
+// window limits the requests in flight to a server that has a client-output-buffer-limit. Many clients share one connection, so
+// their combined replies could exceed that limit. Further requests wait in backend.out.
 type window struct {
 	// inFlight is the number of requests that await a reply.
 	inFlight int

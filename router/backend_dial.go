@@ -49,7 +49,7 @@ func (b *backend) connect(ctx context.Context, opts resp.ClientOptions, withScri
 	b.clientID = replies[0].Int
 	b.transacts = replies[1].Err() == nil && replies[2].Err() == nil
 	if b.runID, err = fetchRunID(ctx, client); err == nil && withScripts && b.l.r.scripts.Preload(ctx, client, b.runID) != nil {
-		// A script may exceed the server's limits. ensureLoaded loads the others on demand.
+		// A script may have exceeded the server's size limits. Reconnect without preloading; ensureLoaded loads scripts on demand.
 		_ = client.Close()
 		return b.connect(ctx, opts, false)
 	}
@@ -91,9 +91,9 @@ func (b *backend) opened(c socket) {
 func (b *backend) begin() {
 	b.state, b.progress = backendReady, b.l.now
 	if b.lapsed() && b.carriesBound() {
-		// The leader kills the connections of an unreachable node. Requests queued before or during a lapse must not be sent
-		// afterwards (SAFETY L4), even under a new lease, because their slots may have migrated. The loop read its clock after
-		// the connection was made, so the check covers that time.
+		// The leader kills the connections of an unreachable node. Requests queued before or while the lease was expired must not
+		// be sent, even under a new lease, because their slots may have migrated (SAFETY L4). The loop's clock was read after the
+		// connection was established, so the check covers the whole dial.
 		b.abort(errBackendNoLease)
 		return
 	}
@@ -113,9 +113,9 @@ func (b *backend) failed(err error) {
 // errBackendUnrecorded is returned if a master's run ID differs from the table's.
 var errBackendUnrecorded = errors.New("the server has restarted and may have lost data, so it is unavailable until the leader has verified it, see CODIS.GROUPS; nothing was sent")
 
-// recorded reports whether the server's run ID matches the table. A restarted master may have lost data, so requests
-// stay queued until the leader has verified it (SAFETY F4), usually within a second. There is no check if the table
-// has no run ID, or without a lease, when there is no leader to wait for.
+// recorded reports whether the server's run ID matches the routing table. A restarted master may have lost data, so requests stay
+// queued until the leader has verified it (SAFETY F4), usually within a second. The check is skipped if the table has no run ID, or
+// if the node has no lease and thus no leader to wait for.
 func (b *backend) recorded() bool {
 	want := b.srv.recordedID
 	return want == "" || want == b.runID || b.srv.role != routing.RoleMaster || !b.l.leased()
@@ -130,14 +130,15 @@ func (b *backend) awaitRecord() {
 	}
 }
 
-// refuse aborts a connection to a process that the table did not record in time.
+// refuse aborts a connection to a restarted server whose new run ID did not reach the routing table in time.
 func (b *backend) refuse() {
 	b.srv.refused = b.runID
 	b.srv.backOff(errBackendUnrecorded)
 	b.abort(errBackendUnrecorded)
 }
 
-// recheckRecords closes connections whose run ID does not match the table. They can be opened while there is no lease.
+// recheckRecords closes connections whose run ID does not match the routing table. Such connections can be opened while the node
+// has no lease.
 func (l *loop) recheckRecords() {
 	for _, s := range l.servers {
 		for _, b := range s.allConns() {

@@ -275,8 +275,8 @@ func TestBackendBackoff(t *testing.T) {
 					t.Fatalf("got %q", got)
 				}
 			}
-			// Dials happen at 0, 50, 150, 350 and 750 ms, perhaps once more. Each connection that broke with a request in flight
-			// adds one for the reaper.
+			// Dials happen at 0, 50, 150, 350 and 750 ms, and perhaps once more. Each connection that broke with a request in
+			// flight causes one more dial, for CLIENT KILL.
 			n, seconds := fake.Accepted.Load(), time.Since(start).Seconds()
 			if float64(n) > 14*seconds {
 				t.Errorf("%d connections in %.1f s, for %d requests", n, seconds, requested)

@@ -80,8 +80,8 @@ func exchange(tb testing.TB, addr string, bytes string) (reply string, closed bo
 
 func protocolErrorReply(text string) string { return "-ERR Protocol error: " + text + "\r\n" }
 
-// TestBadInput sends malformed requests. Where same is set, a redis-server must behave identically. The router is stricter about
-// trailers and max-args, and rejects an overlong line even if its end arrives in the same read.
+// TestBadInput sends malformed requests. In cases marked "same", a redis-server must behave identically. The router is stricter
+// about the CRLF after a bulk string and about max-args, and rejects an overlong line even if its end arrives in the same read.
 func TestBadInput(t *testing.T) {
 	resptest.Reference(t)
 	t.Parallel()

@@ -46,19 +46,19 @@ type blocked struct {
 	class   waitClass
 	// takes holds the non-blocking command for each key, or a single command that covers all keys.
 	takes [][]byte
-	// joint is the request if a single take uses several keys, and jointSlot their slot.
+	// joint is non-nil if a single non-blocking command uses several keys. jointSlot is the slot of those keys.
 	joint     *affinity.Request
 	jointSlot int
 	// withKey is set if the client's reply starts with the name of the key.
 	withKey bool
 	timer   *time.Timer
-	// taking is set while a request is in flight for slot, which is noSlot for several. deferred lists the entries whose queues
-	// must be settled afterwards, and ending is the reply to send if the timeout has expired by then.
+	// taking is set while a non-blocking attempt is in flight. slot is its slot, or noSlot if it covers several. deferred lists the
+	// entries whose queues must be processed after the attempt. ending is the reply to send if the client timed out meanwhile.
 	taking   bool
 	slot     int
 	deferred []*waitEntry
 	ending   []byte
-	// waiting is set after the first attempt, validated once a server has accepted the command.
+	// waiting is set after the first attempt. validated is set once a server has accepted the command.
 	waiting, validated bool
 }
 
@@ -131,7 +131,7 @@ func (bl *blocker) block(s *session, cmd *command.Command, args [][]byte) (taken
 	return true
 }
 
-// moves reports whether the command's second key is a destination, which it does not wait for.
+// moves reports whether the command moves an element to its second key. The client does not block on that key.
 func (w *blocked) moves() bool { return w.cmd.Name == "blmove" || w.cmd.Name == "brpoplpush" }
 
 // checkKeys rejects reserved keys, and keys in different slots if a single command must pop from all of them.
@@ -359,13 +359,13 @@ func (w *blocked) result(e *waitEntry, reply []byte, typed bool) []byte {
 		return nil
 	case !resp.IsError(reply) && w.withKey:
 		return withKey(e.queue.key.name, reply)
-	case !resp.IsError(reply), !w.validated, bytes.HasPrefix(reply, []byte(unconfirmedPrefix)): // an unconfirmed write has consumed an element
+	case !resp.IsError(reply), !w.validated, bytes.HasPrefix(reply, []byte(unconfirmedPrefix)): // a NOREPLICAS error means that an element was popped
 		return reply
 	case w.class.grouped && (wrongType || bytes.HasPrefix(reply, []byte("-NOGROUP"))):
 		return []byte(noGroupText)
 	case w.class.grouped, w.moves() && (typed || !wrongType): // a new element would not fix the group or the destination
 		return reply
-	case w.class.shared && typed && len(w.entries) > 1: // another key's type would hide this stream's entries forever
+	case w.class.shared && typed && len(w.entries) > 1: // a key of the wrong type would fail every read of the other streams
 		return reply
 	}
 	return nil
@@ -395,8 +395,8 @@ func isEmpty(reply []byte) bool {
 	return reply[0] == '_' || len(reply) > 2 && reply[1] == '-' && (reply[0] == '$' || reply[0] == '*') || string(reply) == "*0\r\n"
 }
 
-// isPersistent reports whether an error may last until an operator acts. As in Redis, new requests receive it and blocked clients
-// do not.
+// isPersistent reports whether an error may last until an operator acts. As in Redis, such an error fails new requests but does not
+// unblock waiting clients.
 func isPersistent(reply []byte) bool {
 	return bytes.HasPrefix(reply, []byte("-MISCONF ")) || bytes.HasPrefix(reply, []byte("-BUSY "))
 }

@@ -10,10 +10,10 @@ import (
 )
 
 const (
-	// reprobeInterval is how often a key is probed without an invalidation: servers drop keys beyond
+	// reprobeInterval is how often a key is probed even without an invalidation, because servers stop tracking keys beyond
 	// tracking-table-max-keys.
 	reprobeInterval = 10 * time.Second
-	// pingTicks is the PING interval on tracked connections and listeners.
+	// pingTicks is the PING interval, in ticks, on tracking and pub/sub connections.
 	pingTicks = 10
 )
 
@@ -30,11 +30,12 @@ type waitKey struct {
 	name string
 }
 
-// waitClass separates the clients of one key into queues. Within a class, if one client finds nothing, so would all.
+// waitClass separates the clients blocked on one key into queues. If one client of a class finds nothing to read, neither would the
+// others.
 type waitClass struct {
-	// keyType is the reply to TYPE for a key that can serve them.
+	// keyType is the Redis type that the key must have to serve these clients.
 	keyType string
-	// shared is the exception, for XREAD: each client has its own position, so each is tried.
+	// shared is set for XREAD. Each client reads from its own position, so all must be tried even if one finds nothing.
 	shared bool
 	// grouped is set for XREADGROUP, and claims for its CLAIM option.
 	grouped, claims bool
@@ -49,10 +50,10 @@ type waitQueue struct {
 	class   waitClass
 	slot    int
 	entries list.List // of *waitEntry
-	// ready is set if the key may hold an element that no pending request will pop.
+	// ready is set if the key may hold an element for which no pop has been sent yet.
 	ready bool
-	// changed is set if the key is no longer tracked and needs a probe. retry postpones that to the next tick. probing is
-	// set while a probe is in flight, typed while the key is known to have the right type.
+	// changed is set if the server no longer tracks the key, which then needs a probe. retry postpones the probe to the next tick.
+	// probing is set while a probe is in flight. typed is set while the key is known to have the right type.
 	changed, retry, probing, typed bool
 	// at and probedAt are the server and time of the last probe.
 	at       *server
@@ -65,8 +66,8 @@ type waitEntry struct {
 	queue   *waitQueue
 	element *list.Element
 	take    []byte
-	// offered is set if the request in flight has cleared queue.ready. missed is the equivalent in a shared queue: the key has
-	// changed since the client's last request was sent. deferred is set if the entry is in w.deferred.
+	// offered is set if this client's request in flight was sent in response to queue.ready. missed is set in an XREAD queue if the
+	// key has changed since the client's last request was sent. deferred is set if the entry is in w.deferred.
 	offered, missed, deferred bool
 }
 
@@ -93,7 +94,7 @@ func (bl *blocker) all(yield func(*waitQueue) bool) {
 	}
 }
 
-// add appends a client unless it is already queued. The queue is settled after the client's first attempt.
+// add appends a client unless it is already queued. The queue is not processed until the client's first attempt has completed.
 func (q *waitQueue) add(w *blocked, take []byte) {
 	if last := q.entries.Back(); last != nil && last.Value.(*waitEntry).w == w {
 		return
@@ -104,8 +105,8 @@ func (q *waitQueue) add(w *blocked, take []byte) {
 	q.l.blocker.entries++
 }
 
-// remove deletes the entry from its queue. An offer passes to the next client, because the server reports a push of many elements
-// only once.
+// remove deletes the entry from its queue. If the entry was woken, the next client is woken instead, because the server reports a
+// push of many elements only once.
 func (e *waitEntry) remove() {
 	q, l := e.queue, e.queue.l
 	q.entries.Remove(e.element)
@@ -150,7 +151,8 @@ func (q *waitQueue) settle() {
 	}
 }
 
-// offerFirst offers the key to the longest-waiting client. It skips a client that is waiting for another group, which may be hung.
+// offerFirst lets the longest-waiting client pop from the key. It skips clients that have a request in flight to another group,
+// which may be hung.
 func (q *waitQueue) offerFirst(r *routing.Route) {
 	for element := q.entries.Front(); element != nil; element = element.Next() {
 		e := element.Value.(*waitEntry)
@@ -212,7 +214,7 @@ func (bl *blocker) invalidateDB(srv *server, db int) {
 	}
 }
 
-// relocate recomputes slots for a new layout. A client whose keys are now separated gets the same error as a new request.
+// relocate recomputes slots after a layout change. A client whose keys no longer share a slot gets the same error as a new request.
 func (bl *blocker) relocate() {
 	l := bl.l
 	for q := range bl.all {

@@ -278,7 +278,7 @@ func TestUnblock(t *testing.T) {
 	other.wantReply(":0\r\n", "CLIENT", "UNBLOCK", id)
 }
 
-// TestShutdownClosesBlockedClients also checks that no element is popped for them.
+// TestShutdownClosesBlockedClients checks that shutdown closes blocked clients without popping an element for them.
 func TestShutdownClosesBlockedClients(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{})

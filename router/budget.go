@@ -14,7 +14,8 @@ import (
 // One budget covers the memory that all loops hold for clients. See "Memory" in DESIGN.md.
 
 const (
-	// fairShare is how many bytes a client may hold without being evicted, if the budget has that much for each.
+	// fairShare is how many bytes a client may hold without risking eviction, provided that the budget allows this much for every
+	// client.
 	fairShare = 64 << 10
 	// publishStep is how far a loop's usage may drift from the value that the other loops see.
 	publishStep = 128 << 10
@@ -66,7 +67,7 @@ func (b *budget) reserve(n, limit int64) bool {
 // account is a loop's part of the accounting.
 type account struct {
 	l *loop
-	// state is the memory outside buffers: requests, subscriptions, arguments of blocked commands.
+	// state is the size of the memory held outside buffers: requests, subscriptions and arguments of blocked commands.
 	state int64
 	// published is the loop's contribution to budget.used.
 	published int64
@@ -118,8 +119,8 @@ func (m *account) check() {
 	}
 }
 
-// makeRoom claims n more bytes for a consumer that will then hold total. If necessary it evicts clients that hold more
-// than that, but never spared. It returns false if the consumer is itself the largest.
+// makeRoom claims n more bytes for a consumer that will then hold total bytes. If necessary it evicts larger clients, except for
+// the session spared. It returns false if the consumer is itself the largest.
 func (m *account) makeRoom(n, total int, spared *session) bool {
 	if m.claim(n, 0) {
 		return true
@@ -137,7 +138,7 @@ func (m *account) makeRoom(n, total int, spared *session) bool {
 		if c.held < elsewhere && m.claimFrom(holder, n, total) {
 			return true
 		}
-		m.largest.Store(0) // until the next search
+		m.largest.Store(0) // recomputed by the next eviction search
 		if c.evict(); m.claim(n, 0) {
 			return true
 		}
@@ -145,7 +146,8 @@ func (m *account) makeRoom(n, total int, spared *session) bool {
 	return total < elsewhere && m.claimFrom(holder, n, total)
 }
 
-// claimFrom claims n bytes as an overdraft and asks holder to evict its largest client. Loops never wait for each other.
+// claimFrom claims n bytes beyond the budget, and asks the loop holder to evict its largest client. It does not wait for the
+// eviction.
 func (m *account) claimFrom(holder *loop, n, total int) bool {
 	if !m.claim(n, m.overdraft()) {
 		return false

@@ -158,7 +158,7 @@ type clientCommand struct {
 
 	ids         map[int64]bool
 	addr, laddr string
-	// user is the USER filter, and only restricts the caller to one user's clients. Empty values match all.
+	// user is the USER filter. only, if set, restricts the caller to the clients of that user. Empty values match all clients.
 	user, only string
 	// clients is the TYPE filter, or nil.
 	clients func(s *session) bool

@@ -95,7 +95,7 @@ func TestClientIdentity(t *testing.T) {
 	for name, want := range map[string]string{
 		"id": w.id(), "addr": w.conn.LocalAddr().String(), "laddr": r.Addr(), "name": "app-1", "db": "5", "flags": "Ne",
 		"cmd": "client|info", "user": "default", "resp": "2", "lib-name": "lib(x_v1)", "lib-ver": "1.2.3", "multi": "-1", "sub": "0",
-		"argv-mem": "0", "multi-mem": "0", "rbs": "0", "rbp": "0", // redis-py fails when one is missing
+		"argv-mem": "0", "multi-mem": "0", "rbs": "0", "rbp": "0", // redis-py fails if any of these fields is missing
 	} {
 		if got[name] != want {
 			t.Errorf("%s: got %q, want %q", name, got[name], want)

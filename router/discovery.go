@@ -27,7 +27,7 @@ const (
 // mode returns the name used by INFO and HELLO.
 func (e portKind) mode() string { return [...]string{"standalone", "cluster", "sentinel"}[e] }
 
-// nodes lists the nodes that serve clients. version counts its changes.
+// nodes lists the nodes that serve clients. version increases with each change to the list.
 type nodes struct {
 	*door.Nodes
 	version uint64
@@ -36,8 +36,8 @@ type nodes struct {
 // discovery is a session's state on the cluster-mode and Sentinel ports.
 type discovery struct {
 	port portKind
-	// version is the node list's version at the last redirect. burst is the round of that redirect, or 0 once the pipeline has
-	// ended.
+	// version is the node list's version at the last MOVED reply. burst is the event loop round of that reply, or 0 once the
+	// redirected pipeline has ended.
 	version, burst uint64
 }
 
@@ -87,9 +87,9 @@ func (d *discovery) interceptCluster(s *session, cmd *command.Command, args [][]
 	return true
 }
 
-// redirect replies MOVED to the first keyed command after the node list has changed, so that the client refreshes it
-// (COMMANDS D4). The target is this node, if it still serves. All commands of the same read are redirected, so that a
-// pipeline is retried in order.
+// redirect replies MOVED to the first keyed command after the node list has changed, so that the client refreshes its slot map
+// (COMMANDS D4). The target is this node, unless it has stopped serving. All commands received in the same socket read are
+// redirected, so that a pipeline is retried in order.
 func (d *discovery) redirect(s *session, cmd *command.Command, args [][]byte) (replied bool) {
 	l, now := s.l, s.l.r.nodes.Load()
 	if d.version == now.version && (d.burst == 0 || d.burst != l.rounds && s.scan == nil) {

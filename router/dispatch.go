@@ -195,7 +195,7 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 	}
 	var slot int
 	if key := args[cmd.Key]; cmd.Key != 0 && cmd.Family != command.FamilyGeneric && !fence.IsReserved(key) {
-		slot = l.table.Placement.Slot(s.db, key) // the fast path; MOVE, DUMP and RESTORE are generic commands
+		slot = l.table.Placement.Slot(s.db, key) // fast path; excludes the generic family, which has MOVE, DUMP and RESTORE
 	} else {
 		var err error
 		switch slot, err = l.locator.admit(&affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys}); {
@@ -299,7 +299,8 @@ func (s *session) forwardAny(cmd *command.Command, args [][]byte, frame []byte) 
 	return taken
 }
 
-// anyMaster returns a master. If none is available, taken reports whether the client got an error or the request is waiting.
+// anyMaster returns any available master. If there is none, taken is true if the client got an error, and false if the request is
+// waiting.
 func (s *session) anyMaster(cmd *command.Command) (srv *server, taken bool) {
 	l := s.l
 	if len(l.table.Owners) == 0 {

@@ -6,8 +6,8 @@ import (
 )
 
 const (
-	// drainingText is the reply to PING during shutdown, so that load balancers and connection pools drop the node.
-	// redis-py does that only for this code.
+	// drainingText is the reply to PING during shutdown, so that load balancers and connection pools drop the node. redis-py drops
+	// a connection only for the LOADING error code.
 	drainingText = "-LOADING this node is shutting down, connect to another one\r\n"
 	// leaveTime is how long Drain waits for clients to become idle. Stop closes the remaining ones.
 	leaveTime = time.Second
@@ -105,8 +105,8 @@ type closer struct {
 	lingering []lingering
 }
 
-// hangUp closes a session after its last reply. With unread input, that would reset the connection and could lose
-// replies, so the session half-closes and lingers instead.
+// hangUp closes a session after its last reply. Closing a socket with unread input resets the connection and can lose replies, so
+// in that case the session half-closes and lingers.
 func (c *closer) hangUp(s *session) {
 	switch {
 	case s.lingers:

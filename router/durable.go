@@ -19,8 +19,8 @@ import (
 // Only one WAIT is in flight at a time. The server would not run later commands anyway, and the accumulated writes share the next
 // WAIT.
 type durable struct {
-	// want is the number of the group's replicas required by the WAIT in flight, or 0. others is added to it if replicas outside
-	// the group satisfied the previous WAIT.
+	// want is the number of group replicas that the WAIT in flight requires, or 0. others is how many more it requests, because
+	// replicas outside the group counted toward the previous WAIT.
 	want, others int64
 	// counted holds the reply to WAIT until the reply to the following INFO arrives. See routing.Members.
 	counted []byte
@@ -49,7 +49,8 @@ const (
 	ownReply
 )
 
-// ifUnconfirmed returns ownReply if a command's reply may be the only copy of the data that it consumed.
+// ifUnconfirmed selects the reply to a write that too few replicas acknowledge. It returns ownReply if the command's reply may be
+// the only copy of the data that it consumed.
 func (l *loop) ifUnconfirmed(cmd *command.Command, otherwise unconfirmedReply) unconfirmedReply {
 	if cmd.Flags.Has(command.FlagTakes) && !l.table.Limits.DurableStrict {
 		return ownReply
@@ -104,7 +105,8 @@ func (b *backend) seal() bool {
 	return true
 }
 
-// take handles a reply on a durable connection. Reads complete immediately, and their session keeps the order.
+// take handles a reply on a durable-write connection. Reads complete immediately; the session still sends its replies in request
+// order.
 func (b *backend) take(q *request, reply []byte) {
 	d := b.durable
 	switch {
@@ -148,7 +150,7 @@ func (b *backend) waited(info []byte) {
 	b.markDirty()
 }
 
-// releaseHeld completes the held writes, with text unless it is nil. Failed writes keep their own replies.
+// releaseHeld completes the withheld writes. A non-nil text replaces the replies of those that succeeded.
 func (b *backend) releaseHeld(text []byte) {
 	held := b.durable.held
 	b.durable.held = nil

@@ -14,8 +14,8 @@ import (
 // format4Split reports whether the keys of a paused slot are spread over both groups, so that scans must wait.
 func format4Split(s *topology.Slot) bool { return format4Migrating(s) || s != nil && s.Reverse }
 
-// format4Migrating reports whether clients have already used the target. A barrier preceded that, so requests of this
-// node's earlier processes need no draining.
+// format4Migrating reports whether clients have already used the migration's target. That phase began with a barrier, so requests
+// from this node's earlier processes need no draining.
 func format4Migrating(s *topology.Slot) bool { return s != nil && s.Phase == topology.PhaseMigrating }
 
 var (

@@ -16,7 +16,7 @@ type pauses struct {
 	holds map[int]*hold // by slot
 	// promotingSince is when the loop first saw each failover or switchover, by group.
 	promotingSince map[int]int64
-	// heldBytes is the input of the waiting sessions, as of the last tick.
+	// waiting lists the paused sessions. heldBytes is the size of their buffered input, as of the last tick.
 	waiting   []waitingSession
 	heldBytes int64
 	drained   uint64 // see checkDrained
@@ -31,8 +31,8 @@ type hold struct {
 	seen int64
 }
 
-// waitingSession is a session whose next request is paused in its input buffer. The request is dispatched again on a new table, on
-// the first lease, or at the first tick after until.
+// waitingSession is a session whose next request is paused in its input buffer. The request is dispatched again when a new table or
+// the first lease arrives, or once its deadline has passed.
 type waitingSession struct {
 	s     *session
 	until int64
@@ -51,8 +51,8 @@ func (p *pauses) adoptHolds(t *routing.Table) {
 	}
 }
 
-// waitOrFail pauses a request that has been blocked since the given time. After hold-deadline, or if the queue is full,
-// it replies TRYAGAIN, with what as the cause.
+// waitOrFail pauses a request that has been blocked since the given time. After hold-deadline, or if the wait queue is full, it
+// replies with a TRYAGAIN error that names the cause.
 func (p *pauses) waitOrFail(s *session, cmd *command.Command, since int64, what string) (replied bool) {
 	l := p.l
 	limits := &l.table.Limits
@@ -157,8 +157,9 @@ func (r *Router) AckedEpoch() uint64 {
 	return r.acked
 }
 
-// When the connection to a master breaks, it has restarted or will fail over within seconds. New requests wait as for
-// a paused slot, because errors would reach the application. In-flight requests fail, since their outcome is unknown.
+// A broken connection to a master usually means that the master has restarted or will fail over within seconds. New requests wait
+// as they do for a paused slot, which hides the outage from the application. In-flight requests fail, since their outcome is
+// unknown.
 
 // markLost records that a working connection to the master has broken.
 func (s *server) markLost() {
@@ -191,8 +192,8 @@ func (s *server) probeLost() {
 	}
 }
 
-// wait pauses the request until hold-deadline after since. It returns false if that has passed or the queue is
-// full.
+// wait pauses a request that has been blocked since the given time. It returns false if hold-deadline has expired or the wait queue
+// is full.
 func (p *pauses) wait(s *session, since int64) bool {
 	limits := &p.l.table.Limits
 	deadline := since + int64(limits.HoldDeadline)

@@ -16,7 +16,7 @@ type hotCache struct {
 	l    *loop
 	last *hotkeys.Key // the most recent hit
 
-	// For the MGET being dispatched: its cached values, encoded in a pool buffer, and the hot keys that missed.
+	// Scratch space for the MGET being dispatched: the encoded cache hits, and the hot keys that missed the cache.
 	values []byte
 	hits   int
 	misses []hotMiss
@@ -73,7 +73,7 @@ func (h *hotCache) read(s *session, cmd *command.Command, key []byte, slot int, 
 		return true
 	}
 	read, until := hotkeys.Request{Lane: int(s.poolKey()), Frame: string(frame)}, int64(math.MaxInt64)
-	if cmd.Family == command.FamilyHash || cmd.Name == "type" { // servers report expired hash fields late, even the last one
+	if cmd.Family == command.FamilyHash || cmd.Name == "type" { // servers report hash field expiry late, even if it deletes the key
 		until = h.l.now + int64(hotkeys.MaxStaleness)
 	}
 	if q := s.forward(cmd, h.master(k), slot, frame); q != nil {
@@ -215,7 +215,7 @@ func (h *hotCache) storeValues(misses []hotMiss, read hotkeys.Request, values []
 	}
 }
 
-// written sums a slot's writes over all loops. settled is set if none is in flight.
+// written returns the number of writes that all loops have sent to a slot. settled is true if none is in flight.
 func (r *Router) written(slot int) (sent uint32, settled bool) {
 	var replied uint32
 	for _, l := range r.loops {

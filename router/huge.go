@@ -16,8 +16,8 @@ import (
 // hugeSlack is extra space for data that arrives with the end of a huge value.
 const hugeSlack = 2 * poll.ReadSize
 
-// reserve makes room for n more bytes in b, the start of a request or reply of at least need bytes. It returns false if
-// the budget has no room. Buffers that are not huge are left to Pool.Gather.
+// reserve makes room for n more bytes in b, which holds the start of a request or reply of at least need bytes. It returns false if
+// the memory budget is exhausted. Pool.Gather grows buffers that are not huge.
 func (m *account) reserve(b []byte, n, need int, owner *session) (_ []byte, ok bool) {
 	got := len(b) + n
 	if got <= cap(b) || max(got, need) <= buffer.MaxPooled {
@@ -27,7 +27,7 @@ func (m *account) reserve(b []byte, n, need int, owner *session) (_ []byte, ok b
 		return b, false
 	}
 	size := need + hugeSlack
-	for size > 2*buffer.AheadFactor*got { // announcing a size must not be enough to occupy memory
+	for size > 2*buffer.AheadFactor*got { // a declared length alone must not cause a large allocation
 		size /= buffer.AheadFactor
 	}
 	size = max(size, got+got/2)

@@ -21,12 +21,13 @@ const (
 	reapMax = 2 * time.Second
 )
 
-// everySlot is the index for FLUSHALL and FLUSHDB, which affect all slots and a migration's reserved keys. It is
-// also the slot of a request that spans slots while one group owns them all: any pause holds it, and waits for it.
+// everySlot is the pseudo-slot of FLUSHALL and FLUSHDB, which affect all slots and a migration's reserved keys. It also covers
+// cross-slot requests while one group owns all slots. Such a request waits for every pause, and every pause waits for it to
+// complete.
 const everySlot = affinity.SeveralSlots
 
-// enter counts a request as in flight in a slot until leave. A pause is drained when no loop has a request in flight for its slots
-// (SAFETY L3).
+// enter counts a request as in flight in a slot until leave is called. A pause is drained when no loop has a request in flight for
+// its slots (SAFETY L3).
 func (l *loop) enter(q *request, slot int) {
 	l.inflight[slot]++
 	l.countSent(q, slot)
@@ -64,15 +65,13 @@ func (l *loop) enterScript(q *request, r *affinity.Request) {
 	}
 }
 
-// unsettledConn is an aborted connection whose requests the server may still run.
-//
-// A process starts with one for every master, because a hung server may still hold requests from the node's previous process. See
-// unsettleFormer.
+// unsettledConn is an aborted connection whose requests the server may still run. At startup there is one for every master, because
+// a hung server may still hold requests from the node's previous process. See unsettleFormer.
 type unsettledConn struct {
 	clientID int64
 	runID    string
 	slots    []uint16
-	// former stands for all connections of this node's earlier processes.
+	// former is set if the entry represents all connections of this node's earlier processes.
 	former bool
 	// flush is set when a FLUSHALL or FLUSHDB is among the requests.
 	flush bool
@@ -146,7 +145,8 @@ func (s *server) reap() {
 	})
 }
 
-// reaped removes the n oldest unsettled connections, unless the reaper that settled them has been stopped.
+// reaped removes the n oldest unsettled connections, which a reaper has killed. It does nothing if that reaper has since been
+// stopped.
 func (s *server) reaped(by *reaper, n int) {
 	if s.reaper != by {
 		return
@@ -215,7 +215,7 @@ func (s *server) mayFlushLate(earlier bool) bool {
 	return s.role != routing.RoleAbandoned && slices.ContainsFunc(s.unsettled, func(h unsettledConn) bool { return h.former && earlier || h.flush })
 }
 
-// unsettleFormer is called with the process's first table. It counts each master's slots as in flight until the master has closed
+// unsettleFormer runs when the first routing table arrives. It counts each master's slots as in flight until the master has closed
 // the connections of the node's earlier processes.
 func (l *loop) unsettleFormer() {
 	slots := make(map[int][]uint16)
@@ -274,8 +274,8 @@ func (b *backend) slotsOf() []uint16 {
 	return slots
 }
 
-// appendSlots appends the slots of a request's keys. A part of a split command contributes only its own slots, so that one hung
-// server does not block another's.
+// appendSlots appends the slots of a request's keys. A part of a split command contributes only its own slots, so that a hung
+// server does not block the slots of other servers.
 func (q *request) appendSlots(slots []uint16) []uint16 {
 	whole := q.whole()
 	if whole == q || len(whole.join.Order) == 0 { // not split by key
@@ -297,7 +297,7 @@ func (l *loop) countSent(q *request, slot int) {
 	}
 }
 
-// countInflight counts the writes that are in flight when the cache is enabled.
+// countInflight counts the writes that are already in flight at the moment the hot-key cache is enabled.
 func (l *loop) countInflight() {
 	for _, s := range slices.Concat(l.servers, l.retired) {
 		for _, b := range s.allConns() {

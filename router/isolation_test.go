@@ -120,8 +120,8 @@ func TestPipelineLeavesRoomInTheQueue(t *testing.T) {
 
 var variadicArgs = flag.Int("variadic-args", 4000, "the number of arguments in TestVariadicCommands, up to max-args")
 
-// TestVariadicCommands sends every variadic command with many equal and many distinct arguments. Each gets a reply and
-// returns its memory. The server rejects them all, because Redis itself needs quadratic time for some.
+// TestVariadicCommands sends every variadic command with many equal and many distinct arguments. Each must get a reply and release
+// its memory. The server is set up to reject them all, because Redis itself needs quadratic time for some.
 func TestVariadicCommands(t *testing.T) {
 	t.Parallel()
 	reject := fakeScript{command: func(conn net.Conn, args []string) bool {

@@ -12,8 +12,8 @@ import (
 // A large request has a connection to itself. On a shared one, other clients would wait for its transfer, and would lose
 // their replies if the server closed the connection for exceeding proto-max-bulk-len or client-query-buffer-limit.
 
-// largeRequest is the size from which a request or transaction is large. Neither server limit can be below 1 MB, and the
-// query buffer also holds what the server reads ahead.
+// largeRequest is the minimum size of a request or transaction that gets its own connection. It is just under 1 MB, the lowest
+// allowed proto-max-bulk-len and client-query-buffer-limit, to leave room for input that the server reads ahead.
 const largeRequest = 1<<20 - 64<<10
 
 var errLargeClosed = errors.New("connection lost during a large request (check the server's proto-max-bulk-len and client-query-buffer-limit), outcome unknown")
@@ -53,7 +53,7 @@ func (s *server) readyLarge(client int64, at poolKey, isDurable bool) (*backend,
 	return found, nil
 }
 
-// ownClient is the client ID of the router's own large requests.
+// ownClient is the client ID used for the router's internal large requests.
 const ownClient = -1
 
 // readyFor is like ready for an internal request that may be large.
@@ -78,11 +78,9 @@ func isProtocolError(reply []byte) bool {
 }
 
 // A large reply is spliced from the server's socket to the client's, which halves its cost. It is collected in a pipe first, so
-// that the client gets the whole reply or an error, and a slow client delays no others.
-//
-// When a large reply is expected, only its head is read. The rest is read normally if it cannot be spliced.
-//
-// Requests are always copied: a server reads them in small pieces, so splicing would cost more up to about 128 KB.
+// that the client gets the whole reply or an error, and a slow client delays no others. When a large reply is expected, only its
+// first bytes are read; the rest is read normally if it cannot be spliced. Requests are always copied: servers read them in small
+// pieces, which makes splicing slower than copying below about 128 KB.
 
 const (
 	// minSpliced is the smallest reply for which splicing is faster than copying.
@@ -109,7 +107,7 @@ func (b *backend) startSplice() {
 		return
 	}
 	if from, ok := b.conn.(*poll.Conn); ok && from.Divert(b.in, missing, b.finishSplice) {
-		b.srv.stats.BytesIn -= uint64(len(b.in)) // they are counted again with the whole reply
+		b.srv.stats.BytesIn -= uint64(len(b.in)) // these bytes are counted again with the whole reply
 		b.scan.Reset()
 		b.l.pool.Put(b.in)
 		b.in = nil

@@ -8,7 +8,7 @@ import (
 
 const (
 	noLeaseText = "-CLUSTERDOWN this node has lost contact with the cluster: it has no lease, see CODIS.INFO\r\n"
-	// unconfirmedText replaces noLeaseText for cluster users, who cannot run CODIS.INFO then.
+	// unconfirmedText replaces noLeaseText for ACL users, who cannot run CODIS.INFO while the node has no lease.
 	unconfirmedText = "-CLUSTERDOWN this node cannot confirm the cluster's users: it has no lease; use another node, or a node password\r\n"
 	leaseLostText   = "-ERR lease lost, outcome unknown\r\n"
 )
@@ -46,8 +46,8 @@ func (s *session) withoutLease(cmd *command.Command) (taken bool) {
 	return true
 }
 
-// A change to a user ends with a barrier, so a node that holds a lease has every acknowledged change. Without a lease, the
-// table's users count only if on-quorum-loss lets the node serve.
+// An ACL change completes with a barrier, so a node that holds a lease has seen every acknowledged change. Without a lease, the
+// node trusts its ACL users only if on-quorum-loss lets it serve.
 
 // UsersConfirmed reports whether the node may rely on the users in its table.
 func (r *Router) UsersConfirmed() bool {

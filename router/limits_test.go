@@ -66,7 +66,8 @@ func TestRequestLimits(t *testing.T) {
 	tests := []struct {
 		name    string
 		setting []string
-		// fits is always accepted. over is accepted by default, and fails with text under the setting.
+		// fits is a request that is always accepted. over is accepted by default, but fails with the error text once the setting is
+		// applied.
 		fits, over, text string
 	}{
 		{"proto-max-bulk-len", []string{"proto-max-bulk-len", "1mb"},
@@ -75,7 +76,7 @@ func TestRequestLimits(t *testing.T) {
 		{"proto-inline-max-size", []string{"proto-inline-max-size", "1024"},
 			"echo " + strings.Repeat("x", 1000) + "\r\n", "echo " + strings.Repeat("x", 1030) + "\r\n", "too big inline request"},
 	}
-	for _, tt := range tests { // not parallel: they share the settings
+	for _, tt := range tests { // not parallel: the cases share the settings
 		before := dialWire(t, v.r)
 		reply, closed := exchange(t, v.r.Addr(), tt.over)
 		if closed || strings.HasPrefix(reply, "-") {
@@ -407,7 +408,7 @@ func TestOperatorsReserve(t *testing.T) {
 	full[0].wantReply("$1\r\n1\r\n", "GET", "a")
 }
 
-// TestDescriptorsCapMaxClients also checks that the node warns only once.
+// TestDescriptorsCapMaxClients checks that the file descriptor limit caps maxclients, and that the node warns only once.
 func TestDescriptorsCapMaxClients(t *testing.T) {
 	t.Parallel()
 	log := new(logRecorder)
@@ -453,7 +454,7 @@ func TestNodeMemoryLimit(t *testing.T) {
 	v := newLive(t, 2, Config{Logger: slog.New(log), Loops: 2}, "node-memory-limit", "16mb")
 	small := dialWire(t, v.r)
 	setBig(t, small, "big", 100_000)
-	for range 4 { // each is far below its own limit
+	for range 4 { // each client stays far below the per-client limit
 		dialWire(t, v.r).send(strings.Repeat("get big\r\n", 200))
 	}
 	resptest.WaitFor(t, "a client is closed for memory", func() bool { return log.count("node-memory-limit") > 0 })

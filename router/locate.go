@@ -19,11 +19,11 @@ var errWholeDatabase = errors.New("CROSSSLOT This command needs the whole databa
 // locator finds the slots of a loop's requests, and records those that span slots.
 type locator struct {
 	l *loop
-	// nextRuled is the earliest time, by slot, to record the use of a rule again.
+	// nextRuled holds, for each slot, the earliest time at which to record the use of a co-location rule again.
 	nextRuled map[int]int64
 }
 
-// ruledInterval limits the cost of recording that rules are in use.
+// ruledInterval rate-limits the recording of co-location rule usage.
 const ruledInterval = int64(10 * time.Millisecond)
 
 // checksRuled reports whether a single-slot request is due to be passed to recordRuled.
@@ -38,7 +38,7 @@ func (lc *locator) checksRuled(slot int) bool {
 	return true
 }
 
-// recordRuled records a use in one slot if it would span slots without the rules, so that deleting them is refused.
+// recordRuled records keys that share a slot only because of co-location rules, so that attempts to delete those rules are refused.
 func (lc *locator) recordRuled(use affinity.Use) {
 	splits := use.Kind == topology.AffinityBatch && lc.l.table.Limits.SplitTransactions
 	if use.Kind = topology.AffinityRuled; !splits && use.Slot(nil) == everySlot {
@@ -73,7 +73,8 @@ func (lc *locator) admit(r *affinity.Request) (int, error) {
 	return slot, lc.span(affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys(make([]affinity.Key, 0, 16))}, cmp.Or(refusal, errCrossSlot))
 }
 
-// admitRuled calls recordRuled for a request. Scripts under a database rule are not sampled, so they may use any key.
+// admitRuled records whether a request depends on co-location rules. Scripts under a database rule are not sampled, so they are
+// assumed to use any key.
 func (lc *locator) admitRuled(r *affinity.Request, slot int) {
 	switch _, whole := lc.l.table.Placement.DatabaseSlot(r.DB); {
 	case whole && r.Cmd.RunsScript():
@@ -83,7 +84,8 @@ func (lc *locator) admitRuled(r *affinity.Request, slot int) {
 	}
 }
 
-// span records a use of several slots. Unless one group owns all slots, it returns the refusal with a remedy.
+// span records a cross-slot use of keys. It returns nil if one group owns all slots, and otherwise the refusal with a suggested
+// fix.
 func (lc *locator) span(use affinity.Use, refusal error) error {
 	recorder := lc.l.r.affinities
 	if recorder.Observe(use); lc.l.table.OneGroup {
@@ -123,7 +125,8 @@ func (r *Router) collectAffinities(ctx context.Context, query string) affinity.R
 	return all
 }
 
-// localAffinities returns this node's part of Affinities. Older nodes do not ask for the unchecked scripts.
+// localAffinities returns this node's part of Affinities. It includes the scripts that were never checked only on request, since
+// older nodes do not expect them.
 func (r *Router) localAffinities(unchecked bool) affinity.Record {
 	if unchecked {
 		return r.affinities.Unchecked().Merge(r.affinities.Unsaved())

@@ -30,7 +30,7 @@ type loop struct {
 	table *routing.Table
 	// lease is the lease's expiry time, on the same clock as now.
 	lease int64
-	// servers is parallel to table.Targets. byTarget carries servers over to the next table.
+	// servers is parallel to table.Targets. byTarget indexes the same servers, so that they can be reused for the next table.
 	servers  []*server
 	byTarget map[routing.Target]*server
 	// serverStats holds the metrics by server address. They outlive the connections.
@@ -75,7 +75,7 @@ type loop struct {
 	// slowerThan is the slow log threshold in nanoseconds.
 	slowerThan int64
 
-	// Each feature owns its state, and uses the core through operations.go.
+	// Per-feature state. Features use sessions and backends only through operations.go.
 	locator  locator
 	blocker  blocker
 	pubsub   pubsub
@@ -92,7 +92,7 @@ type loop struct {
 	// Scratch space, valid during one dispatch. current is the request being dispatched.
 	current, frame []byte
 	keys           []int
-	// inputOwner is the session whose input buffer holds only that request, see backend.writeWhole.
+	// inputOwner is the session whose input buffer holds nothing but the current request, see backend.writeWhole.
 	inputOwner *session
 }
 
@@ -155,7 +155,7 @@ func (l *loop) EndRound() {
 	l.flush()
 	l.watchGate.check()
 	l.pool.DropRetired()
-	l.current = nil // it would keep a huge buffer alive
+	l.current = nil // do not keep a huge buffer alive
 	if cap(l.frame) > buffer.MaxPooled {
 		l.frame = nil
 	}
@@ -171,8 +171,8 @@ func (l *loop) EndRound() {
 	}
 }
 
-// flush ends a round with one write per connection. It resumes sessions, then sends requests, so that servers start
-// early, then replies. The lists may grow meanwhile, and additions belong to this round.
+// flush ends a round with one write per connection. It resumes sessions, sends requests, and only then sends replies, so that
+// servers start early. Connections that become dirty meanwhile are flushed too.
 func (l *loop) flush() {
 	for len(l.resumable)+len(l.dirtyBackends)+len(l.dirtySessions) > 0 {
 		for i := 0; i < len(l.resumable); i++ {
@@ -249,7 +249,7 @@ func (l *loop) adopt(t *routing.Table) {
 		}
 	}
 	l.pool.LimitFree(t.Limits.NodeMemory / 8 / int64(max(len(l.r.loops), 1)))
-	l.poll.SetLowLatency(len(t.Mixed) > 0) // a migration keeps other goroutines busy
+	l.poll.SetLowLatency(len(t.Mixed) > 0) // during a migration, busy goroutines could delay the loop
 	l.slowerThan = t.Limits.SlowerThan
 	if first && l.index == 0 {
 		l.unsettleFormer()
@@ -375,5 +375,5 @@ func (l *loop) returnScanner(s *resp.Scanner) {
 	}
 }
 
-// measuredRounds is the sampling interval for round durations. It is prime, so that alternating kinds are all sampled.
+// measuredRounds is the sampling interval for round durations. It is prime, to avoid aliasing with periodic patterns of rounds.
 const measuredRounds = 7

@@ -65,7 +65,7 @@ func (r *Router) snapshot(ctx context.Context) (*stats.Snapshot, error) {
 		}
 		for _, s := range l.sessions {
 			v.Clients[s.state()]++
-			if s.blocked != nil && s.blocked.waiting { // not during its first attempt
+			if s.blocked != nil && s.blocked.waiting { // a client's first attempt does not count as blocked
 				v.Blocked++
 			}
 		}

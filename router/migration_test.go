@@ -76,7 +76,8 @@ func TestL3TimedOutRequestsAreInFlight(t *testing.T) {
 	m.wantNoLateWrite(key)
 }
 
-// TestL3RestartedServerRunsNothingOld checks that a new run ID settles the requests sent to the previous process.
+// TestL3RestartedServerRunsNothingOld checks that once a server has a new run ID, requests sent to its previous process stop
+// counting as in flight.
 func TestL3RestartedServerRunsNothingOld(t *testing.T) {
 	t.Parallel()
 	m := newMover(t, Config{})
@@ -206,7 +207,7 @@ func TestL4NewConnectionsNeedTheLease(t *testing.T) {
 	server := resptest.StartRedis(t)
 	r := newRouter(t, Config{Clock: now.Load, LeaseUntil: until.Load},
 		newState(t, server.Addr))
-	waitInflight(t, r, 0) // wait for the startup reaper
+	waitInflight(t, r, 0) // wait for the startup cleanup of old connections
 	server.Pause(t)       // the dial succeeds, but the handshake stalls
 	w := dialWire(t, r)
 	w.send("SET k 1\r\n")

@@ -12,8 +12,9 @@ import (
 // A module sample checks up to maxModuleArgs arguments of up to maxModuleArg bytes.
 const maxModuleArgs, maxModuleArg = 16, 512
 
-// sampleModule detects a learned command that uses keys which it does not declare: arguments that name a key of the same
-// type as its first key. It is called after the command was sent on b, so the keys that the command creates count.
+// sampleModule detects undeclared keys in a command that was learned from a server. An argument counts as a key if it names one of
+// the same type as the command's first key. The check is sent on b after the command, so it also sees keys that the command
+// creates.
 func (sa *scriptSampler) sampleModule(b *backend, r *affinity.Request) {
 	l := sa.l
 	if _, whole := l.table.Placement.DatabaseSlot(r.DB); whole || !l.table.Limits.SampleScripts || len(r.Keys) == 0 || len(r.Args) == 1+len(r.Keys) || r.DB != b.key.db() {

@@ -37,7 +37,7 @@ func TestModuleWithUndeclaredKeys(t *testing.T) {
 				t.Errorf("%s: %q", line, got)
 			}
 		}
-		w.wantPart("1", "GET fine") // follows the sample
+		w.wantPart("1", "GET fine") // runs after the sampler's requests
 		if got := suggested(t, one); !strings.Contains(got, c.want) {
 			t.Errorf("%s: suggested %s, want %s", c.lines, got, c.want)
 		}

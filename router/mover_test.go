@@ -29,7 +29,7 @@ func newMover(tb testing.TB, cfg Config, settings ...string) *mover {
 	tb.Helper()
 	servers := []*resptest.Server{resptest.StartRedis(tb), resptest.StartRedis(tb)}
 	m := startMover(tb, cfg, withSettings(tb, newState(tb, servers[0].Addr, servers[1].Addr), settings...), servers)
-	waitInflight(tb, m.r, 0) // wait for the startup reaper
+	waitInflight(tb, m.r, 0) // wait for the startup cleanup of old connections
 	return m
 }
 

@@ -15,8 +15,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// mutant makes a router violate one rule. The rule function corrupts the loop's state at the start of each round, from the
-// LeaseUntil hook. The zero mutant changes nothing.
+// mutant makes a router violate one safety rule. Its rule function runs in the LeaseUntil hook, and corrupts the loop's state at
+// the start of each round. The zero mutant changes nothing.
 type mutant struct {
 	rule func(l *loop)
 	r    atomic.Pointer[Router]
@@ -293,8 +293,8 @@ func missWrites(l *loop) {
 	}
 }
 
-// newCached returns clients of a router that has cached the value "old" for k, and of its server. The router does not read
-// invalidations, which simulates their delay.
+// newCached returns a client of a router that has cached the value "old" for key k, and a direct client of the server. The router
+// does not read invalidations, which simulates their delay.
 func newCached(t *testing.T, x *mutant, clock func() int64) (w, server *wire) {
 	t.Helper()
 	addr := resptest.StartRedis(t).Addr

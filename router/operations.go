@@ -18,7 +18,8 @@ import (
 // A handler returns taken = false after a wait operation has paused the session. It must have sent nothing by then,
 // because the same request is dispatched again.
 
-// masterOf returns the master of a slot, or any master for noSlot. If srv is nil, the handler returns taken.
+// masterOf returns the master of a slot, or any master for noSlot. If srv is nil, the caller must stop and return taken as its
+// result.
 func (s *session) masterOf(cmd *command.Command, slot int) (srv *server, taken bool) {
 	l := s.l
 	if slot == noSlot {
@@ -37,7 +38,7 @@ func (s *session) masterOf(cmd *command.Command, slot int) (srv *server, taken b
 	return nil, true
 }
 
-// awaitSlot reports whether a slot is not paused. Otherwise the handler returns replied.
+// awaitSlot reports in free whether a slot is available. If it is paused, the caller must stop and return replied as its result.
 func (s *session) awaitSlot(cmd *command.Command, slot int) (free, replied bool) {
 	if slot == everySlot {
 		for slot = range s.l.pauses.holds { // pick any paused slot
@@ -80,7 +81,7 @@ func (s *session) awaitReplies() (taken bool) {
 	return false
 }
 
-// awaitStep pauses the session for a preparatory step of its next request, until resume is called on the loop.
+// awaitStep pauses the session while a preparatory step for its next request runs. Call resume on the loop when the step is done.
 func (s *session) awaitStep(step string) (resume func()) {
 	s.pause |= pauseBackground
 	return func() {
@@ -92,7 +93,7 @@ func (s *session) awaitStep(step string) (resume func()) {
 // hasDone reports whether the current request has already waited for a step.
 func (s *session) hasDone(step string) bool { return slices.Contains(s.stepsDone, step) }
 
-// connection returns the connection to a server on the session's path.
+// connection returns the connection to srv that the session's current connPath selects.
 func (s *session) connection(srv *server, cmd *command.Command) (*backend, error) {
 	durable := false
 	if isWrite(cmd) {
@@ -226,14 +227,14 @@ func (b *backend) request(frame []byte, done func(reply []byte)) *request {
 // sendInternal sends an internal command and ignores its reply.
 func (b *backend) sendInternal(frame string) {
 	if len(frame) >= largeRequest && b.largeFor == 0 {
-		return // the server might close the connection
+		return // too large for a shared connection, which the server might close
 	}
 	b.request([]byte(frame), func([]byte) {}).setup = true
 }
 
-// rewrite changes a client's command and its reply.
+// rewrite describes how to modify a client's command before it is sent, and how to convert the server's reply back.
 type rewrite struct {
-	// load precedes the command, and frame replaces it. Both may be nil.
+	// load is sent before the command, and frame is sent instead of it. Either may be nil.
 	load, frame []byte
 	// finish converts the server's reply to the client's.
 	finish func(reply []byte) []byte
@@ -252,7 +253,7 @@ func (w *rewrite) prepare(b *backend, original []byte) []byte {
 
 const pingFrame = "*1\r\n$4\r\nPING\r\n"
 
-// expectReply queues a request whose command is part of the next send.
+// expectReply registers a request as awaiting a reply. The caller includes its command in the next send.
 func (b *backend) expectReply(q *request) { b.fifo.push(q) }
 
 // beginCommand queues a command that the caller completes with appendArg. size bounds the encoded arguments.
@@ -316,8 +317,8 @@ func (s *session) inTurn(b []byte) {
 	s.shelve(q)
 }
 
-// push sends a message after all replies that have already arrived, including those that wait for their turn.
-// Otherwise a client could cache a stale value after its invalidation (COMMANDS I2).
+// push sends a push message after all replies that have already arrived, including those queued behind earlier requests. Otherwise
+// a client could cache a stale value after its invalidation (COMMANDS I2).
 func (s *session) push(message []byte) {
 	var last *request
 	for q := s.head; q != nil; q = q.next {

@@ -16,11 +16,12 @@ type connPath struct {
 	durable bool
 	// large selects the session's connection for large requests.
 	large bool
-	// exclusive is for a request that uses a dedicated connection or takes several steps. Nothing else is in flight with it.
+	// exclusive is set for a request that uses a dedicated connection or takes several steps. The session has no other request in
+	// flight meanwhile.
 	exclusive bool
 }
 
-// pathOf returns the path that a command needs.
+// pathOf returns the kind of connection that a command needs.
 func (s *session) pathOf(cmd *command.Command) connPath {
 	p := connPath{key: s.poolKey(), large: s.isLarge()}
 	switch cmd.Policy {
@@ -34,7 +35,8 @@ func (s *session) pathOf(cmd *command.Command) connPath {
 	return p
 }
 
-// enterPath reports whether the session's next request may use a path now. If not, the session pauses.
+// enterPath reports whether the session's next request may use the connections that p selects. If not, the session pauses until its
+// earlier requests complete.
 func (s *session) enterPath(p connPath) bool {
 	if s.pending > 0 && (p != s.path || p.exclusive) {
 		return s.awaitReplies()
@@ -43,7 +45,8 @@ func (s *session) enterPath(p connPath) bool {
 	return true
 }
 
-// enterExclusive is like enterPath for a request whose need for an exclusive path is not implied by its command.
+// enterExclusive reports whether the next request can run with none of the session's other requests in flight, and pauses the
+// session if not. It is for cases that pathOf cannot infer from the command.
 func (s *session) enterExclusive() bool {
 	return s.enterPath(connPath{key: s.poolKey(), large: s.isLarge(), exclusive: true})
 }

@@ -105,7 +105,7 @@ func (s *session) checkOutput() {
 		s.l.warn("client closed: output buffer limit reached", "client", s.addr, "bytes", waiting)
 		s.discard()
 	case waiting > fairShare && s.l.memory.free() < -s.l.memory.overdraft() && int64(waiting) > s.l.memory.overdraft():
-		s.l.memory.logEviction(s, waiting) // too urgent to wait for check
+		s.l.memory.logEviction(s, waiting) // cannot wait for the next budget check
 		s.discard()
 	case waiting > outputHighWater && s.pause&pauseOutput == 0:
 		s.pause |= pauseOutput

@@ -30,7 +30,7 @@ func newPromoter(tb testing.TB, cfg Config, settings ...string) *promoter {
 	s = apply(tb, s, topology.ServerAttach{Group: 1, Server: topology.Server{Addr: n.replica.Addr, Version: "7.0.15"}})
 	cfg.Acked = n.acked.Store
 	n.r, n.state = newRouter(tb, cfg, s), s
-	waitInflight(tb, n.r, 0) // wait for the startup reaper
+	waitInflight(tb, n.r, 0) // wait for the startup cleanup of old connections
 	return n
 }
 

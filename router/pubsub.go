@@ -125,7 +125,7 @@ func (ps *pubsub) subscribe(s *session, cmd *command.Command, args [][]byte) (ta
 	for _, name := range args[1:] {
 		p.subs = append(p.subs, subscription{kindOf(cmd.Name), string(name)})
 	}
-	for _, sub := range p.subs { // first, so that a listener that opens meanwhile includes them
+	for _, sub := range p.subs { // register first, so that a listener opened meanwhile subscribes too
 		ps.register(sub)
 	}
 	p.q = s.suspend(cmd, requestBackground)
@@ -264,7 +264,7 @@ func (ps *pubsub) dropUnused(sub subscription) {
 	ps.unused = append(ps.unused, sub)
 }
 
-// flushUnused unsubscribes the listeners from what dropUnused has collected.
+// flushUnused unsubscribes the listeners from the subscriptions that dropUnused has removed.
 func (ps *pubsub) flushUnused() {
 	if len(ps.unused) == 0 {
 		return
@@ -302,7 +302,7 @@ func (ps *pubsub) leave(s *session, sub subscription) {
 }
 
 func (ps *pubsub) leaveAll(s *session) {
-	if !s.subs.active() { // a new session is reset on the acceptor, which must not touch the loop
+	if !s.subs.active() { // new sessions are reset on the accepting goroutine, which must not touch the loop
 		return
 	}
 	for sub := range s.subs.set {

@@ -15,7 +15,8 @@ const (
 	expired      = "expired"
 )
 
-// isAuthoritative reports whether to forward a server's message. Each group and key has one source at a time.
+// isAuthoritative reports whether to forward a server's message. At any time, only one server's messages are forwarded for a given
+// group or key.
 func (ps *pubsub) isAuthoritative(b *backend, channel, text []byte) bool {
 	kind, name, isEvent := bytes.Cut(channel, []byte("__:"))
 	isEvent = isEvent && (bytes.HasPrefix(kind, []byte(eventPrefix)) || bytes.HasPrefix(kind, []byte(subkeyPrefix)))
@@ -63,7 +64,8 @@ func eventDatabase(kind []byte) int {
 	return min(max(db, 0), maxDatabases-1)
 }
 
-// ownsEvent reports whether a group's event for a key is forwarded. A migration's copies and deletions are not (COMMANDS E2).
+// ownsEvent reports whether to forward a group's keyspace event for a key. Events caused by a migration's copies and deletions are
+// dropped (COMMANDS E2).
 func (ps *pubsub) ownsEvent(group, db int, key []byte, isExpiry bool) bool {
 	slot := ps.l.table.Placement.Slot(db, key)
 	// other is the route that may hold another copy of the key.
@@ -89,8 +91,8 @@ func (ps *pubsub) ownsEvent(group, db int, key []byte, isExpiry bool) bool {
 	return owns
 }
 
-// expireAt forces a group to expire its copy of a key, which it might otherwise do long after the cutover. Until that group's event
-// has arrived, only the announcer's is forwarded (COMMANDS E4).
+// expireAt forces a group to expire its copy of a migrating key, which it might otherwise do long after the cutover. Until that
+// group's event arrives, the key's expiry is forwarded only from the group given as announcer (COMMANDS E4).
 func (ps *pubsub) expireAt(r *routing.Route, key waitKey, announcer int) {
 	srv := ps.l.servers[r.Master]
 	b, err := srv.ready(poolKey(key.db))

@@ -16,7 +16,8 @@ import (
 // A listener is a loop's pub/sub connection to a master. It has all subscriptions of the loop's clients, and forwards
 // messages to them, except those on the cluster's reserved channels.
 
-// listenerName is the client name of listeners. They write nothing, so it is not a fence.Owner and survives fencing.
+// listenerName returns the client name of pub/sub connections. They never write, so the name is not a fence.Owner and fencing does
+// not kill them.
 func (r *Router) listenerName() string { return "listener:" + r.cfg.NodeID + "@" + r.token }
 
 // deliver handles a message from a listener.
@@ -197,7 +198,7 @@ func (ps *pubsub) mayComeFrom(sub subscription, group int) bool {
 	return r == nil || r.Group == group
 }
 
-// ownerChannel carries the markers after which another server is authoritative, see handover and cutOver.
+// ownerChannel carries marker messages that tell a loop when to switch to another server's messages. See handover and cutOver.
 const ownerChannel = fence.OwnerChannel
 
 // onMarker handles a message on ownerChannel.
@@ -274,7 +275,7 @@ func (ps *pubsub) startHandover(group int, next routing.Switchover) {
 	}
 }
 
-// settledEpoch lowers epoch to before the oldest unfinished handover.
+// settledEpoch caps epoch just below that of the oldest unfinished handover.
 func (ps *pubsub) settledEpoch(epoch uint64) uint64 {
 	for _, h := range ps.handovers {
 		if !h.done() && ps.l.now < h.until {
@@ -284,7 +285,7 @@ func (ps *pubsub) settledEpoch(epoch uint64) uint64 {
 	return epoch
 }
 
-// evictRecipients closes the subscribers that miss the message which starts with head.
+// evictRecipients closes the subscribers of a message that had to be discarded. head holds the message's first bytes.
 func (ps *pubsub) evictRecipients(head []byte) {
 	_, head, _ = bytes.Cut(head, []byte("\n"))
 	kind, head := resp.CutBulk(head)

@@ -154,7 +154,7 @@ func TestOnlyAffectedSubscribersAreClosed(t *testing.T) {
 	stays.wantNext("*3\r\n" + bulk("message") + bulk(two) + bulk("y"))
 }
 
-// TestSwitchoverLosesNoMessage also checks that no message is duplicated and no client is closed (COMMANDS P4).
+// TestSwitchoverLosesNoMessage checks that a switchover neither loses nor duplicates messages, and closes no client (COMMANDS P4).
 func TestSwitchoverLosesNoMessage(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2})
@@ -232,7 +232,7 @@ func TestEventsComeFromTheOwner(t *testing.T) {
 	change(1, event)
 }
 
-// TestSlowSubscriberIsClosed also checks that other subscribers get every message (COMMANDS P5).
+// TestSlowSubscriberIsClosed checks that a slow subscriber is closed while the others get every message (COMMANDS P5).
 func TestSlowSubscriberIsClosed(t *testing.T) {
 	t.Parallel()
 	r := newLive(t, 1, Config{}, "pubsub-output-limit", "1mb").r
@@ -249,7 +249,7 @@ func TestSlowSubscriberIsClosed(t *testing.T) {
 	waitClients(t, r, 2)
 }
 
-// TestPubSubCountsAllNodes also covers a dead master (COMMANDS P7).
+// TestPubSubCountsAllNodes checks that PUBSUB counts the subscribers of all nodes, even with a master down (COMMANDS P7).
 func TestPubSubCountsAllNodes(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{Loops: 2})
@@ -272,7 +272,8 @@ func TestPubSubCountsAllNodes(t *testing.T) {
 	w.wantReply(":1\r\n", "PUBSUB", "NUMPAT")
 }
 
-// TestPublishToFailedMasterReturnsZero also checks that writes and transactions get an error (COMMANDS P8).
+// TestPublishToFailedMasterReturnsZero checks that PUBLISH to a failed master returns 0, while writes and transactions get an error
+// (COMMANDS P8).
 func TestPublishToFailedMasterReturnsZero(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{})

@@ -58,7 +58,7 @@ func newGroup(tb testing.TB, cfg Config, readFrom string, members ...member) *li
 	return v
 }
 
-// startNamed starts redis-servers whose keys who and {who}2 hold their names.
+// startNamed starts redis-servers that each store their own name in the keys "who" and "{who}2".
 func startNamed(tb testing.TB, names ...string) []*resptest.Server {
 	tb.Helper()
 	var servers []*resptest.Server

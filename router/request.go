@@ -34,7 +34,7 @@ type request struct {
 	next *request
 	// sess is the client's session. It is nil for a part, and after the client has disconnected.
 	sess *session
-	// then, if non-nil, receives the reply instead of the session.
+	// then is an optional callback that receives the reply instead of the session.
 	then func(l *loop, q *request, reply []byte)
 	// parent is the split request that this is a part of, or nil. part is its index there.
 	parent *request
@@ -43,7 +43,7 @@ type request struct {
 	join *join
 	// reply holds the reply in a pool buffer until it can be sent.
 	reply []byte
-	// size is its contribution to session.sent. kept is the memory that a blocked or background command holds.
+	// size is the request's contribution to session.sent. kept is the memory that a blocked or background command holds.
 	size, kept int
 	// start is when the request was dispatched, in the loop's time.
 	start int64
@@ -59,10 +59,10 @@ type request struct {
 	large bool
 	// unconfirmed selects the reply if too few replicas acknowledge the request.
 	unconfirmed unconfirmedReply
-	// readonly is set if the request is harmless however late it runs. isWait marks the internal requests that follow a batch of
-	// durable writes.
+	// readonly is set if the request changes no data, so a late execution is harmless. isWait marks the internal requests that
+	// follow a batch of durable writes.
 	readonly, isWait bool
-	// transaction marks MULTI, EXEC and the commands between. also counts the additional writes that the reply
+	// transaction marks MULTI, EXEC and the commands between them. The field also is the number of additional writes that the reply
 	// acknowledges.
 	transaction bool
 	// counted is set if the request is included in hotkeys.WriteCounts.
@@ -231,7 +231,7 @@ func (f *fifo) grow() {
 	f.ring, f.head = bigger, 0
 }
 
-// queueScanner parses requests that have already passed the limits.
+// queueScanner returns a scanner for queued requests, which have already been checked against the size limits.
 func queueScanner() resp.Scanner {
 	return resp.Scanner{Limits: resp.Limits{MaxBulk: math.MaxInt, MaxInline: 1 << 20, MaxArgs: math.MaxInt}}
 }

@@ -32,7 +32,7 @@ func (v *live) record(server *resptest.Server) {
 	v.use(apply(v.tb, v.state, topology.ServerUpdate{Group: 1, Server: topology.Server{Addr: server.Addr, Version: "7.0.15", RunID: runID}}))
 }
 
-// restartAndWait restarts the server, waits until a connection to it is awaiting the table, and sends a request.
+// restartAndWait restarts the server, waits until a new connection is held back by the unknown run ID, and sends a request.
 func restartAndWait(tb testing.TB, v *live, server *resptest.Server, w *wire, request string) {
 	tb.Helper()
 	server.Kill()

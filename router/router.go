@@ -96,8 +96,8 @@ type Config struct {
 	// LeaseUntil returns the lease's expiry time on Clock (SAFETY L1). It is called in every round and must not block. If it is
 	// nil, the lease never expires.
 	LeaseUntil func() int64
-	// Acked is called when all loops use the table of epoch or a newer one, and have no request in flight for the slots
-	// that it pauses (SAFETY L3). It must not block, and may be nil.
+	// Acked is called when all loops have adopted the given epoch or a newer one, and have no request in flight for the slots
+	// paused in that epoch (SAFETY L3). It must not block, and may be nil.
 	Acked func(epoch uint64)
 	// State, if non-nil, returns the node's latest topology, which may not have reached SetState yet.
 	State func() *topology.State
@@ -152,8 +152,8 @@ type Router struct {
 	// affinities records which keys of different slots are used together.
 	affinities *affinity.Recorder
 	watchGrace time.Duration
-	// files is the number of file descriptors available for clients. warnedOf is the last maxclients value reported as exceeding
-	// it.
+	// files is the number of file descriptors available for clients. warnedOf is the last maxclients value that triggered a warning
+	// about too few descriptors.
 	files, warnedOf int
 	// rejected counts the refused connections.
 	rejected atomic.Int64
@@ -193,7 +193,7 @@ type Router struct {
 	// handshakes is the context of TLS handshakes. It is canceled when the listeners close.
 	handshakes       context.Context
 	cancelHandshakes context.CancelFunc
-	// accepting counts the acceptors and handshakes, which stop first.
+	// accepting tracks the goroutines that accept clients or run TLS handshakes. They are stopped first.
 	accepting sync.WaitGroup
 	// running counts the loops' goroutines, which stop last.
 	running      sync.WaitGroup

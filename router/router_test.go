@@ -123,7 +123,7 @@ func newCluster(tb testing.TB, n int, cfg Config, settings ...string) (*Router, 
 		addrs = append(addrs, s.Addr)
 	}
 	r := newRouter(tb, cfg, withSettings(tb, newState(tb, addrs...), settings...))
-	waitInflight(tb, r, 0) // wait for the startup reaper
+	waitInflight(tb, r, 0) // wait for the startup cleanup of old connections
 	return r, servers
 }
 

@@ -14,7 +14,7 @@ import (
 	"codis/router/resp"
 )
 
-// laterCount is the minimum COUNT for a partial round or a repeated call.
+// laterCount is the minimum COUNT when rescanning migrated slots, or when repeating a SCAN whose cursor did not advance.
 const laterCount = 1000
 
 const (
@@ -101,7 +101,7 @@ func (p *page) request(cursor uint64) []byte {
 	return resp.AppendCommand(nil, append([][]byte{[]byte("SCAN"), []byte(strconv.FormatUint(cursor, 10))}, options...)...)
 }
 
-// send sends SCAN to the group's master. It is repeated until the truncated cursor has advanced.
+// send sends SCAN to the group's master. The SCAN is repeated until the cursor, truncated to fit the client's cursor, has advanced.
 func (p *page) send(cursor uint64) {
 	s, l, frame := p.s, p.s.l, p.request(cursor)
 	master := slices.IndexFunc(l.table.Targets, func(at routing.Target) bool { return at.Group == p.walk.Group })
@@ -172,7 +172,7 @@ func (p *page) add(t *routing.Table, reply []byte) (next uint64, failure []byte)
 	return next, nil
 }
 
-// reply returns the client's reply, with a cursor that continues at the server's next one.
+// reply builds the client's reply, with a cursor that encodes the server's next cursor.
 func (p *page) reply(t *routing.Table, next uint64) []byte {
 	w := p.walk
 	if w.Position = next; next == 0 {
@@ -204,8 +204,8 @@ func (s *session) scanKey(cmd *command.Command, args [][]byte, slot int, srv *se
 	return q
 }
 
-// readKeyspace handles the commands of keyscan.Reader. They leave a quarter of the memory budget to other clients, because
-// they can't be evicted.
+// readKeyspace handles the commands of keyscan.Reader, such as KEYS. Their memory cannot be evicted, so they must leave a quarter
+// of the budget to other clients.
 func (s *session) readKeyspace(cmd *command.Command, args [][]byte) {
 	r, db := s.l.r, s.db
 	reader := keyscan.Reader{

@@ -18,7 +18,7 @@ import (
 //
 // The first command recreates a deleted user without permissions, so the script fails instead of running unrestricted.
 
-// scriptGuard makes a loop's scripts obey the caller's ACL, the settings and script-keys deny.
+// scriptGuard restricts a loop's scripts according to the caller's ACL and the cluster settings, including script-keys deny.
 type scriptGuard struct {
 	l *loop
 	// password is shared by all script users, and hash is the ACL rule that sets it.
@@ -70,8 +70,8 @@ func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server
 	return true
 }
 
-// prepare performs the steps that must precede a script call, and returns the commands that switch to the script's user, if any.
-// cmd is the call or EXEC. If ready is false, the handler returns taken.
+// prepare performs the steps that must precede a script call, and returns the commands that switch to the script's ACL user, if
+// any. cmd is the call or EXEC. If ready is false, the caller must stop and return taken as its result.
 func (g *scriptGuard) prepare(s *session, b *backend, cmd *command.Command, r *affinity.Request) (login [][]byte, ready, taken bool) {
 	l, limits := g.l, &g.l.table.Limits
 	if r.Cmd.Flags.Has(command.FlagScript) && !l.scripts.find(s, b, r.Args[1]) {
@@ -106,7 +106,8 @@ func (g *scriptGuard) prepare(s *session, b *backend, cmd *command.Command, r *a
 	return [][]byte{resp.AppendCommandStrings(nil, set...), resp.AppendCommandStrings(nil, "AUTH", user.name, g.password)}, true, false
 }
 
-// slotRules returns the key rules for script-keys deny: the caller's keys that share a hash tag or a rule with a declared key.
+// slotRules returns the ACL key rules for script-keys deny. They allow the keys that the caller may access and that share a hash
+// tag or co-location rule with a declared key.
 func slotRules(caller *acl.User, p *topology.Placement, r *affinity.Request) []string {
 	if _, whole := p.DatabaseSlot(r.DB); whole {
 		return caller.ServerKeyRules()
@@ -137,14 +138,14 @@ func appendLogout(dst []byte, b *backend) []byte {
 	return resp.AppendCommandStrings(dst, "AUTH", cmp.Or(b.srv.User, "default"), b.srv.Password)
 }
 
-// checkLogout drops a connection that is left with a script's user.
+// checkLogout closes a connection that is still authenticated as a script's ACL user.
 func checkLogout(b *backend, reply []byte) {
 	if bytes.HasPrefix(reply, []byte("-WRONGPASS")) {
 		b.l.post(func() { b.abort(errBackendClosed) })
 	}
 }
 
-// explainDenial names the setting in a server's error for a denied key.
+// explainDenial extends a server's key permission error with the name of the setting that caused it.
 func explainDenial(l *loop, q *request, reply []byte) {
 	if reply[0] == '-' && (bytes.Contains(reply, []byte("at least one of the keys")) || bytes.Contains(reply, []byte("permissions to access"))) {
 		reply = fmt.Appendf(nil, "%s (with script-keys deny, a script may access only the slot of its declared keys)\r\n", bytes.TrimSpace(reply))

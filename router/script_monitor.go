@@ -15,10 +15,11 @@ import (
 	"codis/router/resp"
 )
 
-// A function cannot be wrapped, because its library has state. It is observed with MONITOR, for which the server formats
-// every argument of every command. So only calls that are expected to be quick are sampled.
+// Unlike a script, a Redis function cannot be wrapped in a probe, because its library has state. It is observed with MONITOR
+// instead, which makes the server format every argument of every command. Only calls that are expected to be quick are therefore
+// sampled.
 const (
-	// monitorDelay limits how long a call waits for MONITOR to start, and monitorTimeout how long that runs.
+	// monitorDelay limits how long a call waits for MONITOR to start. monitorTimeout limits how long MONITOR runs.
 	monitorDelay   = 250 * time.Millisecond
 	monitorTimeout = 2 * time.Second
 	// monitorGrace is how long a heavy call waits for other monitors before it aborts them.
@@ -42,7 +43,7 @@ type functionMonitors struct {
 	active atomic.Int32
 
 	mu sync.Mutex
-	// cancels maps a channel that is closed when a monitor has stopped to the function that aborts the monitor.
+	// cancels holds each monitor's abort function, keyed by a channel that is closed when the monitor has stopped.
 	cancels map[chan struct{}]context.CancelFunc
 }
 
@@ -77,8 +78,8 @@ func (m *functionMonitors) wait() {
 	}
 }
 
-// clearOfMonitors reports whether a call may be sent now. One that may be heavy first waits for the node's monitors to
-// stop, because they would slow it down like the function that they sample.
+// clearOfMonitors reports whether a script call may be sent now. A potentially expensive call first waits for the node's MONITOR
+// connections to close, because MONITOR would slow it down.
 func (sa *scriptSampler) clearOfMonitors(s *session, r *affinity.Request, schedule *sampleSchedule) bool {
 	l := sa.l
 	if l.r.functionMonitors.active.Load() == 0 {
@@ -204,7 +205,7 @@ func (r *Router) monitorFunction(ctx context.Context, at routing.Target, name st
 	return nil
 }
 
-// isLoopFree reports whether an entry of FUNCTION LIST WITHCODE has a function, and no loop in its code.
+// isLoopFree reports whether a library from FUNCTION LIST WITHCODE defines the given function and contains no loop.
 func isLoopFree(library resp.Reply, function string) bool {
 	const functionsAt, codeAt = 5, 7
 	return len(library.Array) > codeAt && !luaLoop.Match(library.Array[codeAt].Str) &&

@@ -20,13 +20,13 @@ const (
 	// A loop samples the first calls of each script, and then one per sampleInterval.
 	firstSamples   = 16
 	sampleInterval = int64(time.Second)
-	// A loop's scripts share a budget of one sample per sampleCost, with bursts of sampleBurst.
+	// Sampling is rate-limited per loop to one sample per sampleCost, with bursts of up to sampleBurst.
 	sampleCost        = int64(100 * time.Millisecond)
 	sampleBurst       = 500
 	maxSampledScripts = 4096
 	// maxProbeBytes bounds the copy of a call, which is outside the memory budget.
 	maxProbeBytes = 16 << 20
-	// probeMargin is how much a probe may exceed largeRequest on a shared connection.
+	// probeMargin is how many bytes a probe may exceed largeRequest by and still use a shared connection.
 	probeMargin = 32 << 10
 	// maxCachedProbeBytes bounds the size of a loop's cached probes.
 	maxCachedProbeBytes = 1 << 20
@@ -41,9 +41,9 @@ var (
 type scriptSampler struct {
 	l         *loop
 	schedules map[uint64]*sampleSchedule
-	// paidUntil is when the budget will be full again.
+	// paidUntil is when the sampling rate limiter will be fully refilled.
 	paidUntil int64
-	// probes caches the probes for catalog. probeBytes is their total size.
+	// probes caches the probes that were built from the current command catalog. probeBytes is their total size.
 	probes     map[probeKey]*scripts.Probe
 	probeBytes int
 	catalog    *command.Catalog
@@ -59,7 +59,7 @@ type sampleSchedule struct {
 	next  int64
 	// confined is the result of scripts.IsConfined, once inspected is set.
 	confined, inspected bool
-	// selects means that the text mentions SELECT, the only way out of a database rule.
+	// selects is set if the script mentions SELECT, its only way to reach keys outside a database rule.
 	selects bool
 	// loops is set if the text has a loop.
 	loops bool
@@ -89,8 +89,8 @@ func (sa *scriptSampler) start(s *session, b *backend, r *affinity.Request) (_ *
 	return sa.monitor(s, b.srv, r, schedule)
 }
 
-// scheduleOf returns a call's schedule. The number of arguments often selects a script's branch, and a key that is
-// built from an ID in braces has another slot.
+// scheduleOf returns a call's sampling schedule. Calls are scheduled separately by argument count, which often selects a branch of
+// the script, and by whether an argument has a hash tag, since a key built from it has a different slot.
 func (sa *scriptSampler) scheduleOf(r *affinity.Request, script []byte) *sampleSchedule {
 	id := maphash.Bytes(sampleSeed, script) + uint64(r.DB<<8+min(len(r.Args), 32))
 	if r.Cmd.RunsScript() && slices.ContainsFunc(r.Args[3+len(r.Keys):], looksTagged) {
@@ -139,7 +139,7 @@ func looksTagged(arg []byte) bool {
 func (sa *scriptSampler) affords(schedule *sampleSchedule) bool {
 	burst := int64(sampleBurst)
 	if schedule.taken > 0 {
-		burst /= 2 // the rest is for new scripts
+		burst /= 2 // reserve half of the burst for scripts not yet sampled
 	}
 	return sa.paidUntil <= sa.l.now+burst*sampleCost
 }
@@ -212,7 +212,7 @@ func (sa *scriptSampler) probe(s *session, b *backend, r *affinity.Request, sche
 	if sa.pay(schedule); schedule.compiled != scripts.Compiles && schedule.compiled != scripts.CompilesOnValkey || len(frame) > limit {
 		return sa.skip(r, schedule), true
 	}
-	if schedule.taken > 1 { // cache the script as EVAL would, except on its first call: it may be generated, and SCRIPT LOAD is never evicted
+	if schedule.taken > 1 { // cache the script as EVAL would; skip the first call, since it may be a one-off and loaded scripts are never evicted
 		l.scripts.ensureLoaded(b, []byte(script.Name))
 	}
 	null := s.protocol.AppendAs(nil, resp.AppendNull(nil))

@@ -240,7 +240,7 @@ func BenchmarkSampledScript(b *testing.B) {
 				var plain, sampled []float64
 				for b.Loop() {
 					sampled = append(sampled, timeCall(0))
-					timeCall(math.MaxInt64) // absorbs the sample's cleanup
+					timeCall(math.MaxInt64) // an untimed call absorbs the cleanup after the sample
 					plain = append(plain, timeCall(math.MaxInt64))
 				}
 				median := func(times []float64) float64 { slices.Sort(times); return times[len(times)/2] }

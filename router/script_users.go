@@ -13,12 +13,13 @@ import (
 	"codis/router/resp"
 )
 
-// userLifetime is how long a connection relies on a user before it checks that the server still has it.
+// userLifetime is how long a connection assumes that an ACL user it defined still exists on the server.
 const userLifetime = int64(5 * time.Second)
 
 // scriptUsers holds the ACL users that one connection has defined, by caller name.
 type scriptUsers struct {
-	// number is unique among a loop's open connections to the server. Each has its own users, whose keys change per call.
+	// number is unique among a loop's open connections to the server. Each connection needs its own users, because their key
+	// patterns change with each call.
 	number   int
 	byCaller map[string]scriptUser
 	pending  map[string]*userRefresh
@@ -31,7 +32,7 @@ type scriptUser struct {
 	until      int64
 	// rules is a digest of the definition.
 	rules string
-	// stored is a digest of the server's ACL GETUSER after the definition, or empty if it refuses that command.
+	// stored is a digest of the reply to ACL GETUSER after the user was defined, or empty if the server refuses that command.
 	stored string
 }
 
@@ -79,8 +80,8 @@ func (g *scriptGuard) refresh(b *backend, caller *acl.User, done func()) {
 	}
 }
 
-// definition returns the steps that define a caller's user. Commands have a step each, since the server may lack some.
-// Patterns come last and together, because the server copies the user at each step.
+// definition returns the ACL SETUSER calls that define a caller's user. Each command rule gets its own call, since the server may
+// lack some commands. Patterns go together in the last call, because the server copies the user on every call.
 func (g *scriptGuard) definition(caller *acl.User) [][]string {
 	limits, rules := &g.l.table.Limits, caller.ServerRules()
 	if !limits.Flush {
@@ -131,7 +132,7 @@ func (r *userRefresh) define() {
 	r.read(func() { r.finish(failure) })
 }
 
-// read sets user.stored, and then calls done.
+// read fetches the user's definition from the server, stores its digest in user.stored, and calls done.
 func (r *userRefresh) read(done func()) {
 	r.b.request(resp.AppendCommandStrings(nil, "ACL", "GETUSER", r.user.name), func(reply []byte) {
 		if r.user.stored = ""; !resp.IsError(reply) {

@@ -53,7 +53,8 @@ func TestScriptUserIsDefinedOnlyWhenItDiffers(t *testing.T) {
 	changeState(r, func(s *topology.State) { s.Users = map[string]string{"app": rules} })
 	w := dialWire(t, r)
 	w.wantPart("OK", "AUTH app x")
-	// call runs a permitted and a forbidden script, and returns how many ACL SETUSER they took beyond their own two.
+	// call runs a permitted and a forbidden script, and returns the number of ACL SETUSER calls beyond the one that each script
+	// needs.
 	call := func() (extra int) {
 		servers[0].Do(t, "CONFIG", "RESETSTAT")
 		w.wantReply(okText, "EVAL", relay, "0", "set", "p999:k", "v")

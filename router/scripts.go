@@ -31,7 +31,7 @@ func (sl *scriptLoader) ensureLoaded(b *backend, sha []byte) {
 	}
 }
 
-// loadQueried loads the scripts that SCRIPT EXISTS asks about. A server that has only run their samples lacks them.
+// loadQueried loads the scripts that SCRIPT EXISTS asks about. A server lacks a script that it has only run wrapped in a probe.
 func (sl *scriptLoader) loadQueried(b *backend, cmd *command.Command, args [][]byte) {
 	if cmd.Name == "script|exists" {
 		for _, sha := range args[2:] {
@@ -59,15 +59,15 @@ func (sl *scriptLoader) share(s *session, cmd *command.Command, args [][]byte, f
 		if srv.role != routing.RoleReplica {
 			continue
 		}
-		if b, err := srv.ready(0); err == nil { // otherwise the next connection preloads the scripts
+		if b, err := srv.ready(0); err == nil { // on error, the next connection preloads the scripts
 			b.sendInternal(string(frame))
 		}
 	}
 	return true
 }
 
-// queryNodes queries the other nodes on a goroutine, and passes their replies to use until it returns true. It then posts then to
-// the loop.
+// queryNodes queries the other nodes on a goroutine. It calls use for each reply until use returns true, and finally runs the
+// callback then on the loop.
 func (sl *scriptLoader) queryNodes(use func(reply []byte) (enough bool), then func(), query ...string) {
 	l := sl.l
 	l.r.spawn(func(ctx context.Context) {
@@ -80,8 +80,8 @@ func (sl *scriptLoader) queryNodes(use func(reply []byte) (enough bool), then fu
 	})
 }
 
-// find reports whether a script call may be sent now. An unknown script is first requested from the other nodes,
-// because by the time of a NOSCRIPT, later commands have already run (COMMANDS N1, N2).
+// find reports whether a script call may be sent now. An unknown script is first requested from the other nodes. Retrying after
+// NOSCRIPT would be too late, since the client's later commands would already have run (COMMANDS N1, N2).
 func (sl *scriptLoader) find(s *session, b *backend, sha []byte) (found bool) {
 	l := sl.l
 	if len(sha) != 2*sha1.Size {
@@ -107,7 +107,7 @@ func (sl *scriptLoader) find(s *session, b *backend, sha []byte) (found bool) {
 			resume()
 			return
 		}
-		// The server may still have it from a node that has left.
+		// The server may still have the script, loaded by a node that has since left.
 		b.request(resp.AppendCommandStrings(nil, "SCRIPT", "EXISTS", name), func(reply []byte) {
 			if string(reply) == "*1\r\n:1\r\n" {
 				b.scripts.Add(&l.r.scripts, name)

@@ -32,10 +32,12 @@ type server struct {
 	probing   bool // a PING is in flight
 	// runID is the server's run ID as of the last connection.
 	runID string
-	// stamp and part are scratch space for splitting. part is this server's index, valid while stamp equals splitter.stamp.
+	// stamp and part are scratch space for splitting a command. part is the index of this server's part, valid while stamp equals
+	// splitter.stamp.
 	stamp uint64
 	part  int
-	// role and recordedID are the server's role and run ID in the table. refused is a run ID that the table did not record in time.
+	// role and recordedID are the server's role and run ID in the routing table. refused is the run ID of a restarted process that
+	// the leader did not verify in time.
 	role                routing.Role
 	recordedID, refused string
 	health              Health
@@ -130,8 +132,8 @@ var (
 	errBackendAbandoned = errors.New("the server is being replaced, nothing was sent, try again")
 )
 
-// adoptRoles applies the roles of a new table. Requests to an abandoned master fail immediately and stop counting as
-// in flight, since it discards their effects as a replica. If it remains the master, they count again.
+// adoptRoles applies the roles of a new table. Requests to a master that is being failed over fail immediately and stop counting as
+// in flight, because it discards their effects when it becomes a replica. If the failover is canceled, they count again.
 func (l *loop) adoptRoles(t *routing.Table) {
 	for i, s := range l.servers {
 		was := s.role

@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	// A session may have as many requests in flight as yield windowBytes of replies, clamped to minPipeline and maxPipeline. The
-	// estimate uses a moving average of reply sizes that starts at firstReply. Further requests stay in the input buffer until half
-	// of the window is free.
+	// A session's pipeline window is the number of requests whose replies are expected to total windowBytes, clamped between
+	// minPipeline and maxPipeline. The estimate uses a moving average of reply sizes that starts at firstReply. Further requests
+	// stay in the input buffer until half of the window is free.
 	maxPipeline = 4096
 	minPipeline = 16
 	windowBytes = 16 << 20
@@ -70,7 +70,7 @@ type session struct {
 	id   int64
 	// head and tail delimit the list of pending requests, oldest first.
 	head, tail *request
-	// pending is the number of pending requests, and path the connection path that they all use.
+	// pending is the number of pending requests. path selects the server connections that they all use.
 	pending int
 	path    connPath
 	// work, if non-nil, starts the session's background command. See inBackground.
@@ -100,7 +100,7 @@ type session struct {
 	stuckSince int64
 	// shelved is the size in bytes of the completed replies that wait for earlier ones.
 	shelved int
-	// joining is the size of the buffered partial replies to split commands. sent is the size of the requests in flight.
+	// joining is the size of the buffered partial replies to split commands. sent is the size in bytes of the requests in flight.
 	joining, sent int
 	// charged is the session's contribution to account.state.
 	charged int
@@ -116,8 +116,8 @@ type session struct {
 	blocked *blocked
 	writes  writeSet
 
-	// reserved is set for a session in the operators' reserve above maxclients. limited is set if each command needs a
-	// check, see limit.
+	// reserved is set for an operator session admitted beyond maxclients. limited is set if each command needs an access check, see
+	// limit.
 	reserved, limited bool
 	discovery         discovery
 
@@ -155,7 +155,8 @@ func (s *session) opened(c socket) {
 	}
 }
 
-// Room returns the buffer for a large request. Later bytes stay in the kernel, since they could exceed readAhead.
+// Room returns the buffer into which a large request is read. Input after that request stays in the kernel, since it could exceed
+// readAhead.
 func (s *session) Room() (space []byte, more bool) {
 	if s.in == nil && s.pause == 0 && s.expected > 0 {
 		n := min(s.expected, int(s.l.table.Limits.QueryBuffer/2))
@@ -165,7 +166,7 @@ func (s *session) Room() (space []byte, more bool) {
 	return buffer.Room(s.in, s.inPos+s.need()-len(s.in)), false
 }
 
-// releaseInput frees the input buffer. used predicts the size of the next request.
+// releaseInput frees the input buffer. The number of bytes used serves to predict the size of the next request.
 func (s *session) releaseInput(used int) {
 	s.l.pool.Put(s.in)
 	s.in, s.inPos, s.expected = nil, 0, buffer.Expect(used)

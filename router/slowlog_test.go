@@ -35,7 +35,7 @@ func TestSlowLog(t *testing.T) {
 	if err := client.Ping(ctx).Err(); err != nil { // keep the connection handshake out of the log
 		t.Fatal(err)
 	}
-	setting(t, r, "slowlog-log-slower-than", "50ms", "slowlog-max-len", "3", "script-keys", "allow") // a sample adds queue time
+	setting(t, r, "slowlog-log-slower-than", "50ms", "slowlog-max-len", "3", "script-keys", "allow") // script sampling would add queue time
 	// A busy loop of at least 100 ms. Newer servers freeze the clock during a script.
 	const slowly = "local n = 0 for i = 1, 30000000 do n = n + i end return 1"
 	for range 5 {

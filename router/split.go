@@ -19,7 +19,7 @@ type splitter struct {
 	l         *loop
 	freeJoins *join
 
-	// Scratch space of the command being split, which stamp identifies.
+	// Scratch space for the command being split. stamp is unique to that command.
 	stamp        uint64
 	pieces       []piece
 	order, slots []uint16
@@ -62,7 +62,7 @@ func (sp *splitter) newJoin(kind command.Join) *join {
 	return j
 }
 
-// maxKeptOrder bounds the Order capacity that a freed join retains.
+// maxKeptOrder is the largest capacity of Order that a join keeps when it is returned to the free list.
 const maxKeptOrder = 4096
 
 func (sp *splitter) dropReplies(j *join) {
@@ -301,7 +301,7 @@ func (sp *splitter) broadcast(s *session, cmd *command.Command, args [][]byte, f
 		}
 	}
 	if len(l.table.Mixed) > 0 && cmd.Name == "dbsize" {
-		s.readKeyspace(cmd, args) // servers also have keys that they do not serve
+		s.readKeyspace(cmd, args) // servers may also store keys of slots that they do not own
 		return true
 	}
 	masters := l.table.Owners
@@ -322,7 +322,7 @@ func (sp *splitter) broadcast(s *session, cmd *command.Command, args [][]byte, f
 			return false
 		}
 		b, err := s.connection(srv, cmd)
-		if err != nil { // before anything is sent: all masters or none
+		if err != nil { // fail before sending, so that either all masters get the command or none
 			s.failAt(cmd, srv, err)
 			return true
 		}
@@ -351,11 +351,11 @@ func (sp *splitter) broadcast(s *session, cmd *command.Command, args [][]byte, f
 	return true
 }
 
-// ownKeysFrame counts a master's permanent reserved keys.
+// ownKeysFrame is the encoded command that counts a master's permanent reserved keys.
 var ownKeysFrame = resp.AppendCommandStrings(nil, fence.CountPermanent()...)
 
-// toleratesOutage reports whether a broadcast can do without some masters. SCRIPT LOAD and
-// SCRIPT EXISTS can, because the node loads a script that it remembers on demand (COMMANDS N4).
+// toleratesOutage reports whether a broadcast may succeed while some masters are down. That holds for SCRIPT LOAD and SCRIPT
+// EXISTS, because the node caches scripts and loads them on demand (COMMANDS N4).
 func toleratesOutage(cmd *command.Command, args [][]byte) bool {
 	return cmd.Name == "script|exists" || cmd.Name == "script|load" && len(args[2]) <= scripts.MaxBytes
 }

@@ -10,9 +10,9 @@ import (
 	"codis/router/resp"
 )
 
-// Requests of tracking clients use tracked connections, on which the server sends an invalidation for the next change
-// of each key that was read. The tracker forwards it to the key's readers. It also invalidates keys whose next change
-// could be missed: on a pause, a lost connection or lease, or when it holds too many.
+// Clients with CLIENT TRACKING use tracked connections, on which the server sends an invalidation for the next change of each key
+// that was read. The tracker forwards it to the key's readers. It also invalidates keys whose next change could be missed: after a
+// pause, a lost connection or a lost lease, or when too many keys are tracked.
 
 // maxInvalidatedKeys is the most keys in one message. Beyond that, the client's whole cache is invalidated.
 const maxInvalidatedKeys = 1000
@@ -21,7 +21,8 @@ const maxInvalidatedKeys = 1000
 type tracker struct {
 	l       *loop
 	clients int // with tracking enabled
-	// readers has sorted client IDs, by slot and key. entries counts them, and bytes estimates their memory.
+	// readers holds the sorted IDs of the clients that read each key, by slot and key. entries counts the IDs, and bytes estimates
+	// their memory.
 	readers        map[int]map[string][]int64
 	entries, bytes int
 	broadcast      broadcaster
@@ -46,7 +47,7 @@ const (
 	trackAll trackingMode = iota
 	// trackOptIn tracks only reads after CLIENT CACHING YES.
 	trackOptIn
-	// trackOptOut tracks all but reads after CLIENT CACHING NO.
+	// trackOptOut tracks all reads except those after CLIENT CACHING NO.
 	trackOptOut
 	// trackBroadcast tracks no reads: every change of a key with one of the prefixes is reported.
 	trackBroadcast
@@ -224,7 +225,7 @@ func (t *tracking) keysOf(cmd *command.Command, args [][]byte, at []int) (keys [
 	return keys
 }
 
-// trackPart is like track for the subset of a command's keys selected by has.
+// trackPart is like track, but only for the keys that satisfy the predicate has.
 func (tr *tracker) trackPart(s *session, q *request, b *backend, cmd *command.Command, args [][]byte, has func(k int) bool) {
 	if s.tracking == nil {
 		return
@@ -238,7 +239,8 @@ func (tr *tracker) trackPart(s *session, q *request, b *backend, cmd *command.Co
 	tr.track(s, q, b.srv, s.tracking.keysOf(cmd, args, at))
 }
 
-// track records a request's keys when its reply arrives. from is its server, or nil if that does not track them.
+// track records a request's keys when its reply arrives. from is the server that runs the request, or nil if that server will send
+// no invalidations for them.
 func (tr *tracker) track(s *session, q *request, from *server, keys []string) {
 	if len(keys) == 0 {
 		return
@@ -345,7 +347,8 @@ func (tr *tracker) removeSlots(in func(slot int) bool) map[*session][]string {
 	return kept
 }
 
-// adopt invalidates the slots that the next table pauses or assigns to another master, and all if the rules change.
+// adopt invalidates the slots that the new table pauses or assigns to another master. It invalidates all slots if the co-location
+// rules change.
 func (tr *tracker) adopt(t *routing.Table) {
 	if len(tr.readers) == 0 {
 		return
@@ -418,7 +421,7 @@ func (b *backend) trackingLost() {
 		b.l.tracker.broadcast.invalidateAll()
 		return
 	}
-	if b.dedicated || b.durable != nil { // its invalidations were not used
+	if b.dedicated || b.durable != nil { // invalidations from these connections are never used
 		return
 	}
 	b.l.invalidateGroup(b.srv.Group)

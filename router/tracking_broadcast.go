@@ -10,7 +10,7 @@ import (
 	"codis/router/resp"
 )
 
-// maxPrefixes bounds the prefixes of a client, and those that a loop registers before it asks for all keys instead.
+// maxPrefixes limits the prefixes of one client. A loop whose clients have more in total tracks all keys instead.
 const maxPrefixes = 1000
 
 const maxPrefixBytes = 256
@@ -181,7 +181,8 @@ func (bc *broadcaster) invalidateAll() {
 	}
 }
 
-// send queues an invalidation after any read in flight, whose older value arrives on another connection (COMMANDS I2).
+// send queues an invalidation behind any read in flight, since that read may return the old value on another connection (COMMANDS
+// I2).
 func (bc *broadcaster) send(s *session, message []byte) {
 	switch {
 	case s.tracking == nil: // closed by the previous message

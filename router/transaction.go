@@ -15,8 +15,8 @@ import (
 	"codis/router/resp"
 )
 
-// The proxy queues a transaction, and EXEC sends it in one write on the shared connection, so no other command can
-// interleave (COMMANDS T1, T2). Each command is a request, but only EXEC has a session.
+// The proxy queues a transaction's commands, and on EXEC sends them in one write on the shared connection, so no other command can
+// interleave (COMMANDS T1, T2). Each command is a separate request, but only the reply to EXEC goes to the session.
 
 const (
 	queuedText    = "+QUEUED\r\n"
@@ -27,7 +27,7 @@ const (
 	abortedText   = "-EXECABORT Transaction discarded because of previous errors.\r\n"
 )
 
-// errNoTransactions is returned if a server denies MULTI. It would run the commands individually.
+// errNoTransactions is returned if a server denies MULTI, since it would then run the queued commands non-atomically.
 var errNoTransactions = errors.New("the proxy's user on this server is not permitted to run MULTI and EXEC, nothing was sent")
 
 // txState is a session's MULTI and WATCH state. Both fields are nil when unused.
@@ -83,21 +83,22 @@ func (t *txState) deny(s *session, cmd *command.Command, refusal string) string 
 type transaction struct {
 	// failed is set if a command was rejected, which aborts EXEC.
 	failed bool
-	// slot is the slot of the latest queued or watched key, or noSlot. If the keys span slots, it is everySlot while one group owns
-	// all slots; otherwise split is set.
+	// slot is the slot of the latest queued or watched key, or noSlot. If the keys span slots, slot is everySlot when one group
+	// owns all slots, and split is set otherwise.
 	slot  int
 	split bool
-	// layout is the layout that the slots were computed for. separated is the error if a newer layout has separated the keys.
+	// layout is the layout that the slots were computed for. separated is the error to return if a newer layout puts the keys in
+	// different slots.
 	layout    routing.Layout
 	separated error
 	// db is the database that the commands so far have selected.
 	db int
-	// frames holds the encoded commands.
+	// commands lists the queued commands, and frames holds their encoded form.
 	commands []queued
 	frames   []byte
 	// user is the version of the user that the commands were last checked against.
 	user *acl.User
-	// refused has a key of each command that was refused for spanning slots.
+	// refused holds one key from each command that was rejected as cross-slot.
 	refused []affinity.Key
 	// reads lists the keys to track.
 	reads []string
@@ -187,7 +188,7 @@ func (t *txState) queue(s *session, cmd *command.Command, args [][]byte, frame [
 	if cmd.Local == command.LocalSelect {
 		if db, refusal := s.parseDB(args[1]); refusal == "" {
 			tx.db = db
-		} else if refusal == dbRangeText { // this server may have more databases than the others
+		} else if refusal == dbRangeText { // force an error: the server may have more databases than the cluster allows
 			frame = appendSelect(nil, -1)
 		}
 	}
@@ -311,7 +312,7 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 	tx.send(b, q, all, func(_ *loop, reply []byte) { finish(reply) })
 	if t.watch != nil { // EXEC also unwatches
 		t.watch.b.owner, t.watch = nil, nil
-		srv = nil // the dedicated connection is released to other sessions
+		srv = nil // do not track reads: the dedicated connection passes to other sessions
 	}
 	if tx.layout.Placement != nil && slices.ContainsFunc(tx.commands, func(c queued) bool { return c.db != s.db }) {
 		srv = nil // the tracker knows only the slots of the session's database
@@ -340,7 +341,8 @@ func (t *txState) prepare(s *session, cmd *command.Command, b *backend, tx *tran
 	return ready, taken
 }
 
-// master is like masterOf for EXEC. It also validates a WATCH in the slot, and discards the transaction if it has replied.
+// master is like masterOf for EXEC. It also validates any WATCH in the slot. If it replies to the client instead of returning a
+// server, it discards the transaction.
 func (t *txState) master(s *session, cmd *command.Command, slot int) (srv *server, taken bool) {
 	srv, taken = s.masterOf(cmd, slot)
 	if srv != nil && t.watch != nil && (t.watch.slot == slot || slot == everySlot) && !t.watch.valid(srv, s.path.key.protocol()) {
@@ -365,8 +367,8 @@ func (t *txState) canSend(s *session, cmd *command.Command, srv *server, b *back
 	return err == nil
 }
 
-// finishExec returns the function that handles EXEC. A SELECT in the transaction takes effect only if the transaction
-// ran, so the session takes no request until that is known.
+// finishExec returns the function that handles the reply to EXEC. A queued SELECT takes effect only if the transaction runs, so the
+// session dispatches no further request until the outcome is known.
 func (t *txState) finishExec(s *session, q *request) func(reply []byte) {
 	db, selects := t.open.db, t.open.db != s.db
 	if selects {
@@ -380,7 +382,8 @@ func (t *txState) finishExec(s *session, q *request) func(reply []byte) {
 	}
 }
 
-// send queues MULTI, the commands and EXEC, whose request is q. The first error before EXEC explains an EXECABORT.
+// send queues MULTI, the commands and EXEC on b. q is the request for EXEC. If the server replies EXECABORT, the first error from a
+// queued command is reported as the reason.
 func (tx *transaction) send(b *backend, q *request, commands []int, done func(l *loop, reply []byte)) {
 	l := b.l
 	q.also, q.transaction, q.unconfirmed = uint32(max(len(commands), 1)-1), true, tx.ifUnconfirmed(l, commands)

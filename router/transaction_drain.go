@@ -9,14 +9,15 @@ import (
 	"codis/router/internal/routing"
 )
 
-// A WATCH does not survive a cutover, a switchover or a new layout, and not every client retries: arq takes the nil reply
-// of EXEC for a duplicate, and drops the job. So a node lets open watches finish before it adopts such a state (COMMANDS
-// T13). That is as safe as receiving the state later.
+// A WATCH does not survive a cutover, a switchover or a layout change, and not every client retries: the arq job queue treats a nil
+// reply to EXEC as a duplicate and drops the job. A node therefore lets active WATCHes finish before it adopts such a state
+// (COMMANDS T13). This is as safe as receiving the state later.
 
-// defaultWatchGrace limits the wait, which lengthens the pause on the other nodes.
+// defaultWatchGrace limits the wait for active WATCHes, because waiting prolongs the pause on the other nodes.
 const defaultWatchGrace = 100 * time.Millisecond
 
-// drainWatches waits for the watches that a state would break. New ones wait until resume is called.
+// drainWatches waits for active WATCHes that the next state would invalidate. New WATCH commands are delayed until resume is
+// called.
 func (r *Router) drainWatches(next *topology.State) (resume func()) {
 	if r.Addr() == "" || !breaksWatches(r.table.Load(), next) {
 		return func() {}
@@ -41,7 +42,8 @@ func (r *Router) drainWatches(next *topology.State) (resume func()) {
 	return resume
 }
 
-// breaksWatches reports whether a state starts a planned pause or changes the layout. A failover never waits.
+// breaksWatches reports whether the next state starts a planned pause or changes the layout. Failovers are excluded, because they
+// must not be delayed.
 func breaksWatches(t *routing.Table, next *topology.State) bool {
 	if next.Epoch <= t.Epoch {
 		return false
@@ -59,10 +61,10 @@ func breaksWatches(t *routing.Table, next *topology.State) bool {
 	return t.OneGroup != (next.SoleGroup() != 0) || !reflect.DeepEqual(t.Placement, next.Placement())
 }
 
-// watchGate delays a loop's new watches while the open ones finish.
+// watchGate delays a loop's new WATCH commands while the active ones finish.
 type watchGate struct {
 	l *loop
-	// closers counts the calls of drainWatches that have not resumed.
+	// closers counts the drainWatches calls whose resume function has not been called yet.
 	closers int
 	drained []chan<- struct{}
 	waiting []func()
@@ -91,7 +93,8 @@ func (g *watchGate) admits(s *session) bool {
 	return g.closers == 0
 }
 
-// check notifies the closers once no recent watch is open. A much older one is unlikely to finish in time.
+// check notifies the waiting drainWatches calls once no recent WATCH is active. Older WATCHes are ignored, since they are unlikely
+// to finish in time.
 func (g *watchGate) check() {
 	if len(g.drained) == 0 {
 		return

@@ -16,8 +16,8 @@ func appendSelect(dst []byte, db int) []byte {
 	return resp.AppendCommandStrings(dst, "SELECT", strconv.Itoa(db))
 }
 
-// appendFrames writes MULTI, the commands and EXEC for a connection. It selects each command's database, and the
-// connection's own again at the end. That is inside the transaction, so that it cannot fail alone.
+// appendFrames appends MULTI, the commands and EXEC for a connection. It selects each command's database, and finally restores the
+// connection's own. The SELECTs are inside the transaction, so that they cannot fail independently of it.
 func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]byte, replyEdits) {
 	var edits replyEdits
 	db := b.key.db()
@@ -29,7 +29,7 @@ func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]b
 	dst = append(dst, multiFrame...)
 	for k, i := range commands {
 		c := &tx.commands[i]
-		if denied := c.denied; denied != nil { // PING is its placeholder
+		if denied := c.denied; denied != nil { // send PING as a placeholder for the denied command
 			dst = append(dst, pingFrame...)
 			edits.change(k, func([]byte) []byte { return denied })
 			continue
@@ -61,7 +61,7 @@ type replyEdits struct {
 	hidden []int
 }
 
-// change edits the reply to the client's command k, which is about to be appended.
+// change registers an edit for the reply to the client's k-th command, which is about to be appended.
 func (e *replyEdits) change(k int, edit func(reply []byte) []byte) {
 	if e.changes == nil {
 		e.changes = map[int]func([]byte) []byte{}

@@ -108,8 +108,8 @@ func withoutReserved(reply []byte) []byte {
 	return append(resp.AppendArray(nil, count), keys...)
 }
 
-// scanOnce returns a SCAN with the same cursors as outside a transaction. It cannot be repeated, so its COUNT is
-// large enough for a truncated cursor to advance.
+// scanOnce rewrites a queued SCAN to use the same cursors as outside a transaction. The SCAN cannot be repeated, so its COUNT is
+// raised enough for the truncated cursor to advance.
 func scanOnce(l *loop, db int, args [][]byte) *rewrite {
 	encoded, err := strconv.ParseUint(string(args[1]), 10, 64)
 	if err != nil {
@@ -135,8 +135,8 @@ func scanOnce(l *loop, db int, args [][]byte) *rewrite {
 	}}
 }
 
-// relabel restores a group's label after a flush. Without it, a server that restarts before the next heartbeat would have
-// data of unknown origin.
+// relabel restores the reserved key that identifies a server's group, after a flush has deleted it. Otherwise a server that
+// restarts before the next heartbeat would have data of unknown origin.
 func (b *backend) relabel() {
 	if frame := b.l.table.Relabel[b.srv.Group]; frame != nil {
 		b.request(frame, func([]byte) {})

@@ -38,11 +38,11 @@ func (t *txState) place(l *loop, r *affinity.Request) (int, error) {
 	return slot, nil
 }
 
-// refusalContext is how many earlier commands are recorded with each one that is refused.
+// refusalContext is the maximum number of rejected cross-slot commands that are recorded per transaction.
 const refusalContext = 16
 
-// recordRefused records a command that spans slots together with the earlier ones that did. They are not queued, so the
-// next attempt would otherwise need another rule.
+// recordRefused records a rejected cross-slot command together with those rejected earlier in the transaction. Rejected commands
+// are not queued, so without this the suggested co-location rule would not cover the whole transaction.
 func (t *txState) recordRefused(l *loop, r *affinity.Request) {
 	tx := t.open
 	if len(r.Keys) == 0 || len(tx.refused) >= refusalContext {
@@ -65,7 +65,7 @@ func (t *txState) observe(n int) *affinity.Transaction {
 	return observed
 }
 
-// record notes the keys of a transaction that is being sent, if they span slots or rely on a rule.
+// record notes the keys of a transaction that is being sent, if they span slots or depend on a co-location rule.
 func (t *txState) record(l *loop) {
 	switch tx := t.open; {
 	case tx.split || tx.slot == everySlot:

@@ -13,13 +13,13 @@ import (
 type txPart struct {
 	b        *backend
 	commands []int
-	// reply is the unread rest of EXEC's reply, or the error for all its commands.
+	// reply is the unconsumed part of the reply to EXEC, or an error that applies to all of the part's commands.
 	reply  []byte
 	failed bool
 }
 
-// execSplit runs one transaction per server (transactions split), once all connections are available. A failed part
-// returns its error for each of its commands.
+// execSplit implements the setting "transactions split": it runs one transaction per server, once all connections are available. A
+// failed part returns its error for each of its commands.
 func (t *txState) execSplit(s *session, cmd *command.Command) (taken bool) {
 	tx, joins := t.open.bySlot()
 	parts, partOf, taken := t.parts(s, cmd, tx)
@@ -50,7 +50,8 @@ func (t *txState) execSplit(s *session, cmd *command.Command) (taken bool) {
 	return true
 }
 
-// parts groups the commands by server, with the watched part first. If parts is nil, the handler returns taken.
+// parts groups the commands by server, with the part that has the watched keys first. If the result is nil, the caller must stop
+// and return taken as its result.
 func (t *txState) parts(s *session, cmd *command.Command, tx *transaction) (parts []*txPart, partOf []int, taken bool) {
 	if t.watch != nil {
 		srv, taken := t.master(s, cmd, t.watch.slot)

@@ -20,19 +20,19 @@ type watch struct {
 	b    *backend
 	slot int
 	keys int
-	// first represents all watched keys when affinities are recorded.
+	// first is the first watched key. It represents all of them when recording which keys are used together.
 	first affinity.Key
 	// layout is the layout at the first WATCH. If it changes, EXEC returns nil.
 	layout routing.Layout
-	// stamp is the table's stamp at the first WATCH.
+	// stamp is the table's topology.Stamps value at the first WATCH, used to detect later migrations.
 	stamp uint64
 	// since and lapses are the loop's time and lease lapse count at the first WATCH.
 	since  int64
 	lapses uint64
 }
 
-// valid reports whether srv has seen every change since WATCH, and the protocol is unchanged. If not, EXEC returns
-// nil, which is always safe. Running it on another master could lose updates.
+// valid reports whether srv has seen every change since WATCH, and the protocol is unchanged. If not, EXEC returns nil, which is
+// always safe, whereas running the transaction on another master could lose updates.
 func (w *watch) valid(srv *server, protocol resp.Protocol) bool {
 	return w.b != nil && w.b.key.protocol() == protocol && w.b.state == backendReady && w.b.srv == srv && w.b.l.leased() && w.lapses == w.b.l.lapses && !w.moved()
 }
@@ -109,7 +109,7 @@ func (t *txState) watchKeys(s *session, cmd *command.Command, args [][]byte, fra
 	return true
 }
 
-// send sends a WATCH for keys of a database, which need not be the connection's.
+// send sends a WATCH for keys in database db, which may differ from the connection's database.
 func (w *watch) send(q *request, db int, frame []byte) {
 	b := w.b
 	if db == b.key.db() {

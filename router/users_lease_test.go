@@ -44,7 +44,7 @@ func TestUsersNeedALease(t *testing.T) {
 				ann.wantPart("OK", line)
 			}
 			r.SetState(apply(t, state, topology.UserSet{Name: "ann", Rules: "on ~* +@all", Was: state.Users["ann"]}))
-			ann.wantClosed() // its password may have been revoked before it logged in
+			ann.wantClosed() // the password may have been revoked before this client logged in
 		})
 	}
 }

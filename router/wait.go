@@ -13,10 +13,11 @@ import (
 	"codis/router/resp"
 )
 
-// WAIT goes to each master that the session has written to, on dedicated connections, because it blocks. It only
-// covers writes up to its own connection's last, so a PUBLISH precedes it (COMMANDS W1).
+// WAIT is sent to each master that the session has written to. It blocks, so it uses dedicated connections. Redis waits only up to
+// the last write of the calling connection, so a PUBLISH is sent first to cover all earlier writes (COMMANDS W1).
 
-// waitStep bounds each WAIT on a server. It is repeated as needed, so none outlives its client for long.
+// waitStep is the timeout of each WAIT sent to a server. The WAIT is repeated as needed, so that it does not keep blocking long
+// after its client has disconnected.
 const waitStep = time.Second
 
 // groupSet has a bit for each group. Beyond 64, groups share bits, which only causes extra queries.
@@ -39,7 +40,8 @@ func (l *loop) doubtWrites(groups groupSet) {
 // wait is a WAIT or WAITAOF in progress.
 type wait struct {
 	q *request
-	// wanted holds the requested counts and least the minimums over the masters: numlocal (WAITAOF only), then numreplicas.
+	// wanted holds the requested counts, and least holds the lowest counts that any master has returned. Both list numlocal
+	// (WAITAOF only), then numreplicas.
 	wanted, least []int64
 	// until is the deadline in loop time, or 0.
 	until   int64
@@ -98,7 +100,7 @@ func (ws *writeSet) wait(s *session, cmd *command.Command, args [][]byte) (taken
 	for _, b := range at {
 		mark := l.newRequest(nil, 0)
 		mark.readonly, mark.then = true, func(l *loop, q *request, reply []byte) {
-			if resp.IsError(reply) && !q.lost { // WAIT would cover no writes
+			if resp.IsError(reply) && !q.lost { // without the PUBLISH, WAIT would cover no writes
 				w.refusal = bytes.Clone(reply)
 			}
 			l.freeRequest(q)

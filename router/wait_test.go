@@ -16,7 +16,7 @@ func TestWaitCoversOwnWrites(t *testing.T) {
 	n := newPromoter(t, Config{Loops: 1})
 	one, two := keysOf(n.r, 1, 1, "a")[0], keysOf(n.r, 2, 1, "b")[0]
 	w, other := dialWire(t, n.r), dialWire(t, n.r)
-	w.wantReply(":0\r\n", "WAIT", "1", "10") // W2: group 2 has no replica
+	w.wantReply(":0\r\n", "WAIT", "1", "10") // group 2 has no replica (COMMANDS W2)
 	w.wantReply("+OK\r\n", "SET", one, "1")
 	w.wantReply(":1\r\n", "WAIT", "1", "0")
 	n.replica.Pause(t)

@@ -86,14 +86,14 @@ var ErrRule = errors.New("error in ACL SETUSER modifier")
 // Parse returns the user that a text of space-separated rules describes.
 func Parse(name, text string) (*User, error) { return Change(name, text, nil) }
 
-// Change returns the user described by the stored text was, with rules applied on top. Each rule is one argument of ACL SETUSER and
-// is never split, so a password may contain any bytes.
+// Change returns the user that results from applying rules to the stored rule text, was. Each rule is one argument of ACL SETUSER
+// and is never split, so a password may contain any bytes.
 func Change(name, was string, rules []string) (*User, error) {
 	return ChangeWith(nil, name, was, rules)
 }
 
-// ChangeWith is like Change, but rules may also name commands and categories in known. Unknown names in was are accepted, because a
-// node learns commands only after it has loaded the users.
+// ChangeWith is like Change, but rules may also name commands and categories from the given catalog. Unknown names in the stored
+// text are accepted, because a node learns commands only after it has loaded the users.
 func ChangeWith(known *command.Catalog, name, was string, rules []string) (*User, error) {
 	u, stored := &User{Name: name, rules: []string{"-@all"}}, strings.Fields(was)
 	for i, rule := range append(stored, rules...) {
@@ -289,7 +289,7 @@ func (u *User) setCommands(allow bool, what string) (found bool) {
 	return found
 }
 
-// addRule applies and records a + or - rule. It returns errUnknown, after recording it, if it covers no built-in command.
+// addRule applies and records a + or - rule. A rule that covers no built-in command is still recorded, but returns errUnknown.
 func (u *User) addRule(allow bool, what string) (err error) {
 	if c, arg := firstArgRule(what); c != nil && allow {
 		if u.firstArgs == nil {
@@ -356,8 +356,8 @@ func (u *User) KeyRules() []string {
 	return rules
 }
 
-// Extended reports whether Text has rules that nodes of state format 5 cannot parse: %R~, %W~,
-// a first argument or a learned command.
+// Extended reports whether the user has rules that nodes on state format 5 cannot parse: %R~, %W~, first-argument rules such as
+// +select|0, or commands learned from a server.
 func (u *User) Extended() bool {
 	return slices.ContainsFunc(u.keys, func(p keyPattern) bool { return p.access != readWrite }) ||
 		slices.ContainsFunc(u.rules, func(rule string) bool {

@@ -17,8 +17,8 @@ func ScriptUser(caller, node, connection string) string {
 
 func scriptID(name string) string { return Hash(name)[:12] }
 
-// ObsoleteScriptUsers returns the script users among names whose caller or node no longer exists. Unrestricted always counts as a
-// caller.
+// ObsoleteScriptUsers returns the script users among names whose caller or node no longer exists. The Unrestricted caller always
+// exists.
 func ObsoleteScriptUsers(names []string, callers, nodes iter.Seq[string]) []string {
 	isCaller, isNode := map[string]bool{scriptID(Unrestricted.Name): true}, map[string]bool{}
 	for caller := range callers {
@@ -52,7 +52,8 @@ func (u *User) ServerRules() []string {
 // ServerKeyRules returns the key rules among ServerRules.
 func (u *User) ServerKeyRules() []string { return withoutQuotes(u.KeyRules()) }
 
-// quoteClasses match a quote without containing one. Each also matches NUL, which no class can exclude on every platform.
+// quoteClasses maps each quote character to a glob class that matches it without containing it. Each class also matches NUL, which
+// cannot be excluded portably.
 var quoteClasses = map[byte]string{'"': "[^\x01-!#-\x7f\x80-\xff]", '\'': "[^\x01-&(-\x7f\x80-\xff]"}
 
 // withoutQuotes removes quote characters from rules, in place. CONFIG REWRITE saves rules unquoted, and the server could not parse

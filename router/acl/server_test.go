@@ -35,7 +35,7 @@ func randomRule(random *rand.Rand) string {
 		">two\u00a0allkeys", ">a allcommands", ">\xff\x00", "")
 }
 
-// misread lists the examples for which some servers check different keys than they use. Check uses the keys that are actually
+// misread lists the examples for which some servers check ACLs against the wrong keys. Check uses the keys that are actually
 // accessed.
 var misread = []string{"GEORADIUS k 1 2 3 m COUNT STORE STORE d", "PFMERGE d", "SORT k STORE limit STORE a",
 	"XREAD STREAMS a b 0", "XREADGROUP COUNT 1 GROUP g STREAMS STREAMS a >"}

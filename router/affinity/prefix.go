@@ -75,8 +75,8 @@ func parent(prefix string) string {
 //   - host:pid:nonce, as in Sidekiq, since the next process may run on another host.
 var unpredictable = regexp.MustCompile(`^[^:]*\x06\x16\d$|^[^:]+:\d+:[0-9a-f]{12}$`)
 
-// hasStrayTag reports whether a hash tag separates a key from the namespace of the other keys, as in bull:mail:{3f2a}. Rules match
-// only the tag, which differs for every such key.
+// hasStrayTag reports whether a key shares a namespace with other keys but has an unrelated hash tag, as in bull:mail:{3f2a}.
+// Prefix rules match only the tag, which differs for every such key.
 func hasStrayTag(key Key, keys []Key) bool {
 	tag := topology.HashTag(key.Name)
 	if len(tag) == len(key.Name) {

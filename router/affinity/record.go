@@ -15,9 +15,9 @@ const (
 	maxScripts  = 3
 )
 
-// Record lists the sets of keys that are used together. It is immutable. Entries of one kind do not overlap, except that entries
-// spanning several databases are kept separate because they may have no remedy. A Record stays bounded by widening prefixes, so it
-// never loses an observation.
+// Record lists the sets of keys that are used together. It is immutable. Overlapping entries of one kind are merged, but entries
+// that span databases are kept apart from the rest, because there may be no rule that can co-locate their keys. A Record bounds its
+// size by widening prefixes, so it never loses an observation.
 type Record []topology.Affinity
 
 // Has reports whether the record already covers an observation. It does not allocate.

@@ -76,7 +76,7 @@ func (r *Recorder) Forget() {
 	r.publish(r.view.Load().state, nil)
 }
 
-// Advice returns the commands that would make an observed use work, or "".
+// Advice returns the admin commands that would let the observed keys be used together, or "".
 func (r *Recorder) Advice(u Use) string {
 	for _, s := range r.view.Load().suggestions() {
 		if coversKeys(s.keys, u.Keys) {
@@ -86,8 +86,8 @@ func (r *Recorder) Advice(u Use) string {
 	return ""
 }
 
-// endangered returns pause commands for the running migrations that could separate the keys of a newly detected script or split
-// transaction. Other uses do not pause a job, because they fail visibly.
+// endangered returns commands that pause the running migrations that could separate the keys of a newly detected script or split
+// transaction. Other cross-slot requests pause no migration, because they fail with an error instead of silently misbehaving.
 func (v *view) endangered() (pause []topology.JobSetState) {
 	if !slices.ContainsFunc(Suggest(v.state, v.unsaved), Suggestion.Unnoticed) {
 		return nil

@@ -66,7 +66,7 @@ func patternSlot(p *topology.Placement, db int, pattern []byte) int {
 	}
 	head, _, open := bytes.Cut(topology.HashTag(pattern), []byte("*"))
 	if brace := bytes.IndexByte(pattern, '{'); brace > bytes.IndexByte(pattern, '*') {
-		return SeveralSlots // an element could supply an earlier tag
+		return SeveralSlots // the value substituted for * could contain a hash tag
 	}
 	if !open {
 		return p.Slot(db, pattern)

@@ -19,20 +19,21 @@ type Suggestion struct {
 	Args [][]string
 	// Reason describes the traffic.
 	Reason string
-	// Advice is the remedy if there are no commands.
+	// Advice describes a manual fix if Commands is empty.
 	Advice string
 	// Scripts names the scripts that access undeclared keys, and so would misbehave without an error.
 	Scripts []string
 
 	keys []topology.KeyPrefix
-	// needed is false for an entry that only represents existing rules. replaces holds the names of those rules.
+	// needed is false for an entry that only represents existing rules. replaces names the existing rules that the suggestion
+	// supersedes.
 	needed   bool
 	replaces []string
-	// split is set if transactions on the keys are split, although they are not cache batches.
+	// split is set if transactions on these keys are split across groups although they may need atomicity.
 	split bool
 }
 
-// Unnoticed reports whether the traffic would misbehave without an error if its keys were in several groups.
+// Unnoticed reports whether the traffic would silently misbehave if its keys were in several groups.
 func (s Suggestion) Unnoticed() bool { return len(s.Scripts) > 0 || s.split }
 
 // Command returns the commands as part of a sentence.
@@ -45,7 +46,7 @@ func (s Suggestion) String() string {
 	return s.Reason + "; run " + s.Command()
 }
 
-// Suggest returns the changes that a record needs beyond the state's rules and settings. They can all be applied together.
+// Suggest returns the changes to the state's rules and settings that the recorded traffic needs. They can all be applied together.
 func Suggest(state *topology.State, record Record) (list []Suggestion) {
 	if len(record) == 0 {
 		return nil
@@ -164,7 +165,7 @@ func appendSplit(list []Suggestion, batches Record) []Suggestion {
 		Reason: "transactions batch cache commands on " + describe(keys) + " across slots"})
 }
 
-// ignored reports whether the settings accept that an entry's keys are in several groups.
+// ignored reports whether the settings allow an entry's keys to be in several groups.
 func ignored(a topology.Affinity, settings topology.Settings) bool {
 	switch a.Kind {
 	case topology.AffinityBatch:
@@ -213,7 +214,7 @@ func keysOf(rule topology.Rule) []topology.KeyPrefix {
 	return prefixesOf(rule)
 }
 
-// absorb adds s to the list, merged with all entries that must share its rule.
+// absorb adds s to the list, and merges it with all entries that must be covered by the same rule.
 func absorb(list []Suggestion, s Suggestion, normalize func([]topology.KeyPrefix) []topology.KeyPrefix) []Suggestion {
 	for {
 		s.keys = normalize(slices.Clone(s.keys))
@@ -230,13 +231,14 @@ func absorb(list []Suggestion, s Suggestion, normalize func([]topology.KeyPrefix
 	}
 }
 
-// unqualified reports whether the keys have no namespace. Such keys cannot be attributed to separate applications, so they share
-// one rule: a queue might use "jobs" and "unacked" together only after a worker has died.
+// unqualified reports whether none of the keys has a namespace such as "app:". Such keys may all belong to one application, so they
+// share one rule even if they have not been seen together yet. For example, a job queue may combine "jobs" and "unacked" only when
+// a worker dies.
 func (s Suggestion) unqualified() bool {
 	return !slices.ContainsFunc(s.keys, func(p topology.KeyPrefix) bool { return strings.Contains(p.Prefix, ":") })
 }
 
-// oneScope normalizes the prefixes of a rule, which applies to one database or to all.
+// oneScope normalizes a rule's prefixes so that they apply either to one database or to all databases.
 func oneScope(keys []topology.KeyPrefix) []topology.KeyPrefix {
 	if slices.ContainsFunc(keys, func(p topology.KeyPrefix) bool { return p.DB != keys[0].DB }) {
 		keys = inAllDatabases(keys)

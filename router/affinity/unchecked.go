@@ -34,7 +34,7 @@ func (c *scriptChecks) Ran(s Script, checked bool) {
 		c.checked = map[Script]bool{}
 	}
 	if _, known := c.checked[s]; !known && len(c.checked) >= maxKnownScripts {
-		for other, done := range c.checked { // evict an unchecked script only for another unchecked one
+		for other, done := range c.checked { // a checked script never evicts an unchecked one
 			if done || !checked {
 				delete(c.checked, other)
 				break

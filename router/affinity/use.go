@@ -21,7 +21,7 @@ func (k Key) sameTag(other Key) bool {
 	return bytes.Equal(topology.HashTag(k.Name), topology.HashTag(other.Name))
 }
 
-// Keep returns a copy of the part of a key that a record needs.
+// Keep returns a Key with a copy of as much of the name as a Record needs.
 func Keep(db int, name []byte) Key {
 	tag := topology.HashTag(name)
 	return Key{db, bytes.Clone(tag[:min(len(tag), maxPrefixBytes)])}
@@ -65,7 +65,7 @@ func (r *Request) AppendKeys(dst []Key) []Key {
 	return dst
 }
 
-// listsKeys reports whether the request enumerates or clears a database. In a script, it reaches only one server.
+// listsKeys reports whether the request enumerates or clears a database. Inside a script, such a command reaches only one server.
 func (r *Request) listsKeys() bool {
 	switch r.Cmd.Name {
 	case "keys", "scan", "randomkey", "dbsize", "flushdb":
@@ -108,7 +108,7 @@ func (t *Transaction) Add(r *Request) {
 	case "mset", "mget", "setex", "psetex", "expire", "pexpire", "persist", "ttl", "pttl":
 		t.batches = true
 	case "set":
-		t.batches = t.batches || len(r.Args) > 4 // with an expiry
+		t.batches = t.batches || len(r.Args) > 4 // SET with an expiry suggests a cache
 	case "get", "del", "unlink", "exists", "touch":
 		t.batches = t.batches || len(r.Keys) > 1
 	default:
@@ -153,7 +153,7 @@ func NewScriptRun(p *topology.Placement, call *Request) *ScriptRun {
 	for i, key := range s.use.Keys {
 		s.declared[p.Slot(key.DB, key.Name)], s.use.Keys[i].Name = true, bytes.Clone(key.Name)
 	}
-	if len(call.Keys) == 0 { // only a database rule can route it
+	if len(call.Keys) == 0 { // a script without keys can be routed only by a database rule
 		s.use.Keys = []Key{{DB: call.DB}}
 	}
 	return s

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// row is a server's description of a command. Both the generated and the handwritten tables consist of rows. decide adds the
-// policy.
+// row is a server's description of a command. Both the generated and the handwritten tables consist of rows. The function decide
+// adds the routing policy.
 type row struct {
 	name              string
 	arity             int

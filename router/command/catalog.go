@@ -13,8 +13,8 @@ import (
 // Catalog is the built-in table plus the commands that servers have reported. It is immutable. A nil Catalog holds only the
 // built-in table.
 type Catalog struct {
-	// learned is keyed by Name, subcommands included. A row that has a built-in name applies only to requests that the
-	// built-in arity rejects.
+	// learned holds the commands and subcommands that servers have reported, by Name. If one is also built in, the learned row
+	// applies only to requests that the built-in arity rejects.
 	learned map[string]*Command
 	// added holds the top-level commands that the built-in table lacks, sorted by name.
 	added  []*Command
@@ -148,10 +148,11 @@ func (c *Command) completeSpecs() {
 	}
 }
 
-// learnedDecision forwards a command only if its description shows that it is safe on a shared connection.
+// learnedDecision returns the policy for a learned command. The command is forwarded only if its description shows that it is safe
+// on a shared connection.
 func learnedDecision(c *Command) decision {
 	name := strings.ToUpper(strings.ReplaceAll(c.Name, "|", " "))
-	// Search modules declare an index name as a key, or no key, and some flag their administration as reads.
+	// Search modules declare either an index name as the key or no key at all, and some flag administrative commands as reads.
 	search := IsSearch(name)
 	switch top := container(c.Name); {
 	case c.Flags.Has(FlagBlocking) || c.In("@blocking"):

@@ -25,7 +25,7 @@ func (k *Catalog) AppendReply(dst []byte, args [][]byte) []byte {
 	if !c.CheckArity(len(args)) {
 		return c.AppendArityError(dst)
 	}
-	if limit := 2 * len(all); len(args) > limit && (c.Name == "command|info" || c.Name == "command|docs") { // each name adds kilobytes
+	if limit := 2 * len(all); len(args) > limit && (c.Name == "command|info" || c.Name == "command|docs") { // each name adds kilobytes to the reply
 		return resp.AppendError(dst, "ERR too many command names; omit them to get all commands")
 	}
 	switch c.Name {

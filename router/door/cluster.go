@@ -18,8 +18,8 @@ const noNodeText = "-CLUSTERDOWN no node has a lease now, see CODIS.NODES\r\n"
 // firstSlot returns the first cluster slot assigned to the i-th node.
 func (n *Nodes) firstSlot(i int) int { return i * ClusterSlots / len(n.cluster) }
 
-// Redirect returns the address to which node self redirects a client that must refresh its slot map: its own if it is listed, since
-// it serves all slots, and otherwise that of the slot's node. It returns "" if there are no nodes.
+// Redirect returns the MOVED target for a client that must refresh its slot map. That is the address of node self if it is listed,
+// since any node serves all slots, and otherwise the address of the slot's node. It returns "" if there are no nodes.
 func (n *Nodes) Redirect(self string, slot int) (addr string) {
 	for i, node := range n.cluster {
 		if node.ID == self {

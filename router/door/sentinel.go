@@ -10,8 +10,8 @@ import (
 	"codis/router/resp"
 )
 
-// AnyMaster is the master name that SENTINEL MASTERS reports, where some libraries search for theirs. All other commands accept any
-// name.
+// AnyMaster is the master name that SENTINEL MASTERS reports. Some libraries look for their configured name in that reply. All
+// other commands accept any name.
 const AnyMaster = "mymaster"
 
 // SwitchChannel is the channel on which Sentinels announce a new master.
@@ -30,8 +30,8 @@ func (n *Nodes) NodeFor(host string) Node {
 	return best
 }
 
-// Switch returns the +switch-master message for a host whose assigned node differs from the one in before. It returns "" if the
-// node is unchanged.
+// Switch returns the +switch-master message for a client host that was assigned a different node in the previous set. It returns ""
+// if the node is unchanged.
 func (n *Nodes) Switch(before *Nodes, host, master string) string {
 	was, is := before.NodeFor(host), n.NodeFor(host)
 	if is.Addr == was.Addr || is.Addr == "" {

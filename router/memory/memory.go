@@ -45,8 +45,8 @@ func rlimit(resource int, idle uint64) uint64 {
 	return max(size/8, (size-min(size, idle))/3*4)
 }
 
-// Govern adjusts the runtime's soft memory limit until ctx ends, so that garbage adds about a quarter of the budget. The
-// limit stays above the live heap: memory outside the budget, such as a migration's, must not cause constant collection.
+// Govern adjusts the runtime's soft memory limit until ctx is done, allowing about a quarter of the budget for garbage. The limit
+// stays above the live heap, so that memory outside the budget, such as a migration's, does not cause constant collection.
 func Govern(ctx context.Context, budget func() int64) {
 	const headroom = 16 << 20
 	idle := read("/memory/classes/total:bytes") - read("/memory/classes/heap/released:bytes")

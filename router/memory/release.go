@@ -5,7 +5,7 @@ import "runtime/debug"
 const (
 	// releaseThreshold is how much memory must have accumulated before it is worth a collection.
 	releaseThreshold = 8 << 20
-	// quietAllocation is the most that a quiet process allocates between two checks.
+	// quietAllocation is the most that the process may allocate between two checks and still count as idle.
 	quietAllocation = 16 << 20
 )
 
@@ -14,7 +14,7 @@ const (
 type Releaser struct {
 	// allocated is the cumulative allocation at the last check.
 	allocated int64
-	// floor is the least memory outside buffers since the last release.
+	// floor is the lowest memory usage, excluding buffers, since the last release.
 	floor int64
 }
 

@@ -16,7 +16,7 @@ type Conn struct {
 	// out is the output queue. sent is the written prefix of its first chunk, and unsent the number of bytes left.
 	out          []chunk
 	sent, unsent int
-	// armed is set while the poller watches for writability, and paused while it does not watch for readability.
+	// armed is set while the poller watches for writability. paused is set while it does not watch for readability.
 	armed, paused bool
 	// diverted is non-nil while input is being spliced into a pipe.
 	diverted *diversion
@@ -95,7 +95,7 @@ func (c *Conn) keep(b []byte) {
 	c.awaitRoom()
 }
 
-// Give is like Write, but queues b itself instead of a copy. In that case it returns true, and Rounds.Free receives b once it is
+// Give is like Write, but may queue b itself instead of a copy. If so, it returns true, and b is passed to Rounds.Free once it is
 // sent or the connection closes.
 func (c *Conn) Give(b []byte) (kept bool) {
 	if c.closed {
@@ -123,7 +123,7 @@ func (c *Conn) awaitRoom() {
 	}
 }
 
-// chunk is an element of the output queue: bytes or a pipe. given is set if b came from Give.
+// chunk is an element of the output queue: either bytes or a pipe. The field given is set if the bytes came from Give.
 type chunk struct {
 	b      []byte
 	given  bool

@@ -72,9 +72,9 @@ type diversion struct {
 	pass func(*Pipe) bool
 }
 
-// Divert collects a message in a pipe: head, which the handler has already read, and the next left bytes. It then calls pass, which
-// may forward the pipe with Pass. If pass returns false or the pipe is too small, the handler receives the message again, starting
-// with head. Divert returns false if no pipe is available.
+// Divert collects a message in a pipe. head is the part that the handler has already read, and left is the number of bytes still to
+// come. Divert then calls pass, which may forward the pipe with Pass. If pass returns false or the pipe is too small, the handler
+// receives the whole message, starting with head. Divert returns false if no pipe is available.
 func (c *Conn) Divert(head []byte, left int, pass func(*Pipe) bool) bool {
 	if c.diverted != nil || c.closed {
 		return false

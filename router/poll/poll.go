@@ -65,7 +65,7 @@ type Loop struct {
 	free  []int32
 	// chunks is the free list for Conn.keep.
 	chunks [][]byte
-	// pipes is the free list. opened also counts the pipes in use.
+	// pipes is the free list of pipes. opened counts all open pipes, free or in use.
 	pipes  []*Pipe
 	opened int
 	// closing lists the connections whose Closed is due in this round.
@@ -74,7 +74,7 @@ type Loop struct {
 	mu     sync.Mutex
 	posted []func()
 	ended  bool
-	// spare is the other half of the double buffer of posted.
+	// spare is swapped with posted in each round, to avoid allocations.
 	spare []func()
 	awake atomic.Bool
 	stop  bool

@@ -19,7 +19,7 @@ type poller struct {
 	// parked is a duplicate of epoll that is registered with Go's netpoller. It is nil while the loop is busy, because every
 	// event would also wake the netpoller's thread.
 	parked *os.File
-	// tryWait polls without blocking, and parkedConn calls it until it finds events.
+	// tryWait polls without blocking. parkedConn retries it through Go's netpoller until there are events.
 	tryWait    func(fd uintptr) bool
 	parkedConn syscall.RawConn
 	// ready and err are the results of tryWait.

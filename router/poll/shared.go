@@ -17,8 +17,8 @@ func (l *Loop) Share(b []byte) *Shared {
 	return &Shared{l: l, b: b, refs: 1}
 }
 
-// Extend copies data to the end of last, or to a new buffer if last is nil, full or released. It returns the buffer,
-// with a reference for the caller, and the copy.
+// Extend appends data to the buffer last, or to a new buffer if last is nil, full or released. It returns the buffer, on which the
+// caller holds a reference, and the appended part.
 func (l *Loop) Extend(last *Shared, data []byte) (s *Shared, part []byte) {
 	switch {
 	case last == nil:

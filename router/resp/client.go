@@ -316,8 +316,8 @@ func simplifyError(ctx context.Context, err error) error {
 	return err
 }
 
-// EndNamed kills the server's client connections whose name (CLIENT SETNAME) satisfies chosen, and returns their number. Afterwards
-// the server runs none of their commands, including buffered ones.
+// EndNamed kills the server's client connections whose name (CLIENT SETNAME) is accepted by the chosen function, and returns their
+// number. Afterwards the server runs none of their commands, including buffered ones.
 func (c *Client) EndNamed(ctx context.Context, chosen func(name string) bool) (int, error) {
 	list, err := c.Do(ctx, "CLIENT", "LIST")
 	if err != nil {

@@ -39,7 +39,7 @@ func (l Limits) withDefaults() Limits {
 	if l.MaxInline <= 0 {
 		l.MaxInline = d.MaxInline
 	}
-	l.MaxInline = max(l.MaxInline, 64) // fill does not check MaxInline, so every header must fit
+	l.MaxInline = max(l.MaxInline, 64) // Scanner.fill does not check MaxInline, so it must allow any header
 	if l.MaxArgs <= 0 {
 		l.MaxArgs = d.MaxArgs
 	}

@@ -107,8 +107,8 @@ func (s *ReplyScanner) stop(buf []byte, left int, err error) error {
 	return nil
 }
 
-// fillBulk returns the end of the bulk string at buf[i:]. It returns 0 if the string is incomplete or unusual, which element then
-// handles.
+// fillBulk returns the end of the bulk string at buf[i:]. It returns 0 if the string is incomplete or unusual; the caller then
+// falls back to ReplyScanner.element.
 func fillBulk(buf []byte, i, limit int) (end int) {
 	n, start := 0, 0
 	if i+8 <= len(buf) {

@@ -156,7 +156,7 @@ func lengthLine(buf []byte, i int, kind byte) (n, next int) {
 	return 0, 0
 }
 
-// resume continues with a frame that fill did not accept.
+// resume continues scanning a frame that the fast path (fill) could not parse.
 func (s *Scanner) resume(buf []byte) (n int, err error) {
 	if len(buf) == 0 || len(buf) < s.need {
 		return 0, nil
@@ -216,8 +216,8 @@ func (s *Scanner) walk(buf []byte) (n int, err error) {
 	return s.pos, nil
 }
 
-// walkBulk validates the argument at pos and returns its end, or 0 if it is incomplete. In that case need stops Next from calling
-// walk until the data has arrived, and the header is then parsed again.
+// walkBulk validates the argument at pos and returns its end. If the argument is incomplete, it returns 0 and sets s.need, so that
+// Next skips scanning until the data has arrived. The header is then parsed again.
 func (s *Scanner) walkBulk(buf []byte) (end int, err error) {
 	line, err := s.line(buf, errLengthLine, errLength)
 	if line == nil {

@@ -8,9 +8,8 @@ import (
 	"time"
 )
 
-// A certificate and its key cannot be replaced in one step, so outgoing connections fall back
-// to what the files last held. The caches belong to the process because a Client is a plain
-// value that callers derive from the settings for each connection.
+// A certificate and its key cannot be replaced atomically, so outgoing connections fall back to the last valid contents of the
+// files. The caches are global because a Client is a plain value that callers derive from the settings for each connection.
 var (
 	lastPairs sync.Map // Files without CA -> tls.Certificate
 	lastRoots sync.Map // path -> *x509.CertPool
@@ -27,7 +26,7 @@ func (c Client) Check() error {
 	return errors.Join(rootsErr, pairErr)
 }
 
-// roots reads the CA file. With an error it returns the last valid pool, or nil.
+// roots reads the CA file. On failure it returns the error along with the last valid pool, if any.
 func (f Files) roots() (*x509.CertPool, error) {
 	pool, err := f.readCA()
 	if err == nil {
@@ -38,7 +37,7 @@ func (f Files) roots() (*x509.CertPool, error) {
 	return pool, err
 }
 
-// certificates reads the key pair. With an error it returns the best substitute, or nil.
+// certificates reads the key pair. On failure it returns the error along with the best available fallback, if any.
 func (f Files) certificates() (found []tls.Certificate, err error) {
 	if f.Cert == "" {
 		return nil, nil

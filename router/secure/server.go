@@ -146,7 +146,7 @@ func (c *Certificate) Config(clients Clients) *tls.Config {
 		DynamicRecordSizingDisabled: true,
 	}
 	if clients != ClientsUnasked {
-		// ClientCAs could not be reloaded. VerifyConnection also runs for resumed sessions.
+		// Verify manually, because a pool in ClientCAs cannot be reloaded. VerifyConnection also runs for resumed sessions.
 		cfg.ClientAuth, cfg.VerifyConnection = tls.RequestClientCert, func(s tls.ConnectionState) error {
 			return c.current().admit(s.PeerCertificates, clients)
 		}

@@ -194,7 +194,7 @@ func (c *Conn) CloseWrite() {
 
 // Close is like poll.Conn.Close.
 func (c *Conn) Close() {
-	if c.Unsent() == 0 { // otherwise it would never be delivered
+	if c.Unsent() == 0 { // close_notify would never be delivered behind unsent data
 		c.sendCloseNotify()
 	}
 	c.backlog.Clear()

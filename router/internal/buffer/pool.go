@@ -23,13 +23,13 @@ const (
 // Pool lends buffers to connections while they have bytes pending. It is not safe for concurrent use.
 type Pool struct {
 	free [maxBufferBits + 1][][]byte
-	// low is each class's minimum number of free buffers since the last Trim, and so the number that went unused.
+	// low holds each size class's lowest count of free buffers since the last Trim. That many buffers went unused.
 	low [maxBufferBits + 1]int
 	// kept is the capacity in bytes of all free buffers.
 	kept int
 	// lent is the capacity in bytes of all buffers in use.
 	lent int64
-	// withheld lowers maxFree under a small memory budget.
+	// withheld is subtracted from maxFree when the memory budget is small.
 	withheld int
 	// retired is the last buffer passed to Retire. It is kept until the end of the loop iteration.
 	retired []byte
@@ -77,7 +77,7 @@ func (p *Pool) Retire(b []byte) {
 	p.retired = b
 }
 
-// IsRetired reports whether data is a huge part of the retired buffer.
+// IsRetired reports whether data is a slice of the retired buffer and is larger than MaxPooled.
 func (p *Pool) IsRetired(data []byte) bool {
 	r := p.retired
 	return len(data) > MaxPooled && r != nil && &data[:cap(data)][cap(data)-1] == &r[:cap(r)][cap(r)-1]
@@ -98,7 +98,8 @@ func (p *Pool) Append(b, data []byte) []byte {
 	return append(p.Grow(b, len(data)), data...)
 }
 
-// Gather appends data to b, the start of a frame of need bytes. It preallocates for the rest, up to AheadFactor.
+// Gather appends data to b, which holds the start of a frame whose total size is need. It preallocates for the rest of the frame,
+// limited by AheadFactor.
 func (p *Pool) Gather(b, data []byte, need int) []byte {
 	if n := len(b); n < cap(b) && len(data) > 0 && &b[:n+1][n] == &data[0] {
 		b = b[:n+len(data)] // data was read in place, into Room(b)

@@ -9,8 +9,8 @@ import (
 	"codis/router/internal/routing"
 )
 
-// A SCAN visits the groups in rounds, and returns the keys in the slots that each owns. Slots that changed owner during a round get
-// another, because they may have moved to a group that was already read (COMMANDS S1 to S7). The cursor layout is:
+// A SCAN visits the groups in rounds, and returns the keys in the slots that each owns. Slots that changed owner during a round are
+// scanned again, because they may have moved to a group that was already read (COMMANDS S1 to S7). The cursor layout is:
 //
 //	| 6 bits: back | 14 bits: stamp | 19 bits: position | 14 bits: group |
 //
@@ -49,7 +49,7 @@ func ParseKeyspace(cursor uint64, t *routing.Table) (w Keyspace, ahead bool) {
 	return w, false
 }
 
-// Encode returns the client's cursor. It truncates the position, see IsAhead.
+// Encode returns the client's cursor. It truncates the server's cursor to fit; see IsAhead.
 func (w Keyspace) Encode() uint64 {
 	return uint64(w.Group) | w.Position&(1<<scanBits-1)<<GroupBits | w.stamp&(1<<stampBits-1)<<(GroupBits+scanBits) |
 		w.back<<(GroupBits+scanBits+stampBits)
@@ -86,7 +86,8 @@ func (w Keyspace) Next(t *routing.Table) (next Keyspace, more bool) {
 	}
 }
 
-// IsAhead reports whether a server's cursor is past from even when truncated. Servers count in reverse bit order.
+// IsAhead reports whether a server's cursor, once truncated, is still beyond the starting position from. Redis increments cursors
+// in reverse bit order.
 func IsAhead(cursor, from uint64) bool {
 	reversed := func(c uint64) uint64 { return bits.Reverse64(c & (1<<scanBits - 1)) }
 	return reversed(cursor) > reversed(from)

@@ -4,9 +4,9 @@
 //	               ▲                                       │
 //	               └─ invalidation, write to the slot, or change of table, lease or connection
 //
-// The router sends the PTTL, which both requests an invalidation and returns the expiry time, which servers report
-// late. It is repeated within MaxStaleness, and its reply follows all earlier invalidations on the connection. That
-// bounds staleness even if the server hangs or is unreachable.
+// The router's PTTL makes the server track the key. It also returns the expiry time, which is needed because servers
+// report expirations late. The PTTL is repeated within MaxStaleness, and its reply follows all earlier invalidations on
+// the connection. That bounds staleness even if the server hangs or is unreachable.
 package hotkeys
 
 import (
@@ -22,7 +22,7 @@ import (
 const (
 	// MaxStaleness is how long replies are served without confirmation from the server.
 	MaxStaleness = 100 * time.Millisecond
-	// sampling is the mean number of reads per counted read.
+	// sampling is the mean interval, in reads, between two sampled reads.
 	sampling = 16
 	// hysteresis is the factor by which a key's read rate may fall below the threshold before it is dropped.
 	hysteresis = 4
@@ -39,7 +39,8 @@ type Cache struct {
 	seed  maphash.Seed
 	size  int
 	drops *uint64
-	// reads tracks the majority key of each hash bucket since the time began. skip counts down to the next sampled read.
+	// reads tracks the most frequent key of each hash bucket in the current sampling window, using a majority vote. skip counts
+	// down to the next sampled read.
 	reads [1024]struct {
 		id    uint64
 		count int
@@ -53,11 +54,12 @@ func NewCache(now int64, drops *uint64) *Cache {
 	return &Cache{Keys: make(map[uint64]*Key), seed: maphash.MakeSeed(), drops: drops, began: now}
 }
 
-// Key is one version of a hot key. An invalidation replaces it, so replies that are still in flight are not cached.
+// Key is one version of a hot key. An invalidation replaces the Key, so that replies still in flight for the old version are not
+// cached.
 type Key struct {
 	DB, Slot int
 	Name     string
-	// Written is the slot's write count from before the cached replies were read.
+	// Written is the slot's write count just before the cached replies were fetched.
 	Written uint32
 	// Replies holds the cached replies. Last is the most recently served one, which is usually requested again.
 	Replies map[Request]*Reply
@@ -77,7 +79,7 @@ type Request struct {
 
 // Reply is a cached reply.
 type Reply struct {
-	Cmd     *command.Command // nil for a value of MGET
+	Cmd     *command.Command // nil for an element of an MGET reply
 	Request Request
 	Bytes   []byte
 	Until   int64

@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// One request in sampleEvery is sampled. The last samplesKept samples are used, up to an age of sampledFor.
+	// One request in sampleEvery is sampled. Rates come from the last samplesKept samples that are no older than sampledFor.
 	sampleEvery  = 64
 	samplesKept  = 1024
 	sampledFor   = time.Minute

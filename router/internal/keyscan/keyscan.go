@@ -20,7 +20,7 @@ import (
 // Reader serves the commands that read the keyspace of one database.
 type Reader struct {
 	DB int
-	// Table returns the newest routing table, and Stable reports whether a scan may use it.
+	// Stable reports whether a scan may use a routing table. Table returns the newest one.
 	Stable func(*routing.Table) bool
 	Table  func() *routing.Table
 	Dial   func(ctx context.Context, at routing.Target, db int) (*resp.Client, error)
@@ -53,7 +53,7 @@ func scanPage(ctx context.Context, client *resp.Client, from uint64, options ...
 	return next, keys, nil
 }
 
-// walk visits every matching key that exists throughout the call, some twice, until visit returns false.
+// walk calls visit for every matching key that exists throughout the scan, until visit returns false. A key may be visited twice.
 func (r Reader) walk(ctx context.Context, pattern string, visit func(key string) bool) error {
 	clients := make(map[string]*resp.Client)
 	defer func() {
@@ -166,7 +166,7 @@ func (r Reader) dbsize(ctx context.Context, t *routing.Table, master int, total 
 	return err
 }
 
-// visit calls each with the slot of every key that a server holds and serves.
+// visit scans a server, and passes the slot of every key that it stores and serves to the callback.
 func (r Reader) visit(ctx context.Context, t *routing.Table, master int, each func(slot int)) error {
 	client, err := r.Dial(ctx, t.Targets[master], r.DB)
 	if err != nil {

@@ -40,7 +40,7 @@ type Sampler struct {
 	pending map[string]time.Time
 }
 
-// begin reports whether a master should be queried, which is the case unless an earlier query is overdue.
+// begin reports whether to query a master. It returns false while an earlier query is overdue.
 func (m *Sampler) begin(at routing.Target, now time.Time) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -97,7 +97,7 @@ func (p *Parts) appendArray(dst []byte) []byte {
 	return dst
 }
 
-// appendSum sums the replies before the index added, and subtracts the rest.
+// appendSum adds up the first replies, whose count is given by added, and subtracts the rest.
 func (p *Parts) appendSum(dst []byte, added int) []byte {
 	var sum int64
 	for i, reply := range p.Replies {

@@ -47,8 +47,8 @@ func ParseReplicas(reply []byte) (list []Replica) {
 // Members lists the replicas that count toward a group's durability; see Health.Announced.
 type Members []string
 
-// Among returns how many of the first n replicas are certain to be members. If several replicas match one member, it assumes that
-// the member is the slowest of them.
+// Among returns how many of the first n replicas are certain to be members of the group. If a member's address matches several
+// replicas, the slowest one is assumed to be the member.
 func (own Members) Among(replicas []Replica, n int64) (count int64) {
 	left := slices.Clone(own)
 	for i, f := range slices.Backward(replicas) {
@@ -66,10 +66,10 @@ func (own Members) Among(replicas []Replica, n int64) (count int64) {
 	return count
 }
 
-// AmongAny returns how many members must be among any n of the replicas. WAITAOF needs this bound, because a master does not list
-// its replicas' fsynced offsets.
+// AmongAny returns the minimum number of group members in any set of n replicas. WAITAOF needs this bound, because a master does
+// not list its replicas' fsynced offsets.
 func (own Members) AmongAny(replicas []Replica, n int64) int64 {
-	replicas = slices.DeleteFunc(slices.Clone(replicas), func(f Replica) bool { return f.offset == 0 }) // such as a migration's reader
+	replicas = slices.DeleteFunc(slices.Clone(replicas), func(f Replica) bool { return f.offset == 0 }) // such as the pseudo-replica of a migration
 	all := int64(len(replicas))
 	return max(0, min(n, all)-all+own.Among(replicas, all))
 }

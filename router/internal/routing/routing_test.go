@@ -147,7 +147,7 @@ func TestOldestVersion(t *testing.T) {
 
 func TestWaitCountsOnlyMembers(t *testing.T) {
 	t.Parallel()
-	// The order by offset is x, b, c, and then a migration's reader.
+	// Sorted by offset, the replicas are x, b, c and a migration's pseudo-replica.
 	replicas := ParseReplicas([]byte("role:master\r\n" +
 		"slave0:ip=c,port=2,state=online,offset=10,lag=0\r\n" +
 		"slave1:ip=x,port=1,state=online,offset=30,lag=0\r\n" +

@@ -98,7 +98,8 @@ type Layout struct {
 	OneGroup bool
 }
 
-// ForDatabase returns the table for a command on a whole database. Under a database rule, it has a single owner.
+// ForDatabase returns the table for a command on a whole database. If a rule pins the database to one slot, the result lists only
+// that slot's master as an owner.
 func (t *Table) ForDatabase(db int) *Table {
 	slot, ok := t.Placement.DatabaseSlot(db)
 	if !ok || t.Slots[slot] == nil || slices.Contains(t.Mixed, t.Slots[slot].Master) {
@@ -263,7 +264,7 @@ func oldestVersion(s *topology.State) (oldest string, resp3 bool) {
 	return oldest, oldest == unknownVersion || least[0] >= 6
 }
 
-// addGroup adds a group's servers, with the credentials of at.
+// addGroup adds a group's servers. at supplies their credentials.
 func (t *Table) addGroup(g topology.Group, at Target, health map[string]Health, here Location) *Route {
 	r := &Route{Group: g.ID, Master: -1}
 	best := 0

@@ -19,7 +19,7 @@ import (
 var probeSource string
 
 var (
-	// The server hashes a probe's text in every call, so both variants are minified.
+	// The server hashes a probe's source on every call, so both variants are minified.
 	generalProbe = minify(probeSource)
 	oneKeyProbe  = minify(regexp.MustCompile(`(?s)-- BEGIN multi-key.*?-- END multi-key`).ReplaceAllString(probeSource, ""))
 	// namedCall matches a call with a literal command name, and indirectCall any other way to send a command.
@@ -57,7 +57,7 @@ type Probe struct {
 	script, text []byte
 	// sha is the digest of text, and load the command that loads it.
 	sha, load []byte
-	// layouts is the result of keyLayouts, or nil if text is the one-key variant.
+	// layouts holds the key positions from keyLayouts, or nil if the probe is the variant for single-key commands.
 	layouts []byte
 }
 
@@ -131,8 +131,8 @@ func keyLayouts(script []byte, known *command.Catalog) (layouts []byte, oneKey b
 	return layouts, !indirect && bytes.Count(layouts, []byte(":1,1,")) == len(named)
 }
 
-// Request returns the command that replaces a script call and, for EVALSHA, the SCRIPT LOAD that must precede it. The command keeps
-// its name, because the caller's ACL may allow no other. Only one of the keys that start with prefix is reported.
+// Request returns the command that replaces a script call and, for EVALSHA, the SCRIPT LOAD that must precede it. The command name
+// is unchanged, because the caller's ACL may allow no other. The probe reports only one of the keys that start with prefix.
 func (p *Probe) Request(call [][]byte, prefix string) (load, frame []byte) {
 	args := slices.Clone(call)
 	if p.layouts != nil {
@@ -147,7 +147,7 @@ func (p *Probe) Request(call [][]byte, prefix string) (load, frame []byte) {
 
 // Report lists a script's key accesses.
 type Report struct {
-	// Commands use the same keys as the script did, in order.
+	// Commands lists commands that access the same keys as the script did, in order.
 	Commands [][][]byte
 	// Partial is set if there were too many to list.
 	Partial bool
@@ -164,7 +164,7 @@ func (p *Probe) Unwrap(reply, null []byte) ([]byte, *Report) {
 		return reply, nil
 	}
 	commands, result := resp.CutBulk(reply[header+len(replyMark):])
-	if count == 2 { // a Lua array ends at nil
+	if count == 2 { // a nil result truncates the Lua array
 		result = null
 	}
 	return result, parseReport(commands)

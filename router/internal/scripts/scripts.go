@@ -18,16 +18,17 @@ const (
 	// maxScripts and MaxBytes bound each script list. The oldest scripts are evicted first.
 	maxScripts = 1000
 	MaxBytes   = 4 << 20
-	// maxScripted bounds the number of servers whose loaded version is remembered.
+	// maxScripted is the maximum number of servers for which the cache remembers what it has preloaded.
 	maxScripted = 1000
 )
 
 // Cache holds a node's scripts. It is safe for concurrent use.
 type Cache struct {
 	mu sync.Mutex
-	// loaded holds the scripts from SCRIPT LOAD, separately so that generated EVAL scripts cannot evict them.
+	// loaded holds the scripts from SCRIPT LOAD, and evaluated those from EVAL. They are separate so that one-off EVAL scripts
+	// cannot evict loaded ones.
 	loaded, evaluated scriptList
-	// version counts the changes to loaded. atServers maps a server's run ID to the version that it has.
+	// version counts the changes to the SCRIPT LOAD list. atServers maps a server's run ID to the version that was preloaded there.
 	version   uint64
 	atServers map[string]uint64
 	// flushes counts the calls of Flush.
@@ -158,7 +159,7 @@ func (l *Loaded) Has(c *Cache, sha []byte) bool {
 // Add records that the server has a script.
 func (l *Loaded) Add(c *Cache, sha string) { l.current(c)[sha] = true }
 
-// Seen filters the scripts of EVAL, so that an event loop locks the cache only once per script.
+// Seen remembers the EVAL scripts that an event loop has cached, so that the loop locks the cache only once per script.
 type Seen struct{ set[uint64] }
 
 var seed = maphash.MakeSeed()

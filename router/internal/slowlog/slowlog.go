@@ -31,8 +31,8 @@ type Entry struct {
 	id   int64
 	At   time.Time
 	Args []string
-	// Queued is the time before dispatch. Server lasts until the last server (Addr) replied, and includes connecting.
-	// Reply is the wait for earlier replies or for a slow client.
+	// Queued is the time before dispatch. Server is the time until the last server (Addr) replied, including any time to connect.
+	// Reply is the time spent waiting for earlier replies or for a slow client.
 	Queued, Server, Reply time.Duration
 	Addr                  string
 	Client, Name          string

@@ -56,7 +56,7 @@ func (h *Histogram) add(o *Histogram) {
 	addAll(h.steps[:], o.steps[:])
 }
 
-// Quantile interpolates the quantile share, from 0 to 1. It returns 0 for an empty histogram.
+// Quantile returns the interpolated quantile for a share between 0 and 1. It returns 0 for an empty histogram.
 func (h *Histogram) Quantile(share float64) time.Duration {
 	rank := share * float64(h.Count)
 	for i, n := range h.steps {

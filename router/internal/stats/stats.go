@@ -115,7 +115,7 @@ type Loop struct {
 	HotReads, HotDrops uint64    // hits and invalidations of the hot-key cache
 	Waits              Histogram // time before dispatch, of requests that had to wait
 	HoldRefused        [numHoldRefusals]uint64
-	// Delays measures how late ticks ran, Rounds the duration of sampled rounds.
+	// Delays measures how late ticks ran. Rounds measures the duration of sampled event loop iterations.
 	Delays, Rounds Histogram
 }
 

@@ -83,7 +83,7 @@ func subtract(counts, earlier *[numErrorCodes]uint64) {
 	}
 }
 
-// EachError visits the nonzero error counts. Errors that no server accounts for have an empty address.
+// EachError visits the nonzero error counts. Errors that the proxy itself generated have an empty address.
 func (s *Totals) EachError(visit func(code string, n uint64, addr string)) {
 	for code, own := range s.errors {
 		for addr, errors := range s.servers {

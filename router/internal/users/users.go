@@ -77,7 +77,7 @@ func Change(before *routing.Users, cmd *command.Command, args [][]byte, run func
 				return reply
 			}
 		}
-		return resp.AppendSimple(nil, "OK") // Redis's reply format cannot carry notes
+		return resp.AppendSimple(nil, "OK") // ACL SETUSER replies only OK, so any notes are dropped
 	}
 	deleted := 0
 	for _, name := range args {

@@ -11,7 +11,7 @@ func Tag(slot int) string {
 	return Keys(1, "t", func(s int) bool { return s == slot })[0]
 }
 
-// Keys returns n keys, each prefix followed by a number, whose slots satisfy wanted.
+// Keys returns n keys of the form prefix<number> whose slots satisfy wanted.
 func Keys(n int, prefix string, wanted func(slot int) bool) []string {
 	keys := make([]string, 0, n)
 	for i := 0; len(keys) < n; i++ {

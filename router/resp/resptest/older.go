@@ -10,9 +10,8 @@ import (
 	"testing"
 )
 
-// StartOlder is like StartRedis, but the server identifies itself as those of Codis 3.2 do: version
-// 3.2.11, without a replication ID. It runs a patched copy of the redis-server on the PATH, which
-// must be version 7.0.15.
+// StartOlder is like StartRedis, but the server poses as a Codis 3.2 server: version 3.2.11, without a replication ID. It runs a
+// patched copy of the redis-server on the PATH, which must be version 7.0.15.
 func StartOlder(tb testing.TB, args ...string) *Server {
 	tb.Helper()
 	path, err := exec.LookPath("redis-server")
